@@ -127,7 +127,7 @@ chaos: test-build ## inject faults into real servers, in two runs from SEED; REP
 	done
 
 failpoints: bin/cairn-failpoints ## kill -9 at every failpoint (almost an hour); KILLS=15 runs a sample
-	CAIRN_FAILPOINT_KILLS=$(KILLS) $(GOTEST) -v -count=1 -timeout 120m -run '^TestFailpoints$$' ./systemtest
+	CAIRN_FAILPOINT_KILLS=$(KILLS) $(GOTEST) -v -count=1 -timeout 120m -run '^TestFailpoints' ./systemtest
 
 bin/cairn-failpoints: FORCE
 	@mkdir -p bin

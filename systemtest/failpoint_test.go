@@ -53,7 +53,7 @@ func TestFailpoints(t *testing.T) {
 	seed := testseed.Get(t)
 	random := rand.New(rand.NewPCG(seed, 0))
 	var all []killRecord
-	missing := slices.Clone(p.all)
+	missing := slices.DeleteFunc(slices.Clone(p.all), isShareServerFailpoint)
 	for _, kind := range []struct {
 		name  string
 		begin func(t *testing.T) scenario
@@ -104,11 +104,11 @@ func loadFailpoints(t *testing.T) *failpointSet {
 
 // selectFailpoints chooses the failpoints at which one scenario kills a server. The kills argument
 // is "all", a substring of failpoint names, or a total count. A count is divided evenly among the
-// four scenarios.
+// five scenarios.
 func (p *failpointSet) selectFailpoints(random *rand.Rand, kills string, reached []string) []string {
 	random.Shuffle(len(reached), func(i, j int) { reached[i], reached[j] = reached[j], reached[i] })
 	if n, err := strconv.Atoi(kills); err == nil {
-		return reached[:min(len(reached), (n+3)/4)]
+		return reached[:min(len(reached), (n+4)/5)]
 	}
 	slices.Sort(reached)
 	return slices.DeleteFunc(reached, func(name string) bool { return kills != "all" && !strings.Contains(name, kills) })

@@ -6,6 +6,7 @@ import (
 	"os/exec"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/cairn-storage/cairn/chaos/local"
 	wires "github.com/cairn-storage/cairn/chaos/network"
@@ -27,6 +28,12 @@ func withNetwork(t *testing.T, n int, body func(t *testing.T, net *networkCluste
 // must contain one namespace per server, named after the server.
 func withCustomNetwork(t *testing.T, setup func(t *testing.T) (*wires.Network, error), body func(t *testing.T, net *networkCluster)) {
 	t.Helper()
+	withNetworkOf(t, binary, 5*time.Minute, setup, body)
+}
+
+// withNetworkOf is like withCustomNetwork, with another executable and timeout.
+func withNetworkOf(t *testing.T, executable string, timeout time.Duration, setup func(t *testing.T) (*wires.Network, error), body func(t *testing.T, net *networkCluster)) {
+	t.Helper()
 	if os.Geteuid() != 0 {
 		t.Skip("creates network namespaces: run as root")
 	}
@@ -35,12 +42,12 @@ func withCustomNetwork(t *testing.T, setup func(t *testing.T) (*wires.Network, e
 			t.Skipf("needs %s: apt-get install %s", program, from)
 		}
 	}
-	withNamespaces(t, syscall.CLONE_NEWNS|syscall.CLONE_NEWNET, func(t *testing.T) {
+	withNamespacesFor(t, syscall.CLONE_NEWNS|syscall.CLONE_NEWNET, timeout, func(t *testing.T) {
 		created, err := setup(t)
 		if err != nil {
 			t.Fatal(err)
 		}
-		program, err := wires.Wrap(binary, t.TempDir(), "cairn-in-network")
+		program, err := wires.Wrap(executable, t.TempDir(), "cairn-in-network")
 		if err != nil {
 			t.Fatal(err)
 		}

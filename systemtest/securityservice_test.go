@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"github.com/cairn-storage/cairn/chaos/local"
-	wires "github.com/cairn-storage/cairn/chaos/network"
 	"github.com/cairn-storage/cairn/internal/directory/directorytest"
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
@@ -26,20 +25,9 @@ func TestDomainUserThroughFailover(t *testing.T) {
 			t.Skipf("needs %s: apt-get install btrfs-progs samba samba-vfs-modules libnss-wrapper", program)
 		}
 	}
-	withCustomNetwork(t, func(t *testing.T) (*wires.Network, error) { return createBridge(t, 3) }, func(t *testing.T, n *networkCluster) {
-		connectTenantClients(n, "shop", 1)
-		n.mustSucceed(execCommand("ip", "-n", "shop-flat", "address", "add", directorytest.Address+"/24", "dev", "eth0"))
-		dc := directorytest.StartController(t, "/run/netns/shop-flat")
-		n.prepareServersOnBtrfs(3, "[smb]\n[share_servers]\nallow_shared_file_systems = true\n[[share_servers.networks]]\nname = \"shop\"\ndevice = \"shop\"\n")
-		n.mustSucceed(n.Start(t.Context(), 3))
-		n.mustRun(nil, "type", "create", "safe", "--spec", "replication_type=dr", "--spec", "failover=auto", "--spec", "cairn:replication_interval=1s")
-
-		c, passwordFile := &tenant{cluster: n.cluster, name: "office", project: "shop"}, filepath.Join(t.TempDir(), "password")
-		n.mustSucceed(os.WriteFile(passwordFile, []byte(directorytest.AdminPassword), 0o600))
-		n.mustRun(nil, "segment-range", "create", "shop", "shop:flat", "--for-project", "shop")
-		c.run(nil, "security-service", "create", "corp", "active_directory", "--domain", directorytest.Domain, "--dns", directorytest.Address,
-			"--user", "Administrator", "--ou", directorytest.OU, "--password-file", passwordFile)
-		c.run(nil, "share-network", "create", "office", "--segment", "shop:flat", "--cidr", "10.9.0.0/24", "--allocation", "10.9.0.10-10.9.0.20", "--security-service", "corp")
+	withCustomNetwork(t, bridgeOfThree, func(t *testing.T, n *networkCluster) {
+		c, dc := startClusterWithDomain(n)
+		c.createDomainNetwork()
 		var created cairnv1.Share
 		c.run(&created, "share", "create", "docs", "--size", "16MiB", "--proto", "smb", "--type", "safe", "--replicas", "2", "--network", "office")
 		c.run(nil, "access", "allow", created.GetId(), "domain", `CORP\alice`, "rw")
@@ -86,4 +74,28 @@ func TestDomainUserThroughFailover(t *testing.T) {
 			t.Errorf("the deleted server has the account %q", now)
 		}
 	})
+}
+
+// startClusterWithDomain starts three nodes, and a domain controller on a tenant's segment.
+func startClusterWithDomain(n *networkCluster) (*tenant, directorytest.Controller) {
+	n.t.Helper()
+	connectTenantClients(n, "shop", 1)
+	n.mustSucceed(execCommand("ip", "-n", "shop-flat", "address", "add", directorytest.Address+"/24", "dev", "eth0"))
+	dc := directorytest.StartController(n.t, "/run/netns/shop-flat")
+	n.prepareServersOnBtrfs(3, "[smb]\n[share_servers]\nallow_shared_file_systems = true\n[[share_servers.networks]]\nname = \"shop\"\ndevice = \"shop\"\n")
+	n.mustSucceed(n.Start(n.t.Context(), 3))
+	n.mustRun(nil, "type", "create", "safe", "--spec", "replication_type=dr", "--spec", "failover=auto", "--spec", "cairn:replication_interval=1s")
+
+	c, passwordFile := &tenant{cluster: n.cluster, name: "office", project: "shop"}, filepath.Join(n.t.TempDir(), "password")
+	n.mustSucceed(os.WriteFile(passwordFile, []byte(directorytest.AdminPassword), 0o600))
+	n.mustRun(nil, "segment-range", "create", "shop", "shop:flat", "--for-project", "shop")
+	c.run(nil, "security-service", "create", "corp", "active_directory", "--domain", directorytest.Domain, "--dns", directorytest.Address,
+		"--user", "Administrator", "--ou", directorytest.OU, "--password-file", passwordFile)
+	return c, dc
+}
+
+// createDomainNetwork creates the network office, whose servers join the domain.
+func (c *tenant) createDomainNetwork() {
+	c.t.Helper()
+	c.run(nil, "share-network", "create", "office", "--segment", "shop:flat", "--cidr", "10.9.0.0/24", "--allocation", "10.9.0.10-10.9.0.20", "--security-service", "corp")
 }

@@ -9,7 +9,6 @@ import (
 	"testing"
 	"time"
 
-	wires "github.com/cairn-storage/cairn/chaos/network"
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
@@ -18,14 +17,11 @@ import (
 func TestOperationsInShareNetwork(t *testing.T) {
 	t.Parallel()
 	skipWithoutTenantPrograms(t, "restic")
-	withCustomNetwork(t, func(t *testing.T) (*wires.Network, error) { return createBridge(t, 3) }, func(t *testing.T, n *networkCluster) {
+	withCustomNetwork(t, bridgeOfThree, func(t *testing.T, n *networkCluster) {
 		repository, password := filepath.Join(t.TempDir(), "repository"), filepath.Join(t.TempDir(), "password")
 		n.mustSucceed(os.WriteFile(password, []byte("secret"), 0o600))
 		n.mustSucceed(execCommand("restic", "init", "--no-cache", "--repo", repository, "--password-file", password))
-		startTenantCluster(n, []string{"shop"}, fmt.Sprintf("[backup.offsite]\nrepository = %q\npassword_file = %q\n", repository, password))
-		c := &tenant{cluster: n.cluster, name: "shop-vxlan", project: "shop"}
-		c.mustRun(nil, "segment-range", "create", "shop", "overlay:vxlan:1", "--for-project", "shop")
-		c.run(nil, "share-network", "create", "net", "--cidr", tenantCIDR, "--allocation", tenantServer+"-192.168.0.20")
+		c := startTenantWithNetwork(n, fmt.Sprintf("[backup.offsite]\nrepository = %q\npassword_file = %q\n", repository, password))
 
 		docs := c.createAndAllow("share", "create", "docs", "--size", "16MiB", "--network", "net")
 		c.server = docs.GetServer()
@@ -42,6 +38,13 @@ func TestOperationsInShareNetwork(t *testing.T) {
 		c.writeOverNFS("docs", "second")
 		c.run(nil, "group", "snapshot", "revert", "both", "before", "--yes")
 		c.writeOverNFS("docs", "second") // nfs-cp would fail if the file had survived the revert.
+		c.run(nil, "group", "create", "copy", "--from-snapshot", "both/before")
+		c.run(nil, "access", "allow", "copy-docs", "ip", tenantCIDR, "rw")
+		c.expectOverNFS("copy-docs", "first")
+		c.run(nil, "group", "remove", "copy", "copy-docs", "copy-clone")
+		for _, share := range []string{"copy-docs", "copy-clone"} {
+			c.run(nil, "share", "delete", share, "--now", "--yes")
+		}
 
 		c.run(nil, "backup", "create", "docs", "--to", "offsite")
 		c.createAndAllow("backup", "restore", "offsite", "docs", "--as", "restored", "--network", "net")
@@ -84,6 +87,16 @@ func TestOperationsInShareNetwork(t *testing.T) {
 		c.awaitExit(process)
 		c.mustRun(nil, "segment-range", "delete", "shop")
 	})
+}
+
+// startTenantWithNetwork starts three nodes, and creates one project's network with the name net.
+func startTenantWithNetwork(n *networkCluster, extraConfig string) *tenant {
+	n.t.Helper()
+	startTenantCluster(n, []string{"shop"}, extraConfig)
+	c := &tenant{cluster: n.cluster, name: "shop-vxlan", project: "shop"}
+	c.mustRun(nil, "segment-range", "create", "shop", "overlay:vxlan:1", "--for-project", "shop")
+	c.run(nil, "share-network", "create", "net", "--cidr", tenantCIDR, "--allocation", tenantServer+"-192.168.0.20")
+	return c
 }
 
 // createAndAllow runs a command that creates a share, and admits the tenant's client to it.

@@ -34,7 +34,7 @@ const (
 func TestTenantNetworks(t *testing.T) {
 	t.Parallel()
 	skipWithoutTenantPrograms(t)
-	withCustomNetwork(t, func(t *testing.T) (*wires.Network, error) { return createBridge(t, 3) }, func(t *testing.T, n *networkCluster) {
+	withCustomNetwork(t, bridgeOfThree, func(t *testing.T, n *networkCluster) {
 		all := startTenants(n)
 		all.useShares()
 		all.expectIsolation()
@@ -71,6 +71,8 @@ type tenant struct {
 }
 
 type tenants []*tenant
+
+func bridgeOfThree(t *testing.T) (*wires.Network, error) { return createBridge(t, 3) }
 
 func skipWithoutTenantPrograms(t *testing.T, more ...string) {
 	t.Helper()
@@ -201,19 +203,27 @@ func (c *tenant) getServer(from ...*local.Server) *cairnv1.ShareServer {
 // findProcess returns the directory in /proc of the share server's only first process.
 func (c *tenant) findProcess() string {
 	c.t.Helper()
-	suffix := "--share-server\x00" + c.getServer().GetName() + "\x00"
+	dirs := findShareServerProcesses(c.t, c.getServer().GetName())
+	if len(dirs) != 1 {
+		c.t.Fatalf("%s: the share server runs as %v; want one process", c.name, dirs)
+	}
+	return dirs[0]
+}
+
+// findShareServerProcesses returns the directory in /proc of each first process of a share server.
+func findShareServerProcesses(t *testing.T, name string) []string {
+	t.Helper()
+	suffix := "--share-server\x00" + name + "\x00"
 	dirs, err := filepath.Glob("/proc/[0-9]*")
-	c.mustSucceed(err)
-	dirs = slices.DeleteFunc(dirs, func(dir string) bool {
+	if err != nil {
+		t.Fatal(err)
+	}
+	return slices.DeleteFunc(dirs, func(dir string) bool {
 		args, _ := os.ReadFile(dir + "/cmdline") // The process may have exited.
 		status, _ := os.ReadFile(dir + "/status")
 		// A forked daemon has the same arguments until its exec, but is not PID 1.
 		return !strings.HasSuffix(string(args), suffix) || !strings.Contains(string(status), "\t1\nNSpgid")
 	})
-	if len(dirs) != 1 {
-		c.t.Fatalf("%s: the share server runs as %v; want one process", c.name, dirs)
-	}
-	return dirs[0]
 }
 
 func (c *tenant) awaitExit(process string) {

@@ -69,11 +69,15 @@ func (g *gate) create() error {
 		addChain(c, frames.Table, "in", nftables.ChainHookIngress, linkName, key, isClosed, drop)
 		addChain(c, frames.Table, "out", nftables.ChainHookEgress, linkName, key, isClosed, drop)
 		addChain(c, replies.Table, "replies", nftables.ChainHookOutput, "", matchTCP(
-			&expr.Meta{Key: expr.MetaKeyOIF, Register: 1},
-			&expr.Cmp{Op: expr.CmpOpNeq, Register: 1, Data: binary.NativeEndian.AppendUint32(nil, loopbackIndex)},
+			&expr.Meta{Key: expr.MetaKeyOIF, Register: 1}, isNotLoopback(),
 			key, isClosed, &expr.Reject{Type: unix.NFT_REJECT_TCP_RST})...)
 		return err
 	})
+}
+
+// isNotLoopback matches if register 1 has the index of another device.
+func isNotLoopback() expr.Any {
+	return &expr.Cmp{Op: expr.CmpOpNeq, Register: 1, Data: binary.NativeEndian.AppendUint32(nil, loopbackIndex)}
 }
 
 // waitUntilOpen opens the gate. It retries while the node has no lease or is too slow.
@@ -189,19 +193,20 @@ func (g *gate) shut() error {
 func (g *gate) close() error { return errors.Join(g.shut(), g.filter.close()) }
 
 // withhold drops the packets of a TCP port until release is called, or the kernel ends the pause
-// after limit. Each call has a table of its own.
+// after limit. The exporters' own probes pass. Each call has a table of its own.
 func (g *gate) withhold(ctx context.Context, port uint16, limit time.Duration) (release func(context.Context) error, err error) {
 	table := &nftables.Table{Family: nftables.TableFamilyINet, Name: fmt.Sprint("pause", g.pauses.Add(1))}
 	held := expiringSet(table, "held")
-	dropPortAt := func(offset uint32) []expr.Any {
-		return matchTCP(&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseTransportHeader, Offset: offset, Len: 2},
+	dropPortAt := func(offset uint32, device expr.MetaKey) []expr.Any {
+		return matchTCP(&expr.Meta{Key: device, Register: 1}, isNotLoopback(),
+			&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseTransportHeader, Offset: offset, Len: 2},
 			&expr.Lookup{SourceRegister: 1, SetName: held.Name}, &expr.Verdict{Kind: expr.VerdictDrop})
 	}
 	err = g.filter.apply(func(c *nftables.Conn) error {
 		c.AddTable(table)
 		err := c.AddSet(held, element(port, max(limit, time.Millisecond)))
-		addChain(c, table, "requests", nftables.ChainHookInput, "", dropPortAt(2)...)
-		addChain(c, table, "replies", nftables.ChainHookOutput, "", dropPortAt(0)...)
+		addChain(c, table, "requests", nftables.ChainHookInput, "", dropPortAt(2, expr.MetaKeyIIF)...)
+		addChain(c, table, "replies", nftables.ChainHookOutput, "", dropPortAt(0, expr.MetaKeyOIF)...)
 		return err
 	})
 	if err != nil {

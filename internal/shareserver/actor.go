@@ -86,6 +86,7 @@ type instance struct {
 	interrupt    context.CancelFunc // cancels the reconcile run in progress
 	// unreported is an identity that may not be in the replicated state yet.
 	unreported *[]byte
+	pauses     *pauses // never changes
 	exportState
 }
 
@@ -142,14 +143,18 @@ func (a *Actor) run(ctx context.Context, view *fsm.View, row *cairn.ShareServer,
 	setup, cancel := context.WithTimeout(ctx, setupTimeout)
 	defer cancel()
 	identity, err := box.Configure(setup, config)
+	// failpoint: configured
 	// A server that has its keys serves clients even while its domain controller is unreachable.
-	canServe, wasReady := err == nil || errors.As(err, new(*directory.DegradedError)), false
+	canServe, wasReady := err == nil || errors.As(err, new(*directory.DegradedError)), a.isReady(in)
+	if canServe && !wasReady {
+		err = errors.Join(err, a.pauseUntilExported(ctx, row.ID, in, box))
+	}
 	a.update(func() {
 		// A call that failed may have returned no identity, although the account still exists.
 		if (err == nil || len(identity) > 0) && !bytes.Equal(identity, config.Identity) {
 			in.unreported = &identity
 		}
-		wasReady, in.isReady = in.isReady, in.sandbox == box && (in.isReady || canServe)
+		in.isReady = in.sandbox == box && (in.isReady || canServe)
 	})
 	if canServe && !wasReady || err == nil && row.Status() != cairn.ServerActive {
 		a.refreshExports(ctx, in, box)
@@ -183,6 +188,7 @@ func (a *Actor) ensureStarted(ctx context.Context, view *fsm.View, row *cairn.Sh
 	if err != nil {
 		return nil, err
 	}
+	// failpoint: started
 	a.update(func() { in.sandbox, in.err, in.failingSince = box, nil, time.Time{} })
 	go func() {
 		<-box.Done()
@@ -210,6 +216,10 @@ func (a *Actor) verifyMayServe(ctx context.Context, id cairn.ShareServerID, in *
 		if err := a.cfg.Guard.Check(spec.ID.Replica, spec.Epoch); err != nil {
 			return fmt.Errorf("share %s is still exported: %w", spec.Share, err)
 		}
+	}
+	// The loss of the lease has removed the exports of replicated shares.
+	if box := a.sandboxOf(in); box != nil {
+		return a.pauseUntilExported(ctx, id, in, box)
 	}
 	return nil
 }
@@ -313,6 +323,7 @@ func (a *Actor) remove(ctx context.Context, view *fsm.View, row *cairn.ShareServ
 			err = fmt.Errorf("cannot remove its machine account; repair the cause, or unmanage the server to keep the account: %w", err)
 			return errors.Join(err, a.report(ctx, row, in, err))
 		}
+		// failpoint: left-domain
 	}
 	return a.stopAndForget(ctx, row.ID, row)
 }
@@ -341,6 +352,7 @@ func (a *Actor) stopAndForget(ctx context.Context, id cairn.ShareServerID, row *
 		return err
 	}
 	if row != nil && row.Holder == a.cfg.Node {
+		// failpoint: stopped
 		c := &fsm.ReportShareServer{Node: a.cfg.Node, ID: id, Generation: row.Generation, Stopped: true}
 		if err := a.addUnreportedIdentity(c, in); err != nil {
 			return err
@@ -348,6 +360,7 @@ func (a *Actor) stopAndForget(ctx context.Context, id cairn.ShareServerID, row *
 		if err := a.propose(ctx, c); err != nil {
 			return err
 		}
+		// failpoint: released
 	}
 	a.update(func() { delete(a.instances, id) })
 	return a.cfg.RemoveState(func(other cairn.ShareServerID) bool { return other != id })
@@ -385,6 +398,7 @@ func (a *Actor) forgetSandbox(in *instance, box Sandbox) (isNew bool) {
 func (a *Actor) advanceMoveOrExpire(ctx context.Context, view *fsm.View, row *cairn.ShareServer) (bool, error) {
 	if row.Move.Running() {
 		if _, blocked := view.ServerMoveStep(row); blocked == nil {
+			// failpoint: advancing-move
 			return true, a.propose(ctx, &fsm.AdvanceShareServerMove{Node: a.cfg.Node, ID: row.ID, Move: row.Move.ID})
 		}
 	}
@@ -427,9 +441,15 @@ func (a *Actor) instanceOf(id cairn.ShareServerID) *instance {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.instances[id] == nil {
-		a.instances[id] = &instance{}
+		a.instances[id] = &instance{pauses: &pauses{resumes: make(map[cairn.Protocol]func(context.Context) error)}}
 	}
 	return a.instances[id]
+}
+
+func (a *Actor) isReady(in *instance) bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return in.isReady
 }
 
 func (a *Actor) sandboxOf(in *instance) Sandbox {

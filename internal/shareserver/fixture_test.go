@@ -174,6 +174,22 @@ func (f *fixture) export(name cairn.ShareID) error {
 	return err
 }
 
+func (f *fixture) mustExport(shares ...cairn.ShareID) {
+	f.Helper()
+	for _, share := range shares {
+		if err := f.export(share); err != nil {
+			f.Fatal(err)
+		}
+	}
+}
+
+func (f *fixture) mustUnexport(node cairn.NodeID, replica cairn.ReplicaID) {
+	f.Helper()
+	if err := f.router(node).Unexport(f.Context(), drivers.ExportID{Replica: replica}); err != nil {
+		f.Fatal(err)
+	}
+}
+
 func (f *fixture) router(node cairn.NodeID) *Router {
 	return f.actors[node].Router(cairn.ProtocolSMB, ownExporter{})
 }
@@ -256,7 +272,7 @@ func (f *fixture) startSandbox(ctx context.Context, node cairn.NodeID, spec sand
 			f.Errorf("nodes %s and %s both answer %v", node, other.node, spec.Addresses)
 		}
 	}
-	box := &fakeSandbox{f: f, node: node, spec: spec, done: make(chan struct{}), exports: make(map[drivers.ExportID]drivers.ExportSpec)}
+	box := &fakeSandbox{f: f, node: node, spec: spec, done: make(chan struct{}), exports: make(map[drivers.ExportID]drivers.ExportSpec), pauses: make(map[*time.Time]bool)}
 	f.boxes = append(f.boxes, box)
 	return box, nil
 }
@@ -267,6 +283,29 @@ type fakeSandbox struct {
 	spec    sandbox.Spec
 	done    chan struct{}
 	exports map[drivers.ExportID]drivers.ExportSpec // guarded by f.mu
+	pauses  map[*time.Time]bool                     // when each pause ends; guarded by f.mu
+}
+
+func (s *fakeSandbox) Withhold(_ context.Context, limit time.Duration) (func(context.Context) error, error) {
+	s.f.mu.Lock()
+	defer s.f.mu.Unlock()
+	end := new(time.Now().Add(limit))
+	s.pauses[end] = true
+	return func(context.Context) error {
+		s.f.mu.Lock()
+		defer s.f.mu.Unlock()
+		delete(s.pauses, end)
+		return nil
+	}, nil
+}
+
+func (s *fakeSandbox) wantPaused(when string, want bool) {
+	s.f.Helper()
+	s.f.mu.Lock()
+	defer s.f.mu.Unlock()
+	if got := slices.ContainsFunc(slices.Collect(maps.Keys(s.pauses)), func(end *time.Time) bool { return end.After(time.Now()) }); got != want {
+		s.f.Errorf("%s: clients are paused: %v, want %v", when, got, want)
+	}
 }
 
 func (s *fakeSandbox) Exporter(cairn.Protocol) drivers.Exporter { return s }

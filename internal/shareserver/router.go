@@ -72,7 +72,12 @@ func (r *Router) Unexport(ctx context.Context, id drivers.ExportID) error {
 	if found == nil {
 		return r.node.Unexport(ctx, id)
 	}
-	return r.actor.call(ctx, found.instance, found.sandbox, found.export, nil, func(exporter drivers.Exporter) error { return exporter.Unexport(ctx, id) })
+	return r.actor.call(ctx, found.instance, found.sandbox, found.export, nil, func(exporter drivers.Exporter) (err error) {
+		if leavesWithServer(r.actor.cfg.Cluster.View(), found.spec.Share) {
+			err = r.actor.pauseIfIncomplete(ctx, found.spec.Server, found.instance, found.sandbox, r.protocol, departurePause)
+		}
+		return errors.Join(err, exporter.Unexport(ctx, id))
+	})
 }
 
 // Exports implements drivers.Exporter.
@@ -161,6 +166,7 @@ func (a *Actor) call(ctx context.Context, in *instance, box Sandbox, subject exp
 	}
 	a.changeExports(in, box, func() { in.pending[id] = subject })
 	err := change(exporter)
+	// failpoint: changed-export
 	if err != nil {
 		listed, listErr := listExports(context.WithoutCancel(ctx), box, subject.protocol)
 		if listErr != nil {
@@ -179,6 +185,7 @@ func (a *Actor) call(ctx context.Context, in *instance, box Sandbox, subject exp
 			in.exports[id] = *result
 		}
 	})
+	a.resumeIfComplete(ctx, subject.spec.Server, in, subject.protocol)
 	return err
 }
 

@@ -54,8 +54,8 @@ func allChecks(t *tree) []check {
 		{step: "chaos", sampleCost: 180, roots: []string{server}},
 		{step: "virtual", sampleCost: 100, fullCost: 320, roots: t.packageAndTestImports("chaos/virtual"), paths: []string{"chaos/virtual", "cluster", "failover"}},
 		{step: "failpoints", sampleCost: 105, paths: []string{
-			"actors", "cluster", "chaos/failpoint",
-			"systemtest/failpoint_test.go", "systemtest/failpointbackup_test.go", "systemtest/failpointlife_test.go",
+			"actors", "cluster", "internal/shareserver", "chaos/failpoint",
+			"systemtest/failpoint_test.go", "systemtest/failpointbackup_test.go", "systemtest/failpointlife_test.go", "systemtest/failpointnetwork_test.go",
 		}},
 		{step: "bugs", sampleCost: 420, paths: []string{"chaos/bugs"}},
 		{step: "smbtorture", sampleCost: 180, paths: []string{"drivers/samba"}},

@@ -8,6 +8,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/actors"
+	"github.com/cairn-storage/cairn/cmd/cairn/internal/admission"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/internal/sandbox"
 	"github.com/cairn-storage/cairn/internal/shareserver"
@@ -55,7 +56,7 @@ func (n *Node) openSandboxHost(config *shareserver.Config) error {
 		return err
 	}
 	settings.Cluster, settings.Account, settings.Used = string(id.Cluster.ID), smbAccountFunc(id.ClusterKey), n.usedBytes
-	settings.Lease, settings.Logger = n.member.LeaseLeft, n.logger
+	settings.Lease, settings.Logger = n.member.LeaseLeft, admission.NewRateLimitedLogger(n.logger, "share servers")
 	if n.sandboxes, err = sandbox.NewHost(settings); err != nil {
 		return err
 	}
