@@ -304,6 +304,8 @@ func (c *StopTask) apply(tx *Tx) (string, error) {
 	switch {
 	case share == nil:
 		return "", notFoundError(cairn.KindShare, c.Share)
+	case c.Overdue == 0 && tx.isPartOfServerMove(share, c.Task):
+		return "", tx.checkServerNotMoving(share)
 	case move.Running() && move.ID == c.Task:
 		if err := tx.cancelMove(share, move); err != nil {
 			return "", err

@@ -10,7 +10,7 @@ import (
 
 // Limits of a security service.
 const (
-	MaxServicePassword  = 1 << 10
+	MaxServicePassword  = 254 // net(8) reads no more
 	MaxDirectoryServers = 8
 	maxDirectoryText    = 512
 	// sealingOverhead allows for a nonce and an authentication tag.

@@ -117,6 +117,22 @@ func (v *View) subnetForAll(network *cairn.ShareNetwork, active *cairn.Node, nod
 	return nil
 }
 
+// NodesWithServerFor returns the nodes on which a new share of a network would join a share server
+// or get a new one.
+func (v *View) NodesWithServerFor(fit Fit, size int64) (nodes []cairn.NodeID) {
+	for server := range v.ShareServersIn(fit.Network.ID) {
+		if server.Failover == serverPolicy(fit.Type.Failover) && v.HasRoomFor(server, size) {
+			nodes = append(nodes, server.Node)
+		}
+	}
+	for node := range v.Nodes() {
+		if _, err := v.admitServer(node, fit.Network, fit.Network.SubnetFor(node), nil); err == nil {
+			nodes = append(nodes, node.ID)
+		}
+	}
+	return nodes
+}
+
 // HasRoomFor reports whether a server accepts another share of the given size.
 func (v *View) HasRoomFor(server *cairn.ShareServer, size int64) bool {
 	if server.Want != cairn.Present || server.Move.Running() {
@@ -339,7 +355,7 @@ func (v *View) strandedFault(s *cairn.Share, node *cairn.Node) cairn.Fault {
 	if server := v.serverOf(s); server != nil {
 		fault.Message = fmt.Sprintf("is not served: its share server %s is not on node %s, which has its active replica", server.Name, node.Name)
 	} else {
-		fault.Message = fmt.Sprintf("is not served: node %s reaches no subnet of its share network with a free address, or the project has too many share servers", node.Name)
+		fault.Message = fmt.Sprintf("is not served: node %s reaches no subnet of its share network with a free address, or the project or node has too many share servers", node.Name)
 	}
 	return fault
 }

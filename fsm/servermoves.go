@@ -91,6 +91,18 @@ func (v *View) checkServerNotMoving(s *cairn.Share) error {
 	return nil
 }
 
+// isServerMovingTo reports whether the share's server is moving to the node.
+func (v *View) isServerMovingTo(s *cairn.Share, node cairn.NodeID) bool {
+	server := v.serverOf(s)
+	return server != nil && server.Move.Running() && server.Move.Target == node
+}
+
+// isPartOfServerMove reports whether the running move of the share's server started the task.
+func (v *View) isPartOfServerMove(s *cairn.Share, task cairn.TaskID) bool {
+	server := v.serverOf(s)
+	return server != nil && server.Move.Running() && (task == memberMoveID(server.Move.ID, s.ID) || task == memberPromotionID(server.Move.ID, s.ID))
+}
+
 // promoteSiblings completes the promotion of a share that cannot leave its server.
 func (tx *Tx) promoteSiblings(id cairn.ShareID) error {
 	share, task := tx.Share(id), tx.Task(id)
@@ -118,7 +130,7 @@ func (tx *Tx) promoteServer(server *cairn.ShareServer, node cairn.NodeID, parent
 		case to.ID == share.Active:
 			continue
 		case !tx.isPromotionTarget(to):
-			if err := (&PromoteShare{Share: share.ID, Replica: to.ID, Task: SubtaskID(parent, "promote"+string(share.ID))}).start(tx); err != nil {
+			if err := (&PromoteShare{Share: share.ID, Replica: to.ID, Task: memberPromotionID(parent, share.ID)}).start(tx); err != nil {
 				return err
 			}
 		}
@@ -190,6 +202,10 @@ func (c *MoveShareServer) prepareShare(tx *Tx, share *cairn.Share) error {
 
 func memberMoveID(move cairn.TaskID, share cairn.ShareID) cairn.TaskID {
 	return SubtaskID(move, "move"+string(share))
+}
+
+func memberPromotionID(parent cairn.TaskID, share cairn.ShareID) cairn.TaskID {
+	return SubtaskID(parent, "promote"+string(share))
 }
 
 // ServerMoveStep returns the current step of a server's running move. The error, if any, explains

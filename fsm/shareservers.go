@@ -15,6 +15,7 @@ import (
 // Limits of share servers. Each server is a set of processes, so a project cannot have many.
 const (
 	MaxServersPerProject = 256
+	MaxServersPerNode    = 512
 	MaxServerIdentity    = 32 << 10
 	maxPhysicalNetworks  = 64
 )
@@ -127,15 +128,9 @@ func serverPolicy(p cairn.FailoverPolicy) cairn.FailoverPolicy {
 // createServer completes and writes the row of a new server. subnet is nil if the server's node
 // reaches none.
 func (tx *Tx) createServer(row *cairn.ShareServer, network *cairn.ShareNetwork, subnet *cairn.Subnet, chosen []string) (err error) {
-	node, others := tx.Node(row.Node), slices.Collect(tx.ShareServers(network.Project))
-	switch {
-	case subnet == nil:
-		return wrapf(cairn.ErrNotSupported, "node %s: reaches no subnet of %s", node.Name, network.Ref())
-	case len(others) >= MaxServersPerProject:
-		return wrapf(cairn.ErrQuota, "project %s: has %d share servers, which is the limit", network.Project, len(others))
-	}
-	if row.Addresses, err = allocateAddresses(subnet, tx.addressesOnSegment(subnet.Segment, others), chosen); err != nil {
-		return fmt.Errorf("%s: %w", network.Ref(), err)
+	node := tx.Node(row.Node)
+	if row.Addresses, err = tx.admitServer(node, network, subnet, chosen); err != nil {
+		return err
 	}
 	for hash := xxhash.Sum64String(string(row.ID)); row.Name == "" || tx.ShareServerByName(row.Name) != nil; hash++ {
 		row.Name = fmt.Sprintf("cairn-%09x", hash%(1<<36))
@@ -145,6 +140,29 @@ func (tx *Tx) createServer(row *cairn.ShareServer, network *cairn.ShareNetwork, 
 	putRow(tx, tx.servers, row)
 	tx.emitEvent("shareserver.creating", row.Project, row.Ref(), row.Name, node.Name, network.Name)
 	return nil
+}
+
+// admitServer returns the addresses for a new server on the node, or why there can be none.
+func (v *View) admitServer(node *cairn.Node, network *cairn.ShareNetwork, subnet *cairn.Subnet, chosen []string) ([]string, error) {
+	others, onNode := slices.Collect(v.ShareServers(network.Project)), 0
+	for server := range v.ShareServers("") {
+		if server.Node == node.ID {
+			onNode++
+		}
+	}
+	switch {
+	case subnet == nil:
+		return nil, wrapf(cairn.ErrNotSupported, "node %s: reaches no subnet of %s", node.Name, network.Ref())
+	case len(others) >= MaxServersPerProject:
+		return nil, wrapf(cairn.ErrQuota, "project %s: has %d share servers, which is the limit", network.Project, len(others))
+	case onNode >= MaxServersPerNode:
+		return nil, wrapf(cairn.ErrCapacity, "node %s: has %d share servers, which is the limit; delete unused servers, or add a node", node.Name, onNode)
+	}
+	addresses, err := allocateAddresses(subnet, v.addressesOnSegment(subnet.Segment, others), chosen)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", network.Ref(), err)
+	}
+	return addresses, nil
 }
 
 // addressesOnSegment returns the addresses that the servers have on the segment. Several networks

@@ -31,6 +31,26 @@ func TestRandomCommandsKeepShareServerInvariants(t *testing.T) {
 	})
 }
 
+func TestNodeLimitsShareServersOfAllProjects(t *testing.T) {
+	m := newTenantMachine(t)
+	wide := cairn.Addressing{CIDR: "10.1.0.0/16", First: "10.1.0.1", Last: "10.1.9.1"}
+	for _, project := range []string{"a", "b"} {
+		network := cairn.ShareNetwork{ID: cairn.ShareNetworkID(project), Project: cairn.ProjectID(project), Details: cairn.Details{Name: "net"}}
+		mustApply(t, m, &CreateShareNetwork{network, []NewSubnet{{Subnet: cairn.Subnet{ID: "u", IPv4: wide}}}})
+		for i := range MaxServersPerNode / 2 {
+			mustApply(t, m, &ManageShareServer{ID: cairn.ShareServerID(fmt.Sprint(project, i)), Network: network.ID, Node: "n1"})
+		}
+	}
+	tryApply(t, m, Meta{At: 1}, &ManageShareServer{ID: "more", Network: "red", Node: "n1"})
+	v := m.View()
+	if v.ShareServer("more") != nil {
+		t.Errorf("node n1 has more than %d servers", MaxServersPerNode)
+	}
+	if got := v.NodesWithServerFor(Fit{Network: v.ShareNetwork("red"), Type: v.Type("manual")}, 1); !slices.Equal(got, []cairn.NodeID{"n2", "n3"}) {
+		t.Errorf("NodesWithServerFor() = %v, want n2 and n3", got)
+	}
+}
+
 func newTenantMachine(t rapid.TB) *Machine {
 	m := newThreeNodeMachine(t)
 	for node := range m.View().Nodes() {

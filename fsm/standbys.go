@@ -105,6 +105,8 @@ func (c *RemoveReplica) apply(tx *Tx) (string, error) {
 	case tx.isMoveSourceOrTarget(row):
 		return "", cairn.CauseMoving.Wrap(wrapf(cairn.ErrBusy, "%s: %s is moving to or from it; wait for the move, or cancel it", row.Ref(), share.Ref()),
 			share.Ref(), share.Project)
+	case tx.isServerMovingTo(share, row.Node):
+		return "", tx.checkServerNotMoving(share)
 	case !c.Force:
 		if err := tx.checkNoUniqueData(share, row); err != nil {
 			return "", err

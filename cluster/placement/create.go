@@ -145,6 +145,7 @@ func (p *Planner) Create(v *fsm.View, c *Creation, names Resolver) (fsm.Command,
 		if err := fsm.CheckNetworkProtocol(share.Protocol); err != nil {
 			return nil, err
 		}
+		req.Preferred = v.NodesWithServerFor(req.Fit, req.Size)
 	}
 	if c.Adopt != "" {
 		req.Needs = []cairn.Capability{cairn.CapAdopt}

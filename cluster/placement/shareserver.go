@@ -31,6 +31,7 @@ func ReplicaRequest(v *fsm.View, share *cairn.Share) Request {
 // node, to its standbys. With automatic failover they must reach the server's subnet. They prefer
 // the nodes of a server that the share could then join.
 func (s replicaSet) constrainStandbys(req *Request, active cairn.NodeID) {
+	req.Preferred = nil
 	if req.Network == nil || req.Type.Failover != cairn.FailoverAuto {
 		return
 	}

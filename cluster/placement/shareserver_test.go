@@ -49,6 +49,19 @@ func TestSharesWithFailoverReuseServers(t *testing.T) {
 	}
 }
 
+func TestSharesJoinExistingServerWhenNoAddressIsFree(t *testing.T) {
+	f, p := newNetworkCluster(t)
+	f.createInNetwork(t, p, "first")
+	for i := range 98 { // These servers have no automatic failover, so the shares cannot use them.
+		f.mustApply(t, &fsm.ManageShareServer{ID: cairn.ShareServerID(fmt.Sprint("other", i)), Network: networktest.Network, Node: "n4"})
+	}
+	for i := range 4 {
+		if share := f.createInNetwork(t, p, fmt.Sprint("s", i)); share.Server != f.machine.View().Share("first").Server {
+			t.Errorf("share %s has server %q, want that of the first share", share.Name, share.Server)
+		}
+	}
+}
+
 func TestMoveServerChoosesTarget(t *testing.T) {
 	f, p := newNetworkCluster(t)
 	share := f.createInNetwork(t, p, "s")

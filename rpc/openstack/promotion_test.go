@@ -3,6 +3,7 @@ package openstack_test
 import (
 	"fmt"
 	"os"
+	"slices"
 	"testing"
 
 	"github.com/cairn-storage/cairn"
@@ -31,19 +32,25 @@ func (c *cloud) addNode() (_ *local.Server, shutDown func()) {
 	return server, shutDown
 }
 
-// A cluster of two nodes has one voter, so it keeps its leader when the second node stops.
 func TestOnlyAdministratorPromotesWhileActiveNodeIsDown(t *testing.T) {
 	t.Parallel()
 	c := startCloud(t)
 	ann := c.member("ann")
 	second, shutDown := c.addNode()
+	c.addNode() // keeps the quorum when the second node stops
 	c.admin.expect(200, "POST /share/v2/types", `{"share_type": {"name": "pair", "extra_specs": {"driver_handles_share_servers": "False", "replication_type": "dr"}}}`)
 	share := ann.expect(200, "POST "+sharesPath, fmt.Sprintf(
 		`{"share": {"size": 1, "share_proto": "WEBDAV", "share_type": "pair", "availability_zone": %q}}`, second.Zone())).get("share.id")
 	ann.awaitField(sharesPath+"/"+share, "share.status", "available")
-	replica := "/share/v2/share-replicas/" + ann.expect(202, "POST /share/v2/share-replicas", fmt.Sprintf(`{"share_replica": {"share_id": %q}}`, share)).get("share_replica.id")
+	replica := "/share/v2/share-replicas/" + ann.expect(202, "POST /share/v2/share-replicas", fmt.Sprintf(
+		`{"share_replica": {"share_id": %q, "availability_zone": %q}}`, share, c.server.Zone())).get("share_replica.id")
 	ann.awaitField(replica, "share_replica.replica_state", "in_sync")
 	ann.awaitField(replica, "share_replica.status", "available")
+	c.await("three voters", func() bool {
+		status, err := c.api.Cluster().GetClusterStatus(t.Context(), &pb.GetClusterStatusRequest{})
+		c.must(err)
+		return !slices.ContainsFunc(status.GetMembers(), func(m *pb.Member) bool { return m.GetRole() == "non-voter" })
+	})
 
 	shutDown()
 	c.await("the node to be down", func() bool { return c.nativeShare(share).GetFault().GetCode() == string(cairn.FaultNodeDown) })
