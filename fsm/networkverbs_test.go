@@ -103,7 +103,11 @@ var networkVerbs = map[string]func(*story, *args) Command{
 		c.Held, c.Copies = a.hasFlag("held"), c.Copies[a.takeInt("without"):]
 		return c
 	},
-	"cut-over-server":    func(s *story, a *args) Command { return &CutOverShareServer{s.findServer(a).ID} },
+	"cut-over-server": func(s *story, a *args) Command { return &CutOverShareServer{s.findServer(a).ID} },
+	"cancel-member-move": func(s *story, a *args) Command {
+		move := s.m.View().Move(cairn.ShareID(a.positionalArg(0)))
+		return &StopTask{Share: move.Share, Task: move.ID}
+	},
 	"cancel-server-move": func(s *story, a *args) Command { return &CancelShareServerMove{s.findServer(a).ID} },
 	"advance-server": func(s *story, a *args) Command {
 		server := s.findServer(a)
