@@ -58,20 +58,21 @@ EXPORT_DEFAULTS { Access_Type = NONE; %s Protocols = 4; Transports = TCP; Squash
 `, level, c.Port, security.renderKerberos(), wholeSeconds(c.Grace), wholeSeconds(c.leaseTime()), filepath.Join(c.StateDir, "recovery"),
 		security.renderDefaults(), c.Squash)
 	for _, name := range slices.Sorted(maps.Keys(served)) {
-		if err := c.renderExport(&out, name, served[name]); err != nil {
+		if err := c.renderExport(&out, name, served[name], security); err != nil {
 			return nil, err
 		}
 	}
 	return out.Bytes(), nil
 }
 
-func (c Config) renderExport(out *bytes.Buffer, name string, entry record.Entry) error {
+func (c Config) renderExport(out *bytes.Buffer, name string, entry record.Entry, security Security) error {
 	fmt.Fprintf(out, `EXPORT {
 	Export_Id = %d;
 	Path = "%s";
 	Pseudo = "%s";
 	FSAL { Name = VFS; }
 `, entry.Number, entry.Spec.Root, c.pseudoPath(name))
+	out.WriteString(security.renderFlavours())
 	switch s := entry.Spec.Squash; s.Mode {
 	case "":
 	case cairn.SquashNone:

@@ -43,14 +43,19 @@ func (s Security) renderKerberos() string {
 
 // renderDefaults returns options of the EXPORT_DEFAULTS block.
 func (s Security) renderDefaults() string {
-	options := "SecType = sys;"
-	if len(s.Flavours) > 0 {
-		options = "SecType = " + strings.Join(s.Flavours, ", ") + ";"
-	}
 	if s.LookUpGroups {
-		options += " Manage_Gids = true;"
+		return "SecType = sys; Manage_Gids = true;"
 	}
-	return options
+	return "SecType = sys;"
+}
+
+// renderFlavours returns a line for each EXPORT block. It must not be in EXPORT_DEFAULTS: there, a
+// reload adds sys and none to a list that has a Kerberos flavour.
+func (s Security) renderFlavours() string {
+	if len(s.Flavours) == 0 {
+		return ""
+	}
+	return "\tSecType = " + strings.Join(s.Flavours, ", ") + ";\n"
 }
 
 // Suspend stops Ganesha until Resume. The exports stay recorded and can be changed, but Export

@@ -322,6 +322,9 @@ func TestNativeKerberosAndLDAP(t *testing.T) {
 	m.expectFailure("search base (OU) ou=none", true, kerberos, with(ldap, func(s *directory.Service) { s.OU = "ou=none,dc=unix,dc=test" }))
 	must(t, m.configure(kerberos, ldap))
 	m.expectNoAuthSys(at)
+	// Another export makes Ganesha reload its configuration, which must not add a flavour.
+	m.expectNoAuthSys(m.export(m.box, cairn.ProtocolNFS, m.newExport(cairn.ProtocolNFS, ""))[0])
+	m.expectNoAuthSys(at)
 	for service := uint32(krb5); service <= krb5p; service++ {
 		path := fmt.Sprint("team/", service)
 		must(t, m.tenant.mkdirWithKerberos(kdc, host, service, at, path))
