@@ -7,7 +7,6 @@ import (
 	"crypto/sha256"
 	"encoding/base32"
 	"fmt"
-	"slices"
 	"strings"
 
 	"github.com/cairn-storage/cairn"
@@ -81,7 +80,7 @@ func (s *accessService) AllowAccess(ctx context.Context, req *pb.AllowAccessRequ
 				return nil, err
 			}
 			password = s.setRuleTargetAndSecret(&rule, mutation, target, v.Share(target.share).Protocol)
-			return &fsm.AllowAccess{Rule: rule, Exclusive: req.GetExclusive()}, checkRulesSupported(v, rule)
+			return &fsm.AllowAccess{Rule: rule, Exclusive: req.GetExclusive()}, checkDomainRules(v, target, grantedRules(v, target), rule)
 		},
 		replay: func(string) fsm.Command { return &fsm.AllowAccess{Rule: rule} },
 	})
@@ -105,16 +104,6 @@ func (s *accessService) AllowAccess(ctx context.Context, req *pb.AllowAccessRequ
 	}
 	response.Rule = rulePB(row)
 	return response, nil
-}
-
-// checkRulesSupported rejects domain rules until every node knows them. The commands for rules are
-// older, so their version does not prevent it.
-func checkRulesSupported(v *fsm.View, rules ...cairn.AccessRule) error {
-	old := v.OutdatedNodeNames(fsm.ShareNetworksVersion)
-	if len(old) > 0 && slices.ContainsFunc(rules, func(r cairn.AccessRule) bool { return r.Kind == cairn.AccessDomain }) {
-		return fmt.Errorf("domain rules: %s must be upgraded first: %w", strings.Join(old, ", "), cairn.ErrUpgrade)
-	}
-	return nil
 }
 
 // setRuleTargetAndSecret sets the share and snapshot to which an access rule applies. If the rule
@@ -197,7 +186,7 @@ func (s *accessService) SetAccess(ctx context.Context, req *pb.SetAccessRequest)
 					passwords[rules[i].Who] = password
 				}
 			}
-			return &fsm.SetAccess{Share: target.share, Snapshot: target.snapshot, Rules: rules}, checkRulesSupported(v, rules...)
+			return &fsm.SetAccess{Share: target.share, Snapshot: target.snapshot, Rules: rules}, checkDomainRules(v, target, nil, rules...)
 		},
 		replay: func(string) fsm.Command { return &fsm.SetAccess{Share: target.share, Snapshot: target.snapshot} },
 	})

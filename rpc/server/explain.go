@@ -187,13 +187,21 @@ func (q *explainer) pendingSnapshotsAndRules(s *cairn.Share) (out []string) {
 			out = append(out, fmt.Sprintf("snapshot %s (%s)", snap.Name, snap.Status))
 		}
 	}
+	var causes map[string]string
+	if q.view.WorstRuleState(s.ID) == cairn.RuleError {
+		causes = findRuleFailures(q.view, s)
+	}
 	for rule := range q.view.RulesOf(s.ID, "") {
 		if rule.State != cairn.RuleActive {
 			what := "access of " + string(rule.Kind)
 			if s.IsVolume() {
 				what = "the attachment to host"
 			}
-			out = append(out, fmt.Sprintf("%s %s (%s)", what, rule.Who, rule.State))
+			state := string(rule.State)
+			if cause := causes[ruleKey(string(rule.Kind), rule.Who)]; rule.State == cairn.RuleError && cause != "" {
+				state += ": " + cause
+			}
+			out = append(out, fmt.Sprintf("%s %s (%s)", what, rule.Who, state))
 		}
 	}
 	return out

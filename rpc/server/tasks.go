@@ -196,6 +196,7 @@ func (s *taskService) GetTask(ctx context.Context, req *pb.GetTaskRequest) (*pb.
 		return nil, fmt.Errorf("share %s: has never had a task: %w", share.Name, cairn.ErrNotFound)
 	}
 	response := &pb.GetTaskResponse{Task: taskPB(v.DescribeTask(task))}
+	addRuleFailure(v, task, response.GetTask())
 	s.addTaskProgress(ctx, v, response.GetTask())
 	return response, nil
 }
@@ -216,6 +217,7 @@ func (s *taskService) WaitTask(ctx context.Context, req *pb.WaitTaskRequest) (*p
 		return nil, err
 	}
 	response := &pb.WaitTaskResponse{Task: taskPB(task)}
+	addRuleFailure(v, task, response.GetTask())
 	s.addTaskProgress(ctx, v, response.GetTask())
 	return response, nil
 }

@@ -225,3 +225,26 @@ func FuzzPlan(f *testing.F) {
 		}
 	})
 }
+
+func TestDomainRuleFollowsTheChangesThatPermitIt(t *testing.T) {
+	const rules = "shares: [{name: moving, rules: [{kind: domain, who: ann, level: rw}]}]\n"
+	for name, test := range map[string]struct {
+		change func(*Listing)
+		text   string
+		first  string
+	}{
+		"other kind": {func(l *Listing) { l.Rules["id-moving"] = []*pb.AccessRule{{Kind: "user", Who: "bob", Level: "rw"}} }, rules, "rule user bob rw"},
+		"no service": {func(l *Listing) { l.Networks[0].SecurityServices = nil }, rules + "share_networks: [{name: office, security_services: [corp]}]", "attach corp"},
+	} {
+		l := testListing()
+		l.Shares, l.Groups = l.Shares[3:4], nil
+		test.change(&l)
+		plan, err := planFromManifestText(test.text, l, Options{Prune: true})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if c := plan.Changes; len(c) != 2 || c[0].What != test.first || !c[1].MayBeResolvedByEarlierChange(cairn.ErrPrecondition) {
+			t.Errorf("%s: got %v; want %q, and then a rule whose dry run may fail", name, c, test.first)
+		}
+	}
+}

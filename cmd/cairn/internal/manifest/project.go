@@ -89,7 +89,7 @@ func (p *projectPlanner) planShare(want, have *share) {
 			"size %s -> %s", formatExactSize(have.size), formatExactSize(want.size))
 	}
 	s.planShareSettings(want, have)
-	s.planAccessRules(want, have)
+	s.planAccessRules(want, have, p.pending["share-network/"+have.network])
 	s.planSnapshotSchedule(want.keyPosition("snapshots"), want.snapshots, have.snapshots)
 	s.planSchedule(want.keyPosition("backups"), "backups", want.backups, have.backups, &pb.PlanBackupsRequest{
 		Share: s.target, Project: s.project, When: want.backups.when, Keep: want.backups.keep, Repository: want.backups.repository,
@@ -228,10 +228,26 @@ func (s *objectPlanner) planShareSettings(want, have *share) {
 }
 
 // planAccessRules changes access rules one by one, so that it never overwrites a rule that was
-// added concurrently.
-func (s *objectPlanner) planAccessRules(want, have *share) {
+// added concurrently. isNetworkPending is true if the plan changes the share's network.
+func (s *objectPlanner) planAccessRules(want, have *share, isNetworkPending bool) {
 	target := &pb.AccessTarget{Share: s.target, Project: s.project}
-	current := indexBy(have.rules, rule.clientKey)
+	current, declared := indexBy(have.rules, rule.clientKey), indexBy(want.rules, rule.clientKey)
+	deny := func(r rule, stage Stage) {
+		s.addChange(want.keyPosition("rules"), stage, Delete, &pb.DenyAccessRequest{Target: target, Kind: r.kind, Who: r.who}, "rule %s %s", r.clientKey(), r.level)
+	}
+	mayBeRejected := isNetworkPending
+	for _, old := range have.rules {
+		if _, isDeclared := declared[old.clientKey()]; isDeclared || !s.shouldPrune() {
+			continue
+		}
+		// A share cannot have domain rules beside others, so the old kind must be removed first.
+		if slices.ContainsFunc(want.rules, func(r rule) bool { return r.isDomain() != old.isDomain() }) {
+			deny(old, stageSettings)
+			mayBeRejected = true
+		} else {
+			deny(old, stagePrune)
+		}
+	}
 	for _, r := range want.rules {
 		request := &pb.AllowAccessRequest{Target: target, Kind: r.kind, Who: r.who, Level: r.level}
 		switch old, exists := current[r.clientKey()]; {
@@ -239,12 +255,13 @@ func (s *objectPlanner) planAccessRules(want, have *share) {
 			s.addChange(r.Position, stageSettings, Create, request, "rule %s %s", r.clientKey(), r.level)
 		case old.level != r.level:
 			s.addChange(r.Position, stageSettings, Update, request, "rule %s %s -> %s", r.clientKey(), old.level, r.level)
+		default:
+			continue
 		}
-		delete(current, r.clientKey())
-	}
-	for _, r := range have.rules {
-		if _, isExtra := current[r.clientKey()]; isExtra && s.shouldPrune() {
-			s.addChange(want.keyPosition("rules"), stagePrune, Delete, &pb.DenyAccessRequest{Target: target, Kind: r.kind, Who: r.who}, "rule %s %s", r.clientKey(), r.level)
+		if c := s.lastChange(); mayBeRejected {
+			c.dependsOn = append(c.dependsOn, cairn.ErrPrecondition)
 		}
 	}
 }
+
+func (r rule) isDomain() bool { return r.kind == string(cairn.AccessDomain) }
