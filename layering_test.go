@@ -87,6 +87,7 @@ var layers = map[string][]string{
 	"rpc/server":                       {"", "audit", "fsm", "cluster/placement", "internal/seal", "rpc", "schedule"},
 	"internal/shareserver":             {"", "fsm", "actors", "drivers", "internal/directory", "internal/sandbox", "internal/seal"},
 	"internal/networktest":             {"", "fsm"},
+	"internal/nodedomain":              {"", "drivers", "internal/directory", "internal/sandbox", "internal/seal"},
 	"internal/seal":                    {""},
 	"deploy/lab/labdisk":               {},
 	"deploy/lab/oldcloud":              {"rpc"},

@@ -112,7 +112,7 @@ const configFile = "smb.conf"
 func (c Config) renderSMBConf(dir string, services map[string]service, domain *Domain) []byte {
 	role := standaloneSettings
 	if domain != nil {
-		role = domain.Settings
+		role = domain.renderSettings()
 	}
 	mapToGuest := "Never"
 	for _, s := range services {

@@ -2,7 +2,10 @@ package samba
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"os"
+	"path/filepath"
 	"strings"
 	"unicode"
 
@@ -18,14 +21,30 @@ type Domain struct {
 	// role and name. The exporter trusts them.
 	Settings string
 	Secrets  []byte // contents of secrets.tdb, with the machine password
+	// WinbindSocketDir replaces the default, at which the machine's own winbindd may listen.
+	WinbindSocketDir string
 }
 
 const standaloneSettings = "\tserver role = standalone server\n\tnetbios name = cairn\n\tworkgroup = CAIRN\n"
 
+// renderSettings returns a member's lines of smb.conf, with which Cairn's own users log in as on a
+// standalone server. Clients put a domain before the name, and a member checks the password itself
+// only if that is one of its own names, or if the controller knows no such domain. For the latter,
+// smbd must allow trusted domains. winbindd still rejects their users.
+func (d *Domain) renderSettings() string {
+	text := d.Settings + "\tallow trusted domains = yes\n\tnetbios aliases ="
+	for _, alias := range []string{"CAIRN", "WORKGROUP"} {
+		if !strings.EqualFold(alias, d.Workgroup) {
+			text += " " + alias
+		}
+	}
+	return text + "\n"
+}
+
 // qualify returns the name in a domain rule as WORKGROUP\name. d is nil for a standalone server.
 func (d *Domain) qualify(who string) (string, error) {
 	if d == nil {
-		return "", fmt.Errorf("a domain rule needs a share network with an Active Directory service: %w", cairn.ErrNotSupported)
+		return "", fmt.Errorf("a domain rule needs Active Directory; attach it to the share's network (without one, configure the node's [smb.domain]), or remove all domain rules: %w", cairn.ErrNotSupported)
 	}
 	prefix, name, qualified := strings.Cut(who, `\`)
 	if !qualified {
@@ -63,20 +82,43 @@ func (d *Domain) formatNames(names []string) string {
 func (d *Domain) checkRules(a accessList) error {
 	for _, who := range a.domainNames() {
 		if _, err := d.qualify(who); err != nil {
-			return fmt.Errorf("access rule for %s: %w", who, err)
+			return err
 		}
 	}
 	return nil
 }
 
-// checkDomainRules is checkRules for the current domain. While smbd is suspended, the domain is
-// unknown, and so no rule is rejected. The caller must hold e.mu.
+// checkDomainRules is checkRules for the current domain. While smbd is suspended or waits for a
+// join, the domain is unknown, and so no rule is rejected. The caller must hold e.mu.
 func (e *Exporter) checkDomainRules(a accessList) error {
-	if e.suspended {
+	if e.suspended || e.domain == nil && e.domainFailure != nil {
 		return nil
 	}
 	return e.domain.checkRules(a)
 }
+
+// checkDomainWorks returns an error if the list has domain rules whose users cannot log in now. The
+// caller must hold e.mu.
+func (e *Exporter) checkDomainWorks(a accessList) error {
+	if e.domainFailure == nil || len(a.domainNames()) == 0 {
+		return nil
+	}
+	// The cause loses its type, because cairn.ErrInvalid would reject the rules.
+	return fmt.Errorf("%s: %w", e.domainFailure.Error(), cairn.ErrUnavailable)
+}
+
+// SetDomainFailure sets why the users of the domain cannot log in, or nil once they can. Meanwhile,
+// Export records exports with domain rules, but returns cairn.ErrUnavailable with the cause. Other
+// exports are not affected.
+func (e *Exporter) SetDomainFailure(cause error) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	e.domainFailure = cause
+}
+
+// DomainDir returns a path for the files that smbd shares with winbindd. Only root and SMB users
+// can reach it. Close removes it, and so does the next exporter after a crash.
+func (e *Exporter) DomainDir() string { return filepath.Join(e.server.dir, "domain") }
 
 // Suspend stops smbd and disconnects all clients until Resume. The exports stay recorded and can be
 // changed, but Export returns cairn.ErrUnavailable with the cause. Suspend and Resume must not run
@@ -111,6 +153,25 @@ func (e *Exporter) Resume(ctx context.Context, domain *Domain) error {
 		return nil
 	}
 	return e.server.waitUntilReady(ctx)
+}
+
+const kerberosFile = "krb5.conf"
+
+// environment returns the variables that keep smbd from using the machine's own Kerberos settings
+// and winbindd. Samba reads the socket's variable only under libnss_wrapper (nsswitch/wb_common.c).
+func (d *Domain) environment(dir string) []string {
+	env := []string{"NSS_WRAPPER_MODULE_SO_PATH=libnss_winbind.so.2", "NSS_WRAPPER_MODULE_FN_PREFIX=winbind"}
+	if d.WinbindSocketDir != "" {
+		env = append(env, "SELFTEST_WINBINDD_SOCKET_DIR="+d.WinbindSocketDir, "KRB5_CONFIG="+filepath.Join(dir, kerberosFile))
+	}
+	return env
+}
+
+// writeFiles writes the files that smbd reads at its start.
+func (d *Domain) writeFiles(dir string) error {
+	kerberos := "[libdefaults]\n\tdefault_realm = " + d.Realm + "\n\tdns_canonicalize_hostname = false\n"
+	return errors.Join(os.WriteFile(filepath.Join(dir, kerberosFile), []byte(kerberos), 0o644),
+		os.WriteFile(filepath.Join(dir, "private", "secrets.tdb"), d.Secrets, 0o600))
 }
 
 // setLocalSID gives a member's own users the same SIDs as on a standalone server. MACHINE.SID

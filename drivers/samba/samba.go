@@ -62,8 +62,9 @@ type exportState struct {
 
 	revocations revocations
 
-	domain    *Domain // nil for a standalone server
-	suspended bool
+	domain        *Domain // nil for a standalone server
+	domainFailure error   // see SetDomainFailure
+	suspended     bool
 }
 
 var (
@@ -220,7 +221,12 @@ func (e *Exporter) applyExport(ctx context.Context, spec drivers.ExportSpec) err
 		return err
 	}
 	e.daemon.Start()
-	return e.server.waitUntilReady(ctx)
+	if err := e.server.waitUntilReady(ctx); err != nil {
+		return err
+	}
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	return e.checkDomainWorks(admitted)
 }
 
 func (e *Exporter) validateSpec(spec drivers.ExportSpec) error {
@@ -314,7 +320,8 @@ func (e *Exporter) Exports(context.Context) ([]drivers.ExportSpec, error) {
 	var list []drivers.ExportSpec
 	for _, entry := range e.record.Entries() {
 		served := e.services[record.Name(entry.Spec)]
-		if entry.Withdrawn || smbd == 0 || len(entry.Spec.Rules) > 0 && served.admission == "" || e.checkDomainRules(served.access) != nil {
+		if entry.Withdrawn || smbd == 0 || len(entry.Spec.Rules) > 0 && served.admission == "" ||
+			e.checkDomainRules(served.access) != nil || e.checkDomainWorks(served.access) != nil {
 			entry.Spec.Rules = nil
 		}
 		list = append(list, entry.Spec)

@@ -68,7 +68,7 @@ func (s *server) runProcess(ctx context.Context) error {
 	}
 	env := []string{"LD_PRELOAD=" + nssWrapper, "NSS_WRAPPER_PASSWD=" + filepath.Join(s.dir, "passwd"), "NSS_WRAPPER_GROUP=" + filepath.Join(s.dir, "group")}
 	if domain != nil {
-		env = append(env, "NSS_WRAPPER_MODULE_SO_PATH=libnss_winbind.so.2", "NSS_WRAPPER_MODULE_FN_PREFIX=winbind")
+		env = append(env, domain.environment(s.dir)...)
 	}
 	log := &tool.Lines{Each: s.handleLogLine}
 	process, err := tool.Start(tool.Spec{
@@ -115,7 +115,7 @@ func (s *server) resetStateDirs(ctx context.Context, domain *Domain) error {
 		return err
 	}
 	if domain != nil {
-		if err := os.WriteFile(filepath.Join(private, "secrets.tdb"), domain.Secrets, 0o600); err != nil {
+		if err := domain.writeFiles(s.dir); err != nil {
 			return err
 		}
 		return s.setLocalSID(ctx, filepath.Join(s.dir, configFile))

@@ -3,6 +3,7 @@
 package directory
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -56,7 +57,10 @@ type Host struct {
 	Addresses []netip.Addr
 	SMB       Server[*samba.Domain]    // nil if disabled
 	NFS       Server[ganesha.Security] // nil if disabled
-	Logger    *slog.Logger
+	// WinbindDir holds winbindd's files, including secrets. It is needed only for an smbd in
+	// another mount namespace, which must see the directory at the same path.
+	WinbindDir string
+	Logger     *slog.Logger
 }
 
 // Member connects one share server to its security services.
@@ -82,6 +86,7 @@ type Member struct {
 
 // New returns a member without services. It changes nothing until Configure gets one.
 func New(host Host) *Member {
+	host.WinbindDir = cmp.Or(host.WinbindDir, runDir+"/winbind")
 	return &Member{
 		host: host, lock: semaphore.NewWeighted(1), joinedAt: make(map[cairn.SecurityServiceKind]time.Time),
 		smb: gate[*samba.Domain]{server: host.SMB}, nfs: gate[ganesha.Security]{server: host.NFS},

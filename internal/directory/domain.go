@@ -37,17 +37,35 @@ func (m *Member) setUpDomain(ctx context.Context, wanted services) (*samba.Domai
 	if !a.belongsTo(s) {
 		return nil, s.describe(joinErrors(err, m.stopWinbind()))
 	}
-	domain := &samba.Domain{Workgroup: a.Workgroup, Realm: a.Realm, Settings: m.renderSambaSettings(s, a.Workgroup)}
 	if startErr := m.ensureWinbind(ctx, s, err == nil); !m.winbind.ready {
 		return nil, s.describe(joinErrors(err, startErr))
 	} else if err == nil {
 		err = startErr
 	}
-	var secretsErr error
-	if domain.Secrets, secretsErr = decompress(a.Secrets); secretsErr != nil {
-		return nil, s.describe(secretsErr)
+	domain, secretsErr := newSambaDomain(m.host.Name, s, a)
+	return domain, s.describe(joinErrors(err, secretsErr))
+}
+
+// SambaDomain returns the settings for the smbd of the named host, or nil if the identity has no
+// account in the configured domain. It does not contact the domain.
+func (c Config) SambaDomain(name string) (*samba.Domain, error) {
+	id, err := decodeIdentity(c.Identity)
+	if err != nil {
+		return nil, err
 	}
-	return domain, s.describe(err)
+	wanted, err := parseServices(c.Services)
+	if err != nil || !id.Domain.belongsTo(wanted.domain) {
+		return nil, err
+	}
+	return newSambaDomain(name, wanted.domain, id.Domain)
+}
+
+func newSambaDomain(name string, s *Service, a account) (*samba.Domain, error) {
+	secrets, err := decompress(a.Secrets)
+	if err != nil {
+		return nil, err
+	}
+	return &samba.Domain{Workgroup: a.Workgroup, Realm: a.Realm, Settings: renderSambaSettings(name, s, a.Workgroup), Secrets: secrets}, nil
 }
 
 func (m *Member) checkOrJoin(ctx context.Context, s *Service, needsKeytab bool) error {

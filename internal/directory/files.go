@@ -23,14 +23,22 @@ const (
 	scratchKeytab = runDir + "/new.keytab"
 )
 
-// writeSystemFiles writes the files through which libraries find the services.
-func (m *Member) writeSystemFiles(wanted services) error {
+// CheckInMemory returns an error unless a directory that is to receive secrets is on tmpfs.
+func CheckInMemory(dir string) error {
 	var stat unix.Statfs_t
-	if err := errors.Join(os.MkdirAll(runDir, 0o711), unix.Statfs(runDir, &stat)); err != nil {
-		return err
+	if err := unix.Statfs(dir, &stat); err != nil {
+		return fmt.Errorf("%s: %w", dir, err)
 	}
 	if stat.Type != unix.TMPFS_MAGIC {
-		return failf(cairn.ErrPrecondition, "%s is not on tmpfs, so secrets would reach a disk", runDir)
+		return failf(cairn.ErrPrecondition, "%s is not on tmpfs, so secrets would reach a disk", dir)
+	}
+	return nil
+}
+
+// writeSystemFiles writes the files through which libraries find the services.
+func (m *Member) writeSystemFiles(wanted services) error {
+	if err := joinErrors(os.MkdirAll(runDir, 0o711), CheckInMemory(runDir)); err != nil {
+		return err
 	}
 	m.nameServers = wanted.nameServers()
 	for path, text := range wanted.renderSystemFiles() {

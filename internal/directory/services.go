@@ -122,6 +122,9 @@ func parseServices(list []Service) (services, error) {
 
 func missing(field string) error { return failf(cairn.ErrInvalid, "the %s is missing", field) }
 
+// Validate returns an error if a field of the service is invalid.
+func (s Service) Validate() error { return s.normalize() }
+
 // normalize validates the service, and replaces its slices with normalized copies.
 func (s *Service) normalize() error {
 	s.Domain = strings.ToLower(strings.TrimSuffix(s.Domain, "."))

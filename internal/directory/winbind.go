@@ -11,8 +11,10 @@ import (
 )
 
 const (
-	winbindDir    = runDir + "/winbind"
-	winbindSocket = "/run/samba/winbindd/pipe" // compiled into Samba's libraries
+	// WinbindSocketDir is where winbindd listens. The path is compiled into Samba's libraries.
+	WinbindSocketDir = "/run/samba/winbindd"
+
+	winbindSocket = WinbindSocketDir + "/pipe"
 	secretsFile   = "/private/secrets.tdb"
 )
 
@@ -27,7 +29,7 @@ const (
 // renderSambaSettings returns the lines of smb.conf that all of Samba's programs share. Trusted
 // domains are off, because their IDs would be allocated per node. The machine password never
 // changes, because a change that was not stored would lock the server out after a failover.
-func (m *Member) renderSambaSettings(s *Service, workgroup string) string {
+func renderSambaSettings(name string, s *Service, workgroup string) string {
 	servers := "*"
 	if len(s.Servers) > 0 {
 		servers = strings.Join(s.Servers, " ")
@@ -48,13 +50,13 @@ func (m *Member) renderSambaSettings(s *Service, workgroup string) string {
 	idmap config * : range = %d-%d
 	idmap config %[3]s : backend = rid
 	idmap config %[3]s : range = %[7]d-%d
-`, m.host.Name, s.realm(), workgroup, servers, firstBuiltinID, cairn.LoginGID, firstDomainID, firstBuiltinID-1)
+`, name, s.realm(), workgroup, servers, firstBuiltinID, cairn.LoginGID, firstDomainID, firstBuiltinID-1)
 }
 
 // createSambaDir replaces a directory with one that has smb.conf, the account's secrets, and no
 // caches.
 func (m *Member) createSambaDir(dir string, s *Service, a account) error {
-	config := "[global]\n" + m.renderSambaSettings(s, a.Workgroup) + "\tdisable netbios = yes\n\tlog file = /dev/null\n"
+	config := "[global]\n" + renderSambaSettings(m.host.Name, s, a.Workgroup) + "\tdisable netbios = yes\n\tlog file = /dev/null\n"
 	if err := joinErrors(os.RemoveAll(dir), os.Mkdir(dir, 0o700)); err != nil {
 		return err
 	}
@@ -81,8 +83,8 @@ func (m *Member) createSambaDir(dir string, s *Service, a account) error {
 // it, and restarts one that still remembers an outage. During an outage it must not restart,
 // because its cache then keeps known users working.
 func (m *Member) ensureWinbind(ctx context.Context, s *Service, domainWorks bool) error {
-	a := m.identity.Domain
-	config := m.renderSambaSettings(s, a.Workgroup) + string(a.Secrets)
+	a, dir := m.identity.Domain, m.host.WinbindDir
+	config := renderSambaSettings(m.host.Name, s, a.Workgroup) + string(a.Secrets)
 	ping := func() error {
 		if !domainWorks {
 			return nil
@@ -96,14 +98,14 @@ func (m *Member) ensureWinbind(ctx context.Context, s *Service, domainWorks bool
 		}
 	}
 	m.winbind.stop()
-	if err := joinErrors(m.createSambaDir(winbindDir, s, a), os.MkdirAll(filepath.Dir(winbindSocket), 0o755), writeOrRemove(winbindSocket, nil)); err != nil {
+	if err := joinErrors(m.createSambaDir(dir, s, a), os.MkdirAll(WinbindSocketDir, 0o755), writeOrRemove(winbindSocket, nil)); err != nil {
 		return err
 	}
-	option := "--configfile=" + winbindDir + "/smb.conf"
-	if err := os.WriteFile(winbindDir+"/groups", renderFixedGroups(), 0o600); err != nil {
+	option := "--configfile=" + dir + "/smb.conf"
+	if err := os.WriteFile(dir+"/groups", renderFixedGroups(), 0o600); err != nil {
 		return err
 	}
-	if _, err := (command{action: "map the group of SMB users", args: []string{"net", option, "idmap", "restore", winbindDir + "/groups"}}).run(ctx); err != nil {
+	if _, err := (command{action: "map the group of SMB users", args: []string{"net", option, "idmap", "restore", dir + "/groups"}}).run(ctx); err != nil {
 		return err
 	}
 	if err := m.winbind.start(ctx, m.host.Logger, config, winbindSocket, "winbindd", "--foreground", "--no-process-group", "--debug-stdout", option); err != nil {
@@ -126,5 +128,5 @@ func renderFixedGroups() (text []byte) {
 
 func (m *Member) stopWinbind() error {
 	m.winbind.stop()
-	return os.RemoveAll(winbindDir)
+	return os.RemoveAll(m.host.WinbindDir)
 }

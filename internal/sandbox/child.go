@@ -121,6 +121,7 @@ func (c *child) methods() map[string]handler {
 		"exports":   handle(c.exports),
 		"fence":     handle(c.fence),
 		"usage":     handle(c.setUsage),
+		"member":    handle(c.startMember),
 		"configure": handle(c.configure),
 		"leave":     handle(c.leave),
 	}

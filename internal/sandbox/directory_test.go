@@ -165,11 +165,11 @@ func TestNativeDomainLogins(t *testing.T) {
 	share.Rules = []cairn.AccessRule{domainRule("alice", cairn.AccessRW), domainRule(`corp\`+directorytest.Group, cairn.AccessRO)}
 	expectError(t, m.tryExport(cairn.ProtocolSMB, share), cairn.ErrNotSupported, "Active Directory")
 	localURL, guestURL := m.export(m.box, cairn.ProtocolSMB, local)[0].URL, m.export(m.box, cairn.ProtocolSMB, guest)[0].URL
-	asLocal := func(commands string) error {
-		_, err := dc.Run("smbclient", "-s", "client.conf", strings.TrimPrefix(localURL, "smb:"), "-U", memberName+`\alice%`+password+"local", "-c", commands)
+	asLocal := func(domain, commands string) error {
+		_, err := dc.Run("smbclient", "-s", "client.conf", strings.TrimPrefix(localURL, "smb:"), "-U", domain+`\alice%`+password+"local", "-c", commands)
 		return err
 	}
-	must(t, asLocal("put client.conf before"))
+	must(t, asLocal("WORKGROUP", "put client.conf before"))
 	must(t, dc.SMB(guestURL, "", "nobody-at-all", "put client.conf guest"))
 
 	must(t, m.configure(service))
@@ -193,7 +193,9 @@ func TestNativeDomainLogins(t *testing.T) {
 	}
 
 	// Earlier exports are back, and the domain's alice is not Cairn's.
-	must(t, asLocal("rename before after"))
+	for _, domain := range []string{"WORKGROUP", "CAIRN", memberName} {
+		must(t, asLocal(domain, "get before /dev/null"))
+	}
 	must(t, dc.SMB(guestURL, "", "nobody-at-all", "put client.conf guest"))
 	expectText(t, dc.SMB(localURL, memberName, "alice", "ls"), "ACCESS_DENIED")
 

@@ -119,8 +119,8 @@ func (s *Sandbox) setUp(ctx context.Context) (err error) {
 	return s.gate.waitUntilOpen(ctx)
 }
 
-func (s *Sandbox) startChild(ctx context.Context) error {
-	dir := s.host.stateDir(s.spec.ID)
+// spawn creates the child with its state in dir. It adds the flags to the child's namespaces.
+func (s *Sandbox) spawn(dir string, flags uintptr) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
@@ -132,11 +132,19 @@ func (s *Sandbox) startChild(ctx context.Context) error {
 	output := &tool.Lines{Each: s.log.forward}
 	s.process, err = tool.Start(tool.Spec{
 		Name: selfPath, Args: []string{enterArg, s.spec.Hostname, dir}, Stdout: output, Stderr: output, OwnGroup: true, Files: []*os.File{theirs},
-		Namespaces: syscall.CLONE_NEWNET | syscall.CLONE_NEWNS | syscall.CLONE_NEWUTS | syscall.CLONE_NEWIPC | syscall.CLONE_NEWPID,
+		Namespaces: flags | syscall.CLONE_NEWNS | syscall.CLONE_NEWUTS | syscall.CLONE_NEWIPC | syscall.CLONE_NEWPID,
 	})
 	_ = theirs.Close()
 	if err != nil {
 		return fmt.Errorf("create namespaces: %w", err)
+	}
+	return nil
+}
+
+func (s *Sandbox) startChild(ctx context.Context) error {
+	err := s.spawn(s.host.stateDir(s.spec.ID), syscall.CLONE_NEWNET)
+	if err != nil {
+		return err
 	}
 	// Open the namespace before the first call. A reply then proves that the PID was the child's.
 	handle, openErr := netns.GetFromPid(s.process.Pid())

@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -200,6 +201,11 @@ func (r *runner) updateShareNetwork(ctx context.Context, name string, in *pb.Upd
 		return err
 	}
 	network := resp.GetNetwork()
+	if slices.ContainsFunc(network.GetSecurityServices(), func(s *pb.AttachedService) bool {
+		return s.GetKind() == string(cairn.SecurityActiveDirectory) && (slices.Contains(in.GetAttach(), s.GetName()) || slices.Contains(in.GetAttach(), s.GetId()))
+	}) {
+		r.notef(`warning: to log in with a user rule from a computer in the domain, write CAIRN\ before the login`)
+	}
 	if !r.printIfDryRun("change %s", shareNetworkView.ref(network)) && r.shouldWait() {
 		if err := r.waitForServersOf(ctx, network.GetId()); err != nil {
 			return err

@@ -7,6 +7,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"strings"
 
 	"golang.org/x/sys/unix"
 
@@ -28,6 +29,9 @@ func optionalChecks(config node.Config) (checks []Check) {
 	}
 	if config.SMB != nil {
 		checks = append(checks, Check{"SMB server", checkSMBServer})
+	}
+	if config.SMB != nil && config.SMB.Domain != nil {
+		checks = append(checks, Check{"SMB domain", func(context.Context) Finding { return checkSMBDomain(config.SMB.Domain) }})
 	}
 	if config.ShareServers != nil {
 		checks = append(checks, shareServerChecks(config)...)
@@ -91,6 +95,23 @@ func checkSMBServer(ctx context.Context) Finding {
 		return problemFinding("smb: %s", errorTextWithoutSentinel(err))
 	}
 	return okFinding("its modules are installed")
+}
+
+// checkSMBDomain does not contact the domain. The server does, and reports failures as a condition.
+func checkSMBDomain(domain *node.SMBDomainConfig) Finding {
+	for _, program := range []string{"winbindd", "wbinfo"} {
+		if found := checkProgramInstalled(program, "winbind, with libnss-winbind"); found.Level != OK {
+			return found
+		}
+	}
+	host, err := os.Hostname()
+	if host, _, _ = strings.Cut(host, "."); err == nil && strings.EqualFold(host, domain.Computer) {
+		return adviceFinding("smb.domain.computer %q: is the machine's own name; if the machine joins the domain too, choose another", domain.Computer)
+	}
+	if err := unix.Access(domain.PasswordFile, unix.R_OK); err != nil {
+		return adviceFinding("smb.domain.password_file %s: %v; the node needs it to join and to leave", domain.PasswordFile, err)
+	}
+	return okFinding("winbind is installed; cairn status reports failures of the domain")
 }
 
 // checkKernelTarget checks that the kernel's iSCSI target is available. Its module need not be

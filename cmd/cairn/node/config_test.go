@@ -42,7 +42,12 @@ func TestParseConfigRejectsInvalid(t *testing.T) {
 	const network = "[[share_servers.networks]]\nname = \"a\"\ndevice = \"eth1\"\n"
 	const peers = "vxlan_peers = [\"10.1.0.1\"]\n"
 	renamed := strings.Replace(network, `"a"`, `"b"`, 1)
+	const domain = "[smb.domain]\nname = \"corp.test\"\nuser = \"joiner\"\npassword_file = \"/p\"\n"
 	cases := map[string]struct{ config, want string }{
+		"domain without computer":           {goodConfig + domain, `smb.domain: computer ""`},
+		"long computer name":                {goodConfig + domain + "computer = \"sixteen-letters1\"\n", "want at most 15 letters"},
+		"name server by name":               {goodConfig + domain + "computer = \"a\"\ndns = [\"dc\"]\n", `"dc"`},
+		"relative password file":            {goodConfig + strings.Replace(domain, "/p", "p", 1), "absolute path of its password_file"},
 		"negative unused delay":             {goodConfig + "[share_servers]\nunused_delay = \"-1s\"\n", `share_servers.unused_delay "-1s"`},
 		"one device, two networks":          {goodConfig + network + renamed, `device or VXLAN port of network "a"`},
 		"one port, two networks":            {goodConfig + network + peers + renamed + peers, `device or VXLAN port of network "a"`},

@@ -144,6 +144,16 @@ func optionalSectionDocs() []section {
 			{name: "encrypt", defaultValue: "false", description: "Encrypt the traffic of clients that log in with a password and support SMB 3. Costs CPU time."},
 			{name: "ignore_size", defaultValue: "false", description: "Also serve pools that cannot enforce the size of a share. A share can then fill its pool."},
 		}},
+		{header: "[smb.domain]", description: "Join the node's Samba to an Active Directory domain, so that shares without a share network can have `domain` rules. Give every node the same domain.", keys: []key{
+			{name: "name", required: true, example: `"corp.example.com"`, description: "DNS name of the domain."},
+			{name: "computer", required: true, example: `"files1"`, description: "Name of this node's machine account, with at most 15 characters. An existing account is taken over, so no other computer may use the name, not even the machine's own winbind or SSSD."},
+			{name: "user", required: true, example: `"joiner"`, description: "Account that may create and delete the machine account."},
+			{name: "password_file", required: true, example: `"/etc/cairn/domain.password"`, description: "File with the password of `user`. It is needed only to join and to leave, and is read at each attempt."},
+			{name: "ou", example: `"OU=Servers,DC=corp,DC=example,DC=com"`, description: "Container of the machine account. Default: that of the domain's computers."},
+			{name: "servers", example: `["dc1.corp.example.com"]`, description: "Domain controllers. Default: those in DNS."},
+			{name: "dns", format: "a list of IP addresses", example: `["10.0.0.2"]`, description: "Name servers that know the domain. Default: those in `/etc/resolv.conf`."},
+			{name: "leave", defaultValue: "false", description: "Delete the machine account, and serve without the domain."},
+		}},
 		{header: "[share_servers]", description: "Run share servers, which serve the shares of a share network at addresses inside it. They use the settings of `[nfs]` and `[smb]`, and always Ganesha and the standard ports.", keys: []key{
 			{name: "max_shares_per_share_server", example: "50", defaultValue: "0", description: "Number of shares after which a share network gets another server. 0 is no limit."},
 			{name: "max_share_server_size", format: "a size in quotes", example: `"10TiB"`, description: "Total size of shares after which a share network gets another server. Default: no limit."},

@@ -39,6 +39,7 @@ import (
 	"github.com/cairn-storage/cairn/failover"
 	"github.com/cairn-storage/cairn/fsm"
 	"github.com/cairn-storage/cairn/gateway"
+	"github.com/cairn-storage/cairn/internal/nodedomain"
 	"github.com/cairn-storage/cairn/internal/sandbox"
 	"github.com/cairn-storage/cairn/replication"
 	"github.com/cairn-storage/cairn/rpc/openstack"
@@ -74,8 +75,9 @@ type Node struct {
 	// fences holds, by protocol, the packet filters that block clients when the node's lease
 	// expires. Only protocols whose servers outlive this process have one.
 	fences    map[cairn.Protocol]*fence.FencedExporter
-	volumes   *volumeServer // NBD server; nil if NBD is disabled
-	sandboxes *sandbox.Host // runs share servers; nil if they are disabled
+	volumes   *volumeServer          // NBD server; nil if NBD is disabled
+	sandboxes *sandbox.Host          // runs share servers; nil if they are disabled
+	domain    *nodedomain.Membership // of the node's own Samba; nil without [smb.domain]
 	gauges
 	replicator   *replicator
 	gateway      *gateway.Gateway
@@ -186,7 +188,7 @@ func (n *Node) createComponents(ctx context.Context) error {
 		n.exporters[cairn.ProtocolNFS], n.fences[cairn.ProtocolNFS] = gate, gate
 	}
 	if n.config.SMB != nil {
-		gate, err := openSMB(ctx, n.config, guard, n.member, n.usedBytes, n.logger)
+		gate, err := n.openSMB(ctx, guard)
 		if err != nil {
 			return prefixError("smb", err)
 		}
@@ -337,6 +339,10 @@ func (n *Node) Serve(ctx context.Context) error {
 	}
 	for _, hook := range n.webhooks {
 		group.Go(func() error { n.runWebhook(serving, hook); return nil })
+	}
+	if n.domain != nil {
+		group.Go(func() error { n.domain.Run(serving); return nil })
+		group.Go(func() error { n.wakeReplicasOnDomainChange(serving); return nil })
 	}
 	if n.volumes != nil {
 		group.Go(func() error { return n.volumes.Serve(serving, n.volumes.listener) })

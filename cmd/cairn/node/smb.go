@@ -4,12 +4,10 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"log/slog"
 	"net/netip"
 	"path/filepath"
 
 	"github.com/cairn-storage/cairn"
-	"github.com/cairn-storage/cairn/cluster"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/fence"
 	"github.com/cairn-storage/cairn/drivers/samba"
@@ -23,9 +21,16 @@ type SMBConfig struct {
 	Port       uint16   `toml:"port"`
 	Encrypt    bool     `toml:"encrypt"`
 	IgnoreSize bool     `toml:"ignore_size"`
+	// Domain is nil for a standalone server.
+	Domain *SMBDomainConfig `toml:"domain"`
 }
 
-func (c *SMBConfig) validate() error { return checkIPAddresses("smb", c.Addresses) }
+func (c *SMBConfig) validate() error {
+	if err := checkIPAddresses("smb", c.Addresses); err != nil || c.Domain == nil {
+		return err
+	}
+	return c.Domain.validate()
+}
 
 func (c *SMBConfig) port() uint16 { return cmp.Or(c.Port, samba.DefaultConfig().Port) }
 
@@ -35,7 +40,8 @@ func (c *SMBConfig) serviceAddresses(config Config) ([]netip.Addr, error) {
 
 // openSMB creates the SMB exporter. Samba is a separate process, so a packet filter must block
 // clients when the node's lease expires.
-func openSMB(ctx context.Context, config Config, guard drivers.Guard, member *cluster.Node, used func(drivers.ExportID) int64, logger *slog.Logger) (*fence.FencedExporter, error) {
+func (n *Node) openSMB(ctx context.Context, guard drivers.Guard) (*fence.FencedExporter, error) {
+	config, member, logger := n.config, n.member, n.logger
 	addresses, err := config.SMB.serviceAddresses(config)
 	if err != nil {
 		return nil, err
@@ -44,10 +50,13 @@ func openSMB(ctx context.Context, config Config, guard drivers.Guard, member *cl
 	settings := samba.DefaultConfig()
 	settings.StateDir, settings.ServiceAddresses, settings.Port, settings.IgnoreSize = filepath.Join(config.DataDir, "samba"), addresses, config.SMB.port(), config.SMB.IgnoreSize
 	settings.Cluster, settings.Encrypt, settings.Guard, settings.Logger = string(id.Cluster.ID), config.SMB.Encrypt, guard, logger
-	settings.Used, settings.Account = used, smbAccountFunc(id.ClusterKey)
+	settings.Used, settings.Account = n.usedBytes, smbAccountFunc(id.ClusterKey)
 	exporter, err := samba.New(settings)
 	if err != nil {
 		return nil, err
+	}
+	if config.SMB.Domain != nil {
+		n.domain = n.openSMBDomain(ctx, exporter, addresses)
 	}
 	return newFencedExporter(ctx, fence.Config{
 		Protocol: cairn.ProtocolSMB, Exporter: exporter, Guard: guard, Logger: logger,
