@@ -17,7 +17,8 @@ import (
 	"github.com/cairn-storage/cairn/drivers/samba"
 )
 
-// exportRequest comes with one file, a detached mount of Spec.Root.
+// exportRequest comes with one file, a detached mount of Spec.Root. Without it, the export keeps
+// the root that is attached.
 type exportRequest struct {
 	Protocol cairn.Protocol
 	Spec     drivers.ExportSpec
@@ -51,7 +52,12 @@ type attachedRoot struct {
 func (c *child) export(ctx context.Context, request exportRequest, files []*os.File) (locations []cairn.ExportLocation, err error) {
 	err = c.withExporter(request.Protocol, func(e drivers.Exporter) error {
 		spec := request.Spec
-		if spec.Root, err = c.attachRoot(request, files[0]); err != nil {
+		if len(files) == 0 {
+			spec.Root, err = c.reuseRoot(request)
+		} else {
+			spec.Root, err = c.attachRoot(request, files[0])
+		}
+		if err != nil {
 			return fmt.Errorf("export %s: root %s: %w", spec.ID, request.Spec.Root, err)
 		}
 		locations, err = e.Export(ctx, spec)
@@ -92,6 +98,20 @@ func (c *child) attachRoot(request exportRequest, mount *os.File) (string, error
 	c.roots[point].exportRequest = request
 	c.roots[point].started++
 	return point, nil
+}
+
+// reuseRoot returns the mount point that an earlier request for the same export has attached.
+func (c *child) reuseRoot(request exportRequest) (string, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for point, root := range c.roots {
+		if root.Protocol == request.Protocol && root.Spec.ID == request.Spec.ID && root.Spec.Root == request.Spec.Root {
+			root.exportRequest = request
+			root.started++
+			return point, nil
+		}
+	}
+	return "", fmt.Errorf("cannot be opened: %w", unix.ELOOP)
 }
 
 // detachUnusedRoots unmounts the roots that the exporter does not list. It skips those with a

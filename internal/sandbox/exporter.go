@@ -57,7 +57,10 @@ func (e exporter) Export(ctx context.Context, spec drivers.ExportSpec) ([]cairn.
 	// Opening the root blocks while its disk hangs.
 	err := calls.RunWithContext(ctx, func() error {
 		root, err := cloneMount(spec.Root)
-		if err != nil {
+		if errors.Is(err, unix.ELOOP) && spec.ID.Snapshot != "" {
+			// ZFS unmounts an idle snapshot, and cannot mount it again while the child has it.
+			return e.sandbox.call(ctx, "export", request, &locations)
+		} else if err != nil {
 			return fmt.Errorf("export %s: root %s: %w", spec.ID, spec.Root, err)
 		}
 		defer root.Close()
