@@ -72,7 +72,7 @@ func TestLabRequiredProgramsExist(t *testing.T) {
 	for _, program := range []string{
 		"cairn", "zfs", "zpool", "exportfs", "rpc.mountd", "rpc.nfsd", "rpcbind", "mount.nfs", "ganesha.nfsd", "lvcreate", "thin_check",
 		"iscsiadm", "tgtd", "tgtadm", "ip", "tc", "nft", "arping", "mkfs.ext4", "mkfs.xfs", "mkfs.btrfs", "quotacheck", "xfs_quota",
-		"fio", "strace", "fuser", "curl",
+		"fio", "strace", "fuser", "curl", "dmidecode", "lsscsi", "rpc.gssd", "krb5kdc", "kadmind", "kadmin",
 	} {
 		runCommand(t, "which", program)
 	}

@@ -29,7 +29,9 @@ const (
 type lan struct {
 	*operator
 	share     string
-	net       *netlab.Net // the servers' nodes, followed by one client node
+	net       *netlab.Net // the servers' nodes, followed by the clients' nodes
+	servers   int
+	clients   int
 	startedAt time.Time
 	// timeoutScale multiplies the cluster's timeouts.
 	timeoutScale int
@@ -37,9 +39,11 @@ type lan struct {
 
 // newLAN returns a test cluster with a zpool for each server, but no network yet. Next, call
 // makePrivateMounts if needed, and then createNetwork.
-func newLAN(t *testing.T, share string) *lan {
-	s := &lan{operator: &operator{T: t}, share: share, startedAt: time.Now(), timeoutScale: defaultTimeoutScale}
-	for i := 1; i <= serverCount; i++ {
+func newLAN(t *testing.T, share string) *lan { return newLANWithSize(t, share, serverCount, 1) }
+
+func newLANWithSize(t *testing.T, share string, servers, clients int) *lan {
+	s := &lan{operator: &operator{T: t}, share: share, servers: servers, clients: clients, startedAt: time.Now(), timeoutScale: defaultTimeoutScale}
+	for i := 1; i <= servers; i++ {
 		s.createZpool(fmt.Sprintf("labn%d", i))
 	}
 	return s
@@ -48,7 +52,7 @@ func newLAN(t *testing.T, share string) *lan {
 // createNetwork creates the nodes and gives the guest an address in their network.
 func (s *lan) createNetwork() {
 	s.Helper()
-	s.net = netlab.New(s.T, serverCount+1)
+	s.net = netlab.New(s.T, s.servers+s.clients)
 	runCommand(s.T, "ip", "address", "add", guestAddress, "dev", "lab0")
 }
 
@@ -93,7 +97,7 @@ func (s *lan) startCluster(extraConfig func(node string) string) {
 	dir := s.TempDir()
 	program := filepath.Join(dir, "cairn-on-node")
 	script := "#!/bin/sh\n"
-	for _, node := range s.net.Nodes[:serverCount] {
+	for _, node := range s.net.Nodes[:s.servers] {
 		script += fmt.Sprintf("[ \"$1 $3\" != 'server %s' ] || exec %s \"$@\"\n", filepath.Join(dir, node.Name, "cairn.toml"), strings.Join(node.Command("cairn"), " "))
 	}
 	mustSucceed(s.T, os.WriteFile(program, []byte(script+"exec cairn \"$@\"\n"), 0o700))
@@ -109,7 +113,7 @@ func (s *lan) startCluster(extraConfig func(node string) string) {
 			}
 		}
 	})
-	for range serverCount {
+	for range s.servers {
 		server, err := c.Prepare()
 		mustSucceed(s.T, err)
 		text, err := os.ReadFile(server.File)
@@ -118,7 +122,7 @@ func (s *lan) startCluster(extraConfig func(node string) string) {
 		pool := fmt.Sprintf("[[pool]]\nname = \"data\"\ndriver = \"zfs\"\n[pool.zfs]\ndataset = \"lab%s\"\n\n%s", server.Name, extraConfig(server.Name))
 		mustSucceed(s.T, os.WriteFile(server.File, []byte(general+pool), 0o600))
 	}
-	mustSucceed(s.T, c.Start(s.Context(), serverCount))
+	mustSucceed(s.T, c.Start(s.Context(), s.servers))
 	s.logPhase("cluster")
 }
 

@@ -206,6 +206,9 @@ func (n *Node) Command(name string, args ...string) []string {
 	return append([]string{"nsenter"}, n.nsenterArgs(name, args)...)
 }
 
+// NetworkNamespace returns the path of the node's network namespace.
+func (n *Node) NetworkNamespace() string { return fmt.Sprintf("/proc/%d/ns/net", n.anchor.Pid()) }
+
 func (n *Node) nsenterArgs(name string, args []string) []string {
 	space := fmt.Sprintf("/proc/%d/ns/", n.anchor.Pid())
 	return append([]string{

@@ -39,9 +39,9 @@ type Server struct {
 
 func newServer(t testing.TB, network, packages string, programs ...string) *Server {
 	t.Helper()
-	for _, program := range append(programs, "faketime") {
+	for _, program := range programs {
 		if _, err := tool.Find(program); err != nil || os.Geteuid() != 0 {
-			t.Skipf("needs root and %s: apt-get install faketime %s", program, packages)
+			t.Skipf("needs root and %s: apt-get install %s", program, packages)
 		}
 	}
 	s := &Server{t: t, network: network, dir: t.TempDir()}
@@ -96,6 +96,9 @@ func (s *Server) Start(skew time.Duration) {
 	s.Stop()
 	command := []string{"sh", "-c", s.script}
 	if skew != 0 {
+		if _, err := tool.Find("faketime"); err != nil {
+			s.t.Skip("needs faketime: apt-get install faketime")
+		}
 		command = append([]string{"faketime", "-f", fmt.Sprintf("%+d", int(skew.Seconds()))}, command...)
 	}
 	var err error
