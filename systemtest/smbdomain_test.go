@@ -69,7 +69,7 @@ func TestNodeSambaInDomain(t *testing.T) {
 		n.mustRun(nil, "access", "allow", "docs", "domain", `CORP\alice`, "rw", "--wait=false")
 		n.awaitOutput("wrong password for Administrator", "why", "share/docs")
 		expectOwnUser("WORKGROUP")
-		n.awaitOutput("wrong password for Administrator", "why", "node/n1")
+		n.awaitDomainLoop(share.activeServer(), 1)
 
 		n.mustSucceed(os.WriteFile(n.passwordFile, []byte(directorytest.AdminPassword+"\n"), 0o600))
 		owner := expectOnlyAlice("first")
@@ -93,10 +93,9 @@ func TestNodeSambaInDomain(t *testing.T) {
 			n.restart(one)
 		}
 		expectOwnUser("WORKGROUP", "CAIRN")
-		n.eventually("the outage in the log", func() error { // After a restart, the condition would take 75 s.
-			return exec.Command("grep", "-qF", "DNS server "+directorytest.Address+" does not answer", s.Log).Run()
-		})
+		n.awaitDomainLoop(s, 1)
 		n.dc.Start(0)
+		n.awaitDomainLoop(s, 0)
 		expectOnlyAlice("restarted")
 		if now := n.dc.Account(computerOf(s)); now != account || account == "" {
 			t.Errorf("the account is %q after the restart; want %q", now, account)
@@ -148,7 +147,7 @@ func (n *nodeDomain) restart(s *local.Server) {
 
 func (n *nodeDomain) eventually(what string, try func() error) {
 	n.t.Helper()
-	n.waitUntil(2*time.Minute, what, func(context.Context) (bool, error) { err := try(); return err == nil, err })
+	n.waitUntil(3*time.Minute, what, func(context.Context) (bool, error) { err := try(); return err == nil, err })
 }
 
 func (n *nodeDomain) awaitOutput(text string, args ...string) {
@@ -158,6 +157,17 @@ func (n *nodeDomain) awaitOutput(text string, args ...string) {
 			return fmt.Errorf("%s: %s%s", o.command, o.stdout, o.stderr)
 		}
 		return nil
+	})
+}
+
+// awaitDomainLoop waits for the number of failing domain loops in the server's metrics. After a
+// start, the loop's condition can take 75 s.
+func (n *nodeDomain) awaitDomainLoop(s *local.Server, failing int) {
+	n.t.Helper()
+	line := fmt.Sprintf(`cairn_loop_failing{loop="domain"} %d`, failing)
+	n.waitUntil(time.Minute, line, func(context.Context) (bool, error) {
+		_, text := n.scrapeMetrics(s, true)
+		return strings.Contains(text, line), nil
 	})
 }
 
