@@ -77,13 +77,16 @@ func (v *View) LoopFailure(node cairn.NodeID, id cairn.LoopID) *cairn.LoopFailur
 	return v.failures.get(loopFailureKey(node, id))
 }
 
-// ResourceByID returns the share, group, pool or node with the given ID, and its project.
+// ResourceByID returns the share, group, share server, pool or node with the ID, and its project.
 func (v *View) ResourceByID(id string) (ref cairn.Ref, project cairn.ProjectID, ok bool) {
 	if s := v.Share(cairn.ShareID(id)); s != nil {
 		return s.Ref(), s.Project, true
 	}
 	if g := v.Group(cairn.GroupID(id)); g != nil {
 		return g.Ref(), g.Project, true
+	}
+	if s := v.ShareServer(cairn.ShareServerID(id)); s != nil {
+		return s.Ref(), s.Project, true
 	}
 	if p := v.Pool(cairn.PoolID(id)); p != nil {
 		return v.poolRef(p), "", true

@@ -147,8 +147,11 @@ func checkDomainRule(to ruleTarget, who string) error {
 	}
 	parts := strings.Split(who, `\`)
 	isBlankOrPadded := func(part string) bool { return part == "" || strings.TrimSpace(part) != part }
-	if len(parts) > 2 || slices.ContainsFunc(parts, isBlankOrPadded) || strings.ContainsAny(who, `"%@+&,;/[]:|=*?<>`) {
-		return wrapf(cairn.ErrInvalid, `domain account %.80q: want NAME or DOMAIN\NAME, without any of "%%@+&,;/[]:|=*?<>`, who)
+	if len(parts) > 2 || slices.ContainsFunc(parts, isBlankOrPadded) || strings.ContainsAny(who, `"%@+,;/[]:|=*?<>`) {
+		return wrapf(cairn.ErrInvalid, `domain account %.80q: want NAME or DOMAIN\NAME, without any of "%%@+,;/[]:|=*?<>`, who)
+	}
+	if lower := strings.ToLower(who); strings.HasPrefix(lower, "s-1-5-") || slices.Contains([]string{"s-1-1-0", "everyone", "authenticated users"}, lower) {
+		return wrapf(cairn.ErrInvalid, `domain account %.80q: want the name of a user or group of the domain, such as "Domain Users", not a SID or a well-known group`, who)
 	}
 	return nil
 }

@@ -163,7 +163,7 @@ func commandCases() []commandCase {
 		{role: administrator, line: "share-server move files", code: exitNotFound},
 		{role: administrator, line: "share-server cut-over files", code: exitNotFound},
 		{role: administrator, line: "share-server cancel files", code: exitNotFound},
-		{role: administrator, line: "share-server unmanage files", code: exitNotFound},
+		{role: projectMember, line: "share-server unmanage files", code: exitNotFound},
 		{role: projectMember, line: "share-server delete files", code: exitNotFound},
 		{role: projectMember, line: "share-network delete office"},
 		{role: projectMember, line: "security-service delete users"},

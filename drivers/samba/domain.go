@@ -56,10 +56,11 @@ func (d *Domain) qualify(who string) (string, error) {
 }
 
 // checkDomainName rejects a name that smb.conf would read as something else. Its parser also
-// collapses spaces, which would turn a name into that of another account.
+// collapses spaces, which would turn a name into that of another account. An & is special only at
+// the start of a list's entry (do_group_checks in Samba), where formatNames puts the domain.
 func checkDomainName(who string) error {
 	name := who[strings.IndexByte(who, '\\')+1:]
-	if name == "" || name != strings.Join(strings.Fields(name), " ") || strings.ContainsAny(name, `\"%@+&,;/[]:|=*?<>`) ||
+	if name == "" || name != strings.Join(strings.Fields(name), " ") || strings.ContainsAny(name, `\"%@+,;/[]:|=*?<>`) ||
 		strings.ContainsFunc(name, unicode.IsControl) {
 		return fmt.Errorf(`name %q: want a user or group, as name or DOMAIN\name, with single spaces: %w`, who, cairn.ErrInvalid)
 	}

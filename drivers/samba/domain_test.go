@@ -13,6 +13,7 @@ func TestDomainRules(t *testing.T) {
 	for who, want := range map[string]any{
 		"alice":             `write list = - "CORP\alice" "+CORP\alice"`,
 		`corp.test\A Group`: `write list = - "CORP\A Group" "+CORP\A Group"`,
+		"&R&D":              `write list = - "CORP\&R&D" "+CORP\&R&D"`,
 		"S-1-1-0":           `write list = - "CORP\S-1-1-0" "+CORP\S-1-1-0"`,
 		`OTHER\alice`:       cairn.ErrNotSupported,
 		`CORP\`:             cairn.ErrInvalid,

@@ -37,10 +37,20 @@ func (s Service) String() string { return string(s.Kind) + " " + s.Domain }
 
 // DegradedError reports a failure that does not keep the server from serving its shares, such as an
 // unreachable controller of a domain that it has joined.
-type DegradedError struct{ Err error }
+type DegradedError struct {
+	Err error
+	// Warning means that the services work, but that clients cannot find the server in DNS.
+	Warning bool
+}
 
 func (e *DegradedError) Error() string { return e.Err.Error() }
 func (e *DegradedError) Unwrap() error { return e.Err }
+
+// IsWarning reports whether an error of Configure is only a warning.
+func IsWarning(err error) bool {
+	degraded, ok := errors.AsType[*DegradedError](err)
+	return ok && degraded.Warning
+}
 
 // Server is a protocol server whose authentication is configured by settings of type S.
 type Server[S any] interface {
@@ -77,7 +87,8 @@ type Member struct {
 	nameServers []string // those in resolv.conf
 	// joinedAt holds when this process last created an account of each kind.
 	joinedAt     map[cairn.SecurityServiceKind]time.Time
-	registeredAt time.Time // when this process last registered the addresses in DNS
+	registration registration
+	nameWarning  error // why clients cannot find the server in DNS, as of the last Configure
 
 	smb            gate[*samba.Domain]
 	nfs            gate[ganesha.Security]
@@ -107,7 +118,9 @@ func (m *Member) Configure(ctx context.Context, config Config) ([]byte, error) {
 	if err != nil {
 		err = joinErrors(err, m.smb.close(ctx, err), m.nfs.close(ctx, err))
 	} else if err = m.configure(ctx, wanted); err != nil && !m.smb.closed && !m.nfs.closed {
-		err = &DegradedError{err}
+		err = &DegradedError{Err: err}
+	} else if err == nil && wanted.domain != nil && m.nameWarning != nil {
+		err = &DegradedError{Err: m.nameWarning, Warning: true}
 	}
 	if !m.loaded {
 		return config.Identity, err
@@ -139,7 +152,7 @@ func (m *Member) configure(ctx context.Context, wanted services) error {
 	if wanted.isEmpty() && m.previous.isEmpty() {
 		return joinErrors(m.smb.open(ctx, nil), m.nfs.open(ctx, ganesha.Security{}))
 	}
-	if err := m.writeSystemFiles(wanted); err != nil {
+	if err := m.writeSystemFiles(ctx, wanted); err != nil {
 		return err
 	}
 	m.previous = wanted
@@ -224,7 +237,7 @@ func (m *Member) Leave(ctx context.Context, config Config) error {
 		return err
 	}
 	cause := errors.New("the server has left its security services")
-	if err := joinErrors(m.smb.close(ctx, cause), m.nfs.close(ctx, cause), m.writeSystemFiles(wanted)); err != nil {
+	if err := joinErrors(m.smb.close(ctx, cause), m.nfs.close(ctx, cause), m.writeSystemFiles(ctx, wanted)); err != nil {
 		return err
 	}
 	m.winbind.stop()

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers/ganesha"
@@ -158,5 +159,27 @@ func TestToolErrorOmitsPassword(t *testing.T) {
 	_, err := command{action: "log in", password: "s3cret", args: []string{"sh", "-c", "echo no; cat; exit 1"}}.run(t.Context())
 	if want := "log in: sh: exit 1: no ***"; fmt.Sprint(err) != want {
 		t.Errorf("got %v; want %s", err, want)
+	}
+}
+
+func TestRegistrationIsDue(t *testing.T) {
+	s := newService(domain)
+	for name, c := range map[string]struct {
+		age           time.Duration
+		password      string
+		err           error
+		resolves, due bool
+	}{
+		"record exists":     {time.Hour, s.Password, cairn.ErrUnavailable, true, false},
+		"daily refresh":     {registerInterval, s.Password, nil, true, true},
+		"record is gone":    {0, s.Password, nil, false, true},
+		"recent failure":    {time.Minute, s.Password, cairn.ErrUnavailable, false, false},
+		"old failure":       {time.Hour, s.Password, cairn.ErrUnavailable, false, true},
+		"rejected password": {time.Hour, s.Password, cairn.ErrUnauthenticated, false, false},
+		"new password":      {0, "old", cairn.ErrUnauthenticated, false, true},
+	} {
+		if due := (registration{time.Now().Add(-c.age), s.User, c.password, c.err}).isDue(&s, c.resolves); due != c.due {
+			t.Errorf("%s: due is %v", name, due)
+		}
 	}
 }

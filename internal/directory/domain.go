@@ -15,8 +15,6 @@ import (
 
 const (
 	maxSkew = 5 * time.Minute // Kerberos's default
-	// registerInterval keeps the DNS records from being scavenged, as on Windows.
-	registerInterval = 24 * time.Hour
 	// netDir holds Samba's files for net(8), apart from winbindd's, so that a failed join cannot
 	// damage a working server.
 	netDir = runDir + "/net"
@@ -86,7 +84,7 @@ func (m *Member) checkOrJoin(ctx context.Context, s *Service, needsKeytab bool) 
 	if err != nil {
 		return err
 	}
-	m.registerAddresses(ctx, c)
+	m.nameWarning = m.maintainName(ctx, c)
 	if needsKeytab && m.identity.Domain.Keytab == nil {
 		m.identity.Domain.Keytab, err = m.createDomainKeytab(ctx, c)
 	}
@@ -102,7 +100,7 @@ type controller struct {
 
 // findController selects a domain controller, checks its clock, and prepares netDir.
 func (m *Member) findController(ctx context.Context, s *Service) (*controller, error) {
-	server, err := m.findServer(ctx, s, "_ldap._tcp.dc._msdcs")
+	server, err := m.findServer(ctx, s)
 	if err != nil {
 		return nil, err
 	}
@@ -197,26 +195,9 @@ func (m *Member) join(ctx context.Context, c *controller) error {
 	if err != nil {
 		return fmt.Errorf("machine secrets: %w", err)
 	}
-	m.identity.Domain, m.joinedAt[s.Kind], m.registeredAt = a, time.Now(), time.Time{}
+	m.identity.Domain, m.joinedAt[s.Kind], m.registration = a, time.Now(), registration{}
 	m.host.Logger.Info("directory: joined the domain", "domain", s.Domain, "account", c.machine)
 	return m.smb.close(ctx, nil)
-}
-
-// registerAddresses updates the server's DNS records. A failure is no error, because many domains
-// allow no dynamic updates, and their administrators create the records.
-func (m *Member) registerAddresses(ctx context.Context, c *controller) {
-	if time.Since(m.registeredAt) < registerInterval {
-		return
-	}
-	m.registeredAt = time.Now()
-	args := []string{"dns", "register", m.fullName(c.service)}
-	for _, address := range m.host.Addresses {
-		args = append(args, address.String())
-	}
-	if _, err := c.runAsMachine(ctx, "register in DNS", args...); err != nil {
-		m.host.Logger.Warn("directory: clients can use Kerberos only if DNS has the server's name", "name", m.fullName(c.service), "error", err)
-		m.registeredAt = m.registeredAt.Add(rejoinDelay - registerInterval)
-	}
 }
 
 // createDomainKeytab adds the service "nfs" to the machine account, and returns its keys.
@@ -248,7 +229,7 @@ func (m *Member) leaveDomain(ctx context.Context, s *Service) (err error) {
 		return err
 	}
 	if m.identity.Domain.belongsTo(s) {
-		if _, err := c.runAsMachine(ctx, "unregister from DNS", "dns", "unregister", m.fullName(s)); err != nil {
+		if err := m.unregisterName(ctx, c); err != nil {
 			m.host.Logger.Warn("directory: the server's DNS records may remain", "name", m.fullName(s), "error", err)
 		}
 	}

@@ -2,6 +2,7 @@ package directory
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -36,12 +37,12 @@ func CheckInMemory(dir string) error {
 }
 
 // writeSystemFiles writes the files through which libraries find the services.
-func (m *Member) writeSystemFiles(wanted services) error {
+func (m *Member) writeSystemFiles(ctx context.Context, wanted services) error {
 	if err := joinErrors(os.MkdirAll(runDir, 0o711), CheckInMemory(runDir)); err != nil {
 		return err
 	}
-	m.nameServers = wanted.nameServers()
-	for path, text := range wanted.renderSystemFiles() {
+	m.nameServers = wanted.orderNameServers(ctx)
+	for path, text := range wanted.renderSystemFiles(m.nameServers) {
 		if old, err := os.ReadFile(path); err == nil && bytes.Equal(old, []byte(text)) {
 			continue
 		}
@@ -52,9 +53,9 @@ func (m *Member) writeSystemFiles(wanted services) error {
 	return nil
 }
 
-func (w services) renderSystemFiles() map[string]string {
+func (w services) renderSystemFiles(nameServers []string) map[string]string {
 	resolver := "options timeout:2 attempts:1\n"
-	for _, address := range w.nameServers() {
+	for _, address := range nameServers {
 		resolver += "nameserver " + address + "\n"
 	}
 	sources, domain := "files", "localdomain"

@@ -6,8 +6,6 @@ import (
 	"time"
 )
 
-const kerberosRecord = "_kerberos._udp"
-
 func (m *Member) fullName(s *Service) string { return strings.ToLower(m.host.Name) + "." + s.Domain }
 
 func (m *Member) principal(s *Service) string { return "nfs/" + m.fullName(s) + "@" + s.realm() }
@@ -22,7 +20,7 @@ func (m *Member) setUpKerberos(ctx context.Context, s *Service) (err error) {
 	if err := s.requireLogin(); err != nil && !joined {
 		return err
 	}
-	if _, err := m.findServer(ctx, s, kerberosRecord); err != nil {
+	if _, err := m.findServer(ctx, s); err != nil {
 		return err
 	}
 	if joined {
@@ -54,7 +52,7 @@ func (m *Member) checkPrincipal(ctx context.Context, s *Service) error {
 }
 
 func (m *Member) deletePrincipal(ctx context.Context, s *Service) error {
-	if _, err := m.findServer(ctx, s, kerberosRecord); err != nil {
+	if _, err := m.findServer(ctx, s); err != nil {
 		return err
 	}
 	output, err := m.runKadmin(ctx, s, "delete "+m.principal(s), "delprinc", "-force", m.principal(s))

@@ -27,7 +27,7 @@ func (m *Member) setUpLDAP(ctx context.Context, s *Service) error {
 	if err := m.startNSLCD(ctx, renderNSLCDConfig(s)); err != nil {
 		return s.describe(err)
 	}
-	server, err := m.findServer(ctx, s, "_ldap._tcp")
+	server, err := m.findServer(ctx, s)
 	if err != nil {
 		return s.describe(err)
 	}

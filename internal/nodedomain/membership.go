@@ -156,9 +156,10 @@ func (m *Membership) join(ctx context.Context, wanted directory.Config) (err err
 	}
 	wanted.Identity = m.identity
 	storeErr := m.storeIdentity()
-	if sambaErr := m.updateSamba(ctx, wanted); err == nil && sambaErr != nil {
+	works := err == nil || directory.IsWarning(err)
+	if sambaErr := m.updateSamba(ctx, wanted); works && sambaErr != nil {
 		return sambaErr
-	} else if err == nil && storeErr != nil {
+	} else if works && storeErr != nil {
 		return &directory.DegradedError{Err: storeErr}
 	}
 	return err
@@ -259,7 +260,7 @@ func (m *Membership) pause(ctx context.Context, result error, password string) {
 	delay := checkInterval
 	if errors.Is(result, cairn.ErrUnauthenticated) || errors.Is(result, cairn.ErrDenied) {
 		delay = rejectedInterval
-	} else if result != nil {
+	} else if result != nil && !directory.IsWarning(result) {
 		delay = retryInterval
 	}
 	ctx, cancel := context.WithTimeout(ctx, delay)

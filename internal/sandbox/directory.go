@@ -16,6 +16,7 @@ type configureResult struct {
 	Identity []byte
 	Error    *remoteError
 	Degraded bool
+	Warning  bool
 }
 
 // Configure runs directory.Member.Configure in the sandbox. If the child does not respond, it
@@ -26,7 +27,7 @@ func (s *Sandbox) Configure(ctx context.Context, config directory.Config) (ident
 	case err != nil:
 		return config.Identity, err
 	case result.Degraded:
-		return result.Identity, &directory.DegradedError{Err: result.Error}
+		return result.Identity, &directory.DegradedError{Err: result.Error, Warning: result.Warning}
 	case result.Error != nil:
 		return result.Identity, result.Error
 	}
@@ -53,6 +54,7 @@ func (c *child) configure(ctx context.Context, config directory.Config) (configu
 	result := configureResult{Identity: identity}
 	if err != nil {
 		result.Error, result.Degraded = newRemoteError(err), errors.As(err, new(*directory.DegradedError))
+		result.Warning = directory.IsWarning(err)
 	}
 	return result, nil
 }

@@ -138,6 +138,33 @@ func (m *member) lookUp() ([]string, error) {
 	return resolver.LookupHost(m.Context(), memberName+"."+directorytest.Domain+".")
 }
 
+// startEmptyNameServer returns the address of a name server that knows no name.
+func (m *member) startEmptyNameServer() string {
+	const address = "fd09::2"
+	// The controller has bound the port on all addresses.
+	config := net.ListenConfig{Control: func(_, _ string, raw syscall.RawConn) (err error) {
+		controlErr := raw.Control(func(fd uintptr) { err = syscall.SetsockoptInt(int(fd), syscall.SOL_SOCKET, syscall.SO_REUSEADDR, 1) })
+		return errors.Join(controlErr, err)
+	}}
+	var conn net.PacketConn
+	must(m, m.tenant.run(func() (err error) {
+		conn, err = config.ListenPacket(m.Context(), "udp", net.JoinHostPort(address, "53"))
+		return err
+	}))
+	m.Cleanup(func() { must(m, conn.Close()) })
+	go func() {
+		for message := make([]byte, 1500); ; {
+			n, from, err := conn.ReadFrom(message)
+			if err != nil {
+				return
+			}
+			message[2], message[3] = 0x85, 0x83    // an authoritative NXDOMAIN
+			_, _ = conn.WriteTo(message[:n], from) // The client repeats a query that gets no response.
+		}
+	}()
+	return address
+}
+
 func with(s directory.Service, change func(*directory.Service)) directory.Service {
 	change(&s)
 	return s
@@ -255,7 +282,9 @@ func TestNativeDomainFailures(t *testing.T) {
 	expectError(t, m.tryExport(cairn.ProtocolSMB, share), cairn.ErrUnavailable, "wrong password")
 	expectText(t, dc.SMB(guestURL, "", "nobody-at-all", "ls"), "CONNECTION_REFUSED")
 	must(t, m.leave(wrong))
+	empty := m.startEmptyNameServer()
 	for cause, change := range map[string]func(*directory.Service){
+		empty + " does not know _ldap":         func(s *directory.Service) { s.Servers, s.DNS = nil, []string{empty} },
 		"the password is missing":              func(s *directory.Service) { s.Password = "" },
 		"server 10.9.0.99:389 is unreachable":  func(s *directory.Service) { s.Servers = []string{"10.9.0.99"} },
 		"DNS server 10.9.0.99 does not answer": func(s *directory.Service) { s.Servers, s.DNS = nil, []string{"10.9.0.99"} },
@@ -264,6 +293,9 @@ func TestNativeDomainFailures(t *testing.T) {
 	} {
 		m.expectFailure(cause, false, with(service, change))
 	}
+	must(t, m.configure(with(service, func(s *directory.Service) {
+		s.Servers, s.DNS = nil, []string{empty, directorytest.Address}
+	})))
 	must(t, m.configure(service))
 	at := m.export(m.box, cairn.ProtocolSMB, share)[0]
 	connected := &smbtest.Client{User: "alice", Password: directorytest.UserPassword}
@@ -297,6 +329,35 @@ func TestNativeDomainFailures(t *testing.T) {
 	if specs, err := m.box.Exporter(cairn.ProtocolSMB).Exports(t.Context()); err != nil || len(specs) != 1 || specs[0].Rules != nil {
 		t.Errorf("exports: %v, %v; want one without rules", specs, err)
 	}
+
+	// The server's deleted DNS record belongs to an earlier account.
+	expectName := func(when string, want bool) {
+		t.Helper()
+		if addresses, err := m.lookUp(); slices.Contains(addresses, serverIP) != want {
+			t.Errorf("%s: DNS has %v, %v", when, addresses, err)
+		}
+	}
+	expectName("after detaching", false)
+	must(t, m.configure(service))
+	expectName("after attaching again", true)
+
+	const record = "DC=" + memberName + ",DC=corp.test,CN=MicrosoftDNS,DC=DomainDnsZones,DC=corp,DC=test"
+	anonymous := with(service, func(s *directory.Service) { s.User, s.Password = "", "" })
+	dc.LDAP("ldapdelete", record)
+	must(t, m.configure(anonymous))
+	expectName("after scavenging", true)
+
+	// Only the service's user can write to the administrator's empty record.
+	dc.LDAP("ldapdelete", record)
+	ldif := filepath.Join(t.TempDir(), "record")
+	must(t, os.WriteFile(ldif, []byte("dn: "+record+"\nobjectClass: dnsNode\n"), 0o600))
+	dc.LDAP("ldapadd", "-f", ldif)
+	err := m.configure(anonymous)
+	if expectText(t, err, "does not know files1.corp.test; register in DNS"); !directory.IsWarning(err) {
+		t.Errorf("%v is no warning", err)
+	}
+	must(t, m.configure(service))
+	expectName("with the user's password", true)
 }
 
 func TestNativeKerberosAndLDAP(t *testing.T) {

@@ -65,6 +65,8 @@ type Config struct {
 	Wake        func(actors.Key)
 	// ExportsChanged is called after exports have disappeared without an Unexport call.
 	ExportsChanged func()
+	// Warn receives the warning of each successful check of a server's security services, or nil.
+	Warn func(cairn.ShareServerID, error)
 }
 
 // Actor reconciles the share servers of one node. Its keys have the kind cairn.KindShareServer.
@@ -144,6 +146,11 @@ func (a *Actor) run(ctx context.Context, view *fsm.View, row *cairn.ShareServer,
 	defer cancel()
 	identity, err := box.Configure(setup, config)
 	// failpoint: configured
+	// A warning is no fault, because a fault fails the requests that wait for the server.
+	if err == nil || directory.IsWarning(err) {
+		a.cfg.Warn(row.ID, err)
+		err = nil
+	}
 	// A server that has its keys serves clients even while its domain controller is unreachable.
 	canServe, wasReady := err == nil || errors.As(err, new(*directory.DegradedError)), a.isReady(in)
 	if canServe && !wasReady {

@@ -112,6 +112,22 @@ func TestServerWithKeysServesWithoutController(t *testing.T) {
 	})
 }
 
+func TestWarningIsNoFault(t *testing.T) {
+	run(t, func(f *fixture) {
+		id := f.createShare("a", "n1")
+		for _, warning := range []error{&directory.DegradedError{Err: errors.New("no name"), Warning: true}, nil} {
+			f.setHook("configure", func(context.Context) error { return warning })
+			advanceTime(2 * checkInterval)
+			f.wantServer(id, cairn.ServerActive, "", "n1")
+			f.mu.Lock()
+			if !errors.Is(f.warning, warning) {
+				f.Errorf("warning %v; want %v", f.warning, warning)
+			}
+			f.mu.Unlock()
+		}
+	})
+}
+
 func TestIdentityIsNotLostWithItsReport(t *testing.T) {
 	run(t, func(f *fixture) {
 		f.setHook("apply", fail("no leader"))

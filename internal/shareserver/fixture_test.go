@@ -39,9 +39,10 @@ type fixture struct {
 	mu       sync.Mutex
 	boxes    []*fakeSandbox
 	// hooks, by the name of a call, run before the call and can fail it.
-	hooks map[string]func(context.Context) error
-	joins int
-	left  []string // identities with which servers left the domain
+	hooks   map[string]func(context.Context) error
+	joins   int
+	warning error    // the last one that an actor passed on
+	left    []string // identities with which servers left the domain
 }
 
 // run runs a test with share a, whose replicas are on n1 and n2, in a network with a domain.
@@ -74,6 +75,11 @@ func (f *fixture) startNode(id cairn.NodeID) (stop func()) {
 		Support: networktest.Support(), UnusedDelay: unusedDelay, ExportsChanged: func() {},
 		RemoveState: func(func(cairn.ShareServerID) bool) error { return nil },
 		Start:       func(ctx context.Context, spec sandbox.Spec) (Sandbox, error) { return f.startSandbox(ctx, id, spec) },
+		Warn: func(_ cairn.ShareServerID, warning error) {
+			f.mu.Lock()
+			defer f.mu.Unlock()
+			f.warning = warning
+		},
 		Wake: func(key actors.Key) {
 			if key.Kind == cairn.KindShareServer {
 				runtime.Wake(key)

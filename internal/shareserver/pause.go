@@ -16,7 +16,8 @@ import (
 // applications fail. If it is silent, clients retry. So a server's clients are paused while its
 // shares arrive or leave.
 const (
-	// arrivalPause limits how long a share that cannot be exported delays the server's other shares.
+	// arrivalPause limits how long a share that cannot be exported delays the server's other
+	// shares.
 	arrivalPause = 20 * time.Second
 	// departurePause outlasts a planned promotion, which is cancelled after a minute.
 	departurePause = 2 * time.Minute

@@ -24,7 +24,7 @@ func checkDomainRules(v *fsm.View, target accessTarget, retained []cairn.AccessR
 		return nil // The state machine rejects domain rules.
 	}
 	// Without a network, only the node knows whether it is in a domain.
-	if network := v.ShareNetwork(share.Network); addsDomain && network != nil && !hasActiveDirectory(v, network) {
+	if network := v.ShareNetwork(share.Network); addsDomain && network != nil && !hasActiveDirectory(v, network.SecurityServices) {
 		return fmt.Errorf("%s: a domain rule needs Active Directory, which %s does not have; attach such a security service first: %w",
 			share.Ref(), network.Ref(), cairn.ErrPrecondition)
 	}
@@ -41,8 +41,31 @@ func checkDomainRules(v *fsm.View, target accessTarget, retained []cairn.AccessR
 	return nil
 }
 
-func hasActiveDirectory(v *fsm.View, network *cairn.ShareNetwork) bool {
-	return slices.ContainsFunc(network.SecurityServices, func(id cairn.SecurityServiceID) bool {
+// checkDomainRetained rejects an update that leaves domain rules without Active Directory.
+func checkDomainRetained(v *fsm.View, network *cairn.ShareNetwork, update *fsm.UpdateShareNetwork) error {
+	retained := slices.DeleteFunc(slices.Clone(network.SecurityServices), func(id cairn.SecurityServiceID) bool { return slices.Contains(update.Detach, id) })
+	if !hasActiveDirectory(v, network.SecurityServices) || hasActiveDirectory(v, append(retained, update.Attach...)) {
+		return nil
+	}
+	var names []string
+	for share := range v.SharesInNetwork(network.ID) {
+		for rule := range v.AllRulesOf(share.ID) {
+			if isDomainRule(*rule) && !rule.State.Denied() && !share.Deleted() {
+				names = append(names, share.Name)
+				break
+			}
+		}
+	}
+	if len(names) == 0 {
+		return nil
+	}
+	slices.Sort(names)
+	return fmt.Errorf("%s: the domain rules of %s need its Active Directory; remove those rules first, or replace the service: %w",
+		network.Ref(), joinUpToFiveNames(names), cairn.ErrPrecondition)
+}
+
+func hasActiveDirectory(v *fsm.View, services []cairn.SecurityServiceID) bool {
+	return slices.ContainsFunc(services, func(id cairn.SecurityServiceID) bool {
 		return v.SecurityService(id).Kind == cairn.SecurityActiveDirectory
 	})
 }

@@ -38,8 +38,20 @@ func TestImpossibleDomainRulesAreRejected(t *testing.T) {
 	c.expectError(allow("domain", "ann"), cairn.ErrPrecondition, "has a rule for user bob, and SMB cannot combine user and domain rules; remove its user rules first")
 	c.expectError(set("user", "domain"), cairn.ErrInvalid, "give rules of one kind")
 	c.expectError(set("domain"), nil, "")
-	c.expectError(allow("domain", "carl"), nil, "") // The rule for bob is still being revoked.
+	c.expectError(allow("domain", `CORP\R&D Team`), nil, "") // The rule for bob is still being revoked.
 	c.expectError(allow("ip", "10.0.0.1"), cairn.ErrPrecondition, "remove its domain rules first")
+
+	update := func(dryRun bool, detach string, attach ...string) error {
+		_, err := admin.Networks().UpdateShareNetwork(ctx, &pb.UpdateShareNetworkRequest{Mutation: &pb.Mutation{DryRun: dryRun}, Network: "office", Detach: []string{detach}, Attach: attach})
+		return err
+	}
+	for _, dryRun := range []bool{true, false} {
+		c.expectError(update(dryRun, "corp"), cairn.ErrPrecondition, "the domain rules of docs need its Active Directory")
+	}
+	c.createService(admin, "next")
+	c.expectError(update(false, "corp", "next"), nil, "")
+	c.expectError(set("user"), nil, "")
+	c.expectError(update(false, "next"), nil, "") // The domain rules are still being revoked.
 }
 
 func TestRejectedRuleNamesItsCause(t *testing.T) {

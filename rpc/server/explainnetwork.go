@@ -118,6 +118,9 @@ func (q *explainer) explainShareServer(s *cairn.ShareServer) *pb.WhyResponse {
 		f.addLine("serves", "%s", joinUpToFiveNames(served))
 	}
 	summary := "share server " + s.Name + " " + q.describeServer(s) + q.explainStrandedShares(&f, func(share *cairn.Share) bool { return share.Server == s.ID })
+	if q.describeServerProblem(s) == "" {
+		summary += describeWorstCondition(q.view.ShareServerConditions(s))
+	}
 	switch {
 	case s.Want != cairn.Present && q.view.HasAccountToRemove(s):
 		f.addLine("deletion", "removes its machine account; if the directory is gone for good: cairn share-server unmanage %s", s.Name)

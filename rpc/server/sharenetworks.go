@@ -228,8 +228,10 @@ func (s *networkService) UpdateShareNetwork(ctx context.Context, req *pb.UpdateS
 			if cmd.Detach, err = who.findSecurityServiceIDs(v, req.GetDetach(), n.Project); err != nil {
 				return nil, err
 			}
-			cmd.Attach, err = who.findSecurityServiceIDs(v, req.GetAttach(), n.Project)
-			return cmd, err
+			if cmd.Attach, err = who.findSecurityServiceIDs(v, req.GetAttach(), n.Project); err != nil {
+				return nil, err
+			}
+			return cmd, checkDomainRetained(v, n, cmd)
 		},
 		replay: func(id string) fsm.Command { return &fsm.UpdateShareNetwork{ID: cairn.ShareNetworkID(id)} },
 	})

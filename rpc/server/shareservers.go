@@ -175,9 +175,27 @@ func (s *shareServerService) ManageShareServer(ctx context.Context, req *pb.Mana
 	return &pb.ManageShareServerResponse{Server: server}, err
 }
 
-// UnmanageShareServer deletes a server, but not its machine account.
+// UnmanageShareServer deletes a server, but not its machine account. Callers who may not manage
+// servers can use it only to complete a deletion.
 func (s *shareServerService) UnmanageShareServer(ctx context.Context, req *pb.UnmanageShareServerRequest) (*pb.UnmanageShareServerResponse, error) {
-	out, err := s.commitServerCommand(ctx, req, func(id cairn.ShareServerID) fsm.Command { return &fsm.DeleteShareServer{ID: id, KeepAccount: true} })
+	who := callerOf(ctx)
+	command := func(id string) fsm.Command {
+		return &fsm.DeleteShareServer{ID: cairn.ShareServerID(id), KeepAccount: true}
+	}
+	out, err := s.commitMutation(ctx, change{
+		mutation: req.GetMutation(),
+		build: func(v *fsm.View) (fsm.Command, error) {
+			row, err := who.findShareServer(v, req.GetServer())
+			if err != nil {
+				return nil, err
+			}
+			if row.Want == cairn.Present && checkUserMayCall(who.user, pb.ShareServerService_ManageShareServer_FullMethodName) != nil {
+				return nil, fmt.Errorf("%s: only an operator of the cluster can unmanage a server that is not being deleted: %w", row.Ref(), cairn.ErrDenied)
+			}
+			return command(string(row.ID)), nil
+		},
+		replay: command,
+	})
 	return &pb.UnmanageShareServerResponse{Id: out.id}, err
 }
 

@@ -122,6 +122,43 @@ func TestManageAndUnmanageShareServer(t *testing.T) {
 	c.expectError(err, cairn.ErrNotFound, "")
 }
 
+func TestMemberUnmanagesOnlyDeletedServer(t *testing.T) {
+	c, ctx := newNetworkCluster(t), t.Context()
+	mia, eve := c.newUserClient("mia", cairn.UserMember, "a"), c.newUserClient("eve", cairn.UserMember, "b")
+	network := c.createNetwork(mia, "office").GetId()
+	_, err := c.adminClient().ShareServers().ManageShareServer(ctx, &pb.ManageShareServerRequest{Network: network, Node: "n2", Name: "files"})
+	c.expectError(err, nil, "")
+	unmanage := &pb.UnmanageShareServerRequest{Server: "files"}
+	_, err = mia.ShareServers().UnmanageShareServer(ctx, unmanage)
+	c.expectError(err, cairn.ErrDenied, "only an operator")
+	_, err = mia.Networks().DeleteShareNetwork(ctx, &pb.DeleteShareNetworkRequest{Network: network})
+	c.expectError(err, nil, "")
+	_, err = eve.ShareServers().UnmanageShareServer(ctx, unmanage)
+	c.expectError(err, cairn.ErrNotFound, "")
+	_, err = mia.ShareServers().UnmanageShareServer(ctx, unmanage)
+	if want := c.machine.View().ShareServerByName("files").Want; err != nil || want != cairn.Released {
+		t.Errorf("unmanage: %s, %v", want, err)
+	}
+}
+
+func TestServerWarningIsVisibleToMembers(t *testing.T) {
+	c := newNetworkCluster(t)
+	mia := c.newUserClient("mia", cairn.UserMember, "a")
+	c.createNetwork(mia, "office")
+	id := c.createShareIn(mia, "office", "docs").GetServerId()
+	c.reportServer(id, fsm.ReportShareServer{})
+	node := c.machine.View().ShareServer(cairn.ShareServerID(id)).Node
+	c.mustApply(&fsm.ReportLoops{Node: node, Failing: []cairn.LoopFailure{{Node: node, ID: cairn.LoopID{Loop: cairn.LoopDomain, Instance: id}, Owner: id, Message: "no name"}}})
+	got, err := mia.ShareServers().GetShareServer(t.Context(), &pb.GetShareServerRequest{Server: id})
+	if s := got.GetServer(); s.GetStatus() != "active" || s.GetHealth() != "degraded" {
+		t.Errorf("got %v, %v; want an active, degraded server", s, err)
+	}
+	why, err := mia.Cluster().Why(t.Context(), &pb.WhyRequest{Resource: "share-server/" + id})
+	if !strings.HasSuffix(why.GetSummary(), ": no name") {
+		t.Errorf("why: %q, %v", why.GetSummary(), err)
+	}
+}
+
 func TestCheckAndCancelShareServerMove(t *testing.T) {
 	c, ctx := newNetworkCluster(t), t.Context()
 	admin := c.adminClient()

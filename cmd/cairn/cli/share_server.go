@@ -221,7 +221,8 @@ func (a *App) newShareServerUnmanageCmd() *cobra.Command {
 	return a.newCommand(commandSpec{
 		use: "unmanage", args: []arg{serverArg}, short: "Remove a share server, but keep its machine account", features: withOutput | withDryRun | withWait,
 		long: `Stop and remove a share server that has no shares, but keep its machine account in the directory, for a file server that
-replaces it. This needs no domain controller, so it also completes a deletion that cannot reach one.`,
+replaces it. This needs no domain controller, so it also completes a deletion that cannot reach one. A member can use
+it only for that.`,
 		run: func(ctx context.Context, r *runner, args []string) error {
 			in := &pb.UnmanageShareServerRequest{Mutation: r.newMutationOptions(), Server: trimKindPrefix(cairn.KindShareServer, args[0])}
 			resp, err := r.client.ShareServers().UnmanageShareServer(ctx, in)

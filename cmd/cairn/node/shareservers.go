@@ -28,6 +28,9 @@ func (n *Node) openShareServers(guard drivers.Guard) (*shareserver.Actor, map[ca
 		},
 		RemoveState: func(func(cairn.ShareServerID) bool) error { return nil },
 		Wake:        func(key actors.Key) { n.runtime.Wake(key) },
+		Warn: func(server cairn.ShareServerID, warning error) {
+			n.loops.RecordResult(cairn.LoopID{Loop: cairn.LoopDomain, Instance: string(server)}, warning)
+		},
 		ExportsChanged: func() {
 			for _, protocol := range protocols {
 				n.actor.InvalidateExports(protocol)

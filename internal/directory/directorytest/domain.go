@@ -19,7 +19,7 @@ import (
 const (
 	Domain = "corp.test"
 	Realm  = "CORP.TEST"
-	Group  = "Share Writers"
+	Group  = "R&D Team"
 	OU     = "OU=Servers,DC=corp,DC=test"
 )
 

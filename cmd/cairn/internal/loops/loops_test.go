@@ -16,6 +16,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/actors"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/networktest"
 )
 
 // fixture is a real state machine with one node, whose share "docs" has a backup schedule.
@@ -140,6 +141,17 @@ func TestLoopFailuresBecomeHealthConditions(t *testing.T) {
 			f.expectConditionsAfter(reportInterval)
 			if got := f.loopEvents(); !slices.Equal(got, []string{"loop.failing", "loop.recovered"}) {
 				f.Errorf("events %q", got)
+			}
+		},
+		"a share server's warning ends with the server": func(f *fixture) {
+			f.mustApply(networktest.Setup(f.View())...)
+			f.mustApply(&fsm.ManageShareServer{ID: "v1", Name: "files", Network: networktest.Network, Node: "n1"})
+			f.tracker.RecordResult(cairn.LoopID{Loop: cairn.LoopDomain, Instance: "v1"}, broken)
+			f.expectConditionsAfter(grace+reportInterval, "share-server/files degraded: domain fails on node n1: broken")
+			f.mustApply(&fsm.DeleteShareServer{ID: "v1"})
+			f.mustApply(&fsm.ReportShareServer{Node: "n1", ID: "v1", Generation: f.View().ShareServer("v1").Generation, Stopped: true})
+			if f.expectConditionsAfter(2 * reportInterval); len(slices.Collect(f.View().LoopFailuresOn("n1"))) > 0 {
+				f.Error("the failure remains")
 			}
 		},
 		"an error that a retry fixes writes nothing": func(f *fixture) {

@@ -191,6 +191,13 @@ func (r *Reporter) resourceDependingOnLoop(view *fsm.View, id cairn.LoopID) stri
 		if _, _, exists := view.ResourceByID(id.Instance); exists {
 			return id.Instance
 		}
+	case cairn.LoopDomain:
+		if id.Instance == "" {
+			return string(r.Node)
+		}
+		if s := view.ShareServer(cairn.ShareServerID(id.Instance)); s != nil && s.RunsOn(r.Node) {
+			return id.Instance
+		}
 	default:
 		return string(r.Node)
 	}

@@ -132,8 +132,12 @@ func (s *objectPlanner) planNetworkUpdate(want, have *shareNetwork) {
 			action, update.Detach, texts = Delete, append(update.Detach, name), append(texts, "detach "+name)
 		}
 	}
+	stage := stagePrepare
+	if action == Delete && len(update.Attach)+len(update.AddSubnets) == 0 {
+		stage = stageFinish // Active Directory cannot be detached before its rules are pruned.
+	}
 	if len(texts) > 0 {
-		s.addChange(want.Position, stagePrepare, action, update, "%s", strings.Join(texts, ", "))
+		s.addChange(want.Position, stage, action, update, "%s", strings.Join(texts, ", "))
 	}
 }
 
