@@ -62,7 +62,15 @@ type Subnet struct {
 	MTU         int64 // 0 selects the largest MTU that the physical network allows
 	Annotations map[string]string
 	CreatedAt   int64
+	// Neutron, if set, is the source of the fields above. Neutron then allocates the addresses.
+	Neutron NeutronSubnet
 }
+
+// NeutronSubnet identifies a subnet of OpenStack's Neutron by its ID and that of its network.
+type NeutronSubnet struct{ Network, Subnet string }
+
+// UsesNeutron reports whether each share server in the subnet needs a Neutron port.
+func (s *Subnet) UsesNeutron() bool { return s.Neutron != NeutronSubnet{} }
 
 // IsReachableFrom reports whether the node can run a share server in the subnet.
 func (s *Subnet) IsReachableFrom(node *Node) bool {
@@ -129,6 +137,9 @@ type SegmentRange struct {
 	IPv4, IPv6 Addressing
 	MTU        int64
 	CreatedAt  int64
+	// Neutron means that Neutron assigns the segments. A project gets one only by naming its
+	// Neutron network.
+	Neutron bool
 }
 
 // Ref returns a reference to the range.

@@ -11,7 +11,8 @@ type ShareServer struct {
 	Name    string
 	Network ShareNetworkID
 	Subnet  SubnetID
-	// Addresses has one address with its prefix length for each IP version of the subnet.
+	// Addresses has one address with its prefix length for each IP version of the subnet. In a
+	// Neutron subnet it is empty until the server has its first port.
 	Addresses []string
 	// Node is the node that should run the server. Holder is the only node that may answer its
 	// addresses. They differ until the holder has stopped the server, or its lease has expired.
@@ -33,6 +34,9 @@ type ShareServer struct {
 	Move        ServerMove // the newest move
 	Annotations map[string]string
 	CreatedAt   int64
+	// Port is the ID of the Neutron port that reserves the address. A server in a Neutron subnet
+	// does not run without one.
+	Port string
 }
 
 // Ref returns a reference to the server.

@@ -17,7 +17,7 @@ var networkVerbs = map[string]func(*story, *args) Command{
 		segment, subnet := parseSegment(a.positionalArg(1)), takeSubnet(a).Subnet
 		return &CreateSegmentRange{cairn.SegmentRange{
 			Name: a.positionalArg(0), Physical: segment.Physical, Kind: segment.Kind, First: segment.Tag, Last: cmp.Or(a.takeInt("last"), segment.Tag),
-			Project: cairn.ProjectID(a.takeValue("project", "")), IPv4: subnet.IPv4, IPv6: subnet.IPv6, MTU: subnet.MTU,
+			Project: cairn.ProjectID(a.takeValue("project", "")), IPv4: subnet.IPv4, IPv6: subnet.IPv6, MTU: subnet.MTU, Neutron: a.hasFlag("neutron"),
 		}}
 	},
 	"delete-range": func(_ *story, a *args) Command { return &DeleteSegmentRange{a.positionalArg(0)} },
@@ -96,6 +96,9 @@ var networkVerbs = map[string]func(*story, *args) Command{
 		if identity := a.takeValue("identity", ""); identity != "" {
 			c.SealedIdentity = new([]byte(identity))
 		}
+		if id := a.takeValue("port", ""); id != "" || a.hasFlag("port-lost") {
+			c.Port = &ServerPort{id, a.takeValue("address", "")}
+		}
 		return c
 	},
 	"move-server": func(s *story, a *args) Command {
@@ -157,10 +160,14 @@ func takeSubnet(a *args) NewSubnet {
 		parts := strings.Split(a.takeValue(key, "")+",,,", ",")
 		return cairn.Addressing{CIDR: parts[0], First: parts[1], Last: parts[2], Gateway: parts[3]}
 	}
-	return NewSubnet{RecordOnly: a.hasFlag("record-only"), Subnet: cairn.Subnet{
+	added := NewSubnet{RecordOnly: a.hasFlag("record-only"), Subnet: cairn.Subnet{
 		ID: cairn.SubnetID(a.takeValue("subnet", "u1")), Zone: a.takeValue("zone", ""), Segment: parseSegment(a.takeValue("segment", "")),
 		IPv4: addressing("v4"), IPv6: addressing("v6"), MTU: a.takeInt("mtu"),
 	}}
+	for _, segment := range takeIDs[string](a, "neutron-segments") {
+		added.Subnet.Neutron, added.NeutronSegments = cairn.NeutronSubnet{Network: "net", Subnet: "sub"}, append(added.NeutronSegments, parseSegment(segment))
+	}
+	return added
 }
 
 // renderNetworkTableRow is like renderRow, for the tables of share networks.
@@ -199,6 +206,7 @@ func renderServer(s *cairn.ShareServer) string {
 		text    string
 	}{
 		{!s.Fault.Healthy(), s.Fault.Message},
+		{s.Port != "", "port " + s.Port},
 		{s.UnusedSince != 0, "unused"},
 		{len(s.SealedIdentity) > 0, "identity " + string(s.SealedIdentity)},
 		{s.Move.ID != "", strings.TrimSpace(fmt.Sprintf("move to %s %s %s", s.Move.Target, s.Move.State, s.Move.Fault.Message))},

@@ -77,7 +77,9 @@ func checkSegmentRange(r *cairn.SegmentRange) error {
 		return wrapf(cairn.ErrInvalid, "%s: a flat segment has no tags", r.Ref())
 	case r.First < first || r.Last > last || r.First > r.Last:
 		return wrapf(cairn.ErrInvalid, "%s: tags %d to %d: want an ascending range within %d to %d", r.Ref(), r.First, r.Last, first, last)
-	case r.Project == "" && r.Kind == cairn.SegmentFlat:
+	case r.Neutron && (hasAddresses(r.IPv4, r.IPv6) || r.MTU != 0):
+		return wrapf(cairn.ErrInvalid, "%s: takes the addresses and the MTU from Neutron, so it can have no defaults", r.Ref())
+	case r.Project == "" && r.Kind == cairn.SegmentFlat && !r.Neutron:
 		return wrapf(cairn.ErrInvalid, "%s: a flat segment needs a project, because its machines are already attached", r.Ref())
 	case r.Project != "":
 		if err := cairn.CheckName("project", string(r.Project)); err != nil {
@@ -117,11 +119,14 @@ func (v *View) UsedSegmentCount(r *cairn.SegmentRange) int { return len(v.usedSe
 
 // acquireSegment completes the subnet's segment, and its addresses if it has none, and records that
 // the project uses the segment.
-func (tx *Tx) acquireSegment(project cairn.ProjectID, s *cairn.Subnet) (err error) {
+func (tx *Tx) acquireSegment(project cairn.ProjectID, s *cairn.Subnet, neutronSegments []cairn.Segment) (err error) {
 	var r *cairn.SegmentRange
-	if s.Segment.Tag != 0 || s.Segment.Kind == cairn.SegmentFlat && s.Segment.Physical != "" {
+	switch {
+	case s.UsesNeutron():
+		r, s.Segment, err = tx.findNeutronSegment(project, s.Neutron, neutronSegments)
+	case s.Segment.Tag != 0 || s.Segment.Kind == cairn.SegmentFlat && s.Segment.Physical != "":
 		r, err = tx.rangeOfChosenSegment(project, s.Segment)
-	} else {
+	default:
 		r, s.Segment, err = tx.findUnusedSegment(project, s)
 	}
 	if err != nil {
@@ -150,7 +155,7 @@ func hasAddresses(v4, v6 cairn.Addressing) bool { return v4.CIDR != "" || v6.CID
 // not reveal whether another project has the segment.
 func (tx *Tx) rangeOfChosenSegment(project cairn.ProjectID, segment cairn.Segment) (*cairn.SegmentRange, error) {
 	for r := range tx.SegmentRanges() {
-		if !r.Contains(segment) {
+		if r.Neutron || !r.Contains(segment) {
 			continue
 		}
 		if use := tx.segments.get(segmentKey(segment)); r.Project == project || use != nil && use.Project == project {
@@ -166,7 +171,7 @@ func (tx *Tx) findUnusedSegment(project cairn.ProjectID, s *cairn.Subnet) (*cair
 	failure := wrapf(cairn.ErrPrecondition, "subnet: no segment range that project %s may use matches it; an administrator can create one", project)
 	for _, owner := range []cairn.ProjectID{project, ""} {
 		for r := range tx.SegmentRanges() {
-			if r.Project != owner || !slices.Contains([]string{"", r.Physical}, s.Segment.Physical) || !slices.Contains([]cairn.SegmentKind{"", r.Kind}, s.Segment.Kind) {
+			if r.Neutron || r.Project != owner || !slices.Contains([]string{"", r.Physical}, s.Segment.Physical) || !slices.Contains([]cairn.SegmentKind{"", r.Kind}, s.Segment.Kind) {
 				continue
 			}
 			segment := cairn.Segment{Physical: r.Physical, Kind: r.Kind, Tag: r.First}

@@ -20,6 +20,9 @@ type NewSubnet struct {
 	Subnet cairn.Subnet
 	// RecordOnly adds a subnet without a segment, which can have no share servers.
 	RecordOnly bool
+	// NeutronSegments are the segments of the network in Subnet.Neutron. The subnet gets the first
+	// one that is in a range for Neutron. An overlay has no physical network.
+	NeutronSegments []cairn.Segment
 }
 
 // CreateShareNetwork creates a network. It ignores Network.Subnets.
@@ -154,11 +157,11 @@ func (tx *Tx) addSubnets(n *cairn.ShareNetwork, subnets []NewSubnet) error {
 		case len(n.Subnets) >= MaxSubnets:
 			return wrapf(cairn.ErrInvalid, "%s: has %d subnets, which is the limit", n.Ref(), MaxSubnets)
 		case added.RecordOnly:
-			s.Segment = cairn.Segment{}
+			s.Segment, s.Neutron = cairn.Segment{}, cairn.NeutronSubnet{}
 		case slices.ContainsFunc(n.Subnets, func(other cairn.Subnet) bool { return other.Zone == s.Zone && other.Segment.Kind != "" }):
 			return wrapf(cairn.ErrExists, "%s: has a subnet for zone %q", n.Ref(), s.Zone)
 		default:
-			if err := tx.acquireSegment(n.Project, &s); err != nil {
+			if err := tx.acquireSegment(n.Project, &s, added.NeutronSegments); err != nil {
 				return err
 			}
 		}

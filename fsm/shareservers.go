@@ -67,6 +67,8 @@ type ReportShareServer struct {
 	Fault   cairn.Fault
 	// SealedIdentity, if set, replaces the server's identity, whatever the generation.
 	SealedIdentity *[]byte
+	// Port, if set, replaces the server's Neutron port and starts a new generation.
+	Port *ServerPort
 }
 
 func (*DeclareServerSupport) opCode() Op                  { return OpDeclareServerSupport }
@@ -157,6 +159,8 @@ func (v *View) admitServer(node *cairn.Node, network *cairn.ShareNetwork, subnet
 		return nil, wrapf(cairn.ErrQuota, "project %s: has %d share servers, which is the limit", network.Project, len(others))
 	case onNode >= MaxServersPerNode:
 		return nil, wrapf(cairn.ErrCapacity, "node %s: has %d share servers, which is the limit; delete unused servers, or add a node", node.Name, onNode)
+	case subnet.UsesNeutron() && len(chosen) == 0:
+		return nil, nil // Its first port determines the address.
 	}
 	addresses, err := allocateAddresses(subnet, v.addressesOnSegment(subnet.Segment, others), chosen)
 	if err != nil {
@@ -266,9 +270,9 @@ func (tx *Tx) startServerRemoval(old *cairn.ShareServer, want cairn.Presence) {
 }
 
 // HasAccountToRemove reports whether a deleted server may have an account in a directory. Its node
-// may have joined a domain without reporting the identity.
+// may have joined a domain without reporting the identity, unless the server never had an address.
 func (v *View) HasAccountToRemove(s *cairn.ShareServer) bool {
-	return s.Want == cairn.Absent && (len(s.SealedIdentity) > 0 || len(v.ShareNetwork(s.Network).SecurityServices) > 0)
+	return s.Want == cairn.Absent && len(s.Addresses) > 0 && (len(s.SealedIdentity) > 0 || len(v.ShareNetwork(s.Network).SecurityServices) > 0)
 }
 
 // dropServer removes the row of a server whose addresses no node answers any more.
@@ -297,6 +301,10 @@ func (c *ReportShareServer) apply(tx *Tx) (string, error) {
 	row.SealedIdentity = *cmp.Or(c.SealedIdentity, &old.SealedIdentity)
 	switch {
 	case c.Generation != row.Generation:
+	case c.Port != nil:
+		if err := tx.setServerPort(&row, *c.Port); err != nil {
+			return "", err
+		}
 	case c.Stopped && row.Holder != row.Node:
 		handOver(&row)
 	case c.Stopped && row.Want != cairn.Present:

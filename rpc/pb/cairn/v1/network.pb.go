@@ -184,7 +184,10 @@ type SegmentRange struct {
 	// sees all projects.
 	Used *int64 `protobuf:"varint,10,opt,name=used,proto3,oneof" json:"used,omitempty"`
 	// Creation time (RFC 3339).
-	CreatedAt     string `protobuf:"bytes,11,opt,name=created_at,json=createdAt,proto3" json:"created_at,omitempty"`
+	CreatedAt string `protobuf:"bytes,11,opt,name=created_at,json=createdAt,proto3" json:"created_at,omitempty"`
+	// True if OpenStack's Neutron assigns the segments. A project gets one only by naming its Neutron
+	// network. Such a range has no defaults, and needs no project even if it is flat.
+	Neutron       bool `protobuf:"varint,12,opt,name=neutron,proto3" json:"neutron,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -294,6 +297,13 @@ func (x *SegmentRange) GetCreatedAt() string {
 		return x.CreatedAt
 	}
 	return ""
+}
+
+func (x *SegmentRange) GetNeutron() bool {
+	if x != nil {
+		return x.Neutron
+	}
+	return false
 }
 
 // CreateSegmentRangeRequest describes the range.
@@ -630,9 +640,14 @@ type Subnet struct {
 	// Key-value pairs that programs keep. They are set when the subnet is added.
 	Annotations map[string]string `protobuf:"bytes,8,rep,name=annotations,proto3" json:"annotations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// Creation time (RFC 3339). Ignored in a request.
-	CreatedAt     string `protobuf:"bytes,9,opt,name=created_at,json=createdAt,proto3" json:"created_at,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	CreatedAt string `protobuf:"bytes,9,opt,name=created_at,json=createdAt,proto3" json:"created_at,omitempty"`
+	// ID of a network that the project owns in OpenStack's Neutron. A request with it has no segment,
+	// addresses or MTU: they come from Neutron, where each share server gets a port.
+	NeutronNetworkId string `protobuf:"bytes,10,opt,name=neutron_network_id,json=neutronNetworkId,proto3" json:"neutron_network_id,omitempty"`
+	// ID of a subnet of that network. A request has both IDs or neither.
+	NeutronSubnetId string `protobuf:"bytes,11,opt,name=neutron_subnet_id,json=neutronSubnetId,proto3" json:"neutron_subnet_id,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *Subnet) Reset() {
@@ -724,6 +739,20 @@ func (x *Subnet) GetAnnotations() map[string]string {
 func (x *Subnet) GetCreatedAt() string {
 	if x != nil {
 		return x.CreatedAt
+	}
+	return ""
+}
+
+func (x *Subnet) GetNeutronNetworkId() string {
+	if x != nil {
+		return x.NeutronNetworkId
+	}
+	return ""
+}
+
+func (x *Subnet) GetNeutronSubnetId() string {
+	if x != nil {
+		return x.NeutronSubnetId
 	}
 	return ""
 }
@@ -2600,7 +2629,9 @@ type ShareServer struct {
 	// Key-value pairs that programs keep. See Annotate.
 	Annotations map[string]string `protobuf:"bytes,21,rep,name=annotations,proto3" json:"annotations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// Creation time (RFC 3339).
-	CreatedAt     string `protobuf:"bytes,22,opt,name=created_at,json=createdAt,proto3" json:"created_at,omitempty"`
+	CreatedAt string `protobuf:"bytes,22,opt,name=created_at,json=createdAt,proto3" json:"created_at,omitempty"`
+	// ID of its Neutron port; empty if it has none. It has no addresses before its first port.
+	NeutronPortId string `protobuf:"bytes,23,opt,name=neutron_port_id,json=neutronPortId,proto3" json:"neutron_port_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2785,6 +2816,13 @@ func (x *ShareServer) GetAnnotations() map[string]string {
 func (x *ShareServer) GetCreatedAt() string {
 	if x != nil {
 		return x.CreatedAt
+	}
+	return ""
+}
+
+func (x *ShareServer) GetNeutronPortId() string {
+	if x != nil {
+		return x.NeutronPortId
 	}
 	return ""
 }
@@ -4021,7 +4059,7 @@ const file_cairn_v1_network_proto_rawDesc = "" +
 	"\aSegment\x12)\n" +
 	"\x10physical_network\x18\x01 \x01(\tR\x0fphysicalNetwork\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x10\n" +
-	"\x03tag\x18\x03 \x01(\x03R\x03tag\"\xda\x02\n" +
+	"\x03tag\x18\x03 \x01(\x03R\x03tag\"\xf4\x02\n" +
 	"\fSegmentRange\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12)\n" +
 	"\x10physical_network\x18\x02 \x01(\tR\x0fphysicalNetwork\x12\x12\n" +
@@ -4035,7 +4073,8 @@ const file_cairn_v1_network_proto_rawDesc = "" +
 	"\x04used\x18\n" +
 	" \x01(\x03H\x00R\x04used\x88\x01\x01\x12\x1d\n" +
 	"\n" +
-	"created_at\x18\v \x01(\tR\tcreatedAtB\a\n" +
+	"created_at\x18\v \x01(\tR\tcreatedAt\x12\x18\n" +
+	"\aneutron\x18\f \x01(\bR\aneutronB\a\n" +
 	"\x05_used\"y\n" +
 	"\x19CreateSegmentRangeRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12,\n" +
@@ -4053,7 +4092,7 @@ const file_cairn_v1_network_proto_rawDesc = "" +
 	"\x19DeleteSegmentRangeRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\"\x1c\n" +
-	"\x1aDeleteSegmentRangeResponse\"\x84\x03\n" +
+	"\x1aDeleteSegmentRangeResponse\"\xde\x03\n" +
 	"\x06Subnet\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04zone\x18\x02 \x01(\tR\x04zone\x12+\n" +
@@ -4065,7 +4104,10 @@ const file_cairn_v1_network_proto_rawDesc = "" +
 	"recordOnly\x12C\n" +
 	"\vannotations\x18\b \x03(\v2!.cairn.v1.Subnet.AnnotationsEntryR\vannotations\x12\x1d\n" +
 	"\n" +
-	"created_at\x18\t \x01(\tR\tcreatedAt\x1a>\n" +
+	"created_at\x18\t \x01(\tR\tcreatedAt\x12,\n" +
+	"\x12neutron_network_id\x18\n" +
+	" \x01(\tR\x10neutronNetworkId\x12*\n" +
+	"\x11neutron_subnet_id\x18\v \x01(\tR\x0fneutronSubnetId\x1a>\n" +
 	"\x10AnnotationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xb5\x04\n" +
@@ -4233,7 +4275,7 @@ const file_cairn_v1_network_proto_rawDesc = "" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x18\n" +
 	"\aservice\x18\x02 \x01(\tR\aservice\x12\x18\n" +
 	"\aproject\x18\x03 \x01(\tR\aproject\"\x1f\n" +
-	"\x1dDeleteSecurityServiceResponse\"\x8e\x06\n" +
+	"\x1dDeleteSecurityServiceResponse\"\xb6\x06\n" +
 	"\vShareServer\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x18\n" +
 	"\aproject\x18\x02 \x01(\tR\aproject\x12\x12\n" +
@@ -4261,7 +4303,8 @@ const file_cairn_v1_network_proto_rawDesc = "" +
 	"\x04move\x18\x14 \x01(\v2\x14.cairn.v1.ServerMoveR\x04move\x12H\n" +
 	"\vannotations\x18\x15 \x03(\v2&.cairn.v1.ShareServer.AnnotationsEntryR\vannotations\x12\x1d\n" +
 	"\n" +
-	"created_at\x18\x16 \x01(\tR\tcreatedAt\x1a>\n" +
+	"created_at\x18\x16 \x01(\tR\tcreatedAt\x12&\n" +
+	"\x0fneutron_port_id\x18\x17 \x01(\tR\rneutronPortId\x1a>\n" +
 	"\x10AnnotationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"K\n" +
