@@ -96,7 +96,7 @@ func TestNativeGate(t *testing.T) {
 		neighbors, err := c.routes.NeighList(0, 0)
 		updated := 0
 		for _, n := range neighbors {
-			if address := n.IP.String(); (address == serverIP || address == serverIP6) && n.HardwareAddr.String() == deriveMAC(spec.ID).String() {
+			if address := n.IP.String(); (address == serverIP || address == serverIP6) && n.HardwareAddr.String() == DeriveMAC(spec.ID).String() {
 				updated++
 			}
 		}

@@ -53,7 +53,7 @@ func (h *Host) createLink(ctx context.Context, spec Spec, inside *namespace) (*l
 		routes = g.network.routes
 	}
 	attrs := newLinkAttrs(linkName, inside)
-	attrs.HardwareAddr, attrs.MTU = deriveMAC(spec.ID), cmp.Or(spec.MTU, device.Attrs().MTU)
+	attrs.HardwareAddr, attrs.MTU = DeriveMAC(spec.ID), cmp.Or(spec.MTU, device.Attrs().MTU)
 	switch {
 	case attrs.MTU > device.Attrs().MTU:
 		err = fmt.Errorf("MTU %d: device %s allows at most %d: %w", attrs.MTU, network.Device, device.Attrs().MTU, cairn.ErrPrecondition)
@@ -117,9 +117,9 @@ func newLinkAttrs(name string, inside *namespace) netlink.LinkAttrs {
 	return attrs
 }
 
-// deriveMAC returns a locally administered address that is the same on every node, so that the
+// DeriveMAC returns a locally administered address that is the same on every node, so that the
 // neighbor caches of clients stay valid when the server moves.
-func deriveMAC(id cairn.ShareServerID) net.HardwareAddr {
+func DeriveMAC(id cairn.ShareServerID) net.HardwareAddr {
 	sum := sha256.Sum256([]byte(id))
 	return append(net.HardwareAddr{0x02}, sum[:5]...)
 }

@@ -129,7 +129,7 @@ func TestNativeStartErrors(t *testing.T) {
 	s := f.start(newSpec("server", flat("a")))
 	_, err := f.host.Start(t.Context(), newSpec("server", flat("a")))
 	expectError(t, err, cairn.ErrExists, "have not exited")
-	must(t, ip("link delete "+fmt.Sprintf("cairn%x", []byte(deriveMAC("server")[1:]))))
+	must(t, ip("link delete "+fmt.Sprintf("cairn%x", []byte(DeriveMAC("server")[1:]))))
 	expectError(t, s.Check(t.Context()), cairn.ErrUnavailable, "was removed")
 
 	for _, name := range []string{"kept", "stale"} {

@@ -56,6 +56,7 @@ type Config struct {
 	Cluster Cluster
 	Key     seal.Key
 	Guard   drivers.Guard
+	Ports   Ports
 	Support cairn.ShareServerSupport
 	// UnusedDelay is how long a server without shares is retained.
 	UnusedDelay time.Duration
@@ -100,8 +101,11 @@ func New(cfg Config) *Actor {
 // Reconcile implements actors.Actor.
 func (a *Actor) Reconcile(ctx context.Context, key string) (actors.Outcome, error) {
 	view, id := a.cfg.Cluster.View(), cairn.ShareServerID(key)
-	if key == nodeKey {
+	switch key {
+	case nodeKey:
 		return actors.Outcome{}, a.reconcileNode(ctx, view)
+	case portsKey:
+		return a.sweepPorts(ctx, view)
 	}
 	row := view.ShareServer(id)
 	switch {
@@ -117,7 +121,7 @@ func (a *Actor) Reconcile(ctx context.Context, key string) (actors.Outcome, erro
 	in := a.instanceOf(id)
 	run, cancel := a.interruptible(ctx, in)
 	defer cancel()
-	failure := a.run(run, view, row, in)
+	failure := a.runWithPort(run, view, row, in)
 	if run.Err() != nil {
 		return actors.Outcome{}, failure // The server is leaving the node, so this is not its fault.
 	}
@@ -332,12 +336,21 @@ func (a *Actor) remove(ctx context.Context, view *fsm.View, row *cairn.ShareServ
 		}
 		// failpoint: left-domain
 	}
+	if err := a.deletePort(ctx, view, row); err != nil {
+		return err
+	}
 	return a.stopAndForget(ctx, row.ID, row)
 }
 
 func (a *Actor) leave(ctx context.Context, view *fsm.View, row *cairn.ShareServer, in *instance) error {
 	ctx, cancel := a.interruptible(ctx, in)
 	defer cancel()
+	// An earlier attempt may have deleted the port, and the server needs its address once more.
+	if subnet := view.SubnetOf(row); subnet.UsesNeutron() {
+		if _, err := a.ensurePort(ctx, row, subnet, in); err != nil {
+			return err
+		}
+	}
 	box, err := a.ensureStarted(ctx, view, row, in)
 	if err != nil {
 		return err

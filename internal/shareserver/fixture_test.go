@@ -34,6 +34,7 @@ type fixture struct {
 	machine *fsm.Machine
 	key     seal.Key
 	actors  map[cairn.NodeID]*Actor
+	ports   *fakePorts
 
 	applying sync.Mutex
 	mu       sync.Mutex
@@ -49,6 +50,7 @@ type fixture struct {
 func run(t *testing.T, test func(*fixture)) {
 	synctest.Test(t, func(t *testing.T) {
 		f := &fixture{T: t, machine: fsm.New(), key: []byte("key"), actors: make(map[cairn.NodeID]*Actor), hooks: make(map[string]func(context.Context) error)}
+		f.ports = &fakePorts{f: f, ids: make(map[cairn.ShareServerID]string)}
 		hash := make([]byte, 32)
 		f.mustApply(&fsm.InitCluster{Cluster: cairn.Cluster{ID: "c", Name: "c", CAFingerprint: strings.Repeat("0", 64)}, Admin: cairn.User{Name: "admin", Role: cairn.UserAdmin, Serial: "01"}},
 			&fsm.CreateJoinToken{Token: cairn.JoinToken{ID: "t", Node: "n2", Name: "n2", SecretHash: hash, ExpiresAt: 1 << 62}},
@@ -71,7 +73,7 @@ func run(t *testing.T, test func(*fixture)) {
 func (f *fixture) startNode(id cairn.NodeID) (stop func()) {
 	runtime := actors.New(actors.Config{Logger: slog.New(slog.DiscardHandler)})
 	actor := New(Config{
-		Node: id, Cluster: f, Key: f.key, Guard: &replica.Guard{Node: id, Viewer: f, LeaseValid: func() bool { return true }},
+		Node: id, Cluster: f, Key: f.key, Ports: f.ports, Guard: &replica.Guard{Node: id, Viewer: f, LeaseValid: func() bool { return true }},
 		Support: networktest.Support(), UnusedDelay: unusedDelay, ExportsChanged: func() {},
 		RemoveState: func(func(cairn.ShareServerID) bool) error { return nil },
 		Start:       func(ctx context.Context, spec sandbox.Spec) (Sandbox, error) { return f.startSandbox(ctx, id, spec) },

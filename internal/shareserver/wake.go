@@ -51,6 +51,9 @@ func (a *Actor) KeysToWake(v *fsm.View, _ cairn.NodeID, changes []fsm.Change) it
 			add(id)
 		}
 	}
+	if changes == nil || slices.ContainsFunc(changes, func(c fsm.Change) bool { return needsSweep(v, c) }) {
+		keys = append(keys, actors.Key{Kind: cairn.KindShareServer, ID: portsKey})
+	}
 	hasInstances := len(a.instanceIDs()) > 0
 	for _, change := range changes {
 		if change.Table == fsm.TableShareServers {

@@ -2,6 +2,7 @@ package openstack_test
 
 import (
 	"context"
+	"flag"
 	"fmt"
 	"net"
 	"net/http"
@@ -73,13 +74,14 @@ logging.getLogger("werkzeug").setLevel("WARN")
 make_server("127.0.0.1", 0, wsgi.initialize_public_application(), fd=3).serve_forever()`)
 }
 
-// existingCloud is a node in a cloud that has Debian's Keystone and Glance.
+// existingCloud is a node in a cloud that has Debian's Keystone, Glance and Neutron.
 type existingCloud struct {
 	*cloud
 	keystone      *session // the administrator
 	user, project string   // IDs of the member "ann" and her project
 	glanceDir     string
 	glance        *session // ann
+	neutron       *session // ann
 	ann           *session
 	nova          *nova
 
@@ -96,17 +98,18 @@ func startExistingCloud(t *testing.T) *existingCloud {
 	e := &existingCloud{keystone: &session{cloud: remote(startDebianKeystone(t))}, glanceDir: t.TempDir(), nova: startNova(t), corruptsUploads: new(atomic.Bool)}
 	admin, identityURL := e.keystone, e.keystone.url+"/v3"
 	glanceURL := servePython(t, "LANG=C.UTF-8", "testdata/serve_glance.py", e.glanceDir, identityURL, "admin", password)
+	neutronURL := servePython(t, "LANG=C.UTF-8", "testdata/serve_neutron.py", t.TempDir(), identityURL, "admin", password)
 	admin.token = e.login("admin", "admin")
 	e.project = admin.expect(201, "POST /v3/projects", `{"project": {"name": "Web Team"}}`).get("project.id")
 	e.user = admin.expect(201, "POST /v3/users", fmt.Sprintf(`{"user": {"name": "ann", "password": %q}}`, password)).get("user.id")
 	admin.expect(204, "PUT /v3/projects/"+e.project+"/users/"+e.user+"/roles/"+admin.expect(200, "GET /v3/roles?name=member", "").get("roles.0.id"), "")
-	for kind, url := range map[string]string{"identity": identityURL, "image": e.proxyGlance(t, glanceURL), "compute": e.nova.URL + "/v2.1"} {
+	for kind, url := range map[string]string{"identity": identityURL, "image": e.proxyGlance(t, glanceURL), "compute": e.nova.URL + "/v2.1", "network": neutronURL} {
 		service := admin.expect(201, "POST /v3/services", fmt.Sprintf(`{"service": {"type": %q}}`, kind)).get("service.id")
 		admin.expect(201, "POST /v3/endpoints", fmt.Sprintf(`{"endpoint": {"service_id": %q, "interface": "internal", "region_id": "RegionOne", "url": %q}}`, service, url))
 	}
 	e.cloud = startCloudWithKeystone(t, identityURL, "[openstack.glance]", fmt.Sprintf("dir = %q", t.TempDir()))
 	e.ann = &session{e.cloud, e.login("ann", "Web Team")}
-	e.glance = &session{remote(glanceURL), e.ann.token}
+	e.glance, e.neutron = &session{remote(glanceURL), e.ann.token}, &session{remote(neutronURL), e.ann.token}
 	return e
 }
 
@@ -117,14 +120,37 @@ func (e existingCloud) with(t *testing.T) *existingCloud {
 		c.t = t
 		return &session{&c, s.token}
 	}
-	e.keystone, e.glance, e.ann = rebind(e.keystone), rebind(e.glance), rebind(e.ann)
+	e.keystone, e.glance, e.neutron, e.ann = rebind(e.keystone), rebind(e.glance), rebind(e.neutron), rebind(e.ann)
 	e.cloud = e.ann.cloud
 	return &e
 }
 
+// enterNetworkNamespace runs the test again in a process that has only a loopback interface, which
+// needs root. It returns true in that process.
+func enterNetworkNamespace(t *testing.T) bool {
+	t.Helper()
+	const marker = "CAIRN_TEST_IN_NAMESPACE"
+	if os.Getenv(marker) != "" {
+		(&cloud{t: t}).must(exec.CommandContext(t.Context(), "ip", "link", "set", "lo", "up").Run())
+		return true
+	}
+	selection := "^" + t.Name() + "$"
+	if _, subtests, ok := strings.Cut(flag.Lookup("test.run").Value.String(), "/"); ok {
+		selection += "/" + subtests
+	}
+	child := exec.CommandContext(t.Context(), "/proc/self/exe", "-test.v", "-test.timeout=15m", "-test.run="+selection)
+	child.Env, child.Stdout, child.Stderr = append(os.Environ(), marker+"=1"), t.Output(), t.Output()
+	child.SysProcAttr = &syscall.SysProcAttr{Unshareflags: syscall.CLONE_NEWNET | syscall.CLONE_NEWNS, Pdeathsig: syscall.SIGKILL}
+	(&cloud{t: t}).must(child.Run())
+	return false
+}
+
 func TestOpenStackExistingCloud(t *testing.T) {
 	if os.Getenv("CAIRN_OPENSTACK") == "" {
-		t.Skip("runs Debian's Keystone and Glance: use make openstack")
+		t.Skip("runs Debian's Keystone, Glance and Neutron: use make openstack")
+	}
+	if !enterNetworkNamespace(t) {
+		return
 	}
 	e := startExistingCloud(t)
 	for _, test := range []struct {
@@ -138,6 +164,7 @@ func TestOpenStackExistingCloud(t *testing.T) {
 		{"corrupted upload", testCorruptedUpload},
 		{"reimage", testReimage},
 		{"extension of an attached volume", testExtensionEvent},
+		{"Neutron", testNeutron},
 	} {
 		t.Run(test.name, func(t *testing.T) { test.run(t, e.with(t)) })
 	}

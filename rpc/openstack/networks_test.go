@@ -94,7 +94,7 @@ func TestSubnetsGetSegments(t *testing.T) {
 		{"type needs a network", "served", "", 400, "share_network_id: is missing"},
 		{"type rejects a network", "default", usable, 400, "share_network_id: must be empty"},
 		{"unknown network", "served", unusedID, 404, unusedID},
-		{"Neutron", "served", neutron, 400, "Neutron is not supported"},
+		{"Neutron", "served", neutron, 400, "has no section [openstack.keystone]"},
 		{"no segment", "served", exhausted, 400, "no segment range"},
 		{"two subnets", "served", twice, 200, `"status":"error"`},
 		{"no node reaches the segment", "served", usable, 200, `"share_network_id":"` + usable},

@@ -10,10 +10,12 @@ import (
 	"net/http"
 	"strings"
 
+	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/rpc/openstack/internal/cinder"
 	"github.com/cairn-storage/cairn/rpc/openstack/internal/glance"
 	"github.com/cairn-storage/cairn/rpc/openstack/internal/keystone"
 	"github.com/cairn-storage/cairn/rpc/openstack/internal/manila"
+	"github.com/cairn-storage/cairn/rpc/openstack/internal/neutron"
 	"github.com/cairn-storage/cairn/rpc/openstack/internal/rest"
 )
 
@@ -22,6 +24,17 @@ type API = keystone.API
 
 // KeystoneConfig describes the Keystone of an existing cloud.
 type KeystoneConfig = keystone.ExternalConfig
+
+// Neutron calls the network service of an existing cloud.
+type Neutron = neutron.Client
+
+// NewNeutron returns a client of the Neutron in the catalog of a Keystone, which may be nil.
+func NewNeutron(k *KeystoneConfig, region string, cluster cairn.ClusterID) *Neutron {
+	if k == nil {
+		return neutron.New(nil, cluster)
+	}
+	return neutron.New(keystone.NewServiceAccount(*k, region), cluster)
+}
 
 // Config configures a Handler.
 type Config struct {

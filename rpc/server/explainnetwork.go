@@ -100,7 +100,10 @@ func (q *explainer) explainShareServer(s *cairn.ShareServer) *pb.WhyResponse {
 	network := q.view.ShareNetwork(s.Network)
 	f.addLine("status", "%s on node %s, at generation %d, last reported generation %d", s.Status(), nodeName(q.view, s.Node), s.Generation, s.Observed)
 	q.addHealthConditionLines(&f, q.view.ShareServerConditions(s))
-	f.addLine("network", "%s, at %s on segment %s", network.Name, strings.Join(s.Addresses, " and "), q.view.SubnetOf(s).Segment)
+	f.addLine("network", "%s, at %s on segment %s", network.Name, cmp.Or(strings.Join(s.Addresses, " and "), "no address yet"), q.view.SubnetOf(s).Segment)
+	if q.view.SubnetOf(s).UsesNeutron() {
+		f.addLine("Neutron port", "%s", cmp.Or(s.Port, "none, so the server does not run"))
+	}
 	q.addSecurityServiceLines(&f, network)
 	switch {
 	case s.Move.Running():
@@ -124,6 +127,8 @@ func (q *explainer) explainShareServer(s *cairn.ShareServer) *pb.WhyResponse {
 	switch {
 	case s.Want != cairn.Present && q.view.HasAccountToRemove(s):
 		f.addLine("deletion", "removes its machine account; if the directory is gone for good: cairn share-server unmanage %s", s.Name)
+	case s.Want == cairn.Absent && q.view.SubnetOf(s).UsesNeutron():
+		f.addLine("deletion", "deletes its port; if Neutron is gone for good: cairn share-server unmanage %s", s.Name)
 	case s.Want == cairn.Present && s.UnusedSince != 0 && !s.Managed:
 		f.addLine("unused", "for %s, so it will be deleted", q.formatAge(s.UnusedSince))
 	}

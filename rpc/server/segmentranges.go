@@ -36,7 +36,7 @@ func addressingPB(a cairn.Addressing) *pb.Addressing {
 func (c *caller) segmentRangePB(v *fsm.View, r *cairn.SegmentRange) *pb.SegmentRange {
 	out := &pb.SegmentRange{
 		Name: r.Name, PhysicalNetwork: r.Physical, Kind: string(r.Kind), FirstTag: r.First, LastTag: r.Last, Project: string(r.Project),
-		Ipv4: addressingPB(r.IPv4), Ipv6: addressingPB(r.IPv6), Mtu: r.MTU, CreatedAt: formatTimestamp(r.CreatedAt),
+		Ipv4: addressingPB(r.IPv4), Ipv6: addressingPB(r.IPv6), Mtu: r.MTU, CreatedAt: formatTimestamp(r.CreatedAt), Neutron: r.Neutron,
 	}
 	// The count of a shared range would reveal what other projects do.
 	if c.canSee(r.Project) {
@@ -50,7 +50,7 @@ func (s *networkService) CreateSegmentRange(ctx context.Context, req *pb.CreateS
 	r := req.GetRange()
 	row := cairn.SegmentRange{
 		Name: r.GetName(), Physical: r.GetPhysicalNetwork(), Kind: cairn.SegmentKind(r.GetKind()), First: r.GetFirstTag(), Last: r.GetLastTag(),
-		Project: cairn.ProjectID(r.GetProject()), IPv4: parseAddressing(r.GetIpv4()), IPv6: parseAddressing(r.GetIpv6()), MTU: r.GetMtu(),
+		Project: cairn.ProjectID(r.GetProject()), IPv4: parseAddressing(r.GetIpv4()), IPv6: parseAddressing(r.GetIpv6()), MTU: r.GetMtu(), Neutron: r.GetNeutron(),
 	}
 	if err := cmp.Or(checkName(cairn.KindSegmentRange, row.Name), checkSegmentTexts(row.IPv4, row.IPv6, row.Physical, r.GetKind(), r.GetProject())); err != nil {
 		return nil, err

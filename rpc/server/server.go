@@ -157,6 +157,8 @@ type Config struct {
 	Replication Replication
 	Storage
 	Proof
+	// Neutron completes the subnets that name a Neutron network. May be nil.
+	Neutron Neutron
 	// Limiter limits calls through Invoke and InvokeStream. May be nil.
 	Limiter Limiter
 	// Interceptors wrap every unary call, outside the server's own interceptors. May be nil.

@@ -64,7 +64,7 @@ func shareNetworkPB(v *fsm.View, n *cairn.ShareNetwork) *pb.ShareNetwork {
 	for _, s := range n.Subnets {
 		subnet := &pb.Subnet{
 			Id: string(s.ID), Zone: s.Zone, Ipv4: addressingPB(s.IPv4), Ipv6: addressingPB(s.IPv6), Mtu: s.MTU, RecordOnly: s.Segment.Kind == "",
-			Annotations: s.Annotations, CreatedAt: formatTimestamp(s.CreatedAt),
+			Annotations: s.Annotations, CreatedAt: formatTimestamp(s.CreatedAt), NeutronNetworkId: s.Neutron.Network, NeutronSubnetId: s.Neutron.Subnet,
 		}
 		if !subnet.RecordOnly {
 			subnet.Segment = &pb.Segment{PhysicalNetwork: s.Segment.Physical, Kind: string(s.Segment.Kind), Tag: s.Segment.Tag}
@@ -100,9 +100,9 @@ func parseSubnets(subnets []*pb.Subnet) (out []fsm.NewSubnet, _ error) {
 		row := cairn.Subnet{
 			ID: cairn.SubnetID(id), Zone: s.GetZone(), IPv4: parseAddressing(s.GetIpv4()), IPv6: parseAddressing(s.GetIpv6()), MTU: s.GetMtu(),
 			Segment:     cairn.Segment{Physical: s.GetSegment().GetPhysicalNetwork(), Kind: cairn.SegmentKind(s.GetSegment().GetKind()), Tag: s.GetSegment().GetTag()},
-			Annotations: nilIfEmpty(s.GetAnnotations()),
+			Annotations: nilIfEmpty(s.GetAnnotations()), Neutron: cairn.NeutronSubnet{Network: s.GetNeutronNetworkId(), Subnet: s.GetNeutronSubnetId()},
 		}
-		err = cmp.Or(err, checkPairs("annotation", row.Annotations), checkSegmentTexts(row.IPv4, row.IPv6, row.Zone, row.Segment.Physical, string(row.Segment.Kind)))
+		err = cmp.Or(err, checkPairs("annotation", row.Annotations), checkSegmentTexts(row.IPv4, row.IPv6, row.Zone, row.Segment.Physical, string(row.Segment.Kind)), checkNeutronSubnet(s))
 		if err != nil {
 			return nil, err
 		}
@@ -155,6 +155,9 @@ func (s *networkService) CreateShareNetwork(ctx context.Context, req *pb.CreateS
 	out, err := s.commitMutation(ctx, change{
 		mutation: req.GetMutation(),
 		build: func(v *fsm.View) (_ fsm.Command, err error) {
+			if err := s.completeNeutronSubnets(ctx, project, cmd.Subnets); err != nil {
+				return nil, err
+			}
 			cmd.Network.SecurityServices, err = who.findSecurityServiceIDs(v, req.GetSecurityServices(), project)
 			return cmd, err
 		},
@@ -225,6 +228,9 @@ func (s *networkService) UpdateShareNetwork(ctx context.Context, req *pb.UpdateS
 				return nil, err
 			}
 			cmd.ID = n.ID
+			if err := s.completeNeutronSubnets(ctx, n.Project, cmd.AddSubnets); err != nil {
+				return nil, err
+			}
 			if cmd.Detach, err = who.findSecurityServiceIDs(v, req.GetDetach(), n.Project); err != nil {
 				return nil, err
 			}

@@ -57,7 +57,7 @@ func shareServerPB(v *fsm.View, s *cairn.ShareServer, states map[cairn.ReplicaID
 		Id: string(s.ID), Project: string(s.Project), Name: s.Name, Network: v.ShareNetwork(s.Network).Name, NetworkId: string(s.Network), SubnetId: string(s.Subnet),
 		Addresses: s.Addresses, DnsName: serverDNSName(v, s), Node: nodeName(v, s.Node), Zone: v.Node(s.Node).Zone, Status: string(serverStatus(s)), Fault: faultPB(s.Fault),
 		Failover: string(s.Failover), Managed: s.Managed, UnusedSince: formatTimestamp(s.UnusedSince), Move: serverMovePB(v, s, states),
-		Annotations: s.Annotations, CreatedAt: formatTimestamp(s.CreatedAt),
+		Annotations: s.Annotations, CreatedAt: formatTimestamp(s.CreatedAt), NeutronPortId: s.Port,
 	}
 	if s.Holder != s.Node {
 		out.PreviousNode = nodeName(v, s.Holder)

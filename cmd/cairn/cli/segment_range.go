@@ -26,7 +26,12 @@ var segmentRangeView = view[*pb.SegmentRange]{
 			}
 			return fmt.Sprintf("%d-%d", r.GetFirstTag(), r.GetLastTag())
 		}},
-		{Header: "PROJECT", Cell: func(_ formatter, r *pb.SegmentRange) string { return cmp.Or(r.GetProject(), "*") }},
+		{Header: "PROJECT", Cell: func(_ formatter, r *pb.SegmentRange) string {
+			if r.GetNeutron() {
+				return cmp.Or(r.GetProject(), "*") + " (Neutron)"
+			}
+			return cmp.Or(r.GetProject(), "*")
+		}},
 		{Header: "USED", Cell: func(_ formatter, r *pb.SegmentRange) string {
 			if r.Used == nil {
 				return ""
@@ -146,6 +151,7 @@ cairn segment-range create shop trunk:vlan:120 --for-project shop`,
 		},
 	})
 	cmd.Flags().StringVar(&in.Project, "for-project", "", "reserve the range for this `PROJECT`; a flat segment needs one")
+	cmd.Flags().BoolVar(&in.Neutron, "neutron", false, "let OpenStack's Neutron assign the segments, to the projects that own its networks")
 	addresses.register(cmd.Flags())
 	mustRegisterCompletion(cmd, "for-project", a.completeFlag(completeProjects))
 	return cmd

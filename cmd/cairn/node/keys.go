@@ -184,12 +184,12 @@ func optionalSectionDocs() []section {
 			{name: "oldest_tls", example: `"1.2"`, defaultValue: `"1.3"`, description: "Oldest TLS version that clients may use. Windows 10 needs 1.2, which sends the client's certificate unencrypted."},
 		}},
 		{header: "[openstack]", description: "Serve the REST APIs of OpenStack's Keystone, Manila and Cinder on the `http` port. They are disabled without this section.", keys: []key{
-			{name: "region", defaultValue: strconv.Quote(DefaultRegion), description: "Region of the endpoints in the catalog, also of Glance and Nova in an existing Keystone. Cairn's URLs start with `https.url`, or else name the host that the client addressed."},
+			{name: "region", defaultValue: strconv.Quote(DefaultRegion), description: "Region of the endpoints in the catalog, also of Glance, Nova and Neutron in an existing Keystone. Cairn's URLs start with `https.url`, or else name the host that the client addressed."},
 		}},
 		{header: "[openstack.keystone]", description: "Accept the tokens of an existing Keystone, instead of serving the Identity API. Each project has the name of its ID in Keystone.", keys: []key{
 			{name: "url", required: true, example: `"https://keystone.example.com:5000/v3"`, description: "URL of Keystone."},
-			{name: "ca", example: `"/etc/cairn/keystone-ca.pem"`, description: "PEM file with the CAs of Keystone's and Nova's certificates. Without it, the system's CAs apply."},
-			{name: "username", required: true, example: `"cairn"`, description: "Keystone user that validates tokens. It needs the role `service` or `admin` in `project`."},
+			{name: "ca", example: `"/etc/cairn/keystone-ca.pem"`, description: "PEM file with the CAs of Keystone's, Nova's and Neutron's certificates. Without it, the system's CAs apply."},
+			{name: "username", required: true, example: `"cairn"`, description: "Keystone user that validates tokens. It needs the role `service` or `admin` in `project`, and `admin` for Neutron's ports."},
 			{name: "password_file", required: true, example: `"/etc/cairn/keystone.password"`, description: "File with the password of `username`."},
 			{name: "project", defaultValue: `"service"`, description: "Name of the project of `username`."},
 			{name: "domain", defaultValue: `"Default"`, description: "Name of the domain of `username` and `project`."},

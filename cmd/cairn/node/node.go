@@ -205,7 +205,11 @@ func (n *Node) createComponents(ctx context.Context) error {
 		}
 		n.exporters[cairn.ProtocolNBD] = n.volumes
 	}
-	servers, exporters, err := n.openShareServers(guard)
+	neutron, err := newNeutron(n)
+	if err != nil {
+		return prefixError("openstack", err)
+	}
+	servers, exporters, err := n.openShareServers(guard, neutron)
 	if err != nil {
 		return prefixError("share_servers", err)
 	}
@@ -273,7 +277,7 @@ func (n *Node) createComponents(ctx context.Context) error {
 	api := server.New(server.Config{
 		Self: self, State: n.member, Leadership: n.member, Membership: membership{n.member}, Authority: n.member,
 		Explain: explainer.StatusFunc(n.member, self), Replication: &peer.Standbys{Client: n.replicator.client, Failover: n.failover},
-		Storage: storage,
+		Storage: storage, Neutron: neutron,
 		Proof: server.Proof{
 			PasswordKey: id.Secret, AttachmentKey: id.ClusterKey,
 			Login: func(user, serial string) (string, time.Time, error) {

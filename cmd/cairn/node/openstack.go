@@ -142,6 +142,13 @@ func newOpenStack(n *Node, api *server.Server) (*openstack.Handler, error) {
 	})
 }
 
+// newNeutron returns a client of Neutron. On a node without an external Keystone, its calls fail.
+func newNeutron(n *Node) (*openstack.Neutron, error) {
+	c := cmp.Or(n.config.OpenStack, &OpenStackConfig{})
+	keystone, err := c.Keystone.load()
+	return openstack.NewNeutron(keystone, c.region(), n.member.Identity().Cluster.ID), err
+}
+
 // runOpenStack completes the work that Cinder's API has accepted, until ctx ends.
 func (n *Node) runOpenStack(ctx context.Context) {
 	if n.openStack != nil {

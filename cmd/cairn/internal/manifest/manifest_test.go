@@ -56,6 +56,7 @@ func testListing() Listing {
 		Backups: []*pb.BackupPlan{{Share: "volume/db", Project: "web", When: "1d", Keep: "7", Repository: "offsite"}},
 		Ranges: []*pb.SegmentRange{
 			{Name: "lan", PhysicalNetwork: "lan", Kind: "flat", Project: "web", Used: new(int64(1))},
+			{Name: "neutron", PhysicalNetwork: "overlay", Kind: "vxlan", FirstTag: 500, LastTag: 599, Neutron: true},
 			{Name: "tenants", PhysicalNetwork: "overlay", Kind: "vxlan", FirstTag: 100, LastTag: 199, Ipv4: v4, Mtu: 1400},
 		},
 		SecurityServices: []*pb.SecurityService{{
@@ -65,6 +66,7 @@ func testListing() Listing {
 		Networks: []*pb.ShareNetwork{{Id: "id-office", Project: "web", Name: "office", SecurityServices: []*pb.AttachedService{{Name: "corp"}}, Subnets: []*pb.Subnet{
 			{Segment: &pb.Segment{PhysicalNetwork: "overlay", Kind: "vxlan", Tag: 100}, Ipv4: v4, Mtu: 1400},
 			{Zone: "b", Segment: &pb.Segment{PhysicalNetwork: "lan", Kind: "flat"}, Ipv6: v6}, {RecordOnly: true},
+			{Zone: "n", Segment: &pb.Segment{PhysicalNetwork: "overlay", Kind: "vxlan", Tag: 500}, Ipv4: v4, NeutronNetworkId: "net", NeutronSubnetId: "sub"},
 		}}},
 	}
 }

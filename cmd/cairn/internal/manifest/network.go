@@ -84,7 +84,7 @@ func ParseSegments(text string, into *pb.SegmentRange) error {
 }
 
 func (p *parser) parseSegmentRange(n *yaml.Node) {
-	r := &segmentRange{spec: &pb.SegmentRange{}}
+	r, isNeutron := &segmentRange{spec: &pb.SegmentRange{}}, new(false)
 	r.source = p.decodeObject(n, "segment range", map[string]field{
 		"name":     p.resourceNameDecoder("segment range", &r.spec.Name),
 		"segments": func(n *yaml.Node) { p.recordError(p.positionOf(n), ParseSegments(p.decodeText(n), r.spec)) },
@@ -92,7 +92,9 @@ func (p *parser) parseSegmentRange(n *yaml.Node) {
 		"ipv4":     p.addressingDecoder(&r.spec.Ipv4),
 		"ipv6":     p.addressingDecoder(&r.spec.Ipv6),
 		"mtu":      p.mtuDecoder(&r.spec.Mtu),
+		"neutron":  p.boolDecoder(&isNeutron),
 	}, "name", "segments")
+	r.spec.Neutron = *isNeutron
 	// The export of each project repeats the ranges.
 	if !slices.ContainsFunc(p.manifest.ranges, func(other *segmentRange) bool { return proto.Equal(r.spec, other.spec) }) {
 		p.recordUniqueDeclaration(r.Position, "", "segment-range/"+r.spec.GetName())
@@ -185,6 +187,9 @@ func (p *parser) parseSubnet(n *yaml.Node) subnet {
 		"ipv4": p.addressingDecoder(&s.spec.Ipv4),
 		"ipv6": p.addressingDecoder(&s.spec.Ipv6),
 		"mtu":  p.mtuDecoder(&s.spec.Mtu),
+
+		"neutron_network": p.nonEmptyTextDecoder(&s.spec.NeutronNetworkId),
+		"neutron_subnet":  p.nonEmptyTextDecoder(&s.spec.NeutronSubnetId),
 	})
 	return s
 }
@@ -255,6 +260,9 @@ func (r *segmentRange) toYAML() *yaml.Node {
 	m.addString("segments", segments)
 	m.addString("project", r.spec.GetProject())
 	m.addAddresses(r.spec.GetIpv4(), r.spec.GetIpv6(), r.spec.GetMtu())
+	if r.spec.GetNeutron() {
+		m.addUnquoted("neutron", "true")
+	}
 	return m.Node
 }
 
@@ -273,6 +281,11 @@ func (s subnet) toYAML() *yaml.Node {
 		segment.Tag = 0
 	}
 	m.addString("zone", s.spec.GetZone())
+	if s.spec.GetNeutronNetworkId() != "" {
+		m.addString("neutron_network", s.spec.GetNeutronNetworkId())
+		m.addString("neutron_subnet", s.spec.GetNeutronSubnetId())
+		return m.Node
+	}
 	m.addString("segment", FormatSegment(segment))
 	m.addAddresses(s.spec.GetIpv4(), s.spec.GetIpv6(), s.spec.GetMtu())
 	return m.Node

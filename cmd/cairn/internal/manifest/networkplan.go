@@ -154,6 +154,10 @@ func firstDifferingSubnetKey(want, have *pb.Subnet) string {
 		return "ipv6"
 	case want.Mtu != 0 && want.Mtu != have.Mtu:
 		return "mtu"
+	case want.NeutronNetworkId != "" && want.NeutronNetworkId != have.NeutronNetworkId:
+		return "neutron_network"
+	case want.NeutronSubnetId != "" && want.NeutronSubnetId != have.NeutronSubnetId:
+		return "neutron_subnet"
 	}
 	return ""
 }

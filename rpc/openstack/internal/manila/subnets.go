@@ -78,6 +78,7 @@ func newSubnet(s *pb.Subnet) subnet {
 	}
 	v.NetworkType, v.Segmentation, v.MTU = nilIfZero(s.GetSegment().GetKind()), nilIfZero(rest.Int(s.GetSegment().GetTag())), nilIfZero(rest.Int(s.GetMtu()))
 	v.CIDR, v.Gateway, v.IPVersion = nilIfZero(addresses.GetCidr()), nilIfZero(addresses.GetGateway()), &version
+	v.NeutronNet, v.NeutronSubnet = nilIfZero(s.GetNeutronNetworkId()), nilIfZero(s.GetNeutronSubnetId())
 	return v
 }
 
@@ -167,17 +168,22 @@ func (record subnetRecord) store(r *rest.Request, id string, add func(*pb.Subnet
 	if zone != string(record.Zone) {
 		s.Annotations[subnetZoneKey] = string(record.Zone)
 	}
-	reason := "it names a Neutron network, and Neutron is not supported"
-	if record.NeutronNet == nil || *record.NeutronNet == "" {
-		switch n, err := add(s); {
-		case errors.Is(err, cairn.ErrExists):
-			reason = "another subnet already served its nodes"
-		case errors.Is(err, cairn.ErrPrecondition), errors.Is(err, cairn.ErrCapacity), errors.Is(err, cairn.ErrInvalid):
-			reason = "no segment range with default addresses had an unused segment"
-		default:
-			return n, err
-		}
+	if record.NeutronNet != nil && *record.NeutronNet != "" {
+		s.NeutronNetworkId, s.NeutronSubnetId = *record.NeutronNet, *record.NeutronSubnet
 	}
+	var reason string
+	switch n, err := add(s); {
+	case errors.Is(err, cairn.ErrExists):
+		reason = "another subnet already served its nodes"
+	case s.NeutronNetworkId != "" && (rest.StatusOf(err) == http.StatusBadRequest || rest.StatusOf(err) == http.StatusNotFound):
+		// Manila accepts any IDs, and fails only when it creates a share.
+		reason = fmt.Sprintf("of this error: %.250s", err)
+	case errors.Is(err, cairn.ErrPrecondition), errors.Is(err, cairn.ErrCapacity), errors.Is(err, cairn.ErrInvalid):
+		reason = "no segment range with default addresses had an unused segment"
+	default:
+		return n, err
+	}
+	s.NeutronNetworkId, s.NeutronSubnetId = "", ""
 	fields, err := json.Marshal(record.subnetFields)
 	if err != nil {
 		return nil, fmt.Errorf("subnet: %w", err)
