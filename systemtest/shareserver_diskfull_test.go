@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -19,6 +20,10 @@ func TestShareServerOnFullDisk(t *testing.T) {
 	t.Parallel()
 	skipWithoutTenantPrograms(t)
 	withCustomNetwork(t, bridgeOfThree, func(t *testing.T, n *networkCluster) {
+		// Each node has its own mount namespace, which must receive the mounts below.
+		if err := syscall.Mount("", "/", "", syscall.MS_SHARED|syscall.MS_REC, ""); err != nil {
+			t.Fatal(err)
+		}
 		c := startTenantWithNetwork(n, "")
 		var dirs []string
 		for _, node := range n.Servers() {
@@ -92,7 +97,7 @@ func (c *tenant) awaitReason(resource, word string) {
 	c.waitUntil(time.Minute, "the reason of "+resource, func(ctx context.Context) (bool, error) {
 		out, err := c.Run(ctx, "why", resource, "--project", c.project)
 		if !strings.Contains(string(out)+fmt.Sprint(err), word) {
-			return false, fmt.Errorf("cairn why: %s: %w", out, err)
+			return false, errors.Join(fmt.Errorf("cairn why: %s", out), err)
 		}
 		c.t.Logf("cairn why: %s", out)
 		return true, nil
