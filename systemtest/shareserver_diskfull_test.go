@@ -28,7 +28,8 @@ func TestShareServerOnFullDisk(t *testing.T) {
 		var dirs []string
 		for _, node := range n.Servers() {
 			dirs = append(dirs, filepath.Join(node.DataDir(), "share-servers"))
-			mountSmallFS(t, dirs[len(dirs)-1], 16<<20)
+			// A full ext4 keeps a few blocks, which suffice for a server's small files.
+			c.mustSucceed(syscall.Mount("tmpfs", dirs[len(dirs)-1], "tmpfs", 0, "size=1m"))
 		}
 		free := fillWithUnlinkedFiles(t, dirs)
 		c.run(nil, "share", "create", "docs", "--size", "16MiB", "--network", "net", "--wait=false")
