@@ -15,7 +15,6 @@ import (
 	"github.com/cairn-storage/cairn/chaos/local"
 	"github.com/cairn-storage/cairn/drivers/drivertest/testseed"
 	"github.com/cairn-storage/cairn/internal/directory/directorytest"
-	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
 // TestFailpointsOfShareServers kills a node at each step in the life of a share server that joins a
@@ -120,9 +119,8 @@ func (s *shareServerScenario) verifyRecovery() {
 		})
 	}
 	s.waitUntil(2*time.Minute, "the deletion of the network", func(ctx context.Context) (bool, error) {
-		var networks cairnv1.ListShareNetworksResponse
-		if s.run(&networks, "share-network", "list"); len(networks.GetNetworks()) == 0 {
-			return true, nil
+		if out, err := s.Run(ctx, "share-network", "list", "-o", "name", "--project", s.project); err != nil || len(out) == 0 {
+			return err == nil, err
 		}
 		_, shareErr := s.Run(ctx, "share", "delete", "docs", "--now", "--yes", "--project", s.project)
 		_, networkErr := s.Run(ctx, "share-network", "delete", "office", "--project", s.project)

@@ -10,8 +10,6 @@ import (
 	"syscall"
 	"testing"
 	"time"
-
-	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
 // TestShareServerOnFullDisk fills the disk that has the state of share servers, before a server
@@ -62,9 +60,7 @@ func TestShareServerOnFullDisk(t *testing.T) {
 		c.expectOverNFS("docs", "first")
 
 		c.waitUntil(2*time.Minute, "a scheduled snapshot", func(context.Context) (bool, error) {
-			var list cairnv1.ListSnapshotsResponse
-			c.run(&list, "snapshot", "list", "docs")
-			return len(list.GetSnapshots()) > 0 && list.GetSnapshots()[0].GetStatus() == "available", nil
+			return strings.Contains(c.runCLI("snapshot", "list", "docs", "--project", c.project).stdout, "available"), nil
 		})
 	})
 }
