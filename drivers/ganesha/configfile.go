@@ -15,6 +15,7 @@ type configFile struct {
 	mu     sync.Mutex
 	text   []byte
 	wanted []uint16 // IDs of the exports in text
+	failed bool     // whether the last write failed, so that the file differs from text
 }
 
 // setContents stores the desired contents of the file and writes them to disk. If the write fails,
@@ -34,10 +35,12 @@ func (f *configFile) writeBeforeStart() ([]uint16, error) {
 }
 
 func (f *configFile) writeIfChanged() error {
+	f.failed = false
 	if edited, err := f.differsOnDisk(); err == nil && !edited {
 		return nil
 	}
 	if err := record.WriteFile(f.path, f.text, 0o600); err != nil {
+		f.failed = true
 		return fmt.Errorf("configuration: %w", err)
 	}
 	return nil
@@ -52,12 +55,12 @@ func (f *configFile) isUpToDate(text []byte) bool {
 }
 
 // wasEditedExternally reports whether another program has changed the file. It returns false if the
-// file cannot be read.
+// file cannot be read or written.
 func (f *configFile) wasEditedExternally() bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	edited, err := f.differsOnDisk()
-	return err == nil && edited
+	return err == nil && edited && !f.failed
 }
 
 // differsOnDisk reports whether the file on disk differs from the desired contents.
