@@ -82,7 +82,7 @@ func (s *shareServerScenario) runWorkload(ctx context.Context) error {
 	share.awaitReplicasInSync(2)
 	share.awaitNoReplicationLag()
 	s.hasFile = true
-	if err := try("share-server", "move", s.server); err != nil {
+	if _, err := s.Run(ctx, "share-server", "move", s.server); err != nil {
 		return err
 	}
 	s.isDeleting = true
