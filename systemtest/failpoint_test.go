@@ -53,7 +53,7 @@ func TestFailpoints(t *testing.T) {
 	seed := testseed.Get(t)
 	random := rand.New(rand.NewPCG(seed, 0))
 	var all []killRecord
-	missing := slices.DeleteFunc(slices.Clone(p.all), isShareServerFailpoint)
+	missing := slices.DeleteFunc(slices.Clone(p.all), needsRoot)
 	for _, kind := range []struct {
 		name  string
 		begin func(t *testing.T) scenario

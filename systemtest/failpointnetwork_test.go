@@ -35,9 +35,9 @@ func TestFailpointsOfShareServers(t *testing.T) {
 		s := &shareServerScenario{points: p}
 		s.tenant, s.controller = startClusterWithDomain(n)
 		s.links = s.listLinks()
-		reached := slices.DeleteFunc(p.findReachedFailpoints(t, s), func(name string) bool { return !isShareServerFailpoint(name) })
+		reached := slices.DeleteFunc(p.findReachedFailpoints(t, s), func(name string) bool { return !needsRoot(name) })
 		for _, name := range p.all {
-			if isShareServerFailpoint(name) && !slices.Contains(reached, name) {
+			if needsRoot(name) && !slices.Contains(reached, name) {
 				t.Errorf("failpoint %s was not reached", name)
 			}
 		}
@@ -47,7 +47,10 @@ func TestFailpointsOfShareServers(t *testing.T) {
 	})
 }
 
-func isShareServerFailpoint(name string) bool { return strings.HasPrefix(name, "internal/shareserver.") }
+// needsRoot reports whether only a share server or a btrfs pool reaches the failpoint.
+func needsRoot(name string) bool {
+	return strings.HasPrefix(name, "internal/shareserver.") || strings.HasSuffix(name, "seal")
+}
 
 // shareServerScenario creates a network with one share, moves its server, and deletes both.
 type shareServerScenario struct {

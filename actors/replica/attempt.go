@@ -69,9 +69,9 @@ func (a *attempt) runStepsUntilConverged(ctx context.Context) error {
 			}
 		}
 		actors.SetStep(ctx, step.String())
-		// failpoint: before(step.Op) create clone adopt resize revert snapshot delete_snapshot export unexport delete release create_a_sync_point pull prune_sync_points check_snapshot prepare_to_take_over_from
+		// failpoint: before(step.Op) create clone adopt resize revert snapshot delete_snapshot export unexport delete release create_a_sync_point pull prune_sync_points check_snapshot prepare_to_take_over_from seal unseal
 		err = a.performStep(ctx, step)
-		// failpoint: after(step.Op) create clone adopt resize revert snapshot delete_snapshot export unexport delete release create_a_sync_point pull prune_sync_points check_snapshot prepare_to_take_over_from
+		// failpoint: after(step.Op) create clone adopt resize revert snapshot delete_snapshot export unexport delete release create_a_sync_point pull prune_sync_points check_snapshot prepare_to_take_over_from seal unseal
 		switch {
 		case errors.Is(err, cairn.ErrStale):
 			return fmt.Errorf("%s: %w", step, err)
