@@ -146,7 +146,10 @@ func (c *child) start(_ context.Context, s settings) (any, error) {
 		addresses = append(addresses, address.Addr())
 	}
 	err := writeHosts(s.Hostname, addresses)
-	if s.NFS != nil {
+	if s.NFS != nil && s.NFS.Kernel {
+		server, openErr := newKernelServer(*s.NFS, addresses, c.logger)
+		c.exporters[cairn.ProtocolNFS], err = server, errors.Join(err, openErr)
+	} else if s.NFS != nil {
 		n := ganesha.DefaultConfig()
 		n.Root, n.Squash, n.Grace = cmp.Or(s.NFS.Root, n.Root), cmp.Or(s.NFS.Squash, n.Squash), cmp.Or(s.NFS.Grace, n.Grace)
 		n.StateDir, n.ServiceAddresses, n.Guard, n.Logger = filepath.Join(stateDir, "ganesha"), addresses, acceptAll{}, c.logger

@@ -1,5 +1,5 @@
 // Package sandbox runs share servers. Each is a child process in its own network, mount, UTS, IPC
-// and PID namespaces, with one link to a tenant's segment. The child hosts the Ganesha and Samba
+// and PID namespaces, with one link to a tenant's segment. The child hosts the NFS and SMB
 // exporters. The parent owns the link, and a gate that the kernel closes when the node's lease
 // expires. All namespaces are anonymous, so the kernel removes them when the parent dies.
 //
@@ -51,6 +51,8 @@ type NFS struct {
 	Squash     ganesha.Squash
 	Grace      time.Duration
 	IgnoreSize bool
+	// Kernel selects the kernel's NFS server instead of Ganesha. It uses only Root and Squash.
+	Kernel bool
 }
 
 // SMB holds the settings of samba.Config that apply to share servers.

@@ -28,6 +28,11 @@ func shareServerChecks(config node.Config) []Check {
 		}
 		return okFinding("enabled")
 	}}}
+	if node.ShareServerNFS(config) == node.NFSKernel {
+		for _, program := range sandbox.KernelNFSPrograms() {
+			checks = append(checks, Check{"tool " + program[0], func(context.Context) Finding { return checkProgramInstalled(program[0], program[1]) }})
+		}
+	}
 	for _, network := range networks {
 		checks = append(checks, Check{"network " + network.Name, func(context.Context) Finding { return checkPhysicalNetwork(network, management) }})
 	}

@@ -49,6 +49,8 @@ func TestParseConfigRejectsInvalid(t *testing.T) {
 		"name server by name":               {goodConfig + domain + "computer = \"a\"\ndns = [\"dc\"]\n", `"dc"`},
 		"relative password file":            {goodConfig + strings.Replace(domain, "/p", "p", 1), "absolute path of its password_file"},
 		"negative unused delay":             {goodConfig + "[share_servers]\nunused_delay = \"-1s\"\n", `share_servers.unused_delay "-1s"`},
+		"unknown NFS server":                {goodConfig + "[share_servers]\nnfs_server = \"knfsd\"\n", `share_servers.nfs_server "knfsd": want kernel or ganesha`},
+		"kernel with shared file systems":   {goodConfig + "[share_servers]\nnfs_server = \"kernel\"\nallow_shared_file_systems = true\n", "allow_shared_file_systems is set"},
 		"one device, two networks":          {goodConfig + network + renamed, `device or VXLAN port of network "a"`},
 		"one port, two networks":            {goodConfig + network + peers + renamed + peers, `device or VXLAN port of network "a"`},
 		"peers and group":                   {goodConfig + network + peers + "vxlan_group = \"239.1.1.1\"\n", "either vxlan_peers or vxlan_group"},

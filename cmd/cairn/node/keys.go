@@ -154,11 +154,12 @@ func optionalSectionDocs() []section {
 			{name: "dns", format: "a list of IP addresses", example: `["10.0.0.2"]`, description: "Name servers that know the domain. Default: those in `/etc/resolv.conf`."},
 			{name: "leave", defaultValue: "false", description: "Delete the machine account, and serve without the domain."},
 		}},
-		{header: "[share_servers]", description: "Run share servers, which serve the shares of a share network at addresses inside it. They use the settings of `[nfs]` and `[smb]`, and always Ganesha and the standard ports.", keys: []key{
+		{header: "[share_servers]", description: "Run share servers, which serve the shares of a share network at addresses inside it. They use the settings of `[nfs]` and `[smb]`, and always the standard ports.", keys: []key{
 			{name: "max_shares_per_share_server", example: "50", defaultValue: "0", description: "Number of shares after which a share network gets another server. 0 is no limit."},
 			{name: "max_share_server_size", format: "a size in quotes", example: `"10TiB"`, description: "Total size of shares after which a share network gets another server. Default: no limit."},
 			{name: "unused_delay", format: "a duration in quotes", defaultValue: strconv.Quote(defaultUnusedDelay), description: "How long a server without shares is kept."},
-			{name: "allow_shared_file_systems", defaultValue: "false", description: "Also serve NFS from `dir` and `btrfs` pools. A client that forges file handles can then reach the files of other projects in the pool."},
+			{name: "nfs_server", format: `"kernel" or "ganesha"`, defaultValue: strconv.Quote(NFSGanesha), description: "NFS server of each share server. With `kernel`, open files survive a failover on ZFS, but there is no Kerberos. Use the same one on all nodes."},
+			{name: "allow_shared_file_systems", defaultValue: "false", description: "`ganesha` only: also serve NFS from `dir` and `btrfs` pools. A client that forges file handles can then reach the files of other projects in the pool."},
 		}},
 		{header: "[[share_servers.networks]]", description: "A physical network that this node is connected to. It has VXLAN segments if `vxlan_peers` or `vxlan_group` is set, and otherwise a flat segment and VLANs.", keys: []key{
 			{name: "name", example: `"tenants"`, required: true, description: "Name of the network in segment ranges. It must mean the same network on every node."},

@@ -24,7 +24,7 @@ func Modules(config Config) (names []string) {
 		// NFS, SMB and iSCSI need nftables to block clients when the node's lease expires.
 		names = append(names, "nf_tables")
 	}
-	if config.NFS != nil && config.NFS.Server == NFSKernel {
+	if config.NFS != nil && config.NFS.Server == NFSKernel || ShareServerNFS(config) == NFSKernel {
 		names = append(names, "nfsd")
 	}
 	if config.ISCSI != nil && config.ISCSI.Server == ISCSILIO {

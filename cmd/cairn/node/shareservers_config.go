@@ -22,6 +22,7 @@ type ShareServersConfig struct {
 	MaxSize                string                  `toml:"max_share_server_size"`
 	UnusedDelay            string                  `toml:"unused_delay"`
 	AllowSharedFileSystems bool                    `toml:"allow_shared_file_systems"`
+	NFSServer              string                  `toml:"nfs_server"`
 	Networks               []PhysicalNetworkConfig `toml:"networks"`
 }
 
@@ -52,6 +53,12 @@ func (c *ShareServersConfig) validate() error {
 	}
 	if delay, err := time.ParseDuration(cmp.Or(c.UnusedDelay, defaultUnusedDelay)); err != nil || delay < 0 {
 		return invalid("unused_delay", c.UnusedDelay, "a time such as 10m")
+	}
+	if c.NFSServer != "" && c.NFSServer != NFSGanesha && c.NFSServer != NFSKernel {
+		return invalid("nfs_server", c.NFSServer, NFSKernel+" or "+NFSGanesha)
+	}
+	if c.NFSServer == NFSKernel && c.AllowSharedFileSystems {
+		return invalid("nfs_server", c.NFSServer, NFSGanesha+", because allow_shared_file_systems is set")
 	}
 	if len(c.Networks) > maxPhysicalNetworks {
 		return invalid("networks", len(c.Networks), fmt.Sprint("at most ", maxPhysicalNetworks))
@@ -139,7 +146,7 @@ func (c *ShareServersConfig) sandboxConfig(config Config) (settings sandbox.Conf
 		return settings, err
 	}
 	if nfs := config.NFS; nfs != nil {
-		settings.NFS = &sandbox.NFS{Root: nfs.Root, Squash: ganesha.Squash(nfs.Squash), IgnoreSize: nfs.IgnoreSize}
+		settings.NFS = &sandbox.NFS{Root: nfs.Root, Squash: ganesha.Squash(nfs.Squash), IgnoreSize: nfs.IgnoreSize, Kernel: c.NFSServer == NFSKernel}
 		if settings.NFS.Grace, err = nfs.gracePeriod(); err != nil {
 			return settings, err
 		}
@@ -149,6 +156,14 @@ func (c *ShareServersConfig) sandboxConfig(config Config) (settings sandbox.Conf
 	}
 	settings.Management, err = config.managementAddresses()
 	return settings, err
+}
+
+// ShareServerNFS returns the NFS server that share servers run, or "" if they run none.
+func ShareServerNFS(config Config) string {
+	if config.NFS == nil || config.ShareServers == nil {
+		return ""
+	}
+	return cmp.Or(config.ShareServers.NFSServer, NFSGanesha)
 }
 
 // ShareServerNetworks returns the physical networks of share servers, and the node's addresses in

@@ -36,16 +36,17 @@ func Tools(config Config) []version.Tool {
 	if config.SMB != nil {
 		tools = append(tools, version.Samba(samba.DefaultConfig().Binary))
 	}
-	switch {
-	case config.NFS == nil && config.SMB == nil:
+	if config.NFS == nil && config.SMB == nil {
 		return tools
-	case config.NFS == nil:
-	case config.NFS.Server == NFSGanesha:
-		tools = append(tools, version.Ganesha(ganesha.DefaultConfig().Binary))
-	case config.ShareServers != nil: // Share servers use Ganesha even beside the kernel's server.
-		tools = append(tools, version.NFSUtils(), version.Ganesha(ganesha.DefaultConfig().Binary))
-	default:
+	}
+	runsNFS := func(server string) bool {
+		return config.NFS != nil && config.NFS.Server == server || ShareServerNFS(config) == server
+	}
+	if runsNFS(NFSKernel) {
 		tools = append(tools, version.NFSUtils())
+	}
+	if runsNFS(NFSGanesha) {
+		tools = append(tools, version.Ganesha(ganesha.DefaultConfig().Binary))
 	}
 	return append(tools, version.NFTables())
 }
