@@ -43,7 +43,7 @@ type tenant struct {
 }
 
 // startTenants starts a cluster whose nodes have a trunk to the clients, and creates a tenant for
-// each project. extraConfig is added to the configuration of each node.
+// each project. extraConfig follows the header [share_servers] in each node's configuration.
 func startTenants(t *testing.T, servers int, nfsServer, extraConfig string, projects ...string) (all []*tenant) {
 	s := newLANWithSize(t, "", servers, len(projects))
 	s.makePrivateMounts("/etc/exports.d", "/srv/cairn")
@@ -54,7 +54,7 @@ func startTenants(t *testing.T, servers int, nfsServer, extraConfig string, proj
 		}
 	}
 	s.startCluster(func(string) string {
-		return fmt.Sprintf("%s[nfs]\nserver = %q\n[smb]\n[share_servers]\n[[share_servers.networks]]\nname = \"trunk\"\ndevice = \"eth0\"\n", extraConfig, nfsServer)
+		return fmt.Sprintf("[nfs]\nserver = %q\n[smb]\n[share_servers]\n%s[[share_servers.networks]]\nname = \"trunk\"\ndevice = \"eth0\"\n", nfsServer, extraConfig)
 	})
 	for i, project := range projects {
 		c, tag := &tenant{lan: s, project: project, client: s.net.Nodes[servers+i]}, 100+i
