@@ -146,7 +146,7 @@ func (f *Fit) networkMismatch(n *cairn.Node, p *cairn.Pool) string {
 	case f.Subnet != "" && !f.Network.Subnet(f.Subnet).IsReachableFrom(n):
 		return "its node does not reach the subnet of the share server, which failover=auto needs"
 	case f.Protocol == cairn.ProtocolNFS && !slices.Contains(p.Capabilities, cairn.CapTenantNFS):
-		return "its shares are in one file system, where NFS cannot separate tenants; use zfs or lvm, or set share_servers.allow_shared_file_systems"
+		return "share servers cannot export it over NFS; use zfs, lvm with share_servers.nfs_server = kernel, or set share_servers.allow_shared_file_systems for dir and btrfs"
 	}
 	return ""
 }

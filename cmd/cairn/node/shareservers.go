@@ -86,7 +86,11 @@ func (n *Node) closeShareServers() error {
 // addTenantCapability marks a pool that share servers may export over NFS. Only ZFS and LVM give
 // each share a file system of its own, beyond which no forged file handle reaches.
 func (c *ShareServersConfig) addTenantCapability(pool *cairn.Pool) {
-	if c != nil && (c.AllowSharedFileSystems || pool.Driver == "zfs" || pool.Driver == "lvm") {
+	// Ganesha cannot tell an LVM share from its snapshots and clones, which have the same UUID.
+	if c == nil || pool.Driver == "lvm" && c.NFSServer != NFSKernel {
+		return
+	}
+	if c.AllowSharedFileSystems || pool.Driver == "zfs" || pool.Driver == "lvm" {
 		pool.Capabilities = append(pool.Capabilities, cairn.CapTenantNFS)
 		slices.Sort(pool.Capabilities)
 	}
