@@ -51,6 +51,8 @@ func startTenants(t *testing.T, servers int, nfsServer, extraConfig string, proj
 	if nfsServer == "kernel" {
 		for _, node := range s.net.Nodes[:servers] {
 			startNFSServer(node)
+			// LVM waits for the links of a device only if this file shows that udev runs.
+			node.Must("install", "-D", "/dev/null", "/run/udev/control")
 		}
 	}
 	s.startCluster(func(string) string {

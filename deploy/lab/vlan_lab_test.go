@@ -5,6 +5,7 @@ package lab_test
 import (
 	"context"
 	"fmt"
+	"os"
 	"regexp"
 	"strings"
 	"testing"
@@ -22,6 +23,15 @@ func TestLabTenantsOnZFS(t *testing.T) {
 	writeFile(t, expiry, "2")
 	testTenants(startTenants(t, 1, "ganesha", "", "shop", "web"), "zfs", func() string {
 		return runCommand(t, "zfs", "list", "-H", "-r", "-t", "all", "-o", "name", "labn1")
+	})
+}
+
+// TestLabTenantsOnLVM uses the kernel's NFS server, which LVM pools need.
+func TestLabTenantsOnLVM(t *testing.T) {
+	disk := createLVMPools(t)
+	pool := fmt.Sprintf("[[pool]]\nname = \"thin\"\ndriver = \"lvm\"\n[pool.lvm]\nvolume_group = \"labvg\"\nthin_pool = \"shares\"\ndisks = [%q]\nfilesystem = \"ext4\"\n", disk)
+	testTenants(startTenants(t, 1, "kernel", "nfs_server = \"kernel\"\n"+pool, "shop", "web"), "lvm", func() string {
+		return runCommand(t, "lvs", "--devices", disk, "--noheadings", "-o", "lv_name", "labvg")
 	})
 }
 
@@ -143,4 +153,44 @@ func (c *tenant) mountSnapshot(protocol, share string, snapshot *cairnv1.Snapsho
 		return err == nil, err
 	}))
 	return m
+}
+
+// TestLabTenantsMove moves one of two share servers to another node while its clients have files
+// open. The SMB client continues, and the NFS client mounts again, because the file handles of
+// Ganesha do not survive a move.
+func TestLabTenantsMove(t *testing.T) {
+	all := startTenants(t, 2, "ganesha", "", "shop", "web")
+	shop, web := all[0], all[1]
+	shop.runCLI("pool", "freeze", "n2/data")
+	staying := web.mount("nfs", web.createShare("nfs", "nfs").GetId())
+	untouched := staying.create("open")
+	share := shop.createShare("nfs", "nfs")
+	nfs, smb := shop.mount("nfs", share.GetId()), shop.mount("smb", shop.createShare("smb", "smb").GetId(), "hard", "echo_interval=5")
+	nfs.create("open")
+	open := smb.create("open")
+
+	shop.runCLI("pool", "thaw", "n2/data")
+	shop.runCLI("share-server", "move", share.GetServer(), "--to", "n2")
+	if node := shop.getShareServer(share).GetNode(); node != "n2" {
+		t.Fatalf("the server is on %s after its move to n2", node)
+	}
+	for project, file := range map[string]*os.File{"shop": open, "web": untouched} {
+		_, err := file.WriteAt([]byte(project), 0)
+		mustSucceed(t, err)
+	}
+	_, err := os.ReadDir(nfs.dir) // DEBUG
+	t.Log("old NFS mount:", err)
+	nfs.unmount()
+	for _, m := range []*clientMount{shop.mount("nfs", share.GetId()), smb, staying} {
+		m.write("later")
+		m.expectFiles("open", "later")
+	}
+	// The server has kept its MAC address.
+	expectSeparateFrames(shop, web)
+	mustSucceed(t, local.Await(t.Context(), "n1 to keep only the share that stays", func(context.Context) (bool, error) {
+		if datasets := shop.listDatasets("labn1"); len(datasets) != 2 {
+			return false, fmt.Errorf("it has %v", datasets)
+		}
+		return true, nil
+	}))
 }
