@@ -64,7 +64,7 @@ func (tx *Tx) setServerPort(row *cairn.ShareServer, port ServerPort) error {
 		addresses, err := allocateAddresses(subnet, tx.addressesOnSegment(subnet.Segment, others), []string{port.Address})
 		switch {
 		case err != nil:
-			return fmt.Errorf("Neutron port %s: %w", port.ID, err)
+			return fmt.Errorf("port %s in Neutron: %w", port.ID, err)
 		case len(row.Addresses) > 0 && !slices.Equal(addresses, row.Addresses):
 			return wrapf(cairn.ErrPrecondition, "Neutron port %s: has the address %s, not %s; restore that address, or delete the port", port.ID, addresses[0], row.Addresses[0])
 		}

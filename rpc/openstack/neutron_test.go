@@ -93,7 +93,7 @@ func testNeutron(t *testing.T, e *existingCloud) {
 
 	// The change to the network makes the server check its port now, instead of in a minute.
 	ann.expect(204, "DELETE /v2.0/ports/"+port.get("ports.0.id"), "")
-	t.Run("user rules in a domain", func(t *testing.T) { testDomainRules(t, e.with(t), network, share) })
+	e.ann.expect(200, "PUT /share/v2/share-networks/"+network, `{"share_network": {"description": "changed"}}`)
 	server := "share-server/" + port.get("ports.0.device_id")
 	e.poll("a new port with the old address", func(ctx context.Context) (bool, error) {
 		if ann.expect(200, "GET /v2.0/ports", "").get("ports.0.fixed_ips.0.ip_address") == address {
@@ -103,6 +103,7 @@ func testNeutron(t *testing.T, e *existingCloud) {
 		return false, errors.Join(err, errors.New(why.GetSummary()))
 	})
 	e.awaitWhy(server, "is active")
+	t.Run("user rules in a domain", func(t *testing.T) { testDomainRules(t, e.with(t), network, share) })
 
 	// One port is like that of a server whose node died, and the other belongs to another cluster.
 	for _, owner := range []string{port.get("ports.0.device_owner"), "cairn:other"} {
@@ -129,7 +130,7 @@ func (c *cloud) awaitWhy(resource, want string) {
 
 // testDomainRules needs an available CIFS share in a network without security services.
 func testDomainRules(t *testing.T, e *existingCloud, network, share string) {
-	allow := func(user, wantKind string) {
+	allow := func(user, wantKind string) (id string) {
 		t.Helper()
 		got := e.ann.expect(200, "POST /share/v2/shares/"+share+"/action", fmt.Sprintf(`{"allow_access": {"access_type": "user", "access_to": %q}}`, user))
 		if hasKey := got.get("access.access_key") != "null"; got.get("access.access_type") != "user" || got.get("access.access_to") != user || hasKey != (wantKind == "user") {
@@ -146,13 +147,14 @@ func testDomainRules(t *testing.T, e *existingCloud, network, share string) {
 		if kind != wantKind {
 			t.Errorf("the rule for %s has the kind %q, want %s", user, kind, wantKind)
 		}
+		return got.get("access.id")
 	}
-	allow("local", "user")
+	local := allow("local", "user")
+	e.ann.expect(202, "POST /share/v2/shares/"+share+"/action", fmt.Sprintf(`{"deny_access": {"access_id": %q}}`, local))
+	e.ann.awaitGone("/share/v2/share-access-rules/" + local)
 	// The service has no domain, so the server contacts no controller.
 	service := e.ann.expect(200, "POST /share/v2/security-services", `{"security_service": {"type": "active_directory"}}`).get("security_service.id")
-	action := "POST /share/v2/share-networks/" + network + "/action"
-	e.ann.expect(200, action, fmt.Sprintf(`{"add_security_service": {"security_service_id": %q}}`, service))
+	e.ann.expect(200, "POST /share/v2/share-networks/"+network+"/action", fmt.Sprintf(`{"add_security_service": {"security_service_id": %q}}`, service))
 	allow("alice", "domain")
 	allow("Domain Users", "domain")
-	e.ann.expect(200, action, fmt.Sprintf(`{"remove_security_service": {"security_service_id": %q}}`, service))
 }

@@ -80,7 +80,7 @@ func translateError(err error) error {
 		cause = cairn.ErrPrecondition
 	}
 	message := cmp.Or(strings.TrimSuffix(body.NeutronError.Message, "."), http.StatusText(response.Actual))
-	return fmt.Errorf("Neutron answered %d: %.300s: %w", response.Actual, message, cause)
+	return fmt.Errorf("status %d from Neutron: %.300s: %w", response.Actual, message, cause)
 }
 
 // confirmAbsence returns an error unless an empty list proves that a resource does not exist.
