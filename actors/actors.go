@@ -150,7 +150,7 @@ type Stats struct {
 	Actors  int // Number of actors that are queued, running or delayed. Idle actors use no memory and are not counted.
 	Queued  int
 	Running int // Running passes, including slow ones.
-	Slow    int // Number of Reconcile calls that are still running after SlotTimeout.
+	Slow    int // Number of Reconcile calls that are still running after SlotTimeout or ReleaseSlot.
 	Delayed int // Actors that are waiting for a scheduled pass.
 
 	Wakes     uint64

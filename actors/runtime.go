@@ -61,6 +61,9 @@ type pass struct {
 	slow  bool
 	err   string
 	step  atomic.Pointer[string]
+
+	runtime *Runtime
+	mailbox *mailbox
 }
 
 type state uint8
@@ -218,7 +221,7 @@ func (r *Runtime) startQueuedActors() {
 		r.slots++
 		r.stats.Passes++
 		m.state = running
-		m.pass = &pass{since: r.sinceStart()}
+		m.pass = &pass{since: r.sinceStart(), runtime: r, mailbox: m}
 		r.addTimer(m, r.cfg.SlotTimeout)
 		r.cfg.Executor.Go(func() { r.runReconcilePass(m) })
 	}
@@ -246,13 +249,36 @@ func (r *Runtime) fireTimers() {
 			r.enqueue(m)
 			continue
 		}
-		m.pass.slow = true
-		r.slots--
-		r.slow++
+		r.releaseSlot(m.pass)
 	}
 	r.startQueuedActors()
 	r.timers.disarm()
 	r.timers.arm(now, r.cfg.Clock, r.fireTimers)
+}
+
+func (r *Runtime) releaseSlot(p *pass) {
+	p.slow = true
+	r.slots--
+	r.slow++
+}
+
+// ReleaseSlot gives up the running pass's slot now, instead of after SlotTimeout. A pass calls it
+// before it waits for another actor, which may need the slot. Outside of a pass it does nothing.
+func ReleaseSlot(ctx context.Context) {
+	p, ok := ctx.Value(passKey{}).(*pass)
+	if !ok {
+		return
+	}
+	r, m := p.runtime, p.mailbox
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	// The context may have outlived its pass.
+	if isRunning := m.pass == p && (m.state == running || m.state == runningWoken); !isRunning || p.slow || r.closed {
+		return
+	}
+	r.timers.remove(m)
+	r.releaseSlot(p)
+	r.startQueuedActors()
 }
 
 func (r *Runtime) runReconcilePass(m *mailbox) {

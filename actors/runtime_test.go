@@ -251,6 +251,33 @@ func (t countedTimer) Stop() bool {
 	return stopped
 }
 
+func TestWaitingPassReleasesItsSlotOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ready, finished := make(chan struct{}), make(chan context.Context, 1)
+		r := startRuntime(t, Config{Parallel: 1}, func(ctx context.Context, id string) (Outcome, error) {
+			if id == "waits" {
+				ReleaseSlot(ctx)
+				ReleaseSlot(ctx)
+				<-ready
+				return Outcome{}, nil
+			}
+			close(ready)
+			finished <- ctx
+			return Outcome{}, nil
+		})
+		r.Wake(replicaKey("waits"))
+		r.Wake(replicaKey("awaited"))
+		synctest.Wait()
+		if len(finished) == 0 {
+			t.Fatal("the awaited actor has not run")
+		}
+		ReleaseSlot(<-finished)
+		if s := r.Stats(); s.Running != 0 || s.Slow != 0 {
+			t.Errorf("stats %+v, want no running pass", s)
+		}
+	})
+}
+
 func TestConcurrencyLimitExcludesSlowReconciles(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var now, limit, fast atomic.Int32

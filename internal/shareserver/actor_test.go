@@ -4,12 +4,14 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"log/slog"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/actors"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/fsm"
 	"github.com/cairn-storage/cairn/internal/directory"
@@ -238,5 +240,34 @@ func TestSnapshotPausesOnlyOwnServer(t *testing.T) {
 		if exporter, server := f.router("n1").ExporterOf("an1"); exporter != f.running()[1] || server != id {
 			f.Errorf("ExporterOf() = %v, %s; want the sandbox of %s", exporter, server, id)
 		}
+	})
+}
+
+// waitingReplica is a replica's actor that exports its share on a server that never becomes ready.
+type waitingReplica struct {
+	router *Router
+	server cairn.ShareServerID
+}
+
+func (w waitingReplica) Reconcile(ctx context.Context, id string) (actors.Outcome, error) {
+	_, err := w.router.Export(ctx, drivers.ExportSpec{ID: drivers.ExportID{Replica: cairn.ReplicaID(id)}, Server: w.server})
+	return actors.Outcome{}, err
+}
+
+func TestReplicasWaitForServerWithoutSlots(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.setHook("configure", hang)
+		runtime := actors.New(actors.Config{Parallel: 1, Logger: slog.New(slog.DiscardHandler)})
+		runtime.Handle(cairn.KindReplica, waitingReplica{f.router("n1"), f.createShare("a", "n1", "n2")})
+		for _, id := range []string{"one", "two"} {
+			runtime.Wake(actors.Key{Kind: cairn.KindReplica, ID: id})
+		}
+		advanceTime(time.Second)
+		if s := runtime.Stats(); s.Running != 2 {
+			f.Errorf("stats %+v, want both replicas to wait", s)
+		}
+		ctx, cancel := context.WithCancel(f.Context())
+		cancel()
+		_ = runtime.Close(ctx) // The cancelled context interrupts the replicas.
 	})
 }

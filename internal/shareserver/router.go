@@ -148,6 +148,9 @@ func (a *Actor) waitUntilReady(ctx context.Context, id cairn.ShareServerID) (*in
 			// The cause is not wrapped: its sentinel would be mistaken for one about the share.
 			return nil, nil, fmt.Errorf("share server %s: %s: %w", row.Name, cairn.FaultOf(state.err).Message, cairn.ErrUnavailable)
 		}
+		// After a restart, waiting replicas would otherwise keep their servers' actors from
+		// running.
+		actors.ReleaseSlot(ctx)
 		select {
 		case <-changed:
 		case <-ctx.Done():
