@@ -170,7 +170,7 @@ func TestLabTenantsMove(t *testing.T) {
 	open := smb.create("open")
 
 	shop.runCLI("pool", "thaw", "n2/data")
-	shop.runCLI("share-server", "move", share.GetServer(), "--to", "n2")
+	shop.runCLI("share-server", "move", share.GetServer(), "--to", "n2", "--timeout", "5m")
 	if node := shop.getShareServer(share).GetNode(); node != "n2" {
 		t.Fatalf("the server is on %s after its move to n2", node)
 	}
@@ -178,9 +178,7 @@ func TestLabTenantsMove(t *testing.T) {
 		_, err := file.WriteAt([]byte(project), 0)
 		mustSucceed(t, err)
 	}
-	_, err := os.ReadDir(nfs.dir) // DEBUG
-	t.Log("old NFS mount:", err)
-	nfs.unmount()
+	nfs.unmount() // Ganesha's file handles do not survive a move.
 	for _, m := range []*clientMount{shop.mount("nfs", share.GetId()), smb, staying} {
 		m.write("later")
 		m.expectFiles("open", "later")
