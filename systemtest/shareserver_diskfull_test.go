@@ -25,9 +25,11 @@ func TestShareServerOnFullDisk(t *testing.T) {
 		c := startTenantWithNetwork(n, "")
 		var dirs []string
 		for _, node := range n.Servers() {
-			dirs = append(dirs, filepath.Join(node.DataDir(), "share-servers"))
+			dir := filepath.Join(node.DataDir(), "share-servers")
+			dirs = append(dirs, dir)
 			// A full ext4 keeps a few blocks, which suffice for a server's small files.
-			c.mustSucceed(syscall.Mount("tmpfs", dirs[len(dirs)-1], "tmpfs", 0, "size=1m"))
+			c.mustSucceed(syscall.Mount("tmpfs", dir, "tmpfs", 0, "size=1m"))
+			t.Cleanup(func() { c.mustSucceed(syscall.Unmount(dir, syscall.MNT_DETACH)) })
 		}
 		free := fillWithUnlinkedFiles(t, dirs)
 		c.run(nil, "share", "create", "docs", "--size", "16MiB", "--network", "net", "--wait=false")
@@ -36,7 +38,6 @@ func TestShareServerOnFullDisk(t *testing.T) {
 		c.waitUntil(time.Minute, "the share", func(context.Context) (bool, error) { return c.readShare("docs").GetStatus() == "available", nil })
 		c.run(nil, "access", "allow", "docs", "ip", tenantCIDR, "rw")
 		c.writeOverNFS("docs", "first")
-		// The rest of the test uses the minute until the first snapshot.
 		c.run(nil, "schedule", "set", "docs", "1m", "--keep", "1")
 
 		// A revocation that is acknowledged must have taken effect.
