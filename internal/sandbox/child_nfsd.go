@@ -193,7 +193,7 @@ func mountNFSD() error {
 	if err := mount("", "/proc", "", unix.MS_REMOUNT|unix.MS_NOSUID|unix.MS_NODEV, ""); err != nil {
 		return err
 	}
-	// If nobody has a cache's channel open, the kernel rejects clients instead of letting them wait
+	// While a cache's channel is not open, the kernel rejects clients instead of letting them wait
 	// for rpc.mountd. So the child holds the channels until it exits.
 	for _, cache := range []string{"auth.unix.ip", "nfsd.export", "nfsd.fh"} {
 		if _, err := unix.Open(filepath.Join("/proc/net/rpc", cache, "channel"), unix.O_WRONLY|unix.O_CLOEXEC, 0); err != nil {
