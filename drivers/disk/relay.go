@@ -33,6 +33,10 @@ type Config struct {
 	// retry until it succeeds, because an error from it stops the relay.
 	Server *client.Client
 	Open   func(context.Context) (*client.Client, error)
+	// WaitForMove is optional. It is called when requests are outstanding and the server has sent
+	// nothing for a second. It returns true to make the relay reconnect, and false when its context
+	// is done, which happens when the silence ends. It never runs concurrently with Open.
+	WaitForMove func(context.Context) bool
 	// Grown is called with the new size when the volume has grown.
 	Grown func(size int64) error
 	// Keep limits the bytes of unflushed writes in the journal.
@@ -52,9 +56,9 @@ type Relay struct {
 	sending sync.Mutex // serializes writes to the server
 
 	mu       sync.Mutex
-	progress *sync.Cond // signaled after each reply and when the relay stops
-	server   net.Conn   // the current connection
-	ready    bool       // whether the server connection accepts requests
+	progress *sync.Cond  // signaled after each reply and when the relay stops
+	server   *connection // the current connection
+	ready    bool        // whether the server connection accepts requests
 	// isShared is set if other hosts may write to the volume. Changes are then sent with FUA and
 	// not journaled. The value changes only on a reconnect.
 	isShared bool
@@ -74,7 +78,7 @@ type exchange struct {
 
 // NewRelay returns a relay. Call Run to start it.
 func NewRelay(config Config) *Relay {
-	r := &Relay{config: config, server: config.Server.Conn(), waiting: make(map[uint64]*exchange)}
+	r := &Relay{config: config, waiting: make(map[uint64]*exchange)}
 	r.progress = sync.NewCond(&r.mu)
 	return r
 }
@@ -104,7 +108,7 @@ func (r *Relay) Run(ctx context.Context) error {
 // callback fails.
 func (r *Relay) reconnectLoop(ctx context.Context) (err error) {
 	for server := r.config.Server; ; {
-		r.serveConnection(server.Conn(), server.State)
+		r.serveConnection(ctx, server.Conn(), server.State)
 		size := server.Size
 		if server, err = r.config.Open(ctx); err != nil {
 			return err
@@ -125,7 +129,7 @@ func (r *Relay) closeConnections() {
 	r.progress.Broadcast()
 	r.config.Kernel.Close()
 	if r.server != nil {
-		r.server.Close()
+		r.server.close()
 	}
 }
 
@@ -135,7 +139,9 @@ func (r *Relay) Reconnect() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.server != nil {
-		r.server.Close()
+		r.server.close()
+	} else { // Run has not started to serve the initial connection.
+		r.config.Server.Conn().Close()
 	}
 }
 
@@ -191,7 +197,7 @@ func (r *Relay) submitRequest(x *exchange) {
 	server, ready, isShared := r.server, r.ready, r.isShared
 	r.mu.Unlock()
 	if ready {
-		_ = sendRequest(server, x, isShared) // A failure closes the connection, which forwardReplies detects.
+		_ = server.send(x, isShared) // A failure closes the connection, which forwardReplies detects.
 	}
 }
 
@@ -200,7 +206,7 @@ func (x *exchange) modifiesVolume() bool {
 	return x.Command != client.Read && x.Command != client.Flush
 }
 
-func sendRequest(server net.Conn, x *exchange, isShared bool) error {
+func writeRequest(server io.Writer, x *exchange, isShared bool) error {
 	q := x.Request
 	if isShared && x.modifiesVolume() {
 		q.Flags |= client.FlagFUA
@@ -219,14 +225,19 @@ func sendRequest(server net.Conn, x *exchange, isShared bool) error {
 
 // serveConnection replays the journal if necessary, and then relays requests until the connection
 // fails.
-func (r *Relay) serveConnection(server net.Conn, state client.State) {
-	defer server.Close()
+func (r *Relay) serveConnection(ctx context.Context, conn net.Conn, state client.State) {
+	server := newConnection(conn)
+	defer server.close()
+	ctx, cancel := context.WithCancel(ctx)
+	var watcher sync.WaitGroup
+	watcher.Go(func() { server.watchSilence(ctx, r.config.WaitForMove) })
+	defer watcher.Wait()
+	defer cancel()
 	r.mu.Lock()
 	r.server = server
 	ended := r.stopped
 	r.mu.Unlock()
-	in := bufio.NewReaderSize(server, 64<<10)
-	if ended || r.replayJournal(server, in, state) != nil {
+	if ended || r.replayJournal(server, state) != nil {
 		return
 	}
 	sent := make(chan struct{})
@@ -238,17 +249,17 @@ func (r *Relay) serveConnection(server net.Conn, state client.State) {
 		defer close(sent)
 		defer r.sending.Unlock()
 		for _, x := range waiting {
-			if sendRequest(server, x, state.IsShared) != nil {
+			if server.send(x, state.IsShared) != nil {
 				return
 			}
 		}
 	}()
 	// Ignore the error: the relay reconnects after any failure.
-	_ = r.forwardReplies(in)
+	_ = r.forwardReplies(server)
 	r.mu.Lock()
 	r.ready = false
 	r.mu.Unlock()
-	server.Close()
+	server.close()
 	<-sent
 }
 
@@ -258,51 +269,6 @@ func (r *Relay) enableSending(isShared bool) []*exchange {
 	defer r.mu.Unlock()
 	r.ready, r.isShared = true, isShared
 	return slices.Collect(maps.Values(r.waiting))
-}
-
-// replayJournal resends the journaled writes on a new connection, unless the server's verifier
-// shows that it still has them.
-func (r *Relay) replayJournal(server net.Conn, in io.Reader, state client.State) error {
-	if state.Verifier == "" || state.Verifier != r.journal.verifier {
-		for _, x := range r.journal.changes { // Replay sequentially, because the writes may overlap.
-			reply, err := roundTrip(server, in, x)
-			if err != nil {
-				return err
-			}
-			if reply.Error != 0 {
-				r.journal.lost = true
-			}
-		}
-		// Record the verifier last, so that an interrupted replay starts again.
-		r.journal.verifier = state.Verifier
-	}
-	if !state.IsShared || len(r.journal.changes) == 0 {
-		return nil
-	}
-	// Other hosts may now write to the volume. Flush the journaled writes, so that a replay can
-	// never overwrite those hosts' data.
-	flush := &exchange{Request: client.Request{Command: client.Flush, Cookie: ownCookie}, after: r.journal.acknowledged}
-	reply, err := roundTrip(server, in, flush)
-	if err != nil {
-		return err
-	}
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.journal.recordReply(flush, &reply)
-	r.progress.Broadcast()
-	return nil
-}
-
-// roundTrip runs a request on a connection that has no other request in progress.
-func roundTrip(server net.Conn, in io.Reader, x *exchange) (client.Reply, error) {
-	if err := sendRequest(server, x, false); err != nil {
-		return client.Reply{}, err
-	}
-	reply, err := readReply(in)
-	if err == nil && reply.Cookie != x.Cookie {
-		err = errUnexpectedReply
-	}
-	return reply, err
 }
 
 var errUnexpectedReply = errors.New("reply matches no request")
@@ -316,10 +282,10 @@ func readReply(in io.Reader) (client.Reply, error) {
 }
 
 // forwardReplies passes the server's replies to the kernel until the connection fails.
-func (r *Relay) forwardReplies(in io.Reader) error {
+func (r *Relay) forwardReplies(server *connection) error {
 	var message []byte
 	for {
-		reply, err := readReply(in)
+		reply, err := readReply(server.in)
 		if err != nil {
 			return err
 		}
@@ -332,10 +298,11 @@ func (r *Relay) forwardReplies(in io.Reader) error {
 		message = append(message[:0], make([]byte, client.ReplySize)...)
 		if x.Command == client.Read && reply.Error == 0 {
 			message = slices.Grow(message, int(x.Length))[:client.ReplySize+int(x.Length)]
-			if _, err := io.ReadFull(in, message[client.ReplySize:]); err != nil {
+			if _, err := io.ReadFull(server.in, message[client.ReplySize:]); err != nil {
 				return err
 			}
 		}
+		server.addOutstanding(-1)
 		if r.completeRequest(x, &reply); x.Cookie == ownCookie {
 			continue
 		}

@@ -263,7 +263,7 @@ func TestMultiAttachWritesUseFUA(t *testing.T) {
 		r := &Relay{config: Config{Kernel: ours}, waiting: make(map[uint64]*exchange)}
 		r.progress = sync.NewCond(&r.mu)
 		var running sync.WaitGroup
-		running.Go(func() { r.serveConnection(theirs, client.State{Verifier: "v", IsShared: true}) })
+		running.Go(func() { r.serveConnection(t.Context(), theirs, client.State{Verifier: "v", IsShared: true}) })
 		running.Go(func() { r.submitRequest(&exchange{Request: client.Request{Command: command, Cookie: 1}}) })
 		header := make([]byte, client.RequestSize)
 		_, err := io.ReadFull(server, header)

@@ -25,6 +25,8 @@ type Host struct {
 	Volume string
 	// Open connects to the volume's server; see Config.Open.
 	Open func(context.Context) (*client.Client, error)
+	// WaitForMove is called while the server is silent; see Config.WaitForMove.
+	WaitForMove func(context.Context) bool
 	// Ready is called with the device's path as soon as the device is usable.
 	Ready func(device string) error
 	// Attached receives the new relay, so that the caller can call Relay.Reconnect after the volume
@@ -59,7 +61,7 @@ func Serve(ctx context.Context, h Host) error {
 		return errors.Join(err, server.Close(), ours.Close())
 	}
 	relay := NewRelay(Config{
-		Kernel: ours, Server: server, Open: h.Open, Keep: journalLimit,
+		Kernel: ours, Server: server, Open: h.Open, WaitForMove: h.WaitForMove, Keep: journalLimit,
 		Grown: func(size int64) error { return driver.Resize(device, h.Volume, size) },
 	})
 	h.Attached(relay)

@@ -111,7 +111,8 @@ func dial(ctx context.Context, hostPort, name string, secure *tls.Config, timeou
 }
 
 func connect(ctx context.Context, hostPort string, timeout time.Duration, useUserTimeout bool, handshake func(*Client) error) (*Client, error) {
-	// A server that has lost power sends nothing. Keepalives detect that after about 20 seconds.
+	// A server that has lost power sends nothing. On an idle connection, keepalives detect that
+	// after about 20 seconds.
 	dialer := net.Dialer{Timeout: timeout, KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: 5 * time.Second, Interval: 5 * time.Second, Count: 3}}
 	if useUserTimeout {
 		dialer.Control = setTCPUserTimeout
