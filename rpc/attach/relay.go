@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -35,10 +36,11 @@ type Relay struct {
 	Ready func(device string) error
 
 	cluster atomic.Pointer[client.Client]
-	config  client.Config
-	ca      *x509.CertPool
-	url     string       // most recently known URL of the volume
+	ca      atomic.Pointer[x509.CertPool]
 	size    atomic.Int64 // volume size from the last NBD handshake
+
+	reloading sync.Mutex // guards config
+	config    client.Config
 }
 
 // Serve creates the device or resumes the existing one. It returns nil when the device is
@@ -50,94 +52,78 @@ func (r *Relay) Serve(ctx context.Context) error {
 	defer func() { _ = r.cluster.Load().Close() }()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+	volume := &locator{query: r.queryURL, dial: r.dialURL, close: (*nbd.Client).Close}
 	return disk.Serve(ctx, disk.Host{
-		Volume: r.Volume, Open: r.dialVolume, Ready: r.Ready,
+		Volume: r.Volume, Ready: r.Ready, WaitForMove: volume.waitForMove,
+		Open: func(ctx context.Context) (*nbd.Client, error) {
+			server, err := volume.connect(ctx)
+			if err == nil {
+				r.size.Store(server.Size)
+			}
+			return server, err
+		},
 		Attached: func(relay *disk.Relay) { go r.reconnectWhenVolumeGrows(ctx, relay) },
 	})
 }
 
 // reloadConfig reconnects to the cluster if the client configuration has changed.
 func (r *Relay) reloadConfig() error {
+	if !r.reloading.TryLock() {
+		return nil // Another attempt is already reloading it.
+	}
+	defer r.reloading.Unlock()
 	config, err := r.Config()
-	if err != nil || r.ca != nil && bytes.Equal(config.TOML(), r.config.TOML()) {
+	if err != nil || r.ca.Load() != nil && bytes.Equal(config.TOML(), r.config.TOML()) {
 		return err
 	}
 	next, err := client.Dial(config)
 	if err != nil {
 		return err
 	}
-	r.config, r.ca = config, x509.NewCertPool()
+	ca := x509.NewCertPool()
 	// This cannot fail, because client.Dial has already validated the CA.
-	r.ca.AppendCertsFromPEM(config.CA)
+	ca.AppendCertsFromPEM(config.CA)
+	r.config = config
+	r.ca.Store(ca)
 	if old := r.cluster.Swap(next); old != nil {
-		// Closing the old client may interrupt a size query by reconnectWhenVolumeGrows, which then
-		// retries.
+		// Closing the old client may interrupt a query, which is then repeated.
 		_ = old.Close()
 	}
 	return nil
 }
 
-// dialVolume connects to the last known address of the volume, or to the one that the cluster
-// reports. It retries until it succeeds or the attachment is removed.
-func (r *Relay) dialVolume(ctx context.Context) (*nbd.Client, error) {
-	const shortest, longest = 100 * time.Millisecond, 5 * time.Second
-	for pause := shortest; ; pause = min(2*pause, longest) {
-		if r.url != "" {
-			if server, err := nbd.Dial(ctx, r.url, r.ca, attemptTimeout); err == nil {
-				server = r.switchToDirectConnection(ctx, server)
-				r.size.Store(server.Size)
-				return server, nil
-			}
-		}
+// reloadAfterFailure reloads the configuration, unless the attempt was canceled.
+func (r *Relay) reloadAfterFailure(attempt context.Context) {
+	if !errors.Is(attempt.Err(), context.Canceled) {
 		// Ignore the error: the previous configuration stays in use while the new one is invalid.
 		_ = r.reloadConfig()
-		if err := r.refreshURL(ctx); errors.Is(err, cairn.ErrNotFound) {
-			return nil, err
-		}
-		select {
-		case <-time.After(pause):
-		case <-ctx.Done():
-			return nil, ctx.Err()
-		}
 	}
 }
 
-// switchToDirectConnection replaces a forwarded connection with a direct one to the volume's node,
-// if that node is reachable.
-func (r *Relay) switchToDirectConnection(ctx context.Context, server *nbd.Client) *nbd.Client {
-	if !server.State.IsForwarded {
-		return server
+func (r *Relay) dialURL(ctx context.Context, url string) (*nbd.Client, error) {
+	server, err := nbd.Dial(ctx, url, r.ca.Load(), attemptTimeout)
+	if err != nil {
+		r.reloadAfterFailure(ctx)
 	}
-	forwarder := r.url
-	if r.refreshURL(ctx) == nil {
-		if direct, err := nbd.Dial(ctx, r.url, r.ca, attemptTimeout); err == nil {
-			// Closing the forwarded connection loses nothing, because no request was sent on it.
-			_ = server.Close()
-			return direct
-		}
-	}
-	r.url = forwarder
-	return server
+	return server, err
 }
 
-// refreshURL refreshes r.url from the cluster. All errors except cairn.ErrNotFound are retryable.
-func (r *Relay) refreshURL(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
-	defer cancel()
+// queryURL implements locator.query.
+func (r *Relay) queryURL(ctx context.Context) (string, error) {
 	response, err := r.cluster.Load().Volumes().ListAttachments(ctx, &pb.ListAttachmentsRequest{Volume: r.Volume})
 	if err != nil {
-		return err
+		r.reloadAfterFailure(ctx)
+		return "", err
 	}
 	all := response.GetAttachments()
 	at := slices.IndexFunc(all, func(a *pb.Attachment) bool { return a.GetId() == r.Attachment })
 	if at < 0 || cairn.RuleState(all[at].GetState()).Denied() {
-		return fmt.Errorf("volume %s: is no longer attached to this machine: %w", r.Volume, cairn.ErrNotFound)
+		return "", fmt.Errorf("volume %s: is no longer attached to this machine: %w", r.Volume, cairn.ErrNotFound)
 	}
-	r.url = ""
 	if urls := all[at].GetUrls(); len(urls) > 0 {
-		r.url = urls[0]
+		return urls[0], nil
 	}
-	return nil
+	return "", nil
 }
 
 // reconnectWhenVolumeGrows polls the volume's size and reconnects when it has grown. An NBD server
