@@ -85,6 +85,7 @@ var layers = map[string][]string{
 	"rpc/errs":                         {""},
 	"rpc/client":                       {"", "rpc"},
 	"rpc/server":                       {"", "audit", "fsm", "cluster/placement", "internal/seal", "rpc", "schedule"},
+	"internal/mirror":                  {"", "drivers"},
 	"internal/shareserver":             {"", "fsm", "actors", "drivers", "internal/directory", "internal/sandbox", "internal/seal"},
 	"internal/networktest":             {"", "fsm"},
 	"internal/nodedomain":              {"", "drivers", "internal/directory", "internal/sandbox", "internal/seal"},

@@ -1,0 +1,120 @@
+package mirror
+
+import (
+	"bytes"
+	"cmp"
+	"crypto/sha256"
+	"iter"
+	"slices"
+
+	"github.com/cairn-storage/cairn/drivers"
+)
+
+const (
+	// blockSize is the unit in which replicas are compared.
+	blockSize = 4096
+	hashSize  = 16
+	// maxCompareSize limits the bytes that one hash request covers.
+	maxCompareSize = 1 << 20
+)
+
+// blockHash identifies a block's contents. It is zero for a block of zeros. The hash is
+// cryptographic because hosts choose the data.
+type blockHash [hashSize]byte
+
+func hashBlock(block []byte) blockHash {
+	if block[0] == 0 && bytes.Equal(block[1:], block[:len(block)-1]) {
+		return blockHash{}
+	}
+	sum := sha256.Sum256(block)
+	return blockHash(sum[:hashSize])
+}
+
+func blockCount(r drivers.Range) int { return int((r.Len() + blockSize - 1) / blockSize) }
+
+// readSparse fills p with a range of the volume, which counts as zeros beyond its end. If the range
+// is one hole, it reports that and leaves p unchanged.
+func readSparse(volume drivers.VolumeReader, r drivers.Range, p []byte) (isHole bool, err error) {
+	if r.End = min(r.End, volume.Size()); r.Len() <= 0 {
+		return true, nil
+	}
+	if data, err := volume.DataRanges(r); err != nil || len(data) == 0 {
+		return err == nil, err
+	}
+	clear(p[r.Len():])
+	_, err = volume.ReadAt(p[:r.Len()], r.Start)
+	return false, err
+}
+
+// normalize extends ranges to whole blocks, clips them to size, and sorts and merges them.
+func normalize(ranges []drivers.Range, size int64) (merged []drivers.Range) {
+	slices.SortFunc(ranges, func(a, b drivers.Range) int { return cmp.Compare(a.Start, b.Start) })
+	for _, r := range ranges {
+		r = drivers.Range{Start: r.Start - r.Start%blockSize, End: min(size, (r.End+blockSize-1)/blockSize*blockSize)}
+		switch last := len(merged) - 1; {
+		case r.Len() <= 0:
+		case last >= 0 && r.Start <= merged[last].End:
+			merged[last].End = max(merged[last].End, r.End)
+		default:
+			merged = append(merged, r)
+		}
+	}
+	return merged
+}
+
+// batches splits normalized ranges into lists that each cover at most maxCompareSize bytes.
+func batches(ranges []drivers.Range) iter.Seq[[]drivers.Range] {
+	return func(yield func([]drivers.Range) bool) {
+		var batch []drivers.Range
+		free := int64(maxCompareSize)
+		for _, r := range ranges {
+			for r.Len() > 0 {
+				part := drivers.Range{Start: r.Start, End: min(r.End, r.Start+free)}
+				batch, r.Start = append(batch, part), part.End
+				if free -= int64(blockCount(part)) * blockSize; free > 0 {
+					continue
+				}
+				if !yield(batch) {
+					return
+				}
+				batch, free = nil, maxCompareSize
+			}
+		}
+		if len(batch) > 0 {
+			yield(batch)
+		}
+	}
+}
+
+// maxBlockSetWords limits a blockSet to a few MiB. That is at least 512 MiB of changed blocks.
+const maxBlockSetWords = 1 << 17
+
+// blockSet records the blocks that an ejected mirror has missed. It spares reading whole regions.
+type blockSet struct {
+	since Era // the era in which the recording began
+	words map[int64]uint64
+}
+
+// add records a range, and reports whether the set is still within its limit.
+func (s *blockSet) add(r drivers.Range) bool {
+	for block := r.Start / blockSize; block*blockSize < r.End; block++ {
+		s.words[block/64] |= 1 << (block % 64)
+	}
+	return len(s.words) <= maxBlockSetWords
+}
+
+func (s *blockSet) ranges(size int64) []drivers.Range {
+	var ranges []drivers.Range
+	for index, word := range s.words {
+		for start := index * 64 * blockSize; word != 0; start, word = start+blockSize, word>>1 {
+			switch last := len(ranges) - 1; {
+			case word&1 == 0:
+			case last >= 0 && ranges[last].End == start:
+				ranges[last].End += blockSize
+			default:
+				ranges = append(ranges, drivers.Range{Start: start, End: start + blockSize})
+			}
+		}
+	}
+	return normalize(ranges, size)
+}

@@ -1,0 +1,149 @@
+package mirror
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers"
+)
+
+// catchUp makes a mirror equal to the primary. The mirror first repeats each snapshot that it has
+// missed, and then compares against the live volume while it receives new writes.
+func (p *Primary) catchUp(l *link) error {
+	c := &catchUp{link: l, settled: l.state.Settled}
+	// The primary may have been restored from an image that predates the mirror's settled era.
+	if c.settled.term() != p.term {
+		c.settled = min(c.settled, p.inherited)
+	}
+	c.since = c.settled
+	p.mu.Lock()
+	if l.state.Condition == suspect || l.state.Term != p.term {
+		l.mirror.missed = nil
+	}
+	p.mu.Unlock()
+	for {
+		id, size := c.nextSource()
+		if id != "" {
+			if err := c.repeatSnapshot(id); err != nil {
+				return fmt.Errorf("snapshot %s: %w", id, err)
+			}
+			continue
+		}
+		// Writes that the mirror does not receive must have their stamps before the comparison.
+		if err := p.awaitLocalWrites(); err != nil {
+			return err
+		}
+		if err := c.pass(p.r.cfg.Store, size, c.since); err != nil {
+			return err
+		}
+		if isJoined, err := c.join(); isJoined || err != nil {
+			return err
+		}
+	}
+}
+
+// catchUp is the progress of one link towards its admission.
+type catchUp struct {
+	*link
+	settled Era
+	// The mirror can differ from the live volume only in regions with a stamp above since.
+	since Era
+}
+
+// nextSource returns the oldest snapshot that the mirror lacks. If there is none, it makes the link
+// live, and returns the volume's size.
+func (c *catchUp) nextSource() (cairn.SnapshotID, int64) {
+	c.p.mu.Lock()
+	defer c.p.mu.Unlock()
+	id := c.missingSnapshot()
+	c.isLive = id == ""
+	return id, c.p.r.cfg.Store.Size()
+}
+
+func (c *catchUp) repeatSnapshot(id cairn.SnapshotID) error {
+	p := c.p
+	// An older snapshot may lack acknowledged writes, so the mirror must not become the primary.
+	signal(p.hasChange)
+	var era Era // 0 for a snapshot of an earlier term, which may predate any write
+	if !p.await(c.ctx, func() bool {
+		if era = p.snapshotEras[id]; c.mirror.missed != nil && era < c.mirror.missed.since {
+			c.mirror.missed = nil
+		}
+		peer, _ := p.set.peer(c.peer.Replica)
+		return !peer.IsEligible
+	}) {
+		return context.Cause(c.ctx)
+	}
+	snapshot, err := p.r.cfg.Store.OpenSnapshot(c.ctx, id)
+	if err != nil {
+		return err
+	}
+	defer snapshot.Close()
+	if err := c.pass(snapshot, snapshot.Size(), min(c.since, era)); err != nil {
+		return err
+	}
+	c.send(&message{kind: kindSnapshot, payload: []byte(id)})
+	c.since = cmp.Or(era, c.settled)
+	return nil
+}
+
+// pass makes the mirror equal to a source, from which it differs only in changes after an era.
+func (c *catchUp) pass(source drivers.VolumeReader, size int64, since Era) error {
+	p := c.p
+	c.send(&message{kind: kindGrow, Range: drivers.Range{End: size}})
+	timeout := slowTimeouts * p.r.cfg.Timeout
+	reply, err := c.request(&message{kind: kindStamps, payload: appendStamps(nil, p.r.stamps.all())}, timeout)()
+	if err != nil {
+		return err
+	}
+	p.mu.Lock()
+	ranges := p.r.stamps.changedSince(parseStamps(reply), since, c.state.Size)
+	if c.mirror.missed != nil {
+		ranges = c.mirror.missed.ranges(c.state.Size)
+	}
+	status := &c.mirror.status
+	status.Compared, status.Total = 0, 0
+	for _, r := range ranges {
+		status.Total += r.Len()
+	}
+	// A copy stamps its region, so that an interrupted catch-up compares the region again.
+	era := c.state.Settled + 1
+	p.mu.Unlock()
+	return (&comparison{link: c.link, source: source, era: era, timeout: timeout}).run(ranges)
+}
+
+// join makes the primary wait for the mirror, and allows its admission once all members have
+// flushed. It returns false if the mirror has missed a snapshot since the link became live.
+func (c *catchUp) join() (isJoined bool, err error) {
+	p := c.p
+	o := &op{kind: opFlush, isInternal: true}
+	if err := p.begin(c.ctx, o, func() {
+		if c.isLive {
+			c.isAwaited = true
+			// A flush that arrives after the join is acknowledged after it.
+			c.enqueue(&message{kind: kindJoin})
+			p.broadcast(o, &message{kind: kindFlush})
+		}
+	}); err != nil {
+		return false, err
+	}
+	if o.seq == 0 {
+		p.release(o)
+		return false, nil
+	}
+	p.finishLocally(o, nil)
+	if err := p.wait(c.ctx, o); err != nil {
+		return false, err
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if c.isBroken {
+		return false, context.Cause(c.ctx)
+	}
+	c.isJoined, c.mirror.missed, c.mirror.status.Err = true, nil, nil
+	signal(p.hasChange)
+	signal(p.hasWrites) // The mirror needs a settled era, or it would compare all this again.
+	return true, nil
+}

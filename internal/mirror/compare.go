@@ -1,0 +1,122 @@
+package mirror
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/cairn-storage/cairn/drivers"
+)
+
+// compareWindow is the number of hash requests in flight.
+const compareWindow = 4
+
+// comparison sends a mirror the blocks in which it differs from a source.
+//
+// A hash may be older than writes that the mirror has received since. That is harmless: if it
+// equals the current block, then the same writes lead the mirror to the same block.
+type comparison struct {
+	*link
+	source  drivers.VolumeReader
+	era     Era // the stamp of the copies
+	timeout time.Duration
+	data    []byte
+}
+
+// run compares normalized ranges.
+func (c *comparison) run(ranges []drivers.Range) error {
+	var pending []func() error
+	for batch := range batches(ranges) {
+		wait := c.request(&message{kind: kindHash, payload: appendRanges(nil, batch)}, c.timeout)
+		pending = append(pending, func() error {
+			hashes, err := wait()
+			if err != nil {
+				return err
+			}
+			return c.copyBatch(batch, hashes)
+		})
+		if len(pending) < compareWindow {
+			continue
+		}
+		if err := pending[0](); err != nil {
+			return err
+		}
+		pending = pending[1:]
+	}
+	for _, finish := range pending {
+		if err := finish(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (c *comparison) copyBatch(batch []drivers.Range, hashes []byte) error {
+	c.record(0, int64(len(hashes)))
+	isZero := len(hashes) == 0
+	for _, r := range batch {
+		size := blockCount(r) * hashSize
+		if isZero {
+			hashes = make([]byte, size)
+		} else if len(hashes) < size {
+			return protocolError("the mirror sent too few hashes")
+		}
+		if err := c.copyDifferences(r, hashes[:size]); err != nil {
+			return err
+		}
+		hashes = hashes[size:]
+	}
+	return nil
+}
+
+// copyDifferences holds off writes to the range until the copies are in the stream, so that no copy
+// overwrites a newer write.
+func (c *comparison) copyDifferences(r drivers.Range, hashes []byte) error {
+	o := &op{kind: opCopy, Range: r, isInternal: true}
+	if err := c.p.begin(c.ctx, o, nil); err != nil {
+		return err
+	}
+	defer c.p.release(o)
+	c.data = slices.Grow(c.data[:0], int(r.Len()))[:r.Len()]
+	isHole, err := readSparse(c.source, r, c.data)
+	if err != nil {
+		return fmt.Errorf("the primary cannot read at offset %d: %w", r.Start, err)
+	}
+	var run *message // adjacent blocks that differ, and are all data or all zeros
+	var sent int64
+	flush := func() {
+		if run != nil {
+			if run.kind == kindWrite {
+				run.payload = c.data[run.Start-r.Start : run.End-r.Start]
+			}
+			c.send(run)
+			sent, run = sent+int64(messageHeaderSize+len(run.payload)), nil
+		}
+	}
+	for start := r.Start; start < r.End; start, hashes = start+blockSize, hashes[hashSize:] {
+		end, own, kind := min(start+blockSize, r.End), blockHash{}, kindZero
+		if !isHole {
+			own = hashBlock(c.data[start-r.Start : end-r.Start])
+		}
+		if own == blockHash(hashes[:hashSize]) {
+			continue
+		} else if own != (blockHash{}) {
+			kind = kindWrite
+		}
+		if run == nil || run.End != start || run.kind != kind {
+			flush()
+			run = &message{kind: kind, flags: flagPunch, era: c.era, Range: drivers.Range{Start: start}}
+		}
+		run.End = end
+	}
+	flush()
+	c.record(r.Len(), sent)
+	return nil
+}
+
+func (c *comparison) record(compared, sent int64) {
+	c.p.mu.Lock()
+	defer c.p.mu.Unlock()
+	c.mirror.status.Compared += compared
+	c.mirror.status.Sent += sent
+}

@@ -1,0 +1,72 @@
+package mirror
+
+import (
+	"bytes"
+	"encoding/binary"
+	"encoding/json"
+	"fmt"
+	"hash/crc32"
+
+	"github.com/cairn-storage/cairn"
+)
+
+const (
+	headerFormat = 1
+	// headerSize is one sector, so a power failure leaves the old header or the new one.
+	headerSize = 512
+	// cleanStop is the header's Boot if all data is on disk.
+	cleanStop = "clean"
+)
+
+// header is the first sector of a replica's File: a CRC-32, and JSON that is padded with spaces.
+type header struct {
+	Format int `json:"format"`
+	// Term is the highest term that the replica has followed or led.
+	Term uint64 `json:"term"`
+	// Settled is the last era that was durable on this replica and on all members.
+	Settled Era `json:"settled"`
+	// Boot identifies the page cache that holds the replica's unflushed writes. It is empty if some
+	// may be lost.
+	Boot string `json:"boot"`
+	// IsUntracked is set if the metadata was lost, so that the stamps say nothing about the data.
+	IsUntracked bool `json:"untracked,omitempty"`
+}
+
+// Format initializes a File that is all zeros, for a replica that is about to be created empty. A
+// replica that is opened without it counts as changed everywhere.
+func Format(file File) error {
+	return writeHeader(file, header{Boot: cleanStop})
+}
+
+// readHeader returns the header. ok is false if the file has none, or if it is damaged.
+func readHeader(file File) (h header, ok bool, err error) {
+	sector := make([]byte, headerSize)
+	if _, err := file.ReadAt(sector, 0); err != nil {
+		return h, false, fmt.Errorf("read metadata: %w", err)
+	}
+	if binary.BigEndian.Uint32(sector) != crc32.ChecksumIEEE(sector[crc32.Size:]) {
+		return header{IsUntracked: true}, false, nil
+	}
+	if err := json.Unmarshal(sector[crc32.Size:], &h); err != nil || h.Format != headerFormat {
+		return h, false, fmt.Errorf("metadata: has format %d, but this program reads format %d: %w", h.Format, headerFormat, cairn.ErrUpgrade)
+	}
+	return h, true, nil
+}
+
+func writeHeader(file File, h header) error {
+	h.Format = headerFormat
+	text, err := json.Marshal(h)
+	if err != nil || len(text) > headerSize-crc32.Size {
+		return fmt.Errorf("metadata: boot ID %.40q does not fit: %w", h.Boot, cairn.ErrInvalid)
+	}
+	sector := bytes.Repeat([]byte{' '}, headerSize)
+	copy(sector[crc32.Size:], text)
+	binary.BigEndian.PutUint32(sector, crc32.ChecksumIEEE(sector[crc32.Size:]))
+	if _, err := file.WriteAt(sector, 0); err != nil {
+		return fmt.Errorf("write metadata: %w", err)
+	}
+	if err := file.Sync(); err != nil {
+		return fmt.Errorf("sync metadata: %w", err)
+	}
+	return nil
+}

@@ -1,0 +1,268 @@
+package mirror
+
+import (
+	"bufio"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net"
+	"slices"
+	"time"
+
+	"github.com/cairn-storage/cairn"
+)
+
+// maxBacklog limits the unsent bytes for a mirror that the primary does not wait for.
+const maxBacklog = 64 << 20
+
+// stream is a connection to a mirror that has reported its state.
+type stream struct {
+	peer  Peer
+	conn  net.Conn
+	in    *bufio.Reader
+	state replicaState
+}
+
+// openStream connects to a mirror, which rejects all lower terms from then on.
+func openStream(ctx context.Context, cluster Cluster, peer Peer, term uint64, timeout time.Duration) (_ *stream, err error) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	conn, err := cluster.Dial(ctx, peer)
+	if err != nil {
+		return nil, err
+	}
+	stop := context.AfterFunc(ctx, func() { conn.Close() })
+	s := &stream{peer: peer, conn: conn, in: bufio.NewReader(conn)}
+	if err = s.greet(term); !stop() {
+		return nil, fmt.Errorf("did not respond within %s: %w", timeout, cairn.ErrTimeout)
+	} else if err != nil {
+		conn.Close()
+		return nil, err
+	}
+	return s, nil
+}
+
+func (s *stream) greet(term uint64) error {
+	text, err := json.Marshal(hello{Replica: s.peer.Replica, Term: term})
+	if err != nil {
+		return err
+	}
+	if _, err := s.conn.Write((&message{kind: kindHello, payload: text}).appendTo(nil)); err != nil {
+		return err
+	}
+	m, err := s.read()
+	if err != nil {
+		return err
+	}
+	if m.kind != kindReply || json.Unmarshal(m.payload, &s.state) != nil {
+		return protocolError("the mirror starts with message %d", m.kind)
+	}
+	return nil
+}
+
+// read returns the mirror's next message, or the failure that the mirror reports.
+func (s *stream) read() (message, error) {
+	m, _, err := readMessage(s.in, nil)
+	switch {
+	case err != nil:
+		return m, fmt.Errorf("connection lost: %w", err)
+	case m.kind == kindFailure:
+		return m, errors.New(string(m.payload))
+	}
+	return m, nil
+}
+
+// link is the primary's side of a stream. A broken link is never resumed.
+type link struct {
+	*stream
+	p      *Primary
+	mirror *mirror
+	ctx    context.Context // done when the link is broken, with the reason as its cause
+	cancel context.CancelCauseFunc
+	hasOut chan struct{}
+
+	// The primary's mutex guards the remaining fields, and the stream's state.
+	out       *[]byte // messages that are not sent yet
+	lastStart int     // offset of the last message in out
+	replies   []chan []byte
+	// A link passes these stages in order. A live link gets all changes. The primary waits for an
+	// awaited link. A joined link has all data, so its mirror can be admitted.
+	isLive, isAwaited, isJoined bool
+	isBroken                    bool
+	// proposedAt is the newest version of the set for which a change names this mirror as a member.
+	proposedAt       uint64
+	applied, flushed uint64
+	probeSeq         uint64 // the write whose latency is being measured, or 0
+	probeStart       time.Time
+}
+
+// addLink starts to serve a stream. p.mu is held.
+func (p *Primary) addLink(m *mirror, s *stream) *link {
+	l := &link{stream: s, p: p, mirror: m, hasOut: make(chan struct{}, 1)}
+	l.ctx, l.cancel = context.WithCancelCause(p.ctx)
+	context.AfterFunc(l.ctx, func() { s.conn.Close() })
+	p.links, m.link = append(p.links, l), l
+	p.work.Go(func() { l.fail(l.sendLoop()) })
+	p.work.Go(func() { l.fail(l.receiveLoop()) })
+	return l
+}
+
+// enqueue queues a copy of a message. p.mu is held.
+func (l *link) enqueue(m *message) {
+	if l.isBroken {
+		return
+	}
+	if l.out == nil {
+		if l.out, _ = l.p.buffers.Get().(*[]byte); l.out == nil {
+			l.out = new([]byte)
+		}
+		signal(l.hasOut)
+	} else {
+		(*l.out)[l.lastStart+flagsOffset] |= flagMore
+	}
+	m.watermark, l.lastStart = l.p.watermark, len(*l.out)
+	*l.out = m.appendTo(*l.out)
+	switch {
+	case m.kind == kindGrow:
+		l.state.Size = max(l.state.Size, m.End)
+	case m.kind == kindSnapshot:
+		l.state.Snapshots = append(l.state.Snapshots, cairn.SnapshotID(m.payload))
+	case m.kind == kindWrite && m.seq != 0 && l.probeSeq == 0:
+		l.probeSeq, l.probeStart = m.seq, time.Now()
+	}
+	if !l.isAwaited && len(*l.out) > maxBacklog {
+		l.failLocked(errors.New("hosts write faster than it catches up"))
+	}
+}
+
+func (l *link) send(m *message) {
+	l.p.mu.Lock()
+	defer l.p.mu.Unlock()
+	l.enqueue(m)
+}
+
+// request sends a message, and returns a function that waits for its reply.
+func (l *link) request(m *message, timeout time.Duration) (wait func() ([]byte, error)) {
+	reply := make(chan []byte, 1)
+	l.p.mu.Lock()
+	defer l.p.mu.Unlock()
+	l.replies = append(l.replies, reply)
+	l.enqueue(m)
+	return func() ([]byte, error) {
+		timer := time.NewTimer(timeout)
+		defer timer.Stop()
+		select {
+		case payload := <-reply:
+			return payload, nil
+		case <-timer.C:
+			l.fail(fmt.Errorf("did not respond within %s", timeout))
+		case <-l.ctx.Done():
+		}
+		return nil, context.Cause(l.ctx)
+	}
+}
+
+func (l *link) sendLoop() error {
+	for {
+		select {
+		case <-l.hasOut:
+		case <-l.ctx.Done():
+			return context.Cause(l.ctx)
+		}
+		l.p.mu.Lock()
+		out := l.out
+		l.out = nil
+		l.p.mu.Unlock()
+		if _, err := l.conn.Write(*out); err != nil {
+			return fmt.Errorf("connection lost: %w", err)
+		}
+		*out = (*out)[:0]
+		l.p.buffers.Put(out)
+	}
+}
+
+func (l *link) receiveLoop() error {
+	for {
+		m, err := l.read()
+		if err != nil {
+			return err
+		}
+		if err := l.handle(&m); err != nil {
+			return err
+		}
+	}
+}
+
+func (l *link) handle(m *message) error {
+	l.p.mu.Lock()
+	defer l.p.mu.Unlock()
+	switch {
+	case l.isBroken:
+		return context.Cause(l.ctx)
+	case m.kind == kindReply && len(l.replies) > 0:
+		l.replies[0] <- m.payload
+		l.replies = l.replies[1:]
+		return nil
+	case m.kind == kindFlushed:
+		l.flushed = max(l.flushed, m.seq)
+	case m.kind != kindApplied:
+		return protocolError("message %d is unexpected", m.kind)
+	}
+	l.applied = max(l.applied, m.seq)
+	if l.probeSeq != 0 && l.applied >= l.probeSeq {
+		l.probeSeq = 0
+		l.mirror.recordLatency(time.Since(l.probeStart))
+	}
+	l.p.completeOps()
+	return nil
+}
+
+// hasConfirmed reports whether the mirror has acknowledged a request. p.mu is held.
+func (l *link) hasConfirmed(o *op) bool {
+	return o.seq <= l.flushed || o.seq <= l.applied && o.kind != opFlush
+}
+
+// missingSnapshot returns the oldest snapshot that the mirror lacks, or "". p.mu is held.
+func (l *link) missingSnapshot() cairn.SnapshotID {
+	return firstMissing(l.p.snapshots, l.state.Snapshots)
+}
+
+func firstMissing(wanted, have []cairn.SnapshotID) cairn.SnapshotID {
+	have = slices.Sorted(slices.Values(have))
+	for _, id := range wanted {
+		if _, found := slices.BinarySearch(have, id); !found {
+			return id
+		}
+	}
+	return ""
+}
+
+func (l *link) fail(reason error) {
+	l.p.mu.Lock()
+	defer l.p.mu.Unlock()
+	l.failLocked(reason)
+}
+
+// failLocked breaks the link. The primary keeps waiting for it until releaseLinks proves that the
+// mirror is not a member.
+func (l *link) failLocked(reason error) {
+	if l.isBroken {
+		return
+	}
+	l.isBroken = true
+	l.cancel(reason)
+	if l.p.ctx.Err() != nil {
+		return
+	}
+	l.mirror.recordFailure(l.p, reason)
+	if l.isJoined {
+		l.mirror.missed = &blockSet{since: l.p.era, words: make(map[int64]uint64)}
+		for _, o := range l.p.ops {
+			if o.kind == opWrite && o.seq > l.applied {
+				l.mirror.recordMissed(o.Range)
+			}
+		}
+	}
+	signal(l.p.hasChange)
+}

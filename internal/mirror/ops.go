@@ -1,0 +1,309 @@
+package mirror
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/cairn-storage/cairn/drivers"
+)
+
+type opKind int
+
+const (
+	opRead    opKind = iota // excludes writes
+	opWrite                 // excludes reads and writes until it is acknowledged
+	opRepair                // rewrites local data, and excludes reads and writes meanwhile
+	opBarrier               // a snapshot or an extension; excludes writes until it is acknowledged
+	opFlush                 // excludes nothing
+	opCopy                  // reads for a mirror; excludes only the local part of writes
+)
+
+// op is a request in progress at the primary, and the lock on its range.
+type op struct {
+	kind opKind
+	drivers.Range
+	// isInternal exempts the op from Set.MinCopies. It is needed to reach that number.
+	isInternal bool
+	isStarted  bool
+	isLocal    bool   // whether the primary's own disk has done its part
+	seq        uint64 // 0 until the op is sent to the mirrors
+	// The watchdog counts its runs instead of time, so a pause of this process ejects no mirror.
+	localTicks, mirrorTicks int
+	// Waiters create these channels. They are closed when isLocal is set, and when the op ends.
+	local, done chan struct{}
+	isDone      bool
+}
+
+func (o *op) overlaps(other *op) bool { return o.Start < other.End && other.Start < o.End }
+
+func (o *op) changesData() bool { return o.kind == opWrite || o.kind == opRepair }
+
+func lazyChannel(c *chan struct{}) <-chan struct{} {
+	if *c == nil {
+		*c = make(chan struct{})
+	}
+	return *c
+}
+
+// obstacle returns a channel that is closed when the op may be able to start, or nil if it can
+// start now. Overlapping requests of hosts start in order of arrival. A copy must not wait for an
+// acknowledgement, because that may in turn wait for the catch-up. p.mu is held.
+func (p *Primary) obstacle(o *op) <-chan struct{} {
+	if !o.isInternal && p.members < p.set.MinCopies {
+		return p.updated
+	}
+	isEarlier := true
+	for _, other := range p.ops {
+		switch {
+		case other == o:
+			isEarlier = false
+		case !o.overlaps(other):
+		case o.kind == opCopy:
+			if other.changesData() && other.isStarted && !other.isLocal {
+				return lazyChannel(&other.local)
+			}
+		case other.kind == opCopy:
+			if o.changesData() {
+				return lazyChannel(&other.done)
+			}
+		case isEarlier && (o.changesData() || other.changesData() || o.kind == opBarrier && other.kind == opBarrier):
+			return lazyChannel(&other.done)
+		}
+	}
+	return nil
+}
+
+// begin waits until the op may start, and then calls the optional start with p.mu held. After it
+// has succeeded, the caller must call either finishLocally or release.
+func (p *Primary) begin(ctx context.Context, o *op, start func()) error {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.ops = append(p.ops, o)
+	for p.ctx.Err() == nil && ctx.Err() == nil {
+		obstacle := p.obstacle(o)
+		if obstacle == nil {
+			o.isStarted = true
+			p.work.Add(1)
+			if start != nil {
+				start()
+			}
+			return nil
+		}
+		p.mu.Unlock()
+		select {
+		case <-obstacle:
+		case <-ctx.Done():
+		case <-p.ctx.Done():
+		}
+		p.mu.Lock()
+	}
+	p.remove(o)
+	if p.ctx.Err() != nil {
+		return ErrStopped
+	}
+	return ctx.Err()
+}
+
+// tryBegin is like begin, but returns false instead of waiting.
+func (p *Primary) tryBegin(o *op) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.ctx.Err() != nil || p.obstacle(o) != nil {
+		return false
+	}
+	p.ops, o.isStarted = append(p.ops, o), true
+	p.work.Add(1)
+	return true
+}
+
+// broadcast numbers an op and sends its message to the mirrors. p.mu is held.
+func (p *Primary) broadcast(o *op, m *message) {
+	p.seq++
+	o.seq, m.seq, m.era = p.seq, p.seq, p.era
+	for _, l := range p.links {
+		if l.isLive {
+			l.enqueue(m)
+		}
+	}
+	if m.isChange() {
+		for _, mirror := range p.mirrors {
+			mirror.recordMissed(m.Range)
+		}
+		signal(p.hasWrites)
+	}
+	if !p.isWatching {
+		p.isWatching = true
+		time.AfterFunc(p.r.cfg.Timeout/ticksPerTimeout, p.watch)
+	}
+}
+
+// finishLocally records the result of the op on the primary's own disk.
+func (p *Primary) finishLocally(o *op, err error) {
+	defer p.work.Done()
+	if err != nil {
+		if p.ctx.Err() == nil || o.kind == opWrite {
+			p.failDisk(err)
+		}
+		return
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	o.markLocal()
+	p.completeOps()
+}
+
+func (o *op) markLocal() {
+	if o.local != nil && !o.isLocal {
+		close(o.local)
+	}
+	o.isLocal = true
+}
+
+func (o *op) markDone() {
+	o.markLocal()
+	if o.isDone = true; o.done != nil {
+		close(o.done)
+	}
+}
+
+// release ends an op that was not sent to the mirrors.
+func (p *Primary) release(o *op) {
+	defer p.work.Done()
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.remove(o)
+}
+
+func (p *Primary) remove(o *op) {
+	o.markDone()
+	p.ops = slices.DeleteFunc(p.ops, func(other *op) bool { return other == o })
+}
+
+// wait returns nil once the op is acknowledged. Otherwise the op keeps its lock.
+func (p *Primary) wait(ctx context.Context, o *op) error {
+	p.mu.Lock()
+	if o.isDone {
+		p.mu.Unlock()
+		return nil
+	}
+	done := lazyChannel(&o.done)
+	p.mu.Unlock()
+	select {
+	case <-done:
+		return nil
+	case <-p.ctx.Done():
+		return ErrStopped
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// completeOps acknowledges the ops that the primary and all awaited mirrors have done, and advances
+// the watermark. p.mu is held.
+func (p *Primary) completeOps() {
+	if p.ctx.Err() != nil {
+		return
+	}
+	p.watermark = p.seq
+	p.ops = slices.DeleteFunc(p.ops, func(o *op) bool {
+		if o.seq == 0 {
+			return false
+		}
+		if o.isLocal && p.isConfirmed(o) && (o.isInternal || p.members >= p.set.MinCopies) {
+			o.markDone()
+		} else if o.kind != opFlush {
+			p.watermark = min(p.watermark, o.seq-1)
+		}
+		return o.isDone
+	})
+}
+
+func (p *Primary) isConfirmed(o *op) bool {
+	for _, l := range p.links {
+		if l.isAwaited && !l.hasConfirmed(o) {
+			return false
+		}
+	}
+	return true
+}
+
+// awaitLocalWrites returns once the primary's disk has all writes that were started before.
+func (p *Primary) awaitLocalWrites() error {
+	var pending []<-chan struct{}
+	p.mu.Lock()
+	for _, o := range p.ops {
+		if o.kind == opWrite && o.isStarted && !o.isLocal {
+			pending = append(pending, lazyChannel(&o.local))
+		}
+	}
+	p.mu.Unlock()
+	for _, local := range pending {
+		select {
+		case <-local:
+		case <-p.ctx.Done():
+			return ErrStopped
+		}
+	}
+	return nil
+}
+
+const (
+	ticksPerTimeout = 10
+	// patientTimeouts is the multiple of Config.Timeout after which a replica is given up although
+	// hosts gain nothing from that at once.
+	patientTimeouts = 10
+)
+
+// watch runs periodically while ops wait for disks. It ejects mirrors that lag behind the primary,
+// and stops a primary that lags behind its mirrors.
+func (p *Primary) watch() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.isWatching = false
+	if p.ctx.Err() != nil {
+		return
+	}
+	factor := 1
+	if slices.ContainsFunc(p.ops, func(o *op) bool { return o.kind == opBarrier && o.seq != 0 }) {
+		factor = slowTimeouts
+	}
+	for _, o := range p.ops {
+		switch isConfirmed := p.isConfirmed(o); {
+		case o.seq == 0, o.isLocal && isConfirmed:
+			continue
+		case o.isLocal:
+			o.mirrorTicks++
+			p.ejectLaggards(o, factor)
+		case isConfirmed && p.members > 1:
+			if o.localTicks++; o.localTicks > ticksPerTimeout*patientTimeouts {
+				p.failDisk(fmt.Errorf("the disk is more than %s behind the mirrors", patientTimeouts*p.r.cfg.Timeout))
+			}
+		}
+		p.isWatching = true
+	}
+	if p.isWatching {
+		time.AfterFunc(p.r.cfg.Timeout/ticksPerTimeout, p.watch)
+	}
+}
+
+func (p *Primary) ejectLaggards(o *op, factor int) {
+	for _, l := range p.links {
+		if !l.isAwaited || l.hasConfirmed(o) {
+			continue
+		}
+		others, timeouts := 1, factor
+		for _, other := range p.links {
+			if other != l && other.isJoined && !other.isBroken {
+				others++
+			}
+		}
+		if others < p.set.MinCopies || !l.isJoined {
+			timeouts = max(timeouts, patientTimeouts)
+		}
+		if o.mirrorTicks > ticksPerTimeout*timeouts {
+			l.failLocked(fmt.Errorf("is more than %s behind the primary", time.Duration(timeouts)*p.r.cfg.Timeout))
+		}
+	}
+}

@@ -1,0 +1,325 @@
+package mirror
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers"
+)
+
+const (
+	// eraDuration is how long an era lasts after its first change.
+	eraDuration = 30 * time.Second
+	// maxZeroSize splits large trims, so that a slower pool does not fall far behind.
+	maxZeroSize = 32 << 20
+	// slowTimeouts is the multiple of Config.Timeout for steps that involve a pool's tools.
+	slowTimeouts = 60
+)
+
+// Primary serves a volume to hosts for one term. Its methods are safe for concurrent use. While the
+// volume has fewer than Set.MinCopies members, they wait.
+//
+// A method that changes data returns only nil, ErrStopped or the error of its context. After an
+// error the change may still take effect, but before any later request for the same range.
+type Primary struct {
+	r       *Replica
+	cluster Cluster
+	term    uint64
+	losses  uint64
+	// inherited is this replica's settled era when the term began.
+	inherited Era
+	ctx       context.Context // done when the primary stops, with the reason as its cause
+	stop      context.CancelCauseFunc
+	work      sync.WaitGroup // goroutines, and requests that access the disk
+	buffers   sync.Pool      // of *[]byte
+	hasChange chan struct{}  // signaled if the members may have to change
+	hasWrites chan struct{}  // signaled if an era must be ended
+
+	mu      sync.Mutex
+	set     Set
+	members int           // including the primary
+	updated chan struct{} // closed and replaced when the set changes
+	mirrors map[cairn.ReplicaID]*mirror
+	links   []*link
+	ops     []*op // in order of arrival
+	seq     uint64
+	// watermark is the sequence number up to which all members have all changes.
+	watermark  uint64
+	era        Era
+	isWatching bool
+	// snapshots lists the snapshots that every member must have, oldest first.
+	snapshots []cairn.SnapshotID
+	// snapshotEras has the last era of each snapshot that was taken in this term.
+	snapshotEras map[cairn.SnapshotID]Era
+}
+
+// Losses returns the set's loss counter, which is constant during a term.
+func (p *Primary) Losses() uint64 { return p.losses }
+
+// Term returns the primary's term.
+func (p *Primary) Term() uint64 { return p.term }
+
+// Write returns once all members have the data in their page cache.
+func (p *Primary) Write(ctx context.Context, data []byte, offset int64) error {
+	return p.change(ctx, &message{kind: kindWrite, Range: drivers.Range{Start: offset, End: offset + int64(len(data))}, payload: data})
+}
+
+// Zero is like Write for zeros. The replicas may deallocate the range if mayPunch is set.
+func (p *Primary) Zero(ctx context.Context, r drivers.Range, mayPunch bool) error {
+	for start := r.Start; start < r.End; start += maxZeroSize {
+		m := &message{kind: kindZero, Range: drivers.Range{Start: start, End: min(r.End, start+maxZeroSize)}}
+		if mayPunch {
+			m.flags = flagPunch
+		}
+		if err := p.change(ctx, m); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (p *Primary) change(ctx context.Context, m *message) error {
+	if m.Len() == 0 {
+		return nil
+	}
+	o := &op{kind: opWrite, Range: m.Range}
+	if err := p.begin(ctx, o, func() { p.broadcast(o, m) }); err != nil {
+		return err
+	}
+	err := p.r.stamps.stamp(m.era, m.Range)
+	if err == nil {
+		err = p.r.apply(m)
+	}
+	p.finishLocally(o, err)
+	return p.wait(ctx, o)
+}
+
+// Flush returns once all acknowledged writes are durable on all members.
+func (p *Primary) Flush(ctx context.Context) error {
+	o := &op{kind: opFlush}
+	if err := p.begin(ctx, o, func() { p.broadcast(o, &message{kind: kindFlush}) }); err != nil {
+		return err
+	}
+	p.finishLocally(o, p.r.sync())
+	return p.wait(ctx, o)
+}
+
+// View calls read while the local replica has only acknowledged data in the range, and returns its
+// error. The caller must check in read that the node still has its lease.
+func (p *Primary) View(ctx context.Context, r drivers.Range, read func() error) error {
+	o := &op{kind: opRead, Range: r}
+	if err := p.begin(ctx, o, nil); err != nil {
+		return err
+	}
+	defer p.release(o)
+	return read()
+}
+
+// TryView is like View, but returns false instead of waiting.
+func (p *Primary) TryView(r drivers.Range, read func() bool) bool {
+	o := &op{kind: opRead, Range: r}
+	if !p.tryBegin(o) {
+		return false
+	}
+	defer p.release(o)
+	return read()
+}
+
+// Repair fills data from a mirror, because the local disk cannot read it, and rewrites it locally.
+// It returns cairn.ErrCorrupt if no member can read the range.
+func (p *Primary) Repair(ctx context.Context, data []byte, offset int64) error {
+	// Rewrite whole blocks, because the kernel would have to read a partial one.
+	blocks := normalize([]drivers.Range{{Start: offset, End: offset + int64(len(data))}}, p.r.cfg.Store.Size())[0]
+	o := &op{kind: opRepair, Range: blocks}
+	var links []*link
+	if err := p.begin(ctx, o, func() {
+		links = slices.DeleteFunc(slices.Clone(p.links), func(l *link) bool { return !l.isJoined })
+	}); err != nil {
+		return err
+	}
+	defer p.release(o)
+	for _, l := range links {
+		found, err := l.request(&message{kind: kindRead, Range: blocks}, p.r.cfg.Timeout*patientTimeouts)()
+		if err != nil || int64(len(found)) != blocks.Len() {
+			continue
+		}
+		copy(data, found[offset-blocks.Start:])
+		if _, err := p.r.cfg.Store.WriteAt(found, blocks.Start); err != nil {
+			p.failDisk(fmt.Errorf("rewrite unreadable data: %w", err))
+		} else {
+			p.r.cfg.Logger.Warn("mirror: rewrote unreadable data from a mirror", "offset", blocks.Start, "bytes", blocks.Len(), "mirror", l.peer.Replica)
+		}
+		return nil
+	}
+	if p.ctx.Err() != nil {
+		return ErrStopped
+	}
+	return fmt.Errorf("no mirror can read it either: %w", cairn.ErrCorrupt)
+}
+
+// newBarrier returns an op that excludes all writes.
+func newBarrier() *op { return &op{kind: opBarrier, Range: drivers.Range{End: math.MaxInt64}} }
+
+// Snapshot takes a local snapshot, and tells the mirrors to take theirs before any later write.
+// Mirrors learn of a snapshot only once it is durable here, so an ID never has two contents.
+func (p *Primary) Snapshot(ctx context.Context, id cairn.SnapshotID) error {
+	// Flush ahead, which shortens the time for which writes wait.
+	if err := p.Flush(ctx); err != nil {
+		return err
+	}
+	o := newBarrier()
+	if err := p.begin(ctx, o, nil); err != nil {
+		return err
+	}
+	if err := p.snapshotLocally(id); err != nil {
+		p.release(o)
+		return err
+	}
+	p.mu.Lock()
+	for _, l := range p.links {
+		l.isLive = l.isAwaited // Any other mirror must first compare against the snapshot.
+	}
+	p.broadcast(o, &message{kind: kindSnapshot, payload: []byte(id)})
+	p.snapshots, p.snapshotEras[id] = append(p.snapshots, id), p.era
+	p.era++
+	p.mu.Unlock()
+	p.finishLocally(o, nil)
+	return nil
+}
+
+// snapshotLocally ignores the caller's deadline: writes must wait until the outcome is known.
+func (p *Primary) snapshotLocally(id cairn.SnapshotID) error {
+	ctx, cancel := context.WithTimeout(p.ctx, slowTimeouts*p.r.cfg.Timeout)
+	defer cancel()
+	store := p.r.cfg.Store
+	existing, err := store.Snapshots(ctx)
+	if err != nil {
+		return err
+	}
+	if slices.Contains(existing, id) {
+		return fmt.Errorf("snapshot %s: was taken earlier: %w", id, cairn.ErrExists)
+	}
+	if err := p.r.sync(); err != nil {
+		p.failDisk(err)
+		return err
+	}
+	failure := store.CreateSnapshot(ctx, id)
+	if failure == nil {
+		return nil
+	}
+	if existing, err = store.Snapshots(ctx); err == nil && slices.Contains(existing, id) {
+		return nil
+	}
+	return failure
+}
+
+// Grow extends the volume on all members.
+func (p *Primary) Grow(ctx context.Context, size int64) error {
+	o := newBarrier()
+	if err := p.begin(ctx, o, nil); err != nil {
+		return err
+	}
+	if err := p.r.grow(ctx, size); err != nil {
+		// The local size is uncertain. The next term compares it with the mirrors' sizes.
+		if !errors.Is(err, cairn.ErrNoSpace) {
+			p.stop(err)
+		}
+		p.release(o)
+		return err
+	}
+	p.mu.Lock()
+	p.broadcast(o, &message{kind: kindGrow, Range: drivers.Range{End: size}})
+	p.mu.Unlock()
+	p.finishLocally(o, nil)
+	return p.wait(ctx, o)
+}
+
+// SetSnapshots specifies the local snapshots that all replicas should have, oldest first. A member
+// that lacks one is ejected, and gets it by catching up. No call of Snapshot may be in progress.
+func (p *Primary) SetSnapshots(ids []cairn.SnapshotID) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	eras := make(map[cairn.SnapshotID]Era)
+	for _, id := range ids {
+		if era, ok := p.snapshotEras[id]; ok {
+			eras[id] = era
+		}
+	}
+	p.snapshots, p.snapshotEras = slices.Clone(ids), eras
+	for _, l := range p.links {
+		if id := l.missingSnapshot(); l.isLive && id != "" {
+			l.failLocked(fmt.Errorf("lacks snapshot %s", id))
+		}
+	}
+}
+
+// failDisk stops the primary because its own disk has failed. The next term hands over if it can.
+func (p *Primary) failDisk(err error) {
+	p.r.degrade(intact, err)
+	p.stop(err)
+}
+
+// endEras settles the era some time after each change.
+func (p *Primary) endEras() {
+	for {
+		select {
+		case <-p.hasWrites:
+		case <-p.ctx.Done():
+			return
+		}
+		if !sleep(p.ctx, eraDuration) || p.endEra() != nil {
+			return
+		}
+	}
+}
+
+// endEra starts a new era, and settles the old one once it is durable on all members.
+func (p *Primary) endEra() error {
+	var ended Era
+	o := &op{kind: opFlush}
+	if err := p.begin(p.ctx, o, func() {
+		ended = p.era
+		p.era++
+		p.broadcast(o, &message{kind: kindFlush})
+	}); err != nil {
+		return err
+	}
+	err := p.awaitLocalWrites()
+	if err == nil {
+		err = p.r.sync()
+	}
+	p.finishLocally(o, err)
+	if err := p.wait(p.ctx, o); err != nil {
+		return err
+	}
+	if err := p.r.updateHeader(func(h *header) { h.Settled = ended }); err != nil {
+		p.failDisk(err)
+		return err
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, l := range p.links {
+		if l.isAwaited {
+			l.enqueue(&message{kind: kindSettle, era: ended})
+		}
+	}
+	return nil
+}
+
+// sleep waits for d, and reports whether ctx is still live.
+func sleep(ctx context.Context, d time.Duration) bool {
+	timer := time.NewTimer(d)
+	defer timer.Stop()
+	select {
+	case <-timer.C:
+		return true
+	case <-ctx.Done():
+		return false
+	}
+}

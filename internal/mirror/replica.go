@@ -1,0 +1,283 @@
+package mirror
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers"
+)
+
+// Config configures a Replica.
+type Config struct {
+	Store    Store
+	Metadata File
+	// Boot changes whenever the machine may have lost its page cache.
+	Boot string
+	// Timeout is how long a mirror may lag behind the primary's disk. All other timeouts are
+	// multiples of it. The default is one second.
+	Timeout time.Duration
+	Logger  *slog.Logger
+
+	regionSize int64 // Tests use small regions.
+}
+
+// condition describes which acknowledged writes a member or eligible replica has. Higher is better.
+type condition int
+
+const (
+	// suspect: the replica has all flushed writes. Its machine has restarted, or a sync has failed.
+	suspect condition = iota
+	// intact: the replica has all acknowledged writes.
+	intact
+	// warm: the replica is intact, and knows all ranges in which it may differ from other members.
+	warm
+)
+
+// doubt is a change that may not have reached all members.
+type doubt struct {
+	drivers.Range
+	seq uint64
+}
+
+// takeoverSeq is the first sequence number of each term. Once it is on all members, so are the
+// changes of earlier terms.
+const takeoverSeq = 1
+
+// Replica is one open replica of a synchronous volume. It runs one session at a time, either as the
+// primary (Lead) or as a mirror (Accept).
+type Replica struct {
+	cfg    Config
+	stamps *stampTable
+	// owner is held by the running session, until its last access to the disk has returned.
+	owner semaphore
+	// headerWriter serializes writes of the header.
+	headerWriter semaphore
+	syncs        syncGroup
+
+	mu         sync.Mutex
+	header     header
+	term       uint64 // highest term seen; it may not be durable yet
+	condition  condition
+	failure    error // the disk error that last lowered the condition, or nil once it is warm again
+	doubts     []doubt
+	endSession context.CancelCauseFunc
+	isClosed   bool
+}
+
+// Open loads a replica's metadata. The caller closes Store and Metadata after Close.
+func Open(cfg Config) (*Replica, error) {
+	cfg.Timeout = cmp.Or(cfg.Timeout, time.Second)
+	h, isValid, err := readHeader(cfg.Metadata)
+	if err != nil {
+		return nil, err
+	}
+	r := &Replica{cfg: cfg, owner: newSemaphore(), headerWriter: newSemaphore(), header: h, term: h.Term, endSession: func(error) {}}
+	r.syncs.running = newSemaphore()
+	if r.stamps, err = openStampTable(cfg.Metadata, geometry(cmp.Or(cfg.regionSize, defaultRegionSize)), cfg.Store.Size(), isValid); err != nil {
+		return nil, err
+	}
+	if h.Boot == cleanStop || h.Boot == cfg.Boot {
+		r.condition, r.header.Boot = intact, cfg.Boot
+	} else if err := cfg.Store.DropCache(); err != nil {
+		return nil, fmt.Errorf("drop the cache: %w", err)
+	}
+	return r, writeHeader(cfg.Metadata, r.header)
+}
+
+// Close ends the session, and makes the data durable, so that a reboot loses nothing. If ctx is
+// done first, the session may still access the disk.
+func (r *Replica) Close(ctx context.Context) error {
+	r.mu.Lock()
+	r.isClosed = true
+	r.endSession(errClosed)
+	r.mu.Unlock()
+	select {
+	case r.owner <- struct{}{}:
+		defer r.owner.unlock()
+	case <-ctx.Done():
+		return fmt.Errorf("the disk does not respond: %w: %w", cairn.ErrTimeout, ctx.Err())
+	}
+	// A failure here loses nothing that was flushed, and the next Open finds the replica suspect.
+	if r.sync() != nil || r.state().Condition == suspect {
+		return nil
+	}
+	if err := r.updateHeader(func(h *header) { h.Boot = cleanStop }); err != nil {
+		r.cfg.Logger.Warn("mirror: cannot record the clean stop", "error", err)
+	}
+	return nil
+}
+
+// Settled returns the replica's last settled era.
+func (r *Replica) Settled() Era { return r.state().Settled }
+
+var (
+	errClosed   = errors.New("the replica is closed")
+	errReplaced = errors.New("a newer stream has replaced this one")
+)
+
+// fence ends the running session and rejects lower terms from now on. It returns the context of the
+// next session.
+func (r *Replica) fence(ctx context.Context, term uint64) (context.Context, context.CancelCauseFunc, error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	switch {
+	case r.isClosed:
+		return nil, nil, errClosed
+	case term < r.term:
+		return nil, nil, fmt.Errorf("term %d has been replaced by %d: %w", term, r.term, cairn.ErrStale)
+	}
+	r.endSession(errReplaced)
+	ctx, cancel := context.WithCancelCause(ctx)
+	r.term, r.endSession = term, cancel
+	return ctx, cancel, nil
+}
+
+// beginSession waits until the previous session has left the disk, and stores the term. After it
+// has succeeded, the caller must unlock r.owner.
+func (r *Replica) beginSession(ctx context.Context, term uint64) (err error) {
+	select {
+	case r.owner <- struct{}{}:
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+	defer func() {
+		if err != nil {
+			r.owner.unlock()
+		}
+	}()
+	if ctx.Err() != nil {
+		return context.Cause(ctx)
+	}
+	if r.syncs.err != nil {
+		if err := r.cfg.Store.DropCache(); err != nil {
+			return fmt.Errorf("drop the cache: %w", err)
+		}
+		r.syncs.err = nil
+	}
+	r.mu.Lock()
+	for i := range r.doubts {
+		r.doubts[i].seq = takeoverSeq
+	}
+	r.mu.Unlock()
+	return r.updateHeader(func(h *header) { h.Term = term })
+}
+
+// updateHeader durably changes the header.
+func (r *Replica) updateHeader(change func(*header)) error {
+	defer r.headerWriter.lock()()
+	r.mu.Lock()
+	old := r.header
+	r.mu.Unlock()
+	next := old
+	if change(&next); next == old {
+		return nil
+	}
+	if err := writeHeader(r.cfg.Metadata, next); err != nil {
+		return err
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.header = next
+	return nil
+}
+
+// becomeWarm records that the replica has all data of the current primary.
+func (r *Replica) becomeWarm() error {
+	if err := r.updateHeader(func(h *header) { h.Boot, h.IsUntracked = r.cfg.Boot, false }); err != nil {
+		return err
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.condition, r.failure = warm, nil
+	return nil
+}
+
+// degrade lowers the replica's condition, because of a disk error or, if that is nil, a catch-up.
+func (r *Replica) degrade(to condition, failure error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.condition, r.failure = min(r.condition, to), cmp.Or(failure, r.failure)
+}
+
+// replicaState is what a replica reports at the start of a stream.
+type replicaState struct {
+	Condition condition
+	// Term is the term of the replica's previous session.
+	Term      uint64
+	Settled   Era
+	Size      int64
+	Doubts    []drivers.Range
+	Snapshots []cairn.SnapshotID
+}
+
+// state returns the replica's state, without its snapshots.
+func (r *Replica) state() replicaState {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	s := replicaState{Condition: r.condition, Term: r.header.Term, Settled: r.header.Settled, Size: r.cfg.Store.Size()}
+	for _, d := range r.doubts {
+		s.Doubts = append(s.Doubts, d.Range)
+	}
+	return s
+}
+
+// updateDoubts forgets the changes up to the watermark, which all members have, and adds others.
+func (r *Replica) updateDoubts(watermark uint64, added []doubt) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.doubts = slices.DeleteFunc(append(r.doubts, added...), func(d doubt) bool { return d.seq <= watermark })
+}
+
+// apply performs a write or zero message, whose range must be stamped.
+func (r *Replica) apply(m *message) error {
+	if m.kind == kindZero {
+		return r.cfg.Store.Zero(m.Range, m.flags&flagPunch != 0)
+	}
+	_, err := r.cfg.Store.WriteAt(m.payload, m.Start)
+	return err
+}
+
+func (r *Replica) grow(ctx context.Context, size int64) error {
+	if size > r.cfg.Store.Size() {
+		if err := r.cfg.Store.Grow(ctx, size); err != nil {
+			return fmt.Errorf("extend: %w", err)
+		}
+	}
+	return r.stamps.grow(size)
+}
+
+// syncGroup lets concurrent callers share one sync.
+type syncGroup struct {
+	running  semaphore
+	started  atomic.Uint64
+	finished uint64
+	// err stays set until the next session. The kernel reports lost pages only once.
+	err error
+}
+
+// sync makes all completed changes durable.
+func (r *Replica) sync() error {
+	g := &r.syncs
+	needed := g.started.Load() + 1
+	defer g.running.lock()()
+	if g.finished >= needed || g.err != nil {
+		return g.err
+	}
+	g.finished = g.started.Add(1)
+	if err := r.cfg.Store.Sync(); err != nil {
+		g.err = fmt.Errorf("sync: %w", err)
+		r.degrade(suspect, g.err)
+		if err := r.updateHeader(func(h *header) { h.Boot = "" }); err != nil {
+			g.err = fmt.Errorf("%w; %w", g.err, err)
+		}
+	}
+	return g.err
+}

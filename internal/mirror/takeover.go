@@ -1,0 +1,305 @@
+package mirror
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers"
+)
+
+// ErrHandedOver means that another replica has become the primary, because it is in a better
+// condition.
+var ErrHandedOver = fmt.Errorf("another replica takes over: %w", cairn.ErrStale)
+
+// Lead runs one term as the primary. It calls serve once hosts may use the Primary, and returns why
+// the term has ended. Requests may still be in progress on a disk that hangs.
+func (r *Replica) Lead(ctx context.Context, cluster Cluster, serve func(*Primary)) error {
+	set, err := cluster.Claim(ctx)
+	if err != nil {
+		return fmt.Errorf("start a term: %w", err)
+	}
+	ctx, stop, err := r.fence(ctx, set.Term)
+	if err != nil {
+		return err
+	}
+	t := &takeover{Replica: r, cluster: cluster, set: set}
+	p, err := t.run(ctx, stop)
+	for _, s := range t.streams {
+		s.conn.Close()
+	}
+	if err != nil {
+		stop(err)
+	} else {
+		serve(p)
+	}
+	<-ctx.Done()
+	return context.Cause(ctx)
+}
+
+// takeover is the start of a term.
+type takeover struct {
+	*Replica
+	cluster Cluster
+	set     Set
+	streams []*stream // streams that no link owns
+	// unreachable has the error of each member or eligible replica that is ready but has no stream.
+	unreachable map[cairn.ReplicaID]error
+}
+
+func (t *takeover) run(ctx context.Context, stop context.CancelCauseFunc) (*Primary, error) {
+	// Decide without the local disk, which may hang.
+	own := t.state()
+	if !t.set.NeedsRescan {
+		if err := t.queryCandidates(ctx, own); err != nil {
+			return nil, err
+		}
+		if best := t.betterCandidate(own); best != nil {
+			return nil, t.handOver(ctx, best)
+		}
+	}
+	if err := t.beginSession(ctx, t.set.Term); err != nil {
+		t.degrade(intact, err)
+		return nil, err
+	}
+	p, err := t.newPrimary(ctx, stop, own.Condition)
+	if err != nil {
+		t.owner.unlock()
+		return nil, err
+	}
+	// The slot in p.work keeps the session open until the takeover has left the disk.
+	p.work.Add(1)
+	defer p.work.Done()
+	context.AfterFunc(ctx, p.endSession)
+	return p, t.equalize(p)
+}
+
+// queryCandidates opens streams to the members and eligible replicas. A suspect replica waits for
+// all whose nodes are up, because one of them may have writes that it has lost.
+func (t *takeover) queryCandidates(ctx context.Context, own replicaState) error {
+	var mu sync.Mutex
+	var queries sync.WaitGroup
+	t.unreachable = make(map[cairn.ReplicaID]error)
+	for _, peer := range t.set.Peers {
+		if !peer.IsReady || !peer.IsMember && (!peer.IsEligible || own.Condition == warm) {
+			continue
+		}
+		queries.Go(func() {
+			s, err := t.openCandidate(ctx, peer, own.Condition)
+			mu.Lock()
+			defer mu.Unlock()
+			if err != nil {
+				t.unreachable[peer.Replica] = err
+			} else {
+				t.streams = append(t.streams, s)
+			}
+		})
+	}
+	queries.Wait()
+	slices.SortFunc(t.streams, func(a, b *stream) int { return cmp.Compare(a.peer.Replica, b.peer.Replica) })
+	if best := t.betterCandidate(own); own.Condition != suspect || best != nil && best.rank() != suspect {
+		return nil
+	}
+	for id, err := range t.unreachable {
+		return fmt.Errorf("replica %s: may have newer writes, but cannot be queried: %w", id, err)
+	}
+	return nil
+}
+
+func (t *takeover) openCandidate(ctx context.Context, peer Peer, own condition) (*stream, error) {
+	if own != suspect {
+		return openStream(ctx, t.cluster, peer, t.set.Term, t.cfg.Timeout)
+	}
+	// Retry within this term, because each new one is a log entry.
+	ctx, cancel := context.WithTimeout(ctx, 3*t.cfg.Timeout)
+	defer cancel()
+	for {
+		s, err := openStream(ctx, t.cluster, peer, t.set.Term, 3*t.cfg.Timeout)
+		if err == nil || !sleep(ctx, 2*firstRetry) {
+			return s, err
+		}
+	}
+}
+
+// rank returns the replica's condition. Only a member's doubts are complete.
+func (s *stream) rank() condition {
+	if !s.peer.IsMember {
+		return min(s.state.Condition, intact)
+	}
+	return s.state.Condition
+}
+
+// betterCandidate returns the best replica that is strictly better than this one, or nil. A lower
+// settled era may mean that a disk was restored from an image.
+func (t *takeover) betterCandidate(own replicaState) (best *stream) {
+	rank, settled := own.Condition, own.Settled
+	for _, s := range t.streams {
+		if rank != warm && cmp.Or(cmp.Compare(s.rank(), rank), cmp.Compare(s.state.Settled, settled)) > 0 {
+			best, rank, settled = s, s.rank(), s.state.Settled
+		}
+	}
+	return best
+}
+
+// reason explains why this replica is not warm.
+func (t *takeover) reason() string {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.failure != nil {
+		return "the primary has failed: " + t.failure.Error()
+	}
+	return "the primary has restarted"
+}
+
+func (t *takeover) handOver(ctx context.Context, to *stream) error {
+	set, err := t.cluster.Change(ctx, Change{Version: t.set.Version, Successor: to.peer.Replica, Reason: t.reason()})
+	switch {
+	case err != nil:
+		return fmt.Errorf("hand over: %w", err)
+	case set.Term == t.set.Term:
+		return errSetChanged
+	}
+	return ErrHandedOver
+}
+
+var errSetChanged = errors.New("the replicas have changed during the takeover")
+
+// newPrimary commits which members stay, and returns a primary with links to them. The session has
+// begun.
+func (t *takeover) newPrimary(ctx context.Context, stop context.CancelCauseFunc, decidedAs condition) (*Primary, error) {
+	own := t.state()
+	if own.Condition != decidedAs {
+		return nil, errSetChanged
+	}
+	local, err := t.cfg.Store.Snapshots(ctx)
+	if err != nil {
+		return nil, fmt.Errorf("list snapshots: %w", err)
+	}
+	p := &Primary{
+		r: t.Replica, cluster: t.cluster, term: t.set.Term, inherited: own.Settled, ctx: ctx, stop: stop,
+		hasChange: make(chan struct{}, 1), hasWrites: make(chan struct{}, 1), updated: make(chan struct{}),
+		mirrors: make(map[cairn.ReplicaID]*mirror), era: firstEra(t.set.Term), snapshotEras: make(map[cairn.SnapshotID]Era),
+		snapshots: slices.DeleteFunc(slices.Clone(t.set.Snapshots), func(id cairn.SnapshotID) bool { return !slices.Contains(local, id) }),
+	}
+	if err := t.stampAllIfUntracked(p.era); err != nil {
+		return nil, err
+	}
+	if err := t.commitMembers(ctx, own, p.snapshots); err != nil {
+		return nil, err
+	}
+	if err := t.becomeWarm(); err != nil {
+		return nil, err
+	}
+	p.losses = t.set.Losses
+	return p, nil
+}
+
+func (t *takeover) stampAllIfUntracked(era Era) error {
+	t.mu.Lock()
+	isUntracked := t.header.IsUntracked
+	t.mu.Unlock()
+	if !isUntracked && !t.set.NeedsRescan {
+		return nil
+	}
+	return t.stamps.merge(slices.Repeat([]Era{era}, len(t.stamps.all())))
+}
+
+// commitMembers ejects the members whose differences from this replica are not known.
+func (t *takeover) commitMembers(ctx context.Context, own replicaState, snapshots []cairn.SnapshotID) error {
+	c := Change{Version: t.set.Version, IsLoss: own.Condition == suspect, IsRescanned: t.set.NeedsRescan, Reason: "did not respond to the new primary"}
+	for _, s := range t.streams {
+		switch {
+		case !s.peer.IsMember:
+		case own.Condition != warm:
+			c.Reason = t.reason()
+		case s.state.Condition != warm:
+			c.Reason = "has restarted, or its disk has failed"
+		case s.state.Size < own.Size || firstMissing(snapshots, s.state.Snapshots) != "":
+			c.Reason = "has missed a snapshot or an extension"
+		default:
+			c.Mirrors = append(c.Mirrors, s.peer.Replica)
+		}
+	}
+	if !c.IsLoss && !c.IsRescanned && len(c.Mirrors) == len(t.set.mirrors()) {
+		return nil
+	}
+	set, err := t.cluster.Change(ctx, c)
+	if err != nil {
+		return fmt.Errorf("change the members: %w", err)
+	}
+	isExtra := func(id cairn.ReplicaID) bool { return !slices.Contains(c.Mirrors, id) }
+	if set.Term != t.set.Term || set.NeedsRescan || c.IsLoss && set.Losses == t.set.Losses || slices.ContainsFunc(set.mirrors(), isExtra) {
+		return errSetChanged
+	}
+	t.set = set
+	return nil
+}
+
+// equalize starts the primary, and copies its data to the members wherever any of them has doubts.
+// A write that was not acknowledged is then on all members or on none.
+func (t *takeover) equalize(p *Primary) error {
+	own := t.state()
+	doubts := own.Doubts
+	p.mu.Lock()
+	p.set = t.set
+	t.streams = slices.DeleteFunc(t.streams, func(s *stream) bool {
+		peer, _ := t.set.peer(s.peer.Replica)
+		if peer.IsMember {
+			l := p.addLink(p.addMirror(peer.Replica), s)
+			l.isLive, l.isAwaited, l.isJoined = true, true, true
+			doubts = append(doubts, s.state.Doubts...)
+		}
+		return peer.IsMember
+	})
+	links := slices.Clone(p.links)
+	p.mu.Unlock()
+	p.work.Go(p.changeMembers)
+	doubts = normalize(doubts, own.Size)
+	var copies sync.WaitGroup
+	for _, l := range links {
+		copies.Go(func() {
+			c := &comparison{link: l, source: t.cfg.Store, era: firstEra(p.term), timeout: patientTimeouts * t.cfg.Timeout}
+			if err := c.run(doubts); err != nil {
+				l.fail(err)
+			}
+		})
+	}
+	copies.Wait()
+	// This empty write gets takeoverSeq. The members have the size already, and only acknowledge.
+	o := &op{kind: opWrite, isInternal: true}
+	if err := p.begin(p.ctx, o, func() { p.broadcast(o, &message{kind: kindGrow, Range: drivers.Range{End: own.Size}}) }); err != nil {
+		return err
+	}
+	p.finishLocally(o, nil)
+	p.mu.Lock()
+	set := p.set
+	p.mu.Unlock()
+	p.Update(set)
+	if err := p.wait(p.ctx, o); err != nil {
+		return err
+	}
+	signal(p.hasWrites)
+	p.work.Go(p.endEras)
+	return nil
+}
+
+// endSession releases the replica once the stopped primary has left the disk.
+func (p *Primary) endSession() {
+	// No op starts after this critical section, because begin checks p.ctx under the same lock.
+	p.mu.Lock()
+	var doubts []doubt
+	for _, o := range p.ops {
+		if o.kind == opWrite && o.seq != 0 && o.Len() > 0 {
+			doubts = append(doubts, doubt{o.Range, o.seq})
+		}
+	}
+	watermark := p.watermark
+	p.mu.Unlock()
+	p.work.Wait()
+	p.r.updateDoubts(watermark, doubts)
+	p.r.owner.unlock()
+}
