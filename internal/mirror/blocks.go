@@ -50,7 +50,7 @@ func readSparse(volume drivers.VolumeReader, r drivers.Range, p []byte) (isHole 
 func normalize(ranges []drivers.Range, size int64) (merged []drivers.Range) {
 	slices.SortFunc(ranges, func(a, b drivers.Range) int { return cmp.Compare(a.Start, b.Start) })
 	for _, r := range ranges {
-		r = drivers.Range{Start: r.Start - r.Start%blockSize, End: min(size, (r.End+blockSize-1)/blockSize*blockSize)}
+		r = drivers.Range{Start: max(0, r.Start-r.Start%blockSize), End: min(size, (r.End+blockSize-1)/blockSize*blockSize)}
 		switch last := len(merged) - 1; {
 		case r.Len() <= 0:
 		case last >= 0 && r.Start <= merged[last].End:
@@ -92,7 +92,9 @@ const maxBlockSetWords = 1 << 17
 // blockSet records the blocks that an ejected mirror has missed. It spares reading whole regions.
 type blockSet struct {
 	since Era // the era in which the recording began
-	words map[int64]uint64
+	// joined is the mirror's header.Joined. A disk that is restored from an image has an older one.
+	joined uint64
+	words  map[int64]uint64
 }
 
 // add records a range, and reports whether the set is still within its limit.

@@ -9,6 +9,9 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
+// syncTimeouts is the multiple of Config.Timeout for syncing a page cache that is full of copies.
+const syncTimeouts = 300
+
 // catchUp makes a mirror equal to the primary. The mirror first repeats each snapshot that it has
 // missed, and then compares against the live volume while it receives new writes.
 func (p *Primary) catchUp(l *link) error {
@@ -19,7 +22,7 @@ func (p *Primary) catchUp(l *link) error {
 	}
 	c.since = c.settled
 	p.mu.Lock()
-	if l.state.Condition == suspect || l.state.Term != p.term {
+	if missed := l.mirror.missed; missed != nil && (l.state.Condition == suspect || l.state.Joined != missed.joined) {
 		l.mirror.missed = nil
 	}
 	p.mu.Unlock()
@@ -35,7 +38,7 @@ func (p *Primary) catchUp(l *link) error {
 		if err := p.awaitLocalWrites(); err != nil {
 			return err
 		}
-		if err := c.pass(p.r.cfg.Store, size, c.since); err != nil {
+		if err := c.pass(nil, size, c.since); err != nil {
 			return err
 		}
 		if isJoined, err := c.join(); isJoined || err != nil {
@@ -89,8 +92,9 @@ func (c *catchUp) repeatSnapshot(id cairn.SnapshotID) error {
 	return nil
 }
 
-// pass makes the mirror equal to a source, from which it differs only in changes after an era.
-func (c *catchUp) pass(source drivers.VolumeReader, size int64, since Era) error {
+// pass makes the mirror equal to a snapshot or, if that is nil, to the live volume. They differ only
+// in changes after an era.
+func (c *catchUp) pass(snapshot drivers.VolumeReader, size int64, since Era) error {
 	p := c.p
 	c.send(&message{kind: kindGrow, Range: drivers.Range{End: size}})
 	timeout := slowTimeouts * p.r.cfg.Timeout
@@ -111,19 +115,24 @@ func (c *catchUp) pass(source drivers.VolumeReader, size int64, since Era) error
 	// A copy stamps its region, so that an interrupted catch-up compares the region again.
 	era := c.state.Settled + 1
 	p.mu.Unlock()
-	return (&comparison{link: c.link, source: source, era: era, timeout: timeout}).run(ranges)
+	return (&comparison{link: c.link, snapshot: snapshot, era: era, timeout: timeout}).run(ranges)
 }
 
 // join makes the primary wait for the mirror, and allows its admission once all members have
 // flushed. It returns false if the mirror has missed a snapshot since the link became live.
 func (c *catchUp) join() (isJoined bool, err error) {
 	p := c.p
+	// The mirror writes the copies to its disk first, so that hosts do not wait for that.
+	if _, err := c.request(&message{kind: kindSync}, syncTimeouts*p.r.cfg.Timeout)(); err != nil {
+		return false, err
+	}
 	o := &op{kind: opFlush, isInternal: true}
 	if err := p.begin(c.ctx, o, func() {
 		if c.isLive {
-			c.isAwaited = true
+			p.joins++
+			c.isAwaited, c.state.Joined = true, uint64(firstEra(p.term))+p.joins
 			// A flush that arrives after the join is acknowledged after it.
-			c.enqueue(&message{kind: kindJoin})
+			c.enqueue(&message{kind: kindJoin, era: Era(c.state.Joined)})
 			p.broadcast(o, &message{kind: kindFlush})
 		}
 	}); err != nil {

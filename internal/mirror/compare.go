@@ -1,6 +1,7 @@
 package mirror
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -17,10 +18,10 @@ const compareWindow = 4
 // equals the current block, then the same writes lead the mirror to the same block.
 type comparison struct {
 	*link
-	source  drivers.VolumeReader
-	era     Era // the stamp of the copies
-	timeout time.Duration
-	data    []byte
+	snapshot drivers.VolumeReader // the source; nil for the live volume
+	era      Era                  // the stamp of the copies
+	timeout  time.Duration
+	data     []byte
 }
 
 // run compares normalized ranges.
@@ -77,10 +78,9 @@ func (c *comparison) copyDifferences(r drivers.Range, hashes []byte) error {
 		return err
 	}
 	defer c.p.release(o)
-	c.data = slices.Grow(c.data[:0], int(r.Len()))[:r.Len()]
-	isHole, err := readSparse(c.source, r, c.data)
+	isHole, err := c.readSource(r)
 	if err != nil {
-		return fmt.Errorf("the primary cannot read at offset %d: %w", r.Start, err)
+		return fmt.Errorf("%w at offset %d: %w", errUnreadable, r.Start, err)
 	}
 	var run *message // adjacent blocks that differ, and are all data or all zeros
 	var sent int64
@@ -112,6 +112,27 @@ func (c *comparison) copyDifferences(r drivers.Range, hashes []byte) error {
 	flush()
 	c.record(r.Len(), sent)
 	return nil
+}
+
+var errUnreadable = errors.New("the primary cannot read")
+
+// readSource fills c.data, unless the range is a hole. Another mirror supplies live data that the
+// primary cannot read, because one bad sector would otherwise prevent every admission.
+func (c *comparison) readSource(r drivers.Range) (isHole bool, err error) {
+	c.data = slices.Grow(c.data[:0], int(r.Len()))[:r.Len()]
+	if c.snapshot != nil {
+		return readSparse(c.snapshot, r, c.data)
+	}
+	store := c.p.r.cfg.Store
+	if isHole, err = readSparse(store, r, c.data); err == nil {
+		return isHole, nil
+	}
+	data, _ := c.p.readFromMirror(drivers.Range{Start: r.Start, End: min(r.End, store.Size())})
+	if data == nil {
+		return false, err
+	}
+	clear(c.data[copy(c.data, data):])
+	return false, nil
 }
 
 func (c *comparison) record(compared, sent int64) {

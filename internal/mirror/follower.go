@@ -4,7 +4,6 @@ import (
 	"bufio"
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"net"
 	"slices"
@@ -51,12 +50,11 @@ func Accept(ctx context.Context, conn net.Conn, host Host) error {
 	}
 	defer end(nil)
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
-	previousTerm := f.state().Term
 	if err := f.beginSession(ctx, greeting.Term); err != nil {
 		return f.reject(err)
 	}
 	defer f.owner.unlock()
-	if err := f.sendState(ctx, previousTerm); err != nil {
+	if err := f.sendState(ctx); err != nil {
 		return f.reject(err)
 	}
 	var flusher sync.WaitGroup
@@ -81,9 +79,10 @@ type follower struct {
 
 // flushRequest merges the requests that wait for the next sync.
 type flushRequest struct {
-	seq    uint64
-	settle Era
-	isJoin bool
+	seq        uint64
+	settle     Era
+	joined     uint64 // 0 unless the replica joins
+	needsReply bool
 }
 
 func (f *follower) readHello() (h hello, err error) {
@@ -100,9 +99,8 @@ func (f *follower) readHello() (h hello, err error) {
 	return h, f.conn.SetDeadline(time.Time{})
 }
 
-func (f *follower) sendState(ctx context.Context, previousTerm uint64) (err error) {
+func (f *follower) sendState(ctx context.Context) (err error) {
 	state := f.state()
-	state.Term = previousTerm
 	if state.Snapshots, err = f.cfg.Store.Snapshots(ctx); err != nil {
 		return fmt.Errorf("list snapshots: %w", err)
 	}
@@ -228,15 +226,11 @@ func (f *follower) prepareChanges(batch []message) error {
 	return prepares.Wait()
 }
 
-func (f *follower) contains(r drivers.Range) bool {
-	return r.Start >= 0 && r.Start < r.End && r.End <= f.cfg.Store.Size()
-}
-
 func (f *follower) handle(ctx context.Context, m *message) (reply []byte, err error) {
 	switch m.kind {
 	case kindWrite, kindZero:
 		return nil, f.apply(m)
-	case kindFlush, kindJoin, kindSettle:
+	case kindFlush, kindJoin, kindSettle, kindSync:
 		f.requestFlush(m)
 		return nil, nil
 	case kindGrow:
@@ -263,9 +257,9 @@ func (f *follower) handle(ctx context.Context, m *message) (reply []byte, err er
 
 func (f *follower) hashRanges(ranges []drivers.Range) (hashes []byte, err error) {
 	var data []byte
-	isZero := true
+	isZero, free := true, int64(maxCompareSize)
 	for _, r := range ranges {
-		if !f.contains(r) || r.Len() > maxCompareSize {
+		if free -= r.Len(); !f.contains(r) || free < 0 {
 			return nil, protocolError("cannot hash from %d to %d", r.Start, r.End)
 		}
 		data = slices.Grow(data[:0], int(r.Len()))[:r.Len()]
@@ -306,9 +300,14 @@ func (f *follower) read(r drivers.Range) []byte {
 func (f *follower) requestFlush(m *message) {
 	f.flushMu.Lock()
 	defer f.flushMu.Unlock()
-	f.flush.seq, f.flush.isJoin = max(f.flush.seq, m.seq), f.flush.isJoin || m.kind == kindJoin
-	if m.kind == kindSettle {
+	f.flush.seq = max(f.flush.seq, m.seq)
+	switch m.kind {
+	case kindSettle:
 		f.flush.settle = m.era
+	case kindJoin:
+		f.flush.joined = uint64(m.era)
+	case kindSync:
+		f.flush.needsReply = true
 	}
 	signal(f.hasFlush)
 }
@@ -334,6 +333,12 @@ func (f *follower) flushLoop(ctx context.Context) error {
 		if err := f.send(message{kind: kindFlushed, seq: request.seq}); err != nil {
 			return err
 		}
+		if !request.needsReply {
+			continue
+		}
+		if err := f.send(message{kind: kindReply}); err != nil {
+			return err
+		}
 	}
 }
 
@@ -341,11 +346,12 @@ func (f *follower) completeFlush(request flushRequest) error {
 	if err := f.sync(); err != nil {
 		return err
 	}
-	var err error
-	if request.isJoin {
-		err = f.becomeWarm()
+	if request.joined != 0 {
+		if err := f.becomeWarm(request.joined); err != nil {
+			return err
+		}
 	}
-	return errors.Join(err, f.updateHeader(func(h *header) { h.Settled = max(h.Settled, request.settle) }))
+	return f.updateHeader(func(h *header) { h.Settled = max(h.Settled, request.settle) })
 }
 
 // signal wakes the goroutine that waits on a channel of capacity one.

@@ -25,6 +25,8 @@ type header struct {
 	Term uint64 `json:"term"`
 	// Settled is the last era that was durable on this replica and on all members.
 	Settled Era `json:"settled"`
+	// Joined identifies the last time that the replica became warm. It is unique within a volume.
+	Joined uint64 `json:"joined"`
 	// Boot identifies the page cache that holds the replica's unflushed writes. It is empty if some
 	// may be lost.
 	Boot string `json:"boot"`

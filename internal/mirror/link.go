@@ -93,6 +93,7 @@ type link struct {
 	// proposedAt is the newest version of the set for which a change names this mirror as a member.
 	proposedAt       uint64
 	applied, flushed uint64
+	awaitedTicks     int    // runs of the watchdog since the link became awaited
 	probeSeq         uint64 // the write whose latency is being measured, or 0
 	probeStart       time.Time
 }
@@ -204,6 +205,8 @@ func (l *link) handle(m *message) error {
 		l.replies[0] <- m.payload
 		l.replies = l.replies[1:]
 		return nil
+	case m.seq > l.p.seq:
+		return protocolError("request %d is acknowledged before it was sent", m.seq)
 	case m.kind == kindFlushed:
 		l.flushed = max(l.flushed, m.seq)
 	case m.kind != kindApplied:
@@ -222,6 +225,10 @@ func (l *link) handle(m *message) error {
 func (l *link) hasConfirmed(o *op) bool {
 	return o.seq <= l.flushed || o.seq <= l.applied && o.kind != opFlush
 }
+
+// isEqual reports whether the mirror differs from the primary only by the changes in its stream. A
+// member of an earlier term is joined, but not equal until it confirms the takeover. p.mu is held.
+func (l *link) isEqual() bool { return l.isJoined && l.applied >= takeoverSeq }
 
 // missingSnapshot returns the oldest snapshot that the mirror lacks, or "". p.mu is held.
 func (l *link) missingSnapshot() cairn.SnapshotID {
@@ -256,8 +263,8 @@ func (l *link) failLocked(reason error) {
 		return
 	}
 	l.mirror.recordFailure(l.p, reason)
-	if l.isJoined {
-		l.mirror.missed = &blockSet{since: l.p.era, words: make(map[int64]uint64)}
+	if l.isEqual() {
+		l.mirror.missed = &blockSet{since: l.p.era, joined: l.state.Joined, words: make(map[int64]uint64)}
 		for _, o := range l.p.ops {
 			if o.kind == opWrite && o.seq > l.applied {
 				l.mirror.recordMissed(o.Range)

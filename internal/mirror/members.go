@@ -84,12 +84,25 @@ func (m *mirror) recordFailure(p *Primary, err error) {
 func (p *Primary) Update(set Set) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	if set.Version >= p.set.Version {
+		p.adopt(set)
+	}
+}
+
+// adopt replaces the set. p.mu is held.
+func (p *Primary) adopt(set Set) {
 	switch {
-	case set.Version < p.set.Version || p.ctx.Err() != nil:
+	case p.ctx.Err() != nil:
 		return
 	case set.Term != p.term:
 		p.stop(fmt.Errorf("term %d has been replaced by %d: %w", p.term, set.Term, cairn.ErrStale))
 		return
+	}
+	for _, id := range set.mirrors() {
+		if m := p.mirrors[id]; m == nil || m.link == nil || !m.link.isJoined {
+			p.stop(fmt.Errorf("replica %s: is a member, but has not caught up: %w", id, errSetChanged))
+			return
+		}
 	}
 	for _, l := range p.links {
 		before, _ := p.set.peer(l.peer.Replica)
@@ -149,7 +162,12 @@ func (p *Primary) changeMembers() {
 		}
 		set, err := p.cluster.Change(p.ctx, change)
 		if err == nil {
-			p.Update(set)
+			p.mu.Lock()
+			// At an equal version, Update may have brought newer news of the peers' readiness.
+			if set.Version > p.set.Version {
+				p.adopt(set)
+			}
+			p.mu.Unlock()
 		} else if pause == 0 && p.ctx.Err() == nil {
 			p.r.cfg.Logger.Warn("mirror: cannot change the members; retrying", "error", err)
 		}

@@ -269,6 +269,11 @@ func (p *Primary) watch() {
 	if slices.ContainsFunc(p.ops, func(o *op) bool { return o.kind == opBarrier && o.seq != 0 }) {
 		factor = slowTimeouts
 	}
+	for _, l := range p.links {
+		if l.isAwaited {
+			l.awaitedTicks++
+		}
+	}
 	for _, o := range p.ops {
 		switch isConfirmed := p.isConfirmed(o); {
 		case o.seq == 0, o.isLocal && isConfirmed:
@@ -299,10 +304,11 @@ func (p *Primary) ejectLaggards(o *op, factor int) {
 				others++
 			}
 		}
-		if others < p.set.MinCopies || !l.isJoined {
+		if others < p.set.MinCopies {
 			timeouts = max(timeouts, patientTimeouts)
 		}
-		if o.mirrorTicks > ticksPerTimeout*timeouts {
+		// An op may have waited for other mirrors long before this one joined.
+		if min(o.mirrorTicks, l.awaitedTicks) > ticksPerTimeout*timeouts {
 			l.failLocked(fmt.Errorf("is more than %s behind the primary", time.Duration(timeouts)*p.r.cfg.Timeout))
 		}
 	}

@@ -16,8 +16,9 @@ import (
 const (
 	// eraDuration is how long an era lasts after its first change.
 	eraDuration = 30 * time.Second
-	// maxZeroSize splits large trims, so that a slower pool does not fall far behind.
-	maxZeroSize = 32 << 20
+	// maxChangeSize is the largest write of NBD. It also splits large trims, so that a slower pool
+	// does not fall far behind.
+	maxChangeSize = 32 << 20
 	// slowTimeouts is the multiple of Config.Timeout for steps that involve a pool's tools.
 	slowTimeouts = 60
 )
@@ -25,8 +26,9 @@ const (
 // Primary serves a volume to hosts for one term. Its methods are safe for concurrent use. While the
 // volume has fewer than Set.MinCopies members, they wait.
 //
-// A method that changes data returns only nil, ErrStopped or the error of its context. After an
-// error the change may still take effect, but before any later request for the same range.
+// A method that changes data within the volume returns only nil, ErrStopped or the error of its
+// context. After an error the change may still take effect, but before any later request for the
+// same range.
 type Primary struct {
 	r       *Replica
 	cluster Cluster
@@ -52,6 +54,7 @@ type Primary struct {
 	// watermark is the sequence number up to which all members have all changes.
 	watermark  uint64
 	era        Era
+	joins      uint64
 	isWatching bool
 	// snapshots lists the snapshots that every member must have, oldest first.
 	snapshots []cairn.SnapshotID
@@ -67,13 +70,20 @@ func (p *Primary) Term() uint64 { return p.term }
 
 // Write returns once all members have the data in their page cache.
 func (p *Primary) Write(ctx context.Context, data []byte, offset int64) error {
-	return p.change(ctx, &message{kind: kindWrite, Range: drivers.Range{Start: offset, End: offset + int64(len(data))}, payload: data})
+	for part := range slices.Chunk(data, maxChangeSize) {
+		r := drivers.Range{Start: offset, End: offset + int64(len(part))}
+		if err := p.change(ctx, &message{kind: kindWrite, Range: r, payload: part}); err != nil {
+			return err
+		}
+		offset = r.End
+	}
+	return nil
 }
 
 // Zero is like Write for zeros. The replicas may deallocate the range if mayPunch is set.
 func (p *Primary) Zero(ctx context.Context, r drivers.Range, mayPunch bool) error {
-	for start := r.Start; start < r.End; start += maxZeroSize {
-		m := &message{kind: kindZero, Range: drivers.Range{Start: start, End: min(r.End, start+maxZeroSize)}}
+	for start := r.Start; start < r.End; start += maxChangeSize {
+		m := &message{kind: kindZero, Range: drivers.Range{Start: start, End: min(r.End, start+maxChangeSize)}}
 		if mayPunch {
 			m.flags = flagPunch
 		}
@@ -85,8 +95,8 @@ func (p *Primary) Zero(ctx context.Context, r drivers.Range, mayPunch bool) erro
 }
 
 func (p *Primary) change(ctx context.Context, m *message) error {
-	if m.Len() == 0 {
-		return nil
+	if err := p.r.checkRange(m.Range); err != nil {
+		return err
 	}
 	o := &op{kind: opWrite, Range: m.Range}
 	if err := p.begin(ctx, o, func() { p.broadcast(o, m) }); err != nil {
@@ -132,35 +142,49 @@ func (p *Primary) TryView(r drivers.Range, read func() bool) bool {
 }
 
 // Repair fills data from a mirror, because the local disk cannot read it, and rewrites it locally.
-// It returns cairn.ErrCorrupt if no member can read the range.
+// It returns cairn.ErrCorrupt if no member can read the range. It must not be called within View,
+// and the caller must check afterwards that the node still has its lease.
 func (p *Primary) Repair(ctx context.Context, data []byte, offset int64) error {
+	r := drivers.Range{Start: offset, End: offset + int64(len(data))}
+	if err := p.r.checkRange(r); err != nil {
+		return err
+	}
 	// Rewrite whole blocks, because the kernel would have to read a partial one.
-	blocks := normalize([]drivers.Range{{Start: offset, End: offset + int64(len(data))}}, p.r.cfg.Store.Size())[0]
+	blocks := normalize([]drivers.Range{r}, p.r.cfg.Store.Size())[0]
 	o := &op{kind: opRepair, Range: blocks}
-	var links []*link
-	if err := p.begin(ctx, o, func() {
-		links = slices.DeleteFunc(slices.Clone(p.links), func(l *link) bool { return !l.isJoined })
-	}); err != nil {
+	if err := p.begin(ctx, o, nil); err != nil {
 		return err
 	}
 	defer p.release(o)
-	for _, l := range links {
-		found, err := l.request(&message{kind: kindRead, Range: blocks}, p.r.cfg.Timeout*patientTimeouts)()
-		if err != nil || int64(len(found)) != blocks.Len() {
-			continue
-		}
-		copy(data, found[offset-blocks.Start:])
-		if _, err := p.r.cfg.Store.WriteAt(found, blocks.Start); err != nil {
-			p.failDisk(fmt.Errorf("rewrite unreadable data: %w", err))
-		} else {
-			p.r.cfg.Logger.Warn("mirror: rewrote unreadable data from a mirror", "offset", blocks.Start, "bytes", blocks.Len(), "mirror", l.peer.Replica)
-		}
-		return nil
-	}
-	if p.ctx.Err() != nil {
+	found, from := p.readFromMirror(blocks)
+	switch {
+	case p.ctx.Err() != nil:
 		return ErrStopped
+	case found == nil:
+		return fmt.Errorf("no mirror can read it either: %w", cairn.ErrCorrupt)
 	}
-	return fmt.Errorf("no mirror can read it either: %w", cairn.ErrCorrupt)
+	copy(data, found[offset-blocks.Start:])
+	if _, err := p.r.cfg.Store.WriteAt(found, blocks.Start); err != nil {
+		p.failDisk(fmt.Errorf("rewrite unreadable data: %w", err))
+	} else {
+		p.r.cfg.Logger.Warn("mirror: rewrote unreadable data from a mirror", "offset", blocks.Start, "bytes", blocks.Len(), "mirror", from)
+	}
+	return nil
+}
+
+// readFromMirror returns a range's data from the first mirror that can read it, or nil. The caller
+// holds off writes to the range.
+func (p *Primary) readFromMirror(r drivers.Range) ([]byte, cairn.ReplicaID) {
+	p.mu.Lock()
+	links := slices.DeleteFunc(slices.Clone(p.links), func(l *link) bool { return !l.isEqual() })
+	p.mu.Unlock()
+	for _, l := range links {
+		data, err := l.request(&message{kind: kindRead, Range: r}, patientTimeouts*p.r.cfg.Timeout)()
+		if err == nil && int64(len(data)) == r.Len() {
+			return data, l.peer.Replica
+		}
+	}
+	return nil, ""
 }
 
 // newBarrier returns an op that excludes all writes.

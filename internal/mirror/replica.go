@@ -19,7 +19,7 @@ import (
 type Config struct {
 	Store    Store
 	Metadata File
-	// Boot changes whenever the machine may have lost its page cache.
+	// Boot changes whenever the machine may have lost its page cache. It must not be empty.
 	Boot string
 	// Timeout is how long a mirror may lag behind the primary's disk. All other timeouts are
 	// multiples of it. The default is one second.
@@ -60,7 +60,9 @@ type Replica struct {
 	owner semaphore
 	// headerWriter serializes writes of the header.
 	headerWriter semaphore
-	syncs        syncGroup
+	// isHeaderUnknown is set after a failed write of the header. headerWriter guards it.
+	isHeaderUnknown bool
+	syncs           syncGroup
 
 	mu         sync.Mutex
 	header     header
@@ -74,7 +76,10 @@ type Replica struct {
 
 // Open loads a replica's metadata. The caller closes Store and Metadata after Close.
 func Open(cfg Config) (*Replica, error) {
-	cfg.Timeout = cmp.Or(cfg.Timeout, time.Second)
+	if cfg.Boot == "" || cfg.Boot == cleanStop {
+		return nil, fmt.Errorf("boot ID %q: is reserved: %w", cfg.Boot, cairn.ErrInvalid)
+	}
+	cfg.Timeout, cfg.Logger = cmp.Or(cfg.Timeout, time.Second), cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	h, isValid, err := readHeader(cfg.Metadata)
 	if err != nil {
 		return nil, err
@@ -89,7 +94,10 @@ func Open(cfg Config) (*Replica, error) {
 	} else if err := cfg.Store.DropCache(); err != nil {
 		return nil, fmt.Errorf("drop the cache: %w", err)
 	}
-	return r, writeHeader(cfg.Metadata, r.header)
+	if err := writeHeader(cfg.Metadata, r.header); err != nil {
+		return nil, err
+	}
+	return r, nil
 }
 
 // Close ends the session, and makes the data durable, so that a reboot loses nothing. If ctx is
@@ -157,10 +165,18 @@ func (r *Replica) beginSession(ctx context.Context, term uint64) (err error) {
 		return context.Cause(ctx)
 	}
 	if r.syncs.err != nil {
+		// The failed sync may not have been able to record itself.
+		if err := r.updateHeader(func(h *header) { h.Boot = "" }); err != nil {
+			return err
+		}
 		if err := r.cfg.Store.DropCache(); err != nil {
 			return fmt.Errorf("drop the cache: %w", err)
 		}
 		r.syncs.err = nil
+	}
+	// An extension may have failed halfway.
+	if err := r.stamps.grow(r.cfg.Store.Size()); err != nil {
+		return err
 	}
 	r.mu.Lock()
 	for i := range r.doubts {
@@ -177,10 +193,11 @@ func (r *Replica) updateHeader(change func(*header)) error {
 	old := r.header
 	r.mu.Unlock()
 	next := old
-	if change(&next); next == old {
+	if change(&next); next == old && !r.isHeaderUnknown {
 		return nil
 	}
-	if err := writeHeader(r.cfg.Metadata, next); err != nil {
+	err := writeHeader(r.cfg.Metadata, next)
+	if r.isHeaderUnknown = err != nil; err != nil {
 		return err
 	}
 	r.mu.Lock()
@@ -190,8 +207,13 @@ func (r *Replica) updateHeader(change func(*header)) error {
 }
 
 // becomeWarm records that the replica has all data of the current primary.
-func (r *Replica) becomeWarm() error {
-	if err := r.updateHeader(func(h *header) { h.Boot, h.IsUntracked = r.cfg.Boot, false }); err != nil {
+func (r *Replica) becomeWarm(joined uint64) error {
+	// This must not erase the record of a concurrent sync that fails.
+	defer r.syncs.running.lock()()
+	if r.syncs.err != nil {
+		return r.syncs.err
+	}
+	if err := r.updateHeader(func(h *header) { h.Boot, h.Joined, h.IsUntracked = r.cfg.Boot, joined, false }); err != nil {
 		return err
 	}
 	r.mu.Lock()
@@ -210,8 +232,7 @@ func (r *Replica) degrade(to condition, failure error) {
 // replicaState is what a replica reports at the start of a stream.
 type replicaState struct {
 	Condition condition
-	// Term is the term of the replica's previous session.
-	Term      uint64
+	Joined    uint64
 	Settled   Era
 	Size      int64
 	Doubts    []drivers.Range
@@ -222,7 +243,7 @@ type replicaState struct {
 func (r *Replica) state() replicaState {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	s := replicaState{Condition: r.condition, Term: r.header.Term, Settled: r.header.Settled, Size: r.cfg.Store.Size()}
+	s := replicaState{Condition: r.condition, Joined: r.header.Joined, Settled: r.header.Settled, Size: r.cfg.Store.Size()}
 	for _, d := range r.doubts {
 		s.Doubts = append(s.Doubts, d.Range)
 	}
@@ -234,6 +255,17 @@ func (r *Replica) updateDoubts(watermark uint64, added []doubt) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.doubts = slices.DeleteFunc(append(r.doubts, added...), func(d doubt) bool { return d.seq <= watermark })
+}
+
+func (r *Replica) contains(part drivers.Range) bool {
+	return part.Start >= 0 && part.Start < part.End && part.End <= r.cfg.Store.Size()
+}
+
+func (r *Replica) checkRange(part drivers.Range) error {
+	if r.contains(part) {
+		return nil
+	}
+	return fmt.Errorf("bytes %d to %d: are not a part of the volume: %w", part.Start, part.End, cairn.ErrInvalid)
 }
 
 // apply performs a write or zero message, whose range must be stamped.
@@ -251,7 +283,7 @@ func (r *Replica) grow(ctx context.Context, size int64) error {
 			return fmt.Errorf("extend: %w", err)
 		}
 	}
-	return r.stamps.grow(size)
+	return r.stamps.grow(r.cfg.Store.Size())
 }
 
 // syncGroup lets concurrent callers share one sync.

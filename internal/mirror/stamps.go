@@ -96,6 +96,9 @@ func (t *stampTable) grow(size int64) error {
 	defer t.writing.lock()()
 	known := len(t.durable)
 	data := make([]byte, max(0, t.regionAt(size-1)+1-known)*stampSize)
+	if len(data) == 0 {
+		return nil
+	}
 	if _, err := t.file.ReadAt(data, stampsOffset+int64(known)*stampSize); err != nil {
 		return fmt.Errorf("read stamps: %w", err)
 	}

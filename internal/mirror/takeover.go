@@ -17,7 +17,8 @@ import (
 var ErrHandedOver = fmt.Errorf("another replica takes over: %w", cairn.ErrStale)
 
 // Lead runs one term as the primary. It calls serve once hosts may use the Primary, and returns why
-// the term has ended. Requests may still be in progress on a disk that hangs.
+// the term has ended. Requests may still be in progress on a disk that hangs. The set may have
+// changed during the takeover, so the caller must pass the current one to Update.
 func (r *Replica) Lead(ctx context.Context, cluster Cluster, serve func(*Primary)) error {
 	set, err := cluster.Claim(ctx)
 	if err != nil {
@@ -191,7 +192,7 @@ func (t *takeover) newPrimary(ctx context.Context, stop context.CancelCauseFunc,
 	if err := t.commitMembers(ctx, own, p.snapshots); err != nil {
 		return nil, err
 	}
-	if err := t.becomeWarm(); err != nil {
+	if err := t.becomeWarm(uint64(p.era)); err != nil {
 		return nil, err
 	}
 	p.losses = t.set.Losses
@@ -245,7 +246,7 @@ func (t *takeover) equalize(p *Primary) error {
 	own := t.state()
 	doubts := own.Doubts
 	p.mu.Lock()
-	p.set = t.set
+	p.set, p.members = t.set, 1+len(t.set.mirrors())
 	t.streams = slices.DeleteFunc(t.streams, func(s *stream) bool {
 		peer, _ := t.set.peer(s.peer.Replica)
 		if peer.IsMember {
@@ -262,8 +263,10 @@ func (t *takeover) equalize(p *Primary) error {
 	var copies sync.WaitGroup
 	for _, l := range links {
 		copies.Go(func() {
-			c := &comparison{link: l, source: t.cfg.Store, era: firstEra(p.term), timeout: patientTimeouts * t.cfg.Timeout}
-			if err := c.run(doubts); err != nil {
+			c := &comparison{link: l, era: firstEra(p.term), timeout: patientTimeouts * t.cfg.Timeout}
+			if err := c.run(doubts); errors.Is(err, errUnreadable) {
+				p.failDisk(err) // The members may have the only readable copy, so they must stay.
+			} else if err != nil {
 				l.fail(err)
 			}
 		})
@@ -276,9 +279,8 @@ func (t *takeover) equalize(p *Primary) error {
 	}
 	p.finishLocally(o, nil)
 	p.mu.Lock()
-	set := p.set
+	p.adopt(p.set)
 	p.mu.Unlock()
-	p.Update(set)
 	if err := p.wait(p.ctx, o); err != nil {
 		return err
 	}

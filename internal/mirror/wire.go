@@ -19,13 +19,14 @@ const (
 	kindWrite    kind = 2  // data for a range
 	kindZero     kind = 3  // zeros for a range
 	kindFlush    kind = 4  // acknowledged when all earlier changes are durable
-	kindJoin     kind = 5  // ends the catch-up, with the next flush
+	kindJoin     kind = 5  // ends the catch-up, with the next flush; the era field has header.Joined
 	kindSettle   kind = 6  // the era is durable on all members
 	kindGrow     kind = 7  // the volume has at least End bytes
 	kindSnapshot kind = 8  // the payload is the ID of a snapshot to take
 	kindStamps   kind = 9  // the primary's stamps start a catch-up pass; the reply is the merged table
 	kindHash     kind = 10 // a list of ranges; the reply has a hash for each block, or none if all are zero
 	kindRead     kind = 11 // the reply is the range's data, or empty after an error
+	kindSync     kind = 12 // the empty reply follows when all earlier changes are durable
 )
 
 // Messages from a mirror.
@@ -44,8 +45,8 @@ const (
 const (
 	messageHeaderSize = 46
 	flagsOffset       = 1
-	// maxPayload is the largest write of NBD, with the partial blocks that a repair adds.
-	maxPayload = 32<<20 + 2*blockSize
+	// maxPayload is the largest change, with the partial blocks that a repair adds.
+	maxPayload = maxChangeSize + 2*blockSize
 )
 
 // message is one frame of a stream.
