@@ -123,8 +123,14 @@ var eventTexts = map[string]string{
 	"replica.in_sync":     "replica of share %s in pool %s is in_sync",
 	"replica.lost":        "replica of share %s lost with node %s",
 	"replica.out_of_sync": "replica of share %s in pool %s is out_of_sync",
-	"replica.removed":     "share %s has no replica in pool %s any more",
-	"replica.removing":    "share %s loses its replica in pool %s",
+
+	"replica.out_of_sync/ejected": "mirror of volume %s in pool %s is out_of_sync: %s",
+	"share.failover/sync":         "volume %s: node %s takes over from node %s, with all flushed writes",
+	"share.failover/handover":     "volume %s: node %s takes over from node %s: %s",
+	"share.failover/behind":       "volume %s: node %s takes over from node %s without the last writes, which the other replicas preserve as snapshots",
+	"volume.writes_lost":          "volume %s: no replica kept its cache, so writes that were not flushed may be lost; node %s continues",
+	"replica.removed":             "share %s has no replica in pool %s any more",
+	"replica.removing":            "share %s loses its replica in pool %s",
 
 	"schedule.deleted": "%s no longer has its own snapshot schedule",
 	"schedule.set":     "%s gets snapshots on schedule %q, keeping %s",

@@ -89,6 +89,8 @@ const (
 	ReplicationNone     ReplicationType = ""
 	ReplicationReadable ReplicationType = "readable"
 	ReplicationDR       ReplicationType = "dr"
+	// ReplicationSync acknowledges a write to a volume only when all in-sync replicas have it.
+	ReplicationSync ReplicationType = "sync"
 )
 
 // FailoverPolicy specifies whether an operator or the cluster promotes a standby when the active

@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"cmp"
 	"slices"
 
 	"github.com/cairn-storage/cairn"
@@ -49,7 +50,7 @@ func (c *OverwriteVolume) apply(tx *Tx) (string, error) {
 	case len(slices.Collect(tx.ReplicasOf(s.ID))) > 1:
 		return "", wrapf(cairn.ErrNotSupported, "%s: has several replicas; restore the backup as a new volume", s.Ref())
 	}
-	if err := tx.checkCanOverwrite(s); err != nil {
+	if err := cmp.Or(tx.checkNotMirrored(s, "restore the backup as a new volume"), tx.checkCanOverwrite(s)); err != nil {
 		return "", err
 	}
 	tx.startTask(s, &cairn.Task{ID: c.Task, Kind: cairn.TaskRestore, Step: RestoreReady, Repository: c.Repository, Backup: c.Backup, Size: s.Size, Params: overwriteParams})

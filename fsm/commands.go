@@ -171,6 +171,9 @@ const (
 	OpCutOverShareServer     Op = 155
 	OpCancelShareServerMove  Op = 156
 	OpAdvanceShareServerMove Op = 157
+
+	OpClaimMirrors  Op = 158
+	OpChangeMirrors Op = 159
 )
 
 // ops maps each op number to the constructor of its command.
@@ -325,6 +328,9 @@ var ops = map[Op]func() Command{
 	OpCutOverShareServer:     func() Command { return new(CutOverShareServer) },
 	OpCancelShareServerMove:  func() Command { return new(CancelShareServerMove) },
 	OpAdvanceShareServerMove: func() Command { return new(AdvanceShareServerMove) },
+
+	OpClaimMirrors:  func() Command { return new(ClaimMirrors) },
+	OpChangeMirrors: func() Command { return new(ChangeMirrors) },
 }
 
 // Command is one change to the replicated state. Only this package implements it.

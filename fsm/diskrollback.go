@@ -54,6 +54,9 @@ func (c *GiveWay) apply(tx *Tx) (string, error) {
 	if from.Node != c.Node {
 		return "", wrapf(cairn.ErrStale, "%s: its active replica is not on node %s", share.Ref(), c.Node)
 	}
+	if err := tx.checkNotMirrored(share, "it has no sync points"); err != nil {
+		return "", err
+	}
 	if !to.Corrupt.Healthy() {
 		return "", tx.corruptError(share, to)
 	}

@@ -57,6 +57,9 @@ func (f *Failover) apply(tx *Tx) error {
 		return err
 	}
 	from := tx.Replica(share.Active)
+	if tx.MirrorSet(share.ID) != nil {
+		return f.failOverMirrored(tx, share, from, to)
+	}
 	if err := checkID(cairn.KindSnapshot, f.Keep); err != nil {
 		return err
 	}
@@ -92,10 +95,7 @@ func (f *Failover) promoteTarget(tx *Tx, share *cairn.Share, to *cairn.Replica) 
 	if err := f.checkFencingAndPolicy(tx, share, tx.Replica(share.Active), to); err != nil {
 		return err
 	}
-	if task := tx.Task(share.ID); task.Running() && task.Kind == cairn.TaskPromote {
-		tx.cancelPromotion(task, cairn.TaskFailed, cairn.Fault{Code: cairn.FaultNodeDown, At: tx.meta.At, Message: "node " + tx.Node(to.Node).Name + " took over meanwhile"})
-	}
-	tx.abortRevert(share.ID, cairn.TaskFailed, cairn.Fault{Code: cairn.FaultNodeDown, Message: "node " + tx.Node(to.Node).Name + " took over meanwhile"})
+	tx.endTasksForFailover(share, to)
 	tx.switchActiveReplica(tx.Share(f.Share), tx.Replica(f.Replica), cairn.Divergence{Snapshot: f.Keep, Base: f.Snapshot})
 	tx.detachAllHosts(tx.Share(f.Share))
 	// Request the rollback to f.Back unless a task is still running. A running task here is a
@@ -104,6 +104,14 @@ func (f *Failover) promoteTarget(tx *Tx, share *cairn.Share, to *cairn.Replica) 
 		tx.updateDesiredState(tx.Replica(f.Replica), func(w *cairn.ReplicaWant) { w.Back = f.Back })
 	}
 	return nil
+}
+
+// endTasksForFailover fails a promotion, and a revert that has changed nothing yet.
+func (tx *Tx) endTasksForFailover(share *cairn.Share, to *cairn.Replica) {
+	if task := tx.Task(share.ID); task.Running() && task.Kind == cairn.TaskPromote {
+		tx.cancelPromotion(task, cairn.TaskFailed, cairn.Fault{Code: cairn.FaultNodeDown, At: tx.meta.At, Message: "node " + tx.Node(to.Node).Name + " took over meanwhile"})
+	}
+	tx.abortRevert(share.ID, cairn.TaskFailed, cairn.Fault{Code: cairn.FaultNodeDown, Message: "node " + tx.Node(to.Node).Name + " took over meanwhile"})
 }
 
 // checkFailoverSnapshotIDs validates the snapshots that a failover names. The sync point to start
@@ -158,7 +166,7 @@ func (f *Failover) checkFencingAndPolicy(tx *Tx, share *cairn.Share, from, to *c
 		return wrapf(cairn.ErrStale, "%s: node %s with the active replica is %s", share.Ref(), tx.Node(from.Node).Name, tx.Node(from.Node).State)
 	case t.Failover != cairn.FailoverAuto:
 		return wrapf(cairn.ErrPrecondition, "%s: type %s leaves failover to an operator", share.Ref(), t.Name)
-	case to.State != cairn.ReplicaInSync:
+	case to.State != cairn.ReplicaInSync && !tx.MirrorSet(share.ID).CanTakeOver(to.ID):
 		return wrapf(cairn.ErrPrecondition, "%s: is %s", to.Ref(), to.State)
 	case t.MaxRPO > 0 && f.Window > t.MaxRPO:
 		return wrapf(cairn.ErrPrecondition, "%s: %s of writes would be lost, and type %s allows %s", share.Ref(),

@@ -196,7 +196,7 @@ func (tx *Tx) checkCanMove(share *cairn.Share, from *cairn.Replica, c *MoveShare
 	case from.Pool == to:
 		return wrapf(cairn.ErrInvalid, "%s: is already in pool %s", share.Ref(), tx.poolLabel(pool))
 	}
-	if sourcePool := tx.Pool(from.Pool); sourcePool.Driver != pool.Driver {
+	if sourcePool := tx.Pool(from.Pool); sourcePool.Driver != pool.Driver && tx.MirrorSet(share.ID) == nil {
 		if err := tx.checkCrossDriverMove(share, sourcePool, pool); err != nil {
 			return err
 		}

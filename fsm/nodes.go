@@ -175,6 +175,8 @@ func (tx *Tx) handleNodeStateChange(node *cairn.Node) {
 		case r.Role != cairn.RoleStandby:
 		case node.State == cairn.NodeDown:
 			tx.handleStandbyDown(r)
+		case tx.MirrorSet(r.Share) != nil:
+			tx.notifyReplicaReconcilers(r.Share) // The primary reconnects to the mirror.
 		case r.Have.InSync:
 			// The node is back up. The standby's in-sync report predates the outage, so request a
 			// new report.

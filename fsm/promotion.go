@@ -93,7 +93,7 @@ func (tx *Tx) advancePromotion(id cairn.ShareID) {
 			tx.finishPromotion(share, task, to)
 		}
 	case !from.Want.Sealed || !from.Settled() || last == "":
-	case to.Want.SyncTo != last:
+	case to.Want.SyncTo != last && tx.MirrorSet(id) == nil:
 		tx.updateDesiredState(to, func(w *cairn.ReplicaWant) { w.SyncTo = last })
 	default:
 		tx.switchRolesIfCaughtUp(tx.linkedPromotions(task))
@@ -119,8 +119,11 @@ func (tx *Tx) switchRolesIfCaughtUp(tasks []*cairn.Task) {
 // standby has all its data and snapshots.
 func (tx *Tx) hasStandbyCaughtUp(standby, active *cairn.Replica) bool {
 	last := active.Have.Sealed
-	return active.Want.Sealed && active.Settled() && last != "" &&
-		standby.Want.SyncTo == last && standby.Settled() && standby.Have.Synced == last && tx.standbyHasActiveSnapshots(standby, active)
+	hasData := standby.Want.SyncTo == last && standby.Have.Synced == last
+	if tx.MirrorSet(active.Share) != nil {
+		hasData = standby.State == cairn.ReplicaInSync
+	}
+	return active.Want.Sealed && active.Settled() && last != "" && hasData && standby.Settled() && tx.standbyHasActiveSnapshots(standby, active)
 }
 
 // standbyHasActiveSnapshots reports whether a standby has every snapshot that the active replica
@@ -204,7 +207,10 @@ func (tx *Tx) switchActiveReplica(share *cairn.Share, to *cairn.Replica, keep ca
 		tx.resolveMissingSnapshots(share, to)
 	}
 	tx.deleteIncompleteCopies(share, tx.Replica(share.Active))
-	unserved := tx.isTakeoverPending(share)
+	unserved, isMirrored := tx.isTakeoverPending(share), tx.MirrorSet(share.ID) != nil
+	if isMirrored {
+		keep = cairn.Divergence{} // A mirror has the live data, so it does not revert.
+	}
 	all := slices.Collect(tx.ReplicasOf(share.ID))
 	epoch := uint64(0)
 	for _, r := range all {
@@ -237,6 +243,14 @@ func (tx *Tx) switchActiveReplica(share *cairn.Share, to *cairn.Replica, keep ca
 	row.Fault = tx.deriveShareFault(&row, tx.Replica(to.ID))
 	putRow(tx, tx.shares, &row)
 	tx.updateSnapshotStatuses(&row)
+	switch {
+	case !isMirrored:
+	case tx.Replica(to.ID).Want.Revert != "":
+		tx.requestRescan(&row)
+	case to.State != cairn.ReplicaInSync:
+		// The new primary does not know how it differs from the members.
+		tx.ejectMirrors(&row)
+	}
 }
 
 // isTakeoverPending reports whether a newly active replica still has to revert to its sync point,

@@ -65,6 +65,7 @@ func (tx *Tx) dropShare(s *cairn.Share) {
 	removeRow(tx, tx.tasks, string(s.ID))
 	removeRow(tx, tx.moves, string(s.ID))
 	removeRow(tx, tx.addresses, string(s.ID))
+	removeRow(tx, tx.mirrorSets, string(s.ID))
 	removeRow(tx, tx.shares, string(s.ID))
 	if s.Server != "" {
 		tx.vacatedServers = append(tx.vacatedServers, s.Server)

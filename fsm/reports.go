@@ -183,6 +183,9 @@ func (r *report) finishShareCreation() error {
 	if r.share.Status != cairn.StatusCreating || r.share.Active != r.replica.ID || !r.isReplicaPresentAndHealthy() || r.IsRestoreIncomplete(r.share.ID) || r.isCreatedByImport(r.share.ID) {
 		return nil
 	}
+	if r.lacksCopies(r.share.ID) {
+		return nil
+	}
 	if err := transitionStatus(r.share.Ref(), &r.share.Status, cairn.StatusAvailable); err != nil {
 		return err
 	}
@@ -215,7 +218,7 @@ func (r *report) advanceExclusiveTask() {
 		r.rejectRevert(task)
 		return
 	case task.Kind == cairn.TaskRevert:
-		if r.replica.ID == r.share.Active && r.isReplicaPresentAndHealthy() && r.replica.Want.Revert == "" && !r.desiredChanged {
+		if r.replica.ID == r.share.Active && r.isReplicaPresentAndHealthy() && r.replica.Want.Revert == "" && !r.desiredChanged && !r.lacksCopies(r.share.ID) {
 			r.endTask(task, cairn.TaskSucceeded, cairn.Fault{})
 			r.emitEvent("share.reverted", r.share.Project, r.share.Ref(), r.share.Name, r.Snapshot(task.Snapshot).Name)
 			return

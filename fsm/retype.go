@@ -184,6 +184,9 @@ func (tx *Tx) checkTypeCompatible(s *cairn.Share, t *cairn.ShareType) error {
 	if lacks != "" {
 		return wrapf(cairn.ErrPrecondition, "%s: cannot get type %s, which does not offer %s", s.Ref(), t.Name, lacks)
 	}
+	if err := tx.checkSameMirroring(s, t); err != nil {
+		return err
+	}
 	if err := tx.checkGroupAllowsType(tx.Group(s.Group), s, t); err != nil {
 		return err
 	}

@@ -67,6 +67,7 @@ func (tx *Tx) advanceRevert(id cairn.ShareID) {
 	}
 	for _, s := range all {
 		tx.updateDesiredState(tx.Replica(s.Active), func(w *cairn.ReplicaWant) { w.CheckOnly = false })
+		tx.requestRescan(tx.Share(s.ID))
 	}
 }
 

@@ -109,6 +109,9 @@ func (c *CreateShare) createShare(tx *Tx, opts createOptions) (string, error) {
 		return "", err
 	}
 	putRow(tx, tx.shares, &row)
+	if err := c.createMirrorSet(tx, &row); err != nil {
+		return "", err
+	}
 	for i, placement := range c.Replicas {
 		role := cairn.RoleStandby
 		if i == 0 {
@@ -362,8 +365,8 @@ func (tx *Tx) checkPoolFits(s *cairn.Share, row *cairn.Replica, pool *cairn.Pool
 	if standby {
 		active := tx.Pool(tx.Replica(s.Active).Pool)
 		// Require the active replica's driver, except for the target of a move, whose driver
-		// checkCanMove has already checked.
-		if move := tx.Move(s.ID); !move.Running() || move.Target != pool.ID {
+		// checkCanMove has already checked. Mirrors use no driver's streams.
+		if move := tx.Move(s.ID); (!move.Running() || move.Target != pool.ID) && tx.MirrorSet(s.ID) == nil {
 			fit.Driver = active.Driver
 		}
 		// Check that the active replica's pool can replicate: a type without replication does not

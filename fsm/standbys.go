@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"cmp"
 	"slices"
 
 	"github.com/cairn-storage/cairn"
@@ -53,7 +54,7 @@ func (c *AddReplica) apply(tx *Tx) (string, error) {
 		return "", wrapf(cairn.ErrNotSupported, "%s: type %s does not offer replicas", share.Ref(), share.Type)
 	case len(replicas) >= MaxReplicas:
 		return "", wrapf(cairn.ErrPrecondition, "%s: already has %d replicas", share.Ref(), len(replicas))
-	case tx.Move(c.Share).Running() && tx.IsCrossDriver(replicas[0], replicas[len(replicas)-1]):
+	case tx.Move(c.Share).Running() && tx.MirrorSet(c.Share) == nil && tx.IsCrossDriver(replicas[0], replicas[len(replicas)-1]):
 		return "", wrapf(cairn.ErrBusy, "%s: is moving to a pool with another driver; add the replica after the move", share.Ref())
 	}
 	if err := tx.addStandby(share, c.Replica, nil); err != nil {
@@ -108,7 +109,7 @@ func (c *RemoveReplica) apply(tx *Tx) (string, error) {
 	case tx.isServerMovingTo(share, row.Node):
 		return "", tx.checkServerNotMoving(share)
 	case !c.Force:
-		if err := tx.checkNoUniqueData(share, row); err != nil {
+		if err := cmp.Or(tx.checkNoUniqueData(share, row), tx.checkCanRemoveMirror(share, row)); err != nil {
 			return "", err
 		}
 	}

@@ -181,8 +181,11 @@ func (tx *Tx) finishRecovery(id cairn.ShareID) {
 		tx.resolveMissingSnapshots(tx.Share(id), newest)
 		tx.updateSnapshotStatuses(tx.Share(id))
 	}
+	if tx.MirrorSet(id) != nil {
+		tx.restartMirrorsFrom(tx.Share(id), func(other cairn.ReplicaID) bool { return isPresentAndHealthy(tx.Replica(other)) })
+	}
 	for _, r := range slices.Collect(tx.ReplicasOf(id)) {
-		if isPresentAndHealthy(r) && r.Have.Sealed == "" && (r.ID != newest.ID || !certain) {
+		if isPresentAndHealthy(r) && r.Have.Sealed == "" && (r.ID != newest.ID || !certain) && tx.MirrorSet(id) == nil {
 			tx.preserveUnsyncedData(r)
 		}
 	}

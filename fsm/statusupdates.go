@@ -76,6 +76,9 @@ func (tx *Tx) updateStandbySyncState(id cairn.ReplicaID, inSync bool) {
 	if old == nil || old.Role != cairn.RoleStandby {
 		return
 	}
+	if tx.MirrorSet(old.Share) != nil {
+		inSync = old.State == cairn.ReplicaInSync // A report can eject a mirror, but never admits it.
+	}
 	if inSync && tx.canBeInSync(old) {
 		state = cairn.ReplicaInSync
 	}
@@ -101,12 +104,12 @@ func (tx *Tx) setStandbySyncState(share *cairn.Share, old *cairn.Replica, state 
 
 // canBeInSync reports whether an up-to-date standby may count as in sync. It must be present,
 // desired, healthy and reachable, and have every available snapshot that is replicated to it.
-func (tx *Tx) canBeInSync(r *cairn.Replica) bool {
-	if r.Want.Presence != cairn.Present || r.Have.Presence != cairn.Present || !r.Have.Fault.Healthy() || !r.Corrupt.Healthy() || tx.Node(r.Node).State != cairn.NodeUp {
+func (v *View) canBeInSync(r *cairn.Replica) bool {
+	if r.Want.Presence != cairn.Present || r.Have.Presence != cairn.Present || !r.Have.Fault.Healthy() || !r.Corrupt.Healthy() || v.Node(r.Node).State != cairn.NodeUp {
 		return false
 	}
-	for i := range tx.InstancesOn(r.ID) {
-		snap := tx.Snapshot(i.Snapshot)
+	for i := range v.InstancesOn(r.ID) {
+		snap := v.Snapshot(i.Snapshot)
 		if snap != nil && i.Want == cairn.Present && i.Have != cairn.Present && snap.Status == cairn.StatusAvailable && !snap.Diverged {
 			return false
 		}

@@ -37,6 +37,7 @@ const (
 	TableRunningTasks   Table = "runningtasks"
 	TableEndedTasks     Table = "endedtasks"
 	TableAddresses      Table = "addresses"
+	TableMirrorSets     Table = "mirrorsets"
 	TableGroups         Table = "groups"
 	TableGroupSnapshots Table = "groupsnapshots"
 	TableGroupTypes     Table = "grouptypes"
@@ -88,6 +89,7 @@ type shareTables struct {
 	failures       *table[cairn.LoopFailure]
 	groupTypes     *table[cairn.GroupType]
 	documents      *table[cairn.Document]
+	mirrorSets     *table[cairn.MirrorSet]
 }
 
 // historyTables holds the tables of events, past requests and ended tasks.
@@ -273,6 +275,7 @@ func newShareTables() shareTables {
 		running: newTable(TableRunningTasks, taskID, runningTaskKey, parentTaskIndexKey),
 		addresses: newTable(TableAddresses, func(a *cairn.ServiceAddress) string { return string(a.Share) },
 			func(a *cairn.ServiceAddress) string { return addressKey(a.Address) }),
+		mirrorSets: newTable(TableMirrorSets, func(s *cairn.MirrorSet) string { return string(s.Share) }),
 		groups: newTable(TableGroups, func(g *cairn.Group) string { return string(g.ID) },
 			func(g *cairn.Group) string { return string(g.Project) + "\x00" + g.Name + "\x00" }).
 			withOwnCharge(func(v *View) *table[cairn.Group] { return v.groups }, chargeOfGroup).
@@ -372,6 +375,7 @@ func (v *View) tables() []anyTable {
 		v.groupTypes,
 		v.projects, v.revocations, v.tombstones,
 		v.segmentRanges, v.segments, v.networks, v.securityServices, v.servers,
+		v.mirrorSets,
 	}
 }
 
@@ -387,7 +391,7 @@ func (v *View) clone(mode cloneMode) *View {
 		shareTables: shareTables{
 			v.shares.clone(mode), v.replicas.clone(mode), v.snapshots.clone(mode), v.instances.clone(mode), v.origins.clone(mode), v.rules.clone(mode), v.tasks.clone(mode), v.running.clone(mode),
 			v.addresses.clone(mode), v.groups.clone(mode), v.groupSnapshots.clone(mode), v.moves.clone(mode), v.failures.clone(mode),
-			v.groupTypes.clone(mode), v.documents.clone(mode),
+			v.groupTypes.clone(mode), v.documents.clone(mode), v.mirrorSets.clone(mode),
 		},
 		historyTables: historyTables{v.events.clone(mode), v.requests.clone(mode), v.horizons.clone(mode), v.ended.clone(mode)},
 		accountTables: accountTables{v.projects.clone(mode), v.revocations.clone(mode), v.tombstones.clone(mode)},

@@ -27,6 +27,8 @@ type Tx struct {
 	requestsQuota bool
 	// vacatedServers lists the share servers of the shares that the command has removed.
 	vacatedServers []cairn.ShareServerID
+	// mirrored lists the shares whose mirror sets, if they have one, may have to change.
+	mirrored []cairn.ShareID
 }
 
 // newTx returns a transaction on v, with buffers preallocated for a typical command.
@@ -59,11 +61,16 @@ func writeEntry[R any](tx *Tx, t *table[R], key string, next packed.Entry, row *
 	if old == next {
 		return
 	}
-	if t.owner != nil && tx.running.len() > 0 {
+	if hasTasks, hasMirrors := tx.running.len() > 0, t.name == TableReplicas && tx.mirrorSets.len() > 0; t.owner != nil && (hasTasks || hasMirrors) {
 		if row == nil {
 			row = &t.decodeEntry(old).row
 		}
-		tx.markTasksDirty(t.owner(row))
+		if hasTasks {
+			tx.markTasksDirty(t.owner(row))
+		}
+		if hasMirrors {
+			tx.mirrored = append(tx.mirrored, cairn.ShareID(t.owner(row)))
+		}
 	}
 	for _, e := range [...]packed.Entry{old, next} {
 		if e != "" {
@@ -125,6 +132,7 @@ func (tx *Tx) runCommand(c Command) Result {
 		tx.deduplicateLogins()
 	}
 	tx.updateShareServers()
+	tx.updateMirrorSets()
 	tx.endFinishedTasks()
 	result.Each, result.Task = tx.each, tx.task
 	tx.recordRequest(c, result.ID)

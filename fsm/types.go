@@ -109,8 +109,14 @@ func checkType(tx *Tx, t *cairn.ShareType) error {
 	switch {
 	case t.Format != cairn.FormatFiles && t.Format != cairn.FormatBlock:
 		return wrapf(cairn.ErrInvalid, "type %s: format %q: want files or block", t.Name, t.Format)
-	case t.Replication != cairn.ReplicationNone && t.Replication != cairn.ReplicationReadable && t.Replication != cairn.ReplicationDR:
-		return wrapf(cairn.ErrInvalid, "type %s: replication %q: want readable or dr", t.Name, t.Replication)
+	case !slices.Contains([]cairn.ReplicationType{cairn.ReplicationNone, cairn.ReplicationReadable, cairn.ReplicationDR, cairn.ReplicationSync}, t.Replication):
+		return wrapf(cairn.ErrInvalid, "type %s: replication %q: want readable, dr or sync", t.Name, t.Replication)
+	case t.Replication == cairn.ReplicationSync && !tx.hasVersion(MirrorsVersion):
+		return wrapf(cairn.ErrNotSupported, "type %s: synchronous replication can be used when every node is upgraded", t.Name)
+	case t.Replication == cairn.ReplicationSync && t.Format != cairn.FormatBlock:
+		return wrapf(cairn.ErrNotSupported, "type %s: only volumes can be replicated synchronously; use replication dr", t.Name)
+	case t.Replication == cairn.ReplicationSync && t.MaxRPO != 0:
+		return wrapf(cairn.ErrInvalid, "type %s: max_rpo: has no effect, because synchronous replication loses no write", t.Name)
 	case t.Failover != "" && t.Failover != cairn.FailoverManual && t.Failover != cairn.FailoverAuto:
 		return wrapf(cairn.ErrInvalid, "type %s: failover %q: want auto or manual", t.Name, t.Failover)
 	case t.Failover == cairn.FailoverAuto && t.Replication == cairn.ReplicationNone:
@@ -135,6 +141,9 @@ func checkType(tx *Tx, t *cairn.ShareType) error {
 		return fmt.Errorf("type %s: %w", t.Name, err)
 	}
 	if _, err := cairn.ParseRate(t.Specs); err != nil && t.Format == cairn.FormatBlock && tx.hasVersion(volumesVersion) {
+		return fmt.Errorf("type %s: %w", t.Name, err)
+	}
+	if _, err := t.MinCopies(); err != nil && tx.hasVersion(MirrorsVersion) {
 		return fmt.Errorf("type %s: %w", t.Name, err)
 	}
 	if err := checkTypeAttributes(t); err != nil {

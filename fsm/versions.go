@@ -39,6 +39,7 @@ const (
 
 	ExpiryVersion                  = 8 // actors purge the recycle bin and cancel overdue tasks
 	GroupTypesVersion              = 8 // groups may have a type, and a share can join a group when it is created
+	MirrorsVersion                 = 8 // volumes may be replicated synchronously
 	MonthsVersion                  = 8 // schedules accept the unit "mo"
 	PrincipalVersion               = 8 // the leader accepts the caller's identity from a forwarding node
 	RejectRevertVersion            = 8 // a revert fails if its pool lacks the space for it
@@ -95,6 +96,8 @@ func Version(c Command) uint32 {
 		OpDeclareServerSupport, OpManageShareServer, OpDeleteShareServer, OpExpireShareServer, OpReportShareServer,
 		OpMoveShareServer, OpCutOverShareServer, OpCancelShareServerMove, OpAdvanceShareServerMove:
 		introduced = ShareNetworksVersion
+	case OpClaimMirrors, OpChangeMirrors:
+		introduced = MirrorsVersion
 	case OpMarkCorrupt:
 		introduced = corruptVersion
 	case OpStartImport, OpStartReimage, OpStartExport, OpRenewLease, OpExpireLease, OpAdvanceImport:

@@ -152,7 +152,7 @@ func parseExtraSpec(row *cairn.ShareType, key, value string) error {
 
 // allowedSpecValues lists the valid values of enumerated extra specs.
 var allowedSpecValues = map[string][]string{
-	"replication_type": {"", string(cairn.ReplicationReadable), string(cairn.ReplicationDR)},
+	"replication_type": {"", string(cairn.ReplicationReadable), string(cairn.ReplicationDR), string(cairn.ReplicationSync)},
 	"failover":         {"", string(cairn.FailoverManual), string(cairn.FailoverAuto)},
 }
 
@@ -160,6 +160,7 @@ var allowedSpecValues = map[string][]string{
 var volumeSpecs = map[string]func(key, value string) error{
 	"multiattach":        enumValidator("true", "false"),
 	"reattach":           enumValidator("auto", "manual"),
+	cairn.SpecMinCopies:  func(string, string) error { return nil }, // The state machine checks it with the other specs.
 	cairn.SpecSectorSize: enumValidator(strconv.Itoa(cairn.DefaultSectorSize), strconv.Itoa(cairn.LargeSectorSize)),
 	cairn.SpecOperations: checkRateLimitSpec,
 	cairn.SpecBytes:      checkRateLimitSpec,

@@ -1,0 +1,311 @@
+package fsm
+
+import (
+	"slices"
+
+	"github.com/cairn-storage/cairn"
+)
+
+// A synchronous volume has a cairn.MirrorSet. Its members follow from the states of the replicas, so
+// every command that takes a standby out of sync ejects it. Only ChangeMirrors admits one.
+
+// MirrorSet returns the set of a synchronous volume, or nil for any other share.
+func (v *View) MirrorSet(id cairn.ShareID) *cairn.MirrorSet {
+	if v.mirrorSets.len() == 0 {
+		return nil
+	}
+	return v.mirrorSets.get(string(id))
+}
+
+// ClaimMirrors starts a new term for the active replica of a synchronous volume. Proposals of
+// earlier terms are rejected from then on.
+type ClaimMirrors struct {
+	Node    cairn.NodeID
+	Replica cairn.ReplicaID
+	Epoch   uint64
+}
+
+// ChangeMirrors is a primary's request to change the set of its volume.
+type ChangeMirrors struct {
+	Node    cairn.NodeID
+	Replica cairn.ReplicaID // the primary
+	// Version is the version of the set that the change replaces.
+	Version uint64
+	// Mirrors lists the standbys that are members after the change.
+	Mirrors []cairn.ReplicaID
+	// Reason explains an ejection or a handover to the operator.
+	Reason string
+	// Disqualify is a replica that stops being eligible, or "".
+	Disqualify cairn.ReplicaID
+	// IsLoss announces that writes which were not flushed may be lost.
+	IsLoss bool
+	// IsRescanned clears NeedsRescan.
+	IsRescanned bool
+	// Successor, if set, becomes the active replica. The fields from Mirrors on are then ignored,
+	// except Reason.
+	Successor cairn.ReplicaID
+}
+
+func (*ClaimMirrors) opCode() Op                  { return OpClaimMirrors }
+func (c *ClaimMirrors) idempotencyTarget() string { return "replica/" + string(c.Replica) }
+
+func (*ChangeMirrors) opCode() Op                  { return OpChangeMirrors }
+func (c *ChangeMirrors) idempotencyTarget() string { return "replica/" + string(c.Replica) }
+
+// findPrimary returns the replica and a copy of its set, if it is a primary on the node.
+func (tx *Tx) findPrimary(node cairn.NodeID, id cairn.ReplicaID) (*cairn.Replica, cairn.MirrorSet, error) {
+	row := tx.Replica(id)
+	if row == nil || row.Node != node || row.Role != cairn.RoleActive || tx.MirrorSet(row.Share) == nil {
+		return nil, cairn.MirrorSet{}, wrapf(cairn.ErrStale, "replica %s: is not the primary of a synchronous volume on node %s", id, node)
+	}
+	return row, *tx.MirrorSet(row.Share), nil
+}
+
+func (c *ClaimMirrors) apply(tx *Tx) (string, error) {
+	row, set, err := tx.findPrimary(c.Node, c.Replica)
+	switch {
+	case err != nil:
+		return "", err
+	case row.Epoch != c.Epoch:
+		return "", wrapf(cairn.ErrStale, "%s: is in epoch %d, not %d", row.Ref(), row.Epoch, c.Epoch)
+	case !tx.CanLead(row):
+		return "", wrapf(cairn.ErrStale, "%s: cannot serve now", row.Ref())
+	}
+	set.Term, set.Version = set.Term+1, set.Version+1
+	putRow(tx, tx.mirrorSets, &set)
+	return string(c.Replica), nil
+}
+
+// CanLead reports whether a replica of a synchronous volume may run as its primary. It may not while
+// its data is being replaced or preserved.
+func (v *View) CanLead(r *cairn.Replica) bool {
+	isReverting := r.Want.Revert != "" && !r.Want.CheckOnly
+	return r.Role == cairn.RoleActive && r.Want.Presence == cairn.Present && !isReverting && r.Want.Keep == (cairn.Divergence{}) && v.Share(r.Share).Restored == 0
+}
+
+// CanAdmit reports whether a standby of a synchronous volume may become a member once it has caught
+// up.
+func (v *View) CanAdmit(r *cairn.Replica) bool {
+	return r.Want.Keep == (cairn.Divergence{}) && v.canBeInSync(r)
+}
+
+func (c *ChangeMirrors) apply(tx *Tx) (string, error) {
+	primary, set, err := tx.findPrimary(c.Node, c.Replica)
+	if err != nil {
+		return "", err
+	}
+	share := tx.Share(primary.Share)
+	if c.Version != set.Version {
+		return "", wrapf(cairn.ErrStale, "%s: its mirrors are at version %d, not %d", share.Ref(), set.Version, c.Version)
+	}
+	if c.Successor != "" {
+		return string(c.Replica), c.handOver(tx, share, primary)
+	}
+	for _, id := range c.Mirrors {
+		if r := tx.Replica(id); r == nil || r.Share != share.ID || r.Role != cairn.RoleStandby || r.State != cairn.ReplicaInSync && !tx.CanAdmit(r) {
+			return "", wrapf(cairn.ErrStale, "%s: replica %s cannot be admitted", share.Ref(), id)
+		}
+	}
+	set.Version++
+	set.Eligible = slices.DeleteFunc(slices.Clone(set.Eligible), func(id cairn.ReplicaID) bool { return id == c.Disqualify })
+	set.NeedsRescan = set.NeedsRescan && !c.IsRescanned
+	if c.IsLoss {
+		set.Losses++
+		tx.emitEvent("volume.writes_lost", share.Project, share.Ref(), share.Name, tx.Node(primary.Node).Name)
+		tx.detachAllHosts(share)
+	}
+	putRow(tx, tx.mirrorSets, &set)
+	c.setStates(tx, share)
+	if tx.dispatchQueuedRules(share) {
+		tx.updateAllDesiredStates(share.ID, nil)
+	}
+	return string(c.Replica), nil
+}
+
+// setStates admits and ejects standbys. It admits first, so that a new snapshot keeps waiting for
+// every member.
+func (c *ChangeMirrors) setStates(tx *Tx, share *cairn.Share) {
+	for _, id := range c.Mirrors {
+		if r := tx.Replica(id); r.State != cairn.ReplicaInSync {
+			tx.emitEvent("replica.in_sync", share.Project, r.Ref(), share.Name, tx.poolLabelByID(r.Pool))
+			tx.setStandbySyncState(share, r, cairn.ReplicaInSync)
+		}
+	}
+	for _, r := range slices.Collect(tx.ReplicasOf(share.ID)) {
+		if r.State == cairn.ReplicaInSync && !slices.Contains(c.Mirrors, r.ID) {
+			tx.emitEvent("replica.out_of_sync/ejected", share.Project, r.Ref(), share.Name, tx.poolLabelByID(r.Pool), truncateMessage(c.Reason))
+			tx.setStandbySyncState(share, r, cairn.ReplicaOutOfSync)
+		}
+	}
+	tx.advancePromotion(share.ID)
+}
+
+// handOver makes the successor active. That needs no lease to expire, because the primary has
+// stopped serving before it asks.
+func (c *ChangeMirrors) handOver(tx *Tx, share *cairn.Share, primary *cairn.Replica) error {
+	to := tx.Replica(c.Successor)
+	if !tx.MirrorSet(share.ID).CanTakeOver(c.Successor) || to.ID == primary.ID || tx.Node(to.Node).State != cairn.NodeUp || share.Status == cairn.StatusDeleting {
+		return wrapf(cairn.ErrStale, "%s: replica %s cannot take over", share.Ref(), c.Successor)
+	}
+	tx.endTasksForFailover(share, to)
+	tx.switchActiveReplica(tx.Share(share.ID), tx.Replica(to.ID), cairn.Divergence{})
+	tx.emitEvent("share.failover/handover", share.Project, share.Ref(), share.Name, tx.Node(to.Node).Name, tx.Node(primary.Node).Name, truncateMessage(c.Reason))
+	return nil
+}
+
+// failOverMirrored is the failover of a synchronous volume. A member or eligible replica takes over
+// with all attachments. Any other replica lacks writes, which all others then preserve.
+func (f *Failover) failOverMirrored(tx *Tx, share *cairn.Share, from, to *cairn.Replica) error {
+	if err := f.checkFencingAndPolicy(tx, share, from, to); err != nil {
+		return err
+	}
+	isLossless := tx.MirrorSet(share.ID).CanTakeOver(to.ID)
+	tx.endTasksForFailover(share, to)
+	tx.switchActiveReplica(tx.Share(share.ID), tx.Replica(to.ID), cairn.Divergence{})
+	if isLossless {
+		tx.emitEvent("share.failover/sync", share.Project, share.Ref(), share.Name, tx.Node(to.Node).Name, tx.Node(from.Node).Name)
+		return nil
+	}
+	tx.restartMirrorsFrom(tx.Share(share.ID), tx.MirrorSet(share.ID).CanTakeOver)
+	tx.detachAllHosts(tx.Share(share.ID))
+	tx.emitEvent("share.failover/behind", share.Project, share.Ref(), share.Name, tx.Node(to.Node).Name, tx.Node(from.Node).Name)
+	return nil
+}
+
+// restartMirrorsFrom makes the active replica the only source of a volume's data, although it may
+// lack acknowledged writes. Each standby that may have newer data preserves it as a snapshot.
+func (tx *Tx) restartMirrorsFrom(share *cairn.Share, mayBeNewer func(cairn.ReplicaID) bool) {
+	for _, r := range slices.Collect(tx.ReplicasOf(share.ID)) {
+		if r.Role == cairn.RoleStandby && r.Want.Presence == cairn.Present && mayBeNewer(r.ID) {
+			tx.preserveUnsyncedData(r)
+		}
+	}
+	tx.requestRescan(share)
+	set := *tx.MirrorSet(share.ID)
+	set.Members, set.Eligible, set.Losses = []cairn.ReplicaID{share.Active}, nil, set.Losses+1
+	putRow(tx, tx.mirrorSets, &set)
+}
+
+// requestRescan ends the term and ejects all mirrors, because the active replica's data is about to
+// change without them. It does nothing for other shares.
+func (tx *Tx) requestRescan(share *cairn.Share) {
+	old := tx.MirrorSet(share.ID)
+	if old == nil {
+		return
+	}
+	set := *old
+	set.NeedsRescan, set.Term, set.Version = true, set.Term+1, set.Version+1
+	putRow(tx, tx.mirrorSets, &set)
+	tx.ejectMirrors(share)
+}
+
+func (tx *Tx) ejectMirrors(share *cairn.Share) {
+	for _, r := range slices.Collect(tx.ReplicasOf(share.ID)) {
+		if r.State == cairn.ReplicaInSync {
+			tx.setStandbySyncState(share, r, cairn.ReplicaOutOfSync)
+		}
+	}
+}
+
+// createMirrorSet gives a new volume its set, if its type replicates synchronously.
+func (c *CreateShare) createMirrorSet(tx *Tx, share *cairn.Share) error {
+	t := tx.Type(share.Type)
+	if t.Replication != cairn.ReplicationSync {
+		return nil
+	}
+	minCopies, err := t.MinCopies()
+	switch {
+	case err != nil:
+		return err
+	case share.Protocol != cairn.ProtocolNBD:
+		return wrapf(cairn.ErrNotSupported, "%s: type %s replicates synchronously, which needs protocol nbd, not %s", share.Ref(), t.Name, share.Protocol)
+	case len(c.Replicas) < minCopies:
+		return wrapf(cairn.ErrInvalid, "%s: type %s has %s=%d, so it needs at least that many replicas, not %d", share.Ref(), t.Name, cairn.SpecMinCopies, minCopies, len(c.Replicas))
+	}
+	putRow(tx, tx.mirrorSets, &cairn.MirrorSet{Share: share.ID, MinCopies: int64(minCopies), NeedsRescan: share.Source != "" || c.Adopt != ""})
+	return nil
+}
+
+// checkNotMirrored rejects an operation that would bypass a volume's synchronous replication.
+func (v *View) checkNotMirrored(share *cairn.Share, advice string) error {
+	if v.MirrorSet(share.ID) == nil {
+		return nil
+	}
+	return wrapf(cairn.ErrNotSupported, "%s: is replicated synchronously; %s", share.Ref(), advice)
+}
+
+// checkSameMirroring rejects a new type that would change how a volume is mirrored.
+func (v *View) checkSameMirroring(share *cairn.Share, t *cairn.ShareType) error {
+	set := v.MirrorSet(share.ID)
+	if minCopies, _ := t.MinCopies(); (set != nil) == (t.Replication == cairn.ReplicationSync) && (set == nil || set.MinCopies == int64(minCopies)) {
+		return nil
+	}
+	return wrapf(cairn.ErrPrecondition, "%s: cannot get type %s, which differs in synchronous replication or %s; create a clone of that type instead", share.Ref(), t.Name, cairn.SpecMinCopies)
+}
+
+// checkCanRemoveMirror rejects the removal of a standby after which hosts would wait.
+func (v *View) checkCanRemoveMirror(share *cairn.Share, standby *cairn.Replica) error {
+	set := v.MirrorSet(share.ID)
+	if set == nil {
+		return nil
+	}
+	remaining := int64(0)
+	for r := range v.ReplicasOf(share.ID) {
+		if r.ID != standby.ID && r.Want.Presence == cairn.Present && (r.State != cairn.ReplicaOutOfSync || !set.CanTakeOver(standby.ID)) {
+			remaining++
+		}
+	}
+	if remaining >= set.MinCopies {
+		return nil
+	}
+	return wrapf(cairn.ErrPrecondition, "%s: %s needs %d replicas in sync to serve hosts; add another one first", standby.Ref(), share.Ref(), set.MinCopies)
+}
+
+// lacksCopies reports whether a share is a synchronous volume whose hosts would have to wait.
+func (v *View) lacksCopies(id cairn.ShareID) bool {
+	set := v.MirrorSet(id)
+	return set != nil && (!set.HasEnoughCopies() || set.NeedsRescan)
+}
+
+// updateMirrorSets brings the sets in line with the replicas that the command has changed.
+func (tx *Tx) updateMirrorSets() {
+	shares := slices.Compact(slices.Sorted(slices.Values(tx.mirrored)))
+	for _, id := range shares {
+		if set := tx.MirrorSet(id); set != nil {
+			tx.updateMirrorSet(set)
+		}
+	}
+	tx.mirrored = nil
+}
+
+func (tx *Tx) updateMirrorSet(old *cairn.MirrorSet) {
+	set, active := *old, tx.Replica(tx.Share(old.Share).Active)
+	set.Members, set.Eligible, set.Epoch = nil, nil, active.Epoch
+	for r := range tx.ReplicasOf(set.Share) {
+		hasData := r.Want.Presence == cairn.Present && r.Have.Presence == cairn.Present && r.Have.Fault.Code != cairn.FaultMissing
+		if r.State != cairn.ReplicaOutOfSync {
+			set.Members = append(set.Members, r.ID)
+		} else if hasData && old.CanTakeOver(r.ID) {
+			set.Eligible = append(set.Eligible, r.ID)
+		}
+	}
+	slices.Sort(set.Members)
+	if set.HasEnoughCopies() {
+		set.Eligible, set.BlockedAt = nil, 0
+	} else if set.BlockedAt == 0 {
+		set.BlockedAt = tx.meta.At
+	}
+	if set.Epoch != old.Epoch {
+		set.Term += set.Epoch - old.Epoch // After a restore, the term must jump as far as the epoch.
+	} else if slices.Equal(set.Members, old.Members) && slices.Equal(set.Eligible, old.Eligible) {
+		return
+	}
+	set.Version++
+	putRow(tx, tx.mirrorSets, &set)
+	tx.notifyReplicaReconcilers(set.Share)
+	tx.finishResizeIfComplete(set.Share)
+	// A creation or revert ends with the primary's first report that has enough copies.
+	if set.HasEnoughCopies() && !old.HasEnoughCopies() {
+		tx.updateDesiredState(tx.Replica(active.ID), nil)
+	}
+}

@@ -1,0 +1,73 @@
+package cairn
+
+import (
+	"fmt"
+	"slices"
+	"strconv"
+)
+
+// MirrorSet is the replicated state of a synchronous volume. Its members are the active replica,
+// called the primary, and the standbys that are in sync. Each has every acknowledged write.
+type MirrorSet struct {
+	Share ShareID
+	// Term fences the streams between replicas. It increases whenever a primary starts, and with
+	// every change of Epoch.
+	Term uint64
+	// Epoch is the epoch of the volume's replicas.
+	Epoch uint64
+	// Version increases with every change of the set. A proposal names the version that it replaces.
+	Version uint64
+	// MinCopies is the number of members below which hosts wait.
+	MinCopies int64
+	Members   []ReplicaID // sorted
+	// Eligible lists the replicas that have left since the set last had MinCopies members. Nothing
+	// was acknowledged without them, so each can still become the primary.
+	Eligible []ReplicaID
+	// Losses counts how often acknowledged writes that were not flushed may have been lost.
+	Losses uint64
+	// NeedsRescan is set if the primary's data has changed outside of replication, as in a revert.
+	// Mirrors must then compare all of it.
+	NeedsRescan bool
+	// BlockedAt is when the set fell below MinCopies, in Unix nanoseconds, or 0 if it has enough.
+	BlockedAt int64
+}
+
+// HasEnoughCopies reports whether the primary may serve hosts.
+func (s *MirrorSet) HasEnoughCopies() bool { return int64(len(s.Members)) >= s.MinCopies }
+
+// CanTakeOver reports whether the replica can become the primary without losing a flushed write. It
+// returns false for a nil set.
+func (s *MirrorSet) CanTakeOver(id ReplicaID) bool {
+	return s != nil && (slices.Contains(s.Members, id) || slices.Contains(s.Eligible, id))
+}
+
+// SpecMinCopies is the extra spec that sets MirrorSet.MinCopies for a type's volumes.
+const SpecMinCopies = "min_copies"
+
+// Defaults and limits of synchronous volumes.
+const (
+	DefaultMinCopies = 2
+	maxMinCopies     = 8
+	// DefaultMirroredReplicas is the number of replicas of a new volume whose request names none.
+	DefaultMirroredReplicas = 3
+	// MirroredType is the name of the built-in type with synchronous replication.
+	MirroredType = "mirrored"
+)
+
+// MinCopies returns how many replicas of the type's volumes must have a write before it is
+// acknowledged. It returns ErrInvalid if the extra spec is malformed or has no effect.
+func (t *ShareType) MinCopies() (int, error) {
+	text, isSet := t.Specs[SpecMinCopies]
+	n, err := strconv.Atoi(text)
+	switch {
+	case t.Replication != ReplicationSync && isSet:
+		return 1, fmt.Errorf("extra spec %s: has no effect without replication_type=%s: %w", SpecMinCopies, ReplicationSync, ErrInvalid)
+	case t.Replication != ReplicationSync:
+		return 1, nil
+	case !isSet:
+		return DefaultMinCopies, nil
+	case err != nil || n < 1 || n > maxMinCopies:
+		return DefaultMinCopies, fmt.Errorf("extra spec %s: %.40q: want a number from 1 to %d: %w", SpecMinCopies, text, maxMinCopies, ErrInvalid)
+	}
+	return n, nil
+}
