@@ -96,9 +96,10 @@ func Open(_ context.Context, config Config) (_ *Node, err error) {
 		}
 	}()
 	n.port = mux.New(config.Listener, mux.Protocols{
-		identity.ProtocolGRPC: id.ServerConfig(tls.RequireAndVerifyClientCert, identity.ProtocolGRPC),
-		identity.ProtocolRaft: id.ServerConfig(tls.RequireAndVerifyClientCert, identity.ProtocolRaft),
-		identity.ProtocolJoin: id.ServerConfig(tls.NoClientCert, identity.ProtocolJoin),
+		identity.ProtocolGRPC:   id.ServerConfig(tls.RequireAndVerifyClientCert, identity.ProtocolGRPC),
+		identity.ProtocolRaft:   id.ServerConfig(tls.RequireAndVerifyClientCert, identity.ProtocolRaft),
+		identity.ProtocolMirror: id.ServerConfig(tls.RequireAndVerifyClientCert, identity.ProtocolMirror),
+		identity.ProtocolJoin:   id.ServerConfig(tls.NoClientCert, identity.ProtocolJoin),
 	}, config.Timing.Handshake, config.Logger, config.Refused)
 	n.raftPort = newRaftPort(n, n.port.Listener(identity.ProtocolRaft))
 	if n.gossip, err = gossip.Open(gossip.Config{

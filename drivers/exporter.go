@@ -125,6 +125,27 @@ type ExportSpec struct {
 	// Layers is the pool of a volume, if the exporter must write and read snapshots through it. It
 	// is not a setting, so exporters neither record nor compare it.
 	Layers LayeredPool `json:"-"`
+	// Primary is set for a synchronous volume. The exporter must then make every change through it.
+	Primary Primary `json:"-"`
+}
+
+// Primary passes a volume's changes to all of its replicas, including the local one. Its methods
+// wait while too few replicas are available. A method returns cairn.ErrStale once another primary
+// must be used. The exporter must then disconnect the client, which repeats its request.
+type Primary interface {
+	Write(ctx context.Context, data []byte, offset int64) error
+	// Zero makes a range read as zeros, and may deallocate it if mayPunch is set.
+	Zero(ctx context.Context, r Range, mayPunch bool) error
+	Flush(ctx context.Context) error
+	// View calls read while ExportSpec.Root has only acknowledged data in the range.
+	View(ctx context.Context, r Range, read func() error) error
+	// TryView is like View, but returns false instead of waiting.
+	TryView(r Range, read func() bool) bool
+	// Repair reads data that Root cannot read from another replica, and rewrites it.
+	Repair(ctx context.Context, data []byte, offset int64) error
+	// Losses counts how often writes that were not flushed may have been lost. It never changes for
+	// one Primary.
+	Losses() uint64
 }
 
 // ServedAt returns the addresses that clients connect to: the service address if there is one,

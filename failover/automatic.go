@@ -20,6 +20,7 @@ type strandedShare struct {
 	shareType   *cairn.ShareType
 	standbys    []standby
 	poolMissing bool
+	mirrors     *cairn.MirrorSet // nil unless the share is a synchronous volume
 }
 
 // sharesNeedingFailover returns the shares that need a failover. It considers only the committed
@@ -31,7 +32,7 @@ func sharesNeedingFailover(view *fsm.View) (out []strandedShare) {
 			return
 		}
 		if standbys := standbysOf(view, share); len(standbys) > 0 {
-			out = append(out, strandedShare{share, from, node, view.Type(share.Type), standbys, missing})
+			out = append(out, strandedShare{share, from, node, view.Type(share.Type), standbys, missing, view.MirrorSet(share.ID)})
 		}
 	}
 	for node := range view.Nodes() {
@@ -87,7 +88,13 @@ func (t *term) failOverShares(ctx context.Context, view *fsm.View, reasons map[c
 			reasons[s.share.ID] = why
 			continue
 		}
-		best, window, why := s.chooseStandbyOn(targets[s.share.Server], last)
+		var best *standby
+		var window time.Duration
+		if s.mirrors != nil {
+			best, why = s.chooseMirror()
+		} else {
+			best, window, why = s.chooseStandbyOn(targets[s.share.Server], last)
+		}
 		if best == nil {
 			reasons[s.share.ID] = why
 			continue
@@ -135,7 +142,7 @@ func groupRevertTarget(view *fsm.View, share *cairn.Share) (target cairn.Snapsho
 // standbysToQuery returns the ready standbys of the shares that allow automatic failover.
 func standbysToQuery(shares []strandedShare) (out []*standby) {
 	for _, s := range shares {
-		if s.shareType.Failover != cairn.FailoverAuto {
+		if s.shareType.Failover != cairn.FailoverAuto || s.mirrors != nil {
 			continue
 		}
 		for i := range s.standbys {

@@ -59,7 +59,7 @@ func freshestStandby(candidates []standby) *standby {
 // accepted a write.
 func chooseStandby(shareType *cairn.ShareType, standbys []standby, lastWrite time.Time) (best *standby, window time.Duration, why reason) {
 	if shareType.Failover != cairn.FailoverAuto {
-		return nil, 0, reason{Cause: "the type leaves failover to an operator", Text: fmt.Sprintf("type %s leaves failover to an operator", shareType.Name)}
+		return nil, 0, manualFailoverReason(shareType)
 	}
 	candidates := slices.DeleteFunc(slices.Clone(standbys), func(s standby) bool { return !s.IsReady() })
 	if len(candidates) == 0 {
@@ -74,6 +74,10 @@ func chooseStandby(shareType *cairn.ShareType, standbys []standby, lastWrite tim
 			"node %s would take over without the last %s of writes, but type %s allows %s", best.Node.Name, roundDuration(window), shareType.Name, limit)}
 	}
 	return best, window, reason{}
+}
+
+func manualFailoverReason(t *cairn.ShareType) reason {
+	return reason{Cause: "the type leaves failover to an operator", Text: fmt.Sprintf("type %s leaves failover to an operator", t.Name)}
 }
 
 // lossWindow returns the time span of writes to the active replica that this standby may lack.

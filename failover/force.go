@@ -28,6 +28,31 @@ func (c *Controller) planForcedFailover(ctx context.Context, id cairn.ShareID, t
 	if err != nil {
 		return fsm.Failover{}, err
 	}
+	var best *standby
+	if set := view.MirrorSet(id); set != nil {
+		best, err = chooseForcedMirror(share, set, chosen, to)
+	} else {
+		best, err = c.queryFreshestStandby(ctx, share, chosen, to)
+	}
+	if err != nil {
+		return fsm.Failover{}, err
+	}
+	from := view.Replica(share.Active)
+	window := best.lossWindow(c.DownSince(from.Node))
+	if set := view.MirrorSet(id); set.CanTakeOver(best.Row.ID) {
+		window = 0
+	} else if set != nil {
+		window = max(0, c.DownSince(from.Node).Sub(time.Unix(0, max(best.Row.OutOfSyncAt, best.Row.CreatedAt))))
+	}
+	poolMissing := view.Pool(from.Pool).Fault.Code == cairn.FaultPool && view.CommandVersion() >= fsm.MissingPoolVersion
+	return fsm.Failover{
+		Share: id, Replica: best.Row.ID, Epoch: from.Epoch, Snapshot: best.newest, Window: int64(window),
+		Keep: cairn.SnapshotID(newID()), Forced: true, Missing: poolMissing,
+	}, nil
+}
+
+// queryFreshestStandby returns the candidate with the newest sync point. All must respond.
+func (c *Controller) queryFreshestStandby(ctx context.Context, share *cairn.Share, chosen []standby, to cairn.ReplicaID) (*standby, error) {
 	queried := make([]*standby, len(chosen))
 	for i := range chosen {
 		queried[i] = &chosen[i]
@@ -35,20 +60,15 @@ func (c *Controller) planForcedFailover(ctx context.Context, id cairn.ShareID, t
 	querySyncStates(ctx, c.config, queried)
 	for _, s := range chosen {
 		if s.QueryErr != nil {
-			return fsm.Failover{}, fmt.Errorf("%s: node %s does not report the lag of its replica (%v)%s: %w",
+			return nil, fmt.Errorf("%s: node %s does not report the lag of its replica (%v)%s: %w",
 				share.Ref(), s.Node.Name, s.QueryErr, nameReplicaErrorHint(to), cairn.ErrUnavailable)
 		}
 	}
 	best := freshestStandby(chosen)
 	if best == nil {
-		return fsm.Failover{}, fmt.Errorf("%s: no replica has a sync point to start from: %w", share.Ref(), cairn.ErrPrecondition)
+		return nil, fmt.Errorf("%s: no replica has a sync point to start from: %w", share.Ref(), cairn.ErrPrecondition)
 	}
-	from := view.Replica(share.Active)
-	poolMissing := view.Pool(from.Pool).Fault.Code == cairn.FaultPool && view.CommandVersion() >= fsm.MissingPoolVersion
-	return fsm.Failover{
-		Share: id, Replica: best.Row.ID, Epoch: from.Epoch, Snapshot: best.newest, Window: int64(best.lossWindow(c.DownSince(from.Node))),
-		Keep: cairn.SnapshotID(newID()), Forced: true, Missing: poolMissing,
-	}, nil
+	return best, nil
 }
 
 // nameReplicaErrorHint returns an error message suffix that advises the operator to name a target

@@ -52,6 +52,7 @@ func wantedExports(w *Want, h *observation) wantedExportList {
 				Address:     w.Address,
 				Squash:      w.Squash,
 				Rate:        w.Rate,
+				Primary:     w.primary,
 				MultiAttach: w.Share.IsVolume() && !w.Share.Protocol.Traits().Gated && (&cairn.ShareType{Specs: w.Specs}).MultiAttach(),
 			},
 		})
@@ -92,7 +93,7 @@ func wantedExports(w *Want, h *observation) wantedExportList {
 func isSameExport(a, b drivers.ExportSpec) bool {
 	return a.ID == b.ID && a.Share == b.Share && a.Root == b.Root && a.Staging == b.Staging && a.Epoch == b.Epoch &&
 		a.ReadOnly == b.ReadOnly && a.Standby == b.Standby && a.Version == b.Version && a.Size == b.Size && a.EnforceSize == b.EnforceSize && a.Fenced == b.Fenced && a.Address == b.Address && a.Squash == b.Squash && a.Rate == b.Rate &&
-		a.MultiAttach == b.MultiAttach && a.SectorSize == b.SectorSize && a.Server == b.Server &&
+		a.MultiAttach == b.MultiAttach && a.SectorSize == b.SectorSize && a.Server == b.Server && a.Primary == b.Primary &&
 		slices.EqualFunc(a.Rules, b.Rules, isSameRule)
 }
 

@@ -62,7 +62,8 @@ func (g *Guard) Check(id cairn.ReplicaID, epoch uint64) error {
 }
 
 // canFailOverAutomatically reports whether the cluster may promote another replica without an
-// operator. To be safe, it assumes so for an unknown share type.
+// operator. To be safe, it assumes so for an unknown share type, and for a synchronous volume, whose
+// reads must not be stale even after a forced failover.
 func canFailOverAutomatically(replicas int, t *cairn.ShareType) bool {
-	return replicas > 1 && (t == nil || t.Failover == cairn.FailoverAuto)
+	return replicas > 1 && (t == nil || t.Failover == cairn.FailoverAuto || t.Replication == cairn.ReplicationSync)
 }

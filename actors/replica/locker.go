@@ -13,6 +13,7 @@ import (
 	"github.com/cairn-storage/cairn/actors"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/mirror"
 )
 
 // Locker gives a caller exclusive access to local replicas, for example to snapshot several of them
@@ -52,6 +53,7 @@ type lockedReplica struct {
 	protocol cairn.Protocol
 	device   string             // Path of the block device, or "" if the replica is not one.
 	capture  *backgroundCapture // nil unless the pool is a drivers.Capturer
+	primary  *mirror.Primary    // nil unless the mirrors of a synchronous volume take the snapshot too
 }
 
 // yieldToLockRequest grants a pending lock request for the replica. It blocks the calling Reconcile
@@ -158,6 +160,12 @@ func (v *ExclusiveSession) prepareReplicaForSnapshot(ctx context.Context, view *
 	if old := have.findSnapshot(c.Snapshot); !object.Ready || old != nil && (old.Ready || !captures) {
 		return fmt.Errorf("snapshot %s: exists already, from another moment: %w", c.Snapshot, cairn.ErrExists)
 	}
+	if view.MirrorSet(row.Share) != nil && !isTempSnapshot(c.Snapshot) {
+		if c.primary = v.findPrimary(c.Replica); c.primary == nil {
+			return fmt.Errorf("has not started as the primary: %w", cairn.ErrBusy)
+		}
+		return c.primary.Flush(ctx) // Flush now, to shorten the time for which clients are paused.
+	}
 	if captures {
 		return v.startCapture(ctx, c, capturer, isExclusive(view, view.Share(row.Share)))
 	}
@@ -185,7 +193,7 @@ func (c *lockedReplica) flush() error {
 // otherwise nil. Block devices do not qualify, because an atomic snapshot misses their dirty pages.
 func (v *ExclusiveSession) atomicGroupPool() drivers.GroupSnapshotter {
 	for _, c := range v.replicas {
-		if c.pool != v.replicas[0].pool || c.device != "" {
+		if c.pool != v.replicas[0].pool || c.device != "" || c.primary != nil {
 			return nil
 		}
 	}
@@ -265,6 +273,9 @@ func (v *ExclusiveSession) Cut(ctx context.Context) error {
 		return v.createSnapshotsIfLocked(v.replicas, func() error { return pool.CreateGroupSnapshot(ctx, cuts) })
 	}
 	return v.forEachReplica(func(c *lockedReplica) error {
+		if c.primary != nil {
+			return v.createSnapshotsIfLocked([]lockedReplica{*c}, func() error { return c.primary.Snapshot(ctx, c.Snapshot) })
+		}
 		if c.capture != nil {
 			c.capture.cut()
 			return c.capture.waitFor(ctx, c.capture.fixed)

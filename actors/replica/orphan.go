@@ -14,6 +14,7 @@ import (
 	"github.com/cairn-storage/cairn/actors"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/mirrorstore"
 )
 
 // Orphan is a complete storage object that has Cairn's ownership tag but belongs to no replica.
@@ -33,7 +34,7 @@ type Orphan struct {
 func Orphans(v *fsm.View, objects []drivers.Object) []cairn.ReplicaID {
 	var ids []cairn.ReplicaID
 	for _, object := range objects {
-		if v.Replica(object.ID) == nil {
+		if owner, _ := mirrorstore.OwnerOf(object.ID); v.Replica(owner) == nil {
 			ids = append(ids, object.ID)
 		}
 	}
@@ -78,12 +79,19 @@ func FindOrphan(ctx context.Context, pool drivers.Pool, viewer Viewer, id cairn.
 	return object, err
 }
 
+// isDisposable reports whether an object without a replica record holds no data of a user: it is
+// incomplete, a clone of a failover drill, or replication metadata.
+func isDisposable(object drivers.Object) bool {
+	_, isDrillClone := parseDrillCloneID(object.ID)
+	_, isMetadata := mirrorstore.OwnerOf(object.ID)
+	return !object.Ready || isDrillClone || isMetadata
+}
+
 // statOrphan looks up a storage object that has no replica record. It returns cairn.ErrNotFound for
-// incomplete objects and for clones made by failover drills, because the actor deletes those
-// anyway.
+// a disposable object, because the actor deletes that anyway.
 func statOrphan(ctx context.Context, pool drivers.Pool, id cairn.ReplicaID) (drivers.Object, error) {
 	object, err := pool.Stat(ctx, id)
-	if _, isDrillClone := parseDrillCloneID(id); err == nil && (isDrillClone || !object.Ready) {
+	if err == nil && isDisposable(object) {
 		err = cairn.ErrNotFound
 	}
 	return object, err
@@ -141,6 +149,9 @@ func (l strayReplica) cleanUp(ctx context.Context, isLinearizable bool) error {
 	if !isLinearizable {
 		return errNeedsLinearizableView
 	}
+	if err := l.closeMirrorVolume(ctx, l.id); err != nil {
+		return err
+	}
 	var problems []error
 	for _, id := range slices.Sorted(maps.Keys(l.pools())) {
 		if err := l.deleteOrRecordAsOrphan(ctx, id); err != nil {
@@ -155,14 +166,13 @@ func (l strayReplica) deleteOrRecordAsOrphan(ctx context.Context, id cairn.PoolI
 	defer cancel()
 	pool := l.pools()[id]
 	object, err := pool.Stat(ctx, l.id)
-	_, isDrillClone := parseDrillCloneID(l.id)
 	switch {
 	case errors.Is(err, cairn.ErrNotFound):
 		l.forgetOrphan(id)
 		return nil
 	case err != nil:
 		return wrapPoolError("stat", err)
-	case object.Ready && !isDrillClone:
+	case !isDisposable(object):
 		l.recordOrphan(Orphan{Replica: l.id, Pool: id, Size: object.Size, Snapshots: len(object.Snapshots)})
 		return nil
 	}

@@ -14,6 +14,7 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"net"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -68,7 +69,14 @@ type Config struct {
 	// ObserveReplication receives the result of each attempt to create a sync point or to update
 	// a standby. It must not block. May be nil.
 	ObserveReplication func(cairn.ReplicaID, error)
-	Logger             *slog.Logger
+	// DialMirror opens a stream to the node of a mirror. It is nil on a node that cannot host
+	// synchronous volumes, which then needs neither Wake nor Boot.
+	DialMirror func(context.Context, cairn.NodeID) (net.Conn, error)
+	// Wake schedules a pass.
+	Wake func(actors.Key)
+	// Boot changes whenever the machine may have lost its page cache.
+	Boot   string
+	Logger *slog.Logger
 	// Now returns the current time. The default is time.Now.
 	Now func() time.Time
 	// StepTimeout bounds an observation, a report, or a driver call that moves no data. The default
@@ -113,8 +121,10 @@ type Actor struct {
 	snapshotTimes  map[cairn.SnapshotID]int64    // Creation times of user snapshots, until they are reported.
 	pins           map[pinKey]int                // Number of readers of each pinned snapshot.
 	// ID of the standby clone that the running failover drill uses, or "" if no drill is running.
-	drillClone   cairn.ReplicaID
-	lockRequests map[cairn.ReplicaID]*lockRequest // Pending requests to lock a replica.
+	drillClone    cairn.ReplicaID
+	lockRequests  map[cairn.ReplicaID]*lockRequest  // Pending requests to lock a replica.
+	mirrors       map[cairn.ReplicaID]*mirrorVolume // Open replicas of synchronous volumes.
+	mirrorWriters chan struct{}
 }
 
 // New returns an Actor with the given configuration.
@@ -149,6 +159,8 @@ func New(cfg Config) *Actor {
 		snapshotTimes:  make(map[cairn.SnapshotID]int64),
 		pins:           make(map[pinKey]int),
 		lockRequests:   make(map[cairn.ReplicaID]*lockRequest),
+		mirrors:        make(map[cairn.ReplicaID]*mirrorVolume),
+		mirrorWriters:  make(chan struct{}, maxMirrorWriters),
 	}
 	a.storage.Store(&cfg.Pools)
 	for protocol, exporter := range cfg.Exporters {
@@ -290,7 +302,11 @@ func (p *pass) reconcileWithCurrentView(ctx context.Context) (actors.Outcome, er
 	}
 	s := p.newReconcileSubject(p.view, row)
 	a := &attempt{subject: s, confirmView: p.confirmView, results: newStepResults(), publisher: newPublisher(s), mutator: mutator{s}}
-	a.replication = newAsyncStrategy(s, a.results, a.publisher, &p.async)
+	if set := p.view.MirrorSet(row.Share); set != nil {
+		a.replication = &syncStrategy{subject: s, results: a.results, set: set}
+	} else {
+		a.replication = newAsyncStrategy(s, a.results, a.publisher, &p.async)
+	}
 	return a.convergeAndReport(ctx)
 }
 

@@ -66,7 +66,10 @@ func (s *subject) discardPartialStream(ctx context.Context, receiver drivers.Rec
 func (a *Actor) propose(ctx context.Context, c fsm.Command) error {
 	ctx, cancel := context.WithTimeout(ctx, a.cfg.StepTimeout)
 	defer cancel()
-	meta := fsm.Meta{At: a.cfg.Now().UnixNano(), Actor: "node/" + string(a.cfg.Node)}
-	result, err := a.cfg.Applier.Apply(ctx, meta, c)
+	result, err := a.cfg.Applier.Apply(ctx, a.commandMeta(), c)
 	return cmp.Or(err, result.Err)
+}
+
+func (a *Actor) commandMeta() fsm.Meta {
+	return fsm.Meta{At: a.cfg.Now().UnixNano(), Actor: "node/" + string(a.cfg.Node)}
 }

@@ -72,17 +72,17 @@ func KeysToWake(v *fsm.View, node cairn.NodeID, changes []fsm.Change) iter.Seq[a
 			if row.Node == node && !yield(actors.Key{Kind: cairn.KindReplica, ID: change.Key}) {
 				return
 			}
-			if source := seedingSource(v, row); source != nil && source.Node == node && !yield(actors.Key{Kind: cairn.KindReplica, ID: string(source.ID)}) {
+			if source := activeToNotify(v, row); source != nil && source.Node == node && !yield(actors.Key{Kind: cairn.KindReplica, ID: string(source.ID)}) {
 				return
 			}
 		}
 	}
 }
 
-// seedingSource returns the active replica from which an empty standby awaits its first copy. It
-// returns nil for any other row.
-func seedingSource(v *fsm.View, row *cairn.Replica) *cairn.Replica {
-	if row.Role != cairn.RoleStandby || row.Have.Presence == cairn.Present {
+// activeToNotify returns the active replica of a mirror, or of an empty standby that awaits its
+// first copy. It returns nil for any other row.
+func activeToNotify(v *fsm.View, row *cairn.Replica) *cairn.Replica {
+	if row.Role != cairn.RoleStandby || row.Have.Presence == cairn.Present && v.MirrorSet(row.Share) == nil {
 		return nil
 	}
 	share := v.Share(row.Share)

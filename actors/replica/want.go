@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/fsm"
 )
 
@@ -35,7 +36,10 @@ type Want struct {
 	InFlight, Refused, Denying bool
 
 	// server is the share's server if that is on the replica's node, and otherwise "".
-	server       cairn.ShareServerID
+	server cairn.ShareServerID
+	// isMirrored is true for a synchronous volume, which is exported only through its primary.
+	isMirrored   bool
+	primary      drivers.Primary
 	isIncomplete bool // isIncomplete is true while a restore from a backup has not finished writing the data.
 }
 
@@ -73,7 +77,7 @@ func buildDesiredState(v *fsm.View, row *cairn.Replica) *Want {
 	if w.Share == nil { // Defensive: a share normally outlives its replicas.
 		w.Share = &cairn.Share{ID: row.Share}
 	}
-	w.isIncomplete = v.IsRestoreIncomplete(row.Share)
+	w.isIncomplete, w.isMirrored = v.IsRestoreIncomplete(row.Share), v.MirrorSet(row.Share) != nil
 	if server := v.ShareServer(w.Share.Server); server != nil && server.Node == row.Node {
 		w.server = server.ID
 	}
@@ -196,6 +200,9 @@ func (s WantSnapshot) isMounted() bool { return s.Want == cairn.Present && len(s
 // shouldExport reports whether the replica itself should be exported. It is false while a revert is
 // requested; planSteps explains why.
 func (w *Want) shouldExport() bool {
+	if w.isMirrored && w.primary == nil {
+		return false
+	}
 	return w.Share.Protocol != "" && !w.Share.Deleted() && !w.isIncomplete && !w.lacksServer() && w.isWritable() && w.Replica.Want.Revert == ""
 }
 

@@ -11,9 +11,10 @@ import (
 
 // ALPN names of the protocols that share the cluster port.
 const (
-	ProtocolGRPC = "h2"         // clients and peers; client certificate required
-	ProtocolRaft = "cairn-raft" // Raft streams; node certificates only
-	ProtocolJoin = "cairn-join" // JoinService; no client certificate
+	ProtocolMirror = "cairn-mirror" // streams of synchronous volumes; node certificate required
+	ProtocolGRPC   = "h2"           // clients and peers; client certificate required
+	ProtocolRaft   = "cairn-raft"   // Raft streams; node certificates only
+	ProtocolJoin   = "cairn-join"   // JoinService; no client certificate
 )
 
 // ServerConfig returns the TLS configuration for serving as this node. auth sets the client
@@ -33,7 +34,7 @@ func (i *Identity) ServerConfig(auth tls.ClientAuthType, protocols ...string) *t
 				return nil
 			}
 			subject, err := PeerOf(state)
-			if err == nil && state.NegotiatedProtocol == ProtocolRaft {
+			if err == nil && (state.NegotiatedProtocol == ProtocolRaft || state.NegotiatedProtocol == ProtocolMirror) {
 				_, err = subject.Node()
 			}
 			return err

@@ -149,5 +149,5 @@ func (c *connection) sendCachedData(q request, offset uint64, length int, flags 
 // readCachedData fills p from the page cache if the client may still be served, and reports whether
 // it did.
 func (c *connection) readCachedData(p []byte, offset uint64) bool {
-	return c.ctx.Err() == nil && c.volume.checkLeaseAndEpoch() == nil && c.volume.device.readCached(p, int64(offset))
+	return c.ctx.Err() == nil && c.volume.readCached(p, int64(offset))
 }

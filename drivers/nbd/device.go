@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"os"
 	"sync/atomic"
 
@@ -13,14 +12,16 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/internal/blockfile"
 )
 
 // device is the file or block device that backs a volume. All connections share one open file, so
 // each sees the others' writes immediately, and a flush covers the writes acknowledged on all of
 // them.
 type device struct {
-	file    *os.File
-	isBlock bool // true for a block device, false for a regular file
+	file blockfile.File
+	// primary, if not nil, makes all changes to a synchronous volume. file is then read-only.
+	primary drivers.Primary
 	// hook, if not nil, preserves blocks for the pool's snapshots before they are changed.
 	hook drivers.WriteHook
 	// snapshot is set instead of file for a snapshot that only its pool can read.
@@ -35,6 +36,10 @@ type device struct {
 
 // openExportedDevice opens the device of an export, through its pool if that has layers.
 func openExportedDevice(ctx context.Context, spec drivers.ExportSpec) (*device, error) {
+	if spec.Primary != nil {
+		file, err := blockfile.Open(spec.Root, true)
+		return &device{file: file, primary: spec.Primary}, err
+	}
 	if spec.Layers == nil {
 		return openDevice(spec.Root, isReadOnly(spec))
 	}
@@ -57,32 +62,12 @@ func openExportedDevice(ctx context.Context, spec drivers.ExportSpec) (*device, 
 	return d, nil
 }
 
-// openDevice opens a volume's file or block device. It returns cairn.ErrNotFound if path definitely
-// does not exist, and cairn.ErrInUse if this host uses the block device.
 func openDevice(path string, readOnly bool) (*device, error) {
-	info, err := os.Stat(path)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil, fmt.Errorf("%w: %w", cairn.ErrNotFound, err)
-	} else if err != nil {
+	file, err := blockfile.Open(path, readOnly)
+	if err != nil {
 		return nil, err
 	}
-	block := info.Mode()&(fs.ModeDevice|fs.ModeCharDevice) == fs.ModeDevice
-	if !block && !info.Mode().IsRegular() {
-		return nil, fmt.Errorf("%s: is neither a file nor a block device: %w", path, cairn.ErrInvalid)
-	}
-	flags := os.O_RDWR
-	if readOnly {
-		flags = os.O_RDONLY
-	} else if block {
-		flags |= unix.O_EXCL // With O_EXCL, open fails if the device is mounted or part of another device.
-	}
-	file, err := os.OpenFile(path, flags, 0)
-	if errors.Is(err, unix.EBUSY) {
-		return nil, fmt.Errorf("%w: %w", cairn.ErrInUse, err)
-	} else if err != nil {
-		return nil, err
-	}
-	return &device{file: file, isBlock: block}, nil
+	return &device{file: file}, nil
 }
 
 // close closes the device without syncing. Flushed writes are already durable, and NBD guarantees
@@ -126,7 +111,7 @@ func (d *device) exportedSize(spec drivers.ExportSpec, previous int64) (int64, e
 	case spec.Size > 0:
 		size = min(size, spec.Size) // A snapshot may predate a resize of the volume.
 	}
-	if size > previous && !isReadOnly(spec) {
+	if size > previous && !isReadOnly(spec) && d.primary == nil {
 		if err = d.file.Sync(); err != nil {
 			d.syncFailed.Store(true)
 		}
@@ -178,8 +163,7 @@ func (d *device) write(p []byte, offset int64) error {
 	return err
 }
 
-// sync makes all writes durable. fdatasync is sufficient: it persists the metadata needed to read
-// the data back, including block allocations, and flushes the disk's cache.
+// sync makes all writes durable.
 func (d *device) sync() error {
 	if d.snapshot != nil {
 		return nil
@@ -187,12 +171,11 @@ func (d *device) sync() error {
 	if d.syncFailed.Load() {
 		return fmt.Errorf("an earlier flush failed, so earlier writes may be lost: %w", unix.EIO)
 	}
-	err := ignoringEINTR(func() error { return unix.Fdatasync(int(d.file.Fd())) })
+	err := d.file.SyncData()
 	if err != nil {
 		d.syncFailed.Store(true)
-		return fmt.Errorf("fdatasync: %w", err)
 	}
-	return nil
+	return err
 }
 
 // prefetch asks the kernel to read a range into the page cache.
@@ -200,14 +183,5 @@ func (d *device) prefetch(offset, length int64) error {
 	if d.snapshot != nil {
 		return nil
 	}
-	return ignoringEINTR(func() error { return unix.Fadvise(int(d.file.Fd()), offset, length, unix.FADV_WILLNEED) })
-}
-
-// ignoringEINTR repeats a system call until no signal interrupts it.
-func ignoringEINTR(call func() error) error {
-	for {
-		if err := call(); !errors.Is(err, unix.EINTR) {
-			return err
-		}
-	}
+	return blockfile.IgnoringEINTR(func() error { return unix.Fadvise(int(d.file.Fd()), offset, length, unix.FADV_WILLNEED) })
 }

@@ -8,6 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/internal/blockfile"
 )
 
 // extent is a range of a device that is either data or a hole. A hole reads as zeros.
@@ -23,8 +24,8 @@ func (d *device) listExtents(offset, end int64, limit int) ([]extent, error) {
 		return d.listSnapshotExtents(offset, end, limit)
 	}
 	var found []extent
-	for at := offset; at < end && len(found) < limit && !d.isBlock; {
-		data, err := d.seek(at, unix.SEEK_DATA)
+	for at := offset; at < end && len(found) < limit && !d.file.IsBlock; {
+		data, err := d.file.Find(at, unix.SEEK_DATA)
 		if errors.Is(err, unix.ENXIO) {
 			data = end // No data follows, so the rest of the range is a hole.
 		} else if errors.Is(err, unix.EINVAL) {
@@ -36,7 +37,7 @@ func (d *device) listExtents(offset, end int64, limit int) ([]extent, error) {
 			found, at = append(found, extent{data - at, true}), data
 			continue
 		}
-		hole, err := d.seek(at, unix.SEEK_HOLE)
+		hole, err := d.file.Find(at, unix.SEEK_HOLE)
 		if err != nil {
 			return nil, err
 		}
@@ -68,53 +69,12 @@ func (d *device) listSnapshotExtents(offset, end int64, limit int) (found []exte
 	return found[:min(len(found), limit)], nil
 }
 
-func (d *device) seek(offset int64, whence int) (int64, error) {
-	for {
-		found, err := unix.Seek(int(d.file.Fd()), offset, whence)
-		if !errors.Is(err, unix.EINTR) {
-			return found, err
-		}
-	}
-}
-
-// errSlowZero means that zeroing a range would be no faster than writing it.
-var errSlowZero = errors.New("zeros are not faster than data here")
-
-// zeroRange makes a range read as zeros. If mayPunch is set, it may deallocate the blocks.
-// Otherwise the blocks end up allocated, so that later writes cannot run out of space. If fast is
-// set, it returns errSlowZero instead of falling back to writing zeros.
+// zeroRange makes a range read as zeros; see blockfile.File.Zero.
 func (d *device) zeroRange(offset, length int64, mayPunch, fast bool) error {
 	if err := d.prepare(offset, length); err != nil {
 		return err
 	}
-	modes := []uint32{unix.FALLOC_FL_ZERO_RANGE}
-	if mayPunch {
-		modes = []uint32{unix.FALLOC_FL_PUNCH_HOLE, unix.FALLOC_FL_ZERO_RANGE}
-	}
-	for _, mode := range modes {
-		if d.isBlock && fast && mode == unix.FALLOC_FL_ZERO_RANGE {
-			// Skip ZERO_RANGE for a fast zero on a block device, where the kernel may fall back to
-			// writing zeros.
-			continue
-		}
-		err := ignoringEINTR(func() error { return unix.Fallocate(int(d.file.Fd()), mode|unix.FALLOC_FL_KEEP_SIZE, offset, length) })
-		// A block device returns EINVAL for a range that is not block-aligned.
-		if !errors.Is(err, unix.EOPNOTSUPP) && (!d.isBlock || !errors.Is(err, unix.EINVAL)) {
-			return err
-		}
-	}
-	if fast {
-		return errSlowZero
-	}
-	zeros := make([]byte, min(length, pieceSize))
-	for length > 0 {
-		n := min(length, int64(len(zeros)))
-		if err := d.write(zeros[:n], offset); err != nil {
-			return err
-		}
-		offset, length = offset+n, length-n
-	}
-	return nil
+	return d.file.Zero(offset, length, mayPunch, fast)
 }
 
 // trim discards a range as far as the device supports it. It is only a hint, so blocks may stay
@@ -124,7 +84,7 @@ func (d *device) trim(offset, length int64) error {
 	if err != nil {
 		return err
 	}
-	if d.isBlock {
+	if d.file.IsBlock {
 		// Use discard instead of hole punching, which needs write-zeroes: thin LVM and many disks
 		// support only discard.
 		const sector = 4096 // the largest sector size of any device
@@ -133,7 +93,7 @@ func (d *device) trim(offset, length int64) error {
 			return nil
 		}
 		byteRange := [2]uint64{uint64(first), uint64(end - first)}
-		err = ignoringEINTR(func() error {
+		err = blockfile.IgnoringEINTR(func() error {
 			_, _, errno := unix.Syscall(unix.SYS_IOCTL, d.file.Fd(), unix.BLKDISCARD, uintptr(unsafe.Pointer(&byteRange)))
 			if errno != 0 {
 				return errno
@@ -141,7 +101,7 @@ func (d *device) trim(offset, length int64) error {
 			return nil
 		})
 	} else {
-		err = ignoringEINTR(func() error {
+		err = blockfile.IgnoringEINTR(func() error {
 			return unix.Fallocate(int(d.file.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, offset, length)
 		})
 	}

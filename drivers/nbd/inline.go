@@ -30,12 +30,12 @@ func (c *connection) reserveReplySpace(length int) []byte {
 // did.
 func (c *connection) tryInlineRead(q request) bool {
 	length := int(q.length)
-	if length == 0 || length > maxInlineSize || c.volume.checkLeaseAndEpoch() != nil {
+	if length == 0 || length > maxInlineSize {
 		return false
 	}
 	b := c.appendDataHeader(c.reserveReplySpace(dataSize+length), q, q.offset, q.length, chunkDone)
 	end := len(b) + length
-	if !c.volume.device.readCached(b[len(b):end], int64(q.offset)) {
+	if !c.volume.readCached(b[len(b):end], int64(q.offset)) {
 		return false
 	}
 	c.pending = b[:end]
@@ -45,6 +45,9 @@ func (c *connection) tryInlineRead(q request) bool {
 // tryInlineWrite executes a small write unless the volume is quiesced, a recent write was slow, or
 // a snapshot needs a copy first. It reports whether it handled the request.
 func (c *connection) tryInlineWrite(q request, payload *buffer) bool {
+	if c.volume.device.primary != nil {
+		return false // The write waits for the mirrors.
+	}
 	start := time.Now()
 	if q.length == 0 || q.length > maxInlineSize || q.flags&flagFUA != 0 || start.UnixNano() < c.volume.slowUntil.Load() || !c.volume.writers.TryAcquire(1) {
 		return false

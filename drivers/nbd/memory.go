@@ -103,7 +103,7 @@ func (c *connection) readInPieces(q request) {
 	forEachPiece := func(use func([]byte) error) error {
 		for done := uint32(0); done < q.length; done += pieceSize {
 			part.length = int(min(pieceSize, q.length-done))
-			if err := c.withDevice(func(d *device) error { return d.read(part.data(), int64(q.offset)+int64(done)) }); err != nil {
+			if err := c.readDevice(part.data(), int64(q.offset)+int64(done)); err != nil {
 				return err
 			}
 			if err := use(part.data()); err != nil {

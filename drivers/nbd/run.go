@@ -5,6 +5,8 @@ import (
 	"errors"
 
 	"golang.org/x/sync/semaphore"
+
+	"github.com/cairn-storage/cairn/internal/blockfile"
 )
 
 const (
@@ -56,6 +58,9 @@ func (c *connection) executeWrite(q request, payload *buffer) error {
 		return errClosed
 	}
 	defer c.volume.writers.Release(1)
+	if primary := c.volume.device.primary; primary != nil {
+		return c.executeMirroredWrite(primary, q, payload)
+	}
 	offset, length := int64(q.offset), int64(q.length)
 	// Copying blocks for a snapshot can take long, so check the lease again after it.
 	if q.command != cmdFlush && !c.volume.device.isPrepared(offset, length) {
@@ -97,7 +102,7 @@ func (c *connection) replyResult(q request, err error) {
 func (c *connection) replyDeviceError(q request, err error) {
 	switch {
 	case errors.Is(err, errClosed):
-	case errors.Is(err, errSlowZero):
+	case errors.Is(err, blockfile.ErrSlowZero):
 		c.replyError(q, codeNotSup)
 	default:
 		c.volume.logDeviceError(q, err)
@@ -148,7 +153,7 @@ func (c *connection) executeRead(q request) {
 }
 
 func (c *connection) listExtents(q request, limit int) (found []extent, err error) {
-	err = c.withDevice(func(d *device) error {
+	err = c.withRange(int64(q.offset), int64(q.length), func(d *device) error {
 		found, err = d.listExtents(int64(q.offset), int64(q.offset)+int64(q.length), limit)
 		return err
 	})
@@ -176,7 +181,7 @@ func (c *connection) sendExtent(q request, offset uint64, part extent, flags uin
 	}
 	reply := c.buffers.get(int(part.length))
 	defer c.buffers.put(reply)
-	if err := c.withDevice(func(d *device) error { return d.read(reply.data(), int64(offset)) }); err != nil {
+	if err := c.readDevice(reply.data(), int64(offset)); err != nil {
 		c.replyDeviceError(q, err)
 		return false
 	}

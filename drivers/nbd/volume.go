@@ -72,6 +72,10 @@ func (e *Exporter) openVolume(ctx context.Context, spec drivers.ExportSpec) (*vo
 		memory: memoryBudget{limit: volumeMemory, parent: &e.memory}, verifier: rand.Text(),
 		connections: make(map[*connection]struct{}),
 	}
+	if spec.Primary != nil {
+		// All primaries have all acknowledged writes, until the cluster announces a loss.
+		v.verifier = fmt.Sprintf("losses-%d", spec.Primary.Losses())
+	}
 	if err := v.applySpec(ctx, spec); err != nil {
 		opened.close()
 		return nil, err
@@ -102,7 +106,7 @@ func (v *volume) applySpec(ctx context.Context, spec drivers.ExportSpec) error {
 // applySpec is sufficient.
 func (v *volume) canUpdateInPlace(spec drivers.ExportSpec) bool {
 	current := v.settings.Load().spec
-	return v.isOpen() && current.Root == spec.Root && current.Share == spec.Share && current.Epoch == spec.Epoch && isReadOnly(current) == isReadOnly(spec)
+	return v.isOpen() && current.Root == spec.Root && current.Primary == spec.Primary && current.Share == spec.Share && current.Epoch == spec.Epoch && isReadOnly(current) == isReadOnly(spec)
 }
 
 // addConnection registers c. It returns false if the volume is closed, is at its connection limit,

@@ -214,7 +214,12 @@ func (n *Node) createComponents(ctx context.Context) error {
 		return prefixError("share_servers", err)
 	}
 	n.replicator = newReplicator(n.member)
+	boot, err := readBootID()
+	if err != nil {
+		return err
+	}
 	actor := replica.New(replica.Config{
+		Boot: boot, DialMirror: n.member.DialMirror, Wake: func(key actors.Key) { n.runtime.Wake(key) },
 		Node: self, Viewer: n.member, Applier: replica.NewReportBatcher(n.member), Pools: n.pools.Drivers(),
 		Exporters: exporters, Puller: n.replicator.client, Asker: n.replicator.client, Patience: n.member.Identity().Patience, Hint: n.replicator.hints.Publish, Logger: n.logger,
 		ObserveReplication: func(id cairn.ReplicaID, err error) {
@@ -323,6 +328,7 @@ func (n *Node) Serve(ctx context.Context) error {
 	// Close the replication streams at shutdown, so that a graceful stop does not wait for them.
 	context.AfterFunc(serving, n.replicator.server.Close)
 	context.AfterFunc(serving, n.console.Close) // A graceful stop must not wait for the console's streams.
+	go n.acceptMirrorStreams(serving)
 	group.Go(func() error { n.replicator.watcher.Run(serving); return nil })
 	group.Go(func() error { return serveGRPC(serving, n.grpc, n.member.APIListener()) })
 	group.Go(func() error { return serveHTTP(serving, n.http, admission.LimitHTTPListener(n.httpListener)) })
@@ -365,7 +371,7 @@ func (n *Node) Serve(ctx context.Context) error {
 	grace, stop := context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
 	defer stop()
 	defer n.audit.Close()
-	return errors.Join(err, n.runtime.Close(grace), n.traces.Close(grace), n.replicator.connections.Close(), n.closeShareServers(),
+	return errors.Join(err, n.runtime.Close(grace), n.actor.Close(grace), n.traces.Close(grace), n.replicator.connections.Close(), n.closeShareServers(),
 		closeExporters(n.exporters), n.member.Close(), n.pools.Close())
 }
 

@@ -1,0 +1,272 @@
+package replica
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/actors"
+	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/mirror"
+	"github.com/cairn-storage/cairn/internal/mirrorstore"
+)
+
+// The operations that only replicas of synchronous volumes need.
+const (
+	opOpenMirror     Op = "start mirroring"
+	opCloseMirror    Op = "stop mirroring"
+	opResetMetadata  Op = "create the replication metadata"
+	opDeleteMetadata Op = "delete the replication metadata"
+)
+
+// takeoverWait is how long a pass waits for a primary to start before it reports a fault.
+const takeoverWait = 5 * time.Second
+
+// sealedMarker is the ReplicaHave.Sealed of a primary that serves no host. It names no snapshot,
+// because the mirrors have the live data.
+const sealedMarker cairn.SnapshotID = "unexported"
+
+// syncStrategy implements synchronous replication. Package mirror moves the data; the strategy opens
+// the replica for it, and routes the primary's exports, snapshots and extensions through it. It
+// never seals, pulls or rolls back a standby, which would destroy acknowledged writes.
+type syncStrategy struct {
+	*subject
+	results   *stepResults
+	set       *cairn.MirrorSet
+	primary   *mirror.Primary // nil unless the replica runs as the primary
+	hasWaited bool            // whether this attempt has waited for the takeover
+}
+
+func (m *syncStrategy) observeReplication(ctx context.Context, have *observation) error {
+	have.CanSeal = false
+	// After a restore of the cluster state no step runs, but the report needs the settled era.
+	if m.isFrozenForRecovery() && have.isReady() && !have.Object.Sealed && m.findMirrorVolume(m.id) == nil {
+		return m.openMirrorVolume(ctx, m.id, m.pool())
+	}
+	return nil
+}
+
+func (m *syncStrategy) planNextSteps(ctx context.Context) (decision, error) {
+	row, volume := m.want.Replica, m.findMirrorVolume(m.id)
+	m.primary, m.want.primary = nil, nil
+	isReverting := row.Want.Revert != "" && !row.Want.CheckOnly
+	shouldBeOpen := row.Want.Presence == cairn.Present && m.have.isReady() && row.Want.Keep == (cairn.Divergence{}) && !isReverting
+	var before Op // a step that must succeed before any other
+	switch {
+	case !shouldBeOpen && volume != nil:
+		before = opCloseMirror
+	case row.Want.Presence != cairn.Present && !m.hasSucceeded(opDeleteMetadata):
+		before = opDeleteMetadata
+	case row.Want.Presence == cairn.Present && !m.have.isReady():
+		return m.planMissingReplica(ctx)
+	case shouldBeOpen && m.have.Object.Sealed:
+		before = OpUnseal
+	case shouldBeOpen && volume == nil:
+		before = opOpenMirror
+	}
+	if before != "" {
+		return decision{steps: append(planUnexportLive(m.have), Step{Op: before})}, nil
+	}
+	var blocked error
+	if volume != nil {
+		if blocked = m.applyRole(ctx, volume); errors.Is(blocked, cairn.ErrStale) {
+			return decision{}, blocked
+		}
+	}
+	next, err := m.planWithoutStreams()
+	if next.blocked == nil {
+		next.blocked = blocked
+	}
+	next.steps = append(next.steps, m.planAbandonedSnapshots(volume)...)
+	return next, err
+}
+
+func (m *syncStrategy) hasSucceeded(op Op) bool {
+	_, isDone := m.results.done[stepKey{op, ""}]
+	return isDone && m.results.failed[stepKey{op, ""}] == nil
+}
+
+func planUnexportLive(h *observation) []Step {
+	if _, isServed := h.findExport(""); isServed {
+		return []Step{{Op: OpUnexport}}
+	}
+	return nil
+}
+
+// applyRole starts or stops the primary. It returns why an active replica has none.
+func (m *syncStrategy) applyRole(ctx context.Context, volume *mirrorVolume) (err error) {
+	row := m.want.Replica
+	if !m.view.CanLead(row) {
+		volume.lead(0, nil)
+		return nil
+	}
+	volume.lead(row.Epoch, mirrorCluster{m.Actor, m.id, row.Epoch})
+	wait := time.Duration(0)
+	if !m.hasWaited && m.findPrimary(m.id) == nil {
+		actors.SetStep(ctx, "start as the primary")
+		actors.ReleaseSlot(ctx)
+		wait, m.hasWaited = takeoverWait*time.Duration(m.cfg.Patience), true
+	}
+	ctx, cancel := context.WithTimeout(ctx, wait)
+	defer cancel()
+	if m.primary, err = volume.awaitPrimary(ctx); err != nil {
+		return err
+	}
+	m.want.primary = m.primary
+	m.updatePrimary(m.cfg.Viewer.View(), m.id)
+	m.primary.SetSnapshots(slices.DeleteFunc(mirroredSnapshots(m.view, row.Share), func(id cairn.SnapshotID) bool {
+		snap := m.have.findSnapshot(id)
+		return snap == nil || !snap.Ready
+	}))
+	return nil
+}
+
+// planWithoutStreams is planSteps without asynchronous replication, and without the steps that
+// would wait for mirrors. A mirror gets its size from the primary.
+func (m *syncStrategy) planWithoutStreams() (decision, error) {
+	steps, err := planSteps(m.want, m.have)
+	if errors.Is(err, cairn.ErrStale) {
+		return decision{}, err
+	}
+	canChange := m.primary != nil && m.set.HasEnoughCopies()
+	return decision{blocked: err, steps: slices.DeleteFunc(steps, func(s Step) bool {
+		return s.Op == OpPull || s.Op == OpPrepare || m.needsPrimary(s) && !canChange
+	})}, nil
+}
+
+func (m *syncStrategy) needsPrimary(s Step) bool {
+	return s.Op == OpResize || s.Op == OpSnapshot && isMirroredSnapshot(m.view.Snapshot(s.Snapshot))
+}
+
+// planMissingReplica creates a replica, unless the cluster relies on its data.
+func (m *syncStrategy) planMissingReplica(ctx context.Context) (decision, error) {
+	row := m.want.Replica
+	isActive, lost := row.Role == cairn.RoleActive, m.have.checkReplicaNotLost(m.want)
+	switch {
+	case isActive && lost != nil:
+		if err := m.handOverLostPrimary(ctx, lost); err != nil {
+			return decision{}, err
+		}
+		return m.planWithoutStreams()
+	case !isActive && m.set.CanTakeOver(m.id):
+		// Reporting the loss ejects the mirror. It is created again after that.
+		return decision{blocked: lost}, nil
+	case row.Want.Keep != (cairn.Divergence{}):
+		return decision{}, nil // First report that there is no data to preserve.
+	case !m.hasSucceeded(opResetMetadata):
+		return decision{steps: []Step{{Op: opResetMetadata}}}, nil
+	case isActive:
+		return m.planWithoutStreams()
+	}
+	return decision{steps: []Step{{Op: OpCreate}}}, nil
+}
+
+// handOverLostPrimary returns cairn.ErrStale if another replica has become active.
+func (m *syncStrategy) handOverLostPrimary(ctx context.Context, lost error) error {
+	for _, id := range slices.Concat(m.set.Members, m.set.Eligible) {
+		if id == m.id || !isReadyToMirror(m.view, m.view.Replica(id)) {
+			continue
+		}
+		if err := m.propose(ctx, &fsm.ChangeMirrors{Node: m.cfg.Node, Replica: m.id, Version: m.set.Version, Successor: id, Reason: lost.Error()}); err != nil {
+			return fmt.Errorf("hand over to replica %s: %w", id, err)
+		}
+		return mirror.ErrHandedOver
+	}
+	return nil
+}
+
+// planAbandonedSnapshots deletes the snapshots that arrived from the primary after their deletion.
+func (m *syncStrategy) planAbandonedSnapshots(volume *mirrorVolume) (steps []Step) {
+	if volume == nil {
+		return nil
+	}
+	volume.mu.Lock()
+	defer volume.mu.Unlock()
+	for _, object := range m.have.Object.Snapshots {
+		if instance := m.view.Instance(object.ID, m.id); volume.created[object.ID] && instance == nil {
+			steps = append(steps, Step{Op: OpDeleteSnapshot, Snapshot: object.ID})
+		} else if instance != nil && instance.Want == cairn.Present {
+			delete(volume.created, object.ID)
+		}
+	}
+	return steps
+}
+
+func (m *syncStrategy) performStep(ctx context.Context, s Step) (handled bool, err error) {
+	switch {
+	case s.Op == opOpenMirror:
+		return true, m.openMirrorVolume(ctx, m.id, m.pool())
+	case s.Op == opCloseMirror:
+		return true, m.closeMirrorVolume(ctx, m.id)
+	case s.Op == opResetMetadata:
+		return true, mirrorstore.ResetMetadata(ctx, m.pool(), m.id)
+	case s.Op == opDeleteMetadata:
+		return true, mirrorstore.DeleteMetadata(ctx, m.pool(), m.id)
+	case s.Op == OpCreate && m.want.Replica.Role == cairn.RoleStandby:
+		return true, m.createMirror(ctx)
+	case !m.needsPrimary(s):
+		return false, nil
+	case s.Op == OpResize:
+		return true, m.primary.Grow(ctx, m.want.Replica.Want.Size)
+	}
+	defer m.recordSnapshotTime(s.Snapshot)
+	return true, m.primary.Snapshot(ctx, s.Snapshot)
+}
+
+// createMirror creates a replica with the size of the smallest snapshot. It grows while it repeats
+// the snapshots, so that each gets its original size.
+func (m *syncStrategy) createMirror(ctx context.Context) error {
+	spec := m.buildCreateSpec()
+	spec.Size = min(spec.Size, m.want.Share.Size)
+	for _, id := range mirroredSnapshots(m.view, m.want.Share.ID) {
+		spec.Size = min(spec.Size, m.view.Snapshot(id).Size)
+	}
+	_, err := m.pool().Create(ctx, spec)
+	return err
+}
+
+// reportReplicationHealth reports why a mirror does not follow although its node is up.
+func (m *syncStrategy) reportReplicationHealth(context.Context) {
+	if m.cfg.ObserveReplication == nil {
+		return
+	}
+	var failure error
+	for _, status := range m.MirrorStatus(m.id) {
+		if r := m.view.Replica(status.Replica); r != nil && status.Err != nil && !status.IsCatchingUp && isReadyToMirror(m.view, r) {
+			failure = fmt.Errorf("the mirror on node %s: %w", m.view.Node(r.Node).Name, status.Err)
+		}
+	}
+	m.cfg.ObserveReplication(m.id, failure)
+}
+
+func (m *syncStrategy) addToReport(have *cairn.ReplicaHave, failure error) {
+	row, volume := m.want.Replica, m.findMirrorVolume(m.id)
+	have.Epoch, have.Sealed, have.Synced, have.InSync = 0, "", "", row.State == cairn.ReplicaInSync
+	if m.observeErr != nil {
+		return
+	}
+	if m.isFrozenForRecovery() && volume != nil {
+		// The state machine picks the replica with the greatest value.
+		have.Synced = cairn.SnapshotID(fmt.Sprintf("era-%016x", uint64(volume.Settled())))
+	}
+	if _, isServed := m.have.findExport(""); isServed || failure != nil {
+		return
+	}
+	if row.Want.Sealed {
+		have.Sealed = sealedMarker
+	}
+	have.Kept, have.Diverged = "", false
+	if keep := row.Want.Keep.Snapshot; keep != "" {
+		snap := m.have.findSnapshot(keep)
+		if have.Diverged = snap != nil && snap.Ready; have.Diverged || !m.have.isReady() {
+			have.Kept = keep
+		}
+	}
+}
+
+func (m *syncStrategy) finishAttempt(context.Context) (time.Duration, error) {
+	return m.cfg.Recheck, nil
+}

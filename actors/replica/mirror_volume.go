@@ -1,0 +1,241 @@
+package replica
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/actors"
+	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/mirror"
+	"github.com/cairn-storage/cairn/internal/mirrorstore"
+)
+
+const (
+	// maxMirrorWriters limits the concurrent disk writes of all synchronous volumes of a node.
+	maxMirrorWriters = 2048
+	// A primary that fails is restarted after a pause between these two.
+	minLeadPause, maxLeadPause = 20 * time.Millisecond, 5 * time.Second
+)
+
+// mirrorVolume is an open replica of a synchronous volume. It outlives passes, and follows a
+// primary or serves hosts without the actor.
+type mirrorVolume struct {
+	*mirror.Replica
+	store    *mirrorstore.Store
+	metadata mirrorstore.Metadata
+	logger   *slog.Logger
+	wake     func() // wakes the replica's actor
+
+	mu sync.Mutex
+	// leadEpoch is the epoch in which the replica runs as the primary, or 0.
+	leadEpoch   uint64
+	stopLeading context.CancelFunc
+	primary     *mirror.Primary // nil until the takeover is complete
+	leadErr     error           // why the last term has ended
+	changed     chan struct{}   // closed and replaced when primary or leadErr changes
+	// created has the snapshots that replication has created, until the actor finds their rows.
+	created map[cairn.SnapshotID]bool
+}
+
+func (a *Actor) findMirrorVolume(id cairn.ReplicaID) *mirrorVolume {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.mirrors[id]
+}
+
+// FindMirror returns the open replica of a synchronous volume, or nil.
+func (a *Actor) FindMirror(id cairn.ReplicaID) *mirror.Replica {
+	if v := a.findMirrorVolume(id); v != nil {
+		return v.Replica
+	}
+	return nil
+}
+
+// findPrimary returns the running primary of a local replica, or nil.
+func (a *Actor) findPrimary(id cairn.ReplicaID) *mirror.Primary {
+	v := a.findMirrorVolume(id)
+	if v == nil {
+		return nil
+	}
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	return v.primary
+}
+
+// MirrorStatus returns the state of the mirrors of a local primary. It returns nil for any other
+// replica.
+func (a *Actor) MirrorStatus(primary cairn.ReplicaID) []mirror.MirrorStatus {
+	if p := a.findPrimary(primary); p != nil {
+		return p.Status()
+	}
+	return nil
+}
+
+// updatePrimary passes the replicated state to a local primary. It must not wait for a pass, which
+// may itself be waiting for a mirror to return.
+func (a *Actor) updatePrimary(view *fsm.View, id cairn.ReplicaID) {
+	if p := a.findPrimary(id); p != nil {
+		if set, err := readMirrorSet(view, id); err == nil {
+			p.Update(set)
+		}
+	}
+}
+
+func (a *Actor) openMirrorVolume(ctx context.Context, id cairn.ReplicaID, anyPool drivers.Pool) (err error) {
+	pool, canMirror := anyPool.(mirrorstore.Pool)
+	if !canMirror || a.cfg.DialMirror == nil {
+		return fmt.Errorf("synchronous replication: %w", cairn.ErrNotSupported)
+	}
+	v := &mirrorVolume{
+		logger: a.cfg.Logger.With("replica", id), changed: make(chan struct{}), created: make(map[cairn.SnapshotID]bool),
+		wake: func() { a.cfg.Wake(actors.Key{Kind: cairn.KindReplica, ID: string(id)}) },
+	}
+	if v.metadata, err = mirrorstore.OpenMetadata(ctx, pool, id); err != nil {
+		return err
+	}
+	v.store, err = mirrorstore.Open(ctx, mirrorstore.Config{Pool: pool, Replica: id, Writers: a.mirrorWriters, Changed: v.recordChange})
+	if err != nil {
+		return errors.Join(err, v.metadata.Close())
+	}
+	v.Replica, err = mirror.Open(mirror.Config{
+		Store: v.store, Metadata: v.metadata, Boot: a.cfg.Boot, Timeout: time.Duration(a.cfg.Patience) * time.Second, Logger: v.logger,
+	})
+	if err != nil {
+		return errors.Join(err, v.store.Close(), v.metadata.Close())
+	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.mirrors[id] = v
+	return nil
+}
+
+// closeMirrorVolume closes a replica if it is open. After a timeout it stays registered, so that
+// nothing else uses its data.
+func (a *Actor) closeMirrorVolume(ctx context.Context, id cairn.ReplicaID) error {
+	v := a.findMirrorVolume(id)
+	if v == nil {
+		return nil
+	}
+	v.lead(0, nil)
+	if err := v.Close(ctx); err != nil {
+		return err
+	}
+	a.mu.Lock()
+	delete(a.mirrors, id)
+	a.mu.Unlock()
+	return errors.Join(v.store.Close(), v.metadata.Close())
+}
+
+// Close flushes and closes the synchronous volumes, so that a reboot loses none of their writes.
+// No pass may be running.
+func (a *Actor) Close(ctx context.Context) error {
+	a.mu.Lock()
+	ids := slices.Collect(maps.Keys(a.mirrors))
+	a.mu.Unlock()
+	var group errgroup.Group
+	for _, id := range ids {
+		group.Go(func() error { return wrapError("replica "+string(id), a.closeMirrorVolume(ctx, id)) })
+	}
+	closed := make(chan error, 1)
+	go func() { closed <- group.Wait() }()
+	select {
+	case err := <-closed:
+		return err
+	case <-ctx.Done():
+		return fmt.Errorf("flush synchronous volumes: %w", ctx.Err())
+	}
+}
+
+func (v *mirrorVolume) recordChange(snapshot cairn.SnapshotID) {
+	if snapshot != "" {
+		v.mu.Lock()
+		v.created[snapshot] = true
+		v.mu.Unlock()
+	}
+	v.wake()
+}
+
+// lead makes the replica run as the primary in an epoch, or stops that if the epoch is 0.
+func (v *mirrorVolume) lead(epoch uint64, cluster mirror.Cluster) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if epoch == v.leadEpoch {
+		return
+	}
+	if v.leadEpoch != 0 {
+		v.stopLeading()
+	}
+	if v.leadEpoch, v.primary, v.leadErr = epoch, nil, nil; epoch != 0 {
+		var ctx context.Context
+		ctx, v.stopLeading = context.WithCancel(context.Background())
+		go v.runTerms(ctx, cluster)
+	}
+}
+
+// runTerms starts one term after another. It does not depend on the actor, whose calls block if the
+// disk hangs.
+func (v *mirrorVolume) runTerms(ctx context.Context, cluster mirror.Cluster) {
+	for pause := time.Duration(0); ; {
+		start := time.Now()
+		err := v.Lead(ctx, cluster, func(p *mirror.Primary) { v.publish(ctx, p, nil) })
+		v.publish(ctx, nil, err)
+		if time.Since(start) > 2*maxLeadPause {
+			pause = 0
+		}
+		if pause == 0 && ctx.Err() == nil && !errors.Is(err, cairn.ErrStale) {
+			v.logger.Warn("mirror: the primary has stopped; restarting it", "error", err)
+		}
+		pause = min(max(2*pause, minLeadPause), maxLeadPause)
+		select {
+		case <-time.After(pause):
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+func (v *mirrorVolume) publish(ctx context.Context, p *mirror.Primary, err error) {
+	v.mu.Lock()
+	if ctx.Err() == nil {
+		v.primary, v.leadErr = p, err
+		close(v.changed)
+		v.changed = make(chan struct{})
+	}
+	v.mu.Unlock()
+	v.wake()
+}
+
+// awaitPrimary returns the primary once the takeover is complete. It returns an error when ctx is
+// done, or when the replica has lost the active role.
+func (v *mirrorVolume) awaitPrimary(ctx context.Context) (*mirror.Primary, error) {
+	for {
+		v.mu.Lock()
+		p, err, changed := v.primary, v.leadErr, v.changed
+		v.mu.Unlock()
+		switch {
+		case p != nil:
+			return p, nil
+		case errors.Is(err, mirror.ErrHandedOver) || errors.Is(err, errNotPrimary):
+			return nil, err
+		case ctx.Err() != nil && err != nil:
+			// Do not wrap the error, whose sentinel may describe another replica.
+			return nil, fmt.Errorf("cannot start as the primary: %s", err.Error())
+		case ctx.Err() != nil:
+			return nil, fmt.Errorf("has not yet started as the primary: %w", cairn.ErrTimeout)
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+		}
+	}
+}
