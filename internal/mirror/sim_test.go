@@ -1,0 +1,374 @@
+package mirror
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"slices"
+	"strconv"
+	"sync"
+	"syscall"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/drivers/drivertest/testseed"
+)
+
+const (
+	defaultHistories = 60
+	faultsPerHistory = 40
+	maxSimulatedSize = 8 * blockSize
+)
+
+// TestRandomFaults runs hosts and the engine under random faults, and checks every response against
+// the history. CAIRN_MIRROR_HISTORIES sets the number of histories. A history's seed repeats its
+// setup, but the Go scheduler can change its course.
+func TestRandomFaults(t *testing.T) {
+	count, err := strconv.Atoi(cmp.Or(os.Getenv("CAIRN_MIRROR_HISTORIES"), strconv.Itoa(defaultHistories)))
+	if err != nil {
+		t.Fatal(err)
+	}
+	first, totals := testseed.Get(t), map[string]int{}
+	for seed := first; seed < first+uint64(count); seed++ {
+		synctest.Test(t, func(t *testing.T) {
+			w := newWorld(t, randomSetup(seed))
+			defer w.close()
+			defer w.lock()()
+			w.runHistory()
+			for name, n := range w.counts {
+				totals[name] += n
+			}
+		})
+	}
+	t.Logf("%d histories: %v", count, totals)
+	for _, name := range []string{"writes", "reads", "flushes", "snapshots", "ejections", "failovers", "handovers", "losses", "reverts"} {
+		if count >= defaultHistories && totals[name] == 0 {
+			t.Errorf("the histories have no %s", name)
+		}
+	}
+}
+
+func randomSetup(seed uint64) setup {
+	rng := rand.New(rand.NewPCG(seed, 0))
+	delay := func() time.Duration { return 200 * time.Microsecond << (2 * rng.IntN(4)) }
+	return setup{
+		seed: seed, minCopies: []int{1, 2, 3, 2}[seed%4], initialSize: int64(2+rng.IntN(5)) * blockSize, regionSize: blockSize << rng.IntN(2),
+		diskDelay: delay(), netDelay: delay(), raftDelay: 2 * delay(),
+	}
+}
+
+func (w *world) runHistory() {
+	faults, remaining := w.randomFaults(), faultsPerHistory
+	inject := func(n *node) {
+		if remaining--; remaining >= 0 {
+			faults[w.rng.IntN(len(faults))](n)
+		}
+	}
+	rarity := 15 << w.rng.IntN(4)
+	w.onCall = func(n *node) {
+		if w.rng.IntN(rarity) != 0 {
+			return
+		}
+		if w.rng.IntN(2) == 0 {
+			n = w.randomNode()
+		}
+		inject(n)
+	}
+	ctx, stopHosts := context.WithCancel(w.ctx)
+	defer stopHosts()
+	var hosts sync.WaitGroup
+	for range 1 + w.rng.IntN(3) {
+		hosts.Go(func() { w.runHost(ctx) })
+	}
+	for remaining > 0 && w.sleepUnlocked(w.ctx, 4*w.randomDuration()) {
+		inject(w.randomNode())
+	}
+	w.onCall = nil
+	w.logf("faults end")
+	for _, n := range w.nodes {
+		clear(n.unreadable)
+		n.failures, n.syncErrors, n.syncTime = 0, 0, 0
+	}
+	stopHosts()
+	w.mu.Unlock()
+	hosts.Wait()
+	w.mu.Lock()
+	w.sleepUnlocked(w.ctx, 3*time.Minute) // All faults have a shorter duration.
+	w.checkAtRest()
+}
+
+func (w *world) randomNode() *node { return w.nodes[w.rng.IntN(len(w.nodes))] }
+
+func (w *world) randomTime() time.Time { return time.Now().Add(w.randomDuration()) }
+
+// randomFaults returns a random selection of faults and operations. A history with few kinds
+// reaches states that the other kinds would destroy.
+func (w *world) randomFaults() (selected []func(*node)) {
+	images := map[*node]*diskContents{}
+	restart := func(n *node) {
+		w.after(w.randomDuration(), func() { w.start(n) })
+		if w.rng.IntN(2) == 0 {
+			w.expireLease(n)
+		}
+	}
+	cutPower := func(n *node) { w.cutPower(n); restart(n) }
+	withSnapshot := func(f func(cairn.SnapshotID)) func(*node) {
+		return func(*node) {
+			if len(w.wantedSnapshots) > 0 {
+				f(w.wantedSnapshots[w.rng.IntN(len(w.wantedSnapshots))])
+			}
+		}
+	}
+	all := []func(*node){
+		func(n *node) { w.kill(n); restart(n) },
+		cutPower,
+		func(*node) { cutPower(w.active) },
+		func(*node) { cutPower(w.nodes[0]); cutPower(w.nodes[1]); cutPower(w.nodes[2]) },
+		func(n *node) {
+			w.after(0, func() {
+				w.shutDown(n)
+				images[n] = n.image()
+				restart(n)
+			})
+		},
+		func(n *node) { w.cutPower(n); w.restoreImage(n, images); restart(n) },
+		func(n *node) {
+			if !n.canTakeOver() || w.minCopies == 1 || n == w.active {
+				w.logf("%s: loses its metadata", n.id)
+				cutPower(n)
+				n.metadata = medium[[headerSize]byte]{}
+			}
+		},
+		w.expireLease,
+		func(*node) { w.expireLease(w.active) },
+		w.breakConnection,
+		w.breakConnection,
+		func(n *node) { n.stallsUntil[w.randomNode().index] = w.randomTime() },
+		func(n *node) { n.isolatedUntil = w.randomTime() },
+		func(*node) { w.active.isolatedUntil = w.randomTime() },
+		func(n *node) { n.hangsUntil = w.randomTime() },
+		func(n *node) { n.fullUntil = w.randomTime() },
+		func(n *node) { n.failures = 1 + w.rng.IntN(2) },
+		func(n *node) { n.syncErrors = 1 },
+		func(n *node) { n.syncTime = w.randomDelay(400*time.Millisecond) % time.Second },
+		func(n *node) { n.unreadable[w.rng.IntN(len(n.data.cache))] = true },
+		func(*node) { w.requestSnapshot() },
+		func(*node) { w.requestSnapshot() },
+		withSnapshot(w.deleteSnapshot),
+		withSnapshot(w.revert),
+		func(*node) { w.wantedSize = min(w.wantedSize+sectorSize, maxSimulatedSize); w.publish() },
+	}
+	w.rng.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
+	return all[:3+w.rng.IntN(len(all)-2)]
+}
+
+func (w *world) requestSnapshot() cairn.SnapshotID {
+	id := cairn.SnapshotID(fmt.Sprint("s", w.tick()))
+	w.wantedSnapshots = append(w.wantedSnapshots, id)
+	w.publish()
+	return id
+}
+
+// expireLease marks a node down for some time. Its process may continue, and learn of that late.
+func (w *world) expireLease(n *node) {
+	w.markDown(n)
+	if w.rng.IntN(2) == 0 {
+		n.isolatedUntil = w.randomTime()
+	}
+	w.after(w.randomDuration(), func() { n.isUp = true; w.publish() })
+	for range 3 {
+		w.after(w.randomDuration()/8, func() { w.failOver(w.randomNode()) })
+	}
+}
+
+func (w *world) breakConnection(n *node) {
+	if n.running != nil && len(n.running.conns) > 0 {
+		c := n.running.conns[w.rng.IntN(len(n.running.conns))]
+		w.logf("%s: loses a connection to %s", n.id, c.other.owner.id)
+		c.cut(w.randomDelay(w.netDelay))
+		c.other.cut(w.randomDuration())
+	}
+}
+
+// restoreImage replaces the disk of a stopped node with an older image, or takes one. A replica
+// that can take over is spared, because nothing protects against the loss of a last copy.
+func (w *world) restoreImage(n *node, images map[*node]*diskContents) {
+	isJoining := false
+	if p := w.active.running; p != nil && p.primary != nil {
+		isJoining = slices.ContainsFunc(p.primary.Status(), func(s MirrorStatus) bool { return s.Replica == n.id && s.IsCatchingUp })
+	}
+	if images[n] == nil || n.canTakeOver() || isJoining {
+		images[n] = n.image()
+		return
+	}
+	w.logf("%s: is restored from an image", n.id)
+	w.counts["restores"]++
+	n.diskContents = *images[n].image()
+	n.grow(0)
+	w.commit() // This rejects an admission that is still on its way.
+}
+
+// runHost sends bursts of requests, and repeats each until it succeeds or the host gives up.
+func (w *world) runHost(ctx context.Context) {
+	defer w.lock()()
+	var previous *process
+	for ctx.Err() == nil {
+		total := len(w.versions)
+		first := w.rng.IntN(total)
+		count, kind := 1+w.rng.IntN(min(3, total-first)), w.rng.IntN(12)
+		if kind == 0 {
+			first, count = 0, total
+		}
+		call, cancel := context.WithTimeout(ctx, 8*w.randomDuration())
+		for call.Err() == nil {
+			// A host may stay with an old primary.
+			if previous == nil || previous.primary == nil || previous.isDead || w.rng.IntN(4) == 0 {
+				previous = w.active.running
+			}
+			if previous == nil || previous.primary == nil {
+				w.awaitChange(call)
+			} else if previous.newRequest(first, count).perform(call, kind) == nil {
+				break
+			} else {
+				w.sleepUnlocked(call, w.randomDuration()/4)
+			}
+		}
+		cancel()
+		pause := w.randomDelay(w.netDelay)
+		if w.rng.IntN(4) == 0 {
+			pause = w.randomDuration()
+		}
+		w.sleepUnlocked(ctx, pause)
+	}
+}
+
+func (p *process) newRequest(first, count int) *request {
+	p.primary.mu.Lock()
+	defer p.primary.mu.Unlock()
+	return &request{process: p, primary: p.primary, started: p.tick(), knownVersion: p.primary.set.Version, first: first, count: count}
+}
+
+func (r *request) bytes() drivers.Range {
+	return drivers.Range{Start: int64(r.first) * sectorSize, End: int64(r.first+r.count) * sectorSize}
+}
+
+func (r *request) perform(ctx context.Context, kind int) error {
+	switch {
+	case kind < 4:
+		return r.read(ctx)
+	case kind < 6:
+		return r.flush(ctx)
+	}
+	return r.write(ctx, kind == 6)
+}
+
+func (r *request) write(ctx context.Context, isZero bool) (err error) {
+	data := make(sectors, r.count)
+	if !isZero {
+		r.lastValue++
+		data = slices.Repeat(sectors{r.lastValue}, r.count)
+	}
+	written := r.beginWrite(data)
+	r.mu.Unlock()
+	if isZero {
+		err = r.primary.Zero(ctx, r.bytes(), true)
+	} else {
+		err = r.primary.Write(ctx, data.encode(make([]byte, r.bytes().Len())), r.bytes().Start)
+	}
+	r.mu.Lock()
+	r.logf("%s: write of %d to %d sectors from %d: %v", r.id, data[0], r.count, r.first, err)
+	if err != nil && ctx.Err() == nil && !errors.Is(err, ErrStopped) {
+		r.failf("a write returns %v", err)
+	}
+	r.endWrite(data, written, err)
+	return err
+}
+
+func (r *request) flush(ctx context.Context) error {
+	r.mu.Unlock()
+	err := r.primary.Flush(ctx)
+	r.mu.Lock()
+	if r.logf("%s: flush: %v", r.id, err); err == nil {
+		r.endFlush()
+	}
+	return err
+}
+
+func (r *request) read(ctx context.Context) error {
+	data := make([]byte, r.bytes().Len())
+	finish := func() error {
+		defer r.lock()()
+		if !r.hasLease() {
+			return cairn.ErrStale
+		}
+		r.endRead(decodeSectors(data))
+		return nil
+	}
+	readLocally := func() error {
+		if r.bytes().End > r.node.size.Load() {
+			return cairn.ErrStale // An old primary may have missed an extension.
+		}
+		if _, err := (simStore{r.process}).ReadAt(data, r.bytes().Start); err != nil {
+			return err
+		}
+		return finish()
+	}
+	r.mu.Unlock()
+	defer r.mu.Lock()
+	if r.started%2 == 0 && r.primary.TryView(r.bytes(), func() bool { return readLocally() == nil }) {
+		return nil
+	}
+	err := r.primary.View(ctx, r.bytes(), readLocally)
+	if !errors.Is(err, syscall.EIO) {
+		return err
+	}
+	if err := r.primary.Repair(ctx, data, r.bytes().Start); err != nil {
+		return err
+	}
+	return finish()
+}
+
+// awaitMembers returns the primary's process once all replicas are members, or nil after a failure.
+func (w *world) awaitMembers() *process {
+	ctx, cancel := context.WithTimeout(w.ctx, 5*time.Minute)
+	defer cancel()
+	for {
+		if p := w.active.running; w.memberCount() == len(w.nodes) && p != nil && p.primary != nil && p.primary.Term() == w.term {
+			return p
+		}
+		if !w.awaitChange(ctx) {
+			w.failf("the replicas do not all become members")
+			return nil
+		}
+	}
+}
+
+// checkAtRest checks that the volume has recovered, and that all replicas are equal.
+func (w *world) checkAtRest() {
+	p := w.awaitMembers()
+	if p == nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(w.ctx, time.Minute)
+	defer cancel()
+	err := errors.Join(p.newRequest(0, len(w.versions)).read(ctx), p.newRequest(0, 1).write(ctx, false), p.newRequest(0, 0).flush(ctx))
+	if err != nil || w.servedSize != w.wantedSize {
+		w.failf("hosts make no progress: %v; the size is %d of %d", err, w.servedSize, w.wantedSize)
+	}
+	for _, n := range w.nodes {
+		if !slices.Equal(n.data.disk, p.data.cache) || n.condition() != warm {
+			w.failf("at rest, %s has %v in condition %d, but the primary has %v", n.id, n.data.disk, n.condition(), p.data.cache)
+		}
+		for _, id := range w.wantedSnapshots {
+			if n.snapshots[id] == nil {
+				w.failf("at rest, %s lacks snapshot %s", n.id, id)
+			}
+		}
+	}
+}

@@ -1,0 +1,326 @@
+package mirror
+
+import (
+	"bytes"
+	"context"
+	"encoding/binary"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers"
+)
+
+// sectorSize is the unit of a simulated volume. A sector is a number, followed by zeros.
+const sectorSize = blockSize / 2
+
+// sectors is the contents of a volume or of a part of it.
+type sectors []uint32
+
+func (s sectors) encode(p []byte) []byte {
+	clear(p)
+	for i, value := range s {
+		binary.BigEndian.PutUint32(p[i*sectorSize:], value)
+	}
+	return p
+}
+
+func decodeSectors(p []byte) (s sectors) {
+	for sector := range slices.Chunk(p, sectorSize) {
+		s = append(s, binary.BigEndian.Uint32(sector))
+	}
+	return s
+}
+
+// trimmed drops the trailing zeros, in which replicas of different sizes may differ.
+func (s sectors) trimmed() sectors {
+	for len(s) > 0 && s[len(s)-1] == 0 {
+		s = s[:len(s)-1]
+	}
+	return s
+}
+
+func (s sectors) at(i int) uint32 {
+	if i >= len(s) {
+		return 0
+	}
+	return s[i]
+}
+
+// medium is a file's sectors, in the page cache and on the disk.
+type medium[T any] struct {
+	cache, disk []T
+	isDirty     []bool
+}
+
+func (m *medium[T]) grow(count int) {
+	more := max(0, count-len(m.cache))
+	m.cache, m.disk = append(m.cache, make([]T, more)...), append(m.disk, make([]T, more)...)
+	m.isDirty = append(m.isDirty, make([]bool, more)...)
+}
+
+func (m *medium[T]) write(i int, value T) { m.cache[i], m.isDirty[i] = value, true }
+
+func (m *medium[T]) sync() { m.writeBack(func() bool { return true }) }
+
+// loseSome writes back only some dirty sectors. Like Linux, it marks all of them as clean.
+func (m *medium[T]) loseSome(rng *rand.Rand) {
+	kept := rng.IntN(3)
+	m.writeBack(func() bool { return rng.IntN(2) < kept })
+}
+
+func (m *medium[T]) writeBack(isKept func() bool) {
+	for i, isDirty := range m.isDirty {
+		if isDirty && isKept() {
+			m.disk[i] = m.cache[i]
+		}
+	}
+	clear(m.isDirty)
+}
+
+func (m *medium[T]) dropCache() {
+	for i, isDirty := range m.isDirty {
+		if !isDirty {
+			m.cache[i] = m.disk[i]
+		}
+	}
+}
+
+// image returns what a copy of the disk would contain.
+func (m *medium[T]) image() medium[T] {
+	return medium[T]{slices.Clone(m.disk), slices.Clone(m.disk), make([]bool, len(m.disk))}
+}
+
+// diskContents is everything that a replica stores.
+type diskContents struct {
+	data      medium[uint32]
+	metadata  medium[[headerSize]byte]
+	snapshots map[cairn.SnapshotID]sectors
+}
+
+func (c *diskContents) image() *diskContents {
+	return &diskContents{c.data.image(), c.metadata.image(), maps.Clone(c.snapshots)}
+}
+
+// disk is a node's storage and its faults.
+type disk struct {
+	diskContents
+	size       atomic.Int64 // The engine reads it while it holds its own locks.
+	unreadable map[int]bool // sectors that fail until they are rewritten
+	hangsUntil time.Time
+	fullUntil  time.Time
+	failures   int // how many of the next calls fail
+	syncErrors int // how many of the next syncs of data fail
+	syncTime   time.Duration
+	// hasUnrecordedFailure is set from a failed sync until the metadata records it.
+	hasUnrecordedFailure bool
+}
+
+func (d *disk) grow(size int64) {
+	d.data.grow(int(size / sectorSize))
+	d.size.Store(int64(len(d.data.cache)) * sectorSize)
+}
+
+// access performs a call that takes virtual time, and may hang or fail.
+func (p *process) access(call func() error) error {
+	p.delay(p.diskDelay)
+	defer p.lock()()
+	for !p.isDead && time.Now().Before(p.hangsUntil) {
+		p.sleepUnlocked(p.ctx, time.Until(p.hangsUntil))
+	}
+	if p.isDead {
+		return errDead
+	}
+	if p.failures == 0 {
+		return call()
+	}
+	// A call that reports an error may have had its effect.
+	if p.failures--; p.rng.IntN(2) == 0 {
+		_ = call()
+	}
+	p.logf("%s: a disk call fails", p.id)
+	return syscall.EIO
+}
+
+// allocate is like access for a call that needs free space.
+func (p *process) allocate(call func() error) error {
+	return p.access(func() error {
+		if time.Now().Before(p.fullUntil) {
+			return fmt.Errorf("%w: %w", cairn.ErrNoSpace, syscall.ENOSPC)
+		}
+		return call()
+	})
+}
+
+// simStore is a process's Store.
+type simStore struct{ *process }
+
+func (s simStore) Size() int64  { return s.size.Load() }
+func (s simStore) Close() error { return nil }
+
+func (s simStore) IsPrepared(offset, _ int64) bool { return offset%blockSize == 0 }
+func (s simStore) Prepare(_, _ int64) error        { return s.allocate(func() error { return nil }) }
+
+func (s simStore) DataRanges(r drivers.Range) ([]drivers.Range, error) {
+	defer s.lock()()
+	return frozen(s.data.cache).DataRanges(r)
+}
+
+func (s simStore) ReadAt(p []byte, offset int64) (int, error) {
+	return len(p), s.access(func() error {
+		for i := range len(p) / sectorSize {
+			if s.unreadable[int(offset/sectorSize)+i] {
+				return syscall.EIO
+			}
+		}
+		_, err := frozen(s.data.cache).ReadAt(p, offset)
+		return err
+	})
+}
+
+func (s simStore) WriteAt(p []byte, offset int64) (int, error) {
+	return len(p), s.write(decodeSectors(p), offset)
+}
+
+func (s simStore) Zero(r drivers.Range, _ bool) error {
+	return s.write(make(sectors, r.Len()/sectorSize), r.Start)
+}
+
+// write stores two halves separately, so that a write can be torn.
+func (s simStore) write(values sectors, offset int64) error {
+	next := int(offset / sectorSize)
+	for half := range slices.Chunk(values, (len(values)+1)/2) {
+		if err := s.allocate(func() error {
+			for i, value := range half {
+				s.data.write(next+i, value)
+				delete(s.unreadable, next+i)
+			}
+			return nil
+		}); err != nil {
+			return err
+		}
+		next += len(half)
+	}
+	return nil
+}
+
+func (s simStore) Sync() error {
+	s.mu.Lock()
+	syncTime := s.syncTime
+	s.mu.Unlock()
+	sleep(s.ctx, syncTime)
+	err := s.access(func() error {
+		if s.syncErrors == 0 {
+			s.data.sync()
+			return nil
+		}
+		s.syncErrors--
+		s.data.loseSome(s.rng)
+		s.hasUnrecordedFailure = true
+		s.logf("%s: a sync fails", s.id)
+		return syscall.EIO
+	})
+	// Later writes may complete before the caller learns the result.
+	s.delay(s.diskDelay)
+	return err
+}
+
+func (s simStore) DropCache() error {
+	return s.access(func() error { s.data.dropCache(); return nil })
+}
+
+func (s simStore) Grow(_ context.Context, size int64) error {
+	return s.allocate(func() error { s.grow(size); return nil })
+}
+
+func (s simStore) Snapshots(context.Context) (ids []cairn.SnapshotID, err error) {
+	err = s.access(func() error { ids = slices.Sorted(maps.Keys(s.snapshots)); return nil })
+	return ids, err
+}
+
+func (s simStore) CreateSnapshot(_ context.Context, id cairn.SnapshotID) error {
+	return s.allocate(func() error {
+		if s.snapshots[id] != nil {
+			return cairn.ErrExists
+		}
+		s.snapshots[id] = slices.Clone(s.data.cache)
+		s.checkSnapshot(s.node, id)
+		return nil
+	})
+}
+
+func (s simStore) OpenSnapshot(_ context.Context, id cairn.SnapshotID) (drivers.VolumeReader, error) {
+	var snapshot frozen
+	err := s.access(func() error {
+		if snapshot = frozen(s.snapshots[id]); snapshot == nil {
+			return cairn.ErrNotFound
+		}
+		return nil
+	})
+	return snapshot, err
+}
+
+// frozen reads sectors without delays or faults.
+type frozen sectors
+
+func (f frozen) Size() int64  { return int64(len(f)) * sectorSize }
+func (f frozen) Close() error { return nil }
+
+func (f frozen) ReadAt(p []byte, offset int64) (int, error) {
+	return len(sectors(f[offset/sectorSize:][:len(p)/sectorSize]).encode(p)), nil
+}
+
+func (f frozen) DataRanges(r drivers.Range) ([]drivers.Range, error) {
+	if len(sectors(f[r.Start/sectorSize:r.End/sectorSize]).trimmed()) == 0 {
+		return nil, nil
+	}
+	return []drivers.Range{r}, nil
+}
+
+// simFile is a process's File.
+type simFile struct{ *process }
+
+func (f simFile) ReadAt(p []byte, offset int64) (int, error) {
+	return len(p), f.access(func() error {
+		f.eachSector(p, offset, func(i int, part []byte, at int) { copy(part, f.metadata.cache[i][at:]) })
+		return nil
+	})
+}
+
+func (f simFile) WriteAt(p []byte, offset int64) (int, error) {
+	return len(p), f.access(func() error {
+		f.eachSector(p, offset, func(i int, part []byte, at int) {
+			sector := f.metadata.cache[i]
+			copy(sector[at:], part)
+			f.metadata.write(i, sector)
+		})
+		if offset == 0 && bytes.Contains(p, []byte(`"boot":""`)) {
+			f.hasUnrecordedFailure = false
+		}
+		return nil
+	})
+}
+
+func (f simFile) eachSector(p []byte, offset int64, visit func(i int, part []byte, at int)) {
+	for len(p) > 0 {
+		i, at := int(offset/headerSize), int(offset%headerSize)
+		n := min(len(p), headerSize-at)
+		f.metadata.grow(i + 1)
+		visit(i, p[:n], at)
+		p, offset = p[n:], offset+int64(n)
+	}
+}
+
+func (f simFile) Sync() error {
+	err := f.access(func() error { f.metadata.sync(); return nil })
+	defer f.lock()()
+	if err != nil && !f.isDead {
+		f.metadata.loseSome(f.rng)
+	}
+	return err
+}

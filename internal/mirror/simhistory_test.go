@@ -1,0 +1,244 @@
+package mirror
+
+import (
+	"maps"
+	"math"
+	"slices"
+
+	"github.com/cairn-storage/cairn"
+)
+
+// never is the tick of an event that has not happened.
+const never = math.MaxInt
+
+// version is a value that a sector may have had. Times are ticks, which order the hosts' events.
+type version struct {
+	value uint32
+	// ended is when the write returned, or when a read returned the value.
+	ended int
+	// replaced is when a request that started after ended was acknowledged with another version.
+	replaced int
+	// isGone is set once the replacement is flushed, so that not even a loss brings the value back.
+	isGone bool
+}
+
+// history has what hosts were told, and so what the replicas may contain.
+type history struct {
+	now        int
+	versions   [][]*version // by sector
+	servedSize int64
+	lastValue  uint32
+	starts     map[uint64]termStart
+	contents   map[cairn.SnapshotID]sectors
+}
+
+// termStart is the state with which a primary began to serve.
+type termStart struct {
+	data   sectors
+	losses uint64
+}
+
+// request is a host's call of a primary.
+type request struct {
+	*process
+	primary      *Primary
+	started      int
+	knownVersion uint64 // of the set, at the primary
+	first, count int    // sectors
+}
+
+func newHistory(size int64) history {
+	h := history{starts: map[uint64]termStart{}, contents: map[cairn.SnapshotID]sectors{}}
+	h.recordSize(size)
+	return h
+}
+
+func (h *history) tick() int {
+	h.now++
+	return h.now
+}
+
+func (h *history) recordSize(size int64) {
+	for ; h.servedSize < size; h.servedSize += sectorSize {
+		h.versions = append(h.versions, []*version{{replaced: never}})
+	}
+}
+
+func (h *history) resetHistory(data sectors) {
+	for i := range h.versions {
+		h.versions[i] = []*version{{value: data.at(i), replaced: never}}
+	}
+}
+
+// replace notes that a sector's value is newer than all that ended before a request started.
+func (h *history) replace(sector, started int) {
+	for _, v := range h.versions[sector] {
+		if v.ended < started {
+			v.replaced = min(v.replaced, h.now)
+		}
+	}
+}
+
+// isCurrent reports whether a read that started at a tick may return the value.
+func (h *history) isCurrent(sector int, value uint32, started int) bool {
+	return slices.ContainsFunc(h.versions[sector], func(v *version) bool { return v.value == value && v.replaced > started })
+}
+
+// condition returns what a node's replica claims to have.
+func (n *node) condition() condition {
+	if n.running == nil || n.running.replica == nil {
+		return suspect
+	}
+	return n.running.replica.state().Condition
+}
+
+func (w *world) recordLoss() {
+	w.counts["losses"]++
+	for _, n := range w.nodes {
+		if n != w.active && n.isMember && n.condition() != suspect {
+			w.failf("a loss is announced although member %s has all writes", n.id)
+		}
+	}
+	for _, v := range slices.Concat(w.versions...) {
+		if !v.isGone {
+			v.replaced = never
+		}
+	}
+}
+
+func (w *world) recordStart(n *node, p *Primary) {
+	w.logf("%s: serves term %d with %v", n.id, p.Term(), sectors(n.data.cache[:min(len(n.data.cache), 16)]))
+	w.starts[p.Term()] = termStart{slices.Clone(n.data.cache), p.Losses()}
+	if p.Term() == w.term && n.size.Load() < w.servedSize {
+		w.failf("primary %s lacks an acknowledged extension", n.id)
+	}
+}
+
+// isObsolete reports whether a loss or a revert has cancelled the primary's promises.
+func (r *request) isObsolete() bool {
+	return r.isDead || r.primary.Losses() != r.losses || r.primary.Term() < r.firstValid
+}
+
+func (r *request) hasLease() bool { return !r.isDead && r.isUp && r.primary.Term() >= r.firstLeased }
+
+// successor returns the start of the first term that was served after the request's term.
+func (r *request) successor() (termStart, bool) {
+	for _, term := range slices.Sorted(maps.Keys(r.starts)) {
+		if term > r.primary.Term() {
+			return r.starts[term], true
+		}
+	}
+	return termStart{}, false
+}
+
+func (r *request) checkCopies() {
+	if r.lastComplete < r.knownVersion {
+		r.failf("%s serves a request with fewer than %d members", r.id, r.minCopies)
+	}
+}
+
+// checkReplicas checks that whichever replica takes over has the data, or knows that it may not.
+func (r *request) checkReplicas(what string, data sectors) {
+	for _, n := range r.nodes {
+		if got := n.data.cache[min(r.first, len(n.data.cache)):]; n.canTakeOver() && n.condition() != suspect && !slices.Equal(got[:min(r.count, len(got))], data) {
+			r.failf("%s %s %v at sector %d, but %s can take over with %v", r.id, what, data, r.first, n.id, n.data.cache)
+		}
+	}
+}
+
+func (r *request) beginWrite(data sectors) (written []*version) {
+	for i, value := range data {
+		written = append(written, &version{value: value, ended: never, replaced: never})
+		r.versions[r.first+i] = append(r.versions[r.first+i], written[i])
+	}
+	return written
+}
+
+func (r *request) endWrite(data sectors, written []*version, err error) {
+	r.tick()
+	for _, v := range written {
+		v.ended = r.now
+	}
+	if err != nil || r.isObsolete() {
+		return
+	}
+	r.counts["writes"]++
+	r.checkCopies()
+	if next, ok := r.successor(); !ok {
+		r.checkReplicas("acknowledges", data)
+	} else if !slices.Equal(next.data[r.first:][:r.count], data) {
+		r.failf("old primary %s acknowledges %v at sector %d, but the next one started with %v", r.id, data, r.first, next.data)
+	}
+	for i := range data {
+		r.replace(r.first+i, r.started)
+	}
+}
+
+func (r *request) endRead(data sectors) {
+	r.tick()
+	r.counts["reads"]++
+	r.checkCopies()
+	for i, value := range data {
+		if !r.isCurrent(r.first+i, value, r.started) {
+			r.failf("%s reads %d in sector %d, which has been replaced or was never written", r.id, value, r.first+i)
+		}
+	}
+	if r.primary.Term() != r.term {
+		return // The read took effect before the term ended.
+	}
+	r.checkReplicas("reads", data)
+	for i, value := range data {
+		r.replace(r.first+i, r.started)
+		r.versions[r.first+i] = append(r.versions[r.first+i], &version{value: value, ended: r.now, replaced: never})
+	}
+}
+
+func (r *request) endFlush() {
+	if r.isObsolete() {
+		return
+	}
+	r.counts["flushes"]++
+	r.checkCopies()
+	for _, v := range slices.Concat(r.versions...) {
+		v.isGone = v.isGone || v.replaced < r.started
+	}
+	r.checkDisks()
+}
+
+// checkDisks checks that all flushed writes would survive a power loss and any failover.
+func (w *world) checkDisks() {
+	for _, n := range w.nodes {
+		if !n.canTakeOver() || w.revertTo != "" {
+			continue
+		}
+		for i, versions := range w.versions {
+			value := sectors(n.data.disk).at(i)
+			if !slices.ContainsFunc(versions, func(v *version) bool { return v.value == value && !v.isGone }) {
+				w.failf("%s can take over, but lacks a flushed write: its disk has %d in sector %d", n.id, value, i)
+			}
+		}
+	}
+}
+
+// checkSnapshot checks a snapshot that a replica has just taken.
+func (w *world) checkSnapshot(n *node, id cairn.SnapshotID) {
+	data := n.snapshots[id]
+	w.logf("%s: takes snapshot %s", n.id, id)
+	defer w.publish()
+	if !slices.Contains(w.wantedSnapshots, id) {
+		return
+	}
+	if first, exists := w.contents[id]; exists {
+		if !slices.Equal(first.trimmed(), data.trimmed()) {
+			w.failf("snapshot %s has %v on %s, but %v elsewhere", id, data, n.id, first)
+		}
+		return
+	}
+	w.counts["snapshots"]++
+	w.contents[id] = data
+	for i := range w.versions {
+		if !w.isCurrent(i, data.at(i), w.now) {
+			w.failf("snapshot %s has %d in sector %d, which has been replaced", id, data.at(i), i)
+		}
+	}
+}

@@ -1,0 +1,388 @@
+package mirror
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/cairn-storage/cairn"
+)
+
+// setup is what stays constant in a world.
+type setup struct {
+	seed        uint64
+	minCopies   int
+	initialSize int64
+	regionSize  int64
+	// These are the usual upper limits of the time that a call takes.
+	diskDelay, netDelay, raftDelay time.Duration
+}
+
+// world runs the engine on three simulated nodes, inside a synctest bubble. One mutex guards all of
+// it, and is taken before any of the engine's. Methods expect it to be locked, unless they wait.
+type world struct {
+	setup
+	t     *testing.T
+	ctx   context.Context
+	end   context.CancelFunc
+	tasks sync.WaitGroup
+	began time.Time
+
+	mu     sync.Mutex
+	rng    *rand.Rand
+	nodes  []*node
+	counts map[string]int
+	onCall func(*node) // may inject a fault at a call of the engine
+	clusterState
+	history
+
+	logMu sync.Mutex
+	log   []string
+}
+
+// node is a machine with one replica.
+type node struct {
+	disk
+	id                         cairn.ReplicaID
+	index, boots               int
+	running                    *process // nil while there is none
+	isUp, isMember, isEligible bool
+	stallsUntil                [3]time.Time // for data to each node
+	isolatedUntil              time.Time    // from the cluster's leader
+}
+
+// process is one run of a node's server. It is the engine's Cluster and Host. Once it is dead, its
+// calls have no effect.
+type process struct {
+	*world
+	*node
+	ctx     context.Context
+	cancel  context.CancelFunc
+	isDead  bool
+	conns   []*simConn
+	replica *Replica
+	primary *Primary
+}
+
+var errDead = errors.New("the process has ended")
+
+// newWorld starts three empty replicas. The caller must call close.
+func newWorld(t *testing.T, s setup) *world {
+	w := &world{setup: s, t: t, began: time.Now(), rng: rand.New(rand.NewPCG(s.seed, 1)), counts: map[string]int{}}
+	w.ctx, w.end = context.WithCancel(t.Context())
+	w.available, w.changed, w.wantedSize = map[cairn.SnapshotID]bool{}, make(chan struct{}), s.initialSize
+	w.history = newHistory(s.initialSize)
+	for i, id := range []cairn.ReplicaID{"a", "b", "c"} {
+		n := &node{id: id, index: i, isUp: true, isMember: i == 0}
+		n.snapshots, n.unreadable = map[cairn.SnapshotID]sectors{}, map[int]bool{}
+		n.grow(s.initialSize)
+		if err := Format(simFile{&process{world: w, node: n, ctx: w.ctx}}); err != nil {
+			t.Fatal(err)
+		}
+		w.nodes = append(w.nodes, n)
+	}
+	defer w.lock()()
+	w.active = w.nodes[0]
+	for _, n := range w.nodes {
+		w.start(n)
+	}
+	return w
+}
+
+// close ends all goroutines, and prints the last events if the test has failed.
+func (w *world) close() {
+	w.end()
+	w.mu.Lock()
+	for _, n := range w.nodes {
+		w.kill(n)
+	}
+	w.mu.Unlock()
+	w.tasks.Wait()
+	time.Sleep(time.Hour) // The engine's goroutines may be in a delay.
+	w.logMu.Lock()
+	defer w.logMu.Unlock()
+	if w.t.Failed() {
+		w.t.Logf("%+v\n%s", w.setup, strings.Join(w.log[max(0, len(w.log)-150):], "\n"))
+	}
+}
+
+func (w *world) lock() (unlock func()) {
+	w.mu.Lock()
+	return w.mu.Unlock
+}
+
+func (w *world) logf(format string, args ...any) {
+	w.logMu.Lock()
+	defer w.logMu.Unlock()
+	if w.ctx.Err() == nil {
+		w.log = append(w.log, fmt.Sprintf("%11.6f ", time.Since(w.began).Seconds())+fmt.Sprintf(format, args...))
+	}
+}
+
+// failf reports the first violation, and ends the history.
+func (w *world) failf(format string, args ...any) {
+	if w.ctx.Err() == nil {
+		w.logf(format, args...)
+		w.t.Errorf("seed %d: "+format, append([]any{w.seed}, args...)...)
+		w.end()
+	}
+}
+
+// Write adds a line of the engine's log.
+func (p *process) Write(line []byte) (int, error) {
+	if _, text, _ := strings.Cut(string(line), "msg="); p.ctx.Err() == nil {
+		p.logf("%s: %s", p.id, strings.TrimSpace(text))
+	}
+	return len(line), nil
+}
+
+func (w *world) nodeOf(id cairn.ReplicaID) *node { return w.nodes[id[0]-'a'] }
+
+// randomDelay is usually below limit, and sometimes 30 times longer while there are faults.
+func (w *world) randomDelay(limit time.Duration) time.Duration {
+	if w.onCall != nil && w.rng.IntN(20) == 0 {
+		limit *= 30
+	}
+	return 1 + time.Duration(w.rng.Int64N(int64(limit)))
+}
+
+// randomDuration is spread over all scales at which the engine acts.
+func (w *world) randomDuration() time.Duration {
+	limits := [...]time.Duration{5 * time.Millisecond, 100 * time.Millisecond, time.Second, 4 * time.Second, 15 * time.Second, 80 * time.Second}
+	return 1 + time.Duration(w.rng.Int64N(int64(limits[w.rng.IntN(len(limits))])))
+}
+
+func (w *world) sleepUnlocked(ctx context.Context, d time.Duration) bool {
+	w.mu.Unlock()
+	defer w.mu.Lock()
+	return sleep(ctx, d)
+}
+
+// awaitChange unlocks the world until the cluster's state changes.
+func (w *world) awaitChange(ctx context.Context) bool {
+	changed := w.changed
+	w.mu.Unlock()
+	defer w.mu.Lock()
+	select {
+	case <-changed:
+	case <-ctx.Done():
+	}
+	return ctx.Err() == nil
+}
+
+// after calls f with the world locked, unless the history ends first.
+func (w *world) after(d time.Duration, f func()) {
+	w.tasks.Go(func() {
+		sleep(w.ctx, d)
+		defer w.lock()()
+		if w.ctx.Err() == nil {
+			f()
+		}
+	})
+}
+
+// delay is the time that a call takes. Faults strike here, so most hit something in progress.
+func (p *process) delay(limit time.Duration) {
+	p.mu.Lock()
+	if p.onCall != nil && !p.isDead {
+		p.onCall(p.node)
+	}
+	d := p.randomDelay(limit)
+	p.mu.Unlock()
+	time.Sleep(d)
+}
+
+func (w *world) start(n *node) {
+	if n.running != nil || w.ctx.Err() != nil {
+		return
+	}
+	w.logf("%s: starts", n.id)
+	p := &process{world: w, node: n}
+	p.ctx, p.cancel = context.WithCancel(w.ctx)
+	n.running = p
+	w.tasks.Go(p.run)
+}
+
+// kill ends a node's process, and leaves its page cache.
+func (w *world) kill(n *node) {
+	// No program can know of a failed sync that its predecessor was told of and did not record.
+	if n.hasUnrecordedFailure {
+		w.cutPower(n)
+	}
+	p := n.running
+	if p == nil {
+		return
+	}
+	w.logf("%s: ends", n.id)
+	p.isDead, n.running = true, nil
+	p.cancel()
+	for _, c := range slices.Clone(p.conns) {
+		c.closeLocked()
+	}
+}
+
+// cutPower ends a node's process and loses its page cache. Its peers notice that late.
+func (w *world) cutPower(n *node) {
+	w.logf("%s: loses power", n.id)
+	if n.running != nil {
+		for _, c := range n.running.conns {
+			c.other.cut(w.randomDuration())
+		}
+	}
+	n.boots, n.hasUnrecordedFailure = n.boots+1, false
+	n.data.loseSome(w.rng)
+	n.data.dropCache()
+	n.metadata.loseSome(w.rng)
+	n.metadata.dropCache()
+	w.kill(n)
+}
+
+// shutDown closes a node's replica and switches the machine off. It unlocks the world meanwhile.
+func (w *world) shutDown(n *node) {
+	p := n.running
+	if p == nil || p.replica == nil {
+		return
+	}
+	w.logf("%s: shuts down", n.id)
+	replica := p.replica
+	w.mu.Unlock()
+	_ = replica.Close(p.ctx) // It fails only if the process is killed meanwhile.
+	w.mu.Lock()
+	if !p.isDead {
+		w.cutPower(n)
+	}
+}
+
+func (p *process) FindMirror(cairn.ReplicaID) *Replica {
+	defer p.lock()()
+	return p.replica
+}
+
+// run is the server: it opens the replica, and leads while the replica is active.
+func (p *process) run() {
+	defer p.lock()()
+	for p.ctx.Err() == nil {
+		switch {
+		case p.replica == nil:
+			p.open()
+		case p.active != p.node:
+			p.awaitChange(p.ctx)
+		case p.mustRevert:
+			p.revertLocally()
+		default:
+			p.lead()
+			p.sleepUnlocked(p.ctx, p.randomDelay(200*time.Millisecond))
+		}
+	}
+}
+
+func (p *process) open() {
+	cfg := Config{
+		Store: simStore{p}, Metadata: simFile{p}, Boot: fmt.Sprint("boot-", p.boots), regionSize: p.regionSize,
+		Logger: slog.New(slog.NewTextHandler(p, nil)),
+	}
+	p.mu.Unlock()
+	replica, err := Open(cfg)
+	p.mu.Lock()
+	if p.replica = replica; err != nil {
+		p.sleepUnlocked(p.ctx, time.Second)
+	}
+}
+
+// revertLocally replaces the data while the replica is closed.
+func (p *process) revertLocally() {
+	replica := p.replica
+	p.replica = nil
+	p.mu.Unlock()
+	err := replica.Close(p.ctx)
+	p.mu.Lock()
+	if err != nil || p.isDead || p.active != p.node {
+		return
+	}
+	for i := range p.data.cache {
+		p.data.write(i, p.snapshots[p.revertTo].at(i))
+	}
+	p.data.sync()
+	p.mustRevert = false
+	if p.hasUnrecordedFailure {
+		p.kill(p.node)
+		p.start(p.node)
+	}
+}
+
+func (p *process) lead() {
+	ctx, cancel := context.WithCancel(p.ctx)
+	defer cancel()
+	replica := p.replica
+	p.mu.Unlock()
+	err := replica.Lead(ctx, p, func(primary *Primary) {
+		defer p.lock()()
+		if p.isDead {
+			return
+		}
+		p.primary = primary
+		p.recordStart(p.node, primary)
+		p.tasks.Go(func() { p.passUpdates(ctx, primary) })
+		p.tasks.Go(func() { p.reconcile(ctx, primary) })
+		p.publish()
+	})
+	p.mu.Lock()
+	p.primary = nil
+	if !p.isDead {
+		p.logf("%s: stops leading: %v", p.id, err)
+	}
+}
+
+// passUpdates passes states of the set in order, but late.
+func (p *process) passUpdates(ctx context.Context, primary *Primary) {
+	defer p.lock()()
+	for {
+		set, changed := p.setFor(p.node), p.changed
+		if !p.sleepUnlocked(ctx, max(p.randomDelay(p.raftDelay), time.Until(p.isolatedUntil))) {
+			return
+		}
+		primary.Update(set)
+		if changed == p.changed && !p.awaitChange(ctx) {
+			return
+		}
+	}
+}
+
+// reconcile takes the wanted snapshots and extends the volume.
+func (p *process) reconcile(ctx context.Context, primary *Primary) {
+	defer p.lock()()
+	for ctx.Err() == nil {
+		isMissing := func(id cairn.SnapshotID) bool { return p.snapshots[id] == nil }
+		primary.SetSnapshots(slices.DeleteFunc(slices.Clone(p.wantedSnapshots), isMissing))
+		missing, size := slices.IndexFunc(p.wantedSnapshots, isMissing), p.wantedSize
+		if p.active != p.node || missing < 0 && size == p.servedSize {
+			p.awaitChange(ctx)
+			continue
+		}
+		// The calls wait while members are missing, and those may need SetSnapshots to catch up.
+		call, cancel := context.WithTimeout(ctx, 5*time.Second)
+		var err error
+		if missing >= 0 {
+			id := p.wantedSnapshots[missing]
+			p.mu.Unlock()
+			err = primary.Snapshot(call, id)
+			p.mu.Lock()
+		} else {
+			p.mu.Unlock()
+			err = primary.Grow(call, size)
+			if p.mu.Lock(); err == nil && !p.isDead {
+				p.recordSize(size)
+			}
+		}
+		if cancel(); err != nil {
+			p.sleepUnlocked(ctx, time.Second)
+		}
+	}
+}
