@@ -66,7 +66,8 @@ func randomSetup(seed uint64) setup {
 func (w *world) runHistory() {
 	faults, remaining := w.randomFaults(), faultsPerHistory
 	inject := func(n *node) {
-		if remaining--; remaining >= 0 {
+		if remaining > 0 {
+			remaining--
 			faults[w.rng.IntN(len(faults))](n)
 		}
 	}
@@ -127,6 +128,7 @@ func (w *world) randomFaults() (selected []func(*node)) {
 	}
 	all := []func(*node){
 		func(n *node) { w.kill(n); restart(n) },
+		func(*node) { w.kill(w.active); w.start(w.active) },
 		cutPower,
 		func(*node) { cutPower(w.active) },
 		func(*node) { cutPower(w.nodes[0]); cutPower(w.nodes[1]); cutPower(w.nodes[2]) },
@@ -139,16 +141,14 @@ func (w *world) randomFaults() (selected []func(*node)) {
 		},
 		func(n *node) { w.cutPower(n); w.restoreImage(n, images); restart(n) },
 		func(n *node) {
-			if !n.canTakeOver() || w.minCopies == 1 || n == w.active {
-				w.logf("%s: loses its metadata", n.id)
-				cutPower(n)
-				n.metadata = medium[[headerSize]byte]{}
-			}
+			w.logf("%s: loses its metadata", n.id)
+			cutPower(n)
+			n.metadata = medium[[headerSize]byte]{}
 		},
 		w.expireLease,
 		func(*node) { w.expireLease(w.active) },
 		w.breakConnection,
-		w.breakConnection,
+		func(n *node) { w.breakConnection(n); n.isolatedUntil = w.randomTime() },
 		func(n *node) { n.stallsUntil[w.randomNode().index] = w.randomTime() },
 		func(n *node) { n.isolatedUntil = w.randomTime() },
 		func(*node) { w.active.isolatedUntil = w.randomTime() },
@@ -218,11 +218,12 @@ func (w *world) restoreImage(n *node, images map[*node]*diskContents) {
 func (w *world) runHost(ctx context.Context) {
 	defer w.lock()()
 	var previous *process
+	mix := []requestKind{hostRead, hostRead, hostRead, hostFlush, hostZero, hostWrite, hostWrite, hostWrite, hostWrite}
 	for ctx.Err() == nil {
 		total := len(w.versions)
 		first := w.rng.IntN(total)
-		count, kind := 1+w.rng.IntN(min(3, total-first)), w.rng.IntN(12)
-		if kind == 0 {
+		count, kind := 1+w.rng.IntN(min(3, total-first)), mix[w.rng.IntN(len(mix))]
+		if kind == hostRead && w.rng.IntN(3) == 0 {
 			first, count = 0, total
 		}
 		call, cancel := context.WithTimeout(ctx, 8*w.randomDuration())
@@ -258,14 +259,23 @@ func (r *request) bytes() drivers.Range {
 	return drivers.Range{Start: int64(r.first) * sectorSize, End: int64(r.first+r.count) * sectorSize}
 }
 
-func (r *request) perform(ctx context.Context, kind int) error {
-	switch {
-	case kind < 4:
+type requestKind int
+
+const (
+	hostRead requestKind = iota
+	hostWrite
+	hostZero
+	hostFlush
+)
+
+func (r *request) perform(ctx context.Context, kind requestKind) error {
+	switch kind {
+	case hostRead:
 		return r.read(ctx)
-	case kind < 6:
+	case hostFlush:
 		return r.flush(ctx)
 	}
-	return r.write(ctx, kind == 6)
+	return r.write(ctx, kind == hostZero)
 }
 
 func (r *request) write(ctx context.Context, isZero bool) (err error) {
@@ -283,7 +293,9 @@ func (r *request) write(ctx context.Context, isZero bool) (err error) {
 	}
 	r.mu.Lock()
 	r.logf("%s: write of %d to %d sectors from %d: %v", r.id, data[0], r.count, r.first, err)
-	if err != nil && ctx.Err() == nil && !errors.Is(err, ErrStopped) {
+	// An old primary may have missed an extension.
+	isOld := r.primary.Term() != r.term && errors.Is(err, cairn.ErrInvalid)
+	if err != nil && ctx.Err() == nil && !errors.Is(err, ErrStopped) && !isOld {
 		r.failf("a write returns %v", err)
 	}
 	r.endWrite(data, written, err)
@@ -357,9 +369,17 @@ func (w *world) checkAtRest() {
 	}
 	ctx, cancel := context.WithTimeout(w.ctx, time.Minute)
 	defer cancel()
-	err := errors.Join(p.newRequest(0, len(w.versions)).read(ctx), p.newRequest(0, 1).write(ctx, false), p.newRequest(0, 0).flush(ctx))
-	if err != nil || w.servedSize != w.wantedSize {
-		w.failf("hosts make no progress: %v; the size is %d of %d", err, w.servedSize, w.wantedSize)
+	for _, kind := range []requestKind{hostRead, hostWrite, hostFlush} {
+		count := len(w.versions)
+		if kind == hostWrite {
+			count = 1
+		}
+		if p.primary == nil || p.newRequest(0, count).perform(ctx, kind) != nil {
+			w.failf("hosts make no progress")
+		}
+	}
+	if w.servedSize != w.wantedSize {
+		w.failf("at rest, the size is %d instead of %d", w.servedSize, w.wantedSize)
 	}
 	for _, n := range w.nodes {
 		if !slices.Equal(n.data.disk, p.data.cache) || n.condition() != warm {

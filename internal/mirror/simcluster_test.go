@@ -163,7 +163,10 @@ func (w *world) deleteSnapshot(id cairn.SnapshotID) {
 // propose commits a command. While the node is isolated, the command commits late or never, and
 // the caller gets an error.
 func (p *process) propose(ctx context.Context, command func() error) (set Set, err error) {
-	p.delay(p.raftDelay)
+	// Proposals are rare, so each takes several steps at which a fault can strike.
+	for range 6 {
+		p.delay(p.raftDelay / 6)
+	}
 	p.mu.Lock()
 	switch {
 	case p.isDead || ctx.Err() != nil:

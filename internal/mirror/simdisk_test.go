@@ -1,7 +1,6 @@
 package mirror
 
 import (
-	"bytes"
 	"context"
 	"encoding/binary"
 	"fmt"
@@ -294,13 +293,22 @@ func (f simFile) ReadAt(p []byte, offset int64) (int, error) {
 
 func (f simFile) WriteAt(p []byte, offset int64) (int, error) {
 	return len(p), f.access(func() error {
+		var before header
+		if offset == 0 {
+			before, _ = parseHeader(f.metadata.cache)
+		}
 		f.eachSector(p, offset, func(i int, part []byte, at int) {
 			sector := f.metadata.cache[i]
 			copy(sector[at:], part)
 			f.metadata.write(i, sector)
 		})
-		if offset == 0 && bytes.Contains(p, []byte(`"boot":""`)) {
-			f.hasUnrecordedFailure = false
+		if offset > 0 {
+			return nil
+		}
+		h, _ := parseHeader(f.metadata.cache)
+		f.hasUnrecordedFailure = f.hasUnrecordedFailure && h.Boot != ""
+		if h.Settled > before.Settled {
+			f.checkSettled(f.node, h.Settled)
 		}
 		return nil
 	})

@@ -146,6 +146,56 @@ func (r *request) checkReplicas(what string, data sectors) {
 	}
 }
 
+// checkStamps checks that any replica could catch up from any warm member: where it differs, one of
+// the two has a stamp above its settled era.
+func (r *request) checkStamps(data sectors) {
+	for _, n := range r.nodes {
+		h, isTracked := parseHeader(n.metadata.disk)
+		settled := h.Settled
+		for i, value := range data {
+			sector := r.first + i
+			region := geometry(r.regionSize).regionAt(int64(sector) * sectorSize)
+			if !isTracked || sectors(n.data.disk).at(sector) == value || n.durableStamp(region) > settled {
+				continue
+			}
+			for _, source := range r.nodes {
+				if source.isMember && source.condition() == warm && source.durableStamp(region) <= settled {
+					r.failf("%s differs from %s in sector %d, but no stamp is above its settled era %x", n.id, source.id, sector, settled)
+				}
+			}
+		}
+	}
+}
+
+// checkSettled checks that an era that a replica has just settled is durable on all that can take
+// over.
+func (w *world) checkSettled(settler *node, era Era) {
+	for _, n := range w.nodes {
+		if h, isValid := parseHeader(n.metadata.disk); !n.canTakeOver() || !isValid || h.IsUntracked || w.revertTo != "" {
+			continue
+		}
+		for sector, value := range settler.data.disk {
+			region := geometry(w.regionSize).regionAt(int64(sector) * sectorSize)
+			if sectors(n.data.disk).at(sector) != value && max(n.durableStamp(region), settler.durableStamp(region)) <= era {
+				w.failf("%s settles era %x, but %s can take over and differs in sector %d", settler.id, era, n.id, sector)
+			}
+		}
+	}
+}
+
+func parseHeader(metadata [][headerSize]byte) (h header, isValid bool) {
+	if len(metadata) > 0 {
+		h, isValid, _ = readHeader(&memoryFile{data: metadata[0][:]})
+	}
+	return h, isValid
+}
+
+func (d *disk) durableStamp(region int) Era {
+	offset := stampsOffset + region*stampSize
+	d.metadata.grow(offset/headerSize + 1)
+	return parseStamps(d.metadata.disk[offset/headerSize][offset%headerSize:][:stampSize])[0]
+}
+
 func (r *request) beginWrite(data sectors) (written []*version) {
 	for i, value := range data {
 		written = append(written, &version{value: value, ended: never, replaced: never})
@@ -187,6 +237,7 @@ func (r *request) endRead(data sectors) {
 		return // The read took effect before the term ended.
 	}
 	r.checkReplicas("reads", data)
+	r.checkStamps(data)
 	for i, value := range data {
 		r.replace(r.first+i, r.started)
 		r.versions[r.first+i] = append(r.versions[r.first+i], &version{value: value, ended: r.now, replaced: never})

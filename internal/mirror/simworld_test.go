@@ -224,6 +224,7 @@ func (w *world) kill(n *node) {
 	p.isDead, n.running = true, nil
 	p.cancel()
 	for _, c := range slices.Clone(p.conns) {
+		c.other.cut(w.randomDelay(w.netDelay)) // The process may not have sent everything.
 		c.closeLocked()
 	}
 }
