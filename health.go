@@ -60,6 +60,7 @@ const (
 	ReasonStandbyDown      Reason = "standby_down"
 	ReasonStandbyFault     Reason = "standby_fault"
 	ReasonStandbyOutOfSync Reason = "standby_out_of_sync"
+	ReasonTooFewCopies     Reason = "too_few_copies"
 )
 
 // Loop names a kind of work that a node does in the background.

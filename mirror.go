@@ -71,3 +71,31 @@ func (t *ShareType) MinCopies() (int, error) {
 	}
 	return n, nil
 }
+
+// DefaultReplicas returns the number of replicas of a new share whose request names none.
+func (t *ShareType) DefaultReplicas() int {
+	if t.Replication != ReplicationSync {
+		return 1
+	}
+	minCopies, _ := t.MinCopies() // A stored type is valid.
+	return max(DefaultMirroredReplicas, minCopies)
+}
+
+// NewMirroredType returns the built-in type named MirroredType. A cluster stores it with the first
+// volume that names it, unless it has a type of that name.
+func NewMirroredType() ShareType {
+	return ShareType{
+		Name: MirroredType, Description: "volumes that lose no write when a node fails", Format: FormatBlock,
+		Replication: ReplicationSync, Failover: FailoverAuto, Snapshots: true, Clone: true, Revert: true,
+	}
+}
+
+// MirrorState is the state of a standby of a synchronous volume.
+type MirrorState string
+
+// The states of a mirror. The API and the metrics report these values, so they never change.
+const (
+	MirrorInSync     MirrorState = "in_sync"     // It is a member.
+	MirrorCatchingUp MirrorState = "catching_up" // The primary is sending what it has missed.
+	MirrorOutOfSync  MirrorState = "out_of_sync" // It is no member, and is not known to catch up.
+)

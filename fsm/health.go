@@ -25,6 +25,7 @@ func (v *View) ShareConditions(s *cairn.Share) []cairn.Condition {
 		all = append(all, v.faultCondition(s))
 	}
 	if !s.Deleted() {
+		all = append(all, v.copiesConditions(s)...)
 		all = append(all, v.standbyConditions(s)...)
 		if server := v.serverOf(s); server != nil && !server.Fault.Healthy() && s.Fault.Healthy() {
 			all = append(all, cairn.Condition{
@@ -63,16 +64,39 @@ func (v *View) faultCondition(s *cairn.Share) cairn.Condition {
 	return c
 }
 
+// copiesConditions returns a condition if a synchronous volume makes its hosts wait for mirrors.
+func (v *View) copiesConditions(s *cairn.Share) []cairn.Condition {
+	set := v.MirrorSet(s.ID)
+	if set == nil || set.HasEnoughCopies() || !v.expectsMirrors(s) {
+		return nil
+	}
+	return []cairn.Condition{{
+		Health: cairn.HealthUnavailable, Reason: cairn.ReasonTooFewCopies, Since: set.BlockedAt,
+		Message: fmt.Sprintf("hosts wait: %s in sync, and %s is %d", plural(len(set.Members), "replica is", "replicas are"), cairn.SpecMinCopies, set.MinCopies),
+	}}
+}
+
+// expectsMirrors reports whether s is a synchronous volume whose mirrors should be in sync. They are
+// not while it is created or reverted.
+func (v *View) expectsMirrors(s *cairn.Share) bool {
+	task := v.Task(s.ID)
+	return v.MirrorSet(s.ID) != nil && s.Status == cairn.StatusAvailable && (!task.Running() || task.Kind != cairn.TaskRevert)
+}
+
 // standbyConditions returns a condition for each standby that could not take over.
 func (v *View) standbyConditions(s *cairn.Share) (all []cairn.Condition) {
-	protected := false
+	// The share survives another failure if it has the needed number of usable standbys.
+	noun, usable, needed := "standby", int64(0), int64(1)
+	if set := v.MirrorSet(s.ID); set != nil {
+		noun, needed = "mirror", set.MinCopies
+	}
 	for r := range v.ReplicasOf(s.ID) {
 		if r.Role != cairn.RoleStandby || r.Want.Presence != cairn.Present {
 			continue
 		}
 		node, pool := v.Node(r.Node), v.Pool(r.Pool)
 		c := cairn.Condition{Health: cairn.HealthAtRisk, Reason: cairn.ReasonStandbyFault}
-		standby := "the standby in pool " + v.poolRef(pool).Name
+		standby := "the " + noun + " in pool " + v.poolRef(pool).Name
 		switch move := v.Move(s.ID); {
 		case node.State == cairn.NodeDown:
 			c.Reason, c.Since = cairn.ReasonStandbyDown, node.DownAt
@@ -82,11 +106,13 @@ func (v *View) standbyConditions(s *cairn.Share) (all []cairn.Condition) {
 		case !r.Have.Fault.Healthy():
 			c.Message, c.Since = standby+": "+r.Have.Fault.Message, r.Have.Fault.At
 		case r.State == cairn.ReplicaInSync:
-			protected = true
+			usable++
 			continue
 		case move.Running() && move.To == r.ID && !move.Lost:
 			// The target of a move is an extra replica, so its lag is not a health problem.
 			continue
+		case r.OutOfSyncAt != 0 && v.expectsMirrors(s):
+			c.Reason, c.Message, c.Since = cairn.ReasonStandbyOutOfSync, standby+" was ejected and has not caught up", r.OutOfSyncAt
 		default:
 			// The standby is catching up. If it cannot, the replication loop reports the failure.
 			c.Health, c.Reason = cairn.HealthDegraded, cairn.ReasonStandbyOutOfSync
@@ -95,7 +121,7 @@ func (v *View) standbyConditions(s *cairn.Share) (all []cairn.Condition) {
 		all = append(all, c)
 	}
 	for i := range all {
-		if protected {
+		if usable >= needed {
 			all[i].Health = cairn.HealthDegraded
 		}
 	}
@@ -204,6 +230,11 @@ func (v *View) possiblyUnhealthyIDs() (ids []string) {
 	}
 	for r := range v.replicas.scanIndex(replicasOutOfSync, "") {
 		ids = append(ids, string(r.Share))
+	}
+	for set := range v.mirrorSets.scan("") {
+		if !set.HasEnoughCopies() {
+			ids = append(ids, string(set.Share))
+		}
 	}
 	for s := range v.snapshots.scanIndex(snapshotsFaulty, "") {
 		ids = append(ids, string(s.Share))

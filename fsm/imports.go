@@ -56,12 +56,14 @@ func (v *View) isCreatedByImport(id cairn.ShareID) bool {
 func (c *StartImport) apply(tx *Tx) (string, error) {
 	create := &c.Create.Create
 	s := &create.Share
+	t := tx.FindTypeForCreation(s.Type)
+	isMirrored := t != nil && t.Replication == cairn.ReplicationSync // Mirrors receive the image with the primary.
 	switch old := tx.ShareByName(s.Project, s.Format, s.Name); {
 	case old != nil && (old.Deleted() || tx.RunningImport(old.ID) != nil):
 		return "", wrapf(cairn.ErrExists, "%s: exists, and is %s; the name of an abandoned import is free after its lease has expired", old.Ref(), cairn.DisplayStatus(old, tx.Task(old.ID)))
 	case old != nil:
 		return "", wrapf(cairn.ErrExists, "%s", old.Ref())
-	case len(create.Replicas) != 1 || create.Adopt != "" || s.Source != "":
+	case len(create.Replicas) != 1 && !isMirrored || create.Adopt != "" || s.Source != "":
 		return "", wrapf(cairn.ErrInvalid, "volume %s: an import needs one empty replica", s.Name)
 	}
 	if _, err := c.Create.apply(tx); err != nil {

@@ -246,6 +246,9 @@ func (c *CreateShare) checkMatchesExisting(tx *Tx, old *cairn.Share) error {
 func quoted[S ~string](s S) string { return strconv.Quote(string(s)) }
 
 func (c *CreateShare) checkType(tx *Tx, fenced bool) error {
+	if err := tx.ensureMirroredType(c.Share.Type); err != nil {
+		return err
+	}
 	s, t := &c.Share, tx.OfferedType(c.Share.Type)
 	switch {
 	case t == nil || !c.AnyType && !t.IsOfferedTo(s.Project):

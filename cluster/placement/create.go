@@ -17,7 +17,7 @@ type Creation struct {
 	// state.
 	Share    cairn.Share
 	Protocol string // name of the access protocol; "" selects the default for the share's format
-	Replicas int
+	Replicas int    // 0 selects the default of the share's type
 	Address  string // service address of the share, or ""
 	AnyType  bool   // allows a type that is private to other projects
 
@@ -70,7 +70,7 @@ func (c *Creation) IsClone() bool { return c.Source != "" || c.CopyOf != "" }
 func (c *Creation) ReplayCommand() fsm.Command {
 	share := c.Share
 	share.Format = cmp.Or(share.Format, cairn.FormatFiles)
-	return c.buildCommand(share, make([]cairn.PoolID, c.Replicas))
+	return c.buildCommand(share, make([]cairn.PoolID, max(1, c.Replicas)))
 }
 
 func (c *Creation) buildCommand(share cairn.Share, pools []cairn.PoolID) fsm.Command {
@@ -115,7 +115,10 @@ func (p *Planner) Create(v *fsm.View, c *Creation, names Resolver) (fsm.Command,
 	}
 	share.Type, share.Format, c.Share.Format = kind.Name, kind.Format, kind.Format
 	old := v.ShareByName(share.Project, share.Format, share.Name)
+	count := cmp.Or(c.Replicas, kind.DefaultReplicas())
 	switch {
+	case c.Protocol == "" && kind.Replication == cairn.ReplicationSync:
+		share.Protocol = cairn.ProtocolNBD
 	case c.Protocol == "" && share.Protocol == "" && old != nil:
 		// Use the existing share's protocol, because the default may have changed since its
 		// creation.
@@ -135,9 +138,12 @@ func (p *Planner) Create(v *fsm.View, c *Creation, names Resolver) (fsm.Command,
 		return nil, fmt.Errorf("service address %.60q: needs protocol nfs or iscsi, and a type with failover=auto: %w", c.Address, cairn.ErrNotSupported)
 	}
 	if c.Exists = old != nil; c.Exists {
-		return c.buildCommand(share, make([]cairn.PoolID, c.Replicas)), nil
+		return c.buildCommand(share, make([]cairn.PoolID, count)), nil
 	}
-	req := Request{Fit: fsm.Fit{Protocol: share.Protocol, Type: kind, Replicated: c.Replicas > 1}, Size: share.Size, Zone: zone}
+	if err := checkNodesForMirrors(v, &share, kind, count); err != nil {
+		return nil, err
+	}
+	req := Request{Fit: fsm.Fit{Protocol: share.Protocol, Type: kind, Replicated: count > 1}, Size: share.Size, Zone: zone}
 	if share.Network != "" {
 		if req.Network = v.ShareNetwork(share.Network); req.Network == nil {
 			return nil, fmt.Errorf("share network %s: %w", share.Network, cairn.ErrNotFound)
@@ -165,7 +171,7 @@ func (p *Planner) Create(v *fsm.View, c *Creation, names Resolver) (fsm.Command,
 	if c.Adopt != "" { // The other pools would only bury the reason in an error.
 		candidates = slices.DeleteFunc(candidates, func(other Candidate) bool { return other.Pool.ID != req.Pool })
 	}
-	set := replicaSet{candidates, c.Replicas, v}
+	set := replicaSet{candidates, count, v}
 	switch {
 	case c.CopyOf != "":
 		pools, err = set.placeShareClone(req, v.Pool(v.Replica(origin.Active).Pool))
@@ -188,9 +194,11 @@ func (c *Creation) resolveShareType(v *fsm.View, share *cairn.Share) (*cairn.Sha
 	if share.Type == "" && share.Format == cairn.FormatBlock {
 		name = cairn.VolumeType
 	}
-	kind := v.FindType(name)
+	kind := v.FindTypeForCreation(name)
 	switch {
-	case kind == nil && name == cairn.VolumeType:
+	case kind == nil && name == cairn.MirroredType && v.CommandVersion() < fsm.MirrorsVersion:
+		return nil, fmt.Errorf("type %s: can be used when every node is upgraded: %w", name, cairn.ErrNotSupported)
+	case kind == nil && (name == cairn.VolumeType || name == cairn.MirroredType && v.FindType(cairn.VolumeType) == nil):
 		return nil, fmt.Errorf("volume %s: no node serves volumes yet; add a section [nbd] or [iscsi] to the configuration of a node with a pool: %w", share.Name, cairn.ErrNotSupported)
 	case kind == nil || !c.AnyType && !kind.IsOfferedTo(share.Project):
 		return nil, fmt.Errorf("type %.60q: %w", name, cairn.ErrNotFound)
@@ -275,7 +283,7 @@ func (s replicaSet) placeAllReplicas(req Request) (pools []cairn.PoolID, err err
 		if pools = append(pools, pool.ID); len(pools) == 1 {
 			s.constrainStandbys(&req, pool.Node)
 		}
-		req.Pool, req.Needs, req.Driver, req.Near = "", nil, pool.Driver, nil
+		req.Pool, req.Needs, req.Driver, req.Near = "", nil, requiredDriver(req.Type, pool), nil
 		req.Apart = append(req.Apart, pool.Node)
 	}
 	return pools, nil

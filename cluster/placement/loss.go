@@ -70,7 +70,7 @@ func bestSurvivingReplica(v *fsm.View, share *cairn.Share, left []*cairn.Replica
 // share's size to that pool's provisioned bytes, for later placements to see.
 func (l *Loss) placeReplacementReplica(v *fsm.View, others []*cairn.Replica, left []Candidate) {
 	req := ReplicaRequest(v, l.Share)
-	req.Driver = v.Pool(l.Active.Pool).Driver
+	req.Driver = requiredDriver(req.Type, v.Pool(l.Active.Pool))
 	for _, r := range others {
 		req.Apart = append(req.Apart, r.Node)
 	}

@@ -8,12 +8,12 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// MoveRequest returns the placement request for moving a replica. The destination must use the same
-// driver, and be on a node that has no replica of the share.
+// MoveRequest returns the placement request for moving a replica. The destination must be on a node
+// that has no replica of the share, and use the same driver unless replication is synchronous.
 func MoveRequest(v *fsm.View, share *cairn.Share, from *cairn.Replica) Request {
 	req := ReplicaRequest(v, share)
 	if source := v.Pool(from.Pool); source != nil {
-		req.Driver = source.Driver
+		req.Driver = requiredDriver(req.Type, source)
 	}
 	req.Apart = NodesOf(v, share)
 	return req
@@ -56,7 +56,7 @@ func (p *Planner) PlaceNew(v *fsm.View, share *cairn.Share) (cairn.PoolID, error
 	req := Request{Fit: v.FitOf(share), Size: share.Size}
 	for r := range v.ReplicasOf(share.ID) {
 		if r.ID != share.Active {
-			req.Replicated, req.Driver = true, v.Pool(r.Pool).Driver
+			req.Replicated, req.Driver = true, requiredDriver(req.Type, v.Pool(r.Pool))
 			req.Apart = append(req.Apart, r.Node)
 		}
 	}

@@ -59,6 +59,9 @@ func (d proxyNodes) sharePB(v *fsm.View, s *cairn.Share, task *cairn.Task) *pb.S
 	if t := v.Type(s.Type); t != nil {
 		out.TypeId = string(t.ID())
 	}
+	if set := v.MirrorSet(s.ID); set != nil {
+		out.MinCopies = int32(set.MinCopies)
+	}
 	out.OfferedUntil = formatTimestamp(s.Offer.Until)
 	if s.Bin.At != 0 {
 		out.Status = map[bool]string{false: string(cairn.StatusDeleting), true: "deleted"}[s.Bin.Closed]

@@ -47,7 +47,7 @@ func (s *shareService) CreateShare(ctx context.Context, req *pb.CreateShareReque
 func parseCreateShareRequest(who *caller, project string, req *pb.CreateShareRequest) (*creation, error) {
 	c := &creation{caller: who, Creation: placement.Creation{
 		Source: req.GetSourceSnapshot(), CopyOf: req.GetSourceShare(), Cut: cairn.SnapshotID(newID()),
-		Zone: req.GetZone(), Near: req.GetNear(), Far: req.GetApartFrom(), Replicas: max(1, int(req.GetReplicas())),
+		Zone: req.GetZone(), Near: req.GetNear(), Far: req.GetApartFrom(), Replicas: int(req.GetReplicas()),
 	}}
 	if req.GetReplicas() < 0 || req.GetReplicas() > fsm.MaxReplicas {
 		return nil, fmt.Errorf("replicas %d: want 1 to %d: %w", req.GetReplicas(), fsm.MaxReplicas, cairn.ErrInvalid)

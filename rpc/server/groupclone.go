@@ -71,7 +71,7 @@ func (s *groupService) planMemberShareClone(ctx context.Context, v *fsm.View, id
 	if snap == nil {
 		return nil, fmt.Errorf("snapshot %s: the snapshot of a member was lost: %w", id, cairn.ErrPrecondition)
 	}
-	c := &creation{caller: callerOf(ctx), Creation: placement.Creation{Source: string(id), Replicas: 1, Zone: group.Zone}}
+	c := &creation{caller: callerOf(ctx), Creation: placement.Creation{Source: string(id), Zone: group.Zone}}
 	c.Share.Name = group.Name + "-" + v.Share(snap.Share).Name
 	if err := c.validateAndAssignID(string(group.Project)); err != nil {
 		return nil, err

@@ -65,7 +65,8 @@ func (s *Server) chooseMoveTarget(v *fsm.View, share *cairn.Share, from *cairn.R
 		if err != nil {
 			return "", "", err
 		}
-		if sourcePool := v.Pool(from.Pool); named.ID == from.Pool || v.Move(share.ID).Running() || named.Driver != want.Driver && !fsm.CanMoveAcrossDrivers(sourcePool, named) {
+		isCompatible := want.Driver == "" || named.Driver == want.Driver || fsm.CanMoveAcrossDrivers(v.Pool(from.Pool), named)
+		if named.ID == from.Pool || v.Move(share.ID).Running() || !isCompatible {
 			return named.ID, "", nil
 		}
 		want.Driver = named.Driver

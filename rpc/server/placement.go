@@ -40,7 +40,7 @@ func (s *clusterService) ExplainPlacement(ctx context.Context, req *pb.ExplainPl
 	if err != nil {
 		return nil, err
 	}
-	shareType := v.FindType(cmp.Or(req.GetType(), cairn.DefaultType))
+	shareType := v.FindTypeForCreation(cmp.Or(req.GetType(), cairn.DefaultType))
 	if shareType == nil || !callerOf(ctx).canSeeType(shareType) {
 		return nil, typeNotFoundError(req.GetType())
 	}

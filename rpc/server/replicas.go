@@ -80,7 +80,7 @@ func (s *Server) placeReplica(v *fsm.View, share *cairn.Share, req *pb.AddReplic
 	}
 	for r := range v.ReplicasOf(share.ID) {
 		want.Apart = append(want.Apart, r.Node)
-		if pool := v.Pool(r.Pool); pool != nil {
+		if pool := v.Pool(r.Pool); pool != nil && v.MirrorSet(share.ID) == nil {
 			want.Driver = pool.Driver
 		}
 	}

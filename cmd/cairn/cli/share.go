@@ -113,7 +113,12 @@ cairn share create docs --size 10GiB --dry-run`,
 	cmd.Flags().StringVar(&in.Type, "type", "", n.adaptHelpText("share type")+" (default: "+n.defaultType+")")
 	cmd.Flags().StringVar(&in.Zone, "zone", "", "only pools of nodes in this zone")
 	a.addAffinityFlags(cmd, &in.Near, &in.ApartFrom)
-	cmd.Flags().Int32Var(&in.Replicas, "replicas", 1, "number of replicas, on different nodes; types created without replication_type allow only one")
+	const replicasHelp = "number of replicas, on different nodes; types created without replication_type allow only one"
+	if n == fileShares {
+		cmd.Flags().Int32Var(&in.Replicas, "replicas", 1, replicasHelp)
+	} else {
+		cmd.Flags().Int32Var(&in.Replicas, "replicas", 0, replicasHelp+" (default: 1, or 3 for a synchronous type such as "+cairn.MirroredType+")")
+	}
 	cmd.Flags().StringVar(&in.SourceShare, "from", "", n.adaptHelpText("start with the current data of another share: its `NAME` or ID"))
 	cmd.Flags().StringVar(&in.SourceSnapshot, "from-snapshot", "", n.adaptHelpText("start with the data of a snapshot: `SHARE/SNAPSHOT` or its ID"))
 	cmd.Flags().StringVar(&in.Description, "description", "", "free-form description")

@@ -89,7 +89,7 @@ func (s *share) toYAML() *yaml.Node {
 	m.addString("type", s.typeName)
 	m.addString("protocol", s.protocol)
 	m.addString("network", s.network)
-	if s.replicas > 1 {
+	if s.replicas > 1 || s.live.GetMinCopies() > 0 { // A synchronous volume has another default.
 		m.addUnquoted("replicas", fmt.Sprint(s.replicas))
 	}
 	m.addString("service_address", *s.address)

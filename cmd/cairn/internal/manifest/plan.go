@@ -171,12 +171,18 @@ func (p *planner) planTypes(want, have *Manifest) {
 	}
 	declared, used := indexBy(want.types, name), shareTypesInUse(have)
 	for _, t := range have.types {
-		if declared[t.name] == nil && t.name != cairn.DefaultType && t.name != cairn.VolumeType && p.shouldPrune() {
+		if declared[t.name] == nil && !t.isBuiltIn() && p.shouldPrune() {
 			s := &objectPlanner{planner: p, ref: "type/" + t.name, isPending: used[t.name]}
 			s.addChange(want.typesAt, stageFinish, Delete, &pb.DeleteTypeRequest{Name: t.name}, "delete")
 			delete(p.types, t.name)
 		}
 	}
+}
+
+// isBuiltIn reports whether manifests can use the type without declaring it.
+func (t *shareType) isBuiltIn() bool {
+	isMirrored := t.name == cairn.MirroredType && t.specs["replication_type"] == string(cairn.ReplicationSync)
+	return isMirrored || t.name == cairn.DefaultType || t.name == cairn.VolumeType
 }
 
 func shareTypesInUse(m *Manifest) map[string]bool {

@@ -123,7 +123,7 @@ func (p *projectPlanner) planShareCreation(s *objectPlanner, want *share) *share
 	s.isPending = p.pendingTypes[have.typeName] || p.pending["share-network/"+want.network]
 	s.addChange(want.Position, stageCreate, Create, &pb.CreateShareRequest{
 		Project: s.project, Name: have.name, Format: string(storageFormatForKind(have.kind)), Size: have.size, Type: have.typeName, Protocol: have.protocol,
-		Replicas: int32(have.replicas), Zone: want.zone, Network: want.network, ServiceAddress: *have.address, Description: *have.description, Metadata: have.metadata,
+		Replicas: int32(want.replicas), Zone: want.zone, Network: want.network, ServiceAddress: *have.address, Description: *have.description, Metadata: have.metadata,
 	}, "create (%s, type %s)", formatExactSize(have.size), have.typeName)
 	s.isPending = true
 	return have
@@ -137,6 +137,10 @@ func (p *projectPlanner) validateShareDeclaration(s *objectPlanner, want, have *
 		// The share keeps a private type that the caller cannot see. The server validates the
 		// changes.
 		t = &shareType{name: typeName, format: have.live.GetFormat(), specs: map[string]string{"snapshot_support": "true", "replication_type": "dr"}}
+	}
+	if t == nil && typeName == cairn.MirroredType {
+		// The server stores this built-in type with its first volume.
+		t = &shareType{name: typeName, format: string(cairn.FormatBlock), specs: map[string]string{"snapshot_support": "true", "replication_type": string(cairn.ReplicationSync)}}
 	}
 	switch {
 	case t == nil:

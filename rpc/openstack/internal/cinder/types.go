@@ -71,8 +71,9 @@ func applyVolumeType(t *pb.ShareType, zone string, request *pb.CreateShareReques
 	if !resource.TypeAllowsZone(t, zone) {
 		return rest.BadRequest("availability zone %.60q: the volume type does not allow it", zone)
 	}
-	// Cinder has no route that adds a replica.
-	if isReplicated, _ := resource.ParseBoolSpec(resource.ExtraSpecs(t)["replication_enabled"]); isReplicated {
+	// Cinder has no route that adds a replica. A synchronous type has its own default.
+	isSynchronous := t.GetSpecs()["replication_type"] == string(cairn.ReplicationSync)
+	if isReplicated, _ := resource.ParseBoolSpec(resource.ExtraSpecs(t)["replication_enabled"]); isReplicated && !isSynchronous {
 		request.Replicas = 2
 	}
 	if request.GetSize() == 0 { // It has the size of its source.

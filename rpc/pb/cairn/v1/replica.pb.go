@@ -395,7 +395,9 @@ type ListReplicasResponse struct {
 	// Snapshots that preserve unreplicated writes of a formerly active replica.
 	Diverged []*Snapshot `protobuf:"bytes,2,rep,name=diverged,proto3" json:"diverged,omitempty"`
 	// Why a failover waits; empty if none is needed.
-	Waits         string `protobuf:"bytes,3,opt,name=waits,proto3" json:"waits,omitempty"`
+	Waits string `protobuf:"bytes,3,opt,name=waits,proto3" json:"waits,omitempty"`
+	// For a synchronous volume, the number of replicas in sync below which hosts wait; otherwise 0.
+	MinCopies     int32 `protobuf:"varint,4,opt,name=min_copies,json=minCopies,proto3" json:"min_copies,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -451,13 +453,20 @@ func (x *ListReplicasResponse) GetWaits() string {
 	return ""
 }
 
+func (x *ListReplicasResponse) GetMinCopies() int32 {
+	if x != nil {
+		return x.MinCopies
+	}
+	return 0
+}
+
 // ReplicaSync is a replica with its replication progress.
 type ReplicaSync struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The replica.
 	Replica *Replica `protobuf:"bytes,1,opt,name=replica,proto3" json:"replica,omitempty"`
 	// Milliseconds since the replica was last known to match the active one; -1 if it never did, or
-	// if that is unknown. 0 for the active replica.
+	// if that is unknown. 0 for the active replica. A mirror has 0 if it is in sync, or else -1.
 	LagMs int64 `protobuf:"varint,2,opt,name=lag_ms,json=lagMs,proto3" json:"lag_ms,omitempty"`
 	// Estimated bytes that are not yet replicated; -1 if unknown.
 	LagBytes int64 `protobuf:"varint,3,opt,name=lag_bytes,json=lagBytes,proto3" json:"lag_bytes,omitempty"`
@@ -765,7 +774,10 @@ type PromoteShareResponse struct {
 	// milliseconds.
 	LeftBehindMs int64 `protobuf:"varint,3,opt,name=left_behind_ms,json=leftBehindMs,proto3" json:"left_behind_ms,omitempty"`
 	// The task to pass to WaitTask. Absent in a dry run, and until all nodes are upgraded.
-	Task          *Task `protobuf:"bytes,4,opt,name=task,proto3" json:"task,omitempty"`
+	Task *Task `protobuf:"bytes,4,opt,name=task,proto3" json:"task,omitempty"`
+	// Set after a forced promotion of a synchronous volume if the replica may lack acknowledged
+	// writes.
+	WritesLost    bool `protobuf:"varint,5,opt,name=writes_lost,json=writesLost,proto3" json:"writes_lost,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -826,6 +838,13 @@ func (x *PromoteShareResponse) GetTask() *Task {
 		return x.Task
 	}
 	return nil
+}
+
+func (x *PromoteShareResponse) GetWritesLost() bool {
+	if x != nil {
+		return x.WritesLost
+	}
+	return false
 }
 
 // DrillShareRequest names a share and the standby to test.
@@ -1181,11 +1200,13 @@ const file_cairn_v1_replica_proto_rawDesc = "" +
 	"\x13ListReplicasRequest\x12\x14\n" +
 	"\x05share\x18\x01 \x01(\tR\x05share\x12\x18\n" +
 	"\aproject\x18\x02 \x01(\tR\aproject\x12\"\n" +
-	"\x04read\x18\x03 \x01(\v2\x0e.cairn.v1.ReadR\x04read\"\x8f\x01\n" +
+	"\x04read\x18\x03 \x01(\v2\x0e.cairn.v1.ReadR\x04read\"\xae\x01\n" +
 	"\x14ListReplicasResponse\x121\n" +
 	"\breplicas\x18\x01 \x03(\v2\x15.cairn.v1.ReplicaSyncR\breplicas\x12.\n" +
 	"\bdiverged\x18\x02 \x03(\v2\x12.cairn.v1.SnapshotR\bdiverged\x12\x14\n" +
-	"\x05waits\x18\x03 \x01(\tR\x05waits\"\xb6\x01\n" +
+	"\x05waits\x18\x03 \x01(\tR\x05waits\x12\x1d\n" +
+	"\n" +
+	"min_copies\x18\x04 \x01(\x05R\tminCopies\"\xb6\x01\n" +
 	"\vReplicaSync\x12+\n" +
 	"\areplica\x18\x01 \x01(\v2\x11.cairn.v1.ReplicaR\areplica\x12\x15\n" +
 	"\x06lag_ms\x18\x02 \x01(\x03R\x05lagMs\x12\x1b\n" +
@@ -1208,12 +1229,14 @@ const file_cairn_v1_replica_proto_rawDesc = "" +
 	"\x05share\x18\x02 \x01(\tR\x05share\x12\x18\n" +
 	"\aproject\x18\x03 \x01(\tR\aproject\x12\x18\n" +
 	"\areplica\x18\x04 \x01(\tR\areplica\x12\x14\n" +
-	"\x05force\x18\x05 \x01(\bR\x05force\"\x9d\x01\n" +
+	"\x05force\x18\x05 \x01(\bR\x05force\"\xbe\x01\n" +
 	"\x14PromoteShareResponse\x12%\n" +
 	"\x05share\x18\x01 \x01(\v2\x0f.cairn.v1.ShareR\x05share\x12\x14\n" +
 	"\x05event\x18\x02 \x01(\x04R\x05event\x12$\n" +
 	"\x0eleft_behind_ms\x18\x03 \x01(\x03R\fleftBehindMs\x12\"\n" +
-	"\x04task\x18\x04 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"]\n" +
+	"\x04task\x18\x04 \x01(\v2\x0e.cairn.v1.TaskR\x04task\x12\x1f\n" +
+	"\vwrites_lost\x18\x05 \x01(\bR\n" +
+	"writesLost\"]\n" +
 	"\x11DrillShareRequest\x12\x14\n" +
 	"\x05share\x18\x01 \x01(\tR\x05share\x12\x18\n" +
 	"\aproject\x18\x02 \x01(\tR\aproject\x12\x18\n" +

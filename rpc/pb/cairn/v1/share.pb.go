@@ -113,7 +113,9 @@ type Share struct {
 	// Name of its share server; empty if it has none.
 	Server string `protobuf:"bytes,41,opt,name=server,proto3" json:"server,omitempty"`
 	// ID of that server.
-	ServerId      string `protobuf:"bytes,42,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
+	ServerId string `protobuf:"bytes,42,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
+	// For a synchronous volume, the number of replicas in sync below which hosts wait; otherwise 0.
+	MinCopies     int32 `protobuf:"varint,43,opt,name=min_copies,json=minCopies,proto3" json:"min_copies,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -442,6 +444,13 @@ func (x *Share) GetServerId() string {
 	return ""
 }
 
+func (x *Share) GetMinCopies() int32 {
+	if x != nil {
+		return x.MinCopies
+	}
+	return 0
+}
+
 // Replica is one copy of a share on one pool.
 type Replica struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -473,7 +482,9 @@ type Replica struct {
 	// Creation time (RFC 3339).
 	CreatedAt string `protobuf:"bytes,12,opt,name=created_at,json=createdAt,proto3" json:"created_at,omitempty"`
 	// creating, available or deleting.
-	Status        string `protobuf:"bytes,13,opt,name=status,proto3" json:"status,omitempty"`
+	Status string `protobuf:"bytes,13,opt,name=status,proto3" json:"status,omitempty"`
+	// Present for a standby of a synchronous volume.
+	Mirror        *Mirror `protobuf:"bytes,14,opt,name=mirror,proto3" json:"mirror,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -599,6 +610,96 @@ func (x *Replica) GetStatus() string {
 	return ""
 }
 
+func (x *Replica) GetMirror() *Mirror {
+	if x != nil {
+		return x.Mirror
+	}
+	return nil
+}
+
+// Mirror describes a standby of a synchronous volume. The node of the active replica measures it.
+// ListReplicas queries that node, and so does GetShare if it returns the usage.
+type Mirror struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// in_sync, catching_up or out_of_sync. Without a measurement, catching_up appears as out_of_sync.
+	State string `protobuf:"bytes,1,opt,name=state,proto3" json:"state,omitempty"`
+	// Moving average of the microseconds until the mirror acknowledges a write; 0 if unknown.
+	LatencyUs int64 `protobuf:"varint,2,opt,name=latency_us,json=latencyUs,proto3" json:"latency_us,omitempty"`
+	// Bytes that the current pass of catching up has compared; 0 in other states.
+	Compared int64 `protobuf:"varint,3,opt,name=compared,proto3" json:"compared,omitempty"`
+	// Bytes that this pass has to compare; 0 in other states.
+	Total int64 `protobuf:"varint,4,opt,name=total,proto3" json:"total,omitempty"`
+	// Why the mirror last stopped following the active replica; empty once it has caught up.
+	Error         string `protobuf:"bytes,5,opt,name=error,proto3" json:"error,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Mirror) Reset() {
+	*x = Mirror{}
+	mi := &file_cairn_v1_share_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Mirror) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Mirror) ProtoMessage() {}
+
+func (x *Mirror) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_share_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Mirror.ProtoReflect.Descriptor instead.
+func (*Mirror) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *Mirror) GetState() string {
+	if x != nil {
+		return x.State
+	}
+	return ""
+}
+
+func (x *Mirror) GetLatencyUs() int64 {
+	if x != nil {
+		return x.LatencyUs
+	}
+	return 0
+}
+
+func (x *Mirror) GetCompared() int64 {
+	if x != nil {
+		return x.Compared
+	}
+	return 0
+}
+
+func (x *Mirror) GetTotal() int64 {
+	if x != nil {
+		return x.Total
+	}
+	return 0
+}
+
+func (x *Mirror) GetError() string {
+	if x != nil {
+		return x.Error
+	}
+	return ""
+}
+
 // CreateShareRequest describes the share to create.
 type CreateShareRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -616,7 +717,7 @@ type CreateShareRequest struct {
 	// Empty means "default", and "volume" for format "block".
 	Type string `protobuf:"bytes,6,opt,name=type,proto3" json:"type,omitempty"`
 	// Empty means the first one that a pool serves: of "webdav" and "nfs", or for volumes of "nbd"
-	// and "iscsi".
+	// and "iscsi". For a type with replication_type=sync it means "nbd".
 	Protocol string `protobuf:"bytes,7,opt,name=protocol,proto3" json:"protocol,omitempty"`
 	// Restricts placement to the nodes in this zone.
 	Zone string `protobuf:"bytes,8,opt,name=zone,proto3" json:"zone,omitempty"`
@@ -625,7 +726,8 @@ type CreateShareRequest struct {
 	SourceSnapshot string `protobuf:"bytes,9,opt,name=source_snapshot,json=sourceSnapshot,proto3" json:"source_snapshot,omitempty"`
 	// User-defined key-value pairs.
 	Metadata map[string]string `protobuf:"bytes,10,rep,name=metadata,proto3" json:"metadata,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// Number of replicas, each on a different node; 0 means 1. More than one requires a type with
+	// Number of replicas, each on a different node; 0 means 1, or for a type with
+	// replication_type=sync the larger of 3 and min_copies. More than one requires a type with
 	// replication.
 	Replicas int32 `protobuf:"varint,11,opt,name=replicas,proto3" json:"replicas,omitempty"`
 	// An address with prefix length, such as 10.0.0.9/24, that moves with the active replica. It is
@@ -667,7 +769,7 @@ type CreateShareRequest struct {
 
 func (x *CreateShareRequest) Reset() {
 	*x = CreateShareRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[2]
+	mi := &file_cairn_v1_share_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -679,7 +781,7 @@ func (x *CreateShareRequest) String() string {
 func (*CreateShareRequest) ProtoMessage() {}
 
 func (x *CreateShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[2]
+	mi := &file_cairn_v1_share_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -692,7 +794,7 @@ func (x *CreateShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateShareRequest.ProtoReflect.Descriptor instead.
 func (*CreateShareRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{2}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *CreateShareRequest) GetMutation() *Mutation {
@@ -875,7 +977,7 @@ type CreateShareResponse struct {
 
 func (x *CreateShareResponse) Reset() {
 	*x = CreateShareResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[3]
+	mi := &file_cairn_v1_share_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -887,7 +989,7 @@ func (x *CreateShareResponse) String() string {
 func (*CreateShareResponse) ProtoMessage() {}
 
 func (x *CreateShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[3]
+	mi := &file_cairn_v1_share_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -900,7 +1002,7 @@ func (x *CreateShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateShareResponse.ProtoReflect.Descriptor instead.
 func (*CreateShareResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{3}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *CreateShareResponse) GetShare() *Share {
@@ -957,7 +1059,7 @@ type GetShareRequest struct {
 
 func (x *GetShareRequest) Reset() {
 	*x = GetShareRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[4]
+	mi := &file_cairn_v1_share_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -969,7 +1071,7 @@ func (x *GetShareRequest) String() string {
 func (*GetShareRequest) ProtoMessage() {}
 
 func (x *GetShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[4]
+	mi := &file_cairn_v1_share_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -982,7 +1084,7 @@ func (x *GetShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetShareRequest.ProtoReflect.Descriptor instead.
 func (*GetShareRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{4}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *GetShareRequest) GetShare() string {
@@ -1033,7 +1135,7 @@ type GetShareResponse struct {
 
 func (x *GetShareResponse) Reset() {
 	*x = GetShareResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[5]
+	mi := &file_cairn_v1_share_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1045,7 +1147,7 @@ func (x *GetShareResponse) String() string {
 func (*GetShareResponse) ProtoMessage() {}
 
 func (x *GetShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[5]
+	mi := &file_cairn_v1_share_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1058,7 +1160,7 @@ func (x *GetShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetShareResponse.ProtoReflect.Descriptor instead.
 func (*GetShareResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{5}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *GetShareResponse) GetShare() *Share {
@@ -1101,7 +1203,7 @@ type ListSharesRequest struct {
 
 func (x *ListSharesRequest) Reset() {
 	*x = ListSharesRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[6]
+	mi := &file_cairn_v1_share_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1113,7 +1215,7 @@ func (x *ListSharesRequest) String() string {
 func (*ListSharesRequest) ProtoMessage() {}
 
 func (x *ListSharesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[6]
+	mi := &file_cairn_v1_share_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1126,7 +1228,7 @@ func (x *ListSharesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSharesRequest.ProtoReflect.Descriptor instead.
 func (*ListSharesRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{6}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ListSharesRequest) GetProject() string {
@@ -1198,7 +1300,7 @@ type ListSharesResponse struct {
 
 func (x *ListSharesResponse) Reset() {
 	*x = ListSharesResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[7]
+	mi := &file_cairn_v1_share_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1210,7 +1312,7 @@ func (x *ListSharesResponse) String() string {
 func (*ListSharesResponse) ProtoMessage() {}
 
 func (x *ListSharesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[7]
+	mi := &file_cairn_v1_share_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1223,7 +1325,7 @@ func (x *ListSharesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSharesResponse.ProtoReflect.Descriptor instead.
 func (*ListSharesResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{7}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ListSharesResponse) GetShares() []*Share {
@@ -1262,7 +1364,7 @@ type DeleteShareRequest struct {
 
 func (x *DeleteShareRequest) Reset() {
 	*x = DeleteShareRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[8]
+	mi := &file_cairn_v1_share_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1274,7 +1376,7 @@ func (x *DeleteShareRequest) String() string {
 func (*DeleteShareRequest) ProtoMessage() {}
 
 func (x *DeleteShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[8]
+	mi := &file_cairn_v1_share_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1287,7 +1389,7 @@ func (x *DeleteShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteShareRequest.ProtoReflect.Descriptor instead.
 func (*DeleteShareRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{8}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *DeleteShareRequest) GetMutation() *Mutation {
@@ -1347,7 +1449,7 @@ type DeleteShareResponse struct {
 
 func (x *DeleteShareResponse) Reset() {
 	*x = DeleteShareResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[9]
+	mi := &file_cairn_v1_share_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1359,7 +1461,7 @@ func (x *DeleteShareResponse) String() string {
 func (*DeleteShareResponse) ProtoMessage() {}
 
 func (x *DeleteShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[9]
+	mi := &file_cairn_v1_share_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1372,7 +1474,7 @@ func (x *DeleteShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteShareResponse.ProtoReflect.Descriptor instead.
 func (*DeleteShareResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{9}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *DeleteShareResponse) GetId() string {
@@ -1414,7 +1516,7 @@ type RestoreShareRequest struct {
 
 func (x *RestoreShareRequest) Reset() {
 	*x = RestoreShareRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[10]
+	mi := &file_cairn_v1_share_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1426,7 +1528,7 @@ func (x *RestoreShareRequest) String() string {
 func (*RestoreShareRequest) ProtoMessage() {}
 
 func (x *RestoreShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[10]
+	mi := &file_cairn_v1_share_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1439,7 +1541,7 @@ func (x *RestoreShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreShareRequest.ProtoReflect.Descriptor instead.
 func (*RestoreShareRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{10}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *RestoreShareRequest) GetMutation() *Mutation {
@@ -1485,7 +1587,7 @@ type RestoreShareResponse struct {
 
 func (x *RestoreShareResponse) Reset() {
 	*x = RestoreShareResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[11]
+	mi := &file_cairn_v1_share_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1497,7 +1599,7 @@ func (x *RestoreShareResponse) String() string {
 func (*RestoreShareResponse) ProtoMessage() {}
 
 func (x *RestoreShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[11]
+	mi := &file_cairn_v1_share_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1510,7 +1612,7 @@ func (x *RestoreShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreShareResponse.ProtoReflect.Descriptor instead.
 func (*RestoreShareResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{11}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *RestoreShareResponse) GetShare() *Share {
@@ -1553,7 +1655,7 @@ type ResizeShareRequest struct {
 
 func (x *ResizeShareRequest) Reset() {
 	*x = ResizeShareRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[12]
+	mi := &file_cairn_v1_share_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1565,7 +1667,7 @@ func (x *ResizeShareRequest) String() string {
 func (*ResizeShareRequest) ProtoMessage() {}
 
 func (x *ResizeShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[12]
+	mi := &file_cairn_v1_share_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1578,7 +1680,7 @@ func (x *ResizeShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResizeShareRequest.ProtoReflect.Descriptor instead.
 func (*ResizeShareRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{12}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ResizeShareRequest) GetMutation() *Mutation {
@@ -1631,7 +1733,7 @@ type ResizeShareResponse struct {
 
 func (x *ResizeShareResponse) Reset() {
 	*x = ResizeShareResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[13]
+	mi := &file_cairn_v1_share_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1643,7 +1745,7 @@ func (x *ResizeShareResponse) String() string {
 func (*ResizeShareResponse) ProtoMessage() {}
 
 func (x *ResizeShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[13]
+	mi := &file_cairn_v1_share_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1656,7 +1758,7 @@ func (x *ResizeShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResizeShareResponse.ProtoReflect.Descriptor instead.
 func (*ResizeShareResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{13}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ResizeShareResponse) GetShare() *Share {
@@ -1703,7 +1805,7 @@ type RevertShareRequest struct {
 
 func (x *RevertShareRequest) Reset() {
 	*x = RevertShareRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[14]
+	mi := &file_cairn_v1_share_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1715,7 +1817,7 @@ func (x *RevertShareRequest) String() string {
 func (*RevertShareRequest) ProtoMessage() {}
 
 func (x *RevertShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[14]
+	mi := &file_cairn_v1_share_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1728,7 +1830,7 @@ func (x *RevertShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevertShareRequest.ProtoReflect.Descriptor instead.
 func (*RevertShareRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{14}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *RevertShareRequest) GetMutation() *Mutation {
@@ -1788,7 +1890,7 @@ type RevertShareResponse struct {
 
 func (x *RevertShareResponse) Reset() {
 	*x = RevertShareResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[15]
+	mi := &file_cairn_v1_share_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1800,7 +1902,7 @@ func (x *RevertShareResponse) String() string {
 func (*RevertShareResponse) ProtoMessage() {}
 
 func (x *RevertShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[15]
+	mi := &file_cairn_v1_share_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1813,7 +1915,7 @@ func (x *RevertShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevertShareResponse.ProtoReflect.Descriptor instead.
 func (*RevertShareResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{15}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *RevertShareResponse) GetShare() *Share {
@@ -1873,7 +1975,7 @@ type UpdateShareRequest struct {
 
 func (x *UpdateShareRequest) Reset() {
 	*x = UpdateShareRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[16]
+	mi := &file_cairn_v1_share_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1885,7 +1987,7 @@ func (x *UpdateShareRequest) String() string {
 func (*UpdateShareRequest) ProtoMessage() {}
 
 func (x *UpdateShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[16]
+	mi := &file_cairn_v1_share_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1898,7 +2000,7 @@ func (x *UpdateShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateShareRequest.ProtoReflect.Descriptor instead.
 func (*UpdateShareRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{16}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *UpdateShareRequest) GetMutation() *Mutation {
@@ -2003,7 +2105,7 @@ type UpdateShareResponse struct {
 
 func (x *UpdateShareResponse) Reset() {
 	*x = UpdateShareResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[17]
+	mi := &file_cairn_v1_share_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2015,7 +2117,7 @@ func (x *UpdateShareResponse) String() string {
 func (*UpdateShareResponse) ProtoMessage() {}
 
 func (x *UpdateShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[17]
+	mi := &file_cairn_v1_share_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2028,7 +2130,7 @@ func (x *UpdateShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateShareResponse.ProtoReflect.Descriptor instead.
 func (*UpdateShareResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{17}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *UpdateShareResponse) GetShare() *Share {
@@ -2055,7 +2157,7 @@ type SetServiceAddressRequest struct {
 
 func (x *SetServiceAddressRequest) Reset() {
 	*x = SetServiceAddressRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[18]
+	mi := &file_cairn_v1_share_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2067,7 +2169,7 @@ func (x *SetServiceAddressRequest) String() string {
 func (*SetServiceAddressRequest) ProtoMessage() {}
 
 func (x *SetServiceAddressRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[18]
+	mi := &file_cairn_v1_share_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2080,7 +2182,7 @@ func (x *SetServiceAddressRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetServiceAddressRequest.ProtoReflect.Descriptor instead.
 func (*SetServiceAddressRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{18}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *SetServiceAddressRequest) GetMutation() *Mutation {
@@ -2123,7 +2225,7 @@ type SetServiceAddressResponse struct {
 
 func (x *SetServiceAddressResponse) Reset() {
 	*x = SetServiceAddressResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[19]
+	mi := &file_cairn_v1_share_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2135,7 +2237,7 @@ func (x *SetServiceAddressResponse) String() string {
 func (*SetServiceAddressResponse) ProtoMessage() {}
 
 func (x *SetServiceAddressResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[19]
+	mi := &file_cairn_v1_share_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2148,7 +2250,7 @@ func (x *SetServiceAddressResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetServiceAddressResponse.ProtoReflect.Descriptor instead.
 func (*SetServiceAddressResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{19}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *SetServiceAddressResponse) GetShare() *Share {
@@ -2207,7 +2309,7 @@ type ManageShareRequest struct {
 
 func (x *ManageShareRequest) Reset() {
 	*x = ManageShareRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[20]
+	mi := &file_cairn_v1_share_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2219,7 +2321,7 @@ func (x *ManageShareRequest) String() string {
 func (*ManageShareRequest) ProtoMessage() {}
 
 func (x *ManageShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[20]
+	mi := &file_cairn_v1_share_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2232,7 +2334,7 @@ func (x *ManageShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ManageShareRequest.ProtoReflect.Descriptor instead.
 func (*ManageShareRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{20}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ManageShareRequest) GetMutation() *Mutation {
@@ -2376,7 +2478,7 @@ type ManageShareResponse struct {
 
 func (x *ManageShareResponse) Reset() {
 	*x = ManageShareResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[21]
+	mi := &file_cairn_v1_share_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2388,7 +2490,7 @@ func (x *ManageShareResponse) String() string {
 func (*ManageShareResponse) ProtoMessage() {}
 
 func (x *ManageShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[21]
+	mi := &file_cairn_v1_share_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2401,7 +2503,7 @@ func (x *ManageShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ManageShareResponse.ProtoReflect.Descriptor instead.
 func (*ManageShareResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{21}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ManageShareResponse) GetShare() *Share {
@@ -2442,7 +2544,7 @@ type UnmanageShareRequest struct {
 
 func (x *UnmanageShareRequest) Reset() {
 	*x = UnmanageShareRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[22]
+	mi := &file_cairn_v1_share_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2454,7 +2556,7 @@ func (x *UnmanageShareRequest) String() string {
 func (*UnmanageShareRequest) ProtoMessage() {}
 
 func (x *UnmanageShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[22]
+	mi := &file_cairn_v1_share_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2467,7 +2569,7 @@ func (x *UnmanageShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnmanageShareRequest.ProtoReflect.Descriptor instead.
 func (*UnmanageShareRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{22}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *UnmanageShareRequest) GetMutation() *Mutation {
@@ -2515,7 +2617,7 @@ type UnmanageShareResponse struct {
 
 func (x *UnmanageShareResponse) Reset() {
 	*x = UnmanageShareResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[23]
+	mi := &file_cairn_v1_share_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2527,7 +2629,7 @@ func (x *UnmanageShareResponse) String() string {
 func (*UnmanageShareResponse) ProtoMessage() {}
 
 func (x *UnmanageShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[23]
+	mi := &file_cairn_v1_share_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2540,7 +2642,7 @@ func (x *UnmanageShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnmanageShareResponse.ProtoReflect.Descriptor instead.
 func (*UnmanageShareResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{23}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *UnmanageShareResponse) GetId() string {
@@ -2592,7 +2694,7 @@ type MoveShareRequest struct {
 
 func (x *MoveShareRequest) Reset() {
 	*x = MoveShareRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[24]
+	mi := &file_cairn_v1_share_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2604,7 +2706,7 @@ func (x *MoveShareRequest) String() string {
 func (*MoveShareRequest) ProtoMessage() {}
 
 func (x *MoveShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[24]
+	mi := &file_cairn_v1_share_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2617,7 +2719,7 @@ func (x *MoveShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveShareRequest.ProtoReflect.Descriptor instead.
 func (*MoveShareRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{24}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *MoveShareRequest) GetMutation() *Mutation {
@@ -2681,7 +2783,7 @@ type MoveShareResponse struct {
 
 func (x *MoveShareResponse) Reset() {
 	*x = MoveShareResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[25]
+	mi := &file_cairn_v1_share_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2693,7 +2795,7 @@ func (x *MoveShareResponse) String() string {
 func (*MoveShareResponse) ProtoMessage() {}
 
 func (x *MoveShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[25]
+	mi := &file_cairn_v1_share_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2706,7 +2808,7 @@ func (x *MoveShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveShareResponse.ProtoReflect.Descriptor instead.
 func (*MoveShareResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{25}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *MoveShareResponse) GetShare() *Share {
@@ -2768,7 +2870,7 @@ type RetypeShareRequest struct {
 
 func (x *RetypeShareRequest) Reset() {
 	*x = RetypeShareRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[26]
+	mi := &file_cairn_v1_share_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2780,7 +2882,7 @@ func (x *RetypeShareRequest) String() string {
 func (*RetypeShareRequest) ProtoMessage() {}
 
 func (x *RetypeShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[26]
+	mi := &file_cairn_v1_share_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2793,7 +2895,7 @@ func (x *RetypeShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetypeShareRequest.ProtoReflect.Descriptor instead.
 func (*RetypeShareRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{26}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *RetypeShareRequest) GetMutation() *Mutation {
@@ -2865,7 +2967,7 @@ type RetypeShareResponse struct {
 
 func (x *RetypeShareResponse) Reset() {
 	*x = RetypeShareResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[27]
+	mi := &file_cairn_v1_share_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2877,7 +2979,7 @@ func (x *RetypeShareResponse) String() string {
 func (*RetypeShareResponse) ProtoMessage() {}
 
 func (x *RetypeShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[27]
+	mi := &file_cairn_v1_share_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2890,7 +2992,7 @@ func (x *RetypeShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetypeShareResponse.ProtoReflect.Descriptor instead.
 func (*RetypeShareResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{27}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *RetypeShareResponse) GetShare() *Share {
@@ -2947,7 +3049,7 @@ type OfferShareRequest struct {
 
 func (x *OfferShareRequest) Reset() {
 	*x = OfferShareRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[28]
+	mi := &file_cairn_v1_share_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2959,7 +3061,7 @@ func (x *OfferShareRequest) String() string {
 func (*OfferShareRequest) ProtoMessage() {}
 
 func (x *OfferShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[28]
+	mi := &file_cairn_v1_share_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2972,7 +3074,7 @@ func (x *OfferShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfferShareRequest.ProtoReflect.Descriptor instead.
 func (*OfferShareRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{28}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *OfferShareRequest) GetMutation() *Mutation {
@@ -3024,7 +3126,7 @@ type OfferShareResponse struct {
 
 func (x *OfferShareResponse) Reset() {
 	*x = OfferShareResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[29]
+	mi := &file_cairn_v1_share_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3036,7 +3138,7 @@ func (x *OfferShareResponse) String() string {
 func (*OfferShareResponse) ProtoMessage() {}
 
 func (x *OfferShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[29]
+	mi := &file_cairn_v1_share_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3049,7 +3151,7 @@ func (x *OfferShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfferShareResponse.ProtoReflect.Descriptor instead.
 func (*OfferShareResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{29}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *OfferShareResponse) GetKey() string {
@@ -3085,7 +3187,7 @@ type AcceptShareRequest struct {
 
 func (x *AcceptShareRequest) Reset() {
 	*x = AcceptShareRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[30]
+	mi := &file_cairn_v1_share_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3097,7 +3199,7 @@ func (x *AcceptShareRequest) String() string {
 func (*AcceptShareRequest) ProtoMessage() {}
 
 func (x *AcceptShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[30]
+	mi := &file_cairn_v1_share_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3110,7 +3212,7 @@ func (x *AcceptShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptShareRequest.ProtoReflect.Descriptor instead.
 func (*AcceptShareRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{30}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *AcceptShareRequest) GetMutation() *Mutation {
@@ -3165,7 +3267,7 @@ type AcceptShareResponse struct {
 
 func (x *AcceptShareResponse) Reset() {
 	*x = AcceptShareResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[31]
+	mi := &file_cairn_v1_share_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3177,7 +3279,7 @@ func (x *AcceptShareResponse) String() string {
 func (*AcceptShareResponse) ProtoMessage() {}
 
 func (x *AcceptShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[31]
+	mi := &file_cairn_v1_share_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3190,7 +3292,7 @@ func (x *AcceptShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptShareResponse.ProtoReflect.Descriptor instead.
 func (*AcceptShareResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{31}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *AcceptShareResponse) GetShare() *Share {
@@ -3236,7 +3338,7 @@ type CutOverShareRequest struct {
 
 func (x *CutOverShareRequest) Reset() {
 	*x = CutOverShareRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[32]
+	mi := &file_cairn_v1_share_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3248,7 +3350,7 @@ func (x *CutOverShareRequest) String() string {
 func (*CutOverShareRequest) ProtoMessage() {}
 
 func (x *CutOverShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[32]
+	mi := &file_cairn_v1_share_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3261,7 +3363,7 @@ func (x *CutOverShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutOverShareRequest.ProtoReflect.Descriptor instead.
 func (*CutOverShareRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{32}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *CutOverShareRequest) GetMutation() *Mutation {
@@ -3307,7 +3409,7 @@ type CutOverShareResponse struct {
 
 func (x *CutOverShareResponse) Reset() {
 	*x = CutOverShareResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[33]
+	mi := &file_cairn_v1_share_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3319,7 +3421,7 @@ func (x *CutOverShareResponse) String() string {
 func (*CutOverShareResponse) ProtoMessage() {}
 
 func (x *CutOverShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[33]
+	mi := &file_cairn_v1_share_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3332,7 +3434,7 @@ func (x *CutOverShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutOverShareResponse.ProtoReflect.Descriptor instead.
 func (*CutOverShareResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{33}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *CutOverShareResponse) GetShare() *Share {
@@ -3393,7 +3495,7 @@ type CreateSharesRequest struct {
 
 func (x *CreateSharesRequest) Reset() {
 	*x = CreateSharesRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[34]
+	mi := &file_cairn_v1_share_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3405,7 +3507,7 @@ func (x *CreateSharesRequest) String() string {
 func (*CreateSharesRequest) ProtoMessage() {}
 
 func (x *CreateSharesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[34]
+	mi := &file_cairn_v1_share_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3418,7 +3520,7 @@ func (x *CreateSharesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateSharesRequest.ProtoReflect.Descriptor instead.
 func (*CreateSharesRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{34}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *CreateSharesRequest) GetMutation() *Mutation {
@@ -3455,7 +3557,7 @@ type CreateSharesResponse struct {
 
 func (x *CreateSharesResponse) Reset() {
 	*x = CreateSharesResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[35]
+	mi := &file_cairn_v1_share_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3467,7 +3569,7 @@ func (x *CreateSharesResponse) String() string {
 func (*CreateSharesResponse) ProtoMessage() {}
 
 func (x *CreateSharesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[35]
+	mi := &file_cairn_v1_share_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3480,7 +3582,7 @@ func (x *CreateSharesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateSharesResponse.ProtoReflect.Descriptor instead.
 func (*CreateSharesResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{35}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *CreateSharesResponse) GetShares() []*CreateShareResponse {
@@ -3501,7 +3603,7 @@ var File_cairn_v1_share_proto protoreflect.FileDescriptor
 
 const file_cairn_v1_share_proto_rawDesc = "" +
 	"\n" +
-	"\x14cairn/v1/share.proto\x12\bcairn.v1\x1a\x15cairn/v1/access.proto\x1a\x15cairn/v1/common.proto\"\x95\f\n" +
+	"\x14cairn/v1/share.proto\x12\bcairn.v1\x1a\x15cairn/v1/access.proto\x1a\x15cairn/v1/common.proto\"\xb4\f\n" +
 	"\x05Share\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x18\n" +
 	"\aproject\x18\x02 \x01(\tR\aproject\x12\x12\n" +
@@ -3550,14 +3652,16 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\n" +
 	"network_id\x18( \x01(\tR\tnetworkId\x12\x16\n" +
 	"\x06server\x18) \x01(\tR\x06server\x12\x1b\n" +
-	"\tserver_id\x18* \x01(\tR\bserverId\x1a;\n" +
+	"\tserver_id\x18* \x01(\tR\bserverId\x12\x1d\n" +
+	"\n" +
+	"min_copies\x18+ \x01(\x05R\tminCopies\x1a;\n" +
 	"\rMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
 	"\x10AnnotationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x0f\n" +
-	"\r_display_name\"\xde\x03\n" +
+	"\r_display_name\"\x88\x04\n" +
 	"\aReplica\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x12\n" +
@@ -3573,11 +3677,19 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\x04zone\x18\v \x01(\tR\x04zone\x12\x1d\n" +
 	"\n" +
 	"created_at\x18\f \x01(\tR\tcreatedAt\x12\x16\n" +
-	"\x06status\x18\r \x01(\tR\x06status\x1a>\n" +
+	"\x06status\x18\r \x01(\tR\x06status\x12(\n" +
+	"\x06mirror\x18\x0e \x01(\v2\x10.cairn.v1.MirrorR\x06mirror\x1a>\n" +
 	"\x10AnnotationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\t\n" +
-	"\a_lag_ms\"\xa2\a\n" +
+	"\a_lag_ms\"\x85\x01\n" +
+	"\x06Mirror\x12\x14\n" +
+	"\x05state\x18\x01 \x01(\tR\x05state\x12\x1d\n" +
+	"\n" +
+	"latency_us\x18\x02 \x01(\x03R\tlatencyUs\x12\x1a\n" +
+	"\bcompared\x18\x03 \x01(\x03R\bcompared\x12\x14\n" +
+	"\x05total\x18\x04 \x01(\x03R\x05total\x12\x14\n" +
+	"\x05error\x18\x05 \x01(\tR\x05error\"\xa2\a\n" +
 	"\x12CreateShareRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x18\n" +
 	"\aproject\x18\x02 \x01(\tR\aproject\x12\x12\n" +
@@ -3861,167 +3973,169 @@ func file_cairn_v1_share_proto_rawDescGZIP() []byte {
 	return file_cairn_v1_share_proto_rawDescData
 }
 
-var file_cairn_v1_share_proto_msgTypes = make([]protoimpl.MessageInfo, 45)
+var file_cairn_v1_share_proto_msgTypes = make([]protoimpl.MessageInfo, 46)
 var file_cairn_v1_share_proto_goTypes = []any{
 	(*Share)(nil),                     // 0: cairn.v1.Share
 	(*Replica)(nil),                   // 1: cairn.v1.Replica
-	(*CreateShareRequest)(nil),        // 2: cairn.v1.CreateShareRequest
-	(*CreateShareResponse)(nil),       // 3: cairn.v1.CreateShareResponse
-	(*GetShareRequest)(nil),           // 4: cairn.v1.GetShareRequest
-	(*GetShareResponse)(nil),          // 5: cairn.v1.GetShareResponse
-	(*ListSharesRequest)(nil),         // 6: cairn.v1.ListSharesRequest
-	(*ListSharesResponse)(nil),        // 7: cairn.v1.ListSharesResponse
-	(*DeleteShareRequest)(nil),        // 8: cairn.v1.DeleteShareRequest
-	(*DeleteShareResponse)(nil),       // 9: cairn.v1.DeleteShareResponse
-	(*RestoreShareRequest)(nil),       // 10: cairn.v1.RestoreShareRequest
-	(*RestoreShareResponse)(nil),      // 11: cairn.v1.RestoreShareResponse
-	(*ResizeShareRequest)(nil),        // 12: cairn.v1.ResizeShareRequest
-	(*ResizeShareResponse)(nil),       // 13: cairn.v1.ResizeShareResponse
-	(*RevertShareRequest)(nil),        // 14: cairn.v1.RevertShareRequest
-	(*RevertShareResponse)(nil),       // 15: cairn.v1.RevertShareResponse
-	(*UpdateShareRequest)(nil),        // 16: cairn.v1.UpdateShareRequest
-	(*UpdateShareResponse)(nil),       // 17: cairn.v1.UpdateShareResponse
-	(*SetServiceAddressRequest)(nil),  // 18: cairn.v1.SetServiceAddressRequest
-	(*SetServiceAddressResponse)(nil), // 19: cairn.v1.SetServiceAddressResponse
-	(*ManageShareRequest)(nil),        // 20: cairn.v1.ManageShareRequest
-	(*ManageShareResponse)(nil),       // 21: cairn.v1.ManageShareResponse
-	(*UnmanageShareRequest)(nil),      // 22: cairn.v1.UnmanageShareRequest
-	(*UnmanageShareResponse)(nil),     // 23: cairn.v1.UnmanageShareResponse
-	(*MoveShareRequest)(nil),          // 24: cairn.v1.MoveShareRequest
-	(*MoveShareResponse)(nil),         // 25: cairn.v1.MoveShareResponse
-	(*RetypeShareRequest)(nil),        // 26: cairn.v1.RetypeShareRequest
-	(*RetypeShareResponse)(nil),       // 27: cairn.v1.RetypeShareResponse
-	(*OfferShareRequest)(nil),         // 28: cairn.v1.OfferShareRequest
-	(*OfferShareResponse)(nil),        // 29: cairn.v1.OfferShareResponse
-	(*AcceptShareRequest)(nil),        // 30: cairn.v1.AcceptShareRequest
-	(*AcceptShareResponse)(nil),       // 31: cairn.v1.AcceptShareResponse
-	(*CutOverShareRequest)(nil),       // 32: cairn.v1.CutOverShareRequest
-	(*CutOverShareResponse)(nil),      // 33: cairn.v1.CutOverShareResponse
-	(*CreateSharesRequest)(nil),       // 34: cairn.v1.CreateSharesRequest
-	(*CreateSharesResponse)(nil),      // 35: cairn.v1.CreateSharesResponse
-	nil,                               // 36: cairn.v1.Share.MetadataEntry
-	nil,                               // 37: cairn.v1.Share.AnnotationsEntry
-	nil,                               // 38: cairn.v1.Replica.AnnotationsEntry
-	nil,                               // 39: cairn.v1.CreateShareRequest.MetadataEntry
-	nil,                               // 40: cairn.v1.CreateShareRequest.AnnotationsEntry
-	nil,                               // 41: cairn.v1.UpdateShareRequest.SetMetadataEntry
-	nil,                               // 42: cairn.v1.UpdateShareRequest.SetAnnotationsEntry
-	nil,                               // 43: cairn.v1.ManageShareRequest.MetadataEntry
-	nil,                               // 44: cairn.v1.ManageShareRequest.AnnotationsEntry
-	(*Fault)(nil),                     // 45: cairn.v1.Fault
-	(*Task)(nil),                      // 46: cairn.v1.Task
-	(*ExportLocation)(nil),            // 47: cairn.v1.ExportLocation
-	(*Usage)(nil),                     // 48: cairn.v1.Usage
-	(*Condition)(nil),                 // 49: cairn.v1.Condition
-	(*AccessRule)(nil),                // 50: cairn.v1.AccessRule
-	(*Mutation)(nil),                  // 51: cairn.v1.Mutation
-	(*Read)(nil),                      // 52: cairn.v1.Read
-	(*NewPassword)(nil),               // 53: cairn.v1.NewPassword
+	(*Mirror)(nil),                    // 2: cairn.v1.Mirror
+	(*CreateShareRequest)(nil),        // 3: cairn.v1.CreateShareRequest
+	(*CreateShareResponse)(nil),       // 4: cairn.v1.CreateShareResponse
+	(*GetShareRequest)(nil),           // 5: cairn.v1.GetShareRequest
+	(*GetShareResponse)(nil),          // 6: cairn.v1.GetShareResponse
+	(*ListSharesRequest)(nil),         // 7: cairn.v1.ListSharesRequest
+	(*ListSharesResponse)(nil),        // 8: cairn.v1.ListSharesResponse
+	(*DeleteShareRequest)(nil),        // 9: cairn.v1.DeleteShareRequest
+	(*DeleteShareResponse)(nil),       // 10: cairn.v1.DeleteShareResponse
+	(*RestoreShareRequest)(nil),       // 11: cairn.v1.RestoreShareRequest
+	(*RestoreShareResponse)(nil),      // 12: cairn.v1.RestoreShareResponse
+	(*ResizeShareRequest)(nil),        // 13: cairn.v1.ResizeShareRequest
+	(*ResizeShareResponse)(nil),       // 14: cairn.v1.ResizeShareResponse
+	(*RevertShareRequest)(nil),        // 15: cairn.v1.RevertShareRequest
+	(*RevertShareResponse)(nil),       // 16: cairn.v1.RevertShareResponse
+	(*UpdateShareRequest)(nil),        // 17: cairn.v1.UpdateShareRequest
+	(*UpdateShareResponse)(nil),       // 18: cairn.v1.UpdateShareResponse
+	(*SetServiceAddressRequest)(nil),  // 19: cairn.v1.SetServiceAddressRequest
+	(*SetServiceAddressResponse)(nil), // 20: cairn.v1.SetServiceAddressResponse
+	(*ManageShareRequest)(nil),        // 21: cairn.v1.ManageShareRequest
+	(*ManageShareResponse)(nil),       // 22: cairn.v1.ManageShareResponse
+	(*UnmanageShareRequest)(nil),      // 23: cairn.v1.UnmanageShareRequest
+	(*UnmanageShareResponse)(nil),     // 24: cairn.v1.UnmanageShareResponse
+	(*MoveShareRequest)(nil),          // 25: cairn.v1.MoveShareRequest
+	(*MoveShareResponse)(nil),         // 26: cairn.v1.MoveShareResponse
+	(*RetypeShareRequest)(nil),        // 27: cairn.v1.RetypeShareRequest
+	(*RetypeShareResponse)(nil),       // 28: cairn.v1.RetypeShareResponse
+	(*OfferShareRequest)(nil),         // 29: cairn.v1.OfferShareRequest
+	(*OfferShareResponse)(nil),        // 30: cairn.v1.OfferShareResponse
+	(*AcceptShareRequest)(nil),        // 31: cairn.v1.AcceptShareRequest
+	(*AcceptShareResponse)(nil),       // 32: cairn.v1.AcceptShareResponse
+	(*CutOverShareRequest)(nil),       // 33: cairn.v1.CutOverShareRequest
+	(*CutOverShareResponse)(nil),      // 34: cairn.v1.CutOverShareResponse
+	(*CreateSharesRequest)(nil),       // 35: cairn.v1.CreateSharesRequest
+	(*CreateSharesResponse)(nil),      // 36: cairn.v1.CreateSharesResponse
+	nil,                               // 37: cairn.v1.Share.MetadataEntry
+	nil,                               // 38: cairn.v1.Share.AnnotationsEntry
+	nil,                               // 39: cairn.v1.Replica.AnnotationsEntry
+	nil,                               // 40: cairn.v1.CreateShareRequest.MetadataEntry
+	nil,                               // 41: cairn.v1.CreateShareRequest.AnnotationsEntry
+	nil,                               // 42: cairn.v1.UpdateShareRequest.SetMetadataEntry
+	nil,                               // 43: cairn.v1.UpdateShareRequest.SetAnnotationsEntry
+	nil,                               // 44: cairn.v1.ManageShareRequest.MetadataEntry
+	nil,                               // 45: cairn.v1.ManageShareRequest.AnnotationsEntry
+	(*Fault)(nil),                     // 46: cairn.v1.Fault
+	(*Task)(nil),                      // 47: cairn.v1.Task
+	(*ExportLocation)(nil),            // 48: cairn.v1.ExportLocation
+	(*Usage)(nil),                     // 49: cairn.v1.Usage
+	(*Condition)(nil),                 // 50: cairn.v1.Condition
+	(*AccessRule)(nil),                // 51: cairn.v1.AccessRule
+	(*Mutation)(nil),                  // 52: cairn.v1.Mutation
+	(*Read)(nil),                      // 53: cairn.v1.Read
+	(*NewPassword)(nil),               // 54: cairn.v1.NewPassword
 }
 var file_cairn_v1_share_proto_depIdxs = []int32{
-	45, // 0: cairn.v1.Share.fault:type_name -> cairn.v1.Fault
-	46, // 1: cairn.v1.Share.task:type_name -> cairn.v1.Task
-	36, // 2: cairn.v1.Share.metadata:type_name -> cairn.v1.Share.MetadataEntry
-	47, // 3: cairn.v1.Share.locations:type_name -> cairn.v1.ExportLocation
+	46, // 0: cairn.v1.Share.fault:type_name -> cairn.v1.Fault
+	47, // 1: cairn.v1.Share.task:type_name -> cairn.v1.Task
+	37, // 2: cairn.v1.Share.metadata:type_name -> cairn.v1.Share.MetadataEntry
+	48, // 3: cairn.v1.Share.locations:type_name -> cairn.v1.ExportLocation
 	1,  // 4: cairn.v1.Share.replicas:type_name -> cairn.v1.Replica
-	46, // 5: cairn.v1.Share.move:type_name -> cairn.v1.Task
-	48, // 6: cairn.v1.Share.usage:type_name -> cairn.v1.Usage
-	49, // 7: cairn.v1.Share.conditions:type_name -> cairn.v1.Condition
-	37, // 8: cairn.v1.Share.annotations:type_name -> cairn.v1.Share.AnnotationsEntry
-	50, // 9: cairn.v1.Share.attachments:type_name -> cairn.v1.AccessRule
-	45, // 10: cairn.v1.Replica.fault:type_name -> cairn.v1.Fault
-	47, // 11: cairn.v1.Replica.locations:type_name -> cairn.v1.ExportLocation
-	38, // 12: cairn.v1.Replica.annotations:type_name -> cairn.v1.Replica.AnnotationsEntry
-	51, // 13: cairn.v1.CreateShareRequest.mutation:type_name -> cairn.v1.Mutation
-	39, // 14: cairn.v1.CreateShareRequest.metadata:type_name -> cairn.v1.CreateShareRequest.MetadataEntry
-	40, // 15: cairn.v1.CreateShareRequest.annotations:type_name -> cairn.v1.CreateShareRequest.AnnotationsEntry
-	0,  // 16: cairn.v1.CreateShareResponse.share:type_name -> cairn.v1.Share
-	46, // 17: cairn.v1.CreateShareResponse.task:type_name -> cairn.v1.Task
-	52, // 18: cairn.v1.GetShareRequest.read:type_name -> cairn.v1.Read
-	0,  // 19: cairn.v1.GetShareResponse.share:type_name -> cairn.v1.Share
-	52, // 20: cairn.v1.ListSharesRequest.read:type_name -> cairn.v1.Read
-	0,  // 21: cairn.v1.ListSharesResponse.shares:type_name -> cairn.v1.Share
-	51, // 22: cairn.v1.DeleteShareRequest.mutation:type_name -> cairn.v1.Mutation
-	46, // 23: cairn.v1.DeleteShareResponse.task:type_name -> cairn.v1.Task
-	51, // 24: cairn.v1.RestoreShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 25: cairn.v1.RestoreShareResponse.share:type_name -> cairn.v1.Share
-	46, // 26: cairn.v1.RestoreShareResponse.task:type_name -> cairn.v1.Task
-	51, // 27: cairn.v1.ResizeShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 28: cairn.v1.ResizeShareResponse.share:type_name -> cairn.v1.Share
-	46, // 29: cairn.v1.ResizeShareResponse.task:type_name -> cairn.v1.Task
-	51, // 30: cairn.v1.RevertShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 31: cairn.v1.RevertShareResponse.share:type_name -> cairn.v1.Share
-	46, // 32: cairn.v1.RevertShareResponse.task:type_name -> cairn.v1.Task
-	51, // 33: cairn.v1.UpdateShareRequest.mutation:type_name -> cairn.v1.Mutation
-	41, // 34: cairn.v1.UpdateShareRequest.set_metadata:type_name -> cairn.v1.UpdateShareRequest.SetMetadataEntry
-	42, // 35: cairn.v1.UpdateShareRequest.set_annotations:type_name -> cairn.v1.UpdateShareRequest.SetAnnotationsEntry
-	0,  // 36: cairn.v1.UpdateShareResponse.share:type_name -> cairn.v1.Share
-	51, // 37: cairn.v1.SetServiceAddressRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 38: cairn.v1.SetServiceAddressResponse.share:type_name -> cairn.v1.Share
-	51, // 39: cairn.v1.ManageShareRequest.mutation:type_name -> cairn.v1.Mutation
-	43, // 40: cairn.v1.ManageShareRequest.metadata:type_name -> cairn.v1.ManageShareRequest.MetadataEntry
-	44, // 41: cairn.v1.ManageShareRequest.annotations:type_name -> cairn.v1.ManageShareRequest.AnnotationsEntry
-	0,  // 42: cairn.v1.ManageShareResponse.share:type_name -> cairn.v1.Share
-	46, // 43: cairn.v1.ManageShareResponse.task:type_name -> cairn.v1.Task
-	51, // 44: cairn.v1.UnmanageShareRequest.mutation:type_name -> cairn.v1.Mutation
-	46, // 45: cairn.v1.UnmanageShareResponse.task:type_name -> cairn.v1.Task
-	51, // 46: cairn.v1.MoveShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 47: cairn.v1.MoveShareResponse.share:type_name -> cairn.v1.Share
-	46, // 48: cairn.v1.MoveShareResponse.task:type_name -> cairn.v1.Task
-	51, // 49: cairn.v1.RetypeShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 50: cairn.v1.RetypeShareResponse.share:type_name -> cairn.v1.Share
-	46, // 51: cairn.v1.RetypeShareResponse.task:type_name -> cairn.v1.Task
-	51, // 52: cairn.v1.OfferShareRequest.mutation:type_name -> cairn.v1.Mutation
-	51, // 53: cairn.v1.AcceptShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 54: cairn.v1.AcceptShareResponse.share:type_name -> cairn.v1.Share
-	53, // 55: cairn.v1.AcceptShareResponse.passwords:type_name -> cairn.v1.NewPassword
-	46, // 56: cairn.v1.AcceptShareResponse.task:type_name -> cairn.v1.Task
-	51, // 57: cairn.v1.CutOverShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 58: cairn.v1.CutOverShareResponse.share:type_name -> cairn.v1.Share
-	46, // 59: cairn.v1.CutOverShareResponse.task:type_name -> cairn.v1.Task
-	51, // 60: cairn.v1.CreateSharesRequest.mutation:type_name -> cairn.v1.Mutation
-	2,  // 61: cairn.v1.CreateSharesRequest.shares:type_name -> cairn.v1.CreateShareRequest
-	3,  // 62: cairn.v1.CreateSharesResponse.shares:type_name -> cairn.v1.CreateShareResponse
-	46, // 63: cairn.v1.CreateSharesResponse.task:type_name -> cairn.v1.Task
-	2,  // 64: cairn.v1.ShareService.CreateShare:input_type -> cairn.v1.CreateShareRequest
-	34, // 65: cairn.v1.ShareService.CreateShares:input_type -> cairn.v1.CreateSharesRequest
-	4,  // 66: cairn.v1.ShareService.GetShare:input_type -> cairn.v1.GetShareRequest
-	6,  // 67: cairn.v1.ShareService.ListShares:input_type -> cairn.v1.ListSharesRequest
-	8,  // 68: cairn.v1.ShareService.DeleteShare:input_type -> cairn.v1.DeleteShareRequest
-	10, // 69: cairn.v1.ShareService.RestoreShare:input_type -> cairn.v1.RestoreShareRequest
-	12, // 70: cairn.v1.ShareService.ResizeShare:input_type -> cairn.v1.ResizeShareRequest
-	14, // 71: cairn.v1.ShareService.RevertShare:input_type -> cairn.v1.RevertShareRequest
-	16, // 72: cairn.v1.ShareService.UpdateShare:input_type -> cairn.v1.UpdateShareRequest
-	18, // 73: cairn.v1.ShareService.SetServiceAddress:input_type -> cairn.v1.SetServiceAddressRequest
-	20, // 74: cairn.v1.ShareService.ManageShare:input_type -> cairn.v1.ManageShareRequest
-	22, // 75: cairn.v1.ShareService.UnmanageShare:input_type -> cairn.v1.UnmanageShareRequest
-	24, // 76: cairn.v1.ShareService.MoveShare:input_type -> cairn.v1.MoveShareRequest
-	26, // 77: cairn.v1.ShareService.RetypeShare:input_type -> cairn.v1.RetypeShareRequest
-	28, // 78: cairn.v1.ShareService.OfferShare:input_type -> cairn.v1.OfferShareRequest
-	30, // 79: cairn.v1.ShareService.AcceptShare:input_type -> cairn.v1.AcceptShareRequest
-	32, // 80: cairn.v1.ShareService.CutOverShare:input_type -> cairn.v1.CutOverShareRequest
-	3,  // 81: cairn.v1.ShareService.CreateShare:output_type -> cairn.v1.CreateShareResponse
-	35, // 82: cairn.v1.ShareService.CreateShares:output_type -> cairn.v1.CreateSharesResponse
-	5,  // 83: cairn.v1.ShareService.GetShare:output_type -> cairn.v1.GetShareResponse
-	7,  // 84: cairn.v1.ShareService.ListShares:output_type -> cairn.v1.ListSharesResponse
-	9,  // 85: cairn.v1.ShareService.DeleteShare:output_type -> cairn.v1.DeleteShareResponse
-	11, // 86: cairn.v1.ShareService.RestoreShare:output_type -> cairn.v1.RestoreShareResponse
-	13, // 87: cairn.v1.ShareService.ResizeShare:output_type -> cairn.v1.ResizeShareResponse
-	15, // 88: cairn.v1.ShareService.RevertShare:output_type -> cairn.v1.RevertShareResponse
-	17, // 89: cairn.v1.ShareService.UpdateShare:output_type -> cairn.v1.UpdateShareResponse
-	19, // 90: cairn.v1.ShareService.SetServiceAddress:output_type -> cairn.v1.SetServiceAddressResponse
-	21, // 91: cairn.v1.ShareService.ManageShare:output_type -> cairn.v1.ManageShareResponse
-	23, // 92: cairn.v1.ShareService.UnmanageShare:output_type -> cairn.v1.UnmanageShareResponse
-	25, // 93: cairn.v1.ShareService.MoveShare:output_type -> cairn.v1.MoveShareResponse
-	27, // 94: cairn.v1.ShareService.RetypeShare:output_type -> cairn.v1.RetypeShareResponse
-	29, // 95: cairn.v1.ShareService.OfferShare:output_type -> cairn.v1.OfferShareResponse
-	31, // 96: cairn.v1.ShareService.AcceptShare:output_type -> cairn.v1.AcceptShareResponse
-	33, // 97: cairn.v1.ShareService.CutOverShare:output_type -> cairn.v1.CutOverShareResponse
-	81, // [81:98] is the sub-list for method output_type
-	64, // [64:81] is the sub-list for method input_type
-	64, // [64:64] is the sub-list for extension type_name
-	64, // [64:64] is the sub-list for extension extendee
-	0,  // [0:64] is the sub-list for field type_name
+	47, // 5: cairn.v1.Share.move:type_name -> cairn.v1.Task
+	49, // 6: cairn.v1.Share.usage:type_name -> cairn.v1.Usage
+	50, // 7: cairn.v1.Share.conditions:type_name -> cairn.v1.Condition
+	38, // 8: cairn.v1.Share.annotations:type_name -> cairn.v1.Share.AnnotationsEntry
+	51, // 9: cairn.v1.Share.attachments:type_name -> cairn.v1.AccessRule
+	46, // 10: cairn.v1.Replica.fault:type_name -> cairn.v1.Fault
+	48, // 11: cairn.v1.Replica.locations:type_name -> cairn.v1.ExportLocation
+	39, // 12: cairn.v1.Replica.annotations:type_name -> cairn.v1.Replica.AnnotationsEntry
+	2,  // 13: cairn.v1.Replica.mirror:type_name -> cairn.v1.Mirror
+	52, // 14: cairn.v1.CreateShareRequest.mutation:type_name -> cairn.v1.Mutation
+	40, // 15: cairn.v1.CreateShareRequest.metadata:type_name -> cairn.v1.CreateShareRequest.MetadataEntry
+	41, // 16: cairn.v1.CreateShareRequest.annotations:type_name -> cairn.v1.CreateShareRequest.AnnotationsEntry
+	0,  // 17: cairn.v1.CreateShareResponse.share:type_name -> cairn.v1.Share
+	47, // 18: cairn.v1.CreateShareResponse.task:type_name -> cairn.v1.Task
+	53, // 19: cairn.v1.GetShareRequest.read:type_name -> cairn.v1.Read
+	0,  // 20: cairn.v1.GetShareResponse.share:type_name -> cairn.v1.Share
+	53, // 21: cairn.v1.ListSharesRequest.read:type_name -> cairn.v1.Read
+	0,  // 22: cairn.v1.ListSharesResponse.shares:type_name -> cairn.v1.Share
+	52, // 23: cairn.v1.DeleteShareRequest.mutation:type_name -> cairn.v1.Mutation
+	47, // 24: cairn.v1.DeleteShareResponse.task:type_name -> cairn.v1.Task
+	52, // 25: cairn.v1.RestoreShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 26: cairn.v1.RestoreShareResponse.share:type_name -> cairn.v1.Share
+	47, // 27: cairn.v1.RestoreShareResponse.task:type_name -> cairn.v1.Task
+	52, // 28: cairn.v1.ResizeShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 29: cairn.v1.ResizeShareResponse.share:type_name -> cairn.v1.Share
+	47, // 30: cairn.v1.ResizeShareResponse.task:type_name -> cairn.v1.Task
+	52, // 31: cairn.v1.RevertShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 32: cairn.v1.RevertShareResponse.share:type_name -> cairn.v1.Share
+	47, // 33: cairn.v1.RevertShareResponse.task:type_name -> cairn.v1.Task
+	52, // 34: cairn.v1.UpdateShareRequest.mutation:type_name -> cairn.v1.Mutation
+	42, // 35: cairn.v1.UpdateShareRequest.set_metadata:type_name -> cairn.v1.UpdateShareRequest.SetMetadataEntry
+	43, // 36: cairn.v1.UpdateShareRequest.set_annotations:type_name -> cairn.v1.UpdateShareRequest.SetAnnotationsEntry
+	0,  // 37: cairn.v1.UpdateShareResponse.share:type_name -> cairn.v1.Share
+	52, // 38: cairn.v1.SetServiceAddressRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 39: cairn.v1.SetServiceAddressResponse.share:type_name -> cairn.v1.Share
+	52, // 40: cairn.v1.ManageShareRequest.mutation:type_name -> cairn.v1.Mutation
+	44, // 41: cairn.v1.ManageShareRequest.metadata:type_name -> cairn.v1.ManageShareRequest.MetadataEntry
+	45, // 42: cairn.v1.ManageShareRequest.annotations:type_name -> cairn.v1.ManageShareRequest.AnnotationsEntry
+	0,  // 43: cairn.v1.ManageShareResponse.share:type_name -> cairn.v1.Share
+	47, // 44: cairn.v1.ManageShareResponse.task:type_name -> cairn.v1.Task
+	52, // 45: cairn.v1.UnmanageShareRequest.mutation:type_name -> cairn.v1.Mutation
+	47, // 46: cairn.v1.UnmanageShareResponse.task:type_name -> cairn.v1.Task
+	52, // 47: cairn.v1.MoveShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 48: cairn.v1.MoveShareResponse.share:type_name -> cairn.v1.Share
+	47, // 49: cairn.v1.MoveShareResponse.task:type_name -> cairn.v1.Task
+	52, // 50: cairn.v1.RetypeShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 51: cairn.v1.RetypeShareResponse.share:type_name -> cairn.v1.Share
+	47, // 52: cairn.v1.RetypeShareResponse.task:type_name -> cairn.v1.Task
+	52, // 53: cairn.v1.OfferShareRequest.mutation:type_name -> cairn.v1.Mutation
+	52, // 54: cairn.v1.AcceptShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 55: cairn.v1.AcceptShareResponse.share:type_name -> cairn.v1.Share
+	54, // 56: cairn.v1.AcceptShareResponse.passwords:type_name -> cairn.v1.NewPassword
+	47, // 57: cairn.v1.AcceptShareResponse.task:type_name -> cairn.v1.Task
+	52, // 58: cairn.v1.CutOverShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 59: cairn.v1.CutOverShareResponse.share:type_name -> cairn.v1.Share
+	47, // 60: cairn.v1.CutOverShareResponse.task:type_name -> cairn.v1.Task
+	52, // 61: cairn.v1.CreateSharesRequest.mutation:type_name -> cairn.v1.Mutation
+	3,  // 62: cairn.v1.CreateSharesRequest.shares:type_name -> cairn.v1.CreateShareRequest
+	4,  // 63: cairn.v1.CreateSharesResponse.shares:type_name -> cairn.v1.CreateShareResponse
+	47, // 64: cairn.v1.CreateSharesResponse.task:type_name -> cairn.v1.Task
+	3,  // 65: cairn.v1.ShareService.CreateShare:input_type -> cairn.v1.CreateShareRequest
+	35, // 66: cairn.v1.ShareService.CreateShares:input_type -> cairn.v1.CreateSharesRequest
+	5,  // 67: cairn.v1.ShareService.GetShare:input_type -> cairn.v1.GetShareRequest
+	7,  // 68: cairn.v1.ShareService.ListShares:input_type -> cairn.v1.ListSharesRequest
+	9,  // 69: cairn.v1.ShareService.DeleteShare:input_type -> cairn.v1.DeleteShareRequest
+	11, // 70: cairn.v1.ShareService.RestoreShare:input_type -> cairn.v1.RestoreShareRequest
+	13, // 71: cairn.v1.ShareService.ResizeShare:input_type -> cairn.v1.ResizeShareRequest
+	15, // 72: cairn.v1.ShareService.RevertShare:input_type -> cairn.v1.RevertShareRequest
+	17, // 73: cairn.v1.ShareService.UpdateShare:input_type -> cairn.v1.UpdateShareRequest
+	19, // 74: cairn.v1.ShareService.SetServiceAddress:input_type -> cairn.v1.SetServiceAddressRequest
+	21, // 75: cairn.v1.ShareService.ManageShare:input_type -> cairn.v1.ManageShareRequest
+	23, // 76: cairn.v1.ShareService.UnmanageShare:input_type -> cairn.v1.UnmanageShareRequest
+	25, // 77: cairn.v1.ShareService.MoveShare:input_type -> cairn.v1.MoveShareRequest
+	27, // 78: cairn.v1.ShareService.RetypeShare:input_type -> cairn.v1.RetypeShareRequest
+	29, // 79: cairn.v1.ShareService.OfferShare:input_type -> cairn.v1.OfferShareRequest
+	31, // 80: cairn.v1.ShareService.AcceptShare:input_type -> cairn.v1.AcceptShareRequest
+	33, // 81: cairn.v1.ShareService.CutOverShare:input_type -> cairn.v1.CutOverShareRequest
+	4,  // 82: cairn.v1.ShareService.CreateShare:output_type -> cairn.v1.CreateShareResponse
+	36, // 83: cairn.v1.ShareService.CreateShares:output_type -> cairn.v1.CreateSharesResponse
+	6,  // 84: cairn.v1.ShareService.GetShare:output_type -> cairn.v1.GetShareResponse
+	8,  // 85: cairn.v1.ShareService.ListShares:output_type -> cairn.v1.ListSharesResponse
+	10, // 86: cairn.v1.ShareService.DeleteShare:output_type -> cairn.v1.DeleteShareResponse
+	12, // 87: cairn.v1.ShareService.RestoreShare:output_type -> cairn.v1.RestoreShareResponse
+	14, // 88: cairn.v1.ShareService.ResizeShare:output_type -> cairn.v1.ResizeShareResponse
+	16, // 89: cairn.v1.ShareService.RevertShare:output_type -> cairn.v1.RevertShareResponse
+	18, // 90: cairn.v1.ShareService.UpdateShare:output_type -> cairn.v1.UpdateShareResponse
+	20, // 91: cairn.v1.ShareService.SetServiceAddress:output_type -> cairn.v1.SetServiceAddressResponse
+	22, // 92: cairn.v1.ShareService.ManageShare:output_type -> cairn.v1.ManageShareResponse
+	24, // 93: cairn.v1.ShareService.UnmanageShare:output_type -> cairn.v1.UnmanageShareResponse
+	26, // 94: cairn.v1.ShareService.MoveShare:output_type -> cairn.v1.MoveShareResponse
+	28, // 95: cairn.v1.ShareService.RetypeShare:output_type -> cairn.v1.RetypeShareResponse
+	30, // 96: cairn.v1.ShareService.OfferShare:output_type -> cairn.v1.OfferShareResponse
+	32, // 97: cairn.v1.ShareService.AcceptShare:output_type -> cairn.v1.AcceptShareResponse
+	34, // 98: cairn.v1.ShareService.CutOverShare:output_type -> cairn.v1.CutOverShareResponse
+	82, // [82:99] is the sub-list for method output_type
+	65, // [65:82] is the sub-list for method input_type
+	65, // [65:65] is the sub-list for extension type_name
+	65, // [65:65] is the sub-list for extension extendee
+	0,  // [0:65] is the sub-list for field type_name
 }
 
 func init() { file_cairn_v1_share_proto_init() }
@@ -4033,16 +4147,16 @@ func file_cairn_v1_share_proto_init() {
 	file_cairn_v1_common_proto_init()
 	file_cairn_v1_share_proto_msgTypes[0].OneofWrappers = []any{}
 	file_cairn_v1_share_proto_msgTypes[1].OneofWrappers = []any{}
-	file_cairn_v1_share_proto_msgTypes[2].OneofWrappers = []any{}
-	file_cairn_v1_share_proto_msgTypes[16].OneofWrappers = []any{}
-	file_cairn_v1_share_proto_msgTypes[20].OneofWrappers = []any{}
+	file_cairn_v1_share_proto_msgTypes[3].OneofWrappers = []any{}
+	file_cairn_v1_share_proto_msgTypes[17].OneofWrappers = []any{}
+	file_cairn_v1_share_proto_msgTypes[21].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cairn_v1_share_proto_rawDesc), len(file_cairn_v1_share_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   45,
+			NumMessages:   46,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

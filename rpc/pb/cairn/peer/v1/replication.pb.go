@@ -744,6 +744,192 @@ func (x *SyncState) GetObstacle() string {
 	return ""
 }
 
+// GetMirrorStatesRequest names active replicas of synchronous volumes on the called node.
+type GetMirrorStatesRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Primaries     []string               `protobuf:"bytes,1,rep,name=primaries,proto3" json:"primaries,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetMirrorStatesRequest) Reset() {
+	*x = GetMirrorStatesRequest{}
+	mi := &file_cairn_peer_v1_replication_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetMirrorStatesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetMirrorStatesRequest) ProtoMessage() {}
+
+func (x *GetMirrorStatesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_peer_v1_replication_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetMirrorStatesRequest.ProtoReflect.Descriptor instead.
+func (*GetMirrorStatesRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_peer_v1_replication_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *GetMirrorStatesRequest) GetPrimaries() []string {
+	if x != nil {
+		return x.Primaries
+	}
+	return nil
+}
+
+// GetMirrorStatesResponse has a state for each mirror of the primaries that are running.
+type GetMirrorStatesResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	States        []*MirrorState         `protobuf:"bytes,1,rep,name=states,proto3" json:"states,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetMirrorStatesResponse) Reset() {
+	*x = GetMirrorStatesResponse{}
+	mi := &file_cairn_peer_v1_replication_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetMirrorStatesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetMirrorStatesResponse) ProtoMessage() {}
+
+func (x *GetMirrorStatesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_peer_v1_replication_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetMirrorStatesResponse.ProtoReflect.Descriptor instead.
+func (*GetMirrorStatesResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_peer_v1_replication_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *GetMirrorStatesResponse) GetStates() []*MirrorState {
+	if x != nil {
+		return x.States
+	}
+	return nil
+}
+
+// MirrorState describes a mirror as its primary sees it.
+type MirrorState struct {
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	Replica    string                 `protobuf:"bytes,1,opt,name=replica,proto3" json:"replica,omitempty"`
+	Member     bool                   `protobuf:"varint,2,opt,name=member,proto3" json:"member,omitempty"`
+	CatchingUp bool                   `protobuf:"varint,3,opt,name=catching_up,json=catchingUp,proto3" json:"catching_up,omitempty"`
+	// Moving average of the time until a write is acknowledged.
+	LatencyNs int64 `protobuf:"varint,4,opt,name=latency_ns,json=latencyNs,proto3" json:"latency_ns,omitempty"`
+	// Progress of the current or last pass of catching up, in bytes.
+	Compared int64 `protobuf:"varint,5,opt,name=compared,proto3" json:"compared,omitempty"`
+	Total    int64 `protobuf:"varint,6,opt,name=total,proto3" json:"total,omitempty"`
+	// Why the last stream ended; empty once the mirror has caught up.
+	Error         string `protobuf:"bytes,7,opt,name=error,proto3" json:"error,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MirrorState) Reset() {
+	*x = MirrorState{}
+	mi := &file_cairn_peer_v1_replication_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MirrorState) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MirrorState) ProtoMessage() {}
+
+func (x *MirrorState) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_peer_v1_replication_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MirrorState.ProtoReflect.Descriptor instead.
+func (*MirrorState) Descriptor() ([]byte, []int) {
+	return file_cairn_peer_v1_replication_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *MirrorState) GetReplica() string {
+	if x != nil {
+		return x.Replica
+	}
+	return ""
+}
+
+func (x *MirrorState) GetMember() bool {
+	if x != nil {
+		return x.Member
+	}
+	return false
+}
+
+func (x *MirrorState) GetCatchingUp() bool {
+	if x != nil {
+		return x.CatchingUp
+	}
+	return false
+}
+
+func (x *MirrorState) GetLatencyNs() int64 {
+	if x != nil {
+		return x.LatencyNs
+	}
+	return 0
+}
+
+func (x *MirrorState) GetCompared() int64 {
+	if x != nil {
+		return x.Compared
+	}
+	return 0
+}
+
+func (x *MirrorState) GetTotal() int64 {
+	if x != nil {
+		return x.Total
+	}
+	return 0
+}
+
+func (x *MirrorState) GetError() string {
+	if x != nil {
+		return x.Error
+	}
+	return ""
+}
+
 // DrillRequest names a standby on the called node.
 type DrillRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -754,7 +940,7 @@ type DrillRequest struct {
 
 func (x *DrillRequest) Reset() {
 	*x = DrillRequest{}
-	mi := &file_cairn_peer_v1_replication_proto_msgTypes[9]
+	mi := &file_cairn_peer_v1_replication_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -766,7 +952,7 @@ func (x *DrillRequest) String() string {
 func (*DrillRequest) ProtoMessage() {}
 
 func (x *DrillRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_replication_proto_msgTypes[9]
+	mi := &file_cairn_peer_v1_replication_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -779,7 +965,7 @@ func (x *DrillRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrillRequest.ProtoReflect.Descriptor instead.
 func (*DrillRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_replication_proto_rawDescGZIP(), []int{9}
+	return file_cairn_peer_v1_replication_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *DrillRequest) GetStandby() string {
@@ -810,7 +996,7 @@ type DrillResponse struct {
 
 func (x *DrillResponse) Reset() {
 	*x = DrillResponse{}
-	mi := &file_cairn_peer_v1_replication_proto_msgTypes[10]
+	mi := &file_cairn_peer_v1_replication_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -822,7 +1008,7 @@ func (x *DrillResponse) String() string {
 func (*DrillResponse) ProtoMessage() {}
 
 func (x *DrillResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_replication_proto_msgTypes[10]
+	mi := &file_cairn_peer_v1_replication_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -835,7 +1021,7 @@ func (x *DrillResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrillResponse.ProtoReflect.Descriptor instead.
 func (*DrillResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_replication_proto_rawDescGZIP(), []int{10}
+	return file_cairn_peer_v1_replication_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *DrillResponse) GetSnapshot() string {
@@ -905,7 +1091,7 @@ type ReadContentRequest struct {
 
 func (x *ReadContentRequest) Reset() {
 	*x = ReadContentRequest{}
-	mi := &file_cairn_peer_v1_replication_proto_msgTypes[11]
+	mi := &file_cairn_peer_v1_replication_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -917,7 +1103,7 @@ func (x *ReadContentRequest) String() string {
 func (*ReadContentRequest) ProtoMessage() {}
 
 func (x *ReadContentRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_replication_proto_msgTypes[11]
+	mi := &file_cairn_peer_v1_replication_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -930,7 +1116,7 @@ func (x *ReadContentRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadContentRequest.ProtoReflect.Descriptor instead.
 func (*ReadContentRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_replication_proto_rawDescGZIP(), []int{11}
+	return file_cairn_peer_v1_replication_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ReadContentRequest) GetReplica() string {
@@ -957,7 +1143,7 @@ type ReadContentResponse struct {
 
 func (x *ReadContentResponse) Reset() {
 	*x = ReadContentResponse{}
-	mi := &file_cairn_peer_v1_replication_proto_msgTypes[12]
+	mi := &file_cairn_peer_v1_replication_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -969,7 +1155,7 @@ func (x *ReadContentResponse) String() string {
 func (*ReadContentResponse) ProtoMessage() {}
 
 func (x *ReadContentResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_replication_proto_msgTypes[12]
+	mi := &file_cairn_peer_v1_replication_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -982,7 +1168,7 @@ func (x *ReadContentResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadContentResponse.ProtoReflect.Descriptor instead.
 func (*ReadContentResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_replication_proto_rawDescGZIP(), []int{12}
+	return file_cairn_peer_v1_replication_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ReadContentResponse) GetContent() *Content {
@@ -1004,7 +1190,7 @@ type Content struct {
 
 func (x *Content) Reset() {
 	*x = Content{}
-	mi := &file_cairn_peer_v1_replication_proto_msgTypes[13]
+	mi := &file_cairn_peer_v1_replication_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1016,7 +1202,7 @@ func (x *Content) String() string {
 func (*Content) ProtoMessage() {}
 
 func (x *Content) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_replication_proto_msgTypes[13]
+	mi := &file_cairn_peer_v1_replication_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1029,7 +1215,7 @@ func (x *Content) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Content.ProtoReflect.Descriptor instead.
 func (*Content) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_replication_proto_rawDescGZIP(), []int{13}
+	return file_cairn_peer_v1_replication_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Content) GetSha256() []byte {
@@ -1109,7 +1295,21 @@ const file_cairn_peer_v1_replication_proto_rawDesc = "" +
 	"\bleft_out\x18\b \x01(\tR\aleftOut\x12\x19\n" +
 	"\bpause_ms\x18\t \x01(\x03R\apauseMs\x12\x1a\n" +
 	"\bobstacle\x18\n" +
-	" \x01(\tR\bobstacle\"(\n" +
+	" \x01(\tR\bobstacle\"6\n" +
+	"\x16GetMirrorStatesRequest\x12\x1c\n" +
+	"\tprimaries\x18\x01 \x03(\tR\tprimaries\"M\n" +
+	"\x17GetMirrorStatesResponse\x122\n" +
+	"\x06states\x18\x01 \x03(\v2\x1a.cairn.peer.v1.MirrorStateR\x06states\"\xc7\x01\n" +
+	"\vMirrorState\x12\x18\n" +
+	"\areplica\x18\x01 \x01(\tR\areplica\x12\x16\n" +
+	"\x06member\x18\x02 \x01(\bR\x06member\x12\x1f\n" +
+	"\vcatching_up\x18\x03 \x01(\bR\n" +
+	"catchingUp\x12\x1d\n" +
+	"\n" +
+	"latency_ns\x18\x04 \x01(\x03R\tlatencyNs\x12\x1a\n" +
+	"\bcompared\x18\x05 \x01(\x03R\bcompared\x12\x14\n" +
+	"\x05total\x18\x06 \x01(\x03R\x05total\x12\x14\n" +
+	"\x05error\x18\a \x01(\tR\x05error\"(\n" +
 	"\fDrillRequest\x12\x18\n" +
 	"\astandby\x18\x01 \x01(\tR\astandby\"\x9b\x02\n" +
 	"\rDrillResponse\x12\x1a\n" +
@@ -1131,11 +1331,12 @@ const file_cairn_peer_v1_replication_proto_rawDesc = "" +
 	"\aContent\x12\x16\n" +
 	"\x06sha256\x18\x01 \x01(\fR\x06sha256\x12\x14\n" +
 	"\x05files\x18\x02 \x01(\x03R\x05files\x12\x14\n" +
-	"\x05bytes\x18\x03 \x01(\x03R\x05bytes2\x93\x03\n" +
+	"\x05bytes\x18\x03 \x01(\x03R\x05bytes2\xf5\x03\n" +
 	"\x12ReplicationService\x12A\n" +
 	"\x04Pull\x12\x1a.cairn.peer.v1.PullRequest\x1a\x1b.cairn.peer.v1.PullResponse0\x01\x12D\n" +
 	"\x05Watch\x12\x1b.cairn.peer.v1.WatchRequest\x1a\x1c.cairn.peer.v1.WatchResponse0\x01\x12Z\n" +
-	"\rGetSyncStates\x12#.cairn.peer.v1.GetSyncStatesRequest\x1a$.cairn.peer.v1.GetSyncStatesResponse\x12B\n" +
+	"\rGetSyncStates\x12#.cairn.peer.v1.GetSyncStatesRequest\x1a$.cairn.peer.v1.GetSyncStatesResponse\x12`\n" +
+	"\x0fGetMirrorStates\x12%.cairn.peer.v1.GetMirrorStatesRequest\x1a&.cairn.peer.v1.GetMirrorStatesResponse\x12B\n" +
 	"\x05Drill\x12\x1b.cairn.peer.v1.DrillRequest\x1a\x1c.cairn.peer.v1.DrillResponse\x12T\n" +
 	"\vReadContent\x12!.cairn.peer.v1.ReadContentRequest\x1a\".cairn.peer.v1.ReadContentResponseB<Z:github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1;peerv1b\x06proto3"
 
@@ -1151,45 +1352,51 @@ func file_cairn_peer_v1_replication_proto_rawDescGZIP() []byte {
 	return file_cairn_peer_v1_replication_proto_rawDescData
 }
 
-var file_cairn_peer_v1_replication_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
+var file_cairn_peer_v1_replication_proto_msgTypes = make([]protoimpl.MessageInfo, 17)
 var file_cairn_peer_v1_replication_proto_goTypes = []any{
-	(*PullRequest)(nil),           // 0: cairn.peer.v1.PullRequest
-	(*PullResponse)(nil),          // 1: cairn.peer.v1.PullResponse
-	(*PullOffer)(nil),             // 2: cairn.peer.v1.PullOffer
-	(*PullEnd)(nil),               // 3: cairn.peer.v1.PullEnd
-	(*WatchRequest)(nil),          // 4: cairn.peer.v1.WatchRequest
-	(*WatchResponse)(nil),         // 5: cairn.peer.v1.WatchResponse
-	(*GetSyncStatesRequest)(nil),  // 6: cairn.peer.v1.GetSyncStatesRequest
-	(*GetSyncStatesResponse)(nil), // 7: cairn.peer.v1.GetSyncStatesResponse
-	(*SyncState)(nil),             // 8: cairn.peer.v1.SyncState
-	(*DrillRequest)(nil),          // 9: cairn.peer.v1.DrillRequest
-	(*DrillResponse)(nil),         // 10: cairn.peer.v1.DrillResponse
-	(*ReadContentRequest)(nil),    // 11: cairn.peer.v1.ReadContentRequest
-	(*ReadContentResponse)(nil),   // 12: cairn.peer.v1.ReadContentResponse
-	(*Content)(nil),               // 13: cairn.peer.v1.Content
+	(*PullRequest)(nil),             // 0: cairn.peer.v1.PullRequest
+	(*PullResponse)(nil),            // 1: cairn.peer.v1.PullResponse
+	(*PullOffer)(nil),               // 2: cairn.peer.v1.PullOffer
+	(*PullEnd)(nil),                 // 3: cairn.peer.v1.PullEnd
+	(*WatchRequest)(nil),            // 4: cairn.peer.v1.WatchRequest
+	(*WatchResponse)(nil),           // 5: cairn.peer.v1.WatchResponse
+	(*GetSyncStatesRequest)(nil),    // 6: cairn.peer.v1.GetSyncStatesRequest
+	(*GetSyncStatesResponse)(nil),   // 7: cairn.peer.v1.GetSyncStatesResponse
+	(*SyncState)(nil),               // 8: cairn.peer.v1.SyncState
+	(*GetMirrorStatesRequest)(nil),  // 9: cairn.peer.v1.GetMirrorStatesRequest
+	(*GetMirrorStatesResponse)(nil), // 10: cairn.peer.v1.GetMirrorStatesResponse
+	(*MirrorState)(nil),             // 11: cairn.peer.v1.MirrorState
+	(*DrillRequest)(nil),            // 12: cairn.peer.v1.DrillRequest
+	(*DrillResponse)(nil),           // 13: cairn.peer.v1.DrillResponse
+	(*ReadContentRequest)(nil),      // 14: cairn.peer.v1.ReadContentRequest
+	(*ReadContentResponse)(nil),     // 15: cairn.peer.v1.ReadContentResponse
+	(*Content)(nil),                 // 16: cairn.peer.v1.Content
 }
 var file_cairn_peer_v1_replication_proto_depIdxs = []int32{
 	2,  // 0: cairn.peer.v1.PullResponse.offer:type_name -> cairn.peer.v1.PullOffer
 	3,  // 1: cairn.peer.v1.PullResponse.end:type_name -> cairn.peer.v1.PullEnd
 	8,  // 2: cairn.peer.v1.GetSyncStatesResponse.states:type_name -> cairn.peer.v1.SyncState
-	13, // 3: cairn.peer.v1.DrillResponse.content:type_name -> cairn.peer.v1.Content
-	13, // 4: cairn.peer.v1.DrillResponse.source:type_name -> cairn.peer.v1.Content
-	13, // 5: cairn.peer.v1.ReadContentResponse.content:type_name -> cairn.peer.v1.Content
-	0,  // 6: cairn.peer.v1.ReplicationService.Pull:input_type -> cairn.peer.v1.PullRequest
-	4,  // 7: cairn.peer.v1.ReplicationService.Watch:input_type -> cairn.peer.v1.WatchRequest
-	6,  // 8: cairn.peer.v1.ReplicationService.GetSyncStates:input_type -> cairn.peer.v1.GetSyncStatesRequest
-	9,  // 9: cairn.peer.v1.ReplicationService.Drill:input_type -> cairn.peer.v1.DrillRequest
-	11, // 10: cairn.peer.v1.ReplicationService.ReadContent:input_type -> cairn.peer.v1.ReadContentRequest
-	1,  // 11: cairn.peer.v1.ReplicationService.Pull:output_type -> cairn.peer.v1.PullResponse
-	5,  // 12: cairn.peer.v1.ReplicationService.Watch:output_type -> cairn.peer.v1.WatchResponse
-	7,  // 13: cairn.peer.v1.ReplicationService.GetSyncStates:output_type -> cairn.peer.v1.GetSyncStatesResponse
-	10, // 14: cairn.peer.v1.ReplicationService.Drill:output_type -> cairn.peer.v1.DrillResponse
-	12, // 15: cairn.peer.v1.ReplicationService.ReadContent:output_type -> cairn.peer.v1.ReadContentResponse
-	11, // [11:16] is the sub-list for method output_type
-	6,  // [6:11] is the sub-list for method input_type
-	6,  // [6:6] is the sub-list for extension type_name
-	6,  // [6:6] is the sub-list for extension extendee
-	0,  // [0:6] is the sub-list for field type_name
+	11, // 3: cairn.peer.v1.GetMirrorStatesResponse.states:type_name -> cairn.peer.v1.MirrorState
+	16, // 4: cairn.peer.v1.DrillResponse.content:type_name -> cairn.peer.v1.Content
+	16, // 5: cairn.peer.v1.DrillResponse.source:type_name -> cairn.peer.v1.Content
+	16, // 6: cairn.peer.v1.ReadContentResponse.content:type_name -> cairn.peer.v1.Content
+	0,  // 7: cairn.peer.v1.ReplicationService.Pull:input_type -> cairn.peer.v1.PullRequest
+	4,  // 8: cairn.peer.v1.ReplicationService.Watch:input_type -> cairn.peer.v1.WatchRequest
+	6,  // 9: cairn.peer.v1.ReplicationService.GetSyncStates:input_type -> cairn.peer.v1.GetSyncStatesRequest
+	9,  // 10: cairn.peer.v1.ReplicationService.GetMirrorStates:input_type -> cairn.peer.v1.GetMirrorStatesRequest
+	12, // 11: cairn.peer.v1.ReplicationService.Drill:input_type -> cairn.peer.v1.DrillRequest
+	14, // 12: cairn.peer.v1.ReplicationService.ReadContent:input_type -> cairn.peer.v1.ReadContentRequest
+	1,  // 13: cairn.peer.v1.ReplicationService.Pull:output_type -> cairn.peer.v1.PullResponse
+	5,  // 14: cairn.peer.v1.ReplicationService.Watch:output_type -> cairn.peer.v1.WatchResponse
+	7,  // 15: cairn.peer.v1.ReplicationService.GetSyncStates:output_type -> cairn.peer.v1.GetSyncStatesResponse
+	10, // 16: cairn.peer.v1.ReplicationService.GetMirrorStates:output_type -> cairn.peer.v1.GetMirrorStatesResponse
+	13, // 17: cairn.peer.v1.ReplicationService.Drill:output_type -> cairn.peer.v1.DrillResponse
+	15, // 18: cairn.peer.v1.ReplicationService.ReadContent:output_type -> cairn.peer.v1.ReadContentResponse
+	13, // [13:19] is the sub-list for method output_type
+	7,  // [7:13] is the sub-list for method input_type
+	7,  // [7:7] is the sub-list for extension type_name
+	7,  // [7:7] is the sub-list for extension extendee
+	0,  // [0:7] is the sub-list for field type_name
 }
 
 func init() { file_cairn_peer_v1_replication_proto_init() }
@@ -1208,7 +1415,7 @@ func file_cairn_peer_v1_replication_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cairn_peer_v1_replication_proto_rawDesc), len(file_cairn_peer_v1_replication_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   14,
+			NumMessages:   17,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -19,11 +19,12 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	ReplicationService_Pull_FullMethodName          = "/cairn.peer.v1.ReplicationService/Pull"
-	ReplicationService_Watch_FullMethodName         = "/cairn.peer.v1.ReplicationService/Watch"
-	ReplicationService_GetSyncStates_FullMethodName = "/cairn.peer.v1.ReplicationService/GetSyncStates"
-	ReplicationService_Drill_FullMethodName         = "/cairn.peer.v1.ReplicationService/Drill"
-	ReplicationService_ReadContent_FullMethodName   = "/cairn.peer.v1.ReplicationService/ReadContent"
+	ReplicationService_Pull_FullMethodName            = "/cairn.peer.v1.ReplicationService/Pull"
+	ReplicationService_Watch_FullMethodName           = "/cairn.peer.v1.ReplicationService/Watch"
+	ReplicationService_GetSyncStates_FullMethodName   = "/cairn.peer.v1.ReplicationService/GetSyncStates"
+	ReplicationService_GetMirrorStates_FullMethodName = "/cairn.peer.v1.ReplicationService/GetMirrorStates"
+	ReplicationService_Drill_FullMethodName           = "/cairn.peer.v1.ReplicationService/Drill"
+	ReplicationService_ReadContent_FullMethodName     = "/cairn.peer.v1.ReplicationService/ReadContent"
 )
 
 // ReplicationServiceClient is the client API for ReplicationService service.
@@ -41,6 +42,8 @@ type ReplicationServiceClient interface {
 	Watch(ctx context.Context, in *WatchRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchResponse], error)
 	// GetSyncStates returns the replication progress of the standbys on this node.
 	GetSyncStates(ctx context.Context, in *GetSyncStatesRequest, opts ...grpc.CallOption) (*GetSyncStatesResponse, error)
+	// GetMirrorStates returns the state of the mirrors of primaries on this node.
+	GetMirrorStates(ctx context.Context, in *GetMirrorStatesRequest, opts ...grpc.CallOption) (*GetMirrorStatesResponse, error)
 	// Drill clones a standby on this node, tests the clone and removes it.
 	Drill(ctx context.Context, in *DrillRequest, opts ...grpc.CallOption) (*DrillResponse, error)
 	// ReadContent reads a whole snapshot of an active replica on this node, and returns its checksum.
@@ -103,6 +106,16 @@ func (c *replicationServiceClient) GetSyncStates(ctx context.Context, in *GetSyn
 	return out, nil
 }
 
+func (c *replicationServiceClient) GetMirrorStates(ctx context.Context, in *GetMirrorStatesRequest, opts ...grpc.CallOption) (*GetMirrorStatesResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GetMirrorStatesResponse)
+	err := c.cc.Invoke(ctx, ReplicationService_GetMirrorStates_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *replicationServiceClient) Drill(ctx context.Context, in *DrillRequest, opts ...grpc.CallOption) (*DrillResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(DrillResponse)
@@ -138,6 +151,8 @@ type ReplicationServiceServer interface {
 	Watch(*WatchRequest, grpc.ServerStreamingServer[WatchResponse]) error
 	// GetSyncStates returns the replication progress of the standbys on this node.
 	GetSyncStates(context.Context, *GetSyncStatesRequest) (*GetSyncStatesResponse, error)
+	// GetMirrorStates returns the state of the mirrors of primaries on this node.
+	GetMirrorStates(context.Context, *GetMirrorStatesRequest) (*GetMirrorStatesResponse, error)
 	// Drill clones a standby on this node, tests the clone and removes it.
 	Drill(context.Context, *DrillRequest) (*DrillResponse, error)
 	// ReadContent reads a whole snapshot of an active replica on this node, and returns its checksum.
@@ -160,6 +175,9 @@ func (UnimplementedReplicationServiceServer) Watch(*WatchRequest, grpc.ServerStr
 }
 func (UnimplementedReplicationServiceServer) GetSyncStates(context.Context, *GetSyncStatesRequest) (*GetSyncStatesResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetSyncStates not implemented")
+}
+func (UnimplementedReplicationServiceServer) GetMirrorStates(context.Context, *GetMirrorStatesRequest) (*GetMirrorStatesResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method GetMirrorStates not implemented")
 }
 func (UnimplementedReplicationServiceServer) Drill(context.Context, *DrillRequest) (*DrillResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Drill not implemented")
@@ -228,6 +246,24 @@ func _ReplicationService_GetSyncStates_Handler(srv interface{}, ctx context.Cont
 	return interceptor(ctx, in, info, handler)
 }
 
+func _ReplicationService_GetMirrorStates_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetMirrorStatesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ReplicationServiceServer).GetMirrorStates(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: ReplicationService_GetMirrorStates_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ReplicationServiceServer).GetMirrorStates(ctx, req.(*GetMirrorStatesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _ReplicationService_Drill_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(DrillRequest)
 	if err := dec(in); err != nil {
@@ -274,6 +310,10 @@ var ReplicationService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "GetSyncStates",
 			Handler:    _ReplicationService_GetSyncStates_Handler,
+		},
+		{
+			MethodName: "GetMirrorStates",
+			Handler:    _ReplicationService_GetMirrorStates_Handler,
 		},
 		{
 			MethodName: "Drill",

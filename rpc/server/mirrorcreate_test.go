@@ -1,0 +1,132 @@
+package server
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/fsm"
+	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
+)
+
+// serveVolumes makes the pools of the first nodes serve volumes, with one driver for each node.
+func (c *testCluster) serveVolumes(drivers ...string) {
+	for i, driver := range drivers {
+		pool := *c.machine.View().Pool(cairn.MakePoolID(c.nodeByName(fmt.Sprintf("n%d", i+1)).id, "data"))
+		pool.Driver, pool.Protocols = driver, []cairn.Protocol{cairn.ProtocolISCSI, cairn.ProtocolNBD, cairn.ProtocolWebDAV}
+		c.mustApply(&fsm.RegisterPools{Node: pool.Node, Pools: []cairn.Pool{pool}})
+	}
+}
+
+// setMirrors makes the standbys on the named nodes the members of a volume in project "default".
+func (c *testCluster) setMirrors(volume string, nodes ...string) {
+	c.t.Helper()
+	v := c.machine.View()
+	share := v.ShareByName("default", cairn.FormatBlock, volume)
+	change := &fsm.ChangeMirrors{Node: v.Replica(share.Active).Node, Replica: share.Active, Version: v.MirrorSet(share.ID).Version, IsRescanned: true, Reason: "it is slow"}
+	for _, node := range nodes {
+		r, err := findShareReplica(v, share, node)
+		if err != nil {
+			c.t.Fatal(err)
+		}
+		change.Mirrors = append(change.Mirrors, r.ID)
+	}
+	c.mustApply(change)
+}
+
+func mirroredRequest(name string) *pb.CreateShareRequest {
+	return &pb.CreateShareRequest{Name: name, Size: gib, Format: "block", Type: cairn.MirroredType}
+}
+
+func TestMirroredTypeIsStoredByItsFirstVolume(t *testing.T) {
+	c := newTestCluster(t, 3)
+	c.serveVolumes("dir", "btrfs", "zfs")
+	member, ctx := c.newUserClient("ann", cairn.UserMember, "web"), t.Context()
+	dryRun, tooSmall := mirroredRequest("db"), mirroredRequest("db")
+	dryRun.Mutation, tooSmall.Replicas = &pb.Mutation{DryRun: true}, 1
+	if response, err := member.Shares().CreateShare(ctx, dryRun); err != nil || len(response.GetShare().GetReplicas()) != 3 {
+		t.Errorf("dry run: %v, %v", response, err)
+	}
+	if _, err := member.Shares().CreateShare(ctx, tooSmall); !errors.Is(err, cairn.ErrInvalid) {
+		t.Errorf("one replica: %v", err)
+	}
+	if c.machine.View().Type(cairn.MirroredType) != nil {
+		t.Error("a request that created no volume stored the type")
+	}
+	request := mirroredRequest("db")
+	request.PreferredProtocol = "iscsi"
+	for _, existed := range []bool{false, true} {
+		response, err := member.Shares().CreateShare(ctx, request)
+		if s := response.GetShare(); err != nil || response.GetExisted() != existed || len(s.GetReplicas()) != 3 || s.GetProtocol() != "nbd" || s.GetMinCopies() != 2 {
+			t.Fatalf("CreateShare() = %v, %v", response, err)
+		}
+	}
+	if kind := c.machine.View().Type(cairn.MirroredType); kind.Failover != cairn.FailoverAuto {
+		t.Errorf("stored type: %+v", kind)
+	}
+}
+
+func TestOwnTypeNamedMirroredIsRetained(t *testing.T) {
+	c := newTestCluster(t, 3)
+	c.serveVolumes("dir", "dir", "dir")
+	c.mustApply(&fsm.CreateType{Type: cairn.ShareType{Name: cairn.MirroredType, Format: cairn.FormatBlock}})
+	response, err := c.adminClient().Shares().CreateShare(t.Context(), mirroredRequest("db"))
+	if s := response.GetShare(); err != nil || len(s.GetReplicas()) != 1 || s.GetMinCopies() != 0 {
+		t.Errorf("CreateShare() = %v, %v", response, err)
+	}
+}
+
+func TestMirroredTypeExplainsWhatIsMissing(t *testing.T) {
+	for name, test := range map[string]struct {
+		version uint32
+		drivers []string
+		want    string
+	}{
+		"upgrade":   {fsm.MirrorsVersion - 1, []string{"dir", "dir", "dir"}, "when every node is upgraded"},
+		"no server": {fsm.CurrentVersion, nil, "no node serves volumes yet"},
+		"one node":  {fsm.CurrentVersion, []string{"dir"}, "and the cluster has 1; add nodes, or use another type"},
+		"two nodes": {fsm.CurrentVersion, []string{"dir", "dir"}, "3 replicas of type mirrored need 3 nodes with a pool that serves nbd, and the cluster has 2; add nodes, or request fewer"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			c := newTestClusterAtVersion(t, 3, test.version)
+			c.serveVolumes(test.drivers...)
+			if _, err := c.adminClient().Shares().CreateShare(t.Context(), mirroredRequest("db")); err == nil || !strings.Contains(err.Error(), test.want) {
+				t.Errorf("CreateShare() = %v, want %q", err, test.want)
+			}
+		})
+	}
+}
+
+func TestMirrorsMixDrivers(t *testing.T) {
+	c := newTestCluster(t, 4)
+	c.serveVolumes("dir", "btrfs", "zfs", "lvm")
+	api, ctx, dryRun := c.adminClient(), t.Context(), &pb.Mutation{DryRun: true}
+	created, err := api.Shares().CreateShare(ctx, mirroredRequest("db"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	replicas := created.GetShare().GetReplicas()
+	c.reconcileReplicas()
+	c.setMirrors("db", replicas[1].GetNode(), replicas[2].GetNode())
+	c.reconcileReplicas()
+	added, err := api.Replicas().AddReplica(ctx, &pb.AddReplicaRequest{Mutation: dryRun, Share: "volume/db"})
+	if err != nil {
+		t.Fatalf("add a replica: %v", err)
+	}
+	free := added.GetReplica().GetNode() + "/data"
+	for _, pool := range []string{"", free} {
+		if moved, err := api.Shares().MoveShare(ctx, &pb.MoveShareRequest{Mutation: dryRun, Share: "volume/db", Pool: pool}); err != nil || moved.GetPool() != free {
+			t.Errorf("move to %q: %v, %v", pool, moved, err)
+		}
+	}
+	clone, err := api.Shares().CreateShare(ctx, &pb.CreateShareRequest{Name: "clone", Format: "block", SourceShare: "volume/db"})
+	if err != nil || len(clone.GetShare().GetReplicas()) != 3 {
+		t.Errorf("clone: %v, %v", clone, err)
+	}
+	imported, err := api.Volumes().ImportVolume(ctx, &pb.ImportVolumeRequest{Name: "image", Size: gib, Type: cairn.MirroredType})
+	if err != nil || len(imported.GetVolume().GetReplicas()) != 3 {
+		t.Errorf("import: %v, %v", imported, err)
+	}
+}
