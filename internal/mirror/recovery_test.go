@@ -139,6 +139,20 @@ func TestHungPrimaryHandsOver(t *testing.T) {
 	})
 }
 
+func TestSuccessorWithHungDiskHandsOver(t *testing.T) {
+	inWorld(t, 1, 16, func(t *testing.T, w *world, a, b, c *node) {
+		b.hangsUntil = time.Now().Add(time.Minute)
+		w.markDown(a)
+		w.failOver(b)
+		if w.pass(13 * time.Second); w.active != c {
+			t.Fatal("the successor has not handed over")
+		}
+		w.mustWrite(0, 1)
+		a.isUp = true
+		w.publish()
+	})
+}
+
 func TestCatchingUpSendsOnlyChangedBlocks(t *testing.T) {
 	const blocks = 1024
 	failOver := func(w *world, to *node) { w.markDown(w.active); w.failOver(to); w.pass(time.Second) }
@@ -209,11 +223,9 @@ func TestMemberThatLeavesDuringTakeoverLosesUnacknowledgedWrite(t *testing.T) {
 		w.cutPower(a)
 		w.markDown(a)
 		w.failOver(b)
-		// Break the stream while b reads the block that is in doubt.
-		w.onCall = func(*node) {
-			if len(b.running.replica.owner) > 0 && b.condition() == warm && slices.ContainsFunc(c.running.conns, func(conn *simConn) bool {
-				return conn.other.owner.node == b && len(conn.incoming) > 0
-			}) {
+		// Kill c when it reads the block that is in doubt.
+		w.onCall = func(n *node) {
+			if n == c && b.running.replica.state().Joined == uint64(firstEra(w.term)) {
 				w.onCall = nil
 				w.kill(c)
 				w.start(c)

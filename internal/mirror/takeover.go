@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
@@ -29,16 +30,25 @@ func (r *Replica) Lead(ctx context.Context, cluster Cluster, serve func(*Primary
 		return err
 	}
 	t := &takeover{Replica: r, cluster: cluster, set: set}
-	p, err := t.run(ctx, stop)
-	for _, s := range t.streams {
-		s.conn.Close()
-	}
-	if err != nil {
-		stop(err)
-	} else {
+	started := make(chan *Primary, 1)
+	// The takeover may outlast this call if the disk hangs. Close waits for it.
+	go func() {
+		p, err := t.run(ctx, stop)
+		for _, s := range t.streams {
+			s.conn.Close()
+		}
+		if err != nil {
+			stop(err)
+		} else {
+			started <- p
+		}
+	}()
+	select {
+	case p := <-started:
 		serve(p)
+		<-ctx.Done()
+	case <-ctx.Done():
 	}
-	<-ctx.Done()
 	return context.Cause(ctx)
 }
 
@@ -63,8 +73,7 @@ func (t *takeover) run(ctx context.Context, stop context.CancelCauseFunc) (*Prim
 			return nil, t.handOver(ctx, best)
 		}
 	}
-	if err := t.beginSession(ctx, t.set.Term); err != nil {
-		t.degrade(intact, err)
+	if err := t.awaitDisk(ctx, stop); err != nil {
 		return nil, err
 	}
 	p, err := t.newPrimary(ctx, stop, own.Condition)
@@ -77,6 +86,24 @@ func (t *takeover) run(ctx context.Context, stop context.CancelCauseFunc) (*Prim
 	defer p.work.Done()
 	context.AfterFunc(ctx, p.endSession)
 	return p, t.equalize(p)
+}
+
+// awaitDisk begins the session. If the disk fails, or hangs while a warm member could serve, the next
+// term hands over.
+func (t *takeover) awaitDisk(ctx context.Context, stop context.CancelCauseFunc) error {
+	if slices.ContainsFunc(t.streams, func(s *stream) bool { return s.rank() == warm }) {
+		timeout := patientTimeouts * t.cfg.Timeout
+		defer time.AfterFunc(timeout, func() {
+			err := fmt.Errorf("the disk did not respond within %s: %w", timeout, cairn.ErrTimeout)
+			t.degrade(intact, err)
+			stop(err)
+		}).Stop()
+	}
+	err := t.beginSession(ctx, t.set.Term)
+	if err != nil && ctx.Err() == nil {
+		t.degrade(intact, err)
+	}
+	return err
 }
 
 // queryCandidates opens streams to the members and eligible replicas. A suspect replica waits for
@@ -173,6 +200,9 @@ var errSetChanged = errors.New("the replicas have changed during the takeover")
 // begun.
 func (t *takeover) newPrimary(ctx context.Context, stop context.CancelCauseFunc, decidedAs condition) (*Primary, error) {
 	own := t.state()
+	if ctx.Err() != nil {
+		return nil, context.Cause(ctx)
+	}
 	if own.Condition != decidedAs {
 		return nil, errSetChanged
 	}
