@@ -12,10 +12,12 @@ import (
 // has all flushed writes, and the new primary hands over if another one has more.
 
 // completeMirror returns a standby that has all flushed writes, or nil. It prefers members, which
-// need not catch up with each other.
+// need not catch up with each other. It skips a faulty replica, which could neither serve nor hand
+// back to the old primary.
 func completeMirror(set *cairn.MirrorSet, standbys []standby) *standby {
 	for _, id := range slices.Concat(set.Members, set.Eligible) {
-		if i := slices.IndexFunc(standbys, func(s standby) bool { return s.Row.ID == id && s.IsComplete() && s.Obstacle == "" }); i >= 0 {
+		i := slices.IndexFunc(standbys, func(s standby) bool { return s.Row.ID == id })
+		if i >= 0 && standbys[i].IsComplete() && standbys[i].Row.Have.Fault.Healthy() && standbys[i].Obstacle == "" {
 			return &standbys[i]
 		}
 	}

@@ -43,10 +43,10 @@ func (c *StartRestore) apply(tx *Tx) (string, error) {
 	if err := checkText("backup", c.Backup, maxMetadataKey, false); err != nil {
 		return "", err
 	}
-	switch old := tx.ShareByName(s.Project, s.Format, s.Name); {
+	switch old, t := tx.ShareByName(s.Project, s.Format, s.Name), tx.FindTypeForCreation(s.Type); {
 	case old != nil:
 		return "", wrapf(cairn.ErrExists, "%s: exists and is not overwritten", old.Ref())
-	case tx.Type(s.Type) != nil && tx.Type(s.Type).Replication == cairn.ReplicationSync:
+	case t != nil && t.Replication == cairn.ReplicationSync:
 		return "", wrapf(cairn.ErrNotSupported, "share %s: type %s replicates synchronously; restore the backup with another type, and clone the result", s.Name, s.Type)
 	case c.Backup == "" || len(create.Replicas) != 1 || create.Adopt != "" || s.Source != "":
 		return "", wrapf(cairn.ErrInvalid, "share %s: a restore needs a backup and one empty replica", s.Name)

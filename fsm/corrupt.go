@@ -28,6 +28,9 @@ func (c *MarkCorrupt) apply(tx *Tx) (string, error) {
 		return string(c.Replica), nil
 	}
 	share, node := tx.Share(old.Share), tx.Node(old.Node).Name
+	if err := tx.checkNotMirrored(share, "it has no failover drills"); err != nil {
+		return "", err
+	}
 	row := *old
 	row.Corrupt = cairn.Fault{Code: cairn.FaultCorrupt, At: tx.meta.At, Message: truncateMessage("is corrupt: " + c.Finding + "; resync it to copy it again")}
 	row.Have.Fault = row.Corrupt

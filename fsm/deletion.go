@@ -338,6 +338,9 @@ func (c *RestoreShare) apply(tx *Tx) (string, error) {
 		return "", cairn.CauseTypeDeleted.Wrap(wrapf(cairn.ErrPrecondition, "%s: cannot be restored: its type %s was deleted; an administrator can create it again", old.Ref(), row.Type),
 			row.Type)
 	}
+	if !tx.hasSameMirroring(&row, tx.Type(row.Type)) {
+		return "", wrapf(cairn.ErrPrecondition, "%s: cannot be restored: its type %s was created again, and differs in synchronous replication or %s", old.Ref(), row.Type, cairn.SpecMinCopies)
+	}
 	if err := tx.checkTypeOffered(&row); err != nil {
 		return "", err
 	}

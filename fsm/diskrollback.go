@@ -75,6 +75,8 @@ func (c *PutAside) apply(tx *Tx) (string, error) {
 	switch {
 	case row == nil || row.Node != c.Node || row.Epoch != c.Epoch:
 		return "", wrapf(cairn.ErrStale, "replica %s: is not on node %s in epoch %d", c.Replica, c.Node, c.Epoch)
+	case tx.MirrorSet(row.Share) != nil:
+		return "", tx.checkNotMirrored(tx.Share(row.Share), "it has no sync points")
 	case row.Want.Presence != cairn.Present:
 		return "", wrapf(cairn.ErrPrecondition, "%s: is being removed", row.Ref())
 	case row.Want.Keep != (cairn.Divergence{}):

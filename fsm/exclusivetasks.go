@@ -171,8 +171,11 @@ func (tx *Tx) releaseReservedBytes(s *cairn.Share, growth int64) {
 
 // resizeWaitsFor reports whether a resize waits for the replica. It always waits for the active
 // one, and for a standby that is present on a node that is up. A standby that returns later gets
-// the desired size then.
+// the desired size then, and so does a mirror when it catches up.
 func (tx *Tx) resizeWaitsFor(s *cairn.Share, r *cairn.Replica) bool {
+	if tx.MirrorSet(s.ID) != nil {
+		return r.State != cairn.ReplicaOutOfSync
+	}
 	return r.ID == s.Active ||
 		r.Have.Presence == cairn.Present && r.Want.Presence == cairn.Present && tx.Node(r.Node).State == cairn.NodeUp
 }
@@ -320,6 +323,9 @@ func (c *StopTask) apply(tx *Tx) (string, error) {
 	row := *share
 	switch task.Kind {
 	case cairn.TaskExtend, cairn.TaskShrink:
+		if err := tx.checkCanCancelExtension(share, task); err != nil {
+			return "", err
+		}
 		tx.endTask(task, cairn.TaskCancelled, cairn.Fault{})
 		tx.undoResize(&row, task)
 	case cairn.TaskRestore, cairn.TaskImport:

@@ -121,7 +121,7 @@ func (tx *Tx) addSharesToGroup(g *cairn.Group, ids []cairn.ShareID) error {
 		tx.setGroup(share, g.ID)
 		tx.emitEvent("group.added", g.Project, share.Ref(), share.Ref(), g.Name)
 	}
-	return nil
+	return tx.checkGroupFailoverPolicy(g)
 }
 
 // checkCanJoinGroup returns an error unless the share can join the group. A group without a type

@@ -23,6 +23,7 @@ func checkMachineInvariants(t rapid.TB, m *Machine) {
 	checkReplicaInvariants(t, v)
 	checkGroupInvariants(t, v)
 	checkNetworkInvariants(t, v)
+	checkMirrorInvariants(t, v)
 	clone := cloneViaSnapshot(t, m)
 	if clone.View().Digest() != v.Digest() || clone.View().Index() != v.Index() {
 		t.Errorf("restored: digest %016x at %d, want %016x at %d", clone.View().Digest(), clone.View().Index(), v.Digest(), v.Index())

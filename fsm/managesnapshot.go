@@ -42,6 +42,9 @@ func (c *ManageSnapshot) apply(tx *Tx) (string, error) {
 	if err != nil {
 		return "", err
 	}
+	if err := tx.checkNotMirrored(share, "its mirrors cannot repeat a snapshot that was taken outside of Cairn"); err != nil {
+		return "", err
+	}
 	if err := tx.checkIDUnused(cairn.KindSnapshot, string(row.ID)); err != nil {
 		return "", err
 	}

@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"cmp"
 	"slices"
 
 	"github.com/cairn-storage/cairn"
@@ -86,7 +87,7 @@ func (v *View) CanLead(r *cairn.Replica) bool {
 // CanAdmit reports whether a standby of a synchronous volume may become a member once it has caught
 // up.
 func (v *View) CanAdmit(r *cairn.Replica) bool {
-	return r.Want.Keep == (cairn.Divergence{}) && v.canBeInSync(r)
+	return r.Want.Keep == (cairn.Divergence{}) && v.canBeInSync(r) && !v.isFalseCopy(r)
 }
 
 func (c *ChangeMirrors) apply(tx *Tx) (string, error) {
@@ -101,6 +102,9 @@ func (c *ChangeMirrors) apply(tx *Tx) (string, error) {
 	if c.Successor != "" {
 		return string(c.Replica), c.handOver(tx, share, primary)
 	}
+	if !tx.CanLead(primary) || len(c.Mirrors) > 0 && set.NeedsRescan {
+		return "", wrapf(cairn.ErrStale, "%s: its data is being replaced or compared, so its mirrors cannot change", share.Ref())
+	}
 	for _, id := range c.Mirrors {
 		if r := tx.Replica(id); r == nil || r.Share != share.ID || r.Role != cairn.RoleStandby || r.State != cairn.ReplicaInSync && !tx.CanAdmit(r) {
 			return "", wrapf(cairn.ErrStale, "%s: replica %s cannot be admitted", share.Ref(), id)
@@ -108,6 +112,9 @@ func (c *ChangeMirrors) apply(tx *Tx) (string, error) {
 	}
 	set.Version++
 	set.Eligible = slices.DeleteFunc(slices.Clone(set.Eligible), func(id cairn.ReplicaID) bool { return id == c.Disqualify })
+	// A report that predates a loss must not confirm the detachments. A creation or revert ends only
+	// with a report that follows the rescan.
+	needsReport := c.IsLoss || set.NeedsRescan && c.IsRescanned
 	set.NeedsRescan = set.NeedsRescan && !c.IsRescanned
 	if c.IsLoss {
 		set.Losses++
@@ -116,7 +123,7 @@ func (c *ChangeMirrors) apply(tx *Tx) (string, error) {
 	}
 	putRow(tx, tx.mirrorSets, &set)
 	c.setStates(tx, share)
-	if tx.dispatchQueuedRules(share) {
+	if tx.dispatchQueuedRules(share) || needsReport {
 		tx.updateAllDesiredStates(share.ID, nil)
 	}
 	return string(c.Replica), nil
@@ -144,7 +151,7 @@ func (c *ChangeMirrors) setStates(tx *Tx, share *cairn.Share) {
 // stopped serving before it asks.
 func (c *ChangeMirrors) handOver(tx *Tx, share *cairn.Share, primary *cairn.Replica) error {
 	to := tx.Replica(c.Successor)
-	if !tx.MirrorSet(share.ID).CanTakeOver(c.Successor) || to.ID == primary.ID || tx.Node(to.Node).State != cairn.NodeUp || share.Status == cairn.StatusDeleting {
+	if !tx.MirrorSet(share.ID).CanTakeOver(c.Successor) || to.ID == primary.ID || tx.Node(to.Node).State != cairn.NodeUp || share.Status == cairn.StatusDeleting || share.Restored != 0 {
 		return wrapf(cairn.ErrStale, "%s: replica %s cannot take over", share.Ref(), c.Successor)
 	}
 	tx.endTasksForFailover(share, to)
@@ -154,33 +161,42 @@ func (c *ChangeMirrors) handOver(tx *Tx, share *cairn.Share, primary *cairn.Repl
 }
 
 // failOverMirrored is the failover of a synchronous volume. A member or eligible replica takes over
-// with all attachments. Any other replica lacks writes, which all others then preserve.
+// with all attachments. Any other replica lacks writes, which those that left later preserve.
 func (f *Failover) failOverMirrored(tx *Tx, share *cairn.Share, from, to *cairn.Replica) error {
 	if err := f.checkFencingAndPolicy(tx, share, from, to); err != nil {
 		return err
 	}
-	isLossless := tx.MirrorSet(share.ID).CanTakeOver(to.ID)
+	set := tx.MirrorSet(share.ID)
+	isLossless := set.CanTakeOver(to.ID)
+	// A mirror is present as soon as it is created, empty.
+	if !isLossless && to.OutOfSyncAt == 0 {
+		return wrapf(cairn.ErrPrecondition, "%s: has never been complete", to.Ref())
+	}
 	tx.endTasksForFailover(share, to)
 	tx.switchActiveReplica(tx.Share(share.ID), tx.Replica(to.ID), cairn.Divergence{})
 	if isLossless {
 		tx.emitEvent("share.failover/sync", share.Project, share.Ref(), share.Name, tx.Node(to.Node).Name, tx.Node(from.Node).Name)
 		return nil
 	}
-	tx.restartMirrorsFrom(tx.Share(share.ID), tx.MirrorSet(share.ID).CanTakeOver)
-	tx.detachAllHosts(tx.Share(share.ID))
+	tx.restartMirrorsFrom(tx.Share(share.ID), func(r *cairn.Replica) bool { return set.CanTakeOver(r.ID) || r.OutOfSyncAt >= to.OutOfSyncAt })
 	tx.emitEvent("share.failover/behind", share.Project, share.Ref(), share.Name, tx.Node(to.Node).Name, tx.Node(from.Node).Name)
 	return nil
 }
 
 // restartMirrorsFrom makes the active replica the only source of a volume's data, although it may
-// lack acknowledged writes. Each standby that may have newer data preserves it as a snapshot.
-func (tx *Tx) restartMirrorsFrom(share *cairn.Share, mayBeNewer func(cairn.ReplicaID) bool) {
+// lack acknowledged writes, and detaches all hosts. Each standby that may have newer data preserves
+// it as a snapshot.
+func (tx *Tx) restartMirrorsFrom(share *cairn.Share, mayBeNewer func(*cairn.Replica) bool) {
+	tx.requestRescan(share)
 	for _, r := range slices.Collect(tx.ReplicasOf(share.ID)) {
-		if r.Role == cairn.RoleStandby && r.Want.Presence == cairn.Present && mayBeNewer(r.ID) {
-			tx.preserveUnsyncedData(r)
+		if r.Role == cairn.RoleStandby && r.Want.Presence == cairn.Present && mayBeNewer(r) {
+			row := *r
+			row.OutOfSyncAt = cmp.Or(r.OutOfSyncAt, tx.meta.At) // RestoreState does not record it.
+			row.Have.Synced = ""                                // It names an era, not a sync point.
+			tx.preserveUnsyncedData(&row)
 		}
 	}
-	tx.requestRescan(share)
+	tx.detachAllHosts(share)
 	set := *tx.MirrorSet(share.ID)
 	set.Members, set.Eligible, set.Losses = []cairn.ReplicaID{share.Active}, nil, set.Losses+1
 	putRow(tx, tx.mirrorSets, &set)
@@ -219,46 +235,13 @@ func (c *CreateShare) createMirrorSet(tx *Tx, share *cairn.Share) error {
 		return err
 	case share.Protocol != cairn.ProtocolNBD:
 		return wrapf(cairn.ErrNotSupported, "%s: type %s replicates synchronously, which needs protocol nbd, not %s", share.Ref(), t.Name, share.Protocol)
+	case c.Adopt != "":
+		return wrapf(cairn.ErrNotSupported, "%s: type %s replicates synchronously; manage the object with another type, and clone the result", share.Ref(), t.Name)
 	case len(c.Replicas) < minCopies:
 		return wrapf(cairn.ErrInvalid, "%s: type %s has %s=%d, so it needs at least that many replicas, not %d", share.Ref(), t.Name, cairn.SpecMinCopies, minCopies, len(c.Replicas))
 	}
-	putRow(tx, tx.mirrorSets, &cairn.MirrorSet{Share: share.ID, MinCopies: int64(minCopies), NeedsRescan: share.Source != "" || c.Adopt != ""})
+	putRow(tx, tx.mirrorSets, &cairn.MirrorSet{Share: share.ID, MinCopies: int64(minCopies), NeedsRescan: share.Source != ""})
 	return nil
-}
-
-// checkNotMirrored rejects an operation that would bypass a volume's synchronous replication.
-func (v *View) checkNotMirrored(share *cairn.Share, advice string) error {
-	if v.MirrorSet(share.ID) == nil {
-		return nil
-	}
-	return wrapf(cairn.ErrNotSupported, "%s: is replicated synchronously; %s", share.Ref(), advice)
-}
-
-// checkSameMirroring rejects a new type that would change how a volume is mirrored.
-func (v *View) checkSameMirroring(share *cairn.Share, t *cairn.ShareType) error {
-	set := v.MirrorSet(share.ID)
-	if minCopies, _ := t.MinCopies(); (set != nil) == (t.Replication == cairn.ReplicationSync) && (set == nil || set.MinCopies == int64(minCopies)) {
-		return nil
-	}
-	return wrapf(cairn.ErrPrecondition, "%s: cannot get type %s, which differs in synchronous replication or %s; create a clone of that type instead", share.Ref(), t.Name, cairn.SpecMinCopies)
-}
-
-// checkCanRemoveMirror rejects the removal of a standby after which hosts would wait.
-func (v *View) checkCanRemoveMirror(share *cairn.Share, standby *cairn.Replica) error {
-	set := v.MirrorSet(share.ID)
-	if set == nil {
-		return nil
-	}
-	remaining := int64(0)
-	for r := range v.ReplicasOf(share.ID) {
-		if r.ID != standby.ID && r.Want.Presence == cairn.Present && (r.State != cairn.ReplicaOutOfSync || !set.CanTakeOver(standby.ID)) {
-			remaining++
-		}
-	}
-	if remaining >= set.MinCopies {
-		return nil
-	}
-	return wrapf(cairn.ErrPrecondition, "%s: %s needs %d replicas in sync to serve hosts; add another one first", standby.Ref(), share.Ref(), set.MinCopies)
 }
 
 // lacksCopies reports whether a share is a synchronous volume whose hosts would have to wait.
@@ -267,25 +250,76 @@ func (v *View) lacksCopies(id cairn.ShareID) bool {
 	return set != nil && (!set.HasEnoughCopies() || set.NeedsRescan)
 }
 
+// isRevertCommitted reports whether a revert is running that may have changed the share's data.
+func (v *View) isRevertCommitted(share *cairn.Share) bool {
+	task := v.Task(share.ID)
+	return task.Running() && task.Kind == cairn.TaskRevert && !v.Replica(share.Active).Want.CheckOnly
+}
+
+// endRevertWithoutMirrors ends a revert that waits for mirrors which cannot catch up. Its lock would
+// keep them from being replaced. The eligible replicas still have the old data, so they may no
+// longer take over.
+func (tx *Tx) endRevertWithoutMirrors(share *cairn.Share) {
+	set, active := *tx.MirrorSet(share.ID), tx.Replica(share.Active)
+	isWorking := func(r *cairn.Replica) bool { return isPresentAndHealthy(r) && tx.Node(r.Node).State == cairn.NodeUp }
+	if !tx.isRevertCommitted(share) || active.Want.Revert != "" || !active.Settled() || !isWorking(active) || set.NeedsRescan || tx.countNodes(share.ID, isWorking) >= set.MinCopies {
+		return
+	}
+	task := tx.Task(share.ID)
+	tx.endTask(task, cairn.TaskSucceeded, cairn.Fault{})
+	tx.emitEvent("share.reverted", share.Project, share.Ref(), share.Name, tx.Snapshot(task.Snapshot).Name)
+	set.Eligible, set.Version = nil, set.Version+1
+	putRow(tx, tx.mirrorSets, &set)
+	tx.dispatchQueuedRules(share)
+	tx.updateAllDesiredStates(share.ID, nil)
+}
+
+// ejectColocatedMirrors keeps two replicas on one node from counting as two of MinCopies.
+func (tx *Tx) ejectColocatedMirrors(share *cairn.Share) {
+	for _, r := range slices.Collect(tx.ReplicasOf(share.ID)) {
+		if r.State == cairn.ReplicaInSync && tx.isFalseCopy(r) {
+			tx.emitEvent("replica.out_of_sync/ejected", share.Project, r.Ref(), share.Name, tx.poolLabelByID(r.Pool), "another copy is on the same node")
+			tx.setStandbySyncState(share, r, cairn.ReplicaOutOfSync)
+		}
+	}
+}
+
+// isFalseCopy reports whether a standby shares its node with a member, while the members are on
+// fewer than MinCopies nodes.
+func (v *View) isFalseCopy(standby *cairn.Replica) bool {
+	isOther := func(r *cairn.Replica) bool { return r.ID != standby.ID && r.State != cairn.ReplicaOutOfSync }
+	return v.countNodes(standby.Share, func(r *cairn.Replica) bool { return isOther(r) && r.Node == standby.Node }) > 0 &&
+		v.countNodes(standby.Share, isOther) < v.MirrorSet(standby.Share).MinCopies
+}
+
+// canStayEligible reports whether a replica that is not a member still has what it needs to take
+// over. During a revert, that includes the snapshot, because it would have to repeat the revert.
+func (v *View) canStayEligible(share *cairn.Share, r *cairn.Replica) bool {
+	hasData := r.Want.Presence == cairn.Present && r.Have.Presence == cairn.Present && r.Have.Fault.Code != cairn.FaultMissing
+	return hasData && (!v.isRevertCommitted(share) || v.replicaHasUsableSnapshot(r.ID, v.Task(share.ID).Snapshot))
+}
+
 // updateMirrorSets brings the sets in line with the replicas that the command has changed.
 func (tx *Tx) updateMirrorSets() {
 	shares := slices.Compact(slices.Sorted(slices.Values(tx.mirrored)))
 	for _, id := range shares {
-		if set := tx.MirrorSet(id); set != nil {
-			tx.updateMirrorSet(set)
+		if tx.MirrorSet(id) != nil {
+			tx.ejectColocatedMirrors(tx.Share(id))
+			tx.updateMirrorSet(tx.Share(id))
+			tx.endRevertWithoutMirrors(tx.Share(id))
 		}
 	}
 	tx.mirrored = nil
 }
 
-func (tx *Tx) updateMirrorSet(old *cairn.MirrorSet) {
-	set, active := *old, tx.Replica(tx.Share(old.Share).Active)
+func (tx *Tx) updateMirrorSet(share *cairn.Share) {
+	old, active := tx.MirrorSet(share.ID), tx.Replica(share.Active)
+	set := *old
 	set.Members, set.Eligible, set.Epoch = nil, nil, active.Epoch
 	for r := range tx.ReplicasOf(set.Share) {
-		hasData := r.Want.Presence == cairn.Present && r.Have.Presence == cairn.Present && r.Have.Fault.Code != cairn.FaultMissing
 		if r.State != cairn.ReplicaOutOfSync {
 			set.Members = append(set.Members, r.ID)
-		} else if hasData && old.CanTakeOver(r.ID) {
+		} else if old.CanTakeOver(r.ID) && tx.canStayEligible(share, r) {
 			set.Eligible = append(set.Eligible, r.ID)
 		}
 	}

@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"cmp"
 	"iter"
 	"slices"
 	"time"
@@ -117,7 +118,7 @@ func (v *View) CheckMoveCanAdvance(m *cairn.Move) error {
 	if v.isMoveSourceLostAndDown(m, from) {
 		return nil
 	}
-	return v.checkNoUniqueData(share, from)
+	return cmp.Or(v.checkNoUniqueData(share, from), v.checkMirrorIsSpare(share, from))
 }
 
 // isMoveSourceLostAndDown reports whether the move replaces a lost replica whose node is still
@@ -312,7 +313,7 @@ func (tx *Tx) cancelMove(share *cairn.Share, move *cairn.Move) error {
 	if tx.isPromotionTarget(to) {
 		tx.cancelPromotion(tx.Task(share.ID), cairn.TaskCancelled, cairn.Fault{})
 	}
-	if err := tx.checkNoUniqueData(share, to); err != nil {
+	if err := cmp.Or(tx.checkNoUniqueData(share, to), tx.checkMirrorIsSpare(share, to)); err != nil {
 		return err
 	}
 	if err := tx.removeStandby(share, tx.Replica(move.To)); err != nil {

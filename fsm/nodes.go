@@ -197,6 +197,7 @@ func (tx *Tx) handleStandbyDown(r *cairn.Replica) {
 		tx.setStandbySyncState(tx.Share(r.Share), r, cairn.ReplicaOutOfSync)
 	}
 	tx.finishResizeIfComplete(r.Share)
+	tx.mirrored = append(tx.mirrored, r.Share)
 }
 
 func (c *DrainNode) apply(tx *Tx) (string, error) {

@@ -59,8 +59,11 @@ func (c *PlaceElsewhere) apply(tx *Tx) (string, error) {
 }
 
 // CanRetryInAnotherPool reports whether the creation of a share is failing in its pool, and nothing
-// ties the share to that pool.
+// ties the share to that pool. A primary that has had mirrors hands over to one of them instead.
 func (v *View) CanRetryInAnotherPool(s *cairn.Share) bool {
+	if set := v.MirrorSet(s.ID); set != nil && len(set.Members)+len(set.Eligible) > 1 {
+		return false
+	}
 	active := v.Replica(s.Active)
 	return s.Status == cairn.StatusCreating && !s.Fault.Healthy() && !s.Pinned && s.Source == "" &&
 		active.Want.Adopt == "" && active.Have.Presence != cairn.Present && !v.Move(s.ID).Running()

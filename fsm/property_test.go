@@ -133,7 +133,7 @@ func checkAllOperationsFinish(t rapid.TB, m *Machine) {
 				applyReport(t, m, c)
 			}
 		}
-		if advanceBackupsAndRestores(t, m) {
+		if hasAdmitted := admitMirrors(t, m); advanceBackupsAndRestores(t, m) || hasAdmitted {
 			quiet = false
 		}
 		for move := range m.View().Moves("") {
@@ -284,6 +284,8 @@ type history struct {
 	a, b *Machine
 	n    int
 	rng  *rand.Rand
+	// focus, if set, is the volume that most commands name.
+	focus cairn.ShareID
 }
 
 // applyRandomCommand applies one random command to both machines, checks the invariants, and

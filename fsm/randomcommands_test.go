@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strconv"
@@ -17,6 +18,9 @@ func (h *history) pickOne(from ...string) string {
 }
 
 func (h *history) randomShare() cairn.ShareID {
+	if h.focus != "" && h.withProbability(90) {
+		return h.focus
+	}
 	return cairn.ShareID(h.pickOne("s1", "s1", "s1", "s2", "s3", "v1", "c1"))
 }
 
@@ -367,7 +371,7 @@ func (h *history) randomRule() cairn.AccessRule {
 
 func (h *history) randomAttachment() cairn.AccessRule {
 	return cairn.AccessRule{
-		ID: cairn.RuleID(h.uniqueID("a")), Share: "v1", Kind: cairn.AccessHost, Who: h.pickOne("web1", "web2"), Level: cairn.AccessRW,
+		ID: cairn.RuleID(h.uniqueID("a")), Share: cmp.Or(h.focus, "v1"), Kind: cairn.AccessHost, Who: h.pickOne("web1", "web2"), Level: cairn.AccessRW,
 		Secret: cairn.Secret{Salt: []byte{1}, Hash: hashOf("s")},
 	}
 }

@@ -184,6 +184,8 @@ func renderShareTableRow(v *View, c Change) string {
 			}
 			return fmt.Sprintf("task %s of %s: %s%s %s%s", t.ID, t.Share, t.Kind, to, t.State, renderFault(t.Fault))
 		})
+	case TableMirrorSets:
+		return renderRowIfNotNil(v.mirrorSets.get(c.Key), renderMirrorSet)
 	case TableAddresses:
 		return renderRowIfNotNil(v.addresses.get(c.Key), func(a *cairn.ServiceAddress) string { return "address of " + string(a.Share) + ": " + a.Address })
 	case TableGroups:

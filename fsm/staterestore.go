@@ -182,7 +182,7 @@ func (tx *Tx) finishRecovery(id cairn.ShareID) {
 		tx.updateSnapshotStatuses(tx.Share(id))
 	}
 	if tx.MirrorSet(id) != nil {
-		tx.restartMirrorsFrom(tx.Share(id), func(other cairn.ReplicaID) bool { return isPresentAndHealthy(tx.Replica(other)) })
+		tx.restartMirrorsFrom(tx.Share(id), isPresentAndHealthy)
 	}
 	for _, r := range slices.Collect(tx.ReplicasOf(id)) {
 		if isPresentAndHealthy(r) && r.Have.Sealed == "" && (r.ID != newest.ID || !certain) && tx.MirrorSet(id) == nil {

@@ -78,6 +78,7 @@ func (tx *Tx) updateStandbySyncState(id cairn.ReplicaID, inSync bool) {
 	}
 	if tx.MirrorSet(old.Share) != nil {
 		inSync = old.State == cairn.ReplicaInSync // A report can eject a mirror, but never admits it.
+		tx.mirrored = append(tx.mirrored, old.Share)
 	}
 	if inSync && tx.canBeInSync(old) {
 		state = cairn.ReplicaInSync

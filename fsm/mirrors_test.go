@@ -1,0 +1,130 @@
+package fsm
+
+import (
+	"errors"
+	"strings"
+	"testing"
+
+	"github.com/cairn-storage/cairn"
+)
+
+// mirroredSetup is a script that creates the volume db with three members and a snapshot.
+const mirroredSetup = `
+create-type sync format=block replication=sync failover=auto snapshots clone revert
+create-share db type=sync format=block protocol=nbd replicas=n1/fast,n2/fast,n3/fast
+report r-db-2 present; report r-db-3 present; mirrors r-db members=r-db-2,r-db-3; report r-db present
+create-snapshot s-db one
+report r-db present p-one:present; report r-db-2 present p-one:present; report r-db-3 present p-one:present`
+
+// splitScript returns the commands of a script, which newlines or semicolons separate.
+func splitScript(script string) []string {
+	return strings.FieldsFunc(script, func(r rune) bool { return r == '\n' || r == ';' })
+}
+
+// TestSynchronousVolumeRejections runs scripts whose last command must be rejected.
+func TestSynchronousVolumeRejections(t *testing.T) {
+	const (
+		volume     = " format=block protocol=nbd"
+		reverting  = "revert s-db p-one; report r-db present;"
+		movingHere = "move s-db r-db r-next n1/slow; report r-next present p-one:present;"
+		restored   = "restore-state n1; node-state n1 up;"
+	)
+	for _, test := range []struct {
+		name, script string
+		want         error
+		text         string
+	}{
+		{"type for files", "create-type t replication=sync", cairn.ErrNotSupported, "only volumes"},
+		{"type with max_rpo", "create-type t format=block replication=sync failover=auto max-rpo=5", cairn.ErrInvalid, "loses no write"},
+		{"type with no copies", "create-type t format=block replication=sync spec.min_copies=0", cairn.ErrInvalid, "from 1 to 8"},
+		{"min_copies without sync", "create-type t format=block replication=dr spec.min_copies=2", cairn.ErrInvalid, "has no effect"},
+		{"type with an old node", "node n3 version=7; create-type t format=block replication=sync", cairn.ErrNotSupported, "every node is upgraded"},
+		{"too few replicas", "create-share x type=sync" + volume, cairn.ErrInvalid, "at least that many replicas"},
+		{"iSCSI", "create-type t format=block replication=sync; create-share x type=t format=block protocol=iscsi replicas=n1/fast,n2/fast", cairn.ErrNotSupported, "needs protocol nbd"},
+		{"manage", "create-share x type=sync adopt=old" + volume, cairn.ErrNotSupported, "manage the object with another type"},
+		{"manage a snapshot", "manage-snapshot s-db two", cairn.ErrNotSupported, "taken outside of Cairn"},
+		{"restore a backup", "start-restore x type=mirrored" + volume, cairn.ErrNotSupported, "restore the backup with another type"},
+		{"overwrite", "remove-replica r-db-2; report r-db-2 absent; remove-replica r-db-3 force; report r-db-3 absent; overwrite-volume s-db", cairn.ErrNotSupported, "replicated synchronously"},
+		{"retype from sync", "retype s-db disks", cairn.ErrPrecondition, "differs in synchronous replication"},
+		{"retype to sync", "retype v1 sync", cairn.ErrPrecondition, "differs in synchronous replication"},
+		{"update min_copies", "update-type sync spec.min_copies=1", cairn.ErrPrecondition, "differs in synchronous replication"},
+		{"update a type to sync", "update-type disks replication=sync", cairn.ErrPrecondition, "differs in synchronous replication"},
+		{
+			"undelete with another type",
+			"delete-share s-db snapshots recycle; report r-db present; report r-db-2 present; report r-db-3 present;" +
+				"delete-type sync; create-type sync format=block replication=dr snapshots; restore s-db",
+			cairn.ErrPrecondition, "was created again",
+		},
+		{"give way", "give-way n1 s-db:r-db-2", cairn.ErrNotSupported, "no sync points"},
+		{"put aside", "put-aside n1 r-db keep=k base=y1", cairn.ErrNotSupported, "no sync points"},
+		{"mark corrupt", "mark-corrupt r-db-2", cairn.ErrNotSupported, "no failover drills"},
+		{"join a group that reverts", "update-group g1 failover=snapshot; update-group g1 add=s-db", cairn.ErrNotSupported, "policy newest"},
+		{"make its group revert", "update-group g1 add=s-db; update-group g1 failover=snapshot", cairn.ErrNotSupported, "policy newest"},
+		{"cancel a running extension", "extend s-db 20GiB; cancel s-db", cairn.ErrPrecondition, "half done"},
+		{"cancel an extension of the primary", "extend s-db 20GiB; mirrors r-db; report r-db present fault=unknown/m; cancel s-db", cairn.ErrPrecondition, "half done"},
+
+		{"remove the last mirror", "remove-replica r-db-2; remove-replica r-db-3", cairn.ErrPrecondition, "needs 2 replicas"},
+		{"remove the last member", "mirrors r-db members=r-db-2; remove-replica r-db-2", cairn.ErrPrecondition, "needs 2 replicas"},
+		{"remove an eligible replica", "mirrors r-db; remove-replica r-db-2", cairn.ErrPrecondition, "needs 2 replicas"},
+		{"remove a member without the primary", "node-state n1 down; remove-replica r-db-2", cairn.ErrPrecondition, "needs 2 replicas"},
+		{
+			"finish a move that leaves one member",
+			"remove-replica r-db-3; report r-db-3 absent; move s-db r-db r-next n3/fast; report r-next present p-one:present; mirrors r-db members=r-next;" +
+				"advance-move n1 s-db current; report r-db present sealed=unexported; report r-next present; advance-move n3 s-db current",
+			cairn.ErrPrecondition, "needs 2 replicas",
+		},
+		{
+			"cancel a move whose target is needed",
+			"remove-replica r-db-3; report r-db-3 absent; move s-db r-db-2 r-next n3/fast task=m; report r-next present p-one:present; mirrors r-db members=r-next; stop s-db m",
+			cairn.ErrPrecondition, "needs 2 replicas",
+		},
+		{
+			"place elsewhere after mirrors have joined",
+			"create-share x type=sync replicas=n1/fast,n2/fast" + volume + "; report r-x-2 present; mirrors r-x members=r-x-2; report r-x absent fault=unknown/m; elsewhere s-x r-x r-next n3/fast",
+			cairn.ErrStale, "no longer needs another pool",
+		},
+
+		{"claim by a mirror", "claim r-db-2", cairn.ErrStale, "is not the primary"},
+		{"claim by another node", "claim r-db node=n2", cairn.ErrStale, "is not the primary"},
+		{"claim of an asynchronous volume", "claim r-v1", cairn.ErrStale, "is not the primary"},
+		{"claim in an old epoch", "claim r-db epochs-behind=1", cairn.ErrStale, "is in epoch 1"},
+		{"claim during a revert", reverting + "claim r-db", cairn.ErrStale, "cannot serve now"},
+		{"claim during a recovery", restored + "claim r-db", cairn.ErrStale, "cannot serve now"},
+		{"late admission", "mirrors r-db; mirrors r-db members=r-db-2 behind=1", cairn.ErrStale, "are at version"},
+		{"admission on a down node", "node-state n2 down; mirrors r-db members=r-db-2", cairn.ErrStale, "cannot be admitted"},
+		{"admission without a snapshot", "report r-db-2 present p-one:absent; mirrors r-db members=r-db-2", cairn.ErrStale, "cannot be admitted"},
+		{"admission of another share's replica", "mirrors r-db members=r-v1-2", cairn.ErrStale, "cannot be admitted"},
+		{"admission of the primary", "mirrors r-db members=r-db", cairn.ErrStale, "cannot be admitted"},
+		{"second copy on one node", movingHere + "mirrors r-db; mirrors r-db members=r-next", cairn.ErrStale, "cannot be admitted"},
+		{"admission before the rescan", reverting + "report r-db present; mirrors r-db members=r-db-2", cairn.ErrStale, "cannot change"},
+		{"rescan before the revert", reverting + "mirrors r-db rescanned", cairn.ErrStale, "cannot change"},
+		{"handover to a replica that lags", "mirrors r-db members=r-db-2; mirrors r-db successor=r-db-3", cairn.ErrStale, "cannot take over"},
+		{"handover to a disqualified replica", "mirrors r-db; mirrors r-db disqualify=r-db-2; mirrors r-db successor=r-db-2", cairn.ErrStale, "cannot take over"},
+		{"handover to a down node", "mirrors r-db; node-state n2 down; mirrors r-db successor=r-db-2", cairn.ErrStale, "cannot take over"},
+		{"handover during a recovery", "restore-state n2; node-state n2 up; mirrors r-db successor=r-db-2", cairn.ErrStale, "cannot take over"},
+		{"handover to itself", "mirrors r-db successor=r-db", cairn.ErrStale, "cannot take over"},
+		{"failover to a replica that lags", "mirrors r-db members=r-db-2; node-state n1 down; failover s-db:r-db-3", cairn.ErrPrecondition, "is out_of_sync"},
+		{
+			"failover to a replica that cannot repeat the revert",
+			"create-snapshot s-db two; mirrors r-db; report r-db present p-two:present; revert s-db p-two; report r-db present; node-state n1 down; failover s-db:r-db-2",
+			cairn.ErrPrecondition, "is out_of_sync",
+		},
+		{"forced failover to an empty replica", movingHere + "failover s-db:r-next:forced", cairn.ErrPrecondition, "never been complete"},
+	} {
+		t.Run(test.name, func(t *testing.T) {
+			s := &story{t: t, m: newThreeNodeMachine(t)}
+			var err error
+			for _, line := range splitScript(mirroredSetup + "\n" + test.script) {
+				if err != nil {
+					t.Fatalf("before %q: %v", line, err)
+				}
+				meta, c := s.parseCommand(line)
+				result := tryApply(t, s.m, meta, c)
+				err = errors.Join(append(result.Each, result.Err)...)
+			}
+			if !errors.Is(err, test.want) || !strings.Contains(err.Error(), test.text) {
+				t.Errorf("error %v, want %v with %q", err, test.want, test.text)
+			}
+		})
+	}
+}

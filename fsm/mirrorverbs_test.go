@@ -1,0 +1,46 @@
+package fsm
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/cairn-storage/cairn"
+)
+
+// mirrorVerbs maps the test script verbs of a primary to their command builders. They use the
+// current node, epoch and version, unless arguments override them.
+var mirrorVerbs = map[string]func(*story, *args) Command{
+	"claim": func(s *story, a *args) Command {
+		r := s.m.View().Replica(cairn.ReplicaID(a.positionalArg(0)))
+		return &ClaimMirrors{Node: cairn.NodeID(a.takeValue("node", string(r.Node))), Replica: r.ID, Epoch: r.Epoch - uint64(a.takeInt("epochs-behind"))}
+	},
+	"mirrors": func(s *story, a *args) Command {
+		r := s.m.View().Replica(cairn.ReplicaID(a.positionalArg(0)))
+		c := &ChangeMirrors{
+			Node: cairn.NodeID(a.takeValue("node", string(r.Node))), Replica: r.ID, Version: s.m.View().MirrorSet(r.Share).Version - uint64(a.takeInt("behind")),
+			Reason: a.takeValue("reason", ""), IsLoss: a.hasFlag("loss"), IsRescanned: a.hasFlag("rescanned"),
+			Disqualify: cairn.ReplicaID(a.takeValue("disqualify", "")), Successor: cairn.ReplicaID(a.takeValue("successor", "")),
+		}
+		for id := range strings.FieldsFuncSeq(a.takeValue("members", ""), func(r rune) bool { return r == ',' }) {
+			c.Mirrors = append(c.Mirrors, cairn.ReplicaID(id))
+		}
+		return c
+	},
+}
+
+func renderMirrorSet(s *cairn.MirrorSet) string {
+	text := fmt.Sprintf("mirrors of %s: term %d version %d, members %v of at least %d", s.Share, s.Term, s.Version, s.Members, s.MinCopies)
+	if len(s.Eligible) > 0 {
+		text += fmt.Sprintf(", eligible %v", s.Eligible)
+	}
+	if s.Losses > 0 {
+		text += fmt.Sprintf(", losses %d", s.Losses)
+	}
+	if s.NeedsRescan {
+		text += ", needs a rescan"
+	}
+	if s.BlockedAt != 0 {
+		text += fmt.Sprintf(", blocked since %ds", s.BlockedAt/second)
+	}
+	return text
+}
