@@ -92,8 +92,8 @@ func (c *catchUp) repeatSnapshot(id cairn.SnapshotID) error {
 	return nil
 }
 
-// pass makes the mirror equal to a snapshot or, if that is nil, to the live volume. They differ only
-// in changes after an era.
+// pass makes the mirror equal to a snapshot or, if that is nil, to the live volume. They differ
+// only in changes after an era.
 func (c *catchUp) pass(snapshot drivers.VolumeReader, size int64, since Era) error {
 	p := c.p
 	c.send(&message{kind: kindGrow, Range: drivers.Range{End: size}})

@@ -216,6 +216,43 @@ func TestRestoredMirrorGetsAllWritesSinceItsImage(t *testing.T) {
 	})
 }
 
+func TestRestoredPrimaryHandsOver(t *testing.T) {
+	for name, areMirrorsRestarted := range map[string]bool{"to a warm member": false, "to a newer settled era": true} {
+		t.Run(name, func(t *testing.T) {
+			inWorld(t, 1, 16, func(_ *testing.T, w *world, a, b, c *node) {
+				w.shutDown(a)
+				image := a.image()
+				w.start(a)
+				w.mustRecover()
+				w.mustWrite(3, 1)
+				w.pass(2 * time.Minute)
+				if w.active != a {
+					w.switchActive(a)
+					w.mustRecover()
+				}
+				w.shutDown(a)
+				a.diskContents = *image
+				if areMirrorsRestarted {
+					for _, n := range []*node{b, c} {
+						w.shutDown(n)
+						w.start(n)
+					}
+					w.pass(time.Second)
+				}
+				w.start(a)
+			})
+		})
+	}
+}
+
+func TestWriteLargerThanMessageIsSplit(t *testing.T) {
+	inWorld(t, 3, maxPayload/blockSize+1, func(t *testing.T, w *world, _, _, _ *node) {
+		if w.counts["ejections"] > 0 {
+			t.Error("the write that filled the volume has ejected a mirror")
+		}
+	})
+}
+
 func TestMemberThatLeavesDuringTakeoverLosesUnacknowledgedWrite(t *testing.T) {
 	inWorld(t, 1, 16, func(_ *testing.T, w *world, a, b, c *node) {
 		a.stallsUntil[b.index] = time.Now().Add(time.Second)

@@ -88,8 +88,8 @@ func (t *takeover) run(ctx context.Context, stop context.CancelCauseFunc) (*Prim
 	return p, t.equalize(p)
 }
 
-// awaitDisk begins the session. If the disk fails, or hangs while a warm member could serve, the next
-// term hands over.
+// awaitDisk begins the session. If the disk fails, or hangs while a warm member could serve, the
+// next term hands over.
 func (t *takeover) awaitDisk(ctx context.Context, stop context.CancelCauseFunc) error {
 	if slices.ContainsFunc(t.streams, func(s *stream) bool { return s.rank() == warm }) {
 		timeout := patientTimeouts * t.cfg.Timeout
