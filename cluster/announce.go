@@ -211,6 +211,10 @@ func checkNodeMaySendCommand(sender cairn.NodeID, meta fsm.Meta, command fsm.Com
 		subject = c.Node
 	case *fsm.GiveWay:
 		subject = c.Node
+	case *fsm.ClaimMirrors:
+		subject = c.Node
+	case *fsm.ChangeMirrors:
+		subject = c.Node
 	case *fsm.MarkCorrupt:
 		subject = c.Node
 	case *fsm.PutAside:
