@@ -77,7 +77,8 @@ func (m *syncStrategy) planNextSteps(ctx context.Context) (decision, error) {
 		}
 	}
 	next, err := m.planWithoutStreams()
-	if next.blocked == nil {
+	// A replica that cannot start as the primary must still be able to give up that role.
+	if next.blocked == nil && !row.Want.Sealed {
 		next.blocked = blocked
 	}
 	next.steps = append(next.steps, m.planAbandonedSnapshots(volume)...)
