@@ -13,6 +13,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers/drivertest/testseed"
+	"github.com/cairn-storage/cairn/internal/blockfile"
 )
 
 // attachLoopDevice attaches image to a loop device and returns the device's path.
@@ -70,7 +71,7 @@ func (f *fixture) checkRandomOperations(d *device, random *rand.Rand) {
 			}
 			err = d.write(part, at)
 		case 2:
-			if err = d.zeroRange(at, end-at, hole, fast); fast && errors.Is(err, errSlowZero) {
+			if err = d.zeroRange(at, end-at, hole, fast); fast && errors.Is(err, blockfile.ErrSlowZero) {
 				// A rejected fast zero is not a failure, but must leave the range unchanged.
 				err = nil
 			} else {

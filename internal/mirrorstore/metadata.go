@@ -34,7 +34,7 @@ func (m Metadata) Sync() error { return m.SyncData() }
 // OpenMetadata opens a replica's metadata. If there is none, it creates one that is all zeros.
 func OpenMetadata(ctx context.Context, pool drivers.Pool, owner cairn.ReplicaID) (Metadata, error) {
 	object, err := pool.Create(ctx, drivers.CreateSpec{
-		ID: metadataPrefix + owner, Epoch: metadataEpoch, Size: mirror.MetadataSize, Format: cairn.FormatBlock, Label: "replication metadata",
+		ID: metadataPrefix + owner, Epoch: metadataEpoch, Size: mirror.MetadataSize, Format: cairn.FormatBlock, Label: "replication-metadata",
 	})
 	if err != nil {
 		return Metadata{}, fmt.Errorf("metadata: %w", err)

@@ -1,0 +1,182 @@
+package nbd
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers"
+)
+
+// recordingPrimary records the exporter's calls. Package mirror tests what they do.
+type recordingPrimary struct {
+	losses uint64
+	// wait is the result of every call, and may block.
+	wait      func(context.Context) error
+	repairErr error
+
+	mu    sync.Mutex
+	calls []string
+}
+
+func (p *recordingPrimary) record(ctx context.Context, format string, args ...any) error {
+	p.mu.Lock()
+	p.calls = append(p.calls, fmt.Sprintf(format, args...))
+	p.mu.Unlock()
+	if p.wait == nil {
+		return nil
+	}
+	return p.wait(ctx)
+}
+
+func (p *recordingPrimary) recorded() string {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return strings.Join(p.calls, "; ")
+}
+
+func (p *recordingPrimary) Write(ctx context.Context, data []byte, offset int64) error {
+	return p.record(ctx, "write %s at %d", data, offset)
+}
+
+func (p *recordingPrimary) Zero(ctx context.Context, r drivers.Range, mayPunch bool) error {
+	return p.record(ctx, "zero %v punch=%t", r, mayPunch)
+}
+
+func (p *recordingPrimary) Flush(ctx context.Context) error { return p.record(ctx, "flush") }
+
+func (p *recordingPrimary) View(ctx context.Context, r drivers.Range, read func() error) error {
+	if err := p.record(ctx, "view %v", r); err != nil {
+		return err
+	}
+	return read()
+}
+
+func (*recordingPrimary) TryView(drivers.Range, func() bool) bool { return false }
+
+func (p *recordingPrimary) Repair(_ context.Context, data []byte, _ int64) error {
+	copy(data, "good")
+	return p.repairErr
+}
+
+func (p *recordingPrimary) Losses() uint64 { return p.losses }
+
+func newMirroredFixture(t *testing.T, primary *recordingPrimary) *fixture {
+	t.Helper()
+	f := newFixture(t, nil)
+	f.spec.Primary = primary
+	f.mustExport()
+	return f
+}
+
+func TestMirroredRequestsGoThroughPrimary(t *testing.T) {
+	for name, c := range map[string]struct {
+		command command
+		flags   uint16
+		payload string
+		want    string
+		code    code
+	}{
+		"write":          {command: cmdWrite, payload: "data", want: "write data at 8"},
+		"write with FUA": {command: cmdWrite, flags: flagFUA, payload: "data", want: "write data at 8; flush"},
+		"flush":          {command: cmdFlush, want: "flush"},
+		"trim":           {command: cmdTrim, want: "zero {8 12} punch=true"},
+		"zeros":          {command: cmdWriteZeroes, flags: flagNoHole, want: "zero {8 12} punch=false"},
+		"fast zeros":     {command: cmdWriteZeroes, flags: flagFastZero, code: codeNotSup},
+		"read":           {command: cmdRead, want: "view {8 12}"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			primary := &recordingPrimary{}
+			f := newMirroredFixture(t, primary)
+			host, length := f.mustConnect(writer), 0
+			if c.command == cmdRead {
+				length = 4
+			}
+			f.must(host.sendRequest(c.command, c.flags, 8, 4, c.payload))
+			result, _, err := host.readReply(length)
+			if f.must(err); result != c.code || primary.recorded() != c.want {
+				t.Errorf("code %d after %q, want %d after %q", result, primary.recorded(), c.code, c.want)
+			}
+			f.checkOnDisk(8, "\x00\x00\x00\x00")
+		})
+	}
+}
+
+func TestStoppedPrimaryDisconnectsWithoutError(t *testing.T) {
+	f := newMirroredFixture(t, &recordingPrimary{wait: func(context.Context) error { return cairn.ErrStale }})
+	for _, command := range []command{cmdRead, cmdTrim, cmdFlush} {
+		host := f.mustConnect(writer)
+		f.must(host.sendRequest(command, 0, 0, 4, ""))
+		if result, _, err := host.readReply(0); err == nil {
+			t.Errorf("command %d got the reply %d, want none", command, result)
+		}
+	}
+}
+
+func TestReadChecksLeaseAfterWaitingForPrimary(t *testing.T) {
+	primary := &recordingPrimary{}
+	f := newMirroredFixture(t, primary)
+	primary.wait = func(context.Context) error {
+		f.guard.setCheck(func() error { return cairn.ErrUnavailable })
+		return nil
+	}
+	f.checkDisconnected("a read whose lease has expired meanwhile", f.mustConnect(reader))
+}
+
+func TestUnexportEndsRequestsThatWaitForMirrors(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newMirroredFixture(t, &recordingPrimary{wait: func(ctx context.Context) error {
+			<-ctx.Done()
+			return ctx.Err()
+		}})
+		host := f.mustConnect(writer)
+		f.must(host.sendRequest(cmdWrite, 0, 0, 4, "data"))
+		synctest.Wait()
+		f.must(f.e.Unexport(f.ctx, f.spec.ID))
+		if result, _, err := host.readReply(0); err == nil {
+			t.Errorf("the write got the reply %d, want none", result)
+		}
+	})
+}
+
+func TestReadErrorIsServedFromMirror(t *testing.T) {
+	for name, c := range map[string]struct {
+		repairErr error
+		want      string
+	}{
+		"a mirror has the data": {nil, "good"},
+		"no mirror has it":      {cairn.ErrCorrupt, ""},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := newMirroredFixture(t, &recordingPrimary{repairErr: c.repairErr})
+			host := f.mustConnect(reader)
+			f.must(os.Truncate(f.spec.Root, 0))
+			f.must(host.sendRequest(cmdRead, 0, 0, 4, ""))
+			result, data, err := host.readReply(4)
+			if f.must(err); data != c.want || (result == codeOK) != (c.repairErr == nil) {
+				t.Errorf("read %q with code %d, want %q", data, result, c.want)
+			}
+		})
+	}
+}
+
+func TestVerifierChangesOnlyWithLoss(t *testing.T) {
+	f := newFixture(t, nil)
+	var verifiers []string
+	for _, losses := range []uint64{0, 0, 1} {
+		f.spec.Primary = &recordingPrimary{losses: losses}
+		f.mustExport()
+		access, err := f.e.findLocalVolume(newCredential(testVolume+"/"+writer, ""))
+		f.must(err)
+		verifiers = append(verifiers, access.state.Verifier)
+	}
+	if distinct := slices.Compact(slices.Clone(verifiers)); len(distinct) != 2 || verifiers[0] != verifiers[1] {
+		t.Errorf("three primaries, the last after a loss, have the verifiers %q", verifiers)
+	}
+}
