@@ -75,7 +75,7 @@ var layers = map[string][]string{
 	"drivers/samba":                    {"", "drivers", "drivers/fence", "drivers/tool", "drivers/record"},
 	"drivers/samba/smbtest":            {"", "drivers/samba"},
 	"drivers/ganesha":                  {"", "drivers", "drivers/calls", "drivers/tool", "drivers/record", "drivers/nfs/compound"},
-	"replication":                      {"", "fsm", "actors", "rpc"},
+	"replication":                      {"", "fsm", "actors", "internal/mirror", "rpc"},
 	"usage":                            {"", "drivers"},
 	"rpc/attach":                       {"", "rpc/client", "rpc/pb", "drivers/disk", "drivers/iscsi", "drivers/nbd/client", "drivers/tool"},
 	"rpc/pb":                           {},

@@ -12,6 +12,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/actors/replica"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/mirror"
 	"github.com/cairn-storage/cairn/rpc/errs"
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
 )
@@ -35,7 +36,7 @@ type Viewer interface {
 	View() *fsm.View
 }
 
-// ServerConfig configures a Server. Rate, Compression and Stall are optional.
+// ServerConfig configures a Server. Mirrors, Rate, Compression and Stall are optional.
 type ServerConfig struct {
 	Self   cairn.NodeID
 	Viewer Viewer
@@ -43,6 +44,8 @@ type ServerConfig struct {
 	Hints  *Hints
 	// Driller runs failover tests (drills) on clones of this node's standbys.
 	Driller Driller
+	// Mirrors returns the state of the mirrors of a local primary, or nil for any other replica.
+	Mirrors func(primary cairn.ReplicaID) []mirror.MirrorStatus
 	// Caller returns the node that the call's client certificate identifies.
 	Caller func(context.Context) (cairn.NodeID, error)
 	// Rate limits the total rate of all outgoing streams, in bytes per second after compression. 0

@@ -61,7 +61,7 @@ export const renderExplanation = why => why && [
   h('dl', { class: 'lines' }, (why.lines ?? []).map(line => h('div', {}, h('dt', {}, line.topic), h('dd', {}, line.text)))),
 ];
 
-const states = { active: ['good', 'active'], in_sync: ['good', 'in sync'], out_of_sync: ['busy', 'not in sync'] };
+const states = { active: ['good', 'active'], in_sync: ['good', 'in sync'], catching_up: ['busy', 'catching up'], out_of_sync: ['busy', 'not in sync'] };
 
 const renderTable = (caption, columns, rows) => h('div', { class: 'scroll' }, h('table', {},
   h('caption', { class: 'unseen' }, caption),
@@ -70,16 +70,20 @@ const renderTable = (caption, columns, rows) => h('div', { class: 'scroll' }, h(
 
 function renderReplicas(answer, shareButton) {
   if (!answer) return null;
+  const minCopies = answer.minCopies ?? 0;
   return [
     answer.waits && h('p', { class: 'notice' }, answer.waits),
-    renderTable('Replicas', ['Node', 'Pool', 'State', 'Lag', '', ''], (answer.replicas ?? []).map(({ replica, lagMs, lagBytes, received, total, error }) => [
-      nodeLink(replica.node), replica.pool, replica.fault ? statusMark('bad', replica.fault.code) : statusMark(...(states[replica.state] ?? ['off', replica.state])),
-      replica.state === 'active' ? '' : formatLag(lagMs, lagBytes),
-      Number(total) > 0 ? [usageBar('copied', ['used', percent(received, total)]), ` ${formatSize(received)} of ${formatSize(total)}`] : error ?? replica.fault?.message ?? '',
+    minCopies > 0 && h('p', { class: 'small' }, `Replicated synchronously. Hosts wait while fewer than ${minCopies} replicas are in sync.`),
+    renderTable('Replicas', ['Node', 'Pool', 'State', minCopies > 0 ? 'Latency' : 'Lag', '', ''], (answer.replicas ?? []).map(({ replica, lagMs, lagBytes, received, total, error }) => [
+      nodeLink(replica.node), replica.pool, replica.fault ? statusMark('bad', replica.fault.code) : statusMark(...(states[replica.mirror?.state ?? replica.state] ?? ['off', replica.state])),
+      replica.state === 'active' ? '' : replica.mirror ? formatLatency(replica.mirror.latencyUs) : formatLag(lagMs, lagBytes),
+      Number(total) > 0 ? [usageBar(replica.mirror ? 'compared' : 'copied', ['used', percent(received, total)]), ` ${formatSize(received)} of ${formatSize(total)}`] : error ?? replica.fault?.message ?? '',
       replica.state === 'in_sync' && shareButton(actions.promote, { node: replica.node }),
     ])),
   ];
 }
+
+const formatLatency = microseconds => Number(microseconds ?? 0) > 0 ? `${(Number(microseconds) / 1000).toFixed(2)} ms` : '';
 
 // formatLag formats the upper bound of a replica's lag. Responses omit zero values.
 function formatLag(milliseconds, bytes) {

@@ -51,6 +51,13 @@ groups:
         annotations:
           summary: "{{ $labels.resource }} of project {{ $labels.project }} has a fault, so its clients may be unable to connect or log in."
           description: "See why: cairn why {{ $labels.resource }}."
+      - alert: CairnHostsWait
+        expr: cairn_health_condition{reason="too_few_copies"} == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.resource }} of project {{ $labels.project }} has too few replicas in sync, so its hosts wait."
+          description: "See why: cairn why {{ $labels.resource }} --project {{ $labels.project }}."
       - alert: CairnAtRisk
         expr: cairn_health_condition{health="at_risk", reason!="pool_full"} == 1
         for: 5m

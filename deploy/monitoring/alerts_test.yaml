@@ -199,10 +199,18 @@ tests:
     input_series:
       - {series: 'cairn_health_condition{project="web", resource="share/docs", reason="backup_failing", health="at_risk"}', values: 1x40}
       - {series: 'cairn_health_condition{project="web", resource="volume/db", reason="standby_out_of_sync", health="degraded"}', values: 1x40}
+      - {series: 'cairn_health_condition{project="web", resource="volume/log", reason="too_few_copies", health="unavailable"}', values: 1x40}
       - {series: 'cairn_health_condition{resource="pool/n1/data", reason="pool_full", health="at_risk"}', values: 1x40}
       - {series: 'cairn_loop_failing{instance="n1", loop="webhook"}', values: 1x40}
       - {series: 'cairn_loop_failing{instance="n1", loop="audit"}', values: 0x40}
     alert_rule_test:
+      - alertname: CairnHostsWait
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {severity: critical, project: web, resource: volume/log, reason: too_few_copies, health: unavailable}
+            exp_annotations:
+              summary: "volume/log of project web has too few replicas in sync, so its hosts wait."
+              description: "See why: cairn why volume/log --project web."
       - alertname: CairnAtRisk
         eval_time: 6m
         exp_alerts:

@@ -157,6 +157,8 @@ func remediationAdvice(c cairn.Condition) string {
 		return "fix the cause, such as a security service's password; the node keeps trying: cairn why " + target
 	case cairn.ReasonStandbyDown:
 		return "start the node, or add another replica: cairn replica list " + target
+	case cairn.ReasonTooFewCopies:
+		return "start the nodes of the other replicas or repair their pools, or add a replica; hosts continue once a mirror has caught up: cairn why " + target
 	case cairn.ReasonStandbyOutOfSync:
 		return "wait for the transfer: cairn replica list " + target
 	case cairn.ReasonStandbyFault:

@@ -59,10 +59,7 @@ func (d proxyNodes) sharePB(v *fsm.View, s *cairn.Share, task *cairn.Task) *pb.S
 	if t := v.Type(s.Type); t != nil {
 		out.TypeId = string(t.ID())
 	}
-	if set := v.MirrorSet(s.ID); set != nil {
-		out.MinCopies = int32(set.MinCopies)
-	}
-	out.OfferedUntil = formatTimestamp(s.Offer.Until)
+	out.OfferedUntil, out.MinCopies = formatTimestamp(s.Offer.Until), minCopiesOf(v, s.ID)
 	if s.Bin.At != 0 {
 		out.Status = map[bool]string{false: string(cairn.StatusDeleting), true: "deleted"}[s.Bin.Closed]
 		out.ManilaStatus, out.DeletedAt, out.RestorableUntil = out.Status, formatTimestamp(s.Bin.At), formatTimestamp(s.Bin.Until)
@@ -166,6 +163,9 @@ func replicaPB(v *fsm.View, r *cairn.Replica) *pb.Replica {
 	}
 	if node := v.Node(r.Node); node != nil {
 		out.Zone = node.Zone
+	}
+	if isMirror(v, r) {
+		out.Mirror = mirrorPB(r, nil)
 	}
 	return out
 }

@@ -37,6 +37,9 @@ func (s *replicaService) DrillShare(ctx context.Context, req *pb.DrillShareReque
 	if err != nil {
 		return nil, err
 	}
+	if v.MirrorSet(share.ID) != nil {
+		return nil, fmt.Errorf("%s: is replicated synchronously, and a drill tests only asynchronous standbys; a planned promotion tests a mirror without loss: %w", share.Ref(), cairn.ErrNotSupported)
+	}
 	row, err := chooseStandby(v, share, req.GetReplica())
 	if err != nil {
 		return nil, err

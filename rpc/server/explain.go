@@ -67,6 +67,7 @@ func (q *explainer) explainShare(s *cairn.Share) *pb.WhyResponse {
 		f.addLine("task", "%s", q.describeTask(task))
 	}
 	move, server := q.explainMove(&f, s), q.explainShareServerOf(&f, s)
+	mirrors := q.explainMirrors(&f, s)
 	q.explainEachReplica(&f, s)
 	q.explainNetworkFence(&f, s)
 	q.explainAttachments(&f, s)
@@ -84,7 +85,7 @@ func (q *explainer) explainShare(s *cairn.Share) *pb.WhyResponse {
 	if move != "" && !task.Running() && s.Fault.Healthy() {
 		summary = move
 	}
-	return &pb.WhyResponse{Summary: string(s.Ref().Kind) + " " + s.Name + cmp.Or(server, summary), Lines: f}
+	return &pb.WhyResponse{Summary: string(s.Ref().Kind) + " " + s.Name + cmp.Or(server, mirrors, summary), Lines: f}
 }
 
 // shareSummary returns the one-line description of a share's state, without the leading share name.
@@ -133,6 +134,8 @@ func (q *explainer) describeLag(r *cairn.Replica) string {
 	switch {
 	case r.Role != cairn.RoleStandby || r.Want.Presence != cairn.Present:
 		return ""
+	case isMirror(q.view, r):
+		return q.describeMirrorLag(r)
 	case state != nil && state.Error != "":
 		return fmt.Sprintf("the standby on node %s cannot be updated: %s; Cairn keeps trying", nodeName(q.view, r.Node), state.Error)
 	case r.State == cairn.ReplicaInSync:
@@ -220,6 +223,9 @@ func (q *explainer) addReplicaDetailLines(f *facts, r *cairn.Replica) {
 	f.addFaultLine("replica fault", q, r.Have.Fault)
 	if s := q.view.Share(r.Share); s != nil && r.Role == cairn.RoleStandby && !r.Corrupt.Healthy() {
 		f.addLine("repair", "cairn replica resync %s %s --project %s", s.Ref(), nodeName(q.view, r.Node), s.Project)
+	}
+	if isMirror(q.view, r) {
+		q.addMirrorLines(f, r)
 	}
 	if n := q.view.Node(r.Node); n == nil || n.State != cairn.NodeUp {
 		f.addLine("node", "%s", q.describeReconcileProgress(r))

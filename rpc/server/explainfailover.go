@@ -40,6 +40,8 @@ func (q *explainer) explainFailover(f *facts, s *cairn.Share) string {
 	case shareType.Failover != cairn.FailoverAuto:
 		f.addLine("policy", "type %s leaves failover to an operator", shareType.Name)
 		reason = "its type requires a manual failover"
+	case shareType.Replication == cairn.ReplicationSync:
+		f.addLine("policy", "with type %s a replica that has every flushed write takes over", shareType.Name)
 	case shareType.MaxRPO > 0:
 		f.addLine("policy", "with type %s the most up-to-date in_sync replica takes over, unless more than %s of writes would be lost", shareType.Name, time.Duration(shareType.MaxRPO))
 	default:
@@ -55,10 +57,11 @@ func (q *explainer) explainFailover(f *facts, s *cairn.Share) string {
 		}
 		text, canForce := q.describeFailoverCandidate(r, active)
 		f.addLine("candidate", "%s", text)
-		if canForce && forceTarget == "" {
+		isCompleteMirror := q.view.MirrorSet(s.ID).CanTakeOver(r.ID)
+		if canForce && (forceTarget == "" || isCompleteMirror && !ready) {
 			forceTarget = nodeName(q.view, r.Node)
 		}
-		ready = ready || canForce && r.State == cairn.ReplicaInSync
+		ready = ready || canForce && (r.State == cairn.ReplicaInSync || isCompleteMirror)
 	}
 	if forceTarget == "" {
 		f.addLine("operator", "no replica can take over, even with --force; bring back %s, or the node of another replica", describeOutage(q.view, active))
@@ -100,6 +103,8 @@ func (q *explainer) describeFailoverCandidate(r, active *cairn.Replica) (text st
 		return fmt.Sprintf("the replica on node %s %s", name, r.Corrupt.Message), true
 	case promotionBlocker(q.view, r, state) != "":
 		return fmt.Sprintf("the replica on node %s %s", name, promotionBlocker(q.view, r, state)), true
+	case isMirror(q.view, r):
+		return q.describeMirrorCandidate(r), true
 	case state == nil || state.Lag < 0:
 		return fmt.Sprintf("the replica on node %s is %s, and the node does not report its lag", name, r.State), true
 	}

@@ -123,7 +123,7 @@ func (s *shareService) CutOverShare(ctx context.Context, req *pb.CutOverShareReq
 		return nil, err
 	}
 	response := &pb.CutOverShareResponse{Event: out.view.LastEvent(), Task: out.taskPB(), LagMs: -1, LagBytes: -1}
-	if to != nil {
+	if to != nil && !isMirror(out.view, to) {
 		state := s.fetchSyncStates(ctx, out.view, []*cairn.Replica{to})[to.ID]
 		copied := replicaSyncPB(out.view, to, state)
 		response.LagMs, response.LagBytes = copied.GetLagMs(), copied.GetLagBytes()

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -111,7 +112,11 @@ func (s *Server) commitReplicaCommand(ctx context.Context, m *pb.Mutation, share
 			if err != nil {
 				return nil, err
 			}
-			return command(row.ID), nil
+			cmd := command(row.ID)
+			if _, isResync := cmd.(*fsm.ResyncReplica); isResync && isMirror(v, row) && row.Corrupt.Healthy() {
+				return nil, fmt.Errorf("%s: is replicated synchronously, and its mirrors catch up by themselves; to copy one in full, replace it: %w", found.Ref(), cairn.ErrNotSupported)
+			}
+			return cmd, nil
 		},
 		replay: func(id string) fsm.Command { return command(cairn.ReplicaID(id)) },
 	})
@@ -162,7 +167,7 @@ func (s *replicaService) ListReplicas(ctx context.Context, req *pb.ListReplicasR
 	if err != nil {
 		return nil, err
 	}
-	response := &pb.ListReplicasResponse{Waits: s.cfg.Replication.Waits(share.ID)}
+	response := &pb.ListReplicasResponse{Waits: s.cfg.Replication.Waits(share.ID), MinCopies: minCopiesOf(v, share.ID)}
 	rows := slices.SortedStableFunc(v.ReplicasOf(share.ID), func(a, b *cairn.Replica) int { return cmp.Compare(a.Role, b.Role) })
 	states := s.fetchSyncStates(ctx, v, rows)
 	for _, row := range rows {
@@ -177,13 +182,14 @@ func (s *replicaService) ListReplicas(ctx context.Context, req *pb.ListReplicasR
 }
 
 // fetchSyncStates queries the nodes of the given standbys concurrently. It omits standbys on nodes
-// that are down. If a query fails, the standby's state contains the error.
+// that are down. If a query fails, the standby's state contains the error. The state of a mirror
+// comes from the node of its primary instead.
 func (s *Server) fetchSyncStates(ctx context.Context, v *fsm.View, rows []*cairn.Replica) map[cairn.ReplicaID]*SyncState {
 	ctx, cancel := context.WithTimeout(ctx, nodeQueryTimeout)
 	defer cancel()
 	standbys := make(map[cairn.NodeID][]cairn.ReplicaID)
 	for _, row := range rows {
-		if row.Role == cairn.RoleStandby && isNodeUp(v, row.Node) {
+		if row.Role == cairn.RoleStandby && !isMirror(v, row) && isNodeUp(v, row.Node) {
 			standbys[row.Node] = append(standbys[row.Node], row.ID)
 		}
 	}
@@ -207,7 +213,9 @@ func (s *Server) fetchSyncStates(ctx context.Context, v *fsm.View, rows []*cairn
 			return nil
 		})
 	}
+	mirrors := s.fetchMirrorStates(ctx, v, rows)
 	_ = queries.Wait() // The goroutines never return an error.
+	maps.Copy(known, mirrors)
 	return known
 }
 
@@ -222,6 +230,12 @@ func replicaSyncPB(v *fsm.View, row *cairn.Replica, state *SyncState) *pb.Replic
 	case row.Role == cairn.RoleActive:
 		if f := v.LoopFailure(row.Node, cairn.LoopID{Loop: cairn.LoopReplication, Instance: string(row.ID)}); f != nil {
 			out.Error = f.Message
+		}
+	case isMirror(v, row):
+		m := mirrorPB(row, state)
+		out.Replica.Mirror, out.Received, out.Total, out.Error = m, m.GetCompared(), m.GetTotal(), m.GetError()
+		if row.State != cairn.ReplicaInSync {
+			out.LagMs, out.LagBytes = -1, -1
 		}
 	case state == nil:
 		out.LagMs, out.LagBytes = -1, -1
@@ -344,12 +358,18 @@ func (s *replicaService) forcePromotion(ctx context.Context, req *pb.PromoteShar
 	if err != nil {
 		return nil, err
 	}
-	row, err := chooseStandby(v, share, req.GetReplica())
-	if err != nil {
-		return nil, err
+	// Force chooses among mirrors itself, because one that is not in sync may still have all writes.
+	var target cairn.ReplicaID
+	before := v.MirrorSet(share.ID)
+	if before == nil || req.GetReplica() != "" {
+		row, err := chooseStandby(v, share, req.GetReplica())
+		if err != nil {
+			return nil, err
+		}
+		target = row.ID
 	}
 	meta.Task = cairn.TaskID(newID())
-	window, err := s.cfg.Replication.Force(ctx, meta, share.ID, row.ID)
+	window, err := s.cfg.Replication.Force(ctx, meta, share.ID, target)
 	if err != nil {
 		return nil, err
 	}
@@ -364,5 +384,9 @@ func (s *replicaService) forcePromotion(ctx context.Context, req *pb.PromoteShar
 			task = running
 		}
 	}
-	return &pb.PromoteShareResponse{Share: response, Event: after.LastEvent(), Task: taskPB(after.DescribeTask(task)), LeftBehindMs: window.Milliseconds()}, err
+	set := after.MirrorSet(share.ID)
+	return &pb.PromoteShareResponse{
+		Share: response, Event: after.LastEvent(), Task: taskPB(after.DescribeTask(task)), LeftBehindMs: window.Milliseconds(),
+		WritesLost: before != nil && set != nil && set.Losses > before.Losses,
+	}, err
 }

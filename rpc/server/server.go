@@ -141,6 +141,10 @@ type SyncState struct {
 	Error    string
 	LeftOut  string // describes files that cannot be replicated to the standby; empty if none
 	Obstacle string // why the standby could not take over now; empty if no reason is known
+	// Latency and IsCatchingUp describe a mirror of a synchronous volume. Its Received and Total
+	// count the bytes that it compares.
+	Latency      time.Duration
+	IsCatchingUp bool
 }
 
 // Config holds the dependencies of a Server. All fields are required unless noted otherwise.
@@ -155,6 +159,8 @@ type Config struct {
 	Explain func(ctx context.Context, node cairn.NodeID, replica cairn.ReplicaID) (ActorStatus, error)
 	// Replication provides the leader's view of standbys, and forced failovers.
 	Replication Replication
+	// MirrorStates queries a node for the mirrors of its primaries. May be nil.
+	MirrorStates func(ctx context.Context, node cairn.NodeID, primaries []cairn.ReplicaID) ([]*peerv1.MirrorState, error)
 	Storage
 	Proof
 	// Neutron completes the subnets that name a Neutron network. May be nil.

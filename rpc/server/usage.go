@@ -72,7 +72,8 @@ func (s *Server) usagePB(reading *peerv1.UsageReading) *pb.Usage {
 	return usage
 }
 
-// addShareUsage adds the shares' used bytes and their standbys' lag, if the request asks for usage.
+// addShareUsage adds the shares' used bytes and their standbys' lag or mirror state, if the request
+// asks for usage.
 func (s *Server) addShareUsage(ctx context.Context, v *fsm.View, read *pb.Read, shares ...*pb.Share) {
 	if !read.GetUsage() {
 		return
@@ -93,7 +94,14 @@ func (s *Server) addShareUsage(ctx context.Context, v *fsm.View, read *pb.Read, 
 	var group errgroup.Group
 	group.Go(func() error { s.fetchUsage(ctx, v, wanted); return nil })
 	for id, state := range s.fetchSyncStates(ctx, v, standbys) {
-		if replica := lags[id]; replica != nil && state.Lag >= 0 {
+		switch replica := lags[id]; {
+		case replica.GetMirror() != nil:
+			row := v.Replica(id)
+			replica.Mirror = mirrorPB(row, state)
+			if !callerOf(ctx).canSee(v.Share(row.Share).Project) { // The error of a public volume may quote addresses.
+				replica.Mirror.Error = ""
+			}
+		case replica != nil && state.Lag >= 0:
 			ms := state.Lag.Milliseconds()
 			replica.LagMs = &ms
 		}

@@ -171,9 +171,12 @@ func (q *explainer) explainAttachments(f *facts, s *cairn.Share) {
 	switch {
 	case s.Status != cairn.StatusAvailable:
 	case len(rules) == 0 && len(q.hostsDetachedByFailover(s)) > 0:
+		cause := "a failover detached host %s, and the new active replica may lack the last writes"
+		if q.view.MirrorSet(s.ID) != nil {
+			cause = "host %s was detached, because the volume may have lost writes in a power loss or a forced promotion"
+		}
 		for _, host := range q.hostsDetachedByFailover(s) {
-			f.addLine("attachment", "a failover detached host %s, and the new active replica may lack the last writes; check the file systems after: cairn volume attach %s --host %s --project %s",
-				host, s.Name, host, s.Project)
+			f.addLine("attachment", cause+"; check the file systems after: cairn volume attach %s --host %s --project %s", host, s.Name, host, s.Project)
 		}
 	case len(rules) == 0:
 		f.addLine("attachment", "none; to attach it: cairn volume attach %s --project %s", s.Name, s.Project)
@@ -211,6 +214,9 @@ func (q *explainer) describeAttachedHosts(s *cairn.Share) string {
 		hosts = append(hosts, rule.Who)
 	}
 	if ended := q.hostsDetachedByFailover(s); len(hosts) == 0 && len(ended) > 0 {
+		if q.view.MirrorSet(s.ID) != nil {
+			return ", not attached since a possible loss of writes detached it from " + joinUpToFiveNames(ended)
+		}
 		return ", not attached since a failover detached it from " + joinUpToFiveNames(ended)
 	}
 	if len(hosts) == 0 {

@@ -16,6 +16,11 @@ func (srv *fakeServer) ListReplicas(_ context.Context, in *pb.ListReplicasReques
 			return nil, err
 		}
 		resp := &pb.ListReplicasResponse{Replicas: []*pb.ReplicaSync{{Replica: share.GetReplicas()[0]}}}
+		if resp.MinCopies = share.GetMinCopies(); resp.GetMinCopies() > 0 {
+			for _, r := range share.GetReplicas()[1:] {
+				resp.Replicas = append(resp.Replicas, &pb.ReplicaSync{Replica: r})
+			}
+		}
 		if share.GetName() == "docs" {
 			resp.Replicas = append(resp.Replicas, &pb.ReplicaSync{
 				Replica: &pb.Replica{
@@ -49,4 +54,16 @@ func (srv *fakeServer) DrillShare(_ context.Context, in *pb.DrillShareRequest) (
 		}
 		return resp, nil
 	})
+}
+
+// addMirrors gives the volume "db" a mirror in each state.
+func (srv *fakeServer) addMirrors() {
+	for _, s := range srv.shares {
+		if s.GetName() == "db" {
+			s.MinCopies, s.Replicas = 2, append(s.Replicas,
+				&pb.Replica{Id: "m2", Node: "n2", Pool: "data", State: "in_sync", Mirror: &pb.Mirror{State: "in_sync", LatencyUs: 250}},
+				&pb.Replica{Id: "m3", Node: "n3", Pool: "data", State: "out_of_sync", Mirror: &pb.Mirror{State: "catching_up", Compared: 1 << 20, Total: 1 << 30}},
+				&pb.Replica{Id: "m4", Node: "n4", Pool: "data", State: "out_of_sync", Mirror: &pb.Mirror{State: "out_of_sync", Error: "connection refused"}})
+		}
+	}
 }

@@ -51,6 +51,8 @@ func (srv *fakeServer) applyTestOption(t *testing.T, r *invocation, arg datadriv
 		r.stdin = strings.Join(arg.Vals, "\n") + "\n"
 	case "nightly": // This option adds daily snapshots to the share "docs".
 		srv.addNightlySnapshots()
+	case "mirrored": // This option makes volume/db synchronous.
+		srv.addMirrors()
 	case "stuck":
 		srv.isStuck = true
 	case "iscsi": // This option serves volume/db over iSCSI. Its value is this machine's initiator name.

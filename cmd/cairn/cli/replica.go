@@ -3,7 +3,6 @@ package cli
 import (
 	"context"
 	"fmt"
-	"time"
 
 	"github.com/spf13/cobra"
 
@@ -76,6 +75,9 @@ everything, including snapshots. Types that were created without replication_typ
 				}
 				replica = findUpdatedItem(replica, current.GetShare().GetReplicas())
 			}
+			if replica.GetMirror() != nil {
+				return r.print(mirrorSyncView().newRowResult(&pb.ReplicaSync{Replica: replica, LagMs: -1, LagBytes: -1}))
+			}
 			return r.print(syncView.newRowResult(&pb.ReplicaSync{Replica: replica, LagMs: -1, LagBytes: -1}))
 		},
 	})
@@ -125,6 +127,9 @@ func (a *App) newReplicaListCmd() *cobra.Command {
 estimates how much data it lacks. If the share's type is readable, -o wide shows where clients can read each standby; they see
 the share as it was LAG ago.
 
+For a synchronous volume, LATENCY is how long a mirror takes to acknowledge a write, and COMPARED is the progress of one that
+is catching up.
+
 --diverged lists data that only a formerly active replica has, as snapshots. You can mount them (cairn snapshot allow), copy
 them (cairn share create --from-snapshot) and delete them (cairn snapshot delete).`,
 		features: withOutput | withProject | withStale,
@@ -142,6 +147,14 @@ them (cairn share create --from-snapshot) and delete them (cairn snapshot delete
 			}
 			if n := len(resp.GetDiverged()); n > 0 {
 				r.notef("%s: diverged snapshots: %d; see: %s", shareNameToRef(share), n, r.suggestCommand("cairn replica list %s --diverged", share))
+			}
+			if resp.GetMinCopies() > 0 {
+				var replicas []*pb.Replica
+				for _, s := range resp.GetReplicas() {
+					replicas = append(replicas, s.GetReplica())
+				}
+				r.notef("%s: %s", shareNameToRef(share), describeCopies(replicas, resp.GetMinCopies()))
+				return r.print(mirrorSyncView().newListResult(resp.GetReplicas(), "no replicas"))
 			}
 			return r.print(syncView.newListResult(resp.GetReplicas(), "no replicas"))
 		},
@@ -184,13 +197,14 @@ func (a *App) newSharePromoteCmd() *cobra.Command {
 replica by its node or ID; without it the cluster chooses one that is in sync.
 
 With --force the replica takes over without a final sync from the active replica. Use it when the active replica's node
-will not be back soon. The old replica keeps what was written since the last sync: see cairn replica list --diverged.`,
+will not be back soon. The old replica keeps what was written since the last sync: see cairn replica list --diverged.
+A mirror of a synchronous volume lacks no flushed write if it is in sync.`,
 		example:  "cairn share promote docs --to n2",
 		features: withOutput | withProject | withDryRun | withWait | withConfirm,
 		run: func(ctx context.Context, r *runner, args []string) error {
 			name := trimKindPrefix(cairn.KindShare, args[0])
 			if force {
-				if err := r.confirm(ctx, true, "%s will lack what was written since the last sync", shareNameToRef(name)); err != nil {
+				if err := r.confirm(ctx, true, "%s will lack the writes that the new active replica has not received", shareNameToRef(name)); err != nil {
 					return err
 				}
 			}
@@ -200,7 +214,7 @@ will not be back soon. The old replica keeps what was written since the last syn
 				return err
 			}
 			if force {
-				r.notef("up to %s of writes will be missing", time.Duration(resp.GetLeftBehindMs())*time.Millisecond)
+				r.notef("%s", describeForcedLoss(resp))
 			}
 			r.printIfDryRun("promote %s", shareRef(resp.GetShare()))
 			share, err := r.waitForShare(ctx, in, resp)

@@ -110,7 +110,11 @@ cairn share create docs --size 10GiB --dry-run`,
 		},
 	})
 	cmd.Flags().Var(&bytes, "size", "size, such as 10GiB (default with --from or --from-snapshot: that of the source)")
-	cmd.Flags().StringVar(&in.Type, "type", "", n.adaptHelpText("share type")+" (default: "+n.defaultType+")")
+	typeHelp := n.adaptHelpText("share type")
+	if n == volumes {
+		typeHelp += "; the built-in type " + cairn.MirroredType + " replicates synchronously"
+	}
+	cmd.Flags().StringVar(&in.Type, "type", "", typeHelp+" (default: "+n.defaultType+")")
 	cmd.Flags().StringVar(&in.Zone, "zone", "", "only pools of nodes in this zone")
 	a.addAffinityFlags(cmd, &in.Near, &in.ApartFrom)
 	const replicasHelp = "number of replicas, on different nodes; types created without replication_type allow only one"
@@ -253,6 +257,11 @@ func (a *App) newShareShowCmd(n shareKind) *cobra.Command {
 			res.text = func(out *bytes.Buffer, p printer) {
 				lines(out, p)
 				out.WriteByte('\n')
+				if s := resp.GetShare(); s.GetMinCopies() > 0 {
+					out.WriteString(describeCopies(s.GetReplicas(), s.GetMinCopies()) + "\n")
+					mirrorView.writeTable(out, p, s.GetReplicas())
+					return
+				}
 				replicaView.writeTable(out, p, resp.GetShare().GetReplicas())
 			}
 			return r.print(res)

@@ -52,7 +52,7 @@ func formatPercentFull(_ formatter, s *pb.Share) string {
 func formatStandbyLags(f formatter, s *pb.Share) string {
 	var all []string
 	for _, r := range s.GetReplicas() {
-		if r.GetState() != string(cairn.ReplicaActive) {
+		if r.GetState() != string(cairn.ReplicaActive) && r.GetMirror() == nil {
 			all = append(all, cmp.Or(formatReplicaLag(f, r), "-"))
 		}
 	}

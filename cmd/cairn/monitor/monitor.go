@@ -12,6 +12,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers/calls"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/mirror"
 	"github.com/cairn-storage/cairn/usage"
 )
 
@@ -26,6 +27,8 @@ type Node struct {
 	Usage func(cairn.PoolID, usage.Place) (usage.Reading, bool)
 	// Lags returns the lag of this node's standbys. It omits unknown values.
 	Lags func() map[cairn.ReplicaID]time.Duration
+	// Mirrors returns the state of the mirrors of a primary on this node.
+	Mirrors func(primary cairn.ReplicaID) []mirror.MirrorStatus
 	// Calls returns the cumulative call statistics of a pool's driver.
 	Calls func(cairn.PoolID) iter.Seq2[calls.Kind, calls.Total]
 }

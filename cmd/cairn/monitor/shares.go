@@ -25,6 +25,7 @@ const maxReadingAge = time.Hour
 type Shares struct {
 	node                                Node
 	size, used, lag, transition, faults *prometheus.Desc
+	mirrors                             mirrorMetrics
 
 	mu       sync.Mutex
 	deleting map[cairn.ShareID]time.Time // when each share was first seen in the deleting status
@@ -35,6 +36,7 @@ func NewShares(node Node) *Shares {
 	labels := []string{"project", "resource"}
 	return &Shares{
 		node:       node,
+		mirrors:    newMirrorMetrics(),
 		size:       newDesc("share_size_bytes", "Size of a share or volume, on the node that serves it.", labels...),
 		used:       newDesc("share_used_bytes", "Data in a share or volume, without its snapshots; absent if it is not known.", labels...),
 		lag:        newDesc("replica_lag_seconds", "Replication lag of a standby, on the node of the standby.", append(labels, "pool")...),
@@ -48,6 +50,7 @@ func (s *Shares) Describe(out chan<- *prometheus.Desc) {
 	for _, desc := range []*prometheus.Desc{s.size, s.used, s.lag, s.transition, s.faults} {
 		out <- desc
 	}
+	s.mirrors.describe(out)
 }
 
 // reading is one measured value of a share.
@@ -73,6 +76,7 @@ func (s *Shares) Collect(out chan<- prometheus.Metric) {
 	used, lags := s.localUsageAndLag(v)
 	for _, r := range topReadings(used, func(r reading) float64 { return r.value / float64(r.share.Size) }) {
 		emitGauge(out, s.size, float64(r.share.Size), shareLabels(r.share)...)
+		s.mirrors.collect(&s.node, v, r.share, out)
 		if r.value >= 0 {
 			emitGauge(out, s.used, r.value, shareLabels(r.share)...)
 		}
@@ -109,7 +113,7 @@ func (s *Shares) localUsageAndLag(v *fsm.View) (used, lags []reading) {
 				value = float64(found.Bytes)
 			}
 			used = append(used, reading{share: share, value: value})
-		case known:
+		case known && v.MirrorSet(share.ID) == nil:
 			lags = append(lags, reading{share, poolName(v, r.Pool), lag.Seconds()})
 		}
 	}

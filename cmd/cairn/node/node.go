@@ -282,7 +282,8 @@ func (n *Node) createComponents(ctx context.Context) error {
 	api := server.New(server.Config{
 		Self: self, State: n.member, Leadership: n.member, Membership: membership{n.member}, Authority: n.member,
 		Explain: explainer.StatusFunc(n.member, self), Replication: &peer.Standbys{Client: n.replicator.client, Failover: n.failover},
-		Storage: storage, Neutron: neutron,
+		MirrorStates: n.replicator.client.MirrorStates,
+		Storage:      storage, Neutron: neutron,
 		Proof: server.Proof{
 			PasswordKey: id.Secret, AttachmentKey: id.ClusterKey,
 			Login: func(user, serial string) (string, time.Time, error) {

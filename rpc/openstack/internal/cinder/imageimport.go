@@ -147,7 +147,8 @@ func waitForStandbys(ctx context.Context, replicas pb.ReplicaServiceClient, volu
 			return err
 		}
 		behind := slices.DeleteFunc(response.GetReplicas(), func(s *pb.ReplicaSync) bool {
-			return s.GetLagMs() >= 0 && s.GetLagMs() <= age || s.GetReplica().GetFault() != nil
+			isMirror := s.GetReplica().GetMirror() != nil // Only a mirror with the image can take over.
+			return isMirror || s.GetLagMs() >= 0 && s.GetLagMs() <= age || s.GetReplica().GetFault() != nil
 		})
 		if len(behind) == 0 {
 			return nil

@@ -54,7 +54,7 @@ func isSetting(key string) bool {
 		return slices.Contains([]string{"placement", "cairn", "zfs", "btrfs", "lvm", "dir"}, scope)
 	}
 	return slices.Contains(RateSpecs(), key) ||
-		slices.Contains([]string{"driver", "failover", "max_rpo", "rebuild_after", "reattach", cairn.SpecBin, cairn.SpecSectorSize, cairn.SpecMemberPromotion}, key)
+		slices.Contains([]string{"driver", "failover", "max_rpo", "rebuild_after", "reattach", cairn.SpecBin, cairn.SpecMinCopies, cairn.SpecSectorSize, cairn.SpecMemberPromotion}, key)
 }
 
 // ParseBoolSpec parses a boolean extra spec, such as "True" or "<is> True".
@@ -142,7 +142,7 @@ func translateSettings(format cairn.Format, specs, annotations map[string]string
 		settings[key] = strconv.FormatBool(isOn(key, isDefault) && isOn(SnapshotsSpec, isVolume))
 	}
 	switch kind := cairn.ReplicationType(specs[replicationSpec]); {
-	case kind == cairn.ReplicationDR || kind == cairn.ReplicationReadable && !isVolume:
+	case kind == cairn.ReplicationDR || kind == cairn.ReplicationReadable && !isVolume || kind == cairn.ReplicationSync && isVolume:
 		settings[replicationSpec] = string(kind)
 	case isVolume && isOn("replication_enabled", false):
 		settings[replicationSpec] = string(cairn.ReplicationDR)

@@ -52,6 +52,8 @@ func TestPlacementAgreesWithPoolLists(t *testing.T) {
 		{"block", "storage_protocol", "iSCSI", "Fast bulk"},
 		{"block", "storage_protocol", "FC", ""},
 		{"block", "provisioning:type", "thick", "bulk"},
+		{"files", "replication_type", "sync", ""},
+		{"block", "replication_type", "sync", "Fast"},
 		{"block", "replication_enabled", "<is> True", "Fast"},
 		{"block", "multiattach", "<is> False", "Fast bulk"},
 	} {
@@ -125,5 +127,12 @@ func TestExtraSpecsFollowChangesThroughCairn(t *testing.T) {
 				t.Errorf("got %v, want %v", got, c.want)
 			}
 		})
+	}
+}
+
+func TestSynchronousSpecsReachTheType(t *testing.T) {
+	settings, _, err := storedForm(cairn.FormatBlock, map[string]string{replicationSpec: "sync", "replication_enabled": "<is> True", cairn.SpecMinCopies: "1"}, nil)
+	if err != nil || settings[replicationSpec] != "sync" || settings[cairn.SpecMinCopies] != "1" || settings[filterSpec] == noPool {
+		t.Errorf("storedForm() = %v, %v", settings, err)
 	}
 }

@@ -53,6 +53,8 @@ func (q requirement) isMetBy(value any) bool {
 		return false
 	case value == true && slices.Contains(append(FeatureSpecs(), "multiattach", "replication_enabled", ShareServersSpec), q.capability):
 		values = append(values, false) // A type need not offer what its pool could.
+	case q.capability == "replication_type" && value == string(cairn.ReplicationDR): // Only volumes report it.
+		values = append(values, string(cairn.ReplicationSync))
 	case q.capability == "replication_type":
 		values = append(values, string(cairn.ReplicationDR))
 	case q.capability == "storage_protocol":

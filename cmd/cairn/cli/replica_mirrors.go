@@ -1,0 +1,74 @@
+package cli
+
+import (
+	"cmp"
+	"fmt"
+	"time"
+
+	"github.com/cairn-storage/cairn"
+	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
+)
+
+// mirrorView shows the replicas of a synchronous volume, which have no lag.
+var mirrorView = view[*pb.Replica]{
+	columns: []Column[*pb.Replica]{
+		{Header: "NODE", Cell: func(_ formatter, r *pb.Replica) string { return r.GetNode() }},
+		{Header: "POOL", Cell: func(_ formatter, r *pb.Replica) string { return r.GetPool() }},
+		{Header: "STATE", Cell: func(_ formatter, r *pb.Replica) string {
+			return formatStatus(cmp.Or(r.GetMirror().GetState(), r.GetState()), r.GetFault())
+		}},
+		{Header: "LATENCY", Cell: formatMirrorLatency},
+		{Header: "COMPARED", Cell: func(f formatter, r *pb.Replica) string {
+			return formatReceiveProgress(f, &pb.ReplicaSync{Received: r.GetMirror().GetCompared(), Total: r.GetMirror().GetTotal()})
+		}},
+		{Header: "ID", Wide: true, Cell: func(_ formatter, r *pb.Replica) string { return r.GetId() }},
+		{Header: "EPOCH", Wide: true, Cell: func(_ formatter, r *pb.Replica) string { return formatInt(r.GetEpoch()) }},
+		{Header: "ERROR", Cell: func(_ formatter, r *pb.Replica) string {
+			return cmp.Or(formatFault(r.GetFault()), sanitizeLine(r.GetMirror().GetError()))
+		}},
+	},
+}
+
+// mirrorSyncView is mirrorView for the rows of ListReplicas.
+func mirrorSyncView() view[*pb.ReplicaSync] {
+	v := view[*pb.ReplicaSync]{ref: syncView.ref}
+	for _, c := range mirrorView.columns {
+		cell := func(f formatter, s *pb.ReplicaSync) string { return c.Cell(f, s.GetReplica()) }
+		v.columns = append(v.columns, Column[*pb.ReplicaSync]{Header: c.Header, Wide: c.Wide, Cell: cell})
+	}
+	return v
+}
+
+// formatMirrorLatency formats a mirror's latency. Exact output is in microseconds.
+func formatMirrorLatency(f formatter, r *pb.Replica) string {
+	switch us := r.GetMirror().GetLatencyUs(); {
+	case us == 0:
+		return ""
+	case f.exact:
+		return formatInt(us)
+	default:
+		return fmt.Sprintf("%.2fms", float64(us)/1000)
+	}
+}
+
+// describeCopies tells how many replicas of a synchronous volume are in sync, and how many must be.
+func describeCopies(replicas []*pb.Replica, minCopies int32) string {
+	members := 0
+	for _, r := range replicas {
+		if r.GetState() != string(cairn.ReplicaOutOfSync) {
+			members++
+		}
+	}
+	return fmt.Sprintf("%d of %d replicas in sync; hosts wait below %s=%d", members, len(replicas), cairn.SpecMinCopies, minCopies)
+}
+
+// describeForcedLoss tells which writes a forced promotion has left behind.
+func describeForcedLoss(resp *pb.PromoteShareResponse) string {
+	switch {
+	case resp.GetShare().GetMinCopies() == 0:
+		return fmt.Sprintf("up to %s of writes will be missing", time.Duration(resp.GetLeftBehindMs())*time.Millisecond)
+	case resp.GetWritesLost():
+		return "writes may be missing; check the file systems before you use the volume again"
+	}
+	return "the new active replica has every flushed write"
+}
