@@ -43,6 +43,8 @@ type demo struct {
 	takeover  *takeover // failover scenario that runs concurrently with other steps
 	hasRestic bool      // restic is installed, so backups are possible
 	skipped   []int     // numbers of the steps that did not run
+
+	mirrorPause time.Duration // the writer's longest wait while the synchronous volume failed over
 }
 
 // step is one step of the demonstration. run returns a short summary of its result.
@@ -70,6 +72,7 @@ func (d *demo) steps() []step {
 		{"two shares on two servers, and a program that writes to both: one snapshot of one point in time, and one share moves to another server", d.demonstrateGroupSnapshot},
 		{"a volume: written over NBD, snapshot, damage, revert, every byte compared", d.demonstrateVolumeRevert},
 		{"back up a share outside the cluster, delete it, restore it, and compare every byte", d.backUpAndRestore},
+		{"a synchronous volume: kill -9 its primary under a writer; no error, and no lost block", d.demonstrateSynchronousFailover},
 		{"delete everything: nothing is left in any pool", d.deleteEverything},
 	}
 }
@@ -130,10 +133,11 @@ func (d *demo) resultSummary() any {
 		PromoteMS  int64  `json:"promote_ms"`
 		Lost       int    `json:"records_lost"`
 		RPOMS      int64  `json:"rpo_ms"`
+		PauseMS    int64  `json:"sync_pause_ms"`
 		Skipped    []int  `json:"skipped_steps,omitempty"`
 	}{
 		"ok", len(d.original), d.bytes, d.failover.Took.Milliseconds(),
-		d.takeover.took.Milliseconds(), len(d.takeover.lost.records), d.takeover.window.Milliseconds(), d.skipped,
+		d.takeover.took.Milliseconds(), len(d.takeover.lost.records), d.takeover.window.Milliseconds(), d.mirrorPause.Milliseconds(), d.skipped,
 	}
 }
 
