@@ -250,3 +250,19 @@ func TestDomainRuleFollowsTheChangesThatPermitIt(t *testing.T) {
 		}
 	}
 }
+
+func TestMirroredTypeIsBuiltIn(t *testing.T) {
+	const text = "types: []\nvolumes: [{name: log, size: 1G, type: mirrored}]"
+	stored := &pb.ShareType{Name: cairn.MirroredType, Format: "block", Specs: map[string]string{"replication_type": "sync"}}
+	for name, types := range map[string][]*pb.ShareType{"before its first volume": nil, "stored": {stored}} {
+		t.Run(name, func(t *testing.T) {
+			plan, err := planFromManifestText(text, Listing{Types: types}, Options{Prune: true, Types: true})
+			if err != nil || len(plan.Changes) != 1 {
+				t.Fatalf("plan: %v, %v; want only the creation of the volume", plan, err)
+			}
+			if n := plan.Changes[0].Request.(*pb.CreateShareRequest).GetReplicas(); n != 0 {
+				t.Errorf("the request names %d replicas, and overrides the type's default", n)
+			}
+		})
+	}
+}

@@ -41,6 +41,9 @@ func TestWaitForStandbys(t *testing.T) {
 		{"long transfer", catchesUp(time.Hour, 1), time.Hour},
 		{"rare sync points", catchesUp(time.Hour, 0), 2 * time.Minute},
 		{"never in sync", func(time.Duration) *pb.ReplicaSync { return &pb.ReplicaSync{LagMs: -1} }, 2 * time.Minute},
+		{"ejected mirror", func(time.Duration) *pb.ReplicaSync {
+			return &pb.ReplicaSync{LagMs: -1, Replica: &pb.Replica{Mirror: &pb.Mirror{}}}
+		}, 0},
 		{"faulty", func(time.Duration) *pb.ReplicaSync {
 			return &pb.ReplicaSync{LagMs: -1, Replica: &pb.Replica{Fault: &pb.Fault{}}}
 		}, 0},
