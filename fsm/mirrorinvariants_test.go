@@ -150,7 +150,8 @@ func checkMirrorInvariants(t rapid.TB, v *View) {
 	for set := range v.mirrorSets.scan("") {
 		share := v.Share(set.Share)
 		if share == nil {
-			t.Fatalf("%s: has outlived its share", renderMirrorSet(set))
+			t.Errorf("%s: has outlived its share", renderMirrorSet(set))
+			continue
 		}
 		var members []cairn.ReplicaID
 		nodes := make(map[cairn.NodeID]bool)

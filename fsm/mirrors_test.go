@@ -16,9 +16,51 @@ report r-db-2 present; report r-db-3 present; mirrors r-db members=r-db-2,r-db-3
 create-snapshot s-db one
 report r-db present p-one:present; report r-db-2 present p-one:present; report r-db-3 present p-one:present`
 
-// splitScript returns the commands of a script, which newlines or semicolons separate.
-func splitScript(script string) []string {
-	return strings.FieldsFunc(script, func(r rune) bool { return r == '\n' || r == ';' })
+// runMirroredScript runs mirroredSetup and a script, whose commands newlines or semicolons separate.
+// Only the last command may be rejected.
+func runMirroredScript(t *testing.T, script string) (v *View, err error) {
+	s := &story{t: t, m: newThreeNodeMachine(t)}
+	for line := range strings.FieldsFuncSeq(mirroredSetup+"\n"+script, func(r rune) bool { return r == '\n' || r == ';' }) {
+		if err != nil {
+			t.Fatalf("before %q: %v", line, err)
+		}
+		meta, c := s.parseCommand(line)
+		result := tryApply(t, s.m, meta, c)
+		err = errors.Join(append(result.Each, result.Err)...)
+	}
+	return s.m.View(), err
+}
+
+func TestForcedFailoverPreservesMirrorsThatLeftLater(t *testing.T) {
+	for target, isPreserved := range map[string]bool{"r-x-3": true, "r-x-2": false} {
+		t.Run(target, func(t *testing.T) {
+			v, err := runMirroredScript(t, `create-type lax format=block replication=sync spec.min_copies=1
+create-share x type=lax format=block protocol=nbd replicas=n1/fast,n2/fast,n3/fast
+report r-x present; report r-x-2 present; report r-x-3 present
+mirrors r-x members=r-x-2,r-x-3; mirrors r-x members=r-x-2; mirrors r-x
+failover s-x:`+target+":forced")
+			if err != nil {
+				t.Fatal(err)
+			}
+			for r := range v.ReplicasOf("s-x") {
+				if want := r.ID == "r-x" || isPreserved && r.Role == cairn.RoleStandby; (r.Want.Keep.Snapshot != "") != want {
+					t.Errorf("replica %s preserves %+v, want a snapshot: %t", r.ID, r.Want.Keep, want)
+				}
+			}
+		})
+	}
+}
+
+// TestEligiblePrimaryEjectsMembers checks that a primary which was not a member starts alone,
+// because it does not know how it differs from the members.
+func TestEligiblePrimaryEjectsMembers(t *testing.T) {
+	v, err := runMirroredScript(t, "mirrors r-db; mirrors r-db successor=r-db-2")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if set := v.MirrorSet("s-db"); len(set.Members) != 1 || len(set.Eligible) != 2 {
+		t.Errorf("%s; want one member and two eligible replicas", renderMirrorSet(set))
+	}
 }
 
 // TestSynchronousVolumeRejections runs scripts whose last command must be rejected.
@@ -112,16 +154,7 @@ func TestSynchronousVolumeRejections(t *testing.T) {
 		{"forced failover to an empty replica", movingHere + "failover s-db:r-next:forced", cairn.ErrPrecondition, "never been complete"},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			s := &story{t: t, m: newThreeNodeMachine(t)}
-			var err error
-			for _, line := range splitScript(mirroredSetup + "\n" + test.script) {
-				if err != nil {
-					t.Fatalf("before %q: %v", line, err)
-				}
-				meta, c := s.parseCommand(line)
-				result := tryApply(t, s.m, meta, c)
-				err = errors.Join(append(result.Each, result.Err)...)
-			}
+			_, err := runMirroredScript(t, test.script)
 			if !errors.Is(err, test.want) || !strings.Contains(err.Error(), test.text) {
 				t.Errorf("error %v, want %v with %q", err, test.want, test.text)
 			}
