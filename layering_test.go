@@ -108,7 +108,7 @@ var layers = map[string][]string{
 	"chaos/network":                    {"drivers/tool"},
 	"chaos/nfs":                        {"drivers/nfs/compound", "drivers/tool"},
 	"chaos/report":                     {"chaos/model", "chaos/validate"},
-	"chaos/scenarios":                  {"", "chaos", "drivers/dir", "drivers/tool", "rpc"},
+	"chaos/scenarios":                  {"", "chaos", "drivers/dir", "drivers/image", "drivers/tool", "rpc"},
 	"chaos/traffic":                    {"", "chaos/dav", "chaos/local", "chaos/model", "chaos/nfs", "drivers/nbd/client", "drivers/webdav", "rpc"},
 	"chaos/validate":                   {"chaos/model"},
 	"chaos/virtual":                    {},

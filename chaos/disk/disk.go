@@ -43,6 +43,9 @@ type Disk struct {
 	fault   Fault
 	changed chan struct{}       // closed when the fault changes
 	dirty   map[uint64]*undoLog // undo logs by inode; nil if the disk never loses data
+	// canLose selects the files that can lose data, by their path when they are opened. Nil selects
+	// all.
+	canLose func(path string) bool
 }
 
 // Mount mounts a fault-injecting disk that stores its data in the backing directory. The "at"
@@ -57,6 +60,12 @@ func MountLasting(backing, at string) (*Disk, error) {
 	return mountFUSE(&Disk{changed: make(chan struct{})}, backing, at)
 }
 
+// MountSelective is like Mount, but a file loses data only if canLose accepts its path, which is
+// relative to the disk's root.
+func MountSelective(backing, at string, canLose func(path string) bool) (*Disk, error) {
+	return mountFUSE(&Disk{changed: make(chan struct{}), dirty: map[uint64]*undoLog{}, canLose: canLose}, backing, at)
+}
+
 func mountFUSE(d *Disk, backing, at string) (*Disk, error) {
 	var stat syscall.Stat_t
 	if err := syscall.Stat(backing, &stat); err != nil {
@@ -66,8 +75,9 @@ func mountFUSE(d *Disk, backing, at string) (*Disk, error) {
 	top := &node{LoopbackNode: &fs.LoopbackNode{RootData: root}, disk: d}
 	root.RootNode = top
 	entryTimeout := entryCacheTimeout
+	// A read of MaxWrite bytes does not fit into a pipe, and the library logs each such splice.
 	server, err := fs.Mount(at, top, &fs.Options{
-		MountOptions:    fuse.MountOptions{DirectMountStrict: true, FsName: backing, Name: "cairn-disk", MaxWrite: 1 << 20},
+		MountOptions:    fuse.MountOptions{DirectMountStrict: true, FsName: backing, Name: "cairn-disk", MaxWrite: 1 << 20, DisableSplice: true},
 		NullPermissions: true,
 		EntryTimeout:    &entryTimeout,
 	})

@@ -7,13 +7,15 @@ import (
 	"syscall"
 
 	"github.com/hanwen/go-fuse/v2/fs"
+	"golang.org/x/sys/unix"
 )
 
 // handle is an open file.
 type handle struct {
 	*fs.LoopbackFile
-	file *os.File
-	disk *Disk
+	file    *os.File
+	disk    *Disk
+	canLose bool
 }
 
 // Write implements fs.FileWriter.
@@ -21,7 +23,7 @@ func (h *handle) Write(ctx context.Context, data []byte, at int64) (uint32, sysc
 	if errno := h.disk.applyFault(); errno != 0 {
 		return 0, errno
 	}
-	if err := h.disk.saveUndoData(h.file, data, at); err != nil {
+	if err := h.saveUndoData(data, at, int64(len(data))); err != nil {
 		return 0, fs.ToErrno(err)
 	}
 	return h.LoopbackFile.Write(ctx, data, at)
@@ -50,6 +52,11 @@ func (h *handle) Fsync(ctx context.Context, _ uint32) syscall.Errno {
 func (h *handle) Allocate(ctx context.Context, at, size uint64, mode uint32) syscall.Errno {
 	if errno := h.disk.applyFault(); errno != 0 {
 		return errno
+	}
+	if mode&(unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_ZERO_RANGE) != 0 {
+		if err := h.saveUndoData(nil, int64(at), int64(size)); err != nil {
+			return fs.ToErrno(err)
+		}
 	}
 	return h.LoopbackFile.Allocate(ctx, at, size, mode)
 }

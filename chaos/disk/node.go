@@ -58,7 +58,7 @@ func (n *node) Open(_ context.Context, flags uint32) (fs.FileHandle, uint32, sys
 	if err != nil {
 		return nil, 0, notFoundToStale(fs.ToErrno(err))
 	}
-	return n.newHandle(file), 0, 0
+	return n.newHandle(file, n.Path(n.Root())), 0, 0
 }
 
 // OpendirHandle implements fs.NodeOpendirHandler.
@@ -80,7 +80,6 @@ func (n *node) Create(ctx context.Context, name string, flags uint32, mode uint3
 	if errno != 0 {
 		return nil, nil, 0, errno
 	}
-	child := inode.Operations().(*node) // WrapChild always returns a *node.
 	if closer, ok := handle.(fs.FileReleaser); ok {
 		_ = closer.Release(ctx)
 	}
@@ -88,11 +87,12 @@ func (n *node) Create(ctx context.Context, name string, flags uint32, mode uint3
 	if err != nil {
 		return nil, nil, 0, fs.ToErrno(err)
 	}
-	return inode, child.newHandle(file), 0, 0
+	return inode, n.newHandle(file, filepath.Join(n.Path(n.Root()), name)), 0, 0
 }
 
-func (n *node) newHandle(file *os.File) *handle {
-	return &handle{LoopbackFile: fs.NewLoopbackFileFromOS(file), file: file, disk: n.disk}
+func (n *node) newHandle(file *os.File, path string) *handle {
+	canLose := n.disk.dirty != nil && (n.disk.canLose == nil || n.disk.canLose(path))
+	return &handle{LoopbackFile: fs.NewLoopbackFileFromOS(file), file: file, disk: n.disk, canLose: canLose}
 }
 
 // Mkdir implements fs.NodeMkdirer.

@@ -25,18 +25,20 @@ type extent struct {
 	data []byte
 }
 
-// saveUndoData saves the data that a write is about to overwrite in the file's undo log.
-func (d *Disk) saveUndoData(file *os.File, data []byte, at int64) error {
-	if d.dirty == nil {
+// saveUndoData saves the range that is about to change in the file's undo log. The new data is nil
+// if the range is zeroed.
+func (h *handle) saveUndoData(data []byte, at, length int64) error {
+	if !h.canLose {
 		return nil
 	}
+	d := h.disk
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	u, err := d.undoLogFor(file)
+	u, err := d.undoLogFor(h.file)
 	if err != nil {
 		return err
 	}
-	old := make([]byte, len(data))
+	old := make([]byte, max(0, min(length, u.size-at))) // Reverting truncates the rest.
 	n, err := u.file.ReadAt(old, at)
 	if err != nil && !errors.Is(err, io.EOF) {
 		return err

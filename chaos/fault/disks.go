@@ -30,6 +30,7 @@ type Disks struct {
 	// FUSE.
 	logs, pools map[string]*disk.Disk
 	unmounts    []func() error // unmount functions, in mount order
+	hasMirrors  bool           // synchronous volumes lose unsynced data in a power failure
 }
 
 const (
@@ -41,7 +42,17 @@ const (
 // the servers first start. The pool uses btrfs if the server serves NFS. Both disks support fault
 // injection if FUSE is available.
 func Mount(ctx context.Context, servers []*local.Server) (*Disks, error) {
-	d := &Disks{tools: tool.NewMachine(), logs: map[string]*disk.Disk{}, pools: map[string]*disk.Disk{}}
+	return mountDisks(ctx, servers, false)
+}
+
+// MountForMirrors is like Mount, but a power failure also affects the replicas of synchronous
+// volumes. The pools must be directories.
+func MountForMirrors(ctx context.Context, servers []*local.Server) (*Disks, error) {
+	return mountDisks(ctx, servers, true)
+}
+
+func mountDisks(ctx context.Context, servers []*local.Server, hasMirrors bool) (*Disks, error) {
+	d := &Disks{tools: tool.NewMachine(), hasMirrors: hasMirrors, logs: map[string]*disk.Disk{}, pools: map[string]*disk.Disk{}}
 	for _, s := range servers {
 		if err := d.mountPool(ctx, s); err != nil {
 			return nil, err
@@ -192,16 +203,4 @@ func ioErrorFault(*rand.Rand) disk.Fault { return disk.Fault{Err: syscall.EIO} }
 
 func delayFault(random *rand.Rand) disk.Fault {
 	return disk.Fault{Delay: 5*time.Millisecond + time.Duration(random.Int64N(int64(200*time.Millisecond)))}
-}
-
-// cutPower kills a server and discards the unsynced writes of its Raft log.
-func cutPower(_ context.Context, w *World, target *local.Server, random *rand.Rand) (Heal, error) {
-	if err := target.Kill(); err != nil {
-		return nil, err
-	}
-	heal := func(context.Context) error { return ensureRunning(target) }
-	torn := random.IntN(2) == 0
-	files, err := w.Disks.logs[target.Name].DropUnsynced(torn)
-	w.Log("%s: %d files lost unsynced data, torn: %t", target.Name, files, torn)
-	return heal, err
 }

@@ -54,6 +54,7 @@ const (
 	NeedsClocks
 	NeedsDirectories
 	NeedsVersions
+	NeedsMirrors
 )
 
 // Fault defines one kind of fault: its requirements, its duration and how to inject it.
@@ -102,6 +103,7 @@ func Table() []Fault {
 		{"clock", "kill -9 of a server, restarted with monotonic clocks that jump up to five days ahead, or backwards", NeedsClocks, time.Second, 6 * time.Second, shiftClock},
 		{"version", "a server restarts with either version; the first server keeps the earlier one, so that a downgrade stays possible", NeedsVersions, 100 * time.Millisecond, 4 * time.Second, switchServerVersion},
 		{"rejoin", "a node is removed and joins again with empty disks; two machines race with one token", NeedsGuest, 0, 0, removeAndRejoin},
+		{"blackout", "all servers lose power at once, or all but one, which is only killed", NeedsFailing | NeedsMirrors, 0, 0, cutAllPower},
 	}
 }
 
@@ -118,6 +120,9 @@ func (w *World) Choose(names []string) (chosen []Fault, cannot []string) {
 	for _, f := range Table() {
 		if len(names) > 0 && !slices.Contains(names, f.Name) {
 			continue
+		}
+		if len(names) == 0 && f.Needs&^has&NeedsMirrors != 0 {
+			continue // The fault belongs to another kind of run, so it is not missing from this one.
 		}
 		if missing := f.Needs &^ has; missing != 0 {
 			cannot = append(cannot, f.Name+": needs "+missing.String())
@@ -153,6 +158,9 @@ func (w *World) metFaultRequirements() Needs {
 		if len(w.Disks.logs) > 0 && len(w.Disks.pools) > 0 {
 			has |= NeedsFailing
 		}
+		if w.Disks.hasMirrors {
+			has |= NeedsMirrors
+		}
 	}
 	if w.Cluster != nil && slices.ContainsFunc(w.Cluster.Servers(), func(s *local.Server) bool { return s.NFSHost != "" }) {
 		has |= NeedsNFS
@@ -184,6 +192,7 @@ func (n Needs) String() string {
 		{NeedsDisks, "small disks of its own (root)"}, {NeedsFailing, "a file system in user space (root, /dev/fuse)"},
 		{NeedsNFS, "servers of its own that serve NFS"}, {NeedsTools, "servers of its own that serve NFS, timeout and setpriv"},
 		{NeedsClocks, "time namespaces (root)"}, {NeedsDirectories, "pools on directories (no NFS)"},
+		{NeedsMirrors, "a synchronous volume on disks of its own (--protocols nbd-sync, root)"},
 		{NeedsVersions, "an earlier version of the program (--earlier)"}, {NeedsGuest, "a node to spare (4 nodes or more)"}, {NeedsDelay, "network namespaces and /dev/net/tun (root)"},
 	} {
 		if n&need.bit != 0 {

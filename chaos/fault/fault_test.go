@@ -42,6 +42,8 @@ func TestChooseSkipsUnsupportedFaults(t *testing.T) {
 		{"disks that cannot fail", &World{Cluster: servers, Disks: &Disks{}}, []string{"full-log", "hang"}, "full-log", "hang: needs a file system in user space"},
 		{"pools that cannot fail", &World{Cluster: servers, Disks: &Disks{}}, []string{"full-pool", "pool-error"}, "full-pool", "pool-error: needs a file system in user space"},
 		{"pools on directories", &World{Cluster: servers, Disks: failing}, []string{"pool-hang", "pool-error"}, "pool-hang,pool-error", ""},
+		{"no synchronous volume", &World{Cluster: servers, Disks: failing}, []string{"power", "blackout"}, "power", "blackout: needs a synchronous volume"},
+		{"a synchronous volume", &World{Cluster: servers, Disks: &Disks{logs: failing.logs, pools: failing.pools, hasMirrors: true}}, []string{"blackout"}, "blackout", ""},
 		{"pools on btrfs", &World{Cluster: newUnstartedCluster(t, local.Config{Clients: netip.MustParseAddr("10.78.0.0")}), Disks: failing}, []string{"pool-hang", "pool-error"}, "pool-hang", "pool-error: needs pools on directories"},
 	} {
 		t.Run(test.name, func(t *testing.T) {

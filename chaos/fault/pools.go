@@ -20,9 +20,15 @@ func (d *Disks) mountPool(ctx context.Context, s *local.Server) error {
 	if s.NFSHost != "" {
 		at += ".disk"
 	}
+	mount := disk.MountLasting
+	if d.hasMirrors {
+		mount = func(below, at string) (*disk.Disk, error) {
+			return disk.MountSelective(below, at, func(path string) bool { return isMirrorFile(below, path) })
+		}
+	}
 	err := errors.Join(os.MkdirAll(at, 0o700), d.mountTmpfs(below, poolBytes))
 	if err == nil {
-		err = d.mountFaultLayer(s, d.pools, disk.MountLasting, below, at)
+		err = d.mountFaultLayer(s, d.pools, mount, below, at)
 	}
 	if err != nil {
 		return fmt.Errorf("disk of the pool of %s: %w", s.Name, err)

@@ -29,6 +29,14 @@ func ensureRunning(s *local.Server) error {
 	return s.Start()
 }
 
+func ensureAllRunning(servers []*local.Server) error {
+	var errs []error
+	for _, s := range servers {
+		errs = append(errs, ensureRunning(s))
+	}
+	return errors.Join(errs...)
+}
+
 func pauseServer(_ context.Context, _ *World, target *local.Server, _ *rand.Rand) (Heal, error) {
 	if err := target.Signal(syscall.SIGSTOP); err != nil {
 		return nil, err
@@ -41,13 +49,7 @@ const stopTimeout = 30 * time.Second
 
 func restartAllServers(ctx context.Context, w *World, _ *local.Server, _ *rand.Rand) (Heal, error) {
 	servers := w.Cluster.Servers()
-	heal := func(context.Context) error {
-		var errs []error
-		for _, s := range servers {
-			errs = append(errs, ensureRunning(s))
-		}
-		return errors.Join(errs...)
-	}
+	heal := func(context.Context) error { return ensureAllRunning(servers) }
 	for _, s := range servers {
 		stop, cancel := context.WithTimeout(ctx, stopTimeout)
 		err := s.Stop(stop)

@@ -128,6 +128,7 @@ func (s *Server) Start() error {
 	}
 	defer log.Close() // the child has its own descriptor
 	name, args := withClockOffset(s.Clock(), s.executable, []string{"server", "--config", s.File})
+	name, args = s.withBootID(name, args)
 	name, args = withLauncher(s.launcher, name, args)
 	process, err := tool.Start(tool.Spec{
 		Name: name, Args: args, Env: []string{"PATH=" + s.ToolDir() + ":" + os.Getenv("PATH")}, Stdout: log, Stderr: log, OwnGroup: true,

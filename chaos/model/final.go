@@ -14,6 +14,7 @@ type Final struct {
 	Streams   []Stream
 	Joins     []Join
 	Groups    []GroupCut
+	Mirrors   []Mirror
 }
 
 // StateAt identifies one node's replicated state at a log index.

@@ -145,6 +145,9 @@ type Takeover struct {
 	At time.Duration
 }
 
+// WholeCluster is the target of a fault that affects all nodes.
+const WholeCluster = "the cluster"
+
 // Fault records one injected fault.
 type Fault struct {
 	Kind   string // name of the fault, such as "kill"
@@ -160,4 +163,5 @@ type History struct {
 	Holds      []Hold
 	Takeovers  []Takeover
 	Faults     []Fault
+	Volume     VolumeHistory // empty without a synchronous volume
 }

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/chaos/fault"
 	"github.com/cairn-storage/cairn/chaos/local"
 	"github.com/cairn-storage/cairn/chaos/model"
 	"github.com/cairn-storage/cairn/chaos/traffic"
@@ -97,6 +98,9 @@ func (r *run) expectedPoolObjects(shares []*cairnv1.Share, snapshots []*cairnv1.
 	for _, share := range shares {
 		for _, replica := range share.GetReplicas() {
 			want[replica.GetNode()] = append(want[replica.GetNode()], replica.GetId())
+			if volume := r.traffic.SynchronousVolume(); volume != nil && volume.ID == share.GetId() {
+				want[replica.GetNode()] = append(want[replica.GetNode()], fault.MirrorMetadataPrefix+replica.GetId())
+			}
 			for _, snap := range snapshots {
 				path := filepath.Join(replica.GetId(), "snapshots", snap.GetId())
 				if snap.GetShare() != share.GetId() {

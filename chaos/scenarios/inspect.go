@@ -1,6 +1,7 @@
 package scenarios
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -29,13 +30,13 @@ func (r *run) findLeader(ctx context.Context) *local.Server {
 }
 
 // findActiveServer returns the server with the active replica of the share selected by index, or
-// nil if that is unknown.
+// nil if that is unknown. A synchronous volume takes precedence.
 func (r *run) findActiveServer(ctx context.Context, index int) *local.Server {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
 	shares := r.traffic.Shares()
 	resp, err := r.world.API.Shares().GetShare(ctx, &cairnv1.GetShareRequest{
-		Share: shares[index%len(shares)].ID, Read: &cairnv1.Read{Stale: true},
+		Share: cmp.Or(r.traffic.SynchronousVolume(), shares[index%len(shares)]).ID, Read: &cairnv1.Read{Stale: true},
 	})
 	if err != nil || len(resp.GetShare().GetReplicas()) == 0 {
 		return nil
@@ -83,6 +84,9 @@ func (r *run) convergeAndInspect(ctx context.Context, healed time.Duration) erro
 // collectFinalState reads all shares, probes the access rules and inspects the disks.
 func (r *run) collectFinalState(ctx context.Context, healed time.Duration, f *model.Final) error {
 	if err := r.readShares(ctx, healed, f); err != nil {
+		return err
+	}
+	if err := r.inspectSynchronousVolume(ctx, healed, f); err != nil {
 		return err
 	}
 	if r.world.Cluster == nil {

@@ -183,7 +183,11 @@ func (r *run) setUpCluster(ctx context.Context) error {
 		}
 	}
 	if r.Isolated {
-		if r.world.Disks, err = fault.Mount(ctx, r.world.Cluster.Servers()); err != nil {
+		mount := fault.Mount
+		if r.hasSynchronousVolume() {
+			mount = fault.MountForMirrors
+		}
+		if r.world.Disks, err = mount(ctx, r.world.Cluster.Servers()); err != nil {
 			return err
 		}
 	}
@@ -228,6 +232,7 @@ func (r *run) setUpTraffic(ctx context.Context) error {
 	cfg := traffic.Config{
 		API: r.api, Prefix: fmt.Sprintf("chaos-%d", r.Seed), Seed: r.Seed, Slots: r.testProjectCount(), Shares: 2, Replicas: min(r.Nodes, 3), Pause: 120 * time.Millisecond,
 		NFS: r.nfsTrafficConfig(), Volume: slices.Contains(r.Protocols, string(cairn.ProtocolNBD)), FirstRelease: r.Earlier != "",
+		SynchronousVolume: r.hasSynchronousVolume(),
 	}
 	switch {
 	case r.External != nil:
@@ -324,7 +329,7 @@ func (r *run) faultTargetName(f fault.Fault, victim *local.Server) string {
 	case f.Needs == fault.NeedsGuest:
 		return r.world.Guest
 	case victim == nil || f.Most == 0: // Instantaneous faults affect all servers.
-		return "the cluster"
+		return model.WholeCluster
 	}
 	return victim.Name
 }
@@ -384,6 +389,11 @@ func (r *run) close(ctx context.Context) error {
 func (r *run) computeVerdicts() {
 	r.result.History.Takeovers = extractTakeovers(r.result.Final.Streams, r.traffic.Shares(), r.result.History.Acks)
 	r.result.Verdicts = validate.All(r.result.History, r.result.Final, r.Limits)
+	if volume := r.traffic.SynchronousVolume(); volume != nil {
+		r.result.History.Volume = r.traffic.History().Volume // It now includes the final reads.
+		r.result.History.Volume.Losses = extractLosses(r.result.Final.Streams, volume)
+		r.result.Verdicts = append(r.result.Verdicts, validate.SynchronousVolume(r.result.History, r.result.Final)...)
+	}
 	answers := validate.Verdict{Check: "answers", Looked: len(r.result.History.Operations)}
 	for _, message := range r.traffic.UnexpectedErrors() {
 		answers.Violations = append(answers.Violations, validate.Violation{Subject: "unexpected error", Message: message})

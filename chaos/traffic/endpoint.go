@@ -93,7 +93,10 @@ func (t *Traffic) Endpoints(ctx context.Context, share *Share) ([]Endpoint, erro
 		return []Endpoint{t.newNFSEndpoint(share, host, putTimeout)}, nil
 	case cairn.ProtocolNBD:
 		endpoint, err := t.newVolumeEndpoint(share)
-		return []Endpoint{endpoint}, err
+		if err != nil {
+			return nil, err
+		}
+		return []Endpoint{endpoint}, nil
 	}
 	nodes, err := t.API().Nodes().ListNodes(ctx, &cairnv1.ListNodesRequest{})
 	if err != nil {

@@ -15,6 +15,9 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
+// shareSize is the size of each share and volume that receives test data.
+const shareSize = 64 * mebibyte
+
 // dataProject returns the name of the project (tenant) whose shares receive test data.
 func (t *Traffic) dataProject() string { return t.config.Prefix + "-data" }
 
@@ -85,6 +88,9 @@ func (t *Traffic) createShares(ctx context.Context, admin *client.Client) error 
 	if err := t.createVolume(ctx, admin); err != nil {
 		return err
 	}
+	if err := t.createSynchronousVolume(ctx, admin); err != nil {
+		return err
+	}
 	return t.createNFSShare(ctx, admin)
 }
 
@@ -110,6 +116,18 @@ func (t *Traffic) createVolume(ctx context.Context, admin *client.Client) error 
 	share, err := t.createShare(ctx, admin, &cairnv1.CreateShareRequest{Name: "volume", Type: t.volumeTypeName(), Protocol: string(cairn.ProtocolNBD)})
 	if err == nil {
 		t.shares = append(t.shares, share)
+	}
+	return err
+}
+
+// createSynchronousVolume creates the synchronous volume if the configuration asks for one.
+func (t *Traffic) createSynchronousVolume(ctx context.Context, admin *client.Client) error {
+	if !t.config.SynchronousVolume {
+		return nil
+	}
+	share, err := t.createShare(ctx, admin, &cairnv1.CreateShareRequest{Name: "mirrored", Type: "mirrored", Protocol: string(cairn.ProtocolNBD)})
+	if err == nil {
+		share.IsSynchronous, t.shares = true, append(t.shares, share)
 	}
 	return err
 }
@@ -141,7 +159,7 @@ func (t *Traffic) createNFSShare(ctx context.Context, admin *client.Client) erro
 
 // createShare creates a share and waits until all its replicas are in sync.
 func (t *Traffic) createShare(ctx context.Context, admin *client.Client, request *cairnv1.CreateShareRequest) (*Share, error) {
-	request.Project, request.Size, request.Replicas = t.dataProject(), 64*mebibyte, cmp.Or(request.Replicas, int32(t.config.Replicas))
+	request.Project, request.Size, request.Replicas = t.dataProject(), shareSize, cmp.Or(request.Replicas, int32(t.config.Replicas))
 	request.Protocol = cmp.Or(request.Protocol, string(cairn.ProtocolWebDAV))
 	resp, err := admin.Shares().CreateShare(ctx, request)
 	if err != nil {

@@ -47,6 +47,7 @@ func (r *Record) History() model.History {
 	defer r.mu.Unlock()
 	h := r.history
 	h.Operations, h.Acks, h.Faults, h.Holds = slices.Clone(h.Operations), slices.Clone(h.Acks), slices.Clone(h.Faults), slices.Clone(h.Holds)
+	h.Volume.IOs, h.Volume.Attachments, h.Volume.Errors = slices.Clone(h.Volume.IOs), slices.Clone(h.Volume.Attachments), slices.Clone(h.Volume.Errors)
 	return h
 }
 
@@ -67,6 +68,12 @@ func (r *Record) addLock(h model.Hold) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.history.Holds = append(r.history.Holds, h)
+}
+
+func (r *Record) updateVolume(update func(*model.VolumeHistory)) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	update(&r.history.Volume)
 }
 
 // operationTimeout limits one operation, including the client library's retries.

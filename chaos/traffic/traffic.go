@@ -27,6 +27,8 @@ type Config struct {
 	Sources  []string // local source addresses to use in access rules
 	NFS      *NFS     // addresses of an additional NFS share; nil for none
 	Volume   bool     // whether to create an additional volume
+	// SynchronousVolume adds a volume that is replicated synchronously.
+	SynchronousVolume bool
 	// FirstRelease restricts clients to the features of the first release, which has no groups.
 	FirstRelease bool
 	Pause        time.Duration // mean time between two operations of a client
@@ -148,12 +150,20 @@ func (t *Traffic) addWriters(ctx context.Context) error {
 				return err
 			}
 			w := &writer{worker: a, share: share}
+			if share.IsSynchronous {
+				w.pause *= 8 // Each record flushes the volume, which leaves less to lose.
+			}
 			if share.Protocol == cairn.ProtocolNFS && second == 1 {
 				w.endpoints = t.directNFSEndpoints(share, nodeProbeTimeout)
 			} else if w.endpoints, err = t.Endpoints(ctx, share); err != nil {
 				return err
 			}
 			t.runs = append(t.runs, func(ctx context.Context) { w.repeatWithPauses(ctx, w.writeRecord) })
+		}
+		if share.IsSynchronous {
+			if err := t.addSectorClients(share); err != nil {
+				return err
+			}
 		}
 		// In the first release, locks do not survive a restart.
 		if share.Protocol == cairn.ProtocolWebDAV && !t.config.FirstRelease {
@@ -223,6 +233,16 @@ func (t *Traffic) Streams(ctx context.Context) ([]model.Stream, error) {
 
 // Shares returns the shares to which the clients wrote numbered records.
 func (t *Traffic) Shares() []*Share { return t.shares }
+
+// SynchronousVolume returns the volume that is replicated synchronously, or nil.
+func (t *Traffic) SynchronousVolume() *Share {
+	for _, share := range t.shares {
+		if share.IsSynchronous {
+			return share
+		}
+	}
+	return nil
+}
 
 // AccessRuleShareID returns the ID of the share whose access rules the clients changed.
 func (t *Traffic) AccessRuleShareID() string { return t.rules }

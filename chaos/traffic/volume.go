@@ -10,8 +10,10 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/chaos/model"
 	nbd "github.com/cairn-storage/cairn/drivers/nbd/client"
 	"github.com/cairn-storage/cairn/rpc/client"
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
@@ -31,20 +33,21 @@ const (
 // volumeEndpoint accesses the records on a volume over NBD. Like a host, it reattaches the volume
 // after losing the connection.
 type volumeEndpoint struct {
-	api   *client.Client
-	share *Share
-	ca    *x509.CertPool
+	api    *client.Client
+	share  *Share
+	ca     *x509.CertPool
+	record *Record
 
 	mu     sync.Mutex
 	client *nbd.Client // nil while there is no connection
 }
 
-func (t *Traffic) newVolumeEndpoint(share *Share) (Endpoint, error) {
+func (t *Traffic) newVolumeEndpoint(share *Share) (*volumeEndpoint, error) {
 	ca := x509.NewCertPool()
 	if !ca.AppendCertsFromPEM(t.config.API.CA) {
 		return nil, errors.New("the CA of the cluster has no certificate")
 	}
-	endpoint := &volumeEndpoint{api: t.API(), share: share, ca: ca}
+	endpoint := &volumeEndpoint{api: t.API(), share: share, ca: ca, record: t.Record}
 	t.endpoints = append(t.endpoints, endpoint)
 	return endpoint, nil
 }
@@ -55,9 +58,14 @@ func (d *volumeEndpoint) withConnection(ctx context.Context, do func(*nbd.Client
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.client == nil {
+		call := d.record.Now()
 		resp, err := d.api.Volumes().AttachVolume(ctx, &cairnv1.AttachVolumeRequest{Volume: d.share.ID, Host: attachedHost})
 		if err != nil {
 			return err
+		}
+		if d.share.IsSynchronous {
+			attachment := model.Attachment{ID: resp.GetAttachment().GetId(), Call: call, Return: d.record.Now()}
+			d.record.updateVolume(func(v *model.VolumeHistory) { v.Attachments = append(v.Attachments, attachment) })
 		}
 		urls := resp.GetAttachment().GetUrls()
 		if len(urls) == 0 {
@@ -68,6 +76,10 @@ func (d *volumeEndpoint) withConnection(ctx context.Context, do func(*nbd.Client
 		}
 	}
 	err := do(d.client)
+	if d.share.IsSynchronous && isIOError(err) {
+		message := fmt.Sprintf("at %s: %v", d.record.Now().Round(time.Millisecond), err)
+		d.record.updateVolume(func(v *model.VolumeHistory) { v.Errors = append(v.Errors, message) })
+	}
 	if err != nil {
 		_ = d.client.Close()
 		d.client = nil
@@ -82,11 +94,19 @@ func (d *volumeEndpoint) Put(ctx context.Context, name string, content []byte) (
 		return Committer{}, fmt.Errorf("%s: cannot be stored in a block of the volume", name)
 	}
 	return Committer{}, d.withConnection(ctx, func(c *nbd.Client) error {
-		if (at+1)*blockSize > c.Size {
+		if (at+1)*blockSize > d.recordSpace(c) {
 			return fmt.Errorf("%s: %w", name, cairn.ErrNoSpace)
 		}
 		return c.Write(encodeRecordBlock(name, content), at*blockSize)
 	})
+}
+
+// recordSpace returns how many bytes at the start of the volume may hold records.
+func (d *volumeEndpoint) recordSpace(c *nbd.Client) int64 {
+	if d.share.IsSynchronous {
+		return extentsStart
+	}
+	return c.Size
 }
 
 func encodeRecordBlock(name string, content []byte) []byte {
@@ -140,7 +160,7 @@ func (d *volumeEndpoint) List(ctx context.Context) ([]string, error) {
 func (d *volumeEndpoint) readAllRecords(ctx context.Context) (map[string][]byte, error) {
 	var disk []byte
 	err := d.withConnection(ctx, func(c *nbd.Client) error {
-		end := min(c.Size/blockSize, int64(d.share.records.Load())+1) * blockSize
+		end := min(d.recordSpace(c)/blockSize, int64(d.share.records.Load())+1) * blockSize
 		disk = make([]byte, end)
 		for at := int64(0); at < end; at += blocksPerRead * blockSize {
 			if err := c.Read(disk[at:min(at+blocksPerRead*blockSize, end)], at); err != nil {

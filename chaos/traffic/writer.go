@@ -20,7 +20,9 @@ type Share struct {
 	Protocol cairn.Protocol
 	User     string // WebDAV user name
 	Password string
-	records  atomic.Uint64
+	// IsSynchronous is set for a volume that is replicated synchronously.
+	IsSynchronous bool
+	records       atomic.Uint64
 }
 
 // recordPrefix starts the name of every record. The record's number follows it.

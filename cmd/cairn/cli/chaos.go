@@ -75,8 +75,11 @@ Faults: ` + strings.Join(chaosfault.Names(), ", ") + ".",
 			if f.nodes < 1 || f.nodes > dev.MaxNodes || f.duration <= 0 || f.settle <= 0 {
 				return usagef("chaos run: want --nodes from 1 to %d, and --duration and --settle above 0", dev.MaxNodes)
 			}
-			if err := checkFlagValues("--protocols", f.protocols, []string{"webdav", "nfs", "nbd"}); err != nil {
+			if err := checkFlagValues("--protocols", f.protocols, []string{"webdav", "nfs", "nbd", scenarios.SynchronousNBD}); err != nil {
 				return err
+			}
+			if slices.Contains(f.protocols, scenarios.SynchronousNBD) && (f.nodes < 3 || slices.Contains(f.protocols, "nfs")) {
+				return usagef("chaos run: --protocols: %s needs 3 nodes or more, and cannot be used with nfs", scenarios.SynchronousNBD)
 			}
 			if err := checkFlagValues("--faults", f.faults, chaosfault.Names()); err != nil {
 				return err
@@ -94,7 +97,7 @@ Faults: ` + strings.Join(chaosfault.Names(), ", ") + ".",
 	flags.DurationVar(&f.duration, "duration", time.Minute, "how long to run clients and inject faults")
 	flags.DurationVar(&f.settle, "settle", 30*time.Second, "how long the cluster may take to converge after the last fault")
 	flags.StringSliceVar(&f.faults, "faults", nil, "inject only these `FAULTS` (default: all that this machine supports)")
-	flags.StringSliceVar(&f.protocols, "protocols", chaosProtocols, "`PROTOCOLS` that clients write records over: webdav (always included), nfs, and nbd for a volume")
+	flags.StringSliceVar(&f.protocols, "protocols", chaosProtocols, "`PROTOCOLS` that clients write records over: webdav (always included), nfs, nbd for a volume, and nbd-sync for a synchronous volume")
 	flags.Uint64Var(&f.seed, "seed", 0, "repeat the decisions of the run with this `SEED` (default: random)")
 	flags.StringVar(&f.earlier, "earlier", "", "an earlier version of this `PROGRAM`: servers start with it, and change versions during the run")
 	flags.StringVar(&f.report, "report", "", "`DIR` for report.html, and for the servers' logs if a check fails")

@@ -1,0 +1,73 @@
+package scenarios
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"github.com/cairn-storage/cairn/chaos/model"
+	"github.com/cairn-storage/cairn/chaos/traffic"
+	"github.com/cairn-storage/cairn/drivers/image"
+	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
+)
+
+// SynchronousNBD is the name in Config.Protocols that adds a synchronous volume.
+const SynchronousNBD = "nbd-sync"
+
+func (r *run) hasSynchronousVolume() bool { return slices.Contains(r.Protocols, SynchronousNBD) }
+
+// inspectSynchronousVolume reads the volume once more, and then the file of each replica.
+func (r *run) inspectSynchronousVolume(ctx context.Context, healed time.Duration, f *model.Final) error {
+	volume := r.traffic.SynchronousVolume()
+	if volume == nil {
+		return nil
+	}
+	if err := r.retryUntilConvergenceTimeout(ctx, "all sectors of volume "+volume.Name, r.traffic.ReadAllSectors); err != nil {
+		f.Transient = append(f.Transient, model.Transient{Resource: "volume/" + volume.Name, State: "not readable: " + err.Error(), For: r.traffic.Now() - healed})
+	}
+	if r.world.Cluster == nil {
+		return nil
+	}
+	// On a slow machine, a mirror can lag and be ejected even now, so wait for its return.
+	var replicas []*cairnv1.Replica
+	err := r.retryUntilConvergenceTimeout(ctx, "the mirrors of volume "+volume.Name, func(ctx context.Context) error {
+		resp, err := r.world.API.Shares().GetShare(ctx, &cairnv1.GetShareRequest{Share: volume.ID})
+		replicas = resp.GetShare().GetReplicas()
+		if slices.ContainsFunc(replicas, func(r *cairnv1.Replica) bool { return r.GetState() == "out_of_sync" }) {
+			return errors.New("a replica is out of sync")
+		}
+		return err
+	})
+	if len(replicas) == 0 {
+		return err
+	}
+	for _, replica := range replicas {
+		mirror := model.Mirror{Node: replica.GetNode(), State: replica.GetState()}
+		if mirror.State != "out_of_sync" {
+			data, err := os.ReadFile(image.Path(filepath.Join(r.world.Cluster.Server(mirror.Node).PoolFiles(), replica.GetId(), "data")))
+			if err != nil {
+				return fmt.Errorf("replica on %s: %w", mirror.Node, err)
+			}
+			mirror.Sum = traffic.Sum(data)
+		}
+		f.Mirrors = append(f.Mirrors, mirror)
+	}
+	return nil
+}
+
+// extractLosses returns the times at which the cluster announced that the volume had lost writes.
+func extractLosses(streams []model.Stream, volume *traffic.Share) (times []time.Duration) {
+	if len(streams) == 0 {
+		return nil
+	}
+	for _, event := range streams[0].Events {
+		if event.Kind == "volume.writes_lost" && event.Resource == "volume/"+volume.Name {
+			times = append(times, event.At)
+		}
+	}
+	return times
+}
