@@ -98,9 +98,6 @@ func (s *Server) addShareUsage(ctx context.Context, v *fsm.View, read *pb.Read, 
 		case replica.GetMirror() != nil:
 			row := v.Replica(id)
 			replica.Mirror = mirrorPB(row, state)
-			if !callerOf(ctx).canSee(v.Share(row.Share).Project) { // The error of a public volume may quote addresses.
-				replica.Mirror.Error = ""
-			}
 		case replica != nil && state.Lag >= 0:
 			ms := state.Lag.Milliseconds()
 			replica.LagMs = &ms
