@@ -79,6 +79,10 @@ func (tx *Tx) updateStandbySyncState(id cairn.ReplicaID, inSync bool) {
 	if tx.MirrorSet(old.Share) != nil {
 		inSync = old.State == cairn.ReplicaInSync // A report can eject a mirror, but never admits it.
 		tx.mirrored = append(tx.mirrored, old.Share)
+		if !inSync && tx.CanAdmit(old) {
+			// A report of snapshots changes no replica's row, but the primary waits for it.
+			tx.notifyReplicaReconcilers(old.Share)
+		}
 	}
 	if inSync && tx.canBeInSync(old) {
 		state = cairn.ReplicaInSync
