@@ -127,8 +127,6 @@ func labCheckForPackage(dir string) check {
 		"drivers/lvm":       {sampleCost: 50, fullCost: 480, sampleTests: []string{"TestLabRequirements"}},
 		"drivers/nfs":       {sampleCost: 50, fullCost: 480, sampleTests: []string{"TestLabServe"}},
 		"drivers/zfs":       {sampleCost: 70, fullCost: 720, sampleTests: []string{"TestLabAdoptAndRelease", "TestLabTuning"}},
-
-		"internal/mirrorstore": {sampleCost: 50},
 	}[dir]
 	if !ok {
 		c.sampleCost = 120
