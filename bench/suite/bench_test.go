@@ -39,6 +39,7 @@ func BenchmarkCairn(b *testing.B) {
 	b.Run("idle-actor", r.benchIdleActors)
 	b.Run("webdav", r.benchWebDAV)
 	b.Run("nbd", r.benchNBD)
+	b.Run("mirrors", r.benchMirrors)
 	b.Run("stream", r.benchReplicationStream)
 	b.Run("snapshots", r.benchSnapshots)
 	b.Run("failover", r.benchLeaderFailover)

@@ -177,7 +177,7 @@ func (r *report) benchSoak(b *testing.B) {
 	duration := soakDuration(b)
 	busyPerCPU, _ := strconv.Atoi(os.Getenv("CAIRN_BENCH_BUSY"))
 	s := startWithReplicatedShare(b)
-	active, _ := s.awaitReplicasInSync()
+	active, _ := s.awaitReplicasInSync("bench")
 	ca, err := s.CA()
 	s.mustSucceed(err)
 	share, err := s.clientFor(active).Shares().GetShare(b.Context(), &cairnv1.GetShareRequest{Share: "bench"})

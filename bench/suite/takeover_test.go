@@ -74,10 +74,10 @@ func (s *processCluster) clientFor(server *local.Server) *client.Client {
 
 // awaitReplicasInSync waits until all three replicas are in their desired state and in sync. It
 // returns the active replica's server and a standby's server.
-func (s *processCluster) awaitReplicasInSync() (active, other *local.Server) {
+func (s *processCluster) awaitReplicasInSync(share string) (active, other *local.Server) {
 	s.b.Helper()
 	s.mustSucceed(local.Await(s.b.Context(), "three replicas in sync", func(ctx context.Context) (bool, error) {
-		response, err := s.clientFor(s.Servers()[0]).Shares().GetShare(ctx, &cairnv1.GetShareRequest{Share: "bench"})
+		response, err := s.clientFor(s.Servers()[0]).Shares().GetShare(ctx, &cairnv1.GetShareRequest{Share: share})
 		replicas := response.GetShare().GetReplicas()
 		for _, r := range replicas {
 			if r.GetState() == "out_of_sync" || !r.GetSettled() {
@@ -129,7 +129,7 @@ type takeoverPhases struct {
 
 func (s *processCluster) measureTakeover() takeoverPhases {
 	s.b.Helper()
-	old, observer := s.awaitReplicasInSync()
+	old, observer := s.awaitReplicasInSync("bench")
 	began := time.Now()
 	s.mustSucceed(old.Kill())
 	p := takeoverPhases{writable: s.awaitWriteOnNewServer(observer, old).Sub(began)}
@@ -176,7 +176,7 @@ func (r *report) benchTakeover(b *testing.B) {
 // measurePromotion returns the seconds from a planned promotion until the share is writable again.
 func (s *processCluster) measurePromotion() float64 {
 	s.b.Helper()
-	old, _ := s.awaitReplicasInSync()
+	old, _ := s.awaitReplicasInSync("bench")
 	began := time.Now()
 	_, err := s.clientFor(old).Replicas().PromoteShare(s.b.Context(), &cairnv1.PromoteShareRequest{Share: "bench"})
 	s.mustSucceed(err)

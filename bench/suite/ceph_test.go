@@ -1,0 +1,115 @@
+package suite
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/google/uuid"
+
+	"github.com/cairn-storage/cairn/chaos/local"
+)
+
+// cephConfig disables everything that would slow Ceph down: authentication, encryption, debug logs
+// and scrubbing. It also disables the client's cache, which Cairn's client does not have.
+const cephConfig = `[global]
+fsid = %[1]s
+mon_host = v2:%[3]s
+public_addr = 127.0.0.1
+ms_bind_msgr1 = false
+auth_cluster_required = none
+auth_service_required = none
+auth_client_required = none
+keyring = %[2]s/keyring
+run_dir = %[2]s
+crash_dir = %[2]s/crash
+admin_socket = ""
+log_file = %[2]s/$name.log
+mon_cluster_log_file = %[2]s/cluster.log
+mon_data = %[2]s/mon
+mon_data_avail_crit = 1
+osd_data = %[2]s/osd$id
+osd_objectstore = bluestore
+crush_location = root=default host=node$id
+osd_pool_default_size = 3
+osd_pool_default_min_size = 2
+osd_pool_default_pg_autoscale_mode = off
+osd_max_scrubs = 0
+bluestore_block_size = %[4]d
+bluestore_debug_enforce_settings = ssd
+%[5]s
+[client]
+rbd_cache = false
+rbd_default_features = 1
+`
+
+// cephCluster is one monitor and three BlueStore OSDs on files, on the loopback address.
+type cephCluster struct {
+	b   *testing.B
+	dir string
+}
+
+// startCeph creates an RBD image with three replicas, and returns fio's options for it.
+func startCeph(b *testing.B, sizeMiB int) []string {
+	b.Helper()
+	if _, err := exec.LookPath("ceph-osd"); err != nil {
+		b.Skip("needs the packages ceph-mon, ceph-osd and ceph-common")
+	}
+	c, fsid := cephCluster{b, b.TempDir()}, uuid.NewString()
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	mustSucceed(b, err)
+	mustSucceed(b, listener.Close())
+	var quiet strings.Builder
+	for part := range strings.FieldsSeq("ms osd bluestore bluefs bdev rocksdb optracker objecter rbd rados monc auth throttle finisher heartbeatmap perfcounter asok") {
+		fmt.Fprintf(&quiet, "debug_%s = 0/0\n", part)
+	}
+	config, monmap := filepath.Join(c.dir, "ceph.conf"), filepath.Join(c.dir, "monmap")
+	mustSucceed(b, os.WriteFile(config, fmt.Appendf(nil, cephConfig, fsid, c.dir, listener.Addr(), int64(2*sizeMiB+4096)*mib, &quiet), 0o600))
+	mustSucceed(b, os.WriteFile(filepath.Join(c.dir, "keyring"), nil, 0o600))
+	b.Setenv("CEPH_CONF", config)
+	b.Setenv("CEPH_ARGS", "")
+	b.Setenv("TCMALLOC_MAX_TOTAL_THREAD_CACHE_BYTES", "134217728") // as in /etc/default/ceph
+	c.run("monmaptool", "--create", "--fsid", fsid, "--addv", "a", fmt.Sprintf("[v2:%s]", listener.Addr()), monmap)
+	c.run("ceph-mon", "--mkfs", "-i", "a", "--monmap", monmap)
+	c.startDaemon("ceph-mon", "a")
+	for i := range 3 {
+		id, osd := strconv.Itoa(i), uuid.NewString()
+		mustSucceed(b, os.Mkdir(filepath.Join(c.dir, "osd"+id), 0o700))
+		c.run("ceph", "osd", "new", osd, id)
+		c.run("ceph-osd", "--mkfs", "--no-mon-config", "-i", id, "--osd-uuid", osd)
+		c.startDaemon("ceph-osd", id)
+	}
+	mustSucceed(b, local.Await(b.Context(), "three OSDs", func(context.Context) (bool, error) {
+		return strings.Contains(c.run("ceph", "osd", "stat"), " 3 up"), nil
+	}))
+	c.run("ceph", "osd", "pool", "create", "rbd", "32", "32")
+	c.run("rbd", "create", "disk", "--size", strconv.Itoa(sizeMiB))
+	return []string{"--ioengine=rbd", "--clientname=admin", "--pool=rbd", "--rbdname=disk"}
+}
+
+func (c cephCluster) run(name string, args ...string) string {
+	c.b.Helper()
+	ctx, cancel := context.WithTimeout(c.b.Context(), 2*time.Minute)
+	defer cancel()
+	out, err := exec.CommandContext(ctx, name, args...).CombinedOutput()
+	if err != nil {
+		c.b.Fatalf("%s %s: %v\n%s", name, args, err, out)
+	}
+	return string(out)
+}
+
+func (c cephCluster) startDaemon(name, id string) {
+	c.b.Helper()
+	cmd := exec.CommandContext(c.b.Context(), name, "-f", "-i", id)
+	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	mustSucceed(c.b, cmd.Start())
+	c.b.Cleanup(func() { _ = cmd.Wait() }) // The context has killed it.
+}
