@@ -117,7 +117,7 @@ func (m *syncStrategy) applyRole(ctx context.Context, volume *mirrorVolume) (err
 		return err
 	}
 	m.want.primary = m.primary
-	m.updatePrimary(m.cfg.Viewer.View(), m.id)
+	m.updatePrimary(m.id)
 	m.primary.SetSnapshots(slices.DeleteFunc(mirroredSnapshots(m.view, row.Share), func(id cairn.SnapshotID) bool {
 		snap := m.have.findSnapshot(id)
 		return snap == nil || !snap.Ready

@@ -83,11 +83,19 @@ func (a *Actor) MirrorStatus(primary cairn.ReplicaID) []mirror.MirrorStatus {
 
 // updatePrimary passes the replicated state to a local primary. It must not wait for a pass, which
 // may itself be waiting for a mirror to return.
-func (a *Actor) updatePrimary(view *fsm.View, id cairn.ReplicaID) {
-	if p := a.findPrimary(id); p != nil {
-		if set, err := readMirrorSet(view, id); err == nil {
-			p.Update(set)
-		}
+func (a *Actor) updatePrimary(id cairn.ReplicaID) {
+	v := a.findMirrorVolume(id)
+	if v == nil {
+		return
+	}
+	// Read the view under the lock, so that an older one never follows a newer one.
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if v.primary == nil {
+		return
+	}
+	if set, err := readMirrorSet(a.cfg.Viewer.View(), id); err == nil {
+		v.primary.Update(set)
 	}
 }
 

@@ -30,7 +30,7 @@ var errReplicaChanged = errors.New("the replica's role or presence changed")
 // plans again. Otherwise it has the transfer refresh its exports. Call Interrupt before waking the
 // actor, because a transfer may take hours.
 func (a *Actor) Interrupt(v *fsm.View, id cairn.ReplicaID) {
-	a.updatePrimary(v, id)
+	a.updatePrimary(id)
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	running, ok := a.transfers[id]

@@ -63,7 +63,8 @@ func (c *connection) readDevice(p []byte, offset int64) error {
 	if repairErr := c.abortIfInterrupted(primary.Repair(c.ctx, p, offset)); repairErr != nil {
 		return errors.Join(err, repairErr)
 	}
-	return nil
+	// The lease may have expired while the mirror was queried.
+	return c.withDevice(func(*device) error { return nil })
 }
 
 // readCached fills p if that needs no waiting, and reports whether it did.
