@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -17,11 +18,31 @@ import (
 // through its exporter, and flushes it. It returns the first sector.
 func (v *Locker) ReceiveVolume(ctx context.Context, id cairn.ReplicaID, wait func(context.Context) error) (sector []byte, err error) {
 	err = v.RestoreInto(ctx, id, func(ctx context.Context, object drivers.Object) (err error) {
-		sector, err = flushAfterWrite(object.Root, func() error { return wait(ctx) })
+		sector, err = flushAfterWrite(object.Root, func() error { return v.Actor.flushMirrorsAfter(ctx, id, wait) })
 		return err
 	})
 	return sector, err
 }
+
+// flushMirrorsAfter calls write, and then flushes all replicas if the volume is synchronous. It
+// fails if writes may have been lost in between.
+func (a *Actor) flushMirrorsAfter(ctx context.Context, id cairn.ReplicaID, write func(context.Context) error) error {
+	before, err := readMirrorSet(a.cfg.Viewer.View(), id)
+	isMirrored := err == nil
+	if err := write(ctx); err != nil || !isMirrored {
+		return err
+	}
+	primary := a.findPrimary(id)
+	if primary == nil || primary.Losses() != before.Losses {
+		return fmt.Errorf("the primary has failed meanwhile: %w", cairn.ErrUnavailable)
+	}
+	ctx, cancel := context.WithTimeout(ctx, maxImportFlush)
+	defer cancel()
+	return wrapError("flush the mirrors", primary.Flush(ctx))
+}
+
+// maxImportFlush bounds the wait for the mirrors at the end of an import.
+const maxImportFlush = 10 * time.Minute
 
 // flushAfterWrite calls write, flushes the device at path, and returns its first sector. It opens
 // the device first: Linux reports a writeback error once to each descriptor that was open when the
