@@ -15,7 +15,6 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/actors"
 	"github.com/cairn-storage/cairn/drivers"
-	"github.com/cairn-storage/cairn/fsm"
 	"github.com/cairn-storage/cairn/internal/mirror"
 	"github.com/cairn-storage/cairn/internal/mirrorstore"
 )
