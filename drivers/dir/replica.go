@@ -320,6 +320,8 @@ func (o *op) ensureReplica(spec drivers.CreateSpec, want *marker, fill func(data
 			return drivers.Object{}, err
 		}
 	}
+	// A replica whose directory was removed outside of Cairn may still be open.
+	defer o.volumes.close(o.id)
 	want.Project = f.Project
 	if err := o.assignQuotaProject(want); err != nil {
 		return drivers.Object{}, err

@@ -313,3 +313,15 @@ func TestDirectWritesToLayeredVolumeAreReplicated(t *testing.T) {
 	must(t, to.receive(spec, true, from.send(spec)))
 	to.checkSnapshot("s2", want)
 }
+
+func TestRecreatedVolumeForgetsLayersOfRemovedOne(t *testing.T) {
+	v := newTestVolume(t, testVolumeSize).create()
+	v.write(1, block, 0)
+	v.snapshot("old", true)
+	must(t, os.RemoveAll(v.path()))
+	v.create().write(2, block, 0)
+	want := v.live()
+	v.snapshot("new", true)
+	v.write(3, block, 0)
+	v.checkSnapshot("new", want)
+}
