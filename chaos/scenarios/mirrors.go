@@ -7,10 +7,12 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/cairn-storage/cairn/chaos/model"
 	"github.com/cairn-storage/cairn/chaos/traffic"
+	"github.com/cairn-storage/cairn/chaos/validate"
 	"github.com/cairn-storage/cairn/drivers/image"
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
@@ -59,15 +61,23 @@ func (r *run) inspectSynchronousVolume(ctx context.Context, healed time.Duration
 	return nil
 }
 
-// extractLosses returns the times at which the cluster announced that the volume had lost writes.
-func extractLosses(streams []model.Stream, volume *traffic.Share) (times []time.Duration) {
-	if len(streams) == 0 {
+// checkSynchronousVolume returns the verdicts on the volume, and adds its events to the notes.
+func (r *run) checkSynchronousVolume() []validate.Verdict {
+	volume := r.traffic.SynchronousVolume()
+	if volume == nil {
 		return nil
 	}
-	for _, event := range streams[0].Events {
-		if event.Kind == "volume.writes_lost" && event.Resource == "volume/"+volume.Name {
-			times = append(times, event.At)
+	history := r.traffic.History().Volume // It now includes the final reads.
+	if streams := r.result.Final.Streams; len(streams) > 0 {
+		for _, event := range streams[0].Events {
+			if event.Kind == "volume.writes_lost" && event.Resource == "volume/"+volume.Name {
+				history.Losses = append(history.Losses, event.At)
+			}
+			if strings.Contains(event.Message, volume.Name) {
+				r.result.Notes = append(r.result.Notes, fmt.Sprintf("%s: %s: %s", event.At.Round(time.Millisecond), event.Kind, event.Message))
+			}
 		}
 	}
-	return times
+	r.result.History.Volume = history
+	return validate.SynchronousVolume(r.result.History, r.result.Final)
 }

@@ -389,11 +389,7 @@ func (r *run) close(ctx context.Context) error {
 func (r *run) computeVerdicts() {
 	r.result.History.Takeovers = extractTakeovers(r.result.Final.Streams, r.traffic.Shares(), r.result.History.Acks)
 	r.result.Verdicts = validate.All(r.result.History, r.result.Final, r.Limits)
-	if volume := r.traffic.SynchronousVolume(); volume != nil {
-		r.result.History.Volume = r.traffic.History().Volume // It now includes the final reads.
-		r.result.History.Volume.Losses = extractLosses(r.result.Final.Streams, volume)
-		r.result.Verdicts = append(r.result.Verdicts, validate.SynchronousVolume(r.result.History, r.result.Final)...)
-	}
+	r.result.Verdicts = append(r.result.Verdicts, r.checkSynchronousVolume()...)
 	answers := validate.Verdict{Check: "answers", Looked: len(r.result.History.Operations)}
 	for _, message := range r.traffic.UnexpectedErrors() {
 		answers.Violations = append(answers.Violations, validate.Violation{Subject: "unexpected error", Message: message})
