@@ -22,7 +22,7 @@ func mandatorySteps() []string { return []string{"lint", "test", "native", "syst
 // over.
 func timeBudgetsByStep() map[string]int {
 	return map[string]int{
-		"race": 1120, "sweep": 60, "lab": 165, "virtual": 100, "chaos": 180, "failpoints": 105,
+		"race": 1125, "sweep": 55, "lab": 165, "virtual": 100, "chaos": 180, "failpoints": 105,
 		"upgrade-d41cd92": 105, "upgrade-2a9d78e": 100, "openstack": 215,
 	}
 }
