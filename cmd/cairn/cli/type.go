@@ -52,6 +52,8 @@ over WebDAV). Features that you omit are disabled.
 
 Types for volumes (--format block) also take:
   multiattach=true                 several hosts can attach a volume at the same time
+  replication_type=sync            a write waits for all replicas that are in sync; a failover loses nothing
+  min_copies=N                     with sync: hosts wait while fewer replicas are in sync (default 2)
   reattach=auto                    attachments stay after a failover
   sector_size=4096                 logical sector size of new volumes (default 512); it never changes
   total_iops_sec, total_bytes_sec  limits for all hosts of a volume together, enforced over NBD
