@@ -88,18 +88,22 @@ func (c *poolCluster) createFilledVolume(name string, sizeMiB int) *volumeHost {
 	c.awaitTask(c.api.Volumes().AttachVolume(ctx, request))
 	attached, err := c.api.Volumes().AttachVolume(ctx, request) // A repeated request returns the URLs.
 	c.mustSucceed(err)
-	pem, err := c.CA()
-	c.mustSucceed(err)
-	ca := x509.NewCertPool()
-	ca.AppendCertsFromPEM(pem)
-	h.dial = func() (*nbd.Client, error) {
-		return nbd.Dial(ctx, attached.GetAttachment().GetUrls()[0], ca, ioTimeout)
-	}
+	h.dial = c.newVolumeDialer(attached.GetAttachment().GetUrls()[0])
 	h.client, err = h.dial()
 	c.mustSucceed(err)
 	c.b.Cleanup(func() { _ = h.client.Close() }) // The server may have closed the connection.
 	c.mustSucceed(h.overwriteAll())
 	return h
+}
+
+// newVolumeDialer returns a function that connects to an attachment's URL.
+func (s *processCluster) newVolumeDialer(url string) func() (*nbd.Client, error) {
+	s.b.Helper()
+	pem, err := s.CA()
+	s.mustSucceed(err)
+	ca := x509.NewCertPool()
+	ca.AppendCertsFromPEM(pem)
+	return func() (*nbd.Client, error) { return nbd.Dial(s.b.Context(), url, ca, ioTimeout) }
 }
 
 func (h *volumeHost) overwriteAll() error {

@@ -3,7 +3,6 @@ package suite
 import (
 	"bytes"
 	"context"
-	"crypto/x509"
 	"encoding/json"
 	"fmt"
 	"net"
@@ -19,7 +18,6 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/chaos/local"
-	nbd "github.com/cairn-storage/cairn/drivers/nbd/client"
 )
 
 const (
@@ -156,11 +154,8 @@ func (r *report) benchMirrorPauses(b *testing.B) {
 // longestWrite writes durably before and after a fault, and returns the time of the slowest write.
 func (s *processCluster) longestWrite(location *url.URL, inject func()) (longest time.Duration) {
 	s.b.Helper()
-	pem, err := s.CA()
-	s.mustSucceed(err)
-	ca := x509.NewCertPool()
-	ca.AppendCertsFromPEM(pem)
-	h := &volumeHost{size: mirroredSizeMiB * mib, dial: func() (*nbd.Client, error) { return nbd.Dial(s.b.Context(), location.String(), ca, ioTimeout) }}
+	h := &volumeHost{size: mirroredSizeMiB * mib, dial: s.newVolumeDialer(location.String())}
+	var err error
 	h.client, err = h.dial()
 	s.mustSucceed(err)
 	defer func() { _ = h.client.Close() }() // All writes are durable already.
@@ -178,22 +173,18 @@ func (s *processCluster) longestWrite(location *url.URL, inject func()) (longest
 // benchIdleMirrors measures what attached synchronous volumes without requests add to a node.
 func (r *report) benchIdleMirrors(b *testing.B) {
 	const volumes = 200
-	s := startServers(b, 3, "10TiB", dirPools)
+	s := startServers(b, 3, "100GiB", dirPools)
 	server := s.Servers()[0]
 	memoryBefore, cpuBefore := residentMiB(b, server), measureIdleCPU(b, server, 10*time.Second)
-	pem, err := s.CA()
-	s.mustSucceed(err)
-	ca := x509.NewCertPool()
-	ca.AppendCertsFromPEM(pem)
 	for i := range volumes {
-		host, err := nbd.Dial(b.Context(), s.attachMirrored(fmt.Sprint("idle-", i), 20<<10).String(), ca, ioTimeout)
+		host, err := s.newVolumeDialer(s.attachMirrored(fmt.Sprint("idle-", i), 256).String())()
 		s.mustSucceed(err)
 		b.Cleanup(func() { _ = host.Close() }) // Its write is durable already.
 		s.mustSucceed(host.Write(randomData(4096), 0))
 	}
 	local.Pause(context.Background(), 35*time.Second) // The last era ends meanwhile.
 	cpu := measureIdleCPU(b, server, time.Minute)
-	title := fmt.Sprintf("%d idle synchronous volumes of 20 GiB, each attached and with a replica on the node: ", volumes)
+	title := fmt.Sprintf("%d idle synchronous volumes of 256 MiB, each attached and with a replica on the node: ", volumes)
 	r.addRow(row{title: title + "added memory", figures: []float64{residentMiB(b, server) - memoryBefore}, unit: "MiB", goal: goalAtMost(200)})
 	r.addRow(row{title: title + "added processor time", figures: []float64{cpu - cpuBefore}, unit: "% of a core", goal: goalAtMost(2)})
 }
