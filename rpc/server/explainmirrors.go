@@ -15,7 +15,7 @@ func (q *explainer) explainMirrors(f *facts, s *cairn.Share) string {
 	if set == nil || s.Deleted() {
 		return ""
 	}
-	f.addLine("copies", "%d in sync; hosts wait below %s=%d", len(set.Members), cairn.SpecMinCopies, set.MinCopies)
+	f.addLine("copies", "%d in sync; hosts need %s=%d", len(set.Members), cairn.SpecMinCopies, set.MinCopies)
 	// Mirrors can only catch up with a primary that has its data.
 	active := q.view.Replica(s.Active)
 	if set.HasEnoughCopies() || !s.Fault.Healthy() || active.Have.Presence != cairn.Present || !q.view.CanLead(active) {

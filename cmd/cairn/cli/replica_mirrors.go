@@ -59,7 +59,7 @@ func describeCopies(replicas []*pb.Replica, minCopies int32) string {
 			members++
 		}
 	}
-	return fmt.Sprintf("%d of %d replicas in sync; hosts wait below %s=%d", members, len(replicas), cairn.SpecMinCopies, minCopies)
+	return fmt.Sprintf("%d of %d replicas in sync; hosts need %s=%d", members, len(replicas), cairn.SpecMinCopies, minCopies)
 }
 
 // describeForcedLoss tells which writes a forced promotion has left behind.
