@@ -97,5 +97,5 @@ type MirrorState string
 const (
 	MirrorInSync     MirrorState = "in_sync"     // It is a member.
 	MirrorCatchingUp MirrorState = "catching_up" // The primary is sending what it has missed.
-	MirrorOutOfSync  MirrorState = "out_of_sync" // It is no member, and is not known to catch up.
+	MirrorOutOfSync  MirrorState = "out_of_sync" // The mirror is neither a member nor catching up.
 )

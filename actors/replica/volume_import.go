@@ -27,9 +27,13 @@ func (v *Locker) ReceiveVolume(ctx context.Context, id cairn.ReplicaID, wait fun
 // flushMirrorsAfter calls write, and then flushes all replicas if the volume is synchronous. It
 // fails if writes may have been lost in between.
 func (a *Actor) flushMirrorsAfter(ctx context.Context, id cairn.ReplicaID, write func(context.Context) error) error {
-	before, err := readMirrorSet(a.cfg.Viewer.View(), id)
-	isMirrored := err == nil
-	if err := write(ctx); err != nil || !isMirrored {
+	view := a.cfg.Viewer.View()
+	row := view.Replica(id)
+	if row == nil {
+		return fmt.Errorf("replica %s: was deleted meanwhile: %w", id, cairn.ErrStale)
+	}
+	before := view.MirrorSet(row.Share)
+	if err := write(ctx); err != nil || before == nil {
 		return err
 	}
 	primary := a.findPrimary(id)

@@ -145,7 +145,7 @@ func (s *sector) explainRead(i int) (problem string) {
 	case r.newest >= 0:
 		return ""
 	case problem == "":
-		return "has data that nobody has written there"
+		return "has data that no client has written there"
 	}
 	return fmt.Sprintf("has %s, but %s", describeVersion(r.version), problem)
 }

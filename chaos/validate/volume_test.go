@@ -30,8 +30,8 @@ func TestSectorCheckFindsWrongReads(t *testing.T) {
 	}{
 		{"new volume", ios{read(1, 0)}, 0, ""},
 		{"newest write", ios{write(1, 1), write(2, 2), read(3, 2)}, 0, ""},
-		{"garbage", ios{write(1, 1), read(2, model.Garbage)}, 0, "nobody has written"},
-		{"write from the future", ios{read(1, 1), write(2, 1)}, 0, "nobody has written"},
+		{"garbage", ios{write(1, 1), read(2, model.Garbage)}, 0, "no client has written"},
+		{"write from the future", ios{read(1, 1), write(2, 1)}, 0, "no client has written"},
 		{"second sector is stale", ios{write(1, 1, 1), write(2, 2, 2), read(3, 2, 1)}, 0, "sector 8"},
 		{"acknowledged write lost", ios{write(1, 1), write(2, 2), read(4, 1)}, 0, "version 2 was acknowledged"},
 		{"announced loss", ios{write(1, 1), write(2, 2), read(4, 1)}, 3, ""},

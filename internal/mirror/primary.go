@@ -65,9 +65,6 @@ type Primary struct {
 // Losses returns the set's loss counter, which is constant during a term.
 func (p *Primary) Losses() uint64 { return p.losses }
 
-// Term returns the primary's term.
-func (p *Primary) Term() uint64 { return p.term }
-
 // Write returns once all members have the data in their page cache.
 func (p *Primary) Write(ctx context.Context, data []byte, offset int64) error {
 	for part := range slices.Chunk(data, maxChangeSize) {

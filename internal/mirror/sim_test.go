@@ -294,7 +294,7 @@ func (r *request) write(ctx context.Context, isZero bool) (err error) {
 	r.mu.Lock()
 	r.logf("%s: write of %d to %d sectors from %d: %v", r.id, data[0], r.count, r.first, err)
 	// An old primary may have missed an extension.
-	isOld := r.primary.Term() != r.term && errors.Is(err, cairn.ErrInvalid)
+	isOld := r.primary.term != r.term && errors.Is(err, cairn.ErrInvalid)
 	if err != nil && ctx.Err() == nil && !errors.Is(err, ErrStopped) && !isOld {
 		r.failf("a write returns %v", err)
 	}
@@ -351,7 +351,7 @@ func (w *world) awaitMembers() *process {
 	ctx, cancel := context.WithTimeout(w.ctx, 5*time.Minute)
 	defer cancel()
 	for {
-		if p := w.active.running; w.memberCount() == len(w.nodes) && p != nil && p.primary != nil && p.primary.Term() == w.term {
+		if p := w.active.running; w.memberCount() == len(w.nodes) && p != nil && p.primary != nil && p.primary.term == w.term {
 			return p
 		}
 		if !w.awaitChange(ctx) {

@@ -177,7 +177,7 @@ func (p *process) propose(ctx context.Context, command func() error) (set Set, e
 			p.tasks.Go(func() {
 				sleep(p.world.ctx, delay)
 				defer p.lock()()
-				_ = command() // Nobody waits for the result.
+				_ = command() // The proposer has given up on the result.
 			})
 		}
 		p.sleepUnlocked(ctx, p.randomDelay(time.Second))

@@ -107,24 +107,24 @@ func (w *world) recordLoss() {
 }
 
 func (w *world) recordStart(n *node, p *Primary) {
-	w.logf("%s: serves term %d with %v", n.id, p.Term(), sectors(n.data.cache[:min(len(n.data.cache), 16)]))
-	w.starts[p.Term()] = termStart{slices.Clone(n.data.cache), p.Losses()}
-	if p.Term() == w.term && n.size.Load() < w.servedSize {
+	w.logf("%s: serves term %d with %v", n.id, p.term, sectors(n.data.cache[:min(len(n.data.cache), 16)]))
+	w.starts[p.term] = termStart{slices.Clone(n.data.cache), p.Losses()}
+	if p.term == w.term && n.size.Load() < w.servedSize {
 		w.failf("primary %s lacks an acknowledged extension", n.id)
 	}
 }
 
 // isObsolete reports whether a loss or a revert has cancelled the primary's promises.
 func (r *request) isObsolete() bool {
-	return r.isDead || r.primary.Losses() != r.losses || r.primary.Term() < r.firstValid
+	return r.isDead || r.primary.Losses() != r.losses || r.primary.term < r.firstValid
 }
 
-func (r *request) hasLease() bool { return !r.isDead && r.isUp && r.primary.Term() >= r.firstLeased }
+func (r *request) hasLease() bool { return !r.isDead && r.isUp && r.primary.term >= r.firstLeased }
 
 // successor returns the start of the first term that was served after the request's term.
 func (r *request) successor() (termStart, bool) {
 	for _, term := range slices.Sorted(maps.Keys(r.starts)) {
-		if term > r.primary.Term() {
+		if term > r.primary.term {
 			return r.starts[term], true
 		}
 	}
@@ -233,7 +233,7 @@ func (r *request) endRead(data sectors) {
 			r.failf("%s reads %d in sector %d, which has been replaced or was never written", r.id, value, r.first+i)
 		}
 	}
-	if r.primary.Term() != r.term {
+	if r.primary.term != r.term {
 		return // The read took effect before the term ended.
 	}
 	r.checkReplicas("reads", data)

@@ -363,7 +363,7 @@ func (p *process) reconcile(ctx context.Context, primary *Primary) {
 		isMissing := func(id cairn.SnapshotID) bool { return p.snapshots[id] == nil }
 		primary.SetSnapshots(slices.DeleteFunc(slices.Clone(p.wantedSnapshots), isMissing))
 		missing, size := slices.IndexFunc(p.wantedSnapshots, isMissing), p.wantedSize
-		if p.active != p.node || primary.Term() < p.firstLeased || missing < 0 && size == p.servedSize {
+		if p.active != p.node || primary.term < p.firstLeased || missing < 0 && size == p.servedSize {
 			p.awaitChange(ctx)
 			continue
 		}
