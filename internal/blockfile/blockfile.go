@@ -46,6 +46,21 @@ func Open(path string, readOnly bool) (File, error) {
 	return File{file, block}, nil
 }
 
+// maxWriteSize limits one system call. Linux 6.16 and later cache a write in a folio of its size,
+// and each small write to that folio then visits all of its blocks.
+const maxWriteSize = 128 << 10
+
+// WriteAt implements io.WriterAt.
+func (f File) WriteAt(p []byte, offset int64) (written int, err error) {
+	for written < len(p) && err == nil {
+		at := offset + int64(written)
+		var n int
+		n, err = f.File.WriteAt(p[written:min(len(p), written+int(maxWriteSize-at%maxWriteSize))], at)
+		written += n
+	}
+	return written, err
+}
+
 // SyncData makes all writes durable. fdatasync is sufficient: it persists the metadata needed to
 // read the data back, including block allocations, and flushes the disk's cache.
 func (f File) SyncData() error {
