@@ -19,7 +19,7 @@ const module = "github.com/cairn-storage/cairn"
 var layers = map[string][]string{
 	"":                                 {},
 	"fsm":                              {""},
-	"cluster":                          {"", "fsm", "program", "rpc/pb"},
+	"cluster":                          {"", "fsm", "internal/tlsbatch", "program", "rpc/pb"},
 	"cluster/placement":                {"", "fsm"},
 	"cluster/pools":                    {"", "fsm", "cluster", "drivers"},
 	"failover":                         {"", "fsm", "actors/handover", "actors/replica", "actors/share"},
@@ -89,7 +89,8 @@ var layers = map[string][]string{
 	"internal/blockfile":               {""},
 	"internal/blockwriter":             {"", "drivers/disk", "drivers/nbd/client", "rpc/client", "rpc/pb"},
 	"internal/mirrorstore":             {"", "drivers", "internal/blockfile", "internal/mirror"},
-	"drivers/nbd":                      {"", "drivers", "internal/blockfile"},
+	"drivers/nbd":                      {"", "drivers", "internal/blockfile", "internal/tlsbatch"},
+	"internal/tlsbatch":                {},
 	"internal/shareserver":             {"", "fsm", "actors", "drivers", "internal/directory", "internal/sandbox", "internal/seal"},
 	"internal/networktest":             {"", "fsm"},
 	"internal/nodedomain":              {"", "drivers", "internal/directory", "internal/sandbox", "internal/seal"},

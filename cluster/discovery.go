@@ -12,6 +12,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/cluster/identity"
+	"github.com/cairn-storage/cairn/internal/tlsbatch"
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
 )
 
@@ -123,6 +124,9 @@ func dialTLS(ctx context.Context, dial Dial, address string, config *tls.Config)
 	conn, err := dial(ctx, address)
 	if err != nil {
 		return nil, err
+	}
+	if slices.Contains(config.NextProtos, identity.ProtocolMirror) {
+		conn = &tlsbatch.Conn{Conn: conn}
 	}
 	secure := tls.Client(conn, config)
 	if err := secure.HandshakeContext(ctx); err != nil {

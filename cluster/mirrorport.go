@@ -4,9 +4,11 @@ import (
 	"context"
 	"crypto/tls"
 	"net"
+	"sync"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/cluster/identity"
+	"github.com/cairn-storage/cairn/internal/tlsbatch"
 )
 
 // DialMirror opens a stream for a synchronous volume to another node, or to this one.
@@ -15,7 +17,7 @@ func (n *Node) DialMirror(ctx context.Context, id cairn.NodeID) (net.Conn, error
 	if err != nil {
 		return nil, err
 	}
-	return abortingConn{conn.(*tls.Conn)}, nil
+	return batchingConn{abortingConn{conn.(*tls.Conn)}, new(sync.Pool)}, nil
 }
 
 // AcceptMirror returns the next stream that a member has opened with DialMirror. It fails once the
@@ -38,3 +40,24 @@ func (n *Node) AcceptMirror() (net.Conn, error) {
 type abortingConn struct{ *tls.Conn }
 
 func (c abortingConn) Close() error { return c.NetConn().Close() }
+
+// batchingConn sends a large write with few system calls. Writes must not overlap.
+type batchingConn struct {
+	abortingConn
+	buffers *sync.Pool // of *[tlsbatch.Size]byte
+}
+
+func (c batchingConn) Write(p []byte) (int, error) {
+	if len(p) < tlsbatch.MinSize {
+		return c.Conn.Write(p)
+	}
+	scratch, _ := c.buffers.Get().(*[tlsbatch.Size]byte)
+	if scratch == nil {
+		scratch = new([tlsbatch.Size]byte)
+	}
+	defer c.buffers.Put(scratch)
+	if err := c.NetConn().(*tlsbatch.Conn).Send(c.Conn, p, scratch[:]); err != nil {
+		return 0, err
+	}
+	return len(p), nil
+}

@@ -134,6 +134,8 @@ type ExportSpec struct {
 // must be used. The exporter must then disconnect the client, which repeats its request.
 type Primary interface {
 	Write(ctx context.Context, data []byte, offset int64) error
+	// TryWrite starts a write, or returns nil if that may block. It does not retain data.
+	TryWrite(data []byte, offset int64) PendingWrite
 	// Zero makes a range read as zeros, and may deallocate it if mayPunch is set.
 	Zero(ctx context.Context, r Range, mayPunch bool) error
 	Flush(ctx context.Context) error
@@ -146,6 +148,13 @@ type Primary interface {
 	// Losses counts how often writes that were not flushed may have been lost. It never changes for
 	// one Primary.
 	Losses() uint64
+}
+
+// PendingWrite is a write that has started. Later flushes and snapshots include it.
+type PendingWrite interface {
+	// Wait returns nil once all replicas have the write. It fails only if the primary has stopped or
+	// ctx is done.
+	Wait(ctx context.Context) error
 }
 
 // ServedAt returns the addresses that clients connect to: the service address if there is one,

@@ -2,27 +2,23 @@ package nbd
 
 import (
 	"io"
-	"sync"
+	"net"
+
+	"github.com/cairn-storage/cairn/internal/tlsbatch"
 )
 
 const (
-	// batchSize is the most ciphertext that one system call transfers. It fits the CPU's cache.
-	batchSize = 256 << 10
-	// minBatchSize is the least data for which batching pays for its extra copy.
-	minBatchSize = 64 << 10
+	batchSize    = tlsbatch.Size
+	minBatchSize = tlsbatch.MinSize
 	// maxRecordData is the most plaintext in one TLS record.
 	maxRecordData = 16 << 10
 )
 
-// batchConn is the transport beneath TLS. crypto/tls makes a system call for each record, and each
-// record may wake the peer. batchConn transfers the records of a large message in batches instead.
-// It owns no buffer, and passes all other traffic through.
+// batchConn is the transport beneath TLS. It sends and receives the records of a large message in
+// batches. It owns no buffer, and passes all other traffic through.
 type batchConn struct {
 	*socket
-
-	// writing guards out, because crypto/tls also writes while it reads, such as for a key update.
-	writing sync.Mutex
-	out     []byte // unsent records; nil outside writeBatched
+	out tlsbatch.Conn
 
 	// Only the connection's reader uses these fields. They are zero outside readBatched.
 	missing int    // plaintext bytes that the message still lacks
@@ -30,39 +26,12 @@ type batchConn struct {
 	unread  []byte // part of in that crypto/tls has not read yet
 }
 
-// writeBatched writes p to w, which is TLS on top of b, and collects the records in scratch. It has
-// sent all records when it returns. Calls must not overlap.
-func (b *batchConn) writeBatched(w io.Writer, p, scratch []byte) error {
-	b.writing.Lock()
-	b.out = scratch[:0]
-	b.writing.Unlock()
-
-	_, err := w.Write(p)
-
-	b.writing.Lock()
-	defer b.writing.Unlock()
-	if err == nil {
-		_, err = b.socket.Write(b.out)
-	}
-	b.out = nil
-	return err
+func newBatchConn(conn net.Conn) *batchConn {
+	s := &socket{Conn: conn}
+	return &batchConn{socket: s, out: tlsbatch.Conn{Conn: s}}
 }
 
-func (b *batchConn) Write(record []byte) (int, error) {
-	b.writing.Lock()
-	defer b.writing.Unlock()
-	if b.out == nil {
-		return b.socket.Write(record)
-	}
-	if len(b.out)+len(record) > cap(b.out) {
-		if _, err := b.socket.Write(b.out); err != nil {
-			return 0, err
-		}
-		b.out = b.out[:0]
-	}
-	b.out = append(b.out, record...)
-	return len(record), nil
-}
+func (b *batchConn) Write(record []byte) (int, error) { return b.out.Write(record) }
 
 // readBatched fills p from r, which is TLS on top of b, and receives the records into scratch.
 func (b *batchConn) readBatched(r io.Reader, p, scratch []byte) error {

@@ -69,7 +69,7 @@ func newBatchPair(t *testing.T) batchPair {
 	near, far := net.Pipe()
 	t.Cleanup(func() { _ = near.Close(); _ = far.Close() })
 	clientEnd, serverEnd := &memoryConn{Conn: near}, &memoryConn{Conn: far}
-	p := batchPair{batch: &batchConn{socket: &socket{Conn: serverEnd}}, transport: serverEnd}
+	p := batchPair{batch: newBatchConn(serverEnd), transport: serverEnd}
 	p.client = tls.Client(clientEnd, &tls.Config{RootCAs: roots, ServerName: "127.0.0.1"})
 	p.server = tls.Server(p.batch, config)
 	done := make(chan error, 1)
@@ -82,7 +82,7 @@ func newBatchPair(t *testing.T) batchPair {
 
 func TestBatchedWriteSendsEverythingInFewCalls(t *testing.T) {
 	p, data := newBatchPair(t), randomBytes(t, 4*batchSize)
-	must(t, p.batch.writeBatched(p.server, data, make([]byte, batchSize)))
+	must(t, p.batch.out.Send(p.server, data, make([]byte, batchSize)))
 	if p.transport.calls != 5 {
 		t.Errorf("%d writes, want 5", p.transport.calls)
 	}

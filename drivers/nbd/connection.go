@@ -29,6 +29,7 @@ type connection struct {
 	// pending holds the replies that the reading goroutine has batched. Only that goroutine uses
 	// them, and it sends them before it blocks.
 	pending []byte
+	started writeQueue
 	budget  *semaphore.Weighted
 
 	ctx    context.Context // canceled when the connection is aborted
@@ -99,8 +100,11 @@ func (c *connection) readRequests() {
 			c.releaseRequest(q, payload)
 			return
 		}
-		if result == codeOK && (q.command == cmdRead && c.tryInlineRead(q) || q.command == cmdWrite && c.tryInlineWrite(q, payload)) {
-			c.releaseRequest(q, payload)
+		if result == codeOK && q.command == cmdRead && c.tryInlineRead(q) {
+			c.releaseRequest(q, nil)
+			continue
+		}
+		if result == codeOK && q.command == cmdWrite && c.tryInlineWrite(q, payload) {
 			continue
 		}
 		c.sendPendingReplies()
@@ -196,7 +200,7 @@ func (c *connection) sendRepliesLocked(p []byte) {
 	var err error
 	if scratch := c.reserveBatchBuffer(len(p)); scratch != nil {
 		defer c.releaseBatchBuffer(scratch)
-		err = c.raw.writeBatched(c.conn, p, scratch.data())
+		err = c.raw.out.Send(c.conn, p, scratch.data())
 	} else {
 		_, err = c.conn.Write(p)
 	}

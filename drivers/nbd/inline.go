@@ -42,35 +42,36 @@ func (c *connection) tryInlineRead(q request) bool {
 	return true
 }
 
-// tryInlineWrite executes a small write unless the volume is quiesced, a recent write was slow, or
-// a snapshot needs a copy first. It reports whether it handled the request.
+// tryInlineWrite executes or starts a small write unless the volume is quiesced, a recent write was
+// slow, or a snapshot needs a copy first. If it returns true, the caller must not release the request.
 func (c *connection) tryInlineWrite(q request, payload *buffer) bool {
-	if c.volume.device.primary != nil {
-		return false // The write waits for the mirrors.
-	}
-	start := time.Now()
-	if q.length == 0 || q.length > maxInlineSize || q.flags&flagFUA != 0 || start.UnixNano() < c.volume.slowUntil.Load() || !c.volume.writers.TryAcquire(1) {
+	v, start := c.volume, time.Now()
+	if q.length == 0 || q.length > maxInlineSize || q.flags&flagFUA != 0 || start.UnixNano() < v.slowUntil.Load() || !v.writers.TryAcquire(1) {
 		return false
 	}
 	// Test this as one of the writers, so that no snapshot can start before the write.
-	if !c.volume.device.isPrepared(int64(q.offset), int64(q.length)) {
-		c.volume.writers.Release(1)
+	if !v.device.isPrepared(int64(q.offset), int64(q.length)) || v.checkLeaseAndEpoch() != nil {
+		v.writers.Release(1)
 		return false
 	}
-	if c.volume.checkLeaseAndEpoch() != nil {
-		c.volume.writers.Release(1)
-		c.abort()
-		return true
+	if primary := v.device.primary; primary != nil {
+		defer v.endInlineWrite(start)
+		return c.tryStartMirroredWrite(primary, q, payload)
 	}
-	err := c.volume.device.write(payload.data(), int64(q.offset))
-	c.volume.writers.Release(1)
-	if now := time.Now(); now.Sub(start) > slowWriteThreshold {
-		c.volume.slowUntil.Store(now.Add(slowWriteCooldown).UnixNano())
-	}
+	err := v.device.write(payload.data(), int64(q.offset))
+	v.endInlineWrite(start)
 	if err != nil {
 		c.replyDeviceError(q, err)
 	} else {
 		c.pending = appendSimpleReply(c.reserveReplySpace(simpleSize), q.cookie, codeOK)
 	}
+	c.releaseRequest(q, payload)
 	return true
+}
+
+func (v *volume) endInlineWrite(start time.Time) {
+	v.writers.Release(1)
+	if now := time.Now(); now.Sub(start) > slowWriteThreshold {
+		v.slowUntil.Store(now.Add(slowWriteCooldown).UnixNano())
+	}
 }

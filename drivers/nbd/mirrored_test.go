@@ -45,6 +45,24 @@ func (p *recordingPrimary) Write(ctx context.Context, data []byte, offset int64)
 	return p.record(ctx, "write %s at %d", data, offset)
 }
 
+// TryWrite starts all writes, except those at offset 16.
+func (p *recordingPrimary) TryWrite(data []byte, offset int64) drivers.PendingWrite {
+	if offset == 16 {
+		return nil
+	}
+	return recordingWrite{p, string(data), offset}
+}
+
+type recordingWrite struct {
+	primary *recordingPrimary
+	data    string
+	offset  int64
+}
+
+func (w recordingWrite) Wait(ctx context.Context) error {
+	return w.primary.Write(ctx, []byte(w.data), w.offset)
+}
+
 func (p *recordingPrimary) Zero(ctx context.Context, r drivers.Range, mayPunch bool) error {
 	return p.record(ctx, "zero %v punch=%t", r, mayPunch)
 }
@@ -110,11 +128,21 @@ func TestMirroredRequestsGoThroughPrimary(t *testing.T) {
 
 func TestStoppedPrimaryDisconnectsWithoutError(t *testing.T) {
 	f := newMirroredFixture(t, &recordingPrimary{wait: func(context.Context) error { return cairn.ErrStale }})
-	for _, command := range []command{cmdRead, cmdTrim, cmdFlush} {
+	for name, c := range map[string]struct {
+		command command
+		offset  uint64
+		payload string
+	}{
+		"read":                       {command: cmdRead},
+		"trim":                       {command: cmdTrim},
+		"flush":                      {command: cmdFlush},
+		"write that starts at once":  {command: cmdWrite, payload: "data"},
+		"write that must wait first": {command: cmdWrite, offset: 16, payload: "data"},
+	} {
 		host := f.mustConnect(writer)
-		f.must(host.sendRequest(command, 0, 0, 4, ""))
+		f.must(host.sendRequest(c.command, 0, c.offset, 4, c.payload))
 		if result, _, err := host.readReply(0); err == nil {
-			t.Errorf("command %d got the reply %d, want none", command, result)
+			t.Errorf("%s: got the reply %d, want none", name, result)
 		}
 	}
 }

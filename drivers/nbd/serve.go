@@ -80,7 +80,7 @@ func (e *Exporter) acceptLoop(ctx context.Context, listener net.Listener, serve 
 
 // ServeConn serves one client, and closes its connection.
 func (e *Exporter) ServeConn(ctx context.Context, accepted net.Conn) {
-	conn := &batchConn{socket: &socket{Conn: accepted}}
+	conn := newBatchConn(accepted)
 	var slot clientSlot
 	if limited, ok := accepted.(*connlimit.Conn); ok {
 		conn.Conn, slot.conn = limited.Conn, limited // enableBlockingIO needs the underlying socket.

@@ -13,8 +13,12 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// maxBacklog limits the unsent bytes for a mirror that the primary does not wait for.
-const maxBacklog = 64 << 20
+const (
+	// maxBacklog limits the unsent bytes for a mirror that the primary does not wait for.
+	maxBacklog = 64 << 20
+	// maxDirectSize is the largest write that a request sends itself, which spares it waking a thread.
+	maxDirectSize = 16 << 10
+)
 
 // stream is a connection to a mirror that has reported its state.
 type stream struct {
@@ -85,6 +89,7 @@ type link struct {
 	// The primary's mutex guards the remaining fields, and the stream's state.
 	out       *[]byte // messages that are not sent yet
 	lastStart int     // offset of the last message in out
+	isSending bool    // whether a goroutine has the right to write to the connection
 	replies   []chan []byte
 	// A link passes these stages in order. A live link gets all changes. The primary waits for an
 	// awaited link. A joined link has all data, so its mirror can be admitted.
@@ -118,7 +123,9 @@ func (l *link) enqueue(m *message) {
 		if l.out, _ = l.p.buffers.Get().(*[]byte); l.out == nil {
 			l.out = new([]byte)
 		}
-		signal(l.hasOut)
+		if !l.isSending {
+			signal(l.hasOut)
+		}
 	} else {
 		(*l.out)[l.lastStart+flagsOffset] |= flagMore
 	}
@@ -172,15 +179,55 @@ func (l *link) sendLoop() error {
 			return context.Cause(l.ctx)
 		}
 		l.p.mu.Lock()
-		out := l.out
+		isClaimed := !l.isSending && l.out != nil
+		l.isSending = l.isSending || isClaimed
+		l.p.mu.Unlock()
+		if isClaimed {
+			l.sendQueued(false)
+		}
+	}
+}
+
+// claimIfIdle gives the caller the right to send, if the mirror has confirmed all requests. A small
+// message then fits the socket's buffer. p.mu is held.
+func (l *link) claimIfIdle() bool {
+	isIdle := l.isAwaited && !l.isBroken && !l.isSending && l.out == nil && l.applied == l.p.seq && len(l.replies) == 0
+	l.isSending = l.isSending || isIdle
+	return isIdle
+}
+
+// sendQueued writes the queued messages, and gives up the right to send. If isClaimedByRequest is
+// set, it leaves a large queue to sendLoop, so that the request does not wait for the network.
+func (l *link) sendQueued(isClaimedByRequest bool) {
+	l.p.mu.Lock()
+	defer l.p.mu.Unlock()
+	if out := l.out; !isClaimedByRequest || len(*out) <= maxDirectSize+messageHeaderSize {
 		l.out = nil
 		l.p.mu.Unlock()
-		if _, err := l.conn.Write(*out); err != nil {
-			return fmt.Errorf("connection lost: %w", err)
-		}
+		err := l.write(*out, isClaimedByRequest)
 		*out = (*out)[:0]
 		l.p.buffers.Put(out)
+		l.p.mu.Lock()
+		if err != nil {
+			l.failLocked(fmt.Errorf("connection lost: %w", err))
+		}
 	}
+	if l.isSending = false; l.out != nil {
+		signal(l.hasOut)
+	}
+}
+
+func (l *link) write(data []byte, needsDeadline bool) error {
+	// The watchdog does not see a request that waits here, before its local part.
+	var deadline time.Time
+	if needsDeadline {
+		deadline = time.Now().Add(patientTimeouts * l.p.r.cfg.Timeout)
+	}
+	if err := l.conn.SetWriteDeadline(deadline); err != nil {
+		return err
+	}
+	_, err := l.conn.Write(data)
+	return err
 }
 
 func (l *link) receiveLoop() error {

@@ -27,8 +27,9 @@ type op struct {
 	// isInternal exempts the op from Set.MinCopies. It is needed to reach that number.
 	isInternal bool
 	isStarted  bool
-	isLocal    bool   // whether the primary's own disk has done its part
-	seq        uint64 // 0 until the op is sent to the mirrors
+	isLocal    bool    // whether the primary's own disk has done its part
+	seq        uint64  // 0 until the op is sent to the mirrors
+	claimed    []*link // the links to which the request sends its message itself
 	// The watchdog counts its runs instead of time, so a pause of this process ejects no mirror.
 	localTicks, mirrorTicks int
 	// Waiters create these channels. They are closed when isLocal is set, and when the op ends.
@@ -106,10 +107,8 @@ func (p *Primary) begin(ctx context.Context, o *op, start func()) error {
 	return ctx.Err()
 }
 
-// tryBegin is like begin, but returns false instead of waiting.
+// tryBegin is like begin, but returns false instead of waiting. p.mu is held.
 func (p *Primary) tryBegin(o *op) bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
 	if p.ctx.Err() != nil || p.obstacle(o) != nil {
 		return false
 	}
@@ -136,6 +135,23 @@ func (p *Primary) broadcast(o *op, m *message) {
 	if !p.isWatching {
 		p.isWatching = true
 		time.AfterFunc(p.r.cfg.Timeout/ticksPerTimeout, p.watch)
+	}
+}
+
+// startRequest is broadcast for a host's request. The caller must call sendClaimed after it has
+// released p.mu.
+func (p *Primary) startRequest(o *op, m *message) {
+	for _, l := range p.links {
+		if len(m.payload) <= maxDirectSize && l.claimIfIdle() {
+			o.claimed = append(o.claimed, l)
+		}
+	}
+	p.broadcast(o, m)
+}
+
+func (o *op) sendClaimed() {
+	for _, l := range o.claimed {
+		l.sendQueued(true)
 	}
 }
 

@@ -77,6 +77,35 @@ func (p *Primary) Write(ctx context.Context, data []byte, offset int64) error {
 	return nil
 }
 
+// TryWrite starts a write. It returns nil if the write would have to wait for its range, a stamp or
+// a snapshot's copy.
+func (p *Primary) TryWrite(data []byte, offset int64) drivers.PendingWrite {
+	m := &message{kind: kindWrite, Range: drivers.Range{Start: offset, End: offset + int64(len(data))}, payload: data}
+	if !p.r.contains(m.Range) || m.Len() > maxChangeSize || !p.r.cfg.Store.IsPrepared(offset, m.Len()) {
+		return nil
+	}
+	w := &pendingWrite{p: p, op: op{kind: opWrite, Range: m.Range}}
+	p.mu.Lock()
+	isStarted := p.r.stamps.want(p.era, []drivers.Range{m.Range}) && p.tryBegin(&w.op)
+	if isStarted {
+		p.startRequest(&w.op, m)
+	}
+	p.mu.Unlock()
+	if !isStarted {
+		return nil
+	}
+	w.sendClaimed()
+	p.finishLocally(&w.op, p.r.apply(m))
+	return w
+}
+
+type pendingWrite struct {
+	p *Primary
+	op
+}
+
+func (w *pendingWrite) Wait(ctx context.Context) error { return w.p.wait(ctx, &w.op) }
+
 // Zero is like Write for zeros. The replicas may deallocate the range if mayPunch is set.
 func (p *Primary) Zero(ctx context.Context, r drivers.Range, mayPunch bool) error {
 	for start := r.Start; start < r.End; start += maxChangeSize {
@@ -96,9 +125,10 @@ func (p *Primary) change(ctx context.Context, m *message) error {
 		return err
 	}
 	o := &op{kind: opWrite, Range: m.Range}
-	if err := p.begin(ctx, o, func() { p.broadcast(o, m) }); err != nil {
+	if err := p.begin(ctx, o, func() { p.startRequest(o, m) }); err != nil {
 		return err
 	}
+	o.sendClaimed()
 	err := p.r.stamps.stamp(m.era, m.Range)
 	if err == nil {
 		err = p.r.apply(m)
@@ -110,9 +140,10 @@ func (p *Primary) change(ctx context.Context, m *message) error {
 // Flush returns once all acknowledged writes are durable on all members.
 func (p *Primary) Flush(ctx context.Context) error {
 	o := &op{kind: opFlush}
-	if err := p.begin(ctx, o, func() { p.broadcast(o, &message{kind: kindFlush}) }); err != nil {
+	if err := p.begin(ctx, o, func() { p.startRequest(o, &message{kind: kindFlush}) }); err != nil {
 		return err
 	}
+	o.sendClaimed()
 	p.finishLocally(o, p.r.sync())
 	return p.wait(ctx, o)
 }
@@ -131,7 +162,10 @@ func (p *Primary) View(ctx context.Context, r drivers.Range, read func() error) 
 // TryView is like View, but returns false instead of waiting.
 func (p *Primary) TryView(r drivers.Range, read func() bool) bool {
 	o := &op{kind: opRead, Range: r}
-	if !p.tryBegin(o) {
+	p.mu.Lock()
+	isStarted := p.tryBegin(o)
+	p.mu.Unlock()
+	if !isStarted {
 		return false
 	}
 	defer p.release(o)

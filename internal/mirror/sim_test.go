@@ -289,7 +289,7 @@ func (r *request) write(ctx context.Context, isZero bool) (err error) {
 	if isZero {
 		err = r.primary.Zero(ctx, r.bytes(), true)
 	} else {
-		err = r.primary.Write(ctx, data.encode(make([]byte, r.bytes().Len())), r.bytes().Start)
+		err = r.writeLikeExporter(ctx, data.encode(make([]byte, r.bytes().Len())))
 	}
 	r.mu.Lock()
 	r.logf("%s: write of %d to %d sectors from %d: %v", r.id, data[0], r.count, r.first, err)
@@ -300,6 +300,13 @@ func (r *request) write(ctx context.Context, isZero bool) (err error) {
 	}
 	r.endWrite(data, written, err)
 	return err
+}
+
+func (r *request) writeLikeExporter(ctx context.Context, data []byte) error {
+	if pending := r.primary.TryWrite(data, r.bytes().Start); pending != nil {
+		return pending.Wait(ctx)
+	}
+	return r.primary.Write(ctx, data, r.bytes().Start)
 }
 
 func (r *request) flush(ctx context.Context) error {
