@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/cairn-storage/cairn/drivers/nbd/client"
 )
 
 const (
@@ -81,6 +83,19 @@ func (c *connection) Read(p []byte) (int, error) {
 func (c *connection) send(x *exchange, isShared bool) error {
 	c.addOutstanding(1)
 	return writeRequest(c.conn, x, isShared)
+}
+
+// roundTrip sends a request and waits for its reply. No other request may be outstanding.
+func (c *connection) roundTrip(x *exchange) (client.Reply, error) {
+	if err := c.send(x, false); err != nil {
+		return client.Reply{}, err
+	}
+	reply, err := readReply(c.in)
+	if err == nil && reply.Cookie != x.Cookie {
+		err = errUnexpectedReply
+	}
+	c.addOutstanding(-1)
+	return reply, err
 }
 
 // addOutstanding counts a request before it is sent (1), or after its reply is complete (-1).

@@ -14,6 +14,7 @@ import (
 	"io"
 	"maps"
 	"math"
+	"math/rand/v2"
 	"net"
 	"slices"
 	"sync"
@@ -21,7 +22,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers/nbd/client"
 )
 
-// ownCookie identifies the relay's own flushes. It cannot clash with the kernel's cookies, which
+// ownCookie identifies the relay's own requests. It cannot clash with the kernel's cookies, which
 // consist of a counter and a tag of at most 16 bits.
 const ownCookie = math.MaxUint64
 
@@ -52,6 +53,7 @@ type Config struct {
 // relay makes each change durable before it acknowledges the change, so it has nothing to replay.
 type Relay struct {
 	config Config
+	id     uint64 // identifies the relay's connections to the server
 
 	sending sync.Mutex // serializes writes to the server
 
@@ -78,7 +80,7 @@ type exchange struct {
 
 // NewRelay returns a relay. Call Run to start it.
 func NewRelay(config Config) *Relay {
-	r := &Relay{config: config, waiting: make(map[uint64]*exchange)}
+	r := &Relay{config: config, id: rand.Uint64() | 1, waiting: make(map[uint64]*exchange)}
 	r.progress = sync.NewCond(&r.mu)
 	return r
 }
@@ -237,7 +239,7 @@ func (r *Relay) serveConnection(ctx context.Context, conn net.Conn, state client
 	r.server = server
 	ended := r.stopped
 	r.mu.Unlock()
-	if ended || r.replayJournal(server, state) != nil {
+	if ended || r.resume(server, state) != nil || r.replayJournal(server, state) != nil {
 		return
 	}
 	sent := make(chan struct{})

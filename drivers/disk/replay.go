@@ -11,6 +11,18 @@ import (
 // one connection.
 const replayWindow = 128
 
+// resume makes the server discard the requests that are still on their way on earlier connections.
+func (r *Relay) resume(server *connection, state client.State) error {
+	if !state.CanResume {
+		return nil
+	}
+	reply, err := server.roundTrip(&exchange{Request: client.Request{Command: client.Resume, Cookie: ownCookie, Offset: r.id}})
+	if err == nil && reply.Error != 0 {
+		return errUnexpectedReply
+	}
+	return err
+}
+
 // replayJournal resends the journaled writes on a new connection, unless the server's verifier
 // shows that it still has them.
 func (r *Relay) replayJournal(server *connection, state client.State) error {
@@ -30,17 +42,10 @@ func (r *Relay) replayJournal(server *connection, state client.State) error {
 	// Other hosts may now write to the volume. Flush the journaled writes, so that a replay can
 	// never overwrite those hosts' data.
 	flush := &exchange{Request: client.Request{Command: client.Flush, Cookie: ownCookie}, after: r.journal.acknowledged}
-	if err := server.send(flush, false); err != nil {
-		return err
-	}
-	reply, err := readReply(server.in)
+	reply, err := server.roundTrip(flush)
 	if err != nil {
 		return err
 	}
-	if reply.Cookie != ownCookie {
-		return errUnexpectedReply
-	}
-	server.addOutstanding(-1)
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.journal.recordReply(flush, &reply)

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"io"
 	"sync"
+	"sync/atomic"
 
 	"golang.org/x/sync/semaphore"
 )
@@ -39,7 +40,8 @@ type connection struct {
 	// failure is the client's protocol violation, if any. It is valid once done is closed.
 	failure error
 
-	sending sync.Mutex
+	sending  sync.Mutex
+	clientID atomic.Uint64 // from cmdResume, or 0
 }
 
 func newConnection(ctx context.Context, negotiated session, raw *batchConn, b *buffers) *connection {
@@ -230,6 +232,8 @@ func (c *connection) validateRequest(q request) code {
 	isWrite := q.command == cmdWrite || q.command == cmdTrim || q.command == cmdWriteZeroes
 	size := uint64(c.volume.settings.Load().size)
 	switch {
+	case q.command == cmdResume && q.offset != 0 && q.length == 0:
+		return codeOK
 	case !known, q.flags&^(flags|flagFUA) != 0, q.flags&flagDF != 0 && !c.structured, q.command == cmdBlockStatus && !c.allocation:
 		return codeInvalid
 	case isWrite && c.level < levelWrite:

@@ -348,6 +348,9 @@ func (h *handshake) handleInfoOption(option option, data []byte) error {
 
 func encodeVolumeState(state nbdclient.State) []byte {
 	var flags byte
+	if state.CanResume {
+		flags |= stateCanResume
+	}
 	if state.IsShared {
 		flags |= stateShared
 	}

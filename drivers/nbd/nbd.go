@@ -238,7 +238,7 @@ func (e *Exporter) findLocalVolume(cred credential) (volumeAccess, error) {
 		// This node may have two replicas of the volume. Prefer the active one.
 		if best.volume == nil || isReadOnly(bestSpec) && !isReadOnly(current.spec) || isReadOnly(bestSpec) == isReadOnly(current.spec) && bestSpec.Epoch < current.spec.Epoch {
 			best, bestSpec = volumeAccess{volume: v, level: granted, size: current.size, sectorSize: current.spec.SectorSize}, current.spec
-			best.state.Verifier, best.state.IsShared = v.verifier, current.spec.MultiAttach
+			best.state.Verifier, best.state.IsShared, best.state.CanResume = v.verifier, current.spec.MultiAttach, true
 		}
 	}
 	e.mu.RUnlock()

@@ -67,6 +67,9 @@ const (
 
 	stateShared    byte = 1 << 0
 	stateForwarded byte = 1 << 1
+	stateCanResume byte = 1 << 2
+
+	cmdResume command = 0x4341
 )
 
 // Transmission flags, which announce a volume's capabilities.

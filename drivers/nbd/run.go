@@ -25,6 +25,8 @@ func (c *connection) executeRequest(q request, payload *buffer) {
 		c.executeRead(q)
 	case cmdBlockStatus:
 		c.executeBlockStatus(q)
+	case cmdResume:
+		c.executeResume(q)
 	case cmdCache:
 		c.replyResult(q, c.withDevice(func(d *device) error { return d.prefetch(int64(q.offset), int64(q.length)) }))
 	default:

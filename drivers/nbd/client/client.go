@@ -47,6 +47,7 @@ const (
 
 	stateShared    = 1 << 0
 	stateForwarded = 1 << 1
+	stateCanResume = 1 << 2
 )
 
 // State holds Cairn's extra information about an open volume. It is zero for other servers and for
@@ -59,6 +60,8 @@ type State struct {
 	IsShared bool
 	// IsForwarded is set if the server forwards the connection to another node.
 	IsForwarded bool
+	// CanResume is set if the server knows the command Resume.
+	CanResume bool
 }
 
 // Client is a connection to an open volume.
@@ -192,7 +195,10 @@ func (c *Client) selectExport(ctx context.Context, name string, secure *tls.Conf
 		c.MinBlock = binary.BigEndian.Uint32(sizes)
 	}
 	if state := infos[infoState]; len(state) > 0 {
-		c.State = State{Verifier: string(state[1:]), IsShared: state[0]&stateShared != 0, IsForwarded: state[0]&stateForwarded != 0}
+		c.State = State{
+			Verifier: string(state[1:]), IsShared: state[0]&stateShared != 0, IsForwarded: state[0]&stateForwarded != 0,
+			CanResume: state[0]&stateCanResume != 0,
+		}
 	}
 	return c.conn.SetDeadline(time.Time{})
 }

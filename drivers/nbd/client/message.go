@@ -21,6 +21,9 @@ const (
 	Flush       uint16 = 3
 	Trim        uint16 = 4
 	WriteZeroes uint16 = 6
+	// Resume is Cairn's own command. Its offset is a random ID of the client, which is not 0. The
+	// server closes the other connections that have sent this ID, and waits for their requests.
+	Resume uint16 = 0x4341
 )
 
 // FlagFUA makes a change durable before it is acknowledged.
