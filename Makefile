@@ -122,7 +122,7 @@ upgrade: test-build ## test a rolling upgrade from release FROM, a rollback, and
 
 chaos: test-build ## inject faults into real servers, in two runs from SEED; REPORT is a directory for the reports
 	@set -e; report="$${REPORT:-$$(mktemp -d)}"; echo "reports in $$report"; \
-	seed=$(or $(SEED),11); for run in "$$seed 3" "$$((seed + 1)) 5 webdav,nbd"; do set -- $$run; \
+	seed=$(or $(SEED),11); for run in "$$seed 3" "$$((seed + 1)) 5 webdav,nbd,nbd-sync"; do set -- $$run; \
 	  bin/cairn chaos run --seed "$$1" --nodes "$${2:-3}" --protocols "$${3:-webdav,nfs}" --duration 30s --settle 90s --report "$$report/$$1"; \
 	done
 
