@@ -25,6 +25,9 @@ type AccessRule struct {
 	// Consumer names what uses an attached volume, such as a virtual machine. The hosts of one
 	// consumer can be attached together, even if the volume's type allows only one host.
 	Consumer string `json:",omitempty" since:"8"`
+	// ReplaysWrites is set if the host resends the writes that it has not flushed when the server
+	// reports that they may be lost.
+	ReplaysWrites bool `json:",omitempty" since:"8"`
 }
 
 // AccessKind specifies how an access rule identifies a client.

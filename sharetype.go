@@ -74,6 +74,12 @@ func (t *ShareType) NeedsNetworkFence(p Protocol) bool {
 	return p.Traits().Gated && t.Failover == FailoverAuto
 }
 
+// OffersServiceAddress reports whether shares of this type can have a service address when served
+// over p.
+func (t *ShareType) OffersServiceAddress(p Protocol) bool {
+	return t.NeedsNetworkFence(p) || t.Replication == ReplicationSync && t.Failover == FailoverAuto
+}
+
 // MultiAttach reports whether volumes of this type may be attached to several hosts simultaneously.
 func (t *ShareType) MultiAttach() bool { return t.Specs["multiattach"] == "true" }
 

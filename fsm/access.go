@@ -339,6 +339,12 @@ func (tx *Tx) grantOrUpdateRule(to ruleTarget, rule *cairn.AccessRule) (cairn.Ru
 	if err := tx.checkHostMayAttach(to, old, rule); err != nil {
 		return "", false, err
 	}
+	if old != nil && old.ReplaysWrites && !rule.ReplaysWrites {
+		// The caller gets the same secret, and may pass it to a client that replays nothing.
+		row := *old
+		row.ReplaysWrites, old = false, &row
+		putRow(tx, tx.rules, old)
+	}
 	if old == nil || old.State.Denied() || old.State == cairn.RuleError || old.Level == rule.Level {
 		return tx.grantRule(to, old, rule)
 	}

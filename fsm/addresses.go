@@ -81,8 +81,8 @@ func (c *SetServiceAddress) apply(tx *Tx) (string, error) {
 // setAddress validates and stores a service address. Each address belongs to one share: two shares
 // with the same address would have to fail over together, which Cairn does not guarantee.
 func (tx *Tx) setAddress(share *cairn.Share, text string) error {
-	if !tx.Type(share.Type).NeedsNetworkFence(share.Protocol) {
-		return wrapf(cairn.ErrNotSupported, "%s: cannot have a service address; that needs nfs or iscsi, and a type with failover=auto", share.Ref())
+	if !tx.Type(share.Type).OffersServiceAddress(share.Protocol) {
+		return wrapf(cairn.ErrNotSupported, "%s: cannot have a service address; that needs a type with failover=auto, and nfs, iscsi or synchronous replication", share.Ref())
 	}
 	if share.Network != "" {
 		return wrapf(cairn.ErrNotSupported, "%s: cannot have a service address, because it has the addresses of its share server", share.Ref())

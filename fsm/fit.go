@@ -129,7 +129,9 @@ func (f *Fit) fenceMismatch(_ *cairn.Node, p *cairn.Pool) string {
 // if it can. If the protocol cannot pause client writes, the pool must support snapshots during
 // writes.
 func (f *Fit) liveSnapshotMismatch(_ *cairn.Node, p *cairn.Pool) string {
-	if f.Protocol == "" || f.Protocol.Traits().Holds || !f.needsReplication() || slices.Contains(p.Capabilities, cairn.CapLiveSnapshot) {
+	// The primary of a synchronous volume holds writes itself.
+	canHold := f.Protocol.Traits().Holds || f.Type.Replication == cairn.ReplicationSync
+	if f.Protocol == "" || canHold || !f.needsReplication() || slices.Contains(p.Capabilities, cairn.CapLiveSnapshot) {
 		return ""
 	}
 	return fmt.Sprintf("%s cannot create snapshots while clients of %s write, which replicas need; use %s, or another driver",

@@ -119,7 +119,7 @@ func (c *ChangeMirrors) apply(tx *Tx) (string, error) {
 	if c.IsLoss {
 		set.Losses++
 		tx.emitEvent("volume.writes_lost", share.Project, share.Ref(), share.Name, tx.Node(primary.Node).Name)
-		tx.detachAllHosts(share)
+		tx.detachHostsAfterLoss(share)
 	}
 	putRow(tx, tx.mirrorSets, &set)
 	c.setStates(tx, share)
@@ -233,8 +233,6 @@ func (c *CreateShare) createMirrorSet(tx *Tx, share *cairn.Share) error {
 	switch {
 	case err != nil:
 		return err
-	case share.Protocol != cairn.ProtocolNBD:
-		return wrapf(cairn.ErrNotSupported, "%s: type %s replicates synchronously, which needs protocol nbd, not %s", share.Ref(), t.Name, share.Protocol)
 	case c.Adopt != "":
 		return wrapf(cairn.ErrNotSupported, "%s: type %s replicates synchronously; manage the object with another type, and clone the result", share.Ref(), t.Name)
 	case len(c.Replicas) < minCopies:

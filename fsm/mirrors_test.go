@@ -82,7 +82,6 @@ func TestSynchronousVolumeRejections(t *testing.T) {
 		{"min_copies without sync", "create-type t format=block replication=dr spec.min_copies=2", cairn.ErrInvalid, "has no effect"},
 		{"type with an old node", "node n3 version=7; create-type t format=block replication=sync", cairn.ErrNotSupported, "every node is upgraded"},
 		{"too few replicas", "create-share x type=sync" + volume, cairn.ErrInvalid, "at least that many replicas"},
-		{"iSCSI", "create-type t format=block replication=sync; create-share x type=t format=block protocol=iscsi replicas=n1/fast,n2/fast", cairn.ErrNotSupported, "needs protocol nbd"},
 		{"manage", "create-share x type=sync adopt=old" + volume, cairn.ErrNotSupported, "manage the object with another type"},
 		{"manage a snapshot", "manage-snapshot s-db two", cairn.ErrNotSupported, "taken outside of Cairn"},
 		{"restore a backup", "start-restore x type=mirrored" + volume, cairn.ErrNotSupported, "restore the backup with another type"},

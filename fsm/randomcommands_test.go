@@ -372,7 +372,7 @@ func (h *history) randomRule() cairn.AccessRule {
 func (h *history) randomAttachment() cairn.AccessRule {
 	return cairn.AccessRule{
 		ID: cairn.RuleID(h.uniqueID("a")), Share: cmp.Or(h.focus, "v1"), Kind: cairn.AccessHost, Who: h.pickOne("web1", "web2"), Level: cairn.AccessRW,
-		Secret: cairn.Secret{Salt: []byte{1}, Hash: hashOf("s")},
+		Secret: cairn.Secret{Salt: []byte{1}, Hash: hashOf("s")}, ReplaysWrites: h.withProbability(30),
 	}
 }
 

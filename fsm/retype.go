@@ -174,7 +174,7 @@ func (tx *Tx) checkTypeCompatible(s *cairn.Share, t *cairn.ShareType) error {
 		lacks = "mounted snapshots, and it has some"
 	case len(slices.Collect(tx.ReplicasOf(s.ID))) > 1 && !tx.Move(s.ID).Running() && !tx.OffersReplicas(t):
 		lacks = "replicas, and it has several"
-	case tx.ServiceAddress(s.ID).IsValid() && !t.NeedsNetworkFence(s.Protocol):
+	case tx.ServiceAddress(s.ID).IsValid() && !t.OffersServiceAddress(s.Protocol):
 		lacks = "service addresses, and it has one"
 	case s.IsVolume() && attached > 1 && !t.MultiAttach():
 		lacks = "several hosts, and it has that many"

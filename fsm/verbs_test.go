@@ -386,6 +386,7 @@ func (s *story) buildRule(a *args, share cairn.ShareID, snapshot cairn.SnapshotI
 		r.Secret = cairn.Secret{Salt: []byte{1}, Hash: hashOf(string(r.ID))}
 	}
 	r.Initiator, r.Consumer = a.takeValue("initiator", ""), a.takeValue("consumer", "")
+	r.ReplaysWrites = a.takeValue("replays", "") != ""
 	return r
 }
 

@@ -85,6 +85,8 @@ func checkAttachmentHost(to ruleTarget, r *cairn.AccessRule) error {
 			return err
 		}
 	}
+	// Only NBD tells a host that writes may be lost.
+	r.ReplaysWrites = r.ReplaysWrites && to.share.Protocol == cairn.ProtocolNBD
 	switch {
 	case !to.share.Protocol.Traits().Initiators:
 		r.Initiator = ""
@@ -144,5 +146,13 @@ func (tx *Tx) detachAllHosts(s *cairn.Share) {
 			tx.denyRule(ruleTarget{share: s}, rule)
 			tx.emitEvent("access.ended", s.Project, s.Ref(), rule.Who, s.Ref(), tx.Node(tx.Replica(s.Active).Node).Name)
 		}
+	}
+}
+
+// detachHostsAfterLoss detaches the hosts of a synchronous volume that may have lost unflushed
+// writes. A sole host that replays them stays. Several hosts could replay over each other's data.
+func (tx *Tx) detachHostsAfterLoss(s *cairn.Share) {
+	if rules := slices.Collect(tx.RulesOf(s.ID, "")); len(rules) != 1 || !rules[0].ReplaysWrites {
+		tx.detachAllHosts(s)
 	}
 }

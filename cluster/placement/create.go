@@ -133,9 +133,9 @@ func (p *Planner) Create(v *fsm.View, c *Creation, names Resolver) (fsm.Command,
 	if _, err := cairn.ParseSquash(share.Protocol, share.Metadata); err != nil {
 		return nil, err
 	}
-	c.fenced = kind.NeedsNetworkFence(share.Protocol)
-	if c.Address != "" && !c.fenced {
-		return nil, fmt.Errorf("service address %.60q: needs protocol nfs or iscsi, and a type with failover=auto: %w", c.Address, cairn.ErrNotSupported)
+	c.fenced = kind.NeedsNetworkFence(share.Protocol) || c.Address != ""
+	if c.Address != "" && !kind.OffersServiceAddress(share.Protocol) {
+		return nil, fmt.Errorf("service address %.60q: needs a type with failover=auto, and nfs, iscsi or synchronous replication: %w", c.Address, cairn.ErrNotSupported)
 	}
 	if c.Exists = old != nil; c.Exists {
 		return c.buildCommand(share, make([]cairn.PoolID, count)), nil

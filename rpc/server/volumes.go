@@ -58,6 +58,7 @@ func (s *volumeService) AttachVolume(ctx context.Context, req *pb.AttachVolumeRe
 			if rule.Initiator = ""; volume.Protocol.Traits().Initiators {
 				rule.Initiator = req.GetInitiator()
 			}
+			rule.ReplaysWrites = req.GetReplaysWrites() && v.CommandVersion() >= fsm.MirrorsVersion
 			return &fsm.AllowAccess{Rule: rule}, nil
 		},
 		replay: func(string) fsm.Command { return &fsm.AllowAccess{Rule: rule} },

@@ -177,6 +177,7 @@ cairn volume attach db --host web1 --initiator iqn.1993-08.org.debian:01:f3a2`,
 }
 
 func attachVolume(ctx context.Context, r *runner, in *pb.AttachVolumeRequest, here bool) error {
+	in.ReplaysWrites = here
 	attachment, err := r.attachAndWait(ctx, in)
 	ref := volumes.withKindPrefix(in.GetVolume())
 	switch {

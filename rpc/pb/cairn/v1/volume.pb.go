@@ -435,7 +435,11 @@ type AttachVolumeRequest struct {
 	// What uses the volume on the host, such as the ID of a virtual machine. It has the form of a
 	// name. Hosts that name the same consumer can be attached together even without multiattach, as a
 	// live migration needs. The consumer must write from one host at a time.
-	Consumer      string `protobuf:"bytes,7,opt,name=consumer,proto3" json:"consumer,omitempty"`
+	Consumer string `protobuf:"bytes,7,opt,name=consumer,proto3" json:"consumer,omitempty"`
+	// Set only by the relay of Cairn's own NBD client, which resends unflushed writes that the server
+	// has lost. Such an attachment of a synchronous volume, if it is the only one, survives a power
+	// failure of all nodes. Any request for the same host without this field clears it for good.
+	ReplaysWrites bool `protobuf:"varint,8,opt,name=replays_writes,json=replaysWrites,proto3" json:"replays_writes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -517,6 +521,13 @@ func (x *AttachVolumeRequest) GetConsumer() string {
 		return x.Consumer
 	}
 	return ""
+}
+
+func (x *AttachVolumeRequest) GetReplaysWrites() bool {
+	if x != nil {
+		return x.ReplaysWrites
+	}
+	return false
 }
 
 // AttachVolumeResponse holds the attachment as it is now, most likely still "applying".
@@ -1480,7 +1491,7 @@ const file_cairn_v1_volume_proto_rawDesc = "" +
 	"\x15_target_auth_usernameB\x17\n" +
 	"\x15_target_auth_passwordB\x0e\n" +
 	"\f_export_nameB\x06\n" +
-	"\x04_tls\"\xdb\x01\n" +
+	"\x04_tls\"\x82\x02\n" +
 	"\x13AttachVolumeRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x16\n" +
 	"\x06volume\x18\x02 \x01(\tR\x06volume\x12\x18\n" +
@@ -1488,7 +1499,8 @@ const file_cairn_v1_volume_proto_rawDesc = "" +
 	"\x04host\x18\x04 \x01(\tR\x04host\x12\x14\n" +
 	"\x05level\x18\x05 \x01(\tR\x05level\x12\x1c\n" +
 	"\tinitiator\x18\x06 \x01(\tR\tinitiator\x12\x1a\n" +
-	"\bconsumer\x18\a \x01(\tR\bconsumer\"\x86\x01\n" +
+	"\bconsumer\x18\a \x01(\tR\bconsumer\x12%\n" +
+	"\x0ereplays_writes\x18\b \x01(\bR\rreplaysWrites\"\x86\x01\n" +
 	"\x14AttachVolumeResponse\x124\n" +
 	"\n" +
 	"attachment\x18\x01 \x01(\v2\x14.cairn.v1.AttachmentR\n" +
