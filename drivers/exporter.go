@@ -51,6 +51,12 @@ type Withholder interface {
 	Withhold(ctx context.Context, timeout time.Duration) (release func(ctx context.Context) error, err error)
 }
 
+// PrimaryServer is implemented by exporters that obey ExportSpec.Primary. No other exporter is given
+// a synchronous volume, because its writes would bypass the mirrors.
+type PrimaryServer interface {
+	ServesPrimary() bool
+}
+
 // StandbyServer is implemented by exporters that can serve standby replicas read-only
 // (ExportSpec.Standby).
 type StandbyServer interface {

@@ -82,7 +82,8 @@ func (f *Fencer) fenceExport(ctx context.Context, table *exportTable, spec drive
 	defer cancel()
 	id := spec.ID.Replica
 	log := f.Actor.cfg.Logger.With("replica", id, "share", spec.Share, "reason", reason)
-	if row := f.Actor.cfg.Viewer.View().Replica(id); row != nil {
+	// A synchronous volume stays writable, because it may already follow the next primary.
+	if row := f.Actor.cfg.Viewer.View().Replica(id); row != nil && spec.Primary == nil {
 		if sealer, ok := f.Actor.pools()[row.Pool].(drivers.Sealer); ok {
 			if err := sealer.Seal(ctx, id, spec.Epoch); err != nil {
 				log.Error("fence: cannot seal the replica; the pool still accepts writes", "error", err)

@@ -116,6 +116,10 @@ func (m *syncStrategy) applyRole(ctx context.Context, volume *mirrorVolume) (err
 	if m.primary, err = volume.awaitPrimary(ctx); err != nil {
 		return err
 	}
+	if m.primary.Losses() != m.set.Losses {
+		// The rules of this view still admit the hosts that the loss has detached.
+		return fmt.Errorf("the takeover has announced a loss: %w", cairn.ErrStale)
+	}
 	m.want.primary = m.primary
 	m.updatePrimary(m.id)
 	m.primary.SetSnapshots(slices.DeleteFunc(mirroredSnapshots(m.view, row.Share), func(id cairn.SnapshotID) bool {

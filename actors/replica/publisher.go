@@ -37,6 +37,9 @@ func (p *publisher) applyExportStep(ctx context.Context, s Step) error {
 		}
 		return opener.CloseSnapshot(ctx, p.id, s.Snapshot)
 	}
+	if server, ok := p.cfg.Exporters[p.want.Share.Protocol].(drivers.PrimaryServer); s.Export.Primary != nil && (!ok || !server.ServesPrimary()) {
+		return fmt.Errorf("this node cannot serve synchronous volumes over %s: %w", p.want.Share.Protocol, cairn.ErrNotSupported)
+	}
 	if opens {
 		if err := opener.OpenSnapshot(ctx, p.id, s.Snapshot); err != nil {
 			return err

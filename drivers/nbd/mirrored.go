@@ -12,6 +12,9 @@ import (
 // and reads wait there for overlapping writes. Such waits hold no I/O slot, because they last for as
 // long as the volume has too few replicas.
 
+// ServesPrimary implements drivers.PrimaryServer.
+func (*Exporter) ServesPrimary() bool { return true }
+
 // executeMirroredWrite runs a write, trim, write-zeroes or flush request on all replicas.
 func (c *connection) executeMirroredWrite(primary drivers.Primary, q request, payload *buffer) (err error) {
 	if c.volume.checkLeaseAndEpoch() != nil {
