@@ -87,6 +87,7 @@ var layers = map[string][]string{
 	"rpc/server":                       {"", "audit", "fsm", "cluster/placement", "internal/seal", "rpc", "schedule"},
 	"internal/mirror":                  {"", "drivers"},
 	"internal/blockfile":               {""},
+	"internal/localdisk":               {"", "drivers", "internal/blockfile"},
 	"internal/blockwriter":             {"", "drivers/disk", "drivers/nbd/client", "rpc/client", "rpc/pb"},
 	"internal/mirrorstore":             {"", "drivers", "internal/blockfile", "internal/mirror"},
 	"drivers/nbd":                      {"", "drivers", "internal/blockfile", "internal/tlsbatch"},

@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/mdlayher/genetlink"
 	"github.com/mdlayher/netlink"
@@ -40,8 +41,8 @@ const (
 
 const (
 	blockSize = 512
-	// deadTimeout is how many seconds the kernel queues requests while it waits for a new relay.
-	deadTimeout = 600
+	// deadTimeout is how long the kernel queues requests while it waits for a new relay.
+	deadTimeout = 10 * time.Minute
 )
 
 // Driver is a netlink connection to the kernel's NBD driver. The kernel stores each device's volume
@@ -54,17 +55,38 @@ type Driver struct {
 // OpenDriver connects to the kernel's NBD driver, and loads the module if necessary. It returns
 // cairn.ErrNotSupported if the kernel has no such driver.
 func OpenDriver(ctx context.Context) (*Driver, error) {
-	conn, err := genetlink.Dial(nil)
+	driver, err := findDriver()
+	if errors.Is(err, fs.ErrNotExist) { // Debian 12's kernel does not load the module on demand.
+		_, loadErr := tool.NewMachine().Run(ctx, tool.Cmd{Name: "modprobe", Args: []string{driverName}})
+		if driver, err = findDriver(); errors.Is(err, fs.ErrNotExist) {
+			err = fmt.Errorf("this machine's kernel has no NBD driver (%v): %w", loadErr, cairn.ErrNotSupported)
+		}
+	}
+	return driver, err
+}
+
+// findDriver also looks in the network namespace of process 1, because kernels before 6.4 offer the
+// driver only in the initial namespace.
+func findDriver() (*Driver, error) {
+	driver, err := dialDriver(nil)
+	if !errors.Is(err, fs.ErrNotExist) {
+		return driver, err
+	}
+	if namespace, openErr := os.Open("/proc/1/ns/net"); openErr == nil {
+		defer namespace.Close()
+		if driver, dialErr := dialDriver(&netlink.Config{NetNS: int(namespace.Fd())}); dialErr == nil {
+			return driver, nil
+		}
+	}
+	return nil, err
+}
+
+func dialDriver(config *netlink.Config) (*Driver, error) {
+	conn, err := genetlink.Dial(config)
 	if err != nil {
 		return nil, fmt.Errorf("kernel: %w", err)
 	}
 	family, err := conn.GetFamily(driverName)
-	if errors.Is(err, fs.ErrNotExist) { // Debian 12's kernel does not load the module on demand.
-		_, loadErr := tool.NewMachine().Run(ctx, tool.Cmd{Name: "modprobe", Args: []string{driverName}})
-		if family, err = conn.GetFamily(driverName); errors.Is(err, fs.ErrNotExist) {
-			err = fmt.Errorf("this machine's kernel has no NBD driver (%v): %w", loadErr, cairn.ErrNotSupported)
-		}
-	}
 	if err != nil {
 		return nil, errors.Join(err, conn.Close())
 	}
@@ -77,15 +99,27 @@ func (d *Driver) Close() error { return d.conn.Close() }
 // Connect creates an NBD device for the volume and returns its path. The kernel sends the device's
 // requests to socket.
 func (d *Driver) Connect(volume string, size int64, flags uint16, socket *os.File) (device string, err error) {
-	return d.connectDevice(volume, size, blockSize, flags, socket)
+	return d.ConnectDevice(DeviceConfig{Label: volume, Size: size, SectorSize: blockSize, Flags: flags, Wait: deadTimeout}, socket)
 }
 
-func (d *Driver) connectDevice(volume string, size int64, sectorSize uint32, flags uint16, socket *os.File) (device string, err error) {
+// DeviceConfig describes a new NBD device.
+type DeviceConfig struct {
+	Label      string // identifies the device in Find and Resize
+	Size       int64
+	SectorSize uint32
+	Flags      uint16 // NBD transmission flags
+	// Wait is how long the kernel queues requests after the socket has closed, before it fails them.
+	Wait time.Duration
+}
+
+// ConnectDevice is like Connect, with all settings.
+func (d *Driver) ConnectDevice(config DeviceConfig, socket *os.File) (device string, err error) {
+	volume := config.Label
 	replies, err := d.executeCommand(cmdConnect, netlink.Request, func(a *netlink.AttributeEncoder) {
-		a.Uint64(attrSize, uint64(size))
-		a.Uint64(attrBlockSize, uint64(sectorSize))
-		a.Uint64(attrServerFlags, uint64(flags))
-		a.Uint64(attrDeadTimeout, deadTimeout)
+		a.Uint64(attrSize, uint64(config.Size))
+		a.Uint64(attrBlockSize, uint64(config.SectorSize))
+		a.Uint64(attrServerFlags, uint64(config.Flags))
+		a.Uint64(attrDeadTimeout, uint64(config.Wait/time.Second))
 		a.String(attrBackend, volume)
 		encodeSocketAttr(a, socket)
 	})
@@ -183,9 +217,18 @@ func parseDeviceIndex(device string) (uint32, error) {
 
 // Find returns the path of the volume's NBD device, or "" if there is none.
 func Find(volume string) (device string, err error) {
+	devices, err := FindAll(func(label string) bool { return label == volume })
+	if len(devices) == 0 {
+		return "", err
+	}
+	return devices[0], nil
+}
+
+// FindAll returns the paths of the NBD devices with a matching label.
+func FindAll(matches func(label string) bool) (devices []string, err error) {
 	backends, err := filepath.Glob("/sys/block/nbd*/backend")
 	if err != nil {
-		return "", err
+		return nil, err
 	}
 	for _, backend := range backends {
 		name, err := os.ReadFile(backend)
@@ -193,13 +236,13 @@ func Find(volume string) (device string, err error) {
 			continue // The device was disconnected meanwhile.
 		}
 		if err != nil {
-			return "", fmt.Errorf("devices of this machine: %w", err)
+			return nil, fmt.Errorf("devices of this machine: %w", err)
 		}
-		if strings.TrimSpace(string(name)) == volume {
-			return "/dev/" + filepath.Base(filepath.Dir(backend)), nil
+		if matches(strings.TrimSpace(string(name))) {
+			devices = append(devices, "/dev/"+filepath.Base(filepath.Dir(backend)))
 		}
 	}
-	return "", nil
+	return devices, nil
 }
 
 // Settle checks that the device is not in use and flushes all its writes. It returns cairn.ErrInUse

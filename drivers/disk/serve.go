@@ -47,7 +47,7 @@ func Serve(ctx context.Context, h Host) error {
 	if err != nil {
 		return err
 	}
-	ours, theirs, err := socketPair()
+	ours, theirs, err := SocketPair()
 	if err != nil {
 		return errors.Join(err, server.Close())
 	}
@@ -64,6 +64,8 @@ func Serve(ctx context.Context, h Host) error {
 		Kernel: ours, Server: server, Open: h.Open, WaitForMove: h.WaitForMove, Keep: journalLimit,
 		Grown: func(size int64) error { return driver.Resize(device, h.Volume, size) },
 	})
+	// The journal lacks what an earlier host or relay has left unflushed.
+	relay.submitRequest(&exchange{Request: client.Request{Command: client.Flush, Cookie: ownCookie}})
 	h.Attached(relay)
 	if err := relay.Run(ctx); err != nil {
 		return errors.Join(err, driver.Disconnect(device))
@@ -89,11 +91,11 @@ func (d *Driver) attachVolume(volume string, server *client.Client, socket *os.F
 	case device != "":
 		return device, d.Resume(device, volume, server.Size, socket)
 	}
-	return d.connectDevice(volume, server.Size, max(blockSize, server.MinBlock), server.Flags, socket)
+	return d.ConnectDevice(DeviceConfig{Label: volume, Size: server.Size, SectorSize: max(blockSize, server.MinBlock), Flags: server.Flags, Wait: deadTimeout}, socket)
 }
 
-// socketPair creates the connection between this process and the kernel.
-func socketPair() (ours net.Conn, theirs *os.File, err error) {
+// SocketPair creates the connection between this process and the kernel.
+func SocketPair() (ours net.Conn, theirs *os.File, err error) {
 	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		return nil, nil, fmt.Errorf("socket for the kernel: %w", err)

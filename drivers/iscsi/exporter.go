@@ -10,6 +10,7 @@ import (
 	"net/netip"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/cairn-storage/cairn"
@@ -31,6 +32,8 @@ type TargetConfig struct {
 	FileID string
 	// Epoch is the epoch of the replica's role. All sessions are closed when it changes.
 	Epoch uint64
+	// IsMirrored is set if Root is the Device of a synchronous volume, and CanZero is then its CanZero.
+	IsMirrored, CanZero bool
 }
 
 // Server is an iSCSI target implementation, such as LIO or tgtd. Calls for one volume are
@@ -64,6 +67,8 @@ type Config struct {
 	Secrets Secrets
 	Guard   drivers.Guard
 	Logger  *slog.Logger
+	// ConnectDevice creates the device for a spec with a Primary. If it is nil, such specs are rejected.
+	ConnectDevice func(context.Context, drivers.ExportSpec) (Device, error)
 }
 
 // Exporter implements drivers.Exporter on top of a Server. It checks the node's right to serve
@@ -83,6 +88,11 @@ type export struct {
 	targets   []TargetConfig
 	isApplied bool // whether the targets match spec
 	paused    bool // whether Quiesce has paused the export since the last Export
+
+	source source
+	device Device // nil unless a synchronous volume has targets
+	// isDisconnected is set while hosts are locked out because their requests had to be failed.
+	isDisconnected atomic.Bool
 }
 
 var (
@@ -96,12 +106,13 @@ func NewExporter(config Config) *Exporter {
 	return &Exporter{config: config, served: make(map[drivers.ExportID]*export), fences: make(map[cairn.ReplicaID]uint64)}
 }
 
-// Close closes the Server if it implements io.Closer.
+// Close stops serving synchronous volumes, and closes the Server if it implements io.Closer.
 func (e *Exporter) Close() error {
+	err := e.unexportMirrored()
 	if closer, ok := e.config.Server.(io.Closer); ok {
-		return closer.Close()
+		return errors.Join(err, closer.Close())
 	}
-	return nil
+	return err
 }
 
 // CheckPool implements drivers.PoolChecker.
@@ -121,7 +132,7 @@ func (*Exporter) CheckPool(info drivers.Info) error {
 func (e *Exporter) Export(ctx context.Context, spec drivers.ExportSpec) ([]cairn.ExportLocation, error) {
 	targets, err := Targets(spec, e.config.Secrets)
 	if err == nil {
-		err = e.checkServiceAddress(spec)
+		err = cmp.Or(e.checkServiceAddress(spec), e.checkPrimary(spec))
 	}
 	if err == nil {
 		err = e.config.Guard.Check(spec.ID.Replica, spec.Epoch)
@@ -167,6 +178,9 @@ func (e *Exporter) applySpec(ctx context.Context, spec drivers.ExportSpec, targe
 		if err := e.evictOtherReplicas(ctx, spec); err != nil {
 			return err
 		}
+		if err := x.switchSource(ctx, e.config.Server, spec); err != nil {
+			return err
+		}
 		return x.revokeAccess(ctx, e.config.Server, spec, targets)
 	})
 	if err != nil {
@@ -190,6 +204,11 @@ func (e *Exporter) applySpec(ctx context.Context, spec drivers.ExportSpec, targe
 		_, canGrow := e.config.Server.(Pauser)
 		if err := x.removeTargets(ctx, e.config.Server, func(old TargetConfig) bool { return old.Size > disk.size || old.Size < disk.size && !canGrow }); err != nil {
 			return err
+		}
+		if spec.Primary != nil {
+			if err := e.routeThroughDevice(ctx, x, spec, wanted); err != nil {
+				return err
+			}
 		}
 		if err := x.openTargets(ctx, e.config.Server, wanted); err != nil {
 			return err
@@ -281,7 +300,7 @@ func (x *export) revokeAccess(ctx context.Context, server Server, spec drivers.E
 	for i := len(x.targets) - 1; i >= 0; i-- {
 		cfg := x.targets[i]
 		var remaining []Host
-		if at := slices.IndexFunc(targets, func(t Target) bool { return t.Name == cfg.Name }); at >= 0 && cfg.Root == spec.Root && cfg.Epoch == spec.Epoch {
+		if at := slices.IndexFunc(targets, func(t Target) bool { return t.Name == cfg.Name }); at >= 0 && (cfg.IsMirrored || cfg.Root == spec.Root) && cfg.Epoch == spec.Epoch {
 			remaining = slices.DeleteFunc(slices.Clone(cfg.Hosts), func(h Host) bool { return !slices.Contains(targets[at].Hosts, h) })
 		}
 		switch {
@@ -290,6 +309,12 @@ func (x *export) revokeAccess(ctx context.Context, server Server, spec drivers.E
 				return err
 			}
 		case len(remaining) < len(cfg.Hosts):
+			// Open would wait for requests that may never complete.
+			if pauser, ok := server.(Pauser); ok && cfg.IsMirrored {
+				if err := x.stopTarget(ctx, server, pauser.Pause, cfg.Name); err != nil {
+					return err
+				}
+			}
 			cfg.Hosts = remaining
 			if err := server.Open(ctx, cfg); err != nil {
 				return err
@@ -305,12 +330,12 @@ func (x *export) removeTargets(ctx context.Context, server Server, match func(Ta
 		if !match(cfg) {
 			continue
 		}
-		if err := server.Shut(ctx, cfg.Name); err != nil {
+		if err := x.stopTarget(ctx, server, server.Shut, cfg.Name); err != nil {
 			return err
 		}
 		x.targets = slices.DeleteFunc(x.targets, func(d TargetConfig) bool { return d.Name == cfg.Name })
 	}
-	return nil
+	return x.closeUnusedDevice()
 }
 
 func (x *export) openTargets(ctx context.Context, server Server, wanted []TargetConfig) error {
@@ -320,6 +345,7 @@ func (x *export) openTargets(ctx context.Context, server Server, wanted []Target
 			return err
 		}
 	}
+	x.isDisconnected.Store(false)
 	return nil
 }
 
@@ -332,7 +358,7 @@ func (x *export) pauseTargets(ctx context.Context, server Server) error {
 	}
 	x.paused = true
 	for _, cfg := range x.targets {
-		if err := stop(ctx, cfg.Name); err != nil {
+		if err := x.stopTarget(ctx, server, stop, cfg.Name); err != nil {
 			return err
 		}
 	}
@@ -379,7 +405,7 @@ func (e *Exporter) Exports(context.Context) ([]drivers.ExportSpec, error) {
 	specs := make([]drivers.ExportSpec, 0, len(e.served))
 	for _, x := range e.served {
 		spec := x.spec
-		if spec.Rules = slices.Clone(spec.Rules); !x.isApplied {
+		if spec.Rules = slices.Clone(spec.Rules); !x.isApplied || x.isDisconnected.Load() {
 			spec.Rules = nil
 		}
 		specs = append(specs, spec)

@@ -24,6 +24,9 @@ type geometry struct {
 
 // inspectDisk returns the geometry of spec.Root, and checks that its size suits the volume.
 func inspectDisk(spec drivers.ExportSpec) (geometry, error) {
+	if spec.Primary != nil { // The target gets a Device of exactly the volume's size instead.
+		return geometry{size: spec.Size, deviceSectorSize: cmp.Or(spec.SectorSize, 512)}, nil
+	}
 	file, err := os.Open(spec.Root)
 	if errors.Is(err, fs.ErrNotExist) {
 		return geometry{}, fmt.Errorf("%w: %w", cairn.ErrNotFound, err)

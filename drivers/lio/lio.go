@@ -31,6 +31,9 @@ type Config struct {
 	// Files provides access to configfs. If it is nil, the default Configfs is used.
 	Files  Files
 	Logger *slog.Logger
+	// RemoveDevices removes the iscsi.Devices of an earlier process. New calls it once their hosts
+	// are disconnected. It is nil if synchronous volumes are not served.
+	RemoveDevices func(context.Context) error
 }
 
 // Server implements iscsi.Server. The kernel keeps serving its targets after this process exits.
@@ -87,6 +90,11 @@ func (s *Server) removeAllTargets(ctx context.Context, keepReserved bool) error 
 	targets, err := s.files.List("iscsi")
 	if err != nil {
 		return err
+	}
+	if s.config.RemoveDevices != nil {
+		if err := s.removeMirroredTargets(ctx, targets); err != nil {
+			return err
+		}
 	}
 	for _, name := range targets {
 		if !strings.HasPrefix(name, iscsi.Prefix) {

@@ -27,6 +27,9 @@ type retainedTarget struct {
 // diskAlias encodes the epoch and file ID for a disk's configfs alias attribute. After a restart,
 // the disk is reused only if its alias still matches.
 func diskAlias(cfg iscsi.TargetConfig) string {
+	if cfg.IsMirrored {
+		return mirroredAlias
+	}
 	return fmt.Sprintf("epoch=%d,file=%s", cfg.Epoch, cfg.FileID)
 }
 

@@ -197,17 +197,19 @@ func (d *daemon) createTarget(ctx context.Context, t *target) error {
 		return err
 	}
 	disk := "path=" + t.config.Root + ",bstype=rdwr"
+	if t.config.IsMirrored {
+		disk += ",bsoflags=direct" // The page cache would hold acknowledged writes, and stale reads.
+	}
 	if t.config.SectorSize != 0 {
 		disk += ",blocksize=" + strconv.FormatInt(t.config.SectorSize, 10)
 	}
 	if _, err := d.control.call(ctx, request{Mode: modeDevice, Op: opNew, Target: t.id, LUN: iscsi.LUN}, disk); err != nil {
 		return fmt.Errorf("%s: %w", t.config.Root, err)
 	}
-	// Enable thin provisioning only for files: no version of tgtd discards correctly on a block
-	// device (see DESIGN.md).
+	// No version of tgtd discards correctly on a pool's block device (see DESIGN.md).
 	err := d.configureDisk(ctx, t, strings.Join([]string{
 		"vendor_id=" + iscsi.Vendor, "product_id=" + iscsi.Product, "product_rev=" + iscsi.Revision, "scsi_sn=" + t.config.Disk.Serial, "scsi_id=" + t.config.Disk.NAA,
-		"thin_provisioning=" + formatBool(t.config.DeviceSectorSize == 0),
+		"thin_provisioning=" + formatBool(t.config.DeviceSectorSize == 0 || t.config.CanZero),
 	}, ","))
 	t.hasDisk = err == nil
 	return err

@@ -22,7 +22,7 @@ func mandatorySteps() []string { return []string{"lint", "test", "native", "syst
 // over.
 func timeBudgetsByStep() map[string]int {
 	return map[string]int{
-		"race": 1125, "sweep": 55, "lab": 165, "virtual": 100, "chaos": 180, "failpoints": 105,
+		"race": 1130, "sweep": 55, "lab": 165, "virtual": 100, "chaos": 180, "failpoints": 105,
 		"upgrade-d41cd92": 105, "upgrade-2a9d78e": 100, "openstack": 215,
 	}
 }
@@ -118,15 +118,16 @@ func crashAndFullDiskTestSeconds(dir string) int {
 // of its short run. The estimates assume three concurrent VMs.
 func labCheckForPackage(dir string) check {
 	c, ok := map[string]check{
-		"actors/replica":    {sampleCost: 20, fullCost: 60, sampleTests: []string{"TestLabCopyOfShare"}},
-		"deploy/lab":        {sampleCost: 60, fullCost: 1400, sampleTests: []string{"TestLabManage"}, roots: []string{server}},
-		"deploy/lab/netlab": {sampleCost: 20, fullCost: 120, sampleTests: []string{"TestLabPartition"}},
-		"drivers/dir":       {sampleCost: 25, fullCost: 180, sampleTests: []string{"TestLabQuota"}},
-		"drivers/ganesha":   {sampleCost: 30, fullCost: 240, sampleTests: []string{"TestLabOpenFiles"}},
-		"drivers/lio":       {sampleCost: 35, fullCost: 360, sampleTests: []string{"TestLabConformance", "TestLabKernelInitiator"}},
-		"drivers/lvm":       {sampleCost: 50, fullCost: 480, sampleTests: []string{"TestLabRequirements"}},
-		"drivers/nfs":       {sampleCost: 50, fullCost: 480, sampleTests: []string{"TestLabServe"}},
-		"drivers/zfs":       {sampleCost: 70, fullCost: 720, sampleTests: []string{"TestLabAdoptAndRelease", "TestLabTuning"}},
+		"actors/replica":     {sampleCost: 20, fullCost: 60, sampleTests: []string{"TestLabCopyOfShare"}},
+		"deploy/lab":         {sampleCost: 60, fullCost: 1750, sampleTests: []string{"TestLabManage"}, roots: []string{server}},
+		"deploy/lab/netlab":  {sampleCost: 20, fullCost: 120, sampleTests: []string{"TestLabPartition"}},
+		"drivers/dir":        {sampleCost: 25, fullCost: 180, sampleTests: []string{"TestLabQuota"}},
+		"drivers/ganesha":    {sampleCost: 30, fullCost: 240, sampleTests: []string{"TestLabOpenFiles"}},
+		"drivers/lio":        {sampleCost: 35, fullCost: 360, sampleTests: []string{"TestLabConformance", "TestLabKernelInitiator"}},
+		"drivers/lvm":        {sampleCost: 50, fullCost: 480, sampleTests: []string{"TestLabRequirements"}},
+		"drivers/nfs":        {sampleCost: 50, fullCost: 480, sampleTests: []string{"TestLabServe"}},
+		"drivers/zfs":        {sampleCost: 70, fullCost: 720, sampleTests: []string{"TestLabAdoptAndRelease", "TestLabTuning"}},
+		"internal/localdisk": {sampleCost: 20},
 	}[dir]
 	if !ok {
 		c.sampleCost = 120

@@ -53,6 +53,9 @@ func checkModule(root, name string) Finding {
 			return okFinding("%s", status)
 		}
 	}
+	if name == node.ModuleNBD {
+		return adviceFinding("kernel %s has no module %s, so this node cannot serve synchronous volumes over iSCSI", release, name)
+	}
 	return problemFinding("kernel %s has no module %s; install the package with it, or another kernel", release, name)
 }
 

@@ -9,12 +9,14 @@ import (
 	"time"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/cmd/cairn/internal/admission"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/fence"
 	"github.com/cairn-storage/cairn/drivers/iscsi"
 	"github.com/cairn-storage/cairn/drivers/lio"
 	"github.com/cairn-storage/cairn/drivers/tgt"
 	"github.com/cairn-storage/cairn/drivers/tool"
+	"github.com/cairn-storage/cairn/internal/localdisk"
 )
 
 // ISCSIConfig configures iSCSI exports of volumes. iSCSI is disabled if the section is absent.
@@ -82,11 +84,11 @@ func (c *ISCSIConfig) portals(config Config) ([]netip.AddrPort, error) {
 
 // newTargetServer creates the configured iSCSI server. For tgt it also returns a function that
 // checks that no other process listens on the iSCSI port.
-func (c *ISCSIConfig) newTargetServer(ctx context.Context, listen []netip.AddrPort, dataDir string, logger *slog.Logger) (iscsi.Server, func() error, error) {
+func (c *ISCSIConfig) newTargetServer(ctx context.Context, listen []netip.AddrPort, dataDir string, devices localdisk.Devices, logger *slog.Logger) (iscsi.Server, func() error, error) {
 	if c.Server == ISCSILIO {
 		ctx, cancel := context.WithTimeout(ctx, clearTimeout)
 		defer cancel()
-		server, err := lio.New(ctx, lio.Config{Listen: listen, Logger: logger})
+		server, err := lio.New(ctx, lio.Config{Listen: listen, Logger: logger, RemoveDevices: devices.RemoveLeftovers})
 		if err != nil {
 			return nil, nil, err
 		}
@@ -94,6 +96,10 @@ func (c *ISCSIConfig) newTargetServer(ctx context.Context, listen []netip.AddrPo
 			logger.Warn("lio: hosts cannot register for persistent reservations until this directory exists; create it", "directory", dir, "error", err)
 		}
 		return server, nil, nil
+	}
+	// An earlier process's tgtd was killed with it, but cannot exit while its requests wait.
+	if err := devices.RemoveLeftovers(ctx); err != nil {
+		return nil, nil, err
 	}
 	server, err := tgt.New(tgtConfig(dataDir, listen, logger))
 	if err != nil {
@@ -118,13 +124,14 @@ func (n *Node) openISCSI(ctx context.Context, guard drivers.Guard) error {
 	if err != nil {
 		return err
 	}
-	server, checkListener, err := c.newTargetServer(ctx, listen, n.config.DataDir, n.logger)
+	devices := localdisk.Devices{Node: n.member.Identity().Node, Guard: guard, Logger: admission.NewRateLimitedLogger(n.logger, "iscsi")}
+	server, checkListener, err := c.newTargetServer(ctx, listen, n.config.DataDir, devices, n.logger)
 	if err != nil {
 		return err
 	}
 	key := n.member.Identity().ClusterKey
 	exporter := iscsi.NewExporter(iscsi.Config{
-		Server: server, Portals: portals, Listen: listen, Guard: guard, Logger: n.logger,
+		Server: server, Portals: portals, Listen: listen, Guard: guard, Logger: n.logger, ConnectDevice: devices.Connect,
 		Secrets: func(id cairn.RuleID) string { secret, _ := cairn.AttachmentSecret(key, id); return secret },
 	})
 	gate, err := newFencedExporter(ctx, fence.Config{
@@ -139,6 +146,7 @@ func (n *Node) openISCSI(ctx context.Context, guard drivers.Guard) error {
 	n.exporters[cairn.ProtocolISCSI] = struct {
 		*fence.FencedExporter
 		drivers.Quiescer
-	}{gate, exporter}
+		drivers.PrimaryServer
+	}{gate, exporter, exporter}
 	return nil
 }

@@ -11,6 +11,9 @@ import (
 
 const modprobeTimeout = time.Minute
 
+// ModuleNBD is the kernel module that only synchronous volumes over iSCSI need.
+const ModuleNBD = "nbd"
+
 // Modules returns the kernel modules that the configuration needs, sorted.
 func Modules(config Config) (names []string) {
 	byDriver := map[string][]string{DriverZFS: {"zfs"}, DriverBtrfs: {"btrfs"}, DriverLVM: {"dm_mod", "dm_snapshot", "dm_thin_pool"}}
@@ -26,6 +29,9 @@ func Modules(config Config) (names []string) {
 	}
 	if config.NFS != nil && config.NFS.Server == NFSKernel || ShareServerNFS(config) == NFSKernel {
 		names = append(names, "nfsd")
+	}
+	if config.ISCSI != nil {
+		names = append(names, ModuleNBD)
 	}
 	if config.ISCSI != nil && config.ISCSI.Server == ISCSILIO {
 		names = append(names, "target_core_mod", "target_core_file", "target_core_iblock", "iscsi_target_mod")

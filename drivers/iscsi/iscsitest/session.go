@@ -30,6 +30,9 @@ const sessionTimeout = 5 * time.Minute
 // Session is a minimal initiator (RFC 7143). Unlike the libiscsi programs, it can leave a
 // reservation in place and stop in the middle of a login. It never reconnects automatically.
 type Session struct {
+	// Responses counts the responses to SCSI commands, including those that led to a repetition.
+	Responses int
+
 	conn                net.Conn
 	command, nextStatus uint32
 }
@@ -150,7 +153,9 @@ func (s *Session) executeSCSI(cdb, out []byte, inSize int) (status byte, in []by
 	for range attempts {
 		var response [48]byte
 		response, in, err = s.roundTrip(request, out)
-		s.command++
+		if s.command++; err == nil {
+			s.Responses++
+		}
 		if status = response[3]; err != nil || status != StatusCheckCondition {
 			break
 		}
