@@ -158,7 +158,7 @@ func (a *Addresses) chooseInterface(ctx context.Context, address netip.Prefix) (
 		}
 	}
 	if found == "" {
-		return "", fmt.Errorf("no interface of this node has an address in the same network; name one in nfs.interface: %w", cairn.ErrPrecondition)
+		return "", fmt.Errorf("no interface of this node has an address in the same network; name one in the key interface of the protocol's section: %w", cairn.ErrPrecondition)
 	}
 	return found, nil
 }

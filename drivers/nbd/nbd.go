@@ -23,6 +23,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"net/netip"
 	"slices"
 	"strconv"
 	"sync"
@@ -94,7 +95,13 @@ func (e *Exporter) Export(ctx context.Context, spec drivers.ExportSpec) ([]cairn
 	if err := e.export(ctx, spec); err != nil {
 		return nil, fmt.Errorf("export %s: %w", spec.ID, err)
 	}
-	return []cairn.ExportLocation{{URL: e.exportURL(spec), Preferred: !isReadOnly(spec), ReadOnly: isReadOnly(spec)}}, nil
+	locations := []cairn.ExportLocation{{URL: e.exportURL(spec), Preferred: !isReadOnly(spec), ReadOnly: isReadOnly(spec)}}
+	if spec.Address.IsValid() {
+		// The last location always names this node, so that a relay can tell when the volume moves.
+		spec.Address = netip.Prefix{}
+		locations = append(locations, cairn.ExportLocation{URL: e.exportURL(spec), ReadOnly: isReadOnly(spec)})
+	}
+	return locations, nil
 }
 
 func (e *Exporter) export(ctx context.Context, spec drivers.ExportSpec) error {

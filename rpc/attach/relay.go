@@ -121,7 +121,7 @@ func (r *Relay) queryURL(ctx context.Context) (string, error) {
 		return "", fmt.Errorf("volume %s: is no longer attached to this machine: %w", r.Volume, cairn.ErrNotFound)
 	}
 	if urls := all[at].GetUrls(); len(urls) > 0 {
-		return urls[0], nil
+		return urls[len(urls)-1], nil // A service address comes first, and would hide a move.
 	}
 	return "", nil
 }

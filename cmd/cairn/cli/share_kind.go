@@ -27,7 +27,7 @@ type shareKind struct {
 
 var (
 	fileShares = shareKind{cairn.KindShare, cairn.FormatFiles, "", cairn.DefaultType, "NFS and SMB"}
-	volumes    = shareKind{cairn.KindVolume, cairn.FormatBlock, cairn.FormatBlock, cairn.VolumeType, "iSCSI"}
+	volumes    = shareKind{cairn.KindVolume, cairn.FormatBlock, cairn.FormatBlock, cairn.VolumeType, "iSCSI and synchronous NBD"}
 )
 
 // newCommand builds a share or volume command from a spec written for file shares.

@@ -171,6 +171,7 @@ func optionalSectionDocs() []section {
 		{header: "[nbd]", description: "Serve volumes over NBD. NBD is disabled without this section.", keys: []key{
 			{name: "listen", format: "host:port in quotes", example: `"0.0.0.0:10809"`, required: true, description: "Address that hosts connect to for their attached volumes."},
 			{name: "plain", defaultValue: "false", description: "Accept hosts without TLS. Anyone who can read the network can then read and take over their volumes."},
+			{name: "interface", example: `"eth0"`, description: "Network interface for the service addresses of synchronous volumes. Default: the one with an address in the same network."},
 		}},
 		{header: "[iscsi]", description: "Serve volumes over iSCSI. iSCSI is disabled without this section.", keys: []key{
 			{name: "server", format: `"lio" or "tgt"`, example: `"lio"`, required: true, description: "`lio`: the kernel's target. `tgt`: a `tgtd`, started and supervised by Cairn."},

@@ -70,6 +70,9 @@ func (n *Node) reportFailingBackgroundLoops(ctx context.Context) {
 	for protocol, gate := range n.fences {
 		poll(cairn.LoopFence, string(protocol), func(context.Context) error { return gate.Err() })
 	}
+	if n.volumes != nil {
+		poll(cairn.LoopFence, string(cairn.ProtocolNBD), func(context.Context) error { return n.volumes.addresses.Err() })
+	}
 	reporter := &loops.Reporter{Node: id.Node, Tracker: &n.loops, Cluster: n.member, Logger: n.logger, TimeoutScale: id.Patience}
 	reporter.Run(ctx)
 }

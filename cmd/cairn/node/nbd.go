@@ -1,6 +1,7 @@
 package node
 
 import (
+	"context"
 	"crypto/tls"
 	"errors"
 	"fmt"
@@ -8,18 +9,23 @@ import (
 	"net"
 	"net/url"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/cluster"
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/drivers/fence"
 	"github.com/cairn-storage/cairn/drivers/nbd"
+	"github.com/cairn-storage/cairn/drivers/tool"
 	"github.com/cairn-storage/cairn/fsm"
 	"github.com/cairn-storage/cairn/gateway"
 )
 
 // NBDConfig configures NBD exports of volumes. NBD is disabled if the section is absent.
 type NBDConfig struct {
-	Listen string `toml:"listen"`
-	Plain  bool   `toml:"plain"`
+	Listen    string `toml:"listen"`
+	Plain     bool   `toml:"plain"`
+	Interface string `toml:"interface"`
 }
 
 func (c *NBDConfig) validate() error {
@@ -29,10 +35,21 @@ func (c *NBDConfig) validate() error {
 	return wrapWithConfigKey("nbd.listen", checkHostPort("nbd.listen", c.Listen))
 }
 
-// volumeServer is the NBD exporter with its listener.
+// volumeServer is the NBD exporter with its listener and its service addresses.
 type volumeServer struct {
 	*nbd.Exporter
-	listener net.Listener
+	listener  net.Listener
+	addresses *fence.AddressedExporter
+}
+
+// Export implements drivers.Exporter.
+func (s *volumeServer) Export(ctx context.Context, spec drivers.ExportSpec) ([]cairn.ExportLocation, error) {
+	return s.addresses.Export(ctx, spec)
+}
+
+// Unexport implements drivers.Exporter.
+func (s *volumeServer) Unexport(ctx context.Context, id drivers.ExportID) error {
+	return s.addresses.Unexport(ctx, id)
 }
 
 // Close closes the listener, even if the server was never started.
@@ -52,9 +69,23 @@ func openNBD(config Config, member *cluster.Node, certs *certSelector, guard dri
 		return nil, wrapWithConfigKey("nbd.listen", fmt.Errorf("nbd.listen %q: %w", config.NBD.Listen, err))
 	}
 	id := member.Identity()
+	addresses := &fence.AddressedExporter{
+		Addresses: &fence.Addresses{Runner: tool.NewMachine(), Interface: config.NBD.Interface, Announce: fence.Announce, Logger: logger},
+		Guard:     guard, Lease: member.LeaseLeft, Logger: logger,
+	}
 	// Allow TLS 1.2, because Linux's nbd-client supports nothing newer.
+	secure := id.WithClientCAs(&tls.Config{
+		MinVersion: tls.VersionTLS12, ClientAuth: tls.VerifyClientCertIfGiven,
+		GetCertificate: func(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
+			certificate, err := certs.getCertificate(hello)
+			if local, ok := hello.Conn.LocalAddr().(*net.TCPAddr); ok && certificate != certs.custom.Load() && addresses.Has(local.AddrPort().Addr().Unmap()) {
+				return id.CredentialWithAddress(local.IP)
+			}
+			return certificate, err
+		},
+	})
 	exporter, err := nbd.New(nbd.Config{
-		Host: host, Port: port, TLS: tlsConfigForClients(id, certs, tls.VersionTLS12), Plain: config.NBD.Plain, Guard: guard, Logger: logger,
+		Host: host, Port: port, TLS: secure, Plain: config.NBD.Plain, Guard: guard, Logger: logger,
 		Forwarding: newNBDForwardingConfig(config, member),
 	})
 	if err != nil {
@@ -64,7 +95,27 @@ func openNBD(config Config, member *cluster.Node, certs *certSelector, guard dri
 	if err != nil {
 		return nil, err
 	}
-	return &volumeServer{exporter, listener}, nil
+	addresses.Exporter, addresses.Unsupported = exporter, prepareForServiceAddresses(listener)
+	return &volumeServer{exporter, listener, addresses}, nil
+}
+
+// prepareForServiceAddresses lets connections send from an address that has left this node. Clients
+// would otherwise not learn that their connection is closed. It returns why the listener cannot
+// serve such addresses.
+func prepareForServiceAddresses(listener net.Listener) error {
+	tcp, ok := listener.(*net.TCPListener)
+	if at, isTCP := listener.Addr().(*net.TCPAddr); !ok || !isTCP || !at.IP.IsUnspecified() {
+		return fmt.Errorf("this node's nbd.listen names a single address; set it to all of them, such as 0.0.0.0:10809: %w", cairn.ErrNotSupported)
+	}
+	raw, err := tcp.SyscallConn()
+	if err != nil {
+		return err
+	}
+	controlErr := raw.Control(func(fd uintptr) { err = unix.SetsockoptInt(int(fd), unix.SOL_IP, unix.IP_TRANSPARENT, 1) })
+	if errors.Is(err, unix.EPERM) {
+		return fmt.Errorf("this node's server needs CAP_NET_ADMIN: %w", cairn.ErrDenied)
+	}
+	return errors.Join(controlErr, err)
 }
 
 // newNBDForwardingConfig returns the settings for forwarding NBD connections to the node that
@@ -99,8 +150,7 @@ func findRouteToVolume(v *fsm.View, self cairn.NodeID, volume cairn.ShareID) nbd
 	route.Node = active.Node
 	for _, location := range active.Have.Locations {
 		if at, err := url.Parse(location.URL); err == nil && !location.ReadOnly {
-			route.Address = at.Host
-			break
+			route.Address = at.Host // The last one is the node's own address.
 		}
 	}
 	return route

@@ -357,6 +357,7 @@ func (n *Node) Serve(ctx context.Context) error {
 	}
 	if n.volumes != nil {
 		group.Go(func() error { return n.volumes.Serve(serving, n.volumes.listener) })
+		group.Go(func() error { n.volumes.addresses.Run(serving); return nil })
 	}
 	group.Go(func() error { return n.publishNodeOnEveryChange(serving) })
 	group.Go(func() error { n.waitForMissingPools(serving); return nil })
