@@ -132,6 +132,10 @@ var eventTexts = map[string]string{
 	"replica.removed":             "share %s has no replica in pool %s any more",
 	"replica.removing":            "share %s loses its replica in pool %s",
 
+	"replica.repaired":       "replica of volume %s in pool %s had damaged data, which a scrub has repaired; check the pool's disks",
+	"volume.replicas_differ": "volume %s: the replicas differ or are unreadable, and a scrub cannot repair %s",
+	"volume.scrubbed":        "volume %s: a scrub has ended: %s",
+
 	"schedule.deleted": "%s no longer has its own snapshot schedule",
 	"schedule.set":     "%s gets snapshots on schedule %q, keeping %s",
 	"schedule.stopped": "%s gets no scheduled snapshots",

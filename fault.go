@@ -28,7 +28,7 @@ const (
 	FaultInUse     FaultCode = "in_use"      // The object is still in use.
 	FaultExport    FaultCode = "export"      // The data exists but cannot be exported.
 	FaultDataLoss  FaultCode = "data_loss"   // The operation was rejected because it would lose data.
-	FaultCorrupt   FaultCode = "corrupt"     // A failover drill (test) could not verify a standby's data.
+	FaultCorrupt   FaultCode = "corrupt"     // A failover drill (test) or a scrub could not verify a replica's data.
 	FaultForeign   FaultCode = "foreign"     // An object that Cairn does not manage is in the way.
 	FaultTimeout   FaultCode = "timeout"     // A storage call timed out, and its outcome is unknown.
 	FaultPool      FaultCode = "pool"        // The pool is unavailable.

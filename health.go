@@ -55,6 +55,7 @@ const (
 	ReasonPoolFault        Reason = "pool_fault"
 	ReasonPoolFull         Reason = "pool_full"
 	ReasonReplicaFault     Reason = "replica_fault"
+	ReasonReplicasDiffer   Reason = "replicas_differ"
 	ReasonServerFault      Reason = "share_server_fault"
 	ReasonSnapshotFault    Reason = "snapshot_fault"
 	ReasonStandbyDown      Reason = "standby_down"
@@ -72,6 +73,7 @@ const (
 	LoopReplication Loop = "replication" // Takes sync points and sends them to standbys.
 	LoopSchedule    Loop = "schedule"    // Runs scheduled snapshots and moves of a share or group.
 	LoopBackup      Loop = "backup"      // Runs scheduled backups.
+	LoopScrub       Loop = "scrub"       // Scrubs a synchronous volume by the schedule.
 	LoopSweep       Loop = "sweep"       // Scans a pool for orphaned objects.
 	LoopCapacity    Loop = "capacity"    // Measures a pool's free space.
 	LoopPoolCheck   Loop = "check"       // Collects warnings from a pool's driver.

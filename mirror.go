@@ -30,6 +30,7 @@ type MirrorSet struct {
 	NeedsRescan bool
 	// BlockedAt is when the set fell below MinCopies, in Unix nanoseconds, or 0 if it has enough.
 	BlockedAt int64
+	Scrub     ScrubState
 }
 
 // HasEnoughCopies reports whether the primary may serve hosts.

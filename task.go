@@ -29,6 +29,7 @@ const (
 	TaskExport    TaskKind = "export"
 	TaskBackup    TaskKind = "backup"
 	TaskRebalance TaskKind = "rebalance"
+	TaskScrub     TaskKind = "scrub" // Compares and repairs the replicas of a synchronous volume.
 
 	TaskSnapshot       TaskKind = "snapshot"
 	TaskDeleteSnapshot TaskKind = "delete-snapshot"

@@ -215,6 +215,10 @@ func checkNodeMaySendCommand(sender cairn.NodeID, meta fsm.Meta, command fsm.Com
 		subject = c.Node
 	case *fsm.ChangeMirrors:
 		subject = c.Node
+	case *fsm.StartScrub:
+		subject = c.Node
+	case *fsm.ReportScrub:
+		subject = c.Node
 	case *fsm.MarkCorrupt:
 		subject = c.Node
 	case *fsm.PutAside:

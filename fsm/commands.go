@@ -174,6 +174,9 @@ const (
 
 	OpClaimMirrors  Op = 158
 	OpChangeMirrors Op = 159
+
+	OpStartScrub  Op = 170
+	OpReportScrub Op = 171
 )
 
 // ops maps each op number to the constructor of its command.
@@ -331,6 +334,9 @@ var ops = map[Op]func() Command{
 
 	OpClaimMirrors:  func() Command { return new(ClaimMirrors) },
 	OpChangeMirrors: func() Command { return new(ChangeMirrors) },
+
+	OpStartScrub:  func() Command { return new(StartScrub) },
+	OpReportScrub: func() Command { return new(ReportScrub) },
 }
 
 // Command is one change to the replicated state. Only this package implements it.

@@ -26,6 +26,7 @@ func (v *View) ShareConditions(s *cairn.Share) []cairn.Condition {
 	}
 	if !s.Deleted() {
 		all = append(all, v.copiesConditions(s)...)
+		all = append(all, v.scrubConditions(s)...)
 		all = append(all, v.standbyConditions(s)...)
 		if server := v.serverOf(s); server != nil && !server.Fault.Healthy() && s.Fault.Healthy() {
 			all = append(all, cairn.Condition{
@@ -232,7 +233,7 @@ func (v *View) possiblyUnhealthyIDs() (ids []string) {
 		ids = append(ids, string(r.Share))
 	}
 	for set := range v.mirrorSets.scan("") {
-		if !set.HasEnoughCopies() {
+		if !set.HasEnoughCopies() || set.Scrub.Differences.Bytes > 0 {
 			ids = append(ids, string(set.Share))
 		}
 	}

@@ -101,6 +101,8 @@ func (h *history) randomMirrorCommand() Command {
 		c.Mirrors = append(c.Mirrors, other)
 	case n < 74:
 		c.Version--
+	case n < 80:
+		return h.randomScrubCommand(v, primary)
 	}
 	return c
 }

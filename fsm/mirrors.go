@@ -73,6 +73,7 @@ func (c *ClaimMirrors) apply(tx *Tx) (string, error) {
 		return "", wrapf(cairn.ErrStale, "%s: cannot serve now", row.Ref())
 	}
 	set.Term, set.Version = set.Term+1, set.Version+1
+	set.Scrub.Since = cmp.Or(set.Scrub.Since, tx.meta.At)
 	putRow(tx, tx.mirrorSets, &set)
 	return string(c.Replica), nil
 }

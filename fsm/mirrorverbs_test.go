@@ -42,5 +42,5 @@ func renderMirrorSet(s *cairn.MirrorSet) string {
 	if s.BlockedAt != 0 {
 		text += fmt.Sprintf(", blocked since %ds", s.BlockedAt/second)
 	}
-	return text
+	return text + renderScrubState(&s.Scrub)
 }

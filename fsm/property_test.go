@@ -110,6 +110,12 @@ func checkAllOperationsFinish(t rapid.TB, m *Machine) {
 		mustApply(t, m, &SetNodeState{Node: n.ID, State: cairn.NodeUp})
 	}
 	expireLeases(t, m)
+	for set := range m.View().MirrorSets() {
+		if task := m.View().RunningScrub(set.Share); task != nil {
+			node := m.View().Replica(m.View().Share(set.Share).Active).Node
+			mustApply(t, m, &ReportScrub{Node: node, Task: task.ID, Progress: set.Scrub.Current.Progress, IsComplete: true})
+		}
+	}
 	for groupSnap := range m.View().groupSnapshots.scan("") {
 		home := m.View().GroupSnapshotCoordinator(groupSnap)
 		if groupSnap.State == cairn.GroupSnapshotCreating {

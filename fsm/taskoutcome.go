@@ -100,6 +100,8 @@ func (v *View) deriveTaskState(t *cairn.Task) derivedTaskState {
 		return v.deriveRemovalTaskState(t, s)
 	case s == nil || s.Deleted():
 		return failedTaskState(cairn.FaultMissing, "the share was deleted meanwhile")
+	case t.Kind == cairn.TaskScrub && v.MirrorSet(s.ID) == nil:
+		return derivedTaskState{state: cairn.TaskCancelled}
 	}
 	status, active := runningTaskState(cairn.ManilaStatus(s, v.Task(s.ID)), s.Fault), v.Replica(s.Active)
 	switch t.Kind {

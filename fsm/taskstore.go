@@ -46,7 +46,7 @@ func isExclusiveTask(t *cairn.Task) bool {
 // its own commands.
 func isRunByNodeReconciler(t *cairn.Task) bool {
 	switch t.Kind {
-	case cairn.TaskRestore, cairn.TaskImport, cairn.TaskExport, cairn.TaskBackup, cairn.TaskRebalance:
+	case cairn.TaskRestore, cairn.TaskImport, cairn.TaskExport, cairn.TaskBackup, cairn.TaskRebalance, cairn.TaskScrub:
 		return true
 	}
 	return false

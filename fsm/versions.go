@@ -98,6 +98,8 @@ func Version(c Command) uint32 {
 		introduced = ShareNetworksVersion
 	case OpClaimMirrors, OpChangeMirrors:
 		introduced = MirrorsVersion
+	case OpStartScrub, OpReportScrub:
+		introduced = MirrorsVersion
 	case OpMarkCorrupt:
 		introduced = corruptVersion
 	case OpStartImport, OpStartReimage, OpStartExport, OpRenewLease, OpExpireLease, OpAdvanceImport:

@@ -65,3 +65,7 @@ func (l *limiter) reserveTokens(now time.Time, n int) time.Duration {
 	l.next = l.next.Add(time.Duration(float64(n) / float64(l.rate) * float64(time.Second)))
 	return max(delay, 0)
 }
+
+// Pace waits until n bytes may be sent, for data that shares the server's rate limit without
+// passing through it.
+func (s *Server) Pace(ctx context.Context, n int) error { return s.rate.wait(ctx, n) }

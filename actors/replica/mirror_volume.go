@@ -116,6 +116,7 @@ func (a *Actor) openMirrorVolume(ctx context.Context, id cairn.ReplicaID, anyPoo
 	}
 	v.Replica, err = mirror.Open(mirror.Config{
 		Store: v.store, Metadata: v.metadata, Boot: a.cfg.Boot, Timeout: time.Duration(a.cfg.Patience) * time.Second, Logger: v.logger,
+		PaceScrub: a.cfg.PaceScrub, PaceCopies: a.cfg.PaceCopies,
 	})
 	if err != nil {
 		return errors.Join(err, v.store.Close(), v.metadata.Close())

@@ -72,6 +72,9 @@ type Config struct {
 	// DialMirror opens a stream to the node of a mirror. It is nil on a node that cannot host
 	// synchronous volumes, which then needs neither Wake nor Boot.
 	DialMirror func(context.Context, cairn.NodeID) (net.Conn, error)
+	// PaceScrub and PaceCopies limit what scrubs read, and what primaries send to mirrors that catch
+	// up. They may be nil.
+	PaceScrub, PaceCopies func(ctx context.Context, bytes int) error
 	// Wake schedules a pass.
 	Wake func(actors.Key)
 	// Boot changes whenever the machine may have lost its page cache.

@@ -41,6 +41,12 @@ export const actions = {
       on.noun, 'create', name || 'NAME', '--size', `${amount}${unit}`, ...(type ? ['--type', type] : []), ...(replicas > 1 ? ['--replicas', replicas] : []), ...projectFlag(session, project)],
     preview: renderPlacement,
   },
+  scrub: {
+    minRole: 'member', label: 'Scrub', call: 'VolumeService/ScrubVolume',
+    title: on => `Compare and repair the replicas of ${on.name}`,
+    request: on => ({ volume: on.id }),
+    cliArgs: on => ['volume', 'scrub', bareName(on), ...on.flags],
+  },
   snapshot: {
     minRole: 'member', label: 'Take a snapshot', call: 'SnapshotService/CreateSnapshot',
     title: on => `Take a snapshot of ${on.name}`,

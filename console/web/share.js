@@ -47,7 +47,8 @@ export function draw(main, answers, events, session) {
       ['Group', share.group], ['Description', share.description], ['Created', formatTime(share.createdAt)], ['Protected', share.protected && 'it cannot be deleted'],
     ]),
     share.locations?.length > 0 && h('section', {}, renderHeading('Export locations'), h('ul', {}, share.locations.map(location => h('li', {}, h('code', {}, location.url))))),
-    h('section', {}, renderHeading('Replicas', projectCommand('replica', 'list', short)), renderError(listed), renderReplicas(listed.value, shareButton)),
+    h('section', {}, renderHeading('Replicas', share.scrub && shareButton(actions.scrub), projectCommand('replica', 'list', short)), renderError(listed),
+      renderReplicas(listed.value, shareButton), share.scrub && renderScrub(share.scrub)),
     h('section', {}, renderHeading('Last 24 hours', projectCommand('history', name)), renderError(past), renderCharts(past.value)),
     access && h('section', {}, renderHeading('Access rules', shareButton(actions.allow), projectCommand('access', 'list', share.name)), renderError(access), renderAccessRules(access.value, shareButton)),
     h('section', {}, renderHeading('Snapshots', projectCommand('snapshot', 'list', short)), renderError(snapshots), renderSnapshots([...snapshots.rows.values()], shareButton)),
@@ -82,6 +83,11 @@ function renderReplicas(answer, shareButton) {
     ])),
   ];
 }
+
+const renderScrub = ({ endedAt, result, differentBytes, task }) => [
+  h('p', { class: Number(differentBytes ?? 0) > 0 ? 'notice' : 'small' }, endedAt ? ['Last scrub ', formatTime(endedAt), `: ${result}.`] : 'No scrub has ended yet.'),
+  task && h('p', { class: 'small' }, `Running scrub: ${task.step} `, Number(task.total ?? 0) > 0 && usageBar('compared', ['used', percent(task.received, task.total)])),
+];
 
 const formatLatency = microseconds => Number(microseconds ?? 0) > 0 ? `${(Number(microseconds) / 1000).toFixed(2)} ms` : '';
 

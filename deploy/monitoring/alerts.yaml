@@ -58,6 +58,12 @@ groups:
         annotations:
           summary: "{{ $labels.resource }} of project {{ $labels.project }} has too few replicas in sync, so its hosts wait."
           description: "See why: cairn why {{ $labels.resource }} --project {{ $labels.project }}."
+      - alert: CairnScrubRepaired
+        expr: cairn_volume_scrub_repaired_bytes > 0 and time() - cairn_volume_scrub_timestamp_seconds < 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "A scrub has repaired damaged data of {{ $labels.resource }} of project {{ $labels.project }}, so a disk may be failing."
+          description: "See which pool: cairn events {{ $labels.resource }} --project {{ $labels.project }}."
       - alert: CairnAtRisk
         expr: cairn_health_condition{health="at_risk", reason!="pool_full"} == 1
         for: 5m

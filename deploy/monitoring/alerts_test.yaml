@@ -197,6 +197,21 @@ tests:
               description: "Check the pool's disks and the node's log."
   - interval: 1m
     input_series:
+      - {series: 'cairn_volume_scrub_repaired_bytes{project="web", resource="volume/db"}', values: 4096x1500}
+      - {series: 'cairn_volume_scrub_repaired_bytes{project="web", resource="volume/log"}', values: 0x1500}
+      - {series: 'cairn_volume_scrub_timestamp_seconds{project="web", resource="volume/db"}', values: 0x1500}
+      - {series: 'cairn_volume_scrub_timestamp_seconds{project="web", resource="volume/log"}', values: 0x1500}
+    alert_rule_test:
+      - alertname: CairnScrubRepaired
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {severity: warning, project: web, resource: volume/db}
+            exp_annotations:
+              summary: "A scrub has repaired damaged data of volume/db of project web, so a disk may be failing."
+              description: "See which pool: cairn events volume/db --project web."
+      - {alertname: CairnScrubRepaired, eval_time: 1450m, exp_alerts: []}
+  - interval: 1m
+    input_series:
       - {series: 'cairn_health_condition{project="web", resource="share/docs", reason="backup_failing", health="at_risk"}', values: 1x40}
       - {series: 'cairn_health_condition{project="web", resource="volume/db", reason="standby_out_of_sync", health="degraded"}', values: 1x40}
       - {series: 'cairn_health_condition{project="web", resource="volume/log", reason="too_few_copies", health="unavailable"}', values: 1x40}

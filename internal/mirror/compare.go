@@ -1,6 +1,7 @@
 package mirror
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"slices"
@@ -22,6 +23,7 @@ type comparison struct {
 	era      Era                  // the stamp of the copies
 	timeout  time.Duration
 	data     []byte
+	unpaced  int64 // bytes sent since the last call of pace
 }
 
 // run compares normalized ranges.
@@ -67,7 +69,28 @@ func (c *comparison) copyBatch(batch []drivers.Range, hashes []byte) error {
 		}
 		hashes = hashes[size:]
 	}
+	c.pace()
 	return nil
+}
+
+// pace waits, without a lock, until the rate limit allows the copies that were sent. It does not
+// delay a takeover, whose links are joined, or a mirror that hosts wait for.
+func (c *comparison) pace() {
+	p, bytes := c.p, int(c.unpaced)
+	isUrgent := func() bool { return c.isJoined || p.members < p.set.MinCopies }
+	p.mu.Lock()
+	isExempt := isUrgent()
+	p.mu.Unlock()
+	if c.unpaced = 0; bytes == 0 || isExempt || p.r.cfg.PaceCopies == nil {
+		return
+	}
+	ctx, cancel := context.WithCancel(c.ctx)
+	defer cancel()
+	go func() {
+		p.await(ctx, isUrgent)
+		cancel()
+	}()
+	_ = p.r.cfg.PaceCopies(ctx, bytes) // It fails only if ctx is done, and the next request notices a broken link.
 }
 
 // copyDifferences holds off writes to the range until the copies are in the stream, so that no copy
@@ -111,6 +134,7 @@ func (c *comparison) copyDifferences(r drivers.Range, hashes []byte) error {
 	}
 	flush()
 	c.record(r.Len(), sent)
+	c.unpaced += sent
 	return nil
 }
 

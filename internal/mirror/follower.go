@@ -8,6 +8,7 @@ import (
 	"net"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -61,6 +62,7 @@ func Accept(ctx context.Context, conn net.Conn, host Host) error {
 	flusher.Go(func() { end(f.flushLoop(ctx)) })
 	end(f.receive(ctx))
 	flusher.Wait()
+	f.scrubs.Wait()
 	return nil
 }
 
@@ -75,6 +77,9 @@ type follower struct {
 	flushMu  sync.Mutex
 	flush    flushRequest
 	hasFlush chan struct{}
+
+	scrubs      sync.WaitGroup
+	isScrubbing atomic.Bool
 }
 
 // flushRequest merges the requests that wait for the next sync.
@@ -251,6 +256,8 @@ func (f *follower) handle(ctx context.Context, m *message) (reply []byte, err er
 		return f.hashRanges(parseRanges(m.payload))
 	case kindRead:
 		return f.read(m.Range), nil
+	case kindScrubHash, kindScrubRead, kindScrubWrite, kindScrubSync:
+		return nil, f.handleScrub(ctx, m)
 	}
 	return nil, protocolError("message %d is unknown", m.kind)
 }

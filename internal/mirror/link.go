@@ -252,6 +252,9 @@ func (l *link) handle(m *message) error {
 		l.replies[0] <- m.payload
 		l.replies = l.replies[1:]
 		return nil
+	case m.kind == kindScrubReply:
+		l.p.scrub.deliver(m)
+		return nil
 	case m.seq > l.p.seq:
 		return protocolError("request %d is acknowledged before it was sent", m.seq)
 	case m.kind == kindFlushed:

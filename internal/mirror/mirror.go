@@ -30,6 +30,8 @@ type Store interface {
 	Sync() error
 	// DropCache makes reads return what the disk has. After a failed Sync, the cache may differ.
 	DropCache() error
+	// ReadDisk is like ReadAt at the start of a block, but bypasses the page cache where it can.
+	ReadDisk(p []byte, offset int64) error
 	// Grow durably extends the volume with zeros.
 	Grow(ctx context.Context, size int64) error
 	// Snapshots lists the complete snapshots.

@@ -127,6 +127,7 @@ func (p *Primary) broadcast(o *op, m *message) {
 		}
 	}
 	if m.isChange() {
+		p.scrub.recordWrite(m.Range)
 		for _, mirror := range p.mirrors {
 			mirror.recordMissed(m.Range)
 		}

@@ -59,7 +59,9 @@ type Primary struct {
 	// snapshots lists the snapshots that every member must have, oldest first.
 	snapshots []cairn.SnapshotID
 	// snapshotEras has the last era of each snapshot that was taken in this term.
-	snapshotEras map[cairn.SnapshotID]Era
+	snapshotEras  map[cairn.SnapshotID]Era
+	scrub         *scrub // the step in progress, or nil
+	scrubRequests Era
 }
 
 // Losses returns the set's loss counter, which is constant during a term.

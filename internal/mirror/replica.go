@@ -25,6 +25,9 @@ type Config struct {
 	// multiples of it. The default is one second.
 	Timeout time.Duration
 	Logger  *slog.Logger
+	// PaceScrub limits what scrubs read from this replica. PaceCopies limits what it sends to mirrors
+	// that catch up while hosts do not wait for them. Both may be nil.
+	PaceScrub, PaceCopies Pacer
 
 	regionSize int64 // Tests use small regions.
 }

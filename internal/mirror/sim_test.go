@@ -47,7 +47,7 @@ func TestRandomFaults(t *testing.T) {
 		})
 	}
 	t.Logf("%d histories: %v", count, totals)
-	for _, name := range []string{"writes", "reads", "flushes", "snapshots", "ejections", "failovers", "handovers", "losses", "reverts"} {
+	for _, name := range []string{"writes", "reads", "flushes", "snapshots", "ejections", "failovers", "handovers", "losses", "reverts", "scrubs"} {
 		if count >= defaultHistories && totals[name] == 0 {
 			t.Errorf("the histories have no %s", name)
 		}
@@ -87,6 +87,7 @@ func (w *world) runHistory() {
 	for range 1 + w.rng.IntN(3) {
 		hosts.Go(func() { w.runHost(ctx) })
 	}
+	hosts.Go(func() { w.runScrubs(ctx) })
 	for remaining > 0 && w.sleepUnlocked(w.ctx, 4*w.randomDuration()) {
 		inject(w.randomNode())
 	}

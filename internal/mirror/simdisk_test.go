@@ -116,6 +116,7 @@ type disk struct {
 	failures   int // how many of the next calls fail
 	syncErrors int // how many of the next syncs of data fail
 	syncTime   time.Duration
+	readTime   time.Duration // of ReadDisk
 	// hasUnrecordedFailure is set from a failed sync until the metadata records it.
 	hasUnrecordedFailure bool
 }
@@ -180,6 +181,38 @@ func (s simStore) ReadAt(p []byte, offset int64) (int, error) {
 		_, err := frozen(s.data.cache).ReadAt(p, offset)
 		return err
 	})
+}
+
+// ReadDisk returns dirty sectors from the cache, as if it had written them back. It reads each
+// sector at a different time.
+func (s simStore) ReadDisk(p []byte, offset int64) error {
+	s.mu.Lock()
+	readTime := s.readTime
+	s.counts["bytes scrubbed"] += len(p)
+	s.mu.Unlock()
+	sleep(s.ctx, readTime)
+	i := int(offset / sectorSize)
+	for sector := range slices.Chunk(p, sectorSize) {
+		if err := s.access(func() error {
+			if s.unreadable[i] {
+				return syscall.EIO
+			}
+			value := s.data.disk[i]
+			if s.data.isDirty[i] {
+				value = s.data.cache[i]
+			}
+			sectors{value}.encode(sector)
+			return nil
+		}); err != nil {
+			defer s.lock()()
+			if !s.isDead {
+				s.counts["scrub errors"]++
+			}
+			return err
+		}
+		i++
+	}
+	return nil
 }
 
 func (s simStore) WriteAt(p []byte, offset int64) (int, error) {

@@ -60,6 +60,7 @@ func (d proxyNodes) sharePB(v *fsm.View, s *cairn.Share, task *cairn.Task) *pb.S
 		out.TypeId = string(t.ID())
 	}
 	out.OfferedUntil, out.MinCopies = formatTimestamp(s.Offer.Until), minCopiesOf(v, s.ID)
+	out.Scrub = scrubPB(v, s.ID)
 	if s.Bin.At != 0 {
 		out.Status = map[bool]string{false: string(cairn.StatusDeleting), true: "deleted"}[s.Bin.Closed]
 		out.ManilaStatus, out.DeletedAt, out.RestorableUntil = out.Status, formatTimestamp(s.Bin.At), formatTimestamp(s.Bin.Until)

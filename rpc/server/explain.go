@@ -68,6 +68,7 @@ func (q *explainer) explainShare(s *cairn.Share) *pb.WhyResponse {
 	}
 	move, server := q.explainMove(&f, s), q.explainShareServerOf(&f, s)
 	mirrors := q.explainMirrors(&f, s)
+	q.explainScrub(&f, s)
 	q.explainEachReplica(&f, s)
 	q.explainNetworkFence(&f, s)
 	q.explainAttachments(&f, s)

@@ -80,6 +80,7 @@ var methods = map[string]methodPolicy{
 	pb.VolumeService_ExportVolume_FullMethodName:    {cairn.UserMember, scopeProject, leaderChange},
 	pb.VolumeService_ImportVolume_FullMethodName:    {cairn.UserMember, scopeProject, leaderChange},
 	pb.VolumeService_RenewLease_FullMethodName:      {cairn.UserMember, scopeProject, leaderChange},
+	pb.VolumeService_ScrubVolume_FullMethodName:     {cairn.UserMember, scopeProject, leaderChange},
 	pb.VolumeService_ListAttachments_FullMethodName: {cairn.UserReader, scopeProject, localRead},
 
 	pb.ReplicaService_AddReplica_FullMethodName:    {cairn.UserMember, scopeProject, leaderChange},

@@ -117,6 +117,14 @@ func TestMirrorsAreExplained(t *testing.T) {
 		},
 		"primary is silent": func(f *mirrorFixture) { f.keepMirrors("n2"); f.queryErr = cairn.ErrTimeout },
 		"primary is down":   func(f *mirrorFixture) { f.keepMirrors("n3"); f.setNodeDown("n1") },
+		"replicas differ": func(f *mirrorFixture) {
+			f.keepMirrors("n2", "n3")
+			report := &fsm.ReportScrub{Node: f.nodeByName("n1").id, Task: fixtureTask, IsComplete: true, Progress: cairn.ScrubProgress{Offset: gib, Copies: 3}}
+			report.Progress.Differences.Add(cairn.ByteRange{Offset: 4096, Length: 8192})
+			f.mustApply(&fsm.StartScrub{Share: mirroredVolume, Task: fixtureTask})
+			f.mustApply(report)
+			f.mustApply(&fsm.StartScrub{Share: mirroredVolume, Task: cairn.TaskID(testID(310))})
+		},
 		"reverting": func(f *mirrorFixture) {
 			f.keepMirrors("n2", "n3")
 			snapshot := f.createSnapshot(f.api, "volume/db", "before")

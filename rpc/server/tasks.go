@@ -96,13 +96,17 @@ func newestTask(v *fsm.View, share cairn.ShareID) *cairn.Task {
 }
 
 // defaultTaskOfShare returns the task to use when a request names a share but no task ID. It
-// prefers the share's newest task. If that has ended, a running backup or export takes precedence.
+// prefers the share's newest task. If that has ended, a running backup or export takes precedence,
+// and then a running scrub.
 func defaultTaskOfShare(v *fsm.View, share cairn.ShareID) *cairn.Task {
 	newest := newestTask(v, share)
 	for _, task := range v.RunningTasksOf(share) {
 		if !newest.Running() && (task.Kind == cairn.TaskBackup || task.Kind == cairn.TaskExport) {
 			return task
 		}
+	}
+	if scrub := v.RunningScrub(share); scrub != nil && !newest.Running() {
+		return scrub
 	}
 	return newest
 }
@@ -132,6 +136,8 @@ func (s *Server) addTaskProgress(ctx context.Context, v *fsm.View, tasks ...*pb.
 			id = cairn.ReplicaID(task.GetReplica())
 		case cairn.TaskAddReplica, cairn.TaskResync:
 			id = cairn.ReplicaID(task.GetSubject())
+		case cairn.TaskScrub:
+			addScrubProgress(v, task)
 		}
 		if r := v.Replica(id); r != nil && task.GetState() == string(cairn.TaskRunning) {
 			receivers[task], replicas = id, append(replicas, r)

@@ -259,6 +259,7 @@ func (a *App) newShareShowCmd(n shareKind) *cobra.Command {
 				out.WriteByte('\n')
 				if s := resp.GetShare(); s.GetMinCopies() > 0 {
 					out.WriteString(describeCopies(s.GetReplicas(), s.GetMinCopies()) + "\n")
+					out.WriteString(describeScrub(p.formatter, s.GetScrub()))
 					mirrorView.writeTable(out, p, s.GetReplicas())
 					return
 				}

@@ -240,8 +240,8 @@ func (r *runner) findTasksToWaitFor(ctx context.Context, id, share string) ([]*p
 func (a *App) newTaskCancelCmd() *cobra.Command {
 	return a.newCommand(commandSpec{
 		use: "cancel", args: []arg{taskArg}, short: "Cancel a task, or the running task of a share",
-		long: `Cancel a task, or the running task of a share. Extend, shrink, manage, promote, move, backup, restore, import, export and
-rebalance can be cancelled, a revert only while it waits for its nodes.`,
+		long: `Cancel a task, or the running task of a share. Extend, shrink, manage, promote, move, backup, restore, import, export,
+scrub and rebalance can be cancelled, a revert only while it waits for its nodes.`,
 		features: withOutput | withProject | withDryRun,
 		run: func(ctx context.Context, r *runner, args []string) error {
 			id, share, err := r.resolveTaskArg(ctx, args[0])

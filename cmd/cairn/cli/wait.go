@@ -151,6 +151,10 @@ func (r *runner) describeTaskFailure(ref string, t *pb.Task) string {
 		return why
 	case cairn.TaskGroupSnapshot:
 		return why + "; no snapshot was kept, so you can repeat the command"
+	case cairn.TaskScrub:
+		if t.GetFault().GetCode() == string(cairn.FaultCorrupt) {
+			return why + "; see: " + r.suggestCommand("cairn why %s", ref)
+		}
 	case cairn.TaskSnapshot:
 		return why
 	}

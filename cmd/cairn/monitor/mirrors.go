@@ -11,6 +11,7 @@ import (
 // mirrorMetrics describes the synchronous volumes whose primary is on this node.
 type mirrorMetrics struct {
 	copies, minCopies, state, latency, compared, total *prometheus.Desc
+	scrubbedAt, repaired, different                    *prometheus.Desc
 }
 
 func newMirrorMetrics() mirrorMetrics {
@@ -22,11 +23,15 @@ func newMirrorMetrics() mirrorMetrics {
 		latency:   newDesc("mirror_latency_seconds", "Moving average of the time until a mirror that is in sync acknowledges a write.", project, resource, pool),
 		compared:  newDesc("mirror_compared_bytes", "Bytes that a mirror has compared in its current pass of catching up.", project, resource, pool),
 		total:     newDesc("mirror_to_compare_bytes", "Bytes that a mirror has to compare in its current pass of catching up.", project, resource, pool),
+
+		scrubbedAt: newDesc("volume_scrub_timestamp_seconds", "When the last complete scrub of a synchronous volume ended; absent before the first.", project, resource),
+		repaired:   newDesc("volume_scrub_repaired_bytes", "Bytes that the last complete scrub has repaired.", project, resource),
+		different:  newDesc("volume_different_bytes", "Bytes that a scrub could not repair.", project, resource),
 	}
 }
 
 func (m *mirrorMetrics) describe(out chan<- *prometheus.Desc) {
-	for _, desc := range []*prometheus.Desc{m.copies, m.minCopies, m.state, m.latency, m.compared, m.total} {
+	for _, desc := range []*prometheus.Desc{m.copies, m.minCopies, m.state, m.latency, m.compared, m.total, m.scrubbedAt, m.repaired, m.different} {
 		out <- desc
 	}
 }
@@ -40,6 +45,11 @@ func (m *mirrorMetrics) collect(node *Node, v *fsm.View, share *cairn.Share, out
 	}
 	emitGauge(out, m.copies, float64(len(set.Members)), shareLabels(share)...)
 	emitGauge(out, m.minCopies, float64(set.MinCopies), shareLabels(share)...)
+	emitGauge(out, m.different, float64(set.Scrub.Differences.Bytes), shareLabels(share)...)
+	if last := &set.Scrub.Last; last.EndedAt != 0 {
+		emitGauge(out, m.scrubbedAt, float64(last.EndedAt)/1e9, shareLabels(share)...)
+		emitGauge(out, m.repaired, float64(last.Progress.RepairedBytes), shareLabels(share)...)
+	}
 	measured := make(map[cairn.ReplicaID]mirror.MirrorStatus)
 	for _, status := range node.Mirrors(share.Active) {
 		measured[status.Replica] = status

@@ -2,6 +2,7 @@ package monitor
 
 import (
 	"crypto/sha256"
+	"fmt"
 	"testing"
 	"time"
 
@@ -32,6 +33,9 @@ func TestMirrorMetrics(t *testing.T) {
 		s.mustApply(&fsm.ReportReplica{Node: r.Node, Replica: r.ID, Generation: r.Generation, Epoch: r.Epoch, Have: cairn.ReplicaHave{Presence: cairn.Present, Size: r.Want.Size}})
 	}
 	s.mustApply(&fsm.ChangeMirrors{Node: "id-1", Replica: "r-1", Version: s.View().MirrorSet("s-db").Version, Mirrors: []cairn.ReplicaID{"r-2"}})
+	s.mustApply(&fsm.ReportReplica{Node: "id-1", Replica: "r-1", Generation: s.View().Replica("r-1").Generation, Epoch: 1, Have: s.View().Replica("r-1").Have},
+		&fsm.StartScrub{Share: "s-db", Task: "t"},
+		&fsm.ReportScrub{Node: "id-1", Task: "t", IsComplete: true, Progress: cairn.ScrubProgress{RepairedBytes: 512, Differences: cairn.Differences{Bytes: 256}}})
 	node := s.newFakeMetricsSource()
 	node.Leads = func() bool { return false }
 	node.Mirrors = func(cairn.ReplicaID) []mirror.MirrorStatus {
@@ -50,8 +54,10 @@ mirror_state n4/data web volume/db out_of_sync: 1
 mirror_to_compare_bytes n3/data web volume/db: 4
 share_size_bytes web volume/db: 1024
 volume_copies web volume/db: 2
+volume_different_bytes web volume/db: 256
 volume_min_copies web volume/db: 2
-`)
+volume_scrub_repaired_bytes web volume/db: 512
+volume_scrub_timestamp_seconds web volume/db: `+fmt.Sprintln(float64(s.View().MirrorSet("s-db").Scrub.Last.EndedAt)/1e9))
 	node.ID, node.Lags = "id-2", func() map[cairn.ReplicaID]time.Duration { return map[cairn.ReplicaID]time.Duration{"r-2": time.Hour} }
 	expectMetrics(t, NewShares(node), "")
 }

@@ -36,6 +36,7 @@ type Config struct {
 	Log       LogConfig         `toml:"log"`
 	ClientsConfig
 	Replication ReplicationConfig `toml:"replication"`
+	Scrub       ScrubConfig       `toml:"scrub"`
 	Pools       []PoolConfig      `toml:"pool"`
 	OutsideConfig
 }
@@ -194,6 +195,10 @@ func (c *Config) validate() []error {
 	results = append(results, wrapWithConfigKey("metrics.allow", err))
 	_, err = c.Gateway.waitTimeout()
 	results = append(results, wrapWithConfigKey("gateway.wait", err), wrapWithConfigKey("replication", c.Replication.validate()))
+	_, err = c.Scrub.parseSchedule()
+	results = append(results, wrapWithConfigKey("scrub.schedule", err))
+	_, err = c.Scrub.parseRate()
+	results = append(results, wrapWithConfigKey("scrub.rate", err))
 	_, err = c.memberRepository()
 	results = append(results, err)
 	for _, name := range slices.Sorted(maps.Keys(c.Backups)) {

@@ -88,6 +88,8 @@ func TestParseConfigRejectsInvalid(t *testing.T) {
 		"gateway wait too long":             {goodConfig + "[gateway]\nwait = \"1h\"\n", "at most 5m"},
 		"rate without a number":             {goodConfig + "[replication]\nrate = \"fast\"\n", "replication.rate"},
 		"rate in MX":                        {goodConfig + "[replication]\nrate = \"100MX\"\n", "want bytes per second, such as 100MiB"},
+		"scrub schedule in seconds":         {goodConfig + "[scrub]\nschedule = \"5s\"\n", "scrub.schedule"},
+		"scrub rate below one step":         {goodConfig + "[scrub]\nrate = \"64KiB\"\n", "scrub.rate"},
 		"zero rate":                         {goodConfig + "[replication]\nrate = \"0\"\n", "replication.rate"},
 		"rate too low":                      {goodConfig + "[replication]\nrate = \"7KiB\"\n", "less than 64KiB"},
 		"compression":                       {goodConfig + "[replication]\ncompression = \"gzip\"\n", "want none or zstd"},

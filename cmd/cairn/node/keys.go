@@ -216,6 +216,11 @@ func optionalSectionDocs() []section {
 			{name: "rate", format: "bytes per second in quotes", example: `"100MiB"`, description: "Limit in bytes per second for all data that this node sends. Default: no limit."},
 			{name: "compression", format: `"none" or "zstd"`, defaultValue: `"none"`, description: "`none` or `zstd`."},
 		}},
+		{header: "[scrub]", description: "Comparison and repair of the replicas of synchronous volumes.", keys: []key{
+			{name: "schedule", format: "a schedule in quotes", defaultValue: strconv.Quote(defaultScrubSchedule),
+				description: "When this node starts to scrub the volumes whose primary it has: an interval such as `1d` or `1mo`, a cron expression, or `off`."},
+			{name: "rate", format: "bytes per second in quotes", defaultValue: strconv.Quote(defaultScrubRate), description: "Limit in bytes per second for all that scrubs read on this node, at least 1 MiB."},
+		}},
 		{header: "[backup.NAME]", description: "A restic repository outside the cluster. NAME is the value for `cairn backup create --to`.", keys: []key{
 			{name: "repository", example: `"sftp:backup@10.0.0.9:/srv/cairn"`, required: true, description: "An absolute path, `sftp:USER@HOST:/PATH` or `s3:https://HOST/BUCKET`."},
 			{name: "password_file", example: `"/etc/cairn/offsite.password"`, required: true, description: "File with the password of the repository. Only restic reads it."},

@@ -220,6 +220,7 @@ func (n *Node) createComponents(ctx context.Context) error {
 	}
 	actor := replica.New(replica.Config{
 		Boot: boot, DialMirror: n.member.DialMirror, Wake: func(key actors.Key) { n.runtime.Wake(key) },
+		PaceScrub: n.config.Scrub.newPacer(), PaceCopies: func(ctx context.Context, bytes int) error { return n.replicator.server.Pace(ctx, bytes) },
 		Node: self, Viewer: n.member, Applier: replica.NewReportBatcher(n.member), Pools: n.pools.Drivers(),
 		Exporters: exporters, Puller: n.replicator.client, Asker: n.replicator.client, Patience: n.member.Identity().Patience, Hint: n.replicator.hints.Publish, Logger: n.logger,
 		ObserveReplication: func(id cairn.ReplicaID, err error) {
@@ -343,6 +344,7 @@ func (n *Node) Serve(ctx context.Context) error {
 	group.Go(func() error { n.recordUsageHistory(serving); return nil })
 	group.Go(func() error { n.reportFailingBackgroundLoops(serving); return nil })
 	group.Go(func() error { n.withdrawStaleExportsLoop(serving); return nil })
+	group.Go(func() error { n.runScrubs(serving); return nil })
 	group.Go(func() error { n.runOpenStack(serving); return nil })
 	for _, gate := range n.fences {
 		group.Go(func() error { gate.Run(serving); return nil })

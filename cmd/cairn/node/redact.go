@@ -17,6 +17,7 @@ var publicKeys = []string{
 	"nfs.server", "nfs.addresses", "nfs.root", "nfs.squash", "nfs.interface", "nfs.exports_file", "nfs.port", "nfs.grace", "nfs.ignore_size", "nfs.subvolumes",
 	"smb.addresses", "smb.interface", "smb.port", "smb.encrypt", "smb.ignore_size", "nbd.listen", "nbd.plain", "nbd.interface", "iscsi.server", "iscsi.listen", "iscsi.interface",
 	"https.url", "https.names", "gateway.wait", "metrics.allow", "replication.rate", "replication.compression", "log.level", "log.format",
+	"scrub.schedule", "scrub.rate",
 	"smb.domain.name", "smb.domain.computer", "smb.domain.servers", "smb.domain.dns", "smb.domain.leave",
 }
 

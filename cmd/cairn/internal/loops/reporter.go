@@ -187,6 +187,10 @@ func (r *Reporter) resourceDependingOnLoop(view *fsm.View, id cairn.LoopID) stri
 		if s != nil && !s.Deleted() && s.Backups != (cairn.BackupPlan{}) && view.Replica(s.Active).Node == r.Node {
 			return id.Instance
 		}
+	case cairn.LoopScrub:
+		if s := view.Share(cairn.ShareID(id.Instance)); s != nil && view.CheckCanScrub(s) == nil && view.Replica(s.Active).Node == r.Node {
+			return id.Instance
+		}
 	case cairn.LoopSchedule, cairn.LoopSweep, cairn.LoopCapacity, cairn.LoopPoolCheck, cairn.LoopUsage:
 		if _, _, exists := view.ResourceByID(id.Instance); exists {
 			return id.Instance

@@ -115,7 +115,9 @@ type Share struct {
 	// ID of that server.
 	ServerId string `protobuf:"bytes,42,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
 	// For a synchronous volume, the number of replicas in sync below which hosts wait; otherwise 0.
-	MinCopies     int32 `protobuf:"varint,43,opt,name=min_copies,json=minCopies,proto3" json:"min_copies,omitempty"`
+	MinCopies int32 `protobuf:"varint,43,opt,name=min_copies,json=minCopies,proto3" json:"min_copies,omitempty"`
+	// The scrubs of a synchronous volume; absent for any other share.
+	Scrub         *Scrub `protobuf:"bytes,44,opt,name=scrub,proto3" json:"scrub,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -451,6 +453,159 @@ func (x *Share) GetMinCopies() int32 {
 	return 0
 }
 
+func (x *Share) GetScrub() *Scrub {
+	if x != nil {
+		return x.Scrub
+	}
+	return nil
+}
+
+// Scrub describes the comparisons of a synchronous volume's replicas.
+type Scrub struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// When the last complete scrub ended (RFC 3339); empty if there was none.
+	EndedAt string `protobuf:"bytes,1,opt,name=ended_at,json=endedAt,proto3" json:"ended_at,omitempty"`
+	// Its result, for people.
+	Result string `protobuf:"bytes,2,opt,name=result,proto3" json:"result,omitempty"`
+	// Bytes that it repaired, on all replicas together.
+	RepairedBytes int64 `protobuf:"varint,3,opt,name=repaired_bytes,json=repairedBytes,proto3" json:"repaired_bytes,omitempty"`
+	// Bytes that a scrub could not repair. It is 0 again after a complete scrub that leaves none.
+	DifferentBytes int64 `protobuf:"varint,4,opt,name=different_bytes,json=differentBytes,proto3" json:"different_bytes,omitempty"`
+	// The first 16 ranges of those bytes.
+	DifferentRanges []*ByteRange `protobuf:"bytes,5,rep,name=different_ranges,json=differentRanges,proto3" json:"different_ranges,omitempty"`
+	// The running scrub; absent if there is none.
+	Task          *Task `protobuf:"bytes,6,opt,name=task,proto3" json:"task,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Scrub) Reset() {
+	*x = Scrub{}
+	mi := &file_cairn_v1_share_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Scrub) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Scrub) ProtoMessage() {}
+
+func (x *Scrub) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_share_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Scrub.ProtoReflect.Descriptor instead.
+func (*Scrub) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *Scrub) GetEndedAt() string {
+	if x != nil {
+		return x.EndedAt
+	}
+	return ""
+}
+
+func (x *Scrub) GetResult() string {
+	if x != nil {
+		return x.Result
+	}
+	return ""
+}
+
+func (x *Scrub) GetRepairedBytes() int64 {
+	if x != nil {
+		return x.RepairedBytes
+	}
+	return 0
+}
+
+func (x *Scrub) GetDifferentBytes() int64 {
+	if x != nil {
+		return x.DifferentBytes
+	}
+	return 0
+}
+
+func (x *Scrub) GetDifferentRanges() []*ByteRange {
+	if x != nil {
+		return x.DifferentRanges
+	}
+	return nil
+}
+
+func (x *Scrub) GetTask() *Task {
+	if x != nil {
+		return x.Task
+	}
+	return nil
+}
+
+// ByteRange is a part of a volume.
+type ByteRange struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Offset of the first byte.
+	Offset int64 `protobuf:"varint,1,opt,name=offset,proto3" json:"offset,omitempty"`
+	// Number of bytes.
+	Length        int64 `protobuf:"varint,2,opt,name=length,proto3" json:"length,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ByteRange) Reset() {
+	*x = ByteRange{}
+	mi := &file_cairn_v1_share_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ByteRange) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ByteRange) ProtoMessage() {}
+
+func (x *ByteRange) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_share_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ByteRange.ProtoReflect.Descriptor instead.
+func (*ByteRange) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *ByteRange) GetOffset() int64 {
+	if x != nil {
+		return x.Offset
+	}
+	return 0
+}
+
+func (x *ByteRange) GetLength() int64 {
+	if x != nil {
+		return x.Length
+	}
+	return 0
+}
+
 // Replica is one copy of a share on one pool.
 type Replica struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -491,7 +646,7 @@ type Replica struct {
 
 func (x *Replica) Reset() {
 	*x = Replica{}
-	mi := &file_cairn_v1_share_proto_msgTypes[1]
+	mi := &file_cairn_v1_share_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -503,7 +658,7 @@ func (x *Replica) String() string {
 func (*Replica) ProtoMessage() {}
 
 func (x *Replica) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[1]
+	mi := &file_cairn_v1_share_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -516,7 +671,7 @@ func (x *Replica) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Replica.ProtoReflect.Descriptor instead.
 func (*Replica) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{1}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *Replica) GetId() string {
@@ -637,7 +792,7 @@ type Mirror struct {
 
 func (x *Mirror) Reset() {
 	*x = Mirror{}
-	mi := &file_cairn_v1_share_proto_msgTypes[2]
+	mi := &file_cairn_v1_share_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -649,7 +804,7 @@ func (x *Mirror) String() string {
 func (*Mirror) ProtoMessage() {}
 
 func (x *Mirror) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[2]
+	mi := &file_cairn_v1_share_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -662,7 +817,7 @@ func (x *Mirror) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Mirror.ProtoReflect.Descriptor instead.
 func (*Mirror) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{2}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Mirror) GetState() string {
@@ -769,7 +924,7 @@ type CreateShareRequest struct {
 
 func (x *CreateShareRequest) Reset() {
 	*x = CreateShareRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[3]
+	mi := &file_cairn_v1_share_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -781,7 +936,7 @@ func (x *CreateShareRequest) String() string {
 func (*CreateShareRequest) ProtoMessage() {}
 
 func (x *CreateShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[3]
+	mi := &file_cairn_v1_share_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -794,7 +949,7 @@ func (x *CreateShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateShareRequest.ProtoReflect.Descriptor instead.
 func (*CreateShareRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{3}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *CreateShareRequest) GetMutation() *Mutation {
@@ -977,7 +1132,7 @@ type CreateShareResponse struct {
 
 func (x *CreateShareResponse) Reset() {
 	*x = CreateShareResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[4]
+	mi := &file_cairn_v1_share_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -989,7 +1144,7 @@ func (x *CreateShareResponse) String() string {
 func (*CreateShareResponse) ProtoMessage() {}
 
 func (x *CreateShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[4]
+	mi := &file_cairn_v1_share_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1002,7 +1157,7 @@ func (x *CreateShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateShareResponse.ProtoReflect.Descriptor instead.
 func (*CreateShareResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{4}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *CreateShareResponse) GetShare() *Share {
@@ -1059,7 +1214,7 @@ type GetShareRequest struct {
 
 func (x *GetShareRequest) Reset() {
 	*x = GetShareRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[5]
+	mi := &file_cairn_v1_share_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1071,7 +1226,7 @@ func (x *GetShareRequest) String() string {
 func (*GetShareRequest) ProtoMessage() {}
 
 func (x *GetShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[5]
+	mi := &file_cairn_v1_share_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1084,7 +1239,7 @@ func (x *GetShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetShareRequest.ProtoReflect.Descriptor instead.
 func (*GetShareRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{5}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *GetShareRequest) GetShare() string {
@@ -1135,7 +1290,7 @@ type GetShareResponse struct {
 
 func (x *GetShareResponse) Reset() {
 	*x = GetShareResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[6]
+	mi := &file_cairn_v1_share_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1147,7 +1302,7 @@ func (x *GetShareResponse) String() string {
 func (*GetShareResponse) ProtoMessage() {}
 
 func (x *GetShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[6]
+	mi := &file_cairn_v1_share_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1160,7 +1315,7 @@ func (x *GetShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetShareResponse.ProtoReflect.Descriptor instead.
 func (*GetShareResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{6}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *GetShareResponse) GetShare() *Share {
@@ -1203,7 +1358,7 @@ type ListSharesRequest struct {
 
 func (x *ListSharesRequest) Reset() {
 	*x = ListSharesRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[7]
+	mi := &file_cairn_v1_share_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1215,7 +1370,7 @@ func (x *ListSharesRequest) String() string {
 func (*ListSharesRequest) ProtoMessage() {}
 
 func (x *ListSharesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[7]
+	mi := &file_cairn_v1_share_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1228,7 +1383,7 @@ func (x *ListSharesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSharesRequest.ProtoReflect.Descriptor instead.
 func (*ListSharesRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{7}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ListSharesRequest) GetProject() string {
@@ -1300,7 +1455,7 @@ type ListSharesResponse struct {
 
 func (x *ListSharesResponse) Reset() {
 	*x = ListSharesResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[8]
+	mi := &file_cairn_v1_share_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1312,7 +1467,7 @@ func (x *ListSharesResponse) String() string {
 func (*ListSharesResponse) ProtoMessage() {}
 
 func (x *ListSharesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[8]
+	mi := &file_cairn_v1_share_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1325,7 +1480,7 @@ func (x *ListSharesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSharesResponse.ProtoReflect.Descriptor instead.
 func (*ListSharesResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{8}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ListSharesResponse) GetShares() []*Share {
@@ -1364,7 +1519,7 @@ type DeleteShareRequest struct {
 
 func (x *DeleteShareRequest) Reset() {
 	*x = DeleteShareRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[9]
+	mi := &file_cairn_v1_share_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1376,7 +1531,7 @@ func (x *DeleteShareRequest) String() string {
 func (*DeleteShareRequest) ProtoMessage() {}
 
 func (x *DeleteShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[9]
+	mi := &file_cairn_v1_share_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1389,7 +1544,7 @@ func (x *DeleteShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteShareRequest.ProtoReflect.Descriptor instead.
 func (*DeleteShareRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{9}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *DeleteShareRequest) GetMutation() *Mutation {
@@ -1449,7 +1604,7 @@ type DeleteShareResponse struct {
 
 func (x *DeleteShareResponse) Reset() {
 	*x = DeleteShareResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[10]
+	mi := &file_cairn_v1_share_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1461,7 +1616,7 @@ func (x *DeleteShareResponse) String() string {
 func (*DeleteShareResponse) ProtoMessage() {}
 
 func (x *DeleteShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[10]
+	mi := &file_cairn_v1_share_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1474,7 +1629,7 @@ func (x *DeleteShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteShareResponse.ProtoReflect.Descriptor instead.
 func (*DeleteShareResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{10}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *DeleteShareResponse) GetId() string {
@@ -1516,7 +1671,7 @@ type RestoreShareRequest struct {
 
 func (x *RestoreShareRequest) Reset() {
 	*x = RestoreShareRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[11]
+	mi := &file_cairn_v1_share_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1528,7 +1683,7 @@ func (x *RestoreShareRequest) String() string {
 func (*RestoreShareRequest) ProtoMessage() {}
 
 func (x *RestoreShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[11]
+	mi := &file_cairn_v1_share_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1541,7 +1696,7 @@ func (x *RestoreShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreShareRequest.ProtoReflect.Descriptor instead.
 func (*RestoreShareRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{11}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *RestoreShareRequest) GetMutation() *Mutation {
@@ -1587,7 +1742,7 @@ type RestoreShareResponse struct {
 
 func (x *RestoreShareResponse) Reset() {
 	*x = RestoreShareResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[12]
+	mi := &file_cairn_v1_share_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1599,7 +1754,7 @@ func (x *RestoreShareResponse) String() string {
 func (*RestoreShareResponse) ProtoMessage() {}
 
 func (x *RestoreShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[12]
+	mi := &file_cairn_v1_share_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1612,7 +1767,7 @@ func (x *RestoreShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreShareResponse.ProtoReflect.Descriptor instead.
 func (*RestoreShareResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{12}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *RestoreShareResponse) GetShare() *Share {
@@ -1655,7 +1810,7 @@ type ResizeShareRequest struct {
 
 func (x *ResizeShareRequest) Reset() {
 	*x = ResizeShareRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[13]
+	mi := &file_cairn_v1_share_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1667,7 +1822,7 @@ func (x *ResizeShareRequest) String() string {
 func (*ResizeShareRequest) ProtoMessage() {}
 
 func (x *ResizeShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[13]
+	mi := &file_cairn_v1_share_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1680,7 +1835,7 @@ func (x *ResizeShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResizeShareRequest.ProtoReflect.Descriptor instead.
 func (*ResizeShareRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{13}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ResizeShareRequest) GetMutation() *Mutation {
@@ -1733,7 +1888,7 @@ type ResizeShareResponse struct {
 
 func (x *ResizeShareResponse) Reset() {
 	*x = ResizeShareResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[14]
+	mi := &file_cairn_v1_share_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1745,7 +1900,7 @@ func (x *ResizeShareResponse) String() string {
 func (*ResizeShareResponse) ProtoMessage() {}
 
 func (x *ResizeShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[14]
+	mi := &file_cairn_v1_share_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1758,7 +1913,7 @@ func (x *ResizeShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResizeShareResponse.ProtoReflect.Descriptor instead.
 func (*ResizeShareResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{14}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ResizeShareResponse) GetShare() *Share {
@@ -1805,7 +1960,7 @@ type RevertShareRequest struct {
 
 func (x *RevertShareRequest) Reset() {
 	*x = RevertShareRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[15]
+	mi := &file_cairn_v1_share_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1817,7 +1972,7 @@ func (x *RevertShareRequest) String() string {
 func (*RevertShareRequest) ProtoMessage() {}
 
 func (x *RevertShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[15]
+	mi := &file_cairn_v1_share_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1830,7 +1985,7 @@ func (x *RevertShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevertShareRequest.ProtoReflect.Descriptor instead.
 func (*RevertShareRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{15}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *RevertShareRequest) GetMutation() *Mutation {
@@ -1890,7 +2045,7 @@ type RevertShareResponse struct {
 
 func (x *RevertShareResponse) Reset() {
 	*x = RevertShareResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[16]
+	mi := &file_cairn_v1_share_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1902,7 +2057,7 @@ func (x *RevertShareResponse) String() string {
 func (*RevertShareResponse) ProtoMessage() {}
 
 func (x *RevertShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[16]
+	mi := &file_cairn_v1_share_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1915,7 +2070,7 @@ func (x *RevertShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevertShareResponse.ProtoReflect.Descriptor instead.
 func (*RevertShareResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{16}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *RevertShareResponse) GetShare() *Share {
@@ -1975,7 +2130,7 @@ type UpdateShareRequest struct {
 
 func (x *UpdateShareRequest) Reset() {
 	*x = UpdateShareRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[17]
+	mi := &file_cairn_v1_share_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1987,7 +2142,7 @@ func (x *UpdateShareRequest) String() string {
 func (*UpdateShareRequest) ProtoMessage() {}
 
 func (x *UpdateShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[17]
+	mi := &file_cairn_v1_share_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2000,7 +2155,7 @@ func (x *UpdateShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateShareRequest.ProtoReflect.Descriptor instead.
 func (*UpdateShareRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{17}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *UpdateShareRequest) GetMutation() *Mutation {
@@ -2105,7 +2260,7 @@ type UpdateShareResponse struct {
 
 func (x *UpdateShareResponse) Reset() {
 	*x = UpdateShareResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[18]
+	mi := &file_cairn_v1_share_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2117,7 +2272,7 @@ func (x *UpdateShareResponse) String() string {
 func (*UpdateShareResponse) ProtoMessage() {}
 
 func (x *UpdateShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[18]
+	mi := &file_cairn_v1_share_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2130,7 +2285,7 @@ func (x *UpdateShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateShareResponse.ProtoReflect.Descriptor instead.
 func (*UpdateShareResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{18}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *UpdateShareResponse) GetShare() *Share {
@@ -2157,7 +2312,7 @@ type SetServiceAddressRequest struct {
 
 func (x *SetServiceAddressRequest) Reset() {
 	*x = SetServiceAddressRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[19]
+	mi := &file_cairn_v1_share_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2169,7 +2324,7 @@ func (x *SetServiceAddressRequest) String() string {
 func (*SetServiceAddressRequest) ProtoMessage() {}
 
 func (x *SetServiceAddressRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[19]
+	mi := &file_cairn_v1_share_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2182,7 +2337,7 @@ func (x *SetServiceAddressRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetServiceAddressRequest.ProtoReflect.Descriptor instead.
 func (*SetServiceAddressRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{19}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *SetServiceAddressRequest) GetMutation() *Mutation {
@@ -2225,7 +2380,7 @@ type SetServiceAddressResponse struct {
 
 func (x *SetServiceAddressResponse) Reset() {
 	*x = SetServiceAddressResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[20]
+	mi := &file_cairn_v1_share_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2237,7 +2392,7 @@ func (x *SetServiceAddressResponse) String() string {
 func (*SetServiceAddressResponse) ProtoMessage() {}
 
 func (x *SetServiceAddressResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[20]
+	mi := &file_cairn_v1_share_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2250,7 +2405,7 @@ func (x *SetServiceAddressResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetServiceAddressResponse.ProtoReflect.Descriptor instead.
 func (*SetServiceAddressResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{20}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *SetServiceAddressResponse) GetShare() *Share {
@@ -2309,7 +2464,7 @@ type ManageShareRequest struct {
 
 func (x *ManageShareRequest) Reset() {
 	*x = ManageShareRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[21]
+	mi := &file_cairn_v1_share_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2321,7 +2476,7 @@ func (x *ManageShareRequest) String() string {
 func (*ManageShareRequest) ProtoMessage() {}
 
 func (x *ManageShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[21]
+	mi := &file_cairn_v1_share_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2334,7 +2489,7 @@ func (x *ManageShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ManageShareRequest.ProtoReflect.Descriptor instead.
 func (*ManageShareRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{21}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ManageShareRequest) GetMutation() *Mutation {
@@ -2478,7 +2633,7 @@ type ManageShareResponse struct {
 
 func (x *ManageShareResponse) Reset() {
 	*x = ManageShareResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[22]
+	mi := &file_cairn_v1_share_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2490,7 +2645,7 @@ func (x *ManageShareResponse) String() string {
 func (*ManageShareResponse) ProtoMessage() {}
 
 func (x *ManageShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[22]
+	mi := &file_cairn_v1_share_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2503,7 +2658,7 @@ func (x *ManageShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ManageShareResponse.ProtoReflect.Descriptor instead.
 func (*ManageShareResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{22}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ManageShareResponse) GetShare() *Share {
@@ -2544,7 +2699,7 @@ type UnmanageShareRequest struct {
 
 func (x *UnmanageShareRequest) Reset() {
 	*x = UnmanageShareRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[23]
+	mi := &file_cairn_v1_share_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2556,7 +2711,7 @@ func (x *UnmanageShareRequest) String() string {
 func (*UnmanageShareRequest) ProtoMessage() {}
 
 func (x *UnmanageShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[23]
+	mi := &file_cairn_v1_share_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2569,7 +2724,7 @@ func (x *UnmanageShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnmanageShareRequest.ProtoReflect.Descriptor instead.
 func (*UnmanageShareRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{23}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *UnmanageShareRequest) GetMutation() *Mutation {
@@ -2617,7 +2772,7 @@ type UnmanageShareResponse struct {
 
 func (x *UnmanageShareResponse) Reset() {
 	*x = UnmanageShareResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[24]
+	mi := &file_cairn_v1_share_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2629,7 +2784,7 @@ func (x *UnmanageShareResponse) String() string {
 func (*UnmanageShareResponse) ProtoMessage() {}
 
 func (x *UnmanageShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[24]
+	mi := &file_cairn_v1_share_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2642,7 +2797,7 @@ func (x *UnmanageShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnmanageShareResponse.ProtoReflect.Descriptor instead.
 func (*UnmanageShareResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{24}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *UnmanageShareResponse) GetId() string {
@@ -2694,7 +2849,7 @@ type MoveShareRequest struct {
 
 func (x *MoveShareRequest) Reset() {
 	*x = MoveShareRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[25]
+	mi := &file_cairn_v1_share_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2706,7 +2861,7 @@ func (x *MoveShareRequest) String() string {
 func (*MoveShareRequest) ProtoMessage() {}
 
 func (x *MoveShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[25]
+	mi := &file_cairn_v1_share_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2719,7 +2874,7 @@ func (x *MoveShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveShareRequest.ProtoReflect.Descriptor instead.
 func (*MoveShareRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{25}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *MoveShareRequest) GetMutation() *Mutation {
@@ -2783,7 +2938,7 @@ type MoveShareResponse struct {
 
 func (x *MoveShareResponse) Reset() {
 	*x = MoveShareResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[26]
+	mi := &file_cairn_v1_share_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2795,7 +2950,7 @@ func (x *MoveShareResponse) String() string {
 func (*MoveShareResponse) ProtoMessage() {}
 
 func (x *MoveShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[26]
+	mi := &file_cairn_v1_share_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2808,7 +2963,7 @@ func (x *MoveShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveShareResponse.ProtoReflect.Descriptor instead.
 func (*MoveShareResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{26}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *MoveShareResponse) GetShare() *Share {
@@ -2870,7 +3025,7 @@ type RetypeShareRequest struct {
 
 func (x *RetypeShareRequest) Reset() {
 	*x = RetypeShareRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[27]
+	mi := &file_cairn_v1_share_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2882,7 +3037,7 @@ func (x *RetypeShareRequest) String() string {
 func (*RetypeShareRequest) ProtoMessage() {}
 
 func (x *RetypeShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[27]
+	mi := &file_cairn_v1_share_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2895,7 +3050,7 @@ func (x *RetypeShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetypeShareRequest.ProtoReflect.Descriptor instead.
 func (*RetypeShareRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{27}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *RetypeShareRequest) GetMutation() *Mutation {
@@ -2967,7 +3122,7 @@ type RetypeShareResponse struct {
 
 func (x *RetypeShareResponse) Reset() {
 	*x = RetypeShareResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[28]
+	mi := &file_cairn_v1_share_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2979,7 +3134,7 @@ func (x *RetypeShareResponse) String() string {
 func (*RetypeShareResponse) ProtoMessage() {}
 
 func (x *RetypeShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[28]
+	mi := &file_cairn_v1_share_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2992,7 +3147,7 @@ func (x *RetypeShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetypeShareResponse.ProtoReflect.Descriptor instead.
 func (*RetypeShareResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{28}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *RetypeShareResponse) GetShare() *Share {
@@ -3049,7 +3204,7 @@ type OfferShareRequest struct {
 
 func (x *OfferShareRequest) Reset() {
 	*x = OfferShareRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[29]
+	mi := &file_cairn_v1_share_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3061,7 +3216,7 @@ func (x *OfferShareRequest) String() string {
 func (*OfferShareRequest) ProtoMessage() {}
 
 func (x *OfferShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[29]
+	mi := &file_cairn_v1_share_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3074,7 +3229,7 @@ func (x *OfferShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfferShareRequest.ProtoReflect.Descriptor instead.
 func (*OfferShareRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{29}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *OfferShareRequest) GetMutation() *Mutation {
@@ -3126,7 +3281,7 @@ type OfferShareResponse struct {
 
 func (x *OfferShareResponse) Reset() {
 	*x = OfferShareResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[30]
+	mi := &file_cairn_v1_share_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3138,7 +3293,7 @@ func (x *OfferShareResponse) String() string {
 func (*OfferShareResponse) ProtoMessage() {}
 
 func (x *OfferShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[30]
+	mi := &file_cairn_v1_share_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3151,7 +3306,7 @@ func (x *OfferShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfferShareResponse.ProtoReflect.Descriptor instead.
 func (*OfferShareResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{30}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *OfferShareResponse) GetKey() string {
@@ -3187,7 +3342,7 @@ type AcceptShareRequest struct {
 
 func (x *AcceptShareRequest) Reset() {
 	*x = AcceptShareRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[31]
+	mi := &file_cairn_v1_share_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3199,7 +3354,7 @@ func (x *AcceptShareRequest) String() string {
 func (*AcceptShareRequest) ProtoMessage() {}
 
 func (x *AcceptShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[31]
+	mi := &file_cairn_v1_share_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3212,7 +3367,7 @@ func (x *AcceptShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptShareRequest.ProtoReflect.Descriptor instead.
 func (*AcceptShareRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{31}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *AcceptShareRequest) GetMutation() *Mutation {
@@ -3267,7 +3422,7 @@ type AcceptShareResponse struct {
 
 func (x *AcceptShareResponse) Reset() {
 	*x = AcceptShareResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[32]
+	mi := &file_cairn_v1_share_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3279,7 +3434,7 @@ func (x *AcceptShareResponse) String() string {
 func (*AcceptShareResponse) ProtoMessage() {}
 
 func (x *AcceptShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[32]
+	mi := &file_cairn_v1_share_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3292,7 +3447,7 @@ func (x *AcceptShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptShareResponse.ProtoReflect.Descriptor instead.
 func (*AcceptShareResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{32}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *AcceptShareResponse) GetShare() *Share {
@@ -3338,7 +3493,7 @@ type CutOverShareRequest struct {
 
 func (x *CutOverShareRequest) Reset() {
 	*x = CutOverShareRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[33]
+	mi := &file_cairn_v1_share_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3350,7 +3505,7 @@ func (x *CutOverShareRequest) String() string {
 func (*CutOverShareRequest) ProtoMessage() {}
 
 func (x *CutOverShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[33]
+	mi := &file_cairn_v1_share_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3363,7 +3518,7 @@ func (x *CutOverShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutOverShareRequest.ProtoReflect.Descriptor instead.
 func (*CutOverShareRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{33}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *CutOverShareRequest) GetMutation() *Mutation {
@@ -3409,7 +3564,7 @@ type CutOverShareResponse struct {
 
 func (x *CutOverShareResponse) Reset() {
 	*x = CutOverShareResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[34]
+	mi := &file_cairn_v1_share_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3421,7 +3576,7 @@ func (x *CutOverShareResponse) String() string {
 func (*CutOverShareResponse) ProtoMessage() {}
 
 func (x *CutOverShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[34]
+	mi := &file_cairn_v1_share_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3434,7 +3589,7 @@ func (x *CutOverShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutOverShareResponse.ProtoReflect.Descriptor instead.
 func (*CutOverShareResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{34}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *CutOverShareResponse) GetShare() *Share {
@@ -3495,7 +3650,7 @@ type CreateSharesRequest struct {
 
 func (x *CreateSharesRequest) Reset() {
 	*x = CreateSharesRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[35]
+	mi := &file_cairn_v1_share_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3507,7 +3662,7 @@ func (x *CreateSharesRequest) String() string {
 func (*CreateSharesRequest) ProtoMessage() {}
 
 func (x *CreateSharesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[35]
+	mi := &file_cairn_v1_share_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3520,7 +3675,7 @@ func (x *CreateSharesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateSharesRequest.ProtoReflect.Descriptor instead.
 func (*CreateSharesRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{35}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *CreateSharesRequest) GetMutation() *Mutation {
@@ -3557,7 +3712,7 @@ type CreateSharesResponse struct {
 
 func (x *CreateSharesResponse) Reset() {
 	*x = CreateSharesResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[36]
+	mi := &file_cairn_v1_share_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3569,7 +3724,7 @@ func (x *CreateSharesResponse) String() string {
 func (*CreateSharesResponse) ProtoMessage() {}
 
 func (x *CreateSharesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[36]
+	mi := &file_cairn_v1_share_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3582,7 +3737,7 @@ func (x *CreateSharesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateSharesResponse.ProtoReflect.Descriptor instead.
 func (*CreateSharesResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{36}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *CreateSharesResponse) GetShares() []*CreateShareResponse {
@@ -3603,7 +3758,7 @@ var File_cairn_v1_share_proto protoreflect.FileDescriptor
 
 const file_cairn_v1_share_proto_rawDesc = "" +
 	"\n" +
-	"\x14cairn/v1/share.proto\x12\bcairn.v1\x1a\x15cairn/v1/access.proto\x1a\x15cairn/v1/common.proto\"\xb4\f\n" +
+	"\x14cairn/v1/share.proto\x12\bcairn.v1\x1a\x15cairn/v1/access.proto\x1a\x15cairn/v1/common.proto\"\xdb\f\n" +
 	"\x05Share\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x18\n" +
 	"\aproject\x18\x02 \x01(\tR\aproject\x12\x12\n" +
@@ -3654,14 +3809,25 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\x06server\x18) \x01(\tR\x06server\x12\x1b\n" +
 	"\tserver_id\x18* \x01(\tR\bserverId\x12\x1d\n" +
 	"\n" +
-	"min_copies\x18+ \x01(\x05R\tminCopies\x1a;\n" +
+	"min_copies\x18+ \x01(\x05R\tminCopies\x12%\n" +
+	"\x05scrub\x18, \x01(\v2\x0f.cairn.v1.ScrubR\x05scrub\x1a;\n" +
 	"\rMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
 	"\x10AnnotationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x0f\n" +
-	"\r_display_name\"\x88\x04\n" +
+	"\r_display_name\"\xee\x01\n" +
+	"\x05Scrub\x12\x19\n" +
+	"\bended_at\x18\x01 \x01(\tR\aendedAt\x12\x16\n" +
+	"\x06result\x18\x02 \x01(\tR\x06result\x12%\n" +
+	"\x0erepaired_bytes\x18\x03 \x01(\x03R\rrepairedBytes\x12'\n" +
+	"\x0fdifferent_bytes\x18\x04 \x01(\x03R\x0edifferentBytes\x12>\n" +
+	"\x10different_ranges\x18\x05 \x03(\v2\x13.cairn.v1.ByteRangeR\x0fdifferentRanges\x12\"\n" +
+	"\x04task\x18\x06 \x01(\v2\x0e.cairn.v1.TaskR\x04task\";\n" +
+	"\tByteRange\x12\x16\n" +
+	"\x06offset\x18\x01 \x01(\x03R\x06offset\x12\x16\n" +
+	"\x06length\x18\x02 \x01(\x03R\x06length\"\x88\x04\n" +
 	"\aReplica\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x12\n" +
@@ -3973,169 +4139,174 @@ func file_cairn_v1_share_proto_rawDescGZIP() []byte {
 	return file_cairn_v1_share_proto_rawDescData
 }
 
-var file_cairn_v1_share_proto_msgTypes = make([]protoimpl.MessageInfo, 46)
+var file_cairn_v1_share_proto_msgTypes = make([]protoimpl.MessageInfo, 48)
 var file_cairn_v1_share_proto_goTypes = []any{
 	(*Share)(nil),                     // 0: cairn.v1.Share
-	(*Replica)(nil),                   // 1: cairn.v1.Replica
-	(*Mirror)(nil),                    // 2: cairn.v1.Mirror
-	(*CreateShareRequest)(nil),        // 3: cairn.v1.CreateShareRequest
-	(*CreateShareResponse)(nil),       // 4: cairn.v1.CreateShareResponse
-	(*GetShareRequest)(nil),           // 5: cairn.v1.GetShareRequest
-	(*GetShareResponse)(nil),          // 6: cairn.v1.GetShareResponse
-	(*ListSharesRequest)(nil),         // 7: cairn.v1.ListSharesRequest
-	(*ListSharesResponse)(nil),        // 8: cairn.v1.ListSharesResponse
-	(*DeleteShareRequest)(nil),        // 9: cairn.v1.DeleteShareRequest
-	(*DeleteShareResponse)(nil),       // 10: cairn.v1.DeleteShareResponse
-	(*RestoreShareRequest)(nil),       // 11: cairn.v1.RestoreShareRequest
-	(*RestoreShareResponse)(nil),      // 12: cairn.v1.RestoreShareResponse
-	(*ResizeShareRequest)(nil),        // 13: cairn.v1.ResizeShareRequest
-	(*ResizeShareResponse)(nil),       // 14: cairn.v1.ResizeShareResponse
-	(*RevertShareRequest)(nil),        // 15: cairn.v1.RevertShareRequest
-	(*RevertShareResponse)(nil),       // 16: cairn.v1.RevertShareResponse
-	(*UpdateShareRequest)(nil),        // 17: cairn.v1.UpdateShareRequest
-	(*UpdateShareResponse)(nil),       // 18: cairn.v1.UpdateShareResponse
-	(*SetServiceAddressRequest)(nil),  // 19: cairn.v1.SetServiceAddressRequest
-	(*SetServiceAddressResponse)(nil), // 20: cairn.v1.SetServiceAddressResponse
-	(*ManageShareRequest)(nil),        // 21: cairn.v1.ManageShareRequest
-	(*ManageShareResponse)(nil),       // 22: cairn.v1.ManageShareResponse
-	(*UnmanageShareRequest)(nil),      // 23: cairn.v1.UnmanageShareRequest
-	(*UnmanageShareResponse)(nil),     // 24: cairn.v1.UnmanageShareResponse
-	(*MoveShareRequest)(nil),          // 25: cairn.v1.MoveShareRequest
-	(*MoveShareResponse)(nil),         // 26: cairn.v1.MoveShareResponse
-	(*RetypeShareRequest)(nil),        // 27: cairn.v1.RetypeShareRequest
-	(*RetypeShareResponse)(nil),       // 28: cairn.v1.RetypeShareResponse
-	(*OfferShareRequest)(nil),         // 29: cairn.v1.OfferShareRequest
-	(*OfferShareResponse)(nil),        // 30: cairn.v1.OfferShareResponse
-	(*AcceptShareRequest)(nil),        // 31: cairn.v1.AcceptShareRequest
-	(*AcceptShareResponse)(nil),       // 32: cairn.v1.AcceptShareResponse
-	(*CutOverShareRequest)(nil),       // 33: cairn.v1.CutOverShareRequest
-	(*CutOverShareResponse)(nil),      // 34: cairn.v1.CutOverShareResponse
-	(*CreateSharesRequest)(nil),       // 35: cairn.v1.CreateSharesRequest
-	(*CreateSharesResponse)(nil),      // 36: cairn.v1.CreateSharesResponse
-	nil,                               // 37: cairn.v1.Share.MetadataEntry
-	nil,                               // 38: cairn.v1.Share.AnnotationsEntry
-	nil,                               // 39: cairn.v1.Replica.AnnotationsEntry
-	nil,                               // 40: cairn.v1.CreateShareRequest.MetadataEntry
-	nil,                               // 41: cairn.v1.CreateShareRequest.AnnotationsEntry
-	nil,                               // 42: cairn.v1.UpdateShareRequest.SetMetadataEntry
-	nil,                               // 43: cairn.v1.UpdateShareRequest.SetAnnotationsEntry
-	nil,                               // 44: cairn.v1.ManageShareRequest.MetadataEntry
-	nil,                               // 45: cairn.v1.ManageShareRequest.AnnotationsEntry
-	(*Fault)(nil),                     // 46: cairn.v1.Fault
-	(*Task)(nil),                      // 47: cairn.v1.Task
-	(*ExportLocation)(nil),            // 48: cairn.v1.ExportLocation
-	(*Usage)(nil),                     // 49: cairn.v1.Usage
-	(*Condition)(nil),                 // 50: cairn.v1.Condition
-	(*AccessRule)(nil),                // 51: cairn.v1.AccessRule
-	(*Mutation)(nil),                  // 52: cairn.v1.Mutation
-	(*Read)(nil),                      // 53: cairn.v1.Read
-	(*NewPassword)(nil),               // 54: cairn.v1.NewPassword
+	(*Scrub)(nil),                     // 1: cairn.v1.Scrub
+	(*ByteRange)(nil),                 // 2: cairn.v1.ByteRange
+	(*Replica)(nil),                   // 3: cairn.v1.Replica
+	(*Mirror)(nil),                    // 4: cairn.v1.Mirror
+	(*CreateShareRequest)(nil),        // 5: cairn.v1.CreateShareRequest
+	(*CreateShareResponse)(nil),       // 6: cairn.v1.CreateShareResponse
+	(*GetShareRequest)(nil),           // 7: cairn.v1.GetShareRequest
+	(*GetShareResponse)(nil),          // 8: cairn.v1.GetShareResponse
+	(*ListSharesRequest)(nil),         // 9: cairn.v1.ListSharesRequest
+	(*ListSharesResponse)(nil),        // 10: cairn.v1.ListSharesResponse
+	(*DeleteShareRequest)(nil),        // 11: cairn.v1.DeleteShareRequest
+	(*DeleteShareResponse)(nil),       // 12: cairn.v1.DeleteShareResponse
+	(*RestoreShareRequest)(nil),       // 13: cairn.v1.RestoreShareRequest
+	(*RestoreShareResponse)(nil),      // 14: cairn.v1.RestoreShareResponse
+	(*ResizeShareRequest)(nil),        // 15: cairn.v1.ResizeShareRequest
+	(*ResizeShareResponse)(nil),       // 16: cairn.v1.ResizeShareResponse
+	(*RevertShareRequest)(nil),        // 17: cairn.v1.RevertShareRequest
+	(*RevertShareResponse)(nil),       // 18: cairn.v1.RevertShareResponse
+	(*UpdateShareRequest)(nil),        // 19: cairn.v1.UpdateShareRequest
+	(*UpdateShareResponse)(nil),       // 20: cairn.v1.UpdateShareResponse
+	(*SetServiceAddressRequest)(nil),  // 21: cairn.v1.SetServiceAddressRequest
+	(*SetServiceAddressResponse)(nil), // 22: cairn.v1.SetServiceAddressResponse
+	(*ManageShareRequest)(nil),        // 23: cairn.v1.ManageShareRequest
+	(*ManageShareResponse)(nil),       // 24: cairn.v1.ManageShareResponse
+	(*UnmanageShareRequest)(nil),      // 25: cairn.v1.UnmanageShareRequest
+	(*UnmanageShareResponse)(nil),     // 26: cairn.v1.UnmanageShareResponse
+	(*MoveShareRequest)(nil),          // 27: cairn.v1.MoveShareRequest
+	(*MoveShareResponse)(nil),         // 28: cairn.v1.MoveShareResponse
+	(*RetypeShareRequest)(nil),        // 29: cairn.v1.RetypeShareRequest
+	(*RetypeShareResponse)(nil),       // 30: cairn.v1.RetypeShareResponse
+	(*OfferShareRequest)(nil),         // 31: cairn.v1.OfferShareRequest
+	(*OfferShareResponse)(nil),        // 32: cairn.v1.OfferShareResponse
+	(*AcceptShareRequest)(nil),        // 33: cairn.v1.AcceptShareRequest
+	(*AcceptShareResponse)(nil),       // 34: cairn.v1.AcceptShareResponse
+	(*CutOverShareRequest)(nil),       // 35: cairn.v1.CutOverShareRequest
+	(*CutOverShareResponse)(nil),      // 36: cairn.v1.CutOverShareResponse
+	(*CreateSharesRequest)(nil),       // 37: cairn.v1.CreateSharesRequest
+	(*CreateSharesResponse)(nil),      // 38: cairn.v1.CreateSharesResponse
+	nil,                               // 39: cairn.v1.Share.MetadataEntry
+	nil,                               // 40: cairn.v1.Share.AnnotationsEntry
+	nil,                               // 41: cairn.v1.Replica.AnnotationsEntry
+	nil,                               // 42: cairn.v1.CreateShareRequest.MetadataEntry
+	nil,                               // 43: cairn.v1.CreateShareRequest.AnnotationsEntry
+	nil,                               // 44: cairn.v1.UpdateShareRequest.SetMetadataEntry
+	nil,                               // 45: cairn.v1.UpdateShareRequest.SetAnnotationsEntry
+	nil,                               // 46: cairn.v1.ManageShareRequest.MetadataEntry
+	nil,                               // 47: cairn.v1.ManageShareRequest.AnnotationsEntry
+	(*Fault)(nil),                     // 48: cairn.v1.Fault
+	(*Task)(nil),                      // 49: cairn.v1.Task
+	(*ExportLocation)(nil),            // 50: cairn.v1.ExportLocation
+	(*Usage)(nil),                     // 51: cairn.v1.Usage
+	(*Condition)(nil),                 // 52: cairn.v1.Condition
+	(*AccessRule)(nil),                // 53: cairn.v1.AccessRule
+	(*Mutation)(nil),                  // 54: cairn.v1.Mutation
+	(*Read)(nil),                      // 55: cairn.v1.Read
+	(*NewPassword)(nil),               // 56: cairn.v1.NewPassword
 }
 var file_cairn_v1_share_proto_depIdxs = []int32{
-	46, // 0: cairn.v1.Share.fault:type_name -> cairn.v1.Fault
-	47, // 1: cairn.v1.Share.task:type_name -> cairn.v1.Task
-	37, // 2: cairn.v1.Share.metadata:type_name -> cairn.v1.Share.MetadataEntry
-	48, // 3: cairn.v1.Share.locations:type_name -> cairn.v1.ExportLocation
-	1,  // 4: cairn.v1.Share.replicas:type_name -> cairn.v1.Replica
-	47, // 5: cairn.v1.Share.move:type_name -> cairn.v1.Task
-	49, // 6: cairn.v1.Share.usage:type_name -> cairn.v1.Usage
-	50, // 7: cairn.v1.Share.conditions:type_name -> cairn.v1.Condition
-	38, // 8: cairn.v1.Share.annotations:type_name -> cairn.v1.Share.AnnotationsEntry
-	51, // 9: cairn.v1.Share.attachments:type_name -> cairn.v1.AccessRule
-	46, // 10: cairn.v1.Replica.fault:type_name -> cairn.v1.Fault
-	48, // 11: cairn.v1.Replica.locations:type_name -> cairn.v1.ExportLocation
-	39, // 12: cairn.v1.Replica.annotations:type_name -> cairn.v1.Replica.AnnotationsEntry
-	2,  // 13: cairn.v1.Replica.mirror:type_name -> cairn.v1.Mirror
-	52, // 14: cairn.v1.CreateShareRequest.mutation:type_name -> cairn.v1.Mutation
-	40, // 15: cairn.v1.CreateShareRequest.metadata:type_name -> cairn.v1.CreateShareRequest.MetadataEntry
-	41, // 16: cairn.v1.CreateShareRequest.annotations:type_name -> cairn.v1.CreateShareRequest.AnnotationsEntry
-	0,  // 17: cairn.v1.CreateShareResponse.share:type_name -> cairn.v1.Share
-	47, // 18: cairn.v1.CreateShareResponse.task:type_name -> cairn.v1.Task
-	53, // 19: cairn.v1.GetShareRequest.read:type_name -> cairn.v1.Read
-	0,  // 20: cairn.v1.GetShareResponse.share:type_name -> cairn.v1.Share
-	53, // 21: cairn.v1.ListSharesRequest.read:type_name -> cairn.v1.Read
-	0,  // 22: cairn.v1.ListSharesResponse.shares:type_name -> cairn.v1.Share
-	52, // 23: cairn.v1.DeleteShareRequest.mutation:type_name -> cairn.v1.Mutation
-	47, // 24: cairn.v1.DeleteShareResponse.task:type_name -> cairn.v1.Task
-	52, // 25: cairn.v1.RestoreShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 26: cairn.v1.RestoreShareResponse.share:type_name -> cairn.v1.Share
-	47, // 27: cairn.v1.RestoreShareResponse.task:type_name -> cairn.v1.Task
-	52, // 28: cairn.v1.ResizeShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 29: cairn.v1.ResizeShareResponse.share:type_name -> cairn.v1.Share
-	47, // 30: cairn.v1.ResizeShareResponse.task:type_name -> cairn.v1.Task
-	52, // 31: cairn.v1.RevertShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 32: cairn.v1.RevertShareResponse.share:type_name -> cairn.v1.Share
-	47, // 33: cairn.v1.RevertShareResponse.task:type_name -> cairn.v1.Task
-	52, // 34: cairn.v1.UpdateShareRequest.mutation:type_name -> cairn.v1.Mutation
-	42, // 35: cairn.v1.UpdateShareRequest.set_metadata:type_name -> cairn.v1.UpdateShareRequest.SetMetadataEntry
-	43, // 36: cairn.v1.UpdateShareRequest.set_annotations:type_name -> cairn.v1.UpdateShareRequest.SetAnnotationsEntry
-	0,  // 37: cairn.v1.UpdateShareResponse.share:type_name -> cairn.v1.Share
-	52, // 38: cairn.v1.SetServiceAddressRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 39: cairn.v1.SetServiceAddressResponse.share:type_name -> cairn.v1.Share
-	52, // 40: cairn.v1.ManageShareRequest.mutation:type_name -> cairn.v1.Mutation
-	44, // 41: cairn.v1.ManageShareRequest.metadata:type_name -> cairn.v1.ManageShareRequest.MetadataEntry
-	45, // 42: cairn.v1.ManageShareRequest.annotations:type_name -> cairn.v1.ManageShareRequest.AnnotationsEntry
-	0,  // 43: cairn.v1.ManageShareResponse.share:type_name -> cairn.v1.Share
-	47, // 44: cairn.v1.ManageShareResponse.task:type_name -> cairn.v1.Task
-	52, // 45: cairn.v1.UnmanageShareRequest.mutation:type_name -> cairn.v1.Mutation
-	47, // 46: cairn.v1.UnmanageShareResponse.task:type_name -> cairn.v1.Task
-	52, // 47: cairn.v1.MoveShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 48: cairn.v1.MoveShareResponse.share:type_name -> cairn.v1.Share
-	47, // 49: cairn.v1.MoveShareResponse.task:type_name -> cairn.v1.Task
-	52, // 50: cairn.v1.RetypeShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 51: cairn.v1.RetypeShareResponse.share:type_name -> cairn.v1.Share
-	47, // 52: cairn.v1.RetypeShareResponse.task:type_name -> cairn.v1.Task
-	52, // 53: cairn.v1.OfferShareRequest.mutation:type_name -> cairn.v1.Mutation
-	52, // 54: cairn.v1.AcceptShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 55: cairn.v1.AcceptShareResponse.share:type_name -> cairn.v1.Share
-	54, // 56: cairn.v1.AcceptShareResponse.passwords:type_name -> cairn.v1.NewPassword
-	47, // 57: cairn.v1.AcceptShareResponse.task:type_name -> cairn.v1.Task
-	52, // 58: cairn.v1.CutOverShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 59: cairn.v1.CutOverShareResponse.share:type_name -> cairn.v1.Share
-	47, // 60: cairn.v1.CutOverShareResponse.task:type_name -> cairn.v1.Task
-	52, // 61: cairn.v1.CreateSharesRequest.mutation:type_name -> cairn.v1.Mutation
-	3,  // 62: cairn.v1.CreateSharesRequest.shares:type_name -> cairn.v1.CreateShareRequest
-	4,  // 63: cairn.v1.CreateSharesResponse.shares:type_name -> cairn.v1.CreateShareResponse
-	47, // 64: cairn.v1.CreateSharesResponse.task:type_name -> cairn.v1.Task
-	3,  // 65: cairn.v1.ShareService.CreateShare:input_type -> cairn.v1.CreateShareRequest
-	35, // 66: cairn.v1.ShareService.CreateShares:input_type -> cairn.v1.CreateSharesRequest
-	5,  // 67: cairn.v1.ShareService.GetShare:input_type -> cairn.v1.GetShareRequest
-	7,  // 68: cairn.v1.ShareService.ListShares:input_type -> cairn.v1.ListSharesRequest
-	9,  // 69: cairn.v1.ShareService.DeleteShare:input_type -> cairn.v1.DeleteShareRequest
-	11, // 70: cairn.v1.ShareService.RestoreShare:input_type -> cairn.v1.RestoreShareRequest
-	13, // 71: cairn.v1.ShareService.ResizeShare:input_type -> cairn.v1.ResizeShareRequest
-	15, // 72: cairn.v1.ShareService.RevertShare:input_type -> cairn.v1.RevertShareRequest
-	17, // 73: cairn.v1.ShareService.UpdateShare:input_type -> cairn.v1.UpdateShareRequest
-	19, // 74: cairn.v1.ShareService.SetServiceAddress:input_type -> cairn.v1.SetServiceAddressRequest
-	21, // 75: cairn.v1.ShareService.ManageShare:input_type -> cairn.v1.ManageShareRequest
-	23, // 76: cairn.v1.ShareService.UnmanageShare:input_type -> cairn.v1.UnmanageShareRequest
-	25, // 77: cairn.v1.ShareService.MoveShare:input_type -> cairn.v1.MoveShareRequest
-	27, // 78: cairn.v1.ShareService.RetypeShare:input_type -> cairn.v1.RetypeShareRequest
-	29, // 79: cairn.v1.ShareService.OfferShare:input_type -> cairn.v1.OfferShareRequest
-	31, // 80: cairn.v1.ShareService.AcceptShare:input_type -> cairn.v1.AcceptShareRequest
-	33, // 81: cairn.v1.ShareService.CutOverShare:input_type -> cairn.v1.CutOverShareRequest
-	4,  // 82: cairn.v1.ShareService.CreateShare:output_type -> cairn.v1.CreateShareResponse
-	36, // 83: cairn.v1.ShareService.CreateShares:output_type -> cairn.v1.CreateSharesResponse
-	6,  // 84: cairn.v1.ShareService.GetShare:output_type -> cairn.v1.GetShareResponse
-	8,  // 85: cairn.v1.ShareService.ListShares:output_type -> cairn.v1.ListSharesResponse
-	10, // 86: cairn.v1.ShareService.DeleteShare:output_type -> cairn.v1.DeleteShareResponse
-	12, // 87: cairn.v1.ShareService.RestoreShare:output_type -> cairn.v1.RestoreShareResponse
-	14, // 88: cairn.v1.ShareService.ResizeShare:output_type -> cairn.v1.ResizeShareResponse
-	16, // 89: cairn.v1.ShareService.RevertShare:output_type -> cairn.v1.RevertShareResponse
-	18, // 90: cairn.v1.ShareService.UpdateShare:output_type -> cairn.v1.UpdateShareResponse
-	20, // 91: cairn.v1.ShareService.SetServiceAddress:output_type -> cairn.v1.SetServiceAddressResponse
-	22, // 92: cairn.v1.ShareService.ManageShare:output_type -> cairn.v1.ManageShareResponse
-	24, // 93: cairn.v1.ShareService.UnmanageShare:output_type -> cairn.v1.UnmanageShareResponse
-	26, // 94: cairn.v1.ShareService.MoveShare:output_type -> cairn.v1.MoveShareResponse
-	28, // 95: cairn.v1.ShareService.RetypeShare:output_type -> cairn.v1.RetypeShareResponse
-	30, // 96: cairn.v1.ShareService.OfferShare:output_type -> cairn.v1.OfferShareResponse
-	32, // 97: cairn.v1.ShareService.AcceptShare:output_type -> cairn.v1.AcceptShareResponse
-	34, // 98: cairn.v1.ShareService.CutOverShare:output_type -> cairn.v1.CutOverShareResponse
-	82, // [82:99] is the sub-list for method output_type
-	65, // [65:82] is the sub-list for method input_type
-	65, // [65:65] is the sub-list for extension type_name
-	65, // [65:65] is the sub-list for extension extendee
-	0,  // [0:65] is the sub-list for field type_name
+	48, // 0: cairn.v1.Share.fault:type_name -> cairn.v1.Fault
+	49, // 1: cairn.v1.Share.task:type_name -> cairn.v1.Task
+	39, // 2: cairn.v1.Share.metadata:type_name -> cairn.v1.Share.MetadataEntry
+	50, // 3: cairn.v1.Share.locations:type_name -> cairn.v1.ExportLocation
+	3,  // 4: cairn.v1.Share.replicas:type_name -> cairn.v1.Replica
+	49, // 5: cairn.v1.Share.move:type_name -> cairn.v1.Task
+	51, // 6: cairn.v1.Share.usage:type_name -> cairn.v1.Usage
+	52, // 7: cairn.v1.Share.conditions:type_name -> cairn.v1.Condition
+	40, // 8: cairn.v1.Share.annotations:type_name -> cairn.v1.Share.AnnotationsEntry
+	53, // 9: cairn.v1.Share.attachments:type_name -> cairn.v1.AccessRule
+	1,  // 10: cairn.v1.Share.scrub:type_name -> cairn.v1.Scrub
+	2,  // 11: cairn.v1.Scrub.different_ranges:type_name -> cairn.v1.ByteRange
+	49, // 12: cairn.v1.Scrub.task:type_name -> cairn.v1.Task
+	48, // 13: cairn.v1.Replica.fault:type_name -> cairn.v1.Fault
+	50, // 14: cairn.v1.Replica.locations:type_name -> cairn.v1.ExportLocation
+	41, // 15: cairn.v1.Replica.annotations:type_name -> cairn.v1.Replica.AnnotationsEntry
+	4,  // 16: cairn.v1.Replica.mirror:type_name -> cairn.v1.Mirror
+	54, // 17: cairn.v1.CreateShareRequest.mutation:type_name -> cairn.v1.Mutation
+	42, // 18: cairn.v1.CreateShareRequest.metadata:type_name -> cairn.v1.CreateShareRequest.MetadataEntry
+	43, // 19: cairn.v1.CreateShareRequest.annotations:type_name -> cairn.v1.CreateShareRequest.AnnotationsEntry
+	0,  // 20: cairn.v1.CreateShareResponse.share:type_name -> cairn.v1.Share
+	49, // 21: cairn.v1.CreateShareResponse.task:type_name -> cairn.v1.Task
+	55, // 22: cairn.v1.GetShareRequest.read:type_name -> cairn.v1.Read
+	0,  // 23: cairn.v1.GetShareResponse.share:type_name -> cairn.v1.Share
+	55, // 24: cairn.v1.ListSharesRequest.read:type_name -> cairn.v1.Read
+	0,  // 25: cairn.v1.ListSharesResponse.shares:type_name -> cairn.v1.Share
+	54, // 26: cairn.v1.DeleteShareRequest.mutation:type_name -> cairn.v1.Mutation
+	49, // 27: cairn.v1.DeleteShareResponse.task:type_name -> cairn.v1.Task
+	54, // 28: cairn.v1.RestoreShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 29: cairn.v1.RestoreShareResponse.share:type_name -> cairn.v1.Share
+	49, // 30: cairn.v1.RestoreShareResponse.task:type_name -> cairn.v1.Task
+	54, // 31: cairn.v1.ResizeShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 32: cairn.v1.ResizeShareResponse.share:type_name -> cairn.v1.Share
+	49, // 33: cairn.v1.ResizeShareResponse.task:type_name -> cairn.v1.Task
+	54, // 34: cairn.v1.RevertShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 35: cairn.v1.RevertShareResponse.share:type_name -> cairn.v1.Share
+	49, // 36: cairn.v1.RevertShareResponse.task:type_name -> cairn.v1.Task
+	54, // 37: cairn.v1.UpdateShareRequest.mutation:type_name -> cairn.v1.Mutation
+	44, // 38: cairn.v1.UpdateShareRequest.set_metadata:type_name -> cairn.v1.UpdateShareRequest.SetMetadataEntry
+	45, // 39: cairn.v1.UpdateShareRequest.set_annotations:type_name -> cairn.v1.UpdateShareRequest.SetAnnotationsEntry
+	0,  // 40: cairn.v1.UpdateShareResponse.share:type_name -> cairn.v1.Share
+	54, // 41: cairn.v1.SetServiceAddressRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 42: cairn.v1.SetServiceAddressResponse.share:type_name -> cairn.v1.Share
+	54, // 43: cairn.v1.ManageShareRequest.mutation:type_name -> cairn.v1.Mutation
+	46, // 44: cairn.v1.ManageShareRequest.metadata:type_name -> cairn.v1.ManageShareRequest.MetadataEntry
+	47, // 45: cairn.v1.ManageShareRequest.annotations:type_name -> cairn.v1.ManageShareRequest.AnnotationsEntry
+	0,  // 46: cairn.v1.ManageShareResponse.share:type_name -> cairn.v1.Share
+	49, // 47: cairn.v1.ManageShareResponse.task:type_name -> cairn.v1.Task
+	54, // 48: cairn.v1.UnmanageShareRequest.mutation:type_name -> cairn.v1.Mutation
+	49, // 49: cairn.v1.UnmanageShareResponse.task:type_name -> cairn.v1.Task
+	54, // 50: cairn.v1.MoveShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 51: cairn.v1.MoveShareResponse.share:type_name -> cairn.v1.Share
+	49, // 52: cairn.v1.MoveShareResponse.task:type_name -> cairn.v1.Task
+	54, // 53: cairn.v1.RetypeShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 54: cairn.v1.RetypeShareResponse.share:type_name -> cairn.v1.Share
+	49, // 55: cairn.v1.RetypeShareResponse.task:type_name -> cairn.v1.Task
+	54, // 56: cairn.v1.OfferShareRequest.mutation:type_name -> cairn.v1.Mutation
+	54, // 57: cairn.v1.AcceptShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 58: cairn.v1.AcceptShareResponse.share:type_name -> cairn.v1.Share
+	56, // 59: cairn.v1.AcceptShareResponse.passwords:type_name -> cairn.v1.NewPassword
+	49, // 60: cairn.v1.AcceptShareResponse.task:type_name -> cairn.v1.Task
+	54, // 61: cairn.v1.CutOverShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 62: cairn.v1.CutOverShareResponse.share:type_name -> cairn.v1.Share
+	49, // 63: cairn.v1.CutOverShareResponse.task:type_name -> cairn.v1.Task
+	54, // 64: cairn.v1.CreateSharesRequest.mutation:type_name -> cairn.v1.Mutation
+	5,  // 65: cairn.v1.CreateSharesRequest.shares:type_name -> cairn.v1.CreateShareRequest
+	6,  // 66: cairn.v1.CreateSharesResponse.shares:type_name -> cairn.v1.CreateShareResponse
+	49, // 67: cairn.v1.CreateSharesResponse.task:type_name -> cairn.v1.Task
+	5,  // 68: cairn.v1.ShareService.CreateShare:input_type -> cairn.v1.CreateShareRequest
+	37, // 69: cairn.v1.ShareService.CreateShares:input_type -> cairn.v1.CreateSharesRequest
+	7,  // 70: cairn.v1.ShareService.GetShare:input_type -> cairn.v1.GetShareRequest
+	9,  // 71: cairn.v1.ShareService.ListShares:input_type -> cairn.v1.ListSharesRequest
+	11, // 72: cairn.v1.ShareService.DeleteShare:input_type -> cairn.v1.DeleteShareRequest
+	13, // 73: cairn.v1.ShareService.RestoreShare:input_type -> cairn.v1.RestoreShareRequest
+	15, // 74: cairn.v1.ShareService.ResizeShare:input_type -> cairn.v1.ResizeShareRequest
+	17, // 75: cairn.v1.ShareService.RevertShare:input_type -> cairn.v1.RevertShareRequest
+	19, // 76: cairn.v1.ShareService.UpdateShare:input_type -> cairn.v1.UpdateShareRequest
+	21, // 77: cairn.v1.ShareService.SetServiceAddress:input_type -> cairn.v1.SetServiceAddressRequest
+	23, // 78: cairn.v1.ShareService.ManageShare:input_type -> cairn.v1.ManageShareRequest
+	25, // 79: cairn.v1.ShareService.UnmanageShare:input_type -> cairn.v1.UnmanageShareRequest
+	27, // 80: cairn.v1.ShareService.MoveShare:input_type -> cairn.v1.MoveShareRequest
+	29, // 81: cairn.v1.ShareService.RetypeShare:input_type -> cairn.v1.RetypeShareRequest
+	31, // 82: cairn.v1.ShareService.OfferShare:input_type -> cairn.v1.OfferShareRequest
+	33, // 83: cairn.v1.ShareService.AcceptShare:input_type -> cairn.v1.AcceptShareRequest
+	35, // 84: cairn.v1.ShareService.CutOverShare:input_type -> cairn.v1.CutOverShareRequest
+	6,  // 85: cairn.v1.ShareService.CreateShare:output_type -> cairn.v1.CreateShareResponse
+	38, // 86: cairn.v1.ShareService.CreateShares:output_type -> cairn.v1.CreateSharesResponse
+	8,  // 87: cairn.v1.ShareService.GetShare:output_type -> cairn.v1.GetShareResponse
+	10, // 88: cairn.v1.ShareService.ListShares:output_type -> cairn.v1.ListSharesResponse
+	12, // 89: cairn.v1.ShareService.DeleteShare:output_type -> cairn.v1.DeleteShareResponse
+	14, // 90: cairn.v1.ShareService.RestoreShare:output_type -> cairn.v1.RestoreShareResponse
+	16, // 91: cairn.v1.ShareService.ResizeShare:output_type -> cairn.v1.ResizeShareResponse
+	18, // 92: cairn.v1.ShareService.RevertShare:output_type -> cairn.v1.RevertShareResponse
+	20, // 93: cairn.v1.ShareService.UpdateShare:output_type -> cairn.v1.UpdateShareResponse
+	22, // 94: cairn.v1.ShareService.SetServiceAddress:output_type -> cairn.v1.SetServiceAddressResponse
+	24, // 95: cairn.v1.ShareService.ManageShare:output_type -> cairn.v1.ManageShareResponse
+	26, // 96: cairn.v1.ShareService.UnmanageShare:output_type -> cairn.v1.UnmanageShareResponse
+	28, // 97: cairn.v1.ShareService.MoveShare:output_type -> cairn.v1.MoveShareResponse
+	30, // 98: cairn.v1.ShareService.RetypeShare:output_type -> cairn.v1.RetypeShareResponse
+	32, // 99: cairn.v1.ShareService.OfferShare:output_type -> cairn.v1.OfferShareResponse
+	34, // 100: cairn.v1.ShareService.AcceptShare:output_type -> cairn.v1.AcceptShareResponse
+	36, // 101: cairn.v1.ShareService.CutOverShare:output_type -> cairn.v1.CutOverShareResponse
+	85, // [85:102] is the sub-list for method output_type
+	68, // [68:85] is the sub-list for method input_type
+	68, // [68:68] is the sub-list for extension type_name
+	68, // [68:68] is the sub-list for extension extendee
+	0,  // [0:68] is the sub-list for field type_name
 }
 
 func init() { file_cairn_v1_share_proto_init() }
@@ -4146,17 +4317,17 @@ func file_cairn_v1_share_proto_init() {
 	file_cairn_v1_access_proto_init()
 	file_cairn_v1_common_proto_init()
 	file_cairn_v1_share_proto_msgTypes[0].OneofWrappers = []any{}
-	file_cairn_v1_share_proto_msgTypes[1].OneofWrappers = []any{}
 	file_cairn_v1_share_proto_msgTypes[3].OneofWrappers = []any{}
-	file_cairn_v1_share_proto_msgTypes[17].OneofWrappers = []any{}
-	file_cairn_v1_share_proto_msgTypes[21].OneofWrappers = []any{}
+	file_cairn_v1_share_proto_msgTypes[5].OneofWrappers = []any{}
+	file_cairn_v1_share_proto_msgTypes[19].OneofWrappers = []any{}
+	file_cairn_v1_share_proto_msgTypes[23].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cairn_v1_share_proto_rawDesc), len(file_cairn_v1_share_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   46,
+			NumMessages:   48,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -1319,6 +1319,116 @@ func (x *RenewLeaseResponse) GetTask() *Task {
 	return nil
 }
 
+// ScrubVolumeRequest names a synchronous volume.
+type ScrubVolumeRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Idempotency token and dry-run flag.
+	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
+	// ID or name of the volume.
+	Volume string `protobuf:"bytes,2,opt,name=volume,proto3" json:"volume,omitempty"`
+	// Project in which names are resolved; empty means the caller's.
+	Project       string `protobuf:"bytes,3,opt,name=project,proto3" json:"project,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ScrubVolumeRequest) Reset() {
+	*x = ScrubVolumeRequest{}
+	mi := &file_cairn_v1_volume_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ScrubVolumeRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ScrubVolumeRequest) ProtoMessage() {}
+
+func (x *ScrubVolumeRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_volume_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ScrubVolumeRequest.ProtoReflect.Descriptor instead.
+func (*ScrubVolumeRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_volume_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *ScrubVolumeRequest) GetMutation() *Mutation {
+	if x != nil {
+		return x.Mutation
+	}
+	return nil
+}
+
+func (x *ScrubVolumeRequest) GetVolume() string {
+	if x != nil {
+		return x.Volume
+	}
+	return ""
+}
+
+func (x *ScrubVolumeRequest) GetProject() string {
+	if x != nil {
+		return x.Project
+	}
+	return ""
+}
+
+// ScrubVolumeResponse holds the scrub.
+type ScrubVolumeResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The task to pass to WaitTask. Absent in a dry run.
+	Task          *Task `protobuf:"bytes,1,opt,name=task,proto3" json:"task,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ScrubVolumeResponse) Reset() {
+	*x = ScrubVolumeResponse{}
+	mi := &file_cairn_v1_volume_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ScrubVolumeResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ScrubVolumeResponse) ProtoMessage() {}
+
+func (x *ScrubVolumeResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_volume_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ScrubVolumeResponse.ProtoReflect.Descriptor instead.
+func (*ScrubVolumeResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_volume_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *ScrubVolumeResponse) GetTask() *Task {
+	if x != nil {
+		return x.Task
+	}
+	return nil
+}
+
 // ListAttachmentsRequest names a volume.
 type ListAttachmentsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1334,7 +1444,7 @@ type ListAttachmentsRequest struct {
 
 func (x *ListAttachmentsRequest) Reset() {
 	*x = ListAttachmentsRequest{}
-	mi := &file_cairn_v1_volume_proto_msgTypes[15]
+	mi := &file_cairn_v1_volume_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1346,7 +1456,7 @@ func (x *ListAttachmentsRequest) String() string {
 func (*ListAttachmentsRequest) ProtoMessage() {}
 
 func (x *ListAttachmentsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_volume_proto_msgTypes[15]
+	mi := &file_cairn_v1_volume_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1359,7 +1469,7 @@ func (x *ListAttachmentsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAttachmentsRequest.ProtoReflect.Descriptor instead.
 func (*ListAttachmentsRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_volume_proto_rawDescGZIP(), []int{15}
+	return file_cairn_v1_volume_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ListAttachmentsRequest) GetVolume() string {
@@ -1394,7 +1504,7 @@ type ListAttachmentsResponse struct {
 
 func (x *ListAttachmentsResponse) Reset() {
 	*x = ListAttachmentsResponse{}
-	mi := &file_cairn_v1_volume_proto_msgTypes[16]
+	mi := &file_cairn_v1_volume_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1406,7 +1516,7 @@ func (x *ListAttachmentsResponse) String() string {
 func (*ListAttachmentsResponse) ProtoMessage() {}
 
 func (x *ListAttachmentsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_volume_proto_msgTypes[16]
+	mi := &file_cairn_v1_volume_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1419,7 +1529,7 @@ func (x *ListAttachmentsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAttachmentsResponse.ProtoReflect.Descriptor instead.
 func (*ListAttachmentsResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_volume_proto_rawDescGZIP(), []int{16}
+	return file_cairn_v1_volume_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ListAttachmentsResponse) GetAttachments() []*Attachment {
@@ -1563,13 +1673,19 @@ const file_cairn_v1_volume_proto_rawDesc = "" +
 	"\bcomplete\x18\x03 \x01(\bR\bcomplete\x12\x18\n" +
 	"\afailure\x18\x04 \x01(\tR\afailure\"8\n" +
 	"\x12RenewLeaseResponse\x12\"\n" +
+	"\x04task\x18\x01 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"v\n" +
+	"\x12ScrubVolumeRequest\x12.\n" +
+	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x16\n" +
+	"\x06volume\x18\x02 \x01(\tR\x06volume\x12\x18\n" +
+	"\aproject\x18\x03 \x01(\tR\aproject\"9\n" +
+	"\x13ScrubVolumeResponse\x12\"\n" +
 	"\x04task\x18\x01 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"n\n" +
 	"\x16ListAttachmentsRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x18\n" +
 	"\aproject\x18\x02 \x01(\tR\aproject\x12\"\n" +
 	"\x04read\x18\x03 \x01(\v2\x0e.cairn.v1.ReadR\x04read\"Q\n" +
 	"\x17ListAttachmentsResponse\x126\n" +
-	"\vattachments\x18\x01 \x03(\v2\x14.cairn.v1.AttachmentR\vattachments2\xbe\x04\n" +
+	"\vattachments\x18\x01 \x03(\v2\x14.cairn.v1.AttachmentR\vattachments2\x8a\x05\n" +
 	"\rVolumeService\x12M\n" +
 	"\fAttachVolume\x12\x1d.cairn.v1.AttachVolumeRequest\x1a\x1e.cairn.v1.AttachVolumeResponse\x12M\n" +
 	"\fDetachVolume\x12\x1d.cairn.v1.DetachVolumeRequest\x1a\x1e.cairn.v1.DetachVolumeResponse\x12V\n" +
@@ -1578,7 +1694,8 @@ const file_cairn_v1_volume_proto_rawDesc = "" +
 	"\rReimageVolume\x12\x1e.cairn.v1.ReimageVolumeRequest\x1a\x1f.cairn.v1.ReimageVolumeResponse\x12M\n" +
 	"\fExportVolume\x12\x1d.cairn.v1.ExportVolumeRequest\x1a\x1e.cairn.v1.ExportVolumeResponse\x12G\n" +
 	"\n" +
-	"RenewLease\x12\x1b.cairn.v1.RenewLeaseRequest\x1a\x1c.cairn.v1.RenewLeaseResponseB8Z6github.com/cairn-storage/cairn/rpc/pb/cairn/v1;cairnv1b\x06proto3"
+	"RenewLease\x12\x1b.cairn.v1.RenewLeaseRequest\x1a\x1c.cairn.v1.RenewLeaseResponse\x12J\n" +
+	"\vScrubVolume\x12\x1c.cairn.v1.ScrubVolumeRequest\x1a\x1d.cairn.v1.ScrubVolumeResponseB8Z6github.com/cairn-storage/cairn/rpc/pb/cairn/v1;cairnv1b\x06proto3"
 
 var (
 	file_cairn_v1_volume_proto_rawDescOnce sync.Once
@@ -1592,7 +1709,7 @@ func file_cairn_v1_volume_proto_rawDescGZIP() []byte {
 	return file_cairn_v1_volume_proto_rawDescData
 }
 
-var file_cairn_v1_volume_proto_msgTypes = make([]protoimpl.MessageInfo, 20)
+var file_cairn_v1_volume_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
 var file_cairn_v1_volume_proto_goTypes = []any{
 	(*Attachment)(nil),              // 0: cairn.v1.Attachment
 	(*Connection)(nil),              // 1: cairn.v1.Connection
@@ -1609,58 +1726,64 @@ var file_cairn_v1_volume_proto_goTypes = []any{
 	(*ExportVolumeResponse)(nil),    // 12: cairn.v1.ExportVolumeResponse
 	(*RenewLeaseRequest)(nil),       // 13: cairn.v1.RenewLeaseRequest
 	(*RenewLeaseResponse)(nil),      // 14: cairn.v1.RenewLeaseResponse
-	(*ListAttachmentsRequest)(nil),  // 15: cairn.v1.ListAttachmentsRequest
-	(*ListAttachmentsResponse)(nil), // 16: cairn.v1.ListAttachmentsResponse
-	nil,                             // 17: cairn.v1.ConnectionData.QosSpecsEntry
-	nil,                             // 18: cairn.v1.ImportVolumeRequest.MetadataEntry
-	nil,                             // 19: cairn.v1.ReimageVolumeRequest.SetAnnotationsEntry
-	(*Mutation)(nil),                // 20: cairn.v1.Mutation
-	(*Task)(nil),                    // 21: cairn.v1.Task
-	(*Share)(nil),                   // 22: cairn.v1.Share
-	(*Read)(nil),                    // 23: cairn.v1.Read
+	(*ScrubVolumeRequest)(nil),      // 15: cairn.v1.ScrubVolumeRequest
+	(*ScrubVolumeResponse)(nil),     // 16: cairn.v1.ScrubVolumeResponse
+	(*ListAttachmentsRequest)(nil),  // 17: cairn.v1.ListAttachmentsRequest
+	(*ListAttachmentsResponse)(nil), // 18: cairn.v1.ListAttachmentsResponse
+	nil,                             // 19: cairn.v1.ConnectionData.QosSpecsEntry
+	nil,                             // 20: cairn.v1.ImportVolumeRequest.MetadataEntry
+	nil,                             // 21: cairn.v1.ReimageVolumeRequest.SetAnnotationsEntry
+	(*Mutation)(nil),                // 22: cairn.v1.Mutation
+	(*Task)(nil),                    // 23: cairn.v1.Task
+	(*Share)(nil),                   // 24: cairn.v1.Share
+	(*Read)(nil),                    // 25: cairn.v1.Read
 }
 var file_cairn_v1_volume_proto_depIdxs = []int32{
 	1,  // 0: cairn.v1.Attachment.connection:type_name -> cairn.v1.Connection
 	2,  // 1: cairn.v1.Connection.data:type_name -> cairn.v1.ConnectionData
-	17, // 2: cairn.v1.ConnectionData.qos_specs:type_name -> cairn.v1.ConnectionData.QosSpecsEntry
-	20, // 3: cairn.v1.AttachVolumeRequest.mutation:type_name -> cairn.v1.Mutation
+	19, // 2: cairn.v1.ConnectionData.qos_specs:type_name -> cairn.v1.ConnectionData.QosSpecsEntry
+	22, // 3: cairn.v1.AttachVolumeRequest.mutation:type_name -> cairn.v1.Mutation
 	0,  // 4: cairn.v1.AttachVolumeResponse.attachment:type_name -> cairn.v1.Attachment
-	21, // 5: cairn.v1.AttachVolumeResponse.task:type_name -> cairn.v1.Task
-	20, // 6: cairn.v1.DetachVolumeRequest.mutation:type_name -> cairn.v1.Mutation
-	21, // 7: cairn.v1.DetachVolumeResponse.task:type_name -> cairn.v1.Task
-	20, // 8: cairn.v1.ImportVolumeRequest.mutation:type_name -> cairn.v1.Mutation
-	18, // 9: cairn.v1.ImportVolumeRequest.metadata:type_name -> cairn.v1.ImportVolumeRequest.MetadataEntry
-	22, // 10: cairn.v1.ImportVolumeResponse.volume:type_name -> cairn.v1.Share
-	21, // 11: cairn.v1.ImportVolumeResponse.task:type_name -> cairn.v1.Task
-	20, // 12: cairn.v1.ReimageVolumeRequest.mutation:type_name -> cairn.v1.Mutation
-	19, // 13: cairn.v1.ReimageVolumeRequest.set_annotations:type_name -> cairn.v1.ReimageVolumeRequest.SetAnnotationsEntry
-	22, // 14: cairn.v1.ReimageVolumeResponse.volume:type_name -> cairn.v1.Share
-	21, // 15: cairn.v1.ReimageVolumeResponse.task:type_name -> cairn.v1.Task
-	20, // 16: cairn.v1.ExportVolumeRequest.mutation:type_name -> cairn.v1.Mutation
-	21, // 17: cairn.v1.ExportVolumeResponse.task:type_name -> cairn.v1.Task
-	20, // 18: cairn.v1.RenewLeaseRequest.mutation:type_name -> cairn.v1.Mutation
-	21, // 19: cairn.v1.RenewLeaseResponse.task:type_name -> cairn.v1.Task
-	23, // 20: cairn.v1.ListAttachmentsRequest.read:type_name -> cairn.v1.Read
-	0,  // 21: cairn.v1.ListAttachmentsResponse.attachments:type_name -> cairn.v1.Attachment
-	3,  // 22: cairn.v1.VolumeService.AttachVolume:input_type -> cairn.v1.AttachVolumeRequest
-	5,  // 23: cairn.v1.VolumeService.DetachVolume:input_type -> cairn.v1.DetachVolumeRequest
-	15, // 24: cairn.v1.VolumeService.ListAttachments:input_type -> cairn.v1.ListAttachmentsRequest
-	7,  // 25: cairn.v1.VolumeService.ImportVolume:input_type -> cairn.v1.ImportVolumeRequest
-	9,  // 26: cairn.v1.VolumeService.ReimageVolume:input_type -> cairn.v1.ReimageVolumeRequest
-	11, // 27: cairn.v1.VolumeService.ExportVolume:input_type -> cairn.v1.ExportVolumeRequest
-	13, // 28: cairn.v1.VolumeService.RenewLease:input_type -> cairn.v1.RenewLeaseRequest
-	4,  // 29: cairn.v1.VolumeService.AttachVolume:output_type -> cairn.v1.AttachVolumeResponse
-	6,  // 30: cairn.v1.VolumeService.DetachVolume:output_type -> cairn.v1.DetachVolumeResponse
-	16, // 31: cairn.v1.VolumeService.ListAttachments:output_type -> cairn.v1.ListAttachmentsResponse
-	8,  // 32: cairn.v1.VolumeService.ImportVolume:output_type -> cairn.v1.ImportVolumeResponse
-	10, // 33: cairn.v1.VolumeService.ReimageVolume:output_type -> cairn.v1.ReimageVolumeResponse
-	12, // 34: cairn.v1.VolumeService.ExportVolume:output_type -> cairn.v1.ExportVolumeResponse
-	14, // 35: cairn.v1.VolumeService.RenewLease:output_type -> cairn.v1.RenewLeaseResponse
-	29, // [29:36] is the sub-list for method output_type
-	22, // [22:29] is the sub-list for method input_type
-	22, // [22:22] is the sub-list for extension type_name
-	22, // [22:22] is the sub-list for extension extendee
-	0,  // [0:22] is the sub-list for field type_name
+	23, // 5: cairn.v1.AttachVolumeResponse.task:type_name -> cairn.v1.Task
+	22, // 6: cairn.v1.DetachVolumeRequest.mutation:type_name -> cairn.v1.Mutation
+	23, // 7: cairn.v1.DetachVolumeResponse.task:type_name -> cairn.v1.Task
+	22, // 8: cairn.v1.ImportVolumeRequest.mutation:type_name -> cairn.v1.Mutation
+	20, // 9: cairn.v1.ImportVolumeRequest.metadata:type_name -> cairn.v1.ImportVolumeRequest.MetadataEntry
+	24, // 10: cairn.v1.ImportVolumeResponse.volume:type_name -> cairn.v1.Share
+	23, // 11: cairn.v1.ImportVolumeResponse.task:type_name -> cairn.v1.Task
+	22, // 12: cairn.v1.ReimageVolumeRequest.mutation:type_name -> cairn.v1.Mutation
+	21, // 13: cairn.v1.ReimageVolumeRequest.set_annotations:type_name -> cairn.v1.ReimageVolumeRequest.SetAnnotationsEntry
+	24, // 14: cairn.v1.ReimageVolumeResponse.volume:type_name -> cairn.v1.Share
+	23, // 15: cairn.v1.ReimageVolumeResponse.task:type_name -> cairn.v1.Task
+	22, // 16: cairn.v1.ExportVolumeRequest.mutation:type_name -> cairn.v1.Mutation
+	23, // 17: cairn.v1.ExportVolumeResponse.task:type_name -> cairn.v1.Task
+	22, // 18: cairn.v1.RenewLeaseRequest.mutation:type_name -> cairn.v1.Mutation
+	23, // 19: cairn.v1.RenewLeaseResponse.task:type_name -> cairn.v1.Task
+	22, // 20: cairn.v1.ScrubVolumeRequest.mutation:type_name -> cairn.v1.Mutation
+	23, // 21: cairn.v1.ScrubVolumeResponse.task:type_name -> cairn.v1.Task
+	25, // 22: cairn.v1.ListAttachmentsRequest.read:type_name -> cairn.v1.Read
+	0,  // 23: cairn.v1.ListAttachmentsResponse.attachments:type_name -> cairn.v1.Attachment
+	3,  // 24: cairn.v1.VolumeService.AttachVolume:input_type -> cairn.v1.AttachVolumeRequest
+	5,  // 25: cairn.v1.VolumeService.DetachVolume:input_type -> cairn.v1.DetachVolumeRequest
+	17, // 26: cairn.v1.VolumeService.ListAttachments:input_type -> cairn.v1.ListAttachmentsRequest
+	7,  // 27: cairn.v1.VolumeService.ImportVolume:input_type -> cairn.v1.ImportVolumeRequest
+	9,  // 28: cairn.v1.VolumeService.ReimageVolume:input_type -> cairn.v1.ReimageVolumeRequest
+	11, // 29: cairn.v1.VolumeService.ExportVolume:input_type -> cairn.v1.ExportVolumeRequest
+	13, // 30: cairn.v1.VolumeService.RenewLease:input_type -> cairn.v1.RenewLeaseRequest
+	15, // 31: cairn.v1.VolumeService.ScrubVolume:input_type -> cairn.v1.ScrubVolumeRequest
+	4,  // 32: cairn.v1.VolumeService.AttachVolume:output_type -> cairn.v1.AttachVolumeResponse
+	6,  // 33: cairn.v1.VolumeService.DetachVolume:output_type -> cairn.v1.DetachVolumeResponse
+	18, // 34: cairn.v1.VolumeService.ListAttachments:output_type -> cairn.v1.ListAttachmentsResponse
+	8,  // 35: cairn.v1.VolumeService.ImportVolume:output_type -> cairn.v1.ImportVolumeResponse
+	10, // 36: cairn.v1.VolumeService.ReimageVolume:output_type -> cairn.v1.ReimageVolumeResponse
+	12, // 37: cairn.v1.VolumeService.ExportVolume:output_type -> cairn.v1.ExportVolumeResponse
+	14, // 38: cairn.v1.VolumeService.RenewLease:output_type -> cairn.v1.RenewLeaseResponse
+	16, // 39: cairn.v1.VolumeService.ScrubVolume:output_type -> cairn.v1.ScrubVolumeResponse
+	32, // [32:40] is the sub-list for method output_type
+	24, // [24:32] is the sub-list for method input_type
+	24, // [24:24] is the sub-list for extension type_name
+	24, // [24:24] is the sub-list for extension extendee
+	0,  // [0:24] is the sub-list for field type_name
 }
 
 func init() { file_cairn_v1_volume_proto_init() }
@@ -1678,7 +1801,7 @@ func file_cairn_v1_volume_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cairn_v1_volume_proto_rawDesc), len(file_cairn_v1_volume_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   20,
+			NumMessages:   22,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

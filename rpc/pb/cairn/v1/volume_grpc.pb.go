@@ -26,6 +26,7 @@ const (
 	VolumeService_ReimageVolume_FullMethodName   = "/cairn.v1.VolumeService/ReimageVolume"
 	VolumeService_ExportVolume_FullMethodName    = "/cairn.v1.VolumeService/ExportVolume"
 	VolumeService_RenewLease_FullMethodName      = "/cairn.v1.VolumeService/RenewLease"
+	VolumeService_ScrubVolume_FullMethodName     = "/cairn.v1.VolumeService/ScrubVolume"
 )
 
 // VolumeServiceClient is the client API for VolumeService service.
@@ -60,6 +61,10 @@ type VolumeServiceClient interface {
 	// RenewLease keeps an import or export running for another 20 seconds. Call it every 5 seconds
 	// from the task's start.
 	RenewLease(ctx context.Context, in *RenewLeaseRequest, opts ...grpc.CallOption) (*RenewLeaseResponse, error)
+	// ScrubVolume starts a task of the kind "scrub", which compares the replicas of a synchronous
+	// volume and repairs those that differ from the majority. The task fails with the fault "corrupt"
+	// if damage remains. It replaces a running scheduled scrub.
+	ScrubVolume(ctx context.Context, in *ScrubVolumeRequest, opts ...grpc.CallOption) (*ScrubVolumeResponse, error)
 }
 
 type volumeServiceClient struct {
@@ -140,6 +145,16 @@ func (c *volumeServiceClient) RenewLease(ctx context.Context, in *RenewLeaseRequ
 	return out, nil
 }
 
+func (c *volumeServiceClient) ScrubVolume(ctx context.Context, in *ScrubVolumeRequest, opts ...grpc.CallOption) (*ScrubVolumeResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ScrubVolumeResponse)
+	err := c.cc.Invoke(ctx, VolumeService_ScrubVolume_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // VolumeServiceServer is the server API for VolumeService service.
 // All implementations must embed UnimplementedVolumeServiceServer
 // for forward compatibility.
@@ -172,6 +187,10 @@ type VolumeServiceServer interface {
 	// RenewLease keeps an import or export running for another 20 seconds. Call it every 5 seconds
 	// from the task's start.
 	RenewLease(context.Context, *RenewLeaseRequest) (*RenewLeaseResponse, error)
+	// ScrubVolume starts a task of the kind "scrub", which compares the replicas of a synchronous
+	// volume and repairs those that differ from the majority. The task fails with the fault "corrupt"
+	// if damage remains. It replaces a running scheduled scrub.
+	ScrubVolume(context.Context, *ScrubVolumeRequest) (*ScrubVolumeResponse, error)
 	mustEmbedUnimplementedVolumeServiceServer()
 }
 
@@ -202,6 +221,9 @@ func (UnimplementedVolumeServiceServer) ExportVolume(context.Context, *ExportVol
 }
 func (UnimplementedVolumeServiceServer) RenewLease(context.Context, *RenewLeaseRequest) (*RenewLeaseResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method RenewLease not implemented")
+}
+func (UnimplementedVolumeServiceServer) ScrubVolume(context.Context, *ScrubVolumeRequest) (*ScrubVolumeResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ScrubVolume not implemented")
 }
 func (UnimplementedVolumeServiceServer) mustEmbedUnimplementedVolumeServiceServer() {}
 func (UnimplementedVolumeServiceServer) testEmbeddedByValue()                       {}
@@ -350,6 +372,24 @@ func _VolumeService_RenewLease_Handler(srv interface{}, ctx context.Context, dec
 	return interceptor(ctx, in, info, handler)
 }
 
+func _VolumeService_ScrubVolume_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ScrubVolumeRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(VolumeServiceServer).ScrubVolume(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: VolumeService_ScrubVolume_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(VolumeServiceServer).ScrubVolume(ctx, req.(*ScrubVolumeRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // VolumeService_ServiceDesc is the grpc.ServiceDesc for VolumeService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -384,6 +424,10 @@ var VolumeService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "RenewLease",
 			Handler:    _VolumeService_RenewLease_Handler,
+		},
+		{
+			MethodName: "ScrubVolume",
+			Handler:    _VolumeService_ScrubVolume_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

@@ -1,0 +1,258 @@
+package replica
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/mirror"
+	"github.com/cairn-storage/cairn/schedule"
+)
+
+const (
+	// scrubReportInterval is how often a scrub records its position, and so how much work a restart
+	// or failover repeats. An idle Scrubber checks the schedule as often.
+	scrubReportInterval = time.Minute
+	// firstScrubReport replaces that interval while the task does not show that it is comparing.
+	firstScrubReport = 2 * time.Second
+	// A scrub that cannot continue is retried after a pause between these two.
+	minScrubPause, maxScrubPause = time.Second, time.Minute
+)
+
+// Scrubber scrubs the synchronous volumes whose primary is on this node, one at a time.
+type Scrubber struct {
+	Actor *Actor
+	// Schedule is nil if scrubs run only on request.
+	Schedule *schedule.When
+	NewID    func() string
+	// Subscribe is fsm.Machine.Subscribe.
+	Subscribe func(func([]fsm.Change)) (cancel func())
+	// Observe receives an error for each volume whose scrub is overdue, and nil for the others.
+	Observe func(cairn.ShareID, error)
+
+	changed chan struct{}
+	runs    map[cairn.ShareID]*scrubRun
+}
+
+// scrubRun is the part of a scrub that is not in the replicated state.
+type scrubRun struct {
+	task     cairn.TaskID
+	progress cairn.ScrubProgress // may be ahead of the last report
+	pause    time.Duration
+	retryAt  time.Time
+}
+
+// scrubJob is a volume whose scrub is running or due.
+type scrubJob struct {
+	share *cairn.Share
+	state *cairn.ScrubState
+	task  *cairn.Task // nil until the scrub has started
+}
+
+// rank puts the requests of users first, and scrubs that have not started last.
+func (j *scrubJob) rank() int {
+	switch {
+	case j.task == nil:
+		return 2
+	case j.task.Planned:
+		return 1
+	}
+	return 0
+}
+
+func (j *scrubJob) isBefore(other *scrubJob) bool {
+	if other == nil {
+		return true
+	}
+	return cmp.Or(cmp.Compare(j.rank(), other.rank()), cmp.Compare(lastScrubActivity(j.state), lastScrubActivity(other.state))) < 0
+}
+
+// lastScrubActivity includes a cancelled scrub, which would otherwise start again immediately.
+func lastScrubActivity(s *cairn.ScrubState) int64 {
+	return max(s.Since, s.Last.EndedAt, s.Current.StartedAt)
+}
+
+// Run returns when ctx is done.
+func (s *Scrubber) Run(ctx context.Context) {
+	s.changed, s.runs = make(chan struct{}, 1), make(map[cairn.ShareID]*scrubRun)
+	defer s.Subscribe(s.noteChanges)()
+	for ctx.Err() == nil {
+		job, wait := s.chooseJob()
+		if job != nil {
+			s.runJob(ctx, job)
+			continue
+		}
+		select {
+		case <-s.changed:
+		case <-time.After(wait):
+		case <-ctx.Done():
+		}
+	}
+}
+
+// noteChanges wakes Run if the set of a local primary has changed, as when a scrub or term starts.
+func (s *Scrubber) noteChanges(changes []fsm.Change) {
+	if changes != nil && !slices.ContainsFunc(changes, func(c fsm.Change) bool {
+		return c.Table == fsm.TableMirrorSets && s.findLocalVolume(s.Actor.cfg.Viewer.View(), cairn.ShareID(c.Key)) != nil
+	}) {
+		return
+	}
+	select {
+	case s.changed <- struct{}{}:
+	default: // A signal is pending already.
+	}
+}
+
+// findLocalVolume returns the volume if this node is responsible for its scrubs, or else nil.
+func (s *Scrubber) findLocalVolume(view *fsm.View, id cairn.ShareID) *cairn.Share {
+	if share := view.Share(id); share != nil && view.Replica(share.Active).Node == s.Actor.cfg.Node && view.CheckCanScrub(share) == nil {
+		return share
+	}
+	return nil
+}
+
+// chooseJob returns the most urgent job or, if there is none, how long to wait. It also reports
+// which volumes are overdue.
+func (s *Scrubber) chooseJob() (best *scrubJob, wait time.Duration) {
+	view, now, wait := s.Actor.cfg.Viewer.View(), s.Actor.cfg.Now(), scrubReportInterval
+	pending := make(map[cairn.ShareID]bool)
+	for set := range view.MirrorSets() {
+		job := &scrubJob{share: s.findLocalVolume(view, set.Share), state: &set.Scrub}
+		if job.share == nil || set.Scrub.Since == 0 {
+			continue
+		}
+		job.task = view.RunningScrub(set.Share)
+		s.Observe(set.Share, s.checkOverdue(job, now))
+		if job.task == nil && (s.Schedule == nil || s.Schedule.NextDue(lastScrubActivity(job.state), now).After(now)) {
+			continue
+		}
+		pending[set.Share] = true
+		if run := s.runs[set.Share]; run != nil && run.retryAt.After(now) && (job.task == nil || job.task.ID == run.task) {
+			wait = min(wait, run.retryAt.Sub(now))
+		} else if job.isBefore(best) {
+			best = job
+		}
+	}
+	maps.DeleteFunc(s.runs, func(id cairn.ShareID, _ *scrubRun) bool { return !pending[id] })
+	return best, wait
+}
+
+// checkOverdue returns an error if a scheduled scrub has not ended by the time of the next one.
+func (s *Scrubber) checkOverdue(job *scrubJob, now time.Time) error {
+	last := time.Unix(0, max(job.state.Since, job.state.Last.EndedAt))
+	if s.Schedule == nil || s.Schedule.Next(s.Schedule.Next(last)).After(now) {
+		return nil
+	}
+	cause := "the newest one was cancelled, or other volumes are ahead"
+	if job.task != nil {
+		cause = "the running one is " + job.task.Step
+	}
+	return fmt.Errorf("is overdue: none has ended since %s; %s", last.UTC().Format(time.RFC3339), cause)
+}
+
+// runJob starts a scrub, or continues it until its next report.
+func (s *Scrubber) runJob(ctx context.Context, job *scrubJob) {
+	run := s.runs[job.share.ID]
+	if stored := job.state.Current; run == nil || run.task != stored.Task || run.progress.Offset < stored.Progress.Offset {
+		run = &scrubRun{task: stored.Task, progress: stored.Progress}
+		// Rows are shared, and must not be modified.
+		run.progress.RepairedReplicas = slices.Clone(stored.Progress.RepairedReplicas)
+		run.progress.Differences.Ranges = slices.Clone(stored.Progress.Differences.Ranges)
+		s.runs[job.share.ID] = run
+	}
+	var err error
+	if job.task == nil {
+		err = s.propose(ctx, &fsm.StartScrub{Node: s.Actor.cfg.Node, Share: job.share.ID, Task: cairn.TaskID(s.NewID())})
+	} else {
+		err = s.compareAndReport(ctx, job, run)
+	}
+	if err == nil || ctx.Err() != nil {
+		run.pause = 0
+		return
+	}
+	if run.pause == 0 {
+		s.Actor.cfg.Logger.Info("scrub: cannot continue now; retrying", "volume", job.share.ID, "error", err)
+	}
+	run.pause = min(max(2*run.pause, minScrubPause), maxScrubPause)
+	run.retryAt = s.Actor.cfg.Now().Add(run.pause)
+}
+
+// propose returns once the local view has the command, so that the next choice does not repeat it.
+func (s *Scrubber) propose(ctx context.Context, c fsm.Command) error {
+	_, rejection, err := mirrorCluster{Actor: s.Actor}.proposeAndRead(ctx, c)
+	return cmp.Or(err, rejection)
+}
+
+func (s *Scrubber) compareAndReport(ctx context.Context, job *scrubJob, run *scrubRun) error {
+	isComplete, obstacle := s.compare(ctx, job, run)
+	if ctx.Err() != nil || !s.Actor.cfg.Viewer.View().TaskByID(run.task).Running() {
+		return nil
+	}
+	report := &fsm.ReportScrub{Node: s.Actor.cfg.Node, Task: run.task, Progress: run.progress, IsComplete: isComplete}
+	if obstacle != nil {
+		report.Obstacle = strings.ToValidUTF8(obstacle.Error(), "?")
+		if job.task.Step == cairn.StepWaiting+report.Obstacle && run.progress.Offset == job.state.Current.Progress.Offset {
+			return obstacle
+		}
+	}
+	return cmp.Or(s.propose(ctx, report), obstacle)
+}
+
+var errNoPrimary = errors.New("the primary has not started")
+
+// compare advances a scrub until it is complete, should be reported, or must yield.
+func (s *Scrubber) compare(ctx context.Context, job *scrubJob, run *scrubRun) (isComplete bool, err error) {
+	interval, start, reported := scrubReportInterval, s.Actor.cfg.Now(), &job.state.Current.Progress
+	if job.task.Step != cairn.StepComparing {
+		interval = firstScrubReport
+	}
+	for {
+		primary := s.Actor.findPrimary(job.share.Active)
+		if primary == nil {
+			return false, errNoPrimary
+		}
+		step, err := primary.Scrub(ctx, run.progress.Offset)
+		if run.add(step, job.share.Active); err != nil || step.IsLast {
+			return err == nil, err
+		}
+		hasNews := len(run.progress.RepairedReplicas) > len(reported.RepairedReplicas) || run.progress.Differences.Bytes > 0 && reported.Differences.Bytes == 0
+		if hasNews || s.Actor.cfg.Now().Sub(start) >= interval || s.mustYield(job) {
+			return false, nil
+		}
+	}
+}
+
+// mustYield reports whether the scrub has been cancelled, or a user's request takes precedence.
+func (s *Scrubber) mustYield(job *scrubJob) bool {
+	select {
+	case <-s.changed:
+		if best, _ := s.chooseJob(); best != nil && best.rank() < job.rank() {
+			return true
+		}
+	default:
+	}
+	return !s.Actor.cfg.Viewer.View().TaskByID(job.task.ID).Running()
+}
+
+func (r *scrubRun) add(step mirror.ScrubStep, primary cairn.ReplicaID) {
+	p := &r.progress
+	for _, id := range slices.Sorted(maps.Keys(step.Repaired)) {
+		p.RepairedBytes += step.Repaired[id]
+		if id = cmp.Or(id, primary); !slices.Contains(p.RepairedReplicas, id) {
+			p.RepairedReplicas = append(p.RepairedReplicas, id)
+		}
+	}
+	for _, part := range step.Unrepaired {
+		p.Differences.Add(cairn.ByteRange{Offset: part.Start, Length: part.Len()})
+	}
+	if step.Copies > 0 {
+		p.Offset, p.Copies = max(p.Offset, step.Next), min(cmp.Or(p.Copies, int64(step.Copies)), int64(step.Copies))
+	}
+}

@@ -1,0 +1,69 @@
+package node
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+
+	"golang.org/x/time/rate"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/actors/replica"
+	"github.com/cairn-storage/cairn/internal/mirror"
+	"github.com/cairn-storage/cairn/schedule"
+)
+
+// ScrubConfig configures how this node compares the replicas of synchronous volumes.
+type ScrubConfig struct {
+	Schedule string `toml:"schedule"`
+	Rate     string `toml:"rate"`
+}
+
+const (
+	defaultScrubSchedule = "1w"
+	defaultScrubRate     = "32MiB"
+	scrubScheduleOff     = "off"
+)
+
+// parseSchedule returns nil if scrubs run only on request.
+func (c *ScrubConfig) parseSchedule() (*schedule.When, error) {
+	if c.Schedule == scrubScheduleOff {
+		return nil, nil
+	}
+	when, err := schedule.ParseWhen(cmp.Or(c.Schedule, defaultScrubSchedule))
+	if err != nil {
+		return nil, fmt.Errorf("scrub.schedule: is not %q: %w", scrubScheduleOff, err)
+	}
+	return &when, nil
+}
+
+// parseRate returns the limit in bytes per second.
+func (c *ScrubConfig) parseRate() (int64, error) {
+	limit, err := cairn.ParseSize(cmp.Or(c.Rate, defaultScrubRate))
+	if err == nil && limit < mirror.ScrubStepSize {
+		err = fmt.Errorf("is less than %s: %w", cairn.FormatSize(mirror.ScrubStepSize), cairn.ErrInvalid)
+	}
+	if err != nil {
+		return 0, fmt.Errorf("scrub.rate %q: want bytes per second, such as %s: %w", c.Rate, defaultScrubRate, err)
+	}
+	return limit, nil
+}
+
+// newPacer returns the limiter that the scrubs of all primaries and mirrors of a node share.
+func (c *ScrubConfig) newPacer() mirror.Pacer {
+	limit, _ := c.parseRate() // Validated when the configuration was read.
+	return rate.NewLimiter(rate.Limit(limit), mirror.ScrubStepSize).WaitN
+}
+
+// runScrubs scrubs the volumes whose primary is on this node, until ctx is cancelled.
+func (n *Node) runScrubs(ctx context.Context) {
+	replica.WaitForLogCatchUp(ctx, n.member, announceInterval)
+	when, _ := n.config.Scrub.parseSchedule() // Validated when the configuration was read.
+	scrubber := &replica.Scrubber{
+		Actor: n.actor, Schedule: when, NewID: newID, Subscribe: n.member.Machine().Subscribe,
+		Observe: func(id cairn.ShareID, err error) {
+			n.loops.RecordResult(cairn.LoopID{Loop: cairn.LoopScrub, Instance: string(id)}, err)
+		},
+	}
+	scrubber.Run(ctx)
+}

@@ -1,0 +1,114 @@
+package mirror
+
+import (
+	"context"
+	"encoding/binary"
+	"fmt"
+	"slices"
+
+	"github.com/cairn-storage/cairn/drivers"
+)
+
+// This file has the part of a scrub that every member performs on its own disk.
+
+// Pacer waits until the caller may transfer a number of bytes.
+type Pacer func(ctx context.Context, bytes int) error
+
+// Scrub messages. The era field numbers the requests, because their replies are not in the order of
+// the stream.
+const (
+	kindScrubHash  kind = 20 // the reply is the offset of the next data, and a hash for each block unless the range is a hole
+	kindScrubRead  kind = 21 // the reply is the range's data on the disk, or empty after an error
+	kindScrubWrite kind = 22 // repairs a range; the reply is empty, or the error
+	kindScrubSync  kind = 23 // the empty reply follows when all earlier changes are durable
+	kindScrubReply kind = 40
+)
+
+// unreadableHash stands for a block that cannot be read.
+func unreadableHash() blockHash { return blockHash(slices.Repeat([]byte{0xff}, hashSize)) }
+
+// serveScrub performs a request of a scrub. An error means that the replica cannot stay a member.
+func (r *Replica) serveScrub(ctx context.Context, m *message) (reply []byte, err error) {
+	if m.kind == kindScrubSync {
+		return nil, r.sync()
+	}
+	if !r.contains(m.Range) || m.Len() > ScrubStepSize || m.Start%blockSize != 0 || m.kind == kindScrubWrite && m.Len() != int64(len(m.payload)) {
+		return nil, protocolError("cannot scrub from %d to %d", m.Start, m.End)
+	}
+	switch m.kind {
+	case kindScrubHash:
+		return r.hashDisk(ctx, m.Range)
+	case kindScrubRead:
+		if data := make([]byte, m.Len()); r.cfg.Store.ReadDisk(data, m.Start) == nil {
+			return data, nil
+		}
+		return nil, nil
+	}
+	// A repair changes nothing that the replica should have, so it needs no stamp. If it fails, the
+	// replica is no worse than before, and catching up would not visit the range.
+	if _, err := r.cfg.Store.WriteAt(m.payload, m.Start); err != nil {
+		return []byte(err.Error()), nil
+	}
+	return nil, nil
+}
+
+func (r *Replica) hashDisk(ctx context.Context, part drivers.Range) ([]byte, error) {
+	store, next := r.cfg.Store, part.Start
+	rest := drivers.Range{Start: part.Start, End: store.Size()}
+	if data, err := store.DataRanges(rest); err == nil && len(data) == 0 {
+		next = rest.End
+	} else if err == nil {
+		next = data[0].Start
+	}
+	reply := binary.BigEndian.AppendUint64(nil, uint64(next))
+	if next >= part.End {
+		return reply, nil
+	}
+	if r.cfg.PaceScrub != nil {
+		if err := r.cfg.PaceScrub(ctx, int(part.Len())); err != nil {
+			return nil, err
+		}
+	}
+	data := make([]byte, part.Len())
+	isRead, offset := store.ReadDisk(data, part.Start) == nil, part.Start
+	for block := range slices.Chunk(data, blockSize) {
+		if ctx.Err() != nil {
+			return nil, context.Cause(ctx)
+		}
+		hash := unreadableHash()
+		if isRead || store.ReadDisk(block, offset) == nil {
+			hash = hashBlock(block)
+		}
+		reply, offset = append(reply, hash[:]...), offset+blockSize
+	}
+	return reply, nil
+}
+
+// handleScrub writes a repair in the order of the stream. It reads and syncs beside the stream, so
+// that a slow disk or the rate limit delays no write.
+func (f *follower) handleScrub(ctx context.Context, m *message) error {
+	serve := func(m *message) error {
+		reply, err := f.serveScrub(ctx, m)
+		if f.isScrubbing.Store(false); err != nil {
+			return err
+		}
+		// The receiving side of the session notices a broken stream.
+		_ = f.send(message{kind: kindScrubReply, era: m.era, payload: reply})
+		return nil
+	}
+	// The primary waits for each reply, so a disk that hangs occupies only one thread.
+	if f.isScrubbing.Swap(true) {
+		return protocolError("a scrub sends two requests at once")
+	}
+	if m.kind == kindScrubWrite {
+		return serve(m)
+	}
+	request := &message{kind: m.kind, era: m.era, Range: m.Range}
+	f.scrubs.Go(func() {
+		if err := serve(request); err != nil && ctx.Err() == nil {
+			_ = f.fail(fmt.Errorf("scrub: %w", err)) // The primary receives the error.
+			f.conn.Close()
+		}
+	})
+	return nil
+}
