@@ -2,7 +2,6 @@ package systemtest
 
 import (
 	"bytes"
-	"context"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -12,15 +11,15 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// The writer of a syncVolume knows only the volume's size when it connects. Damage beyond that stays
-// until a scrub finds it, and never reaches the writer.
-const damagedOffset = 13 << 20
+// damagedOffset is an additional block at the end of the volume. The writer uses blocks in groups
+// of four, so it neither reads nor overwrites this one.
+const damagedOffset = 12 << 20
 
 // TestScrubRepairsDamagedFiles damages the files of replicas, and scrubs under a writer.
 func TestScrubRepairsDamagedFiles(t *testing.T) {
 	t.Parallel()
 	v := startCluster(t, 3).createSyncVolume("db", "mirrored", 3)
-	v.mustRun(nil, "volume", "extend", "db", "16MiB")
+	v.mustRun(nil, "volume", "extend", "db", "+4KiB")
 	for _, index := range []int{mirrorIndex, primaryIndex} {
 		r := v.awaitInSync().GetReplicas()[index]
 		v.damageReplica(r, "damage")
@@ -30,6 +29,7 @@ func TestScrubRepairsDamagedFiles(t *testing.T) {
 			t.Errorf("no event names the pool on %s:\n%s", r.GetNode(), events)
 		}
 	}
+	v.mustFinish(v.writer.Verify)
 
 	// Without a majority, follow the advice in the command's help, and retain a mirror's copy.
 	replicas := v.awaitInSync().GetReplicas()
@@ -53,8 +53,7 @@ func TestScrubRepairsDamagedFiles(t *testing.T) {
 	if volume := v.awaitInSync(); volume.GetScrub().GetDifferentBytes() != 0 {
 		t.Errorf("the differences remain: %v", volume.GetScrub())
 	}
-	v.mustFinish(v.writer.Verify)
-	v.mustFinish(func(ctx context.Context) error { return v.writer.AwaitChanges(ctx, 100) })
+	v.awaitWrites()
 }
 
 func (v *syncVolume) damageReplica(r *cairnv1.Replica, text string) {

@@ -216,7 +216,7 @@ func TestLostWritebackDoesNotOutvotePrimary(t *testing.T) {
 func TestSlowScrubDelaysNoHost(t *testing.T) {
 	inWorld(t, 2, 8, func(t *testing.T, w *world, a, b, c *node) {
 		a.readTime, b.readTime = 15*time.Second, 15*time.Second
-		c.damage(sectorsPerBlock)
+		c.unreadable[sectorsPerBlock] = true
 		var got ScrubStep
 		w.after(0, func() { got, _ = w.scrubOnce(a.running.primary) })
 		if longest := w.longestWrite(100 * time.Second); longest > 10*time.Millisecond || w.memberCount() != 3 || got.Repaired["c"] != blockSize {

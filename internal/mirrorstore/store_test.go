@@ -95,6 +95,11 @@ func testData(t *testing.T, pool Pool) {
 	must(t, store.Grow(ctx, 8*mib))
 	want = append(want, make([]byte, 4*mib)...)
 	write(8*mib-512, 512, 3)
+	// The data is not synced, and the length is not aligned.
+	got := make([]byte, len(want)-100)
+	if must(t, store.ReadDisk(got, 0)); !bytes.Equal(got, want[:len(got)]) || store.ReadDisk(got, 4*mib) == nil {
+		t.Error("ReadDisk returns other contents, or data beyond the end")
+	}
 	must(t, store.DropCache())
 	checkContents(t, "the volume", store, want)
 
