@@ -153,7 +153,9 @@ func (w *world) damageAndScrubUnderWrites() {
 	w.after(0, func() {
 		defer close(done)
 		for range 8 {
-			w.pass(w.randomDelay(8 * (w.diskDelay + w.netDelay)))
+			if !w.sleepUnlocked(w.ctx, w.randomDelay(8*(w.diskDelay+w.netDelay))) || w.ctx.Err() != nil {
+				return
+			}
 			_ = w.active.running.newRequest(w.rng.IntN(total), 1).write(w.ctx, false) // It checks its own error.
 		}
 	})
