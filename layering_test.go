@@ -27,7 +27,7 @@ var layers = map[string][]string{
 	"actors/group":                     {"", "fsm", "actors", "schedule"},
 	"actors/handover":                  {"", "fsm"},
 	"actors/leader":                    {"", "fsm", "actors/handover", "actors/share", "cluster/placement", "failover"},
-	"actors/replica":                   {"", "fsm", "drivers", "actors", "internal/mirror", "internal/mirrorstore"},
+	"actors/replica":                   {"", "fsm", "drivers", "actors", "schedule", "internal/mirror", "internal/mirrorstore"},
 	"actors/share":                     {"", "fsm", "actors", "schedule"},
 	"actors/saver":                     {"", "fsm", "actors", "actors/share", "schedule"},
 	"actors/wake":                      {"", "fsm", "actors"},

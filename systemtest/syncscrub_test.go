@@ -11,15 +11,14 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// damagedOffset is an additional block at the end of the volume. The writer uses blocks in groups
-// of four, so it neither reads nor overwrites this one.
-const damagedOffset = 12 << 20
+// damagedOffset is the last block of the volume. The writer uses blocks in groups of four, so it
+// neither reads nor overwrites this one.
+const damagedOffset = 11 << 20
 
 // TestScrubRepairsDamagedFiles damages the files of replicas, and scrubs under a writer.
 func TestScrubRepairsDamagedFiles(t *testing.T) {
 	t.Parallel()
-	v := startCluster(t, 3).createSyncVolume("db", "mirrored", 3)
-	v.mustRun(nil, "volume", "extend", "db", "+4KiB")
+	v := startCluster(t, 3).createSyncVolumeOfSize("db", "mirrored", 3, damagedOffset+4096)
 	for _, index := range []int{mirrorIndex, primaryIndex} {
 		r := v.awaitInSync().GetReplicas()[index]
 		v.damageReplica(r, "damage")

@@ -46,8 +46,13 @@ func (e expectedImage) check(image []byte) error {
 // createSyncVolume creates a volume of 12 MiB, which has three regions, and starts its writer.
 func (c *cluster) createSyncVolume(name, volumeType string, replicas int) *syncVolume {
 	c.t.Helper()
+	return c.createSyncVolumeOfSize(name, volumeType, replicas, 12<<20)
+}
+
+func (c *cluster) createSyncVolumeOfSize(name, volumeType string, replicas int, size int64) *syncVolume {
+	c.t.Helper()
 	var created cairnv1.Share
-	c.mustRun(&created, "volume", "create", name, "--size", "12MiB", "--type", volumeType, "--replicas", fmt.Sprint(replicas))
+	c.mustRun(&created, "volume", "create", name, "--size", fmt.Sprint(size, "B"), "--type", volumeType, "--replicas", fmt.Sprint(replicas))
 	var attachment cairnv1.Attachment
 	c.mustRun(&attachment, "volume", "attach", name, "--host", "web1")
 	api, err := c.API(c.Servers()...)

@@ -2,7 +2,6 @@ package server
 
 import (
 	"context"
-	"fmt"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/fsm"
@@ -74,10 +73,9 @@ func (q *explainer) explainScrub(f *facts, s *cairn.Share) {
 	if set.Scrub.Differences.Bytes == 0 {
 		return
 	}
-	scrub := fmt.Sprintf("cairn volume scrub %s --project %s", s.Name, s.Project)
 	if set.Scrub.Last.Progress.Copies < int64(len(set.Members)) && set.Scrub.Last.EndedAt != 0 {
-		f.addLine("operator", "more replicas are in sync now, and may form a majority: %s", scrub)
+		f.addLine("operator", "more replicas are in sync now, and may form a majority: cairn volume scrub %s --project %s", s.Name, s.Project)
 		return
 	}
-	f.addLine("operator", "overwrite these bytes from a host, or choose the replica to retain (see: cairn volume scrub --help); then run: %s", scrub)
+	f.addLine("operator", "overwrite these bytes from a host, or choose the replica to retain (see: cairn volume scrub --help); then run: cairn volume scrub %s --project %s", s.Name, s.Project)
 }
