@@ -22,6 +22,8 @@ const (
 	scrubReportInterval = time.Minute
 	// firstScrubReport replaces that interval while the task does not show that it is comparing.
 	firstScrubReport = 2 * time.Second
+	// repairReportInterval replaces it after a repair, because a failover loses unreported counts.
+	repairReportInterval = 5 * time.Second
 	// A scrub that cannot continue is retried after a pause between these two.
 	minScrubPause, maxScrubPause = time.Second, time.Minute
 )
@@ -221,6 +223,9 @@ func (s *Scrubber) compare(ctx context.Context, job *scrubJob, run *scrubRun) (i
 		step, err := primary.Scrub(ctx, run.progress.Offset)
 		if run.add(step, job.share.Active); err != nil || step.IsLast {
 			return err == nil, err
+		}
+		if len(step.Repaired) > 0 {
+			interval = min(interval, repairReportInterval)
 		}
 		hasNews := len(run.progress.RepairedReplicas) > len(reported.RepairedReplicas) || run.progress.Differences.Bytes > 0 && reported.Differences.Bytes == 0
 		if hasNews || s.Actor.cfg.Now().Sub(start) >= interval || s.mustYield(job) {

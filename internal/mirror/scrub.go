@@ -100,11 +100,11 @@ func (p *Primary) startScrub(offset int64) (*scrub, error) {
 	}
 	s := &scrub{p: p, size: p.r.cfg.Store.Size(), voters: []*link{nil}, replies: make(map[Era]chan []byte)}
 	for _, l := range p.links {
-		switch {
+		switch peer, _ := p.set.peer(l.peer.Replica); {
 		case l.isBroken:
 		case l.isEqual():
 			s.voters, s.size = append(s.voters, l), min(s.size, l.state.Size)
-		default:
+		case peer.IsAdmissible:
 			// It would miss this part of the scrub, and may be about to break a tie.
 			return nil, errCatchingUp
 		}

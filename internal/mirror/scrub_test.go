@@ -201,6 +201,18 @@ func TestRepairDoesNotOverwriteNewerWrite(t *testing.T) {
 	}
 }
 
+func TestScrubIgnoresWriteThatPrimaryHasNotFinished(t *testing.T) {
+	inWorld(t, 2, 8, func(t *testing.T, w *world, a, _, _ *node) {
+		// The write reaches the mirrors, and waits for its stamp on the primary.
+		unblock := a.running.replica.stamps.writing.lock()
+		w.startWrite(0)
+		w.after(time.Second, unblock)
+		if got := w.mustScrub(); len(got.Repaired)+len(got.Unrepaired) > 0 {
+			t.Errorf("the result is %+v", got)
+		}
+	})
+}
+
 func TestLostWritebackDoesNotOutvotePrimary(t *testing.T) {
 	inWorld(t, 2, 8, func(t *testing.T, w *world, a, b, c *node) {
 		w.mustWrite(0, 1)
