@@ -31,7 +31,19 @@ type MirrorSet struct {
 	// BlockedAt is when the set fell below MinCopies, in Unix nanoseconds, or 0 if it has enough.
 	BlockedAt int64
 	Scrub     ScrubState
+	// TargetCopies is the type's min_copies while a retype is incomplete, and otherwise 0. MinCopies
+	// rises to it as mirrors are admitted, so that hosts do not wait for their first copy.
+	TargetCopies int64
+	// IsEnded is set once the volume has a type without synchronous replication. The row remains, so
+	// that a later conversion repeats no term that a replica may have stored.
+	IsEnded bool
+	// IsClosing is set in an ended set until the active replica has stopped running as the primary.
+	IsClosing bool
 }
+
+// IsConverting reports whether a retype has yet to reach its min_copies. It returns false for a nil
+// set.
+func (s *MirrorSet) IsConverting() bool { return s != nil && s.TargetCopies != 0 }
 
 // HasEnoughCopies reports whether the primary may serve hosts.
 func (s *MirrorSet) HasEnoughCopies() bool { return int64(len(s.Members)) >= s.MinCopies }

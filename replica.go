@@ -25,6 +25,17 @@ type Replica struct {
 	Corrupt Fault `since:"8"`
 	// Annotations are key-value pairs that programs keep with the replica.
 	Annotations map[string]string `json:",omitempty" since:"8"`
+	// IsAsync marks a standby of a synchronous volume that receives only sync points. It is never a
+	// member, so its State stays out_of_sync; see DisplayState.
+	IsAsync bool `json:",omitempty" since:"8"`
+}
+
+// DisplayState returns the state that users see. It differs from State only if IsAsync is set.
+func (r *Replica) DisplayState() ReplicaState {
+	if r.IsAsync && r.Have.InSync && r.Want.Presence == Present {
+		return ReplicaInSync
+	}
+	return r.State
 }
 
 // Settled reports whether the replica's node has reported the current generation without a fault.
@@ -94,7 +105,8 @@ type ReplicaWant struct {
 	// CheckOnly turns Revert into a dry run: the node unexports the share and checks that the
 	// revert can succeed, but changes no data.
 	CheckOnly bool `since:"8"`
-	// Discard tells a corrupt standby to delete its data, so that it receives a full copy.
+	// Discard tells a corrupt standby or a former mirror to delete its data, so that it receives a
+	// full copy.
 	Discard bool `since:"8"`
 }
 

@@ -34,6 +34,13 @@ type snapshotReplicas interface {
 	ReadExistingSnapshot(ctx context.Context, id cairn.ReplicaID, snapshot cairn.SnapshotID, read func(at time.Time, disk io.ReaderAt, size int64) error) error
 }
 
+// mirroredReplicas is implemented by Replicas whose volumes may be synchronous.
+type mirroredReplicas interface {
+	// WriteMirrored calls write with a writer to all replicas, and then flushes them. It returns
+	// false if the volume is not synchronous.
+	WriteMirrored(ctx context.Context, id cairn.ReplicaID, write func(io.WriterAt) error) (isMirrored bool, err error)
+}
+
 // Store copies data between the replicas and the repositories of one node. It implements
 // saver.Copier.
 type Store struct {
@@ -127,13 +134,26 @@ func (s *Store) Restore(ctx context.Context, job saver.Job) (warnings []string, 
 	err = s.Replicas.RestoreInto(ctx, job.Share.Active, func(ctx context.Context, object drivers.Object) (err error) {
 		// failpoint: restoring
 		if job.Share.IsVolume() {
-			return r.restoreDisk(ctx, job.Backup, object.Root, object.Size, job.Overwrite)
+			return s.restoreVolume(ctx, r, job, object)
 		}
 		warnings, err = r.RestoreTree(ctx, job.Backup, object.Root, s.MapACL)
 		return err
 	})
 	// failpoint: restored
 	return warnings, err
+}
+
+func (s *Store) restoreVolume(ctx context.Context, r *Repository, job saver.Job, object drivers.Object) error {
+	if mirrors, ok := s.Replicas.(mirroredReplicas); ok {
+		isMirrored, err := mirrors.WriteMirrored(ctx, job.Share.Active, func(to io.WriterAt) error {
+			// An earlier attempt may have left data.
+			return r.copyToDisk(ctx, job.Backup, object.Root, object.Size, &sparseWriter{to: to, overwrite: true})
+		})
+		if isMirrored {
+			return err
+		}
+	}
+	return r.copyToDisk(ctx, job.Backup, object.Root, object.Size, &sparseWriter{overwrite: job.Overwrite})
 }
 
 // Made lists the share's scheduled backups. It implements saver.Copier.

@@ -68,11 +68,11 @@ func (s *deviceReader) Read(data []byte) (int, error) {
 
 // RestoreVolume writes a backup to a device, which must contain only zeros.
 func (r *Repository) RestoreVolume(ctx context.Context, id, device string, size int64) error {
-	return r.restoreDisk(ctx, id, device, size, false)
+	return r.copyToDisk(ctx, id, device, size, &sparseWriter{})
 }
 
-// restoreDisk is like RestoreVolume. With overwrite, the device may contain data.
-func (r *Repository) restoreDisk(ctx context.Context, id, device string, size int64, overwrite bool) error {
+// copyToDisk is like RestoreVolume. The caller may set the overwrite and to fields of disk.
+func (r *Repository) copyToDisk(ctx context.Context, id, device string, size int64, disk *sparseWriter) error {
 	b, err := r.findBackup(ctx, id)
 	if err != nil {
 		return err
@@ -85,7 +85,10 @@ func (r *Repository) restoreDisk(ctx context.Context, id, device string, size in
 	if err != nil {
 		return fmt.Errorf("backup %s: %w", id, err)
 	}
-	disk := &sparseWriter{file: file, progress: r.progress, old: make([]byte, sparseBlock), overwrite: overwrite}
+	disk.file, disk.progress, disk.old = file, r.progress, make([]byte, sparseBlock)
+	if disk.to == nil {
+		disk.to = file
+	}
 	_, err = r.runRestic(ctx, resticCmd{args: []string{"dump", "--no-lock", b.ID, "/" + volumeFile}, stdout: disk})
 	if err == nil && disk.offset != b.Of.Size {
 		err = fmt.Errorf("backup %s: is incomplete: it has %d bytes of %d; use another one: %w", id, disk.offset, b.Of.Size, cairn.ErrCorrupt)
@@ -101,6 +104,7 @@ type sparseWriter struct {
 	overwrite bool   // false if the file contains only zeros
 	old       []byte // buffer for a block of the file
 	file      *os.File
+	to        io.WriterAt // changes the file
 	offset    int64
 	progress  *progress
 }
@@ -116,7 +120,7 @@ func (h *sparseWriter) Write(data []byte) (written int, err error) {
 			}
 		}
 		if !bytes.Equal(part, old) {
-			if _, err := h.file.WriteAt(part, h.offset); err != nil {
+			if _, err := h.to.WriteAt(part, h.offset); err != nil {
 				return written, err
 			}
 		}

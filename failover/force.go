@@ -29,19 +29,25 @@ func (c *Controller) planForcedFailover(ctx context.Context, id cairn.ShareID, t
 		return fsm.Failover{}, err
 	}
 	var best *standby
-	if set := view.MirrorSet(id); set != nil {
+	// A replica that has never been a member has at most a sync point.
+	set := view.MirrorSet(id)
+	usesSyncPoint := set == nil || to != "" && !set.CanTakeOver(to) && chosen[0].Row.OutOfSyncAt == 0
+	if !usesSyncPoint {
 		best, err = chooseForcedMirror(share, set, chosen, to)
 	} else {
 		best, err = c.queryFreshestStandby(ctx, share, chosen, to)
+	}
+	if set != nil && usesSyncPoint && errors.Is(err, cairn.ErrPrecondition) {
+		err = fmt.Errorf("%s: has never been complete: %w", chosen[0].Row.Ref(), cairn.ErrPrecondition)
 	}
 	if err != nil {
 		return fsm.Failover{}, err
 	}
 	from := view.Replica(share.Active)
 	window := best.lossWindow(c.DownSince(from.Node))
-	if set := view.MirrorSet(id); set.CanTakeOver(best.Row.ID) {
+	if set.CanTakeOver(best.Row.ID) {
 		window = 0
-	} else if set != nil {
+	} else if !usesSyncPoint {
 		window = max(0, c.DownSince(from.Node).Sub(time.Unix(0, max(best.Row.OutOfSyncAt, best.Row.CreatedAt))))
 	}
 	poolMissing := view.Pool(from.Pool).Fault.Code == cairn.FaultPool && view.CommandVersion() >= fsm.MissingPoolVersion
@@ -170,7 +176,11 @@ func eligibleStandbys(view *fsm.View, share *cairn.Share, to cairn.ReplicaID) (o
 	case to == "" && len(all) == 0:
 		return nil, fmt.Errorf("%s: has no other replica: %w", share.Ref(), cairn.ErrPrecondition)
 	case to == "":
-		return nil, fmt.Errorf("%s: no replica can take over: %s: %w", share.Ref(), handover.DescribeStandbys(all, "has no sync point of the share"), cairn.ErrPrecondition)
+		lacks := "has no sync point of the share"
+		if view.MirrorSet(share.ID) != nil {
+			lacks = "has no complete mirror"
+		}
+		return nil, fmt.Errorf("%s: no replica can take over: %s: %w", share.Ref(), handover.DescribeStandbys(all, lacks), cairn.ErrPrecondition)
 	case row == nil || row.Share != share.ID:
 		return nil, fmt.Errorf("%s: has no replica %q: %w", share.Ref(), to, cairn.ErrNotFound)
 	case to == share.Active:

@@ -1,7 +1,6 @@
 package fsm
 
 import (
-	"cmp"
 	"slices"
 
 	"github.com/cairn-storage/cairn"
@@ -47,10 +46,10 @@ func (c *OverwriteVolume) apply(tx *Tx) (string, error) {
 		return "", wrapf(cairn.ErrPrecondition, "%s: is %s, not available", s.Ref(), s.Status)
 	case s.Size < c.Size:
 		return "", wrapf(cairn.ErrInvalid, "backup %s: has %s, which does not fit into %s", c.Backup, cairn.FormatSize(c.Size), cairn.FormatSize(s.Size))
-	case len(slices.Collect(tx.ReplicasOf(s.ID))) > 1:
+	case len(slices.Collect(tx.ReplicasOf(s.ID))) > 1 && tx.MirrorSet(s.ID) == nil:
 		return "", wrapf(cairn.ErrNotSupported, "%s: has several replicas; restore the backup as a new volume", s.Ref())
 	}
-	if err := cmp.Or(tx.checkNotMirrored(s, "restore the backup as a new volume"), tx.checkCanOverwrite(s)); err != nil {
+	if err := tx.checkCanOverwrite(s); err != nil {
 		return "", err
 	}
 	tx.startTask(s, &cairn.Task{ID: c.Task, Kind: cairn.TaskRestore, Step: RestoreReady, Repository: c.Repository, Backup: c.Backup, Size: s.Size, Params: overwriteParams})

@@ -18,7 +18,8 @@ const (
 	restoreDeleting  = "deleting" // the restore has failed, and its share is being deleted
 )
 
-// StartRestore creates a share with one replica, and the task that restores a backup into it.
+// StartRestore creates a share with one replica, or a synchronous volume, and
+// the task that restores a backup into it.
 type StartRestore struct {
 	Create     CreateFencedShare
 	Task       cairn.TaskID
@@ -43,12 +44,14 @@ func (c *StartRestore) apply(tx *Tx) (string, error) {
 	if err := checkText("backup", c.Backup, maxMetadataKey, false); err != nil {
 		return "", err
 	}
-	switch old, t := tx.ShareByName(s.Project, s.Format, s.Name), tx.FindTypeForCreation(s.Type); {
+	t := tx.FindTypeForCreation(s.Type)
+	isMirrored := t != nil && t.Replication == cairn.ReplicationSync // Mirrors receive the backup with the primary.
+	switch old := tx.ShareByName(s.Project, s.Format, s.Name); {
 	case old != nil:
 		return "", wrapf(cairn.ErrExists, "%s: exists and is not overwritten", old.Ref())
-	case t != nil && t.Replication == cairn.ReplicationSync:
-		return "", wrapf(cairn.ErrNotSupported, "share %s: type %s replicates synchronously; restore the backup with another type, and clone the result", s.Name, s.Type)
-	case c.Backup == "" || len(create.Replicas) != 1 || create.Adopt != "" || s.Source != "":
+	case isMirrored && (c.Size != s.Size || c.Fallback != 0):
+		return "", wrapf(cairn.ErrInvalid, "volume %s: cannot change its size during the restore", s.Name)
+	case c.Backup == "" || len(create.Replicas) != 1 && !isMirrored || create.Adopt != "" || s.Source != "":
 		return "", wrapf(cairn.ErrInvalid, "share %s: a restore needs a backup and one empty replica", s.Name)
 	case c.Size <= 0 || c.Size > s.Size || c.Fallback != 0 && (c.Fallback <= s.Size || c.Fallback > cairn.MaxSize):
 		return "", wrapf(cairn.ErrInvalid, "share %s: final size %d, first size %d and fallback %d: want them in this order", s.Name, c.Size, s.Size, c.Fallback)
@@ -107,6 +110,9 @@ func (c *EndAttempt) endRestoreAttempt(tx *Tx, share *cairn.Share, task *cairn.T
 		}
 		row.Step, row.Fallback = RestoreCleaning, 0
 		change = func(w *cairn.ReplicaWant) { w.Presence, w.Size = cairn.Absent, grown.Size }
+	case c.Retry && task.Attempts < MaxAttempts && tx.MirrorSet(share.ID) != nil:
+		// The next attempt compares every block, because mirrors cannot follow a cleaning.
+		row.Step, change = RestoreReady, nil
 	case c.Retry && task.Attempts < MaxAttempts:
 		row.Step = RestoreCleaning
 	default:
@@ -130,7 +136,7 @@ func (r *report) advanceRestore() {
 		row.Result = string(r.share.ID)
 		r.endTask(&row, cairn.TaskSucceeded, cairn.Fault{})
 		return
-	case task.Step == RestoreCreating && r.isReplicaPresentAndHealthy():
+	case task.Step == RestoreCreating && r.isReplicaPresentAndHealthy() && !r.lacksCopies(r.share.ID):
 		row.Step = RestoreReady
 	case task.Step == RestoreCleaning && have.Presence != cairn.Present && have.Fault.Healthy():
 		row.Step, r.replica.Want.Presence, r.desiredChanged = RestoreCreating, cairn.Present, true

@@ -60,6 +60,9 @@ func (c *GiveWay) apply(tx *Tx) (string, error) {
 	if !to.Corrupt.Healthy() {
 		return "", tx.corruptError(share, to)
 	}
+	if to.Want.Discard {
+		return "", wrapf(cairn.ErrPrecondition, "%s: is being copied again", to.Ref())
+	}
 	if err := f.promoteTarget(tx, share, to); err != nil {
 		return "", err
 	}

@@ -98,6 +98,9 @@ func (v *View) standbyConditions(s *cairn.Share) (all []cairn.Condition) {
 		node, pool := v.Node(r.Node), v.Pool(r.Pool)
 		c := cairn.Condition{Health: cairn.HealthAtRisk, Reason: cairn.ReasonStandbyFault}
 		standby := "the " + noun + " in pool " + v.poolRef(pool).Name
+		if r.IsAsync {
+			standby = "the standby in pool " + v.poolRef(pool).Name
+		}
 		switch move := v.Move(s.ID); {
 		case node.State == cairn.NodeDown:
 			c.Reason, c.Since = cairn.ReasonStandbyDown, node.DownAt
@@ -108,6 +111,8 @@ func (v *View) standbyConditions(s *cairn.Share) (all []cairn.Condition) {
 			c.Message, c.Since = standby+": "+r.Have.Fault.Message, r.Have.Fault.At
 		case r.State == cairn.ReplicaInSync:
 			usable++
+			continue
+		case r.DisplayState() == cairn.ReplicaInSync:
 			continue
 		case move.Running() && move.To == r.ID && !move.Lost:
 			// The target of a move is an extra replica, so its lag is not a health problem.

@@ -207,11 +207,15 @@ func checkReplicaInvariants(t rapid.TB, v *View) {
 			if r.Want.CheckOnly && (r.Want.Revert == "" || !task.Running() || task.Kind != cairn.TaskRevert || v.Node(r.Node).State != cairn.NodeUp) {
 				t.Errorf("replica %s: checks a revert to %q with task %+v", r.ID, r.Want.Revert, task)
 			}
-			if corrupt := !r.Corrupt.Healthy(); corrupt && r.State != cairn.ReplicaOutOfSync || r.Want.Discard && !corrupt {
+			if corrupt := !r.Corrupt.Healthy(); (corrupt || r.Want.Discard) && r.State != cairn.ReplicaOutOfSync ||
+				r.Want.Discard && !corrupt && v.EndedMirrorSet(s.ID) == nil {
 				t.Errorf("replica %s: is %s, wants %+v, corrupt: %+v", r.ID, r.State, r.Want, r.Corrupt)
 			}
 			if target := v.Snapshot(r.Want.Revert); target != nil && !r.Want.CheckOnly && task.Running() && task.Kind == cairn.TaskRevert && len(v.SnapshotsDeletedByRevert(target)) > 0 {
 				t.Errorf("replica %s: reverts past snapshots that its pool cannot retain", r.ID)
+			}
+			if r.IsAsync && (r.State != cairn.ReplicaOutOfSync || r.OutOfSyncAt != 0 || v.MirrorSet(s.ID) == nil || v.MirrorSet(s.ID).CanTakeOver(r.ID)) {
+				t.Errorf("replica %s: is asynchronous, but counts as a mirror or has none: %+v", r.ID, r)
 			}
 			if !isActive && r.Want.Revert != "" {
 				t.Errorf("standby %s has a pending revert", r.ID)

@@ -13,12 +13,13 @@ func (v *View) checkNotMirrored(share *cairn.Share, advice string) error {
 	return wrapf(cairn.ErrNotSupported, "%s: is replicated synchronously; %s", share.Ref(), advice)
 }
 
-// checkSameMirroring rejects a new type that would change how a volume is mirrored.
+// checkSameMirroring rejects a type that would change how a volume is mirrored. Only a retype in
+// place converts a volume.
 func (v *View) checkSameMirroring(share *cairn.Share, t *cairn.ShareType) error {
 	if v.hasSameMirroring(share, t) {
 		return nil
 	}
-	return wrapf(cairn.ErrPrecondition, "%s: cannot get type %s, which differs in synchronous replication or %s; create a clone of that type instead", share.Ref(), t.Name, cairn.SpecMinCopies)
+	return wrapf(cairn.ErrPrecondition, "%s: type %s differs in synchronous replication or %s, which only a retype without a move can change", share.Ref(), t.Name, cairn.SpecMinCopies)
 }
 
 func (v *View) hasSameMirroring(share *cairn.Share, t *cairn.ShareType) bool {
@@ -27,14 +28,15 @@ func (v *View) hasSameMirroring(share *cairn.Share, t *cairn.ShareType) bool {
 		return t.Replication != cairn.ReplicationSync
 	}
 	minCopies, _ := t.MinCopies() // CreateType and UpdateType have validated it.
-	return t.Replication == cairn.ReplicationSync && set.MinCopies == int64(minCopies)
+	return t.Replication == cairn.ReplicationSync && max(set.MinCopies, set.TargetCopies) == int64(minCopies)
 }
 
 // checkCanRemoveMirror rejects the removal of a standby after which the volume could never have
 // enough copies, or that checkMirrorIsSpare rejects.
 func (v *View) checkCanRemoveMirror(share *cairn.Share, standby *cairn.Replica) error {
 	set := v.MirrorSet(share.ID)
-	if set != nil && v.countNodes(share.ID, func(r *cairn.Replica) bool { return r.ID != standby.ID && r.Want.Presence == cairn.Present }) < set.MinCopies {
+	remains := func(r *cairn.Replica) bool { return r.ID != standby.ID && r.Want.Presence == cairn.Present }
+	if set != nil && !standby.IsAsync && v.countNodes(share.ID, remains) < max(set.MinCopies, set.TargetCopies) {
 		return tooFewCopiesError(share, standby, set)
 	}
 	return v.checkMirrorIsSpare(share, standby)
@@ -55,15 +57,15 @@ func (v *View) checkMirrorIsSpare(share *cairn.Share, standby *cairn.Replica) er
 
 func tooFewCopiesError(share *cairn.Share, standby *cairn.Replica, set *cairn.MirrorSet) error {
 	return wrapf(cairn.ErrPrecondition, "%s: %s needs %s in sync to serve hosts; add or repair another one first",
-		standby.Ref(), share.Ref(), plural(int(set.MinCopies), "replica", "replicas"))
+		standby.Ref(), share.Ref(), plural(int(max(set.MinCopies, set.TargetCopies)), "replica", "replicas"))
 }
 
 // countNodes returns the number of nodes with a matching replica of the share. The two replicas of a
-// move may share a node, and then protect the data like one.
+// move may share a node, and then protect the data like one. Asynchronous standbys do not count.
 func (v *View) countNodes(id cairn.ShareID, matches func(*cairn.Replica) bool) int64 {
 	nodes := make(map[cairn.NodeID]bool)
 	for r := range v.ReplicasOf(id) {
-		if matches(r) {
+		if !r.IsAsync && matches(r) {
 			nodes[r.Node] = true
 		}
 	}

@@ -20,7 +20,11 @@ func TestRandomCommandsKeepMirrorInvariants(t *testing.T) {
 		h.createMirroredVolume()
 		for h.n = 1; h.n <= 200; h.n++ {
 			before, c := h.a.View(), h.randomMirrorCommand()
-			err := tryApply(t, h.a, Meta{At: int64(h.n + 1)}, c).Err
+			meta := Meta{At: int64(h.n + 1)}
+			if op := c.opCode(); op == OpRetypeShare || op == OpAddReplica {
+				meta.Task = cairn.TaskID(h.uniqueID("request-"))
+			}
+			err := tryApply(t, h.a, meta, c).Err
 			if err != nil {
 				continue
 			}
@@ -29,8 +33,11 @@ func TestRandomCommandsKeepMirrorInvariants(t *testing.T) {
 			checkMirrorInvariants(t, after)
 			checkReplicaInvariants(t, after)
 			checkDivergedDataIsPreserved(t, before, after)
-			if old, now := before.MirrorSet(h.focus), after.MirrorSet(h.focus); old != nil && now != nil {
-				change := mirrorChange{t, before, after, old, now, c}
+			change := mirrorChange{t, before, after, before.mirrorSets.get(string(h.focus)), after.mirrorSets.get(string(h.focus)), c}
+			if change.old != nil && change.now != nil {
+				change.checkConversion()
+			}
+			if before.MirrorSet(h.focus) != nil && after.MirrorSet(h.focus) != nil {
 				change.checkCounters()
 				change.checkMembership()
 				change.checkTakeover()
@@ -54,6 +61,11 @@ func (h *history) createMirroredVolume() {
 		Name: "sync", Format: cairn.FormatBlock, Replication: cairn.ReplicationSync, Failover: cairn.FailoverAuto, Snapshots: true, Clone: true, Revert: true,
 		Specs: map[string]string{cairn.SpecMinCopies: h.pickOne("1", "2", "2", fmt.Sprint(len(pools)))},
 	}})
+	mustApply(h, h.a, &CreateType{cairn.ShareType{
+		Name: "sync2", Format: cairn.FormatBlock, Replication: cairn.ReplicationSync, Failover: cairn.FailoverAuto, Snapshots: true, Clone: true, Revert: true,
+		Specs: map[string]string{cairn.SpecMinCopies: h.pickOne("1", "2", "3")},
+	}})
+	mustApply(h, h.a, &CreateType{cairn.ShareType{Name: "single", Format: cairn.FormatBlock, Snapshots: true, Clone: true, Revert: true}})
 	c := newCreateShareCommand(string(h.focus), 1<<30)
 	c.Share.Type, c.Share.Format, c.Share.Protocol, c.Replicas = "sync", cairn.FormatBlock, cairn.ProtocolNBD, nil
 	for i, pool := range pools {
@@ -76,7 +88,10 @@ func (h *history) createMirroredVolume() {
 func (h *history) randomMirrorCommand() Command {
 	v := h.a.View()
 	share, set := v.Share(h.focus), v.MirrorSet(h.focus)
-	if set == nil || h.withProbability(40) {
+	switch {
+	case share != nil && (set == nil && h.withProbability(25) || h.withProbability(4)):
+		return h.randomConversionCommand(share)
+	case set == nil || h.withProbability(40):
 		return h.randomCommand()
 	}
 	primary, other := v.Replica(share.Active), h.randomReplica(h.focus)
@@ -103,6 +118,29 @@ func (h *history) randomMirrorCommand() Command {
 		c.Version--
 	case n < 80:
 		return h.randomScrubCommand(v, primary)
+	case n < 83:
+		return &AddReplica{Share: h.focus, Replica: h.randomMirrorPlacement(), IsAsync: true}
+	case n < 84:
+		return &OverwriteVolume{Share: h.focus, Task: cairn.TaskID(h.uniqueID("t")), Repository: "offsite", Backup: "b1", Size: 1}
+	case n < 86:
+		f := Failover{Share: h.focus, Replica: other, Epoch: primary.Epoch, Snapshot: "sync-1", Forced: true}
+		return &FailoverShares{Failovers: []Failover{f}}
+	}
+	return c
+}
+
+func (h *history) randomMirrorPlacement() Placement {
+	return Placement{cairn.ReplicaID(h.uniqueID("r-m1-x")), cairn.PoolID(h.pickOne("n1/fast", "n2/fast", "n3/fast"))}
+}
+
+// randomConversionCommand returns a retype, or the report that the next one may be waiting for.
+func (h *history) randomConversionCommand(share *cairn.Share) Command {
+	if h.withProbability(30) {
+		return newReportOfDesiredState(h.a.View(), h.a.View().Replica(share.Active))
+	}
+	c := &RetypeShare{Share: share.ID, Type: h.pickOne("sync", "sync2", "sync", "sync2", "disks", "single")}
+	if h.withProbability(40) {
+		c.Mirrors = &[]Placement{h.randomMirrorPlacement()}
 	}
 	return c
 }
@@ -123,7 +161,7 @@ func newAdmission(v *View, set *cairn.MirrorSet) *ChangeMirrors {
 func admitMirrors(t rapid.TB, m *Machine) (hasProposed bool) {
 	for set := range m.View().mirrorSets.scan("") {
 		v := m.View()
-		if c := newAdmission(v, set); v.CanLead(v.Replica(c.Replica)) && (c.IsRescanned || len(c.Mirrors) >= len(set.Members)) {
+		if c := newAdmission(v, set); !set.IsEnded && v.CanLead(v.Replica(c.Replica)) && (c.IsRescanned || len(c.Mirrors) >= len(set.Members)) {
 			mustApply(t, m, c)
 			hasProposed = true
 		}
@@ -138,7 +176,7 @@ func canAllSetsFill(v *View) bool {
 		stays := func(r *cairn.Replica) bool {
 			return r.Want.Presence == cairn.Present && (!move.Running() || r.ID != move.From)
 		}
-		if v.Share(set.Share).Status != cairn.StatusDeleting && v.countNodes(set.Share, stays) < set.MinCopies {
+		if v.Share(set.Share).Status != cairn.StatusDeleting && v.countNodes(set.Share, stays) < max(set.MinCopies, set.TargetCopies) {
 			return false
 		}
 	}
@@ -155,6 +193,12 @@ func checkMirrorInvariants(t rapid.TB, v *View) {
 			t.Errorf("%s: has outlived its share", renderMirrorSet(set))
 			continue
 		}
+		if set.IsEnded != (v.Type(share.Type).Replication != cairn.ReplicationSync) && !share.Deleted() {
+			t.Errorf("%s: does not match type %s", renderMirrorSet(set), share.Type)
+		}
+		if set.IsEnded {
+			continue
+		}
 		var members []cairn.ReplicaID
 		nodes := make(map[cairn.NodeID]bool)
 		for r := range v.ReplicasOf(share.ID) {
@@ -162,7 +206,7 @@ func checkMirrorInvariants(t rapid.TB, v *View) {
 				members, nodes[r.Node] = append(members, r.ID), true
 			}
 			if task := v.Task(share.ID); r.Want.SyncTo != "" || r.Want.Back != (cairn.Divergence{}) || r.Want.Keep.Base != "" ||
-				r.Want.Revert != "" && (!task.Running() || task.Snapshot != r.Want.Revert) {
+				r.Want.Revert != "" && (!task.Running() || task.Snapshot != r.Want.Revert) && set.Losses == 0 {
 				t.Errorf("replica %s: refers to a sync point: %+v", r.ID, r.Want)
 			}
 		}
@@ -212,9 +256,24 @@ func (c mirrorChange) checkCounters() {
 		c.fail("the primary or epoch has changed within a term")
 	}
 	for rule := range c.after.RulesOf(c.old.Share, "") {
-		if c.now.Losses > c.old.Losses && (!rule.State.Denied() || c.after.Replica(to).Settled()) {
+		if c.now.Losses > c.old.Losses && (!rule.State.Denied() && !rule.ReplaysWrites || c.after.Replica(to).Settled()) {
 			c.fail("a host may stay attached after a loss")
 		}
+	}
+}
+
+// checkConversion verifies that a retype neither repeats a term nor makes hosts wait.
+func (c mirrorChange) checkConversion() {
+	_, isRetype := c.command.(*RetypeShare)
+	switch {
+	case c.old.IsEnded && !c.now.IsEnded && (c.old.IsClosing || c.now.Term <= c.old.Term || c.now.Losses == c.old.Losses || !c.now.NeedsRescan || len(c.now.Members) > 1):
+		c.fail("a new set continues the old one")
+	case (isRetype || c.now.MinCopies > c.old.MinCopies) && c.old.HasEnoughCopies() && !c.now.HasEnoughCopies():
+		c.fail("a conversion blocks hosts")
+	case c.now.MinCopies != c.old.MinCopies && c.now.Version == c.old.Version:
+		c.fail("MinCopies has changed within a version")
+	case c.now.MinCopies < c.old.MinCopies && !isRetype:
+		c.fail("MinCopies has decreased")
 	}
 }
 

@@ -15,7 +15,10 @@ func (v *View) MirrorSet(id cairn.ShareID) *cairn.MirrorSet {
 	if v.mirrorSets.len() == 0 {
 		return nil
 	}
-	return v.mirrorSets.get(string(id))
+	if set := v.mirrorSets.get(string(id)); set != nil && !set.IsEnded {
+		return set
+	}
+	return nil
 }
 
 // ClaimMirrors starts a new term for the active replica of a synchronous volume. Proposals of
@@ -88,7 +91,7 @@ func (v *View) CanLead(r *cairn.Replica) bool {
 // CanAdmit reports whether a standby of a synchronous volume may become a member once it has caught
 // up.
 func (v *View) CanAdmit(r *cairn.Replica) bool {
-	return r.Want.Keep == (cairn.Divergence{}) && v.canBeInSync(r) && !v.isFalseCopy(r)
+	return !r.IsAsync && r.Want.Keep == (cairn.Divergence{}) && v.canBeInSync(r) && !v.isFalseCopy(r)
 }
 
 func (c *ChangeMirrors) apply(tx *Tx) (string, error) {
@@ -123,6 +126,7 @@ func (c *ChangeMirrors) apply(tx *Tx) (string, error) {
 		tx.detachHostsAfterLoss(share)
 	}
 	putRow(tx, tx.mirrorSets, &set)
+	tx.mirrored = append(tx.mirrored, share.ID) // The rescan may complete a conversion.
 	c.setStates(tx, share)
 	if tx.dispatchQueuedRules(share) || needsReport {
 		tx.updateAllDesiredStates(share.ID, nil)
@@ -169,17 +173,24 @@ func (f *Failover) failOverMirrored(tx *Tx, share *cairn.Share, from, to *cairn.
 	}
 	set := tx.MirrorSet(share.ID)
 	isLossless := set.CanTakeOver(to.ID)
-	// A mirror is present as soon as it is created, empty.
-	if !isLossless && to.OutOfSyncAt == 0 {
+	// A mirror is present as soon as it is created, empty. An asynchronous standby, or a former one,
+	// has only its sync point.
+	needsSyncPoint := !isLossless && to.OutOfSyncAt == 0
+	if needsSyncPoint && checkID(cairn.KindSnapshot, f.Snapshot) != nil {
 		return wrapf(cairn.ErrPrecondition, "%s: has never been complete", to.Ref())
 	}
 	tx.endTasksForFailover(share, to)
 	tx.switchActiveReplica(tx.Share(share.ID), tx.Replica(to.ID), cairn.Divergence{})
+	if needsSyncPoint {
+		tx.updateDesiredState(tx.Replica(to.ID), func(w *cairn.ReplicaWant) { w.Revert = cmp.Or(w.Revert, f.Snapshot) })
+	}
 	if isLossless {
 		tx.emitEvent("share.failover/sync", share.Project, share.Ref(), share.Name, tx.Node(to.Node).Name, tx.Node(from.Node).Name)
 		return nil
 	}
-	tx.restartMirrorsFrom(tx.Share(share.ID), func(r *cairn.Replica) bool { return set.CanTakeOver(r.ID) || r.OutOfSyncAt >= to.OutOfSyncAt })
+	tx.restartMirrorsFrom(tx.Share(share.ID), func(r *cairn.Replica) bool {
+		return set.CanTakeOver(r.ID) || r.IsAsync && r.Have.Presence == cairn.Present || r.OutOfSyncAt != 0 && r.OutOfSyncAt >= to.OutOfSyncAt
+	})
 	tx.emitEvent("share.failover/behind", share.Project, share.Ref(), share.Name, tx.Node(to.Node).Name, tx.Node(from.Node).Name)
 	return nil
 }
@@ -192,8 +203,10 @@ func (tx *Tx) restartMirrorsFrom(share *cairn.Share, mayBeNewer func(*cairn.Repl
 	for _, r := range slices.Collect(tx.ReplicasOf(share.ID)) {
 		if r.Role == cairn.RoleStandby && r.Want.Presence == cairn.Present && mayBeNewer(r) {
 			row := *r
-			row.OutOfSyncAt = cmp.Or(r.OutOfSyncAt, tx.meta.At) // RestoreState does not record it.
-			row.Have.Synced = ""                                // It names an era, not a sync point.
+			row.Have.Synced = "" // It names an era, not a sync point.
+			if !r.IsAsync {
+				row.OutOfSyncAt = cmp.Or(r.OutOfSyncAt, tx.meta.At) // RestoreState does not record it.
+			}
 			tx.preserveUnsyncedData(&row)
 		}
 	}
@@ -235,7 +248,7 @@ func (c *CreateShare) createMirrorSet(tx *Tx, share *cairn.Share) error {
 	case err != nil:
 		return err
 	case c.Adopt != "":
-		return wrapf(cairn.ErrNotSupported, "%s: type %s replicates synchronously; manage the object with another type, and clone the result", share.Ref(), t.Name)
+		return wrapf(cairn.ErrNotSupported, "%s: type %s replicates synchronously; manage the object with another type, and then retype it", share.Ref(), t.Name)
 	case len(c.Replicas) < minCopies:
 		return wrapf(cairn.ErrInvalid, "%s: type %s has %s=%d, so it needs at least that many replicas, not %d", share.Ref(), t.Name, cairn.SpecMinCopies, minCopies, len(c.Replicas))
 	}
@@ -307,6 +320,7 @@ func (tx *Tx) updateMirrorSets() {
 			tx.updateMirrorSet(tx.Share(id))
 			tx.endRevertWithoutMirrors(tx.Share(id))
 		}
+		tx.finishEndingMirroring(id)
 	}
 	tx.mirrored = nil
 }
@@ -323,6 +337,7 @@ func (tx *Tx) updateMirrorSet(share *cairn.Share) {
 		}
 	}
 	slices.Sort(set.Members)
+	tx.advanceConversion(share, &set)
 	if set.HasEnoughCopies() {
 		set.Eligible, set.BlockedAt = nil, 0
 	} else if set.BlockedAt == 0 {
@@ -330,11 +345,13 @@ func (tx *Tx) updateMirrorSet(share *cairn.Share) {
 	}
 	if set.Epoch != old.Epoch {
 		set.Term += set.Epoch - old.Epoch // After a restore, the term must jump as far as the epoch.
-	} else if slices.Equal(set.Members, old.Members) && slices.Equal(set.Eligible, old.Eligible) {
+	} else if slices.Equal(set.Members, old.Members) && slices.Equal(set.Eligible, old.Eligible) &&
+		set.MinCopies == old.MinCopies && set.TargetCopies == old.TargetCopies && set.BlockedAt == old.BlockedAt {
 		return
 	}
 	set.Version++
 	putRow(tx, tx.mirrorSets, &set)
+	tx.markTasksDirty(string(set.Share))
 	tx.notifyReplicaReconcilers(set.Share)
 	tx.finishResizeIfComplete(set.Share)
 	// A creation or revert ends with the primary's first report that has enough copies.

@@ -69,6 +69,7 @@ func TestSynchronousVolumeRejections(t *testing.T) {
 		volume     = " format=block protocol=nbd"
 		reverting  = "revert s-db p-one; report r-db present;"
 		movingHere = "move s-db r-db r-next n1/slow; report r-next present p-one:present;"
+		withAsync  = "remove-replica r-db-3; report r-db-3 absent; add-replica s-db r-far n3/fast async; report r-far present p-one:present in-sync;"
 		restored   = "restore-state n1; node-state n1 up;"
 	)
 	for _, test := range []struct {
@@ -84,10 +85,30 @@ func TestSynchronousVolumeRejections(t *testing.T) {
 		{"too few replicas", "create-share x type=sync" + volume, cairn.ErrInvalid, "at least that many replicas"},
 		{"manage", "create-share x type=sync adopt=old" + volume, cairn.ErrNotSupported, "manage the object with another type"},
 		{"manage a snapshot", "manage-snapshot s-db two", cairn.ErrNotSupported, "taken outside of Cairn"},
-		{"restore a backup", "start-restore x type=mirrored" + volume, cairn.ErrNotSupported, "restore the backup with another type"},
-		{"overwrite", "remove-replica r-db-2; report r-db-2 absent; remove-replica r-db-3 force; report r-db-3 absent; overwrite-volume s-db", cairn.ErrNotSupported, "replicated synchronously"},
-		{"retype from sync", "retype s-db disks", cairn.ErrPrecondition, "differs in synchronous replication"},
-		{"retype to sync", "retype v1 sync", cairn.ErrPrecondition, "differs in synchronous replication"},
+		{"restore with another size", "start-restore x type=sync replicas=n1/fast,n2/fast final=1GiB" + volume, cairn.ErrInvalid, "cannot change its size"},
+		{"retype with a move", "retype v1 sync to=n3/fast", cairn.ErrPrecondition, "only a retype without a move"},
+		{"retype with too few replicas", "remove-replica r-v1-2; retype v1 sync", cairn.ErrPrecondition, "at least that many replicas"},
+		{"retype with mirrors for another type", "retype s-db disks mirrors=n3/slow", cairn.ErrInvalid, "has no mirrors"},
+		{"retype in a group that reverts", "update-group g1 failover=snapshot; retype v1 sync", cairn.ErrNotSupported, "policy newest"},
+		{"retype with a corrupt standby", "mark-corrupt r-v1-2; retype v1 sync", cairn.ErrPrecondition, "is corrupt"},
+		{"retype with diverged data", "failover v1:r-v1-2:forced; report r-v1-2 present; retype v1 sync", cairn.ErrBusy, "diverged data"},
+		{"retype without the primary", "node-state n1 down; retype s-db disks", cairn.ErrPrecondition, "needs its mirrors"},
+		{"retype back too early", "retype s-db disks; retype s-db sync", cairn.ErrBusy, "last retype is not complete"},
+		{
+			"retype with mixed drivers", "remove-replica r-db-3; report r-db-3 absent; add-replica s-db r-x n3/slow; retype s-db disks",
+			cairn.ErrPrecondition, "needs one driver",
+		},
+		{"failover during a conversion", "retype v1 sync; node-state n1 down; failover v1:r-v1-2", cairn.ErrPrecondition, "is out_of_sync"},
+		{"remove the mirror of a conversion", "retype v1 sync; remove-replica r-v1-2", cairn.ErrPrecondition, "needs 2 replicas"},
+		{"give way to a former mirror", "retype s-db disks; give-way n1 s-db:r-db-2", cairn.ErrPrecondition, "is being copied again"},
+		{"admit an asynchronous standby", withAsync + "mirrors r-db members=r-db-2,r-far", cairn.ErrStale, "cannot be admitted"},
+		{"promote an asynchronous standby", withAsync + "promote s-db r-far", cairn.ErrPrecondition, "only a forced promotion"},
+		{"fail over to an asynchronous standby", withAsync + "node-state n1 down; failover s-db:r-far", cairn.ErrPrecondition, "is out_of_sync"},
+		{"count an asynchronous standby", withAsync + "mirrors r-db; mirrors r-db disqualify=r-db-2; remove-replica r-db-2", cairn.ErrPrecondition, "needs 2 replicas"},
+		{
+			"forced failover to a mirror that was created again",
+			"report r-db-2 present fault=missing/gone; report r-db-2 present; failover s-db:r-db-2:forced:sync~", cairn.ErrPrecondition, "never been complete",
+		},
 		{"update min_copies", "update-type sync spec.min_copies=1", cairn.ErrPrecondition, "differs in synchronous replication"},
 		{"update a type to sync", "update-type disks replication=sync", cairn.ErrPrecondition, "differs in synchronous replication"},
 		{
@@ -150,7 +171,7 @@ func TestSynchronousVolumeRejections(t *testing.T) {
 			"create-snapshot s-db two; mirrors r-db; report r-db present p-two:present; revert s-db p-two; report r-db present; node-state n1 down; failover s-db:r-db-2",
 			cairn.ErrPrecondition, "is out_of_sync",
 		},
-		{"forced failover to an empty replica", movingHere + "failover s-db:r-next:forced", cairn.ErrPrecondition, "never been complete"},
+		{"forced failover to an empty replica", movingHere + "failover s-db:r-next:forced:sync~", cairn.ErrPrecondition, "never been complete"},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			_, err := runMirroredScript(t, test.script)

@@ -30,6 +30,12 @@ var mirrorVerbs = map[string]func(*story, *args) Command{
 
 func renderMirrorSet(s *cairn.MirrorSet) string {
 	text := fmt.Sprintf("mirrors of %s: term %d version %d, members %v of at least %d", s.Share, s.Term, s.Version, s.Members, s.MinCopies)
+	if s.IsEnded {
+		text += fmt.Sprintf(", ended (closing: %t)", s.IsClosing)
+	}
+	if s.IsConverting() {
+		text += fmt.Sprintf(", converting to %d", s.TargetCopies)
+	}
 	if len(s.Eligible) > 0 {
 		text += fmt.Sprintf(", eligible %v", s.Eligible)
 	}

@@ -82,7 +82,7 @@ func (v *View) StepOf(m *cairn.Move) MoveStep {
 	switch {
 	case from.Want.Presence != cairn.Present:
 		return MoveRemoves
-	case to.Role == cairn.RoleStandby && to.State != cairn.ReplicaInSync:
+	case to.Role == cairn.RoleStandby && to.DisplayState() != cairn.ReplicaInSync:
 		return MoveCopies
 	case to.Role == cairn.RoleActive && !(to.Settled() && to.Have.Presence == cairn.Present && to.Want.Revert == "" && v.Node(to.Node).State == cairn.NodeUp):
 		return MovePromotes

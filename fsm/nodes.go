@@ -195,6 +195,10 @@ func (tx *Tx) handleStandbyDown(r *cairn.Replica) {
 	}
 	if r = tx.Replica(r.ID); r.State == cairn.ReplicaInSync {
 		tx.setStandbySyncState(tx.Share(r.Share), r, cairn.ReplicaOutOfSync)
+	} else if r.IsAsync && r.Have.InSync {
+		row := *r
+		row.Have.InSync = false
+		putRow(tx, tx.replicas, &row)
 	}
 	tx.finishResizeIfComplete(r.Share)
 	tx.mirrored = append(tx.mirrored, r.Share)

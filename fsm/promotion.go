@@ -48,6 +48,11 @@ func (c *PromoteShare) start(tx *Tx) error {
 		return wrapf(cairn.ErrInvalid, "%s: is the active replica already", to.Ref())
 	case to.Want.Presence != cairn.Present:
 		return wrapf(cairn.ErrPrecondition, "%s: is being removed", to.Ref())
+	case to.IsAsync:
+		return wrapf(cairn.ErrPrecondition, "%s: is an asynchronous standby, which lacks the newest writes; only a forced promotion can make it active", to.Ref())
+	case tx.Node(from.Node).State != cairn.NodeUp && tx.MirrorSet(share.ID) != nil:
+		return cairn.CauseNeedsForce.Wrap(wrapf(cairn.ErrPrecondition, "%s: node %s with the active replica is down; wait for it, or force the promotion, which loses no write if the mirror is in sync",
+			share.Ref(), tx.Node(from.Node).Name), share.Ref())
 	case tx.Node(from.Node).State != cairn.NodeUp:
 		return cairn.CauseNeedsForce.Wrap(wrapf(cairn.ErrPrecondition, "%s: node %s with the active replica is down; wait for it, or force the promotion, and the new one lacks what was written since the last sync",
 			share.Ref(), tx.Node(from.Node).Name), share.Ref())
@@ -211,6 +216,7 @@ func (tx *Tx) switchActiveReplica(share *cairn.Share, to *cairn.Replica, keep ca
 	if isMirrored {
 		keep = cairn.Divergence{} // A mirror has the live data, so it does not revert.
 	}
+	tx.convertToMirror(tx.Replica(to.ID))
 	all := slices.Collect(tx.ReplicasOf(share.ID))
 	epoch := uint64(0)
 	for _, r := range all {

@@ -209,8 +209,11 @@ func checkNoOperationIsPending(t rapid.TB, v *View) {
 			// The move cannot advance because its target pool has failed.
 			continue
 		}
+		if v.Share(m.Share).Deleted() {
+			continue // A move that was past its cutover waits while its share is in the recycle bin.
+		}
 		if m.Running() && v.StepOf(m) != MoveHeld && !(&Tx{View: v}).hasDivergedData(v.Replica(m.From)) && v.Replica(m.To).Corrupt.Healthy() {
-			t.Errorf("move %+v makes no progress", m)
+			t.Errorf("move %+v makes no progress: %v", m, v.CheckMoveCanAdvance(m))
 		}
 	}
 	for r := range v.Replicas() {
@@ -219,7 +222,7 @@ func checkNoOperationIsPending(t rapid.TB, v *View) {
 		if !r.Corrupt.Healthy() && v.hasDivergedData(r) {
 			continue
 		}
-		if w.Presence != cairn.Present || w.Sealed || w.SyncTo != "" || w.Revert != "" || w.Keep != (cairn.Divergence{}) || r.State == cairn.ReplicaOutOfSync {
+		if w.Presence != cairn.Present || w.Sealed || w.SyncTo != "" || w.Revert != "" || w.Keep != (cairn.Divergence{}) || r.DisplayState() == cairn.ReplicaOutOfSync {
 			t.Errorf("replica %s is %s and wants %+v", r.ID, r.State, w)
 		}
 	}

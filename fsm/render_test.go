@@ -344,6 +344,9 @@ func renderReplica(r *cairn.Replica) string {
 		{"cloned from", string(r.Want.Source)}, {"adopting", r.Want.Adopt}, {"reverted to", string(r.Want.Revert)}, {"left as", r.Want.Release},
 		{"sealed", sealed}, {"synced to", string(r.Want.SyncTo)}, {"keep", string(r.Want.Keep.Snapshot)}, {"of what follows", string(r.Want.Keep.Base)},
 	})
+	if r.IsAsync {
+		text += " (async)"
+	}
 	if r.Want.CheckOnly {
 		text += " (check only)"
 	}

@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 	"strings"
@@ -19,6 +20,9 @@ type RetypeShare struct {
 	Held  bool
 	// AnyType allows a type that is private to other projects.
 	AnyType bool `since:"8"`
+	// Mirrors are added if the type replicates synchronously. It is a pointer so that the command
+	// stays comparable, as it was released.
+	Mirrors *[]Placement `since:"8"`
 }
 
 func (*RetypeShare) opCode() Op                  { return OpRetypeShare }
@@ -35,6 +39,9 @@ func (c *RetypeShare) apply(tx *Tx) (string, error) {
 	if err != nil {
 		return "", err
 	}
+	if err := tx.ensureMirroredType(c.Type); err != nil {
+		return "", err
+	}
 	t := tx.OfferedType(c.Type)
 	switch {
 	case t == nil || t.Name != share.Type && !c.AnyType && !t.IsOfferedTo(share.Project):
@@ -42,11 +49,15 @@ func (c *RetypeShare) apply(tx *Tx) (string, error) {
 	case t.Name == share.Type:
 		return string(c.Share), nil
 	}
-	if err := tx.checkTypeCompatible(share, t); err != nil {
+	check := tx.checkTypeFeatures
+	if c.Task != "" {
+		check = tx.checkTypeCompatible
+	}
+	if err := check(share, t); err != nil {
 		return "", err
 	}
 	var pools []cairn.PoolID
-	for r := range tx.ReplicasOf(c.Share) {
+	for _, r := range tx.ReplicasAfterRetype(share, t) {
 		pools = append(pools, r.Pool)
 	}
 	if c.Task != "" {
@@ -71,7 +82,7 @@ func (c *RetypeShare) apply(tx *Tx) (string, error) {
 		return string(c.Share), c.startMove(tx, share)
 	}
 	tx.setShareType(share, t)
-	return string(c.Share), nil
+	return string(c.Share), c.convertReplication(tx, tx.Share(c.Share), t)
 }
 
 func (c *RetypeShare) startMove(tx *Tx, share *cairn.Share) error {
@@ -132,6 +143,9 @@ func (v *View) TypeOf(share *cairn.Share, r *cairn.Replica) *cairn.ShareType {
 // All others apply only at creation.
 var mutableSpecs = []string{"zfs:acltype", "zfs:atime", "zfs:compression", "zfs:dedup", "zfs:recordsize", "zfs:xattr"}
 
+// intervalSpec is the extra spec of the time between sync points, which no pool stores.
+const intervalSpec = "cairn:replication_interval"
+
 // ImmutableSpecChangeReason returns a reason if type t changes an extra spec that only a newly
 // created replica can get. Otherwise it returns "".
 func (v *View) ImmutableSpecChangeReason(share *cairn.Share, t *cairn.ShareType) string {
@@ -139,6 +153,9 @@ func (v *View) ImmutableSpecChangeReason(share *cairn.Share, t *cairn.ShareType)
 	keys := slices.Sorted(maps.Keys(has))
 	keys = append(keys, slices.Sorted(maps.Keys(t.Specs))...)
 	for _, key := range keys {
+		if key == intervalSpec && v.hasVersion(MirrorsVersion) {
+			continue
+		}
 		if strings.Contains(key, ":") && !strings.HasPrefix(key, "placement:") && !slices.Contains(mutableSpecs, key) && has[key] != t.Specs[key] {
 			return "only new replicas get the extra spec " + key
 		}
@@ -150,6 +167,11 @@ func (v *View) ImmutableSpecChangeReason(share *cairn.Share, t *cairn.ShareType)
 // finishRetype stores the error's text in a replicated event, so changing the text needs a command
 // version.
 func (tx *Tx) checkTypeCompatible(s *cairn.Share, t *cairn.ShareType) error {
+	return cmp.Or(tx.checkTypeFeatures(s, t), tx.checkSameMirroring(s, t))
+}
+
+// checkTypeFeatures is checkTypeCompatible for a caller that converts the volume's replication.
+func (tx *Tx) checkTypeFeatures(s *cairn.Share, t *cairn.ShareType) error {
 	snapshots, mounted, attached := 0, false, 0
 	for snap := range tx.SnapshotsOf(s.ID) {
 		snapshots++
@@ -172,7 +194,7 @@ func (tx *Tx) checkTypeCompatible(s *cairn.Share, t *cairn.ShareType) error {
 		lacks = "snapshots, and it has a schedule for them"
 	case mounted && !t.MountSnapshots:
 		lacks = "mounted snapshots, and it has some"
-	case len(slices.Collect(tx.ReplicasOf(s.ID))) > 1 && !tx.Move(s.ID).Running() && !tx.OffersReplicas(t):
+	case len(tx.ReplicasAfterRetype(s, t)) > 1 && !tx.Move(s.ID).Running() && !tx.OffersReplicas(t):
 		lacks = "replicas, and it has several"
 	case tx.ServiceAddress(s.ID).IsValid() && !t.OffersServiceAddress(s.Protocol):
 		lacks = "service addresses, and it has one"
@@ -183,9 +205,6 @@ func (tx *Tx) checkTypeCompatible(s *cairn.Share, t *cairn.ShareType) error {
 	}
 	if lacks != "" {
 		return wrapf(cairn.ErrPrecondition, "%s: cannot get type %s, which does not offer %s", s.Ref(), t.Name, lacks)
-	}
-	if err := tx.checkSameMirroring(s, t); err != nil {
-		return err
 	}
 	if err := tx.checkGroupAllowsType(tx.Group(s.Group), s, t); err != nil {
 		return err

@@ -35,7 +35,7 @@ func (c *StartScrub) idempotencyTarget() string { return "share/" + string(c.Sha
 func (*ReportScrub) opCode() Op                  { return OpReportScrub }
 func (c *ReportScrub) idempotencyTarget() string { return "task/" + string(c.Task) }
 
-// MirrorSets yields the sets of all synchronous volumes.
+// MirrorSets yields the sets of all volumes that are or were synchronous.
 func (v *View) MirrorSets() iter.Seq[*cairn.MirrorSet] { return v.mirrorSets.scan("") }
 
 // RunningScrub returns the task of a volume's running scrub, or nil.

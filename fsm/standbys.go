@@ -17,6 +17,8 @@ type AddReplica struct {
 	Replica Placement
 	// Annotations is a pointer so that the command stays comparable, as it was released.
 	Annotations *map[string]string `since:"8"`
+	// IsAsync adds an asynchronous standby to a synchronous volume. Other shares ignore it.
+	IsAsync bool `since:"8"`
 }
 
 // RemoveReplica removes a standby. Without Force, it is rejected while the standby has data that no
@@ -60,6 +62,11 @@ func (c *AddReplica) apply(tx *Tx) (string, error) {
 	if err := tx.addStandby(share, c.Replica, nil); err != nil {
 		return "", err
 	}
+	if c.IsAsync && tx.MirrorSet(c.Share) != nil {
+		row := *tx.Replica(c.Replica.ID)
+		row.IsAsync = true
+		putRow(tx, tx.replicas, &row)
+	}
 	if c.Annotations != nil {
 		if _, err := (&Annotate{ID: string(c.Replica.ID), Set: *c.Annotations}).apply(tx); err != nil {
 			return "", err
@@ -74,7 +81,7 @@ func (c *AddReplica) apply(tx *Tx) (string, error) {
 func (tx *Tx) addStandby(share *cairn.Share, where Placement, replaces *cairn.Replica) error {
 	row := &cairn.Replica{
 		Role: cairn.RoleStandby, State: cairn.ReplicaOutOfSync, Epoch: tx.Replica(share.Active).Epoch,
-		Want: cairn.ReplicaWant{Presence: cairn.Present, Size: share.Size},
+		Want: cairn.ReplicaWant{Presence: cairn.Present, Size: share.Size}, IsAsync: replaces != nil && replaces.IsAsync,
 	}
 	if err := tx.placeReplica(share, where, row, replaces); err != nil {
 		return err

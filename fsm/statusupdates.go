@@ -79,6 +79,7 @@ func (tx *Tx) updateStandbySyncState(id cairn.ReplicaID, inSync bool) {
 	if tx.MirrorSet(old.Share) != nil {
 		inSync = old.State == cairn.ReplicaInSync // A report can eject a mirror, but never admits it.
 		tx.mirrored = append(tx.mirrored, old.Share)
+		defer tx.forgetLostMirror(id)
 		if !inSync && tx.CanAdmit(old) {
 			// A report of snapshots changes no replica's row, but the primary waits for it.
 			tx.notifyReplicaReconcilers(old.Share)
@@ -110,7 +111,7 @@ func (tx *Tx) setStandbySyncState(share *cairn.Share, old *cairn.Replica, state 
 // canBeInSync reports whether an up-to-date standby may count as in sync. It must be present,
 // desired, healthy and reachable, and have every available snapshot that is replicated to it.
 func (v *View) canBeInSync(r *cairn.Replica) bool {
-	if r.Want.Presence != cairn.Present || r.Have.Presence != cairn.Present || !r.Have.Fault.Healthy() || !r.Corrupt.Healthy() || v.Node(r.Node).State != cairn.NodeUp {
+	if r.Want.Presence != cairn.Present || r.Have.Presence != cairn.Present || !r.Have.Fault.Healthy() || !r.Corrupt.Healthy() || r.Want.Discard || v.Node(r.Node).State != cairn.NodeUp {
 		return false
 	}
 	for i := range v.InstancesOn(r.ID) {

@@ -151,6 +151,7 @@ func (s *story) parseCommand(line string) (Meta, Command) {
 	}
 	s.at += second
 	meta := Meta{Token: a.takeValue("token", ""), At: s.at, Actor: a.takeValue("actor", "user/alice"), Creator: a.takeValue("by", "")}
+	meta.Task = cairn.TaskID(a.takeValue("request", ""))
 	if at := a.takeInt("at"); at != 0 {
 		meta.At = at * second
 	}

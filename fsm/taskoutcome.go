@@ -109,8 +109,8 @@ func (v *View) deriveTaskState(t *cairn.Task) derivedTaskState {
 		return status.succeedIf(s.Status == cairn.StatusAvailable)
 	case cairn.TaskUndelete, cairn.TaskFailover:
 		return status.succeedIf(s.Fault.Healthy() && active.Settled())
-	case cairn.TaskRetype: // An in-place retype is complete at once. Other retypes are recorded as moves.
-		return status.succeedIf(true)
+	case cairn.TaskRetype: // A retype that moves the share is recorded as a move.
+		return v.deriveRetypeTaskState(s)
 	case cairn.TaskSnapshot:
 		snap := v.Snapshot(cairn.SnapshotID(t.Subject))
 		if snap == nil || snap.Status == cairn.StatusDeleting {
@@ -194,7 +194,7 @@ func (v *View) deriveStandbyTaskState(t *cairn.Task, r *cairn.Replica) derivedTa
 	case !r.Corrupt.Healthy() && !r.Want.Discard:
 		return failedTaskState(cairn.FaultCorrupt, "%s", r.Corrupt.Message)
 	}
-	return runningTaskState(r.State, r.Have.Fault).succeedIf(r.State != cairn.ReplicaOutOfSync && (t.Kind == cairn.TaskAddReplica || r.Settled()))
+	return runningTaskState(r.DisplayState(), r.Have.Fault).succeedIf(r.DisplayState() != cairn.ReplicaOutOfSync && (t.Kind == cairn.TaskAddReplica || r.Settled()))
 }
 
 func (v *View) deriveGroupSnapshotTaskState(groupSnap *cairn.GroupSnapshot) derivedTaskState {

@@ -57,6 +57,9 @@ func (a *asyncStrategy) observeReplication(ctx context.Context, have *observatio
 }
 
 func (a *asyncStrategy) planNextSteps(ctx context.Context) (decision, error) {
+	if a.findMirrorVolume(a.id) != nil {
+		return decision{steps: a.planSuspended(opCloseMirror)}, nil
+	}
 	if err := a.activation.failOverIfStandbyIsNewer(ctx); err != nil {
 		return decision{}, err
 	}
@@ -69,7 +72,7 @@ func (a *asyncStrategy) planNextSteps(ctx context.Context) (decision, error) {
 	if errors.Is(err, cairn.ErrStale) {
 		return decision{}, err
 	}
-	return decision{steps, err}, nil
+	return decision{a.withMetadataRemoval(steps), err}, nil
 }
 
 func (a *asyncStrategy) performStep(ctx context.Context, s Step) (handled bool, err error) {
@@ -82,6 +85,8 @@ func (a *asyncStrategy) performStep(ctx context.Context, s Step) (handled bool, 
 		return true, a.scheduler.pruneUnusedSyncPoints(ctx)
 	case OpPrepare:
 		return true, a.syncPoints.revertToReceivedSnapshot(ctx, s.Snapshot)
+	case opSuspend, opCloseMirror, opDeleteMetadata:
+		return true, a.performConversionStep(ctx, s)
 	case OpSeal:
 		return false, a.syncPoints.preserveUnsyncedWrites(ctx)
 	}

@@ -76,7 +76,7 @@ func (a activation) findNewerStandby(ctx context.Context) (best SyncState, err e
 	own, _ := ParseSyncPoint(newest)
 	for _, standby := range a.want.Standbys {
 		node := a.view.Node(standby.Node)
-		if standby.Have.Presence != cairn.Present || standby.Want.Presence != cairn.Present || !standby.Corrupt.Healthy() || node == nil || node.State != cairn.NodeUp {
+		if standby.Have.Presence != cairn.Present || standby.Want.Presence != cairn.Present || !standby.Corrupt.Healthy() || standby.Want.Discard || node == nil || node.State != cairn.NodeUp {
 			continue
 		}
 		state, queryErr := a.queryStandby(ctx, standby)

@@ -38,10 +38,12 @@ type syncStrategy struct {
 	set       *cairn.MirrorSet
 	primary   *mirror.Primary // nil unless the replica runs as the primary
 	hasWaited bool            // whether this attempt has waited for the takeover
+	isSyncDue bool            // whether the asynchronous standbys' interval has elapsed
 }
 
 func (m *syncStrategy) observeReplication(ctx context.Context, have *observation) error {
 	have.CanSeal = false
+	m.publishSyncPoint(have)
 	// After a restore of the cluster state no step runs, but the report needs the settled era.
 	if m.isFrozenForRecovery() && have.isReady() && !have.Object.Sealed && m.findMirrorVolume(m.id) == nil {
 		return m.openMirrorVolume(ctx, m.id, m.pool())
@@ -58,14 +60,14 @@ func (m *syncStrategy) planNextSteps(ctx context.Context) (decision, error) {
 	switch {
 	case !shouldBeOpen && volume != nil:
 		before = opCloseMirror
-	case row.Want.Presence != cairn.Present && !m.hasSucceeded(opDeleteMetadata):
+	case row.Want.Presence != cairn.Present && !m.results.hasSucceeded(opDeleteMetadata):
 		before = opDeleteMetadata
 	case row.Want.Presence == cairn.Present && !m.have.isReady():
 		return m.planMissingReplica(ctx)
 	case shouldBeOpen && m.have.Object.Sealed:
 		before = OpUnseal
 	case shouldBeOpen && volume == nil:
-		before = opOpenMirror
+		return decision{steps: m.planOpening()}, nil
 	}
 	if before != "" {
 		return decision{steps: append(planUnexportLive(m.have), Step{Op: before})}, nil
@@ -81,13 +83,8 @@ func (m *syncStrategy) planNextSteps(ctx context.Context) (decision, error) {
 	if next.blocked == nil && !row.Want.Sealed {
 		next.blocked = blocked
 	}
-	next.steps = append(next.steps, m.planAbandonedSnapshots(volume)...)
+	next.steps = slices.Concat(next.steps, m.planAbandonedSnapshots(volume), m.planSyncPoints(volume))
 	return next, err
-}
-
-func (m *syncStrategy) hasSucceeded(op Op) bool {
-	_, isDone := m.results.done[stepKey{op, ""}]
-	return isDone && m.results.failed[stepKey{op, ""}] == nil
 }
 
 func planUnexportLive(h *observation) []Step {
@@ -138,7 +135,7 @@ func (m *syncStrategy) planWithoutStreams() (decision, error) {
 	}
 	canChange := m.primary != nil && m.set.HasEnoughCopies()
 	return decision{blocked: err, steps: slices.DeleteFunc(steps, func(s Step) bool {
-		return s.Op == OpPull || s.Op == OpPrepare || m.needsPrimary(s) && !canChange
+		return s.Op == OpPull || s.Op == OpPrepare || m.needsPrimary(s) && !canChange || m.mayBeArriving(s)
 	})}, nil
 }
 
@@ -156,12 +153,12 @@ func (m *syncStrategy) planMissingReplica(ctx context.Context) (decision, error)
 			return decision{}, err
 		}
 		return m.planWithoutStreams()
-	case !isActive && m.set.CanTakeOver(m.id):
-		// Reporting the loss ejects the mirror. It is created again after that.
+	case !isActive && (m.set.CanTakeOver(m.id) || lost != nil && row.OutOfSyncAt != 0):
+		// Reporting the loss keeps the mirror from being promoted. It is created again after that.
 		return decision{blocked: lost}, nil
 	case row.Want.Keep != (cairn.Divergence{}):
 		return decision{}, nil // First report that there is no data to preserve.
-	case !m.hasSucceeded(opResetMetadata):
+	case !m.results.hasSucceeded(opResetMetadata):
 		return decision{steps: []Step{{Op: opResetMetadata}}}, nil
 	case isActive:
 		return m.planWithoutStreams()
@@ -203,13 +200,16 @@ func (m *syncStrategy) planAbandonedSnapshots(volume *mirrorVolume) (steps []Ste
 func (m *syncStrategy) performStep(ctx context.Context, s Step) (handled bool, err error) {
 	switch {
 	case s.Op == opOpenMirror:
+		if err := m.discardAsyncStream(ctx); err != nil {
+			return true, err
+		}
 		return true, m.openMirrorVolume(ctx, m.id, m.pool())
-	case s.Op == opCloseMirror:
-		return true, m.closeMirrorVolume(ctx, m.id)
 	case s.Op == opResetMetadata:
 		return true, mirrorstore.ResetMetadata(ctx, m.pool(), m.id)
-	case s.Op == opDeleteMetadata:
-		return true, mirrorstore.DeleteMetadata(ctx, m.pool(), m.id)
+	case s.Op == opSuspend || s.Op == opCloseMirror || s.Op == opDeleteMetadata:
+		return true, m.performConversionStep(ctx, s)
+	case s.Op == OpSync:
+		return true, m.createSyncPoint(ctx)
 	case s.Op == OpCreate && m.want.Replica.Role == cairn.RoleStandby:
 		return true, m.createMirror(ctx)
 	case !m.needsPrimary(s):
@@ -224,6 +224,9 @@ func (m *syncStrategy) performStep(ctx context.Context, s Step) (handled bool, e
 // createMirror creates a replica with the size of the smallest snapshot. It grows while it repeats
 // the snapshots, so that each gets its original size.
 func (m *syncStrategy) createMirror(ctx context.Context) error {
+	if err := m.discardAsyncStream(ctx); err != nil {
+		return err
+	}
 	spec := m.buildCreateSpec()
 	spec.Size = min(spec.Size, m.want.Share.Size)
 	for _, id := range mirroredSnapshots(m.view, m.want.Share.ID) {
@@ -238,7 +241,7 @@ func (m *syncStrategy) reportReplicationHealth(context.Context) {
 	if m.cfg.ObserveReplication == nil {
 		return
 	}
-	var failure error
+	failure := m.results.failed[stepKey{OpSync, ""}]
 	for _, status := range m.MirrorStatus(m.id) {
 		if r := m.view.Replica(status.Replica); r != nil && status.Err != nil && !status.IsCatchingUp && isReadyToMirror(m.view, r) {
 			failure = fmt.Errorf("the mirror on node %s: %w", m.view.Node(r.Node).Name, status.Err)
@@ -253,7 +256,9 @@ func (m *syncStrategy) addToReport(have *cairn.ReplicaHave, failure error) {
 	if m.observeErr != nil {
 		return
 	}
-	if m.isFrozenForRecovery() && volume != nil {
+	if row.IsAsync {
+		have.InSync = failure == nil && m.have.isReady() && m.have.newestSyncPoint() != ""
+	} else if m.isFrozenForRecovery() && volume != nil {
 		// The state machine picks the replica with the greatest value.
 		have.Synced = cairn.SnapshotID(fmt.Sprintf("era-%016x", uint64(volume.Settled())))
 	}
@@ -273,5 +278,8 @@ func (m *syncStrategy) addToReport(have *cairn.ReplicaHave, failure error) {
 }
 
 func (m *syncStrategy) finishAttempt(context.Context) (time.Duration, error) {
+	if m.hasAsyncStandbys() {
+		return m.scheduler().timeUntilNextSync(), nil
+	}
 	return m.cfg.Recheck, nil
 }

@@ -47,7 +47,7 @@ func (c mirrorCluster) Claim(ctx context.Context) (mirror.Set, error) {
 
 func (c mirrorCluster) canLead(view *fsm.View) bool {
 	row := view.Replica(c.id)
-	return row != nil && row.Epoch == c.epoch && view.CanLead(row)
+	return row != nil && row.Epoch == c.epoch && view.MirrorSet(row.Share) != nil && view.CanLead(row)
 }
 
 func (c mirrorCluster) Change(ctx context.Context, change mirror.Change) (mirror.Set, error) {
@@ -83,10 +83,17 @@ func (c mirrorCluster) Dial(ctx context.Context, peer mirror.Peer) (net.Conn, er
 // readMirrorSet returns the set as one of its replicas sees it, without the snapshots.
 func readMirrorSet(v *fsm.View, self cairn.ReplicaID) (mirror.Set, error) {
 	row := v.Replica(self)
-	if row == nil || v.MirrorSet(row.Share) == nil {
+	if row == nil {
 		return mirror.Set{}, errNotPrimary
 	}
+	if ended := v.EndedMirrorSet(row.Share); ended != nil {
+		// The primary serves alone until the actor has closed it.
+		return mirror.Set{Term: ended.Term, Version: ended.Version, MinCopies: 1, Losses: ended.Losses}, nil
+	}
 	stored := v.MirrorSet(row.Share)
+	if stored == nil {
+		return mirror.Set{}, errNotPrimary
+	}
 	set := mirror.Set{Term: stored.Term, Version: stored.Version, MinCopies: int(stored.MinCopies), Losses: stored.Losses, NeedsRescan: stored.NeedsRescan}
 	for r := range v.ReplicasOf(row.Share) {
 		if r.ID == self || r.Want.Presence != cairn.Present {
@@ -94,7 +101,7 @@ func readMirrorSet(v *fsm.View, self cairn.ReplicaID) (mirror.Set, error) {
 		}
 		set.Peers = append(set.Peers, mirror.Peer{
 			Replica: r.ID, Node: r.Node, IsMember: slices.Contains(stored.Members, r.ID), IsEligible: slices.Contains(stored.Eligible, r.ID),
-			IsReady: isReadyToMirror(v, r), IsAdmissible: v.CanAdmit(r),
+			IsReady: isReadyToMirror(v, r), IsAdmissible: v.CanAdmit(r), IsAsync: r.IsAsync,
 		})
 	}
 	return set, nil

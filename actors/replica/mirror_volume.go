@@ -117,6 +117,7 @@ func (a *Actor) openMirrorVolume(ctx context.Context, id cairn.ReplicaID, anyPoo
 	v.Replica, err = mirror.Open(mirror.Config{
 		Store: v.store, Metadata: v.metadata, Boot: a.cfg.Boot, Timeout: time.Duration(a.cfg.Patience) * time.Second, Logger: v.logger,
 		PaceScrub: a.cfg.PaceScrub, PaceCopies: a.cfg.PaceCopies,
+		Current: func(asOf time.Time) { a.updateSyncState(id, func(s *SyncState) { s.AsOf = asOf }) },
 	})
 	if err != nil {
 		return errors.Join(err, v.store.Close(), v.metadata.Close())
@@ -165,7 +166,7 @@ func (a *Actor) Close(ctx context.Context) error {
 }
 
 func (v *mirrorVolume) recordChange(snapshot cairn.SnapshotID) {
-	if snapshot != "" {
+	if snapshot != "" && !IsInternalSnapshot(snapshot) {
 		v.mu.Lock()
 		v.created[snapshot] = true
 		v.mu.Unlock()

@@ -33,7 +33,7 @@ func (r reporter) proposeStatusReport(ctx context.Context) error {
 		c.Snapshots = r.changedSnapshots()
 	}
 	r.replication.addToReport(&c.Have, failure)
-	inSync := row.Role != cairn.RoleStandby || c.Have.InSync == (row.State == cairn.ReplicaInSync)
+	inSync := row.Role != cairn.RoleStandby || c.Have.InSync == (row.DisplayState() == cairn.ReplicaInSync)
 	if row.Have.Generation == row.Generation && isSameReplicaState(row.Have, c.Have) && inSync && len(c.Snapshots) == 0 && !r.publisher.hasUnreportedRuleResults(failure) {
 		return nil
 	}

@@ -31,6 +31,11 @@ func (r *stepResults) nextStep(steps []Step) (Step, bool) {
 	return Step{}, false
 }
 
+func (r *stepResults) hasSucceeded(op Op) bool {
+	_, isDone := r.done[stepKey{op, ""}]
+	return isDone && r.failed[stepKey{op, ""}] == nil
+}
+
 // markNoEffectStepsFailed marks a step as failed if the driver reported success but the step is
 // still needed. The observed state is more trustworthy than the driver's result, so the replica
 // must not be reported as converged.
@@ -51,7 +56,7 @@ func (r *stepResults) replicaFailure(w *Want) error {
 	case len(keys) > 0 && w.Replica.Want.Presence != cairn.Present:
 		return r.failed[keys[0]] // Any failure blocks the removal of the replica.
 	}
-	for _, op := range []Op{opResetMetadata, opCloseMirror, opOpenMirror, OpCreate, OpClone, OpAdopt, OpUnexport, OpSeal, OpUnseal, OpResize, OpPull} {
+	for _, op := range []Op{opResetMetadata, opDeleteMetadata, opSuspend, opCloseMirror, opOpenMirror, OpCreate, OpClone, OpAdopt, OpUnexport, OpSeal, OpUnseal, OpResize, OpPull} {
 		if err := r.failed[stepKey{op, ""}]; err != nil {
 			return err
 		}

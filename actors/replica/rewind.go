@@ -243,6 +243,6 @@ func (r rewinder) deleteStandbyForReseed(ctx context.Context, object drivers.Obj
 	if err := pool.Delete(ctx, r.id, epoch); err != nil {
 		return fmt.Errorf("delete: %w", err)
 	}
-	r.cfg.Logger.Warn("standby is corrupt or has nothing in common with the active replica, and is copied again", "replica", r.id, "share", r.want.Share.ID)
+	r.cfg.Logger.Warn("standby is corrupt, was a mirror, or has nothing in common with the active replica, and is copied again", "replica", r.id, "share", r.want.Share.ID)
 	return nil
 }

@@ -102,7 +102,7 @@ func (p syncPointManager) requestDivergedSnapshot(ctx context.Context, divergenc
 // exist.
 func (p syncPointManager) preserveUnsyncedWrites(ctx context.Context) error {
 	row := p.want.Replica
-	if row.Role != cairn.RoleStandby || row.Want.Keep != (cairn.Divergence{}) {
+	if row.Role != cairn.RoleStandby || row.Want.Keep != (cairn.Divergence{}) || row.Want.Discard {
 		return nil
 	}
 	newest := p.have.newestSyncPoint()

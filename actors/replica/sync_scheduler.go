@@ -50,10 +50,7 @@ func (c *syncScheduler) observeSyncPoints(ctx context.Context, sender drivers.Se
 // nodes.
 func (c *syncScheduler) createSyncPoint(ctx context.Context) error {
 	row := c.want.Replica
-	next := SyncPoint{Epoch: row.Epoch, Seq: 1, At: c.cfg.Now()}
-	if newest, ok := ParseSyncPoint(c.have.SyncPoint); ok && newest.Epoch == row.Epoch {
-		next.Seq = newest.Seq + 1
-	}
+	next := c.syncPointAfter(c.have.SyncPoint)
 	if err := c.mutator.applyPoolStepQuiesced(ctx, Step{Op: OpSnapshot, Snapshot: next.ID()}); err != nil {
 		return c.syncPoints.pruneSyncPointsIfPoolFull(ctx, err, *c.have.Object, c.syncPointsToRetain(c.view, row, readySnapshotIDs(c.have.Object.Snapshots)))
 	}
@@ -64,6 +61,15 @@ func (c *syncScheduler) createSyncPoint(ctx context.Context) error {
 		c.cfg.Hint(standby.Node, standby.ID)
 	}
 	return nil
+}
+
+// syncPointAfter returns the next sync point of the current epoch. newest may be "".
+func (s *subject) syncPointAfter(newest cairn.SnapshotID) SyncPoint {
+	next := SyncPoint{Epoch: s.want.Replica.Epoch, Seq: 1, At: s.cfg.Now()}
+	if point, ok := ParseSyncPoint(newest); ok && point.Epoch == next.Epoch {
+		next.Seq = point.Seq + 1
+	}
+	return next
 }
 
 // pruneUnusedSyncPoints deletes the sync points that no standby needs.

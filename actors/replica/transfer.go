@@ -38,7 +38,8 @@ func (a *Actor) Interrupt(v *fsm.View, id cairn.ReplicaID) {
 		return
 	}
 	row := v.Replica(id)
-	if row == nil || row.Epoch != running.want.Replica.Epoch || row.Role != running.want.Replica.Role || row.Want.Presence != running.want.Replica.Want.Presence {
+	if row == nil || row.Epoch != running.want.Replica.Epoch || row.Role != running.want.Replica.Role || row.Want.Presence != running.want.Replica.Want.Presence ||
+		v.MirrorSet(row.Share) != nil && row.Role == cairn.RoleStandby {
 		running.cancel(errReplicaChanged)
 		return
 	}

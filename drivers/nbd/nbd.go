@@ -113,6 +113,9 @@ func (e *Exporter) export(ctx context.Context, spec drivers.ExportSpec) error {
 	if spec.Epoch < minEpoch {
 		return fmt.Errorf("epoch %d is below %d: %w", spec.Epoch, minEpoch, cairn.ErrStale)
 	}
+	if current != nil && current.isSuspended() && current.canKeepClients(spec) {
+		return e.resume(ctx, current, spec)
+	}
 	if current != nil && current.canUpdateInPlace(spec) {
 		if err := current.applySpec(ctx, spec); !errors.Is(err, errReplaced) {
 			return err

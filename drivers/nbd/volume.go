@@ -58,6 +58,8 @@ type volume struct {
 	mu          sync.Mutex
 	connections map[*connection]struct{}
 	closed      bool // whether new connections are rejected
+	// paused has the connections whose requests wait. It is nil unless the volume is suspended.
+	paused map[*connection]struct{}
 }
 
 // openVolume opens a volume's device and applies spec.
@@ -69,18 +71,22 @@ func (e *Exporter) openVolume(ctx context.Context, spec drivers.ExportSpec) (*vo
 	v := &volume{
 		device: opened, guard: e.config.Guard, logger: e.config.Logger.With("volume", exportName(spec)),
 		writers: semaphore.NewWeighted(allWriters), threads: semaphore.NewWeighted(volumeThreads), nodeThreads: e.threads,
-		memory: memoryBudget{limit: volumeMemory, parent: &e.memory}, verifier: rand.Text(),
+		memory: memoryBudget{limit: volumeMemory, parent: &e.memory}, verifier: newVerifier(spec),
 		connections: make(map[*connection]struct{}),
-	}
-	if spec.Primary != nil {
-		// All primaries have all acknowledged writes, until the cluster announces a loss.
-		v.verifier = fmt.Sprintf("losses-%d", spec.Primary.Losses())
 	}
 	if err := v.applySpec(ctx, spec); err != nil {
 		opened.close()
 		return nil, err
 	}
 	return v, nil
+}
+
+func newVerifier(spec drivers.ExportSpec) string {
+	if spec.Primary == nil {
+		return rand.Text()
+	}
+	// All primaries have all acknowledged writes, until the cluster announces a loss.
+	return fmt.Sprintf("losses-%d", spec.Primary.Losses())
 }
 
 // applySpec updates the volume's settings. It disconnects clients that lose access before it
@@ -94,7 +100,8 @@ func (v *volume) applySpec(ctx context.Context, spec drivers.ExportSpec) error {
 			return err
 		}
 	}
-	size, err := runCancelable(ctx, func() (int64, error) { return v.device.exportedSize(spec, next.size) }, nil)
+	opened := v.device // The call may outlast a change of the device.
+	size, err := runCancelable(ctx, func() (int64, error) { return opened.exportedSize(spec, next.size) }, nil)
 	if err != nil {
 		return err
 	}
@@ -106,7 +113,13 @@ func (v *volume) applySpec(ctx context.Context, spec drivers.ExportSpec) error {
 // applySpec is sufficient.
 func (v *volume) canUpdateInPlace(spec drivers.ExportSpec) bool {
 	current := v.settings.Load().spec
-	return v.isOpen() && current.Root == spec.Root && current.Primary == spec.Primary && current.Share == spec.Share && current.Epoch == spec.Epoch && isReadOnly(current) == isReadOnly(spec)
+	return v.canKeepClients(spec) && current.Root == spec.Root && current.Primary == spec.Primary
+}
+
+// canKeepClients reports whether spec exports the same volume in the same role and epoch.
+func (v *volume) canKeepClients(spec drivers.ExportSpec) bool {
+	current := v.settings.Load().spec
+	return v.isOpen() && current.Share == spec.Share && current.Epoch == spec.Epoch && isReadOnly(current) == isReadOnly(spec)
 }
 
 // addConnection registers c. It returns false if the volume is closed, is at its connection limit,
@@ -118,6 +131,9 @@ func (v *volume) addConnection(c *connection) bool {
 		return false
 	}
 	v.connections[c] = struct{}{}
+	if v.paused != nil && c.budget.TryAcquire(maxPayload) {
+		v.paused[c] = struct{}{}
+	}
 	return true
 }
 
@@ -125,6 +141,7 @@ func (v *volume) removeConnection(c *connection) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	delete(v.connections, c)
+	delete(v.paused, c)
 }
 
 // isFull reports whether the volume has reached its connection limit.

@@ -194,6 +194,10 @@ func (w *Writer) Verify(ctx context.Context) error {
 	})
 }
 
+// TakeReplays returns after how many reconnects the relay has repeated acknowledged writes, and
+// resets that count. Verify fails unless it is 0.
+func (w *Writer) TakeReplays() int64 { return w.device.losses.Swap(0) }
+
 // Size returns the size of the volume as the writer knows it.
 func (w *Writer) Size() int64 { return w.device.size.Load() }
 

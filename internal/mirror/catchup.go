@@ -21,6 +21,9 @@ func (p *Primary) catchUp(l *link) error {
 		c.settled = min(c.settled, p.inherited)
 	}
 	c.since = c.settled
+	if l.peer.IsAsync {
+		return c.feedStandby()
+	}
 	p.mu.Lock()
 	if missed := l.mirror.missed; missed != nil && (l.state.Condition == suspect || l.state.Joined != missed.joined) {
 		l.mirror.missed = nil
@@ -79,7 +82,12 @@ func (c *catchUp) repeatSnapshot(id cairn.SnapshotID) error {
 	}) {
 		return context.Cause(c.ctx)
 	}
-	snapshot, err := p.r.cfg.Store.OpenSnapshot(c.ctx, id)
+	return c.sendSnapshot(id, era)
+}
+
+// sendSnapshot makes the mirror equal to a snapshot that ended an era, and lets it take its own.
+func (c *catchUp) sendSnapshot(id cairn.SnapshotID, era Era) error {
+	snapshot, err := c.p.r.cfg.Store.OpenSnapshot(c.ctx, id)
 	if err != nil {
 		return err
 	}
@@ -98,6 +106,9 @@ func (c *catchUp) pass(snapshot drivers.VolumeReader, size int64, since Era) err
 	p := c.p
 	c.send(&message{kind: kindGrow, Range: drivers.Range{End: size}})
 	timeout := slowTimeouts * p.r.cfg.Timeout
+	if c.peer.IsAsync { // The standby may be far away.
+		timeout = syncTimeouts * p.r.cfg.Timeout
+	}
 	reply, err := c.request(&message{kind: kindStamps, payload: appendStamps(nil, p.r.stamps.all())}, timeout)()
 	if err != nil {
 		return err

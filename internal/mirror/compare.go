@@ -77,7 +77,7 @@ func (c *comparison) copyBatch(batch []drivers.Range, hashes []byte) error {
 // delay a takeover, whose links are joined, or a mirror that hosts wait for.
 func (c *comparison) pace() {
 	p, bytes := c.p, int(c.unpaced)
-	isUrgent := func() bool { return c.isJoined || p.members < p.set.MinCopies }
+	isUrgent := func() bool { return c.isJoined || !c.peer.IsAsync && p.members < p.set.MinCopies }
 	p.mu.Lock()
 	isExempt := isUrgent()
 	p.mu.Unlock()
@@ -96,7 +96,10 @@ func (c *comparison) pace() {
 // copyDifferences holds off writes to the range until the copies are in the stream, so that no copy
 // overwrites a newer write.
 func (c *comparison) copyDifferences(r drivers.Range, hashes []byte) error {
-	o := &op{kind: opCopy, Range: r, isInternal: true}
+	o := &op{kind: opCopy, isInternal: true}
+	if c.snapshot == nil { // Writes do not change a snapshot, so they need not wait for it.
+		o.Range = r
+	}
 	if err := c.p.begin(c.ctx, o, nil); err != nil {
 		return err
 	}

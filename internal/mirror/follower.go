@@ -238,6 +238,9 @@ func (f *follower) handle(ctx context.Context, m *message) (reply []byte, err er
 	case kindFlush, kindJoin, kindSettle, kindSync:
 		f.requestFlush(m)
 		return nil, nil
+	case kindCurrent:
+		f.recordCurrent(time.Duration(m.End))
+		return nil, nil
 	case kindGrow:
 		return nil, f.grow(ctx, m.End)
 	case kindSnapshot:

@@ -28,6 +28,8 @@ type mirror struct {
 	// missed, if not nil, has all blocks in which the replica differs, unless it has lost its cache.
 	missed *blockSet
 	status MirrorStatus
+	// sending is the sync point that an asynchronous standby is receiving, or "".
+	sending cairn.SnapshotID
 }
 
 // MirrorStatus describes a replica as its primary sees it.
@@ -111,15 +113,23 @@ func (p *Primary) adopt(set Set) {
 		}
 	}
 	p.set, p.members = set, 1+len(set.mirrors())
+	if !p.hasStandbys() {
+		p.point = syncPoint{}
+	}
 	for _, peer := range set.Peers {
 		if p.mirrors[peer.Replica] == nil {
 			p.addMirror(peer.Replica)
 		}
 	}
 	p.releaseLinks()
+	p.wakeWaiters()
+	signal(p.hasChange)
+}
+
+// wakeWaiters makes requests and calls of await check their conditions again. p.mu is held.
+func (p *Primary) wakeWaiters() {
 	close(p.updated)
 	p.updated = make(chan struct{})
-	signal(p.hasChange)
 }
 
 func (p *Primary) addMirror(id cairn.ReplicaID) *mirror {
@@ -142,8 +152,7 @@ func (p *Primary) releaseLinks() {
 		return true
 	})
 	if len(p.links) < before {
-		close(p.updated)
-		p.updated = make(chan struct{})
+		p.wakeWaiters()
 	}
 	p.completeOps()
 }

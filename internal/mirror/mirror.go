@@ -89,6 +89,8 @@ type Peer struct {
 	IsReady bool
 	// IsAdmissible is set if the cluster would accept the replica as a member.
 	IsAdmissible bool
+	// IsAsync is set for an asynchronous standby, which gets only snapshots and sync points.
+	IsAsync bool
 }
 
 func (s *Set) peer(id cairn.ReplicaID) (Peer, bool) {

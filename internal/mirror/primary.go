@@ -62,6 +62,7 @@ type Primary struct {
 	snapshotEras  map[cairn.SnapshotID]Era
 	scrub         *scrub // the step in progress, or nil
 	scrubRequests Era
+	point         syncPoint // the newest sync point of this term
 }
 
 // Losses returns the set's loss counter, which is constant during a term.

@@ -28,6 +28,9 @@ type Config struct {
 	// PaceScrub limits what scrubs read from this replica. PaceCopies limits what it sends to mirrors
 	// that catch up while hosts do not wait for them. Both may be nil.
 	PaceScrub, PaceCopies Pacer
+	// Current tells an asynchronous standby when its newest sync point last equaled the volume. It
+	// may be nil.
+	Current func(asOf time.Time)
 
 	regionSize int64 // Tests use small regions.
 }

@@ -109,7 +109,7 @@ func (p *Primary) startScrub(offset int64) (*scrub, error) {
 			return nil, errCatchingUp
 		}
 	}
-	if len(s.voters) < min(2, 1+len(p.set.Peers)) {
+	if len(s.voters) < 2 && slices.ContainsFunc(p.set.Peers, func(peer Peer) bool { return !peer.IsAsync }) {
 		return nil, errTooFewMembers
 	}
 	if s.Start = offset - offset%blockSize; offset >= s.size {

@@ -132,7 +132,9 @@ func TestScrubRepairsUnderWrites(t *testing.T) {
 	first := testseed.Get(t)
 	for seed := first; seed < first+20; seed++ {
 		synctest.Test(t, func(t *testing.T) {
-			w := newWorld(t, randomSetup(seed))
+			s := randomSetup(seed)
+			s.syncInterval = 0 // A standby would copy the damage.
+			w := newWorld(t, s)
 			defer w.close()
 			defer w.lock()()
 			w.mustRecover()

@@ -47,7 +47,7 @@ func TestRandomFaults(t *testing.T) {
 		})
 	}
 	t.Logf("%d histories: %v", count, totals)
-	for _, name := range []string{"writes", "reads", "flushes", "snapshots", "ejections", "failovers", "handovers", "losses", "reverts", "scrubs"} {
+	for _, name := range []string{"writes", "reads", "flushes", "snapshots", "ejections", "failovers", "handovers", "losses", "reverts", "scrubs", "received sync points"} {
 		if count >= defaultHistories && totals[name] == 0 {
 			t.Errorf("the histories have no %s", name)
 		}
@@ -57,10 +57,14 @@ func TestRandomFaults(t *testing.T) {
 func randomSetup(seed uint64) setup {
 	rng := rand.New(rand.NewPCG(seed, 0))
 	delay := func() time.Duration { return 200 * time.Microsecond << (2 * rng.IntN(4)) }
-	return setup{
+	s := setup{
 		seed: seed, minCopies: []int{1, 2, 3, 2}[seed%4], initialSize: int64(2+rng.IntN(5)) * blockSize, regionSize: blockSize << rng.IntN(2),
 		diskDelay: delay(), netDelay: delay(), raftDelay: 2 * delay(),
 	}
+	if seed%3 == 0 {
+		s.syncInterval = 500 * time.Millisecond << rng.IntN(5)
+	}
+	return s
 }
 
 func (w *world) runHistory() {
@@ -359,7 +363,7 @@ func (w *world) awaitMembers() *process {
 	ctx, cancel := context.WithTimeout(w.ctx, 5*time.Minute)
 	defer cancel()
 	for {
-		if p := w.active.running; w.memberCount() == len(w.nodes) && p != nil && p.primary != nil && p.primary.term == w.term {
+		if p := w.active.running; w.memberCount() == mirroredNodes && p != nil && p.primary != nil && p.primary.term == w.term {
 			return p
 		}
 		if !w.awaitChange(ctx) {
@@ -389,8 +393,9 @@ func (w *world) checkAtRest() {
 	if w.servedSize != w.wantedSize {
 		w.failf("at rest, the size is %d instead of %d", w.servedSize, w.wantedSize)
 	}
+	w.checkStandbyAtRest(p)
 	for _, n := range w.nodes {
-		if !slices.Equal(n.data.disk, p.data.cache) || n.condition() != warm {
+		if !slices.Equal(n.data.disk, p.data.cache) || n.condition() != warm && !n.isAsync {
 			w.failf("at rest, %s has %v in condition %d, but the primary has %v", n.id, n.data.disk, n.condition(), p.data.cache)
 		}
 		for _, id := range w.wantedSnapshots {

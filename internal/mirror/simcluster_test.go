@@ -37,7 +37,7 @@ func (w *world) memberCount() (count int) {
 }
 
 func (w *world) isAdmissible(n *node) bool {
-	return n.isUp && !slices.ContainsFunc(w.wantedSnapshots, func(id cairn.SnapshotID) bool {
+	return n.isUp && !n.isAsync && !slices.ContainsFunc(w.wantedSnapshots, func(id cairn.SnapshotID) bool {
 		return w.available[id] && n.snapshots[id] == nil
 	})
 }
@@ -49,7 +49,7 @@ func (w *world) setFor(primary *node) Set {
 	}
 	for _, n := range w.nodes {
 		if n != primary {
-			s.Peers = append(s.Peers, Peer{Replica: n.id, IsMember: n.isMember, IsEligible: n.isEligible, IsReady: n.isUp, IsAdmissible: w.isAdmissible(n)})
+			s.Peers = append(s.Peers, Peer{Replica: n.id, IsMember: n.isMember, IsEligible: n.isEligible, IsReady: n.isUp, IsAdmissible: w.isAdmissible(n), IsAsync: n.isAsync})
 		}
 	}
 	return s

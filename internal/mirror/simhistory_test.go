@@ -276,6 +276,9 @@ func (w *world) checkSnapshot(n *node, id cairn.SnapshotID) {
 	data := n.snapshots[id]
 	w.logf("%s: takes snapshot %s", n.id, id)
 	defer w.publish()
+	if isSimSyncPoint(id) {
+		w.checkSyncPoint(n, id)
+	}
 	if !slices.Contains(w.wantedSnapshots, id) {
 		return
 	}

@@ -21,6 +21,8 @@ type setup struct {
 	minCopies   int
 	initialSize int64
 	regionSize  int64
+	// syncInterval, if not 0, adds an asynchronous standby on a fourth node.
+	syncInterval time.Duration
 	// These are the usual upper limits of the time that a call takes.
 	diskDelay, netDelay, raftDelay time.Duration
 }
@@ -54,7 +56,8 @@ type node struct {
 	index, boots               int
 	running                    *process // nil while there is none
 	isUp, isMember, isEligible bool
-	stallsUntil                [3]time.Time // for data to each node
+	isAsync                    bool
+	stallsUntil                [4]time.Time // for data to each node
 	isolatedUntil              time.Time    // from the cluster's leader
 }
 
@@ -71,6 +74,8 @@ type process struct {
 	primary *Primary
 }
 
+const mirroredNodes = 3
+
 var errDead = errors.New("the process has ended")
 
 // newWorld starts three empty replicas. The caller must call close.
@@ -79,8 +84,12 @@ func newWorld(t *testing.T, s setup) *world {
 	w.ctx, w.end = context.WithCancel(t.Context())
 	w.available, w.changed, w.wantedSize = map[cairn.SnapshotID]bool{}, make(chan struct{}), s.initialSize
 	w.history = newHistory(s.initialSize)
-	for i, id := range []cairn.ReplicaID{"a", "b", "c"} {
-		n := &node{id: id, index: i, isUp: true, isMember: i == 0}
+	ids := []cairn.ReplicaID{"a", "b", "c"}
+	if s.syncInterval != 0 {
+		ids = append(ids, "d")
+	}
+	for i, id := range ids {
+		n := &node{id: id, index: i, isUp: true, isMember: i == 0, isAsync: i == mirroredNodes}
 		n.snapshots, n.unreadable = map[cairn.SnapshotID]sectors{}, map[int]bool{}
 		n.grow(s.initialSize)
 		if err := Format(simFile{&process{world: w, node: n, ctx: w.ctx}}); err != nil {
@@ -359,12 +368,13 @@ func (p *process) passUpdates(ctx context.Context, primary *Primary) {
 // reconcile takes the wanted snapshots and extends the volume.
 func (p *process) reconcile(ctx context.Context, primary *Primary) {
 	defer p.lock()()
+	lastSync := time.Now()
 	for ctx.Err() == nil {
 		isMissing := func(id cairn.SnapshotID) bool { return p.snapshots[id] == nil }
 		primary.SetSnapshots(slices.DeleteFunc(slices.Clone(p.wantedSnapshots), isMissing))
 		missing, size := slices.IndexFunc(p.wantedSnapshots, isMissing), p.wantedSize
 		if p.active != p.node || primary.term < p.firstLeased || missing < 0 && size == p.servedSize {
-			p.awaitChange(ctx)
+			p.maintainSyncPoints(ctx, primary, &lastSync)
 			continue
 		}
 		// The calls wait while members are missing, and those may need SetSnapshots to catch up.

@@ -27,6 +27,7 @@ const (
 	kindHash     kind = 10 // a list of ranges; the reply has a hash for each block, or none if all are zero
 	kindRead     kind = 11 // the reply is the range's data, or empty after an error
 	kindSync     kind = 12 // the empty reply follows when all earlier changes are durable
+	kindCurrent  kind = 13 // the standby's sync point equaled the volume End nanoseconds ago
 )
 
 // Messages from a mirror.

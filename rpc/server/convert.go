@@ -159,7 +159,7 @@ func lookUpSharePB(v *fsm.View, id string) (*pb.Share, error) {
 func replicaPB(v *fsm.View, r *cairn.Replica) *pb.Replica {
 	_, pool := r.Pool.Split()
 	out := &pb.Replica{
-		Id: string(r.ID), Node: nodeName(v, r.Node), Pool: pool, State: string(r.State), Epoch: r.Epoch, Settled: r.Settled(), Fault: faultPB(r.Have.Fault),
+		Id: string(r.ID), Node: nodeName(v, r.Node), Pool: pool, State: string(r.DisplayState()), Async: r.IsAsync, Epoch: r.Epoch, Settled: r.Settled(), Fault: faultPB(r.Have.Fault),
 		Locations: exportLocationsPB(standbyExportLocations(r)), Annotations: r.Annotations, CreatedAt: formatTimestamp(r.CreatedAt), Status: string(replicaStatus(r)),
 	}
 	if node := v.Node(r.Node); node != nil {

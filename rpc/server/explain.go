@@ -139,7 +139,7 @@ func (q *explainer) describeLag(r *cairn.Replica) string {
 		return q.describeMirrorLag(r)
 	case state != nil && state.Error != "":
 		return fmt.Sprintf("the standby on node %s cannot be updated: %s; Cairn keeps trying", nodeName(q.view, r.Node), state.Error)
-	case r.State == cairn.ReplicaInSync:
+	case r.DisplayState() == cairn.ReplicaInSync:
 		return ""
 	case state != nil && state.Total > 0:
 		return fmt.Sprintf("the standby on node %s is receiving data: %s of about %s", nodeName(q.view, r.Node), cairn.FormatSize(state.Received), cairn.FormatSize(state.Total))
@@ -220,7 +220,7 @@ func (q *explainer) explainEachReplica(f *facts, s *cairn.Share) {
 }
 
 func (q *explainer) addReplicaDetailLines(f *facts, r *cairn.Replica) {
-	f.addLine("replica", "%s in pool %s, desired state %s at generation %d, last reported generation %d", r.State, poolName(q.view, r.Pool), r.Want.Presence, r.Generation, r.Have.Generation)
+	f.addLine("replica", "%s in pool %s, desired state %s at generation %d, last reported generation %d", r.DisplayState(), poolName(q.view, r.Pool), r.Want.Presence, r.Generation, r.Have.Generation)
 	f.addFaultLine("replica fault", q, r.Have.Fault)
 	if s := q.view.Share(r.Share); s != nil && r.Role == cairn.RoleStandby && !r.Corrupt.Healthy() {
 		f.addLine("repair", "cairn replica resync %s %s --project %s", s.Ref(), nodeName(q.view, r.Node), s.Project)

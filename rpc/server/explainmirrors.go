@@ -18,22 +18,27 @@ func (q *explainer) explainMirrors(f *facts, s *cairn.Share) string {
 	f.addLine("copies", "%d in sync; hosts need %s=%d", len(set.Members), cairn.SpecMinCopies, set.MinCopies)
 	// Mirrors can only catch up with a primary that has its data.
 	active := q.view.Replica(s.Active)
-	if set.HasEnoughCopies() || !s.Fault.Healthy() || active.Have.Presence != cairn.Present || !q.view.CanLead(active) {
+	if set.HasEnoughCopies() && !set.IsConverting() || !s.Fault.Healthy() || active.Have.Presence != cairn.Present || !q.view.CanLead(active) {
 		return ""
 	}
 	var causes []string
 	for r := range q.view.ReplicasOf(s.ID) {
-		if cause := q.describeLag(r); cause != "" && r.State != cairn.ReplicaInSync {
+		if cause := q.describeLag(r); cause != "" && r.State != cairn.ReplicaInSync && !r.IsAsync {
 			causes = append(causes, cause)
 		}
 	}
-	missing := int(set.MinCopies) - len(set.Members)
+	missing := int(max(set.MinCopies, set.TargetCopies)) - len(set.Members)
+	if missing <= 0 {
+		return ""
+	}
 	if len(causes) < missing {
 		causes = append(causes, "it has too few replicas")
 		f.addLine("operator", "add a replica: cairn replica add %s --project %s", s.Ref(), s.Project)
 	}
 	waits := fmt.Sprintf("for %s: %s", pluralize(missing, "more mirror"), strings.Join(causes, "; "))
 	switch task := q.view.Task(s.ID); {
+	case set.HasEnoughCopies():
+		return fmt.Sprintf(" is available, but its conversion to %s=%d waits %s", cairn.SpecMinCopies, set.TargetCopies, waits)
 	case task.Running() && task.Kind == cairn.TaskRevert:
 		return fmt.Sprintf(" has been reverting for %s, and waits %s", q.formatAge(task.StartedAt), waits)
 	case s.Status == cairn.StatusCreating:

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -13,9 +14,9 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// isMirror reports whether r is a standby of a synchronous volume.
+// isMirror reports whether r is a standby that is replicated synchronously.
 func isMirror(v *fsm.View, r *cairn.Replica) bool {
-	return r.Role == cairn.RoleStandby && v.MirrorSet(r.Share) != nil
+	return r.Role == cairn.RoleStandby && !r.IsAsync && v.MirrorSet(r.Share) != nil
 }
 
 // fetchMirrorStates queries the nodes of the primaries of the mirrors among rows. It omits mirrors
@@ -26,7 +27,7 @@ func (s *Server) fetchMirrorStates(ctx context.Context, v *fsm.View, rows []*cai
 	}
 	byPrimaryNode := make(map[cairn.NodeID][]*cairn.Replica)
 	for _, row := range rows {
-		if isMirror(v, row) {
+		if isMirror(v, row) || row.IsAsync {
 			node := v.Replica(v.Share(row.Share).Active).Node
 			byPrimaryNode[node] = append(byPrimaryNode[node], row)
 		}
@@ -82,6 +83,18 @@ func mirrorSyncState(m *peerv1.MirrorState) *SyncState {
 		state.Received, state.Total = m.GetCompared(), m.GetTotal()
 	}
 	return state
+}
+
+// addTransferState adds what the primary knows of an asynchronous standby to that standby's own
+// state, which may be nil.
+func addTransferState(own, transfer *SyncState) *SyncState {
+	if own == nil {
+		own = &SyncState{Replica: transfer.Replica, Lag: -1, Behind: -1}
+	}
+	if own.Error = cmp.Or(own.Error, transfer.Error); transfer.Received < transfer.Total {
+		own.Received, own.Total = transfer.Received, transfer.Total
+	}
+	return own
 }
 
 // mirrorPB describes a mirror. The state may be nil. The replicated state decides whether the mirror

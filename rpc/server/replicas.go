@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -48,7 +47,7 @@ func (s *replicaService) AddReplica(ctx context.Context, req *pb.AddReplicaReque
 	out, _, err := s.commitShareCommand(ctx, req.GetMutation(), req.GetShare(), req.GetProject(),
 		func(v *fsm.View, share *cairn.Share) (fsm.Command, error) {
 			pool, err := s.placeReplica(v, share, req)
-			cmd := &fsm.AddReplica{Share: share.ID, Replica: fsm.Placement{ID: id, Pool: pool}}
+			cmd := &fsm.AddReplica{Share: share.ID, Replica: fsm.Placement{ID: id, Pool: pool}, IsAsync: req.GetAsync() && v.MirrorSet(share.ID) != nil}
 			if len(req.GetAnnotations()) > 0 {
 				cmd.Annotations = new(req.GetAnnotations())
 			}
@@ -215,7 +214,13 @@ func (s *Server) fetchSyncStates(ctx context.Context, v *fsm.View, rows []*cairn
 	}
 	mirrors := s.fetchMirrorStates(ctx, v, rows)
 	_ = queries.Wait() // The goroutines never return an error.
-	maps.Copy(known, mirrors)
+	for id, state := range mirrors {
+		if row := v.Replica(id); row == nil || !row.IsAsync {
+			known[id] = state
+		} else {
+			known[id] = addTransferState(known[id], state)
+		}
+	}
 	return known
 }
 

@@ -21,7 +21,7 @@ func (s *shareService) RetypeShare(ctx context.Context, req *pb.RetypeShareReque
 	task, replica, response := cairn.TaskID(newID()), cairn.ReplicaID(newID()), &pb.RetypeShareResponse{}
 	out, found, err := s.commitShareCommand(ctx, req.GetMutation(), req.GetShare(), req.GetProject(),
 		func(v *fsm.View, share *cairn.Share) (fsm.Command, error) {
-			shareType := v.FindType(req.GetType())
+			shareType := v.FindTypeForCreation(req.GetType())
 			anyType := callerOf(ctx).mayUseAnyType()
 			if shareType == nil || shareType.Name != share.Type && !anyType && !shareType.IsOfferedTo(share.Project) {
 				return nil, typeNotFoundError(req.GetType())
@@ -32,8 +32,11 @@ func (s *shareService) RetypeShare(ctx context.Context, req *pb.RetypeShareReque
 				why = "the request names a pool"
 			}
 			response.Why = why
-			if err != nil || why == "" {
-				return c, err
+			if err != nil {
+				return nil, err
+			}
+			if why == "" {
+				return c, s.placeMirrorsForRetype(v, share, shareType, int(req.GetReplicas()), c)
 			}
 			if req.GetStay() {
 				return nil, fmt.Errorf("%s: would have to move to get type %s: %s: %w", share.Ref(), shareType.Name, why, cairn.ErrPrecondition)
@@ -61,6 +64,24 @@ func (s *shareService) RetypeShare(ctx context.Context, req *pb.RetypeShareReque
 	return response, err
 }
 
+// placeMirrorsForRetype adds to c the mirrors that the volume lacks. requested is the number of
+// replicas that the request names, or 0.
+func (s *Server) placeMirrorsForRetype(v *fsm.View, share *cairn.Share, t *cairn.ShareType, requested int, c *fsm.RetypeShare) error {
+	switch {
+	case requested < 0 || requested > fsm.MaxReplicas || requested > 0 && t.Replication != cairn.ReplicationSync:
+		return fmt.Errorf("replicas: %d: want 1 to %d, and a type with synchronous replication: %w", requested, fsm.MaxReplicas, cairn.ErrInvalid)
+	case t.Replication != cairn.ReplicationSync || t.Name == share.Type || t.Format != share.Format:
+		return nil
+	}
+	pools, err := placement.PlaceMirrorsForRetype(v, share, t, requested, s.placementCandidates(v))
+	var mirrors []fsm.Placement
+	for _, pool := range pools {
+		mirrors = append(mirrors, fsm.Placement{ID: cairn.ReplicaID(newID()), Pool: pool})
+		c.Mirrors = &mirrors
+	}
+	return err
+}
+
 // mayUseAnyType reports whether the caller may give a share a type that is private to other
 // projects. OpenStack's administrators can, and Terraform's types are private by default.
 func (c *caller) mayUseAnyType() bool {
@@ -73,10 +94,10 @@ func (s *Server) retypeMoveReason(v *fsm.View, share *cairn.Share, shareType *ca
 	if why := v.ImmutableSpecChangeReason(share, shareType); why != "" {
 		return why, nil
 	}
-	nodes := placement.NodesOf(v, share)
-	req := placement.Request{Fit: fsm.Fit{Type: shareType, Protocol: share.Protocol, Replicated: len(nodes) > 1}, Size: share.Size}
+	replicas := v.ReplicasAfterRetype(share, shareType)
+	req := placement.Request{Fit: fsm.Fit{Type: shareType, Protocol: share.Protocol, Replicated: len(replicas) > 1}, Size: share.Size}
 	candidates := s.placementCandidates(v)
-	for r := range v.ReplicasOf(share.ID) {
+	for _, r := range replicas {
 		at := slices.IndexFunc(candidates, func(c placement.Candidate) bool { return c.Pool.ID == r.Pool })
 		if at < 0 {
 			continue

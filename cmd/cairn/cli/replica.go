@@ -54,7 +54,9 @@ func (a *App) newReplicaAddCmd() *cobra.Command {
 	cmd := a.newCommand(commandSpec{
 		use: "add", args: []arg{anyShareArg}, short: "Add a replica of a share",
 		long: `Add a replica of a share on another node. It receives its data from the active replica, and is out_of_sync until it has
-everything, including snapshots. Types that were created without replication_type do not allow it.`,
+everything, including snapshots. Types that were created without replication_type do not allow it.
+
+A synchronous volume gets a mirror. With --async it gets a standby that hosts never wait for, such as in a distant zone.`,
 		example:  "cairn replica add docs --zone ber2",
 		features: withOutput | withProject | withDryRun | withWait,
 		run: func(ctx context.Context, r *runner, args []string) error {
@@ -81,6 +83,7 @@ everything, including snapshots. Types that were created without replication_typ
 			return r.print(syncView.newRowResult(&pb.ReplicaSync{Replica: replica, LagMs: -1, LagBytes: -1}))
 		},
 	})
+	cmd.Flags().BoolVar(&in.Async, "async", false, "for a synchronous volume: add an asynchronous standby instead of a mirror")
 	cmd.Flags().StringVar(&in.Zone, "zone", "", "only pools of nodes in this zone")
 	cmd.Flags().StringVar(&in.Pool, "pool", "", "only this pool, as `NODE/POOL`")
 	mustRegisterCompletion(cmd, "zone", a.completeFlag(completeZones))
@@ -154,7 +157,7 @@ them (cairn share create --from-snapshot) and delete them (cairn snapshot delete
 					replicas = append(replicas, s.GetReplica())
 				}
 				r.notef("%s: %s", shareNameToRef(share), describeCopies(replicas, resp.GetMinCopies()))
-				return r.print(mirrorSyncView().newListResult(resp.GetReplicas(), "no replicas"))
+				return r.print(mirrorSyncView(replicas...).newListResult(resp.GetReplicas(), "no replicas"))
 			}
 			return r.print(syncView.newListResult(resp.GetReplicas(), "no replicas"))
 		},

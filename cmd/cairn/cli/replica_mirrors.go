@@ -3,6 +3,7 @@ package cli
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/cairn-storage/cairn"
@@ -15,7 +16,11 @@ var mirrorView = view[*pb.Replica]{
 		{Header: "NODE", Cell: func(_ formatter, r *pb.Replica) string { return r.GetNode() }},
 		{Header: "POOL", Cell: func(_ formatter, r *pb.Replica) string { return r.GetPool() }},
 		{Header: "STATE", Cell: func(_ formatter, r *pb.Replica) string {
-			return formatStatus(cmp.Or(r.GetMirror().GetState(), r.GetState()), r.GetFault())
+			state := formatStatus(cmp.Or(r.GetMirror().GetState(), r.GetState()), r.GetFault())
+			if r.GetAsync() {
+				state += " (async)"
+			}
+			return state
 		}},
 		{Header: "LATENCY", Cell: formatMirrorLatency},
 		{Header: "COMPARED", Cell: func(f formatter, r *pb.Replica) string {
@@ -29,14 +34,25 @@ var mirrorView = view[*pb.Replica]{
 	},
 }
 
-// mirrorSyncView is mirrorView for the rows of ListReplicas.
-func mirrorSyncView() view[*pb.ReplicaSync] {
+// mirrorSyncView is mirrorView for the rows of ListReplicas. It adds the lag of asynchronous
+// standbys, if there are any.
+func mirrorSyncView(replicas ...*pb.Replica) view[*pb.ReplicaSync] {
 	v := view[*pb.ReplicaSync]{ref: syncView.ref}
 	for _, c := range mirrorView.columns {
 		cell := func(f formatter, s *pb.ReplicaSync) string { return c.Cell(f, s.GetReplica()) }
 		v.columns = append(v.columns, Column[*pb.ReplicaSync]{Header: c.Header, Wide: c.Wide, Cell: cell})
+		if c.Header == "LATENCY" && slices.ContainsFunc(replicas, (*pb.Replica).GetAsync) {
+			v.columns = append(v.columns, Column[*pb.ReplicaSync]{Header: "LAG", Cell: formatAsyncLag})
+		}
 	}
 	return v
+}
+
+func formatAsyncLag(f formatter, s *pb.ReplicaSync) string {
+	if !s.GetReplica().GetAsync() {
+		return ""
+	}
+	return formatSyncLag(f, s)
 }
 
 // formatMirrorLatency formats a mirror's latency. Exact output is in microseconds.
@@ -54,6 +70,7 @@ func formatMirrorLatency(f formatter, r *pb.Replica) string {
 // describeCopies tells how many replicas of a synchronous volume are in sync, and how many must be.
 func describeCopies(replicas []*pb.Replica, minCopies int32) string {
 	members := 0
+	replicas = slices.DeleteFunc(slices.Clone(replicas), (*pb.Replica).GetAsync)
 	for _, r := range replicas {
 		if r.GetState() != string(cairn.ReplicaOutOfSync) {
 			members++

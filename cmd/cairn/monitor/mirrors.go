@@ -55,7 +55,7 @@ func (m *mirrorMetrics) collect(node *Node, v *fsm.View, share *cairn.Share, out
 		measured[status.Replica] = status
 	}
 	for r := range v.ReplicasOf(share.ID) {
-		if r.Role != cairn.RoleStandby || r.Want.Presence != cairn.Present {
+		if r.Role != cairn.RoleStandby || r.Want.Presence != cairn.Present || r.IsAsync {
 			continue
 		}
 		labels, status, state := append(shareLabels(share), poolName(v, r.Pool)), measured[r.ID], cairn.MirrorOutOfSync

@@ -79,8 +79,12 @@ func (p *projectPlanner) planShare(want, have *share) {
 	p.validateShareDeclaration(s, want, have, next.typeName)
 	if next.typeName != have.typeName {
 		s.isPending = s.isPending || p.pendingTypes[next.typeName]
-		s.addChange(want.keyPosition("type"), stageCreate, Update, &pb.RetypeShareRequest{Share: s.target, Project: s.project, Type: next.typeName},
-			"type %s -> %s", have.typeName, next.typeName)
+		retype := &pb.RetypeShareRequest{Share: s.target, Project: s.project, Type: next.typeName}
+		if t := p.findType(next.typeName); t != nil && t.specs["replication_type"] == string(cairn.ReplicationSync) && want.replicas > 0 {
+			// The retype adds the mirrors.
+			retype.Replicas, next.replicas = int32(want.replicas), want.replicas
+		}
+		s.addChange(want.keyPosition("type"), stageCreate, Update, retype, "type %s -> %s", have.typeName, next.typeName)
 		s.isPending = true
 	}
 	p.shares[s.ref], p.pending[s.ref] = &next, s.isPending
@@ -88,7 +92,7 @@ func (p *projectPlanner) planShare(want, have *share) {
 		s.addChange(want.keyPosition("size"), stageResize, Update, &pb.ResizeShareRequest{Share: s.target, Project: s.project, Size: want.size, Shrink: want.size < have.size},
 			"size %s -> %s", formatExactSize(have.size), formatExactSize(want.size))
 	}
-	s.planShareSettings(want, have)
+	s.planShareSettings(want, &next)
 	s.planAccessRules(want, have, p.pending["share-network/"+have.network])
 	s.planSnapshotSchedule(want.keyPosition("snapshots"), want.snapshots, have.snapshots)
 	s.planSchedule(want.keyPosition("backups"), "backups", want.backups, have.backups, &pb.PlanBackupsRequest{
@@ -129,18 +133,23 @@ func (p *projectPlanner) planShareCreation(s *objectPlanner, want *share) *share
 	return have
 }
 
+// findType returns a declared or existing type, or nil.
+func (p *projectPlanner) findType(name string) *shareType {
+	if t := p.types[name]; t != nil || name != cairn.MirroredType {
+		return t
+	}
+	// The server stores this built-in type with its first volume.
+	return &shareType{name: name, format: string(cairn.FormatBlock), specs: map[string]string{"snapshot_support": "true", "replication_type": string(cairn.ReplicationSync)}}
+}
+
 // validateShareDeclaration rejects declared changes to a share that the API cannot make. It also
 // checks new shares and shares of new types, which a dry run on the server cannot validate.
 func (p *projectPlanner) validateShareDeclaration(s *objectPlanner, want, have *share, typeName string) {
-	t := p.types[typeName]
+	t := p.findType(typeName)
 	if t == nil && have.live != nil && typeName == have.typeName {
 		// The share keeps a private type that the caller cannot see. The server validates the
 		// changes.
 		t = &shareType{name: typeName, format: have.live.GetFormat(), specs: map[string]string{"snapshot_support": "true", "replication_type": "dr"}}
-	}
-	if t == nil && typeName == cairn.MirroredType {
-		// The server stores this built-in type with its first volume.
-		t = &shareType{name: typeName, format: string(cairn.FormatBlock), specs: map[string]string{"snapshot_support": "true", "replication_type": string(cairn.ReplicationSync)}}
 	}
 	switch {
 	case t == nil:

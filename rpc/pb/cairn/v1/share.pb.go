@@ -638,8 +638,10 @@ type Replica struct {
 	CreatedAt string `protobuf:"bytes,12,opt,name=created_at,json=createdAt,proto3" json:"created_at,omitempty"`
 	// creating, available or deleting.
 	Status string `protobuf:"bytes,13,opt,name=status,proto3" json:"status,omitempty"`
-	// Present for a standby of a synchronous volume.
-	Mirror        *Mirror `protobuf:"bytes,14,opt,name=mirror,proto3" json:"mirror,omitempty"`
+	// Present for a standby of a synchronous volume, unless async is set.
+	Mirror *Mirror `protobuf:"bytes,14,opt,name=mirror,proto3" json:"mirror,omitempty"`
+	// True for an asynchronous standby of a synchronous volume.
+	Async         bool `protobuf:"varint,15,opt,name=async,proto3" json:"async,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -770,6 +772,13 @@ func (x *Replica) GetMirror() *Mirror {
 		return x.Mirror
 	}
 	return nil
+}
+
+func (x *Replica) GetAsync() bool {
+	if x != nil {
+		return x.Async
+	}
+	return false
 }
 
 // Mirror describes a standby of a synchronous volume. The node of the active replica measures it.
@@ -3018,7 +3027,11 @@ type RetypeShareRequest struct {
 	// MoveShare.
 	Pool string `protobuf:"bytes,6,opt,name=pool,proto3" json:"pool,omitempty"`
 	// As in MoveShareRequest, if the share moves. It needs the right to call MoveShare.
-	Hold          bool `protobuf:"varint,7,opt,name=hold,proto3" json:"hold,omitempty"`
+	Hold bool `protobuf:"varint,7,opt,name=hold,proto3" json:"hold,omitempty"`
+	// Add mirrors until the volume has this many replicas. It needs a type with synchronous
+	// replication. 0 means the type's default for a volume that has one replica and is not yet
+	// synchronous, and otherwise min_copies.
+	Replicas      int32 `protobuf:"varint,8,opt,name=replicas,proto3" json:"replicas,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3100,6 +3113,13 @@ func (x *RetypeShareRequest) GetHold() bool {
 		return x.Hold
 	}
 	return false
+}
+
+func (x *RetypeShareRequest) GetReplicas() int32 {
+	if x != nil {
+		return x.Replicas
+	}
+	return 0
 }
 
 // RetypeShareResponse holds the share. If it moves, it has the new type when the move has
@@ -3827,7 +3847,7 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\x04task\x18\x06 \x01(\v2\x0e.cairn.v1.TaskR\x04task\";\n" +
 	"\tByteRange\x12\x16\n" +
 	"\x06offset\x18\x01 \x01(\x03R\x06offset\x12\x16\n" +
-	"\x06length\x18\x02 \x01(\x03R\x06length\"\x88\x04\n" +
+	"\x06length\x18\x02 \x01(\x03R\x06length\"\x9e\x04\n" +
 	"\aReplica\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x12\n" +
@@ -3844,7 +3864,8 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\n" +
 	"created_at\x18\f \x01(\tR\tcreatedAt\x12\x16\n" +
 	"\x06status\x18\r \x01(\tR\x06status\x12(\n" +
-	"\x06mirror\x18\x0e \x01(\v2\x10.cairn.v1.MirrorR\x06mirror\x1a>\n" +
+	"\x06mirror\x18\x0e \x01(\v2\x10.cairn.v1.MirrorR\x06mirror\x12\x14\n" +
+	"\x05async\x18\x0f \x01(\bR\x05async\x1a>\n" +
 	"\x10AnnotationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\t\n" +
@@ -4050,7 +4071,7 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\x05event\x18\x02 \x01(\x04R\x05event\x12\x12\n" +
 	"\x04pool\x18\x03 \x01(\tR\x04pool\x12\x10\n" +
 	"\x03why\x18\x04 \x01(\tR\x03why\x12\"\n" +
-	"\x04task\x18\x05 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\xc4\x01\n" +
+	"\x04task\x18\x05 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\xe0\x01\n" +
 	"\x12RetypeShareRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x14\n" +
 	"\x05share\x18\x02 \x01(\tR\x05share\x12\x18\n" +
@@ -4058,7 +4079,8 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\x04type\x18\x04 \x01(\tR\x04type\x12\x12\n" +
 	"\x04stay\x18\x05 \x01(\bR\x04stay\x12\x12\n" +
 	"\x04pool\x18\x06 \x01(\tR\x04pool\x12\x12\n" +
-	"\x04hold\x18\a \x01(\bR\x04hold\"\x9c\x01\n" +
+	"\x04hold\x18\a \x01(\bR\x04hold\x12\x1a\n" +
+	"\breplicas\x18\b \x01(\x05R\breplicas\"\x9c\x01\n" +
 	"\x13RetypeShareResponse\x12%\n" +
 	"\x05share\x18\x01 \x01(\v2\x0f.cairn.v1.ShareR\x05share\x12\x14\n" +
 	"\x05event\x18\x02 \x01(\x04R\x05event\x12\x12\n" +

@@ -1,0 +1,91 @@
+package replica
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/internal/mirrorstore"
+)
+
+// A replica is never open for mirroring while an exporter writes to it directly. A retype therefore
+// suspends the export, opens or closes the replica, and exports it again.
+
+const opSuspend Op = "suspend the export"
+
+// suspender is implemented by exporters that can release a volume's device and keep its clients.
+// They list a suspended export without its Root, until the next call of Export.
+type suspender interface {
+	Suspend(ctx context.Context, id drivers.ExportID) error
+}
+
+// planSuspended plans an operation, but first suspends the replica's export.
+func (s *subject) planSuspended(op Op) []Step {
+	if spec, isServed := s.have.findExport(""); isServed && spec.Root != "" {
+		return []Step{{Op: opSuspend}}
+	}
+	return []Step{{Op: op}}
+}
+
+// planOpening plans to open the replica. Without new metadata, the first primary of a converted
+// volume would announce a loss. That step needs space, so it precedes the pause.
+func (m *syncStrategy) planOpening() []Step {
+	if m.want.Replica.Role == cairn.RoleActive && m.set.IsConverting() && m.set.NeedsRescan && !m.results.hasSucceeded(opResetMetadata) {
+		return []Step{{Op: opResetMetadata}}
+	}
+	return m.planSuspended(opOpenMirror)
+}
+
+// withMetadataRemoval adds the removal of a formerly synchronous replica's metadata to a plan. A
+// report without a fault proves that it has succeeded.
+func (a *asyncStrategy) withMetadataRemoval(steps []Step) []Step {
+	row := a.want.Replica
+	switch {
+	case row.Settled() || a.view.EndedMirrorSet(row.Share) == nil || a.results.hasSucceeded(opDeleteMetadata):
+		return steps
+	case row.Role == cairn.RoleActive: // Hosts may be waiting for the export.
+		return append(steps, Step{Op: opDeleteMetadata})
+	}
+	return slices.Insert(steps, 0, Step{Op: opDeleteMetadata})
+}
+
+// performConversionStep performs the steps that both strategies have.
+func (s *subject) performConversionStep(ctx context.Context, step Step) error {
+	switch step.Op {
+	case opCloseMirror:
+		return s.closeMirrorVolume(ctx, s.id)
+	case opDeleteMetadata:
+		return mirrorstore.DeleteMetadata(ctx, s.pool(), s.id)
+	}
+	s.updatePrimary(s.id) // Requests must not wait for the mirrors of an ended set.
+	spec, _ := s.have.findExport("")
+	table := s.exportTables[s.want.Share.Protocol]
+	if exporter, ok := table.exporter.(suspender); ok {
+		err := exporter.Suspend(ctx, spec.ID)
+		if err == nil {
+			spec.Root, spec.Primary = "", nil
+			table.setEntry(spec.ID, &spec)
+			return nil
+		}
+		s.cfg.Logger.Warn("cannot keep the hosts connected during the retype; they must reconnect", "replica", s.id, "error", err)
+	}
+	return table.unexport(ctx, spec.ID)
+}
+
+// discardAsyncStream discards what a mirror had partly received as an asynchronous standby.
+func (m *syncStrategy) discardAsyncStream(ctx context.Context) error {
+	receiver, ok := m.pool().(drivers.Receiver)
+	if !ok || !m.needsSyncPoint() {
+		return nil
+	}
+	switch _, snapshot, err := receiver.Partial(ctx, m.id); {
+	case errors.Is(err, cairn.ErrNotFound), err == nil && snapshot == "":
+		return nil
+	case err != nil:
+		return fmt.Errorf("check for a partial stream: %w", err)
+	}
+	return m.discardPartialStream(ctx, receiver)
+}

@@ -1,0 +1,52 @@
+package replica
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"time"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/internal/mirror"
+)
+
+// primaryPollInterval is how often a restore checks whether the actor has started the primary.
+const primaryPollInterval = 100 * time.Millisecond
+
+// WriteMirrored calls write with a writer to all replicas of a synchronous volume, and then flushes
+// them. It returns false for any other share. The error is cairn.ErrStale if the primary has stopped
+// meanwhile, so that writes may be missing.
+func (v *Locker) WriteMirrored(ctx context.Context, id cairn.ReplicaID, write func(io.WriterAt) error) (isMirrored bool, err error) {
+	poll := time.NewTicker(primaryPollInterval)
+	defer poll.Stop()
+	for {
+		view := v.Actor.cfg.Viewer.View()
+		row := view.Replica(id)
+		switch primary := v.Actor.findPrimary(id); {
+		case row == nil || row.Role != cairn.RoleActive || row.Want.Presence != cairn.Present:
+			return true, fmt.Errorf("replica %s: is no longer active: %w", id, cairn.ErrStale)
+		case view.MirrorSet(row.Share) == nil:
+			return false, nil
+		case primary != nil:
+			return true, errors.Join(write(primaryWriter{ctx, primary}), primary.Flush(ctx))
+		}
+		select {
+		case <-poll.C:
+		case <-ctx.Done():
+			return true, ctx.Err()
+		}
+	}
+}
+
+type primaryWriter struct {
+	ctx     context.Context
+	primary *mirror.Primary
+}
+
+func (w primaryWriter) WriteAt(p []byte, offset int64) (int, error) {
+	if err := w.primary.Write(w.ctx, p, offset); err != nil {
+		return 0, err
+	}
+	return len(p), nil
+}
