@@ -100,6 +100,7 @@ func commandCases() []commandCase {
 		{role: projectMember, line: "volume set db owner=ann"},
 		{role: projectMember, line: "volume attach db --host web1"},
 		{role: projectReader, line: "volume attachments db"},
+		{role: projectMember, line: "volume scrub db", code: exitPrecondition}, // It is not synchronous.
 		{role: projectMember, line: "volume detach db --host web1"},
 		{role: projectMember, line: "snapshot create volume/db first"},
 		{role: projectMember, line: "volume revert db first --yes"},
