@@ -30,6 +30,18 @@ func hashBlock(block []byte) blockHash {
 	return blockHash(sum[:hashSize])
 }
 
+// appendBlockHashes appends a hash for each block of data. The contents of a hole are not read.
+func appendBlockHashes(hashes, data []byte, isHole bool) []byte {
+	for block := range slices.Chunk(data, blockSize) {
+		var hash blockHash
+		if !isHole {
+			hash = hashBlock(block)
+		}
+		hashes = append(hashes, hash[:]...)
+	}
+	return hashes
+}
+
 func blockCount(r drivers.Range) int { return int((r.Len() + blockSize - 1) / blockSize) }
 
 // readSparse fills p with a range of the volume, which counts as zeros beyond its end. If the range

@@ -115,7 +115,8 @@ func (c *catchUp) pass(snapshot drivers.VolumeReader, size int64, since Era) err
 	}
 	p.mu.Lock()
 	ranges := p.r.stamps.changedSince(parseStamps(reply), since, c.state.Size)
-	if c.mirror.missed != nil {
+	isMostlyEqual := c.mirror.missed == nil
+	if !isMostlyEqual {
 		ranges = c.mirror.missed.ranges(c.state.Size)
 	}
 	status := &c.mirror.status
@@ -126,7 +127,7 @@ func (c *catchUp) pass(snapshot drivers.VolumeReader, size int64, since Era) err
 	// A copy stamps its region, so that an interrupted catch-up compares the region again.
 	era := c.state.Settled + 1
 	p.mu.Unlock()
-	return (&comparison{link: c.link, snapshot: snapshot, era: era, timeout: timeout}).run(ranges)
+	return (&comparison{link: c.link, snapshot: snapshot, era: era, timeout: timeout, isMostlyEqual: isMostlyEqual}).run(ranges)
 }
 
 // join makes the primary wait for the mirror, and allows its admission once all members have

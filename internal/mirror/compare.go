@@ -22,32 +22,51 @@ type comparison struct {
 	snapshot drivers.VolumeReader // the source; nil for the live volume
 	era      Era                  // the stamp of the copies
 	timeout  time.Duration
-	data     []byte
-	unpaced  int64 // bytes sent since the last call of pace
+	// isMostlyEqual is set if the ranges come from stamps, not from a record of the changed blocks.
+	isMostlyEqual bool
+
+	steps   []func() error // each waits for one request in flight, oldest first
+	data    []byte
+	unpaced int64 // bytes sent since the last call of pace
 }
 
 // run compares normalized ranges.
 func (c *comparison) run(ranges []drivers.Range) error {
-	var pending []func() error
 	for batch := range batches(ranges) {
-		wait := c.request(&message{kind: kindHash, payload: appendRanges(nil, batch)}, c.timeout)
-		pending = append(pending, func() error {
-			hashes, err := wait()
-			if err != nil {
-				return err
-			}
-			return c.copyBatch(batch, hashes)
-		})
-		if len(pending) < compareWindow {
-			continue
+		if c.isMostlyEqual {
+			c.requestGroups(batch)
+		} else {
+			c.requestBlocks(batch)
 		}
-		if err := pending[0](); err != nil {
+		if err := c.finishSteps(compareWindow - 1); err != nil {
 			return err
 		}
-		pending = pending[1:]
 	}
-	for _, finish := range pending {
-		if err := finish(); err != nil {
+	return c.finishSteps(0)
+}
+
+func (c *comparison) requestBlocks(batch []drivers.Range) {
+	c.enqueueStep(kindHash, batch, func(hashes []byte) error { return c.copyBatch(batch, hashes) })
+}
+
+// enqueueStep requests the hashes of a batch. finishSteps passes them to handle.
+func (c *comparison) enqueueStep(k kind, batch []drivers.Range, handle func(hashes []byte) error) {
+	wait := c.request(&message{kind: k, payload: appendRanges(nil, batch)}, c.timeout)
+	c.steps = append(c.steps, func() error {
+		hashes, err := wait()
+		if err != nil {
+			return err
+		}
+		return handle(hashes)
+	})
+}
+
+// finishSteps handles replies until no more than a number of requests are in flight.
+func (c *comparison) finishSteps(remaining int) error {
+	for len(c.steps) > remaining {
+		step := c.steps[0]
+		c.steps = c.steps[1:]
+		if err := step(); err != nil {
 			return err
 		}
 	}

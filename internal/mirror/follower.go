@@ -177,7 +177,7 @@ func (f *follower) handleBatch(ctx context.Context, batch []message) error {
 		if err != nil {
 			return f.fail(err)
 		}
-		if m.kind == kindStamps || m.kind == kindHash || m.kind == kindRead {
+		if m.kind == kindStamps || m.kind == kindHash || m.kind == kindGroups || m.kind == kindRead {
 			if err := f.send(message{kind: kindReply, payload: reply}); err != nil {
 				return err
 			}
@@ -259,6 +259,8 @@ func (f *follower) handle(ctx context.Context, m *message) (reply []byte, err er
 		return f.hashRanges(parseRanges(m.payload))
 	case kindRead:
 		return f.read(m.Range), nil
+	case kindGroups:
+		return f.summarizeRanges(parseRanges(m.payload))
 	case kindScrubHash, kindScrubRead, kindScrubWrite, kindScrubSync:
 		return nil, f.handleScrub(ctx, m)
 	}
@@ -267,7 +269,7 @@ func (f *follower) handle(ctx context.Context, m *message) (reply []byte, err er
 
 func (f *follower) hashRanges(ranges []drivers.Range) (hashes []byte, err error) {
 	var data []byte
-	isZero, free := true, int64(maxCompareSize)
+	free := int64(maxCompareSize)
 	for _, r := range ranges {
 		if free -= r.Len(); !f.contains(r) || free < 0 {
 			return nil, protocolError("cannot hash from %d to %d", r.Start, r.End)
@@ -277,18 +279,12 @@ func (f *follower) hashRanges(ranges []drivers.Range) (hashes []byte, err error)
 		if err != nil {
 			// No block has this hash, so the primary overwrites what cannot be read.
 			f.cfg.Logger.Warn("mirror: cannot read a range; the primary sends it again", "offset", r.Start, "error", err)
-			hashes, isZero = append(hashes, slices.Repeat([]byte{0xff}, blockCount(r)*hashSize)...), false
+			hashes = append(hashes, slices.Repeat([]byte{0xff}, blockCount(r)*hashSize)...)
 			continue
 		}
-		for block := range slices.Chunk(data, blockSize) {
-			var hash blockHash
-			if !isHole {
-				hash = hashBlock(block)
-			}
-			hashes, isZero = append(hashes, hash[:]...), isZero && hash == blockHash{}
-		}
+		hashes = appendBlockHashes(hashes, data, isHole)
 	}
-	if isZero {
+	if !slices.ContainsFunc(hashes, func(b byte) bool { return b != 0 }) {
 		return nil, nil
 	}
 	return hashes, nil

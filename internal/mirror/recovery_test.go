@@ -167,6 +167,12 @@ func TestCatchingUpSendsOnlyChangedBlocks(t *testing.T) {
 		"mirror loses power":  {2, 32, 64, func(w *world, _, b, _ *node) *node { w.cutPower(b); return b }},
 		"primary is killed":   {2, 32, 64, func(w *world, a, b, _ *node) *node { w.kill(a); failOver(w, b); return a }},
 		"primary loses power": {2, 32, 64, func(w *world, a, b, _ *node) *node { w.cutPower(a); failOver(w, b); return a }},
+		"all regions were busy": {128, 8, blocks, func(w *world, a, b, _ *node) *node {
+			w.mustWrite(0, blocks)
+			w.kill(a)
+			failOver(w, b)
+			return a
+		}},
 		"all lose power": {2, 32, 64, func(w *world, a, b, c *node) *node {
 			for _, n := range w.nodes {
 				w.cutPower(n)

@@ -28,6 +28,7 @@ const (
 	kindRead     kind = 11 // the reply is the range's data, or empty after an error
 	kindSync     kind = 12 // the empty reply follows when all earlier changes are durable
 	kindCurrent  kind = 13 // the standby's sync point equaled the volume End nanoseconds ago
+	kindGroups   kind = 14 // like kindHash, with a hash for each group of blocks
 )
 
 // Messages from a mirror.
