@@ -117,12 +117,13 @@ func (p *Planner) Create(v *fsm.View, c *Creation, names Resolver) (fsm.Command,
 	old := v.ShareByName(share.Project, share.Format, share.Name)
 	count := cmp.Or(c.Replicas, kind.DefaultReplicas())
 	switch {
-	case c.Protocol == "" && kind.Replication == cairn.ReplicationSync:
-		share.Protocol = cairn.ProtocolNBD
 	case c.Protocol == "" && share.Protocol == "" && old != nil:
 		// Use the existing share's protocol, because the default may have changed since its
 		// creation.
 		share.Protocol = old.Protocol
+	case c.Protocol == "" && share.Protocol == "" && kind.Replication == cairn.ReplicationSync && len(nodesServing(v, cairn.ProtocolNBD)) > 0:
+		// Ignore a preference for iSCSI, whose hosts follow a failover only with a service address.
+		share.Protocol = cairn.ProtocolNBD
 	case c.Protocol == "" && share.Protocol == "" && share.Network != "":
 		share.Protocol = cairn.ProtocolNFS
 	case c.Protocol != "" || share.Protocol == "":

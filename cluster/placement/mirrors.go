@@ -20,15 +20,10 @@ func requiredDriver(t *cairn.ShareType, other *cairn.Pool) string {
 // checkNodesForMirrors rejects a synchronous volume that has more replicas than there are nodes to
 // serve it. The request may name no number, so the error explains where it comes from.
 func checkNodesForMirrors(v *fsm.View, share *cairn.Share, t *cairn.ShareType, replicas int) error {
-	if t.Replication != cairn.ReplicationSync || share.Protocol != cairn.ProtocolNBD {
+	if t.Replication != cairn.ReplicationSync {
 		return nil
 	}
-	nodes := make(map[cairn.NodeID]bool)
-	for pool := range v.Pools() {
-		if slices.Contains(pool.Protocols, share.Protocol) {
-			nodes[pool.Node] = true
-		}
-	}
+	nodes := nodesServing(v, share.Protocol)
 	minCopies, _ := t.MinCopies() // A stored type is valid.
 	needed, advice := max(replicas, minCopies), "add nodes"
 	switch {
@@ -41,4 +36,14 @@ func checkNodesForMirrors(v *fsm.View, share *cairn.Share, t *cairn.ShareType, r
 	}
 	return fmt.Errorf("volume %s: %d replicas of type %s need %[2]d nodes with a pool that serves %[4]s, and the cluster has %d; %s: %w",
 		share.Name, needed, t.Name, share.Protocol, len(nodes), advice, cairn.ErrPrecondition)
+}
+
+func nodesServing(v *fsm.View, protocol cairn.Protocol) map[cairn.NodeID]bool {
+	nodes := make(map[cairn.NodeID]bool)
+	for pool := range v.Pools() {
+		if slices.Contains(pool.Protocols, protocol) {
+			nodes[pool.Node] = true
+		}
+	}
+	return nodes
 }

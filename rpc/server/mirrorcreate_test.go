@@ -3,6 +3,7 @@ package server
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
@@ -65,6 +66,25 @@ func TestMirroredTypeIsStoredByItsFirstVolume(t *testing.T) {
 	}
 	if kind := c.machine.View().Type(cairn.MirroredType); kind.Failover != cairn.FailoverAuto {
 		t.Errorf("stored type: %+v", kind)
+	}
+}
+
+func TestMirroredVolumeOverISCSI(t *testing.T) {
+	c := newTestCluster(t, 3)
+	for pool := range c.machine.View().Pools() {
+		row := *pool
+		row.Protocols = []cairn.Protocol{cairn.ProtocolISCSI}
+		row.Capabilities = slices.Sorted(slices.Values(append(slices.Clone(pool.Capabilities), cairn.CapFence)))
+		c.mustApply(&fsm.RegisterPools{Node: row.Node, Pools: []cairn.Pool{row}})
+	}
+	request := mirroredRequest("db")
+	request.Replicas = 4
+	if _, err := c.adminClient().Shares().CreateShare(t.Context(), request); err == nil || !strings.Contains(err.Error(), "need 4 nodes with a pool that serves iscsi") {
+		t.Errorf("four replicas: %v", err)
+	}
+	response, err := c.adminClient().Shares().CreateShare(t.Context(), mirroredRequest("db"))
+	if response.GetShare().GetProtocol() != "iscsi" {
+		t.Errorf("CreateShare() = %v, %v", response, err)
 	}
 }
 
