@@ -125,7 +125,7 @@ var eventTexts = map[string]string{
 	"replica.out_of_sync": "replica of share %s in pool %s is out_of_sync",
 
 	"replica.out_of_sync/ejected": "mirror of volume %s in pool %s is out_of_sync: %s",
-	"share.failover/sync":         "volume %s: node %s takes over from node %s, with all flushed writes",
+	"share.failover/sync":         "volume %s: node %s takes over from node %s, with a complete replica",
 	"share.failover/handover":     "volume %s: node %s takes over from node %s: %s",
 	"share.failover/behind":       "volume %s: node %s takes over from node %s without the last writes, which the other replicas preserve as snapshots",
 	"volume.writes_lost":          "volume %s: no replica kept its cache, so writes that were not flushed may be lost; node %s continues",

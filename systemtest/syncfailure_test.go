@@ -8,7 +8,10 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"path/filepath"
 	"regexp"
+	"slices"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -47,6 +50,28 @@ func TestSyncVolumeSurvivesNodeFailures(t *testing.T) {
 	v.runStep("stop all nodes", func(v *syncVolume) {
 		v.restartAll(func(s *local.Server) error { return s.Stop(v.t.Context()) })
 	})
+	v.runStep("delete the primary's file", (*syncVolume).testDamagedPrimary)
+}
+
+// testDamagedPrimary checks that a primary hands over once it finds its object damaged, and that the
+// operator can replace it.
+func (v *syncVolume) testDamagedPrimary() {
+	old := v.awaitInSync().GetReplicas()[primaryIndex]
+	v.mustSucceed(os.Remove(filepath.Join(v.replicaDir(old), "data/disk")))
+	v.mustRun(nil, "snapshot", "create", v.id, "wake", "--wait=false") // The periodic check takes a minute.
+	v.awaitVolume("the damaged replica to be a faulty mirror", func(volume *cairnv1.Share) error {
+		if !slices.ContainsFunc(volume.GetReplicas(), func(r *cairnv1.Replica) bool {
+			return r.GetId() == old.GetId() && r.GetState() == "out_of_sync" && strings.Contains(r.GetFault().GetMessage(), "data is missing")
+		}) {
+			return fmt.Errorf("replicas: %v", volume.GetReplicas())
+		}
+		return nil
+	})
+	v.awaitWrites()
+	v.waitUntil(syncTimeout, "the removal of the damaged replica", func(context.Context) (bool, error) {
+		return v.runCLI("replica", "remove", v.id, old.GetNode()).code == 0, nil
+	})
+	v.mustRun(nil, "replica", "add", v.id)
 }
 
 // writeWithout kills a server, and starts it again after the writer has continued without it.

@@ -60,6 +60,8 @@ func (m *syncStrategy) planNextSteps(ctx context.Context) (decision, error) {
 	switch {
 	case !shouldBeOpen && volume != nil:
 		before = opCloseMirror
+	case m.have.Damage != nil:
+		return m.planDamagedReplica(ctx)
 	case row.Want.Presence != cairn.Present && !m.results.hasSucceeded(opDeleteMetadata):
 		before = opDeleteMetadata
 	case row.Want.Presence == cairn.Present && !m.have.isReady():
@@ -164,6 +166,17 @@ func (m *syncStrategy) planMissingReplica(ctx context.Context) (decision, error)
 		return m.planWithoutStreams()
 	}
 	return decision{steps: []Step{{Op: OpCreate}}}, nil
+}
+
+// planDamagedReplica gives up the active role. It deletes nothing, because the operator may be able
+// to salvage data.
+func (m *syncStrategy) planDamagedReplica(ctx context.Context) (decision, error) {
+	if m.want.Replica.Role == cairn.RoleActive {
+		if err := m.handOverLostPrimary(ctx, m.have.Damage); err != nil {
+			return decision{}, err
+		}
+	}
+	return decision{steps: planUnexportLive(m.have), blocked: m.have.Damage}, nil
 }
 
 // handOverLostPrimary returns cairn.ErrStale if another replica has become active.

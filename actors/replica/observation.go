@@ -17,6 +17,8 @@ type observation struct {
 	// Object is the replica's dataset on the pool. It is nil only if the pool confirmed its
 	// absence.
 	Object *drivers.Object
+	// Damage is set if the object of a synchronous volume exists but is unusable.
+	Damage error
 	// Exports lists the current exports of the replica and of its snapshots.
 	Exports []drivers.ExportSpec
 	// Info describes the capabilities of the pool.
@@ -79,6 +81,9 @@ func (s *subject) observeStorage(ctx context.Context) (*observation, error) {
 		// The replica is corrupt and being deleted. Substitute an empty, incomplete object, so that
 		// the planner unexports the replica and deletes what remains of it.
 		have.Object = &drivers.Object{}
+	case errors.Is(err, cairn.ErrCorrupt) && s.want.isMirrored:
+		// The replica must still stop mirroring and hand over, so plan as for an incomplete object.
+		have.Object, have.Damage = &drivers.Object{}, fmt.Errorf("stat: %w", err)
 	case errors.Is(err, cairn.ErrCorrupt):
 		return nil, fmt.Errorf("stat: %w", err)
 	case !errors.Is(err, cairn.ErrNotFound):

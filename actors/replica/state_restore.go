@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"cmp"
 	"fmt"
 
 	"github.com/cairn-storage/cairn"
@@ -22,7 +23,7 @@ func (h *observation) checkReplicaNotLost(w *Want) error {
 	if h.isReady() || w.Replica.Have.Presence != cairn.Present {
 		return nil
 	}
-	return fmt.Errorf("dataset is gone from the pool: %w", cairn.ErrNotFound)
+	return cmp.Or(h.Damage, fmt.Errorf("dataset is gone from the pool: %w", cairn.ErrNotFound))
 }
 
 // addRecoveryStateToReport reports the facts that the state machine uses to pick the newest replica

@@ -243,6 +243,7 @@ type replicaState struct {
 	Size      int64
 	Doubts    []drivers.Range
 	Snapshots []cairn.SnapshotID
+	Failure   string `json:",omitempty"` // the disk error that has lowered the condition
 }
 
 // state returns the replica's state, without its snapshots.
@@ -250,6 +251,9 @@ func (r *Replica) state() replicaState {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	s := replicaState{Condition: r.condition, Joined: r.header.Joined, Settled: r.header.Settled, Size: r.cfg.Store.Size()}
+	if r.failure != nil {
+		s.Failure = r.failure.Error()
+	}
 	for _, d := range r.doubts {
 		s.Doubts = append(s.Doubts, d.Range)
 	}

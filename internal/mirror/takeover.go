@@ -248,7 +248,7 @@ func (t *takeover) commitMembers(ctx context.Context, own replicaState, snapshot
 		case own.Condition != warm:
 			c.Reason = t.reason()
 		case s.state.Condition != warm:
-			c.Reason = "has restarted, or its disk has failed"
+			c.Reason = cmp.Or(s.state.Failure, "has restarted")
 		case s.state.Size < own.Size || firstMissing(snapshots, s.state.Snapshots) != "":
 			c.Reason = "has missed a snapshot or an extension"
 		default:
