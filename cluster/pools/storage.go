@@ -247,8 +247,13 @@ func isOnOwnFileSystem(path string) (bool, error) {
 		return false, nil
 	}
 	var root, pool unix.Stat_t
-	if err := errors.Join(unix.Stat("/", &root), unix.Stat(path, &pool)); err != nil {
-		return false, err
+	err := unix.Stat(path, &pool)
+	if errors.Is(err, unix.ENOENT) { // Opening a new pool creates the last directory.
+		path = filepath.Dir(filepath.Clean(path))
+		err = unix.Stat(path, &pool)
+	}
+	if err := errors.Join(err, unix.Stat("/", &root)); err != nil {
+		return false, fmt.Errorf("%s: %w", path, err)
 	}
 	return root.Dev != pool.Dev, nil
 }
