@@ -18,8 +18,8 @@ const (
 	restoreDeleting  = "deleting" // the restore has failed, and its share is being deleted
 )
 
-// StartRestore creates a share with one replica, or a synchronous volume, and
-// the task that restores a backup into it.
+// StartRestore creates a share with one replica, or a synchronous volume, and the task that restores
+// a backup into it.
 type StartRestore struct {
 	Create     CreateFencedShare
 	Task       cairn.TaskID

@@ -94,6 +94,9 @@ func (tx *Tx) startMirroring(share *cairn.Share) error {
 }
 
 func (tx *Tx) checkCanStartMirroring(share *cairn.Share) error {
+	if !share.Fault.Healthy() {
+		return wrapf(cairn.ErrPrecondition, "%s: cannot be converted while its active replica has a fault: %s", share.Ref(), share.Fault.Message)
+	}
 	// The node may be about to export the volume without a primary, which would bypass a new set.
 	if old := tx.EndedMirrorSet(share.ID); old != nil && old.IsClosing {
 		return wrapf(cairn.ErrBusy, "%s: its last retype is not complete; try again in a moment", share.Ref())
@@ -147,8 +150,9 @@ func (tx *Tx) endMirroring(share *cairn.Share, t *cairn.ShareType) error {
 // checkCanEndMirroring returns an error unless the standbys can give up their data.
 func (tx *Tx) checkCanEndMirroring(share *cairn.Share, t *cairn.ShareType) error {
 	active, set := tx.Replica(share.Active), tx.MirrorSet(share.ID)
-	// A fault is no obstacle while no mirror has the data, so a conversion can always be undone.
-	if !share.Fault.Healthy() && (!set.IsConverting() || !set.NeedsRescan) {
+	// A conversion that cannot start, as in a full pool, can be undone despite its fault.
+	mayBeLost := slices.Contains([]cairn.FaultCode{cairn.FaultNodeDown, cairn.FaultPool, cairn.FaultMissing, cairn.FaultCorrupt}, share.Fault.Code)
+	if mayBeLost || !share.Fault.Healthy() && (!set.IsConverting() || !set.NeedsRescan) {
 		return wrapf(cairn.ErrPrecondition, "%s: needs its mirrors while its active replica has a fault: %s", share.Ref(), share.Fault.Message)
 	}
 	for r := range tx.ReplicasOf(share.ID) {
@@ -182,8 +186,16 @@ func (tx *Tx) advanceConversion(share *cairn.Share, set *cairn.MirrorSet) {
 
 // deriveRetypeTaskState derives the state of a retype in place. Only a conversion takes time.
 func (v *View) deriveRetypeTaskState(s *cairn.Share) derivedTaskState {
-	if set := v.MirrorSet(s.ID); set.IsConverting() {
-		return runningTaskState(fmt.Sprintf("converting: %d of %d copies in sync", len(set.Members), set.TargetCopies), s.Fault)
+	if set := v.MirrorSet(s.ID); set != nil {
+		wanted := set.TargetCopies
+		// With min_copies=1, the volume still needs its first mirror to survive a failure.
+		if v.countNodes(s.ID, func(r *cairn.Replica) bool {
+			return r.Want.Presence == cairn.Present && r.OutOfSyncAt == 0 && r.ID != s.Active
+		}) > 0 {
+			wanted = max(wanted, 2)
+		}
+		step := fmt.Sprintf("converting: %d of %d copies in sync", len(set.Members), wanted)
+		return runningTaskState(step, s.Fault).succeedIf(!set.IsConverting() && int64(len(set.Members)) >= wanted)
 	}
 	ended := v.EndedMirrorSet(s.ID)
 	return runningTaskState("converting", s.Fault).succeedIf(ended == nil || !ended.IsClosing)

@@ -20,12 +20,14 @@ func TestConversionTasks(t *testing.T) {
 	}{
 		{"before the first admission", toSync, "converting: 1 of 2 copies in sync"},
 		{"after it", toSync + "mirrors r-v1 members=r-v1-2", ""},
+		{"min_copies=1 before the first admission", lax + "retype v1 lax request=it; mirrors r-v1 rescanned", "converting: 1 of 2 copies in sync"},
 		{"raise with all mirrors", strict + "retype s-db strict request=it", ""},
 		{"raise without one", strict + "mirrors r-db members=r-db-2; retype s-db strict request=it", "converting: 2 of 3 copies in sync"},
 		{"lower while hosts wait", lax + "mirrors r-db; retype s-db lax request=it", ""},
 		{"before the primary is closed", "retype s-db disks request=it; report r-db-2 absent", "converting"},
 		{"while closing it fails", "retype s-db disks request=it; report r-db present fault=unknown/m", "converting"},
 		{"after it is closed", "retype s-db disks request=it; report r-db present", ""},
+		{"undo in a full pool", "retype v1 sync; report r-v1 present fault=no_space/full; retype v1 disks request=it; report r-v1 present", ""},
 		{"standby without a sync point", standby, "out_of_sync"},
 		{"standby with one", standby + " in-sync", ""},
 	} {

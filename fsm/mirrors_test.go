@@ -93,6 +93,8 @@ func TestSynchronousVolumeRejections(t *testing.T) {
 		{"retype with a corrupt standby", "mark-corrupt r-v1-2; retype v1 sync", cairn.ErrPrecondition, "is corrupt"},
 		{"retype with diverged data", "failover v1:r-v1-2:forced; report r-v1-2 present; retype v1 sync", cairn.ErrBusy, "diverged data"},
 		{"retype without the primary", "node-state n1 down; retype s-db disks", cairn.ErrPrecondition, "needs its mirrors"},
+		{"retype without the active replica", "node-state n1 down; retype v1 sync", cairn.ErrPrecondition, "cannot be converted"},
+		{"undo a retype without the primary", "retype v1 sync; node-state n1 down; retype v1 disks", cairn.ErrPrecondition, "needs its mirrors"},
 		{"retype back too early", "retype s-db disks; retype s-db sync", cairn.ErrBusy, "last retype is not complete"},
 		{
 			"retype with mixed drivers", "remove-replica r-db-3; report r-db-3 absent; add-replica s-db r-x n3/slow; retype s-db disks",

@@ -134,7 +134,7 @@ func isShareBusy(v *fsm.View, share cairn.ShareID) bool {
 		return true
 	}
 	for r := range v.ReplicasOf(share) {
-		if !r.Settled() || r.State == cairn.ReplicaOutOfSync {
+		if !r.Settled() || r.DisplayState() == cairn.ReplicaOutOfSync {
 			return true
 		}
 	}

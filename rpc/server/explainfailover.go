@@ -106,13 +106,13 @@ func (q *explainer) describeFailoverCandidate(r, active *cairn.Replica) (text st
 	case isMirror(q.view, r):
 		return q.describeMirrorCandidate(r), true
 	case state == nil || state.Lag < 0:
-		return fmt.Sprintf("the replica on node %s is %s, and the node does not report its lag", name, r.State), true
+		return fmt.Sprintf("the replica on node %s is %s, and the node does not report its lag", name, r.DisplayState()), true
 	}
 	lacks := "no known writes"
 	if left := state.Lag - q.nodeDowntime(active.Node); left > 0 {
 		lacks = fmt.Sprintf("up to %s of writes", left.Round(time.Second))
 	}
-	return fmt.Sprintf("the replica on node %s is %s and lacks %s", name, r.State, lacks), true
+	return fmt.Sprintf("the replica on node %s is %s and lacks %s", name, r.DisplayState(), lacks), true
 }
 
 // nodeDowntime returns the minimum time for which a node has been down, or 0 if that is unknown.

@@ -97,7 +97,7 @@ func (q *explainer) describeMirrorCandidate(r *cairn.Replica) string {
 	case q.view.MirrorSet(r.Share).CanTakeOver(r.ID):
 		return subject + " has every flushed write"
 	case r.OutOfSyncAt == 0:
-		return subject + " has never been in sync, so its data is incomplete"
+		return subject + " has never been in sync, so it can take over only if it has a sync point from before a retype"
 	}
 	return fmt.Sprintf("%s lacks the writes since its ejection %s ago, and is inconsistent if it was catching up", subject, q.formatAge(r.OutOfSyncAt))
 }

@@ -266,3 +266,27 @@ func TestMirroredTypeIsBuiltIn(t *testing.T) {
 		})
 	}
 }
+
+// TestRetypeAddsAndRemovesMirrors checks that a conversion needs no other change of the replicas.
+func TestRetypeAddsAndRemovesMirrors(t *testing.T) {
+	for name, c := range map[string]struct {
+		live     *pb.Share
+		declared string
+		replicas int32
+	}{
+		"add":    {&pb.Share{Type: "volume", Replicas: make([]*pb.Replica, 1)}, "type: mirrored, replicas: 4", 4},
+		"remove": {&pb.Share{Type: "mirrored", Replicas: make([]*pb.Replica, 3), MinCopies: 2}, "type: volume, replicas: 1", 0},
+	} {
+		t.Run(name, func(t *testing.T) {
+			c.live.Name, c.live.Project, c.live.Format, c.live.Protocol, c.live.Status = "db", "web", "block", "nbd", "available"
+			listing := Listing{Types: []*pb.ShareType{{Name: "volume", Format: "block"}}, Shares: []*pb.Share{c.live}}
+			plan, err := planFromManifestText("project: web\nvolumes: [{name: db, "+c.declared+"}]", listing, Options{})
+			if err != nil || len(plan.Changes) != 1 {
+				t.Fatalf("plan: %v, %v; want only the retype", plan, err)
+			}
+			if n := plan.Changes[0].Request.(*pb.RetypeShareRequest).GetReplicas(); n != c.replicas {
+				t.Errorf("the request names %d replicas, want %d", n, c.replicas)
+			}
+		})
+	}
+}

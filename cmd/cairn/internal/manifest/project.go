@@ -76,11 +76,15 @@ func (p *projectPlanner) planShare(want, have *share) {
 	wasBusy := s.isPending && have.live != nil
 	next := *have
 	next.typeName = cmp.Or(want.typeName, have.typeName)
-	p.validateShareDeclaration(s, want, have, next.typeName)
+	nextType := p.findType(next.typeName)
+	if nextType != nil && nextType.specs["replication_type"] == "" && have.live.GetMinCopies() > 0 {
+		next.replicas = 1 // The retype removes the mirrors.
+	}
+	p.validateShareDeclaration(s, want, have, &next)
 	if next.typeName != have.typeName {
 		s.isPending = s.isPending || p.pendingTypes[next.typeName]
 		retype := &pb.RetypeShareRequest{Share: s.target, Project: s.project, Type: next.typeName}
-		if t := p.findType(next.typeName); t != nil && t.specs["replication_type"] == string(cairn.ReplicationSync) && want.replicas > 0 {
+		if nextType != nil && nextType.specs["replication_type"] == string(cairn.ReplicationSync) && want.replicas > 0 {
 			// The retype adds the mirrors.
 			retype.Replicas, next.replicas = int32(want.replicas), want.replicas
 		}
@@ -144,7 +148,8 @@ func (p *projectPlanner) findType(name string) *shareType {
 
 // validateShareDeclaration rejects declared changes to a share that the API cannot make. It also
 // checks new shares and shares of new types, which a dry run on the server cannot validate.
-func (p *projectPlanner) validateShareDeclaration(s *objectPlanner, want, have *share, typeName string) {
+func (p *projectPlanner) validateShareDeclaration(s *objectPlanner, want, have, next *share) {
+	typeName := next.typeName
 	t := p.findType(typeName)
 	if t == nil && have.live != nil && typeName == have.typeName {
 		// The share keeps a private type that the caller cannot see. The server validates the
@@ -165,7 +170,7 @@ func (p *projectPlanner) validateShareDeclaration(s *objectPlanner, want, have *
 	case want.kind == cairn.KindVolume && want.size != 0 && want.size < have.size:
 		p.recordError(want.keyPosition("size").Wrap(fmt.Errorf("%s: has %s, and shrinking a volume destroys its data; write size: %[2]s, or declare a new volume: %w",
 			s.ref, formatExactSize(have.size), cairn.ErrDataLoss)))
-	case want.replicas != 0 && want.replicas < have.replicas:
+	case want.replicas != 0 && want.replicas < next.replicas:
 		p.recordError(want.keyPosition("replicas").preconditionf("%s: has %d replicas, and apply does not choose which to remove; use cairn replica remove, or write replicas: %[2]d", s.ref, have.replicas))
 	case want.replicas > 1 && t.specs["replication_type"] == "":
 		p.recordError(want.keyPosition("replicas").preconditionf("%s: type %s has no replication_type, so it allows one replica; use a type that has it", s.ref, t.name))
