@@ -32,7 +32,7 @@ type TargetConfig struct {
 	FileID string
 	// Epoch is the epoch of the replica's role. All sessions are closed when it changes.
 	Epoch uint64
-	// IsMirrored is set if Root is the Device of a synchronous volume, and CanZero is then its CanZero.
+	// IsMirrored is set if Root is a Device, and CanZero if that can zero a range.
 	IsMirrored, CanZero bool
 }
 
@@ -67,7 +67,7 @@ type Config struct {
 	Secrets Secrets
 	Guard   drivers.Guard
 	Logger  *slog.Logger
-	// ConnectDevice creates the device for a spec with a Primary. If it is nil, such specs are rejected.
+	// ConnectDevice creates the device for a spec with a Primary. Nil rejects such specs.
 	ConnectDevice func(context.Context, drivers.ExportSpec) (Device, error)
 }
 

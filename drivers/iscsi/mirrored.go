@@ -39,7 +39,7 @@ type Disconnector interface {
 }
 
 const (
-	// drainTimeout is how long the requests of a synchronous volume may delay the end of its sessions.
+	// drainTimeout is how long a Device's requests may delay the end of its sessions.
 	drainTimeout = time.Second
 	// closeTimeout limits the removal of the synchronous volumes' targets in Exporter.Close.
 	closeTimeout = 10 * time.Second
@@ -67,8 +67,8 @@ func (x *export) switchSource(ctx context.Context, server Server, spec drivers.E
 			return err
 		}
 	}
-	// Only one of the two ways to the disk may use the page cache, and a host's next flush must cover
-	// what it wrote through the other.
+	// Only one of the two ways to the disk may use the page cache, and a host's next flush must
+	// cover what it wrote through the other.
 	if old.root == next.root && (old.primary == nil) != (next.primary == nil) {
 		file, err := os.Open(next.root)
 		if err != nil {
@@ -135,8 +135,8 @@ func (x *export) stopTarget(ctx context.Context, server Server, stop func(contex
 		if !x.device.IsBusy() {
 			continue
 		}
-		// The volume's other target shares the device. Continue after ctx is done, because the kernel
-		// would never return from stop.
+		// The volume's other target shares the device. Continue after ctx is done, because the
+		// kernel would never return from stop.
 		x.isDisconnected.Store(true)
 		if disconnectErr = disconnector.Disconnect(context.WithoutCancel(ctx), x.targets); disconnectErr == nil {
 			defer x.device.Interrupt()()

@@ -118,7 +118,7 @@ func (s *server) reply(kernel net.Conn, q client.Request, data []byte, failure e
 	_, _ = message.WriteTo(kernel) // This fails only once the device is gone.
 }
 
-// executeWhenPossible returns an error only after an interruption, or if no replica can read a block.
+// executeWhenPossible fails only after an interruption, or if no replica can read a block.
 func (s *server) executeWhenPossible(ctx context.Context, q client.Request, data []byte) error {
 	if !s.isLive.Load() {
 		if q.Command == client.Read {
