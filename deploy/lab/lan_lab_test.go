@@ -94,11 +94,20 @@ func (s *lan) createZpool(name string) {
 // additional configuration for a node.
 func (s *lan) startCluster(extraConfig func(node string) string) {
 	s.Helper()
+	s.startServers(func(node *netlab.Node) []string { return node.Command("cairn") }, func(server *local.Server) string {
+		return fmt.Sprintf("driver = \"zfs\"\n[pool.zfs]\ndataset = \"lab%s\"\n\n%s", server.Name, extraConfig(server.Name))
+	})
+}
+
+// startServers starts each server with the command line for its node. config returns the server's
+// configuration from its pool's driver on.
+func (s *lan) startServers(command func(*netlab.Node) []string, config func(*local.Server) string) {
+	s.Helper()
 	dir := s.TempDir()
 	program := filepath.Join(dir, "cairn-on-node")
 	script := "#!/bin/sh\n"
 	for _, node := range s.net.Nodes[:s.servers] {
-		script += fmt.Sprintf("[ \"$1 $3\" != 'server %s' ] || exec %s \"$@\"\n", filepath.Join(dir, node.Name, "cairn.toml"), strings.Join(node.Command("cairn"), " "))
+		script += fmt.Sprintf("[ \"$1 $3\" != 'server %s' ] || exec %s \"$@\"\n", filepath.Join(dir, node.Name, "cairn.toml"), strings.Join(command(node), " "))
 	}
 	mustSucceed(s.T, os.WriteFile(program, []byte(script+"exec cairn \"$@\"\n"), 0o700))
 	c, err := local.New(local.Config{Dir: dir, Executable: program, Base: netip.MustParseAddr("10.77.0.0"), Patience: s.timeoutScale})
@@ -119,7 +128,7 @@ func (s *lan) startCluster(extraConfig func(node string) string) {
 		text, err := os.ReadFile(server.File)
 		mustSucceed(s.T, err)
 		general, _, _ := strings.Cut(string(text), "[[pool]]")
-		pool := fmt.Sprintf("[[pool]]\nname = \"data\"\ndriver = \"zfs\"\n[pool.zfs]\ndataset = \"lab%s\"\n\n%s", server.Name, extraConfig(server.Name))
+		pool := "[[pool]]\nname = \"data\"\n" + config(server)
 		mustSucceed(s.T, os.WriteFile(server.File, []byte(general+pool), 0o600))
 	}
 	mustSucceed(s.T, c.Start(s.Context(), s.servers))
