@@ -92,6 +92,11 @@ func (r *runner) retypeShare(ctx context.Context, name string, in *pb.RetypeShar
 	switch isDryRun := r.printIfDryRun("change %s to type %s", shareRef(share), in.GetType()); {
 	case resp.GetPool() == "" && resp.GetTask().GetState() == string(cairn.TaskRunning):
 		r.notef("%s is being converted while hosts continue; see: %s", shareRef(share), r.suggestCommand("cairn task wait %s", resp.GetTask().GetId()))
+		for _, replica := range share.GetReplicas() {
+			if replica.GetStatus() == string(cairn.StatusDeleting) {
+				r.notef("its replica on node %s is being removed", replica.GetNode())
+			}
+		}
 	case resp.GetPool() == "":
 	case isDryRun:
 		r.notef("it would move to %s: %s", resp.GetPool(), resp.GetWhy())
