@@ -26,8 +26,8 @@ import (
 
 const trimmedText = "trimmed\n"
 
-// TestLabSyncVolumes runs SQLite on two synchronous volumes, over NBD and iSCSI, while their
-// primary on n3 is killed. QEMU reads the first through its service address. The replicas
+// TestLabSyncVolumes runs SQLite on two synchronous volumes, over NBD and iSCSI, while each node is
+// killed in turn as their primary. QEMU reads the first through its service address. The replicas
 // are on LVM with LIO, on ZFS with tgt, and in a directory with tgt.
 func TestLabSyncVolumes(t *testing.T) {
 	s := newSyncLAN(t)
@@ -39,8 +39,8 @@ func TestLabSyncVolumes(t *testing.T) {
 			do(v)
 		}
 	}
-	volumes[0].trim() // On this kernel, tgt offers no discards.
-	for _, name := range []string{"n3"} {
+	forEach((*syncVolume).trim) // On this kernel, tgt offers no discards.
+	for _, name := range []string{"n2", "n3", "n1"} {
 		server := s.cluster.Server(name)
 		forEach(func(v *syncVolume) { v.promote(server) })
 		qemu.read()
@@ -50,7 +50,7 @@ func TestLabSyncVolumes(t *testing.T) {
 		s.logPhase("hosts continue without " + name)
 		// The node must repeat these when it returns.
 		s.runCLI("snapshot", "create", "volume/iscsi", "without-"+name, "--timeout", "5m")
-		if name == "n3" {
+		if name == "n2" {
 			forEach(func(v *syncVolume) {
 				s.runCLI("volume", "extend", v.name, fmt.Sprint(v.finalMiB, "MiB"), "--timeout", "5m")
 			})
@@ -128,7 +128,7 @@ func (s *lan) createSyncVolume(protocol, address string, finalMiB int64) *syncVo
 	mustSucceed(s.T, os.Mkdir(v.dir, 0o755))
 	s.runCLI("volume", "create", v.name, "--size", "32MiB", "--type", "mirrored", "--proto", protocol, "--service-address", address+"/24", "--timeout", "5m")
 	s.logPhase("volume " + v.name)
-	v.promote(s.cluster.Server("n3"))
+	v.promote(s.cluster.Server("n2"))
 	mustSucceed(s.T, local.Await(s.Context(), "the service address", func(ctx context.Context) (bool, error) {
 		_, err := tool.NewMachine().Run(ctx, tool.Cmd{Name: "ping", Args: []string{"-c1", "-W1", address}})
 		return err == nil, err

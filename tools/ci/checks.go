@@ -119,7 +119,7 @@ func crashAndFullDiskTestSeconds(dir string) int {
 func labCheckForPackage(dir string) check {
 	c, ok := map[string]check{
 		"actors/replica":     {sampleCost: 20, fullCost: 60, sampleTests: []string{"TestLabCopyOfShare"}},
-		"deploy/lab":         {sampleCost: 60, fullCost: 1750, sampleTests: []string{"TestLabManage"}, roots: []string{server}},
+		"deploy/lab":         {sampleCost: 60, fullCost: 2100, sampleTests: []string{"TestLabManage"}, roots: []string{server}},
 		"deploy/lab/netlab":  {sampleCost: 20, fullCost: 120, sampleTests: []string{"TestLabPartition"}},
 		"drivers/dir":        {sampleCost: 25, fullCost: 180, sampleTests: []string{"TestLabQuota"}},
 		"drivers/ganesha":    {sampleCost: 30, fullCost: 240, sampleTests: []string{"TestLabOpenFiles"}},
