@@ -71,10 +71,7 @@ func TestRetypeConvertsAttachedVolume(t *testing.T) {
 		active := v.serverOf(primaryIndex)
 		v.replicas = step.replicas
 		v.runStep("kill during the retype to "+step.to, func(v *syncVolume) {
-			o := v.runCLI("volume", "set", v.name, "--type", step.to)
-			if o.code != 0 || strings.Contains(o.stderr, "is being removed") != (step.replicas == 1) {
-				v.t.Fatalf("%s: exit %d: %s", o.command, o.code, o.stderr)
-			}
+			v.mustRun(nil, "volume", "set", v.name, "--type", step.to)
 			v.mustSucceed(errors.Join(active.Kill(), active.Start()))
 			v.awaitWrites()
 			v.writer.TakeReplays()

@@ -70,3 +70,15 @@ func (srv *fakeServer) addMirrors() {
 		}
 	}
 }
+
+// RetypeShare fakes the conversion to a type without replication. Its standbys are already gone.
+func (srv *fakeServer) RetypeShare(_ context.Context, in *pb.RetypeShareRequest) (*pb.RetypeShareResponse, error) {
+	return withLock(srv, func() (*pb.RetypeShareResponse, error) {
+		share, err := srv.findShare(in.GetShare())
+		if err != nil {
+			return nil, err
+		}
+		share.Type, share.Replicas, share.MinCopies = in.GetType(), share.GetReplicas()[:1], 0
+		return &pb.RetypeShareResponse{Share: share}, nil
+	})
+}

@@ -84,6 +84,10 @@ func updateShare(ctx context.Context, r *runner, action string, in *pb.UpdateSha
 // the share to that pool.
 func (r *runner) retypeShare(ctx context.Context, name string, in *pb.RetypeShareRequest) error {
 	in.Mutation, in.Share = r.newMutationOptions(), trimKindPrefix(cairn.KindShare, name)
+	before, err := r.GetShare(ctx, &pb.GetShareRequest{Share: in.GetShare(), Project: in.GetProject()})
+	if err != nil {
+		return err
+	}
 	resp, err := r.RetypeShare(ctx, in)
 	if err != nil {
 		return err
@@ -92,16 +96,23 @@ func (r *runner) retypeShare(ctx context.Context, name string, in *pb.RetypeShar
 	switch isDryRun := r.printIfDryRun("change %s to type %s", shareRef(share), in.GetType()); {
 	case resp.GetPool() == "" && resp.GetTask().GetState() == string(cairn.TaskRunning):
 		r.notef("%s is being converted while hosts continue; see: %s", shareRef(share), r.suggestCommand("cairn task wait %s", resp.GetTask().GetId()))
-		for _, replica := range share.GetReplicas() {
-			if replica.GetStatus() == string(cairn.StatusDeleting) {
-				r.notef("its replica on node %s is being removed", replica.GetNode())
-			}
-		}
 	case resp.GetPool() == "":
 	case isDryRun:
 		r.notef("it would move to %s: %s", resp.GetPool(), resp.GetWhy())
 	default:
 		r.notef("%s moves to %s and then gets type %s (%s); see: %s", shareRef(share), resp.GetPool(), in.GetType(), resp.GetWhy(), r.suggestCommand("cairn task show %s", trimKindPrefix(cairn.KindShare, shareRef(share))))
 	}
+	if had, has := countRetainedReplicas(before.GetShare()), countRetainedReplicas(share); has < had {
+		r.notef("type %s does not replicate it, so %d of its %d replicas are being removed", in.GetType(), had-has, had)
+	}
 	return r.print(shareView.newRowResult(share))
+}
+
+func countRetainedReplicas(share *pb.Share) (n int) {
+	for _, replica := range share.GetReplicas() {
+		if replica.GetStatus() != string(cairn.StatusDeleting) {
+			n++
+		}
+	}
+	return n
 }
