@@ -67,6 +67,30 @@ func TestLabSyncVolumes(t *testing.T) {
 	}
 }
 
+// TestLabISCSIRetype converts a mounted iSCSI volume to synchronous replication and back, while
+// SQLite commits.
+func TestLabISCSIRetype(t *testing.T) {
+	s := newSyncLAN(t)
+	s.runCLI("volume", "create", "iscsi", "--size", "32MiB", "--proto", "iscsi", "--timeout", "5m")
+	v := &syncVolume{lan: s, name: "iscsi"}
+	v.mountAndStartSQLite()
+	(&iscsiHost{lan: s}).setRecoveryTimeout(900)
+	for _, volumeType := range []string{"mirrored", "volume"} {
+		commitDuring([]*syncVolume{v}, func() {
+			s.runCLI("volume", "set", v.name, "--type", volumeType)
+			v.awaitInSync()
+		})
+		s.logPhase("type " + volumeType)
+		if volumeType == "mirrored" {
+			s.runCLI("volume", "scrub", v.name, "--timeout", "5m")
+			if events := s.runCLI("events"); strings.Contains(events, "replica.repaired") {
+				t.Errorf("a write has bypassed the mirrors:\n%s", events)
+			}
+		}
+	}
+	v.unmountAndCheck()
+}
+
 func newSyncLAN(t *testing.T) *lan {
 	s := &lan{operator: &operator{T: t}, servers: serverCount, startedAt: time.Now(), timeoutScale: defaultTimeoutScale}
 	// ZFS's threads have the lowest priority by default, and would starve on the busy CPU.
@@ -123,9 +147,7 @@ func commitDuring(volumes []*syncVolume, do func()) {
 }
 
 func (s *lan) createSyncVolume(protocol, address string, finalMiB int64) *syncVolume {
-	// The removal of a TempDir would hang after a failure, while the volume is still mounted.
-	v := &syncVolume{lan: s, name: protocol, dir: "/mnt/" + protocol, finalMiB: finalMiB}
-	mustSucceed(s.T, os.Mkdir(v.dir, 0o755))
+	v := &syncVolume{lan: s, name: protocol, finalMiB: finalMiB}
 	s.runCLI("volume", "create", v.name, "--size", "32MiB", "--type", "mirrored", "--proto", protocol, "--service-address", address+"/24", "--timeout", "5m")
 	s.logPhase("volume " + v.name)
 	v.promote(s.cluster.Server("n2"))
@@ -133,14 +155,33 @@ func (s *lan) createSyncVolume(protocol, address string, finalMiB int64) *syncVo
 		_, err := tool.NewMachine().Run(ctx, tool.Cmd{Name: "ping", Args: []string{"-c1", "-W1", address}})
 		return err == nil, err
 	}))
-	v.device = strings.TrimSpace(s.runCLI("volume", "attach", v.name, "--here", "--timeout", "5m"))
-	runCommand(s.T, "mkfs.ext4", "-q", "-b", "4096", "-E", "nodiscard,lazy_journal_init=1", v.device)
-	runCommand(s.T, "mount", v.device, v.dir)
-	v.sqlite = startLineProcess(s.T, "python3", "testdata/commit.py", "write", filepath.Join(v.dir, "db"))
+	v.mountAndStartSQLite()
+	return v
+}
+
+func (v *syncVolume) mountAndStartSQLite() {
+	// The removal of a TempDir would hang after a failure, while the volume is still mounted.
+	v.dir = "/mnt/" + v.name
+	mustSucceed(v.T, os.Mkdir(v.dir, 0o755))
+	v.device = strings.TrimSpace(v.runCLI("volume", "attach", v.name, "--here", "--timeout", "5m"))
+	runCommand(v.T, "mkfs.ext4", "-q", "-b", "4096", "-E", "nodiscard,lazy_journal_init=1", v.device)
+	runCommand(v.T, "mount", v.device, v.dir)
+	v.sqlite = startLineProcess(v.T, "python3", "testdata/commit.py", "write", filepath.Join(v.dir, "db"))
 	v.requestCommits(1)
 	v.sqlite.awaitLine(0)
-	s.logPhase("SQLite runs on " + v.device)
-	return v
+	v.logPhase("SQLite runs on " + v.device)
+}
+
+// unmountAndCheck checks the file system and that it has all commits, and detaches the volume.
+func (v *syncVolume) unmountAndCheck() {
+	v.Helper()
+	mustSucceed(v.T, v.sqlite.stop())
+	runCommand(v.T, "umount", v.dir)
+	runCommand(v.T, "fsck.ext4", "-fn", v.device)
+	runCommand(v.T, "mount", v.device, v.dir)
+	runCommand(v.T, "python3", "testdata/commit.py", "check", filepath.Join(v.dir, "db"), strconv.Itoa(v.commits))
+	runCommand(v.T, "umount", v.dir)
+	v.runCLI("volume", "detach", v.name, "--here")
 }
 
 // awaitInSync returns the server of the primary once all replicas are members.
@@ -193,13 +234,7 @@ func (v *syncVolume) verify() {
 		v.Fatalf("%s: the host sees %s bytes, want %d", v.name, got, size)
 	}
 	runCommand(v.T, "dd", "if=/dev/urandom", "of="+v.device, "bs=1M", "count=1", fmt.Sprint("seek=", v.finalMiB-1), "oflag=direct", "conv=fsync")
-	mustSucceed(v.T, v.sqlite.stop())
-	runCommand(v.T, "umount", v.dir)
-	runCommand(v.T, "fsck.ext4", "-fn", v.device)
-	runCommand(v.T, "mount", v.device, v.dir)
-	runCommand(v.T, "python3", "testdata/commit.py", "check", filepath.Join(v.dir, "db"), strconv.Itoa(v.commits))
-	runCommand(v.T, "umount", v.dir)
-	v.runCLI("volume", "detach", v.name, "--here")
+	v.unmountAndCheck()
 	v.awaitInSync()
 	first := v.readReplica(v.cluster.Servers()[0], size)
 	if bytes.Contains(first, []byte(trimmedText+trimmedText)) {
