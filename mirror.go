@@ -100,6 +100,8 @@ func NewMirroredType() ShareType {
 	return ShareType{
 		Name: MirroredType, Description: "volumes that lose no write when a node fails", Format: FormatBlock,
 		Replication: ReplicationSync, Failover: FailoverAuto, Snapshots: true, Clone: true, Revert: true,
+		// A member such as the CSI driver moves the primary to the node that uses the volume.
+		Specs: map[string]string{SpecMemberPromotion: "true"},
 	}
 }
 

@@ -179,11 +179,12 @@ var methods = map[string]methodPolicy{
 	pb.TypeService_UpdateType_FullMethodName: {cairn.UserAdmin, scopeCluster, leaderChange},
 	pb.TypeService_DeleteType_FullMethodName: {cairn.UserAdmin, scopeCluster, leaderChange},
 
-	pb.QuotaService_GetQuota_FullMethodName:   {cairn.UserReader, scopeProject, localRead},
-	pb.QuotaService_SetQuota_FullMethodName:   {cairn.UserAdmin, scopeCluster, leaderChange},
-	pb.QuotaService_ListLimits_FullMethodName: {cairn.UserReader, scopeProject, localRead},
-	pb.QuotaService_SetLimits_FullMethodName:  {cairn.UserAdmin, scopeCluster, leaderChange},
-	pb.QuotaService_ListQuotas_FullMethodName: {cairn.UserReader, scopeCluster, localRead},
+	pb.QuotaService_GetQuota_FullMethodName:    {cairn.UserReader, scopeProject, localRead},
+	pb.QuotaService_SetQuota_FullMethodName:    {cairn.UserAdmin, scopeCluster, leaderChange},
+	pb.QuotaService_ListLimits_FullMethodName:  {cairn.UserReader, scopeProject, localRead},
+	pb.QuotaService_SetLimits_FullMethodName:   {cairn.UserAdmin, scopeCluster, leaderChange},
+	pb.QuotaService_ListQuotas_FullMethodName:  {cairn.UserReader, scopeCluster, localRead},
+	pb.QuotaService_GetCapacity_FullMethodName: {cairn.UserReader, scopeProject, leaderRead},
 
 	pb.EventService_ListEvents_FullMethodName:   {cairn.UserReader, scopeProject, localRead},
 	pb.EventService_FollowEvents_FullMethodName: {cairn.UserReader, scopeProject, localRead},

@@ -766,6 +766,134 @@ func (*DeleteTypeResponse) Descriptor() ([]byte, []int) {
 	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{10}
 }
 
+// GetCapacityRequest describes shares. Its fields have the meaning of those in CreateShareRequest.
+type GetCapacityRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Name of the type; empty means "default".
+	Type string `protobuf:"bytes,1,opt,name=type,proto3" json:"type,omitempty"`
+	// Empty means the cluster's default for the type's format.
+	Protocol string `protobuf:"bytes,2,opt,name=protocol,proto3" json:"protocol,omitempty"`
+	// Counts only the nodes in this zone.
+	Zone string `protobuf:"bytes,3,opt,name=zone,proto3" json:"zone,omitempty"`
+	// Number of replicas of each share; 0 means the type's default.
+	Replicas      int32 `protobuf:"varint,4,opt,name=replicas,proto3" json:"replicas,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetCapacityRequest) Reset() {
+	*x = GetCapacityRequest{}
+	mi := &file_cairn_v1_admin_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetCapacityRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetCapacityRequest) ProtoMessage() {}
+
+func (x *GetCapacityRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_admin_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetCapacityRequest.ProtoReflect.Descriptor instead.
+func (*GetCapacityRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *GetCapacityRequest) GetType() string {
+	if x != nil {
+		return x.Type
+	}
+	return ""
+}
+
+func (x *GetCapacityRequest) GetProtocol() string {
+	if x != nil {
+		return x.Protocol
+	}
+	return ""
+}
+
+func (x *GetCapacityRequest) GetZone() string {
+	if x != nil {
+		return x.Zone
+	}
+	return ""
+}
+
+func (x *GetCapacityRequest) GetReplicas() int32 {
+	if x != nil {
+		return x.Replicas
+	}
+	return 0
+}
+
+// GetCapacityResponse holds sizes of shares, in bytes.
+type GetCapacityResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Total size of the shares that still fit.
+	Available int64 `protobuf:"varint,1,opt,name=available,proto3" json:"available,omitempty"`
+	// Size of the largest share that fits.
+	Largest       int64 `protobuf:"varint,2,opt,name=largest,proto3" json:"largest,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetCapacityResponse) Reset() {
+	*x = GetCapacityResponse{}
+	mi := &file_cairn_v1_admin_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetCapacityResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetCapacityResponse) ProtoMessage() {}
+
+func (x *GetCapacityResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_admin_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetCapacityResponse.ProtoReflect.Descriptor instead.
+func (*GetCapacityResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *GetCapacityResponse) GetAvailable() int64 {
+	if x != nil {
+		return x.Available
+	}
+	return 0
+}
+
+func (x *GetCapacityResponse) GetLargest() int64 {
+	if x != nil {
+		return x.Largest
+	}
+	return 0
+}
+
 // Quota holds the limits and usage of one project.
 type Quota struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -792,7 +920,7 @@ type Quota struct {
 
 func (x *Quota) Reset() {
 	*x = Quota{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[11]
+	mi := &file_cairn_v1_admin_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -804,7 +932,7 @@ func (x *Quota) String() string {
 func (*Quota) ProtoMessage() {}
 
 func (x *Quota) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[11]
+	mi := &file_cairn_v1_admin_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -817,7 +945,7 @@ func (x *Quota) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quota.ProtoReflect.Descriptor instead.
 func (*Quota) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{11}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Quota) GetProject() string {
@@ -903,7 +1031,7 @@ type Limit struct {
 
 func (x *Limit) Reset() {
 	*x = Limit{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[12]
+	mi := &file_cairn_v1_admin_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -915,7 +1043,7 @@ func (x *Limit) String() string {
 func (*Limit) ProtoMessage() {}
 
 func (x *Limit) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[12]
+	mi := &file_cairn_v1_admin_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -928,7 +1056,7 @@ func (x *Limit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Limit.ProtoReflect.Descriptor instead.
 func (*Limit) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{12}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Limit) GetResource() string {
@@ -999,7 +1127,7 @@ type ListLimitsRequest struct {
 
 func (x *ListLimitsRequest) Reset() {
 	*x = ListLimitsRequest{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[13]
+	mi := &file_cairn_v1_admin_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1011,7 +1139,7 @@ func (x *ListLimitsRequest) String() string {
 func (*ListLimitsRequest) ProtoMessage() {}
 
 func (x *ListLimitsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[13]
+	mi := &file_cairn_v1_admin_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1024,7 +1152,7 @@ func (x *ListLimitsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListLimitsRequest.ProtoReflect.Descriptor instead.
 func (*ListLimitsRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{13}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ListLimitsRequest) GetProject() string {
@@ -1074,7 +1202,7 @@ type ListLimitsResponse struct {
 
 func (x *ListLimitsResponse) Reset() {
 	*x = ListLimitsResponse{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[14]
+	mi := &file_cairn_v1_admin_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1086,7 +1214,7 @@ func (x *ListLimitsResponse) String() string {
 func (*ListLimitsResponse) ProtoMessage() {}
 
 func (x *ListLimitsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[14]
+	mi := &file_cairn_v1_admin_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1099,7 +1227,7 @@ func (x *ListLimitsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListLimitsResponse.ProtoReflect.Descriptor instead.
 func (*ListLimitsResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{14}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ListLimitsResponse) GetLimits() []*Limit {
@@ -1131,7 +1259,7 @@ type SetLimitsRequest struct {
 
 func (x *SetLimitsRequest) Reset() {
 	*x = SetLimitsRequest{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[15]
+	mi := &file_cairn_v1_admin_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1143,7 +1271,7 @@ func (x *SetLimitsRequest) String() string {
 func (*SetLimitsRequest) ProtoMessage() {}
 
 func (x *SetLimitsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[15]
+	mi := &file_cairn_v1_admin_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1156,7 +1284,7 @@ func (x *SetLimitsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetLimitsRequest.ProtoReflect.Descriptor instead.
 func (*SetLimitsRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{15}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *SetLimitsRequest) GetMutation() *Mutation {
@@ -1212,7 +1340,7 @@ type SetLimitsResponse struct {
 
 func (x *SetLimitsResponse) Reset() {
 	*x = SetLimitsResponse{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[16]
+	mi := &file_cairn_v1_admin_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1224,7 +1352,7 @@ func (x *SetLimitsResponse) String() string {
 func (*SetLimitsResponse) ProtoMessage() {}
 
 func (x *SetLimitsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[16]
+	mi := &file_cairn_v1_admin_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1237,7 +1365,7 @@ func (x *SetLimitsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetLimitsResponse.ProtoReflect.Descriptor instead.
 func (*SetLimitsResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{16}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *SetLimitsResponse) GetLimits() []*Limit {
@@ -1261,7 +1389,7 @@ type Footprint struct {
 
 func (x *Footprint) Reset() {
 	*x = Footprint{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[17]
+	mi := &file_cairn_v1_admin_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1273,7 +1401,7 @@ func (x *Footprint) String() string {
 func (*Footprint) ProtoMessage() {}
 
 func (x *Footprint) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[17]
+	mi := &file_cairn_v1_admin_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1286,7 +1414,7 @@ func (x *Footprint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Footprint.ProtoReflect.Descriptor instead.
 func (*Footprint) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{17}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Footprint) GetRecords() int64 {
@@ -1320,7 +1448,7 @@ type VolumeLimits struct {
 
 func (x *VolumeLimits) Reset() {
 	*x = VolumeLimits{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[18]
+	mi := &file_cairn_v1_admin_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1332,7 +1460,7 @@ func (x *VolumeLimits) String() string {
 func (*VolumeLimits) ProtoMessage() {}
 
 func (x *VolumeLimits) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[18]
+	mi := &file_cairn_v1_admin_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1345,7 +1473,7 @@ func (x *VolumeLimits) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeLimits.ProtoReflect.Descriptor instead.
 func (*VolumeLimits) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{18}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *VolumeLimits) GetVolumes() int64 {
@@ -1393,7 +1521,7 @@ type Amounts struct {
 
 func (x *Amounts) Reset() {
 	*x = Amounts{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[19]
+	mi := &file_cairn_v1_admin_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1405,7 +1533,7 @@ func (x *Amounts) String() string {
 func (*Amounts) ProtoMessage() {}
 
 func (x *Amounts) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[19]
+	mi := &file_cairn_v1_admin_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1418,7 +1546,7 @@ func (x *Amounts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Amounts.ProtoReflect.Descriptor instead.
 func (*Amounts) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{19}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Amounts) GetShares() int64 {
@@ -1462,7 +1590,7 @@ type GetQuotaRequest struct {
 
 func (x *GetQuotaRequest) Reset() {
 	*x = GetQuotaRequest{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[20]
+	mi := &file_cairn_v1_admin_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1474,7 +1602,7 @@ func (x *GetQuotaRequest) String() string {
 func (*GetQuotaRequest) ProtoMessage() {}
 
 func (x *GetQuotaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[20]
+	mi := &file_cairn_v1_admin_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1487,7 +1615,7 @@ func (x *GetQuotaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetQuotaRequest.ProtoReflect.Descriptor instead.
 func (*GetQuotaRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{20}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *GetQuotaRequest) GetProject() string {
@@ -1515,7 +1643,7 @@ type GetQuotaResponse struct {
 
 func (x *GetQuotaResponse) Reset() {
 	*x = GetQuotaResponse{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[21]
+	mi := &file_cairn_v1_admin_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1527,7 +1655,7 @@ func (x *GetQuotaResponse) String() string {
 func (*GetQuotaResponse) ProtoMessage() {}
 
 func (x *GetQuotaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[21]
+	mi := &file_cairn_v1_admin_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1540,7 +1668,7 @@ func (x *GetQuotaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetQuotaResponse.ProtoReflect.Descriptor instead.
 func (*GetQuotaResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{21}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *GetQuotaResponse) GetQuota() *Quota {
@@ -1584,7 +1712,7 @@ type SetQuotaRequest struct {
 
 func (x *SetQuotaRequest) Reset() {
 	*x = SetQuotaRequest{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[22]
+	mi := &file_cairn_v1_admin_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1596,7 +1724,7 @@ func (x *SetQuotaRequest) String() string {
 func (*SetQuotaRequest) ProtoMessage() {}
 
 func (x *SetQuotaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[22]
+	mi := &file_cairn_v1_admin_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1609,7 +1737,7 @@ func (x *SetQuotaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetQuotaRequest.ProtoReflect.Descriptor instead.
 func (*SetQuotaRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{22}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *SetQuotaRequest) GetMutation() *Mutation {
@@ -1707,7 +1835,7 @@ type SetQuotaResponse struct {
 
 func (x *SetQuotaResponse) Reset() {
 	*x = SetQuotaResponse{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[23]
+	mi := &file_cairn_v1_admin_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1719,7 +1847,7 @@ func (x *SetQuotaResponse) String() string {
 func (*SetQuotaResponse) ProtoMessage() {}
 
 func (x *SetQuotaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[23]
+	mi := &file_cairn_v1_admin_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1732,7 +1860,7 @@ func (x *SetQuotaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetQuotaResponse.ProtoReflect.Descriptor instead.
 func (*SetQuotaResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{23}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *SetQuotaResponse) GetQuota() *Quota {
@@ -1753,7 +1881,7 @@ type ListQuotasRequest struct {
 
 func (x *ListQuotasRequest) Reset() {
 	*x = ListQuotasRequest{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[24]
+	mi := &file_cairn_v1_admin_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1765,7 +1893,7 @@ func (x *ListQuotasRequest) String() string {
 func (*ListQuotasRequest) ProtoMessage() {}
 
 func (x *ListQuotasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[24]
+	mi := &file_cairn_v1_admin_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1778,7 +1906,7 @@ func (x *ListQuotasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQuotasRequest.ProtoReflect.Descriptor instead.
 func (*ListQuotasRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{24}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ListQuotasRequest) GetRead() *Read {
@@ -1799,7 +1927,7 @@ type ListQuotasResponse struct {
 
 func (x *ListQuotasResponse) Reset() {
 	*x = ListQuotasResponse{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[25]
+	mi := &file_cairn_v1_admin_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1811,7 +1939,7 @@ func (x *ListQuotasResponse) String() string {
 func (*ListQuotasResponse) ProtoMessage() {}
 
 func (x *ListQuotasResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[25]
+	mi := &file_cairn_v1_admin_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1824,7 +1952,7 @@ func (x *ListQuotasResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQuotasResponse.ProtoReflect.Descriptor instead.
 func (*ListQuotasResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{25}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ListQuotasResponse) GetQuotas() []*Quota {
@@ -1857,7 +1985,7 @@ type ListTasksRequest struct {
 
 func (x *ListTasksRequest) Reset() {
 	*x = ListTasksRequest{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[26]
+	mi := &file_cairn_v1_admin_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1869,7 +1997,7 @@ func (x *ListTasksRequest) String() string {
 func (*ListTasksRequest) ProtoMessage() {}
 
 func (x *ListTasksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[26]
+	mi := &file_cairn_v1_admin_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1882,7 +2010,7 @@ func (x *ListTasksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTasksRequest.ProtoReflect.Descriptor instead.
 func (*ListTasksRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{26}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ListTasksRequest) GetProject() string {
@@ -1947,7 +2075,7 @@ type ListTasksResponse struct {
 
 func (x *ListTasksResponse) Reset() {
 	*x = ListTasksResponse{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[27]
+	mi := &file_cairn_v1_admin_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1959,7 +2087,7 @@ func (x *ListTasksResponse) String() string {
 func (*ListTasksResponse) ProtoMessage() {}
 
 func (x *ListTasksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[27]
+	mi := &file_cairn_v1_admin_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1972,7 +2100,7 @@ func (x *ListTasksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTasksResponse.ProtoReflect.Descriptor instead.
 func (*ListTasksResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{27}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ListTasksResponse) GetTasks() []*Task {
@@ -2006,7 +2134,7 @@ type GetTaskRequest struct {
 
 func (x *GetTaskRequest) Reset() {
 	*x = GetTaskRequest{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[28]
+	mi := &file_cairn_v1_admin_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2018,7 +2146,7 @@ func (x *GetTaskRequest) String() string {
 func (*GetTaskRequest) ProtoMessage() {}
 
 func (x *GetTaskRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[28]
+	mi := &file_cairn_v1_admin_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2031,7 +2159,7 @@ func (x *GetTaskRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTaskRequest.ProtoReflect.Descriptor instead.
 func (*GetTaskRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{28}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *GetTaskRequest) GetShare() string {
@@ -2073,7 +2201,7 @@ type GetTaskResponse struct {
 
 func (x *GetTaskResponse) Reset() {
 	*x = GetTaskResponse{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[29]
+	mi := &file_cairn_v1_admin_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2085,7 +2213,7 @@ func (x *GetTaskResponse) String() string {
 func (*GetTaskResponse) ProtoMessage() {}
 
 func (x *GetTaskResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[29]
+	mi := &file_cairn_v1_admin_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2098,7 +2226,7 @@ func (x *GetTaskResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTaskResponse.ProtoReflect.Descriptor instead.
 func (*GetTaskResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{29}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *GetTaskResponse) GetTask() *Task {
@@ -2125,7 +2253,7 @@ type WaitTaskRequest struct {
 
 func (x *WaitTaskRequest) Reset() {
 	*x = WaitTaskRequest{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[30]
+	mi := &file_cairn_v1_admin_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2137,7 +2265,7 @@ func (x *WaitTaskRequest) String() string {
 func (*WaitTaskRequest) ProtoMessage() {}
 
 func (x *WaitTaskRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[30]
+	mi := &file_cairn_v1_admin_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2150,7 +2278,7 @@ func (x *WaitTaskRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitTaskRequest.ProtoReflect.Descriptor instead.
 func (*WaitTaskRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{30}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *WaitTaskRequest) GetId() string {
@@ -2185,7 +2313,7 @@ type WaitTaskResponse struct {
 
 func (x *WaitTaskResponse) Reset() {
 	*x = WaitTaskResponse{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[31]
+	mi := &file_cairn_v1_admin_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2197,7 +2325,7 @@ func (x *WaitTaskResponse) String() string {
 func (*WaitTaskResponse) ProtoMessage() {}
 
 func (x *WaitTaskResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[31]
+	mi := &file_cairn_v1_admin_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2210,7 +2338,7 @@ func (x *WaitTaskResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitTaskResponse.ProtoReflect.Descriptor instead.
 func (*WaitTaskResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{31}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *WaitTaskResponse) GetTask() *Task {
@@ -2237,7 +2365,7 @@ type CancelTaskRequest struct {
 
 func (x *CancelTaskRequest) Reset() {
 	*x = CancelTaskRequest{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[32]
+	mi := &file_cairn_v1_admin_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2249,7 +2377,7 @@ func (x *CancelTaskRequest) String() string {
 func (*CancelTaskRequest) ProtoMessage() {}
 
 func (x *CancelTaskRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[32]
+	mi := &file_cairn_v1_admin_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2262,7 +2390,7 @@ func (x *CancelTaskRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelTaskRequest.ProtoReflect.Descriptor instead.
 func (*CancelTaskRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{32}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *CancelTaskRequest) GetMutation() *Mutation {
@@ -2304,7 +2432,7 @@ type CancelTaskResponse struct {
 
 func (x *CancelTaskResponse) Reset() {
 	*x = CancelTaskResponse{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[33]
+	mi := &file_cairn_v1_admin_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2316,7 +2444,7 @@ func (x *CancelTaskResponse) String() string {
 func (*CancelTaskResponse) ProtoMessage() {}
 
 func (x *CancelTaskResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[33]
+	mi := &file_cairn_v1_admin_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2329,7 +2457,7 @@ func (x *CancelTaskResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelTaskResponse.ProtoReflect.Descriptor instead.
 func (*CancelTaskResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{33}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *CancelTaskResponse) GetTask() *Task {
@@ -2356,7 +2484,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[34]
+	mi := &file_cairn_v1_admin_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2368,7 +2496,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[34]
+	mi := &file_cairn_v1_admin_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2381,7 +2509,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{34}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *User) GetName() string {
@@ -2429,7 +2557,7 @@ type CreateUserRequest struct {
 
 func (x *CreateUserRequest) Reset() {
 	*x = CreateUserRequest{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[35]
+	mi := &file_cairn_v1_admin_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2441,7 +2569,7 @@ func (x *CreateUserRequest) String() string {
 func (*CreateUserRequest) ProtoMessage() {}
 
 func (x *CreateUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[35]
+	mi := &file_cairn_v1_admin_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2454,7 +2582,7 @@ func (x *CreateUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateUserRequest.ProtoReflect.Descriptor instead.
 func (*CreateUserRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{35}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *CreateUserRequest) GetMutation() *Mutation {
@@ -2500,7 +2628,7 @@ type CreateUserResponse struct {
 
 func (x *CreateUserResponse) Reset() {
 	*x = CreateUserResponse{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[36]
+	mi := &file_cairn_v1_admin_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2512,7 +2640,7 @@ func (x *CreateUserResponse) String() string {
 func (*CreateUserResponse) ProtoMessage() {}
 
 func (x *CreateUserResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[36]
+	mi := &file_cairn_v1_admin_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2525,7 +2653,7 @@ func (x *CreateUserResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateUserResponse.ProtoReflect.Descriptor instead.
 func (*CreateUserResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{36}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *CreateUserResponse) GetUser() *User {
@@ -2560,7 +2688,7 @@ type ListUsersRequest struct {
 
 func (x *ListUsersRequest) Reset() {
 	*x = ListUsersRequest{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[37]
+	mi := &file_cairn_v1_admin_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2572,7 +2700,7 @@ func (x *ListUsersRequest) String() string {
 func (*ListUsersRequest) ProtoMessage() {}
 
 func (x *ListUsersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[37]
+	mi := &file_cairn_v1_admin_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2585,7 +2713,7 @@ func (x *ListUsersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsersRequest.ProtoReflect.Descriptor instead.
 func (*ListUsersRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{37}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ListUsersRequest) GetRead() *Read {
@@ -2606,7 +2734,7 @@ type ListUsersResponse struct {
 
 func (x *ListUsersResponse) Reset() {
 	*x = ListUsersResponse{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[38]
+	mi := &file_cairn_v1_admin_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2618,7 +2746,7 @@ func (x *ListUsersResponse) String() string {
 func (*ListUsersResponse) ProtoMessage() {}
 
 func (x *ListUsersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[38]
+	mi := &file_cairn_v1_admin_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2631,7 +2759,7 @@ func (x *ListUsersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsersResponse.ProtoReflect.Descriptor instead.
 func (*ListUsersResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{38}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ListUsersResponse) GetUsers() []*User {
@@ -2654,7 +2782,7 @@ type DeleteUserRequest struct {
 
 func (x *DeleteUserRequest) Reset() {
 	*x = DeleteUserRequest{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[39]
+	mi := &file_cairn_v1_admin_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2666,7 +2794,7 @@ func (x *DeleteUserRequest) String() string {
 func (*DeleteUserRequest) ProtoMessage() {}
 
 func (x *DeleteUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[39]
+	mi := &file_cairn_v1_admin_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2679,7 +2807,7 @@ func (x *DeleteUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteUserRequest.ProtoReflect.Descriptor instead.
 func (*DeleteUserRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{39}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *DeleteUserRequest) GetMutation() *Mutation {
@@ -2705,7 +2833,7 @@ type DeleteUserResponse struct {
 
 func (x *DeleteUserResponse) Reset() {
 	*x = DeleteUserResponse{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[40]
+	mi := &file_cairn_v1_admin_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2717,7 +2845,7 @@ func (x *DeleteUserResponse) String() string {
 func (*DeleteUserResponse) ProtoMessage() {}
 
 func (x *DeleteUserResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[40]
+	mi := &file_cairn_v1_admin_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2730,7 +2858,7 @@ func (x *DeleteUserResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteUserResponse.ProtoReflect.Descriptor instead.
 func (*DeleteUserResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{40}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{42}
 }
 
 // RefreshUserRequest holds the caller's certificate.
@@ -2746,7 +2874,7 @@ type RefreshUserRequest struct {
 
 func (x *RefreshUserRequest) Reset() {
 	*x = RefreshUserRequest{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[41]
+	mi := &file_cairn_v1_admin_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2758,7 +2886,7 @@ func (x *RefreshUserRequest) String() string {
 func (*RefreshUserRequest) ProtoMessage() {}
 
 func (x *RefreshUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[41]
+	mi := &file_cairn_v1_admin_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2771,7 +2899,7 @@ func (x *RefreshUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RefreshUserRequest.ProtoReflect.Descriptor instead.
 func (*RefreshUserRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{41}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *RefreshUserRequest) GetMutation() *Mutation {
@@ -2801,7 +2929,7 @@ type RefreshUserResponse struct {
 
 func (x *RefreshUserResponse) Reset() {
 	*x = RefreshUserResponse{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[42]
+	mi := &file_cairn_v1_admin_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2813,7 +2941,7 @@ func (x *RefreshUserResponse) String() string {
 func (*RefreshUserResponse) ProtoMessage() {}
 
 func (x *RefreshUserResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[42]
+	mi := &file_cairn_v1_admin_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2826,7 +2954,7 @@ func (x *RefreshUserResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RefreshUserResponse.ProtoReflect.Descriptor instead.
 func (*RefreshUserResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{42}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *RefreshUserResponse) GetCertificate() string {
@@ -2852,7 +2980,7 @@ type CreateLoginRequest struct {
 
 func (x *CreateLoginRequest) Reset() {
 	*x = CreateLoginRequest{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[43]
+	mi := &file_cairn_v1_admin_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2864,7 +2992,7 @@ func (x *CreateLoginRequest) String() string {
 func (*CreateLoginRequest) ProtoMessage() {}
 
 func (x *CreateLoginRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[43]
+	mi := &file_cairn_v1_admin_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2877,7 +3005,7 @@ func (x *CreateLoginRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateLoginRequest.ProtoReflect.Descriptor instead.
 func (*CreateLoginRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{43}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{45}
 }
 
 // CreateLoginResponse holds the link, which is a secret.
@@ -2893,7 +3021,7 @@ type CreateLoginResponse struct {
 
 func (x *CreateLoginResponse) Reset() {
 	*x = CreateLoginResponse{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[44]
+	mi := &file_cairn_v1_admin_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2905,7 +3033,7 @@ func (x *CreateLoginResponse) String() string {
 func (*CreateLoginResponse) ProtoMessage() {}
 
 func (x *CreateLoginResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[44]
+	mi := &file_cairn_v1_admin_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2918,7 +3046,7 @@ func (x *CreateLoginResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateLoginResponse.ProtoReflect.Descriptor instead.
 func (*CreateLoginResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{44}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *CreateLoginResponse) GetUrl() string {
@@ -2966,7 +3094,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[45]
+	mi := &file_cairn_v1_admin_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2978,7 +3106,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[45]
+	mi := &file_cairn_v1_admin_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2991,7 +3119,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{45}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *Event) GetSeq() uint64 {
@@ -3096,7 +3224,7 @@ type ListEventsRequest struct {
 
 func (x *ListEventsRequest) Reset() {
 	*x = ListEventsRequest{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[46]
+	mi := &file_cairn_v1_admin_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3108,7 +3236,7 @@ func (x *ListEventsRequest) String() string {
 func (*ListEventsRequest) ProtoMessage() {}
 
 func (x *ListEventsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[46]
+	mi := &file_cairn_v1_admin_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3121,7 +3249,7 @@ func (x *ListEventsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListEventsRequest.ProtoReflect.Descriptor instead.
 func (*ListEventsRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{46}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ListEventsRequest) GetAfter() uint64 {
@@ -3192,7 +3320,7 @@ type ListEventsResponse struct {
 
 func (x *ListEventsResponse) Reset() {
 	*x = ListEventsResponse{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[47]
+	mi := &file_cairn_v1_admin_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3204,7 +3332,7 @@ func (x *ListEventsResponse) String() string {
 func (*ListEventsResponse) ProtoMessage() {}
 
 func (x *ListEventsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[47]
+	mi := &file_cairn_v1_admin_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3217,7 +3345,7 @@ func (x *ListEventsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListEventsResponse.ProtoReflect.Descriptor instead.
 func (*ListEventsResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{47}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ListEventsResponse) GetEvents() []*Event {
@@ -3266,7 +3394,7 @@ type FollowEventsRequest struct {
 
 func (x *FollowEventsRequest) Reset() {
 	*x = FollowEventsRequest{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[48]
+	mi := &file_cairn_v1_admin_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3278,7 +3406,7 @@ func (x *FollowEventsRequest) String() string {
 func (*FollowEventsRequest) ProtoMessage() {}
 
 func (x *FollowEventsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[48]
+	mi := &file_cairn_v1_admin_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3291,7 +3419,7 @@ func (x *FollowEventsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowEventsRequest.ProtoReflect.Descriptor instead.
 func (*FollowEventsRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{48}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *FollowEventsRequest) GetAfter() uint64 {
@@ -3335,7 +3463,7 @@ type FollowEventsResponse struct {
 
 func (x *FollowEventsResponse) Reset() {
 	*x = FollowEventsResponse{}
-	mi := &file_cairn_v1_admin_proto_msgTypes[49]
+	mi := &file_cairn_v1_admin_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3347,7 +3475,7 @@ func (x *FollowEventsResponse) String() string {
 func (*FollowEventsResponse) ProtoMessage() {}
 
 func (x *FollowEventsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_admin_proto_msgTypes[49]
+	mi := &file_cairn_v1_admin_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3360,7 +3488,7 @@ func (x *FollowEventsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowEventsResponse.ProtoReflect.Descriptor instead.
 func (*FollowEventsResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{49}
+	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *FollowEventsResponse) GetEvent() *Event {
@@ -3451,7 +3579,15 @@ const file_cairn_v1_admin_proto_rawDesc = "" +
 	"\x11DeleteTypeRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\"\x14\n" +
-	"\x12DeleteTypeResponse\"\x91\x03\n" +
+	"\x12DeleteTypeResponse\"t\n" +
+	"\x12GetCapacityRequest\x12\x12\n" +
+	"\x04type\x18\x01 \x01(\tR\x04type\x12\x1a\n" +
+	"\bprotocol\x18\x02 \x01(\tR\bprotocol\x12\x12\n" +
+	"\x04zone\x18\x03 \x01(\tR\x04zone\x12\x1a\n" +
+	"\breplicas\x18\x04 \x01(\x05R\breplicas\"M\n" +
+	"\x13GetCapacityResponse\x12\x1c\n" +
+	"\tavailable\x18\x01 \x01(\x03R\tavailable\x12\x18\n" +
+	"\alargest\x18\x02 \x01(\x03R\alargest\"\x91\x03\n" +
 	"\x05Quota\x12\x18\n" +
 	"\aproject\x18\x01 \x01(\tR\aproject\x12)\n" +
 	"\x06limits\x18\x02 \x01(\v2\x11.cairn.v1.AmountsR\x06limits\x12'\n" +
@@ -3652,7 +3788,7 @@ const file_cairn_v1_admin_proto_rawDesc = "" +
 	"\n" +
 	"UpdateType\x12\x1b.cairn.v1.UpdateTypeRequest\x1a\x1c.cairn.v1.UpdateTypeResponse\x12G\n" +
 	"\n" +
-	"DeleteType\x12\x1b.cairn.v1.DeleteTypeRequest\x1a\x1c.cairn.v1.DeleteTypeResponse2\xec\x02\n" +
+	"DeleteType\x12\x1b.cairn.v1.DeleteTypeRequest\x1a\x1c.cairn.v1.DeleteTypeResponse2\xb8\x03\n" +
 	"\fQuotaService\x12A\n" +
 	"\bGetQuota\x12\x19.cairn.v1.GetQuotaRequest\x1a\x1a.cairn.v1.GetQuotaResponse\x12A\n" +
 	"\bSetQuota\x12\x19.cairn.v1.SetQuotaRequest\x1a\x1a.cairn.v1.SetQuotaResponse\x12G\n" +
@@ -3660,7 +3796,8 @@ const file_cairn_v1_admin_proto_rawDesc = "" +
 	"ListQuotas\x12\x1b.cairn.v1.ListQuotasRequest\x1a\x1c.cairn.v1.ListQuotasResponse\x12G\n" +
 	"\n" +
 	"ListLimits\x12\x1b.cairn.v1.ListLimitsRequest\x1a\x1c.cairn.v1.ListLimitsResponse\x12D\n" +
-	"\tSetLimits\x12\x1a.cairn.v1.SetLimitsRequest\x1a\x1b.cairn.v1.SetLimitsResponse2\x9f\x02\n" +
+	"\tSetLimits\x12\x1a.cairn.v1.SetLimitsRequest\x1a\x1b.cairn.v1.SetLimitsResponse\x12J\n" +
+	"\vGetCapacity\x12\x1c.cairn.v1.GetCapacityRequest\x1a\x1d.cairn.v1.GetCapacityResponse2\x9f\x02\n" +
 	"\vTaskService\x12D\n" +
 	"\tListTasks\x12\x1a.cairn.v1.ListTasksRequest\x1a\x1b.cairn.v1.ListTasksResponse\x12>\n" +
 	"\aGetTask\x12\x18.cairn.v1.GetTaskRequest\x1a\x19.cairn.v1.GetTaskResponse\x12A\n" +
@@ -3692,7 +3829,7 @@ func file_cairn_v1_admin_proto_rawDescGZIP() []byte {
 	return file_cairn_v1_admin_proto_rawDescData
 }
 
-var file_cairn_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 54)
+var file_cairn_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 56)
 var file_cairn_v1_admin_proto_goTypes = []any{
 	(*ShareType)(nil),            // 0: cairn.v1.ShareType
 	(*CreateTypeRequest)(nil),    // 1: cairn.v1.CreateTypeRequest
@@ -3705,147 +3842,151 @@ var file_cairn_v1_admin_proto_goTypes = []any{
 	(*UpdateTypeResponse)(nil),   // 8: cairn.v1.UpdateTypeResponse
 	(*DeleteTypeRequest)(nil),    // 9: cairn.v1.DeleteTypeRequest
 	(*DeleteTypeResponse)(nil),   // 10: cairn.v1.DeleteTypeResponse
-	(*Quota)(nil),                // 11: cairn.v1.Quota
-	(*Limit)(nil),                // 12: cairn.v1.Limit
-	(*ListLimitsRequest)(nil),    // 13: cairn.v1.ListLimitsRequest
-	(*ListLimitsResponse)(nil),   // 14: cairn.v1.ListLimitsResponse
-	(*SetLimitsRequest)(nil),     // 15: cairn.v1.SetLimitsRequest
-	(*SetLimitsResponse)(nil),    // 16: cairn.v1.SetLimitsResponse
-	(*Footprint)(nil),            // 17: cairn.v1.Footprint
-	(*VolumeLimits)(nil),         // 18: cairn.v1.VolumeLimits
-	(*Amounts)(nil),              // 19: cairn.v1.Amounts
-	(*GetQuotaRequest)(nil),      // 20: cairn.v1.GetQuotaRequest
-	(*GetQuotaResponse)(nil),     // 21: cairn.v1.GetQuotaResponse
-	(*SetQuotaRequest)(nil),      // 22: cairn.v1.SetQuotaRequest
-	(*SetQuotaResponse)(nil),     // 23: cairn.v1.SetQuotaResponse
-	(*ListQuotasRequest)(nil),    // 24: cairn.v1.ListQuotasRequest
-	(*ListQuotasResponse)(nil),   // 25: cairn.v1.ListQuotasResponse
-	(*ListTasksRequest)(nil),     // 26: cairn.v1.ListTasksRequest
-	(*ListTasksResponse)(nil),    // 27: cairn.v1.ListTasksResponse
-	(*GetTaskRequest)(nil),       // 28: cairn.v1.GetTaskRequest
-	(*GetTaskResponse)(nil),      // 29: cairn.v1.GetTaskResponse
-	(*WaitTaskRequest)(nil),      // 30: cairn.v1.WaitTaskRequest
-	(*WaitTaskResponse)(nil),     // 31: cairn.v1.WaitTaskResponse
-	(*CancelTaskRequest)(nil),    // 32: cairn.v1.CancelTaskRequest
-	(*CancelTaskResponse)(nil),   // 33: cairn.v1.CancelTaskResponse
-	(*User)(nil),                 // 34: cairn.v1.User
-	(*CreateUserRequest)(nil),    // 35: cairn.v1.CreateUserRequest
-	(*CreateUserResponse)(nil),   // 36: cairn.v1.CreateUserResponse
-	(*ListUsersRequest)(nil),     // 37: cairn.v1.ListUsersRequest
-	(*ListUsersResponse)(nil),    // 38: cairn.v1.ListUsersResponse
-	(*DeleteUserRequest)(nil),    // 39: cairn.v1.DeleteUserRequest
-	(*DeleteUserResponse)(nil),   // 40: cairn.v1.DeleteUserResponse
-	(*RefreshUserRequest)(nil),   // 41: cairn.v1.RefreshUserRequest
-	(*RefreshUserResponse)(nil),  // 42: cairn.v1.RefreshUserResponse
-	(*CreateLoginRequest)(nil),   // 43: cairn.v1.CreateLoginRequest
-	(*CreateLoginResponse)(nil),  // 44: cairn.v1.CreateLoginResponse
-	(*Event)(nil),                // 45: cairn.v1.Event
-	(*ListEventsRequest)(nil),    // 46: cairn.v1.ListEventsRequest
-	(*ListEventsResponse)(nil),   // 47: cairn.v1.ListEventsResponse
-	(*FollowEventsRequest)(nil),  // 48: cairn.v1.FollowEventsRequest
-	(*FollowEventsResponse)(nil), // 49: cairn.v1.FollowEventsResponse
-	nil,                          // 50: cairn.v1.ShareType.SpecsEntry
-	nil,                          // 51: cairn.v1.ShareType.AnnotationsEntry
-	nil,                          // 52: cairn.v1.UpdateTypeRequest.SetSpecsEntry
-	nil,                          // 53: cairn.v1.UpdateTypeRequest.SetAnnotationsEntry
-	(*Mutation)(nil),             // 54: cairn.v1.Mutation
-	(*Read)(nil),                 // 55: cairn.v1.Read
-	(*Task)(nil),                 // 56: cairn.v1.Task
+	(*GetCapacityRequest)(nil),   // 11: cairn.v1.GetCapacityRequest
+	(*GetCapacityResponse)(nil),  // 12: cairn.v1.GetCapacityResponse
+	(*Quota)(nil),                // 13: cairn.v1.Quota
+	(*Limit)(nil),                // 14: cairn.v1.Limit
+	(*ListLimitsRequest)(nil),    // 15: cairn.v1.ListLimitsRequest
+	(*ListLimitsResponse)(nil),   // 16: cairn.v1.ListLimitsResponse
+	(*SetLimitsRequest)(nil),     // 17: cairn.v1.SetLimitsRequest
+	(*SetLimitsResponse)(nil),    // 18: cairn.v1.SetLimitsResponse
+	(*Footprint)(nil),            // 19: cairn.v1.Footprint
+	(*VolumeLimits)(nil),         // 20: cairn.v1.VolumeLimits
+	(*Amounts)(nil),              // 21: cairn.v1.Amounts
+	(*GetQuotaRequest)(nil),      // 22: cairn.v1.GetQuotaRequest
+	(*GetQuotaResponse)(nil),     // 23: cairn.v1.GetQuotaResponse
+	(*SetQuotaRequest)(nil),      // 24: cairn.v1.SetQuotaRequest
+	(*SetQuotaResponse)(nil),     // 25: cairn.v1.SetQuotaResponse
+	(*ListQuotasRequest)(nil),    // 26: cairn.v1.ListQuotasRequest
+	(*ListQuotasResponse)(nil),   // 27: cairn.v1.ListQuotasResponse
+	(*ListTasksRequest)(nil),     // 28: cairn.v1.ListTasksRequest
+	(*ListTasksResponse)(nil),    // 29: cairn.v1.ListTasksResponse
+	(*GetTaskRequest)(nil),       // 30: cairn.v1.GetTaskRequest
+	(*GetTaskResponse)(nil),      // 31: cairn.v1.GetTaskResponse
+	(*WaitTaskRequest)(nil),      // 32: cairn.v1.WaitTaskRequest
+	(*WaitTaskResponse)(nil),     // 33: cairn.v1.WaitTaskResponse
+	(*CancelTaskRequest)(nil),    // 34: cairn.v1.CancelTaskRequest
+	(*CancelTaskResponse)(nil),   // 35: cairn.v1.CancelTaskResponse
+	(*User)(nil),                 // 36: cairn.v1.User
+	(*CreateUserRequest)(nil),    // 37: cairn.v1.CreateUserRequest
+	(*CreateUserResponse)(nil),   // 38: cairn.v1.CreateUserResponse
+	(*ListUsersRequest)(nil),     // 39: cairn.v1.ListUsersRequest
+	(*ListUsersResponse)(nil),    // 40: cairn.v1.ListUsersResponse
+	(*DeleteUserRequest)(nil),    // 41: cairn.v1.DeleteUserRequest
+	(*DeleteUserResponse)(nil),   // 42: cairn.v1.DeleteUserResponse
+	(*RefreshUserRequest)(nil),   // 43: cairn.v1.RefreshUserRequest
+	(*RefreshUserResponse)(nil),  // 44: cairn.v1.RefreshUserResponse
+	(*CreateLoginRequest)(nil),   // 45: cairn.v1.CreateLoginRequest
+	(*CreateLoginResponse)(nil),  // 46: cairn.v1.CreateLoginResponse
+	(*Event)(nil),                // 47: cairn.v1.Event
+	(*ListEventsRequest)(nil),    // 48: cairn.v1.ListEventsRequest
+	(*ListEventsResponse)(nil),   // 49: cairn.v1.ListEventsResponse
+	(*FollowEventsRequest)(nil),  // 50: cairn.v1.FollowEventsRequest
+	(*FollowEventsResponse)(nil), // 51: cairn.v1.FollowEventsResponse
+	nil,                          // 52: cairn.v1.ShareType.SpecsEntry
+	nil,                          // 53: cairn.v1.ShareType.AnnotationsEntry
+	nil,                          // 54: cairn.v1.UpdateTypeRequest.SetSpecsEntry
+	nil,                          // 55: cairn.v1.UpdateTypeRequest.SetAnnotationsEntry
+	(*Mutation)(nil),             // 56: cairn.v1.Mutation
+	(*Read)(nil),                 // 57: cairn.v1.Read
+	(*Task)(nil),                 // 58: cairn.v1.Task
 }
 var file_cairn_v1_admin_proto_depIdxs = []int32{
-	50, // 0: cairn.v1.ShareType.specs:type_name -> cairn.v1.ShareType.SpecsEntry
-	51, // 1: cairn.v1.ShareType.annotations:type_name -> cairn.v1.ShareType.AnnotationsEntry
-	54, // 2: cairn.v1.CreateTypeRequest.mutation:type_name -> cairn.v1.Mutation
+	52, // 0: cairn.v1.ShareType.specs:type_name -> cairn.v1.ShareType.SpecsEntry
+	53, // 1: cairn.v1.ShareType.annotations:type_name -> cairn.v1.ShareType.AnnotationsEntry
+	56, // 2: cairn.v1.CreateTypeRequest.mutation:type_name -> cairn.v1.Mutation
 	0,  // 3: cairn.v1.CreateTypeRequest.type:type_name -> cairn.v1.ShareType
 	0,  // 4: cairn.v1.CreateTypeResponse.type:type_name -> cairn.v1.ShareType
-	55, // 5: cairn.v1.ListTypesRequest.read:type_name -> cairn.v1.Read
+	57, // 5: cairn.v1.ListTypesRequest.read:type_name -> cairn.v1.Read
 	0,  // 6: cairn.v1.ListTypesResponse.types:type_name -> cairn.v1.ShareType
-	55, // 7: cairn.v1.GetTypeRequest.read:type_name -> cairn.v1.Read
+	57, // 7: cairn.v1.GetTypeRequest.read:type_name -> cairn.v1.Read
 	0,  // 8: cairn.v1.GetTypeResponse.type:type_name -> cairn.v1.ShareType
-	54, // 9: cairn.v1.UpdateTypeRequest.mutation:type_name -> cairn.v1.Mutation
-	52, // 10: cairn.v1.UpdateTypeRequest.set_specs:type_name -> cairn.v1.UpdateTypeRequest.SetSpecsEntry
-	53, // 11: cairn.v1.UpdateTypeRequest.set_annotations:type_name -> cairn.v1.UpdateTypeRequest.SetAnnotationsEntry
+	56, // 9: cairn.v1.UpdateTypeRequest.mutation:type_name -> cairn.v1.Mutation
+	54, // 10: cairn.v1.UpdateTypeRequest.set_specs:type_name -> cairn.v1.UpdateTypeRequest.SetSpecsEntry
+	55, // 11: cairn.v1.UpdateTypeRequest.set_annotations:type_name -> cairn.v1.UpdateTypeRequest.SetAnnotationsEntry
 	0,  // 12: cairn.v1.UpdateTypeResponse.type:type_name -> cairn.v1.ShareType
-	54, // 13: cairn.v1.DeleteTypeRequest.mutation:type_name -> cairn.v1.Mutation
-	19, // 14: cairn.v1.Quota.limits:type_name -> cairn.v1.Amounts
-	19, // 15: cairn.v1.Quota.usage:type_name -> cairn.v1.Amounts
-	18, // 16: cairn.v1.Quota.volume_limits:type_name -> cairn.v1.VolumeLimits
-	19, // 17: cairn.v1.Quota.volume_usage:type_name -> cairn.v1.Amounts
-	17, // 18: cairn.v1.Quota.footprint_limits:type_name -> cairn.v1.Footprint
-	17, // 19: cairn.v1.Quota.footprint:type_name -> cairn.v1.Footprint
-	12, // 20: cairn.v1.Quota.scoped_limits:type_name -> cairn.v1.Limit
-	55, // 21: cairn.v1.ListLimitsRequest.read:type_name -> cairn.v1.Read
-	12, // 22: cairn.v1.ListLimitsResponse.limits:type_name -> cairn.v1.Limit
-	54, // 23: cairn.v1.SetLimitsRequest.mutation:type_name -> cairn.v1.Mutation
-	12, // 24: cairn.v1.SetLimitsRequest.limits:type_name -> cairn.v1.Limit
-	12, // 25: cairn.v1.SetLimitsResponse.limits:type_name -> cairn.v1.Limit
-	55, // 26: cairn.v1.GetQuotaRequest.read:type_name -> cairn.v1.Read
-	11, // 27: cairn.v1.GetQuotaResponse.quota:type_name -> cairn.v1.Quota
-	54, // 28: cairn.v1.SetQuotaRequest.mutation:type_name -> cairn.v1.Mutation
-	11, // 29: cairn.v1.SetQuotaResponse.quota:type_name -> cairn.v1.Quota
-	55, // 30: cairn.v1.ListQuotasRequest.read:type_name -> cairn.v1.Read
-	11, // 31: cairn.v1.ListQuotasResponse.quotas:type_name -> cairn.v1.Quota
-	55, // 32: cairn.v1.ListTasksRequest.read:type_name -> cairn.v1.Read
-	56, // 33: cairn.v1.ListTasksResponse.tasks:type_name -> cairn.v1.Task
-	55, // 34: cairn.v1.GetTaskRequest.read:type_name -> cairn.v1.Read
-	56, // 35: cairn.v1.GetTaskResponse.task:type_name -> cairn.v1.Task
-	56, // 36: cairn.v1.WaitTaskResponse.task:type_name -> cairn.v1.Task
-	54, // 37: cairn.v1.CancelTaskRequest.mutation:type_name -> cairn.v1.Mutation
-	56, // 38: cairn.v1.CancelTaskResponse.task:type_name -> cairn.v1.Task
-	54, // 39: cairn.v1.CreateUserRequest.mutation:type_name -> cairn.v1.Mutation
-	34, // 40: cairn.v1.CreateUserRequest.user:type_name -> cairn.v1.User
-	34, // 41: cairn.v1.CreateUserResponse.user:type_name -> cairn.v1.User
-	55, // 42: cairn.v1.ListUsersRequest.read:type_name -> cairn.v1.Read
-	34, // 43: cairn.v1.ListUsersResponse.users:type_name -> cairn.v1.User
-	54, // 44: cairn.v1.DeleteUserRequest.mutation:type_name -> cairn.v1.Mutation
-	54, // 45: cairn.v1.RefreshUserRequest.mutation:type_name -> cairn.v1.Mutation
-	55, // 46: cairn.v1.ListEventsRequest.read:type_name -> cairn.v1.Read
-	45, // 47: cairn.v1.ListEventsResponse.events:type_name -> cairn.v1.Event
-	45, // 48: cairn.v1.FollowEventsResponse.event:type_name -> cairn.v1.Event
+	56, // 13: cairn.v1.DeleteTypeRequest.mutation:type_name -> cairn.v1.Mutation
+	21, // 14: cairn.v1.Quota.limits:type_name -> cairn.v1.Amounts
+	21, // 15: cairn.v1.Quota.usage:type_name -> cairn.v1.Amounts
+	20, // 16: cairn.v1.Quota.volume_limits:type_name -> cairn.v1.VolumeLimits
+	21, // 17: cairn.v1.Quota.volume_usage:type_name -> cairn.v1.Amounts
+	19, // 18: cairn.v1.Quota.footprint_limits:type_name -> cairn.v1.Footprint
+	19, // 19: cairn.v1.Quota.footprint:type_name -> cairn.v1.Footprint
+	14, // 20: cairn.v1.Quota.scoped_limits:type_name -> cairn.v1.Limit
+	57, // 21: cairn.v1.ListLimitsRequest.read:type_name -> cairn.v1.Read
+	14, // 22: cairn.v1.ListLimitsResponse.limits:type_name -> cairn.v1.Limit
+	56, // 23: cairn.v1.SetLimitsRequest.mutation:type_name -> cairn.v1.Mutation
+	14, // 24: cairn.v1.SetLimitsRequest.limits:type_name -> cairn.v1.Limit
+	14, // 25: cairn.v1.SetLimitsResponse.limits:type_name -> cairn.v1.Limit
+	57, // 26: cairn.v1.GetQuotaRequest.read:type_name -> cairn.v1.Read
+	13, // 27: cairn.v1.GetQuotaResponse.quota:type_name -> cairn.v1.Quota
+	56, // 28: cairn.v1.SetQuotaRequest.mutation:type_name -> cairn.v1.Mutation
+	13, // 29: cairn.v1.SetQuotaResponse.quota:type_name -> cairn.v1.Quota
+	57, // 30: cairn.v1.ListQuotasRequest.read:type_name -> cairn.v1.Read
+	13, // 31: cairn.v1.ListQuotasResponse.quotas:type_name -> cairn.v1.Quota
+	57, // 32: cairn.v1.ListTasksRequest.read:type_name -> cairn.v1.Read
+	58, // 33: cairn.v1.ListTasksResponse.tasks:type_name -> cairn.v1.Task
+	57, // 34: cairn.v1.GetTaskRequest.read:type_name -> cairn.v1.Read
+	58, // 35: cairn.v1.GetTaskResponse.task:type_name -> cairn.v1.Task
+	58, // 36: cairn.v1.WaitTaskResponse.task:type_name -> cairn.v1.Task
+	56, // 37: cairn.v1.CancelTaskRequest.mutation:type_name -> cairn.v1.Mutation
+	58, // 38: cairn.v1.CancelTaskResponse.task:type_name -> cairn.v1.Task
+	56, // 39: cairn.v1.CreateUserRequest.mutation:type_name -> cairn.v1.Mutation
+	36, // 40: cairn.v1.CreateUserRequest.user:type_name -> cairn.v1.User
+	36, // 41: cairn.v1.CreateUserResponse.user:type_name -> cairn.v1.User
+	57, // 42: cairn.v1.ListUsersRequest.read:type_name -> cairn.v1.Read
+	36, // 43: cairn.v1.ListUsersResponse.users:type_name -> cairn.v1.User
+	56, // 44: cairn.v1.DeleteUserRequest.mutation:type_name -> cairn.v1.Mutation
+	56, // 45: cairn.v1.RefreshUserRequest.mutation:type_name -> cairn.v1.Mutation
+	57, // 46: cairn.v1.ListEventsRequest.read:type_name -> cairn.v1.Read
+	47, // 47: cairn.v1.ListEventsResponse.events:type_name -> cairn.v1.Event
+	47, // 48: cairn.v1.FollowEventsResponse.event:type_name -> cairn.v1.Event
 	1,  // 49: cairn.v1.TypeService.CreateType:input_type -> cairn.v1.CreateTypeRequest
 	3,  // 50: cairn.v1.TypeService.ListTypes:input_type -> cairn.v1.ListTypesRequest
 	5,  // 51: cairn.v1.TypeService.GetType:input_type -> cairn.v1.GetTypeRequest
 	7,  // 52: cairn.v1.TypeService.UpdateType:input_type -> cairn.v1.UpdateTypeRequest
 	9,  // 53: cairn.v1.TypeService.DeleteType:input_type -> cairn.v1.DeleteTypeRequest
-	20, // 54: cairn.v1.QuotaService.GetQuota:input_type -> cairn.v1.GetQuotaRequest
-	22, // 55: cairn.v1.QuotaService.SetQuota:input_type -> cairn.v1.SetQuotaRequest
-	24, // 56: cairn.v1.QuotaService.ListQuotas:input_type -> cairn.v1.ListQuotasRequest
-	13, // 57: cairn.v1.QuotaService.ListLimits:input_type -> cairn.v1.ListLimitsRequest
-	15, // 58: cairn.v1.QuotaService.SetLimits:input_type -> cairn.v1.SetLimitsRequest
-	26, // 59: cairn.v1.TaskService.ListTasks:input_type -> cairn.v1.ListTasksRequest
-	28, // 60: cairn.v1.TaskService.GetTask:input_type -> cairn.v1.GetTaskRequest
-	30, // 61: cairn.v1.TaskService.WaitTask:input_type -> cairn.v1.WaitTaskRequest
-	32, // 62: cairn.v1.TaskService.CancelTask:input_type -> cairn.v1.CancelTaskRequest
-	35, // 63: cairn.v1.UserService.CreateUser:input_type -> cairn.v1.CreateUserRequest
-	37, // 64: cairn.v1.UserService.ListUsers:input_type -> cairn.v1.ListUsersRequest
-	39, // 65: cairn.v1.UserService.DeleteUser:input_type -> cairn.v1.DeleteUserRequest
-	43, // 66: cairn.v1.UserService.CreateLogin:input_type -> cairn.v1.CreateLoginRequest
-	41, // 67: cairn.v1.UserService.RefreshUser:input_type -> cairn.v1.RefreshUserRequest
-	46, // 68: cairn.v1.EventService.ListEvents:input_type -> cairn.v1.ListEventsRequest
-	48, // 69: cairn.v1.EventService.FollowEvents:input_type -> cairn.v1.FollowEventsRequest
-	2,  // 70: cairn.v1.TypeService.CreateType:output_type -> cairn.v1.CreateTypeResponse
-	4,  // 71: cairn.v1.TypeService.ListTypes:output_type -> cairn.v1.ListTypesResponse
-	6,  // 72: cairn.v1.TypeService.GetType:output_type -> cairn.v1.GetTypeResponse
-	8,  // 73: cairn.v1.TypeService.UpdateType:output_type -> cairn.v1.UpdateTypeResponse
-	10, // 74: cairn.v1.TypeService.DeleteType:output_type -> cairn.v1.DeleteTypeResponse
-	21, // 75: cairn.v1.QuotaService.GetQuota:output_type -> cairn.v1.GetQuotaResponse
-	23, // 76: cairn.v1.QuotaService.SetQuota:output_type -> cairn.v1.SetQuotaResponse
-	25, // 77: cairn.v1.QuotaService.ListQuotas:output_type -> cairn.v1.ListQuotasResponse
-	14, // 78: cairn.v1.QuotaService.ListLimits:output_type -> cairn.v1.ListLimitsResponse
-	16, // 79: cairn.v1.QuotaService.SetLimits:output_type -> cairn.v1.SetLimitsResponse
-	27, // 80: cairn.v1.TaskService.ListTasks:output_type -> cairn.v1.ListTasksResponse
-	29, // 81: cairn.v1.TaskService.GetTask:output_type -> cairn.v1.GetTaskResponse
-	31, // 82: cairn.v1.TaskService.WaitTask:output_type -> cairn.v1.WaitTaskResponse
-	33, // 83: cairn.v1.TaskService.CancelTask:output_type -> cairn.v1.CancelTaskResponse
-	36, // 84: cairn.v1.UserService.CreateUser:output_type -> cairn.v1.CreateUserResponse
-	38, // 85: cairn.v1.UserService.ListUsers:output_type -> cairn.v1.ListUsersResponse
-	40, // 86: cairn.v1.UserService.DeleteUser:output_type -> cairn.v1.DeleteUserResponse
-	44, // 87: cairn.v1.UserService.CreateLogin:output_type -> cairn.v1.CreateLoginResponse
-	42, // 88: cairn.v1.UserService.RefreshUser:output_type -> cairn.v1.RefreshUserResponse
-	47, // 89: cairn.v1.EventService.ListEvents:output_type -> cairn.v1.ListEventsResponse
-	49, // 90: cairn.v1.EventService.FollowEvents:output_type -> cairn.v1.FollowEventsResponse
-	70, // [70:91] is the sub-list for method output_type
-	49, // [49:70] is the sub-list for method input_type
+	22, // 54: cairn.v1.QuotaService.GetQuota:input_type -> cairn.v1.GetQuotaRequest
+	24, // 55: cairn.v1.QuotaService.SetQuota:input_type -> cairn.v1.SetQuotaRequest
+	26, // 56: cairn.v1.QuotaService.ListQuotas:input_type -> cairn.v1.ListQuotasRequest
+	15, // 57: cairn.v1.QuotaService.ListLimits:input_type -> cairn.v1.ListLimitsRequest
+	17, // 58: cairn.v1.QuotaService.SetLimits:input_type -> cairn.v1.SetLimitsRequest
+	11, // 59: cairn.v1.QuotaService.GetCapacity:input_type -> cairn.v1.GetCapacityRequest
+	28, // 60: cairn.v1.TaskService.ListTasks:input_type -> cairn.v1.ListTasksRequest
+	30, // 61: cairn.v1.TaskService.GetTask:input_type -> cairn.v1.GetTaskRequest
+	32, // 62: cairn.v1.TaskService.WaitTask:input_type -> cairn.v1.WaitTaskRequest
+	34, // 63: cairn.v1.TaskService.CancelTask:input_type -> cairn.v1.CancelTaskRequest
+	37, // 64: cairn.v1.UserService.CreateUser:input_type -> cairn.v1.CreateUserRequest
+	39, // 65: cairn.v1.UserService.ListUsers:input_type -> cairn.v1.ListUsersRequest
+	41, // 66: cairn.v1.UserService.DeleteUser:input_type -> cairn.v1.DeleteUserRequest
+	45, // 67: cairn.v1.UserService.CreateLogin:input_type -> cairn.v1.CreateLoginRequest
+	43, // 68: cairn.v1.UserService.RefreshUser:input_type -> cairn.v1.RefreshUserRequest
+	48, // 69: cairn.v1.EventService.ListEvents:input_type -> cairn.v1.ListEventsRequest
+	50, // 70: cairn.v1.EventService.FollowEvents:input_type -> cairn.v1.FollowEventsRequest
+	2,  // 71: cairn.v1.TypeService.CreateType:output_type -> cairn.v1.CreateTypeResponse
+	4,  // 72: cairn.v1.TypeService.ListTypes:output_type -> cairn.v1.ListTypesResponse
+	6,  // 73: cairn.v1.TypeService.GetType:output_type -> cairn.v1.GetTypeResponse
+	8,  // 74: cairn.v1.TypeService.UpdateType:output_type -> cairn.v1.UpdateTypeResponse
+	10, // 75: cairn.v1.TypeService.DeleteType:output_type -> cairn.v1.DeleteTypeResponse
+	23, // 76: cairn.v1.QuotaService.GetQuota:output_type -> cairn.v1.GetQuotaResponse
+	25, // 77: cairn.v1.QuotaService.SetQuota:output_type -> cairn.v1.SetQuotaResponse
+	27, // 78: cairn.v1.QuotaService.ListQuotas:output_type -> cairn.v1.ListQuotasResponse
+	16, // 79: cairn.v1.QuotaService.ListLimits:output_type -> cairn.v1.ListLimitsResponse
+	18, // 80: cairn.v1.QuotaService.SetLimits:output_type -> cairn.v1.SetLimitsResponse
+	12, // 81: cairn.v1.QuotaService.GetCapacity:output_type -> cairn.v1.GetCapacityResponse
+	29, // 82: cairn.v1.TaskService.ListTasks:output_type -> cairn.v1.ListTasksResponse
+	31, // 83: cairn.v1.TaskService.GetTask:output_type -> cairn.v1.GetTaskResponse
+	33, // 84: cairn.v1.TaskService.WaitTask:output_type -> cairn.v1.WaitTaskResponse
+	35, // 85: cairn.v1.TaskService.CancelTask:output_type -> cairn.v1.CancelTaskResponse
+	38, // 86: cairn.v1.UserService.CreateUser:output_type -> cairn.v1.CreateUserResponse
+	40, // 87: cairn.v1.UserService.ListUsers:output_type -> cairn.v1.ListUsersResponse
+	42, // 88: cairn.v1.UserService.DeleteUser:output_type -> cairn.v1.DeleteUserResponse
+	46, // 89: cairn.v1.UserService.CreateLogin:output_type -> cairn.v1.CreateLoginResponse
+	44, // 90: cairn.v1.UserService.RefreshUser:output_type -> cairn.v1.RefreshUserResponse
+	49, // 91: cairn.v1.EventService.ListEvents:output_type -> cairn.v1.ListEventsResponse
+	51, // 92: cairn.v1.EventService.FollowEvents:output_type -> cairn.v1.FollowEventsResponse
+	71, // [71:93] is the sub-list for method output_type
+	49, // [49:71] is the sub-list for method input_type
 	49, // [49:49] is the sub-list for extension type_name
 	49, // [49:49] is the sub-list for extension extendee
 	0,  // [0:49] is the sub-list for field type_name
@@ -3859,15 +4000,15 @@ func file_cairn_v1_admin_proto_init() {
 	file_cairn_v1_common_proto_init()
 	file_cairn_v1_admin_proto_msgTypes[0].OneofWrappers = []any{}
 	file_cairn_v1_admin_proto_msgTypes[7].OneofWrappers = []any{}
-	file_cairn_v1_admin_proto_msgTypes[18].OneofWrappers = []any{}
-	file_cairn_v1_admin_proto_msgTypes[22].OneofWrappers = []any{}
+	file_cairn_v1_admin_proto_msgTypes[20].OneofWrappers = []any{}
+	file_cairn_v1_admin_proto_msgTypes[24].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cairn_v1_admin_proto_rawDesc), len(file_cairn_v1_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   54,
+			NumMessages:   56,
 			NumExtensions: 0,
 			NumServices:   5,
 		},

@@ -291,11 +291,12 @@ var TypeService_ServiceDesc = grpc.ServiceDesc{
 }
 
 const (
-	QuotaService_GetQuota_FullMethodName   = "/cairn.v1.QuotaService/GetQuota"
-	QuotaService_SetQuota_FullMethodName   = "/cairn.v1.QuotaService/SetQuota"
-	QuotaService_ListQuotas_FullMethodName = "/cairn.v1.QuotaService/ListQuotas"
-	QuotaService_ListLimits_FullMethodName = "/cairn.v1.QuotaService/ListLimits"
-	QuotaService_SetLimits_FullMethodName  = "/cairn.v1.QuotaService/SetLimits"
+	QuotaService_GetQuota_FullMethodName    = "/cairn.v1.QuotaService/GetQuota"
+	QuotaService_SetQuota_FullMethodName    = "/cairn.v1.QuotaService/SetQuota"
+	QuotaService_ListQuotas_FullMethodName  = "/cairn.v1.QuotaService/ListQuotas"
+	QuotaService_ListLimits_FullMethodName  = "/cairn.v1.QuotaService/ListLimits"
+	QuotaService_SetLimits_FullMethodName   = "/cairn.v1.QuotaService/SetLimits"
+	QuotaService_GetCapacity_FullMethodName = "/cairn.v1.QuotaService/GetCapacity"
 )
 
 // QuotaServiceClient is the client API for QuotaService service.
@@ -315,6 +316,9 @@ type QuotaServiceClient interface {
 	// SetLimits atomically changes limits of a project, its users and its types, or the defaults.
 	// Existing resources are not affected.
 	SetLimits(ctx context.Context, in *SetLimitsRequest, opts ...grpc.CallOption) (*SetLimitsResponse, error)
+	// GetCapacity returns the space that the pools have left for new shares of a type. It names no
+	// pool, and ignores the project's limits.
+	GetCapacity(ctx context.Context, in *GetCapacityRequest, opts ...grpc.CallOption) (*GetCapacityResponse, error)
 }
 
 type quotaServiceClient struct {
@@ -375,6 +379,16 @@ func (c *quotaServiceClient) SetLimits(ctx context.Context, in *SetLimitsRequest
 	return out, nil
 }
 
+func (c *quotaServiceClient) GetCapacity(ctx context.Context, in *GetCapacityRequest, opts ...grpc.CallOption) (*GetCapacityResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GetCapacityResponse)
+	err := c.cc.Invoke(ctx, QuotaService_GetCapacity_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // QuotaServiceServer is the server API for QuotaService service.
 // All implementations must embed UnimplementedQuotaServiceServer
 // for forward compatibility.
@@ -392,6 +406,9 @@ type QuotaServiceServer interface {
 	// SetLimits atomically changes limits of a project, its users and its types, or the defaults.
 	// Existing resources are not affected.
 	SetLimits(context.Context, *SetLimitsRequest) (*SetLimitsResponse, error)
+	// GetCapacity returns the space that the pools have left for new shares of a type. It names no
+	// pool, and ignores the project's limits.
+	GetCapacity(context.Context, *GetCapacityRequest) (*GetCapacityResponse, error)
 	mustEmbedUnimplementedQuotaServiceServer()
 }
 
@@ -416,6 +433,9 @@ func (UnimplementedQuotaServiceServer) ListLimits(context.Context, *ListLimitsRe
 }
 func (UnimplementedQuotaServiceServer) SetLimits(context.Context, *SetLimitsRequest) (*SetLimitsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method SetLimits not implemented")
+}
+func (UnimplementedQuotaServiceServer) GetCapacity(context.Context, *GetCapacityRequest) (*GetCapacityResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method GetCapacity not implemented")
 }
 func (UnimplementedQuotaServiceServer) mustEmbedUnimplementedQuotaServiceServer() {}
 func (UnimplementedQuotaServiceServer) testEmbeddedByValue()                      {}
@@ -528,6 +548,24 @@ func _QuotaService_SetLimits_Handler(srv interface{}, ctx context.Context, dec f
 	return interceptor(ctx, in, info, handler)
 }
 
+func _QuotaService_GetCapacity_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetCapacityRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(QuotaServiceServer).GetCapacity(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: QuotaService_GetCapacity_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(QuotaServiceServer).GetCapacity(ctx, req.(*GetCapacityRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // QuotaService_ServiceDesc is the grpc.ServiceDesc for QuotaService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -554,6 +592,10 @@ var QuotaService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "SetLimits",
 			Handler:    _QuotaService_SetLimits_Handler,
+		},
+		{
+			MethodName: "GetCapacity",
+			Handler:    _QuotaService_GetCapacity_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},
