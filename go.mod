@@ -9,6 +9,7 @@ require (
 	github.com/cloudsoda/go-smb2 v0.0.0-20261105190815-95be04a983b8
 	github.com/cloudsoda/sddl v0.0.0-20261105185302-1c8f96799263
 	github.com/cockroachdb/datadriven v1.0.3
+	github.com/container-storage-interface/spec v1.14.0
 	github.com/expr-lang/expr v1.18.2
 	github.com/google/btree v1.1.3
 	github.com/google/nftables v0.3.0
@@ -28,6 +29,8 @@ require (
 	github.com/klauspost/compress v1.20.1
 	github.com/mdlayher/genetlink v1.4.0
 	github.com/mdlayher/netlink v1.9.0
+	github.com/moby/sys/mount v0.3.5
+	github.com/moby/sys/mountinfo v0.8.0
 	github.com/netresearch/go-cron v0.15.1
 	github.com/pelletier/go-toml/v2 v2.4.3
 	github.com/prometheus/client_golang v1.25.0

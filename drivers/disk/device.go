@@ -215,31 +215,40 @@ func parseDeviceIndex(device string) (uint32, error) {
 	return uint32(index), nil
 }
 
-// Find returns the path of the volume's NBD device, or "" if there is none.
+// Find returns the path of the volume's NBD or loop device, or "" if there is none.
 func Find(volume string) (device string, err error) {
 	devices, err := FindAll(func(label string) bool { return label == volume })
-	if len(devices) == 0 {
+	switch {
+	case err != nil:
 		return "", err
+	case len(devices) == 0:
+		return findLoop(volume)
 	}
 	return devices[0], nil
 }
 
 // FindAll returns the paths of the NBD devices with a matching label.
 func FindAll(matches func(label string) bool) (devices []string, err error) {
-	backends, err := filepath.Glob("/sys/block/nbd*/backend")
+	return findByAttribute("nbd*", "backend", matches)
+}
+
+// findByAttribute returns the block devices whose name matches a pattern, and whose sysfs attribute
+// has a matching value.
+func findByAttribute(pattern, attribute string, matches func(value string) bool) (devices []string, err error) {
+	dirs, err := filepath.Glob("/sys/block/" + pattern)
 	if err != nil {
 		return nil, err
 	}
-	for _, backend := range backends {
-		name, err := os.ReadFile(backend)
+	for _, dir := range dirs {
+		value, err := os.ReadFile(filepath.Join(dir, attribute))
 		if errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.ENODEV) {
-			continue // The device was disconnected meanwhile.
+			continue // The device is not connected.
 		}
 		if err != nil {
 			return nil, fmt.Errorf("devices of this machine: %w", err)
 		}
-		if matches(strings.TrimSpace(string(name))) {
-			devices = append(devices, "/dev/"+filepath.Base(filepath.Dir(backend)))
+		if matches(strings.TrimSpace(string(value))) {
+			devices = append(devices, "/dev/"+filepath.Base(dir))
 		}
 	}
 	return devices, nil
@@ -249,9 +258,9 @@ func FindAll(matches func(label string) bool) (devices []string, err error) {
 // if the device is mounted or part of another device.
 func Settle(device string) error { return withExclusiveOpen(device, unix.Fsync) }
 
-// checkUnused returns nil if the device is not in use. It works even if the server does not
+// CheckUnused returns nil if the device is not in use. It works even if the server does not
 // respond.
-func checkUnused(device string) error {
+func CheckUnused(device string) error {
 	return withExclusiveOpen(device, func(int) error { return nil })
 }
 

@@ -23,6 +23,24 @@ type Login struct {
 	CHAP           cairn.CHAP
 }
 
+// ErrNoInitiatorName reports that open-iscsi has not generated this machine's name yet.
+var ErrNoInitiatorName = errors.New("has no line that begins with InitiatorName=")
+
+// InitiatorName reads the iSCSI name of the system at root from the configuration of open-iscsi.
+func InitiatorName(root string) (string, error) {
+	file := filepath.Join(root, "etc/iscsi/initiatorname.iscsi")
+	text, err := os.ReadFile(file)
+	if err != nil {
+		return "", err
+	}
+	for line := range strings.Lines(string(text)) {
+		if name, ok := strings.CutPrefix(strings.TrimSpace(line), "InitiatorName="); ok {
+			return name, nil
+		}
+	}
+	return "", fmt.Errorf("%s: %w", file, ErrNoInitiatorName)
+}
+
 // Exit codes of iscsiadm that mean there was nothing to do (see "EXIT STATUS" in its manual).
 const (
 	alreadyLoggedIn = 15
@@ -85,7 +103,7 @@ func (l Login) logoutStaleSession(ctx context.Context) error {
 		}
 		device, err := sessionDevice(session, l.LUN)
 		if err == nil && device != "" {
-			err = checkUnused(device)
+			err = CheckUnused(device)
 		}
 		if err != nil {
 			return fmt.Errorf("the disk of an earlier attachment is still here; unmount it first: %w", err)
@@ -118,6 +136,14 @@ func (l Login) runISCSIAdm(ctx context.Context, okCode int, args ...string) erro
 		return fmt.Errorf("iscsiadm: is not installed on this machine; the package is open-iscsi: %w", cairn.ErrNotSupported)
 	}
 	return err
+}
+
+// Rescan makes the kernel read the size of an iSCSI device again.
+func Rescan(device string) error {
+	if err := os.WriteFile(filepath.Join("/sys/block", filepath.Base(device), "device/rescan"), []byte("1"), 0); err != nil {
+		return fmt.Errorf("%s: rescan: %w", device, err)
+	}
+	return nil
 }
 
 // Session returns the device path of a LUN of a target that this machine is logged in to, or "".

@@ -1,6 +1,6 @@
 // Package disk attaches volumes to this machine as block devices, over NBD or iSCSI. For NBD, the
 // kernel's driver sends its requests over a socket to a Relay, which forwards them to the volume's
-// current server.
+// current server. Without that driver, a loop device on a FUSE file sends the same requests.
 //
 // The package has no knowledge of the cluster. The caller supplies a function that connects to the
 // server.

@@ -7,6 +7,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -16,6 +17,9 @@ import (
 
 // Dir is the directory for the logs and the lock file of this machine's attached disks.
 const Dir = "/run/cairn"
+
+// lockTimeout is how long a relay waits while others create their devices.
+const lockTimeout = 10 * time.Second
 
 // journalLimit is how many bytes of unflushed writes a volume may hold in memory.
 const journalLimit = 64 << 20
@@ -34,11 +38,28 @@ type Host struct {
 	Attached func(*Relay)
 }
 
-// Serve attaches the volume as an NBD device, or resumes its existing device, and relays the
-// device's requests. It returns nil when the device is disconnected. If Open fails, Serve
-// disconnects the device, and its users get I/O errors.
-func Serve(ctx context.Context, h Host) error {
+// frontend creates block devices that send their requests to a relay's socket.
+type frontend interface {
+	attachVolume(volume string, server *client.Client, socket *os.File) (device string, err error)
+	Resize(device, volume string, size int64) error
+	Disconnect(device string) error
+	Close() error
+}
+
+func openFrontend(ctx context.Context) (frontend, error) {
 	driver, err := OpenDriver(ctx)
+	if errors.Is(err, cairn.ErrNotSupported) {
+		return &loopDriver{}, nil
+	}
+	return driver, err
+}
+
+// Serve attaches the volume as an NBD device, or resumes its existing device, and relays the
+// device's requests. If the kernel has no NBD driver, the device is a loop device on a FUSE file.
+// Serve returns nil when the device is disconnected. If Open fails, Serve disconnects the device,
+// and its users get I/O errors.
+func Serve(ctx context.Context, h Host) error {
+	driver, err := openFrontend(ctx)
 	if err != nil {
 		return err
 	}
@@ -81,8 +102,14 @@ func (d *Driver) attachVolume(volume string, server *client.Client, socket *os.F
 		return "", fmt.Errorf("disks of this machine: %w", err)
 	}
 	defer lock.Close()
-	if err := unix.Flock(int(lock.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
-		return "", fmt.Errorf("another volume is being attached here; try again: %w: %w", cairn.ErrBusy, err)
+	for deadline := time.Now().Add(lockTimeout); ; time.Sleep(10 * time.Millisecond) {
+		err := unix.Flock(int(lock.Fd()), unix.LOCK_EX|unix.LOCK_NB)
+		if err == nil {
+			break
+		}
+		if time.Now().After(deadline) {
+			return "", fmt.Errorf("another volume is being attached here; try again: %w: %w", cairn.ErrBusy, err)
+		}
 	}
 	device, err := Find(volume)
 	switch {
@@ -92,6 +119,18 @@ func (d *Driver) attachVolume(volume string, server *client.Client, socket *os.F
 		return device, d.Resume(device, volume, server.Size, socket)
 	}
 	return d.ConnectDevice(DeviceConfig{Label: volume, Size: server.Size, SectorSize: max(blockSize, server.MinBlock), Flags: server.Flags, Wait: deadTimeout}, socket)
+}
+
+// Remove disconnects a device that Find has returned. Pending requests fail.
+func Remove(ctx context.Context, device string) error {
+	if !CanResume(device) {
+		return (&loopDriver{}).Disconnect(device)
+	}
+	driver, err := OpenDriver(ctx)
+	if err != nil {
+		return err
+	}
+	return errors.Join(driver.Disconnect(device), driver.Close())
 }
 
 // SocketPair creates the connection between this process and the kernel.

@@ -33,7 +33,8 @@ func StartDetached(ctx context.Context, name string, args []string, log *os.File
 	defer context.AfterFunc(ctx, func() { _ = killGroup(cmd.Process.Pid) })()
 	line, err := bufio.NewReader(stdout).ReadString('\n')
 	if err == nil {
-		return strings.TrimSuffix(line, "\n"), cmd.Process.Release()
+		go func() { _ = cmd.Wait() }() // A caller that keeps running must not collect zombies.
+		return strings.TrimSuffix(line, "\n"), nil
 	}
 	err = cmd.Wait()
 	if ctx.Err() != nil {

@@ -11,6 +11,8 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"syscall"
+	"time"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers/disk"
@@ -23,47 +25,113 @@ import (
 // was ready.
 var ErrRelay = errors.New("no device")
 
+// exitTimeout is how long a relay may take to exit after its device is removed.
+const exitTimeout = 10 * time.Second
+
 // Connect returns the local block device of an attached volume, and creates the device if
-// necessary.
+// necessary. It returns cairn.ErrInUse while a device that has failed is still mounted.
 //
 // An NBD device needs a relay process that outlives the caller. Connect starts it by running this
 // executable with relayArgs. That process must run [Relay.Serve] for the attachment, and print the
 // device path as its first line.
 func Connect(ctx context.Context, attachment *pb.Attachment, relayArgs []string) (device string, err error) {
+	self, err := os.Executable()
+	if err != nil {
+		return "", fmt.Errorf("local block device: %w", err)
+	}
+	return ConnectWith(ctx, attachment, self, relayArgs)
+}
+
+// ConnectWith is like Connect, but starts the relay with another program.
+func ConnectWith(ctx context.Context, attachment *pb.Attachment, program string, args []string) (device string, err error) {
 	connection := attachment.GetConnection()
 	if at := connection.GetData(); connection.GetDriverVolumeType() == string(cairn.ProtocolISCSI) {
 		return disk.Login{Portal: at.GetTargetPortal(), Target: at.GetTargetIqn(), LUN: int(at.GetTargetLun()), CHAP: cairn.CHAP{
 			User: at.GetAuthUsername(), Password: at.GetAuthPassword(), TargetUser: at.GetTargetAuthUsername(), TargetPassword: at.GetTargetAuthPassword(),
 		}}.Connect(ctx)
 	}
-	self, err := os.Executable()
+	volume := attachment.GetVolume()
+	relay, err := readRecord(volume)
 	if err != nil {
-		return "", fmt.Errorf("local block device: %w", err)
+		return "", err
 	}
+	if device, err = disk.Find(volume); err != nil {
+		return "", err
+	}
+	switch isSame := relay.attachment == attachment.GetId(); {
+	case device != "" && isSame && relay.isRunning:
+		return device, nil
+	case device != "" && (relay.attachment == "" || isSame && disk.CanResume(device)):
+		// The new relay takes the device over.
+	default:
+		// Another host may have written since an earlier attachment, so its device is never reused.
+		if err := removeDevice(ctx, volume, device); err != nil {
+			return "", fmt.Errorf("the disk of an earlier connection is still here: %w", err)
+		}
+	}
+	return startRelay(ctx, volume, program, args)
+}
+
+func logPath(volume string) string { return filepath.Join(disk.Dir, "volume-"+volume+".log") }
+
+func startRelay(ctx context.Context, volume, program string, args []string) (device string, err error) {
 	if err := os.MkdirAll(disk.Dir, 0o755); err != nil {
 		return "", fmt.Errorf("local block device: %w", err)
 	}
-	log, err := os.OpenFile(filepath.Join(disk.Dir, "volume-"+attachment.GetVolume()+".log"), os.O_CREATE|os.O_TRUNC|os.O_APPEND|os.O_RDWR, 0o600)
+	log, err := os.OpenFile(logPath(volume), os.O_CREATE|os.O_TRUNC|os.O_APPEND|os.O_RDWR, 0o600)
 	if err != nil {
 		return "", fmt.Errorf("local block device: %w", err)
 	}
 	// Closing the log is safe, because the relay process has its own descriptor.
 	defer func() { _ = log.Close() }()
-	if device, err = tool.StartDetached(ctx, self, relayArgs, log); err != nil && ctx.Err() == nil {
+	if device, err = tool.StartDetached(ctx, program, args, log); err != nil && ctx.Err() == nil {
 		return "", fmt.Errorf("%w: %w", ErrRelay, err)
 	}
 	return device, err
 }
 
+// Find returns the local block device of a volume, or "" if this machine has none.
+func Find(volume string) (device string, err error) {
+	device, err = disk.Find(volume)
+	for _, target := range iscsi.TargetsOf(cairn.ShareID(volume)) {
+		if err == nil && device == "" {
+			device, err = disk.Session(target, iscsi.LUN)
+		}
+	}
+	return device, err
+}
+
+// Refresh asks the device of a volume to adopt the volume's current size. It does not wait for that.
+func Refresh(volume, device string) error {
+	relay, err := readRecord(volume)
+	switch {
+	case err != nil:
+		return err
+	case relay.pid > 0:
+		return syscall.Kill(relay.pid, refreshSignal)
+	}
+	return disk.Rescan(device)
+}
+
 // Disconnect flushes and removes the device of a volume, if this machine has one. It returns
 // cairn.ErrInUse while the device is mounted.
 func Disconnect(ctx context.Context, volume string) error {
+	relay, err := readRecord(volume)
+	if err != nil {
+		return err
+	}
 	device, err := disk.Find(volume)
 	if err != nil {
 		return err
 	}
-	if device != "" {
-		return disconnectNBD(ctx, device)
+	// A loop device without a relay has already failed its writes.
+	if device != "" && (relay.isRunning || disk.CanResume(device)) {
+		if err := disk.Settle(device); err != nil {
+			return err
+		}
+	}
+	if err := removeDevice(ctx, volume, device); err != nil {
+		return err
 	}
 	for _, target := range iscsi.TargetsOf(cairn.ShareID(volume)) {
 		if err := disconnectISCSI(ctx, target); err != nil {
@@ -73,15 +141,37 @@ func Disconnect(ctx context.Context, volume string) error {
 	return nil
 }
 
-func disconnectNBD(ctx context.Context, device string) error {
-	if err := disk.Settle(device); err != nil {
-		return err
+// removeDevice removes a device that is not in use, without a flush, and waits until its relay has
+// exited. device may be "".
+func removeDevice(ctx context.Context, volume, device string) error {
+	if device != "" {
+		if err := disk.CheckUnused(device); err != nil {
+			return err
+		}
+		if err := disk.Remove(ctx, device); err != nil {
+			return err
+		}
 	}
-	driver, err := disk.OpenDriver(ctx)
-	if err != nil {
-		return err
+	ctx, cancel := context.WithTimeout(ctx, exitTimeout)
+	defer cancel()
+	for {
+		relay, err := readRecord(volume)
+		if err != nil {
+			return err
+		}
+		if !relay.isRunning {
+			break
+		}
+		select {
+		case <-time.After(10 * time.Millisecond):
+		case <-ctx.Done():
+			return fmt.Errorf("relay of volume %s: process %d is still connecting, or a program has its device open: %w", volume, relay.pid, cairn.ErrInUse)
+		}
 	}
-	return errors.Join(driver.Disconnect(device), driver.Close())
+	if log, err := os.Stat(logPath(volume)); err == nil && log.Size() == 0 {
+		_ = os.Remove(logPath(volume)) // An empty file that remains does no harm.
+	}
+	return errors.Join(disk.Forget(volume), removeRecord(volume))
 }
 
 func disconnectISCSI(ctx context.Context, target string) error {

@@ -6,9 +6,12 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
+	"os"
+	"os/signal"
 	"slices"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"github.com/cairn-storage/cairn"
@@ -23,6 +26,8 @@ const (
 	attemptTimeout = 10 * time.Second
 	// growthInterval is how often the relay queries the size of the volume.
 	growthInterval = 30 * time.Second
+	// refreshSignal makes the relay's process query the size immediately.
+	refreshSignal = syscall.SIGUSR1
 )
 
 // Relay serves the kernel's requests for an NBD volume, and reconnects when the volume moves to
@@ -50,6 +55,14 @@ func (r *Relay) Serve(ctx context.Context) error {
 		return err
 	}
 	defer func() { _ = r.cluster.Load().Close() }()
+	refresh := make(chan os.Signal, 1)
+	signal.Notify(refresh, refreshSignal)
+	defer signal.Stop(refresh)
+	record, err := createRecord(r.Volume, r.Attachment)
+	if err != nil {
+		return err
+	}
+	defer record.Close()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	volume := &locator{query: r.queryURL, dial: r.dialURL, close: (*nbd.Client).Close}
@@ -62,7 +75,7 @@ func (r *Relay) Serve(ctx context.Context) error {
 			}
 			return server, err
 		},
-		Attached: func(relay *disk.Relay) { go r.reconnectWhenVolumeGrows(ctx, relay) },
+		Attached: func(relay *disk.Relay) { go r.reconnectWhenVolumeGrows(ctx, relay, refresh) },
 	})
 }
 
@@ -128,10 +141,11 @@ func (r *Relay) queryURL(ctx context.Context) (string, error) {
 
 // reconnectWhenVolumeGrows polls the volume's size and reconnects when it has grown. An NBD server
 // reports the size only in the handshake.
-func (r *Relay) reconnectWhenVolumeGrows(ctx context.Context, relay *disk.Relay) {
+func (r *Relay) reconnectWhenVolumeGrows(ctx context.Context, relay *disk.Relay, refresh <-chan os.Signal) {
 	for {
 		select {
 		case <-time.After(growthInterval):
+		case <-refresh:
 		case <-ctx.Done():
 			return
 		}

@@ -17,6 +17,7 @@ import (
 	"golang.org/x/term"
 
 	"github.com/cairn-storage/cairn/cmd/cairn/internal/process"
+	"github.com/cairn-storage/cairn/drivers/disk"
 	"github.com/cairn-storage/cairn/rpc/client"
 )
 
@@ -47,7 +48,8 @@ type App struct {
 func Main(ctx context.Context, args []string, getenv func(string) string, stdin io.Reader, stdout, stderr io.Writer) int {
 	app := &App{
 		Getenv: getenv, Stdin: stdin, Stdout: stdout, Stderr: stderr,
-		Terminal: isTerminal, Now: time.Now, Hostname: os.Hostname, Initiator: readInitiatorName, Dial: client.Dial,
+		Terminal: isTerminal, Now: time.Now, Hostname: os.Hostname, Dial: client.Dial,
+		Initiator:     func() (string, error) { return disk.InitiatorName("/") },
 		prepareServer: process.PrepareServer,
 	}
 	return app.Run(ctx, args)

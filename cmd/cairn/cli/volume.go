@@ -5,8 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
-	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -90,21 +88,6 @@ func (a *App) resolveHost(explicit string) (string, error) {
 	return host, nil
 }
 
-// readInitiatorName reads this machine's initiator name from the open-iscsi configuration.
-func readInitiatorName() (string, error) {
-	const file = "/etc/iscsi/initiatorname.iscsi"
-	text, err := os.ReadFile(file)
-	if err != nil {
-		return "", err
-	}
-	for line := range strings.Lines(string(text)) {
-		if name, ok := strings.CutPrefix(strings.TrimSpace(line), "InitiatorName="); ok {
-			return name, nil
-		}
-	}
-	return "", fmt.Errorf("%s: has no line that begins with InitiatorName=", file)
-}
-
 // resolveInitiator returns the iSCSI initiator name for an attachment. An explicit name takes
 // precedence. Otherwise, for an iSCSI volume, it returns this machine's initiator name, or an error
 // if host is another machine.
@@ -134,8 +117,8 @@ command for the same host, the attachment keeps its secret and gets the new acce
 A volume over iSCSI is attached to one initiator of the host. -o json prints everything that the initiator needs to log in, with
 the names that Cinder uses.
 
---here connects the volume as a block device on this machine and prints the device path. It needs root and the kernel
-module nbd. If the server restarts or the volume moves to another node, reads and writes wait and then continue. After a
+--here connects the volume as a block device on this machine and prints the device path. It needs root, and the kernel
+module nbd or else FUSE. If the server restarts or the volume moves to another node, reads and writes wait and then continue. After a
 restart of this machine, attach the volume again. Volumes over iSCSI need open-iscsi, and wait as long as it is
 configured to.
 

@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/cmd/cairn/internal/process"
 	"github.com/cairn-storage/cairn/rpc/attach"
 	"github.com/cairn-storage/cairn/rpc/client"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
@@ -62,12 +63,18 @@ func (r *runner) connectLocalDevice(ctx context.Context, attachment *pb.Attachme
 }
 
 func (a *App) newVolumeDiskCmd() *cobra.Command {
+	var leaveCgroups bool
 	cmd := a.newCommand(commandSpec{
 		use: diskCommand, args: []arg{{name: "VOLUME"}, {name: "ATTACHMENT"}}, short: "Relay the kernel's NBD requests for a volume", features: noDeadline,
 		run: func(ctx context.Context, r *runner, args []string) error {
 			// Ignore signals and keep serving the device: at system shutdown, signals arrive before
 			// its file systems are unmounted.
 			signal.Ignore(os.Interrupt, syscall.SIGTERM, syscall.SIGHUP)
+			if leaveCgroups {
+				if err := process.LeaveCgroups(); err != nil {
+					return err
+				}
+			}
 			relay := &attach.Relay{
 				Volume: args[0], Attachment: args[1],
 				Config: func() (client.Config, error) { return r.loadClientConfig(r.flags) },
@@ -79,6 +86,7 @@ func (a *App) newVolumeDiskCmd() *cobra.Command {
 			return relay.Serve(context.WithoutCancel(ctx))
 		},
 	})
+	cmd.Flags().BoolVar(&leaveCgroups, "leave-cgroups", false, "leave the control groups of the container that started this process")
 	cmd.Hidden = true
 	return cmd
 }

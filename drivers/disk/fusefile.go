@@ -1,0 +1,128 @@
+package disk
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"os"
+	"path/filepath"
+	"sync/atomic"
+	"syscall"
+
+	"github.com/hanwen/go-fuse/v2/fs"
+	"github.com/hanwen/go-fuse/v2/fuse"
+	"golang.org/x/sys/unix"
+
+	"github.com/cairn-storage/cairn/drivers/nbd/client"
+)
+
+// Constants from the NBD specification.
+const (
+	exportReadOnly = 1 << 1 // NBD_FLAG_READ_ONLY
+	flagNoHole     = 1 << 1 // NBD_CMD_FLAG_NO_HOLE
+)
+
+// fuseFile is a volume as a FUSE file. It caches nothing: each operation is one NBD request.
+type fuseFile struct {
+	fs.Inode
+	relay *requester
+	size  atomic.Int64
+	// isChanged is set by the first write. The kernel flushes the file while it creates the loop
+	// device, which is before the relay serves requests.
+	isChanged atomic.Bool
+}
+
+var _ interface {
+	fs.NodeGetattrer
+	fs.NodeStatfser
+	fs.NodeOpener
+	fs.NodeReader
+	fs.NodeWriter
+	fs.NodeFsyncer
+	fs.NodeAllocater
+	fs.NodeReleaser
+} = (*fuseFile)(nil)
+
+// open mounts a file system that contains only f, opens f and unmounts it again. The file system
+// then lives for as long as the file is open, and no mount can outlive this process.
+func (f *fuseFile) open(name string, mode int) (fd int, err error) {
+	dir, err := os.MkdirTemp(Dir, "fuse-")
+	if err != nil {
+		return -1, err
+	}
+	defer os.Remove(dir)
+	root := &fs.Inode{}
+	server, err := fs.Mount(dir, root, &fs.Options{
+		OnAdd: func(ctx context.Context) {
+			root.AddChild(name, root.NewPersistentInode(ctx, f, fs.StableAttr{}), false)
+		},
+		MountOptions: fuse.MountOptions{
+			Name: "cairn", DirectMountStrict: true, DisableXAttrs: true, MaxWrite: 1 << 20, MaxBackground: 128,
+			// Without this capability the loop driver sends one request at a time.
+			ExtraCapabilities: fuse.CAP_ASYNC_DIO,
+		},
+	})
+	if err != nil {
+		return -1, fmt.Errorf("mount FUSE: %w", err)
+	}
+	go func() { // The kernel may drop the request for Release when it destroys the file system.
+		server.Wait()
+		f.relay.conn.Close()
+	}()
+	// os.Open would add the file to this process's poller, which can deadlock a FUSE server.
+	fd, err = unix.Open(filepath.Join(dir, name), mode|unix.O_DIRECT|unix.O_CLOEXEC, 0)
+	return fd, errors.Join(err, unix.Unmount(dir, unix.MNT_DETACH))
+}
+
+func (f *fuseFile) Getattr(_ context.Context, _ fs.FileHandle, out *fuse.AttrOut) syscall.Errno {
+	out.Mode, out.Size = 0o600, uint64(f.size.Load())
+	return 0
+}
+
+// Statfs reports the block size, which the loop driver uses as the granularity of discards.
+func (f *fuseFile) Statfs(_ context.Context, out *fuse.StatfsOut) syscall.Errno {
+	out.Bsize = 4096
+	return 0
+}
+
+func (f *fuseFile) Open(context.Context, uint32) (fs.FileHandle, uint32, syscall.Errno) {
+	return struct{}{}, fuse.FOPEN_DIRECT_IO | fuse.FOPEN_NOFLUSH, 0 // Without a handle, Release is not called.
+}
+
+func (f *fuseFile) Read(_ context.Context, _ fs.FileHandle, into []byte, offset int64) (fuse.ReadResult, syscall.Errno) {
+	return fuse.ReadResultData(into), f.relay.roundTrip(client.Request{Command: client.Read, Offset: uint64(offset), Length: uint32(len(into))}, into)
+}
+
+func (f *fuseFile) Write(_ context.Context, _ fs.FileHandle, data []byte, offset int64) (uint32, syscall.Errno) {
+	f.isChanged.Store(true)
+	return uint32(len(data)), f.relay.roundTrip(client.Request{Command: client.Write, Offset: uint64(offset), Length: uint32(len(data))}, data)
+}
+
+func (f *fuseFile) Fsync(context.Context, fs.FileHandle, uint32) syscall.Errno {
+	if !f.isChanged.Load() {
+		return 0
+	}
+	return f.relay.roundTrip(client.Request{Command: client.Flush}, nil)
+}
+
+// Allocate serves discards and requests to write zeros. The loop driver punches holes for both, so
+// a hole must read as zeros, which an NBD trim does not promise.
+func (f *fuseFile) Allocate(_ context.Context, _ fs.FileHandle, offset, length uint64, mode uint32) syscall.Errno {
+	q := client.Request{Command: client.WriteZeroes, Offset: offset, Length: uint32(length)}
+	switch {
+	case length > math.MaxUint32, mode&(unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_ZERO_RANGE) == 0:
+		return syscall.EOPNOTSUPP
+	case mode&unix.FALLOC_FL_ZERO_RANGE != 0:
+		q.Flags = flagNoHole
+	}
+	f.isChanged.Store(true)
+	return f.relay.roundTrip(q, nil)
+}
+
+// Release is called when the loop device is removed, even if a new mount namespace has copied the
+// mount. Closing the connection stops the relay.
+func (f *fuseFile) Release(context.Context, fs.FileHandle) syscall.Errno {
+	f.relay.conn.Close()
+	return 0
+}
