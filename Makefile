@@ -30,7 +30,7 @@ export GOFLAGS := -trimpath -vet=off -buildvcs=false '-gcflags=github.com/cairn-
 RELEASE_FLAGS ?= -trimpath
 build bench bench-check bench-snapshots lab-bench scale: GOFLAGS := $(RELEASE_FLAGS)
 
-.PHONY: all help build test-build packages packages-test demo test test-all test-root race lint lint-go lint-api lint-scripts lint-console sweep system console-test upgrade chaos failpoints virtual bugs lab lab-test lab-sweep lab-bench lab-shell record bench bench-check bench-snapshots scale fuzz smbtorture openstack generate clean FORCE
+.PHONY: all help build test-build packages packages-test image test-kubernetes bench-kubernetes kubernetes-suite demo test test-all test-root race lint lint-go lint-api lint-scripts lint-console sweep system console-test upgrade chaos failpoints virtual bugs lab lab-test lab-sweep lab-bench lab-shell record bench bench-check bench-snapshots scale fuzz smbtorture openstack generate clean FORCE
 
 all: build
 
@@ -46,6 +46,18 @@ test-build: ## build the same programs with the compiler flags of the tests
 packages: ## build deb, rpm and tar in bin/packages; ARCH selects amd64 or arm64
 	deploy/packages/build $(ARCH)
 
+image: build ## build the image of the CSI driver as bin/cairn-image.tar; IMAGE is its name
+	deploy/kubernetes/image bin/cairn bin/cairn-image.tar $(IMAGE)
+
+test-kubernetes: test-build ## test the CSI driver on a real Kubernetes (root); RUN selects tests
+	$(GOTEST) -v -count=1 -timeout 40m -tags kubernetes -run '$(RUN)' ./deploy/kubernetes/test
+
+bench-kubernetes: test-build ## measure the binding of claims and the start of a pod (root)
+	$(GO) test -v -count=1 -timeout 40m -tags kubernetes -run '^$$' -bench . -benchtime 1x ./deploy/kubernetes/test
+
+kubernetes-suite: test-build ## run Kubernetes' own storage suite against the CSI driver (root)
+	CAIRN_KUBERNETES_SUITE=1 $(GO) test -v -count=1 -timeout 3h -tags kubernetes -run '^TestExternalSuite$$' ./deploy/kubernetes/test
+
 packages-test: build ## test the deb and its installation page under a real systemd (root)
 	deploy/packages/build "$$(dpkg --print-architecture)"
 	deploy/packages/test
@@ -60,7 +72,7 @@ test: ## run the unit tests, with a sample of the crash points; UNIT selects pac
 test-all: ## run every check at full depth, with a new seed unless SEED is set (root, several hours)
 	@seed=$(or $(SEED),$$(($$(od -An -N3 -tu4 /dev/urandom) + 1))); echo "test-all: SEED=$$seed"; status=0; \
 	for check in lint test test-root 'race CHECKS=100 NATIVE=^$$$$' sweep virtual system demo $(RELEASES:%='upgrade FROM=%') chaos failpoints \
-	    'bugs BUGS=all' smbtorture 'openstack TESTS=all' packages-test bench-check lab-test lab-sweep; do \
+	    'bugs BUGS=all' smbtorture 'openstack TESTS=all' packages-test test-kubernetes bench-check lab-test lab-sweep; do \
 	  $(MAKE) $$check SEED=$$seed CAIRN_SEED=$$seed RAPID_SEED=$$seed || { status=1; failed="$$failed [$$check]"; }; \
 	done; \
 	[ $$status = 0 ] || echo "test-all: failed with SEED=$$seed:$$failed"; exit $$status

@@ -1,0 +1,18 @@
+// Command agnhost has the two subcommands of Kubernetes' test image that the storage suite runs.
+package main
+
+import (
+	"os"
+
+	"github.com/spf13/cobra"
+	"k8s.io/kubernetes/test/images/agnhost/mounttest"
+	"k8s.io/kubernetes/test/images/agnhost/pause"
+)
+
+func main() {
+	root := &cobra.Command{Use: "agnhost"}
+	root.AddCommand(mounttest.CmdMounttest, pause.CmdPause)
+	if root.Execute() != nil {
+		os.Exit(1)
+	}
+}
