@@ -11,7 +11,7 @@ import (
 // budget.
 const (
 	mandatoryCost = 1150 // cost of the steps that always run, including a full compilation
-	budget        = 2150 // seconds allowed for all selected CI steps together
+	budget        = 2165 // seconds allowed for all selected CI steps together
 )
 
 // mandatorySteps lists the steps that run for every change.
@@ -22,7 +22,7 @@ func mandatorySteps() []string { return []string{"lint", "test", "native", "syst
 // over.
 func timeBudgetsByStep() map[string]int {
 	return map[string]int{
-		"race": 1130, "sweep": 55, "lab": 165, "virtual": 100, "chaos": 180, "failpoints": 105,
+		"race": 1145, "sweep": 55, "lab": 165, "virtual": 100, "chaos": 180, "failpoints": 105,
 		"upgrade-d41cd92": 105, "upgrade-2a9d78e": 100, "openstack": 215,
 	}
 }
@@ -63,6 +63,7 @@ func allChecks(t *tree) []check {
 			"rpc/openstack", "rpc/pb", "rpc/server", "cmd/cairn/internal/imagecopy", "systemtest/openstack_test.go", "systemtest/testdata/tempest",
 		}},
 		{step: "packages", sampleCost: 600, paths: []string{"deploy/packages"}},
+		{step: "kubernetes", sampleCost: 900, paths: []string{"deploy/kubernetes", "rpc/csi", "internal/kubeapi", "cmd/cairn/internal/kubeserver"}},
 		{step: "bench", sampleCost: 600, paths: []string{"bench", "cluster/consensus", "cluster/raftlog"}},
 	}
 	for _, dir := range slices.Sorted(maps.Keys(t.packages)) {
@@ -119,7 +120,7 @@ func crashAndFullDiskTestSeconds(dir string) int {
 func labCheckForPackage(dir string) check {
 	c, ok := map[string]check{
 		"actors/replica":     {sampleCost: 20, fullCost: 60, sampleTests: []string{"TestLabCopyOfShare"}},
-		"deploy/lab":         {sampleCost: 60, fullCost: 2100, sampleTests: []string{"TestLabManage"}, roots: []string{server}},
+		"deploy/lab":         {sampleCost: 60, fullCost: 2400, sampleTests: []string{"TestLabManage"}, roots: []string{server}},
 		"deploy/lab/netlab":  {sampleCost: 20, fullCost: 120, sampleTests: []string{"TestLabPartition"}},
 		"drivers/dir":        {sampleCost: 25, fullCost: 180, sampleTests: []string{"TestLabQuota"}},
 		"drivers/ganesha":    {sampleCost: 30, fullCost: 240, sampleTests: []string{"TestLabOpenFiles"}},

@@ -95,7 +95,7 @@ func TestPlanForFullChangeFitsBudget(t *testing.T) {
 			cost += j.sampleCost
 		}
 	}
-	if cost > 55*60 {
+	if cost > 56*60 {
 		t.Errorf("the plan takes %d s", cost)
 	}
 	for step := range timeBudgetsByStep() {
