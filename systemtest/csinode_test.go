@@ -135,6 +135,11 @@ func TestCSIReplacesFailedMounts(t *testing.T) {
 				expectReplaced("error")
 			}
 
+			if fileSystem == "xfs" && strings.HasPrefix(findSource(t, dir), "/dev/loop") { // An NBD device would resume.
+				csitest.Must(t, syscall.Kill(node.Relays()[v.ID], syscall.SIGKILL))
+				expectReplaced("kill")
+			}
+
 			// After a reboot, the kubelet may publish without staging.
 			csitest.Must(t, errors.Join(node.Unpublish(v, csitest.Pod), node.Unstage(v), node.Publish(v, csitest.Pod, false)))
 			csitest.ExpectFile(t, dir+"/file", "before")

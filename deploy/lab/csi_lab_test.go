@@ -28,6 +28,9 @@ type csiHost struct {
 func TestLabCSI(t *testing.T) {
 	startInitiator(t)
 	runCommand(t, "modprobe", "-a", "nbd", "target_core_iblock")
+	if _, err := os.Stat("/sys/fs/cgroup/cgroup.controllers"); err != nil {
+		runCommand(t, "mount", "-t", "cgroup2", "cgroup2", "/sys/fs/cgroup")
+	}
 	o := newOperatorWithConfig(t, 1<<30, "[iscsi]\nserver = \"lio\"\n[smb]\n")
 	config := filepath.Join(t.TempDir(), "kubernetes.toml")
 	o.runCLI("user", "create", "kubernetes", "--role", "member", "--project", "kubernetes", "--out", config)
@@ -36,7 +39,7 @@ func TestLabCSI(t *testing.T) {
 	} {
 		t.Run(protocol, func(t *testing.T) {
 			h := &csiHost{operator: &operator{t, o.cluster}, Controller: csitest.StartController(t, config)}
-			h.node = h.StartNode("web1")
+			h.node = h.StartNode("web1", "--in-pod", "--zone=a")
 			claim := csitest.Claim{Name: protocol, MiB: 32, Capability: csitest.Capability(csitest.SingleNode, ""), Class: map[string]string{"protocol": protocol, "type": "volume"}}
 			if protocol == "nfs" || protocol == "smb" {
 				claim.Capability = csitest.Capability(csitest.ReadWriteMany, "")
@@ -82,6 +85,7 @@ func (h *csiHost) findDevice(v csitest.Volume, prefix string) string {
 // testNBD kills the relay. The write waits until the plugin has started another one.
 func (h *csiHost) testNBD(v csitest.Volume, dir string) {
 	h.findDevice(v, "/dev/nbd")
+	assertContains(h.operator.T, readFile(h.operator.T, fmt.Sprintf("/proc/%d/cgroup", h.node.Relays()[v.ID])), "0::/cairn-relays")
 	mustSucceed(h.operator.T, syscall.Kill(h.node.Relays()[v.ID], syscall.SIGKILL))
 	mustSucceed(h.operator.T, csitest.WriteFile(dir+"/other", "after the relay was killed"))
 }
@@ -120,9 +124,14 @@ func (h *csiHost) testNFS(v csitest.Volume, dir string) {
 	h.node.Mount(v)
 }
 
-func (h *csiHost) testSMB(_ csitest.Volume, dir string) {
+func (h *csiHost) testSMB(v csitest.Volume, dir string) {
 	h.expectOwner(dir)
-	if _, err := os.Stat(dir + "/file"); err != nil || strings.Contains(h.node.Log(), "password=") {
-		h.Errorf("%v; the log has:\n%s", err, h.node.Log())
+	// A mount that fails must not reveal the password among its options.
+	v.Capability = csitest.Capability(csitest.ReadWriteMany, "", "nonsense")
+	mustSucceed(h.operator.T, errors.Join(h.node.Unpublish(v, csitest.Pod), h.node.Unstage(v)))
+	if err := h.node.Stage(v); err == nil || strings.Contains(err.Error()+h.node.Log(), "password=") {
+		h.Errorf("got %v, and the log has:\n%s", err, h.node.Log())
 	}
+	v.Capability = csitest.Capability(csitest.ReadWriteMany, "")
+	h.node.Mount(v)
 }

@@ -65,7 +65,7 @@ func ConnectWith(ctx context.Context, attachment *pb.Attachment, program string,
 		// The new relay takes the device over.
 	default:
 		// Another host may have written since an earlier attachment, so its device is never reused.
-		if err := removeDevice(ctx, volume, device); err != nil {
+		if err := removeDevice(ctx, volume, device, true); err != nil {
 			return "", fmt.Errorf("the disk of an earlier connection is still here: %w", err)
 		}
 	}
@@ -130,7 +130,7 @@ func Disconnect(ctx context.Context, volume string) error {
 			return err
 		}
 	}
-	if err := removeDevice(ctx, volume, device); err != nil {
+	if err := removeDevice(ctx, volume, device, false); err != nil {
 		return err
 	}
 	for _, target := range iscsi.TargetsOf(cairn.ShareID(volume)) {
@@ -142,8 +142,9 @@ func Disconnect(ctx context.Context, volume string) error {
 }
 
 // removeDevice removes a device that is not in use, without a flush, and waits until its relay has
-// exited. device may be "".
-func removeDevice(ctx context.Context, volume, device string) error {
+// exited. If awaitClose is set, it also waits until no program has the device open, because a new
+// relay would revive it. device may be "".
+func removeDevice(ctx context.Context, volume, device string, awaitClose bool) error {
 	if device != "" {
 		if err := disk.CheckUnused(device); err != nil {
 			return err
@@ -159,13 +160,16 @@ func removeDevice(ctx context.Context, volume, device string) error {
 		if err != nil {
 			return err
 		}
-		if !relay.isRunning {
+		if device, err = disk.Find(volume); err != nil {
+			return err
+		}
+		if !relay.isRunning && (device == "" || !awaitClose) {
 			break
 		}
 		select {
 		case <-time.After(10 * time.Millisecond):
 		case <-ctx.Done():
-			return fmt.Errorf("relay of volume %s: process %d is still connecting, or a program has its device open: %w", volume, relay.pid, cairn.ErrInUse)
+			return fmt.Errorf("volume %s: a program has its device open, or its relay is still connecting: %w", volume, cairn.ErrInUse)
 		}
 	}
 	if log, err := os.Stat(logPath(volume)); err == nil && log.Size() == 0 {

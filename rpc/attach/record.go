@@ -23,6 +23,9 @@ type record struct {
 	pid        int // 0 if the relay is in a process namespace that is not visible
 }
 
+// revoked replaces the ID in the record of a relay whose attachment has been removed.
+const revoked = "00000000-0000-0000-0000-000000000000"
+
 const recordPrefix, recordSuffix = disk.Dir + "/volume-", ".relay"
 
 func recordPath(volume string) string { return recordPrefix + volume + recordSuffix }
@@ -68,9 +71,6 @@ func readRecord(volume string) (record, error) {
 	return record{string(id), lock.Type != unix.F_UNLCK, int(lock.Pid)}, nil
 }
 
-// hasExited reports whether the volume had a relay that is no longer running.
-func (r record) hasExited() bool { return r.attachment != "" && !r.isRunning }
-
 func removeRecord(volume string) error {
 	if err := os.Remove(recordPath(volume)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("relay of volume %s: %w", volume, err)
@@ -94,7 +94,7 @@ func ListOrphans() (orphans []Orphan, err error) {
 		if err != nil {
 			return nil, err
 		}
-		if !relay.hasExited() {
+		if relay.isRunning || relay.attachment == "" || relay.attachment == revoked {
 			continue
 		}
 		device, err := disk.Find(volume)

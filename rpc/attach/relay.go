@@ -66,7 +66,7 @@ func (r *Relay) Serve(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	volume := &locator{query: r.queryURL, dial: r.dialURL, close: (*nbd.Client).Close}
-	return disk.Serve(ctx, disk.Host{
+	err = disk.Serve(ctx, disk.Host{
 		Volume: r.Volume, Ready: r.Ready, WaitForMove: volume.waitForMove,
 		Open: func(ctx context.Context) (*nbd.Client, error) {
 			server, err := volume.connect(ctx)
@@ -77,6 +77,20 @@ func (r *Relay) Serve(ctx context.Context) error {
 		},
 		Attached: func(relay *disk.Relay) { go r.reconnectWhenVolumeGrows(ctx, relay, refresh) },
 	})
+	if errors.Is(err, cairn.ErrNotFound) {
+		return errors.Join(err, r.revoke(ctx, record))
+	}
+	return err
+}
+
+// revoke fails the requests of a device that has waited for this relay, and prevents another start.
+func (r *Relay) revoke(ctx context.Context, record *os.File) error {
+	device, err := disk.Find(r.Volume)
+	if device != "" {
+		err = disk.Remove(ctx, device)
+	}
+	_, writeErr := record.WriteAt([]byte(revoked), 0)
+	return errors.Join(err, writeErr)
 }
 
 // reloadConfig reconnects to the cluster if the client configuration has changed.
