@@ -12,9 +12,10 @@ import (
 )
 
 // sqliteScript prints the number of rows that it finds, and then the number of each committed row.
-// It exits at the first error.
+// It exits at the first error. With less than EXTRA, SQLite does not sync the removal of its
+// journal, and itself rolls the last commit back after a crash.
 const sqliteScript = `{
-  echo "PRAGMA synchronous = FULL; CREATE TABLE IF NOT EXISTS t (n INTEGER PRIMARY KEY, data);"
+  echo "PRAGMA synchronous = EXTRA; CREATE TABLE IF NOT EXISTS t (n INTEGER PRIMARY KEY, data);"
   echo "SELECT 'start', count(*), (SELECT integrity_check FROM pragma_integrity_check) FROM t;"
   while echo "INSERT INTO t (data) VALUES (randomblob(3000)); SELECT max(n) FROM t;"; do usleep 20000; done
 } | sqlite3 -bail /data0/db`

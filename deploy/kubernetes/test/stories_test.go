@@ -66,6 +66,8 @@ func restartPlugin(d database) {
 	d.expectProgress()
 }
 
+func onNode(name string) string { return "nodeSelector: {kubernetes.io/hostname: " + name + "}" }
+
 func fromSnapshot(name string) string {
 	return fmt.Sprintf("dataSource: {apiGroup: snapshot.storage.k8s.io, kind: VolumeSnapshot, name: %s}", name)
 }
@@ -77,7 +79,7 @@ func snapshotAndRestore(d database) {
 		spec: {volumeSnapshotClassName: cairn, source: {persistentVolumeClaimName: db}}}`)
 	d.awaitField("volumesnapshot/nightly", ".status.readyToUse", "true")
 	d.createClaim("restored", "xfs", "1Gi", fromSnapshot("nightly"))
-	out := d.runPod("check", `sqlite3 /data0/db "PRAGMA integrity_check; SELECT count(*) FROM t"; df -Pm /data0 | awk 'END { print $2 }'`, "nodeName: "+d.node(), "restored")
+	out := d.runPod("check", `sqlite3 /data0/db "PRAGMA integrity_check; SELECT count(*) FROM t"; df -Pm /data0 | awk 'END { print $2 }'`, onNode(d.node()), "restored")
 	var rows, mib int
 	if _, err := fmt.Sscanf(out, "ok\n%d\n%d", &rows, &mib); err != nil || rows < before || mib < 900 {
 		d.Errorf("the copy of at least %d rows on 1 GiB reports %q", before, out)
@@ -143,8 +145,8 @@ func useStaticVolume(d database) {
 	d.apply(`{apiVersion: v1, kind: PersistentVolume, metadata: {name: existing}, spec: {capacity: {storage: 64Mi}, accessModes: [ReadWriteOnce],
 		csi: {driver: csi.cairn-storage.github.io, volumeHandle: %s}}}`, id)
 	d.createClaim("existing", "", "64Mi", "volumeName: existing")
-	d.runPod("write", "echo kept >/data0/file", "nodeName: node1", "existing")
-	if out := d.runPod("read", "cat /data0/file", "nodeName: node2", "existing"); out != "kept" {
+	d.runPod("write", "echo kept >/data0/file", onNode("node1"), "existing")
+	if out := d.runPod("read", "cat /data0/file", onNode("node2"), "existing"); out != "kept" {
 		d.Errorf("the second node reads %q", out)
 	}
 }
