@@ -10,6 +10,7 @@ import (
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	"github.com/cairn-storage/cairn/internal/csitest"
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
@@ -203,15 +204,22 @@ func TestCSIPlacesAndModifiesVolumes(t *testing.T) {
 	for _, step := range []struct {
 		typeName, replicas string
 		want               int
-	}{{"mirrored", "2", 2}, {"mirrored", "3", 3}, {"mirrored", "2", 2}, {"volume", "1", 1}} {
+		code               codes.Code
+	}{{"mirrored", "2", 2, codes.OK}, {"mirrored", "5", 2, codes.InvalidArgument}, {"mirrored", "3", 3, codes.OK}, {"mirrored", "2", 2, codes.OK}, {"volume", "1", 1, codes.OK}} {
 		csitest.Eventually(t, func() error {
 			_, err := s.ControllerModifyVolume(ctx, &csi.ControllerModifyVolumeRequest{
 				VolumeId: v.ID, MutableParameters: map[string]string{"type": step.typeName, "replicas": step.replicas},
 			})
-			if share := s.show(v); err == nil && (share.GetType() != step.typeName || len(share.GetReplicas()) != step.want) {
-				err = fmt.Errorf("step %v: has type %s and %d replicas", step, share.GetType(), len(share.GetReplicas()))
+			if status.Code(err) != step.code {
+				return fmt.Errorf("step %v: %w", step, err)
 			}
-			return err
+			return nil
+		})
+		csitest.Eventually(t, func() error {
+			if share := s.show(v); share.GetType() != step.typeName || len(share.GetReplicas()) != step.want {
+				return fmt.Errorf("step %v: has type %s and %d replicas", step, share.GetType(), len(share.GetReplicas()))
+			}
+			return nil
 		})
 	}
 

@@ -106,9 +106,7 @@ func TestCSIReplacesFailedMounts(t *testing.T) {
 				if health := node.Health(v); health != "MountFailed" {
 					t.Errorf("%s, %s: health is %q", fileSystem, cause, health)
 				}
-				if err := node.Publish(v, "second", false); err == nil {
-					t.Fatalf("%s, %s: a failed mount is published", fileSystem, cause)
-				}
+				csitest.ExpectError(t, node.Publish(v, "second", false), codes.FailedPrecondition, "delete the node's pods")
 				csitest.Must(t, node.Unpublish(v, csitest.Pod))
 				csitest.Eventually(t, func() error { return node.Publish(v, csitest.Pod, false) })
 				csitest.ExpectFile(t, dir+"/file", "before")
@@ -196,6 +194,10 @@ func TestCSIFormatsOnlyNewVolumes(t *testing.T) {
 		csitest.ExpectFile(t, node.Mount(asBlock(raw)), "records")
 		node.Unmount(raw)
 
+		if size := s.show(s.Create(newClaim("tiny", "ext4", 1))).GetSize(); size < 8<<20 {
+			t.Errorf("%d bytes have no space for a journal", size)
+		}
+
 		var static cairnv1.Share
 		s.mustRun(&static, "volume", "create", "static", "--size", "64MiB", "--project", csiProject)
 		existing := csitest.Volume{ID: static.GetId(), Capability: used.Capability}
@@ -213,7 +215,7 @@ func TestCSIFormatsOnlyNewVolumes(t *testing.T) {
 func TestCSIRestoresAndGrows(t *testing.T) {
 	withBlockDevices(t, func(t *testing.T) {
 		s := startCluster(t, 1).startCSI()
-		node := s.StartNode("web1")
+		node, other := s.StartNode("web1"), s.StartNode("web2")
 		for _, fileSystem := range []string{"ext4", "xfs", "block"} {
 			file := map[bool]string{false: "/file"}[fileSystem == "block"]
 			source := s.Create(newClaim(fileSystem, fileSystem, 320))
@@ -226,6 +228,19 @@ func TestCSIRestoresAndGrows(t *testing.T) {
 				node.ExpectSize(v, claim.MiB)
 				node.Unmount(v)
 			}
+			// The source is mounted, so the journal of this copy must be replayed.
+			restored.Name, restored.Capability = fileSystem+"-readers", csitest.Capability(csitest.ReadOnlyMany, fileSystem)
+			shared := s.Create(restored)
+			if csitest.Must(t, node.Attach(shared)); fileSystem != "block" {
+				csitest.ExpectError(t, other.Attach(shared), codes.Aborted, "is still writable on web1")
+			}
+			csitest.ExpectFile(t, node.Mount(shared)+file, "data")
+			node.ExpectSize(shared, restored.MiB)
+			csitest.Must(t, other.Attach(shared))
+			node.Unmount(shared)
+			csitest.ExpectFile(t, other.Mount(shared)+file, "data")
+			other.Unmount(shared)
+
 			if fileSystem != "ext4" { // A mounted ext4 needs CAP_SYS_RESOURCE; TestLabCSI grows one.
 				node.Expand(source, 512)
 				node.Expand(source, 512)

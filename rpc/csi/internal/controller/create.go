@@ -106,11 +106,16 @@ func (s *Service) newCreateRequest(ctx context.Context, req *csi.CreateVolumeReq
 		return nil, err
 	}
 	for _, capability := range req.GetVolumeCapabilities() {
-		if capability.GetBlock() != nil {
-			isNew = false // The pod writes to it, and nothing records that.
-		}
-		if capability.GetMount().GetFsType() == plugin.XFS {
+		switch access, _ := plugin.ParseAccess(capability); { // CreateVolume has checked it.
+		case access.IsBlock:
+			isNew = false // It never gets a file system.
+		case !c.isVolume():
+		case access.IsSharedReader() && !isNew:
+			request.Metadata[plugin.StateKey] = plugin.StateRestored
+		case access.FileSystem == plugin.XFS:
 			minimum = max(minimum, minXFSSize)
+		default:
+			minimum = max(minimum, plugin.MinExt4Size)
 		}
 	}
 	if isNew && (c.isVolume() || len(c.context) > 0) {

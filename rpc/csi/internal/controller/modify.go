@@ -3,6 +3,7 @@ package controller
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 
@@ -90,15 +91,22 @@ func (s *Service) setReplicas(ctx context.Context, share *pb.Share, count int) e
 	replicas := slices.DeleteFunc(slices.Clone(share.GetReplicas()), func(r *pb.Replica) bool {
 		return r.GetAsync() || r.GetStatus() == string(cairn.StatusDeleting)
 	})
+	var added []*pb.Replica
 	for range count - len(replicas) {
-		if _, err := s.Cluster.API().Replicas().AddReplica(ctx, &pb.AddReplicaRequest{Share: share.GetId()}); err != nil {
-			return err
+		response, err := s.Cluster.API().Replicas().AddReplica(ctx, &pb.AddReplicaRequest{Share: share.GetId()})
+		if err != nil { // A request that is rejected must change nothing.
+			return errors.Join(fmt.Errorf("replica %d of %d: %w", len(replicas)+len(added)+1, count, err), s.removeReplicas(ctx, share, added))
 		}
+		added = append(added, response.GetReplica())
 	}
 	// The replicas that are out of sync are removed first.
 	rank := map[string]int{string(cairn.ReplicaActive): -2, string(cairn.ReplicaInSync): -1}
 	slices.SortStableFunc(replicas, func(a, b *pb.Replica) int { return rank[a.GetState()] - rank[b.GetState()] })
-	for _, surplus := range slices.Backward(replicas[min(count, len(replicas)):]) {
+	return s.removeReplicas(ctx, share, replicas[min(count, len(replicas)):])
+}
+
+func (s *Service) removeReplicas(ctx context.Context, share *pb.Share, replicas []*pb.Replica) error {
+	for _, surplus := range slices.Backward(replicas) {
 		if _, err := s.Cluster.API().Replicas().RemoveReplica(ctx, &pb.RemoveReplicaRequest{Share: share.GetId(), Replica: surplus.GetId()}); err != nil {
 			return err
 		}

@@ -82,6 +82,16 @@ func findAttachment(volume *pb.Share, node string) *pb.AccessRule {
 }
 
 func (s *Service) attach(ctx context.Context, volume *pb.Share, node plugin.Node, access plugin.Access) error {
+	if access.IsSharedReader() {
+		for _, other := range volume.GetAttachments() {
+			if other.GetWho() != node.ID && other.GetLevel() == string(cairn.AccessRW) {
+				return fmt.Errorf("volume %s: is still writable on %s: %w", volume.GetName(), other.GetWho(), cairn.ErrBusy)
+			}
+		}
+		if volume.GetMetadata()[plugin.StateKey] == plugin.StateRestored {
+			access = plugin.Access{}
+		}
+	}
 	if existing := findAttachment(volume, node.ID); existing != nil {
 		if err := checkExisting(volume, existing, access); err != nil {
 			return err
@@ -101,7 +111,7 @@ func (s *Service) attach(ctx context.Context, volume *pb.Share, node plugin.Node
 	}
 	request := &pb.AttachVolumeRequest{Volume: volume.GetId(), Host: node.ID, Level: levelOf(access), Initiator: node.Initiator, ReplaysWrites: !isISCSI}
 	if access.IsReadOnly {
-		request.Consumer = "csi-readers" // Hosts that only read can share a volume of any type.
+		request.Consumer = plugin.Readers
 	}
 	attached, err := s.Cluster.API().Volumes().AttachVolume(ctx, request)
 	if err != nil {

@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -11,7 +12,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cairn-storage/cairn"
-	"github.com/cairn-storage/cairn/drivers/disk"
 	"github.com/cairn-storage/cairn/rpc/attach"
 	"github.com/cairn-storage/cairn/rpc/csi/internal/plugin"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
@@ -83,22 +83,31 @@ func (s *Service) findDevice(ctx context.Context, volume string) (blockDevice, e
 	return s.probeDevice(ctx, path, 4096)
 }
 
-// connectDevice returns the device of this node's attachment, and creates it if necessary.
-func (s *Service) connectDevice(ctx context.Context, volume *pb.Share) (string, error) {
+// findAttachment returns this node's attachment of a volume, with its secrets.
+func (s *Service) findAttachment(ctx context.Context, volume *pb.Share) (*pb.Attachment, error) {
 	response, err := s.Cluster.API().Volumes().ListAttachments(ctx, &pb.ListAttachmentsRequest{Volume: volume.GetId()})
 	if err != nil {
-		return "", err
+		return nil, err
 	}
 	for _, attachment := range response.GetAttachments() {
 		switch {
 		case attachment.GetHost() != s.ID || cairn.RuleState(attachment.GetState()).Denied():
 		case attachment.GetConnection() == nil:
-			return "", fmt.Errorf("volume %s: is not being served; see cairn why volume/%[1]s: %w", volume.GetName(), cairn.ErrUnavailable)
+			return nil, fmt.Errorf("volume %s: is not being served; see cairn why volume/%[1]s: %w", volume.GetName(), cairn.ErrUnavailable)
 		default:
-			return s.Host.connect(ctx, attachment)
+			return attachment, nil
 		}
 	}
-	return "", fmt.Errorf("volume %s: is not attached to node %s; Kubernetes attaches it again within a minute: %w", volume.GetName(), s.ID, cairn.ErrPrecondition)
+	return nil, fmt.Errorf("volume %s: is not attached to node %s; Kubernetes attaches it again within a minute: %w", volume.GetName(), s.ID, cairn.ErrPrecondition)
+}
+
+// connectDevice returns the device of an attachment, and creates it if necessary.
+func (s *Service) connectDevice(ctx context.Context, attachment *pb.Attachment) (string, error) {
+	device, err := s.Host.connect(ctx, attachment)
+	if err != nil {
+		return "", explainInUse(attachment.GetVolume(), err)
+	}
+	return device, checkNoHolder(device)
 }
 
 // checkNoHolder returns an error if another device, such as a multipath map, is built on a device.
@@ -111,12 +120,12 @@ func checkNoHolder(device string) error {
 		device, cairn.ErrInUse, holders[0].Name())
 }
 
-// checkUnmounted returns an error while a device is mounted anywhere.
-func checkUnmounted(device string) error {
-	if err := disk.CheckUnused(device); err != nil {
-		return fmt.Errorf("%w; delete the pods of this node that still use the volume", err)
+// explainInUse adds the remedy if err means that a volume's failed device is still mounted.
+func explainInUse(volume string, err error) error {
+	if errors.Is(err, cairn.ErrInUse) {
+		return fmt.Errorf("volume %s: has failed on this node, and is still %w; delete the node's pods that use it", volume, cairn.ErrInUse)
 	}
-	return nil
+	return err
 }
 
 // growDevice waits until the device of a volume has at least that size.

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers/disk"
 	"github.com/cairn-storage/cairn/drivers/tool"
 	"github.com/cairn-storage/cairn/rpc/csi/internal/plugin"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
@@ -95,8 +96,11 @@ func (s *Service) setState(ctx context.Context, volume *pb.Share, state string) 
 func (s *Service) formatIfNew(ctx context.Context, volume *pb.Share, device blockDevice, fileSystem string) (superblock, error) {
 	state, found := volume.GetMetadata()[plugin.StateKey], parseSuperblock(device.head)
 	format, err := needsFormat(device, state)
-	if format && device.isReadOnly {
-		err = fmt.Errorf("is empty and read-only; mount it writable once, or create it from a snapshot: %w", cairn.ErrPrecondition)
+	switch {
+	case format && device.isReadOnly:
+		err = fmt.Errorf("is empty and read-only; create the claim from a snapshot or another claim: %w", cairn.ErrPrecondition)
+	case format && device.size < plugin.MinExt4Size:
+		err = fmt.Errorf("is too small for a file system with a journal; extend it to %s: %w", cairn.FormatSize(plugin.MinExt4Size), cairn.ErrPrecondition)
 	}
 	if err != nil {
 		return found, fmt.Errorf("volume %s: %w", volume.GetName(), err)
@@ -110,7 +114,7 @@ func (s *Service) formatIfNew(ctx context.Context, volume *pb.Share, device bloc
 			return found, err
 		}
 	}
-	if state != "" {
+	if state == plugin.StateNew || state == plugin.StateFormatting {
 		err = s.setState(ctx, volume, "")
 	}
 	return found, err
@@ -118,8 +122,8 @@ func (s *Service) formatIfNew(ctx context.Context, volume *pb.Share, device bloc
 
 // mountDevice formats, checks, mounts and grows the file system of a volume.
 func (s *Service) mountDevice(ctx context.Context, r stageRequest, volume *pb.Share, path string) error {
-	if err := checkUnmounted(path); err != nil {
-		return err
+	if err := disk.CheckUnused(path); err != nil {
+		return explainInUse(volume.GetId(), err)
 	}
 	device, err := s.probeDevice(ctx, path, blankLength)
 	if err != nil {
@@ -140,7 +144,8 @@ func (s *Service) mountDevice(ctx context.Context, r stageRequest, volume *pb.Sh
 	if device.isReadOnly || r.IsReadOnly || slices.Contains(r.MountFlags, "ro") {
 		err := mountWith(ctx, path, r.path, found.fileSystem, append(options, "ro")...)
 		if errors.Is(err, unix.EROFS) {
-			return fmt.Errorf("volume %s: its journal needs recovery; mount it writable once, or add the mount option norecovery: %w", volume.GetName(), cairn.ErrPrecondition)
+			return fmt.Errorf("volume %s: its journal must be replayed; set its metadata %s=%s with cairn volume set, and delete its pods: %w",
+				volume.GetName(), plugin.StateKey, plugin.StateRestored, cairn.ErrPrecondition)
 		}
 		return err
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/rpc/attach"
 	"github.com/cairn-storage/cairn/rpc/csi/internal/plugin"
+	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
 // stageRequest describes how a volume is staged.
@@ -75,11 +76,15 @@ func (s *Service) stage(ctx context.Context, r stageRequest) (source string, err
 	if !plugin.IsVolume(share) {
 		return r.path, s.mountShare(ctx, r, share)
 	}
-	device, err := s.connectDevice(ctx, share)
+	attachment, err := s.findAttachment(ctx, share)
+	if err == nil && r.IsSharedReader() && attachment.GetLevel() == string(cairn.AccessRW) {
+		attachment, err = s.prepareForReaders(ctx, r, share, attachment)
+	}
 	if err != nil {
 		return "", err
 	}
-	if err := checkNoHolder(device); err != nil {
+	device, err := s.connectDevice(ctx, attachment)
+	if err != nil {
 		return "", err
 	}
 	if !r.IsBlock {
@@ -91,6 +96,46 @@ func (s *Service) stage(ctx context.Context, r stageRequest) (source string, err
 		}
 	}
 	return s.checkStaged(ctx, r)
+}
+
+// prepareForReaders mounts a volume writable once, which replays its journal and grows it. It then
+// replaces the attachment with a read-only one, so that other nodes can attach the volume too.
+func (s *Service) prepareForReaders(ctx context.Context, r stageRequest, volume *pb.Share, writable *pb.Attachment) (*pb.Attachment, error) {
+	device, err := s.connectDevice(ctx, writable)
+	if err != nil {
+		return nil, err
+	}
+	r.Access = plugin.Access{FileSystem: r.FileSystem}
+	if err := s.mountDevice(ctx, r, volume, device); err != nil {
+		return nil, err
+	}
+	if err := s.unstage(ctx, r.volume, r.path); err != nil {
+		return nil, err
+	}
+	if err := s.setState(ctx, volume, ""); err != nil {
+		return nil, err
+	}
+	plugin.Step(ctx, "attaching the volume read-only")
+	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
+	defer cancel()
+	api := s.Cluster.API()
+	detached, err := api.Volumes().DetachVolume(ctx, &pb.DetachVolumeRequest{Volume: r.volume, Host: s.ID})
+	if err == nil {
+		_, err = api.WaitTask(ctx, detached.GetTask(), nil)
+	}
+	if err != nil {
+		return nil, err
+	}
+	attached, err := api.Volumes().AttachVolume(ctx, &pb.AttachVolumeRequest{
+		Volume: r.volume, Host: s.ID, Level: string(cairn.AccessRO), Initiator: writable.GetInitiator(), Consumer: plugin.Readers,
+	})
+	if err == nil {
+		_, err = api.WaitTask(ctx, attached.GetTask(), nil)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return s.findAttachment(ctx, volume)
 }
 
 // checkStaged returns the path to bind into pods, if the volume is staged and works.
@@ -105,6 +150,9 @@ func (s *Service) checkStaged(ctx context.Context, r stageRequest) (source strin
 	m, err := mountAt(r.path)
 	if m == nil {
 		return "", cmp.Or(err, fmt.Errorf("%s: is not mounted", r.path))
+	}
+	if r.IsReadOnly && !hasOption(m.Options, "ro") { // prepareForReaders was interrupted.
+		return "", fmt.Errorf("%s: is writable", r.path)
 	}
 	return r.path, s.checkMount(ctx, r.volume, m)
 }
@@ -140,10 +188,13 @@ func (s *Service) NodeUnstageVolume(ctx context.Context, req *csi.NodeUnstageVol
 	if err := cmp.Or(plugin.Require("volume ID", req.GetVolumeId()), checkPath("staging target path", req.GetStagingTargetPath())); err != nil {
 		return nil, err
 	}
-	err := unmountAll(ctx, req.GetStagingTargetPath(), func(m *mountinfo.Info) error { return s.unmountStaged(ctx, m) })
-	if err == nil && plugin.IsID(req.GetVolumeId()) {
-		plugin.Step(ctx, "flushing and removing the device")
-		err = attach.Disconnect(ctx, req.GetVolumeId())
+	return &csi.NodeUnstageVolumeResponse{}, s.unstage(ctx, req.GetVolumeId(), req.GetStagingTargetPath())
+}
+
+func (s *Service) unstage(ctx context.Context, volume, path string) error {
+	if err := unmountAll(ctx, path, func(m *mountinfo.Info) error { return s.unmountStaged(ctx, m) }); err != nil || !plugin.IsID(volume) {
+		return err
 	}
-	return &csi.NodeUnstageVolumeResponse{}, err
+	plugin.Step(ctx, "flushing and removing the device")
+	return attach.Disconnect(ctx, volume)
 }

@@ -49,6 +49,9 @@ func ParseAccess(c *csi.VolumeCapability) (Access, error) {
 	return a, nil
 }
 
+// IsSharedReader reports whether several nodes mount a file system read-only.
+func (a Access) IsSharedReader() bool { return a.IsMultiNode && a.IsReadOnly && !a.IsBlock }
+
 // Check returns an error if a share or volume with that protocol cannot be used in this way.
 func (a Access) Check(protocol cairn.Protocol) error {
 	fileSystems := map[cairn.Protocol][]string{

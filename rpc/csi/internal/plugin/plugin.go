@@ -26,7 +26,16 @@ const StateKey = "csi:state"
 const (
 	StateNew        = "new"
 	StateFormatting = "formatting" // An interrupted mkfs may have written to the volume.
+	// StateRestored marks the copy for a ReadOnlyMany claim. Its journal must be replayed, so its
+	// first node gets it writable, and then exchanges that attachment for a read-only one.
+	StateRestored = "restored"
 )
+
+// Readers is the consumer of read-only attachments, which lets them share a volume of any type.
+const Readers = "csi-readers"
+
+// MinExt4Size is the size below which mke2fs may create no journal.
+const MinExt4Size = 16 << 20
 
 type identity struct {
 	csi.UnimplementedIdentityServer
