@@ -223,7 +223,14 @@ func TestCSIPlacesAndModifiesVolumes(t *testing.T) {
 		})
 	}
 
-	s.createCSIUser() // The plugin's certificate is revoked, and its file has a new one.
+	s.mustRun(nil, "user", "delete", "kubernetes")
+	csitest.Eventually(t, func() error {
+		if _, err := s.ListVolumes(ctx, &csi.ListVolumesRequest{}); !strings.Contains(fmt.Sprint(err), "into the driver's Secret") {
+			return fmt.Errorf("with a revoked certificate: %w", err)
+		}
+		return nil
+	})
+	s.createCSIUser()
 	csitest.Eventually(t, func() error {
 		_, err := s.DeleteVolume(ctx, &csi.DeleteVolumeRequest{VolumeId: v.ID})
 		return err

@@ -42,7 +42,7 @@ func startPlugin(t *testing.T, args ...string) *Plugin {
 	p.args = append([]string{"csi"}, append(args, "--endpoint", p.Socket)...)
 	p.log, err = os.Create(filepath.Join(dir, "log"))
 	Must(t, err)
-	p.Conn, err = grpc.NewClient("unix://"+p.Socket, grpc.WithTransportCredentials(insecure.NewCredentials()),
+	p.Conn, err = grpc.NewClient("unix://"+p.Socket, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithUnaryInterceptor(repeatWhileRunning),
 		grpc.WithConnectParams(grpc.ConnectParams{Backoff: backoff.Config{BaseDelay: 20 * time.Millisecond, Multiplier: 1, MaxDelay: time.Second}, MinConnectTimeout: Timeout}))
 	Must(t, err)
 	t.Cleanup(func() {
@@ -57,6 +57,15 @@ func startPlugin(t *testing.T, args ...string) *Plugin {
 	})
 	p.Start()
 	return p
+}
+
+// repeatWhileRunning waits for a call that takes longer than the plugin lets a caller wait.
+func repeatWhileRunning(ctx context.Context, method string, request, reply any, conn *grpc.ClientConn, invoke grpc.UnaryInvoker, options ...grpc.CallOption) error {
+	for deadline := time.Now().Add(Timeout); ; {
+		if err := invoke(ctx, method, request, reply, conn, options...); err == nil || !strings.Contains(err.Error(), "has been running for") || time.Now().After(deadline) {
+			return err
+		}
+	}
 }
 
 // Start starts the plugin, and waits until it responds.

@@ -70,7 +70,7 @@ func ServeController(ctx context.Context, c Config) error {
 	}
 	service := &controller.Service{Cluster: cluster, Log: c.Log}
 	// The timeout is short, because a call that hangs delays the next one for its volume.
-	return c.serve(ctx, cluster, 45*time.Second, func(server *grpc.Server) {
+	return c.serve(ctx, cluster, 35*time.Second, func(server *grpc.Server) {
 		csi.RegisterControllerServer(server, service)
 		csi.RegisterGroupControllerServer(server, service)
 	}, job{"delete leftovers", 5 * time.Minute, service.Collect})

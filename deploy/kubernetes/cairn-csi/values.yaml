@@ -15,7 +15,8 @@ kubeletDir: /var/lib/kubelet
 # and volumeBindingMode WaitForFirstConsumer then stays pending for lack of space, which misleads.
 storageCapacity: false
 
-# Each entry becomes a StorageClass. null removes one.
+# Each entry becomes a StorageClass. null removes one. To change the parameters of an existing class,
+# delete it with kubectl first; its volumes are not affected.
 storageClasses:
   cairn:
     isDefault: false

@@ -47,6 +47,9 @@ rules:
   - {apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshotclasses], verbs: [get, list, watch]}
   - {apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshots, volumesnapshotcontents], verbs: [get, list, watch, update, patch]}
   - {apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshotcontents/status], verbs: [update, patch]}
+  - {apiGroups: [groupsnapshot.storage.k8s.io], resources: [volumegroupsnapshotclasses], verbs: [get, list, watch]}
+  - {apiGroups: [groupsnapshot.storage.k8s.io], resources: [volumegroupsnapshotcontents], verbs: [get, list, watch, update, patch]}
+  - {apiGroups: [groupsnapshot.storage.k8s.io], resources: [volumegroupsnapshotcontents/status], verbs: [update, patch]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
@@ -224,7 +227,7 @@ spec:
             - --retry-interval-max=30s
             - --kube-api-qps=50
             - --kube-api-burst=100
-            - --feature-gates=CSIVolumeGroupSnapshot=false
+            - --feature-gates=CSIVolumeGroupSnapshot=true
       volumes:
         - {name: socket, emptyDir: {}}
         - {name: config, secret: {secretName: "cairn-csi"}}
@@ -238,8 +241,18 @@ spec:
   fsGroupPolicy: File
   storageCapacity: false
 ---
+apiVersion: groupsnapshot.storage.k8s.io/v1
+kind: VolumeGroupSnapshotClass
+metadata:
+  name: cairn
+  annotations: {groupsnapshot.storage.kubernetes.io/is-default-class: "true"}
+driver: csi.cairn-storage.github.io
+deletionPolicy: Delete
+---
 apiVersion: snapshot.storage.k8s.io/v1
 kind: VolumeSnapshotClass
-metadata: {name: cairn}
+metadata:
+  name: cairn
+  annotations: {snapshot.storage.kubernetes.io/is-default-class: "true"} # for this driver's volumes
 driver: csi.cairn-storage.github.io
 deletionPolicy: Delete

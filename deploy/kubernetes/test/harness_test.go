@@ -138,13 +138,18 @@ func (c *cluster) awaitField(object, path, pattern string) string {
 	return c.await(matches(pattern), "kubectl", "get", object, "-o", "jsonpath={"+path+"}")
 }
 
+// documentedCommands returns the lines of the block in docs/kubernetes.md that has a prefix.
+func (c *cluster) documentedCommands(prefix string) []string {
+	page, err := os.ReadFile(filepath.Join(c.root, "docs/kubernetes.md"))
+	c.must(err)
+	return strings.Split(string(regexp.MustCompile("(?s)```sh\n(" + prefix + ".*?)\n```").FindSubmatch(page)[1]), "\n")
+}
+
 // installAsDocumented runs the first five commands of docs/kubernetes.md against three servers.
 func (c *cluster) installAsDocumented() {
 	c.Helper()
 	c.run("storage", "bin/cairn")
-	page, err := os.ReadFile(filepath.Join(c.root, "docs/kubernetes.md"))
-	c.must(err)
-	commands := strings.Split(string(regexp.MustCompile("(?s)```sh\n(.*?)\n```").FindSubmatch(page)[1]), "\n")
+	commands := c.documentedCommands("make image")
 	if len(commands) != 5 {
 		c.Fatalf("the page starts with %d commands, want 5", len(commands))
 	}

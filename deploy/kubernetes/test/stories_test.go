@@ -61,9 +61,18 @@ func killStorageNode(d database) {
 func restartPlugin(d database) {
 	d.run("exec", d.node(), "pkill", "-KILL", "-f", "^cairn csi node")
 	d.expectProgress()
+	d.expectUpgradeNeedsValues("kube-system")
 	d.run("helm", "upgrade", "cairn-csi", "deploy/kubernetes/cairn-csi", "--namespace=kube-system", "--reuse-values", "--set=node.args={--address=$(NODE_IP)}")
 	d.kubectl("--namespace=kube-system", "rollout", "status", "daemonset/cairn-csi-node", "--timeout="+timeout.String())
 	d.expectProgress()
+}
+
+func (c *cluster) expectUpgradeNeedsValues(namespace string) {
+	c.Helper()
+	_, err := c.try(c.Context(), "", "helm", "upgrade", "cairn-csi", "deploy/kubernetes/cairn-csi", "--namespace="+namespace, "--set=controller.replicas=1")
+	if err == nil || !strings.Contains(err.Error(), "add --reuse-values") {
+		c.Fatalf("an upgrade that forgets the earlier values: %v", err)
+	}
 }
 
 func onNode(name string) string { return "nodeSelector: {kubernetes.io/hostname: " + name + "}" }
@@ -76,7 +85,7 @@ func fromSnapshot(name string) string {
 func snapshotAndRestore(d database) {
 	before := d.committed()
 	d.apply(`{apiVersion: snapshot.storage.k8s.io/v1, kind: VolumeSnapshot, metadata: {name: nightly},
-		spec: {volumeSnapshotClassName: cairn, source: {persistentVolumeClaimName: db}}}`)
+		spec: {source: {persistentVolumeClaimName: db}}}`)
 	d.awaitField("volumesnapshot/nightly", ".status.readyToUse", "true")
 	d.createClaim("restored", "xfs", "1Gi", fromSnapshot("nightly"))
 	out := d.runPod("check", `sqlite3 /data0/db "PRAGMA integrity_check; SELECT count(*) FROM t"; df -Pm /data0 | awk 'END { print $2 }'`, onNode(d.node()), "restored")
@@ -99,7 +108,7 @@ func groupSnapshot(d database) {
 		n=$((n + 1)); for dir in /data0 /data1; do printf %9d $n | dd of=$dir/n conv=notrunc,fsync status=none; done; echo $n; done`, "", claims...))
 	d.await(matches(`^\d\d+$`), "kubectl", "logs", "--tail=1", "counter")
 	d.apply(`{apiVersion: groupsnapshot.storage.k8s.io/v1, kind: VolumeGroupSnapshot, metadata: {name: pair},
-		spec: {volumeGroupSnapshotClassName: cairn, source: {selector: {matchLabels: {group: pair}}}}}`)
+		spec: {source: {selector: {matchLabels: {group: pair}}}}}`)
 	d.awaitField("volumegroupsnapshot/pair", ".status.readyToUse", "true")
 	d.kubectl("delete", "pod/counter", "--wait=false")
 	for _, claim := range claims {
@@ -142,8 +151,13 @@ func explainBadClaims(d database) {
 func useStaticVolume(d database) {
 	d.run("cairn", "volume", "create", "existing", "--size=64MiB", "--project=kubernetes", "--metadata=csi:state=new")
 	id := d.run("exec", "hub", "sh", "-c", "cairn volume show existing --project kubernetes -o json | jq -r .id")
+	orphans := func() string { return d.run("exec", "hub", "sh", "-c", d.documentedCommands("cairn volume list")[0]) }
+	before := orphans()
 	d.apply(`{apiVersion: v1, kind: PersistentVolume, metadata: {name: existing}, spec: {capacity: {storage: 64Mi}, accessModes: [ReadWriteOnce],
 		csi: {driver: csi.cairn-storage.github.io, volumeHandle: %s}}}`, id)
+	if after := orphans(); before != "existing" || after != "" {
+		d.Errorf("the volumes without a persistent volume are %q, and then %q", before, after)
+	}
 	d.createClaim("existing", "", "64Mi", "volumeName: existing")
 	d.runPod("write", "echo kept >/data0/file", onNode("node1"), "existing")
 	if out := d.runPod("read", "cat /data0/file", onNode("node2"), "existing"); out != "kept" {
@@ -172,6 +186,7 @@ func TestServersInKubernetes(t *testing.T) {
 			"--set=servers.nodes={node1,node2,node3}", "--wait", "--timeout="+timeout.String())
 	}
 	install()
+	c.expectUpgradeNeedsValues("cairn")
 	c.kubectl("cordon", "node2", "node3")
 	d := c.startDatabase("cairn")
 	c.kubectl("uncordon", "node2", "node3")

@@ -1,6 +1,14 @@
 {{- if and .Values.config .Values.servers.nodes }}
 {{- fail "config: is for a cluster that runs elsewhere; set either config or servers.nodes" }}
 {{- end }}
+{{- /* An upgrade with --set forgets all earlier values, and would delete what they have created. */}}
+{{- $secret := lookup "v1" "Secret" .Release.Namespace .Values.secretName }}
+{{- if and (not .Values.config) (dig "metadata" "annotations" "meta.helm.sh/release-name" "" $secret) }}
+{{- fail "config: is missing, so the upgrade would delete the driver's Secret; add --reuse-values or --set-file config=FILE" }}
+{{- end }}
+{{- if and (not .Values.servers.nodes) (lookup "apps/v1" "DaemonSet" .Release.Namespace "cairn-server") }}
+{{- fail "servers.nodes: is missing, so the upgrade would stop all servers; add --reuse-values, or name the nodes" }}
+{{- end }}
 apiVersion: storage.k8s.io/v1
 kind: CSIDriver
 metadata:
@@ -47,14 +55,18 @@ parameters:
 ---
 apiVersion: snapshot.storage.k8s.io/v1
 kind: VolumeSnapshotClass
-metadata: {name: cairn}
+metadata:
+  name: cairn
+  annotations: {snapshot.storage.kubernetes.io/is-default-class: "true"} # for this driver's volumes
 driver: {{ include "driver" . }}
 deletionPolicy: Delete
 {{- with include "groupSnapshotAPI" . }}
 ---
 apiVersion: {{ . }}
 kind: VolumeGroupSnapshotClass
-metadata: {name: cairn}
+metadata:
+  name: cairn
+  annotations: {groupsnapshot.storage.kubernetes.io/is-default-class: "true"}
 driver: {{ include "driver" $ }}
 deletionPolicy: Delete
 {{- end }}

@@ -77,7 +77,8 @@ func mountWith(ctx context.Context, source, target, fileSystem string, options .
 	case errno == unix.ENODEV:
 		return fmt.Errorf("mount %s: this node's kernel does not support %s: %w", source, fileSystem, cairn.ErrPrecondition)
 	case errno == unix.EINVAL:
-		return fmt.Errorf("mount %s: %w; check the mount options, and the kernel log of this node", source, errno)
+		options = slices.DeleteFunc(options, func(option string) bool { return strings.HasPrefix(option, "pass") })
+		return fmt.Errorf("mount %s: %w; check the options %q, and the kernel log of this node", source, errno, strings.Join(options, ","))
 	default:
 		return fmt.Errorf("mount %s: %w", source, errno)
 	}

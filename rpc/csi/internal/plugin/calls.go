@@ -20,8 +20,8 @@ import (
 	"github.com/cairn-storage/cairn/rpc/errs"
 )
 
-// maxWait is how long a caller waits at most for a response.
-const maxWait = 2 * time.Minute
+// maxWait is how long a caller waits at most. Only a response gives the user an event.
+const maxWait = 40 * time.Second
 
 // calls runs one changing call at a time for each object. A call that outlasts its caller
 // continues, and its caller learns which step it is in.
@@ -152,6 +152,8 @@ func toStatus(err error) error {
 		code = codes.Unavailable
 	case errors.Is(err, cairn.ErrStale):
 		code = codes.Aborted
+	case errors.Is(err, cairn.ErrUnauthenticated):
+		message += "; put a new client configuration from cairn user create into the driver's Secret"
 	}
 	for _, redundant := range []error{cairn.ErrInvalid, cairn.ErrPrecondition} {
 		message = strings.TrimSuffix(message, ": "+redundant.Error())

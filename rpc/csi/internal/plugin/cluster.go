@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"log/slog"
 	"net/netip"
@@ -17,6 +18,9 @@ import (
 	"github.com/cairn-storage/cairn/rpc/client"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
+
+// jobTimeout bounds one run of a background job.
+const jobTimeout = 2 * time.Minute
 
 // Cluster is a connection to Cairn that follows changes of its configuration file, because
 // Kubernetes replaces that file when its Secret changes.
@@ -49,7 +53,7 @@ func (c *Cluster) Reload() error {
 	}
 	c.current.Store(&connection{config, api})
 	if old != nil {
-		time.AfterFunc(maxWait, func() { _ = old.api.Close() }) // Calls in progress can finish.
+		time.AfterFunc(jobTimeout, func() { _ = old.api.Close() }) // Calls in progress can finish.
 	}
 	return nil
 }
@@ -65,7 +69,7 @@ func (c *Cluster) Config() client.Config { return c.current.Load().config }
 func Repeat(ctx context.Context, interval time.Duration, log *slog.Logger, job string, run func(context.Context) error) {
 	var lastError string
 	for {
-		attempt, cancel := context.WithTimeout(ctx, maxWait)
+		attempt, cancel := context.WithTimeout(ctx, jobTimeout)
 		err := run(attempt)
 		cancel()
 		switch {
@@ -117,8 +121,8 @@ func (c *Cluster) Volume(ctx context.Context, id string) (*pb.Share, error) {
 	}
 	Step(ctx, "querying the cluster at %v", c.Config().Addresses)
 	response, err := c.API().Shares().GetShare(ctx, &pb.GetShareRequest{Share: id})
-	if err == nil && IsDeleted(response.GetShare()) {
-		return nil, fmt.Errorf("volume %s: is deleted: %w", id, cairn.ErrNotFound)
+	if errors.Is(err, cairn.ErrNotFound) || err == nil && IsDeleted(response.GetShare()) {
+		return nil, fmt.Errorf("volume %s: %w; it is deleted, or not in the driver's project", id, cairn.ErrNotFound)
 	}
 	return response.GetShare(), err
 }
@@ -146,7 +150,7 @@ func (c *Cluster) nodeDocuments(ctx context.Context) (documents map[string]*pb.D
 	for request := (&pb.ListDocumentsRequest{Kind: nodeKind}); ; {
 		page, err := c.API().Annotations().ListDocuments(ctx, request)
 		if err != nil {
-			return nil, fmt.Errorf("registered nodes: %w", err)
+			return nil, err
 		}
 		for _, document := range page.GetDocuments() {
 			documents[document.GetKey()] = document
