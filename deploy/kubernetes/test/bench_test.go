@@ -134,19 +134,22 @@ func BenchmarkKubernetes(b *testing.B) {
 	c := startCluster(b, 2)
 	c.installAsDocumented()
 	c.startNullDriver()
-	var pods, calls, null, cairn []time.Duration
+	c.createClass("single", "type: volume")
+	times := map[string][]time.Duration{}
 	for i := range 5 {
 		total, inCairn := c.timePod(fmt.Sprint("pod", i))
-		pods, calls = append(pods, total), append(calls, inCairn)
+		times["pod"], times["pod-in-cairn"] = append(times["pod"], total), append(times["pod-in-cairn"], inCairn)
 	}
 	for i := range 3 {
-		null = append(null, c.timeBinding(fmt.Sprint("null", i), "nothing"))
-		cairn = append(cairn, c.timeBinding(fmt.Sprint("cairn", i), "cairn"))
+		for _, class := range []string{"nothing", "single", "cairn"} {
+			times[class] = append(times[class], c.timeBinding(fmt.Sprint(class, i), class))
+		}
 	}
-	b.Log("pods", pods, "in Cairn", calls, "null", null, "Cairn", cairn)
-	b.ReportMetric(median(pods), "s/pod")
-	b.ReportMetric(median(calls), "s/pod-in-cairn")
-	b.ReportMetric(median(null), "s/claims-null")
-	b.ReportMetric(median(cairn), "s/claims-cairn")
-	b.ReportMetric(median(cairn)/median(null), "times-null")
+	b.Log(times)
+	for name, durations := range times {
+		b.ReportMetric(median(durations), "s/"+name)
+	}
+	for _, class := range []string{"single", "cairn"} {
+		b.ReportMetric(median(times[class])/median(times["nothing"]), class+"/nothing")
+	}
 }
