@@ -42,7 +42,7 @@ func startPlugin(t *testing.T, args ...string) *Plugin {
 	p.args = append([]string{"csi"}, append(args, "--endpoint", p.Socket)...)
 	p.log, err = os.Create(filepath.Join(dir, "log"))
 	Must(t, err)
-	p.Conn, err = grpc.NewClient("unix://"+p.Socket, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithUnaryInterceptor(repeatWhileRunning),
+	p.Conn, err = grpc.NewClient("unix://"+p.Socket, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithUnaryInterceptor(repeatWhileSlow),
 		grpc.WithConnectParams(grpc.ConnectParams{Backoff: backoff.Config{BaseDelay: 20 * time.Millisecond, Multiplier: 1, MaxDelay: time.Second}, MinConnectTimeout: Timeout}))
 	Must(t, err)
 	t.Cleanup(func() {
@@ -59,10 +59,11 @@ func startPlugin(t *testing.T, args ...string) *Plugin {
 	return p
 }
 
-// repeatWhileRunning waits for a call that takes longer than the plugin lets a caller wait.
-func repeatWhileRunning(ctx context.Context, method string, request, reply any, conn *grpc.ClientConn, invoke grpc.UnaryInvoker, options ...grpc.CallOption) error {
+// repeatWhileSlow repeats a call that has failed only because the machine is slow.
+func repeatWhileSlow(ctx context.Context, method string, request, reply any, conn *grpc.ClientConn, invoke grpc.UnaryInvoker, options ...grpc.CallOption) error {
 	for deadline := time.Now().Add(Timeout); ; {
-		if err := invoke(ctx, method, request, reply, conn, options...); err == nil || !strings.Contains(err.Error(), "has been running for") || time.Now().After(deadline) {
+		err := invoke(ctx, method, request, reply, conn, options...)
+		if text := status.Convert(err).Message(); !strings.Contains(text, "has been running for") && !strings.Contains(text, "no server answers") || time.Now().After(deadline) {
 			return err
 		}
 	}

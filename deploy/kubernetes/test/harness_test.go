@@ -158,8 +158,9 @@ func (c *cluster) installAsDocumented() {
 		case "make":
 			c.make(command)
 		case "ctr":
-			c.run("exec", "node1", "sh", "-c", command)
-			c.run("exec", "node2", "sh", "-c", command)
+			for node := range strings.FieldsSeq(c.get("nodes", ".items[*].metadata.name")) {
+				c.run("exec", node, "sh", "-c", command)
+			}
 		default:
 			c.run("exec", "hub", "sh", "-c", command)
 		}

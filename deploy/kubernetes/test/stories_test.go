@@ -207,9 +207,9 @@ func TestServersInKubernetes(t *testing.T) {
 
 func TestExternalSuite(t *testing.T) {
 	if os.Getenv("CAIRN_KUBERNETES_SUITE") == "" {
-		t.Skip("takes half an hour: make kubernetes-suite")
+		t.Skip("takes a quarter of an hour: make kubernetes-suite")
 	}
-	c := startCluster(t, 2)
+	c := startCluster(t, 3)
 	c.installAsDocumented()
 	c.run("helm", "upgrade", "cairn-csi", "deploy/kubernetes/cairn-csi", "--namespace=kube-system", "--reuse-values", "--set=storageCapacity=true", "--wait")
 	suite := c.command(t.Context(), "deploy/kubernetes/test/e2e/run")

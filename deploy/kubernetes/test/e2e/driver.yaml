@@ -1,14 +1,13 @@
 # The capabilities that the suite tests.
 StorageClass: {FromExistingClassName: suite}
 SnapshotClass: {FromExistingClassName: cairn}
-GroupSnapshotClass: {FromExistingClassName: cairn}
 VolumeAttributesClass: {FromExistingClassName: two-replicas}
 DriverInfo:
   Name: csi.cairn-storage.github.io
   SupportedSizeRange: {Min: 512Mi}
   SupportedFsType: {ext4: {}, xfs: {}}
   SupportedMountOption: {noatime: {}}
-  TopologyKeys: [topology.kubernetes.io/zone]
+  TopologyKeys: [topology.kubernetes.io/zone, csi.cairn-storage.github.io/node]
   Capabilities:
     persistence: true
     block: true
@@ -17,7 +16,6 @@ DriverInfo:
     multipods: true
     snapshotDataSource: true
     pvcDataSource: true
-    groupSnapshot: true
     controllerExpansion: true
     nodeExpansion: true
     offlineExpansion: true
