@@ -20,11 +20,7 @@ func (s *quotaService) GetCapacity(ctx context.Context, req *pb.GetCapacityReque
 	if err != nil {
 		return nil, err
 	}
-	shareType := v.FindTypeForCreation(cmp.Or(req.GetType(), cairn.DefaultType))
-	if shareType == nil || !callerOf(ctx).canSeeType(shareType) {
-		return nil, typeNotFoundError(req.GetType())
-	}
-	protocol, err := parseProtocol(v, req.GetProtocol(), shareType.Format)
+	shareType, protocol, err := callerOf(ctx).findTypeAndProtocol(v, req.GetType(), req.GetProtocol())
 	if err != nil {
 		return nil, err
 	}

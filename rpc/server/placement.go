@@ -40,11 +40,7 @@ func (s *clusterService) ExplainPlacement(ctx context.Context, req *pb.ExplainPl
 	if err != nil {
 		return nil, err
 	}
-	shareType := v.FindTypeForCreation(cmp.Or(req.GetType(), cairn.DefaultType))
-	if shareType == nil || !callerOf(ctx).canSeeType(shareType) {
-		return nil, typeNotFoundError(req.GetType())
-	}
-	protocol, err := parseProtocol(v, req.GetProtocol(), shareType.Format)
+	shareType, protocol, err := callerOf(ctx).findTypeAndProtocol(v, req.GetType(), req.GetProtocol())
 	if err != nil {
 		return nil, err
 	}
@@ -82,6 +78,16 @@ func (s *clusterService) ExplainPlacement(ctx context.Context, req *pb.ExplainPl
 		response.Verdicts = append(response.Verdicts, verdictPB(&verdicts[i]))
 	}
 	return response, nil
+}
+
+// findTypeAndProtocol resolves the type and protocol of a share that does not exist yet.
+func (c *caller) findTypeAndProtocol(v *fsm.View, typeName, protocolName string) (*cairn.ShareType, cairn.Protocol, error) {
+	shareType := v.FindTypeForCreation(cmp.Or(typeName, cairn.DefaultType))
+	if shareType == nil || !c.canSeeType(shareType) {
+		return nil, "", typeNotFoundError(typeName)
+	}
+	protocol, err := parseProtocol(v, protocolName, shareType.Format)
+	return shareType, protocol, err
 }
 
 func verdictPB(v *placement.Verdict) *pb.PlacementVerdict {
