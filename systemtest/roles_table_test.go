@@ -30,10 +30,12 @@ type commandCase struct {
 	eventually bool
 }
 
-// localCommands returns the commands that act on the local machine, and so need no role or project.
+// localCommands returns the commands that act on the local machine, and so need no role or project,
+// and the CSI plugins, which run until they are stopped.
 func localCommands() []string {
 	return []string{
 		"chaos run", "cluster backup", "cluster init", "cluster recover", "cluster restore", "completion", "dev", "doctor", "help", "node join", "server", "version",
+		"csi controller", "csi node", "csi server",
 	}
 }
 
