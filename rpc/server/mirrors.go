@@ -120,3 +120,23 @@ func minCopiesOf(v *fsm.View, id cairn.ShareID) int32 {
 	}
 	return 0
 }
+
+// copiesWithoutNode counts the other nodes that are up and have a synchronous volume in sync, and
+// reports whether hosts need this node's copy too.
+func copiesWithoutNode(v *fsm.View, id cairn.ShareID, node cairn.NodeID) (copies int, isNeeded bool) {
+	set := v.MirrorSet(id)
+	if set == nil {
+		return 0, false
+	}
+	hasCopy, others := false, make(map[cairn.NodeID]bool)
+	for r := range v.ReplicasOf(id) {
+		switch n := v.Node(r.Node); {
+		case !slices.Contains(set.Members, r.ID):
+		case r.Node == node:
+			hasCopy = true
+		case n != nil && n.State == cairn.NodeUp:
+			others[r.Node] = true
+		}
+	}
+	return len(others), hasCopy && int64(len(others)) < set.MinCopies
+}

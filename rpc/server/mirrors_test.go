@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -191,5 +192,32 @@ func TestOtherProjectsSeeNoMirrorError(t *testing.T) {
 	response, err := f.newUserClient("bob", cairn.UserMember, "shop").Shares().GetShare(t.Context(), request)
 	if err != nil || strings.Contains(response.String(), "10.0.0.3") {
 		t.Errorf("GetShare() = %v, %v", response, err)
+	}
+}
+
+func TestNodeStopKeepsMinCopies(t *testing.T) {
+	const tooFew = "volume default/db: would have 1 in sync, and hosts need min_copies=2"
+	for name, tc := range map[string]struct {
+		mirrors    []string
+		down, stop string
+		want       bool
+	}{
+		"spare mirror":                     {mirrors: []string{"n2", "n3"}, stop: "n2"},
+		"last mirror":                      {mirrors: []string{"n2"}, stop: "n2", want: true},
+		"primary with one mirror":          {mirrors: []string{"n2"}, stop: "n1", want: true},
+		"mirror that is out of sync":       {mirrors: []string{"n2"}, stop: "n3"},
+		"other mirror is down, but member": {mirrors: []string{"n2", "n3"}, down: "n3", stop: "n2", want: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := newMirrorFixture(t)
+			f.keepMirrors(tc.mirrors...)
+			if tc.down != "" {
+				f.setNodeDown(tc.down)
+			}
+			response, err := f.api.Nodes().CheckNodeStop(t.Context(), &pb.CheckNodeStopRequest{Node: tc.stop})
+			if err != nil || response.GetOk() == tc.want || slices.Contains(response.GetReasons(), tooFew) != tc.want {
+				t.Errorf("got %v, %v; want the reason %q: %t", response, err, tooFew, tc.want)
+			}
+		})
 	}
 }

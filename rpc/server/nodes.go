@@ -288,7 +288,10 @@ func describeNodeStopImpact(v *fsm.View, n *cairn.Node, raft Status) (reasons []
 	}
 	for _, s := range sharesOnNode(v, n.ID) {
 		if r := v.Replica(s.Active); r != nil && r.Node == n.ID {
-			reasons = append(reasons, fmt.Sprintf("share %s/%s: is served by this node and would become unavailable", s.Project, s.Name))
+			reasons = append(reasons, fmt.Sprintf("%s %s/%s: is served by this node and would become unavailable", s.Ref().Kind, s.Project, s.Name))
+		}
+		if copies, isNeeded := copiesWithoutNode(v, s.ID, n.ID); isNeeded {
+			reasons = append(reasons, fmt.Sprintf("volume %s/%s: would have %d in sync, and hosts need %s=%d", s.Project, s.Name, copies, cairn.SpecMinCopies, minCopiesOf(v, s.ID)))
 		}
 	}
 	return reasons
