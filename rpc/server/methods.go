@@ -194,6 +194,7 @@ var methods = map[string]methodPolicy{
 	pb.ClusterService_TransferLeadership_FullMethodName: {cairn.UserOperator, scopeCluster, leaderChange},
 	pb.ClusterService_Why_FullMethodName:                {cairn.UserReader, scopeProject, localRead},
 	pb.ClusterService_GetHistory_FullMethodName:         {cairn.UserReader, scopeProject, localRead},
+	pb.ClusterService_GetActivity_FullMethodName:        {cairn.UserReader, scopeProject, localRead},
 	pb.ClusterService_ListZones_FullMethodName:          {cairn.UserReader, scopeProject, localRead},
 	pb.ClusterService_ExplainPlacement_FullMethodName:   {cairn.UserReader, scopeCluster, leaderRead},
 	pb.ClusterService_SimulateLoss_FullMethodName:       {cairn.UserReader, scopeCluster, leaderRead},

@@ -655,10 +655,10 @@ func (x *WhyLine) GetText() string {
 	return ""
 }
 
-// GetHistoryRequest names a share, a volume, a pool or a node.
+// GetHistoryRequest names a share, a volume, a pool, a node or the cluster.
 type GetHistoryRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// kind/name or kind/id, such as share/backups or pool/n1/data.
+	// kind/name or kind/id, such as share/backups or pool/n1/data; or "cluster".
 	Resource string `protobuf:"bytes,1,opt,name=resource,proto3" json:"resource,omitempty"`
 	// Project in which names are resolved; empty means the caller's.
 	Project       string `protobuf:"bytes,2,opt,name=project,proto3" json:"project,omitempty"`
@@ -713,7 +713,7 @@ func (x *GetHistoryRequest) GetProject() string {
 // GetHistoryResponse holds the nodes' measurements. Nodes that do not respond are omitted.
 type GetHistoryResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The usage series, followed by the lag series of the standbys.
+	// The usage series, followed by the lag series of the standbys and the I/O series.
 	Series        []*History `protobuf:"bytes,1,rep,name=series,proto3" json:"series,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -759,9 +759,10 @@ func (x *GetHistoryResponse) GetSeries() []*History {
 // History is one day of samples.
 type History struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// "used" for space usage in bytes, or "behind" for a standby's lag in seconds.
+	// "used" for space usage in bytes, or "behind" for a standby's lag in seconds. For I/O,
+	// "read_ops", "write_ops", "read_bytes" and "write_bytes" per second, and "latency" in seconds.
 	What string `protobuf:"bytes,1,opt,name=what,proto3" json:"what,omitempty"`
-	// The measured pool, as "node/pool".
+	// The measured pool, as "node/pool". Empty for I/O and for the cluster.
 	Pool string `protobuf:"bytes,2,opt,name=pool,proto3" json:"pool,omitempty"`
 	// Time of the first sample (RFC 3339).
 	BeganAt string `protobuf:"bytes,3,opt,name=began_at,json=beganAt,proto3" json:"began_at,omitempty"`
@@ -769,7 +770,7 @@ type History struct {
 	StepSeconds int64 `protobuf:"varint,4,opt,name=step_seconds,json=stepSeconds,proto3" json:"step_seconds,omitempty"`
 	// The samples, oldest first; -1 means unknown.
 	Values []float64 `protobuf:"fixed64,5,rep,packed,name=values,proto3" json:"values,omitempty"`
-	// Current size of the share, volume or pool in bytes.
+	// Current size of the share, volume or pool, or of all pools, in bytes. 0 for I/O.
 	Size          int64 `protobuf:"varint,6,opt,name=size,proto3" json:"size,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -847,6 +848,327 @@ func (x *History) GetSize() int64 {
 	return 0
 }
 
+// GetActivityRequest selects shares and volumes.
+type GetActivityRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Empty means the caller's project. "*" means all projects that the caller may see.
+	Project string `protobuf:"bytes,1,opt,name=project,proto3" json:"project,omitempty"`
+	// Only this share or volume: a name or ID, optionally after "share/" or "volume/".
+	Share string `protobuf:"bytes,2,opt,name=share,proto3" json:"share,omitempty"`
+	// Maximum number of rows in each list; 0 means 10. At most 1000.
+	Limit         int32 `protobuf:"varint,3,opt,name=limit,proto3" json:"limit,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetActivityRequest) Reset() {
+	*x = GetActivityRequest{}
+	mi := &file_cairn_v1_cluster_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetActivityRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetActivityRequest) ProtoMessage() {}
+
+func (x *GetActivityRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_cluster_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetActivityRequest.ProtoReflect.Descriptor instead.
+func (*GetActivityRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *GetActivityRequest) GetProject() string {
+	if x != nil {
+		return x.Project
+	}
+	return ""
+}
+
+func (x *GetActivityRequest) GetShare() string {
+	if x != nil {
+		return x.Share
+	}
+	return ""
+}
+
+func (x *GetActivityRequest) GetLimit() int32 {
+	if x != nil {
+		return x.Limit
+	}
+	return 0
+}
+
+// GetActivityResponse holds the nodes' current measurements.
+type GetActivityResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The sum over all selected shares and volumes that are measured. Unset if there are some, but
+	// none is measured.
+	Total *IORates `protobuf:"bytes,1,opt,name=total,proto3" json:"total,omitempty"`
+	// Ordered by bytes per second, then by operations. Idle ones follow, then those not measured.
+	Busiest []*ShareActivity `protobuf:"bytes,2,rep,name=busiest,proto3" json:"busiest,omitempty"`
+	// Ordered by used_bytes / size. Those with unknown usage are omitted.
+	Fullest []*ShareActivity `protobuf:"bytes,3,rep,name=fullest,proto3" json:"fullest,omitempty"`
+	// Names of the nodes whose figures are missing, because they are down, did not respond in time,
+	// or run a version that does not measure I/O.
+	UnreachableNodes []string `protobuf:"bytes,4,rep,name=unreachable_nodes,json=unreachableNodes,proto3" json:"unreachable_nodes,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
+}
+
+func (x *GetActivityResponse) Reset() {
+	*x = GetActivityResponse{}
+	mi := &file_cairn_v1_cluster_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetActivityResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetActivityResponse) ProtoMessage() {}
+
+func (x *GetActivityResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_cluster_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetActivityResponse.ProtoReflect.Descriptor instead.
+func (*GetActivityResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *GetActivityResponse) GetTotal() *IORates {
+	if x != nil {
+		return x.Total
+	}
+	return nil
+}
+
+func (x *GetActivityResponse) GetBusiest() []*ShareActivity {
+	if x != nil {
+		return x.Busiest
+	}
+	return nil
+}
+
+func (x *GetActivityResponse) GetFullest() []*ShareActivity {
+	if x != nil {
+		return x.Fullest
+	}
+	return nil
+}
+
+func (x *GetActivityResponse) GetUnreachableNodes() []string {
+	if x != nil {
+		return x.UnreachableNodes
+	}
+	return nil
+}
+
+// IORates holds averages over the last few seconds.
+type IORates struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Read operations per second.
+	ReadOps float64 `protobuf:"fixed64,1,opt,name=read_ops,json=readOps,proto3" json:"read_ops,omitempty"`
+	// Write operations per second.
+	WriteOps float64 `protobuf:"fixed64,2,opt,name=write_ops,json=writeOps,proto3" json:"write_ops,omitempty"`
+	// Bytes read per second.
+	ReadBytes float64 `protobuf:"fixed64,3,opt,name=read_bytes,json=readBytes,proto3" json:"read_bytes,omitempty"`
+	// Bytes written per second.
+	WriteBytes float64 `protobuf:"fixed64,4,opt,name=write_bytes,json=writeBytes,proto3" json:"write_bytes,omitempty"`
+	// Mean duration of an operation; -1 if unknown.
+	LatencySeconds float64 `protobuf:"fixed64,5,opt,name=latency_seconds,json=latencySeconds,proto3" json:"latency_seconds,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *IORates) Reset() {
+	*x = IORates{}
+	mi := &file_cairn_v1_cluster_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *IORates) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*IORates) ProtoMessage() {}
+
+func (x *IORates) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_cluster_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use IORates.ProtoReflect.Descriptor instead.
+func (*IORates) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *IORates) GetReadOps() float64 {
+	if x != nil {
+		return x.ReadOps
+	}
+	return 0
+}
+
+func (x *IORates) GetWriteOps() float64 {
+	if x != nil {
+		return x.WriteOps
+	}
+	return 0
+}
+
+func (x *IORates) GetReadBytes() float64 {
+	if x != nil {
+		return x.ReadBytes
+	}
+	return 0
+}
+
+func (x *IORates) GetWriteBytes() float64 {
+	if x != nil {
+		return x.WriteBytes
+	}
+	return 0
+}
+
+func (x *IORates) GetLatencySeconds() float64 {
+	if x != nil {
+		return x.LatencySeconds
+	}
+	return 0
+}
+
+// ShareActivity is the current I/O and space usage of a share or volume.
+type ShareActivity struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// ID of the share or volume.
+	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// "share/NAME" or "volume/NAME".
+	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	// The project that owns it.
+	Project string `protobuf:"bytes,3,opt,name=project,proto3" json:"project,omitempty"`
+	// Name of the node that has the active replica.
+	Node string `protobuf:"bytes,4,opt,name=node,proto3" json:"node,omitempty"`
+	// Unset if its I/O is not measured.
+	Rates *IORates `protobuf:"bytes,5,opt,name=rates,proto3" json:"rates,omitempty"`
+	// Bytes used; -1 if unknown.
+	UsedBytes int64 `protobuf:"varint,6,opt,name=used_bytes,json=usedBytes,proto3" json:"used_bytes,omitempty"`
+	// Size in bytes.
+	Size          int64 `protobuf:"varint,7,opt,name=size,proto3" json:"size,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ShareActivity) Reset() {
+	*x = ShareActivity{}
+	mi := &file_cairn_v1_cluster_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ShareActivity) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ShareActivity) ProtoMessage() {}
+
+func (x *ShareActivity) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_cluster_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ShareActivity.ProtoReflect.Descriptor instead.
+func (*ShareActivity) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *ShareActivity) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *ShareActivity) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *ShareActivity) GetProject() string {
+	if x != nil {
+		return x.Project
+	}
+	return ""
+}
+
+func (x *ShareActivity) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *ShareActivity) GetRates() *IORates {
+	if x != nil {
+		return x.Rates
+	}
+	return nil
+}
+
+func (x *ShareActivity) GetUsedBytes() int64 {
+	if x != nil {
+		return x.UsedBytes
+	}
+	return 0
+}
+
+func (x *ShareActivity) GetSize() int64 {
+	if x != nil {
+		return x.Size
+	}
+	return 0
+}
+
 // ExplainPlacementRequest describes a share as CreateShareRequest does.
 type ExplainPlacementRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -872,7 +1194,7 @@ type ExplainPlacementRequest struct {
 
 func (x *ExplainPlacementRequest) Reset() {
 	*x = ExplainPlacementRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[13]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -884,7 +1206,7 @@ func (x *ExplainPlacementRequest) String() string {
 func (*ExplainPlacementRequest) ProtoMessage() {}
 
 func (x *ExplainPlacementRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[13]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -897,7 +1219,7 @@ func (x *ExplainPlacementRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainPlacementRequest.ProtoReflect.Descriptor instead.
 func (*ExplainPlacementRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{13}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ExplainPlacementRequest) GetSize() int64 {
@@ -969,7 +1291,7 @@ type ExplainPlacementResponse struct {
 
 func (x *ExplainPlacementResponse) Reset() {
 	*x = ExplainPlacementResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[14]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -981,7 +1303,7 @@ func (x *ExplainPlacementResponse) String() string {
 func (*ExplainPlacementResponse) ProtoMessage() {}
 
 func (x *ExplainPlacementResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[14]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -994,7 +1316,7 @@ func (x *ExplainPlacementResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainPlacementResponse.ProtoReflect.Descriptor instead.
 func (*ExplainPlacementResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{14}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ExplainPlacementResponse) GetChosen() string {
@@ -1034,7 +1356,7 @@ type PlacementVerdict struct {
 
 func (x *PlacementVerdict) Reset() {
 	*x = PlacementVerdict{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[15]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1046,7 +1368,7 @@ func (x *PlacementVerdict) String() string {
 func (*PlacementVerdict) ProtoMessage() {}
 
 func (x *PlacementVerdict) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[15]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1059,7 +1381,7 @@ func (x *PlacementVerdict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementVerdict.ProtoReflect.Descriptor instead.
 func (*PlacementVerdict) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{15}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *PlacementVerdict) GetPool() string {
@@ -1126,7 +1448,7 @@ type PlacementTerm struct {
 
 func (x *PlacementTerm) Reset() {
 	*x = PlacementTerm{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[16]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1138,7 +1460,7 @@ func (x *PlacementTerm) String() string {
 func (*PlacementTerm) ProtoMessage() {}
 
 func (x *PlacementTerm) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[16]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1151,7 +1473,7 @@ func (x *PlacementTerm) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementTerm.ProtoReflect.Descriptor instead.
 func (*PlacementTerm) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{16}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *PlacementTerm) GetName() string {
@@ -1186,7 +1508,7 @@ type SimulateLossRequest struct {
 
 func (x *SimulateLossRequest) Reset() {
 	*x = SimulateLossRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[17]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1198,7 +1520,7 @@ func (x *SimulateLossRequest) String() string {
 func (*SimulateLossRequest) ProtoMessage() {}
 
 func (x *SimulateLossRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[17]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1211,7 +1533,7 @@ func (x *SimulateLossRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SimulateLossRequest.ProtoReflect.Descriptor instead.
 func (*SimulateLossRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{17}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *SimulateLossRequest) GetNodes() []string {
@@ -1232,7 +1554,7 @@ type SimulateLossResponse struct {
 
 func (x *SimulateLossResponse) Reset() {
 	*x = SimulateLossResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[18]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1244,7 +1566,7 @@ func (x *SimulateLossResponse) String() string {
 func (*SimulateLossResponse) ProtoMessage() {}
 
 func (x *SimulateLossResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[18]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1257,7 +1579,7 @@ func (x *SimulateLossResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SimulateLossResponse.ProtoReflect.Descriptor instead.
 func (*SimulateLossResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{18}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *SimulateLossResponse) GetReplicas() []*LostReplica {
@@ -1293,7 +1615,7 @@ type LostReplica struct {
 
 func (x *LostReplica) Reset() {
 	*x = LostReplica{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[19]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1305,7 +1627,7 @@ func (x *LostReplica) String() string {
 func (*LostReplica) ProtoMessage() {}
 
 func (x *LostReplica) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[19]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1318,7 +1640,7 @@ func (x *LostReplica) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LostReplica.ProtoReflect.Descriptor instead.
 func (*LostReplica) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{19}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *LostReplica) GetProject() string {
@@ -1389,7 +1711,7 @@ type PlanRebalanceRequest struct {
 
 func (x *PlanRebalanceRequest) Reset() {
 	*x = PlanRebalanceRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[20]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1401,7 +1723,7 @@ func (x *PlanRebalanceRequest) String() string {
 func (*PlanRebalanceRequest) ProtoMessage() {}
 
 func (x *PlanRebalanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[20]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1414,7 +1736,7 @@ func (x *PlanRebalanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanRebalanceRequest.ProtoReflect.Descriptor instead.
 func (*PlanRebalanceRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{20}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *PlanRebalanceRequest) GetRoles() bool {
@@ -1435,7 +1757,7 @@ type PlanRebalanceResponse struct {
 
 func (x *PlanRebalanceResponse) Reset() {
 	*x = PlanRebalanceResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[21]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1447,7 +1769,7 @@ func (x *PlanRebalanceResponse) String() string {
 func (*PlanRebalanceResponse) ProtoMessage() {}
 
 func (x *PlanRebalanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[21]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1460,7 +1782,7 @@ func (x *PlanRebalanceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanRebalanceResponse.ProtoReflect.Descriptor instead.
 func (*PlanRebalanceResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{21}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *PlanRebalanceResponse) GetShifts() []*Shift {
@@ -1483,7 +1805,7 @@ type StartRebalanceRequest struct {
 
 func (x *StartRebalanceRequest) Reset() {
 	*x = StartRebalanceRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[22]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1495,7 +1817,7 @@ func (x *StartRebalanceRequest) String() string {
 func (*StartRebalanceRequest) ProtoMessage() {}
 
 func (x *StartRebalanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[22]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1508,7 +1830,7 @@ func (x *StartRebalanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartRebalanceRequest.ProtoReflect.Descriptor instead.
 func (*StartRebalanceRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{22}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *StartRebalanceRequest) GetMutation() *Mutation {
@@ -1538,7 +1860,7 @@ type StartRebalanceResponse struct {
 
 func (x *StartRebalanceResponse) Reset() {
 	*x = StartRebalanceResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[23]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1550,7 +1872,7 @@ func (x *StartRebalanceResponse) String() string {
 func (*StartRebalanceResponse) ProtoMessage() {}
 
 func (x *StartRebalanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[23]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1563,7 +1885,7 @@ func (x *StartRebalanceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartRebalanceResponse.ProtoReflect.Descriptor instead.
 func (*StartRebalanceResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{23}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *StartRebalanceResponse) GetShifts() []*Shift {
@@ -1605,7 +1927,7 @@ type Shift struct {
 
 func (x *Shift) Reset() {
 	*x = Shift{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[24]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1617,7 +1939,7 @@ func (x *Shift) String() string {
 func (*Shift) ProtoMessage() {}
 
 func (x *Shift) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[24]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1630,7 +1952,7 @@ func (x *Shift) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shift.ProtoReflect.Descriptor instead.
 func (*Shift) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{24}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Shift) GetId() string {
@@ -1700,7 +2022,7 @@ type GetAuthorityRequest struct {
 
 func (x *GetAuthorityRequest) Reset() {
 	*x = GetAuthorityRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[25]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1712,7 +2034,7 @@ func (x *GetAuthorityRequest) String() string {
 func (*GetAuthorityRequest) ProtoMessage() {}
 
 func (x *GetAuthorityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[25]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1725,7 +2047,7 @@ func (x *GetAuthorityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAuthorityRequest.ProtoReflect.Descriptor instead.
 func (*GetAuthorityRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{25}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *GetAuthorityRequest) GetRead() *Read {
@@ -1748,7 +2070,7 @@ type GetAuthorityResponse struct {
 
 func (x *GetAuthorityResponse) Reset() {
 	*x = GetAuthorityResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[26]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1760,7 +2082,7 @@ func (x *GetAuthorityResponse) String() string {
 func (*GetAuthorityResponse) ProtoMessage() {}
 
 func (x *GetAuthorityResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[26]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1773,7 +2095,7 @@ func (x *GetAuthorityResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAuthorityResponse.ProtoReflect.Descriptor instead.
 func (*GetAuthorityResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{26}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *GetAuthorityResponse) GetAuthorities() []*Authority {
@@ -1807,7 +2129,7 @@ type Authority struct {
 
 func (x *Authority) Reset() {
 	*x = Authority{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[27]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1819,7 +2141,7 @@ func (x *Authority) String() string {
 func (*Authority) ProtoMessage() {}
 
 func (x *Authority) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[27]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1832,7 +2154,7 @@ func (x *Authority) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Authority.ProtoReflect.Descriptor instead.
 func (*Authority) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{27}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Authority) GetCertificate() string {
@@ -1874,7 +2196,7 @@ type ReplaceAuthorityRequest struct {
 
 func (x *ReplaceAuthorityRequest) Reset() {
 	*x = ReplaceAuthorityRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[28]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1886,7 +2208,7 @@ func (x *ReplaceAuthorityRequest) String() string {
 func (*ReplaceAuthorityRequest) ProtoMessage() {}
 
 func (x *ReplaceAuthorityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[28]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1899,7 +2221,7 @@ func (x *ReplaceAuthorityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplaceAuthorityRequest.ProtoReflect.Descriptor instead.
 func (*ReplaceAuthorityRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{28}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ReplaceAuthorityRequest) GetMutation() *Mutation {
@@ -1918,7 +2240,7 @@ type ReplaceAuthorityResponse struct {
 
 func (x *ReplaceAuthorityResponse) Reset() {
 	*x = ReplaceAuthorityResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[29]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1930,7 +2252,7 @@ func (x *ReplaceAuthorityResponse) String() string {
 func (*ReplaceAuthorityResponse) ProtoMessage() {}
 
 func (x *ReplaceAuthorityResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[29]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1943,7 +2265,7 @@ func (x *ReplaceAuthorityResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplaceAuthorityResponse.ProtoReflect.Descriptor instead.
 func (*ReplaceAuthorityResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{29}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{33}
 }
 
 // FinishAuthorityRequest specifies whether users may lose access.
@@ -1959,7 +2281,7 @@ type FinishAuthorityRequest struct {
 
 func (x *FinishAuthorityRequest) Reset() {
 	*x = FinishAuthorityRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[30]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1971,7 +2293,7 @@ func (x *FinishAuthorityRequest) String() string {
 func (*FinishAuthorityRequest) ProtoMessage() {}
 
 func (x *FinishAuthorityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[30]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1984,7 +2306,7 @@ func (x *FinishAuthorityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishAuthorityRequest.ProtoReflect.Descriptor instead.
 func (*FinishAuthorityRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{30}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *FinishAuthorityRequest) GetMutation() *Mutation {
@@ -2010,7 +2332,7 @@ type FinishAuthorityResponse struct {
 
 func (x *FinishAuthorityResponse) Reset() {
 	*x = FinishAuthorityResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[31]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2022,7 +2344,7 @@ func (x *FinishAuthorityResponse) String() string {
 func (*FinishAuthorityResponse) ProtoMessage() {}
 
 func (x *FinishAuthorityResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[31]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2035,7 +2357,7 @@ func (x *FinishAuthorityResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishAuthorityResponse.ProtoReflect.Descriptor instead.
 func (*FinishAuthorityResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{31}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{35}
 }
 
 // Node is a machine of the cluster.
@@ -2082,7 +2404,7 @@ type Node struct {
 
 func (x *Node) Reset() {
 	*x = Node{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[32]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2094,7 +2416,7 @@ func (x *Node) String() string {
 func (*Node) ProtoMessage() {}
 
 func (x *Node) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[32]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2107,7 +2429,7 @@ func (x *Node) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Node.ProtoReflect.Descriptor instead.
 func (*Node) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{32}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Node) GetId() string {
@@ -2242,7 +2564,7 @@ type PhysicalNetwork struct {
 
 func (x *PhysicalNetwork) Reset() {
 	*x = PhysicalNetwork{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[33]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2254,7 +2576,7 @@ func (x *PhysicalNetwork) String() string {
 func (*PhysicalNetwork) ProtoMessage() {}
 
 func (x *PhysicalNetwork) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[33]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2267,7 +2589,7 @@ func (x *PhysicalNetwork) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PhysicalNetwork.ProtoReflect.Descriptor instead.
 func (*PhysicalNetwork) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{33}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *PhysicalNetwork) GetName() string {
@@ -2303,7 +2625,7 @@ type CreateNodeTokenRequest struct {
 
 func (x *CreateNodeTokenRequest) Reset() {
 	*x = CreateNodeTokenRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[34]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2315,7 +2637,7 @@ func (x *CreateNodeTokenRequest) String() string {
 func (*CreateNodeTokenRequest) ProtoMessage() {}
 
 func (x *CreateNodeTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[34]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2328,7 +2650,7 @@ func (x *CreateNodeTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateNodeTokenRequest.ProtoReflect.Descriptor instead.
 func (*CreateNodeTokenRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{34}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *CreateNodeTokenRequest) GetMutation() *Mutation {
@@ -2374,7 +2696,7 @@ type CreateNodeTokenResponse struct {
 
 func (x *CreateNodeTokenResponse) Reset() {
 	*x = CreateNodeTokenResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[35]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2386,7 +2708,7 @@ func (x *CreateNodeTokenResponse) String() string {
 func (*CreateNodeTokenResponse) ProtoMessage() {}
 
 func (x *CreateNodeTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[35]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2399,7 +2721,7 @@ func (x *CreateNodeTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateNodeTokenResponse.ProtoReflect.Descriptor instead.
 func (*CreateNodeTokenResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{35}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *CreateNodeTokenResponse) GetToken() string {
@@ -2434,7 +2756,7 @@ type ListNodeTokensRequest struct {
 
 func (x *ListNodeTokensRequest) Reset() {
 	*x = ListNodeTokensRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[36]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2446,7 +2768,7 @@ func (x *ListNodeTokensRequest) String() string {
 func (*ListNodeTokensRequest) ProtoMessage() {}
 
 func (x *ListNodeTokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[36]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2459,7 +2781,7 @@ func (x *ListNodeTokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodeTokensRequest.ProtoReflect.Descriptor instead.
 func (*ListNodeTokensRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{36}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ListNodeTokensRequest) GetRead() *Read {
@@ -2480,7 +2802,7 @@ type ListNodeTokensResponse struct {
 
 func (x *ListNodeTokensResponse) Reset() {
 	*x = ListNodeTokensResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[37]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2492,7 +2814,7 @@ func (x *ListNodeTokensResponse) String() string {
 func (*ListNodeTokensResponse) ProtoMessage() {}
 
 func (x *ListNodeTokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[37]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2505,7 +2827,7 @@ func (x *ListNodeTokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodeTokensResponse.ProtoReflect.Descriptor instead.
 func (*ListNodeTokensResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{37}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ListNodeTokensResponse) GetTokens() []*NodeToken {
@@ -2530,7 +2852,7 @@ type NodeToken struct {
 
 func (x *NodeToken) Reset() {
 	*x = NodeToken{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[38]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2542,7 +2864,7 @@ func (x *NodeToken) String() string {
 func (*NodeToken) ProtoMessage() {}
 
 func (x *NodeToken) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[38]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2555,7 +2877,7 @@ func (x *NodeToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeToken.ProtoReflect.Descriptor instead.
 func (*NodeToken) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{38}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *NodeToken) GetId() string {
@@ -2592,7 +2914,7 @@ type DeleteNodeTokenRequest struct {
 
 func (x *DeleteNodeTokenRequest) Reset() {
 	*x = DeleteNodeTokenRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[39]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2604,7 +2926,7 @@ func (x *DeleteNodeTokenRequest) String() string {
 func (*DeleteNodeTokenRequest) ProtoMessage() {}
 
 func (x *DeleteNodeTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[39]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2617,7 +2939,7 @@ func (x *DeleteNodeTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteNodeTokenRequest.ProtoReflect.Descriptor instead.
 func (*DeleteNodeTokenRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{39}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *DeleteNodeTokenRequest) GetMutation() *Mutation {
@@ -2643,7 +2965,7 @@ type DeleteNodeTokenResponse struct {
 
 func (x *DeleteNodeTokenResponse) Reset() {
 	*x = DeleteNodeTokenResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[40]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2655,7 +2977,7 @@ func (x *DeleteNodeTokenResponse) String() string {
 func (*DeleteNodeTokenResponse) ProtoMessage() {}
 
 func (x *DeleteNodeTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[40]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2668,7 +2990,7 @@ func (x *DeleteNodeTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteNodeTokenResponse.ProtoReflect.Descriptor instead.
 func (*DeleteNodeTokenResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{40}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{44}
 }
 
 // ListNodesRequest has no filters.
@@ -2682,7 +3004,7 @@ type ListNodesRequest struct {
 
 func (x *ListNodesRequest) Reset() {
 	*x = ListNodesRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[41]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2694,7 +3016,7 @@ func (x *ListNodesRequest) String() string {
 func (*ListNodesRequest) ProtoMessage() {}
 
 func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[41]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2707,7 +3029,7 @@ func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesRequest.ProtoReflect.Descriptor instead.
 func (*ListNodesRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{41}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ListNodesRequest) GetRead() *Read {
@@ -2728,7 +3050,7 @@ type ListNodesResponse struct {
 
 func (x *ListNodesResponse) Reset() {
 	*x = ListNodesResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[42]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2740,7 +3062,7 @@ func (x *ListNodesResponse) String() string {
 func (*ListNodesResponse) ProtoMessage() {}
 
 func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[42]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2753,7 +3075,7 @@ func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesResponse.ProtoReflect.Descriptor instead.
 func (*ListNodesResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{42}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ListNodesResponse) GetNodes() []*Node {
@@ -2776,7 +3098,7 @@ type GetNodeRequest struct {
 
 func (x *GetNodeRequest) Reset() {
 	*x = GetNodeRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[43]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2788,7 +3110,7 @@ func (x *GetNodeRequest) String() string {
 func (*GetNodeRequest) ProtoMessage() {}
 
 func (x *GetNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[43]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2801,7 +3123,7 @@ func (x *GetNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNodeRequest.ProtoReflect.Descriptor instead.
 func (*GetNodeRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{43}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *GetNodeRequest) GetNode() string {
@@ -2831,7 +3153,7 @@ type GetNodeResponse struct {
 
 func (x *GetNodeResponse) Reset() {
 	*x = GetNodeResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[44]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2843,7 +3165,7 @@ func (x *GetNodeResponse) String() string {
 func (*GetNodeResponse) ProtoMessage() {}
 
 func (x *GetNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[44]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2856,7 +3178,7 @@ func (x *GetNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNodeResponse.ProtoReflect.Descriptor instead.
 func (*GetNodeResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{44}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *GetNodeResponse) GetNode() *Node {
@@ -2888,7 +3210,7 @@ type DrainNodeRequest struct {
 
 func (x *DrainNodeRequest) Reset() {
 	*x = DrainNodeRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[45]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2900,7 +3222,7 @@ func (x *DrainNodeRequest) String() string {
 func (*DrainNodeRequest) ProtoMessage() {}
 
 func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[45]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2913,7 +3235,7 @@ func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeRequest.ProtoReflect.Descriptor instead.
 func (*DrainNodeRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{45}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *DrainNodeRequest) GetMutation() *Mutation {
@@ -2954,7 +3276,7 @@ type DrainNodeResponse struct {
 
 func (x *DrainNodeResponse) Reset() {
 	*x = DrainNodeResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[46]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2966,7 +3288,7 @@ func (x *DrainNodeResponse) String() string {
 func (*DrainNodeResponse) ProtoMessage() {}
 
 func (x *DrainNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[46]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2979,7 +3301,7 @@ func (x *DrainNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeResponse.ProtoReflect.Descriptor instead.
 func (*DrainNodeResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{46}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *DrainNodeResponse) GetNode() *Node {
@@ -3019,7 +3341,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[47]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3031,7 +3353,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[47]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3044,7 +3366,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{47}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *RemoveNodeRequest) GetMutation() *Mutation {
@@ -3080,7 +3402,7 @@ type RemoveNodeResponse struct {
 
 func (x *RemoveNodeResponse) Reset() {
 	*x = RemoveNodeResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[48]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3092,7 +3414,7 @@ func (x *RemoveNodeResponse) String() string {
 func (*RemoveNodeResponse) ProtoMessage() {}
 
 func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[48]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3105,7 +3427,7 @@ func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeResponse.ProtoReflect.Descriptor instead.
 func (*RemoveNodeResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{48}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *RemoveNodeResponse) GetLostShares() []string {
@@ -3126,7 +3448,7 @@ type CheckNodeStopRequest struct {
 
 func (x *CheckNodeStopRequest) Reset() {
 	*x = CheckNodeStopRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[49]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3138,7 +3460,7 @@ func (x *CheckNodeStopRequest) String() string {
 func (*CheckNodeStopRequest) ProtoMessage() {}
 
 func (x *CheckNodeStopRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[49]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3151,7 +3473,7 @@ func (x *CheckNodeStopRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckNodeStopRequest.ProtoReflect.Descriptor instead.
 func (*CheckNodeStopRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{49}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *CheckNodeStopRequest) GetNode() string {
@@ -3174,7 +3496,7 @@ type CheckNodeStopResponse struct {
 
 func (x *CheckNodeStopResponse) Reset() {
 	*x = CheckNodeStopResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[50]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3186,7 +3508,7 @@ func (x *CheckNodeStopResponse) String() string {
 func (*CheckNodeStopResponse) ProtoMessage() {}
 
 func (x *CheckNodeStopResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[50]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3199,7 +3521,7 @@ func (x *CheckNodeStopResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckNodeStopResponse.ProtoReflect.Descriptor instead.
 func (*CheckNodeStopResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{50}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *CheckNodeStopResponse) GetOk() bool {
@@ -3259,7 +3581,7 @@ type Pool struct {
 
 func (x *Pool) Reset() {
 	*x = Pool{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[51]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3271,7 +3593,7 @@ func (x *Pool) String() string {
 func (*Pool) ProtoMessage() {}
 
 func (x *Pool) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[51]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3284,7 +3606,7 @@ func (x *Pool) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pool.ProtoReflect.Descriptor instead.
 func (*Pool) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{51}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *Pool) GetName() string {
@@ -3417,7 +3739,7 @@ type ListPoolsRequest struct {
 
 func (x *ListPoolsRequest) Reset() {
 	*x = ListPoolsRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[52]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3429,7 +3751,7 @@ func (x *ListPoolsRequest) String() string {
 func (*ListPoolsRequest) ProtoMessage() {}
 
 func (x *ListPoolsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[52]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3442,7 +3764,7 @@ func (x *ListPoolsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPoolsRequest.ProtoReflect.Descriptor instead.
 func (*ListPoolsRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{52}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ListPoolsRequest) GetRead() *Read {
@@ -3463,7 +3785,7 @@ type ListPoolsResponse struct {
 
 func (x *ListPoolsResponse) Reset() {
 	*x = ListPoolsResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[53]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3475,7 +3797,7 @@ func (x *ListPoolsResponse) String() string {
 func (*ListPoolsResponse) ProtoMessage() {}
 
 func (x *ListPoolsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[53]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3488,7 +3810,7 @@ func (x *ListPoolsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPoolsResponse.ProtoReflect.Descriptor instead.
 func (*ListPoolsResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{53}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ListPoolsResponse) GetPools() []*Pool {
@@ -3511,7 +3833,7 @@ type GetPoolRequest struct {
 
 func (x *GetPoolRequest) Reset() {
 	*x = GetPoolRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[54]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3523,7 +3845,7 @@ func (x *GetPoolRequest) String() string {
 func (*GetPoolRequest) ProtoMessage() {}
 
 func (x *GetPoolRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[54]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3536,7 +3858,7 @@ func (x *GetPoolRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPoolRequest.ProtoReflect.Descriptor instead.
 func (*GetPoolRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{54}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *GetPoolRequest) GetPool() string {
@@ -3564,7 +3886,7 @@ type GetPoolResponse struct {
 
 func (x *GetPoolResponse) Reset() {
 	*x = GetPoolResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[55]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3576,7 +3898,7 @@ func (x *GetPoolResponse) String() string {
 func (*GetPoolResponse) ProtoMessage() {}
 
 func (x *GetPoolResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[55]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3589,7 +3911,7 @@ func (x *GetPoolResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPoolResponse.ProtoReflect.Descriptor instead.
 func (*GetPoolResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{55}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *GetPoolResponse) GetPool() *Pool {
@@ -3614,7 +3936,7 @@ type FreezePoolRequest struct {
 
 func (x *FreezePoolRequest) Reset() {
 	*x = FreezePoolRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[56]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3626,7 +3948,7 @@ func (x *FreezePoolRequest) String() string {
 func (*FreezePoolRequest) ProtoMessage() {}
 
 func (x *FreezePoolRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[56]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3639,7 +3961,7 @@ func (x *FreezePoolRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FreezePoolRequest.ProtoReflect.Descriptor instead.
 func (*FreezePoolRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{56}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *FreezePoolRequest) GetMutation() *Mutation {
@@ -3674,7 +3996,7 @@ type FreezePoolResponse struct {
 
 func (x *FreezePoolResponse) Reset() {
 	*x = FreezePoolResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[57]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3686,7 +4008,7 @@ func (x *FreezePoolResponse) String() string {
 func (*FreezePoolResponse) ProtoMessage() {}
 
 func (x *FreezePoolResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[57]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3699,7 +4021,7 @@ func (x *FreezePoolResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FreezePoolResponse.ProtoReflect.Descriptor instead.
 func (*FreezePoolResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{57}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *FreezePoolResponse) GetPool() *Pool {
@@ -3723,7 +4045,7 @@ type ReplacePoolRequest struct {
 
 func (x *ReplacePoolRequest) Reset() {
 	*x = ReplacePoolRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[58]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3735,7 +4057,7 @@ func (x *ReplacePoolRequest) String() string {
 func (*ReplacePoolRequest) ProtoMessage() {}
 
 func (x *ReplacePoolRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[58]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3748,7 +4070,7 @@ func (x *ReplacePoolRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplacePoolRequest.ProtoReflect.Descriptor instead.
 func (*ReplacePoolRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{58}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *ReplacePoolRequest) GetMutation() *Mutation {
@@ -3783,7 +4105,7 @@ type ReplacePoolResponse struct {
 
 func (x *ReplacePoolResponse) Reset() {
 	*x = ReplacePoolResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[59]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3795,7 +4117,7 @@ func (x *ReplacePoolResponse) String() string {
 func (*ReplacePoolResponse) ProtoMessage() {}
 
 func (x *ReplacePoolResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[59]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3808,7 +4130,7 @@ func (x *ReplacePoolResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplacePoolResponse.ProtoReflect.Descriptor instead.
 func (*ReplacePoolResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{59}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *ReplacePoolResponse) GetPool() *Pool {
@@ -3854,7 +4176,7 @@ type ListPoolObjectsRequest struct {
 
 func (x *ListPoolObjectsRequest) Reset() {
 	*x = ListPoolObjectsRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[60]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3866,7 +4188,7 @@ func (x *ListPoolObjectsRequest) String() string {
 func (*ListPoolObjectsRequest) ProtoMessage() {}
 
 func (x *ListPoolObjectsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[60]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3879,7 +4201,7 @@ func (x *ListPoolObjectsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPoolObjectsRequest.ProtoReflect.Descriptor instead.
 func (*ListPoolObjectsRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{60}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *ListPoolObjectsRequest) GetPool() string {
@@ -3918,7 +4240,7 @@ type ListPoolObjectsResponse struct {
 
 func (x *ListPoolObjectsResponse) Reset() {
 	*x = ListPoolObjectsResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[61]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3930,7 +4252,7 @@ func (x *ListPoolObjectsResponse) String() string {
 func (*ListPoolObjectsResponse) ProtoMessage() {}
 
 func (x *ListPoolObjectsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[61]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3943,7 +4265,7 @@ func (x *ListPoolObjectsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPoolObjectsResponse.ProtoReflect.Descriptor instead.
 func (*ListPoolObjectsResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{61}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *ListPoolObjectsResponse) GetObjects() []*PoolObject {
@@ -3982,7 +4304,7 @@ type DeletePoolObjectRequest struct {
 
 func (x *DeletePoolObjectRequest) Reset() {
 	*x = DeletePoolObjectRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[62]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3994,7 +4316,7 @@ func (x *DeletePoolObjectRequest) String() string {
 func (*DeletePoolObjectRequest) ProtoMessage() {}
 
 func (x *DeletePoolObjectRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[62]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4007,7 +4329,7 @@ func (x *DeletePoolObjectRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletePoolObjectRequest.ProtoReflect.Descriptor instead.
 func (*DeletePoolObjectRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{62}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *DeletePoolObjectRequest) GetMutation() *Mutation {
@@ -4048,7 +4370,7 @@ type DeletePoolObjectResponse struct {
 
 func (x *DeletePoolObjectResponse) Reset() {
 	*x = DeletePoolObjectResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[63]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4060,7 +4382,7 @@ func (x *DeletePoolObjectResponse) String() string {
 func (*DeletePoolObjectResponse) ProtoMessage() {}
 
 func (x *DeletePoolObjectResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[63]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4073,7 +4395,7 @@ func (x *DeletePoolObjectResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletePoolObjectResponse.ProtoReflect.Descriptor instead.
 func (*DeletePoolObjectResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{63}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *DeletePoolObjectResponse) GetObject() *PoolObject {
@@ -4130,7 +4452,7 @@ type PoolObject struct {
 
 func (x *PoolObject) Reset() {
 	*x = PoolObject{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[64]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4142,7 +4464,7 @@ func (x *PoolObject) String() string {
 func (*PoolObject) ProtoMessage() {}
 
 func (x *PoolObject) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[64]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4155,7 +4477,7 @@ func (x *PoolObject) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PoolObject.ProtoReflect.Descriptor instead.
 func (*PoolObject) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{64}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *PoolObject) GetName() string {
@@ -4243,7 +4565,7 @@ type Orphan struct {
 
 func (x *Orphan) Reset() {
 	*x = Orphan{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[65]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4255,7 +4577,7 @@ func (x *Orphan) String() string {
 func (*Orphan) ProtoMessage() {}
 
 func (x *Orphan) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[65]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4268,7 +4590,7 @@ func (x *Orphan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Orphan.ProtoReflect.Descriptor instead.
 func (*Orphan) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{65}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *Orphan) GetCreatedAt() string {
@@ -4331,7 +4653,7 @@ type ListZonesRequest struct {
 
 func (x *ListZonesRequest) Reset() {
 	*x = ListZonesRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[66]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4343,7 +4665,7 @@ func (x *ListZonesRequest) String() string {
 func (*ListZonesRequest) ProtoMessage() {}
 
 func (x *ListZonesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[66]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4356,7 +4678,7 @@ func (x *ListZonesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListZonesRequest.ProtoReflect.Descriptor instead.
 func (*ListZonesRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{66}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *ListZonesRequest) GetRead() *Read {
@@ -4377,7 +4699,7 @@ type ListZonesResponse struct {
 
 func (x *ListZonesResponse) Reset() {
 	*x = ListZonesResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[67]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4389,7 +4711,7 @@ func (x *ListZonesResponse) String() string {
 func (*ListZonesResponse) ProtoMessage() {}
 
 func (x *ListZonesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[67]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4402,7 +4724,7 @@ func (x *ListZonesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListZonesResponse.ProtoReflect.Descriptor instead.
 func (*ListZonesResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{67}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *ListZonesResponse) GetZones() []*Zone {
@@ -4425,7 +4747,7 @@ type Zone struct {
 
 func (x *Zone) Reset() {
 	*x = Zone{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[68]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4437,7 +4759,7 @@ func (x *Zone) String() string {
 func (*Zone) ProtoMessage() {}
 
 func (x *Zone) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[68]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4450,7 +4772,7 @@ func (x *Zone) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Zone.ProtoReflect.Descriptor instead.
 func (*Zone) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{68}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *Zone) GetName() string {
@@ -4527,7 +4849,33 @@ const file_cairn_v1_cluster_proto_rawDesc = "" +
 	"\bbegan_at\x18\x03 \x01(\tR\abeganAt\x12!\n" +
 	"\fstep_seconds\x18\x04 \x01(\x03R\vstepSeconds\x12\x16\n" +
 	"\x06values\x18\x05 \x03(\x01R\x06values\x12\x12\n" +
-	"\x04size\x18\x06 \x01(\x03R\x04size\"\xd8\x01\n" +
+	"\x04size\x18\x06 \x01(\x03R\x04size\"Z\n" +
+	"\x12GetActivityRequest\x12\x18\n" +
+	"\aproject\x18\x01 \x01(\tR\aproject\x12\x14\n" +
+	"\x05share\x18\x02 \x01(\tR\x05share\x12\x14\n" +
+	"\x05limit\x18\x03 \x01(\x05R\x05limit\"\xd1\x01\n" +
+	"\x13GetActivityResponse\x12'\n" +
+	"\x05total\x18\x01 \x01(\v2\x11.cairn.v1.IORatesR\x05total\x121\n" +
+	"\abusiest\x18\x02 \x03(\v2\x17.cairn.v1.ShareActivityR\abusiest\x121\n" +
+	"\afullest\x18\x03 \x03(\v2\x17.cairn.v1.ShareActivityR\afullest\x12+\n" +
+	"\x11unreachable_nodes\x18\x04 \x03(\tR\x10unreachableNodes\"\xaa\x01\n" +
+	"\aIORates\x12\x19\n" +
+	"\bread_ops\x18\x01 \x01(\x01R\areadOps\x12\x1b\n" +
+	"\twrite_ops\x18\x02 \x01(\x01R\bwriteOps\x12\x1d\n" +
+	"\n" +
+	"read_bytes\x18\x03 \x01(\x01R\treadBytes\x12\x1f\n" +
+	"\vwrite_bytes\x18\x04 \x01(\x01R\n" +
+	"writeBytes\x12'\n" +
+	"\x0flatency_seconds\x18\x05 \x01(\x01R\x0elatencySeconds\"\xbd\x01\n" +
+	"\rShareActivity\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
+	"\aproject\x18\x03 \x01(\tR\aproject\x12\x12\n" +
+	"\x04node\x18\x04 \x01(\tR\x04node\x12'\n" +
+	"\x05rates\x18\x05 \x01(\v2\x11.cairn.v1.IORatesR\x05rates\x12\x1d\n" +
+	"\n" +
+	"used_bytes\x18\x06 \x01(\x03R\tusedBytes\x12\x12\n" +
+	"\x04size\x18\a \x01(\x03R\x04size\"\xd8\x01\n" +
 	"\x17ExplainPlacementRequest\x12\x12\n" +
 	"\x04size\x18\x01 \x01(\x03R\x04size\x12\x12\n" +
 	"\x04type\x18\x02 \x01(\tR\x04type\x12\x1a\n" +
@@ -4774,14 +5122,15 @@ const file_cairn_v1_cluster_proto_rawDesc = "" +
 	"\x05zones\x18\x01 \x03(\v2\x0e.cairn.v1.ZoneR\x05zones\"8\n" +
 	"\x04Zone\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1c\n" +
-	"\tavailable\x18\x02 \x01(\bR\tavailable2\xa8\b\n" +
+	"\tavailable\x18\x02 \x01(\bR\tavailable2\xf4\b\n" +
 	"\x0eClusterService\x12Y\n" +
 	"\x10GetClusterStatus\x12!.cairn.v1.GetClusterStatusRequest\x1a\".cairn.v1.GetClusterStatusResponse\x12D\n" +
 	"\tGetHealth\x12\x1a.cairn.v1.GetHealthRequest\x1a\x1b.cairn.v1.GetHealthResponse\x12_\n" +
 	"\x12TransferLeadership\x12#.cairn.v1.TransferLeadershipRequest\x1a$.cairn.v1.TransferLeadershipResponse\x122\n" +
 	"\x03Why\x12\x14.cairn.v1.WhyRequest\x1a\x15.cairn.v1.WhyResponse\x12G\n" +
 	"\n" +
-	"GetHistory\x12\x1b.cairn.v1.GetHistoryRequest\x1a\x1c.cairn.v1.GetHistoryResponse\x12Y\n" +
+	"GetHistory\x12\x1b.cairn.v1.GetHistoryRequest\x1a\x1c.cairn.v1.GetHistoryResponse\x12J\n" +
+	"\vGetActivity\x12\x1c.cairn.v1.GetActivityRequest\x1a\x1d.cairn.v1.GetActivityResponse\x12Y\n" +
 	"\x10ExplainPlacement\x12!.cairn.v1.ExplainPlacementRequest\x1a\".cairn.v1.ExplainPlacementResponse\x12M\n" +
 	"\fSimulateLoss\x12\x1d.cairn.v1.SimulateLossRequest\x1a\x1e.cairn.v1.SimulateLossResponse\x12P\n" +
 	"\rPlanRebalance\x12\x1e.cairn.v1.PlanRebalanceRequest\x1a\x1f.cairn.v1.PlanRebalanceResponse\x12S\n" +
@@ -4821,7 +5170,7 @@ func file_cairn_v1_cluster_proto_rawDescGZIP() []byte {
 	return file_cairn_v1_cluster_proto_rawDescData
 }
 
-var file_cairn_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 70)
+var file_cairn_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 74)
 var file_cairn_v1_cluster_proto_goTypes = []any{
 	(*GetHealthRequest)(nil),           // 0: cairn.v1.GetHealthRequest
 	(*GetHealthResponse)(nil),          // 1: cairn.v1.GetHealthResponse
@@ -4836,177 +5185,187 @@ var file_cairn_v1_cluster_proto_goTypes = []any{
 	(*GetHistoryRequest)(nil),          // 10: cairn.v1.GetHistoryRequest
 	(*GetHistoryResponse)(nil),         // 11: cairn.v1.GetHistoryResponse
 	(*History)(nil),                    // 12: cairn.v1.History
-	(*ExplainPlacementRequest)(nil),    // 13: cairn.v1.ExplainPlacementRequest
-	(*ExplainPlacementResponse)(nil),   // 14: cairn.v1.ExplainPlacementResponse
-	(*PlacementVerdict)(nil),           // 15: cairn.v1.PlacementVerdict
-	(*PlacementTerm)(nil),              // 16: cairn.v1.PlacementTerm
-	(*SimulateLossRequest)(nil),        // 17: cairn.v1.SimulateLossRequest
-	(*SimulateLossResponse)(nil),       // 18: cairn.v1.SimulateLossResponse
-	(*LostReplica)(nil),                // 19: cairn.v1.LostReplica
-	(*PlanRebalanceRequest)(nil),       // 20: cairn.v1.PlanRebalanceRequest
-	(*PlanRebalanceResponse)(nil),      // 21: cairn.v1.PlanRebalanceResponse
-	(*StartRebalanceRequest)(nil),      // 22: cairn.v1.StartRebalanceRequest
-	(*StartRebalanceResponse)(nil),     // 23: cairn.v1.StartRebalanceResponse
-	(*Shift)(nil),                      // 24: cairn.v1.Shift
-	(*GetAuthorityRequest)(nil),        // 25: cairn.v1.GetAuthorityRequest
-	(*GetAuthorityResponse)(nil),       // 26: cairn.v1.GetAuthorityResponse
-	(*Authority)(nil),                  // 27: cairn.v1.Authority
-	(*ReplaceAuthorityRequest)(nil),    // 28: cairn.v1.ReplaceAuthorityRequest
-	(*ReplaceAuthorityResponse)(nil),   // 29: cairn.v1.ReplaceAuthorityResponse
-	(*FinishAuthorityRequest)(nil),     // 30: cairn.v1.FinishAuthorityRequest
-	(*FinishAuthorityResponse)(nil),    // 31: cairn.v1.FinishAuthorityResponse
-	(*Node)(nil),                       // 32: cairn.v1.Node
-	(*PhysicalNetwork)(nil),            // 33: cairn.v1.PhysicalNetwork
-	(*CreateNodeTokenRequest)(nil),     // 34: cairn.v1.CreateNodeTokenRequest
-	(*CreateNodeTokenResponse)(nil),    // 35: cairn.v1.CreateNodeTokenResponse
-	(*ListNodeTokensRequest)(nil),      // 36: cairn.v1.ListNodeTokensRequest
-	(*ListNodeTokensResponse)(nil),     // 37: cairn.v1.ListNodeTokensResponse
-	(*NodeToken)(nil),                  // 38: cairn.v1.NodeToken
-	(*DeleteNodeTokenRequest)(nil),     // 39: cairn.v1.DeleteNodeTokenRequest
-	(*DeleteNodeTokenResponse)(nil),    // 40: cairn.v1.DeleteNodeTokenResponse
-	(*ListNodesRequest)(nil),           // 41: cairn.v1.ListNodesRequest
-	(*ListNodesResponse)(nil),          // 42: cairn.v1.ListNodesResponse
-	(*GetNodeRequest)(nil),             // 43: cairn.v1.GetNodeRequest
-	(*GetNodeResponse)(nil),            // 44: cairn.v1.GetNodeResponse
-	(*DrainNodeRequest)(nil),           // 45: cairn.v1.DrainNodeRequest
-	(*DrainNodeResponse)(nil),          // 46: cairn.v1.DrainNodeResponse
-	(*RemoveNodeRequest)(nil),          // 47: cairn.v1.RemoveNodeRequest
-	(*RemoveNodeResponse)(nil),         // 48: cairn.v1.RemoveNodeResponse
-	(*CheckNodeStopRequest)(nil),       // 49: cairn.v1.CheckNodeStopRequest
-	(*CheckNodeStopResponse)(nil),      // 50: cairn.v1.CheckNodeStopResponse
-	(*Pool)(nil),                       // 51: cairn.v1.Pool
-	(*ListPoolsRequest)(nil),           // 52: cairn.v1.ListPoolsRequest
-	(*ListPoolsResponse)(nil),          // 53: cairn.v1.ListPoolsResponse
-	(*GetPoolRequest)(nil),             // 54: cairn.v1.GetPoolRequest
-	(*GetPoolResponse)(nil),            // 55: cairn.v1.GetPoolResponse
-	(*FreezePoolRequest)(nil),          // 56: cairn.v1.FreezePoolRequest
-	(*FreezePoolResponse)(nil),         // 57: cairn.v1.FreezePoolResponse
-	(*ReplacePoolRequest)(nil),         // 58: cairn.v1.ReplacePoolRequest
-	(*ReplacePoolResponse)(nil),        // 59: cairn.v1.ReplacePoolResponse
-	(*ListPoolObjectsRequest)(nil),     // 60: cairn.v1.ListPoolObjectsRequest
-	(*ListPoolObjectsResponse)(nil),    // 61: cairn.v1.ListPoolObjectsResponse
-	(*DeletePoolObjectRequest)(nil),    // 62: cairn.v1.DeletePoolObjectRequest
-	(*DeletePoolObjectResponse)(nil),   // 63: cairn.v1.DeletePoolObjectResponse
-	(*PoolObject)(nil),                 // 64: cairn.v1.PoolObject
-	(*Orphan)(nil),                     // 65: cairn.v1.Orphan
-	(*ListZonesRequest)(nil),           // 66: cairn.v1.ListZonesRequest
-	(*ListZonesResponse)(nil),          // 67: cairn.v1.ListZonesResponse
-	(*Zone)(nil),                       // 68: cairn.v1.Zone
-	nil,                                // 69: cairn.v1.Node.LabelsEntry
-	(*Condition)(nil),                  // 70: cairn.v1.Condition
-	(*Mutation)(nil),                   // 71: cairn.v1.Mutation
-	(*Task)(nil),                       // 72: cairn.v1.Task
-	(*Read)(nil),                       // 73: cairn.v1.Read
-	(*Fault)(nil),                      // 74: cairn.v1.Fault
+	(*GetActivityRequest)(nil),         // 13: cairn.v1.GetActivityRequest
+	(*GetActivityResponse)(nil),        // 14: cairn.v1.GetActivityResponse
+	(*IORates)(nil),                    // 15: cairn.v1.IORates
+	(*ShareActivity)(nil),              // 16: cairn.v1.ShareActivity
+	(*ExplainPlacementRequest)(nil),    // 17: cairn.v1.ExplainPlacementRequest
+	(*ExplainPlacementResponse)(nil),   // 18: cairn.v1.ExplainPlacementResponse
+	(*PlacementVerdict)(nil),           // 19: cairn.v1.PlacementVerdict
+	(*PlacementTerm)(nil),              // 20: cairn.v1.PlacementTerm
+	(*SimulateLossRequest)(nil),        // 21: cairn.v1.SimulateLossRequest
+	(*SimulateLossResponse)(nil),       // 22: cairn.v1.SimulateLossResponse
+	(*LostReplica)(nil),                // 23: cairn.v1.LostReplica
+	(*PlanRebalanceRequest)(nil),       // 24: cairn.v1.PlanRebalanceRequest
+	(*PlanRebalanceResponse)(nil),      // 25: cairn.v1.PlanRebalanceResponse
+	(*StartRebalanceRequest)(nil),      // 26: cairn.v1.StartRebalanceRequest
+	(*StartRebalanceResponse)(nil),     // 27: cairn.v1.StartRebalanceResponse
+	(*Shift)(nil),                      // 28: cairn.v1.Shift
+	(*GetAuthorityRequest)(nil),        // 29: cairn.v1.GetAuthorityRequest
+	(*GetAuthorityResponse)(nil),       // 30: cairn.v1.GetAuthorityResponse
+	(*Authority)(nil),                  // 31: cairn.v1.Authority
+	(*ReplaceAuthorityRequest)(nil),    // 32: cairn.v1.ReplaceAuthorityRequest
+	(*ReplaceAuthorityResponse)(nil),   // 33: cairn.v1.ReplaceAuthorityResponse
+	(*FinishAuthorityRequest)(nil),     // 34: cairn.v1.FinishAuthorityRequest
+	(*FinishAuthorityResponse)(nil),    // 35: cairn.v1.FinishAuthorityResponse
+	(*Node)(nil),                       // 36: cairn.v1.Node
+	(*PhysicalNetwork)(nil),            // 37: cairn.v1.PhysicalNetwork
+	(*CreateNodeTokenRequest)(nil),     // 38: cairn.v1.CreateNodeTokenRequest
+	(*CreateNodeTokenResponse)(nil),    // 39: cairn.v1.CreateNodeTokenResponse
+	(*ListNodeTokensRequest)(nil),      // 40: cairn.v1.ListNodeTokensRequest
+	(*ListNodeTokensResponse)(nil),     // 41: cairn.v1.ListNodeTokensResponse
+	(*NodeToken)(nil),                  // 42: cairn.v1.NodeToken
+	(*DeleteNodeTokenRequest)(nil),     // 43: cairn.v1.DeleteNodeTokenRequest
+	(*DeleteNodeTokenResponse)(nil),    // 44: cairn.v1.DeleteNodeTokenResponse
+	(*ListNodesRequest)(nil),           // 45: cairn.v1.ListNodesRequest
+	(*ListNodesResponse)(nil),          // 46: cairn.v1.ListNodesResponse
+	(*GetNodeRequest)(nil),             // 47: cairn.v1.GetNodeRequest
+	(*GetNodeResponse)(nil),            // 48: cairn.v1.GetNodeResponse
+	(*DrainNodeRequest)(nil),           // 49: cairn.v1.DrainNodeRequest
+	(*DrainNodeResponse)(nil),          // 50: cairn.v1.DrainNodeResponse
+	(*RemoveNodeRequest)(nil),          // 51: cairn.v1.RemoveNodeRequest
+	(*RemoveNodeResponse)(nil),         // 52: cairn.v1.RemoveNodeResponse
+	(*CheckNodeStopRequest)(nil),       // 53: cairn.v1.CheckNodeStopRequest
+	(*CheckNodeStopResponse)(nil),      // 54: cairn.v1.CheckNodeStopResponse
+	(*Pool)(nil),                       // 55: cairn.v1.Pool
+	(*ListPoolsRequest)(nil),           // 56: cairn.v1.ListPoolsRequest
+	(*ListPoolsResponse)(nil),          // 57: cairn.v1.ListPoolsResponse
+	(*GetPoolRequest)(nil),             // 58: cairn.v1.GetPoolRequest
+	(*GetPoolResponse)(nil),            // 59: cairn.v1.GetPoolResponse
+	(*FreezePoolRequest)(nil),          // 60: cairn.v1.FreezePoolRequest
+	(*FreezePoolResponse)(nil),         // 61: cairn.v1.FreezePoolResponse
+	(*ReplacePoolRequest)(nil),         // 62: cairn.v1.ReplacePoolRequest
+	(*ReplacePoolResponse)(nil),        // 63: cairn.v1.ReplacePoolResponse
+	(*ListPoolObjectsRequest)(nil),     // 64: cairn.v1.ListPoolObjectsRequest
+	(*ListPoolObjectsResponse)(nil),    // 65: cairn.v1.ListPoolObjectsResponse
+	(*DeletePoolObjectRequest)(nil),    // 66: cairn.v1.DeletePoolObjectRequest
+	(*DeletePoolObjectResponse)(nil),   // 67: cairn.v1.DeletePoolObjectResponse
+	(*PoolObject)(nil),                 // 68: cairn.v1.PoolObject
+	(*Orphan)(nil),                     // 69: cairn.v1.Orphan
+	(*ListZonesRequest)(nil),           // 70: cairn.v1.ListZonesRequest
+	(*ListZonesResponse)(nil),          // 71: cairn.v1.ListZonesResponse
+	(*Zone)(nil),                       // 72: cairn.v1.Zone
+	nil,                                // 73: cairn.v1.Node.LabelsEntry
+	(*Condition)(nil),                  // 74: cairn.v1.Condition
+	(*Mutation)(nil),                   // 75: cairn.v1.Mutation
+	(*Task)(nil),                       // 76: cairn.v1.Task
+	(*Read)(nil),                       // 77: cairn.v1.Read
+	(*Fault)(nil),                      // 78: cairn.v1.Fault
 }
 var file_cairn_v1_cluster_proto_depIdxs = []int32{
-	70, // 0: cairn.v1.GetHealthResponse.conditions:type_name -> cairn.v1.Condition
+	74, // 0: cairn.v1.GetHealthResponse.conditions:type_name -> cairn.v1.Condition
 	4,  // 1: cairn.v1.GetClusterStatusResponse.members:type_name -> cairn.v1.Member
-	71, // 2: cairn.v1.TransferLeadershipRequest.mutation:type_name -> cairn.v1.Mutation
+	75, // 2: cairn.v1.TransferLeadershipRequest.mutation:type_name -> cairn.v1.Mutation
 	9,  // 3: cairn.v1.WhyResponse.lines:type_name -> cairn.v1.WhyLine
 	12, // 4: cairn.v1.GetHistoryResponse.series:type_name -> cairn.v1.History
-	15, // 5: cairn.v1.ExplainPlacementResponse.verdicts:type_name -> cairn.v1.PlacementVerdict
-	16, // 6: cairn.v1.PlacementVerdict.terms:type_name -> cairn.v1.PlacementTerm
-	19, // 7: cairn.v1.SimulateLossResponse.replicas:type_name -> cairn.v1.LostReplica
-	24, // 8: cairn.v1.PlanRebalanceResponse.shifts:type_name -> cairn.v1.Shift
-	71, // 9: cairn.v1.StartRebalanceRequest.mutation:type_name -> cairn.v1.Mutation
-	24, // 10: cairn.v1.StartRebalanceResponse.shifts:type_name -> cairn.v1.Shift
-	72, // 11: cairn.v1.StartRebalanceResponse.task:type_name -> cairn.v1.Task
-	73, // 12: cairn.v1.GetAuthorityRequest.read:type_name -> cairn.v1.Read
-	27, // 13: cairn.v1.GetAuthorityResponse.authorities:type_name -> cairn.v1.Authority
-	71, // 14: cairn.v1.ReplaceAuthorityRequest.mutation:type_name -> cairn.v1.Mutation
-	71, // 15: cairn.v1.FinishAuthorityRequest.mutation:type_name -> cairn.v1.Mutation
-	69, // 16: cairn.v1.Node.labels:type_name -> cairn.v1.Node.LabelsEntry
-	70, // 17: cairn.v1.Node.conditions:type_name -> cairn.v1.Condition
-	33, // 18: cairn.v1.Node.physical_networks:type_name -> cairn.v1.PhysicalNetwork
-	71, // 19: cairn.v1.CreateNodeTokenRequest.mutation:type_name -> cairn.v1.Mutation
-	73, // 20: cairn.v1.ListNodeTokensRequest.read:type_name -> cairn.v1.Read
-	38, // 21: cairn.v1.ListNodeTokensResponse.tokens:type_name -> cairn.v1.NodeToken
-	71, // 22: cairn.v1.DeleteNodeTokenRequest.mutation:type_name -> cairn.v1.Mutation
-	73, // 23: cairn.v1.ListNodesRequest.read:type_name -> cairn.v1.Read
-	32, // 24: cairn.v1.ListNodesResponse.nodes:type_name -> cairn.v1.Node
-	73, // 25: cairn.v1.GetNodeRequest.read:type_name -> cairn.v1.Read
-	32, // 26: cairn.v1.GetNodeResponse.node:type_name -> cairn.v1.Node
-	51, // 27: cairn.v1.GetNodeResponse.pools:type_name -> cairn.v1.Pool
-	71, // 28: cairn.v1.DrainNodeRequest.mutation:type_name -> cairn.v1.Mutation
-	32, // 29: cairn.v1.DrainNodeResponse.node:type_name -> cairn.v1.Node
-	71, // 30: cairn.v1.RemoveNodeRequest.mutation:type_name -> cairn.v1.Mutation
-	74, // 31: cairn.v1.Pool.fault:type_name -> cairn.v1.Fault
-	70, // 32: cairn.v1.Pool.conditions:type_name -> cairn.v1.Condition
-	73, // 33: cairn.v1.ListPoolsRequest.read:type_name -> cairn.v1.Read
-	51, // 34: cairn.v1.ListPoolsResponse.pools:type_name -> cairn.v1.Pool
-	73, // 35: cairn.v1.GetPoolRequest.read:type_name -> cairn.v1.Read
-	51, // 36: cairn.v1.GetPoolResponse.pool:type_name -> cairn.v1.Pool
-	71, // 37: cairn.v1.FreezePoolRequest.mutation:type_name -> cairn.v1.Mutation
-	51, // 38: cairn.v1.FreezePoolResponse.pool:type_name -> cairn.v1.Pool
-	71, // 39: cairn.v1.ReplacePoolRequest.mutation:type_name -> cairn.v1.Mutation
-	51, // 40: cairn.v1.ReplacePoolResponse.pool:type_name -> cairn.v1.Pool
-	64, // 41: cairn.v1.ListPoolObjectsResponse.objects:type_name -> cairn.v1.PoolObject
-	71, // 42: cairn.v1.DeletePoolObjectRequest.mutation:type_name -> cairn.v1.Mutation
-	64, // 43: cairn.v1.DeletePoolObjectResponse.object:type_name -> cairn.v1.PoolObject
-	72, // 44: cairn.v1.DeletePoolObjectResponse.task:type_name -> cairn.v1.Task
-	65, // 45: cairn.v1.PoolObject.orphan:type_name -> cairn.v1.Orphan
-	73, // 46: cairn.v1.ListZonesRequest.read:type_name -> cairn.v1.Read
-	68, // 47: cairn.v1.ListZonesResponse.zones:type_name -> cairn.v1.Zone
-	2,  // 48: cairn.v1.ClusterService.GetClusterStatus:input_type -> cairn.v1.GetClusterStatusRequest
-	0,  // 49: cairn.v1.ClusterService.GetHealth:input_type -> cairn.v1.GetHealthRequest
-	5,  // 50: cairn.v1.ClusterService.TransferLeadership:input_type -> cairn.v1.TransferLeadershipRequest
-	7,  // 51: cairn.v1.ClusterService.Why:input_type -> cairn.v1.WhyRequest
-	10, // 52: cairn.v1.ClusterService.GetHistory:input_type -> cairn.v1.GetHistoryRequest
-	13, // 53: cairn.v1.ClusterService.ExplainPlacement:input_type -> cairn.v1.ExplainPlacementRequest
-	17, // 54: cairn.v1.ClusterService.SimulateLoss:input_type -> cairn.v1.SimulateLossRequest
-	20, // 55: cairn.v1.ClusterService.PlanRebalance:input_type -> cairn.v1.PlanRebalanceRequest
-	22, // 56: cairn.v1.ClusterService.StartRebalance:input_type -> cairn.v1.StartRebalanceRequest
-	25, // 57: cairn.v1.ClusterService.GetAuthority:input_type -> cairn.v1.GetAuthorityRequest
-	28, // 58: cairn.v1.ClusterService.ReplaceAuthority:input_type -> cairn.v1.ReplaceAuthorityRequest
-	30, // 59: cairn.v1.ClusterService.FinishAuthority:input_type -> cairn.v1.FinishAuthorityRequest
-	66, // 60: cairn.v1.ClusterService.ListZones:input_type -> cairn.v1.ListZonesRequest
-	34, // 61: cairn.v1.NodeService.CreateNodeToken:input_type -> cairn.v1.CreateNodeTokenRequest
-	36, // 62: cairn.v1.NodeService.ListNodeTokens:input_type -> cairn.v1.ListNodeTokensRequest
-	39, // 63: cairn.v1.NodeService.DeleteNodeToken:input_type -> cairn.v1.DeleteNodeTokenRequest
-	41, // 64: cairn.v1.NodeService.ListNodes:input_type -> cairn.v1.ListNodesRequest
-	43, // 65: cairn.v1.NodeService.GetNode:input_type -> cairn.v1.GetNodeRequest
-	45, // 66: cairn.v1.NodeService.DrainNode:input_type -> cairn.v1.DrainNodeRequest
-	47, // 67: cairn.v1.NodeService.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
-	49, // 68: cairn.v1.NodeService.CheckNodeStop:input_type -> cairn.v1.CheckNodeStopRequest
-	52, // 69: cairn.v1.PoolService.ListPools:input_type -> cairn.v1.ListPoolsRequest
-	54, // 70: cairn.v1.PoolService.GetPool:input_type -> cairn.v1.GetPoolRequest
-	56, // 71: cairn.v1.PoolService.FreezePool:input_type -> cairn.v1.FreezePoolRequest
-	58, // 72: cairn.v1.PoolService.ReplacePool:input_type -> cairn.v1.ReplacePoolRequest
-	60, // 73: cairn.v1.PoolService.ListPoolObjects:input_type -> cairn.v1.ListPoolObjectsRequest
-	62, // 74: cairn.v1.PoolService.DeletePoolObject:input_type -> cairn.v1.DeletePoolObjectRequest
-	3,  // 75: cairn.v1.ClusterService.GetClusterStatus:output_type -> cairn.v1.GetClusterStatusResponse
-	1,  // 76: cairn.v1.ClusterService.GetHealth:output_type -> cairn.v1.GetHealthResponse
-	6,  // 77: cairn.v1.ClusterService.TransferLeadership:output_type -> cairn.v1.TransferLeadershipResponse
-	8,  // 78: cairn.v1.ClusterService.Why:output_type -> cairn.v1.WhyResponse
-	11, // 79: cairn.v1.ClusterService.GetHistory:output_type -> cairn.v1.GetHistoryResponse
-	14, // 80: cairn.v1.ClusterService.ExplainPlacement:output_type -> cairn.v1.ExplainPlacementResponse
-	18, // 81: cairn.v1.ClusterService.SimulateLoss:output_type -> cairn.v1.SimulateLossResponse
-	21, // 82: cairn.v1.ClusterService.PlanRebalance:output_type -> cairn.v1.PlanRebalanceResponse
-	23, // 83: cairn.v1.ClusterService.StartRebalance:output_type -> cairn.v1.StartRebalanceResponse
-	26, // 84: cairn.v1.ClusterService.GetAuthority:output_type -> cairn.v1.GetAuthorityResponse
-	29, // 85: cairn.v1.ClusterService.ReplaceAuthority:output_type -> cairn.v1.ReplaceAuthorityResponse
-	31, // 86: cairn.v1.ClusterService.FinishAuthority:output_type -> cairn.v1.FinishAuthorityResponse
-	67, // 87: cairn.v1.ClusterService.ListZones:output_type -> cairn.v1.ListZonesResponse
-	35, // 88: cairn.v1.NodeService.CreateNodeToken:output_type -> cairn.v1.CreateNodeTokenResponse
-	37, // 89: cairn.v1.NodeService.ListNodeTokens:output_type -> cairn.v1.ListNodeTokensResponse
-	40, // 90: cairn.v1.NodeService.DeleteNodeToken:output_type -> cairn.v1.DeleteNodeTokenResponse
-	42, // 91: cairn.v1.NodeService.ListNodes:output_type -> cairn.v1.ListNodesResponse
-	44, // 92: cairn.v1.NodeService.GetNode:output_type -> cairn.v1.GetNodeResponse
-	46, // 93: cairn.v1.NodeService.DrainNode:output_type -> cairn.v1.DrainNodeResponse
-	48, // 94: cairn.v1.NodeService.RemoveNode:output_type -> cairn.v1.RemoveNodeResponse
-	50, // 95: cairn.v1.NodeService.CheckNodeStop:output_type -> cairn.v1.CheckNodeStopResponse
-	53, // 96: cairn.v1.PoolService.ListPools:output_type -> cairn.v1.ListPoolsResponse
-	55, // 97: cairn.v1.PoolService.GetPool:output_type -> cairn.v1.GetPoolResponse
-	57, // 98: cairn.v1.PoolService.FreezePool:output_type -> cairn.v1.FreezePoolResponse
-	59, // 99: cairn.v1.PoolService.ReplacePool:output_type -> cairn.v1.ReplacePoolResponse
-	61, // 100: cairn.v1.PoolService.ListPoolObjects:output_type -> cairn.v1.ListPoolObjectsResponse
-	63, // 101: cairn.v1.PoolService.DeletePoolObject:output_type -> cairn.v1.DeletePoolObjectResponse
-	75, // [75:102] is the sub-list for method output_type
-	48, // [48:75] is the sub-list for method input_type
-	48, // [48:48] is the sub-list for extension type_name
-	48, // [48:48] is the sub-list for extension extendee
-	0,  // [0:48] is the sub-list for field type_name
+	15, // 5: cairn.v1.GetActivityResponse.total:type_name -> cairn.v1.IORates
+	16, // 6: cairn.v1.GetActivityResponse.busiest:type_name -> cairn.v1.ShareActivity
+	16, // 7: cairn.v1.GetActivityResponse.fullest:type_name -> cairn.v1.ShareActivity
+	15, // 8: cairn.v1.ShareActivity.rates:type_name -> cairn.v1.IORates
+	19, // 9: cairn.v1.ExplainPlacementResponse.verdicts:type_name -> cairn.v1.PlacementVerdict
+	20, // 10: cairn.v1.PlacementVerdict.terms:type_name -> cairn.v1.PlacementTerm
+	23, // 11: cairn.v1.SimulateLossResponse.replicas:type_name -> cairn.v1.LostReplica
+	28, // 12: cairn.v1.PlanRebalanceResponse.shifts:type_name -> cairn.v1.Shift
+	75, // 13: cairn.v1.StartRebalanceRequest.mutation:type_name -> cairn.v1.Mutation
+	28, // 14: cairn.v1.StartRebalanceResponse.shifts:type_name -> cairn.v1.Shift
+	76, // 15: cairn.v1.StartRebalanceResponse.task:type_name -> cairn.v1.Task
+	77, // 16: cairn.v1.GetAuthorityRequest.read:type_name -> cairn.v1.Read
+	31, // 17: cairn.v1.GetAuthorityResponse.authorities:type_name -> cairn.v1.Authority
+	75, // 18: cairn.v1.ReplaceAuthorityRequest.mutation:type_name -> cairn.v1.Mutation
+	75, // 19: cairn.v1.FinishAuthorityRequest.mutation:type_name -> cairn.v1.Mutation
+	73, // 20: cairn.v1.Node.labels:type_name -> cairn.v1.Node.LabelsEntry
+	74, // 21: cairn.v1.Node.conditions:type_name -> cairn.v1.Condition
+	37, // 22: cairn.v1.Node.physical_networks:type_name -> cairn.v1.PhysicalNetwork
+	75, // 23: cairn.v1.CreateNodeTokenRequest.mutation:type_name -> cairn.v1.Mutation
+	77, // 24: cairn.v1.ListNodeTokensRequest.read:type_name -> cairn.v1.Read
+	42, // 25: cairn.v1.ListNodeTokensResponse.tokens:type_name -> cairn.v1.NodeToken
+	75, // 26: cairn.v1.DeleteNodeTokenRequest.mutation:type_name -> cairn.v1.Mutation
+	77, // 27: cairn.v1.ListNodesRequest.read:type_name -> cairn.v1.Read
+	36, // 28: cairn.v1.ListNodesResponse.nodes:type_name -> cairn.v1.Node
+	77, // 29: cairn.v1.GetNodeRequest.read:type_name -> cairn.v1.Read
+	36, // 30: cairn.v1.GetNodeResponse.node:type_name -> cairn.v1.Node
+	55, // 31: cairn.v1.GetNodeResponse.pools:type_name -> cairn.v1.Pool
+	75, // 32: cairn.v1.DrainNodeRequest.mutation:type_name -> cairn.v1.Mutation
+	36, // 33: cairn.v1.DrainNodeResponse.node:type_name -> cairn.v1.Node
+	75, // 34: cairn.v1.RemoveNodeRequest.mutation:type_name -> cairn.v1.Mutation
+	78, // 35: cairn.v1.Pool.fault:type_name -> cairn.v1.Fault
+	74, // 36: cairn.v1.Pool.conditions:type_name -> cairn.v1.Condition
+	77, // 37: cairn.v1.ListPoolsRequest.read:type_name -> cairn.v1.Read
+	55, // 38: cairn.v1.ListPoolsResponse.pools:type_name -> cairn.v1.Pool
+	77, // 39: cairn.v1.GetPoolRequest.read:type_name -> cairn.v1.Read
+	55, // 40: cairn.v1.GetPoolResponse.pool:type_name -> cairn.v1.Pool
+	75, // 41: cairn.v1.FreezePoolRequest.mutation:type_name -> cairn.v1.Mutation
+	55, // 42: cairn.v1.FreezePoolResponse.pool:type_name -> cairn.v1.Pool
+	75, // 43: cairn.v1.ReplacePoolRequest.mutation:type_name -> cairn.v1.Mutation
+	55, // 44: cairn.v1.ReplacePoolResponse.pool:type_name -> cairn.v1.Pool
+	68, // 45: cairn.v1.ListPoolObjectsResponse.objects:type_name -> cairn.v1.PoolObject
+	75, // 46: cairn.v1.DeletePoolObjectRequest.mutation:type_name -> cairn.v1.Mutation
+	68, // 47: cairn.v1.DeletePoolObjectResponse.object:type_name -> cairn.v1.PoolObject
+	76, // 48: cairn.v1.DeletePoolObjectResponse.task:type_name -> cairn.v1.Task
+	69, // 49: cairn.v1.PoolObject.orphan:type_name -> cairn.v1.Orphan
+	77, // 50: cairn.v1.ListZonesRequest.read:type_name -> cairn.v1.Read
+	72, // 51: cairn.v1.ListZonesResponse.zones:type_name -> cairn.v1.Zone
+	2,  // 52: cairn.v1.ClusterService.GetClusterStatus:input_type -> cairn.v1.GetClusterStatusRequest
+	0,  // 53: cairn.v1.ClusterService.GetHealth:input_type -> cairn.v1.GetHealthRequest
+	5,  // 54: cairn.v1.ClusterService.TransferLeadership:input_type -> cairn.v1.TransferLeadershipRequest
+	7,  // 55: cairn.v1.ClusterService.Why:input_type -> cairn.v1.WhyRequest
+	10, // 56: cairn.v1.ClusterService.GetHistory:input_type -> cairn.v1.GetHistoryRequest
+	13, // 57: cairn.v1.ClusterService.GetActivity:input_type -> cairn.v1.GetActivityRequest
+	17, // 58: cairn.v1.ClusterService.ExplainPlacement:input_type -> cairn.v1.ExplainPlacementRequest
+	21, // 59: cairn.v1.ClusterService.SimulateLoss:input_type -> cairn.v1.SimulateLossRequest
+	24, // 60: cairn.v1.ClusterService.PlanRebalance:input_type -> cairn.v1.PlanRebalanceRequest
+	26, // 61: cairn.v1.ClusterService.StartRebalance:input_type -> cairn.v1.StartRebalanceRequest
+	29, // 62: cairn.v1.ClusterService.GetAuthority:input_type -> cairn.v1.GetAuthorityRequest
+	32, // 63: cairn.v1.ClusterService.ReplaceAuthority:input_type -> cairn.v1.ReplaceAuthorityRequest
+	34, // 64: cairn.v1.ClusterService.FinishAuthority:input_type -> cairn.v1.FinishAuthorityRequest
+	70, // 65: cairn.v1.ClusterService.ListZones:input_type -> cairn.v1.ListZonesRequest
+	38, // 66: cairn.v1.NodeService.CreateNodeToken:input_type -> cairn.v1.CreateNodeTokenRequest
+	40, // 67: cairn.v1.NodeService.ListNodeTokens:input_type -> cairn.v1.ListNodeTokensRequest
+	43, // 68: cairn.v1.NodeService.DeleteNodeToken:input_type -> cairn.v1.DeleteNodeTokenRequest
+	45, // 69: cairn.v1.NodeService.ListNodes:input_type -> cairn.v1.ListNodesRequest
+	47, // 70: cairn.v1.NodeService.GetNode:input_type -> cairn.v1.GetNodeRequest
+	49, // 71: cairn.v1.NodeService.DrainNode:input_type -> cairn.v1.DrainNodeRequest
+	51, // 72: cairn.v1.NodeService.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
+	53, // 73: cairn.v1.NodeService.CheckNodeStop:input_type -> cairn.v1.CheckNodeStopRequest
+	56, // 74: cairn.v1.PoolService.ListPools:input_type -> cairn.v1.ListPoolsRequest
+	58, // 75: cairn.v1.PoolService.GetPool:input_type -> cairn.v1.GetPoolRequest
+	60, // 76: cairn.v1.PoolService.FreezePool:input_type -> cairn.v1.FreezePoolRequest
+	62, // 77: cairn.v1.PoolService.ReplacePool:input_type -> cairn.v1.ReplacePoolRequest
+	64, // 78: cairn.v1.PoolService.ListPoolObjects:input_type -> cairn.v1.ListPoolObjectsRequest
+	66, // 79: cairn.v1.PoolService.DeletePoolObject:input_type -> cairn.v1.DeletePoolObjectRequest
+	3,  // 80: cairn.v1.ClusterService.GetClusterStatus:output_type -> cairn.v1.GetClusterStatusResponse
+	1,  // 81: cairn.v1.ClusterService.GetHealth:output_type -> cairn.v1.GetHealthResponse
+	6,  // 82: cairn.v1.ClusterService.TransferLeadership:output_type -> cairn.v1.TransferLeadershipResponse
+	8,  // 83: cairn.v1.ClusterService.Why:output_type -> cairn.v1.WhyResponse
+	11, // 84: cairn.v1.ClusterService.GetHistory:output_type -> cairn.v1.GetHistoryResponse
+	14, // 85: cairn.v1.ClusterService.GetActivity:output_type -> cairn.v1.GetActivityResponse
+	18, // 86: cairn.v1.ClusterService.ExplainPlacement:output_type -> cairn.v1.ExplainPlacementResponse
+	22, // 87: cairn.v1.ClusterService.SimulateLoss:output_type -> cairn.v1.SimulateLossResponse
+	25, // 88: cairn.v1.ClusterService.PlanRebalance:output_type -> cairn.v1.PlanRebalanceResponse
+	27, // 89: cairn.v1.ClusterService.StartRebalance:output_type -> cairn.v1.StartRebalanceResponse
+	30, // 90: cairn.v1.ClusterService.GetAuthority:output_type -> cairn.v1.GetAuthorityResponse
+	33, // 91: cairn.v1.ClusterService.ReplaceAuthority:output_type -> cairn.v1.ReplaceAuthorityResponse
+	35, // 92: cairn.v1.ClusterService.FinishAuthority:output_type -> cairn.v1.FinishAuthorityResponse
+	71, // 93: cairn.v1.ClusterService.ListZones:output_type -> cairn.v1.ListZonesResponse
+	39, // 94: cairn.v1.NodeService.CreateNodeToken:output_type -> cairn.v1.CreateNodeTokenResponse
+	41, // 95: cairn.v1.NodeService.ListNodeTokens:output_type -> cairn.v1.ListNodeTokensResponse
+	44, // 96: cairn.v1.NodeService.DeleteNodeToken:output_type -> cairn.v1.DeleteNodeTokenResponse
+	46, // 97: cairn.v1.NodeService.ListNodes:output_type -> cairn.v1.ListNodesResponse
+	48, // 98: cairn.v1.NodeService.GetNode:output_type -> cairn.v1.GetNodeResponse
+	50, // 99: cairn.v1.NodeService.DrainNode:output_type -> cairn.v1.DrainNodeResponse
+	52, // 100: cairn.v1.NodeService.RemoveNode:output_type -> cairn.v1.RemoveNodeResponse
+	54, // 101: cairn.v1.NodeService.CheckNodeStop:output_type -> cairn.v1.CheckNodeStopResponse
+	57, // 102: cairn.v1.PoolService.ListPools:output_type -> cairn.v1.ListPoolsResponse
+	59, // 103: cairn.v1.PoolService.GetPool:output_type -> cairn.v1.GetPoolResponse
+	61, // 104: cairn.v1.PoolService.FreezePool:output_type -> cairn.v1.FreezePoolResponse
+	63, // 105: cairn.v1.PoolService.ReplacePool:output_type -> cairn.v1.ReplacePoolResponse
+	65, // 106: cairn.v1.PoolService.ListPoolObjects:output_type -> cairn.v1.ListPoolObjectsResponse
+	67, // 107: cairn.v1.PoolService.DeletePoolObject:output_type -> cairn.v1.DeletePoolObjectResponse
+	80, // [80:108] is the sub-list for method output_type
+	52, // [52:80] is the sub-list for method input_type
+	52, // [52:52] is the sub-list for extension type_name
+	52, // [52:52] is the sub-list for extension extendee
+	0,  // [0:52] is the sub-list for field type_name
 }
 
 func init() { file_cairn_v1_cluster_proto_init() }
@@ -5021,7 +5380,7 @@ func file_cairn_v1_cluster_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cairn_v1_cluster_proto_rawDesc), len(file_cairn_v1_cluster_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   70,
+			NumMessages:   74,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

@@ -24,6 +24,7 @@ const (
 	ClusterService_TransferLeadership_FullMethodName = "/cairn.v1.ClusterService/TransferLeadership"
 	ClusterService_Why_FullMethodName                = "/cairn.v1.ClusterService/Why"
 	ClusterService_GetHistory_FullMethodName         = "/cairn.v1.ClusterService/GetHistory"
+	ClusterService_GetActivity_FullMethodName        = "/cairn.v1.ClusterService/GetActivity"
 	ClusterService_ExplainPlacement_FullMethodName   = "/cairn.v1.ClusterService/ExplainPlacement"
 	ClusterService_SimulateLoss_FullMethodName       = "/cairn.v1.ClusterService/SimulateLoss"
 	ClusterService_PlanRebalance_FullMethodName      = "/cairn.v1.ClusterService/PlanRebalance"
@@ -51,9 +52,12 @@ type ClusterServiceClient interface {
 	// Why explains the state of a resource: its task, its lock holder, what it is waiting for, and
 	// the last error.
 	Why(ctx context.Context, in *WhyRequest, opts ...grpc.CallOption) (*WhyResponse, error)
-	// GetHistory returns the last day's space usage of a share, a volume or a node's pools, and the
-	// replication lag of standbys.
+	// GetHistory returns the last day's space usage and I/O of a share, a volume, a node or the
+	// cluster, and the replication lag of standbys.
 	GetHistory(ctx context.Context, in *GetHistoryRequest, opts ...grpc.CallOption) (*GetHistoryResponse, error)
+	// GetActivity returns the current I/O rates, and the busiest and the fullest shares and volumes.
+	// It works without a quorum.
+	GetActivity(ctx context.Context, in *GetActivityRequest, opts ...grpc.CallOption) (*GetActivityResponse, error)
 	// ExplainPlacement shows each pool's verdict for a share that would be created.
 	ExplainPlacement(ctx context.Context, in *ExplainPlacementRequest, opts ...grpc.CallOption) (*ExplainPlacementResponse, error)
 	// SimulateLoss predicts the effect on shares if the given nodes were lost permanently. It changes
@@ -130,6 +134,16 @@ func (c *clusterServiceClient) GetHistory(ctx context.Context, in *GetHistoryReq
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(GetHistoryResponse)
 	err := c.cc.Invoke(ctx, ClusterService_GetHistory_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *clusterServiceClient) GetActivity(ctx context.Context, in *GetActivityRequest, opts ...grpc.CallOption) (*GetActivityResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GetActivityResponse)
+	err := c.cc.Invoke(ctx, ClusterService_GetActivity_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -233,9 +247,12 @@ type ClusterServiceServer interface {
 	// Why explains the state of a resource: its task, its lock holder, what it is waiting for, and
 	// the last error.
 	Why(context.Context, *WhyRequest) (*WhyResponse, error)
-	// GetHistory returns the last day's space usage of a share, a volume or a node's pools, and the
-	// replication lag of standbys.
+	// GetHistory returns the last day's space usage and I/O of a share, a volume, a node or the
+	// cluster, and the replication lag of standbys.
 	GetHistory(context.Context, *GetHistoryRequest) (*GetHistoryResponse, error)
+	// GetActivity returns the current I/O rates, and the busiest and the fullest shares and volumes.
+	// It works without a quorum.
+	GetActivity(context.Context, *GetActivityRequest) (*GetActivityResponse, error)
 	// ExplainPlacement shows each pool's verdict for a share that would be created.
 	ExplainPlacement(context.Context, *ExplainPlacementRequest) (*ExplainPlacementResponse, error)
 	// SimulateLoss predicts the effect on shares if the given nodes were lost permanently. It changes
@@ -282,6 +299,9 @@ func (UnimplementedClusterServiceServer) Why(context.Context, *WhyRequest) (*Why
 }
 func (UnimplementedClusterServiceServer) GetHistory(context.Context, *GetHistoryRequest) (*GetHistoryResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetHistory not implemented")
+}
+func (UnimplementedClusterServiceServer) GetActivity(context.Context, *GetActivityRequest) (*GetActivityResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method GetActivity not implemented")
 }
 func (UnimplementedClusterServiceServer) ExplainPlacement(context.Context, *ExplainPlacementRequest) (*ExplainPlacementResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ExplainPlacement not implemented")
@@ -414,6 +434,24 @@ func _ClusterService_GetHistory_Handler(srv interface{}, ctx context.Context, de
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(ClusterServiceServer).GetHistory(ctx, req.(*GetHistoryRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _ClusterService_GetActivity_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetActivityRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ClusterServiceServer).GetActivity(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: ClusterService_GetActivity_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ClusterServiceServer).GetActivity(ctx, req.(*GetActivityRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -588,6 +626,10 @@ var ClusterService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "GetHistory",
 			Handler:    _ClusterService_GetHistory_Handler,
+		},
+		{
+			MethodName: "GetActivity",
+			Handler:    _ClusterService_GetActivity_Handler,
 		},
 		{
 			MethodName: "ExplainPlacement",

@@ -21,11 +21,290 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// ReadActivityRequest selects shares and volumes.
+type ReadActivityRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Only these projects; empty means all.
+	Projects []string `protobuf:"bytes,1,rep,name=projects,proto3" json:"projects,omitempty"`
+	// Only the share or volume with this ID; empty means all.
+	Share string `protobuf:"bytes,2,opt,name=share,proto3" json:"share,omitempty"`
+	// How many of the busiest, and how many of the fullest, to return.
+	Limit         int32 `protobuf:"varint,3,opt,name=limit,proto3" json:"limit,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReadActivityRequest) Reset() {
+	*x = ReadActivityRequest{}
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[0]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReadActivityRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReadActivityRequest) ProtoMessage() {}
+
+func (x *ReadActivityRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[0]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReadActivityRequest.ProtoReflect.Descriptor instead.
+func (*ReadActivityRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{0}
+}
+
+func (x *ReadActivityRequest) GetProjects() []string {
+	if x != nil {
+		return x.Projects
+	}
+	return nil
+}
+
+func (x *ReadActivityRequest) GetShare() string {
+	if x != nil {
+		return x.Share
+	}
+	return ""
+}
+
+func (x *ReadActivityRequest) GetLimit() int32 {
+	if x != nil {
+		return x.Limit
+	}
+	return 0
+}
+
+// ReadActivityResponse describes the selected shares whose active replica is on the node.
+type ReadActivityResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The sum of all that are measured; unset if none is.
+	Total *Rates `protobuf:"bytes,1,opt,name=total,proto3" json:"total,omitempty"`
+	// The busiest and the fullest, each once and in no order.
+	Shares []*Activity `protobuf:"bytes,2,rep,name=shares,proto3" json:"shares,omitempty"`
+	// How many were selected.
+	Selected      int32 `protobuf:"varint,3,opt,name=selected,proto3" json:"selected,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReadActivityResponse) Reset() {
+	*x = ReadActivityResponse{}
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReadActivityResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReadActivityResponse) ProtoMessage() {}
+
+func (x *ReadActivityResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReadActivityResponse.ProtoReflect.Descriptor instead.
+func (*ReadActivityResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *ReadActivityResponse) GetTotal() *Rates {
+	if x != nil {
+		return x.Total
+	}
+	return nil
+}
+
+func (x *ReadActivityResponse) GetShares() []*Activity {
+	if x != nil {
+		return x.Shares
+	}
+	return nil
+}
+
+func (x *ReadActivityResponse) GetSelected() int32 {
+	if x != nil {
+		return x.Selected
+	}
+	return 0
+}
+
+// Activity is the current I/O and space usage of a share or volume.
+type Activity struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// ID of the share or volume.
+	Share string `protobuf:"bytes,1,opt,name=share,proto3" json:"share,omitempty"`
+	// Unset if its I/O is not measured.
+	Rates *Rates `protobuf:"bytes,2,opt,name=rates,proto3" json:"rates,omitempty"`
+	// Bytes used; -1 if unknown.
+	UsedBytes     int64 `protobuf:"varint,3,opt,name=used_bytes,json=usedBytes,proto3" json:"used_bytes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Activity) Reset() {
+	*x = Activity{}
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Activity) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Activity) ProtoMessage() {}
+
+func (x *Activity) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Activity.ProtoReflect.Descriptor instead.
+func (*Activity) Descriptor() ([]byte, []int) {
+	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *Activity) GetShare() string {
+	if x != nil {
+		return x.Share
+	}
+	return ""
+}
+
+func (x *Activity) GetRates() *Rates {
+	if x != nil {
+		return x.Rates
+	}
+	return nil
+}
+
+func (x *Activity) GetUsedBytes() int64 {
+	if x != nil {
+		return x.UsedBytes
+	}
+	return 0
+}
+
+// Rates holds amounts per second. Unlike a mean latency, they can be added.
+type Rates struct {
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	ReadOps    float64                `protobuf:"fixed64,1,opt,name=read_ops,json=readOps,proto3" json:"read_ops,omitempty"`
+	WriteOps   float64                `protobuf:"fixed64,2,opt,name=write_ops,json=writeOps,proto3" json:"write_ops,omitempty"`
+	ReadBytes  float64                `protobuf:"fixed64,3,opt,name=read_bytes,json=readBytes,proto3" json:"read_bytes,omitempty"`
+	WriteBytes float64                `protobuf:"fixed64,4,opt,name=write_bytes,json=writeBytes,proto3" json:"write_bytes,omitempty"`
+	// The operations whose duration is known.
+	TimedOps float64 `protobuf:"fixed64,5,opt,name=timed_ops,json=timedOps,proto3" json:"timed_ops,omitempty"`
+	// The sum of their durations, in seconds.
+	Seconds       float64 `protobuf:"fixed64,6,opt,name=seconds,proto3" json:"seconds,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Rates) Reset() {
+	*x = Rates{}
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Rates) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Rates) ProtoMessage() {}
+
+func (x *Rates) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Rates.ProtoReflect.Descriptor instead.
+func (*Rates) Descriptor() ([]byte, []int) {
+	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *Rates) GetReadOps() float64 {
+	if x != nil {
+		return x.ReadOps
+	}
+	return 0
+}
+
+func (x *Rates) GetWriteOps() float64 {
+	if x != nil {
+		return x.WriteOps
+	}
+	return 0
+}
+
+func (x *Rates) GetReadBytes() float64 {
+	if x != nil {
+		return x.ReadBytes
+	}
+	return 0
+}
+
+func (x *Rates) GetWriteBytes() float64 {
+	if x != nil {
+		return x.WriteBytes
+	}
+	return 0
+}
+
+func (x *Rates) GetTimedOps() float64 {
+	if x != nil {
+		return x.TimedOps
+	}
+	return 0
+}
+
+func (x *Rates) GetSeconds() float64 {
+	if x != nil {
+		return x.Seconds
+	}
+	return 0
+}
+
 // ReadHistoryRequest names the time series to read.
 type ReadHistoryRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Series names, such as "free/POOL", "used/REPLICA" (both in bytes) and "lag/REPLICA" (in
-	// seconds). POOL and REPLICA are IDs.
+	// seconds). POOL and REPLICA are IDs. Package iostat names the series of I/O.
 	Names         []string `protobuf:"bytes,1,rep,name=names,proto3" json:"names,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -33,7 +312,7 @@ type ReadHistoryRequest struct {
 
 func (x *ReadHistoryRequest) Reset() {
 	*x = ReadHistoryRequest{}
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[0]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -45,7 +324,7 @@ func (x *ReadHistoryRequest) String() string {
 func (*ReadHistoryRequest) ProtoMessage() {}
 
 func (x *ReadHistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[0]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -58,7 +337,7 @@ func (x *ReadHistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadHistoryRequest.ProtoReflect.Descriptor instead.
 func (*ReadHistoryRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{0}
+	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *ReadHistoryRequest) GetNames() []string {
@@ -78,7 +357,7 @@ type ReadHistoryResponse struct {
 
 func (x *ReadHistoryResponse) Reset() {
 	*x = ReadHistoryResponse{}
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[1]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -90,7 +369,7 @@ func (x *ReadHistoryResponse) String() string {
 func (*ReadHistoryResponse) ProtoMessage() {}
 
 func (x *ReadHistoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[1]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -103,7 +382,7 @@ func (x *ReadHistoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadHistoryResponse.ProtoReflect.Descriptor instead.
 func (*ReadHistoryResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{1}
+	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *ReadHistoryResponse) GetSeries() []*HistorySeries {
@@ -128,7 +407,7 @@ type HistorySeries struct {
 
 func (x *HistorySeries) Reset() {
 	*x = HistorySeries{}
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[2]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -140,7 +419,7 @@ func (x *HistorySeries) String() string {
 func (*HistorySeries) ProtoMessage() {}
 
 func (x *HistorySeries) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[2]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -153,7 +432,7 @@ func (x *HistorySeries) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistorySeries.ProtoReflect.Descriptor instead.
 func (*HistorySeries) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{2}
+	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *HistorySeries) GetBegan() int64 {
@@ -187,7 +466,7 @@ type ReadUsageRequest struct {
 
 func (x *ReadUsageRequest) Reset() {
 	*x = ReadUsageRequest{}
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[3]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -199,7 +478,7 @@ func (x *ReadUsageRequest) String() string {
 func (*ReadUsageRequest) ProtoMessage() {}
 
 func (x *ReadUsageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[3]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -212,7 +491,7 @@ func (x *ReadUsageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadUsageRequest.ProtoReflect.Descriptor instead.
 func (*ReadUsageRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{3}
+	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ReadUsageRequest) GetPlaces() []*StoragePlace {
@@ -235,7 +514,7 @@ type StoragePlace struct {
 
 func (x *StoragePlace) Reset() {
 	*x = StoragePlace{}
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[4]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -247,7 +526,7 @@ func (x *StoragePlace) String() string {
 func (*StoragePlace) ProtoMessage() {}
 
 func (x *StoragePlace) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[4]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -260,7 +539,7 @@ func (x *StoragePlace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoragePlace.ProtoReflect.Descriptor instead.
 func (*StoragePlace) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{4}
+	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *StoragePlace) GetPool() string {
@@ -294,7 +573,7 @@ type ReadUsageResponse struct {
 
 func (x *ReadUsageResponse) Reset() {
 	*x = ReadUsageResponse{}
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[5]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -306,7 +585,7 @@ func (x *ReadUsageResponse) String() string {
 func (*ReadUsageResponse) ProtoMessage() {}
 
 func (x *ReadUsageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[5]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -319,7 +598,7 @@ func (x *ReadUsageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadUsageResponse.ProtoReflect.Descriptor instead.
 func (*ReadUsageResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{5}
+	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ReadUsageResponse) GetReadings() []*UsageReading {
@@ -347,7 +626,7 @@ type UsageReading struct {
 
 func (x *UsageReading) Reset() {
 	*x = UsageReading{}
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[6]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -359,7 +638,7 @@ func (x *UsageReading) String() string {
 func (*UsageReading) ProtoMessage() {}
 
 func (x *UsageReading) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[6]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -372,7 +651,7 @@ func (x *UsageReading) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageReading.ProtoReflect.Descriptor instead.
 func (*UsageReading) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{6}
+	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *UsageReading) GetKnown() bool {
@@ -416,7 +695,7 @@ type ReplaceStorageRequest struct {
 
 func (x *ReplaceStorageRequest) Reset() {
 	*x = ReplaceStorageRequest{}
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[7]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -428,7 +707,7 @@ func (x *ReplaceStorageRequest) String() string {
 func (*ReplaceStorageRequest) ProtoMessage() {}
 
 func (x *ReplaceStorageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[7]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -441,7 +720,7 @@ func (x *ReplaceStorageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplaceStorageRequest.ProtoReflect.Descriptor instead.
 func (*ReplaceStorageRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{7}
+	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ReplaceStorageRequest) GetPool() string {
@@ -467,7 +746,7 @@ type ReplaceStorageResponse struct {
 
 func (x *ReplaceStorageResponse) Reset() {
 	*x = ReplaceStorageResponse{}
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[8]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -479,7 +758,7 @@ func (x *ReplaceStorageResponse) String() string {
 func (*ReplaceStorageResponse) ProtoMessage() {}
 
 func (x *ReplaceStorageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[8]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -492,7 +771,7 @@ func (x *ReplaceStorageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplaceStorageResponse.ProtoReflect.Descriptor instead.
 func (*ReplaceStorageResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{8}
+	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{12}
 }
 
 // SurveyStorageRequest names a pool of the node.
@@ -512,7 +791,7 @@ type SurveyStorageRequest struct {
 
 func (x *SurveyStorageRequest) Reset() {
 	*x = SurveyStorageRequest{}
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[9]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -524,7 +803,7 @@ func (x *SurveyStorageRequest) String() string {
 func (*SurveyStorageRequest) ProtoMessage() {}
 
 func (x *SurveyStorageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[9]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -537,7 +816,7 @@ func (x *SurveyStorageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SurveyStorageRequest.ProtoReflect.Descriptor instead.
 func (*SurveyStorageRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{9}
+	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *SurveyStorageRequest) GetPool() string {
@@ -583,7 +862,7 @@ type SurveyStorageResponse struct {
 
 func (x *SurveyStorageResponse) Reset() {
 	*x = SurveyStorageResponse{}
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[10]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -595,7 +874,7 @@ func (x *SurveyStorageResponse) String() string {
 func (*SurveyStorageResponse) ProtoMessage() {}
 
 func (x *SurveyStorageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[10]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -608,7 +887,7 @@ func (x *SurveyStorageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SurveyStorageResponse.ProtoReflect.Descriptor instead.
 func (*SurveyStorageResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{10}
+	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *SurveyStorageResponse) GetObjects() []*ForeignObject {
@@ -655,7 +934,7 @@ type ForeignObject struct {
 
 func (x *ForeignObject) Reset() {
 	*x = ForeignObject{}
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[11]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -667,7 +946,7 @@ func (x *ForeignObject) String() string {
 func (*ForeignObject) ProtoMessage() {}
 
 func (x *ForeignObject) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[11]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -680,7 +959,7 @@ func (x *ForeignObject) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForeignObject.ProtoReflect.Descriptor instead.
 func (*ForeignObject) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{11}
+	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ForeignObject) GetName() string {
@@ -752,7 +1031,7 @@ type Orphan struct {
 
 func (x *Orphan) Reset() {
 	*x = Orphan{}
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[12]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -764,7 +1043,7 @@ func (x *Orphan) String() string {
 func (*Orphan) ProtoMessage() {}
 
 func (x *Orphan) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[12]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -777,7 +1056,7 @@ func (x *Orphan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Orphan.ProtoReflect.Descriptor instead.
 func (*Orphan) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{12}
+	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Orphan) GetEpoch() uint64 {
@@ -830,7 +1109,7 @@ type OrphanSnapshot struct {
 
 func (x *OrphanSnapshot) Reset() {
 	*x = OrphanSnapshot{}
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[13]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -842,7 +1121,7 @@ func (x *OrphanSnapshot) String() string {
 func (*OrphanSnapshot) ProtoMessage() {}
 
 func (x *OrphanSnapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[13]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -855,7 +1134,7 @@ func (x *OrphanSnapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OrphanSnapshot.ProtoReflect.Descriptor instead.
 func (*OrphanSnapshot) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{13}
+	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *OrphanSnapshot) GetId() string {
@@ -883,7 +1162,29 @@ var File_cairn_peer_v1_pool_proto protoreflect.FileDescriptor
 
 const file_cairn_peer_v1_pool_proto_rawDesc = "" +
 	"\n" +
-	"\x18cairn/peer/v1/pool.proto\x12\rcairn.peer.v1\"*\n" +
+	"\x18cairn/peer/v1/pool.proto\x12\rcairn.peer.v1\"]\n" +
+	"\x13ReadActivityRequest\x12\x1a\n" +
+	"\bprojects\x18\x01 \x03(\tR\bprojects\x12\x14\n" +
+	"\x05share\x18\x02 \x01(\tR\x05share\x12\x14\n" +
+	"\x05limit\x18\x03 \x01(\x05R\x05limit\"\x8f\x01\n" +
+	"\x14ReadActivityResponse\x12*\n" +
+	"\x05total\x18\x01 \x01(\v2\x14.cairn.peer.v1.RatesR\x05total\x12/\n" +
+	"\x06shares\x18\x02 \x03(\v2\x17.cairn.peer.v1.ActivityR\x06shares\x12\x1a\n" +
+	"\bselected\x18\x03 \x01(\x05R\bselected\"k\n" +
+	"\bActivity\x12\x14\n" +
+	"\x05share\x18\x01 \x01(\tR\x05share\x12*\n" +
+	"\x05rates\x18\x02 \x01(\v2\x14.cairn.peer.v1.RatesR\x05rates\x12\x1d\n" +
+	"\n" +
+	"used_bytes\x18\x03 \x01(\x03R\tusedBytes\"\xb6\x01\n" +
+	"\x05Rates\x12\x19\n" +
+	"\bread_ops\x18\x01 \x01(\x01R\areadOps\x12\x1b\n" +
+	"\twrite_ops\x18\x02 \x01(\x01R\bwriteOps\x12\x1d\n" +
+	"\n" +
+	"read_bytes\x18\x03 \x01(\x01R\treadBytes\x12\x1f\n" +
+	"\vwrite_bytes\x18\x04 \x01(\x01R\n" +
+	"writeBytes\x12\x1b\n" +
+	"\ttimed_ops\x18\x05 \x01(\x01R\btimedOps\x12\x18\n" +
+	"\aseconds\x18\x06 \x01(\x01R\aseconds\"*\n" +
 	"\x12ReadHistoryRequest\x12\x14\n" +
 	"\x05names\x18\x01 \x03(\tR\x05names\"K\n" +
 	"\x13ReadHistoryResponse\x124\n" +
@@ -936,12 +1237,13 @@ const file_cairn_peer_v1_pool_proto_rawDesc = "" +
 	"\x0eOrphanSnapshot\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x0e\n" +
 	"\x02at\x18\x02 \x01(\x03R\x02at\x12\x1a\n" +
-	"\binternal\x18\x03 \x01(\bR\binternal2\xf1\x02\n" +
+	"\binternal\x18\x03 \x01(\bR\binternal2\xca\x03\n" +
 	"\x0eStorageService\x12]\n" +
 	"\x0eReplaceStorage\x12$.cairn.peer.v1.ReplaceStorageRequest\x1a%.cairn.peer.v1.ReplaceStorageResponse\x12Z\n" +
 	"\rSurveyStorage\x12#.cairn.peer.v1.SurveyStorageRequest\x1a$.cairn.peer.v1.SurveyStorageResponse\x12N\n" +
 	"\tReadUsage\x12\x1f.cairn.peer.v1.ReadUsageRequest\x1a .cairn.peer.v1.ReadUsageResponse\x12T\n" +
-	"\vReadHistory\x12!.cairn.peer.v1.ReadHistoryRequest\x1a\".cairn.peer.v1.ReadHistoryResponseB<Z:github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1;peerv1b\x06proto3"
+	"\vReadHistory\x12!.cairn.peer.v1.ReadHistoryRequest\x1a\".cairn.peer.v1.ReadHistoryResponse\x12W\n" +
+	"\fReadActivity\x12\".cairn.peer.v1.ReadActivityRequest\x1a#.cairn.peer.v1.ReadActivityResponseB<Z:github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1;peerv1b\x06proto3"
 
 var (
 	file_cairn_peer_v1_pool_proto_rawDescOnce sync.Once
@@ -955,43 +1257,52 @@ func file_cairn_peer_v1_pool_proto_rawDescGZIP() []byte {
 	return file_cairn_peer_v1_pool_proto_rawDescData
 }
 
-var file_cairn_peer_v1_pool_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
+var file_cairn_peer_v1_pool_proto_msgTypes = make([]protoimpl.MessageInfo, 18)
 var file_cairn_peer_v1_pool_proto_goTypes = []any{
-	(*ReadHistoryRequest)(nil),     // 0: cairn.peer.v1.ReadHistoryRequest
-	(*ReadHistoryResponse)(nil),    // 1: cairn.peer.v1.ReadHistoryResponse
-	(*HistorySeries)(nil),          // 2: cairn.peer.v1.HistorySeries
-	(*ReadUsageRequest)(nil),       // 3: cairn.peer.v1.ReadUsageRequest
-	(*StoragePlace)(nil),           // 4: cairn.peer.v1.StoragePlace
-	(*ReadUsageResponse)(nil),      // 5: cairn.peer.v1.ReadUsageResponse
-	(*UsageReading)(nil),           // 6: cairn.peer.v1.UsageReading
-	(*ReplaceStorageRequest)(nil),  // 7: cairn.peer.v1.ReplaceStorageRequest
-	(*ReplaceStorageResponse)(nil), // 8: cairn.peer.v1.ReplaceStorageResponse
-	(*SurveyStorageRequest)(nil),   // 9: cairn.peer.v1.SurveyStorageRequest
-	(*SurveyStorageResponse)(nil),  // 10: cairn.peer.v1.SurveyStorageResponse
-	(*ForeignObject)(nil),          // 11: cairn.peer.v1.ForeignObject
-	(*Orphan)(nil),                 // 12: cairn.peer.v1.Orphan
-	(*OrphanSnapshot)(nil),         // 13: cairn.peer.v1.OrphanSnapshot
+	(*ReadActivityRequest)(nil),    // 0: cairn.peer.v1.ReadActivityRequest
+	(*ReadActivityResponse)(nil),   // 1: cairn.peer.v1.ReadActivityResponse
+	(*Activity)(nil),               // 2: cairn.peer.v1.Activity
+	(*Rates)(nil),                  // 3: cairn.peer.v1.Rates
+	(*ReadHistoryRequest)(nil),     // 4: cairn.peer.v1.ReadHistoryRequest
+	(*ReadHistoryResponse)(nil),    // 5: cairn.peer.v1.ReadHistoryResponse
+	(*HistorySeries)(nil),          // 6: cairn.peer.v1.HistorySeries
+	(*ReadUsageRequest)(nil),       // 7: cairn.peer.v1.ReadUsageRequest
+	(*StoragePlace)(nil),           // 8: cairn.peer.v1.StoragePlace
+	(*ReadUsageResponse)(nil),      // 9: cairn.peer.v1.ReadUsageResponse
+	(*UsageReading)(nil),           // 10: cairn.peer.v1.UsageReading
+	(*ReplaceStorageRequest)(nil),  // 11: cairn.peer.v1.ReplaceStorageRequest
+	(*ReplaceStorageResponse)(nil), // 12: cairn.peer.v1.ReplaceStorageResponse
+	(*SurveyStorageRequest)(nil),   // 13: cairn.peer.v1.SurveyStorageRequest
+	(*SurveyStorageResponse)(nil),  // 14: cairn.peer.v1.SurveyStorageResponse
+	(*ForeignObject)(nil),          // 15: cairn.peer.v1.ForeignObject
+	(*Orphan)(nil),                 // 16: cairn.peer.v1.Orphan
+	(*OrphanSnapshot)(nil),         // 17: cairn.peer.v1.OrphanSnapshot
 }
 var file_cairn_peer_v1_pool_proto_depIdxs = []int32{
-	2,  // 0: cairn.peer.v1.ReadHistoryResponse.series:type_name -> cairn.peer.v1.HistorySeries
-	4,  // 1: cairn.peer.v1.ReadUsageRequest.places:type_name -> cairn.peer.v1.StoragePlace
-	6,  // 2: cairn.peer.v1.ReadUsageResponse.readings:type_name -> cairn.peer.v1.UsageReading
-	11, // 3: cairn.peer.v1.SurveyStorageResponse.objects:type_name -> cairn.peer.v1.ForeignObject
-	12, // 4: cairn.peer.v1.ForeignObject.orphan:type_name -> cairn.peer.v1.Orphan
-	13, // 5: cairn.peer.v1.Orphan.snapshots:type_name -> cairn.peer.v1.OrphanSnapshot
-	7,  // 6: cairn.peer.v1.StorageService.ReplaceStorage:input_type -> cairn.peer.v1.ReplaceStorageRequest
-	9,  // 7: cairn.peer.v1.StorageService.SurveyStorage:input_type -> cairn.peer.v1.SurveyStorageRequest
-	3,  // 8: cairn.peer.v1.StorageService.ReadUsage:input_type -> cairn.peer.v1.ReadUsageRequest
-	0,  // 9: cairn.peer.v1.StorageService.ReadHistory:input_type -> cairn.peer.v1.ReadHistoryRequest
-	8,  // 10: cairn.peer.v1.StorageService.ReplaceStorage:output_type -> cairn.peer.v1.ReplaceStorageResponse
-	10, // 11: cairn.peer.v1.StorageService.SurveyStorage:output_type -> cairn.peer.v1.SurveyStorageResponse
-	5,  // 12: cairn.peer.v1.StorageService.ReadUsage:output_type -> cairn.peer.v1.ReadUsageResponse
-	1,  // 13: cairn.peer.v1.StorageService.ReadHistory:output_type -> cairn.peer.v1.ReadHistoryResponse
-	10, // [10:14] is the sub-list for method output_type
-	6,  // [6:10] is the sub-list for method input_type
-	6,  // [6:6] is the sub-list for extension type_name
-	6,  // [6:6] is the sub-list for extension extendee
-	0,  // [0:6] is the sub-list for field type_name
+	3,  // 0: cairn.peer.v1.ReadActivityResponse.total:type_name -> cairn.peer.v1.Rates
+	2,  // 1: cairn.peer.v1.ReadActivityResponse.shares:type_name -> cairn.peer.v1.Activity
+	3,  // 2: cairn.peer.v1.Activity.rates:type_name -> cairn.peer.v1.Rates
+	6,  // 3: cairn.peer.v1.ReadHistoryResponse.series:type_name -> cairn.peer.v1.HistorySeries
+	8,  // 4: cairn.peer.v1.ReadUsageRequest.places:type_name -> cairn.peer.v1.StoragePlace
+	10, // 5: cairn.peer.v1.ReadUsageResponse.readings:type_name -> cairn.peer.v1.UsageReading
+	15, // 6: cairn.peer.v1.SurveyStorageResponse.objects:type_name -> cairn.peer.v1.ForeignObject
+	16, // 7: cairn.peer.v1.ForeignObject.orphan:type_name -> cairn.peer.v1.Orphan
+	17, // 8: cairn.peer.v1.Orphan.snapshots:type_name -> cairn.peer.v1.OrphanSnapshot
+	11, // 9: cairn.peer.v1.StorageService.ReplaceStorage:input_type -> cairn.peer.v1.ReplaceStorageRequest
+	13, // 10: cairn.peer.v1.StorageService.SurveyStorage:input_type -> cairn.peer.v1.SurveyStorageRequest
+	7,  // 11: cairn.peer.v1.StorageService.ReadUsage:input_type -> cairn.peer.v1.ReadUsageRequest
+	4,  // 12: cairn.peer.v1.StorageService.ReadHistory:input_type -> cairn.peer.v1.ReadHistoryRequest
+	0,  // 13: cairn.peer.v1.StorageService.ReadActivity:input_type -> cairn.peer.v1.ReadActivityRequest
+	12, // 14: cairn.peer.v1.StorageService.ReplaceStorage:output_type -> cairn.peer.v1.ReplaceStorageResponse
+	14, // 15: cairn.peer.v1.StorageService.SurveyStorage:output_type -> cairn.peer.v1.SurveyStorageResponse
+	9,  // 16: cairn.peer.v1.StorageService.ReadUsage:output_type -> cairn.peer.v1.ReadUsageResponse
+	5,  // 17: cairn.peer.v1.StorageService.ReadHistory:output_type -> cairn.peer.v1.ReadHistoryResponse
+	1,  // 18: cairn.peer.v1.StorageService.ReadActivity:output_type -> cairn.peer.v1.ReadActivityResponse
+	14, // [14:19] is the sub-list for method output_type
+	9,  // [9:14] is the sub-list for method input_type
+	9,  // [9:9] is the sub-list for extension type_name
+	9,  // [9:9] is the sub-list for extension extendee
+	0,  // [0:9] is the sub-list for field type_name
 }
 
 func init() { file_cairn_peer_v1_pool_proto_init() }
@@ -1005,7 +1316,7 @@ func file_cairn_peer_v1_pool_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cairn_peer_v1_pool_proto_rawDesc), len(file_cairn_peer_v1_pool_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   14,
+			NumMessages:   18,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

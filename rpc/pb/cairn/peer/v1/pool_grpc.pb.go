@@ -23,6 +23,7 @@ const (
 	StorageService_SurveyStorage_FullMethodName  = "/cairn.peer.v1.StorageService/SurveyStorage"
 	StorageService_ReadUsage_FullMethodName      = "/cairn.peer.v1.StorageService/ReadUsage"
 	StorageService_ReadHistory_FullMethodName    = "/cairn.peer.v1.StorageService/ReadHistory"
+	StorageService_ReadActivity_FullMethodName   = "/cairn.peer.v1.StorageService/ReadActivity"
 )
 
 // StorageServiceClient is the client API for StorageService service.
@@ -39,6 +40,8 @@ type StorageServiceClient interface {
 	ReadUsage(ctx context.Context, in *ReadUsageRequest, opts ...grpc.CallOption) (*ReadUsageResponse, error)
 	// ReadHistory returns the measurements that the node has recorded in memory over the last day.
 	ReadHistory(ctx context.Context, in *ReadHistoryRequest, opts ...grpc.CallOption) (*ReadHistoryResponse, error)
+	// ReadActivity returns the current I/O rates and the cached space usage of the node's replicas.
+	ReadActivity(ctx context.Context, in *ReadActivityRequest, opts ...grpc.CallOption) (*ReadActivityResponse, error)
 }
 
 type storageServiceClient struct {
@@ -89,6 +92,16 @@ func (c *storageServiceClient) ReadHistory(ctx context.Context, in *ReadHistoryR
 	return out, nil
 }
 
+func (c *storageServiceClient) ReadActivity(ctx context.Context, in *ReadActivityRequest, opts ...grpc.CallOption) (*ReadActivityResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ReadActivityResponse)
+	err := c.cc.Invoke(ctx, StorageService_ReadActivity_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // StorageServiceServer is the server API for StorageService service.
 // All implementations must embed UnimplementedStorageServiceServer
 // for forward compatibility.
@@ -103,6 +116,8 @@ type StorageServiceServer interface {
 	ReadUsage(context.Context, *ReadUsageRequest) (*ReadUsageResponse, error)
 	// ReadHistory returns the measurements that the node has recorded in memory over the last day.
 	ReadHistory(context.Context, *ReadHistoryRequest) (*ReadHistoryResponse, error)
+	// ReadActivity returns the current I/O rates and the cached space usage of the node's replicas.
+	ReadActivity(context.Context, *ReadActivityRequest) (*ReadActivityResponse, error)
 	mustEmbedUnimplementedStorageServiceServer()
 }
 
@@ -124,6 +139,9 @@ func (UnimplementedStorageServiceServer) ReadUsage(context.Context, *ReadUsageRe
 }
 func (UnimplementedStorageServiceServer) ReadHistory(context.Context, *ReadHistoryRequest) (*ReadHistoryResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ReadHistory not implemented")
+}
+func (UnimplementedStorageServiceServer) ReadActivity(context.Context, *ReadActivityRequest) (*ReadActivityResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ReadActivity not implemented")
 }
 func (UnimplementedStorageServiceServer) mustEmbedUnimplementedStorageServiceServer() {}
 func (UnimplementedStorageServiceServer) testEmbeddedByValue()                        {}
@@ -218,6 +236,24 @@ func _StorageService_ReadHistory_Handler(srv interface{}, ctx context.Context, d
 	return interceptor(ctx, in, info, handler)
 }
 
+func _StorageService_ReadActivity_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ReadActivityRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(StorageServiceServer).ReadActivity(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: StorageService_ReadActivity_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(StorageServiceServer).ReadActivity(ctx, req.(*ReadActivityRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // StorageService_ServiceDesc is the grpc.ServiceDesc for StorageService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -240,6 +276,10 @@ var StorageService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ReadHistory",
 			Handler:    _StorageService_ReadHistory_Handler,
+		},
+		{
+			MethodName: "ReadActivity",
+			Handler:    _StorageService_ReadActivity_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},
