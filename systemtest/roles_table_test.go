@@ -92,6 +92,7 @@ func commandCases() []commandCase {
 		{role: projectMember, line: "task cancel docs", code: exitPrecondition},
 		{role: projectReader, line: "events share/docs"},
 		{role: projectReader, line: "history share/docs"},
+		{role: projectReader, line: "top"},
 		{role: projectReader, line: "why share/docs"},
 
 		{role: projectMember, line: "volume create old --size 16MiB"},

@@ -140,6 +140,28 @@ func (a *Actor) InvalidateExports(protocol cairn.Protocol) {
 	}
 }
 
+// ExportedRoots returns the path of each replica that is exported over one of the protocols. It
+// skips snapshots, and calls no exporter.
+func (a *Actor) ExportedRoots(protocols ...cairn.Protocol) map[cairn.ReplicaID]string {
+	roots := make(map[cairn.ReplicaID]string)
+	for _, protocol := range protocols {
+		table := a.exportTables[protocol]
+		if table == nil {
+			continue
+		}
+		table.mu.Lock()
+		for id, list := range table.table {
+			for i := range list {
+				if list[i].ID.Snapshot == "" {
+					roots[id] = list[i].Root
+				}
+			}
+		}
+		table.mu.Unlock()
+	}
+	return roots
+}
+
 func (s *exportTable) invalidate() {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -23,6 +23,8 @@ type Mount struct {
 	Device Device
 	Root   string // directory within the file system that is mounted; "/" for all of it
 	Point  string
+	// Type is the file system's type, and Source its device or dataset.
+	Type, Source string
 	// ReadOnly is set if the file system itself is read-only, through all of its mounts. It ignores
 	// this mount's own read-only flag.
 	ReadOnly bool
@@ -64,6 +66,7 @@ func parseLine(row string) (m Mount, err error) {
 		return Mount{}, err
 	}
 	m.Root, m.Point = unescape(fields[3]), unescape(fields[4])
+	m.Type, m.Source = fields[dash+1], unescape(fields[dash+2])
 	m.ReadOnly = slices.Contains(strings.Split(fields[len(fields)-1], ","), "ro")
 	return m, nil
 }

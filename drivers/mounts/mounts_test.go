@@ -19,11 +19,11 @@ func TestParseMountinfo(t *testing.T) {
 		t.Fatal(err)
 	}
 	for point, want := range map[string]Mount{
-		"/tank/a b":  {30, Device{0, 30}, "/", "/tank/a b", false},
-		"/srv/share": {37, Device{0, 30}, "/", "/srv/share", false},
-		"/mnt":       {39, Device{0, 44}, "/", "/mnt", false},
-		"/sealed":    {40, Device{253, 4}, "/", "/sealed", true},
-		"/bound":     {41, Device{253, 5}, "/", "/bound", false},
+		"/tank/a b":  {30, Device{0, 30}, "/", "/tank/a b", "zfs", "tank/a", false},
+		"/srv/share": {37, Device{0, 30}, "/", "/srv/share", "zfs", "tank/a", false},
+		"/mnt":       {39, Device{0, 44}, "/", "/mnt", "tmpfs", "tmpfs", false},
+		"/sealed":    {40, Device{253, 4}, "/", "/sealed", "xfs", "/dev/mapper/data-r1", true},
+		"/bound":     {41, Device{253, 5}, "/", "/bound", "xfs", "/dev/mapper/data-r2", false},
 	} {
 		if got[point] != want {
 			t.Errorf("%s: %+v; want %+v", point, got[point], want)

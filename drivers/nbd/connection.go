@@ -102,6 +102,9 @@ func (c *connection) readRequests() {
 			c.releaseRequest(q, payload)
 			return
 		}
+		if result == codeOK {
+			c.volume.startRequest(&q)
+		}
 		if result == codeOK && q.command == cmdRead && c.tryInlineRead(q) {
 			c.releaseRequest(q, nil)
 			continue
@@ -159,9 +162,10 @@ func (q request) inFlightCost() int64 {
 	return min(max(maxPayload/maxInFlight, int64(q.length)), maxPayload)
 }
 
-// releaseRequest frees a request's buffer, its memory reservation and its part of the connection's
-// in-flight limit.
+// releaseRequest counts a request, and frees its buffer, its memory reservation and its part of the
+// connection's in-flight limit.
 func (c *connection) releaseRequest(q request, payload *buffer) {
+	c.volume.countRequest(q)
 	if payload != nil {
 		c.buffers.put(payload)
 	}

@@ -53,9 +53,14 @@ func (c *connection) executeWithSmallBuffer(q request) error {
 	defer c.budget.Release(q.inFlightCost())
 	c.sendPendingReplies()
 	result := c.validateRequest(q)
+	if result == codeOK {
+		if !c.waitForRateLimit(q) {
+			return errClosed
+		}
+		c.volume.startRequest(&q)
+		defer c.volume.countRequest(q)
+	}
 	switch {
-	case result == codeOK && !c.waitForRateLimit(q):
-		return errClosed
 	case q.command == cmdWrite:
 		return c.writeInPieces(q, result)
 	case result != codeOK:

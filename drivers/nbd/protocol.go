@@ -3,6 +3,7 @@ package nbd
 import (
 	"encoding/binary"
 	"errors"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -174,6 +175,8 @@ type request struct {
 	cookie  uint64
 	offset  uint64
 	length  uint32
+	// startedAt is when the request was admitted, relative to volume.openedAt, or 0 if it was not.
+	startedAt time.Duration
 }
 
 // parseRequest decodes a 28-byte request header. ok is false if the magic number is wrong.

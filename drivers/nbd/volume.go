@@ -14,6 +14,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/internal/iostat"
 )
 
 // maxConnections limits the connections to one volume. Multi-connection clients open one per CPU.
@@ -51,6 +52,9 @@ type volume struct {
 
 	deviceErrors, protocolErrors throttle
 
+	openedAt time.Time
+	io       iostat.Counters
+
 	// slowUntil is set after a slow write. Until that Unix time in ns, writes do not run in the
 	// connection's reading goroutine.
 	slowUntil atomic.Int64
@@ -72,7 +76,7 @@ func (e *Exporter) openVolume(ctx context.Context, spec drivers.ExportSpec) (*vo
 		device: opened, guard: e.config.Guard, logger: e.config.Logger.With("volume", exportName(spec)),
 		writers: semaphore.NewWeighted(allWriters), threads: semaphore.NewWeighted(volumeThreads), nodeThreads: e.threads,
 		memory: memoryBudget{limit: volumeMemory, parent: &e.memory}, verifier: newVerifier(spec),
-		connections: make(map[*connection]struct{}),
+		connections: make(map[*connection]struct{}), openedAt: time.Now(),
 	}
 	if err := v.applySpec(ctx, spec); err != nil {
 		opened.close()

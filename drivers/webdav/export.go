@@ -16,6 +16,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/tree"
+	"github.com/cairn-storage/cairn/internal/iostat"
 )
 
 // export is one directory served over WebDAV.
@@ -30,6 +31,8 @@ type export struct {
 	garbage    garbageQueue
 	settings   atomic.Pointer[settings]
 	memoryUsed int64 // this export's usage of the Exporter's memory budget; guarded by the budget's mutex
+
+	io iostat.Counters
 
 	requests gate // tracks every request in progress, so that Unexport can drain them
 	writes   gate // tracks every commit in progress, so that writes can be blocked

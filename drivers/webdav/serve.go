@@ -5,8 +5,11 @@ import (
 	"net/http"
 	"slices"
 	"strings"
+	"time"
 
 	dav "golang.org/x/net/webdav"
+
+	"github.com/cairn-storage/cairn/internal/iostat"
 )
 
 // maxRanges limits the byte ranges in one GET response, because each range needs its own headers
@@ -146,7 +149,7 @@ func (q *request) authorizeAndServeRead(do func() error) error {
 	if spec := q.settings.spec; spec.Standby {
 		q.out.Header().Set(Point, string(spec.ID.Snapshot))
 	}
-	return do()
+	return countOp(&q.x.io.Reads, do)
 }
 
 func (q *request) authorizeAndServeWrite(do func() error) (err error) {
@@ -156,7 +159,17 @@ func (q *request) authorizeAndServeWrite(do func() error) (err error) {
 	if q.resolved, err = q.x.resolvePath(q.path, slices.Contains([]string{"DELETE", "MOVE", "UNLOCK"}, q.Method)); err != nil {
 		return err
 	}
-	return do()
+	if q.Method == "PUT" {
+		q.out.upload = &q.x.io.Writes
+	}
+	return countOp(&q.x.io.Writes, do)
+}
+
+func countOp(direction *iostat.Direction, do func() error) error {
+	start := time.Now()
+	err := do()
+	direction.AddOp(time.Since(start))
+	return err
 }
 
 func (q *request) checkLeaseAndEpoch() error {
@@ -206,6 +219,7 @@ func (q *request) serveGet() error {
 		// file.
 		q.Header.Del("Range")
 	}
+	q.out.download = &q.x.io.Reads
 	http.ServeContent(q.out, q.Request, q.path, info.ModTime(), file)
 	return nil
 }

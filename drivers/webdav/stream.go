@@ -9,6 +9,9 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/internal/iostat"
 )
 
 // Counters are totals since the exporter was created.
@@ -27,6 +30,17 @@ func (e *Exporter) Counters() Counters {
 	return Counters{c.requests.Load(), c.refused.Load(), c.bytesIn.Load(), c.bytesOut.Load()}
 }
 
+// CollectIO calls add with the requests of each exported share. It skips snapshots and standbys.
+func (e *Exporter) CollectIO(add func(cairn.ReplicaID, iostat.Reading)) {
+	e.mu.RLock()
+	defer e.mu.RUnlock()
+	for id, x := range e.exports {
+		if id.Snapshot == "" {
+			add(id.Replica, x.io.Reading())
+		}
+	}
+}
+
 // requestStream wraps the I/O of one request in both directions. It counts bytes, times out stalled
 // transfers, and can be aborted from another goroutine. It uses connection deadlines, because
 // contexts do not interrupt a blocked read or write.
@@ -34,9 +48,11 @@ type requestStream struct {
 	http.ResponseWriter
 	control  *http.ResponseController
 	counters *counters
-	stall    time.Duration
-	started  bool // whether the status line has been sent
-	broken   bool // whether the handler failed after the status was sent
+	// download and upload are set while the respective body holds a file's content.
+	download, upload *iostat.Direction
+	stall            time.Duration
+	started          bool // whether the status line has been sent
+	broken           bool // whether the handler failed after the status was sent
 
 	mu sync.Mutex
 	// closed is set once the request is aborted or has ended. The stream then no longer changes the
@@ -97,6 +113,9 @@ func (w *requestStream) Write(p []byte) (int, error) {
 	w.setDeadline(w.control.SetWriteDeadline, time.Now().Add(w.stall))
 	n, err := w.ResponseWriter.Write(p)
 	w.counters.bytesOut.Add(int64(n))
+	if w.download != nil {
+		w.download.AddBytes(n)
+	}
 	return n, err
 }
 
@@ -138,6 +157,9 @@ func (b *requestBody) Read(p []byte) (int, error) {
 	w.setDeadline(w.control.SetReadDeadline, time.Now().Add(w.stall))
 	n, err := b.ReadCloser.Read(p)
 	w.counters.bytesIn.Add(int64(n))
+	if w.upload != nil {
+		w.upload.AddBytes(n)
+	}
 	if err == nil {
 		return n, nil
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/cairn-storage/cairn/actors/replica"
 	"github.com/cairn-storage/cairn/cluster/pools"
 	"github.com/cairn-storage/cairn/history"
+	"github.com/cairn-storage/cairn/internal/iostat"
 	"github.com/cairn-storage/cairn/rpc/errs"
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
 	"github.com/cairn-storage/cairn/rpc/server"
@@ -22,6 +23,10 @@ type Storage struct {
 	Viewer  replica.Viewer
 	Meter   *usage.Meter
 	History *history.Recorder
+	Self    cairn.NodeID
+	IO      *iostat.Meter
+
+	active activeShares
 }
 
 // ClusterWideStorage returns the functions through which the API server reaches the disks of any
@@ -39,8 +44,9 @@ func (s *Storage) ClusterWideStorage(peers Dialer, self cairn.NodeID) server.Sto
 			node, _ := cairn.PoolID(request.GetPool()).Split()
 			return survey(ctx, node, request)
 		},
-		ReadUsage:   newLocalOrRemoteCall(peers, self, s.ReadUsage, peerv1.StorageServiceClient.ReadUsage),
-		ReadHistory: newLocalOrRemoteCall(peers, self, s.ReadHistory, peerv1.StorageServiceClient.ReadHistory),
+		ReadUsage:    newLocalOrRemoteCall(peers, self, s.ReadUsage, peerv1.StorageServiceClient.ReadUsage),
+		ReadHistory:  newLocalOrRemoteCall(peers, self, s.ReadHistory, peerv1.StorageServiceClient.ReadHistory),
+		ReadActivity: newLocalOrRemoteCall(peers, self, s.ReadActivity, peerv1.StorageServiceClient.ReadActivity),
 	}
 }
 

@@ -205,6 +205,8 @@ type Storage struct {
 	ReadUsage func(context.Context, cairn.NodeID, *peerv1.ReadUsageRequest) (*peerv1.ReadUsageResponse, error)
 	// ReadHistory queries a node for the time series that it recorded over the last day.
 	ReadHistory func(context.Context, cairn.NodeID, *peerv1.ReadHistoryRequest) (*peerv1.ReadHistoryResponse, error)
+	// ReadActivity queries a node for the current I/O and usage of its shares.
+	ReadActivity func(context.Context, cairn.NodeID, *peerv1.ReadActivityRequest) (*peerv1.ReadActivityResponse, error)
 	// Backups manages the backups in repositories outside the cluster.
 	Backups Backups
 	// MemberRepository names the repository in which members manage their own backups, or is "".

@@ -128,7 +128,7 @@ func (n *testNode) startServer() {
 			return n.actors[r].status, n.actors[r].err
 		},
 		Replication: noSyncStates{},
-		Storage:     Storage{PoolFree: func(cairn.PoolID) int64 { return 90 * gib }, SurveyPool: n.surveyPool},
+		Storage:     Storage{PoolFree: func(cairn.PoolID) int64 { return 90 * gib }, SurveyPool: n.surveyPool, ReadActivity: readNoActivity},
 		Audit: func(e audit.Entry) {
 			n.mu.Lock()
 			defer n.mu.Unlock()

@@ -4,65 +4,99 @@ import (
 	"context"
 	"fmt"
 	"math"
+	"slices"
 	"sync"
-	"time"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/iostat"
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// historySeries is one time series of a GetHistory response. It also holds the node to query, and
-// that node's name for the series.
-type historySeries struct {
-	node cairn.NodeID
-	name string
-	*pb.History
-	isFreeBytes bool // the node records free bytes, so used bytes are Size minus the value
+// historyQuery asks one node for time series.
+type historyQuery struct {
+	node   cairn.NodeID
+	names  []string
+	series []*peerv1.HistorySeries // one for each name; nil if the node did not respond
 }
 
-// GetHistory returns the last day's usage and replication lag of a share, pool or node.
+func (q *historyQuery) first() *peerv1.HistorySeries {
+	if len(q.series) == 0 {
+		return nil
+	}
+	return q.series[0]
+}
+
+// spaceSeries is the usage or the lag of a replica, or the usage of a pool.
+type spaceSeries struct {
+	historyQuery
+	what, pool  string
+	size        int64
+	isFreeBytes bool // the node records free bytes, so used bytes are size minus the value
+}
+
+// GetHistory returns the last day's usage, replication lag and I/O of a share, a pool, a node or
+// the cluster.
 func (s *clusterService) GetHistory(ctx context.Context, req *pb.GetHistoryRequest) (*pb.GetHistoryResponse, error) {
 	v, err := s.viewForRead(ctx, &pb.Read{Stale: true})
 	if err != nil {
 		return nil, err
 	}
+	if req.GetResource() == "cluster" {
+		return s.clusterHistory(ctx, v)
+	}
 	about, err := callerOf(ctx).findResource(v, req.GetResource(), req.GetProject())
 	if err != nil {
 		return nil, err
 	}
-	var wanted []*historySeries
+	var space []*spaceSeries
+	var io []*historyQuery
 	switch {
 	case about.share != nil:
-		wanted = shareHistorySeries(v, about.share)
+		space = shareHistorySeries(v, about.share)
+		for r := range v.ReplicasOf(about.share.ID) { // A standby has the I/O from before a promotion.
+			io = append(io, newIOQuery(r.Node, string(r.ID)))
+		}
 	case about.pool != nil:
-		wanted = []*historySeries{poolHistorySeries(v, about.pool)}
+		space = []*spaceSeries{poolHistorySeries(v, about.pool)}
 	case about.node != nil:
-		for pool := range v.PoolsOf(about.node.ID) {
-			wanted = append(wanted, poolHistorySeries(v, pool))
-		}
+		space, io = nodeHistorySeries(v, about.node.ID), []*historyQuery{newIOQuery(about.node.ID, iostat.NodeSubject)}
 	default:
-		return nil, fmt.Errorf("history of %s: only shares, volumes, pools and nodes have a history: %w", quoteTruncated(req.GetResource()), cairn.ErrInvalid)
+		return nil, fmt.Errorf("history of %s: only shares, volumes, pools, nodes and the cluster have a history: %w", quoteTruncated(req.GetResource()), cairn.ErrInvalid)
 	}
-	s.fetchHistorySeries(ctx, v, wanted)
+	s.fetchHistory(ctx, v, slices.Concat(queriesOf(space), io))
 	response := &pb.GetHistoryResponse{}
-	for _, item := range wanted {
-		if len(item.Values) > 0 {
-			response.Series = append(response.Series, item.History)
+	for _, item := range space {
+		if len(item.first().GetValues()) > 0 {
+			response.Series = append(response.Series, item.historyPB())
 		}
 	}
+	response.Series = append(response.Series, sumIOHistory(io)...)
 	return response, nil
+}
+
+func (s *Server) clusterHistory(ctx context.Context, v *fsm.View) (*pb.GetHistoryResponse, error) {
+	if who := callerOf(ctx); who.boundProject() != "" {
+		return nil, fmt.Errorf("history of the cluster: user %s is bound to project %s: %w", who.user.Name, who.boundProject(), cairn.ErrDenied)
+	}
+	var pools []*spaceSeries
+	var io []*historyQuery
+	for node := range v.Nodes() {
+		pools, io = append(pools, nodeHistorySeries(v, node.ID)...), append(io, newIOQuery(node.ID, iostat.NodeSubject))
+	}
+	s.fetchHistory(ctx, v, slices.Concat(queriesOf(pools), io))
+	return &pb.GetHistoryResponse{Series: slices.Concat(sumPoolHistory(pools), sumIOHistory(io))}, nil
 }
 
 // shareHistorySeries returns the series to query for a share: usage for the active replica and lag
 // for each standby. Every replica records its usage, so the graph continues after a promotion.
-func shareHistorySeries(v *fsm.View, share *cairn.Share) (wanted []*historySeries) {
+func shareHistorySeries(v *fsm.View, share *cairn.Share) (wanted []*spaceSeries) {
 	for r := range v.ReplicasOf(share.ID) {
-		item := &historySeries{node: r.Node, name: "lag/" + string(r.ID), History: &pb.History{What: "behind", Pool: poolName(v, r.Pool), Size: share.Size}}
+		item := &spaceSeries{historyQuery: historyQuery{node: r.Node, names: []string{"lag/" + string(r.ID)}}, what: "behind", pool: poolName(v, r.Pool), size: share.Size}
 		if r.Role == cairn.RoleActive {
-			item.name, item.What = "used/"+string(r.ID), "used"
-			wanted = append([]*historySeries{item}, wanted...)
+			item.names[0], item.what = "used/"+string(r.ID), "used"
+			wanted = append([]*spaceSeries{item}, wanted...)
 			continue
 		}
 		wanted = append(wanted, item)
@@ -70,42 +104,56 @@ func shareHistorySeries(v *fsm.View, share *cairn.Share) (wanted []*historySerie
 	return wanted
 }
 
-func poolHistorySeries(v *fsm.View, p *cairn.Pool) *historySeries {
-	return &historySeries{node: p.Node, name: "free/" + string(p.ID), isFreeBytes: true, History: &pb.History{What: "used", Pool: poolName(v, p.ID), Size: p.Total}}
+func nodeHistorySeries(v *fsm.View, node cairn.NodeID) (wanted []*spaceSeries) {
+	for pool := range v.PoolsOf(node) {
+		wanted = append(wanted, poolHistorySeries(v, pool))
+	}
+	return wanted
 }
 
-// fetchHistorySeries queries the nodes for the values of each series, concurrently. A series stays
-// empty if its node does not respond.
-func (s *Server) fetchHistorySeries(ctx context.Context, v *fsm.View, wanted []*historySeries) {
+func poolHistorySeries(v *fsm.View, p *cairn.Pool) *spaceSeries {
+	return &spaceSeries{historyQuery: historyQuery{node: p.Node, names: []string{"free/" + string(p.ID)}}, what: "used", pool: poolName(v, p.ID), size: p.Total, isFreeBytes: true}
+}
+
+func queriesOf(all []*spaceSeries) (queries []*historyQuery) {
+	for _, item := range all {
+		queries = append(queries, &item.historyQuery)
+	}
+	return queries
+}
+
+// fetchHistory runs the queries concurrently. A query stays empty if its node does not respond.
+func (s *Server) fetchHistory(ctx context.Context, v *fsm.View, queries []*historyQuery) {
 	ctx, cancel := context.WithTimeout(ctx, usageTimeout)
 	defer cancel()
 	var wg sync.WaitGroup
-	for _, item := range wanted {
-		if !isNodeUp(v, item.node) {
+	for _, q := range queries {
+		if !isNodeUp(v, q.node) {
 			continue
 		}
 		wg.Go(func() {
-			response, err := s.cfg.ReadHistory(ctx, item.node, &peerv1.ReadHistoryRequest{Names: []string{item.name}})
-			if err != nil || len(response.GetSeries()) != 1 {
-				s.cfg.Logger.Debug("cannot read the usage history of a node", "node", item.node, "error", err)
+			response, err := s.cfg.ReadHistory(ctx, q.node, &peerv1.ReadHistoryRequest{Names: q.names})
+			if err != nil || len(response.GetSeries()) != len(q.names) {
+				s.cfg.Logger.Debug("cannot read the history of a node", "node", q.node, "error", err)
 				return
 			}
-			item.setValues(response.GetSeries()[0])
+			q.series = response.GetSeries()
 		})
 	}
 	wg.Wait()
 }
 
-func (p *historySeries) setValues(series *peerv1.HistorySeries) {
-	p.BeganAt, p.StepSeconds = formatTimestamp(series.GetBegan()), series.GetStep()/int64(time.Second)
-	for _, value := range series.GetValues() {
-		number := float64(value)
-		switch {
+func (p *spaceSeries) historyPB() *pb.History {
+	out := newUnknownHistory(p.what, p.first())
+	out.Pool, out.Size = p.pool, p.size
+	for i, value := range p.first().GetValues() {
+		switch number := float64(value); {
 		case math.IsNaN(number):
-			number = -1
 		case p.isFreeBytes:
-			number = max(0, float64(p.Size)-number)
+			out.Values[i] = max(0, float64(p.size)-number)
+		default:
+			out.Values[i] = number
 		}
-		p.Values = append(p.Values, number)
 	}
+	return out
 }

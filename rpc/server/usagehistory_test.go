@@ -31,6 +31,9 @@ func TestUsageHistoryComesFromHostingNodes(t *testing.T) {
 				if strings.HasPrefix(name, "free/") {
 					one.Values = []float32{float32(99 * gib), nan}
 				}
+				if strings.HasPrefix(name, "io/") { // as an earlier release responds
+					one = &peerv1.HistorySeries{}
+				}
 				response.Series = append(response.Series, one)
 			}
 			return response, nil

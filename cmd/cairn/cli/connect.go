@@ -162,12 +162,13 @@ func shellQuote(text string) string {
 }
 
 // print writes the result in the format that -o selects.
-func (r *runner) print(res result) error {
-	p := printer{
+func (r *runner) print(res result) error { return r.newPrinter().print(r.Stdout, r.Stderr, res) }
+
+func (r *runner) newPrinter() printer {
+	return printer{
 		formatter: formatter{exact: r.flags.output.exact, now: r.Now()},
 		style:     r.flags.output.style, headers: !r.flags.output.noHeaders, terminal: r.Terminal(r.Stdout),
 	}
-	return p.print(r.Stdout, r.Stderr, res)
 }
 
 // printIfDryRun prints what the command would do, but only if --dry-run is set. It reports whether

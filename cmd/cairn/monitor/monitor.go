@@ -12,12 +12,13 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers/calls"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/iostat"
 	"github.com/cairn-storage/cairn/internal/mirror"
 	"github.com/cairn-storage/cairn/usage"
 )
 
-// Node provides a node's data to the collectors. All fields are required, and none of the functions
-// may block.
+// Node provides a node's data to the collectors. All fields but IO are required, and none of the
+// functions may block.
 type Node struct {
 	ID    cairn.NodeID
 	State interface{ View() *fsm.View }
@@ -25,6 +26,8 @@ type Node struct {
 	// Free returns the free bytes of each responsive pool.
 	Free  func() map[cairn.PoolID]int64
 	Usage func(cairn.PoolID, usage.Place) (usage.Reading, bool)
+	// IO returns the I/O of a replica, or false if it is not measured.
+	IO func(cairn.ReplicaID) (iostat.Stats, bool)
 	// Lags returns the lag of this node's standbys. It omits unknown values.
 	Lags func() map[cairn.ReplicaID]time.Duration
 	// Mirrors returns the state of the mirrors of a primary on this node.

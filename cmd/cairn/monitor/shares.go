@@ -26,6 +26,7 @@ type Shares struct {
 	node                                Node
 	size, used, lag, transition, faults *prometheus.Desc
 	mirrors                             mirrorMetrics
+	io                                  ioMetrics
 
 	mu       sync.Mutex
 	deleting map[cairn.ShareID]time.Time // when each share was first seen in the deleting status
@@ -37,6 +38,7 @@ func NewShares(node Node) *Shares {
 	return &Shares{
 		node:       node,
 		mirrors:    newMirrorMetrics(),
+		io:         newIOMetrics(labels),
 		size:       newDesc("share_size_bytes", "Size of a share or volume, on the node that serves it.", labels...),
 		used:       newDesc("share_used_bytes", "Data in a share or volume, without its snapshots; absent if it is not known.", labels...),
 		lag:        newDesc("replica_lag_seconds", "Replication lag of a standby, on the node of the standby.", append(labels, "pool")...),
@@ -51,6 +53,7 @@ func (s *Shares) Describe(out chan<- *prometheus.Desc) {
 		out <- desc
 	}
 	s.mirrors.describe(out)
+	s.io.describe(out)
 }
 
 // reading is one measured value of a share.
@@ -77,6 +80,7 @@ func (s *Shares) Collect(out chan<- prometheus.Metric) {
 	for _, r := range topReadings(used, func(r reading) float64 { return r.value / float64(r.share.Size) }) {
 		emitGauge(out, s.size, float64(r.share.Size), shareLabels(r.share)...)
 		s.mirrors.collect(&s.node, v, r.share, out)
+		s.io.collect(&s.node, r.share, len(used), out)
 		if r.value >= 0 {
 			emitGauge(out, s.used, r.value, shareLabels(r.share)...)
 		}

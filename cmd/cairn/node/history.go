@@ -3,19 +3,24 @@ package node
 import (
 	"context"
 	"path/filepath"
+	"sync"
 	"time"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/usage"
 )
 
-// recordUsageHistory records the usage of pools and replicas and the lag of standbys until ctx is
-// cancelled.
+// recordUsageHistory records the usage of pools and replicas, their I/O and the lag of standbys
+// until ctx is cancelled.
 func (n *Node) recordUsageHistory(ctx context.Context) {
 	path := filepath.Join(n.config.DataDir, "history")
 	if err := n.history.Load(path); err != nil {
 		n.logger.Warn("cannot load the usage history", "error", err)
 	}
+	// Start the meter only now, because Load replaces what has been recorded.
+	var meter sync.WaitGroup
+	defer meter.Wait()
+	meter.Go(func() { n.io.Run(ctx) })
 	n.history.Run(ctx, path, n.recordUsageSample, func(err error) {
 		n.newLoopResultRecorder(cairn.LoopHistory)(err)
 		if err != nil {

@@ -131,7 +131,7 @@ func (n *Node) openISCSI(ctx context.Context, guard drivers.Guard) error {
 	}
 	key := n.member.Identity().ClusterKey
 	exporter := iscsi.NewExporter(iscsi.Config{
-		Server: server, Portals: portals, Listen: listen, Guard: guard, Logger: n.logger, ConnectDevice: devices.Connect,
+		Server: server, Portals: portals, Listen: listen, Guard: guard, Logger: n.logger, ConnectDevice: n.localDevices.track(devices.Connect),
 		Secrets: func(id cairn.RuleID) string { secret, _ := cairn.AttachmentSecret(key, id); return secret },
 	})
 	gate, err := newFencedExporter(ctx, fence.Config{

@@ -96,7 +96,7 @@ func newRegistry(n *Node, files *webdav.Exporter) *prometheus.Registry {
 // storageMetricsSources returns the data sources for the storage metrics collectors.
 func (n *Node) storageMetricsSources() monitor.Node {
 	return monitor.Node{
-		ID: n.member.Identity().Node, State: n.member, Leads: n.member.IsLeader, Free: n.free.Bytes, Usage: n.meter.Read, Mirrors: n.actor.MirrorStatus,
+		ID: n.member.Identity().Node, State: n.member, Leads: n.member.IsLeader, Free: n.free.Bytes, Usage: n.meter.Read, IO: n.io.Read, Mirrors: n.actor.MirrorStatus,
 		Lags: func() map[cairn.ReplicaID]time.Duration {
 			lags := make(map[cairn.ReplicaID]time.Duration)
 			// Passing nil selects all replicas on this node.

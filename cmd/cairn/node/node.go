@@ -271,11 +271,12 @@ func (n *Node) createComponents(ctx context.Context) error {
 	n.fencer = &replica.Fencer{Actor: actor, Guard: guard, Wake: n.runtime.Wake, Protocols: slices.Sorted(maps.Keys(n.fences))}
 	n.gateway = newGateway(n.config, n.member, auditWebDAV(n.member, n.audit.Write, files), admission.NewRateLimitedLogger(n.logger, "gateway"))
 	n.meter = newUsageMeter(n.pools, n.member, &n.loops, n.logger)
+	n.io = n.newIOMeter(files, n.logger)
 	if n.webhooks, err = openWebhooks(n); err != nil {
 		return err
 	}
 	registry := newRegistry(n, files)
-	explainer, disks := &peer.Actors{Runtime: n.runtime}, &peer.Storage{Pools: n.pools, Viewer: n.member, Meter: n.meter, History: &n.history}
+	explainer, disks := &peer.Actors{Runtime: n.runtime}, &peer.Storage{Pools: n.pools, Viewer: n.member, Meter: n.meter, History: &n.history, Self: self, IO: n.io}
 	storage := disks.ClusterWideStorage(n.member, self)
 	storage.PoolFree, storage.Backups = n.member.PoolFree, backups
 	storage.MemberRepository, _ = n.config.memberRepository() // The configuration is valid.

@@ -11,14 +11,17 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/fsm"
 	"github.com/cairn-storage/cairn/history"
+	"github.com/cairn-storage/cairn/internal/iostat"
 	"github.com/cairn-storage/cairn/usage"
 )
 
 // gauges holds the components that periodically measure the node's pools.
 type gauges struct {
-	free    *pools.FreeSpace
-	meter   *usage.Meter
-	history history.Recorder
+	free         *pools.FreeSpace
+	meter        *usage.Meter
+	history      history.Recorder
+	io           *iostat.Meter
+	localDevices localDevices
 }
 
 func (g *gauges) runSpaceMeasurements(ctx context.Context) {

@@ -1,0 +1,66 @@
+package node
+
+import (
+	"context"
+	"log/slog"
+	"sync"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/drivers/iscsi"
+	"github.com/cairn-storage/cairn/drivers/webdav"
+	"github.com/cairn-storage/cairn/internal/iostat"
+)
+
+// newIOMeter creates the component that measures I/O. WebDAV and NBD count their own requests. The
+// other protocols are served outside this process, so their figures come from the kernel.
+func (n *Node) newIOMeter(files *webdav.Exporter, logger *slog.Logger) *iostat.Meter {
+	kernel, isFailing := iostat.Kernel{Proc: "/proc", Sys: "/sys"}, false
+	return &iostat.Meter{History: &n.history, Collect: func(add func(cairn.ReplicaID, iostat.Reading)) (exported int) {
+		count := func(id cairn.ReplicaID, reading iostat.Reading) { exported++; add(id, reading) }
+		files.CollectIO(count)
+		if n.volumes != nil {
+			n.volumes.CollectIO(count)
+		}
+		roots := n.actor.ExportedRoots(cairn.ProtocolNFS, cairn.ProtocolSMB, cairn.ProtocolISCSI)
+		for id, path := range n.localDevices.paths.Range {
+			roots[id.(cairn.ReplicaID)] = path.(string)
+		}
+		err := kernel.Collect(roots, add)
+		if err != nil && !isFailing {
+			logger.Warn("cannot measure the I/O of some shares or volumes", "error", err)
+		}
+		isFailing = err != nil
+		return exported + len(roots)
+	}}
+}
+
+// localDevices tracks the block devices through which iSCSI targets serve synchronous volumes.
+// Their statistics show the hosts' requests on every kind of pool.
+type localDevices struct {
+	paths sync.Map // from cairn.ReplicaID to the device's path
+}
+
+type connectDeviceFunc = func(context.Context, drivers.ExportSpec) (iscsi.Device, error)
+
+// track returns a function like connect, whose devices are listed until they are closed.
+func (l *localDevices) track(connect connectDeviceFunc) connectDeviceFunc {
+	return func(ctx context.Context, spec drivers.ExportSpec) (iscsi.Device, error) {
+		device, err := connect(ctx, spec)
+		if err != nil {
+			return nil, err
+		}
+		l.paths.Store(spec.ID.Replica, device.Path())
+		return trackedDevice{device, func() { l.paths.CompareAndDelete(spec.ID.Replica, device.Path()) }}, nil
+	}
+}
+
+type trackedDevice struct {
+	iscsi.Device
+	forget func()
+}
+
+func (d trackedDevice) Close() error {
+	d.forget()
+	return d.Device.Close()
+}
