@@ -174,7 +174,7 @@ var eventTexts = map[string]string{
 	"share.renamed":          "share %s is now %s",
 	"share.restored":         "share %s: node %s went back to older data, as after a restore from a backup; node %s has newer data and takes over",
 	"share.restored/kept":    "share %s: node %s lacks data that node %s has, as after a restore from a backup; node %[3]s keeps it as a snapshot",
-	"share.restored/standby": "share %s: the disk of node %s is from when that node had a standby, as after a restore from a backup; the share continues from the newest sync point there",
+	"share.restored/standby": "share %s: the disk of node %s is from when that node had a standby, as after a restore from a backup; it continues from the newest sync point there",
 	"share.revert_rejected":  "share %s was not reverted: %s",
 	"share.revert_failed":    "share %s does not go back: the replica that took over does not have the snapshot",
 	"share.revert_aborted":   "share %s is not reverted: %s",

@@ -87,10 +87,13 @@ func (t *ShareType) MinCopies() (int, error) {
 
 // DefaultReplicas returns the number of replicas of a new share whose request names none.
 func (t *ShareType) DefaultReplicas() int {
+	minCopies, _ := t.MinCopies() // A stored type is valid.
+	if n, err := strconv.Atoi(t.Specs[SpecDefaultReplicas]); err == nil {
+		return max(n, minCopies)
+	}
 	if t.Replication != ReplicationSync {
 		return 1
 	}
-	minCopies, _ := t.MinCopies() // A stored type is valid.
 	return max(DefaultMirroredReplicas, minCopies)
 }
 

@@ -5,8 +5,9 @@ import (
 	"crypto/subtle"
 )
 
-// Secret is the salted SHA-256 hash of a password that Cairn generated. The password has 160 random
-// bits, so dictionary attacks are impossible and a slow hash would only add load.
+// Secret is the salted SHA-256 hash of a password. A generated password has 160 random bits, so
+// dictionary attacks are impossible and a slow hash would only add load. A password that a user
+// chose for an access rule is only as safe from a reader of the state as it is hard to guess.
 type Secret struct {
 	Salt []byte
 	Hash []byte

@@ -135,3 +135,37 @@ func (t *ShareType) SectorSize() int64 {
 	}
 	return 0
 }
+
+// SpecDefaultReplicas is the extra spec that sets the number of replicas of a new share whose
+// request names none.
+const SpecDefaultReplicas = "default_replicas"
+
+// The names of the built-in types with asynchronous replication and automatic failover.
+const (
+	ReplicatedType       = "replicated"
+	ReplicatedVolumeType = "replicated-volume"
+)
+
+// FailoverTypes returns the built-in types with automatic failover. A cluster stores each with the
+// first share that names it, unless it has a type of that name. The state machine uses these
+// values, so a change needs a new command version.
+func FailoverTypes() []ShareType {
+	return []ShareType{NewMirroredType(), {
+		Name: ReplicatedType, Description: "file shares that fail over, without their last writes", Format: FormatFiles,
+		Replication: ReplicationDR, Failover: FailoverAuto, Snapshots: true, Clone: true, Revert: true, MountSnapshots: true,
+		Specs: map[string]string{SpecDefaultReplicas: "2"},
+	}, {
+		Name: ReplicatedVolumeType, Description: "volumes that fail over, without their last writes", Format: FormatBlock,
+		Replication: ReplicationDR, Failover: FailoverAuto, Snapshots: true, Clone: true, Revert: true,
+		Specs: map[string]string{SpecDefaultReplicas: "2"},
+	}}
+}
+
+// FailoverType returns the type of FailoverTypes with that name, or nil.
+func FailoverType(name string) *ShareType {
+	if name != MirroredType && name != ReplicatedType && name != ReplicatedVolumeType {
+		return nil // Most shares name another type, and should not pay for the list.
+	}
+	all := FailoverTypes()
+	return &all[slices.IndexFunc(all, func(t ShareType) bool { return t.Name == name })]
+}

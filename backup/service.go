@@ -5,6 +5,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"time"
 
 	"google.golang.org/grpc"
@@ -182,6 +184,9 @@ func (s *Service) ListChecked(ctx context.Context, name string) ([]*pb.Backup, [
 	}
 	return list, warnings, nil
 }
+
+// RepositoryNames implements server.RepositoryLister.
+func (s *Service) RepositoryNames() []string { return slices.Sorted(maps.Keys(s.Store.Repositories)) }
 
 // Delete implements server.Backups.
 func (s *Service) Delete(ctx context.Context, name, backup string) error {

@@ -52,9 +52,9 @@ func (c *StartRestore) apply(tx *Tx) (string, error) {
 	case isMirrored && (c.Size != s.Size || c.Fallback != 0):
 		return "", wrapf(cairn.ErrInvalid, "volume %s: cannot change its size during the restore", s.Name)
 	case c.Backup == "" || len(create.Replicas) != 1 && !isMirrored || create.Adopt != "" || s.Source != "":
-		return "", wrapf(cairn.ErrInvalid, "share %s: a restore needs a backup and one empty replica", s.Name)
+		return "", wrapf(cairn.ErrInvalid, "%s %s: a restore needs a backup and one empty replica", s.Ref().Kind, s.Name)
 	case c.Size <= 0 || c.Size > s.Size || c.Fallback != 0 && (c.Fallback <= s.Size || c.Fallback > cairn.MaxSize):
-		return "", wrapf(cairn.ErrInvalid, "share %s: final size %d, first size %d and fallback %d: want them in this order", s.Name, c.Size, s.Size, c.Fallback)
+		return "", wrapf(cairn.ErrInvalid, "%s %s: final size %d, first size %d and fallback %d: want them in this order", s.Ref().Kind, s.Name, c.Size, s.Size, c.Fallback)
 	}
 	if _, err := c.Create.apply(tx); err != nil {
 		return "", err

@@ -57,11 +57,11 @@ func wasAdoptedFromOrphan(r *cairn.Replica) bool { return r.Want.Adopt == string
 func (c *CreateShare) checkOrphanAdoption(tx *Tx) error {
 	switch {
 	case !c.adoptsOrphan() && len(c.Found.Snapshots) > 0:
-		return wrapf(cairn.ErrInvalid, "share %s: snapshots were found, but no object", c.Share.Name)
+		return wrapf(cairn.ErrInvalid, "%s %s: snapshots were found, but no object", c.Share.Ref().Kind, c.Share.Name)
 	case !c.adoptsOrphan():
 		return nil
 	case len(c.Replicas) != 1 || c.Adopt != string(c.Replicas[0].ID):
-		return wrapf(cairn.ErrInvalid, "share %s: an orphan keeps its identifier", c.Share.Name)
+		return wrapf(cairn.ErrInvalid, "%s %s: an orphan keeps its identifier", c.Share.Ref().Kind, c.Share.Name)
 	}
 	for _, s := range c.Found.Snapshots {
 		if err := tx.checkSnapshot(&cairn.Snapshot{ID: s.ID, Name: s.Name}); err != nil {
@@ -79,7 +79,7 @@ func (f *Found) recordSnapshots(tx *Tx, s *cairn.Share) error {
 			continue
 		}
 		if tx.SnapshotByName(s.ID, found.Name) != nil {
-			return wrapf(cairn.ErrInvalid, "share %s: two snapshots are named %s", s.Name, found.Name)
+			return wrapf(cairn.ErrInvalid, "%s %s: two snapshots are named %s", s.Ref().Kind, s.Name, found.Name)
 		}
 		if err := tx.chargeQuota(s, cairn.Limits{Snapshots: 1, SnapshotBytes: s.Size}); err != nil {
 			return err
@@ -113,11 +113,11 @@ func (c *DeleteOrphan) apply(tx *Tx) (string, error) {
 	case pool == nil:
 		return "", notFoundError(cairn.KindPool, c.Replica.Pool)
 	case t == nil || t.Format != row.Format:
-		return "", wrapf(cairn.ErrInvalid, "share %s: there is no type %s for format %s", row.Name, row.Type, row.Format)
+		return "", wrapf(cairn.ErrInvalid, "%s %s: there is no type %s for format %s", row.Ref().Kind, row.Name, row.Type, row.Format)
 	case tx.Replica(c.Replica.ID) != nil:
 		return "", wrapf(cairn.ErrExists, "replica %s: belongs to %s", c.Replica.ID, tx.Share(tx.Replica(c.Replica.ID).Share).Ref())
 	case tx.Share(row.ID) != nil || tx.ShareByName(row.Project, row.Format, row.Name) != nil:
-		return "", wrapf(cairn.ErrExists, "share %s: exists", row.Name)
+		return "", wrapf(cairn.ErrExists, "%s %s: exists", row.Ref().Kind, row.Name)
 	}
 	row.Status, row.Fault, row.Active, row.CreatedAt = cairn.StatusDeleting, cairn.Fault{}, c.Replica.ID, tx.meta.At
 	putRow(tx, tx.shares, &row)

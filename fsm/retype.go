@@ -39,7 +39,7 @@ func (c *RetypeShare) apply(tx *Tx) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	if err := tx.ensureMirroredType(c.Type); err != nil {
+	if err := tx.ensureBuiltInType(c.Type); err != nil {
 		return "", err
 	}
 	t := tx.OfferedType(c.Type)

@@ -22,10 +22,10 @@ func (c *CreateFromSnapshot) idempotencyTarget() string { return c.Create.idempo
 
 func (c *CreateFromSnapshot) apply(tx *Tx) (string, error) {
 	if c.Create.Create.Share.Source == "" {
-		return "", wrapf(cairn.ErrInvalid, "share %s: has no source snapshot", c.Create.Create.Share.Name)
+		return "", wrapf(cairn.ErrInvalid, "%s %s: has no source snapshot", c.Create.Create.Share.Ref().Kind, c.Create.Create.Share.Name)
 	}
 	if c.From != "" && c.Create.Create.Share.CopyOf != "" {
-		return "", wrapf(cairn.ErrInvalid, "share %s: a copy always comes from the active replica, so no source replica may be named", c.Create.Create.Share.Name)
+		return "", wrapf(cairn.ErrInvalid, "%s %s: a copy always comes from the active replica, so no source replica may be named", c.Create.Create.Share.Ref().Kind, c.Create.Create.Share.Name)
 	}
 	if c.From != "" {
 		if err := checkID(cairn.KindReplica, c.From); err != nil {
@@ -43,7 +43,7 @@ func (tx *Tx) checkCanSendSnapshot(s *cairn.Share, from cairn.ReplicaID, to cair
 		return notFoundError(cairn.KindReplica, from)
 	}
 	if i := tx.Instance(s.Source, from); i == nil || i.Have != cairn.Present || i.Want != cairn.Present {
-		return wrapf(cairn.ErrPrecondition, "share %s: %s does not have snapshot %s", s.Name, source.Ref(), s.Source)
+		return wrapf(cairn.ErrPrecondition, "%s %s: %s does not have snapshot %s", s.Ref().Kind, s.Name, source.Ref(), s.Source)
 	}
 	return tx.checkCanStreamToPool(s, "snapshot "+string(s.Source), source, to)
 }
@@ -58,10 +58,10 @@ func (tx *Tx) checkCanStreamToPool(s *cairn.Share, sourceName string, source *ca
 	sourcePool := tx.Pool(source.Pool)
 	switch node := tx.Node(source.Node); {
 	case node.State != cairn.NodeUp:
-		return wrapf(cairn.ErrPrecondition, "share %s: node %s, which has %s, is %s", s.Name, node.Name, sourceName, node.State)
+		return wrapf(cairn.ErrPrecondition, "%s %s: node %s, which has %s, is %s", s.Ref().Kind, s.Name, node.Name, sourceName, node.State)
 	case sourcePool.Driver != pool.Driver:
-		return wrapf(cairn.ErrNotSupported, "share %s: %s is in pool %s, whose driver %s cannot send it to pool %s with driver %s",
-			s.Name, sourceName, tx.poolLabel(sourcePool), sourcePool.Driver, tx.poolLabel(pool), pool.Driver)
+		return wrapf(cairn.ErrNotSupported, "%s %s: %s is in pool %s, whose driver %s cannot send it to pool %s with driver %s",
+			s.Ref().Kind, s.Name, sourceName, tx.poolLabel(sourcePool), sourcePool.Driver, tx.poolLabel(pool), pool.Driver)
 	}
 	for _, p := range []*cairn.Pool{sourcePool, pool} {
 		if !slices.Contains(p.Capabilities, cairn.CapReplicate) {
@@ -92,11 +92,11 @@ func (tx *Tx) checkCopySource(s *cairn.Share) error {
 	case tx.Snapshot(s.Source) != nil || firstRow(tx.InstancesOf(s.Source)) != nil:
 		return wrapf(cairn.ErrExists, "snapshot %s: that identifier is taken", s.Source)
 	case origin.Project != s.Project:
-		return wrapf(cairn.ErrInvalid, "share %s: %s belongs to another project", s.Name, origin.Ref())
+		return wrapf(cairn.ErrInvalid, "%s %s: %s belongs to another project", s.Ref().Kind, s.Name, origin.Ref())
 	case origin.Format != s.Format:
-		return wrapf(cairn.ErrInvalid, "share %s: %s has another format", s.Name, origin.Ref())
+		return wrapf(cairn.ErrInvalid, "%s %s: %s has another format", s.Ref().Kind, s.Name, origin.Ref())
 	case s.Size < origin.Size:
-		return wrapf(cairn.ErrInvalid, "share %s: %s is smaller than %s, which has %s", s.Name, cairn.FormatSize(s.Size), origin.Ref(), cairn.FormatSize(origin.Size))
+		return wrapf(cairn.ErrInvalid, "%s %s: %s is smaller than %s, which has %s", s.Ref().Kind, s.Name, cairn.FormatSize(s.Size), origin.Ref(), cairn.FormatSize(origin.Size))
 	}
 	return tx.checkSnapshotsSupported(origin)
 }

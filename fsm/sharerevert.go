@@ -71,7 +71,7 @@ func (c *RevertShare) startTask(tx *Tx) error {
 func (c *RevertShare) checkTarget(tx *Tx, share *cairn.Share, snap *cairn.Snapshot) error {
 	switch newest := tx.newestSnapshot(c.ID); {
 	case snap.Diverged:
-		return wrapf(cairn.ErrPrecondition, "%s: snapshot %s is not on the active replica; create a share from it instead", share.Ref(), snap.Name)
+		return wrapf(cairn.ErrPrecondition, "%s: snapshot %s is not on the active replica; create a %s from it instead", share.Ref(), snap.Name, share.Ref().Kind)
 	case newest.ID != snap.ID && (c.NewestOnly || !tx.hasVersion(RevertToAnyVersion)):
 		return wrapf(cairn.ErrPrecondition, "%s: can only be reverted to its newest snapshot, which is %s (%s), not %s",
 			share.Ref(), newest.Name, newest.Status, snap.Name)
@@ -80,7 +80,7 @@ func (c *RevertShare) checkTarget(tx *Tx, share *cairn.Share, snap *cairn.Snapsh
 	case snap.Status != cairn.StatusAvailable:
 		return wrapf(cairn.ErrPrecondition, "%s: snapshot %s is %s", share.Ref(), snap.Name, snap.Status)
 	case snap.Size > share.Size:
-		return wrapf(cairn.ErrPrecondition, "%s: snapshot %s has size %s; extend the share to that size first", share.Ref(), snap.Name, cairn.FormatSize(snap.Size))
+		return wrapf(cairn.ErrPrecondition, "%s: snapshot %s has size %s; extend the %s to that size first", share.Ref(), snap.Name, cairn.FormatSize(snap.Size), share.Ref().Kind)
 	}
 	// A snapshot that the active replica has yet to take would capture the reverted data, instead
 	// of the data that its creator wanted to save.

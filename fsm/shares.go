@@ -83,7 +83,7 @@ func (c *CreateShare) createShare(tx *Tx, opts createOptions) (string, error) {
 		return string(old.ID), c.checkMatchesExisting(tx, old)
 	}
 	if tx.Share(c.Share.ID) != nil {
-		return "", wrapf(cairn.ErrExists, "share %s: that identifier is taken", c.Share.ID)
+		return "", wrapf(cairn.ErrExists, "%s %s: that identifier is taken", c.Share.Ref().Kind, c.Share.ID)
 	}
 	if c.Adopt != "" {
 		if err := tx.checkIDUnused(cairn.KindShare, string(c.Share.ID)); err != nil {
@@ -162,25 +162,25 @@ func (c *CreateShare) validate(tx *Tx) error {
 		return err
 	}
 	if err := cairn.CheckSize(s.Size); err != nil {
-		return fmt.Errorf("share %s: %w", s.Name, err)
+		return fmt.Errorf("%s %s: %w", s.Ref().Kind, s.Name, err)
 	}
 	switch {
 	case s.Format != cairn.FormatFiles && s.Format != cairn.FormatBlock:
-		return wrapf(cairn.ErrInvalid, "share %s: format %q: want files or block", s.Name, s.Format)
+		return wrapf(cairn.ErrInvalid, "%s %s: format %q: want files or block", s.Ref().Kind, s.Name, s.Format)
 	case tx.hasVersion(volumesVersion) && s.Protocol.Traits().Format != s.Format:
-		return wrapf(cairn.ErrInvalid, "share %s: protocol %q: is not for format %s", s.Name, s.Protocol, s.Format)
+		return wrapf(cairn.ErrInvalid, "%s %s: protocol %q: is not for format %s", s.Ref().Kind, s.Name, s.Protocol, s.Format)
 	case !tx.hasVersion(volumesVersion) && (s.Format == cairn.FormatFiles) != (s.Protocol != ""):
-		return wrapf(cairn.ErrInvalid, "share %s: protocol %q: a file share has one and a block share has none", s.Name, s.Protocol)
+		return wrapf(cairn.ErrInvalid, "%s %s: protocol %q: a file share has one and a block share has none", s.Ref().Kind, s.Name, s.Protocol)
 	case s.Protocol.Traits().Logins && !tx.hasVersion(loginsVersion):
-		return wrapf(cairn.ErrNotSupported, "share %s: protocol %s can be used when every node is upgraded", s.Name, s.Protocol)
+		return wrapf(cairn.ErrNotSupported, "%s %s: protocol %s can be used when every node is upgraded", s.Ref().Kind, s.Name, s.Protocol)
 	case len(c.Replicas) < 1 || len(c.Replicas) > MaxReplicas:
-		return wrapf(cairn.ErrInvalid, "share %s: %d replicas: want 1 to %d", s.Name, len(c.Replicas), MaxReplicas)
+		return wrapf(cairn.ErrInvalid, "%s %s: %d replicas: want 1 to %d", s.Ref().Kind, s.Name, len(c.Replicas), MaxReplicas)
 	case c.Adopt != "" && len(c.Replicas) > 1:
-		return wrapf(cairn.ErrNotSupported, "share %s: managing an existing object needs a single replica; add others afterwards", s.Name)
+		return wrapf(cairn.ErrNotSupported, "%s %s: managing an existing object needs a single replica; add others afterwards", s.Ref().Kind, s.Name)
 	case s.CopyOf != "" && s.Source == "":
-		return wrapf(cairn.ErrInvalid, "share %s: a copy needs an ID for its temporary snapshot", s.Name)
+		return wrapf(cairn.ErrInvalid, "%s %s: a copy needs an ID for its temporary snapshot", s.Ref().Kind, s.Name)
 	case c.Adopt != "" && s.Source != "":
-		return wrapf(cairn.ErrInvalid, "share %s: cannot come from an existing object and from a snapshot", s.Name)
+		return wrapf(cairn.ErrInvalid, "%s %s: cannot come from an existing object and from a snapshot", s.Ref().Kind, s.Name)
 	}
 	if c.Adopt != "" {
 		if err := checkID(cairn.KindTask, c.Task); err != nil {
@@ -246,7 +246,7 @@ func (c *CreateShare) checkMatchesExisting(tx *Tx, old *cairn.Share) error {
 func quoted[S ~string](s S) string { return strconv.Quote(string(s)) }
 
 func (c *CreateShare) checkType(tx *Tx, fenced bool) error {
-	if err := tx.ensureMirroredType(c.Share.Type); err != nil {
+	if err := tx.ensureBuiltInType(c.Share.Type); err != nil {
 		return err
 	}
 	s, t := &c.Share, tx.OfferedType(c.Share.Type)
@@ -254,17 +254,17 @@ func (c *CreateShare) checkType(tx *Tx, fenced bool) error {
 	case t == nil || !c.AnyType && !t.IsOfferedTo(s.Project):
 		return notFoundError(cairn.KindType, s.Type)
 	case t.Format != s.Format:
-		return wrapf(cairn.ErrInvalid, "share %s: type %s is for format %s, not %s", s.Name, t.Name, t.Format, s.Format)
+		return wrapf(cairn.ErrInvalid, "%s %s: type %s is for format %s, not %s", s.Ref().Kind, s.Name, t.Name, t.Format, s.Format)
 	case len(c.Replicas) > 1 && !tx.OffersReplicas(t):
-		return wrapf(cairn.ErrNotSupported, "share %s: type %s does not offer replicas", s.Name, t.Name)
+		return wrapf(cairn.ErrNotSupported, "%s %s: type %s does not offer replicas", s.Ref().Kind, s.Name, t.Name)
 	case t.NeedsNetworkFence(s.Protocol) && !fenced:
 		// Automatic failover needs a network fence, because a kernel NFS server keeps serving even
 		// if all Cairn processes are stopped. See CreateFencedShare.
-		return wrapf(cairn.ErrNotSupported, "share %s: type %s has automatic failover, which is not safe for nfs shares; use a type with failover = manual", s.Name, t.Name)
+		return wrapf(cairn.ErrNotSupported, "%s %s: type %s has automatic failover, which is not safe for nfs shares; use a type with failover = manual", s.Ref().Kind, s.Name, t.Name)
 	case s.IsVolume() && hasUnenforceableRateLimit(s.Protocol, t):
-		return wrapf(cairn.ErrNotSupported, "share %s: type %s limits operations or bytes per second, which %s cannot enforce; use nbd, or a type with consumer=front-end, which leaves it to the hosts", s.Name, t.Name, s.Protocol)
+		return wrapf(cairn.ErrNotSupported, "%s %s: type %s limits operations or bytes per second, which %s cannot enforce; use nbd, or a type with consumer=front-end, which leaves it to the hosts", s.Ref().Kind, s.Name, t.Name, s.Protocol)
 	case s.Source != "" && !t.Clone:
-		return wrapf(cairn.ErrNotSupported, "share %s: type %s does not offer shares from snapshots", s.Name, t.Name)
+		return wrapf(cairn.ErrNotSupported, "%s %s: type %s does not offer %[1]ss from snapshots", s.Ref().Kind, s.Name, t.Name)
 	}
 	if s.Source == "" {
 		return nil
@@ -277,13 +277,13 @@ func (c *CreateShare) checkType(tx *Tx, fenced bool) error {
 	case snap == nil || tx.Share(snap.Share).Bin.At != 0:
 		return notFoundError(cairn.KindSnapshot, s.Source)
 	case snap.Project != s.Project:
-		return wrapf(cairn.ErrInvalid, "share %s: %s belongs to another project", s.Name, snap.Ref())
+		return wrapf(cairn.ErrInvalid, "%s %s: %s belongs to another project", s.Ref().Kind, s.Name, snap.Ref())
 	case tx.Share(snap.Share).Format != s.Format:
-		return wrapf(cairn.ErrInvalid, "share %s: %s has another format", s.Name, snap.Ref())
+		return wrapf(cairn.ErrInvalid, "%s %s: %s has another format", s.Ref().Kind, s.Name, snap.Ref())
 	case snap.Status != cairn.StatusAvailable:
-		return wrapf(cairn.ErrPrecondition, "share %s: %s is %s", s.Name, snap.Ref(), snap.Status)
+		return wrapf(cairn.ErrPrecondition, "%s %s: %s is %s", s.Ref().Kind, s.Name, snap.Ref(), snap.Status)
 	case s.Size < snap.Size:
-		return wrapf(cairn.ErrInvalid, "share %s: %s is smaller than %s, which has %s", s.Name, cairn.FormatSize(s.Size), snap.Ref(), cairn.FormatSize(snap.Size))
+		return wrapf(cairn.ErrInvalid, "%s %s: %s is smaller than %s, which has %s", s.Ref().Kind, s.Name, cairn.FormatSize(s.Size), snap.Ref(), cairn.FormatSize(snap.Size))
 	}
 	return nil
 }
@@ -306,7 +306,7 @@ func (c *CreateShare) createReplica(tx *Tx, s *cairn.Share, placement Placement,
 		if from == "" {
 			origin := tx.instanceInPool(s.Source, placement.Pool)
 			if origin == nil {
-				return wrapf(cairn.ErrPrecondition, "share %s: snapshot %s is not in pool %s", s.Name, s.Source, placement.Pool)
+				return wrapf(cairn.ErrPrecondition, "%s %s: snapshot %s is not in pool %s", s.Ref().Kind, s.Name, s.Source, placement.Pool)
 			}
 			from = origin.Replica
 		} else if err := tx.checkCanSendSnapshot(s, from, placement.Pool); err != nil {
@@ -340,7 +340,7 @@ func (tx *Tx) placeReplica(s *cairn.Share, placement Placement, row, replaces *c
 	}
 	for other := range tx.ReplicasOf(s.ID) {
 		if other.Node == pool.Node && (replaces == nil || other.ID != replaces.ID) {
-			return wrapf(cairn.ErrPrecondition, "share %s: already has a replica on node %s; a second one there adds no protection", s.Name, tx.Node(pool.Node).Name)
+			return wrapf(cairn.ErrPrecondition, "%s %s: already has a replica on node %s; a second one there adds no protection", s.Ref().Kind, s.Name, tx.Node(pool.Node).Name)
 		}
 	}
 	if replaces == nil {

@@ -102,7 +102,7 @@ func (c *RemoveReplica) apply(tx *Tx) (string, error) {
 	share, isNodeDown := tx.Share(row.Share), tx.Node(row.Node).State == cairn.NodeDown
 	switch {
 	case share.Active == c.Replica:
-		return "", wrapf(cairn.ErrPrecondition, "%s: is the active replica of %s; promote another one first, or delete the share", row.Ref(), share.Ref())
+		return "", wrapf(cairn.ErrPrecondition, "%s: is the active replica of %s; promote another one first, or delete the %s", row.Ref(), share.Ref(), share.Ref().Kind)
 	case tx.isPromotionTarget(row):
 		return "", tx.busyError(share, tx.Task(share.ID))
 	case c.Force && isNodeDown:

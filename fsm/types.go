@@ -61,6 +61,34 @@ func (v *View) FindType(text string) *cairn.ShareType {
 	return v.TypeByID(cairn.TypeID(text))
 }
 
+// FindTypeForCreation is like FindType, but also returns a built-in type that the creation of a
+// share would store.
+func (v *View) FindTypeForCreation(text string) *cairn.ShareType {
+	return cmp.Or(v.UnstoredType(text), v.FindType(text))
+}
+
+// UnstoredType returns the built-in type with that name if the cluster offers it but has not
+// stored it yet, and otherwise nil.
+func (v *View) UnstoredType(name string) *cairn.ShareType {
+	t := cairn.FailoverType(name)
+	if t == nil || !v.hasVersion(BuiltInTypesVersion) || v.OfferedType(name) != nil || v.TypeByLabel(t.Format, name) != nil ||
+		t.Format == cairn.FormatBlock && !v.hasVolumePool() {
+		return nil
+	}
+	return t
+}
+
+// ensureBuiltInType stores a built-in type when a share first names it. An upgrade thus changes no
+// cluster's types, and leaves the name to a type that already has it.
+func (tx *Tx) ensureBuiltInType(name string) error {
+	t := tx.UnstoredType(name)
+	if t == nil {
+		return nil
+	}
+	_, err := (&CreateType{*t}).apply(tx)
+	return err
+}
+
 // CreateType creates a share type. It is idempotent for an identical type.
 type CreateType struct{ Type cairn.ShareType }
 
@@ -250,6 +278,9 @@ func (c *DeleteType) apply(tx *Tx) (string, error) {
 		if m.Running() && m.Type == c.Name {
 			users++
 		}
+	}
+	if users > 0 && old.Format == cairn.FormatBlock {
+		return "", wrapf(cairn.ErrInUse, "type %s: %s", c.Name, plural(users, "volume has it", "volumes have it"))
 	}
 	if users > 0 {
 		return "", wrapf(cairn.ErrInUse, "type %s: %s", c.Name, plural(users, "share has it", "shares have it"))

@@ -37,6 +37,8 @@ const (
 	// replica of an available share.
 	recoveryVersion = 7
 
+	BuiltInTypesVersion            = 8 // a share that names a built-in type with failover stores that type
+	ChosenLoginsVersion            = 8 // the salt of a login's secret may be its encrypted password
 	ExpiryVersion                  = 8 // actors purge the recycle bin and cancel overdue tasks
 	GroupTypesVersion              = 8 // groups may have a type, and a share can join a group when it is created
 	MirrorsVersion                 = 8 // volumes may be replicated synchronously

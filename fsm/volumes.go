@@ -37,30 +37,6 @@ func defaultVolumeType() cairn.ShareType {
 	}
 }
 
-// FindTypeForCreation is like FindType, but also returns the built-in mirrored type if the creation
-// of a share would store it.
-func (v *View) FindTypeForCreation(text string) *cairn.ShareType {
-	if v.isUnstoredMirroredType(text) {
-		return new(cairn.NewMirroredType())
-	}
-	return v.FindType(text)
-}
-
-func (v *View) isUnstoredMirroredType(name string) bool {
-	return name == cairn.MirroredType && v.hasVersion(MirrorsVersion) && v.OfferedType(name) == nil &&
-		v.TypeByLabel(cairn.FormatBlock, name) == nil && v.hasVolumePool()
-}
-
-// ensureMirroredType stores the built-in mirrored type when a new share first names it. An upgrade
-// thus changes no cluster's types, and leaves the name to a type that already has it.
-func (tx *Tx) ensureMirroredType(name string) error {
-	if !tx.isUnstoredMirroredType(name) {
-		return nil
-	}
-	_, err := (&CreateType{cairn.NewMirroredType()}).apply(tx)
-	return err
-}
-
 // checkDetached returns an error if a host has the volume attached, because the operation would
 // break the host's use of the disk. File shares always pass, because their clients tolerate the
 // operation.

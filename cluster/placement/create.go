@@ -195,18 +195,25 @@ func (c *Creation) resolveShareType(v *fsm.View, share *cairn.Share) (*cairn.Sha
 	if share.Type == "" && share.Format == cairn.FormatBlock {
 		name = cairn.VolumeType
 	}
-	kind := v.FindTypeForCreation(name)
+	kind, builtIn := v.FindTypeForCreation(name), cairn.FailoverType(name)
 	switch {
-	case kind == nil && name == cairn.MirroredType && v.CommandVersion() < fsm.MirrorsVersion:
+	case kind == nil && builtIn != nil && v.CommandVersion() < fsm.BuiltInTypesVersion:
 		return nil, fmt.Errorf("type %s: can be used when every node is upgraded: %w", name, cairn.ErrNotSupported)
-	case kind == nil && (name == cairn.VolumeType || name == cairn.MirroredType && v.FindType(cairn.VolumeType) == nil):
+	case kind == nil && (name == cairn.VolumeType || builtIn != nil && builtIn.Format == cairn.FormatBlock && v.FindType(cairn.VolumeType) == nil):
 		return nil, fmt.Errorf("volume %s: no node serves volumes yet; add a section [nbd] or [iscsi] to the configuration of a node with a pool: %w", share.Name, cairn.ErrNotSupported)
 	case kind == nil || !c.AnyType && !kind.IsOfferedTo(share.Project):
 		return nil, fmt.Errorf("type %.60q: %w", name, cairn.ErrNotFound)
 	case share.Format != "" && share.Format != kind.Format:
-		return nil, fmt.Errorf("type %s: is for format %s, not %s: %w", kind.Name, kind.Format, share.Format, cairn.ErrInvalid)
+		return nil, wrongFormatError(kind)
 	}
 	return kind, nil
+}
+
+func wrongFormatError(t *cairn.ShareType) error {
+	if t.Format == cairn.FormatBlock {
+		return fmt.Errorf("type %s: is for volumes, not file shares; create a volume, or use a type such as %s, which fails over: %w", t.Name, cairn.ReplicatedType, cairn.ErrInvalid)
+	}
+	return fmt.Errorf("type %s: is for file shares, not volumes; create a share, or use a type such as %s, which fails over: %w", t.Name, cairn.MirroredType, cairn.ErrInvalid)
 }
 
 // inheritFromSource fills a clone's unset fields from the share that it is cloned from, and returns

@@ -197,7 +197,7 @@ const maxReasons = 16
 // noPoolFitsError returns an error that explains why each pool was rejected.
 func noPoolFitsError(req Request, verdicts []Verdict) error {
 	if len(verdicts) == 0 {
-		return fmt.Errorf("no pool fits a share of %s: the cluster has no pools: %w", cairn.FormatSize(req.Size), cairn.ErrCapacity)
+		return fmt.Errorf("no pool fits a %s of %s: the cluster has no pools: %w", req.kind(), cairn.FormatSize(req.Size), cairn.ErrCapacity)
 	}
 	cause := cairn.ErrNotSupported
 	var reasons []string
@@ -212,5 +212,13 @@ func noPoolFitsError(req Request, verdicts []Verdict) error {
 	if more := len(verdicts) - len(reasons); more > 0 {
 		reasons = append(reasons, fmt.Sprintf("and %d more pools", more))
 	}
-	return cairn.CauseNoPoolFits.Wrap(fmt.Errorf("no pool fits a share of %s: %s: %w", cairn.FormatSize(req.Size), strings.Join(reasons, "; "), cause), req.Size)
+	return cairn.CauseNoPoolFits.Wrap(fmt.Errorf("no pool fits a %s of %s: %s: %w", req.kind(), cairn.FormatSize(req.Size), strings.Join(reasons, "; "), cause), req.Size)
+}
+
+// kind returns what messages call the thing that is being placed.
+func (r *Request) kind() cairn.Kind {
+	if r.Protocol.Traits().Format == cairn.FormatBlock {
+		return cairn.KindVolume
+	}
+	return cairn.KindShare
 }

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"unicode/utf16"
 
-	//nolint:staticcheck // NTLM requires MD4 password hashes ([MS-NLMP] 3.3.2); login passwords have 160 random bits
+	//nolint:staticcheck // NTLM requires MD4 password hashes ([MS-NLMP] 3.3.2)
 	"golang.org/x/crypto/md4"
 
 	"github.com/cairn-storage/cairn"

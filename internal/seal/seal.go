@@ -21,6 +21,7 @@ const (
 	ServicePassword Purpose = "security-service-password" // The owner is the service's ID.
 	ServerIdentity  Purpose = "share-server-identity"     // The owner is the server's ID.
 	NodeIdentity    Purpose = "node-identity"             // The owner is the node's ID.
+	LoginPassword   Purpose = "login-password"            // The owner is the user's name.
 )
 
 // Key is the cluster's key, which never changes and is part of a backup of the cluster.

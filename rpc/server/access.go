@@ -71,7 +71,7 @@ func (s *accessService) AllowAccess(ctx context.Context, req *pb.AllowAccessRequ
 	rule.Metadata, rule.Annotations = nilIfEmpty(req.GetMetadata()), nilIfEmpty(req.GetAnnotations())
 	caller, mutation := callerOf(ctx), ensureIdempotencyToken(req.GetMutation())
 	var target accessTarget
-	var password string
+	password := req.GetPassword()
 	rule.ID = cairn.RuleID(newID())
 	out, err := s.commitMutation(ctx, change{
 		mutation: mutation,
@@ -80,6 +80,12 @@ func (s *accessService) AllowAccess(ctx context.Context, req *pb.AllowAccessRequ
 				return nil, err
 			}
 			password = s.setRuleTargetAndSecret(&rule, mutation, target, v.Share(target.share).Protocol)
+			if req.GetPassword() != "" {
+				password = req.GetPassword()
+				if err := cmp.Or(s.setChosenPassword(v, &rule, password), checkNoOtherPassword(v, &rule, password)); err != nil {
+					return nil, err
+				}
+			}
 			return &fsm.AllowAccess{Rule: rule, Exclusive: req.GetExclusive()}, checkDomainRules(v, target, grantedRules(v, target), rule)
 		},
 		replay: func(string) fsm.Command { return &fsm.AllowAccess{Rule: rule} },
@@ -101,6 +107,8 @@ func (s *accessService) AllowAccess(ctx context.Context, req *pb.AllowAccessRequ
 		row = &changed
 	case row.Secret.Matches(password):
 		response.Password = newPasswordPB(row, password)
+	case req.GetPassword() != "":
+		return nil, fmt.Errorf("user %s: has access, but another request has set the password; reset it: %w", row.Who, cairn.ErrStale)
 	}
 	response.Rule = rulePB(row)
 	return response, nil

@@ -98,28 +98,6 @@ func activeReplicaNode(v *fsm.View, share *cairn.Share) (cairn.NodeID, error) {
 	return active.Node, nil
 }
 
-// ListBackups returns the backups in a repository.
-func (s *backupService) ListBackups(ctx context.Context, req *pb.ListBackupsRequest) (*pb.ListBackupsResponse, error) {
-	if err := s.checkRepositoryAccess(callerOf(ctx), req.GetRepository()); err != nil {
-		return nil, err
-	}
-	project, err := callerOf(ctx).resolveProjectOrWildcard(req.GetProject())
-	if err != nil {
-		return nil, err
-	}
-	all, warnings, err := s.visibleBackups(ctx, req.GetRepository())
-	if err != nil {
-		return nil, err
-	}
-	response := &pb.ListBackupsResponse{Warnings: warnings}
-	for _, b := range all {
-		if project == "" || b.GetProject() == string(project) {
-			response.Backups = append(response.Backups, b)
-		}
-	}
-	return response, nil
-}
-
 // DeleteBackup deletes a backup from a repository.
 func (s *backupService) DeleteBackup(ctx context.Context, req *pb.DeleteBackupRequest) (*pb.DeleteBackupResponse, error) {
 	if err := s.checkRepositoryAccess(callerOf(ctx), req.GetRepository()); err != nil {

@@ -3,6 +3,8 @@ package server
 import (
 	"context"
 	"errors"
+	"maps"
+	"slices"
 	"strings"
 	"testing"
 
@@ -166,5 +168,53 @@ func TestMembersUseOnlyTheirBackupsInOpenRepository(t *testing.T) {
 	}
 	if _, err := api.RestoreBackup(ctx, &pb.RestoreBackupRequest{Repository: "open", Id: "other", Share: "again"}); !errors.Is(err, cairn.ErrDenied) {
 		t.Errorf("restore as clients of earlier releases do: %v", err)
+	}
+}
+
+// namedRepositories has the backups of each repository. A repository with nil cannot be read.
+type namedRepositories struct {
+	Backups
+	all map[string][]*pb.Backup
+}
+
+func (n namedRepositories) RepositoryNames() []string { return slices.Collect(maps.Keys(n.all)) }
+
+func (n namedRepositories) List(_ context.Context, name string) ([]*pb.Backup, error) {
+	if n.all[name] == nil {
+		return nil, cairn.ErrUnavailable
+	}
+	return n.all[name], nil
+}
+
+func TestListBackupsOfAllRepositories(t *testing.T) {
+	c := newTestCluster(t, 1)
+	admin := c.adminClient("n1")
+	c.createShare(admin, "docs", gib)
+	if _, err := admin.Backups().PlanBackups(t.Context(), &pb.PlanBackupsRequest{Share: "docs", When: "1d", Keep: "3", Repository: "elsewhere"}); err != nil {
+		t.Fatal(err)
+	}
+	cfg := &c.nodeByName("n1").server.cfg
+	cfg.MemberRepository, cfg.Backups = "open", namedRepositories{all: map[string][]*pb.Backup{
+		"open":   {{Id: "b", Project: "web", CreatedAt: "2026-01-02T00:00:00Z"}, {Id: "c", Project: "api", CreatedAt: "2026-01-03T00:00:00Z"}},
+		"usb":    {{Id: "a", Project: "web", CreatedAt: "2026-01-01T00:00:00Z"}},
+		"broken": nil,
+	}}
+	for name, test := range map[string]struct {
+		api                 pb.BackupServiceClient
+		project             string
+		backups, unreadable []string
+	}{
+		"all projects": {admin.Backups(), "*", []string{"a", "b", "c"}, []string{"broken", "elsewhere"}},
+		"one project":  {admin.Backups(), "api", []string{"c"}, []string{"broken", "elsewhere"}},
+		"member":       {c.newUserClient("ann", cairn.UserMember, "web", "n1").Backups(), "", []string{"b"}, nil},
+	} {
+		list, err := test.api.ListBackups(t.Context(), &pb.ListBackupsRequest{Project: test.project})
+		var ids []string
+		for _, b := range list.GetBackups() {
+			ids = append(ids, b.GetId())
+		}
+		if err != nil || !slices.Equal(ids, test.backups) || !slices.Equal(list.GetUnreadableRepositories(), test.unreadable) || len(list.GetWarnings()) != len(test.unreadable) {
+			t.Errorf("%s: %v, %v", name, list, err)
+		}
 	}
 }

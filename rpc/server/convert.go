@@ -354,10 +354,22 @@ func EventPB(e *cairn.Event) *pb.Event {
 	}
 }
 
+// EventPBInView is like EventPB, but also says "volume" in the events of a volume's snapshots and
+// replicas. The event does not record that, so the volume must still be in v.
+func EventPBInView(v *fsm.View, e *cairn.Event) *pb.Event {
+	out := EventPB(e)
+	if owner := v.Share(e.Share); owner != nil && owner.IsVolume() {
+		ofVolume := *e
+		ofVolume.Ref = owner.Ref()
+		out.Message = ofVolume.Message()
+	}
+	return out
+}
+
 // redactedEventPB converts an event to an API message. If the caller is restricted to certain
 // projects, it omits the IP addresses of other users, who may be administrators.
-func (c *caller) redactedEventPB(e *cairn.Event) *pb.Event {
-	out := EventPB(e)
+func (c *caller) redactedEventPB(v *fsm.View, e *cairn.Event) *pb.Event {
+	out := EventPBInView(v, e)
 	if c.boundProject() != "" && c.claim.person() != e.User {
 		out.Address = ""
 	}

@@ -85,6 +85,9 @@ func (s *Server) newCreateResponse(c *creation, out outcome, share *pb.Share) *p
 	if !response.GetExisted() {
 		response.Notes = s.overcommitWarnings(share, out.view)
 	}
+	if t := out.view.FindTypeForCreation(share.GetType()); t != nil && t.Failover == cairn.FailoverAuto && len(share.GetReplicas()) == 1 {
+		response.Notes = append(response.Notes, fmt.Sprintf("warning: type %s has failover=auto, but with one replica no node can take over; add a replica", t.Name))
+	}
 	return response
 }
 
@@ -114,7 +117,7 @@ func (s *shareService) ManageShare(ctx context.Context, req *pb.ManageShareReque
 		return nil, err
 	}
 	if req.GetId() != "" && out.id != string(c.Share.ID) {
-		return nil, fmt.Errorf("share %s: exists with another ID: %w", c.Share.Name, cairn.ErrExists)
+		return nil, fmt.Errorf("%s %s: exists with another ID: %w", c.Share.Ref().Kind, c.Share.Name, cairn.ErrExists)
 	}
 	share, err := s.createdSharePB(out)
 	if err != nil {
@@ -129,14 +132,14 @@ func (c *creation) validateAndAssignID(project string) (err error) {
 	if c.Share.Project, err = c.caller.resolveProject(project); err != nil {
 		return err
 	}
-	if err := checkName(cairn.KindShare, c.Share.Name); err != nil {
+	if err := checkName(c.Share.Ref().Kind, c.Share.Name); err != nil {
 		return err
 	}
 	if c.Source != "" && !isID(c.Source) {
 		return fmt.Errorf("source snapshot %s: want the ID of a snapshot: %w", quoteTruncated(c.Source), cairn.ErrInvalid)
 	}
 	if c.Source != "" && c.CopyOf != "" {
-		return fmt.Errorf("share %s: cannot be created from both a snapshot and a share: %w", c.Share.Name, cairn.ErrInvalid)
+		return fmt.Errorf("%s %s: cannot be created from both a snapshot and current data: %w", c.Share.Ref().Kind, c.Share.Name, cairn.ErrInvalid)
 	}
 	if !c.IsClone() || c.Share.Size != 0 {
 		if err := cairn.CheckSize(c.Share.Size); err != nil {
@@ -168,7 +171,7 @@ func (s *Server) commitCreateShare(ctx context.Context, m *pb.Mutation, c *creat
 		replay: func(string) fsm.Command { return c.ReplayCommand() },
 	})
 	if c.Exists && errors.Is(err, cairn.ErrNotFound) {
-		return out, fmt.Errorf("share %s: another share with that name was deleted concurrently; try again: %w", c.Share.Name, cairn.ErrBusy)
+		return out, fmt.Errorf("%s %s: another one with that name was deleted concurrently; try again: %w", c.Share.Ref().Kind, c.Share.Name, cairn.ErrBusy)
 	}
 	return out, err
 }
@@ -226,7 +229,9 @@ func (c *creation) FindSnapshot(v *fsm.View, id string) (*cairn.Snapshot, error)
 }
 
 // FindPool implements placement.Resolver.
-func (c *creation) FindPool(v *fsm.View, text string) (*cairn.Pool, error) { return findPool(v, text) }
+func (c *creation) FindPool(v *fsm.View, text string) (*cairn.Pool, error) {
+	return findTargetPool(v, text)
+}
 
 // FindProtocol implements placement.Resolver.
 func (c *creation) FindProtocol(v *fsm.View, text string, format cairn.Format) (cairn.Protocol, error) {

@@ -47,13 +47,13 @@ func (s *replicaService) DrillShare(ctx context.Context, req *pb.DrillShareReque
 	node := v.Node(row.Node)
 	switch {
 	case row.State != cairn.ReplicaInSync:
-		return nil, fmt.Errorf("share %s: its replica on %s is %s; a drill needs a standby that is in sync: %w", share.Name, nodeName(v, row.Node), row.State, cairn.ErrPrecondition)
+		return nil, fmt.Errorf("%s %s: its replica on %s is %s; a drill needs a standby that is in sync: %w", share.Ref().Kind, share.Name, nodeName(v, row.Node), row.State, cairn.ErrPrecondition)
 	case node == nil || node.State != cairn.NodeUp:
-		return nil, fmt.Errorf("share %s: node %s of its standby is down: %w", share.Name, nodeName(v, row.Node), cairn.ErrPrecondition)
+		return nil, fmt.Errorf("%s %s: node %s of its standby is down: %w", share.Ref().Kind, share.Name, nodeName(v, row.Node), cairn.ErrPrecondition)
 	}
 	drill, err := s.cfg.Replication.Drill(ctx, row.Node, row.ID)
 	if err != nil {
-		return nil, fmt.Errorf("share %s: drill on %s: %w", share.Name, node.Name, err)
+		return nil, fmt.Errorf("%s %s: drill on %s: %w", share.Ref().Kind, share.Name, node.Name, err)
 	}
 	response := &pb.DrillShareResponse{
 		Replica: replicaPB(v, row), Snapshot: string(drill.Snapshot), CloneMs: drill.Cloned.Milliseconds(), ExportMs: drill.Exported.Milliseconds(),

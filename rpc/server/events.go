@@ -150,7 +150,7 @@ func (s *eventService) ListEvents(ctx context.Context, req *pb.ListEventsRequest
 		}
 	}
 	key := func(e *cairn.Event) string { return fmt.Sprintf("%020d", e.Seq) }
-	response.Events, _, err = paginate(rows, req.GetPageSize(), "", key, callerOf(ctx).redactedEventPB)
+	response.Events, _, err = paginate(rows, req.GetPageSize(), "", key, func(e *cairn.Event) *pb.Event { return callerOf(ctx).redactedEventPB(v, e) })
 	return response, err
 }
 
@@ -253,7 +253,7 @@ func (f *eventStream) sendNewEvents() (uint64, error) {
 	}
 	for e := range f.filter.candidateEvents(v, seq) {
 		if f.filter.matches(e) {
-			if err := f.sendWithTimeout(&pb.FollowEventsResponse{Event: f.caller.redactedEventPB(e), Seq: e.Seq}); err != nil {
+			if err := f.sendWithTimeout(&pb.FollowEventsResponse{Event: f.caller.redactedEventPB(v, e), Seq: e.Seq}); err != nil {
 				return 0, err
 			}
 		}

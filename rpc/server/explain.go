@@ -173,7 +173,7 @@ func (q *explainer) describeTask(t *cairn.Task) string {
 		text += " to snapshot " + snap.Name
 	}
 	if t.Running() {
-		text += fmt.Sprintf(", running for %s; it holds the share's lock", q.formatAge(t.StartedAt))
+		text += fmt.Sprintf(", running for %s; it holds the lock", q.formatAge(t.StartedAt))
 	} else {
 		text += fmt.Sprintf(", %s %s ago", t.State, q.formatAge(t.EndedAt))
 	}
@@ -259,7 +259,7 @@ func (q *explainer) addReplicaDetailLines(f *facts, r *cairn.Replica) {
 // last error and the next attempt.
 func (q *explainer) describeReconcileProgress(r *cairn.Replica) string {
 	if r == nil {
-		return "the share has no known replica"
+		return "it has no known replica"
 	}
 	n := q.view.Node(r.Node)
 	if n == nil {

@@ -19,15 +19,15 @@ func (q *explainer) explainNetworkFence(f *facts, s *cairn.Share) {
 	f.addLine("fence", "the packet filter of node %s admits clients only while the node holds a lease; on the node: nft list table inet cairn_%s", nodeName(q.view, active.Node), s.Protocol)
 	for r := range q.view.ReplicasOf(s.ID) {
 		if pool := q.view.Pool(r.Pool); pool != nil && !slices.Contains(pool.Capabilities, cairn.CapFence) {
-			f.addLine("fence", "node %s does not support packet filter fencing, so it cannot serve the share: %s", nodeName(q.view, r.Node), strings.Join(pool.Notes, "; "))
+			f.addLine("fence", "node %s does not support packet filter fencing, so it cannot serve it: %s", nodeName(q.view, r.Node), strings.Join(pool.Notes, "; "))
 		}
 	}
 	switch {
 	case !address.IsValid():
 		f.addLine("address", "none, so clients must find the new node after a failover; see: cairn share set-address --help")
 	case len(activeExportLocations(active)) == 0:
-		f.addLine("address", "%s is not assigned while the share is not served; node %s adds it when it serves the share", address, nodeName(q.view, active.Node))
+		f.addLine("address", "%s is not assigned while no node serves clients; node %s adds it when it does", address, nodeName(q.view, active.Node))
 	default:
-		f.addLine("address", "%s is on node %s while it serves the share; on the node: ip address show", address, nodeName(q.view, active.Node))
+		f.addLine("address", "%s is on node %s while it serves clients; on the node: ip address show", address, nodeName(q.view, active.Node))
 	}
 }

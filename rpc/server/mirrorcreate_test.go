@@ -150,3 +150,52 @@ func TestMirrorsMixDrivers(t *testing.T) {
 		t.Errorf("import: %v, %v", imported, err)
 	}
 }
+
+func TestMessagesAboutVolumesDoNotSayShare(t *testing.T) {
+	c := newTestCluster(t, 3)
+	c.serveVolumes("dir", "dir", "dir")
+	api, ctx := c.adminClient(), t.Context()
+	if _, err := api.Shares().CreateShare(ctx, &pb.CreateShareRequest{Name: "db", Size: gib, Format: "block"}); err != nil {
+		t.Fatal(err)
+	}
+	c.reconcileReplicas()
+	c.createSnapshot(api, "volume/db", "before")
+	_, tooLarge := api.Shares().CreateShare(ctx, &pb.CreateShareRequest{Name: "big", Size: 1 << 49, Format: "block"})
+	_, badName := api.Shares().CreateShare(ctx, &pb.CreateShareRequest{Name: "a b", Size: gib, Format: "block"})
+	_, noSnapshot := api.Snapshots().GetSnapshot(ctx, &pb.GetSnapshotRequest{Share: "volume/db", Snapshot: "none"})
+	_, noReplica := api.Replicas().RemoveReplica(ctx, &pb.RemoveReplicaRequest{Share: "volume/db", Replica: "none"})
+	_, typeInUse := api.Types().DeleteType(ctx, &pb.DeleteTypeRequest{Name: cairn.VolumeType})
+	events, err := api.Events().ListEvents(ctx, &pb.ListEventsRequest{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	texts := []string{fmt.Sprint(tooLarge), fmt.Sprint(badName), fmt.Sprint(noSnapshot), fmt.Sprint(noReplica), fmt.Sprint(typeInUse)}
+	for _, e := range events.GetEvents() {
+		if strings.Contains(e.GetMessage(), " db") {
+			texts = append(texts, e.GetMessage())
+		}
+	}
+	for _, text := range texts {
+		if strings.Contains(text, "share") || !strings.Contains(text, "volume") {
+			t.Error(text)
+		}
+	}
+}
+
+func TestNodeStopReportsFailoverOfPrimary(t *testing.T) {
+	c := newTestCluster(t, 3)
+	c.serveVolumes("dir", "dir", "dir")
+	api, request := c.adminClient(), mirroredRequest("db")
+	request.Pool = "n1" // The node has one pool.
+	if _, err := api.Shares().CreateShare(t.Context(), request); err != nil {
+		t.Fatal(err)
+	}
+	c.reconcileReplicas()
+	for want, mirrors := range map[string][]string{"would fail over": {"n2", "n3"}, "would become unavailable": {"n2"}} {
+		c.setMirrors("db", mirrors...)
+		response, err := api.Nodes().CheckNodeStop(t.Context(), &pb.CheckNodeStopRequest{Node: "n1"})
+		if err != nil || !strings.Contains(response.String(), want) {
+			t.Errorf("mirrors %q: %v, %v; want %q", mirrors, response, err, want)
+		}
+	}
+}

@@ -61,7 +61,7 @@ func (s *Server) chooseMoveTarget(v *fsm.View, share *cairn.Share, from *cairn.R
 	want := placement.MoveRequest(v, share, from)
 	candidates := s.placementCandidates(v)
 	if text != "" {
-		named, err := findPool(v, text)
+		named, err := findTargetPool(v, text)
 		if err != nil {
 			return "", "", err
 		}

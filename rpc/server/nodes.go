@@ -286,13 +286,33 @@ func describeNodeStopImpact(v *fsm.View, n *cairn.Node, raft Status) (reasons []
 	if need := voters/2 + 1; raft.raftRole(n.ID) != "non-voter" && left < need {
 		reasons = append(reasons, fmt.Sprintf("quorum: %d of %d voters would be left, and %d are needed to change anything", left, voters, need))
 	}
+	keepsQuorum := len(reasons) == 0
 	for _, s := range sharesOnNode(v, n.ID) {
 		if r := v.Replica(s.Active); r != nil && r.Node == n.ID {
-			reasons = append(reasons, fmt.Sprintf("%s %s/%s: is served by this node and would become unavailable", s.Ref().Kind, s.Project, s.Name))
+			reasons = append(reasons, fmt.Sprintf("%s %s/%s: is served by this node and %s", s.Ref().Kind, s.Project, s.Name, describeLossOfActive(v, s, n.ID, keepsQuorum)))
 		}
 		if copies, isNeeded := copiesWithoutNode(v, s.ID, n.ID); isNeeded {
 			reasons = append(reasons, fmt.Sprintf("volume %s/%s: would have %d in sync, and hosts need %s=%d", s.Project, s.Name, copies, cairn.SpecMinCopies, minCopiesOf(v, s.ID)))
 		}
 	}
 	return reasons
+}
+
+// describeLossOfActive returns what happens to a share when the node of its active replica stops.
+// A failover interrupts clients too, so it is still a reason not to stop the node.
+func describeLossOfActive(v *fsm.View, s *cairn.Share, node cairn.NodeID, keepsQuorum bool) string {
+	const advice = "; promote another replica first to avoid that"
+	t := v.Type(s.Type)
+	hasStandby := slices.ContainsFunc(slices.Collect(v.ReplicasOf(s.ID)), func(r *cairn.Replica) bool {
+		other := v.Node(r.Node)
+		return r.Node != node && r.State == cairn.ReplicaInSync && other != nil && other.State == cairn.NodeUp
+	})
+	_, lacksCopies := copiesWithoutNode(v, s.ID, node)
+	switch {
+	case !keepsQuorum || t.Failover != cairn.FailoverAuto || !hasStandby || lacksCopies:
+		return "would become unavailable"
+	case t.Replication == cairn.ReplicationSync:
+		return "would fail over, while its hosts wait" + advice
+	}
+	return "would fail over without its last writes" + advice
 }

@@ -71,7 +71,7 @@ func (s *Server) prepareOrphanAdoption(ctx context.Context, c *creation) error {
 	}
 	switch {
 	case c.Share.Size != 0 && c.Share.Size != size:
-		return fmt.Errorf("size %s: orphan %s has size %s; omit the size, and resize the share later: %w",
+		return fmt.Errorf("size %s: orphan %s has size %s; omit the size, and resize it later: %w",
 			cairn.FormatSize(c.Share.Size), c.Adopt, cairn.FormatSize(size), cairn.ErrInvalid)
 	case c.Share.Format != "" && c.Share.Format != format:
 		kind := cairn.KindShare

@@ -3,9 +3,13 @@ package server
 import (
 	"context"
 	"fmt"
+	"strings"
+	"unicode"
+	"unicode/utf8"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/seal"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
@@ -15,7 +19,7 @@ func (s *accessService) ResetPassword(ctx context.Context, req *pb.ResetPassword
 	if err != nil {
 		return nil, err
 	}
-	mutation, password := ensureIdempotencyToken(req.GetMutation()), ""
+	mutation, password := ensureIdempotencyToken(req.GetMutation()), req.GetPassword()
 	out, err := s.commitMutation(ctx, change{
 		mutation: mutation,
 		build: func(v *fsm.View) (fsm.Command, error) {
@@ -29,7 +33,10 @@ func (s *accessService) ResetPassword(ctx context.Context, req *pb.ResetPassword
 			}
 			rule := *old
 			password = s.setRuleTargetAndSecret(&rule, mutation, target, share.Protocol)
-			return &fsm.ResetPassword{Rule: rule.ID, Secret: rule.Secret}, nil
+			if req.GetPassword() != "" {
+				password, err = req.GetPassword(), s.setChosenPassword(v, &rule, req.GetPassword())
+			}
+			return &fsm.ResetPassword{Rule: rule.ID, Secret: rule.Secret}, err
 		},
 		replay: func(id string) fsm.Command { return &fsm.ResetPassword{Rule: cairn.RuleID(id)} },
 	})
@@ -49,6 +56,44 @@ func (s *accessService) ResetPassword(ctx context.Context, req *pb.ResetPassword
 		return nil, fmt.Errorf("user %s: another request has replaced the new password already: %w", quoteTruncated(user), cairn.ErrStale)
 	}
 	return response, nil
+}
+
+// Limits of a password that the user chooses, in characters. Windows' dialogs accept 127.
+const (
+	minChosenPassword = 12
+	maxChosenPassword = 127
+)
+
+// setChosenPassword replaces a rule's generated secret. Its errors never quote the password.
+func (s *Server) setChosenPassword(v *fsm.View, rule *cairn.AccessRule, password string) (err error) {
+	switch length := utf8.RuneCountInString(password); {
+	case rule.Kind != cairn.AccessUser:
+		return fmt.Errorf("password: is only for rules of kind user, not %s: %w", rule.Kind, cairn.ErrInvalid)
+	case length < minChosenPassword || length > maxChosenPassword || strings.ContainsFunc(password, unicode.IsControl):
+		return fmt.Errorf("password: want %d to %d characters, without control characters: %w", minChosenPassword, maxChosenPassword, cairn.ErrInvalid)
+	case !v.Share(rule.Share).Protocol.Traits().Logins:
+		rule.Secret = cairn.HashSecret(rule.Secret.Salt, password)
+		return nil
+	case v.CommandVersion() < fsm.ChosenLoginsVersion:
+		return fmt.Errorf("password: can be chosen for SMB when every node is upgraded: %w", cairn.ErrNotSupported)
+	}
+	rule.Secret, err = seal.Key(s.cfg.AttachmentKey).NewLoginSecret(rule.Who, password)
+	return err
+}
+
+// checkNoOtherPassword rejects a new rule whose user would keep a different password.
+func checkNoOtherPassword(v *fsm.View, rule *cairn.AccessRule, password string) error {
+	share := v.Share(rule.Share)
+	others := v.RulesOf(rule.Share, rule.Snapshot)
+	if share.Protocol.Traits().Logins {
+		others = v.RulesOfLogin(share.Project, rule.Who)
+	}
+	for other := range others {
+		if other.Kind == rule.Kind && other.Who == rule.Who && !other.State.Denied() && !other.Secret.Matches(password) {
+			return fmt.Errorf("user %s: already has another password for %s; omit the password, or reset it there: %w", rule.Who, v.Share(other.Share).Ref(), cairn.ErrExists)
+		}
+	}
+	return nil
 }
 
 // passwordTargets lists the shares and snapshots to which a rule's password gives access. It omits

@@ -48,7 +48,7 @@ func (s *poolService) ReplacePool(ctx context.Context, req *pb.ReplacePoolReques
 	meta.Token = ""
 	for _, share := range takeovers {
 		if _, err := s.cfg.Replication.Force(ctx, meta, share.ID, ""); err != nil {
-			return nil, fmt.Errorf("pool %s: was not replaced, because share %s could not fail over to another replica; try again: %w", name, share.Name, err)
+			return nil, fmt.Errorf("pool %s: was not replaced, because %s %s could not fail over to another replica; try again: %w", name, share.Ref().Kind, share.Name, err)
 		}
 	}
 	if err := s.cfg.ReplacePool(ctx, p.ID, false); err != nil {

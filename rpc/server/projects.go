@@ -74,7 +74,8 @@ func (s *projectService) GetProject(ctx context.Context, req *pb.GetProjectReque
 	return nil, fmt.Errorf("project %s: %w", quoteTruncated(req.GetProject()), cairn.ErrNotFound)
 }
 
-// ListProjects returns a page of the projects in which the caller has a role.
+// ListProjects returns a page of the projects in which the caller has a role. It includes those that
+// exist only because a resource, a user or a quota names them.
 func (s *projectService) ListProjects(ctx context.Context, req *pb.ListProjectsRequest) (*pb.ListProjectsResponse, error) {
 	v, err := s.viewForRead(ctx, req.GetRead())
 	if err != nil {
@@ -88,5 +89,5 @@ func (s *projectService) ListProjects(ctx context.Context, req *pb.ListProjectsR
 }
 
 func projectPB(p cairn.Project) *pb.Project {
-	return &pb.Project{Name: string(p.ID), DisplayName: p.DisplayName, Description: p.Description, Disabled: p.Disabled}
+	return &pb.Project{Id: string(p.ID), Name: string(p.ID), DisplayName: p.DisplayName, Description: p.Description, Disabled: p.Disabled}
 }

@@ -33,9 +33,9 @@ func findShareReplica(v *fsm.View, share *cairn.Share, text string) (*cairn.Repl
 		nodes = append(nodes, name)
 	}
 	if text == "" {
-		return nil, fmt.Errorf("share %s: name the replica; there is one on %s: %w", share.Name, strings.Join(nodes, ", "), cairn.ErrInvalid)
+		return nil, fmt.Errorf("%s %s: name the replica; there is one on %s: %w", share.Ref().Kind, share.Name, strings.Join(nodes, ", "), cairn.ErrInvalid)
 	}
-	return nil, fmt.Errorf("share %s: no replica %s; it has one on %s: %w", share.Name, quoteTruncated(text), strings.Join(nodes, ", "), cairn.ErrNotFound)
+	return nil, fmt.Errorf("%s %s: no replica %s; it has one on %s: %w", share.Ref().Kind, share.Name, quoteTruncated(text), strings.Join(nodes, ", "), cairn.ErrNotFound)
 }
 
 // AddReplica adds a standby replica to a share.
@@ -76,7 +76,7 @@ func (s *Server) placeReplica(v *fsm.View, share *cairn.Share, req *pb.AddReplic
 	want := placement.ReplicaRequest(v, share)
 	want.Zone = req.GetZone()
 	if !v.OffersReplicas(want.Type) {
-		return "", fmt.Errorf("share %s: type %s does not offer replicas: %w", share.Name, share.Type, cairn.ErrNotSupported)
+		return "", fmt.Errorf("%s %s: type %s does not offer replicas: %w", share.Ref().Kind, share.Name, share.Type, cairn.ErrNotSupported)
 	}
 	for r := range v.ReplicasOf(share.ID) {
 		want.Apart = append(want.Apart, r.Node)
@@ -85,7 +85,7 @@ func (s *Server) placeReplica(v *fsm.View, share *cairn.Share, req *pb.AddReplic
 		}
 	}
 	if req.GetPool() != "" {
-		pool, err := findPool(v, req.GetPool())
+		pool, err := findTargetPool(v, req.GetPool())
 		if err != nil {
 			return "", err
 		}
@@ -304,7 +304,7 @@ func chooseStandby(v *fsm.View, share *cairn.Share, text string) (*cairn.Replica
 		}
 		states = append(states, nodeName(v, r.Node)+" "+string(r.State))
 	}
-	return nil, fmt.Errorf("share %s: no replica is in sync (%s): %w", share.Name, strings.Join(states, ", "), cairn.ErrPrecondition)
+	return nil, fmt.Errorf("%s %s: no replica is in sync (%s): %w", share.Ref().Kind, share.Name, strings.Join(states, ", "), cairn.ErrPrecondition)
 }
 
 // choosePromotionTarget returns the standby for a planned promotion: the requested one, or by

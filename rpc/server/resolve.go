@@ -157,7 +157,7 @@ func (c *caller) findSnapshot(v *fsm.View, text, share, project string) (*cairn.
 	if snap := v.SnapshotByName(parent.ID, text); snap != nil {
 		return snap, nil
 	}
-	return nil, fmt.Errorf("snapshot %s: share %s has none with that name: %w", quoteTruncated(text), parent.Name, cairn.ErrNotFound)
+	return nil, fmt.Errorf("snapshot %s: %s %s has none with that name: %w", quoteTruncated(text), parent.Ref().Kind, parent.Name, cairn.ErrNotFound)
 }
 
 // findNode finds a node by name or ID.
@@ -196,4 +196,28 @@ func quoteTruncated(text string) string {
 		text = text[:60] + "…"
 	}
 	return strconv.Quote(text)
+}
+
+// findTargetPool is like findPool, but also accepts the name of a node that has one pool. Requests
+// that change the pool itself must use findPool.
+func findTargetPool(v *fsm.View, text string) (*cairn.Pool, error) {
+	if text == "" || strings.Contains(text, "/") {
+		return findPool(v, text)
+	}
+	n, err := findNode(v, text)
+	if err != nil {
+		return nil, err
+	}
+	pools := slices.Collect(filter(v.Pools(), func(p *cairn.Pool) bool { return p.Node == n.ID }))
+	switch len(pools) {
+	case 0:
+		return nil, fmt.Errorf("node %s: has no pool; choose another node: %w", n.Name, cairn.ErrNotFound)
+	case 1:
+		return pools[0], nil
+	}
+	var names []string
+	for _, p := range pools {
+		names = append(names, poolName(v, p.ID))
+	}
+	return nil, fmt.Errorf("node %s: has %d pools; name one of %s: %w", n.Name, len(pools), strings.Join(names, ", "), cairn.ErrInvalid)
 }

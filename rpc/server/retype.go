@@ -117,7 +117,7 @@ func (s *Server) choosePoolForRetype(v *fsm.View, share *cairn.Share, shareType 
 	want.Type, want.Apart = shareType, nil
 	candidates := slices.DeleteFunc(s.placementCandidates(v), func(c placement.Candidate) bool { return c.Pool.ID == from.Pool })
 	if text != "" {
-		named, err := findPool(v, text)
+		named, err := findTargetPool(v, text)
 		if err != nil {
 			return "", err
 		}

@@ -199,7 +199,7 @@ func (s *taskService) GetTask(ctx context.Context, req *pb.GetTaskRequest) (*pb.
 		return nil, err
 	}
 	if task == nil {
-		return nil, fmt.Errorf("share %s: has never had a task: %w", share.Name, cairn.ErrNotFound)
+		return nil, fmt.Errorf("%s %s: has never had a task: %w", share.Ref().Kind, share.Name, cairn.ErrNotFound)
 	}
 	response := &pb.GetTaskResponse{Task: taskPB(v.DescribeTask(task))}
 	addRuleFailure(v, task, response.GetTask())

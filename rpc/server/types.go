@@ -78,6 +78,9 @@ func parseShareType(t *pb.ShareType) (cairn.ShareType, error) {
 			return row, err
 		}
 	}
+	if row.Replication == cairn.ReplicationNone && row.DefaultReplicas() > 1 {
+		return row, fmt.Errorf("extra spec %s: needs a replication_type: %w", cairn.SpecDefaultReplicas, cairn.ErrInvalid)
+	}
 	return row, nil
 }
 
@@ -118,6 +121,11 @@ func parseExtraSpec(row *cairn.ShareType, key, value string) error {
 			return err
 		}
 	}
+	if key == cairn.SpecDefaultReplicas {
+		if n, err := strconv.Atoi(value); err != nil || n < 1 || n > fsm.MaxReplicas {
+			return fmt.Errorf("extra spec %s: %s: want a number from 1 to %d: %w", key, quoteTruncated(value), fsm.MaxReplicas, cairn.ErrInvalid)
+		}
+	}
 	if key == placement.SpecFilter || key == placement.SpecGoodness {
 		if err := placement.CheckSpec(key, value); err != nil {
 			return err
@@ -134,21 +142,23 @@ func parseExtraSpec(row *cairn.ShareType, key, value string) error {
 			return err
 		}
 	}
-	if driver, name, qualified := strings.Cut(key, ":"); isVolumeSpec || key == cairn.SpecBin || key == cairn.SpecMemberPromotion || qualified && driver != "" && name != "" {
+	if driver, name, qualified := strings.Cut(key, ":"); isVolumeSpec || slices.Contains(commonSpecs, key) || qualified && driver != "" && name != "" {
 		if row.Specs == nil {
 			row.Specs = map[string]string{}
 		}
 		row.Specs[key] = value
 		return nil
 	}
-	known := append(slices.Sorted(maps.Keys(stringSpecs)), specMaxRPO, specRebuildAfter, cairn.SpecBin, cairn.SpecMemberPromotion)
-	known = append(known, slices.Sorted(maps.Keys(boolSpecs))...)
+	known := slices.Concat(slices.Sorted(maps.Keys(stringSpecs)), []string{specMaxRPO, specRebuildAfter}, commonSpecs, slices.Sorted(maps.Keys(boolSpecs)))
 	if row.Format == cairn.FormatBlock {
 		known = append(known, slices.Sorted(maps.Keys(volumeSpecs))...)
 	}
 	return fmt.Errorf("extra spec %s: is not known; use one of %s, or a driver-qualified one such as zfs:compression: %w",
 		quoteTruncated(key), strings.Join(known, ", "), cairn.ErrInvalid)
 }
+
+// commonSpecs lists the extra specs of both formats that are stored in ShareType.Specs.
+var commonSpecs = []string{cairn.SpecBin, cairn.SpecMemberPromotion, cairn.SpecDefaultReplicas}
 
 // allowedSpecValues lists the valid values of enumerated extra specs.
 var allowedSpecValues = map[string][]string{
@@ -299,7 +309,22 @@ func (s *typeService) ListTypes(ctx context.Context, req *pb.ListTypesRequest) (
 	for t := range filter(v.Types(), callerOf(ctx).canSeeType) {
 		response.Types = append(response.Types, callerOf(ctx).visibleTypePB(v, t))
 	}
+	if req.GetIncludeBuiltIn() {
+		for _, builtIn := range cairn.FailoverTypes() {
+			if t := v.UnstoredType(builtIn.Name); t != nil {
+				response.Types = append(response.Types, unstoredTypePB(v, t))
+			}
+		}
+		slices.SortFunc(response.Types, func(a, b *pb.ShareType) int { return strings.Compare(a.GetName(), b.GetName()) })
+	}
 	return response, nil
+}
+
+// unstoredTypePB converts a built-in type that gets its ID only when it is stored.
+func unstoredTypePB(v *fsm.View, t *cairn.ShareType) *pb.ShareType {
+	out := typePB(v, t)
+	out.Id = t.Name
+	return out
 }
 
 // GetType returns one share type.
@@ -307,6 +332,9 @@ func (s *typeService) GetType(ctx context.Context, req *pb.GetTypeRequest) (*pb.
 	v, err := s.viewForRead(ctx, req.GetRead())
 	if err != nil {
 		return nil, err
+	}
+	if t := v.UnstoredType(req.GetName()); t != nil && req.GetIncludeBuiltIn() && req.GetFormat() == "" {
+		return &pb.GetTypeResponse{Type: unstoredTypePB(v, t)}, nil
 	}
 	t := v.FindType(req.GetName())
 	if format := cairn.Format(req.GetFormat()); format != "" && (t == nil || t.Format != format || string(t.ID()) != req.GetName()) {

@@ -38,6 +38,9 @@ func (s *typeService) UpdateType(ctx context.Context, req *pb.UpdateTypeRequest)
 }
 
 func buildTypeUpdate(v *fsm.View, req *pb.UpdateTypeRequest) (fsm.Command, error) {
+	if v.UnstoredType(req.GetType()) != nil {
+		return nil, fmt.Errorf("type %s: is built in, and can be changed after its first use; until then, create a type with this name to replace it: %w", req.GetType(), cairn.ErrPrecondition)
+	}
 	old := v.FindType(req.GetType())
 	if old == nil {
 		return nil, typeNotFoundError(req.GetType())

@@ -12,6 +12,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers/fence"
 	"github.com/cairn-storage/cairn/drivers/samba"
 	"github.com/cairn-storage/cairn/drivers/tool"
+	"github.com/cairn-storage/cairn/internal/seal"
 )
 
 // SMBConfig configures SMB exports of file shares. SMB is disabled if the section is absent.
@@ -68,8 +69,8 @@ func (n *Node) openSMB(ctx context.Context, guard drivers.Guard) (*fence.FencedE
 // smbAccountFunc returns a function that derives the login of a user rule from the cluster's key.
 func smbAccountFunc(clusterKey []byte) func(cairn.AccessRule) (samba.Account, error) {
 	return func(rule cairn.AccessRule) (samba.Account, error) {
-		password := cairn.LoginPassword(clusterKey, rule.Secret.Salt)
-		if !rule.Secret.Matches(password) {
+		password, err := seal.Key(clusterKey).OpenLoginSecret(rule.Who, rule.Secret)
+		if err != nil || !rule.Secret.Matches(password) {
 			return samba.Account{}, fmt.Errorf("user %s: has the password of another cluster; remove the rule and add it again: %w", rule.Who, cairn.ErrNotSupported)
 		}
 		return samba.Account{Name: rule.Initiator, Password: password, UID: rule.UID}, nil

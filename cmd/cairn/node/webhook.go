@@ -77,7 +77,7 @@ func openWebhooks(n *Node) (all []*webhook.Sender, err error) {
 			URL: config.URL, Secret: secret, Kinds: config.Events, File: filepath.Join(n.config.DataDir, "webhook-"+name),
 			Log: func() webhook.Log { return n.member.View() },
 			Data: func(e *cairn.Event) ([]byte, error) {
-				return protojson.MarshalOptions{EmitDefaultValues: true}.Marshal(server.EventPB(e))
+				return protojson.MarshalOptions{EmitDefaultValues: true}.Marshal(server.EventPBInView(n.member.View(), e))
 			},
 			Report: func(err error) { n.loops.RecordResult(cairn.LoopID{Loop: cairn.LoopWebhook, Instance: name}, err) },
 			Pause:  time.Second, Logger: n.logger.With("webhook", name),

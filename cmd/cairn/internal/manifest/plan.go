@@ -181,8 +181,10 @@ func (p *planner) planTypes(want, have *Manifest) {
 
 // isBuiltIn reports whether manifests can use the type without declaring it.
 func (t *shareType) isBuiltIn() bool {
-	isMirrored := t.name == cairn.MirroredType && t.specs["replication_type"] == string(cairn.ReplicationSync)
-	return isMirrored || t.name == cairn.DefaultType || t.name == cairn.VolumeType
+	builtIn := cairn.FailoverType(t.name)
+	hasFailover := builtIn != nil && t.specs["replication_type"] == string(builtIn.Replication) &&
+		t.specs[cairn.SpecDefaultReplicas] == builtIn.Specs[cairn.SpecDefaultReplicas]
+	return hasFailover || t.name == cairn.DefaultType || t.name == cairn.VolumeType
 }
 
 func shareTypesInUse(m *Manifest) map[string]bool {

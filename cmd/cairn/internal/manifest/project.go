@@ -139,11 +139,12 @@ func (p *projectPlanner) planShareCreation(s *objectPlanner, want *share) *share
 
 // findType returns a declared or existing type, or nil.
 func (p *projectPlanner) findType(name string) *shareType {
-	if t := p.types[name]; t != nil || name != cairn.MirroredType {
+	builtIn := cairn.FailoverType(name)
+	if t := p.types[name]; t != nil || builtIn == nil {
 		return t
 	}
-	// The server stores this built-in type with its first volume.
-	return &shareType{name: name, format: string(cairn.FormatBlock), specs: map[string]string{"snapshot_support": "true", "replication_type": string(cairn.ReplicationSync)}}
+	// The server stores a built-in type with its first share.
+	return &shareType{name: name, format: string(builtIn.Format), specs: map[string]string{"snapshot_support": "true", "replication_type": string(builtIn.Replication)}}
 }
 
 // validateShareDeclaration rejects declared changes to a share that the API cannot make. It also

@@ -101,9 +101,9 @@ func (c class) isVolume() bool { return c.protocol.Traits().Format == cairn.Form
 // typeSpecs returns the extra specs of a type.
 func (s *Service) typeSpecs(ctx context.Context, name string) (map[string]string, error) {
 	response, err := s.Cluster.API().Types().GetType(ctx, &pb.GetTypeRequest{Name: name})
-	switch {
-	case errors.Is(err, cairn.ErrNotFound) && name == cairn.MirroredType: // The first volume stores this type.
-		return map[string]string{"replication_type": string(cairn.ReplicationSync)}, nil
+	switch builtIn := cairn.FailoverType(name); {
+	case errors.Is(err, cairn.ErrNotFound) && builtIn != nil: // The first share stores this type.
+		return map[string]string{"replication_type": string(builtIn.Replication)}, nil
 	case errors.Is(err, cairn.ErrNotFound):
 		return nil, fmt.Errorf("type %.60q: does not exist; see cairn type list: %w", name, cairn.ErrInvalid)
 	}

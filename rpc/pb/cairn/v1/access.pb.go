@@ -277,7 +277,11 @@ type AllowAccessRequest struct {
 	// Key-value pairs that programs keep apart from the user's metadata. See Annotate.
 	Annotations map[string]string `protobuf:"bytes,7,rep,name=annotations,proto3" json:"annotations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// Fail with ALREADY_EXISTS if the client has a rule, instead of changing its level.
-	Exclusive     bool `protobuf:"varint,8,opt,name=exclusive,proto3" json:"exclusive,omitempty"`
+	Exclusive bool `protobuf:"varint,8,opt,name=exclusive,proto3" json:"exclusive,omitempty"`
+	// For kind "user": the password to use instead of a generated one, with 12 to 127 characters. The
+	// request fails if the user already has another one. Earlier releases ignore it, so compare it
+	// with the password in the response.
+	Password      string `protobuf:"bytes,9,opt,name=password,proto3" json:"password,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -366,6 +370,13 @@ func (x *AllowAccessRequest) GetExclusive() bool {
 		return x.Exclusive
 	}
 	return false
+}
+
+func (x *AllowAccessRequest) GetPassword() string {
+	if x != nil {
+		return x.Password
+	}
+	return ""
 }
 
 // AllowAccessResponse holds the rule.
@@ -732,7 +743,9 @@ type ResetPasswordRequest struct {
 	// A share or snapshot that the user has access to.
 	Target *AccessTarget `protobuf:"bytes,2,opt,name=target,proto3" json:"target,omitempty"`
 	// The user, as in the rule.
-	User          string `protobuf:"bytes,3,opt,name=user,proto3" json:"user,omitempty"`
+	User string `protobuf:"bytes,3,opt,name=user,proto3" json:"user,omitempty"`
+	// The password to use instead of a generated one, with 12 to 127 characters.
+	Password      string `protobuf:"bytes,4,opt,name=password,proto3" json:"password,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -784,6 +797,13 @@ func (x *ResetPasswordRequest) GetTarget() *AccessTarget {
 func (x *ResetPasswordRequest) GetUser() string {
 	if x != nil {
 		return x.User
+	}
+	return ""
+}
+
+func (x *ResetPasswordRequest) GetPassword() string {
+	if x != nil {
+		return x.Password
 	}
 	return ""
 }
@@ -1221,7 +1241,7 @@ const file_cairn_v1_access_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\";\n" +
 	"\vNewPassword\x12\x10\n" +
 	"\x03who\x18\x01 \x01(\tR\x03who\x12\x1a\n" +
-	"\bpassword\x18\x02 \x01(\tR\bpassword\"\xe4\x03\n" +
+	"\bpassword\x18\x02 \x01(\tR\bpassword\"\x80\x04\n" +
 	"\x12AllowAccessRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12.\n" +
 	"\x06target\x18\x02 \x01(\v2\x16.cairn.v1.AccessTargetR\x06target\x12\x12\n" +
@@ -1230,7 +1250,8 @@ const file_cairn_v1_access_proto_rawDesc = "" +
 	"\x05level\x18\x05 \x01(\tR\x05level\x12F\n" +
 	"\bmetadata\x18\x06 \x03(\v2*.cairn.v1.AllowAccessRequest.MetadataEntryR\bmetadata\x12O\n" +
 	"\vannotations\x18\a \x03(\v2-.cairn.v1.AllowAccessRequest.AnnotationsEntryR\vannotations\x12\x1c\n" +
-	"\texclusive\x18\b \x01(\bR\texclusive\x1a;\n" +
+	"\texclusive\x18\b \x01(\bR\texclusive\x12\x1a\n" +
+	"\bpassword\x18\t \x01(\tR\bpassword\x1a;\n" +
 	"\rMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
@@ -1260,11 +1281,12 @@ const file_cairn_v1_access_proto_rawDesc = "" +
 	"\x05rules\x18\x01 \x03(\v2\x14.cairn.v1.AccessRuleR\x05rules\x123\n" +
 	"\tpasswords\x18\x02 \x03(\v2\x15.cairn.v1.NewPasswordR\tpasswords\x12\x14\n" +
 	"\x05event\x18\x03 \x01(\x04R\x05event\x12\"\n" +
-	"\x04task\x18\x04 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\x8a\x01\n" +
+	"\x04task\x18\x04 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\xa6\x01\n" +
 	"\x14ResetPasswordRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12.\n" +
 	"\x06target\x18\x02 \x01(\v2\x16.cairn.v1.AccessTargetR\x06target\x12\x12\n" +
-	"\x04user\x18\x03 \x01(\tR\x04user\"\xb6\x01\n" +
+	"\x04user\x18\x03 \x01(\tR\x04user\x12\x1a\n" +
+	"\bpassword\x18\x04 \x01(\tR\bpassword\"\xb6\x01\n" +
 	"\x15ResetPasswordResponse\x121\n" +
 	"\bpassword\x18\x01 \x01(\v2\x15.cairn.v1.NewPasswordR\bpassword\x120\n" +
 	"\atargets\x18\x02 \x03(\v2\x16.cairn.v1.AccessTargetR\atargets\x12\x14\n" +

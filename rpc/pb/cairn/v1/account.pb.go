@@ -1015,7 +1015,9 @@ type Project struct {
 	// Free text.
 	Description string `protobuf:"bytes,3,opt,name=description,proto3" json:"description,omitempty"`
 	// Roles in a disabled project have no effect.
-	Disabled      bool `protobuf:"varint,4,opt,name=disabled,proto3" json:"disabled,omitempty"`
+	Disabled bool `protobuf:"varint,4,opt,name=disabled,proto3" json:"disabled,omitempty"`
+	// Equal to name, for clients that identify every resource by id. Requests ignore it.
+	Id            string `protobuf:"bytes,5,opt,name=id,proto3" json:"id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1076,6 +1078,13 @@ func (x *Project) GetDisabled() bool {
 		return x.Disabled
 	}
 	return false
+}
+
+func (x *Project) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
 }
 
 // CreateProjectRequest describes the project.
@@ -1686,12 +1695,13 @@ const file_cairn_v1_account_proto_rawDesc = "" +
 	"\x14RevokeSessionRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x16\n" +
 	"\x06secret\x18\x02 \x01(\tR\x06secret\"\x17\n" +
-	"\x15RevokeSessionResponse\"~\n" +
+	"\x15RevokeSessionResponse\"\x8e\x01\n" +
 	"\aProject\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12!\n" +
 	"\fdisplay_name\x18\x02 \x01(\tR\vdisplayName\x12 \n" +
 	"\vdescription\x18\x03 \x01(\tR\vdescription\x12\x1a\n" +
-	"\bdisabled\x18\x04 \x01(\bR\bdisabled\"s\n" +
+	"\bdisabled\x18\x04 \x01(\bR\bdisabled\x12\x0e\n" +
+	"\x02id\x18\x05 \x01(\tR\x02id\"s\n" +
 	"\x14CreateProjectRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12+\n" +
 	"\aproject\x18\x02 \x01(\v2\x11.cairn.v1.ProjectR\aproject\"D\n" +

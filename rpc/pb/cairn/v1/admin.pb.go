@@ -267,9 +267,12 @@ func (x *CreateTypeResponse) GetType() *ShareType {
 type ListTypesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Consistency options of the read.
-	Read          *Read `protobuf:"bytes,1,opt,name=read,proto3" json:"read,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Read *Read `protobuf:"bytes,1,opt,name=read,proto3" json:"read,omitempty"`
+	// Include the built-in types that the cluster stores when a share first names them. Until then,
+	// their id is their name.
+	IncludeBuiltIn bool `protobuf:"varint,2,opt,name=include_built_in,json=includeBuiltIn,proto3" json:"include_built_in,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *ListTypesRequest) Reset() {
@@ -307,6 +310,13 @@ func (x *ListTypesRequest) GetRead() *Read {
 		return x.Read
 	}
 	return nil
+}
+
+func (x *ListTypesRequest) GetIncludeBuiltIn() bool {
+	if x != nil {
+		return x.IncludeBuiltIn
+	}
+	return false
 }
 
 // ListTypesResponse holds the types.
@@ -363,9 +373,12 @@ type GetTypeRequest struct {
 	// Consistency options of the read.
 	Read *Read `protobuf:"bytes,2,opt,name=read,proto3" json:"read,omitempty"`
 	// If set, name is the ID or the displayed name of a type of this format.
-	Format        string `protobuf:"bytes,3,opt,name=format,proto3" json:"format,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Format string `protobuf:"bytes,3,opt,name=format,proto3" json:"format,omitempty"`
+	// Include the built-in types that the cluster stores when a share first names them. Until then,
+	// their id is their name.
+	IncludeBuiltIn bool `protobuf:"varint,4,opt,name=include_built_in,json=includeBuiltIn,proto3" json:"include_built_in,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *GetTypeRequest) Reset() {
@@ -417,6 +430,13 @@ func (x *GetTypeRequest) GetFormat() string {
 		return x.Format
 	}
 	return ""
+}
+
+func (x *GetTypeRequest) GetIncludeBuiltIn() bool {
+	if x != nil {
+		return x.IncludeBuiltIn
+	}
+	return false
 }
 
 // GetTypeResponse holds the type.
@@ -3536,15 +3556,17 @@ const file_cairn_v1_admin_proto_rawDesc = "" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12'\n" +
 	"\x04type\x18\x02 \x01(\v2\x13.cairn.v1.ShareTypeR\x04type\"=\n" +
 	"\x12CreateTypeResponse\x12'\n" +
-	"\x04type\x18\x01 \x01(\v2\x13.cairn.v1.ShareTypeR\x04type\"6\n" +
+	"\x04type\x18\x01 \x01(\v2\x13.cairn.v1.ShareTypeR\x04type\"`\n" +
 	"\x10ListTypesRequest\x12\"\n" +
-	"\x04read\x18\x01 \x01(\v2\x0e.cairn.v1.ReadR\x04read\">\n" +
+	"\x04read\x18\x01 \x01(\v2\x0e.cairn.v1.ReadR\x04read\x12(\n" +
+	"\x10include_built_in\x18\x02 \x01(\bR\x0eincludeBuiltIn\">\n" +
 	"\x11ListTypesResponse\x12)\n" +
-	"\x05types\x18\x01 \x03(\v2\x13.cairn.v1.ShareTypeR\x05types\"`\n" +
+	"\x05types\x18\x01 \x03(\v2\x13.cairn.v1.ShareTypeR\x05types\"\x8a\x01\n" +
 	"\x0eGetTypeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\"\n" +
 	"\x04read\x18\x02 \x01(\v2\x0e.cairn.v1.ReadR\x04read\x12\x16\n" +
-	"\x06format\x18\x03 \x01(\tR\x06format\":\n" +
+	"\x06format\x18\x03 \x01(\tR\x06format\x12(\n" +
+	"\x10include_built_in\x18\x04 \x01(\bR\x0eincludeBuiltIn\":\n" +
 	"\x0fGetTypeResponse\x12'\n" +
 	"\x04type\x18\x01 \x01(\v2\x13.cairn.v1.ShareTypeR\x04type\"\x95\x06\n" +
 	"\x11UpdateTypeRequest\x12.\n" +

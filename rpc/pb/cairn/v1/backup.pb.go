@@ -325,7 +325,8 @@ func (x *CreateBackupResponse) GetTask() *Task {
 // ListBackupsRequest names a repository.
 type ListBackupsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Name of the repository.
+	// Name of the repository. Empty means all that the caller may use: those in the configuration of
+	// the node that handles the call, and those that backup schedules name.
 	Repository string `protobuf:"bytes,1,opt,name=repository,proto3" json:"repository,omitempty"`
 	// The project whose backups are listed; "*" means all, and empty means the caller's.
 	Project       string `protobuf:"bytes,2,opt,name=project,proto3" json:"project,omitempty"`
@@ -383,9 +384,11 @@ type ListBackupsResponse struct {
 	// Oldest first.
 	Backups []*Backup `protobuf:"bytes,1,rep,name=backups,proto3" json:"backups,omitempty"`
 	// Why the list may be incomplete, one line each.
-	Warnings      []string `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Warnings []string `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	// If the request names no repository: those that could not be read. warnings has the reasons.
+	UnreadableRepositories []string `protobuf:"bytes,3,rep,name=unreadable_repositories,json=unreadableRepositories,proto3" json:"unreadable_repositories,omitempty"`
+	unknownFields          protoimpl.UnknownFields
+	sizeCache              protoimpl.SizeCache
 }
 
 func (x *ListBackupsResponse) Reset() {
@@ -428,6 +431,13 @@ func (x *ListBackupsResponse) GetBackups() []*Backup {
 func (x *ListBackupsResponse) GetWarnings() []string {
 	if x != nil {
 		return x.Warnings
+	}
+	return nil
+}
+
+func (x *ListBackupsResponse) GetUnreadableRepositories() []string {
+	if x != nil {
+		return x.UnreadableRepositories
 	}
 	return nil
 }
@@ -1209,10 +1219,11 @@ const file_cairn_v1_backup_proto_rawDesc = "" +
 	"\n" +
 	"repository\x18\x01 \x01(\tR\n" +
 	"repository\x12\x18\n" +
-	"\aproject\x18\x02 \x01(\tR\aproject\"]\n" +
+	"\aproject\x18\x02 \x01(\tR\aproject\"\x96\x01\n" +
 	"\x13ListBackupsResponse\x12*\n" +
 	"\abackups\x18\x01 \x03(\v2\x10.cairn.v1.BackupR\abackups\x12\x1a\n" +
-	"\bwarnings\x18\x02 \x03(\tR\bwarnings\"u\n" +
+	"\bwarnings\x18\x02 \x03(\tR\bwarnings\x127\n" +
+	"\x17unreadable_repositories\x18\x03 \x03(\tR\x16unreadableRepositories\"u\n" +
 	"\x13DeleteBackupRequest\x12\x1e\n" +
 	"\n" +
 	"repository\x18\x01 \x01(\tR\n" +

@@ -40,7 +40,8 @@ type BackupServiceClient interface {
 	// when the backup is complete, unless no_wait is set. The backup continues if the caller
 	// disconnects. Backups of one share run sequentially.
 	CreateBackup(ctx context.Context, in *CreateBackupRequest, opts ...grpc.CallOption) (*CreateBackupResponse, error)
-	// ListBackups returns the backups in a repository, as seen from the node that handles the call.
+	// ListBackups returns the backups in one repository or in all, as seen from the node that handles
+	// the call.
 	ListBackups(ctx context.Context, in *ListBackupsRequest, opts ...grpc.CallOption) (*ListBackupsResponse, error)
 	// DeleteBackup removes a backup, and prunes the data that no other backup needs.
 	DeleteBackup(ctx context.Context, in *DeleteBackupRequest, opts ...grpc.CallOption) (*DeleteBackupResponse, error)
@@ -146,7 +147,8 @@ type BackupServiceServer interface {
 	// when the backup is complete, unless no_wait is set. The backup continues if the caller
 	// disconnects. Backups of one share run sequentially.
 	CreateBackup(context.Context, *CreateBackupRequest) (*CreateBackupResponse, error)
-	// ListBackups returns the backups in a repository, as seen from the node that handles the call.
+	// ListBackups returns the backups in one repository or in all, as seen from the node that handles
+	// the call.
 	ListBackups(context.Context, *ListBackupsRequest) (*ListBackupsResponse, error)
 	// DeleteBackup removes a backup, and prunes the data that no other backup needs.
 	DeleteBackup(context.Context, *DeleteBackupRequest) (*DeleteBackupResponse, error)

@@ -1,0 +1,73 @@
+package server
+
+import (
+	"errors"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/fsm"
+	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
+)
+
+func TestReplicatedTypesAreStoredByTheirFirstShare(t *testing.T) {
+	for _, name := range []string{cairn.ReplicatedType, cairn.ReplicatedVolumeType} {
+		t.Run(name, func(t *testing.T) {
+			c := newTestCluster(t, 3)
+			c.serveVolumes("dir", "dir", "dir")
+			api, ctx := c.newUserClient("ann", cairn.UserMember, "web"), t.Context()
+			countListed := func(includeBuiltIn bool) int {
+				list, err := api.Types().ListTypes(ctx, &pb.ListTypesRequest{IncludeBuiltIn: includeBuiltIn})
+				if err != nil {
+					t.Fatal(err)
+				}
+				return len(slices.DeleteFunc(list.GetTypes(), func(t *pb.ShareType) bool { return t.GetName() != name }))
+			}
+			if stored, offered := countListed(false), countListed(true); stored != 0 || offered != 1 {
+				t.Errorf("before the first use: %d stored, %d offered", stored, offered)
+			}
+			created, err := api.Shares().CreateShare(ctx, &pb.CreateShareRequest{Name: "two", Size: gib, Type: name})
+			if err != nil || len(created.GetShare().GetReplicas()) != 2 || len(created.GetNotes()) > 0 {
+				t.Fatalf("default replicas: %v, %v", created, err)
+			}
+			if stored, offered := countListed(false), countListed(true); stored != 1 || offered != 1 || c.machine.View().Type(name).Failover != cairn.FailoverAuto {
+				t.Errorf("after the first use: %d stored, %d offered", stored, offered)
+			}
+			created, err = api.Shares().CreateShare(ctx, &pb.CreateShareRequest{Name: "one", Size: gib, Type: name, Replicas: 1})
+			if err != nil || !strings.Contains(strings.Join(created.GetNotes(), ""), "with one replica no node can take over") {
+				t.Errorf("one replica: %v, %v", created, err)
+			}
+		})
+	}
+}
+
+func TestOwnTypeNamedReplicatedIsRetained(t *testing.T) {
+	c := newTestCluster(t, 2)
+	c.mustApply(&fsm.CreateType{Type: cairn.ShareType{Name: cairn.ReplicatedType, Format: cairn.FormatFiles}})
+	created, err := c.adminClient().Shares().CreateShare(t.Context(), &pb.CreateShareRequest{Name: "docs", Size: gib, Type: cairn.ReplicatedType})
+	if err != nil || len(created.GetShare().GetReplicas()) != 1 || c.machine.View().Type(cairn.ReplicatedType).Failover == cairn.FailoverAuto {
+		t.Errorf("CreateShare() = %v, %v", created, err)
+	}
+}
+
+// A node of an earlier release would reject the command, so every node must.
+func TestReplicatedTypeWaitsForUpgrade(t *testing.T) {
+	c := newTestClusterAtVersion(t, 2, fsm.BuiltInTypesVersion-1)
+	_, err := c.adminClient().Shares().CreateShare(t.Context(), &pb.CreateShareRequest{Name: "docs", Size: gib, Type: cairn.ReplicatedType})
+	if !errors.Is(err, cairn.ErrNotSupported) || c.machine.View().UnstoredType(cairn.ReplicatedType) != nil {
+		t.Errorf("CreateShare() = %v", err)
+	}
+}
+
+func TestInvalidDefaultReplicasAreRejected(t *testing.T) {
+	for name, specs := range map[string]map[string]string{
+		"zero":           {cairn.SpecDefaultReplicas: "0", "replication_type": "dr"},
+		"too many":       {cairn.SpecDefaultReplicas: "999", "replication_type": "dr"},
+		"no replication": {cairn.SpecDefaultReplicas: "2"},
+	} {
+		if _, err := parseShareType(&pb.ShareType{Name: "t", Specs: specs}); !errors.Is(err, cairn.ErrInvalid) {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+}
