@@ -197,6 +197,7 @@ func commandCases() []commandCase {
 		{role: administrator, line: "quota set $PROJECT --user guest --groups 20"},
 		{role: projectReader, line: "quota show $PROJECT --user guest"},
 		{role: clusterReader, line: "quota list"},
+		{role: projectReader, line: "project list"},
 
 		{role: administrator, line: "user create guest --role reader --out $DIR/guest.toml"},
 		{role: administrator, line: "user add visitor"},

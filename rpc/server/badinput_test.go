@@ -152,7 +152,7 @@ func badRequests(csr []byte) map[string]badRequest {
 		"duplicate, other metadata": {createShareCall(&pb.CreateShareRequest{Name: "full", Size: 10 * gib, Metadata: map[string]string{"a": "b"}}),
 			cairn.ErrExists, "metadata"},
 		"source is a name":        {createShareCall(&pb.CreateShareRequest{Name: "a", SourceSnapshot: "new"}), cairn.ErrInvalid, "ID of a snapshot"},
-		"two sources":             {createShareCall(&pb.CreateShareRequest{Name: "a", SourceSnapshot: testID(5), SourceShare: "b"}), cairn.ErrInvalid, "both a snapshot and a share"},
+		"two sources":             {createShareCall(&pb.CreateShareRequest{Name: "a", SourceSnapshot: testID(5), SourceShare: "b"}), cairn.ErrInvalid, "both a snapshot and current data"},
 		"copy of a missing share": {createShareCall(&pb.CreateShareRequest{Name: "a", SourceShare: "b"}), cairn.ErrNotFound, "b"},
 		"source unknown":          {createShareCall(&pb.CreateShareRequest{Name: "a", SourceSnapshot: testID(5)}), cairn.ErrNotFound, testID(5)},
 		"token of 129 characters": {createShareCall(&pb.CreateShareRequest{Mutation: &pb.Mutation{Token: strings.Repeat("t", 129)}, Name: "a", Size: gib}), cairn.ErrInvalid, "at most 128"},

@@ -27,6 +27,14 @@ type creation struct {
 	preferredProtocol cairn.Protocol
 }
 
+// kind returns what messages call the new share. Its protocol is not known yet.
+func (c *creation) kind() cairn.Kind {
+	if c.Share.Format == cairn.FormatBlock {
+		return cairn.KindVolume
+	}
+	return cairn.KindShare
+}
+
 // CreateShare places and creates a share or volume.
 func (s *shareService) CreateShare(ctx context.Context, req *pb.CreateShareRequest) (*pb.CreateShareResponse, error) {
 	c, err := parseCreateShareRequest(callerOf(ctx), req.GetProject(), req)
@@ -117,7 +125,7 @@ func (s *shareService) ManageShare(ctx context.Context, req *pb.ManageShareReque
 		return nil, err
 	}
 	if req.GetId() != "" && out.id != string(c.Share.ID) {
-		return nil, fmt.Errorf("%s %s: exists with another ID: %w", c.Share.Ref().Kind, c.Share.Name, cairn.ErrExists)
+		return nil, fmt.Errorf("%s %s: exists with another ID: %w", c.kind(), c.Share.Name, cairn.ErrExists)
 	}
 	share, err := s.createdSharePB(out)
 	if err != nil {
@@ -132,14 +140,14 @@ func (c *creation) validateAndAssignID(project string) (err error) {
 	if c.Share.Project, err = c.caller.resolveProject(project); err != nil {
 		return err
 	}
-	if err := checkName(c.Share.Ref().Kind, c.Share.Name); err != nil {
+	if err := checkName(c.kind(), c.Share.Name); err != nil {
 		return err
 	}
 	if c.Source != "" && !isID(c.Source) {
 		return fmt.Errorf("source snapshot %s: want the ID of a snapshot: %w", quoteTruncated(c.Source), cairn.ErrInvalid)
 	}
 	if c.Source != "" && c.CopyOf != "" {
-		return fmt.Errorf("%s %s: cannot be created from both a snapshot and current data: %w", c.Share.Ref().Kind, c.Share.Name, cairn.ErrInvalid)
+		return fmt.Errorf("%s %s: cannot be created from both a snapshot and current data: %w", c.kind(), c.Share.Name, cairn.ErrInvalid)
 	}
 	if !c.IsClone() || c.Share.Size != 0 {
 		if err := cairn.CheckSize(c.Share.Size); err != nil {
@@ -171,7 +179,7 @@ func (s *Server) commitCreateShare(ctx context.Context, m *pb.Mutation, c *creat
 		replay: func(string) fsm.Command { return c.ReplayCommand() },
 	})
 	if c.Exists && errors.Is(err, cairn.ErrNotFound) {
-		return out, fmt.Errorf("%s %s: another one with that name was deleted concurrently; try again: %w", c.Share.Ref().Kind, c.Share.Name, cairn.ErrBusy)
+		return out, fmt.Errorf("%s %s: another one with that name was deleted concurrently; try again: %w", c.kind(), c.Share.Name, cairn.ErrBusy)
 	}
 	return out, err
 }

@@ -60,22 +60,28 @@ func formatAccessRuleTarget(t *pb.AccessTarget) string {
 }
 
 func (a *App) newAccessAllowCmd() *cobra.Command {
-	return a.newCommand(commandSpec{
+	var password passwordFlags
+	return password.addTo(a.newCommand(commandSpec{
 		use: "allow", args: []arg{shareArg, kindArg, whoArg, levelArg}, short: "Give a client access to a share",
 		long: `Give a client access to a share. LEVEL is rw (read and write) or ro (read only). If the client already has access, its
-level changes and its password stays the same.` + passwordHelp,
+level changes and its password stays the same.` + passwordHelp + chosenPasswordHelp,
 		example: `
 cairn access allow docs ip 10.0.0.0/8 ro
-cairn access allow docs user alice rw`,
+cairn access allow docs user alice rw
+cairn access allow docs user bob rw --password`,
 		features: withOutput | withProject | withDryRun | withWait,
 		run: func(ctx context.Context, r *runner, args []string) error {
-			return allowAccess(ctx, r, r.newAccessRuleTarget(args[0], ""), args[1], args[2], args[3])
+			return allowAccess(ctx, r, r.newAccessRuleTarget(args[0], ""), args[1], args[2], args[3], &password)
 		},
-	})
+	}))
 }
 
-func allowAccess(ctx context.Context, r *runner, target *pb.AccessTarget, kind, who, level string) error {
-	in := &pb.AllowAccessRequest{Mutation: r.newMutationOptions(), Target: target, Kind: kind, Who: who, Level: level}
+func allowAccess(ctx context.Context, r *runner, target *pb.AccessTarget, kind, who, level string, password *passwordFlags) error {
+	chosen, err := password.read(ctx, r)
+	if err != nil {
+		return err
+	}
+	in := &pb.AllowAccessRequest{Mutation: r.newMutationOptions(), Target: target, Kind: kind, Who: who, Level: level, Password: chosen}
 	resp, err := r.AllowAccess(ctx, in)
 	if err != nil {
 		return err
@@ -89,15 +95,13 @@ func allowAccess(ctx context.Context, r *runner, target *pb.AccessTarget, kind, 
 	if r.flags.change.dryRun {
 		resp.Password = nil // A dry run's password is never valid.
 	}
-	var passwords []*pb.NewPassword
-	if resp.GetPassword() != nil {
-		passwords = append(passwords, resp.GetPassword())
-	} else if rule.GetKind() == string(cairn.AccessUser) && !r.flags.change.dryRun {
+	if resp.GetPassword() == nil && rule.GetKind() == string(cairn.AccessUser) && !r.flags.change.dryRun {
 		r.notef("user %s keeps its password", cmp.Or(rule.GetLogin(), rule.GetWho()))
 	}
+	passwords, ignoredErr := r.passwordsToShow(chosen, resp.GetPassword())
 	res := ruleView.newRowResult(rule)
 	res.messages[0] = resp
-	return errors.Join(r.printRulesAndPasswords(res, passwords), waitErr)
+	return errors.Join(r.printRulesAndPasswords(res, passwords), cmp.Or(ignoredErr, waitErr))
 }
 
 var passwordView = view[*pb.NewPassword]{

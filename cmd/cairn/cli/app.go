@@ -41,6 +41,8 @@ type App struct {
 	// prepareServer changes process-wide settings. It is nil where the App does not own the
 	// process.
 	prepareServer func() error
+	// isPackaged is true if systemd starts the server on this machine.
+	isPackaged bool
 }
 
 // Main runs the command in args and returns the process's exit code. Cancelling ctx interrupts the
@@ -51,6 +53,7 @@ func Main(ctx context.Context, args []string, getenv func(string) string, stdin 
 		Terminal: isTerminal, Now: time.Now, Hostname: os.Hostname, Dial: client.Dial,
 		Initiator:     func() (string, error) { return disk.InitiatorName("/") },
 		prepareServer: process.PrepareServer,
+		isPackaged:    hasPackagedUnit(),
 	}
 	return app.Run(ctx, args)
 }
@@ -73,11 +76,11 @@ func (a *App) Run(ctx context.Context, args []string) int {
 	}
 	if exit, ok := errors.AsType[*exitCodeError](err); ok {
 		if exit.err != nil {
-			fmt.Fprintln(a.Stderr, formatError(exit.err))
+			fmt.Fprintln(a.Stderr, a.formatErrorForHost(exit.err))
 		}
 		return exit.code
 	}
-	fmt.Fprintln(a.Stderr, formatError(err))
+	fmt.Fprintln(a.Stderr, a.formatErrorForHost(err))
 	return exitCode(err)
 }
 

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"context"
+	"fmt"
 	"strings"
 	"time"
 
@@ -83,12 +84,19 @@ backup is complete. If it is interrupted, the backup continues; cairn task cance
 
 func (a *App) newBackupListCmd() *cobra.Command {
 	return a.newCommand(commandSpec{
-		use: "list", args: []arg{{name: "REPO"}, {"[SHARE]", completeAnyShare}}, short: "List the backups in a repository", features: withOutput | withProject | noDeadline,
-		long: "List the backups in a repository, or those of one share, oldest first. Backups remain after their share is deleted.",
+		use: "list", args: []arg{{name: "[REPO]"}, {"[SHARE]", completeAnyShare}}, short: "List the backups in one repository, or in all", features: withOutput | withProject | noDeadline,
+		long: `List the backups in a repository, or those of one share or volume, oldest first. Backups remain after their share is deleted.
+
+Without REPO, or with '*', it lists all repositories that you may use. If one cannot be read, it lists the others, names that
+one, and exits with 1.`,
+		example: "cairn backup list\ncairn backup list offsite docs\ncairn backup list '*' volume/db",
 		run: func(ctx context.Context, r *runner, args []string) error {
 			share := ""
 			if len(args) > 1 {
 				share = args[1]
+			}
+			if len(args) == 0 || args[0] == "*" {
+				return r.printAllBackups(ctx, share)
 			}
 			found, err := r.listBackups(ctx, args[0], share)
 			if err != nil {
@@ -99,24 +107,47 @@ func (a *App) newBackupListCmd() *cobra.Command {
 	})
 }
 
-// listBackups returns the backups that match a selector such as "docs", "docs@2026-12-22" or
-// "docs@4bba301e". An empty selector matches all.
+// printAllBackups prints the backups of all repositories, and then fails if one was unreadable.
+func (r *runner) printAllBackups(ctx context.Context, selector string) error {
+	resp, err := r.ListBackups(ctx, &pb.ListBackupsRequest{})
+	if err != nil {
+		return err
+	}
+	r.printWarnings(resp.GetWarnings())
+	withRepository := backupView
+	withRepository.columns = append([]Column[*pb.Backup]{
+		{Header: "REPO", Cell: func(_ formatter, b *pb.Backup) string { return b.GetRepository() }},
+	}, backupView.columns...)
+	err = r.print(withRepository.newListResult(selectBackups(resp.GetBackups(), selector), r.appendProjectName("no backups found")))
+	if unreadable := resp.GetUnreadableRepositories(); err == nil && len(unreadable) > 0 {
+		return fmt.Errorf("backup list: is incomplete, because %s could not be read; see the warnings", strings.Join(unreadable, ", "))
+	}
+	return err
+}
+
+// listBackups returns the backups in a repository that match a selector.
 func (r *runner) listBackups(ctx context.Context, repository, selector string) ([]*pb.Backup, error) {
 	ctx, cancel := withCopyTimeout(ctx)
 	defer cancel()
 	resp, err := r.ListBackups(ctx, &pb.ListBackupsRequest{Repository: repository})
 	r.printWarnings(resp.GetWarnings())
-	if err != nil || selector == "" {
-		return resp.GetBackups(), err
+	return selectBackups(resp.GetBackups(), selector), err
+}
+
+// selectBackups returns the backups that match a selector such as "docs", "docs@2026-12-22" or
+// "docs@4bba301e". An empty selector matches all.
+func selectBackups(all []*pb.Backup, selector string) []*pb.Backup {
+	if selector == "" {
+		return all
 	}
 	share, timeOrID, _ := strings.Cut(trimKindPrefix(cairn.KindShare, selector), "@")
 	var found []*pb.Backup
-	for _, b := range resp.GetBackups() {
+	for _, b := range all {
 		if b.GetShare() == share && (strings.HasPrefix(b.GetCreatedAt(), timeOrID) || b.GetId() == timeOrID) {
 			found = append(found, b)
 		}
 	}
-	return found, nil
+	return found
 }
 
 // printWarnings prints a response's warnings on stderr.

@@ -65,7 +65,7 @@ The command fails while another node of the cluster is running. --dry-run only s
 			return err
 		}
 		fmt.Fprintln(a.Stdout, out)
-		a.notef("start this node with: cairn server --config %s; then use the cluster with: export CAIRN_CONFIG=%s", path, out)
+		a.notef("start this node with: %s; then use the cluster with: export CAIRN_CONFIG=%s", a.startCommand(path), out)
 		for _, other := range restore.Nodes() {
 			if other != restore.Node {
 				a.notef("then rejoin the other nodes, for example with: cairn node token create --name %s --rejoin", other)

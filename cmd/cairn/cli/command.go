@@ -114,6 +114,9 @@ var commonAliases = map[string][]string{
 }
 
 func unknownCommandError(cmd *cobra.Command, typed string) error {
+	if instead := realCommands[commandName(cmd)+" "+typed]; instead != "" {
+		return usagef("%s: unknown command %q; use: %s", commandName(cmd), typed, instead)
+	}
 	cmd.SuggestionsMinimumDistance = 2
 	if near := cmd.SuggestionsFor(typed); len(near) > 0 {
 		return usagef("%s: unknown command %q; did you mean %s?", commandName(cmd), typed, strings.Join(near, " or "))

@@ -135,7 +135,7 @@ func completePools(ctx context.Context, r *runner, _ []string) ([]string, error)
 }
 
 func completeTypes(ctx context.Context, r *runner, _ []string) ([]string, error) {
-	resp, err := r.ListTypes(ctx, &pb.ListTypesRequest{Read: r.readOptions()})
+	resp, err := r.ListTypes(ctx, &pb.ListTypesRequest{Read: r.readOptions(), IncludeBuiltIn: true})
 	return mapToStrings(resp.GetTypes(), (*pb.ShareType).GetName), err
 }
 

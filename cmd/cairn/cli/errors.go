@@ -43,7 +43,7 @@ var errorClasses = []struct {
 	{cairn.ErrPrecondition, exitPrecondition, ""},
 	{cairn.ErrQuota, exitPrecondition, "see: cairn quota show"},
 	{cairn.ErrCapacity, exitPrecondition, "see why no pool fits: cairn placement explain --size SIZE"},
-	{cairn.ErrNoSpace, exitPrecondition, "free some space, or extend the share"},
+	{cairn.ErrNoSpace, exitPrecondition, "free some space, or extend it"},
 	{cairn.ErrDataLoss, exitPrecondition, "nothing was changed"},
 	{cairn.ErrNotSupported, exitPrecondition, "see: cairn pool list -o wide, cairn type list -o wide"},
 	{cairn.ErrUpgrade, exitPrecondition, "upgrade the oldest node, see: cairn node list -o wide"},

@@ -34,6 +34,11 @@ func (srv *fakeServer) CreateBackup(_ context.Context, in *pb.CreateBackupReques
 }
 
 func (srv *fakeServer) ListBackups(_ context.Context, in *pb.ListBackupsRequest) (*pb.ListBackupsResponse, error) {
+	if in.GetRepository() == "" {
+		return &pb.ListBackupsResponse{
+			Backups: newTestBackups(), UnreadableRepositories: []string{"usb"}, Warnings: []string{"repository usb: was not listed: no such directory"},
+		}, nil
+	}
 	if in.GetRepository() == "new" {
 		return &pb.ListBackupsResponse{}, nil
 	}

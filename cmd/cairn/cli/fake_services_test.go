@@ -374,7 +374,7 @@ func (srv *fakeServer) AllowAccess(_ context.Context, in *pb.AllowAccessRequest)
 		rule := &pb.AccessRule{Id: aliceID + "9", Kind: in.GetKind(), Who: in.GetWho(), Level: in.GetLevel(), State: "applying", CreatedAt: timestampAgo(0)}
 		resp := &pb.AllowAccessResponse{Rule: proto.Clone(rule).(*pb.AccessRule), Event: srv.lastEventSeq()}
 		if in.GetKind() == "user" {
-			resp.Password = &pb.NewPassword{Who: in.GetWho(), Password: "MFRGGZDFMZTWQ2LK"}
+			resp.Password = &pb.NewPassword{Who: in.GetWho(), Password: cmp.Or(in.GetPassword(), "MFRGGZDFMZTWQ2LK")}
 		}
 		if !in.GetMutation().GetDryRun() {
 			srv.rules = append(srv.rules, rule)
@@ -385,6 +385,7 @@ func (srv *fakeServer) AllowAccess(_ context.Context, in *pb.AllowAccessRequest)
 	})
 }
 
+// ResetPassword ignores a chosen password, as earlier releases do.
 func (srv *fakeServer) ResetPassword(_ context.Context, in *pb.ResetPasswordRequest) (*pb.ResetPasswordResponse, error) {
 	return withLock(srv, func() (*pb.ResetPasswordResponse, error) {
 		resp := &pb.ResetPasswordResponse{Targets: []*pb.AccessTarget{{Share: docsID}}, Event: srv.lastEventSeq()}

@@ -86,7 +86,7 @@ database that spans several shares and volumes can therefore recover from it as 
 
 Clients are paused for at most half a second. If that is not enough, no snapshot is kept, and the command says why (exit
 code 5); you can repeat it with the same name. Each member has a snapshot with that name, too: see cairn snapshot list.`,
-		example:  "cairn group snapshot create shop --name before-upgrade",
+		example:  "cairn group snapshot create shop before-upgrade",
 		features: withOutput | withProject | withDryRun | withWait,
 		run: func(ctx context.Context, r *runner, args []string) error {
 			if in.Name == "" {

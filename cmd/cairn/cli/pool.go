@@ -43,6 +43,10 @@ func poolRef(p *pb.Pool) string { return string(cairn.KindPool) + "/" + p.GetNam
 
 func formatPoolState(p *pb.Pool) string {
 	switch {
+	case p.GetFault().GetCode() == string(cairn.FaultPool) && p.GetFrozen():
+		return "frozen (missing)"
+	case p.GetFault().GetCode() == string(cairn.FaultPool):
+		return "missing"
 	case p.GetFrozen():
 		return formatStatus("frozen", p.GetFault())
 	case p.GetFault() != nil:

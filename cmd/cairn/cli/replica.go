@@ -3,6 +3,7 @@ package cli
 import (
 	"context"
 	"fmt"
+	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -85,7 +86,7 @@ A synchronous volume gets a mirror. With --async it gets a standby that hosts ne
 	})
 	cmd.Flags().BoolVar(&in.Async, "async", false, "for a synchronous volume: add an asynchronous standby instead of a mirror")
 	cmd.Flags().StringVar(&in.Zone, "zone", "", "only pools of nodes in this zone")
-	cmd.Flags().StringVar(&in.Pool, "pool", "", "only this pool, as `NODE/POOL`")
+	cmd.Flags().StringVar(&in.Pool, "pool", "", "only this pool, as `NODE/POOL`, or NODE if it has one pool")
 	mustRegisterCompletion(cmd, "zone", a.completeFlag(completeZones))
 	mustRegisterCompletion(cmd, "pool", a.completeFlag(completePools))
 	return cmd
@@ -143,7 +144,7 @@ them (cairn share create --from-snapshot) and delete them (cairn snapshot delete
 			case err != nil:
 				return err
 			case diverged:
-				return r.print(snapshotView.newListResult(resp.GetDiverged(), "no diverged snapshots of share "+share))
+				return r.print(snapshotView.newListResult(resp.GetDiverged(), "no diverged snapshots of "+strings.Replace(shareNameToRef(share), "/", " ", 1)))
 			}
 			if resp.GetWaits() != "" {
 				r.notef("%s waits: %s", shareNameToRef(share), resp.GetWaits())

@@ -43,10 +43,11 @@ Flags:
 // newRootCmd builds the whole command tree.
 func (a *App) newRootCmd() *cobra.Command {
 	root := a.newParentCommand("cairn", "A storage cluster in one binary",
-		a.newServerCmd(), a.newDevCmd(), a.newStatusCmd(), a.newClusterCmd(), a.newNodeCmd(), a.newPoolCmd(), a.newTypeCmd(), a.newShareCmd(), a.newVolumeCmd(), a.newReplicaCmd(), a.newFailoverDrillCmd(), a.newSnapshotCmd(), a.newGroupCmd(), a.newScheduleCmd(), a.newBackupCmd(), a.newAccessCmd(), a.newQuotaCmd(),
+		a.newServerCmd(), a.newDevCmd(), a.newStatusCmd(), a.newClusterCmd(), a.newNodeCmd(), a.newPoolCmd(), a.newTypeCmd(), a.newShareCmd(), a.newVolumeCmd(), a.newReplicaCmd(), a.newFailoverDrillCmd(), a.newSnapshotCmd(), a.newGroupCmd(), a.newScheduleCmd(), a.newBackupCmd(), a.newAccessCmd(), a.newProjectCmd(), a.newQuotaCmd(),
 		a.newShareNetworkCmd(), a.newShareServerCmd(), a.newSecurityServiceCmd(), a.newSegmentRangeCmd(),
 		a.newApplyCmd(), a.newDiffCmd(), a.newExportCmd(), a.newTakeoverCmd(), a.newCSICmd(),
 		a.newTaskCmd(), a.newUserCmd(), a.newEventsCmd(), a.newHistoryCmd(), a.newTopCmd(), a.newWhyCmd(), a.newPlacementCmd(), a.newRebalanceCmd(), a.newChaosCmd(), a.newDoctorCmd(), a.newSupportBundleCmd(), a.newCompletionCmd(), a.newVersionCmd())
+	addCommonForms(root)
 	root.Long = rootLong
 	root.SilenceErrors, root.SilenceUsage = true, true
 	root.CompletionOptions.DisableDefaultCmd = true

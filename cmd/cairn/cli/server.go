@@ -95,12 +95,12 @@ server itself lacks the capability to load modules.`,
 }
 
 func (a *App) newNodeJoinCmd() *cobra.Command {
-	return a.newLocalCommand(&cobra.Command{
+	return a.newLocalCommandWithPath(&cobra.Command{
 		Use: "join", Short: "Join this machine to a cluster with a token", Example: "  cairn node join - --config /etc/cairn/cairn.toml < token",
 		Long: `Join this machine to a cluster, with a token from cairn node token create. You can repeat the command until it succeeds; then
 the token is used up. TOKEN is a secret: "-" reads it from stdin, which keeps it out of the process list. Then start the
-node with cairn server.`,
-	}, []arg{{name: "TOKEN"}}, func(ctx context.Context, cfg node.Config, args []string) error {
+node with cairn server or, if you installed the package, with systemctl.`,
+	}, []arg{{name: "TOKEN"}}, func(ctx context.Context, cfg node.Config, path string, args []string) error {
 		token := args[0]
 		if token == "-" {
 			text, err := io.ReadAll(io.LimitReader(a.Stdin, 1<<16))
@@ -114,7 +114,7 @@ node with cairn server.`,
 		if err := node.Join(ctx, cfg, token); err != nil {
 			return err
 		}
-		a.notef("this machine is now a member; start it with: cairn server --config FILE")
+		a.notef("this machine is now a member; start it with: %s", a.startCommand(path))
 		return nil
 	})
 }
@@ -123,13 +123,13 @@ func (a *App) newClusterInitCmd() *cobra.Command {
 	var name, out string
 	var force bool
 	var timeoutScale int
-	cmd := a.newLocalCommand(&cobra.Command{
+	cmd := a.newLocalCommandWithPath(&cobra.Command{
 		Use: "init", Short: "Create a cluster with this machine as its first node",
 		Example: "  cairn cluster init --config /etc/cairn/cairn.toml --name berlin",
 		Long: `Create a cluster with this machine as its first node: its CA, its keys and the first administrator. The administrator's client
 configuration is written beside the data directory, or to --out, readable only by its owner, and its path is printed. Then
-start the node with cairn server.`,
-	}, nil, func(ctx context.Context, cfg node.Config, _ []string) (err error) {
+start the node with cairn server or, if you installed the package, with systemctl.`,
+	}, nil, func(ctx context.Context, cfg node.Config, path string, _ []string) (err error) {
 		if err := cairn.CheckName("cluster", name); err != nil {
 			return err
 		}
@@ -138,7 +138,7 @@ start the node with cairn server.`,
 		}
 		reportSuccess := func() {
 			fmt.Fprintln(a.Stdout, out)
-			a.notef("start the node with: cairn server --config FILE; then use the cluster with: export CAIRN_CONFIG=%s", out)
+			a.notef("start the node with: %s; then use the cluster with: export CAIRN_CONFIG=%s", a.startCommand(path), out)
 		}
 		file, err := openSecretFile(out, force)
 		if errors.Is(err, cairn.ErrExists) {

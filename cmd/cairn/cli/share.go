@@ -87,7 +87,8 @@ func (a *App) newShareCreateCmd(n shareKind) *cobra.Command {
 	in := &pb.CreateShareRequest{}
 	var bytes sizeFlag
 	var metadata keyValues
-	cmd := n.newCommand(a, commandSpec{
+	var cmd *cobra.Command
+	cmd = n.newCommand(a, commandSpec{
 		use: "create", args: []arg{{name: "NAME"}}, short: "Create a share",
 		long: `Create a share and wait until it can be used.
 
@@ -106,18 +107,23 @@ cairn share create docs --size 10GiB --dry-run`,
 		features: withOutput | withProject | withDryRun | withWait,
 		run: func(ctx context.Context, r *runner, args []string) error {
 			in.Mutation, in.Name, in.Size, in.Metadata = r.newMutationOptions(), args[0], int64(bytes), metadata
+			if !cmd.Flags().Changed("replicas") {
+				in.Replicas = 0 // The type decides.
+			}
 			return createShare(ctx, r, n, in)
 		},
 	})
 	cmd.Flags().Var(&bytes, "size", "size, such as 10GiB (default with --from or --from-snapshot: that of the source)")
 	typeHelp := n.adaptHelpText("share type")
 	if n == volumes {
-		typeHelp += "; the built-in type " + cairn.MirroredType + " replicates synchronously"
+		typeHelp += "; the built-in type " + cairn.MirroredType + " replicates synchronously, and " + cairn.ReplicatedVolumeType + " asynchronously"
+	} else {
+		typeHelp += "; the built-in type " + cairn.ReplicatedType + " fails over automatically"
 	}
 	cmd.Flags().StringVar(&in.Type, "type", "", typeHelp+" (default: "+n.defaultType+")")
 	cmd.Flags().StringVar(&in.Zone, "zone", "", "only pools of nodes in this zone")
 	a.addAffinityFlags(cmd, &in.Near, &in.ApartFrom)
-	const replicasHelp = "number of replicas, on different nodes; types created without replication_type allow only one"
+	const replicasHelp = "number of replicas, on different nodes; types created without replication_type allow only one, and default_replicas changes the default"
 	if n == fileShares {
 		cmd.Flags().Int32Var(&in.Replicas, "replicas", 1, replicasHelp)
 	} else {
@@ -142,6 +148,9 @@ cairn share create docs --size 10GiB --dry-run`,
 
 func createShare(ctx context.Context, r *runner, n shareKind, in *pb.CreateShareRequest) error {
 	in.Format = string(n.requestFormat)
+	if cairn.FailoverType(in.GetType()) != nil {
+		in.Format = string(n.format) // The server then explains a type of the other kind.
+	}
 	if err := cairn.CheckName(string(n.kind), in.GetName()); err != nil {
 		return err
 	}

@@ -55,7 +55,7 @@ With --cut-over manual the new replica is kept up to date until you run the comm
 			return r.print(shareView.newRowResult(share))
 		},
 	})
-	cmd.Flags().StringVar(&in.Pool, "to", "", "destination pool, as `NODE/POOL`")
+	cmd.Flags().StringVar(&in.Pool, "to", "", "destination pool, as `NODE/POOL`, or NODE if it has one pool")
 	cmd.Flags().StringVar(&in.Replica, "from", "", "the replica to move, by its `NODE` or ID (default: the active one)")
 	when.register(cmd)
 	mustRegisterCompletion(cmd, "to", a.completeFlag(completePools))

@@ -119,7 +119,7 @@ func (a *App) newSnapshotListCmd() *cobra.Command {
 			none := r.appendProjectName("no snapshots")
 			if len(args) > 0 {
 				in.Share = trimKindPrefix(cairn.KindShare, args[0])
-				none = "no snapshots of share " + in.Share
+				none = "no snapshots of " + strings.Replace(shareNameToRef(in.Share), "/", " ", 1)
 			}
 			snapshots, err := r.listSnapshots(ctx, in)
 			if err != nil {
@@ -183,16 +183,17 @@ func (a *App) newSnapshotDeleteCmd() *cobra.Command {
 }
 
 func (a *App) newSnapshotAllowCmd() *cobra.Command {
-	return a.newCommand(commandSpec{
+	var password passwordFlags
+	return password.addTo(a.newCommand(commandSpec{
 		use: "allow", args: []arg{anyShareArg, {"SNAPSHOT", completeSnapshots}, kindArg, whoArg}, short: "Give a client access to a snapshot",
 		long: `Let a client mount a snapshot read-only at its own address, which cairn snapshot show prints. The access rules of the share do
 not apply to snapshots.` + passwordHelp,
 		example:  "cairn snapshot allow docs before ip 10.0.0.0/8",
 		features: withOutput | withProject | withDryRun | withWait,
 		run: func(ctx context.Context, r *runner, args []string) error {
-			return allowAccess(ctx, r, r.newAccessRuleTarget(args[0], args[1]), args[2], args[3], "ro")
+			return allowAccess(ctx, r, r.newAccessRuleTarget(args[0], args[1]), args[2], args[3], "ro", &password)
 		},
-	})
+	}))
 }
 
 func (a *App) newSnapshotDenyCmd() *cobra.Command {

@@ -48,7 +48,8 @@ func (a *App) newTypeCreateCmd() *cobra.Command {
 		use: "create", args: []arg{{name: "NAME"}}, short: "Create a share type",
 		long: `Create a share type. Its extra specs are those of Manila: driver, snapshot_support, create_share_from_snapshot_support,
 revert_to_snapshot_support, mount_snapshot_support, and replication_type (dr, or readable: clients can read standbys
-over WebDAV). Features that you omit are disabled.
+over WebDAV). Features that you omit are disabled. With replication, failover=auto promotes a standby when a node
+fails, and default_replicas=N is the number of replicas of a new share.
 
 Types for volumes (--format block) also take:
   multiattach=true                 several hosts can attach a volume at the same time
@@ -91,7 +92,7 @@ func (a *App) newTypeListCmd() *cobra.Command {
 	return a.newCommand(commandSpec{
 		use: "list", short: "List the share types", features: withOutput | withStale,
 		run: func(ctx context.Context, r *runner, _ []string) error {
-			resp, err := r.ListTypes(ctx, &pb.ListTypesRequest{Read: r.readOptions()})
+			resp, err := r.ListTypes(ctx, &pb.ListTypesRequest{Read: r.readOptions(), IncludeBuiltIn: true})
 			if err != nil {
 				return err
 			}
@@ -104,7 +105,7 @@ func (a *App) newTypeShowCmd() *cobra.Command {
 	return a.newCommand(commandSpec{
 		use: "show", args: []arg{typeArg}, short: "Show a share type with its extra specs", features: withOutput | withStale,
 		run: func(ctx context.Context, r *runner, args []string) error {
-			resp, err := r.GetType(ctx, &pb.GetTypeRequest{Name: trimKindPrefix(cairn.KindType, args[0]), Read: r.readOptions()})
+			resp, err := r.GetType(ctx, &pb.GetTypeRequest{Name: trimKindPrefix(cairn.KindType, args[0]), Read: r.readOptions(), IncludeBuiltIn: true})
 			if err != nil {
 				return err
 			}
