@@ -33,7 +33,7 @@ func TestCSIRejectsBadClaims(t *testing.T) {
 		"too many replicas":       {"replicas=99", csitest.SingleNode, "", 1, codes.InvalidArgument, "want 1 to 8"},
 		"too few nodes":           {"type=mirrored", csitest.SingleNode, "", 1, codes.FailedPrecondition, "need 3 nodes"},
 		"unknown type":            {"type=gold", csitest.SingleNode, "", 1, codes.NotFound, `type "gold"`},
-		"type for shares":         {"type=default", csitest.SingleNode, "", 1, codes.InvalidArgument, "is for format files"},
+		"type for shares":         {"type=default", csitest.SingleNode, "", 1, codes.InvalidArgument, "is for file shares"},
 		"unknown zone":            {"zone=mars", csitest.SingleNode, "", 1, codes.InvalidArgument, "not in mars"},
 		"WebDAV":                  {"protocol=webdav", csitest.SingleNode, "", 1, codes.InvalidArgument, "cannot be used by pods"},
 		"owner of a volume":       {"uid=1000", csitest.SingleNode, "", 1, codes.InvalidArgument, "set fsGroup"},
