@@ -62,20 +62,19 @@ type Config struct {
 	Certificate func(*http.Request) (Person, bool)
 	// Redeem redeems a login link at the node that created it, and returns the link's owner.
 	Redeem func(ctx context.Context, node cairn.NodeID, secret string) (Person, error)
+	// Accounts enables logins with passwords and API tokens. It may be nil, and needs Connect.
+	Accounts Accounts
+	// OIDC enables logins at an OpenID Connect provider. It may be nil, and needs Accounts.
+	OIDC   *OIDCConfig
 	Audit  func(audit.Entry)
 	Logger *slog.Logger
-}
-
-// Person identifies a user and one certificate of that user.
-type Person struct {
-	User   string `json:"user"`
-	Serial string `json:"serial"` // serial number of the certificate, in hex
 }
 
 // Console is the HTTP handler of the web console. Close cancels its open streams.
 type Console struct {
 	config        Config
 	logins        logins
+	provider      *oidcProvider // nil without OpenID Connect
 	pages         openPages
 	handler       http.Handler
 	closing       context.Context
@@ -89,12 +88,16 @@ func New(config Config) (*Console, error) {
 		return nil, err
 	}
 	c := &Console{config: config, logins: logins{bySecret: make(map[string]login)}}
+	if config.OIDC != nil {
+		c.provider = newOIDCProvider(*config.OIDC)
+	}
 	c.closing, c.cancelStreams = context.WithCancel(context.Background())
 	mux := http.NewServeMux()
 	mux.Handle("GET "+Path, http.StripPrefix(Path, http.FileServerFS(pages)))
 	mux.HandleFunc("GET "+Path+"session", c.handleGetSession)
 	mux.HandleFunc("POST "+Path+"session", c.handleLogin)
 	mux.HandleFunc("DELETE "+Path+"session", c.handleLogout)
+	mux.HandleFunc("POST "+Path+"oidc", c.handleStartOIDCLogin)
 	mux.HandleFunc("GET "+Path+"live", c.handleLiveUpdates)
 	mux.HandleFunc("POST "+Path+"call", c.handleCall)
 	c.handler = http.NewCrossOriginProtection().Handler(mux)

@@ -91,7 +91,7 @@ func TestSessionCookieValidation(t *testing.T) {
 		"other cluster":   {encode(newTestConsole(t, "another"), newSession(ann, now)), now, false},
 		"other user":      {text + "." + signature, now, false},
 		"idle":            {good, now.Add(idleTimeout + time.Second), false},
-		"old but renewed": {encode(c, session{ann, toUnixTime(now.Add(maxSessionAge + idleTimeout)), toUnixTime(now.Add(maxSessionAge))}), now.Add(maxSessionAge + time.Second), false},
+		"old but renewed": {encode(c, session{Person: ann, Idle: toUnixTime(now.Add(maxSessionAge + idleTimeout)), Full: toUnixTime(now.Add(maxSessionAge))}), now.Add(maxSessionAge + time.Second), false},
 		"truncated":       {good[:len(good)-2], now, false},
 		"empty":           {"", now, false},
 	} {

@@ -161,7 +161,9 @@ func (c *caller) parseAPIToken(t *pb.ApiToken) (cairn.APIToken, error) {
 		row.Project = c.rights.defaultProject
 	}
 	var err error
-	row.User, err = c.resolveUser(t.GetUser())
+	if row.User, err = c.resolveUser(t.GetUser()); c.claim.external != nil && row.User == c.user.Name {
+		return row, fmt.Errorf("user %s: logged in at an identity provider, so it cannot own API tokens; use a user of the cluster: %w", row.User, cairn.ErrInvalid)
+	}
 	return row, cmp.Or(err, checkName("token", row.Name), checkProfile(row.DisplayName, row.Description, t.GetDefaultProject()))
 }
 
@@ -200,7 +202,7 @@ func (c *caller) resolveUserFilter(v *fsm.View, name string) (string, error) {
 	switch {
 	case err != nil || user == "*":
 		return "", err
-	case v.User(user) == nil:
+	case v.User(user) == nil && user != c.user.Name: // An external user is not stored.
 		return "", fmt.Errorf("user %s: %w", quoteTruncated(user), cairn.ErrNotFound)
 	}
 	return user, nil

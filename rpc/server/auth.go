@@ -44,6 +44,7 @@ type claim struct {
 	isVouchedFor bool
 	session      SessionRef // set if the user logged in with a password, or exchanged the API token
 	subject      string     // see Principal.Subject
+	external     *Roles     // see Principal.External
 	// role and project restrict the user's rights for this call. A front end sets them; see
 	// Principal.
 	role    cairn.UserRole
@@ -56,10 +57,10 @@ func (c claim) isUnrestrictedCert() bool {
 	return c.serial != "" && c.role == "" && c.project == "" && c.subject == ""
 }
 
-// isLogin reports whether the caller presented a certificate or logged in with a password, with no
-// role or project restriction.
+// isLogin reports whether the caller presented a certificate, or logged in with a password or at an
+// identity provider, with no role or project restriction.
 func (c claim) isLogin() bool {
-	return c.isUnrestrictedCert() || c.session.IDs != "" && c.token == "" && c.role == "" && c.project == ""
+	return c.isUnrestrictedCert() || (c.session.IDs != "" || c.external != nil) && c.token == "" && c.role == "" && c.project == ""
 }
 
 // person returns the name under which the user's actions are recorded.
@@ -197,6 +198,9 @@ func (s *Server) verifyCaller(ctx context.Context, who claim) (*fsm.View, error)
 func (c claim) verifyCredential(v *fsm.View, at int64) error {
 	if c.node != "" {
 		return checkNodeMembership(v, c.node)
+	}
+	if c.external != nil {
+		return nil // The front end has verified the user, and no stored credential can be revoked.
 	}
 	user := v.User(c.user)
 	switch {

@@ -95,6 +95,9 @@ func (s *Server) commitMutation(ctx context.Context, c change) (outcome, error) 
 	if fsm.NeedsTaskID(cmd) {
 		meta.Task = cairn.TaskID(newID())
 	}
+	if err := s.limitExternalMember(callerOf(ctx), &meta, cmd); err != nil {
+		return outcome{}, err
+	}
 	if c.mutation.GetDryRun() {
 		result := s.cfg.State.Machine().DryRun(meta, cmd)
 		return outcome{result.ID, cmd, v, true, result.Replayed, result.Task}, cmp.Or(result.Err, callerOf(ctx).checkRetryResultVisible(v, result))

@@ -33,6 +33,9 @@ type Principal struct {
 	// Subject, if set, is the ID of a user of another identity service, for whom User acts. Events,
 	// the audit log, the limits per user and the creator of a resource name the subject.
 	Subject string `json:"subject,omitempty"`
+	// External, if set, holds the roles of a user whom the front end authenticated at an identity
+	// provider. User is then not a stored user, but a name such as "oidc:ann".
+	External *Roles `json:"external,omitempty"`
 }
 
 type principalKey struct{}
@@ -47,7 +50,13 @@ func (p Principal) validate() error {
 		return fmt.Errorf("principal: role %s: want admin, operator, member or reader: %w", quoteTruncated(string(p.Role)), cairn.ErrInvalid)
 	case p.Subject != "" && cairn.CheckName("user", p.Subject) != nil:
 		return fmt.Errorf("principal: subject %s: is not a valid user name: %w", quoteTruncated(p.Subject), cairn.ErrUnauthenticated)
-	case p.Project != "":
+	}
+	if p.External != nil {
+		if err := p.validateExternal(); err != nil {
+			return err
+		}
+	}
+	if p.Project != "" {
 		return cairn.CheckName("project", string(p.Project))
 	}
 	return nil
@@ -59,7 +68,7 @@ func (p Principal) person() string { return cmp.Or(p.Subject, p.User) }
 func (p Principal) toCaller() *caller {
 	return &caller{address: p.Address, via: p.FrontEnd, claim: claim{
 		user: p.User, serial: p.Serial, token: p.Token, isVouchedFor: p.Serial == "" && p.Token == "", role: p.Role, project: p.Project,
-		session: p.Session, subject: p.Subject,
+		session: p.Session, subject: p.Subject, external: p.External,
 	}}
 }
 
@@ -85,7 +94,7 @@ func (c *caller) forwardedMetadata() (metadata.MD, error) {
 	}
 	text, err := json.Marshal(Principal{
 		User: who.user, Project: who.project, Role: who.role, FrontEnd: c.via, Address: c.address, Serial: who.serial, Token: who.token,
-		Session: who.session, Subject: who.subject,
+		Session: who.session, Subject: who.subject, External: who.external,
 	})
 	if err != nil {
 		return nil, fmt.Errorf("principal: %w", err)

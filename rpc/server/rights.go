@@ -112,6 +112,9 @@ func (r rights) equal(other rights) bool {
 // effectiveRights returns the user's roles after applying the restrictions of the credential.
 // c.verifyCredential must have succeeded on the same view.
 func (c claim) effectiveRights(v *fsm.View) rights {
+	if c.external != nil {
+		return c.restrictRights(v, externalRights(v, c.external))
+	}
 	return c.restrictRights(v, rightsOf(v, v.User(c.user)))
 }
 
@@ -128,7 +131,10 @@ func (c claim) restrictRights(v *fsm.View, r rights) rights {
 // sees only the projects in which its role permits the method. Handlers therefore need not compare
 // roles.
 func (c caller) authoriseMethod(v *fsm.View, method string) (*caller, error) {
-	user, minRole := *v.User(c.claim.user), methods[method].minRole
+	user, minRole := cairn.User{Name: c.claim.user}, methods[method].minRole
+	if c.claim.external == nil {
+		user = *v.User(c.claim.user)
+	}
 	c.user, c.rights, c.visible = &user, c.claim.effectiveRights(v), nil
 	c.isConfined = c.claim.project != "" || c.claim.token != "" && v.APIToken(c.claim.token).Project != ""
 	if user.Role, user.Project = c.rights.highestRole(), ""; user.Role == "" && minRole != anyUser {

@@ -16,7 +16,7 @@ import (
 func (a *App) newUserAddCmd() *cobra.Command {
 	isAdmin := false
 	cmd := a.newCommand(commandSpec{
-		use: "add", args: []arg{{name: "NAME"}}, short: "Create a user without a certificate, for OpenStack's APIs",
+		use: "add", args: []arg{{name: "NAME"}}, short: "Create a user without a certificate, for the console and OpenStack's APIs",
 		long: `Create a user who has no certificate and does not expire. Give it a password with cairn user password, and roles with
 cairn user grant. If NAME is not a valid name or a deleted user had it, the user logs in as NAME but gets a random name here.`,
 		example:  "cairn user add ann",
@@ -44,8 +44,8 @@ cairn user grant. If NAME is not a valid name or a deleted user had it, the user
 func (a *App) newUserPasswordCmd() *cobra.Command {
 	file := ""
 	cmd := a.newCommand(commandSpec{
-		use: "password", args: []arg{{"USER", completeUsers}}, short: "Set the password with which a user logs in to OpenStack's APIs",
-		long:     "Set a user's password, and end the user's OpenStack sessions. The password is read from a file, the terminal or stdin.",
+		use: "password", args: []arg{{"USER", completeUsers}}, short: "Set a user's password for the console and OpenStack's APIs",
+		long:     "Set a user's password, and end the sessions of the old one. The password is read from a file, the terminal or stdin.",
 		example:  "cairn user password ann < password.txt",
 		features: withOutput | withDryRun,
 		run: func(ctx context.Context, r *runner, args []string) error {

@@ -40,6 +40,9 @@ func Server(config node.Config) []Check {
 	if config.NFS != nil && config.NFS.Server == node.NFSKernel {
 		checks = append(checks, Check{"NFS server", checkNFSServer})
 	}
+	if config.OIDC != nil {
+		checks = append(checks, Check{"OpenID Connect", func(context.Context) Finding { return checkOIDCFiles(config.OIDC) }})
+	}
 	for name, backup := range config.Backups {
 		checks = append(checks, Check{"backup " + name, func(context.Context) Finding { return checkPasswordFile(backup) }})
 	}
@@ -209,6 +212,13 @@ func checkWebhookSecret(name string, hook node.WebhookConfig) Finding {
 		return problemFinding("webhook.%s: %s", name, errorTextWithoutSentinel(err))
 	}
 	return okFinding("%s", hook.SecretFile)
+}
+
+func checkOIDCFiles(config *node.OIDCConfig) Finding {
+	if _, _, err := config.ReadCredentials(); err != nil {
+		return problemFinding("%s", errorTextWithoutSentinel(err))
+	}
+	return okFinding("%s", config.Issuer)
 }
 
 // address is a listen address and the configuration key that sets it.

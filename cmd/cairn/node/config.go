@@ -59,6 +59,7 @@ type ClientsConfig struct {
 	Gateway   GatewayConfig    `toml:"gateway"`
 	Metrics   MetricsConfig    `toml:"metrics"`
 	OpenStack *OpenStackConfig `toml:"openstack"`
+	OIDC      *OIDCConfig      `toml:"oidc"`
 	// ShareServers serve shares inside the networks of projects.
 	ShareServers *ShareServersConfig `toml:"share_servers"`
 }
@@ -190,6 +191,9 @@ func (c *Config) validate() []error {
 	}
 	if c.OpenStack != nil {
 		results = append(results, wrapWithConfigKey("openstack", c.OpenStack.validate()))
+	}
+	if c.OIDC != nil {
+		results = append(results, c.OIDC.validate())
 	}
 	_, err := c.Metrics.allowedNetworks()
 	results = append(results, wrapWithConfigKey("metrics.allow", err))

@@ -26,10 +26,12 @@ func newConsole(n *Node, api *server.Server) (*console.Console, error) {
 		Self: id.Node, Key: id.Secret,
 		URL: cmp.Or(n.config.HTTPS.URL, "https://"+n.config.advertisedAddress(n.httpListener.Addr().String())),
 		Connect: func(person console.Person, address string) grpc.ClientConnInterface {
-			return api.Conn(server.Principal{User: person.User, Serial: person.Serial, FrontEnd: cairn.ViaConsole, Address: address})
+			return api.Conn(consolePrincipal(person, address))
 		},
+		Accounts: consoleAccounts{api}, OIDC: n.config.OIDC.consoleConfig(),
 		Grants: func(user string) iter.Seq[*cairn.Grant] { return n.member.View().Grants(user) },
-		User:   n.consoleUser, Certificate: n.authenticateRequest, Redeem: n.redeemLoginLink, Audit: n.audit.Write, Logger: n.logger,
+		User:   n.consoleUser, Certificate: n.authenticateRequest, Redeem: n.redeemLoginLink, Audit: n.audit.Write,
+		Logger: admission.NewRateLimitedLogger(n.logger, "console"),
 	})
 }
 
@@ -50,6 +52,8 @@ func newJSONAPI(n *Node, api *server.Server, limits *admission.FrontEnds) (*json
 func (n *Node) consoleUser(person console.Person) (*cairn.User, error) {
 	user := n.member.View().User(person.User)
 	switch {
+	case user != nil && user.Account.Disabled:
+		return nil, fmt.Errorf("login: user %s is disabled: %w", person.User, cairn.ErrUnauthenticated)
 	case user != nil && user.Serial == person.Serial && user.ExpiresAt > time.Now().UnixNano():
 		return user, nil
 	case !n.member.Announced():

@@ -5,6 +5,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/cairn-storage/cairn/console"
 	"github.com/cairn-storage/cairn/drivers/ganesha"
 	"github.com/cairn-storage/cairn/drivers/iscsi"
 	"github.com/cairn-storage/cairn/drivers/nfs"
@@ -184,6 +185,21 @@ func optionalSectionDocs() []section {
 			{name: "certificate", example: `"/etc/cairn/files.crt"`, description: "PEM file with your own certificate, presented to clients that request one of its names. Requires `key`."},
 			{name: "key", example: `"/etc/cairn/files.key"`, description: "PEM file with the private key of `certificate`."},
 			{name: "oldest_tls", example: `"1.2"`, defaultValue: `"1.3"`, description: "Oldest TLS version that clients may use. Windows 10 needs 1.2, which sends the client's certificate unencrypted."},
+		}},
+		{header: "[oidc]", description: "Let users log in to the console at an OpenID Connect provider. Use the same settings on every node.", keys: []key{
+			{name: "issuer", required: true, example: `"https://sso.example.com/realms/staff"`, description: "Issuer URL, exactly as the provider's discovery document has it."},
+			{name: "client_id", required: true, example: `"cairn"`, description: "ID of the client at the provider. Its redirect URI is `https://NODE:PORT/console/`."},
+			{name: "client_secret_file", example: `"/etc/cairn/oidc.secret"`, description: "File with the client's secret. A public client has none."},
+			{name: "ca", example: `"/etc/cairn/oidc-ca.pem"`, description: "PEM file with the CAs of the provider's certificate. Without it, the system's CAs apply."},
+			{name: "name", defaultValue: strconv.Quote(console.DefaultProviderName), description: "Name of the provider on the login button."},
+			{name: "scopes", example: `["profile", "groups"]`, description: "Scopes to request besides `openid`. Default: `profile` and `groups`, if the provider supports them."},
+			{name: "username_claim", defaultValue: strconv.Quote(console.DefaultUsernameClaim), description: "Claim with the user's name. If the provider omits it, `sub` is used."},
+			{name: "groups_claim", defaultValue: strconv.Quote(console.DefaultGroupsClaim), description: "Claim with the user's groups."},
+		}},
+		{header: "[[oidc.roles]]", description: "A role for the members of one of the provider's groups. Repeat the section for each group and project.", keys: []key{
+			{name: "group", required: true, example: `"shop-team"`, description: "The group, exactly as the claim has it."},
+			{name: "role", required: true, format: `"admin", "operator", "member" or "reader"`, example: `"reader"`, description: "`admin` and `operator` apply to all projects, and `member` needs a project."},
+			{name: "project", example: `"shop"`, description: "Project in which the role applies. Default: all projects."},
 		}},
 		{header: "[openstack]", description: "Serve the REST APIs of OpenStack's Keystone, Manila and Cinder on the `http` port. They are disabled without this section.", keys: []key{
 			{name: "region", defaultValue: strconv.Quote(DefaultRegion), description: "Region of the endpoints in the catalog, also of Glance, Nova and Neutron in an existing Keystone. Cairn's URLs start with `https.url`, or else name the host that the client addressed."},

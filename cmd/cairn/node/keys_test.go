@@ -76,6 +76,12 @@ func TestDocumentedValuesAreValid(t *testing.T) {
 				case !k.required:
 					lines += fmt.Sprintf("%s = %s\n", k.name, value)
 				}
+				switch s.header { // Each of these two sections needs the other.
+				case "[oidc]":
+					lines += "[[oidc.roles]]\ngroup = \"g\"\nrole = \"admin\"\n"
+				case "[[oidc.roles]]":
+					s.preamble = "[oidc]\nissuer = \"https://sso.example.com\"\nclient_id = \"cairn\""
+				}
 				if s.header != "" {
 					lines = fmt.Sprintf("data_dir = \"/d\"\n%s\n%s\n%s", s.preamble, strings.Replace(s.header, "NAME", "offsite", 1), lines)
 				}
