@@ -226,7 +226,10 @@ func (srv *fakeServer) ListTypes(context.Context, *pb.ListTypesRequest) (*pb.Lis
 	return &pb.ListTypesResponse{Types: []*pb.ShareType{newTestShareType()}}, nil
 }
 
-func (srv *fakeServer) GetType(context.Context, *pb.GetTypeRequest) (*pb.GetTypeResponse, error) {
+func (srv *fakeServer) GetType(_ context.Context, in *pb.GetTypeRequest) (*pb.GetTypeResponse, error) {
+	if in.GetName() == "replicated" {
+		return &pb.GetTypeResponse{Type: &pb.ShareType{Name: in.GetName(), Specs: map[string]string{"failover": "auto", "replication_type": "dr"}}}, nil
+	}
 	return &pb.GetTypeResponse{Type: newTestShareType()}, nil
 }
 

@@ -55,3 +55,17 @@ func TestParseSince(t *testing.T) {
 		}
 	}
 }
+
+func TestFormatPoolState(t *testing.T) {
+	for want, pool := range map[string]*pb.Pool{
+		"ok":               {},
+		"frozen":           {Frozen: true},
+		"no_space":         {Fault: &pb.Fault{Code: "no_space"}},
+		"missing":          {Fault: &pb.Fault{Code: "pool"}},
+		"frozen (missing)": {Frozen: true, Fault: &pb.Fault{Code: "pool"}},
+	} {
+		if got := formatPoolState(pool); got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+}

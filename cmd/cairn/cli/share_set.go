@@ -105,7 +105,23 @@ func (r *runner) retypeShare(ctx context.Context, name string, in *pb.RetypeShar
 	if had, has := countRetainedReplicas(before.GetShare()), countRetainedReplicas(share); has < had {
 		r.notef("type %s does not replicate it, so %d of its %d replicas are being removed", in.GetType(), had-has, had)
 	}
+	if countRetainedReplicas(share) == 1 {
+		r.warnIfTypeFailsOver(ctx, share, in.GetType())
+	}
 	return r.print(shareView.newRowResult(share))
+}
+
+// warnIfTypeFailsOver warns that a share with one replica cannot fail over. The retype has already
+// succeeded, so a failed lookup is only a warning, too.
+func (r *runner) warnIfTypeFailsOver(ctx context.Context, share *pb.Share, typeName string) {
+	resp, err := r.GetType(ctx, &pb.GetTypeRequest{Name: typeName, IncludeBuiltIn: true})
+	specs := resp.GetType().GetSpecs()
+	switch {
+	case err != nil:
+		r.notef("%s: warning: its failover policy was not checked: %s", shareRef(share), err)
+	case specs["failover"] == string(cairn.FailoverAuto) && specs["replication_type"] != string(cairn.ReplicationSync): // A retype adds mirrors.
+		r.notef("%s: warning: type %s has failover=auto, but with one replica no node can take over; add a replica", shareRef(share), typeName)
+	}
 }
 
 func countRetainedReplicas(share *pb.Share) (n int) {
