@@ -91,7 +91,10 @@ type ExportSpec struct {
 	ID ExportID
 	// Share is the share's ID. The path that clients use is derived from it, so renaming the share
 	// does not change the path.
-	Share    cairn.ShareID
+	Share cairn.ShareID
+	// Name, if not empty, is a result of ExportName. An exporter may serve the share under it, too,
+	// with the same rules. It then lists those locations last, and none of them as preferred.
+	Name     string `json:",omitempty"`
 	Root     string
 	Staging  string // directory for uploads in progress, on Root's file system; empty for snapshots
 	Epoch    uint64

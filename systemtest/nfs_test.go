@@ -47,8 +47,8 @@ func startNFSCluster(t *testing.T) *nfsShare {
 	c.mustSucceed(c.Start(t.Context(), 1))
 	var created cairnv1.Share
 	c.mustRun(&created, "share", "create", "docs", "--size", "1GiB", "--proto", "nfs")
-	if len(created.GetLocations()) != 1 {
-		t.Fatalf("locations %v, want one", created.GetLocations())
+	if len(created.GetLocations()) != 2 {
+		t.Fatalf("locations %v, want one by ID and one by name", created.GetLocations())
 	}
 	where := created.GetLocations()[0].GetUrl()
 	hostPort := net.JoinHostPort(s.Host, fmt.Sprint(port))

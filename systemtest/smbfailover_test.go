@@ -82,6 +82,17 @@ func (s *smbFailoverFixture) exportLocationAt(host string) cairn.ExportLocation 
 	return cairn.ExportLocation{URL: "smb://" + host + "/" + s.id}
 }
 
+// expectReadableByName checks that a client of the share's name reaches the active replica.
+func (s *smbFailoverFixture) expectReadableByName() {
+	s.t.Helper()
+	s.waitUntil(time.Minute, "a read by name", func(ctx context.Context) (bool, error) {
+		ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
+		defer cancel()
+		_, err := s.client.Read(ctx, cairn.ExportLocation{URL: "smb://" + serviceAddress + "/docs"}, fmt.Sprint("record-", s.written-1))
+		return err == nil, err
+	})
+}
+
 // writeRecords writes n more records through the service address, and retries each until it is
 // acknowledged.
 func (s *smbFailoverFixture) writeRecords(n int) {
@@ -163,6 +174,7 @@ func (s *smbFailoverFixture) testFailover(what string, disable, restore func(*lo
 	s.t.Helper()
 	s.writeRecords(5)
 	s.awaitNoReplicationLag()
+	s.expectReadableByName()
 	synced, old := s.written, s.activeServer()
 	stale := s.startStaleSMBClient(old)
 	startedAt := time.Now()
@@ -172,6 +184,7 @@ func (s *smbFailoverFixture) testFailover(what string, disable, restore func(*lo
 	failedOverAt := time.Now()
 	s.t.Logf("%s of the active replica's server to the next write by the service address: %s", what, failedOverAt.Sub(startedAt).Round(time.Millisecond))
 	s.expectRecordsReadable(synced)
+	s.expectReadableByName()
 	s.mustSucceed(restore(old))
 	s.mustSucceed(s.AwaitUp(s.t.Context(), old))
 	s.awaitReplicasInSync(2)

@@ -40,6 +40,7 @@ func wantedExports(w *Want, h *observation) wantedExportList {
 			spec: drivers.ExportSpec{
 				ID:      drivers.ExportID{Replica: row.ID},
 				Share:   w.Share.ID,
+				Name:    w.exportName,
 				Root:    object.Root,
 				Staging: object.Staging,
 				Epoch:   row.Epoch,
@@ -91,7 +92,7 @@ func wantedExports(w *Want, h *observation) wantedExportList {
 
 // isSameExport reports whether two exports are indistinguishable to clients.
 func isSameExport(a, b drivers.ExportSpec) bool {
-	return a.ID == b.ID && a.Share == b.Share && a.Root == b.Root && a.Staging == b.Staging && a.Epoch == b.Epoch &&
+	return a.ID == b.ID && a.Share == b.Share && a.Name == b.Name && a.Root == b.Root && a.Staging == b.Staging && a.Epoch == b.Epoch &&
 		a.ReadOnly == b.ReadOnly && a.Standby == b.Standby && a.Version == b.Version && a.Size == b.Size && a.EnforceSize == b.EnforceSize && a.Fenced == b.Fenced && a.Address == b.Address && a.Squash == b.Squash && a.Rate == b.Rate &&
 		a.MultiAttach == b.MultiAttach && a.SectorSize == b.SectorSize && a.Server == b.Server && a.Primary == b.Primary &&
 		slices.EqualFunc(a.Rules, b.Rules, isSameRule)

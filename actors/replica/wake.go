@@ -48,10 +48,9 @@ func StartupKeys(v *fsm.View, node cairn.NodeID) iter.Seq[actors.Key] {
 // KeysToWake yields the keys of the node's actors that the changes affect. If changes is nil,
 // anything may have changed, and it yields all of them.
 //
-// It looks only at the replica table, because any change to a replica's desired state updates its
-// row. Adding a share's first standby does not update the active replica's row, although that
-// replica must start creating sync points. The standby's row therefore wakes the active replica
-// too.
+// A change to a replica's desired state updates its row, with two exceptions. A share's first
+// standby makes the active replica create sync points, so the standby's row wakes that replica too.
+// A rename or transfer changes the name of an export, so the share's row does as well.
 //
 // A deleted row wakes no actor, because the actor has normally removed the storage object already.
 // After a forced removal, Guard rejects the exports immediately, and the next Sweeper run finds the
@@ -62,6 +61,12 @@ func KeysToWake(v *fsm.View, node cairn.NodeID, changes []fsm.Change) iter.Seq[a
 	}
 	return func(yield func(actors.Key) bool) {
 		for _, change := range changes {
+			if change.Table == fsm.TableShares {
+				named := namedReplica(v, cairn.ShareID(change.Key))
+				if named != nil && named.Node == node && !yield(actors.Key{Kind: cairn.KindReplica, ID: string(named.ID)}) {
+					return
+				}
+			}
 			if change.Table != fsm.TableReplicas {
 				continue
 			}

@@ -35,6 +35,8 @@ type Want struct {
 	// some were rejected on the last try. Denying is true if some are being revoked.
 	InFlight, Refused, Denying bool
 
+	// exportName is the readable name of the share's export, or "".
+	exportName string
 	// server is the share's server if that is on the replica's node, and otherwise "".
 	server cairn.ShareServerID
 	// isMirrored is true for a synchronous volume, which is exported only through its primary.
@@ -80,6 +82,9 @@ func buildDesiredState(v *fsm.View, row *cairn.Replica) *Want {
 	w.isIncomplete, w.isMirrored = v.IsRestoreIncomplete(row.Share), v.MirrorSet(row.Share) != nil
 	if server := v.ShareServer(w.Share.Server); server != nil && server.Node == row.Node {
 		w.server = server.ID
+	}
+	if row.Role == cairn.RoleActive {
+		w.exportName = exportName(v, w.Share)
 	}
 	versions := false
 	if t := v.TypeOf(w.Share, row); t != nil {

@@ -57,9 +57,17 @@ NFSv4 {
 EXPORT_DEFAULTS { Access_Type = NONE; %s Protocols = 4; Transports = TCP; Squash = %s; }
 `, level, c.Port, security.renderKerberos(), wholeSeconds(c.Grace), wholeSeconds(c.leaseTime()), filepath.Join(c.StateDir, "recovery"),
 		security.renderDefaults(), c.Squash)
+	claims := countClaims(r)
 	for _, name := range slices.Sorted(maps.Keys(served)) {
-		if err := c.renderExport(&out, name, served[name], security); err != nil {
+		entry := served[name]
+		if err := c.renderExport(&out, name, entry, security); err != nil {
 			return nil, err
+		}
+		if hasAlias(entry, claims) {
+			entry.Number = entry.AliasNumber
+			if err := c.renderExport(&out, entry.Spec.Name, entry, security); err != nil {
+				return nil, err
+			}
 		}
 	}
 	return out.Bytes(), nil

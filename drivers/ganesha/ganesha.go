@@ -88,6 +88,8 @@ type Exporter struct {
 	// rejected holds the rule changes that Ganesha rejected. They are not retried, because each
 	// attempt would interrupt the share.
 	rejected map[drivers.ExportID]rejection
+	// aliases holds the numbers of the exports by readable name, until their last request has ended.
+	aliases map[uint16]drivers.ExportID
 }
 
 var _ drivers.Exporter = (*Exporter)(nil)
@@ -151,6 +153,15 @@ func (e *Exporter) Export(ctx context.Context, spec drivers.ExportSpec) ([]cairn
 			ReadOnly:  record.ReadOnly(spec),
 		})
 	}
+	offersName, err := e.offersName(ctx, spec.ID)
+	if err != nil {
+		return nil, fmt.Errorf("export %s: %w", spec.ID, err)
+	}
+	if offersName {
+		for _, addr := range spec.ServedAt(e.config.ServiceAddresses) {
+			locations = append(locations, cairn.ExportLocation{URL: e.config.formatLocation(addr, spec.Name), ReadOnly: record.ReadOnly(spec)})
+		}
+	}
 	return locations, nil
 }
 
@@ -205,7 +216,7 @@ func (e *Exporter) replaceExport(ctx context.Context, spec drivers.ExportSpec) e
 		if err := e.applyRecordedExports(ctx, name); err != nil {
 			return err
 		}
-		if err := e.server.waitForExportDrained(ctx, before.Number); err != nil {
+		if err := e.server.waitForExportDrained(ctx, e.numbersInUse(before)...); err != nil {
 			return err
 		}
 	}
@@ -262,16 +273,17 @@ func (e *Exporter) Unexport(ctx context.Context, id drivers.ExportID) error {
 }
 
 func (e *Exporter) removeExport(ctx context.Context, id drivers.ExportID) error {
-	var entry record.Entry
-	known := false
+	var numbers []uint16
 	err := e.updateRecord(ctx, func() {
 		e.record.Withdraw(id)
-		entry, known = e.record.Entry(id)
+		if entry, known := e.record.Entry(id); known {
+			numbers = e.numbersInUse(entry)
+		}
 	})
-	if err != nil || !known {
+	if err != nil || len(numbers) == 0 {
 		return err
 	}
-	if err := e.server.waitForExportDrained(ctx, entry.Number); err != nil {
+	if err := e.server.waitForExportDrained(ctx, numbers...); err != nil {
 		return err
 	}
 	return e.updateRecord(ctx, func() { e.record.Remove(id) })
@@ -352,10 +364,11 @@ func (e *Exporter) renderConfig(omit string) (text []byte, wanted []uint16, err 
 			delete(served, record.Name(entry.Spec))
 		}
 	}
+	wanted, isDraining := e.trackAliases(served)
 	for _, entry := range served {
 		wanted = append(wanted, entry.Number)
 	}
-	text, err = e.config.renderFile(e.record, served, e.security, tracing)
+	text, err = e.config.renderFile(e.record, served, e.security, tracing || isDraining)
 	return text, wanted, err
 }
 

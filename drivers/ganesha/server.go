@@ -313,9 +313,18 @@ func (s *server) checkExportListed(n uint16) error {
 	return fmt.Errorf("%w: %s: %w", errRejected, strings.Join(s.errorLines, "; "), cairn.ErrUnavailable)
 }
 
-// waitForExportDrained waits until the export has no request in progress, or Ganesha has exited.
-func (s *server) waitForExportDrained(ctx context.Context, n uint16) error {
-	return s.waitUntil(ctx, "requests in progress", func() bool { return s.process == nil || !s.inUse[n] })
+// waitForExportDrained waits until the exports have no request in progress, or Ganesha has exited.
+func (s *server) waitForExportDrained(ctx context.Context, numbers ...uint16) error {
+	return s.waitUntil(ctx, "requests in progress", func() bool {
+		return s.process == nil || !slices.ContainsFunc(numbers, func(n uint16) bool { return s.inUse[n] })
+	})
+}
+
+// isInUse reports whether the export may have a request in progress.
+func (s *server) isInUse(n uint16) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.process != nil && s.inUse[n]
 }
 
 // pid returns the ID of the running process, or 0.

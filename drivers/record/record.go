@@ -31,6 +31,9 @@ type Entry struct {
 	// Number is the numeric export ID that some servers require. It is nonzero, unique among the
 	// entries, and stable for the entry's lifetime.
 	Number uint16
+	// AliasNumber is like Number, for a second export under Spec.Name. It changes with the name,
+	// and is 0 without one.
+	AliasNumber uint16 `json:"-"`
 }
 
 // Record holds one NFS exporter's desired exports and each replica's minimum accepted epoch (its
@@ -94,10 +97,12 @@ func (r *Record) parseLine(body string) error {
 	return nil
 }
 
-// Lines formats the record as sorted comment lines. Parse restores an equal record from them.
+// Lines formats the record as sorted comment lines. Parse restores an equal record from them,
+// except for readable names. Older versions would reject a line with one.
 func (r *Record) Lines() []byte {
 	var out bytes.Buffer
 	for _, entry := range r.Entries() {
+		entry.Spec.Name = ""
 		writeLine(&out, line{Export: &entry})
 	}
 	for _, replica := range slices.Sorted(maps.Keys(r.fences)) {
@@ -130,22 +135,35 @@ func (r *Record) Entry(id drivers.ExportID) (Entry, bool) {
 }
 
 // Put adds or replaces the entry for spec. It returns cairn.ErrStale if the epoch is lower than the
-// recorded epoch or the fence.
+// recorded epoch or the fence, and cairn.ErrInvalid for a name that no server can offer.
 func (r *Record) Put(spec drivers.ExportSpec) error {
 	old, known := r.entries[spec.ID]
 	floor := max(r.fences[spec.ID.Replica], old.Spec.Epoch)
 	if spec.Epoch < floor {
 		return fmt.Errorf("epoch %d is below %d: %w", spec.Epoch, floor, cairn.ErrStale)
 	}
-	number := old.Number
+	if spec.Name != "" && !drivers.IsExportName(spec.Name) {
+		return fmt.Errorf("name %q: is reserved, too long or has special characters: %w", spec.Name, cairn.ErrInvalid)
+	}
+	spec.Rules = slices.Clone(spec.Rules)
+	entry := Entry{Spec: spec, Number: old.Number, AliasNumber: old.AliasNumber}
+	var err error
 	if !known || old.Spec.Root != spec.Root {
-		var err error
-		if number, err = r.allocateNumber(Name(spec)); err != nil {
+		entry.AliasNumber = 0
+		if entry.Number, err = r.allocateNumber(Name(spec), 0); err != nil {
 			return err
 		}
 	}
-	spec.Rules = slices.Clone(spec.Rules)
-	r.entries[spec.ID] = Entry{Spec: spec, Number: number}
+	if spec.Name != old.Spec.Name {
+		entry.AliasNumber = 0
+	}
+	// The number also derives from the ID, so another share with this name rejects old file handles.
+	if spec.Name != "" && entry.AliasNumber == 0 {
+		if entry.AliasNumber, err = r.allocateNumber(Name(spec)+"/"+spec.Name, entry.Number); err != nil {
+			return err
+		}
+	}
+	r.entries[spec.ID] = entry
 	return nil
 }
 
@@ -201,12 +219,13 @@ func ReadOnly(spec drivers.ExportSpec) bool { return spec.ReadOnly || spec.ID.Sn
 
 // allocateNumber returns an unused export number. The search starts at a hash of the name, so that
 // a number is not soon reused for another export: clients may still hold file handles that contain
-// it.
-func (r *Record) allocateNumber(name string) (uint16, error) {
-	used := make(map[uint16]bool)
+// it. The number in reserved counts as used.
+func (r *Record) allocateNumber(name string, reserved uint16) (uint16, error) {
+	used := map[uint16]bool{reserved: true}
 	for _, e := range r.entries {
-		used[e.Number] = true
+		used[e.Number], used[e.AliasNumber] = true, true
 	}
+	delete(used, 0)
 	hash := uint32(2166136261) // FNV-1a
 	for _, b := range []byte(name) {
 		hash = (hash ^ uint32(b)) * 16777619

@@ -80,6 +80,8 @@ type settings struct {
 	fenced bool
 	access accessList
 	quota  quota
+	// isSingleProject is set in a share server, whose clients all belong to the share's project.
+	isSingleProject bool
 }
 
 // allowsLiveUpdate reports whether connected clients may stay connected when these settings change
@@ -109,7 +111,7 @@ type bindMount struct {
 const configFile = "smb.conf"
 
 // renderSMBConf returns the contents of smb.conf, for Samba 4.17 and later.
-func (c Config) renderSMBConf(dir string, services map[string]service, domain *Domain) []byte {
+func (c Config) renderSMBConf(dir string, services map[string]service, aliases map[string]alias, domain *Domain) []byte {
 	role := standaloneSettings
 	if domain != nil {
 		role = domain.renderSettings()
@@ -150,34 +152,58 @@ func (c Config) renderSMBConf(dir string, services map[string]service, domain *D
 	acl_xattr:default acl style = everyone
 	root preexec close = yes
 `, dir, c.Port, guestUser, mapToGuest, strings.Join(vfsModules, " "), role)
+	aliasOf := make(map[string]alias)
+	for _, a := range aliases {
+		if !a.isRevoked {
+			aliasOf[a.service] = a
+		}
+	}
 	for _, name := range slices.Sorted(maps.Keys(services)) {
 		s := services[name]
-		fmt.Fprintf(&out, "[%s]\n\tpath = %s\n%s", name, s.point, s.access.renderConfig(domain))
-		// Do not encrypt shares with IP rules, because their guest sessions have no encryption key.
-		if c.Encrypt && len(s.access.hosts) == 0 {
-			out.WriteString("\tserver smb encrypt = desired\n")
+		a, hasAlias := aliasOf[name]
+		// Samba filters the browse list by user, but not by address.
+		isListed := len(s.access.hosts) == 0 || s.isSingleProject
+		fmt.Fprintf(&out, "[%s]\n%s", name, c.renderSection(dir, name, s, isListed && !hasAlias, domain))
+		if hasAlias {
+			s.admission = a.admission
+			fmt.Fprintf(&out, "[%s]\n%s", a.name, c.renderSection(dir, name, s, isListed, domain))
 		}
-		fmt.Fprintf(&out, "\tshadow:mountpoint = %s\n\tshadow:snapdir = %s\n", s.point, filepath.Join(dir, versionsDir, name))
-		if s.quota.size > 0 {
-			fmt.Fprintf(&out, "\tdfree command = %s\n", filepath.Join(dir, spaceMount, name))
-		}
-		// Disable durable handles on shares that can fail over, because the new server would not
-		// know them.
-		if s.fenced {
-			out.WriteString("\tdurable handles = no\n")
-		}
-		// The domain's administrator chooses the names of its users, so they never reach a shell.
-		user := "%u"
-		if len(s.access.domainNames()) > 0 {
-			user = placeholderUser
-		}
-		fmt.Fprintf(&out, "\troot preexec = /bin/sh %s %s %%d %s\n", filepath.Join(dir, preexecFile), s.admission, user)
 	}
 	return out.Bytes()
 }
 
-// exportLocations returns the smb:// URLs of an export.
-func (c Config) exportLocations(spec drivers.ExportSpec) (all []cairn.ExportLocation) {
+// renderSection returns the smb.conf settings of the named service.
+func (c Config) renderSection(dir, name string, s service, isListed bool, domain *Domain) []byte {
+	var out bytes.Buffer
+	fmt.Fprintf(&out, "\tpath = %s\n%s", s.point, s.access.renderConfig(domain))
+	if !isListed {
+		out.WriteString("\tbrowseable = no\n")
+	}
+	// Do not encrypt shares with IP rules, because their guest sessions have no encryption key.
+	if c.Encrypt && len(s.access.hosts) == 0 {
+		out.WriteString("\tserver smb encrypt = desired\n")
+	}
+	fmt.Fprintf(&out, "\tshadow:mountpoint = %s\n\tshadow:snapdir = %s\n", s.point, filepath.Join(dir, versionsDir, name))
+	if s.quota.size > 0 {
+		fmt.Fprintf(&out, "\tdfree command = %s\n", filepath.Join(dir, spaceMount, name))
+	}
+	// Disable durable handles on shares that can fail over, because the new server would not
+	// know them.
+	if s.fenced {
+		out.WriteString("\tdurable handles = no\n")
+	}
+	// The domain's administrator chooses the names of its users, so they never reach a shell.
+	user := "%u"
+	if len(s.access.domainNames()) > 0 {
+		user = placeholderUser
+	}
+	fmt.Fprintf(&out, "\troot preexec = /bin/sh %s %s %%d %s\n", filepath.Join(dir, preexecFile), s.admission, user)
+	return out.Bytes()
+}
+
+// exportLocations returns the smb:// URLs of an export: first by ID, then by name.
+func (c Config) exportLocations(spec drivers.ExportSpec) []cairn.ExportLocation {
+	var byID, byName []cairn.ExportLocation
 	for i, addr := range spec.ServedAt(c.ServiceAddresses) {
 		host := addr.String()
 		if addr.Is6() {
@@ -186,7 +212,10 @@ func (c Config) exportLocations(spec drivers.ExportSpec) (all []cairn.ExportLoca
 		if c.Port != smbPort {
 			host = net.JoinHostPort(addr.String(), strconv.Itoa(int(c.Port)))
 		}
-		all = append(all, cairn.ExportLocation{URL: "smb://" + host + "/" + record.Name(spec), Preferred: i == 0 && !record.ReadOnly(spec), ReadOnly: record.ReadOnly(spec)})
+		byID = append(byID, cairn.ExportLocation{URL: "smb://" + host + "/" + record.Name(spec), Preferred: i == 0 && !record.ReadOnly(spec), ReadOnly: record.ReadOnly(spec)})
+		if spec.Name != "" {
+			byName = append(byName, cairn.ExportLocation{URL: "smb://" + host + "/" + spec.Name, ReadOnly: record.ReadOnly(spec)})
+		}
 	}
-	return all
+	return append(byID, byName...)
 }

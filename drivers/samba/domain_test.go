@@ -27,7 +27,7 @@ func TestDomainRules(t *testing.T) {
 		if err == nil {
 			err = corp.checkRules(list)
 		}
-		config := string(Config{}.renderSMBConf("/run/x", map[string]service{"s": {settings: settings{access: list}}}, corp))
+		config := string(Config{}.renderSMBConf("/run/x", map[string]service{"s": {settings: settings{access: list}}}, nil, corp))
 		if line, ok := want.(string); !ok && !errors.Is(err, want.(error)) {
 			t.Errorf("%q: got %v; want %v", who, err, want)
 		} else if ok && (err != nil || !strings.Contains(config, line+"\n") || strings.Contains(config, "%u")) {

@@ -9,7 +9,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/cairn-storage/cairn"
@@ -43,14 +42,14 @@ func (e *Exporter) updateRecordAndRevoke(name string, mutate func() error) error
 	}
 	old, served := e.services[name]
 	if next, wanted := e.desiredSettings(name); !served || wanted && old.allowsLiveUpdate(next) {
-		return nil
+		return e.revokeAliases()
 	}
 	if err := os.Remove(e.admissionFilePath(old.admission)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	e.draining[old.admission] = name
 	delete(e.services, name)
-	return nil
+	return e.revokeAliases()
 }
 
 func (e *Exporter) admissionFilePath(name string) string {
@@ -133,14 +132,16 @@ func (e *Exporter) writeShareConfigAndReload(name string, at bindMount) error {
 		}
 		current, served := e.services[name]
 		if !served {
-			e.lastAdmissionID++
-			current.admission = strconv.Itoa(e.lastAdmissionID)
-			if err := os.WriteFile(e.admissionFilePath(current.admission), nil, 0o600); err != nil {
+			var err error
+			if current.admission, err = e.createAdmissionFile(); err != nil {
 				return err
 			}
 		}
 		current.settings = next
 		e.services[name] = current
+	}
+	if err := e.grantAliases(); err != nil {
+		return err
 	}
 	if err := e.updateSpaceFiles(name); err != nil {
 		return err
@@ -175,7 +176,7 @@ func (e *Exporter) writeConfigFiles() error {
 	if err := write(revokedFile, revoked, 0o600); err != nil {
 		return err
 	}
-	return write(configFile, e.config.renderSMBConf(e.server.dir, e.services, e.domain), 0o600)
+	return write(configFile, e.config.renderSMBConf(e.server.dir, e.services, e.aliases, e.domain), 0o600)
 }
 
 // servedAccounts returns the accounts of all smb.conf shares, sorted by name. It deletes the

@@ -51,6 +51,7 @@ type exportState struct {
 	settings map[drivers.ExportID]settings
 	accounts map[string]Account // the latest account for each name
 	services map[string]service
+	aliases  map[string]alias // by lowercase name
 	// draining maps each revoked admission file to its smb.conf share, until the clients that
 	// connected under that file are disconnected.
 	draining map[string]string
@@ -87,7 +88,7 @@ func New(config Config) (*Exporter, error) {
 		exportState: exportState{
 			record: record.New(), settings: make(map[drivers.ExportID]settings), accounts: make(map[string]Account), services: make(map[string]service),
 			draining: make(map[string]string), mounts: make(map[string]bindMount), versions: make(map[string]version),
-			space: make(map[string]string),
+			space: make(map[string]string), aliases: make(map[string]alias),
 		},
 	}
 	e.daemon.Supervise = func(ctx context.Context) {
@@ -211,7 +212,7 @@ func (e *Exporter) applyExport(ctx context.Context, spec drivers.ExportSpec) err
 		if err := e.record.Put(spec); err != nil {
 			return err
 		}
-		e.settings[spec.ID] = settings{mount, spec.Epoch, spec.Fenced, admitted, limit}
+		e.settings[spec.ID] = settings{mount, spec.Epoch, spec.Fenced, admitted, limit, spec.Server != ""}
 		for _, account := range admitted.accounts() {
 			e.accounts[account.Name] = account
 		}
@@ -323,6 +324,10 @@ func (e *Exporter) Exports(context.Context) ([]drivers.ExportSpec, error) {
 		if entry.Withdrawn || smbd == 0 || len(entry.Spec.Rules) > 0 && served.admission == "" ||
 			e.checkDomainRules(served.access) != nil || e.checkDomainWorks(served.access) != nil {
 			entry.Spec.Rules = nil
+		}
+		// Only another Export disconnects the clients of a revoked alias, and then restores it.
+		if a := e.aliases[strings.ToLower(entry.Spec.Name)]; a.isRevoked && a.service == record.Name(entry.Spec) {
+			entry.Spec.Name = ""
 		}
 		list = append(list, entry.Spec)
 	}

@@ -93,7 +93,7 @@ terminal, pass --yes. Clients cannot use the share meanwhile.` + revertSnapshots
 func (a *App) newShareRenameCmd(n shareKind) *cobra.Command {
 	return n.newCommand(a, commandSpec{
 		use: "rename", args: []arg{shareArg, {name: "NEW-NAME"}}, short: "Rename a share",
-		long:     "Rename a share. Its ID and the addresses that clients use do not change.",
+		long:     "Rename a share. Its ID and the locations that contain the ID do not change.\nClients that use the old name lose their connection, and have to mount the share again.",
 		features: withOutput | withProject | withDryRun,
 		run: func(ctx context.Context, r *runner, args []string) error {
 			if err := cairn.CheckName(string(n.kind), args[1]); err != nil {

@@ -62,7 +62,7 @@ func (i shareInstance) server() rest.Nullable {
 
 func (i shareInstance) locations() []*pb.ExportLocation {
 	if i.isActive() {
-		return i.share.GetLocations()
+		return stableLocations(i.share)
 	}
 	return i.GetLocations()
 }

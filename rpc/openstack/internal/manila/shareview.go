@@ -76,7 +76,7 @@ func newShareView(r *rest.Request, s *pb.Share, t *pb.ShareType) shareView {
 		v.Host, v.Zone = rest.Nullable(shareHost(s)), rest.Nullable(resource.AvailabilityZone(s.GetZone()))
 	}
 	if r.Version < 9 {
-		v.Location, v.Locations = sharePaths(s.GetLocations())
+		v.Location, v.Locations = sharePaths(stableLocations(s))
 	}
 	if v.SoftDeleted = isSoftDeleted(s); v.SoftDeleted {
 		v.PurgeAt = rest.TimeOf(s.GetRestorableUntil())
@@ -160,6 +160,18 @@ func exportPath(url string) string {
 		return url
 	}
 	return `\\` + strings.ReplaceAll(location, "/", `\`)
+}
+
+// stableLocations omits the locations that end in the share's name instead of its ID. Manila's
+// clients store a location, and expect it to outlast a rename.
+func stableLocations(s *pb.Share) (stable []*pb.ExportLocation) {
+	hasNames := s.GetProtocol() == string(cairn.ProtocolNFS) || s.GetProtocol() == string(cairn.ProtocolSMB)
+	for _, l := range s.GetLocations() {
+		if !hasNames || l.GetPreferred() || strings.HasSuffix(l.GetUrl(), "/"+s.GetId()) {
+			stable = append(stable, l)
+		}
+	}
+	return stable
 }
 
 func sharePaths(locations []*pb.ExportLocation) (first rest.Nullable, all []string) {
