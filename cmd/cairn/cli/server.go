@@ -191,13 +191,16 @@ func checkAlreadyInitialized(cfg node.Config, name, out string, timeoutScale int
 func (a *App) newDevCmd() *cobra.Command {
 	var nodes int
 	var dataDir, poolSize string
-	var openStack bool
+	var openStack, smb, nfs bool
 	cmd := &cobra.Command{
 		Use: "dev", Short: "Run a real cluster on this machine",
 		Example: "  cairn dev --nodes 3 --data-dir ~/.cairn-dev > dev.env &\n  . ./dev.env",
 		Long: `Run a real cluster on this machine: server processes with their own directories and ports on the loopback address. When it is
 ready, stdout has two lines for your shell: export CAIRN_CONFIG=… and export CAIRN_ADDR=…. The cluster stops with this
 command. The next start uses the same data directory again.
+
+--smb and --nfs need root, and Samba or NFS-Ganesha. These servers listen on all addresses of the machine, on the ports
+that cairn share show prints, and do not enforce the size of a share. They stay enabled in the data directory.
 
 With --openstack the nodes also serve the APIs of Keystone, Manila and Cinder, and two more lines point the openstack
 command to clouds.yaml in the data directory. As root, the nodes then also serve NFS and iSCSI, if NFS-Ganesha and tgt
@@ -218,13 +221,15 @@ and 50 volumes; cairn quota set --defaults changes it.`,
 				return err
 			}
 			return dev.Run(cmd.Context(), dev.Config{
-				Nodes: nodes, DataDir: dataDir, Executable: program, Out: a.Stdout, Progress: a.Stderr, PoolSize: poolSize, OpenStack: openStack,
+				Nodes: nodes, DataDir: dataDir, Executable: program, Out: a.Stdout, Progress: a.Stderr, PoolSize: poolSize, OpenStack: openStack, SMB: smb, NFS: nfs,
 			})
 		},
 	}
 	cmd.Flags().IntVar(&nodes, "nodes", 3, "number of nodes, 1 to 9")
 	cmd.Flags().StringVar(&dataDir, "data-dir", "", "`DIR` for the cluster; created if it is missing")
 	cmd.Flags().StringVar(&poolSize, "pool-size", "", "`SIZE` that the pool of each node offers (default: the whole file system)")
+	cmd.Flags().BoolVar(&smb, "smb", false, "also serve shares over SMB")
+	cmd.Flags().BoolVar(&nfs, "nfs", false, "also serve shares over NFS")
 	cmd.Flags().BoolVar(&openStack, "openstack", false, "also serve OpenStack's APIs, and write clouds.yaml")
 	return cmd
 }

@@ -28,6 +28,7 @@ type Config struct {
 	Progress   io.Writer // receives a line for every step
 	PoolSize   string    // capacity of each node's pool; empty means the whole file system
 	OpenStack  bool      // serve OpenStack's APIs, and write clouds.yaml
+	SMB, NFS   bool      // also serve these protocols, on a free port of each node
 }
 
 // MaxNodes is the largest supported number of nodes on one machine.
@@ -42,6 +43,9 @@ const startTimeout = 60 * time.Second
 func Run(ctx context.Context, cfg Config) error {
 	if cfg.Nodes < 1 || cfg.Nodes > MaxNodes {
 		return fmt.Errorf("nodes %d: must be 1 to %d: %w", cfg.Nodes, MaxNodes, cairn.ErrInvalid)
+	}
+	if err := cfg.checkProtocols(); err != nil {
+		return err
 	}
 	dir, err := filepath.Abs(cfg.DataDir)
 	if err != nil {

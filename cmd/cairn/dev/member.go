@@ -51,10 +51,8 @@ func prepareMembers(cfg Config) ([]member, error) {
 		if m.config, err = node.LoadConfig(m.configFile); err != nil {
 			return nil, err
 		}
-		if cfg.OpenStack {
-			if err := m.enableOpenStack(i); err != nil {
-				return nil, err
-			}
+		if err := m.addMissingSections(cfg, i); err != nil {
+			return nil, err
 		}
 		members = append(members, m)
 	}

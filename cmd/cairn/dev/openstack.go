@@ -10,50 +10,11 @@ import (
 	"path/filepath"
 
 	"github.com/cairn-storage/cairn"
-	"github.com/cairn-storage/cairn/cmd/cairn/node"
-	"github.com/cairn-storage/cairn/drivers/ganesha"
-	"github.com/cairn-storage/cairn/drivers/tool"
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
 // cloudName is the cluster's name in clouds.yaml.
 const cloudName = "cairn"
-
-// enableOpenStack adds the sections that OpenStack's clients need to a member's configuration,
-// unless it has [openstack] already. These clients expect NFS and iSCSI, whose servers need root.
-func (m *member) enableOpenStack(number int) error {
-	if m.config.OpenStack != nil {
-		return nil
-	}
-	text, err := os.ReadFile(m.configFile)
-	if err != nil {
-		return fmt.Errorf("configuration: %w", err)
-	}
-	taken := []string{m.config.Listen, m.config.Gossip, m.config.HTTP}
-	if m.config.NBD != nil {
-		taken = append(taken, m.config.NBD.Listen)
-	}
-	ports, err := findFreePorts(number, taken...)
-	if err != nil {
-		return err
-	}
-	text = append(text, "\n[openstack]\n"...)
-	if m.config.NFS == nil && canRun(ganesha.DefaultConfig().Binary) {
-		text = fmt.Appendf(text, "\n[nfs]\nserver = \"ganesha\"\nport = %d\ngrace = \"3s\"\nignore_size = true\n", ports[0])
-	}
-	if m.config.ISCSI == nil && canRun("tgtd") {
-		text = fmt.Appendf(text, "\n[iscsi]\nserver = \"tgt\"\nlisten = [\"127.0.0.1:%d\"]\n", ports[1])
-	}
-	if m.config, err = node.ParseConfig(text); err != nil {
-		return fmt.Errorf("%s: %w", m.configFile, err)
-	}
-	return replaceFile(m.configFile, text, 0o600)
-}
-
-func canRun(server string) bool {
-	_, err := tool.Find(server)
-	return err == nil && os.Geteuid() == 0
-}
 
 const cloudsFormat = `clouds:
   %s:
