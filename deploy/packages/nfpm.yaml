@@ -11,8 +11,15 @@ description: |
   File shares and volumes with snapshots, replicas and access rules, on ZFS, LVM, btrfs or plain directories.
 homepage: https://github.com/cairn-storage/cairn
 license: Apache-2.0
-# for security services
-suggests: [winbind, libnss-winbind, krb5-user, nslcd, libnss-ldapd, ldap-utils]
+suggests: [
+  btrfs-progs, lvm2, thin-provisioning-tools, zfsutils-linux, e2fsprogs, xfsprogs, # pools
+  nfs-kernel-server, nfs-ganesha, nfs-ganesha-vfs, # NFS
+  samba, samba-vfs-modules, libnss-wrapper, # SMB
+  tgt, open-iscsi, # iSCSI
+  nftables, iproute2, # automatic failover, share networks
+  restic, qemu-utils, xz-utils, # backups, disk images
+  winbind, libnss-winbind, krb5-user, nslcd, libnss-ldapd, ldap-utils # security services
+  ]
 contents:
   - {src: bin/packages/root/usr, dst: /usr, type: tree}
   - {src: deploy/packages/cairn.toml, dst: /etc/cairn/cairn.toml, type: config|noreplace}

@@ -152,6 +152,7 @@ func (s *Server) attachmentPB(v *fsm.View, rule *cairn.AccessRule, withSecret bo
 		key, _ := s.attachmentSecret(rule.ID)
 		if c := newConnection(rule, key, v.Replica(v.Share(rule.Share).Active)); c != nil {
 			response.Urls, response.Connection = c.targetURLs(), c.toPB()
+			response.SectorSize = v.Share(rule.Share).SectorSize
 			response.Connection.Data.QosSpecs = qosSpecs(v.Type(v.Share(rule.Share).Type))
 		}
 	}

@@ -108,6 +108,7 @@ func (a *App) resolveInitiator(volume *pb.Share, host, explicit string) (string,
 func (a *App) newVolumeAttachCmd() *cobra.Command {
 	var host, initiator string
 	var readOnly, here bool
+	var format attachFormat
 	cmd := a.newCommand(commandSpec{
 		use: "attach", args: []arg{volumeArg}, short: "Attach a volume to a host and print its URL",
 		long: `Attach a volume to a host as a disk. When the volume is served, the command prints the URL that the host connects to.
@@ -116,6 +117,9 @@ command for the same host, the attachment keeps its secret and gets the new acce
 
 A volume over iSCSI is attached to one initiator of the host. -o json prints everything that the initiator needs to log in, with
 the names that Cinder uses.
+
+--format qemu prints options for QEMU's command line instead of the URL, and --format libvirt a disk element for virsh
+attach-device. Protect them like the URL.
 
 --here connects the volume as a block device on this machine and prints the device path. It needs root, and the kernel
 module nbd or else FUSE. If the server restarts or the volume moves to another node, reads and writes wait and then continue. After a
@@ -127,9 +131,13 @@ A volume has one host at a time, unless its type has the extra spec multiattach=
 cairn volume attach db
 cairn volume attach db --here
 cairn volume attach db --host web1 --read-only
+cairn volume attach db --format libvirt > db.xml
 cairn volume attach db --host web1 --initiator iqn.1993-08.org.debian:01:f3a2`,
 		features: withOutput | withProject | withDryRun | withWait,
 		run: func(ctx context.Context, r *runner, args []string) error {
+			if err := format.check(r, here); err != nil {
+				return err
+			}
 			name, err := a.resolveHost(host)
 			if err == nil && here {
 				err = checkLocalAttach(host)
@@ -149,17 +157,21 @@ cairn volume attach db --host web1 --initiator iqn.1993-08.org.debian:01:f3a2`,
 			if err != nil {
 				return err
 			}
-			return attachVolume(ctx, r, &pb.AttachVolumeRequest{Volume: trimKindPrefix(cairn.KindVolume, args[0]), Host: name, Level: string(level), Initiator: initiatorName}, here)
+			in := &pb.AttachVolumeRequest{Volume: trimKindPrefix(cairn.KindVolume, args[0]), Host: name, Level: string(level), Initiator: initiatorName}
+			return attachVolume(ctx, r, in, here, format)
 		},
 	})
 	cmd.Flags().StringVar(&host, "host", "", "`NAME` of the host (default: this machine's)")
 	cmd.Flags().BoolVar(&readOnly, "read-only", false, "attach the volume read-only")
 	cmd.Flags().StringVar(&initiator, "initiator", "", "iSCSI `NAME` of the host, for volumes over iSCSI (default: this machine's)")
 	cmd.Flags().BoolVar(&here, "here", false, "connect it as a block device on this machine and print the device path")
+	cmd.Flags().StringVar(&format.name, "format", attachAsURL, "`FORMAT` of the output: url, qemu or libvirt")
+	cmd.Flags().StringVar(&format.tlsDir, "tls-dir", qemuTLSDir, "`DIR` on the host with the cluster's ca-cert.pem, for --format qemu")
+	cmd.Flags().StringVar(&format.target, "target", defaultDiskTarget, "`NAME` of the disk in the guest, for --format libvirt")
 	return cmd
 }
 
-func attachVolume(ctx context.Context, r *runner, in *pb.AttachVolumeRequest, here bool) error {
+func attachVolume(ctx context.Context, r *runner, in *pb.AttachVolumeRequest, here bool, format attachFormat) error {
 	in.ReplaysWrites = here
 	attachment, err := r.attachAndWait(ctx, in)
 	ref := volumes.withKindPrefix(in.GetVolume())
@@ -172,6 +184,11 @@ func attachVolume(ctx context.Context, r *runner, in *pb.AttachVolumeRequest, he
 	res, url := attachmentView.newRowResult(attachment), attachmentURL(attachment)
 	if here {
 		if url, err = r.connectLocalDevice(ctx, attachment); err != nil {
+			return err
+		}
+	}
+	if format.name != attachAsURL && url != "" {
+		if url, err = format.render(r, attachment); err != nil {
 			return err
 		}
 	}

@@ -46,7 +46,9 @@ type Attachment struct {
 	// to callers who may attach the volume. Unset while the volume is not served.
 	Connection *Connection `protobuf:"bytes,9,opt,name=connection,proto3" json:"connection,omitempty"`
 	// As in AttachVolumeRequest.
-	Consumer      string `protobuf:"bytes,10,opt,name=consumer,proto3" json:"consumer,omitempty"`
+	Consumer string `protobuf:"bytes,10,opt,name=consumer,proto3" json:"consumer,omitempty"`
+	// The volume's logical sector size in bytes, or 0 if it has no fixed one. Set with connection.
+	SectorSize    int64 `protobuf:"varint,11,opt,name=sector_size,json=sectorSize,proto3" json:"sector_size,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -149,6 +151,13 @@ func (x *Attachment) GetConsumer() string {
 		return x.Consumer
 	}
 	return ""
+}
+
+func (x *Attachment) GetSectorSize() int64 {
+	if x != nil {
+		return x.SectorSize
+	}
+	return 0
 }
 
 // Connection has the structure and field names of OpenStack Cinder's connection info, so that
@@ -1543,7 +1552,7 @@ var File_cairn_v1_volume_proto protoreflect.FileDescriptor
 
 const file_cairn_v1_volume_proto_rawDesc = "" +
 	"\n" +
-	"\x15cairn/v1/volume.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\x1a\x14cairn/v1/share.proto\"\x97\x02\n" +
+	"\x15cairn/v1/volume.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\x1a\x14cairn/v1/share.proto\"\xb8\x02\n" +
 	"\n" +
 	"Attachment\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
@@ -1559,7 +1568,9 @@ const file_cairn_v1_volume_proto_rawDesc = "" +
 	"connection\x18\t \x01(\v2\x14.cairn.v1.ConnectionR\n" +
 	"connection\x12\x1a\n" +
 	"\bconsumer\x18\n" +
-	" \x01(\tR\bconsumer\"j\n" +
+	" \x01(\tR\bconsumer\x12\x1f\n" +
+	"\vsector_size\x18\v \x01(\x03R\n" +
+	"sectorSize\"j\n" +
 	"\n" +
 	"Connection\x12.\n" +
 	"\x12driver_volume_type\x18\x01 \x01(\tR\x12driver_volume_type\x12,\n" +

@@ -1,0 +1,153 @@
+package cli
+
+import (
+	"encoding/xml"
+	"fmt"
+	"net"
+	"path/filepath"
+	"regexp"
+	"strings"
+
+	"github.com/cairn-storage/cairn"
+	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
+)
+
+// Values of volume attach --format.
+const (
+	attachAsURL     = "url"
+	attachAsQEMU    = "qemu"
+	attachAsLibvirt = "libvirt"
+)
+
+// Where QEMU's manual and libvirt's qemu.conf put the certificates of an NBD client.
+const (
+	qemuTLSDir    = "/etc/pki/qemu"
+	libvirtTLSDir = "/etc/pki/libvirt-nbd"
+)
+
+// attachFormat holds the flags that choose how volume attach prints an attachment.
+type attachFormat struct {
+	name, tlsDir, target string
+}
+
+// check rejects flags that cannot work, before the volume is attached.
+func (f attachFormat) check(r *runner, here bool) error {
+	switch {
+	case f.name != attachAsURL && f.name != attachAsQEMU && f.name != attachAsLibvirt:
+		return usagef("--format %q: want url, qemu or libvirt", f.name)
+	case f.name != attachAsURL && here:
+		return usagef("--format %s: cannot be combined with --here, which prints a device path", f.name)
+	case f.name != attachAsURL && r.flags.output.style != "table":
+		return usagef("--format %s: cannot be combined with -o %s; use one of them", f.name, r.flags.output.style)
+	case f.tlsDir != qemuTLSDir && f.name != attachAsQEMU:
+		return usagef("--tls-dir: is only for --format qemu; libvirt reads %s", libvirtTLSDir)
+	case f.target != defaultDiskTarget && f.name != attachAsLibvirt:
+		return usagef("--target: is only for --format libvirt")
+	// The output is meant for an unquoted command substitution, and QEMU splits options at commas.
+	case !filepath.IsAbs(f.tlsDir) || !regexp.MustCompile(`^[\w./+@-]{1,255}$`).MatchString(f.tlsDir):
+		return usagef("--tls-dir %q: want an absolute path of at most 255 letters, digits and ._-+@/", f.tlsDir)
+	case !regexp.MustCompile(`^vd[a-z]{1,3}$`).MatchString(f.target):
+		return usagef("--target %q: want the name of a virtio disk, such as vdc", f.target)
+	}
+	return nil
+}
+
+const defaultDiskTarget = "vdb"
+
+// vmDisk is an attachment as a disk of a virtual machine.
+type vmDisk struct {
+	*pb.ConnectionData
+	attachment *pb.Attachment
+	host, port string
+}
+
+func (d vmDisk) isISCSI() bool {
+	return d.attachment.GetConnection().GetDriverVolumeType() == string(cairn.ProtocolISCSI)
+}
+
+func (d vmDisk) isReadOnly() bool { return d.GetAccessMode() == string(cairn.AccessRO) }
+
+// render returns the attachment for QEMU or libvirt, and notes what else its host needs.
+func (f attachFormat) render(r *runner, a *pb.Attachment) (string, error) {
+	d := vmDisk{ConnectionData: a.GetConnection().GetData(), attachment: a}
+	var err error
+	if d.host, d.port, err = net.SplitHostPort(d.GetTargetPortal()); err != nil {
+		return "", fmt.Errorf("attachment %s: address of the server: %w", a.GetId(), err)
+	}
+	dir := f.tlsDir
+	if f.name == attachAsLibvirt {
+		dir = libvirtTLSDir
+	}
+	if d.GetTls() {
+		r.notef("host %s needs the cluster's CA: cairn cluster ca show --pem > %s/ca-cert.pem", a.GetHost(), dir)
+	}
+	if f.name == attachAsQEMU {
+		return d.qemuOptions(dir), nil
+	}
+	if d.isISCSI() {
+		r.notef("host %s needs a libvirt secret for iSCSI with the target cairn-%s; its value is auth_password in -o json", a.GetHost(), a.GetId())
+	}
+	return d.libvirtXML(f.target), nil
+}
+
+// qemuOptions returns the options for QEMU's command line, one on each line.
+func (d vmDisk) qemuOptions(tlsDir string) string {
+	// A node name has at most 31 characters. The end of a UUID is its random part.
+	id := "cairn-" + d.GetVolumeId()[strings.LastIndex(d.GetVolumeId(), "-")+1:]
+	var object, blockdev string
+	if d.isISCSI() {
+		object = fmt.Sprintf("-object secret,id=%s-chap,data=%s\n", id, d.GetAuthPassword())
+		blockdev = fmt.Sprintf("driver=iscsi,transport=tcp,portal=%s,target=%s,lun=%d,initiator-name=%s,user=%s,password-secret=%s-chap",
+			d.GetTargetPortal(), d.GetTargetIqn(), d.GetTargetLun(), strings.ReplaceAll(d.attachment.GetInitiator(), ",", ",,"), d.GetAuthUsername(), id)
+	} else {
+		blockdev = fmt.Sprintf("driver=nbd,server.type=inet,server.host=%s,server.port=%s,export=%s,reconnect-delay=60", d.host, d.port, d.GetExportName())
+	}
+	if d.GetTls() {
+		object = fmt.Sprintf("-object tls-creds-x509,id=%s-tls,endpoint=client,dir=%s\n", id, tlsDir)
+		blockdev += ",tls-creds=" + id + "-tls"
+	}
+	if d.isReadOnly() {
+		blockdev += ",read-only=on"
+	}
+	device := "virtio-blk-pci,drive=" + id
+	if size := d.attachment.GetSectorSize(); size != 0 {
+		device += fmt.Sprintf(",logical_block_size=%[1]d,physical_block_size=%[1]d", size)
+	}
+	return fmt.Sprintf("%s-blockdev %s,discard=unmap,node-name=%s\n-device %s", object, blockdev, id, device)
+}
+
+// libvirtXML returns the disk element of a domain. The guest pauses on an I/O error, because
+// libvirt before 9.2 cannot make QEMU wait for an NBD server.
+func (d vmDisk) libvirtXML(target string) string {
+	var out strings.Builder
+	line := func(format string, values ...string) {
+		escaped := make([]any, len(values))
+		for i, value := range values {
+			var text strings.Builder
+			xml.Escape(&text, []byte(value))
+			escaped[i] = text.String()
+		}
+		fmt.Fprintf(&out, format+"\n", escaped...)
+	}
+	line("<disk type='network' device='disk'>")
+	line("  <driver name='qemu' type='raw' cache='none' discard='unmap' error_policy='stop' rerror_policy='stop'/>")
+	if d.isISCSI() {
+		line("  <source protocol='iscsi' name='%s/%s'>", d.GetTargetIqn(), fmt.Sprint(d.GetTargetLun()))
+		line("    <initiator><iqn name='%s'/></initiator>", d.attachment.GetInitiator())
+		line("    <auth username='%s'><secret type='iscsi' usage='cairn-%s'/></auth>", d.GetAuthUsername(), d.attachment.GetId())
+	} else if d.GetTls() {
+		line("  <source protocol='nbd' name='%s' tls='yes'>", d.GetExportName())
+	} else {
+		line("  <source protocol='nbd' name='%s' tls='no'>", d.GetExportName())
+	}
+	line("    <host name='%s' port='%s'/>", d.host, d.port)
+	line("  </source>")
+	line("  <target dev='%s' bus='virtio'/>", target)
+	if size := d.attachment.GetSectorSize(); size != 0 {
+		line("  <blockio logical_block_size='%[1]s' physical_block_size='%[1]s'/>", fmt.Sprint(size))
+	}
+	if d.isReadOnly() {
+		line("  <readonly/>")
+	}
+	return out.String() + "</disk>"
+}
