@@ -11,7 +11,7 @@ import (
 // budget.
 const (
 	mandatoryCost = 1150 // cost of the steps that always run, including a full compilation
-	budget        = 2165 // seconds allowed for all selected CI steps together
+	budget        = 2185 // seconds allowed for all selected CI steps together
 )
 
 // mandatorySteps lists the steps that run for every change.
@@ -22,7 +22,7 @@ func mandatorySteps() []string { return []string{"lint", "test", "native", "syst
 // over.
 func timeBudgetsByStep() map[string]int {
 	return map[string]int{
-		"race": 1145, "sweep": 55, "lab": 165, "virtual": 100, "chaos": 180, "failpoints": 105,
+		"race": 1165, "sweep": 55, "lab": 165, "virtual": 100, "chaos": 180, "failpoints": 105,
 		"upgrade-d41cd92": 105, "upgrade-2a9d78e": 100, "openstack": 215,
 	}
 }
