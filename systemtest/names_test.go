@@ -122,3 +122,14 @@ func TestDevServesSMBAndNFS(t *testing.T) {
 	_, err = runProgram(t.Context(), "nfs-ls", "nfs://127.0.0.1/srv/cairn/home?version=4&nfsport="+nfs.Port())
 	must(err)
 }
+
+// TestOwnTypeWithBuiltInName checks that a stored type works as in the releases, where share create
+// accepts a type of volumes, even if a built-in type has its name.
+func TestOwnTypeWithBuiltInName(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t)
+	c.mustSucceed(c.Start(t.Context(), 1))
+	c.mustRun(nil, "type", "create", "mirrored", "--format", "block")
+	c.mustRun(nil, "share", "create", "db", "--size", "8MiB", "--type", "mirrored")
+	c.mustRun(nil, "volume", "show", "db")
+}

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"errors"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -148,8 +149,15 @@ cairn share create docs --size 10GiB --dry-run`,
 
 func createShare(ctx context.Context, r *runner, n shareKind, in *pb.CreateShareRequest) error {
 	in.Format = string(n.requestFormat)
-	if cairn.FailoverType(in.GetType()) != nil {
-		in.Format = string(n.format) // The server then explains a type of the other kind.
+	if n == fileShares && cairn.FailoverType(in.GetType()) != nil {
+		// As in the releases, a stored type decides the format. For a built-in type that is not
+		// stored yet, the server explains a mismatch.
+		_, err := r.GetType(ctx, &pb.GetTypeRequest{Name: in.GetType()})
+		if errors.Is(err, cairn.ErrNotFound) {
+			in.Format = string(n.format)
+		} else if err != nil {
+			return err
+		}
 	}
 	if err := cairn.CheckName(string(n.kind), in.GetName()); err != nil {
 		return err
