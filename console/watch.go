@@ -32,6 +32,7 @@ const (
 // watchMethods lists the API methods that a page may watch. All are read-only.
 var watchMethods = []string{
 	pb.AccessService_ListAccess_FullMethodName,
+	pb.ClusterService_GetActivity_FullMethodName,
 	pb.ClusterService_GetClusterStatus_FullMethodName,
 	pb.ClusterService_GetHealth_FullMethodName,
 	pb.ClusterService_GetHistory_FullMethodName,
@@ -58,7 +59,7 @@ type watch struct {
 	request      proto.Message
 	responseType protoreflect.MessageType
 	rows         protoreflect.FieldDescriptor // field that holds the rows of a paginated list; nil for other responses
-	fields       []protoreflect.Name          // row fields that the page displays; empty means all
+	fields       []string                     // paths of the row fields that the page displays; empty means all
 
 	// lastDigest is the hash of the last update sent, and suppresses duplicates. For lists, it
 	// applies only to error updates.
@@ -83,7 +84,7 @@ type update struct {
 func newWatch(index int, text string) (*watch, error) {
 	var page struct {
 		callRequest
-		Fields []protoreflect.Name `json:"fields"`
+		Fields []string `json:"fields"`
 	}
 	if err := json.Unmarshal([]byte(text), &page); err != nil {
 		return nil, fmt.Errorf("watch: %v: %w", err, cairn.ErrInvalid)
@@ -216,12 +217,7 @@ func (w *watch) addRowIfChanged(row protoreflect.Message, seen map[string]bool, 
 	id := row.Get(row.Descriptor().Fields().ByName("id")).String()
 	seen[id] = true
 	if len(w.fields) > 0 {
-		row.Range(func(field protoreflect.FieldDescriptor, _ protoreflect.Value) bool {
-			if !slices.Contains(w.fields, field.Name()) && field.Name() != "id" {
-				row.Clear(field)
-			}
-			return true
-		})
+		w.clearUnusedFields(row, "")
 	}
 	text, err := protojson.Marshal(row.Interface())
 	if err != nil {
@@ -232,6 +228,23 @@ func (w *watch) addRowIfChanged(row protoreflect.Message, seen map[string]bool, 
 		u.Rows = append(u.Rows, text)
 	}
 	return nil
+}
+
+// clearUnusedFields clears the fields of a row that the page does not display, so that their changes
+// do not resend the row. prefix is the path of a nested message, such as "usage.".
+func (w *watch) clearUnusedFields(message protoreflect.Message, prefix string) {
+	message.Range(func(field protoreflect.FieldDescriptor, value protoreflect.Value) bool {
+		path := prefix + string(field.Name())
+		isParent := func(wanted string) bool { return strings.HasPrefix(wanted, path+".") }
+		switch {
+		case path == "id" || slices.Contains(w.fields, path):
+		case field.Message() != nil && field.Cardinality() != protoreflect.Repeated && slices.ContainsFunc(w.fields, isParent):
+			w.clearUnusedFields(value.Message(), path+".")
+		default:
+			message.Clear(field)
+		}
+		return true
+	})
 }
 
 // callWithStaleFallback makes the API call. If a consistent read is unavailable or times out, it

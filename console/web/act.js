@@ -3,6 +3,7 @@
 
 import { renderCommand } from './command.js';
 import { announce, h } from './dom.js';
+import { pluralize } from './format.js';
 
 const roles = ['reader', 'member', 'operator', 'admin'];
 
@@ -12,10 +13,20 @@ function userRoles(session, project) {
   return !project || !session.project || session.project === project ? [session.role, ...granted] : granted;
 }
 
+/**
+ * @param {import('./login.js').Session} session
+ * @param {string} minRole
+ * @param {string} [project] if absent, any project counts
+ */
+export const hasRole = (session, minRole, project) => userRoles(session, project).some(role => roles.indexOf(role) >= roles.indexOf(minRole));
+
+// An action's target is described by an object "on" (see actions.js), or by a list of them.
+const titleOf = (action, on) => (Array.isArray(on) ? `${action.label}: ${pluralize(on.length, 'selected row')}` : action.title(on));
+
 // actionButton returns a button that opens an action's dialog, or false if the user lacks the role.
-// on describes the action's target (see actions.js). It must be serializable as JSON.
-export const actionButton = (session, action, on) => userRoles(session, on.project).some(role => roles.indexOf(role) >= roles.indexOf(action.minRole)) &&
-  h('button', { type: 'button', class: 'act', 'data-act': action.name, 'data-on': JSON.stringify(on), 'aria-label': action.title(on) }, action.label);
+// on must be serializable as JSON.
+export const actionButton = (session, action, on) => [on].flat().every(target => hasRole(session, action.minRole, target.project)) &&
+  h('button', { type: 'button', class: 'act', 'data-act': action.name, 'data-on': JSON.stringify(on), 'aria-label': titleOf(action, on) }, action.label);
 
 // callAPI makes an API call as the logged-in user. It resolves to {answer} or {error}.
 export async function callAPI(call, request) {
@@ -36,34 +47,56 @@ function renderField({ name, label, value = '', options, type = 'text', hint, ..
   return type === 'checkbox' ? h('label', { class: 'check' }, input, ` ${label}`) : h('label', {}, h('span', {}, label), input, hint && h('span', { class: 'small' }, hint));
 }
 
-// openActionDialog shows an action's dialog, and runs the action when the user confirms.
-export function openActionDialog(action, on, session) {
+const renderProblem = message => h('p', { class: 'fault', role: 'alert' }, message);
+
+// openActionDialog shows an action's dialog, and runs the action when the user confirms. For a list
+// of targets it makes one call for each; a retry skips those that have succeeded.
+export async function openActionDialog(action, on, session) {
+  let pending = [on].flat(), fields;
+  const [first] = pending, title = titleOf(action, on), close = h('button', { type: 'button' }, 'Cancel');
+  const form = h('form', { method: 'dialog' }, h('h2', {}, title)), dialog = h('dialog', { 'aria-label': title }, form);
+  close.addEventListener('click', () => dialog.close());
+  dialog.addEventListener('close', () => dialog.remove());
+  const show = (...children) => {
+    if (document.querySelector('dialog')) return; // a second click, while the first loaded its lists
+    form.append(...children.flat().filter(Boolean));
+    document.body.append(dialog);
+    dialog.showModal();
+  };
+  try {
+    fields = (await action.fields?.(first, session) ?? []).filter(Boolean);
+  } catch (error) {
+    return show(renderProblem(error.message), h('div', { class: 'buttons' }, close));
+  }
+
   let token = crypto.randomUUID(); // idempotency token, reused for retries
-  const words = h('p', {}), outcome = h('div', { role: 'status' });
+  const words = h('div', { class: 'commands' }), outcome = h('div', { role: 'status' });
   const inputs = () => /** @type {HTMLInputElement[]} */ ([...form.elements]);
   const values = () => Object.fromEntries(inputs().filter(one => one.name).map(one => [one.name, one.type === 'checkbox' ? one.checked : one.value.trim()]));
-  const go = h('button', { class: 'main' }, action.label), dry = h('button', { type: 'button' }, 'Dry run'), close = h('button', { type: 'button' }, 'Cancel');
-  const risk = action.risk?.(on);
-  const form = h('form', { method: 'dialog' },
-    h('h2', {}, action.title(on)), action.about && h('p', {}, action.about),
-    (action.fields?.(on, session) ?? []).map(renderField),
-    risk && renderField({ name: 'sure', type: 'checkbox', label: `${risk}. Continue.`, required: true }),
-    words, outcome, h('div', { class: 'buttons' }, close, dry, go));
-  const dialog = h('dialog', { 'aria-label': action.title(on) }, form);
+  const go = h('button', { class: 'main' }, action.label), dry = h('button', { type: 'button' }, 'Dry run');
+  const risk = action.risk?.({ ...first, name: pending.map(target => target.name).join(', ') });
 
   const showOutcome = (...lines) => outcome.replaceChildren(...lines.flat().filter(Boolean));
+  const updateCommand = () => words.replaceChildren(...pending.map(target => renderCommand(...action.cliArgs(target, values(), session))));
+  // send returns the response for the first target, or null if a call has failed.
   const send = async dryRun => {
     if (dryRun ? inputs().some(one => one.name !== 'sure' && !one.reportValidity()) : !form.reportValidity()) return null;
     for (const one of [go, dry]) one.disabled = true;
     showOutcome(h('p', { class: 'small' }, 'Sending the request …'));
-    const answer = await callAPI(action.call, { ...action.request(on, values()), mutation: dryRun ? { dryRun } : { token } });
+    const entered = values(), prefix = token, results = [];
+    for (const target of pending) {
+      if (!dialog.open) return null; // the user has cancelled the remaining calls
+      results.push({ target, ...await callAPI(action.call, { ...action.request(target, entered), mutation: dryRun ? { dryRun } : { token: prefix + (target.id ?? '') } }) });
+    }
     for (const one of [go, dry]) one.disabled = false;
-    if (!answer.error) return answer.answer;
-    if (!answer.error.open) token = crypto.randomUUID();
-    showOutcome(h('p', { class: 'fault', role: 'alert' }, answer.error.message));
+    const failed = results.filter(result => result.error), done = dryRun ? 0 : results.length - failed.length;
+    if (!failed.length) return results[0].answer;
+    if (!failed.some(({ error }) => error.open)) token = crypto.randomUUID();
+    if (!dryRun) pending = failed.map(({ target }) => target);
+    updateCommand();
+    showOutcome(done > 0 && h('p', {}, `${done} succeeded, ${failed.length} failed:`), failed.map(({ error }) => renderProblem(error.message)));
     return null;
   };
-  const updateCommand = () => words.replaceChildren(renderCommand(...action.cliArgs(on, values(), session)));
 
   form.addEventListener('input', event => {
     if (/** @type {HTMLInputElement} */ (event.target).name !== 'sure') token = crypto.randomUUID(); // confirming keeps the token, so a revert whose response was lost is not repeated
@@ -77,20 +110,20 @@ export function openActionDialog(action, on, session) {
     const last = action.after?.(answer);
     if (!last) {
       dialog.close();
-      return announce(`${action.title(on)}: done or started`);
+      return announce(`${title}: done or started`);
     }
     showOutcome(last);
+    for (const one of inputs()) if (one.name) one.disabled = true; // otherwise Enter would submit again
     go.remove();
     dry.remove();
     close.textContent = 'Close';
   });
   dry.addEventListener('click', async () => {
     const answer = await send(true);
-    if (answer) showOutcome(h('p', { class: 'notice' }, 'This would work. Nothing was changed.'), await action.preview?.(answer, values(), on));
+    if (answer) showOutcome(h('p', { class: 'notice' }, 'This would work. Nothing was changed.'), await action.preview?.(answer, values(), first));
   });
-  close.addEventListener('click', () => dialog.close());
-  dialog.addEventListener('close', () => dialog.remove());
+  show(action.about && h('p', {}, action.about), fields.map(renderField),
+    risk && renderField({ name: 'sure', type: 'checkbox', label: `${risk}. Continue.`, required: true }),
+    words, outcome, h('div', { class: 'buttons' }, close, dry, go));
   updateCommand();
-  document.body.append(dialog);
-  dialog.showModal();
 }

@@ -1,20 +1,40 @@
 // The actions of all pages. Each defines its minimum role, its API call and request, and the
 // arguments of the equivalent CLI command.
 
-import { callAPI } from './act.js';
+import { callAPI, hasRole } from './act.js';
 import { renderCopyable, hasOneProject, projectFlag } from './command.js';
 import { h } from './dom.js';
+import { projectOptions, typeOptions } from './lookup.js';
 
 const units = { MiB: 2 ** 20, GiB: 2 ** 30, TiB: 2 ** 40 };
 const kindName = on => on.name.split('/')[0]; // on.name has the form share/docs
 const bareName = on => on.name.split('/')[1];
 const shareArg = on => (kindName(on) === 'volume' ? on.name : bareName(on)); // for commands that accept both shares and volumes
 
+const protocols = { share: ['webdav', 'nfs', 'smb'], volume: ['nbd', 'iscsi'] };
+// The tasks that can be cancelled; see docs/tasks.md.
+export const cancellableTasks = ['manage', 'extend', 'shrink', 'revert', 'promote', 'move', 'retype', 'backup', 'restore', 'import', 'export', 'scrub', 'rebalance'];
+
+const asOptions = names => names.map(name => [name, name]);
+const nameField = (label, more = {}) => ({ name: 'name', label, required: true, pattern: '[\\w.\\-]+', autofocus: true, ...more });
+const flag = (name, value) => (value === true ? [name] : value ? [name, value] : []);
+
+// sizeFields returns the fields for a size, set to at least the given bytes.
+function sizeFields(bytes, more = {}) {
+  const unit = Object.keys(units).findLast(one => bytes % units[one] === 0) ?? 'MiB';
+  return [
+    { name: 'amount', label: 'Size', type: 'number', min: 1, value: Math.ceil(bytes / units[unit]), required: true, ...more },
+    { name: 'unit', label: 'Unit', value: unit, options: asOptions(Object.keys(units)) },
+  ];
+}
+
 const sizeInBytes = ({ amount, unit }) => String(Number(amount) * units[unit]);
+
+const renderNotes = ({ notes = [] }) => notes.length > 0 && notes.map(note => h('p', { class: 'notice' }, note));
 
 // renderPlacement shows the result of `cairn placement explain`, best pool first.
 async function renderPlacement(_, values, on) {
-  const { answer } = await callAPI('ClusterService/ExplainPlacement', { size: sizeInBytes(values), type: values.type || (on.noun === 'volume' ? 'volume' : '') });
+  const { answer } = await callAPI('ClusterService/ExplainPlacement', { size: sizeInBytes(values), protocol: values.protocol, type: values.type || (on.noun === 'volume' ? 'volume' : '') });
   return answer && h('table', {}, h('caption', { class: 'unseen' }, 'Pools'),
     h('thead', {}, h('tr', {}, ['Pool', 'Fits', 'Score', 'Why'].map(name => h('th', { scope: 'col' }, name)))),
     h('tbody', {}, (answer.verdicts ?? []).slice(0, 20).map(one => h('tr', {},
@@ -26,20 +46,136 @@ export const actions = {
   create: {
     minRole: 'member', label: 'Create', call: 'ShareService/CreateShare',
     title: on => `Create a ${on.noun}`,
-    fields: (_, session) => [
-      { name: 'name', label: 'Name', required: true, pattern: '[\\w.\\-]+', autofocus: true },
-      { name: 'amount', label: 'Size', type: 'number', min: 1, value: 10, required: true },
-      { name: 'unit', label: 'Unit', value: 'GiB', options: Object.keys(units).map(unit => [unit, unit]) },
-      { name: 'type', label: 'Type', hint: 'leave empty for the default type' },
-      { name: 'replicas', label: 'Replicas', type: 'number', min: 1, max: 9, value: 1, required: true, hint: 'more than one needs a type with replication' },
-      ...(hasOneProject(session) ? [] : [{ name: 'project', label: 'Project', hint: `empty: ${session.project || 'default'}` }]),
-    ],
-    request: (on, values) => ({
-      name: values.name, size: sizeInBytes(values), type: values.type, replicas: Number(values.replicas), project: values.project ?? '', format: on.noun === 'volume' ? 'block' : '',
+    async fields(on, session) {
+      const [types, projects] = await Promise.all([typeOptions(on.noun), !hasOneProject(session) && projectOptions(session)]);
+      return [
+        nameField('Name'), ...sizeFields(10 * units.GiB),
+        { name: 'protocol', label: 'Protocol', options: [['', 'the cluster’s default'], ...asOptions(protocols[on.noun])] },
+        { name: 'type', label: 'Type', options: [['', 'the cluster’s default'], ...types] },
+        { name: 'replicas', label: 'Replicas', type: 'number', min: 1, max: 9, hint: 'empty: as many as the type specifies' },
+        projects && { name: 'project', label: 'Project', value: session.project || 'default', options: projects },
+      ];
+    },
+    request: (on, { name, amount, unit, protocol, type, replicas, project = '' }) => ({
+      name, size: sizeInBytes({ amount, unit }), protocol, type, replicas: Number(replicas), project, format: on.noun === 'volume' ? 'block' : '',
     }),
-    cliArgs: (on, { name, amount, unit, type, replicas, project }, session) => [
-      on.noun, 'create', name || 'NAME', '--size', `${amount}${unit}`, ...(type ? ['--type', type] : []), ...(replicas > 1 ? ['--replicas', replicas] : []), ...projectFlag(session, project)],
+    cliArgs: (on, { name, amount, unit, protocol, type, replicas, project }, session) => [
+      on.noun, 'create', name || 'NAME', '--size', `${amount}${unit}`, ...flag('--proto', protocol), ...flag('--type', type), ...flag('--replicas', replicas), ...projectFlag(session, project)],
     preview: renderPlacement,
+    after: renderNotes,
+  },
+  clone: {
+    minRole: 'member', label: 'Clone', call: 'ShareService/CreateShare',
+    title: on => (on.snapshot ? `Clone snapshot ${on.snapshot} of ${on.name}` : `Clone ${on.name}`),
+    fields: () => [nameField('Name of the clone')],
+    request: (on, { name }) => ({ name, project: on.project, format: kindName(on) === 'volume' ? 'block' : '', ...(on.snapshot ? { sourceSnapshot: on.snapshotID } : { sourceShare: on.id }) }),
+    cliArgs: (on, { name }) => [kindName(on), 'create', name || 'NAME', ...(on.snapshot ? ['--from-snapshot', `${bareName(on)}/${on.snapshot}`] : ['--from', bareName(on)]), ...on.flags],
+    after: renderNotes,
+  },
+  extend: {
+    minRole: 'member', label: 'Extend', call: 'ShareService/ResizeShare',
+    title: on => `Extend ${on.name}`,
+    fields: on => sizeFields(Number(on.size), { label: 'New size', autofocus: true }),
+    request: (on, values) => ({ share: on.id, size: sizeInBytes(values) }),
+    cliArgs: (on, { amount, unit }) => [kindName(on), 'extend', bareName(on), `${amount}${unit}`, ...on.flags],
+  },
+  retype: {
+    minRole: 'member', label: 'Change the type', call: 'ShareService/RetypeShare',
+    title: on => `Change the type of ${on.name}`,
+    about: 'If its pool cannot provide the new type, the data moves to one that can.',
+    fields: async on => [{ name: 'type', label: 'Type', value: on.type, options: await typeOptions(kindName(on)), autofocus: true }],
+    request: (on, { type }) => ({ share: on.id, type }),
+    cliArgs: (on, { type }) => [kindName(on), 'set', bareName(on), '--type', type, ...on.flags],
+    preview: answer => answer.pool && h('p', {}, `It would move to ${answer.pool}: ${answer.why}.`),
+  },
+  delete: {
+    minRole: 'member', label: 'Delete', call: 'ShareService/DeleteShare',
+    title: on => `Delete ${on.name}`,
+    about: 'You can restore it from the recycle bin for a time, unless its type has no recycle bin or its pool needs the space.',
+    fields: () => [{ name: 'snapshots', type: 'checkbox', label: 'Delete the snapshots too' }],
+    risk: on => `Clients will lose access to ${on.name}, and the data will be deleted`,
+    request: (on, { snapshots }) => ({ share: on.id, snapshots }),
+    cliArgs: (on, { snapshots }) => [kindName(on), 'delete', bareName(on), ...flag('--snapshots', snapshots), ...on.flags],
+  },
+  // A name in the recycle bin may be in use again, so these two commands give the ID.
+  restore: {
+    minRole: 'member', label: 'Restore', call: 'ShareService/RestoreShare',
+    title: on => `Restore ${on.name}`,
+    fields: () => [nameField('New name', { required: false, hint: 'empty: its former name' })],
+    request: (on, { name }) => ({ share: on.id, name }),
+    cliArgs: (on, { name }) => [kindName(on), 'restore', on.id, ...flag('--as', name), ...on.flags],
+  },
+  erase: {
+    minRole: 'member', label: 'Erase', call: 'ShareService/DeleteShare',
+    title: on => `Erase ${on.name}`,
+    risk: on => `The data and the snapshots of ${on.name} will be erased, and cannot be restored`,
+    request: on => ({ share: on.id, now: true, snapshots: true }),
+    cliArgs: on => [kindName(on), 'delete', on.id, '--now', '--snapshots', ...on.flags],
+  },
+  attach: {
+    minRole: 'member', label: 'Attach', call: 'VolumeService/AttachVolume',
+    title: on => `Attach ${on.name} to a host`,
+    fields: on => [
+      nameField('Host', { name: 'host' }),
+      on.protocol === 'iscsi' && { name: 'initiator', label: 'Initiator', required: true, hint: 'from /etc/iscsi/initiatorname.iscsi on the host' },
+      { name: 'readOnly', type: 'checkbox', label: 'Read-only' },
+    ],
+    request: (on, { host, initiator, readOnly }) => ({ volume: on.id, host, initiator, level: readOnly ? 'ro' : 'rw' }),
+    cliArgs: (on, { host, initiator, readOnly }) => ['volume', 'attach', bareName(on), '--host', host || 'HOST', ...flag('--initiator', initiator), ...flag('--read-only', readOnly), ...on.flags],
+    after: ({ attachment: { host, urls = [] } }) => urls.length > 0 && [
+      h('p', {}, `${host} connects to this URL. It contains a secret:`), ...urls.map(url => renderCopyable(url, 'the URL'))],
+  },
+  detach: {
+    minRole: 'member', label: 'Detach', call: 'VolumeService/DetachVolume',
+    title: on => `Detach ${on.name} from ${on.host}`,
+    risk: on => `${on.host} will lose access, and any writes that it has not flushed`,
+    request: on => ({ volume: on.id, host: on.host }),
+    cliArgs: on => ['volume', 'detach', bareName(on), '--host', on.host, ...on.flags],
+  },
+  addReplica: {
+    minRole: 'member', label: 'Add', call: 'ReplicaService/AddReplica',
+    title: on => `Add a replica of ${on.name}`,
+    about: 'The type must have replication.',
+    fields: (on, session) => [
+      { name: 'zone', label: 'Zone', hint: 'empty: any', autofocus: true },
+      hasRole(session, 'operator', on.project) && { name: 'pool', label: 'Pool', hint: 'NODE or NODE/POOL; empty: the cluster chooses' },
+    ],
+    request: (on, { zone, pool }) => ({ share: on.id, zone, pool }),
+    cliArgs: (on, { zone, pool }) => ['replica', 'add', shareArg(on), ...flag('--zone', zone), ...flag('--pool', pool), ...on.flags],
+  },
+  removeReplica: {
+    minRole: 'member', label: 'Remove', call: 'ReplicaService/RemoveReplica',
+    title: on => `Remove the replica of ${on.name} on ${on.node}`,
+    risk: on => `${on.node} will delete its replica of ${on.name}`,
+    request: on => ({ share: on.id, replica: on.replica }),
+    cliArgs: on => ['replica', 'remove', shareArg(on), on.node, ...on.flags],
+  },
+  cancel: {
+    minRole: 'member', label: 'Cancel task', call: 'TaskService/CancelTask',
+    title: on => `Cancel task: ${on.kind} of ${on.name}`,
+    request: on => ({ id: on.task }),
+    cliArgs: on => ['task', 'cancel', on.task, ...on.flags],
+  },
+  deleteSnapshot: {
+    minRole: 'member', label: 'Delete', call: 'SnapshotService/DeleteSnapshot',
+    title: on => `Delete snapshot ${on.snapshot} of ${on.name}`,
+    risk: on => (on.diverged ? 'The snapshot has writes that no replica received. They will be lost' : 'A deleted snapshot cannot be restored'),
+    request: on => ({ snapshot: on.snapshotID }),
+    cliArgs: on => ['snapshot', 'delete', shareArg(on), on.snapshot, ...on.flags],
+  },
+  freeze: {
+    minRole: 'operator', label: 'Freeze', call: 'PoolService/FreezePool',
+    title: on => `Freeze pool ${on.pool}`,
+    about: 'The pool gets no new replicas. Its shares and volumes keep working.',
+    request: on => ({ pool: on.pool }),
+    cliArgs: on => ['pool', 'freeze', on.pool],
+  },
+  thaw: {
+    minRole: 'operator', label: 'Thaw', call: 'PoolService/FreezePool',
+    title: on => `Thaw pool ${on.pool}`,
+    about: 'The pool gets new replicas again.',
+    request: on => ({ pool: on.pool, thaw: true }),
+    cliArgs: on => ['pool', 'thaw', on.pool],
   },
   scrub: {
     minRole: 'member', label: 'Scrub', call: 'VolumeService/ScrubVolume',
@@ -50,7 +186,7 @@ export const actions = {
   snapshot: {
     minRole: 'member', label: 'Take a snapshot', call: 'SnapshotService/CreateSnapshot',
     title: on => `Take a snapshot of ${on.name}`,
-    fields: () => [{ name: 'name', label: 'Name', required: true, pattern: '[\\w.\\-]+', autofocus: true }],
+    fields: () => [nameField('Name')],
     request: (on, { name }) => ({ share: on.id, name }),
     cliArgs: (on, { name }) => ['snapshot', 'create', shareArg(on), name || 'NAME', ...on.flags],
   },
@@ -74,11 +210,11 @@ export const actions = {
     title: on => `Move ${on.name} to another pool`,
     about: 'Clients keep working. When the new replica is complete it takes over, which pauses them for about a second.',
     fields: () => [
-      { name: 'pool', label: 'To', hint: 'NODE/POOL; empty: the cluster chooses', pattern: '[^/]+/[^/]+', autofocus: true },
+      { name: 'pool', label: 'To', hint: 'NODE or NODE/POOL; empty: the cluster chooses', autofocus: true },
       { name: 'hold', type: 'checkbox', label: 'Wait for a manual cutover' },
     ],
     request: (on, { pool, hold }) => ({ share: on.id, pool, hold }),
-    cliArgs: (on, { pool, hold }) => [kindName(on), 'move', bareName(on), ...(pool ? ['--to', pool] : []), ...(hold ? ['--cut-over', 'manual'] : []), ...on.flags],
+    cliArgs: (on, { pool, hold }) => [kindName(on), 'move', bareName(on), ...flag('--to', pool), ...(hold ? ['--cut-over', 'manual'] : []), ...on.flags],
     preview: answer => h('p', {}, `It would go to ${answer.pool}${answer.why ? `: ${answer.why}` : ''}.`),
   },
   cutOver: {

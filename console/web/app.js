@@ -12,7 +12,10 @@ import * as share from './share.js';
 
 const main = document.getElementById('main');
 const connection = document.getElementById('connection');
-const pages = { cluster, shares: lists.shares, volumes: lists.volumes, snapshots: lists.snapshots, groups: lists.groups, networks: lists.networks, servers: lists.servers, tasks: lists.tasks, events: lists.events };
+const pages = {
+  cluster, shares: lists.shares, volumes: lists.volumes, snapshots: lists.snapshots, groups: lists.groups, deleted: lists.deleted,
+  pools: lists.pools, networks: lists.networks, servers: lists.servers, tasks: lists.tasks, events: lists.events,
+};
 const details = { share, volume: share, node };
 
 /** @type {import('./login.js').Session} */
@@ -21,12 +24,14 @@ let stop = () => {};
 let noticeTimer = 0;
 let otherNodes = []; // other nodes, whose consoles are offered if this node stops responding
 
-// parseRoute parses #/shares or #/share/ID. Users bound to a project cannot open the cluster page.
+// pageNames lists the pages that the user may open.
+const pageNames = () => Object.keys(pages).filter(name => !(pages[name].isClusterWide && session.project));
+
+// parseRoute parses #/shares or #/share/ID.
 function parseRoute() {
   const [, kind, id] = location.hash.split('/');
   if (id && details[kind]) return { page: details[kind], kind, id: decodeURIComponent(id) };
-  const first = session.project ? 'shares' : 'cluster';
-  const name = pages[kind] && !(kind === 'cluster' && session.project) ? kind : first;
+  const name = pageNames().includes(kind) ? kind : pageNames()[0];
   return { page: pages[name], kind: name };
 }
 
@@ -49,8 +54,7 @@ function openPage() {
 
 function renderMenu(current) {
   const list = document.getElementById('pages');
-  const names = Object.keys(pages).filter(name => !(name === 'cluster' && session.project));
-  list.replaceChildren(...names.map(name => h('li', {}, h('a', {
+  list.replaceChildren(...pageNames().map(name => h('li', {}, h('a', {
     href: `#/${name}`, 'aria-current': (name === current || name === `${current}s` || name === 'cluster' && current === 'node') && 'page',
   }, pages[name].title({})))));
 }

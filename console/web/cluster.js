@@ -1,5 +1,7 @@
-// The cluster overview: zones, nodes, pool usage, the leader, running tasks and recent events.
+// The cluster overview: health, capacity, I/O, nodes and their pools, running tasks and events.
 
+import { renderCapacityTile, renderRankings, renderRateTiles } from './activity.js';
+import { renderCharts } from './chart.js';
 import { renderCommand } from './command.js';
 import { h, updateChildren } from './dom.js';
 import { formatTime, percent, pluralize, formatSize } from './format.js';
@@ -8,6 +10,7 @@ import { activeReplica, usageBar, renderError, eventList, renderHeading, healthM
 const MAX_ITEMS = 8; // maximum number of items shown from a list that has its own page
 
 export const title = () => 'Cluster';
+export const isClusterWide = true;
 
 export const subscription = () => ({
   calls: [
@@ -17,12 +20,14 @@ export const subscription = () => ({
     { call: 'ShareService/ListShares', request: { project: '*', read: { stale: true } }, fields: ['name', 'format', 'protocol', 'fault', 'task', 'move', 'replicas'] },
     { call: 'TaskService/ListTasks', request: { project: '*', running: true, read: { stale: true } }, fields: ['share', 'received', 'total'] },
     { call: 'ClusterService/GetHealth' },
+    { call: 'ClusterService/GetActivity', request: { project: '*', limit: 5 } },
+    { call: 'ClusterService/GetHistory', request: { resource: 'cluster' } },
   ],
   project: '*',
   history: 40,
 });
 
-export function draw(main, [status, list, disks, shares, tasks, health], events) {
+export function draw(main, [status, list, disks, shares, tasks, health, activity, past], events) {
   if (!list.value) return updateChildren(main, renderError(list) || h('p', { class: 'empty' }, 'Loading …'));
   const cluster = status.value ?? {}, nodes = list.value.nodes ?? [], pools = disks.value?.pools ?? [], all = [...shares.rows.values()];
   const here = countReplicasByNode(all);
@@ -30,11 +35,14 @@ export function draw(main, [status, list, disks, shares, tasks, health], events)
   updateChildren(main,
     h('h1', { class: 'unseen' }, 'Cluster'),
     renderHealth(health, cluster, nodes, all.length),
-    staleNote([disks]),
+    h('div', { class: 'problems' }, staleNote([disks]), renderError(activity)),
+    h('div', { class: 'tiles' }, renderCapacityTile(pools), renderRateTiles(activity.value)),
     h('div', { class: 'zones' }, [...Map.groupBy(nodes, node => node.zone || '')].sort().map(([zone, members]) =>
       h('section', { class: 'zone', 'aria-label': zone ? `Zone ${zone}` : 'Nodes without a zone' },
-        zone && h('h2', {}, /^zone/i.test(zone) ? zone : `Zone ${zone}`),
+        zone ? h('h2', {}, /^zone/i.test(zone) ? zone : `Zone ${zone}`) : h('h2', { class: 'unseen' }, 'Nodes'),
         h('div', { class: 'nodes' }, members.map(node => renderNodeCard(node, cluster, pools, here.get(node.name))))))),
+    h('section', {}, renderHeading('Last 24 hours', renderCommand('history', 'cluster')), renderError(past), renderCharts(past.value)),
+    renderRankings(activity.value),
     h('div', { class: 'columns' },
       h('section', {}, renderHeading('Running tasks', renderCommand('task', 'list', '--project', '*')), renderRunningTasks(all, nodes, tasks.rows)),
       h('section', {}, renderHeading('Recent events', renderCommand('events', '--follow', '--project', '*')), eventList(events.slice(0, MAX_ITEMS * 2)))));

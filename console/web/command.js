@@ -4,7 +4,7 @@ import { h } from './dom.js';
 
 const plain = /^[\w@%+=:,./-]+$/;
 
-const shellQuote = word => (plain.test(word) ? word : `'${word.replaceAll("'", `'\\''`)}'`);
+export const shellQuote = word => (plain.test(word) ? word : `'${word.replaceAll("'", `'\\''`)}'`);
 
 // renderCopyable shows a text with a button that copies it.
 export const renderCopyable = (text, what) => h('span', { class: 'command' },

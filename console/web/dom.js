@@ -41,7 +41,8 @@ function reconcileChildren(parent, wanted) {
     } else {
       for (const { name } of [...old.attributes]) if (!node.hasAttribute(name)) old.removeAttribute(name);
       for (const { name, value } of node.attributes) if (old.getAttribute(name) !== value) old.setAttribute(name, value);
-      reconcileChildren(old, [...node.childNodes]);
+      if (old instanceof HTMLInputElement) old.checked = node.hasAttribute('checked');
+      if (!customElements.get(old.localName)) reconcileChildren(old, [...node.childNodes]); // a custom element owns its children
     }
   });
   while (parent.childNodes.length > wanted.length) parent.lastChild.remove();

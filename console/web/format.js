@@ -32,3 +32,17 @@ export function formatTime(at) {
 }
 
 export const percent = (part, whole) => (Number(whole) > 0 ? Math.min(100, Math.max(0, 100 * Number(part ?? 0) / Number(whole))) : 0);
+
+const twoDigits = number => Number(number.toPrecision(2));
+
+/** @param {number} perSecond */
+export const formatOperations = (perSecond = 0) => `${formatCount(perSecond < 10 ? twoDigits(perSecond) : Math.round(perSecond))}/s`;
+
+/** @param {number} perSecond bytes */
+export const formatThroughput = (perSecond = 0) => `${formatSize(Math.round(perSecond))}/s`;
+
+/** @param {number} seconds negative if unknown */
+export function formatLatency(seconds = 0) {
+  if (seconds < 0) return 'unknown';
+  return seconds < 1 ? `${twoDigits(seconds * 1000)} ms` : formatDuration(seconds * 1000);
+}

@@ -1,46 +1,57 @@
 // Pages that consist of a single table.
 
-import { actionButton } from './act.js';
-import { actions } from './actions.js';
-import { renderCommand, allProjectsFlag, hasOneProject } from './command.js';
+import { actionButton, hasRole } from './act.js';
+import { actions, cancellableTasks } from './actions.js';
+import { renderCommand, allProjectsFlag, hasOneProject, projectFlag } from './command.js';
 import { h, updateChildren } from './dom.js';
-import { formatTime, formatSize } from './format.js';
-import { activeReplica, renderError, eventList, healthMark, isVolume, shareLink, statusMark, poolName, staleNote, shareStatus } from './parts.js';
+import { formatTime, formatSize, percent } from './format.js';
+import {
+  activeReplica, renderError, healthMark, isProblem, isVolume, kindOf, nodeLink, qualifiedName, renderUsage, shareLink, shareTarget, statusMark, poolName, staleNote, shareStatus,
+} from './parts.js';
 import { createTable } from './table.js';
 
-// createListPage returns a page with one table. The page's first API call provides the rows.
-function createListPage({ name, words, calls, noun, empty, columns, select = undefined, canCreate = false }) {
+// asRows presents a list that is not paginated in the form of one that is.
+const asRows = (list, whole = true) => ({ rows: list, whole });
+
+// createListPage returns a page with one table. source(answers, events) returns its rows, by default
+// those of the first call. bulk lists the actions for selected shares.
+function createListPage({ name, words, calls, noun, empty, columns, select = undefined, source = undefined, canCreate = false, bulk = null, descending = false, history = 0, isClusterWide = false }) {
   let rows = null, top = null;
   return {
+    isClusterWide,
     title: () => name,
-    subscription: session => ({ calls: calls(hasOneProject(session) ? '' : '*'), project: hasOneProject(session) ? '' : '*' }),
+    subscription: session => ({ calls: calls(hasOneProject(session) ? '' : '*'), project: hasOneProject(session) ? '' : '*', history }),
     build(main, session) {
-      const all = columns(session).filter(Boolean);
-      rows = createTable({ caption: name, columns: all, noun, empty });
+      const renderSelection = bulk && hasRole(session, 'member') ? shares => bulk.map(action => actionButton(session, action, shares.map(share => shareTarget(session, share)))) : null;
+      rows = createTable({ caption: name, columns: columns(session).filter(Boolean), noun, empty, renderSelection, descending });
       top = h('div');
-      main.replaceChildren(h('div', { class: 'heading' }, h('h1', {}, name), canCreate && actionButton(session, actions.create, { noun }), renderCommand(...words, ...allProjectsFlag(session))), top, rows.element);
+      main.replaceChildren(h('div', { class: 'heading' }, h('h1', {}, name), canCreate && actionButton(session, actions.create, { noun }),
+        renderCommand(...words, ...(isClusterWide ? [] : allProjectsFlag(session)))), top, rows.element);
     },
-    draw(_, answers) {
-      updateChildren(top, renderError(answers[0]), staleNote(answers));
-      rows.update(answers[0], select?.(answers));
+    draw(_, answers, events) {
+      updateChildren(top, answers.map(renderError), staleNote(answers));
+      rows.update(source?.(answers, events) ?? answers[0], select?.(answers));
     },
   };
 }
 
 const projectColumn = session => !hasOneProject(session) && { name: 'Project', value: row => row.project };
 
-const shareFields = ['project', 'name', 'format', 'protocol', 'type', 'size', 'status', 'manila_status', 'fault', 'health', 'conditions', 'task', 'move', 'replicas', 'usage'];
+const shareFields = ['project', 'name', 'format', 'protocol', 'type', 'size', 'status', 'manila_status', 'fault', 'health', 'conditions', 'task', 'move', 'replicas', 'usage.bytes', 'attachments'];
 
 const createShareListPage = (name, noun, format, fits) => createListPage({
-  name, noun, canCreate: true, words: [noun, 'list'], empty: `There is no ${noun} yet: cairn ${noun} create NAME --size 10GiB`,
-  calls: project => [{ call: 'ShareService/ListShares', request: { project, format, read: { stale: true } }, fields: shareFields }],
+  name, noun, canCreate: true, bulk: [actions.snapshot, actions.delete], words: [noun, 'list'], empty: `There is no ${noun} yet: cairn ${noun} create NAME --size 10GiB`,
+  calls: project => [{ call: 'ShareService/ListShares', request: { project, format, read: { stale: true, usage: true } }, fields: shareFields }],
   select: () => fits,
   columns: session => [
     { name: 'Name', value: row => row.name, cell: shareLink },
     projectColumn(session),
     { name: 'State', value: row => (row.fault ? ` ${row.fault.code}` : row.conditions?.length ? ` ${row.health}` : row.manilaStatus), cell: shareStatus },
     { name: 'Size', value: row => Number(row.size), cell: row => formatSize(row.size), number: true },
+    { name: 'Used', value: row => (row.usage ? percent(row.usage.bytes, row.size) : -1), cell: row => renderUsage(row.usage ? row.usage.bytes : -1, row.size) },
+    { name: 'Protocol', value: row => row.protocol },
     { name: 'Type', value: row => row.type },
+    noun === 'volume' && { name: 'Attached to', value: row => (row.attachments ?? []).map(rule => rule.who).join(', ') },
     { name: 'Served by', value: row => poolName(activeReplica(row)) },
     { name: 'Standbys', value: row => (row.replicas ?? []).filter(replica => replica.state !== 'active').map(poolName).join(', ') },
   ],
@@ -48,6 +59,40 @@ const createShareListPage = (name, noun, format, fits) => createListPage({
 
 export const shares = createShareListPage('Shares', 'share', 'files', share => !isVolume(share));
 export const volumes = createShareListPage('Volumes', 'volume', 'block', isVolume);
+
+export const deleted = createListPage({
+  name: 'Recycle bin', noun: 'item', words: ['share', 'list', '--deleted'], empty: 'The recycle bin is empty.', bulk: [actions.erase],
+  calls: project => [{ call: 'ShareService/ListShares', request: { project, deleted: true, read: { stale: true } } }],
+  columns: session => [
+    { name: 'Name', value: row => row.name },
+    { name: 'Kind', value: kindOf },
+    projectColumn(session),
+    { name: 'Size', value: row => Number(row.size), cell: row => formatSize(row.size), number: true },
+    { name: 'Deleted', value: row => row.deletedAt, cell: row => formatTime(row.deletedAt) },
+    { name: 'Restorable until', value: row => row.restorableUntil, cell: row => formatTime(row.restorableUntil) },
+    { name: 'Actions', value: () => '', cell: row => [actions.restore, actions.erase].map(action => actionButton(session, action, shareTarget(session, row))) },
+  ],
+});
+
+const usedBytes = pool => (Number(pool.free ?? 0) < 0 ? -1 : Number(pool.total ?? 0) - Number(pool.free ?? 0));
+const poolState = pool => pool.fault?.message ?? pool.conditions?.[0]?.message ?? '';
+
+export const pools = createListPage({
+  name: 'Pools', noun: 'pool', words: ['pool', 'list'], empty: 'No node has a pool.', isClusterWide: true,
+  calls: () => [{ call: 'PoolService/ListPools' }],
+  source: ([{ value }]) => asRows(value?.pools ?? [], Boolean(value)),
+  columns: session => [
+    { name: 'Name', value: row => row.name },
+    { name: 'Node', value: row => row.node, cell: row => nodeLink(row.node) },
+    { name: 'State', value: row => row.health, cell: row => [healthMark(row.health), row.frozen && [' ', statusMark('off', 'frozen')], h('p', { class: 'small' }, poolState(row))] },
+    { name: 'Driver', value: row => row.driver },
+    { name: 'Size', value: row => Number(row.total ?? 0), cell: row => formatSize(row.total), number: true },
+    { name: 'Used', value: row => percent(usedBytes(row), row.total), cell: row => renderUsage(usedBytes(row), row.total) },
+    { name: 'Provisioned', value: row => Number(row.provisioned ?? 0), cell: row => formatSize(row.provisioned), number: true },
+    { name: 'Replicas', value: row => Number(row.replicas ?? 0), number: true },
+    { name: 'Actions', value: () => '', cell: row => actionButton(session, row.frozen ? actions.thaw : actions.freeze, { pool: row.name }) },
+  ],
+});
 
 export const snapshots = createListPage({
   name: 'Snapshots', noun: 'snapshot', words: ['snapshot', 'list'], empty: 'There is no snapshot yet: cairn snapshot create SHARE NAME',
@@ -58,7 +103,7 @@ export const snapshots = createListPage({
     projectColumn(session),
     { name: 'State', value: row => row.status, cell: row => (row.fault ? statusMark('bad', row.fault.code) : statusMark(row.status === 'available' ? 'good' : 'busy', row.status)) },
     { name: 'Created', value: row => row.createdAt, cell: row => formatTime(row.createdAt) },
-    { name: 'Share’s size', value: row => Number(row.size), cell: row => formatSize(row.size), number: true },
+    { name: 'Size', value: row => Number(row.size), cell: row => formatSize(row.size), number: true },
   ],
 });
 
@@ -114,7 +159,10 @@ const states = { running: 'busy', succeeded: 'good', failed: 'bad', cancelled: '
 
 // A task has only its share's ID, so the names come from a second list.
 let names = new Map();
-const taskShareName = task => names.get(task.share)?.name ?? task.share;
+const taskShareName = task => names.get(task.share)?.name ?? task.shareName ?? task.share ?? '';
+const cancelButton = (session, task) => task.state === 'running' && cancellableTasks.includes(task.kind) && actionButton(session, actions.cancel, {
+  task: task.id, kind: task.kind, project: task.project, name: names.has(task.share) ? qualifiedName(names.get(task.share)) : 'the cluster', flags: projectFlag(session, task.project),
+});
 
 export const tasks = createListPage({
   name: 'Tasks', noun: 'task', words: ['task', 'list'], empty: 'There are no tasks yet.',
@@ -126,22 +174,27 @@ export const tasks = createListPage({
     names = answers[1].rows;
     return () => true;
   },
-  columns: () => [
+  columns: session => [
     { name: 'State', value: row => `${row.state === 'running' ? 0 : 1} ${row.state}`, cell: row => statusMark(states[row.state] ?? 'off', row.step || row.state) },
     { name: 'Task', value: row => row.kind },
-    { name: 'Resource', value: taskShareName, cell: row => (names.has(row.share) ? shareLink(names.get(row.share)) : row.share) },
+    { name: 'Resource', value: taskShareName, cell: row => (names.has(row.share) ? shareLink(names.get(row.share)) : taskShareName(row)) },
     { name: 'Progress', value: row => Number(row.received ?? 0), cell: row => (Number(row.total) ? `${formatSize(row.received)} of ${formatSize(row.total)}` : ''), number: true },
     { name: 'Started', value: row => row.startedAt, cell: row => formatTime(row.startedAt) },
     { name: 'Ended', value: row => row.endedAt ?? '', cell: row => (row.endedAt ? formatTime(row.endedAt) : '') },
     { name: 'Reason', value: row => row.fault?.message ?? row.reason ?? '' },
+    { name: 'Actions', value: () => '', cell: row => cancelButton(session, row) },
   ],
 });
 
-export const events = {
-  title: () => 'Events',
-  subscription: session => ({ calls: [], history: 300, project: hasOneProject(session) ? '' : '*' }),
-  draw: (main, _, all, session) => updateChildren(main,
-    h('div', { class: 'heading' }, h('h1', {}, 'Events'), renderCommand('events', '--follow', ...allProjectsFlag(session))),
-    eventList(all)),
-};
-
+export const events = createListPage({
+  name: 'Events', noun: 'event', words: ['events', '--follow'], empty: 'No events yet.', history: 1000, descending: true,
+  calls: () => [],
+  source: (_, all) => asRows(all),
+  columns: session => [
+    { name: 'Time', value: row => Number(row.seq), cell: row => h('time', { datetime: row.at }, formatTime(row.at)) },
+    { name: 'Kind', value: row => (isProblem(row) ? `problem ${row.kind}` : row.kind), cell: row => (isProblem(row) ? statusMark('bad', row.kind) : row.kind) },
+    projectColumn(session),
+    { name: 'Message', value: row => row.message },
+    { name: 'User', value: row => row.user ?? '' },
+  ],
+});

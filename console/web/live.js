@@ -58,6 +58,7 @@ export function subscribe(subscription, { draw, state, ended }) {
     source.addEventListener('open', () => {
       answers.forEach(answer => answer.restart());
       state(true);
+      if (!answers.length) redraw(); // a page that has only events may receive nothing
     });
     source.addEventListener('update', message => {
       const update = JSON.parse(message.data);

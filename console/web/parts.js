@@ -1,7 +1,8 @@
 // Components that several pages share: status marks, bars, shares and their replicas.
 
+import { projectFlag } from './command.js';
 import { h } from './dom.js';
-import { formatTime, formatCount, percent, formatSize } from './format.js';
+import { formatTime, percent, formatSize } from './format.js';
 
 const marks = { good: '●', busy: '◐', bad: '▲', off: '○' };
 
@@ -45,29 +46,30 @@ export const poolName = replica => (replica ? `${replica.node}/${replica.pool}` 
 
 export const renderFault = problem => problem && h('p', { class: 'fault' }, problem.message);
 
+const usageClass = percentage => (percentage >= 90 ? 'used full' : percentage >= 80 ? 'used high' : 'used');
+
 // poolBar shows a pool's used and provisioned space.
 export function poolBar(pool) {
   const total = Number(pool.total ?? 0), free = Number(pool.free ?? 0);
   const promised = percent(pool.provisioned ?? 0, pool.provisionable ?? 0);
   const known = free >= 0 && total > 0;
   const used = known ? percent(total - free, total) : 0;
-  const level = used >= 90 ? 'used full' : used >= 80 ? 'used high' : 'used';
   const text = known ? `${Math.round(used)} % used, ${formatSize(free)} free of ${formatSize(total)}` : `${formatSize(total)}; free space unknown`;
   return [
-    usageBar(text, ['promised', promised], [level, used]),
+    usageBar(text, ['promised', promised], [usageClass(used), used]),
     h('p', { class: 'small' }, `${text} · ${formatSize(pool.provisioned)} provisioned`),
   ];
 }
 
 export function eventList(events) {
   if (!events.length) return h('p', { class: 'empty' }, 'No events yet.');
-  return h('ol', { class: 'events' }, events.map(event => h('li', { class: eventClass(event) },
+  return h('ol', { class: 'events' }, events.map(event => h('li', { class: isProblem(event) && 'bad' },
     h('time', { datetime: event.at }, formatTime(event.at)), ' ',
     h('span', {}, event.message),
     event.user && h('span', { class: 'small' }, ` by ${event.user}`))));
 }
 
-const eventClass = event => (/failed|\.(down|fault|faulty|lost|diverged|failing|rewound|failover|error)$/.test(event.kind) ? 'bad' : null);
+export const isProblem = event => /failed|\.(down|fault|faulty|lost|diverged|failing|rewound|failover|error)$/.test(event.kind);
 
 export function renderError(answer) {
   return answer.error && h('p', { class: 'fault', role: 'alert' }, answer.error.message);
@@ -80,4 +82,17 @@ export const renderFacts = pairs => h('dl', { class: 'facts' }, pairs.filter(([,
 
 export const renderHeading = (text, ...more) => h('div', { class: 'heading' }, h('h2', {}, text), more);
 
-export const number = formatCount;
+export const renderTable = (caption, columns, rows) => h('div', { class: 'scroll', tabindex: 0, role: 'region', 'aria-label': caption }, h('table', {},
+  h('caption', { class: 'unseen' }, caption),
+  h('thead', {}, h('tr', {}, columns.map(column => h('th', { scope: 'col' }, column)))),
+  h('tbody', {}, rows.map(([first, ...others]) => h('tr', {}, h('th', { scope: 'row' }, first), others.map(cell => h('td', {}, cell)))))));
+
+// renderUsage shows used bytes as a bar and a number. The API omits a 0, and -1 means unknown.
+export function renderUsage(bytes, size) {
+  if (Number(bytes ?? 0) < 0) return 'unknown';
+  const used = percent(bytes, size);
+  return h('span', { class: 'usage' }, usageBar(`${Math.round(used)} % used`, [usageClass(used), used]), ` ${formatSize(bytes)}`);
+}
+
+// shareTarget describes a share or volume as the target of an action.
+export const shareTarget = (session, share) => ({ id: share.id, project: share.project, name: qualifiedName(share), flags: projectFlag(session, share.project) });

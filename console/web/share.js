@@ -1,15 +1,17 @@
-// The page of one share or volume: its locations, replica lag, access rules, snapshots and history,
-// and an explanation of its state.
+// The page of one share or volume: its health and space, how to connect to it, its access rules or
+// attachments, snapshots, replicas and history.
 
 import { actionButton } from './act.js';
-import { actions } from './actions.js';
+import { actions, cancellableTasks } from './actions.js';
+import { renderRateTiles, renderTile } from './activity.js';
 import { renderCharts } from './chart.js';
-import { renderCommand, projectFlag } from './command.js';
+import { renderCommand } from './command.js';
+import { renderConnection } from './connect.js';
 import { h, updateChildren } from './dom.js';
-import { formatTime, formatDuration, percent, formatSize } from './format.js';
-import { usageBar, renderError, eventList, renderFacts, renderFault, renderHeading, statusMark, nodeLink, qualifiedName, staleNote, shareStatus } from './parts.js';
-
-const kinds = { share: 'files', volume: 'block' };
+import { formatTime, formatDuration, formatLatency, percent, formatSize } from './format.js';
+import {
+  usageBar, renderError, eventList, renderFacts, renderFault, renderHeading, renderTable, renderUsage, runningTasks, statusMark, nodeLink, staleNote, shareStatus, shareTarget,
+} from './parts.js';
 
 export const title = ({ kind }) => (kind === 'volume' ? 'Volume' : 'Share');
 
@@ -20,42 +22,48 @@ export const subscription = (_, { kind, id }) => ({
     { call: 'SnapshotService/ListSnapshots', request: { share: id, read: { stale: true } } },
     { call: 'ClusterService/Why', request: { resource: `${kind}/${id}` } },
     { call: 'ClusterService/GetHistory', request: { resource: `${kind}/${id}` } },
-    ...(kinds[kind] === 'files' ? [{ call: 'AccessService/ListAccess', request: { target: { share: id }, read: { stale: true } } }] : []),
+    { call: 'ClusterService/GetActivity', request: { project: '*', share: id } },
+    ...(kind === 'share' ? [{ call: 'AccessService/ListAccess', request: { target: { share: id }, read: { stale: true } } }] : []),
   ],
   resource: `${kind}/${id}`,
   history: 1,
 });
 
-export function draw(main, answers, events, session) {
-  const [found, listed, snapshots, why, past, access] = answers, share = found.value?.share;
-  if (!share) {
-    return updateChildren(main, h('h1', {}, 'Share'), renderError(found) || h('p', { class: 'empty' }, 'Loading …'), events.length > 0 && eventList(events));
+export function draw(main, answers, events, session, at) {
+  const [found, listed, snapshots, why, past, activity, access] = answers, share = found.value?.share;
+  if (!share || found.error?.code === 'NotFound') {
+    return updateChildren(main, h('h1', {}, share?.name ?? title(at)), renderError(found) || h('p', { class: 'empty' }, 'Loading …'), events.length > 0 && eventList(events));
   }
-  const name = qualifiedName(share), flags = projectFlag(session, share.project), noun = name.split('/')[0];
+  const on = shareTarget(session, share), { name, flags } = on, noun = name.split('/')[0];
   const short = noun === 'volume' ? name : share.name; // for commands that accept both shares and volumes
   const projectCommand = (...words) => renderCommand(...words, ...flags);
-  const on = { id: share.id, project: share.project, name, flags }, shareButton = (action, more) => actionButton(session, action, { ...on, ...more });
+  const shareButton = (action, more) => actionButton(session, action, { ...on, ...more });
   document.title = `${share.name} · Cairn`;
   updateChildren(main,
-    h('div', { class: 'heading' }, h('h1', {}, share.name), shareStatus(share), shareButton(actions.snapshot), shareButton(actions.move),
-      share.move?.step === 'in sync' && shareButton(actions.cutOver), projectCommand(noun, 'show', share.name)),
-    renderError(found), staleNote(answers), renderFault(share.fault),
-    h('section', { class: 'why' }, renderHeading('Diagnosis', projectCommand('why', name)), renderError(why), renderExplanation(why.value)),
-    renderFacts([
-      ['Size', formatSize(share.size)], ['Used', share.usage && renderUsage(share)], ['Project', share.project], ['Type', share.type], ['Protocol', share.protocol],
-      ['Share network', share.network], ['Share server', share.server],
-      ['Group', share.group], ['Description', share.description], ['Created', formatTime(share.createdAt)], ['Protected', share.protected && 'it cannot be deleted'],
-    ]),
-    share.locations?.length > 0 && h('section', {}, renderHeading('Export locations'), h('ul', {}, share.locations.map(location => h('li', {}, h('code', {}, location.url))))),
-    h('section', {}, renderHeading('Replicas', share.scrub && shareButton(actions.scrub), projectCommand('replica', 'list', short)), renderError(listed),
-      renderReplicas(listed.value, shareButton), share.scrub && renderScrub(share.scrub)),
-    h('section', {}, renderHeading('Last 24 hours', projectCommand('history', name)), renderError(past), renderCharts(past.value)),
+    h('div', { class: 'heading' }, h('h1', {}, share.name), h('span', {}, shareStatus(share)), projectCommand(noun, 'show', share.name)),
+    h('div', { class: 'actions' }, shareButton(actions.snapshot), shareButton(actions.extend, { size: share.size }), shareButton(actions.clone),
+      shareButton(actions.retype, { type: share.type }), shareButton(actions.move), shareButton(actions.delete), share.move?.step === 'in sync' && shareButton(actions.cutOver),
+      runningTasks(share).filter(task => cancellableTasks.includes(task.kind)).map(task => shareButton(actions.cancel, { task: task.id, kind: task.kind }))),
+    // The wrapper keeps the positions of the later sections, and with them the focus.
+    h('div', { class: 'problems' }, renderError(found), staleNote(answers), renderFault(share.fault), renderError(activity),
+      (share.conditions ?? []).map(({ message, nextStep }) => h('p', { class: 'notice' }, `${message}. Next step: ${nextStep}`))),
+    h('div', { class: 'tiles' }, renderTile('Size', formatSize(share.size), share.usage ? [renderUsage(share.usage.bytes, share.size), ' used'] : 'used space unknown'), renderRateTiles(activity.value)),
+    noun === 'volume'
+      ? h('section', {}, renderHeading('Attachments', shareButton(actions.attach, { protocol: share.protocol }), projectCommand('volume', 'attachments', share.name)),
+        renderAttachments(share.attachments ?? [], shareButton), h('p', { class: 'small' }, 'To attach it as a block device, run this on the host: ', projectCommand('volume', 'attach', share.name, '--here')))
+      : h('section', {}, renderHeading('How to connect'), renderConnection(share)),
     access && h('section', {}, renderHeading('Access rules', shareButton(actions.allow), projectCommand('access', 'list', share.name)), renderError(access), renderAccessRules(access.value, shareButton)),
     h('section', {}, renderHeading('Snapshots', projectCommand('snapshot', 'list', short)), renderError(snapshots), renderSnapshots([...snapshots.rows.values()], shareButton)),
+    h('section', {}, renderHeading('Replicas', shareButton(actions.addReplica), share.scrub && shareButton(actions.scrub), projectCommand('replica', 'list', short)), renderError(listed),
+      renderReplicas(listed.value, shareButton), share.scrub && renderScrub(share.scrub)),
+    h('section', {}, renderHeading('Last 24 hours', projectCommand('history', name)), renderError(past), renderCharts(past.value)),
+    renderFacts([
+      ['Project', share.project], ['Type', share.type], ['Protocol', share.protocol], ['Share network', share.network], ['Share server', share.server],
+      ['Group', share.group], ['Description', share.description], ['Created', formatTime(share.createdAt)], ['Protected', share.protected && 'it cannot be deleted'],
+    ]),
+    h('section', { class: 'why' }, renderHeading('Diagnosis', projectCommand('why', name)), renderError(why), renderExplanation(why.value)),
     h('section', {}, renderHeading('Recent events', projectCommand('events', name)), eventList(events.slice(0, 50))));
 }
-
-const renderUsage = ({ usage, size: all }) => [usageBar(`${Math.round(percent(usage.bytes, all))} % used`, ['used', percent(usage.bytes, all)]), ` ${formatSize(usage.bytes)}`];
 
 export const renderExplanation = why => why && [
   h('p', { class: 'large' }, why.summary),
@@ -64,22 +72,18 @@ export const renderExplanation = why => why && [
 
 const states = { active: ['good', 'active'], in_sync: ['good', 'in sync'], catching_up: ['busy', 'catching up'], out_of_sync: ['busy', 'not in sync'] };
 
-const renderTable = (caption, columns, rows) => h('div', { class: 'scroll' }, h('table', {},
-  h('caption', { class: 'unseen' }, caption),
-  h('thead', {}, h('tr', {}, columns.map(column => h('th', { scope: 'col' }, column)))),
-  h('tbody', {}, rows.map(([first, ...others]) => h('tr', {}, h('th', { scope: 'row' }, first), others.map(cell => h('td', {}, cell)))))));
-
 function renderReplicas(answer, shareButton) {
   if (!answer) return null;
   const minCopies = answer.minCopies ?? 0;
   return [
     answer.waits && h('p', { class: 'notice' }, answer.waits),
     minCopies > 0 && h('p', { class: 'small' }, `Replicated synchronously. Hosts wait while fewer than ${minCopies} replicas are in sync.`),
-    renderTable('Replicas', ['Node', 'Pool', 'State', minCopies > 0 ? 'Latency' : 'Lag', '', ''], (answer.replicas ?? []).map(({ replica, lagMs, lagBytes, received, total, error }) => [
+    renderTable('Replicas', ['Node', 'Pool', 'State', minCopies > 0 ? 'Latency' : 'Lag', 'Note', 'Actions'], (answer.replicas ?? []).map(({ replica, lagMs, lagBytes, received, total, error }) => [
       nodeLink(replica.node), replica.pool, replica.fault ? statusMark('bad', replica.fault.code) : statusMark(...(states[replica.mirror?.state ?? replica.state] ?? ['off', replica.state])),
-      replica.state === 'active' ? '' : replica.mirror ? formatLatency(replica.mirror.latencyUs) : formatLag(lagMs, lagBytes),
+      replica.state === 'active' ? '' : replica.mirror ? replica.mirror.latencyUs && formatLatency(replica.mirror.latencyUs / 1e6) : formatLag(lagMs, lagBytes),
       Number(total) > 0 ? [usageBar(replica.mirror ? 'compared' : 'copied', ['used', percent(received, total)]), ` ${formatSize(received)} of ${formatSize(total)}`] : error ?? replica.fault?.message ?? '',
-      replica.state === 'in_sync' && shareButton(actions.promote, { node: replica.node }),
+      [replica.state === 'in_sync' && shareButton(actions.promote, { node: replica.node }),
+        replica.state !== 'active' && shareButton(actions.removeReplica, { node: replica.node, replica: replica.id })],
     ])),
   ];
 }
@@ -89,29 +93,35 @@ const renderScrub = ({ endedAt, result, differentBytes, task }) => [
   task && h('p', { class: 'small' }, `Running scrub: ${task.step} `, Number(task.total ?? 0) > 0 && usageBar('compared', ['used', percent(task.received, task.total)])),
 ];
 
-const formatLatency = microseconds => Number(microseconds ?? 0) > 0 ? `${(Number(microseconds) / 1000).toFixed(2)} ms` : '';
-
 // formatLag formats the upper bound of a replica's lag. Responses omit zero values.
 function formatLag(milliseconds, bytes) {
   if (Number(milliseconds ?? 0) < 0) return 'unknown';
   return formatDuration(Number(milliseconds ?? 0)) + (Number(bytes ?? 0) > 0 ? `, ${formatSize(bytes)}` : '');
 }
 
+const ruleCells = ({ level, state }) => [
+  level === 'rw' ? 'read and write' : 'read', statusMark(state === 'active' ? 'good' : state === 'error' ? 'bad' : 'busy', state.replaceAll('_', ' '))];
+
 function renderAccessRules(answer, shareButton) {
   if (!answer) return null;
-  if (!answer.rules?.length) return h('p', { class: 'empty' }, 'No access rules yet.');
-  return renderTable('Access rules', ['Who', 'Kind', 'Access', 'State', ''], answer.rules.map(rule => [
-    rule.who, rule.kind, rule.level === 'rw' ? 'read and write' : 'read', statusMark(rule.state === 'active' ? 'good' : rule.state === 'error' ? 'bad' : 'busy', rule.state.replaceAll('_', ' ')),
-    shareButton(actions.deny, { rule: rule.id, kind: rule.kind, who: rule.who }),
-  ]));
+  if (!answer.rules?.length) return h('p', { class: 'empty' }, 'No access rules yet. Clients need one to connect.');
+  return renderTable('Access rules', ['Who', 'Kind', 'Access', 'State', 'Actions'], answer.rules.map(rule => [
+    rule.who, rule.kind, ...ruleCells(rule), shareButton(actions.deny, { rule: rule.id, kind: rule.kind, who: rule.who })]));
+}
+
+function renderAttachments(rules, shareButton) {
+  if (!rules.length) return h('p', { class: 'empty' }, 'No host is attached.');
+  return renderTable('Attachments', ['Host', 'Access', 'State', 'Actions'], rules.map(rule => [rule.who, ...ruleCells(rule), shareButton(actions.detach, { host: rule.who })]));
 }
 
 function renderSnapshots(snapshots, shareButton) {
   if (!snapshots.length) return h('p', { class: 'empty' }, 'No snapshots yet.');
   const newest = snapshots.sort((a, b) => b.createdAt.localeCompare(a.createdAt));
   return [
-    renderTable('Snapshots', ['Name', 'Created', 'State', ''], newest.slice(0, 100).map(one => [
-      one.name, formatTime(one.createdAt), statusMark(one.status === 'available' ? 'good' : 'busy', one.status), one.status === 'available' && !one.diverged && shareButton(actions.revert, { snapshot: one.name }),
+    renderTable('Snapshots', ['Name', 'Created', 'State', 'Actions'], newest.slice(0, 100).map(one => [
+      one.name, formatTime(one.createdAt), statusMark(one.status === 'available' ? 'good' : 'busy', one.status),
+      one.status === 'available' && [!one.diverged && actions.revert, actions.clone, !one.groupSnapshot && actions.deleteSnapshot]
+        .map(action => action && shareButton(action, { snapshot: one.name, snapshotID: one.id, diverged: one.diverged })),
     ])),
     newest.length > 100 && h('p', { class: 'small' }, `and ${newest.length - 100} older ones`),
   ];

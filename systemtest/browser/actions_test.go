@@ -46,8 +46,8 @@ func (s *consoleFixture) fillAndSubmitDialog(title, command, dryRunText string, 
 	s.runActions(chromedp.Click(chromedp.CSS("dialog button.main")))
 }
 
-// testConsoleActions performs every action that the console offers. The share "docs" ends up on its
-// original node.
+// testConsoleActions performs, by keyboard, the actions that TestDailyActions leaves out. The share
+// "docs" ends up on its original node.
 func (s *consoleFixture) testConsoleActions() {
 	s.t.Helper()
 	standby := ""
@@ -88,6 +88,13 @@ func (s *consoleFixture) testConsoleActions() {
 	s.awaitText("dialog", "will lose all changes since snapshot tuesday")
 	s.runActions(chromedp.Click(chromedp.CSS(`dialog [name="sure"]`)), chromedp.Click(chromedp.CSS("dialog button.main")))
 	awaitDialogClosed()
+
+	s.goToPage("pools")
+	s.fillAndSubmitDialog("Freeze pool n1/data", "cairn pool freeze n1/data", "")
+	awaitDialogClosed()
+	s.fillAndSubmitDialog("Thaw pool n1/data", "cairn pool thaw n1/data", "")
+	awaitDialogClosed()
+	s.runActions(chromedp.WaitVisible(chromedp.CSS(`button[aria-label="Freeze pool n1/data"]`)))
 
 	s.goToPage("node/" + s.node.Name)
 	s.fillAndSubmitDialog("Drain node "+s.node.Name, "cairn node drain "+s.node.Name, "")

@@ -202,6 +202,19 @@ func (p *page) awaitText(selector string, words ...string) {
 	}
 }
 
+// awaitScript evaluates a JavaScript expression repeatedly until it is true.
+func (p *page) awaitScript(expression string) {
+	p.t.Helper()
+	ctx, cancel := context.WithTimeout(p.t.Context(), 45*time.Second)
+	defer cancel()
+	err := local.Await(ctx, "the page", func(context.Context) (bool, error) {
+		return runActionForResult(p, chromedp.Evaluate[bool](expression)), nil
+	})
+	if err != nil {
+		p.t.Fatalf("%s: stays false; the page's text is:\n%s", expression, p.innerText("body"))
+	}
+}
+
 // saveScreenshot saves a screenshot if the -screenshots flag is set.
 func (p *page) saveScreenshot(name string) {
 	p.t.Helper()

@@ -113,7 +113,6 @@ func TestConsoleInBrowser(t *testing.T) {
 
 	s.openURL(s.nodeURL("/console/"))
 	s.awaitText("main", "Log in", "cairn user login")
-	s.saveScreenshot("login")
 	link := s.createLoginLink()
 	s.openURL(link)
 	s.awaitText("#session", "admin")
@@ -127,15 +126,17 @@ func TestConsoleInBrowser(t *testing.T) {
 		"networks":          {"office", "192.168.0.0/24", "overlay:vxlan:100"},
 		"servers":           {"There is no share server yet"},
 		"tasks":             {"extend", "succeeded", "media"},
-		"events":            {"docs", "by admin"},
+		"events":            {"docs", "share.created", "admin"},
+		"cluster":           {"Capacity", "IOPS", "Throughput", "Latency", "Busiest", "Fullest", "volume/db"},
+		"pools":             {"3 pools", "n2/data", "healthy"},
+		"deleted":           {"The recycle bin is empty"},
 		"node/n2":           {"Can it be stopped?", "cairn node ok-to-stop n2", "Used · n2/data", "cairn history node/n2"},
 		"share/" + s.docs:   {"docs", xssPayload, "active", "in sync", "monday", "10.1.2.0/24", "cairn why share/docs", "Used · ", "Lag · "},
 		"share/not-a-share": {"not-a-share"},
 	} {
 		s.goToPage(page)
 		s.awaitText("main", words...)
-		name, _, _ := strings.Cut(page, "/")
-		s.saveScreenshot(name)
+		s.checkAppearance(strings.NewReplacer(s.docs, "docs", "/", "-").Replace(page))
 	}
 	s.testSearchFilter()
 	s.testShareFilesCannotRunScripts()
@@ -202,10 +203,10 @@ func (s *consoleFixture) testNodeFailures() {
 	s.allowConsoleErrors()
 	s.mustSucceed(s.serving.Kill())
 	s.awaitText(".verdict", s.serving.Name+" is down")
-	s.saveScreenshot("failover")
+	s.checkAppearance("failover")
 	s.goToPage("share/" + s.docs)
 	s.awaitText("main", "docs", "takes over from node "+s.serving.Name)
-	s.saveScreenshot("taken-over")
+	s.checkAppearance("taken-over")
 }
 
 // testUsedLoginLinkIsRejected checks that a login link, such as one from a browser history, does
@@ -232,7 +233,7 @@ func (s *consoleFixture) testMemberSeesOnlyProject() {
 	s.openURL(strings.TrimSpace(string(link.Stdout)))
 	s.awaitText("#session", "ann, member of web")
 	s.awaitText("main", "site", "1 share")
-	if pages := s.innerText("#pages"); strings.Contains(pages, "Cluster") {
+	if pages := s.innerText("#pages"); strings.Contains(pages, "Cluster") || strings.Contains(pages, "Pools") {
 		s.t.Errorf("a project member sees cluster-wide pages: %s", pages)
 	}
 	site := s.getShare("web", "site")

@@ -158,10 +158,7 @@ func (s *loginFixture) testPassword() {
 	s.openLoginPage()
 	s.submit("user", "ann", "password", "wrong")
 	s.awaitText("[role=alert].fault", "the user name or password is wrong")
-	for _, scheme := range []string{"dark", "light"} {
-		s.setColorScheme(scheme)
-		s.saveScreenshot("login-" + scheme)
-	}
+	s.checkAppearance("login")
 	s.submit("password", "first")
 	s.awaitText("[role=alert].fault", "has no role")
 

@@ -1,0 +1,2 @@
+import uPlot from '../../../tools/console/node_modules/uplot';
+export default uPlot;

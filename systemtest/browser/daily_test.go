@@ -1,0 +1,194 @@
+package browser
+
+import (
+	"fmt"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/chromedp/chromedp"
+
+	"github.com/cairn-storage/cairn/drivers/tool"
+	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
+)
+
+// TestDailyActions takes a share and a volume through their life in the console, first as an
+// administrator and then as a member of a project.
+func TestDailyActions(t *testing.T) {
+	executable := findChromium(t)
+	s := &consoleFixture{cluster: startCluster(t)}
+	s.page = openBrowser(t, executable)
+	s.node = s.cluster.Servers()[0]
+	s.openURL(s.createLoginLink())
+	s.awaitText("main", "Healthy", "Capacity", "No running tasks")
+	s.checkAppearance("cluster-empty")
+	s.testGraphShowsHoverValue()
+	s.testMountCommands()
+
+	for _, project := range []string{"ops", "web"} {
+		file := filepath.Join(t.TempDir(), "user.toml")
+		s.runCLI("user", "create", project+"-member", "--role", "member", "--project", project, "--out", file)
+		user := dailyUser{s, project, project == "ops"}
+		if !user.isAdmin {
+			link, err := tool.NewMachine().Run(t.Context(), tool.Cmd{Name: binary, Args: []string{"user", "login", "--config", file}})
+			s.mustSucceed(err)
+			s.openURL(strings.TrimSpace(string(link.Stdout)))
+			s.awaitText("#session", "web-member")
+		}
+		user.testShare()
+		user.testVolume()
+		user.testSeveralRows()
+	}
+}
+
+// testMountCommands checks the protocols that the test cluster does not serve.
+func (s *consoleFixture) testMountCommands() {
+	for _, test := range []struct{ protocol, locations, want string }{
+		{"nfs", "10.0.0.1:/srv/cairn/ID", "mount -t nfs -o hard 10.0.0.1:/srv/cairn/ID /mnt/docs"},
+		{"nfs", "nfs://[fd00::1]:2050/srv/cairn/ID", "mount -t nfs -o hard,vers=4,port=2050 '[fd00::1]:/srv/cairn/ID' /mnt/docs"},
+		{"smb", "smb://10.0.0.1:4450/ID", "mount -t cifs -o username=USER,hard,port=4450 //10.0.0.1/ID /mnt/docs"},
+		{"smb", "smb://10.0.0.1/ID smb://10.0.0.1/web~docs", `net use Z: \\10.0.0.1\web~docs /user:USER *`},
+	} {
+		script := fmt.Sprintf(`import('./connect.js').then(module => module.renderConnection(
+			{ id: 'ID', name: 'docs', protocol: %q, locations: %q.split(' ').map(url => ({ url })) }).textContent)`, test.protocol, test.locations)
+		if got := runActionForResult(s.page, chromedp.Evaluate[string](script, chromedp.EvalAwaitPromise)); !strings.Contains(got, test.want) {
+			s.t.Errorf("locations %s: got %q, want %q in it", test.locations, got, test.want)
+		}
+	}
+}
+
+// dailyUser is a logged-in user who works in one project.
+type dailyUser struct {
+	*consoleFixture
+	project string
+	isAdmin bool
+}
+
+// click clicks the element with the given accessible name.
+func (u dailyUser) click(label string) {
+	u.t.Helper()
+	u.awaitScript(fmt.Sprintf(`(one => Boolean(one) && (one.click(), true))(document.querySelector('[aria-label=%q]'))`, label))
+}
+
+// submit opens a dialog, sets its fields, confirms any warning, and submits it. Fields are pairs of
+// a name and a value. A list accepts only the values that it offers.
+func (u dailyUser) submit(title, command string, fields ...string) {
+	u.t.Helper()
+	u.click(title)
+	u.awaitText("dialog h2", title)
+	for i := 0; i < len(fields); i += 2 {
+		u.awaitScript(fmt.Sprintf(`(one => (one.value = %[2]q, one.dispatchEvent(new Event('input', { bubbles: true })), one.value === %[2]q))
+			(document.querySelector('dialog [name=%[1]q]'))`, fields[i], fields[i+1]))
+	}
+	u.awaitText("dialog", command)
+	u.awaitScript(`(document.querySelector('dialog [name=sure]')?.click(), document.querySelector('dialog button.main').click(), true)`)
+}
+
+// perform submits a dialog, and waits until the action has succeeded and its tasks have ended.
+func (u dailyUser) perform(title, command string, fields ...string) {
+	u.t.Helper()
+	u.submit(title, command, fields...)
+	u.awaitScript(`!document.querySelector('dialog button.main')`)
+	u.awaitScript(`(document.querySelector('dialog')?.close(), !document.querySelector('dialog'))`)
+	api, err := u.cluster.API()
+	u.mustSucceed(err)
+	running, err := api.Tasks().ListTasks(u.t.Context(), &pb.ListTasksRequest{Project: u.project, Running: true})
+	u.mustSucceed(err)
+	for _, task := range running.GetTasks() {
+		u.runCLI("task", "wait", task.GetId(), "--project", u.project)
+	}
+}
+
+// create creates a share or volume of 64 MiB, and opens its page.
+func (u dailyUser) create(noun, name, flags string, fields ...string) {
+	u.t.Helper()
+	fields = append(fields, "name", name, "amount", "64", "unit", "MiB")
+	if u.isAdmin {
+		fields = append(fields, "project", u.project)
+	}
+	u.goToPage(noun + "s")
+	u.perform("Create a "+noun, fmt.Sprintf("cairn %s create %s --size 64MiB%s", noun, name, flags), fields...)
+	u.goToPage(noun + "/" + u.getShare(u.project, noun+"/"+name).GetId())
+}
+
+func (u dailyUser) testShare() {
+	u.create("share", "docs", " --proto webdav", "protocol", "webdav")
+	id := u.getShare(u.project, "docs").GetId()
+	u.awaitText("main", "How to connect", "mount -t davfs https://", "/shares/"+id+"/ /mnt/docs", "net use Z:")
+	u.perform("Extend share/docs", "cairn share extend docs 96MiB", "amount", "96")
+	u.awaitText(".tile", "96MiB")
+	u.perform("Change the type of share/docs", "cairn share set docs --type replicated", "type", "replicated")
+	u.awaitText(".facts", "replicated")
+	u.perform("Add a replica of share/docs", "cairn replica add docs")
+	standby := u.getShare(u.project, "docs").GetReplicas()[1].GetNode()
+	u.perform("Remove the replica of share/docs on "+standby, "cairn replica remove docs "+standby)
+	u.awaitScript(`document.querySelectorAll('[aria-label=Replicas] tbody tr').length === 1`)
+
+	u.perform("Take a snapshot of share/docs", "cairn snapshot create docs one", "name", "one")
+	u.perform("Clone snapshot one of share/docs", "cairn share create old --from-snapshot docs/one", "name", "old")
+	u.perform("Clone share/docs", "cairn share create new --from docs", "name", "new")
+	if old, clone := u.getShare(u.project, "old"), u.getShare(u.project, "new"); old.GetSourceSnapshot() == "" || clone.GetSourceShare() != id {
+		u.t.Errorf("the clones lack their sources: %v and %v", old, clone)
+	}
+	u.perform("Delete snapshot one of share/docs", "cairn snapshot delete docs one")
+	u.awaitText("main", "No snapshots yet")
+
+	u.runCLI("share", "move", "docs", "--cut-over", "manual", "--wait=false", "--project", u.project)
+	u.perform("Cancel task: move of share/docs", "cairn task cancel ")
+	if move := u.getShare(u.project, "docs").GetMove(); move.GetState() != "cancelled" {
+		u.t.Errorf("move = %v, want it cancelled", move)
+	}
+
+	u.perform("Delete share/docs", "cairn share delete docs")
+	u.goToPage("deleted")
+	u.perform("Restore share/docs", "cairn share restore "+id+" --as back", "name", "back")
+	if restored := u.getShare(u.project, "back").GetId(); restored != id {
+		u.t.Errorf("the restored share has the ID %s, want %s", restored, id)
+	}
+}
+
+func (u dailyUser) testVolume() {
+	u.create("volume", "db", " --type mirrored", "type", "mirrored")
+	u.perform("Compare and repair the replicas of volume/db", "cairn volume scrub db")
+	u.awaitText("main", "Last scrub")
+	u.submit("Attach volume/db to a host", "cairn volume attach db --host vm1", "host", "vm1")
+	u.awaitText("dialog", "vm1 connects to this URL", "nbd")
+	u.checkAppearance("attach")
+	u.runActions(chromedp.Click(chromedp.CSS("dialog .buttons button")))
+	u.awaitText("[aria-label=Attachments]", "vm1", "active")
+	u.checkAppearance("volume")
+	u.goToPage("volumes")
+	u.awaitText("tbody", "vm1", "nbd", "mirrored")
+	u.goToPage("volume/" + u.getShare(u.project, "volume/db").GetId())
+	u.perform("Detach volume/db from vm1", "cairn volume detach db --host vm1")
+	u.awaitText("main", "No host is attached")
+	u.perform("Clone volume/db", "cairn volume create db2 --from db", "name", "db2")
+	if clone := u.getShare(u.project, "volume/db2"); clone.GetType() != "mirrored" {
+		u.t.Errorf("the clone has the type %q, want that of its source", clone.GetType())
+	}
+}
+
+// testSeveralRows deletes three shares, of which one is protected, and then erases them.
+func (u dailyUser) testSeveralRows() {
+	u.runCLI("share", "set", "new", "--protected", "--project", u.project)
+	u.goToPage("shares")
+	u.awaitText("main", "3 shares")
+	u.click("Select all rows on this page")
+	u.submit("Delete: 3 selected rows", "cairn share delete old")
+	u.awaitText("dialog", "2 succeeded, 1 failed", "protected")
+	u.runCLI("share", "set", "new", "--protected=false", "--project", u.project)
+	// The second attempt would fail if it repeated the calls that succeeded.
+	u.runActions(chromedp.Click(chromedp.CSS("dialog button.main")))
+	u.awaitScript(`!document.querySelector('dialog')`)
+	u.awaitText("main", "0 shares")
+
+	u.goToPage("deleted")
+	u.awaitText("main", "3 items")
+	u.checkAppearance("deleted")
+	u.perform("Erase share/old", "--now")
+	u.awaitText("main", "2 items")
+	u.click("Select back")
+	u.click("Select new")
+	u.perform("Erase: 2 selected rows", "--now")
+	u.awaitText("main", "The recycle bin is empty")
+}
