@@ -179,7 +179,8 @@ export const actions = {
   },
   scrub: {
     minRole: 'member', label: 'Scrub', call: 'VolumeService/ScrubVolume',
-    title: on => `Compare and repair the replicas of ${on.name}`,
+    title: on => `Scrub ${on.name}`,
+    about: 'The cluster compares the replicas and repairs the blocks that differ.',
     request: on => ({ volume: on.id }),
     cliArgs: on => ['volume', 'scrub', bareName(on), ...on.flags],
   },

@@ -149,7 +149,7 @@ func (u dailyUser) testShare() {
 
 func (u dailyUser) testVolume() {
 	u.create("volume", "db", " --type mirrored", "type", "mirrored")
-	u.perform("Compare and repair the replicas of volume/db", "cairn volume scrub db")
+	u.perform("Scrub volume/db", "cairn volume scrub db")
 	u.awaitText("main", "Last scrub")
 	u.submit("Attach volume/db to a host", "cairn volume attach db --host vm1", "host", "vm1")
 	u.awaitText("dialog", "vm1 connects to this URL", "nbd")
