@@ -1,6 +1,10 @@
 package audit
 
-import "google.golang.org/protobuf/reflect/protoreflect"
+import (
+	"strconv"
+
+	"google.golang.org/protobuf/reflect/protoreflect"
+)
 
 // resourceFields lists the request fields that identify a resource. Other fields are not logged,
 // because they could contain a secret, such as a transfer's key.
@@ -24,6 +28,10 @@ func collectResourceFields(message protoreflect.Message, found map[string]string
 			continue
 		}
 		found[name] = message.Get(f).String()
+	}
+	if f := known.ByName("path"); f != nil && f.Kind() == protoreflect.BytesKind && message.Has(f) {
+		quoted := strconv.Quote(string(message.Get(f).Bytes())) // A file name may be invalid UTF-8.
+		found["path"] = quoted[1 : len(quoted)-1]
 	}
 	for _, part := range []protoreflect.Name{"target", "user", "type", "token", "grant", "document", "project", "range"} {
 		if f := known.ByName(part); f != nil && !f.IsList() && f.Message() != nil && message.Has(f) {

@@ -47,6 +47,7 @@ var actionMethods = []string{
 	pb.ShareService_RevertShare_FullMethodName,
 	pb.SnapshotService_CreateSnapshot_FullMethodName,
 	pb.SnapshotService_DeleteSnapshot_FullMethodName,
+	pb.SnapshotService_ListSnapshotFiles_FullMethodName,
 	pb.TaskService_CancelTask_FullMethodName,
 	pb.TypeService_ListTypes_FullMethodName,
 	pb.VolumeService_AttachVolume_FullMethodName,

@@ -100,6 +100,7 @@ func New(config Config) (*Console, error) {
 	mux.HandleFunc("POST "+Path+"oidc", c.handleStartOIDCLogin)
 	mux.HandleFunc("GET "+Path+"live", c.handleLiveUpdates)
 	mux.HandleFunc("POST "+Path+"call", c.handleCall)
+	mux.HandleFunc("GET "+Path+"download", c.handleDownload)
 	c.handler = http.NewCrossOriginProtection().Handler(mux)
 	return c, nil
 }

@@ -76,6 +76,8 @@ func commandCases() []commandCase {
 		{role: projectMember, line: "snapshot create docs second"},
 		{role: projectReader, line: "snapshot list docs"},
 		{role: projectReader, line: "snapshot show docs second"},
+		{role: projectMember, line: "snapshot files docs second"},
+		{role: projectMember, line: "snapshot download docs second missing -", code: exitNotFound},
 		{role: projectMember, line: "snapshot allow docs second ip 127.0.0.1"},
 		{role: projectReader, line: "snapshot access docs second"},
 		{role: projectMember, line: "snapshot deny docs second ip 127.0.0.1"},

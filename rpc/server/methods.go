@@ -37,6 +37,8 @@ const (
 	leaderChange
 	// localChange methods make a change, but run on the node that received the call.
 	localChange
+	// dataRead methods are like localRead, but return the contents of files, so they are audited.
+	dataRead
 )
 
 func (e effect) isChange() bool     { return e == leaderChange || e == localChange }
@@ -100,6 +102,9 @@ var methods = map[string]methodPolicy{
 	pb.SnapshotService_UnmanageSnapshot_FullMethodName: {cairn.UserOperator, scopeProject, leaderChange},
 	pb.SnapshotService_SetSchedule_FullMethodName:      {cairn.UserMember, scopeProject, leaderChange},
 	pb.SnapshotService_ListSchedules_FullMethodName:    {cairn.UserReader, scopeProject, localRead},
+
+	pb.SnapshotService_ListSnapshotFiles_FullMethodName: {cairn.UserMember, scopeProject, localRead},
+	pb.SnapshotService_ReadSnapshotFile_FullMethodName:  {cairn.UserMember, scopeProject, dataRead},
 
 	pb.GroupService_CreateGroup_FullMethodName: {cairn.UserMember, scopeProject, leaderChange},
 	pb.GroupService_GetGroup_FullMethodName:    {cairn.UserReader, scopeProject, localRead},

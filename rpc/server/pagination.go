@@ -23,15 +23,9 @@ const (
 // must be sorted by key. The token is the key of the previous page's last row, so concurrent
 // inserts and deletes never cause another row to be skipped or repeated.
 func paginate[R any, M proto.Message](rows iter.Seq[R], size int32, token string, key func(R) string, render func(R) M) (out []M, next string, err error) {
-	if size < 0 {
-		return nil, "", fmt.Errorf("page size %d: must not be negative: %w", size, cairn.ErrInvalid)
-	}
-	if size == 0 || size > maxPageRows {
-		size = maxPageRows
-	}
-	after, err := base64.RawURLEncoding.DecodeString(token)
+	size, after, err := parsePage(size, token)
 	if err != nil {
-		return nil, "", fmt.Errorf("page token: was not issued by this API: %w", cairn.ErrInvalid)
+		return nil, "", err
 	}
 	var last R
 	bytes := 0
@@ -46,6 +40,21 @@ func paginate[R any, M proto.Message](rows iter.Seq[R], size int32, token string
 		out, last, bytes = append(out, message), row, bytes+proto.Size(message)
 	}
 	return out, "", nil
+}
+
+// parsePage returns the effective page size, and the key after which the page starts.
+func parsePage(size int32, token string) (int32, []byte, error) {
+	if size < 0 {
+		return 0, nil, fmt.Errorf("page size %d: must not be negative: %w", size, cairn.ErrInvalid)
+	}
+	if size == 0 || size > maxPageRows {
+		size = maxPageRows
+	}
+	after, err := base64.RawURLEncoding.DecodeString(token)
+	if err != nil {
+		return 0, nil, fmt.Errorf("page token: was not issued by this API: %w", cairn.ErrInvalid)
+	}
+	return size, after, nil
 }
 
 // filter yields the rows for which isSelected returns true.

@@ -207,6 +207,8 @@ type Storage struct {
 	ReadHistory func(context.Context, cairn.NodeID, *peerv1.ReadHistoryRequest) (*peerv1.ReadHistoryResponse, error)
 	// ReadActivity queries a node for the current I/O and usage of its shares.
 	ReadActivity func(context.Context, cairn.NodeID, *peerv1.ReadActivityRequest) (*peerv1.ReadActivityResponse, error)
+	// Files reads the files of snapshots.
+	Files SnapshotFiles
 	// Backups manages the backups in repositories outside the cluster.
 	Backups Backups
 	// MemberRepository names the repository in which members manage their own backups, or is "".
@@ -218,6 +220,7 @@ type Server struct {
 	cfg       Config
 	timeouts  timeouts
 	passwords *password.Checker
+	downloads downloadSlots
 
 	endpoints   endpoints
 	unaryChain  []grpc.UnaryServerInterceptor

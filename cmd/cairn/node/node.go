@@ -279,6 +279,8 @@ func (n *Node) createComponents(ctx context.Context) error {
 	explainer, disks := &peer.Actors{Runtime: n.runtime}, &peer.Storage{Pools: n.pools, Viewer: n.member, Meter: n.meter, History: &n.history, Self: self, IO: n.io}
 	storage := disks.ClusterWideStorage(n.member, self)
 	storage.PoolFree, storage.Backups = n.member.PoolFree, backups
+	snapshotFiles := peer.NewFiles(n.pools, n.member, n.member, self)
+	storage.Files = snapshotFiles
 	storage.MemberRepository, _ = n.config.memberRepository() // The configuration is valid.
 	limits := &admission.FrontEnds{}
 	api := server.New(server.Config{
@@ -311,6 +313,7 @@ func (n *Node) createComponents(ctx context.Context) error {
 	n.member.RegisterPeer(n.grpc)
 	peerv1.RegisterActorServiceServer(n.grpc, explainer)
 	peerv1.RegisterStorageServiceServer(n.grpc, disks)
+	peerv1.RegisterFileServiceServer(n.grpc, snapshotFiles)
 	peerv1.RegisterReplicationServiceServer(n.grpc, n.replicator.server)
 	peerv1.RegisterBarrierServiceServer(n.grpc, barrierServer)
 	peerv1.RegisterBackupServiceServer(n.grpc, backups)

@@ -1695,6 +1695,363 @@ func (x *UpdateSnapshotResponse) GetSnapshot() *Snapshot {
 	return nil
 }
 
+// SnapshotFile is a directory entry in a snapshot.
+type SnapshotFile struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name within its directory. It need not be valid UTF-8.
+	Name []byte `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// file, directory, symlink, fifo, socket or device.
+	Type string `protobuf:"bytes,2,opt,name=type,proto3" json:"type,omitempty"`
+	// Size of a regular file in bytes; otherwise 0.
+	Size int64 `protobuf:"varint,3,opt,name=size,proto3" json:"size,omitempty"`
+	// When the entry was last modified (RFC 3339).
+	ModifiedAt string `protobuf:"bytes,4,opt,name=modified_at,json=modifiedAt,proto3" json:"modified_at,omitempty"`
+	// The target of a symbolic link.
+	LinkTarget    []byte `protobuf:"bytes,5,opt,name=link_target,json=linkTarget,proto3" json:"link_target,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SnapshotFile) Reset() {
+	*x = SnapshotFile{}
+	mi := &file_cairn_v1_snapshot_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SnapshotFile) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SnapshotFile) ProtoMessage() {}
+
+func (x *SnapshotFile) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_snapshot_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SnapshotFile.ProtoReflect.Descriptor instead.
+func (*SnapshotFile) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_snapshot_proto_rawDescGZIP(), []int{20}
+}
+
+func (x *SnapshotFile) GetName() []byte {
+	if x != nil {
+		return x.Name
+	}
+	return nil
+}
+
+func (x *SnapshotFile) GetType() string {
+	if x != nil {
+		return x.Type
+	}
+	return ""
+}
+
+func (x *SnapshotFile) GetSize() int64 {
+	if x != nil {
+		return x.Size
+	}
+	return 0
+}
+
+func (x *SnapshotFile) GetModifiedAt() string {
+	if x != nil {
+		return x.ModifiedAt
+	}
+	return ""
+}
+
+func (x *SnapshotFile) GetLinkTarget() []byte {
+	if x != nil {
+		return x.LinkTarget
+	}
+	return nil
+}
+
+// ListSnapshotFilesRequest names a directory in a snapshot.
+type ListSnapshotFilesRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// ID of the snapshot, or its name together with share.
+	Snapshot string `protobuf:"bytes,1,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
+	// ID or name of the share. Required if snapshot is a name.
+	Share string `protobuf:"bytes,2,opt,name=share,proto3" json:"share,omitempty"`
+	// Project in which names are resolved; empty means the caller's.
+	Project string `protobuf:"bytes,3,opt,name=project,proto3" json:"project,omitempty"`
+	// Slash-separated path from the root of the share, of up to 4,096 bytes; empty means the root.
+	// It must not contain ".." or lead through a symbolic link.
+	Path []byte `protobuf:"bytes,4,opt,name=path,proto3" json:"path,omitempty"`
+	// Maximum number of results; 0 means 1000.
+	PageSize int32 `protobuf:"varint,5,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
+	// The next_page_token of the previous response.
+	PageToken     string `protobuf:"bytes,6,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListSnapshotFilesRequest) Reset() {
+	*x = ListSnapshotFilesRequest{}
+	mi := &file_cairn_v1_snapshot_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListSnapshotFilesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListSnapshotFilesRequest) ProtoMessage() {}
+
+func (x *ListSnapshotFilesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_snapshot_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListSnapshotFilesRequest.ProtoReflect.Descriptor instead.
+func (*ListSnapshotFilesRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_snapshot_proto_rawDescGZIP(), []int{21}
+}
+
+func (x *ListSnapshotFilesRequest) GetSnapshot() string {
+	if x != nil {
+		return x.Snapshot
+	}
+	return ""
+}
+
+func (x *ListSnapshotFilesRequest) GetShare() string {
+	if x != nil {
+		return x.Share
+	}
+	return ""
+}
+
+func (x *ListSnapshotFilesRequest) GetProject() string {
+	if x != nil {
+		return x.Project
+	}
+	return ""
+}
+
+func (x *ListSnapshotFilesRequest) GetPath() []byte {
+	if x != nil {
+		return x.Path
+	}
+	return nil
+}
+
+func (x *ListSnapshotFilesRequest) GetPageSize() int32 {
+	if x != nil {
+		return x.PageSize
+	}
+	return 0
+}
+
+func (x *ListSnapshotFilesRequest) GetPageToken() string {
+	if x != nil {
+		return x.PageToken
+	}
+	return ""
+}
+
+// ListSnapshotFilesResponse is one page.
+type ListSnapshotFilesResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The entries, in the byte order of their names.
+	Files []*SnapshotFile `protobuf:"bytes,1,rep,name=files,proto3" json:"files,omitempty"`
+	// Empty on the last page.
+	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListSnapshotFilesResponse) Reset() {
+	*x = ListSnapshotFilesResponse{}
+	mi := &file_cairn_v1_snapshot_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListSnapshotFilesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListSnapshotFilesResponse) ProtoMessage() {}
+
+func (x *ListSnapshotFilesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_snapshot_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListSnapshotFilesResponse.ProtoReflect.Descriptor instead.
+func (*ListSnapshotFilesResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_snapshot_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *ListSnapshotFilesResponse) GetFiles() []*SnapshotFile {
+	if x != nil {
+		return x.Files
+	}
+	return nil
+}
+
+func (x *ListSnapshotFilesResponse) GetNextPageToken() string {
+	if x != nil {
+		return x.NextPageToken
+	}
+	return ""
+}
+
+// ReadSnapshotFileRequest names a regular file in a snapshot.
+type ReadSnapshotFileRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// ID of the snapshot, or its name together with share.
+	Snapshot string `protobuf:"bytes,1,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
+	// ID or name of the share. Required if snapshot is a name.
+	Share string `protobuf:"bytes,2,opt,name=share,proto3" json:"share,omitempty"`
+	// Project in which names are resolved; empty means the caller's.
+	Project string `protobuf:"bytes,3,opt,name=project,proto3" json:"project,omitempty"`
+	// As in ListSnapshotFilesRequest.
+	Path          []byte `protobuf:"bytes,4,opt,name=path,proto3" json:"path,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReadSnapshotFileRequest) Reset() {
+	*x = ReadSnapshotFileRequest{}
+	mi := &file_cairn_v1_snapshot_proto_msgTypes[23]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReadSnapshotFileRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReadSnapshotFileRequest) ProtoMessage() {}
+
+func (x *ReadSnapshotFileRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_snapshot_proto_msgTypes[23]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReadSnapshotFileRequest.ProtoReflect.Descriptor instead.
+func (*ReadSnapshotFileRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_snapshot_proto_rawDescGZIP(), []int{23}
+}
+
+func (x *ReadSnapshotFileRequest) GetSnapshot() string {
+	if x != nil {
+		return x.Snapshot
+	}
+	return ""
+}
+
+func (x *ReadSnapshotFileRequest) GetShare() string {
+	if x != nil {
+		return x.Share
+	}
+	return ""
+}
+
+func (x *ReadSnapshotFileRequest) GetProject() string {
+	if x != nil {
+		return x.Project
+	}
+	return ""
+}
+
+func (x *ReadSnapshotFileRequest) GetPath() []byte {
+	if x != nil {
+		return x.Path
+	}
+	return nil
+}
+
+// ReadSnapshotFileResponse is a part of the file.
+type ReadSnapshotFileResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Describes the file. Only the first message has it.
+	File *SnapshotFile `protobuf:"bytes,1,opt,name=file,proto3" json:"file,omitempty"`
+	// The next bytes of the file, at most 256 KiB.
+	Data          []byte `protobuf:"bytes,2,opt,name=data,proto3" json:"data,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReadSnapshotFileResponse) Reset() {
+	*x = ReadSnapshotFileResponse{}
+	mi := &file_cairn_v1_snapshot_proto_msgTypes[24]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReadSnapshotFileResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReadSnapshotFileResponse) ProtoMessage() {}
+
+func (x *ReadSnapshotFileResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_snapshot_proto_msgTypes[24]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReadSnapshotFileResponse.ProtoReflect.Descriptor instead.
+func (*ReadSnapshotFileResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_snapshot_proto_rawDescGZIP(), []int{24}
+}
+
+func (x *ReadSnapshotFileResponse) GetFile() *SnapshotFile {
+	if x != nil {
+		return x.File
+	}
+	return nil
+}
+
+func (x *ReadSnapshotFileResponse) GetData() []byte {
+	if x != nil {
+		return x.Data
+	}
+	return nil
+}
+
 var File_cairn_v1_snapshot_proto protoreflect.FileDescriptor
 
 const file_cairn_v1_snapshot_proto_rawDesc = "" +
@@ -1854,7 +2211,34 @@ const file_cairn_v1_snapshot_proto_rawDesc = "" +
 	"\r_display_nameB\x0e\n" +
 	"\f_description\"H\n" +
 	"\x16UpdateSnapshotResponse\x12.\n" +
-	"\bsnapshot\x18\x01 \x01(\v2\x12.cairn.v1.SnapshotR\bsnapshot2\xfc\x05\n" +
+	"\bsnapshot\x18\x01 \x01(\v2\x12.cairn.v1.SnapshotR\bsnapshot\"\x8c\x01\n" +
+	"\fSnapshotFile\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\fR\x04name\x12\x12\n" +
+	"\x04type\x18\x02 \x01(\tR\x04type\x12\x12\n" +
+	"\x04size\x18\x03 \x01(\x03R\x04size\x12\x1f\n" +
+	"\vmodified_at\x18\x04 \x01(\tR\n" +
+	"modifiedAt\x12\x1f\n" +
+	"\vlink_target\x18\x05 \x01(\fR\n" +
+	"linkTarget\"\xb6\x01\n" +
+	"\x18ListSnapshotFilesRequest\x12\x1a\n" +
+	"\bsnapshot\x18\x01 \x01(\tR\bsnapshot\x12\x14\n" +
+	"\x05share\x18\x02 \x01(\tR\x05share\x12\x18\n" +
+	"\aproject\x18\x03 \x01(\tR\aproject\x12\x12\n" +
+	"\x04path\x18\x04 \x01(\fR\x04path\x12\x1b\n" +
+	"\tpage_size\x18\x05 \x01(\x05R\bpageSize\x12\x1d\n" +
+	"\n" +
+	"page_token\x18\x06 \x01(\tR\tpageToken\"q\n" +
+	"\x19ListSnapshotFilesResponse\x12,\n" +
+	"\x05files\x18\x01 \x03(\v2\x16.cairn.v1.SnapshotFileR\x05files\x12&\n" +
+	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"y\n" +
+	"\x17ReadSnapshotFileRequest\x12\x1a\n" +
+	"\bsnapshot\x18\x01 \x01(\tR\bsnapshot\x12\x14\n" +
+	"\x05share\x18\x02 \x01(\tR\x05share\x12\x18\n" +
+	"\aproject\x18\x03 \x01(\tR\aproject\x12\x12\n" +
+	"\x04path\x18\x04 \x01(\fR\x04path\"Z\n" +
+	"\x18ReadSnapshotFileResponse\x12*\n" +
+	"\x04file\x18\x01 \x01(\v2\x16.cairn.v1.SnapshotFileR\x04file\x12\x12\n" +
+	"\x04data\x18\x02 \x01(\fR\x04data2\xb7\a\n" +
 	"\x0fSnapshotService\x12S\n" +
 	"\x0eCreateSnapshot\x12\x1f.cairn.v1.CreateSnapshotRequest\x1a .cairn.v1.CreateSnapshotResponse\x12J\n" +
 	"\vGetSnapshot\x12\x1c.cairn.v1.GetSnapshotRequest\x1a\x1d.cairn.v1.GetSnapshotResponse\x12P\n" +
@@ -1864,7 +2248,9 @@ const file_cairn_v1_snapshot_proto_rawDesc = "" +
 	"\x10UnmanageSnapshot\x12!.cairn.v1.UnmanageSnapshotRequest\x1a\".cairn.v1.UnmanageSnapshotResponse\x12J\n" +
 	"\vSetSchedule\x12\x1c.cairn.v1.SetScheduleRequest\x1a\x1d.cairn.v1.SetScheduleResponse\x12P\n" +
 	"\rListSchedules\x12\x1e.cairn.v1.ListSchedulesRequest\x1a\x1f.cairn.v1.ListSchedulesResponse\x12S\n" +
-	"\x0eUpdateSnapshot\x12\x1f.cairn.v1.UpdateSnapshotRequest\x1a .cairn.v1.UpdateSnapshotResponseB8Z6github.com/cairn-storage/cairn/rpc/pb/cairn/v1;cairnv1b\x06proto3"
+	"\x0eUpdateSnapshot\x12\x1f.cairn.v1.UpdateSnapshotRequest\x1a .cairn.v1.UpdateSnapshotResponse\x12\\\n" +
+	"\x11ListSnapshotFiles\x12\".cairn.v1.ListSnapshotFilesRequest\x1a#.cairn.v1.ListSnapshotFilesResponse\x12[\n" +
+	"\x10ReadSnapshotFile\x12!.cairn.v1.ReadSnapshotFileRequest\x1a\".cairn.v1.ReadSnapshotFileResponse0\x01B8Z6github.com/cairn-storage/cairn/rpc/pb/cairn/v1;cairnv1b\x06proto3"
 
 var (
 	file_cairn_v1_snapshot_proto_rawDescOnce sync.Once
@@ -1878,96 +2264,107 @@ func file_cairn_v1_snapshot_proto_rawDescGZIP() []byte {
 	return file_cairn_v1_snapshot_proto_rawDescData
 }
 
-var file_cairn_v1_snapshot_proto_msgTypes = make([]protoimpl.MessageInfo, 27)
+var file_cairn_v1_snapshot_proto_msgTypes = make([]protoimpl.MessageInfo, 32)
 var file_cairn_v1_snapshot_proto_goTypes = []any{
-	(*Snapshot)(nil),                 // 0: cairn.v1.Snapshot
-	(*CreateSnapshotRequest)(nil),    // 1: cairn.v1.CreateSnapshotRequest
-	(*CreateSnapshotResponse)(nil),   // 2: cairn.v1.CreateSnapshotResponse
-	(*GetSnapshotRequest)(nil),       // 3: cairn.v1.GetSnapshotRequest
-	(*GetSnapshotResponse)(nil),      // 4: cairn.v1.GetSnapshotResponse
-	(*ListSnapshotsRequest)(nil),     // 5: cairn.v1.ListSnapshotsRequest
-	(*ListSnapshotsResponse)(nil),    // 6: cairn.v1.ListSnapshotsResponse
-	(*DeleteSnapshotRequest)(nil),    // 7: cairn.v1.DeleteSnapshotRequest
-	(*DeleteSnapshotResponse)(nil),   // 8: cairn.v1.DeleteSnapshotResponse
-	(*ManageSnapshotRequest)(nil),    // 9: cairn.v1.ManageSnapshotRequest
-	(*ManageSnapshotResponse)(nil),   // 10: cairn.v1.ManageSnapshotResponse
-	(*UnmanageSnapshotRequest)(nil),  // 11: cairn.v1.UnmanageSnapshotRequest
-	(*UnmanageSnapshotResponse)(nil), // 12: cairn.v1.UnmanageSnapshotResponse
-	(*Schedule)(nil),                 // 13: cairn.v1.Schedule
-	(*SetScheduleRequest)(nil),       // 14: cairn.v1.SetScheduleRequest
-	(*SetScheduleResponse)(nil),      // 15: cairn.v1.SetScheduleResponse
-	(*ListSchedulesRequest)(nil),     // 16: cairn.v1.ListSchedulesRequest
-	(*ListSchedulesResponse)(nil),    // 17: cairn.v1.ListSchedulesResponse
-	(*UpdateSnapshotRequest)(nil),    // 18: cairn.v1.UpdateSnapshotRequest
-	(*UpdateSnapshotResponse)(nil),   // 19: cairn.v1.UpdateSnapshotResponse
-	nil,                              // 20: cairn.v1.Snapshot.MetadataEntry
-	nil,                              // 21: cairn.v1.Snapshot.AnnotationsEntry
-	nil,                              // 22: cairn.v1.CreateSnapshotRequest.MetadataEntry
-	nil,                              // 23: cairn.v1.CreateSnapshotRequest.AnnotationsEntry
-	nil,                              // 24: cairn.v1.ManageSnapshotRequest.MetadataEntry
-	nil,                              // 25: cairn.v1.ManageSnapshotRequest.AnnotationsEntry
-	nil,                              // 26: cairn.v1.UpdateSnapshotRequest.SetMetadataEntry
-	(*Fault)(nil),                    // 27: cairn.v1.Fault
-	(*ExportLocation)(nil),           // 28: cairn.v1.ExportLocation
-	(*Usage)(nil),                    // 29: cairn.v1.Usage
-	(*Mutation)(nil),                 // 30: cairn.v1.Mutation
-	(*Task)(nil),                     // 31: cairn.v1.Task
-	(*Read)(nil),                     // 32: cairn.v1.Read
+	(*Snapshot)(nil),                  // 0: cairn.v1.Snapshot
+	(*CreateSnapshotRequest)(nil),     // 1: cairn.v1.CreateSnapshotRequest
+	(*CreateSnapshotResponse)(nil),    // 2: cairn.v1.CreateSnapshotResponse
+	(*GetSnapshotRequest)(nil),        // 3: cairn.v1.GetSnapshotRequest
+	(*GetSnapshotResponse)(nil),       // 4: cairn.v1.GetSnapshotResponse
+	(*ListSnapshotsRequest)(nil),      // 5: cairn.v1.ListSnapshotsRequest
+	(*ListSnapshotsResponse)(nil),     // 6: cairn.v1.ListSnapshotsResponse
+	(*DeleteSnapshotRequest)(nil),     // 7: cairn.v1.DeleteSnapshotRequest
+	(*DeleteSnapshotResponse)(nil),    // 8: cairn.v1.DeleteSnapshotResponse
+	(*ManageSnapshotRequest)(nil),     // 9: cairn.v1.ManageSnapshotRequest
+	(*ManageSnapshotResponse)(nil),    // 10: cairn.v1.ManageSnapshotResponse
+	(*UnmanageSnapshotRequest)(nil),   // 11: cairn.v1.UnmanageSnapshotRequest
+	(*UnmanageSnapshotResponse)(nil),  // 12: cairn.v1.UnmanageSnapshotResponse
+	(*Schedule)(nil),                  // 13: cairn.v1.Schedule
+	(*SetScheduleRequest)(nil),        // 14: cairn.v1.SetScheduleRequest
+	(*SetScheduleResponse)(nil),       // 15: cairn.v1.SetScheduleResponse
+	(*ListSchedulesRequest)(nil),      // 16: cairn.v1.ListSchedulesRequest
+	(*ListSchedulesResponse)(nil),     // 17: cairn.v1.ListSchedulesResponse
+	(*UpdateSnapshotRequest)(nil),     // 18: cairn.v1.UpdateSnapshotRequest
+	(*UpdateSnapshotResponse)(nil),    // 19: cairn.v1.UpdateSnapshotResponse
+	(*SnapshotFile)(nil),              // 20: cairn.v1.SnapshotFile
+	(*ListSnapshotFilesRequest)(nil),  // 21: cairn.v1.ListSnapshotFilesRequest
+	(*ListSnapshotFilesResponse)(nil), // 22: cairn.v1.ListSnapshotFilesResponse
+	(*ReadSnapshotFileRequest)(nil),   // 23: cairn.v1.ReadSnapshotFileRequest
+	(*ReadSnapshotFileResponse)(nil),  // 24: cairn.v1.ReadSnapshotFileResponse
+	nil,                               // 25: cairn.v1.Snapshot.MetadataEntry
+	nil,                               // 26: cairn.v1.Snapshot.AnnotationsEntry
+	nil,                               // 27: cairn.v1.CreateSnapshotRequest.MetadataEntry
+	nil,                               // 28: cairn.v1.CreateSnapshotRequest.AnnotationsEntry
+	nil,                               // 29: cairn.v1.ManageSnapshotRequest.MetadataEntry
+	nil,                               // 30: cairn.v1.ManageSnapshotRequest.AnnotationsEntry
+	nil,                               // 31: cairn.v1.UpdateSnapshotRequest.SetMetadataEntry
+	(*Fault)(nil),                     // 32: cairn.v1.Fault
+	(*ExportLocation)(nil),            // 33: cairn.v1.ExportLocation
+	(*Usage)(nil),                     // 34: cairn.v1.Usage
+	(*Mutation)(nil),                  // 35: cairn.v1.Mutation
+	(*Task)(nil),                      // 36: cairn.v1.Task
+	(*Read)(nil),                      // 37: cairn.v1.Read
 }
 var file_cairn_v1_snapshot_proto_depIdxs = []int32{
-	27, // 0: cairn.v1.Snapshot.fault:type_name -> cairn.v1.Fault
-	20, // 1: cairn.v1.Snapshot.metadata:type_name -> cairn.v1.Snapshot.MetadataEntry
-	28, // 2: cairn.v1.Snapshot.locations:type_name -> cairn.v1.ExportLocation
-	29, // 3: cairn.v1.Snapshot.usage:type_name -> cairn.v1.Usage
-	21, // 4: cairn.v1.Snapshot.annotations:type_name -> cairn.v1.Snapshot.AnnotationsEntry
-	30, // 5: cairn.v1.CreateSnapshotRequest.mutation:type_name -> cairn.v1.Mutation
-	22, // 6: cairn.v1.CreateSnapshotRequest.metadata:type_name -> cairn.v1.CreateSnapshotRequest.MetadataEntry
-	23, // 7: cairn.v1.CreateSnapshotRequest.annotations:type_name -> cairn.v1.CreateSnapshotRequest.AnnotationsEntry
+	32, // 0: cairn.v1.Snapshot.fault:type_name -> cairn.v1.Fault
+	25, // 1: cairn.v1.Snapshot.metadata:type_name -> cairn.v1.Snapshot.MetadataEntry
+	33, // 2: cairn.v1.Snapshot.locations:type_name -> cairn.v1.ExportLocation
+	34, // 3: cairn.v1.Snapshot.usage:type_name -> cairn.v1.Usage
+	26, // 4: cairn.v1.Snapshot.annotations:type_name -> cairn.v1.Snapshot.AnnotationsEntry
+	35, // 5: cairn.v1.CreateSnapshotRequest.mutation:type_name -> cairn.v1.Mutation
+	27, // 6: cairn.v1.CreateSnapshotRequest.metadata:type_name -> cairn.v1.CreateSnapshotRequest.MetadataEntry
+	28, // 7: cairn.v1.CreateSnapshotRequest.annotations:type_name -> cairn.v1.CreateSnapshotRequest.AnnotationsEntry
 	0,  // 8: cairn.v1.CreateSnapshotResponse.snapshot:type_name -> cairn.v1.Snapshot
-	31, // 9: cairn.v1.CreateSnapshotResponse.task:type_name -> cairn.v1.Task
-	32, // 10: cairn.v1.GetSnapshotRequest.read:type_name -> cairn.v1.Read
+	36, // 9: cairn.v1.CreateSnapshotResponse.task:type_name -> cairn.v1.Task
+	37, // 10: cairn.v1.GetSnapshotRequest.read:type_name -> cairn.v1.Read
 	0,  // 11: cairn.v1.GetSnapshotResponse.snapshot:type_name -> cairn.v1.Snapshot
-	32, // 12: cairn.v1.ListSnapshotsRequest.read:type_name -> cairn.v1.Read
+	37, // 12: cairn.v1.ListSnapshotsRequest.read:type_name -> cairn.v1.Read
 	0,  // 13: cairn.v1.ListSnapshotsResponse.snapshots:type_name -> cairn.v1.Snapshot
-	30, // 14: cairn.v1.DeleteSnapshotRequest.mutation:type_name -> cairn.v1.Mutation
-	31, // 15: cairn.v1.DeleteSnapshotResponse.task:type_name -> cairn.v1.Task
-	30, // 16: cairn.v1.ManageSnapshotRequest.mutation:type_name -> cairn.v1.Mutation
-	24, // 17: cairn.v1.ManageSnapshotRequest.metadata:type_name -> cairn.v1.ManageSnapshotRequest.MetadataEntry
-	25, // 18: cairn.v1.ManageSnapshotRequest.annotations:type_name -> cairn.v1.ManageSnapshotRequest.AnnotationsEntry
+	35, // 14: cairn.v1.DeleteSnapshotRequest.mutation:type_name -> cairn.v1.Mutation
+	36, // 15: cairn.v1.DeleteSnapshotResponse.task:type_name -> cairn.v1.Task
+	35, // 16: cairn.v1.ManageSnapshotRequest.mutation:type_name -> cairn.v1.Mutation
+	29, // 17: cairn.v1.ManageSnapshotRequest.metadata:type_name -> cairn.v1.ManageSnapshotRequest.MetadataEntry
+	30, // 18: cairn.v1.ManageSnapshotRequest.annotations:type_name -> cairn.v1.ManageSnapshotRequest.AnnotationsEntry
 	0,  // 19: cairn.v1.ManageSnapshotResponse.snapshot:type_name -> cairn.v1.Snapshot
-	31, // 20: cairn.v1.ManageSnapshotResponse.task:type_name -> cairn.v1.Task
-	30, // 21: cairn.v1.UnmanageSnapshotRequest.mutation:type_name -> cairn.v1.Mutation
-	31, // 22: cairn.v1.UnmanageSnapshotResponse.task:type_name -> cairn.v1.Task
-	30, // 23: cairn.v1.SetScheduleRequest.mutation:type_name -> cairn.v1.Mutation
+	36, // 20: cairn.v1.ManageSnapshotResponse.task:type_name -> cairn.v1.Task
+	35, // 21: cairn.v1.UnmanageSnapshotRequest.mutation:type_name -> cairn.v1.Mutation
+	36, // 22: cairn.v1.UnmanageSnapshotResponse.task:type_name -> cairn.v1.Task
+	35, // 23: cairn.v1.SetScheduleRequest.mutation:type_name -> cairn.v1.Mutation
 	13, // 24: cairn.v1.SetScheduleResponse.schedule:type_name -> cairn.v1.Schedule
-	32, // 25: cairn.v1.ListSchedulesRequest.read:type_name -> cairn.v1.Read
+	37, // 25: cairn.v1.ListSchedulesRequest.read:type_name -> cairn.v1.Read
 	13, // 26: cairn.v1.ListSchedulesResponse.schedules:type_name -> cairn.v1.Schedule
-	30, // 27: cairn.v1.UpdateSnapshotRequest.mutation:type_name -> cairn.v1.Mutation
-	26, // 28: cairn.v1.UpdateSnapshotRequest.set_metadata:type_name -> cairn.v1.UpdateSnapshotRequest.SetMetadataEntry
+	35, // 27: cairn.v1.UpdateSnapshotRequest.mutation:type_name -> cairn.v1.Mutation
+	31, // 28: cairn.v1.UpdateSnapshotRequest.set_metadata:type_name -> cairn.v1.UpdateSnapshotRequest.SetMetadataEntry
 	0,  // 29: cairn.v1.UpdateSnapshotResponse.snapshot:type_name -> cairn.v1.Snapshot
-	1,  // 30: cairn.v1.SnapshotService.CreateSnapshot:input_type -> cairn.v1.CreateSnapshotRequest
-	3,  // 31: cairn.v1.SnapshotService.GetSnapshot:input_type -> cairn.v1.GetSnapshotRequest
-	5,  // 32: cairn.v1.SnapshotService.ListSnapshots:input_type -> cairn.v1.ListSnapshotsRequest
-	7,  // 33: cairn.v1.SnapshotService.DeleteSnapshot:input_type -> cairn.v1.DeleteSnapshotRequest
-	9,  // 34: cairn.v1.SnapshotService.ManageSnapshot:input_type -> cairn.v1.ManageSnapshotRequest
-	11, // 35: cairn.v1.SnapshotService.UnmanageSnapshot:input_type -> cairn.v1.UnmanageSnapshotRequest
-	14, // 36: cairn.v1.SnapshotService.SetSchedule:input_type -> cairn.v1.SetScheduleRequest
-	16, // 37: cairn.v1.SnapshotService.ListSchedules:input_type -> cairn.v1.ListSchedulesRequest
-	18, // 38: cairn.v1.SnapshotService.UpdateSnapshot:input_type -> cairn.v1.UpdateSnapshotRequest
-	2,  // 39: cairn.v1.SnapshotService.CreateSnapshot:output_type -> cairn.v1.CreateSnapshotResponse
-	4,  // 40: cairn.v1.SnapshotService.GetSnapshot:output_type -> cairn.v1.GetSnapshotResponse
-	6,  // 41: cairn.v1.SnapshotService.ListSnapshots:output_type -> cairn.v1.ListSnapshotsResponse
-	8,  // 42: cairn.v1.SnapshotService.DeleteSnapshot:output_type -> cairn.v1.DeleteSnapshotResponse
-	10, // 43: cairn.v1.SnapshotService.ManageSnapshot:output_type -> cairn.v1.ManageSnapshotResponse
-	12, // 44: cairn.v1.SnapshotService.UnmanageSnapshot:output_type -> cairn.v1.UnmanageSnapshotResponse
-	15, // 45: cairn.v1.SnapshotService.SetSchedule:output_type -> cairn.v1.SetScheduleResponse
-	17, // 46: cairn.v1.SnapshotService.ListSchedules:output_type -> cairn.v1.ListSchedulesResponse
-	19, // 47: cairn.v1.SnapshotService.UpdateSnapshot:output_type -> cairn.v1.UpdateSnapshotResponse
-	39, // [39:48] is the sub-list for method output_type
-	30, // [30:39] is the sub-list for method input_type
-	30, // [30:30] is the sub-list for extension type_name
-	30, // [30:30] is the sub-list for extension extendee
-	0,  // [0:30] is the sub-list for field type_name
+	20, // 30: cairn.v1.ListSnapshotFilesResponse.files:type_name -> cairn.v1.SnapshotFile
+	20, // 31: cairn.v1.ReadSnapshotFileResponse.file:type_name -> cairn.v1.SnapshotFile
+	1,  // 32: cairn.v1.SnapshotService.CreateSnapshot:input_type -> cairn.v1.CreateSnapshotRequest
+	3,  // 33: cairn.v1.SnapshotService.GetSnapshot:input_type -> cairn.v1.GetSnapshotRequest
+	5,  // 34: cairn.v1.SnapshotService.ListSnapshots:input_type -> cairn.v1.ListSnapshotsRequest
+	7,  // 35: cairn.v1.SnapshotService.DeleteSnapshot:input_type -> cairn.v1.DeleteSnapshotRequest
+	9,  // 36: cairn.v1.SnapshotService.ManageSnapshot:input_type -> cairn.v1.ManageSnapshotRequest
+	11, // 37: cairn.v1.SnapshotService.UnmanageSnapshot:input_type -> cairn.v1.UnmanageSnapshotRequest
+	14, // 38: cairn.v1.SnapshotService.SetSchedule:input_type -> cairn.v1.SetScheduleRequest
+	16, // 39: cairn.v1.SnapshotService.ListSchedules:input_type -> cairn.v1.ListSchedulesRequest
+	18, // 40: cairn.v1.SnapshotService.UpdateSnapshot:input_type -> cairn.v1.UpdateSnapshotRequest
+	21, // 41: cairn.v1.SnapshotService.ListSnapshotFiles:input_type -> cairn.v1.ListSnapshotFilesRequest
+	23, // 42: cairn.v1.SnapshotService.ReadSnapshotFile:input_type -> cairn.v1.ReadSnapshotFileRequest
+	2,  // 43: cairn.v1.SnapshotService.CreateSnapshot:output_type -> cairn.v1.CreateSnapshotResponse
+	4,  // 44: cairn.v1.SnapshotService.GetSnapshot:output_type -> cairn.v1.GetSnapshotResponse
+	6,  // 45: cairn.v1.SnapshotService.ListSnapshots:output_type -> cairn.v1.ListSnapshotsResponse
+	8,  // 46: cairn.v1.SnapshotService.DeleteSnapshot:output_type -> cairn.v1.DeleteSnapshotResponse
+	10, // 47: cairn.v1.SnapshotService.ManageSnapshot:output_type -> cairn.v1.ManageSnapshotResponse
+	12, // 48: cairn.v1.SnapshotService.UnmanageSnapshot:output_type -> cairn.v1.UnmanageSnapshotResponse
+	15, // 49: cairn.v1.SnapshotService.SetSchedule:output_type -> cairn.v1.SetScheduleResponse
+	17, // 50: cairn.v1.SnapshotService.ListSchedules:output_type -> cairn.v1.ListSchedulesResponse
+	19, // 51: cairn.v1.SnapshotService.UpdateSnapshot:output_type -> cairn.v1.UpdateSnapshotResponse
+	22, // 52: cairn.v1.SnapshotService.ListSnapshotFiles:output_type -> cairn.v1.ListSnapshotFilesResponse
+	24, // 53: cairn.v1.SnapshotService.ReadSnapshotFile:output_type -> cairn.v1.ReadSnapshotFileResponse
+	43, // [43:54] is the sub-list for method output_type
+	32, // [32:43] is the sub-list for method input_type
+	32, // [32:32] is the sub-list for extension type_name
+	32, // [32:32] is the sub-list for extension extendee
+	0,  // [0:32] is the sub-list for field type_name
 }
 
 func init() { file_cairn_v1_snapshot_proto_init() }
@@ -1986,7 +2383,7 @@ func file_cairn_v1_snapshot_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cairn_v1_snapshot_proto_rawDesc), len(file_cairn_v1_snapshot_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   27,
+			NumMessages:   32,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -19,15 +19,17 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	SnapshotService_CreateSnapshot_FullMethodName   = "/cairn.v1.SnapshotService/CreateSnapshot"
-	SnapshotService_GetSnapshot_FullMethodName      = "/cairn.v1.SnapshotService/GetSnapshot"
-	SnapshotService_ListSnapshots_FullMethodName    = "/cairn.v1.SnapshotService/ListSnapshots"
-	SnapshotService_DeleteSnapshot_FullMethodName   = "/cairn.v1.SnapshotService/DeleteSnapshot"
-	SnapshotService_ManageSnapshot_FullMethodName   = "/cairn.v1.SnapshotService/ManageSnapshot"
-	SnapshotService_UnmanageSnapshot_FullMethodName = "/cairn.v1.SnapshotService/UnmanageSnapshot"
-	SnapshotService_SetSchedule_FullMethodName      = "/cairn.v1.SnapshotService/SetSchedule"
-	SnapshotService_ListSchedules_FullMethodName    = "/cairn.v1.SnapshotService/ListSchedules"
-	SnapshotService_UpdateSnapshot_FullMethodName   = "/cairn.v1.SnapshotService/UpdateSnapshot"
+	SnapshotService_CreateSnapshot_FullMethodName    = "/cairn.v1.SnapshotService/CreateSnapshot"
+	SnapshotService_GetSnapshot_FullMethodName       = "/cairn.v1.SnapshotService/GetSnapshot"
+	SnapshotService_ListSnapshots_FullMethodName     = "/cairn.v1.SnapshotService/ListSnapshots"
+	SnapshotService_DeleteSnapshot_FullMethodName    = "/cairn.v1.SnapshotService/DeleteSnapshot"
+	SnapshotService_ManageSnapshot_FullMethodName    = "/cairn.v1.SnapshotService/ManageSnapshot"
+	SnapshotService_UnmanageSnapshot_FullMethodName  = "/cairn.v1.SnapshotService/UnmanageSnapshot"
+	SnapshotService_SetSchedule_FullMethodName       = "/cairn.v1.SnapshotService/SetSchedule"
+	SnapshotService_ListSchedules_FullMethodName     = "/cairn.v1.SnapshotService/ListSchedules"
+	SnapshotService_UpdateSnapshot_FullMethodName    = "/cairn.v1.SnapshotService/UpdateSnapshot"
+	SnapshotService_ListSnapshotFiles_FullMethodName = "/cairn.v1.SnapshotService/ListSnapshotFiles"
+	SnapshotService_ReadSnapshotFile_FullMethodName  = "/cairn.v1.SnapshotService/ReadSnapshotFile"
 )
 
 // SnapshotServiceClient is the client API for SnapshotService service.
@@ -57,6 +59,11 @@ type SnapshotServiceClient interface {
 	ListSchedules(ctx context.Context, in *ListSchedulesRequest, opts ...grpc.CallOption) (*ListSchedulesResponse, error)
 	// UpdateSnapshot changes the display name, description and metadata of a snapshot.
 	UpdateSnapshot(ctx context.Context, in *UpdateSnapshotRequest, opts ...grpc.CallOption) (*UpdateSnapshotResponse, error)
+	// ListSnapshotFiles returns the entries of one directory in a snapshot of a file share.
+	ListSnapshotFiles(ctx context.Context, in *ListSnapshotFilesRequest, opts ...grpc.CallOption) (*ListSnapshotFilesResponse, error)
+	// ReadSnapshotFile streams a regular file from a snapshot of a file share. The file is complete
+	// only if the stream ends without an error. Every call is audited.
+	ReadSnapshotFile(ctx context.Context, in *ReadSnapshotFileRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ReadSnapshotFileResponse], error)
 }
 
 type snapshotServiceClient struct {
@@ -157,6 +164,35 @@ func (c *snapshotServiceClient) UpdateSnapshot(ctx context.Context, in *UpdateSn
 	return out, nil
 }
 
+func (c *snapshotServiceClient) ListSnapshotFiles(ctx context.Context, in *ListSnapshotFilesRequest, opts ...grpc.CallOption) (*ListSnapshotFilesResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListSnapshotFilesResponse)
+	err := c.cc.Invoke(ctx, SnapshotService_ListSnapshotFiles_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *snapshotServiceClient) ReadSnapshotFile(ctx context.Context, in *ReadSnapshotFileRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ReadSnapshotFileResponse], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &SnapshotService_ServiceDesc.Streams[0], SnapshotService_ReadSnapshotFile_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[ReadSnapshotFileRequest, ReadSnapshotFileResponse]{ClientStream: stream}
+	if err := x.ClientStream.SendMsg(in); err != nil {
+		return nil, err
+	}
+	if err := x.ClientStream.CloseSend(); err != nil {
+		return nil, err
+	}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type SnapshotService_ReadSnapshotFileClient = grpc.ServerStreamingClient[ReadSnapshotFileResponse]
+
 // SnapshotServiceServer is the server API for SnapshotService service.
 // All implementations must embed UnimplementedSnapshotServiceServer
 // for forward compatibility.
@@ -184,6 +220,11 @@ type SnapshotServiceServer interface {
 	ListSchedules(context.Context, *ListSchedulesRequest) (*ListSchedulesResponse, error)
 	// UpdateSnapshot changes the display name, description and metadata of a snapshot.
 	UpdateSnapshot(context.Context, *UpdateSnapshotRequest) (*UpdateSnapshotResponse, error)
+	// ListSnapshotFiles returns the entries of one directory in a snapshot of a file share.
+	ListSnapshotFiles(context.Context, *ListSnapshotFilesRequest) (*ListSnapshotFilesResponse, error)
+	// ReadSnapshotFile streams a regular file from a snapshot of a file share. The file is complete
+	// only if the stream ends without an error. Every call is audited.
+	ReadSnapshotFile(*ReadSnapshotFileRequest, grpc.ServerStreamingServer[ReadSnapshotFileResponse]) error
 	mustEmbedUnimplementedSnapshotServiceServer()
 }
 
@@ -220,6 +261,12 @@ func (UnimplementedSnapshotServiceServer) ListSchedules(context.Context, *ListSc
 }
 func (UnimplementedSnapshotServiceServer) UpdateSnapshot(context.Context, *UpdateSnapshotRequest) (*UpdateSnapshotResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method UpdateSnapshot not implemented")
+}
+func (UnimplementedSnapshotServiceServer) ListSnapshotFiles(context.Context, *ListSnapshotFilesRequest) (*ListSnapshotFilesResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListSnapshotFiles not implemented")
+}
+func (UnimplementedSnapshotServiceServer) ReadSnapshotFile(*ReadSnapshotFileRequest, grpc.ServerStreamingServer[ReadSnapshotFileResponse]) error {
+	return status.Error(codes.Unimplemented, "method ReadSnapshotFile not implemented")
 }
 func (UnimplementedSnapshotServiceServer) mustEmbedUnimplementedSnapshotServiceServer() {}
 func (UnimplementedSnapshotServiceServer) testEmbeddedByValue()                         {}
@@ -404,6 +451,35 @@ func _SnapshotService_UpdateSnapshot_Handler(srv interface{}, ctx context.Contex
 	return interceptor(ctx, in, info, handler)
 }
 
+func _SnapshotService_ListSnapshotFiles_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListSnapshotFilesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(SnapshotServiceServer).ListSnapshotFiles(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: SnapshotService_ListSnapshotFiles_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(SnapshotServiceServer).ListSnapshotFiles(ctx, req.(*ListSnapshotFilesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _SnapshotService_ReadSnapshotFile_Handler(srv interface{}, stream grpc.ServerStream) error {
+	m := new(ReadSnapshotFileRequest)
+	if err := stream.RecvMsg(m); err != nil {
+		return err
+	}
+	return srv.(SnapshotServiceServer).ReadSnapshotFile(m, &grpc.GenericServerStream[ReadSnapshotFileRequest, ReadSnapshotFileResponse]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type SnapshotService_ReadSnapshotFileServer = grpc.ServerStreamingServer[ReadSnapshotFileResponse]
+
 // SnapshotService_ServiceDesc is the grpc.ServiceDesc for SnapshotService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -447,7 +523,17 @@ var SnapshotService_ServiceDesc = grpc.ServiceDesc{
 			MethodName: "UpdateSnapshot",
 			Handler:    _SnapshotService_UpdateSnapshot_Handler,
 		},
+		{
+			MethodName: "ListSnapshotFiles",
+			Handler:    _SnapshotService_ListSnapshotFiles_Handler,
+		},
 	},
-	Streams:  []grpc.StreamDesc{},
+	Streams: []grpc.StreamDesc{
+		{
+			StreamName:    "ReadSnapshotFile",
+			Handler:       _SnapshotService_ReadSnapshotFile_Handler,
+			ServerStreams: true,
+		},
+	},
 	Metadata: "cairn/v1/snapshot.proto",
 }

@@ -1,0 +1,180 @@
+package server
+
+import (
+	"context"
+	"encoding/base64"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/fsm"
+	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
+	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
+)
+
+const (
+	// maxFilePathBytes limits the length of a path in a snapshot.
+	maxFilePathBytes = 4096
+	// maxDownloadsPerUser limits the buffers and open files that one user's downloads occupy.
+	maxDownloadsPerUser = 16
+	// downloadStallTimeout ends a download whose client, source node or disk makes no progress.
+	downloadStallTimeout = time.Minute
+)
+
+// SnapshotFiles reads the files of snapshots on any node.
+type SnapshotFiles interface {
+	// List returns a page of a directory.
+	List(ctx context.Context, node cairn.NodeID, request *peerv1.ListFilesRequest) (*peerv1.ListFilesResponse, error)
+	// Read passes a regular file to send, in parts. It returns nil only if the file is complete.
+	Read(ctx context.Context, node cairn.NodeID, at *peerv1.FileLocation, send func(*pb.ReadSnapshotFileResponse) error) error
+}
+
+// fileRequest is a request that names a path in a snapshot.
+type fileRequest interface {
+	GetSnapshot() string
+	GetShare() string
+	GetProject() string
+	GetPath() []byte
+}
+
+// fileSource is where a path in a snapshot can be read.
+type fileSource struct {
+	snapshot *cairn.Snapshot
+	node     cairn.NodeID
+	location *peerv1.FileLocation
+}
+
+// ListSnapshotFiles returns a page of a directory in a snapshot.
+func (s *snapshotService) ListSnapshotFiles(ctx context.Context, req *pb.ListSnapshotFilesRequest) (*pb.ListSnapshotFilesResponse, error) {
+	size, after, err := parsePage(req.GetPageSize(), req.GetPageToken())
+	if err != nil {
+		return nil, err
+	}
+	source, err := s.findFileSource(ctx, req)
+	if err != nil {
+		return nil, err
+	}
+	page, err := s.cfg.Files.List(ctx, source.node, &peerv1.ListFilesRequest{Location: source.location, After: after, Limit: size})
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", source.snapshot.Ref(), wrapDeadlineAsTimeout(err))
+	}
+	response := &pb.ListSnapshotFilesResponse{Files: page.GetFiles()}
+	if files := page.GetFiles(); page.GetHasMore() && len(files) > 0 {
+		response.NextPageToken = base64.RawURLEncoding.EncodeToString(files[len(files)-1].GetName())
+	}
+	return response, nil
+}
+
+// ReadSnapshotFile streams a file from a snapshot.
+func (s *snapshotService) ReadSnapshotFile(req *pb.ReadSnapshotFileRequest, stream pb.SnapshotService_ReadSnapshotFileServer) error {
+	ctx, cancel := context.WithCancel(stream.Context())
+	defer cancel()
+	caller := callerOf(ctx)
+	source, err := s.findFileSource(ctx, req)
+	if err != nil {
+		return err
+	}
+	release, err := s.downloads.acquire(caller.claim.person())
+	if err != nil {
+		return err
+	}
+	stalled := time.NewTimer(downloadStallTimeout)
+	defer stalled.Stop()
+	// Only returning from the handler interrupts a blocked Send, so another goroutine sends.
+	done := make(chan error, 1)
+	go func() {
+		err := s.cfg.Files.Read(ctx, source.node, source.location, func(part *pb.ReadSnapshotFileResponse) error {
+			v := s.cfg.State.View()
+			if err := caller.recheckRights(v, s.nowNanos()); err != nil {
+				return err
+			}
+			if now := v.Snapshot(source.snapshot.ID); now != nil && !caller.canSee(now.Project) {
+				return fmt.Errorf("was transferred to another project: %w", cairn.ErrDenied)
+			}
+			defer stalled.Reset(downloadStallTimeout)
+			return stream.Send(part)
+		})
+		release()
+		done <- err
+	}()
+	select {
+	case err = <-done:
+	case <-stalled.C:
+		err = fmt.Errorf("the download made no progress for %s: %w", downloadStallTimeout, cairn.ErrTimeout)
+	}
+	if err != nil {
+		return fmt.Errorf("%s: %w", source.snapshot.Ref(), err)
+	}
+	return nil
+}
+
+// findFileSource checks that the caller may read the snapshot's files, and selects the replica.
+func (s *snapshotService) findFileSource(ctx context.Context, req fileRequest) (fileSource, error) {
+	if n := len(req.GetPath()); n > maxFilePathBytes {
+		return fileSource{}, fmt.Errorf("path: has %d bytes, at most %d are allowed: %w", n, maxFilePathBytes, cairn.ErrInvalid)
+	}
+	ctx, cancel := context.WithTimeout(ctx, s.timeouts.request)
+	defer cancel()
+	v, err := s.viewForRead(ctx, nil)
+	if err != nil {
+		return fileSource{}, err
+	}
+	caller := callerOf(ctx)
+	snap, err := caller.findSnapshot(v, req.GetSnapshot(), req.GetShare(), req.GetProject())
+	if err != nil {
+		return fileSource{}, err
+	}
+	share := v.Share(snap.Share)
+	switch {
+	case share.IsVolume() || share.Protocol == "":
+		return fileSource{}, fmt.Errorf("%s: belongs to a volume, which has no files; create a volume from the snapshot and copy that with volume export: %w", snap.Ref(), cairn.ErrNotSupported)
+	case share.Deleted():
+		return fileSource{}, fmt.Errorf("%s: its share is deleted: %w", snap.Ref(), cairn.ErrPrecondition)
+	case snap.Status != cairn.StatusAvailable:
+		return fileSource{}, fmt.Errorf("%s: is %s, and only an available snapshot can be read: %w", snap.Ref(), snap.Status, cairn.ErrPrecondition)
+	}
+	replica := replicaWithSnapshot(v, share, snap.ID)
+	if replica == nil {
+		return fileSource{}, fmt.Errorf("%s: no replica has it now: %w", snap.Ref(), cairn.ErrUnavailable)
+	}
+	return fileSource{snap, replica.Node, &peerv1.FileLocation{Replica: string(replica.ID), Snapshot: string(snap.ID), Path: req.GetPath()}}, nil
+}
+
+// replicaWithSnapshot prefers the active replica. A diverged snapshot exists only on a standby.
+func replicaWithSnapshot(v *fsm.View, share *cairn.Share, id cairn.SnapshotID) *cairn.Replica {
+	present := slices.Collect(filter(v.InstancesOf(id), func(i *cairn.SnapshotInstance) bool {
+		return i.Want == cairn.Present && i.Have == cairn.Present
+	}))
+	if len(present) == 0 {
+		return nil
+	}
+	active := slices.IndexFunc(present, func(i *cairn.SnapshotInstance) bool { return i.Replica == share.Active })
+	return v.Replica(present[max(active, 0)].Replica)
+}
+
+// downloadSlots counts the downloads in progress by user.
+type downloadSlots struct {
+	mu     sync.Mutex
+	byUser map[string]int
+}
+
+func (d *downloadSlots) acquire(user string) (release func(), err error) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.byUser[user] == maxDownloadsPerUser {
+		return nil, fmt.Errorf("user %s: already has %d downloads on this node; wait for one to finish: %w", user, maxDownloadsPerUser, cairn.ErrUnavailable)
+	}
+	if d.byUser == nil {
+		d.byUser = make(map[string]int)
+	}
+	d.byUser[user]++
+	return func() {
+		d.mu.Lock()
+		defer d.mu.Unlock()
+		if d.byUser[user]--; d.byUser[user] == 0 {
+			delete(d.byUser, user)
+		}
+	}, nil
+}
