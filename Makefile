@@ -129,7 +129,7 @@ upgrade: test-build ## test a rolling upgrade from release FROM, a rollback, and
 	git archive $(FROM) | tar -x -C bin/earlier
 	$(GO) build -C bin/earlier -o ../cairn-earlier ./cmd/cairn
 	rm -rf bin/earlier
-	CAIRN_EARLIER=$(CURDIR)/bin/cairn-earlier $(GOTEST) -v -count=1 -timeout 15m -run '^TestUpgrade(WithTask|KeepsSnapshots)?$$' ./systemtest
+	CAIRN_EARLIER=$(CURDIR)/bin/cairn-earlier $(GOTEST) -v -count=1 -timeout 15m -run '^TestUpgrade(WithTask|KeepsSnapshots|SnapshotFiles)?$$' ./systemtest
 	bin/cairn chaos run --earlier bin/cairn-earlier --seed $(or $(SEED),26) --duration 40s --settle 90s --faults version,kill,power,stall,partition,restart,drain,transfer --report "$${REPORT:-$$(mktemp -d)}"
 
 chaos: test-build ## inject faults into real servers, in two runs from SEED; REPORT is a directory for the reports

@@ -159,6 +159,9 @@ func (l *Log) writeEntry(e timedEntry) error {
 			resource = append(resource, truncatedAttr(name, value))
 		}
 	}
+	if path := e.Resource[pathField]; path != "" {
+		resource = append(resource, truncatedAttr(pathField, path))
+	}
 	record.AddAttrs(truncatedAttr("user", e.User), truncatedAttr("role", e.Role), truncatedAttr("address", e.Address), truncatedAttr("via", e.Via),
 		truncatedAttr("call", e.Call), slog.Group("resource", resource...), truncatedAttr("outcome", e.Outcome), truncatedAttr("request", e.Request))
 	if e.Token != "" {

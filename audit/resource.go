@@ -13,6 +13,9 @@ var resourceFields = []string{
 	"network", "server", "service",
 }
 
+// pathField is the request field with a path in a snapshot, which has the type bytes.
+const pathField = "path"
+
 // ResourceOf returns the names and values of the request fields that identify its resource.
 func ResourceOf(request protoreflect.Message) map[string]string {
 	found := make(map[string]string)
@@ -29,9 +32,9 @@ func collectResourceFields(message protoreflect.Message, found map[string]string
 		}
 		found[name] = message.Get(f).String()
 	}
-	if f := known.ByName("path"); f != nil && f.Kind() == protoreflect.BytesKind && message.Has(f) {
+	if f := known.ByName(pathField); f != nil && f.Kind() == protoreflect.BytesKind && message.Has(f) {
 		quoted := strconv.Quote(string(message.Get(f).Bytes())) // A file name may be invalid UTF-8.
-		found["path"] = quoted[1 : len(quoted)-1]
+		found[pathField] = quoted[1 : len(quoted)-1]
 	}
 	for _, part := range []protoreflect.Name{"target", "user", "type", "token", "grant", "document", "project", "range"} {
 		if f := known.ByName(part); f != nil && !f.IsList() && f.Message() != nil && message.Has(f) {

@@ -3,6 +3,7 @@ package console
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"mime"
 	"net/http"
@@ -13,17 +14,23 @@ import (
 	"github.com/grpc-ecosystem/grpc-gateway/v2/runtime"
 	"google.golang.org/grpc/status"
 
+	"github.com/cairn-storage/cairn"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
 // downloadWriteTimeout is the deadline for writing one part of a file to the browser.
 const downloadWriteTimeout = time.Minute
 
-// handleDownload streams a file from a snapshot as the logged-in user.
+// handleDownload streams a file from a snapshot as the logged-in user. Errors are plain text,
+// because the browser displays them in place of the page.
 func (c *Console) handleDownload(w http.ResponseWriter, r *http.Request) {
+	w.Header().Set("Cache-Control", "no-store")
 	s, _, err := c.authenticate(w, r)
+	if errors.Is(err, cairn.ErrUnauthenticated) {
+		err = fmt.Errorf("download: log in to the console, and follow its link to the file: %w", err)
+	}
 	if err != nil {
-		writeError(w, httpStatusForError(err), err)
+		http.Error(w, err.Error(), httpStatusForError(err))
 		return
 	}
 	ctx, api := c.apiConnForUser(r, s.Person)
@@ -40,7 +47,7 @@ func (c *Console) handleDownload(w http.ResponseWriter, r *http.Request) {
 	}
 	if err != nil {
 		st := status.Convert(err)
-		writeError(w, runtime.HTTPStatusFromCode(st.Code()), errors.New(st.Message()))
+		http.Error(w, st.Message(), runtime.HTTPStatusFromCode(st.Code()))
 		return
 	}
 	setDownloadHeaders(w.Header(), part.GetFile())
@@ -55,8 +62,8 @@ func (c *Console) handleDownload(w http.ResponseWriter, r *http.Request) {
 		}
 	}
 	if !errors.Is(err, io.EOF) {
-		// The status is already sent. Resetting the stream makes the browser discard the file. The
-		// API has logged the cause.
+		// The status is already sent. A connection that closes before Content-Length is reached
+		// makes the browser discard the file. The API has logged the cause.
 		panic(http.ErrAbortHandler)
 	}
 }
@@ -68,5 +75,6 @@ func setDownloadHeaders(header http.Header, file *pb.SnapshotFile) {
 	header.Set("Content-Disposition", mime.FormatMediaType("attachment", map[string]string{"filename": name}))
 	header.Set("Content-Type", "application/octet-stream")
 	header.Set("Content-Length", strconv.FormatInt(file.GetSize(), 10))
-	header.Set("Cache-Control", "no-store")
+	header.Set("Content-Security-Policy", "sandbox; "+contentSecurityPolicy)
+	header.Del("Cross-Origin-Opener-Policy") // Browsers may reject a sandboxed response that has it.
 }

@@ -145,7 +145,7 @@ const (
 	// partSize is the maximum number of file bytes in one message.
 	partSize = 256 << 10
 	// recheckInterval is how long a blocked send can delay the deletion of its snapshot.
-	recheckInterval = 250 * time.Millisecond
+	recheckInterval = 50 * time.Millisecond
 )
 
 // sendWhileWanted sends one part, but gives up as soon as the cluster needs the snapshot closed.

@@ -96,17 +96,19 @@ func (f *Files) unmount(ctx context.Context, opener drivers.SnapshotOpener, s *o
 	})
 }
 
-// isExported reports whether the snapshot has access rules or is offered as a previous version.
+// isExported reports whether the snapshot has access rules or is offered as a previous version,
+// which only the active replica does.
 func (s *openSnapshot) isExported(v *fsm.View) bool {
-	share := v.Share(s.replica.Share)
-	if share == nil || v.Snapshot(s.id) == nil {
+	share, snap := v.Share(s.replica.Share), v.Snapshot(s.id)
+	if share == nil || snap == nil {
 		return false
 	}
 	for range v.RulesOf(share.ID, s.id) {
 		return true
 	}
 	t := v.TypeOf(share, s.replica)
-	return t != nil && t.MountSnapshots && share.Protocol.Traits().Versions
+	hasVersions := t != nil && t.MountSnapshots && share.Protocol.Traits().Versions
+	return hasVersions && share.Active == s.replica.ID && !snap.Diverged
 }
 
 func (s *openSnapshot) openRoot(path string) (err error) {

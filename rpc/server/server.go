@@ -234,6 +234,7 @@ type timeouts struct {
 	slowCall   time.Duration // calls that take longer are logged
 	slowReader time.Duration // time that a client has to accept one message of an event stream
 	keepalive  time.Duration // interval between keepalives of a stream
+	stall      time.Duration // time after which a download ends if its client, node or disk makes no progress
 }
 
 // New returns a server that is ready to be registered with a gRPC server.
@@ -255,6 +256,7 @@ func New(cfg Config) *Server {
 	}
 	s := &Server{cfg: cfg, endpoints: endpoints{}, passwords: password.NewChecker(cfg.Now), timeouts: timeouts{
 		request: 30 * time.Second, authCheck: 5 * time.Second, slowCall: time.Second, slowReader: 10 * time.Second, keepalive: 5 * time.Second,
+		stall: time.Minute,
 	}}
 	s.buildInterceptorChains()
 	s.registerServices(s.endpoints)

@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/base64"
 	"fmt"
-	"slices"
 	"sync"
 	"time"
 
@@ -19,8 +18,6 @@ const (
 	maxFilePathBytes = 4096
 	// maxDownloadsPerUser limits the buffers and open files that one user's downloads occupy.
 	maxDownloadsPerUser = 16
-	// downloadStallTimeout ends a download whose client, source node or disk makes no progress.
-	downloadStallTimeout = time.Minute
 )
 
 // SnapshotFiles reads the files of snapshots on any node.
@@ -80,7 +77,7 @@ func (s *snapshotService) ReadSnapshotFile(req *pb.ReadSnapshotFileRequest, stre
 	if err != nil {
 		return err
 	}
-	stalled := time.NewTimer(downloadStallTimeout)
+	stalled := time.NewTimer(s.timeouts.stall)
 	defer stalled.Stop()
 	// Only returning from the handler interrupts a blocked Send, so another goroutine sends.
 	done := make(chan error, 1)
@@ -93,7 +90,7 @@ func (s *snapshotService) ReadSnapshotFile(req *pb.ReadSnapshotFileRequest, stre
 			if now := v.Snapshot(source.snapshot.ID); now != nil && !caller.canSee(now.Project) {
 				return fmt.Errorf("was transferred to another project: %w", cairn.ErrDenied)
 			}
-			defer stalled.Reset(downloadStallTimeout)
+			defer stalled.Reset(s.timeouts.stall)
 			return stream.Send(part)
 		})
 		release()
@@ -102,7 +99,7 @@ func (s *snapshotService) ReadSnapshotFile(req *pb.ReadSnapshotFileRequest, stre
 	select {
 	case err = <-done:
 	case <-stalled.C:
-		err = fmt.Errorf("the download made no progress for %s: %w", downloadStallTimeout, cairn.ErrTimeout)
+		err = fmt.Errorf("the download made no progress for %s: %w", s.timeouts.stall, cairn.ErrTimeout)
 	}
 	if err != nil {
 		return fmt.Errorf("%s: %w", source.snapshot.Ref(), err)
@@ -137,21 +134,24 @@ func (s *snapshotService) findFileSource(ctx context.Context, req fileRequest) (
 	}
 	replica := replicaWithSnapshot(v, share, snap.ID)
 	if replica == nil {
-		return fileSource{}, fmt.Errorf("%s: no replica has it now: %w", snap.Ref(), cairn.ErrUnavailable)
+		return fileSource{}, fmt.Errorf("%s: no running node has a replica with it; try again when its node is back: %w", snap.Ref(), cairn.ErrUnavailable)
 	}
 	return fileSource{snap, replica.Node, &peerv1.FileLocation{Replica: string(replica.ID), Snapshot: string(snap.ID), Path: req.GetPath()}}, nil
 }
 
-// replicaWithSnapshot prefers the active replica. A diverged snapshot exists only on a standby.
-func replicaWithSnapshot(v *fsm.View, share *cairn.Share, id cairn.SnapshotID) *cairn.Replica {
-	present := slices.Collect(filter(v.InstancesOf(id), func(i *cairn.SnapshotInstance) bool {
-		return i.Want == cairn.Present && i.Have == cairn.Present
-	}))
-	if len(present) == 0 {
-		return nil
+// replicaWithSnapshot returns a replica that has the snapshot on a node that is not down, or nil. It
+// prefers the active replica.
+func replicaWithSnapshot(v *fsm.View, share *cairn.Share, id cairn.SnapshotID) (found *cairn.Replica) {
+	for instance := range v.InstancesOf(id) {
+		replica := v.Replica(instance.Replica)
+		if replica == nil || instance.Want != cairn.Present || instance.Have != cairn.Present {
+			continue
+		}
+		if node := v.Node(replica.Node); node != nil && node.State != cairn.NodeDown && (found == nil || replica.ID == share.Active) {
+			found = replica
+		}
 	}
-	active := slices.IndexFunc(present, func(i *cairn.SnapshotInstance) bool { return i.Replica == share.Active })
-	return v.Replica(present[max(active, 0)].Replica)
+	return found
 }
 
 // downloadSlots counts the downloads in progress by user.

@@ -126,7 +126,7 @@ func (r *runner) downloadFile(ctx context.Context, in *pb.ReadSnapshotFileReques
 	}
 }
 
-// writeNewFile creates a file that appears under its name only when it is complete and durable.
+// writeNewFile creates a file that appears under its name only when it is complete.
 func writeNewFile(name string, write func(io.Writer) error) error {
 	if err := checkFileAbsent(name); err != nil {
 		return err
@@ -150,7 +150,7 @@ func checkFileAbsent(name string) error {
 	_, err := os.Lstat(name)
 	switch {
 	case err == nil:
-		return fmt.Errorf("file %s: name another one, because it %w", formatFileName(name), cairn.ErrExists)
+		return fmt.Errorf("file %s: %w", formatFileName(name), cairn.ErrExists)
 	case errors.Is(err, fs.ErrNotExist):
 		return nil
 	}
