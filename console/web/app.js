@@ -4,6 +4,7 @@ import { openActionDialog } from './act.js';
 import { actions } from './actions.js';
 import * as cluster from './cluster.js';
 import { announce, h } from './dom.js';
+import * as files from './files.js';
 import * as lists from './lists.js';
 import { subscribe } from './live.js';
 import { logout, renderLogin, loadSession } from './login.js';
@@ -16,7 +17,7 @@ const pages = {
   cluster, shares: lists.shares, volumes: lists.volumes, snapshots: lists.snapshots, groups: lists.groups, deleted: lists.deleted,
   pools: lists.pools, networks: lists.networks, servers: lists.servers, tasks: lists.tasks, events: lists.events,
 };
-const details = { share, volume: share, node };
+const details = { share, volume: share, node, files };
 
 /** @type {import('./login.js').Session} */
 let session = {};

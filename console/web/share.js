@@ -8,6 +8,7 @@ import { renderCharts } from './chart.js';
 import { renderCommand } from './command.js';
 import { renderConnection } from './connect.js';
 import { h, updateChildren } from './dom.js';
+import { snapshotLink } from './files.js';
 import { formatTime, formatDuration, formatLatency, percent, formatSize } from './format.js';
 import {
   usageBar, renderError, eventList, renderFacts, renderFault, renderHeading, renderTable, renderUsage, runningTasks, statusMark, nodeLink, staleNote, shareStatus, shareTarget,
@@ -53,7 +54,7 @@ export function draw(main, answers, events, session, at) {
         renderAttachments(share.attachments ?? [], shareButton), h('p', { class: 'small' }, 'To attach it as a block device, run this on the host: ', projectCommand('volume', 'attach', share.name, '--here')))
       : h('section', {}, renderHeading('How to connect'), renderConnection(share)),
     access && h('section', {}, renderHeading('Access rules', shareButton(actions.allow), projectCommand('access', 'list', share.name)), renderError(access), renderAccessRules(access.value, shareButton)),
-    h('section', {}, renderHeading('Snapshots', projectCommand('snapshot', 'list', short)), renderError(snapshots), renderSnapshots([...snapshots.rows.values()], shareButton)),
+    h('section', {}, renderHeading('Snapshots', projectCommand('snapshot', 'list', short)), renderError(snapshots), renderSnapshots([...snapshots.rows.values()], shareButton, one => snapshotLink(session, share, one))),
     h('section', {}, renderHeading('Replicas', shareButton(actions.addReplica), share.scrub && shareButton(actions.scrub), projectCommand('replica', 'list', short)), renderError(listed),
       renderReplicas(listed.value, shareButton), share.scrub && renderScrub(share.scrub)),
     h('section', {}, renderHeading('Last 24 hours', projectCommand('history', name)), renderError(past), renderCharts(past.value)),
@@ -114,12 +115,12 @@ function renderAttachments(rules, shareButton) {
   return renderTable('Attachments', ['Host', 'Access', 'State', 'Actions'], rules.map(rule => [rule.who, ...ruleCells(rule), shareButton(actions.detach, { host: rule.who })]));
 }
 
-function renderSnapshots(snapshots, shareButton) {
+function renderSnapshots(snapshots, shareButton, renderName) {
   if (!snapshots.length) return h('p', { class: 'empty' }, 'No snapshots yet.');
   const newest = snapshots.sort((a, b) => b.createdAt.localeCompare(a.createdAt));
   return [
     renderTable('Snapshots', ['Name', 'Created', 'State', 'Actions'], newest.slice(0, 100).map(one => [
-      one.name, formatTime(one.createdAt), statusMark(one.status === 'available' ? 'good' : 'busy', one.status),
+      renderName(one), formatTime(one.createdAt), statusMark(one.status === 'available' ? 'good' : 'busy', one.status),
       one.status === 'available' && [!one.diverged && actions.revert, actions.clone, !one.groupSnapshot && actions.deleteSnapshot]
         .map(action => action && shareButton(action, { snapshot: one.name, snapshotID: one.id, diverged: one.diverged })),
     ])),
