@@ -32,23 +32,35 @@ const (
 // watchMethods lists the API methods that a page may watch. All are read-only.
 var watchMethods = []string{
 	pb.AccessService_ListAccess_FullMethodName,
+	pb.AccountService_ListAccounts_FullMethodName,
+	pb.BackupService_ListBackupPlans_FullMethodName,
 	pb.ClusterService_GetActivity_FullMethodName,
 	pb.ClusterService_GetClusterStatus_FullMethodName,
 	pb.ClusterService_GetHealth_FullMethodName,
 	pb.ClusterService_GetHistory_FullMethodName,
 	pb.ClusterService_Why_FullMethodName,
+	pb.GroupService_GetGroup_FullMethodName,
+	pb.GroupService_ListGroupSnapshots_FullMethodName,
 	pb.GroupService_ListGroups_FullMethodName,
+	pb.NetworkService_GetShareNetwork_FullMethodName,
 	pb.NetworkService_ListShareNetworks_FullMethodName,
 	pb.NodeService_CheckNodeStop_FullMethodName,
 	pb.NodeService_GetNode_FullMethodName,
 	pb.NodeService_ListNodes_FullMethodName,
 	pb.PoolService_ListPools_FullMethodName,
+	pb.ProjectService_ListProjects_FullMethodName,
+	pb.QuotaService_GetQuota_FullMethodName,
+	pb.QuotaService_ListQuotas_FullMethodName,
 	pb.ReplicaService_ListReplicas_FullMethodName,
 	pb.ShareServerService_ListShareServers_FullMethodName,
 	pb.ShareService_GetShare_FullMethodName,
 	pb.ShareService_ListShares_FullMethodName,
+	pb.SnapshotService_ListSchedules_FullMethodName,
 	pb.SnapshotService_ListSnapshots_FullMethodName,
 	pb.TaskService_ListTasks_FullMethodName,
+	pb.TokenService_ListTokens_FullMethodName,
+	pb.TypeService_ListTypes_FullMethodName,
+	pb.UserService_ListUsers_FullMethodName,
 }
 
 // watch is an API call whose response a page displays. It tracks which parts of the response the
@@ -59,6 +71,7 @@ type watch struct {
 	request      proto.Message
 	responseType protoreflect.MessageType
 	rows         protoreflect.FieldDescriptor // field that holds the rows of a paginated list; nil for other responses
+	key          []string                     // names of the fields that identify a row
 	fields       []string                     // paths of the row fields that the page displays; empty means all
 
 	// lastDigest is the hash of the last update sent, and suppresses duplicates. For lists, it
@@ -84,6 +97,7 @@ type update struct {
 func newWatch(index int, text string) (*watch, error) {
 	var page struct {
 		callRequest
+		Key    []string `json:"key"`
 		Fields []string `json:"fields"`
 	}
 	if err := json.Unmarshal([]byte(text), &page); err != nil {
@@ -95,7 +109,15 @@ func newWatch(index int, text string) (*watch, error) {
 	}
 	w := &watch{index: index, method: method, request: request, responseType: output, fields: page.Fields, sent: make(map[string]uint64)}
 	if fields := output.Descriptor().Fields(); fields.ByName("next_page_token") != nil {
-		w.rows = fields.ByNumber(1)
+		w.rows, w.key = fields.ByNumber(1), page.Key
+		if len(w.key) == 0 {
+			w.key = []string{"id"}
+		}
+		for _, name := range w.key {
+			if w.rows.Message().Fields().ByName(protoreflect.Name(name)) == nil {
+				return nil, fmt.Errorf("watch %s: rows have no field %.80q for their key: %w", page.Call, name, cairn.ErrInvalid)
+			}
+		}
 	}
 	return w, nil
 }
@@ -214,7 +236,11 @@ func (w *watch) sendFinalListUpdate(u update, seen map[string]bool, send func(up
 
 // addRowIfChanged adds a row to the update if it differs from the version last sent.
 func (w *watch) addRowIfChanged(row protoreflect.Message, seen map[string]bool, u *update) error {
-	id := row.Get(row.Descriptor().Fields().ByName("id")).String()
+	parts := make([]string, len(w.key))
+	for i, name := range w.key {
+		parts[i] = row.Get(row.Descriptor().Fields().ByName(protoreflect.Name(name))).String()
+	}
+	id := strings.Join(parts, " ")
 	seen[id] = true
 	if len(w.fields) > 0 {
 		w.clearUnusedFields(row, "")
@@ -237,7 +263,7 @@ func (w *watch) clearUnusedFields(message protoreflect.Message, prefix string) {
 		path := prefix + string(field.Name())
 		isParent := func(wanted string) bool { return strings.HasPrefix(wanted, path+".") }
 		switch {
-		case path == "id" || slices.Contains(w.fields, path):
+		case slices.Contains(w.key, path) || slices.Contains(w.fields, path):
 		case field.Message() != nil && field.Cardinality() != protoreflect.Repeated && slices.ContainsFunc(w.fields, isParent):
 			w.clearUnusedFields(value.Message(), path+".")
 		default:

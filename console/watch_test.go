@@ -1,10 +1,12 @@
 package console
 
 import (
+	"errors"
 	"testing"
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/cairn-storage/cairn"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
@@ -23,10 +25,25 @@ func TestClearUnusedFields(t *testing.T) {
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			got := proto.Clone(row)
-			(&watch{fields: test.fields}).clearUnusedFields(got.ProtoReflect(), "")
+			(&watch{key: []string{"id"}, fields: test.fields}).clearUnusedFields(got.ProtoReflect(), "")
 			if !proto.Equal(got, test.want) {
 				t.Errorf("got %v, want %v", got, test.want)
 			}
 		})
+	}
+}
+
+func TestWatchRejectsRowsWithoutKey(t *testing.T) {
+	for name, test := range map[string]struct {
+		text string
+		want error
+	}{
+		"no id":         {`{"call": "SnapshotService/ListSchedules"}`, cairn.ErrInvalid},
+		"unknown field": {`{"call": "SnapshotService/ListSchedules", "key": ["project", "owner"]}`, cairn.ErrInvalid},
+		"valid":         {`{"call": "SnapshotService/ListSchedules", "key": ["project", "target"]}`, nil},
+	} {
+		if _, err := newWatch(0, test.text); !errors.Is(err, test.want) {
+			t.Errorf("%s: got %v, want %v", name, err, test.want)
+		}
 	}
 }

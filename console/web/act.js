@@ -3,7 +3,12 @@
 
 import { renderCommand } from './command.js';
 import { announce, h } from './dom.js';
-import { pluralize } from './format.js';
+import { formatError, pluralize } from './format.js';
+
+/** @typedef {import('./login.js').Session} Session */
+
+// changeEvent is dispatched on the document when an action has succeeded.
+export const changeEvent = 'cairn-change';
 
 const roles = ['reader', 'member', 'operator', 'admin'];
 
@@ -14,11 +19,38 @@ function userRoles(session, project) {
 }
 
 /**
- * @param {import('./login.js').Session} session
+ * @param {Session} session
  * @param {string} minRole
  * @param {string} [project] if absent, any project counts
  */
 export const hasRole = (session, minRole, project) => userRoles(session, project).some(role => roles.indexOf(role) >= roles.indexOf(minRole));
+
+/**
+ * @typedef {object} Action
+ * @property {string} minRole
+ * @property {string} label text of its buttons
+ * @property {string} call
+ * @property {(on: any) => string} title accessible name of its button, which must contain the label
+ * @property {(on: any, values: any) => object} request
+ * @property {(on: any, values: any, session: Session) => string[]} [cliArgs] absent if the CLI has no such command
+ * @property {(on: any, session: Session) => any[] | Promise<any[]>} [fields]
+ * @property {string} [about]
+ * @property {(on: any) => string} [risk] what the user has to confirm
+ * @property {(answer: any, values: any, on: any) => any} [preview] adds to the result of a dry run
+ * @property {(answer: any) => any} [after] what the dialog shows instead of closing
+ * @property {string} [name] set by defineActions
+ */
+
+/**
+ * defineActions gives each action the unique name by which its buttons refer to it.
+ * @template {string} Key
+ * @param {string} prefix
+ * @param {Record<Key, Action>} actions
+ */
+export function defineActions(prefix, actions) {
+  for (const [key, action] of Object.entries(actions)) action.name = `${prefix}.${key}`;
+  return actions;
+}
 
 // An action's target is described by an object "on" (see actions.js), or by a list of them.
 const titleOf = (action, on) => (Array.isArray(on) ? `${action.label}: ${pluralize(on.length, 'selected row')}` : action.title(on));
@@ -43,11 +75,15 @@ export async function callAPI(call, request) {
 function renderField({ name, label, value = '', options, type = 'text', hint, ...more }) {
   const input = options
     ? h('select', { name, ...more }, options.map(([key, text]) => h('option', { value: key, selected: key === value }, text)))
-    : h('input', { name, type, value: type === 'checkbox' ? null : value, autocomplete: 'off', spellcheck: 'false', ...more });
+    : type === 'textarea' ? h('textarea', { name, rows: 6, spellcheck: 'false', ...more }, value)
+      : h('input', { name, type, value: type === 'checkbox' ? null : value, autocomplete: 'off', spellcheck: 'false', ...more });
   return type === 'checkbox' ? h('label', { class: 'check' }, input, ` ${label}`) : h('label', {}, h('span', {}, label), input, hint && h('span', { class: 'small' }, hint));
 }
 
-const renderProblem = message => h('p', { class: 'fault', role: 'alert' }, message);
+/** @param {HTMLInputElement} input */
+const fieldValue = input => (input.type === 'checkbox' ? input.checked : input.type === 'password' ? input.value : input.value.trim());
+
+const renderProblem = message => h('p', { class: 'fault', role: 'alert' }, formatError(message));
 
 // openActionDialog shows an action's dialog, and runs the action when the user confirms. For a list
 // of targets it makes one call for each; a retry skips those that have succeeded.
@@ -72,12 +108,15 @@ export async function openActionDialog(action, on, session) {
   let token = crypto.randomUUID(); // idempotency token, reused for retries
   const words = h('div', { class: 'commands' }), outcome = h('div', { role: 'status' });
   const inputs = () => /** @type {HTMLInputElement[]} */ ([...form.elements]);
-  const values = () => Object.fromEntries(inputs().filter(one => one.name).map(one => [one.name, one.type === 'checkbox' ? one.checked : one.value.trim()]));
+  const values = () => Object.fromEntries(inputs().filter(one => one.name).map(one => [one.name, fieldValue(one)]));
   const go = h('button', { class: 'main' }, action.label), dry = h('button', { type: 'button' }, 'Dry run');
   const risk = action.risk?.({ ...first, name: pending.map(target => target.name).join(', ') });
 
   const showOutcome = (...lines) => outcome.replaceChildren(...lines.flat().filter(Boolean));
-  const updateCommand = () => words.replaceChildren(...pending.map(target => renderCommand(...action.cliArgs(target, values(), session))));
+  const updateCommand = () => words.replaceChildren(...pending.flatMap(target => {
+    const args = action.cliArgs?.(target, values(), session);
+    return args ? [renderCommand(...args)] : [];
+  }));
   // send returns the response for the first target, or null if a call has failed.
   const send = async dryRun => {
     if (dryRun ? inputs().some(one => one.name !== 'sure' && !one.reportValidity()) : !form.reportValidity()) return null;
@@ -107,6 +146,7 @@ export async function openActionDialog(action, on, session) {
     event.preventDefault();
     const answer = await send(false);
     if (!answer) return;
+    document.dispatchEvent(new Event(changeEvent));
     const last = action.after?.(answer);
     if (!last) {
       dialog.close();

@@ -1,34 +1,15 @@
-// The actions of all pages. Each defines its minimum role, its API call and request, and the
-// arguments of the equivalent CLI command.
+// The actions on shares, volumes, their replicas and snapshots, and on pools and nodes.
 
-import { callAPI, hasRole } from './act.js';
-import { renderCopyable, hasOneProject, projectFlag } from './command.js';
+import { callAPI, defineActions, hasRole } from './act.js';
+import { bareName, flag, kindName, renderCopyable, projectFlag, shareArg } from './command.js';
 import { h } from './dom.js';
-import { projectOptions, typeOptions } from './lookup.js';
-
-const units = { MiB: 2 ** 20, GiB: 2 ** 30, TiB: 2 ** 40 };
-const kindName = on => on.name.split('/')[0]; // on.name has the form share/docs
-const bareName = on => on.name.split('/')[1];
-const shareArg = on => (kindName(on) === 'volume' ? on.name : bareName(on)); // for commands that accept both shares and volumes
+import { asOptions, nameField, projectField, sizeFields, sizeInBytes, units } from './fields.js';
+import { formatSize } from './format.js';
+import { networkOptions, typeOptions } from './lookup.js';
 
 const protocols = { share: ['webdav', 'nfs', 'smb'], volume: ['nbd', 'iscsi'] };
 // The tasks that can be cancelled; see docs/tasks.md.
 export const cancellableTasks = ['manage', 'extend', 'shrink', 'revert', 'promote', 'move', 'retype', 'backup', 'restore', 'import', 'export', 'scrub', 'rebalance'];
-
-const asOptions = names => names.map(name => [name, name]);
-const nameField = (label, more = {}) => ({ name: 'name', label, required: true, pattern: '[\\w.\\-]+', autofocus: true, ...more });
-const flag = (name, value) => (value === true ? [name] : value ? [name, value] : []);
-
-// sizeFields returns the fields for a size, set to at least the given bytes.
-function sizeFields(bytes, more = {}) {
-  const unit = Object.keys(units).findLast(one => bytes % units[one] === 0) ?? 'MiB';
-  return [
-    { name: 'amount', label: 'Size', type: 'number', min: 1, value: Math.ceil(bytes / units[unit]), required: true, ...more },
-    { name: 'unit', label: 'Unit', value: unit, options: asOptions(Object.keys(units)) },
-  ];
-}
-
-const sizeInBytes = ({ amount, unit }) => String(Number(amount) * units[unit]);
 
 const renderNotes = ({ notes = [] }) => notes.length > 0 && notes.map(note => h('p', { class: 'notice' }, note));
 
@@ -42,25 +23,27 @@ async function renderPlacement(_, values, on) {
       h('td', {}, one.reason || one.note || (one.pool === answer.chosen ? 'best pool' : ''))))));
 }
 
-export const actions = {
+export const actions = defineActions('share', {
   create: {
     minRole: 'member', label: 'Create', call: 'ShareService/CreateShare',
     title: on => `Create a ${on.noun}`,
     async fields(on, session) {
-      const [types, projects] = await Promise.all([typeOptions(on.noun), !hasOneProject(session) && projectOptions(session)]);
+      const [types, project, networks] = await Promise.all([typeOptions(on.noun), projectField(session), on.noun === 'share' ? networkOptions(session) : []]);
       return [
         nameField('Name'), ...sizeFields(10 * units.GiB),
         { name: 'protocol', label: 'Protocol', options: [['', 'the cluster’s default'], ...asOptions(protocols[on.noun])] },
         { name: 'type', label: 'Type', options: [['', 'the cluster’s default'], ...types] },
         { name: 'replicas', label: 'Replicas', type: 'number', min: 1, max: 9, hint: 'empty: as many as the type specifies' },
-        projects && { name: 'project', label: 'Project', value: session.project || 'default', options: projects },
+        project,
+        networks.length > 0 && { name: 'network', label: 'Share network', options: [['', 'none'], ...networks], hint: 'of the same project' },
       ];
     },
-    request: (on, { name, amount, unit, protocol, type, replicas, project = '' }) => ({
-      name, size: sizeInBytes({ amount, unit }), protocol, type, replicas: Number(replicas), project, format: on.noun === 'volume' ? 'block' : '',
+    request: (on, { name, amount, unit, protocol, type, replicas, project, network }) => ({
+      name, size: sizeInBytes({ amount, unit }), protocol, type, replicas: Number(replicas), project, network, format: on.noun === 'volume' ? 'block' : '',
     }),
-    cliArgs: (on, { name, amount, unit, protocol, type, replicas, project }, session) => [
-      on.noun, 'create', name || 'NAME', '--size', `${amount}${unit}`, ...flag('--proto', protocol), ...flag('--type', type), ...flag('--replicas', replicas), ...projectFlag(session, project)],
+    cliArgs: (on, { name, amount, unit, protocol, type, replicas, project, network }, session) => [
+      on.noun, 'create', name || 'NAME', '--size', `${amount}${unit}`, ...flag('--proto', protocol), ...flag('--type', type), ...flag('--replicas', replicas),
+      ...flag('--network', network), ...projectFlag(session, project)],
     preview: renderPlacement,
     after: renderNotes,
   },
@@ -75,7 +58,7 @@ export const actions = {
   extend: {
     minRole: 'member', label: 'Extend', call: 'ShareService/ResizeShare',
     title: on => `Extend ${on.name}`,
-    fields: on => sizeFields(Number(on.size), { label: 'New size', autofocus: true }),
+    fields: on => sizeFields(Number(on.size), { label: 'New size', hint: `now: ${formatSize(on.size)}`, autofocus: true }),
     request: (on, values) => ({ share: on.id, size: sizeInBytes(values) }),
     cliArgs: (on, { amount, unit }) => [kindName(on), 'extend', bareName(on), `${amount}${unit}`, ...on.flags],
   },
@@ -147,8 +130,9 @@ export const actions = {
     minRole: 'member', label: 'Remove', call: 'ReplicaService/RemoveReplica',
     title: on => `Remove the replica of ${on.name} on ${on.node}`,
     risk: on => `${on.node} will delete its replica of ${on.name}`,
-    request: on => ({ share: on.id, replica: on.replica }),
-    cliArgs: on => ['replica', 'remove', shareArg(on), on.node, ...on.flags],
+    fields: () => [{ name: 'force', type: 'checkbox', label: 'Even if its node is down, or it has writes that no other replica has' }],
+    request: (on, { force }) => ({ share: on.id, replica: on.replica, force }),
+    cliArgs: (on, { force }) => ['replica', 'remove', shareArg(on), on.node, ...flag('--force', force), ...on.flags],
   },
   cancel: {
     minRole: 'member', label: 'Cancel task', call: 'TaskService/CancelTask',
@@ -260,9 +244,7 @@ export const actions = {
     request: on => ({ node: on.node, undo: true }),
     cliArgs: on => ['node', 'drain', on.node, '--undo'],
   },
-};
-
-for (const [name, action] of Object.entries(actions)) action.name = name;
+});
 
 // renderUnmovable lists the replicas that cannot leave a draining node yet.
 function renderUnmovable({ staying: left = [] }) {

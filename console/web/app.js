@@ -1,23 +1,15 @@
 // Entry point: handles the session, routing, and the elements that all pages share.
 
-import { openActionDialog } from './act.js';
-import { actions } from './actions.js';
-import * as cluster from './cluster.js';
+import { actionButton, openActionDialog } from './act.js';
 import { announce, h } from './dom.js';
-import * as files from './files.js';
-import * as lists from './lists.js';
 import { subscribe } from './live.js';
 import { logout, renderLogin, loadSession } from './login.js';
-import * as node from './node.js';
-import * as share from './share.js';
+import { actionsByName, details, menu } from './site.js';
+import { actions as userActions } from './users.js';
 
 const main = document.getElementById('main');
 const connection = document.getElementById('connection');
-const pages = {
-  cluster, shares: lists.shares, volumes: lists.volumes, snapshots: lists.snapshots, groups: lists.groups, deleted: lists.deleted,
-  pools: lists.pools, networks: lists.networks, servers: lists.servers, tasks: lists.tasks, events: lists.events,
-};
-const details = { share, volume: share, node, files };
+const pages = Object.assign({}, ...Object.values(menu));
 
 /** @type {import('./login.js').Session} */
 let session = {};
@@ -26,7 +18,7 @@ let noticeTimer = 0;
 let otherNodes = []; // other nodes, whose consoles are offered if this node stops responding
 
 // pageNames lists the pages that the user may open.
-const pageNames = () => Object.keys(pages).filter(name => !(pages[name].isClusterWide && session.project));
+const pageNames = () => Object.keys(pages).filter(name => pages[name].isVisible?.(session) ?? true);
 
 // parseRoute parses #/shares or #/share/ID.
 function parseRoute() {
@@ -38,6 +30,7 @@ function parseRoute() {
 
 function openPage() {
   stop();
+  document.querySelector('dialog')?.close(); // a link in a dialog leads to another page
   const at = parseRoute();
   renderMenu(at.kind);
   document.title = `${at.page.title(at)} · Cairn`;
@@ -54,10 +47,13 @@ function openPage() {
 }
 
 function renderMenu(current) {
-  const list = document.getElementById('pages');
-  list.replaceChildren(...pageNames().map(name => h('li', {}, h('a', {
+  const visible = pageNames();
+  const renderLink = name => h('li', {}, h('a', {
     href: `#/${name}`, 'aria-current': (name === current || name === `${current}s` || name === 'cluster' && current === 'node') && 'page',
-  }, pages[name].title({})))));
+  }, pages[name].title({})));
+  document.getElementById('pages').replaceChildren(...Object.entries(menu).map(([section, entries]) =>
+    h('li', {}, h('span', { class: 'small' }, section), h('ul', {}, Object.keys(entries).filter(name => visible.includes(name)).map(renderLink)))));
+  document.querySelector('#pages [aria-current]')?.scrollIntoView({ block: 'nearest', inline: 'nearest' }); // the menu scrolls on a phone
 }
 
 function rememberOtherNodes(answers) {
@@ -106,7 +102,8 @@ function applySession(newest) {
     await logout();
     location.reload();
   });
-  corner.replaceChildren(h('span', { class: 'small' }, [session.user, session.role !== session.user && `, ${session.role}`, session.project && ` of ${session.project}`].filter(Boolean).join('')), out);
+  corner.replaceChildren(h('span', { class: 'small' }, [session.user, session.role !== session.user && `, ${session.role}`, session.project && ` of ${session.project}`].filter(Boolean).join('')),
+    session.method === 'password' && actionButton(session, userActions.changePassword, {}) || '', out);
   openPage();
 }
 
@@ -118,7 +115,7 @@ document.addEventListener('click', async event => {
     return main.focus();
   }
   const act = /** @type {HTMLElement} */ (target.closest?.('[data-act]'));
-  if (act) return openActionDialog(actions[act.dataset.act], JSON.parse(act.dataset.on), session);
+  if (act) return openActionDialog(actionsByName.get(act.dataset.act), JSON.parse(act.dataset.on), session);
   const button = /** @type {HTMLElement} */ (target.closest?.('[data-copy]'));
   if (!button) return;
   await navigator.clipboard.writeText(button.dataset.copy);

@@ -5,12 +5,12 @@ import { renderCharts } from './chart.js';
 import { renderCommand } from './command.js';
 import { h, updateChildren } from './dom.js';
 import { formatTime, percent, pluralize, formatSize } from './format.js';
-import { activeReplica, usageBar, renderError, eventList, renderHeading, healthMark, shareLink, statusMark, nodeLink, poolBar, poolName, staleNote, runningTasks } from './parts.js';
+import { activeReplica, usageBar, renderError, eventList, faultMark, renderHeading, healthMark, shareLink, statusMark, nodeLink, poolBar, poolName, staleNote, runningTasks } from './parts.js';
 
 const MAX_ITEMS = 8; // maximum number of items shown from a list that has its own page
 
 export const title = () => 'Cluster';
-export const isClusterWide = true;
+export const isVisible = session => !session.project;
 
 export const subscription = () => ({
   calls: [
@@ -73,7 +73,7 @@ function renderHealth(health, cluster, nodes, shares) {
 /** @param {Condition} condition */
 function renderCondition({ resource, id, health, message, since, nextStep }) {
   const [kind, name] = resource.split('/');
-  const page = { share: `#/share/${id}`, volume: `#/volume/${id}`, node: `#/node/${encodeURIComponent(name)}` }[kind];
+  const page = { share: `#/share/${id}`, volume: `#/volume/${id}`, group: `#/group/${id}`, node: `#/node/${encodeURIComponent(name)}` }[kind];
   return h('li', {}, healthMark(health), ' ', page ? h('a', { href: page }, resource) : resource, `: ${message}`,
     h('p', { class: 'small' }, since && `Since ${formatTime(since)}. `, `Next step: ${nextStep}`));
 }
@@ -97,7 +97,7 @@ function renderNodeCard(node, cluster, pools, counts = { active: 0, standby: 0 }
     h('p', { class: 'small' }, `serves ${counts.active}, ${pluralize(counts.standby, 'standby', 'standbys')}`),
     pools.filter(pool => pool.node === node.name).map(pool => h('div', { class: 'pool' },
       h('h4', {}, pool.name.split('/').pop(), h('span', { class: 'small' }, ` ${pool.driver}`),
-        pool.frozen && [' ', statusMark('off', 'frozen')], pool.fault && [' ', statusMark('bad', pool.fault.code)]),
+        pool.frozen && [' ', statusMark('off', 'frozen')], pool.fault && [' ', faultMark(pool.fault)]),
       poolBar(pool))));
 }
 

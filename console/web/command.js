@@ -19,6 +19,9 @@ export function renderCommand(...words) {
 // hasOneProject reports whether the user sees a single project.
 export const hasOneProject = session => Boolean(session.project) && !session.grants;
 
+// listedProject returns the project of a request that lists everything the user may see.
+export const listedProject = session => (hasOneProject(session) ? '' : '*');
+
 // projectFlag returns the CLI arguments that select a project, or none for the user's default project.
 export function projectFlag(session, project) {
   return !project || project === (session.project || 'default') ? [] : ['--project', project];
@@ -26,3 +29,13 @@ export function projectFlag(session, project) {
 
 // allProjectsFlag returns the CLI arguments that list everything the user may see.
 export const allProjectsFlag = session => (hasOneProject(session) ? [] : ['--project', '*']);
+
+// flag returns the CLI arguments for a flag, or none if the value is empty or false.
+export const flag = (name, value) => (value === true ? [name] : value ? [name, value] : []);
+
+// The name of an action's target has the form share/docs.
+export const kindName = on => on.name.split('/')[0];
+export const bareName = on => on.name.split('/')[1];
+
+// shareArg names the target for commands that accept both shares and volumes.
+export const shareArg = on => (kindName(on) === 'share' ? bareName(on) : on.name);

@@ -46,3 +46,6 @@ export function formatLatency(seconds = 0) {
   if (seconds < 0) return 'unknown';
   return seconds < 1 ? `${twoDigits(seconds * 1000)} ms` : formatDuration(seconds * 1000);
 }
+
+// formatError removes the error classes that add nothing to the end of the API's messages.
+export const formatError = message => message.replace(/: (invalid|precondition not met|stale)$/, '');

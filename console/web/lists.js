@@ -1,46 +1,19 @@
-// Pages that consist of a single table.
+// The lists of shares, volumes, snapshots, pools, tasks and events.
 
-import { actionButton, hasRole } from './act.js';
+import { actionButton } from './act.js';
 import { actions, cancellableTasks } from './actions.js';
-import { renderCommand, allProjectsFlag, hasOneProject, projectFlag } from './command.js';
-import { h, updateChildren } from './dom.js';
+import { projectFlag } from './command.js';
+import { h } from './dom.js';
 import { formatTime, formatSize, percent } from './format.js';
+import { actionsColumn, asRows, createListPage, projectColumn } from './listpage.js';
 import {
-  activeReplica, renderError, healthMark, isProblem, isVolume, kindOf, nodeLink, qualifiedName, renderUsage, shareLink, shareTarget, statusMark, poolName, staleNote, shareStatus,
+  activeReplica, faultMark, healthMark, isProblem, isVolume, kindOf, nodeLink, qualifiedName, renderUsage, shareLink, shareTarget, statusMark, poolName, shareStatus,
 } from './parts.js';
-import { createTable } from './table.js';
-
-// asRows presents a list that is not paginated in the form of one that is.
-const asRows = (list, whole = true) => ({ rows: list, whole });
-
-// createListPage returns a page with one table. source(answers, events) returns its rows, by default
-// those of the first call. bulk lists the actions for selected shares.
-function createListPage({ name, words, calls, noun, empty, columns, select = undefined, source = undefined, canCreate = false, bulk = null, descending = false, history = 0, isClusterWide = false }) {
-  let rows = null, top = null;
-  return {
-    isClusterWide,
-    title: () => name,
-    subscription: session => ({ calls: calls(hasOneProject(session) ? '' : '*'), project: hasOneProject(session) ? '' : '*', history }),
-    build(main, session) {
-      const renderSelection = bulk && hasRole(session, 'member') ? shares => bulk.map(action => actionButton(session, action, shares.map(share => shareTarget(session, share)))) : null;
-      rows = createTable({ caption: name, columns: columns(session).filter(Boolean), noun, empty, renderSelection, descending });
-      top = h('div');
-      main.replaceChildren(h('div', { class: 'heading' }, h('h1', {}, name), canCreate && actionButton(session, actions.create, { noun }),
-        renderCommand(...words, ...(isClusterWide ? [] : allProjectsFlag(session)))), top, rows.element);
-    },
-    draw(_, answers, events) {
-      updateChildren(top, answers.map(renderError), staleNote(answers));
-      rows.update(source?.(answers, events) ?? answers[0], select?.(answers));
-    },
-  };
-}
-
-const projectColumn = session => !hasOneProject(session) && { name: 'Project', value: row => row.project };
 
 const shareFields = ['project', 'name', 'format', 'protocol', 'type', 'size', 'status', 'manila_status', 'fault', 'health', 'conditions', 'task', 'move', 'replicas', 'usage.bytes', 'attachments'];
 
 const createShareListPage = (name, noun, format, fits) => createListPage({
-  name, noun, canCreate: true, bulk: [actions.snapshot, actions.delete], words: [noun, 'list'], empty: `There is no ${noun} yet: cairn ${noun} create NAME --size 10GiB`,
+  name, noun, create: [actions.create, { noun }], bulk: [actions.snapshot, actions.delete], words: [noun, 'list'], empty: `There is no ${noun} yet.`,
   calls: project => [{ call: 'ShareService/ListShares', request: { project, format, read: { stale: true, usage: true } }, fields: shareFields }],
   select: () => fits,
   columns: session => [
@@ -61,7 +34,7 @@ export const shares = createShareListPage('Shares', 'share', 'files', share => !
 export const volumes = createShareListPage('Volumes', 'volume', 'block', isVolume);
 
 export const deleted = createListPage({
-  name: 'Recycle bin', noun: 'item', words: ['share', 'list', '--deleted'], empty: 'The recycle bin is empty.', bulk: [actions.erase],
+  name: 'Recycle bin', noun: 'item', words: ['share', 'list', '--deleted'], moreWords: ['volume', 'list', '--deleted'], empty: 'The recycle bin is empty.', bulk: [actions.erase],
   calls: project => [{ call: 'ShareService/ListShares', request: { project, deleted: true, read: { stale: true } } }],
   columns: session => [
     { name: 'Name', value: row => row.name },
@@ -70,7 +43,7 @@ export const deleted = createListPage({
     { name: 'Size', value: row => Number(row.size), cell: row => formatSize(row.size), number: true },
     { name: 'Deleted', value: row => row.deletedAt, cell: row => formatTime(row.deletedAt) },
     { name: 'Restorable until', value: row => row.restorableUntil, cell: row => formatTime(row.restorableUntil) },
-    { name: 'Actions', value: () => '', cell: row => [actions.restore, actions.erase].map(action => actionButton(session, action, shareTarget(session, row))) },
+    actionsColumn(row => [actions.restore, actions.erase].map(action => actionButton(session, action, shareTarget(session, row)))),
   ],
 });
 
@@ -78,7 +51,7 @@ const usedBytes = pool => (Number(pool.free ?? 0) < 0 ? -1 : Number(pool.total ?
 const poolState = pool => pool.fault?.message ?? pool.conditions?.[0]?.message ?? '';
 
 export const pools = createListPage({
-  name: 'Pools', noun: 'pool', words: ['pool', 'list'], empty: 'No node has a pool.', isClusterWide: true,
+  name: 'Pools', noun: 'pool', words: ['pool', 'list'], empty: 'No node has a pool.', hasProjects: false, isVisible: session => !session.project,
   calls: () => [{ call: 'PoolService/ListPools' }],
   source: ([{ value }]) => asRows(value?.pools ?? [], Boolean(value)),
   columns: session => [
@@ -90,68 +63,20 @@ export const pools = createListPage({
     { name: 'Used', value: row => percent(usedBytes(row), row.total), cell: row => renderUsage(usedBytes(row), row.total) },
     { name: 'Provisioned', value: row => Number(row.provisioned ?? 0), cell: row => formatSize(row.provisioned), number: true },
     { name: 'Replicas', value: row => Number(row.replicas ?? 0), number: true },
-    { name: 'Actions', value: () => '', cell: row => actionButton(session, row.frozen ? actions.thaw : actions.freeze, { pool: row.name }) },
+    actionsColumn(row => actionButton(session, row.frozen ? actions.thaw : actions.freeze, { pool: row.name })),
   ],
 });
 
 export const snapshots = createListPage({
-  name: 'Snapshots', noun: 'snapshot', words: ['snapshot', 'list'], empty: 'There is no snapshot yet: cairn snapshot create SHARE NAME',
+  name: 'Snapshots', noun: 'snapshot', words: ['snapshot', 'list'], empty: 'There is no snapshot yet. Take one on the page of a share or volume.',
   calls: project => [{ call: 'SnapshotService/ListSnapshots', request: { project, read: { stale: true } } }],
   columns: session => [
     { name: 'Resource', value: row => row.shareName, cell: row => h('a', { href: `#/${row.shareName.startsWith('volume/') ? 'volume' : 'share'}/${row.share}` }, row.shareName) },
     { name: 'Snapshot', value: row => row.name },
     projectColumn(session),
-    { name: 'State', value: row => row.status, cell: row => (row.fault ? statusMark('bad', row.fault.code) : statusMark(row.status === 'available' ? 'good' : 'busy', row.status)) },
+    { name: 'State', value: row => row.status, cell: row => (row.fault ? faultMark(row.fault) : statusMark(row.status === 'available' ? 'good' : 'busy', row.status)) },
     { name: 'Created', value: row => row.createdAt, cell: row => formatTime(row.createdAt) },
     { name: 'Size', value: row => Number(row.size), cell: row => formatSize(row.size), number: true },
-  ],
-});
-
-export const groups = createListPage({
-  name: 'Groups', noun: 'group', words: ['group', 'list'], empty: 'There is no group yet: cairn group create NAME --member share/NAME',
-  calls: project => [{ call: 'GroupService/ListGroups', request: { project, read: { stale: true } } }],
-  columns: session => [
-    { name: 'Name', value: row => row.name },
-    projectColumn(session),
-    { name: 'Members', value: row => (row.members ?? []).map(member => member.name).join(', '), cell: row => (row.members ?? []).map((member, i) =>
-      [i > 0 && ', ', h('a', { href: `#/${member.name.split('/')[0]}/${member.share}` }, member.name)]) },
-    { name: 'Description', value: row => row.description ?? '' },
-  ],
-});
-
-const serverStates = { active: 'good', error: 'bad' };
-const serverStatus = row => statusMark(serverStates[row.status] ?? 'busy', row.status);
-const joinSubnets = (network, values) => (network.subnets ?? []).flatMap(values).filter(Boolean).join(', ');
-
-export const networks = createListPage({
-  name: 'Networks', noun: 'share network', words: ['share-network', 'list'], empty: 'There is no share network yet: cairn share-network create NAME',
-  calls: project => [{ call: 'NetworkService/ListShareNetworks', request: { project, read: { stale: true } } }],
-  columns: session => [
-    { name: 'Name', value: row => row.name },
-    projectColumn(session),
-    { name: 'State', value: row => row.status, cell: serverStatus },
-    { name: 'Addresses', value: row => joinSubnets(row, subnet => [subnet.ipv4?.cidr, subnet.ipv6?.cidr]) },
-    { name: 'Segments', value: row => joinSubnets(row, ({ segment }) => segment && [segment.physicalNetwork, segment.kind, segment.tag].filter(Boolean).join(':')) },
-    { name: 'Security services', value: row => (row.securityServices ?? []).map(service => service.name).join(', ') },
-    { name: 'Servers', value: row => row.serverIds?.length ?? 0, number: true },
-  ],
-});
-
-const servedShares = server => (server.shares ?? []).filter(share => !share.deleted);
-const serverMove = ({ move }) => (move?.state === 'running' ? `moving to ${move.target}: ${move.step}, ${move.percent ?? 0} %` : '');
-
-export const servers = createListPage({
-  name: 'Share servers', noun: 'share server', words: ['share-server', 'list'], empty: 'There is no share server yet. The first share of a share network starts one.',
-  calls: project => [{ call: 'ShareServerService/ListShareServers', request: { project, read: { stale: true } } }],
-  columns: session => [
-    { name: 'Name', value: row => row.name },
-    projectColumn(session),
-    { name: 'Network', value: row => row.network },
-    { name: 'State', value: row => row.status, cell: row => (row.conditions?.length && !row.fault ? healthMark(row.health) : serverStatus(row)) },
-    { name: 'Node', value: row => row.node },
-    { name: 'Addresses', value: row => row.addresses.join(', ') },
-    { name: 'Shares', value: row => servedShares(row).map(share => share.name).join(', '), cell: row => servedShares(row).map((share, i) => [i > 0 && ', ', shareLink(share)]) },
-    { name: 'Note', value: row => row.conditions?.[0]?.message ?? serverMove(row) },
   ],
 });
 
@@ -182,7 +107,7 @@ export const tasks = createListPage({
     { name: 'Started', value: row => row.startedAt, cell: row => formatTime(row.startedAt) },
     { name: 'Ended', value: row => row.endedAt ?? '', cell: row => (row.endedAt ? formatTime(row.endedAt) : '') },
     { name: 'Reason', value: row => row.fault?.message ?? row.reason ?? '' },
-    { name: 'Actions', value: () => '', cell: row => cancelButton(session, row) },
+    actionsColumn(row => cancelButton(session, row)),
   ],
 });
 

@@ -1,5 +1,9 @@
 // Receives a page's data as the node pushes it: API responses, rows of lists, and events.
 
+import { callAPI, changeEvent } from './act.js';
+
+const lookupPause = 5000; // milliseconds between two lookups that events cause
+
 // WatchState holds the latest response to one call. For a list, it holds the rows by ID.
 class WatchState {
   value = null;
@@ -9,6 +13,12 @@ class WatchState {
   stale = false;
   error = null;
   #pendingRows = this.rows;
+  #key;
+
+  /** @param {string[]} key the fields that identify a row */
+  constructor(key = ['id']) {
+    this.#key = key;
+  }
 
   // restart prepares for a new connection, which resends everything. The old rows stay visible until
   // the new list is complete.
@@ -20,7 +30,7 @@ class WatchState {
     this.error = update.error ?? null;
     this.stale = update.stale ?? false;
     if (update.answer) this.value = update.answer;
-    for (const row of update.rows ?? []) this.#pendingRows.set(row.id, row);
+    for (const row of update.rows ?? []) this.#pendingRows.set(this.#key.map(field => row[field] ?? '').join(' '), row);
     for (const id of update.gone ?? []) this.#pendingRows.delete(id);
     if (update.whole) {
       this.rows = this.#pendingRows;
@@ -30,14 +40,34 @@ class WatchState {
   }
 }
 
+// createLookup returns a function that makes a call and stores the response in state. If the call is
+// in progress, it is repeated once after a pause.
+function createLookup({ call, request }, state, redraw, isClosed) {
+  let isRunning = false, isOutdated = false;
+  return async () => {
+    isOutdated = true;
+    if (isRunning) return;
+    isRunning = true;
+    while (isOutdated && !isClosed()) {
+      isOutdated = false;
+      state.applyUpdate(await callAPI(call, request));
+      redraw();
+      if (isOutdated) await new Promise(resolve => setTimeout(resolve, lookupPause));
+    }
+    isRunning = false;
+  };
+}
+
 // subscribe streams a page's data until the returned function is called. subscription specifies:
-//   calls: [{call, request, fields}], as in console/watch.go
+//   calls: [{call, request, key, fields}], as in console/watch.go
+//   lookup: {call, request, repeatOn}, for a call that is too slow to watch. It is repeated after an
+//     action, and after an event whose kind starts with repeatOn. Its response is the last answer
 //   history, project, resource: the number of past events, and the event filter
 // It calls draw(answers, events) after a change, with the newest event first. It calls state(up)
 // when the connection is lost or restored, and ended() when the session has ended.
 export function subscribe(subscription, { draw, state, ended }) {
   /** @type {WatchState[]} */
-  const answers = subscription.calls.map(() => new WatchState());
+  const answers = subscription.calls.map(call => new WatchState(call.key));
   const events = new Map();
   let source = null, frame = 0, retry = 0, closed = false;
 
@@ -51,6 +81,10 @@ export function subscribe(subscription, { draw, state, ended }) {
     });
   };
 
+  const { lookup } = subscription;
+  if (lookup) answers.push(new WatchState());
+  const repeatLookup = lookup ? createLookup(lookup, answers.at(-1), redraw, () => closed) : () => {};
+
   const connect = () => {
     clearTimeout(retry);
     if (closed || source || document.hidden) return;
@@ -58,7 +92,8 @@ export function subscribe(subscription, { draw, state, ended }) {
     source.addEventListener('open', () => {
       answers.forEach(answer => answer.restart());
       state(true);
-      if (!answers.length) redraw(); // a page that has only events may receive nothing
+      repeatLookup();
+      if (!subscription.calls.length) redraw(); // such a page may receive nothing
     });
     source.addEventListener('update', message => {
       const update = JSON.parse(message.data);
@@ -68,6 +103,7 @@ export function subscribe(subscription, { draw, state, ended }) {
     source.addEventListener('event', message => {
       const event = JSON.parse(message.data);
       events.set(event.seq, event);
+      if (lookup && event.kind.startsWith(lookup.repeatOn)) repeatLookup();
       if (events.size > 1000) events.delete(events.keys().next().value);
       redraw();
     });
@@ -93,12 +129,14 @@ export function subscribe(subscription, { draw, state, ended }) {
   const handleVisibilityChange = () => (document.hidden ? disconnect() : connect());
 
   document.addEventListener('visibilitychange', handleVisibilityChange);
+  document.addEventListener(changeEvent, repeatLookup);
   connect();
   return () => {
     closed = true;
     clearTimeout(retry);
     cancelAnimationFrame(frame);
     document.removeEventListener('visibilitychange', handleVisibilityChange);
+    document.removeEventListener(changeEvent, repeatLookup);
     disconnect();
   };
 }

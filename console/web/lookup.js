@@ -1,11 +1,24 @@
 // The lists from which the fields of dialogs offer choices. Each function throws if its call fails.
 
 import { callAPI, hasRole } from './act.js';
+import { listedProject } from './command.js';
 
 async function list(call, request) {
   const { answer, error } = await callAPI(call, request);
   if (error) throw new Error(error.message);
   return answer;
+}
+
+// listAll returns the rows of all pages of a list. field names them in the response.
+export async function listAll(call, request, field) {
+  const rows = [];
+  let pageToken = '';
+  do {
+    const page = await list(call, { ...request, pageToken });
+    rows.push(...page[field] ?? []);
+    pageToken = page.nextPageToken;
+  } while (pageToken);
+  return rows;
 }
 
 /**
@@ -24,12 +37,27 @@ export async function typeOptions(noun) {
  * @returns {Promise<string[][]>}
  */
 export async function projectOptions(session) {
-  const names = new Set([session.project || 'default']);
-  let pageToken = '';
-  do {
-    const page = await list('ProjectService/ListProjects', { pageToken });
-    for (const project of page.projects ?? []) names.add(project.name);
-    pageToken = page.nextPageToken;
-  } while (pageToken);
+  const projects = await listAll('ProjectService/ListProjects', {}, 'projects');
+  const names = new Set([session.project || 'default', ...projects.map(project => project.name)]);
   return [...names].filter(name => hasRole(session, 'member', name)).sort().map(name => [name, name]);
+}
+
+/**
+ * networkOptions lists the names of the share networks in the user's projects.
+ * @param {import('./login.js').Session} session
+ * @returns {Promise<string[][]>}
+ */
+export async function networkOptions(session) {
+  const networks = await listAll('NetworkService/ListShareNetworks', { project: listedProject(session) }, 'networks');
+  return [...new Set(networks.map(network => network.name))].sort().map(name => [name, name]);
+}
+
+/**
+ * repositoryOptions lists the backup repositories that the user may use.
+ * @returns {Promise<string[][]>}
+ */
+export async function repositoryOptions() {
+  const { usable = [] } = await list('BackupService/GetMemberRepository', {});
+  if (!usable.length) throw new Error('No backup repository is open to you. An administrator adds one with a section [backup.NAME] in the configuration of each node.');
+  return usable.map(name => [name, name]);
 }

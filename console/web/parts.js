@@ -2,7 +2,7 @@
 
 import { projectFlag } from './command.js';
 import { h } from './dom.js';
-import { formatTime, percent, formatSize } from './format.js';
+import { formatError, formatTime, percent, formatSize } from './format.js';
 
 const marks = { good: '●', busy: '◐', bad: '▲', off: '○' };
 
@@ -32,8 +32,11 @@ export const runningTasks = share => [share.task, share.move].filter(task => tas
 /** @param {string} health healthy, degraded, at_risk or unavailable */
 export const healthMark = health => statusMark({ healthy: 'good', degraded: 'busy' }[health] ?? 'bad', health.replaceAll('_', ' '));
 
+/** @param {{code: string}} fault */
+export const faultMark = fault => statusMark('bad', fault.code.replaceAll('_', ' '));
+
 export function shareStatus(share) {
-  if (share.fault) return statusMark('bad', share.fault.code.replaceAll('_', ' '));
+  if (share.fault) return faultMark(share.fault);
   const [task] = runningTasks(share);
   if (task) return statusMark('busy', task.step ? `${task.kind}: ${task.step}` : task.kind);
   if (share.conditions?.length) return [`${share.manilaStatus} `, healthMark(share.health)];
@@ -46,7 +49,7 @@ export const poolName = replica => (replica ? `${replica.node}/${replica.pool}` 
 
 export const renderFault = problem => problem && h('p', { class: 'fault' }, problem.message);
 
-const usageClass = percentage => (percentage >= 90 ? 'used full' : percentage >= 80 ? 'used high' : 'used');
+export const usageClass = percentage => (percentage >= 90 ? 'used full' : percentage >= 80 ? 'used high' : 'used');
 
 // poolBar shows a pool's used and provisioned space.
 export function poolBar(pool) {
@@ -72,7 +75,7 @@ export function eventList(events) {
 export const isProblem = event => /failed|\.(down|fault|faulty|lost|diverged|failing|rewound|failover|error)$/.test(event.kind);
 
 export function renderError(answer) {
-  return answer.error && h('p', { class: 'fault', role: 'alert' }, answer.error.message);
+  return answer.error && h('p', { class: 'fault', role: 'alert' }, formatError(answer.error.message));
 }
 
 export const staleNote = answers => answers.some(answer => answer.stale) &&
@@ -96,3 +99,18 @@ export function renderUsage(bytes, size) {
 
 // shareTarget describes a share or volume as the target of an action.
 export const shareTarget = (session, share) => ({ id: share.id, project: share.project, name: qualifiedName(share), flags: projectFlag(session, share.project) });
+
+/**
+ * resourceLink links to a share, volume or group.
+ * @param {string} name such as share/docs
+ * @param {string} [id] absent if the resource has no page
+ */
+export const resourceLink = (name, id) => (id ? h('a', { href: `#/${name.split('/')[0]}/${id}` }, name) : name);
+
+// withKind turns the API's name of a share or volume, docs or volume/db, into share/docs or volume/db.
+export const withKind = name => (name.includes('/') ? name : `share/${name}`);
+
+// isMissing reports whether a page's resource has not arrived yet, or no longer exists.
+export const isMissing = (answer, resource) => !resource || answer.error?.code === 'NotFound';
+
+export const renderMissing = (name, answer) => [h('h1', {}, name), renderError(answer) || h('p', { class: 'empty' }, 'Loading …')];

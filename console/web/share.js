@@ -4,6 +4,7 @@
 import { actionButton } from './act.js';
 import { actions, cancellableTasks } from './actions.js';
 import { renderRateTiles, renderTile } from './activity.js';
+import { actions as backupActions } from './backups.js';
 import { renderCharts } from './chart.js';
 import { renderCommand } from './command.js';
 import { renderConnection } from './connect.js';
@@ -11,30 +12,33 @@ import { h, updateChildren } from './dom.js';
 import { snapshotLink } from './files.js';
 import { formatTime, formatDuration, formatLatency, percent, formatSize } from './format.js';
 import {
-  usageBar, renderError, eventList, renderFacts, renderFault, renderHeading, renderTable, renderUsage, runningTasks, statusMark, nodeLink, staleNote, shareStatus, shareTarget,
+  usageBar, renderError, eventList, faultMark, isMissing, renderFacts, renderFault, renderHeading, renderMissing, renderTable, renderUsage, runningTasks, statusMark, nodeLink, staleNote,
+  shareStatus, shareTarget,
 } from './parts.js';
+import { actions as scheduleActions, backupPlansCalls, backupRow, renderSchedules, schedulesCall, snapshotRow } from './schedules.js';
 
 export const title = ({ kind }) => (kind === 'volume' ? 'Volume' : 'Share');
 
-export const subscription = (_, { kind, id }) => ({
+export const subscription = (session, { kind, id }) => ({
   calls: [
-    { call: 'ShareService/GetShare', request: { share: id, read: { usage: true } } },
+    { call: 'ShareService/GetShare', request: { share: `${kind}/${id}`, read: { usage: true } } },
     { call: 'ReplicaService/ListReplicas', request: { share: id } },
     { call: 'SnapshotService/ListSnapshots', request: { share: id, read: { stale: true } } },
     { call: 'ClusterService/Why', request: { resource: `${kind}/${id}` } },
     { call: 'ClusterService/GetHistory', request: { resource: `${kind}/${id}` } },
     { call: 'ClusterService/GetActivity', request: { project: '*', share: id } },
+    schedulesCall({ share: id }),
     ...(kind === 'share' ? [{ call: 'AccessService/ListAccess', request: { target: { share: id }, read: { stale: true } } }] : []),
+    ...backupPlansCalls(session),
   ],
   resource: `${kind}/${id}`,
   history: 1,
 });
 
 export function draw(main, answers, events, session, at) {
-  const [found, listed, snapshots, why, past, activity, access] = answers, share = found.value?.share;
-  if (!share || found.error?.code === 'NotFound') {
-    return updateChildren(main, h('h1', {}, share?.name ?? title(at)), renderError(found) || h('p', { class: 'empty' }, 'Loading …'), events.length > 0 && eventList(events));
-  }
+  const [found, listed, snapshots, why, past, activity, schedules, ...optional] = answers, share = found.value?.share;
+  if (isMissing(found, share)) return updateChildren(main, renderMissing(share?.name ?? title(at), found), events.length > 0 && eventList(events));
+  const access = at.kind === 'share' && optional.shift(), [plans] = optional, plan = plans?.value?.plans?.find(one => one.shareId === share.id);
   const on = shareTarget(session, share), { name, flags } = on, noun = name.split('/')[0];
   const short = noun === 'volume' ? name : share.name; // for commands that accept both shares and volumes
   const projectCommand = (...words) => renderCommand(...words, ...flags);
@@ -42,7 +46,7 @@ export function draw(main, answers, events, session, at) {
   document.title = `${share.name} · Cairn`;
   updateChildren(main,
     h('div', { class: 'heading' }, h('h1', {}, share.name), h('span', {}, shareStatus(share)), projectCommand(noun, 'show', share.name)),
-    h('div', { class: 'actions' }, shareButton(actions.snapshot), shareButton(actions.extend, { size: share.size }), shareButton(actions.clone),
+    h('div', { class: 'actions' }, shareButton(actions.snapshot), shareButton(backupActions.create), shareButton(actions.extend, { size: share.size }), shareButton(actions.clone),
       shareButton(actions.retype, { type: share.type }), shareButton(actions.move), shareButton(actions.delete), share.move?.step === 'in sync' && shareButton(actions.cutOver),
       runningTasks(share).filter(task => cancellableTasks.includes(task.kind)).map(task => shareButton(actions.cancel, { task: task.id, kind: task.kind }))),
     // The wrapper keeps the positions of the later sections, and with them the focus.
@@ -55,12 +59,15 @@ export function draw(main, answers, events, session, at) {
       : h('section', {}, renderHeading('How to connect'), renderConnection(share)),
     access && h('section', {}, renderHeading('Access rules', shareButton(actions.allow), projectCommand('access', 'list', share.name)), renderError(access), renderAccessRules(access.value, shareButton)),
     h('section', {}, renderHeading('Snapshots', projectCommand('snapshot', 'list', short)), renderError(snapshots), renderSnapshots([...snapshots.rows.values()], shareButton, one => snapshotLink(session, share, one))),
+    h('section', {}, renderHeading('Schedules', !schedules.rows.size && shareButton(scheduleActions.snapshots), !plan && shareButton(scheduleActions.backups), projectCommand('schedule', 'list', short)),
+      renderError(schedules), plans && renderError(plans), renderSchedules(session, [...[...schedules.rows.values()].map(snapshotRow), ...(plan ? [backupRow(plan)] : [])])),
     h('section', {}, renderHeading('Replicas', shareButton(actions.addReplica), share.scrub && shareButton(actions.scrub), projectCommand('replica', 'list', short)), renderError(listed),
       renderReplicas(listed.value, shareButton), share.scrub && renderScrub(share.scrub)),
     h('section', {}, renderHeading('Last 24 hours', projectCommand('history', name)), renderError(past), renderCharts(past.value)),
     renderFacts([
-      ['Project', share.project], ['Type', share.type], ['Protocol', share.protocol], ['Share network', share.network], ['Share server', share.server],
-      ['Group', share.group], ['Description', share.description], ['Created', formatTime(share.createdAt)], ['Protected', share.protected && 'it cannot be deleted'],
+      ['Project', share.project], ['Type', share.type], ['Protocol', share.protocol], ['Share network', share.network && h('a', { href: `#/network/${share.networkId}` }, share.network)],
+      ['Share server', share.server], ['Group', share.group && h('a', { href: `#/group/${share.groupId}` }, share.group)],
+      ['Description', share.description], ['Created', formatTime(share.createdAt)], ['Protected', share.protected && 'it cannot be deleted'],
     ]),
     h('section', { class: 'why' }, renderHeading('Diagnosis', projectCommand('why', name)), renderError(why), renderExplanation(why.value)),
     h('section', {}, renderHeading('Recent events', projectCommand('events', name)), eventList(events.slice(0, 50))));
@@ -80,7 +87,7 @@ function renderReplicas(answer, shareButton) {
     answer.waits && h('p', { class: 'notice' }, answer.waits),
     minCopies > 0 && h('p', { class: 'small' }, `Replicated synchronously. Hosts wait while fewer than ${minCopies} replicas are in sync.`),
     renderTable('Replicas', ['Node', 'Pool', 'State', minCopies > 0 ? 'Latency' : 'Lag', 'Note', 'Actions'], (answer.replicas ?? []).map(({ replica, lagMs, lagBytes, received, total, error }) => [
-      nodeLink(replica.node), replica.pool, replica.fault ? statusMark('bad', replica.fault.code) : statusMark(...(states[replica.mirror?.state ?? replica.state] ?? ['off', replica.state])),
+      nodeLink(replica.node), replica.pool, replica.fault ? faultMark(replica.fault) : statusMark(...(states[replica.mirror?.state ?? replica.state] ?? ['off', replica.state])),
       replica.state === 'active' ? '' : replica.mirror ? replica.mirror.latencyUs && formatLatency(replica.mirror.latencyUs / 1e6) : formatLag(lagMs, lagBytes),
       Number(total) > 0 ? [usageBar(replica.mirror ? 'compared' : 'copied', ['used', percent(received, total)]), ` ${formatSize(received)} of ${formatSize(total)}`] : error ?? replica.fault?.message ?? '',
       [replica.state === 'in_sync' && shareButton(actions.promote, { node: replica.node }),

@@ -5,9 +5,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 	"time"
-
-	"golang.org/x/sync/errgroup"
 
 	"github.com/cairn-storage/cairn"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
@@ -57,38 +56,49 @@ func (s *backupService) listAllRepositories(ctx context.Context) (*pb.ListBackup
 	if err != nil {
 		return nil, err
 	}
-	timeout := maxListingTime
-	if deadline, ok := ctx.Deadline(); ok {
-		timeout = min(timeout, time.Until(deadline)*3/4) // Leave time for the response.
-	}
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
-	listings := make([]struct {
-		backups  []*pb.Backup
-		warnings []string
-		err      error
-	}, len(names))
-	var group errgroup.Group
-	group.SetLimit(maxConcurrentListings)
-	for i, name := range names {
-		group.Go(func() error {
-			listings[i].backups, listings[i].warnings, listings[i].err = s.visibleBackups(ctx, name)
-			return nil
-		})
-	}
-	response, err := &pb.ListBackupsResponse{}, group.Wait()
-	for i, listing := range listings {
+	response := &pb.ListBackupsResponse{}
+	for _, listing := range s.listRepositories(ctx, names) {
 		if listing.err != nil {
-			reason := strings.TrimPrefix(listing.err.Error(), "repository "+names[i]+": ")
-			response.UnreadableRepositories = append(response.UnreadableRepositories, names[i])
-			response.Warnings = append(response.Warnings, fmt.Sprintf("repository %s: was not listed: %s", names[i], reason))
+			reason := strings.TrimPrefix(listing.err.Error(), "repository "+listing.name+": ")
+			response.UnreadableRepositories = append(response.UnreadableRepositories, listing.name)
+			response.Warnings = append(response.Warnings, fmt.Sprintf("repository %s: was not listed: %s", listing.name, reason))
 			continue
 		}
 		response.Backups = append(response.Backups, listing.backups...)
 		response.Warnings = append(response.Warnings, listing.warnings...)
 	}
 	slices.SortStableFunc(response.Backups, func(a, b *pb.Backup) int { return strings.Compare(a.GetCreatedAt(), b.GetCreatedAt()) })
-	return response, err
+	return response, nil
+}
+
+// repositoryListing is the result of reading one repository.
+type repositoryListing struct {
+	name     string
+	backups  []*pb.Backup
+	warnings []string
+	err      error
+}
+
+// listRepositories reads the repositories concurrently, and returns before the call's deadline.
+func (s *backupService) listRepositories(ctx context.Context, names []string) []repositoryListing {
+	timeout := maxListingTime
+	if deadline, ok := ctx.Deadline(); ok {
+		timeout = min(timeout, time.Until(deadline)*3/4) // Leave time for the response.
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	listings, slots := make([]repositoryListing, len(names)), make(chan struct{}, maxConcurrentListings)
+	var running sync.WaitGroup
+	for i, name := range names {
+		slots <- struct{}{}
+		running.Go(func() {
+			defer func() { <-slots }()
+			backups, warnings, err := s.visibleBackups(ctx, name)
+			listings[i] = repositoryListing{name, backups, warnings, err}
+		})
+	}
+	running.Wait()
+	return listings
 }
 
 // usableRepositories returns the sorted names of the known repositories that the caller may use.

@@ -61,8 +61,9 @@ func (s *Server) checkRepositoryAccess(c *caller, name string) error {
 }
 
 // GetMemberRepository returns the repository that is open to members.
-func (s *backupService) GetMemberRepository(context.Context, *pb.GetMemberRepositoryRequest) (*pb.GetMemberRepositoryResponse, error) {
-	return &pb.GetMemberRepositoryResponse{Repository: s.cfg.MemberRepository}, nil
+func (s *backupService) GetMemberRepository(ctx context.Context, _ *pb.GetMemberRepositoryRequest) (*pb.GetMemberRepositoryResponse, error) {
+	usable, err := s.usableRepositories(ctx)
+	return &pb.GetMemberRepositoryResponse{Repository: s.cfg.MemberRepository, Usable: usable}, err
 }
 
 // visibleBackups returns the backups of the caller's projects, using the local node's repository
@@ -151,34 +152,6 @@ func (s *backupService) restoreIntoShare(ctx context.Context, req *pb.RestoreBac
 	return response, nil
 }
 
-// PlanBackups sets or removes a share's backup schedule.
-func (s *backupService) PlanBackups(ctx context.Context, req *pb.PlanBackupsRequest) (*pb.PlanBackupsResponse, error) {
-	times, err := s.parseSchedule(req.GetWhen(), req.GetKeep())
-	if err != nil {
-		return nil, err
-	}
-	if req.GetRepository() != "" {
-		if err := checkRepositoryName(req.GetRepository()); err != nil {
-			return nil, err
-		}
-	}
-	plan := cairn.BackupPlan{When: times.When, Keep: times.Keep, Repository: req.GetRepository()}
-	command := func(id cairn.ShareID) fsm.Command { return &fsm.PlanBackups{Share: id, Plan: plan} }
-	out, share, err := s.commitShareCommand(ctx, req.GetMutation(), req.GetShare(), req.GetProject(),
-		func(v *fsm.View, share *cairn.Share) (fsm.Command, error) {
-			return command(share.ID), s.checkRepositoryConfigured(ctx, v, share, plan.Repository)
-		}, command)
-	if err != nil {
-		return nil, err
-	}
-	if !out.isDryRun || share == nil {
-		if share = out.view.Share(cairn.ShareID(out.id)); share == nil {
-			return nil, objectDeletedError(cairn.KindShare, out.id)
-		}
-	}
-	return &pb.PlanBackupsResponse{Plan: backupPlanPB(share, plan)}, nil
-}
-
 // checkRepositoryConfigured rejects a repository that is not configured on the node of the share's
 // active replica.
 func (s *backupService) checkRepositoryConfigured(ctx context.Context, v *fsm.View, share *cairn.Share, repository string) error {
@@ -191,30 +164,4 @@ func (s *backupService) checkRepositoryConfigured(ctx context.Context, v *fsm.Vi
 		return fmt.Errorf("%s: %w", share.Ref(), err)
 	}
 	return nil
-}
-
-func backupPlanPB(share *cairn.Share, plan cairn.BackupPlan) *pb.BackupPlan {
-	if plan == (cairn.BackupPlan{}) {
-		return nil
-	}
-	return &pb.BackupPlan{Share: qualifiedShareName(share), Project: string(share.Project), When: plan.When, Keep: plan.Keep, Repository: plan.Repository}
-}
-
-// ListBackupPlans returns the backup schedules of shares.
-func (s *backupService) ListBackupPlans(ctx context.Context, req *pb.ListBackupPlansRequest) (*pb.ListBackupPlansResponse, error) {
-	project, err := callerOf(ctx).resolveProjectOrWildcard(req.GetProject())
-	if err != nil {
-		return nil, err
-	}
-	v, err := s.viewForRead(ctx, req.GetRead())
-	if err != nil {
-		return nil, err
-	}
-	response := &pb.ListBackupPlansResponse{}
-	for share := range v.Shares(project) {
-		if plan := backupPlanPB(share, share.Backups); plan != nil {
-			response.Plans = append(response.Plans, plan)
-		}
-	}
-	return response, nil
 }

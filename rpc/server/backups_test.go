@@ -218,3 +218,41 @@ func TestListBackupsOfAllRepositories(t *testing.T) {
 		}
 	}
 }
+
+func TestBackupPlansReportRuns(t *testing.T) {
+	c := newTestCluster(t, 1)
+	admin := c.adminClient("n1")
+	ids := map[string]string{}
+	for share, repository := range map[string]string{"docs": "usb", "new": "usb", "media": "broken"} {
+		planned, err := admin.Backups().PlanBackups(t.Context(), &pb.PlanBackupsRequest{
+			Share: c.createShare(admin, share, gib).GetId(), When: "1d", Keep: "3", Repository: repository,
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		ids[share] = planned.GetPlan().GetShareId()
+	}
+	c.nodeByName("n1").server.cfg.Backups = namedRepositories{all: map[string][]*pb.Backup{"usb": {
+		{ShareId: ids["docs"], Scheduled: true, CreatedAt: "1999-01-02T00:00:00Z"},
+		{ShareId: ids["docs"], Scheduled: true, CreatedAt: "1999-01-01T00:00:00Z"},
+		{ShareId: ids["docs"], CreatedAt: "1999-01-05T00:00:00Z"},
+		{ShareId: ids["media"], Scheduled: true, CreatedAt: "1999-01-06T00:00:00Z"},
+	}}}
+	list, err := admin.Backups().ListBackupPlans(t.Context(), &pb.ListBackupPlansRequest{ReadRepositories: true})
+	if err != nil {
+		t.Fatal(err)
+	}
+	runs := map[string]*pb.BackupRuns{}
+	for _, plan := range list.GetPlans() {
+		runs[plan.GetShare()] = plan.GetRuns()
+	}
+	if got := runs["docs"]; got.GetLastAt() != "1999-01-02T00:00:00Z" || got.GetNextAt() != "1999-01-03T00:00:00Z" {
+		t.Errorf("docs: %v, want the newest scheduled backup and the day after it", got)
+	}
+	if got := runs["new"]; got.GetLastAt() != "" || got.GetNextAt() == "" || got.GetError() != "" {
+		t.Errorf("share without a backup: %v, want only the next run", got)
+	}
+	if got := runs["media"]; got.GetError() == "" || got.GetLastAt()+got.GetNextAt() != "" {
+		t.Errorf("unreadable repository: %v, want only an error", got)
+	}
+}

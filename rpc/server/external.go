@@ -66,10 +66,7 @@ func externalRights(v *fsm.View, roles *Roles) rights {
 	maps.DeleteFunc(r.projects, func(project cairn.ProjectID, _ cairn.UserRole) bool {
 		return v.ProjectOrDefaults(project).Disabled || v.IsProjectDeleted(project)
 	})
-	if r.roleIn(r.defaultProject) == "" && len(r.projects) > 0 {
-		r.defaultProject = slices.Min(slices.Collect(maps.Keys(r.projects)))
-	}
-	return r
+	return r.withUsableDefault()
 }
 
 // limitExternalMember applies the limits on the records and metadata of project members. The state

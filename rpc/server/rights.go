@@ -50,6 +50,18 @@ func rightsOf(v *fsm.View, user *cairn.User) rights {
 	if roleRank[r.cluster] > roleRank[cairn.UserMember] {
 		r.projects = nil
 	}
+	if user.Project == "" {
+		return r.withUsableDefault()
+	}
+	return r
+}
+
+// withUsableDefault replaces a default project in which the user has no role by the first project
+// in which it has one.
+func (r rights) withUsableDefault() rights {
+	if r.roleIn(r.defaultProject) == "" && len(r.projects) > 0 {
+		r.defaultProject = slices.Min(slices.Collect(maps.Keys(r.projects)))
+	}
 	return r
 }
 

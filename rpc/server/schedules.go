@@ -113,18 +113,20 @@ func (s *snapshotService) schedulePB(v *fsm.View, share *cairn.Share) *pb.Schedu
 	if plan == (cairn.Schedule{}) {
 		return nil
 	}
-	out := &pb.Schedule{Target: share.Ref().String(), Project: string(share.Project), When: plan.When, Keep: plan.Keep, LastAt: formatTimestamp(share.Scheduled)}
+	out := &pb.Schedule{
+		Target: share.Ref().String(), TargetId: string(share.ID), Project: string(share.Project),
+		When: plan.When, Keep: plan.Keep, LastAt: formatTimestamp(share.Scheduled),
+	}
 	if share.Schedule.When == "" {
 		out.Type = share.Type
 	}
-	out.NextAt = s.formatNextSnapshotTime(plan, share.Scheduled)
+	out.NextAt = s.formatNextRun(plan.When, share.Scheduled)
 	return out
 }
 
-// formatNextSnapshotTime returns the formatted time of the next scheduled snapshot, or "" if there
-// is none. The last parameter is the time of the previous snapshot.
-func (s *snapshotService) formatNextSnapshotTime(plan cairn.Schedule, last int64) string {
-	when, err := schedule.ParseWhen(plan.When)
+// formatNextRun returns when a schedule that ran at the time last is due again, or "" if never.
+func (s *Server) formatNextRun(expression string, last int64) string {
+	when, err := schedule.ParseWhen(expression)
 	if err != nil {
 		return ""
 	}
@@ -140,8 +142,8 @@ func (s *snapshotService) groupSchedulePB(g *cairn.Group) *pb.Schedule {
 		return nil
 	}
 	return &pb.Schedule{
-		Target: g.Ref().String(), Project: string(g.Project), When: g.Schedule.When, Keep: g.Schedule.Keep,
-		LastAt: formatTimestamp(g.Scheduled), NextAt: s.formatNextSnapshotTime(g.Schedule, g.Scheduled),
+		Target: g.Ref().String(), TargetId: string(g.ID), Project: string(g.Project), When: g.Schedule.When, Keep: g.Schedule.Keep,
+		LastAt: formatTimestamp(g.Scheduled), NextAt: s.formatNextRun(g.Schedule.When, g.Scheduled),
 	}
 }
 

@@ -42,7 +42,7 @@ func TestChartLibraryIsUnchanged(t *testing.T) {
 // findViolations runs axe-core, and returns one line for each serious or critical finding.
 const findViolations = `axe.run({ resultTypes: ['violations'], preload: false }).then(result => result.violations
 	.filter(found => ['serious', 'critical'].includes(found.impact))
-	.map(found => found.id + ': ' + found.nodes[0].html + ': ' + found.nodes[0].failureSummary).join('\n'))`
+	.flatMap(found => found.nodes.map(node => found.id + ': ' + node.html + ': ' + node.failureSummary)).join('\n'))`
 
 // checkAppearance checks the current page with axe-core in both color schemes, and checks that it
 // fits the width of a phone. It saves a screenshot of each.
@@ -84,4 +84,22 @@ func (s *consoleFixture) testGraphShowsHoverValue() {
 	const hover = `(area => (box => area.dispatchEvent(new MouseEvent('mousemove', { clientX: box.right - 2, clientY: box.top + 9 })))
 		(area.getBoundingClientRect()))(document.querySelector('.u-over'))`
 	s.awaitScript(fmt.Sprintf(`(%s, /\dB|iB/.test(document.querySelector('.u-legend').innerText))`, hover))
+}
+
+// checkEveryPage opens each page of the menu. None may show an error. With a suffix for the screenshots,
+// it also checks their appearance.
+func (s *consoleFixture) checkEveryPage(suffix string) {
+	s.t.Helper()
+	const read = `[...document.querySelectorAll('#pages a')].map(link => [link.hash.slice(2), link.textContent])`
+	for _, link := range runActionForResult(s.page, chromedp.Evaluate[[][]string](read)) {
+		s.goToPage(link[0])
+		s.awaitScript(fmt.Sprintf(`document.title.startsWith(%q) && (main => Boolean(main.querySelector('tbody tr, .tile')) && !main.innerText.includes('Loading'))
+			(document.querySelector('main'))`, link[1]))
+		if problem := s.innerText("main [role=alert]"); problem != "" {
+			s.t.Errorf("page %s: %s", link[0], problem)
+		}
+		if suffix != "" {
+			s.checkAppearance(link[0] + "-" + suffix)
+		}
+	}
 }

@@ -61,8 +61,9 @@ func findChromium(t *testing.T) string {
 	return ""
 }
 
-// startCluster builds cairn and starts a cluster of three servers.
-func startCluster(t *testing.T) *local.Cluster {
+// startCluster builds cairn and starts a cluster of three servers, with more sections in their
+// configuration.
+func startCluster(t *testing.T, sections ...string) *local.Cluster {
 	t.Helper()
 	build := exec.Command("go", "build", "-C", "../..", "-o", binary, "./cmd/cairn")
 	if out, err := build.CombinedOutput(); err != nil {
@@ -77,6 +78,19 @@ func startCluster(t *testing.T) *local.Cluster {
 			t.Error(err)
 		}
 	})
+	for range 3 {
+		server, err := cluster.Prepare()
+		if err != nil {
+			t.Fatal(err)
+		}
+		text, err := os.ReadFile(server.File)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := os.WriteFile(server.File, append(text, strings.Join(sections, "")...), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
 	if err := cluster.Start(t.Context(), 3); err != nil {
 		t.Fatal(err)
 	}

@@ -203,7 +203,7 @@ func (s *consoleFixture) testNodeFailures() {
 	s.allowConsoleErrors()
 	s.mustSucceed(s.serving.Kill())
 	s.awaitText(".verdict", s.serving.Name+" is down")
-	s.checkAppearance("failover")
+	s.checkEveryPage("faults")
 	s.goToPage("share/" + s.docs)
 	s.awaitText("main", "docs", "takes over from node "+s.serving.Name)
 	s.checkAppearance("taken-over")

@@ -2,14 +2,10 @@ package browser
 
 import (
 	"fmt"
-	"path/filepath"
 	"strings"
 	"testing"
 
 	"github.com/chromedp/chromedp"
-
-	"github.com/cairn-storage/cairn/drivers/tool"
-	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
 // TestDailyActions takes a share and a volume through their life in the console, first as an
@@ -24,17 +20,10 @@ func TestDailyActions(t *testing.T) {
 	s.checkAppearance("cluster-empty")
 	s.testGraphShowsHoverValue()
 	s.testMountCommands()
+	s.testButtonNamesContainLabels()
 
 	for _, project := range []string{"ops", "web"} {
-		file := filepath.Join(t.TempDir(), "user.toml")
-		s.runCLI("user", "create", project+"-member", "--role", "member", "--project", project, "--out", file)
-		user := dailyUser{s, project, project == "ops"}
-		if !user.isAdmin {
-			link, err := tool.NewMachine().Run(t.Context(), tool.Cmd{Name: binary, Args: []string{"user", "login", "--config", file}})
-			s.mustSucceed(err)
-			s.openURL(strings.TrimSpace(string(link.Stdout)))
-			s.awaitText("#session", "web-member")
-		}
+		user := s.logIn(project, project == "ops")
 		user.testShare()
 		user.testVolume()
 		user.testSeveralRows()
@@ -57,45 +46,13 @@ func (s *consoleFixture) testMountCommands() {
 	}
 }
 
-// dailyUser is a logged-in user who works in one project.
-type dailyUser struct {
-	*consoleFixture
-	project string
-	isAdmin bool
-}
-
-// click clicks the element with the given accessible name.
-func (u dailyUser) click(label string) {
-	u.t.Helper()
-	u.awaitScript(fmt.Sprintf(`(one => Boolean(one) && (one.click(), true))(document.querySelector('[aria-label=%q]'))`, label))
-}
-
-// submit opens a dialog, sets its fields, confirms any warning, and submits it. Fields are pairs of
-// a name and a value. A list accepts only the values that it offers.
-func (u dailyUser) submit(title, command string, fields ...string) {
-	u.t.Helper()
-	u.click(title)
-	u.awaitText("dialog h2", title)
-	for i := 0; i < len(fields); i += 2 {
-		u.awaitScript(fmt.Sprintf(`(one => (one.value = %[2]q, one.dispatchEvent(new Event('input', { bubbles: true })), one.value === %[2]q))
-			(document.querySelector('dialog [name=%[1]q]'))`, fields[i], fields[i+1]))
-	}
-	u.awaitText("dialog", command)
-	u.awaitScript(`(document.querySelector('dialog [name=sure]')?.click(), document.querySelector('dialog button.main').click(), true)`)
-}
-
-// perform submits a dialog, and waits until the action has succeeded and its tasks have ended.
-func (u dailyUser) perform(title, command string, fields ...string) {
-	u.t.Helper()
-	u.submit(title, command, fields...)
-	u.awaitScript(`!document.querySelector('dialog button.main')`)
-	u.awaitScript(`(document.querySelector('dialog')?.close(), !document.querySelector('dialog'))`)
-	api, err := u.cluster.API()
-	u.mustSucceed(err)
-	running, err := api.Tasks().ListTasks(u.t.Context(), &pb.ListTasksRequest{Project: u.project, Running: true})
-	u.mustSucceed(err)
-	for _, task := range running.GetTasks() {
-		u.runCLI("task", "wait", task.GetId(), "--project", u.project)
+// testButtonNamesContainLabels checks every action, because users of speech input say the visible
+// label of a button.
+func (s *consoleFixture) testButtonNamesContainLabels() {
+	const script = `import('./site.js').then(site => [...site.actionsByName.values()]
+		.filter(action => !action.title({ name: 'share/x', grant: {} }).includes(action.label)).map(action => action.name).join(' '))`
+	if names := runActionForResult(s.page, chromedp.Evaluate[string](script, chromedp.EvalAwaitPromise)); names != "" {
+		s.t.Errorf("the titles of these actions lack their label: %s", names)
 	}
 }
 
@@ -115,13 +72,13 @@ func (u dailyUser) testShare() {
 	u.create("share", "docs", " --proto webdav", "protocol", "webdav")
 	id := u.getShare(u.project, "docs").GetId()
 	u.awaitText("main", "How to connect", "mount -t davfs https://", "/shares/"+id+"/ /mnt/docs", "net use Z:")
-	u.perform("Extend share/docs", "cairn share extend docs 96MiB", "amount", "96")
-	u.awaitText(".tile", "96MiB")
+	u.perform("Extend share/docs", "cairn share extend docs 0.125GiB", "amount", "0.125", "unit", "GiB")
+	u.awaitText(".tile", "128MiB")
 	u.perform("Change the type of share/docs", "cairn share set docs --type replicated", "type", "replicated")
 	u.awaitText(".facts", "replicated")
 	u.perform("Add a replica of share/docs", "cairn replica add docs")
 	standby := u.getShare(u.project, "docs").GetReplicas()[1].GetNode()
-	u.perform("Remove the replica of share/docs on "+standby, "cairn replica remove docs "+standby)
+	u.perform("Remove the replica of share/docs on "+standby, "cairn replica remove docs "+standby+" --force", "force", "on")
 	u.awaitScript(`document.querySelectorAll('[aria-label=Replicas] tbody tr').length === 1`)
 
 	u.perform("Take a snapshot of share/docs", "cairn snapshot create docs one", "name", "one")

@@ -79,7 +79,7 @@ func (s *loginFixture) restart(server *local.Server) {
 }
 
 // evaluate runs the body of an asynchronous function in the page. It can use args.
-func (s *loginFixture) evaluate(body string, args ...any) string {
+func (s *consoleFixture) evaluate(body string, args ...any) string {
 	s.t.Helper()
 	encoded, err := json.Marshal(args)
 	s.mustSucceed(err)
@@ -112,8 +112,8 @@ func (s *loginFixture) openLoginPage() {
 	s.awaitText("main", "Log in with Glewlwyd")
 }
 
-// submit types into fields, given as pairs of name and text, and presses Enter.
-func (s *loginFixture) submit(pairs ...string) {
+// submitLogin types into fields, given as pairs of name and text, and presses Enter.
+func (s *consoleFixture) submitLogin(pairs ...string) {
 	s.t.Helper()
 	for i := 0; i < len(pairs); i += 2 {
 		s.evaluate("const field = document.querySelector(`[name=${args[0]}]`); field.value = ''; field.focus()", pairs[i])
@@ -132,7 +132,7 @@ func (s *loginFixture) setPassword(user, password string) {
 func (s *loginFixture) logInWithPassword(user, password string) {
 	s.t.Helper()
 	s.openLoginPage()
-	s.submit("user", user, "password", password)
+	s.submitLogin("user", user, "password", password)
 	s.awaitText("#session", user)
 }
 
@@ -156,10 +156,10 @@ func (s *loginFixture) testPassword() {
 	s.runCLI("user", "add", "ann")
 	s.setPassword("ann", "first")
 	s.openLoginPage()
-	s.submit("user", "ann", "password", "wrong")
+	s.submitLogin("user", "ann", "password", "wrong")
 	s.awaitText("[role=alert].fault", "the user name or password is wrong")
 	s.checkAppearance("login")
-	s.submit("password", "first")
+	s.submitLogin("password", "first")
 	s.awaitText("[role=alert].fault", "has no role")
 
 	s.runCLI("user", "grant", "ann", "shop", "member")
@@ -183,9 +183,9 @@ func (s *loginFixture) testAPIToken() {
 	secret := s.runCLI("user", "token", "create", "viewer", "--role", "reader", "--project", "shop")
 	s.openLoginPage()
 	s.evaluate("document.querySelector('.login summary').click()")
-	s.submit("apiToken", secret+"x")
+	s.submitLogin("apiToken", secret+"x")
 	s.awaitText("[role=alert].fault", "API token: is wrong")
-	s.submit("apiToken", secret)
+	s.submitLogin("apiToken", secret)
 	s.awaitText("#session", "admin")
 	s.expectResponse("GET", "session", nil, `"user":"admin","role":"reader","project":"shop","method":"token"`)
 	s.expectCreateShare("shop", "by-token", "PermissionDenied")

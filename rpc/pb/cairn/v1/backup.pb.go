@@ -50,7 +50,9 @@ type Backup struct {
 	// Bytes that were new to the repository. Set only for a backup that was just created.
 	Stored int64 `protobuf:"varint,12,opt,name=stored,proto3" json:"stored,omitempty"`
 	// ID of the task that created the backup, or empty. It outlives the record of the task.
-	Task          string `protobuf:"bytes,13,opt,name=task,proto3" json:"task,omitempty"`
+	Task string `protobuf:"bytes,13,opt,name=task,proto3" json:"task,omitempty"`
+	// True if a schedule created the backup. Set only in a list.
+	Scheduled     bool `protobuf:"varint,14,opt,name=scheduled,proto3" json:"scheduled,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -174,6 +176,13 @@ func (x *Backup) GetTask() string {
 		return x.Task
 	}
 	return ""
+}
+
+func (x *Backup) GetScheduled() bool {
+	if x != nil {
+		return x.Scheduled
+	}
+	return false
 }
 
 // CreateBackupRequest names a share and a repository.
@@ -788,7 +797,13 @@ type BackupPlan struct {
 	// Retention of the plan's backups, in the format of Schedule.keep.
 	Keep string `protobuf:"bytes,4,opt,name=keep,proto3" json:"keep,omitempty"`
 	// Name of the repository.
-	Repository    string `protobuf:"bytes,5,opt,name=repository,proto3" json:"repository,omitempty"`
+	Repository string `protobuf:"bytes,5,opt,name=repository,proto3" json:"repository,omitempty"`
+	// ID of the share.
+	ShareId string `protobuf:"bytes,6,opt,name=share_id,json=shareId,proto3" json:"share_id,omitempty"`
+	// Why the last run failed; empty if it did not.
+	Failure string `protobuf:"bytes,7,opt,name=failure,proto3" json:"failure,omitempty"`
+	// What the repository records; absent unless the request has read_repositories.
+	Runs          *BackupRuns `protobuf:"bytes,8,opt,name=runs,proto3" json:"runs,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -858,6 +873,91 @@ func (x *BackupPlan) GetRepository() string {
 	return ""
 }
 
+func (x *BackupPlan) GetShareId() string {
+	if x != nil {
+		return x.ShareId
+	}
+	return ""
+}
+
+func (x *BackupPlan) GetFailure() string {
+	if x != nil {
+		return x.Failure
+	}
+	return ""
+}
+
+func (x *BackupPlan) GetRuns() *BackupRuns {
+	if x != nil {
+		return x.Runs
+	}
+	return nil
+}
+
+// BackupRuns holds the times of a plan's backups.
+type BackupRuns struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Time of the newest scheduled backup (RFC 3339); empty if there is none.
+	LastAt string `protobuf:"bytes,1,opt,name=last_at,json=lastAt,proto3" json:"last_at,omitempty"`
+	// When the next backup is due (RFC 3339). It is in the past if the backup is running or overdue.
+	NextAt string `protobuf:"bytes,2,opt,name=next_at,json=nextAt,proto3" json:"next_at,omitempty"`
+	// Why the repository could not be read. The times are then unknown.
+	Error         string `protobuf:"bytes,3,opt,name=error,proto3" json:"error,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BackupRuns) Reset() {
+	*x = BackupRuns{}
+	mi := &file_cairn_v1_backup_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BackupRuns) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BackupRuns) ProtoMessage() {}
+
+func (x *BackupRuns) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_backup_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BackupRuns.ProtoReflect.Descriptor instead.
+func (*BackupRuns) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *BackupRuns) GetLastAt() string {
+	if x != nil {
+		return x.LastAt
+	}
+	return ""
+}
+
+func (x *BackupRuns) GetNextAt() string {
+	if x != nil {
+		return x.NextAt
+	}
+	return ""
+}
+
+func (x *BackupRuns) GetError() string {
+	if x != nil {
+		return x.Error
+	}
+	return ""
+}
+
 // PlanBackupsRequest describes the plan. If when, keep and repository are empty, the share's plan
 // is removed and its backups are retained.
 type PlanBackupsRequest struct {
@@ -880,7 +980,7 @@ type PlanBackupsRequest struct {
 
 func (x *PlanBackupsRequest) Reset() {
 	*x = PlanBackupsRequest{}
-	mi := &file_cairn_v1_backup_proto_msgTypes[10]
+	mi := &file_cairn_v1_backup_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -892,7 +992,7 @@ func (x *PlanBackupsRequest) String() string {
 func (*PlanBackupsRequest) ProtoMessage() {}
 
 func (x *PlanBackupsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_backup_proto_msgTypes[10]
+	mi := &file_cairn_v1_backup_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -905,7 +1005,7 @@ func (x *PlanBackupsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanBackupsRequest.ProtoReflect.Descriptor instead.
 func (*PlanBackupsRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{10}
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *PlanBackupsRequest) GetMutation() *Mutation {
@@ -961,7 +1061,7 @@ type PlanBackupsResponse struct {
 
 func (x *PlanBackupsResponse) Reset() {
 	*x = PlanBackupsResponse{}
-	mi := &file_cairn_v1_backup_proto_msgTypes[11]
+	mi := &file_cairn_v1_backup_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -973,7 +1073,7 @@ func (x *PlanBackupsResponse) String() string {
 func (*PlanBackupsResponse) ProtoMessage() {}
 
 func (x *PlanBackupsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_backup_proto_msgTypes[11]
+	mi := &file_cairn_v1_backup_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -986,7 +1086,7 @@ func (x *PlanBackupsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanBackupsResponse.ProtoReflect.Descriptor instead.
 func (*PlanBackupsResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{11}
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *PlanBackupsResponse) GetPlan() *BackupPlan {
@@ -1002,14 +1102,16 @@ type ListBackupPlansRequest struct {
 	// The project whose plans are listed; "*" means all, and empty means the caller's.
 	Project string `protobuf:"bytes,1,opt,name=project,proto3" json:"project,omitempty"`
 	// Consistency options of the read.
-	Read          *Read `protobuf:"bytes,2,opt,name=read,proto3" json:"read,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Read *Read `protobuf:"bytes,2,opt,name=read,proto3" json:"read,omitempty"`
+	// Read the plans' repositories for BackupPlan.runs, which takes up to a minute.
+	ReadRepositories bool `protobuf:"varint,3,opt,name=read_repositories,json=readRepositories,proto3" json:"read_repositories,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *ListBackupPlansRequest) Reset() {
 	*x = ListBackupPlansRequest{}
-	mi := &file_cairn_v1_backup_proto_msgTypes[12]
+	mi := &file_cairn_v1_backup_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1021,7 +1123,7 @@ func (x *ListBackupPlansRequest) String() string {
 func (*ListBackupPlansRequest) ProtoMessage() {}
 
 func (x *ListBackupPlansRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_backup_proto_msgTypes[12]
+	mi := &file_cairn_v1_backup_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1034,7 +1136,7 @@ func (x *ListBackupPlansRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBackupPlansRequest.ProtoReflect.Descriptor instead.
 func (*ListBackupPlansRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{12}
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ListBackupPlansRequest) GetProject() string {
@@ -1051,6 +1153,13 @@ func (x *ListBackupPlansRequest) GetRead() *Read {
 	return nil
 }
 
+func (x *ListBackupPlansRequest) GetReadRepositories() bool {
+	if x != nil {
+		return x.ReadRepositories
+	}
+	return false
+}
+
 // ListBackupPlansResponse holds the plans.
 type ListBackupPlansResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1062,7 +1171,7 @@ type ListBackupPlansResponse struct {
 
 func (x *ListBackupPlansResponse) Reset() {
 	*x = ListBackupPlansResponse{}
-	mi := &file_cairn_v1_backup_proto_msgTypes[13]
+	mi := &file_cairn_v1_backup_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1074,7 +1183,7 @@ func (x *ListBackupPlansResponse) String() string {
 func (*ListBackupPlansResponse) ProtoMessage() {}
 
 func (x *ListBackupPlansResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_backup_proto_msgTypes[13]
+	mi := &file_cairn_v1_backup_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1087,7 +1196,7 @@ func (x *ListBackupPlansResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBackupPlansResponse.ProtoReflect.Descriptor instead.
 func (*ListBackupPlansResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{13}
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ListBackupPlansResponse) GetPlans() []*BackupPlan {
@@ -1106,7 +1215,7 @@ type GetMemberRepositoryRequest struct {
 
 func (x *GetMemberRepositoryRequest) Reset() {
 	*x = GetMemberRepositoryRequest{}
-	mi := &file_cairn_v1_backup_proto_msgTypes[14]
+	mi := &file_cairn_v1_backup_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1118,7 +1227,7 @@ func (x *GetMemberRepositoryRequest) String() string {
 func (*GetMemberRepositoryRequest) ProtoMessage() {}
 
 func (x *GetMemberRepositoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_backup_proto_msgTypes[14]
+	mi := &file_cairn_v1_backup_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1131,21 +1240,23 @@ func (x *GetMemberRepositoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMemberRepositoryRequest.ProtoReflect.Descriptor instead.
 func (*GetMemberRepositoryRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{14}
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{15}
 }
 
 // GetMemberRepositoryResponse names the repository.
 type GetMemberRepositoryResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Name of the repository; empty if none is open to members.
-	Repository    string `protobuf:"bytes,1,opt,name=repository,proto3" json:"repository,omitempty"`
+	Repository string `protobuf:"bytes,1,opt,name=repository,proto3" json:"repository,omitempty"`
+	// All repositories that the caller may use, as in ListBackupsRequest.repository, in order of name.
+	Usable        []string `protobuf:"bytes,2,rep,name=usable,proto3" json:"usable,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *GetMemberRepositoryResponse) Reset() {
 	*x = GetMemberRepositoryResponse{}
-	mi := &file_cairn_v1_backup_proto_msgTypes[15]
+	mi := &file_cairn_v1_backup_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1157,7 +1268,7 @@ func (x *GetMemberRepositoryResponse) String() string {
 func (*GetMemberRepositoryResponse) ProtoMessage() {}
 
 func (x *GetMemberRepositoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_backup_proto_msgTypes[15]
+	mi := &file_cairn_v1_backup_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1170,7 +1281,7 @@ func (x *GetMemberRepositoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMemberRepositoryResponse.ProtoReflect.Descriptor instead.
 func (*GetMemberRepositoryResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{15}
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *GetMemberRepositoryResponse) GetRepository() string {
@@ -1180,11 +1291,18 @@ func (x *GetMemberRepositoryResponse) GetRepository() string {
 	return ""
 }
 
+func (x *GetMemberRepositoryResponse) GetUsable() []string {
+	if x != nil {
+		return x.Usable
+	}
+	return nil
+}
+
 var File_cairn_v1_backup_proto protoreflect.FileDescriptor
 
 const file_cairn_v1_backup_proto_rawDesc = "" +
 	"\n" +
-	"\x15cairn/v1/backup.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\x1a\x14cairn/v1/share.proto\"\xbc\x02\n" +
+	"\x15cairn/v1/backup.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\x1a\x14cairn/v1/share.proto\"\xda\x02\n" +
 	"\x06Backup\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1e\n" +
 	"\n" +
@@ -1202,7 +1320,8 @@ const file_cairn_v1_backup_proto_rawDesc = "" +
 	" \x01(\tR\x04host\x12\x14\n" +
 	"\x05bytes\x18\v \x01(\x03R\x05bytes\x12\x16\n" +
 	"\x06stored\x18\f \x01(\x03R\x06stored\x12\x12\n" +
-	"\x04task\x18\r \x01(\tR\x04task\"\xca\x01\n" +
+	"\x04task\x18\r \x01(\tR\x04task\x12\x1c\n" +
+	"\tscheduled\x18\x0e \x01(\bR\tscheduled\"\xca\x01\n" +
 	"\x13CreateBackupRequest\x12\x14\n" +
 	"\x05share\x18\x01 \x01(\tR\x05share\x12\x18\n" +
 	"\aproject\x18\x02 \x01(\tR\aproject\x12\x1e\n" +
@@ -1254,7 +1373,7 @@ const file_cairn_v1_backup_proto_rawDesc = "" +
 	"\x15RestoreBackupResponse\x12\x1a\n" +
 	"\bwarnings\x18\x01 \x03(\tR\bwarnings\x12%\n" +
 	"\x05share\x18\x02 \x01(\v2\x0f.cairn.v1.ShareR\x05share\x12\"\n" +
-	"\x04task\x18\x03 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\x84\x01\n" +
+	"\x04task\x18\x03 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\xe3\x01\n" +
 	"\n" +
 	"BackupPlan\x12\x14\n" +
 	"\x05share\x18\x01 \x01(\tR\x05share\x12\x18\n" +
@@ -1263,7 +1382,15 @@ const file_cairn_v1_backup_proto_rawDesc = "" +
 	"\x04keep\x18\x04 \x01(\tR\x04keep\x12\x1e\n" +
 	"\n" +
 	"repository\x18\x05 \x01(\tR\n" +
-	"repository\"\xbc\x01\n" +
+	"repository\x12\x19\n" +
+	"\bshare_id\x18\x06 \x01(\tR\ashareId\x12\x18\n" +
+	"\afailure\x18\a \x01(\tR\afailure\x12(\n" +
+	"\x04runs\x18\b \x01(\v2\x14.cairn.v1.BackupRunsR\x04runs\"T\n" +
+	"\n" +
+	"BackupRuns\x12\x17\n" +
+	"\alast_at\x18\x01 \x01(\tR\x06lastAt\x12\x17\n" +
+	"\anext_at\x18\x02 \x01(\tR\x06nextAt\x12\x14\n" +
+	"\x05error\x18\x03 \x01(\tR\x05error\"\xbc\x01\n" +
 	"\x12PlanBackupsRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x14\n" +
 	"\x05share\x18\x02 \x01(\tR\x05share\x12\x18\n" +
@@ -1274,17 +1401,19 @@ const file_cairn_v1_backup_proto_rawDesc = "" +
 	"repository\x18\x06 \x01(\tR\n" +
 	"repository\"?\n" +
 	"\x13PlanBackupsResponse\x12(\n" +
-	"\x04plan\x18\x01 \x01(\v2\x14.cairn.v1.BackupPlanR\x04plan\"V\n" +
+	"\x04plan\x18\x01 \x01(\v2\x14.cairn.v1.BackupPlanR\x04plan\"\x83\x01\n" +
 	"\x16ListBackupPlansRequest\x12\x18\n" +
 	"\aproject\x18\x01 \x01(\tR\aproject\x12\"\n" +
-	"\x04read\x18\x02 \x01(\v2\x0e.cairn.v1.ReadR\x04read\"E\n" +
+	"\x04read\x18\x02 \x01(\v2\x0e.cairn.v1.ReadR\x04read\x12+\n" +
+	"\x11read_repositories\x18\x03 \x01(\bR\x10readRepositories\"E\n" +
 	"\x17ListBackupPlansResponse\x12*\n" +
 	"\x05plans\x18\x01 \x03(\v2\x14.cairn.v1.BackupPlanR\x05plans\"\x1c\n" +
-	"\x1aGetMemberRepositoryRequest\"=\n" +
+	"\x1aGetMemberRepositoryRequest\"U\n" +
 	"\x1bGetMemberRepositoryResponse\x12\x1e\n" +
 	"\n" +
 	"repository\x18\x01 \x01(\tR\n" +
-	"repository2\xd3\x04\n" +
+	"repository\x12\x16\n" +
+	"\x06usable\x18\x02 \x03(\tR\x06usable2\xd3\x04\n" +
 	"\rBackupService\x12M\n" +
 	"\fCreateBackup\x12\x1d.cairn.v1.CreateBackupRequest\x1a\x1e.cairn.v1.CreateBackupResponse\x12J\n" +
 	"\vListBackups\x12\x1c.cairn.v1.ListBackupsRequest\x1a\x1d.cairn.v1.ListBackupsResponse\x12M\n" +
@@ -1306,7 +1435,7 @@ func file_cairn_v1_backup_proto_rawDescGZIP() []byte {
 	return file_cairn_v1_backup_proto_rawDescData
 }
 
-var file_cairn_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
+var file_cairn_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 17)
 var file_cairn_v1_backup_proto_goTypes = []any{
 	(*Backup)(nil),                      // 0: cairn.v1.Backup
 	(*CreateBackupRequest)(nil),         // 1: cairn.v1.CreateBackupRequest
@@ -1318,52 +1447,54 @@ var file_cairn_v1_backup_proto_goTypes = []any{
 	(*RestoreBackupRequest)(nil),        // 7: cairn.v1.RestoreBackupRequest
 	(*RestoreBackupResponse)(nil),       // 8: cairn.v1.RestoreBackupResponse
 	(*BackupPlan)(nil),                  // 9: cairn.v1.BackupPlan
-	(*PlanBackupsRequest)(nil),          // 10: cairn.v1.PlanBackupsRequest
-	(*PlanBackupsResponse)(nil),         // 11: cairn.v1.PlanBackupsResponse
-	(*ListBackupPlansRequest)(nil),      // 12: cairn.v1.ListBackupPlansRequest
-	(*ListBackupPlansResponse)(nil),     // 13: cairn.v1.ListBackupPlansResponse
-	(*GetMemberRepositoryRequest)(nil),  // 14: cairn.v1.GetMemberRepositoryRequest
-	(*GetMemberRepositoryResponse)(nil), // 15: cairn.v1.GetMemberRepositoryResponse
-	(*Mutation)(nil),                    // 16: cairn.v1.Mutation
-	(*Task)(nil),                        // 17: cairn.v1.Task
-	(*CreateShareRequest)(nil),          // 18: cairn.v1.CreateShareRequest
-	(*Share)(nil),                       // 19: cairn.v1.Share
-	(*Read)(nil),                        // 20: cairn.v1.Read
+	(*BackupRuns)(nil),                  // 10: cairn.v1.BackupRuns
+	(*PlanBackupsRequest)(nil),          // 11: cairn.v1.PlanBackupsRequest
+	(*PlanBackupsResponse)(nil),         // 12: cairn.v1.PlanBackupsResponse
+	(*ListBackupPlansRequest)(nil),      // 13: cairn.v1.ListBackupPlansRequest
+	(*ListBackupPlansResponse)(nil),     // 14: cairn.v1.ListBackupPlansResponse
+	(*GetMemberRepositoryRequest)(nil),  // 15: cairn.v1.GetMemberRepositoryRequest
+	(*GetMemberRepositoryResponse)(nil), // 16: cairn.v1.GetMemberRepositoryResponse
+	(*Mutation)(nil),                    // 17: cairn.v1.Mutation
+	(*Task)(nil),                        // 18: cairn.v1.Task
+	(*CreateShareRequest)(nil),          // 19: cairn.v1.CreateShareRequest
+	(*Share)(nil),                       // 20: cairn.v1.Share
+	(*Read)(nil),                        // 21: cairn.v1.Read
 }
 var file_cairn_v1_backup_proto_depIdxs = []int32{
-	16, // 0: cairn.v1.CreateBackupRequest.mutation:type_name -> cairn.v1.Mutation
+	17, // 0: cairn.v1.CreateBackupRequest.mutation:type_name -> cairn.v1.Mutation
 	0,  // 1: cairn.v1.CreateBackupResponse.backup:type_name -> cairn.v1.Backup
-	17, // 2: cairn.v1.CreateBackupResponse.task:type_name -> cairn.v1.Task
+	18, // 2: cairn.v1.CreateBackupResponse.task:type_name -> cairn.v1.Task
 	0,  // 3: cairn.v1.ListBackupsResponse.backups:type_name -> cairn.v1.Backup
-	16, // 4: cairn.v1.DeleteBackupRequest.mutation:type_name -> cairn.v1.Mutation
-	16, // 5: cairn.v1.RestoreBackupRequest.mutation:type_name -> cairn.v1.Mutation
+	17, // 4: cairn.v1.DeleteBackupRequest.mutation:type_name -> cairn.v1.Mutation
+	17, // 5: cairn.v1.RestoreBackupRequest.mutation:type_name -> cairn.v1.Mutation
 	0,  // 6: cairn.v1.RestoreBackupRequest.backup:type_name -> cairn.v1.Backup
-	18, // 7: cairn.v1.RestoreBackupRequest.attributes:type_name -> cairn.v1.CreateShareRequest
-	19, // 8: cairn.v1.RestoreBackupResponse.share:type_name -> cairn.v1.Share
-	17, // 9: cairn.v1.RestoreBackupResponse.task:type_name -> cairn.v1.Task
-	16, // 10: cairn.v1.PlanBackupsRequest.mutation:type_name -> cairn.v1.Mutation
-	9,  // 11: cairn.v1.PlanBackupsResponse.plan:type_name -> cairn.v1.BackupPlan
-	20, // 12: cairn.v1.ListBackupPlansRequest.read:type_name -> cairn.v1.Read
-	9,  // 13: cairn.v1.ListBackupPlansResponse.plans:type_name -> cairn.v1.BackupPlan
-	1,  // 14: cairn.v1.BackupService.CreateBackup:input_type -> cairn.v1.CreateBackupRequest
-	3,  // 15: cairn.v1.BackupService.ListBackups:input_type -> cairn.v1.ListBackupsRequest
-	5,  // 16: cairn.v1.BackupService.DeleteBackup:input_type -> cairn.v1.DeleteBackupRequest
-	7,  // 17: cairn.v1.BackupService.RestoreBackup:input_type -> cairn.v1.RestoreBackupRequest
-	10, // 18: cairn.v1.BackupService.PlanBackups:input_type -> cairn.v1.PlanBackupsRequest
-	12, // 19: cairn.v1.BackupService.ListBackupPlans:input_type -> cairn.v1.ListBackupPlansRequest
-	14, // 20: cairn.v1.BackupService.GetMemberRepository:input_type -> cairn.v1.GetMemberRepositoryRequest
-	2,  // 21: cairn.v1.BackupService.CreateBackup:output_type -> cairn.v1.CreateBackupResponse
-	4,  // 22: cairn.v1.BackupService.ListBackups:output_type -> cairn.v1.ListBackupsResponse
-	6,  // 23: cairn.v1.BackupService.DeleteBackup:output_type -> cairn.v1.DeleteBackupResponse
-	8,  // 24: cairn.v1.BackupService.RestoreBackup:output_type -> cairn.v1.RestoreBackupResponse
-	11, // 25: cairn.v1.BackupService.PlanBackups:output_type -> cairn.v1.PlanBackupsResponse
-	13, // 26: cairn.v1.BackupService.ListBackupPlans:output_type -> cairn.v1.ListBackupPlansResponse
-	15, // 27: cairn.v1.BackupService.GetMemberRepository:output_type -> cairn.v1.GetMemberRepositoryResponse
-	21, // [21:28] is the sub-list for method output_type
-	14, // [14:21] is the sub-list for method input_type
-	14, // [14:14] is the sub-list for extension type_name
-	14, // [14:14] is the sub-list for extension extendee
-	0,  // [0:14] is the sub-list for field type_name
+	19, // 7: cairn.v1.RestoreBackupRequest.attributes:type_name -> cairn.v1.CreateShareRequest
+	20, // 8: cairn.v1.RestoreBackupResponse.share:type_name -> cairn.v1.Share
+	18, // 9: cairn.v1.RestoreBackupResponse.task:type_name -> cairn.v1.Task
+	10, // 10: cairn.v1.BackupPlan.runs:type_name -> cairn.v1.BackupRuns
+	17, // 11: cairn.v1.PlanBackupsRequest.mutation:type_name -> cairn.v1.Mutation
+	9,  // 12: cairn.v1.PlanBackupsResponse.plan:type_name -> cairn.v1.BackupPlan
+	21, // 13: cairn.v1.ListBackupPlansRequest.read:type_name -> cairn.v1.Read
+	9,  // 14: cairn.v1.ListBackupPlansResponse.plans:type_name -> cairn.v1.BackupPlan
+	1,  // 15: cairn.v1.BackupService.CreateBackup:input_type -> cairn.v1.CreateBackupRequest
+	3,  // 16: cairn.v1.BackupService.ListBackups:input_type -> cairn.v1.ListBackupsRequest
+	5,  // 17: cairn.v1.BackupService.DeleteBackup:input_type -> cairn.v1.DeleteBackupRequest
+	7,  // 18: cairn.v1.BackupService.RestoreBackup:input_type -> cairn.v1.RestoreBackupRequest
+	11, // 19: cairn.v1.BackupService.PlanBackups:input_type -> cairn.v1.PlanBackupsRequest
+	13, // 20: cairn.v1.BackupService.ListBackupPlans:input_type -> cairn.v1.ListBackupPlansRequest
+	15, // 21: cairn.v1.BackupService.GetMemberRepository:input_type -> cairn.v1.GetMemberRepositoryRequest
+	2,  // 22: cairn.v1.BackupService.CreateBackup:output_type -> cairn.v1.CreateBackupResponse
+	4,  // 23: cairn.v1.BackupService.ListBackups:output_type -> cairn.v1.ListBackupsResponse
+	6,  // 24: cairn.v1.BackupService.DeleteBackup:output_type -> cairn.v1.DeleteBackupResponse
+	8,  // 25: cairn.v1.BackupService.RestoreBackup:output_type -> cairn.v1.RestoreBackupResponse
+	12, // 26: cairn.v1.BackupService.PlanBackups:output_type -> cairn.v1.PlanBackupsResponse
+	14, // 27: cairn.v1.BackupService.ListBackupPlans:output_type -> cairn.v1.ListBackupPlansResponse
+	16, // 28: cairn.v1.BackupService.GetMemberRepository:output_type -> cairn.v1.GetMemberRepositoryResponse
+	22, // [22:29] is the sub-list for method output_type
+	15, // [15:22] is the sub-list for method input_type
+	15, // [15:15] is the sub-list for extension type_name
+	15, // [15:15] is the sub-list for extension extendee
+	0,  // [0:15] is the sub-list for field type_name
 }
 
 func init() { file_cairn_v1_backup_proto_init() }
@@ -1379,7 +1510,7 @@ func file_cairn_v1_backup_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cairn_v1_backup_proto_rawDesc), len(file_cairn_v1_backup_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   16,
+			NumMessages:   17,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -1190,7 +1190,9 @@ type Schedule struct {
 	// When the schedule last took a snapshot of the share or group (RFC 3339).
 	LastAt string `protobuf:"bytes,6,opt,name=last_at,json=lastAt,proto3" json:"last_at,omitempty"`
 	// When the schedule takes the next snapshot (RFC 3339).
-	NextAt        string `protobuf:"bytes,7,opt,name=next_at,json=nextAt,proto3" json:"next_at,omitempty"`
+	NextAt string `protobuf:"bytes,7,opt,name=next_at,json=nextAt,proto3" json:"next_at,omitempty"`
+	// ID of the share or group; empty for a type.
+	TargetId      string `protobuf:"bytes,8,opt,name=target_id,json=targetId,proto3" json:"target_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1270,6 +1272,13 @@ func (x *Schedule) GetLastAt() string {
 func (x *Schedule) GetNextAt() string {
 	if x != nil {
 		return x.NextAt
+	}
+	return ""
+}
+
+func (x *Schedule) GetTargetId() string {
+	if x != nil {
+		return x.TargetId
 	}
 	return ""
 }
@@ -2169,7 +2178,7 @@ const file_cairn_v1_snapshot_proto_rawDesc = "" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
 	"\x06object\x18\x02 \x01(\tR\x06object\x12\x14\n" +
 	"\x05event\x18\x03 \x01(\x04R\x05event\x12\"\n" +
-	"\x04task\x18\x04 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\xaa\x01\n" +
+	"\x04task\x18\x04 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\xc7\x01\n" +
 	"\bSchedule\x12\x16\n" +
 	"\x06target\x18\x01 \x01(\tR\x06target\x12\x18\n" +
 	"\aproject\x18\x02 \x01(\tR\aproject\x12\x12\n" +
@@ -2177,7 +2186,8 @@ const file_cairn_v1_snapshot_proto_rawDesc = "" +
 	"\x04keep\x18\x04 \x01(\tR\x04keep\x12\x12\n" +
 	"\x04type\x18\x05 \x01(\tR\x04type\x12\x17\n" +
 	"\alast_at\x18\x06 \x01(\tR\x06lastAt\x12\x17\n" +
-	"\anext_at\x18\a \x01(\tR\x06nextAt\"\x9e\x01\n" +
+	"\anext_at\x18\a \x01(\tR\x06nextAt\x12\x1b\n" +
+	"\ttarget_id\x18\b \x01(\tR\btargetId\"\x9e\x01\n" +
 	"\x12SetScheduleRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x16\n" +
 	"\x06target\x18\x02 \x01(\tR\x06target\x12\x18\n" +

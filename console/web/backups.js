@@ -1,0 +1,61 @@
+// The backups in all repositories, and the actions that create, restore and delete them.
+
+import { actionButton, defineActions } from './act.js';
+import { bareName, projectFlag, shareArg } from './command.js';
+import { h } from './dom.js';
+import { nameField } from './fields.js';
+import { formatSize, formatTime } from './format.js';
+import { actionsColumn, asRows, createListPage, projectColumn } from './listpage.js';
+import { repositoryOptions } from './lookup.js';
+import { withKind } from './parts.js';
+
+const renderStarted = () => h('p', {}, 'The task has started. ', h('a', { href: '#/tasks' }, 'Tasks'), ' shows its progress.');
+
+const backupArgs = on => [on.repository, `${shareArg(on)}@${on.backup}`];
+
+export const actions = defineActions('backup', {
+  create: {
+    minRole: 'member', label: 'Back up', call: 'BackupService/CreateBackup',
+    title: on => `Back up ${on.name}`,
+    fields: async () => [{ name: 'repository', label: 'Repository', options: await repositoryOptions(), autofocus: true }],
+    request: (on, { repository }) => ({ share: on.id, repository, noWait: true }),
+    cliArgs: (on, { repository }) => ['backup', 'create', shareArg(on), '--to', repository, ...on.flags],
+    after: renderStarted,
+  },
+  restore: {
+    minRole: 'member', label: 'Restore', call: 'BackupService/RestoreBackup',
+    title: on => `Restore backup ${on.backup} of ${on.name}`,
+    about: 'The backup becomes a new share or volume, without access rules. Nothing is overwritten.',
+    fields: on => [nameField('New name', { value: `${bareName(on)}-restored` })],
+    request: (on, { name }) => ({ repository: on.repository, id: on.backup, project: on.project, name, noWait: true }),
+    cliArgs: (on, { name }) => ['backup', 'restore', ...backupArgs(on), '--as', name || 'NAME', ...on.flags],
+    after: renderStarted,
+  },
+  delete: {
+    minRole: 'member', label: 'Delete', call: 'BackupService/DeleteBackup',
+    title: on => `Delete backup ${on.backup} of ${on.name}`,
+    risk: () => 'A deleted backup cannot be restored',
+    request: on => ({ repository: on.repository, id: on.backup }),
+    cliArgs: on => ['backup', 'delete', ...backupArgs(on), ...on.flags],
+  },
+});
+
+export const list = createListPage({
+  name: 'Backups', noun: 'backup', words: ['backup', 'list'], empty: 'No backups were found. Create one on the page of a share or volume.', descending: true,
+  calls: () => [],
+  lookup: project => ({ call: 'BackupService/ListBackups', request: { project }, repeatOn: 'backup.' }),
+  source: ([{ value }]) => asRows(value?.backups ?? [], Boolean(value)),
+  notices: ([{ value }]) => (value?.warnings ?? []).map(warning => h('p', { class: 'fault', role: 'alert' }, warning)),
+  columns: session => [
+    { name: 'Created', value: row => row.createdAt, cell: row => h('time', { datetime: row.createdAt }, formatTime(row.createdAt)) },
+    { name: 'Of', value: row => withKind(row.share) },
+    projectColumn(session),
+    { name: 'Repository', value: row => row.repository },
+    { name: 'ID', value: row => row.id },
+    { name: 'Origin', value: row => (row.scheduled ? 'schedule' : 'manual') },
+    { name: 'Size', value: row => Number(row.size ?? 0), cell: row => formatSize(row.size), number: true },
+    actionsColumn(row => [actions.restore, actions.delete].map(action => actionButton(session, action, {
+      name: withKind(row.share), backup: row.id, repository: row.repository, project: row.project, flags: projectFlag(session, row.project),
+    }))),
+  ],
+});

@@ -1,0 +1,37 @@
+// Fields that several dialogs have.
+
+import { hasOneProject } from './command.js';
+import { projectOptions } from './lookup.js';
+
+export const units = { MiB: 2 ** 20, GiB: 2 ** 30, TiB: 2 ** 40 };
+
+/** @param {string[]} names */
+export const asOptions = names => names.map(name => [name, name]);
+
+export const nameField = (label, more = {}) => ({ name: 'name', label, required: true, pattern: '[\\w.\\-]+', autofocus: true, ...more });
+
+export const descriptionField = (value = '') => ({ name: 'description', label: 'Description', value });
+
+// sizeFields returns the fields for a size, set to at least the given bytes.
+export function sizeFields(bytes, more = {}) {
+  const unit = Object.keys(units).findLast(one => bytes % units[one] === 0) ?? 'MiB';
+  return [
+    { name: 'amount', label: 'Size', type: 'number', min: 0, step: 'any', value: Math.ceil(bytes / units[unit]), required: true, ...more },
+    { name: 'unit', label: 'Unit', value: unit, options: asOptions(Object.keys(units)) },
+  ];
+}
+
+export const sizeInBytes = ({ amount, unit }) => String(Math.ceil(Number(amount) * units[unit]));
+
+/**
+ * projectField offers the projects in which the user is a member, or is false if there is no choice.
+ * @param {import('./login.js').Session} session
+ */
+export const projectField = async session => !hasOneProject(session) &&
+  { name: 'project', label: 'Project', value: session.project || 'default', options: await projectOptions(session) };
+
+/**
+ * splitWords splits a field that holds several names.
+ * @param {string} text
+ */
+export const splitWords = text => text.split(/[\s,]+/).filter(Boolean);

@@ -1,0 +1,127 @@
+// Schedules of snapshots and of backups: their page, their actions, and their section on the page of
+// a share or group.
+
+import { actionButton, defineActions, hasRole } from './act.js';
+import { kindName, projectFlag, shareArg } from './command.js';
+import { h } from './dom.js';
+import { formatError, formatTime } from './format.js';
+import { actionsColumn, asRows, createListPage, projectColumn } from './listpage.js';
+import { repositoryOptions } from './lookup.js';
+import { renderTable, resourceLink, statusMark, withKind } from './parts.js';
+
+const overdueAfter = 60_000; // milliseconds
+
+const scheduleFields = (on, when, keep) => [
+  { name: 'when', label: 'When', value: on.when ?? when, required: true, autofocus: true, hint: 'an interval such as 15m, 1h, 1d or 1w, or a cron expression such as 30 2 * * *' },
+  { name: 'keep', label: 'Keep', value: on.keep ?? keep, hint: 'a number, or a rule such as 24x1h,14x1d: the newest of each of the last 24 hours and 14 days' },
+];
+
+const targetOf = on => ({ target: ['share', 'volume'].includes(kindName(on)) ? on.id : on.name, project: on.project });
+
+/** @type {import('./act.js').Action} */
+const snapshots = {
+  minRole: 'member', label: 'Schedule snapshots', call: 'SnapshotService/SetSchedule',
+  title: on => `Schedule snapshots of ${on.name}`,
+  about: 'The schedule deletes only snapshots that it took. When: never exempts a share from the schedule of its type.',
+  fields: on => scheduleFields(on, '1h', '24x1h,14x1d'),
+  request: (on, { when, keep }) => ({ ...targetOf(on), when, keep: when === 'never' ? '' : keep }),
+  cliArgs: (on, { when, keep }) => ['schedule', 'set', shareArg(on), when, ...(when === 'never' ? [] : ['--keep', keep || 'RULE']), ...on.flags],
+};
+
+/** @type {import('./act.js').Action} */
+const backups = {
+  minRole: 'operator', label: 'Schedule backups', call: 'BackupService/PlanBackups',
+  title: on => `Schedule backups of ${on.name}`,
+  about: 'The schedule deletes only backups that it created.',
+  fields: async on => [...scheduleFields(on, '1d', '14x1d,8x1w'), { name: 'repository', label: 'Repository', value: on.repository, options: await repositoryOptions() }],
+  request: (on, { when, keep, repository }) => ({ share: on.id, when, keep, repository }),
+  cliArgs: (on, { when, keep, repository }) => ['backup', 'schedule', shareArg(on), when, '--keep', keep || 'RULE', '--to', repository, ...on.flags],
+};
+
+export const actions = defineActions('schedule', {
+  snapshots,
+  backups,
+  editSnapshots: { ...snapshots, label: 'Edit', title: on => `Edit the snapshot schedule of ${on.name}` },
+  editBackups: { ...backups, label: 'Edit', title: on => `Edit the backup schedule of ${on.name}` },
+  stopSnapshots: {
+    minRole: 'member', label: 'Remove', call: 'SnapshotService/SetSchedule',
+    title: on => `Remove the snapshot schedule of ${on.name}`,
+    about: 'The snapshots are retained.',
+    request: targetOf,
+    cliArgs: on => ['schedule', 'delete', shareArg(on), ...on.flags],
+  },
+  stopBackups: {
+    minRole: 'operator', label: 'Remove', call: 'BackupService/PlanBackups',
+    title: on => `Remove the backup schedule of ${on.name}`,
+    about: 'The backups are retained.',
+    request: on => ({ share: on.id }),
+    cliArgs: on => ['backup', 'schedule', shareArg(on), 'never', ...on.flags],
+  },
+});
+
+// A row describes a schedule of either kind. runs is absent while a backup repository is being read.
+export const snapshotRow = ({ target, targetId, project, when, keep, type, lastAt, nextAt }) => ({
+  kind: 'snapshots', name: target, id: targetId, project, when, keep, type, runs: { lastAt, nextAt },
+});
+
+export const backupRow = ({ share, shareId, project, when, keep, repository, failure, runs }) => ({
+  kind: 'backups', name: withKind(share), id: shareId, project, when, keep, repository, failure, runs,
+});
+
+const describeKind = row => (row.repository ? `backups to ${row.repository}` : row.type ? `snapshots, from type ${row.type}` : 'snapshots');
+
+const renderProblem = (state, message) => message && [' ', statusMark('bad', state), h('p', { class: 'small' }, formatError(message))];
+
+// renderLast shows the last success, or the placeholder if the repository has not been read.
+function renderLast({ id, runs, failure }, placeholder) {
+  if (!id) return ''; // the schedule of a type
+  return [
+    !runs ? placeholder : runs.error ? 'unknown' : runs.lastAt ? formatTime(runs.lastAt) : 'none yet',
+    renderProblem('failing', failure) || renderProblem('unreadable', runs?.error),
+  ];
+}
+
+function renderNext({ runs }) {
+  if (!runs?.nextAt) return '';
+  return Date.now() - Date.parse(runs.nextAt) > overdueAfter ? statusMark('busy', `due since ${formatTime(runs.nextAt)}`) : formatTime(runs.nextAt);
+}
+
+function renderButtons(session, { kind, name, id, project, when, keep, repository, type }) {
+  if (!id && !hasRole(session, 'admin')) return []; // the schedule of a type
+  const on = { name, id, project, when, keep, repository, flags: projectFlag(session, project) };
+  return (kind === 'backups' ? [actions.editBackups, actions.stopBackups] : [actions.editSnapshots, !type && actions.stopSnapshots]).map(action => action && actionButton(session, action, on));
+}
+
+// renderSchedules shows the schedules of one share or group.
+export function renderSchedules(session, rows) {
+  if (!rows.length) return h('p', { class: 'empty' }, 'No schedule yet.');
+  return renderTable('Schedules', ['Takes', 'When', 'Keep', 'Last success', 'Next run', 'Actions'], rows.map(row => [
+    describeKind(row), row.when, row.keep, renderLast(row, h('a', { href: '#/schedules' }, 'see Schedules')), renderNext(row), renderButtons(session, row)]));
+}
+
+export const schedulesCall = request => ({ call: 'SnapshotService/ListSchedules', request: { ...request, read: { stale: true } }, key: ['project', 'target'] });
+
+// backupPlansCalls returns the call for backup schedules, which only operators may list.
+export const backupPlansCalls = session => (hasRole(session, 'operator') ? [{ call: 'BackupService/ListBackupPlans', request: { project: '*', read: { stale: true } } }] : []);
+
+export const list = createListPage({
+  name: 'Schedules', noun: 'schedule', words: ['schedule', 'list'], empty: 'There is no schedule yet. Add one on the page of a share, volume or group, or to a type.',
+  calls: (project, session) => [schedulesCall({ project }), ...backupPlansCalls(session)],
+  lookup: (project, session) => hasRole(session, 'operator') &&
+    { call: 'BackupService/ListBackupPlans', request: { project, readRepositories: true, read: { stale: true } }, repeatOn: 'backup.' },
+  source([listed, plans, read]) {
+    const runs = new Map((read?.value?.plans ?? []).map(plan => [`${plan.shareId} ${plan.repository}`, plan.runs]));
+    const planned = (plans?.value?.plans ?? []).map(plan => backupRow({ ...plan, runs: runs.get(`${plan.shareId} ${plan.repository}`) }));
+    return asRows([...[...listed.rows.values()].map(snapshotRow), ...planned], listed.whole);
+  },
+  columns: session => [
+    { name: 'For', value: row => row.name, cell: row => resourceLink(row.name, row.id) },
+    projectColumn(session),
+    { name: 'Takes', value: describeKind },
+    { name: 'When', value: row => row.when },
+    { name: 'Keep', value: row => row.keep ?? '' },
+    { name: 'Last success', value: row => (row.failure ? ' failing' : row.runs?.lastAt ?? ''), cell: row => renderLast(row, 'reading …') },
+    { name: 'Next run', value: row => row.runs?.nextAt ?? '', cell: renderNext },
+    actionsColumn(row => renderButtons(session, row)),
+  ],
+});

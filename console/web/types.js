@@ -1,0 +1,96 @@
+// The types of shares and volumes.
+
+import { actionButton, defineActions, hasRole } from './act.js';
+import { bareName, flag } from './command.js';
+import { h } from './dom.js';
+import { descriptionField, nameField, splitWords } from './fields.js';
+import { actionsColumn, asRows, createListPage } from './listpage.js';
+import { actions as scheduleActions } from './schedules.js';
+
+const specLines = specs => Object.entries(specs ?? {}).map(([key, value]) => `${key}=${value}`).sort();
+
+/**
+ * parseSpecs parses lines of KEY=VALUE. A line without a value gets an empty one, so that the API rejects it.
+ * @param {string} text
+ */
+const parseSpecs = text => Object.fromEntries(text.split('\n').filter(line => line.trim()).map(line => {
+  const [key, ...value] = line.split('=');
+  return [key.trim(), value.join('=').trim()];
+}));
+
+const repeatFlag = (name, values) => values.flatMap(value => [name, value]);
+
+const typeFields = type => [
+  descriptionField(type.description),
+  {
+    name: 'specs', label: 'Specs', type: 'textarea', value: specLines(type.specs).join('\n'),
+    hint: 'one KEY=VALUE on each line, such as replication_type=dr, failover=auto, default_replicas=2 or driver=zfs',
+  },
+  { name: 'private', type: 'checkbox', label: 'Offer it only to the projects below', checked: type.private },
+  { name: 'projects', label: 'Projects', value: (type.projects ?? []).join(', ') },
+];
+
+// changes returns only what the user has changed, which preserves the concurrent changes of others.
+function changes({ specs: oldSpecs = {}, projects: oldProjects = [], ...old }, values) {
+  const specs = parseSpecs(values.specs), projects = splitWords(values.projects);
+  return {
+    description: values.description === (old.description ?? '') ? undefined : values.description,
+    private: values.private === Boolean(old.private) ? undefined : values.private,
+    setSpecs: Object.fromEntries(Object.entries(specs).filter(([key, value]) => oldSpecs[key] !== value)),
+    removeSpecs: Object.keys(oldSpecs).filter(key => !Object.hasOwn(specs, key)),
+    addProjects: projects.filter(name => !oldProjects.includes(name)),
+    removeProjects: oldProjects.filter(name => !projects.includes(name)),
+  };
+}
+
+export const actions = defineActions('type', {
+  create: {
+    minRole: 'admin', label: 'Create', call: 'TypeService/CreateType',
+    title: () => 'Create a type',
+    fields: () => [
+      nameField('Name'), { name: 'format', label: 'For', options: [['files', 'shares'], ['block', 'volumes']] },
+      ...typeFields({ specs: { snapshot_support: true, create_share_from_snapshot_support: true, revert_to_snapshot_support: true } }),
+    ],
+    request: (_, { specs, projects, ...type }) => ({ type: { ...type, specs: parseSpecs(specs), projects: splitWords(projects) } }),
+    cliArgs: (_, values) => [
+      'type', 'create', values.name || 'NAME', '--format', values.format, ...flag('--description', values.description),
+      ...repeatFlag('--spec', specLines(parseSpecs(values.specs))), ...flag('--private', values.private), ...repeatFlag('--allow', splitWords(values.projects))],
+  },
+  edit: {
+    minRole: 'admin', label: 'Edit', call: 'TypeService/UpdateType',
+    title: on => `Edit ${on.name}`,
+    fields: on => typeFields(on.type),
+    request: (on, values) => ({ type: on.type.id, ...changes(on.type, values) }),
+    cliArgs(on, values) {
+      const { setSpecs, removeSpecs, addProjects, removeProjects, ...plain } = changes(on.type, values);
+      return [
+        'type', 'set', bareName(on), ...Object.entries(plain).filter(([, value]) => value !== undefined).map(([name, value]) => `--${name}=${value}`),
+        ...repeatFlag('--spec', specLines(setSpecs)), ...repeatFlag('--remove', removeSpecs), ...repeatFlag('--allow', addProjects), ...repeatFlag('--deny', removeProjects)];
+    },
+  },
+  delete: {
+    minRole: 'admin', label: 'Delete', call: 'TypeService/DeleteType',
+    title: on => `Delete ${on.name}`,
+    about: 'A type that a share or volume has cannot be deleted.',
+    request: on => ({ name: on.type.id }),
+    cliArgs: on => ['type', 'delete', bareName(on)],
+  },
+});
+
+// A built-in type has its name as its ID until a share uses it, and cannot be changed before.
+const isStored = type => type.id !== type.name;
+
+export const list = createListPage({
+  name: 'Types', noun: 'type', words: ['type', 'list'], empty: 'There is no type.', hasProjects: false, create: [actions.create, {}],
+  calls: () => [{ call: 'TypeService/ListTypes', request: { includeBuiltIn: true, read: { stale: true } } }],
+  source: ([{ value }]) => asRows(value?.types ?? [], Boolean(value)),
+  columns: session => [
+    { name: 'Name', value: row => row.name, cell: row => [row.name, h('p', { class: 'small' }, row.description)] },
+    { name: 'For', value: row => (row.format === 'block' ? 'volumes' : 'shares') },
+    { name: 'Specs', value: row => specLines(row.specs).join(' '), cell: row => h('ul', { class: 'small' }, specLines(row.specs).map(line => h('li', {}, line))) },
+    { name: 'Offered to', value: row => (row.private ? (row.projects ?? []).join(', ') || 'selected projects' : 'all projects') },
+    hasRole(session, 'admin') && actionsColumn(type => (isStored(type)
+      ? [actions.edit, scheduleActions.snapshots, actions.delete].map(action => actionButton(session, action, { name: `type/${type.name}`, type, flags: [] }))
+      : 'built in, not used yet')),
+  ],
+});
