@@ -21,6 +21,8 @@ const (
 	// actionTimeout is the timeout for a mutating call. The page may retry, because an idempotency
 	// token ensures that each change is applied once.
 	actionTimeout = 20 * time.Second
+	// repositoryTimeout applies to calls that wait for restic. A deletion prunes the repository.
+	repositoryTimeout = 10 * time.Minute
 	// maxCallBytes limits the size of the request body of one call.
 	maxCallBytes = 64 << 10
 )
@@ -119,6 +121,15 @@ func (a callRequest) parse(allowed []string) (method string, request proto.Messa
 	return method, request, responseType, nil
 }
 
+func timeoutFor(method string) time.Duration {
+	switch method {
+	case pb.BackupService_DeleteBackup_FullMethodName, pb.BackupService_ListBackupPlans_FullMethodName,
+		pb.BackupService_ListBackups_FullMethodName, pb.BackupService_RestoreBackup_FullMethodName:
+		return repositoryTimeout
+	}
+	return actionTimeout
+}
+
 // handleCall makes one API call as the logged-in user. It returns API errors in the body of a
 // response with status 200.
 func (c *Console) handleCall(w http.ResponseWriter, r *http.Request) {
@@ -138,7 +149,7 @@ func (c *Console) handleCall(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	ctx, api := c.apiConnForUser(r, s.Person)
-	ctx, cancel := context.WithTimeout(ctx, actionTimeout)
+	ctx, cancel := context.WithTimeout(ctx, timeoutFor(method))
 	defer cancel()
 	result := responseType.New().Interface()
 	if err := api.Invoke(ctx, method, request, result); err != nil {

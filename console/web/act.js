@@ -61,8 +61,8 @@ export const actionButton = (session, action, on) => [on].flat().every(target =>
   h('button', { type: 'button', class: 'act', 'data-act': action.name, 'data-on': JSON.stringify(on), 'aria-label': titleOf(action, on) }, action.label);
 
 // callAPI makes an API call as the logged-in user. It resolves to {answer} or {error}.
-export async function callAPI(call, request) {
-  const answer = await fetch('call', { method: 'POST', body: JSON.stringify({ call, request }) }).then(reply => reply.json())
+export async function callAPI(call, request, signal = null) {
+  const answer = await fetch('call', { method: 'POST', body: JSON.stringify({ call, request }), signal }).then(reply => reply.json())
     .catch(() => ({ error: { code: 'Unavailable', message: `${location.host} does not respond` } }));
   if (request.mutation?.token && ['Unavailable', 'DeadlineExceeded', 'Unknown'].includes(answer.error?.code)) {
     answer.error.open = true;

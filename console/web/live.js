@@ -42,15 +42,15 @@ class WatchState {
 
 // createLookup returns a function that makes a call and stores the response in state. If the call is
 // in progress, it is repeated once after a pause.
-function createLookup({ call, request }, state, redraw, isClosed) {
+function createLookup({ call, request }, state, redraw, signal) {
   let isRunning = false, isOutdated = false;
   return async () => {
     isOutdated = true;
     if (isRunning) return;
     isRunning = true;
-    while (isOutdated && !isClosed()) {
+    while (isOutdated && !signal.aborted) {
       isOutdated = false;
-      state.applyUpdate(await callAPI(call, request));
+      state.applyUpdate(await callAPI(call, request, signal));
       redraw();
       if (isOutdated) await new Promise(resolve => setTimeout(resolve, lookupPause));
     }
@@ -69,7 +69,8 @@ export function subscribe(subscription, { draw, state, ended }) {
   /** @type {WatchState[]} */
   const answers = subscription.calls.map(call => new WatchState(call.key));
   const events = new Map();
-  let source = null, frame = 0, retry = 0, closed = false;
+  let source = null, frame = 0, retry = 0;
+  const closing = new AbortController();
 
   const query = new URLSearchParams(subscription.calls.map(call => ['watch', JSON.stringify(call)]));
   for (const key of ['history', 'project', 'resource']) if (subscription[key]) query.set(key, subscription[key]);
@@ -77,17 +78,17 @@ export function subscribe(subscription, { draw, state, ended }) {
   const redraw = () => {
     frame ||= requestAnimationFrame(() => {
       frame = 0;
-      if (!closed) draw(answers, [...events.values()].reverse());
+      if (!closing.signal.aborted) draw(answers, [...events.values()].reverse());
     });
   };
 
   const { lookup } = subscription;
   if (lookup) answers.push(new WatchState());
-  const repeatLookup = lookup ? createLookup(lookup, answers.at(-1), redraw, () => closed) : () => {};
+  const repeatLookup = lookup ? createLookup(lookup, answers.at(-1), redraw, closing.signal) : () => {};
 
   const connect = () => {
     clearTimeout(retry);
-    if (closed || source || document.hidden) return;
+    if (closing.signal.aborted || source || document.hidden) return;
     source = new EventSource(`live?${query}`);
     source.addEventListener('open', () => {
       answers.forEach(answer => answer.restart());
@@ -128,15 +129,13 @@ export function subscribe(subscription, { draw, state, ended }) {
   // Browsers allow few connections per host, so a hidden page closes its stream.
   const handleVisibilityChange = () => (document.hidden ? disconnect() : connect());
 
-  document.addEventListener('visibilitychange', handleVisibilityChange);
-  document.addEventListener(changeEvent, repeatLookup);
+  document.addEventListener('visibilitychange', handleVisibilityChange, { signal: closing.signal });
+  document.addEventListener(changeEvent, repeatLookup, { signal: closing.signal });
   connect();
   return () => {
-    closed = true;
+    closing.abort();
     clearTimeout(retry);
     cancelAnimationFrame(frame);
-    document.removeEventListener('visibilitychange', handleVisibilityChange);
-    document.removeEventListener(changeEvent, repeatLookup);
     disconnect();
   };
 }
