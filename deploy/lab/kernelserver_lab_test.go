@@ -16,18 +16,23 @@ import (
 )
 
 // TestLabKernelShareServer runs a share server with the kernel's NFS server on ZFS. The kernel's
-// client keeps one file open while the server moves, loses its lease, and restarts after kill -9.
+// client keeps files open, by the share's ID and by its name, while the server moves, loses its
+// lease, and restarts after kill -9.
 func TestLabKernelShareServer(t *testing.T) {
 	c := startTenants(t, 2, "ganesha", "nfs_server = \"kernel\"\n", "shop")[0]
 	c.runCLI("pool", "freeze", "n2/data")
 	share := c.createShare("docs", "nfs")
 	m := c.mount("nfs", share.GetId(), "timeo=1200")
 	file, want := m.create("open"), "shopopen"
-	// The file is opened with O_SYNC, so each write reaches a server.
+	byName := c.mount("nfs", "shop~docs", "timeo=1200")
+	named := byName.create("named")
+	// The files are opened with O_SYNC, so each write reaches a server.
 	appendAndVerify := func(event string) {
 		t.Helper()
 		want += event
 		_, err := file.WriteString(event)
+		mustSucceed(t, err)
+		_, err = named.WriteString(event)
 		mustSucceed(t, err)
 		onServer := fmt.Sprintf("/proc/%s/root/srv/cairn/%s/open", findMountd(t), share.GetId())
 		if got := readFile(t, onServer); got != want {
@@ -60,7 +65,9 @@ func TestLabKernelShareServer(t *testing.T) {
 	c.waitForNFSPort(true)
 	appendAndVerify("restart")
 	mustSucceed(t, file.Close())
+	mustSucceed(t, named.Close())
 	m.unmount()
+	byName.unmount()
 }
 
 // findProcesses returns the IDs of the guest's processes and kernel threads with the given name.

@@ -5,6 +5,8 @@ package lab_test
 import (
 	"context"
 	"encoding/json"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -34,9 +36,12 @@ import (
 //     verifying, and a final run accepts any block with a valid checksum and offset.
 //   - Files written after a failover are verified immediately and again at the end. "after-kill" is
 //     in a sync point before the second failover, and no failover follows "after-partition".
+//
+// A second mount uses the share's name, and keeps a file open through both failovers.
 func TestLabNFSFailover(t *testing.T) {
 	s := newNFSFailover(t)
 	s.writeAndVerify("settled", "rewritten")
+	writeByName := s.openByName()
 	s.waitForStandbySyncAfter(time.Now())
 	load := s.startLoad()
 
@@ -47,6 +52,7 @@ func TestLabNFSFailover(t *testing.T) {
 	s.waitForTakeover(active, load, "kill -9", start)
 	stale.takeoverAt = time.Now()
 	s.writeAndVerify("after-kill")
+	writeByName("after-kill")
 	writtenAt := time.Now()
 	s.waitForOldNodeWriteAttempt(stale, active)
 	if table := s.nodeForServer(active).Must("exportfs", "-s"); !strings.Contains(table, strings.TrimPrefix(s.source, ":")) {
@@ -64,6 +70,7 @@ func TestLabNFSFailover(t *testing.T) {
 	s.waitForTakeover(active, load, "partition", start)
 	stale.takeoverAt = time.Now()
 	s.writeAndVerify("after-partition")
+	writeByName("after-partition")
 	s.waitForOldNodeWriteAttempt(stale, active)
 	s.net.Heal()
 	s.verifyOldNodeWasFenced(active, stale)
@@ -106,6 +113,25 @@ func newNFSFailover(t *testing.T) *nfsFailover {
 
 func (s *nfsFailover) clientNode() *netlab.Node { return s.net.Nodes[serverCount] }
 
+// openByName mounts the share by its name and opens a file. The returned function writes to that
+// file, and reads the text back through the mount by ID.
+func (s *nfsFailover) openByName() (write func(text string)) {
+	s.Helper()
+	byName := &nfsFailover{lan: s.lan, source: ":/srv/cairn/docs"}
+	dir := byName.mountShare(s.clientNode(), serviceAddress, "vers=4.2,hard,timeo=50")
+	file, err := os.OpenFile(filepath.Join(dir, "named"), os.O_WRONLY|os.O_CREATE|os.O_SYNC, 0o644)
+	mustSucceed(s.T, err)
+	s.Cleanup(func() { mustSucceed(s.T, file.Close()) })
+	return func(text string) {
+		s.Helper()
+		_, err := file.WriteAt([]byte(text), 0)
+		mustSucceed(s.T, err)
+		if got := readFile(s.T, filepath.Join(s.dir, "named")); got != text {
+			s.Errorf("the mount by ID has %q; want %q, which was written by name", got, text)
+		}
+	}
+}
+
 // waitForTakeover waits until another node serves the client's load.
 func (s *nfsFailover) waitForTakeover(old *local.Server, load *nfsLoad, fault string, start time.Time) {
 	s.Helper()
@@ -134,6 +160,9 @@ func (s *nfsFailover) verifyOldNodeWasFenced(old *local.Server, stale *staleWrit
 		tables, err := s.nodeForServer(old).Run(ctx, tool.Cmd{Name: "nft", Args: []string{"list", "tables"}})
 		return err == nil && !strings.Contains(string(tables.Stdout), "cairn_nfs"), err
 	}))
+	if left := s.nodeForServer(old).Must("sh", "-c", "exportfs -s; ls /srv/cairn"); strings.Contains(left, "docs") {
+		s.Errorf("the share's name is left on %s:\n%s", old.Name, left)
+	}
 	stale.waitForAttempts(1)
 	if late := stale.stopWriting(); late.After(stale.takeoverAt) {
 		s.Errorf("%s acknowledged a write that began %s after another server had acknowledged one", old.Name, late.Sub(stale.takeoverAt))

@@ -206,24 +206,16 @@ func (k kernel) findMount(path string) (*mounts.Mount, error) {
 // for path.
 func (k kernel) unmountWhenIdle(ctx context.Context, path string) error {
 	for pause := 2 * time.Millisecond; ; pause = min(2*pause, 200*time.Millisecond) {
-		all, err := mounts.Read(mounts.Own)
-		if err != nil {
-			return err
-		}
-		m, ok := all[path]
-		if !ok {
-			return nil
-		}
-		_, busy := k.run.Run(ctx, tool.Cmd{Name: "umount", Args: []string{"-i", deepestMount(all, path)}})
+		device, busy := k.tryUnmount(ctx, path)
 		switch {
 		case busy == nil:
-			continue // Another mount may remain at or below path.
+			return nil
 		case ctx.Err() != nil:
 			return newBusyMountError(path, ctx, busy)
 		case !isBusy(busy):
 			return busy
 		}
-		if err := k.revokeClientState(ctx, path, m.Device); err != nil {
+		if err := k.revokeClientState(ctx, path, device); err != nil {
 			return err
 		}
 		if ready, err := k.canFlushCachesNow(); err != nil {
@@ -235,6 +227,21 @@ func (k kernel) unmountWhenIdle(ctx context.Context, path string) error {
 		}
 		if sleepContext(ctx, pause) != nil {
 			return newBusyMountError(path, ctx, busy)
+		}
+	}
+}
+
+// tryUnmount unmounts everything at and below path. If an unmount fails, it also returns the device
+// that is mounted at path.
+func (k kernel) tryUnmount(ctx context.Context, path string) (mounts.Device, error) {
+	for {
+		all, err := mounts.Read(mounts.Own)
+		m, ok := all[path]
+		if err != nil || !ok {
+			return mounts.Device{}, err
+		}
+		if _, err := k.run.Run(ctx, tool.Cmd{Name: "umount", Args: []string{"-i", deepestMount(all, path)}}); err != nil {
+			return m.Device, err
 		}
 	}
 }

@@ -5,7 +5,8 @@
 // clients use the same path on every node. The ID is also the fsid, so that file handles survive a
 // move. One file in /etc/exports.d lists the exports and stores the exporter's record of its specs
 // and fences. Requests, open files and locks all pin the bind mount, so a successful unmount proves
-// that no request is in progress.
+// that no request is in progress. A share's readable name is a second bind mount, with the same
+// rules.
 //
 // The package does not know how a pool creates file systems; it only requires each root to be a
 // file system of its own. It does not start the NFS server. It checks drivers.Guard on export, not
@@ -93,10 +94,14 @@ type Exporter struct {
 	// record is the state stored in the exports file. The file is read once, and rewritten whenever
 	// it differs.
 	record  *record.Record
+	aliases aliasTable
 	written []byte // last known contents of the exports file
 	// changes counts the changes to exports and mounts. confirmed is how many of them the kernel's
 	// caches are known to reflect.
 	changes, confirmed uint64
+	// aliasRemovedAt is the value of changes after the last removal of an alias. The previous
+	// process counts as one.
+	aliasRemovedAt uint64
 	// suspended holds the names that are not exported while their mount changes.
 	suspended map[string]bool
 }
@@ -123,7 +128,8 @@ func New(config Config) (*Exporter, error) {
 		return nil, fmt.Errorf("nfs: exports file: %w", err)
 	}
 	known, damage := record.Parse(text)
-	for _, what := range damage {
+	aliases, aliasDamage := restoreAliases(text, known)
+	for _, what := range append(damage, aliasDamage...) {
 		config.Logger.Warn("nfs: exports file was changed by hand; the export of the changed line is not served until Cairn exports it again",
 			"file", config.ExportsFile, "damage", what)
 	}
@@ -131,8 +137,8 @@ func New(config Config) (*Exporter, error) {
 		config:  config,
 		kernel:  kernel{nfsd: nfsdFiles, run: config.Runner},
 		stateMu: newCtxMutex(),
-		record:  known, written: text,
-		suspended: make(map[string]bool), changes: 1,
+		record:  known, aliases: aliases, written: text,
+		suspended: make(map[string]bool), changes: 1, aliasRemovedAt: 1,
 	}, nil
 }
 
@@ -162,6 +168,15 @@ func (e *Exporter) Export(ctx context.Context, spec drivers.ExportSpec) ([]cairn
 			Preferred: i == 0 && !record.ReadOnly(spec),
 			ReadOnly:  record.ReadOnly(spec),
 		})
+	}
+	aliases, err := e.copyAliases(ctx)
+	if err != nil {
+		return nil, fmt.Errorf("export %s: %w", spec.ID, err)
+	}
+	if aliases[spec.Name] == (alias{share: record.Name(spec), isServed: true}) {
+		for _, addr := range spec.ServedAt(e.config.ServiceAddresses) {
+			locations = append(locations, cairn.ExportLocation{URL: formatHost(addr) + ":" + e.mountPath(spec.Name), ReadOnly: record.ReadOnly(spec)})
+		}
 	}
 	return locations, nil
 }
@@ -193,7 +208,7 @@ func (e *Exporter) applyExport(ctx context.Context, spec drivers.ExportSpec) err
 	if _, err := e.deviceToExport(ctx, spec); err != nil {
 		return err
 	}
-	if err := e.updateRecord(ctx, func(r *record.Record) error { return r.Put(spec) }); err != nil {
+	if err := e.updateRecord(ctx, func(r *record.Record) error { return putExport(r, spec) }); err != nil {
 		return err
 	}
 	return e.reconcileMount(ctx, name)

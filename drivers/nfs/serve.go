@@ -47,11 +47,13 @@ func (e *Exporter) lookupEntry(ctx context.Context, id drivers.ExportID) (*recor
 // reverts external changes. It updates the table even if writing the file fails with saveErr,
 // because a fence must not depend on a disk. The caller must hold stateMu.
 func (e *Exporter) applyRecordedExports(ctx context.Context) (saveErr, err error) {
-	want, err := desiredTable(e.record.Served(), e.suspended, e.config.Root, e.config.Squash)
+	served := e.record.Served()
+	e.aliases.withdrawUnwanted(served)
+	want, err := desiredTable(served, e.aliases, e.suspended, e.config.Root, e.config.Squash)
 	if err != nil {
 		return nil, err
 	}
-	saveErr = e.writeExportsFile(renderExportsFile(e.record, want))
+	saveErr = e.writeExportsFile(renderExportsFile(e.record, e.aliases, want))
 	changed, err := e.kernel.applyExportTable(ctx, e.config.Root, want)
 	if changed {
 		e.changes++
@@ -98,6 +100,9 @@ func (e *Exporter) reconcileMount(ctx context.Context, name string) error {
 		}
 		mounted = nil
 	}
+	if err := e.removeStaleAliases(ctx, name, root); err != nil {
+		return err
+	}
 	if serve {
 		if mounted == nil {
 			if err := e.mount(ctx, name, entry.Spec.Root); err != nil {
@@ -114,7 +119,11 @@ func (e *Exporter) reconcileMount(ctx context.Context, name string) error {
 	if err := e.setExportSuspended(ctx, name, false); err != nil {
 		return err
 	}
-	return e.syncKernelCaches(ctx)
+	var aliasErr error // must not keep the new rules from taking effect
+	if entry.Spec.Name != "" {
+		aliasErr = e.serveAlias(ctx, name, entry.Spec.Name, root)
+	}
+	return errors.Join(aliasErr, e.syncKernelCaches(ctx))
 }
 
 // deviceToExport returns the device of the file system to export. If the export's bind mount was
@@ -245,9 +254,13 @@ func (e *Exporter) lookupServedEntry(ctx context.Context, name string) (record.E
 
 // Exports reverts external changes to the exports file and the kernel's table, and returns the
 // recorded exports in order. An export is listed without rules if clients cannot reach it as
-// recorded: the server is down, the mount is gone, or the export is being withdrawn. Exporting it
-// again repairs it or returns the reason.
+// recorded: the server is down, the mount is gone, or the export is being withdrawn. It is listed
+// without its readable name if only that is unreachable. Exporting it again repairs it or returns
+// the reason.
 func (e *Exporter) Exports(ctx context.Context) ([]drivers.ExportSpec, error) {
+	if err := e.removeIdleAliases(ctx); err != nil {
+		e.config.Logger.Warn("nfs: cannot remove the mount of a share's former name", "error", err)
+	}
 	unlock, err := e.stateMu.lock(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("exports: %w", err)
@@ -269,6 +282,13 @@ func (e *Exporter) Exports(ctx context.Context) ([]drivers.ExportSpec, error) {
 		name := record.Name(entry.Spec)
 		if down != nil || entry.Withdrawn || e.suspended[name] || !isMountCurrent(all, e.mountPath(name), served[name].Spec) {
 			entry.Spec.Rules = nil
+		}
+		if entry.Spec.Name != "" {
+			if isCurrent, err := e.isAliasCurrent(all, entry.Spec); err != nil {
+				return nil, fmt.Errorf("exports: %w", err)
+			} else if !isCurrent {
+				entry.Spec.Name = ""
+			}
 		}
 		list = append(list, entry.Spec)
 	}

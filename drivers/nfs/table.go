@@ -24,8 +24,9 @@ type grant struct {
 // table is an export table: it maps each grant to its sorted options.
 type table map[grant][]string
 
-// desiredTable returns the export table for the served entries, except the suspended ones.
-func desiredTable(served map[string]record.Entry, suspended map[string]bool, root string, squash Squash) (table, error) {
+// desiredTable returns the export table for the served entries and their aliases, except the
+// suspended ones.
+func desiredTable(served map[string]record.Entry, aliases aliasTable, suspended map[string]bool, root string, squash Squash) (table, error) {
 	t := make(table)
 	for name, entry := range served {
 		if suspended[name] {
@@ -35,8 +36,14 @@ func desiredTable(served map[string]record.Entry, suspended map[string]bool, roo
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", name, err)
 		}
-		for _, c := range clients {
-			t[grant{filepath.Join(root, name), c.String()}] = grantOptions(name, c.Level, squashOptions(entry.Spec.Squash, squash))
+		fsids := map[string]string{name: name} // by last element of the path
+		if aliases[entry.Spec.Name] == (alias{share: name, isServed: true}) {
+			fsids[entry.Spec.Name] = aliasFSID(name, entry.Spec.Name)
+		}
+		for element, fsid := range fsids {
+			for _, c := range clients {
+				t[grant{filepath.Join(root, element), c.String()}] = grantOptions(fsid, c.Level, squashOptions(entry.Spec.Squash, squash))
+			}
 		}
 	}
 	return t, nil
@@ -47,8 +54,8 @@ func desiredTable(served map[string]record.Entry, suspended map[string]bool, roo
 // "mountpoint" exports the path only while it is mounted, so that a reboot or failed mount never
 // exposes the empty directory as a share. "no_subtree_check" keeps file handles independent of file
 // names; a whole file system needs no subtree check.
-func grantOptions(name string, level cairn.AccessLevel, squash []string) []string {
-	list := []string{"fsid=" + name, "mountpoint", "no_subtree_check", "sec=sys", "sync", string(level)}
+func grantOptions(fsid string, level cairn.AccessLevel, squash []string) []string {
+	list := []string{"fsid=" + fsid, "mountpoint", "no_subtree_check", "sec=sys", "sync", string(level)}
 	list = append(list, squash...)
 	slices.Sort(list)
 	return list
@@ -90,10 +97,11 @@ func (s Squash) exportOptions() []string {
 }
 
 // renderExportsFile returns the complete contents of the exports file.
-func renderExportsFile(r *record.Record, t table) []byte {
+func renderExportsFile(r *record.Record, aliases aliasTable, t table) []byte {
 	var out bytes.Buffer
 	out.WriteString(header)
 	out.Write(r.Lines())
+	out.Write(aliases.lines())
 	last := ""
 	for _, g := range slices.SortedFunc(maps.Keys(t), compareGrants) {
 		if g.path != last {

@@ -62,18 +62,18 @@ func TestRenderExportsFile(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		want, err := desiredTable(r.Served(), nil, "/srv/cairn", Squash(d.Cmd))
+		want, err := desiredTable(r.Served(), nil, nil, "/srv/cairn", Squash(d.Cmd))
 		if err != nil {
 			return err.Error()
 		}
-		return string(renderExportsFile(r, want))
+		return string(renderExportsFile(r, nil, want))
 	})
 }
 
 func TestDesiredTableOmitsSuspendedAndWithdrawn(t *testing.T) {
 	r := newTestRecord(t)
 	count := func(moving map[string]bool) int {
-		table, err := desiredTable(r.Served(), moving, "/srv/cairn", SquashAll)
+		table, err := desiredTable(r.Served(), nil, moving, "/srv/cairn", SquashAll)
 		if err != nil {
 			t.Fatal(err)
 		}
