@@ -68,7 +68,7 @@ func TestLabSyncVolumes(t *testing.T) {
 }
 
 // TestLabISCSIRetype converts a mounted iSCSI volume to synchronous replication and back, while
-// SQLite commits.
+// SQLite commits. It also checks the I/O figures that come from the kernel.
 func TestLabISCSIRetype(t *testing.T) {
 	s := newSyncLAN(t)
 	s.runCLI("volume", "create", "iscsi", "--size", "32MiB", "--proto", "iscsi", "--timeout", "5m")
@@ -82,6 +82,7 @@ func TestLabISCSIRetype(t *testing.T) {
 		})
 		s.logPhase("type " + volumeType)
 		if volumeType == "mirrored" {
+			s.expectActivity("", "volume/iscsi", v.dir, true)
 			s.runCLI("volume", "scrub", v.name, "--timeout", "5m")
 			if events := s.runCLI("events"); strings.Contains(events, "replica.repaired") {
 				t.Errorf("a write has bypassed the mirrors:\n%s", events)
@@ -89,6 +90,18 @@ func TestLabISCSIRetype(t *testing.T) {
 		}
 	}
 	v.unmountAndCheck()
+
+	// A volume without mirrors is measured at its logical volume, or at its dataset.
+	s.runCLI("pool", "freeze", "n3/data")
+	for node, other := range map[string]string{"n1": "n2", "n2": "n1"} {
+		s.runCLI("pool", "freeze", other+"/data")
+		v := &syncVolume{lan: s, name: "on-" + node}
+		s.runCLI("volume", "create", v.name, "--size", "32MiB", "--proto", "iscsi", "--timeout", "5m")
+		s.runCLI("pool", "thaw", other+"/data")
+		v.mountAndStartSQLite()
+		s.expectActivity("", "volume/"+v.name, v.dir, node == "n2")
+		v.unmountAndCheck()
+	}
 }
 
 func newSyncLAN(t *testing.T) *lan {

@@ -105,8 +105,9 @@ type clientMount struct {
 	mounted bool
 }
 
-// tryMount mounts the share or snapshot with the given ID, at the latest until the test ends. Its
-// calls fail after some minutes without a reply, so that a fault does not hang the test.
+// tryMount mounts the share or snapshot with the given ID or name, at the latest until the test
+// ends. Its calls fail after some minutes without a reply, so that a fault does not hang the
+// test.
 func (c *tenant) tryMount(protocol, host, id string, options ...string) (*clientMount, error) {
 	dir, err := os.MkdirTemp("/srv", "client")
 	if err != nil {

@@ -53,6 +53,7 @@ func testTenants(all []*tenant, driver string, listObjects func() string) {
 			mounts[key].write("common")
 			mounts[key].write(c.project)
 		}
+		shop.expectActivity(shop.project, protocol, mounts["shop"+protocol].dir, driver == "lvm")
 	}
 	for _, m := range mounts {
 		m.expectFiles("common", m.project)
@@ -60,6 +61,12 @@ func testTenants(all []*tenant, driver string, listObjects func() string) {
 	for c, other := range map[*tenant]*tenant{shop: web, web: shop} {
 		c.expectNoMount("No such file or directory", "nfs", tenantServer, ids[other.project+"nfs"])
 		c.expectNoMount("No such file or directory", "smb", tenantServer, ids[other.project+"smb"])
+		for _, protocol := range protocols {
+			byName := c.mount(protocol, c.project+"~"+protocol)
+			byName.expectFiles("common", c.project)
+			byName.unmount()
+			c.expectNoMount("No such file or directory", protocol, tenantServer, other.project+"~"+protocol)
+		}
 	}
 	expectSeparateFrames(shop, web)
 	shop.logPhase("the tenants are separate")
