@@ -108,6 +108,29 @@ func (tx *Tx) projectHasMemberUser(project cairn.ProjectID) bool {
 	return tx.meta.Project == project
 }
 
+// ProjectToLimit returns the Meta.Project with which a node proposes c. The state does not record
+// the roles of external users, so their projects seem to have no members. The limits for members
+// therefore apply to the scheduled snapshots of each share and group that such a user has created.
+// The proposer decides that, so that older log entries replay unchanged.
+func (v *View) ProjectToLimit(c Command) cairn.ProjectID {
+	switch c := c.(type) {
+	case *CutScheduled:
+		if share := v.Share(c.Snapshot.Share); share != nil && v.isExternalUser(share.Creator) {
+			return share.Project
+		}
+	case *CutScheduledGroup:
+		if group := v.Group(c.Snapshot.Group); group != nil && v.isExternalUser(group.Creator) {
+			return group.Project
+		}
+	}
+	return ""
+}
+
+// isExternalUser reports whether a creator is a user of OpenID Connect or of an external Keystone.
+func (v *View) isExternalUser(name string) bool {
+	return name != "" && v.User(name) == nil && v.tombstones.get(tombstoneKey(cairn.KindUser, name)) == nil
+}
+
 // projectsWithMetadataLimits returns the projects whose limits on records and metadata apply to the
 // command. The limits apply to all commands of a project member, and to scheduled snapshots,
 // because a member can set schedules.

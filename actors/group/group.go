@@ -167,7 +167,8 @@ func errorToFault(cause error) cairn.Fault {
 func (a *Actor) propose(ctx context.Context, c fsm.Command) (rejected, err error) {
 	ctx, cancel := a.withScaledTimeout(ctx, callTimeout)
 	defer cancel()
-	result, err := a.Applier.Apply(ctx, fsm.Meta{At: a.Now().UnixNano(), Actor: "node/" + string(a.Node)}, c)
+	meta := fsm.Meta{At: a.Now().UnixNano(), Actor: "node/" + string(a.Node), Project: a.Viewer.View().ProjectToLimit(c)}
+	result, err := a.Applier.Apply(ctx, meta, c)
 	return result.Err, err
 }
 

@@ -1,6 +1,7 @@
 package group
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -93,4 +94,23 @@ func TestFailedScheduledSnapshotIsRetried(t *testing.T) {
 		t.Errorf("while a node is down the actor is requeued after %s", again)
 	}
 	f.wantSnapshots("while a node is down", "group-20261222-0130=available")
+}
+
+// TestRecordLimitStopsScheduleOfExternalUser uses a project that has no stored member.
+func TestRecordLimitStopsScheduleOfExternalUser(t *testing.T) {
+	f := newFixture(t)
+	f.mustApply(&fsm.CreateShare{Replicas: []fsm.Placement{{ID: "r-site", Pool: "n1/data"}}, Share: cairn.Share{
+		ID: "site", Project: cairn.DefaultProject, Name: "site", Format: cairn.FormatFiles, Protocol: cairn.ProtocolWebDAV, Type: cairn.DefaultType, Size: 1 << 20,
+	}})
+	f.reportReplicasConverged()
+	result := f.apply(fsm.Meta{At: 1, Actor: "user/oidc:ann", Creator: "oidc:ann"},
+		&fsm.CreateGroup{Group: cairn.Group{ID: "external", Project: cairn.DefaultProject, Name: "web"}, Members: []cairn.ShareID{"site"}})
+	if result.Err != nil {
+		t.Fatal(result.Err)
+	}
+	f.mustApply(&fsm.ChangeQuota{Project: cairn.DefaultProject, Records: new(cairn.MakeOwnLimit(5))},
+		&fsm.SetSchedule{Group: "external", Schedule: cairn.Schedule{When: "1h", Keep: "2"}})
+	if outcome, err := f.newActor("n1").Reconcile(t.Context(), "external"); err != nil || !errors.Is(outcome.Blocked, cairn.ErrQuota) {
+		t.Errorf("blocked by %v, %v; want ErrQuota", outcome.Blocked, err)
+	}
 }

@@ -103,6 +103,7 @@ func (a *Actor) readView(ctx context.Context) (*fsm.View, error) {
 func (a *Actor) propose(ctx context.Context, c fsm.Command) (rejected, err error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout*time.Duration(max(1, a.Patience)))
 	defer cancel()
-	result, err := a.Applier.Apply(ctx, fsm.Meta{At: a.Now().UnixNano(), Actor: "node/" + string(a.Node)}, c)
+	meta := fsm.Meta{At: a.Now().UnixNano(), Actor: "node/" + string(a.Node), Project: a.Viewer.View().ProjectToLimit(c)}
+	result, err := a.Applier.Apply(ctx, meta, c)
 	return result.Err, err
 }

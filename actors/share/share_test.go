@@ -220,3 +220,27 @@ func TestShareActorWakesOnlyOnActiveNode(t *testing.T) {
 		}
 	}
 }
+
+// TestRecordLimitStopsSchedulesOfExternalUsers uses a project that has no stored member.
+func TestRecordLimitStopsSchedulesOfExternalUsers(t *testing.T) {
+	for creator, want := range map[string]error{"oidc:ann": cairn.ErrQuota, "admin": nil, "deleted": nil, "": nil} {
+		t.Run("creator "+creator, func(t *testing.T) {
+			f := newFixture(t)
+			f.mustApply(&fsm.CreateUser{User: cairn.User{Name: "deleted", Role: cairn.UserOperator, Serial: "02"}}, &fsm.DeleteUser{Name: "deleted"})
+			result, err := f.Apply(t.Context(), fsm.Meta{At: f.now.UnixNano(), Actor: "user/" + creator, Creator: creator}, &fsm.CreateShare{
+				Share:    cairn.Share{ID: "w", Project: "web", Name: "docs", Format: cairn.FormatFiles, Protocol: cairn.ProtocolWebDAV, Type: cairn.DefaultType, Size: 1 << 20},
+				Replicas: []fsm.Placement{{ID: "r3", Pool: "n1/data"}},
+			})
+			if err := errors.Join(err, result.Err); err != nil {
+				t.Fatal(err)
+			}
+			f.reportReplicasConverged()
+			f.mustApply(&fsm.ChangeQuota{Project: "web", Records: new(cairn.MakeOwnLimit(1))},
+				&fsm.SetSchedule{Share: "w", Schedule: cairn.Schedule{When: "1h", Keep: "2"}})
+			outcome, err := f.first.Reconcile(t.Context(), "w")
+			if taken := f.View().Footprint("web").Records > 1; err != nil || !errors.Is(outcome.Blocked, want) || taken != (want == nil) {
+				t.Errorf("snapshot taken: %t, blocked by %v, %v; want %v", taken, outcome.Blocked, err, want)
+			}
+		})
+	}
+}
