@@ -96,7 +96,7 @@ func (r *Repository) runRestore(ctx context.Context, id, dir string, sparse bool
 }
 
 func shareTooSmallError(id string) error {
-	return cairn.CauseRestoreTooSmall.Wrap(fmt.Errorf("backup %s: the share or its pool is full; choose a larger size, or free space on the pool: %w", id, cairn.ErrNoSpace), id)
+	return cairn.CauseRestoreTooSmall.Wrap(fmt.Errorf("backup %s: the target or its pool is full; choose a larger size, or free space on the pool: %w", id, cairn.ErrNoSpace), id)
 }
 
 // fileFixer corrects the symbolic link targets and access lists of restored files.

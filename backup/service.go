@@ -156,7 +156,7 @@ func (s *Service) CheckRepository(ctx context.Context, node cairn.NodeID, name s
 		// respond and the local node has one of that name, which shows that the name is not a typo.
 		return nil
 	default:
-		return fmt.Errorf("repository %s: node %s does not have it, and the share's node does not respond (%s); check the name, or try again later: %w",
+		return fmt.Errorf("repository %s: node %s does not have it, and the node of the share or volume does not respond (%s); check the name, or try again later: %w",
 			name, s.Store.Node, err.Error(), cairn.ErrUnavailable)
 	}
 }

@@ -103,13 +103,13 @@ func TestBlockedFailoverReportsReason(t *testing.T) {
 			f.mustApply(&fsm.RemoveReplica{Replica: "a-2"})
 			f.mustApply(&fsm.RemoveReplica{Replica: "a-3"})
 		}, "the replica on node n2 is being removed; the replica on node n3 is being removed"},
-		{"no sync point", "auto", func(f *fixture) { clear(f.states) }, "node n2 has no sync point of the share; node n3 has no sync point of the share"},
+		{"no sync point", "auto", func(f *fixture) { clear(f.states) }, "node n2 has no sync point; node n3 has no sync point"},
 		{"a user snapshot is not a sync point", "auto", func(f *fixture) {
 			for id, state := range f.states {
 				state.Newest = "0198c0de-0000-7000-8000-000000000001"
 				f.states[id] = state
 			}
-		}, "node n2 has no sync point of the share"},
+		}, "node n2 has no sync point"},
 		{"max_rpo", "strict", func(f *fixture) {
 			f.setSyncPoint("a", 2, 1, 3, 42*time.Second)
 			f.setSyncPoint("a", 3, 1, 2, 52*time.Second)

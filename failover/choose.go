@@ -63,10 +63,10 @@ func chooseStandby(shareType *cairn.ShareType, standbys []standby, lastWrite tim
 	}
 	candidates := slices.DeleteFunc(slices.Clone(standbys), func(s standby) bool { return !s.IsReady() })
 	if len(candidates) == 0 {
-		return nil, 0, reason{Cause: "no replica is in sync on a node that is up", Text: "no replica can take over: " + handover.DescribeStandbys(standbys, "has no sync point of the share")}
+		return nil, 0, reason{Cause: "no replica is in sync on a node that is up", Text: "no replica can take over: " + handover.DescribeStandbys(standbys, "has no sync point")}
 	}
 	if best = freshestStandby(candidates); best == nil {
-		return nil, 0, reason{Cause: "no candidate reported a sync point", Text: "no replica can take over: " + handover.DescribeStandbys(standbys, "has no sync point of the share")}
+		return nil, 0, reason{Cause: "no candidate reported a sync point", Text: "no replica can take over: " + handover.DescribeStandbys(standbys, "has no sync point")}
 	}
 	window = best.lossWindow(lastWrite)
 	if limit := time.Duration(shareType.MaxRPO); limit > 0 && window > limit {

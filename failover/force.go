@@ -99,10 +99,12 @@ func (c *Controller) Force(ctx context.Context, meta fsm.Meta, share cairn.Share
 	if err != nil {
 		return 0, err
 	}
-	node, err := activeNode(c.config.Viewer.View(), share)
+	view := c.config.Viewer.View()
+	node, err := activeNode(view, share)
 	if err != nil {
 		return 0, err
 	}
+	ref := view.Share(share).Ref()
 	holds, release := func() bool { return true }, func(uint64) {}
 	// Withhold the lease only if the pool is present. The node cannot write to a missing pool, and
 	// the state machine verifies that the pool is still missing.
@@ -115,10 +117,10 @@ func (c *Controller) Force(ctx context.Context, meta fsm.Meta, share cairn.Share
 	// lease expired.
 	final, err := c.planForcedFailover(ctx, share, first.Replica)
 	if err == nil && (final.Epoch != first.Epoch || final.Missing != first.Missing) {
-		err = fmt.Errorf("share %s: its active replica has changed in the meantime; check again: %w", share, cairn.ErrBusy)
+		err = fmt.Errorf("%s: its active replica has changed in the meantime; check again: %w", ref, cairn.ErrBusy)
 	}
 	if err == nil && !holds() {
-		err = fmt.Errorf("share %s: the leader has changed in the meantime; try again: %w", share, cairn.ErrUnavailable)
+		err = fmt.Errorf("%s: the leader has changed in the meantime; try again: %w", ref, cairn.ErrUnavailable)
 	}
 	if err != nil {
 		release(0)
@@ -176,7 +178,7 @@ func eligibleStandbys(view *fsm.View, share *cairn.Share, to cairn.ReplicaID) (o
 	case to == "" && len(all) == 0:
 		return nil, fmt.Errorf("%s: has no other replica: %w", share.Ref(), cairn.ErrPrecondition)
 	case to == "":
-		lacks := "has no sync point of the share"
+		lacks := "has no sync point"
 		if view.MirrorSet(share.ID) != nil {
 			lacks = "has no complete mirror"
 		}

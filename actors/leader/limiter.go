@@ -252,7 +252,7 @@ func (l *limiter) moveServer(ctx context.Context, view *fsm.View, server *cairn.
 }
 
 func noMoveSlotReason(step share.Step) handover.Reason {
-	return handover.NewWaitReason(step.Trigger, "", fmt.Sprintf("it is waiting for a free slot: at most %d shares are copied at a time", maxMoves))
+	return handover.NewWaitReason(step.Trigger, "", fmt.Sprintf("it is waiting for a free slot: at most %d shares and volumes are copied at a time", maxMoves))
 }
 
 func (l *limiter) planner() *placement.Planner { return &placement.Planner{Free: l.freeBytes} }

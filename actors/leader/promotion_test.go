@@ -141,7 +141,7 @@ func TestDrainMovesSharesWithoutStandby(t *testing.T) {
 		advanceTime(interval)
 		f.wantProposedCommands()
 		f.wantWaitReason(c, "a", "it is moving to pool n2/p: copying")
-		f.wantWaitReason(c, "c", "waiting for a free slot: at most 2 shares are copied at a time")
+		f.wantWaitReason(c, "c", "waiting for a free slot: at most 2 shares and volumes are copied at a time")
 		// Drain first: the free slot wakes the leader, which could still choose n2.
 		f.mustApply(&fsm.DrainNode{Node: "n2", Draining: true})
 		f.mustApply(&fsm.StopTask{Share: "a", Task: f.View().Move("a").ID})

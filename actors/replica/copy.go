@@ -92,7 +92,7 @@ func (c copier) copySnapshot(ctx context.Context) error {
 	case !ok || c.cfg.Puller == nil:
 		return fmt.Errorf("pool %s: cannot receive: %w", row.Pool, cairn.ErrNotSupported)
 	case origin == nil:
-		return fmt.Errorf("no replica has the snapshot any more; delete the share: %w", cairn.ErrNotFound)
+		return fmt.Errorf("no replica has the snapshot any more; delete the %s: %w", c.want.Share.Ref().Kind, cairn.ErrNotFound)
 	}
 	ctx, _, end := startTransfer(ctx, c.subject)
 	defer end()

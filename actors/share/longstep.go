@@ -27,7 +27,7 @@ const (
 
 // ErrInterrupted is the cancellation cause of a Worker's context when the step is no longer in the
 // plan.
-var ErrInterrupted = errors.New("its task has ended, or the share has left this node")
+var ErrInterrupted = errors.New("its task has ended, or its share or volume has left this node")
 
 // Worker runs a long step and reports the result to the state machine. It must be idempotent,
 // because it is rerun after an error or a crash for as long as the step is in the plan. view is

@@ -293,7 +293,7 @@ func (q *explainer) describeReconcileProgress(r *cairn.Replica) string {
 func (q *explainer) explainReplica(r *cairn.Replica) *pb.WhyResponse {
 	var f facts
 	if s := q.view.Share(r.Share); s != nil {
-		f.addLine("share", "%s in project %s, %s", s.Name, s.Project, s.Status)
+		f.addLine(string(s.Ref().Kind), "%s in project %s, %s", s.Name, s.Project, s.Status)
 	}
 	q.addReplicaDetailLines(&f, r)
 	return &pb.WhyResponse{Summary: "replica " + string(r.ID) + ": " + q.describeReconcileProgress(r), Lines: f}
@@ -314,7 +314,7 @@ func (q *explainer) explainSnapshot(s *cairn.Snapshot) *pb.WhyResponse {
 	if share == nil {
 		return &pb.WhyResponse{Summary: summary, Lines: f}
 	}
-	f.addLine("share", "%s, %s", share.Name, share.Status)
+	f.addLine(string(share.Ref().Kind), "%s, %s", share.Name, share.Status)
 	if task := q.view.Task(share.ID); task.Running() {
 		f.addLine("task", "%s", q.describeTask(task))
 	}
@@ -347,20 +347,25 @@ func (q *explainer) explainNode(n *cairn.Node) *pb.WhyResponse {
 		f.addFaultLine("pool "+p.Name, q, p.Fault)
 	}
 	var served []string
+	volumes := 0
 	for _, s := range sharesOnNode(q.view, n.ID) {
 		if r := q.view.Replica(s.Active); r != nil && r.Node == n.ID {
 			served = append(served, string(s.Project)+"/"+s.Name)
+			if s.IsVolume() {
+				volumes++
+			}
 		}
 	}
 	if len(served) > 0 {
 		f.addLine("serves", "%s", joinUpToFiveNames(served))
 	}
-	summary := fmt.Sprintf("node %s is %s%s and serves %s", n.Name, state, q.downtimeSuffix(n), pluralize(len(served), "share"))
+	count := countSharesAndVolumes(len(served)-volumes, volumes)
+	summary := fmt.Sprintf("node %s is %s%s and serves %s", n.Name, state, q.downtimeSuffix(n), count)
 	switch {
 	case n.Lost:
-		summary = fmt.Sprintf("node %s is lost: the cluster continued without it; promote the standbys of its %s, then run: cairn node remove %[1]s --force", n.Name, pluralize(len(served), "share"))
+		summary = fmt.Sprintf("node %s is lost: the cluster continued without it; promote the standbys of its %s, then run: cairn node remove %[1]s --force", n.Name, count)
 	case state != cairn.NodeUp && len(served) > 0:
-		summary = fmt.Sprintf("node %s is %s%s: its %s cannot be reached until it is back", n.Name, state, q.downtimeSuffix(n), pluralize(len(served), "share"))
+		summary = fmt.Sprintf("node %s is %s%s: its %s cannot be reached until it is back", n.Name, state, q.downtimeSuffix(n), count)
 	case n.Draining:
 		summary += "; it is draining"
 	case state == cairn.NodeUp:
@@ -443,6 +448,17 @@ func (q *explainer) formatTimeUntil(at time.Time) string {
 		return "in " + d.String()
 	}
 	return "now"
+}
+
+// countSharesAndVolumes returns a text such as "2 shares and 1 volume".
+func countSharesAndVolumes(shares, volumes int) string {
+	switch {
+	case volumes == 0:
+		return pluralize(shares, "share")
+	case shares == 0:
+		return pluralize(volumes, "volume")
+	}
+	return pluralize(shares, "share") + " and " + pluralize(volumes, "volume")
 }
 
 func pluralize(n int, noun string) string {

@@ -314,9 +314,15 @@ func taskPB(t *cairn.Task) *pb.Task {
 	if t == nil {
 		return nil
 	}
+	// The state machine stores these texts also for a volume. It cannot change them, because old log
+	// entries must replay to the same state. The task does not record which of the two it was.
+	fault := t.Fault
+	if fault.Message == "the share was deleted meanwhile" || fault.Message == "the share no longer exists" {
+		fault.Message = strings.Replace(fault.Message, "share", "share or volume", 1)
+	}
 	return &pb.Task{
 		Id: string(t.ID), Share: string(t.Share), Kind: string(t.Kind), State: string(t.State), Size: t.Size, Snapshot: string(t.Snapshot),
-		Fault: faultPB(t.Fault), StartedAt: formatTimestamp(t.StartedAt), EndedAt: formatTimestamp(t.EndedAt), Replica: string(t.Replica),
+		Fault: faultPB(fault), StartedAt: formatTimestamp(t.StartedAt), EndedAt: formatTimestamp(t.EndedAt), Replica: string(t.Replica),
 		Project: string(t.Project), Subject: t.Subject, Parent: string(t.Parent), Step: t.Step, Blocked: t.Blocked, Etag: taskEtag(t),
 		Result: t.Result, Warnings: strings.FieldsFunc(t.Warnings, func(r rune) bool { return r == '\n' }),
 		Repository: t.Repository, Backup: t.Backup, Deadline: formatTimestamp(t.Deadline), ShareName: t.ShareName,

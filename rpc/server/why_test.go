@@ -327,6 +327,14 @@ var whyScenarios = map[string]func(s *whyFixture) string{
 		s.mustApply(&fsm.SetNodeState{Node: s.nodeByName("n1").id, State: cairn.NodeDown})
 		return resource
 	},
+	"node with a volume": func(s *whyFixture) string {
+		s.createVolume(true)
+		return "node/n1"
+	},
+	"replica of a volume": func(s *whyFixture) string {
+		s.createVolume(true)
+		return "replica/" + string(s.machine.View().ShareByName("default", cairn.FormatBlock, "backups").Active)
+	},
 	"node up": func(s *whyFixture) string { return "node/n1" },
 	"node down": func(s *whyFixture) string {
 		s.backdateCommands(2 * time.Minute)
