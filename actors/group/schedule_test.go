@@ -102,7 +102,10 @@ func TestRecordLimitStopsScheduleOfExternalUser(t *testing.T) {
 	f.mustApply(&fsm.CreateShare{Replicas: []fsm.Placement{{ID: "r-site", Pool: "n1/data"}}, Share: cairn.Share{
 		ID: "site", Project: cairn.DefaultProject, Name: "site", Format: cairn.FormatFiles, Protocol: cairn.ProtocolWebDAV, Type: cairn.DefaultType, Size: 1 << 20,
 	}})
-	f.reportReplicasConverged()
+	r := f.View().Replica("r-site")
+	f.mustApply(&fsm.ReportReplica{Node: r.Node, Replica: r.ID, Generation: r.Generation, Epoch: r.Epoch, Have: cairn.ReplicaHave{
+		Presence: cairn.Present, Size: r.Want.Size, Locations: []cairn.ExportLocation{{URL: "https://127.0.0.1/"}},
+	}})
 	result := f.apply(fsm.Meta{At: 1, Actor: "user/oidc:ann", Creator: "oidc:ann"},
 		&fsm.CreateGroup{Group: cairn.Group{ID: "external", Project: cairn.DefaultProject, Name: "web"}, Members: []cairn.ShareID{"site"}})
 	if result.Err != nil {
