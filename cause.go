@@ -36,6 +36,7 @@ const (
 	CauseMoving            Cause = "MOVING"
 	CauseSeveralReplicas   Cause = "SEVERAL_REPLICAS"
 	CauseDiverged          Cause = "DIVERGED"
+	CauseMayHaveDiverged   Cause = "MAY_HAVE_DIVERGED"
 	CauseReplicaCorrupt    Cause = "REPLICA_CORRUPT"
 	CauseNeedsForce        Cause = "PROMOTION_NEEDS_FORCE"
 	CauseForcedDryRun      Cause = "FORCED_DRY_RUN"
@@ -72,11 +73,12 @@ func Causes() map[Cause][]string {
 		CauseInGroupSnapshot:   {"group", "snapshot", "project"},
 		CauseRevertDeletes:     {"ids", "names"},
 		CauseQuotaLimit:        {"project", "limit", "needed"},
-		CauseNoPoolFits:        {"size"},
+		CauseNoPoolFits:        {"size", "type", "protocol"},
 		CauseRestoreTooSmall:   {"backup"},
 		CauseMoving:            {"resource", "project"},
 		CauseSeveralReplicas:   {"resource"},
 		CauseDiverged:          {"resource", "project"},
+		CauseMayHaveDiverged:   {"node"},
 		CauseReplicaCorrupt:    {"resource", "node", "project"},
 		CauseNeedsForce:        {"resource"},
 		CauseForcedDryRun:      nil,

@@ -62,6 +62,8 @@ type Share struct {
 	// Server is the share server of a share with a network. It is "" only while no server can be
 	// created on the node of the active replica.
 	Server ShareServerID `json:",omitempty" since:"8"`
+	// NamedAt is when an SMB share last got its name by a rename, a restore or a transfer, or 0.
+	NamedAt int64 `json:",omitempty" since:"8"`
 }
 
 // Ref returns a reference to the share.

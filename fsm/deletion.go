@@ -327,6 +327,7 @@ func (c *RestoreShare) apply(tx *Tx) (string, error) {
 	}
 	row := *old
 	row.Bin, row.Name = cairn.Bin{Opened: true}, cmp.Or(c.Name, old.Name)
+	tx.recordNaming(&row)
 	if err := cairn.CheckName("share", row.Name); err != nil {
 		return "", err
 	}

@@ -123,6 +123,8 @@ func (c *SetSize) apply(tx *Tx) (string, error) {
 func (c *SetSize) checkResizeDirection(share *cairn.Share) error {
 	has, wants := cairn.FormatSize(share.Size), cairn.FormatSize(c.Size)
 	switch {
+	case share.IsVolume() && c.Kind == cairn.TaskExtend && c.Size <= share.Size:
+		return wrapf(cairn.ErrInvalid, "%s: already has %s, and a volume cannot shrink; name a larger size than that", share.Ref(), has)
 	case c.Size == share.Size:
 		return wrapf(cairn.ErrInvalid, "%s: already has %s; extend it to a larger size, or shrink it to a smaller one", share.Ref(), has)
 	case c.Kind != cairn.TaskExtend && c.Kind != cairn.TaskShrink:

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 	"strconv"
+	"strings"
 
 	"github.com/cairn-storage/cairn"
 )
@@ -417,6 +418,9 @@ func (c *UpdateShare) apply(tx *Tx) (string, error) {
 			return "", wrapf(cairn.ErrExists, "%s: cannot be renamed: %s exists in project %s", old.Ref(), other.Ref(), old.Project)
 		}
 		row.Name = *c.Name
+		if !strings.EqualFold(old.Name, row.Name) {
+			tx.recordNaming(&row)
+		}
 		tx.emitEvent("share.renamed", row.Project, row.Ref(), old.Name, row.Name)
 	}
 	if c.Description != nil {

@@ -115,6 +115,13 @@ func (c *RemoveReplica) apply(tx *Tx) (string, error) {
 			share.Ref(), share.Project)
 	case tx.isServerMovingTo(share, row.Node):
 		return "", tx.checkServerNotMoving(share)
+	case !c.Force && row.Want.Keep != (cairn.Divergence{}) && !tx.hasOnlyCopyOfDivergedSnapshot(row):
+		node, state := tx.Node(row.Node).Name, "has not reported yet"
+		if isNodeDown {
+			state = "is down"
+		}
+		return "", cairn.CauseMayHaveDiverged.Wrap(wrapf(cairn.ErrInUse, "%s: node %s %s, so it is unknown whether it has writes of %s that were not replicated; wait for the node",
+			row.Ref(), node, state, share.Ref()), node)
 	case !c.Force:
 		if err := cmp.Or(tx.checkNoUniqueData(share, row), tx.checkCanRemoveMirror(share, row)); err != nil {
 			return "", err
@@ -166,9 +173,10 @@ func (v *View) cloneInProgressFrom(r *cairn.Replica) *cairn.Share {
 // hasDivergedData reports whether the replica has, or may have, diverged data that no other replica
 // has.
 func (v *View) hasDivergedData(r *cairn.Replica) bool {
-	if r.Want.Keep != (cairn.Divergence{}) {
-		return true
-	}
+	return r.Want.Keep != (cairn.Divergence{}) || v.hasOnlyCopyOfDivergedSnapshot(r)
+}
+
+func (v *View) hasOnlyCopyOfDivergedSnapshot(r *cairn.Replica) bool {
 	for i := range v.InstancesOn(r.ID) {
 		if snap := v.Snapshot(i.Snapshot); snap != nil && snap.Diverged && v.isOnlyCopyOfSnapshot(i) {
 			return true

@@ -88,6 +88,7 @@ func (c *AcceptShare) apply(tx *Tx) (string, error) {
 	row := *old
 	row.Project, row.Name, row.Offer = c.Project, cmp.Or(c.Name, old.Name), cairn.Offer{}
 	row.Creator, row.Public = tx.meta.Creator, false // The new project did not ask to be listed.
+	tx.recordNaming(&row)
 	if err := tx.checkCanTransfer(old, row.Project); err != nil {
 		return "", err
 	}

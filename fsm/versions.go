@@ -59,6 +59,7 @@ const (
 	foldedInitiatorsVersion        = 8 // initiator names are compared without case
 	healthVersion                  = 8 // rows record when a health condition began
 	rollbackVersion                = 8 // promotions are validated first, and rolled back if they fail
+	smbNamesVersion                = 8 // an SMB share records when it got its name
 	stuckDetachVersion             = 8 // a faulty volume can be deleted while it is being detached
 	tenancyVersion                 = 8 // each project has its own logins, row limits and event retention
 	unsupportedVersion             = 8 // a snapshot that can never be taken fails instead of being retried

@@ -70,6 +70,9 @@ func TestSMBShareByName(t *testing.T) {
 
 	s.createSMBShare("Papers", "default")
 	s.awaitExportNames("Papers", "default")
+	// A new rule makes the older share's actor recompute its export.
+	expect(s.grantUserAccess("papers", "default", "carol", "ro"), "Papers", "ls", "first")
+	s.awaitExportNames("papers", "default", "papers")
 	key := strings.TrimSpace(s.runCLI("share", "transfer", "Papers").stdout)
 	s.mustRun(nil, "share", "accept", key, "--project", "web")
 	s.awaitExportNames("Papers", "web", "web~Papers")

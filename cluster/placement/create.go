@@ -2,6 +2,7 @@ package placement
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"slices"
 
@@ -184,9 +185,32 @@ func (p *Planner) Create(v *fsm.View, c *Creation, names Resolver) (fsm.Command,
 		pools, err = set.placeAllReplicas(req)
 	}
 	if err != nil {
-		return nil, err
+		return nil, explainMissingNodes(v, &share, count, err)
 	}
 	return c.buildCommand(share, pools), nil
+}
+
+// explainMissingNodes rewords a placement error if too few nodes serve the share's protocol, which
+// the reasons of single pools do not show. It retains the error's cause and sentinel.
+func explainMissingNodes(v *fsm.View, share *cairn.Share, replicas int, err error) error {
+	nodes := len(nodesServing(v, share.Protocol))
+	if cause, _ := cairn.CauseOf(err); cause != cairn.CauseNoPoolFits || nodes >= replicas {
+		return err
+	}
+	sentinel := cairn.ErrCapacity
+	if errors.Is(err, cairn.ErrNotSupported) {
+		sentinel = cairn.ErrNotSupported
+	}
+	switch {
+	case share.Network != "" || nodes == 0 && share.Protocol == cairn.ProtocolWebDAV: // No section enables these.
+		return err
+	case nodes == 0:
+		err = fmt.Errorf("%s: no pool serves %s; add a section [%[2]s] to the configuration of a node whose pool supports it: %w", share.Ref(), share.Protocol, sentinel)
+	default:
+		err = fmt.Errorf("%s: %d replicas of type %s need %[2]d nodes with a pool that serves %[4]s, and the cluster has %d; add nodes, or request fewer replicas: %w",
+			share.Ref(), replicas, share.Type, share.Protocol, nodes, sentinel)
+	}
+	return cairn.CauseNoPoolFits.Wrap(err, share.Size, "", "")
 }
 
 // resolveShareType returns the type that a new share names, or the default type of its format.

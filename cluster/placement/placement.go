@@ -212,7 +212,16 @@ func noPoolFitsError(req Request, verdicts []Verdict) error {
 	if more := len(verdicts) - len(reasons); more > 0 {
 		reasons = append(reasons, fmt.Sprintf("and %d more pools", more))
 	}
-	return cairn.CauseNoPoolFits.Wrap(fmt.Errorf("no pool fits a %s of %s: %s: %w", req.kind(), cairn.FormatSize(req.Size), strings.Join(reasons, "; "), cause), req.Size)
+	err := fmt.Errorf("no pool fits a %s of %s: %s: %w", req.kind(), cairn.FormatSize(req.Size), strings.Join(reasons, "; "), cause)
+	if req.Type == nil || req.hasOtherConstraints() {
+		return cairn.CauseNoPoolFits.Wrap(err, req.Size, "", "")
+	}
+	return cairn.CauseNoPoolFits.Wrap(err, req.Size, req.Type.Name, req.Protocol)
+}
+
+// hasOtherConstraints reports whether more than its size, type and protocol restricts the request.
+func (r *Request) hasOtherConstraints() bool {
+	return r.Zone != "" || r.Pool != "" || r.Driver != "" || r.Network != nil || r.Replicated || len(r.Needs)+len(r.Apart)+len(r.Near)+len(r.Far) > 0
 }
 
 // kind returns what messages call the thing that is being placed.

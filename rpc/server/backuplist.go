@@ -56,6 +56,10 @@ func (s *backupService) listAllRepositories(ctx context.Context) (*pb.ListBackup
 	if err != nil {
 		return nil, err
 	}
+	if len(names) == 0 {
+		const warning = "no repository that you may use is configured on this node; an administrator can add a section [backup.NAME] to its configuration"
+		return &pb.ListBackupsResponse{Warnings: []string{warning}}, nil
+	}
 	response := &pb.ListBackupsResponse{}
 	for _, listing := range s.listRepositories(ctx, names) {
 		if listing.err != nil {

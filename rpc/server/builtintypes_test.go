@@ -71,3 +71,30 @@ func TestInvalidDefaultReplicasAreRejected(t *testing.T) {
 		}
 	}
 }
+
+func TestDeletionOfUnusedBuiltInTypeIsExplained(t *testing.T) {
+	c := newTestCluster(t, 1)
+	_, err := c.adminClient().Types().DeleteType(t.Context(), &pb.DeleteTypeRequest{Name: cairn.ReplicatedType})
+	c.expectError(err, cairn.ErrNotFound, "is built in")
+}
+
+func TestPlacementErrorNamesWhatIsMissing(t *testing.T) {
+	c := newTestCluster(t, 1)
+	for name, test := range map[string]struct {
+		request        *pb.CreateShareRequest
+		sentinel       error
+		text, protocol string
+	}{
+		"nodes":    {&pb.CreateShareRequest{Size: gib, Type: cairn.ReplicatedType}, cairn.ErrCapacity, "type replicated need 2 nodes", ""},
+		"protocol": {&pb.CreateShareRequest{Size: gib, Protocol: "smb"}, cairn.ErrNotSupported, "add a section [smb]", ""},
+		"zone":     {&pb.CreateShareRequest{Size: cairn.MaxSize, Zone: "far"}, cairn.ErrCapacity, "no pool fits", ""},
+		"space":    {&pb.CreateShareRequest{Size: cairn.MaxSize}, cairn.ErrCapacity, "no pool fits", "webdav"},
+	} {
+		test.request.Name = name
+		_, err := c.adminClient().Shares().CreateShare(t.Context(), test.request)
+		c.expectError(err, test.sentinel, test.text)
+		if cause, args := cairn.CauseOf(err); cause != cairn.CauseNoPoolFits || args["protocol"] != test.protocol {
+			t.Errorf("%s: cause %s %v", name, cause, args)
+		}
+	}
+}

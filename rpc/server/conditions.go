@@ -164,7 +164,7 @@ func remediationAdvice(c cairn.Condition) string {
 	case cairn.LoopScrub.Reason():
 		return "bring its replicas in sync, or raise scrub.rate on their nodes: cairn why " + target
 	case cairn.ReasonStandbyOutOfSync:
-		return "wait for the transfer, unless the column ERROR shows why it cannot proceed: cairn replica list " + target
+		return "wait for the transfer, unless the column ERROR shows why it cannot proceed: cairn replica list " + target + " -o wide"
 	case cairn.ReasonStandbyFault:
 		return "repair the standby's pool, or replace the standby with cairn replica remove and add: cairn replica list " + target + " -o wide"
 	case cairn.LoopReplication.Reason():

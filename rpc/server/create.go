@@ -93,9 +93,7 @@ func (s *Server) newCreateResponse(c *creation, out outcome, share *pb.Share) *p
 	if !response.GetExisted() {
 		response.Notes = s.overcommitWarnings(share, out.view)
 	}
-	if t := out.view.FindTypeForCreation(share.GetType()); t != nil && t.Failover == cairn.FailoverAuto && len(share.GetReplicas()) == 1 {
-		response.Notes = append(response.Notes, fmt.Sprintf("warning: type %s has failover=auto, but with one replica no node can take over; add a replica", t.Name))
-	}
+	response.Notes = slices.Concat(response.GetNotes(), singleReplicaNotes(out.view.FindTypeForCreation(share.GetType()), len(share.GetReplicas())), smbNameNotes(out.view, share))
 	return response
 }
 

@@ -75,10 +75,11 @@ func (s *shareService) RestoreShare(ctx context.Context, req *pb.RestoreShareReq
 		if req.GetName() != "" {
 			restored.Name = req.GetName()
 		}
-		return &pb.RestoreShareResponse{Share: sharePB(out.view, &restored, out.view.Task(restored.ID))}, nil
+		share := sharePB(out.view, &restored, out.view.Task(restored.ID))
+		return &pb.RestoreShareResponse{Share: share, Notes: smbNameNotes(out.view, share)}, nil
 	}
 	share, err := lookUpSharePB(out.view, out.id)
-	return &pb.RestoreShareResponse{Share: share, Event: out.view.LastEvent(), Task: out.taskPB()}, err
+	return &pb.RestoreShareResponse{Share: share, Event: out.view.LastEvent(), Task: out.taskPB(), Notes: smbNameNotes(out.view, share)}, err
 }
 
 // findDeletedShare is like findShare for restorable shares in the recycle bin. If several have the

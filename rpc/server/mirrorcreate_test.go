@@ -199,3 +199,33 @@ func TestNodeStopReportsFailoverOfPrimary(t *testing.T) {
 		}
 	}
 }
+
+func TestNodeStopNamesHostsThatLoseTheDisk(t *testing.T) {
+	for name, test := range map[string]struct {
+		isHere        bool
+		address, want string
+	}{
+		"QEMU":                 {false, "", "host web1 loses the disk"},
+		"QEMU with an address": {false, "10.0.0.9/24", "while its hosts wait"},
+		"Cairn's client":       {true, "", "while its hosts wait"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			c := newTestCluster(t, 3)
+			c.serveVolumes("dir", "dir", "dir")
+			api, request := c.adminClient(), mirroredRequest("db")
+			request.Pool, request.ServiceAddress = "n1", test.address
+			if _, err := api.Shares().CreateShare(t.Context(), request); err != nil {
+				t.Fatal(err)
+			}
+			c.reconcileReplicas()
+			c.setMirrors("db", "n2", "n3")
+			if _, err := api.Volumes().AttachVolume(t.Context(), &pb.AttachVolumeRequest{Volume: "db", Host: "web1", ReplaysWrites: test.isHere}); err != nil {
+				t.Fatal(err)
+			}
+			response, err := api.Nodes().CheckNodeStop(t.Context(), &pb.CheckNodeStopRequest{Node: "n1"})
+			if err != nil || !strings.Contains(strings.Join(response.GetReasons(), ""), test.want) {
+				t.Errorf("got %v, %v; want %q", response, err, test.want)
+			}
+		})
+	}
+}

@@ -311,8 +311,25 @@ func describeLossOfActive(v *fsm.View, s *cairn.Share, node cairn.NodeID, keepsQ
 	switch {
 	case !keepsQuorum || t.Failover != cairn.FailoverAuto || !hasStandby || lacksCopies:
 		return "would become unavailable"
-	case t.Replication == cairn.ReplicationSync:
-		return "would fail over, while its hosts wait" + advice
+	case t.Replication != cairn.ReplicationSync:
+		return "would fail over without its last writes" + advice
 	}
-	return "would fail over without its last writes" + advice
+	if hosts := hostsBoundToOneNode(v, s); len(hosts) > 0 {
+		return fmt.Sprintf("would fail over, but has no service address, so host %s loses the disk if it connects to this node; set a service address and reconnect the host first", joinUpToFiveNames(hosts))
+	}
+	return "would fail over, while its hosts wait" + advice
+}
+
+// hostsBoundToOneNode returns the hosts of a volume that may not find its next primary. Only
+// Cairn's own NBD client, which also replays writes, does so without a service address.
+func hostsBoundToOneNode(v *fsm.View, s *cairn.Share) (hosts []string) {
+	if v.ServiceAddress(s.ID).IsValid() {
+		return nil
+	}
+	for rule := range v.RulesOf(s.ID, "") {
+		if !rule.ReplaysWrites && !rule.State.Denied() {
+			hosts = append(hosts, rule.Who)
+		}
+	}
+	return hosts
 }

@@ -128,7 +128,12 @@ func (s *replicaService) RemoveReplica(ctx context.Context, req *pb.RemoveReplic
 	if err != nil {
 		return nil, err
 	}
-	return &pb.RemoveReplicaResponse{Id: out.id, Event: out.view.LastEvent(), Task: out.taskPB()}, nil
+	response := &pb.RemoveReplicaResponse{Id: out.id, Event: out.view.LastEvent(), Task: out.taskPB()}
+	// The removal has succeeded, even if a concurrent request has renamed or deleted the share.
+	if share, err := callerOf(ctx).findShare(out.view, req.GetShare(), req.GetProject()); err == nil {
+		response.Notes = replicaRemovalNotes(out.view, share, cairn.ReplicaID(out.id))
+	}
+	return response, nil
 }
 
 // ResyncReplica resynchronises a standby, and rebuilds it if it is corrupt.

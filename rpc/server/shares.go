@@ -207,11 +207,16 @@ func (s *shareService) UpdateShare(ctx context.Context, req *pb.UpdateShareReque
 	if err != nil {
 		return nil, err
 	}
+	response := &pb.UpdateShareResponse{}
 	if out.isDryRun && found != nil {
-		return &pb.UpdateShareResponse{Share: previewUpdatedShare(out.view, found, req)}, nil
+		response.Share = previewUpdatedShare(out.view, found, req)
+	} else if response.Share, err = lookUpSharePB(out.view, out.id); err != nil {
+		return nil, err
 	}
-	share, err := lookUpSharePB(out.view, out.id)
-	return &pb.UpdateShareResponse{Share: share}, err
+	if req.Name != nil {
+		response.Notes = smbNameNotes(out.view, response.GetShare())
+	}
+	return response, nil
 }
 
 // updateRequest is a request that changes the name, description or metadata of a resource.

@@ -83,7 +83,7 @@ func (s *shareService) AcceptShare(ctx context.Context, req *pb.AcceptShareReque
 		return nil, err
 	}
 	share, err := lookUpSharePB(out.view, out.id)
-	response := &pb.AcceptShareResponse{Share: share, Event: out.view.LastEvent(), Task: out.taskPB()}
+	response := &pb.AcceptShareResponse{Share: share, Event: out.view.LastEvent(), Task: out.taskPB(), Notes: smbNameNotes(out.view, share)}
 	for rule := range out.view.AllRulesOf(cairn.ShareID(out.id)) {
 		if password, ok := passwords[rule.Who]; ok && rule.Secret.Matches(password) {
 			response.Passwords = append(response.Passwords, newPasswordPB(rule, password))

@@ -2,6 +2,7 @@ package server
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -352,5 +353,8 @@ func (s *typeService) DeleteType(ctx context.Context, req *pb.DeleteTypeRequest)
 		return nil, fmt.Errorf("type: name is missing: %w", cairn.ErrInvalid)
 	}
 	_, err := s.commitMutation(ctx, typeChange(req.GetMutation(), req.GetName(), func(name string) fsm.Command { return &fsm.DeleteType{Name: name} }))
+	if errors.Is(err, cairn.ErrNotFound) && s.cfg.State.View().UnstoredType(req.GetName()) != nil {
+		err = fmt.Errorf("type %s: is built in and unused, so there is nothing to delete; to replace it, create a type with this name: %w", req.GetName(), cairn.ErrNotFound)
+	}
 	return &pb.DeleteTypeResponse{}, err
 }

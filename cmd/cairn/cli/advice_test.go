@@ -71,13 +71,15 @@ func TestErrorLineSuggestsCommand(t *testing.T) {
 		err  error
 		want string
 	}{
-		"arguments":        {cairn.CauseAttached.Wrap(attached, "db", "web1", "web"), "run: `cairn volume detach db --host web1 --project web`"},
-		"safe to paste":    {cairn.CauseAttached.Wrap(attached, "db", "a b'$x", "web"), "run: `cairn volume detach db --host 'a b'\\''$x' --project web`"},
-		"missing argument": {cairn.CauseAttached.Wrap(attached, "db"), "remove what depends on it first"},
-		"newer server":     {cairn.Cause("FUTURE").Wrap(attached), "remove what depends on it first"},
+		"arguments":               {cairn.CauseAttached.Wrap(attached, "db", "web1", "web"), "run: `cairn volume detach db --host web1 --project web`"},
+		"safe to paste":           {cairn.CauseAttached.Wrap(attached, "db", "a b'$x", "web"), "run: `cairn volume detach db --host 'a b'\\''$x' --project web`"},
+		"missing argument":        {cairn.CauseAttached.Wrap(attached, "db"), "remove what depends on it first"},
+		"no repeatable placement": {cairn.CauseNoPoolFits.Wrap(attached, 1, "", ""), ""},
+		"placement":               {cairn.CauseNoPoolFits.Wrap(attached, 1, "gold", "smb"), "see: `cairn placement explain --size 1B --type gold --proto smb`"},
+		"newer server":            {cairn.Cause("FUTURE").Wrap(attached), "remove what depends on it first"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			if got := formatError(errs.FromStatus(errs.ToStatus(test.err))); got != "cairn: "+attached.Error()+"; "+test.want {
+			if got := formatError(errs.FromStatus(errs.ToStatus(test.err))); got != strings.TrimSuffix("cairn: "+attached.Error()+"; "+test.want, "; ") {
 				t.Errorf("got %s", got)
 			}
 		})

@@ -168,6 +168,7 @@ func (r *runner) newPrinter() printer {
 	return printer{
 		formatter: formatter{exact: r.flags.output.exact, now: r.Now()},
 		style:     r.flags.output.style, headers: !r.flags.output.noHeaders, terminal: r.Terminal(r.Stdout),
+		allProjects: r.config.Project == "*",
 	}
 }
 
@@ -178,6 +179,13 @@ func (r *runner) printIfDryRun(format string, args ...any) bool {
 		r.notef("would %s", fmt.Sprintf(format, args...))
 	}
 	return r.flags.change.dryRun
+}
+
+// printNotes prints the notes of a response about a resource on stderr.
+func (r *runner) printNotes(ref string, notes []string) {
+	for _, note := range notes {
+		r.notef("%s: %s", ref, note)
+	}
 }
 
 // appendProjectName appends the current project to an empty-list message such as "no shares".

@@ -114,7 +114,7 @@ func (a *App) checkCluster(ctx context.Context, f *flags) []doctor.Finding {
 	findings := checkUserCertificate(config.Certificate, a.Now())
 	status, nodes, err := a.fetchClusterStatusAndNodes(ctx, f, config.Addresses)
 	if err != nil {
-		return append(findings, skipCheck(strings.TrimPrefix(formatError(err), "cairn: "))...)
+		return append(findings, skipCheck(strings.TrimPrefix(a.formatErrorForHost(err), "cairn: "))...)
 	}
 	for _, member := range status.GetMembers() {
 		if member.GetRole() == "leader" && status.GetAnsweredBy() != status.GetLeader() {

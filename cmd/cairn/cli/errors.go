@@ -80,7 +80,8 @@ func formatError(err error) string {
 	if advice := remedyForError(err); advice != "" {
 		return "cairn: " + text + "; " + advice
 	}
-	if strings.Contains(text, "; ") {
+	// A placement error lists its reasons, and the general advice would explain another request.
+	if cause, _ := cairn.CauseOf(err); cause == cairn.CauseNoPoolFits || strings.Contains(text, "; ") {
 		return "cairn: " + text
 	}
 	for _, o := range errorClasses {

@@ -31,6 +31,9 @@ func addCommonForms(cmd *cobra.Command) {
 	if slices.Contains(removingVerbs, cmd.Name()) && flags.Lookup("yes") == nil {
 		flags.BoolP("yes", "y", false, "has no effect, because this command does not ask for confirmation")
 	}
+	if flags.Lookup("as") != nil && flags.Lookup("name") == nil {
+		addFlagAlias(cmd, "name", "as")
+	}
 	// The first argument is the command's subject, and never a flag.
 	if last := len(args) - 1; last > 0 && valueFlags[args[last]] != "" {
 		acceptLastArgAsFlag(cmd, args, valueFlags[args[last]])
@@ -42,6 +45,11 @@ func addCommonForms(cmd *cobra.Command) {
 			return
 		}
 	}
+}
+
+// addFlagAlias adds a flag that sets the value of an existing one.
+func addFlagAlias(cmd *cobra.Command, alias, existing string) {
+	cmd.Flags().Var(cmd.Flags().Lookup(existing).Value, alias, "the same as --"+existing)
 }
 
 // acceptLastArgAsFlag adds a flag that replaces the last of the named arguments.

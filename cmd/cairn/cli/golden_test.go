@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairn-storage/cairn"
+	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
 // TestCommandsMatchGoldenFiles compares the output, requests and exit code of commands with golden
@@ -53,6 +54,14 @@ func (srv *fakeServer) applyTestOption(t *testing.T, r *invocation, arg datadriv
 		srv.addNightlySnapshots()
 	case "mirrored": // This option makes volume/db synchronous.
 		srv.addMirrors()
+	case "attached": // This option attaches volume/db to the host web1, with the given level.
+		srv.attachments = append(srv.attachments, &pb.Attachment{Id: webID, Volume: dbID, Host: "web1", Level: arg.Vals[0], State: "active"})
+	case "odd": // This option gives volume/db a partial last sector.
+		for _, s := range srv.shares {
+			if s.GetId() == dbID {
+				s.Size = 100_000_000
+			}
+		}
 	case "stuck":
 		srv.isStuck = true
 	case "iscsi": // This option serves volume/db over iSCSI. Its value is this machine's initiator name.

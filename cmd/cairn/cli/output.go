@@ -95,6 +95,8 @@ type printer struct {
 	headers bool
 	// terminal is true if stdout is a terminal.
 	terminal bool
+	// allProjects is true if the rows may belong to different projects.
+	allProjects bool
 }
 
 // print renders the result and sends it to stdout in a single write.
@@ -130,6 +132,11 @@ func (p printer) print(stdout, stderr io.Writer, res result) error {
 func (v view[T]) writeTable(out *bytes.Buffer, p printer, items []T) {
 	var rows [][]string
 	columns := v.visibleColumns(p.style == "wide")
+	if p.allProjects && p.style != "wide" { // Append it, so that scripts find the other columns in place.
+		if i := slices.IndexFunc(v.columns, func(c Column[T]) bool { return c.Wide && c.Header == "PROJECT" }); i >= 0 {
+			columns = append(columns, v.columns[i])
+		}
+	}
 	if p.headers && (len(items) > 0 || p.terminal) {
 		header := make([]string, len(columns))
 		for i, column := range columns {

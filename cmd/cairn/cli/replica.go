@@ -87,7 +87,9 @@ A synchronous volume gets a mirror. With --async it gets a standby that hosts ne
 	cmd.Flags().BoolVar(&in.Async, "async", false, "for a synchronous volume: add an asynchronous standby instead of a mirror")
 	cmd.Flags().StringVar(&in.Zone, "zone", "", "only pools of nodes in this zone")
 	cmd.Flags().StringVar(&in.Pool, "pool", "", "only this pool, as `NODE/POOL`, or NODE if it has one pool")
+	addFlagAlias(cmd, "to", "pool")
 	mustRegisterCompletion(cmd, "zone", a.completeFlag(completeZones))
+	mustRegisterCompletion(cmd, "to", a.completeFlag(completePools))
 	mustRegisterCompletion(cmd, "pool", a.completeFlag(completePools))
 	return cmd
 }
@@ -111,6 +113,7 @@ it has data that no other replica has (see cairn replica list), you need --force
 				return err
 			}
 			ref := string(cairn.KindReplica) + "/" + resp.GetId()
+			r.printNotes(shareNameToRef(share), resp.GetNotes())
 			if !r.printIfDryRun("remove %s of %s", ref, shareNameToRef(share)) {
 				if err := r.waitForOperation(ctx, ref, in, resp); err != nil {
 					return err

@@ -77,7 +77,11 @@ server itself lacks the capability to load modules.`,
 		hangups := make(chan os.Signal, 1)
 		signal.Notify(hangups, syscall.SIGHUP)
 		defer signal.Stop(hangups)
-		return node.Run(ctx, cfg, node.Drivers(), a.Stderr, hangups, func() (node.Config, error) { return node.LoadConfig(path) }, node.SupervisorFromEnv(a.Getenv))
+		err = node.Run(ctx, cfg, node.Drivers(), a.Stderr, hangups, func() (node.Config, error) { return node.LoadConfig(path) }, node.SupervisorFromEnv(a.Getenv))
+		if errors.Is(err, cairn.ErrInUse) && !strings.Contains(err.Error(), "; ") {
+			return fmt.Errorf("%w; stop the server that uses it, or change the configuration", err)
+		}
+		return err
 	})
 	cmd.Flags().BoolVar(&check, "check", false, "check the configuration and exit without starting a server")
 	cmd.Flags().BoolVar(&loadModules, "load-modules", false, "load the kernel modules that the configuration needs, and exit")

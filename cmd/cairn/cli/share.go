@@ -189,13 +189,12 @@ func createShare(ctx context.Context, r *runner, n shareKind, in *pb.CreateShare
 		return err
 	}
 	share := resp.GetShare()
-	for _, note := range resp.GetNotes() {
-		r.notef("%s: %s", shareRef(share), note)
-	}
+	r.printNotes(shareRef(share), resp.GetNotes())
+	r.warnAboutPartialSector(shareRef(share), share.GetSize())
 	switch {
 	case resp.GetExisted():
 		r.notef("%s exists already, with this specification", shareRef(share))
-	case r.printIfDryRun("create %s (%s) on %s", shareRef(share), cairn.FormatSize(share.GetSize()), formatReplicaPools(share)):
+	case r.printIfDryRun("create %s (%s) on %s", shareRef(share), cairn.FormatSize(share.GetSize()), strings.ReplaceAll(formatReplicaPools(share), "\n", ", ")):
 		return r.print(shareView.newRowResult(share))
 	}
 	if err := r.waitForServerOf(ctx, share); err != nil {

@@ -46,6 +46,7 @@ func resizeShare(ctx context.Context, r *runner, args []string, shrink bool) err
 		return err
 	}
 	share := resp.GetShare()
+	r.warnAboutPartialSector(shareRef(share), bytes)
 	if !r.printIfDryRun("change %s from %s to %s", shareRef(share), cairn.FormatSize(share.GetSize()), cairn.FormatSize(bytes)) {
 		if share, err = r.waitForShare(ctx, in, resp); err != nil {
 			return err
@@ -93,7 +94,7 @@ terminal, pass --yes. Clients cannot use the share meanwhile.` + revertSnapshots
 func (a *App) newShareRenameCmd(n shareKind) *cobra.Command {
 	return n.newCommand(a, commandSpec{
 		use: "rename", args: []arg{shareArg, {name: "NEW-NAME"}}, short: "Rename a share",
-		long:     "Rename a share. Its ID and the locations that contain the ID do not change.\nClients that use the old name lose their connection, and have to mount the share again.",
+		long:     "Rename a share. Its ID and the locations that contain the ID do not change.\nClients that use the old name lose their connection, and have to mount the share again.\nThe old name can work for a moment after the command returns.",
 		features: withOutput | withProject | withDryRun,
 		run: func(ctx context.Context, r *runner, args []string) error {
 			if err := cairn.CheckName(string(n.kind), args[1]); err != nil {
@@ -106,12 +107,14 @@ func (a *App) newShareRenameCmd(n shareKind) *cobra.Command {
 
 func (a *App) newShareSetAddressCmd() *cobra.Command {
 	return a.newCommand(commandSpec{
-		use: "set-address", args: []arg{shareArg, {name: "ADDRESS"}}, short: "Set the floating service address of an NFS or SMB share",
+		use: "set-address", args: []arg{shareArg, {name: "ADDRESS"}}, short: "Set the floating service address of a share or volume",
 		long: `Set the service address of an NFS or SMB share. The node that serves the share has this address, and after a failover
 the next node takes it over. Clients that mount through it with the hard option then resume automatically. The share's
 type must have failover=auto. Give the address with its prefix length; each node needs an interface in that network.
-"none" removes the address. Clients that use the old address have to mount again.`,
-		example:  "cairn share set-address docs 10.0.0.9/24",
+"none" removes the address. Clients that use the old address have to mount again.
+
+Synchronous volumes and volumes over iSCSI can have one, too. QEMU and iSCSI initiators need it to follow a failover.`,
+		example:  "cairn share set-address docs 10.0.0.9/24\ncairn share set-address volume/db 10.0.0.10/24",
 		features: withOutput | withProject | withDryRun,
 		run: func(ctx context.Context, r *runner, args []string) error {
 			address := args[1]

@@ -83,6 +83,7 @@ address again.`,
 				return err
 			}
 			share := resp.GetShare()
+			r.printNotes(shareRef(share), resp.GetNotes())
 			if !r.printIfDryRun("restore %s", shareRef(share)) {
 				if share, err = r.waitForShare(ctx, in, resp); err != nil {
 					return err

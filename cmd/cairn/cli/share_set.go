@@ -76,6 +76,7 @@ func updateShare(ctx context.Context, r *runner, action string, in *pb.UpdateSha
 	if err != nil {
 		return err
 	}
+	r.printNotes(shareRef(resp.GetShare()), resp.GetNotes())
 	r.printIfDryRun("change %s: %s", shareNameToRef(in.GetShare()), action)
 	return r.print(shareView.newRowResult(resp.GetShare()))
 }

@@ -62,6 +62,7 @@ prints the passwords of users who are new to the project.`,
 			if err != nil {
 				return err
 			}
+			r.printNotes(shareRef(resp.GetShare()), resp.GetNotes())
 			r.printIfDryRun("take over %s", shareRef(resp.GetShare()))
 			waitErr := r.waitForOperation(ctx, shareRef(resp.GetShare()), in, resp)
 			res := shareView.newRowResult(resp.GetShare())

@@ -86,3 +86,12 @@ func (r *runner) resolveResizeTarget(ctx context.Context, share, text string, sh
 	}
 	return bytes, nil
 }
+
+// warnAboutPartialSector warns if ref names a volume, and size ends in a partial sector.
+func (r *runner) warnAboutPartialSector(ref string, size int64) {
+	name, isVolume := strings.CutPrefix(ref, volumes.withKindPrefix(""))
+	if partial := size % cairn.DefaultSectorSize; isVolume && partial != 0 {
+		r.notef("%s: warning: its size is not a multiple of %d bytes, so a guest cannot write the last sector; run: %s",
+			ref, cairn.DefaultSectorSize, r.suggestCommand("cairn volume extend %s %dB", name, size-partial+cairn.DefaultSectorSize))
+	}
+}

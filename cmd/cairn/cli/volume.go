@@ -113,13 +113,13 @@ func (a *App) newVolumeAttachCmd() *cobra.Command {
 		use: "attach", args: []arg{volumeArg}, short: "Attach a volume to a host and print its URL",
 		long: `Attach a volume to a host as a disk. When the volume is served, the command prints the URL that the host connects to.
 The URL contains the secret of the attachment: anyone who has it can read and write the volume. If you repeat the
-command for the same host, the attachment keeps its secret and gets the new access level.
+command for the same host, the attachment keeps its secret and gets the new access level, also for programs that are connected.
 
 A volume over iSCSI is attached to one initiator of the host. -o json prints everything that the initiator needs to log in, with
 the names that Cinder uses.
 
 --format qemu prints options for QEMU's command line instead of the URL, and --format libvirt a disk element for virsh
-attach-device. Protect them like the URL.
+attach-device. Protect them like the URL. A guest survives a failover only if the volume is synchronous and has a service address.
 
 --here connects the volume as a block device on this machine and prints the device path. It needs root, and the kernel
 module nbd or else FUSE. If the server restarts or the volume moves to another node, reads and writes wait and then continue. After a
@@ -158,7 +158,7 @@ cairn volume attach db --host web1 --initiator iqn.1993-08.org.debian:01:f3a2`,
 				return err
 			}
 			in := &pb.AttachVolumeRequest{Volume: trimKindPrefix(cairn.KindVolume, args[0]), Host: name, Level: string(level), Initiator: initiatorName}
-			return attachVolume(ctx, r, in, here, format)
+			return attachVolume(ctx, r, found.GetShare(), in, here, format)
 		},
 	})
 	cmd.Flags().StringVar(&host, "host", "", "`NAME` of the host (default: this machine's)")
@@ -171,14 +171,40 @@ cairn volume attach db --host web1 --initiator iqn.1993-08.org.debian:01:f3a2`,
 	return cmd
 }
 
-func attachVolume(ctx context.Context, r *runner, in *pb.AttachVolumeRequest, here bool, format attachFormat) error {
+// warnAboutLevelChange warns if a request changes the level of an existing attachment.
+func (r *runner) warnAboutLevelChange(ctx context.Context, volume *pb.Share, in *pb.AttachVolumeRequest) error {
+	existing, err := r.ListAttachments(ctx, &pb.ListAttachmentsRequest{Volume: volume.GetId()})
+	if err != nil {
+		return err
+	}
+	for _, old := range existing.GetAttachments() {
+		if old.GetHost() != in.GetHost() || old.GetLevel() == in.GetLevel() || cairn.RuleState(old.GetState()).Denied() {
+			continue
+		}
+		effect := "programs that use it can no longer write; to undo this, attach it again without --read-only"
+		if in.GetLevel() == string(cairn.AccessRW) {
+			effect = "anyone who has the read-only URL can write; to get a new secret, detach the volume and attach it again"
+		}
+		r.notef("%s: warning: this changes the attachment of host %s from %s to %s and retains its secret, so %s", shareRef(volume), old.GetHost(), old.GetLevel(), in.GetLevel(), effect)
+	}
+	return nil
+}
+
+func attachVolume(ctx context.Context, r *runner, volume *pb.Share, in *pb.AttachVolumeRequest, here bool, format attachFormat) error {
+	if err := r.warnAboutLevelChange(ctx, volume, in); err != nil {
+		return err
+	}
 	in.ReplaysWrites = here
 	attachment, err := r.attachAndWait(ctx, in)
-	ref := volumes.withKindPrefix(in.GetVolume())
-	switch {
-	case err != nil:
+	if err != nil {
 		return err
-	case r.printIfDryRun("attach %s to host %s (%s)", ref, in.GetHost(), in.GetLevel()):
+	}
+	ref := volumes.withKindPrefix(in.GetVolume())
+	if format.name != attachAsURL {
+		r.warnAboutPartialSector(shareRef(volume), volume.GetSize())
+		r.warnAboutGuestFailover(volume)
+	}
+	if r.printIfDryRun("attach %s to host %s (%s)", ref, in.GetHost(), in.GetLevel()) {
 		return r.print(attachmentView.newRowResult(attachment))
 	}
 	res, url := attachmentView.newRowResult(attachment), attachmentURL(attachment)

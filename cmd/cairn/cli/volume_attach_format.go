@@ -54,6 +54,18 @@ func (f attachFormat) check(r *runner, here bool) error {
 
 const defaultDiskTarget = "vdb"
 
+// warnAboutGuestFailover warns if a volume has standbys that a guest could not reach.
+func (r *runner) warnAboutGuestFailover(volume *pb.Share) {
+	if len(volume.GetReplicas()) < 2 || volume.GetServiceAddress() != "" {
+		return
+	}
+	advice := "run " + r.suggestCommand("cairn share set-address %s ADDRESS/PREFIX", shareRef(volume)) + ", then repeat this command"
+	if volume.GetMinCopies() == 0 {
+		advice = "give it a synchronous type such as " + cairn.MirroredType + ", " + advice
+	}
+	r.notef("%s: warning: it has no service address, so the guest connects to one node and loses the disk if that node fails; %s", shareRef(volume), advice)
+}
+
 // vmDisk is an attachment as a disk of a virtual machine.
 type vmDisk struct {
 	*pb.ConnectionData

@@ -192,7 +192,7 @@ func (c *cluster) waitUntil(ctx context.Context, m member, process *tool.Process
 		}
 		select {
 		case <-process.Done():
-			return fmt.Errorf("the server exited: %s: %w", lastLogLine(m.log), cairn.ErrUnavailable)
+			return fmt.Errorf("the server exited: %s: %w", describeExit(process, m.log), cairn.ErrUnavailable)
 		case <-ctx.Done():
 			return fmt.Errorf("%s after %s: %w", timeoutMessage, startTimeout, errors.Join(err, ctx.Err()))
 		case <-ticker.C:
@@ -235,7 +235,7 @@ func (c *cluster) waitForCancelOrExit(ctx context.Context) error {
 		case <-ctx.Done():
 			return nil
 		case i := <-ended:
-			c.printProgress("%s exited: %s", c.members[i].name, lastLogLine(c.members[i].log))
+			c.printProgress("%s exited: %s", c.members[i].name, describeExit(c.processes[i], c.members[i].log))
 		}
 	}
 	return fmt.Errorf("every server has exited: %w", cairn.ErrUnavailable)
@@ -265,6 +265,20 @@ func (c *cluster) printProgress(format string, args ...any) {
 // shellQuote quotes a path as one word for a POSIX shell.
 func shellQuote(path string) string {
 	return "'" + strings.ReplaceAll(path, "'", `'\''`) + "'"
+}
+
+// describeExit returns why a server has exited. The last line of its log has the reason only if the
+// server failed by itself.
+func describeExit(process *tool.Process, log string) string {
+	var exit interface{ ExitCode() int }
+	switch err := process.Wait(); {
+	case err == nil:
+		return "it was stopped"
+	case errors.As(err, &exit) && exit.ExitCode() > 0:
+		return lastLogLine(log)
+	default:
+		return err.Error()
+	}
 }
 
 func lastLogLine(log string) string {

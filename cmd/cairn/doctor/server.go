@@ -106,6 +106,8 @@ func checkCertificate(config node.HTTPSConfig) Finding {
 func checkToolVersion(ctx context.Context, one version.Tool) Finding {
 	found, err := one.Read(ctx, tool.NewMachine())
 	switch {
+	case errors.Is(err, cairn.ErrNotSupported) && one.Name == version.NFTables().Name: // The server starts without it.
+		return adviceFinding("%s: %s does not start; install it before you use NFS or SMB shares with failover=auto", one.Name, one.Ask)
 	case errors.Is(err, cairn.ErrNotSupported):
 		return problemFinding("%s: %s does not start, or does not print its version; install it", one.Name, one.Ask)
 	case err != nil:

@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/cairn-storage/cairn/cmd/cairn/node"
+	"github.com/cairn-storage/cairn/drivers/tool/version"
 )
 
 // TestServerChecks checks that each problem is reported in one line, and that the checks change no
@@ -120,4 +121,14 @@ func listFilesRecursively(t *testing.T, dir string) (all []string) {
 		t.Fatal(err)
 	}
 	return all
+}
+
+func TestMissingNFTablesIsOnlyAdvice(t *testing.T) {
+	t.Setenv("PATH", t.TempDir())
+	if got := checkToolVersion(t.Context(), version.NFTables()); got.Level != Advice || !strings.Contains(got.Text, "failover=auto") {
+		t.Errorf("nftables: %+v", got)
+	}
+	if got := checkToolVersion(t.Context(), version.Restic()); got.Level != Problem {
+		t.Errorf("restic: %+v", got)
+	}
 }

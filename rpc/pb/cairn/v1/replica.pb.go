@@ -277,7 +277,9 @@ type RemoveReplicaResponse struct {
 	// Sequence number of the newest event. Pass it to FollowEvents to wait for later changes.
 	Event uint64 `protobuf:"varint,2,opt,name=event,proto3" json:"event,omitempty"`
 	// The task to pass to WaitTask. Absent in a dry run, and until all nodes are upgraded.
-	Task          *Task `protobuf:"bytes,3,opt,name=task,proto3" json:"task,omitempty"`
+	Task *Task `protobuf:"bytes,3,opt,name=task,proto3" json:"task,omitempty"`
+	// Warnings for the user, one line each.
+	Notes         []string `protobuf:"bytes,4,rep,name=notes,proto3" json:"notes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -329,6 +331,13 @@ func (x *RemoveReplicaResponse) GetEvent() uint64 {
 func (x *RemoveReplicaResponse) GetTask() *Task {
 	if x != nil {
 		return x.Task
+	}
+	return nil
+}
+
+func (x *RemoveReplicaResponse) GetNotes() []string {
+	if x != nil {
+		return x.Notes
 	}
 	return nil
 }
@@ -1203,11 +1212,12 @@ const file_cairn_v1_replica_proto_rawDesc = "" +
 	"\x05share\x18\x02 \x01(\tR\x05share\x12\x18\n" +
 	"\aproject\x18\x03 \x01(\tR\aproject\x12\x18\n" +
 	"\areplica\x18\x04 \x01(\tR\areplica\x12\x14\n" +
-	"\x05force\x18\x05 \x01(\bR\x05force\"a\n" +
+	"\x05force\x18\x05 \x01(\bR\x05force\"w\n" +
 	"\x15RemoveReplicaResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
 	"\x05event\x18\x02 \x01(\x04R\x05event\x12\"\n" +
-	"\x04task\x18\x03 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"i\n" +
+	"\x04task\x18\x03 \x01(\v2\x0e.cairn.v1.TaskR\x04task\x12\x14\n" +
+	"\x05notes\x18\x04 \x03(\tR\x05notes\"i\n" +
 	"\x13ListReplicasRequest\x12\x14\n" +
 	"\x05share\x18\x01 \x01(\tR\x05share\x12\x18\n" +
 	"\aproject\x18\x02 \x01(\tR\aproject\x12\"\n" +

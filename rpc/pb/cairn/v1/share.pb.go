@@ -1744,7 +1744,9 @@ type RestoreShareResponse struct {
 	// Sequence number of the newest event. Pass it to FollowEvents to wait for later changes.
 	Event uint64 `protobuf:"varint,2,opt,name=event,proto3" json:"event,omitempty"`
 	// The task to pass to WaitTask. Absent in a dry run, and until all nodes are upgraded.
-	Task          *Task `protobuf:"bytes,3,opt,name=task,proto3" json:"task,omitempty"`
+	Task *Task `protobuf:"bytes,3,opt,name=task,proto3" json:"task,omitempty"`
+	// Warnings for the user, one line each.
+	Notes         []string `protobuf:"bytes,4,rep,name=notes,proto3" json:"notes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1796,6 +1798,13 @@ func (x *RestoreShareResponse) GetEvent() uint64 {
 func (x *RestoreShareResponse) GetTask() *Task {
 	if x != nil {
 		return x.Task
+	}
+	return nil
+}
+
+func (x *RestoreShareResponse) GetNotes() []string {
+	if x != nil {
+		return x.Notes
 	}
 	return nil
 }
@@ -2262,7 +2271,9 @@ func (x *UpdateShareRequest) GetRemoveAnnotations() []string {
 type UpdateShareResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The share.
-	Share         *Share `protobuf:"bytes,1,opt,name=share,proto3" json:"share,omitempty"`
+	Share *Share `protobuf:"bytes,1,opt,name=share,proto3" json:"share,omitempty"`
+	// Warnings for the user, one line each.
+	Notes         []string `protobuf:"bytes,2,rep,name=notes,proto3" json:"notes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2300,6 +2311,13 @@ func (*UpdateShareResponse) Descriptor() ([]byte, []int) {
 func (x *UpdateShareResponse) GetShare() *Share {
 	if x != nil {
 		return x.Share
+	}
+	return nil
+}
+
+func (x *UpdateShareResponse) GetNotes() []string {
+	if x != nil {
+		return x.Notes
 	}
 	return nil
 }
@@ -3435,7 +3453,9 @@ type AcceptShareResponse struct {
 	// Sequence number of the newest event. Pass it to FollowEvents to wait for later changes.
 	Event uint64 `protobuf:"varint,3,opt,name=event,proto3" json:"event,omitempty"`
 	// The task to pass to WaitTask. Absent in a dry run, and until all nodes are upgraded.
-	Task          *Task `protobuf:"bytes,4,opt,name=task,proto3" json:"task,omitempty"`
+	Task *Task `protobuf:"bytes,4,opt,name=task,proto3" json:"task,omitempty"`
+	// Warnings for the user, one line each.
+	Notes         []string `protobuf:"bytes,5,rep,name=notes,proto3" json:"notes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3494,6 +3514,13 @@ func (x *AcceptShareResponse) GetEvent() uint64 {
 func (x *AcceptShareResponse) GetTask() *Task {
 	if x != nil {
 		return x.Task
+	}
+	return nil
+}
+
+func (x *AcceptShareResponse) GetNotes() []string {
+	if x != nil {
+		return x.Notes
 	}
 	return nil
 }
@@ -3954,11 +3981,12 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x14\n" +
 	"\x05share\x18\x02 \x01(\tR\x05share\x12\x18\n" +
 	"\aproject\x18\x03 \x01(\tR\aproject\x12\x12\n" +
-	"\x04name\x18\x04 \x01(\tR\x04name\"w\n" +
+	"\x04name\x18\x04 \x01(\tR\x04name\"\x8d\x01\n" +
 	"\x14RestoreShareResponse\x12%\n" +
 	"\x05share\x18\x01 \x01(\v2\x0f.cairn.v1.ShareR\x05share\x12\x14\n" +
 	"\x05event\x18\x02 \x01(\x04R\x05event\x12\"\n" +
-	"\x04task\x18\x03 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\xa0\x01\n" +
+	"\x04task\x18\x03 \x01(\v2\x0e.cairn.v1.TaskR\x04task\x12\x14\n" +
+	"\x05notes\x18\x04 \x03(\tR\x05notes\"\xa0\x01\n" +
 	"\x12ResizeShareRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x14\n" +
 	"\x05share\x18\x02 \x01(\tR\x05share\x12\x18\n" +
@@ -4008,9 +4036,10 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\n" +
 	"_protectedB\x0f\n" +
 	"\r_display_nameB\t\n" +
-	"\a_public\"<\n" +
+	"\a_public\"R\n" +
 	"\x13UpdateShareResponse\x12%\n" +
-	"\x05share\x18\x01 \x01(\v2\x0f.cairn.v1.ShareR\x05share\"\xa3\x01\n" +
+	"\x05share\x18\x01 \x01(\v2\x0f.cairn.v1.ShareR\x05share\x12\x14\n" +
+	"\x05notes\x18\x02 \x03(\tR\x05notes\"\xa3\x01\n" +
 	"\x18SetServiceAddressRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x14\n" +
 	"\x05share\x18\x02 \x01(\tR\x05share\x12\x18\n" +
@@ -4103,12 +4132,13 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x18\n" +
 	"\aproject\x18\x03 \x01(\tR\aproject\x12\x12\n" +
 	"\x04name\x18\x04 \x01(\tR\x04name\x12!\n" +
-	"\fclose_access\x18\x05 \x01(\bR\vcloseAccess\"\xab\x01\n" +
+	"\fclose_access\x18\x05 \x01(\bR\vcloseAccess\"\xc1\x01\n" +
 	"\x13AcceptShareResponse\x12%\n" +
 	"\x05share\x18\x01 \x01(\v2\x0f.cairn.v1.ShareR\x05share\x123\n" +
 	"\tpasswords\x18\x02 \x03(\v2\x15.cairn.v1.NewPasswordR\tpasswords\x12\x14\n" +
 	"\x05event\x18\x03 \x01(\x04R\x05event\x12\"\n" +
-	"\x04task\x18\x04 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"u\n" +
+	"\x04task\x18\x04 \x01(\v2\x0e.cairn.v1.TaskR\x04task\x12\x14\n" +
+	"\x05notes\x18\x05 \x03(\tR\x05notes\"u\n" +
 	"\x13CutOverShareRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x14\n" +
 	"\x05share\x18\x02 \x01(\tR\x05share\x12\x18\n" +

@@ -1,0 +1,47 @@
+package server
+
+import (
+	"fmt"
+	"math"
+	"strings"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/fsm"
+	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
+)
+
+// smbNameNotes warns if SMB clients reach another share under the share's name. The share may be
+// the preview of a dry run.
+func smbNameNotes(v *fsm.View, share *pb.Share) []string {
+	row := cairn.Share{
+		ID: cairn.ShareID(share.GetId()), Project: cairn.ProjectID(share.GetProject()), Name: share.GetName(),
+		Format: cairn.FormatFiles, Protocol: cairn.Protocol(share.GetProtocol()), NamedAt: math.MaxInt64,
+	}
+	if stored := v.Share(row.ID); stored != nil && !stored.Deleted() && strings.EqualFold(stored.Name, row.Name) {
+		row.CreatedAt, row.NamedAt = stored.CreatedAt, stored.NamedAt
+	}
+	owner := v.SMBNameOwner(&row)
+	if owner == nil {
+		return nil
+	}
+	return []string{fmt.Sprintf("warning: SMB ignores case, so this name leads to %s; clients reach this share only by its ID until you rename one of them", owner.Ref())}
+}
+
+// singleReplicaNotes warns if a type promises a failover, but its share has no standby.
+func singleReplicaNotes(t *cairn.ShareType, replicas int) []string {
+	if t == nil || t.Failover != cairn.FailoverAuto || replicas != 1 {
+		return nil
+	}
+	return []string{fmt.Sprintf("warning: type %s has failover=auto, but with one replica no node can take over; add a replica", t.Name)}
+}
+
+// replicaRemovalNotes returns the warnings about the replicas that remain besides the removed one.
+func replicaRemovalNotes(v *fsm.View, share *cairn.Share, removed cairn.ReplicaID) []string {
+	remaining := 0
+	for r := range v.ReplicasOf(share.ID) {
+		if r.ID != removed && r.Want.Presence == cairn.Present {
+			remaining++
+		}
+	}
+	return singleReplicaNotes(v.Type(share.Type), remaining)
+}
