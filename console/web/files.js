@@ -31,7 +31,7 @@ const decodePath = text => text.replace(/%([\da-f]{2})/gi, (_, hex) => String.fr
  */
 function quotePath(path) {
   const bytes = `/${path.join('/')}`, text = toText(bytes);
-  return /[\p{C}\ufffd]/u.test(text) ? `$'${bytes.replace(/[^\w ./-]/g, byte => `\\x${toHex(byte)}`)}'` : shellQuote(text);
+  return /[\p{C}\ufffd]/u.test(text) ? `$'${bytes.replace(/[^ -~]|['\\]/g, byte => `\\x${toHex(byte)}`)}'` : shellQuote(text);
 }
 
 /** @typedef {{share: string, snapshot: string, path: string[]}} Directory */

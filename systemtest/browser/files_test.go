@@ -69,6 +69,8 @@ func TestSnapshotFilesInBrowser(t *testing.T) {
 
 	s.goToPage(root)
 	s.awaitText("main", "Files of docs", "6 items")
+	s.follow("notes") // A download must not end the page's live updates.
+	s.expectDownload("notes", nil)
 	s.runCLI("snapshot", "delete", "docs", "monday", "--project", "web", "--yes")
 	s.awaitText("main", "This snapshot does not exist or was deleted")
 	s.allowConsoleErrors("404")
@@ -137,7 +139,7 @@ func (s *filesFixture) testBrowseAndDownload(flags string) {
 	s.follow("report €.html")
 	s.expectDownload("report €.html", s.report)
 	s.follow("<img src=x>")
-	s.awaitText("main", "docs / monday / <img src=x> 100% #1+?&'\ufffd", `monday`+flags+` $'/\x3cimg src\x3dx\x3e 100\x25 \x231\x2b\x3f\x26\x27\xff'`)
+	s.awaitText("main", "docs / monday / <img src=x> 100% #1+?&'\ufffd", `monday`+flags+` $'/<img src=x> 100% #1+?&\x27\xff'`)
 	s.follow("odd")
 	s.expectDownload("odd_.txt", []byte("odd"))
 }
