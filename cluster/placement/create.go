@@ -2,7 +2,6 @@ package placement
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 	"slices"
 
@@ -190,27 +189,20 @@ func (p *Planner) Create(v *fsm.View, c *Creation, names Resolver) (fsm.Command,
 	return c.buildCommand(share, pools), nil
 }
 
-// explainMissingNodes rewords a placement error if too few nodes serve the share's protocol, which
-// the reasons of single pools do not show. It retains the error's cause and sentinel.
+// explainMissingNodes adds to a placement error that too few nodes serve the share's protocol,
+// which the reasons of single pools do not show.
 func explainMissingNodes(v *fsm.View, share *cairn.Share, replicas int, err error) error {
 	nodes := len(nodesServing(v, share.Protocol))
-	if cause, _ := cairn.CauseOf(err); cause != cairn.CauseNoPoolFits || nodes >= replicas {
+	switch cause, _ := cairn.CauseOf(err); {
+	case cause != cairn.CauseNoPoolFits, nodes >= replicas, share.Network != "":
+		return err
+	case nodes > 0:
+		return fmt.Errorf("%d replicas of type %s need %[1]d nodes that serve %[3]s, and the cluster has %d (add nodes, or request fewer replicas): %w",
+			replicas, share.Type, share.Protocol, nodes, err)
+	case share.Protocol == cairn.ProtocolWebDAV: // No section enables it.
 		return err
 	}
-	sentinel := cairn.ErrCapacity
-	if errors.Is(err, cairn.ErrNotSupported) {
-		sentinel = cairn.ErrNotSupported
-	}
-	switch {
-	case share.Network != "" || nodes == 0 && share.Protocol == cairn.ProtocolWebDAV: // No section enables these.
-		return err
-	case nodes == 0:
-		err = fmt.Errorf("%s: no pool serves %s; add a section [%[2]s] to the configuration of a node whose pool supports it: %w", share.Ref(), share.Protocol, sentinel)
-	default:
-		err = fmt.Errorf("%s: %d replicas of type %s need %[2]d nodes with a pool that serves %[4]s, and the cluster has %d; add nodes, or request fewer replicas: %w",
-			share.Ref(), replicas, share.Type, share.Protocol, nodes, sentinel)
-	}
-	return cairn.CauseNoPoolFits.Wrap(err, share.Size, "", "")
+	return fmt.Errorf("no node serves %s (add a section [%[1]s] to a node's configuration): %w", share.Protocol, err)
 }
 
 // resolveShareType returns the type that a new share names, or the default type of its format.
