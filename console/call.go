@@ -149,8 +149,11 @@ func (c *Console) handleCall(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	ctx, api := c.apiConnForUser(r, s.Person)
-	ctx, cancel := context.WithTimeout(ctx, timeoutFor(method))
+	timeout := timeoutFor(method)
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
+	// The server's own write deadline is shorter than some calls. If this fails, so does Write.
+	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(timeout + sendTimeout))
 	result := responseType.New().Interface()
 	if err := api.Invoke(ctx, method, request, result); err != nil {
 		text := status.Convert(err)
