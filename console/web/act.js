@@ -120,6 +120,7 @@ export async function openActionDialog(action, on, session) {
   // send returns the response for the first target, or null if a call has failed.
   const send = async dryRun => {
     if (dryRun ? inputs().some(one => one.name !== 'sure' && !one.reportValidity()) : !form.reportValidity()) return null;
+    const focused = /** @type {HTMLElement} */ (document.activeElement);
     for (const one of [go, dry]) one.disabled = true;
     showOutcome(h('p', { class: 'small' }, 'Sending the request …'));
     const entered = values(), prefix = token, results = [];
@@ -128,6 +129,7 @@ export async function openActionDialog(action, on, session) {
       results.push({ target, ...await callAPI(action.call, { ...action.request(target, entered), mutation: dryRun ? { dryRun } : { token: prefix + (target.id ?? '') } }) });
     }
     for (const one of [go, dry]) one.disabled = false;
+    focused.focus(); // a button loses the focus while it is disabled
     const failed = results.filter(result => result.error), done = dryRun ? 0 : results.length - failed.length;
     if (!failed.length) return results[0].answer;
     if (!failed.some(({ error }) => error.open)) token = crypto.randomUUID();
@@ -157,6 +159,7 @@ export async function openActionDialog(action, on, session) {
     go.remove();
     dry.remove();
     close.textContent = 'Close';
+    close.focus(); // the element that had the focus is gone
   });
   dry.addEventListener('click', async () => {
     const answer = await send(true);

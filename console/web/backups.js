@@ -1,12 +1,12 @@
 // The backups in all repositories, and the actions that create, restore and delete them.
 
 import { actionButton, defineActions } from './act.js';
-import { bareName, projectFlag, shareArg } from './command.js';
+import { bareName, flag, kindName, projectFlag, shareArg } from './command.js';
 import { h } from './dom.js';
 import { nameField } from './fields.js';
-import { formatSize, formatTime } from './format.js';
+import { formatError, formatSize, formatTime } from './format.js';
 import { actionsColumn, asRows, createListPage, projectColumn } from './listpage.js';
-import { repositoryOptions } from './lookup.js';
+import { repositoryOptions, typeOptions } from './lookup.js';
 import { withKind } from './parts.js';
 
 const renderStarted = () => h('p', {}, 'The task has started. ', h('a', { href: '#/tasks' }, 'Tasks'), ' shows its progress.');
@@ -26,9 +26,12 @@ export const actions = defineActions('backup', {
     minRole: 'member', label: 'Restore', call: 'BackupService/RestoreBackup',
     title: on => `Restore backup ${on.backup} of ${on.name}`,
     about: 'The backup becomes a new share or volume, without access rules. Nothing is overwritten.',
-    fields: on => [nameField('New name', { value: `${bareName(on)}-restored` })],
-    request: (on, { name }) => ({ repository: on.repository, id: on.backup, project: on.project, name, noWait: true }),
-    cliArgs: (on, { name }) => ['backup', 'restore', ...backupArgs(on), '--as', name || 'NAME', ...on.flags],
+    fields: async on => [
+      nameField('New name', { value: `${bareName(on)}-restored` }),
+      { name: 'type', label: 'Type', options: [['', 'as in the backup'], ...await typeOptions(kindName(on))] },
+    ],
+    request: (on, { name, type }) => ({ repository: on.repository, id: on.backup, project: on.project, name, type, noWait: true }),
+    cliArgs: (on, { name, type }) => ['backup', 'restore', ...backupArgs(on), '--as', name || 'NAME', ...flag('--type', type), ...on.flags],
     after: renderStarted,
   },
   delete: {
@@ -45,7 +48,7 @@ export const list = createListPage({
   calls: () => [],
   lookup: project => ({ call: 'BackupService/ListBackups', request: { project }, repeatOn: 'backup.' }),
   source: ([{ value }]) => asRows(value?.backups ?? [], Boolean(value)),
-  notices: ([{ value }]) => (value?.warnings ?? []).map(warning => h('p', { class: 'fault', role: 'alert' }, warning)),
+  notices: ([{ value }]) => (value?.warnings ?? []).map(warning => h('p', value.unreadableRepositories ? { class: 'fault', role: 'alert' } : { class: 'notice' }, formatError(warning))),
   columns: session => [
     { name: 'Created', value: row => row.createdAt, cell: row => h('time', { datetime: row.createdAt }, formatTime(row.createdAt)) },
     { name: 'Of', value: row => withKind(row.share) },

@@ -53,7 +53,7 @@ export function createListPage({ name, noun, empty, words, moreWords, calls, loo
     },
     draw(_, answers, events) {
       updateChildren(top, answers.map(renderError), staleNote(answers), notices?.(answers));
-      rows.update(source?.(answers, events) ?? answers[0], select?.(answers));
+      rows.update({ ...source?.(answers, events) ?? answers[0], error: answers[0]?.error }, select?.(answers));
     },
   };
 }

@@ -4,6 +4,7 @@ import { actionButton } from './act.js';
 import { actions, cancellableTasks } from './actions.js';
 import { projectFlag } from './command.js';
 import { h } from './dom.js';
+import { snapshotLink } from './files.js';
 import { formatTime, formatSize, percent } from './format.js';
 import { actionsColumn, asRows, createListPage, projectColumn } from './listpage.js';
 import {
@@ -72,7 +73,7 @@ export const snapshots = createListPage({
   calls: project => [{ call: 'SnapshotService/ListSnapshots', request: { project, read: { stale: true } } }],
   columns: session => [
     { name: 'Resource', value: row => row.shareName, cell: row => h('a', { href: `#/${row.shareName.startsWith('volume/') ? 'volume' : 'share'}/${row.share}` }, row.shareName) },
-    { name: 'Snapshot', value: row => row.name },
+    { name: 'Snapshot', value: row => row.name, cell: row => snapshotLink(session, { id: row.share, project: row.project, format: row.shareName.startsWith('volume/') ? 'block' : 'files' }, row) },
     projectColumn(session),
     { name: 'State', value: row => row.status, cell: row => (row.fault ? faultMark(row.fault) : statusMark(row.status === 'available' ? 'good' : 'busy', row.status)) },
     { name: 'Created', value: row => row.createdAt, cell: row => formatTime(row.createdAt) },
@@ -90,9 +91,9 @@ const cancelButton = (session, task) => task.state === 'running' && cancellableT
 });
 
 export const tasks = createListPage({
-  name: 'Tasks', noun: 'task', words: ['task', 'list'], empty: 'There are no tasks yet.',
+  name: 'Tasks', noun: 'task', words: ['task', 'list', '--all'], empty: 'There was no task in the last 24 hours.', descending: true,
   calls: project => [
-    { call: 'TaskService/ListTasks', request: { project, read: { stale: true } } },
+    { call: 'TaskService/ListTasks', request: { project, all: true, read: { stale: true } } },
     { call: 'ShareService/ListShares', request: { project, read: { stale: true } }, fields: ['name', 'format', 'protocol'] },
   ],
   select: answers => {
@@ -100,7 +101,7 @@ export const tasks = createListPage({
     return () => true;
   },
   columns: session => [
-    { name: 'State', value: row => `${row.state === 'running' ? 0 : 1} ${row.state}`, cell: row => statusMark(states[row.state] ?? 'off', row.step || row.state) },
+    { name: 'State', value: row => `${row.state === 'running' ? 1 : 0} ${row.startedAt} ${row.state}`, cell: row => statusMark(states[row.state] ?? 'off', row.step || row.state) },
     { name: 'Task', value: row => row.kind },
     { name: 'Resource', value: taskShareName, cell: row => (names.has(row.share) ? shareLink(names.get(row.share)) : taskShareName(row)) },
     { name: 'Progress', value: row => Number(row.received ?? 0), cell: row => (Number(row.total) ? `${formatSize(row.received)} of ${formatSize(row.total)}` : ''), number: true },

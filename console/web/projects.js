@@ -50,6 +50,16 @@ function otherLimits(quota) {
     });
 }
 
+const limitKeywords = { unlimited: -1, shared: -2 };
+const parseLimit = (name, text) => limitKeywords[text] ?? Math.floor(Number(text) * (isSize(name) ? units.GiB : 1));
+
+// describeLimit returns a project's limit in the words of the dialog. A project may have no quota.
+function describeLimit(resource, quota) {
+  const limit = quota && readAmounts(resource, quota)[1];
+  if (limit === undefined) return resource.name.startsWith('volume') ? 'shared' : 'unlimited';
+  return Number(limit) < 0 ? 'unlimited' : formatAmount(resource.name, limit);
+}
+
 const entered = values => resources.filter(({ field }) => values[field]).map(resource => ({ ...resource, text: values[resource.field] }));
 
 export const actions = defineActions('project', {
@@ -76,12 +86,12 @@ export const actions = defineActions('project', {
   setQuota: {
     minRole: 'admin', label: 'Set the quota', call: 'QuotaService/SetQuota',
     title: on => `Set the quota of project ${on.project}`,
-    about: 'Enter a number or unlimited. An empty field leaves its limit unchanged. Volumes count as shares until they have limits of their own.',
-    fields: () => resources.map(({ label, name, field }, i) => ({ name: field, label: isSize(name) ? `${label}, in GiB` : label, pattern: '\\d{1,9}|unlimited', autofocus: i === 0 })),
-    request: (on, values) => ({
-      project: on.project,
-      ...Object.fromEntries(entered(values).map(({ name, field, text }) => [field, text === 'unlimited' ? '-1' : String(BigInt(text) * BigInt(isSize(name) ? units.GiB : 1))])),
-    }),
+    about: 'Enter a number or unlimited. An empty field leaves its limit unchanged. With the limit shared, volumes count as shares.',
+    fields: on => resources.map(({ label, name, field }, i) => ({
+      name: field, label: isSize(name) ? `${label}, in GiB` : label, hint: `now: ${on.limits[i]}`, autofocus: i === 0,
+      pattern: `\\d{1,6}${isSize(name) ? '(\\.\\d{1,3})?' : '\\d{0,3}'}|unlimited${name.startsWith('volume') ? '|shared' : ''}`,
+    })),
+    request: (on, values) => ({ project: on.project, ...Object.fromEntries(entered(values).map(({ name, field, text }) => [field, String(parseLimit(name, text))])) }),
     cliArgs: (on, values) => ['quota', 'set', on.project, ...entered(values).flatMap(({ name, text }) => [`--${name}`, isSize(name) && Number(text) > 0 ? `${text}GiB` : text])],
   },
 });
@@ -108,7 +118,7 @@ export const list = createListPage({
       cell: ({ quota }) => (quota ? renderAmounts(resource.name, ...readAmounts(resource, quota)) : '–'),
     })),
     { name: 'Other limits', value: () => '', cell: ({ quota }) => quota && h('ul', { class: 'small' }, otherLimits(quota).map(line => h('li', {}, line))) },
-    hasRole(session, 'admin') && actionsColumn(({ name, description, disabled }) =>
-      [actions.setQuota, actions.edit, actions.delete].map(action => actionButton(session, action, { project: name, description, disabled }))),
+    hasRole(session, 'admin') && actionsColumn(({ name, description, disabled, quota }) => [actions.setQuota, actions.edit, actions.delete].map(action =>
+      actionButton(session, action, { project: name, description, disabled, limits: resources.map(resource => describeLimit(resource, quota)) }))),
   ],
 });

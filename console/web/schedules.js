@@ -12,7 +12,7 @@ import { renderTable, resourceLink, statusMark, withKind } from './parts.js';
 const overdueAfter = 60_000; // milliseconds
 
 const scheduleFields = (on, when, keep) => [
-  { name: 'when', label: 'When', value: on.when ?? when, required: true, autofocus: true, hint: 'an interval such as 15m, 1h, 1d or 1w, or a cron expression such as 30 2 * * *' },
+  { name: 'when', label: 'When', value: on.when ?? when, required: true, autofocus: true, hint: 'an interval such as 15m, 1h, 1d or 1w, or a cron expression such as 30 2 * * *, in UTC' },
   { name: 'keep', label: 'Keep', value: on.keep ?? keep, hint: 'a number, or a rule such as 24x1h,14x1d: the newest of each of the last 24 hours and 14 days' },
 ];
 

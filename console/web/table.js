@@ -91,7 +91,7 @@ export function createTable({ caption, columns, noun, empty, renderSelection = n
     updateChildren(body, shown.map(row => h('tr', {}, renderSelection && h('td', { class: 'select' },
       h('input', { type: 'checkbox', value: row.id, checked: selected.has(row.id), 'aria-label': `Select ${columns[0].value(row)}` })), columns.map((column, i) =>
       h(i ? 'td' : 'th', { scope: !i && 'row', class: column.number && 'number' }, (column.cell ?? column.value)(row))))),
-    !shown.length && h('tr', {}, h('td', { colspan: head.children.length, class: 'empty' }, answer?.whole ? (wanted ? 'No matches.' : empty) : 'Loading …')));
+    !shown.length && h('tr', {}, h('td', { colspan: head.children.length, class: 'empty' }, answer?.whole ? (wanted ? 'No matches.' : empty) : answer?.error ? 'The list is unavailable.' : 'Loading …')));
     const range = found.length > PAGE ? `${formatCount(from + 1)} to ${formatCount(from + shown.length)} of ` : '';
     summary.textContent = range + pluralize(found.length, noun) + (answer?.more ? ' (there are more: the command line lists all)' : '');
     pager.hidden = found.length <= PAGE;

@@ -26,16 +26,16 @@ const typeFields = type => [
     name: 'specs', label: 'Specs', type: 'textarea', value: specLines(type.specs).join('\n'),
     hint: 'one KEY=VALUE on each line, such as replication_type=dr, failover=auto, default_replicas=2 or driver=zfs',
   },
-  { name: 'private', type: 'checkbox', label: 'Offer it only to the projects below', checked: type.private },
-  { name: 'projects', label: 'Projects', value: (type.projects ?? []).join(', ') },
+  { name: 'projects', label: 'Only for these projects', value: (type.projects ?? []).join(', '), hint: type.private && !type.projects ? 'empty: none' : 'empty: all projects' },
 ];
 
 // changes returns only what the user has changed, which preserves the concurrent changes of others.
 function changes({ specs: oldSpecs = {}, projects: oldProjects = [], ...old }, values) {
   const specs = parseSpecs(values.specs), projects = splitWords(values.projects);
+  const isPrivate = projects.length > 0 || Boolean(old.private) && !oldProjects.length;
   return {
     description: values.description === (old.description ?? '') ? undefined : values.description,
-    private: values.private === Boolean(old.private) ? undefined : values.private,
+    private: isPrivate === Boolean(old.private) ? undefined : isPrivate,
     setSpecs: Object.fromEntries(Object.entries(specs).filter(([key, value]) => oldSpecs[key] !== value)),
     removeSpecs: Object.keys(oldSpecs).filter(key => !Object.hasOwn(specs, key)),
     addProjects: projects.filter(name => !oldProjects.includes(name)),
@@ -51,10 +51,10 @@ export const actions = defineActions('type', {
       nameField('Name'), { name: 'format', label: 'For', options: [['files', 'shares'], ['block', 'volumes']] },
       ...typeFields({ specs: { snapshot_support: true, create_share_from_snapshot_support: true, revert_to_snapshot_support: true } }),
     ],
-    request: (_, { specs, projects, ...type }) => ({ type: { ...type, specs: parseSpecs(specs), projects: splitWords(projects) } }),
+    request: (_, { specs, projects, ...type }) => ({ type: { ...type, specs: parseSpecs(specs), private: splitWords(projects).length > 0, projects: splitWords(projects) } }),
     cliArgs: (_, values) => [
       'type', 'create', values.name || 'NAME', '--format', values.format, ...flag('--description', values.description),
-      ...repeatFlag('--spec', specLines(parseSpecs(values.specs))), ...flag('--private', values.private), ...repeatFlag('--allow', splitWords(values.projects))],
+      ...repeatFlag('--spec', specLines(parseSpecs(values.specs))), ...flag('--private', splitWords(values.projects).length > 0), ...repeatFlag('--allow', splitWords(values.projects))],
   },
   edit: {
     minRole: 'admin', label: 'Edit', call: 'TypeService/UpdateType',

@@ -32,7 +32,7 @@ func (s *backupService) ListBackups(ctx context.Context, req *pb.ListBackupsRequ
 			return nil, err
 		}
 	}
-	project, err := callerOf(ctx).resolveProjectOrWildcard(req.GetProject())
+	project, err := callerOf(ctx).resolveMultiProjectList(req.GetProject())
 	if err != nil {
 		return nil, err
 	}

@@ -87,7 +87,7 @@ func TestPlacementErrorNamesWhatIsMissing(t *testing.T) {
 	}{
 		"nodes":    {&pb.CreateShareRequest{Size: gib, Type: cairn.ReplicatedType}, cairn.ErrNotSupported, "type replicated need 2 nodes", ""},
 		"protocol": {&pb.CreateShareRequest{Size: gib, Protocol: "smb"}, cairn.ErrNotSupported, "add a section [smb]", "smb"},
-		"zone":     {&pb.CreateShareRequest{Size: cairn.MaxSize, Zone: "far"}, cairn.ErrCapacity, "no pool fits", ""},
+		"zone":     {&pb.CreateShareRequest{Size: cairn.MaxSize, Zone: "far"}, cairn.ErrNotSupported, "no pool fits", ""},
 		"space":    {&pb.CreateShareRequest{Size: cairn.MaxSize}, cairn.ErrCapacity, "no pool fits", "webdav"},
 	} {
 		test.request.Name = name

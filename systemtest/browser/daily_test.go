@@ -24,6 +24,10 @@ func TestDailyActions(t *testing.T) {
 
 	for _, project := range []string{"ops", "web"} {
 		user := s.logIn(project, project == "ops")
+		if user.isAdmin {
+			user.goToPage("projects")
+			user.perform("Create a project", "", "name", project)
+		}
 		user.testShare()
 		user.testVolume()
 		user.testSeveralRows()

@@ -152,12 +152,14 @@ func (u dailyUser) testBackups() {
 	u.awaitText("main", "1 backup", "volume/db", "vault", "manual")
 	u.checkAppearance("backups")
 	_, id, _ := strings.Cut(u.runInProject("cairn backup list vault -o name"), "@")
-	u.perform("Restore backup "+id+" of volume/db", "cairn backup restore vault volume/db@"+id+" --as db-restored")
-	if restored := u.getShare(u.project, "volume/db-restored"); restored.GetStatus() != "available" {
-		u.t.Errorf("restored volume = %v, want it available", restored)
+	u.perform("Restore backup "+id+" of volume/db", "cairn backup restore vault volume/db@"+id+" --as db-restored --type replicated-volume", "type", "replicated-volume")
+	if restored := u.getShare(u.project, "volume/db-restored"); restored.GetStatus() != "available" || restored.GetType() != "replicated-volume" {
+		u.t.Errorf("restored volume = %v, want it available with the chosen type", restored)
 	}
 	u.perform("Delete backup "+id+" of volume/db", "cairn backup delete vault volume/db@"+id)
 	u.awaitText("main", "No backups were found")
+	u.goToPage("tasks")
+	u.awaitText("tbody", "backup", "restore")
 }
 
 // testBackupSchedule checks that an unreadable repository does not look like an empty one.
@@ -215,6 +217,7 @@ func (u dailyUser) testTokens() {
 	u.goToPage("tokens")
 	u.submit("Create an API token", "cairn user token create ci --ttl 7d --role reader --project "+u.project, "name", "ci", "days", "7", "role", "reader", "project", u.project)
 	u.awaitText("dialog [role=status]", "shown only once", "cairn")
+	u.awaitText("dialog :focus", "Close")
 	u.runActions(chromedp.Click(chromedp.CSS("dialog .buttons button")))
 	u.awaitText("tbody", "ci", "reader", u.project)
 	u.checkAppearance("tokens")
@@ -227,10 +230,11 @@ func (u dailyUser) testProjects() {
 	for _, name := range []string{"ops", "web", "old"} {
 		u.perform("Create a project", "", "name", name)
 	}
-	u.perform("Set the quota of project web", "cairn quota set web --shares 20 --size 2GiB --volume-size unlimited", "shares", "20", "bytes", "2", "volumeBytes", "unlimited")
+	u.perform("Set the quota of project web", "cairn quota set web --shares 20 --size 2.5GiB --volumes shared --volume-size unlimited",
+		"shares", "20", "bytes", "2.5", "volumes", "shared", "volumeBytes", "unlimited")
 	u.perform("Edit project old", "", "description", "retired", "disabled", "on")
 	u.runCLI("quota", "set", "web", "--max-share-size", "1GiB")
-	u.awaitText("tbody", "0 of 20", "0B of 2GiB", "max-share-size: 1GiB", "retired", "disabled")
+	u.awaitText("tbody", "0 of 20", "0B of 2.50GiB", "max-share-size: 1GiB", "retired", "disabled")
 	u.checkAppearance("projects")
 	u.perform("Delete project old", "")
 	u.awaitNoText("tbody", "retired")
@@ -239,7 +243,7 @@ func (u dailyUser) testProjects() {
 func (u dailyUser) testTypes() {
 	u.goToPage("types")
 	u.perform("Create a type", "cairn type create gold --format files --spec recycle_bin=30d --spec snapshot_support=true --private --allow web",
-		"name", "gold", "specs", "snapshot_support = true\n\nrecycle_bin=30d\n", "private", "on", "projects", "web")
+		"name", "gold", "specs", "snapshot_support = true\n\nrecycle_bin=30d\n", "projects", "web")
 	u.awaitText("tbody", "gold", "recycle_bin=30d")
 	u.perform("Edit type/gold", "--remove recycle_bin --remove revert_to_snapshot_support --allow ops --deny web", "specs", "snapshot_support=true\ndriver=dir", "projects", "ops")
 	u.awaitText("tbody", "driver=dir", "ops")
@@ -292,7 +296,8 @@ func (u dailyUser) testMemberLacksAdministration() {
 	}
 }
 
-// testOwnPassword logs in as the user that testUsers added, and changes the password.
+// testOwnPassword logs in as the user that testUsers added, visits the pages with roles in one and
+// in two projects, and changes the password.
 func (u dailyUser) testOwnPassword() {
 	u.runActions(chromedp.Click(chromedp.CSS("#session button")))
 	u.awaitText("main", "Log in")
@@ -301,6 +306,11 @@ func (u dailyUser) testOwnPassword() {
 	u.checkEveryPage("")
 	u.goToPage("shares")
 	u.awaitText("tbody", "docs")
+
+	u.runCLI("user", "grant", "ann", "ops", "reader")
+	u.runActions(chromedp.Reload())
+	u.awaitText("thead", "Project")
+	u.checkEveryPage("")
 	u.submit("Change password", "", "oldPassword", annPassword, "password", "third secret")
 	u.awaitText("main", "Log in")
 	u.submitLogin("user", "ann", "password", "third secret")
