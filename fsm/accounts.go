@@ -63,7 +63,7 @@ func (c *CreateAccount) apply(tx *Tx) (string, error) {
 		return "", err
 	}
 	if tx.User(row.Name) != nil {
-		return "", wrapf(cairn.ErrExists, "user %s: exists", row.Name)
+		return "", wrapf(cairn.ErrExists, "user %s", row.Name)
 	}
 	row.Account.Generation = tx.index
 	putRow(tx, tx.users, &row)

@@ -46,7 +46,7 @@ func (c *CreateProject) apply(tx *Tx) (string, error) {
 		return "", err
 	}
 	if tx.projects.get(string(row.ID)) != nil {
-		return "", wrapf(cairn.ErrExists, "project %s: exists", row.ID)
+		return "", wrapf(cairn.ErrExists, "project %s", row.ID)
 	}
 	removeRow(tx, tx.tombstones, tombstoneKey(cairn.KindProject, string(row.ID)))
 	putRow(tx, tx.projects, &row)

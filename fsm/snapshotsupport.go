@@ -14,15 +14,22 @@ func (tx *Tx) checkSnapshotsSupported(s *cairn.Share) error {
 	return tx.checkCanQuiesce(s)
 }
 
-// checkCanQuiesce rejects a share whose pool needs writes to pause for a snapshot, but whose
-// protocol cannot pause them.
 func (tx *Tx) checkCanQuiesce(s *cairn.Share) error {
-	pool, traits := tx.Pool(tx.Replica(s.Active).Pool), s.Protocol.Traits()
-	if !tx.hasVersion(unsupportedVersion) || s.Protocol == "" || traits.Holds || traits.Disconnects || slices.Contains(pool.Capabilities, cairn.CapLiveSnapshot) {
+	if !tx.hasVersion(unsupportedVersion) {
+		return nil
+	}
+	return tx.CheckCanQuiesce(s)
+}
+
+// CheckCanQuiesce rejects a share whose pool needs writes to pause for a snapshot, but whose
+// protocol cannot pause them.
+func (v *View) CheckCanQuiesce(s *cairn.Share) error {
+	pool, traits := v.Pool(v.Replica(s.Active).Pool), s.Protocol.Traits()
+	if s.Protocol == "" || traits.Holds || traits.Disconnects || slices.Contains(pool.Capabilities, cairn.CapLiveSnapshot) {
 		return nil
 	}
 	return wrapf(cairn.ErrNotSupported, "%s: pool %s with driver %s cannot create snapshots while clients of %s write; move it to a pool with another driver",
-		s.Ref(), tx.poolLabel(pool), pool.Driver, s.Protocol)
+		s.Ref(), v.poolLabel(pool), pool.Driver, s.Protocol)
 }
 
 // failUnsupportedSnapshot deletes a new snapshot that the active replica's driver does not support,

@@ -18,6 +18,7 @@ type Creation struct {
 	Share    cairn.Share
 	Protocol string // name of the access protocol; "" selects the default for the share's format
 	Replicas int    // 0 selects the default of the share's type
+	IsFilled bool   // a restore or an import writes the share's first data
 	Address  string // service address of the share, or ""
 	AnyType  bool   // allows a type that is private to other projects
 
@@ -115,7 +116,7 @@ func (p *Planner) Create(v *fsm.View, c *Creation, names Resolver) (fsm.Command,
 	}
 	share.Type, share.Format, c.Share.Format = kind.Name, kind.Format, kind.Format
 	old := v.ShareByName(share.Project, share.Format, share.Name)
-	count := cmp.Or(c.Replicas, kind.DefaultReplicas())
+	count := c.replicaCount(kind)
 	switch {
 	case c.Protocol == "" && share.Protocol == "" && old != nil:
 		// Use the existing share's protocol, because the default may have changed since its
@@ -187,6 +188,15 @@ func (p *Planner) Create(v *fsm.View, c *Creation, names Resolver) (fsm.Command,
 		return nil, explainMissingNodes(v, &share, count, err)
 	}
 	return c.buildCommand(share, pools), nil
+}
+
+// replicaCount returns the number of replicas to create. Asynchronous standbys cannot start before
+// the active replica has its data, so the type's default does not apply to data from outside.
+func (c *Creation) replicaCount(t *cairn.ShareType) int {
+	if (c.IsFilled || c.Adopt != "") && t.Replication != cairn.ReplicationSync {
+		return cmp.Or(c.Replicas, 1)
+	}
+	return cmp.Or(c.Replicas, t.DefaultReplicas())
 }
 
 // explainMissingNodes adds to a placement error that too few nodes serve the share's protocol,

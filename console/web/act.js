@@ -85,6 +85,8 @@ const fieldValue = input => (input.type === 'checkbox' ? input.checked : input.t
 
 const renderProblem = message => h('p', { class: 'fault', role: 'alert' }, formatError(message));
 
+const renderNotes = ({ notes = [] }) => notes.map(note => h('p', { class: 'notice' }, note));
+
 // openActionDialog shows an action's dialog, and runs the action when the user confirms. For a list
 // of targets it makes one call for each; a retry skips those that have succeeded.
 export async function openActionDialog(action, on, session) {
@@ -149,12 +151,12 @@ export async function openActionDialog(action, on, session) {
     const answer = await send(false);
     if (!answer) return;
     document.dispatchEvent(new Event(changeEvent));
-    const last = action.after?.(answer);
-    if (!last) {
+    const last = [action.after?.(answer), renderNotes(answer)].flat(2).filter(Boolean);
+    if (!last.length) {
       dialog.close();
-      return announce(`${title}: done or started`);
+      return announce(`${title}: accepted`);
     }
-    showOutcome(last);
+    showOutcome(!action.after && h('p', {}, 'The request was accepted.'), last);
     for (const one of inputs()) if (one.name) one.disabled = true; // otherwise Enter would submit again
     go.remove();
     dry.remove();
@@ -163,7 +165,7 @@ export async function openActionDialog(action, on, session) {
   });
   dry.addEventListener('click', async () => {
     const answer = await send(true);
-    if (answer) showOutcome(h('p', { class: 'notice' }, 'This would work. Nothing was changed.'), await action.preview?.(answer, values(), first));
+    if (answer) showOutcome(h('p', { class: 'notice' }, 'This would work. Nothing was changed.'), renderNotes(answer), await action.preview?.(answer, values(), first));
   });
   show(action.about && h('p', {}, action.about), fields.map(renderField),
     risk && renderField({ name: 'sure', type: 'checkbox', label: `${risk}. Continue.`, required: true }),

@@ -1,17 +1,14 @@
 // The actions on shares, volumes, their replicas and snapshots, and on pools and nodes.
 
 import { callAPI, defineActions, hasRole } from './act.js';
-import { bareName, flag, kindName, renderCopyable, projectFlag, shareArg } from './command.js';
+import { bareName, flag, kindName, listedProject, projectFlag, renderCopyable, shareArg } from './command.js';
 import { h } from './dom.js';
-import { asOptions, nameField, projectField, sizeFields, sizeInBytes, units } from './fields.js';
+import { asOptions, nameField, networkField, projectField, protocols, sizeFields, sizeInBytes, units } from './fields.js';
 import { formatSize } from './format.js';
-import { networkOptions, typeOptions } from './lookup.js';
+import { typeOptions } from './lookup.js';
 
-const protocols = { share: ['webdav', 'nfs', 'smb'], volume: ['nbd', 'iscsi'] };
 // The tasks that can be cancelled; see docs/tasks.md.
 export const cancellableTasks = ['manage', 'extend', 'shrink', 'revert', 'promote', 'move', 'retype', 'backup', 'restore', 'import', 'export', 'scrub', 'rebalance'];
-
-const renderNotes = ({ notes = [] }) => notes.length > 0 && notes.map(note => h('p', { class: 'notice' }, note));
 
 // renderPlacement shows the result of `cairn placement explain`, best pool first.
 async function renderPlacement(_, values, on) {
@@ -28,14 +25,14 @@ export const actions = defineActions('share', {
     minRole: 'member', label: 'Create', call: 'ShareService/CreateShare',
     title: on => `Create a ${on.noun}`,
     async fields(on, session) {
-      const [types, project, networks] = await Promise.all([typeOptions(on.noun), projectField(session), on.noun === 'share' ? networkOptions(session) : []]);
+      const [types, project, network] = await Promise.all([typeOptions(on.noun), projectField(session), on.noun === 'share' && networkField(listedProject(session))]);
       return [
         nameField('Name'), ...sizeFields(10 * units.GiB),
         { name: 'protocol', label: 'Protocol', options: [['', 'the cluster’s default'], ...asOptions(protocols[on.noun])] },
         { name: 'type', label: 'Type', options: [['', 'the cluster’s default'], ...types] },
         { name: 'replicas', label: 'Replicas', type: 'number', min: 1, max: 9, hint: 'empty: as many as the type specifies' },
         project,
-        networks.length > 0 && { name: 'network', label: 'Share network', options: [['', 'none'], ...networks], hint: 'of the same project' },
+        network,
       ];
     },
     request: (on, { name, amount, unit, protocol, type, replicas, project, network }) => ({
@@ -45,7 +42,6 @@ export const actions = defineActions('share', {
       on.noun, 'create', name || 'NAME', '--size', `${amount}${unit}`, ...flag('--proto', protocol), ...flag('--type', type), ...flag('--replicas', replicas),
       ...flag('--network', network), ...projectFlag(session, project)],
     preview: renderPlacement,
-    after: renderNotes,
   },
   clone: {
     minRole: 'member', label: 'Clone', call: 'ShareService/CreateShare',
@@ -53,7 +49,6 @@ export const actions = defineActions('share', {
     fields: () => [nameField('Name of the clone')],
     request: (on, { name }) => ({ name, project: on.project, format: kindName(on) === 'volume' ? 'block' : '', ...(on.snapshot ? { sourceSnapshot: on.snapshotID } : { sourceShare: on.id }) }),
     cliArgs: (on, { name }) => [kindName(on), 'create', name || 'NAME', ...(on.snapshot ? ['--from-snapshot', `${bareName(on)}/${on.snapshot}`] : ['--from', bareName(on)]), ...on.flags],
-    after: renderNotes,
   },
   extend: {
     minRole: 'member', label: 'Extend', call: 'ShareService/ResizeShare',

@@ -2,6 +2,7 @@
 
 import { actionButton, openActionDialog } from './act.js';
 import { announce, h } from './dom.js';
+import { drawHealth, healthCall } from './health.js';
 import { subscribe } from './live.js';
 import { logout, renderLogin, loadSession } from './login.js';
 import { actionsByName, details, menu } from './site.js';
@@ -31,15 +32,18 @@ function parseRoute() {
 function openPage() {
   stop();
   document.querySelector('dialog')?.close(); // a link in a dialog leads to another page
+  document.getElementById('health').removeAttribute('open');
   const at = parseRoute();
   renderMenu(at.kind);
   document.title = `${at.page.title(at)} · Cairn`;
   main.replaceChildren();
   at.page.build?.(main, session);
-  stop = subscribe(at.page.subscription(session, at), {
-    draw(answers, events) {
+  const subscription = at.page.subscription(session, at);
+  stop = subscribe({ ...subscription, calls: [healthCall, ...subscription.calls] }, {
+    draw([health, ...answers], events) {
+      if (health.value || health.error) drawHealth(health, answers.some(answer => answer.stale));
       rememberOtherNodes(answers);
-      at.page.draw(main, answers, events, session, at);
+      at.page.draw(main, answers, events, session, { ...at, health });
     },
     state: setConnectionState,
     ended: () => applySession({}),
@@ -92,6 +96,7 @@ function applySession(newest) {
   const corner = document.getElementById('session');
   if (!session.user) {
     corner.replaceChildren();
+    drawHealth({ value: null, error: null }, false);
     document.getElementById('pages').replaceChildren();
     document.title = 'Log in · Cairn';
     setConnectionState(true);
@@ -102,7 +107,8 @@ function applySession(newest) {
     await logout();
     location.reload();
   });
-  corner.replaceChildren(h('span', { class: 'small' }, [session.user, session.role !== session.user && `, ${session.role}`, session.project && ` of ${session.project}`].filter(Boolean).join('')),
+  corner.replaceChildren(h('span', { class: 'small' }, [session.user, session.role !== session.user && `, ${session.role}`, session.project && ` of ${session.project}`,
+    ...Object.entries(session.grants ?? {}).filter(([project]) => project !== session.project).slice(0, 2).map(([project, role]) => `, ${role} of ${project}`)].filter(Boolean).join('')),
     session.method === 'password' && actionButton(session, userActions.changePassword, {}) || '', out);
   openPage();
 }

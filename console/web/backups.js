@@ -3,7 +3,7 @@
 import { actionButton, defineActions } from './act.js';
 import { bareName, flag, kindName, projectFlag, shareArg } from './command.js';
 import { h } from './dom.js';
-import { nameField } from './fields.js';
+import { asOptions, nameField, networkField, protocols } from './fields.js';
 import { formatError, formatSize, formatTime } from './format.js';
 import { actionsColumn, asRows, createListPage, projectColumn } from './listpage.js';
 import { repositoryOptions, typeOptions } from './lookup.js';
@@ -29,9 +29,12 @@ export const actions = defineActions('backup', {
     fields: async on => [
       nameField('New name', { value: `${bareName(on)}-restored` }),
       { name: 'type', label: 'Type', options: [['', 'as in the backup'], ...await typeOptions(kindName(on))] },
+      { name: 'protocol', label: 'Protocol', options: [['', 'as in the backup'], ...asOptions(protocols[kindName(on)])] },
+      kindName(on) === 'share' && await networkField(on.project),
     ],
-    request: (on, { name, type }) => ({ repository: on.repository, id: on.backup, project: on.project, name, type, noWait: true }),
-    cliArgs: (on, { name, type }) => ['backup', 'restore', ...backupArgs(on), '--as', name || 'NAME', ...flag('--type', type), ...on.flags],
+    request: (on, { name, type, protocol, network }) => ({ repository: on.repository, id: on.backup, project: on.project, name, type, protocol, attributes: { network }, noWait: true }),
+    cliArgs: (on, { name, type, protocol, network }) => [
+      'backup', 'restore', ...backupArgs(on), '--as', name || 'NAME', ...flag('--type', type), ...flag('--proto', protocol), ...flag('--network', network), ...on.flags],
     after: renderStarted,
   },
   delete: {

@@ -4,8 +4,9 @@ import { renderCapacityTile, renderRankings, renderRateTiles } from './activity.
 import { renderCharts } from './chart.js';
 import { renderCommand } from './command.js';
 import { h, updateChildren } from './dom.js';
-import { formatTime, percent, pluralize, formatSize } from './format.js';
-import { activeReplica, usageBar, renderError, eventList, faultMark, renderHeading, healthMark, shareLink, statusMark, nodeLink, poolBar, poolName, staleNote, runningTasks } from './parts.js';
+import { percent, pluralize, formatSize } from './format.js';
+import { renderConditions } from './health.js';
+import { activeReplica, usageBar, renderError, eventList, faultMark, renderHeading, healthMark, shareLink, statusMark, nodeLink, poolBar, poolName, runningTasks } from './parts.js';
 
 const MAX_ITEMS = 8; // maximum number of items shown from a list that has its own page
 
@@ -19,7 +20,6 @@ export const subscription = () => ({
     { call: 'PoolService/ListPools' },
     { call: 'ShareService/ListShares', request: { project: '*', read: { stale: true } }, fields: ['name', 'format', 'protocol', 'fault', 'task', 'move', 'replicas'] },
     { call: 'TaskService/ListTasks', request: { project: '*', running: true, read: { stale: true } }, fields: ['share', 'received', 'total'] },
-    { call: 'ClusterService/GetHealth' },
     { call: 'ClusterService/GetActivity', request: { project: '*', limit: 5 } },
     { call: 'ClusterService/GetHistory', request: { resource: 'cluster' } },
   ],
@@ -27,7 +27,7 @@ export const subscription = () => ({
   history: 40,
 });
 
-export function draw(main, [status, list, disks, shares, tasks, health, activity, past], events) {
+export function draw(main, [status, list, disks, shares, tasks, activity, past], events, _, { health }) {
   if (!list.value) return updateChildren(main, renderError(list) || h('p', { class: 'empty' }, 'Loading …'));
   const cluster = status.value ?? {}, nodes = list.value.nodes ?? [], pools = disks.value?.pools ?? [], all = [...shares.rows.values()];
   const here = countReplicasByNode(all);
@@ -35,7 +35,7 @@ export function draw(main, [status, list, disks, shares, tasks, health, activity
   updateChildren(main,
     h('h1', { class: 'unseen' }, 'Cluster'),
     renderHealth(health, cluster, nodes, all.length),
-    h('div', { class: 'problems' }, staleNote([disks]), renderError(activity)),
+    h('div', { class: 'problems' }, renderError(activity)),
     h('div', { class: 'tiles' }, renderCapacityTile(pools), renderRateTiles(activity.value)),
     h('div', { class: 'zones' }, [...Map.groupBy(nodes, node => node.zone || '')].sort().map(([zone, members]) =>
       h('section', { class: 'zone', 'aria-label': zone ? `Zone ${zone}` : 'Nodes without a zone' },
@@ -50,7 +50,7 @@ export function draw(main, [status, list, disks, shares, tasks, health, activity
 
 /**
  * renderHealth shows the same summary as `cairn status`.
- * @param {{value: ?{health: string, conditions?: Condition[], omitted?: string}, error: ?{message: string}}} health
+ * @param {{value: ?{health: string, conditions?: import('./health.js').Condition[], omitted?: string}, error: ?{message: string}}} health
  * @param {{leader?: string, answeredBy?: string}} cluster
  * @param {{state: string}[]} nodes
  * @param {number} shares how many shares and volumes there are
@@ -58,24 +58,13 @@ export function draw(main, [status, list, disks, shares, tasks, health, activity
 function renderHealth(health, cluster, nodes, shares) {
   if (!health.value) return renderError(health);
   const conditions = health.value.conditions ?? [], up = nodes.filter(node => node.state === 'up');
-  const more = Math.max(0, conditions.length - MAX_ITEMS) + Number(health.value.omitted ?? 0);
   return h('div', { class: conditions.length ? 'verdict bad' : 'verdict good' },
     h('p', { class: 'large' }, conditions.length ? healthMark(health.value.health) : statusMark('good', 'Healthy')),
     renderError(health),
-    conditions.length > 0 && h('ul', { class: 'conditions' }, conditions.slice(0, MAX_ITEMS).map(renderCondition), more > 0 && h('li', {}, `and ${more} more`)),
+    renderConditions(health.value),
     h('p', { class: 'small' }, `${up.length} of ${pluralize(nodes.length, 'node')} up · ${pluralize(shares, 'share and volume', 'shares and volumes')}`,
       cluster.leader && ` · ${cluster.leader} is the leader`, cluster.answeredBy && ` · answered by ${cluster.answeredBy}`),
     renderCommand('status'));
-}
-
-/** @typedef {{resource: string, id: string, health: string, message: string, since?: string, nextStep: string}} Condition */
-
-/** @param {Condition} condition */
-function renderCondition({ resource, id, health, message, since, nextStep }) {
-  const [kind, name] = resource.split('/');
-  const page = { share: `#/share/${id}`, volume: `#/volume/${id}`, group: `#/group/${id}`, node: `#/node/${encodeURIComponent(name)}` }[kind];
-  return h('li', {}, healthMark(health), ' ', page ? h('a', { href: page }, resource) : resource, `: ${message}`,
-    h('p', { class: 'small' }, since && `Since ${formatTime(since)}. `, `Next step: ${nextStep}`));
 }
 
 // countReplicasByNode counts the active and standby replicas on each node.

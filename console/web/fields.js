@@ -1,9 +1,11 @@
 // Fields that several dialogs have.
 
 import { hasOneProject } from './command.js';
-import { projectOptions } from './lookup.js';
+import { networkOptions, projectOptions } from './lookup.js';
 
 export const units = { MiB: 2 ** 20, GiB: 2 ** 30, TiB: 2 ** 40 };
+
+export const protocols = { share: ['webdav', 'nfs', 'smb'], volume: ['nbd', 'iscsi'] };
 
 /** @param {string[]} names */
 export const asOptions = names => names.map(name => [name, name]);
@@ -29,6 +31,15 @@ export const sizeInBytes = ({ amount, unit }) => String(Math.ceil(Number(amount)
  */
 export const projectField = async session => !hasOneProject(session) &&
   { name: 'project', label: 'Project', value: session.project || 'default', options: await projectOptions(session) };
+
+/**
+ * networkField offers the share networks of a project, or is false if there are none.
+ * @param {string} project a name, '*' for all, or '' for the user's own
+ */
+export async function networkField(project) {
+  const networks = await networkOptions(project);
+  return networks.length > 0 && { name: 'network', label: 'Share network', options: [['', 'none'], ...networks], hint: project === '*' && 'of the same project' };
+}
 
 /**
  * splitWords splits a field that holds several names.

@@ -7,7 +7,7 @@ import { descriptionField, nameField, projectField } from './fields.js';
 import { formatLatency, formatTime } from './format.js';
 import { createListPage, projectColumn } from './listpage.js';
 import { listAll } from './lookup.js';
-import { faultMark, isMissing, qualifiedName, renderError, renderFacts, renderHeading, renderMissing, renderTable, resourceLink, staleNote, statusMark } from './parts.js';
+import { faultMark, isMissing, qualifiedName, renderError, renderFacts, renderHeading, renderMissing, renderTable, resourceLink, statusMark } from './parts.js';
 import { actions as scheduleActions, renderSchedules, schedulesCall, snapshotRow } from './schedules.js';
 
 const failoverPoints = { newest: 'the newest data of each member', snapshot: 'the newest group snapshot' };
@@ -156,7 +156,7 @@ export const detail = {
     updateChildren(main,
       h('div', { class: 'heading' }, h('h1', {}, group.name), h('span', {}, renderStatus(group)), command('group', 'show', group.name)),
       h('div', { class: 'actions' }, button(actions.snapshot), button(actions.edit, { description: group.description, failover: group.failover }), button(actions.promote), button(actions.delete)),
-      h('div', { class: 'problems' }, answers.map(renderError), staleNote(answers)),
+      h('div', { class: 'problems' }, answers.map(renderError)),
       h('section', {}, renderHeading('Members', button(actions.add)), group.members
         ? renderTable('Members', ['Name', 'State', 'Actions'], group.members.map(member => [
           resourceLink(member.name, member.share), renderStatus(member), button(actions.remove, { member: member.name, share: member.share })]))

@@ -3,7 +3,7 @@
 import { actionButton, hasRole } from './act.js';
 import { allProjectsFlag, hasOneProject, listedProject, renderCommand } from './command.js';
 import { h, updateChildren } from './dom.js';
-import { renderError, shareTarget, staleNote } from './parts.js';
+import { renderError, shareTarget } from './parts.js';
 import { createTable } from './table.js';
 
 /** @typedef {import('./login.js').Session} Session */
@@ -27,7 +27,7 @@ export const actionsColumn = cell => ({ name: 'Actions', value: () => '', cell: 
  * @param {(session: Session) => any[]} spec.columns
  * @param {(answers: any[], events: any[]) => object} [spec.source] the rows; by default those of the first call
  * @param {(answers: any[]) => (row: any) => boolean} [spec.select] a filter for the rows
- * @param {(answers: any[]) => any} [spec.notices] shown above the table
+ * @param {(answers: any[], health: any) => any} [spec.notices] shown above the table
  * @param {[import('./act.js').Action, object]} [spec.create] the action of the heading, and its target
  * @param {import('./act.js').Action[]} [spec.bulk] the actions for selected shares
  * @param {(session: Session) => boolean} [spec.isVisible] whether the menu has the page
@@ -51,8 +51,8 @@ export function createListPage({ name, noun, empty, words, moreWords, calls, loo
       main.replaceChildren(h('div', { class: 'heading' }, h('h1', {}, name), create && actionButton(session, ...create),
         [words, moreWords].map(command => command && renderCommand(...command, ...(hasProjects ? allProjectsFlag(session) : [])))), top, rows.element);
     },
-    draw(_, answers, events) {
-      updateChildren(top, answers.map(renderError), staleNote(answers), notices?.(answers));
+    draw(_, answers, events, __, { health }) {
+      updateChildren(top, answers.map(renderError), notices?.(answers, health));
       rows.update({ ...source?.(answers, events) ?? answers[0], error: answers[0]?.error }, select?.(answers));
     },
   };

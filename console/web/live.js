@@ -94,7 +94,6 @@ export function subscribe(subscription, { draw, state, ended }) {
       answers.forEach(answer => answer.restart());
       state(true);
       repeatLookup();
-      if (!subscription.calls.length) redraw(); // such a page may receive nothing
     });
     source.addEventListener('update', message => {
       const update = JSON.parse(message.data);

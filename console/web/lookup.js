@@ -1,7 +1,6 @@
 // The lists from which the fields of dialogs offer choices. Each function throws if its call fails.
 
 import { callAPI, hasRole } from './act.js';
-import { listedProject } from './command.js';
 
 async function list(call, request) {
   const { answer, error } = await callAPI(call, request);
@@ -43,13 +42,13 @@ export async function projectOptions(session) {
 }
 
 /**
- * networkOptions lists the names of the share networks in the user's projects.
- * @param {import('./login.js').Session} session
+ * networkOptions lists share networks. A list for all projects shows the project of each.
+ * @param {string} project
  * @returns {Promise<string[][]>}
  */
-export async function networkOptions(session) {
-  const networks = await listAll('NetworkService/ListShareNetworks', { project: listedProject(session) }, 'networks');
-  return [...new Set(networks.map(network => network.name))].sort().map(name => [name, name]);
+export async function networkOptions(project) {
+  const networks = await listAll('NetworkService/ListShareNetworks', { project }, 'networks');
+  return networks.map(network => [network.name, project === '*' ? `${network.name} (project ${network.project})` : network.name]);
 }
 
 /**

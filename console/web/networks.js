@@ -7,7 +7,7 @@ import { asOptions, descriptionField, nameField, projectField } from './fields.j
 import { formatTime } from './format.js';
 import { createListPage, projectColumn } from './listpage.js';
 import { listAll } from './lookup.js';
-import { healthMark, isMissing, renderError, renderFacts, renderHeading, renderMissing, renderTable, shareLink, staleNote, statusMark } from './parts.js';
+import { healthMark, isMissing, renderError, renderFacts, renderHeading, renderMissing, renderTable, shareLink, statusMark } from './parts.js';
 
 const subnetFields = () => [
   { name: 'cidr', label: 'Network', hint: 'such as 10.0.0.0/24; empty: that of the segment’s range' },
@@ -128,7 +128,7 @@ export const detail = {
     document.title = `${name} · Cairn`;
     updateChildren(main,
       h('div', { class: 'heading' }, h('h1', {}, name), h('span', {}, renderStatus(network)), button(actions.delete), renderCommand('share-network', 'show', name, ...flags)),
-      h('div', { class: 'problems' }, answers.map(renderError), staleNote(answers)),
+      h('div', { class: 'problems' }, answers.map(renderError)),
       h('section', {}, renderHeading('Subnets', button(actions.addSubnet)),
         renderRows('Subnets', ['Zone', 'Segment', 'Network', 'Addresses of share servers', 'Gateway', 'Actions'], subnets.map(subnet => [
           subnet.zone ?? 'all', describeSegment(subnet),

@@ -5,7 +5,7 @@ import { actions } from './actions.js';
 import { renderCharts } from './chart.js';
 import { renderCommand } from './command.js';
 import { h, updateChildren } from './dom.js';
-import { renderError, eventList, renderFacts, renderFault, renderHeading, statusMark, poolBar, staleNote } from './parts.js';
+import { renderError, eventList, renderFacts, renderFault, renderHeading, statusMark, poolBar } from './parts.js';
 import { renderExplanation } from './share.js';
 
 export const title = ({ id }) => `Node ${id}`;
@@ -29,7 +29,7 @@ export function draw(main, answers, events, session, { id }) {
     h('div', { class: 'heading' }, h('h1', {}, node.name), node.state === 'up' ? statusMark('good', 'up') : statusMark('bad', node.state), node.draining && statusMark('busy', 'draining'),
       actionButton(session, node.draining ? actions.undrain : actions.drain, { node: node.name }),
       renderCommand('node', 'show', node.name)),
-    renderError(found), staleNote(answers),
+    renderError(found),
     h('section', { class: 'why' }, renderHeading('Diagnosis', renderCommand('why', `node/${node.name}`)), renderError(why), renderExplanation(why.value)),
     renderFacts([
       ['Role', node.raftRole], ['Zone', node.zone], ['Replicas', node.replicas], ['API', node.address],

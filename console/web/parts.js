@@ -78,9 +78,6 @@ export function renderError(answer) {
   return answer.error && h('p', { class: 'fault', role: 'alert' }, formatError(answer.error.message));
 }
 
-export const staleNote = answers => answers.some(answer => answer.stale) &&
-  h('p', { class: 'notice' }, 'The cluster has no quorum or does not respond. This page shows this node’s last known state.');
-
 export const renderFacts = pairs => h('dl', { class: 'facts' }, pairs.filter(([, value]) => value).map(([name, value]) => h('div', {}, h('dt', {}, name), h('dd', {}, value))));
 
 export const renderHeading = (text, ...more) => h('div', { class: 'heading' }, h('h2', {}, text), more);

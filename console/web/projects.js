@@ -7,7 +7,7 @@ import { formatCount, formatSize, percent } from './format.js';
 import { actionsColumn, asRows, createListPage } from './listpage.js';
 import { statusMark, usageBar, usageClass } from './parts.js';
 
-const maxQuotaCalls = 15; // a page may watch 16 calls
+const maxQuotaCalls = 14; // a page may watch 16 calls
 
 // Each resource has its name in the CLI, its field in SetQuota, and its usage and limit in a Quota.
 // The API omits zeros. A volume limit that is absent means that volumes count as shares.
@@ -99,14 +99,16 @@ export const actions = defineActions('project', {
 // Only users with a role in the whole cluster may list quotas.
 const quotaCalls = session => (session.project
   ? [...new Set([session.project, ...Object.keys(session.grants ?? {})])].slice(0, maxQuotaCalls).map(project => ({ call: 'QuotaService/GetQuota', request: { project, read: { stale: true } } }))
-  : [{ call: 'QuotaService/ListQuotas', request: { read: { stale: true } } }]);
+  : [{ call: 'QuotaService/ListQuotas', request: { allProjects: true, read: { stale: true } } }]);
 
 export const list = createListPage({
   name: 'Projects and quotas', noun: 'project', words: ['project', 'list'], empty: 'There is no project yet.', hasProjects: false, create: [actions.create, {}],
   calls: (_, session) => [{ call: 'ProjectService/ListProjects', request: { read: { stale: true } } }, ...quotaCalls(session)],
   source([projects, ...answers]) {
     const quotas = new Map(answers.flatMap(({ value }) => value?.quotas ?? value?.quota ?? []).map(quota => [quota.project, quota]));
-    return asRows([...projects.rows.values()].map(project => ({ ...project, quota: quotas.get(project.name) })), projects.whole);
+    const rows = [...projects.rows.values()].map(project => ({ ...project, quota: quotas.get(project.name) })), names = new Set(rows.map(row => row.name));
+    const deleted = [...quotas.values()].filter(quota => projects.whole && !names.has(quota.project) && (quota.usage?.shares || quota.volumeUsage?.shares));
+    return asRows([...rows, ...deleted.map(quota => ({ name: quota.project, description: 'deleted, but it still has data', isDeleted: true, quota }))], projects.whole);
   },
   columns: session => [
     {
@@ -118,7 +120,7 @@ export const list = createListPage({
       cell: ({ quota }) => (quota ? renderAmounts(resource.name, ...readAmounts(resource, quota)) : '–'),
     })),
     { name: 'Other limits', value: () => '', cell: ({ quota }) => quota && h('ul', { class: 'small' }, otherLimits(quota).map(line => h('li', {}, line))) },
-    hasRole(session, 'admin') && actionsColumn(({ name, description, disabled, quota }) => [actions.setQuota, actions.edit, actions.delete].map(action =>
+    hasRole(session, 'admin') && actionsColumn(({ name, description, disabled, isDeleted, quota }) => !isDeleted && [actions.setQuota, actions.edit, actions.delete].map(action =>
       actionButton(session, action, { project: name, description, disabled, limits: resources.map(resource => describeLimit(resource, quota)) }))),
   ],
 });

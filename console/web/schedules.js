@@ -5,6 +5,7 @@ import { actionButton, defineActions, hasRole } from './act.js';
 import { kindName, projectFlag, shareArg } from './command.js';
 import { h } from './dom.js';
 import { formatError, formatTime } from './format.js';
+import { renderConditions } from './health.js';
 import { actionsColumn, asRows, createListPage, projectColumn } from './listpage.js';
 import { repositoryOptions } from './lookup.js';
 import { renderTable, resourceLink, statusMark, withKind } from './parts.js';
@@ -12,7 +13,7 @@ import { renderTable, resourceLink, statusMark, withKind } from './parts.js';
 const overdueAfter = 60_000; // milliseconds
 
 const scheduleFields = (on, when, keep) => [
-  { name: 'when', label: 'When', value: on.when ?? when, required: true, autofocus: true, hint: 'an interval such as 15m, 1h, 1d or 1w, or a cron expression such as 30 2 * * *, in UTC' },
+  { name: 'when', label: 'When', value: on.when ?? when, required: true, autofocus: true, hint: 'an interval such as 15m, 1h, 1d or 1w, or a cron expression such as 30 2 * * *. Times are in UTC, unless it starts with a zone: CRON_TZ=Europe/Berlin' },
   { name: 'keep', label: 'Keep', value: on.keep ?? keep, hint: 'a number, or a rule such as 24x1h,14x1d: the newest of each of the last 24 hours and 14 days' },
 ];
 
@@ -70,11 +71,14 @@ export const backupRow = ({ share, shareId, project, when, keep, repository, fai
 
 const describeKind = row => (row.repository ? `backups to ${row.repository}` : row.type ? `snapshots, from type ${row.type}` : 'snapshots');
 
+// Other times are shown in the browser's zone, so a cron expression names its own.
+const describeWhen = ({ when }) => (when.includes(' ') && !when.includes('TZ=') ? `${when} (UTC)` : when);
+
 const renderProblem = (state, message) => message && [' ', statusMark('bad', state), h('p', { class: 'small' }, formatError(message))];
 
 // renderLast shows the last success, or the placeholder if the repository has not been read.
 function renderLast({ id, runs, failure }, placeholder) {
-  if (!id) return ''; // the schedule of a type
+  if (!id) return 'see each share'; // the schedule of a type
   return [
     !runs ? placeholder : runs.error ? 'unknown' : runs.lastAt ? formatTime(runs.lastAt) : 'none yet',
     renderProblem('failing', failure) || renderProblem('unreadable', runs?.error),
@@ -96,7 +100,7 @@ function renderButtons(session, { kind, name, id, project, when, keep, repositor
 export function renderSchedules(session, rows) {
   if (!rows.length) return h('p', { class: 'empty' }, 'No schedule yet.');
   return renderTable('Schedules', ['Takes', 'When', 'Keep', 'Last success', 'Next run', 'Actions'], rows.map(row => [
-    describeKind(row), row.when, row.keep, renderLast(row, h('a', { href: '#/schedules' }, 'see Schedules')), renderNext(row), renderButtons(session, row)]));
+    describeKind(row), describeWhen(row), row.keep, renderLast(row, h('a', { href: '#/schedules' }, 'see Schedules')), renderNext(row), renderButtons(session, row)]));
 }
 
 export const schedulesCall = request => ({ call: 'SnapshotService/ListSchedules', request: { ...request, read: { stale: true } }, key: ['project', 'target'] });
@@ -109,6 +113,8 @@ export const list = createListPage({
   calls: (project, session) => [schedulesCall({ project }), ...backupPlansCalls(session)],
   lookup: (project, session) => hasRole(session, 'operator') &&
     { call: 'BackupService/ListBackupPlans', request: { project, readRepositories: true, read: { stale: true } }, repeatOn: 'backup.' },
+  // These failures include those of shares that have the schedule of their type, and so no row.
+  notices: (_, { value }) => renderConditions({ conditions: value?.conditions?.filter(({ reason }) => reason === 'schedule_failing') }),
   source([listed, plans, read]) {
     const runs = new Map((read?.value?.plans ?? []).map(plan => [`${plan.shareId} ${plan.repository}`, plan.runs]));
     const planned = (plans?.value?.plans ?? []).map(plan => backupRow({ ...plan, runs: runs.get(`${plan.shareId} ${plan.repository}`) }));
@@ -118,7 +124,7 @@ export const list = createListPage({
     { name: 'For', value: row => row.name, cell: row => resourceLink(row.name, row.id) },
     projectColumn(session),
     { name: 'Takes', value: describeKind },
-    { name: 'When', value: row => row.when },
+    { name: 'When', value: describeWhen },
     { name: 'Keep', value: row => row.keep ?? '' },
     { name: 'Last success', value: row => (row.failure ? ' failing' : row.runs?.lastAt ?? ''), cell: row => renderLast(row, 'reading …') },
     { name: 'Next run', value: row => row.runs?.nextAt ?? '', cell: renderNext },

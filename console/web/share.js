@@ -12,7 +12,7 @@ import { h, updateChildren } from './dom.js';
 import { snapshotLink } from './files.js';
 import { formatTime, formatDuration, formatLatency, percent, formatSize } from './format.js';
 import {
-  usageBar, renderError, eventList, faultMark, isMissing, renderFacts, renderFault, renderHeading, renderMissing, renderTable, renderUsage, runningTasks, statusMark, nodeLink, staleNote,
+  usageBar, renderError, eventList, faultMark, isMissing, renderFacts, renderFault, renderHeading, renderMissing, renderTable, renderUsage, runningTasks, statusMark, nodeLink,
   shareStatus, shareTarget,
 } from './parts.js';
 import { actions as scheduleActions, backupPlansCalls, backupRow, renderSchedules, schedulesCall, snapshotRow } from './schedules.js';
@@ -50,7 +50,7 @@ export function draw(main, answers, events, session, at) {
       shareButton(actions.retype, { type: share.type }), shareButton(actions.move), shareButton(actions.delete), share.move?.step === 'in sync' && shareButton(actions.cutOver),
       runningTasks(share).filter(task => cancellableTasks.includes(task.kind)).map(task => shareButton(actions.cancel, { task: task.id, kind: task.kind }))),
     // The wrapper keeps the positions of the later sections, and with them the focus.
-    h('div', { class: 'problems' }, renderError(found), staleNote(answers), renderFault(share.fault), renderError(activity),
+    h('div', { class: 'problems' }, renderError(found), renderFault(share.fault), renderError(activity),
       (share.conditions ?? []).map(({ message, nextStep }) => h('p', { class: 'notice' }, `${message}. Next step: ${nextStep}`))),
     h('div', { class: 'tiles' }, renderTile('Size', formatSize(share.size), share.usage ? [renderUsage(share.usage.bytes, share.size), ' used'] : 'used space unknown'), renderRateTiles(activity.value)),
     noun === 'volume'

@@ -9,7 +9,7 @@ import { actionsColumn, asRows, createListPage } from './listpage.js';
 import { listAll } from './lookup.js';
 import { statusMark } from './parts.js';
 
-const passwordField = (label, more = {}) => ({ name: 'password', type: 'password', label, autocomplete: 'new-password', required: true, ...more });
+const passwordField = (label, more = {}) => ({ name: 'password', type: 'password', label, autocomplete: 'new-password', minlength: 8, required: true, ...more });
 const describeRole = ({ role, project }) => (project ? `${role} of ${project}` : role);
 const projectNames = async () => asOptions((await listAll('ProjectService/ListProjects', {}, 'projects')).map(project => project.name));
 
@@ -18,7 +18,7 @@ export const actions = defineActions('user', {
     minRole: 'admin', label: 'Add', call: 'AccountService/CreateAccount',
     title: () => 'Add a user',
     about: 'The user can log in as soon as it has a role. For a certificate, run cairn user create.',
-    fields: () => [nameField('Name', { pattern: null }), passwordField('Password', { required: false, hint: 'empty: the user can only use API tokens' })],
+    fields: () => [nameField('Name'), passwordField('Password', { required: false, hint: 'empty: the user can only use API tokens' })],
     request: (_, { name, password }) => ({ user: { displayName: name }, password }),
     cliArgs: (_, { name }) => ['user', 'add', name || 'NAME'],
   },
@@ -34,7 +34,7 @@ export const actions = defineActions('user', {
     minRole: 'reader', label: 'Change password', call: 'AccountService/SetPassword',
     title: () => 'Change password',
     about: 'You then log in again.',
-    fields: () => [passwordField('Current password', { name: 'oldPassword', autocomplete: 'current-password', autofocus: true }), passwordField('New password')],
+    fields: () => [passwordField('Current password', { name: 'oldPassword', autocomplete: 'current-password', minlength: null, autofocus: true }), passwordField('New password')],
     request: (_, { oldPassword, password }) => ({ oldPassword, password }),
   },
   grant: {
@@ -125,7 +125,7 @@ function renderUserButtons(session, { name, roles = [], disabled, certificate })
 const describeLogin = ({ hasPassword, certificate }) => [hasPassword && 'password', certificate && 'certificate'].filter(Boolean).join(', ') || 'none';
 
 export const users = createListPage({
-  name: 'Users', noun: 'user', words: ['user', 'list'], empty: 'There is no user.', hasProjects: false, create: [actions.create, {}], isVisible: session => hasRole(session, 'admin'),
+  name: 'Users', noun: 'user', words: ['user', 'list'], moreWords: ['user', 'roles', '*'], empty: 'There is no user.', hasProjects: false, create: [actions.create, {}], isVisible: session => hasRole(session, 'admin'),
   calls: () => [{ call: 'AccountService/ListAccounts', request: { read: { stale: true } }, key: ['name'] }, { call: 'UserService/ListUsers', request: { read: { stale: true } } }],
   source([accounts, { value }]) {
     const certificates = new Map((value?.users ?? []).filter(user => user.expiresAt).map(user => [user.name, user]));

@@ -45,7 +45,7 @@ func pathError(path string, err error) error {
 	case errors.Is(err, unix.ENOENT):
 		err = cairn.ErrNotFound
 	case errors.Is(err, unix.ENOTDIR), errors.Is(err, unix.ELOOP):
-		err = fmt.Errorf("a part of it is not a directory; symbolic links are not followed: %w", cairn.ErrInvalid)
+		err = fmt.Errorf("it or a part of it is not a directory, but a file or a symbolic link, which is not followed: %w", cairn.ErrInvalid)
 	case errors.Is(err, unix.ENAMETOOLONG):
 		err = fmt.Errorf("a name in it is too long: %w", cairn.ErrInvalid)
 	case errors.Is(err, unix.EACCES):

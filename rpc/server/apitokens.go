@@ -58,7 +58,7 @@ func (s *Server) verifyToken(ctx context.Context, secret string) (*cairn.APIToke
 		v, err := s.cfg.State.ReadView(ctx)
 		if err != nil {
 			// Omit the cause: it could reveal details of the cluster to an unauthenticated caller.
-			return nil, fmt.Errorf("API token: cannot be checked now: %w", cairn.ErrUnavailable)
+			return nil, fmt.Errorf("API token: cannot be checked while this node has no contact with a leader; try another node, or later: %w", cairn.ErrUnavailable)
 		}
 		token = v.APIToken(cairn.TokenID(id))
 	}

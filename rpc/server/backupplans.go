@@ -25,7 +25,7 @@ func (s *backupService) PlanBackups(ctx context.Context, req *pb.PlanBackupsRequ
 	command := func(id cairn.ShareID) fsm.Command { return &fsm.PlanBackups{Share: id, Plan: plan} }
 	out, share, err := s.commitShareCommand(ctx, req.GetMutation(), req.GetShare(), req.GetProject(),
 		func(v *fsm.View, share *cairn.Share) (fsm.Command, error) {
-			return command(share.ID), s.checkRepositoryConfigured(ctx, v, share, plan.Repository)
+			return command(share.ID), s.checkCanBackUp(ctx, v, share, plan.Repository)
 		}, command)
 	if err != nil {
 		return nil, err

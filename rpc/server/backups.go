@@ -152,6 +152,17 @@ func (s *backupService) restoreIntoShare(ctx context.Context, req *pb.RestoreBac
 	return response, nil
 }
 
+// checkCanBackUp rejects a backup of the share's current data that could only fail.
+func (s *backupService) checkCanBackUp(ctx context.Context, v *fsm.View, share *cairn.Share, repository string) error {
+	// Nodes of earlier releases do not report whether their pools need writes to pause.
+	if repository != "" && v.Replica(share.Active) != nil && v.CommandVersion() >= fsm.Version(&fsm.StartBackup{}) {
+		if err := v.CheckCanQuiesce(share); err != nil {
+			return fmt.Errorf("a backup needs a snapshot: %w", err)
+		}
+	}
+	return s.checkRepositoryConfigured(ctx, v, share, repository)
+}
+
 // checkRepositoryConfigured rejects a repository that is not configured on the node of the share's
 // active replica.
 func (s *backupService) checkRepositoryConfigured(ctx context.Context, v *fsm.View, share *cairn.Share, repository string) error {

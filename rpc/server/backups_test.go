@@ -256,3 +256,20 @@ func TestBackupPlansReportRuns(t *testing.T) {
 		t.Errorf("unreadable repository: %v, want only an error", got)
 	}
 }
+
+func TestImpossibleBackupIsRejected(t *testing.T) {
+	c := newTestCluster(t, 1)
+	pool := *c.machine.View().Pool(cairn.MakePoolID(c.nodeByName("n1").id, "data"))
+	pool.Protocols = []cairn.Protocol{cairn.ProtocolSMB}
+	pool.Capabilities = slices.DeleteFunc(slices.Clone(pool.Capabilities), func(one cairn.Capability) bool { return one == cairn.CapLiveSnapshot })
+	c.mustApply(&fsm.RegisterPools{Node: pool.Node, Pools: []cairn.Pool{pool}})
+	api, ctx := c.adminClient(), t.Context()
+	if _, err := api.Shares().CreateShare(ctx, &pb.CreateShareRequest{Name: "docs", Size: gib, Protocol: "smb"}); err != nil {
+		t.Fatal(err)
+	}
+	c.reconcileReplicas()
+	_, err := api.Backups().CreateBackup(ctx, &pb.CreateBackupRequest{Mutation: &pb.Mutation{DryRun: true}, Share: "docs", Repository: "offsite"})
+	c.expectError(err, cairn.ErrNotSupported, "a backup needs a snapshot")
+	_, err = api.Backups().PlanBackups(ctx, &pb.PlanBackupsRequest{Share: "docs", When: "1d", Keep: "3", Repository: "offsite"})
+	c.expectError(err, cairn.ErrNotSupported, "a backup needs a snapshot")
+}

@@ -54,7 +54,10 @@ func (s *backupService) CreateBackup(ctx context.Context, req *pb.CreateBackupRe
 			if start.Share = share.ID; v.CommandVersion() < fsm.Version(start) && !req.GetNoWait() && start.Snapshot == "" {
 				return nil, errNoBackupTasks
 			}
-			return start, s.checkRepositoryConfigured(ctx, v, share, start.Repository)
+			if start.Snapshot != "" {
+				return start, s.checkRepositoryConfigured(ctx, v, share, start.Repository)
+			}
+			return start, s.checkCanBackUp(ctx, v, share, start.Repository)
 		},
 		replay: func(id string) fsm.Command { start.Share = cairn.ShareID(id); return start },
 	})
@@ -142,7 +145,7 @@ func (s *backupService) RestoreBackup(ctx context.Context, req *pb.RestoreBackup
 	if out.isDryRun {
 		out.cmd = &out.cmd.(*fsm.StartRestore).Create
 		share, err := s.createdSharePB(out)
-		return &pb.RestoreBackupResponse{Share: share}, err
+		return &pb.RestoreBackupResponse{Share: share, Notes: missingReplicaNotes(out.view, share)}, err
 	}
 	v, task, err := s.waitForBackupOrRestore(ctx, out, req.GetNoWait())
 	if err != nil {
@@ -153,6 +156,7 @@ func (s *backupService) RestoreBackup(ctx context.Context, req *pb.RestoreBackup
 	// Omit the share from the response if it has been deleted. The task records the reason.
 	if v.Share(task.Share) != nil {
 		response.Share, err = lookUpSharePB(v, string(task.Share))
+		response.Notes = missingReplicaNotes(v, response.GetShare())
 	}
 	return response, err
 }
@@ -214,6 +218,7 @@ func (s *backupService) startRestore(ctx context.Context, req *pb.RestoreBackupR
 	if err != nil {
 		return out, err
 	}
+	c.IsFilled = true
 	c.Share.Bootable = req.GetBootable() && c.Share.Format == cairn.FormatBlock
 	start := &fsm.StartRestore{Task: cairn.TaskID(newID()), Repository: req.GetRepository(), Backup: req.GetId(), Size: size}
 	wrap := func(cmd fsm.Command) fsm.Command {

@@ -98,3 +98,21 @@ func TestPlacementErrorNamesWhatIsMissing(t *testing.T) {
 		}
 	}
 }
+
+func TestDataFromOutsideStartsWithOneReplica(t *testing.T) {
+	c := newTestCluster(t, 2)
+	c.serveVolumes("dir", "dir")
+	api, ctx := c.adminClient(), t.Context()
+	restored, err := api.Backups().RestoreBackup(ctx, &pb.RestoreBackupRequest{
+		Name: "docs", Repository: "offsite", Id: "b1", NoWait: true, Backup: &pb.Backup{Id: "b1", Share: "docs", Size: gib, Type: cairn.ReplicatedType},
+	})
+	c.expectNote(restored, err, "starts with one replica")
+	imported, err := api.Volumes().ImportVolume(ctx, &pb.ImportVolumeRequest{Name: "image", Size: gib, Type: cairn.ReplicatedVolumeType})
+	c.expectNote(imported, err, "starts with one replica")
+	plain, err := api.Volumes().ImportVolume(ctx, &pb.ImportVolumeRequest{Name: "plain", Size: gib})
+	c.expectNote(plain, err, "")
+	managed, err := api.Shares().ManageShare(ctx, &pb.ManageShareRequest{Name: "found", Size: gib, Node: "n1", Pool: "data", Object: "x", Type: cairn.ReplicatedType})
+	if err != nil || len(managed.GetShare().GetReplicas()) != 1 {
+		t.Errorf("manage: %v, %v", managed, err)
+	}
+}

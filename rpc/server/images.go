@@ -41,6 +41,7 @@ func (s *volumeService) ImportVolume(ctx context.Context, req *pb.ImportVolumeRe
 	if err != nil {
 		return nil, err
 	}
+	c.IsFilled = true
 	lease := s.newImportExportLease(req.GetInitiator())
 	command := func(creation fsm.Command) fsm.Command {
 		create, _ := unwrapCreateCommand(creation)
@@ -68,7 +69,7 @@ func (s *volumeService) ImportVolume(ctx context.Context, req *pb.ImportVolumeRe
 	if err != nil {
 		return nil, err
 	}
-	return &pb.ImportVolumeResponse{Volume: volume, Task: out.taskPB()}, nil
+	return &pb.ImportVolumeResponse{Volume: volume, Task: out.taskPB(), Notes: missingReplicaNotes(out.view, volume)}, nil
 }
 
 // ReimageVolume creates a leased attachment through which the client overwrites a volume.

@@ -54,3 +54,16 @@ func TestZoneIsAvailableWhileOneOfItsNodesIsUp(t *testing.T) {
 		}
 	}
 }
+
+func TestDryRunOfQuotaOmitsReplacedDefault(t *testing.T) {
+	quotas, ctx := newTestCluster(t, 1).adminClient().Quotas(), t.Context()
+	defaults := []*pb.Limit{{Resource: "shares", Limit: 7}, {Resource: "snapshots", Limit: 9}}
+	if _, err := quotas.SetLimits(ctx, &pb.SetLimitsRequest{Defaults: true, Limits: defaults}); err != nil {
+		t.Fatal(err)
+	}
+	shares := int64(2)
+	response, err := quotas.SetQuota(ctx, &pb.SetQuotaRequest{Mutation: &pb.Mutation{DryRun: true}, Project: "web", Shares: &shares})
+	if scoped := response.GetQuota().GetScopedLimits(); err != nil || len(scoped) != 1 || scoped[0].GetResource() != "snapshots" {
+		t.Errorf("got %v, %v; want only the default for snapshots", scoped, err)
+	}
+}

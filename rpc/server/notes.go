@@ -35,6 +35,15 @@ func singleReplicaNotes(t *cairn.ShareType, replicas int) []string {
 	return []string{fmt.Sprintf("warning: type %s has failover=auto, but with one replica no node can take over; add a replica", t.Name)}
 }
 
+// missingReplicaNotes warns if a restored or imported share lacks the standbys of its type.
+func missingReplicaNotes(v *fsm.View, share *pb.Share) []string {
+	t := v.FindTypeForCreation(share.GetType())
+	if t == nil || len(share.GetReplicas()) != 1 || t.DefaultReplicas() == 1 && t.Failover != cairn.FailoverAuto {
+		return nil
+	}
+	return []string{fmt.Sprintf("warning: it starts with one replica, although its type %s is replicated; add a replica when the task has ended", t.Name)}
+}
+
 // replicaRemovalNotes returns the warnings about the replicas that remain besides the removed one.
 func replicaRemovalNotes(v *fsm.View, share *cairn.Share, removed cairn.ReplicaID) []string {
 	remaining := 0

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"math"
+	"slices"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/fsm"
@@ -68,11 +69,21 @@ func (s *quotaService) SetQuota(ctx context.Context, req *pb.SetQuotaRequest) (*
 	if err != nil {
 		return nil, err
 	}
-	quota := out.view.Quota(project)
-	if out.isDryRun {
-		quota = command.Change(quota)
+	if !out.isDryRun {
+		return &pb.SetQuotaResponse{Quota: quotaPB(out.view, out.view.Quota(project))}, nil
 	}
-	return &pb.SetQuotaResponse{Quota: quotaPB(out.view, quota)}, nil
+	preview := quotaPB(out.view, command.Change(out.view.Quota(project)))
+	requested := map[cairn.QuotaResource]*int64{
+		cairn.QuotaShares: req.Shares, cairn.QuotaSize: req.Bytes, cairn.QuotaSnapshots: req.Snapshots, cairn.QuotaSnapshotSize: req.SnapshotBytes,
+		cairn.QuotaVolumes: req.Volumes, cairn.QuotaVolumeSize: req.VolumeBytes,
+		cairn.QuotaVolumeSnapshots: req.VolumeSnapshots, cairn.QuotaVolumeSnapshotSize: req.VolumeSnapshotBytes,
+	}
+	// A requested limit replaces the default, which the unchanged state still reports.
+	preview.ScopedLimits = slices.DeleteFunc(preview.GetScopedLimits(), func(l *pb.Limit) bool {
+		limit := requested[cairn.QuotaResource(l.GetResource())]
+		return limit != nil && *limit >= 0 && l.GetUser() == "" && l.GetTypeId() == ""
+	})
+	return &pb.SetQuotaResponse{Quota: preview}, nil
 }
 
 // hintWithShares and hintDefault describe the effect of cairn.UnsetLimit in error messages.
@@ -101,8 +112,12 @@ func (s *quotaService) ListQuotas(ctx context.Context, req *pb.ListQuotasRequest
 	if err != nil {
 		return nil, err
 	}
+	projects := slices.Collect(v.Projects())
+	if req.GetAllProjects() {
+		projects = slices.Compact(slices.Sorted(slices.Values(append(projects, v.AllProjects()...))))
+	}
 	response := &pb.ListQuotasResponse{}
-	for project := range v.Projects() {
+	for _, project := range projects {
 		response.Quotas = append(response.Quotas, quotaPB(v, v.Quota(project)))
 	}
 	return response, nil

@@ -162,7 +162,7 @@ func (s *Server) viewForLogin(ctx context.Context) (*fsm.View, error) {
 	defer cancel()
 	v, err := s.cfg.State.ReadView(ctx)
 	if err != nil {
-		return nil, fmt.Errorf("credential: cannot be checked now: %w", cairn.ErrUnavailable)
+		return nil, fmt.Errorf("credential: cannot be checked while this node has no contact with a leader; try another node, or later: %w", cairn.ErrUnavailable)
 	}
 	return v, nil
 }

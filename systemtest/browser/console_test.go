@@ -3,6 +3,7 @@ package browser
 import (
 	"encoding/base64"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -142,6 +143,7 @@ func TestConsoleInBrowser(t *testing.T) {
 	s.testShareFilesCannotRunScripts()
 	s.testConsoleActions()
 	s.testNodeFailures()
+	s.testLostQuorum()
 	s.testUsedLoginLinkIsRejected(link)
 	s.testMemberSeesOnlyProject()
 }
@@ -207,6 +209,21 @@ func (s *consoleFixture) testNodeFailures() {
 	s.goToPage("share/" + s.docs)
 	s.awaitText("main", "docs", "takes over from node "+s.serving.Name)
 	s.checkAppearance("taken-over")
+}
+
+// testLostQuorum kills a second node, and checks that a list does not pass for current.
+func (s *consoleFixture) testLostQuorum() {
+	s.goToPage("shares")
+	s.awaitText("tbody", "docs")
+	servers := s.cluster.Servers()
+	third := servers[slices.IndexFunc(servers, func(one *local.Server) bool { return one != s.node && one != s.serving })]
+	s.mustSucceed(third.Kill())
+	s.awaitText("#banners", "no quorum")
+	s.runActions(chromedp.Click(chromedp.CSS("#health summary")))
+	s.awaitText("#health", "cannot reach a leader")
+	s.checkAppearance("no-quorum")
+	s.mustSucceed(third.Start())
+	s.runActions(chromedp.WaitNotVisible(chromedp.CSS("#quorum")))
 }
 
 // testUsedLoginLinkIsRejected checks that a login link, such as one from a browser history, does

@@ -152,7 +152,8 @@ func (u dailyUser) testBackups() {
 	u.awaitText("main", "1 backup", "volume/db", "vault", "manual")
 	u.checkAppearance("backups")
 	_, id, _ := strings.Cut(u.runInProject("cairn backup list vault -o name"), "@")
-	u.perform("Restore backup "+id+" of volume/db", "cairn backup restore vault volume/db@"+id+" --as db-restored --type replicated-volume", "type", "replicated-volume")
+	u.perform("Restore backup "+id+" of volume/db", "cairn backup restore vault volume/db@"+id+" --as db-restored --type replicated-volume --proto nbd",
+		"type", "replicated-volume", "protocol", "nbd")
 	if restored := u.getShare(u.project, "volume/db-restored"); restored.GetStatus() != "available" || restored.GetType() != "replicated-volume" {
 		u.t.Errorf("restored volume = %v, want it available with the chosen type", restored)
 	}
@@ -235,9 +236,14 @@ func (u dailyUser) testProjects() {
 	u.perform("Edit project old", "", "description", "retired", "disabled", "on")
 	u.runCLI("quota", "set", "web", "--max-share-size", "1GiB")
 	u.awaitText("tbody", "0 of 20", "0B of 2.50GiB", "max-share-size: 1GiB", "retired", "disabled")
+	u.runCLI("quota", "set", "--defaults", "--snapshots", "77")
+	u.awaitScript(`[...document.querySelectorAll('tbody tr')].every(row => row.innerText.includes('0 of 77'))`)
 	u.checkAppearance("projects")
+	u.runCLI("share", "create", "left", "--size", "1MiB", "--project", "old")
 	u.perform("Delete project old", "")
-	u.awaitNoText("tbody", "retired")
+	u.awaitText("tbody", "deleted, but it still has data")
+	u.runCLI("share", "delete", "left", "--project", "old", "--now", "--yes")
+	u.awaitNoText("tbody", "deleted")
 }
 
 func (u dailyUser) testTypes() {
@@ -250,7 +256,12 @@ func (u dailyUser) testTypes() {
 	u.awaitNoText("tbody", "recycle_bin=30d")
 	u.perform("Schedule snapshots of type/gold", "cairn schedule set type/gold 1h --keep 24x1h,14x1d")
 	u.checkAppearance("types")
+	u.runInProject("cairn quota set ops --snapshots 0 >/dev/null; cairn share create full --size 1MiB --type gold")
 	u.goToPage("schedules")
+	u.awaitText("main .conditions", "share/full", "quota")
+	u.awaitText("#health summary", "1 problem")
+	u.runInProject("cairn share delete full --now --yes")
+	u.runCLI("quota", "set", "ops", "--snapshots", "unlimited")
 	u.perform("Remove the snapshot schedule of type/gold", "cairn schedule delete type/gold")
 	u.goToPage("types")
 	u.perform("Delete type/gold", "cairn type delete gold")

@@ -49,11 +49,8 @@ func (u dailyUser) runShell(line string) string {
 func (u dailyUser) checkCommand() {
 	u.t.Helper()
 	const read = `[...document.querySelectorAll('dialog .commands code')].map(code => code.textContent)`
-	switch lines := runActionForResult(u.page, chromedp.Evaluate[[]string](read)); {
-	case len(lines) != 1: // Tests of several rows include failures.
-	case strings.HasPrefix(lines[0], "cairn backup ") && !strings.HasPrefix(lines[0], "cairn backup schedule "):
-		u.runShell(lines[0] + " --help") // These have no dry run, but their flags are parsed.
-	default:
+	// Tests of several rows include failures.
+	if lines := runActionForResult(u.page, chromedp.Evaluate[[]string](read)); len(lines) == 1 {
 		u.runShell(lines[0] + " --dry-run")
 	}
 }

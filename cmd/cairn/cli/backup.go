@@ -57,19 +57,22 @@ func (a *App) newBackupCreateCmd() *cobra.Command {
 [backup.REPO] in the configuration of the share's node. Only new data is stored there. The command returns when the
 backup is complete. If it is interrupted, the backup continues; cairn task cancel stops it.`,
 		example:  "cairn backup create docs --to offsite",
-		features: withOutput | withProject | noDeadline,
+		features: withOutput | withProject | withDryRun | noDeadline,
 		run: func(ctx context.Context, r *runner, args []string) error {
 			if in.Repository == "" {
 				return usagef("backup create: --to is missing; name a repository, such as --to offsite")
 			}
 			ctx, cancel := withCopyTimeout(ctx)
 			defer cancel()
-			in.Share, in.NoWait = trimKindPrefix(cairn.KindShare, args[0]), !wait
+			in.Share, in.NoWait, in.Mutation = trimKindPrefix(cairn.KindShare, args[0]), !wait, r.newMutationOptions()
 			resp, err := r.CreateBackup(ctx, in)
 			if err != nil {
 				return err
 			}
-			backup := resp.GetBackup()
+			backup := resp.GetBackup() // The servers of earlier releases create one even in a dry run.
+			if backup == nil && r.printIfDryRun("back up %s to %s", shareNameToRef(in.GetShare()), in.GetRepository()) {
+				return nil
+			}
 			if backup == nil {
 				return r.print(newTaskTableView(map[string]string{resp.GetTask().GetShare(): in.GetShare()}).newRowResult(resp.GetTask()))
 			}
@@ -171,7 +174,7 @@ func (r *runner) findNewestBackup(ctx context.Context, repository, selector stri
 
 func (a *App) newBackupDeleteCmd() *cobra.Command {
 	return a.newCommand(commandSpec{
-		use: "delete", args: backupArgs, short: "Delete a backup", features: withOutput | withProject | noDeadline | withConfirm,
+		use: "delete", args: backupArgs, short: "Delete a backup", features: withOutput | withProject | withDryRun | noDeadline | withConfirm,
 		long:    "Delete a backup, and data that no other backup needs. The share itself does not change. On a terminal the command asks first.\n" + backupArgsHelp,
 		example: "cairn backup delete offsite docs@4bba301e",
 		run: func(ctx context.Context, r *runner, args []string) error {
@@ -185,6 +188,10 @@ func (a *App) newBackupDeleteCmd() *cobra.Command {
 			what := "backup " + backupName(found)
 			if err := r.confirm(ctx, false, "%s of %s will be deleted", what, found.GetCreatedAt()); err != nil {
 				return err
+			}
+			// The dry run sends nothing, because the servers of earlier releases would delete the backup.
+			if r.printIfDryRun("delete %s", what) {
+				return nil
 			}
 			ctx, cancel := withCopyTimeout(ctx)
 			defer cancel()

@@ -26,7 +26,7 @@ restoring. If the restore fails, the share is deleted. A full share needs extra 
 access allow.
 ` + backupArgsHelp,
 		example:  "cairn backup restore offsite docs@2026-12-22 --as docs2",
-		features: withOutput | withProject | withWait | noDeadline,
+		features: withOutput | withProject | withWait | withDryRun | noDeadline,
 		run: func(ctx context.Context, r *runner, args []string) error {
 			in.Size, in.Repository, in.NoWait = int64(bytes), args[0], true
 			if network != "" {
@@ -64,6 +64,7 @@ func restoreBackup(ctx context.Context, r *runner, in *pb.RestoreBackupRequest, 
 		return err
 	}
 	in.Name, in.Id, in.Project = name, in.GetBackup().GetId(), in.GetBackup().GetProject()
+	in.Mutation = r.newMutationOptions()
 	resp, err := r.RestoreBackup(ctx, in)
 	switch {
 	case errors.Is(err, cairn.ErrExists):
@@ -73,7 +74,9 @@ func restoreBackup(ctx context.Context, r *runner, in *pb.RestoreBackupRequest, 
 		return &messageError{"backup restore: a node runs an earlier release; finish the upgrade, or use the client of that release", cairn.ErrUpgrade}
 	case err != nil:
 		return err
-	case !r.shouldWait():
+	}
+	r.printNotes(n.withKindPrefix(name), resp.GetNotes())
+	if r.printIfDryRun("restore backup %s as %s", backupName(in.GetBackup()), n.withKindPrefix(name)) || !r.shouldWait() {
 		return r.print(shareView.newRowResult(resp.GetShare()))
 	}
 	task, err := r.waitForTask(ctx, n.withKindPrefix(name), resp.GetTask())

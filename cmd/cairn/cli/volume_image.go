@@ -77,6 +77,7 @@ func importVolume(ctx context.Context, r *runner, in *pb.ImportVolumeRequest, fi
 	if err != nil {
 		return err
 	}
+	r.printNotes(shareRef(started.GetVolume()), started.GetNotes())
 	err = r.runVolumeImportOrExport(ctx, volumes.withKindPrefix(in.GetName()), started.GetTask(), func(ctx context.Context, disk imagecopy.Disk) error {
 		return disk.Write(ctx, image, in.GetSize())
 	})

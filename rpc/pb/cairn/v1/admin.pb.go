@@ -1894,7 +1894,9 @@ func (x *SetQuotaResponse) GetQuota() *Quota {
 type ListQuotasRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Consistency options of the read.
-	Read          *Read `protobuf:"bytes,1,opt,name=read,proto3" json:"read,omitempty"`
+	Read *Read `protobuf:"bytes,1,opt,name=read,proto3" json:"read,omitempty"`
+	// Also list the projects that have neither usage nor a quota. Default limits apply to them.
+	AllProjects   bool `protobuf:"varint,2,opt,name=all_projects,json=allProjects,proto3" json:"all_projects,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1934,6 +1936,13 @@ func (x *ListQuotasRequest) GetRead() *Read {
 		return x.Read
 	}
 	return nil
+}
+
+func (x *ListQuotasRequest) GetAllProjects() bool {
+	if x != nil {
+		return x.AllProjects
+	}
+	return false
 }
 
 // ListQuotasResponse holds the quotas.
@@ -3696,9 +3705,10 @@ const file_cairn_v1_admin_proto_rawDesc = "" +
 	"\b_recordsB\x11\n" +
 	"\x0f_metadata_bytes\"9\n" +
 	"\x10SetQuotaResponse\x12%\n" +
-	"\x05quota\x18\x01 \x01(\v2\x0f.cairn.v1.QuotaR\x05quota\"7\n" +
+	"\x05quota\x18\x01 \x01(\v2\x0f.cairn.v1.QuotaR\x05quota\"Z\n" +
 	"\x11ListQuotasRequest\x12\"\n" +
-	"\x04read\x18\x01 \x01(\v2\x0e.cairn.v1.ReadR\x04read\"=\n" +
+	"\x04read\x18\x01 \x01(\v2\x0e.cairn.v1.ReadR\x04read\x12!\n" +
+	"\fall_projects\x18\x02 \x01(\bR\vallProjects\"=\n" +
 	"\x12ListQuotasResponse\x12'\n" +
 	"\x06quotas\x18\x01 \x03(\v2\x0f.cairn.v1.QuotaR\x06quotas\"\xce\x01\n" +
 	"\x10ListTasksRequest\x12\x18\n" +

@@ -729,7 +729,9 @@ type RestoreBackupResponse struct {
 	// The share; absent if the request has the field share.
 	Share *Share `protobuf:"bytes,2,opt,name=share,proto3" json:"share,omitempty"`
 	// The restore; absent if the request has the field share.
-	Task          *Task `protobuf:"bytes,3,opt,name=task,proto3" json:"task,omitempty"`
+	Task *Task `protobuf:"bytes,3,opt,name=task,proto3" json:"task,omitempty"`
+	// Warnings about the new share's replicas, one line each.
+	Notes         []string `protobuf:"bytes,4,rep,name=notes,proto3" json:"notes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -781,6 +783,13 @@ func (x *RestoreBackupResponse) GetShare() *Share {
 func (x *RestoreBackupResponse) GetTask() *Task {
 	if x != nil {
 		return x.Task
+	}
+	return nil
+}
+
+func (x *RestoreBackupResponse) GetNotes() []string {
+	if x != nil {
+		return x.Notes
 	}
 	return nil
 }
@@ -1369,11 +1378,12 @@ const file_cairn_v1_backup_proto_rawDesc = "" +
 	"attributes\x18\f \x01(\v2\x1c.cairn.v1.CreateShareRequestR\n" +
 	"attributes\x12\x1c\n" +
 	"\toverwrite\x18\r \x01(\tR\toverwrite\x12\x1a\n" +
-	"\bbootable\x18\x0e \x01(\bR\bbootable\"~\n" +
+	"\bbootable\x18\x0e \x01(\bR\bbootable\"\x94\x01\n" +
 	"\x15RestoreBackupResponse\x12\x1a\n" +
 	"\bwarnings\x18\x01 \x03(\tR\bwarnings\x12%\n" +
 	"\x05share\x18\x02 \x01(\v2\x0f.cairn.v1.ShareR\x05share\x12\"\n" +
-	"\x04task\x18\x03 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\xe3\x01\n" +
+	"\x04task\x18\x03 \x01(\v2\x0e.cairn.v1.TaskR\x04task\x12\x14\n" +
+	"\x05notes\x18\x04 \x03(\tR\x05notes\"\xe3\x01\n" +
 	"\n" +
 	"BackupPlan\x12\x14\n" +
 	"\x05share\x18\x01 \x01(\tR\x05share\x12\x18\n" +

@@ -883,7 +883,9 @@ type ImportVolumeResponse struct {
 	// The volume.
 	Volume *Share `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
 	// The import task. Absent in a dry run.
-	Task          *Task `protobuf:"bytes,2,opt,name=task,proto3" json:"task,omitempty"`
+	Task *Task `protobuf:"bytes,2,opt,name=task,proto3" json:"task,omitempty"`
+	// Warnings for the user, one line each.
+	Notes         []string `protobuf:"bytes,3,rep,name=notes,proto3" json:"notes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -928,6 +930,13 @@ func (x *ImportVolumeResponse) GetVolume() *Share {
 func (x *ImportVolumeResponse) GetTask() *Task {
 	if x != nil {
 		return x.Task
+	}
+	return nil
+}
+
+func (x *ImportVolumeResponse) GetNotes() []string {
+	if x != nil {
+		return x.Notes
 	}
 	return nil
 }
@@ -1652,10 +1661,11 @@ const file_cairn_v1_volume_proto_rawDesc = "" +
 	" \x01(\tR\tinitiator\x1a;\n" +
 	"\rMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"c\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"y\n" +
 	"\x14ImportVolumeResponse\x12'\n" +
 	"\x06volume\x18\x01 \x01(\v2\x0f.cairn.v1.ShareR\x06volume\x12\"\n" +
-	"\x04task\x18\x02 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\x93\x03\n" +
+	"\x04task\x18\x02 \x01(\v2\x0e.cairn.v1.TaskR\x04task\x12\x14\n" +
+	"\x05notes\x18\x03 \x03(\tR\x05notes\"\x93\x03\n" +
 	"\x14ReimageVolumeRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x16\n" +
 	"\x06volume\x18\x02 \x01(\tR\x06volume\x12\x18\n" +
