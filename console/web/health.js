@@ -31,7 +31,7 @@ export function drawHealth({ value, error }, isStale) {
   const count = conditions.length + Number(value?.omitted ?? 0);
   details.hidden = !value && !error;
   updateChildren(details,
-    h('summary', {}, error ? statusMark('off', 'health unknown') : count ? [healthMark(value.health), ` ${pluralize(count, 'problem')}`] : statusMark('good', 'no problems')),
+    h('summary', {}, error ? statusMark('off', 'health unknown') : count ? [healthMark(value.health), ` · ${pluralize(count, 'problem')}`] : statusMark('good', 'no problems')),
     h('div', {}, error ? formatError(error.message) : count ? renderConditions(value) : 'Everything that you may see is healthy.'));
   document.getElementById('quorum').hidden = !isStale && !conditions.some(({ reason }) => reason === 'no_leader');
 }

@@ -57,10 +57,12 @@ func rightsOf(v *fsm.View, user *cairn.User) rights {
 }
 
 // withUsableDefault replaces a default project in which the user has no role by the first project
-// in which it has one.
+// in which it has its highest role.
 func (r rights) withUsableDefault() rights {
 	if r.roleIn(r.defaultProject) == "" && len(r.projects) > 0 {
-		r.defaultProject = slices.Min(slices.Collect(maps.Keys(r.projects)))
+		r.defaultProject = slices.MinFunc(slices.Collect(maps.Keys(r.projects)), func(a, b cairn.ProjectID) int {
+			return cmp.Or(roleRank[r.projects[b]]-roleRank[r.projects[a]], cmp.Compare(a, b))
+		})
 	}
 	return r
 }

@@ -12,8 +12,8 @@ func TestDefaultProjectIsUsable(t *testing.T) {
 		rights rights
 		want   cairn.ProjectID
 	}{
-		"role in the default":    {rights{projects: two, defaultProject: "web"}, "web"},
-		"no role in the default": {rights{projects: two, defaultProject: "default"}, "ops"},
+		"role in the default":    {rights{projects: two, defaultProject: "ops"}, "ops"},
+		"no role in the default": {rights{projects: two, defaultProject: "default"}, "web"},
 		"role in the cluster":    {rights{projects: two, defaultProject: "default", cluster: cairn.UserReader}, "default"},
 		"no role at all":         {rights{defaultProject: "default"}, "default"},
 	} {

@@ -218,7 +218,7 @@ func (u dailyUser) testTokens() {
 	u.goToPage("tokens")
 	u.submit("Create an API token", "cairn user token create ci --ttl 7d --role reader --project "+u.project, "name", "ci", "days", "7", "role", "reader", "project", u.project)
 	u.awaitText("dialog [role=status]", "shown only once", "cairn")
-	u.awaitText("dialog :focus", "Close")
+	u.awaitScript(`document.activeElement.textContent === 'Close'`)
 	u.runActions(chromedp.Click(chromedp.CSS("dialog .buttons button")))
 	u.awaitText("tbody", "ci", "reader", u.project)
 	u.checkAppearance("tokens")
@@ -320,6 +320,7 @@ func (u dailyUser) testOwnPassword() {
 
 	u.runCLI("user", "grant", "ann", "ops", "reader")
 	u.runActions(chromedp.Reload())
+	u.awaitText("#session", "ann, member of web, reader of ops")
 	u.awaitText("thead", "Project")
 	u.checkEveryPage("")
 	u.submit("Change password", "", "oldPassword", annPassword, "password", "third secret")
