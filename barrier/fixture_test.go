@@ -84,12 +84,13 @@ func newCluster(t *testing.T, nodes []cairn.NodeID, open func(path string, id ca
 		scratch = t.TempDir()
 	}
 	t.Cleanup(func() { _ = os.RemoveAll(scratch) })
+	port := 20_000 + rand.IntN(11_000)
 	for _, id := range nodes {
 		path := filepath.Join(scratch, string(id))
 		mustSucceed(t, os.Mkdir(path, 0o755))
 		n := &node{cluster: c, id: id, identity: identitytest.Member(t, founder, id), open: func() drivers.Pool { return open(path, poolID(id)) }}
 		c.nodes[id] = n
-		n.peers, n.files, n.volumes = freeAddress(t), freeAddress(t), freeAddress(t)
+		n.peers, n.files, n.volumes = freeAddress(t, &port), freeAddress(t, &port), freeAddress(t, &port)
 	}
 	for _, id := range nodes {
 		n := c.nodes[id]
@@ -106,11 +107,12 @@ func newCluster(t *testing.T, nodes []cairn.NodeID, open func(path string, id ca
 	return c
 }
 
-// freeAddress returns an unused loopback address. Its port is below the ephemeral range, so that no
-// client socket takes the port while a node restarts.
-func freeAddress(t *testing.T) string {
+// freeAddress advances *port to an unused one, so that no address is returned twice. The port is below
+// the ephemeral range, so that no client socket takes it while a node restarts.
+func freeAddress(t *testing.T, port *int) string {
 	for range 100 {
-		if listener, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", 20_000+rand.IntN(12_000))); err == nil {
+		*port++
+		if listener, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", *port)); err == nil {
 			defer listener.Close()
 			return listener.Addr().String()
 		}
