@@ -149,7 +149,7 @@ func (q *request) authorizeAndServeRead(do func() error) error {
 	if spec := q.settings.spec; spec.Standby {
 		q.out.Header().Set(Point, string(spec.ID.Snapshot))
 	}
-	return countOp(&q.x.io.Reads, do)
+	return q.countOp(&q.x.io.Reads, do)
 }
 
 func (q *request) authorizeAndServeWrite(do func() error) (err error) {
@@ -162,13 +162,15 @@ func (q *request) authorizeAndServeWrite(do func() error) (err error) {
 	if q.Method == "PUT" {
 		q.out.upload = &q.x.io.Writes
 	}
-	return countOp(&q.x.io.Writes, do)
+	return q.countOp(&q.x.io.Writes, do)
 }
 
-func countOp(direction *iostat.Direction, do func() error) error {
+// countOp runs do as one operation. Its latency omits the time spent waiting for the client, so that
+// a slow network does not look like slow storage.
+func (q *request) countOp(direction *iostat.Direction, do func() error) error {
 	start := time.Now()
 	err := do()
-	direction.AddOp(time.Since(start))
+	direction.AddOp(time.Since(start) - q.out.waited)
 	return err
 }
 

@@ -50,6 +50,7 @@ type requestStream struct {
 	counters *counters
 	// download and upload are set while the respective body holds a file's content.
 	download, upload *iostat.Direction
+	waited           time.Duration // time spent in reads from and writes to the client
 	stall            time.Duration
 	started          bool // whether the status line has been sent
 	broken           bool // whether the handler failed after the status was sent
@@ -110,8 +111,10 @@ func (w *requestStream) Write(p []byte) (int, error) {
 	if !w.started {
 		w.WriteHeader(http.StatusOK)
 	}
-	w.setDeadline(w.control.SetWriteDeadline, time.Now().Add(w.stall))
+	start := time.Now()
+	w.setDeadline(w.control.SetWriteDeadline, start.Add(w.stall))
 	n, err := w.ResponseWriter.Write(p)
+	w.waited += time.Since(start)
 	w.counters.bytesOut.Add(int64(n))
 	if w.download != nil {
 		w.download.AddBytes(n)
@@ -154,8 +157,10 @@ type requestBody struct {
 // Read converts network errors to an httpError, so that they are never mistaken for storage errors.
 func (b *requestBody) Read(p []byte) (int, error) {
 	w := b.stream
-	w.setDeadline(w.control.SetReadDeadline, time.Now().Add(w.stall))
+	start := time.Now()
+	w.setDeadline(w.control.SetReadDeadline, start.Add(w.stall))
 	n, err := b.ReadCloser.Read(p)
+	w.waited += time.Since(start)
 	w.counters.bytesIn.Add(int64(n))
 	if w.upload != nil {
 		w.upload.AddBytes(n)

@@ -3,10 +3,16 @@ package webdav
 import (
 	"context"
 	"errors"
+	"io"
 	"net/http"
 	"net/http/httptest"
+	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/internal/iostat"
 )
 
 // sleepFor waits until d has elapsed.
@@ -92,4 +98,38 @@ func TestTruncatedListingAbortsResponse(t *testing.T) {
 		}
 	}()
 	f.e.ServeHTTP(cancelingWriter{httptest.NewRecorder(), cancel}, r)
+}
+
+// slowClient takes a second for each read and write.
+type slowClient struct {
+	http.ResponseWriter
+	body io.Reader
+}
+
+func (c slowClient) Read(p []byte) (int, error) {
+	<-time.After(time.Second)
+	return c.body.Read(p)
+}
+
+func (c slowClient) Write(p []byte) (int, error) {
+	<-time.After(time.Second)
+	return c.ResponseWriter.Write(p)
+}
+
+func TestLatencyOmitsSlowClient(t *testing.T) {
+	f := newFixture(t)
+	f.mustExport()
+	synctest.Test(t, func(t *testing.T) {
+		for _, request := range []struct{ method, body string }{{"PUT", "content"}, {"GET", ""}} {
+			client := slowClient{httptest.NewRecorder(), strings.NewReader(request.body)}
+			r := httptest.NewRequestWithContext(t.Context(), request.method, "https://host/shares/share-1/file", client)
+			r.RemoteAddr = "127.0.0.1:1"
+			f.e.ServeHTTP(client, r)
+		}
+	})
+	var got iostat.Amounts
+	f.e.CollectIO(func(_ cairn.ReplicaID, r iostat.Reading) { got = r.Amounts })
+	if want := (iostat.Amounts{ReadOps: 1, WriteOps: 1, ReadBytes: 7, WriteBytes: 7, TimedOps: 2}); got != want {
+		t.Errorf("got %+v, want %+v", got, want)
+	}
 }
