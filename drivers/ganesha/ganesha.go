@@ -175,7 +175,7 @@ func (e *Exporter) validateAndExport(ctx context.Context, spec drivers.ExportSpe
 	if err := calls.RunWithContext(ctx, func() error { return checkExportRoot(spec.Root) }); err != nil {
 		return err
 	}
-	return e.applySpecOrRollBack(ctx, spec)
+	return e.applySpecWhenListed(ctx, spec)
 }
 
 // applySpecOrRollBack makes Ganesha serve spec. If Ganesha rejects the new rules, the previous ones

@@ -1,6 +1,7 @@
 package ganesha
 
 import (
+	"context"
 	"debug/elf"
 	"errors"
 	"fmt"
@@ -8,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
@@ -34,6 +36,22 @@ func (e *Exporter) CheckPool(info drivers.Info) error {
 		return CheckSubvolumes(e.config.Binary)
 	}
 	return nil
+}
+
+// applySpecWhenListed applies spec, and retries for about 1.5 s while Ganesha does not find its file
+// system. Another program lists new subvolumes, and a failure would show the new share as faulty.
+func (e *Exporter) applySpecWhenListed(ctx context.Context, spec drivers.ExportSpec) error {
+	for pause := 50 * time.Millisecond; ; pause *= 2 {
+		err := e.applySpecOrRollBack(ctx, spec)
+		if err == nil || !e.config.Subvolumes || pause > time.Second || !strings.Contains(err.Error(), "resolve_posix_filesystem") {
+			return err
+		}
+		select {
+		case <-time.After(pause):
+		case <-ctx.Done():
+			return err
+		}
+	}
 }
 
 // CheckSubvolumes returns nil if the Ganesha binary was built with btrfs subvolume support, without
