@@ -175,7 +175,10 @@ func (e *Exporter) validateAndExport(ctx context.Context, spec drivers.ExportSpe
 	if err := calls.RunWithContext(ctx, func() error { return checkExportRoot(spec.Root) }); err != nil {
 		return err
 	}
-	return e.applySpecWhenListed(ctx, spec)
+	if e.config.Subvolumes {
+		return retryUntilListed(ctx, func() error { return e.applySpecOrRollBack(ctx, spec) })
+	}
+	return e.applySpecOrRollBack(ctx, spec)
 }
 
 // applySpecOrRollBack makes Ganesha serve spec. If Ganesha rejects the new rules, the previous ones

@@ -38,12 +38,12 @@ func (e *Exporter) CheckPool(info drivers.Info) error {
 	return nil
 }
 
-// applySpecWhenListed applies spec, and retries for about 1.5 s while Ganesha does not find its file
-// system. Another program lists new subvolumes, and a failure would show the new share as faulty.
-func (e *Exporter) applySpecWhenListed(ctx context.Context, spec drivers.ExportSpec) error {
+// retryUntilListed repeats export for about 1.5 s while Ganesha does not find the file system.
+// Another program lists new subvolumes, and a failure would show the new share as faulty.
+func retryUntilListed(ctx context.Context, export func() error) error {
 	for pause := 50 * time.Millisecond; ; pause *= 2 {
-		err := e.applySpecOrRollBack(ctx, spec)
-		if err == nil || !e.config.Subvolumes || pause > time.Second || !strings.Contains(err.Error(), "resolve_posix_filesystem") {
+		err := export()
+		if err == nil || pause > time.Second || !strings.Contains(err.Error(), "resolve_posix_filesystem") {
 			return err
 		}
 		select {

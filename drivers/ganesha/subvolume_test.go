@@ -1,6 +1,7 @@
 package ganesha
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -8,6 +9,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/cairn-storage/cairn"
 )
@@ -58,5 +61,37 @@ func TestCheckSubvolumes(t *testing.T) {
 	err = CheckSubvolumes(filepath.Join(dir, "without"))
 	if err == nil || errors.Is(err, cairn.ErrNotSupported) || !strings.Contains(fmt.Sprint(err), "libganesha_nfsd.so.5") {
 		t.Errorf("a library is missing: %v", err)
+	}
+}
+
+func TestRetryUntilListed(t *testing.T) {
+	unlisted := errors.New("resolve_posix_filesystem(/p/r/data/files) returned No such file or directory (2)")
+	for _, tt := range []struct {
+		name     string
+		results  []error // of each export; the last one repeats
+		timeout  time.Duration
+		want     error
+		wantWait time.Duration
+	}{
+		{"listed at once", []error{nil}, time.Minute, nil, 0},
+		{"listed late", []error{unlisted, unlisted, nil}, time.Minute, nil, 150 * time.Millisecond},
+		{"never listed", []error{unlisted}, time.Minute, unlisted, 1550 * time.Millisecond},
+		{"other failure", []error{cairn.ErrStale, nil}, time.Minute, cairn.ErrStale, 0},
+		{"deadline", []error{unlisted}, 200 * time.Millisecond, unlisted, 200 * time.Millisecond},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				ctx, cancel := context.WithTimeout(t.Context(), tt.timeout)
+				defer cancel()
+				start, calls := time.Now(), 0
+				err := retryUntilListed(ctx, func() error {
+					calls++
+					return tt.results[min(calls, len(tt.results))-1]
+				})
+				if wait := time.Since(start); !errors.Is(err, tt.want) || wait != tt.wantWait {
+					t.Errorf("got %v after %s; want %v after %s", err, wait, tt.want, tt.wantWait)
+				}
+			})
+		})
 	}
 }
