@@ -175,7 +175,7 @@ func (s *lan) createSyncVolume(protocol, address string, finalMiB int64) *syncVo
 func (v *syncVolume) mountAndStartSQLite() {
 	// The removal of a TempDir would hang after a failure, while the volume is still mounted.
 	v.dir = "/mnt/" + v.name
-	mustSucceed(v.T, os.Mkdir(v.dir, 0o755))
+	mustSucceed(v.T, os.MkdirAll(v.dir, 0o755))
 	v.device = strings.TrimSpace(v.runCLI("volume", "attach", v.name, "--here", "--timeout", "5m"))
 	runCommand(v.T, "mkfs.ext4", "-q", "-b", "4096", "-E", "nodiscard,lazy_journal_init=1", v.device)
 	runCommand(v.T, "mount", v.device, v.dir)
