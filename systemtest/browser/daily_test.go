@@ -85,7 +85,13 @@ func (u dailyUser) testShare() {
 	u.perform("Remove the replica of share/docs on "+standby, "cairn replica remove docs "+standby+" --force", "force", "on")
 	u.awaitScript(`document.querySelectorAll('[aria-label=Replicas] tbody tr').length === 1`)
 
+	u.perform("Allow access to share/docs", "cairn access allow docs ip 192.0.2.7 rw", "who", "192.0.2.7")
+	u.perform("Deny ip 192.0.2.7 access to share/docs", "cairn access deny docs ip 192.0.2.7")
+	u.awaitScript(`!document.querySelector('[aria-label^="Deny ip"]')`)
+
 	u.perform("Take a snapshot of share/docs", "cairn snapshot create docs one", "name", "one")
+	u.perform("Revert share/docs to one", "cairn share revert docs one")
+	u.awaitText("main", "revert to snapshot one, succeeded")
 	u.perform("Clone snapshot one of share/docs", "cairn share create old --from-snapshot docs/one", "name", "old")
 	u.perform("Clone share/docs", "cairn share create new --from docs", "name", "new")
 	if old, clone := u.getShare(u.project, "old"), u.getShare(u.project, "new"); old.GetSourceSnapshot() == "" || clone.GetSourceShare() != id {
