@@ -22,15 +22,14 @@ SCRIPTS  = $$(git grep -lE '^\#!.*sh$$'; git ls-files '*.sh')
 export CAIRN_SEED ?= $(or $(SEED),1)
 export RAPID_SEED ?= $(or $(SEED),1)
 
-# The demo, the linters, all tests and the lab compile with the same flags, so each reuses the work
-# of the others. Without inlining, Cairn's own packages compile three times as fast; lint runs vet.
-# What is installed or measured is compiled with RELEASE_FLAGS.
+# Everything compiles as a release does, so the tests run the code that users get, and each target
+# reuses the work of the others. Test binaries only omit debug information; lint runs vet.
 export CGO_ENABLED := 0
-export GOFLAGS := -trimpath -vet=off -buildvcs=false '-gcflags=github.com/cairn-storage/cairn/...=-l -dwarf=false' -ldflags=-w
+export GOFLAGS := -trimpath -vet=off -buildvcs=false -ldflags=-w
 RELEASE_FLAGS ?= -trimpath
-build bench bench-check bench-snapshots lab-bench scale: GOFLAGS := $(RELEASE_FLAGS)
+build: GOFLAGS := $(RELEASE_FLAGS)
 
-.PHONY: all help build test-build packages packages-test image test-kubernetes bench-kubernetes kubernetes-suite demo test test-all test-root race lint lint-go lint-api lint-scripts lint-console sweep system console-test upgrade chaos failpoints virtual bugs lab lab-test lab-sweep lab-bench lab-shell record bench bench-check bench-snapshots scale fuzz smbtorture openstack generate clean FORCE
+.PHONY: all help build packages packages-test image test-kubernetes bench-kubernetes kubernetes-suite demo test test-all test-root race lint lint-go lint-api lint-scripts lint-console sweep system console-test upgrade chaos failpoints virtual bugs lab lab-test lab-sweep lab-bench lab-shell record bench bench-check bench-snapshots scale fuzz smbtorture openstack generate clean FORCE
 
 all: build
 
@@ -40,29 +39,26 @@ help: ## list the targets
 build: ## build bin/cairn and bin/cairn-demo
 	$(GO) build -o bin/ ./cmd/...
 
-test-build: ## build the same programs with the compiler flags of the tests
-	$(GO) build -o bin/ ./cmd/...
-
 packages: ## build deb, rpm and tar in bin/packages; ARCH selects amd64 or arm64
 	deploy/packages/build $(ARCH)
 
 image: build ## build the image of the CSI driver as bin/cairn-image.tar; IMAGE is its name
 	deploy/kubernetes/image bin/cairn bin/cairn-image.tar $(IMAGE)
 
-test-kubernetes: test-build ## test the CSI driver on a real Kubernetes (root); RUN selects tests
+test-kubernetes: build ## test the CSI driver on a real Kubernetes (root); RUN selects tests
 	$(GOTEST) -v -count=1 -timeout 40m -tags kubernetes -run '$(RUN)' ./deploy/kubernetes/test
 
-bench-kubernetes: test-build ## measure the binding of claims and the start of a pod (root)
+bench-kubernetes: build ## measure the binding of claims and the start of a pod (root)
 	$(GO) test -v -count=1 -timeout 40m -tags kubernetes -run '^$$' -bench . -benchtime 1x ./deploy/kubernetes/test
 
-kubernetes-suite: test-build ## run Kubernetes' own storage suite against the CSI driver (root)
+kubernetes-suite: build ## run Kubernetes' own storage suite against the CSI driver (root)
 	CAIRN_KUBERNETES_SUITE=1 $(GO) test -v -count=1 -timeout 3h -tags kubernetes -run '^TestExternalSuite$$' ./deploy/kubernetes/test
 
 packages-test: build ## test the deb and its installation page under a real systemd (root)
 	deploy/packages/build "$$(dpkg --print-architecture)"
 	deploy/packages/test
 
-demo: test-build ## start three servers, kill the leader and a storage node, and verify every byte
+demo: build ## start three servers, kill the leader and a storage node, and verify every byte
 	bin/cairn-demo
 
 test: ## run the unit tests, with a sample of the crash points; UNIT selects packages
@@ -116,7 +112,7 @@ sweep: ## test every crash point of the drivers and actors, and a full disk at e
 	CAIRN_SWEEP_EVERY=$(EVERY) $(GOTEST) -v -count=1 -timeout 30m -run 'Crash|Kill|FullDiskSweep' -skip '$(NATIVE)' $(SWEPT)
 
 # Servers mostly wait, so two tests run on each processor.
-system: test-build ## test clusters of real server processes
+system: build ## test clusters of real server processes
 	(cd systemtest/browser && $(GOTEST) -count=1 -timeout 30m .) & browser=$$!; \
 	$(GOTEST) -count=1 -parallel $$(($$(nproc) * 2)) -timeout 30m ./systemtest/...; servers=$$?; \
 	wait $$browser && exit $$servers
@@ -124,7 +120,7 @@ system: test-build ## test clusters of real server processes
 console-test: ## test the console in chromium; SHOTS is a directory for screenshots, SHARES the number of shares
 	cd systemtest/browser && $(GOTEST) -count=1 -v -timeout 30m . -args $(if $(SHOTS),-screenshots $(abspath $(SHOTS))) $(if $(SHARES),-shares $(SHARES))
 
-upgrade: test-build ## test a rolling upgrade from release FROM, a rollback, and chaos with both versions
+upgrade: build ## test a rolling upgrade from release FROM, a rollback, and chaos with both versions
 	rm -rf bin/earlier && mkdir -p bin/earlier
 	git archive $(FROM) | tar -x -C bin/earlier
 	$(GO) build -C bin/earlier -o ../cairn-earlier ./cmd/cairn
@@ -132,7 +128,7 @@ upgrade: test-build ## test a rolling upgrade from release FROM, a rollback, and
 	CAIRN_EARLIER=$(CURDIR)/bin/cairn-earlier $(GOTEST) -v -count=1 -timeout 15m -run '^TestUpgrade(WithTask|KeepsSnapshots|SnapshotFiles)?$$' ./systemtest
 	bin/cairn chaos run --earlier bin/cairn-earlier --seed $(or $(SEED),26) --duration 40s --settle 90s --faults version,kill,power,stall,partition,restart,drain,transfer --report "$${REPORT:-$$(mktemp -d)}"
 
-chaos: test-build ## inject faults into real servers, in two runs from SEED; REPORT is a directory for the reports
+chaos: build ## inject faults into real servers, in two runs from SEED; REPORT is a directory for the reports
 	@set -e; report="$${REPORT:-$$(mktemp -d)}"; echo "reports in $$report"; \
 	seed=$(or $(SEED),11); for run in "$$seed 3" "$$((seed + 1)) 5 webdav,nbd,nbd-sync"; do set -- $$run; \
 	  bin/cairn chaos run --seed "$$1" --nodes "$${2:-3}" --protocols "$${3:-webdav,nfs}" --duration 30s --settle 90s --report "$$report/$$1"; \

@@ -163,7 +163,7 @@ func (c *AllowAccess) apply(tx *Tx) (string, error) {
 	if old != nil && !old.State.Denied() && old.Level != rule.Level && !tx.hasVersion(levelVersion) {
 		return "", wrapf(cairn.ErrExists, "%s: %s %s has %s; its level can be changed when every node is upgraded", to.ref(), rule.Kind, rule.Who, old.Level)
 	}
-	count := tx.rules.len()
+	count := tx.rules.raw.len()
 	id, changed, err := tx.grantOrUpdateRule(to, &rule)
 	if err != nil {
 		return "", err
@@ -226,7 +226,7 @@ func (tx *Tx) checkRule(to ruleTarget, r *cairn.AccessRule) error {
 
 // findRule returns the existing rule with the same target, kind and client, or nil.
 func (tx *Tx) findRule(to ruleTarget, r *cairn.AccessRule) *cairn.AccessRule {
-	return firstRow(tx.rules.scanIndex(rulesByTarget, ruleTargetKey(to.share.ID, to.snapshotID())+string(r.Kind)+"\x00"+r.Who+"\x00"))
+	return firstRow(scanIndex(tx.rules, rulesByTarget, ruleTargetKey(to.share.ID, to.snapshotID())+string(r.Kind)+"\x00"+r.Who+"\x00"))
 }
 
 // grantRule ensures that the rule is enforced or will be. A denied rule whose row still exists is
@@ -304,7 +304,7 @@ func (c *SetAccess) apply(tx *Tx) (string, error) {
 	}
 	before := slices.Collect(tx.RulesOf(c.Share, c.Snapshot))
 	kept := make(map[cairn.RuleID]bool, len(c.Rules))
-	anyChanged, count := false, tx.rules.len()
+	anyChanged, count := false, tx.rules.raw.len()
 	for i := range c.Rules {
 		rule := c.Rules[i]
 		if err := tx.checkRule(to, &rule); err != nil {

@@ -126,7 +126,7 @@ func checkLoginName(kind cairn.Kind, name string) error {
 
 // isFreshName reports whether name is valid, and no deleted user or project had it.
 func (tx *Tx) isFreshName(kind cairn.Kind, name string) bool {
-	return cairn.CheckName(string(kind), name) == nil && tx.tombstones.get(tombstoneKey(kind, name)) == nil
+	return cairn.CheckName(string(kind), name) == nil && getRow(tx.tombstones, tombstoneKey(kind, name)) == nil
 }
 
 func (c *RevokeSession) apply(tx *Tx) (string, error) {
@@ -135,7 +135,7 @@ func (c *RevokeSession) apply(tx *Tx) (string, error) {
 		return "", notFoundError(cairn.KindUser, c.User)
 	}
 	for {
-		oldest := firstRow(tx.revocations.scanIndex(revocationsByExpiry, ""))
+		oldest := firstRow(scanIndex(tx.revocations, revocationsByExpiry, ""))
 		if oldest == nil || oldest.ExpiresAt > tx.meta.At {
 			break
 		}
@@ -143,7 +143,7 @@ func (c *RevokeSession) apply(tx *Tx) (string, error) {
 	}
 	putRow(tx, tx.revocations, (*revocation)(new(*c)))
 	// End all of the user's sessions at the limit, because a revocation must not fail.
-	if tx.revocations.tally.get(c.User).rows > maxRevocations {
+	if tx.revocations.raw.tally.get(c.User).rows > maxRevocations {
 		row := *user
 		row.Account.Generation = tx.index
 		putRow(tx, tx.users, &row)
@@ -153,19 +153,19 @@ func (c *RevokeSession) apply(tx *Tx) (string, error) {
 }
 
 func (tx *Tx) removeRevocations(user string) {
-	for _, r := range slices.Collect(tx.revocations.scan(userPrefix(user))) {
+	for _, r := range slices.Collect(scanRows(tx.revocations, userPrefix(user))) {
 		removeRow(tx, tx.revocations, revocationKey(user, r.ID))
 	}
 }
 
 // IsSessionRevoked reports whether a session that has not expired was revoked.
 func (v *View) IsSessionRevoked(user, id string) bool {
-	return v.revocations.get(revocationKey(user, id)) != nil
+	return getRow(v.revocations, revocationKey(user, id)) != nil
 }
 
 // UserByDisplayName returns the user who logs in with that name, or nil.
 func (v *View) UserByDisplayName(name string) *cairn.User {
-	if user := firstRow(v.users.scanIndex(usersByDisplayName, name+"\x00")); user != nil && user.DisplayName() == name {
+	if user := firstRow(scanIndex(v.users, usersByDisplayName, name+"\x00")); user != nil && user.DisplayName() == name {
 		return user
 	}
 	if user := v.User(name); user != nil && user.DisplayName() == name {
@@ -187,26 +187,26 @@ const (
 
 // accountTables holds the tables of projects, revoked sessions and deleted names.
 type accountTables struct {
-	projects    *table[cairn.Project]
-	revocations *table[revocation]
-	tombstones  *table[tombstone]
+	projects    table[cairn.Project]
+	revocations table[revocation]
+	tombstones  table[tombstone]
 }
 
 func newAccountTables() accountTables {
 	return accountTables{
-		projects: newTable(TableProjects, func(p *cairn.Project) string { return string(p.ID) }, func(p *cairn.Project) string { return p.DisplayName + "\x00" }),
-		revocations: newTable(TableRevocations, func(r *revocation) string { return revocationKey(r.User, r.ID) },
-			func(r *revocation) string { return sortableNumberKey(uint64(r.ExpiresAt)) }).
-			withRowCountsByKey(func(r *revocation) string { return r.User }),
+		projects: newTable(TableProjects, func(p *cairn.Project) string { return string(p.ID) }, indexedBy(func(p *cairn.Project) string { return p.DisplayName + "\x00" })),
+		revocations: newTable(TableRevocations, func(r *revocation) string { return revocationKey(r.User, r.ID) }, indexedBy(
+			func(r *revocation) string { return sortableNumberKey(uint64(r.ExpiresAt)) }),
+			rowCountsByKey(func(r *revocation) string { return r.User })),
 		tombstones: newTable(TableTombstones, func(t *tombstone) string { return tombstoneKey(t.Kind, t.Name) }),
 	}
 }
 
-func newUserTable() *table[cairn.User] {
-	return newTable(TableUsers, func(u *cairn.User) string { return u.Name }, func(u *cairn.User) string {
+func newUserTable() table[cairn.User] {
+	return newTable(TableUsers, func(u *cairn.User) string { return u.Name }, indexedBy(func(u *cairn.User) string {
 		if u.Account.DisplayName == "" {
 			return ""
 		}
 		return u.Account.DisplayName + "\x00"
-	})
+	}))
 }

@@ -20,7 +20,7 @@ func TestRevocationsAreLimited(t *testing.T) {
 		t.Error("want only the expired revocation removed at the limit")
 	}
 	revoke(maxRevocations, 20)
-	if v := m.View(); v.revocations.len() != 0 || v.User("mia").Account.Generation == 0 {
+	if v := m.View(); v.revocations.raw.len() != 0 || v.User("mia").Account.Generation == 0 {
 		t.Error("want all sessions ended beyond the limit")
 	}
 }

@@ -40,7 +40,7 @@ func (c *CreateFencedShare) createFencedShare(tx *Tx, from cairn.ReplicaID) (str
 		return id, tx.setAddress(tx.Share(s.ID), c.Address)
 	}
 	current := ""
-	if row := tx.addresses.get(string(old.ID)); row != nil {
+	if row := getRow(tx.addresses, string(old.ID)); row != nil {
 		current = row.Address
 	}
 	if current != c.Address {
@@ -95,7 +95,7 @@ func (tx *Tx) setAddress(share *cairn.Share, text string) error {
 	case !address.IsGlobalUnicast() || address.Is4In6() || prefix.Bits() == 0:
 		return wrapf(cairn.ErrInvalid, "service address %s: clients cannot reach it", text)
 	}
-	if other := firstRow(tx.addresses.scanIndex(addressesByAddress, addressKey(text))); other != nil && other.Share != share.ID {
+	if other := firstRow(scanIndex(tx.addresses, addressesByAddress, addressKey(text))); other != nil && other.Share != share.ID {
 		return wrapf(cairn.ErrExists, "service address %s: belongs to %s", text, tx.Share(other.Share).Ref())
 	}
 	putRow(tx, tx.addresses, &cairn.ServiceAddress{Share: share.ID, Address: text})

@@ -45,42 +45,42 @@ type Annotated struct {
 
 // Annotated returns the resource with the ID, or nil if no kind that can have annotations has it.
 func (v *View) Annotated(id string) *Annotated {
-	if s := v.shares.get(id); s != nil {
+	if s := getRow(v.shares, id); s != nil {
 		row := *s
 		return newAnnotated(s.Project, &row.Annotations, func(tx *Tx) error { putRow(tx, tx.shares, &row); return nil })
 	}
-	if s := v.snapshots.get(id); s != nil {
+	if s := getRow(v.snapshots, id); s != nil {
 		row := *s
 		return newAnnotated(s.Project, &row.Annotations, func(tx *Tx) error { putRow(tx, tx.snapshots, &row); return nil })
 	}
-	if g := v.groups.get(id); g != nil {
+	if g := getRow(v.groups, id); g != nil {
 		row := *g
 		return newAnnotated(g.Project, &row.Annotations, func(tx *Tx) error { putRow(tx, tx.groups, &row); return nil })
 	}
-	if s := v.groupSnapshots.get(id); s != nil {
+	if s := getRow(v.groupSnapshots, id); s != nil {
 		row := *s
 		return newAnnotated(s.Project, &row.Annotations, func(tx *Tx) error { putRow(tx, tx.groupSnapshots, &row); return nil })
 	}
-	if r := v.replicas.get(id); r != nil {
+	if r := getRow(v.replicas, id); r != nil {
 		row := *r
 		return newAnnotated(v.Share(r.Share).Project, &row.Annotations, func(tx *Tx) error {
 			putRow(tx, tx.replicas, &row)
 			return checkAnnotations(row.Annotations, maxReplicaAnnotationBytes)
 		})
 	}
-	if r := v.rules.get(id); r != nil {
+	if r := getRow(v.rules, id); r != nil {
 		row := *r
 		return newAnnotated(v.Share(r.Share).Project, &row.Annotations, func(tx *Tx) error { return tx.putRuleWithPairs(&row) })
 	}
-	if n := v.networks.get(id); n != nil {
+	if n := getRow(v.networks, id); n != nil {
 		row := *n
 		return newAnnotated(n.Project, &row.Annotations, func(tx *Tx) error { putRow(tx, tx.networks, &row); return nil })
 	}
-	if s := v.securityServices.get(id); s != nil {
+	if s := getRow(v.securityServices, id); s != nil {
 		row := *s
 		return newAnnotated(s.Project, &row.Annotations, func(tx *Tx) error { putRow(tx, tx.securityServices, &row); return nil })
 	}
-	if s := v.servers.get(id); s != nil {
+	if s := getRow(v.servers, id); s != nil {
 		row := *s
 		return newAnnotated(s.Project, &row.Annotations, func(tx *Tx) error {
 			putRow(tx, tx.servers, &row)

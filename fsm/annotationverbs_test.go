@@ -37,10 +37,10 @@ func renderDocument(d *cairn.Document) string {
 // renderRowWithDetails is like renderRow, but adds the fields that few stories use.
 func renderRowWithDetails(v *View, c Change) string {
 	text := renderRow(v, c)
-	if s := v.snapshots.get(c.Key); c.Table == TableSnapshots && s != nil && s.DisplayName != nil {
+	if s := getRow(v.snapshots, c.Key); c.Table == TableSnapshots && s != nil && s.DisplayName != nil {
 		text += fmt.Sprintf(", shown as %q with %v", *s.DisplayName, s.Metadata)
 	}
-	if r := v.rules.get(c.Key); r != nil && r.Metadata != nil {
+	if r := getRow(v.rules, c.Key); r != nil && r.Metadata != nil {
 		text += fmt.Sprintf(", metadata %v", r.Metadata)
 	}
 	if found := v.Annotated(c.Key); text != "" && found != nil && found.Annotations != nil {

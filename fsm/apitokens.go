@@ -97,7 +97,7 @@ func (tx *Tx) removeAPITokens(user string, isSelected func(*cairn.APIToken) bool
 func (tx *Tx) removeAPIToken(token *cairn.APIToken) {
 	removeRow(tx, tx.apiTokens, string(token.ID))
 	tx.emitAPITokenEvent("apitoken.deleted", token)
-	for _, child := range slices.Collect(tx.apiTokens.scanIndex(apiTokensByParent, string(token.ID)+"\x00")) {
+	for _, child := range slices.Collect(scanIndex(tx.apiTokens, apiTokensByParent, string(token.ID)+"\x00")) {
 		tx.removeAPIToken(child)
 	}
 }
@@ -108,11 +108,11 @@ func (tx *Tx) emitAPITokenEvent(kind string, t *cairn.APIToken) {
 }
 
 // APIToken returns the token, or nil. It may have expired.
-func (v *View) APIToken(id cairn.TokenID) *cairn.APIToken { return v.apiTokens.get(string(id)) }
+func (v *View) APIToken(id cairn.TokenID) *cairn.APIToken { return getRow(v.apiTokens, string(id)) }
 
 // APITokens yields the tokens of a user in order of name. "" selects all users, in order of name.
 func (v *View) APITokens(user string) iter.Seq[*cairn.APIToken] {
-	return v.apiTokens.scanIndex(apiTokensByUser, userPrefix(user))
+	return scanIndex(v.apiTokens, apiTokensByUser, userPrefix(user))
 }
 
 func userPrefix(user string) string {
@@ -127,13 +127,13 @@ const (
 	apiTokensByParent = 1
 )
 
-func newAPITokenTable() *table[cairn.APIToken] {
-	return newTable(TableAPITokens, func(t *cairn.APIToken) string { return string(t.ID) },
+func newAPITokenTable() table[cairn.APIToken] {
+	return newTable(TableAPITokens, func(t *cairn.APIToken) string { return string(t.ID) }, indexedBy(
 		func(t *cairn.APIToken) string { return t.User + "\x00" + t.Name + "\x00" },
 		func(t *cairn.APIToken) string {
 			if t.Parent == "" {
 				return ""
 			}
 			return string(t.Parent) + "\x00"
-		})
+		}))
 }

@@ -26,7 +26,7 @@ func (*UnassignRole) opCode() Op                  { return OpUnassignRole }
 func (c *UnassignRole) idempotencyTarget() string { return (*AssignRole)(c).idempotencyTarget() }
 
 func (c *AssignRole) apply(tx *Tx) (string, error) {
-	user, roles := tx.User(c.User), tx.grants.get(grantKey(c.User, c.Project)).Roles()
+	user, roles := tx.User(c.User), getRow(tx.grants, grantKey(c.User, c.Project)).Roles()
 	switch {
 	case user == nil:
 		return "", notFoundError(cairn.KindUser, c.User)
@@ -46,7 +46,7 @@ func (c *AssignRole) apply(tx *Tx) (string, error) {
 
 func (c *UnassignRole) apply(tx *Tx) (string, error) {
 	user, key := tx.User(c.User), grantKey(c.User, c.Project)
-	roles := tx.grants.get(key).Roles()
+	roles := getRow(tx.grants, key).Roles()
 	switch at := slices.Index(roles, c.Role); {
 	case user == nil:
 		return "", notFoundError(cairn.KindUser, c.User)

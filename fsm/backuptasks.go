@@ -95,7 +95,7 @@ func (c *StartBackup) apply(tx *Tx) (string, error) {
 // RunningBackupsOf returns the running backups of a share, in the order in which its node processes
 // them.
 func (v *View) RunningBackupsOf(id cairn.ShareID) []*cairn.Task {
-	return slices.Collect(v.running.scanIndex(runningByOwner, ownerKey(id)+ownerKey(cairn.TaskBackup)))
+	return slices.Collect(scanIndex(v.running, runningByOwner, ownerKey(id)+ownerKey(cairn.TaskBackup)))
 }
 
 // findBackupOrRestore returns a running backup or restore task and its share. It fails unless the

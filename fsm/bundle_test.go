@@ -162,11 +162,11 @@ func renderRowsWithoutIndex(t rapid.TB, m *Machine) []string {
 	var rows []string
 	v := m.View()
 	for _, table := range v.tables() {
-		if table.tableName() == TableEvents {
+		if table.name == TableEvents {
 			continue
 		}
 		for key, data := range table.encodedRows() {
-			rows = append(rows, fmt.Sprintf("%s %s %x", table.tableName(), key, data))
+			rows = append(rows, fmt.Sprintf("%s %s %x", table.name, key, data))
 		}
 	}
 	next := v.FirstEvent()

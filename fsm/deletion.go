@@ -274,7 +274,7 @@ func (tx *Tx) purgeRecycledClones(snap *cairn.Snapshot) {
 // purgeRecycledToFreeSpace purges shares from the recycle bin, oldest first, until the remaining
 // ones fit into the pool.
 func (tx *Tx) purgeRecycledToFreeSpace(pool *cairn.Pool) {
-	provisioned := tx.provisioned.get(string(pool.ID))
+	provisioned := getRow(tx.provisioned, string(pool.ID))
 	if provisioned.Binned == 0 || provisioned.Binned <= pool.Available(provisioned.Bytes) {
 		return
 	}
@@ -365,7 +365,7 @@ func (c *RestoreShare) apply(tx *Tx) (string, error) {
 // "". They are ordered by project, name and deletion time.
 func (v *View) InBin(project cairn.ProjectID) iter.Seq[*cairn.Share] {
 	return func(yield func(*cairn.Share) bool) {
-		for s := range v.shares.scanIndex(sharesInBin, projectPrefix(project)) {
+		for s := range scanIndex(v.shares, sharesInBin, projectPrefix(project)) {
 			if s.Status == cairn.StatusAvailable && !yield(s) {
 				return
 			}
@@ -375,7 +375,7 @@ func (v *View) InBin(project cairn.ProjectID) iter.Seq[*cairn.Share] {
 
 // DeletedByName returns the most recently deleted restorable share with that name, or nil.
 func (v *View) DeletedByName(project cairn.ProjectID, format cairn.Format, name string) (newest *cairn.Share) {
-	for s := range v.shares.scanIndex(sharesInBin, shareNameKey(project, format, name)) {
+	for s := range scanIndex(v.shares, sharesInBin, shareNameKey(project, format, name)) {
 		if s.Status == cairn.StatusAvailable {
 			newest = s
 		}

@@ -59,8 +59,8 @@ func documentUniqueKey(d *cairn.Document) string {
 	return documentProjectKey(d.Kind, d.Project) + d.Key + "\x00"
 }
 
-func newDocumentTable() *table[cairn.Document] {
-	return newTable(TableDocuments, func(d *cairn.Document) string { return documentKey(d.Kind, d.ID) },
+func newDocumentTable() table[cairn.Document] {
+	return newTable(TableDocuments, func(d *cairn.Document) string { return documentKey(d.Kind, d.ID) }, indexedBy(
 		func(d *cairn.Document) string { return documentProjectKey(d.Kind, d.Project) + d.ID },
 		documentUniqueKey,
 		func(d *cairn.Document) string {
@@ -68,30 +68,30 @@ func newDocumentTable() *table[cairn.Document] {
 				return ""
 			}
 			return string(d.Owner) + "\x00" + d.Kind + "\x00"
-		}).
-		withOwnCharge(func(v *View) *table[cairn.Document] { return v.documents }, chargeOfDocument).
-		withProjectAccounting(func(d *cairn.Document) cairn.ProjectID { return d.Project },
-			func(d *cairn.Document) int { return len(d.Kind) + len(d.Key) + len(d.Data) + len(d.SealedSecret) })
+		}),
+		ownCharge(func(v *View) table[cairn.Document] { return v.documents }, chargeOfDocument),
+		projectAccounting(func(d *cairn.Document) cairn.ProjectID { return d.Project },
+			func(d *cairn.Document) int { return len(d.Kind) + len(d.Key) + len(d.Data) + len(d.SealedSecret) }))
 }
 
 // Document returns the document with that kind and ID, or nil.
 func (v *View) Document(kind, id string) *cairn.Document {
-	return v.documents.get(documentKey(kind, id))
+	return getRow(v.documents, documentKey(kind, id))
 }
 
 // Documents yields the documents of a kind, ordered by project and ID. An empty project selects all
 // projects and the cluster. It skips those whose project, a zero byte and ID sort before "from".
 func (v *View) Documents(kind string, project cairn.ProjectID, from string) iter.Seq[*cairn.Document] {
-	return v.documents.scanIndexFrom(documentsByProject, kind+"\x00"+projectPrefix(project), kind+"\x00"+from)
+	return scanFrom(v.documents, documentsByProject, kind+"\x00"+projectPrefix(project), kind+"\x00"+from)
 }
 
 // DocumentsOf yields a share's documents of one kind, ordered by ID.
 func (v *View) DocumentsOf(owner cairn.ShareID, kind string) iter.Seq[*cairn.Document] {
-	return v.documents.scanIndex(documentsByOwner, string(owner)+"\x00"+kind+"\x00")
+	return scanIndex(v.documents, documentsByOwner, string(owner)+"\x00"+kind+"\x00")
 }
 
 func (v *View) allDocumentsOf(owner cairn.ShareID) []*cairn.Document {
-	return slices.Collect(v.documents.scanIndex(documentsByOwner, string(owner)+"\x00"))
+	return slices.Collect(scanIndex(v.documents, documentsByOwner, string(owner)+"\x00"))
 }
 
 func (c *PutDocument) apply(tx *Tx) (string, error) {
@@ -154,7 +154,7 @@ func (tx *Tx) findDocumentVersion(kind, id string, project cairn.ProjectID, vers
 
 func (tx *Tx) putNextDocumentVersion(row *cairn.Document) error {
 	if row.Key != "" {
-		if other := firstRow(tx.documents.scanIndex(documentsByKey, documentUniqueKey(row))); other != nil && other.ID != row.ID {
+		if other := firstRow(scanIndex(tx.documents, documentsByKey, documentUniqueKey(row))); other != nil && other.ID != row.ID {
 			return wrapf(cairn.ErrExists, "%s: another %s of the project has the key %.60q", row.Ref(), row.Kind, row.Key)
 		}
 	}

@@ -83,7 +83,7 @@ func TestRowEncodingMatchesGoldenFile(t *testing.T) {
 		golden[table] = strings.TrimSpace(line)
 	}
 	for _, table := range newView().tables() {
-		name := string(table.tableName())
+		name := string(table.name)
 		row, n := reflect.New(rowType(table)).Elem(), 0
 		fillWithDistinctValues(row, &n)
 		if line := name + " " + hex.EncodeToString(layoutOf(row.Type()).appendEncoded(nil, row)); line != golden[name] {
@@ -96,11 +96,7 @@ func TestRowEncodingMatchesGoldenFile(t *testing.T) {
 	}
 }
 
-// rowType returns the row type of a table, taken from the parameter of its key function.
-func rowType(table anyTable) reflect.Type {
-	key, _ := reflect.TypeOf(table).Elem().FieldByName("key")
-	return key.Type.In(0).Elem()
-}
+func rowType(table *rawTable) reflect.Type { return reflect.TypeOf(table.newRow().row).Elem() }
 
 // fillWithDistinctValues gives every first-release field a distinct value, so that swapped fields
 // are detected. Later fields stay zero.

@@ -45,7 +45,7 @@ func (tx *Tx) emitEventForShare(share cairn.ShareID, name string, project cairn.
 		row.Text, row.Args, row.Variant = row.Message(), nil, ""
 	}
 	putRow(tx, tx.events, row)
-	if tx.events.len() <= eventsKept {
+	if tx.events.raw.len() <= eventsKept {
 		return
 	}
 	if !tx.hasVersion(tenancyVersion) {
@@ -61,7 +61,7 @@ func (tx *Tx) emitEventForShare(share cairn.ShareID, name string, project cairn.
 // EventsOf is like Events but yields the events of one project. "" selects the events of the
 // cluster itself.
 func (v *View) EventsOf(project cairn.ProjectID, after uint64) iter.Seq[*cairn.Event] {
-	return v.events.scanIndexFrom(eventsByProject, ownerKey(project), indexKey(ownerKey(project), sortableNumberKey(after+1)))
+	return scanFrom(v.events, eventsByProject, ownerKey(project), indexKey(ownerKey(project), sortableNumberKey(after+1)))
 }
 
 // LastEvictedEvent returns a sequence number such that all later events of the project are still
@@ -69,17 +69,17 @@ func (v *View) EventsOf(project cairn.ProjectID, after uint64) iter.Seq[*cairn.E
 func (v *View) LastEvictedEvent(project cairn.ProjectID) uint64 {
 	seq := max(v.FirstEvent(), 1) - 1
 	if project == "" {
-		newest, _ := v.horizons.indexes[horizonsBySeq].last()
+		newest, _ := v.horizons.raw.indexes[horizonsBySeq].last()
 		return max(seq, parseNumberKey(newest))
 	}
-	if h := v.horizons.get(ownerKey(project)); h != nil {
+	if h := getRow(v.horizons, ownerKey(project)); h != nil {
 		return max(seq, h.Seq)
 	}
 	return seq
 }
 
 // HasEvent reports whether the event with this sequence number is still retained.
-func (v *View) HasEvent(seq uint64) bool { return v.events.get(sortableNumberKey(seq)) != nil }
+func (v *View) HasEvent(seq uint64) bool { return getRow(v.events, sortableNumberKey(seq)) != nil }
 
 // owningShare returns the share of a snapshot or replica, or "" for any other resource.
 func (tx *Tx) owningShare(ref cairn.Ref) cairn.ShareID {

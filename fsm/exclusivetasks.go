@@ -302,7 +302,7 @@ func (c *CancelTask) apply(tx *Tx) (string, error) {
 }
 
 func (c *StopTask) apply(tx *Tx) (string, error) {
-	if task := tx.running.get(string(c.Task)); task != nil && task.Share == c.Share {
+	if task := getRow(tx.running, string(c.Task)); task != nil && task.Share == c.Share {
 		return string(c.Task), tx.cancelTask(task)
 	}
 	share, task, move := tx.Share(c.Share), tx.Task(c.Share), tx.Move(c.Share)

@@ -33,7 +33,7 @@ type Footprint struct {
 
 // Footprint returns the project's current number of records and bytes of metadata.
 func (v *View) Footprint(project cairn.ProjectID) (f Footprint) {
-	for _, t := range [...]tally{v.shares.tally, v.snapshots.tally, v.rules.tally, v.groups.tally, v.groupSnapshots.tally, v.documents.tally, v.networks.tally, v.securityServices.tally} {
+	for _, t := range [...]tally{v.shares.raw.tally, v.snapshots.raw.tally, v.rules.raw.tally, v.groups.raw.tally, v.groupSnapshots.raw.tally, v.documents.raw.tally, v.networks.raw.tally, v.securityServices.raw.tally} {
 		c := t.get(string(project))
 		f.Records, f.MetadataBytes = f.Records+int64(c.rows), f.MetadataBytes+int64(c.bytes)
 	}
@@ -128,7 +128,7 @@ func (v *View) ProjectToLimit(c Command) cairn.ProjectID {
 
 // isExternalUser reports whether a creator is a user of OpenID Connect or of an external Keystone.
 func (v *View) isExternalUser(name string) bool {
-	return name != "" && v.User(name) == nil && v.tombstones.get(tombstoneKey(cairn.KindUser, name)) == nil
+	return name != "" && v.User(name) == nil && getRow(v.tombstones, tombstoneKey(cairn.KindUser, name)) == nil
 }
 
 // projectsWithMetadataLimits returns the projects whose limits on records and metadata apply to the
@@ -191,7 +191,7 @@ func (tx *Tx) checkMetadataLimits(project cairn.ProjectID, before Footprint) err
 // the share now has more than maxRulesPerShare. The argument "before" is the number of rules in the
 // cluster before the command.
 func (tx *Tx) checkRulesPerShareLimit(s *cairn.Share, before int) error {
-	if tx.rules.len() <= max(before, maxRulesPerShare) || !tx.hasVersion(tenancyVersion) || len(tx.projectsWhereCallerIsMember()) == 0 {
+	if tx.rules.raw.len() <= max(before, maxRulesPerShare) || !tx.hasVersion(tenancyVersion) || len(tx.projectsWhereCallerIsMember()) == 0 {
 		return nil
 	}
 	n := 0

@@ -36,7 +36,7 @@ func (c *GrantRole) apply(tx *Tx) (string, error) {
 	if err := cairn.CheckName("project", string(row.Project)); err != nil {
 		return "", err
 	}
-	old := tx.grants.get(grantKey(row.User, row.Project))
+	old := getRow(tx.grants, grantKey(row.User, row.Project))
 	switch {
 	case row.Role != cairn.UserMember && row.Role != cairn.UserReader:
 		return "", wrapf(cairn.ErrInvalid, "user %s: role %.60q: want member or reader in a project", row.User, row.Role)
@@ -73,7 +73,7 @@ func (c *RevokeRole) apply(tx *Tx) (string, error) {
 		return "", notFoundError(cairn.KindUser, c.User)
 	case user.Project != "" && user.Project == c.Project:
 		return "", wrapf(cairn.ErrPrecondition, "user %s: belongs to project %s; delete the user, or grant it the role reader there", c.User, c.Project)
-	case tx.grants.get(key) == nil:
+	case getRow(tx.grants, key) == nil:
 		return "", wrapf(cairn.ErrNotFound, "user %s: was granted no role in project %.60q", c.User, c.Project)
 	}
 	removeRow(tx, tx.grants, key)
@@ -95,10 +95,12 @@ func (tx *Tx) removeTokensAndGrants(user string) {
 }
 
 // Grants yields the grants of a user in order of project. "" selects all users, in order of name.
-func (v *View) Grants(user string) iter.Seq[*cairn.Grant] { return v.grants.scan(userPrefix(user)) }
+func (v *View) Grants(user string) iter.Seq[*cairn.Grant] {
+	return scanRows(v.grants, userPrefix(user))
+}
 
 func grantKey(user string, project cairn.ProjectID) string { return user + "\x00" + string(project) }
 
-func newGrantTable() *table[cairn.Grant] {
+func newGrantTable() table[cairn.Grant] {
 	return newTable(TableGrants, func(g *cairn.Grant) string { return grantKey(g.User, g.Project) })
 }

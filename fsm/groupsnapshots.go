@@ -307,7 +307,7 @@ func (tx *Tx) failPendingGroupSnapshot(share *cairn.Share, why cairn.Fault) {
 // pendingGroupSnapshotOf returns the uncommitted group snapshot that includes the share, or nil.
 // There is at most one, because it locks the share.
 func (v *View) pendingGroupSnapshotOf(id cairn.ShareID) *cairn.GroupSnapshot {
-	if v.groupSnapshots.len() == 0 {
+	if v.groupSnapshots.raw.len() == 0 {
 		return nil
 	}
 	for snap := range v.SnapshotsOf(id) {

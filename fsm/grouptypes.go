@@ -49,7 +49,7 @@ func (c *CreateGroupType) apply(tx *Tx) (string, error) {
 	switch {
 	case tx.GroupType(row.ID) != nil:
 		return "", wrapf(cairn.ErrExists, "group type %s: that identifier is taken", row.ID)
-	case tx.groupTypes.len() >= maxGroupTypes:
+	case tx.groupTypes.raw.len() >= maxGroupTypes:
 		return "", wrapf(cairn.ErrQuota, "group types: the cluster has %d, which is the limit; delete one first", maxGroupTypes)
 	}
 	if err := tx.checkGroupType(&row); err != nil {
@@ -231,11 +231,13 @@ func (tx *Tx) checkTypeNotInGroups(t *cairn.ShareType) error {
 }
 
 // GroupType returns the group type with the given ID, or nil.
-func (v *View) GroupType(id cairn.GroupTypeID) *cairn.GroupType { return v.groupTypes.get(string(id)) }
+func (v *View) GroupType(id cairn.GroupTypeID) *cairn.GroupType {
+	return getRow(v.groupTypes, string(id))
+}
 
 // GroupTypes yields all group types in order of ID.
-func (v *View) GroupTypes() iter.Seq[*cairn.GroupType] { return v.groupTypes.scan("") }
+func (v *View) GroupTypes() iter.Seq[*cairn.GroupType] { return scanRows(v.groupTypes, "") }
 
-func newGroupTypeTable() *table[cairn.GroupType] {
+func newGroupTypeTable() table[cairn.GroupType] {
 	return newTable(TableGroupTypes, func(t *cairn.GroupType) string { return string(t.ID) })
 }

@@ -35,7 +35,7 @@ func (v *View) ShareConditions(s *cairn.Share) []cairn.Condition {
 			})
 		}
 	}
-	for snap := range v.snapshots.scanIndex(snapshotsFaulty, string(s.ID)+"\x00") {
+	for snap := range scanIndex(v.snapshots, snapshotsFaulty, string(s.ID)+"\x00") {
 		all = append(all, cairn.Condition{
 			Health: cairn.HealthDegraded, Reason: cairn.ReasonSnapshotFault, Since: snap.Fault.At,
 			Message: "snapshot " + snap.Name + ": " + snap.Fault.Message,
@@ -176,7 +176,7 @@ func nodeDownCondition(n *cairn.Node) cairn.Condition {
 // appendLoopFailureConditions appends a condition for each failing background loop of the resource.
 // It then sets the resource and project of all conditions and sorts them, worst first.
 func (v *View) appendLoopFailureConditions(ref cairn.Ref, project cairn.ProjectID, all []cairn.Condition) []cairn.Condition {
-	for f := range v.failures.scanIndex(failuresByOwner, ref.ID+"\x00") {
+	for f := range scanIndex(v.failures, failuresByOwner, ref.ID+"\x00") {
 		node := v.Node(f.Node)
 		// Skip the failures of a down node, whose last report may be outdated.
 		if node.State == cairn.NodeDown {
@@ -231,21 +231,21 @@ func (v *View) Conditions() iter.Seq[cairn.Condition] {
 // possiblyUnhealthyIDs returns the sorted IDs of all shares and groups that may have a health
 // condition.
 func (v *View) possiblyUnhealthyIDs() (ids []string) {
-	for s := range v.shares.scanIndex(sharesFaulty, "") {
+	for s := range scanIndex(v.shares, sharesFaulty, "") {
 		ids = append(ids, string(s.ID))
 	}
-	for r := range v.replicas.scanIndex(replicasOutOfSync, "") {
+	for r := range scanIndex(v.replicas, replicasOutOfSync, "") {
 		ids = append(ids, string(r.Share))
 	}
-	for set := range v.mirrorSets.scan("") {
+	for set := range scanRows(v.mirrorSets, "") {
 		if !set.HasEnoughCopies() || set.Scrub.Differences.Bytes > 0 {
 			ids = append(ids, string(set.Share))
 		}
 	}
-	for s := range v.snapshots.scanIndex(snapshotsFaulty, "") {
+	for s := range scanIndex(v.snapshots, snapshotsFaulty, "") {
 		ids = append(ids, string(s.Share))
 	}
-	for f := range v.failures.scan("") {
+	for f := range scanRows(v.failures, "") {
 		ids = append(ids, f.Owner)
 	}
 	for server := range v.ShareServers("") {

@@ -42,14 +42,14 @@ func (tx *Tx) recordRequest(c Command, id string) {
 	if tx.meta.Token == "" {
 		return
 	}
-	ages := tx.requests.indexes[requestsByAge]
+	ages := tx.requests.raw.indexes[requestsByAge]
 	newest, _ := ages.last()
 	row := &request{
 		Token: tx.meta.Token, Seq: parseNumberKey(newest) + 1, Op: c.opCode(), Actor: tx.meta.Actor, Target: c.idempotencyTarget(), ID: id,
 		Task: tx.task, Fingerprint: tx.meta.Fingerprint,
 	}
 	putRow(tx, tx.requests, row)
-	if tx.requests.len() <= requestsKept {
+	if tx.requests.raw.len() <= requestsKept {
 		return
 	}
 	if !tx.hasVersion(tenancyVersion) {

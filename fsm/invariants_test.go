@@ -39,7 +39,7 @@ func checkMachineInvariants(t rapid.TB, m *Machine) {
 func recomputeDigest(v *View) (digest uint64) {
 	for _, table := range v.tables() {
 		for key, data := range table.encodedRows() {
-			digest ^= rowHash(table.tableName(), key, data)
+			digest ^= rowHash(table.name, key, data)
 		}
 	}
 	return digest
@@ -69,7 +69,7 @@ func cloneViaSnapshot(t rapid.TB, m *Machine) *Machine {
 func checkUsageMatchesRecount(t rapid.TB, v *View) {
 	t.Helper()
 	usage, provisioned := map[cairn.ProjectID]cairn.Usage{}, map[cairn.PoolID]provision{}
-	for s := range v.shares.scan("") {
+	for s := range scanRows(v.shares, "") {
 		u := usage[s.Project]
 		for r := range v.ReplicasOf(s.ID) {
 			sum := provisioned[r.Pool]
@@ -107,8 +107,8 @@ func checkUsageMatchesRecount(t rapid.TB, v *View) {
 		}
 		usage[s.Project] = u
 	}
-	if len(usage) != v.usage.len() || len(provisioned) != v.provisioned.len() {
-		t.Errorf("%d rows of usage and %d of provisioning, want %d and %d", v.usage.len(), v.provisioned.len(), len(usage), len(provisioned))
+	if len(usage) != v.usage.raw.len() || len(provisioned) != v.provisioned.raw.len() {
+		t.Errorf("%d rows of usage and %d of provisioning, want %d and %d", v.usage.raw.len(), v.provisioned.raw.len(), len(usage), len(provisioned))
 	}
 	for project, want := range usage {
 		if got := v.Usage(project); got != want {
@@ -116,7 +116,7 @@ func checkUsageMatchesRecount(t rapid.TB, v *View) {
 		}
 	}
 	for pool, want := range provisioned {
-		if got := v.provisioned.get(string(pool)); got == nil || *got != want {
+		if got := getRow(v.provisioned, string(pool)); got == nil || *got != want {
 			t.Errorf("provisioned %+v, want %+v", got, want)
 		}
 	}
@@ -125,7 +125,7 @@ func checkUsageMatchesRecount(t rapid.TB, v *View) {
 // checkNoDanglingReferences verifies that no row refers to a row that does not exist.
 func checkNoDanglingReferences(t rapid.TB, v *View) {
 	t.Helper()
-	for s := range v.shares.scan("") {
+	for s := range scanRows(v.shares, "") {
 		if v.Replica(s.Active) == nil {
 			t.Errorf("share %s has no active replica", s.ID)
 		}
@@ -146,19 +146,19 @@ func checkNoDanglingReferences(t rapid.TB, v *View) {
 			t.Errorf("snapshot %s has no share or no instance", s.ID)
 		}
 	}
-	for i := range v.instances.scan("") {
+	for i := range scanRows(v.instances, "") {
 		// The temporary snapshot of a copy in progress has an instance but no snapshot row.
 		copied := firstRow(v.SharesFrom(i.Snapshot))
 		if v.Replica(i.Replica) == nil || v.Snapshot(i.Snapshot) == nil && i.Want == cairn.Present && (copied == nil || copied.Status == cairn.StatusAvailable) {
 			t.Errorf("instance %s/%s has no snapshot or no replica", i.Snapshot, i.Replica)
 		}
 	}
-	for o := range v.origins.scan("") {
+	for o := range scanRows(v.origins, "") {
 		if v.Snapshot(o.Snapshot) == nil {
 			t.Errorf("origin row refers to missing snapshot %s", o.Snapshot)
 		}
 	}
-	for r := range v.rules.scan("") {
+	for r := range scanRows(v.rules, "") {
 		if v.Share(r.Share) == nil || r.Snapshot != "" && v.Snapshot(r.Snapshot) == nil {
 			t.Errorf("rule %s has no share or no snapshot", r.ID)
 		}
@@ -185,7 +185,7 @@ func checkNoDanglingReferences(t rapid.TB, v *View) {
 // replicas are consistent.
 func checkReplicaInvariants(t rapid.TB, v *View) {
 	t.Helper()
-	for s := range v.shares.scan("") {
+	for s := range scanRows(v.shares, "") {
 		active, task := v.Replica(s.Active), v.Task(s.ID)
 		nodes := map[cairn.NodeID]bool{}
 		for r := range v.ReplicasOf(s.ID) {
@@ -278,7 +278,7 @@ func checkActiveReplicaHasSnapshots(t rapid.TB, v *View, s *cairn.Share) {
 // available before the group snapshot is.
 func checkGroupInvariants(t rapid.TB, v *View) {
 	t.Helper()
-	for groupSnap := range v.groupSnapshots.scan("") {
+	for groupSnap := range scanRows(v.groupSnapshots, "") {
 		if v.Group(groupSnap.Group) == nil || (groupSnap.State == cairn.GroupSnapshotError) != (len(groupSnap.Snapshots) == 0 && !groupSnap.Fault.Healthy()) {
 			t.Errorf("inconsistent group snapshot: %+v", groupSnap)
 		}
@@ -336,7 +336,7 @@ func checkIndexesMatchRebuilt(t rapid.TB, maintained, rebuilt *View) {
 			t.Errorf("project %s has the footprint %+v, want %+v", project, got, want)
 		}
 	}
-	for r := range maintained.rules.scan("") {
+	for r := range scanRows(maintained.rules, "") {
 		if share := maintained.Share(r.Share); r.Project != "" && r.Project != share.Project {
 			t.Errorf("rule %s counts for project %s, but its share belongs to %s", r.ID, r.Project, share.Project)
 		}
@@ -360,12 +360,12 @@ func checkIndexesMatchRebuilt(t rapid.TB, maintained, rebuilt *View) {
 	checkSameIndexes(t, maintained.groupSnapshots, rebuilt.groupSnapshots)
 }
 
-func checkSameIndexes[R any](t rapid.TB, a, b *table[R]) {
+func checkSameIndexes[R any](t rapid.TB, a, b table[R]) {
 	t.Helper()
-	for n := range a.indexes {
-		maintained, rebuilt := slices.Collect(a.indexes[n].entries.From("")), slices.Collect(b.indexes[n].entries.From(""))
+	for n := range a.raw.indexes {
+		maintained, rebuilt := slices.Collect(a.raw.indexes[n].entries.From("")), slices.Collect(b.raw.indexes[n].entries.From(""))
 		if !slices.Equal(maintained, rebuilt) {
-			t.Errorf("index %d of %s has %q, want %q", n, a.name, maintained, rebuilt)
+			t.Errorf("index %d of %s has %q, want %q", n, a.raw.name, maintained, rebuilt)
 		}
 	}
 }

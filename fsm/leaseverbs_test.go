@@ -77,7 +77,7 @@ func (h *history) randomImportOrExportCommand() Command {
 // checkImportExportInvariants verifies that an attachment outlives its task only while it is being
 // removed, and that a volume is never available before its import has succeeded.
 func checkImportExportInvariants(t rapid.TB, v *View) {
-	for rule := range v.rules.scan("") {
+	for rule := range scanRows(v.rules, "") {
 		if len(rule.Who) > len("import-") && rule.ID == cairn.RuleID("a-"+rule.Who[len("import-"):]) &&
 			!v.TaskByID(cairn.TaskID(rule.ID[len("a-"):])).Running() && !rule.State.Denied() {
 			t.Fatalf("attachment %+v has outlived its task", rule)

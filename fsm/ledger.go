@@ -106,15 +106,16 @@ func (c charge) negated() charge { return charge{c.account, -c.items, -c.bytes} 
 // chargeSource appends the charges of some rows in a state.
 type chargeSource func(v *View, charges []charge) []charge
 
-// withCharges makes a new table update the ledger. Given a row before and after a write, of which
+// ledgerCharges makes a table update the ledger. Given a row before and after a write, of which
 // one may be nil, "affected" returns the charges that can differ, or nil if none can.
-func (t *table[R]) withCharges(affected func(old, next *R) chargeSource) *table[R] {
-	t.affectedCharges = affected
-	return t
+func ledgerCharges[R any](affected func(old, next *R) chargeSource) tableOption[R] {
+	return func(t *rawTable) {
+		t.affectedCharges = func(old, next anyRow) chargeSource { return affected(asRow[R](old), asRow[R](next)) }
+	}
 }
 
-// replaceEntryAndCharges is like table.replaceEntry, but also updates the ledger.
-func replaceEntryAndCharges[R any](tx *Tx, t *table[R], key string, next packed.Entry, row *R) (old packed.Entry) {
+// replaceEntryAndCharges is like rawTable.replaceEntry, but also updates the ledger.
+func (tx *Tx) replaceEntryAndCharges(t *rawTable, key string, next packed.Entry, row anyRow) (old packed.Entry) {
 	var source chargeSource
 	if t.affectedCharges != nil {
 		if from := t.get(key); from != nil || row != nil {
@@ -190,15 +191,15 @@ func chargesAffectedBySnapshot(old, next *cairn.Snapshot) chargeSource {
 	}
 }
 
-// withOwnCharge makes a new table update the ledger with a charge that depends on one row only.
-func (t *table[R]) withOwnCharge(in func(*View) *table[R], chargeOf func(*R) charge) *table[R] {
-	return t.withCharges(func(old, next *R) chargeSource {
+// ownCharge makes a table update the ledger with a charge that depends on one row only.
+func ownCharge[R any](in func(*View) table[R], chargeOf func(*R) charge) tableOption[R] {
+	return ledgerCharges(func(old, next *R) chargeSource {
 		if old != nil && next != nil && chargeOf(old) == chargeOf(next) {
 			return nil
 		}
-		key := t.key(cmp.Or(old, next))
 		return func(v *View, charges []charge) []charge {
-			if row := in(v).get(key); row != nil {
+			t := in(v)
+			if row := getRow(t, t.raw.key(cmp.Or(old, next))); row != nil {
 				return append(charges, chargeOf(row))
 			}
 			return charges
@@ -265,7 +266,7 @@ func (v *View) appendCharge(charges []charge, s *cairn.Share, user string, item 
 // deriveLedger computes the ledger of a restored state, on all processors.
 func (v *View) deriveLedger() ledger {
 	parts := make([]ledger, runtime.GOMAXPROCS(0))
-	shares := slices.Collect(v.shares.scanKeys())
+	shares := slices.Collect(v.shares.raw.scanKeys())
 	var wg sync.WaitGroup
 	for n := range parts {
 		parts[n] = newLedger()
@@ -284,16 +285,16 @@ func (v *View) deriveLedger() ledger {
 	for _, part := range parts[1:] {
 		part.sums.Ascend(func(c charge) bool { all.add(c); return true })
 	}
-	for g := range v.groups.scan("") {
+	for g := range scanRows(v.groups, "") {
 		all.add(chargeOfGroup(g))
 	}
-	for s := range v.groupSnapshots.scan("") {
+	for s := range scanRows(v.groupSnapshots, "") {
 		all.add(chargeOfGroupSnapshot(s))
 	}
-	for d := range v.documents.scan("") {
+	for d := range scanRows(v.documents, "") {
 		all.add(chargeOfDocument(d))
 	}
-	for n := range v.networks.scan("") {
+	for n := range scanRows(v.networks, "") {
 		all.add(chargeOfShareNetwork(n))
 	}
 	return all

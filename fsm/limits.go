@@ -26,7 +26,7 @@ type SetLimits struct {
 func (*SetLimits) opCode() Op                  { return OpSetLimits }
 func (c *SetLimits) idempotencyTarget() string { return "quota/" + string(c.Project) }
 
-func newLimitTable() *table[cairn.ScopedLimit] {
+func newLimitTable() table[cairn.ScopedLimit] {
 	return newTable(TableLimits, func(l *cairn.ScopedLimit) string { return limitKey(l.Scope, l.Resource) })
 }
 
@@ -163,7 +163,7 @@ func (tx *Tx) setLimit(l cairn.ScopedLimit) error {
 
 func (tx *Tx) writeLimit(l cairn.ScopedLimit) {
 	key, kind := limitKey(l.Scope, l.Resource), "quota.set/count"
-	old := tx.limits.get(key)
+	old := getRow(tx.limits, key)
 	switch {
 	case old == nil && l.Max == cairn.UnsetLimit || old != nil && *old == l:
 		return
@@ -185,7 +185,7 @@ func (c *ChangeQuota) replaceScopedLimits(tx *Tx) {
 		row := cairn.ScopedLimit{Scope: cairn.QuotaScope{Project: c.Project}, Resource: cairn.QuotaResource(resources[i].flag), Max: cairn.Unlimited}
 		switch {
 		case limit == nil:
-		case *limit == cairn.Unlimited && tx.limits.get(limitKey(cairn.QuotaScope{}, row.Resource)) != nil:
+		case *limit == cairn.Unlimited && getRow(tx.limits, limitKey(cairn.QuotaScope{}, row.Resource)) != nil:
 			putRow(tx, tx.limits, &row)
 		default:
 			removeRow(tx, tx.limits, limitKey(row.Scope, row.Resource))
@@ -195,7 +195,7 @@ func (c *ChangeQuota) replaceScopedLimits(tx *Tx) {
 
 // removeLimits removes the limits whose scope matches.
 func (tx *Tx) removeLimits(matches func(cairn.QuotaScope) bool) {
-	for _, l := range slices.Collect(tx.limits.scan("")) {
+	for _, l := range slices.Collect(scanRows(tx.limits, "")) {
 		if matches(l.Scope) {
 			removeRow(tx, tx.limits, limitKey(l.Scope, l.Resource))
 		}
@@ -204,7 +204,7 @@ func (tx *Tx) removeLimits(matches func(cairn.QuotaScope) bool) {
 
 // maxOf returns the limit of a resource in a scope, and whether it is the scope's own.
 func (v *View) maxOf(scope cairn.QuotaScope, r cairn.QuotaResource) (limit int64, isOwn bool) {
-	if l := v.limits.get(limitKey(scope, r)); l != nil {
+	if l := getRow(v.limits, limitKey(scope, r)); l != nil {
 		return l.Max, true
 	}
 	if field, isVolume := quotaFieldOf(scope, r); field != nil {
@@ -217,7 +217,7 @@ func (v *View) maxOf(scope cairn.QuotaScope, r cairn.QuotaResource) (limit int64
 		}
 	}
 	scope.Project = ""
-	if l := v.limits.get(limitKey(scope, r)); l != nil {
+	if l := getRow(v.limits, limitKey(scope, r)); l != nil {
 		return l.Max, false
 	}
 	return cairn.Unlimited, false
@@ -225,12 +225,12 @@ func (v *View) maxOf(scope cairn.QuotaScope, r cairn.QuotaResource) (limit int64
 
 // ScopedLimits returns the limits that apply to a project besides those of its cairn.Quota.
 func (v *View) ScopedLimits(project cairn.ProjectID) (statuses []LimitStatus) {
-	if v.limits.len() == 0 {
+	if v.limits.raw.len() == 0 {
 		return nil
 	}
 	return slices.DeleteFunc(v.LimitStatuses(project, ""), func(s LimitStatus) bool {
 		limit, isOwn := v.maxOf(s.Scope, s.Resource)
-		return isOwn && v.limits.get(limitKey(s.Scope, s.Resource)) == nil || !isOwn && limit == cairn.Unlimited
+		return isOwn && getRow(v.limits, limitKey(s.Scope, s.Resource)) == nil || !isOwn && limit == cairn.Unlimited
 	})
 }
 
@@ -254,7 +254,7 @@ func (tx *Tx) withinLimits(change func() error) error {
 	start, outer := len(tx.charges), tx.requestsQuota
 	defer func() { tx.requestsQuota = outer }()
 	tx.requestsQuota = false
-	if err := change(); err != nil || !tx.requestsQuota || tx.limits.len() == 0 {
+	if err := change(); err != nil || !tx.requestsQuota || tx.limits.raw.len() == 0 {
 		return err
 	}
 	charges := tx.charges[start:]
@@ -262,7 +262,7 @@ func (tx *Tx) withinLimits(change func() error) error {
 		defaults := scope
 		defaults.Project = ""
 		for _, owner := range []cairn.QuotaScope{scope, defaults} {
-			for l := range tx.limits.scan(scopeKey(owner)) {
+			for l := range scanRows(tx.limits, scopeKey(owner)) {
 				if err := tx.checkLimit(scope, l.Resource, slices.Values(charges)); err != nil {
 					return err
 				}

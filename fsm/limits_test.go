@@ -25,7 +25,7 @@ func checkLedger(t rapid.TB, v, restored *View) {
 	if got, want := all(v.ledger), all(restored.ledger); !slices.Equal(got, want) {
 		t.Errorf("ledger %+v, but the rows have %+v", got, want)
 	}
-	for u := range v.usage.scan("") {
+	for u := range scanRows(v.usage, "") {
 		total := usageAsLimits(*u)
 		for _, r := range resources {
 			for name, want := range map[string]int64{r.flag: *r.field(&total) - *r.field(&u.Volumes), volumeLimitName(r.flag): *r.field(&u.Volumes)} {

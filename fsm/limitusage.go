@@ -143,10 +143,10 @@ func (v *View) LimitStatuses(project cairn.ProjectID, user string, documentKinds
 	add := func(s cairn.QuotaScope) { scopes[scopeKey(s)] = s }
 	add(cairn.QuotaScope{Project: project})
 	add(cairn.QuotaScope{Project: project, User: user})
-	for l := range v.limits.scan(ownerKey(project)) {
+	for l := range scanRows(v.limits, ownerKey(project)) {
 		add(l.Scope)
 	}
-	for t := range v.types.scan("") {
+	for t := range scanRows(v.types, "") {
 		if project != "" && !t.Retired && t.IsOfferedTo(project) {
 			add(cairn.QuotaScope{Project: project, Type: t.ID()})
 		}
@@ -169,7 +169,7 @@ func (v *View) LimitStatuses(project cairn.ProjectID, user string, documentKinds
 func (v *View) documentRules(project cairn.ProjectID, kinds []string) (rules []resourceRule) {
 	kinds = slices.Clone(kinds)
 	for _, owner := range []cairn.ProjectID{"", project} {
-		for l := range v.limits.scan(ownerKey(owner)) {
+		for l := range scanRows(v.limits, ownerKey(owner)) {
 			if _, kind, ok := strings.Cut(string(l.Resource), ":"); ok {
 				kinds = append(kinds, kind)
 			}

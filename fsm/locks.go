@@ -98,7 +98,7 @@ func (v *View) checkNoExclusiveTask(s *cairn.Share, holder cairn.TaskKind) error
 }
 
 func (v *View) checkNoRunningTaskOfKind(s *cairn.Share, holder cairn.TaskKind) error {
-	if task := firstRow(v.running.scanIndex(runningByOwner, ownerKey(s.ID)+ownerKey(holder))); task != nil {
+	if task := firstRow(scanIndex(v.running, runningByOwner, ownerKey(s.ID)+ownerKey(holder))); task != nil {
 		return v.busyError(s, task)
 	}
 	return nil

@@ -100,7 +100,7 @@ func (v *View) RulesOfLogin(project cairn.ProjectID, user string) iter.Seq[*cair
 
 func (v *View) rulesOfUnsuffixedLogin(owner string) iter.Seq[*cairn.AccessRule] {
 	return func(yield func(*cairn.AccessRule) bool) {
-		for r := range v.rules.scanIndex(rulesByLogin, owner+"\x00") {
+		for r := range scanIndex(v.rules, rulesByLogin, owner+"\x00") {
 			if !r.State.Denied() && !v.hasLoginOfOtherProject(r) && !yield(r) {
 				return
 			}
@@ -132,7 +132,7 @@ func (tx *Tx) fillRuleLoginAndPassword(project cairn.ProjectID, row *cairn.Acces
 // assignLogin sets the name and user ID with which the rule's user logs in to the project's shares.
 func (tx *Tx) assignLogin(project cairn.ProjectID, row *cairn.AccessRule) {
 	row.Initiator, row.UID = cairn.Login(project, row.Who), 0
-	if known := firstRow(tx.rules.scanIndex(rulesByLogin, row.Initiator+"\x00")); known != nil {
+	if known := firstRow(scanIndex(tx.rules, rulesByLogin, row.Initiator+"\x00")); known != nil {
 		row.Initiator, row.UID = known.Initiator, known.UID
 		return
 	}
@@ -144,7 +144,7 @@ func (tx *Tx) assignLogin(project cairn.ProjectID, row *cairn.AccessRule) {
 func (tx *Tx) makeLoginUnique(row *cairn.AccessRule) {
 	owner, uid := loginWithoutSuffix(row), row.LoginUID()
 	isTaken := func(index int, key string) bool {
-		for other := range tx.rules.scanIndex(index, key+"\x00") {
+		for other := range scanIndex(tx.rules, index, key+"\x00") {
 			if loginWithoutSuffix(other) != owner {
 				return true
 			}
@@ -163,7 +163,7 @@ func (tx *Tx) makeLoginUnique(row *cairn.AccessRule) {
 // projects but still use the user's login. The login is getting a new password, and an SMB server
 // cannot accept both passwords.
 func (tx *Tx) denyLoginOnTransferredShares(project cairn.ProjectID, user string) {
-	for _, rule := range slices.Collect(tx.rules.scanIndex(rulesByLogin, cairn.Login(project, user)+"\x00")) {
+	for _, rule := range slices.Collect(scanIndex(tx.rules, rulesByLogin, cairn.Login(project, user)+"\x00")) {
 		if !rule.State.Denied() && tx.hasLoginOfOtherProject(rule) {
 			tx.denyRule(tx.ruleTargetOf(rule), rule)
 			tx.updateAllDesiredStates(rule.Share, nil)
@@ -192,7 +192,7 @@ func (tx *Tx) applyChangedCredentials(row *cairn.AccessRule) ruleTarget {
 // Among colliding logins, the one with the oldest rule is unchanged. All passwords stay the same.
 func (tx *Tx) deduplicateLogins() {
 	var oldest []*cairn.AccessRule // oldest rule of each login
-	for r := range tx.rules.scanIndex(rulesByLogin, "") {
+	for r := range scanIndex(tx.rules, rulesByLogin, "") {
 		switch last := len(oldest) - 1; {
 		case last < 0 || loginWithoutSuffix(oldest[last]) != loginWithoutSuffix(r):
 			oldest = append(oldest, r)
@@ -206,7 +206,7 @@ func (tx *Tx) deduplicateLogins() {
 		if tx.makeLoginUnique(&next); next.Initiator == login.Initiator && next.UID == login.UID {
 			continue
 		}
-		for _, old := range slices.Collect(tx.rules.scanIndex(rulesByLogin, loginWithoutSuffix(login)+"\x00")) {
+		for _, old := range slices.Collect(scanIndex(tx.rules, rulesByLogin, loginWithoutSuffix(login)+"\x00")) {
 			row := *old
 			row.Initiator, row.UID = next.Initiator, next.UID
 			to := tx.applyChangedCredentials(&row)

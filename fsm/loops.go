@@ -25,7 +25,7 @@ func (c *ReportLoops) apply(tx *Tx) (string, error) {
 		return "", notFoundError(cairn.KindNode, c.Node)
 	}
 	for _, id := range c.Recovered {
-		old := tx.failures.get(loopFailureKey(c.Node, id))
+		old := getRow(tx.failures, loopFailureKey(c.Node, id))
 		if old == nil {
 			continue
 		}
@@ -46,7 +46,7 @@ func (c *ReportLoops) apply(tx *Tx) (string, error) {
 			continue
 		}
 		row.Message = truncateMessage(row.Message)
-		if old := tx.failures.get(loopFailureKey(c.Node, row.ID)); old != nil {
+		if old := getRow(tx.failures, loopFailureKey(c.Node, row.ID)); old != nil {
 			row.Since, row.LastSuccess = old.Since, old.LastSuccess
 		} else {
 			tx.emitEvent("loop.failing", project, ref, ref, row.ID.Loop, node.Name, row.Message)
@@ -69,12 +69,12 @@ func loopFailureKey(node cairn.NodeID, id cairn.LoopID) string {
 
 // LoopFailuresOn yields the failures of background loops that a node has reported.
 func (v *View) LoopFailuresOn(node cairn.NodeID) iter.Seq[*cairn.LoopFailure] {
-	return v.failures.scan(string(node) + "/")
+	return scanRows(v.failures, string(node)+"/")
 }
 
 // LoopFailure returns the recorded failure of a node's loop.
 func (v *View) LoopFailure(node cairn.NodeID, id cairn.LoopID) *cairn.LoopFailure {
-	return v.failures.get(loopFailureKey(node, id))
+	return getRow(v.failures, loopFailureKey(node, id))
 }
 
 // ResourceByID returns the share, group, share server, pool or node with the ID, and its project.

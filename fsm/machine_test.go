@@ -121,8 +121,8 @@ func TestOldestEventsAreEvicted(t *testing.T) {
 		mustApply(t, m, &SetQuota{cairn.Quota{Project: "p", Limits: cairn.Limits{Shares: int64(i)}}})
 	}
 	v := m.View()
-	if v.FirstEvent() != 11 || v.LastEvent() != eventsKept+10 || v.events.len() != eventsKept {
-		t.Errorf("events %d to %d in %d rows", v.FirstEvent(), v.LastEvent(), v.events.len())
+	if v.FirstEvent() != 11 || v.LastEvent() != eventsKept+10 || v.events.raw.len() != eventsKept {
+		t.Errorf("events %d to %d in %d rows", v.FirstEvent(), v.LastEvent(), v.events.raw.len())
 	}
 	next := uint64(100)
 	for e := range v.Events(99) {
@@ -147,7 +147,7 @@ func TestOldestIdempotencyTokensAreEvicted(t *testing.T) {
 			t.Fatalf("request %d: %+v", i, r)
 		}
 	}
-	if n := m.View().requests.len(); n != requestsKept {
+	if n := m.View().requests.raw.len(); n != requestsKept {
 		t.Errorf("%d requests are retained, want %d", n, requestsKept)
 	}
 	for i, replayed := range map[int]bool{2: true, 1: false, requestsKept + 1: true} {
@@ -228,7 +228,7 @@ func TestSavepointUndoesOnlyItsOwnWrites(t *testing.T) {
 	if !errors.Is(err, cairn.ErrStale) {
 		t.Errorf("withSavepoint() = %v, want ErrStale", err)
 	}
-	if tx.Quota("web").Limits.Shares != 1 || tx.quotas.get("db") != nil || tx.digest != kept || len(tx.changes) != changes {
+	if tx.Quota("web").Limits.Shares != 1 || getRow(tx.quotas, "db") != nil || tx.digest != kept || len(tx.changes) != changes {
 		t.Errorf("after a rollback: %+v, digest %x, %d changes; want the earlier write, digest %x, %d changes",
 			tx.Quota("web"), tx.digest, len(tx.changes), kept, changes)
 	}

@@ -13,10 +13,10 @@ import (
 
 // EndedMirrorSet returns the last set of a volume that is no longer synchronous, or nil.
 func (v *View) EndedMirrorSet(id cairn.ShareID) *cairn.MirrorSet {
-	if v.mirrorSets.len() == 0 {
+	if v.mirrorSets.raw.len() == 0 {
 		return nil
 	}
-	if set := v.mirrorSets.get(string(id)); set != nil && set.IsEnded {
+	if set := getRow(v.mirrorSets, string(id)); set != nil && set.IsEnded {
 		return set
 	}
 	return nil

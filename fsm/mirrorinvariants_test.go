@@ -33,7 +33,7 @@ func TestRandomCommandsKeepMirrorInvariants(t *testing.T) {
 			checkMirrorInvariants(t, after)
 			checkReplicaInvariants(t, after)
 			checkDivergedDataIsPreserved(t, before, after)
-			change := mirrorChange{t, before, after, before.mirrorSets.get(string(h.focus)), after.mirrorSets.get(string(h.focus)), c}
+			change := mirrorChange{t, before, after, getRow(before.mirrorSets, string(h.focus)), getRow(after.mirrorSets, string(h.focus)), c}
 			if change.old != nil && change.now != nil {
 				change.checkConversion()
 			}
@@ -159,7 +159,7 @@ func newAdmission(v *View, set *cairn.MirrorSet) *ChangeMirrors {
 
 // admitMirrors lets each primary make its next proposal, and reports whether any had one.
 func admitMirrors(t rapid.TB, m *Machine) (hasProposed bool) {
-	for set := range m.View().mirrorSets.scan("") {
+	for set := range scanRows(m.View().mirrorSets, "") {
 		v := m.View()
 		if c := newAdmission(v, set); !set.IsEnded && v.CanLead(v.Replica(c.Replica)) && (c.IsRescanned || len(c.Mirrors) >= len(set.Members)) {
 			mustApply(t, m, c)
@@ -171,7 +171,7 @@ func admitMirrors(t rapid.TB, m *Machine) (hasProposed bool) {
 
 // canAllSetsFill returns false if a volume waits for an operator to add a replica.
 func canAllSetsFill(v *View) bool {
-	for set := range v.mirrorSets.scan("") {
+	for set := range scanRows(v.mirrorSets, "") {
 		move := v.Move(set.Share)
 		stays := func(r *cairn.Replica) bool {
 			return r.Want.Presence == cairn.Present && (!move.Running() || r.ID != move.From)
@@ -187,7 +187,7 @@ func canAllSetsFill(v *View) bool {
 // checkReplicaInvariants verifies that the members have all snapshots.
 func checkMirrorInvariants(t rapid.TB, v *View) {
 	t.Helper()
-	for set := range v.mirrorSets.scan("") {
+	for set := range scanRows(v.mirrorSets, "") {
 		share := v.Share(set.Share)
 		if share == nil {
 			t.Errorf("%s: has outlived its share", renderMirrorSet(set))

@@ -12,10 +12,10 @@ import (
 
 // MirrorSet returns the set of a synchronous volume, or nil for any other share.
 func (v *View) MirrorSet(id cairn.ShareID) *cairn.MirrorSet {
-	if v.mirrorSets.len() == 0 {
+	if v.mirrorSets.raw.len() == 0 {
 		return nil
 	}
-	if set := v.mirrorSets.get(string(id)); set != nil && !set.IsEnded {
+	if set := getRow(v.mirrorSets, string(id)); set != nil && !set.IsEnded {
 		return set
 	}
 	return nil

@@ -69,11 +69,11 @@ const (
 )
 
 // Move returns the newest move of the share.
-func (v *View) Move(id cairn.ShareID) *cairn.Move { return v.moves.get(string(id)) }
+func (v *View) Move(id cairn.ShareID) *cairn.Move { return getRow(v.moves, string(id)) }
 
 // Moves yields the moves of a project, or of all if it is "", by project and share.
 func (v *View) Moves(project cairn.ProjectID) iter.Seq[*cairn.Move] {
-	return v.moves.scanIndex(movesByProject, projectPrefix(project))
+	return scanIndex(v.moves, movesByProject, projectPrefix(project))
 }
 
 // StepOf returns the current step of a running move.

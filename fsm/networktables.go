@@ -8,11 +8,11 @@ import (
 
 // networkTables holds the tables of share networks and what belongs to them.
 type networkTables struct {
-	segmentRanges    *table[cairn.SegmentRange]
-	segments         *table[segmentUse]
-	networks         *table[cairn.ShareNetwork]
-	securityServices *table[cairn.SecurityService]
-	servers          *table[cairn.ShareServer]
+	segmentRanges    table[cairn.SegmentRange]
+	segments         table[segmentUse]
+	networks         table[cairn.ShareNetwork]
+	securityServices table[cairn.SecurityService]
+	servers          table[cairn.ShareServer]
 }
 
 // The indexes of the network tables.
@@ -29,34 +29,34 @@ func newNetworkTables() networkTables {
 	return networkTables{
 		segmentRanges: newTable(TableSegmentRanges, func(r *cairn.SegmentRange) string { return r.Name }),
 		segments:      newTable(TableSegments, func(u *segmentUse) string { return segmentKey(u.Segment) }),
-		networks: newTable(TableShareNetworks, func(n *cairn.ShareNetwork) string { return string(n.ID) },
-			func(n *cairn.ShareNetwork) string { return ownerKey(n.Project) + ownerKey(n.Name) }).
-			withOwnCharge(func(v *View) *table[cairn.ShareNetwork] { return v.networks }, chargeOfShareNetwork).
-			withProjectAccounting(func(n *cairn.ShareNetwork) cairn.ProjectID { return n.Project }, func(n *cairn.ShareNetwork) int {
+		networks: newTable(TableShareNetworks, func(n *cairn.ShareNetwork) string { return string(n.ID) }, indexedBy(
+			func(n *cairn.ShareNetwork) string { return ownerKey(n.Project) + ownerKey(n.Name) }),
+			ownCharge(func(v *View) table[cairn.ShareNetwork] { return v.networks }, chargeOfShareNetwork),
+			projectAccounting(func(n *cairn.ShareNetwork) cairn.ProjectID { return n.Project }, func(n *cairn.ShareNetwork) int {
 				total := detailsBytes(&n.Details)
 				for _, subnet := range n.Subnets {
 					total += pairBytes(subnet.Annotations)
 				}
 				return total
-			}),
-		securityServices: newTable(TableSecurityServices, func(s *cairn.SecurityService) string { return string(s.ID) },
-			func(s *cairn.SecurityService) string { return ownerKey(s.Project) + ownerKey(s.Name) }).
-			withProjectAccounting(func(s *cairn.SecurityService) cairn.ProjectID { return s.Project }, func(s *cairn.SecurityService) int {
+			})),
+		securityServices: newTable(TableSecurityServices, func(s *cairn.SecurityService) string { return string(s.ID) }, indexedBy(
+			func(s *cairn.SecurityService) string { return ownerKey(s.Project) + ownerKey(s.Name) }),
+			projectAccounting(func(s *cairn.SecurityService) cairn.ProjectID { return s.Project }, func(s *cairn.SecurityService) int {
 				total := detailsBytes(&s.Details) + len(s.SealedPassword)
 				for _, text := range directoryTexts(&s.Directory) {
 					total += len(text)
 				}
 				return total
-			}),
-		servers: newTable(TableShareServers, func(s *cairn.ShareServer) string { return string(s.ID) },
+			})),
+		servers: newTable(TableShareServers, func(s *cairn.ShareServer) string { return string(s.ID) }, indexedBy(
 			func(s *cairn.ShareServer) string { return ownerKey(s.Network) + sortableNumberKey(uint64(s.CreatedAt)) },
 			func(s *cairn.ShareServer) string { return ownerKey(s.Project) + ownerKey(s.Name) },
-			func(s *cairn.ShareServer) string { return ownerKey(s.Name) }),
+			func(s *cairn.ShareServer) string { return ownerKey(s.Name) })),
 	}
 }
 
 func (t networkTables) clone(mode cloneMode) networkTables {
-	return networkTables{t.segmentRanges.clone(mode), t.segments.clone(mode), t.networks.clone(mode), t.securityServices.clone(mode), t.servers.clone(mode)}
+	return networkTables{cloneTable(t.segmentRanges, mode), cloneTable(t.segments, mode), cloneTable(t.networks, mode), cloneTable(t.securityServices, mode), cloneTable(t.servers, mode)}
 }
 
 func detailsBytes(d *cairn.Details) int {
@@ -72,69 +72,69 @@ func serverIndexKey(s *cairn.Share) string {
 }
 
 // SegmentRange returns the range with the name, or nil.
-func (v *View) SegmentRange(name string) *cairn.SegmentRange { return v.segmentRanges.get(name) }
+func (v *View) SegmentRange(name string) *cairn.SegmentRange { return getRow(v.segmentRanges, name) }
 
 // SegmentRanges yields all ranges, ordered by name.
-func (v *View) SegmentRanges() iter.Seq[*cairn.SegmentRange] { return v.segmentRanges.scan("") }
+func (v *View) SegmentRanges() iter.Seq[*cairn.SegmentRange] { return scanRows(v.segmentRanges, "") }
 
 // ShareNetwork returns the network with the ID, or nil.
 func (v *View) ShareNetwork(id cairn.ShareNetworkID) *cairn.ShareNetwork {
-	return v.networks.get(string(id))
+	return getRow(v.networks, string(id))
 }
 
 // ShareNetworkByName returns the project's network with the name, or nil.
 func (v *View) ShareNetworkByName(project cairn.ProjectID, name string) *cairn.ShareNetwork {
-	return firstRow(v.networks.scanIndex(networksByName, ownerKey(project)+ownerKey(name)))
+	return firstRow(scanIndex(v.networks, networksByName, ownerKey(project)+ownerKey(name)))
 }
 
 // ShareNetworks yields the networks of a project, or of all if it is "", by project and name.
 func (v *View) ShareNetworks(project cairn.ProjectID) iter.Seq[*cairn.ShareNetwork] {
-	return v.networks.scanIndex(networksByName, projectPrefix(project))
+	return scanIndex(v.networks, networksByName, projectPrefix(project))
 }
 
 // SharesInNetwork yields the shares of a network, including deleted ones.
 func (v *View) SharesInNetwork(id cairn.ShareNetworkID) iter.Seq[*cairn.Share] {
-	return v.shares.scanIndex(sharesByServer, ownerKey(id))
+	return scanIndex(v.shares, sharesByServer, ownerKey(id))
 }
 
 // SecurityService returns the service with the ID, or nil.
 func (v *View) SecurityService(id cairn.SecurityServiceID) *cairn.SecurityService {
-	return v.securityServices.get(string(id))
+	return getRow(v.securityServices, string(id))
 }
 
 // SecurityServiceByName returns the project's service with the name, or nil.
 func (v *View) SecurityServiceByName(project cairn.ProjectID, name string) *cairn.SecurityService {
-	return firstRow(v.securityServices.scanIndex(servicesByName, ownerKey(project)+ownerKey(name)))
+	return firstRow(scanIndex(v.securityServices, servicesByName, ownerKey(project)+ownerKey(name)))
 }
 
 // SecurityServices yields the services of a project, or of all if it is "", by project and name.
 func (v *View) SecurityServices(project cairn.ProjectID) iter.Seq[*cairn.SecurityService] {
-	return v.securityServices.scanIndex(servicesByName, projectPrefix(project))
+	return scanIndex(v.securityServices, servicesByName, projectPrefix(project))
 }
 
 // ShareServer returns the server with the ID, or nil.
 func (v *View) ShareServer(id cairn.ShareServerID) *cairn.ShareServer {
-	return v.servers.get(string(id))
+	return getRow(v.servers, string(id))
 }
 
 // ShareServerByName returns the server with the host name, or nil.
 func (v *View) ShareServerByName(name string) *cairn.ShareServer {
-	return firstRow(v.servers.scanIndex(serversByName, ownerKey(name)))
+	return firstRow(scanIndex(v.servers, serversByName, ownerKey(name)))
 }
 
 // ShareServers yields the servers of a project, or of all if it is "", by project and name.
 func (v *View) ShareServers(project cairn.ProjectID) iter.Seq[*cairn.ShareServer] {
-	return v.servers.scanIndex(serversByProject, projectPrefix(project))
+	return scanIndex(v.servers, serversByProject, projectPrefix(project))
 }
 
 // ShareServersIn yields the servers of a network, oldest first.
 func (v *View) ShareServersIn(id cairn.ShareNetworkID) iter.Seq[*cairn.ShareServer] {
-	return v.servers.scanIndex(serversByNetwork, ownerKey(id))
+	return scanIndex(v.servers, serversByNetwork, ownerKey(id))
 }
 
 // SharesOfServer yields the shares that name the server, including deleted ones, ordered by ID.
 func (v *View) SharesOfServer(s *cairn.ShareServer) iter.Seq[*cairn.Share] {
-	return v.shares.scanIndex(sharesByServer, ownerKey(s.Network)+ownerKey(s.ID))
+	return scanIndex(v.shares, sharesByServer, ownerKey(s.Network)+ownerKey(s.ID))
 }
 
 // LiveSharesOfServer is like SharesOfServer, but omits deleted shares.

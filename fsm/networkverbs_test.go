@@ -174,15 +174,15 @@ func takeSubnet(a *args) NewSubnet {
 func renderNetworkTableRow(v *View, c Change) (row string, isNetworkTable bool) {
 	switch c.Table {
 	case TableSegmentRanges:
-		return renderRowIfNotNil(v.segmentRanges.get(c.Key), func(r *cairn.SegmentRange) string {
+		return renderRowIfNotNil(getRow(v.segmentRanges, c.Key), func(r *cairn.SegmentRange) string {
 			return fmt.Sprintf("range %s: %s %s %d-%d project=%q", r.Name, r.Physical, r.Kind, r.First, r.Last, r.Project)
 		}), true
 	case TableSegments:
-		return renderRowIfNotNil(v.segments.get(c.Key), func(u *segmentUse) string {
+		return renderRowIfNotNil(getRow(v.segments, c.Key), func(u *segmentUse) string {
 			return fmt.Sprintf("segment %s has %d subnets of %s", u.Segment, u.Subnets, u.Project)
 		}), true
 	case TableShareNetworks:
-		return renderRowIfNotNil(v.networks.get(c.Key), func(n *cairn.ShareNetwork) string {
+		return renderRowIfNotNil(getRow(v.networks, c.Key), func(n *cairn.ShareNetwork) string {
 			text := fmt.Sprintf("network %s/%s services=%v deleting=%v", n.Project, n.Name, n.SecurityServices, n.Deleting)
 			for _, s := range n.Subnets {
 				text += fmt.Sprintf("; %s zone=%q %s %v %v mtu=%d", s.ID, s.Zone, s.Segment, s.IPv4, s.IPv6, s.MTU)
@@ -190,11 +190,11 @@ func renderNetworkTableRow(v *View, c Change) (row string, isNetworkTable bool) 
 			return text
 		}), true
 	case TableSecurityServices:
-		return renderRowIfNotNil(v.securityServices.get(c.Key), func(s *cairn.SecurityService) string {
+		return renderRowIfNotNil(getRow(v.securityServices, c.Key), func(s *cairn.SecurityService) string {
 			return fmt.Sprintf("service %s/%s %s password=%q", s.Project, s.Name, s.Kind, s.SealedPassword)
 		}), true
 	case TableShareServers:
-		return renderRowIfNotNil(v.servers.get(c.Key), renderServer), true
+		return renderRowIfNotNil(getRow(v.servers, c.Key), renderServer), true
 	}
 	return "", false
 }
@@ -229,7 +229,7 @@ func renderServers(v *View) string {
 				out.WriteString(strings.TrimRight(line, " ") + "\n")
 			}
 		}
-		for share := range v.shares.scanIndex(sharesByServer, ownerKey(network.ID)+ownerKey("")) {
+		for share := range scanIndex(v.shares, sharesByServer, ownerKey(network.ID)+ownerKey("")) {
 			fmt.Fprintf(&out, "%s: %s has no server: %s\n", network.Name, share.Name, share.Fault.Message)
 		}
 	}

@@ -28,7 +28,7 @@ func (tx *Tx) findNeutronSegment(project cairn.ProjectID, id cairn.NeutronSubnet
 			}
 			// Neutron reuses the segment of a deleted network, on which share servers may still
 			// run.
-			if use := tx.segments.get(segmentKey(found)); use != nil && use.Project != project {
+			if use := getRow(tx.segments, segmentKey(found)); use != nil && use.Project != project {
 				return nil, found, wrapf(cairn.ErrPrecondition, "Neutron network %.40s: another project still has a share network on its segment; an administrator can delete that", id.Network)
 			}
 			return r, found, nil

@@ -102,7 +102,7 @@ func checkNode(tx *Tx, n *cairn.Node) error {
 		return wrapf(cairn.ErrInvalid, "node %s: its name is %s; to rename a node, join it as a new one", n.Name, old.Name)
 	case old != nil && (old.Lost || n.Incarnation < old.Incarnation):
 		return wrapf(cairn.ErrDenied, "node %s: was declared lost or replaced; to join again it needs a new token and an empty data directory", n.Name)
-	case old == nil && tx.nodes.len() > 0 && !tx.hasConsumedJoinToken(n):
+	case old == nil && tx.nodes.raw.len() > 0 && !tx.hasConsumedJoinToken(n):
 		return wrapf(cairn.ErrDenied, "node %s: no join token was used for identifier %s", n.Name, n.ID)
 	}
 	return nil
@@ -228,7 +228,7 @@ func (c *RemoveNode) apply(tx *Tx) (string, error) {
 	if node == nil {
 		return "", notFoundError(cairn.KindNode, c.Node)
 	}
-	if tx.nodes.len() == 1 {
+	if tx.nodes.raw.len() == 1 {
 		return "", wrapf(cairn.ErrPrecondition, "node %s: is the last node of the cluster", node.Name)
 	}
 	unused := tx.purgeRecycledOnLostReplicas(tx.ReplicasOn(c.Node))

@@ -71,5 +71,5 @@ func (v *View) CanRetryInAnotherPool(s *cairn.Share) bool {
 
 // SharesBeingCreated yields the shares that are being created.
 func (v *View) SharesBeingCreated() func(yield func(*cairn.Share) bool) {
-	return v.shares.scanIndex(sharesCreating, "")
+	return scanIndex(v.shares, sharesCreating, "")
 }

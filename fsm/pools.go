@@ -203,7 +203,7 @@ func (tx *Tx) releaseCapacity(s *cairn.Share, id cairn.PoolID, size int64) {
 // recycle bin.
 func (tx *Tx) addProvisionedBytes(id cairn.PoolID, bytes, binned int64) {
 	row := provision{Pool: id}
-	if old := tx.provisioned.get(string(id)); old != nil {
+	if old := getRow(tx.provisioned, string(id)); old != nil {
 		row = *old
 	}
 	row.Bytes, row.Binned = row.Bytes+bytes, row.Binned+binned

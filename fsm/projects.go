@@ -45,7 +45,7 @@ func (c *CreateProject) apply(tx *Tx) (string, error) {
 	if err := cmp.Or(cairn.CheckName("project", string(row.ID)), tx.checkProjectDisplayName(&row)); err != nil {
 		return "", err
 	}
-	if tx.projects.get(string(row.ID)) != nil {
+	if getRow(tx.projects, string(row.ID)) != nil {
 		return "", wrapf(cairn.ErrExists, "project %s", row.ID)
 	}
 	removeRow(tx, tx.tombstones, tombstoneKey(cairn.KindProject, string(row.ID)))
@@ -109,7 +109,7 @@ func (tx *Tx) emitProjectEvent(kind string, id cairn.ProjectID) {
 
 // Project returns a project, or nil if it was deleted or nothing refers to it.
 func (v *View) Project(id cairn.ProjectID) *cairn.Project {
-	if row := v.projects.get(string(id)); row != nil || v.IsProjectDeleted(id) {
+	if row := getRow(v.projects, string(id)); row != nil || v.IsProjectDeleted(id) {
 		return row
 	}
 	if v.Footprint(id).Records == 0 && !v.referencedProjects()[id] {
@@ -120,7 +120,7 @@ func (v *View) Project(id cairn.ProjectID) *cairn.Project {
 
 // ProjectByDisplayName returns the project that logins know by that name, or nil.
 func (v *View) ProjectByDisplayName(name string) *cairn.Project {
-	if p := firstRow(v.projects.scanIndex(projectsByDisplayName, name+"\x00")); p != nil && p.DisplayName == name {
+	if p := firstRow(scanIndex(v.projects, projectsByDisplayName, name+"\x00")); p != nil && p.DisplayName == name {
 		return p
 	}
 	if p := v.Project(cairn.ProjectID(name)); p != nil && p.DisplayName == name {
@@ -132,7 +132,7 @@ func (v *View) ProjectByDisplayName(name string) *cairn.Project {
 // ProjectOrDefaults returns a project's row, or the values of a project that has none. Unlike
 // Project, it takes constant time.
 func (v *View) ProjectOrDefaults(id cairn.ProjectID) cairn.Project {
-	if row := v.projects.get(string(id)); row != nil {
+	if row := getRow(v.projects, string(id)); row != nil {
 		return *row
 	}
 	return cairn.Project{ID: id, DisplayName: string(id)}
@@ -140,13 +140,13 @@ func (v *View) ProjectOrDefaults(id cairn.ProjectID) cairn.Project {
 
 // IsProjectDeleted reports whether the project was deleted. It may still have resources.
 func (v *View) IsProjectDeleted(id cairn.ProjectID) bool {
-	return v.tombstones.get(tombstoneKey(cairn.KindProject, string(id))) != nil
+	return getRow(v.tombstones, tombstoneKey(cairn.KindProject, string(id))) != nil
 }
 
 // AllProjects returns the IDs of all projects in order, whether they have a row or not.
 func (v *View) AllProjects() []cairn.ProjectID {
 	ids := v.referencedProjects()
-	for p := range v.projects.scan("") {
+	for p := range scanRows(v.projects, "") {
 		ids[p.ID] = true
 	}
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(ids)), v.IsProjectDeleted)

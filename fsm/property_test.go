@@ -116,7 +116,7 @@ func checkAllOperationsFinish(t rapid.TB, m *Machine) {
 			mustApply(t, m, &ReportScrub{Node: node, Task: task.ID, Progress: set.Scrub.Current.Progress, IsComplete: true})
 		}
 	}
-	for groupSnap := range m.View().groupSnapshots.scan("") {
+	for groupSnap := range scanRows(m.View().groupSnapshots, "") {
 		home := m.View().GroupSnapshotCoordinator(groupSnap)
 		if groupSnap.State == cairn.GroupSnapshotCreating {
 			mustApply(t, m, &CutGroupSnapshot{home, groupSnap.ID})
@@ -193,7 +193,7 @@ func convergedPresence(want cairn.Presence) cairn.Presence {
 // checkNoOperationIsPending fails the test if an operation still waits after all nodes have
 // finished reporting.
 func checkNoOperationIsPending(t rapid.TB, v *View) {
-	for task := range v.running.scan("") {
+	for task := range scanRows(v.running, "") {
 		// The task of a corrupt replica waits for an operator.
 		if r := v.Replica(cairn.ReplicaID(task.Subject)); r == nil || r.Corrupt.Healthy() {
 			t.Errorf("task %+v has not ended", v.DescribeTask(task))
@@ -231,17 +231,17 @@ func checkNoOperationIsPending(t rapid.TB, v *View) {
 			t.Errorf("snapshot %s is %s: %+v", s.ID, s.Status, s.Fault)
 		}
 	}
-	for s := range v.groupSnapshots.scan("") {
+	for s := range scanRows(v.groupSnapshots, "") {
 		if s.State != cairn.GroupSnapshotAvailable && s.State != cairn.GroupSnapshotError {
 			t.Errorf("group snapshot %s is %s", s.ID, s.State)
 		}
 	}
-	for i := range v.instances.scan("") {
+	for i := range scanRows(v.instances, "") {
 		if v.Snapshot(i.Snapshot) == nil {
 			t.Errorf("temporary snapshot %s of a share copy was not deleted: %+v", i.Snapshot, i)
 		}
 	}
-	for r := range v.rules.scan("") {
+	for r := range scanRows(v.rules, "") {
 		if r.State != cairn.RuleActive && r.State != cairn.RuleError {
 			t.Errorf("rule %s is %s", r.ID, r.State)
 		}
@@ -412,7 +412,7 @@ func isSnapshotLostInRecovery(before, after *View, c Command, snap *cairn.Snapsh
 // checkGroupSnapshotNeedsCommit verifies that only CommitGroupSnapshot marks a group snapshot as
 // taken.
 func checkGroupSnapshotNeedsCommit(t rapid.TB, before, after *View, c Command) {
-	for now := range after.groupSnapshots.scan("") {
+	for now := range scanRows(after.groupSnapshots, "") {
 		was := cairn.GroupSnapshotState("")
 		if old := before.GroupSnapshot(now.ID); old != nil {
 			was = old.State

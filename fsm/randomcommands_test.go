@@ -414,7 +414,7 @@ func (h *history) randomClusterCommand() Command {
 	case 4:
 		return &DrainNode{Node: node, Draining: h.withProbability(50)}
 	case 5:
-		if h.withProbability(70) || !spare && h.a.View().nodes.len() > 1 {
+		if h.withProbability(70) || !spare && h.a.View().nodes.raw.len() > 1 {
 			return &FreezePool{Pool: "n1/fast", Frozen: h.withProbability(50)}
 		}
 		return &RemoveNode{Node: node, Force: h.withProbability(50)}

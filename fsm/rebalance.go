@@ -67,7 +67,7 @@ type Rebalance struct {
 
 // Rebalance returns the running rebalance, or nil.
 func (v *View) Rebalance() *Rebalance {
-	task := firstRow(v.running.scanIndex(runningByOwner, runningTaskKey(&cairn.Task{Kind: cairn.TaskRebalance})))
+	task := firstRow(scanIndex(v.running, runningByOwner, runningTaskKey(&cairn.Task{Kind: cairn.TaskRebalance})))
 	if task == nil {
 		return nil
 	}

@@ -43,7 +43,7 @@ func renderChanges(before, after *View, changes []Change) string {
 func renderRow(v *View, c Change) string {
 	switch c.Table {
 	case TableCluster:
-		return renderRowIfNotNil(v.clusters.get(c.Key), func(r *cairn.Cluster) string {
+		return renderRowIfNotNil(getRow(v.clusters, c.Key), func(r *cairn.Cluster) string {
 			text := "cluster " + r.Name + " " + string(r.ID)
 			if r.NextCA != "" || r.CAFingerprint != "ab" {
 				text += fmt.Sprintf(" ca=%s next=%s", r.CAFingerprint, r.NextCA)
@@ -51,11 +51,11 @@ func renderRow(v *View, c Change) string {
 			return text
 		})
 	case TableNodes:
-		return renderRowIfNotNil(v.nodes.get(c.Key), renderNode)
+		return renderRowIfNotNil(getRow(v.nodes, c.Key), renderNode)
 	case TablePools:
-		return renderRowIfNotNil(v.pools.get(c.Key), renderPool)
+		return renderRowIfNotNil(getRow(v.pools, c.Key), renderPool)
 	case TableProvisioned:
-		return renderRowIfNotNil(v.provisioned.get(c.Key), func(p *provision) string {
+		return renderRowIfNotNil(getRow(v.provisioned, c.Key), func(p *provision) string {
 			text := fmt.Sprintf("pool %s has promised %s", p.Pool, cairn.FormatSize(p.Bytes))
 			if p.Binned != 0 {
 				text += ", and " + cairn.FormatSize(p.Binned) + " are deleted"
@@ -63,9 +63,9 @@ func renderRow(v *View, c Change) string {
 			return text
 		})
 	case TableTypes:
-		return renderRowIfNotNil(v.types.get(c.Key), renderType)
+		return renderRowIfNotNil(getRow(v.types, c.Key), renderType)
 	case TableQuotas:
-		return renderRowIfNotNil(v.quotas.get(c.Key), func(q *cairn.Quota) string {
+		return renderRowIfNotNil(getRow(v.quotas, c.Key), func(q *cairn.Quota) string {
 			text := "quota " + string(q.Project)
 			for _, r := range resources {
 				text += " " + r.name + "=" + formatLimit(*r.field(&q.Limits), r.format)
@@ -78,12 +78,12 @@ func renderRow(v *View, c Change) string {
 			return text
 		})
 	case TableLimits:
-		return renderRowIfNotNil(v.limits.get(c.Key), func(l *cairn.ScopedLimit) string {
+		return renderRowIfNotNil(getRow(v.limits, c.Key), func(l *cairn.ScopedLimit) string {
 			rule, _ := ruleOf(l.Resource)
 			return fmt.Sprintf("limit of %s: %s=%s", v.describeScope(l.Scope), l.Resource, formatLimit(l.Max, rule.format))
 		})
 	case TableUsage:
-		return renderRowIfNotNil(v.usage.get(c.Key), func(u *cairn.Usage) string {
+		return renderRowIfNotNil(getRow(v.usage, c.Key), func(u *cairn.Usage) string {
 			text := fmt.Sprintf("project %s uses %d shares of %s, %d snapshots of %s", u.Project,
 				u.Shares, cairn.FormatSize(u.Bytes), u.Snapshots, cairn.FormatSize(u.SnapshotBytes))
 			if of := u.Volumes; of != (cairn.Limits{}) {
@@ -92,7 +92,7 @@ func renderRow(v *View, c Change) string {
 			return text
 		})
 	case TableUsers:
-		return renderRowIfNotNil(v.users.get(c.Key), func(u *cairn.User) string {
+		return renderRowIfNotNil(getRow(v.users, c.Key), func(u *cairn.User) string {
 			text := fmt.Sprintf("user %s %s project=%q serial=%s", u.Name, u.Role, u.Project, u.Serial)
 			if u.Account != (cairn.Account{}) {
 				text += fmt.Sprintf(" login=%q generation=%d", u.Account.DisplayName, u.Account.Generation)
@@ -103,21 +103,21 @@ func renderRow(v *View, c Change) string {
 			return text
 		})
 	case TableAPITokens:
-		return renderRowIfNotNil(v.apiTokens.get(c.Key), func(t *cairn.APIToken) string {
+		return renderRowIfNotNil(getRow(v.apiTokens, c.Key), func(t *cairn.APIToken) string {
 			return fmt.Sprintf("API token %s of %s project=%q parent=%q", t.Name, t.User, t.Project, t.Parent)
 		})
 	case TableProjects:
-		return renderRowIfNotNil(v.projects.get(c.Key), func(p *cairn.Project) string { return fmt.Sprintf("project %s %q", p.ID, p.DisplayName) })
+		return renderRowIfNotNil(getRow(v.projects, c.Key), func(p *cairn.Project) string { return fmt.Sprintf("project %s %q", p.ID, p.DisplayName) })
 	case TableRevocations:
-		return renderRowIfNotNil(v.revocations.get(c.Key), func(r *revocation) string { return fmt.Sprintf("revoked session %s of %s", r.ID, r.User) })
+		return renderRowIfNotNil(getRow(v.revocations, c.Key), func(r *revocation) string { return fmt.Sprintf("revoked session %s of %s", r.ID, r.User) })
 	case TableTombstones:
-		return renderRowIfNotNil(v.tombstones.get(c.Key), func(t *tombstone) string { return fmt.Sprintf("tombstone of %s %s", t.Kind, t.Name) })
+		return renderRowIfNotNil(getRow(v.tombstones, c.Key), func(t *tombstone) string { return fmt.Sprintf("tombstone of %s %s", t.Kind, t.Name) })
 	case TableGrants:
-		return renderRowIfNotNil(v.grants.get(c.Key), func(g *cairn.Grant) string {
+		return renderRowIfNotNil(getRow(v.grants, c.Key), func(g *cairn.Grant) string {
 			return fmt.Sprintf("grant %s %s in %s", g.User, strings.Trim(fmt.Sprint(g.Roles()), "[]"), g.Project)
 		})
 	case TableTokens:
-		return renderRowIfNotNil(v.tokens.get(c.Key), func(t *cairn.JoinToken) string {
+		return renderRowIfNotNil(getRow(v.tokens, c.Key), func(t *cairn.JoinToken) string {
 			rejoin := ""
 			if t.Rejoin {
 				rejoin = " again"
@@ -134,11 +134,11 @@ func renderRow(v *View, c Change) string {
 func renderShareTableRow(v *View, c Change) string {
 	switch c.Table {
 	case TableShares:
-		return renderRowIfNotNil(v.shares.get(c.Key), func(s *cairn.Share) string { return renderShare(v, s) })
+		return renderRowIfNotNil(getRow(v.shares, c.Key), func(s *cairn.Share) string { return renderShare(v, s) })
 	case TableReplicas:
-		return renderRowIfNotNil(v.replicas.get(c.Key), renderReplica)
+		return renderRowIfNotNil(getRow(v.replicas, c.Key), renderReplica)
 	case TableSnapshots:
-		return renderRowIfNotNil(v.snapshots.get(c.Key), func(s *cairn.Snapshot) string {
+		return renderRowIfNotNil(getRow(v.snapshots, c.Key), func(s *cairn.Snapshot) string {
 			diverged := ""
 			if s.Diverged {
 				diverged = " diverged"
@@ -152,15 +152,15 @@ func renderShareTableRow(v *View, c Change) string {
 			return fmt.Sprintf("snapshot %s %s of %s #%d %s %s%s%s", s.ID, s.Name, s.Share, s.Order, cairn.FormatSize(s.Size), s.Status, diverged, renderFault(s.Fault))
 		})
 	case TableInstances:
-		return renderRowIfNotNil(v.instances.get(c.Key), func(i *cairn.SnapshotInstance) string {
+		return renderRowIfNotNil(getRow(v.instances, c.Key), func(i *cairn.SnapshotInstance) string {
 			return fmt.Sprintf("instance of %s on %s: wants %s, has %s%s", i.Snapshot, i.Replica, i.Want, i.Have, renderFault(i.Fault))
 		})
 	case TableOrigins:
-		return renderRowIfNotNil(v.origins.get(c.Key), func(o *cairn.SnapshotOrigin) string {
+		return renderRowIfNotNil(getRow(v.origins, c.Key), func(o *cairn.SnapshotOrigin) string {
 			return fmt.Sprintf("snapshot %s was %q", o.Snapshot, o.Object)
 		})
 	case TableRules:
-		return renderRowIfNotNil(v.rules.get(c.Key), func(r *cairn.AccessRule) string {
+		return renderRowIfNotNil(getRow(v.rules, c.Key), func(r *cairn.AccessRule) string {
 			text := fmt.Sprintf("access %s to %s: %s %s %s %s", r.ID, ruleIdempotencyTarget(r.Share, r.Snapshot), r.Kind, r.Who, r.Level, r.State)
 			if r.Kind == cairn.AccessUser && r.Initiator != "" {
 				text += fmt.Sprintf(", logs in as %s with %x", r.Initiator, r.Secret.Hash[:2])
@@ -171,7 +171,7 @@ func renderShareTableRow(v *View, c Change) string {
 			return text
 		})
 	case TableTasks:
-		return renderRowIfNotNil(v.tasks.get(c.Key), func(t *cairn.Task) string {
+		return renderRowIfNotNil(getRow(v.tasks, c.Key), func(t *cairn.Task) string {
 			to := ""
 			if t.Replica != "" {
 				to = " of " + string(t.Replica)
@@ -185,11 +185,11 @@ func renderShareTableRow(v *View, c Change) string {
 			return fmt.Sprintf("task %s of %s: %s%s %s%s", t.ID, t.Share, t.Kind, to, t.State, renderFault(t.Fault))
 		})
 	case TableMirrorSets:
-		return renderRowIfNotNil(v.mirrorSets.get(c.Key), renderMirrorSet)
+		return renderRowIfNotNil(getRow(v.mirrorSets, c.Key), renderMirrorSet)
 	case TableAddresses:
-		return renderRowIfNotNil(v.addresses.get(c.Key), func(a *cairn.ServiceAddress) string { return "address of " + string(a.Share) + ": " + a.Address })
+		return renderRowIfNotNil(getRow(v.addresses, c.Key), func(a *cairn.ServiceAddress) string { return "address of " + string(a.Share) + ": " + a.Address })
 	case TableGroups:
-		return renderRowIfNotNil(v.groups.get(c.Key), func(g *cairn.Group) string {
+		return renderRowIfNotNil(getRow(v.groups, c.Key), func(g *cairn.Group) string {
 			text := fmt.Sprintf("group %s %s/%s of", g.ID, g.Project, g.Name)
 			for s := range v.Members(g.ID) {
 				text += " " + string(s.ID)
@@ -203,7 +203,7 @@ func renderShareTableRow(v *View, c Change) string {
 			return text
 		})
 	case TableGroupSnapshots:
-		return renderRowIfNotNil(v.groupSnapshots.get(c.Key), func(s *cairn.GroupSnapshot) string {
+		return renderRowIfNotNil(getRow(v.groupSnapshots, c.Key), func(s *cairn.GroupSnapshot) string {
 			text := fmt.Sprintf("group snapshot %s %s of %s %s at %ds", s.ID, s.Name, s.Group, s.State, s.CreatedAt/second)
 			if s.Cutter != "" {
 				text += " by " + string(s.Cutter)
@@ -211,13 +211,13 @@ func renderShareTableRow(v *View, c Change) string {
 			return text + fmt.Sprintf(" %v", s.Snapshots) + renderFault(s.Fault)
 		})
 	case TableDocuments:
-		return renderRowIfNotNil(v.documents.get(c.Key), renderDocument)
+		return renderRowIfNotNil(getRow(v.documents, c.Key), renderDocument)
 	case TableFailures:
-		return renderRowIfNotNil(v.failures.get(c.Key), func(f *cairn.LoopFailure) string {
+		return renderRowIfNotNil(getRow(v.failures, c.Key), func(f *cairn.LoopFailure) string {
 			return fmt.Sprintf("%s of %s fails on %s since %ds: %s", f.ID.Loop, f.Owner, f.Node, f.Since/second, f.Message)
 		})
 	case TableMoves:
-		return renderRowIfNotNil(v.moves.get(c.Key), func(m *cairn.Move) string {
+		return renderRowIfNotNil(getRow(v.moves, c.Key), func(m *cairn.Move) string {
 			text := fmt.Sprintf("move %s of %s: %s in %s to %s in %s %s", m.ID, m.Share, m.From, m.Source, m.To, m.Target, m.State)
 			if m.Held {
 				text += ", held"
@@ -225,7 +225,7 @@ func renderShareTableRow(v *View, c Change) string {
 			return text + renderFault(m.Fault)
 		})
 	case TableEvents:
-		return renderRowIfNotNil(v.events.get(c.Key), func(e *cairn.Event) string { return fmt.Sprintf("%d %s: %s", e.Seq, e.Kind, e.Message()) })
+		return renderRowIfNotNil(getRow(v.events, c.Key), func(e *cairn.Event) string { return fmt.Sprintf("%d %s: %s", e.Seq, e.Kind, e.Message()) })
 	}
 	return ""
 }
@@ -378,11 +378,11 @@ func (s *story) showTables(d *datadriven.TestData) string {
 	v := s.m.View()
 	var out strings.Builder
 	for _, t := range v.tables() {
-		if len(d.CmdArgs) > 0 && !d.HasArg(string(t.tableName())) || len(d.CmdArgs) == 0 && t.tableName() == TableEvents {
+		if len(d.CmdArgs) > 0 && !d.HasArg(string(t.name)) || len(d.CmdArgs) == 0 && t.name == TableEvents {
 			continue
 		}
 		for key := range t.encodedRows() {
-			if text := renderRow(v, Change{Table: t.tableName(), Key: string(key)}); text != "" {
+			if text := renderRow(v, Change{Table: t.name, Key: string(key)}); text != "" {
 				fmt.Fprintln(&out, text)
 			}
 		}
@@ -412,9 +412,9 @@ func (s *story) runInspectionDirective(d *datadriven.TestData) string {
 		return fmt.Sprintf("%v %d\n", diverged, index)
 	case "events":
 		v := s.m.View()
-		return fmt.Sprintf("%d to %d, %d rows\n", v.FirstEvent(), v.LastEvent(), v.events.len())
+		return fmt.Sprintf("%d to %d, %d rows\n", v.FirstEvent(), v.LastEvent(), v.events.raw.len())
 	case "requests":
-		return fmt.Sprintf("%d remembered\n", s.m.View().requests.len())
+		return fmt.Sprintf("%d remembered\n", s.m.View().requests.raw.len())
 	}
 	s.t.Fatalf("no such directive: %s", d.Cmd)
 	return ""

@@ -77,7 +77,7 @@ func (tx *Tx) recordTask(t taskSpec, id cairn.TaskID) (cairn.TaskID, error) {
 		}
 		return t.ID, nil
 	}
-	equal := slices.Collect(tx.running.scanIndex(runningByOwner, runningTaskKey(&t.Task)))
+	equal := slices.Collect(scanIndex(tx.running, runningByOwner, runningTaskKey(&t.Task)))
 	switch at := slices.IndexFunc(equal, func(old *cairn.Task) bool { return old.Parent == t.Parent && old.Project == t.Project }); {
 	case at >= 0:
 		id = equal[at].ID

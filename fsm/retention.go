@@ -18,17 +18,17 @@ func ownerKey[S ~string](owner S) string { return string(owner) + "\x00" }
 // rowToEvict returns the row to remove after the row "added" was appended, or nil. The argument
 // "index" selects the index that orders each owner's rows by age. The seq function returns a row's
 // position in append order.
-func rowToEvict[R any](t *table[R], limits retention, index int, added *R, seq func(*R) uint64) (victim *R) {
-	if owner := t.tallyKey(added); t.tally.get(owner).rows > limits.perOwner {
-		return firstRow(t.scanIndex(index, owner))
+func rowToEvict[R any](t table[R], limits retention, index int, added *R, seq func(*R) uint64) (victim *R) {
+	if owner := t.raw.tallyKey(added); t.raw.tally.get(owner).rows > limits.perOwner {
+		return firstRow(scanIndex(t, index, owner))
 	}
-	if t.len() <= limits.total {
+	if t.raw.len() <= limits.total {
 		return nil
 	}
 	largest := 0
-	t.tally.counts.Ascend(func(owner count) bool {
+	t.raw.tally.counts.Ascend(func(owner count) bool {
 		if owner.rows > largest {
-			if oldest := firstRow(t.scanIndex(index, owner.key)); seq(oldest)+uint64(limits.perOwner) <= seq(added) {
+			if oldest := firstRow(scanIndex(t, index, owner.key)); seq(oldest)+uint64(limits.perOwner) <= seq(added) {
 				victim, largest = oldest, owner.rows
 			}
 		}

@@ -36,11 +36,11 @@ func (*ReportScrub) opCode() Op                  { return OpReportScrub }
 func (c *ReportScrub) idempotencyTarget() string { return "task/" + string(c.Task) }
 
 // MirrorSets yields the sets of all volumes that are or were synchronous.
-func (v *View) MirrorSets() iter.Seq[*cairn.MirrorSet] { return v.mirrorSets.scan("") }
+func (v *View) MirrorSets() iter.Seq[*cairn.MirrorSet] { return scanRows(v.mirrorSets, "") }
 
 // RunningScrub returns the task of a volume's running scrub, or nil.
 func (v *View) RunningScrub(id cairn.ShareID) *cairn.Task {
-	return firstRow(v.running.scanIndex(runningByOwner, ownerKey(id)+ownerKey(cairn.TaskScrub)))
+	return firstRow(scanIndex(v.running, runningByOwner, ownerKey(id)+ownerKey(cairn.TaskScrub)))
 }
 
 // CheckCanScrub returns why a scrub of the share cannot start, or nil.

@@ -105,7 +105,7 @@ func (c *DeleteSegmentRange) apply(tx *Tx) (string, error) {
 // usedSegments returns the segments of a range that have subnets, ordered by tag.
 func (v *View) usedSegments(r *cairn.SegmentRange) (used []*segmentUse) {
 	prefix := segmentKeyPrefix(r.Physical, r.Kind)
-	for use := range v.segments.scanFrom(prefix, prefix+sortableNumberKey(uint64(r.First))) {
+	for use := range scanFrom(v.segments, primaryKey, prefix, prefix+sortableNumberKey(uint64(r.First))) {
 		if !r.Contains(use.Segment) {
 			break
 		}
@@ -142,7 +142,7 @@ func (tx *Tx) acquireSegment(project cairn.ProjectID, s *cairn.Subnet, neutronSe
 		s.MTU = r.MTU
 	}
 	use := segmentUse{Segment: s.Segment, Project: project, Subnets: 1}
-	if old := tx.segments.get(segmentKey(s.Segment)); old != nil {
+	if old := getRow(tx.segments, segmentKey(s.Segment)); old != nil {
 		use.Subnets += old.Subnets
 	}
 	putRow(tx, tx.segments, &use)
@@ -158,7 +158,7 @@ func (tx *Tx) rangeOfChosenSegment(project cairn.ProjectID, segment cairn.Segmen
 		if r.Neutron || !r.Contains(segment) {
 			continue
 		}
-		if use := tx.segments.get(segmentKey(segment)); r.Project == project || use != nil && use.Project == project {
+		if use := getRow(tx.segments, segmentKey(segment)); r.Project == project || use != nil && use.Project == project {
 			return r, nil
 		}
 	}
@@ -195,7 +195,7 @@ func (tx *Tx) findUnusedSegment(project cairn.ProjectID, s *cairn.Subnet) (*cair
 
 // releaseSegment records that a subnet has left its segment, if it has one.
 func (tx *Tx) releaseSegment(segment cairn.Segment) {
-	switch use := tx.segments.get(segmentKey(segment)); {
+	switch use := getRow(tx.segments, segmentKey(segment)); {
 	case use == nil:
 	case use.Subnets == 1:
 		removeRow(tx, tx.segments, segmentKey(segment))

@@ -179,7 +179,7 @@ func (v *View) replicaNodes(s *cairn.Share) (nodes []cairn.NodeID) {
 // updateShareServers restores the rules at the top of this file for the rows that the command has
 // changed.
 func (tx *Tx) updateShareServers() {
-	if tx.networks.len() == 0 {
+	if tx.networks.raw.len() == 0 {
 		return
 	}
 	servers, shares := tx.changedServersAndShares()
@@ -221,7 +221,7 @@ func (tx *Tx) changedServersAndShares() (map[cairn.ShareServerID]bool, map[cairn
 	for _, change := range tx.changes {
 		switch change.Table {
 		case TableShares:
-			if s := tx.shares.get(change.Key); s != nil && s.Network != "" {
+			if s := getRow(tx.shares, change.Key); s != nil && s.Network != "" {
 				shares[s.ID] = true
 				if !servers[s.Server] {
 					servers[s.Server] = false
@@ -234,7 +234,7 @@ func (tx *Tx) changedServersAndShares() (map[cairn.ShareServerID]bool, map[cairn
 		}
 	}
 	if affectsAll {
-		for id := range tx.servers.scanKeys() {
+		for id := range tx.servers.raw.scanKeys() {
 			servers[cairn.ShareServerID(id)] = true
 		}
 	}
@@ -338,10 +338,10 @@ func (v *View) IsStranded(s *cairn.Share) bool {
 // StrandedShares yields the stranded shares. Each has a fault, so healthy shares cost nothing.
 func (v *View) StrandedShares() func(yield func(*cairn.Share) bool) {
 	return func(yield func(*cairn.Share) bool) {
-		if v.networks.len() == 0 {
+		if v.networks.raw.len() == 0 {
 			return
 		}
-		for s := range v.shares.scanIndex(sharesFaulty, "") {
+		for s := range scanIndex(v.shares, sharesFaulty, "") {
 			if v.IsStranded(s) && !yield(s) {
 				return
 			}

@@ -69,7 +69,7 @@ func (c *CreateShareNetwork) apply(tx *Tx) (string, error) {
 	switch {
 	case tx.ShareNetworkByName(row.Project, row.Name) != nil:
 		return "", wrapf(cairn.ErrExists, "%s: exists in project %s", row.Ref(), row.Project)
-	case tx.networks.tally.get(string(row.Project)).rows >= MaxNetworksPerProject:
+	case tx.networks.raw.tally.get(string(row.Project)).rows >= MaxNetworksPerProject:
 		return "", wrapf(cairn.ErrQuota, "project %s: has %d share networks, which is the limit", row.Project, MaxNetworksPerProject)
 	}
 	if err := cmp.Or(tx.addSubnets(&row, c.Subnets), tx.attachSecurityServices(&row, c.Network.SecurityServices)); err != nil {

@@ -170,12 +170,12 @@ func checkNetworkInvariants(t rapid.TB, v *View) {
 				continue
 			}
 			subnets[subnet.Segment]++
-			if use := v.segments.get(segmentKey(subnet.Segment)); use == nil || use.Project != network.Project {
+			if use := getRow(v.segments, segmentKey(subnet.Segment)); use == nil || use.Project != network.Project {
 				t.Errorf("%s of %s is on segment %s, which has the row %+v", network.Ref(), network.Project, subnet.Segment, use)
 			}
 		}
 	}
-	for use := range v.segments.scan("") {
+	for use := range scanRows(v.segments, "") {
 		if use.Subnets != subnets[use.Segment] {
 			t.Errorf("segment %s counts %d subnets, want %d", use.Segment, use.Subnets, subnets[use.Segment])
 		}
@@ -194,7 +194,7 @@ func checkNetworkInvariants(t rapid.TB, v *View) {
 			t.Errorf("%s, unused: %v", renderServer(server), isUnused)
 		}
 	}
-	for share := range v.shares.scanIndex(sharesByServer, "") {
+	for share := range scanIndex(v.shares, sharesByServer, "") {
 		server := v.serverOf(share)
 		if v.ShareNetwork(share.Network).Project != share.Project || share.Server != "" && (server == nil || server.Network != share.Network) {
 			t.Errorf("share %s of %s has network %s and server %q", share.Name, share.Project, share.Network, share.Server)

@@ -124,7 +124,7 @@ func (c *UpdateSnapshot) apply(tx *Tx) (string, error) {
 
 // nextSnapshotOrder returns the Order for the share's next snapshot.
 func (tx *Tx) nextSnapshotOrder(id cairn.ShareID) uint64 {
-	if last := tx.snapshots.lastInIndex(snapshotsByOrder, string(id)); last != nil {
+	if last := asRow[cairn.Snapshot](tx.snapshots.raw.lastInIndex(snapshotsByOrder, string(id))); last != nil {
 		return last.Order + 1
 	}
 	return 1

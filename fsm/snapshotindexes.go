@@ -30,11 +30,11 @@ func (v *View) InstancesOn(id cairn.ReplicaID) iter.Seq[*cairn.SnapshotInstance]
 	return func(yield func(*cairn.SnapshotInstance) bool) {
 		prefix, suffix := string(id)+"\x00", instanceKey("", id)
 		// Both indexes order a replica's instances by primary key.
-		notPlain := slices.Collect(v.instances.scanIndexKeys(instancesNotPlain, prefix))
-		for key := range v.instances.scanIndexKeys(instancesByReplica, prefix) {
+		notPlain := slices.Collect(v.instances.raw.scanIndexKeys(instancesNotPlain, prefix))
+		for key := range v.instances.raw.scanIndexKeys(instancesByReplica, prefix) {
 			row := plainInstance(cairn.SnapshotID(strings.TrimSuffix(key, suffix)), id)
 			if len(notPlain) > 0 && notPlain[0] == key {
-				row, notPlain = v.instances.get(key), notPlain[1:]
+				row, notPlain = getRow(v.instances, key), notPlain[1:]
 			}
 			if !yield(row) {
 				return
@@ -52,5 +52,5 @@ func shareIndexKeyIfDiverged(s *cairn.Snapshot) string {
 
 // DivergedSnapshotsOf yields the diverged snapshots of a share, ordered by ID.
 func (v *View) DivergedSnapshotsOf(id cairn.ShareID) iter.Seq[*cairn.Snapshot] {
-	return v.snapshots.scanIndex(snapshotsDiverged, string(id)+"\x00")
+	return scanIndex(v.snapshots, snapshotsDiverged, string(id)+"\x00")
 }

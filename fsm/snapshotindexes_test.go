@@ -13,8 +13,8 @@ import (
 // checkInstancesOnMatchesRows compares the rows that InstancesOn rebuilds with the stored ones.
 func checkInstancesOnMatchesRows(t rapid.TB, v *View) {
 	t.Helper()
-	for r := range v.replicas.scan("") {
-		got, want := slices.Collect(v.InstancesOn(r.ID)), slices.Collect(v.instances.scanIndex(instancesByReplica, string(r.ID)+"\x00"))
+	for r := range scanRows(v.replicas, "") {
+		got, want := slices.Collect(v.InstancesOn(r.ID)), slices.Collect(scanIndex(v.instances, instancesByReplica, string(r.ID)+"\x00"))
 		if !reflect.DeepEqual(got, want) {
 			t.Errorf("replica %s: InstancesOn differs from the stored rows", r.ID)
 		}

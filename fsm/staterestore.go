@@ -46,7 +46,7 @@ func (c *RestoreState) apply(tx *Tx) (string, error) {
 			tx.abortTask(task, cairn.TaskFailed, cairn.Fault{Code: cairn.FaultUnknown, At: tx.meta.At, Message: "the cluster was restored from a backup"})
 		}
 	}
-	for _, share := range slices.Collect(tx.shares.scan("")) {
+	for _, share := range slices.Collect(scanRows(tx.shares, "")) {
 		tx.startRecovery(share)
 	}
 	tx.emitEvent("cluster.restored", "", clusterRef(tx.Cluster()), self.Name, tx.meta.At-c.Taken)
@@ -57,7 +57,7 @@ func (c *RestoreState) apply(tx *Tx) (string, error) {
 // recycle bin at the time of the backup. They may be in use by now, and acting on the old state
 // could delete their data.
 func (tx *Tx) dropCreatingAndRecycledRows() {
-	for _, groupSnap := range slices.Collect(tx.groupSnapshots.scan("")) {
+	for _, groupSnap := range slices.Collect(scanRows(tx.groupSnapshots, "")) {
 		if groupSnap.State.Pending() {
 			removeRow(tx, tx.groupSnapshots, string(groupSnap.ID))
 		}
@@ -70,7 +70,7 @@ func (tx *Tx) dropCreatingAndRecycledRows() {
 	// Drop the shares that are being created first, and recycled shares second, because an
 	// incomplete copy may have a recycled source.
 	for _, binned := range []bool{false, true} {
-		for _, share := range slices.Collect(tx.shares.scan("")) {
+		for _, share := range slices.Collect(scanRows(tx.shares, "")) {
 			if share.Status == cairn.StatusCreating && !binned || share.Bin.At != 0 && binned {
 				tx.dropShare(share)
 				tx.emitEvent("share.unmanaged/kept", share.Project, share.Ref(), share.Name)

@@ -49,7 +49,7 @@ func (s *Snapshot) WriteTo(w io.Writer) (int64, error) {
 	out.writeUint64(s.view.index)
 	count := uint64(0)
 	for _, t := range s.view.tables() {
-		name := append([]byte{byte(len(t.tableName()))}, t.tableName()...)
+		name := append([]byte{byte(len(t.name))}, t.name...)
 		for _, data := range t.encodedRows() {
 			out.write(name)
 			out.writeUint64(uint64(len(data)))
@@ -134,7 +134,7 @@ func readState(r io.Reader) (*View, error) {
 	defer indexing.Wait()
 	for tables := v.tables(); ; {
 		name, err := in.peekTableName()
-		i := slices.IndexFunc(tables, func(t anyTable) bool { return t.tableName() == name })
+		i := slices.IndexFunc(tables, func(t *rawTable) bool { return t.name == name })
 		switch {
 		case err != nil:
 			return nil, err
@@ -263,10 +263,10 @@ func (in *checksumReader) readBatch(name Table) (rows [][]byte, _ error) {
 }
 
 // readTable loads all rows of a table and returns their digest.
-func (in *checksumReader) readTable(t anyTable, indexing *sync.WaitGroup) (uint64, error) {
+func (in *checksumReader) readTable(t *rawTable, indexing *sync.WaitGroup) (uint64, error) {
 	into := t.newLoader()
 	for {
-		rows, err := in.readBatch(t.tableName())
+		rows, err := in.readBatch(t.name)
 		if err != nil {
 			return 0, err
 		}
@@ -301,9 +301,9 @@ func convertEOFToErrCorrupt(err error) error {
 	return err
 }
 
-func (t *table[R]) tableName() Table { return t.name }
-
-func (t *table[R]) encodedRows() iter.Seq2[[]byte, []byte] {
+// encodedRows yields the key and bytes of every row, in key order. Both are valid only until the
+// next row.
+func (t *rawTable) encodedRows() iter.Seq2[[]byte, []byte] {
 	return func(yield func(key, data []byte) bool) {
 		buf := make([]byte, 0, 4096)
 		for e := range t.rows.From("") {

@@ -65,7 +65,7 @@ func TestLoadRejectsUnsortedKeys(t *testing.T) {
 		"duplicate within a batch": {"aa", cairn.ErrCorrupt},
 		"duplicate across batches": {"ab bc", cairn.ErrCorrupt},
 	} {
-		table := newView().provisioned
+		table := newView().provisioned.raw
 		into, addErr := table.newLoader(), error(nil)
 		for batch := range strings.FieldsSeq(c.batches) {
 			var rows [][]byte

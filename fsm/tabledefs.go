@@ -1,8 +1,6 @@
 package fsm
 
 import (
-	"iter"
-
 	"github.com/cairn-storage/cairn"
 )
 
@@ -58,46 +56,46 @@ const (
 
 // clusterTables holds the tables of nodes, pools, types, quotas and users.
 type clusterTables struct {
-	clusters    *table[cairn.Cluster]
-	nodes       *table[cairn.Node]
-	pools       *table[cairn.Pool]
-	provisioned *table[provision]
-	types       *table[cairn.ShareType]
-	quotas      *table[cairn.Quota]
-	limits      *table[cairn.ScopedLimit]
-	usage       *table[cairn.Usage]
-	users       *table[cairn.User]
-	tokens      *table[cairn.JoinToken]
-	apiTokens   *table[cairn.APIToken]
-	grants      *table[cairn.Grant]
+	clusters    table[cairn.Cluster]
+	nodes       table[cairn.Node]
+	pools       table[cairn.Pool]
+	provisioned table[provision]
+	types       table[cairn.ShareType]
+	quotas      table[cairn.Quota]
+	limits      table[cairn.ScopedLimit]
+	usage       table[cairn.Usage]
+	users       table[cairn.User]
+	tokens      table[cairn.JoinToken]
+	apiTokens   table[cairn.APIToken]
+	grants      table[cairn.Grant]
 }
 
 // shareTables holds the tables of shares and their dependent rows.
 type shareTables struct {
-	shares         *table[cairn.Share]
-	replicas       *table[cairn.Replica]
-	snapshots      *table[cairn.Snapshot]
-	instances      *table[cairn.SnapshotInstance]
-	origins        *table[cairn.SnapshotOrigin]
-	rules          *table[cairn.AccessRule]
-	tasks          *table[cairn.Task] // the newest exclusive task of each share
-	running        *table[cairn.Task] // running tasks that are neither exclusive nor moves
-	addresses      *table[cairn.ServiceAddress]
-	groups         *table[cairn.Group]
-	groupSnapshots *table[cairn.GroupSnapshot]
-	moves          *table[cairn.Move]
-	failures       *table[cairn.LoopFailure]
-	groupTypes     *table[cairn.GroupType]
-	documents      *table[cairn.Document]
-	mirrorSets     *table[cairn.MirrorSet]
+	shares         table[cairn.Share]
+	replicas       table[cairn.Replica]
+	snapshots      table[cairn.Snapshot]
+	instances      table[cairn.SnapshotInstance]
+	origins        table[cairn.SnapshotOrigin]
+	rules          table[cairn.AccessRule]
+	tasks          table[cairn.Task] // the newest exclusive task of each share
+	running        table[cairn.Task] // running tasks that are neither exclusive nor moves
+	addresses      table[cairn.ServiceAddress]
+	groups         table[cairn.Group]
+	groupSnapshots table[cairn.GroupSnapshot]
+	moves          table[cairn.Move]
+	failures       table[cairn.LoopFailure]
+	groupTypes     table[cairn.GroupType]
+	documents      table[cairn.Document]
+	mirrorSets     table[cairn.MirrorSet]
 }
 
 // historyTables holds the tables of events, past requests and ended tasks.
 type historyTables struct {
-	events   *table[cairn.Event]
-	requests *table[request]
-	horizons *table[horizon]
-	ended    *table[cairn.Task]
+	events   table[cairn.Event]
+	requests table[request]
+	horizons table[horizon]
+	ended    table[cairn.Task]
 }
 
 // provision records the bytes provisioned on a pool. It is separate from the pool's row, which the
@@ -110,7 +108,7 @@ type provision struct {
 	Binned int64 `since:"3"`
 }
 
-// The numbers of each table's indexes, in the order of the arguments to newTable. Each part of an
+// The numbers of each table's indexes, in the order of the arguments to indexedBy. Each part of an
 // index key ends with a zero byte, which no name or identifier contains, so a prefix never matches
 // half a part.
 const (
@@ -165,7 +163,7 @@ func newView() *View {
 	return &View{
 		clusterTables: clusterTables{
 			clusters:    newTable(TableCluster, func(*cairn.Cluster) string { return "cluster" }),
-			nodes:       newTable(TableNodes, func(n *cairn.Node) string { return string(n.ID) }, func(n *cairn.Node) string { return n.Name + "\x00" }, nodeVersionIndexKey),
+			nodes:       newTable(TableNodes, func(n *cairn.Node) string { return string(n.ID) }, indexedBy(func(n *cairn.Node) string { return n.Name + "\x00" }, nodeVersionIndexKey)),
 			pools:       newTable(TablePools, func(p *cairn.Pool) string { return string(p.ID) }),
 			provisioned: newTable(TableProvisioned, func(p *provision) string { return string(p.Pool) }),
 			types:       newTypeTable(),
@@ -188,22 +186,22 @@ func newView() *View {
 func newHistoryTables() historyTables {
 	project := func(e *cairn.Event) string { return ownerKey(e.Project) }
 	return historyTables{
-		events: newTable(TableEvents, func(e *cairn.Event) string { return sortableNumberKey(e.Seq) }, project).withRowCountsByKey(project),
-		requests: newTable(TableRequests, func(r *request) string { return r.Token },
+		events: newTable(TableEvents, func(e *cairn.Event) string { return sortableNumberKey(e.Seq) }, indexedBy(project), rowCountsByKey(project)),
+		requests: newTable(TableRequests, func(r *request) string { return r.Token }, indexedBy(
 			func(r *request) string { return sortableNumberKey(r.Seq) },
-			func(r *request) string { return ownerKey(r.Actor) + sortableNumberKey(r.Seq) }).
-			withRowCountsByKey(func(r *request) string { return ownerKey(r.Actor) }),
-		ended: newTable(TableEndedTasks, taskID,
+			func(r *request) string { return ownerKey(r.Actor) + sortableNumberKey(r.Seq) }),
+			rowCountsByKey(func(r *request) string { return ownerKey(r.Actor) })),
+		ended: newTable(TableEndedTasks, taskID, indexedBy(
 			func(t *cairn.Task) string { return ownerKey(t.Project) + sortableNumberKey(uint64(t.EndedAt)) },
-			func(t *cairn.Task) string { return sortableNumberKey(uint64(t.EndedAt)) }).
-			withRowCountsByKey(func(t *cairn.Task) string { return ownerKey(t.Project) }),
-		horizons: newTable(TableHorizons, func(h *horizon) string { return ownerKey(h.Project) }, func(h *horizon) string { return sortableNumberKey(h.Seq) }),
+			func(t *cairn.Task) string { return sortableNumberKey(uint64(t.EndedAt)) }),
+			rowCountsByKey(func(t *cairn.Task) string { return ownerKey(t.Project) })),
+		horizons: newTable(TableHorizons, func(h *horizon) string { return ownerKey(h.Project) }, indexedBy(func(h *horizon) string { return sortableNumberKey(h.Seq) })),
 	}
 }
 
 func newShareTables() shareTables {
 	return shareTables{
-		shares: newTable(TableShares, func(s *cairn.Share) string { return string(s.ID) },
+		shares: newTable(TableShares, func(s *cairn.Share) string { return string(s.ID) }, indexedBy(
 			func(s *cairn.Share) string {
 				if s.Bin.Closed {
 					return ""
@@ -234,67 +232,67 @@ func newShareTables() shareTables {
 				}
 				return string(s.ID)
 			},
-			func(s *cairn.Share) string { return shareIndexKeyIfFaulty(s.Fault, s.ID) }, shareNameKeyIfPublished, serverIndexKey).
-			withTaskOwner(func(r *cairn.Share) string { return string(r.ID) }).
-			withCharges(chargesAffectedByShare).
-			withProjectAccounting(func(r *cairn.Share) cairn.ProjectID { return r.Project }, func(r *cairn.Share) int {
+			func(s *cairn.Share) string { return shareIndexKeyIfFaulty(s.Fault, s.ID) }, shareNameKeyIfPublished, serverIndexKey),
+			taskOwnerKey(func(r *cairn.Share) string { return string(r.ID) }),
+			ledgerCharges(chargesAffectedByShare),
+			projectAccounting(func(r *cairn.Share) cairn.ProjectID { return r.Project }, func(r *cairn.Share) int {
 				return metadataBytes(r.Name, r.DisplayName, r.Description, r.Metadata, r.Annotations)
-			}),
-		replicas: newTable(TableReplicas, func(r *cairn.Replica) string { return string(r.ID) },
+			})),
+		replicas: newTable(TableReplicas, func(r *cairn.Replica) string { return string(r.ID) }, indexedBy(
 			func(r *cairn.Replica) string { return string(r.Share) + "\x00" },
-			func(r *cairn.Replica) string { return string(r.Pool) + "\x00" }, shareIndexKeyIfOutOfSync).
-			withTaskOwner(func(r *cairn.Replica) string { return string(r.Share) }).
-			withCharges(chargesAffectedByReplica).
-			withRowCountsByKey(func(r *cairn.Replica) string { return string(r.Role) + "\x00" + string(r.Pool) + "\x00" }),
-		snapshots: newTable(TableSnapshots, func(s *cairn.Snapshot) string { return string(s.ID) },
+			func(r *cairn.Replica) string { return string(r.Pool) + "\x00" }, shareIndexKeyIfOutOfSync),
+			taskOwnerKey(func(r *cairn.Replica) string { return string(r.Share) }),
+			ledgerCharges(chargesAffectedByReplica),
+			rowCountsByKey(func(r *cairn.Replica) string { return string(r.Role) + "\x00" + string(r.Pool) + "\x00" })),
+		snapshots: newTable(TableSnapshots, func(s *cairn.Snapshot) string { return string(s.ID) }, indexedBy(
 			func(s *cairn.Snapshot) string { return string(s.Share) + "\x00" + sortableNumberKey(s.Order) },
 			func(s *cairn.Snapshot) string {
 				return string(s.Project) + "\x00" + string(s.Share) + "\x00" + s.Name + "\x00"
 			},
-			func(s *cairn.Snapshot) string { return shareIndexKeyIfFaulty(s.Fault, s.Share) }, shareIndexKeyIfDiverged).
-			withTaskOwner(func(r *cairn.Snapshot) string { return string(r.Share) }).
-			withCharges(chargesAffectedBySnapshot).
-			withProjectAccounting(func(r *cairn.Snapshot) cairn.ProjectID { return r.Project }, func(r *cairn.Snapshot) int {
+			func(s *cairn.Snapshot) string { return shareIndexKeyIfFaulty(s.Fault, s.Share) }, shareIndexKeyIfDiverged),
+			taskOwnerKey(func(r *cairn.Snapshot) string { return string(r.Share) }),
+			ledgerCharges(chargesAffectedBySnapshot),
+			projectAccounting(func(r *cairn.Snapshot) cairn.ProjectID { return r.Project }, func(r *cairn.Snapshot) int {
 				return metadataBytes(r.Name, r.DisplayName, r.Description, r.Metadata, r.Annotations)
-			}),
-		instances: newTable(TableInstances, func(i *cairn.SnapshotInstance) string { return instanceKey(i.Snapshot, i.Replica) },
-			func(i *cairn.SnapshotInstance) string { return string(i.Replica) + "\x00" }, replicaIndexKeyUnlessPlain),
+			})),
+		instances: newTable(TableInstances, func(i *cairn.SnapshotInstance) string { return instanceKey(i.Snapshot, i.Replica) }, indexedBy(
+			func(i *cairn.SnapshotInstance) string { return string(i.Replica) + "\x00" }, replicaIndexKeyUnlessPlain)),
 		origins: newTable(TableOrigins, func(o *cairn.SnapshotOrigin) string { return string(o.Snapshot) }),
-		rules: newTable(TableRules, func(r *cairn.AccessRule) string { return string(r.ID) },
+		rules: newTable(TableRules, func(r *cairn.AccessRule) string { return string(r.ID) }, indexedBy(
 			func(r *cairn.AccessRule) string {
 				return ruleTargetKey(r.Share, r.Snapshot) + string(r.Kind) + "\x00" + r.Who + "\x00"
 			},
-			indexOnlyRulesWithLogin(loginWithoutSuffix), indexOnlyRulesWithLogin(lowercaseLogin), indexOnlyRulesWithLogin(loginUIDIndexKey), ruleIndexKeyUnlessActive).
-			withTaskOwner(func(r *cairn.AccessRule) string { return string(r.Share) }).
-			withProjectAccounting(func(r *cairn.AccessRule) cairn.ProjectID { return r.Project }, func(r *cairn.AccessRule) int {
+			indexOnlyRulesWithLogin(loginWithoutSuffix), indexOnlyRulesWithLogin(lowercaseLogin), indexOnlyRulesWithLogin(loginUIDIndexKey), ruleIndexKeyUnlessActive),
+			taskOwnerKey(func(r *cairn.AccessRule) string { return string(r.Share) }),
+			projectAccounting(func(r *cairn.AccessRule) cairn.ProjectID { return r.Project }, func(r *cairn.AccessRule) int {
 				return len(r.Who) + len(r.Initiator) + pairBytes(r.Metadata) + pairBytes(r.Annotations)
-			}),
-		tasks: newTable(TableTasks, func(t *cairn.Task) string { return string(t.Share) },
+			})),
+		tasks: newTable(TableTasks, func(t *cairn.Task) string { return string(t.Share) }, indexedBy(
 			func(t *cairn.Task) string { return string(t.Project) + "\x00" + string(t.Share) + "\x00" },
-			func(t *cairn.Task) string { return ownerKey(t.ID) }, parentTaskIndexKey),
-		running: newTable(TableRunningTasks, taskID, runningTaskKey, parentTaskIndexKey),
-		addresses: newTable(TableAddresses, func(a *cairn.ServiceAddress) string { return string(a.Share) },
-			func(a *cairn.ServiceAddress) string { return addressKey(a.Address) }),
+			func(t *cairn.Task) string { return ownerKey(t.ID) }, parentTaskIndexKey)),
+		running: newTable(TableRunningTasks, taskID, indexedBy(runningTaskKey, parentTaskIndexKey)),
+		addresses: newTable(TableAddresses, func(a *cairn.ServiceAddress) string { return string(a.Share) }, indexedBy(
+			func(a *cairn.ServiceAddress) string { return addressKey(a.Address) })),
 		mirrorSets: newTable(TableMirrorSets, func(s *cairn.MirrorSet) string { return string(s.Share) }),
-		groups: newTable(TableGroups, func(g *cairn.Group) string { return string(g.ID) },
-			func(g *cairn.Group) string { return string(g.Project) + "\x00" + g.Name + "\x00" }).
-			withOwnCharge(func(v *View) *table[cairn.Group] { return v.groups }, chargeOfGroup).
-			withProjectAccounting(func(r *cairn.Group) cairn.ProjectID { return r.Project }, func(r *cairn.Group) int {
+		groups: newTable(TableGroups, func(g *cairn.Group) string { return string(g.ID) }, indexedBy(
+			func(g *cairn.Group) string { return string(g.Project) + "\x00" + g.Name + "\x00" }),
+			ownCharge(func(v *View) table[cairn.Group] { return v.groups }, chargeOfGroup),
+			projectAccounting(func(r *cairn.Group) cairn.ProjectID { return r.Project }, func(r *cairn.Group) int {
 				return metadataBytes(r.Name, r.DisplayName, r.Description, r.Metadata, r.Annotations)
-			}),
-		groupSnapshots: newTable(TableGroupSnapshots, func(s *cairn.GroupSnapshot) string { return string(s.ID) },
-			func(s *cairn.GroupSnapshot) string { return string(s.Group) + "\x00" }).
-			withTaskOwner(func(r *cairn.GroupSnapshot) string { return string(r.ID) }).
-			withOwnCharge(func(v *View) *table[cairn.GroupSnapshot] { return v.groupSnapshots }, chargeOfGroupSnapshot).
-			withProjectAccounting(func(r *cairn.GroupSnapshot) cairn.ProjectID { return r.Project }, func(r *cairn.GroupSnapshot) int {
+			})),
+		groupSnapshots: newTable(TableGroupSnapshots, func(s *cairn.GroupSnapshot) string { return string(s.ID) }, indexedBy(
+			func(s *cairn.GroupSnapshot) string { return string(s.Group) + "\x00" }),
+			taskOwnerKey(func(r *cairn.GroupSnapshot) string { return string(r.ID) }),
+			ownCharge(func(v *View) table[cairn.GroupSnapshot] { return v.groupSnapshots }, chargeOfGroupSnapshot),
+			projectAccounting(func(r *cairn.GroupSnapshot) cairn.ProjectID { return r.Project }, func(r *cairn.GroupSnapshot) int {
 				return metadataBytes(r.Name, r.DisplayName, r.Description, r.Metadata, r.Annotations)
-			}),
+			})),
 		groupTypes: newGroupTypeTable(),
-		moves: newTable(TableMoves, func(m *cairn.Move) string { return string(m.Share) },
+		moves: newTable(TableMoves, func(m *cairn.Move) string { return string(m.Share) }, indexedBy(
 			func(m *cairn.Move) string { return string(m.Project) + "\x00" + string(m.Share) + "\x00" },
-			func(m *cairn.Move) string { return ownerKey(m.ID) }).withCharges(chargesAffectedByMove),
-		failures: newTable(TableFailures, func(f *cairn.LoopFailure) string { return loopFailureKey(f.Node, f.ID) },
-			func(f *cairn.LoopFailure) string { return f.Owner + "\x00" }),
+			func(m *cairn.Move) string { return ownerKey(m.ID) }), ledgerCharges(chargesAffectedByMove)),
+		failures: newTable(TableFailures, func(f *cairn.LoopFailure) string { return loopFailureKey(f.Node, f.ID) }, indexedBy(
+			func(f *cairn.LoopFailure) string { return f.Owner + "\x00" })),
 		documents: newDocumentTable(),
 	}
 }
@@ -356,26 +354,18 @@ func parseNumberKey(key string) (n uint64) {
 	return n
 }
 
-// anyTable is the type-independent interface of a table that digests and snapshots use.
-type anyTable interface {
-	tableName() Table
-	len() int
-	// encodedRows yields the key and bytes of every row, in key order. Both are valid only until
-	// the next row.
-	encodedRows() iter.Seq2[[]byte, []byte]
-	newLoader() loader
-}
-
 // tables returns all tables in the order in which snapshots store them.
-func (v *View) tables() []anyTable {
-	return []anyTable{
-		v.clusters, v.nodes, v.pools, v.provisioned, v.types, v.quotas, v.limits, v.usage, v.users, v.tokens, v.apiTokens, v.grants,
-		v.shares, v.replicas, v.snapshots, v.instances, v.rules, v.tasks, v.origins, v.addresses, v.groups, v.groupSnapshots, v.moves, v.failures, v.documents,
-		v.events, v.requests, v.horizons, v.running, v.ended,
-		v.groupTypes,
-		v.projects, v.revocations, v.tombstones,
-		v.segmentRanges, v.segments, v.networks, v.securityServices, v.servers,
-		v.mirrorSets,
+func (v *View) tables() []*rawTable {
+	return []*rawTable{
+		v.clusters.raw, v.nodes.raw, v.pools.raw, v.provisioned.raw, v.types.raw, v.quotas.raw, v.limits.raw,
+		v.usage.raw, v.users.raw, v.tokens.raw, v.apiTokens.raw, v.grants.raw,
+		v.shares.raw, v.replicas.raw, v.snapshots.raw, v.instances.raw, v.rules.raw, v.tasks.raw, v.origins.raw,
+		v.addresses.raw, v.groups.raw, v.groupSnapshots.raw, v.moves.raw, v.failures.raw, v.documents.raw,
+		v.events.raw, v.requests.raw, v.horizons.raw, v.running.raw, v.ended.raw,
+		v.groupTypes.raw,
+		v.projects.raw, v.revocations.raw, v.tombstones.raw,
+		v.segmentRanges.raw, v.segments.raw, v.networks.raw, v.securityServices.raw, v.servers.raw,
+		v.mirrorSets.raw,
 	}
 }
 
@@ -385,16 +375,18 @@ func (v *View) clone(mode cloneMode) *View {
 	return &View{
 		index: v.index, digest: v.digest, ledger: v.ledger.clone(),
 		clusterTables: clusterTables{
-			v.clusters.clone(mode), v.nodes.clone(mode), v.pools.clone(mode), v.provisioned.clone(mode), v.types.clone(mode), v.quotas.clone(mode), v.limits.clone(mode),
-			v.usage.clone(mode), v.users.clone(mode), v.tokens.clone(mode), v.apiTokens.clone(mode), v.grants.clone(mode),
+			cloneTable(v.clusters, mode), cloneTable(v.nodes, mode), cloneTable(v.pools, mode), cloneTable(v.provisioned, mode),
+			cloneTable(v.types, mode), cloneTable(v.quotas, mode), cloneTable(v.limits, mode),
+			cloneTable(v.usage, mode), cloneTable(v.users, mode), cloneTable(v.tokens, mode), cloneTable(v.apiTokens, mode), cloneTable(v.grants, mode),
 		},
 		shareTables: shareTables{
-			v.shares.clone(mode), v.replicas.clone(mode), v.snapshots.clone(mode), v.instances.clone(mode), v.origins.clone(mode), v.rules.clone(mode), v.tasks.clone(mode), v.running.clone(mode),
-			v.addresses.clone(mode), v.groups.clone(mode), v.groupSnapshots.clone(mode), v.moves.clone(mode), v.failures.clone(mode),
-			v.groupTypes.clone(mode), v.documents.clone(mode), v.mirrorSets.clone(mode),
+			cloneTable(v.shares, mode), cloneTable(v.replicas, mode), cloneTable(v.snapshots, mode), cloneTable(v.instances, mode),
+			cloneTable(v.origins, mode), cloneTable(v.rules, mode), cloneTable(v.tasks, mode), cloneTable(v.running, mode),
+			cloneTable(v.addresses, mode), cloneTable(v.groups, mode), cloneTable(v.groupSnapshots, mode),
+			cloneTable(v.moves, mode), cloneTable(v.failures, mode), cloneTable(v.groupTypes, mode), cloneTable(v.documents, mode), cloneTable(v.mirrorSets, mode),
 		},
-		historyTables: historyTables{v.events.clone(mode), v.requests.clone(mode), v.horizons.clone(mode), v.ended.clone(mode)},
-		accountTables: accountTables{v.projects.clone(mode), v.revocations.clone(mode), v.tombstones.clone(mode)},
+		historyTables: historyTables{cloneTable(v.events, mode), cloneTable(v.requests, mode), cloneTable(v.horizons, mode), cloneTable(v.ended, mode)},
+		accountTables: accountTables{cloneTable(v.projects, mode), cloneTable(v.revocations, mode), cloneTable(v.tombstones, mode)},
 		networkTables: v.networkTables.clone(mode),
 	}
 }

@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"reflect"
 	"runtime"
 	"slices"
 	"strings"
@@ -10,17 +11,10 @@ import (
 	"github.com/cairn-storage/cairn/fsm/packed"
 )
 
-// loader fills an empty table with the rows of a state snapshot.
-type loader interface {
-	// addRows accepts the next encoded rows. It may process them asynchronously.
-	addRows(rows [][]byte) error
-	// finish returns the digest of all rows and starts to build the indexes in the background.
-	finish(indexing *sync.WaitGroup) (digest uint64, err error)
-}
-
-// tableLoader decodes batches of rows in parallel and inserts them into the table in order.
-type tableLoader[R any] struct {
-	*table[R]
+// tableLoader fills an empty table with the rows of a state snapshot. It decodes batches of rows in
+// parallel and inserts them in order.
+type tableLoader struct {
+	*rawTable
 	pending []chan batch // batches that are being decoded, oldest first
 	// last is the highest primary key inserted so far, and digest covers the inserted rows.
 	last     string
@@ -44,26 +38,27 @@ type unpackedIndexEntry struct {
 	primary int
 }
 
-func (t *table[R]) newLoader() loader {
-	return &tableLoader[R]{table: t, unsorted: make([][][]unpackedIndexEntry, len(t.indexes))}
+func (t *rawTable) newLoader() *tableLoader {
+	return &tableLoader{rawTable: t, unsorted: make([][][]unpackedIndexEntry, len(t.indexes))}
 }
 
-func (l *tableLoader[R]) addRows(rows [][]byte) error {
+// addRows accepts the next encoded rows. It may process them asynchronously.
+func (l *tableLoader) addRows(rows [][]byte) error {
 	done := make(chan batch, 1)
 	go func() { done <- l.decodeBatch(rows) }()
 	l.pending = append(l.pending, done)
 	return l.insertBatches(2 * runtime.GOMAXPROCS(0))
 }
 
-func (s *schema[R]) decodeBatch(rows [][]byte) batch {
+func (s *schema) decodeBatch(rows [][]byte) batch {
 	b := batch{entries: make([]packed.Entry, len(rows)), indexed: make([][]unpackedIndexEntry, len(s.indexKeys)), counts: make(map[string]count)}
-	var row, zero R
+	row := s.newRow().row
 	for i, data := range rows {
-		row = zero
-		if b.err = s.decode(data, &row); b.err != nil {
+		reflect.ValueOf(row).Elem().SetZero()
+		if b.err = s.decode(data, row); b.err != nil {
 			break
 		}
-		key := s.key(&row)
+		key := s.key(row)
 		if i == 0 {
 			b.first = key
 		} else if b.err = checkKeyOrder(b.last, key); b.err != nil {
@@ -72,12 +67,12 @@ func (s *schema[R]) decodeBatch(rows [][]byte) batch {
 		b.last, b.entries[i] = key, packed.Pack(key, data)
 		b.digest ^= rowHash(s.name, []byte(key), data)
 		for n, keyIn := range s.indexKeys {
-			if in := keyIn(&row); in != "" {
+			if in := keyIn(row); in != "" {
 				b.indexed[n] = append(b.indexed[n], unpackedIndexEntry{indexKey(in, key), len(key)})
 			}
 		}
 		if s.tallyKey != nil {
-			c := s.tallyContribution(&row)
+			c := s.tallyContribution(row)
 			b.counts[c.key] = b.counts[c.key].plus(c)
 		}
 	}
@@ -92,7 +87,7 @@ func checkKeyOrder(before, key string) error {
 }
 
 // insertBatches inserts decoded batches into the table until at most maxPending remain.
-func (l *tableLoader[R]) insertBatches(maxPending int) error {
+func (l *tableLoader) insertBatches(maxPending int) error {
 	for ; len(l.pending) > maxPending; l.pending = l.pending[1:] {
 		b := <-l.pending[0]
 		if b.err == nil && l.len() > 0 {
@@ -113,7 +108,8 @@ func (l *tableLoader[R]) insertBatches(maxPending int) error {
 	return nil
 }
 
-func (l *tableLoader[R]) finish(indexing *sync.WaitGroup) (uint64, error) {
+// finish returns the digest of all rows and starts to build the indexes in the background.
+func (l *tableLoader) finish(indexing *sync.WaitGroup) (uint64, error) {
 	if err := l.insertBatches(0); err != nil {
 		return 0, err
 	}

@@ -10,7 +10,7 @@ import (
 // that it has ended. Such a task would mean that a command changed a row without re-evaluating the
 // tasks that depend on it.
 func checkNoFinishedTaskIsRunning(t rapid.TB, v *View) {
-	for task := range v.running.scan("") {
+	for task := range scanRows(v.running, "") {
 		if o := v.deriveTaskState(task); o.state != cairn.TaskRunning {
 			t.Fatalf("task %+v is recorded as running, but its rows show %+v", task, o)
 		}

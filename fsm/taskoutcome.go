@@ -26,9 +26,9 @@ func (tx *Tx) endFinishedTasks() {
 		owners := slices.Compact(slices.Sorted(slices.Values(tx.touched)))
 		tx.touched = nil
 		for _, owner := range owners {
-			for _, task := range slices.Collect(tx.running.scanIndex(runningByOwner, ownerKey(owner))) {
+			for _, task := range slices.Collect(scanIndex(tx.running, runningByOwner, ownerKey(owner))) {
 				// Skip a task that has just ended together with its subtask.
-				if tx.running.get(taskID(task)) != nil {
+				if getRow(tx.running, taskID(task)) != nil {
 					tx.endTaskIfFinished(task)
 				}
 			}
@@ -55,7 +55,7 @@ func (tx *Tx) endTaskIfFinished(task *cairn.Task) {
 // be derived from the rows later.
 func (tx *Tx) failSnapshotTask(snap *cairn.Snapshot, code cairn.FaultCode, message string) {
 	key := runningTaskKey(&cairn.Task{Kind: cairn.TaskSnapshot, Share: snap.Share, Subject: string(snap.ID)})
-	if task := firstRow(tx.running.scanIndex(runningByOwner, key)); task != nil {
+	if task := firstRow(scanIndex(tx.running, runningByOwner, key)); task != nil {
 		tx.endTask(task, cairn.TaskFailed, cairn.Fault{Code: code, Message: message, At: tx.meta.At})
 	}
 }

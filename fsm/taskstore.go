@@ -82,10 +82,10 @@ func convertMoveToTask(m *cairn.Move) *cairn.Task {
 
 // TaskByID returns the task, or nil if it is unknown or has expired.
 func (v *View) TaskByID(id cairn.TaskID) *cairn.Task {
-	if task := cmp.Or(v.running.get(string(id)), v.ended.get(string(id))); task != nil {
+	if task := cmp.Or(getRow(v.running, string(id)), getRow(v.ended, string(id))); task != nil {
 		return task
 	}
-	return cmp.Or(firstRow(v.tasks.scanIndex(tasksByID, ownerKey(id))), convertMoveToTask(firstRow(v.moves.scanIndex(movesByID, ownerKey(id)))))
+	return cmp.Or(firstRow(scanIndex(v.tasks, tasksByID, ownerKey(id))), convertMoveToTask(firstRow(scanIndex(v.moves, movesByID, ownerKey(id)))))
 }
 
 // RunningTasks yields the running tasks of a project, or of all projects if it is "", in no
@@ -102,7 +102,7 @@ func (v *View) RunningTasks(project cairn.ProjectID) iter.Seq[*cairn.Task] {
 				return
 			}
 		}
-		for task := range v.running.scan("") {
+		for task := range scanRows(v.running, "") {
 			if (project == "" || task.Project == project) && !yield(task) {
 				return
 			}
@@ -114,13 +114,13 @@ func (v *View) RunningTasks(project cairn.ProjectID) iter.Seq[*cairn.Task] {
 // nor a subject, such as a rebalance.
 func (v *View) RunningTasksOf(id cairn.ShareID) []*cairn.Task {
 	all := slices.DeleteFunc([]*cairn.Task{v.Task(id), convertMoveToTask(v.Move(id))}, func(t *cairn.Task) bool { return !t.Running() })
-	return slices.AppendSeq(all, v.running.scanIndex(runningByOwner, ownerKey(id)))
+	return slices.AppendSeq(all, scanIndex(v.running, runningByOwner, ownerKey(id)))
 }
 
 // EndedTasks yields the retained ended tasks of a project, or of all projects if it is "", ordered
 // by project and age.
 func (v *View) EndedTasks(project cairn.ProjectID) iter.Seq[*cairn.Task] {
-	return v.ended.scanIndex(endedByProject, projectPrefix(project))
+	return scanIndex(v.ended, endedByProject, projectPrefix(project))
 }
 
 // ClusterTasks returns the running tasks that belong to no project and, if ended is set, also the
@@ -130,14 +130,14 @@ func (v *View) ClusterTasks(ended bool) (tasks []*cairn.Task) {
 		tasks = append(tasks, r.Task)
 	}
 	if ended {
-		tasks = slices.AppendSeq(tasks, v.ended.scanIndex(endedByProject, ownerKey("")))
+		tasks = slices.AppendSeq(tasks, scanIndex(v.ended, endedByProject, ownerKey("")))
 	}
 	return tasks
 }
 
 // runningSubtask returns one of the running subtasks of a task, or nil.
 func (v *View) runningSubtask(parent cairn.TaskID) *cairn.Task {
-	return cmp.Or(firstRow(v.tasks.scanIndex(tasksByParent, ownerKey(parent))), firstRow(v.running.scanIndex(runningByParent, ownerKey(parent))))
+	return cmp.Or(firstRow(scanIndex(v.tasks, tasksByParent, ownerKey(parent))), firstRow(scanIndex(v.running, runningByParent, ownerKey(parent))))
 }
 
 // startTask records a new task. s is nil if the task belongs to no share. The caller must have
@@ -231,7 +231,7 @@ func (tx *Tx) recordEndedTask(task *cairn.Task) {
 	if old := rowToEvict(tx.ended, retention{tasksKept, maxEndedTasks}, endedByProject, task, age); old != nil {
 		removeRow(tx, tx.ended, taskID(old))
 	}
-	switch parent := tx.running.get(string(task.Parent)); {
+	switch parent := getRow(tx.running, string(task.Parent)); {
 	case parent == nil || isRunByNodeReconciler(parent):
 	case task.State != cairn.TaskSucceeded:
 		tx.endTask(parent, task.State, tx.subtaskFault(task))
@@ -252,7 +252,7 @@ func (v *View) subtaskFault(part *cairn.Task) cairn.Fault {
 // expireTasks removes up to limit tasks that ended more than TaskRetention before the command.
 func (tx *Tx) expireTasks(limit int) {
 	for range limit {
-		endedAt, id := tx.ended.indexes[endedByAge].first()
+		endedAt, id := tx.ended.raw.indexes[endedByAge].first()
 		if id == "" || tx.meta.At-int64(parseNumberKey(endedAt)) <= int64(TaskRetention) {
 			return
 		}
@@ -263,14 +263,14 @@ func (tx *Tx) expireTasks(limit int) {
 // moveTasksToNewProject moves a share's running tasks, and its newest exclusive task and move, to
 // the share's new project. Earlier tasks stay with the project that requested them.
 func (tx *Tx) moveTasksToNewProject(s *cairn.Share) {
-	for _, old := range slices.Collect(tx.running.scanIndex(runningByOwner, ownerKey(s.ID))) {
+	for _, old := range slices.Collect(scanIndex(tx.running, runningByOwner, ownerKey(s.ID))) {
 		row := *old
 		row.Project = s.Project
 		tx.updateTask(&row)
 	}
 	for _, latest := range []*cairn.Task{tx.Task(s.ID), tx.Move(s.ID).Task()} {
-		if latest != nil && tx.ended.get(taskID(latest)) != nil {
-			row := *tx.ended.get(taskID(latest))
+		if latest != nil && getRow(tx.ended, taskID(latest)) != nil {
+			row := *getRow(tx.ended, taskID(latest))
 			row.Project = s.Project
 			tx.recordEndedTask(&row)
 		}

@@ -70,8 +70,8 @@ func TestRequestTasksEndInExpectedState(t *testing.T) {
 func TestRepeatedRequestsAddNoTasks(t *testing.T) {
 	m := newThreeNodeMachine(t)
 	first := tryApply(t, m, Meta{Token: "k", Task: "first"}, newCreateShareCommand("x", 1<<30))
-	if joined := applyRequest(t, m, newCreateShareCommand("x", 1<<30)); first.Task != "first" || joined != "first" || m.View().running.len() != 1 {
-		t.Errorf("tasks %q and %q, %d rows", first.Task, joined, m.View().running.len())
+	if joined := applyRequest(t, m, newCreateShareCommand("x", 1<<30)); first.Task != "first" || joined != "first" || m.View().running.raw.len() != 1 {
+		t.Errorf("tasks %q and %q, %d rows", first.Task, joined, m.View().running.raw.len())
 	}
 	batch := func(other int) Result {
 		c := &CreateShares{Shares: make([]CreateFromSnapshot, 2)}
@@ -97,7 +97,7 @@ func TestTasksAreNotStoredUntilAllNodesUpgrade(t *testing.T) {
 	applyRequest(t, m, &SetSize{ID: "s1", Kind: cairn.TaskExtend, Size: 2 << 30, Task: "early"})
 	convergeAllReplicas(t, m)
 	applyRequest(t, m, &SetSize{ID: "s1", Kind: cairn.TaskExtend, Size: 3 << 30, Task: "late"})
-	if v := m.View(); v.running.len()+v.ended.len() > 0 || (Meta{Task: "t"}).KnownTo(TasksVersion-1).Task != "" {
+	if v := m.View(); v.running.raw.len()+v.ended.raw.len() > 0 || (Meta{Task: "t"}).KnownTo(TasksVersion-1).Task != "" {
 		t.Fatal("an older node would get rows or fields that it does not know")
 	}
 	mustApply(t, m, &RegisterNode{Node: cairn.Node{ID: "n1", Name: "n1", Address: "a", CommandVersion: CurrentVersion}})

@@ -46,24 +46,26 @@ type Change struct {
 }
 
 // putRow writes the current value of row to the table. Writing an identical row is a no-op.
-func putRow[R any](tx *Tx, t *table[R], row *R) {
+func putRow[R any](tx *Tx, t table[R], row *R) { tx.writeRow(t.raw, row) }
+
+func (tx *Tx) writeRow(t *rawTable, row anyRow) {
 	key := t.key(row)
 	*tx.scratch = t.layout.appendEncoded((*tx.scratch)[:0], reflect.ValueOf(row).Elem())
-	writeEntry(tx, t, key, packed.Pack(key, *tx.scratch), row)
+	tx.writeEntry(t, key, packed.Pack(key, *tx.scratch), row)
 }
 
 // removeRow deletes the row with the key, if it exists.
-func removeRow[R any](tx *Tx, t *table[R], key string) { writeEntry(tx, t, key, "", nil) }
+func removeRow[R any](tx *Tx, t table[R], key string) { tx.writeEntry(t.raw, key, "", nil) }
 
 // writeEntry replaces a table entry, updates the digest, and records the change and how to undo it.
-func writeEntry[R any](tx *Tx, t *table[R], key string, next packed.Entry, row *R) {
-	old, digest := replaceEntryAndCharges(tx, t, key, next, row), tx.digest
+func (tx *Tx) writeEntry(t *rawTable, key string, next packed.Entry, row anyRow) {
+	old, digest := tx.replaceEntryAndCharges(t, key, next, row), tx.digest
 	if old == next {
 		return
 	}
-	if hasTasks, hasMirrors := tx.running.len() > 0, t.name == TableReplicas && tx.mirrorSets.len() > 0; t.owner != nil && (hasTasks || hasMirrors) {
+	if hasTasks, hasMirrors := tx.running.raw.len() > 0, t.name == TableReplicas && tx.mirrorSets.raw.len() > 0; t.owner != nil && (hasTasks || hasMirrors) {
 		if row == nil {
-			row = &t.decodeEntry(old).row
+			row = t.decodeEntry(old).row
 		}
 		if hasTasks {
 			tx.markTasksDirty(t.owner(row))
@@ -81,9 +83,9 @@ func writeEntry[R any](tx *Tx, t *table[R], key string, next packed.Entry, row *
 	// Copy the entry, or a command that writes many rows would keep a page alive for each.
 	old = packed.Entry(strings.Clone(string(old)))
 	tx.undo = append(tx.undo, func() {
-		var row *R
+		var row anyRow
 		if old != "" {
-			row = &t.decodeEntry(old).row
+			row = t.decodeEntry(old).row
 		}
 		t.replaceEntry(key, old, row)
 		tx.digest = digest
@@ -112,7 +114,7 @@ func (tx *Tx) notifyReplicaReconcilers(id cairn.ShareID) {
 // recorded result instead.
 func (tx *Tx) runCommand(c Command) Result {
 	result := Result{Index: tx.index}
-	if done := tx.requests.get(tx.meta.Token); done != nil {
+	if done := getRow(tx.requests, tx.meta.Token); done != nil {
 		if result.Err = done.checkIsRetry(tx.meta, c); result.Err == nil {
 			result.ID, result.Task, result.Replayed = done.ID, done.Task, true
 		}

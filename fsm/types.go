@@ -22,15 +22,15 @@ const (
 	maxTypeProjects    = 4096
 )
 
-func newTypeTable() *table[cairn.ShareType] {
-	return newTable(TableTypes, func(t *cairn.ShareType) string { return t.Name },
+func newTypeTable() table[cairn.ShareType] {
+	return newTable(TableTypes, func(t *cairn.ShareType) string { return t.Name }, indexedBy(
 		func(t *cairn.ShareType) string { return ownerKey(t.ID()) },
 		func(t *cairn.ShareType) string {
 			if t.Retired {
 				return ""
 			}
 			return typeLabelKey(t.Format, t.Label())
-		})
+		}))
 }
 
 func typeLabelKey(format cairn.Format, label string) string {
@@ -39,7 +39,7 @@ func typeLabelKey(format cairn.Format, label string) string {
 
 // TypeByID returns the type with the ID, or nil if new shares cannot use it.
 func (v *View) TypeByID(id cairn.TypeID) *cairn.ShareType {
-	if t := firstRow(v.types.scanIndex(typesByID, ownerKey(id))); t != nil && !t.Retired && t.ID() == id {
+	if t := firstRow(scanIndex(v.types, typesByID, ownerKey(id))); t != nil && !t.Retired && t.ID() == id {
 		return t
 	}
 	return nil
@@ -47,7 +47,7 @@ func (v *View) TypeByID(id cairn.TypeID) *cairn.ShareType {
 
 // TypeByLabel returns the type of a format with that display name, or nil. See ShareType.Label.
 func (v *View) TypeByLabel(format cairn.Format, label string) *cairn.ShareType {
-	if t := firstRow(v.types.scanIndex(typesByLabel, typeLabelKey(format, label))); t != nil && t.Label() == label {
+	if t := firstRow(scanIndex(v.types, typesByLabel, typeLabelKey(format, label))); t != nil && t.Label() == label {
 		return t
 	}
 	return nil
@@ -302,7 +302,7 @@ func (tx *Tx) dropTypeIfUnused(name string) {
 	if t := tx.Type(name); t == nil || !t.Retired {
 		return
 	}
-	for s := range tx.shares.scan("") {
+	for s := range scanRows(tx.shares, "") {
 		if s.Type == name {
 			return
 		}

@@ -114,7 +114,7 @@ func (tx *Tx) checkShareAllowsSpecs(s *cairn.Share, old, row *cairn.ShareType) e
 
 // sharesOfType returns the shares that have the type, including those in the recycle bin.
 func (tx *Tx) sharesOfType(name string) (shares []*cairn.Share) {
-	for s := range tx.shares.scan("") {
+	for s := range scanRows(tx.shares, "") {
 		if s.Type == name {
 			shares = append(shares, s)
 		}
