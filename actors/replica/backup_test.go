@@ -132,10 +132,10 @@ func (h *scheduleFixture) checkBackups(hours ...int) error {
 	return err
 }
 
-// TestScheduledBackupSurvivesCrash crashes the process during an hour in which one scheduled backup
+// TestCrashSweepOfScheduledBackup crashes the process during an hour in which one scheduled backup
 // is created and another expires. Each retained hour must end up with one point-in-time backup, and
 // nothing may be left on the pool.
-func TestScheduledBackupSurvivesCrash(t *testing.T) {
+func TestCrashSweepOfScheduledBackup(t *testing.T) {
 	t.Parallel()
 	plan := &fsm.PlanBackups{Share: "s-a", Plan: cairn.BackupPlan{When: "1h", Keep: "2", Repository: "offsite"}}
 	before := t.TempDir() // This directory receives the repository's state after the first two hours.
@@ -166,9 +166,9 @@ func TestScheduledBackupSurvivesCrash(t *testing.T) {
 	sweepCrashPoints(t, points, 12, func(at int) error { _, err := play(at); return err })
 }
 
-// TestRequestedBackupSurvivesCrash crashes the process during a requested backup. The task must
+// TestCrashSweepOfRequestedBackup crashes the process during a requested backup. The task must
 // succeed and create exactly one backup.
-func TestRequestedBackupSurvivesCrash(t *testing.T) {
+func TestCrashSweepOfRequestedBackup(t *testing.T) {
 	t.Parallel()
 	play := func(at int) (points int, err error) {
 		h := newScheduleFixture(t)
@@ -192,10 +192,10 @@ func TestRequestedBackupSurvivesCrash(t *testing.T) {
 	sweepCrashPoints(t, points, 12, func(at int) error { _, err := play(at); return err })
 }
 
-// TestBackupRestoreSurvivesCrash crashes the process during a restore that uses extra space. The
+// TestCrashSweepOfBackupRestore crashes the process during a restore that uses extra space. The
 // share must end up exported with its final size and the backup's data, and without files from an
 // earlier attempt.
-func TestBackupRestoreSurvivesCrash(t *testing.T) {
+func TestCrashSweepOfBackupRestore(t *testing.T) {
 	t.Parallel()
 	repository, from := openTestRepository(t, t.TempDir()), t.TempDir()
 	mustSucceed(t, os.WriteFile(filepath.Join(from, "x"), []byte("saved"), 0o600))

@@ -18,11 +18,11 @@ import (
 	"github.com/cairn-storage/cairn/drivers/zfs"
 )
 
-// TestLabZFSSnapshotCopyCrashSweep runs a sample of TestSnapshotCopySurvivesCrash's crash points
+// TestLabZFSSnapshotCopyCrashSweep runs a sample of TestCrashSweepOfSnapshotCopy's crash points
 // between two real zpools.
 func TestLabZFSSnapshotCopyCrashSweep(t *testing.T) { sweepCopyCrashPoints(t, realZFSDisks(t), 96) }
 
-// TestLabCopyOfShare runs a sample of TestShareCopySurvivesCrash's crash points within a real
+// TestLabCopyOfShare runs a sample of TestCrashSweepOfShareCopy's crash points within a real
 // zpool, where a clone would pin the snapshot.
 func TestLabCopyOfShare(t *testing.T) {
 	open := realZFSDisks(t)

@@ -24,6 +24,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 	"github.com/cairn-storage/cairn/drivers/zfs"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/testshard"
 )
 
 // copyFleet is a fleet of two nodes with a share on the first. Tests create share "c" from its
@@ -138,16 +139,16 @@ func (c *copyFleet) verifyCopy(want string) error {
 	return nil
 }
 
-// TestSnapshotCopySurvivesCrash crashes either node at the steps of a copy. After a restart, the
+// TestCrashSweepOfSnapshotCopy crashes either node at the steps of a copy. After a restart, the
 // result must equal that of an undisturbed run. Deleting the copy and its snapshot must leave
 // nothing behind on either disk.
-func TestSnapshotCopySurvivesCrash(t *testing.T) {
+func TestCrashSweepOfSnapshotCopy(t *testing.T) {
 	t.Run("dir", func(t *testing.T) { t.Parallel(); sweepCopyCrashPoints(t, newDirDisks, 3) })
 	t.Run("zfs, simulated", func(t *testing.T) { t.Parallel(); sweepCopyCrashPoints(t, newSimulatedZFSDisks, 4) })
 }
 
-// TestBtrfsSnapshotCopySurvivesCrash runs TestSnapshotCopySurvivesCrash on real btrfs file systems.
-func TestBtrfsSnapshotCopySurvivesCrash(t *testing.T) {
+// TestCrashSweepOfBtrfsSnapshotCopy runs TestCrashSweepOfSnapshotCopy on real btrfs file systems.
+func TestCrashSweepOfBtrfsSnapshotCopy(t *testing.T) {
 	runInMountNamespace(t, func(t *testing.T) { sweepCopyCrashPoints(t, newBtrfsDisks, 4) })
 }
 
@@ -175,7 +176,7 @@ func sweepCopyCrashPoints(t *testing.T, disks func(*testing.T) *testDisks, sampl
 	for _, id := range slices.Sorted(maps.Keys(points)) {
 		n := points[id]
 		for at := 1; at <= n; at++ {
-			if random.IntN(every) != 0 {
+			if random.IntN(every) != 0 || !testshard.Get(t).Has(at) {
 				continue
 			}
 			c := newCopyFleet(t, disks(t))

@@ -14,10 +14,10 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// TestShareCopySurvivesCrash crashes the source's or the copy's node at the steps of a direct share
+// TestCrashSweepOfShareCopy crashes the source's or the copy's node at the steps of a direct share
 // copy. After a restart the copy must be complete, and the temporary source snapshot deleted.
 // Deleting both shares must empty all disks.
-func TestShareCopySurvivesCrash(t *testing.T) {
+func TestCrashSweepOfShareCopy(t *testing.T) {
 	linked := func(t *testing.T) *testDisks {
 		d := newSimulatedZFSDisks(t)
 		d.caps = append(slices.Clone(d.caps), cairn.CapLinkedClone)
@@ -38,8 +38,8 @@ func TestShareCopySurvivesCrash(t *testing.T) {
 	}
 }
 
-// TestBtrfsShareCopySurvivesCrash runs TestShareCopySurvivesCrash on a real btrfs file system.
-func TestBtrfsShareCopySurvivesCrash(t *testing.T) {
+// TestCrashSweepOfBtrfsShareCopy runs TestCrashSweepOfShareCopy on a real btrfs file system.
+func TestCrashSweepOfBtrfsShareCopy(t *testing.T) {
 	runInMountNamespace(t, func(t *testing.T) { sweepShareCopyCrashPoints(t, newBtrfsDisks, "node-1/data", 6) })
 }
 

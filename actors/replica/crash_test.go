@@ -74,11 +74,11 @@ func (f *fixture) addOrphans() {
 	f.faults.points = 0
 }
 
-// TestScenariosRecoverFromCrashAtAnyStep crashes the process at a sample of the crash points of
+// TestCrashSweepOfScenarios crashes the process at a sample of the crash points of
 // every scenario, or at all of them on request. There is a point before and after each call by the
 // actor and each disk change by the pool. After a restart, the result must equal that of an
 // undisturbed run byte for byte, with nothing left over.
-func TestScenariosRecoverFromCrashAtAnyStep(t *testing.T) {
+func TestCrashSweepOfScenarios(t *testing.T) {
 	for _, sc := range crashScenarios {
 		t.Run(sc.name, func(t *testing.T) {
 			t.Parallel()

@@ -434,6 +434,6 @@ func TestMemoryPoolPassesDriverConformance(t *testing.T) {
 	drivertest.Conformance(t, newMemoryHarness(true))
 }
 
-func TestMemoryPoolSurvivesCrashAtAnyStep(t *testing.T) {
+func TestCrashSweepOfMemoryPool(t *testing.T) {
 	drivertest.CrashSweep(t, newMemoryHarness(false))
 }

@@ -16,16 +16,16 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// TestMoveToAnotherDriverSurvivesCrash crashes either node at the steps of a move between drivers.
+// TestCrashSweepOfMoveToAnotherDriver crashes either node at the steps of a move between drivers.
 // The share must arrive with its data and snapshot, and leave nothing in the old pool.
-func TestMoveToAnotherDriverSurvivesCrash(t *testing.T) {
+func TestCrashSweepOfMoveToAnotherDriver(t *testing.T) {
 	t.Run("dir to zfs, simulated", func(t *testing.T) { t.Parallel(); sweepMoveCrashPoints(t, newDirDisks, newSimulatedZFSDisks, 12) })
 	t.Run("zfs, simulated, to dir", func(t *testing.T) { t.Parallel(); sweepMoveCrashPoints(t, newSimulatedZFSDisks, newDirDisks, 12) })
 }
 
-// TestMoveToBtrfsSurvivesCrash runs TestMoveToAnotherDriverSurvivesCrash with a real btrfs file
+// TestCrashSweepOfMoveToBtrfs runs TestCrashSweepOfMoveToAnotherDriver with a real btrfs file
 // system as the target.
-func TestMoveToBtrfsSurvivesCrash(t *testing.T) {
+func TestCrashSweepOfMoveToBtrfs(t *testing.T) {
 	runInMountNamespace(t, func(t *testing.T) { sweepMoveCrashPoints(t, newDirDisks, newBtrfsDisks, 12) })
 }
 

@@ -275,9 +275,9 @@ func TestBtrfsStandbysFollowRevert(t *testing.T) {
 	runInMountNamespace(t, func(t *testing.T) { runRevertScenarios(t, revertSetup{"btrfs", cairn.FormatFiles, newBtrfsDisks}) })
 }
 
-// TestRevertToOlderSnapshotSurvivesCrash crashes the active replica's node or the standby's at the
+// TestCrashSweepOfRevertToOlderSnapshot crashes the active replica's node or the standby's at the
 // steps of a revert. The standby must have a sync point to take over from at every step.
-func TestRevertToOlderSnapshotSurvivesCrash(t *testing.T) {
+func TestCrashSweepOfRevertToOlderSnapshot(t *testing.T) {
 	for name, setup := range revertSetups() {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -175,10 +175,10 @@ func (h *scheduleFixture) checkSnapshots(shares string, hours []int) error {
 	return nil
 }
 
-// TestSnapshotScheduleSurvivesCrash crashes the process during an hour in which one scheduled
+// TestCrashSweepOfSnapshotSchedule crashes the process during an hour in which one scheduled
 // snapshot is created and another expires. Each retained hour must end up with one snapshot with
 // that hour's data, and the user's snapshot must remain. The same must hold an hour later.
-func TestSnapshotScheduleSurvivesCrash(t *testing.T) {
+func TestCrashSweepOfSnapshotSchedule(t *testing.T) {
 	plan := cairn.Schedule{When: "1h", Keep: "2"}
 	for name, c := range map[string]struct {
 		shares string

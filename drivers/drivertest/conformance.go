@@ -13,6 +13,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/internal/testshard"
 )
 
 // clause pairs one requirement of the pool contract (see package drivers) with the test that checks
@@ -91,6 +92,7 @@ func Conformance(t *testing.T, h Harness) {
 	if len(clauses) == 0 {
 		t.Fatalf("no clause begins with any of %q", h.Clauses)
 	}
+	clauses = testshard.Select(t, clauses)
 	var skipped []string
 	for _, cl := range clauses {
 		t.Run(cl.name, func(t *testing.T) {

@@ -20,6 +20,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/drivertest/testseed"
+	"github.com/cairn-storage/cairn/internal/testshard"
 )
 
 // defaultEvery makes CrashSweep test one in three crash points by default.
@@ -183,7 +184,7 @@ func Sweep(t *testing.T, h Harness, seed uint64) Report {
 // passes the number of steps and the resulting state to the inject function.
 func sweepScenarios(t *testing.T, h Harness, seed uint64, inject func(s *sweeper, steps int, want Observation)) Report {
 	scenarioRate, pointRate := splitSampleRate(h.Every)
-	scenarios := crashScenariosFor(h.Data)
+	scenarios := testshard.Select(t, crashScenariosFor(h.Data))
 	wanted := int64((len(scenarios) + scenarioRate - 1) / scenarioRate)
 	var swept atomic.Int64 // number of scenarios with at least one tested point
 	sweepers := make([]sweeper, len(scenarios))

@@ -94,10 +94,7 @@ func TestLabConformance(t *testing.T) {
 }
 
 // TestLabThinVolumeConformanceSweep runs the whole conformance suite. It takes minutes under
-// emulation, so it runs only with CAIRN_SWEEP_EVERY=1.
+// emulation, so only `make lab-sweep` runs it.
 func TestLabThinVolumeConformanceSweep(t *testing.T) {
-	if drivertest.SweepSampleInterval(t, 2) > 1 {
-		t.Skip("runs with CAIRN_SWEEP_EVERY=1")
-	}
 	drivertest.Conformance(t, newLabMachine(t).newHarness())
 }

@@ -174,11 +174,8 @@ func TestLabShares(t *testing.T) {
 }
 
 // TestLabFileShareConformanceSweep runs the whole conformance suite on file shares. It takes many
-// minutes under emulation, so it runs only with CAIRN_SWEEP_EVERY=1.
+// minutes under emulation, so only `make lab-sweep` runs it.
 func TestLabFileShareConformanceSweep(t *testing.T) {
-	if drivertest.SweepSampleInterval(t, 2) > 1 {
-		t.Skip("runs with CAIRN_SWEEP_EVERY=1")
-	}
 	for _, kind := range []string{"xfs", "ext4"} {
 		t.Run(kind, func(t *testing.T) { drivertest.Conformance(t, newLabShareStorage(t, kind).newHarness()) })
 	}

@@ -46,11 +46,8 @@ func newThickLabMachine(t *testing.T) (m machine, file string, createGroup func(
 }
 
 // TestLabThickVolumeConformanceSweep runs the whole conformance suite on thick volumes. It takes
-// 15 minutes under emulation, so it runs only with CAIRN_SWEEP_EVERY=1.
+// 15 minutes under emulation, so only `make lab-sweep` runs it.
 func TestLabThickVolumeConformanceSweep(t *testing.T) {
-	if drivertest.SweepSampleInterval(t, 2) > 1 {
-		t.Skip("runs with CAIRN_SWEEP_EVERY=1")
-	}
 	m, _, createGroup, remove := newThickLabMachine(t)
 	drivertest.Conformance(t, drivertest.Harness{
 		New: func(t *testing.T) (drivertest.Storage, func()) {

@@ -15,9 +15,9 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
-	"github.com/cairn-storage/cairn/drivers/drivertest"
 	"github.com/cairn-storage/cairn/drivers/lvm"
 	"github.com/cairn-storage/cairn/drivers/tool"
+	"github.com/cairn-storage/cairn/internal/testshard"
 )
 
 // killingRunner is a Runner that kills lvcreate at one of its ioctl calls.
@@ -40,11 +40,8 @@ func (k *killingRunner) Run(ctx context.Context, c tool.Cmd) (tool.Result, error
 
 // TestLabThickVolumeSurvivesLVCreateKillSweep kills lvcreate each time it has suspended a device
 // for a snapshot. Without repair, the volume's users would hang for ever. The test takes two
-// minutes under emulation, so it runs only with CAIRN_SWEEP_EVERY=1.
+// minutes under emulation, so only `make lab-sweep` runs it.
 func TestLabThickVolumeSurvivesLVCreateKillSweep(t *testing.T) {
-	if drivertest.SweepSampleInterval(t, 2) > 1 {
-		t.Skip("runs with CAIRN_SWEEP_EVERY=1")
-	}
 	m, _, group, remove := newThickLabMachine(t)
 	group(t)
 	defer remove()
@@ -65,7 +62,7 @@ func TestLabThickVolumeSurvivesLVCreateKillSweep(t *testing.T) {
 		}
 	}
 	t.Logf("lvcreate suspends and resumes at calls %v", suspends)
-	for i, call := range suspends {
+	for i, call := range testshard.Select(t, suspends) {
 		snap := cairn.SnapshotID("s" + strconv.Itoa(i+1))
 		k.at = call + 1
 		_, err := p.CreateSnapshot(t.Context(), "r1", 1, snap)

@@ -176,6 +176,9 @@ func (n *Node) destroy() {
 	if err := n.anchor.Kill(); err != nil {
 		n.t.Errorf("node %s: %v", n.Name, err)
 	}
+	// The kernel removes the link with the namespace, but an NFS client can keep that alive for
+	// minutes. The next network needs the link's name.
+	runOnHost(n.t, "sh", "-c", `ip link delete "$0" || [ ! -e "/sys/class/net/$0" ]`, n.port)
 }
 
 // Run implements tool.Runner by running the tool on the node.
