@@ -1,7 +1,7 @@
 # The Go linters of `make lint`.
 version: "2"
 run:
-  build-tags: [lab, kubernetes]
+  build-tags: [lab, kubernetes, upgrade, bugs]
   relative-path-mode: gitroot
   allow-parallel-runners: true
 linters:

@@ -119,6 +119,7 @@ func encodeCommand(t testing.TB, c Command) []byte {
 // TestBundleEqualsSeparateEntries checks that bundled commands have the same effects and results as
 // the same commands in separate entries.
 func TestBundleEqualsSeparateEntries(t *testing.T) {
+	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
 		h := &history{T: t, a: newThreeNodeMachine(t), b: newThreeNodeMachine(t)}
 		bundled := newThreeNodeMachine(t)

@@ -96,6 +96,7 @@ func TestProjectMembersCannotExceedRecordLimits(t *testing.T) {
 }
 
 func TestMetadataIsLimitedWithoutAQuota(t *testing.T) {
+	t.Parallel()
 	m, metadata := newMachineWithProjectMember(t), map[string]string{}
 	for i := range maxMetadata {
 		metadata[fmt.Sprintf("%0*d", maxMetadataKey, i)] = strings.Repeat("v", maxMetadataValue)

@@ -116,6 +116,7 @@ func TestReadersNeverRace(t *testing.T) {
 }
 
 func TestOldestEventsAreEvicted(t *testing.T) {
+	t.Parallel()
 	m := New()
 	for i := range eventsKept + 10 {
 		mustApply(t, m, &SetQuota{cairn.Quota{Project: "p", Limits: cairn.Limits{Shares: int64(i)}}})
@@ -138,6 +139,7 @@ func TestOldestEventsAreEvicted(t *testing.T) {
 }
 
 func TestOldestIdempotencyTokensAreEvicted(t *testing.T) {
+	t.Parallel()
 	m := New()
 	quota := &SetQuota{cairn.Quota{Project: "p"}}
 	// The tokens do not sort in the order of their creation.

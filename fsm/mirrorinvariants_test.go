@@ -15,6 +15,7 @@ import (
 // TestRandomCommandsKeepInvariants, to a synchronous volume. At the end, all operations must finish
 // once the nodes are healthy.
 func TestRandomCommandsKeepMirrorInvariants(t *testing.T) {
+	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
 		h := &history{T: t, a: newThreeNodeMachine(t), focus: "m1", rng: rand.New(rand.NewPCG(rapid.Uint64().Draw(t, "choices"), 0))}
 		h.createMirroredVolume()

@@ -65,6 +65,7 @@ func TestEligiblePrimaryEjectsMembers(t *testing.T) {
 
 // TestSynchronousVolumeRejections runs scripts whose last command must be rejected.
 func TestSynchronousVolumeRejections(t *testing.T) {
+	t.Parallel()
 	const (
 		volume     = " format=block protocol=nbd"
 		reverting  = "revert s-db p-one; report r-db present;"

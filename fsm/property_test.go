@@ -19,6 +19,7 @@ import (
 // rejected commands must leave no trace, and growth must never exceed a limit. At the end, all
 // incrementally maintained data must match the rows.
 func TestRandomCommandsKeepInvariants(t *testing.T) {
+	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
 		h := &history{T: t, a: newThreeNodeMachine(t), b: newThreeNodeMachine(t)}
 		restores := restoreHistory{}

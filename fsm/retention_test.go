@@ -62,6 +62,7 @@ func TestProjectEvictsOnlyItsOwnEvents(t *testing.T) {
 }
 
 func TestUserEvictsOnlyOwnIdempotencyTokens(t *testing.T) {
+	t.Parallel()
 	m, nothing := newMachineWithProjectMember(t), &Checkpoint{}
 	quiet := Meta{Token: "quiet", Actor: "user/alice"}
 	noisy := func(i int) Meta { return Meta{Token: fmt.Sprint("t", i), Actor: "user/mia"} }

@@ -13,6 +13,7 @@ import (
 // TestRandomCommandsKeepShareServerInvariants runs two tenants with equal addresses through random
 // failures, promotions and moves. At the end, all moves must finish once the nodes are healthy.
 func TestRandomCommandsKeepShareServerInvariants(t *testing.T) {
+	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
 		m := newTenantMachine(t)
 		for n := range rapid.IntRange(30, 90).Draw(t, "length") {

@@ -55,6 +55,7 @@ func formatHexLines(data []byte) string {
 // TestRestoreRejectsDamagedStream checks that a truncated, corrupted, extended or outdated stream
 // leaves the state unchanged.
 func TestRestoreRejectsDamagedStream(t *testing.T) {
+	t.Parallel()
 	good := snapshotBytes(t, newSmallMachine(t))
 	m := New()
 	mustApply(t, m, &CreateUser{cairn.User{Name: "keep", Role: cairn.UserAdmin}})

@@ -38,6 +38,7 @@ func TestClonesReadTheirOwnRows(t *testing.T) {
 // TestTableLargerThanCacheReturnsAllRows uses more rows than fit into the row cache or into one
 // restore batch.
 func TestTableLargerThanCacheReturnsAllRows(t *testing.T) {
+	t.Parallel()
 	const shares = 3000
 	m := newSmallMachine(t)
 	id := func(i int) string { return fmt.Sprintf("0190f3c2-7e7a-7b3e-9a54-%012x", i*7919%shares) }

@@ -16,6 +16,7 @@ import (
 	"github.com/cairn-storage/cairn/chaos/failpoint"
 	"github.com/cairn-storage/cairn/chaos/local"
 	"github.com/cairn-storage/cairn/drivers/drivertest/testseed"
+	"github.com/cairn-storage/cairn/internal/testshard"
 )
 
 // failpointKills is the environment variable that selects the failpoints to kill at: a count,
@@ -68,7 +69,7 @@ func TestFailpoints(t *testing.T) {
 			reached := p.findReachedFailpoints(t, h)
 			t.Logf("%d of %d failpoints reached", len(reached), len(p.all))
 			missing = slices.DeleteFunc(missing, func(name string) bool { return slices.Contains(reached, name) })
-			for _, name := range p.selectFailpoints(random, kills, reached) {
+			for _, name := range p.selectFailpoints(t, random, kills, reached) {
 				p.testKillAtFailpoint(t, h, name)
 				all = append(all, killRecord{kind.name, name})
 			}
@@ -105,7 +106,9 @@ func loadFailpoints(t *testing.T) *failpointSet {
 // selectFailpoints chooses the failpoints at which one scenario kills a server. The kills argument
 // is "all", a substring of failpoint names, or a total count. A count is divided evenly among the
 // five scenarios.
-func (p *failpointSet) selectFailpoints(random *rand.Rand, kills string, reached []string) []string {
+func (p *failpointSet) selectFailpoints(t *testing.T, random *rand.Rand, kills string, reached []string) []string {
+	shard := testshard.Select(t, p.all)
+	reached = slices.DeleteFunc(reached, func(name string) bool { return !slices.Contains(shard, name) })
 	random.Shuffle(len(reached), func(i, j int) { reached[i], reached[j] = reached[j], reached[i] })
 	if n, err := strconv.Atoi(kills); err == nil {
 		return reached[:min(len(reached), (n+4)/5)]

@@ -41,7 +41,7 @@ func TestFailpointsOfShareServers(t *testing.T) {
 				t.Errorf("failpoint %s was not reached", name)
 			}
 		}
-		for _, name := range p.selectFailpoints(rand.New(rand.NewPCG(testseed.Get(t), 0)), kills, reached) {
+		for _, name := range p.selectFailpoints(t, rand.New(rand.NewPCG(testseed.Get(t), 0)), kills, reached) {
 			p.testKillAtFailpoint(t, s, name)
 		}
 	})

@@ -10,6 +10,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/cairn-storage/cairn/drivers/drivertest"
 )
 
 // namespaceTest is the environment variable that names the test to run in a child process with a
@@ -46,7 +48,7 @@ func withNamespacesFor(t *testing.T, flags uintptr, timeout time.Duration, body 
 		body(t)
 		return
 	}
-	cmd := exec.Command(os.Args[0], "-test.run=^"+strings.ReplaceAll(t.Name(), "/", "$/^")+"$", "-test.v", "-test.timeout="+timeout.String())
+	cmd := exec.Command(os.Args[0], "-test.run=^"+strings.ReplaceAll(t.Name(), "/", "$/^")+"$", drivertest.Verbose, "-test.timeout="+timeout.String())
 	cmd.Env = append(os.Environ(), namespaceTest+"="+t.Name())
 	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: flags, Pdeathsig: syscall.SIGKILL}
 	if os.Geteuid() != 0 {
@@ -58,13 +60,7 @@ func withNamespacesFor(t *testing.T, flags uintptr, timeout time.Duration, body 
 	if errors.Is(err, syscall.EPERM) || errors.Is(err, syscall.EINVAL) || errors.Is(err, syscall.ENOSPC) {
 		t.Skipf("no namespaces: %v; run as root", err)
 	}
-	if err != nil || !strings.Contains(string(out), "--- PASS: "+t.Name()) {
-		if strings.Contains(string(out), "--- SKIP: "+t.Name()) {
-			t.Skipf("%s", out)
-		}
-		t.Fatalf("%v\n%s", err, out)
-	}
-	t.Logf("output of the child process:\n%s", out)
+	drivertest.Replay(t, out, err)
 }
 
 // mountSmallFS mounts a file system of the given size on dir. It prefers ext4 on a loop device,

@@ -10,11 +10,14 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/cairn-storage/cairn/internal/testshard"
 )
 
 // openStackDepth is the environment variable that enables the tests with OpenStack's clients. Its
@@ -230,10 +233,23 @@ func runTempest(t *testing.T, dir, suite, sample string, exclusions ...string) {
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 40*time.Minute)
 	defer cancel()
+	run := func(args ...string) ([]byte, error) {
+		tempest := exec.CommandContext(ctx, "tempest", append([]string{"run", "--config-file", dir + "/tempest.conf", "--regex", filter, "--exclude-list", excluded}, args...)...)
+		tempest.Dir, tempest.Env, tempest.WaitDelay = t.TempDir(), append(os.Environ(), "PYTHON=/usr/bin/python3"), 10*time.Second
+		return tempest.CombinedOutput()
+	}
+	if testshard.Get(t).Count > 1 {
+		out, err := run("--list-tests")
+		// The tests of a class share their setup, so they stay in one shard.
+		classes := regexp.MustCompile(`(?m)^(?:[a-z]\w*\.)+[A-Z]\w*\.`).FindAllString(string(out), -1)
+		slices.Sort(classes)
+		if classes = testshard.Select(t, slices.Compact(classes)); err != nil || len(classes) == 0 {
+			t.Fatalf("tempest lists no tests for this shard: %v\n%s", err, out)
+		}
+		filter = "(?=" + strings.ReplaceAll(strings.Join(classes, "|"), ".", `\.`) + ")" + filter
+	}
 	// The tests mostly wait, so several run on each processor.
-	tempest := exec.CommandContext(ctx, "tempest", "run", "--config-file", dir+"/tempest.conf", "--regex", filter, "--exclude-list", excluded, "--concurrency", "4")
-	tempest.Dir, tempest.Env, tempest.WaitDelay = t.TempDir(), append(os.Environ(), "PYTHON=/usr/bin/python3"), 10*time.Second
-	out, err := tempest.CombinedOutput()
+	out, err := run("--concurrency", "4")
 	total := func(name string) int {
 		match := regexp.MustCompile(`(?m)^ - ` + name + `: (\d+)`).FindSubmatch(out)
 		if match == nil {

@@ -24,6 +24,7 @@ import (
 //   - An acknowledged snapshot is identical on all replicas that are in sync.
 //   - Once all nodes are up, all replicas get in sync and obsolete sync points are pruned.
 func TestReplicasSurviveRandomFaults(t *testing.T) {
+	t.Parallel()
 	if *simSeed != 0 {
 		t.Logf("history:\n%s", runChaos(t, *simSeed, 40))
 		return

@@ -18,9 +18,9 @@ import (
 	"github.com/cairn-storage/cairn/drivers/zfs"
 )
 
-// TestLabZFSSnapshotCopyCrashSweep runs a sample of TestCrashSweepOfSnapshotCopy's crash points
+// TestLabZFSSnapshotCopyCrashSweep runs TestCrashSweepOfSnapshotCopy's crash points
 // between two real zpools.
-func TestLabZFSSnapshotCopyCrashSweep(t *testing.T) { sweepCopyCrashPoints(t, realZFSDisks(t), 96) }
+func TestLabZFSSnapshotCopyCrashSweep(t *testing.T) { sweepCopyCrashPoints(t, realZFSDisks(t), 1) }
 
 // TestLabCopyOfShare runs a sample of TestCrashSweepOfShareCopy's crash points within a real
 // zpool, where a clone would pin the snapshot.

@@ -143,12 +143,14 @@ func (c *copyFleet) verifyCopy(want string) error {
 // result must equal that of an undisturbed run. Deleting the copy and its snapshot must leave
 // nothing behind on either disk.
 func TestCrashSweepOfSnapshotCopy(t *testing.T) {
+	t.Parallel()
 	t.Run("dir", func(t *testing.T) { t.Parallel(); sweepCopyCrashPoints(t, newDirDisks, 3) })
 	t.Run("zfs, simulated", func(t *testing.T) { t.Parallel(); sweepCopyCrashPoints(t, newSimulatedZFSDisks, 4) })
 }
 
 // TestCrashSweepOfBtrfsSnapshotCopy runs TestCrashSweepOfSnapshotCopy on real btrfs file systems.
 func TestCrashSweepOfBtrfsSnapshotCopy(t *testing.T) {
+	t.Parallel()
 	runInMountNamespace(t, func(t *testing.T) { sweepCopyCrashPoints(t, newBtrfsDisks, 4) })
 }
 

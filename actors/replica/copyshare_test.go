@@ -18,6 +18,7 @@ import (
 // copy. After a restart the copy must be complete, and the temporary source snapshot deleted.
 // Deleting both shares must empty all disks.
 func TestCrashSweepOfShareCopy(t *testing.T) {
+	t.Parallel()
 	linked := func(t *testing.T) *testDisks {
 		d := newSimulatedZFSDisks(t)
 		d.caps = append(slices.Clone(d.caps), cairn.CapLinkedClone)
@@ -40,6 +41,7 @@ func TestCrashSweepOfShareCopy(t *testing.T) {
 
 // TestCrashSweepOfBtrfsShareCopy runs TestCrashSweepOfShareCopy on a real btrfs file system.
 func TestCrashSweepOfBtrfsShareCopy(t *testing.T) {
+	t.Parallel()
 	runInMountNamespace(t, func(t *testing.T) { sweepShareCopyCrashPoints(t, newBtrfsDisks, "node-1/data", 6) })
 }
 

@@ -79,6 +79,7 @@ func (f *fixture) addOrphans() {
 // actor and each disk change by the pool. After a restart, the result must equal that of an
 // undisturbed run byte for byte, with nothing left over.
 func TestCrashSweepOfScenarios(t *testing.T) {
+	t.Parallel()
 	for _, sc := range crashScenarios {
 		t.Run(sc.name, func(t *testing.T) {
 			t.Parallel()

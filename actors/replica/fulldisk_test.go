@@ -21,6 +21,7 @@ import (
 // that the scenario does not unexport must stay exported, and unfinished work must report a fault.
 // Once space is free, the same process must reach the result of an undisturbed run.
 func TestFullDiskSweepRecoversAtEveryStep(t *testing.T) {
+	t.Parallel()
 	for _, sc := range crashScenarios {
 		t.Run(sc.name, func(t *testing.T) {
 			t.Parallel()
@@ -123,6 +124,7 @@ func newDirFleet(t *testing.T) *dirFleet {
 
 // TestFullDiskSweepResumesReplication fills either node's disk at each step of replicating a write.
 func TestFullDiskSweepResumesReplication(t *testing.T) {
+	t.Parallel()
 	for _, node := range []cairn.NodeID{"node-1", "node-2"} {
 		t.Run(string(node), func(t *testing.T) {
 			t.Parallel()

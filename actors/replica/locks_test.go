@@ -27,6 +27,7 @@ func TestWebDAVLocksSurviveFailoverOnDirPool(t *testing.T) {
 }
 
 func TestWebDAVLocksSurviveFailoverOnBtrfs(t *testing.T) {
+	t.Parallel()
 	runInMountNamespace(t, func(t *testing.T) {
 		checkLocksSurviveFailover(t, btrfsPoolOpener(t), drivers.CapabilitiesOf(&btrfs.Pool{}))
 	})

@@ -435,5 +435,6 @@ func TestMemoryPoolPassesDriverConformance(t *testing.T) {
 }
 
 func TestCrashSweepOfMemoryPool(t *testing.T) {
+	t.Parallel()
 	drivertest.CrashSweep(t, newMemoryHarness(false))
 }

@@ -19,6 +19,7 @@ import (
 // TestCrashSweepOfMoveToAnotherDriver crashes either node at the steps of a move between drivers.
 // The share must arrive with its data and snapshot, and leave nothing in the old pool.
 func TestCrashSweepOfMoveToAnotherDriver(t *testing.T) {
+	t.Parallel()
 	t.Run("dir to zfs, simulated", func(t *testing.T) { t.Parallel(); sweepMoveCrashPoints(t, newDirDisks, newSimulatedZFSDisks, 12) })
 	t.Run("zfs, simulated, to dir", func(t *testing.T) { t.Parallel(); sweepMoveCrashPoints(t, newSimulatedZFSDisks, newDirDisks, 12) })
 }
@@ -26,6 +27,7 @@ func TestCrashSweepOfMoveToAnotherDriver(t *testing.T) {
 // TestCrashSweepOfMoveToBtrfs runs TestCrashSweepOfMoveToAnotherDriver with a real btrfs file
 // system as the target.
 func TestCrashSweepOfMoveToBtrfs(t *testing.T) {
+	t.Parallel()
 	runInMountNamespace(t, func(t *testing.T) { sweepMoveCrashPoints(t, newDirDisks, newBtrfsDisks, 12) })
 }
 

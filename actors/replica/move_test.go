@@ -52,6 +52,7 @@ func (w moveCheckingApplier) Apply(ctx context.Context, meta fsm.Meta, c fsm.Com
 // for shares with one and with three replicas. The same invariants must hold, and the number of
 // complete replicas must not change.
 func TestMovesSurviveRandomFaults(t *testing.T) {
+	t.Parallel()
 	if *simSeed != 0 {
 		t.Logf("history:\n%s", runChaosWithMoves(t, *simSeed, 50))
 		return

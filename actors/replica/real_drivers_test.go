@@ -26,10 +26,12 @@ import (
 // replicas in random order, using the streams of real drivers. The 2 MiB share is sent in full only
 // to seed the two standbys. After that, only changes are sent.
 func TestPromotionsOnDirPoolsNeedNoFullCopy(t *testing.T) {
+	t.Parallel()
 	checkPromotionsInAnyOrder(t, dirPoolOpener(t), drivers.CapabilitiesOf(&dir.Pool{}))
 }
 
 func TestBtrfsPromotionsNeedNoFullCopy(t *testing.T) {
+	t.Parallel()
 	runInMountNamespace(t, func(t *testing.T) {
 		checkPromotionsInAnyOrder(t, btrfsPoolOpener(t), drivers.CapabilitiesOf(&btrfs.Pool{}))
 	})

@@ -272,12 +272,14 @@ func TestStandbysFollowRevert(t *testing.T) {
 }
 
 func TestBtrfsStandbysFollowRevert(t *testing.T) {
+	t.Parallel()
 	runInMountNamespace(t, func(t *testing.T) { runRevertScenarios(t, revertSetup{"btrfs", cairn.FormatFiles, newBtrfsDisks}) })
 }
 
 // TestCrashSweepOfRevertToOlderSnapshot crashes the active replica's node or the standby's at the
 // steps of a revert. The standby must have a sync point to take over from at every step.
 func TestCrashSweepOfRevertToOlderSnapshot(t *testing.T) {
+	t.Parallel()
 	for name, setup := range revertSetups() {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

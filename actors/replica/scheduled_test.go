@@ -179,6 +179,7 @@ func (h *scheduleFixture) checkSnapshots(shares string, hours []int) error {
 // snapshot is created and another expires. Each retained hour must end up with one snapshot with
 // that hour's data, and the user's snapshot must remain. The same must hold an hour later.
 func TestCrashSweepOfSnapshotSchedule(t *testing.T) {
+	t.Parallel()
 	plan := cairn.Schedule{When: "1h", Keep: "2"}
 	for name, c := range map[string]struct {
 		shares string

@@ -272,6 +272,7 @@ func runSimulation(t testing.TB, seed uint64, actions int) uint64 {
 // machine, while storage and log fail at random. The system must converge, leave no object behind,
 // and lose no acknowledged write.
 func TestSimulationConvergesUnderRandomFaults(t *testing.T) {
+	t.Parallel()
 	if *simSeed != 0 {
 		t.Logf("trace %x", runSimulation(t, *simSeed, 100))
 		return

@@ -131,6 +131,7 @@ func TestClusterStateRestoreKeepsNewestData(t *testing.T) {
 // random history. The data that was served last must be served again, and no acknowledged write may
 // vanish from all disks.
 func TestStateRestoreAfterRandomFaultsLosesNoWrites(t *testing.T) {
+	t.Parallel()
 	seeds := []uint64{*simSeed}
 	if *simSeed == 0 {
 		first := testseed.Get(t)

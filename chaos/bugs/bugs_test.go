@@ -21,6 +21,7 @@ import (
 	"time"
 
 	"github.com/cairn-storage/cairn/drivers/drivertest/testseed"
+	"github.com/cairn-storage/cairn/internal/testshard"
 )
 
 // root is the module's root directory.
@@ -89,7 +90,10 @@ func TestEveryBugCompiles(t *testing.T) {
 	if selection == "sample" {
 		all = sampleBugs(t, all, 4)
 	}
-	for _, b := range all {
+	if selection == "all" { // TestRepro compiles the others.
+		all = slices.DeleteFunc(all, func(b *bug) bool { return b.timeToFind != "" })
+	}
+	for _, b := range testshard.Select(t, all) {
 		t.Run(b.name, func(t *testing.T) {
 			packages := map[string]bool{}
 			for _, file := range b.files {
@@ -124,7 +128,7 @@ func TestRepro(t *testing.T) {
 			t.Fatalf("no bug is called %s", selection)
 		}
 	}
-	for _, b := range all {
+	for _, b := range testshard.Select(t, all) {
 		t.Run(b.name, func(t *testing.T) { b.requireTestDetectsBug(t, budget) })
 	}
 }
@@ -147,7 +151,7 @@ func sampleBugs(t *testing.T, all []*bug, n uint64) []*bug {
 // it fails with the expected message. It fails t if that takes longer than budget.
 func (b *bug) requireTestDetectsBug(t *testing.T, budget time.Duration) {
 	search := filepath.Join(t.TempDir(), "search")
-	if out, err := runCommand(t.Context(), root, nil, "go", "test", "-c", "-overlay", b.writeOverlay(t), "-o", search, "./"+b.pkg); err != nil {
+	if out, err := runCommand(t.Context(), root, nil, "go", "test", "-c", "-tags", "bugs", "-overlay", b.writeOverlay(t), "-o", search, "./"+b.pkg); err != nil {
 		t.Fatalf("the search does not compile: %v\n%s", err, out)
 	}
 	// The rapid library saves failing cases next to the test. Remove them, because the planted bug

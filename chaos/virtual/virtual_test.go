@@ -19,6 +19,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/testshard"
 )
 
 // TestClusters injects random faults into simulated clusters and checks their invariants. The
@@ -34,6 +35,9 @@ func TestClusters(t *testing.T) {
 	total, lived, began := map[string]int{}, time.Duration(0), time.Now()
 	t.Run("seeds", func(t *testing.T) {
 		for i := range (hours + life - 1) / life {
+			if !testshard.Get(t).Has(int(i)) {
+				continue
+			}
 			t.Run(fmt.Sprint(seed+i), func(t *testing.T) {
 				t.Parallel()
 				if failed.Load() {

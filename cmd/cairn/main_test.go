@@ -1,3 +1,5 @@
+//go:build bugs
+
 package main
 
 import (
@@ -22,7 +24,7 @@ func TestMain(m *testing.M) {
 func TestChaosRun(t *testing.T) {
 	flags := os.Getenv("CAIRN_CHAOS_RUN")
 	if flags == "" {
-		t.Skip("takes minutes and is only for planted bugs (chaos/bugs); for a normal run, use make chaos")
+		t.Fatal("CAIRN_CHAOS_RUN is empty: this test is only for planted bugs (chaos/bugs)")
 	}
 	out, err := exec.CommandContext(t.Context(), os.Args[0], append([]string{"chaos", "run"}, strings.Fields(flags)...)...).CombinedOutput()
 	t.Logf("%s", out)

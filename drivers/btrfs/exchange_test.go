@@ -10,6 +10,7 @@ import (
 )
 
 func TestExchangeWithDirPool(t *testing.T) {
+	t.Parallel()
 	withDisks(t, 1, func(t *testing.T, disks ...disk) {
 		other, err := dir.Open(t.Context(), dir.Config{Path: t.TempDir(), PoolID: "node-2/dir", Logger: slog.New(slog.DiscardHandler)})
 		must(t, err)

@@ -110,6 +110,7 @@ func (s storage) Survey(objects []drivers.Object) (map[string]string, []string, 
 }
 
 func TestConformance(t *testing.T) {
+	t.Parallel()
 	withDisks(t, 1, func(t *testing.T, disks ...disk) { drivertest.Conformance(t, newHarness(disks[0], true)) })
 }
 

@@ -13,6 +13,7 @@ import (
 // without the data that the kernel still caches. It checks that the copy contains every
 // acknowledged change.
 func TestAcknowledgedChangesSurvivePowerLoss(t *testing.T) {
+	t.Parallel()
 	withDisks(t, 0, func(t *testing.T, disks ...disk) {
 		disks = append(disks, newDisk(t))
 		unmount := disks[0].mount(t)

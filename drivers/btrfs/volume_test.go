@@ -13,6 +13,7 @@ import (
 )
 
 func TestConformanceOfVolumes(t *testing.T) {
+	t.Parallel()
 	withDisks(t, 1, func(t *testing.T, disks ...disk) { drivertest.Conformance(t, newHarness(disks[0], true).OfVolumes()) })
 }
 

@@ -57,6 +57,7 @@ func newExclusiveHarness(base string) drivertest.Harness {
 }
 
 func TestConformanceOfLinkedShares(t *testing.T) {
+	t.Parallel()
 	drivertest.Conformance(t, newExclusiveHarness(inMemoryDir(t)))
 }
 

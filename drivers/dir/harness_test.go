@@ -90,4 +90,7 @@ func newHarness(base string) drivertest.Harness {
 
 func TestCrashSweep(t *testing.T) { drivertest.CrashSweep(t, newHarness(inMemoryDir(t))) }
 
-func TestConformance(t *testing.T) { drivertest.Conformance(t, newHarness(t.TempDir())) }
+func TestConformance(t *testing.T) {
+	t.Parallel()
+	drivertest.Conformance(t, newHarness(t.TempDir()))
+}

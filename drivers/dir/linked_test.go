@@ -180,6 +180,7 @@ func (s *replicatedShare) changeAtRandom(r *rand.Rand) {
 // Clients change the tree at random, also between the steps of a snapshot. Each snapshot must equal
 // the tree at its pause, reach the standby, and never change.
 func TestSnapshotsFollowRandomChanges(t *testing.T) {
+	t.Parallel()
 	for name, isLinked := range map[string]bool{"linked": true, "copied": false} {
 		t.Run(name, func(t *testing.T) {
 			seed := testseed.Get(t)

@@ -15,6 +15,7 @@ import (
 // TestSharedSnapshotsSurvivePowerLoss copies an ext4 image after each call, without the data that
 // the kernel still caches. The copy must contain every acknowledged change.
 func TestSharedSnapshotsSurvivePowerLoss(t *testing.T) {
+	t.Parallel()
 	for name, format := range map[string]cairn.Format{"share": cairn.FormatFiles, "volume": cairn.FormatBlock} {
 		t.Run(name, func(t *testing.T) {
 			withMountNamespace(t, func(t *testing.T) { testPowerLossAfterEachCall(t, format) })

@@ -55,7 +55,6 @@ func TestLabQuotaConformance(t *testing.T) {
 func TestLabQuotaCrashSweep(t *testing.T) {
 	withQuotas(t, func(t *testing.T, mnt string) {
 		h := newQuotaHarness(mnt)
-		h.Every = 32
 		h.New = func(t *testing.T) (drivertest.Storage, func()) {
 			s, remove := newStorage(t, mnt)
 			return quotaStepsStorage{quotaStorage{s.(storage)}}, remove

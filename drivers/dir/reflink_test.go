@@ -18,6 +18,7 @@ import (
 // TestPoolOnReflinkFileSystems tests the pool on file systems with reflinks, which the temporary
 // directory rarely has. It needs root and a loop device.
 func TestPoolOnReflinkFileSystems(t *testing.T) {
+	t.Parallel()
 	for name, mkfs := range map[string][]string{"xfs": {"mkfs.xfs", "-q"}, "btrfs": {"mkfs.btrfs", "-q"}} {
 		t.Run(name, func(t *testing.T) {
 			withMountNamespace(t, func(t *testing.T) {

@@ -83,6 +83,7 @@ func fingerprintTree(t *testing.T, root string) string {
 // TestSendDefaultsToOldestStreamVersion checks that a receiver that specifies no stream version
 // gets only records that the first release understands.
 func TestSendDefaultsToOldestStreamVersion(t *testing.T) {
+	t.Parallel()
 	p, _ := openTestPool(t, nil)
 	must(t, drivertest.Tree{}.FillStrange(createReplica(t, p, "r1").Root))
 	stream := tar.NewReader(bytes.NewReader(snapshotAndSend(t, p, drivers.SendSpec{Snapshot: "s1"})))

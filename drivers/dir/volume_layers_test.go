@@ -135,6 +135,7 @@ func (v *testVolume) receive(spec drivers.SendSpec, exclusive bool, stream []byt
 
 // Each snapshot is layered (L) or a full copy (F), as before an upgrade.
 func TestVolumesReplicateBetweenBothKindsOfSnapshots(t *testing.T) {
+	t.Parallel()
 	tests := []struct {
 		sender, receiver string
 		version          int

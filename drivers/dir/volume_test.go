@@ -14,6 +14,7 @@ func TestCrashSweepOfVolumes(t *testing.T) {
 }
 
 func TestConformanceOfVolumes(t *testing.T) {
+	t.Parallel()
 	drivertest.Conformance(t, newHarness(t.TempDir()).OfVolumes())
 }
 

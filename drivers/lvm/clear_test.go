@@ -65,6 +65,7 @@ func TestThickCrashSweep(t *testing.T) {
 // No data of a volume that is zeroed on deletion may remain on the disks, wherever its deletion was
 // interrupted.
 func TestZeroOnDeleteLeavesNoDataOnDisk(t *testing.T) {
+	t.Parallel()
 	const secret = "nobody else may read this"
 	for _, tt := range []struct {
 		name  string

@@ -63,6 +63,9 @@ func newSimHarness() drivertest.Harness {
 	}
 }
 
-func TestConformance(t *testing.T) { drivertest.Conformance(t, newSimHarness()) }
+func TestConformance(t *testing.T) {
+	t.Parallel()
+	drivertest.Conformance(t, newSimHarness())
+}
 
 func TestCrashSweep(t *testing.T) { drivertest.CrashSweep(t, newSimHarness()) }

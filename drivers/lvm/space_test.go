@@ -15,6 +15,7 @@ import (
 // TestNearlyFullPoolWarnsThenRejectsVolumes checks that the pool warns at 80% and rejects new
 // volumes from 90%, while existing volumes keep working.
 func TestNearlyFullPoolWarnsThenRejectsVolumes(t *testing.T) {
+	t.Parallel()
 	const size = 100 << 20
 	m, _, remove := newSimMachine(t, size)
 	t.Cleanup(remove)

@@ -74,4 +74,7 @@ func newThickHarness() drivertest.Harness {
 	}
 }
 
-func TestThickConformance(t *testing.T) { drivertest.Conformance(t, newThickHarness()) }
+func TestThickConformance(t *testing.T) {
+	t.Parallel()
+	drivertest.Conformance(t, newThickHarness())
+}

@@ -42,12 +42,9 @@ func TestLabConformance(t *testing.T) {
 	drivertest.Conformance(t, h)
 }
 
-// TestLabCrashSweep tests a sample of the crash points that TestCrashSweep covers on the simulator.
-// CAIRN_SWEEP_EVERY=1 tests all of them, which takes an hour under emulation.
+// TestLabCrashSweep tests the crash points that TestCrashSweep covers on the simulator.
 func TestLabCrashSweep(t *testing.T) {
-	m := newLabMachine(t)
-	m.sweepStride = 48
-	drivertest.CrashSweep(t, m.newHarness())
+	drivertest.CrashSweep(t, newLabMachine(t).newHarness())
 }
 
 func TestLabExchangeWithDirPool(t *testing.T) {

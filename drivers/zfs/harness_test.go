@@ -32,9 +32,8 @@ type machine struct {
 	zpool  string
 	export func() (repair func() error, err error) // runs the equivalent of "zpool export"
 	// whether the tools are simulated, in which case limits and readonly do not stop writers
-	simulated   bool
-	timeout     time.Duration // test timeout for drivertest.Harness
-	sweepStride int           // a crash sweep tests every nth crash point
+	simulated bool
+	timeout   time.Duration // test timeout for drivertest.Harness
 	// If recorded is not nil, it fails the test when the driver runs a command that appears in no
 	// transcript.
 	recorded *transcript.Recorded
@@ -59,7 +58,6 @@ func (m machine) newHarness() drivertest.Harness {
 		},
 		Pretends: m.simulated,
 		Patience: m.timeout,
-		Every:    m.sweepStride,
 		Data:     automountTree{drivertest.Tree{Except: ".zfs"}},
 	}
 }

@@ -68,6 +68,9 @@ func newSimHarness(t *testing.T) drivertest.Harness {
 	return h
 }
 
-func TestConformance(t *testing.T) { drivertest.Conformance(t, newSimHarness(t)) }
+func TestConformance(t *testing.T) {
+	t.Parallel()
+	drivertest.Conformance(t, newSimHarness(t))
+}
 
 func TestCrashSweep(t *testing.T) { drivertest.CrashSweep(t, newSimHarness(t)) }

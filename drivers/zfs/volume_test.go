@@ -10,7 +10,10 @@ import (
 	"github.com/cairn-storage/cairn/drivers/drivertest"
 )
 
-func TestConformanceOfVolumes(t *testing.T) { drivertest.Conformance(t, newSimHarness(t).OfVolumes()) }
+func TestConformanceOfVolumes(t *testing.T) {
+	t.Parallel()
+	drivertest.Conformance(t, newSimHarness(t).OfVolumes())
+}
 
 func TestCrashSweepOfVolumes(t *testing.T) { drivertest.CrashSweep(t, newSimHarness(t).OfVolumes()) }
 

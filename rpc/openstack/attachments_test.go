@@ -76,6 +76,7 @@ func (v testVolume) check(status string, hosts ...string) {
 }
 
 func TestVolumeAttachments(t *testing.T) {
+	t.Parallel()
 	c := startCloud(t)
 	web, other := c.member("web"), c.member("other")
 	c.admin.expect(200, "POST /volume/v3/types", `{"volume_type": {"name": "shared", "extra_specs": {"multiattach": "<is> True"}}}`)

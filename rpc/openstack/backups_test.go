@@ -89,6 +89,7 @@ func (s *session) createBackup(fields string, args ...any) string {
 }
 
 func TestBackupRestoresData(t *testing.T) {
+	t.Parallel()
 	c := startBackupCloud(t)
 	ann := c.member("ann")
 	checkData := func(volume, want string) {
@@ -125,6 +126,7 @@ func TestBackupRestoresData(t *testing.T) {
 }
 
 func TestBackupRecordOfAnotherProjectGrantsNothing(t *testing.T) {
+	t.Parallel()
 	c := startBackupCloud(t)
 	ann, bob := c.member("ann"), c.member("bob")
 	id := ann.createBackup(`"volume_id": %q`, ann.createSmallVolume("ann"))
@@ -186,6 +188,7 @@ func TestStoredDeletionHasOnlyItsProjectsRights(t *testing.T) {
 }
 
 func TestBackupsNeedOpenRepository(t *testing.T) {
+	t.Parallel()
 	ann := startCloud(t).member("ann")
 	ann.expect(503, "POST /volume/v3/backups", fmt.Sprintf(`{"backup": {"volume_id": %q}}`, ann.createVolume("db")))
 	if got := ann.expect(200, "GET /volume/v3/backups", "").get("backups.#"); got != "0" {

@@ -9,6 +9,7 @@ import (
 // TestClientExpectations checks what gophercloud, Terraform, openstacksdk and Nova rely on, and
 // tempest does not test.
 func TestClientExpectations(t *testing.T) {
+	t.Parallel()
 	c := startCloud(t)
 	web := c.member("web")
 	const types = "/volume/v3/types"

@@ -26,6 +26,7 @@ func (c *cloud) putDocument(d *pb.Document) string {
 }
 
 func TestEditedDefaultTypeBlocksNoAdministrator(t *testing.T) {
+	t.Parallel()
 	c := startCloud(t)
 	c.member("ann")
 	private := c.createVolumeType("private", `, "os-volume-type-access:is_public": false`)
@@ -37,6 +38,7 @@ func TestEditedDefaultTypeBlocksNoAdministrator(t *testing.T) {
 }
 
 func TestListWarnsOfUnreadableDocuments(t *testing.T) {
+	t.Parallel()
 	c := startCloud(t)
 	ann := c.member("ann")
 	const path = "/share/v2/shares"

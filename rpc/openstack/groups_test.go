@@ -8,6 +8,7 @@ import (
 )
 
 func TestGroupWithoutTypeIsShownByFormatOfMembers(t *testing.T) {
+	t.Parallel()
 	c := startCloud(t)
 	ann := c.member("ann")
 	share, volume := ann.createShare("docs"), ann.createVolume("db")
@@ -31,6 +32,7 @@ func TestGroupWithoutTypeIsShownByFormatOfMembers(t *testing.T) {
 }
 
 func TestPrivateGroupTypeNeedsAccess(t *testing.T) {
+	t.Parallel()
 	c := startCloud(t)
 	ann := c.member("ann")
 	id := c.admin.expect(200, "POST /share/v2/share-group-types", `{"share_group_type": {"name": "default", "share_types": ["default"], "is_public": false}}`).get("share_group_type.id")
@@ -46,6 +48,7 @@ func TestPrivateGroupTypeNeedsAccess(t *testing.T) {
 }
 
 func TestCopyOfGroupLeavesNoSnapshot(t *testing.T) {
+	t.Parallel()
 	c := startCloud(t)
 	ann := c.member("ann")
 	volume := ann.createVolume("db")

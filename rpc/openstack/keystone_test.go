@@ -26,6 +26,7 @@ func (c *cloud) loginWith(body string) *session {
 }
 
 func TestKeystoneLogins(t *testing.T) {
+	t.Parallel()
 	c := startCloud(t)
 	c.member("ann")
 	for name, test := range map[string]struct {
@@ -59,6 +60,7 @@ func TestKeystoneLogins(t *testing.T) {
 }
 
 func TestKeystoneTokensEnd(t *testing.T) {
+	t.Parallel()
 	c := startCloud(t)
 	for name, request := range map[string][2]string{
 		"revoked":          {"DELETE" + tokensPath},
@@ -85,6 +87,7 @@ func TestKeystoneTokensEnd(t *testing.T) {
 }
 
 func TestKeystoneNamesAreNotInherited(t *testing.T) {
+	t.Parallel()
 	c := startCloud(t)
 	share := c.member("ann").createShare("old")
 	c.admin.expect(204, "DELETE /identity/v3/users/ann", "")
@@ -100,6 +103,7 @@ func TestKeystoneNamesAreNotInherited(t *testing.T) {
 }
 
 func TestKeystoneRoleAssignments(t *testing.T) {
+	t.Parallel()
 	c := startCloud(t)
 	ann, roles := c.member("ann"), " /identity/v3/projects/ann/users/ann/roles/"
 	ann.expect(403, "PUT"+roles+"admin", "")
@@ -120,6 +124,7 @@ func TestKeystoneRoleAssignments(t *testing.T) {
 }
 
 func TestKeystoneApplicationCredentials(t *testing.T) {
+	t.Parallel()
 	c := startCloud(t)
 	const path = " /identity/v3/users/admin/application_credentials"
 	created := c.admin.expect(201, "POST"+path, `{"application_credential": {"name": "my tool"}}`)
@@ -146,6 +151,7 @@ func TestKeystoneApplicationCredentials(t *testing.T) {
 }
 
 func TestApplicationCredentialShowsRequestedExpiry(t *testing.T) {
+	t.Parallel()
 	c := startCloud(t)
 	start := time.Now().UTC().Truncate(time.Second)
 	want := start.Add(time.Hour)

@@ -28,6 +28,7 @@ func startCloudWithKeystone(t *testing.T, url string, extraConfig ...string) *cl
 }
 
 func TestExternalKeystoneAnswers(t *testing.T) {
+	t.Parallel()
 	var logins atomic.Int32
 	var isDown atomic.Bool
 	// A token of this Keystone is its role and its scope.

@@ -9,6 +9,7 @@ import (
 )
 
 func TestShareNetworksAndSecurityServices(t *testing.T) {
+	t.Parallel()
 	c := startCloud(t)
 	ann, bob := c.member("ann"), c.member("bob")
 	networkID := ann.expect(200, "POST /share/v2/share-networks", `{"share_network": {"name": "net", "neutron_net_id": "n", "neutron_subnet_id": "s"}}`).get("share_network.id")
@@ -67,6 +68,7 @@ func TestShareNetworksAndSecurityServices(t *testing.T) {
 }
 
 func TestSubnetsGetSegments(t *testing.T) {
+	t.Parallel()
 	c := startCloud(t)
 	ann := c.member("ann")
 	_, err := c.api.Networks().CreateSegmentRange(t.Context(), &pb.CreateSegmentRangeRequest{Range: &pb.SegmentRange{

@@ -24,6 +24,7 @@ func (s *session) expectQuotaFields(request string, want map[string]string) {
 }
 
 func TestQuotasOfManilaAndCinderAreIndependent(t *testing.T) {
+	t.Parallel()
 	c := startCloud(t)
 	ann := c.member("ann")
 	c.admin.expect(200, "PUT /share/v2/quota-sets/ann", `{"quota_set": {"shares": 1, "gigabytes": "1", "share_networks": 0}}`)
@@ -55,6 +56,7 @@ func TestQuotasOfManilaAndCinderAreIndependent(t *testing.T) {
 }
 
 func TestQuotaSetsShowWhatASharedLimitLeaves(t *testing.T) {
+	t.Parallel()
 	c := startCloud(t)
 	ann := c.member("ann")
 	_, err := c.api.Quotas().SetQuota(t.Context(), &pb.SetQuotaRequest{Project: "ann", Shares: proto.Int64(5), Bytes: proto.Int64(2 << 30)})
@@ -70,6 +72,7 @@ func TestQuotaSetsShowWhatASharedLimitLeaves(t *testing.T) {
 }
 
 func TestDisabledServiceFreezesItsPool(t *testing.T) {
+	t.Parallel()
 	c := startCloud(t)
 	const list = "GET /volume/v3/os-services?binary=cinder-volume"
 	host := c.admin.expect(200, list, "").get("services.0.host")

@@ -21,6 +21,7 @@ func (c *cloud) nativeShare(id string) *pb.Share {
 }
 
 func TestShareOfFractionalSizeIsNotResizedByAccident(t *testing.T) {
+	t.Parallel()
 	c := startCloud(t)
 	const size = 3 << 29
 	created, err := c.api.Shares().CreateShare(t.Context(), &pb.CreateShareRequest{Name: "odd", Size: size})
@@ -42,6 +43,7 @@ func TestShareOfFractionalSizeIsNotResizedByAccident(t *testing.T) {
 }
 
 func TestDeletedSharesStayRecoverable(t *testing.T) {
+	t.Parallel()
 	c := startCloud(t)
 	ann := c.member("ann")
 	id := ann.createShare("docs")
@@ -73,6 +75,7 @@ func TestDeletedSharesStayRecoverable(t *testing.T) {
 }
 
 func TestSoftDeleteNeedsRecycleBin(t *testing.T) {
+	t.Parallel()
 	c := startCloud(t)
 	_, err := c.api.Types().CreateType(t.Context(), &pb.CreateTypeRequest{Type: &pb.ShareType{Name: "scratch", Specs: map[string]string{"recycle_bin": "off"}}})
 	c.must(err)
@@ -83,6 +86,7 @@ func TestSoftDeleteNeedsRecycleBin(t *testing.T) {
 }
 
 func TestUnplacedShareHasMessage(t *testing.T) {
+	t.Parallel()
 	c := startCloud(t)
 	ann, bob := c.member("ann"), c.member("bob")
 	for name, body := range map[string]string{
@@ -125,6 +129,7 @@ func TestUnplacedShareHasMessage(t *testing.T) {
 }
 
 func TestResetStatusChangesOnlyTheDisplay(t *testing.T) {
+	t.Parallel()
 	c := startCloud(t)
 	id := c.admin.createShare("docs")
 	path := sharesPath + "/" + id
@@ -140,6 +145,7 @@ func TestResetStatusChangesOnlyTheDisplay(t *testing.T) {
 }
 
 func TestUnmanagedShareRetainsItsData(t *testing.T) {
+	t.Parallel()
 	c := startCloud(t)
 	id := c.admin.createShare("docs")
 	path := sharesPath + "/" + id

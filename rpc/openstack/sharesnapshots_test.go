@@ -57,6 +57,7 @@ func (s *session) allowUser(share string) (string, davClient) {
 }
 
 func TestSnapshotIsMountedAndReverted(t *testing.T) {
+	t.Parallel()
 	ann := startCloud(t).member("ann")
 	share := ann.createShare("docs")
 	_, dav := ann.allowUser(share)
@@ -86,6 +87,7 @@ func TestSnapshotIsMountedAndReverted(t *testing.T) {
 }
 
 func TestShareSnapshotListAndReset(t *testing.T) {
+	t.Parallel()
 	c := startCloud(t)
 	ann, bob := c.member("ann"), c.member("bob")
 	share := ann.createShare("docs")
@@ -127,6 +129,7 @@ func TestShareSnapshotListAndReset(t *testing.T) {
 }
 
 func TestAccessKeyAdmitsUserUntilDenied(t *testing.T) {
+	t.Parallel()
 	ann := startCloud(t).member("ann")
 	share := ann.createShare("docs")
 	rule, dav := ann.allowUser(share)
@@ -143,6 +146,7 @@ func TestAccessKeyAdmitsUserUntilDenied(t *testing.T) {
 }
 
 func TestAccessRuleShowsClientThatItAdmits(t *testing.T) {
+	t.Parallel()
 	c := startCloud(t)
 	share := c.admin.createShare("docs")
 	action := "POST /share/v2/shares/" + share + "/action"
@@ -168,6 +172,7 @@ func TestAccessRuleShowsClientThatItAdmits(t *testing.T) {
 }
 
 func TestOnlyReplicatedSharesHaveReplicas(t *testing.T) {
+	t.Parallel()
 	c := startCloud(t)
 	ann := c.member("ann")
 	_, err := c.api.Types().CreateType(t.Context(), &pb.CreateTypeRequest{Type: &pb.ShareType{Name: "single"}})
@@ -195,6 +200,7 @@ func TestOnlyReplicatedSharesHaveReplicas(t *testing.T) {
 }
 
 func TestOnlyManilasTypesLetMembersPromote(t *testing.T) {
+	t.Parallel()
 	c := startCloud(t)
 	native, err := c.api.Types().CreateType(t.Context(), &pb.CreateTypeRequest{Type: &pb.ShareType{Name: "native", Specs: map[string]string{"replication_type": "dr"}}})
 	c.must(err)

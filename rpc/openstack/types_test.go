@@ -24,6 +24,7 @@ func (c *cloud) realSpecs(id string) map[string]string {
 }
 
 func TestTypes(t *testing.T) {
+	t.Parallel()
 	c, ctx := startCloud(t), t.Context()
 	create := func(name, typeID string) error {
 		_, err := c.api.Shares().CreateShare(ctx, &pb.CreateShareRequest{Name: name, Size: 1 << 20, Type: typeID})
@@ -91,6 +92,7 @@ func TestTypes(t *testing.T) {
 }
 
 func TestEncryptedTypeIsRejectedWithoutItsFilter(t *testing.T) {
+	t.Parallel()
 	c := startBackupCloud(t)
 	ann, secret := c.member("ann"), c.createVolumeType("secret", "")
 	c.admin.expect(200, "POST /volume/v3/types/"+secret+"/encryption", `{"encryption": {"provider": "luks", "control_location": "front-end"}}`)

@@ -8,6 +8,7 @@ import (
 )
 
 func TestVolumeFilters(t *testing.T) {
+	t.Parallel()
 	web := startCloud(t).member("web")
 	gold := web.newTestVolume(t, `"name": "Gold", "metadata": {"tier": "it's gold"}, `)
 	gold.act(200, "os-set_bootable", `{"bootable": "True"}`)
@@ -27,6 +28,7 @@ func TestVolumeFilters(t *testing.T) {
 }
 
 func TestVolumeOfCairnIsRoundedUp(t *testing.T) {
+	t.Parallel()
 	c := startCloud(t)
 	created, err := c.api.Shares().CreateShare(t.Context(), &pb.CreateShareRequest{Name: "db", Format: "block", Size: 3 << 29})
 	c.must(err)
@@ -39,6 +41,7 @@ func TestVolumeOfCairnIsRoundedUp(t *testing.T) {
 }
 
 func TestVolumeTransfer(t *testing.T) {
+	t.Parallel()
 	c := startCloud(t)
 	v, other := c.member("web").newTestVolume(t, ""), c.member("other")
 	snapshot := "/volume/v3/snapshots/" + v.expect(202, "POST /volume/v3/snapshots", `{"snapshot": {"volume_id": "`+v.id+`"}}`).get("snapshot.id")

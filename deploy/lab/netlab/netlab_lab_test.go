@@ -118,9 +118,14 @@ func TestLabNodesHaveOwnNamespaces(t *testing.T) {
 
 func TestLabNodesAreCleanedUp(t *testing.T) {
 	var process *tool.Process
+	var namespace *os.File // keeps the node's network alive, as an NFS client does
+	defer func() { namespace.Close() }()
 	t.Run("node", func(t *testing.T) {
 		node := netlab.New(t, 1).Nodes[0]
 		var err error
+		if namespace, err = os.Open(node.NetworkNamespace()); err != nil {
+			t.Fatal(err)
+		}
 		if process, err = node.Start(tool.Spec{Name: "sleep", Args: []string{"infinity"}}); err != nil {
 			t.Fatal(err)
 		}
