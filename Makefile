@@ -14,9 +14,14 @@ RELEASES = d41cd92 2a9d78e
 # Tests of real daemons need root and real time. They belong to test-root, and not to the unit tests.
 NATIVE   = ^TestNative
 UNIT     = $$($(GO) list ./... | grep -v -e /systemtest -e '/drivers/samba$$')
-SWEPT    = ./drivers/... ./actors/...
+# Crash sweeps belong to sweep, and not to the unit tests.
+SWEEPS   = (Crash|FullDisk)Sweep
+SWEPT    = $(call packages_with,Test\w*$(SWEEPS))
 MODULES  = . bench/suite systemtest/browser
 SCRIPTS  = $$(git grep -lE '^\#!.*sh$$'; git ls-files '*.sh')
+
+# packages_with lists the packages that have a test whose name starts with the pattern.
+packages_with = $$(git grep --untracked -lE '^func $(1)' -- '*_test.go' | sed 's|/[^/]*$$||; s|^|./|' | sort -u)
 
 # Random tests have fixed seeds. SEED replaces all of them.
 export CAIRN_SEED ?= $(or $(SEED),1)
@@ -28,8 +33,10 @@ export CGO_ENABLED := 0
 export GOFLAGS := -trimpath -vet=off -buildvcs=false -ldflags=-w
 RELEASE_FLAGS ?= -trimpath
 build: GOFLAGS := $(RELEASE_FLAGS)
+# The compiler and the unit tests are faster if they collect garbage less often.
+build test race sweep bugs: export GOGC ?= 300
 
-.PHONY: all help build packages packages-test image test-kubernetes bench-kubernetes kubernetes-suite demo test test-all test-root race lint lint-go lint-api lint-scripts lint-console sweep system console-test upgrade chaos failpoints virtual bugs lab lab-test lab-sweep lab-bench lab-shell record bench bench-check bench-snapshots scale fuzz smbtorture openstack generate clean FORCE
+.PHONY: all help build packages packages-test image test-kubernetes bench-kubernetes kubernetes-suite demo test test-all test-root race lint lint-go lint-api lint-scripts lint-console sweep system console-test upgrade chaos failpoints virtual bugs lab lab-test lab-sweep lab-bench lab-shell record bench bench-check bench-snapshots scale fuzz smbtorture openstack tempest generate clean FORCE
 
 all: build
 
@@ -61,8 +68,8 @@ packages-test: build ## test the deb and its installation page under a real syst
 demo: build ## start three servers, kill the leader and a storage node, and verify every byte
 	bin/cairn-demo
 
-test: ## run the unit tests, with a sample of the crash points; UNIT selects packages
-	CAIRN_SWEEP_EVERY=$${CAIRN_SWEEP_EVERY:-24} $(GOTEST) -timeout 20m -skip '$(NATIVE)' $(UNIT)
+test: ## run the unit tests; UNIT selects packages
+	$(GOTEST) -timeout 20m -skip '$(NATIVE)|$(SWEEPS)' $(UNIT)
 	cd tools && $(GOTEST) ./ci
 
 test-all: ## run every check at full depth, with a new seed unless SEED is set (root, several hours)
@@ -74,13 +81,13 @@ test-all: ## run every check at full depth, with a new seed unless SEED is set (
 	[ $$status = 0 ] || echo "test-all: failed with SEED=$$seed:$$failed"; exit $$status
 
 test-root: ## test with real daemons, LVM and packet filters (root)
-	$(GOTEST) -timeout 10m -run '$(NATIVE)' $$(git grep -l '^func TestNative' | sed 's|/[^/]*$$||; s|^|./|' | sort -u)
+	$(GOTEST) -timeout 10m -run '$(NATIVE)' $(call packages_with,TestNative)
 	$(GOTEST) -timeout 10m ./drivers/samba
 	CAIRN_TEST_ROOT=1 $(GOTEST) -count=1 -timeout 10m -run '^TestRoot' ./drivers/fence
 
 race: ## run the unit tests under the race detector, with CHECKS cases of each property
-	CGO_ENABLED=1 GORACE="suppressions=$(CURDIR)/cluster/race.supp" CAIRN_SWEEP_EVERY=$${CAIRN_SWEEP_EVERY:-24} RAPID_CHECKS=$(or $(CHECKS),25) \
-	  $(GOTEST) -race -timeout 30m -skip '$(NATIVE)' $(UNIT)
+	CGO_ENABLED=1 GORACE="suppressions=$(CURDIR)/cluster/race.supp" RAPID_CHECKS=$(or $(CHECKS),25) \
+	  $(GOTEST) -race -timeout 30m -skip '$(NATIVE)|$(SWEEPS)' $(UNIT)
 
 lint: lint-scripts lint-console lint-api lint-go ## run all linters
 
@@ -109,7 +116,7 @@ tools/console/node_modules: tools/console/package-lock.json
 	touch $@
 
 sweep: ## test every crash point of the drivers and actors, and a full disk at every step
-	CAIRN_SWEEP_EVERY=$(EVERY) $(GOTEST) -v -count=1 -timeout 30m -run 'Crash|Kill|FullDiskSweep' -skip '$(NATIVE)' $(SWEPT)
+	CAIRN_SWEEP_EVERY=$(EVERY) $(GOTEST) -v -count=1 -timeout 30m -run '$(SWEEPS)' $(SWEPT)
 
 # Servers mostly wait, so two tests run on each processor.
 system: build ## test clusters of real server processes
@@ -157,6 +164,9 @@ smbtorture: ## compare a share with a plain Samba, using Samba's tests (root, sa
 openstack: ## run OpenStack's clients and a sample of its test suites (root); TESTS=all, or a regular expression
 	CAIRN_OPENSTACK='$(TESTS)' $(GOTEST) -v -count=1 -timeout 70m -p 1 -run '^TestOpenStack' ./rpc/openstack ./systemtest
 
+tempest: ## run OpenStack's test suites whole (root)
+	CAIRN_OPENSTACK=all $(GOTEST) -v -count=1 -timeout 70m -run '^TestOpenStack(Tempest|ShareServers)$$' ./systemtest
+
 lab: ## build the image of the lab, a virtual machine with a real storage kernel
 	deploy/lab/lab build
 
@@ -180,12 +190,12 @@ bench: ## run the benchmarks and write docs/performance.md (half an hour; see be
 	CAIRN_BENCH_PAGE=write $(GO) test -C bench/suite -v -run '^$$' -bench . -benchtime 1x -timeout 90m
 
 bench-check: ## fail if a ratio to etcd is 30 % below the one in docs/performance.md
-	CAIRN_BENCH_PAGE=compare $(GO) test -C bench/suite -v -run '^TestLosses$$' -bench 'Cairn/etcd/-(128|512)$$' -benchtime 1x -timeout 15m
+	cd bench/suite && CAIRN_BENCH_PAGE=compare $(GOTEST) -v -run '^TestLosses$$' -bench 'Cairn/etcd/-(128|512)$$' -benchtime 1x -timeout 15m
 	$(MAKE) bench-snapshots QUICK=1
 
 bench-snapshots: ## measure snapshots and replication on ext4 and btrfs (root); QUICK=1 for small sizes, ROWS=ext4/share for a part
-	$(if $(QUICK),CAIRN_BENCH_FILES=1000 CAIRN_BENCH_VOLUME_MIB=100 CAIRN_BENCH_SNAPSHOTS=50) \
-	  $(GO) test -C bench/suite -v -run '^$$' -bench 'Cairn/snapshots/$(ROWS)' -benchtime 1x -timeout 60m
+	cd bench/suite && $(if $(QUICK),CAIRN_BENCH_FILES=1000 CAIRN_BENCH_VOLUME_MIB=100 CAIRN_BENCH_SNAPSHOTS=50) \
+	  $(GOTEST) -v -run '^$$' -bench 'Cairn/snapshots/$(ROWS)' -benchtime 1x -timeout 60m
 
 scale: ## simulate 200 nodes in virtual time (six minutes)
 	CAIRN_VIRTUAL_NODES=200 CAIRN_VIRTUAL_SHARES=1000 $(GO) test -v -count=1 -timeout 30m -run '^TestScale$$' ./chaos/virtual

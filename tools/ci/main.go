@@ -1,49 +1,44 @@
-// Ci selects the checks that .ci/run runs. It compares the working tree with a snapshot of the last
-// tree that passed, prints the selection with its reasons, and writes two files: the new snapshot,
-// and the plan, with a line "step depth target" for each selected check.
+// Ci runs the checks of .ci/run: the gate, and then the other checks that are due. It must start in
+// the root of the repository. docs/testing.md has the rules.
 package main
 
 import (
-	"encoding/json"
-	"errors"
+	"context"
 	"flag"
 	"fmt"
 	"os"
+	"os/signal"
 	"path/filepath"
+	"syscall"
+	"time"
 )
 
 func main() {
-	base := flag.String("base", "", "`FILE` with the snapshot of the last tree that passed; it may be missing")
-	out := flag.String("out", ".", "`DIR` for the files plan and snapshot")
+	keepGoing := flag.Bool("k", false, "continue after a check fails")
+	elapsed := flag.Duration("elapsed", 0, "time that the caller has already spent")
 	flag.Parse()
-	if err := writePlan(*base, *out); err != nil {
+	r := &runner{out: os.Stdout, started: time.Now().Add(-*elapsed), shouldKeepGoing: *keepGoing, execute: runMake}
+	if err := runInRepository(r, flag.Args()); err != nil {
 		fmt.Fprintln(os.Stderr, "ci:", err)
 		os.Exit(1)
 	}
 }
 
-func writePlan(baseFile, out string) error {
-	base, err := readSnapshot(baseFile)
+func runInRepository(r *runner, names []string) error {
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM, syscall.SIGHUP)
+	defer stop()
+	cache, err := os.UserCacheDir()
 	if err != nil {
+		return err
+	}
+	r.records = records(filepath.Join(cache, "cairn", "checks"))
+	if r.skips, err = readSkipList(".ci/skips"); err != nil {
 		return err
 	}
 	t, err := loadTree(".")
 	if err != nil {
 		return err
 	}
-	change := t.diffAgainstSnapshot(base)
-	if base == nil {
-		fmt.Printf("no run has passed on this machine (%s): every file counts as changed\n", baseFile)
-	} else {
-		fmt.Printf("files changed since the last run that passed: %d\n", len(change.files))
-	}
-	p := newPlan(t, change)
-	fmt.Print(p.explain())
-	encoded, err := json.Marshal(t.files)
-	if err != nil {
-		return err
-	}
-	return errors.Join(
-		os.WriteFile(filepath.Join(out, "plan"), []byte(p.String()), 0o644),
-		os.WriteFile(filepath.Join(out, "snapshot"), encoded, 0o644))
+	r.gate, r.units = gateChecks(t), unitChecks(t)
+	return r.run(ctx, names)
 }

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"os"
 	"os/exec"
 	"path"
@@ -17,40 +18,27 @@ import (
 	"strings"
 )
 
-// A snapshot maps the path of each file to a digest of its content.
-type snapshot map[string]string
-
-// toolchain is the snapshot key that holds the Go version.
-const toolchain = "(go)"
-
-// readSnapshot reads a snapshot from a JSON file. It returns nil if the file does not exist.
-func readSnapshot(file string) (s snapshot, err error) {
-	data, err := os.ReadFile(file)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil, nil
-	}
-	if err != nil {
-		return nil, err
-	}
-	if err := json.Unmarshal(data, &s); err != nil {
-		return nil, fmt.Errorf("%s: %w; delete it to treat every file as changed", file, err)
-	}
-	return s, nil
-}
-
 // A tree is the repository: its files, and the packages of the main module by directory.
 type tree struct {
-	files    snapshot
+	files    map[string]string // digest of each file's content
 	packages map[string]*goPackage
+	releases []string // versions, oldest first
 }
 
 type goPackage struct {
 	imports, testImports []string // directories of the imported packages
-	tests, labTests      []string // names of the test functions
+
+	hasSweeps, hasLabTests, hasLabSweeps bool
 }
 
+// sweepPattern equals SWEEPS in the Makefile.
+const sweepPattern = "(Crash|FullDisk)Sweep"
+
 func loadTree(root string) (*tree, error) {
-	t := &tree{files: snapshot{toolchain: runtime.Version()}, packages: map[string]*goPackage{}}
+	t := &tree{files: map[string]string{}, packages: map[string]*goPackage{}}
+	if err := t.loadReleases(filepath.Join(root, "RELEASES")); err != nil {
+		return nil, err
+	}
 	if err := t.loadPackages(root); err != nil {
 		return nil, err
 	}
@@ -58,7 +46,7 @@ func loadTree(root string) (*tree, error) {
 	if err != nil {
 		return nil, err
 	}
-	testFunc := regexp.MustCompile(`(?m)^func (Test\w+)\(t `)
+	testFunc, sweep := regexp.MustCompile(`(?m)^func (Test\w+)\(`), regexp.MustCompile(sweepPattern)
 	for name := range strings.SplitSeq(strings.TrimSuffix(string(names), "\x00"), "\x00") {
 		data, err := os.ReadFile(filepath.Join(root, name))
 		if errors.Is(err, fs.ErrNotExist) {
@@ -69,20 +57,34 @@ func loadTree(root string) (*tree, error) {
 		}
 		t.files[name] = fmt.Sprintf("%x", sha256.Sum256(data))
 		if p := t.packages[path.Dir(name)]; p != nil && strings.HasSuffix(name, "_test.go") {
-			list := &p.tests
-			if strings.HasSuffix(name, "_lab_test.go") {
-				list = &p.labTests
-			}
-			for _, match := range testFunc.FindAllSubmatch(data, -1) {
-				*list = append(*list, string(match[1]))
+			for _, match := range testFunc.FindAllStringSubmatch(string(data), -1) {
+				switch test := match[1]; {
+				case !strings.HasSuffix(name, "_lab_test.go"):
+					p.hasSweeps = p.hasSweeps || sweep.MatchString(test)
+				case strings.HasSuffix(test, "Sweep"):
+					p.hasLabSweeps = true
+				case !strings.HasPrefix(test, "TestLabRecord"):
+					p.hasLabTests = true
+				}
 			}
 		}
 	}
 	return t, nil
 }
 
+func (t *tree) loadReleases(file string) error {
+	data, err := os.ReadFile(file)
+	if err != nil {
+		return err
+	}
+	if t.releases = regexp.MustCompile(`(?m)^\d\S*`).FindAllString(string(data), -1); t.releases == nil {
+		return fmt.Errorf("%s: lists no release", file)
+	}
+	return nil
+}
+
 func (t *tree) loadPackages(root string) error {
-	list, err := commandOutput(root, "go", "list", "-e", "-tags", "lab", "-json=ImportPath,Module,Imports,TestImports,XTestImports", "./...")
+	list, err := commandOutput(root, "go", "list", "-e", "-tags", "lab,kubernetes,upgrade", "-json=ImportPath,Module,Imports,TestImports,XTestImports", "./...")
 	if err != nil {
 		return err
 	}
@@ -120,12 +122,8 @@ func commandOutput(dir, name string, args ...string) ([]byte, error) {
 	return out, nil
 }
 
-// owningPackage returns the package that a file belongs to, or "" for a document or a file outside
-// all packages.
+// owningPackage returns the package that a file belongs to, or "" for a file outside all packages.
 func (t *tree) owningPackage(file string) string {
-	if isDocument(file) {
-		return ""
-	}
 	for dir := path.Dir(file); dir != "."; dir = path.Dir(dir) {
 		if t.packages[dir] != nil {
 			return dir
@@ -137,61 +135,43 @@ func (t *tree) owningPackage(file string) string {
 	return ""
 }
 
-func isDocument(file string) bool { return path.Ext(file) == ".md" && !isTestFile(file) }
-
-func isTestFile(file string) bool {
-	return strings.HasSuffix(file, "_test.go") || strings.Contains(file, "/testdata/")
-}
-
-// A change describes how the working tree differs from an earlier snapshot of its file digests.
-type change struct {
-	files    []string        // files that were added, modified or deleted
-	isGlobal bool            // the toolchain, a dependency or the CI setup has changed
-	packages map[string]int  // number of changed files in each package
-	code     map[string]bool // packages with changed non-test files, which affect importers
-}
-
-func (t *tree) diffAgainstSnapshot(base snapshot) change {
-	c := change{packages: map[string]int{}, code: map[string]bool{}}
-	for file, digest := range t.files {
-		if base[file] != digest {
-			c.files = append(c.files, file)
+// digest covers the toolchain, the build rules, the paths, and the packages that the Go files in
+// those paths import. Tests of imported packages do not count, but their test data may be shared. A
+// document counts only if a path names it.
+func (t *tree) digest(paths []string) string {
+	paths = append([]string{"go.mod", "go.sum", "Makefile", ".ci"}, paths...)
+	compiled := map[string]bool{}
+	for file := range t.files {
+		if p := t.packages[path.Dir(file)]; p != nil && path.Ext(file) == ".go" && isAtOrUnder(file, paths...) {
+			t.addWithImports(compiled, path.Dir(file))
+			if strings.HasSuffix(file, "_test.go") {
+				t.addWithImports(compiled, p.testImports...)
+			}
 		}
 	}
-	for file := range base {
-		if _, ok := t.files[file]; !ok {
-			c.files = append(c.files, file)
+	sum := sha256.New()
+	fmt.Fprintln(sum, runtime.Version())
+	for _, file := range slices.Sorted(maps.Keys(t.files)) {
+		if path.Ext(file) == ".md" && !strings.Contains(file, "/testdata/") && !slices.Contains(paths, file) {
+			continue
+		}
+		if isAtOrUnder(file, paths...) || compiled[t.owningPackage(file)] && !strings.HasSuffix(file, "_test.go") {
+			fmt.Fprintln(sum, file, t.files[file])
 		}
 	}
-	slices.Sort(c.files)
-	for _, file := range c.files {
-		c.isGlobal = c.isGlobal || isAtOrUnder(file, toolchain, "go.mod", "go.sum", "Makefile", ".ci", "tools/ci")
-		if dir := t.owningPackage(file); dir != "" {
-			c.packages[dir]++
-			c.code[dir] = c.code[dir] || !isTestFile(file)
-		}
-	}
-	return c
+	return fmt.Sprintf("%x", sum.Sum(nil))
 }
 
-// isAtOrUnder reports whether the file is one of the paths or lies in one of them.
-func isAtOrUnder(file string, paths ...string) bool {
-	return slices.ContainsFunc(paths, func(p string) bool { return file == p || strings.HasPrefix(file, p+"/") })
-}
-
-// findChangedImport searches the given packages and their transitive imports, breadth first. It
-// returns the first package whose non-test code has changed, or "".
-func (t *tree) findChangedImport(c change, roots []string) string {
-	seen := map[string]bool{}
-	for queue := slices.Clone(roots); len(queue) > 0; queue = queue[1:] {
-		dir := queue[0]
-		if c.code[dir] {
-			return dir
-		}
-		if p := t.packages[dir]; p != nil && !seen[dir] {
-			seen[dir] = true
-			queue = append(queue, p.imports...)
+func (t *tree) addWithImports(set map[string]bool, dirs ...string) {
+	for _, dir := range dirs {
+		if p := t.packages[dir]; p != nil && !set[dir] {
+			set[dir] = true
+			t.addWithImports(set, p.imports...)
 		}
 	}
-	return ""
+}
+
+// isAtOrUnder reports whether the name is one of the paths or lies in one of them.
+func isAtOrUnder(name string, paths ...string) bool {
+	return slices.ContainsFunc(paths, func(p string) bool { return p == "." || name == p || strings.HasPrefix(name, p+"/") })
 }

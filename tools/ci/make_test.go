@@ -1,0 +1,74 @@
+package main
+
+import (
+	"os"
+	"strings"
+	"testing"
+	"time"
+)
+
+const sampleTests = `package sample
+
+import (
+	"os"
+	"testing"
+)
+
+func TestListed(t *testing.T) { t.Run("sub", func(t *testing.T) { t.Skip("skipped clause") }) }
+func TestMount(t *testing.T)  { t.Run("sub", func(t *testing.T) { t.Skip("cannot mount") }) }
+
+func TestFlaky(t *testing.T) {
+	if os.Getenv("CI_PASSED") == "" {
+		t.Fail()
+	}
+}
+`
+
+// TestVerdictsOfRealTests runs make and go test on a small module.
+func TestVerdictsOfRealTests(t *testing.T) {
+	t.Chdir(t.TempDir())
+	for file, text := range map[string]string{
+		"go.mod":         "module sample\n",
+		"sample_test.go": sampleTests,
+		"skips":          "# A reason.\n^check sample .*: skipped clause$\n^other .*mount\n",
+		"Makefile":       "all:\n\t@go test -json -run '$(RUN)' -skip '^($(CI_PASSED))$$' >$(CI_REPORTS)/1.json\n",
+	} {
+		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	skips, err := readSkipList("skips")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for name, c := range map[string]struct {
+		run, want  string
+		shouldPass bool
+	}{
+		"a listed skip":                     {"Listed", "1 passed, 0 failed, 1 skipped", true},
+		"no test":                           {"Renamed", "no test has passed", false},
+		"a second try":                      {"Listed|Flaky", "FLAKY check: TestFlaky\n2 passed, 0 failed, 1 skipped", true},
+		"an unlisted skip in the first try": {"Mount|Flaky", "check sample TestMount/sub: sample_test.go:9: cannot mount", false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			var log strings.Builder
+			r := &runner{
+				gate:  []check{{name: "check", args: []string{"RUN=" + c.run}, retry: retryUnpassed}},
+				skips: skips, out: &log, started: time.Now(), execute: runMake,
+			}
+			if err := r.run(t.Context(), nil); (err == nil) != c.shouldPass || !strings.Contains(log.String(), c.want) {
+				t.Errorf("got %v, and want %q in:\n%s", err, c.want, &log)
+			}
+		})
+	}
+}
+
+func TestSkipNeedsReason(t *testing.T) {
+	file := t.TempDir() + "/skips"
+	if err := os.WriteFile(file, []byte("# A reason.\none\n\ntwo\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := readSkipList(file); err == nil || !strings.Contains(err.Error(), "skips:4:") {
+		t.Errorf("got %v, want an error for line 4", err)
+	}
+}
