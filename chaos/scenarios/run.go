@@ -153,7 +153,7 @@ func (r *run) setUpCluster(ctx context.Context) error {
 		programs = []string{r.Earlier, r.Executable}
 	}
 	var err error
-	config := local.Config{Dir: r.Dir, FirstRelease: r.Earlier != ""}
+	config := local.Config{Dir: r.Dir, FirstRelease: r.canRunFirstRelease()}
 	if r.Isolated {
 		if r.world.Network, err = network.New(ctx, r.Nodes); err != nil {
 			return err
@@ -210,6 +210,10 @@ func (r *run) setUpCluster(ctx context.Context) error {
 	return err
 }
 
+// canRunFirstRelease reports whether a server may run release 0.1.0. A synchronous volume needs
+// 0.3.0 or later.
+func (r *run) canRunFirstRelease() bool { return r.Earlier != "" && !r.hasSynchronousVolume() }
+
 // detectClockSupport enables clock faults if servers can have their own monotonic clocks. Otherwise
 // it adds the reason to the result.
 func (r *run) detectClockSupport(ctx context.Context) {
@@ -231,7 +235,7 @@ func (r *run) testProjectCount() int { return 3 }
 func (r *run) setUpTraffic(ctx context.Context) error {
 	cfg := traffic.Config{
 		API: r.api, Prefix: fmt.Sprintf("chaos-%d", r.Seed), Seed: r.Seed, Slots: r.testProjectCount(), Shares: 2, Replicas: min(r.Nodes, 3), Pause: 120 * time.Millisecond,
-		NFS: r.nfsTrafficConfig(), Volume: slices.Contains(r.Protocols, string(cairn.ProtocolNBD)), FirstRelease: r.Earlier != "",
+		NFS: r.nfsTrafficConfig(), Volume: slices.Contains(r.Protocols, string(cairn.ProtocolNBD)), FirstRelease: r.canRunFirstRelease(),
 		SynchronousVolume: r.hasSynchronousVolume(),
 	}
 	switch {

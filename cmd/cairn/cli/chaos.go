@@ -117,10 +117,11 @@ func (f *chaosFlags) setUpMixedVersions(hasProtocolsFlag bool) (err error) {
 	switch {
 	case f.existing:
 		return usagef("chaos run: --earlier: starts servers of its own, so it cannot be used with --existing or --addr")
-	case hasProtocolsFlag && !slices.Equal(f.protocols, []string{string(cairn.ProtocolWebDAV)}):
-		return usagef("chaos run: --earlier: can only be used with --protocols webdav, which every version has")
+	case !hasProtocolsFlag:
+		f.protocols = []string{string(cairn.ProtocolWebDAV)}
+	case slices.Contains(f.protocols, string(cairn.ProtocolNFS)), slices.Contains(f.protocols, string(cairn.ProtocolNBD)):
+		return usagef("chaos run: --earlier: can only be used with --protocols webdav, or nbd-sync from release 0.3.0 on")
 	}
-	f.protocols = []string{string(cairn.ProtocolWebDAV)}
 	if f.earlier, err = tool.Find(f.earlier); err == nil {
 		f.earlier, err = filepath.Abs(f.earlier)
 	}
@@ -157,7 +158,8 @@ func (f chaosFlags) commandLine() string {
 	}
 	if f.earlier != "" {
 		text += " --earlier " + f.earlier
-	} else if !slices.Equal(f.protocols, chaosProtocols) {
+	}
+	if !slices.Equal(f.protocols, chaosProtocols) {
 		text += " --protocols " + strings.Join(f.protocols, ",")
 	}
 	return text
