@@ -20,7 +20,18 @@ import (
 // failovers and the API. Each history starts with its number of entries. Each entry has its index,
 // length and bytes, and the first two bytes of the digest.
 func TestFirstReleaseLogsReplayToSameState(t *testing.T) {
-	file, err := os.Open(filepath.Join("testdata", "histories.gz"))
+	replayHistories(t, "histories.gz", 200)
+}
+
+// TestVersion8LogsReplayToSameState does the same for the logs that release 0.3.0 wrote in
+// TestStories and TestRandomCommandsKeepInvariants. Each of its commands succeeds at least once.
+func TestVersion8LogsReplayToSameState(t *testing.T) {
+	replayHistories(t, "histories-v8.gz", 129)
+}
+
+func replayHistories(t *testing.T, name string, minHistories int) {
+	t.Helper()
+	file, err := os.Open(filepath.Join("testdata", name))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -40,7 +51,7 @@ func TestFirstReleaseLogsReplayToSameState(t *testing.T) {
 		}
 		replayHistory(t, histories, in, entries)
 	}
-	if histories < 200 {
+	if histories < minHistories {
 		t.Errorf("%d histories", histories)
 	}
 }
