@@ -9,8 +9,8 @@ HOURS   ?= 1000
 EVERY   ?= 1
 BUGS    ?= sample
 TESTS   ?= sample
-FROM    ?= d41cd92
-RELEASES = d41cd92 2a9d78e
+RELEASES = $(shell awk '/^[0-9]/ { print $$1 }' RELEASES)
+FROM    ?= $(lastword $(RELEASES))
 # Tests of real daemons need root and real time. They belong to test-root, and not to the unit tests.
 NATIVE   = ^TestNative
 UNIT     = $$($(GO) list ./... | grep -v -e /systemtest -e '/drivers/samba$$')
@@ -101,7 +101,7 @@ lint-go: ## check formatting, comment width, seeds and row comparisons, and run 
 
 lint-api: ## check the style of the API, and compatibility with the releases
 	$(TOOL) buf lint
-	$(TOOL) buf breaking --against rpc/testdata/released.binpb # the API of the first release
+	buf=$$($(TOOL) -n buf) && for release in $(RELEASES); do tools/release run $$release "$$buf" breaking "$(CURDIR)" --against . || exit; done
 	tools/apidiff/check $(RELEASES)
 
 lint-scripts: ## run shellcheck
@@ -127,13 +127,11 @@ system: build ## test clusters of real server processes
 console-test: ## test the console in chromium; SHOTS is a directory for screenshots, SHARES the number of shares
 	cd systemtest/browser && $(GOTEST) -count=1 -v -timeout 30m . -args $(if $(SHOTS),-screenshots $(abspath $(SHOTS))) $(if $(SHARES),-shares $(SHARES))
 
-upgrade: build ## test a rolling upgrade from release FROM, a rollback, and chaos with both versions
-	rm -rf bin/earlier && mkdir -p bin/earlier
-	git archive $(FROM) | tar -x -C bin/earlier
-	$(GO) build -C bin/earlier -o ../cairn-earlier ./cmd/cairn
-	rm -rf bin/earlier
-	CAIRN_EARLIER=$(CURDIR)/bin/cairn-earlier $(GOTEST) -v -count=1 -timeout 15m -run '^TestUpgrade(WithTask|KeepsSnapshots|SnapshotFiles)?$$' ./systemtest
-	bin/cairn chaos run --earlier bin/cairn-earlier --seed $(or $(SEED),26) --duration 40s --settle 90s --faults version,kill,power,stall,partition,restart,drain,transfer --report "$${REPORT:-$$(mktemp -d)}"
+upgrade: build ## test a rolling upgrade, a rollback, and chaos with both versions (root); FROM is a release or commit
+	earlier=$$(tools/release build $(FROM)) && included=$$(tools/release included $(FROM)) && \
+	CAIRN_EARLIER="$$earlier" CAIRN_EARLIER_INCLUDES="$$included" $(GOTEST) -v -count=1 -parallel 8 -timeout 15m -tags upgrade -run '^TestUpgrade$$/$(RUN)' ./systemtest
+	bin/cairn chaos run --earlier "$$(tools/release build $(FROM))" --protocols $(if $(filter 0.3.0,$(shell tools/release included $(FROM))),nbd-sync,webdav) \
+	  --seed $(or $(SEED),26) --duration 40s --settle 90s --faults version,kill,power,stall,partition,restart,drain,transfer --report "$${REPORT:-$$(mktemp -d)}"
 
 chaos: build ## inject faults into real servers, in two runs from SEED; REPORT is a directory for the reports
 	@set -e; report="$${REPORT:-$$(mktemp -d)}"; echo "reports in $$report"; \

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -145,36 +144,6 @@ func errorIfFailed(o cliResult) error {
 		return errors.New(o.stderr)
 	}
 	return nil
-}
-
-// TestUpgradeSnapshotFiles reads a snapshot on a node of the earlier release.
-func TestUpgradeSnapshotFiles(t *testing.T) {
-	earlier := os.Getenv(earlierEnv)
-	if earlier == "" {
-		t.Skip("runs with `make upgrade`")
-	}
-	if help, err := exec.CommandContext(t.Context(), earlier, "snapshot", "--help").Output(); err != nil {
-		t.Fatal(err)
-	} else if bytes.Contains(help, []byte("download")) {
-		t.Skip("the earlier release can read the files of snapshots")
-	}
-	c := newClusterWithConfig(t, local.Config{Executable: earlier, FirstRelease: true, Patience: 3})
-	c.mustSucceed(c.Start(t.Context(), 2))
-	c.mustRun(nil, "share", "create", "docs", "--size", "1GiB")
-	f := newSnapshotFiles(c, "data")
-	upgrade := func(s *local.Server) {
-		c.mustSucceed(s.Stop(t.Context()))
-		s.Use(binary)
-		c.mustSucceed(c.Revive(t.Context(), s))
-	}
-	upgrade(f.other)
-	c.UseExecutable(binary)
-	for _, server := range c.Servers() {
-		f.run(server, "files").expectFailure(t, exitPrecondition, "version", "upgrade")
-		f.run(server, "download", "big", "-").expectFailure(t, exitPrecondition, "version", "upgrade")
-	}
-	upgrade(f.source)
-	f.testContents()
 }
 
 func (f *snapshotFiles) testContents() {

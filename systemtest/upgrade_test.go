@@ -1,10 +1,15 @@
+//go:build upgrade
+
 package systemtest
 
 import (
 	"context"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -12,19 +17,63 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// earlierEnv is the environment variable with the path of an earlier release's binary. `make
-// upgrade` builds that binary.
-const earlierEnv = "CAIRN_EARLIER"
+// `make upgrade` sets these environment variables.
+const (
+	earlierEnv  = "CAIRN_EARLIER"          // path of the earlier program
+	includesEnv = "CAIRN_EARLIER_INCLUDES" // versions from the file RELEASES in that program's history
+)
 
-// TestUpgrade follows docs/operations/nodes.md to upgrade two of three servers one at a time,
+// TestUpgrade runs each case whose features the earlier program has.
+func TestUpgrade(t *testing.T) {
+	earlier, included := os.Getenv(earlierEnv), strings.Fields(os.Getenv(includesEnv))
+	if earlier == "" || len(included) == 0 {
+		t.Fatalf("needs %s and %s: use make upgrade", earlierEnv, includesEnv)
+	}
+	for _, c := range []struct {
+		name, since string
+		run         func(t *testing.T, earlier string)
+	}{
+		{"Rolling", "0.1.0", testRollingUpgrade},
+		{"Task", "0.1.0", testUpgradeWithTask},
+		{"Snapshots", "0.1.0", testUpgradeKeepsSnapshots},
+		{"SnapshotFiles", "0.1.0", testUpgradeSnapshotFiles},
+		{"LayeredSnapshots", "0.3.0", testUpgradeLayeredSnapshots},
+		{"SyncVolume", "0.3.0", testUpgradeSyncVolume},
+		{"ShareServers", "0.3.0", testUpgradeShareServers},
+		{"OpenStack", "0.3.0", testUpgradeOpenStack},
+	} {
+		if slices.Contains(included, c.since) {
+			t.Run(c.name, func(t *testing.T) {
+				t.Parallel()
+				c.run(t, earlier)
+			})
+		}
+	}
+}
+
+// readHelp returns the help text of a program's command.
+func readHelp(t *testing.T, program string, command ...string) string {
+	t.Helper()
+	help, err := exec.CommandContext(t.Context(), program, append(command, "--help")...).Output()
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(help)
+}
+
+// restartWith stops a server, unless it is down already, and starts it with another program.
+func (c *cluster) restartWith(s *local.Server, program string) {
+	c.t.Helper()
+	c.mustSucceed(s.Stop(c.t.Context()))
+	s.Use(program)
+	c.mustSucceed(c.Revive(c.t.Context(), s))
+}
+
+// testRollingUpgrade follows docs/operations/nodes.md to upgrade two of three servers one at a time,
 // downgrades them, and then upgrades all three. Clients write throughout, and no write may fail.
 // New features become available once the last node is upgraded, after which a downgrade is
 // impossible.
-func TestUpgrade(t *testing.T) {
-	earlier := os.Getenv(earlierEnv)
-	if earlier == "" {
-		t.Skip("runs with `make upgrade`")
-	}
+func testRollingUpgrade(t *testing.T, earlier string) {
 	c := newClusterWithConfig(t, local.Config{Executable: earlier, FirstRelease: true, Patience: 3})
 	c.mustSucceed(c.Start(t.Context(), 3))
 	docs := c.createReplicatedShare("docs", 3)
@@ -85,13 +134,9 @@ func (c *cluster) checkCommandsWaitForTasks(name string) {
 	c.runCLI("share", "show", name).expectFailure(c.t, exitNotFound, name)
 }
 
-// TestUpgradeWithTask checks that the CLI can wait for a task of the earlier release before and
+// testUpgradeWithTask checks that the CLI can wait for a task of the earlier release before and
 // after the upgrade, and that the task finishes after the upgrade.
-func TestUpgradeWithTask(t *testing.T) {
-	earlier := os.Getenv(earlierEnv)
-	if earlier == "" {
-		t.Skip("runs with `make upgrade`")
-	}
+func testUpgradeWithTask(t *testing.T, earlier string) {
 	c := newClusterWithConfig(t, local.Config{Executable: earlier, FirstRelease: true, Patience: 3})
 	c.mustSucceed(c.Start(t.Context(), 1))
 	c.UseExecutable(binary)

@@ -1,31 +1,27 @@
+//go:build upgrade
+
 package systemtest
 
 import (
 	"bytes"
 	"context"
+	"crypto/rand"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/cairn-storage/cairn/chaos/local"
+	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// TestUpgradeKeepsSnapshots replicates a share and a volume in both directions while two nodes go
+// testUpgradeKeepsSnapshots replicates a share and a volume in both directions while two nodes go
 // from the earlier release to this one. Afterwards new snapshots must share data with their
 // replicas, and every snapshot from before, during and after the upgrade must be intact.
-func TestUpgradeKeepsSnapshots(t *testing.T) {
-	earlier := os.Getenv(earlierEnv)
-	if earlier == "" {
-		t.Skip("runs with `make upgrade`")
-	}
-	help, err := exec.CommandContext(t.Context(), earlier, "--help").Output()
-	if err != nil {
-		t.Fatal(err)
-	}
-	hasVolumes := bytes.Contains(help, []byte("volume"))
+func testUpgradeKeepsSnapshots(t *testing.T, earlier string) {
+	hasVolumes := strings.Contains(readHelp(t, earlier), "volume")
 	c := newClusterWithConfig(t, local.Config{Executable: earlier, FirstRelease: !hasVolumes, Patience: 3})
 	c.mustSucceed(c.Start(t.Context(), 2))
 	docs := c.createShareWithFailoverPolicy("manual", "300ms", "docs", "1GiB", 2)
@@ -54,9 +50,7 @@ func TestUpgradeKeepsSnapshots(t *testing.T) {
 	}
 	writeSnapshotAndPromote()
 	for _, s := range c.Servers() {
-		c.mustSucceed(s.Stop(t.Context()))
-		s.Use(binary)
-		c.mustSucceed(c.Revive(t.Context(), s))
+		c.restartWith(s, binary)
 		writeSnapshotAndPromote()
 		writeSnapshotAndPromote()
 	}
@@ -88,6 +82,82 @@ func TestUpgradeKeepsSnapshots(t *testing.T) {
 			h.expectVolume(content)
 		}
 	}
+}
+
+// testUpgradeSnapshotFiles reads a snapshot on a node of the earlier release. Releases before 0.3.0
+// cannot serve its files, so the error must ask for the upgrade.
+func testUpgradeSnapshotFiles(t *testing.T, earlier string) {
+	c := newClusterWithConfig(t, local.Config{Executable: earlier, FirstRelease: true, Patience: 3})
+	c.mustSucceed(c.Start(t.Context(), 2))
+	c.mustRun(nil, "share", "create", "docs", "--size", "1GiB")
+	f := newSnapshotFiles(c, "data")
+	c.restartWith(f.other, binary)
+	c.UseExecutable(binary)
+	if strings.Contains(readHelp(t, earlier, "snapshot"), "download") {
+		f.testContents()
+	} else {
+		for _, server := range c.Servers() {
+			f.run(server, "files").expectFailure(t, exitPrecondition, "version", "upgrade")
+			f.run(server, "download", "big", "-").expectFailure(t, exitPrecondition, "version", "upgrade")
+		}
+	}
+	c.restartWith(f.source, binary)
+	f.testContents()
+}
+
+// testUpgradeLayeredSnapshots lets the earlier release write a chain of snapshots, each of which
+// needs blocks of the later layers and of the live volume. This version must recover the chain after
+// kill -9, extend it, delete a snapshot in its middle, and clone and revert to all others.
+func testUpgradeLayeredSnapshots(t *testing.T, earlier string) {
+	withMountNamespace(t, func(t *testing.T) {
+		c := newClusterWithConfig(t, local.Config{Executable: earlier, Patience: 3})
+		s, err := c.Prepare()
+		c.mustSucceed(err)
+		mountSmallFS(t, s.PoolDir(), 512<<20) // A file system with reflinks would need no layers.
+		c.mustSucceed(c.Start(t.Context(), 1))
+		h := newVolumeHost(c)
+		c.mustRun(nil, "volume", "create", "db", "--size", "4MiB")
+		live := make([]byte, 4<<20)
+		rand.Read(live[:3<<20])
+		h.writeVolume(h.attachVolume(), live)
+		contents := make(map[string][]byte)
+		snapshotAndOverwrite := func(name string) {
+			c.mustRun(nil, "snapshot", "create", "volume/db", name)
+			contents[name] = bytes.Clone(live)
+			// The ranges overlap, and start and end inside blocks.
+			pattern, offset := byte(len(contents)), len(contents)*(640<<10+512)
+			h.overwriteRange(h.attachVolume(), pattern, offset, 1<<20)
+			copy(live[offset:], bytes.Repeat([]byte{pattern}, 1<<20))
+		}
+		for _, name := range []string{"first", "second", "third"} {
+			snapshotAndOverwrite(name)
+		}
+		layers, err := filepath.Glob(filepath.Join(s.PoolDir(), "*", "layers", "*"))
+		if c.mustSucceed(err); len(layers) < len(contents) {
+			t.Fatalf("the earlier release wrote the layers %q, want one for each snapshot", layers)
+		}
+
+		c.mustSucceed(s.Kill())
+		c.restartWith(s, binary)
+		c.UseExecutable(binary)
+		h.expectVolume(live)
+		snapshotAndOverwrite("upgraded")
+		for name, want := range contents {
+			var attachment cairnv1.Attachment
+			c.mustRun(nil, "volume", "create", name, "--from-snapshot", "db/"+name)
+			c.mustRun(&attachment, "volume", "attach", name, "--host", "web1")
+			if !bytes.Equal(h.readVolume(attachment.GetUrls()[0]), want) {
+				t.Errorf("the clone of snapshot %s has the wrong contents", name)
+			}
+		}
+		c.mustRun(nil, "snapshot", "delete", "volume/db", "second")
+		h.expectVolume(live)
+		for _, name := range []string{"first", "upgraded", "third"} {
+			c.mustRun(nil, "volume", "detach", "db", "--host", "web1")
+			c.mustRun(nil, "volume", "revert", "db", name, "--yes")
+			h.expectVolume(contents[name])
+		}
+	})
 }
 
 // promoteWhenInSync promotes the only standby.

@@ -1,0 +1,59 @@
+//go:build upgrade
+
+package systemtest
+
+import (
+	"testing"
+
+	"github.com/cairn-storage/cairn/chaos/local"
+)
+
+// testUpgradeSyncVolume upgrades the nodes of a synchronous volume under a writer. Each version is
+// the primary for mirrors of the other, and resynchronizes them. After every step, the volume and
+// its snapshots must have exactly the acknowledged writes on all replicas.
+func testUpgradeSyncVolume(t *testing.T, earlier string) {
+	c := newClusterWithConfig(t, local.Config{Executable: earlier})
+	c.mustSucceed(c.Start(t.Context(), 3))
+	v := c.createSyncVolume("db", "mirrored", 3)
+	v.createSnapshot("before")
+	first, second, last := v.Servers()[0], v.Servers()[1], v.Servers()[2]
+	v.runStep("upgrade a mirror", func(v *syncVolume) {
+		v.promoteTo(last)
+		v.writeDuringRestart(first, binary)
+	})
+	v.runStep("promote the upgraded mirror", func(v *syncVolume) {
+		v.promoteTo(first)
+		v.createSnapshot("during")
+	})
+	v.runStep("kill an earlier mirror", func(v *syncVolume) { v.writeWithout(second) })
+	v.runStep("downgrade the primary", func(v *syncVolume) { v.writeDuringRestart(first, earlier) })
+	for _, s := range v.Servers() {
+		v.runStep("upgrade "+s.Name, func(v *syncVolume) { v.writeDuringRestart(s, binary) })
+	}
+	c.UseExecutable(binary)
+	v.runStep("kill the primary", func(v *syncVolume) {
+		v.createSnapshot("after")
+		v.writeWithout(v.serverOf(primaryIndex))
+	})
+
+	c.mustSucceed(v.writer.Close())
+	c.mustRun(nil, "volume", "detach", "db", "--host", "web1")
+	v.runUntilAccepted("volume", "revert", "db", "before", "--yes")
+	v.expectEqualReplicas(v.snapshots[v.findSnapshot("before")])
+	c.awaitSameState()
+}
+
+func (v *syncVolume) promoteTo(s *local.Server) {
+	v.t.Helper()
+	if v.serverOf(primaryIndex) != s {
+		v.runUntilAccepted("share", "promote", v.id, "--to", s.Name)
+	}
+}
+
+// writeDuringRestart restarts a server with another program, after its replica has missed writes.
+func (v *syncVolume) writeDuringRestart(s *local.Server, program string) {
+	v.t.Helper()
+	v.mustSucceed(s.Stop(v.t.Context()))
+	v.awaitWrites()
+	v.restartWith(s, program)
+}
