@@ -269,7 +269,7 @@ func unpackTestdata(t *testing.T, format string, names ...string) string {
 	return dir
 }
 
-// readAsFormat1 reads a log as release d41cd92 does.
+// readAsFormat1 reads a log as release 0.1.0 does.
 func readAsFormat1(t *testing.T, dir string) ([]*raft.Log, error) {
 	t.Helper()
 	store, err := OpenDatabase(filepath.Join(dir, format1File))
@@ -279,7 +279,7 @@ func readAsFormat1(t *testing.T, dir string) ([]*raft.Log, error) {
 	return readAllEntries(t, store), store.Close()
 }
 
-// TestMigrationToFormat2 starts from the log of a killed server of release d41cd92.
+// TestMigrationToFormat2 starts from the log of a killed server of release 0.1.0.
 func TestMigrationToFormat2(t *testing.T) {
 	// Each case lists the files that an interrupted migration left next to the renamed database.
 	for name, left := range map[string]map[string]string{

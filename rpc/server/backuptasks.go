@@ -234,7 +234,7 @@ func (s *backupService) startRestore(ctx context.Context, req *pb.RestoreBackupR
 			mutation: req.GetMutation(),
 			build: func(v *fsm.View) (fsm.Command, error) {
 				if old := v.OutdatedNodeNames(fsm.Version(start)); len(old) > 0 {
-					return nil, fmt.Errorf("restore: %s must be upgraded first; until then, restore with the client of the previous release: %w", strings.Join(old, ", "), cairn.ErrUpgrade)
+					return nil, fmt.Errorf("restore: %s must be upgraded first; until then, restore with the client of release 0.2.0: %w", strings.Join(old, ", "), cairn.ErrUpgrade)
 				}
 				cmd, err := s.planCreateShare(v, c)
 				if err != nil {

@@ -10,7 +10,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers/nbd/client"
 )
 
-// These declarations use the API as released in commit 2a9d78e. apidiff cannot follow the aliases,
+// These declarations use the API as released in 0.2.0. apidiff cannot follow the aliases,
 // so the compiler checks compatibility.
 var (
 	open func(context.Context) (*client.Client, error)
