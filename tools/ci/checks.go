@@ -91,7 +91,7 @@ func suites(t *tree) []suite {
 		{check{name: "kubernetes", args: []string{"test-kubernetes"}, retry: retryAll}, 1, []string{server, "deploy/kubernetes", "docs/kubernetes.md"}},
 	}
 	for _, release := range t.releases[:len(t.releases)-1] {
-		all = append(all, suite{upgradeCheck(release), 1, append(system, "RELEASES")})
+		all = append(all, suite{upgradeCheck(release), 1, append(system, "RELEASES", "tools/release")})
 	}
 	for _, dir := range slices.Sorted(maps.Keys(t.packages)) {
 		all = append(all, packageSuites(dir, t.packages[dir])...)
