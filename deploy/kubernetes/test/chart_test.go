@@ -3,6 +3,7 @@
 package kubernetes_test
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -55,7 +56,8 @@ func TestChartRejectsBadValues(t *testing.T) {
 		"--set servers.nodes={a} --namespace kube-system":    "namespace of their own",
 		"--set storageClasses.cairn.reclaimPolicy=Sometimes": "reclaimPolicy",
 	} {
-		if _, err := newCluster(t).withHelm(template + flags + " 2>&1 >/dev/null"); err == nil || !strings.Contains(strings.SplitN(err.Error(), "Error:", 2)[1], want) {
+		_, err := newCluster(t).withHelm(template + flags + " 2>&1 >/dev/null")
+		if _, message, _ := strings.Cut(fmt.Sprint(err), "Error:"); !strings.Contains(message, want) {
 			t.Errorf("%s: got %v, want an error with %q", flags, err, want)
 		}
 	}

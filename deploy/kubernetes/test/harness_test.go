@@ -26,9 +26,6 @@ type cluster struct {
 }
 
 func newCluster(t testing.TB) *cluster {
-	if _, err := exec.LookPath("micromamba"); err != nil {
-		t.Skip("needs micromamba, which downloads Kubernetes and Helm")
-	}
 	root, err := filepath.Abs("../../..")
 	if err != nil {
 		t.Fatal(err)
@@ -38,9 +35,6 @@ func newCluster(t testing.TB) *cluster {
 
 func startCluster(t testing.TB, nodes int) *cluster {
 	t.Helper()
-	if _, err := os.Stat("/sys/fs/cgroup/memory"); err != nil || os.Geteuid() != 0 {
-		t.Skip("needs root and cgroup v1")
-	}
 	c := newCluster(t)
 	t.Cleanup(func() {
 		if t.Failed() {

@@ -2,10 +2,25 @@
 # The machines of a test cluster: each is a set of namespaces and control groups. The script cluster
 # defines state, tools and self.
 
+# shellcheck source=deploy/kubernetes/test/cgroups.sh
+. "$(dirname "${BASH_SOURCE[0]}")/cgroups.sh"
+
+die() { echo "cluster: $*" >&2; exit 1; }
+
+# await SECONDS WHAT COMMAND...
+await() {
+  local end=$((SECONDS + $1)) what=$2
+  shift 2
+  until "$@" >/dev/null 2>&1; do
+    ((SECONDS < end)) || die "timed out waiting for $what; see ${state:?}/log"
+    sleep 0.2
+  done
+}
+
 # pid_of MACHINE prints its first process. The start time guards against a reused process ID.
 pid_of() {
   local pid started
-  read -r pid started 2>/dev/null <"${state:?}/$1.pid" || return 1
+  read -r pid started 2>/dev/null <"$state/$1.pid" || return 1
   [[ $(cut -d ' ' -f 22 "/proc/$pid/stat" 2>/dev/null) == "$started" ]] && echo "$pid"
 }
 is_stopped() { ! pid_of "$1" >/dev/null; }
@@ -19,47 +34,21 @@ enter() {
     CAIRN_CONFIG="$state/cairn/admin.toml" "$@"
 }
 
-# create_cgroups creates one control group below the caller's in each hierarchy.
-create_cgroups() {
-  local names path dir
-  while IFS=: read -r _ names path; do
-    names=${names#name=}
-    dir=/sys/fs/cgroup/${names:-unified}${path%/}/cairn-kubernetes-$$
-    [[ -d ${dir%/*} ]] || continue
-    echo "$dir" >>"$state/cgroups"
-    create_cgroup "$dir"
-  done </proc/self/cgroup
-}
-
-create_cgroup() {
-  mkdir -p "$1"
-  if [[ -e $1/cpuset.cpus ]]; then # An empty cpuset accepts no process.
-    cat "$1/../cpuset.cpus" >"$1/cpuset.cpus"
-    cat "$1/../cpuset.mems" >"$1/cpuset.mems"
-  fi
-  [[ ! -e $1/cpu.shares ]] || echo 4096 >"$1/cpu.shares" # the weight of four processes
-}
-
-remove_cgroup() { [[ ! -d $1 ]] || find "$1" -depth -type d -exec rmdir {} +; }
-
 # boot MACHINE starts its first process, whose end also ends all the others.
 boot() {
   rm -f "$state/$1.pid" "$state/$1.wired"
+  remove_cgroups "$1" # In cgroup v2, the group of an earlier boot accepts no process.
   (
-    while read -r dir; do
-      create_cgroup "$dir/$1"
-      echo $BASHPID >"$dir/$1/cgroup.procs"
-    done <"$state/cgroups"
     cd /
-    exec setsid env -i PATH="$state/bin:$tools" HOME="$state/home" KUBE_DIR="$KUBE_DIR" KUBE_TOOLS="$tools" \
-      unshare --net --mount --propagation slave --pid --fork --uts --ipc --cgroup bash "${self:?}" init "$1"
+    exec_in_cgroups "$1" setsid env -i PATH="$state/bin:$tools" HOME="$state/home" KUBE_DIR="$KUBE_DIR" KUBE_TOOLS="$tools" \
+      unshare --net --mount --propagation slave --pid --fork --uts --ipc bash "${self:?}" init "$1"
   ) </dev/null >>"$state/log/$1.log" 2>&1 &
   await 30 "the namespaces of $1" pid_of "$1"
 }
 
 # isolate MACHINE runs in its first process, and separates it from this machine.
 isolate() {
-  local stat names dir setting
+  local stat dir setting
   read -ra stat </proc/self/stat # This is still the outer /proc.
   mount -t proc proc /proc
   # Copies of the outer loop and FUSE mounts would keep the devices of other tests busy.
@@ -73,16 +62,7 @@ isolate() {
     echo "${setting#*=}" >"/run/sysctl-${setting//[\/=]/-}"
     mount --bind "/run/sysctl-${setting//[\/=]/-}" "/proc/sys/${setting%=*}"
   done
-  # A new /sys shows this network, and each hierarchy starts at this machine's control group.
-  umount -R /sys
-  mount -t sysfs sysfs /sys
-  mount -t tmpfs tmpfs /sys/fs/cgroup
-  while IFS=: read -r _ names _; do
-    [[ $names ]] || continue
-    dir=/sys/fs/cgroup/${names#name=}
-    mkdir "$dir"
-    mount -t cgroup -o "${names/#name=/none,name=}" cgroup "$dir"
-  done </proc/self/cgroup
+  remount_sys
   for dir in lib log; do
     mkdir -p "$state/$1/$dir"
     mount --bind "$state/$1/$dir" "/var/$dir"
