@@ -102,6 +102,7 @@ func (l *workloadScenario) runCommands(ctx context.Context, commands ...string) 
 
 // createShareWithLocalAccess creates a share and grants write access to all clients on 127.0.0.0/8.
 func (l *workloadScenario) createShareWithLocalAccess(ctx context.Context, name string, args ...string) (*cairnv1.Share, error) {
+	delete(l.exists, name) // The name may have been deleted before, and the outcome is not yet known.
 	var created cairnv1.Share
 	if err := l.runCommand(ctx, &created, append([]string{"share", "create", name, "--size", "16MiB"}, args...)...); err != nil {
 		return nil, err
