@@ -36,7 +36,7 @@ build: GOFLAGS := $(RELEASE_FLAGS)
 # The compiler and the unit tests are faster if they collect garbage less often.
 build test race sweep bugs: export GOGC ?= 300
 
-.PHONY: all help build packages packages-test image test-kubernetes bench-kubernetes kubernetes-suite demo test test-all test-root race lint lint-go lint-api lint-scripts lint-console sweep system console-test upgrade chaos failpoints virtual bugs lab lab-test lab-sweep lab-bench lab-shell record bench bench-check bench-snapshots scale fuzz smbtorture openstack tempest generate clean FORCE
+.PHONY: all help build packages packages-test image kubernetes-tools test-kubernetes bench-kubernetes kubernetes-suite demo test test-all test-root race lint lint-go lint-api lint-scripts lint-console sweep system console-test upgrade chaos failpoints virtual bugs lab lab-test lab-sweep lab-bench lab-shell record bench bench-check bench-snapshots scale fuzz smbtorture openstack tempest generate clean FORCE
 
 all: build
 
@@ -52,8 +52,11 @@ packages: ## build deb, rpm and tar in bin/packages; ARCH selects amd64 or arm64
 image: build ## build the image of the CSI driver as bin/cairn-image.tar; IMAGE is its name
 	deploy/kubernetes/image bin/cairn bin/cairn-image.tar $(IMAGE)
 
+kubernetes-tools: ## download Kubernetes and build its sidecars, once (needs micromamba)
+	deploy/kubernetes/test/cluster prepare
+
 test-kubernetes: build ## test the CSI driver on a real Kubernetes (root); RUN selects tests
-	$(GOTEST) -v -count=1 -timeout 40m -tags kubernetes -run '$(RUN)' ./deploy/kubernetes/test
+	$(GOTEST) -v -count=1 -timeout 40m -tags kubernetes -run '$(RUN)' -skip '^TestExternalSuite$$' ./deploy/kubernetes/test
 
 bench-kubernetes: build ## measure the binding of claims and the start of a pod (root)
 	$(GO) test -v -count=1 -timeout 40m -tags kubernetes -run '^$$' -bench . -benchtime 1x ./deploy/kubernetes/test

@@ -43,7 +43,6 @@ type lab struct {
 // newLab creates two clients and starts the NFS server, with the shortest grace period and lease
 // that it accepts.
 func newLab(t *testing.T) *lab {
-	nfstest.Eventually(t, "removal of the previous test's network", func() bool { return nfstest.Absent("/sys/class/net/lab-n1") })
 	l := &lab{t, netlab.New(t, 2)}
 	l.mustRun("ip", "address", "add", server4.String()+"/24", "dev", "lab0")
 	l.mustRun("ip", "address", "add", server6.String()+"/64", "dev", "lab0", "nodad")

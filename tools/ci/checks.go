@@ -88,7 +88,7 @@ func suites(t *tree) []suite {
 			server, "cmd/cairn-demo", "deploy/packages", "deploy/monitoring",
 			"docs/operations/install.md", "docs/operations/disaster.md", "docs/operations/ca.md", "docs/operations/monitoring.md",
 		}},
-		{check{name: "kubernetes", args: []string{"test-kubernetes"}, retry: retryAll}, 1, []string{server, "deploy/kubernetes", "docs/kubernetes.md"}},
+		{check{name: "kubernetes", args: []string{"test-kubernetes"}, prepare: "kubernetes-tools", retry: retryAll}, 1, []string{server, "deploy/kubernetes", "docs/kubernetes.md"}},
 	}
 	for _, release := range t.releases[:len(t.releases)-1] {
 		all = append(all, suite{upgradeCheck(release), 1, append(system, "RELEASES", "tools/release")})
