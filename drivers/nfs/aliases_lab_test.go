@@ -179,8 +179,9 @@ func testNameFollowsRoot(l *lab, root string) {
 	l.expectFileContent(c, docs, "hello", "world")
 
 	// After a reboot, the exports file and the mount points are left.
-	l.mustRun("umount", "--lazy", filepath.Join(config.Root, "docs"), filepath.Join(config.Root, string(shareID)))
-	l.mustRun("exportfs", "-f")
+	l.stopServer() // The server's state would keep the mounts, and so the pool, busy.
+	l.mustRun("umount", filepath.Join(config.Root, "docs"), filepath.Join(config.Root, string(shareID)))
+	l.startServer()
 	l.expectNames(e, "")
 	l.exportByName(e, spec, "docs")
 	l.expectFileContent(c, docs, "hello", "world")
