@@ -2,7 +2,7 @@
 version: "2"
 run:
   build-tags: [lab, kubernetes, upgrade, bugs]
-  relative-path-mode: gitroot
+  relative-path-mode: cfg
   allow-parallel-runners: true
 linters:
   default: none
