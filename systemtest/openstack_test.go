@@ -233,9 +233,14 @@ func runTempest(t *testing.T, dir, suite, sample string, exclusions ...string) {
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 40*time.Minute)
 	defer cancel()
+	// Tempest lists tests only in a directory with a repository of results.
+	work := t.TempDir()
+	if out, err := exec.CommandContext(ctx, "stestr", "--repo-url", work, "init").CombinedOutput(); err != nil {
+		t.Fatalf("stestr init: %v\n%s", err, out)
+	}
 	run := func(args ...string) ([]byte, error) {
 		tempest := exec.CommandContext(ctx, "tempest", append([]string{"run", "--config-file", dir + "/tempest.conf", "--regex", filter, "--exclude-list", excluded}, args...)...)
-		tempest.Dir, tempest.Env, tempest.WaitDelay = t.TempDir(), append(os.Environ(), "PYTHON=/usr/bin/python3"), 10*time.Second
+		tempest.Dir, tempest.Env, tempest.WaitDelay = work, append(os.Environ(), "PYTHON=/usr/bin/python3"), 10*time.Second
 		return tempest.CombinedOutput()
 	}
 	if testshard.Get(t).Count > 1 {
