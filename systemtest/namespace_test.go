@@ -63,8 +63,7 @@ func withNamespacesFor(t *testing.T, flags uintptr, timeout time.Duration, body 
 	drivertest.Replay(t, out, err)
 }
 
-// mountSmallFS mounts a file system of the given size on dir. It prefers ext4 on a loop device,
-// because real disks use ext4, and falls back to tmpfs.
+// mountSmallFS mounts an ext4 file system of the given size on dir.
 func mountSmallFS(t *testing.T, dir string, size int64) {
 	t.Helper()
 	if err := os.MkdirAll(dir, 0o700); err != nil {
@@ -80,20 +79,12 @@ func mountSmallFS(t *testing.T, dir string, size int64) {
 			err = execCommand(command...)
 		}
 	}
-	what := "ext4 on a loop device"
-	if err == nil {
-		err = os.Remove(filepath.Join(dir, "lost+found"))
-		if err != nil {
-			t.Fatal(err)
-		}
-	} else {
-		what = fmt.Sprintf("tmpfs, since ext4 cannot be mounted (%v)", err)
-		err = syscall.Mount("tmpfs", dir, "tmpfs", 0, fmt.Sprintf("size=%d", size))
-	}
 	if err != nil {
-		t.Skipf("no small file system: %v", err)
+		t.Skipf("cannot mount ext4 on a loop device: %v", err)
 	}
-	t.Logf("%s: %d MiB of %s", filepath.Base(dir), size>>20, what)
+	if err := os.Remove(filepath.Join(dir, "lost+found")); err != nil {
+		t.Fatal(err)
+	}
 	t.Cleanup(func() {
 		if err := syscall.Unmount(dir, syscall.MNT_DETACH); err != nil {
 			t.Error(err)

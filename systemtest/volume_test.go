@@ -206,7 +206,9 @@ func TestVolumeKeepsFlushedDataAndRestrictsAccess(t *testing.T) {
 func (h *volumeHost) configureISCSI(server *local.Server) bool {
 	for _, program := range []string{"tgtd", "iscsi-inq"} {
 		if _, err := exec.LookPath(program); err != nil {
-			h.t.Logf("not tested over iSCSI: needs %s: apt-get install tgt libiscsi-bin qemu-block-extra", program)
+			h.t.Run("iSCSI", func(t *testing.T) {
+				t.Skipf("needs %s: apt-get install tgt libiscsi-bin qemu-block-extra", program)
+			})
 			return false
 		}
 	}

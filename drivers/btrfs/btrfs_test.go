@@ -72,7 +72,7 @@ func TestSealBlocksWritesToOpenFiles(t *testing.T) {
 		root := f.mustCreate("r1", gib/8).Root
 		must(t, os.WriteFile(filepath.Join(root, "inplace"), nil, 0o644))
 		if err := runCommand("chattr", "+C", filepath.Join(root, "inplace")); err != nil {
-			t.Logf("cannot create a file that is overwritten in place: %v", err)
+			t.Skipf("cannot create a file that is overwritten in place: %v", err)
 		}
 		var files []*os.File
 		for _, name := range []string{"file", "inplace"} {

@@ -19,6 +19,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/chaos/nfs"
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/drivers/drivertest"
 	"github.com/cairn-storage/cairn/drivers/samba"
 	"github.com/cairn-storage/cairn/drivers/samba/smbtest"
 )
@@ -51,10 +52,8 @@ func runIsolated(t *testing.T) bool {
 	}
 	requirePrograms(t)
 	t.Parallel()
-	out, err := isolatedCommand(t, "-test.run=^"+t.Name()+"$").CombinedOutput()
-	if err != nil {
-		t.Errorf("%v\n%s", err, out)
-	}
+	out, err := isolatedCommand(t, "-test.run=^"+t.Name()+"$", drivertest.Verbose).CombinedOutput()
+	drivertest.Replay(t, out, err)
 	return true
 }
 

@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cairn-storage/cairn/drivers/drivertest"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
@@ -138,10 +139,11 @@ func enterNetworkNamespace(t *testing.T) bool {
 	if _, subtests, ok := strings.Cut(flag.Lookup("test.run").Value.String(), "/"); ok {
 		selection += "/" + subtests
 	}
-	child := exec.CommandContext(t.Context(), "/proc/self/exe", "-test.v", "-test.timeout=15m", "-test.run="+selection)
-	child.Env, child.Stdout, child.Stderr = append(os.Environ(), marker+"=1"), t.Output(), t.Output()
+	child := exec.CommandContext(t.Context(), "/proc/self/exe", drivertest.Verbose, "-test.timeout=15m", "-test.run="+selection)
+	child.Env = append(os.Environ(), marker+"=1")
 	child.SysProcAttr = &syscall.SysProcAttr{Unshareflags: syscall.CLONE_NEWNET | syscall.CLONE_NEWNS, Pdeathsig: syscall.SIGKILL}
-	(&cloud{t: t}).must(child.Run())
+	out, err := child.CombinedOutput()
+	drivertest.Replay(t, out, err)
 	return false
 }
 
