@@ -21,7 +21,7 @@ MODULES  = . bench/suite systemtest/browser
 SCRIPTS  = $$(git grep -lE '^\#!.*sh$$'; git ls-files '*.sh')
 
 # packages_with lists the packages that have a test whose name starts with the pattern.
-packages_with = $$(git grep --untracked -lE '^func $(1)' -- '*_test.go' | sed 's|/[^/]*$$||; s|^|./|' | sort -u)
+packages_with = $$(grep -rlE --include='*_test.go' --exclude-dir='.?*' '^func $(1)' . | sed 's|/[^/]*$$||' | sort -u)
 
 # Random tests have fixed seeds. SEED replaces all of them.
 export CAIRN_SEED ?= $(or $(SEED),1)
@@ -89,7 +89,7 @@ test-root: ## test with real daemons, LVM and packet filters (root)
 	CAIRN_TEST_ROOT=1 $(GOTEST) -count=1 -timeout 10m -run '^TestRoot' ./drivers/fence
 
 race: ## run the unit tests under the race detector, with CHECKS cases of each property
-	CGO_ENABLED=1 GORACE="suppressions=$(CURDIR)/cluster/race.supp" RAPID_CHECKS=$(or $(CHECKS),25) \
+	CGO_ENABLED=1 GORACE="atexit_sleep_ms=0 suppressions='$(CURDIR)/cluster/race.supp'" RAPID_CHECKS=$(or $(CHECKS),25) \
 	  $(GOTEST) -race -timeout 30m -skip '$(NATIVE)|$(SWEEPS)' $(UNIT)
 
 lint: lint-scripts lint-console lint-api lint-go ## run all linters
@@ -98,7 +98,7 @@ lint-go: ## check formatting, comment width, seeds and row comparisons, and run 
 	@test -z "$$(gofmt -l $$(git ls-files '*.go'))" || { gofmt -l $$(git ls-files '*.go'); echo "gofmt: the files above are not formatted"; exit 1; }
 	@! git grep -nE '(seed|first).* := (rand\.Uint64|uint64\(time\.Now)\(' -- '*_test.go' || { echo "take the seeds above from testseed.Get"; exit 1; }
 	@! git grep -nP '^\t*//(?!go:|nolint| failpoint:|\t).{109}' -- '*.go' ':!*.pb.go' || { echo "wrap the comments above at 100 columns"; exit 1; }
-	for module in $(MODULES); do (cd $$module && $(CURDIR)/tools/golangci-lint run ./...) || exit; done
+	for module in $(MODULES); do (cd $$module && "$(CURDIR)/tools/golangci-lint" run ./...) || exit; done
 	cd tools && ./golangci-lint run ./ci
 	$(GO) run ./fsm/rowlint ./...
 

@@ -85,10 +85,10 @@ func suites(t *tree) []suite {
 		{check{name: "tempest", args: []string{"tempest"}, retry: retryAll}, 6, system},
 		{check{name: "bench", args: []string{"bench-check"}, retry: retryAll}, 1, []string{server, "bench", "docs/performance.md"}},
 		{check{name: "packages", args: []string{"packages-test"}, retry: retryAll, isScript: true}, 1, []string{
-			server, "cmd/cairn-demo", "deploy/packages", "deploy/monitoring",
+			server, "LICENSE", "cmd/cairn-demo", "deploy/packages", "deploy/monitoring",
 			"docs/operations/install.md", "docs/operations/disaster.md", "docs/operations/ca.md", "docs/operations/monitoring.md",
 		}},
-		{check{name: "kubernetes", args: []string{"test-kubernetes"}, prepare: "kubernetes-tools", retry: retryAll}, 1, []string{server, "deploy/kubernetes", "docs/kubernetes.md"}},
+		{check{name: "kubernetes", args: []string{"test-kubernetes"}, prepare: "kubernetes-tools", retry: retryAll}, 1, []string{server, "LICENSE", "deploy/kubernetes", "docs/kubernetes.md"}},
 	}
 	for _, release := range t.releases[:len(t.releases)-1] {
 		all = append(all, suite{upgradeCheck(release), 1, append(system, "RELEASES", "tools/release")})

@@ -40,5 +40,12 @@ func runInRepository(r *runner, names []string) error {
 		return err
 	}
 	r.gate, r.units = gateChecks(t), unitChecks(t)
+	r.loadUnits = func() ([]check, error) {
+		current, err := loadTree(".")
+		if err != nil {
+			return nil, err
+		}
+		return unitChecks(current), nil
+	}
 	return r.run(ctx, names)
 }

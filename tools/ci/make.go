@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -24,9 +25,10 @@ func runMake(ctx context.Context, args, omitted []string) (results, error) {
 		return nil, err
 	}
 	defer os.RemoveAll(reports)
-	command := exec.CommandContext(ctx, "make", append([]string{"--no-print-directory", "GOTEST=" + gotest}, args...)...)
+	command := exec.CommandContext(ctx, "make", append([]string{"--no-print-directory", `GOTEST="` + gotest + `"`}, args...)...)
 	command.Env = append(os.Environ(), "CI_REPORTS="+reports, "LAB_DIR="+reports, "CI_PASSED="+strings.Join(omitted, "|"))
-	command.Stdout, command.Stderr = os.Stdout, os.Stderr
+	var output strings.Builder
+	command.Stdout, command.Stderr = io.MultiWriter(os.Stdout, &output), os.Stderr
 	command.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGTERM}
 	command.Cancel = func() error { return syscall.Kill(-command.Process.Pid, syscall.SIGTERM) }
 	command.WaitDelay = time.Minute
@@ -34,5 +36,5 @@ func runMake(ctx context.Context, args, omitted []string) (results, error) {
 		err = fmt.Errorf("make %s: %w", strings.Join(args, " "), cmp.Or(context.Cause(ctx), err))
 	}
 	tests, readErr := readResults(reports)
-	return tests, errors.Join(err, readErr)
+	return append(tests, parseChaosSkips(output.String())...), errors.Join(err, readErr)
 }

@@ -22,6 +22,11 @@ func TestFlaky(t *testing.T) {
 		t.Fail()
 	}
 }
+
+var leaks int
+
+func TestLeak(t *testing.T) { leaks++ }
+func TestMain(m *testing.M) { code := m.Run(); os.Exit(code + leaks) }
 `
 
 // TestVerdictsOfRealTests runs make and go test on a small module.
@@ -31,7 +36,8 @@ func TestVerdictsOfRealTests(t *testing.T) {
 		"go.mod":         "module sample\n",
 		"sample_test.go": sampleTests,
 		"skips":          "# A reason.\n^check sample .*: skipped clause$\n^other .*mount\n",
-		"Makefile":       "all:\n\t@go test -json -run '$(RUN)' -skip '^($(CI_PASSED))$$' >$(CI_REPORTS)/1.json\n",
+		"Makefile": "all:\n\t@go test -json -run '$(RUN)' -skip '^($(CI_PASSED))$$' >$(CI_REPORTS)/1.json\n" +
+			"\t@$(if $(findstring Chaos,$(RUN)),echo not done: NFS)\n",
 	} {
 		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 			t.Fatal(err)
@@ -46,6 +52,8 @@ func TestVerdictsOfRealTests(t *testing.T) {
 		shouldPass bool
 	}{
 		"a listed skip":                     {"Listed", "1 passed, 0 failed, 1 skipped", true},
+		"an omission of chaos":              {"Listed|Chaos", "check chaos run: NFS", false},
+		"a failure outside the tests":       {"Listed|Leak", "FAILED check: make", false},
 		"no test":                           {"Renamed", "no test has passed", false},
 		"a second try":                      {"Listed|Flaky", "FLAKY check: TestFlaky\n2 passed, 0 failed, 1 skipped", true},
 		"an unlisted skip in the first try": {"Mount|Flaky", "check sample TestMount/sub: sample_test.go:9: cannot mount", false},

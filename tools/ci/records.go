@@ -18,8 +18,9 @@ import (
 type records string
 
 type record struct {
-	Passed   string    // fingerprint with which the unit last passed; "" after a failure
-	DueSince time.Time `json:",omitzero"`
+	Passed    string    // fingerprint with which the unit last passed; "" after a failure
+	HasFailed bool      `json:",omitzero"`
+	DueSince  time.Time `json:",omitzero"`
 }
 
 // fingerprint identifies what the unit runs, and on which files.
@@ -29,11 +30,11 @@ func (c check) fingerprint() string {
 
 type dueUnit struct {
 	check
-	since time.Time
+	last record
 }
 
-// listDue returns the units that have not passed with their current inputs, longest overdue first.
-// A unit that was not due before is recorded as due since now.
+// listDue returns the units that have not passed with their current inputs: first those that
+// failed, then the longest overdue. A unit that was not due before is recorded as due since now.
 func (r records) listDue(units []check, now time.Time) (due []dueUnit, err error) {
 	for _, c := range units {
 		last, err := r.read(c)
@@ -49,17 +50,22 @@ func (r records) listDue(units []check, now time.Time) (due []dueUnit, err error
 				return nil, err
 			}
 		}
-		due = append(due, dueUnit{c, last.DueSince})
+		due = append(due, dueUnit{c, last})
 	}
 	// The fingerprint breaks ties, so that machines without records do not all omit the same units.
 	rank := map[bool]int{true: 0, false: 1}
 	slices.SortFunc(due, func(a, b dueUnit) int {
-		return cmp.Or(a.since.Compare(b.since), rank[a.isPreferred]-rank[b.isPreferred], cmp.Compare(a.fingerprint(), b.fingerprint()))
+		return cmp.Or(
+			rank[a.last.HasFailed]-rank[b.last.HasFailed],
+			a.last.DueSince.Compare(b.last.DueSince),
+			rank[a.isPreferred]-rank[b.isPreferred],
+			cmp.Compare(a.fingerprint(), b.fingerprint()),
+		)
 	})
 	return due, nil
 }
 
-// saveVerdict records the end of a unit. A unit that failed is due, and retains its priority.
+// saveVerdict records the end of a unit. A failure revokes an earlier pass.
 func (r records) saveVerdict(c check, hasPassed bool) error {
 	if hasPassed {
 		return r.write(c, record{Passed: c.fingerprint()})
@@ -68,7 +74,7 @@ func (r records) saveVerdict(c check, hasPassed bool) error {
 	if err != nil {
 		return err
 	}
-	return r.write(c, record{DueSince: last.DueSince})
+	return r.write(c, record{HasFailed: true, DueSince: last.DueSince})
 }
 
 func (r records) path(c check) string { return filepath.Join(string(r), url.PathEscape(c.name)) }

@@ -62,6 +62,16 @@ func readResults(dir string) (all results, err error) {
 	return all, nil
 }
 
+// parseChaosSkips returns the faults and checks that `cairn chaos run` has omitted.
+func parseChaosSkips(output string) (skips results) {
+	for line := range strings.Lines(output) {
+		if what, ok := strings.CutPrefix(line, "not done: "); ok {
+			skips = append(skips, result{"chaos", "run", skipped, strings.TrimSpace(what)})
+		}
+	}
+	return skips
+}
+
 func (all results) count(v verdict) (n int) {
 	for _, r := range all {
 		if r.verdict == v {

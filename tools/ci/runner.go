@@ -11,7 +11,7 @@ import (
 )
 
 const (
-	runLimit  = 55 * time.Minute // a default run starts no unit that could end later
+	runLimit  = 55 * time.Minute // a default run starts no unit that would end later
 	unitLimit = 10 * time.Minute // a unit that takes longer must be divided
 	// The timeouts of one try only end a check that hangs.
 	unitTimeout = 2 * unitLimit
@@ -26,6 +26,8 @@ type runner struct {
 	out             io.Writer
 	started         time.Time
 	shouldKeepGoing bool
+	// loadUnits returns the units with their current inputs.
+	loadUnits func() ([]check, error)
 	// execute calls make, without the named tests, and returns the results of the tests that ran.
 	execute func(ctx context.Context, args, omitted []string) (results, error)
 
@@ -50,6 +52,7 @@ func (r *runner) run(ctx context.Context, names []string) error {
 	if err != nil {
 		return err
 	}
+	hasTime := func() bool { return !isLimited || time.Since(r.started)+unitLimit <= runLimit }
 	for _, c := range checks {
 		if ctx.Err() != nil || r.hasFailed && !r.shouldKeepGoing {
 			if !c.isUnit() {
@@ -57,11 +60,10 @@ func (r *runner) run(ctx context.Context, names []string) error {
 			}
 			continue
 		}
-		hasTime := func() bool { return !isLimited || !c.isUnit() || time.Since(r.started)+unitLimit <= runLimit }
-		if hasTime() && r.prepare(ctx, c) && hasTime() {
-			if hasPassed := r.runCheck(ctx, c); c.isUnit() {
-				err = errors.Join(err, r.records.saveVerdict(c, hasPassed))
-			}
+		if !c.isUnit() {
+			r.runCheck(ctx, c)
+		} else if hasTime() && r.prepare(ctx, c) && hasTime() {
+			err = errors.Join(err, r.runUnit(ctx, c))
 		}
 	}
 	return errors.Join(err, r.summarize(), context.Cause(ctx))
@@ -112,6 +114,38 @@ func (r *runner) fail(c check, err error) {
 	r.remarks = append(r.remarks, fmt.Sprintf("FAILED %s: %v", c.name, err))
 }
 
+// runUnit runs a unit and records its verdict. A run takes long enough for a developer to edit
+// files meanwhile, so the verdict counts only if the inputs are the same before and after it.
+func (r *runner) runUnit(ctx context.Context, c check) error {
+	before, err := r.reloadUnit(c.name)
+	if err != nil {
+		return err
+	}
+	hasPassed := r.runCheck(ctx, before)
+	after, err := r.reloadUnit(c.name)
+	if err != nil || ctx.Err() != nil {
+		return err
+	}
+	if after.inputs != before.inputs {
+		r.remarks = append(r.remarks, fmt.Sprintf("NOT RECORDED %s: its inputs changed while it ran", c.name))
+		return nil
+	}
+	return r.records.saveVerdict(after, hasPassed)
+}
+
+func (r *runner) reloadUnit(name string) (check, error) {
+	units, err := r.loadUnits()
+	if err != nil {
+		return check{}, err
+	}
+	r.units = units
+	i := slices.IndexFunc(units, func(c check) bool { return c.name == name })
+	if i < 0 {
+		return check{}, fmt.Errorf("check %s: its tests were removed during the run", name)
+	}
+	return units[i], nil
+}
+
 func (r *runner) runCheck(ctx context.Context, c check) (hasPassed bool) {
 	began := time.Now()
 	r.printHeading(c.name)
@@ -122,7 +156,8 @@ func (r *runner) runCheck(ctx context.Context, c check) (hasPassed bool) {
 	if first := err; first != nil && c.retry != noRetry && ctx.Err() == nil {
 		r.printHeading(c.name + ", second try")
 		var retained results
-		if c.retry == retryUnpassed {
+		// A failure outside the tests, such as in TestMain, may have been caused by one that passed.
+		if c.retry == retryUnpassed && tests.count(failed) > 0 {
 			retained = tests.ofPassedTests()
 		}
 		if tests, err = r.try(ctx, c, retained); err == nil {
@@ -167,7 +202,11 @@ func (r *runner) printDue() error {
 		return err
 	}
 	for _, unit := range due {
-		fmt.Fprintf(r.out, "DUE  %-32s since %s: make %s\n", unit.name, unit.since.Format("2006-01-02 15:04"), strings.Join(unit.args, " "))
+		why := "since " + unit.last.DueSince.Format("2006-01-02 15:04")
+		if unit.last.HasFailed {
+			why = "after a failure"
+		}
+		fmt.Fprintf(r.out, "DUE  %-32s %s: make %s\n", unit.name, why, strings.Join(unit.args, " "))
 	}
 	fmt.Fprintf(r.out, "units that `.ci/run due` would run: %d of %d\n", len(due), len(r.units))
 	return nil

@@ -13,12 +13,13 @@ import (
 
 // machine runs checks in virtual time, and retains the records between runs.
 type machine struct {
-	t           *testing.T
-	records     records
-	gate, units []check
-	durations   map[string]time.Duration // by target
-	failures    map[string]int           // number of tries that will fail, by target
-	log         strings.Builder
+	t            *testing.T
+	records      records
+	gate, units  []check
+	durations    map[string]time.Duration // by target
+	failures     map[string]int           // number of tries that will fail, by target
+	editedDuring string                   // target during which the inputs of the first unit change
+	log          strings.Builder
 }
 
 // withMachine provides a gate of 30 minutes, and three units of which two fit into a run.
@@ -41,8 +42,13 @@ func (m *machine) run(shouldPass bool, names ...string) (started []string) {
 	m.t.Helper()
 	m.log.Reset()
 	r := &runner{gate: m.gate, units: m.units, records: m.records, out: &m.log, started: time.Now()}
+	r.loadUnits = func() ([]check, error) { return m.units, nil }
 	r.execute = func(ctx context.Context, args, _ []string) (results, error) {
 		started = append(started, args[0])
+		if args[0] == m.editedDuring {
+			m.units = slices.Clone(m.units)
+			m.units[0].inputs = "edited"
+		}
 		select {
 		case <-time.After(m.durations[args[0]]):
 		case <-ctx.Done():
@@ -109,6 +115,25 @@ func TestRunner(t *testing.T) {
 			m.failures["lab/2"] = 1
 			m.expect(m.run(false, "lab/2"), "lab/2")
 			m.expect(m.run(true, "due"), "lab/2")
+		},
+		"a unit that failed precedes older ones": func(m *machine) {
+			m.run(true, "lab/2")
+			m.failures["lab/2"] = 1
+			m.run(false, "lab/2")
+			m.expectLog("after a failure: make lab/2")
+			m.expect(m.run(true)[:2], "test", "lab/2")
+		},
+		"a pass counts for the inputs that were tested": func(m *machine) {
+			m.editedDuring = "test"
+			m.run(true, "gate", "due")
+			m.expectLog("0 of 3")
+			m.units[0].inputs = "first"
+			m.expect(m.run(true, "due"), "lab/1")
+		},
+		"an edit during a unit leaves it due": func(m *machine) {
+			m.editedDuring = "lab/1"
+			m.run(true, "due")
+			m.expectLog("1 of 3\nNOT RECORDED lab/1")
 		},
 		"other arguments make a unit due": func(m *machine) {
 			m.run(true, "due")

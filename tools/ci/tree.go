@@ -20,7 +20,7 @@ import (
 
 // A tree is the repository: its files, and the packages of the main module by directory.
 type tree struct {
-	files    map[string]string // digest of each file's content
+	files    map[string]string // mode and digest of each file
 	packages map[string]*goPackage
 	releases []string // versions, oldest first
 }
@@ -48,14 +48,14 @@ func loadTree(root string) (*tree, error) {
 	}
 	testFunc, sweep := regexp.MustCompile(`(?m)^func (Test\w+)\(`), regexp.MustCompile(sweepPattern)
 	for name := range strings.SplitSeq(strings.TrimSuffix(string(names), "\x00"), "\x00") {
-		data, err := os.ReadFile(filepath.Join(root, name))
+		data, mode, err := readEntry(filepath.Join(root, name))
 		if errors.Is(err, fs.ErrNotExist) {
 			continue // The file was deleted, but the deletion is not committed yet.
 		}
 		if err != nil {
 			return nil, err
 		}
-		t.files[name] = fmt.Sprintf("%x", sha256.Sum256(data))
+		t.files[name] = fmt.Sprintf("%v %x", mode, sha256.Sum256(data))
 		if p := t.packages[path.Dir(name)]; p != nil && strings.HasSuffix(name, "_test.go") {
 			for _, match := range testFunc.FindAllStringSubmatch(string(data), -1) {
 				switch test := match[1]; {
@@ -70,6 +70,24 @@ func loadTree(root string) (*tree, error) {
 		}
 	}
 	return t, nil
+}
+
+// readEntry returns what git stores of a file: its content, its type, and the executable bit.
+func readEntry(file string) ([]byte, fs.FileMode, error) {
+	info, err := os.Lstat(file)
+	if err != nil {
+		return nil, 0, err
+	}
+	switch mode := info.Mode() & (fs.ModeType | 0o100); mode.Type() {
+	case fs.ModeDir: // a nested repository
+		return nil, mode, nil
+	case fs.ModeSymlink:
+		target, err := os.Readlink(file)
+		return []byte(target), mode, err
+	default:
+		data, err := os.ReadFile(file)
+		return data, mode, err
+	}
 }
 
 func (t *tree) loadReleases(file string) error {
