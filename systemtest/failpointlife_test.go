@@ -128,8 +128,12 @@ func (l *workloadScenario) deleteShare(ctx context.Context, name string) error {
 // restartServers stops every server gracefully and starts it again. Each run starts a different
 // server first.
 func (l *workloadScenario) restartServers(ctx context.Context) error {
+	// A kill of another server must not end the wait. A server that is still shutting down would
+	// count as running, and would never be restarted.
+	stopping, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Minute)
+	defer cancel()
 	for _, s := range l.Servers() {
-		if err := s.Stop(ctx); err != nil {
+		if err := errors.Join(s.Stop(stopping), ctx.Err()); err != nil {
 			return err
 		}
 	}
