@@ -87,7 +87,10 @@ func TestEncodingMatchesFirstRelease(t *testing.T) {
 	compare(t, everyKind{})
 	for bit := range 64 { // Test the boundaries at which msgpack changes formats.
 		for _, n := range []int64{1<<bit - 1, 1 << bit, 1<<bit + 1} {
-			size := int(uint64(n) % (1 << 17))
+			size := 0
+			if bit <= 17 { // All greater lengths have the same format.
+				size = int(n)
+			}
 			compare(t, everyKind{
 				Signed: []int64{n, -n}, Unsigned: []uint64{uint64(n)}, Long: strings.Repeat("x", size), Bytes: make([]byte, size), Words: make([]string, size),
 			})
