@@ -4,6 +4,7 @@ package lab_test
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -29,8 +30,17 @@ func startInitiator(t *testing.T) {
 	}
 	writeFile(t, "/etc/iscsi/initiatorname.iscsi", "InitiatorName="+initiator+"\n")
 	mustSucceed(t, os.MkdirAll("/run/lock/iscsi", 0o755))
-	runCommand(t, "iscsid")
-	t.Cleanup(func() { runCommand(t, "iscsiadm", "-k", "0") })
+	// The guest has no syslog, so only an iscsid in the foreground can say why a session is stuck.
+	runCommand(t, "sh", "-c", "setsid iscsid --foreground </dev/null >/run/iscsid.log 2>&1 &")
+	mustSucceed(t, local.Await(t.Context(), "iscsid", func(context.Context) (bool, error) {
+		return strings.Contains(readFile(t, "/proc/net/unix"), "@ISCSIADM_ABSTRACT_NAMESPACE"), nil
+	}))
+	t.Cleanup(func() {
+		if t.Failed() {
+			t.Logf("iscsid and the kernel:\n%s", runCommand(t, "sh", "-c", "uniq -c /run/iscsid.log | tail -n 40; dmesg | tail -n 80"))
+		}
+		runCommand(t, "iscsiadm", "-k", "0")
+	})
 }
 
 // TestLabVolumeISCSI attaches a volume over iSCSI with "cairn volume attach --here", using the

@@ -77,7 +77,7 @@ func TestLabISCSIRetype(t *testing.T) {
 	(&iscsiHost{lan: s}).setRecoveryTimeout(900)
 	for _, volumeType := range []string{"mirrored", "volume"} {
 		commitDuring([]*syncVolume{v}, func() {
-			s.runCLI("volume", "set", v.name, "--type", volumeType)
+			s.runCLI("volume", "set", v.name, "--type", volumeType, "--timeout", "5m")
 			v.awaitInSync()
 		})
 		s.logPhase("type " + volumeType)
