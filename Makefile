@@ -34,9 +34,9 @@ export GOFLAGS := -trimpath -vet=off -buildvcs=false -ldflags=-w
 RELEASE_FLAGS ?= -trimpath
 build: GOFLAGS := $(RELEASE_FLAGS)
 # The compiler and the unit tests are faster if they collect garbage less often.
-build test race sweep bugs: export GOGC ?= 300
+build test race race-build sweep bugs: export GOGC ?= 300
 
-.PHONY: all help build packages packages-test image kubernetes-tools test-kubernetes bench-kubernetes kubernetes-suite demo test test-all test-root race lint lint-go lint-api lint-scripts lint-console sweep system console-test upgrade chaos failpoints virtual bugs lab lab-test lab-sweep lab-bench lab-shell record bench bench-check bench-snapshots scale fuzz smbtorture openstack tempest generate clean FORCE
+.PHONY: all help build packages packages-test image kubernetes-tools test-kubernetes bench-kubernetes kubernetes-suite demo test test-all test-root race race-build lint lint-go lint-api lint-scripts lint-console sweep system console-test upgrade chaos failpoints virtual bugs lab lab-test lab-sweep lab-bench lab-shell record bench bench-check bench-snapshots scale fuzz smbtorture openstack tempest generate clean FORCE
 
 all: build
 
@@ -91,6 +91,10 @@ test-root: ## test with real daemons, LVM and packet filters (root)
 race: ## run the unit tests under the race detector, with CHECKS cases of each property
 	CGO_ENABLED=1 GORACE="atexit_sleep_ms=0 suppressions='$(CURDIR)/cluster/race.supp'" RAPID_CHECKS=$(or $(CHECKS),25) \
 	  $(GOTEST) -race -timeout 30m -skip '$(NATIVE)|$(SWEEPS)' $(UNIT)
+
+# race-build fills the compiler's cache for race, with processor time that nothing else needs.
+race-build:
+	CGO_ENABLED=1 nice -n 19 $(GO) list -race -test -export $(UNIT) >/dev/null
 
 lint: lint-scripts lint-console lint-api lint-go ## run all linters
 

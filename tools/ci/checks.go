@@ -36,7 +36,8 @@ func gateChecks(t *tree) []check {
 		{name: "lint", args: []string{"lint"}, isScript: true},
 		{name: "demo", args: []string{"demo"}, retry: retryAll, isScript: true},
 		{name: "test", args: []string{"test"}},
-		{name: "native", args: []string{"test-root"}, retry: retryAll},
+		// These tests mostly wait, which leaves the processors to the compiler.
+		{name: "native", args: []string{"-j2", "test-root", "race-build"}, retry: retryAll},
 		{name: "race", args: []string{"race"}},
 		{name: "system", args: []string{"system"}, retry: retryUnpassed},
 		{name: "chaos", args: []string{"chaos"}, retry: retryAll, isScript: true},
@@ -102,7 +103,7 @@ func suites(t *tree) []suite {
 // packageSuites derives the suites from the names of a package's tests, so that none is forgotten.
 func packageSuites(dir string, p *goPackage) (all []suite) {
 	shards := map[string]int{
-		"lab/deploy/lab": 6, "lab/drivers/nfs": 2, "lab/drivers/lvm": 2, "lab/drivers/zfs": 2,
+		"lab/deploy/lab": 7, "lab/drivers/nfs": 2, "lab/drivers/lvm": 2, "lab/drivers/zfs": 2,
 		"lab-sweep/actors/replica": 2, "lab-sweep/drivers/lvm": 4, "lab-sweep/drivers/zfs": 4,
 	}
 	lab := []string{dir, "deploy/lab/lab", "deploy/lab/image", "deploy/lab/init", "deploy/lab/suite"}
