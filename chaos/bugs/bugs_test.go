@@ -168,7 +168,7 @@ func (b *bug) requireTestDetectsBug(t *testing.T, budget time.Duration) {
 		// Space the seeds 1000 apart, because each test run also uses the seeds that follow its
 		// own.
 		seed := first + (tries-1)*1000
-		env := append([]string{fmt.Sprint("CAIRN_SEED=", seed), fmt.Sprint("RAPID_SEED=", seed)}, b.env...)
+		env := append([]string{fmt.Sprint("CAIRN_SEED=", seed), fmt.Sprint("RAPID_SEED=", seed), fmt.Sprint("CAIRN_VIRTUAL_SEED=", seed)}, b.env...)
 		env = append(env, "CAIRN_SHARD=1/1") // A shard has some of the bugs, but whole searches.
 		out, err := runCommand(ctx, filepath.Join(root, b.pkg), env, search, "-test.v", "-test.count=1", "-test.timeout=10m", "-test.run=^("+b.run+")$")
 		var failed *exec.ExitError

@@ -114,9 +114,10 @@ func TestRandomReplayKeepsStateConsistent(t *testing.T) {
 			}
 		}
 		restore := func(n *simulatedNode, s storedSnapshot) {
+			before := n.View().Index()
 			err := n.Restore(io.NopCloser(bytes.NewReader(s.state)))
-			if older := s.stateIndex < n.View().Index(); older != errors.Is(err, cairn.ErrPrecondition) || !older && err != nil {
-				t.Fatalf("a snapshot of entry %d, after entry %d: %v", s.stateIndex, n.View().Index(), err)
+			if older := s.stateIndex < before; older != errors.Is(err, cairn.ErrPrecondition) || !older && err != nil {
+				t.Fatalf("a snapshot of entry %d, after entry %d: %v", s.stateIndex, before, err)
 			}
 			if err == nil {
 				n.applied, n.snapshotIndex = s.index, s.index
