@@ -173,3 +173,28 @@ func TestScheduledBackupRunsDuringRollingUpgrade(t *testing.T) {
 		}
 	})
 }
+
+// TestInterruptedRestoreStartsOver starts a node whose previous process died while it copied a
+// backup. The partial data must be deleted, and must not be served.
+func TestInterruptedRestoreStartsOver(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const size = 1 << 20
+		restore := &fsm.StartRestore{Task: "t", Repository: "offsite", Backup: "b", Size: size}
+		restore.Create.Create = fsm.CreateShare{
+			Share: cairn.Share{
+				ID: "s2", Project: cairn.DefaultProject, Name: "restored", Size: size,
+				Format: cairn.FormatFiles, Protocol: cairn.ProtocolWebDAV, Type: cairn.DefaultType,
+			},
+			Replicas: []fsm.Placement{{ID: "r2", Pool: "n1/data"}},
+		}
+		created := &fsm.ReportReplica{
+			Node: "n1", Replica: "r2", Generation: 1, Epoch: 1,
+			Have: cairn.ReplicaHave{Presence: cairn.Present, Size: size, InSync: true},
+		}
+		n := startNode(t, nil, restore, created, &fsm.StartAttempt{Node: "n1", Task: "t", Attempt: 1})
+		<-time.After(time.Minute)
+		if step := n.View().TaskByID("t").Step; step != fsm.RestoreCleaning {
+			t.Errorf("the interrupted restore is at step %v, want %v", step, fsm.RestoreCleaning)
+		}
+	})
+}
