@@ -12,9 +12,9 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// TestReleasedCommandsStillExist checks that every command and flag of the first release still
-// exists, with the same shorthand and default. Scripts rely on them, so testdata/released.txt must
-// never change.
+// TestReleasedCommandsStillExist checks that every command and flag of the releases still
+// exists, with the same shorthand and default. Scripts rely on them, so testdata/released.txt may
+// only grow.
 func TestReleasedCommandsStillExist(t *testing.T) {
 	released, err := os.ReadFile(filepath.Join("testdata", "released.txt"))
 	if err != nil {
@@ -22,7 +22,7 @@ func TestReleasedCommandsStillExist(t *testing.T) {
 	}
 	current := listCommandsAndFlags((&App{}).newRootCmd())
 	lines := strings.Split(strings.TrimSpace(string(released)), "\n")
-	if len(lines) < 600 {
+	if len(lines) < 2000 {
 		t.Fatalf("released.txt has %d lines", len(lines))
 	}
 	for _, line := range lines {
