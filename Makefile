@@ -178,7 +178,7 @@ lab: ## build the image of the lab, a virtual machine with a real storage kernel
 lab-test: ## run the tests that need the lab; PKG and RUN select them
 	deploy/lab/lab test $(PKG)
 
-lab-sweep: ## test every crash point on real pools in the lab (25 minutes of one processor)
+lab-sweep: ## test every crash point on real pools in the lab (hours of processor time)
 	deploy/lab/lab sweep $(PKG)
 
 lab-bench: ## compare a stream between zpools with zfs send and receive, in the lab
