@@ -72,7 +72,11 @@ func TestChecksMatchRepository(t *testing.T) {
 	}
 	wanted := []string{"= " + sweepPattern + "\n"}
 	for _, c := range slices.Concat(gateChecks(tree), unitChecks(tree)) {
-		wanted = append(wanted, "\n"+c.args[0]+":")
+		for _, arg := range c.args {
+			if !strings.HasPrefix(arg, "-") && !strings.Contains(arg, "=") {
+				wanted = append(wanted, "\n"+arg+":")
+			}
+		}
 	}
 	for _, text := range wanted {
 		if !strings.Contains(string(makefile), text) {
