@@ -28,10 +28,12 @@ export CAIRN_SEED ?= $(or $(SEED),1)
 export RAPID_SEED ?= $(or $(SEED),1)
 
 # Everything compiles as a release does, so the tests run the code that users get, and each target
-# reuses the work of the others. Test binaries only omit debug information; lint runs vet.
+# reuses the work of the others. Releases have no DWARF, so the compiler need not generate it; for a
+# debugger, build with RELEASE_FLAGS=. lint runs vet.
 export CGO_ENABLED := 0
-export GOFLAGS := -trimpath -vet=off -buildvcs=false -ldflags=-w
-RELEASE_FLAGS ?= -trimpath
+COMPILE_FLAGS := -trimpath -gcflags=all=-dwarf=false -ldflags=-w
+export GOFLAGS := $(COMPILE_FLAGS) -vet=off -buildvcs=false
+RELEASE_FLAGS ?= $(COMPILE_FLAGS)
 build: GOFLAGS := $(RELEASE_FLAGS)
 # The compiler and the unit tests are faster if they collect garbage less often.
 build test race race-build sweep bugs: export GOGC ?= 300
@@ -71,8 +73,9 @@ packages-test: build ## test the deb and its installation page under a real syst
 demo: build ## start three servers, kill the leader and a storage node, and verify every byte
 	bin/cairn-demo
 
+# One package more than there are processors uses the time in which others wait for the disk.
 test: ## run the unit tests; UNIT selects packages
-	$(GOTEST) -timeout 20m -skip '$(NATIVE)|$(SWEEPS)' $(UNIT)
+	$(GOTEST) -p $$(($$(nproc) + 1)) -timeout 20m -skip '$(NATIVE)|$(SWEEPS)' $(UNIT)
 	cd tools && $(GOTEST) ./ci
 
 test-all: ## run every check at full depth, with a new seed unless SEED is set (root, several hours)
