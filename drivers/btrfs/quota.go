@@ -10,11 +10,11 @@ import (
 	"strconv"
 	"strings"
 	"sync"
-	"unsafe"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers/calls"
 	"github.com/cairn-storage/cairn/drivers/pooldir"
+	"github.com/cairn-storage/cairn/internal/blockfile"
 )
 
 // quota gives access to the file system's quota groups. Each subvolume has the group 0/<subvolume
@@ -49,12 +49,11 @@ func (q quota) operatorNotes() []string {
 
 // findQuota locates the quota groups of the file system that contains f.
 func findQuota(f *os.File) (quota, error) {
-	var info [1024]byte // struct btrfs_ioctl_fs_info_args: two uint64s, then the file system's UUID
-	if err := ioctl(int(f.Fd()), fsInfo, unsafe.Pointer(&info)); err != nil {
+	dir, err := blockfile.BtrfsSysfsDir(f)
+	if err != nil {
 		return quota{}, fmt.Errorf("file system: %w", err)
 	}
-	id := info[16:32]
-	return quota{groups: fmt.Sprintf("/sys/fs/btrfs/%x-%x-%x-%x-%x/qgroups", id[:4], id[4:6], id[6:8], id[8:10], id[10:])}, nil
+	return quota{groups: dir + "/qgroups"}, nil
 }
 
 // enableQuota enables quotas on the file system if they are off. Failing to enable them is not an

@@ -67,7 +67,6 @@ type subvolume struct {
 // Kernel constants that golang.org/x/sys does not provide.
 const (
 	getSubvolInfo = 0x81f8943c // BTRFS_IOC_GET_SUBVOL_INFO
-	fsInfo        = 0x8400941f // BTRFS_IOC_FS_INFO
 	flagReadOnly  = 1          // BTRFS_ROOT_SUBVOL_RDONLY
 )
 

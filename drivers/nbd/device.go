@@ -140,13 +140,16 @@ func (d *device) readCached(p []byte, offset int64) bool {
 	if errors.Is(err, unix.EOPNOTSUPP) {
 		d.lacksNoWait.Store(true)
 	}
-	return err == nil && n == len(p)
+	return err == nil && n == len(p) && d.file.CheckLength() == nil
 }
 
 // prepare must precede every change to a range. It may wait for the disk unless isPrepared is true.
 func (d *device) prepare(offset, length int64) error {
 	if d.hook == nil {
 		return nil
+	}
+	if err := d.file.CheckLength(); err != nil { // The snapshot would get zeros for the lost blocks.
+		return err
 	}
 	return d.hook.Prepare(offset, length)
 }

@@ -24,12 +24,12 @@ func (d *device) listExtents(offset, end int64, limit int) ([]extent, error) {
 		return d.listSnapshotExtents(offset, end, limit)
 	}
 	var found []extent
-	for at := offset; at < end && len(found) < limit && !d.file.IsBlock; {
+	for at := offset; at < end && len(found) < limit; {
 		data, err := d.file.Find(at, unix.SEEK_DATA)
 		if errors.Is(err, unix.ENXIO) {
 			data = end // No data follows, so the rest of the range is a hole.
 		} else if errors.Is(err, unix.EINVAL) {
-			break // The file system does not support SEEK_DATA.
+			break // Holes are not known.
 		} else if err != nil {
 			return nil, err
 		}
@@ -38,7 +38,9 @@ func (d *device) listExtents(offset, end int64, limit int) ([]extent, error) {
 			continue
 		}
 		hole, err := d.file.Find(at, unix.SEEK_HOLE)
-		if err != nil {
+		if errors.Is(err, unix.EINVAL) {
+			break
+		} else if err != nil {
 			return nil, err
 		}
 		// The range is empty if a hole was punched concurrently.

@@ -4,18 +4,25 @@ package blockfile
 import (
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"os"
+	"sync/atomic"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/cairn-storage/cairn"
 )
 
-// File is an open file or block device.
+// File is an open file or block device. A volume never shrinks, so all I/O returns cairn.ErrCorrupt
+// while the file is shorter than it has been.
 type File struct {
 	*os.File
 	IsBlock bool
+	// hasHoles is set if SEEK_DATA can be used.
+	hasHoles  bool
+	fsType    int64
+	maxLength *atomic.Int64
 }
 
 // Open opens a volume's file or block device. It returns cairn.ErrNotFound if path definitely does
@@ -43,7 +50,47 @@ func Open(path string, readOnly bool) (File, error) {
 	} else if err != nil {
 		return File{}, err
 	}
-	return File{file, block}, nil
+	var system unix.Statfs_t
+	if err := IgnoringEINTR(func() error { return unix.Fstatfs(int(file.Fd()), &system) }); err != nil {
+		return File{}, errors.Join(fmt.Errorf("statfs: %w", err), file.Close())
+	}
+	// In a file with recent writes, OpenZFS blocks all writers during SEEK_DATA until the pool has
+	// committed. Before 2.1.14 and 2.2.2, it can also report new data as a hole.
+	isWritableZFS := system.Type == zfsMagic && system.Flags&unix.ST_RDONLY == 0
+	f := File{File: file, IsBlock: block, hasHoles: !block && !isWritableZFS, fsType: system.Type, maxLength: new(atomic.Int64)}
+	f.maxLength.Store(info.Size())
+	return f, nil
+}
+
+const zfsMagic = 0x2fc12fc1
+
+// CheckLength returns cairn.ErrCorrupt if the file has been truncated. A write beyond its new end
+// would turn the lost data into a hole. Callers that extend the file call it before and afterwards.
+func (f File) CheckLength() error {
+	if f.IsBlock {
+		return nil
+	}
+	known := f.maxLength.Load()
+	length, err := f.Seek(0, io.SeekEnd)
+	switch {
+	case err != nil:
+		return err
+	case length < known:
+		return fmt.Errorf("the volume's file was truncated from %d to %d bytes: %w", known, length, cairn.ErrCorrupt)
+	case length > known:
+		f.maxLength.CompareAndSwap(known, length)
+	}
+	return nil
+}
+
+// ReadAt implements io.ReaderAt.
+func (f File) ReadAt(p []byte, offset int64) (int, error) {
+	n, err := f.File.ReadAt(p, offset)
+	// A write that raced with the truncation may have created a hole, which reads without an error.
+	if err := f.CheckLength(); err != nil {
+		return 0, err
+	}
+	return n, err
 }
 
 // maxWriteSize limits one system call. Linux 6.16 and later cache a write in a folio of its size,
@@ -52,6 +99,7 @@ const maxWriteSize = 128 << 10
 
 // WriteAt implements io.WriterAt.
 func (f File) WriteAt(p []byte, offset int64) (written int, err error) {
+	err = f.CheckLength()
 	for written < len(p) && err == nil {
 		at := offset + int64(written)
 		var n int
@@ -67,15 +115,22 @@ func (f File) SyncData() error {
 	if err := IgnoringEINTR(func() error { return unix.Fdatasync(int(f.Fd())) }); err != nil {
 		return fmt.Errorf("fdatasync: %w", err)
 	}
-	return nil
+	return f.CheckLength()
 }
 
-// Find returns the offset of the next data or hole, for unix.SEEK_DATA or unix.SEEK_HOLE.
+// Find returns the offset of the next data or hole, for unix.SEEK_DATA or unix.SEEK_HOLE. It returns
+// unix.EINVAL if holes cannot be trusted, so that the caller must read the data.
 func (f File) Find(offset int64, whence int) (found int64, err error) {
+	if !f.hasHoles {
+		return 0, unix.EINVAL
+	}
 	err = IgnoringEINTR(func() error {
 		found, err = unix.Seek(int(f.Fd()), offset, whence)
 		return err
 	})
+	if f.CheckLength() != nil {
+		return 0, unix.EINVAL // The read reports the error, or gets the data from a mirror.
+	}
 	return found, err
 }
 
@@ -84,18 +139,21 @@ var ErrSlowZero = errors.New("zeros are not faster than data here")
 
 // Zero makes a range read as zeros. If mayPunch is set, it may deallocate the blocks. Otherwise the
 // blocks end up allocated, so that later writes cannot run out of space. If fast is set, it returns
-// ErrSlowZero instead of falling back to writing zeros.
+// ErrSlowZero and changes nothing, instead of falling back to writing zeros.
 func (f File) Zero(offset, length int64, mayPunch, fast bool) error {
+	if err := f.CheckLength(); err != nil {
+		return err
+	}
+	// The kernel drops a device's cached range, with its unflushed writes, even if it then rejects
+	// the call. So an attempt must be completed, at any speed.
+	if f.IsBlock && fast && (!mayPunch || !f.canOffloadZeros()) {
+		return ErrSlowZero
+	}
 	modes := []uint32{unix.FALLOC_FL_ZERO_RANGE}
 	if mayPunch {
 		modes = []uint32{unix.FALLOC_FL_PUNCH_HOLE, unix.FALLOC_FL_ZERO_RANGE}
 	}
 	for _, mode := range modes {
-		if f.IsBlock && fast && mode == unix.FALLOC_FL_ZERO_RANGE {
-			// Skip ZERO_RANGE for a fast zero on a block device, where the kernel may fall back to
-			// writing zeros.
-			continue
-		}
 		err := IgnoringEINTR(func() error { return unix.Fallocate(int(f.Fd()), mode|unix.FALLOC_FL_KEEP_SIZE, offset, length) })
 		// A block device returns EINVAL for a range that is not block-aligned.
 		if !errors.Is(err, unix.EOPNOTSUPP) && (!f.IsBlock || !errors.Is(err, unix.EINVAL)) {
@@ -114,6 +172,16 @@ func (f File) Zero(offset, length int64, mayPunch, fast bool) error {
 		offset, length = offset+n, length-n
 	}
 	return nil
+}
+
+// canOffloadZeros reports whether a block device is known to have a command that writes zeros.
+func (f File) canOffloadZeros() bool {
+	var st unix.Stat_t
+	if unix.Fstat(int(f.Fd()), &st) != nil {
+		return false
+	}
+	limit, err := os.ReadFile(sysfsDevice(st.Rdev) + "/queue/write_zeroes_max_bytes")
+	return err == nil && string(limit) != "0\n"
 }
 
 // IgnoringEINTR repeats a system call until no signal interrupts it.

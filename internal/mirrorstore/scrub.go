@@ -1,6 +1,7 @@
 package mirrorstore
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
@@ -21,7 +22,7 @@ func (s *Store) ReadDisk(p []byte, offset int64) error {
 	if err == nil {
 		defer file.Close()
 		if err := readAligned(file, p, offset); !errors.Is(err, unix.EINVAL) {
-			return err
+			return cmp.Or(s.CheckLength(), err)
 		}
 	}
 	_, err = s.ReadAt(p, offset)

@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"slices"
 	"sync/atomic"
 
@@ -69,6 +70,9 @@ func (s *Store) Prepare(offset, length int64) error {
 		return nil
 	}
 	defer s.limitWriters()()
+	if err := s.CheckLength(); err != nil { // The snapshot would get zeros for the lost blocks.
+		return err
+	}
 	return s.hook.Prepare(offset, length)
 }
 
@@ -89,10 +93,11 @@ func (s *Store) WriteAt(p []byte, offset int64) (int, error) {
 	}
 	defer s.limitWriters()()
 	n, err := s.File.WriteAt(p, offset)
-	if err != nil {
-		return n, fmt.Errorf("write: %w", errors.Unwrap(err)) // Users see this error, so omit the path.
+	var withPath *fs.PathError
+	if errors.As(err, &withPath) {
+		return n, fmt.Errorf("write: %w", withPath.Err) // Users see this error, so omit the path.
 	}
-	return n, nil
+	return n, err
 }
 
 // Zero implements mirror.Store.
@@ -148,11 +153,14 @@ func (s *Store) Grow(ctx context.Context, size int64) error {
 		return err
 	}
 	defer s.cfg.Changed("")
+	if err := s.CheckLength(); err != nil {
+		return err
+	}
 	if err := s.cfg.Pool.Resize(ctx, s.cfg.Replica, object.Epoch, max(size, object.Size)); err != nil {
 		return err
 	}
 	s.size.Store(max(size, object.Size))
-	return nil
+	return s.CheckLength()
 }
 
 // Snapshots implements mirror.Store.
@@ -231,14 +239,11 @@ func (f *fileReader) Size() int64 { return f.size.Load() }
 
 // DataRanges omits only the hole at the start of r.
 func (f *fileReader) DataRanges(r drivers.Range) ([]drivers.Range, error) {
-	if f.IsBlock {
-		return []drivers.Range{r}, nil
-	}
 	start, err := f.Find(r.Start, unix.SEEK_DATA)
 	switch {
 	case errors.Is(err, unix.ENXIO), err == nil && start >= r.End:
 		return nil, nil
-	case errors.Is(err, unix.EINVAL): // The file system does not support SEEK_DATA.
+	case errors.Is(err, unix.EINVAL): // Holes are not known.
 		return []drivers.Range{r}, nil
 	case err != nil:
 		return nil, err
