@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"path/filepath"
 	"slices"
 	"sync"
 	"time"
@@ -15,6 +16,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/actors"
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/fsm"
 	"github.com/cairn-storage/cairn/internal/mirror"
 	"github.com/cairn-storage/cairn/internal/mirrorstore"
 )
@@ -114,18 +116,41 @@ func (a *Actor) openMirrorVolume(ctx context.Context, id cairn.ReplicaID, anyPoo
 	if err != nil {
 		return errors.Join(err, v.metadata.Close())
 	}
-	v.Replica, err = mirror.Open(mirror.Config{
-		Store: v.store, Metadata: v.metadata, Boot: a.cfg.Boot, Timeout: time.Duration(a.cfg.Patience) * time.Second, Logger: v.logger,
-		PaceScrub: a.cfg.PaceScrub, PaceCopies: a.cfg.PaceCopies,
-		Current: func(asOf time.Time) { a.updateSyncState(id, func(s *SyncState) { s.AsOf = asOf }) },
-	})
-	if err != nil {
+	if v.Replica, err = a.openMirrorReplica(id, v); err != nil {
 		return errors.Join(err, v.store.Close(), v.metadata.Close())
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.mirrors[id] = v
 	return nil
+}
+
+func (a *Actor) openMirrorReplica(id cairn.ReplicaID, v *mirrorVolume) (_ *mirror.Replica, err error) {
+	cfg := mirror.Config{
+		Store: v.store, Metadata: v.metadata, Boot: a.cfg.Boot, Timeout: time.Duration(a.cfg.Patience) * time.Second, Logger: v.logger,
+		PaceScrub: a.cfg.PaceScrub, PaceCopies: a.cfg.PaceCopies, IsRewritten: isRewritten(a.cfg.Viewer.View(), id),
+		Current: func(asOf time.Time) { a.updateSyncState(id, func(s *SyncState) { s.AsOf = asOf }) },
+	}
+	if a.cfg.StateDir != "" {
+		cfg.Loss = mirrorstore.LossFlag(filepath.Join(a.cfg.StateDir, "failed-sync-"+string(id)))
+	}
+	if cfg.Cache, err = v.store.CacheID(); err != nil {
+		return nil, err
+	}
+	if cfg.File, err = v.store.FileID(); err != nil {
+		return nil, err
+	}
+	return mirror.Open(cfg)
+}
+
+// isRewritten reports whether a replica is a primary whose data may have changed while it was closed.
+func isRewritten(view *fsm.View, id cairn.ReplicaID) bool {
+	row := view.Replica(id)
+	if row == nil || row.Role != cairn.RoleActive {
+		return false
+	}
+	set := view.MirrorSet(row.Share)
+	return set != nil && set.NeedsRescan
 }
 
 // closeMirrorVolume closes a replica if it is open. After a timeout it stays registered, so that

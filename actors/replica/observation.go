@@ -73,7 +73,11 @@ func (s *subject) observeStorage(ctx context.Context) (*observation, error) {
 	if have.Info, err = s.poolInfo(ctx, id, pool); err != nil {
 		return nil, wrapPoolError("info", err)
 	}
-	switch object, err := pool.Stat(ctx, s.id); {
+	object, err := pool.Stat(ctx, s.id)
+	if err == nil {
+		err = s.want.checkNotTruncated(object)
+	}
+	switch {
 	case err == nil:
 		have.Object = &object
 		have.HasSourceSnapshot = s.want.Copied && object.Ready && have.findSnapshot(s.want.Replica.Want.Source) != nil
@@ -251,4 +255,16 @@ func (h *observation) newestSyncPoint() (newest cairn.SnapshotID) {
 // isReady reports whether the object exists and is complete.
 func (h *observation) isReady() bool {
 	return h.Object != nil && h.Object.Ready && !h.HasSourceSnapshot
+}
+
+// checkNotTruncated returns cairn.ErrCorrupt if a volume has become shorter without going back to a
+// snapshot. The planner would otherwise extend it again, with zeros.
+func (w *Want) checkNotTruncated(object drivers.Object) error {
+	row := w.Replica
+	hasLiveData := row.Role == cairn.RoleActive || w.isMirrored && row.State == cairn.ReplicaInSync
+	isChanging := row.Want.Presence != cairn.Present || row.Want.Revert != "" || w.Share.Restored != 0
+	if !w.Share.IsVolume() || !object.Ready || !hasLiveData || isChanging || object.Size >= row.Have.Size {
+		return nil
+	}
+	return fmt.Errorf("the volume's file was truncated from %d to %d bytes: %w", row.Have.Size, object.Size, cairn.ErrCorrupt)
 }

@@ -78,8 +78,10 @@ type Config struct {
 	// Wake schedules a pass.
 	Wake func(actors.Key)
 	// Boot changes whenever the machine may have lost its page cache.
-	Boot   string
-	Logger *slog.Logger
+	Boot string
+	// StateDir is a directory outside the pools, for failures that a pool cannot record. It may be empty.
+	StateDir string
+	Logger   *slog.Logger
 	// Now returns the current time. The default is time.Now.
 	Now func() time.Time
 	// StepTimeout bounds an observation, a report, or a driver call that moves no data. The default

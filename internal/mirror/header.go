@@ -26,12 +26,18 @@ type header struct {
 	// Settled is the last era that was durable on this replica and on all members.
 	Settled Era `json:"settled"`
 	// Joined identifies the last time that the replica became warm. It is unique within a volume.
+	// It is 0 if the disk may have gone back in time since then.
 	Joined uint64 `json:"joined"`
 	// Boot identifies the page cache that holds the replica's unflushed writes. It is empty if some
 	// may be lost.
 	Boot string `json:"boot"`
 	// IsUntracked is set if the metadata was lost, so that the stamps say nothing about the data.
 	IsUntracked bool `json:"untracked,omitempty"`
+	// Cache, File and Size describe the storage when it was last open; see Config. Release 0.3.0
+	// ignores and drops them.
+	Cache uint64 `json:"cache,omitempty"`
+	File  string `json:"file,omitempty"`
+	Size  int64  `json:"size,omitempty"`
 }
 
 // Format initializes a File that is all zeros, for a replica that is about to be created empty. A

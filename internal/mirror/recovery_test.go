@@ -163,7 +163,8 @@ func TestCatchingUpSendsOnlyChangedBlocks(t *testing.T) {
 		maxCompared int64
 		leave       func(w *world, a, b, c *node) (absent *node)
 	}{
-		"mirror is killed":    {32, 32, 32, func(w *world, _, b, _ *node) *node { w.kill(b); return b }},
+		"mirror is shut down": {32, 32, 32, func(w *world, _, b, _ *node) *node { w.shutDown(b); return b }},
+		"mirror is killed":    {32, 32, blocks / 2, func(w *world, _, b, _ *node) *node { w.kill(b); return b }},
 		"mirror loses power":  {2, 32, 64, func(w *world, _, b, _ *node) *node { w.cutPower(b); return b }},
 		"primary is killed":   {2, 32, 64, func(w *world, a, b, _ *node) *node { w.kill(a); failOver(w, b); return a }},
 		"primary loses power": {2, 32, 64, func(w *world, a, b, _ *node) *node { w.cutPower(a); failOver(w, b); return a }},
@@ -335,9 +336,10 @@ func TestRebootAnnouncesLossOnlyWithoutCleanStop(t *testing.T) {
 		stop   func(*world, *node)
 		losses uint64
 	}{
-		"all shut down":  {(*world).shutDown, 0},
-		"all are killed": {(*world).kill, 0},
-		"all lose power": {(*world).cutPower, 1},
+		"all shut down":               {(*world).shutDown, 0},
+		"all are killed":              {(*world).kill, 0},
+		"all lose power":              {(*world).cutPower, 1},
+		"all pools are mounted again": {(*world).remount, 1},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inWorld(t, 2, 16, func(t *testing.T, w *world, _, _, _ *node) {

@@ -21,6 +21,14 @@ type Config struct {
 	Metadata File
 	// Boot changes whenever the machine may have lost its page cache. It must not be empty.
 	Boot string
+	// Cache changes when the pool alone has lost its page cache, and File when the data is replaced
+	// by a copy. Both are zero if they cannot be known.
+	Cache uint64
+	File  string
+	// IsRewritten is set if the cluster itself may have replaced the data, as in a revert.
+	IsRewritten bool
+	// Loss may be nil.
+	Loss LossFlag
 	// Timeout is how long a mirror may lag behind the primary's disk. All other timeouts are
 	// multiples of it. The default is one second.
 	Timeout time.Duration
@@ -95,12 +103,7 @@ func Open(cfg Config) (*Replica, error) {
 	if r.stamps, err = openStampTable(cfg.Metadata, geometry(cmp.Or(cfg.regionSize, defaultRegionSize)), cfg.Store.Size(), isValid); err != nil {
 		return nil, err
 	}
-	if h.Boot == cleanStop || h.Boot == cfg.Boot {
-		r.condition, r.header.Boot = intact, cfg.Boot
-	} else if err := cfg.Store.DropCache(); err != nil {
-		return nil, fmt.Errorf("drop the cache: %w", err)
-	}
-	if err := writeHeader(cfg.Metadata, r.header); err != nil {
+	if err := r.assessStorage(); err != nil {
 		return nil, err
 	}
 	return r, nil
@@ -172,7 +175,10 @@ func (r *Replica) beginSession(ctx context.Context, term uint64) (err error) {
 	}
 	if r.syncs.err != nil {
 		// The failed sync may not have been able to record itself.
-		if err := r.updateHeader(func(h *header) { h.Boot = "" }); err != nil {
+		if err := r.recordFailedSync(); err != nil {
+			return err
+		}
+		if err := r.clearLoss(); err != nil {
 			return err
 		}
 		if err := r.cfg.Store.DropCache(); err != nil {
@@ -189,7 +195,7 @@ func (r *Replica) beginSession(ctx context.Context, term uint64) (err error) {
 		r.doubts[i].seq = takeoverSeq
 	}
 	r.mu.Unlock()
-	return r.updateHeader(func(h *header) { h.Term = term })
+	return r.updateHeader(func(h *header) { h.Term, h.Size = term, r.cfg.Store.Size() })
 }
 
 // updateHeader durably changes the header.
@@ -293,7 +299,10 @@ func (r *Replica) grow(ctx context.Context, size int64) error {
 			return fmt.Errorf("extend: %w", err)
 		}
 	}
-	return r.stamps.grow(r.cfg.Store.Size())
+	if err := r.stamps.grow(r.cfg.Store.Size()); err != nil {
+		return err
+	}
+	return r.updateHeader(func(h *header) { h.Size = r.cfg.Store.Size() })
 }
 
 // syncGroup lets concurrent callers share one sync.
@@ -317,7 +326,7 @@ func (r *Replica) sync() error {
 	if err := r.cfg.Store.Sync(); err != nil {
 		g.err = fmt.Errorf("sync: %w", err)
 		r.degrade(suspect, g.err)
-		if err := r.updateHeader(func(h *header) { h.Boot = "" }); err != nil {
+		if err := r.recordFailedSync(); err != nil {
 			g.err = fmt.Errorf("%w; %w", g.err, err)
 		}
 	}

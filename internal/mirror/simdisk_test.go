@@ -117,8 +117,10 @@ type disk struct {
 	syncErrors int // how many of the next syncs of data fail
 	syncTime   time.Duration
 	readTime   time.Duration // of ReadDisk
-	// hasUnrecordedFailure is set from a failed sync until the metadata records it.
+	// hasUnrecordedFailure is set from a failed sync until the metadata or the flag records it.
 	hasUnrecordedFailure bool
+	hasLossFlag          bool
+	mounts, copies       uint64 // how often the pool was mounted again, and the data was replaced by a copy
 }
 
 func (d *disk) grow(size int64) {
@@ -364,4 +366,24 @@ func (f simFile) Sync() error {
 		f.metadata.loseSome(f.rng)
 	}
 	return err
+}
+
+// simLossFlag is a process's LossFlag.
+type simLossFlag struct{ *process }
+
+func (f simLossFlag) IsSet() (bool, error) {
+	defer f.lock()()
+	return f.hasLossFlag, nil
+}
+
+func (f simLossFlag) Set() error   { return f.store(true) }
+func (f simLossFlag) Clear() error { return f.store(false) }
+
+func (f simLossFlag) store(isSet bool) error {
+	defer f.lock()()
+	if f.isDead {
+		return errDead
+	}
+	f.hasLossFlag, f.hasUnrecordedFailure = isSet, f.hasUnrecordedFailure && !isSet
+	return nil
 }

@@ -254,6 +254,12 @@ func (w *world) cutPower(n *node) {
 	w.kill(n)
 }
 
+// remount ends a node's process and loses its pool's page cache, without a reboot.
+func (w *world) remount(n *node) {
+	w.cutPower(n)
+	n.boots, n.mounts = n.boots-1, n.mounts+1
+}
+
 // shutDown closes a node's replica and switches the machine off. It unlocks the world meanwhile.
 func (w *world) shutDown(n *node) {
 	p := n.running
@@ -296,7 +302,7 @@ func (p *process) run() {
 func (p *process) open() {
 	cfg := Config{
 		Store: simStore{p}, Metadata: simFile{p}, Boot: fmt.Sprint("boot-", p.boots), regionSize: p.regionSize,
-		Logger: slog.New(slog.NewTextHandler(p, nil)),
+		Cache: 1 + p.mounts, File: fmt.Sprint("file-", p.copies), Loss: simLossFlag{p}, Logger: slog.New(slog.NewTextHandler(p, nil)),
 	}
 	p.mu.Unlock()
 	replica, err := Open(cfg)

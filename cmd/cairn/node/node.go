@@ -219,7 +219,7 @@ func (n *Node) createComponents(ctx context.Context) error {
 		return err
 	}
 	actor := replica.New(replica.Config{
-		Boot: boot, DialMirror: n.member.DialMirror, Wake: func(key actors.Key) { n.runtime.Wake(key) },
+		Boot: boot, StateDir: n.config.DataDir, DialMirror: n.member.DialMirror, Wake: func(key actors.Key) { n.runtime.Wake(key) },
 		PaceScrub: n.config.Scrub.newPacer(), PaceCopies: func(ctx context.Context, bytes int) error { return n.replicator.server.Pace(ctx, bytes) },
 		Node: self, Viewer: n.member, Applier: replica.NewReportBatcher(n.member), Pools: n.pools.Drivers(),
 		Exporters: exporters, Puller: n.replicator.client, Asker: n.replicator.client, Patience: n.member.Identity().Patience, Hint: n.replicator.hints.Publish, Logger: n.logger,

@@ -1,0 +1,93 @@
+package mirror
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/cairn-storage/cairn"
+)
+
+// LossFlag remembers a failed sync that the replica's own disk could not record. It must outlast the
+// process, but need not survive a reboot.
+type LossFlag interface {
+	Set() error
+	IsSet() (bool, error)
+	Clear() error
+}
+
+var (
+	errTruncated = errors.New("the volume's file was truncated")
+	errCopied    = errors.New("the volume's file was replaced by a copy")
+)
+
+// assessStorage sets the condition of a replica that is being opened, and updates its header. It
+// trusts the header only as far as the storage is still the one that the header describes.
+func (r *Replica) assessStorage() error {
+	h, cfg := &r.header, &r.cfg
+	switch {
+	case cfg.IsRewritten:
+	case cfg.Store.Size() < h.Size:
+		r.failure, h.Settled = errTruncated, 0
+	case h.File != "" && h.File != cfg.File:
+		// The data and the metadata may have been copied at different times.
+		r.failure = errCopied
+		if err := r.stamps.merge(slices.Repeat([]Era{h.Settled + 1}, len(r.stamps.all()))); err != nil {
+			return err
+		}
+	}
+	hasLoss, err := r.hasLoss()
+	if err != nil {
+		return err
+	}
+	hasSameCache := h.Boot == cfg.Boot && (h.Cache == 0 || h.Cache == cfg.Cache)
+	if h.Boot != cleanStop {
+		// An image of the running replica has the same header, but lacks the later writes.
+		h.Joined = 0
+	}
+	if r.failure == nil && !hasLoss && (h.Boot == cleanStop || hasSameCache) {
+		r.condition, h.Boot = intact, cfg.Boot
+	} else {
+		h.Boot = ""
+		if err := cfg.Store.DropCache(); err != nil {
+			return fmt.Errorf("drop the cache: %w", err)
+		}
+	}
+	h.Cache, h.File, h.Size = cfg.Cache, cfg.File, cfg.Store.Size()
+	if err := writeHeader(cfg.Metadata, *h); err != nil {
+		return err
+	}
+	return r.clearLoss()
+}
+
+// recordFailedSync makes the next Open find the replica suspect.
+func (r *Replica) recordFailedSync() error {
+	err := r.updateHeader(func(h *header) {
+		h.Boot = ""
+		if errors.Is(r.syncs.err, cairn.ErrCorrupt) {
+			h.Settled = 0 // Flushed writes are lost too.
+		}
+	})
+	if err == nil || r.cfg.Loss == nil {
+		return err
+	}
+	if flagErr := r.cfg.Loss.Set(); flagErr != nil {
+		return fmt.Errorf("%w; %w", err, flagErr)
+	}
+	return err
+}
+
+func (r *Replica) hasLoss() (bool, error) {
+	if r.cfg.Loss == nil {
+		return false, nil
+	}
+	return r.cfg.Loss.IsSet()
+}
+
+// clearLoss clears the flag. The header must have recorded the loss.
+func (r *Replica) clearLoss() error {
+	if hasLoss, err := r.hasLoss(); !hasLoss {
+		return err
+	}
+	return r.cfg.Loss.Clear()
+}
