@@ -54,6 +54,7 @@ type Backup struct {
 	Space        int64
 	rootMetadata string // encoded metadata of a file share's root directory; see encodeRootMetadata
 	links        string // encoded non-UTF-8 link targets of a file share; see encodeSymlinkTargets
+	attributes   string // digest of a file share's extended attributes; see attributeDigest
 }
 
 // cleanupTimeout limits the removal of an incomplete backup.
@@ -163,8 +164,13 @@ func (r *Repository) forgetAndPrune(ctx context.Context, ids ...string) error {
 		return fmt.Errorf("repository %s: backup %s was not deleted: %s; check that node %s may delete files there: %w",
 			r.Name, left[i].ID, summarizeResticStderr(stderr.Bytes()), r.Node, cairn.ErrPrecondition)
 	}
-	if _, err := r.runRestic(ctx, resticCmd{args: []string{"prune"}}); err != nil {
+	// Restic repacks files before it removes any, which fails in a full repository. So first remove
+	// the files that are completely unused.
+	if _, err := r.runRestic(ctx, resticCmd{args: []string{"prune", "--max-repack-size", "0"}}); err != nil {
 		return fmt.Errorf("the backup is deleted, but its space is freed only by the next deletion: %w", err)
+	}
+	if _, err := r.runRestic(ctx, resticCmd{args: []string{"prune"}}); err != nil {
+		return fmt.Errorf("the backup is deleted, but a part of its space is freed only by the next deletion: %w", err)
 	}
 	return nil
 }

@@ -57,6 +57,9 @@ func (r *Repository) RestoreTree(ctx context.Context, id, dir string, mapACL ACL
 	if err := r.runRestore(ctx, id, dir, version.AtLeast(found, sparseRestoreVersion)); err != nil {
 		return nil, err
 	}
+	if warnings, err = r.verifyAttributes(ctx, b, dir); err != nil {
+		return nil, err
+	}
 	if err = walkTree(ctx, dir, fix.fixSymlinkTargetOrACL); err != nil {
 		err = fmt.Errorf("backup %s: %w", id, err)
 	} else {
@@ -85,11 +88,14 @@ func (r *Repository) runRestore(ctx context.Context, id, dir string, sparse bool
 	defer kill(nil)
 	_, err := r.runRestic(ctx, resticCmd{args: args, stdout: &tool.Lines{Each: r.progress.parseStatusLine}, stderr: &tool.Lines{Each: func(line string) {
 		full := strings.Contains(line, unix.ENOSPC.Error()) || strings.Contains(line, unix.EDQUOT.Error())
-		if full && !strings.Contains(line, r.Cache) {
+		switch {
+		case strings.Contains(line, "xattr.LSet ") && strings.Contains(line, unix.ENOSPC.Error()):
+			kill(lostAttributeError(id, dir, summarizeResticStderr([]byte(line)), unix.ENOSPC))
+		case full && !strings.Contains(line, r.Cache):
 			kill(shareTooSmallError(id))
 		}
 	}}})
-	if why := context.Cause(ctx); errors.Is(why, cairn.ErrNoSpace) {
+	if why := context.Cause(ctx); errors.Is(why, cairn.ErrNoSpace) || errors.Is(why, cairn.ErrPrecondition) {
 		return why
 	}
 	return err

@@ -32,7 +32,7 @@ const (
 )
 
 // recordSpaceAndSymlinks walks dir and records in b what a restore needs besides restic's data: the
-// required space and the non-UTF-8 symbolic link targets.
+// required space, the non-UTF-8 symbolic link targets, and a digest of the extended attributes.
 func (r *Repository) recordSpaceAndSymlinks(ctx context.Context, b *Backup, dir string) error {
 	const block = 4096
 	found, err := r.resticVersion(ctx)
@@ -42,7 +42,11 @@ func (r *Repository) recordSpaceAndSymlinks(ctx context.Context, b *Backup, dir 
 	keepsHoles := version.AtLeast(found, sparseRestoreVersion)
 	var links []byte // NUL-terminated paths and targets, alternating
 	b.Space = block
+	var digest attributeDigest
 	err = walkTree(ctx, dir, func(n *tree.Node) error {
+		if err := digest.add(n); err != nil {
+			return err
+		}
 		space := (min(n.Stat.Size, cairn.MaxSize) + block - 1) / block * block
 		if keepsHoles {
 			space = min(space, n.Stat.Blocks*512)
@@ -66,6 +70,7 @@ func (r *Repository) recordSpaceAndSymlinks(ctx context.Context, b *Backup, dir 
 	case err != nil:
 		return r.unreadableFilesError(strings.ToValidUTF8(err.Error(), "?"))
 	}
+	b.attributes = digest.String()
 	if b.links, err = encodeSymlinkTargets(links); err != nil || b.links != tooManyLinks || version.AtLeast(found, rawLinksVersion) {
 		return err
 	}

@@ -38,6 +38,9 @@ func (b *Backup) encodeTags() string {
 	if b.links != "" {
 		tags = append(tags, "links="+b.links)
 	}
+	if b.attributes != "" {
+		tags = append(tags, "attributes="+b.attributes)
+	}
 	return strings.Join(tags, ",")
 }
 
@@ -71,6 +74,8 @@ func (b *Backup) decodeTags(tags []string) (err error) {
 			}
 		case "links":
 			b.links = value
+		case "attributes":
+			b.attributes = value
 		case "top":
 			b.rootMetadata = value
 		}
