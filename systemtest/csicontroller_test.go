@@ -262,4 +262,11 @@ func TestCSIRulesFollowNodes(t *testing.T) {
 	csitest.ExpectError(t, successor.Attach(v), codes.FailedPrecondition, "in use by node web1")
 	csitest.Must(t, errors.Join(web1.Detach(v), web1.Detach(v), web2.Detach(v), successor.Attach(v)))
 	expect("192.0.2.1=rw 192.0.2.9=ro", "web3")
+
+	// The node returns with another address. The attacher publishes again what is not listed.
+	successor.Kill()
+	moved := s.StartNode("web3", "--address", "192.0.2.3")
+	expect("192.0.2.1=rw 192.0.2.9=ro", "")
+	csitest.Must(t, errors.Join(web1.Attach(v), moved.Attach(v)))
+	expect("192.0.2.1=rw 192.0.2.3=rw 192.0.2.9=ro 2001:db8::1=rw", "web1 web3")
 }

@@ -106,12 +106,14 @@ func (s *Service) newCreateRequest(ctx context.Context, req *csi.CreateVolumeReq
 		return nil, err
 	}
 	for _, capability := range req.GetVolumeCapabilities() {
-		switch access, _ := plugin.ParseAccess(capability); { // CreateVolume has checked it.
+		access, _ := plugin.ParseAccess(capability) // CreateVolume has checked it.
+		if c.isVolume() && !access.IsBlock && !isNew && source != nil {
+			request.Metadata[plugin.StateKey] = plugin.StateRestored
+		}
+		switch {
 		case access.IsBlock:
 			isNew = false // It never gets a file system.
-		case !c.isVolume():
-		case access.IsSharedReader() && !isNew:
-			request.Metadata[plugin.StateKey] = plugin.StateRestored
+		case !c.isVolume(), access.IsReader() && !isNew:
 		case access.FileSystem == plugin.XFS:
 			minimum = max(minimum, minXFSSize)
 		default:

@@ -21,7 +21,7 @@ func (s *Service) DeleteVolume(ctx context.Context, req *csi.DeleteVolumeRequest
 	if err != nil {
 		return &csi.DeleteVolumeResponse{}, ignoreNotFound(err)
 	}
-	nodes, err := s.publishedNodes(ctx, share)
+	nodes, err := s.publishedNodes(ctx, share, nil) // A node with an old address counts too.
 	switch {
 	case err != nil:
 		return nil, err

@@ -60,10 +60,14 @@ func toVolume(share *pb.Share) *csi.Volume {
 
 // ListVolumes implements csi.ControllerServer.
 func (s *Service) ListVolumes(ctx context.Context, req *csi.ListVolumesRequest) (*csi.ListVolumesResponse, error) {
+	registered, err := s.Cluster.Nodes(ctx)
+	if err != nil {
+		return nil, err
+	}
 	shares, next, err := s.listShares(ctx, req.GetMaxEntries(), req.GetStartingToken())
 	response := &csi.ListVolumesResponse{NextToken: next}
 	for _, share := range shares {
-		nodes, err := s.publishedNodes(ctx, share)
+		nodes, err := s.publishedNodes(ctx, share, registered)
 		if ignoreNotFound(err) != nil {
 			return nil, err
 		}
@@ -80,7 +84,11 @@ func (s *Service) ControllerGetVolume(ctx context.Context, req *csi.ControllerGe
 	if err != nil {
 		return nil, err
 	}
-	nodes, err := s.publishedNodes(ctx, share)
+	registered, err := s.Cluster.Nodes(ctx)
+	if err != nil {
+		return nil, err
+	}
+	nodes, err := s.publishedNodes(ctx, share, registered)
 	return &csi.ControllerGetVolumeResponse{Volume: toVolume(share), Status: &csi.ControllerGetVolumeResponse_VolumeStatus{PublishedNodeIds: nodes}}, err
 }
 

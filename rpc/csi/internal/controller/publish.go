@@ -17,8 +17,8 @@ import (
 // promotionTimeout limits how long a pod waits for its node's replica to become the primary.
 const promotionTimeout = 10 * time.Second
 
-// ControllerPublishVolume implements csi.ControllerServer. The response has no context, because
-// Kubernetes would store it in the clear. The node plugin requests its secrets itself.
+// ControllerPublishVolume implements csi.ControllerServer. The response has no secrets, because
+// Kubernetes stores it in the clear. The node plugin requests them itself.
 func (s *Service) ControllerPublishVolume(ctx context.Context, req *csi.ControllerPublishVolumeRequest) (*csi.ControllerPublishVolumeResponse, error) {
 	access, err := plugin.ParseAccess(req.GetVolumeCapability())
 	if err := cmp.Or(plugin.Require("node ID", req.GetNodeId()), err); err != nil {
@@ -47,9 +47,13 @@ func (s *Service) ControllerPublishVolume(ctx context.Context, req *csi.Controll
 	case plugin.IsVolume(share):
 		err = s.attach(ctx, share, node, access)
 	default:
-		err = s.allow(ctx, share, node, access)
+		err = s.allow(ctx, share, node, nodes, access)
 	}
-	return &csi.ControllerPublishVolumeResponse{}, err
+	response := &csi.ControllerPublishVolumeResponse{}
+	if plugin.IsVolume(share) && access.IsReader() {
+		response.PublishContext = map[string]string{plugin.ReadOnlyKey: "true"}
+	}
+	return response, err
 }
 
 func levelOf(access plugin.Access) string {
@@ -82,9 +86,9 @@ func findAttachment(volume *pb.Share, node string) *pb.AccessRule {
 }
 
 func (s *Service) attach(ctx context.Context, volume *pb.Share, node plugin.Node, access plugin.Access) error {
-	if access.IsSharedReader() {
+	if access.IsReader() {
 		for _, other := range volume.GetAttachments() {
-			if other.GetWho() != node.ID && other.GetLevel() == string(cairn.AccessRW) {
+			if access.IsMultiNode && other.GetWho() != node.ID && other.GetLevel() == string(cairn.AccessRW) {
 				return fmt.Errorf("volume %s: is still writable on %s: %w", volume.GetName(), other.GetWho(), cairn.ErrBusy)
 			}
 		}
@@ -151,7 +155,7 @@ func (s *Service) ControllerUnpublishVolume(ctx context.Context, req *csi.Contro
 		return &csi.ControllerUnpublishVolumeResponse{}, ignoreNotFound(err)
 	}
 	err = poll(ctx, func() (bool, error) {
-		rules, err := s.rulesByNode(ctx, share)
+		rules, _, err := s.rulesByNode(ctx, share)
 		if node := req.GetNodeId(); node != "" { // An empty ID means all nodes.
 			rules = map[string][]*pb.AccessRule{node: rules[node]}
 		}
@@ -192,29 +196,34 @@ func (s *Service) revoke(ctx context.Context, share *pb.Share, rule *pb.AccessRu
 }
 
 // rulesByNode returns the attachments of a volume, or the rules that this driver has added to a share.
-func (s *Service) rulesByNode(ctx context.Context, share *pb.Share) (map[string][]*pb.AccessRule, error) {
-	byNode := make(map[string][]*pb.AccessRule)
+// It also returns the share's other rules.
+func (s *Service) rulesByNode(ctx context.Context, share *pb.Share) (byNode map[string][]*pb.AccessRule, others []*pb.AccessRule, err error) {
+	byNode = make(map[string][]*pb.AccessRule)
 	for _, attachment := range share.GetAttachments() {
 		byNode[attachment.GetWho()] = []*pb.AccessRule{attachment}
 	}
 	if plugin.IsVolume(share) || share.GetAccessState() == "" {
-		return byNode, nil
+		return byNode, nil, nil
 	}
 	rules, err := s.listRules(ctx, share)
 	for _, rule := range rules {
 		if node := rule.GetMetadata()[nodeKey]; node != "" {
 			byNode[node] = append(byNode[node], rule)
+		} else {
+			others = append(others, rule)
 		}
 	}
-	return byNode, err
+	return byNode, others, err
 }
 
 // publishedNodes returns the nodes that have access. The attacher publishes a volume again if its
-// node is missing here, as it is after a failover that lost writes.
-func (s *Service) publishedNodes(ctx context.Context, share *pb.Share) (nodes []string, err error) {
-	byNode, err := s.rulesByNode(ctx, share)
+// node is missing here, as it is after a failover that lost writes or a change of its address.
+func (s *Service) publishedNodes(ctx context.Context, share *pb.Share, registered map[string]plugin.Node) (nodes []string, err error) {
+	byNode, others, err := s.rulesByNode(ctx, share)
 	for node, rules := range byNode {
-		if slices.ContainsFunc(rules, func(rule *pb.AccessRule) bool { return !isDenied(rule) }) {
+		rules = slices.DeleteFunc(rules, isDenied)
+		isOutdated := share.GetProtocol() == string(cairn.ProtocolNFS) && !matchesAddresses(rules, others, registered[node])
+		if len(rules) > 0 && !isOutdated {
 			nodes = append(nodes, node)
 		}
 	}

@@ -3,6 +3,8 @@ package controller
 import (
 	"context"
 	"fmt"
+	"net/netip"
+	"slices"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/rpc/csi/internal/plugin"
@@ -15,12 +17,24 @@ func (s *Service) listRules(ctx context.Context, share *pb.Share) ([]*pb.AccessR
 }
 
 // allow gives a node access to a share: over NFS by its addresses, and over SMB as a user.
-func (s *Service) allow(ctx context.Context, share *pb.Share, node plugin.Node, access plugin.Access) error {
+func (s *Service) allow(ctx context.Context, share *pb.Share, node plugin.Node, registered map[string]plugin.Node, access plugin.Access) error {
 	if share.GetProtocol() == string(cairn.ProtocolSMB) {
 		return s.ensureRule(ctx, share, node.ID, cairn.AccessUser, plugin.SMBUser(share.GetId(), node.ID), access)
 	}
 	if len(node.Addresses) == 0 {
 		return fmt.Errorf("node %s: has no address for NFS; give its node plugin --address: %w", node.ID, cairn.ErrPrecondition)
+	}
+	// This node may have got the old address of another one.
+	rules, err := s.listRules(ctx, share)
+	if err != nil {
+		return err
+	}
+	for _, rule := range rules {
+		if isForOldAddress(rule, registered[rule.GetMetadata()[nodeKey]]) {
+			if err := s.revoke(ctx, share, rule); err != nil {
+				return err
+			}
+		}
 	}
 	for _, address := range node.Addresses {
 		if err := s.ensureRule(ctx, share, node.ID, cairn.AccessIP, address.String(), access); err != nil {
@@ -28,6 +42,23 @@ func (s *Service) allow(ctx context.Context, share *pb.Share, node plugin.Node, 
 		}
 	}
 	return nil
+}
+
+// isForOldAddress reports whether a node has registered only other addresses than that of its rule.
+func isForOldAddress(rule *pb.AccessRule, node plugin.Node) bool {
+	return len(node.Addresses) > 0 && !slices.ContainsFunc(node.Addresses, func(address netip.Addr) bool {
+		return findRule([]*pb.AccessRule{rule}, cairn.AccessIP, address.String()) != nil
+	})
+}
+
+// matchesAddresses reports whether a node's NFS rules, with those of the operator, need no change.
+func matchesAddresses(own, ofOperator []*pb.AccessRule, node plugin.Node) bool {
+	for _, address := range node.Addresses {
+		if findRule(slices.Concat(own, ofOperator), cairn.AccessIP, address.String()) == nil {
+			return false
+		}
+	}
+	return !slices.ContainsFunc(own, func(rule *pb.AccessRule) bool { return isForOldAddress(rule, node) })
 }
 
 // ensureRule adds a rule unless it exists, and waits until it is in force. It leaves a rule that an

@@ -105,7 +105,13 @@ func unmountTarget(m *mountinfo.Info) error {
 	if isShare(m) { // A process that waits for a lost server must not block the pod's removal.
 		return unix.Unmount(m.Mountpoint, unix.UMOUNT_NOFOLLOW|unix.MNT_DETACH)
 	}
-	return unix.Unmount(m.Mountpoint, unix.UMOUNT_NOFOLLOW)
+	if err := protectDevice(m, false); err != nil {
+		return err
+	}
+	if err := unix.Unmount(m.Mountpoint, unix.UMOUNT_NOFOLLOW); err != nil {
+		return errors.Join(err, protectDevice(m, true))
+	}
+	return nil
 }
 
 // unmountStaged removes the last mount of a file system. It forces that for a share whose server

@@ -36,7 +36,7 @@ func (s *Service) NodePublishVolume(ctx context.Context, req *csi.NodePublishVol
 		case errors.Is(err, cairn.ErrTimeout):
 			return nil, err
 		case err == nil && (!isReadOnly || hasOption(existing.Options, "ro")):
-			return &csi.NodePublishVolumeResponse{}, nil
+			return &csi.NodePublishVolumeResponse{}, protectDevice(existing, true)
 		}
 		// The mount has failed, or an interrupted call has not made it read-only.
 		if err := unmountAll(ctx, target, unmountTarget); err != nil {
@@ -52,6 +52,11 @@ func (s *Service) NodePublishVolume(ctx context.Context, req *csi.NodePublishVol
 			return nil, err
 		}
 	}
+	if r.IsBlock {
+		if err := checkSameMode(r.volume, source, isReadOnly); err != nil {
+			return nil, err
+		}
+	}
 	if err := createTarget(target, r.IsBlock); err != nil {
 		return nil, err
 	}
@@ -61,7 +66,14 @@ func (s *Service) NodePublishVolume(ctx context.Context, req *csi.NodePublishVol
 		options = append(options, "ro")
 		options = append(options, slices.DeleteFunc([]string{"nosuid", "nodev", "noexec"}, func(flag string) bool { return !slices.Contains(r.MountFlags, flag) })...)
 	}
-	return &csi.NodePublishVolumeResponse{}, mountWith(ctx, source, target, "", options...)
+	if err := mountWith(ctx, source, target, "", options...); err != nil {
+		return nil, err
+	}
+	published, err := mountAt(target)
+	if published == nil {
+		return nil, cmp.Or(err, fmt.Errorf("%s: is no longer mounted", target))
+	}
+	return &csi.NodePublishVolumeResponse{}, protectDevice(published, true)
 }
 
 // checkUnpublished returns an error if another pod has the volume.
@@ -72,7 +84,7 @@ func checkUnpublished(r stageRequest, source string) error {
 	}
 	others, err := mountinfo.GetMounts(func(m *mountinfo.Info) (skip, stop bool) {
 		if r.IsBlock {
-			return !isDeviceNode(m) || m.Root != "/"+filepath.Base(source), false
+			return !publishesDevice(m, source), false
 		}
 		return staged == nil || m.Mountpoint == staged.Mountpoint || !isSameSource(m, staged), false
 	})

@@ -31,10 +31,12 @@ type stagingRequest interface {
 	GetStagingTargetPath() string
 	GetVolumeCapability() *csi.VolumeCapability
 	GetVolumeContext() map[string]string
+	GetPublishContext() map[string]string
 }
 
 func parseStageRequest(req stagingRequest) (stageRequest, error) {
 	access, accessErr := plugin.ParseAccess(req.GetVolumeCapability())
+	access.IsReadOnly = access.IsReadOnly || req.GetPublishContext()[plugin.ReadOnlyKey] != ""
 	owner, ownerErr := plugin.ParseOwner(req.GetVolumeContext())
 	r := stageRequest{access, req.GetVolumeId(), req.GetStagingTargetPath(), owner}
 	return r, cmp.Or(plugin.Require("volume ID", r.volume), checkPath("staging target path", r.path), accessErr, ownerErr)
@@ -77,7 +79,7 @@ func (s *Service) stage(ctx context.Context, r stageRequest) (source string, err
 		return r.path, s.mountShare(ctx, r, share)
 	}
 	attachment, err := s.findAttachment(ctx, share)
-	if err == nil && r.IsSharedReader() && attachment.GetLevel() == string(cairn.AccessRW) {
+	if err == nil && r.IsReader() && attachment.GetLevel() == string(cairn.AccessRW) {
 		attachment, err = s.prepareForReaders(ctx, r, share, attachment)
 	}
 	if err != nil {

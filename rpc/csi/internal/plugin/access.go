@@ -49,8 +49,12 @@ func ParseAccess(c *csi.VolumeCapability) (Access, error) {
 	return a, nil
 }
 
-// IsSharedReader reports whether several nodes mount a file system read-only.
-func (a Access) IsSharedReader() bool { return a.IsMultiNode && a.IsReadOnly && !a.IsBlock }
+// ReadOnlyKey is in the publish context of a volume that is attached read-only. Its capability
+// need not say so.
+const ReadOnlyKey = "readOnly"
+
+// IsReader reports whether nodes mount a file system read-only.
+func (a Access) IsReader() bool { return a.IsReadOnly && !a.IsBlock }
 
 // Check returns an error if a share or volume with that protocol cannot be used in this way.
 func (a Access) Check(protocol cairn.Protocol) error {

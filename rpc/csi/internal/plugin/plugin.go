@@ -26,8 +26,8 @@ const StateKey = "csi:state"
 const (
 	StateNew        = "new"
 	StateFormatting = "formatting" // An interrupted mkfs may have written to the volume.
-	// StateRestored marks the copy for a ReadOnlyMany claim. Its journal must be replayed, so its
-	// first node gets it writable, and then exchanges that attachment for a read-only one.
+	// StateRestored marks a copy of a file system. Its journal must be replayed, so its first reader
+	// gets it writable.
 	StateRestored = "restored"
 )
 
