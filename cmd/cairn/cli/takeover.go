@@ -66,5 +66,8 @@ func (a *App) newTakeoverServiceCmd(spec commandSpec, read readSource) *cobra.Co
 	cmd.Flags().StringVar(&cloud.Name, "os-cloud", "", "`NAME` of the cloud in clouds.yaml (default $OS_CLOUD)")
 	cmd.Flags().StringVar(&cloud.Endpoint, "endpoint", "", "`URL` of the old API, if the catalog already points to Cairn")
 	cmd.Flags().BoolVar(&options.DissolveGroups, "dissolve-groups", false, "take over the members of groups without their groups")
+	if spec.use == "cinder" {
+		cmd.Flags().BoolVar(&options.LeaveAttached, "leave-attached", false, "continue although volumes are attached; Nova must then keep the old endpoint")
+	}
 	return cmd
 }

@@ -72,6 +72,7 @@ func (v cinderVolume) resource(snapshots []Snapshot) *Resource {
 		Labels: v.Labels, Project: v.Project, Host: v.Host, Type: v.Type, Group: cmp.Or(v.Group, v.OldGroup), ObjectID: cmp.Or(v.NameID, v.ID),
 		Size: v.Size * gib, Protocol: cairn.ProtocolISCSI, IsBootable: v.Bootable == "true", IsMultiattach: v.IsMultiattach,
 		Snapshots: snapshots, SnapshotAnnotations: map[string]string{},
+		IsAttached: len(v.Attachments) > 0 || slices.Contains([]string{"reserved", "attaching", "detaching"}, v.Status),
 	}
 	for key, value := range v.ImageMetadata {
 		r.SnapshotAnnotations[imageMetadataPrefix+key] = value
@@ -86,7 +87,7 @@ func (v cinderVolume) resource(snapshots []Snapshot) *Resource {
 	switch {
 	case v.IsEncrypted:
 		r.Obstacle = "is encrypted, which Cairn does not support"
-	case len(v.Attachments) > 0 || v.Status == "reserved":
+	case r.IsAttached:
 		r.Obstacle = "is attached; detach it first"
 	case !slices.Contains([]string{"", "success", "error"}, v.Migration):
 		r.Obstacle = fmt.Sprintf("is being migrated (%.50s); complete the migration first", v.Migration)

@@ -43,6 +43,8 @@ type Options struct {
 	Prefixes       []string
 	DryRun         bool
 	DissolveGroups bool
+	// LeaveAttached allows a takeover although attached volumes stay with the old service.
+	LeaveAttached bool
 	// Report receives one line for each resource, and Note the remarks about the whole run.
 	Report, Note func(line string)
 }
@@ -79,14 +81,19 @@ func Run(ctx context.Context, c Cluster, read func(context.Context) (*Source, er
 	if running != nil && !o.DryRun {
 		return running
 	}
+	attached := r.checkDetached()
+	r.DryRun = r.DryRun || attached != nil
 	if err := r.takeOver(ctx, items); err != nil {
 		return err
 	}
-	if r.problems == 0 {
+	if r.problems == 0 && attached == nil {
 		return running
 	}
 	if running != nil {
 		o.Note(running.Error())
+	}
+	if attached != nil {
+		return attached
 	}
 	return problemError(fmt.Sprintf("%d of %d %ss have problems; solve them, and repeat the command", r.problems, len(items), r.source.kind()))
 }
@@ -148,6 +155,21 @@ func (r *run) checkStopped(items []item) error {
 		}
 	}
 	return nil
+}
+
+// checkDetached rejects a takeover while any volume is attached, also on a host that is not taken
+// over. Since version 28, Nova drops a disk at a reboot if the endpoint does not know its attachment.
+func (r *run) checkDetached() error {
+	attached := slices.DeleteFunc(slices.Clone(r.source.Resources), func(v *Resource) bool { return !v.IsAttached })
+	if len(attached) == 0 {
+		return nil
+	}
+	danger := fmt.Sprintf("attached volumes: %d, such as %s; their instances lose them if Nova's endpoint points to Cairn", len(attached), attached[0].ID)
+	if r.LeaveAttached {
+		r.Note("warning: " + danger)
+		return nil
+	}
+	return problemError(danger + ", so nothing was changed; detach them, or keep the endpoint and pass --leave-attached")
 }
 
 // takeOver adopts all shares and then all snapshots, so that it lists each pool only once more.

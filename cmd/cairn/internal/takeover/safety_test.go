@@ -143,3 +143,16 @@ func TestErrorsOfTheOldAPINameTheirCause(t *testing.T) {
 		}
 	}
 }
+
+func TestAttachedVolumeOnAnotherHostStopsTakeover(t *testing.T) {
+	f := newFixture(t)
+	f.old.Cinder.Find("volumes", oldcloud.Volume)["attachments"] = []any{oldcloud.Item{}}
+	before, options := f.describe(), onlyThick()
+	if _, err := f.run("cinder", options); !errors.Is(err, cairn.ErrPrecondition) || !strings.Contains(err.Error(), oldcloud.Volume) || f.describe() != before {
+		t.Fatalf("got %v, want an error that names the volume, and no change", err)
+	}
+	options.LeaveAttached = true
+	if f.expectReport(f.mustRun("cinder", options), ": taken over in", 1); !strings.Contains(f.notes, "their instances lose them") {
+		t.Errorf("the notes have no warning:\n%s", f.notes)
+	}
+}

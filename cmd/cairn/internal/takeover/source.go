@@ -56,7 +56,7 @@ type Resource struct {
 	Size     int64 // in bytes
 	Protocol cairn.Protocol
 
-	IsPublic, IsBootable, IsMultiattach bool
+	IsPublic, IsBootable, IsMultiattach, IsAttached bool
 
 	// Annotations hold what only OpenStack knows. Snapshots get SnapshotAnnotations.
 	Annotations, SnapshotAnnotations map[string]string
