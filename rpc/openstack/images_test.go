@@ -108,7 +108,7 @@ func (e *existingCloud) expectFields(got response, want map[string]string) {
 func (e *existingCloud) awaitMessage(path, text string) {
 	e.t.Helper()
 	e.await("the message "+text, func() bool {
-		return strings.Contains(e.ann.expect(200, "GET /volume/v3/messages?resource_uuid="+filepath.Base(path), "").body, text)
+		return strings.Contains(e.ann.expect(200, "GET /volume/v3/messages?resource_type=volume&resource_uuid="+filepath.Base(path), "").body, text)
 	})
 }
 
@@ -163,6 +163,7 @@ func testUnsuitableImages(t *testing.T, e *existingCloud) {
 		{"unknown name", "../x?y", 400, "does not exist"},
 		{"ambiguous name", "twin", 409, "use an ID"},
 		{"without data", e.createImage("raw", `"name": "a"`, nil), 400, "not active"},
+		{"of a volume-backed server", e.createImage("raw", `"block_device_mapping": "[]"`, []byte{}), 400, "only refers to the snapshots"},
 		{"minimum size", e.createImage("raw", `"min_disk": 2`, data), 400, "needs a volume of 2 GiB"},
 		{"other format", e.createImage("vdi", `"name": "b"`, e.qemuImg(testDisk(1, 2), "convert -f raw -O vdi in out")), 400, "convert it to raw or qcow2"},
 		{"long property", e.createImage("raw", fmt.Sprintf(`"notes": %q`, strings.Repeat("x", 2000)), data), 400, "notes"},
@@ -212,6 +213,11 @@ func testReimage(_ *testing.T, e *existingCloud) {
 	})
 	e.ann.expect(200, "DELETE "+attachment, "")
 	e.expectData(path, append(next, make([]byte, len(old)-len(next))...))
+
+	e.reserve(filepath.Base(path), instance)
+	e.must(os.WriteFile(filepath.Join(e.glanceDir, "images", image), testDisk(1, 3), 0o600))
+	e.ann.expect(202, "POST "+path+"/action", fmt.Sprintf(`{"os-reimage": {"image_id": %q, "reimage_reserved": true}}`, image))
+	e.ann.awaitField(path, "volume.status", "error")
 }
 
 func testExtensionEvent(_ *testing.T, e *existingCloud) {

@@ -84,6 +84,7 @@ func TestExternalKeystoneAnswers(t *testing.T) {
 	} {
 		(&session{c, test.token}).expect(test.want, "GET /volume/v3/volumes", "", "X-Service-Token: "+test.serviceToken)
 	}
+	testHiddenVolume(&session{c, "member" + project})
 	isDown.Store(true)
 	cached := &session{c, "Member" + project}
 	cached.expect(200, "GET /share/v2/shares", "")
@@ -91,4 +92,18 @@ func TestExternalKeystoneAnswers(t *testing.T) {
 	_, err := c.api.Users().DeleteUser(t.Context(), &pb.DeleteUserRequest{Name: "openstack"})
 	c.must(err)
 	cached.expect(503, "GET /share/v2/shares", "")
+}
+
+// Nova lets the administrator of any project reboot any instance, and drops a disk after a 404.
+func testHiddenVolume(owner *session) {
+	const elsewhere = ` "project": {"id": "p2"}, "is_admin_project": false`
+	admin, member := &session{owner.cloud, "admin" + elsewhere}, &session{owner.cloud, "member" + elsewhere}
+	volume := owner.createVolume("root")
+	attachment := "/volume/v3/attachments/" + owner.expect(200, "POST /volume/v3/attachments", fmt.Sprintf(`{"attachment": {"volume_uuid": %q}}`, volume)).get("attachment.id")
+	for _, request := range []string{"GET " + attachment, "DELETE " + attachment, "GET /volume/v3/volumes/" + volume} {
+		admin.expect(403, request, "")
+		member.expect(404, request, "")
+	}
+	owner.expect(200, "DELETE "+attachment, "")
+	admin.expect(404, "GET "+attachment, "")
 }

@@ -244,7 +244,7 @@ func (a *attachment) waitUntilConnected(r *rest.Request) (connection *pb.Connect
 				return nil, err
 			}
 		}
-		return rest.Errorf(http.StatusServiceUnavailable, "volume %s: its node has not granted access yet; repeat the request, or delete the attachment", a.volume), nil
+		return rest.Errorf(http.StatusGatewayTimeout, "volume %s: its node has not granted access yet; repeat the request, or delete the attachment", a.volume), nil
 	})
 	return connection, err
 }
@@ -308,14 +308,14 @@ func (a *attachment) releaseHost(r *rest.Request) error {
 				return nil, err
 			}
 		}
-		// Nova repeats the deletion after 504, but not after 503.
 		return rest.Errorf(http.StatusGatewayTimeout, "volume %s: its node has not confirmed that the host is locked out; repeat the request", a.volume), nil
 	})
 }
 
 // pollVolume calls step with the current state of a volume until step fails or reports nothing
 // pending. After a timeout, it returns what is still pending. It cannot await a task instead,
-// because concurrent requests for one host share their outcome.
+// because concurrent requests for one host share their outcome. Nova repeats a request after 504,
+// but not after 503.
 func pollVolume(r *rest.Request, id string, step func(volumeState) (pending, err error)) error {
 	const timeout, minDelay, maxDelay = 20 * time.Second, 10 * time.Millisecond, 250 * time.Millisecond
 	deadline := time.After(timeout)

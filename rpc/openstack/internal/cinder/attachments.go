@@ -86,20 +86,30 @@ func connectionData(d *pb.ConnectionData) rest.Object {
 func onAttachment(handle func(*rest.Request, volumeState, attachment) (rest.Response, error)) rest.Handler {
 	return func(r *rest.Request) (rest.Response, error) {
 		id := r.Param("attachment")
-		volume, err := findAttachedVolumeID(r, id)
-		var v volumeState
-		if err == nil {
-			v, err = findVolumeState(r, volume)
+		v, a, err := findAttachment(r, id)
+		if err != nil {
+			return rest.Response{}, r.ExplainHidden(err, func(r *rest.Request) error {
+				_, _, err := findAttachment(r, id)
+				return err
+			})
 		}
-		if err != nil && !errors.Is(err, cairn.ErrNotFound) {
-			return rest.Response{}, err
-		}
-		at := slices.IndexFunc(v.attachments, func(a attachment) bool { return a.id == id })
-		if at < 0 {
-			return rest.Response{}, rest.NotFound("attachment %.60q: %w", id, cairn.ErrNotFound)
-		}
-		return handle(r, v, v.attachments[at])
+		return handle(r, v, a)
 	}
+}
+
+func findAttachment(r *rest.Request, id string) (v volumeState, _ attachment, _ error) {
+	volume, err := findAttachedVolumeID(r, id)
+	if err == nil {
+		v, err = findVolumeState(r, volume)
+	}
+	if err != nil && !errors.Is(err, cairn.ErrNotFound) {
+		return v, attachment{}, err
+	}
+	at := slices.IndexFunc(v.attachments, func(a attachment) bool { return a.id == id })
+	if at < 0 {
+		return v, attachment{}, rest.NotFound("attachment %.60q: %w", id, cairn.ErrNotFound)
+	}
+	return v, v.attachments[at], nil
 }
 
 func findAttachedVolumeID(r *rest.Request, id string) (string, error) {

@@ -49,6 +49,10 @@ func (image sourceImage) check(size int64) (err error) {
 	switch need := max(image.Size, image.VirtualSize); {
 	case image.Status != "active":
 		err = fmt.Errorf("has the status %.20q, not active", image.Status)
+	case image.Size == 0 && image.Properties["block_device_mapping"] != "":
+		err = errors.New("has no data, and only refers to the snapshots in its block_device_mapping; create a volume from one of those")
+	case image.Size == 0:
+		err = errors.New("has no data, or no recorded size; upload it again")
 	case need > size || image.MinDisk > resource.GiB(size):
 		err = fmt.Errorf("needs a volume of %d GiB", max(resource.GiB(need), image.MinDisk))
 	case image.format() == "":

@@ -3,6 +3,7 @@ package cinder
 import (
 	"cmp"
 	"net/http"
+	"strings"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/rpc/openstack/internal/resource"
@@ -68,6 +69,10 @@ func listMessages(r *rest.Request) (rest.Response, error) {
 	messages, err := resource.ListMessages(r, cairn.FormatBlock, project)
 	if err != nil {
 		return rest.Response{}, err
+	}
+	// Horizon sends the type in lower case, because Cinder's database ignores case.
+	for i, value := range r.Query["resource_type"] {
+		r.Query["resource_type"][i] = strings.ToUpper(value)
 	}
 	views := make([]messageView, len(messages))
 	for i, m := range messages {

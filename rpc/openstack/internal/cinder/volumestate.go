@@ -63,7 +63,10 @@ func onVolume(handle func(*rest.Request, volumeState) (rest.Response, error)) re
 	return func(r *rest.Request) (rest.Response, error) {
 		v, err := findVolumeState(r, r.Param("volume"))
 		if err != nil {
-			return rest.Response{}, err
+			return rest.Response{}, r.ExplainHidden(err, func(r *rest.Request) error {
+				_, err := findVolume(r, r.Param("volume"))
+				return err
+			})
 		}
 		return handle(r, v)
 	}
@@ -118,16 +121,24 @@ func (v volumeState) realStatus() string {
 		return "detaching"
 	case slices.ContainsFunc(v.attachments, func(a attachment) bool { return a.Legacy || a.Status != attachmentReserved }):
 		return "attaching"
+	case v.hasFailedImport():
+		return "error"
 	case len(v.attachments) > 0:
 		return "reserved"
 	case v.GetTask().GetKind() == string(cairn.TaskRestore) && v.GetTask().GetState() == string(cairn.TaskFailed):
 		return "error_restoring"
-	case v.GetTask().GetKind() == string(cairn.TaskImport) && v.GetTask().GetState() != string(cairn.TaskSucceeded):
-		return "error"
 	case isOffered(v.Share):
 		return "awaiting-transfer"
 	}
 	return "available"
+}
+
+// hasFailedImport reports whether the last task is an import that did not succeed. A later
+// reservation shows that an administrator has reset the status.
+func (v volumeState) hasFailedImport() bool {
+	task := v.GetTask()
+	return task.GetKind() == string(cairn.TaskImport) && task.GetState() != string(cairn.TaskSucceeded) &&
+		!slices.ContainsFunc(v.attachments, func(a attachment) bool { return a.createdAt > rest.TimeOf(task.GetStartedAt()) })
 }
 
 // transferStatus returns the status for the host name that Cairn gives an import or export, and ""

@@ -59,6 +59,7 @@ type validation struct {
 	user, project string
 	role          cairn.UserRole // empty if no role of the token is mapped
 	isService     bool           // the token has the role "service"
+	hasAdminRole  bool           // in any scope
 	until         time.Time
 
 	imageURL, computeURL string
@@ -82,12 +83,18 @@ func (e *External) Authenticate(r *rest.Request) (rest.Caller, error) {
 		return rest.Caller{}, rest.Forbidden("token: has no role in a project that gives access to this service")
 	}
 	p := server.Principal{User: e.User, Subject: v.user, Role: v.role, FrontEnd: cairn.ViaOpenStack, Address: addressOf(r)}
+	var cloudConn grpc.ClientConnInterface
+	if v.hasAdminRole && v.role != cairn.UserAdmin {
+		global := p
+		global.Role = cairn.UserAdmin
+		cloudConn = serviceConn{e.api.Conn(global), e}
+	}
 	if v.role != cairn.UserAdmin {
 		p.Project = cairn.ProjectID(v.project)
 	}
 	return rest.Caller{
 		User: v.user, Project: v.project, Admin: v.role == cairn.UserAdmin, Conn: serviceConn{e.api.Conn(p), e},
-		ImageURL: v.imageURL, ComputeURL: v.computeURL,
+		CloudConn: cloudConn, ImageURL: v.imageURL, ComputeURL: v.computeURL,
 	}, nil
 }
 
@@ -176,15 +183,15 @@ func (e *External) interpret(t *externalToken) validation {
 			return slices.ContainsFunc(names, func(name string) bool { return strings.EqualFold(name, role.Name) })
 		})
 	}
-	v.isService = has([]string{"service"})
+	v.isService, v.hasAdminRole = has([]string{"service"}), has(e.AdminRoles)
 	// Do not make the administrator of a domain, or of a project other than Keystone's
 	// admin project, an administrator of all projects.
 	isGlobal := t.System.All || v.project != "" && (t.IsAdminProject == nil || *t.IsAdminProject)
 	switch {
-	case has(e.AdminRoles) && isGlobal:
+	case v.hasAdminRole && isGlobal:
 		v.role = cairn.UserAdmin
 	case v.project == "":
-	case has(e.AdminRoles), has(e.MemberRoles):
+	case v.hasAdminRole, has(e.MemberRoles):
 		v.role = cairn.UserMember
 	case has(e.ReaderRoles):
 		v.role = cairn.UserReader

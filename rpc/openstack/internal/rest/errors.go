@@ -109,3 +109,20 @@ func FaultBody(status int, message string) any {
 	}
 	return Object{name: Object{"code": status, "message": message}}
 }
+
+// ExplainHidden returns err, unless it is a 404 for an object of another project that the caller can
+// reach through Nova. Nova would take the object for deleted, and remove an instance's disk. find
+// looks the object up, and runs with an administrator's rights.
+func (r *Request) ExplainHidden(err error, find func(*Request) error) error {
+	if StatusOf(err) != http.StatusNotFound || r.Caller.CloudConn == nil {
+		return err
+	}
+	global := *r
+	global.Caller.Admin, global.Caller.Conn, global.API = true, r.Caller.CloudConn, newAPI(r.Caller.CloudConn)
+	if findErr := find(&global); StatusOf(findErr) == http.StatusNotFound {
+		return err
+	} else if findErr != nil {
+		return findErr
+	}
+	return Forbidden("token: is not for this object's project; log in to that project, or to Keystone's admin project")
+}

@@ -19,6 +19,8 @@ type Caller struct {
 	Admin   bool
 	// Conn calls Cairn's API with the caller's rights.
 	Conn grpc.ClientConnInterface
+	// CloudConn is set for a member whom Nova takes for an administrator; see Request.ExplainHidden.
+	CloudConn grpc.ClientConnInterface
 	// ImageURL and ComputeURL are Glance and Nova in an external Keystone's catalog, or empty.
 	ImageURL, ComputeURL string
 }
