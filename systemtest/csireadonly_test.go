@@ -2,6 +2,8 @@ package systemtest
 
 import (
 	"errors"
+	"os"
+	"syscall"
 	"testing"
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
@@ -17,7 +19,11 @@ func TestCSIReadOnlyDeviceRejectsWrites(t *testing.T) {
 		v := s.Create(csitest.Claim{Name: "raw", MiB: 16, Capability: csitest.Capability(csitest.SingleNode, "block"), Class: unreplicated()})
 		csitest.Must(t, csitest.WriteFile(node.Mount(v), "first"))
 		csitest.ExpectError(t, node.Publish(v, "a", true), codes.FailedPrecondition, "both read-only and writable")
-		csitest.Must(t, errors.Join(node.Unpublish(v, csitest.Pod), node.Publish(v, "a", true), node.Publish(v, "b", true)))
+		csitest.Must(t, errors.Join(node.Unpublish(v, csitest.Pod), node.Publish(v, "a", true)))
+		// The kubelet binds each target once more, which makes that mount writable.
+		mapped := node.Dir + "/mapped"
+		csitest.Must(t, errors.Join(os.WriteFile(mapped, nil, 0o600), syscall.Mount(node.TargetPath(v, "a"), mapped, "", syscall.MS_BIND, ""),
+			syscall.Mount("", mapped, "", syscall.MS_BIND|syscall.MS_REMOUNT, ""), node.Publish(v, "b", true), syscall.Unmount(mapped, 0)))
 		csitest.ExpectError(t, node.Publish(v, csitest.Pod, false), codes.FailedPrecondition, "both read-only and writable")
 		for _, pod := range []string{"a", "b"} {
 			if csitest.WriteFile(node.TargetPath(v, pod), "changed") == nil {
@@ -27,7 +33,12 @@ func TestCSIReadOnlyDeviceRejectsWrites(t *testing.T) {
 			csitest.Must(t, node.Unpublish(v, pod))
 		}
 		csitest.Must(t, csitest.WriteFile(node.Mount(v), "second"))
+		csitest.Must(t, errors.Join(node.Unpublish(v, csitest.Pod), node.Publish(v, csitest.Pod, true)))
 		node.Unmount(v)
+		// The next volume usually gets the same device, and cannot be formatted if that is read-only.
+		next := s.Create(csitest.Claim{Name: "next", MiB: 16, Capability: csitest.Capability(csitest.SingleNode, ""), Class: unreplicated()})
+		node.Mount(next)
+		node.Unmount(next)
 	})
 }
 

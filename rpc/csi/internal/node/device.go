@@ -103,6 +103,9 @@ func (s *Service) findAttachment(ctx context.Context, volume *pb.Share) (*pb.Att
 
 // connectDevice returns the device of an attachment, and creates it if necessary.
 func (s *Service) connectDevice(ctx context.Context, attachment *pb.Attachment) (string, error) {
+	if err := s.clearReadOnlyFlag(ctx, attachment.GetVolume()); err != nil { // A failed device is replaced.
+		return "", err
+	}
 	device, err := s.Host.connect(ctx, attachment)
 	if err != nil {
 		return "", explainInUse(attachment.GetVolume(), err)

@@ -105,13 +105,7 @@ func unmountTarget(m *mountinfo.Info) error {
 	if isShare(m) { // A process that waits for a lost server must not block the pod's removal.
 		return unix.Unmount(m.Mountpoint, unix.UMOUNT_NOFOLLOW|unix.MNT_DETACH)
 	}
-	if err := protectDevice(m, false); err != nil {
-		return err
-	}
-	if err := unix.Unmount(m.Mountpoint, unix.UMOUNT_NOFOLLOW); err != nil {
-		return errors.Join(err, protectDevice(m, true))
-	}
-	return nil
+	return unix.Unmount(m.Mountpoint, unix.UMOUNT_NOFOLLOW)
 }
 
 // unmountStaged removes the last mount of a file system. It forces that for a share whose server

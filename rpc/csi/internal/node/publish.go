@@ -36,7 +36,7 @@ func (s *Service) NodePublishVolume(ctx context.Context, req *csi.NodePublishVol
 		case errors.Is(err, cairn.ErrTimeout):
 			return nil, err
 		case err == nil && (!isReadOnly || hasOption(existing.Options, "ro")):
-			return &csi.NodePublishVolumeResponse{}, protectDevice(existing, true)
+			return &csi.NodePublishVolumeResponse{}, nil
 		}
 		// The mount has failed, or an interrupted call has not made it read-only.
 		if err := unmountAll(ctx, target, unmountTarget); err != nil {
@@ -53,7 +53,7 @@ func (s *Service) NodePublishVolume(ctx context.Context, req *csi.NodePublishVol
 		}
 	}
 	if r.IsBlock {
-		if err := checkSameMode(r.volume, source, isReadOnly); err != nil {
+		if err := s.setDeviceMode(ctx, r.volume, source, isReadOnly); err != nil {
 			return nil, err
 		}
 	}
@@ -66,14 +66,7 @@ func (s *Service) NodePublishVolume(ctx context.Context, req *csi.NodePublishVol
 		options = append(options, "ro")
 		options = append(options, slices.DeleteFunc([]string{"nosuid", "nodev", "noexec"}, func(flag string) bool { return !slices.Contains(r.MountFlags, flag) })...)
 	}
-	if err := mountWith(ctx, source, target, "", options...); err != nil {
-		return nil, err
-	}
-	published, err := mountAt(target)
-	if published == nil {
-		return nil, cmp.Or(err, fmt.Errorf("%s: is no longer mounted", target))
-	}
-	return &csi.NodePublishVolumeResponse{}, protectDevice(published, true)
+	return &csi.NodePublishVolumeResponse{}, mountWith(ctx, source, target, "", options...)
 }
 
 // checkUnpublished returns an error if another pod has the volume.

@@ -197,6 +197,9 @@ func (s *Service) unstage(ctx context.Context, volume, path string) error {
 	if err := unmountAll(ctx, path, func(m *mountinfo.Info) error { return s.unmountStaged(ctx, m) }); err != nil || !plugin.IsID(volume) {
 		return err
 	}
+	if err := s.clearReadOnlyFlag(ctx, volume); err != nil {
+		return err
+	}
 	plugin.Step(ctx, "flushing and removing the device")
 	return attach.Disconnect(ctx, volume)
 }
