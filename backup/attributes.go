@@ -37,6 +37,7 @@ func (d *attributeDigest) add(n *tree.Node) error {
 	}
 	attributes, err := tree.Attributes(fd)
 	for name, value := range attributes {
+		name = string([]rune(name)) // Restic replaces each byte that is not UTF-8.
 		sum := sha256.Sum256(fmt.Appendf(nil, "%s\x00%s\x00%s", n.Path(), name, value))
 		subtle.XORBytes(d[:], d[:], sum[:])
 	}

@@ -29,7 +29,7 @@ func TestNativeRestoreFailsIfAttributesAreLost(t *testing.T) {
 		"too large":                   {target: ext4, attribute: "user.stream", size: 10_000, want: cairn.ErrPrecondition},
 		"too large, old backup":       {target: ext4, attribute: "user.stream", size: 10_000, lacksDigest: true, want: cairn.ErrPrecondition},
 		"not supported":               {target: ramfs, attribute: aclAttribute, size: 100, want: cairn.ErrPrecondition},
-		"name is not UTF-8":           {target: ext4, attribute: "user.caf\xe9", size: 100},
+		"name is not UTF-8":           {target: ext4, attribute: "user.a=caf\xe9", size: 100},
 		"unlistable name":             {target: ext4, attribute: "user.a=b", size: 100},
 		"unlistable name, too large":  {target: ext4, attribute: "user.a=b", size: 10_000, want: cairn.ErrPrecondition},
 		"unlistable name, old backup": {target: ext4, attribute: "user.a=b", size: 100, lacksDigest: true, warnings: 1},
