@@ -211,3 +211,11 @@ func TestUnreadableSnapshotFails(t *testing.T) {
 		})
 	}
 }
+
+func TestSnapshotOfTruncatedVolumeReportsNoHole(t *testing.T) {
+	m, seq := newFilledModel(t, 4*blockSize)
+	must(t, m.live.Truncate(blockSize))
+	if found, err := m.open(seq).DataRanges(Range{End: 4 * blockSize}); !errors.Is(err, cairn.ErrCorrupt) {
+		t.Errorf("DataRanges() = %v, %v, want ErrCorrupt", found, err)
+	}
+}

@@ -88,7 +88,14 @@ func (s *Snapshot) locate(r Range, visit func(*os.File, Range) error) error {
 			return err
 		}
 	}
-	_, err = s.visitLayers(shared, visit)
+	if shared, err = s.visitLayers(shared, visit); err != nil || len(shared) == 0 {
+		return err
+	}
+	// A search for data takes everything beyond the end of the file for a hole.
+	live, err := newFile(s.v.live)
+	if err == nil && live.size < s.size {
+		return fmt.Errorf("%s: is truncated, and the snapshot shares its blocks: %w", live.Name(), cairn.ErrCorrupt)
+	}
 	return err
 }
 
