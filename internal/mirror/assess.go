@@ -36,6 +36,7 @@ func (r *Replica) assessStorage() error {
 			return err
 		}
 	}
+	h.IsAltered = h.IsAltered || r.failure != nil
 	hasLoss, err := r.hasLoss()
 	if err != nil {
 		return err
@@ -65,7 +66,7 @@ func (r *Replica) recordFailedSync() error {
 	err := r.updateHeader(func(h *header) {
 		h.Boot = ""
 		if errors.Is(r.syncs.err, cairn.ErrCorrupt) {
-			h.Settled = 0 // Flushed writes are lost too.
+			h.Settled, h.IsAltered = 0, true
 		}
 	})
 	if err == nil || r.cfg.Loss == nil {

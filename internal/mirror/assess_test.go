@@ -1,6 +1,7 @@
 package mirror
 
 import (
+	"slices"
 	"testing"
 	"time"
 )
@@ -51,4 +52,37 @@ func TestFailedSyncIsRememberedIfDiskCannotRecordIt(t *testing.T) {
 		b.isUp = true
 		w.publish()
 	})
+}
+
+// After a power failure all replicas are suspect, and have the same settled era.
+func TestCopiedPrimaryDoesNotOverwriteSuspectMirrors(t *testing.T) {
+	for name, areMirrorsLate := range map[string]bool{"all start together": false, "the mirrors start late": true} {
+		t.Run(name, func(t *testing.T) {
+			inWorld(t, 2, 16, func(t *testing.T, w *world, a, b, c *node) {
+				earlier := a.image()
+				w.mustWrite(3, 1)
+				w.pass(2 * time.Minute)
+				want := b.image().data.disk
+				for _, n := range w.nodes {
+					w.cutPower(n)
+				}
+				a.data, a.copies = earlier.data, 1
+				if areMirrorsLate {
+					w.markDown(b)
+					w.markDown(c)
+					w.start(a)
+					w.pass(5 * time.Second)
+					w.kill(a)
+				}
+				for _, n := range w.nodes {
+					n.isUp = true
+					w.start(n)
+				}
+				w.publish()
+				if w.mustRecover(); !slices.Equal(a.data.cache, want) {
+					t.Errorf("the volume has %v, want %v", a.data.cache, want)
+				}
+			})
+		})
+	}
 }

@@ -33,6 +33,8 @@ type header struct {
 	Boot string `json:"boot"`
 	// IsUntracked is set if the metadata was lost, so that the stamps say nothing about the data.
 	IsUntracked bool `json:"untracked,omitempty"`
+	// IsAltered is set if the data was truncated or replaced, so that it may lack flushed writes.
+	IsAltered bool `json:"altered,omitempty"`
 	// Cache, File and Size describe the storage when it was last open; see Config. Release 0.3.0
 	// ignores and drops them.
 	Cache uint64 `json:"cache,omitempty"`

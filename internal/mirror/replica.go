@@ -225,7 +225,7 @@ func (r *Replica) becomeWarm(joined uint64) error {
 	if r.syncs.err != nil {
 		return r.syncs.err
 	}
-	if err := r.updateHeader(func(h *header) { h.Boot, h.Joined, h.IsUntracked = r.cfg.Boot, joined, false }); err != nil {
+	if err := r.updateHeader(func(h *header) { h.Boot, h.Joined, h.IsUntracked, h.IsAltered = r.cfg.Boot, joined, false, false }); err != nil {
 		return err
 	}
 	r.mu.Lock()
@@ -249,6 +249,7 @@ type replicaState struct {
 	Size      int64
 	Doubts    []drivers.Range
 	Snapshots []cairn.SnapshotID
+	IsAltered bool   `json:",omitempty"`
 	Failure   string `json:",omitempty"` // the disk error that has lowered the condition
 }
 
@@ -256,7 +257,7 @@ type replicaState struct {
 func (r *Replica) state() replicaState {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	s := replicaState{Condition: r.condition, Joined: r.header.Joined, Settled: r.header.Settled, Size: r.cfg.Store.Size()}
+	s := replicaState{Condition: r.condition, Joined: r.header.Joined, Settled: r.header.Settled, Size: r.cfg.Store.Size(), IsAltered: r.header.IsAltered}
 	if r.failure != nil {
 		s.Failure = r.failure.Error()
 	}

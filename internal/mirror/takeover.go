@@ -72,6 +72,11 @@ func (t *takeover) run(ctx context.Context, stop context.CancelCauseFunc) (*Prim
 		if best := t.betterCandidate(own); best != nil {
 			return nil, t.handOver(ctx, best)
 		}
+		for _, peer := range t.set.Peers {
+			if own.IsAltered && !peer.IsReady && (peer.IsMember || peer.IsEligible) {
+				return nil, fmt.Errorf("its file was truncated or replaced by a copy, so replica %s may have newer writes; start that replica's node, or remove it", peer.Replica)
+			}
+		}
 	}
 	if err := t.awaitDisk(ctx, stop); err != nil {
 		return nil, err
@@ -161,16 +166,27 @@ func (s *stream) rank() condition {
 	return s.state.Condition
 }
 
-// betterCandidate returns the best replica that is strictly better than this one, or nil. A lower
-// settled era may mean that a disk was restored from an image.
+// betterCandidate returns the best replica that is strictly better than this one, or nil.
 func (t *takeover) betterCandidate(own replicaState) (best *stream) {
-	rank, settled := own.Condition, own.Settled
+	rank, state := own.Condition, own
 	for _, s := range t.streams {
-		if rank != warm && cmp.Or(cmp.Compare(s.rank(), rank), cmp.Compare(s.state.Settled, settled)) > 0 {
-			best, rank, settled = s, s.rank(), s.state.Settled
+		if rank != warm && cmp.Or(cmp.Compare(s.rank(), rank), compareDurableData(s.state, state)) > 0 {
+			best, rank, state = s, s.rank(), s.state
 		}
 	}
 	return best
+}
+
+// compareDurableData orders candidates by how likely they are to have all flushed writes. A lower
+// settled era may mean that a disk was restored from an image.
+func compareDurableData(a, b replicaState) int {
+	switch {
+	case a.IsAltered == b.IsAltered:
+		return cmp.Compare(a.Settled, b.Settled)
+	case a.IsAltered:
+		return -1
+	}
+	return 1
 }
 
 // reason explains why this replica is not warm.
