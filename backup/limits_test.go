@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cairn-storage/cairn"
-	"github.com/cairn-storage/cairn/internal/disktest"
+	"github.com/cairn-storage/cairn/internal/testkit/disktest"
 )
 
 func TestNativeRestoreFailsIfAttributesAreLost(t *testing.T) {

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/cairn-storage/cairn"
-	"github.com/cairn-storage/cairn/internal/networktest"
+	"github.com/cairn-storage/cairn/internal/testkit/networktest"
 )
 
 // TestSharesOfServerFailOverToOneNode checks that the shares of a server choose one node, although

@@ -9,7 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/cairn-storage/cairn"
-	"github.com/cairn-storage/cairn/internal/mirror"
+	"github.com/cairn-storage/cairn/internal/block/mirror"
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
 )
 

@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"github.com/cairn-storage/cairn/drivers/disk"
-	"github.com/cairn-storage/cairn/internal/csitest"
+	"github.com/cairn-storage/cairn/internal/testkit/csitest"
 	"github.com/cairn-storage/cairn/rpc/client"
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )

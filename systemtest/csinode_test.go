@@ -17,7 +17,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/cairn-storage/cairn/drivers/drivertest/testseed"
-	"github.com/cairn-storage/cairn/internal/csitest"
+	"github.com/cairn-storage/cairn/internal/testkit/csitest"
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 

@@ -9,7 +9,7 @@ import (
 	"github.com/container-storage-interface/spec/lib/go/csi"
 	"google.golang.org/grpc/codes"
 
-	"github.com/cairn-storage/cairn/internal/csitest"
+	"github.com/cairn-storage/cairn/internal/testkit/csitest"
 )
 
 func TestCSIReadOnlyDeviceRejectsWrites(t *testing.T) {

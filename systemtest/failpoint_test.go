@@ -16,7 +16,7 @@ import (
 	"github.com/cairn-storage/cairn/chaos/failpoint"
 	"github.com/cairn-storage/cairn/chaos/local"
 	"github.com/cairn-storage/cairn/drivers/drivertest/testseed"
-	"github.com/cairn-storage/cairn/internal/testshard"
+	"github.com/cairn-storage/cairn/internal/testkit/testshard"
 )
 
 // failpointKills is the environment variable that selects the failpoints to kill at: a count,

@@ -14,7 +14,7 @@ import (
 
 	"github.com/cairn-storage/cairn/chaos/local"
 	"github.com/cairn-storage/cairn/drivers/drivertest/testseed"
-	"github.com/cairn-storage/cairn/internal/directory/directorytest"
+	"github.com/cairn-storage/cairn/internal/fileserver/directory/directorytest"
 )
 
 // TestFailpointsOfShareServers kills a node at each step in the life of a share server that joins a
@@ -49,7 +49,7 @@ func TestFailpointsOfShareServers(t *testing.T) {
 
 // needsRoot reports whether only a share server or a btrfs pool reaches the failpoint.
 func needsRoot(name string) bool {
-	return strings.HasPrefix(name, "internal/shareserver.") || strings.HasSuffix(name, "seal")
+	return strings.HasPrefix(name, "actors/shareserver.") || strings.HasSuffix(name, "seal")
 }
 
 // shareServerScenario creates a network with one share, moves its server, and deletes both.

@@ -17,7 +17,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cairn-storage/cairn/internal/testshard"
+	"github.com/cairn-storage/cairn/internal/testkit/testshard"
 )
 
 // openStackDepth is the environment variable that enables the tests with OpenStack's clients. Its

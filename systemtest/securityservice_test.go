@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/cairn-storage/cairn/chaos/local"
-	"github.com/cairn-storage/cairn/internal/directory/directorytest"
+	"github.com/cairn-storage/cairn/internal/fileserver/directory/directorytest"
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 

@@ -14,7 +14,7 @@ import (
 
 // TestShareServersReturnAfterRestart kills a node with many share servers, and reads a directory
 // from each after the restart. CAIRN_SHARE_SERVERS sets their number, up to 100. The test logs the
-// time and the memory for internal/sandbox/DESIGN.md.
+// time and the memory for internal/fileserver/sandbox/DESIGN.md.
 func TestShareServersReturnAfterRestart(t *testing.T) {
 	t.Parallel()
 	skipWithoutTenantPrograms(t)

@@ -15,7 +15,7 @@ import (
 
 	"github.com/cairn-storage/cairn/chaos/local"
 	wires "github.com/cairn-storage/cairn/chaos/network"
-	"github.com/cairn-storage/cairn/internal/directory/directorytest"
+	"github.com/cairn-storage/cairn/internal/fileserver/directory/directorytest"
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 

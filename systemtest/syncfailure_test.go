@@ -21,7 +21,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/chaos/local"
 	nbd "github.com/cairn-storage/cairn/drivers/nbd/client"
-	"github.com/cairn-storage/cairn/internal/blockwriter"
+	"github.com/cairn-storage/cairn/internal/testkit/blockwriter"
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 

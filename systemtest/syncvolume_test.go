@@ -13,7 +13,7 @@ import (
 
 	"github.com/cairn-storage/cairn/chaos/local"
 	"github.com/cairn-storage/cairn/drivers/dir"
-	"github.com/cairn-storage/cairn/internal/blockwriter"
+	"github.com/cairn-storage/cairn/internal/testkit/blockwriter"
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 

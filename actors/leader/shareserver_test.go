@@ -7,7 +7,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/fsm"
-	"github.com/cairn-storage/cairn/internal/networktest"
+	"github.com/cairn-storage/cairn/internal/testkit/networktest"
 )
 
 // newServerFixture returns three nodes, and the shares a and b in one share server on the first.

@@ -24,7 +24,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 	"github.com/cairn-storage/cairn/drivers/zfs"
 	"github.com/cairn-storage/cairn/fsm"
-	"github.com/cairn-storage/cairn/internal/testshard"
+	"github.com/cairn-storage/cairn/internal/testkit/testshard"
 )
 
 // copyFleet is a fleet of two nodes with a share on the first. Tests create share "c" from its

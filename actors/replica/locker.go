@@ -13,7 +13,7 @@ import (
 	"github.com/cairn-storage/cairn/actors"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/fsm"
-	"github.com/cairn-storage/cairn/internal/mirror"
+	"github.com/cairn-storage/cairn/internal/block/mirror"
 )
 
 // Locker gives a caller exclusive access to local replicas, for example to snapshot several of them

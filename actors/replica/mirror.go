@@ -10,8 +10,8 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/actors"
 	"github.com/cairn-storage/cairn/fsm"
-	"github.com/cairn-storage/cairn/internal/mirror"
-	"github.com/cairn-storage/cairn/internal/mirrorstore"
+	"github.com/cairn-storage/cairn/internal/block/mirror"
+	"github.com/cairn-storage/cairn/internal/block/mirrorstore"
 )
 
 // The operations that only replicas of synchronous volumes need.

@@ -8,7 +8,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
-	"github.com/cairn-storage/cairn/internal/mirrorstore"
+	"github.com/cairn-storage/cairn/internal/block/mirrorstore"
 )
 
 // A replica is never open for mirroring while an exporter writes to it directly. A retype therefore

@@ -16,7 +16,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers/sim"
 	"github.com/cairn-storage/cairn/drivers/zfs"
 	"github.com/cairn-storage/cairn/fsm"
-	"github.com/cairn-storage/cairn/internal/mirror"
+	"github.com/cairn-storage/cairn/internal/block/mirror"
 )
 
 const convertedVolume cairn.ShareID = "v"

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/cairn-storage/cairn"
-	"github.com/cairn-storage/cairn/internal/mirror"
+	"github.com/cairn-storage/cairn/internal/block/mirror"
 )
 
 // primaryPollInterval is how often a restore checks whether the actor has started the primary.

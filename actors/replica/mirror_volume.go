@@ -17,8 +17,8 @@ import (
 	"github.com/cairn-storage/cairn/actors"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/fsm"
-	"github.com/cairn-storage/cairn/internal/mirror"
-	"github.com/cairn-storage/cairn/internal/mirrorstore"
+	"github.com/cairn-storage/cairn/internal/block/mirror"
+	"github.com/cairn-storage/cairn/internal/block/mirrorstore"
 )
 
 const (

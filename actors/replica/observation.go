@@ -10,7 +10,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
-	"github.com/cairn-storage/cairn/internal/mirrorstore"
+	"github.com/cairn-storage/cairn/internal/block/mirrorstore"
 )
 
 // observation is the state of a replica as its pool and exporter reported it at one moment.

@@ -14,7 +14,7 @@ import (
 	"github.com/cairn-storage/cairn/actors"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/fsm"
-	"github.com/cairn-storage/cairn/internal/mirrorstore"
+	"github.com/cairn-storage/cairn/internal/block/mirrorstore"
 )
 
 // Orphan is a complete storage object that has Cairn's ownership tag but belongs to no replica.

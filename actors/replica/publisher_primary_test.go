@@ -7,7 +7,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/actors"
 	"github.com/cairn-storage/cairn/drivers"
-	"github.com/cairn-storage/cairn/internal/mirror"
+	"github.com/cairn-storage/cairn/internal/block/mirror"
 )
 
 func TestExporterThatIgnoresPrimariesGetsNone(t *testing.T) {

@@ -21,7 +21,7 @@ import (
 	"time"
 
 	"github.com/cairn-storage/cairn/drivers/drivertest/testseed"
-	"github.com/cairn-storage/cairn/internal/testshard"
+	"github.com/cairn-storage/cairn/internal/testkit/testshard"
 )
 
 // root is the module's root directory.

@@ -5,7 +5,7 @@
 // directories, and continue from an outdated node or backup.
 //
 // Synchronous volumes use the real mirror and NBD server on sparse files. These files have no I/O
-// errors and lose no unflushed writes; package internal/mirror simulates those faults.
+// errors and lose no unflushed writes; package internal/block/mirror simulates those faults.
 //
 // A seed determines the cluster, its users and its faults, but not goroutine scheduling. The same
 // seed therefore gives a similar history, not an identical one. Package actors/sim has fully

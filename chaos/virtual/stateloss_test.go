@@ -13,7 +13,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/cluster"
 	"github.com/cairn-storage/cairn/fsm"
-	"github.com/cairn-storage/cairn/internal/mirrorstore"
+	"github.com/cairn-storage/cairn/internal/block/mirrorstore"
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
 )
 

@@ -9,7 +9,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/fsm"
-	"github.com/cairn-storage/cairn/internal/networktest"
+	"github.com/cairn-storage/cairn/internal/testkit/networktest"
 )
 
 // newNetworkCluster returns five nodes, of which the last does not reach the share network.

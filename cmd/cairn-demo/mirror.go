@@ -8,7 +8,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/chaos/local"
-	"github.com/cairn-storage/cairn/internal/blockwriter"
+	"github.com/cairn-storage/cairn/internal/testkit/blockwriter"
 	"github.com/cairn-storage/cairn/rpc/client"
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )

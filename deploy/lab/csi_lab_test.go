@@ -13,7 +13,7 @@ import (
 
 	"google.golang.org/grpc/codes"
 
-	"github.com/cairn-storage/cairn/internal/csitest"
+	"github.com/cairn-storage/cairn/internal/testkit/csitest"
 	"github.com/cairn-storage/cairn/rpc/attach"
 )
 

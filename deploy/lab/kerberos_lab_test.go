@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/cairn-storage/cairn/drivers/tool"
-	"github.com/cairn-storage/cairn/internal/directory/directorytest"
+	"github.com/cairn-storage/cairn/internal/fileserver/directory/directorytest"
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 

@@ -17,7 +17,7 @@ import (
 
 	"github.com/cairn-storage/cairn/deploy/lab/netlab"
 	"github.com/cairn-storage/cairn/drivers/tool"
-	"github.com/cairn-storage/cairn/internal/directory/directorytest"
+	"github.com/cairn-storage/cairn/internal/fileserver/directory/directorytest"
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 

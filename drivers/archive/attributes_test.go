@@ -13,7 +13,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers/archive"
 	"github.com/cairn-storage/cairn/drivers/tree"
-	"github.com/cairn-storage/cairn/internal/disktest"
+	"github.com/cairn-storage/cairn/internal/testkit/disktest"
 )
 
 func TestAttributesArriveOrStreamFails(t *testing.T) {

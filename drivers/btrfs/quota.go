@@ -14,7 +14,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers/calls"
 	"github.com/cairn-storage/cairn/drivers/pooldir"
-	"github.com/cairn-storage/cairn/internal/blockfile"
+	"github.com/cairn-storage/cairn/internal/block/blockfile"
 )
 
 // quota gives access to the file system's quota groups. Each subvolume has the group 0/<subvolume

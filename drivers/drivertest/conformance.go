@@ -13,7 +13,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
-	"github.com/cairn-storage/cairn/internal/testshard"
+	"github.com/cairn-storage/cairn/internal/testkit/testshard"
 )
 
 // clause pairs one requirement of the pool contract (see package drivers) with the test that checks

@@ -17,7 +17,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/lvm"
 	"github.com/cairn-storage/cairn/drivers/tool"
-	"github.com/cairn-storage/cairn/internal/testshard"
+	"github.com/cairn-storage/cairn/internal/testkit/testshard"
 )
 
 // killingRunner is a Runner that kills lvcreate at one of its ioctl calls.

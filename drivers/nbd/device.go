@@ -12,7 +12,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
-	"github.com/cairn-storage/cairn/internal/blockfile"
+	"github.com/cairn-storage/cairn/internal/block/blockfile"
 )
 
 // device is the file or block device that backs a volume. All connections share one open file, so

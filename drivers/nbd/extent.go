@@ -8,7 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cairn-storage/cairn/drivers"
-	"github.com/cairn-storage/cairn/internal/blockfile"
+	"github.com/cairn-storage/cairn/internal/block/blockfile"
 )
 
 // extent is a range of a device that is either data or a hole. A hole reads as zeros.

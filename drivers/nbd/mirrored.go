@@ -5,7 +5,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
-	"github.com/cairn-storage/cairn/internal/blockfile"
+	"github.com/cairn-storage/cairn/internal/block/blockfile"
 )
 
 // The device of a synchronous volume is opened read-only. Changes go through its drivers.Primary,

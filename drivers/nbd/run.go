@@ -6,7 +6,7 @@ import (
 
 	"golang.org/x/sync/semaphore"
 
-	"github.com/cairn-storage/cairn/internal/blockfile"
+	"github.com/cairn-storage/cairn/internal/block/blockfile"
 )
 
 const (

@@ -13,7 +13,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers/samba/smbtest"
-	"github.com/cairn-storage/cairn/internal/disktest"
+	"github.com/cairn-storage/cairn/internal/testkit/disktest"
 )
 
 // admit replaces the share's rules with rw rules for the logins, and returns their clients.

@@ -9,7 +9,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/cmd/cairn/node"
-	"github.com/cairn-storage/cairn/internal/sandbox"
+	"github.com/cairn-storage/cairn/internal/fileserver/sandbox"
 )
 
 // shareServerChecks returns the checks of the section [share_servers].

@@ -8,7 +8,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/fsm"
-	"github.com/cairn-storage/cairn/internal/mirror"
+	"github.com/cairn-storage/cairn/internal/block/mirror"
 )
 
 func TestMirrorMetrics(t *testing.T) {

@@ -12,8 +12,8 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers/calls"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/block/mirror"
 	"github.com/cairn-storage/cairn/internal/iostat"
-	"github.com/cairn-storage/cairn/internal/mirror"
 	"github.com/cairn-storage/cairn/usage"
 )
 

@@ -16,7 +16,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers/lio"
 	"github.com/cairn-storage/cairn/drivers/tgt"
 	"github.com/cairn-storage/cairn/drivers/tool"
-	"github.com/cairn-storage/cairn/internal/localdisk"
+	"github.com/cairn-storage/cairn/internal/block/localdisk"
 )
 
 // ISCSIConfig configures iSCSI exports of volumes. iSCSI is disabled if the section is absent.

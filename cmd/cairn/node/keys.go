@@ -11,7 +11,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers/nfs"
 	"github.com/cairn-storage/cairn/drivers/samba"
 	"github.com/cairn-storage/cairn/gateway"
-	"github.com/cairn-storage/cairn/internal/sandbox"
+	"github.com/cairn-storage/cairn/internal/fileserver/sandbox"
 )
 
 // section documents one section of the configuration file. docs/configuration.md, the example

@@ -6,7 +6,7 @@ import (
 	"os"
 	"strings"
 
-	"github.com/cairn-storage/cairn/internal/mirror"
+	"github.com/cairn-storage/cairn/internal/block/mirror"
 )
 
 const bootIDPath = "/proc/sys/kernel/random/boot_id"

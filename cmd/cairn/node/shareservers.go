@@ -8,10 +8,10 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/actors"
+	"github.com/cairn-storage/cairn/actors/shareserver"
 	"github.com/cairn-storage/cairn/cmd/cairn/internal/admission"
 	"github.com/cairn-storage/cairn/drivers"
-	"github.com/cairn-storage/cairn/internal/sandbox"
-	"github.com/cairn-storage/cairn/internal/shareserver"
+	"github.com/cairn-storage/cairn/internal/fileserver/sandbox"
 )
 
 // openShareServers creates the actor of this node's share servers. It returns the node's exporters,

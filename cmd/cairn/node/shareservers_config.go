@@ -13,7 +13,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers/ganesha"
-	"github.com/cairn-storage/cairn/internal/sandbox"
+	"github.com/cairn-storage/cairn/internal/fileserver/sandbox"
 )
 
 // ShareServersConfig configures share servers. The node runs none if the section is absent.

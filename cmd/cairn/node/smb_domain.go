@@ -9,7 +9,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/actors/replica"
 	"github.com/cairn-storage/cairn/drivers/samba"
-	"github.com/cairn-storage/cairn/internal/nodedomain"
+	"github.com/cairn-storage/cairn/internal/fileserver/nodedomain"
 )
 
 // SMBDomainConfig joins the node's own Samba to an Active Directory domain.

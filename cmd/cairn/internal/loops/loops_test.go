@@ -16,7 +16,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/actors"
 	"github.com/cairn-storage/cairn/fsm"
-	"github.com/cairn-storage/cairn/internal/networktest"
+	"github.com/cairn-storage/cairn/internal/testkit/networktest"
 )
 
 // fixture is a real state machine with one node, whose share "docs" has a backup schedule.

@@ -1,0 +1,152 @@
+// Package localdisk presents the primary of a synchronous volume as a block device of this machine,
+// for iSCSI targets, which can serve only a file or a device. The kernel's NBD driver sends the
+// device's requests to this process over a socket pair.
+//
+// A request that cannot be served waits, even after this process has died. It fails only when its
+// owner says that no host can see the error.
+package localdisk
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/drivers/disk"
+	"github.com/cairn-storage/cairn/drivers/iscsi"
+	"github.com/cairn-storage/cairn/internal/block/blockfile"
+)
+
+const (
+	// transmissionFlags announces flush, FUA, trim and write zeroes.
+	transmissionFlags = 1<<0 | 1<<2 | 1<<3 | 1<<5 | 1<<6
+	// orphanWait is how long requests wait after this process has died. A longer time would overflow
+	// in a 32-bit kernel.
+	orphanWait = 20 * 24 * time.Hour
+)
+
+// Devices creates the devices of one node.
+type Devices struct {
+	Node   cairn.NodeID
+	Guard  drivers.Guard
+	Logger *slog.Logger
+}
+
+// labelPrefix distinguishes this node's devices from those of other nodes and of attachments.
+func (d Devices) labelPrefix() string { return "cairn-export/" + string(d.Node) + "/" }
+
+// RemoveLeftovers removes the devices of an earlier process, and fails their requests.
+func (d Devices) RemoveLeftovers(ctx context.Context) error {
+	paths, err := disk.FindAll(func(label string) bool { return strings.HasPrefix(label, d.labelPrefix()) })
+	if err != nil || len(paths) == 0 {
+		return err
+	}
+	driver, err := disk.OpenDriver(ctx)
+	if err != nil {
+		return err
+	}
+	for _, path := range paths {
+		err = errors.Join(err, driver.Disconnect(path))
+	}
+	return errors.Join(err, driver.Close())
+}
+
+// Connect creates a device for spec.Primary. It returns cairn.ErrNotSupported if the kernel has no
+// NBD driver, and cairn.ErrDenied if this process may not use it.
+func (d Devices) Connect(ctx context.Context, spec drivers.ExportSpec) (iscsi.Device, error) {
+	driver, err := disk.OpenDriver(ctx)
+	if errors.Is(err, cairn.ErrNotSupported) {
+		return nil, fmt.Errorf("a synchronous volume needs the kernel module nbd to be served over iSCSI; load it on this node: %w", cairn.ErrNotSupported)
+	} else if err != nil {
+		return nil, err
+	}
+	file, err := blockfile.Open(spec.Root, true)
+	if err != nil {
+		return nil, errors.Join(err, driver.Close())
+	}
+	dev := &device{server: newServer(spec, file, d.Guard, d.Logger), driver: driver, label: d.labelPrefix() + string(spec.ID.Replica), size: spec.Size}
+	if err = dev.connect(uint32(cmp.Or(spec.SectorSize, 512))); errors.Is(err, cairn.ErrDenied) {
+		err = fmt.Errorf("a synchronous volume needs an NBD device to be served over iSCSI; run this node's server with CAP_SYS_ADMIN: %w", cairn.ErrDenied)
+	}
+	if err != nil {
+		return nil, errors.Join(err, dev.Close())
+	}
+	return dev, nil
+}
+
+// device implements iscsi.Device.
+type device struct {
+	*server
+	driver      *disk.Driver
+	label, path string
+	size        int64
+	kernel      net.Conn
+	lock        *os.File // the open device
+}
+
+// connect creates the device, and hides its contents from this machine, which might otherwise
+// activate a host's volume groups or RAID arrays. The kernel looks for partitions on the first open,
+// and udev skips a locked device. Until then the device reads as zeros.
+func (d *device) connect(sectorSize uint32) error {
+	ours, theirs, err := disk.SocketPair()
+	if err != nil {
+		return err
+	}
+	defer theirs.Close()
+	d.kernel = ours
+	go d.serve(ours)
+	d.path, err = d.driver.ConnectDevice(disk.DeviceConfig{Label: d.label, Size: d.size, SectorSize: sectorSize, Flags: transmissionFlags, Wait: orphanWait}, theirs)
+	if err != nil {
+		return err
+	}
+	if d.lock, err = os.Open(d.path); err != nil {
+		return err
+	}
+	if err := blockfile.IgnoringEINTR(func() error { return unix.Flock(int(d.lock.Fd()), unix.LOCK_EX) }); err != nil {
+		return fmt.Errorf("%s: lock: %w", d.path, err)
+	}
+	d.isLive.Store(true)
+	return nil
+}
+
+func (d *device) Path() string { return d.path }
+
+func (d *device) CanZero() bool {
+	limit, err := os.ReadFile(filepath.Join("/sys/block", filepath.Base(d.path), "queue/write_zeroes_max_bytes"))
+	return err == nil && strings.TrimSpace(string(limit)) != "0"
+}
+
+func (d *device) Grow(size int64) error {
+	if size <= d.size {
+		return nil
+	}
+	if err := d.driver.Resize(d.path, d.label, size); err != nil {
+		return err
+	}
+	d.size = size
+	return nil
+}
+
+func (d *device) Close() (err error) {
+	d.Interrupt()
+	if d.path != "" {
+		err = d.driver.Disconnect(d.path)
+	}
+	if d.lock != nil {
+		err = errors.Join(err, d.lock.Close())
+	}
+	if d.kernel != nil {
+		err = errors.Join(err, d.kernel.Close())
+	}
+	return errors.Join(err, d.file.Close(), d.driver.Close())
+}

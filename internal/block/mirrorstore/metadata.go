@@ -1,0 +1,79 @@
+package mirrorstore
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/internal/block/blockfile"
+	"github.com/cairn-storage/cairn/internal/block/mirror"
+)
+
+const (
+	metadataPrefix = "mirror-"
+	// metadataEpoch is constant, because only the replica's actor creates and deletes the object.
+	metadataEpoch = 1
+)
+
+// OwnerOf returns the replica whose metadata an object holds. For any other object, it returns that
+// object and false.
+func OwnerOf(object cairn.ReplicaID) (owner cairn.ReplicaID, ok bool) {
+	id, ok := strings.CutPrefix(string(object), metadataPrefix)
+	return cairn.ReplicaID(id), ok
+}
+
+// Metadata is the open metadata of a replica. It implements mirror.File.
+type Metadata struct{ blockfile.File }
+
+// Sync implements mirror.File.
+func (m Metadata) Sync() error { return m.SyncData() }
+
+// OpenMetadata opens a replica's metadata. If there is none, it creates one that is all zeros.
+func OpenMetadata(ctx context.Context, pool drivers.Pool, owner cairn.ReplicaID) (Metadata, error) {
+	object, err := pool.Create(ctx, drivers.CreateSpec{
+		ID: metadataPrefix + owner, Epoch: metadataEpoch, Size: mirror.MetadataSize, Format: cairn.FormatBlock, Label: "replication-metadata",
+	})
+	if err != nil {
+		return Metadata{}, fmt.Errorf("metadata: %w", err)
+	}
+	file, err := blockfile.Open(object.Root, false)
+	return Metadata{file}, err
+}
+
+// ReadHistory returns the history and the volume of a replica that is not open. Both are zero if it
+// has no metadata.
+func ReadHistory(ctx context.Context, pool drivers.Pool, owner drivers.Object) (cairn.ReplicaHistory, cairn.ShareID, error) {
+	object, err := pool.Stat(ctx, metadataPrefix+owner.ID)
+	switch {
+	case errors.Is(err, cairn.ErrNotFound), err == nil && !object.Ready:
+		return cairn.ReplicaHistory{}, "", nil
+	case err != nil:
+		return cairn.ReplicaHistory{}, "", fmt.Errorf("metadata: %w", err)
+	}
+	file, err := blockfile.Open(object.Root, true)
+	if err != nil {
+		return cairn.ReplicaHistory{}, "", fmt.Errorf("metadata: %w", err)
+	}
+	defer file.Close()
+	return mirror.ReadHistory(Metadata{file}, owner.Size)
+}
+
+// DeleteMetadata deletes a replica's metadata, if it has any.
+func DeleteMetadata(ctx context.Context, pool drivers.Pool, owner cairn.ReplicaID) error {
+	return pool.Delete(ctx, metadataPrefix+owner, metadataEpoch)
+}
+
+// ResetMetadata replaces the metadata of a replica that is about to be created.
+func ResetMetadata(ctx context.Context, pool drivers.Pool, owner cairn.ReplicaID) error {
+	if err := DeleteMetadata(ctx, pool, owner); err != nil {
+		return err
+	}
+	file, err := OpenMetadata(ctx, pool, owner)
+	if err != nil {
+		return err
+	}
+	return errors.Join(mirror.Format(file), file.Close())
+}
