@@ -23,12 +23,6 @@ type Lease struct {
 	Duration  int64 // lease duration in nanoseconds
 }
 
-// StartExport attaches a volume read-only for as long as the client renews the lease.
-type StartExport struct {
-	Share cairn.ShareID
-	Lease Lease
-}
-
 // RenewLease extends the lease of an import or export by Duration nanoseconds. With Complete, the
 // client reports that it has copied all data, and the task finishes without further renewals. With
 // Failure, the client reports why it could not copy the data, and the task fails.
@@ -45,9 +39,6 @@ type ExpireLease struct {
 	Node cairn.NodeID
 	Task cairn.TaskID
 }
-
-func (*StartExport) opCode() Op                  { return OpStartExport }
-func (c *StartExport) idempotencyTarget() string { return "share/" + string(c.Share) }
 
 func (*RenewLease) opCode() Op                  { return OpRenewLease }
 func (c *RenewLease) idempotencyTarget() string { return "task/" + string(c.Task) }
@@ -87,15 +78,6 @@ func (l *Lease) startTask(tx *Tx, s *cairn.Share, task cairn.Task, level cairn.A
 	task.ID, task.Subject, task.Size, task.Deadline = l.Task, string(l.Rule), s.Size, tx.meta.At+l.Duration
 	tx.startTask(s, &task)
 	return nil
-}
-
-func (c *StartExport) apply(tx *Tx) (string, error) {
-	share, err := tx.shareIfTaskCanStart(c.Share, cairn.TaskExport)
-	if err != nil {
-		return "", err
-	}
-	task := cairn.Task{Kind: cairn.TaskExport, Step: cairn.StepAttaching, Epoch: tx.Replica(share.Active).Epoch}
-	return string(share.ID), c.Lease.startTask(tx, share, task, cairn.AccessRO)
 }
 
 // runningImportOrExport returns the running import or export with the given ID.

@@ -107,51 +107,9 @@ func (v *View) checkNoRunningTaskOfKind(s *cairn.Share, holder cairn.TaskKind) e
 	return nil
 }
 
-func (*View) checkNotCreating(s *cairn.Share, _ cairn.TaskKind) error {
-	if s.Status == cairn.StatusCreating {
-		return wrapf(cairn.ErrPrecondition, "%s: is %s, not available", s.Ref(), s.Status)
-	}
-	return nil
-}
-
 func (*View) checkNotRecovering(s *cairn.Share, _ cairn.TaskKind) error {
 	if s.Restored != 0 && s.Status == cairn.StatusAvailable {
 		return wrapf(cairn.ErrPrecondition, "%s: %s", s.Ref(), s.Fault.Message)
-	}
-	return nil
-}
-
-func (*View) checkNotDeleted(s *cairn.Share, _ cairn.TaskKind) error {
-	switch {
-	case s.Status == cairn.StatusDeleting:
-		return wrapf(cairn.ErrPrecondition, "%s: is %s, not available", s.Ref(), s.Status)
-	case s.Bin.At != 0:
-		return cairn.CauseDeleted.Wrap(wrapf(cairn.ErrPrecondition, "%s: is deleted; restore it first", s.Ref()), s.Ref().Kind, s.Name, s.Project)
-	}
-	return nil
-}
-
-func (v *View) checkNoPendingGroupSnapshot(s *cairn.Share, _ cairn.TaskKind) error {
-	if groupSnap := v.pendingGroupSnapshotOf(s.ID); groupSnap != nil {
-		return wrapf(cairn.ErrBusy, "%s: snapshot %s of group %s is being created", s.Ref(), groupSnap.Name, v.Group(groupSnap.Group).Name)
-	}
-	return nil
-}
-
-// checkNoPendingTakeover returns an error while a new active replica still has to revert to its
-// sync point. The check would also match a running revert or promotion, but lockTable checks their
-// locks first.
-func (v *View) checkNoPendingTakeover(s *cairn.Share, _ cairn.TaskKind) error {
-	if v.Replica(s.Active).Want.Revert != "" {
-		return wrapf(cairn.ErrBusy, "%s: replica %s is still taking over", s.Ref(), s.Active)
-	}
-	return nil
-}
-
-func (v *View) checkNotMoving(s *cairn.Share, _ cairn.TaskKind) error {
-	if move := v.Move(s.ID); move.Running() {
-		return cairn.CauseMoving.Wrap(wrapf(cairn.ErrBusy, "%s: is moving to pool %s; wait for the move, or cancel it", s.Ref(), v.poolLabelByID(move.Target)),
-			s.Ref(), s.Project)
 	}
 	return nil
 }

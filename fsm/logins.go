@@ -15,49 +15,6 @@ import (
 // therefore gets a unique login name and user ID. Both derive from cairn.Login unless they collide
 // with another user's.
 
-// ResetPassword replaces the password of a user rule. For protocols with logins, it replaces the
-// password in all of that user's rules in the project.
-type ResetPassword struct {
-	Rule   cairn.RuleID
-	Secret cairn.Secret
-}
-
-func (*ResetPassword) opCode() Op                  { return OpResetPassword }
-func (c *ResetPassword) idempotencyTarget() string { return "access/" + string(c.Rule) }
-
-func (c *ResetPassword) apply(tx *Tx) (string, error) {
-	rule := tx.Rule(c.Rule)
-	if rule == nil || rule.State.Denied() {
-		return "", notFoundError(cairn.KindRule, c.Rule)
-	}
-	share := tx.Share(rule.Share)
-	switch {
-	case share.Deleted():
-		return "", wrapf(cairn.ErrPrecondition, "%s: is being deleted", share.Ref())
-	case rule.Kind != cairn.AccessUser:
-		return "", wrapf(cairn.ErrInvalid, "%s: %s %s has no password", share.Ref(), rule.Kind, rule.Who)
-	case !isValidSecret(c.Secret):
-		return "", wrapf(cairn.ErrInvalid, "%s: a new password needs a secret", share.Ref())
-	}
-	rules, next := []*cairn.AccessRule{rule}, *rule
-	if hasLogin(rule) {
-		tx.assignLogin(share.Project, &next)
-		tx.denyLoginOnTransferredShares(share.Project, rule.Who)
-		for other := range tx.RulesOfLogin(share.Project, rule.Who) {
-			if other.ID != rule.ID {
-				rules = append(rules, other)
-			}
-		}
-	}
-	for _, old := range rules {
-		row := *old
-		row.Initiator, row.UID, row.Secret = next.Initiator, next.UID, c.Secret
-		to := tx.applyChangedCredentials(&row)
-		tx.emitAccessEvent("access.password", to, row.Who, to.ref())
-	}
-	return string(c.Rule), nil
-}
-
 func isValidSecret(s cairn.Secret) bool { return len(s.Salt) > 0 && len(s.Hash) > 0 }
 
 func hasLogin(r *cairn.AccessRule) bool { return r.Kind == cairn.AccessUser && r.Initiator != "" }

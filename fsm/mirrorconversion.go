@@ -1,7 +1,6 @@
 package fsm
 
 import (
-	"fmt"
 	"slices"
 
 	"github.com/cairn-storage/cairn"
@@ -183,23 +182,6 @@ func (tx *Tx) advanceConversion(share *cairn.Share, set *cairn.MirrorSet) {
 	if set.MinCopies == set.TargetCopies && !set.NeedsRescan {
 		set.TargetCopies = 0
 	}
-}
-
-// deriveRetypeTaskState derives the state of a retype in place. Only a conversion takes time.
-func (v *View) deriveRetypeTaskState(s *cairn.Share) derivedTaskState {
-	if set := v.MirrorSet(s.ID); set != nil {
-		wanted := set.TargetCopies
-		// With min_copies=1, the volume still needs its first mirror to survive a failure.
-		if v.countNodes(s.ID, func(r *cairn.Replica) bool {
-			return r.Want.Presence == cairn.Present && r.OutOfSyncAt == 0 && r.ID != s.Active
-		}) > 0 {
-			wanted = max(wanted, 2)
-		}
-		step := fmt.Sprintf("converting: %d of %d copies in sync", len(set.Members), wanted)
-		return runningTaskState(step, s.Fault).succeedIf(!set.IsConverting() && int64(len(set.Members)) >= wanted)
-	}
-	ended := v.EndedMirrorSet(s.ID)
-	return runningTaskState("converting", s.Fault).succeedIf(ended == nil || !ended.IsClosing)
 }
 
 // convertToMirror makes an asynchronous standby a mirror before its promotion. So does the replica

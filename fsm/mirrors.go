@@ -262,12 +262,6 @@ func (v *View) lacksCopies(id cairn.ShareID) bool {
 	return set != nil && (!set.HasEnoughCopies() || set.NeedsRescan)
 }
 
-// isRevertCommitted reports whether a revert is running that may have changed the share's data.
-func (v *View) isRevertCommitted(share *cairn.Share) bool {
-	task := v.Task(share.ID)
-	return task.Running() && task.Kind == cairn.TaskRevert && !v.Replica(share.Active).Want.CheckOnly
-}
-
 // endRevertWithoutMirrors ends a revert that waits for mirrors which cannot catch up. Its lock would
 // keep them from being replaced. The eligible replicas still have the old data, so they may no
 // longer take over.

@@ -190,28 +190,6 @@ func (r *report) finishReplicaRemoval() bool {
 	return true
 }
 
-// finishShareCreation makes a new share available once its active replica is present and healthy,
-// and ends its manage task, if any.
-func (r *report) finishShareCreation() error {
-	if r.share.Status != cairn.StatusCreating || r.share.Active != r.replica.ID || !r.isReplicaPresentAndHealthy() || r.IsRestoreIncomplete(r.share.ID) || r.isCreatedByImport(r.share.ID) {
-		return nil
-	}
-	if r.lacksCopies(r.share.ID) {
-		return nil
-	}
-	if err := transitionStatus(r.share.Ref(), &r.share.Status, cairn.StatusAvailable); err != nil {
-		return err
-	}
-	r.deleteTemporaryCopySnapshot(&r.share)
-	if task := r.Task(r.share.ID); task.Running() && task.Kind == cairn.TaskManage {
-		r.endTask(task, cairn.TaskSucceeded, cairn.Fault{})
-		r.emitEvent("share.managed", r.share.Project, r.share.Ref(), r.share.Name, r.replica.Want.Adopt)
-		return nil
-	}
-	r.emitEvent("share.created", r.share.Project, r.share.Ref(), r.share.Name)
-	return nil
-}
-
 // advanceExclusiveTask applies the report to the running exclusive task of an available share. It
 // ends a task that has finished or can never finish. Otherwise it updates the task's fault.
 func (r *report) advanceExclusiveTask() {
@@ -316,16 +294,6 @@ func (r *report) divergedSnapshotName() string {
 	return name
 }
 
-// rejectShrink fails a shrink that would lose data. The fault moves from the replica to the task,
-// so the share's health is unaffected.
-func (r *report) rejectShrink(task *cairn.Task) {
-	fault := r.replica.Have.Fault
-	r.endTask(task, cairn.TaskFailed, fault)
-	r.stageDesiredStateChange(func(w *cairn.ReplicaWant) { w.Size = r.share.Size })
-	r.replica.Have.Fault = cairn.Fault{}
-	r.emitEvent("share.shrink_refused", r.share.Project, r.share.Ref(), r.share.Name, r.share.Size, fault.Message)
-}
-
 // stageDesiredStateChange is like Tx.updateAllDesiredStates, but changes the working copy of the
 // reporting replica instead of its row.
 func (r *report) stageDesiredStateChange(change func(*cairn.ReplicaWant)) {
@@ -362,4 +330,19 @@ func (r *report) storeReplicaAndShare() {
 	default:
 		r.emitEvent("share.faulty", r.share.Project, r.share.Ref(), r.share.Name, now.Message)
 	}
+}
+
+// faultBlockingTask returns the fault that blocks a task: that of the active replica, or else that
+// of another replica that the task waits for.
+func (tx *Tx) faultBlockingTask(s *cairn.Share, t *cairn.Task) cairn.Fault {
+	if fault := tx.Replica(s.Active).Have.Fault; !fault.Healthy() {
+		return fault
+	}
+	for r := range tx.ReplicasOf(s.ID) {
+		resizes := (t.Kind == cairn.TaskExtend || t.Kind == cairn.TaskShrink) && tx.resizeWaitsFor(s, r)
+		if (resizes || t.Replica == r.ID) && !r.Have.Fault.Healthy() {
+			return r.Have.Fault
+		}
+	}
+	return cairn.Fault{}
 }

@@ -122,18 +122,6 @@ func (tx *Tx) runningExclusiveTaskSpec(id cairn.ShareID) taskSpec {
 	return taskSpec{}
 }
 
-// taskForShareCreation returns the task that waits for a share's creation. A create request gets
-// such a task even if a share of that name already existed.
-func (tx *Tx) taskForShareCreation(id cairn.ShareID) taskSpec {
-	switch task := tx.Task(id); {
-	case task.Running() && task.Kind == cairn.TaskManage && task.Parent == "":
-		return taskSpec{Task: *task}
-	case tx.Share(id).Source != "":
-		return tx.newShareTaskSpec(cairn.TaskClone, id, "")
-	}
-	return tx.newShareTaskSpec(cairn.TaskCreate, id, "")
-}
-
 // taskSpecForRemovalCommand describes the task of a command that removes a replica, group or group
 // snapshot. Call it before applying the command, because it reads rows that the command removes.
 func (tx *Tx) taskSpecForRemovalCommand(c Command) (t taskSpec) {
@@ -216,20 +204,6 @@ func (tx *Tx) taskSpecForAppliedCommand(c Command, id string) (t taskSpec) {
 		return tx.newGroupTaskSpec(cairn.TaskRevert, cairn.GroupID(id), tx.runningExclusiveTaskSpec)
 	case *CreateGroupSnapshot:
 		t.Kind, t.Project, t.Subject = cairn.TaskGroupSnapshot, tx.Group(c.Snapshot.Group).Project, id
-	}
-	return t
-}
-
-// taskForPasswordReset describes the task of a password reset, with a subtask for each rule that
-// gets the new password.
-func (tx *Tx) taskForPasswordReset(rule *cairn.AccessRule) (t taskSpec) {
-	t.Kind, t.Project, t.Subject = cairn.TaskPassword, tx.Share(rule.Share).Project, string(rule.ID)
-	rules := []*cairn.AccessRule{rule}
-	if hasLogin(rule) {
-		rules = slices.AppendSeq(rules, tx.RulesOfLogin(t.Project, rule.Who))
-	}
-	for _, r := range rules {
-		t.subtasks = append(t.subtasks, tx.newShareTaskSpec(cairn.TaskPassword, r.Share, string(r.ID)))
 	}
 	return t
 }

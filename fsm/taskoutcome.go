@@ -51,15 +51,6 @@ func (tx *Tx) endTaskIfFinished(task *cairn.Task) {
 	}
 }
 
-// failSnapshotTask fails the task of a new snapshot that is about to be deleted. The reason cannot
-// be derived from the rows later.
-func (tx *Tx) failSnapshotTask(snap *cairn.Snapshot, code cairn.FaultCode, message string) {
-	key := runningTaskKey(&cairn.Task{Kind: cairn.TaskSnapshot, Share: snap.Share, Subject: string(snap.ID)})
-	if task := firstRow(scanIndex(tx.running, runningByOwner, key)); task != nil {
-		tx.endTask(task, cairn.TaskFailed, cairn.Fault{Code: code, Message: message, At: tx.meta.At})
-	}
-}
-
 // derivedTaskState is the state of a task as derived from the rows. The step and fault of a running
 // task are never stored, so they can change without a command version.
 type derivedTaskState struct {
@@ -167,44 +158,6 @@ func (v *View) deriveRemovalTaskState(t *cairn.Task, s *cairn.Share) derivedTask
 		return derivedTaskState{state: cairn.TaskCancelled}
 	}
 	return deriveRuleTaskState(s, rule)
-}
-
-const applyingRules = "rules are being applied"
-
-func deriveRuleTaskState(s *cairn.Share, rules ...*cairn.AccessRule) derivedTaskState {
-	done := true
-	for _, rule := range rules {
-		if rule.State == cairn.RuleError {
-			return failedTaskState(cairn.FaultExport, "the rule for %s %s cannot be applied", rule.Kind, rule.Who)
-		}
-		done = done && rule.State == cairn.RuleActive
-	}
-	return runningTaskState(applyingRules, s.Fault).succeedIf(done)
-}
-
-// mayUseOldPassword reports whether a node may still enforce the rule with its previous password.
-func mayUseOldPassword(r *cairn.AccessRule) bool {
-	return r.State == cairn.RuleQueuedToUpdate || r.State == cairn.RuleUpdating || r.State == cairn.RuleApplying
-}
-
-func (v *View) deriveStandbyTaskState(t *cairn.Task, r *cairn.Replica) derivedTaskState {
-	switch {
-	case r == nil || r.Want.Presence != cairn.Present:
-		return failedTaskState(cairn.FaultMissing, "the replica was removed meanwhile")
-	case !r.Corrupt.Healthy() && !r.Want.Discard:
-		return failedTaskState(cairn.FaultCorrupt, "%s", r.Corrupt.Message)
-	}
-	return runningTaskState(r.DisplayState(), r.Have.Fault).succeedIf(r.DisplayState() != cairn.ReplicaOutOfSync && (t.Kind == cairn.TaskAddReplica || r.Settled()))
-}
-
-func (v *View) deriveGroupSnapshotTaskState(groupSnap *cairn.GroupSnapshot) derivedTaskState {
-	switch {
-	case groupSnap == nil:
-		return failedTaskState(cairn.FaultMissing, "was deleted before it was complete")
-	case groupSnap.State == cairn.GroupSnapshotError:
-		return derivedTaskState{state: cairn.TaskFailed, fault: groupSnap.Fault}
-	}
-	return runningTaskState(groupSnap.State, cairn.Fault{}).succeedIf(groupSnap.State == cairn.GroupSnapshotAvailable)
 }
 
 // DescribeTask returns a copy of a running task with Step, Fault and Blocked derived from the

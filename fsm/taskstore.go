@@ -71,15 +71,6 @@ func parentTaskIndexKey(t *cairn.Task) string {
 	return ownerKey(t.Parent)
 }
 
-// convertMoveToTask converts a move to a task. It returns nil for nil.
-func convertMoveToTask(m *cairn.Move) *cairn.Task {
-	task := m.Task()
-	if m != nil && m.Type != "" {
-		task.Kind = cairn.TaskRetype
-	}
-	return task
-}
-
 // TaskByID returns the task, or nil if it is unknown or has expired.
 func (v *View) TaskByID(id cairn.TaskID) *cairn.Task {
 	if task := cmp.Or(getRow(v.running, string(id)), getRow(v.ended, string(id))); task != nil {
@@ -190,28 +181,6 @@ func (tx *Tx) abortTask(task *cairn.Task, state cairn.TaskState, fault cairn.Fau
 	if isExclusiveTask(task) && tx.dispatchQueuedRules(tx.Share(task.Share)) {
 		tx.updateAllDesiredStates(task.Share, nil)
 	}
-}
-
-// cancelTask cancels a task in the runningtasks table.
-func (tx *Tx) cancelTask(task *cairn.Task) error {
-	if isRunByNodeReconciler(task) {
-		tx.abortTask(task, cairn.TaskCancelled, cairn.Fault{})
-		return nil
-	}
-	if IsReplicating(tx.runningSubtask(task.ID)) {
-		for _, part := range slices.Collect(scanIndex(tx.tasks, tasksByParent, ownerKey(task.ID))) {
-			if _, err := (&StopTask{Share: part.Share, Task: part.ID}).apply(tx); err != nil {
-				return err
-			}
-		}
-		return nil
-	}
-	// Cancelling one group member's task cancels all of them.
-	if part := tx.runningSubtask(task.ID); part != nil && isExclusiveTask(part) {
-		_, err := (&StopTask{Share: part.Share, Task: part.ID}).apply(tx)
-		return err
-	}
-	return wrapf(cairn.ErrPrecondition, "task %s (%s): cannot be cancelled; request the opposite change instead", task.ID, task.Kind)
 }
 
 // endTaskOfRemovedShare records the outcome of the running exclusive task of a share whose rows are

@@ -203,3 +203,8 @@ func (tx *Tx) writeTransferredShare(row *cairn.Share) {
 		putRow(tx, tx.moves, &move)
 	}
 }
+
+// mayUseOldPassword reports whether a node may still enforce the rule with its previous password.
+func mayUseOldPassword(r *cairn.AccessRule) bool {
+	return r.State == cairn.RuleQueuedToUpdate || r.State == cairn.RuleUpdating || r.State == cairn.RuleApplying
+}

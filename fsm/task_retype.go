@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"cmp"
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -216,4 +217,21 @@ func (tx *Tx) checkTypeFeatures(s *cairn.Share, t *cairn.ShareType) error {
 // server cannot enforce.
 func hasUnenforceableRateLimit(protocol cairn.Protocol, t *cairn.ShareType) bool {
 	return !protocol.Traits().Paced && t.Specs[cairn.SpecConsumer] != cairn.ConsumerFrontEnd && (t.Specs[cairn.SpecOperations] != "" || t.Specs[cairn.SpecBytes] != "")
+}
+
+// deriveRetypeTaskState derives the state of a retype in place. Only a conversion takes time.
+func (v *View) deriveRetypeTaskState(s *cairn.Share) derivedTaskState {
+	if set := v.MirrorSet(s.ID); set != nil {
+		wanted := set.TargetCopies
+		// With min_copies=1, the volume still needs its first mirror to survive a failure.
+		if v.countNodes(s.ID, func(r *cairn.Replica) bool {
+			return r.Want.Presence == cairn.Present && r.OutOfSyncAt == 0 && r.ID != s.Active
+		}) > 0 {
+			wanted = max(wanted, 2)
+		}
+		step := fmt.Sprintf("converting: %d of %d copies in sync", len(set.Members), wanted)
+		return runningTaskState(step, s.Fault).succeedIf(!set.IsConverting() && int64(len(set.Members)) >= wanted)
+	}
+	ended := v.EndedMirrorSet(s.ID)
+	return runningTaskState("converting", s.Fault).succeedIf(ended == nil || !ended.IsClosing)
 }

@@ -1,12 +1,10 @@
 package fsm
 
 import (
-	"cmp"
 	"fmt"
 	"maps"
 	"slices"
 	"strconv"
-	"strings"
 
 	"github.com/cairn-storage/cairn"
 )
@@ -37,30 +35,10 @@ type CreateShare struct {
 	AnyType bool `since:"8"`
 }
 
-// UpdateShare renames a share and changes its description and metadata. A nil field is left
-// unchanged.
-type UpdateShare struct {
-	ID             cairn.ShareID
-	Name           *string
-	Description    *string
-	SetMetadata    map[string]string
-	RemoveMetadata []string
-	Bootable       *bool `since:"3"` // new value of Share.Bootable; valid only for volumes
-	Protected      *bool `since:"3"`
-
-	DisplayName       *string           `since:"8"`
-	Public            *bool             `since:"8"`
-	SetAnnotations    map[string]string `since:"8"`
-	RemoveAnnotations []string          `since:"8"`
-}
-
 func (*CreateShare) opCode() Op { return OpCreateShare }
 func (c *CreateShare) idempotencyTarget() string {
 	return string(c.Share.Format) + "/" + string(c.Share.Project) + "/" + c.Share.Name
 }
-
-func (*UpdateShare) opCode() Op                  { return OpUpdateShare }
-func (c *UpdateShare) idempotencyTarget() string { return "share/" + string(c.ID) }
 
 func (c *CreateShare) apply(tx *Tx) (string, error) { return c.createShare(tx, createOptions{}) }
 
@@ -399,56 +377,43 @@ func (tx *Tx) instanceInPool(snapshot cairn.SnapshotID, pool cairn.PoolID) *cair
 	return nil
 }
 
-func (c *UpdateShare) apply(tx *Tx) (string, error) {
-	old := tx.Share(c.ID)
-	switch {
-	case old == nil:
-		return "", notFoundError(cairn.KindShare, c.ID)
-	case old.Deleted():
-		return "", wrapf(cairn.ErrPrecondition, "%s: is being deleted", old.Ref())
-	case tx.isRestoringOrImporting(old.ID):
-		return "", tx.busyError(old, tx.Task(old.ID))
+// finishShareCreation makes a new share available once its active replica is present and healthy,
+// and ends its manage task, if any.
+func (r *report) finishShareCreation() error {
+	if r.share.Status != cairn.StatusCreating || r.share.Active != r.replica.ID || !r.isReplicaPresentAndHealthy() || r.IsRestoreIncomplete(r.share.ID) || r.isCreatedByImport(r.share.ID) {
+		return nil
 	}
-	row := *old
-	if c.Name != nil && *c.Name != old.Name {
-		if err := cairn.CheckName("share", *c.Name); err != nil {
-			return "", err
-		}
-		if other := tx.ShareByName(old.Project, old.Format, *c.Name); other != nil {
-			return "", wrapf(cairn.ErrExists, "%s: cannot be renamed: %s exists in project %s", old.Ref(), other.Ref(), old.Project)
-		}
-		row.Name = *c.Name
-		if !strings.EqualFold(old.Name, row.Name) {
-			tx.recordNaming(&row)
-		}
-		tx.emitEvent("share.renamed", row.Project, row.Ref(), old.Name, row.Name)
+	if r.lacksCopies(r.share.ID) {
+		return nil
 	}
-	if c.Description != nil {
-		row.Description = *c.Description
+	if err := transitionStatus(r.share.Ref(), &r.share.Status, cairn.StatusAvailable); err != nil {
+		return err
 	}
-	if c.Bootable != nil {
-		if !row.IsVolume() {
-			return "", wrapf(cairn.ErrInvalid, "%s: bootable is only for volumes", old.Ref())
-		}
-		row.Bootable = *c.Bootable
+	r.deleteTemporaryCopySnapshot(&r.share)
+	if task := r.Task(r.share.ID); task.Running() && task.Kind == cairn.TaskManage {
+		r.endTask(task, cairn.TaskSucceeded, cairn.Fault{})
+		r.emitEvent("share.managed", r.share.Project, r.share.Ref(), r.share.Name, r.replica.Want.Adopt)
+		return nil
 	}
-	if c.Protected != nil {
-		row.Protected = *c.Protected
+	r.emitEvent("share.created", r.share.Project, r.share.Ref(), r.share.Name)
+	return nil
+}
+
+// taskForShareCreation returns the task that waits for a share's creation. A create request gets
+// such a task even if a share of that name already existed.
+func (tx *Tx) taskForShareCreation(id cairn.ShareID) taskSpec {
+	switch task := tx.Task(id); {
+	case task.Running() && task.Kind == cairn.TaskManage && task.Parent == "":
+		return taskSpec{Task: *task}
+	case tx.Share(id).Source != "":
+		return tx.newShareTaskSpec(cairn.TaskClone, id, "")
 	}
-	if len(c.SetMetadata)+len(c.RemoveMetadata) > 0 {
-		row.Metadata = updatedMetadata(old.Metadata, c.SetMetadata, c.RemoveMetadata)
+	return tx.newShareTaskSpec(cairn.TaskCreate, id, "")
+}
+
+func (*View) checkNotCreating(s *cairn.Share, _ cairn.TaskKind) error {
+	if s.Status == cairn.StatusCreating {
+		return wrapf(cairn.ErrPrecondition, "%s: is %s, not available", s.Ref(), s.Status)
 	}
-	if c.Public != nil {
-		row.Public = *c.Public
-	}
-	row.DisplayName = cmp.Or(c.DisplayName, old.DisplayName)
-	row.Annotations = updatedPairs(old.Annotations, c.SetAnnotations, c.RemoveAnnotations)
-	if err := tx.checkDetails(row.DisplayName, row.Description, row.Metadata, row.Annotations); err != nil {
-		return "", err
-	}
-	putRow(tx, tx.shares, &row)
-	if row.Protocol.Traits().Squashes && !maps.Equal(row.Metadata, old.Metadata) {
-		tx.notifyReplicaReconcilers(row.ID)
-	}
-	return string(c.ID), nil
+	return nil
 }

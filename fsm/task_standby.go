@@ -296,3 +296,13 @@ func (c *ResyncReplica) apply(tx *Tx) (string, error) {
 	tx.updateDesiredState(row, nil)
 	return string(c.Replica), nil
 }
+
+func (v *View) deriveStandbyTaskState(t *cairn.Task, r *cairn.Replica) derivedTaskState {
+	switch {
+	case r == nil || r.Want.Presence != cairn.Present:
+		return failedTaskState(cairn.FaultMissing, "the replica was removed meanwhile")
+	case !r.Corrupt.Healthy() && !r.Want.Discard:
+		return failedTaskState(cairn.FaultCorrupt, "%s", r.Corrupt.Message)
+	}
+	return runningTaskState(r.DisplayState(), r.Have.Fault).succeedIf(r.DisplayState() != cairn.ReplicaOutOfSync && (t.Kind == cairn.TaskAddReplica || r.Settled()))
+}

@@ -366,3 +366,20 @@ func (v *View) countsAgainstQuota(r *cairn.Replica) bool {
 	move := v.Move(r.Share)
 	return move == nil || move.To != r.ID || move.State == cairn.TaskSucceeded
 }
+
+func (v *View) checkNotMoving(s *cairn.Share, _ cairn.TaskKind) error {
+	if move := v.Move(s.ID); move.Running() {
+		return cairn.CauseMoving.Wrap(wrapf(cairn.ErrBusy, "%s: is moving to pool %s; wait for the move, or cancel it", s.Ref(), v.poolLabelByID(move.Target)),
+			s.Ref(), s.Project)
+	}
+	return nil
+}
+
+// convertMoveToTask converts a move to a task. It returns nil for nil.
+func convertMoveToTask(m *cairn.Move) *cairn.Task {
+	task := m.Task()
+	if m != nil && m.Type != "" {
+		task.Kind = cairn.TaskRetype
+	}
+	return task
+}

@@ -26,17 +26,8 @@ type DeleteShare struct {
 	NeedsSpace bool `since:"9"`
 }
 
-// RestoreShare restores a share from the recycle bin, under another name if Name is set.
-type RestoreShare struct {
-	ID   cairn.ShareID
-	Name string
-}
-
 func (*DeleteShare) opCode() Op                  { return OpDeleteShare }
 func (c *DeleteShare) idempotencyTarget() string { return "share/" + string(c.ID) }
-
-func (*RestoreShare) opCode() Op                  { return OpRestoreShare }
-func (c *RestoreShare) idempotencyTarget() string { return "share/" + string(c.ID) }
 
 func (c *DeleteShare) apply(tx *Tx) (string, error) {
 	old, err := tx.shareIfTaskCanStart(c.ID, cairn.TaskDelete)
@@ -339,65 +330,6 @@ func (tx *Tx) purgeRecycledOnLostReplicas(replicas iter.Seq[*cairn.Replica]) boo
 	})
 }
 
-func (c *RestoreShare) apply(tx *Tx) (string, error) {
-	old := tx.Share(c.ID)
-	switch {
-	case old == nil:
-		return "", notFoundError(cairn.KindShare, c.ID)
-	case old.Status == cairn.StatusDeleting:
-		return "", wrapf(cairn.ErrPrecondition, "%s: is no longer in the recycle bin; its data is being deleted", old.Ref())
-	case old.Bin.At == 0:
-		return string(c.ID), nil
-	}
-	row := *old
-	row.Bin, row.Name = cairn.Bin{Opened: true}, cmp.Or(c.Name, old.Name)
-	tx.recordNaming(&row)
-	if err := cairn.CheckName("share", row.Name); err != nil {
-		return "", err
-	}
-	if other := tx.ShareByName(row.Project, row.Format, row.Name); other != nil && other.ID != row.ID {
-		return "", cairn.CauseRestoreNameTaken.Wrap(wrapf(cairn.ErrExists, "%s: cannot be restored: project %s has another one with this name; choose a new name",
-			old.Ref(), row.Project), old.Ref().Kind, row.ID)
-	}
-	if t := tx.OfferedType(row.Type); t == nil || t.Format != row.Format {
-		return "", cairn.CauseTypeDeleted.Wrap(wrapf(cairn.ErrPrecondition, "%s: cannot be restored: its type %s was deleted; an administrator can create it again", old.Ref(), row.Type),
-			row.Type)
-	}
-	if !tx.hasSameMirroring(&row, tx.Type(row.Type)) {
-		return "", wrapf(cairn.ErrPrecondition, "%s: cannot be restored: its type %s was created again, and differs in synchronous replication or %s", old.Ref(), row.Type, cairn.SpecMinCopies)
-	}
-	if err := tx.checkTypeOffered(&row); err != nil {
-		return "", err
-	}
-	if err := tx.chargeQuota(&row, tx.quotaUsageOf(&row)); err != nil {
-		return "", err
-	}
-	for r := range tx.ReplicasOf(row.ID) {
-		pool, size := tx.Pool(r.Pool), reservedBytes(&row, r)
-		if now := tx.Provisioned(r.Pool); size > pool.Available(now) && !tx.canOvercommitForRestore(pool, row.Project, size) {
-			return "", wrapf(cairn.ErrCapacity, "%s: cannot be restored: pool %s already has %s of %s provisioned", old.Ref(), tx.poolLabel(pool), cairn.FormatSize(now), cairn.FormatSize(pool.Provisionable()))
-		}
-		tx.addProvisionedBytes(r.Pool, size, -size)
-	}
-	putRow(tx, tx.shares, &row)
-	tx.dispatchQueuedRules(&row)
-	tx.updateAllDesiredStates(row.ID, nil)
-	return string(c.ID), nil
-}
-
-// canOvercommitForRestore reports whether a restore may exceed the pool's limit. The data is still
-// on the disk, so other projects must not block its restore. The project's own shares must fit, or
-// it could provision without bound by deleting and restoring them.
-func (tx *Tx) canOvercommitForRestore(pool *cairn.Pool, project cairn.ProjectID, size int64) bool {
-	own := int64(0)
-	for r := range tx.ReplicasIn(pool.ID) {
-		if s := tx.Share(r.Share); s.Project == project && s.Bin.At == 0 {
-			own += reservedBytes(s, r)
-		}
-	}
-	return tx.hasVersion(EvictionVersion) && size <= pool.Available(own)
-}
-
 // InBin yields the restorable shares in the recycle bin of a project, or of all projects if it is
 // "". They are ordered by project, name and deletion time.
 func (v *View) InBin(project cairn.ProjectID) iter.Seq[*cairn.Share] {
@@ -418,4 +350,14 @@ func (v *View) DeletedByName(project cairn.ProjectID, format cairn.Format, name 
 		}
 	}
 	return newest
+}
+
+func (*View) checkNotDeleted(s *cairn.Share, _ cairn.TaskKind) error {
+	switch {
+	case s.Status == cairn.StatusDeleting:
+		return wrapf(cairn.ErrPrecondition, "%s: is %s, not available", s.Ref(), s.Status)
+	case s.Bin.At != 0:
+		return cairn.CauseDeleted.Wrap(wrapf(cairn.ErrPrecondition, "%s: is deleted; restore it first", s.Ref()), s.Ref().Kind, s.Name, s.Project)
+	}
+	return nil
 }

@@ -397,3 +397,20 @@ func (v *View) IsInGroupSnapshot(id cairn.SnapshotID) bool {
 	snap := v.Snapshot(id)
 	return snap != nil && snap.GroupSnapshot != ""
 }
+
+func (v *View) checkNoPendingGroupSnapshot(s *cairn.Share, _ cairn.TaskKind) error {
+	if groupSnap := v.pendingGroupSnapshotOf(s.ID); groupSnap != nil {
+		return wrapf(cairn.ErrBusy, "%s: snapshot %s of group %s is being created", s.Ref(), groupSnap.Name, v.Group(groupSnap.Group).Name)
+	}
+	return nil
+}
+
+func (v *View) deriveGroupSnapshotTaskState(groupSnap *cairn.GroupSnapshot) derivedTaskState {
+	switch {
+	case groupSnap == nil:
+		return failedTaskState(cairn.FaultMissing, "was deleted before it was complete")
+	case groupSnap.State == cairn.GroupSnapshotError:
+		return derivedTaskState{state: cairn.TaskFailed, fault: groupSnap.Fault}
+	}
+	return runningTaskState(groupSnap.State, cairn.Fault{}).succeedIf(groupSnap.State == cairn.GroupSnapshotAvailable)
+}

@@ -2,7 +2,6 @@ package fsm
 
 import (
 	"slices"
-	"time"
 
 	"github.com/cairn-storage/cairn"
 )
@@ -25,46 +24,11 @@ type ResizeShare struct {
 	Task cairn.TaskID
 }
 
-// UnmanageShare removes a share from Cairn but leaves its data in the pool, under the name Release
-// and without the ownership tag.
-type UnmanageShare struct {
-	ID      cairn.ShareID
-	Task    cairn.TaskID
-	Release string
-}
-
-// StopTask cancels a task of a share, if that is still possible. It can cancel:
-//   - an unfinished resize;
-//   - a promotion whose target does not serve clients yet;
-//   - a move whose replicas have not changed roles;
-//   - a revert that has not started;
-//   - a manage task, which leaves the storage object under its original name.
-type StopTask struct {
-	Share cairn.ShareID
-	Task  cairn.TaskID
-	// Overdue is the timeout, in nanoseconds, that a promotion has exceeded; the task then fails
-	// with that reason. It is 0 if a user cancels the task.
-	Overdue int64 `since:"3"`
-}
-
-// CancelTask is like StopTask for whichever task is running. It remains only for replaying old
-// logs.
-type CancelTask struct{ Share cairn.ShareID }
-
 func (*SetSize) opCode() Op                  { return OpSetSize }
 func (c *SetSize) idempotencyTarget() string { return "share/" + string(c.ID) }
 
 func (*ResizeShare) opCode() Op                  { return OpResizeShare }
 func (c *ResizeShare) idempotencyTarget() string { return "share/" + string(c.ID) }
-
-func (*UnmanageShare) opCode() Op                  { return OpUnmanageShare }
-func (c *UnmanageShare) idempotencyTarget() string { return "share/" + string(c.ID) }
-
-func (*StopTask) opCode() Op                  { return OpStopTask }
-func (c *StopTask) idempotencyTarget() string { return "share/" + string(c.Share) }
-
-func (*CancelTask) opCode() Op                  { return OpCancelTask }
-func (c *CancelTask) idempotencyTarget() string { return "share/" + string(c.Share) }
 
 func (c *ResizeShare) apply(tx *Tx) (string, error) {
 	next := SetSize{c.ID, cairn.TaskShrink, c.Size, c.Task}
@@ -225,150 +189,6 @@ func (tx *Tx) finishResize(share *cairn.Share, task *cairn.Task) {
 	tx.emitEvent("share."+resizeVerb[task.Kind].done, share.Project, share.Ref(), share.Name, share.Size)
 }
 
-// faultBlockingTask returns the fault that blocks a task: that of the active replica, or else that
-// of another replica that the task waits for.
-func (tx *Tx) faultBlockingTask(s *cairn.Share, t *cairn.Task) cairn.Fault {
-	if fault := tx.Replica(s.Active).Have.Fault; !fault.Healthy() {
-		return fault
-	}
-	for r := range tx.ReplicasOf(s.ID) {
-		resizes := (t.Kind == cairn.TaskExtend || t.Kind == cairn.TaskShrink) && tx.resizeWaitsFor(s, r)
-		if (resizes || t.Replica == r.ID) && !r.Have.Fault.Healthy() {
-			return r.Have.Fault
-		}
-	}
-	return cairn.Fault{}
-}
-
-func (c *UnmanageShare) apply(tx *Tx) (string, error) {
-	if err := checkID(cairn.KindTask, c.Task); err != nil {
-		return "", err
-	}
-	if err := checkObjectName(c.Release); err != nil {
-		return "", err
-	}
-	share, err := tx.shareIfTaskCanStart(c.ID, cairn.TaskUnmanage)
-	if err != nil {
-		return "", err
-	}
-	if err := tx.checkNotInGroup(share); err != nil {
-		return "", err
-	}
-	if err := tx.checkNoSnapshots(share); err != nil {
-		return "", err
-	}
-	// Reject the request while the temporary snapshot of a share copy is still being deleted.
-	if firstRow(tx.InstancesOn(share.Active)) != nil {
-		return "", wrapf(cairn.ErrBusy, "%s: was copied just now; try again in a moment", share.Ref())
-	}
-	if err := tx.checkDetached(share); err != nil {
-		return "", err
-	}
-	if n := len(slices.Collect(tx.ReplicasOf(c.ID))); n > 1 {
-		return "", wrapf(cairn.ErrPrecondition, "%s: has %d replicas; remove all but the active one first", share.Ref(), n)
-	}
-	if err := tx.checkCapability(share, cairn.CapAdopt); err != nil {
-		return "", err
-	}
-	row := *share
-	if err := transitionStatus(row.Ref(), &row.Status, cairn.StatusDeleting); err != nil {
-		return "", err
-	}
-	putRow(tx, tx.shares, &row)
-	tx.startTask(&row, &cairn.Task{ID: c.Task, Kind: cairn.TaskUnmanage})
-	tx.requestUnmanageOfReplicas(c.ID, c.Release)
-	if server := tx.serverOf(share); server != nil {
-		// The server must not expire, so that the share can be managed again at its address.
-		retained := *server
-		retained.Managed = true
-		putRow(tx, tx.servers, &retained)
-	}
-	tx.emitEvent("share.unmanaging", row.Project, row.Ref(), row.Name, c.Release)
-	return string(c.Task), nil
-}
-
-// requestUnmanageOfReplicas requests that a share's objects stay in their pools under the given
-// name, without the ownership tag.
-func (tx *Tx) requestUnmanageOfReplicas(share cairn.ShareID, name string) {
-	tx.updateAllDesiredStates(share, func(w *cairn.ReplicaWant) { w.Presence, w.Release = cairn.Released, name })
-}
-
-func (c *CancelTask) apply(tx *Tx) (string, error) {
-	next := StopTask{Share: c.Share}
-	if task := tx.Task(c.Share); task.Running() {
-		next.Task = task.ID
-	}
-	return next.apply(tx)
-}
-
-func (c *StopTask) apply(tx *Tx) (string, error) {
-	if task := getRow(tx.running, string(c.Task)); task != nil && task.Share == c.Share {
-		return string(c.Task), tx.cancelTask(task)
-	}
-	share, task, move := tx.Share(c.Share), tx.Task(c.Share), tx.Move(c.Share)
-	switch {
-	case share == nil:
-		return "", notFoundError(cairn.KindShare, c.Share)
-	case c.Overdue == 0 && tx.isPartOfServerMove(share, c.Task):
-		return "", tx.checkServerNotMoving(share)
-	case move.Running() && move.ID == c.Task:
-		if err := tx.cancelMove(share, move); err != nil {
-			return "", err
-		}
-		tx.emitEvent("task.cancelled", share.Project, share.Ref(), cairn.TaskMove, share.Name)
-		return string(move.ID), nil
-	case !task.Running():
-		return "", wrapf(cairn.ErrPrecondition, "%s: no task is running", share.Ref())
-	case task.ID != c.Task:
-		return "", wrapf(cairn.ErrPrecondition, "%s: task %s is no longer running; task %s (%s) is", share.Ref(), c.Task, task.ID, task.Kind)
-	case IsReplicating(task): // The data has changed, so only the wait can be cancelled.
-		tx.endTask(task, cairn.TaskSucceeded, cairn.Fault{})
-		return string(task.ID), nil
-	}
-	row := *share
-	switch task.Kind {
-	case cairn.TaskExtend, cairn.TaskShrink:
-		if err := tx.checkCanCancelExtension(share, task); err != nil {
-			return "", err
-		}
-		tx.endTask(task, cairn.TaskCancelled, cairn.Fault{})
-		tx.undoResize(&row, task)
-	case cairn.TaskRestore, cairn.TaskImport:
-		// A host could otherwise attach the volume before its node has stopped writing.
-		if IsOverwrite(task) && task.Attempts > 0 {
-			return "", wrapf(cairn.ErrPrecondition, "%s: task %s (%s) may be half done and cannot be cancelled", share.Ref(), task.ID, task.Kind)
-		}
-		tx.abortTask(task, cairn.TaskCancelled, cairn.Fault{})
-	case cairn.TaskManage:
-		if err := transitionStatus(row.Ref(), &row.Status, cairn.StatusDeleting); err != nil {
-			return "", err
-		}
-		row.Group = ""
-		putRow(tx, tx.shares, &row)
-		tx.endTask(task, cairn.TaskCancelled, cairn.Fault{})
-		if active := tx.Replica(row.Active); !wasAdoptedFromOrphan(active) {
-			tx.requestUnmanageOfReplicas(row.ID, active.Want.Adopt)
-		} else if err := tx.cancelOrphanAdoption(&row); err != nil {
-			return "", err
-		}
-	case cairn.TaskPromote:
-		if row.Active == task.Replica {
-			return string(task.ID), tx.stopPromotionAfterSwitch(task, time.Duration(c.Overdue))
-		}
-		if c.Overdue > 0 {
-			tx.cancelPromotion(task, cairn.TaskFailed, tx.promotionTimeoutFault(task, time.Duration(c.Overdue)))
-			return string(task.ID), nil
-		}
-		tx.cancelPromotion(task, cairn.TaskCancelled, cairn.Fault{})
-	default:
-		if !tx.abortRevert(share.ID, cairn.TaskCancelled, cairn.Fault{}) {
-			return "", wrapf(cairn.ErrPrecondition, "%s: task %s (%s) may be half done and cannot be cancelled", share.Ref(), task.ID, task.Kind)
-		}
-	}
-	tx.emitEvent("task.cancelled", row.Project, row.Ref(), task.Kind, row.Name)
-	return string(task.ID), nil
-}
-
 // undoResize resets the desired size to the share's size, releases what an extension had reserved,
 // and dispatches the queued access rule changes.
 func (tx *Tx) undoResize(s *cairn.Share, task *cairn.Task) {
@@ -377,4 +197,14 @@ func (tx *Tx) undoResize(s *cairn.Share, task *cairn.Task) {
 	}
 	tx.dispatchQueuedRules(s)
 	tx.updateAllDesiredStates(s.ID, func(w *cairn.ReplicaWant) { w.Size = s.Size })
+}
+
+// rejectShrink fails a shrink that would lose data. The fault moves from the replica to the task,
+// so the share's health is unaffected.
+func (r *report) rejectShrink(task *cairn.Task) {
+	fault := r.replica.Have.Fault
+	r.endTask(task, cairn.TaskFailed, fault)
+	r.stageDesiredStateChange(func(w *cairn.ReplicaWant) { w.Size = r.share.Size })
+	r.replica.Have.Fault = cairn.Fault{}
+	r.emitEvent("share.shrink_refused", r.share.Project, r.share.Ref(), r.share.Name, r.share.Size, fault.Message)
 }

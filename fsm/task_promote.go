@@ -1,8 +1,8 @@
 package fsm
 
 import (
+	"cmp"
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/cairn-storage/cairn"
@@ -198,125 +198,127 @@ func (tx *Tx) endPromotionAndAllowWrites(task *cairn.Task, state cairn.TaskState
 	}
 }
 
-// switchActiveReplica gives the active role to the replica "to", which starts from the sync point
-// keep.Base. It raises the epoch of all replicas, which fences the old active replica.
+// A planned promotion can fail until its target serves clients. How the share returns to the
+// original replica depends on how far the promotion got:
 //
-// In a failover, the old active replica must preserve its writes after keep.Base in the snapshot
-// keep.Snapshot. There are two exceptions, in which the old replica has had no new writes:
-//   - It still has to preserve data from an earlier failover. The earlier request then stays.
-//   - It had not finished its own takeover. It then becomes a standby again, and its data may be
-//     older than its sync points.
-func (tx *Tx) switchActiveReplica(share *cairn.Share, to *cairn.Replica, keep cairn.Divergence) {
-	tx.failPendingGroupSnapshot(share, cairn.Fault{Code: cairn.FaultNodeDown, Message: "node " + tx.Node(to.Node).Name + " took over meanwhile"})
-	if !tx.isRecovering(share) {
-		tx.resolveMissingSnapshots(share, to)
+//	the roles have not changed       the active replica accepts writes again (cancelPromotion)
+//	the target was never exported    the roles change back in one step
+//	the target may have had writes   the promotion runs in reverse, so those writes move back
+
+// CheckPoolCanExport returns an error if the replica's pool is known to be unable to serve its
+// share.
+func (v *View) CheckPoolCanExport(r *cairn.Replica) error {
+	share, pool := v.Share(r.Share), v.Pool(r.Pool)
+	fit := v.FitOf(share)
+	if reason := cmp.Or(pool.Fault.Message, fit.protocolMismatch(nil, pool), fit.fenceMismatch(nil, pool), fit.networkMismatch(v.Node(pool.Node), pool)); reason != "" {
+		return fmt.Errorf("pool %s/%s: %s", v.Node(pool.Node).Name, pool.Name, reason)
 	}
-	tx.deleteIncompleteCopies(share, tx.Replica(share.Active))
-	unserved, isMirrored := tx.isTakeoverPending(share), tx.MirrorSet(share.ID) != nil
-	if isMirrored {
-		keep = cairn.Divergence{} // A mirror has the live data, so it does not revert.
-	}
-	tx.convertToMirror(tx.Replica(to.ID))
-	all := slices.Collect(tx.ReplicasOf(share.ID))
-	epoch := uint64(0)
-	for _, r := range all {
-		epoch = max(epoch, r.Epoch)
-	}
-	for _, old := range all {
-		row := *old
-		row.Epoch, row.Generation = epoch+1, row.Generation+1
-		row.Want.Sealed, row.Want.SyncTo = false, ""
-		if row.ID == to.ID || row.ID == share.Active { // Another standby may be in preserveSyncPoint.
-			row.Want.Back = cairn.Divergence{}
-		}
-		switch row.ID {
-		case to.ID:
-			row.Role, row.State = cairn.RoleActive, cairn.ReplicaActive
-			row.Want.Revert = tx.snapshotToResumeFrom(share, to, keep.Base)
-			clearCorruptionFault(&row)
-		case share.Active:
-			row.Role, row.State, row.Want.Revert = cairn.RoleStandby, cairn.ReplicaOutOfSync, ""
-			row.Want.Source, row.Want.SourceReplica, row.Want.Adopt = "", "", ""
-			row.OutOfSyncAt = tx.healthConditionStartTime()
-			switch {
-			case keep.Snapshot == "" && row.Want.Keep == (cairn.Divergence{}) && tx.canBeInSync(&row):
-				row.State = cairn.ReplicaInSync
-			case keep.Snapshot != "" && row.Want.Keep == (cairn.Divergence{}) && !unserved:
-				row.Want.Keep = keep
-			}
-		}
-		putRow(tx, tx.replicas, &row)
-	}
-	row := *share
-	row.Active = to.ID
-	row.Fault = tx.deriveShareFault(&row, tx.Replica(to.ID))
-	putRow(tx, tx.shares, &row)
-	tx.updateSnapshotStatuses(&row)
-	switch {
-	case !isMirrored:
-	case tx.Replica(to.ID).Want.Revert != "":
-		tx.requestRescan(&row)
-	case to.State != cairn.ReplicaInSync:
-		// The new primary does not know how it differs from the members.
-		tx.ejectMirrors(&row)
-	}
+	return nil
 }
 
-// isTakeoverPending reports whether a newly active replica still has to revert to its sync point,
-// and so has never served clients. A revert that a user requested does not count, because the
-// replica served clients before it.
-func (tx *Tx) isTakeoverPending(share *cairn.Share) bool {
-	task := tx.Task(share.ID)
-	return tx.hasVersion(unservedVersion) && tx.Replica(share.Active).Want.Revert != "" && !(task.Running() && task.Kind == cairn.TaskRevert)
+// checkPromotionCanSucceed rejects a promotion that would stop clients and then fail.
+func (v *View) checkPromotionCanSucceed(share *cairn.Share, to *cairn.Replica) error {
+	if !v.hasVersion(rollbackVersion) {
+		return nil
+	}
+	if err := v.CheckPoolCanExport(to); err != nil {
+		return wrapf(cairn.ErrPrecondition, "%s: cannot be promoted: %v", share.Ref(), err)
+	}
+	if code := share.Fault.Code; code == cairn.FaultPool || code == cairn.FaultMissing {
+		return cairn.CauseNeedsForce.Wrap(wrapf(cairn.ErrPrecondition, "%s: the active replica cannot send its last changes: %s; repair it, or force the promotion", share.Ref(), share.Fault.Message),
+			share.Ref())
+	}
+	return nil
 }
 
-// resolveMissingSnapshots handles the snapshots that the next active replica lacks. Such a snapshot
-// is never taken again, because its name would then stand for another point in time. An available
-// snapshot is marked as diverged and stays only on the replicas that have it. A snapshot that is
-// still being created is deleted, because an unreachable replica may already have taken it.
-func (tx *Tx) resolveMissingSnapshots(share *cairn.Share, to *cairn.Replica) {
-	for _, snap := range slices.Collect(tx.SnapshotsOf(share.ID)) {
-		instance := tx.Instance(snap.ID, to.ID)
-		switch {
-		case instance == nil || instance.Want != cairn.Present || instance.Have == cairn.Present || snap.Diverged:
-		case snap.Status == cairn.StatusCreating:
-			tx.startSnapshotRemoval(snap, cairn.Absent)
-			tx.failSnapshotTask(snap, cairn.FaultNodeDown, "was not finished before node "+tx.Node(to.Node).Name+" took over; it is deleted")
-			tx.emitEvent("snapshot.failed", snap.Project, snap.Ref(), snap.Name, share.Name, tx.Node(to.Node).Name)
-		case snap.Status == cairn.StatusAvailable:
-			tx.markSnapshotDiverged(snap)
-			tx.emitEvent("snapshot.diverged", snap.Project, snap.Ref(), snap.Name, share.Name, tx.Node(to.Node).Name)
+// recordRollbackPoint stores the current active replica and its last sync point in the promotion's
+// task, just before the roles change.
+func (tx *Tx) recordRollbackPoint(task *cairn.Task) {
+	if !tx.hasVersion(rollbackVersion) || !task.Rollback.Healthy() {
+		return
+	}
+	row, active := *task, tx.Replica(tx.Share(task.Share).Active)
+	row.Previous, row.Base = active.ID, active.Have.Sealed
+	putRow(tx, tx.tasks, &row)
+}
+
+// abortPromotion ends a promotion whose last step failed in a way that a retry does not fix, and
+// reports whether it did. Clients would otherwise wait until the promotion is overdue.
+func (tx *Tx) abortPromotion(task *cairn.Task) bool {
+	if !tx.hasVersion(rollbackVersion) {
+		return false
+	}
+	active := tx.Share(task.Share).Active
+	for _, r := range []*cairn.Replica{tx.Replica(task.Replica), tx.Replica(active)} {
+		fault := r.Have.Fault
+		if r.Have.Generation != r.Generation || fault.Code != cairn.FaultNoSpace && fault.Code != cairn.FaultUnsupport {
+			continue
 		}
-	}
-}
-
-// markSnapshotDiverged marks a snapshot that the active replica lacks as diverged, so that it is no
-// longer replicated. If all its instances were already lost, their faults are kept.
-func (tx *Tx) markSnapshotDiverged(snap *cairn.Snapshot) {
-	row := *snap
-	row.Diverged = true
-	putRow(tx, tx.snapshots, &row)
-	all := slices.Collect(tx.InstancesOf(snap.ID))
-	exists := slices.ContainsFunc(all, func(i *cairn.SnapshotInstance) bool { return i.Have == cairn.Present })
-	for _, i := range all {
-		if i.Have != cairn.Present && (exists || i.Fault.Healthy()) {
-			removeRow(tx, tx.instances, instanceKey(i.Snapshot, i.Replica))
+		fault.Message = "node " + tx.Node(r.Node).Name + ": " + fault.Message
+		if active == task.Replica {
+			return tx.rollBackPromotion(task, fault)
 		}
+		fault.Message += "; nothing was changed"
+		tx.cancelPromotion(task, cairn.TaskFailed, fault)
+		return true
 	}
+	return false
 }
 
-// snapshotToResumeFrom returns the snapshot that a new active replica must start from. If a revert
-// is running, the result is the revert's snapshot. Otherwise it is the argument "base", a sync
-// point. If the replica lacks the revert's snapshot, the revert fails and the result is "base".
-func (tx *Tx) snapshotToResumeFrom(share *cairn.Share, to *cairn.Replica, base cairn.SnapshotID) cairn.SnapshotID {
-	task := tx.Task(share.ID)
-	if !task.Running() || task.Kind != cairn.TaskRevert {
-		return base
+// targetWasNeverExported reports whether the target of a promotion has the active role but cannot
+// have had writes. A node exports a replica only after the log has cleared Want.Revert.
+func (v *View) targetWasNeverExported(task *cairn.Task) bool {
+	want := v.Replica(task.Replica).Want
+	return task.Base != "" && want.Revert == task.Base && want.Keep == (cairn.Divergence{})
+}
+
+// CanRollBackPromotion reports whether a running promotion whose roles have changed can return the
+// share to the previous replica. A healthy target that may already be exported is not rolled back,
+// because its promotion is about to succeed.
+func (v *View) CanRollBackPromotion(task *cairn.Task) bool {
+	to, previous := v.Replica(task.Replica), v.Replica(task.Previous)
+	if !task.Rollback.Healthy() || previous == nil || previous.State != cairn.ReplicaInSync {
+		return false
 	}
-	if i := tx.Instance(task.Snapshot, to.ID); i != nil && i.Have == cairn.Present {
-		return task.Snapshot
+	return v.targetWasNeverExported(task) || !to.Have.Fault.Healthy() && v.Node(to.Node).State == cairn.NodeUp
+}
+
+// rollBackPromotion starts to return the active role to the replica that had it before the
+// promotion. It reports false if that is not possible. The task fails once the previous replica
+// serves clients again.
+func (tx *Tx) rollBackPromotion(task *cairn.Task, why cairn.Fault) bool {
+	if !tx.CanRollBackPromotion(task) {
+		return false
 	}
-	tx.endTask(task, cairn.TaskFailed, cairn.Fault{Code: cairn.FaultMissing, At: tx.meta.At, Message: "the replica that took over does not have the snapshot"})
-	tx.emitEvent("share.revert_failed", share.Project, share.Ref(), share.Name)
-	return base
+	share, previous := tx.Share(task.Share), tx.Replica(task.Previous)
+	node := tx.Node(previous.Node).Name
+	tx.emitEvent("share.promotion_undone", share.Project, share.Ref(), share.Name, node, why.Message)
+	why.Message += "; node " + node + " serves it again, and no data was lost"
+	row := *task
+	row.Replica, row.Previous, row.Group, row.Rollback = task.Previous, task.Replica, "", tx.mergeFault(cairn.Fault{}, why)
+	row.Server = ""
+	putRow(tx, tx.tasks, &row)
+	if tx.targetWasNeverExported(task) {
+		tx.switchActiveReplica(share, previous, cairn.Divergence{Base: task.Base})
+	} else {
+		tx.updateDesiredState(tx.Replica(task.Replica), func(w *cairn.ReplicaWant) { w.Sealed = true })
+	}
+	return true
+}
+
+// stopPromotionAfterSwitch handles StopTask for a promotion whose roles have already changed.
+// overdue is 0 if an operator cancels it.
+func (tx *Tx) stopPromotionAfterSwitch(task *cairn.Task, overdue time.Duration) error {
+	to := tx.Replica(task.Replica)
+	why := cairn.Fault{Code: cairn.FaultUnknown, Message: "was cancelled"}
+	if overdue > 0 {
+		why = cairn.Fault{Code: cairn.FaultTimeout, Message: fmt.Sprintf("node %s did not serve it within %s", tx.Node(to.Node).Name, overdue)}
+	}
+	if !to.Have.Fault.Healthy() {
+		why.Message += ": " + to.Have.Fault.Message
+	}
+	if tx.rollBackPromotion(task, why) {
+		return nil
+	}
+	return wrapf(cairn.ErrPrecondition, "%s: replica %s is already active, so the promotion cannot be cancelled", tx.Share(task.Share).Ref(), task.Replica)
 }

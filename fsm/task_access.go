@@ -360,3 +360,16 @@ func (tx *Tx) grantOrUpdateRule(to ruleTarget, rule *cairn.AccessRule) (cairn.Ru
 	tx.emitAccessEvent("access.changed", to, row.Kind, row.Who, row.Level, to.ref())
 	return row.ID, true, nil
 }
+
+const applyingRules = "rules are being applied"
+
+func deriveRuleTaskState(s *cairn.Share, rules ...*cairn.AccessRule) derivedTaskState {
+	done := true
+	for _, rule := range rules {
+		if rule.State == cairn.RuleError {
+			return failedTaskState(cairn.FaultExport, "the rule for %s %s cannot be applied", rule.Kind, rule.Who)
+		}
+		done = done && rule.State == cairn.RuleActive
+	}
+	return runningTaskState(applyingRules, s.Fault).succeedIf(done)
+}

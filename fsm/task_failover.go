@@ -182,3 +182,13 @@ func (f *Failover) checkFencingAndPolicy(tx *Tx, share *cairn.Share, from, to *c
 	}
 	return nil
 }
+
+// checkNoPendingTakeover returns an error while a new active replica still has to revert to its
+// sync point. The check would also match a running revert or promotion, but lockTable checks their
+// locks first.
+func (v *View) checkNoPendingTakeover(s *cairn.Share, _ cairn.TaskKind) error {
+	if v.Replica(s.Active).Want.Revert != "" {
+		return wrapf(cairn.ErrBusy, "%s: replica %s is still taking over", s.Ref(), s.Active)
+	}
+	return nil
+}

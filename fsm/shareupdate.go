@@ -1,0 +1,83 @@
+package fsm
+
+import (
+	"cmp"
+	"maps"
+	"strings"
+
+	"github.com/cairn-storage/cairn"
+)
+
+// UpdateShare renames a share and changes its description and metadata. A nil field is left
+// unchanged.
+type UpdateShare struct {
+	ID             cairn.ShareID
+	Name           *string
+	Description    *string
+	SetMetadata    map[string]string
+	RemoveMetadata []string
+	Bootable       *bool `since:"3"` // new value of Share.Bootable; valid only for volumes
+	Protected      *bool `since:"3"`
+
+	DisplayName       *string           `since:"8"`
+	Public            *bool             `since:"8"`
+	SetAnnotations    map[string]string `since:"8"`
+	RemoveAnnotations []string          `since:"8"`
+}
+
+func (*UpdateShare) opCode() Op                  { return OpUpdateShare }
+func (c *UpdateShare) idempotencyTarget() string { return "share/" + string(c.ID) }
+
+func (c *UpdateShare) apply(tx *Tx) (string, error) {
+	old := tx.Share(c.ID)
+	switch {
+	case old == nil:
+		return "", notFoundError(cairn.KindShare, c.ID)
+	case old.Deleted():
+		return "", wrapf(cairn.ErrPrecondition, "%s: is being deleted", old.Ref())
+	case tx.isRestoringOrImporting(old.ID):
+		return "", tx.busyError(old, tx.Task(old.ID))
+	}
+	row := *old
+	if c.Name != nil && *c.Name != old.Name {
+		if err := cairn.CheckName("share", *c.Name); err != nil {
+			return "", err
+		}
+		if other := tx.ShareByName(old.Project, old.Format, *c.Name); other != nil {
+			return "", wrapf(cairn.ErrExists, "%s: cannot be renamed: %s exists in project %s", old.Ref(), other.Ref(), old.Project)
+		}
+		row.Name = *c.Name
+		if !strings.EqualFold(old.Name, row.Name) {
+			tx.recordNaming(&row)
+		}
+		tx.emitEvent("share.renamed", row.Project, row.Ref(), old.Name, row.Name)
+	}
+	if c.Description != nil {
+		row.Description = *c.Description
+	}
+	if c.Bootable != nil {
+		if !row.IsVolume() {
+			return "", wrapf(cairn.ErrInvalid, "%s: bootable is only for volumes", old.Ref())
+		}
+		row.Bootable = *c.Bootable
+	}
+	if c.Protected != nil {
+		row.Protected = *c.Protected
+	}
+	if len(c.SetMetadata)+len(c.RemoveMetadata) > 0 {
+		row.Metadata = updatedMetadata(old.Metadata, c.SetMetadata, c.RemoveMetadata)
+	}
+	if c.Public != nil {
+		row.Public = *c.Public
+	}
+	row.DisplayName = cmp.Or(c.DisplayName, old.DisplayName)
+	row.Annotations = updatedPairs(old.Annotations, c.SetAnnotations, c.RemoveAnnotations)
+	if err := tx.checkDetails(row.DisplayName, row.Description, row.Metadata, row.Annotations); err != nil {
+		return "", err
+	}
+	putRow(tx, tx.shares, &row)
+	if row.Protocol.Traits().Squashes && !maps.Equal(row.Metadata, old.Metadata) {
+		tx.notifyReplicaReconcilers(row.ID)
+	}
+	return string(c.ID), nil
+}

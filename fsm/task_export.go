@@ -1,0 +1,23 @@
+package fsm
+
+import (
+	"github.com/cairn-storage/cairn"
+)
+
+// StartExport attaches a volume read-only for as long as the client renews the lease.
+type StartExport struct {
+	Share cairn.ShareID
+	Lease Lease
+}
+
+func (*StartExport) opCode() Op                  { return OpStartExport }
+func (c *StartExport) idempotencyTarget() string { return "share/" + string(c.Share) }
+
+func (c *StartExport) apply(tx *Tx) (string, error) {
+	share, err := tx.shareIfTaskCanStart(c.Share, cairn.TaskExport)
+	if err != nil {
+		return "", err
+	}
+	task := cairn.Task{Kind: cairn.TaskExport, Step: cairn.StepAttaching, Epoch: tx.Replica(share.Active).Epoch}
+	return string(share.ID), c.Lease.startTask(tx, share, task, cairn.AccessRO)
+}
