@@ -123,6 +123,9 @@ type Task struct {
 	// Server is set if a promotion changes roles atomically with those of the share server's other
 	// shares.
 	Server ShareServerID `json:",omitempty" since:"8"`
+	// WaitsFor names what must act next for a running task, such as "node n2 (down)". It is derived
+	// and never stored.
+	WaitsFor string `json:",omitempty" since:"9"`
 }
 
 // Target returns the replica that the promotion was originally requested for, even during or after

@@ -51,13 +51,11 @@ func (c *CreateFencedShare) createFencedShare(tx *Tx, from cairn.ReplicaID) (str
 
 func (c *SetServiceAddress) apply(tx *Tx) (string, error) {
 	share := tx.Share(c.Share)
-	switch {
-	case share == nil:
+	if share == nil {
 		return "", notFoundError(cairn.KindShare, c.Share)
-	case share.Deleted():
-		return "", wrapf(cairn.ErrPrecondition, "%s: is being deleted", share.Ref())
-	case tx.isRestoringOrImporting(share.ID):
-		return "", tx.busyError(share, tx.Task(share.ID))
+	}
+	if err := tx.checkCanChangeSettings(share); err != nil {
+		return "", err
 	}
 	old := tx.ServiceAddress(share.ID)
 	switch {

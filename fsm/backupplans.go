@@ -23,10 +23,9 @@ func (c *PlanBackups) apply(tx *Tx) (string, error) {
 		return "", wrapf(cairn.ErrInvalid, "backups %q to %q: want both", plan.When, plan.Repository)
 	case old == nil:
 		return "", notFoundError(cairn.KindShare, c.Share)
-	case old.Deleted():
-		return "", wrapf(cairn.ErrPrecondition, "%s: is being deleted", old.Ref())
-	case tx.isRestoringOrImporting(old.ID):
-		return "", tx.busyError(old, tx.Task(old.ID))
+	}
+	if err := tx.checkCanChangeSettings(old); err != nil {
+		return "", err
 	}
 	if err := checkText("repository", plan.Repository, maxMetadataKey, false); err != nil {
 		return "", err

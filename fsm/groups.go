@@ -130,13 +130,13 @@ func (tx *Tx) checkCanJoinGroup(g *cairn.Group, s *cairn.Share) error {
 	if err := tx.checkNotInGroup(s); err != nil {
 		return err
 	}
-	switch {
-	case s.Project != g.Project:
+	if s.Project != g.Project {
 		return wrapf(cairn.ErrInvalid, "%s: belongs to project %s, but %s to %s", s.Ref(), s.Project, g.Ref(), g.Project)
-	case s.Deleted():
-		return wrapf(cairn.ErrPrecondition, "%s: is being deleted", s.Ref())
-	case tx.isRestoringOrImporting(s.ID):
-		return tx.busyError(s, tx.Task(s.ID))
+	}
+	if err := tx.checkCanChangeSettings(s); err != nil {
+		return err
+	}
+	switch {
 	case g.Zone != "" && tx.Node(tx.Replica(s.Active).Node).Zone != g.Zone:
 		return wrapf(cairn.ErrPrecondition, "%s: is not in zone %s, which group %s requires", s.Ref(), g.Zone, g.Name)
 	case g.Type != "":

@@ -80,8 +80,7 @@ func (v *View) copiesConditions(s *cairn.Share) []cairn.Condition {
 // expectsMirrors reports whether s is a synchronous volume whose mirrors should be in sync. They are
 // not while it is created or reverted.
 func (v *View) expectsMirrors(s *cairn.Share) bool {
-	task := v.Task(s.ID)
-	return v.MirrorSet(s.ID) != nil && s.Status == cairn.StatusAvailable && (!task.Running() || task.Kind != cairn.TaskRevert)
+	return v.MirrorSet(s.ID) != nil && s.Status == cairn.StatusAvailable && v.RunningRevert(s.ID) == nil
 }
 
 // standbyConditions returns a condition for each standby that could not take over.

@@ -47,7 +47,7 @@ func (*ExpireLease) opCode() Op                  { return OpExpireLease }
 func (c *ExpireLease) idempotencyTarget() string { return "task/" + string(c.Task) }
 
 func isImportOrExport(t *cairn.Task) bool {
-	return t.Kind == cairn.TaskImport || t.Kind == cairn.TaskExport
+	return slices.Contains(OperationOf(t.Kind).Steps, cairn.StepTransferring)
 }
 
 // ImportsAndExportsOf returns the running imports and exports of a share.
@@ -159,13 +159,17 @@ func (c *ExpireLease) apply(tx *Tx) (string, error) {
 	return string(c.Task), nil
 }
 
-// failImportsAndExports fails the imports and exports of a volume whose node is down, because that
-// node cannot expire their leases.
-func (tx *Tx) failImportsAndExports(id cairn.ShareID, fault cairn.Fault) {
+// failTaskWithLease is needed when the volume's node is down, because that node expires the lease.
+func (tx *Tx) failTaskWithLease(task *cairn.Task, fault cairn.Fault) {
 	fault.At = tx.meta.At
-	for _, task := range tx.ImportsAndExportsOf(tx.Share(id)) {
-		tx.abortTask(task, cairn.TaskFailed, fault)
+	tx.abortTask(task, cairn.TaskFailed, fault)
+}
+
+func (v *View) waitsForClientOrNode(t *cairn.Task) string {
+	if t.Step == cairn.StepTransferring {
+		return "its client"
 	}
+	return v.waitsForServingReplicas(t)
 }
 
 // revokeAttachment removes the attachment of an import or export. The change bypasses the rule
@@ -183,22 +187,17 @@ func (tx *Tx) dispatchRuleBypassingQueue(rule *cairn.AccessRule, state cairn.Rul
 	tx.updateAllDesiredStates(row.Share, nil)
 }
 
-// cleanUpImportOrExport removes the attachment of an unsuccessful import or export, and the volume
-// that an unsuccessful import created.
-func (tx *Tx) cleanUpImportOrExport(task *cairn.Task, fault cairn.Fault) {
+// abortTaskWithLease ends an unsuccessful import or export, and removes its attachment.
+func (tx *Tx) abortTaskWithLease(task *cairn.Task, state cairn.TaskState, fault cairn.Fault) {
+	tx.endTask(task, state, fault)
 	share := tx.Share(task.Share)
-	if share == nil || !isImportOrExport(task) {
+	if share == nil {
 		return
 	}
 	if !fault.Healthy() {
 		tx.emitEvent("task.failed", share.Project, share.Ref(), task.Kind, share.Name, fault.Message)
 	}
 	tx.revokeAttachment(task)
-	// Delete the volume of a failed import. startDeletion fails only if the deletion has already
-	// started.
-	if task.Kind == cairn.TaskImport && !IsOverwrite(task) && tx.startDeletion(share) == nil {
-		tx.emitEvent("share.deleting", share.Project, share.Ref(), share.Name)
-	}
 }
 
 // advanceImportsAndExports moves imports and exports to their next step if the active replica's
@@ -211,7 +210,7 @@ func (tx *Tx) advanceImportsAndExports(replica *cairn.Replica) {
 	for _, task := range tx.ImportsAndExportsOf(share) {
 		row, rule, fault := *task, tx.Rule(cairn.RuleID(task.Subject)), tx.importOrExportFault(task)
 		switch {
-		case replica.Have.Fault.Code.IsPermanent():
+		case OperationOf(task.Kind).IsPermanent(replica.Have.Fault.Code):
 			tx.abortTask(task, cairn.TaskFailed, replica.Have.Fault)
 			continue
 		case IsReplicating(task):

@@ -1,60 +1,70 @@
 package fsm
 
 import (
-	"slices"
-
 	"github.com/cairn-storage/cairn"
 )
 
-// lock is one row of lockTable: a kind of task, and the kinds that may run concurrently with it.
+// effect is a set of the ways in which requests change a share. A lock allows some of them. Old logs
+// are replayed with these rules, so whether two released kinds conflict must never change.
+type effect uint
+
+const (
+	changesRules effect = 1 << iota
+	deletesShare
+	readsData
+	replacesData
+	changesInPlace
+	relocates
+	// changesSettings is also the effect of the commands that have no task, such as a rename.
+	changesSettings
+	verifiesData
+	// ignoresLocks is for repairs, for removals of parts, and for tasks that have no share yet.
+	ignoresLocks
+
+	// harmless effects neither need nor change a particular state of the data.
+	harmless = changesSettings | verifiesData
+)
+
+// lock describes the requests that a running task rejects.
 type lock struct {
-	// holder is the kind of task that holds the lock.
-	holder cairn.TaskKind
-	// check returns the error for a conflicting request if the lock is held, else nil.
-	check func(v *View, s *cairn.Share, holder cairn.TaskKind) error
-	// allows lists the kinds of tasks that may start while the lock is held.
-	allows []cairn.TaskKind
+	allows effect
+	// check returns the error for a conflicting request if the lock is held. It reads the share's
+	// rows, because an operation that a schedule or an older version started has no task record. If
+	// it is nil, the lock is held while such a record exists.
+	check func(*View, *cairn.Share) error
 }
 
-// recovery is the pseudo task kind that locks a share from RestoreState until its replicas have
-// been compared.
-const recovery cairn.TaskKind = "recovery"
+func noLock() *lock { return &lock{allows: ^effect(0)} }
 
-// lockTable is the only definition of which tasks may run concurrently on a share. A new task is
-// rejected by the first held lock that does not allow its kind. Old logs are replayed with this
-// table, so whether two task kinds of an earlier command version conflict must never change.
-//
-// Locks are derived from the share's rows, not from task records. A share that an older version is
-// creating has no task record but is still locked.
-var lockTable = func() []lock {
-	type kinds = []cairn.TaskKind
-	var (
-		rules    = kinds{cairn.TaskAllow}
-		remove   = kinds{cairn.TaskDelete}
-		read     = kinds{cairn.TaskBackup, cairn.TaskExport}
-		populate = kinds{cairn.TaskRestore, cairn.TaskImport}
-		inPlace  = kinds{cairn.TaskExtend, cairn.TaskShrink, cairn.TaskRevert, cairn.TaskPromote, cairn.TaskSnapshot, cairn.TaskAddReplica, cairn.TaskTransfer}
-		relocate = kinds{cairn.TaskMove, cairn.TaskRetype, cairn.TaskUnmanage}
-	)
-	return []lock{
-		{cairn.TaskRestore, (*View).checkNoExclusiveTask, remove},
-		{cairn.TaskImport, (*View).checkNoExclusiveTask, remove},
-		{cairn.TaskManage, (*View).checkNoExclusiveTask, rules},
-		{cairn.TaskUnmanage, (*View).checkNoExclusiveTask, nil},
-		{cairn.TaskExtend, (*View).checkNoExclusiveTask, slices.Concat(rules, read)},
-		{cairn.TaskShrink, (*View).checkNoExclusiveTask, slices.Concat(rules, read)},
-		{cairn.TaskPromote, (*View).checkNoExclusiveTask, slices.Concat(rules, read)},
-		{cairn.TaskRevert, (*View).checkNoExclusiveTask, rules},
-		{cairn.TaskCreate, (*View).checkNotCreating, slices.Concat(rules, remove, populate)},
-		{recovery, (*View).checkNotRecovering, slices.Concat(rules, remove)},
-		{cairn.TaskDelete, (*View).checkNotDeleted, remove},
-		{cairn.TaskGroupSnapshot, (*View).checkNoPendingGroupSnapshot, slices.Concat(rules, remove, read)},
-		{cairn.TaskFailover, (*View).checkNoPendingTakeover, slices.Concat(rules, remove)},
-		{cairn.TaskMove, (*View).checkNotMoving, slices.Concat(rules, remove, read, inPlace)},
-		{cairn.TaskBackup, (*View).checkNoRunningTaskOfKind, slices.Concat(rules, remove, read, inPlace, relocate)},
-		{cairn.TaskExport, (*View).checkNoRunningTaskOfKind, slices.Concat(rules, remove, read, inPlace, relocate)},
+// allowedInRecovery applies from RestoreState until the share's replicas have been compared.
+const allowedInRecovery = changesRules | deletesShare | harmless
+
+// checkEffect returns the error of the first held lock that does not allow the effect.
+func (v *View) checkEffect(s *cairn.Share, e effect) error {
+	if e == ignoresLocks {
+		return nil
 	}
-}()
+	if task := v.Task(s.ID); task.Running() && OperationOf(task.Kind).lock.allows&e == 0 {
+		return v.busyError(s, task)
+	}
+	if err := v.checkNotRecovering(s); err != nil && allowedInRecovery&e == 0 {
+		return err
+	}
+	for _, op := range operations {
+		switch {
+		case op.isExclusive || op.lock.allows&e != 0:
+		case op.lock.check != nil:
+			if err := op.lock.check(v, s); err != nil {
+				return err
+			}
+		default:
+			if task := firstRow(scanIndex(v.running, runningByOwner, ownerKey(s.ID)+ownerKey(op.Kind))); task != nil {
+				return v.busyError(s, task)
+			}
+		}
+	}
+	return nil
+}
 
 // shareIfTaskCanStart returns the share, or an error if its locks prevent a task of that kind from
 // starting now.
@@ -63,13 +73,8 @@ func (v *View) shareIfTaskCanStart(id cairn.ShareID, kind cairn.TaskKind) (*cair
 	if s == nil {
 		return nil, notFoundError(cairn.KindShare, id)
 	}
-	for _, l := range lockTable {
-		if slices.Contains(l.allows, kind) {
-			continue
-		}
-		if err := l.check(v, s, l.holder); err != nil {
-			return nil, err
-		}
+	if err := v.checkEffect(s, OperationOf(kind).effect); err != nil {
+		return nil, err
 	}
 	return s, nil
 }
@@ -80,10 +85,12 @@ func (v *View) CheckLocks(id cairn.ShareID, kind cairn.TaskKind) error {
 	return err
 }
 
-// isRestoringOrImporting reports whether a restore or import of the share is running. Commands that
-// start no task do not consult lockTable, and check this instead.
-func (v *View) isRestoringOrImporting(id cairn.ShareID) bool {
-	return v.isRestoring(id) || v.RunningImport(id) != nil
+// checkCanChangeSettings is the lock check of the commands that have no task.
+func (v *View) checkCanChangeSettings(s *cairn.Share) error {
+	if s.Deleted() {
+		return wrapf(cairn.ErrPrecondition, "%s: is being deleted", s.Ref())
+	}
+	return v.checkEffect(s, changesSettings)
 }
 
 func (v *View) busyError(s *cairn.Share, t *cairn.Task) error {
@@ -93,21 +100,7 @@ func (v *View) busyError(s *cairn.Share, t *cairn.Task) error {
 	return wrapf(cairn.ErrBusy, "%s: task %s (%s) is running", s.Ref(), t.ID, t.Kind)
 }
 
-func (v *View) checkNoExclusiveTask(s *cairn.Share, holder cairn.TaskKind) error {
-	if task := v.Task(s.ID); task.Running() && task.Kind == holder {
-		return v.busyError(s, task)
-	}
-	return nil
-}
-
-func (v *View) checkNoRunningTaskOfKind(s *cairn.Share, holder cairn.TaskKind) error {
-	if task := firstRow(scanIndex(v.running, runningByOwner, ownerKey(s.ID)+ownerKey(holder))); task != nil {
-		return v.busyError(s, task)
-	}
-	return nil
-}
-
-func (*View) checkNotRecovering(s *cairn.Share, _ cairn.TaskKind) error {
+func (*View) checkNotRecovering(s *cairn.Share) error {
 	if s.Restored != 0 && s.Status == cairn.StatusAvailable {
 		return wrapf(cairn.ErrPrecondition, "%s: %s", s.Ref(), s.Fault.Message)
 	}

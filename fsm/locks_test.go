@@ -2,12 +2,14 @@ package fsm
 
 import (
 	"os"
-	"slices"
 	"strings"
 	"testing"
 
 	"github.com/cairn-storage/cairn"
 )
+
+// recovery names the lock of a share whose cluster was restored. It has no task.
+const recovery cairn.TaskKind = "recovery"
 
 // readDocumentedLocks parses the lock table in docs/tasks.md. The result maps each running kind of
 // task to the kinds that may start.
@@ -78,26 +80,29 @@ func newDraftWithLock(t *testing.T, kind cairn.TaskKind) (*Draft, cairn.ShareID)
 		mustApply(t, m, c)
 	}
 	draft := m.Draft()
-	if task := (&cairn.Task{ID: "t", Kind: kind}); isRunByNodeReconciler(task) {
+	if task := (&cairn.Task{ID: "t", Kind: kind}); isEndedByRunner(task) {
 		newTx(draft.View, Meta{}, &draft.scratch).startTask(draft.Share(share), task)
 	}
 	return draft, share
 }
 
 // TestTaskLocksMatchDocumentation checks which task kinds may start while each other kind is
-// running, and compares the result with the documentation. If lockTable rejects a kind, the command
+// running, and compares the result with the documentation. If a lock rejects a kind, the command
 // of that kind must fail with the lock's error.
 func TestTaskLocksMatchDocumentation(t *testing.T) {
 	documented := readDocumentedLocks(t)
-	if len(documented) != len(lockTable) {
-		t.Fatalf("docs/tasks.md has %d rows, the table %d", len(documented), len(lockTable))
+	holders := []cairn.TaskKind{recovery}
+	for _, op := range operations {
+		if op.lock.allows != noLock().allows {
+			holders = append(holders, op.Kind)
+		}
 	}
-	for _, l := range lockTable {
-		t.Run(string(l.holder), func(t *testing.T) {
-			if at := slices.IndexFunc(l.allows, func(kind cairn.TaskKind) bool { return !documented[l.holder][kind] }); at >= 0 {
-				t.Errorf("allows %s, which docs/tasks.md does not", l.allows[at])
+	for _, holder := range holders {
+		t.Run(string(holder), func(t *testing.T) {
+			if len(documented[holder]) == 0 {
+				t.Fatal("has no row in docs/tasks.md")
 			}
-			draft, id := newDraftWithLock(t, l.holder)
+			draft, id := newDraftWithLock(t, holder)
 			commands := map[cairn.TaskKind]Command{
 				cairn.TaskAllow:      &SetAccess{Share: id},
 				cairn.TaskDelete:     &DeleteShare{ID: id},
@@ -111,7 +116,7 @@ func TestTaskLocksMatchDocumentation(t *testing.T) {
 				cairn.TaskRetype:     &RetypeShare{Share: id, Type: "disks"},
 				cairn.TaskUnmanage:   &UnmanageShare{ID: id, Task: "u", Release: "x"},
 			}
-			for kind, allowed := range documented[l.holder] {
+			for kind, allowed := range documented[holder] {
 				locked := draft.CheckLocks(id, kind)
 				if (locked == nil) != allowed {
 					t.Errorf("%s: %v, but documented as allowed=%v", kind, locked, allowed)

@@ -159,7 +159,7 @@ func (c *ChangeMirrors) handOver(tx *Tx, share *cairn.Share, primary *cairn.Repl
 	if !tx.MirrorSet(share.ID).CanTakeOver(c.Successor) || to.ID == primary.ID || tx.Node(to.Node).State != cairn.NodeUp || share.Status == cairn.StatusDeleting || share.Restored != 0 {
 		return wrapf(cairn.ErrStale, "%s: replica %s cannot take over", share.Ref(), c.Successor)
 	}
-	tx.endTasksForFailover(share, to)
+	tx.notifyTasksOfTakeover(to)
 	tx.switchActiveReplica(tx.Share(share.ID), tx.Replica(to.ID), cairn.Divergence{})
 	tx.emitEvent("share.failover/handover", share.Project, share.Ref(), share.Name, tx.Node(to.Node).Name, tx.Node(primary.Node).Name, truncateMessage(c.Reason))
 	return nil
@@ -179,7 +179,7 @@ func (f *Failover) failOverMirrored(tx *Tx, share *cairn.Share, from, to *cairn.
 	if needsSyncPoint && checkID(cairn.KindSnapshot, f.Snapshot) != nil {
 		return wrapf(cairn.ErrPrecondition, "%s: has never been complete", to.Ref())
 	}
-	tx.endTasksForFailover(share, to)
+	tx.notifyTasksOfTakeover(to)
 	tx.switchActiveReplica(tx.Share(share.ID), tx.Replica(to.ID), cairn.Divergence{})
 	if needsSyncPoint {
 		tx.updateDesiredState(tx.Replica(to.ID), func(w *cairn.ReplicaWant) { w.Revert = cmp.Or(w.Revert, f.Snapshot) })

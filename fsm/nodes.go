@@ -195,11 +195,7 @@ func (tx *Tx) handleNodeStateChange(node *cairn.Node) {
 		case r.Role == cairn.RoleActive && node.State == cairn.NodeDown:
 			down := cairn.Fault{Code: cairn.FaultNodeDown, Message: "node " + node.Name + " is down"}
 			tx.failPendingGroupSnapshot(tx.Share(r.Share), down)
-			tx.abortRevert(r.Share, cairn.TaskFailed, down)
-			tx.failImportsAndExports(r.Share, down)
-			if tx.isPromotionTarget(r) {
-				tx.rollBackPromotion(tx.Task(r.Share), down)
-			}
+			tx.notifyTasksOfNodeDown(r.Share, down)
 		case r.Role != cairn.RoleStandby:
 		case node.State == cairn.NodeDown:
 			tx.handleStandbyDown(r)

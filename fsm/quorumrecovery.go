@@ -82,7 +82,7 @@ func (tx *Tx) verifyReturnedReplica(r *cairn.Replica) {
 	}
 	// A volume cannot shrink, so the others grow.
 	if share := tx.Share(r.Share); share.IsVolume() && r.Have.Size > r.Want.Size {
-		if task := tx.Task(share.ID); task.Running() && task.Kind == cairn.TaskExtend {
+		if tx.runningResize(share.ID) != nil {
 			tx.failRunningTask(share, cairn.Fault{Code: cairn.FaultUnknown, At: tx.meta.At, Message: "a larger replica has returned, and the volume gets its size"})
 		}
 		tx.adoptObservedSize(share.ID, r.Have.Size)
@@ -104,7 +104,7 @@ func (tx *Tx) supersedeHistory(r *cairn.Replica) bool {
 
 // raiseEpoch raises the epoch of a share without changing roles. A mirror set's term follows.
 func (tx *Tx) raiseEpoch(id cairn.ShareID, by uint64) {
-	if task := tx.Task(id); task.Running() && task.Kind == cairn.TaskPromote {
+	if task := tx.RunningPromotion(id); task != nil {
 		tx.cancelPromotion(task, cairn.TaskFailed, cairn.Fault{Code: cairn.FaultUnknown, At: tx.meta.At, Message: "the recovery of the cluster has interrupted it"})
 	}
 	for _, old := range slices.Collect(tx.ReplicasOf(id)) {

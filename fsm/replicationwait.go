@@ -19,10 +19,12 @@ const ReplicationTimeout = 10 * time.Minute
 // IsReplicating reports whether a task, which may be nil, waits only for standbys.
 func IsReplicating(t *cairn.Task) bool { return t.Running() && t.Step == cairn.StepReplicating }
 
+func (o *Operation) waitsForStandbys() bool { return slices.Contains(o.Steps, cairn.StepReplicating) }
+
 // TracksSyncPoints reports whether the share's replicas must report ReplicaHave.SyncPoint now.
 func (v *View) TracksSyncPoints(id cairn.ShareID) bool {
 	task := v.Task(id)
-	return task.Running() && (task.Kind == cairn.TaskRevert || task.Kind == cairn.TaskImport) && v.MirrorSet(id) == nil && v.hasVersion(replicationWaitVersion)
+	return task.Running() && OperationOf(task.Kind).waitsForStandbys() && v.MirrorSet(id) == nil && v.hasVersion(replicationWaitVersion)
 }
 
 // recordLastOldSyncPoint sets Task.Base from a report that follows the change of the data.
@@ -78,31 +80,23 @@ func (tx *Tx) finishReplicationWait(id cairn.ShareID) {
 	}
 }
 
-// interruptReplicationWait handles a failover to a standby whose newest sync point is given. If that
-// has the old data, the standby repeats a revert, and a reimage fails.
+// interruptReplicationWait ends the wait before a failover, if the standby's newest sync point has
+// the new data. Repeating a revert would destroy what clients have written since.
 func (tx *Tx) interruptReplicationWait(to *cairn.Replica, point cairn.SnapshotID) {
-	switch task := tx.Task(to.Share); {
-	case !IsReplicating(task):
-	case point > task.Base:
-		// Repeating a revert would destroy what clients have written since.
+	if task := tx.Task(to.Share); IsReplicating(task) && point > task.Base {
 		row := *to
 		row.Have.SyncPoint = point
 		putRow(tx, tx.replicas, &row)
 		tx.endTask(task, cairn.TaskSucceeded, cairn.Fault{})
-	case task.Kind == cairn.TaskRevert:
-		row := *task
-		row.Step, row.Deadline = "", 0
-		tx.updateTask(&row)
-	default:
-		tx.abortTask(task, cairn.TaskFailed, cairn.Fault{Code: cairn.FaultNodeDown, At: tx.meta.At, Message: "node " + tx.Node(to.Node).Name + " took over before it had the image"})
 	}
 }
 
 // warnIfFailoverWouldUndo adds a warning to a task that is about to succeed, and to its parent, if a
 // failover would lose the data that the task has written.
 func (tx *Tx) warnIfFailoverWouldUndo(task *cairn.Task) {
-	replacesData := task.Kind == cairn.TaskRevert || task.Kind == cairn.TaskImport || task.Kind == cairn.TaskRestore
-	if !replacesData || task.Share == "" || !tx.hasVersion(replicationWaitVersion) {
+	op := OperationOf(task.Kind)
+	writesData := op.effect == replacesData || op.waitsForStandbys()
+	if !writesData || task.Share == "" || !tx.hasVersion(replicationWaitVersion) {
 		return
 	}
 	share := tx.Share(task.Share)

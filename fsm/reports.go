@@ -194,30 +194,11 @@ func (r *report) finishReplicaRemoval() bool {
 // ends a task that has finished or can never finish. Otherwise it updates the task's fault.
 func (r *report) advanceExclusiveTask() {
 	task := r.Task(r.share.ID)
-	if !task.Running() {
+	if !task.Running() || isEndedByRunner(task) {
 		return
 	}
-	switch {
-	case isRunByNodeReconciler(task): // The share's node ends this kind of task with a separate command.
-		return
-	case r.share.Status != cairn.StatusAvailable, IsReplicating(task):
-	case task.Kind == cairn.TaskShrink && r.replica.Have.Fault.Code == cairn.FaultDataLoss:
-		r.rejectShrink(task)
-		return
-	case task.Kind == cairn.TaskPromote: // Do not end a promotion here; advancePromotion ends it.
-	case task.Kind == cairn.TaskRevert && r.canRejectRevert(task):
-		r.rejectRevert(task)
-		return
-	case task.Kind == cairn.TaskRevert:
-		if r.replica.ID == r.share.Active && r.isReplicaPresentAndHealthy() && r.replica.Want.Revert == "" && !r.desiredChanged && !r.lacksCopies(r.share.ID) {
-			if r.replicateOrSucceed(task) {
-				r.stageDesiredStateChange(nil)
-			}
-			r.emitEvent("share.reverted", r.share.Project, r.share.Ref(), r.share.Name, r.Snapshot(task.Snapshot).Name)
-			return
-		}
-	case r.isResizeComplete(&r.share):
-		r.finishResize(&r.share, task)
+	advance := OperationOf(task.Kind).advance
+	if advance != nil && r.share.Status == cairn.StatusAvailable && !IsReplicating(task) && advance(r, task) {
 		return
 	}
 	row := *task
@@ -339,7 +320,7 @@ func (tx *Tx) faultBlockingTask(s *cairn.Share, t *cairn.Task) cairn.Fault {
 		return fault
 	}
 	for r := range tx.ReplicasOf(s.ID) {
-		resizes := (t.Kind == cairn.TaskExtend || t.Kind == cairn.TaskShrink) && tx.resizeWaitsFor(s, r)
+		resizes := tx.runningResize(s.ID) != nil && tx.resizeWaitsFor(s, r)
 		if (resizes || t.Replica == r.ID) && !r.Have.Fault.Healthy() {
 			return r.Have.Fault
 		}

@@ -16,15 +16,23 @@ import (
 // maxEqualTasks limits how many subtasks of different requests may wait for the same change.
 const maxEqualTasks = 8
 
+// taskRequest is a command whose task is described after it has been applied. id is the ID that the
+// command returned.
+type taskRequest interface {
+	task(tx *Tx, id string) taskSpec
+}
+
+// removalRequest is a command whose task is described first, from rows that the command removes.
+type removalRequest interface {
+	taskBeforeRemoval(tx *Tx) taskSpec
+}
+
 // NeedsTaskID reports whether a user's request for the command has a task, so that the proposer
 // should set Meta.Task. Every other command either starts its task itself, or is complete when it
 // is committed.
 func NeedsTaskID(c Command) bool {
-	switch c.opCode() {
-	case OpCreateShare, OpCreateFencedShare, OpCreateFromSnapshot, OpCreateShares, OpDeleteShare, OpDeleteOrphan, OpRestoreShare, OpAcceptShare,
-		OpMoveShare, OpCutOver, OpRetypeShare, OpFailoverShares, OpAddReplica, OpRemoveReplica, OpResyncReplica,
-		OpCreateSnapshot, OpManageSnapshot, OpDeleteSnapshot, OpUnmanageSnapshot, OpAllowAccess, OpDenyAccess, OpSetAccess, OpResetPassword,
-		OpCreateGroupFrom, OpDeleteGroup, OpCreateGroupSnapshot, OpDeleteGroupSnapshot, OpRevertGroup, OpPromoteGroup:
+	switch c.(type) {
+	case taskRequest, removalRequest:
 		return true
 	}
 	return false
@@ -53,13 +61,16 @@ func (tx *Tx) applyWithTask(c Command) (string, error) {
 	if err := checkID(cairn.KindTask, tx.meta.Task); err != nil {
 		return "", err
 	}
-	task := tx.taskSpecForRemovalCommand(c)
+	var task taskSpec
+	if r, ok := c.(removalRequest); ok {
+		task = r.taskBeforeRemoval(tx)
+	}
 	id, err := tx.applyWithMetadataLimits(c)
 	if err != nil {
 		return id, err
 	}
-	if task.Kind == "" {
-		task = tx.taskSpecForAppliedCommand(c, id)
+	if r, ok := c.(taskRequest); ok {
+		task = r.task(tx, id)
 	}
 	if task.Kind == "" {
 		return id, nil
@@ -120,90 +131,4 @@ func (tx *Tx) runningExclusiveTaskSpec(id cairn.ShareID) taskSpec {
 		return taskSpec{Task: *task}
 	}
 	return taskSpec{}
-}
-
-// taskSpecForRemovalCommand describes the task of a command that removes a replica, group or group
-// snapshot. Call it before applying the command, because it reads rows that the command removes.
-func (tx *Tx) taskSpecForRemovalCommand(c Command) (t taskSpec) {
-	switch c := c.(type) {
-	case *RemoveReplica:
-		if r := tx.Replica(c.Replica); r != nil {
-			return tx.newShareTaskSpec(cairn.TaskRemoveReplica, r.Share, string(r.ID))
-		}
-	case *DeleteGroup:
-		if tx.Group(c.ID) != nil {
-			return tx.newGroupTaskSpec(cairn.TaskDelete, c.ID, func(id cairn.ShareID) taskSpec { return tx.newShareTaskSpec(cairn.TaskDelete, id, "") })
-		}
-	case *DeleteGroupSnapshot:
-		if groupSnap := tx.GroupSnapshot(c.ID); groupSnap != nil {
-			t.Kind, t.Project, t.Subject = cairn.TaskDeleteSnapshot, groupSnap.Project, string(groupSnap.ID)
-			for _, id := range groupSnap.Snapshots {
-				if snap := tx.Snapshot(id); snap != nil && snap.GroupSnapshot == groupSnap.ID {
-					t.subtasks = append(t.subtasks, tx.newShareTaskSpec(cairn.TaskDeleteSnapshot, snap.Share, string(id)))
-				}
-			}
-		}
-	}
-	return t
-}
-
-// taskSpecForAppliedCommand describes the task of a command that has been applied. id is the ID
-// that the command returned.
-func (tx *Tx) taskSpecForAppliedCommand(c Command, id string) (t taskSpec) {
-	switch c := c.(type) {
-	case *CreateShare, *CreateFencedShare, *CreateFromSnapshot:
-		return tx.taskForShareCreation(cairn.ShareID(id))
-	case *CreateShares:
-		t.Kind, t.Project, t.Subject = cairn.TaskCreate, c.Shares[0].Create.Create.Share.Project, c.idempotencyTarget()
-		for i := range c.Shares {
-			s := &c.Shares[i].Create.Create.Share
-			t.subtasks = append(t.subtasks, tx.taskForShareCreation(tx.ShareByName(s.Project, s.Format, s.Name).ID))
-		}
-	case *DeleteShare:
-		return tx.newShareTaskSpec(cairn.TaskDelete, c.ID, "")
-	case *DeleteOrphan:
-		return tx.newShareTaskSpec(cairn.TaskDelete, c.Share.ID, "")
-	case *RestoreShare:
-		return tx.newShareTaskSpec(cairn.TaskUndelete, c.ID, "")
-	case *AcceptShare:
-		return tx.newShareTaskSpec(cairn.TaskTransfer, c.ID, "")
-	case *MoveShare:
-		t.Task = *convertMoveToTask(tx.Move(c.Share))
-	case *CutOver:
-		t.Task = *convertMoveToTask(tx.Move(c.Share))
-	case *RetypeShare:
-		if move := tx.Move(c.Share); move.Running() && move.ID == c.Task {
-			return taskSpec{Task: *convertMoveToTask(move)}
-		}
-		return tx.newShareTaskSpec(cairn.TaskRetype, c.Share, "")
-	case *FailoverShares:
-		if len(c.Failovers) == 1 && tx.each[0] == nil {
-			return tx.newShareTaskSpec(cairn.TaskFailover, c.Failovers[0].Share, "")
-		}
-	case *AddReplica:
-		return tx.newShareTaskSpec(cairn.TaskAddReplica, c.Share, id)
-	case *ResyncReplica:
-		return tx.newShareTaskSpec(cairn.TaskResync, tx.Replica(c.Replica).Share, id)
-	case *CreateSnapshot, *ManageSnapshot:
-		return tx.newShareTaskSpec(cairn.TaskSnapshot, tx.Snapshot(cairn.SnapshotID(id)).Share, id)
-	case *DeleteSnapshot, *UnmanageSnapshot:
-		return tx.newShareTaskSpec(cairn.TaskDeleteSnapshot, tx.Snapshot(cairn.SnapshotID(id)).Share, id)
-	case *AllowAccess:
-		return tx.newShareTaskSpec(cairn.TaskAllow, c.Rule.Share, id)
-	case *DenyAccess:
-		return tx.newShareTaskSpec(cairn.TaskDeny, tx.Rule(c.Rule).Share, id)
-	case *SetAccess:
-		return tx.newShareTaskSpec(cairn.TaskSetAccess, c.Share, string(c.Snapshot))
-	case *ResetPassword:
-		return tx.taskForPasswordReset(tx.Rule(c.Rule))
-	case *CreateGroupFrom:
-		return tx.newGroupTaskSpec(cairn.TaskClone, cairn.GroupID(id), tx.taskForShareCreation)
-	case *PromoteGroup:
-		return tx.newGroupTaskSpec(cairn.TaskPromote, c.Group, tx.runningExclusiveTaskSpec)
-	case *RevertGroup:
-		return tx.newGroupTaskSpec(cairn.TaskRevert, cairn.GroupID(id), tx.runningExclusiveTaskSpec)
-	case *CreateGroupSnapshot:
-		t.Kind, t.Project, t.Subject = cairn.TaskGroupSnapshot, tx.Group(c.Snapshot.Group).Project, id
-	}
-	return t
 }

@@ -74,8 +74,7 @@ func (tx *Tx) switchActiveReplica(share *cairn.Share, to *cairn.Replica, keep ca
 // and so has never served clients. A revert that a user requested does not count, because the
 // replica served clients before it.
 func (tx *Tx) isTakeoverPending(share *cairn.Share) bool {
-	task := tx.Task(share.ID)
-	return tx.hasVersion(unservedVersion) && tx.Replica(share.Active).Want.Revert != "" && !(task.Running() && task.Kind == cairn.TaskRevert)
+	return tx.hasVersion(unservedVersion) && tx.Replica(share.Active).Want.Revert != "" && tx.RunningRevert(share.ID) == nil
 }
 
 // resolveMissingSnapshots handles the snapshots that the next active replica lacks. Such a snapshot

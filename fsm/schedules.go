@@ -57,14 +57,13 @@ func (c *SetSchedule) apply(tx *Tx) (string, error) {
 		return c.applyToGroup(tx)
 	}
 	old := tx.Share(c.Share)
-	switch {
-	case old == nil:
+	if old == nil {
 		return "", notFoundError(cairn.KindShare, c.Share)
-	case old.Deleted():
-		return "", wrapf(cairn.ErrPrecondition, "%s: is being deleted", old.Ref())
-	case tx.isRestoringOrImporting(old.ID):
-		return "", tx.busyError(old, tx.Task(old.ID))
-	case !tx.Type(old.Type).Snapshots:
+	}
+	if err := tx.checkCanChangeSettings(old); err != nil {
+		return "", err
+	}
+	if !tx.Type(old.Type).Snapshots {
 		return "", wrapf(cairn.ErrNotSupported, "%s: type %s does not offer snapshots", old.Ref(), old.Type)
 	}
 	// Check only a new schedule; stopping a schedule is always allowed.

@@ -218,7 +218,7 @@ func (v *View) ServerMoveStep(server *cairn.ShareServer) (MoveStep, error) {
 	var blocked error
 	for share := range v.LiveSharesOfServer(server) {
 		switch to := v.ReplicaOn(share, move.Target); {
-		case v.isPromoting(share):
+		case v.RunningPromotion(share.ID) != nil:
 			return MovePromotes, v.busyError(share, v.Task(share.ID))
 		case to == nil || to.ID == share.Active:
 		case to.State != cairn.ReplicaInSync:
@@ -236,11 +236,6 @@ func (v *View) ServerMoveStep(server *cairn.ShareServer) (MoveStep, error) {
 	return MovePromotes, blocked
 }
 
-func (v *View) isPromoting(s *cairn.Share) bool {
-	task := v.Task(s.ID)
-	return task.Running() && task.Kind == cairn.TaskPromote
-}
-
 // serverMoveFault returns why a running move can no longer succeed, or the zero fault. It waits for
 // running promotions, which may still roll back.
 func (v *View) serverMoveFault(server *cairn.ShareServer) (fault cairn.Fault) {
@@ -250,7 +245,7 @@ func (v *View) serverMoveFault(server *cairn.ShareServer) (fault cairn.Fault) {
 	}
 	for share := range v.LiveSharesOfServer(server) {
 		switch to, task := v.ReplicaOn(share, move.Target), v.Task(share.ID); {
-		case v.isPromoting(share):
+		case v.RunningPromotion(share.ID) != nil:
 			return cairn.Fault{}
 		case to == nil:
 			fault = cairn.Fault{Code: cairn.FaultMissing, Message: share.Ref().String() + " has no replica there any more"}

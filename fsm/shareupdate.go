@@ -30,13 +30,11 @@ func (c *UpdateShare) idempotencyTarget() string { return "share/" + string(c.ID
 
 func (c *UpdateShare) apply(tx *Tx) (string, error) {
 	old := tx.Share(c.ID)
-	switch {
-	case old == nil:
+	if old == nil {
 		return "", notFoundError(cairn.KindShare, c.ID)
-	case old.Deleted():
-		return "", wrapf(cairn.ErrPrecondition, "%s: is being deleted", old.Ref())
-	case tx.isRestoringOrImporting(old.ID):
-		return "", tx.busyError(old, tx.Task(old.ID))
+	}
+	if err := tx.checkCanChangeSettings(old); err != nil {
+		return "", err
 	}
 	row := *old
 	if c.Name != nil && *c.Name != old.Name {

@@ -35,7 +35,7 @@ func (v *View) CheckCanQuiesce(s *cairn.Share) error {
 // failUnsupportedSnapshot deletes a new snapshot that the active replica's driver does not support,
 // and reports whether it did.
 func (r *report) failUnsupportedSnapshot(snap *cairn.Snapshot, i *cairn.SnapshotInstance) bool {
-	if !r.hasVersion(unsupportedVersion) || i.Fault.Code != cairn.FaultUnsupport || i.Have == cairn.Present ||
+	if !r.hasVersion(unsupportedVersion) || !OperationOf(cairn.TaskSnapshot).IsPermanent(i.Fault.Code) || i.Have == cairn.Present ||
 		snap.Status != cairn.StatusCreating || r.share.Active != r.replica.ID {
 		return false
 	}

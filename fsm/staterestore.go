@@ -52,7 +52,7 @@ func (c *RestoreState) apply(tx *Tx) (string, error) {
 // abortNodeTasks fails the backups, restores and other tasks that nodes run for the affected shares.
 func (tx *Tx) abortNodeTasks(isAffected func(cairn.ShareID) bool, why cairn.Fault) {
 	for _, task := range slices.Collect(tx.RunningTasks("")) {
-		if isRunByNodeReconciler(task) && isAffected(task.Share) {
+		if isEndedByRunner(task) && isAffected(task.Share) {
 			tx.abortTask(task, cairn.TaskFailed, why)
 		}
 	}
@@ -84,16 +84,8 @@ func (tx *Tx) dropCreatingAndRecycledRows(isAffected func(cairn.ShareID) bool) {
 }
 
 func (tx *Tx) failRunningTask(share *cairn.Share, why cairn.Fault) {
-	switch task := tx.Task(share.ID); {
-	case !task.Running() || share.Status != cairn.StatusAvailable:
-	case task.Kind == cairn.TaskPromote:
-		tx.cancelPromotion(task, cairn.TaskFailed, why)
-	case task.Kind == cairn.TaskExtend || task.Kind == cairn.TaskShrink:
-		tx.endTask(task, cairn.TaskFailed, why)
-		tx.undoResize(share, task)
-	default:
-		tx.endTask(task, cairn.TaskFailed, why)
-		tx.dispatchQueuedRules(share)
+	if task := tx.Task(share.ID); task.Running() && share.Status == cairn.StatusAvailable {
+		tx.abortTask(task, cairn.TaskFailed, why)
 	}
 }
 

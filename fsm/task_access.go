@@ -7,6 +7,107 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
+func allowOperation() *Operation {
+	return &Operation{
+		Kind:      cairn.TaskAllow,
+		Runner:    RunByReplicas,
+		Steps:     []string{applyingRules},
+		Activity:  "granting access",
+		requests:  []Command{&AllowAccess{}},
+		succeeds:  "the active replica enforces the change",
+		noReturn:  "the request",
+		effect:    changesRules,
+		lock:      noLock(),
+		progress:  (*View).allowProgress,
+		waitsFor:  (*View).waitsForRules,
+		permanent: permanentFaults{text: "fails if the server rejects a rule"},
+		abort:     (*Tx).endTask,
+		cancel:    cancellation{text: "no; request the opposite"},
+		failover:  continuesAfterFailover(),
+	}
+}
+
+func denyOperation() *Operation {
+	return &Operation{
+		Kind:      cairn.TaskDeny,
+		Runner:    RunByReplicas,
+		Steps:     []string{applyingRules},
+		Activity:  "revoking access",
+		requests:  []Command{&DenyAccess{}},
+		succeeds:  "the active replica enforces the change",
+		noReturn:  "the request",
+		effect:    changesSettings,
+		lock:      noLock(),
+		isRemoval: true,
+		progress:  (*View).denyProgress,
+		waitsFor:  (*View).waitsForRules,
+		permanent: retriesEveryFault(),
+		abort:     (*Tx).endTask,
+		cancel:    cancellation{text: "no; request the opposite"},
+		failover:  continuesAfterFailover(),
+	}
+}
+
+func setAccessOperation() *Operation {
+	return &Operation{
+		Kind:      cairn.TaskSetAccess,
+		Runner:    RunByReplicas,
+		Steps:     []string{applyingRules},
+		Activity:  "changing access",
+		requests:  []Command{&SetAccess{}},
+		succeeds:  "the active replica enforces the change",
+		noReturn:  "the request",
+		effect:    changesRules,
+		lock:      noLock(),
+		progress:  (*View).setAccessProgress,
+		waitsFor:  (*View).waitsForRules,
+		permanent: permanentFaults{text: "fails if the server rejects a rule"},
+		abort:     (*Tx).endTask,
+		cancel:    cancellation{text: "no; request the opposite"},
+		failover:  continuesAfterFailover(),
+	}
+}
+
+func (v *View) allowProgress(t *cairn.Task, s *cairn.Share) derivedTaskState {
+	rule := v.Rule(cairn.RuleID(t.Subject))
+	if rule == nil || rule.State.Denied() {
+		return failedTaskState(cairn.FaultMissing, "the rule or attachment was removed meanwhile")
+	}
+	if o := deriveRuleTaskState(s, rule); o.state != cairn.TaskSucceeded || !s.IsVolume() {
+		return o
+	}
+	// Also wait for any change of the volume's active replica, during which an existing attachment has
+	// no address.
+	active := v.Replica(s.Active)
+	return v.shareProgress(s).succeedIf(active.Settled() && active.Want.Revert == "" && !active.Want.Sealed)
+}
+
+func (v *View) denyProgress(t *cairn.Task, s *cairn.Share) derivedTaskState {
+	if rule := v.Rule(cairn.RuleID(t.Subject)); rule != nil && !rule.State.Denied() {
+		return derivedTaskState{state: cairn.TaskCancelled}
+	}
+	return v.ruleProgress(t, s)
+}
+
+// ruleProgress is the progress of a task that succeeds when its rule is enforced or gone.
+func (v *View) ruleProgress(t *cairn.Task, s *cairn.Share) derivedTaskState {
+	if rule := v.Rule(cairn.RuleID(t.Subject)); rule != nil {
+		return deriveRuleTaskState(s, rule)
+	}
+	return derivedTaskState{state: cairn.TaskSucceeded}
+}
+
+func (v *View) setAccessProgress(t *cairn.Task, s *cairn.Share) derivedTaskState {
+	return deriveRuleTaskState(s, slices.Collect(v.RulesOf(s.ID, cairn.SnapshotID(t.Subject)))...)
+}
+
+func (v *View) waitsForRules(t *cairn.Task) string {
+	if other := v.Task(t.Share); other.Running() && !IsReplicating(other) { // The change is queued.
+		return fmt.Sprintf("task %s (%s)", other.ID, other.Kind)
+	}
+	return v.waitsForActiveReplica(t)
+}
+
 // AllowAccess adds an access rule to a share, or to its snapshot if Rule.Snapshot is set. If the
 // client already has a rule, that rule gets the new level and keeps its ID and secret, and the
 // command returns its ID. The metadata and annotations are then added to its own.
@@ -278,8 +379,8 @@ func (c *DenyAccess) apply(tx *Tx) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	if tx.isRestoringOrImporting(to.share.ID) {
-		return "", tx.busyError(to.share, tx.Task(to.share.ID))
+	if err := tx.CheckLocks(to.share.ID, cairn.TaskDeny); err != nil {
+		return "", err
 	}
 	tx.denyRule(to, rule)
 	tx.updateAllDesiredStates(to.share.ID, nil)
@@ -300,7 +401,7 @@ func (c *SetAccess) apply(tx *Tx) (string, error) {
 	if to.share.IsVolume() {
 		return "", wrapf(cairn.ErrNotSupported, "%s: is a volume, which hosts attach; access rules are for file shares", to.ref())
 	}
-	if _, err := tx.shareIfTaskCanStart(c.Share, cairn.TaskAllow); err != nil {
+	if _, err := tx.shareIfTaskCanStart(c.Share, cairn.TaskSetAccess); err != nil {
 		return "", err
 	}
 	before := slices.Collect(tx.RulesOf(c.Share, c.Snapshot))
@@ -372,4 +473,16 @@ func deriveRuleTaskState(s *cairn.Share, rules ...*cairn.AccessRule) derivedTask
 		done = done && rule.State == cairn.RuleActive
 	}
 	return runningTaskState(applyingRules, s.Fault).succeedIf(done)
+}
+
+func (c *AllowAccess) task(tx *Tx, id string) taskSpec {
+	return tx.newShareTaskSpec(cairn.TaskAllow, c.Rule.Share, id)
+}
+
+func (c *DenyAccess) task(tx *Tx, id string) taskSpec {
+	return tx.newShareTaskSpec(cairn.TaskDeny, tx.Rule(c.Rule).Share, id)
+}
+
+func (c *SetAccess) task(tx *Tx, _ string) taskSpec {
+	return tx.newShareTaskSpec(cairn.TaskSetAccess, c.Share, string(c.Snapshot))
 }

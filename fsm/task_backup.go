@@ -6,6 +6,34 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
+func backupOperation() *Operation {
+	return &Operation{
+		Kind:              cairn.TaskBackup,
+		Runner:            RunByShare,
+		Steps:             []string{"starting", RestoreCopying},
+		Activity:          "backing up",
+		CanBeNamedByShare: true,
+		requests:          []Command{&StartBackup{}},
+		succeeds:          "all data is copied",
+		noReturn:          "none",
+		effect:            readsData,
+		lock:              &lock{allows: changesRules | deletesShare | readsData | changesInPlace | relocates | harmless},
+		progress:          storedProgress,
+		waitsFor:          (*View).waitsForRepository,
+		permanent:         permanentFaults{text: "fails"},
+		abort:             (*Tx).endTask,
+		cancel:            cancellation{"yes", (*Tx).cancelByAborting},
+		failover:          failoverReaction{text: "starts again on the new active replica"},
+	}
+}
+
+func (v *View) waitsForRepository(t *cairn.Task) string {
+	if t.Step == RestoreCopying {
+		return v.waitsForServingReplicas(t) + ", repository " + t.Repository
+	}
+	return v.waitsForServingReplicas(t)
+}
+
 // MaxAttempts is the number of times that a backup or restore is tried before its task fails.
 const MaxAttempts = 5
 

@@ -6,6 +6,37 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
+// cloneOperation needs no lock, because that of a creation covers the new share.
+func cloneOperation() *Operation {
+	return &Operation{
+		Kind:      cairn.TaskClone,
+		Runner:    RunByReplicas,
+		Steps:     []string{"creating_from_snapshot"},
+		Activity:  "creating",
+		Outcome:   "available",
+		requests:  []Command{&CreateFromSnapshot{}, &CreateShare{}, &CreateFencedShare{}, &CreateGroupFrom{}},
+		succeeds:  "the share is available",
+		noReturn:  "none",
+		effect:    ignoresLocks,
+		lock:      noLock(),
+		progress:  (*View).creationProgress,
+		describe:  (*View).describeCreation,
+		waitsFor:  (*View).waitsForCloneOrSource,
+		permanent: permanentFaults{faultsThatNeedUser(), "is blocked"},
+		abort:     (*Tx).endTask,
+		cancel:    cancellation{text: "no; delete the share"},
+		failover:  failoverReaction{text: "waits for the node; a failover of its source deletes a direct copy"},
+	}
+}
+
+func (v *View) waitsForCloneOrSource(t *cairn.Task) string {
+	active := v.Replica(v.Share(t.Share).Active)
+	if active.Have.Presence != cairn.Present {
+		return v.nameNodesOf(active, v.Replica(active.Want.SourceReplica))
+	}
+	return v.waitsForServingReplicas(t)
+}
+
 // CreateFromSnapshot creates a share from a snapshot. If From is empty, the share is cloned in a
 // pool that has the snapshot. Otherwise the replica From sends the snapshot to another pool. Until
 // the share is available, the snapshot cannot be deleted or unmanaged, and From can be removed only
@@ -183,4 +214,12 @@ func (tx *Tx) findCopyAwaitingSnapshot(origin *cairn.Share) *cairn.Share {
 // the share "clone" is being copied from it.
 func (v *View) copyInProgressError(origin, clone *cairn.Share) error {
 	return wrapf(cairn.ErrInUse, "%s: %s is being copied from it; try again when that is available", origin.Ref(), clone.Ref())
+}
+
+func (*CreateFromSnapshot) task(tx *Tx, id string) taskSpec {
+	return tx.taskForShareCreation(cairn.ShareID(id))
+}
+
+func (*CreateGroupFrom) task(tx *Tx, id string) taskSpec {
+	return tx.newGroupTaskSpec(cairn.TaskClone, cairn.GroupID(id), tx.taskForShareCreation)
 }

@@ -9,6 +9,37 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
+func createOperation() *Operation {
+	return &Operation{
+		Kind:      cairn.TaskCreate,
+		Runner:    RunByReplicas,
+		Steps:     []string{"creating"},
+		Activity:  "creating",
+		Outcome:   "available",
+		requests:  []Command{&CreateShare{}, &CreateFencedShare{}, &CreateShares{}},
+		succeeds:  "the share is available",
+		noReturn:  "none",
+		effect:    ignoresLocks,
+		lock:      &lock{allows: changesRules | deletesShare | replacesData | changesSettings, check: (*View).checkNotCreating},
+		progress:  (*View).creationProgress,
+		describe:  (*View).describeCreation,
+		waitsFor:  (*View).waitsForServingReplicas,
+		permanent: permanentFaults{faultsThatNeedUser(), "is blocked"},
+		abort:     (*Tx).endTask,
+		cancel:    cancellation{text: "no; delete the share"},
+		failover:  failoverReaction{text: "waits for the node"},
+	}
+}
+
+func (v *View) creationProgress(_ *cairn.Task, s *cairn.Share) derivedTaskState {
+	return v.shareProgress(s).succeedIf(s.Status == cairn.StatusAvailable)
+}
+
+func (v *View) describeCreation(t *cairn.Task) {
+	s := v.Share(t.Share)
+	t.Blocked = s.Status == cairn.StatusCreating && OperationOf(t.Kind).IsPermanent(s.Fault.Code)
+}
+
 // Placement specifies the ID and pool of a new replica.
 type Placement struct {
 	ID   cairn.ReplicaID
@@ -192,7 +223,7 @@ func (c *CreateShare) checkMatchesExisting(tx *Tx, old *cairn.Share) error {
 	switch s := &c.Share; {
 	case old.Deleted():
 		return wrapf(cairn.ErrExists, "%s: is being deleted; its name is free afterwards", old.Ref())
-	case tx.isRestoringOrImporting(old.ID):
+	case tx.checkEffect(old, changesSettings) != nil:
 		return wrapf(cairn.ErrExists, "%s: is %s", old.Ref(), cairn.DisplayStatus(old, tx.Task(old.ID)))
 	case old.Type != s.Type:
 		return mismatchError("type", old.Type, s.Type)
@@ -411,9 +442,26 @@ func (tx *Tx) taskForShareCreation(id cairn.ShareID) taskSpec {
 	return tx.newShareTaskSpec(cairn.TaskCreate, id, "")
 }
 
-func (*View) checkNotCreating(s *cairn.Share, _ cairn.TaskKind) error {
+func (*View) checkNotCreating(s *cairn.Share) error {
 	if s.Status == cairn.StatusCreating {
 		return wrapf(cairn.ErrPrecondition, "%s: is %s, not available", s.Ref(), s.Status)
 	}
 	return nil
+}
+
+func (*CreateShare) task(tx *Tx, id string) taskSpec {
+	return tx.taskForShareCreation(cairn.ShareID(id))
+}
+
+func (*CreateFencedShare) task(tx *Tx, id string) taskSpec {
+	return tx.taskForShareCreation(cairn.ShareID(id))
+}
+
+func (c *CreateShares) task(tx *Tx, _ string) (t taskSpec) {
+	t.Kind, t.Project, t.Subject = cairn.TaskCreate, c.Shares[0].Create.Create.Share.Project, c.idempotencyTarget()
+	for i := range c.Shares {
+		s := &c.Shares[i].Create.Create.Share
+		t.subtasks = append(t.subtasks, tx.taskForShareCreation(tx.ShareByName(s.Project, s.Format, s.Name).ID))
+	}
+	return t
 }

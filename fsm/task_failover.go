@@ -6,6 +6,27 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
+func failoverOperation() *Operation {
+	return &Operation{
+		Kind:      cairn.TaskFailover,
+		Runner:    RunByReplicas,
+		Steps:     []string{"available"},
+		Activity:  "failing over",
+		Outcome:   "available",
+		requests:  []Command{&FailoverShares{}},
+		succeeds:  "the new active replica is served",
+		noReturn:  "the request",
+		effect:    ignoresLocks,
+		lock:      &lock{allows: changesRules | deletesShare | harmless, check: (*View).checkNoPendingTakeover},
+		progress:  (*View).progressUntilServed,
+		waitsFor:  (*View).waitsForServingReplicas,
+		permanent: retriesEveryFault(),
+		abort:     (*Tx).endTask,
+		cancel:    cancellation{text: "no"},
+		failover:  continuesAfterFailover(),
+	}
+}
+
 // FailoverShares promotes standbys of shares whose active replica is on a down node. Each failover
 // succeeds or fails separately, as Result.Each reports. The leader queries the candidates first and
 // puts their responses into the command.
@@ -99,7 +120,7 @@ func (f *Failover) promoteTarget(tx *Tx, share *cairn.Share, to *cairn.Replica) 
 		return err
 	}
 	tx.interruptReplicationWait(to, f.Snapshot)
-	tx.endTasksForFailover(share, to)
+	tx.notifyTasksOfTakeover(to)
 	tx.switchActiveReplica(tx.Share(f.Share), tx.Replica(f.Replica), cairn.Divergence{Snapshot: f.Keep, Base: f.Snapshot})
 	tx.preserveNewerFormerMirrors(to)
 	tx.detachAllHosts(tx.Share(f.Share))
@@ -109,14 +130,6 @@ func (f *Failover) promoteTarget(tx *Tx, share *cairn.Share, to *cairn.Replica) 
 		tx.updateDesiredState(tx.Replica(f.Replica), func(w *cairn.ReplicaWant) { w.Back = f.Back })
 	}
 	return nil
-}
-
-// endTasksForFailover fails a promotion, and a revert that has changed nothing yet.
-func (tx *Tx) endTasksForFailover(share *cairn.Share, to *cairn.Replica) {
-	if task := tx.Task(share.ID); task.Running() && task.Kind == cairn.TaskPromote {
-		tx.cancelPromotion(task, cairn.TaskFailed, cairn.Fault{Code: cairn.FaultNodeDown, At: tx.meta.At, Message: "node " + tx.Node(to.Node).Name + " took over meanwhile"})
-	}
-	tx.abortRevert(share.ID, cairn.TaskFailed, cairn.Fault{Code: cairn.FaultNodeDown, Message: "node " + tx.Node(to.Node).Name + " took over meanwhile"})
 }
 
 // checkFailoverSnapshotIDs validates the snapshots that a failover names. The sync point to start
@@ -184,11 +197,18 @@ func (f *Failover) checkFencingAndPolicy(tx *Tx, share *cairn.Share, from, to *c
 }
 
 // checkNoPendingTakeover returns an error while a new active replica still has to revert to its
-// sync point. The check would also match a running revert or promotion, but lockTable checks their
+// sync point. The check would also match a running revert or promotion, but checkEffect checks their
 // locks first.
-func (v *View) checkNoPendingTakeover(s *cairn.Share, _ cairn.TaskKind) error {
+func (v *View) checkNoPendingTakeover(s *cairn.Share) error {
 	if v.Replica(s.Active).Want.Revert != "" {
 		return wrapf(cairn.ErrBusy, "%s: replica %s is still taking over", s.Ref(), s.Active)
 	}
 	return nil
+}
+
+func (c *FailoverShares) task(tx *Tx, _ string) taskSpec {
+	if len(c.Failovers) != 1 || tx.each[0] != nil {
+		return taskSpec{}
+	}
+	return tx.newShareTaskSpec(cairn.TaskFailover, c.Failovers[0].Share, "")
 }

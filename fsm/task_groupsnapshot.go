@@ -7,6 +7,42 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
+// groupSnapshotOperation leaves a failover to failPendingGroupSnapshot, because a scheduled group
+// snapshot has no task record.
+func groupSnapshotOperation() *Operation {
+	return &Operation{
+		Kind:       cairn.TaskGroupSnapshot,
+		Runner:     RunByReplicas,
+		Steps:      []string{string(cairn.GroupSnapshotCreating), string(cairn.GroupSnapshotCutting), string(cairn.GroupSnapshotCut)},
+		Activity:   "creating",
+		Outcome:    "available",
+		Advice:     "no snapshot was kept, so you can repeat the command",
+		requests:   []Command{&CreateGroupSnapshot{}},
+		succeeds:   "the snapshots of all members are available",
+		noReturn:   "none",
+		effect:     changesInPlace,
+		lock:       &lock{allows: changesRules | deletesShare | readsData | harmless, check: (*View).checkNoPendingGroupSnapshot},
+		hasNoShare: true,
+		progress:   (*View).deriveGroupSnapshotTaskState,
+		waitsFor:   (*View).waitsForMemberSnapshots,
+		permanent:  permanentFaults{text: "fails"},
+		abort:      (*Tx).endTask,
+		cancel:     cancellation{text: "no; delete the snapshot"},
+		failover:   failoverReaction{text: "fails"},
+	}
+}
+
+func (v *View) waitsForMemberSnapshots(t *cairn.Task) string {
+	if groupSnap := v.GroupSnapshot(cairn.GroupSnapshotID(t.Subject)); groupSnap != nil {
+		for _, id := range groupSnap.Snapshots {
+			if snap := v.Snapshot(id); snap != nil && snap.Status == cairn.StatusCreating {
+				return v.waitsForSnapshotInstances(&cairn.Task{Share: snap.Share, Subject: string(id)})
+			}
+		}
+	}
+	return ""
+}
+
 // A group snapshot is taken in steps. Its coordinator is the node of the first member's active
 // replica. The coordinator reads the current state from the rows and proposes the next command:
 //
@@ -398,14 +434,15 @@ func (v *View) IsInGroupSnapshot(id cairn.SnapshotID) bool {
 	return snap != nil && snap.GroupSnapshot != ""
 }
 
-func (v *View) checkNoPendingGroupSnapshot(s *cairn.Share, _ cairn.TaskKind) error {
+func (v *View) checkNoPendingGroupSnapshot(s *cairn.Share) error {
 	if groupSnap := v.pendingGroupSnapshotOf(s.ID); groupSnap != nil {
 		return wrapf(cairn.ErrBusy, "%s: snapshot %s of group %s is being created", s.Ref(), groupSnap.Name, v.Group(groupSnap.Group).Name)
 	}
 	return nil
 }
 
-func (v *View) deriveGroupSnapshotTaskState(groupSnap *cairn.GroupSnapshot) derivedTaskState {
+func (v *View) deriveGroupSnapshotTaskState(t *cairn.Task, _ *cairn.Share) derivedTaskState {
+	groupSnap := v.GroupSnapshot(cairn.GroupSnapshotID(t.Subject))
 	switch {
 	case groupSnap == nil:
 		return failedTaskState(cairn.FaultMissing, "was deleted before it was complete")
@@ -413,4 +450,23 @@ func (v *View) deriveGroupSnapshotTaskState(groupSnap *cairn.GroupSnapshot) deri
 		return derivedTaskState{state: cairn.TaskFailed, fault: groupSnap.Fault}
 	}
 	return runningTaskState(groupSnap.State, cairn.Fault{}).succeedIf(groupSnap.State == cairn.GroupSnapshotAvailable)
+}
+
+func (c *CreateGroupSnapshot) task(tx *Tx, id string) (t taskSpec) {
+	t.Kind, t.Project, t.Subject = cairn.TaskGroupSnapshot, tx.Group(c.Snapshot.Group).Project, id
+	return t
+}
+
+func (c *DeleteGroupSnapshot) taskBeforeRemoval(tx *Tx) (t taskSpec) {
+	groupSnap := tx.GroupSnapshot(c.ID)
+	if groupSnap == nil {
+		return t
+	}
+	t.Kind, t.Project, t.Subject = cairn.TaskDeleteSnapshot, groupSnap.Project, string(groupSnap.ID)
+	for _, id := range groupSnap.Snapshots {
+		if snap := tx.Snapshot(id); snap != nil && snap.GroupSnapshot == groupSnap.ID {
+			t.subtasks = append(t.subtasks, tx.newShareTaskSpec(cairn.TaskDeleteSnapshot, snap.Share, string(id)))
+		}
+	}
+	return t
 }

@@ -2,6 +2,26 @@ package fsm
 
 import "github.com/cairn-storage/cairn"
 
+func importOperation() *Operation {
+	return &Operation{
+		Kind:        cairn.TaskImport,
+		Runner:      RunByShare,
+		Steps:       []string{cairn.StepCreating, cairn.StepOpening, cairn.StepAttaching, cairn.StepTransferring, cairn.StepFinishing, cairn.StepReplicating},
+		Activity:    "importing",
+		requests:    []Command{&StartImport{}, &StartReimage{}},
+		succeeds:    "all data is copied",
+		noReturn:    "the first write to an existing volume",
+		effect:      replacesData,
+		lock:        &lock{allows: deletesShare | verifiesData},
+		isExclusive: true,
+		waitsFor:    (*View).waitsForClientOrNode,
+		permanent:   permanentFaults{faultsThatNeedUser(), "fails"},
+		abort:       (*Tx).abortImport,
+		cancel:      cancellation{"yes; a new volume is deleted", (*Tx).cancelByAborting},
+		failover:    failoverReaction{text: "fails", nodeDown: (*Tx).failTaskWithLease, takeover: (*Tx).failUnreplicatedImport},
+	}
+}
+
 // StartImport creates an empty volume with one replica, and the task through which a client writes
 // its data. The stored status stays "creating" until AdvanceImport completes the task.
 type StartImport struct {
@@ -41,10 +61,7 @@ func (c *AdvanceImport) idempotencyTarget() string { return "task/" + string(c.T
 
 // RunningImport returns the running import task of a volume, or nil.
 func (v *View) RunningImport(id cairn.ShareID) *cairn.Task {
-	if task := v.Task(id); task.Running() && task.Kind == cairn.TaskImport {
-		return task
-	}
-	return nil
+	return v.runningExclusiveTask(id, cairn.TaskImport)
 }
 
 // isCreatedByImport reports whether a volume becomes available only when its import has succeeded.
@@ -131,4 +148,20 @@ func (c *AdvanceImport) apply(tx *Tx) (string, error) {
 		return "", wrapf(cairn.ErrPrecondition, "task %s (import): its node cannot end the step %s now", task.ID, task.Step)
 	}
 	return string(c.Task), nil
+}
+
+// abortImport deletes the volume that the import has created.
+func (tx *Tx) abortImport(task *cairn.Task, state cairn.TaskState, fault cairn.Fault) {
+	tx.abortTaskWithLease(task, state, fault)
+	// startDeletion fails only if the deletion has already started.
+	if share := tx.Share(task.Share); !IsOverwrite(task) && tx.startDeletion(share) == nil {
+		tx.emitEvent("share.deleting", share.Project, share.Ref(), share.Name)
+	}
+	tx.resumeQueuedRules(task.Share)
+}
+
+func (tx *Tx) failUnreplicatedImport(task *cairn.Task, to *cairn.Replica) {
+	if IsReplicating(task) {
+		tx.failTaskWithLease(task, cairn.Fault{Code: cairn.FaultNodeDown, Message: "node " + tx.Node(to.Node).Name + " took over before it had the image"})
+	}
 }

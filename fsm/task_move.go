@@ -2,12 +2,36 @@ package fsm
 
 import (
 	"cmp"
+	"fmt"
 	"iter"
 	"slices"
 	"time"
 
 	"github.com/cairn-storage/cairn"
 )
+
+// moveOperation is stored in the moves table. AdvanceMove starts its steps, and reports end them.
+func moveOperation() *Operation {
+	return &Operation{
+		Kind:      cairn.TaskMove,
+		Runner:    RunByReplicas,
+		Steps:     []string{string(MoveCopies), string(MoveHeld), string(MovePromotes), string(MoveRemoves)},
+		Activity:  "moving",
+		requests:  []Command{&MoveShare{}, &CutOver{}},
+		succeeds:  "the old replica is removed",
+		noReturn:  "the new replica takes over",
+		effect:    relocates,
+		lock:      &lock{allows: changesRules | deletesShare | readsData | changesInPlace | harmless, check: (*View).checkNotMoving},
+		progress:  storedProgress,
+		describe:  (*View).describeMove,
+		receiver:  targetReplica,
+		waitsFor:  (*View).waitsForMove,
+		permanent: retriesEveryFault(),
+		abort:     (*Tx).abortMove,
+		cancel:    cancellation{"yes", (*Tx).stopMove},
+		failover:  continuesAfterFailover(),
+	}
+}
 
 // MoveShare starts to move one replica of a share to another pool. If Held is set, the move pauses
 // once the new replica is in sync, until a CutOver command. Lost means that the old replica is a
@@ -367,7 +391,7 @@ func (v *View) countsAgainstQuota(r *cairn.Replica) bool {
 	return move == nil || move.To != r.ID || move.State == cairn.TaskSucceeded
 }
 
-func (v *View) checkNotMoving(s *cairn.Share, _ cairn.TaskKind) error {
+func (v *View) checkNotMoving(s *cairn.Share) error {
 	if move := v.Move(s.ID); move.Running() {
 		return cairn.CauseMoving.Wrap(wrapf(cairn.ErrBusy, "%s: is moving to pool %s; wait for the move, or cancel it", s.Ref(), v.poolLabelByID(move.Target)),
 			s.Ref(), s.Project)
@@ -382,4 +406,60 @@ func convertMoveToTask(m *cairn.Move) *cairn.Task {
 		task.Kind = cairn.TaskRetype
 	}
 	return task
+}
+
+func (c *MoveShare) task(tx *Tx, _ string) taskSpec {
+	return taskSpec{Task: *convertMoveToTask(tx.Move(c.Share))}
+}
+
+func (c *CutOver) task(tx *Tx, _ string) taskSpec {
+	return taskSpec{Task: *convertMoveToTask(tx.Move(c.Share))}
+}
+
+func targetReplica(t *cairn.Task) cairn.ReplicaID { return t.Replica }
+
+// moveOfTask returns the running move that the task presents, or nil.
+func (v *View) moveOfTask(t *cairn.Task) *cairn.Move {
+	if move := v.Move(t.Share); move.Running() && move.ID == t.ID {
+		return move
+	}
+	return nil
+}
+
+func (v *View) describeMove(t *cairn.Task) {
+	move := v.moveOfTask(t)
+	if move == nil {
+		return
+	}
+	t.Step = string(v.StepOf(move))
+	t.Blocked = t.Step == string(MoveHeld)
+	if promotion := v.Task(t.Share); v.MoveCooldownEnd(move) != 0 && promotion.State == cairn.TaskFailed {
+		t.Fault, t.Blocked = promotion.Fault, true
+	}
+}
+
+func (v *View) waitsForMove(t *cairn.Task) string {
+	switch step, other := MoveStep(t.Step), v.Task(t.Share); {
+	case v.moveOfTask(t) == nil, step == MoveCopies:
+	case step == MoveHeld:
+		return "a request to cut over"
+	case other.Running():
+		return fmt.Sprintf("task %s (%s)", other.ID, other.Kind)
+	case step == MoveRemoves:
+		return v.nameNodesOf(v.Replica(v.Move(t.Share).From))
+	}
+	return v.waitsForReceiver(t)
+}
+
+func (tx *Tx) stopMove(task *cairn.Task, _ *StopTask) error {
+	share := tx.Share(task.Share)
+	if err := tx.cancelMove(share, tx.Move(task.Share)); err != nil {
+		return err
+	}
+	tx.emitTaskCancelled(share, task.Kind)
+	return nil
+}
+
+func (tx *Tx) abortMove(task *cairn.Task, state cairn.TaskState, fault cairn.Fault) {
+	tx.endMove(tx.Share(task.Share), state, fault)
 }

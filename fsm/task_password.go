@@ -6,6 +6,27 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
+func passwordOperation() *Operation {
+	return &Operation{
+		Kind:      cairn.TaskPassword,
+		Runner:    RunByReplicas,
+		Steps:     []string{applyingRules},
+		Activity:  "changing a password",
+		requests:  []Command{&ResetPassword{}},
+		succeeds:  "the active replica enforces the change",
+		noReturn:  "the request",
+		effect:    ignoresLocks,
+		lock:      noLock(),
+		isRemoval: true,
+		progress:  (*View).ruleProgress,
+		waitsFor:  (*View).waitsForRules,
+		permanent: permanentFaults{text: "fails if the server rejects a rule"},
+		abort:     (*Tx).endTask,
+		cancel:    cancellation{text: "no"},
+		failover:  continuesAfterFailover(),
+	}
+}
+
 // ResetPassword replaces the password of a user rule. For protocols with logins, it replaces the
 // password in all of that user's rules in the project.
 type ResetPassword struct {
@@ -49,9 +70,9 @@ func (c *ResetPassword) apply(tx *Tx) (string, error) {
 	return string(c.Rule), nil
 }
 
-// taskForPasswordReset describes the task of a password reset, with a subtask for each rule that
-// gets the new password.
-func (tx *Tx) taskForPasswordReset(rule *cairn.AccessRule) (t taskSpec) {
+// task has a subtask for each rule that gets the new password.
+func (c *ResetPassword) task(tx *Tx, _ string) (t taskSpec) {
+	rule := tx.Rule(c.Rule)
 	t.Kind, t.Project, t.Subject = cairn.TaskPassword, tx.Share(rule.Share).Project, string(rule.ID)
 	rules := []*cairn.AccessRule{rule}
 	if hasLogin(rule) {

@@ -8,6 +8,27 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
+func promoteOperation() *Operation {
+	return &Operation{
+		Kind:        cairn.TaskPromote,
+		Runner:      RunByReplicas,
+		Steps:       []string{"replication_change"},
+		Activity:    "promoting",
+		Outcome:     "available",
+		requests:    []Command{&PromoteShare{}, &PromoteGroup{}},
+		succeeds:    "the new active replica is served",
+		noReturn:    "its first export",
+		effect:      changesInPlace,
+		lock:        &lock{allows: changesRules | readsData | harmless},
+		isExclusive: true,
+		waitsFor:    (*View).waitsForPromotion,
+		permanent:   permanentFaults{[]cairn.FaultCode{cairn.FaultNoSpace, cairn.FaultUnsupport}, "is rolled back, like one that is overdue"},
+		abort:       (*Tx).cancelPromotion,
+		cancel:      cancellation{"yes", (*Tx).stopPromotion},
+		failover:    failoverReaction{text: "fails", nodeDown: (*Tx).rollBackFromDownTarget, takeover: (*Tx).failOvertakenPromotion},
+	}
+}
+
 // PromoteShare makes a standby the active replica without data loss. The active replica is sealed
 // (unexported, so that all writes stop), the standby fetches its last sync point, and then the
 // roles change.
@@ -75,16 +96,16 @@ func (c *PromoteShare) start(tx *Tx) error {
 // isPromotionTarget reports whether the replica is the target of a running promotion, before or
 // after the role change.
 func (tx *Tx) isPromotionTarget(r *cairn.Replica) bool {
-	task := tx.Task(r.Share)
-	return task.Running() && task.Kind == cairn.TaskPromote && task.Replica == r.ID
+	task := tx.RunningPromotion(r.Share)
+	return task != nil && task.Replica == r.ID
 }
 
 // advancePromotion takes the next step of a planned promotion if the state allows it. First the
 // active replica stops writes and takes its last sync point. Then the standby receives that sync
 // point. Finally the standby becomes active and serves clients.
 func (tx *Tx) advancePromotion(id cairn.ShareID) {
-	share, task := tx.Share(id), tx.Task(id)
-	if share == nil || !task.Running() || task.Kind != cairn.TaskPromote {
+	share, task := tx.Share(id), tx.RunningPromotion(id)
+	if share == nil || task == nil {
 		return
 	}
 	if tx.abortPromotion(task) {
@@ -151,9 +172,7 @@ func (tx *Tx) finishPromotion(share *cairn.Share, task *cairn.Task, to *cairn.Re
 		state, event, detail = cairn.TaskFailed, "share.promotion_failed", task.Rollback.Message
 	}
 	tx.endTask(task, state, task.Rollback)
-	if tx.dispatchQueuedRules(share) {
-		tx.updateAllDesiredStates(share.ID, nil)
-	}
+	tx.resumeQueuedRules(share.ID)
 	tx.emitEvent(event, share.Project, share.Ref(), share.Name, detail)
 }
 
@@ -182,7 +201,7 @@ func (tx *Tx) cancelPromotion(task *cairn.Task, state cairn.TaskState, fault cai
 	for _, other := range linked[1:] {
 		tx.endPromotionAndAllowWrites(other, state, fault)
 		if share := tx.Share(other.Share); state == cairn.TaskCancelled {
-			tx.emitEvent("task.cancelled", share.Project, share.Ref(), other.Kind, share.Name)
+			tx.emitTaskCancelled(share, other.Kind)
 		}
 	}
 }
@@ -251,7 +270,7 @@ func (tx *Tx) abortPromotion(task *cairn.Task) bool {
 	active := tx.Share(task.Share).Active
 	for _, r := range []*cairn.Replica{tx.Replica(task.Replica), tx.Replica(active)} {
 		fault := r.Have.Fault
-		if r.Have.Generation != r.Generation || fault.Code != cairn.FaultNoSpace && fault.Code != cairn.FaultUnsupport {
+		if r.Have.Generation != r.Generation || !OperationOf(task.Kind).IsPermanent(fault.Code) {
 			continue
 		}
 		fault.Message = "node " + tx.Node(r.Node).Name + ": " + fault.Message
@@ -321,4 +340,41 @@ func (tx *Tx) stopPromotionAfterSwitch(task *cairn.Task, overdue time.Duration) 
 		return nil
 	}
 	return wrapf(cairn.ErrPrecondition, "%s: replica %s is already active, so the promotion cannot be cancelled", tx.Share(task.Share).Ref(), task.Replica)
+}
+
+func (c *PromoteGroup) task(tx *Tx, _ string) taskSpec {
+	return tx.newGroupTaskSpec(cairn.TaskPromote, c.Group, tx.runningExclusiveTaskSpec)
+}
+
+// RunningPromotion returns the task of the share's planned promotion, or nil.
+func (v *View) RunningPromotion(id cairn.ShareID) *cairn.Task {
+	return v.runningExclusiveTask(id, cairn.TaskPromote)
+}
+
+func (v *View) waitsForPromotion(t *cairn.Task) string {
+	if active := v.Replica(v.Share(t.Share).Active); !active.Settled() {
+		return v.nameNodesOf(active)
+	}
+	return v.nameNodesOf(v.Replica(t.Replica))
+}
+
+func (tx *Tx) stopPromotion(task *cairn.Task, c *StopTask) error {
+	switch overdue := time.Duration(c.Overdue); {
+	case tx.Share(task.Share).Active == task.Replica:
+		return tx.stopPromotionAfterSwitch(task, overdue)
+	case overdue > 0:
+		tx.cancelPromotion(task, cairn.TaskFailed, tx.promotionTimeoutFault(task, overdue))
+		return nil
+	}
+	return tx.cancelByAborting(task, c)
+}
+
+func (tx *Tx) rollBackFromDownTarget(task *cairn.Task, why cairn.Fault) {
+	if tx.Share(task.Share).Active == task.Replica {
+		tx.rollBackPromotion(task, why)
+	}
+}
+
+func (tx *Tx) failOvertakenPromotion(task *cairn.Task, to *cairn.Replica) {
+	tx.cancelPromotion(task, cairn.TaskFailed, cairn.Fault{Code: cairn.FaultNodeDown, At: tx.meta.At, Message: "node " + tx.Node(to.Node).Name + " took over meanwhile"})
 }

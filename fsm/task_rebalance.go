@@ -9,6 +9,35 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
+func rebalanceOperation() *Operation {
+	return &Operation{
+		Kind:       cairn.TaskRebalance,
+		Runner:     RunByLeader,
+		Steps:      []string{"done"},
+		Activity:   "rebalancing",
+		requests:   []Command{&StartRebalance{}},
+		succeeds:   "its moves or promotions have ended",
+		noReturn:   "none",
+		effect:     ignoresLocks,
+		lock:       noLock(),
+		hasNoShare: true,
+		progress:   storedProgress,
+		describe:   (*View).fillRebalanceProgress,
+		waitsFor:   (*View).waitsForRebalancePart,
+		permanent:  permanentFaults{text: "fails with a part"},
+		abort:      (*Tx).endTask,
+		cancel:     cancellation{"yes; a part that has started continues", (*Tx).cancelByAborting},
+		failover:   continuesAfterFailover(),
+	}
+}
+
+func (v *View) waitsForRebalancePart(*cairn.Task) string {
+	if r := v.Rebalance(); r != nil && len(r.Parts) > 0 {
+		return "task " + string(r.Parts[0])
+	}
+	return "a slot for its next part"
+}
+
 // A rebalance is a task that starts moves or promotions, called shifts, as its subtasks. The task
 // records how many shifts it may start and which ones are running, but not the plan. A plan of
 // promotions can have 25,000 entries, and every leader can recompute the remainder from the rows.

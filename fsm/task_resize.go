@@ -1,10 +1,55 @@
 package fsm
 
 import (
+	"cmp"
 	"slices"
 
 	"github.com/cairn-storage/cairn"
 )
+
+func extendOperation() *Operation {
+	return &Operation{
+		Kind:        cairn.TaskExtend,
+		Runner:      RunByReplicas,
+		Steps:       []string{"extending"},
+		Activity:    "extending",
+		Outcome:     "available",
+		requests:    []Command{&SetSize{}},
+		succeeds:    "every reachable replica has the size",
+		noReturn:    "the primary of a synchronous volume has the size",
+		effect:      changesInPlace,
+		lock:        &lock{allows: changesRules | readsData | harmless},
+		isExclusive: true,
+		advance:     (*report).advanceResize,
+		waitsFor:    (*View).waitsForResize,
+		permanent:   retriesEveryFault(),
+		abort:       (*Tx).abortResize,
+		cancel:      cancellation{"yes", (*Tx).cancelResize},
+		failover:    continuesAfterFailover(),
+	}
+}
+
+func shrinkOperation() *Operation {
+	return &Operation{
+		Kind:        cairn.TaskShrink,
+		Runner:      RunByReplicas,
+		Steps:       []string{"shrinking"},
+		Activity:    "shrinking",
+		Outcome:     "available",
+		requests:    []Command{&SetSize{}},
+		succeeds:    "every reachable replica has the size",
+		noReturn:    "none",
+		effect:      changesInPlace,
+		lock:        &lock{allows: changesRules | readsData | harmless},
+		isExclusive: true,
+		advance:     (*report).advanceResize,
+		waitsFor:    (*View).waitsForResize,
+		permanent:   permanentFaults{[]cairn.FaultCode{cairn.FaultDataLoss}, "fails"},
+		abort:       (*Tx).abortResize,
+		cancel:      cancellation{"yes", (*Tx).cancelResize},
+		failover:    continuesAfterFailover(),
+	}
+}
 
 // SetSize extends or shrinks a share. Kind states the direction, so a request based on an outdated
 // size never resizes the other way. An extension reserves quota and capacity immediately; a shrink
@@ -135,17 +180,6 @@ func (tx *Tx) releaseReservedBytes(s *cairn.Share, growth int64) {
 	}
 }
 
-// resizeWaitsFor reports whether a resize waits for the replica. It always waits for the active
-// one, and for a standby that is present on a node that is up. A standby that returns later gets
-// the desired size then, and so does a mirror when it catches up.
-func (tx *Tx) resizeWaitsFor(s *cairn.Share, r *cairn.Replica) bool {
-	if tx.MirrorSet(s.ID) != nil {
-		return r.State != cairn.ReplicaOutOfSync
-	}
-	return r.ID == s.Active ||
-		r.Have.Presence == cairn.Present && r.Want.Presence == cairn.Present && tx.Node(r.Node).State == cairn.NodeUp
-}
-
 // isResizeComplete reports whether the share is served and all replicas that the resize waits for
 // have the desired size.
 func (tx *Tx) isResizeComplete(s *cairn.Share) bool {
@@ -163,8 +197,8 @@ func (tx *Tx) isResizeComplete(s *cairn.Share) bool {
 // finishResizeIfComplete finishes a resize that was waiting only for a replica that is now removed
 // or down.
 func (tx *Tx) finishResizeIfComplete(id cairn.ShareID) {
-	task := tx.Task(id)
-	if !task.Running() || task.Kind != cairn.TaskExtend && task.Kind != cairn.TaskShrink {
+	task := tx.runningResize(id)
+	if task == nil {
 		return
 	}
 	row := *tx.Share(id)
@@ -173,9 +207,7 @@ func (tx *Tx) finishResizeIfComplete(id cairn.ShareID) {
 	}
 	tx.finishResize(&row, task)
 	putRow(tx, tx.shares, &row)
-	if tx.dispatchQueuedRules(&row) {
-		tx.updateAllDesiredStates(id, nil)
-	}
+	tx.resumeQueuedRules(id)
 }
 
 // finishResize sets the share's new size and ends the task. A shrink releases quota and capacity
@@ -189,9 +221,11 @@ func (tx *Tx) finishResize(share *cairn.Share, task *cairn.Task) {
 	tx.emitEvent("share."+resizeVerb[task.Kind].done, share.Project, share.Ref(), share.Name, share.Size)
 }
 
-// undoResize resets the desired size to the share's size, releases what an extension had reserved,
+// abortResize resets the desired size to the share's size, releases what an extension had reserved,
 // and dispatches the queued access rule changes.
-func (tx *Tx) undoResize(s *cairn.Share, task *cairn.Task) {
+func (tx *Tx) abortResize(task *cairn.Task, state cairn.TaskState, fault cairn.Fault) {
+	tx.endTask(task, state, fault)
+	s := tx.Share(task.Share)
 	if growth := task.Size - s.Size; growth > 0 {
 		tx.releaseReservedBytes(s, growth)
 	}
@@ -207,4 +241,44 @@ func (r *report) rejectShrink(task *cairn.Task) {
 	r.stageDesiredStateChange(func(w *cairn.ReplicaWant) { w.Size = r.share.Size })
 	r.replica.Have.Fault = cairn.Fault{}
 	r.emitEvent("share.shrink_refused", r.share.Project, r.share.Ref(), r.share.Name, r.share.Size, fault.Message)
+}
+
+// resizeWaitsFor reports whether a resize waits for the replica. It always waits for the active
+// one, and for a standby that is present on a node that is up. A standby that returns later gets
+// the desired size then, and so does a mirror when it catches up.
+func (v *View) resizeWaitsFor(s *cairn.Share, r *cairn.Replica) bool {
+	if v.MirrorSet(s.ID) != nil {
+		return r.State != cairn.ReplicaOutOfSync
+	}
+	return r.ID == s.Active ||
+		r.Have.Presence == cairn.Present && r.Want.Presence == cairn.Present && v.Node(r.Node).State == cairn.NodeUp
+}
+
+func (v *View) waitsForResize(t *cairn.Task) string {
+	return v.waitsForReplicas(t, func(r *cairn.Replica) bool {
+		return v.resizeWaitsFor(v.Share(t.Share), r) && r.Have.Size != r.Want.Size
+	})
+}
+
+func (v *View) runningResize(id cairn.ShareID) *cairn.Task {
+	return cmp.Or(v.runningExclusiveTask(id, cairn.TaskExtend), v.runningExclusiveTask(id, cairn.TaskShrink))
+}
+
+func (r *report) advanceResize(task *cairn.Task) bool {
+	switch {
+	case OperationOf(task.Kind).IsPermanent(r.replica.Have.Fault.Code):
+		r.rejectShrink(task)
+	case r.isResizeComplete(&r.share):
+		r.finishResize(&r.share, task)
+	default:
+		return false
+	}
+	return true
+}
+
+func (tx *Tx) cancelResize(task *cairn.Task, c *StopTask) error {
+	if err := tx.checkCanCancelExtension(tx.Share(task.Share), task); err != nil {
+		return err
+	}
+	return tx.cancelByAborting(task, c)
 }

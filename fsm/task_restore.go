@@ -7,6 +7,26 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
+func restoreOperation() *Operation {
+	return &Operation{
+		Kind:        cairn.TaskRestore,
+		Runner:      RunByShare,
+		Steps:       []string{RestoreCreating, RestoreReady, RestoreCopying, RestoreCleaning, RestoreShrinking, RestoreExporting, restoreDeleting},
+		Activity:    "restoring",
+		requests:    []Command{&StartRestore{}, &OverwriteVolume{}},
+		succeeds:    "all data is copied",
+		noReturn:    "the first write to an existing volume",
+		effect:      replacesData,
+		lock:        &lock{allows: deletesShare | verifiesData},
+		isExclusive: true,
+		waitsFor:    (*View).waitsForRepository,
+		permanent:   permanentFaults{faultsThatNeedUser(), "fails"},
+		abort:       (*Tx).abortRestore,
+		cancel:      cancellation{"yes; a new share is deleted", (*Tx).cancelRestore},
+		failover:    failoverReaction{text: "waits for the node"},
+	}
+}
+
 // The steps of a restore. The share's stored status is "creating" until it is exported, and its
 // replica is exported only when the data is complete.
 const (
@@ -68,15 +88,15 @@ func (c *StartRestore) apply(tx *Tx) (string, error) {
 	return string(share.ID), nil
 }
 
-func (v *View) isRestoring(id cairn.ShareID) bool {
-	task := v.Task(id)
-	return task.Running() && task.Kind == cairn.TaskRestore
+// RunningRestore returns the task that restores a backup into the share, or nil.
+func (v *View) RunningRestore(id cairn.ShareID) *cairn.Task {
+	return v.runningExclusiveTask(id, cairn.TaskRestore)
 }
 
 // IsRestoreIncomplete reports whether a running restore has not yet completed the share's data.
 // Such a share is not exported. A volume that is being overwritten stays exported to no hosts.
 func (v *View) IsRestoreIncomplete(id cairn.ShareID) bool {
-	return v.isRestoring(id) && v.Task(id).Step != RestoreExporting && !IsOverwrite(v.Task(id))
+	return v.RunningRestore(id) != nil && v.Task(id).Step != RestoreExporting && !IsOverwrite(v.Task(id))
 }
 
 // endRestoreAttempt advances a restore after an attempt to copy its data has ended.
@@ -157,14 +177,14 @@ func (r *report) advanceRestore() {
 // failRestoreOnFault fails a restore whose replica has a permanent fault. If a fault prevents
 // deleting the share of a failed restore, the task ends without waiting for the deletion.
 func (tx *Tx) failRestoreOnFault(id cairn.ShareID) error {
-	if !tx.isRestoring(id) {
+	if tx.RunningRestore(id) == nil {
 		return nil
 	}
 	switch task, fault := tx.Task(id), tx.Replica(tx.Share(id).Active).Have.Fault; {
 	case IsOverwrite(task): // The attempt reports the fault, after it has stopped writing.
 	case task.Step == restoreDeleting && !fault.Healthy():
 		tx.endTask(task, cairn.TaskFailed, task.Fault)
-	case task.Step != restoreDeleting && fault.Code.IsPermanent():
+	case task.Step != restoreDeleting && OperationOf(task.Kind).IsPermanent(fault.Code):
 		return tx.failRestore(task, fault)
 	}
 	return nil
@@ -180,13 +200,22 @@ func (tx *Tx) failRestore(task *cairn.Task, fault cairn.Fault) error {
 	return tx.startDeletion(share)
 }
 
-// deleteShareOfAbortedRestore deletes the share of a restore that is aborted: it must never become
-// available.
-func (tx *Tx) deleteShareOfAbortedRestore(task *cairn.Task) {
-	if share := tx.Share(task.Share); task.Kind == cairn.TaskRestore && share != nil && share.Status == cairn.StatusCreating {
+// abortRestore deletes the share that the restore has created: it must never become available.
+func (tx *Tx) abortRestore(task *cairn.Task, state cairn.TaskState, fault cairn.Fault) {
+	tx.endTask(task, state, fault)
+	if share := tx.Share(task.Share); share.Status == cairn.StatusCreating {
 		_ = tx.startDeletion(share) // Deleting a share that is being created cannot fail.
 		tx.emitEvent("share.deleting", share.Project, share.Ref(), share.Name)
 	}
+	tx.resumeQueuedRules(task.Share)
+}
+
+func (tx *Tx) cancelRestore(task *cairn.Task, c *StopTask) error {
+	// A host could otherwise attach the volume before its node has stopped writing.
+	if IsOverwrite(task) && task.Attempts > 0 {
+		return tx.halfDoneError(task)
+	}
+	return tx.cancelByAborting(task, c)
 }
 
 // overwriteParams is the Params of a task that OverwriteVolume or StartReimage has started.
@@ -208,7 +237,7 @@ func (c *OverwriteVolume) idempotencyTarget() string { return "share/" + string(
 
 // IsOverwrite reports whether a task writes a backup or image into a volume that existed before.
 func IsOverwrite(t *cairn.Task) bool {
-	return (t.Kind == cairn.TaskRestore || t.Kind == cairn.TaskImport) && t.Params == overwriteParams
+	return OperationOf(t.Kind).effect == replacesData && t.Params == overwriteParams
 }
 
 func (c *OverwriteVolume) apply(tx *Tx) (string, error) {

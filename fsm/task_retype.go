@@ -10,6 +10,32 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
+// retypeOperation describes a retype in place. One that needs another pool is a move.
+func retypeOperation() *Operation {
+	return &Operation{
+		Kind:      cairn.TaskRetype,
+		Runner:    RunByReplicas,
+		Steps:     []string{"converting", string(MoveCopies), string(MoveHeld), string(MovePromotes), string(MoveRemoves)},
+		Activity:  "changing its type",
+		requests:  []Command{&RetypeShare{}, &CutOver{}},
+		succeeds:  "the share has the type, and a converted volume has its mirrors",
+		noReturn:  "the request, or that of its move",
+		effect:    relocates,
+		lock:      noLock(),
+		progress:  (*View).deriveRetypeTaskState,
+		receiver:  targetReplica,
+		waitsFor:  (*View).waitsForConversion,
+		permanent: retriesEveryFault(),
+		abort:     (*Tx).endTask,
+		cancel:    cancellation{text: "only its move"},
+		failover:  continuesAfterFailover(),
+	}
+}
+
+func (v *View) waitsForConversion(t *cairn.Task) string {
+	return v.waitsForReplicas(t, func(r *cairn.Replica) bool { return v.MirrorSet(t.Share) != nil && r.State == cairn.ReplicaOutOfSync })
+}
+
 // RetypeShare changes the type of a share. Without Task it does so in place. With Task it moves the
 // share's only replica to a pool that fits the new type. The new replica is created with the new
 // type, and the share gets that type once the old replica is removed.
@@ -220,7 +246,7 @@ func hasUnenforceableRateLimit(protocol cairn.Protocol, t *cairn.ShareType) bool
 }
 
 // deriveRetypeTaskState derives the state of a retype in place. Only a conversion takes time.
-func (v *View) deriveRetypeTaskState(s *cairn.Share) derivedTaskState {
+func (v *View) deriveRetypeTaskState(_ *cairn.Task, s *cairn.Share) derivedTaskState {
 	if set := v.MirrorSet(s.ID); set != nil {
 		wanted := set.TargetCopies
 		// With min_copies=1, the volume still needs its first mirror to survive a failure.
@@ -234,4 +260,11 @@ func (v *View) deriveRetypeTaskState(s *cairn.Share) derivedTaskState {
 	}
 	ended := v.EndedMirrorSet(s.ID)
 	return runningTaskState("converting", s.Fault).succeedIf(ended == nil || !ended.IsClosing)
+}
+
+func (c *RetypeShare) task(tx *Tx, _ string) taskSpec {
+	if move := tx.Move(c.Share); move.Running() && move.ID == c.Task {
+		return taskSpec{Task: *convertMoveToTask(move)}
+	}
+	return tx.newShareTaskSpec(cairn.TaskRetype, c.Share, "")
 }

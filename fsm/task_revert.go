@@ -6,7 +6,29 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// RevertShare reverts a share to one of its snapshots. revertphases.go describes the steps.
+func revertOperation() *Operation {
+	return &Operation{
+		Kind:        cairn.TaskRevert,
+		Runner:      RunByReplicas,
+		Steps:       []string{"reverting", cairn.StepReplicating},
+		Activity:    "reverting",
+		Outcome:     "available",
+		requests:    []Command{&RevertShare{}, &RevertGroup{}},
+		succeeds:    "the reverted share is served, and its standbys have the data",
+		noReturn:    "its nodes have checked it",
+		effect:      changesInPlace,
+		lock:        &lock{allows: changesRules | harmless},
+		isExclusive: true,
+		advance:     (*report).advanceCommittedRevert,
+		waitsFor:    (*View).waitsForServingReplicas,
+		permanent:   permanentFaults{[]cairn.FaultCode{cairn.FaultNoRevert}, "fails, like any fault of the check"},
+		abort:       (*Tx).endRevert,
+		cancel:      cancellation{"yes", (*Tx).cancelRevert},
+		failover:    failoverReaction{text: "fails during the check; later the new active replica repeats it", nodeDown: (*Tx).failRevertCheck, takeover: (*Tx).handOverRevert},
+	}
+}
+
+// RevertShare reverts a share to one of its snapshots.
 type RevertShare struct {
 	ID       cairn.ShareID
 	Snapshot cairn.SnapshotID
@@ -121,8 +143,8 @@ func (tx *Tx) checkRevertIsPossible(share *cairn.Share, snap *cairn.Snapshot) er
 // commit together with it. It returns nil unless the share's revert is in the check phase (the dry
 // run).
 func (tx *Tx) sharesInRevertCheckPhase(id cairn.ShareID) []*cairn.Share {
-	task := tx.Task(id)
-	if !task.Running() || task.Kind != cairn.TaskRevert || !tx.Replica(tx.Share(id).Active).Want.CheckOnly {
+	task := tx.RunningRevert(id)
+	if task == nil || !tx.Replica(tx.Share(id).Active).Want.CheckOnly {
 		return nil
 	}
 	all := []*cairn.Share{tx.Share(id)}
@@ -174,7 +196,7 @@ func (tx *Tx) abortRevert(id cairn.ShareID, state cairn.TaskState, why cairn.Fau
 			tx.emitEvent("share.revert_aborted", s.Project, s.Ref(), s.Name, fault.Message)
 			fault.Message += "; nothing was changed"
 		} else if s.ID != id {
-			tx.emitEvent("task.cancelled", s.Project, s.Ref(), cairn.TaskRevert, s.Name)
+			tx.emitTaskCancelled(s, cairn.TaskRevert)
 		}
 		tx.endTask(tx.Task(s.ID), state, tx.mergeFault(cairn.Fault{}, fault))
 		tx.dispatchQueuedRules(s)
@@ -187,7 +209,7 @@ func (tx *Tx) abortRevert(id cairn.ShareID, state cairn.TaskState, why cairn.Fau
 // user's revert. A revert that has deleted snapshots waits for the space instead.
 func (r *report) canRejectRevert(task *cairn.Task) bool {
 	return r.hasVersion(RejectRevertVersion) && r.replica.ID == r.share.Active && task.DeleteThrough == 0 &&
-		r.replica.Have.Fault.Code == cairn.FaultNoRevert && r.replica.Want.Revert == task.Snapshot
+		OperationOf(task.Kind).IsPermanent(r.replica.Have.Fault.Code) && r.replica.Want.Revert == task.Snapshot
 }
 
 // rejectRevert fails the revert task, so that the share is served again with its unchanged data.
@@ -204,8 +226,8 @@ func (r *report) rejectRevert(task *cairn.Task) {
 // is running, the result is the revert's snapshot. Otherwise it is the argument "base", a sync
 // point. If the replica lacks the revert's snapshot, the revert fails and the result is "base".
 func (tx *Tx) snapshotToResumeFrom(share *cairn.Share, to *cairn.Replica, base cairn.SnapshotID) cairn.SnapshotID {
-	task := tx.Task(share.ID)
-	if !task.Running() || task.Kind != cairn.TaskRevert {
+	task := tx.RunningRevert(share.ID)
+	if task == nil {
 		return base
 	}
 	if i := tx.Instance(task.Snapshot, to.ID); i != nil && i.Have == cairn.Present {
@@ -218,6 +240,58 @@ func (tx *Tx) snapshotToResumeFrom(share *cairn.Share, to *cairn.Replica, base c
 
 // isRevertCommitted reports whether a revert is running that may have changed the share's data.
 func (v *View) isRevertCommitted(share *cairn.Share) bool {
-	task := v.Task(share.ID)
-	return task.Running() && task.Kind == cairn.TaskRevert && !v.Replica(share.Active).Want.CheckOnly
+	return v.RunningRevert(share.ID) != nil && !v.Replica(share.Active).Want.CheckOnly
+}
+
+func (*RevertGroup) task(tx *Tx, id string) taskSpec {
+	return tx.newGroupTaskSpec(cairn.TaskRevert, cairn.GroupID(id), tx.runningExclusiveTaskSpec)
+}
+
+// RunningRevert returns the task of a user's revert of the share, or nil.
+func (v *View) RunningRevert(id cairn.ShareID) *cairn.Task {
+	return v.runningExclusiveTask(id, cairn.TaskRevert)
+}
+
+func (r *report) advanceCommittedRevert(task *cairn.Task) bool {
+	if r.canRejectRevert(task) {
+		r.rejectRevert(task)
+		return true
+	}
+	isServed := r.replica.ID == r.share.Active && r.isReplicaPresentAndHealthy() && r.replica.Want.Revert == "" && !r.desiredChanged
+	if !isServed || r.lacksCopies(r.share.ID) {
+		return false
+	}
+	if r.replicateOrSucceed(task) {
+		r.stageDesiredStateChange(nil)
+	}
+	r.emitEvent("share.reverted", r.share.Project, r.share.Ref(), r.share.Name, r.Snapshot(task.Snapshot).Name)
+	return true
+}
+
+func (tx *Tx) cancelRevert(task *cairn.Task, _ *StopTask) error {
+	if !tx.abortRevert(task.Share, cairn.TaskCancelled, cairn.Fault{}) {
+		return tx.halfDoneError(task)
+	}
+	tx.emitTaskCancelled(tx.Share(task.Share), task.Kind)
+	return nil
+}
+
+// endRevert ends a revert in any phase, for a recovery of the cluster, which resets the replicas.
+func (tx *Tx) endRevert(task *cairn.Task, state cairn.TaskState, fault cairn.Fault) {
+	tx.endTask(task, state, fault)
+	tx.dispatchQueuedRules(tx.Share(task.Share))
+}
+
+func (tx *Tx) failRevertCheck(task *cairn.Task, why cairn.Fault) {
+	tx.abortRevert(task.Share, cairn.TaskFailed, why)
+}
+
+// handOverRevert lets the next active replica repeat a committed revert: see snapshotToResumeFrom.
+func (tx *Tx) handOverRevert(task *cairn.Task, to *cairn.Replica) {
+	if IsReplicating(task) {
+		row := *task
+		row.Step, row.Deadline = "", 0
+		tx.updateTask(&row)
+	}
+	tx.failRevertCheck(task, cairn.Fault{Code: cairn.FaultNodeDown, Message: "node " + tx.Node(to.Node).Name + " took over meanwhile"})
 }

@@ -8,6 +8,33 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
+func scrubOperation() *Operation {
+	return &Operation{
+		Kind:      cairn.TaskScrub,
+		Runner:    RunByShare,
+		Steps:     []string{cairn.StepQueued, cairn.StepComparing, cairn.StepWaiting},
+		Activity:  "scrubbing",
+		requests:  []Command{&StartScrub{}},
+		succeeds:  "the replicas of a synchronous volume are compared",
+		noReturn:  "none",
+		effect:    verifiesData,
+		lock:      noLock(),
+		progress:  (*View).scrubProgress,
+		waitsFor:  (*View).waitsForServingReplicas,
+		permanent: permanentFaults{text: "fails if damage remains"},
+		abort:     (*Tx).endTask,
+		cancel:    cancellation{"yes", (*Tx).cancelByAborting},
+		failover:  continuesAfterFailover(),
+	}
+}
+
+func (v *View) scrubProgress(t *cairn.Task, s *cairn.Share) derivedTaskState {
+	if v.MirrorSet(s.ID) == nil {
+		return derivedTaskState{state: cairn.TaskCancelled}
+	}
+	return storedProgress(v, t, s)
+}
+
 // A scrub is a task that holds no lock. Its progress is in the volume's MirrorSet, so that any later
 // primary continues it.
 
@@ -48,7 +75,7 @@ func (v *View) CheckCanScrub(share *cairn.Share) error {
 	if v.MirrorSet(share.ID) == nil {
 		return wrapf(cairn.ErrNotSupported, "%s: is not replicated synchronously, so it has no mirrors to compare", share.Ref())
 	}
-	return cmp.Or(v.checkNotDeleted(share, ""), v.checkNotCreating(share, ""))
+	return v.CheckLocks(share.ID, cairn.TaskScrub)
 }
 
 func (c *StartScrub) apply(tx *Tx) (string, error) {

@@ -8,6 +8,72 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
+func snapshotOperation() *Operation {
+	return &Operation{
+		Kind:      cairn.TaskSnapshot,
+		Runner:    RunByReplicas,
+		Steps:     []string{"creating"},
+		Activity:  "creating",
+		Outcome:   "available",
+		requests:  []Command{&CreateSnapshot{}, &ManageSnapshot{}},
+		succeeds:  "every replica in sync has it",
+		noReturn:  "none",
+		effect:    changesInPlace,
+		lock:      noLock(),
+		progress:  (*View).snapshotProgress,
+		waitsFor:  (*View).waitsForSnapshotInstances,
+		permanent: permanentFaults{[]cairn.FaultCode{cairn.FaultUnsupport}, "fails"},
+		abort:     (*Tx).endTask,
+		cancel:    cancellation{text: "no; delete the snapshot"},
+		failover:  failoverReaction{text: "fails unless the new active replica has it"},
+	}
+}
+
+func deleteSnapshotOperation() *Operation {
+	return &Operation{
+		Kind:      cairn.TaskDeleteSnapshot,
+		Runner:    RunByReplicas,
+		Steps:     []string{"deleting"},
+		Activity:  "deleting",
+		Outcome:   "gone",
+		requests:  []Command{&DeleteSnapshot{}, &UnmanageSnapshot{}, &DeleteGroupSnapshot{}},
+		succeeds:  "it is deleted or unmanaged",
+		noReturn:  "the request",
+		effect:    ignoresLocks,
+		lock:      noLock(),
+		isRemoval: true,
+		progress:  (*View).snapshotDeletionProgress,
+		waitsFor:  (*View).waitsForSnapshotInstances,
+		permanent: retriesEveryFault(),
+		abort:     (*Tx).endTask,
+		cancel:    cancellation{text: "no"},
+		failover:  continuesAfterFailover(),
+	}
+}
+
+func (v *View) snapshotProgress(t *cairn.Task, s *cairn.Share) derivedTaskState {
+	snap := v.Snapshot(cairn.SnapshotID(t.Subject))
+	if snap == nil || snap.Status == cairn.StatusDeleting {
+		return failedTaskState(cairn.FaultMissing, "was deleted before it was complete")
+	}
+	return runningTaskState(snap.Status, cmp.Or(snap.Fault, s.Fault)).succeedIf(snap.Status == cairn.StatusAvailable)
+}
+
+func (v *View) snapshotDeletionProgress(t *cairn.Task, s *cairn.Share) derivedTaskState {
+	snap := v.Snapshot(cairn.SnapshotID(t.Subject))
+	if snap == nil {
+		return derivedTaskState{state: cairn.TaskSucceeded}
+	}
+	return runningTaskState(cairn.StatusDeleting, cmp.Or(snap.Fault, s.Fault))
+}
+
+func (v *View) waitsForSnapshotInstances(t *cairn.Task) string {
+	return v.waitsForReplicas(t, func(r *cairn.Replica) bool {
+		i := v.Instance(cairn.SnapshotID(t.Subject), r.ID)
+		return i != nil && (i.Want != cairn.Present || i.Have != cairn.Present && r.State != cairn.ReplicaOutOfSync)
+	})
+}
+
 // CreateSnapshot takes a snapshot of a share. It sets Project, Size, Status, Fault, Order and
 // CreatedAt of Snapshot. A name that is in use is rejected even for an identical request, because a
 // new request means a new point in time.
@@ -348,4 +414,20 @@ func (tx *Tx) failSnapshotTask(snap *cairn.Snapshot, code cairn.FaultCode, messa
 	if task := firstRow(scanIndex(tx.running, runningByOwner, key)); task != nil {
 		tx.endTask(task, cairn.TaskFailed, cairn.Fault{Code: code, Message: message, At: tx.meta.At})
 	}
+}
+
+func (*CreateSnapshot) task(tx *Tx, id string) taskSpec {
+	return tx.newShareTaskSpec(cairn.TaskSnapshot, tx.Snapshot(cairn.SnapshotID(id)).Share, id)
+}
+
+func (*ManageSnapshot) task(tx *Tx, id string) taskSpec {
+	return tx.newShareTaskSpec(cairn.TaskSnapshot, tx.Snapshot(cairn.SnapshotID(id)).Share, id)
+}
+
+func (*DeleteSnapshot) task(tx *Tx, id string) taskSpec {
+	return tx.newShareTaskSpec(cairn.TaskDeleteSnapshot, tx.Snapshot(cairn.SnapshotID(id)).Share, id)
+}
+
+func (*UnmanageSnapshot) task(tx *Tx, id string) taskSpec {
+	return tx.newShareTaskSpec(cairn.TaskDeleteSnapshot, tx.Snapshot(cairn.SnapshotID(id)).Share, id)
 }

@@ -7,6 +7,83 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
+func addReplicaOperation() *Operation {
+	return &Operation{
+		Kind:      cairn.TaskAddReplica,
+		Runner:    RunByReplicas,
+		Steps:     []string{string(cairn.ReplicaOutOfSync)},
+		Activity:  "adding a replica",
+		requests:  []Command{&AddReplica{}},
+		succeeds:  "the standby is in sync",
+		noReturn:  "none",
+		effect:    changesInPlace,
+		lock:      noLock(),
+		progress:  (*View).deriveStandbyTaskState,
+		receiver:  subjectReplica,
+		waitsFor:  (*View).waitsForReceiver,
+		permanent: permanentFaults{text: "fails if the standby is corrupt"},
+		abort:     (*Tx).endTask,
+		cancel:    cancellation{text: "no; remove the replica"},
+		failover:  continuesAfterFailover(),
+	}
+}
+
+func resyncOperation() *Operation {
+	return &Operation{
+		Kind:      cairn.TaskResync,
+		Runner:    RunByReplicas,
+		Steps:     []string{string(cairn.ReplicaOutOfSync), string(cairn.ReplicaInSync), string(cairn.ReplicaActive)},
+		Activity:  "updating a replica",
+		requests:  []Command{&ResyncReplica{}},
+		succeeds:  "the standby is in sync",
+		noReturn:  "the request",
+		effect:    ignoresLocks,
+		lock:      noLock(),
+		progress:  (*View).deriveStandbyTaskState,
+		receiver:  subjectReplica,
+		waitsFor:  (*View).waitsForReceiver,
+		permanent: permanentFaults{text: "fails if the standby is corrupt"},
+		abort:     (*Tx).endTask,
+		cancel:    cancellation{text: "no; remove the replica"},
+		failover:  continuesAfterFailover(),
+	}
+}
+
+func removeReplicaOperation() *Operation {
+	return &Operation{
+		Kind:      cairn.TaskRemoveReplica,
+		Runner:    RunByReplicas,
+		Steps:     []string{"deleting"},
+		Activity:  "removing a replica",
+		Outcome:   "gone",
+		requests:  []Command{&RemoveReplica{}},
+		succeeds:  "the replica is gone",
+		noReturn:  "the request",
+		effect:    ignoresLocks,
+		lock:      noLock(),
+		isRemoval: true,
+		progress:  (*View).replicaRemovalProgress,
+		waitsFor:  (*View).waitsForSubjectReplica,
+		permanent: retriesEveryFault(),
+		abort:     (*Tx).endTask,
+		cancel:    cancellation{text: "no"},
+		failover:  continuesAfterFailover(),
+	}
+}
+
+func subjectReplica(t *cairn.Task) cairn.ReplicaID { return cairn.ReplicaID(t.Subject) }
+
+func (v *View) waitsForSubjectReplica(t *cairn.Task) string {
+	return v.nameNodesOf(v.Replica(subjectReplica(t)))
+}
+
+func (v *View) replicaRemovalProgress(t *cairn.Task, _ *cairn.Share) derivedTaskState {
+	if r := v.Replica(subjectReplica(t)); r != nil {
+		return runningTaskState(cairn.StatusDeleting, r.Have.Fault)
+	}
+	return derivedTaskState{state: cairn.TaskSucceeded}
+}
+
 // MaxReplicas is the maximum number of replicas of a share.
 const MaxReplicas = 8
 
@@ -297,7 +374,8 @@ func (c *ResyncReplica) apply(tx *Tx) (string, error) {
 	return string(c.Replica), nil
 }
 
-func (v *View) deriveStandbyTaskState(t *cairn.Task, r *cairn.Replica) derivedTaskState {
+func (v *View) deriveStandbyTaskState(t *cairn.Task, _ *cairn.Share) derivedTaskState {
+	r := v.Replica(subjectReplica(t))
 	switch {
 	case r == nil || r.Want.Presence != cairn.Present:
 		return failedTaskState(cairn.FaultMissing, "the replica was removed meanwhile")
@@ -305,4 +383,20 @@ func (v *View) deriveStandbyTaskState(t *cairn.Task, r *cairn.Replica) derivedTa
 		return failedTaskState(cairn.FaultCorrupt, "%s", r.Corrupt.Message)
 	}
 	return runningTaskState(r.DisplayState(), r.Have.Fault).succeedIf(r.DisplayState() != cairn.ReplicaOutOfSync && (t.Kind == cairn.TaskAddReplica || r.Settled()))
+}
+
+func (c *AddReplica) task(tx *Tx, id string) taskSpec {
+	return tx.newShareTaskSpec(cairn.TaskAddReplica, c.Share, id)
+}
+
+func (c *ResyncReplica) task(tx *Tx, id string) taskSpec {
+	return tx.newShareTaskSpec(cairn.TaskResync, tx.Replica(c.Replica).Share, id)
+}
+
+func (c *RemoveReplica) taskBeforeRemoval(tx *Tx) taskSpec {
+	r := tx.Replica(c.Replica)
+	if r == nil {
+		return taskSpec{}
+	}
+	return tx.newShareTaskSpec(cairn.TaskRemoveReplica, r.Share, string(r.ID))
 }

@@ -9,6 +9,32 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
+func transferOperation() *Operation {
+	return &Operation{
+		Kind:      cairn.TaskTransfer,
+		Runner:    RunByReplicas,
+		Steps:     []string{applyingRules},
+		Activity:  "changing its project",
+		requests:  []Command{&AcceptShare{}},
+		succeeds:  "the logins of the new project are in force",
+		noReturn:  "the request",
+		effect:    changesInPlace,
+		lock:      noLock(),
+		progress:  (*View).transferProgress,
+		waitsFor:  (*View).waitsForActiveReplica,
+		permanent: retriesEveryFault(),
+		abort:     (*Tx).endTask,
+		cancel:    cancellation{text: "no; request the opposite"},
+		failover:  continuesAfterFailover(),
+	}
+}
+
+func (v *View) transferProgress(_ *cairn.Task, s *cairn.Share) derivedTaskState {
+	return runningTaskState(applyingRules, s.Fault).succeedIf(!slices.ContainsFunc(slices.Collect(v.allRulesOf(s.ID)), func(r *cairn.AccessRule) bool {
+		return hasLogin(r) && mayUseOldPassword(r)
+	}))
+}
+
 // OfferShare offers a share for transfer to another project. Any user with the offer's key can
 // accept it until the offer expires. The zero Offer withdraws the offer.
 type OfferShare struct {
@@ -44,13 +70,13 @@ func (c *AcceptShare) idempotencyTarget() string { return "share/" + string(c.ID
 
 func (c *OfferShare) apply(tx *Tx) (string, error) {
 	old := tx.Share(c.ID)
-	switch {
-	case old == nil:
+	if old == nil {
 		return "", notFoundError(cairn.KindShare, c.ID)
-	case old.Deleted():
-		return "", wrapf(cairn.ErrPrecondition, "%s: is being deleted", old.Ref())
-	case tx.isRestoringOrImporting(old.ID):
-		return "", tx.busyError(old, tx.Task(old.ID))
+	}
+	if err := tx.checkCanChangeSettings(old); err != nil {
+		return "", err
+	}
+	switch {
 	case c.Offer.Until == 0 && old.Offer.Until == 0:
 		return string(c.ID), nil
 	case c.Offer.Until == 0:
@@ -207,4 +233,8 @@ func (tx *Tx) writeTransferredShare(row *cairn.Share) {
 // mayUseOldPassword reports whether a node may still enforce the rule with its previous password.
 func mayUseOldPassword(r *cairn.AccessRule) bool {
 	return r.State == cairn.RuleQueuedToUpdate || r.State == cairn.RuleUpdating || r.State == cairn.RuleApplying
+}
+
+func (c *AcceptShare) task(tx *Tx, _ string) taskSpec {
+	return tx.newShareTaskSpec(cairn.TaskTransfer, c.ID, "")
 }

@@ -6,6 +6,27 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
+func undeleteOperation() *Operation {
+	return &Operation{
+		Kind:      cairn.TaskUndelete,
+		Runner:    RunByReplicas,
+		Steps:     []string{"available"},
+		Activity:  "restoring",
+		Outcome:   "available",
+		requests:  []Command{&RestoreShare{}},
+		succeeds:  "the share is served again",
+		noReturn:  "the request",
+		effect:    ignoresLocks,
+		lock:      noLock(),
+		progress:  (*View).progressUntilServed,
+		waitsFor:  (*View).waitsForActiveReplica,
+		permanent: retriesEveryFault(),
+		abort:     (*Tx).endTask,
+		cancel:    cancellation{text: "no; request the opposite"},
+		failover:  continuesAfterFailover(),
+	}
+}
+
 // RestoreShare restores a share from the recycle bin, under another name if Name is set.
 type RestoreShare struct {
 	ID   cairn.ShareID
@@ -72,4 +93,8 @@ func (tx *Tx) canOvercommitForRestore(pool *cairn.Pool, project cairn.ProjectID,
 		}
 	}
 	return tx.hasVersion(EvictionVersion) && size <= pool.Available(own)
+}
+
+func (c *RestoreShare) task(tx *Tx, _ string) taskSpec {
+	return tx.newShareTaskSpec(cairn.TaskUndelete, c.ID, "")
 }

@@ -6,6 +6,28 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
+func unmanageOperation() *Operation {
+	return &Operation{
+		Kind:        cairn.TaskUnmanage,
+		Runner:      RunByReplicas,
+		Steps:       []string{"unmanage_starting"},
+		Activity:    "releasing",
+		Outcome:     "gone",
+		requests:    []Command{&UnmanageShare{}},
+		succeeds:    "the share is gone",
+		noReturn:    "the request",
+		effect:      relocates,
+		lock:        &lock{allows: changesSettings},
+		isExclusive: true,
+		isRemoval:   true,
+		waitsFor:    (*View).waitsForActiveReplica,
+		permanent:   retriesEveryFault(),
+		abort:       (*Tx).endTask,
+		cancel:      cancellation{text: "no"},
+		failover:    failoverReaction{text: "waits for the node"},
+	}
+}
+
 // UnmanageShare removes a share from Cairn but leaves its data in the pool, under the name Release
 // and without the ownership tag.
 type UnmanageShare struct {

@@ -2,17 +2,11 @@ package fsm
 
 import (
 	"slices"
-	"time"
 
 	"github.com/cairn-storage/cairn"
 )
 
-// StopTask cancels a task of a share, if that is still possible. It can cancel:
-//   - an unfinished resize;
-//   - a promotion whose target does not serve clients yet;
-//   - a move whose replicas have not changed roles;
-//   - a revert that has not started;
-//   - a manage task, which leaves the storage object under its original name.
+// StopTask cancels a task, if the definition of its kind still allows that.
 type StopTask struct {
 	Share cairn.ShareID
 	Task  cairn.TaskID
@@ -26,7 +20,7 @@ func (c *StopTask) idempotencyTarget() string { return "share/" + string(c.Share
 
 func (c *StopTask) apply(tx *Tx) (string, error) {
 	if task := getRow(tx.running, string(c.Task)); task != nil && task.Share == c.Share {
-		return string(c.Task), tx.cancelTask(task)
+		return string(c.Task), c.cancel(tx, task)
 	}
 	share, task, move := tx.Share(c.Share), tx.Task(c.Share), tx.Move(c.Share)
 	switch {
@@ -35,11 +29,7 @@ func (c *StopTask) apply(tx *Tx) (string, error) {
 	case c.Overdue == 0 && tx.isPartOfServerMove(share, c.Task):
 		return "", tx.checkServerNotMoving(share)
 	case move.Running() && move.ID == c.Task:
-		if err := tx.cancelMove(share, move); err != nil {
-			return "", err
-		}
-		tx.emitEvent("task.cancelled", share.Project, share.Ref(), cairn.TaskMove, share.Name)
-		return string(move.ID), nil
+		task = move.Task()
 	case !task.Running():
 		return "", wrapf(cairn.ErrPrecondition, "%s: no task is running", share.Ref())
 	case task.ID != c.Task:
@@ -48,48 +38,7 @@ func (c *StopTask) apply(tx *Tx) (string, error) {
 		tx.endTask(task, cairn.TaskSucceeded, cairn.Fault{})
 		return string(task.ID), nil
 	}
-	row := *share
-	switch task.Kind {
-	case cairn.TaskExtend, cairn.TaskShrink:
-		if err := tx.checkCanCancelExtension(share, task); err != nil {
-			return "", err
-		}
-		tx.endTask(task, cairn.TaskCancelled, cairn.Fault{})
-		tx.undoResize(&row, task)
-	case cairn.TaskRestore, cairn.TaskImport:
-		// A host could otherwise attach the volume before its node has stopped writing.
-		if IsOverwrite(task) && task.Attempts > 0 {
-			return "", wrapf(cairn.ErrPrecondition, "%s: task %s (%s) may be half done and cannot be cancelled", share.Ref(), task.ID, task.Kind)
-		}
-		tx.abortTask(task, cairn.TaskCancelled, cairn.Fault{})
-	case cairn.TaskManage:
-		if err := transitionStatus(row.Ref(), &row.Status, cairn.StatusDeleting); err != nil {
-			return "", err
-		}
-		row.Group = ""
-		putRow(tx, tx.shares, &row)
-		tx.endTask(task, cairn.TaskCancelled, cairn.Fault{})
-		if active := tx.Replica(row.Active); !wasAdoptedFromOrphan(active) {
-			tx.requestUnmanageOfReplicas(row.ID, active.Want.Adopt)
-		} else if err := tx.cancelOrphanAdoption(&row); err != nil {
-			return "", err
-		}
-	case cairn.TaskPromote:
-		if row.Active == task.Replica {
-			return string(task.ID), tx.stopPromotionAfterSwitch(task, time.Duration(c.Overdue))
-		}
-		if c.Overdue > 0 {
-			tx.cancelPromotion(task, cairn.TaskFailed, tx.promotionTimeoutFault(task, time.Duration(c.Overdue)))
-			return string(task.ID), nil
-		}
-		tx.cancelPromotion(task, cairn.TaskCancelled, cairn.Fault{})
-	default:
-		if !tx.abortRevert(share.ID, cairn.TaskCancelled, cairn.Fault{}) {
-			return "", wrapf(cairn.ErrPrecondition, "%s: task %s (%s) may be half done and cannot be cancelled", share.Ref(), task.ID, task.Kind)
-		}
-	}
-	tx.emitEvent("task.cancelled", row.Project, row.Ref(), task.Kind, row.Name)
-	return string(task.ID), nil
+	return string(task.ID), c.cancel(tx, task)
 }
 
 // CancelTask is like StopTask for whichever task is running. It remains only for replaying old
@@ -107,12 +56,37 @@ func (c *CancelTask) apply(tx *Tx) (string, error) {
 	return next.apply(tx)
 }
 
-// cancelTask cancels a task in the runningtasks table.
-func (tx *Tx) cancelTask(task *cairn.Task) error {
-	if isRunByNodeReconciler(task) {
-		tx.abortTask(task, cairn.TaskCancelled, cairn.Fault{})
-		return nil
+func (c *StopTask) cancel(tx *Tx, task *cairn.Task) error {
+	switch op := OperationOf(task.Kind); {
+	case task.Share == "" && !op.hasNoShare:
+		return tx.cancelSubtasks(task)
+	case op.CanBeCancelled():
+		return op.cancel.apply(tx, task, c)
+	case op.isExclusive:
+		return tx.halfDoneError(task)
 	}
+	return notCancellableError(task)
+}
+
+// cancelByAborting cancels a task that can be undone in each of its steps.
+func (tx *Tx) cancelByAborting(task *cairn.Task, _ *StopTask) error {
+	tx.abortTask(task, cairn.TaskCancelled, cairn.Fault{})
+	if isExclusiveTask(task) {
+		tx.emitTaskCancelled(tx.Share(task.Share), task.Kind)
+	}
+	return nil
+}
+
+func (tx *Tx) emitTaskCancelled(s *cairn.Share, kind cairn.TaskKind) {
+	tx.emitEvent("task.cancelled", s.Project, s.Ref(), kind, s.Name)
+}
+
+func (v *View) halfDoneError(task *cairn.Task) error {
+	return wrapf(cairn.ErrPrecondition, "%s: task %s (%s) may be half done and cannot be cancelled", v.Share(task.Share).Ref(), task.ID, task.Kind)
+}
+
+// cancelSubtasks cancels a task that spans several shares.
+func (tx *Tx) cancelSubtasks(task *cairn.Task) error {
 	if IsReplicating(tx.runningSubtask(task.ID)) {
 		for _, part := range slices.Collect(scanIndex(tx.tasks, tasksByParent, ownerKey(task.ID))) {
 			if _, err := (&StopTask{Share: part.Share, Task: part.ID}).apply(tx); err != nil {
@@ -126,5 +100,9 @@ func (tx *Tx) cancelTask(task *cairn.Task) error {
 		_, err := (&StopTask{Share: part.Share, Task: part.ID}).apply(tx)
 		return err
 	}
+	return notCancellableError(task)
+}
+
+func notCancellableError(task *cairn.Task) error {
 	return wrapf(cairn.ErrPrecondition, "task %s (%s): cannot be cancelled; request the opposite change instead", task.ID, task.Kind)
 }

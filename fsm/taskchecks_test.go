@@ -1,6 +1,9 @@
 package fsm
 
 import (
+	"slices"
+	"strings"
+
 	"pgregory.net/rapid"
 
 	"github.com/cairn-storage/cairn"
@@ -19,8 +22,13 @@ func checkNoFinishedTaskIsRunning(t rapid.TB, v *View) {
 		}
 	}
 	for task := range v.RunningTasks("") {
-		if shown := v.DescribeTask(task); shown.Step == "" && !isRunByNodeReconciler(task) {
-			t.Fatalf("task %+v has no step", shown)
+		shown := v.DescribeTask(task)
+		if shown.WaitsFor == "" {
+			t.Fatalf("task %+v does not say what it waits for", shown)
+		}
+		isDefined := slices.ContainsFunc(OperationOf(task.Kind).Steps, func(step string) bool { return strings.Contains(shown.Step, step) })
+		if s := v.Share(task.Share); !isDefined && s != nil && shown.Step != cairn.ManilaStatus(s, v.Task(s.ID)) {
+			t.Fatalf("task %+v is in a step that its definition lacks", shown)
 		}
 	}
 }
@@ -33,6 +41,11 @@ func checkRequestHasTask(t rapid.TB, before, after *View, c Command, result Resu
 	}
 	if _, isFailover := c.(*FailoverShares); NeedsTaskID(c) && !isFailover && result.Err == nil && !result.Replayed && after.TaskByID(result.Task) == nil {
 		t.Fatalf("%T: has no task: %+v", c, result)
+	}
+	if task := after.TaskByID(result.Task); task != nil && NeedsTaskID(c) && !result.Replayed {
+		if !slices.ContainsFunc(OperationOf(task.Kind).requests, func(r Command) bool { return r.opCode() == c.opCode() }) {
+			t.Fatalf("%T: is not among the requests of kind %s", c, task.Kind)
+		}
 	}
 	for task := range before.RunningTasks("") {
 		if after.TaskByID(task.ID) == nil {

@@ -44,10 +44,10 @@ func (tx *Tx) endTaskIfFinished(task *cairn.Task) {
 	if !o.fault.Healthy() {
 		o.fault.At = tx.meta.At
 	}
-	if isRunByNodeReconciler(task) {
-		tx.abortTask(task, o.state, o.fault)
-	} else {
+	if o.state == cairn.TaskSucceeded {
 		tx.endTask(task, o.state, o.fault)
+	} else {
+		tx.abortTask(task, o.state, o.fault)
 	}
 }
 
@@ -77,116 +77,65 @@ func (o derivedTaskState) succeedIf(done bool) derivedTaskState {
 
 // deriveTaskState derives the state of a task in the runningtasks table.
 func (v *View) deriveTaskState(t *cairn.Task) derivedTaskState {
-	s := v.Share(t.Share)
+	op, s := OperationOf(t.Kind), v.Share(t.Share)
 	switch {
-	case t.Kind == cairn.TaskGroupSnapshot:
-		return v.deriveGroupSnapshotTaskState(v.GroupSnapshot(cairn.GroupSnapshotID(t.Subject)))
+	case op.hasNoShare:
 	case t.Share == "":
-		return runningTaskState(t.Step, t.Fault).succeedIf(!isRunByNodeReconciler(t) && v.runningSubtask(t.ID) == nil)
-	case t.Kind == cairn.TaskDelete, t.Kind == cairn.TaskDeleteSnapshot, t.Kind == cairn.TaskDeny, t.Kind == cairn.TaskRemoveReplica, t.Kind == cairn.TaskPassword:
-		// A removal is complete once the share is gone or no longer exported.
-		if s == nil || s.Bin.Closed {
-			return derivedTaskState{state: cairn.TaskSucceeded}
-		}
-		return v.deriveRemovalTaskState(t, s)
-	case s == nil || s.Deleted():
+		return runningTaskState(t.Step, t.Fault).succeedIf(v.runningSubtask(t.ID) == nil)
+	case op.isRemoval && (s == nil || s.Bin.Closed): // The share is gone, or no longer exported.
+		return derivedTaskState{state: cairn.TaskSucceeded}
+	case !op.isRemoval && (s == nil || s.Deleted()):
 		return failedTaskState(cairn.FaultMissing, "the share was deleted meanwhile")
-	case t.Kind == cairn.TaskScrub && v.MirrorSet(s.ID) == nil:
-		return derivedTaskState{state: cairn.TaskCancelled}
 	}
-	status, active := runningTaskState(cairn.ManilaStatus(s, v.Task(s.ID)), s.Fault), v.Replica(s.Active)
-	switch t.Kind {
-	case cairn.TaskCreate, cairn.TaskClone:
-		return status.succeedIf(s.Status == cairn.StatusAvailable)
-	case cairn.TaskUndelete, cairn.TaskFailover:
-		return status.succeedIf(s.Fault.Healthy() && active.Settled())
-	case cairn.TaskRetype: // A retype that moves the share is recorded as a move.
-		return v.deriveRetypeTaskState(s)
-	case cairn.TaskSnapshot:
-		snap := v.Snapshot(cairn.SnapshotID(t.Subject))
-		if snap == nil || snap.Status == cairn.StatusDeleting {
-			return failedTaskState(cairn.FaultMissing, "was deleted before it was complete")
-		}
-		return runningTaskState(snap.Status, cmp.Or(snap.Fault, s.Fault)).succeedIf(snap.Status == cairn.StatusAvailable)
-	case cairn.TaskAddReplica, cairn.TaskResync:
-		return v.deriveStandbyTaskState(t, v.Replica(cairn.ReplicaID(t.Subject)))
-	case cairn.TaskAllow:
-		rule := v.Rule(cairn.RuleID(t.Subject))
-		if rule == nil || rule.State.Denied() {
-			return failedTaskState(cairn.FaultMissing, "the rule or attachment was removed meanwhile")
-		}
-		if o := deriveRuleTaskState(s, rule); o.state != cairn.TaskSucceeded || !s.IsVolume() {
-			return o
-		}
-		// Also wait for any change of the volume's active replica, during which an existing
-		// attachment has no address.
-		return status.succeedIf(active.Settled() && active.Want.Revert == "" && !active.Want.Sealed)
-	case cairn.TaskSetAccess:
-		return deriveRuleTaskState(s, slices.Collect(v.RulesOf(s.ID, cairn.SnapshotID(t.Subject)))...)
-	case cairn.TaskTransfer:
-		return runningTaskState(applyingRules, s.Fault).succeedIf(!slices.ContainsFunc(slices.Collect(v.allRulesOf(s.ID)), func(r *cairn.AccessRule) bool {
-			return hasLogin(r) && mayUseOldPassword(r)
-		}))
+	return op.progress(v, t, s)
+}
+
+// storedProgress is the progress of a task whose runner stores its steps.
+func storedProgress(_ *View, t *cairn.Task, s *cairn.Share) derivedTaskState {
+	if s == nil {
+		return runningTaskState(t.Step, t.Fault)
 	}
 	return runningTaskState(t.Step, cmp.Or(t.Fault, s.Fault))
 }
 
-// deriveRemovalTaskState derives the state of a task that deletes a share or removes something from
-// it, while the share still exists.
-func (v *View) deriveRemovalTaskState(t *cairn.Task, s *cairn.Share) derivedTaskState {
-	deleting, rule := runningTaskState(cairn.StatusDeleting, s.Fault), v.Rule(cairn.RuleID(t.Subject))
-	switch {
-	case t.Kind == cairn.TaskDelete && !s.Deleted():
-		return derivedTaskState{state: cairn.TaskCancelled}
-	case t.Kind == cairn.TaskDelete:
-		return deleting
-	case t.Kind == cairn.TaskDeleteSnapshot:
-		snap := v.Snapshot(cairn.SnapshotID(t.Subject))
-		if snap != nil {
-			deleting.fault = cmp.Or(snap.Fault, s.Fault)
-		}
-		return deleting.succeedIf(snap == nil)
-	case t.Kind == cairn.TaskRemoveReplica:
-		r := v.Replica(cairn.ReplicaID(t.Subject))
-		if r != nil {
-			deleting.fault = r.Have.Fault
-		}
-		return deleting.succeedIf(r == nil)
-	case rule == nil:
-		return derivedTaskState{state: cairn.TaskSucceeded}
-	case t.Kind == cairn.TaskDeny && !rule.State.Denied():
-		return derivedTaskState{state: cairn.TaskCancelled}
-	}
-	return deriveRuleTaskState(s, rule)
+// shareProgress returns a running state with the status and the fault of the share.
+func (v *View) shareProgress(s *cairn.Share) derivedTaskState {
+	return runningTaskState(cairn.ManilaStatus(s, v.Task(s.ID)), s.Fault)
 }
 
-// DescribeTask returns a copy of a running task with Step, Fault and Blocked derived from the
-// current rows. It returns nil or an ended task unchanged.
+// progressUntilServed is the progress of a task that succeeds when its share is served.
+func (v *View) progressUntilServed(_ *cairn.Task, s *cairn.Share) derivedTaskState {
+	return v.shareProgress(s).succeedIf(s.Fault.Healthy() && v.Replica(s.Active).Settled())
+}
+
+// DescribeTask returns a copy of a running task with Step, Fault, Blocked and WaitsFor derived from
+// the current rows. It returns nil or an ended task unchanged.
 func (v *View) DescribeTask(t *cairn.Task) *cairn.Task {
 	if !t.Running() {
 		return t
 	}
-	out, s, move := *t, v.Share(t.Share), v.Move(t.Share)
+	out, op, s := *t, OperationOf(t.Kind), v.Share(t.Share)
 	switch part := v.runningSubtask(t.ID); {
-	case part != nil && !isRunByNodeReconciler(t):
+	case part != nil && !isEndedByRunner(t):
 		part = v.DescribeTask(part)
-		out.Step, out.Fault, out.Blocked = part.Step, v.subtaskFault(part), part.Blocked
-	case t.Kind == cairn.TaskRebalance:
-		v.fillRebalanceProgress(&out)
-	case move.Running() && move.ID == t.ID:
-		out.Step = string(v.StepOf(move))
-		out.Blocked = out.Step == string(MoveHeld)
-		if promotion := v.Task(t.Share); v.MoveCooldownEnd(move) != 0 && promotion.State == cairn.TaskFailed {
-			out.Fault, out.Blocked = promotion.Fault, true
-		}
+		out.Step, out.Fault, out.Blocked, out.WaitsFor = part.Step, v.subtaskFault(part), part.Blocked, part.WaitsFor
+		return &out
+	case v.moveOfTask(t) != nil:
+		op = OperationOf(cairn.TaskMove)
 	case isExclusiveTask(t) && s != nil:
 		out.Step, out.Fault = cmp.Or(t.Step, cairn.ManilaStatus(s, t)), cmp.Or(s.Fault, t.Fault)
 	default:
 		o := v.deriveTaskState(t)
 		out.Step, out.Fault = o.step, o.fault
 	}
-	if s != nil && s.Status == cairn.StatusCreating && s.Fault.Code.IsPermanent() {
-		out.Blocked = t.Kind == cairn.TaskCreate || t.Kind == cairn.TaskClone || t.Kind == cairn.TaskManage
+	if s == nil && !op.hasNoShare { // The task of a dry run has no rows.
+		return &out
+	}
+	if op.describe != nil {
+		op.describe(v, &out)
+	}
+	if out.WaitsFor = op.waitsFor(v, &out); IsReplicating(t) {
+		out.WaitsFor = cmp.Or(v.nameNodesOf(v.standbysWithOldData(t)...), out.WaitsFor)
 	}
 	return &out
 }

@@ -34,23 +34,10 @@ const (
 
 // isExclusiveTask reports whether the task is exclusive. A share runs only one exclusive task at a
 // time, and stores it in its single row of the tasks table.
-func isExclusiveTask(t *cairn.Task) bool {
-	switch t.Kind {
-	case cairn.TaskExtend, cairn.TaskShrink, cairn.TaskRevert, cairn.TaskPromote, cairn.TaskManage, cairn.TaskUnmanage, cairn.TaskRestore, cairn.TaskImport:
-		return t.Share != ""
-	}
-	return false
-}
+func isExclusiveTask(t *cairn.Task) bool { return t.Share != "" && OperationOf(t.Kind).isExclusive }
 
-// isRunByNodeReconciler reports whether a node's reconciler (actor) advances and ends the task with
-// its own commands.
-func isRunByNodeReconciler(t *cairn.Task) bool {
-	switch t.Kind {
-	case cairn.TaskRestore, cairn.TaskImport, cairn.TaskExport, cairn.TaskBackup, cairn.TaskRebalance, cairn.TaskScrub:
-		return true
-	}
-	return false
-}
+// isEndedByRunner reports whether an actor advances and ends the task with its own commands.
+func isEndedByRunner(t *cairn.Task) bool { return OperationOf(t.Kind).Runner != RunByReplicas }
 
 func taskID(t *cairn.Task) string { return string(t.ID) }
 
@@ -171,15 +158,16 @@ func (tx *Tx) endTask(old *cairn.Task, state cairn.TaskState, fault cairn.Fault)
 	tx.recordEndedTask(&row)
 }
 
-// abortTask ends a task that a node's reconciler runs, such as a backup, and cleans up after it. It
-// is called when a user cancels the task, its share is deleted, or the cluster is restored from a
-// backup, for example. The share of a backup or export may no longer exist.
+// abortTask ends a task without success, and undoes it. The share of a task that is not exclusive
+// may no longer exist.
 func (tx *Tx) abortTask(task *cairn.Task, state cairn.TaskState, fault cairn.Fault) {
-	tx.endTask(task, state, fault)
-	tx.deleteShareOfAbortedRestore(task)
-	tx.cleanUpImportOrExport(task, fault)
-	if isExclusiveTask(task) && tx.dispatchQueuedRules(tx.Share(task.Share)) {
-		tx.updateAllDesiredStates(task.Share, nil)
+	OperationOf(task.Kind).abort(tx, task, state, fault)
+}
+
+// resumeQueuedRules dispatches the changes of rules that an exclusive task has held back.
+func (tx *Tx) resumeQueuedRules(id cairn.ShareID) {
+	if tx.dispatchQueuedRules(tx.Share(id)) {
+		tx.updateAllDesiredStates(id, nil)
 	}
 }
 
@@ -193,7 +181,7 @@ func (tx *Tx) endTaskOfRemovedShare(id cairn.ShareID) {
 	row.State, row.Step, row.Fault, row.EndedAt = cairn.TaskSucceeded, "", cairn.Fault{}, tx.meta.At
 	if task := tx.Task(id); task.Step == restoreDeleting {
 		row.State, row.Fault = cairn.TaskFailed, task.Fault
-	} else if row.Kind != cairn.TaskUnmanage {
+	} else if !OperationOf(row.Kind).isRemoval {
 		row.State, row.Fault = cairn.TaskFailed, cairn.Fault{Code: cairn.FaultMissing, Message: "the share no longer exists", At: tx.meta.At}
 	}
 	tx.recordEndedTask(&row)
@@ -212,7 +200,7 @@ func (tx *Tx) recordEndedTask(task *cairn.Task) {
 		removeRow(tx, tx.ended, taskID(old))
 	}
 	switch parent := getRow(tx.running, string(task.Parent)); {
-	case parent == nil || isRunByNodeReconciler(parent):
+	case parent == nil || isEndedByRunner(parent):
 	case task.State != cairn.TaskSucceeded:
 		tx.endTask(parent, task.State, tx.subtaskFault(task))
 	case tx.runningSubtask(parent.ID) == nil:

@@ -165,8 +165,8 @@ func (l *limiter) queryStandbys(ctx context.Context, view *fsm.View, shares []*c
 // promotions.
 func countServedShares(view *fsm.View, node cairn.NodeID) (n int) {
 	for row := range view.ReplicasOn(node) {
-		task := view.Task(row.Share)
-		if row.Role == cairn.RoleActive || task.Running() && task.Kind == cairn.TaskPromote && task.Replica == row.ID {
+		task := view.RunningPromotion(row.Share)
+		if row.Role == cairn.RoleActive || task != nil && task.Replica == row.ID {
 			n++
 		}
 	}

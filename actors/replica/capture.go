@@ -14,9 +14,7 @@ import (
 // isExclusive reports whether a share meets the conditions of drivers.CreateSpec.Exclusive. A
 // restore does not, because it writes to the pool directly.
 func isExclusive(view *fsm.View, share *cairn.Share) bool {
-	task := view.Task(share.ID)
-	isRestoring := task.Running() && task.Kind == cairn.TaskRestore
-	return share.Protocol.Traits().Holds && !isRestoring && view.CommandVersion() >= fsm.SharedSnapshotsVersion
+	return share.Protocol.Traits().Holds && view.RunningRestore(share.ID) == nil && view.CommandVersion() >= fsm.SharedSnapshotsVersion
 }
 
 // captureSnapshot creates a snapshot on a pool that decides itself when writes must be paused.

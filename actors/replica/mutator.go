@@ -100,7 +100,7 @@ func (m mutator) revertData(ctx context.Context, pool drivers.Pool, reverter dri
 	if err := m.storeEpochOnStorageObject(ctx); err != nil {
 		return err
 	}
-	if task := m.view.Task(m.want.Share.ID); !task.Running() || task.Kind != cairn.TaskRevert {
+	if m.view.RunningRevert(m.want.Share.ID) == nil {
 		return nil
 	}
 	return m.releaseClientLocks(ctx, pool)
@@ -183,11 +183,11 @@ var errNotReverted = errors.New("the data is unchanged")
 // replica's live data is outdated. A group revert cannot, because other members may already have
 // reverted.
 func (m mutator) classifyRevertError(ctx context.Context, pool drivers.Pool, to cairn.SnapshotID, failure error) error {
-	want, task, snap := m.want.Replica.Want, m.view.Task(m.want.Share.ID), m.view.Snapshot(to)
+	want, task, snap := m.want.Replica.Want, m.view.RunningRevert(m.want.Share.ID), m.view.Snapshot(to)
 	sender, canCompare := pool.(drivers.Sender)
 	switch {
 	case !errors.Is(failure, drivers.ErrOverBudget), !canCompare, m.view.CommandVersion() < fsm.RejectRevertVersion,
-		!task.Running(), task.Kind != cairn.TaskRevert, task.Snapshot != to, snap == nil, snap.GroupSnapshot != "",
+		task == nil, task.Snapshot != to, snap == nil, snap.GroupSnapshot != "",
 		!m.isActiveWithCurrentEpoch(), want.Keep != (cairn.Divergence{}), want.Back != (cairn.Divergence{}):
 		return failure
 	}

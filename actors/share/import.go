@@ -25,7 +25,7 @@ const importPollInterval = 50 * time.Millisecond
 // leases, and to end an overdue wait for standbys.
 func (p *planner) planLeaseExpiry() {
 	tasks := p.view.ImportsAndExportsOf(p.share)
-	if task := p.view.Task(p.share.ID); fsm.IsReplicating(task) && task.Kind == cairn.TaskRevert {
+	if task := p.view.RunningRevert(p.share.ID); fsm.IsReplicating(task) {
 		tasks = append(tasks, task)
 	}
 	for _, task := range tasks {

@@ -46,7 +46,7 @@ func RunActor(actor actors.Actor) Worker {
 // interrupt them.
 func longRunningSteps(view *fsm.View, share *cairn.Share) (steps []Step) {
 	steps = importSteps(view, share)
-	if task := view.Task(share.ID); task.Running() && task.Kind == cairn.TaskRestore && (task.Step == fsm.RestoreReady || task.Step == fsm.RestoreCopying) {
+	if task := view.RunningRestore(share.ID); task != nil && (task.Step == fsm.RestoreReady || task.Step == fsm.RestoreCopying) {
 		steps = append(steps, Step{Action: Restore, Task: task.ID})
 	}
 	// Delay backups during a revert or failover, because the replica does not yet hold the share's

@@ -70,8 +70,8 @@ func IsActiveOnDrainingNode(view *fsm.View, share *cairn.Share) bool {
 	if share.Deleted() {
 		return false
 	}
-	node, task := view.Node(view.Replica(share.Active).Node), view.Task(share.ID)
-	return node.Draining && node.State == cairn.NodeUp && (!task.Running() || task.Kind != cairn.TaskPromote)
+	node := view.Node(view.Replica(share.Active).Node)
+	return node.Draining && node.State == cairn.NodeUp && view.RunningPromotion(share.ID) == nil
 }
 
 // planDrain plans to take a share off a draining node, by promoting a standby or, if there is none,

@@ -73,7 +73,7 @@ func affectedShares(v *fsm.View, node cairn.NodeID, changes []fsm.Change) (share
 		case fsm.TableMoves, fsm.TableTasks:
 			shares = append(shares, cairn.ShareID(change.Key))
 		case fsm.TableRunningTasks:
-			if task := v.TaskByID(cairn.TaskID(change.Key)); task != nil && (task.Kind == cairn.TaskBackup || task.Kind == cairn.TaskExport) {
+			if task := v.TaskByID(cairn.TaskID(change.Key)); task != nil && fsm.OperationOf(task.Kind).Runner == fsm.RunByShare {
 				shares = append(shares, task.Share)
 			}
 		case fsm.TableReplicas: // The next step of a move or backup depends on the replicas.

@@ -95,6 +95,6 @@ func (a *Actor) exportsAllShares(id cairn.ShareServerID, in *instance, protocol 
 
 // leavesWithServer reports whether a promotion is taking the share and its server to another node.
 func leavesWithServer(view *fsm.View, id cairn.ShareID) bool {
-	share, task := view.Share(id), view.Task(id)
-	return share != nil && task.Running() && task.Kind == cairn.TaskPromote && (task.Server != "" || !view.HasSiblings(share))
+	share, task := view.Share(id), view.RunningPromotion(id)
+	return share != nil && task != nil && (task.Server != "" || !view.HasSiblings(share))
 }

@@ -107,7 +107,7 @@ export const tasks = createListPage({
     { name: 'Progress', value: row => Number(row.received ?? 0), cell: row => (Number(row.total) ? `${formatSize(row.received)} of ${formatSize(row.total)}` : ''), number: true },
     { name: 'Started', value: row => row.startedAt, cell: row => formatTime(row.startedAt) },
     { name: 'Ended', value: row => row.endedAt ?? '', cell: row => (row.endedAt ? formatTime(row.endedAt) : '') },
-    { name: 'Reason', value: row => row.fault?.message ?? row.reason ?? '' },
+    { name: 'Reason', value: row => row.fault?.message ?? row.reason ?? (row.waitsFor ? `waits for ${row.waitsFor}` : '') },
     actionsColumn(row => cancelButton(session, row)),
   ],
 });

@@ -66,6 +66,9 @@ func (q *explainer) explainShare(s *cairn.Share) *pb.WhyResponse {
 	if task != nil {
 		f.addLine("task", "%s", q.describeTask(task))
 	}
+	for _, running := range q.view.RunningTasksOf(s.ID) {
+		f.addLine("waiting", "%s waits for %s", running.Kind, q.view.DescribeTask(running).WaitsFor)
+	}
 	move, server := q.explainMove(&f, s), q.explainShareServerOf(&f, s)
 	mirrors := q.explainMirrors(&f, s)
 	q.explainScrub(&f, s)
@@ -95,10 +98,10 @@ func (q *explainer) shareSummary(s *cairn.Share, task *cairn.Task, active *cairn
 	switch {
 	case fsm.IsReplicating(task):
 		return fmt.Sprintf(" has its new data, and the %s waits until the standbys have it too; cancel the task to stop waiting", task.Kind)
-	case task.Running() && (task.Kind == cairn.TaskRestore || task.Kind == cairn.TaskImport):
+	case task.Running() && task.Step != "":
 		return fmt.Sprintf(" has been %s for %s: step %s; %s", cairn.DisplayStatus(s, task), q.formatAge(task.StartedAt), task.Step, progress)
 	case task.Running():
-		return fmt.Sprintf(" has been %s for %s: %s", taskVerb[task.Kind], q.formatAge(task.StartedAt), progress)
+		return fmt.Sprintf(" has been %s for %s: %s", fsm.OperationOf(task.Kind).Activity, q.formatAge(task.StartedAt), progress)
 	case s.Status == cairn.StatusCreating:
 		return fmt.Sprintf(" has been creating for %s: %s", q.formatAge(s.CreatedAt), progress)
 	case s.Status == cairn.StatusDeleting:
@@ -159,11 +162,6 @@ const slowReconcile = 5 * time.Second
 func (q *explainer) isReconcileSlow(r *cairn.Replica) bool {
 	since := q.actors[r.ID].status.Since
 	return !since.IsZero() && q.now.Sub(since) > slowReconcile
-}
-
-var taskVerb = map[cairn.TaskKind]string{
-	cairn.TaskExtend: "extending", cairn.TaskShrink: "shrinking", cairn.TaskRevert: "reverting", cairn.TaskManage: "importing",
-	cairn.TaskUnmanage: "releasing", cairn.TaskPromote: "promoting",
 }
 
 func (q *explainer) describeTask(t *cairn.Task) string {

@@ -36,10 +36,10 @@ func (q *explainer) explainMirrors(f *facts, s *cairn.Share) string {
 		f.addLine("operator", "add a replica: cairn replica add %s --project %s", s.Ref(), s.Project)
 	}
 	waits := fmt.Sprintf("for %s: %s", pluralize(missing, "more mirror"), strings.Join(causes, "; "))
-	switch task := q.view.Task(s.ID); {
+	switch task := q.view.RunningRevert(s.ID); {
 	case set.HasEnoughCopies():
 		return fmt.Sprintf(" is available, but its conversion to %s=%d waits %s", cairn.SpecMinCopies, set.TargetCopies, waits)
-	case task.Running() && task.Kind == cairn.TaskRevert:
+	case task != nil:
 		return fmt.Sprintf(" has been reverting for %s, and waits %s", q.formatAge(task.StartedAt), waits)
 	case s.Status == cairn.StatusCreating:
 		return fmt.Sprintf(" has been creating for %s, and waits %s", q.formatAge(s.CreatedAt), waits)

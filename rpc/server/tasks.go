@@ -101,7 +101,7 @@ func newestTask(v *fsm.View, share cairn.ShareID) *cairn.Task {
 func defaultTaskOfShare(v *fsm.View, share cairn.ShareID) *cairn.Task {
 	newest := newestTask(v, share)
 	for _, task := range v.RunningTasksOf(share) {
-		if !newest.Running() && (task.Kind == cairn.TaskBackup || task.Kind == cairn.TaskExport) {
+		if !newest.Running() && fsm.OperationOf(task.Kind).CanBeNamedByShare {
 			return task
 		}
 	}
@@ -130,15 +130,11 @@ func (s *Server) addTaskProgress(ctx context.Context, v *fsm.View, tasks ...*pb.
 	receivers := make(map[*pb.Task]cairn.ReplicaID)
 	var replicas []*cairn.Replica
 	for _, task := range tasks {
-		var id cairn.ReplicaID
-		switch cairn.TaskKind(task.GetKind()) {
-		case cairn.TaskMove, cairn.TaskRetype:
-			id = cairn.ReplicaID(task.GetReplica())
-		case cairn.TaskAddReplica, cairn.TaskResync:
-			id = cairn.ReplicaID(task.GetSubject())
-		case cairn.TaskScrub:
+		kind := cairn.TaskKind(task.GetKind())
+		if kind == cairn.TaskScrub {
 			addScrubProgress(v, task)
 		}
+		id := fsm.Receiver(&cairn.Task{Kind: kind, Replica: cairn.ReplicaID(task.GetReplica()), Subject: task.GetSubject()})
 		if r := v.Replica(id); r != nil && task.GetState() == string(cairn.TaskRunning) {
 			receivers[task], replicas = id, append(replicas, r)
 		}
@@ -275,9 +271,9 @@ func (s *taskService) CancelTask(ctx context.Context, req *pb.CancelTaskRequest)
 			}
 			// Only a caller who could have started the task may cancel it.
 			switch {
-			case task.Kind == cairn.TaskRebalance || task.Planned:
+			case task.Project == "" || task.Planned:
 				err = checkUserMayCall(caller.user, pb.BackupService_PlanBackups_FullMethodName)
-			case task.Kind == cairn.TaskBackup || task.Kind == cairn.TaskRestore:
+			case task.Repository != "":
 				err = s.checkRepositoryAccess(caller, task.Repository)
 			}
 			return &fsm.StopTask{Share: task.Share, Task: task.ID}, err
@@ -325,7 +321,7 @@ func taskPB(t *cairn.Task) *pb.Task {
 		Fault: faultPB(fault), StartedAt: formatTimestamp(t.StartedAt), EndedAt: formatTimestamp(t.EndedAt), Replica: string(t.Replica),
 		Project: string(t.Project), Subject: t.Subject, Parent: string(t.Parent), Step: t.Step, Blocked: t.Blocked, Etag: taskEtag(t),
 		Result: t.Result, Warnings: strings.FieldsFunc(t.Warnings, func(r rune) bool { return r == '\n' }),
-		Repository: t.Repository, Backup: t.Backup, Deadline: formatTimestamp(t.Deadline), ShareName: t.ShareName,
+		Repository: t.Repository, Backup: t.Backup, Deadline: formatTimestamp(t.Deadline), ShareName: t.ShareName, WaitsFor: t.WaitsFor,
 	}
 }
 

@@ -44,14 +44,16 @@ func newTaskTableView(names map[string]string) view[*pb.Task] {
 	}
 }
 
-// formatTaskProgress returns the task's current step, with the bytes copied so far or the expected
-// pause at cut-over.
+// formatTaskProgress returns the task's current step, with the bytes copied so far, the expected
+// pause at cut-over, or what the task waits for.
 func formatTaskProgress(f formatter, t *pb.Task) string {
 	switch {
 	case t.GetTotal() > 0:
 		return fmt.Sprintf("%s, %s of about %s", t.GetStep(), f.formatSize(t.GetReceived()), f.formatSize(t.GetTotal()))
 	case t.GetStep() == stepAwaitingCutOver && t.GetPauseMs() > 0:
 		return fmt.Sprintf("%s, cut-over takes about %s", t.GetStep(), formatEstimatedDuration(t.GetPauseMs()))
+	case t.GetWaitsFor() != "":
+		return t.GetStep() + ", waits for " + t.GetWaitsFor()
 	}
 	return t.GetStep()
 }

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -9,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/fsm"
 	"github.com/cairn-storage/cairn/rpc/client"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
@@ -92,7 +94,7 @@ func formatTaskState(t *pb.Task) string {
 	kind := cairn.TaskKind(t.GetKind())
 	switch {
 	case t.GetState() == string(cairn.TaskSucceeded):
-		return stateAfterSuccess(kind)
+		return cmp.Or(fsm.OperationOf(kind).Outcome, t.GetState())
 	case t.GetState() != string(cairn.TaskRunning), t.GetBlocked() && t.GetFault() != nil:
 		return ""
 	}
@@ -112,18 +114,6 @@ func formatTaskState(t *pb.Task) string {
 	return state
 }
 
-// stateAfterSuccess returns the state of a resource after a task of the given kind succeeds.
-func stateAfterSuccess(kind cairn.TaskKind) string {
-	switch kind {
-	case cairn.TaskCreate, cairn.TaskClone, cairn.TaskManage, cairn.TaskUndelete, cairn.TaskExtend, cairn.TaskShrink, cairn.TaskRevert,
-		cairn.TaskPromote, cairn.TaskFailover, cairn.TaskSnapshot, cairn.TaskGroupSnapshot:
-		return string(cairn.StatusAvailable)
-	case cairn.TaskDelete, cairn.TaskUnmanage, cairn.TaskDeleteSnapshot, cairn.TaskRemoveReplica:
-		return "gone"
-	}
-	return string(cairn.TaskSucceeded)
-}
-
 // describeTaskFailure explains a task that failed, was cancelled, or is blocked by a fault.
 func (r *runner) describeTaskFailure(ref string, t *pb.Task) string {
 	kind, why := cairn.TaskKind(t.GetKind()), t.GetFault().GetMessage()
@@ -139,10 +129,13 @@ func (r *runner) describeTaskFailure(ref string, t *pb.Task) string {
 		return why + "; Cairn keeps trying, see: " + r.suggestCommand("cairn task list --running")
 	case kind == cairn.TaskMove || kind == cairn.TaskRetype:
 		return "promote: " + why + "; the move tries again in a few minutes, to cancel it: " + r.suggestCommand("cairn task cancel %s", share)
-	case kind == cairn.TaskManage:
+	case fsm.OperationOf(kind).CanBeCancelled():
 		return why + "; Cairn keeps trying until you cancel it with: " + r.suggestCommand("cairn task cancel %s", trimKindPrefix(cairn.KindShare, share))
 	default:
 		return why + "; Cairn keeps trying until you cancel it with: " + r.suggestCommand("cairn %s delete %s", noun, name)
+	}
+	if advice := fsm.OperationOf(kind).Advice; advice != "" {
+		return why + "; " + advice
 	}
 	switch kind {
 	case cairn.TaskAllow, cairn.TaskSetAccess, cairn.TaskPassword:
@@ -150,8 +143,6 @@ func (r *runner) describeTaskFailure(ref string, t *pb.Task) string {
 			return fmt.Sprintf("%s: %v; see: %s", why, cairn.ErrPrecondition, r.suggestCommand("cairn why %s", ref))
 		}
 		return why
-	case cairn.TaskGroupSnapshot:
-		return why + "; no snapshot was kept, so you can repeat the command"
 	case cairn.TaskScrub:
 		if t.GetFault().GetCode() == string(cairn.FaultCorrupt) {
 			return why + "; see: " + r.suggestCommand("cairn why %s", ref)

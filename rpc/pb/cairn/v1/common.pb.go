@@ -518,7 +518,9 @@ type Task struct {
 	Deadline string `protobuf:"bytes,25,opt,name=deadline,proto3" json:"deadline,omitempty"`
 	// Name of the share when the task started. Empty for moves, and for tasks that an earlier version
 	// started.
-	ShareName     string `protobuf:"bytes,26,opt,name=share_name,json=shareName,proto3" json:"share_name,omitempty"`
+	ShareName string `protobuf:"bytes,26,opt,name=share_name,json=shareName,proto3" json:"share_name,omitempty"`
+	// What must act next for a running task, such as "node n2 (down)" or "its client".
+	WaitsFor      string `protobuf:"bytes,27,opt,name=waits_for,json=waitsFor,proto3" json:"waits_for,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -735,6 +737,13 @@ func (x *Task) GetShareName() string {
 	return ""
 }
 
+func (x *Task) GetWaitsFor() string {
+	if x != nil {
+		return x.WaitsFor
+	}
+	return ""
+}
+
 var File_cairn_v1_common_proto protoreflect.FileDescriptor
 
 const file_cairn_v1_common_proto_rawDesc = "" +
@@ -770,7 +779,7 @@ const file_cairn_v1_common_proto_rawDesc = "" +
 	"\x03url\x18\x01 \x01(\tR\x03url\x12\x1c\n" +
 	"\tpreferred\x18\x02 \x01(\bR\tpreferred\x12\x1b\n" +
 	"\tread_only\x18\x03 \x01(\bR\breadOnly\x12\x0e\n" +
-	"\x02id\x18\x04 \x01(\tR\x02id\"\x9b\x05\n" +
+	"\x02id\x18\x04 \x01(\tR\x02id\"\xb8\x05\n" +
 	"\x04Task\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
 	"\x05share\x18\x02 \x01(\tR\x05share\x12\x12\n" +
@@ -802,7 +811,8 @@ const file_cairn_v1_common_proto_rawDesc = "" +
 	"\x06backup\x18\x18 \x01(\tR\x06backup\x12\x1a\n" +
 	"\bdeadline\x18\x19 \x01(\tR\bdeadline\x12\x1d\n" +
 	"\n" +
-	"share_name\x18\x1a \x01(\tR\tshareNameB8Z6github.com/cairn-storage/cairn/rpc/pb/cairn/v1;cairnv1b\x06proto3"
+	"share_name\x18\x1a \x01(\tR\tshareName\x12\x1b\n" +
+	"\twaits_for\x18\x1b \x01(\tR\bwaitsForB8Z6github.com/cairn-storage/cairn/rpc/pb/cairn/v1;cairnv1b\x06proto3"
 
 var (
 	file_cairn_v1_common_proto_rawDescOnce sync.Once

@@ -1,0 +1,57 @@
+package fsm
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+
+	"github.com/cairn-storage/cairn"
+)
+
+// These functions implement Operation.waitsFor. Their results are never stored.
+
+// nameNodesOf names the nodes of the replicas, and says which are down.
+func (v *View) nameNodesOf(replicas ...*cairn.Replica) string {
+	var names []string
+	for _, r := range replicas {
+		if r == nil {
+			continue
+		}
+		node := v.Node(r.Node)
+		name := "node " + node.Name
+		if node.State == cairn.NodeDown {
+			name += " (down)"
+		}
+		names = append(names, name)
+	}
+	slices.Sort(names)
+	return strings.Join(slices.Compact(names), ", ")
+}
+
+func (v *View) waitsForActiveReplica(t *cairn.Task) string {
+	if s := v.Share(t.Share); s != nil {
+		return v.nameNodesOf(v.Replica(s.Active))
+	}
+	return ""
+}
+
+// waitsForReplicas names the pending replicas, or the active one if no other is pending.
+func (v *View) waitsForReplicas(t *cairn.Task, isPending func(*cairn.Replica) bool) string {
+	pending := slices.DeleteFunc(slices.Collect(v.ReplicasOf(t.Share)), func(r *cairn.Replica) bool { return !isPending(r) })
+	return cmp.Or(v.nameNodesOf(pending...), v.waitsForActiveReplica(t))
+}
+
+// waitsForServingReplicas names the active replica, and the mirrors without which it cannot serve.
+func (v *View) waitsForServingReplicas(t *cairn.Task) string {
+	return v.waitsForReplicas(t, func(r *cairn.Replica) bool {
+		return r.Role == cairn.RoleActive && !r.Settled() || v.lacksCopies(t.Share) && r.State == cairn.ReplicaOutOfSync
+	})
+}
+
+// waitsForReceiver names the replica that receives data, or the active one if it cannot send.
+func (v *View) waitsForReceiver(t *cairn.Task) string {
+	if s := v.Share(t.Share); s != nil && !s.Fault.Healthy() {
+		return v.waitsForActiveReplica(t)
+	}
+	return v.nameNodesOf(v.Replica(Receiver(t)))
+}
