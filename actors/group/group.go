@@ -28,7 +28,7 @@ type Applier interface {
 	Apply(ctx context.Context, meta fsm.Meta, c fsm.Command) (fsm.Result, error)
 }
 
-// Actor takes group snapshots, and creates and expires scheduled ones. fsm/groupsnapshots.go
+// Actor takes group snapshots, and creates and expires scheduled ones. fsm/task_groupsnapshot.go
 // defines the steps of a group snapshot.
 type Actor struct {
 	Node    cairn.NodeID
