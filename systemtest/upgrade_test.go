@@ -37,6 +37,7 @@ func TestUpgrade(t *testing.T) {
 		{"Task", "0.1.0", testUpgradeWithTask},
 		{"Snapshots", "0.1.0", testUpgradeKeepsSnapshots},
 		{"SnapshotFiles", "0.1.0", testUpgradeSnapshotFiles},
+		{"RunningTasks", "0.3.0", testRollingUpgradeWithTasks},
 		{"LayeredSnapshots", "0.3.0", testUpgradeLayeredSnapshots},
 		{"SyncVolume", "0.3.0", testUpgradeSyncVolume},
 		{"ShareServers", "0.3.0", testUpgradeShareServers},
@@ -158,4 +159,60 @@ func testUpgradeWithTask(t *testing.T, earlier string) {
 	if c.mustRun(&ended, "task", "show", started.GetId()); ended.GetKind() != "manage" || ended.GetState() != "succeeded" {
 		t.Errorf("the task after the upgrade: %v", &ended)
 	}
+}
+
+// testRollingUpgradeWithTasks starts tasks under the earlier release, and upgrades one node after
+// the other. The tasks wait for the node of their shares, which is upgraded last.
+func testRollingUpgradeWithTasks(t *testing.T, earlier string) {
+	c := newClusterWithConfig(t, local.Config{Executable: earlier, Patience: 3})
+	c.mustSucceed(c.Start(t.Context(), 3))
+	moved := c.createShare("move", "16MiB")
+	c.putFile(moved, "file", []byte("data"))
+	last := c.activeServer(moved)
+	requests := map[string]string{
+		"extend":      "share extend extend 32MiB",
+		"shrink":      "share shrink shrink 8MiB",
+		"snapshot":    "snapshot create snapshot first",
+		"allow":       "access allow allow user bob rw",
+		"delete":      "share delete delete --now --yes",
+		"unmanage":    "share unmanage unmanage",
+		"add-replica": "replica add add-replica",
+	}
+	for name := range requests {
+		c.mustRun(nil, "share", "create", name, "--size", "16MiB", "--near", "move")
+	}
+	c.mustRun(nil, "share", "move", "move", "--cut-over", "manual")
+	c.mustSucceed(last.Stop(t.Context()))
+	for _, request := range requests {
+		c.mustRun(nil, strings.Fields(request+" --wait=false")...)
+	}
+	api, err := c.API()
+	c.mustSucceed(err)
+	listed, err := api.Tasks().ListTasks(t.Context(), &cairnv1.ListTasksRequest{})
+	c.mustSucceed(err)
+	running := slices.DeleteFunc(listed.GetTasks(), func(task *cairnv1.Task) bool { return task.GetState() != "running" })
+	if len(running) != len(requests)+1 {
+		t.Fatalf("want a move and %d other tasks, have %v", len(requests), running)
+	}
+
+	for _, s := range c.Servers() {
+		if s != last {
+			c.mustSucceed(s.Stop(t.Context()))
+			s.Use(binary)
+			c.mustSucceed(s.Start())
+			c.mustSucceed(c.AwaitUp(t.Context(), s))
+		}
+	}
+	c.restartWith(last, binary)
+	c.UseExecutable(binary)
+	c.mustRun(nil, "share", "move", "move", "--cut-over")
+	for _, task := range running {
+		if c.mustRun(task, "task", "wait", task.GetId()); task.GetState() != "succeeded" {
+			t.Errorf("after the upgrade: %v", task)
+		}
+	}
+	if got := c.getFile(moved, "file"); string(got) != "data" {
+		t.Errorf("the moved share has %q", got)
+	}
+	c.awaitSameState()
 }
