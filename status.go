@@ -1,5 +1,7 @@
 package cairn
 
+import "cmp"
+
 // Status is the lifecycle state of a share or snapshot. Health (Fault) and operations in progress
 // (Task) are tracked separately.
 type Status string
@@ -40,12 +42,8 @@ func (s Status) CanBecome(next Status) bool {
 
 // DisplayStatus returns the status that the API reports for the share. task may be nil.
 func DisplayStatus(s *Share, task *Task) Status {
-	switch {
-	case !task.Running() || s.Deleted():
-	case task.Kind == TaskRestore:
-		return StatusRestoring
-	case task.Kind == TaskImport:
-		return StatusImporting
+	if task.Running() && !s.Deleted() {
+		return cmp.Or(taskStatuses[task.Kind].display, s.Status)
 	}
 	return s.Status
 }
@@ -53,55 +51,23 @@ func DisplayStatus(s *Share, task *Task) Status {
 // ManilaStatus returns the status that Manila would report for the share
 // (manila/common/constants.py). task may be nil.
 func ManilaStatus(s *Share, task *Task) string {
-	broken := !s.Fault.Healthy()
-	if display := DisplayStatus(s, task); display != s.Status && !broken {
-		return string(display)
+	healthy, broken := "available", "error"
+	switch display := DisplayStatus(s, task); {
+	case display != s.Status:
+		healthy = string(display)
+	case task.Running() && taskStatuses[task.Kind].healthy != "" && taskStatuses[task.Kind].during == s.Status:
+		healthy, broken = taskStatuses[task.Kind].healthy, taskStatuses[task.Kind].broken
+	case s.Status == StatusCreating && s.Source != "":
+		healthy = "creating_from_snapshot"
+	case s.Status == StatusCreating:
+		healthy = "creating"
+	case s.Status == StatusDeleting:
+		healthy, broken = "deleting", "error_deleting"
 	}
-	switch s.Status {
-	case StatusCreating:
-		switch {
-		case task.Running() && task.Kind == TaskManage && broken:
-			return "manage_error"
-		case task.Running() && task.Kind == TaskManage:
-			return "manage_starting"
-		case broken:
-			return "error"
-		case s.Source != "":
-			return "creating_from_snapshot"
-		}
-		return "creating"
-	case StatusDeleting:
-		switch {
-		case task.Running() && task.Kind == TaskUnmanage && broken:
-			return "unmanage_error"
-		case task.Running() && task.Kind == TaskUnmanage:
-			return "unmanage_starting"
-		case broken:
-			return "error_deleting"
-		}
-		return "deleting"
+	if s.Fault.Healthy() {
+		return healthy
 	}
-	if task.Running() {
-		if names, ok := manilaTaskStatuses[task.Kind]; ok {
-			if broken {
-				return names.broken
-			}
-			return names.busy
-		}
-	}
-	if broken {
-		return "error"
-	}
-	return "available"
-}
-
-// manilaTaskStatuses maps a task on an available share to Manila's in-progress and error statuses.
-var manilaTaskStatuses = map[TaskKind]struct{ busy, broken string }{
-	TaskExtend: {"extending", "extending_error"},
-	TaskShrink: {"shrinking", "shrinking_error"},
-	TaskRevert: {"reverting", "reverting_error"},
-	// Manila reports replication_change on the replica, not on the share.
-	TaskPromote: {"replication_change", "error"},
+	return broken
 }
 
 // CinderStatus returns the status that Cinder would report for a volume (cinder/objects/fields.py).

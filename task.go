@@ -155,3 +155,22 @@ const (
 // StepReplicating is the last step of a revert or reimage of a share with asynchronous standbys. The
 // active replica has the new data, and the task waits until the standbys have it too.
 const StepReplicating = "replicating"
+
+// taskStatuses has the kinds that change the status of their share. It belongs to their definitions
+// in package fsm, which this package cannot import.
+var taskStatuses = map[TaskKind]struct {
+	display Status // replaces the stored status in every API
+	// healthy and broken are Manila's statuses while the share's stored status is during.
+	during          Status
+	healthy, broken string
+}{
+	TaskRestore:  {display: StatusRestoring},
+	TaskImport:   {display: StatusImporting},
+	TaskManage:   {during: StatusCreating, healthy: "manage_starting", broken: "manage_error"},
+	TaskUnmanage: {during: StatusDeleting, healthy: "unmanage_starting", broken: "unmanage_error"},
+	TaskExtend:   {during: StatusAvailable, healthy: "extending", broken: "extending_error"},
+	TaskShrink:   {during: StatusAvailable, healthy: "shrinking", broken: "shrinking_error"},
+	TaskRevert:   {during: StatusAvailable, healthy: "reverting", broken: "reverting_error"},
+	// Manila reports replication_change on the replica, not on the share.
+	TaskPromote: {during: StatusAvailable, healthy: "replication_change", broken: "error"},
+}

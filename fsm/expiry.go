@@ -1,7 +1,6 @@
 package fsm
 
 import (
-	"fmt"
 	"time"
 
 	"github.com/cairn-storage/cairn"
@@ -55,13 +54,34 @@ func (c *ExpireTask) apply(tx *Tx) (string, error) {
 			return "", err
 		}
 	}
-	if task.Kind == cairn.TaskPromote {
-		return (&StopTask{Share: c.Share, Task: c.Task, Overdue: c.Overdue}).apply(tx)
+	d := OperationOf(task.Kind).deadline
+	if d == nil {
+		return "", noDeadlineError(task)
 	}
-	node := tx.Node(tx.Replica(tx.Share(c.Share).Active).Node)
-	why := fmt.Sprintf("node %s did not finish its check within %s", node.Name, time.Duration(c.Overdue))
-	if !tx.abortRevert(c.Share, cairn.TaskFailed, cairn.Fault{Code: cairn.FaultTimeout, Message: why}) {
-		return "", wrapf(cairn.ErrStale, "task %s: has no deadline", c.Task)
+	return string(c.Task), d.expire(tx, task, time.Duration(c.Overdue))
+}
+
+// deadline limits how long the tasks of a kind may run.
+type deadline struct {
+	appliesTo func(*cairn.Task) bool
+	timeout   func(v *View, t *cairn.Task, pause time.Duration) time.Duration
+	expire    func(tx *Tx, t *cairn.Task, after time.Duration) error
+}
+
+func noDeadlineError(t *cairn.Task) error {
+	return wrapf(cairn.ErrStale, "task %s: has no deadline", t.ID)
+}
+
+// HasDeadline reports whether a running task of this kind can expire.
+func (o *Operation) HasDeadline(t *cairn.Task) bool {
+	return o.deadline != nil && o.deadline.appliesTo(t)
+}
+
+// TaskTimeout returns how long a running task may run, or 0 if it cannot expire in its current step.
+// pause is how long a promotion may block writes.
+func (v *View) TaskTimeout(t *cairn.Task, pause time.Duration) time.Duration {
+	if op := OperationOf(t.Kind); op.HasDeadline(t) {
+		return op.deadline.timeout(v, t, pause)
 	}
-	return string(c.Task), nil
+	return 0
 }

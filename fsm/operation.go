@@ -50,6 +50,8 @@ type Operation struct {
 	receiver func(*cairn.Task) cairn.ReplicaID
 
 	permanent permanentFaults
+	// deadline is for tasks that pause the clients. It is optional.
+	deadline *deadline
 	// abort ends the task without success, and undoes what it has done.
 	abort  func(*Tx, *cairn.Task, cairn.TaskState, cairn.Fault)
 	cancel cancellation

@@ -23,6 +23,7 @@ func promoteOperation() *Operation {
 		isExclusive: true,
 		waitsFor:    (*View).waitsForPromotion,
 		permanent:   permanentFaults{[]cairn.FaultCode{cairn.FaultNoSpace, cairn.FaultUnsupport}, "is rolled back, like one that is overdue"},
+		deadline:    &deadline{(*cairn.Task).Running, (*View).promotionTimeout, (*Tx).expirePromotion},
 		abort:       (*Tx).cancelPromotion,
 		cancel:      cancellation{"yes", (*Tx).stopPromotion},
 		failover:    failoverReaction{text: "fails", nodeDown: (*Tx).rollBackFromDownTarget, takeover: (*Tx).failOvertakenPromotion},
@@ -377,4 +378,21 @@ func (tx *Tx) rollBackFromDownTarget(task *cairn.Task, why cairn.Fault) {
 
 func (tx *Tx) failOvertakenPromotion(task *cairn.Task, to *cairn.Replica) {
 	tx.cancelPromotion(task, cairn.TaskFailed, cairn.Fault{Code: cairn.FaultNodeDown, At: tx.meta.At, Message: "node " + tx.Node(to.Node).Name + " took over meanwhile"})
+}
+
+func (v *View) promotionTimeout(t *cairn.Task, pause time.Duration) time.Duration {
+	switch {
+	case v.Share(t.Share).Active != t.Replica:
+		return pause
+	case !v.CanRollBackPromotion(t):
+		return 0
+	case !t.Fault.Healthy(): // Leave time for the rollback.
+		return pause / 4
+	}
+	return pause
+}
+
+func (tx *Tx) expirePromotion(t *cairn.Task, after time.Duration) error {
+	_, err := (&StopTask{Share: t.Share, Task: t.ID, Overdue: int64(after)}).apply(tx)
+	return err
 }

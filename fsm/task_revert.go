@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"fmt"
+	"time"
 
 	"github.com/cairn-storage/cairn"
 )
@@ -22,6 +23,7 @@ func revertOperation() *Operation {
 		advance:     (*report).advanceCommittedRevert,
 		waitsFor:    (*View).waitsForServingReplicas,
 		permanent:   permanentFaults{[]cairn.FaultCode{cairn.FaultNoRevert}, "fails, like any fault of the check"},
+		deadline:    &deadline{isGroupRevert, (*View).revertCheckTimeout, (*Tx).expireRevertCheck},
 		abort:       (*Tx).endRevert,
 		cancel:      cancellation{"yes", (*Tx).cancelRevert},
 		failover:    failoverReaction{text: "fails during the check; later the new active replica repeats it", nodeDown: (*Tx).failRevertCheck, takeover: (*Tx).handOverRevert},
@@ -294,4 +296,28 @@ func (tx *Tx) handOverRevert(task *cairn.Task, to *cairn.Replica) {
 		tx.updateTask(&row)
 	}
 	tx.failRevertCheck(task, cairn.Fault{Code: cairn.FaultNodeDown, Message: "node " + tx.Node(to.Node).Name + " took over meanwhile"})
+}
+
+// minRevertCheckRate is the slowest expected rate, in bytes per second, at which a node checks
+// whether a revert can succeed.
+const minRevertCheckRate = 8 << 20
+
+// isGroupRevert selects the reverts with a deadline: one slow member keeps all others unexported.
+func isGroupRevert(t *cairn.Task) bool { return t.Group != "" }
+
+func (v *View) revertCheckTimeout(t *cairn.Task, pause time.Duration) time.Duration {
+	share := v.Share(t.Share)
+	if active := v.Replica(share.Active); !active.Want.CheckOnly || active.Settled() {
+		return 0
+	}
+	return 10*pause + time.Duration(min(share.Size/minRevertCheckRate, 24*60*60))*time.Second
+}
+
+func (tx *Tx) expireRevertCheck(t *cairn.Task, after time.Duration) error {
+	node := tx.Node(tx.Replica(tx.Share(t.Share).Active).Node)
+	why := fmt.Sprintf("node %s did not finish its check within %s", node.Name, after)
+	if !tx.abortRevert(t.Share, cairn.TaskFailed, cairn.Fault{Code: cairn.FaultTimeout, Message: why}) {
+		return noDeadlineError(t)
+	}
+	return nil
 }

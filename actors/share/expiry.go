@@ -12,10 +12,6 @@ import (
 // PromotionTimeout is how long a planned promotion may block writes before it is cancelled.
 const PromotionTimeout = 60 * time.Second
 
-// minRevertCheckRate is the slowest expected rate, in bytes per second, at which a node checks
-// whether a revert can succeed.
-const minRevertCheckRate = 8 << 20
-
 // isRecycled reports whether the share is in the recycle bin and can be restored.
 func isRecycled(s *cairn.Share) bool { return s.Bin.At != 0 && s.Status == cairn.StatusAvailable }
 
@@ -53,10 +49,8 @@ func (p *planner) planRecycleBinPurge() {
 }
 
 // HasDeadline reports whether the task, which may be nil, is cancelled if it runs too long.
-// Promotions have a deadline because they block writes. Group reverts have one because a single
-// slow member keeps all members unexported.
 func HasDeadline(task *cairn.Task) bool {
-	return task.Running() && (task.Kind == cairn.TaskPromote || task.Kind == cairn.TaskRevert && task.Group != "")
+	return task.Running() && fsm.OperationOf(task.Kind).HasDeadline(task)
 }
 
 // planOverdueTaskCancellation plans the cancellation of an overdue task. The group's actor, not the
@@ -68,7 +62,7 @@ func (p *planner) planOverdueTaskCancellation() {
 	}
 	// Poll: a replica fault shortens the task's timeout, but does not wake this actor.
 	p.replanAfter(p.Timeout / 4)
-	limit := p.taskTimeout(task)
+	limit := p.view.TaskTimeout(task, p.Timeout)
 	if limit == 0 || p.Runner != ByDeputy && (p.Runner == ByGroup) != (task.Group != "") {
 		return
 	}
@@ -83,26 +77,6 @@ func (p *planner) planOverdueTaskCancellation() {
 	case p.Runner == ByDeputy:
 		p.addStep(ExpireTask, &fsm.StopTask{Share: task.Share, Task: task.ID})
 	}
-}
-
-// taskTimeout returns how long the task may run, or 0 if the task cannot be cancelled in its
-// current step.
-func (p *planner) taskTimeout(task *cairn.Task) time.Duration {
-	switch active := p.view.Replica(p.share.Active); {
-	case task.Kind == cairn.TaskRevert && active.Want.CheckOnly && !active.Settled():
-		return 10*p.Timeout + time.Duration(min(p.share.Size/minRevertCheckRate, 24*60*60))*time.Second
-	case task.Kind == cairn.TaskRevert:
-		return 0
-	case active.ID != task.Replica:
-		return p.Timeout
-	case !p.view.CanRollBackPromotion(task):
-		return 0
-	case !task.Fault.Healthy():
-		// The promotion's target replica has a fault, so cancel early to leave time for the
-		// rollback.
-		return p.Timeout / 4
-	}
-	return p.Timeout
 }
 
 // Stopwatch measures how long tasks with a deadline have been running since it first observed them.

@@ -39,17 +39,17 @@ func (p taskPoller) withBackoff() taskPoller {
 func (c *Client) pollersForResponseWithoutTask(request, response proto.Message) (all []taskPoller) {
 	switch r := response.(type) {
 	case *pb.CreateShareResponse:
-		return []taskPoller{c.newSharePoller(r.GetShare().GetId(), cairn.TaskCreate)}
+		return []taskPoller{c.newCreationPoller(r.GetShare().GetId(), cairn.TaskCreate)}
 	case *pb.ManageShareResponse:
-		return []taskPoller{c.newSharePoller(r.GetShare().GetId(), cairn.TaskManage)}
+		return []taskPoller{c.newCreationPoller(r.GetShare().GetId(), cairn.TaskManage)}
 	case *pb.RestoreShareResponse:
-		return []taskPoller{c.newSharePoller(r.GetShare().GetId(), cairn.TaskUndelete)}
+		return []taskPoller{c.newServedPoller(r.GetShare().GetId(), cairn.TaskUndelete)}
 	case *pb.DeleteShareResponse, *pb.UnmanageShareResponse, *pb.DeletePoolObjectResponse:
-		return []taskPoller{c.newSharePoller(stringField(r, "id"), cairn.TaskDelete)}
+		return []taskPoller{c.newDeletionPoller(stringField(r, "id"))}
 	case *pb.ResizeShareResponse, *pb.RevertShareResponse, *pb.PromoteShareResponse:
 		share := r.(interface{ GetShare() *pb.Share }).GetShare()
 		if promote, ok := request.(*pb.PromoteShareRequest); ok && promote.GetForce() {
-			return []taskPoller{c.newSharePoller(share.GetId(), cairn.TaskFailover)}
+			return []taskPoller{c.newServedPoller(share.GetId(), cairn.TaskFailover)}
 		}
 		return []taskPoller{c.newTaskPoller(share.GetId(), share.GetTask().GetId(), "")}
 	case *pb.MoveShareResponse, *pb.CutOverShareResponse, *pb.RetypeShareResponse:
@@ -57,9 +57,9 @@ func (c *Client) pollersForResponseWithoutTask(request, response proto.Message) 
 			return []taskPoller{c.newTaskPoller(share.GetId(), share.GetMove().GetId(), cairn.TaskMove)}
 		}
 	case *pb.CreateSnapshotResponse, *pb.ManageSnapshotResponse:
-		return []taskPoller{c.newSnapshotPoller(r.(interface{ GetSnapshot() *pb.Snapshot }).GetSnapshot().GetId(), cairn.TaskSnapshot)}
+		return []taskPoller{c.newSnapshotPoller(r.(interface{ GetSnapshot() *pb.Snapshot }).GetSnapshot().GetId())}
 	case *pb.DeleteSnapshotResponse, *pb.UnmanageSnapshotResponse:
-		return []taskPoller{c.newSnapshotPoller(stringField(r, "id"), cairn.TaskDeleteSnapshot)}
+		return []taskPoller{c.newSnapshotDeletionPoller(stringField(r, "id"))}
 	case *pb.AllowAccessResponse:
 		return []taskPoller{c.newAccessRulesPoller(request, r.GetRule().GetId(), cairn.TaskAllow)}
 	case *pb.AttachVolumeResponse:
@@ -76,17 +76,17 @@ func (c *Client) pollersForResponseWithoutTask(request, response proto.Message) 
 		return []taskPoller{c.newGroupSnapshotPoller(r.GetSnapshot().GetId())}
 	case *pb.CreateSharesResponse:
 		for _, one := range r.GetShares() {
-			all = append(all, c.newSharePoller(one.GetShare().GetId(), cairn.TaskCreate))
+			all = append(all, c.newCreationPoller(one.GetShare().GetId(), cairn.TaskCreate))
 		}
 	case *pb.CreateGroupResponse:
 		for _, member := range r.GetGroup().GetMembers() {
 			if stringField(request, "source_snapshot") != "" {
-				all = append(all, c.newSharePoller(member.GetShare(), cairn.TaskClone))
+				all = append(all, c.newCreationPoller(member.GetShare(), cairn.TaskClone))
 			}
 		}
 	case *pb.DeleteGroupResponse:
 		for _, id := range r.GetMembers() {
-			all = append(all, c.newSharePoller(id, cairn.TaskDelete))
+			all = append(all, c.newDeletionPoller(id))
 		}
 	case *pb.PromoteGroupResponse:
 		for _, id := range r.GetMembers() {
@@ -98,7 +98,7 @@ func (c *Client) pollersForResponseWithoutTask(request, response proto.Message) 
 		}
 	case *pb.DeleteGroupSnapshotResponse:
 		for _, id := range r.GetSnapshots() {
-			all = append(all, c.newSnapshotPoller(id, cairn.TaskDeleteSnapshot))
+			all = append(all, c.newSnapshotDeletionPoller(id))
 		}
 	}
 	return all
@@ -129,23 +129,32 @@ func failedTask(kind cairn.TaskKind, code cairn.FaultCode, message string) *pb.T
 	return &pb.Task{Kind: string(kind), State: string(cairn.TaskFailed), Fault: &pb.Fault{Code: string(code), Message: message}}
 }
 
-func (c *Client) newSharePoller(id string, kind cairn.TaskKind) taskPoller {
+func (c *Client) newCreationPoller(id string, kind cairn.TaskKind) taskPoller {
 	return func(ctx context.Context) (*pb.Task, error) {
 		response, err := c.Shares().GetShare(ctx, &pb.GetShareRequest{Share: id})
-		if kind == cairn.TaskDelete && errors.Is(err, cairn.ErrNotFound) {
-			return syntheticTask(kind, true, "", nil), nil
-		}
 		s := response.GetShare()
-		switch kind {
-		case cairn.TaskDelete:
-			return syntheticTask(kind, false, s.GetManilaStatus(), s.GetFault()), err
-		case cairn.TaskUndelete, cairn.TaskFailover:
-			served := s.GetFault() == nil && len(s.GetReplicas()) > 0 && s.GetReplicas()[0].GetSettled()
-			return syntheticTask(kind, served, s.GetManilaStatus(), s.GetFault()), err
-		}
 		task := syntheticTask(kind, s.GetStatus() == string(cairn.StatusAvailable), s.GetManilaStatus(), s.GetFault())
 		task.Share, task.Blocked = id, cairn.FaultCode(task.GetFault().GetCode()).IsPermanent()
 		return task, err
+	}
+}
+
+func (c *Client) newDeletionPoller(id string) taskPoller {
+	return func(ctx context.Context) (*pb.Task, error) {
+		response, err := c.Shares().GetShare(ctx, &pb.GetShareRequest{Share: id})
+		if errors.Is(err, cairn.ErrNotFound) {
+			return syntheticTask(cairn.TaskDelete, true, "", nil), nil
+		}
+		return syntheticTask(cairn.TaskDelete, false, response.GetShare().GetManilaStatus(), response.GetShare().GetFault()), err
+	}
+}
+
+func (c *Client) newServedPoller(id string, kind cairn.TaskKind) taskPoller {
+	return func(ctx context.Context) (*pb.Task, error) {
+		response, err := c.Shares().GetShare(ctx, &pb.GetShareRequest{Share: id})
+		s := response.GetShare()
+		isServed := s.GetFault() == nil && len(s.GetReplicas()) > 0 && s.GetReplicas()[0].GetSettled()
+		return syntheticTask(kind, isServed, s.GetManilaStatus(), s.GetFault()), err
 	}
 }
 
@@ -179,17 +188,25 @@ func (c *Client) newTaskPoller(share, id string, kind cairn.TaskKind) taskPoller
 	}
 }
 
-func (c *Client) newSnapshotPoller(id string, kind cairn.TaskKind) taskPoller {
+func (c *Client) newSnapshotPoller(id string) taskPoller {
 	return func(ctx context.Context) (*pb.Task, error) {
 		response, err := c.Snapshots().GetSnapshot(ctx, &pb.GetSnapshotRequest{Snapshot: id})
-		s, isDeleted := response.GetSnapshot(), errors.Is(err, cairn.ErrNotFound)
-		switch {
-		case kind == cairn.TaskSnapshot && (isDeleted || s.GetStatus() == string(cairn.StatusDeleting)):
-			return failedTask(kind, cairn.FaultMissing, "was deleted before it was complete"), nil
-		case isDeleted:
-			return syntheticTask(kind, true, "", nil), nil
+		s := response.GetSnapshot()
+		if errors.Is(err, cairn.ErrNotFound) || s.GetStatus() == string(cairn.StatusDeleting) {
+			return failedTask(cairn.TaskSnapshot, cairn.FaultMissing, "was deleted before it was complete"), nil
 		}
-		return syntheticTask(kind, kind == cairn.TaskSnapshot && s.GetStatus() == string(cairn.StatusAvailable), s.GetStatus(), s.GetFault()), err
+		return syntheticTask(cairn.TaskSnapshot, s.GetStatus() == string(cairn.StatusAvailable), s.GetStatus(), s.GetFault()), err
+	}
+}
+
+func (c *Client) newSnapshotDeletionPoller(id string) taskPoller {
+	return func(ctx context.Context) (*pb.Task, error) {
+		response, err := c.Snapshots().GetSnapshot(ctx, &pb.GetSnapshotRequest{Snapshot: id})
+		s := response.GetSnapshot()
+		if errors.Is(err, cairn.ErrNotFound) {
+			return syntheticTask(cairn.TaskDeleteSnapshot, true, "", nil), nil
+		}
+		return syntheticTask(cairn.TaskDeleteSnapshot, false, s.GetStatus(), s.GetFault()), err
 	}
 }
 
