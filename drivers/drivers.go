@@ -135,6 +135,8 @@ type Object struct {
 	// Sealed is set if the replica is read-only at the storage level. It is always false if the
 	// pool does not implement Sealer.
 	Sealed bool
+	// WasActive is set if RoleRecorder.RecordActive was called in the replica's current Epoch.
+	WasActive bool
 	// Root is the directory or block device that an exporter serves. It is empty until the replica
 	// is ready.
 	Root string
@@ -196,6 +198,9 @@ type CreateSpec struct {
 	// Specs holds the share type's driver-specific options (extra specs), such as zfs:thick. A
 	// driver returns cairn.ErrInvalid for an unknown option with its own prefix.
 	Specs map[string]string
+	// Required is the result of PropertyReporter.RequiredProperties for the source of a clone or of
+	// a full stream. Specs take precedence, and a driver ignores entries that it does not know.
+	Required []string
 	// Exclusive is set if only Cairn's own WebDAV or NBD server writes to the replica, and no node
 	// will return to an older release. Those servers preserve shared data before they overwrite it,
 	// so a pool may let snapshots share files or blocks with the live data.

@@ -35,6 +35,21 @@ type Sealer interface {
 	Unseal(ctx context.Context, id cairn.ReplicaID, epoch uint64) error
 }
 
+// RoleRecorder is implemented by pools that can record which replica is active, for the case that
+// the cluster state is lost. A seal does not show that, because fencing seals an active replica.
+type RoleRecorder interface {
+	// RecordActive durably sets Object.WasActive of a ready replica, until its epoch rises.
+	RecordActive(ctx context.Context, id cairn.ReplicaID, epoch uint64) error
+}
+
+// PropertyReporter is implemented by pools on which the behavior of files depends on properties
+// that neither a stream nor a clone includes.
+type PropertyReporter interface {
+	// RequiredProperties returns the value of CreateSpec.Required for copies of a replica. It may
+	// run concurrently with other calls.
+	RequiredProperties(ctx context.Context, id cairn.ReplicaID) ([]string, error)
+}
+
 // Sender is implemented by pools that can write a snapshot as a replication stream. The stream is
 // for a Receiver of the same driver or, with SendSpec.Exchange, of another driver.
 type Sender interface {

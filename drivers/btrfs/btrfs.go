@@ -94,6 +94,7 @@ var (
 	_ drivers.Measurer        = (*Pool)(nil)
 	_ drivers.DiskChecker     = (*Pool)(nil)
 	_ drivers.Sealer          = (*Pool)(nil)
+	_ drivers.RoleRecorder    = (*Pool)(nil)
 	_ drivers.Sender          = (*Pool)(nil)
 	_ drivers.Receiver        = (*Pool)(nil)
 )

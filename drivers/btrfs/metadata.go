@@ -31,6 +31,8 @@ type metadata struct {
 	State    state            `json:"state"`
 	Source   cairn.SnapshotID `json:"source,omitempty"`
 	Reverted cairn.SnapshotID `json:"reverted,omitempty"`
+	// ActiveEpoch is the last epoch in which the replica was recorded as active, or 0.
+	ActiveEpoch uint64 `json:"active_epoch,omitempty"`
 	// Volume specifies that the files directory holds a disk of at least Size bytes; see package
 	// image.
 	Volume bool `json:"volume,omitempty"`

@@ -288,6 +288,7 @@ func (o *op) toDriverObject(f observation) (drivers.Object, error) {
 		return drivers.Object{}, f.checkReady()
 	}
 	object := drivers.Object{ID: f.ID, Epoch: f.Epoch, Size: f.Size, Reverted: f.Reverted, Source: f.Source, LeftOut: f.LeftOut, Format: drivers.FormatOf(f.Volume), Label: f.Label}
+	object.WasActive = f.ActiveEpoch != 0 && f.ActiveEpoch == f.Epoch
 	if f.isReady() {
 		object.Ready, object.Sealed = true, f.data.isReadOnly()
 		object.Root, object.Staging = f.exportPath(o.replicaPath("data")), o.replicaPath("data", "staging")

@@ -348,3 +348,15 @@ func checkSpec(spec drivers.CreateSpec) error {
 	}
 	return cairn.CheckSize(spec.Size)
 }
+
+// RecordActive implements drivers.RoleRecorder.
+func (p *Pool) RecordActive(ctx context.Context, id cairn.ReplicaID, epoch uint64) error {
+	return runWithReplicaLockNoResult(ctx, p, id, "record the active role", func(o *op) error {
+		f, err := o.observeReadyReplica(epoch)
+		if err != nil {
+			return err
+		}
+		f.ActiveEpoch = epoch
+		return o.writeMetadata(o.replicaDir(id), f.metadata)
+	})
+}

@@ -99,6 +99,7 @@ var (
 	_ drivers.UsageReporter = (*Pool)(nil)
 	_ drivers.Measurer      = (*Pool)(nil)
 	_ drivers.DiskChecker   = (*Pool)(nil)
+	_ drivers.RoleRecorder  = (*Pool)(nil)
 	_ drivers.Sender        = (*Pool)(nil)
 	_ drivers.Receiver      = (*Pool)(nil)
 )

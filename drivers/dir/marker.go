@@ -29,6 +29,8 @@ type marker struct {
 	State    state            `json:"state"`
 	Source   cairn.SnapshotID `json:"source,omitempty"`
 	Reverted cairn.SnapshotID `json:"reverted,omitempty"`
+	// ActiveEpoch is the last epoch in which the replica was recorded as active, or 0.
+	ActiveEpoch uint64 `json:"active_epoch,omitempty"`
 	// Order lists the snapshots from the oldest to the newest. It may include snapshots that do not
 	// exist.
 	Order []cairn.SnapshotID `json:"order,omitempty"`

@@ -222,3 +222,15 @@ func (o *op) unpackStream(m *marker, spec drivers.ReceiveSpec, to string, r io.R
 	})
 	return changes, err
 }
+
+// RecordActive implements drivers.RoleRecorder.
+func (p *Pool) RecordActive(ctx context.Context, id cairn.ReplicaID, epoch uint64) error {
+	return runWithReplicaLockNoResult(ctx, p, id, "record the active role", func(o *op) error {
+		f, err := o.findReadyReplica(epoch)
+		if err != nil {
+			return err
+		}
+		f.ActiveEpoch = epoch
+		return o.writeMarker(o.replicaDir(id), f.marker)
+	})
+}

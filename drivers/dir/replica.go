@@ -168,6 +168,7 @@ func (o *op) replicaToObject(f replicaState) (drivers.Object, error) {
 		return drivers.Object{}, err
 	}
 	object := drivers.Object{ID: f.ID, Epoch: f.Epoch, Size: f.Size, Reverted: f.Reverted, Source: f.Source, LeftOut: f.describeMissingFiles(), Format: drivers.FormatOf(f.Volume), Label: f.Label}
+	object.WasActive = f.ActiveEpoch != 0 && f.ActiveEpoch == f.Epoch
 	if !f.isCommitted {
 		return object, nil
 	}

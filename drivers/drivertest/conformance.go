@@ -62,6 +62,7 @@ var poolClauses = []clause{
 	{name: "measure: reports the usage of replicas and snapshots", needs: cairn.CapUsage, offered: canMeasureUsage, run: (*poolCase).testMeasureAgreesWithUsage},
 	{name: "edge case files are preserved, copied and removed", run: (*poolCase).testEdgeCaseData, filesOnly: "a volume has no names and attributes"},
 	{name: "group snapshot: all or none", offered: isGroupSnapshotter, run: (*poolCase).testGroupSnapshotIsAtomic},
+	{name: "role: lasts until the epoch rises", offered: canRecordRole, run: (*poolCase).testActiveRoleLastsOneEpoch},
 	{name: "seal: rejects writes until unsealed", offered: canSetReadOnly, run: (*poolCase).testSealBlocksWritesUntilUnseal},
 	{name: "send: what is sent is what is received", offered: canSendAndReceive, run: (*poolCase).testSendAndReceive},
 	{name: "send: continues after a revert to an older snapshot", offered: canSendAndReceive, run: (*poolCase).testSendAfterRevert},

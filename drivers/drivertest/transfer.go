@@ -15,8 +15,12 @@ import (
 func canListUnmanaged(p drivers.Pool) bool   { _, ok := p.(drivers.Surveyor); return ok }
 func isGroupSnapshotter(p drivers.Pool) bool { _, ok := p.(drivers.GroupSnapshotter); return ok }
 func canSetReadOnly(p drivers.Pool) bool     { _, ok := p.(drivers.Sealer); return ok }
-func canSendAndReceive(p drivers.Pool) bool  { _, ok := p.(drivers.Sender); return ok && isReceiver(p) }
-func isReceiver(p drivers.Pool) bool         { _, ok := p.(drivers.Receiver); return ok }
+func canRecordRole(p drivers.Pool) bool {
+	_, ok := p.(drivers.RoleRecorder)
+	return ok && isReceiver(p)
+}
+func canSendAndReceive(p drivers.Pool) bool { _, ok := p.(drivers.Sender); return ok && isReceiver(p) }
+func isReceiver(p drivers.Pool) bool        { _, ok := p.(drivers.Receiver); return ok }
 
 func canSendAcrossDrivers(p drivers.Pool) bool { _, ok := p.(drivers.Exchanger); return ok }
 
@@ -146,6 +150,28 @@ func (c *poolCase) testGroupSnapshotIsAtomic() {
 	members[0].Snapshot, members[1].Snapshot = "h2", "h1"
 	c.expectErrorIs("CreateGroupSnapshot when one of the snapshots exists", grouper.CreateGroupSnapshot(c.ctx, members), cairn.ErrExists)
 	c.expectPoolUnchanged(before)
+}
+
+func (c *poolCase) testActiveRoleLastsOneEpoch() {
+	expect := func(after string, want bool) {
+		c.restartPool(runStepWithoutFaults)
+		if got := c.mustStat("r1").WasActive; got != want {
+			c.Errorf("WasActive after %s = %t", after, got)
+		}
+	}
+	c.mustCreate("r1", 1, gib)
+	for _, snap := range []cairn.SnapshotID{"s1", "s2"} {
+		_, err := c.p.(drivers.Snapshotter).CreateSnapshot(c.ctx, "r1", 1, snap)
+		c.must(err)
+	}
+	expect("Create", false)
+	c.must(c.p.(drivers.RoleRecorder).RecordActive(c.ctx, "r1", 1))
+	expect("RecordActive", true)
+	c.must(c.p.(drivers.Reverter).Revert(c.ctx, "r1", 1, "s1"))
+	expect("Revert", true)
+	c.must(c.p.(drivers.Receiver).Abandon(c.ctx, "r1", 2))
+	c.expectErrorIs("RecordActive in an old epoch", c.p.(drivers.RoleRecorder).RecordActive(c.ctx, "r1", 1), cairn.ErrStale)
+	expect("a new epoch", false)
 }
 
 func (c *poolCase) testSealBlocksWritesUntilUnseal() {

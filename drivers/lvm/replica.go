@@ -323,3 +323,14 @@ func (o *op) growVolume(v *volume, size int64) error {
 	}
 	return o.setTags(v, "size="+strconv.FormatInt(size, 10))
 }
+
+// RecordActive implements drivers.RoleRecorder.
+func (p *Pool) RecordActive(ctx context.Context, id cairn.ReplicaID, epoch uint64) error {
+	return runWithReplicaLockNoResult(ctx, p.store, id, "record the active role", func(o *op) error {
+		f, err := o.findReadyReplica(epoch)
+		if err != nil {
+			return err
+		}
+		return o.setTags(&f.head, "active="+strconv.FormatUint(epoch, 10))
+	})
+}

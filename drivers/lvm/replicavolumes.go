@@ -266,6 +266,7 @@ func (o *op) replicaToObject(f replicaVolumes) (drivers.Object, error) {
 	object := drivers.Object{
 		ID: f.id, Epoch: f.epoch, Size: size, Format: drivers.FormatOf(o.files == nil), Label: f.head.tags["label"],
 		Sealed: f.head.tags["sealed"] != "", Reverted: cairn.SnapshotID(f.head.tags["reverted"]), Source: cairn.SnapshotID(f.head.tags["source"]),
+		WasActive: f.head.tags["active"] == strconv.FormatUint(f.epoch, 10),
 	}
 	if f.isReady() {
 		if object.Ready, err = f.head.isActive(); err != nil {

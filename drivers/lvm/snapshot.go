@@ -156,7 +156,7 @@ func (p *store) Revert(ctx context.Context, id cairn.ReplicaID, epoch uint64, sn
 			return err
 		}
 		spec := drivers.CreateSpec{ID: id, Epoch: epoch, Size: max(size, snapSize), Label: f.head.tags["label"]}
-		extraTags := []string{"turn=" + strconv.FormatUint(turn+1, 10), "reverted=" + string(snap), "source=" + f.head.tags["source"], "adopted=" + f.head.tags["adopted"], "clear=" + f.head.tags["clear"]}
+		extraTags := []string{"turn=" + strconv.FormatUint(turn+1, 10), "reverted=" + string(snap), "source=" + f.head.tags["source"], "adopted=" + f.head.tags["adopted"], "clear=" + f.head.tags["clear"], "active=" + f.head.tags["active"]}
 		if f.head.tags["sealed"] != "" {
 			extraTags = append(extraTags, "sealed="+sealed)
 		}

@@ -63,7 +63,7 @@ var columns = []string{
 	"name", "type", "mounted", "readonly", "refquota", "used", "available", "referenced", "origin", "receive_resume_token",
 	"keystatus", "encryptionroot", "createtxg", "userrefs", "clones", "defer_destroy",
 	"cairn:pool", "cairn:id", "cairn:epoch", "cairn:state", "cairn:size", "cairn:thick", "cairn:reserve", "cairn:key",
-	"cairn:source", "cairn:adopted", "cairn:released", "cairn:reverted", "cairn:receiving", "cairn:snapshot", "cairn:was", "cairn:tuning", "cairn:format",
+	"cairn:source", "cairn:adopted", "cairn:released", "cairn:reverted", "cairn:receiving", "cairn:snapshot", "cairn:was", "cairn:tuning", "cairn:format", "cairn:active",
 	"mountpoint",
 }
 

@@ -50,16 +50,23 @@ func runReplicaLifecycle(f *fixture, comment func(string)) {
 	try("snapshot, with a higher epoch", nil, snapshot("r1", "s1"))
 	try("snapshot that is there", nil, snapshot("r1", "s1"))
 	try("group snapshot", nil, func() error { return f.p.CreateGroupSnapshot(ctx, group) })
+	try("record the active role", nil, func() error { return f.p.RecordActive(ctx, "r1", 2) })
 	try("revert past a newer snapshot", nil, func() error { return f.p.Revert(ctx, "r1", 2, "s1") })
 	try("revert to what lies aside", nil, func() error { return f.p.Revert(ctx, "r1", 2, "g1") })
 	try("revert", nil, func() error { return f.p.Revert(ctx, "r1", 2, "g1") })
-	try("clone", nil, func() error { _, err := f.p.Clone(ctx, spec("r3"), "r1", "g1"); return err })
+	try("clone", nil, func() error {
+		clone := spec("r3")
+		clone.Required = []string{"acltype=posix", "xattr=sa"}
+		_, err := f.p.Clone(ctx, clone, "r1", "g1")
+		return err
+	})
 	try("delete the origin of a clone", cairn.ErrInUse, func() error { return f.p.DeleteSnapshot(ctx, "r1", 2, "g1") })
 	try("grow", nil, func() error { return f.p.Resize(ctx, "r2", 2, gib/7) })
 	try("shrink", nil, func() error { return f.p.Resize(ctx, "r2", 2, gib/9) })
 	try("usage", nil, func() error { _, err := f.p.Usage(ctx, "r1"); return err })
 	try("seal", nil, func() error { return f.p.Seal(ctx, "r1", 3) })
 	try("unseal", nil, func() error { return f.p.Unseal(ctx, "r1", 3) })
+	try("read the required properties", nil, func() error { _, err := f.p.RequiredProperties(ctx, "r1"); return err })
 	try("stale", cairn.ErrStale, func() error { return f.p.Seal(ctx, "r1", 2) })
 	try("send from a base that is gone", cairn.ErrNotFound, func() error {
 		return f.p.Send(ctx, "r1", drivers.SendSpec{Snapshot: "g1", Base: "s0"}, nil)

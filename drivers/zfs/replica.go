@@ -283,3 +283,14 @@ func (o *op) setReadonly(f observation, epoch uint64, properties ...string) erro
 
 // readonly is the property setting that makes a dataset read-only.
 const readonly = "readonly=on"
+
+// RecordActive implements drivers.RoleRecorder.
+func (p *Pool) RecordActive(ctx context.Context, id cairn.ReplicaID, epoch uint64) error {
+	return runWithReplicaLockNoResult(ctx, p, id, "record the active role", func(o *op) error {
+		f, err := o.observeReadyReplica(epoch)
+		if err != nil {
+			return err
+		}
+		return o.runZFS("set", fmt.Sprint("cairn:active=", epoch), f.name)
+	})
+}

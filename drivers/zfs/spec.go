@@ -70,6 +70,9 @@ func (o *op) parseCreateSpec(spec drivers.CreateSpec) (createOptions, error) {
 	if isVolume(spec.Format) && o.options["recordsize"] == "" && spec.Specs["zfs:recordsize"] == "" {
 		w.poolDefaults = append(w.poolDefaults, volumeRecordSize)
 	}
+	if err := o.addRequiredProperties(&w.tuning, spec); err != nil {
+		return createOptions{}, err
+	}
 	return w, w.addEncryptionOptions(spec.Specs)
 }
 

@@ -35,7 +35,7 @@ var createOnlyProperties = map[string]bool{"casesensitivity": true, "normalizati
 // created empty, cloned, adopted or received.
 type tuning struct {
 	requested    []string // name=value pairs from the share type
-	poolDefaults []string // name=value pairs from the pool's configuration, for new datasets
+	poolDefaults []string // name=value pairs from the pool's configuration or a copy's source, for new datasets
 }
 
 func mergeTuningProperties(pool, specs map[string]string) tuning {
@@ -82,6 +82,62 @@ func (t tuning) appliedTuningProperty() []string {
 		return nil
 	}
 	return []string{"cairn:tuning=" + strings.Join(t.requested, " ")}
+}
+
+// enablingProperties turn on POSIX ACLs and extended attributes. Without them, ZFS ignores those
+// that files have.
+var enablingProperties = []string{"acltype=posix", "acltype=posixacl", "xattr=on", "xattr=dir", "xattr=sa"}
+
+// RequiredProperties implements drivers.PropertyReporter.
+func (p *Pool) RequiredProperties(ctx context.Context, id cairn.ReplicaID) ([]string, error) {
+	return runReadOnlyCall(ctx, p, id, "read properties", func(o *op) ([]string, error) {
+		f, err := o.observeReplica()
+		if err != nil || f.isVolume() {
+			return nil, err
+		}
+		values, err := o.readAttributeProperties(f.name)
+		if err != nil {
+			return nil, err
+		}
+		return slices.DeleteFunc(slices.Clone(enablingProperties), func(property string) bool {
+			name, value, _ := strings.Cut(property, "=")
+			return values[name] != value
+		}), nil
+	})
+}
+
+// readAttributeProperties returns the effective acltype and xattr of a dataset.
+func (o *op) readAttributeProperties(dataset string) (map[string]string, error) {
+	out, err := o.runTool("zfs", "get", "-Hp", "-o", "property,value", "acltype,xattr", dataset)
+	if err != nil {
+		return nil, err
+	}
+	values := make(map[string]string)
+	for line := range strings.Lines(out) {
+		name, value, _ := strings.Cut(strings.TrimSuffix(line, "\n"), "\t")
+		values[name] = value
+	}
+	return values, nil
+}
+
+// addRequiredProperties turns on what is on in the source of a copy and would be off in this pool.
+func (o *op) addRequiredProperties(t *tuning, spec drivers.CreateSpec) error {
+	if len(spec.Required) == 0 {
+		return nil
+	}
+	defaults, err := o.readAttributeProperties(o.dataset)
+	if err != nil {
+		return err
+	}
+	maps.Copy(defaults, o.options)
+	for _, property := range enablingProperties {
+		name, _, _ := strings.Cut(property, "=")
+		current := name + "=" + defaults[name]
+		if slices.Contains(spec.Required, property) && spec.Specs["zfs:"+name] == "" && !slices.Contains(enablingProperties, current) {
+			t.poolDefaults = append(slices.DeleteFunc(t.poolDefaults, func(p string) bool { return p == current }), property)
+		}
+	}
+	return nil
 }
 
 // Tuning implements drivers.Tuner.

@@ -85,6 +85,8 @@ var (
 	_ drivers.Measurer         = (*Pool)(nil)
 	_ drivers.DiskChecker      = (*Pool)(nil)
 	_ drivers.Sealer           = (*Pool)(nil)
+	_ drivers.RoleRecorder     = (*Pool)(nil)
+	_ drivers.PropertyReporter = (*Pool)(nil)
 	_ drivers.Sender           = (*Pool)(nil)
 	_ drivers.Receiver         = (*Pool)(nil)
 	_ drivers.Tuner            = (*Pool)(nil)
