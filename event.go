@@ -205,6 +205,7 @@ var eventTexts = map[string]string{
 	"snapshot.deleting":          "snapshot %s is being deleted",
 	"snapshot.deleting/last":     "snapshot %s is being deleted: no other replica has it",
 	"snapshot.diverged":          "snapshot %s of share %s is not on node %s, which takes over; it stays where it is",
+	"snapshot.diverged/found":    "snapshot %s of share %s was found on node %s after the recovery of the cluster; it stays where it is",
 	"snapshot.diverged/restored": "snapshot %s of share %s is no longer on node %s; it stays on node %s",
 	"snapshot.failed":            "snapshot %s of share %s was not finished before node %s took over; it is deleted",
 	"snapshot.failed/rejected":   "snapshot %s of share %s cannot be created: %s",

@@ -61,3 +61,34 @@ func (tx *Tx) preserveNewerFormerMirrors(promoted *cairn.Replica) {
 		}
 	}
 }
+
+// mayResumeDiscard reports whether a retype's request to discard a standby lasts into a recovery.
+// The standby does not act on it before it has reported.
+func (tx *Tx) mayResumeDiscard(r *cairn.Replica) bool {
+	return r.Want.Discard && r.Corrupt.Healthy() && tx.hasVersion(HistoryVersion)
+}
+
+// canResumeDiscard reports whether a standby's report shows that it has neither been active nor
+// received any data since the retype.
+func (tx *Tx) canResumeDiscard(r *cairn.Replica) bool {
+	ended := tx.EndedMirrorSet(r.Share)
+	return r.Want.Discard && ended != nil && hasReportedData(r) && r.Have.Epoch <= ended.Epoch && r.Have.Synced == "" && !r.Have.History.IsConverted
+}
+
+// resolveFormerMirrors decides which replicas discard their data at the end of a recovery. A mirror
+// has no base for a stream, so a needless diverged snapshot on it would stop replication.
+func (tx *Tx) resolveFormerMirrors(share *cairn.Share, chosen *cairn.Replica, isCertain bool) {
+	isSameActive := chosen.ID == share.Active && !share.Recovery.HasLostReplicas
+	for _, r := range slices.Collect(tx.ReplicasOf(share.ID)) {
+		isResumed := isSameActive && (tx.canResumeDiscard(r) || r.Want.Discard && isUnreported(r))
+		// The state may also lack a retype to synchronous replication.
+		isContained := tx.MirrorSet(share.ID) == nil && hasReportedData(r) && r.Have.History.IsConverted &&
+			chosen.Have.History.Contains(r.Have.History) && !tx.hasDivergedData(r)
+		if shouldDiscard := isCertain && r.ID != chosen.ID && (isResumed || isContained); shouldDiscard != r.Want.Discard {
+			tx.updateDesiredState(r, func(w *cairn.ReplicaWant) { w.Discard = shouldDiscard })
+			if r.State == cairn.ReplicaInSync {
+				tx.setStandbySyncState(share, tx.Replica(r.ID), cairn.ReplicaOutOfSync)
+			}
+		}
+	}
+}

@@ -57,7 +57,7 @@ func (tx *Tx) deferComparison(id cairn.ShareID, isDeferred func(*cairn.Replica) 
 		}
 		tx.updateDesiredState(r, func(w *cairn.ReplicaWant) {
 			w.Revert, w.Back = "", cairn.Divergence{}
-			w.IsUnverified, w.Discard, w.Keep = true, false, cairn.Divergence{Snapshot: recoverySnapshotID(r)}
+			w.IsUnverified, w.Discard, w.Keep = true, tx.mayResumeDiscard(r), cairn.Divergence{Snapshot: recoverySnapshotID(r)}
 		})
 		tx.setStandbySyncState(tx.Share(id), tx.Replica(r.ID), cairn.ReplicaOutOfSync)
 	}
@@ -70,7 +70,9 @@ func (tx *Tx) verifyReturnedReplica(r *cairn.Replica) {
 	}
 	tx.updateDesiredState(r, func(w *cairn.ReplicaWant) {
 		w.IsUnverified = false
-		if tx.MirrorSet(r.Share) == nil {
+		if w.Discard = tx.canResumeDiscard(r); w.Discard {
+			w.Keep = cairn.Divergence{}
+		} else if tx.MirrorSet(r.Share) == nil {
 			w.Keep.Base = r.Have.Synced
 		}
 	})

@@ -126,6 +126,7 @@ func (tx *Tx) continueWith(share *cairn.Share, chosen *cairn.Replica, isCertain 
 		}
 		tx.ejectMirrors(&row)
 		tx.forgetDeletedSnapshots(chosen)
+		tx.resolveFormerMirrors(share, chosen, isCertain)
 	}
 	if chosen.ID != active.ID {
 		tx.switchActiveReplica(&row, chosen, cairn.Divergence{})
@@ -219,7 +220,7 @@ func (tx *Tx) preserveSyncPoint(r *cairn.Replica, point cairn.SnapshotID) {
 func (tx *Tx) preserveStandbys(share *cairn.Share, isCertain bool) {
 	tx.renewPreserveRequests(share)
 	for _, r := range slices.Collect(tx.ReplicasOf(share.ID)) {
-		if isPresentAndHealthy(r) && r.Have.Sealed == "" && (r.ID != share.Active || !isCertain) {
+		if isPresentAndHealthy(r) && r.Have.Sealed == "" && !r.Want.Discard && (r.ID != share.Active || !isCertain) {
 			tx.preserveUnsyncedData(r)
 		}
 	}

@@ -36,7 +36,8 @@ type SnapshotHave struct {
 	// Cut is the time at which the reporting node took the snapshot, by its own clock. It is 0 if
 	// the node did not take the snapshot or does not know the time.
 	Cut int64 `since:"3"`
-	// IsDiverged reports a diverged snapshot that has no row after a recovery of the cluster.
+	// IsDiverged reports a snapshot that has no row after a recovery of the cluster. Cut is then set
+	// if a user has created it.
 	IsDiverged bool `since:"9"`
 }
 
@@ -255,22 +256,28 @@ func (r *report) addDivergedSnapshot(keep cairn.Divergence, size int64) {
 		since = ""
 	}
 	row := cairn.Snapshot{
-		ID: keep.Snapshot, Share: r.share.ID, Project: r.share.Project, Name: r.divergedSnapshotName(), Size: size,
-		Status: cairn.StatusAvailable, Diverged: true, CreatedAt: r.meta.At, Order: r.nextSnapshotOrder(r.share.ID),
+		ID: keep.Snapshot, Name: r.unusedSnapshotName(fmt.Sprintf("diverged-%d", r.replica.Epoch)), Size: size, CreatedAt: r.meta.At,
 		Description: "written by an earlier active replica" + since + "; no other replica has it",
 	}
-	putRow(r.Tx, r.snapshots, &row)
-	putRow(r.Tx, r.instances, &cairn.SnapshotInstance{Snapshot: row.ID, Replica: r.replica.ID, Want: cairn.Present, Have: cairn.Present})
-	r.adjustUsage(&r.share, cairn.Limits{Snapshots: 1, SnapshotBytes: row.Size}, +1)
+	r.storeDivergedSnapshot(&row)
 	r.emitEvent("share.diverged", row.Project, row.Ref(), r.share.Name, r.Node(r.replica.Node).Name, row.Name)
 }
 
-// divergedSnapshotName returns an unused name for a diverged snapshot. A user may have taken the
-// default name, and several replicas may diverge in one epoch.
-func (r *report) divergedSnapshotName() string {
-	name := fmt.Sprintf("diverged-%d", r.replica.Epoch)
+// storeDivergedSnapshot completes and stores the row of a snapshot that the replica has.
+func (r *report) storeDivergedSnapshot(row *cairn.Snapshot) {
+	row.Share, row.Project, row.Order = r.share.ID, r.share.Project, r.nextSnapshotOrder(r.share.ID)
+	row.Status, row.Diverged = cairn.StatusAvailable, true
+	putRow(r.Tx, r.snapshots, row)
+	putRow(r.Tx, r.instances, &cairn.SnapshotInstance{Snapshot: row.ID, Replica: r.replica.ID, Want: cairn.Present, Have: cairn.Present})
+	r.adjustUsage(&r.share, cairn.Limits{Snapshots: 1, SnapshotBytes: row.Size}, +1)
+}
+
+// unusedSnapshotName returns base, with a number if necessary. A user may have taken that name, and
+// several replicas may diverge in one epoch.
+func (r *report) unusedSnapshotName(base string) string {
+	name := base
 	for n := 2; r.SnapshotByName(r.share.ID, name) != nil; n++ {
-		name = fmt.Sprintf("diverged-%d-%d", r.replica.Epoch, n)
+		name = fmt.Sprintf("%s-%d", base, n)
 	}
 	return name
 }

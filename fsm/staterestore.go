@@ -97,7 +97,7 @@ func (tx *Tx) startRecovery(share *cairn.Share, why cairn.Fault, canStayInSync f
 		row := *old
 		row.Epoch, row.Generation = row.Epoch+restoreEpochJump, row.Generation+1
 		row.Want.Revert, row.Want.Sealed, row.Want.SyncTo, row.Want.Back = "", false, "", cairn.Divergence{}
-		row.Want.CheckOnly, row.Want.Discard, row.Want.IsUnverified = false, false, false
+		row.Want.CheckOnly, row.Want.Discard, row.Want.IsUnverified = false, tx.mayResumeDiscard(old), false
 		if row.Role == cairn.RoleStandby && !canStayInSync(old) {
 			row.State = cairn.ReplicaOutOfSync
 		}

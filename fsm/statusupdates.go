@@ -12,15 +12,16 @@ import (
 func (r *report) applySnapshotReport(have *SnapshotHave) error {
 	old, snap := r.Instance(have.Snapshot, r.replica.ID), r.Snapshot(have.Snapshot)
 	switch {
-	case have.IsDiverged && old == nil && snap == nil && r.replica.Want.Presence == cairn.Present:
-		// The share may have grown since this state.
-		r.addDivergedSnapshot(cairn.Divergence{Snapshot: have.Snapshot}, max(r.share.Size, r.replica.Have.Size))
+	case have.IsDiverged && r.CanRecordSnapshot(&r.replica, have.Snapshot):
+		r.recordRecoveredSnapshot(have)
 		return nil
 	case old == nil:
 		return nil
 	case snap == nil:
 		r.recordTemporarySnapshotState(old, have)
 		return nil
+	case have.Fault.Code == cairn.FaultMissing && r.IsSpareDivergedCopy(&r.replica, snap.ID):
+		return r.forgetSpareCopy(snap)
 	}
 	if old.Want != cairn.Present && have.Have == cairn.Absent && have.Fault.Healthy() {
 		removeRow(r.Tx, r.instances, instanceKey(old.Snapshot, old.Replica))

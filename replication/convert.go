@@ -34,6 +34,7 @@ func offerFromPB(m *peerv1.PullOffer) replica.Offer {
 		Snapshot: cairn.SnapshotID(m.GetSnapshot()), Base: cairn.SnapshotID(m.GetBase()), Resume: m.GetResume(), Size: m.GetSize(),
 		Newest: cairn.SnapshotID(m.GetNewest()), Age: durationFromMillis(m.GetAgeMs()), Behind: m.GetBehind(),
 		Keep: stringsToIDs[cairn.SnapshotID](m.GetKeep()), Last: m.GetLast(), Cut: durationFromMillis(m.GetCutMs()),
+		Required: m.GetRequiredProperties(),
 	}
 }
 
@@ -41,6 +42,7 @@ func offerToPB(o replica.Offer) *peerv1.PullResponse {
 	return &peerv1.PullResponse{Part: &peerv1.PullResponse_Offer{Offer: &peerv1.PullOffer{
 		Snapshot: string(o.Snapshot), Base: string(o.Base), Resume: o.Resume, Size: o.Size,
 		Newest: string(o.Newest), AgeMs: o.Age.Milliseconds(), Behind: o.Behind, Keep: idsToStrings(o.Keep), Last: o.Last, CutMs: o.Cut.Milliseconds(),
+		RequiredProperties: o.Required,
 	}}}
 }
 

@@ -88,8 +88,8 @@ func TestRestoreClusterFromOldBackup(t *testing.T) {
 			return false, err
 		}
 		defer files.Close()
-		got, err := readDAVFile(ctx, files, "file")
-		return string(got) == "after", err
+		got, err := readDAVFile(ctx, files, "unsynced")
+		return string(got) == "last", err
 	})
 	docs.awaitReplicasInSync(2)
 	if active, _ := docs.activeAndStandby(); active != next || active == old {

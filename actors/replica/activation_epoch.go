@@ -59,8 +59,28 @@ func (s *subject) storeEpochOnStorageObject(ctx context.Context) error {
 	if err := receiver.Abandon(ctx, s.id, row.Epoch); err != nil {
 		return fmt.Errorf("record epoch %d: %w", row.Epoch, err)
 	}
-	s.have.Object.Epoch = row.Epoch
+	s.have.Object.Epoch, s.have.Object.WasActive = row.Epoch, false
 	return nil
+}
+
+// recordActiveRole records on the pool that the live data is the share's newest. A share that has
+// never been replicated needs no record. A failure must not keep the share from being served: the
+// next pass retries.
+func (a activation) recordActiveRole(ctx context.Context) {
+	row := a.want.Replica
+	recorder, ok := a.pool().(drivers.RoleRecorder)
+	if !ok || !a.isActiveWithCurrentEpoch() || a.have.Object.WasActive || !a.want.isWritable() || row.Want.Revert != "" {
+		return
+	}
+	if row.Epoch == 1 && len(a.want.Standbys) == 0 && a.have.newestSyncPoint() == "" {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, a.cfg.StepTimeout)
+	defer cancel()
+	if err := recorder.RecordActive(ctx, a.id, row.Epoch); err != nil {
+		a.cfg.Logger.Warn("cannot record the active role on the pool; a recovery of the cluster may continue from the newest sync point",
+			"replica", a.id, "share", row.Share, "error", err)
+	}
 }
 
 // ensureLatestData ensures that an active replica is exported with the newest data in its pool. The
@@ -76,6 +96,15 @@ func (a activation) ensureLatestData(ctx context.Context) error {
 	newest := h.newestSyncPoint()
 	if newest == "" || !a.mayHaveStaleStandbyData() {
 		return a.writeEpochUnlessReadOnly(ctx)
+	}
+	if row.Want.Adopt == string(row.ID) && a.want.Share.IsVolume() {
+		// An orphaned primary has its role in the mirror metadata.
+		switch history, _, err := OrphanHistory(ctx, a.pool(), *h.Object); {
+		case err != nil:
+			return wrapPoolError("history", err)
+		case history.IsSource && !history.IsPartial:
+			return a.storeEpochOnStorageObject(ctx)
+		}
 	}
 	if differs, err := a.differsFromSyncPoint(ctx, newest); err != nil || !differs {
 		return cmp.Or(err, a.writeEpochUnlessReadOnly(ctx))
@@ -95,13 +124,16 @@ func (a activation) differsFromSyncPoint(ctx context.Context, newest cairn.Snaps
 }
 
 // mayHaveStaleStandbyData reports whether an active replica whose object has an old epoch may still
-// contain lagging data from its time as a standby.
+// contain lagging data from its time as a standby. It does not if it was active in that epoch.
 //
 // If the pool can make objects read-only, the answer is true for a read-only object, which has not
 // been exported since the promotion. On other pools, it is true only if the state machine recorded
 // that the object once had the current epoch. An old epoch alone proves nothing, because Cairn's
 // first release did not raise the object's epoch on promotion.
 func (a activation) mayHaveStaleStandbyData() bool {
+	if a.have.Object.WasActive {
+		return false
+	}
 	hadEpoch := a.want.Replica.Have.Epoch == a.want.Replica.Epoch
 	if a.have.CanSeal {
 		// A former mirror takes over without a revert, and its data is newer than any sync point.

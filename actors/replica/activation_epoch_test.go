@@ -47,13 +47,12 @@ func TestNewestDataIsServedAfterDiskRestore(t *testing.T) {
 		image func(f *fleet) map[cairn.ReplicaID]memoryObject
 		alone bool // The other replica is removed, rather than just down.
 		// served is the data that clients should see, and kept is the data expected in diverged
-		// snapshots. If keptSealed is not nil, pools that can make objects read-only use
-		// servedSealed and keptSealed instead.
-		served, servedSealed string
-		kept, keptSealed     []string
+		// snapshots.
+		served string
+		kept   []string
 	}{
-		{"image of a standby", standby, false, "second", "", []string{"first"}, nil},
-		{"image of a standby, other replica removed", standby, true, "second", "", []string{"first"}, nil},
+		{"image of a standby", standby, false, "second", []string{"first"}},
+		{"image of a standby, other replica removed", standby, true, "second", []string{"first"}},
 		{"image of a promoted replica before its takeover", func(f *fleet) map[cairn.ReplicaID]memoryObject {
 			stuck = true
 			f.partitionAndMarkDown("node-1")
@@ -66,7 +65,7 @@ func TestNewestDataIsServedAfterDiskRestore(t *testing.T) {
 			f.bringNodeBackUp("node-1")
 			f.advanceOneSyncInterval()
 			return image
-		}, false, "second", "", []string{"first"}, nil},
+		}, false, "second", []string{"first"}},
 		{"image of an active replica with unsynced writes", func(f *fleet) map[cairn.ReplicaID]memoryObject {
 			f.promoteReplica("r2")
 			f.writeData("third")
@@ -74,15 +73,12 @@ func TestNewestDataIsServedAfterDiskRestore(t *testing.T) {
 			f.advanceOneSyncInterval()
 			f.promoteReplica("r1")
 			return image
-		}, false, "second", "third", []string{"third"}, []string{}},
+		}, false, "third", nil},
 	} {
 		for _, seals := range []bool{true, false} {
 			name, served, kept := test.name+"; directories", test.served, test.kept
 			if seals {
 				name = test.name + "; btrfs"
-			}
-			if seals && test.keptSealed != nil {
-				served, kept = test.servedSealed, test.keptSealed
 			}
 			t.Run(name, func(t *testing.T) {
 				f := newLaggingDataFleet(t, seals, &stuck)

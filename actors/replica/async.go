@@ -68,6 +68,7 @@ func (a *asyncStrategy) planNextSteps(ctx context.Context) (decision, error) {
 	} else if err != nil {
 		return decision{}, err
 	}
+	a.activation.recordActiveRole(ctx)
 	steps, err := planSteps(a.want, a.have)
 	if errors.Is(err, cairn.ErrStale) {
 		return decision{}, err

@@ -133,7 +133,9 @@ func (c copier) receiveCopy(ctx context.Context, receiver drivers.Receiver, offe
 			return err
 		}
 	}
-	return receiver.Receive(ctx, drivers.ReceiveSpec{CreateSpec: c.buildCreateSpec(), Snapshot: offer.Snapshot, Estimate: offer.Size}, r)
+	spec := drivers.ReceiveSpec{CreateSpec: c.buildCreateSpec(), Snapshot: offer.Snapshot, Estimate: offer.Size}
+	spec.Required = offer.Required
+	return receiver.Receive(ctx, spec, r)
 }
 
 // detachFromSource reverts a received replica to the source snapshot and deletes that snapshot. The
@@ -193,6 +195,18 @@ func (a *Actor) offerCopy(ctx context.Context, view *fsm.View, row *cairn.Replic
 	if err != nil {
 		return Offer{}, nil, fmt.Errorf("replica %s: %w", origin.ID, err)
 	}
-	return Offer{Snapshot: spec.Snapshot, Resume: spec.Resume, Size: size},
+	required, err := readRequiredProperties(ctx, a.pools()[origin.Pool], origin.ID)
+	if err != nil {
+		return Offer{}, nil, err
+	}
+	return Offer{Snapshot: spec.Snapshot, Resume: spec.Resume, Size: size, Required: required},
 		func(ctx context.Context, w io.Writer) error { return sender.Send(ctx, origin.ID, spec, w) }, nil
+}
+
+// readRequiredProperties returns the drivers.CreateSpec.Required for a copy of a replica.
+func readRequiredProperties(ctx context.Context, pool drivers.Pool, source cairn.ReplicaID) ([]string, error) {
+	if reporter, ok := pool.(drivers.PropertyReporter); ok {
+		return reporter.RequiredProperties(ctx, source)
+	}
+	return nil, nil
 }

@@ -134,3 +134,7 @@ func (p *memoryPool) Abandon(ctx context.Context, id cairn.ReplicaID, epoch uint
 	}
 	return err
 }
+
+func (p *memoryPool) RecordActive(ctx context.Context, id cairn.ReplicaID, epoch uint64) error {
+	return p.updateObject(ctx, "record role", id, epoch, func(o *memoryObject) error { o.WasActive = true; return nil })
+}

@@ -106,7 +106,7 @@ func (p *memoryPool) updateObject(ctx context.Context, name string, id cairn.Rep
 		if epoch < object.Epoch {
 			return fmt.Errorf("epoch %d is below %d: %w", epoch, object.Epoch, cairn.ErrStale)
 		}
-		object.Epoch = epoch
+		object.Epoch, object.WasActive = epoch, object.WasActive && epoch == object.Epoch
 		if err := f(&object); err != nil {
 			return err
 		}

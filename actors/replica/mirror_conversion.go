@@ -59,7 +59,10 @@ func (s *subject) performConversionStep(ctx context.Context, step Step) error {
 	case opCloseMirror:
 		return s.closeMirrorVolume(ctx, s.id)
 	case opDeleteMetadata:
-		return mirrorstore.DeleteMetadata(ctx, s.pool(), s.id)
+		if err := mirrorstore.DeleteMetadata(ctx, s.pool(), s.id); err != nil {
+			return err
+		}
+		return s.removeLossFlag(s.id)
 	}
 	s.updatePrimary(s.id) // Requests must not wait for the mirrors of an ended set.
 	spec, _ := s.have.findExport("")

@@ -203,3 +203,65 @@ func (f staleVolume) preservedData() (all []string) {
 	}
 	return all
 }
+
+func TestReplicationResumesAfterRecoveryDuringRetype(t *testing.T) {
+	for name, test := range map[string]struct {
+		from    string
+		command fsm.Command
+	}{
+		"restore":                {"sync", &fsm.RestoreState{Node: node1}},
+		"lost active replica":    {"sync", &fsm.RecoverQuorum{Lost: []cairn.NodeID{node1}}},
+		"lost former mirror":     {"sync", &fsm.RecoverQuorum{Lost: []cairn.NodeID{"node-2"}}},
+		"state lacks the retype": {"dr", &fsm.RestoreState{Node: node1}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				f := newRetypedVolume(t, "dr", func(f staleVolume) { f.retype("sync") })
+				f.awaitStandby("v2")
+				f.write("newer")
+				f.createSnapshot("repeated")
+				time.Sleep(time.Minute) // Both replicas settle the era.
+				if test.from == "sync" {
+					f.mustApply(t, &fsm.RetypeShare{Share: convertedVolume, Type: "dr"})
+					f.saved = f.machine.Snapshot()
+				}
+				f.restartStaleNode(test.command)
+				f.rejoinNode(t, node1)
+				if f.awaitStandby("v2"); !f.hasData("v2", "newer") {
+					t.Error("the standby lacks the last write")
+				}
+				if snap := f.View().Snapshot("repeated"); snap == nil || !snap.Fault.Healthy() {
+					t.Errorf("the snapshot is %+v", snap)
+				}
+			})
+		})
+	}
+}
+
+func TestRecoveryPreservesFormerMirrorThatWasActive(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newRetypedVolume(t, "sync", func(f staleVolume) { f.mustApply(t, &fsm.RetypeShare{Share: convertedVolume, Type: "dr"}) })
+		f.saved = f.machine.Snapshot()
+		f.stopNode(f.nodes[node1])
+		f.mustApply(t, &fsm.FailoverShares{Failovers: []fsm.Failover{{Share: convertedVolume, Replica: "v2", Epoch: 1, Keep: "kept", Forced: true}}})
+		f.await("the takeover", func() bool { return f.View().Replica("v2").Settled() })
+		f.restartStaleNode(&fsm.RecoverQuorum{Lost: []cairn.NodeID{"node-2"}})
+		if want := f.View().Replica("v2").Want; want.Discard || want.IsUnverified {
+			t.Errorf("the replica wants %+v", want)
+		}
+	})
+}
+
+func TestLossFlagIsRemovedWithReplica(t *testing.T) {
+	f := newVolumeFleet(t)
+	actor := f.nodes["node-2"].actor
+	actor.cfg.StateDir = t.TempDir()
+	f.retype("sync")
+	f.awaitStandby("v2")
+	mustSucceed(t, actor.lossFlag("v2").Set())
+	f.mustApply(t, &fsm.RemoveReplica{Replica: "v2"})
+	f.await("the removal", func() bool { return f.View().Replica("v2") == nil })
+	if isSet, err := actor.lossFlag("v2").IsSet(); isSet || err != nil {
+		t.Errorf("IsSet() = %t, %v", isSet, err)
+	}
+}

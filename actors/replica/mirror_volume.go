@@ -135,7 +135,7 @@ func (a *Actor) openMirrorReplica(id cairn.ReplicaID, v *mirrorVolume) (_ *mirro
 		cfg.Volume = row.Share
 	}
 	if a.cfg.StateDir != "" {
-		cfg.Loss = mirrorstore.LossFlag(filepath.Join(a.cfg.StateDir, "failed-sync-"+string(id)))
+		cfg.Loss = a.lossFlag(id)
 	}
 	if cfg.Cache, err = v.store.CacheID(); err != nil {
 		return nil, err
@@ -144,6 +144,21 @@ func (a *Actor) openMirrorReplica(id cairn.ReplicaID, v *mirrorVolume) (_ *mirro
 		return nil, err
 	}
 	return mirror.Open(cfg)
+}
+
+func (a *Actor) lossFlag(id cairn.ReplicaID) mirrorstore.LossFlag {
+	return mirrorstore.LossFlag(filepath.Join(a.cfg.StateDir, "failed-sync-"+string(id)))
+}
+
+// removeLossFlag removes the flag of a replica whose data or mirror metadata has been deleted.
+func (a *Actor) removeLossFlag(id cairn.ReplicaID) error {
+	if a.cfg.StateDir == "" {
+		return nil
+	}
+	if isSet, err := a.lossFlag(id).IsSet(); !isSet {
+		return err
+	}
+	return a.lossFlag(id).Clear()
 }
 
 // isRewritten reports whether a replica is a primary whose data may have changed while it was closed.

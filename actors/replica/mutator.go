@@ -28,7 +28,13 @@ func (m mutator) applyPoolStep(ctx context.Context, s Step) error {
 		return pool.Delete(ctx, row.ID, epoch)
 	case OpClone:
 		if d, ok := pool.(drivers.Cloner); ok {
-			_, err := d.Clone(ctx, m.buildCreateSpec(), row.Want.SourceReplica, row.Want.Source)
+			required, err := readRequiredProperties(ctx, pool, row.Want.SourceReplica)
+			if err != nil {
+				return err
+			}
+			spec := m.buildCreateSpec()
+			spec.Required = required
+			_, err = d.Clone(ctx, spec, row.Want.SourceReplica, row.Want.Source)
 			return err
 		}
 	case OpAdopt:

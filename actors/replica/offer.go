@@ -67,6 +67,11 @@ func (a *Actor) Offer(ctx context.Context, request PullRequest) (Offer, SendFunc
 	if offer.Size, err = sender.SendSize(ctx, row.ID, spec); err != nil {
 		return Offer{}, nil, fmt.Errorf("active replica %s: %w", row.ID, err)
 	}
+	if offer.Base == "" {
+		if offer.Required, err = readRequiredProperties(ctx, pool, row.ID); err != nil {
+			return Offer{}, nil, err
+		}
+	}
 	return offer, func(ctx context.Context, w io.Writer) error { return sender.Send(ctx, row.ID, spec, w) }, nil
 }
 
@@ -110,11 +115,17 @@ func (a *Actor) chooseOfferWithFreshView(ctx context.Context, view *fsm.View, so
 func wantedSnapshots(v *fsm.View, id cairn.ReplicaID) map[cairn.SnapshotID]bool {
 	wanted := make(map[cairn.SnapshotID]bool)
 	for i := range v.InstancesOn(id) {
-		if i.Want == cairn.Present {
+		if isReplicated(v, i) {
 			wanted[i.Snapshot] = true
 		}
 	}
 	return wanted
+}
+
+// isReplicated reports whether a standby must receive a snapshot that it lacks.
+func isReplicated(v *fsm.View, i *cairn.SnapshotInstance) bool {
+	snap := v.Snapshot(i.Snapshot)
+	return i.Want == cairn.Present && (snap == nil || !snap.Diverged)
 }
 
 // sendableSnapshotIDs is readySnapshotIDs without the snapshots that a revert has detached, unless
@@ -133,7 +144,7 @@ func sendableSnapshotIDs(snapshots []drivers.SnapshotObject, v *fsm.View, standb
 			return all
 		}
 		i := v.Instance(s.ID, standby)
-		omitted[s.ID] = i == nil || i.Want != cairn.Present
+		omitted[s.ID] = i == nil || !isReplicated(v, i)
 	}
 	return slices.DeleteFunc(all, func(id cairn.SnapshotID) bool { return omitted[id] })
 }
@@ -228,8 +239,8 @@ func chooseSnapshotToOffer(source []cairn.SnapshotID, request PullRequest, wante
 // wasReceivedOutOfOrder reports whether the standby received two snapshots in the wrong order:
 // first the newer one (the id argument), then the older one (the base argument).
 //
-// This can happen if a restore of the cluster state dropped the newer snapshot's record, because
-// the standby never deletes unrecorded snapshots. If the newer snapshot became the next incremental
+// This can happen if a restore of the cluster state made the newer snapshot diverged, because
+// a rollback never deletes diverged snapshots. If the newer snapshot became the next incremental
 // base, the standby would delete and fetch the older one forever.
 func wasReceivedOutOfOrder(have []cairn.SnapshotID, id, base cairn.SnapshotID) bool {
 	_, point := ParseSyncPoint(id)

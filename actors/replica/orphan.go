@@ -83,8 +83,8 @@ func FindOrphan(ctx context.Context, pool drivers.Pool, viewer Viewer, id cairn.
 func OrphanHistory(ctx context.Context, pool drivers.Pool, orphan drivers.Object) (cairn.ReplicaHistory, cairn.ShareID, error) {
 	history, share, err := mirrorstore.ReadHistory(ctx, pool, orphan)
 	if err == nil && !history.IsKnown() && newestSyncPoint(readySnapshotIDs(orphan.Snapshots)) != "" {
-		if history = syncPointHistory(pool, orphan); !orphan.Sealed && seemsToHaveLed(orphan) {
-			history.Changed++ // This breaks the tie on pools that cannot seal.
+		if history = syncPointHistory(pool, orphan); history.IsSource || !orphan.Sealed && seemsToHaveLed(orphan) {
+			history.Changed++ // This breaks the tie if an older release has recorded no role.
 		}
 	}
 	return history, share, err
@@ -191,6 +191,9 @@ func (l strayReplica) deleteOrRecordAsOrphan(ctx context.Context, id cairn.PoolI
 	if owner, isMetadata := mirrorstore.OwnerOf(l.id); isMetadata {
 		if _, err := statOrphan(ctx, pool, owner); !errors.Is(err, cairn.ErrNotFound) {
 			return wrapError("replica "+string(owner), err)
+		}
+		if err := l.removeLossFlag(owner); err != nil {
+			return err
 		}
 	}
 	actors.SetStep(ctx, "delete an incomplete object")

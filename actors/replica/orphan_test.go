@@ -150,3 +150,13 @@ func TestReplicaOfAnotherNodeIsLeftAlone(t *testing.T) {
 		t.Errorf("exports %+v, objects %s, %d reports", list, describeObjects(t, f.pool), f.reports-reports)
 	}
 }
+
+func TestActiveOrphanContinuesWithItsLiveData(t *testing.T) {
+	f := newFixture(t)
+	f.addOrphans()
+	mustSucceed(t, f.pool.RecordActive(t.Context(), "r-standby", orphanEpoch))
+	f.mustApply(t, newManageOrphanCommand("standby"))
+	f.mustApply(t, newAllowCommand("standby", "", cairn.AccessRW))
+	f.reconcileShareUntilStable("standby")
+	f.expectFile(f.fileURL("standby", "x"), "other data")
+}

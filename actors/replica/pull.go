@@ -140,6 +140,7 @@ func (f *follower) receiveSnapshot(ctx context.Context, receiver drivers.Receive
 	}
 	f.updateSyncState(f.id, func(s *SyncState) { s.Received, s.Total, s.Error = 0, offer.Size, "" })
 	spec := drivers.ReceiveSpec{CreateSpec: f.buildCreateSpec(), Snapshot: offer.Snapshot, Base: offer.Base, Exchange: f.want.Exchange, Estimate: offer.Size}
+	spec.Required = offer.Required
 	// failpoint: receiving
 	err := receiver.Receive(ctx, spec, io.TeeReader(r, progressWriter{f.subject}))
 	// failpoint: received

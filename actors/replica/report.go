@@ -30,7 +30,7 @@ func (r reporter) proposeStatusReport(ctx context.Context) error {
 		RuleFault: r.faultFromError(cairn.Fault{}, r.publisher.ruleErr), Refused: r.publisher.rejectedRules,
 	}
 	if r.observeErr == nil && (r.have.isReady() || row.Want.Presence != cairn.Present) {
-		c.Snapshots = append(r.changedSnapshots(), r.unrecordedDivergedSnapshots()...)
+		c.Snapshots = append(r.changedSnapshots(), r.unrecordedSnapshots()...)
 	}
 	r.replication.addToReport(&c.Have, failure)
 	inSync := row.Role != cairn.RoleStandby || c.Have.InSync == (row.DisplayState() == cairn.ReplicaInSync)

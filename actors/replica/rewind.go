@@ -214,11 +214,11 @@ func (r rewinder) resetSyncState(base cairn.SnapshotID) {
 }
 
 // deleteStandbyForReseed deletes a standby that is corrupt or shares no snapshot with the active
-// replica, so that it can be copied from scratch. It fails if the standby has a diverged snapshot,
-// which holds data that no other replica has.
+// replica, so that it can be copied from scratch. It fails if the standby has a diverged snapshot
+// that the active replica lacks.
 func (r rewinder) deleteStandbyForReseed(ctx context.Context, object drivers.Object) error {
 	for _, s := range r.want.Snapshots {
-		if s.Diverged {
+		if s.Diverged && !r.view.IsSpareDivergedCopy(r.want.Replica, s.Snapshot) {
 			return fmt.Errorf("has no snapshot in common with the active replica, but has diverged snapshot %s; copy what you need from it, delete that one, and Cairn copies the replica again: %w",
 				s.Snapshot, cairn.ErrInUse)
 		}

@@ -19,16 +19,21 @@ func (s *subject) isFrozenForRecovery() bool {
 	return (s.want.Share.Restored != 0 || s.want.Replica.Want.IsUnverified) && s.want.Replica.Want.Presence == cairn.Present
 }
 
-// unrecordedDivergedSnapshots returns the diverged snapshots that only the lost state knew. Without
-// a row, nothing would keep a move or a reseed from deleting them.
-func (r reporter) unrecordedDivergedSnapshots() (list []fsm.SnapshotHave) {
+// unrecordedSnapshots returns the snapshots that only the lost state knew. Without a row, nothing
+// would keep a move or a reseed from deleting them.
+func (r reporter) unrecordedSnapshots() (list []fsm.SnapshotHave) {
 	if !r.isFrozenForRecovery() || r.view.CommandVersion() < fsm.HistoryVersion {
 		return nil
 	}
 	for _, id := range readySnapshotIDs(r.have.Object.Snapshots) {
-		if isDivergedSnapshotID(r.id, id) && r.view.Snapshot(id) == nil {
-			list = append(list, fsm.SnapshotHave{Snapshot: id, Have: cairn.Present, IsDiverged: true})
+		if IsInternalSnapshot(id) || !r.view.CanRecordSnapshot(r.want.Replica, id) {
+			continue
 		}
+		found := fsm.SnapshotHave{Snapshot: id, Have: cairn.Present, IsDiverged: true}
+		if !isDivergedSnapshotID(r.id, id) {
+			found.Cut = CreationTime(string(id))
+		}
+		list = append(list, found)
 	}
 	return list
 }
@@ -56,7 +61,7 @@ func (a *asyncStrategy) addRecoveryStateToReport(have *cairn.ReplicaHave) {
 	object := a.have.Object
 	have.Epoch, have.Synced = object.Epoch, newestSyncPoint(readySnapshotIDs(object.Snapshots))
 	have.Led = seemsToHaveLed(*object)
-	if object.Sealed {
+	if object.Sealed && !object.WasActive {
 		have.Sealed = have.Synced
 	}
 	if a.view.CommandVersion() < fsm.HistoryVersion {
@@ -83,8 +88,8 @@ func syncPointHistory(pool drivers.Pool, object drivers.Object) cairn.ReplicaHis
 	_, canSeal := pool.(drivers.Sealer)
 	point, _ := ParseSyncPoint(newestSyncPoint(readySnapshotIDs(object.Snapshots)))
 	position := point.Epoch<<34 | point.Seq<<2
-	h := cairn.ReplicaHistory{Term: object.Epoch, Settled: position, Changed: position, IsSource: canSeal && !object.Sealed}
-	if !object.Sealed {
+	h := cairn.ReplicaHistory{Term: object.Epoch, Settled: position, Changed: position, IsSource: object.WasActive || canSeal && !object.Sealed}
+	if h.IsSource || !object.Sealed {
 		h.Changed++
 	}
 	return h

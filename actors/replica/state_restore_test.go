@@ -116,11 +116,8 @@ func TestClusterStateRestoreKeepsNewestData(t *testing.T) {
 				}
 				active := f.View().Share(fleetShare).Active
 				data := f.replicaData(active)
-				if f.writableNode() == nil || data != "in no sync point" && f.divergedData()["in no sync point"] == "" {
+				if f.writableNode() == nil || data != "in no sync point" {
 					t.Errorf("%s is active with %q, and diverged snapshots have %v", active, data, f.divergedData())
-				}
-				if data != "in no sync point" && pools != "directories" {
-					t.Errorf("%s is active with %q", active, data)
 				}
 				for r := range f.View().ReplicasOf(fleetShare) {
 					if r.State == cairn.ReplicaOutOfSync {
@@ -255,5 +252,54 @@ func TestRecoveryReconcilesSnapshots(t *testing.T) {
 			}
 			f.expectReplica("r2", cairn.ReplicaInSync, "latest")
 		})
+	}
+}
+
+func TestRestoreContinuesWithFencedReplica(t *testing.T) {
+	f := newFleet(t, 2, cairn.FailoverAuto)
+	saved := f.machine.Snapshot()
+	f.promoteReplica("r2")
+	f.advanceOneSyncInterval()
+	f.writeData("in no sync point")
+	mustSucceed(t, f.nodes["node-2"].pool.(drivers.Sealer).Seal(t.Context(), "r2", f.View().Replica("r2").Epoch))
+	f.restoreClusterState(t, saved, node1)
+	f.rejoinNode(t, "node-2")
+	f.advanceOneSyncInterval()
+	if data := f.replicaData(f.View().Share(fleetShare).Active); data != "in no sync point" {
+		t.Errorf("the share has %q, and diverged snapshots have %v", data, f.divergedData())
+	}
+}
+
+func TestRestoreListsLaterSnapshots(t *testing.T) {
+	const id = "019b466d-7c1e-7a2b-9f5e-3c8d51a4e7f0"
+	f := newFleet(t, 3, cairn.FailoverAuto)
+	saved := f.machine.Snapshot()
+	f.writeData("in the snapshot")
+	f.mustApply(t, &fsm.CreateSnapshot{Snapshot: cairn.Snapshot{ID: id, Share: fleetShare, Name: "later"}})
+	f.advanceOneSyncInterval()
+	f.writeData("latest")
+	f.restoreClusterState(t, saved, "node-2")
+	f.rejoinNode(t, node1)
+	f.rejoinNode(t, "node-3")
+	f.advanceOneSyncInterval()
+	if snap := f.View().Snapshot(id); snap == nil || snap.Name != "found-2025-12-22-141858" || f.divergedData()["in the snapshot"] == "" {
+		t.Fatalf("the snapshot is listed as %+v", snap)
+	}
+
+	delete(f.nodes["node-2"].disk.objects, "r2")
+	for range 3 {
+		f.advanceOneSyncInterval()
+	}
+	f.expectReplica("r2", cairn.ReplicaInSync, "latest")
+	if snap := f.View().Snapshot(id); !snap.Fault.Healthy() || f.View().Instance(id, "r2") != nil {
+		t.Errorf("after a standby was copied again, the snapshot is %+v", snap)
+	}
+
+	f.mustApply(t, &fsm.DeleteSnapshot{ID: id})
+	f.advanceOneSyncInterval()
+	for r := range f.View().ReplicasOf(fleetShare) {
+		if _, exists := f.nodes[r.Node].disk.objects[r.ID].snapshots[id]; exists {
+			t.Errorf("%s still has the deleted snapshot", r.ID)
+		}
 	}
 }

@@ -119,8 +119,8 @@ func (p syncPointManager) unsyncedSnapshotID(newest cairn.SnapshotID) cairn.Snap
 	return divergedSnapshotID(p.id, cairn.SnapshotID(fmt.Sprintf("%s+%d", newest, p.want.Replica.Generation)))
 }
 
-// Diverged snapshots have UUID versions of their own, by which a recovery finds those that the
-// cluster state lacks.
+// Diverged snapshots have UUID versions of their own, by which a recovery tells them from those that
+// users have created.
 const (
 	derivedIDVersion  = 5
 	failoverIDVersion = 8 // with the layout of version 7, so that the IDs sort by time

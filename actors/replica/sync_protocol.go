@@ -81,6 +81,8 @@ type Offer struct {
 	// Keep lists the sync points that the standby must retain, so that it has a common base with
 	// every other replica.
 	Keep []cairn.SnapshotID
+	// Required is the drivers.CreateSpec.Required of a full stream.
+	Required []string
 }
 
 // Puller fetches snapshots from the node of an active replica.

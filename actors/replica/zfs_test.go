@@ -13,6 +13,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers/sim"
 	"github.com/cairn-storage/cairn/drivers/tool"
 	"github.com/cairn-storage/cairn/drivers/zfs"
+	"github.com/cairn-storage/cairn/fsm"
 )
 
 // TestZFSReplicationKeepsPropertiesAndKeys replicates between encrypted and unencrypted pools.
@@ -82,5 +83,38 @@ func TestZFSReplicationKeepsPropertiesAndKeys(t *testing.T) {
 	for _, next := range []cairn.ReplicaID{"r2", "r3", "r1"} {
 		f.promoteReplica(next)
 		write("written to " + string(next))
+	}
+}
+
+func TestZFSCopiesKeepACLsAndAttributes(t *testing.T) {
+	machines := map[cairn.NodeID]*sim.ZFS{}
+	run := func(node cairn.NodeID, args ...string) string {
+		out, err := machines[node].Run(t.Context(), tool.Cmd{Name: "zfs", Args: args})
+		mustSucceed(t, err)
+		return strings.Join(strings.Fields(string(out.Stdout)), " ")
+	}
+	inherited := map[cairn.NodeID]string{node1: "acltype=posix", "node-2": "xattr=off", "node-3": "xattr=sa"}
+	f := newFleetWithPools(t, 3, cairn.FailoverManual, drivers.CapabilitiesOf(&zfs.Pool{}), func(m *fleetNode) drivers.Pool {
+		machine, err := sim.NewZFS(t.TempDir(), sim.Pool{Name: "tank", Size: 64 << 30})
+		mustSucceed(t, err)
+		machines[m.id] = machine
+		run(m.id, "set", inherited[m.id], "tank")
+		pool, err := zfs.Open(t.Context(), zfs.Config{Dataset: "tank/cairn", PoolID: cairn.MakePoolID(m.id, "data"), Runner: machine, Logger: slog.New(slog.DiscardHandler)})
+		mustSucceed(t, err)
+		t.Cleanup(func() { mustSucceed(t, pool.Close()) })
+		return pool
+	})
+	f.mustApply(t, &fsm.CreateSnapshot{Snapshot: cairn.Snapshot{ID: "p1", Share: fleetShare, Name: "p1"}})
+	f.advanceOneSyncInterval()
+	source := f.View().Share(fleetShare)
+	f.mustApply(t, &fsm.CreateShare{
+		Share:    cairn.Share{ID: "clone", Project: source.Project, Name: "clone", Format: source.Format, Protocol: source.Protocol, Type: source.Type, Size: source.Size, Source: "p1"},
+		Replicas: []fsm.Placement{{ID: "c1", Pool: f.View().Replica("r2").Pool}},
+	})
+	f.reconcileAllUntilStable()
+	for id, want := range map[cairn.ReplicaID]string{"r2": "posix on", "r3": "posix sa", "c1": "posix on"} {
+		if got := run(f.View().Replica(id).Node, "get", "-Hp", "-o", "value", "acltype,xattr", "tank/cairn/"+string(id)); got != want {
+			t.Errorf("acltype and xattr of %s = %q, want %q", id, got, want)
+		}
 	}
 }

@@ -263,9 +263,11 @@ type PullOffer struct {
 	// pulls again.
 	Last bool `protobuf:"varint,11,opt,name=last,proto3" json:"last,omitempty"`
 	// How long it took to create the newest sync point, in milliseconds; 0 if unknown.
-	CutMs         int64 `protobuf:"varint,12,opt,name=cut_ms,json=cutMs,proto3" json:"cut_ms,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	CutMs int64 `protobuf:"varint,12,opt,name=cut_ms,json=cutMs,proto3" json:"cut_ms,omitempty"`
+	// Properties that the receiver of a full stream needs, such as "acltype=posix".
+	RequiredProperties []string `protobuf:"bytes,13,rep,name=required_properties,json=requiredProperties,proto3" json:"required_properties,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *PullOffer) Reset() {
@@ -380,6 +382,13 @@ func (x *PullOffer) GetCutMs() int64 {
 		return x.CutMs
 	}
 	return 0
+}
+
+func (x *PullOffer) GetRequiredProperties() []string {
+	if x != nil {
+		return x.RequiredProperties
+	}
+	return nil
 }
 
 // PullEnd is the trailer. It is sent only after a complete stream.
@@ -1258,7 +1267,7 @@ const file_cairn_peer_v1_replication_proto_rawDesc = "" +
 	"\x05offer\x18\x01 \x01(\v2\x18.cairn.peer.v1.PullOfferH\x00R\x05offer\x12\x16\n" +
 	"\x05chunk\x18\x02 \x01(\fH\x00R\x05chunk\x12*\n" +
 	"\x03end\x18\x03 \x01(\v2\x16.cairn.peer.v1.PullEndH\x00R\x03endB\x06\n" +
-	"\x04part\"\x97\x02\n" +
+	"\x04part\"\xc8\x02\n" +
 	"\tPullOffer\x12\x1a\n" +
 	"\bsnapshot\x18\x01 \x01(\tR\bsnapshot\x12\x12\n" +
 	"\x04base\x18\x02 \x01(\tR\x04base\x12\x16\n" +
@@ -1272,7 +1281,8 @@ const file_cairn_peer_v1_replication_proto_rawDesc = "" +
 	"\x05xxh64\x18\n" +
 	" \x01(\bR\x05xxh64\x12\x12\n" +
 	"\x04last\x18\v \x01(\bR\x04last\x12\x15\n" +
-	"\x06cut_ms\x18\f \x01(\x03R\x05cutMs\"K\n" +
+	"\x06cut_ms\x18\f \x01(\x03R\x05cutMs\x12/\n" +
+	"\x13required_properties\x18\r \x03(\tR\x12requiredProperties\"K\n" +
 	"\aPullEnd\x12\x16\n" +
 	"\x06sha256\x18\x01 \x01(\fR\x06sha256\x12\x12\n" +
 	"\x04size\x18\x02 \x01(\x03R\x04size\x12\x14\n" +
