@@ -1,8 +1,8 @@
 package sandbox
 
 import (
+	"bytes"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -11,6 +11,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/vmihailenco/msgpack/v5"
 	"golang.org/x/sys/unix"
 
 	"github.com/cairn-storage/cairn"
@@ -18,7 +19,8 @@ import (
 
 // Each call has a stream socket of its own. The parent sends one end of it over the control socket,
 // with the method's name and any other files. The stream carries one request and one response as
-// JSON, and closing it cancels the call. So calls never wait for each other.
+// MessagePack, and closing it cancels the call. So calls never wait for each other. Both ends are the
+// same binary, so the format needs no version.
 
 const (
 	// callTimeout limits calls whose context has no earlier deadline.
@@ -31,8 +33,33 @@ const (
 var errDisconnected = errors.New("the share server has closed the connection")
 
 type response struct {
-	Result json.RawMessage `json:",omitempty"`
-	Error  *remoteError    `json:",omitempty"`
+	Result []byte // encoded
+	Error  *remoteError
+}
+
+// fieldTag is the struct tag with which the drivers' types mark the fields that stay in the process.
+const fieldTag = "json"
+
+func marshal(value any) ([]byte, error) {
+	var data bytes.Buffer
+	encoder := msgpack.NewEncoder(&data)
+	encoder.SetCustomStructTag(fieldTag)
+	err := encoder.Encode(value)
+	return data.Bytes(), err
+}
+
+func unmarshal(data []byte, value any) error {
+	decoder := msgpack.NewDecoder(bytes.NewReader(data))
+	decoder.SetCustomStructTag(fieldTag)
+	return decoder.Decode(value)
+}
+
+func writeMessage(w io.Writer, value any) error {
+	data, err := marshal(value)
+	if err == nil {
+		_, err = w.Write(data)
+	}
+	return err
 }
 
 // remoteError is an error of the child, with the texts of the sentinels that it wraps.
@@ -102,7 +129,7 @@ func (c *client) call(ctx context.Context, method string, request, result any, f
 	case result == nil:
 		return nil
 	}
-	return json.Unmarshal(reply.Result, result)
+	return unmarshal(reply.Result, result)
 }
 
 func (c *client) roundTrip(ctx context.Context, method string, request any, reply *response, files []*os.File) error {
@@ -118,10 +145,10 @@ func (c *client) roundTrip(ctx context.Context, method string, request any, repl
 		return errors.New("the share server accepts no more calls")
 	}
 	if err == nil {
-		err = json.NewEncoder(conn).Encode(request)
+		err = writeMessage(conn, request)
 	}
 	if err == nil {
-		err = json.NewDecoder(io.LimitReader(conn, maxMessageBytes)).Decode(reply)
+		err = msgpack.NewDecoder(io.LimitReader(conn, maxMessageBytes)).Decode(reply)
 	}
 	if err != nil {
 		return fmt.Errorf("%w: %w", errDisconnected, err)
@@ -147,7 +174,7 @@ func (c *client) send(method string, files []*os.File) error {
 }
 
 // handler runs one method in the child. The files are closed when it returns.
-type handler func(ctx context.Context, request json.RawMessage, files []*os.File) (any, error)
+type handler func(ctx context.Context, request []byte, files []*os.File) (any, error)
 
 // handle adapts a method without files to a handler.
 func handle[Request, Result any](method func(context.Context, Request) (Result, error)) handler {
@@ -155,9 +182,9 @@ func handle[Request, Result any](method func(context.Context, Request) (Result, 
 }
 
 func handleFiles[Request, Result any](method func(context.Context, Request, []*os.File) (Result, error)) handler {
-	return func(ctx context.Context, text json.RawMessage, files []*os.File) (any, error) {
+	return func(ctx context.Context, data []byte, files []*os.File) (any, error) {
 		var request Request
-		if err := json.Unmarshal(text, &request); err != nil {
+		if err := unmarshal(data, &request); err != nil {
 			return nil, err
 		}
 		return method(ctx, request, files)
@@ -208,8 +235,8 @@ func serveCall(method handler, stream *os.File, files []*os.File) {
 		return
 	}
 	defer conn.Close()
-	var request json.RawMessage
-	if poll[0].Revents&unix.POLLHUP != 0 || json.NewDecoder(io.LimitReader(conn, maxMessageBytes)).Decode(&request) != nil {
+	request, err := msgpack.NewDecoder(io.LimitReader(conn, maxMessageBytes)).DecodeRaw()
+	if poll[0].Revents&unix.POLLHUP != 0 || err != nil {
 		return
 	}
 	ctx, cancel := context.WithCancel(context.Background())
@@ -221,11 +248,11 @@ func serveCall(method handler, stream *os.File, files []*os.File) {
 	var reply response
 	result, err := method(ctx, request, files)
 	if err == nil {
-		reply.Result, err = json.Marshal(result)
+		reply.Result, err = marshal(result)
 	}
 	if err != nil {
 		reply.Error = newRemoteError(err)
 	}
 	closeFiles() // An open mount would keep its file system busy after the response.
-	_ = json.NewEncoder(conn).Encode(reply)
+	_ = writeMessage(conn, reply)
 }
