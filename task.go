@@ -31,6 +31,10 @@ const (
 	TaskRebalance TaskKind = "rebalance"
 	TaskScrub     TaskKind = "scrub" // Compares and repairs the replicas of a synchronous volume.
 
+	TaskMoveServer      TaskKind = "move-server"
+	TaskConfigureServer TaskKind = "configure-server" // Starts a share server, or applies its security services.
+	TaskDeleteServer    TaskKind = "delete-server"
+
 	TaskSnapshot       TaskKind = "snapshot"
 	TaskDeleteSnapshot TaskKind = "delete-snapshot"
 	TaskGroupSnapshot  TaskKind = "group-snapshot"
@@ -82,7 +86,8 @@ type Task struct {
 	// Rollback is set if a promotion is being rolled back, and holds the reason. Replica and
 	// Previous are then swapped.
 	Rollback Fault `since:"8"`
-	// Subject is the ID of the snapshot, rule, replica or group snapshot that the task changes.
+	// Subject is the ID of the snapshot, rule, replica, group snapshot or share server that the task
+	// changes.
 	Subject string `since:"8"`
 	// Parent is the ID of the parent task if this task is a subtask.
 	Parent TaskID `since:"8"`

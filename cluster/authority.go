@@ -93,6 +93,9 @@ func (n *Node) committedClusterRecord(ctx context.Context) (*cairn.Cluster, erro
 // fails if any of them is unreachable. If adopt is set, each node also switches to a certificate
 // from the new CA.
 func (n *Node) distributeCA(ctx context.Context, next *identity.Authority, adopt bool) (nodes []cairn.NodeID, err error) {
+	if err := n.View().CheckNodesCanRotateCA(); err != nil {
+		return nil, err
+	}
 	ctx, cancel := withDefaultTimeout(ctx, n.config.Timing.Call)
 	defer cancel()
 	certificate, key, err := next.EncodePEM()

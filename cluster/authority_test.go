@@ -23,9 +23,13 @@ func TestCARotationLocksOutNoNodeOrUser(t *testing.T) {
 	ann := issueUserCert(t, leader, "ann")
 	down := (c.Index(leader) + 1) % 3
 	c.Kill(down)
-	if err := leader.ReplaceAuthority(t.Context(), clustertest.Meta()); !errors.Is(err, cairn.ErrUnavailable) || !strings.Contains(err.Error(), "node "+c.Nodes[down].Name) {
-		t.Errorf("ReplaceAuthority() with a node down = %v", err)
-	}
+	c.WaitFor("an error that clients do not retry", func() bool {
+		err := leader.ReplaceAuthority(t.Context(), clustertest.Meta())
+		if err == nil || !strings.Contains(err.Error(), "node "+c.Nodes[down].Name) {
+			t.Fatalf("ReplaceAuthority() with a node down = %v", err)
+		}
+		return errors.Is(err, cairn.ErrPrecondition)
+	})
 	if leader.Identity().Successor() != nil {
 		t.Error("a node received the new CA's key although not all nodes were reachable")
 	}

@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"net/netip"
+	"slices"
 
 	"github.com/cairn-storage/cairn"
 )
@@ -96,7 +97,35 @@ func (tx *Tx) setAddress(share *cairn.Share, text string) error {
 	if other := firstRow(scanIndex(tx.addresses, addressesByAddress, addressKey(text))); other != nil && other.Share != share.ID {
 		return wrapf(cairn.ErrExists, "service address %s: belongs to %s", text, tx.Share(other.Share).Ref())
 	}
+	for node := range tx.Nodes() {
+		if slices.Contains(addressesOfNode(node), address) && tx.hasVersion(preconditionsVersion) {
+			return wrapf(cairn.ErrExists, "service address %s: belongs to node %s; choose an address that nothing else uses", text, node.Name)
+		}
+	}
 	putRow(tx, tx.addresses, &cairn.ServiceAddress{Share: share.ID, Address: text})
+	return nil
+}
+
+// addressesOfNode returns the IP addresses that a node advertises. It cannot resolve host names.
+func addressesOfNode(n *cairn.Node) (addresses []netip.Addr) {
+	for _, text := range []string{n.Address, n.HTTPAddress} {
+		if endpoint, err := netip.ParseAddrPort(text); err == nil {
+			addresses = append(addresses, endpoint.Addr().Unmap())
+		}
+	}
+	return addresses
+}
+
+// checkNodeTakesNoServiceAddress checks only a node's new addresses, so that a conflict that an older
+// version accepted does not keep the node from starting.
+func (v *View) checkNodeTakesNoServiceAddress(n *cairn.Node) error {
+	old := v.Node(n.ID)
+	for _, address := range addressesOfNode(n) {
+		row := firstRow(scanIndex(v.addresses, addressesByAddress, ownerKey(address.String())))
+		if row != nil && v.hasVersion(preconditionsVersion) && (old == nil || !slices.Contains(addressesOfNode(old), address)) {
+			return wrapf(cairn.ErrExists, "node %s: %s is the service address of %s; change one of the two", n.Name, address, v.Share(row.Share).Ref())
+		}
+	}
 	return nil
 }
 

@@ -87,9 +87,23 @@ func (c *FinishAuthority) apply(tx *Tx) (string, error) {
 	return string(row.ID), nil
 }
 
-// checkAllNodesListed returns an error if a member is missing from nodes or a node is still
+// CheckNodesCanRotateCA returns an error if a node is down. Clients do not retry that error, because
+// the node may never return.
+func (v *View) CheckNodesCanRotateCA() error {
+	for node := range v.NodesByName() {
+		if node.State == cairn.NodeDown && !node.Lost {
+			return cairn.CauseNodeAbsent.Wrap(wrapf(cairn.ErrPrecondition, "CA: every node has to take part, but node %s is down; start it, or remove it", node.Name), node.Name)
+		}
+	}
+	return nil
+}
+
+// checkAllNodesListed returns an error if a member is down or missing from nodes, or a node is still
 // joining. The CA rotation would lock that node out.
 func (tx *Tx) checkAllNodesListed(nodes []cairn.NodeID) error {
+	if err := tx.CheckNodesCanRotateCA(); err != nil && tx.hasVersion(preconditionsVersion) {
+		return err
+	}
 	for node := range tx.Nodes() {
 		if !node.Lost && !slices.Contains(nodes, node.ID) {
 			return wrapf(cairn.ErrPrecondition, "CA: node %s has just joined; try again", node.Name)

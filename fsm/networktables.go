@@ -51,7 +51,8 @@ func newNetworkTables() networkTables {
 		servers: newTable(TableShareServers, func(s *cairn.ShareServer) string { return string(s.ID) }, indexedBy(
 			func(s *cairn.ShareServer) string { return ownerKey(s.Network) + sortableNumberKey(uint64(s.CreatedAt)) },
 			func(s *cairn.ShareServer) string { return ownerKey(s.Project) + ownerKey(s.Name) },
-			func(s *cairn.ShareServer) string { return ownerKey(s.Name) })),
+			func(s *cairn.ShareServer) string { return ownerKey(s.Name) }),
+			taskOwnerKey(func(s *cairn.ShareServer) string { return string(s.ID) })),
 	}
 }
 

@@ -133,7 +133,7 @@ func checkNode(tx *Tx, n *cairn.Node) error {
 	case old == nil && tx.nodes.raw.len() > 0 && !tx.hasConsumedJoinToken(n):
 		return wrapf(cairn.ErrDenied, "node %s: no join token was used for identifier %s", n.Name, n.ID)
 	}
-	return nil
+	return tx.checkNodeTakesNoServiceAddress(n)
 }
 
 // hasConsumedJoinToken reports whether a join token with the node's ID and name has been consumed.

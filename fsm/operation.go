@@ -22,6 +22,8 @@ type Operation struct {
 	Advice string
 	// CanBeNamedByShare is set if a user may name the task by its share, although it is not exclusive.
 	CanBeNamedByShare bool
+	// IsForOperators is set if the members of the task's project may not cancel it.
+	IsForOperators bool
 
 	requests []Command
 	succeeds string // condition under which the task succeeds
@@ -62,10 +64,11 @@ type Operation struct {
 // Runner is the part of the cluster that performs the steps of a task.
 type Runner string
 
-// The runners. A task of the replicas ends with their reports. All other runners propose commands
-// that advance and end the task.
+// The runners. A task of the replicas or of a share server ends with their rows. All other runners
+// propose commands that advance and end the task.
 const (
 	RunByReplicas Runner = "replicas"
+	RunByServer   Runner = "share server's node"
 	RunByShare    Runner = "share's actor"
 	RunByLeader   Runner = "leader"
 )
@@ -123,6 +126,7 @@ func init() {
 		promoteOperation(), rebalanceOperation(), scrubOperation(),
 		allowOperation(), denyOperation(), setAccessOperation(), passwordOperation(),
 		addReplicaOperation(), removeReplicaOperation(), resyncOperation(),
+		moveServerOperation(), configureServerOperation(), deleteServerOperation(),
 	}
 }
 

@@ -93,17 +93,59 @@ func (tx *Tx) findOrCreateServer(s *cairn.Share) (*cairn.ShareServer, error) {
 			return nil, wrapf(cairn.ErrPrecondition, "%s: has no subnet that the nodes of all replicas reach, which failover=auto needs", network.Ref())
 		}
 	}
-	for server := range tx.ShareServersIn(s.Network) {
-		if server.Node == node.ID && subnet != nil && server.Subnet == subnet.ID && server.Failover == policy && tx.HasRoomFor(server, s.Size) &&
-			(policy != cairn.FailoverAuto || tx.canFailOverWith(server, nodes)) {
-			return server, nil
-		}
+	if server := tx.findServerToJoin(s, node, subnet); server != nil {
+		return server, nil
 	}
 	row := &cairn.ShareServer{Node: node.ID, Failover: policy}
 	for n := tx.LastEvent(); row.ID == "" || tx.Annotated(string(row.ID)) != nil; n++ {
 		row.ID = cairn.ShareServerID(SubtaskID(cairn.TaskID(s.Active), fmt.Sprint("server", n)))
 	}
 	return row, tx.createServer(row, network, subnet, nil)
+}
+
+func (v *View) findServerToJoin(s *cairn.Share, node *cairn.Node, subnet *cairn.Subnet) *cairn.ShareServer {
+	policy := serverPolicy(v.Type(s.Type).Failover)
+	for server := range v.ShareServersIn(s.Network) {
+		if server.Node == node.ID && subnet != nil && server.Subnet == subnet.ID && server.Failover == policy && v.HasRoomFor(server, s.Size) &&
+			(policy != cairn.FailoverAuto || v.canFailOverWith(server, v.replicaNodes(s))) {
+			return server
+		}
+	}
+	return nil
+}
+
+// CheckServerAvailable returns an error if the share would lose its share server by becoming active
+// on the node, and get no other. Failovers skip this check.
+func (v *View) CheckServerAvailable(s *cairn.Share, id cairn.NodeID) error {
+	server, node := v.serverOf(s), v.Node(id)
+	if server == nil || node == nil || !v.hasVersion(preconditionsVersion) || v.wouldServerFollow(server, s, node) {
+		return nil
+	}
+	network := v.ShareNetwork(s.Network)
+	subnet := network.SubnetFor(node)
+	if v.findServerToJoin(s, node, subnet) != nil {
+		return nil
+	}
+	if _, err := v.admitServer(node, network, subnet, nil); err != nil {
+		return fmt.Errorf("%s: needs a new share server on node %s: %w", s.Ref(), node.Name, err)
+	}
+	return nil
+}
+
+// wouldServerFollow reports whether the share retains its server when it becomes active on the node.
+func (v *View) wouldServerFollow(server *cairn.ShareServer, s *cairn.Share, node *cairn.Node) bool {
+	if server.Node == node.ID || server.Failover == cairn.FailoverAuto || v.isServerMovingTo(s, node.ID) {
+		return true
+	}
+	own := v.RunningPromotion(s.ID)
+	for sibling := range v.LiveSharesOfServer(server) {
+		other := v.RunningPromotion(sibling.ID)
+		comesAlong := own != nil && other != nil && own.Group != "" && other.Group == own.Group && v.Replica(other.Replica).Node == node.ID
+		if sibling.ID != s.ID && !comesAlong {
+			return false
+		}
+	}
+	return v.SubnetOf(server).IsReachableFrom(node)
 }
 
 // subnetForAll returns a subnet that all of the nodes reach, or nil. It prefers the subnet in which

@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"testing"
@@ -26,6 +27,7 @@ func TestRandomCommandsKeepShareServerInvariants(t *testing.T) {
 			}
 			checkNetworkInvariants(t, m.View())
 			checkReplicaInvariants(t, m.View())
+			checkNoFinishedTaskIsRunning(t, m.View())
 		}
 		checkMachineInvariants(t, m)
 		checkServersSettle(t, m)
@@ -50,6 +52,29 @@ func TestNodeLimitsShareServersOfAllProjects(t *testing.T) {
 	if got := v.NodesWithServerFor(Fit{Network: v.ShareNetwork("red"), Type: v.Type("manual")}, 1); !slices.Equal(got, []cairn.NodeID{"n2", "n3"}) {
 		t.Errorf("NodesWithServerFor() = %v, want n2 and n3", got)
 	}
+}
+
+func TestChangesOfShareServersAreTasks(t *testing.T) {
+	m := newTenantMachine(t)
+	var id cairn.TaskID
+	expect := func(c Command, want string) {
+		t.Helper()
+		id = cmp.Or(mustApply(t, m, c).Task, id)
+		task := m.View().DescribeTask(m.View().TaskByID(id))
+		if got := fmt.Sprintf("%s %s (%s)", task.Kind, task.State, task.WaitsFor); got != want {
+			t.Fatalf("after %T: %s, want %s", c, got, want)
+		}
+	}
+	expect(&ManageShareServer{ID: "a", Network: "red", Node: "n1"}, "configure-server running (node n1)")
+	expect(newServerReport(m.View().ShareServer("a")), "configure-server succeeded ()")
+	expect(&MoveShareServer{ID: "a", Move: "m1", Target: "n2", Held: true}, "move-server running (a request to cut over)")
+	expect(&StopTask{Task: "m1"}, "move-server cancelled ()")
+	expect(&MoveShareServer{ID: "a", Move: "m2", Target: "n2"}, "move-server running (node n1)")
+	expect(&AdvanceShareServerMove{"n1", "a", "m2"}, "move-server running (node n1)")
+	expect(&AdvanceShareServerMove{"n1", "a", "m2"}, "move-server succeeded ()")
+	expect(&DeleteShareNetwork{"red"}, "delete-server running (node n1)")
+	expect(newServerReport(m.View().ShareServer("a")), "delete-server running (node n2)")
+	expect(newServerReport(m.View().ShareServer("a")), "delete-server succeeded ()")
 }
 
 func newTenantMachine(t rapid.TB) *Machine {

@@ -33,6 +33,9 @@ func (v *View) Survivors(c Command) (survivors []Survivor) {
 			return v.survivorsOf(c.Share, v.Replica(move.From))
 		}
 	case *StopTask:
+		if task := getRow(v.running, string(c.Task)); task != nil && v.serverOfTask(task) != nil {
+			return v.Survivors(&CancelShareServerMove{v.serverOfTask(task).ID})
+		}
 		if move := v.Move(c.Share); move.Running() && move.ID == c.Task {
 			return v.survivorsOf(c.Share, v.Replica(move.To))
 		}

@@ -135,7 +135,7 @@ func (v *View) CheckMoveCanAdvance(m *cairn.Move) error {
 	case step == MovePromotes && clone != nil && clone.CopyOf != "":
 		return v.copyInProgressError(share, clone)
 	case step == MovePromotes:
-		return v.checkPromotionCanSucceed(share, v.Replica(m.To))
+		return cmp.Or(v.checkPromotionCanSucceed(share, v.Replica(m.To)), v.CheckServerAvailable(share, v.Replica(m.To).Node))
 	case clone != nil:
 		return wrapf(cairn.ErrInUse, "%s: %s is being created from a snapshot on it", from.Ref(), clone.Ref())
 	}
@@ -167,10 +167,11 @@ func (v *View) MoveCooldownEnd(m *cairn.Move) int64 {
 
 func (c *MoveShare) apply(tx *Tx) (string, error) {
 	if share := tx.Share(c.Share); share != nil && c.From == share.Active {
-		if err := tx.checkServerNotMoving(share); err != nil {
+		node, _ := c.To.Pool.Split()
+		if err := cmp.Or(tx.checkServerNotMoving(share), tx.CheckServerAvailable(share, node)); err != nil {
 			return "", err
 		}
-		if node, _ := c.To.Pool.Split(); tx.takesServerAlong(share, node) {
+		if tx.takesServerAlong(share, node) {
 			return "", wrapf(cairn.ErrPrecondition, "%s: leaves its node only with all shares of %s; move the share server instead", share.Ref(), tx.serverOf(share).Ref())
 		}
 	}
@@ -445,6 +446,8 @@ func (v *View) waitsForMove(t *cairn.Task) string {
 		return "a request to cut over"
 	case other.Running():
 		return fmt.Sprintf("task %s (%s)", other.ID, other.Kind)
+	case step == MovePromotes && v.CheckServerAvailable(v.Share(t.Share), v.Replica(t.Replica).Node) != nil:
+		return "a free address or slot for a share server on " + v.nameNodesOf(v.Replica(t.Replica))
 	case step == MoveRemoves:
 		return v.nameNodesOf(v.Replica(v.Move(t.Share).From))
 	}

@@ -56,8 +56,13 @@ func (c *RestoreShare) apply(tx *Tx) (string, error) {
 		return "", cairn.CauseRestoreNameTaken.Wrap(wrapf(cairn.ErrExists, "%s: cannot be restored: project %s has another one with this name; choose a new name",
 			old.Ref(), row.Project), old.Ref().Kind, row.ID)
 	}
+	// OpenStack's clients choose only a type's display name, so they cannot create its name again.
+	label := tx.Type(old.Type).Label()
+	if t := tx.TypeByLabel(row.Format, label); t != nil && tx.OfferedType(old.Type) == nil && tx.hasVersion(typeSuccessorVersion) {
+		row.Type = t.Name
+	}
 	if t := tx.OfferedType(row.Type); t == nil || t.Format != row.Format {
-		return "", cairn.CauseTypeDeleted.Wrap(wrapf(cairn.ErrPrecondition, "%s: cannot be restored: its type %s was deleted; an administrator can create it again", old.Ref(), row.Type),
+		return "", cairn.CauseTypeDeleted.Wrap(wrapf(cairn.ErrPrecondition, "%s: cannot be restored: its type %s was deleted; an administrator can create it again", old.Ref(), label),
 			row.Type)
 	}
 	if !tx.hasSameMirroring(&row, tx.Type(row.Type)) {
@@ -77,6 +82,7 @@ func (c *RestoreShare) apply(tx *Tx) (string, error) {
 		tx.addProvisionedBytes(r.Pool, size, -size)
 	}
 	putRow(tx, tx.shares, &row)
+	tx.dropTypeIfUnused(old.Type)
 	tx.dispatchQueuedRules(&row)
 	tx.updateAllDesiredStates(row.ID, nil)
 	return string(c.ID), nil

@@ -37,12 +37,15 @@ const (
 func isExclusiveTask(t *cairn.Task) bool { return t.Share != "" && OperationOf(t.Kind).isExclusive }
 
 // isEndedByRunner reports whether an actor advances and ends the task with its own commands.
-func isEndedByRunner(t *cairn.Task) bool { return OperationOf(t.Kind).Runner != RunByReplicas }
+func isEndedByRunner(t *cairn.Task) bool {
+	runner := OperationOf(t.Kind).Runner
+	return runner != RunByReplicas && runner != RunByServer
+}
 
 func taskID(t *cairn.Task) string { return string(t.ID) }
 
-// taskOwner returns the ID of the share or group snapshot whose row changes can end the task. See
-// table.withTaskOwner.
+// taskOwner returns the ID of the share, group snapshot or share server whose row changes can end the
+// task. See taskOwnerKey.
 func taskOwner(t *cairn.Task) string { return cmp.Or(string(t.Share), t.Subject) }
 
 // runningTaskKey returns the index key of a running task. Tasks that wait for the same change have

@@ -14,18 +14,20 @@ import (
 func (v *View) nameNodesOf(replicas ...*cairn.Replica) string {
 	var names []string
 	for _, r := range replicas {
-		if r == nil {
-			continue
+		if r != nil {
+			names = append(names, v.nameNode(r.Node))
 		}
-		node := v.Node(r.Node)
-		name := "node " + node.Name
-		if node.State == cairn.NodeDown {
-			name += " (down)"
-		}
-		names = append(names, name)
 	}
 	slices.Sort(names)
 	return strings.Join(slices.Compact(names), ", ")
+}
+
+func (v *View) nameNode(id cairn.NodeID) string {
+	node := v.Node(id)
+	if node.State == cairn.NodeDown {
+		return "node " + node.Name + " (down)"
+	}
+	return "node " + node.Name
 }
 
 func (v *View) waitsForActiveReplica(t *cairn.Task) string {

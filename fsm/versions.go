@@ -35,6 +35,12 @@ const (
 	// replica of an available share.
 	recoveryVersion = 7
 
+	// Requests that cannot work are rejected: a node's address as a service address, a move to a node
+	// without a share server, and a CA rotation while a node is down.
+	preconditionsVersion = 9
+	typeSuccessorVersion = 9 // a restored share gets the type that has its deleted type's display name
+	serverTasksVersion   = 9 // changes of share servers have task records
+
 	HistoryVersion = 9 // replicas report their histories in a recovery, and an operator can end it
 
 	BuiltInTypesVersion            = 8 // a share that names a built-in type with failover stores that type

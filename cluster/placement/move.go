@@ -16,6 +16,13 @@ func MoveRequest(v *fsm.View, share *cairn.Share, from *cairn.Replica) Request {
 		req.Driver = requiredDriver(req.Type, source)
 	}
 	req.Apart = NodesOf(v, share)
+	if req.Network != nil && req.Subnet == "" && from.ID == share.Active {
+		for node := range v.Nodes() {
+			if v.CheckServerAvailable(share, node.ID) == nil {
+				req.Preferred = append(req.Preferred, node.ID)
+			}
+		}
+	}
 	return req
 }
 

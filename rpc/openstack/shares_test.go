@@ -77,6 +77,29 @@ func TestDeletedSharesStayRecoverable(t *testing.T) {
 	}
 }
 
+func TestTypeOfDeletedShare(t *testing.T) {
+	t.Parallel()
+	c := startCloud(t)
+	const types, gold = "/share/v2/types", `{"share_type": {"name": "gold", "extra_specs": {"driver_handles_share_servers": "False"}}}`
+	ann, first := c.member("ann"), c.admin.expect(200, "POST "+types, gold).get("share_type.id")
+	id := ann.expect(200, "POST "+sharesPath, `{"share": {"size": 1, "share_proto": "webdav", "share_type": "gold"}}`).get("share.id")
+	path := sharesPath + "/" + id
+	ann.awaitField(path, "share.status", "available")
+	ann.expect(202, "POST "+path+"/action", `{"soft_delete": null}`)
+	ann.awaitField(sharesPath+"?is_soft_deleted=true", "shares.0.id", id)
+	c.admin.expect(400, "DELETE "+types+"/"+first, "")
+	ann.expect(202, "POST "+path+"/action", `{"restore": null}`)
+	ann.awaitField(path, "share.status", "available")
+
+	ann.expect(202, "DELETE "+path, "")
+	ann.awaitGone(path)
+	c.admin.expect(202, "DELETE "+types+"/"+first, "")
+	second := c.admin.expect(200, "POST "+types, gold).get("share_type.id")
+	_, err := c.api.Shares().RestoreShare(t.Context(), &pb.RestoreShareRequest{Share: id})
+	c.must(err)
+	ann.awaitField(path, "share.share_type", second)
+}
+
 func TestOwnerLearnsOfEarlyPurge(t *testing.T) {
 	t.Parallel()
 	c := startCloud(t)

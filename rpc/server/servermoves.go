@@ -39,7 +39,7 @@ func (s *shareServerService) MoveShareServer(ctx context.Context, req *pb.MoveSh
 	if err != nil {
 		return nil, err
 	}
-	response := &pb.MoveShareServerResponse{Server: server, Node: server.GetMove().GetTarget()}
+	response := &pb.MoveShareServerResponse{Server: server, Node: server.GetMove().GetTarget(), Task: out.taskPB()}
 	if cmd := out.cmd.(*fsm.MoveShareServer); !out.replayed {
 		response.Node = nodeName(out.view, cmd.Target)
 		for _, c := range cmd.Copies {

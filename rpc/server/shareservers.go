@@ -172,7 +172,7 @@ func (s *shareServerService) ManageShareServer(ctx context.Context, req *pb.Mana
 		return nil, err
 	}
 	server, err := s.lookUpShareServerPB(ctx, v, out.id)
-	return &pb.ManageShareServerResponse{Server: server}, err
+	return &pb.ManageShareServerResponse{Server: server, Task: out.taskPB()}, err
 }
 
 // UnmanageShareServer deletes a server, but not its machine account. Callers who may not manage
@@ -196,13 +196,13 @@ func (s *shareServerService) UnmanageShareServer(ctx context.Context, req *pb.Un
 		},
 		replay: command,
 	})
-	return &pb.UnmanageShareServerResponse{Id: out.id}, err
+	return &pb.UnmanageShareServerResponse{Id: out.id, Task: out.taskPB()}, err
 }
 
 // DeleteShareServer deletes a server and its machine account.
 func (s *shareServerService) DeleteShareServer(ctx context.Context, req *pb.DeleteShareServerRequest) (*pb.DeleteShareServerResponse, error) {
 	out, err := s.commitServerCommand(ctx, req, func(id cairn.ShareServerID) fsm.Command { return &fsm.DeleteShareServer{ID: id} })
-	return &pb.DeleteShareServerResponse{Id: out.id}, err
+	return &pb.DeleteShareServerResponse{Id: out.id, Task: out.taskPB()}, err
 }
 
 // shareServerRequest is a request that changes an existing share server.

@@ -273,6 +273,8 @@ func (s *taskService) CancelTask(ctx context.Context, req *pb.CancelTaskRequest)
 			switch {
 			case task.Project == "" || task.Planned:
 				err = checkUserMayCall(caller.user, pb.BackupService_PlanBackups_FullMethodName)
+			case fsm.OperationOf(task.Kind).IsForOperators:
+				err = checkUserMayCall(caller.user, pb.ShareServerService_CancelShareServerMove_FullMethodName)
 			case task.Repository != "":
 				err = s.checkRepositoryAccess(caller, task.Repository)
 			}

@@ -218,5 +218,15 @@ func deleteType(r *rest.Request) (rest.Response, error) {
 	if err != nil {
 		return rest.Response{}, err
 	}
+	// Cairn's recycle bin also has the shares that Manila's clients consider gone.
+	deleted, err := resource.ListShares(r, &pb.ListSharesRequest{Project: rest.AllProjects, Deleted: true})
+	if err != nil {
+		return rest.Response{}, err
+	}
+	for _, s := range deleted {
+		if isSoftDeleted(s) && s.GetTypeId() == t.GetId() {
+			return rest.Response{}, rest.BadRequest("type %q: share %s in the recycle bin has it; delete that share first", resource.TypeName(t), s.GetId())
+		}
+	}
 	return rest.Empty(http.StatusAccepted, resource.DeleteType(r, t))
 }

@@ -3389,7 +3389,9 @@ func (x *ManageShareServerRequest) GetAnnotations() map[string]string {
 type ManageShareServerResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The server.
-	Server        *ShareServer `protobuf:"bytes,1,opt,name=server,proto3" json:"server,omitempty"`
+	Server *ShareServer `protobuf:"bytes,1,opt,name=server,proto3" json:"server,omitempty"`
+	// The task of the request. It is unset in a dry run, and until all nodes are upgraded.
+	Task          *Task `protobuf:"bytes,2,opt,name=task,proto3" json:"task,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3427,6 +3429,13 @@ func (*ManageShareServerResponse) Descriptor() ([]byte, []int) {
 func (x *ManageShareServerResponse) GetServer() *ShareServer {
 	if x != nil {
 		return x.Server
+	}
+	return nil
+}
+
+func (x *ManageShareServerResponse) GetTask() *Task {
+	if x != nil {
+		return x.Task
 	}
 	return nil
 }
@@ -3490,7 +3499,9 @@ func (x *UnmanageShareServerRequest) GetServer() string {
 type UnmanageShareServerResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// ID of the server. GetShareServer returns NOT_FOUND once it has stopped.
-	Id            string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// The task of the request. It is unset in a dry run, and until all nodes are upgraded.
+	Task          *Task `protobuf:"bytes,2,opt,name=task,proto3" json:"task,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3530,6 +3541,13 @@ func (x *UnmanageShareServerResponse) GetId() string {
 		return x.Id
 	}
 	return ""
+}
+
+func (x *UnmanageShareServerResponse) GetTask() *Task {
+	if x != nil {
+		return x.Task
+	}
+	return nil
 }
 
 // DeleteShareServerRequest names the server to delete.
@@ -3591,7 +3609,9 @@ func (x *DeleteShareServerRequest) GetServer() string {
 type DeleteShareServerResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// ID of the server. GetShareServer returns NOT_FOUND once the deletion is complete.
-	Id            string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// The task of the request. It is unset in a dry run, and until all nodes are upgraded.
+	Task          *Task `protobuf:"bytes,2,opt,name=task,proto3" json:"task,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3631,6 +3651,13 @@ func (x *DeleteShareServerResponse) GetId() string {
 		return x.Id
 	}
 	return ""
+}
+
+func (x *DeleteShareServerResponse) GetTask() *Task {
+	if x != nil {
+		return x.Task
+	}
+	return nil
 }
 
 // MoveShareServerRequest names a server and its destination.
@@ -3723,7 +3750,9 @@ type MoveShareServerResponse struct {
 	// Name of the node that it moves to.
 	Node string `protobuf:"bytes,2,opt,name=node,proto3" json:"node,omitempty"`
 	// The shares that have to be copied, because they have no replica on that node.
-	Copies        []*ShareCopy `protobuf:"bytes,3,rep,name=copies,proto3" json:"copies,omitempty"`
+	Copies []*ShareCopy `protobuf:"bytes,3,rep,name=copies,proto3" json:"copies,omitempty"`
+	// The task of the request. It is unset in a dry run, and until all nodes are upgraded.
+	Task          *Task `protobuf:"bytes,4,opt,name=task,proto3" json:"task,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3775,6 +3804,13 @@ func (x *MoveShareServerResponse) GetNode() string {
 func (x *MoveShareServerResponse) GetCopies() []*ShareCopy {
 	if x != nil {
 		return x.Copies
+	}
+	return nil
+}
+
+func (x *MoveShareServerResponse) GetTask() *Task {
+	if x != nil {
+		return x.Task
 	}
 	return nil
 }
@@ -4355,29 +4391,33 @@ const file_cairn_v1_network_proto_rawDesc = "" +
 	"\vannotations\x18\b \x03(\v23.cairn.v1.ManageShareServerRequest.AnnotationsEntryR\vannotations\x1a>\n" +
 	"\x10AnnotationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"J\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"n\n" +
 	"\x19ManageShareServerResponse\x12-\n" +
-	"\x06server\x18\x01 \x01(\v2\x15.cairn.v1.ShareServerR\x06server\"d\n" +
+	"\x06server\x18\x01 \x01(\v2\x15.cairn.v1.ShareServerR\x06server\x12\"\n" +
+	"\x04task\x18\x02 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"d\n" +
 	"\x1aUnmanageShareServerRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x16\n" +
-	"\x06server\x18\x02 \x01(\tR\x06server\"-\n" +
+	"\x06server\x18\x02 \x01(\tR\x06server\"Q\n" +
 	"\x1bUnmanageShareServerResponse\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\tR\x02id\"b\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\"\n" +
+	"\x04task\x18\x02 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"b\n" +
 	"\x18DeleteShareServerRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x16\n" +
-	"\x06server\x18\x02 \x01(\tR\x06server\"+\n" +
+	"\x06server\x18\x02 \x01(\tR\x06server\"O\n" +
 	"\x19DeleteShareServerResponse\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\tR\x02id\"\x9c\x01\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\"\n" +
+	"\x04task\x18\x02 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\x9c\x01\n" +
 	"\x16MoveShareServerRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x16\n" +
 	"\x06server\x18\x02 \x01(\tR\x06server\x12\x12\n" +
 	"\x04node\x18\x03 \x01(\tR\x04node\x12\x12\n" +
 	"\x04pool\x18\x04 \x01(\tR\x04pool\x12\x12\n" +
-	"\x04hold\x18\x05 \x01(\bR\x04hold\"\x89\x01\n" +
+	"\x04hold\x18\x05 \x01(\bR\x04hold\"\xad\x01\n" +
 	"\x17MoveShareServerResponse\x12-\n" +
 	"\x06server\x18\x01 \x01(\v2\x15.cairn.v1.ShareServerR\x06server\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12+\n" +
-	"\x06copies\x18\x03 \x03(\v2\x13.cairn.v1.ShareCopyR\x06copies\"I\n" +
+	"\x06copies\x18\x03 \x03(\v2\x13.cairn.v1.ShareCopyR\x06copies\x12\"\n" +
+	"\x04task\x18\x04 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"I\n" +
 	"\tShareCopy\x12\x14\n" +
 	"\x05share\x18\x01 \x01(\tR\x05share\x12\x12\n" +
 	"\x04pool\x18\x02 \x01(\tR\x04pool\x12\x12\n" +
@@ -4496,6 +4536,7 @@ var file_cairn_v1_network_proto_goTypes = []any{
 	(*Read)(nil),                          // 62: cairn.v1.Read
 	(*Fault)(nil),                         // 63: cairn.v1.Fault
 	(*Condition)(nil),                     // 64: cairn.v1.Condition
+	(*Task)(nil),                          // 65: cairn.v1.Task
 }
 var file_cairn_v1_network_proto_depIdxs = []int32{
 	0,  // 0: cairn.v1.SegmentRange.ipv4:type_name -> cairn.v1.Addressing
@@ -4552,62 +4593,66 @@ var file_cairn_v1_network_proto_depIdxs = []int32{
 	61, // 51: cairn.v1.ManageShareServerRequest.mutation:type_name -> cairn.v1.Mutation
 	60, // 52: cairn.v1.ManageShareServerRequest.annotations:type_name -> cairn.v1.ManageShareServerRequest.AnnotationsEntry
 	34, // 53: cairn.v1.ManageShareServerResponse.server:type_name -> cairn.v1.ShareServer
-	61, // 54: cairn.v1.UnmanageShareServerRequest.mutation:type_name -> cairn.v1.Mutation
-	61, // 55: cairn.v1.DeleteShareServerRequest.mutation:type_name -> cairn.v1.Mutation
-	61, // 56: cairn.v1.MoveShareServerRequest.mutation:type_name -> cairn.v1.Mutation
-	34, // 57: cairn.v1.MoveShareServerResponse.server:type_name -> cairn.v1.ShareServer
-	49, // 58: cairn.v1.MoveShareServerResponse.copies:type_name -> cairn.v1.ShareCopy
-	61, // 59: cairn.v1.CutOverShareServerRequest.mutation:type_name -> cairn.v1.Mutation
-	34, // 60: cairn.v1.CutOverShareServerResponse.server:type_name -> cairn.v1.ShareServer
-	61, // 61: cairn.v1.CancelShareServerMoveRequest.mutation:type_name -> cairn.v1.Mutation
-	34, // 62: cairn.v1.CancelShareServerMoveResponse.server:type_name -> cairn.v1.ShareServer
-	3,  // 63: cairn.v1.NetworkService.CreateSegmentRange:input_type -> cairn.v1.CreateSegmentRangeRequest
-	5,  // 64: cairn.v1.NetworkService.ListSegmentRanges:input_type -> cairn.v1.ListSegmentRangesRequest
-	7,  // 65: cairn.v1.NetworkService.DeleteSegmentRange:input_type -> cairn.v1.DeleteSegmentRangeRequest
-	12, // 66: cairn.v1.NetworkService.CreateShareNetwork:input_type -> cairn.v1.CreateShareNetworkRequest
-	14, // 67: cairn.v1.NetworkService.GetShareNetwork:input_type -> cairn.v1.GetShareNetworkRequest
-	16, // 68: cairn.v1.NetworkService.ListShareNetworks:input_type -> cairn.v1.ListShareNetworksRequest
-	18, // 69: cairn.v1.NetworkService.UpdateShareNetwork:input_type -> cairn.v1.UpdateShareNetworkRequest
-	20, // 70: cairn.v1.NetworkService.DeleteShareNetwork:input_type -> cairn.v1.DeleteShareNetworkRequest
-	24, // 71: cairn.v1.SecurityServiceService.CreateSecurityService:input_type -> cairn.v1.CreateSecurityServiceRequest
-	26, // 72: cairn.v1.SecurityServiceService.GetSecurityService:input_type -> cairn.v1.GetSecurityServiceRequest
-	28, // 73: cairn.v1.SecurityServiceService.ListSecurityServices:input_type -> cairn.v1.ListSecurityServicesRequest
-	30, // 74: cairn.v1.SecurityServiceService.UpdateSecurityService:input_type -> cairn.v1.UpdateSecurityServiceRequest
-	32, // 75: cairn.v1.SecurityServiceService.DeleteSecurityService:input_type -> cairn.v1.DeleteSecurityServiceRequest
-	37, // 76: cairn.v1.ShareServerService.GetShareServer:input_type -> cairn.v1.GetShareServerRequest
-	39, // 77: cairn.v1.ShareServerService.ListShareServers:input_type -> cairn.v1.ListShareServersRequest
-	41, // 78: cairn.v1.ShareServerService.ManageShareServer:input_type -> cairn.v1.ManageShareServerRequest
-	43, // 79: cairn.v1.ShareServerService.UnmanageShareServer:input_type -> cairn.v1.UnmanageShareServerRequest
-	45, // 80: cairn.v1.ShareServerService.DeleteShareServer:input_type -> cairn.v1.DeleteShareServerRequest
-	47, // 81: cairn.v1.ShareServerService.MoveShareServer:input_type -> cairn.v1.MoveShareServerRequest
-	50, // 82: cairn.v1.ShareServerService.CutOverShareServer:input_type -> cairn.v1.CutOverShareServerRequest
-	52, // 83: cairn.v1.ShareServerService.CancelShareServerMove:input_type -> cairn.v1.CancelShareServerMoveRequest
-	4,  // 84: cairn.v1.NetworkService.CreateSegmentRange:output_type -> cairn.v1.CreateSegmentRangeResponse
-	6,  // 85: cairn.v1.NetworkService.ListSegmentRanges:output_type -> cairn.v1.ListSegmentRangesResponse
-	8,  // 86: cairn.v1.NetworkService.DeleteSegmentRange:output_type -> cairn.v1.DeleteSegmentRangeResponse
-	13, // 87: cairn.v1.NetworkService.CreateShareNetwork:output_type -> cairn.v1.CreateShareNetworkResponse
-	15, // 88: cairn.v1.NetworkService.GetShareNetwork:output_type -> cairn.v1.GetShareNetworkResponse
-	17, // 89: cairn.v1.NetworkService.ListShareNetworks:output_type -> cairn.v1.ListShareNetworksResponse
-	19, // 90: cairn.v1.NetworkService.UpdateShareNetwork:output_type -> cairn.v1.UpdateShareNetworkResponse
-	21, // 91: cairn.v1.NetworkService.DeleteShareNetwork:output_type -> cairn.v1.DeleteShareNetworkResponse
-	25, // 92: cairn.v1.SecurityServiceService.CreateSecurityService:output_type -> cairn.v1.CreateSecurityServiceResponse
-	27, // 93: cairn.v1.SecurityServiceService.GetSecurityService:output_type -> cairn.v1.GetSecurityServiceResponse
-	29, // 94: cairn.v1.SecurityServiceService.ListSecurityServices:output_type -> cairn.v1.ListSecurityServicesResponse
-	31, // 95: cairn.v1.SecurityServiceService.UpdateSecurityService:output_type -> cairn.v1.UpdateSecurityServiceResponse
-	33, // 96: cairn.v1.SecurityServiceService.DeleteSecurityService:output_type -> cairn.v1.DeleteSecurityServiceResponse
-	38, // 97: cairn.v1.ShareServerService.GetShareServer:output_type -> cairn.v1.GetShareServerResponse
-	40, // 98: cairn.v1.ShareServerService.ListShareServers:output_type -> cairn.v1.ListShareServersResponse
-	42, // 99: cairn.v1.ShareServerService.ManageShareServer:output_type -> cairn.v1.ManageShareServerResponse
-	44, // 100: cairn.v1.ShareServerService.UnmanageShareServer:output_type -> cairn.v1.UnmanageShareServerResponse
-	46, // 101: cairn.v1.ShareServerService.DeleteShareServer:output_type -> cairn.v1.DeleteShareServerResponse
-	48, // 102: cairn.v1.ShareServerService.MoveShareServer:output_type -> cairn.v1.MoveShareServerResponse
-	51, // 103: cairn.v1.ShareServerService.CutOverShareServer:output_type -> cairn.v1.CutOverShareServerResponse
-	53, // 104: cairn.v1.ShareServerService.CancelShareServerMove:output_type -> cairn.v1.CancelShareServerMoveResponse
-	84, // [84:105] is the sub-list for method output_type
-	63, // [63:84] is the sub-list for method input_type
-	63, // [63:63] is the sub-list for extension type_name
-	63, // [63:63] is the sub-list for extension extendee
-	0,  // [0:63] is the sub-list for field type_name
+	65, // 54: cairn.v1.ManageShareServerResponse.task:type_name -> cairn.v1.Task
+	61, // 55: cairn.v1.UnmanageShareServerRequest.mutation:type_name -> cairn.v1.Mutation
+	65, // 56: cairn.v1.UnmanageShareServerResponse.task:type_name -> cairn.v1.Task
+	61, // 57: cairn.v1.DeleteShareServerRequest.mutation:type_name -> cairn.v1.Mutation
+	65, // 58: cairn.v1.DeleteShareServerResponse.task:type_name -> cairn.v1.Task
+	61, // 59: cairn.v1.MoveShareServerRequest.mutation:type_name -> cairn.v1.Mutation
+	34, // 60: cairn.v1.MoveShareServerResponse.server:type_name -> cairn.v1.ShareServer
+	49, // 61: cairn.v1.MoveShareServerResponse.copies:type_name -> cairn.v1.ShareCopy
+	65, // 62: cairn.v1.MoveShareServerResponse.task:type_name -> cairn.v1.Task
+	61, // 63: cairn.v1.CutOverShareServerRequest.mutation:type_name -> cairn.v1.Mutation
+	34, // 64: cairn.v1.CutOverShareServerResponse.server:type_name -> cairn.v1.ShareServer
+	61, // 65: cairn.v1.CancelShareServerMoveRequest.mutation:type_name -> cairn.v1.Mutation
+	34, // 66: cairn.v1.CancelShareServerMoveResponse.server:type_name -> cairn.v1.ShareServer
+	3,  // 67: cairn.v1.NetworkService.CreateSegmentRange:input_type -> cairn.v1.CreateSegmentRangeRequest
+	5,  // 68: cairn.v1.NetworkService.ListSegmentRanges:input_type -> cairn.v1.ListSegmentRangesRequest
+	7,  // 69: cairn.v1.NetworkService.DeleteSegmentRange:input_type -> cairn.v1.DeleteSegmentRangeRequest
+	12, // 70: cairn.v1.NetworkService.CreateShareNetwork:input_type -> cairn.v1.CreateShareNetworkRequest
+	14, // 71: cairn.v1.NetworkService.GetShareNetwork:input_type -> cairn.v1.GetShareNetworkRequest
+	16, // 72: cairn.v1.NetworkService.ListShareNetworks:input_type -> cairn.v1.ListShareNetworksRequest
+	18, // 73: cairn.v1.NetworkService.UpdateShareNetwork:input_type -> cairn.v1.UpdateShareNetworkRequest
+	20, // 74: cairn.v1.NetworkService.DeleteShareNetwork:input_type -> cairn.v1.DeleteShareNetworkRequest
+	24, // 75: cairn.v1.SecurityServiceService.CreateSecurityService:input_type -> cairn.v1.CreateSecurityServiceRequest
+	26, // 76: cairn.v1.SecurityServiceService.GetSecurityService:input_type -> cairn.v1.GetSecurityServiceRequest
+	28, // 77: cairn.v1.SecurityServiceService.ListSecurityServices:input_type -> cairn.v1.ListSecurityServicesRequest
+	30, // 78: cairn.v1.SecurityServiceService.UpdateSecurityService:input_type -> cairn.v1.UpdateSecurityServiceRequest
+	32, // 79: cairn.v1.SecurityServiceService.DeleteSecurityService:input_type -> cairn.v1.DeleteSecurityServiceRequest
+	37, // 80: cairn.v1.ShareServerService.GetShareServer:input_type -> cairn.v1.GetShareServerRequest
+	39, // 81: cairn.v1.ShareServerService.ListShareServers:input_type -> cairn.v1.ListShareServersRequest
+	41, // 82: cairn.v1.ShareServerService.ManageShareServer:input_type -> cairn.v1.ManageShareServerRequest
+	43, // 83: cairn.v1.ShareServerService.UnmanageShareServer:input_type -> cairn.v1.UnmanageShareServerRequest
+	45, // 84: cairn.v1.ShareServerService.DeleteShareServer:input_type -> cairn.v1.DeleteShareServerRequest
+	47, // 85: cairn.v1.ShareServerService.MoveShareServer:input_type -> cairn.v1.MoveShareServerRequest
+	50, // 86: cairn.v1.ShareServerService.CutOverShareServer:input_type -> cairn.v1.CutOverShareServerRequest
+	52, // 87: cairn.v1.ShareServerService.CancelShareServerMove:input_type -> cairn.v1.CancelShareServerMoveRequest
+	4,  // 88: cairn.v1.NetworkService.CreateSegmentRange:output_type -> cairn.v1.CreateSegmentRangeResponse
+	6,  // 89: cairn.v1.NetworkService.ListSegmentRanges:output_type -> cairn.v1.ListSegmentRangesResponse
+	8,  // 90: cairn.v1.NetworkService.DeleteSegmentRange:output_type -> cairn.v1.DeleteSegmentRangeResponse
+	13, // 91: cairn.v1.NetworkService.CreateShareNetwork:output_type -> cairn.v1.CreateShareNetworkResponse
+	15, // 92: cairn.v1.NetworkService.GetShareNetwork:output_type -> cairn.v1.GetShareNetworkResponse
+	17, // 93: cairn.v1.NetworkService.ListShareNetworks:output_type -> cairn.v1.ListShareNetworksResponse
+	19, // 94: cairn.v1.NetworkService.UpdateShareNetwork:output_type -> cairn.v1.UpdateShareNetworkResponse
+	21, // 95: cairn.v1.NetworkService.DeleteShareNetwork:output_type -> cairn.v1.DeleteShareNetworkResponse
+	25, // 96: cairn.v1.SecurityServiceService.CreateSecurityService:output_type -> cairn.v1.CreateSecurityServiceResponse
+	27, // 97: cairn.v1.SecurityServiceService.GetSecurityService:output_type -> cairn.v1.GetSecurityServiceResponse
+	29, // 98: cairn.v1.SecurityServiceService.ListSecurityServices:output_type -> cairn.v1.ListSecurityServicesResponse
+	31, // 99: cairn.v1.SecurityServiceService.UpdateSecurityService:output_type -> cairn.v1.UpdateSecurityServiceResponse
+	33, // 100: cairn.v1.SecurityServiceService.DeleteSecurityService:output_type -> cairn.v1.DeleteSecurityServiceResponse
+	38, // 101: cairn.v1.ShareServerService.GetShareServer:output_type -> cairn.v1.GetShareServerResponse
+	40, // 102: cairn.v1.ShareServerService.ListShareServers:output_type -> cairn.v1.ListShareServersResponse
+	42, // 103: cairn.v1.ShareServerService.ManageShareServer:output_type -> cairn.v1.ManageShareServerResponse
+	44, // 104: cairn.v1.ShareServerService.UnmanageShareServer:output_type -> cairn.v1.UnmanageShareServerResponse
+	46, // 105: cairn.v1.ShareServerService.DeleteShareServer:output_type -> cairn.v1.DeleteShareServerResponse
+	48, // 106: cairn.v1.ShareServerService.MoveShareServer:output_type -> cairn.v1.MoveShareServerResponse
+	51, // 107: cairn.v1.ShareServerService.CutOverShareServer:output_type -> cairn.v1.CutOverShareServerResponse
+	53, // 108: cairn.v1.ShareServerService.CancelShareServerMove:output_type -> cairn.v1.CancelShareServerMoveResponse
+	88, // [88:109] is the sub-list for method output_type
+	67, // [67:88] is the sub-list for method input_type
+	67, // [67:67] is the sub-list for extension type_name
+	67, // [67:67] is the sub-list for extension extendee
+	0,  // [0:67] is the sub-list for field type_name
 }
 
 func init() { file_cairn_v1_network_proto_init() }

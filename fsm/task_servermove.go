@@ -8,6 +8,29 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
+func moveServerOperation() *Operation {
+	return &Operation{
+		Kind:           cairn.TaskMoveServer,
+		Runner:         RunByServer,
+		Steps:          []string{string(MoveCopies), string(MoveHeld), string(MovePromotes)},
+		Activity:       "moving",
+		IsForOperators: true,
+		requests:       []Command{&MoveShareServer{}, &CutOverShareServer{}},
+		succeeds:       "its shares are active on the target",
+		noReturn:       "its shares change roles",
+		effect:         ignoresLocks, // The moves and promotions of its shares check their locks.
+		lock:           noLock(),
+		hasNoShare:     true,
+		progress:       (*View).serverMoveProgress,
+		describe:       func(_ *View, t *cairn.Task) { t.Blocked = t.Step == string(MoveHeld) },
+		waitsFor:       (*View).waitsForServerMove,
+		permanent:      permanentFaults{text: "fails with a share's move or promotion"},
+		abort:          (*Tx).endTask, // abandonServerMove has already undone it.
+		cancel:         cancellation{"yes, by an operator", (*Tx).stopServerMove},
+		failover:       failoverReaction{text: "continues, or fails during the cutover"},
+	}
+}
+
 // A share server moves by promoting all of its shares atomically. Each share without a replica on
 // the target first gets one from an ordinary move, which is held. After the promotion, those moves
 // remove their old replicas by themselves.
@@ -103,7 +126,8 @@ func (v *View) isPartOfServerMove(s *cairn.Share, task cairn.TaskID) bool {
 	return server != nil && server.Move.Running() && (task == memberMoveID(server.Move.ID, s.ID) || task == memberPromotionID(server.Move.ID, s.ID))
 }
 
-// promoteSiblings completes the promotion of a share that cannot leave its server.
+// promoteSiblings completes the promotion of a share that cannot leave its server. Any other share
+// needs a server on its new node.
 func (tx *Tx) promoteSiblings(id cairn.ShareID) error {
 	share, task := tx.Share(id), tx.Task(id)
 	if err := tx.checkServerNotMoving(share); err != nil {
@@ -111,7 +135,7 @@ func (tx *Tx) promoteSiblings(id cairn.ShareID) error {
 	}
 	node := tx.Replica(task.Replica).Node
 	if task.Server != "" || !tx.takesServerAlong(share, node) {
-		return nil
+		return tx.CheckServerAvailable(share, node)
 	}
 	server := tx.ShareServer(share.Server)
 	if err := tx.promoteServer(server, node, task.ID); err != nil {
@@ -178,6 +202,7 @@ func (c *MoveShareServer) apply(tx *Tx) (string, error) {
 	row := *old
 	row.Move = cairn.ServerMove{ID: c.Move, Source: old.Node, Target: c.Target, State: cairn.TaskRunning, Held: c.Held, StartedAt: tx.meta.At}
 	putRow(tx, tx.servers, &row)
+	tx.startServerTask(&row, cairn.TaskMoveServer, c.Move)
 	tx.emitEvent("shareserver.moving", row.Project, row.Ref(), row.Name, target.Name)
 	return string(c.ID), nil
 }
@@ -342,4 +367,37 @@ func (c *CancelShareServerMove) apply(tx *Tx) (string, error) {
 	tx.abandonServerMove(&row, cairn.TaskCancelled, cairn.Fault{})
 	putRow(tx, tx.servers, &row)
 	return string(c.ID), nil
+}
+
+func (tx *Tx) stopServerMove(task *cairn.Task, _ *StopTask) error {
+	_, err := (&CancelShareServerMove{cairn.ShareServerID(task.Subject)}).apply(tx)
+	return err
+}
+
+func (v *View) serverMoveProgress(t *cairn.Task, _ *cairn.Share) derivedTaskState {
+	server := v.serverOfTask(t)
+	switch {
+	case server == nil:
+		return serverDeletedState()
+	case !server.Move.Running():
+		return derivedTaskState{state: server.Move.State, fault: server.Move.Fault}
+	}
+	step, _ := v.ServerMoveStep(server) // waitsForServerMove names the obstacle.
+	return runningTaskState(step, server.Fault)
+}
+
+func (v *View) waitsForServerMove(t *cairn.Task) string {
+	if t.Blocked {
+		return "a request to cut over"
+	}
+	server := v.serverOfTask(t)
+	for share := range v.LiveSharesOfServer(server) {
+		switch to, other := v.ReplicaOn(share, server.Move.Target), v.Task(share.ID); {
+		case other.Running():
+			return fmt.Sprintf("task %s (%s)", other.ID, other.Kind)
+		case to != nil && to.ID != share.Active && to.State != cairn.ReplicaInSync:
+			return v.nameNodesOf(v.Replica(share.Active), to)
+		}
+	}
+	return v.waitsForServer(t)
 }

@@ -12,6 +12,48 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
+func configureServerOperation() *Operation {
+	return &Operation{
+		Kind:       cairn.TaskConfigureServer,
+		Runner:     RunByServer,
+		Steps:      []string{string(cairn.ServerStarting), string(cairn.ServerUpdating), string(cairn.ServerError)},
+		Activity:   "configuring",
+		requests:   []Command{&ManageShareServer{}, &UpdateShareNetwork{}, &UpdateSecurityService{}},
+		succeeds:   "the share server is active with its current settings",
+		noReturn:   "the request",
+		effect:     ignoresLocks,
+		lock:       noLock(),
+		hasNoShare: true,
+		progress:   (*View).serverConfigurationProgress,
+		waitsFor:   (*View).waitsForServer,
+		permanent:  retriesEveryFault(),
+		abort:      (*Tx).endTask,
+		cancel:     cancellation{text: "no; request the opposite"},
+		failover:   continuesAfterFailover(),
+	}
+}
+
+func deleteServerOperation() *Operation {
+	return &Operation{
+		Kind:       cairn.TaskDeleteServer,
+		Runner:     RunByServer,
+		Steps:      []string{string(cairn.ServerDeleting)},
+		Activity:   "deleting",
+		requests:   []Command{&DeleteShareServer{}, &DeleteShareNetwork{}},
+		succeeds:   "the share server has stopped and left its domain",
+		noReturn:   "the request",
+		effect:     ignoresLocks,
+		lock:       noLock(),
+		hasNoShare: true,
+		progress:   (*View).serverDeletionProgress,
+		waitsFor:   (*View).waitsForServer,
+		permanent:  permanentFaults{text: "retries; unmanaging the server skips its domain"},
+		abort:      (*Tx).endTask,
+		cancel:     cancellation{text: "no"},
+		failover:   failoverReaction{text: "succeeds, unless it must leave a domain"},
+	}
+}
+
 // Limits of share servers. Each server is a set of processes, so a project cannot have many.
 const (
 	MaxServersPerProject = 256
@@ -116,7 +158,11 @@ func (c *ManageShareServer) apply(tx *Tx) (string, error) {
 		return "", wrapf(cairn.ErrExists, "share server %s: that host name is taken", c.Name)
 	}
 	row := cairn.ShareServer{ID: c.ID, Name: c.Name, Node: c.Node, Failover: serverPolicy(c.Failover), Managed: true, Annotations: c.Annotations}
-	return string(c.ID), tx.createServer(&row, network, network.SubnetFor(node), c.Addresses)
+	if err := tx.createServer(&row, network, network.SubnetFor(node), c.Addresses); err != nil {
+		return "", err
+	}
+	tx.startServerTask(&row, cairn.TaskConfigureServer, "")
+	return string(c.ID), nil
 }
 
 // serverPolicy returns the policy of a server for shares with the given one, which may be "".
@@ -218,6 +264,9 @@ func (tx *Tx) reconfigureServers(network cairn.ShareNetworkID) {
 		row := *old
 		row.Generation++
 		putRow(tx, tx.servers, &row)
+		if row.Want == cairn.Present {
+			tx.startServerTask(&row, cairn.TaskConfigureServer, "")
+		}
 	}
 }
 
@@ -259,11 +308,13 @@ func (c *ExpireShareServer) apply(tx *Tx) (string, error) {
 // startServerRemoval requests the removal of a server. A request to keep its account is final.
 func (tx *Tx) startServerRemoval(old *cairn.ShareServer, want cairn.Presence) {
 	if old.Want == want || old.Want == cairn.Released {
+		tx.startServerTask(old, cairn.TaskDeleteServer, "")
 		return
 	}
 	row := *old
 	row.Want, row.Generation, row.Fault = want, row.Generation+1, cairn.Fault{}
 	putRow(tx, tx.servers, &row)
+	tx.startServerTask(&row, cairn.TaskDeleteServer, "")
 	if old.Want == cairn.Present {
 		tx.emitEvent("shareserver.deleting", row.Project, row.Ref(), row.Name)
 	}
@@ -341,3 +392,39 @@ func (v *View) ShareServerConditions(s *cairn.ShareServer) []cairn.Condition {
 	}
 	return v.appendLoopFailureConditions(s.Ref(), s.Project, []cairn.Condition{c})
 }
+
+// startServerTask records a task of a server, or joins the running one of that kind. An empty id is
+// derived from the server's generation, because one command can change many servers.
+func (tx *Tx) startServerTask(s *cairn.ShareServer, kind cairn.TaskKind, id cairn.TaskID) {
+	task := &cairn.Task{ID: cmp.Or(id, SubtaskID(cairn.TaskID(s.ID), fmt.Sprint(kind, s.Generation))), Kind: kind, Project: s.Project, Subject: string(s.ID)}
+	if running := firstRow(scanIndex(tx.running, runningByOwner, runningTaskKey(task))); running != nil {
+		tx.task = running.ID
+	} else if tx.hasVersion(serverTasksVersion) {
+		tx.startTask(nil, task)
+	}
+}
+
+func (v *View) serverOfTask(t *cairn.Task) *cairn.ShareServer {
+	return v.ShareServer(cairn.ShareServerID(t.Subject))
+}
+
+func serverDeletedState() derivedTaskState {
+	return failedTaskState(cairn.FaultMissing, "the share server was deleted meanwhile")
+}
+
+func (v *View) serverConfigurationProgress(t *cairn.Task, _ *cairn.Share) derivedTaskState {
+	s := v.serverOfTask(t)
+	if s == nil || s.Want != cairn.Present {
+		return serverDeletedState()
+	}
+	return runningTaskState(s.Status(), s.Fault).succeedIf(s.Status() == cairn.ServerActive)
+}
+
+func (v *View) serverDeletionProgress(t *cairn.Task, _ *cairn.Share) derivedTaskState {
+	if s := v.serverOfTask(t); s != nil {
+		return runningTaskState(s.Status(), s.Fault)
+	}
+	return derivedTaskState{state: cairn.TaskSucceeded}
+}
+
+func (v *View) waitsForServer(t *cairn.Task) string { return v.nameNode(v.serverOfTask(t).Holder) }
