@@ -24,6 +24,9 @@ const (
 	// maxQueried limits how many standbys the leader asks per round whether they can take over. If
 	// an unasked standby turns out to be unable to, its promotion is cancelled immediately.
 	maxQueried = 512
+	// retryInterval is how often rejected commands are proposed again although their attempts are
+	// equal. A rejection can depend on any row, such as an attachment or a running backup.
+	retryInterval = 30 * time.Second
 )
 
 // limiter starts moves and promotions within their cluster-wide concurrency limits, and chooses
@@ -33,6 +36,9 @@ type limiter struct {
 	failover *failover.Controller
 	reasons  handover.Reasons
 	plan     rebalancePlan
+	// isRetryRound is true in one round of each retryInterval, which started at retriedAt.
+	isRetryRound bool
+	retriedAt    time.Time
 	// moves and promotions count the running tasks of each kind. They are recounted in each round,
 	// as is the number of shares that each node serves.
 	moves, promotions int
@@ -108,6 +114,9 @@ func (l *limiter) countMovesAndPromotions(view *fsm.View) {
 // limits allow. It returns the reason for each share that has to wait.
 func (l *limiter) proposeStepsWithinLimits(ctx context.Context, view *fsm.View) map[cairn.ShareID]handover.Reason {
 	shares, reasons := l.sharesNeedingPlacement(view), make(map[cairn.ShareID]handover.Reason)
+	if l.isRetryRound = time.Since(l.retriedAt) >= retryInterval; l.isRetryRound {
+		l.retriedAt = time.Now()
+	}
 	standbys := l.queryStandbys(ctx, view, shares)
 	in := l.newSharePlanInput(share.ByLimiter)
 	in.Telemetry.Load, in.Telemetry.DownFor = l.load, make(map[cairn.NodeID]time.Duration)
@@ -138,8 +147,7 @@ func (l *limiter) proposeStepsWithinLimits(ctx context.Context, view *fsm.View) 
 }
 
 // queryStandbys returns the standbys of the shares that are leaving a draining node, and records
-// the load of the standbys' nodes. It queries only standbys in pools without live snapshots,
-// because only those copy data during a promotion.
+// the load of the standbys' nodes.
 func (l *limiter) queryStandbys(ctx context.Context, view *fsm.View, shares []*cairn.Share) map[cairn.ShareID][]handover.Standby {
 	all := make(map[cairn.ShareID][]handover.Standby)
 	var queried []*handover.Standby
@@ -152,13 +160,21 @@ func (l *limiter) queryStandbys(ctx context.Context, view *fsm.View, shares []*c
 			if _, counted := l.load[standby.Node.ID]; !counted {
 				l.load[standby.Node.ID] = countServedShares(view, standby.Node.ID)
 			}
-			if len(queried) < maxQueried && standby.IsReady() && !slices.Contains(view.Pool(standby.Row.Pool).Capabilities, cairn.CapLiveSnapshot) {
+			if err := view.CheckServerAvailable(s, standby.Node.ID); err != nil {
+				all[s.ID][i].Obstacle = "cannot be served: " + err.Error()
+			} else if len(queried) < maxQueried && needsQuery(view, standby) {
 				queried = append(queried, &all[s.ID][i])
 			}
 		}
 	}
 	l.failover.QueryObstacles(ctx, queried)
 	return all
+}
+
+// needsQuery reports whether only the standby's node knows if it can take over. Only pools without
+// live snapshots copy data during a promotion.
+func needsQuery(view *fsm.View, s handover.Standby) bool {
+	return s.IsReady() && !slices.Contains(view.Pool(s.Row.Pool).Capabilities, cairn.CapLiveSnapshot)
 }
 
 // countServedShares returns how many shares a node serves, or will serve after the running
@@ -212,7 +228,7 @@ func (l *limiter) proposeStepIfUnderLimit(ctx context.Context, view *fsm.View, s
 		return why, fmt.Errorf("%s: needs no admission: %w", step.Action, cairn.ErrInvalid)
 	}
 	attempt.FromNode = view.Node(attempt.From.Node)
-	if old := l.reasons.Get(s.ID); old.Rejected.Equal(attempt) {
+	if old := l.reasons.Get(s.ID); old.Rejected.Equal(attempt) && !l.isRetryRound {
 		return old, nil
 	}
 	switch rejected, err := l.propose(ctx, step.Command); {

@@ -151,6 +151,22 @@ func TestDrainMovesSharesWithoutStandby(t *testing.T) {
 	})
 }
 
+func TestDrainRetriesRejectedMove(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newUpgradedFixture(t, 2)
+		f.addShare("a", "manual", 1)
+		c := f.newLeader()
+		defer f.startTerm(c)()
+		f.mustApply(&fsm.FreezePool{Pool: "n2/p", Frozen: true}, &fsm.DrainNode{Node: "n1", Draining: true})
+		advanceTime(2 * interval)
+		f.wantProposedCommands("move a-1 to n2/p")
+		f.wantWaitReason(c, "a", "rejected")
+		f.mustApply(&fsm.FreezePool{Pool: "n2/p"}) // The rows of the share do not change.
+		advanceTime(retryInterval)
+		f.wantWaitReason(c, "a", "it is moving")
+	})
+}
+
 // TestRebuildReplacesStandbyOnDownNode checks that a standby is rebuilt on another node after its
 // node has been down for the type's RebuildAfter.
 func TestRebuildReplacesStandbyOnDownNode(t *testing.T) {

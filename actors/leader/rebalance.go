@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/actors/handover"
 	"github.com/cairn-storage/cairn/cluster/placement"
 	"github.com/cairn-storage/cairn/fsm"
 )
@@ -24,7 +25,7 @@ type rebalancePlan struct {
 // concurrency limits. It finishes the rebalance when none remain.
 func (l *limiter) advanceRebalance(ctx context.Context, view *fsm.View) {
 	for r := view.Rebalance(); r != nil; r = view.Rebalance() {
-		command := l.nextRebalanceCommand(view, r)
+		command := l.nextRebalanceCommand(ctx, view, r)
 		if command == nil {
 			return
 		}
@@ -45,7 +46,7 @@ func (l *limiter) advanceRebalance(ctx context.Context, view *fsm.View) {
 
 // nextRebalanceCommand returns the command that advances or finishes a rebalance, or nil if the
 // rebalance has to wait.
-func (l *limiter) nextRebalanceCommand(view *fsm.View, r *fsm.Rebalance) fsm.Command {
+func (l *limiter) nextRebalanceCommand(ctx context.Context, view *fsm.View, r *fsm.Rebalance) fsm.Command {
 	finish, isIdle := &fsm.FinishRebalance{Task: r.Task.ID}, len(r.Parts) == 0
 	if r.Failed != nil {
 		return finish
@@ -68,6 +69,7 @@ func (l *limiter) nextRebalanceCommand(view *fsm.View, r *fsm.Rebalance) fsm.Com
 	shift := l.plan.shifts[next]
 	c := &fsm.AdvanceRebalance{Task: r.Task.ID, Handled: r.Handled, Share: shift.Share.ID, Replica: shift.Replica, Part: cairn.TaskID(newID())}
 	if r.Roles {
+		c.Skip = l.queryObstacle(ctx, view, shift)
 		return c
 	}
 	c.To = fsm.Placement{ID: cairn.ReplicaID(newID()), Pool: shift.To}
@@ -79,4 +81,16 @@ func (l *limiter) nextRebalanceCommand(view *fsm.View, r *fsm.Rebalance) fsm.Com
 		}
 	}
 	return c
+}
+
+// queryObstacle returns why the target of a promotion cannot take over according to its node, or "".
+func (l *limiter) queryObstacle(ctx context.Context, view *fsm.View, shift placement.Change) string {
+	for _, s := range handover.Standbys(view, shift.Share) {
+		if s.Row.ID == shift.Replica && needsQuery(view, s) {
+			if l.failover.QueryObstacles(ctx, []*handover.Standby{&s}); s.Obstacle != "" {
+				return fmt.Sprintf("%s: %s", shift.Share.Ref(), s.DescribeState(""))
+			}
+		}
+	}
+	return ""
 }

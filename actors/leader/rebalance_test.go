@@ -103,3 +103,17 @@ func TestRebalanceMovesSharesBetweenPools(t *testing.T) {
 		})
 	}
 }
+
+func TestRebalanceSkipsStandbyThatCannotTakeOver(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newUpgradedFixture(t, 2)
+		f.addShare("a", "auto", 1, 2)
+		f.addShare("b", "auto", 1, 2)
+		f.setTakeoverObstacle("a", 2, "needs space")
+		f.mustApply(&fsm.StartRebalance{Task: "rebalance", Roles: true, Total: 1})
+		defer f.startTerm(f.newLeader())()
+		advanceTime(interval)
+		f.wantProposedCommands("skip a-2", "finish")
+		f.wantRebalanceTaskState(cairn.TaskFailed, "share/a: the replica on node n2 needs space")
+	})
+}

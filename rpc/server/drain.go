@@ -2,11 +2,13 @@ package server
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/cluster/placement"
 	"github.com/cairn-storage/cairn/fsm"
 )
 
@@ -37,6 +39,16 @@ func (s *Server) checkDrainable(v *fsm.View, share *cairn.Share, states map[cair
 	if code := share.Fault.Code; code == cairn.FaultNodeDown || code == cairn.FaultPool || code == cairn.FaultMissing {
 		return fmt.Errorf("%s: cannot move: %s", share.Ref(), share.Fault.Message)
 	}
+	if server := v.ShareServer(share.Server); v.HasSiblings(share) && !v.IsStranded(share) {
+		c, err := (&placement.Planner{Free: s.cfg.PoolFree}).MoveServer(v, server, "", "")
+		if err == nil {
+			err = s.tryDrainStep(share, c)
+		}
+		if err != nil && !server.Move.Running() {
+			return fmt.Errorf("%s: cannot move with %s: %w", share.Ref(), server.Ref(), err)
+		}
+		return nil
+	}
 	var blocked []string
 	for r := range v.ReplicasOf(share.ID) {
 		if r.ID == active.ID {
@@ -52,13 +64,35 @@ func (s *Server) checkDrainable(v *fsm.View, share *cairn.Share, states map[cair
 			blocked = append(blocked, "the replica on node "+node.Name+" "+why)
 		case !r.Have.Fault.Healthy():
 			blocked = append(blocked, "the replica on node "+node.Name+": "+r.Have.Fault.Message)
-		default:
+		case r.State != cairn.ReplicaInSync:
 			return nil
+		default:
+			err := s.tryDrainStep(share, &fsm.PromoteShare{Share: share.ID, Replica: r.ID, Task: cairn.TaskID(newID())})
+			if err == nil {
+				return nil
+			}
+			blocked = append(blocked, cairn.FaultOf(err).Message)
 		}
 	}
 	if len(blocked) > 0 {
-		return fmt.Errorf("%s: cannot move: no replica can take over: %s", share.Ref(), strings.Join(blocked, ", "))
+		return fmt.Errorf("%s: cannot move: no replica can take over: %s", share.Ref(), strings.Join(slices.Compact(blocked), ", "))
 	}
-	_, _, err := s.chooseMoveTarget(v, share, active, "")
-	return err
+	pool, _, err := s.chooseMoveTarget(v, share, active, "")
+	if err != nil {
+		return err
+	}
+	return s.tryDrainStep(share, &fsm.MoveShare{Share: share.ID, Task: cairn.TaskID(newID()), From: active.ID, To: fsm.Placement{ID: cairn.ReplicaID(newID()), Pool: pool}})
+}
+
+// tryDrainStep returns why the state machine would reject a drain's command. A busy share is not an
+// error, because the drain waits for it.
+func (s *Server) tryDrainStep(share *cairn.Share, c fsm.Command) error {
+	draft := s.cfg.State.Machine().Draft()
+	if now := draft.Share(share.ID); now == nil || now.Active != share.Active {
+		return nil // The drain has already moved it.
+	}
+	if err := draft.Try(fsm.Meta{At: s.nowNanos()}, c).Err; !errors.Is(err, cairn.ErrBusy) {
+		return err
+	}
+	return nil
 }

@@ -193,6 +193,38 @@ func TestCheckAndCancelShareServerMove(t *testing.T) {
 	}
 }
 
+func TestOnlyOperatorCancelsTaskOfServerMove(t *testing.T) {
+	c, ctx := newNetworkCluster(t), t.Context()
+	admin := c.adminClient()
+	mia := c.newUserClient("mia", cairn.UserMember, "a")
+	c.createNetwork(mia, "office")
+	moved, err := admin.ShareServers().MoveShareServer(ctx, &pb.MoveShareServerRequest{Server: c.createShareIn(mia, "office", "docs").GetServerId()})
+	c.expectError(err, nil, "")
+	request := &pb.CancelTaskRequest{Id: moved.GetTask().GetId()}
+	_, err = mia.Tasks().CancelTask(ctx, request)
+	c.expectError(err, cairn.ErrDenied, "operator")
+	if got, err := admin.Tasks().CancelTask(ctx, request); got.GetTask().GetState() != "cancelled" {
+		t.Errorf("cancel: %v, %v", got, err)
+	}
+}
+
+func TestDrainNamesShareWhoseMoveIsRejected(t *testing.T) {
+	c, ctx := newNetworkCluster(t), t.Context()
+	admin := c.adminClient()
+	// Node n2 has a subnet of its own, whose only address belongs to a server of another policy.
+	one := cairn.Addressing{CIDR: "10.0.0.0/24", First: "10.0.0.9", Last: "10.0.0.9"}
+	network := cairn.ShareNetwork{ID: cairn.ShareNetworkID(newID()), Project: "default", Details: cairn.Details{Name: "office"}}
+	c.mustApply(&fsm.CreateShareNetwork{Network: network, Subnets: []fsm.NewSubnet{
+		{Subnet: cairn.Subnet{ID: "w", Zone: "z1"}}, {Subnet: cairn.Subnet{ID: "e", Zone: "z2", IPv4: one}},
+	}})
+	c.mustApply(&fsm.ManageShareServer{ID: "other", Network: network.ID, Node: c.machine.View().NodeByName("n2").ID, Failover: cairn.FailoverAuto})
+	c.createShareIn(admin, "office", "docs")
+	got, err := admin.Nodes().DrainNode(ctx, &pb.DrainNodeRequest{Node: "n1"})
+	if !strings.Contains(strings.Join(got.GetStaying(), ""), "share/docs: needs a new share server on node n2") {
+		t.Errorf("drain: %v, %v", got.GetStaying(), err)
+	}
+}
+
 func TestHeldShareServerMoveWaitsForCutOverAndOldNode(t *testing.T) {
 	c, ctx := newNetworkCluster(t), t.Context()
 	admin := c.adminClient()
