@@ -157,7 +157,7 @@ func (o *op) readReplicaDir(dir string, isDir bool) (observation, error) {
 // file. A disk file that is missing or smaller than the recorded size has lost data.
 func (f *observation) readVolumeSize(files string) error {
 	size, _, err := image.Size(files)
-	if errors.Is(err, fs.ErrNotExist) || err == nil && size < f.Size {
+	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, cairn.ErrCorrupt) || err == nil && size < f.Size {
 		f.hasData = f.State != stateReady
 		return nil
 	}

@@ -1,6 +1,7 @@
 package btrfs_test
 
 import (
+	"errors"
 	"os"
 	"strings"
 	"testing"
@@ -89,6 +90,7 @@ func TestLostDiskFileIsReportedAsCorrupt(t *testing.T) {
 		for name, lose := range map[string]func(disk string) error{
 			"truncated": func(disk string) error { return os.Truncate(disk, gib/2) },
 			"gone":      os.Remove,
+			"directory": func(disk string) error { return errors.Join(os.Remove(disk), os.Mkdir(disk, 0o700)) },
 		} {
 			f := newFixture(t, disks[0], nil)
 			must(t, lose(f.createVolume("r1", gib).Root))

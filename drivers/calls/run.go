@@ -106,6 +106,8 @@ func Classify(err error) error {
 		return fmt.Errorf("%w: %w", cairn.ErrUnknownOutcome, err)
 	case errors.Is(err, syscall.ENOSPC), errors.Is(err, syscall.EDQUOT):
 		return fmt.Errorf("%w: %w", cairn.ErrNoSpace, err)
+	case errors.Is(err, syscall.EFBIG):
+		return fmt.Errorf("%w: %w", err, cairn.ErrNotSupported)
 	case errors.Is(err, syscall.EBUSY):
 		return fmt.Errorf("%w: %w", cairn.ErrInUse, err)
 	}

@@ -111,7 +111,7 @@ func (f *replicaState) checkDataPresent(data string, placed bool) error {
 		return err
 	}
 	size, _, err := image.Size(data)
-	if err == nil && size < f.Size && f.State == stateReady {
+	if errors.Is(err, cairn.ErrCorrupt) || err == nil && size < f.Size && f.State == stateReady {
 		return fs.ErrNotExist
 	}
 	f.Size = max(f.Size, size)

@@ -1,6 +1,7 @@
 package dir_test
 
 import (
+	"errors"
 	"os"
 	"testing"
 
@@ -24,6 +25,7 @@ func TestLostDiskImageIsCorrupt(t *testing.T) {
 	for name, lose := range map[string]func(disk string) error{
 		"truncated": func(disk string) error { return os.Truncate(disk, gib/2) },
 		"gone":      os.Remove,
+		"directory": func(disk string) error { return errors.Join(os.Remove(disk), os.Mkdir(disk, 0o700)) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			p, _ := openTestPool(t, nil)
