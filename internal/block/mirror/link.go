@@ -65,6 +65,11 @@ func (s *stream) greet(term uint64) error {
 	return nil
 }
 
+// mirrorError is a failure that the mirror has reported, as opposed to one of the connection.
+type mirrorError string
+
+func (e mirrorError) Error() string { return string(e) }
+
 // read returns the mirror's next message, or the failure that the mirror reports.
 func (s *stream) read() (message, error) {
 	m, _, err := readMessage(s.in, nil)
@@ -72,7 +77,7 @@ func (s *stream) read() (message, error) {
 	case err != nil:
 		return m, fmt.Errorf("connection lost: %w", err)
 	case m.kind == kindFailure:
-		return m, errors.New(string(m.payload))
+		return m, mirrorError(m.payload)
 	}
 	return m, nil
 }

@@ -277,22 +277,65 @@ func (p *Primary) snapshotLocally(id cairn.SnapshotID) error {
 	return failure
 }
 
-// Grow extends the volume on all members.
+// ErrMirrorsCannotGrow means that an extension would cost the volume mirrors that it needs. The
+// primary has not grown, so they can return.
+var ErrMirrorsCannotGrow = errors.New("too few mirrors can grow")
+
+// growMirrors extends the mirrors ahead of the primary. A larger mirror can follow a primary, but a
+// smaller one cannot, and no replica can shrink.
+func (p *Primary) growMirrors(ctx context.Context, size int64) error {
+	var asked []*link
+	o := newBarrier()
+	if err := p.begin(ctx, o, func() {
+		o.isInternal = true // It must end even if it ejects every mirror.
+		asked = slices.DeleteFunc(slices.Clone(p.links), func(l *link) bool { return !l.isJoined || l.isBroken })
+		p.broadcast(o, &message{kind: kindGrow, Range: drivers.Range{End: size}})
+	}); err != nil {
+		return err
+	}
+	p.finishLocally(o, nil)
+	if err := p.wait(ctx, o); err != nil {
+		return err
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	copies, rejection := 1, mirrorError("")
+	for _, l := range asked {
+		if l.hasConfirmed(o) {
+			copies++
+		} else if reported, ok := errors.AsType[mirrorError](context.Cause(l.ctx)); ok {
+			rejection = reported
+		}
+	}
+	switch {
+	case rejection != "" && copies < max(p.set.MinCopies, 2):
+		return fmt.Errorf("%w: %w", ErrMirrorsCannotGrow, rejection)
+	case copies < p.set.MinCopies:
+		return fmt.Errorf("too few mirrors have responded: %w", cairn.ErrUnavailable)
+	}
+	return nil
+}
+
+// Grow extends the volume on all members. After an error, mirrors may be larger than the primary.
 func (p *Primary) Grow(ctx context.Context, size int64) error {
+	if err := p.growMirrors(ctx, size); err != nil {
+		return err
+	}
 	o := newBarrier()
 	if err := p.begin(ctx, o, nil); err != nil {
 		return err
 	}
+	before := p.r.cfg.Store.Size()
 	if err := p.r.grow(ctx, size); err != nil {
-		// The local size is uncertain. The next term compares it with the mirrors' sizes.
-		if !errors.Is(err, cairn.ErrNoSpace) {
+		// The data may have grown without its stamps. The next term completes that.
+		if p.r.cfg.Store.Size() != before || errors.Is(err, cairn.ErrCorrupt) {
 			p.stop(err)
 		}
 		p.release(o)
 		return err
 	}
 	p.mu.Lock()
-	p.broadcast(o, &message{kind: kindGrow, Range: drivers.Range{End: size}})
+	p.broadcast(o, &message{kind: kindGrow, Range: drivers.Range{End: size}}) // A mirror may have connected meanwhile.
 	p.mu.Unlock()
 	p.finishLocally(o, nil)
 	return p.wait(ctx, o)
@@ -315,6 +358,14 @@ func (p *Primary) SetSnapshots(ids []cairn.SnapshotID) {
 			l.failLocked(fmt.Errorf("lacks snapshot %s", id))
 		}
 	}
+}
+
+// ForgetSnapshots stops requiring deleted snapshots of the mirrors. Unlike SetSnapshots, it may be
+// called while Snapshot waits for those mirrors.
+func (p *Primary) ForgetSnapshots(isDeleted func(cairn.SnapshotID) bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.snapshots = slices.DeleteFunc(slices.Clone(p.snapshots), isDeleted)
 }
 
 // failDisk stops the primary because its own disk has failed. The next term hands over if it can.

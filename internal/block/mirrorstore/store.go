@@ -43,6 +43,14 @@ type Store struct {
 	fileReader
 	cfg  Config
 	hook drivers.WriteHook // nil unless the pool is layered
+	// failure is nil unless the last call of CreateSnapshot has failed.
+	failure atomic.Pointer[SnapshotFailure]
+}
+
+// SnapshotFailure describes a snapshot that the pool could not create.
+type SnapshotFailure struct {
+	ID  cairn.SnapshotID
+	Err error
 }
 
 // Open opens a replica that is ready and writable.
@@ -145,6 +153,19 @@ func (s *Store) DropCache() error {
 	return unix.Fadvise(int(s.Fd()), 0, 0, unix.FADV_DONTNEED)
 }
 
+// CheckMaxSize returns cairn.ErrNotSupported if the file system has no files of that size. Linux
+// applies the same limit to offsets, so the check changes nothing.
+func (s *Store) CheckMaxSize(size int64) error {
+	if s.IsBlock {
+		return nil
+	}
+	_, err := s.Seek(size, io.SeekStart)
+	if errors.Is(err, unix.EINVAL) {
+		return fmt.Errorf("the pool's file system cannot hold a file of %s: %w", cairn.FormatSize(size), cairn.ErrNotSupported)
+	}
+	return err
+}
+
 // Grow implements mirror.Store. Like CreateSnapshot, it uses the object's own epoch, because the
 // terms of package mirror fence its callers.
 func (s *Store) Grow(ctx context.Context, size int64) error {
@@ -179,11 +200,24 @@ func (s *Store) Snapshots(ctx context.Context) (ids []cairn.SnapshotID, err erro
 
 // CreateSnapshot implements mirror.Store.
 func (s *Store) CreateSnapshot(ctx context.Context, id cairn.SnapshotID) error {
+	defer s.cfg.Changed(id)
+	err := s.createSnapshot(ctx, id)
+	if err == nil {
+		s.failure.Store(nil)
+	} else if ctx.Err() == nil {
+		s.failure.Store(&SnapshotFailure{id, err})
+	}
+	return err
+}
+
+// FailedSnapshot returns why the last snapshot was not created, or nil if it was.
+func (s *Store) FailedSnapshot() *SnapshotFailure { return s.failure.Load() }
+
+func (s *Store) createSnapshot(ctx context.Context, id cairn.SnapshotID) error {
 	object, err := s.cfg.Pool.Stat(ctx, s.cfg.Replica)
 	if err != nil {
 		return err
 	}
-	defer s.cfg.Changed(id)
 	capturer, canCapture := s.cfg.Pool.(drivers.Capturer)
 	if !canCapture {
 		_, err = s.cfg.Pool.CreateSnapshot(ctx, s.cfg.Replica, object.Epoch, id)
