@@ -154,6 +154,7 @@ var eventTexts = map[string]string{
 	"share.back":             "share %s is being reverted to snapshot %s after a failover, as its group requires; newer data is kept as another snapshot",
 	"share.diverged":         "share %s: node %s holds writes that no other replica has; they are kept as snapshot %s",
 	"share.elsewhere":        "share %s cannot be created in pool %s, so it is created in pool %s: %s",
+	"share.extend_failed":    "share %s keeps %b: %s",
 	"share.extended":         "share %s has %b",
 	"share.extending":        "share %s goes from %b to %b",
 	"share.failover":         "share %s: node %s takes over from node %s; up to %t of writes stay behind and are kept there",

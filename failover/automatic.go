@@ -2,6 +2,7 @@ package failover
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"github.com/cairn-storage/cairn"
@@ -27,10 +28,11 @@ type strandedShare struct {
 func sharesNeedingFailover(view *fsm.View) (out []strandedShare) {
 	add := func(node *cairn.Node, from *cairn.Replica, missing bool) {
 		share := view.Share(from.Share)
-		if share.Active != from.ID || share.Status != cairn.StatusAvailable {
+		if share.Active != from.ID {
 			return
 		}
-		if standbys := standbysOf(view, share); len(standbys) > 0 {
+		standbys := slices.DeleteFunc(standbysOf(view, share), func(s standby) bool { return !view.HasDataToFailOver(share, s.Row.ID) })
+		if len(standbys) > 0 {
 			out = append(out, strandedShare{share, from, node, view.Type(share.Type), standbys, missing, view.MirrorSet(share.ID)})
 		}
 	}

@@ -313,6 +313,7 @@ func (tx *Tx) updateMirrorSets() {
 			tx.ejectColocatedMirrors(tx.Share(id))
 			tx.updateMirrorSet(tx.Share(id))
 			tx.endRevertWithoutMirrors(tx.Share(id))
+			tx.failSnapshotsThatBlockMirrors(tx.Share(id))
 		}
 		tx.finishEndingMirroring(id)
 	}

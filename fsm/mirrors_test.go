@@ -171,7 +171,7 @@ func TestSynchronousVolumeRejections(t *testing.T) {
 		{"failover to a replica that lags", "mirrors r-db members=r-db-2; node-state n1 down; failover s-db:r-db-3", cairn.ErrPrecondition, "is out_of_sync"},
 		{
 			"failover to a replica that cannot repeat the revert",
-			"create-snapshot s-db two; mirrors r-db; report r-db present p-two:present; revert s-db p-two; report r-db present; node-state n1 down; failover s-db:r-db-2",
+			"mirrors r-db; report r-db-2 present p-one:absent; revert s-db p-one; report r-db present; node-state n1 down; failover s-db:r-db-2",
 			cairn.ErrPrecondition, "is out_of_sync",
 		},
 		{"forced failover to an empty replica", movingHere + "failover s-db:r-next:forced:sync~", cairn.ErrPrecondition, "never been complete"},

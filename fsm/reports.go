@@ -24,6 +24,9 @@ type ReportReplica struct {
 	// Refused lists the rules that RuleFault applies to; all others are enforced. If it is empty,
 	// RuleFault applies to all pending rule changes.
 	Refused []cairn.RuleID `since:"3"`
+	// CopyFault is the reason why data cannot be copied from or to the replica, although the replica
+	// itself works.
+	CopyFault cairn.Fault `since:"9"`
 }
 
 // SnapshotHave is the observed state of one snapshot on a replica. Absent means that the snapshot
@@ -124,6 +127,7 @@ func (c *ReportReplica) apply(tx *Tx) (string, error) {
 	r.storeReplicaAndShare()
 	tx.updateStandbySyncState(r.replica.ID, c.Have.InSync && replica.Want.Keep == (cairn.Divergence{}))
 	tx.advancePromotion(r.share.ID)
+	tx.failCopyTasks(tx.Replica(c.Replica), c.CopyFault)
 	tx.advanceRevert(r.share.ID)
 	tx.advanceImportsAndExports(&r.replica)
 	tx.finishReplicationWait(r.share.ID)

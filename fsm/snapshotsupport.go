@@ -28,8 +28,12 @@ func (v *View) CheckCanQuiesce(s *cairn.Share) error {
 	if s.Protocol == "" || traits.Holds || traits.Disconnects || slices.Contains(pool.Capabilities, cairn.CapLiveSnapshot) {
 		return nil
 	}
-	return wrapf(cairn.ErrNotSupported, "%s: pool %s with driver %s cannot create snapshots while clients of %s write; move it to a pool with another driver",
-		s.Ref(), v.poolLabel(pool), pool.Driver, s.Protocol)
+	advice := "moves and replicas need them too, so copy its files to a new share in a pool with another driver"
+	if !v.hasVersion(TaskFailuresVersion) {
+		advice = "move it to a pool with another driver"
+	}
+	return wrapf(cairn.ErrNotSupported, "%s: pool %s with driver %s cannot create snapshots while clients of %s write; %s",
+		s.Ref(), v.poolLabel(pool), pool.Driver, s.Protocol, advice)
 }
 
 // failUnsupportedSnapshot deletes a new snapshot that the active replica's driver does not support,
@@ -39,9 +43,37 @@ func (r *report) failUnsupportedSnapshot(snap *cairn.Snapshot, i *cairn.Snapshot
 		snap.Status != cairn.StatusCreating || r.share.Active != r.replica.ID {
 		return false
 	}
-	r.emitEvent("snapshot.failed/rejected", snap.Project, snap.Ref(), snap.Name, r.share.Name, i.Fault.Message)
-	r.failSnapshotTask(snap, cairn.FaultUnsupport, "cannot be created: "+i.Fault.Message)
-	r.startSnapshotRemoval(snap, cairn.Absent)
+	r.rejectSnapshot(snap, i.Fault)
 	r.stageDesiredStateChange(nil)
 	return true
+}
+
+// failSnapshotsThatBlockMirrors deletes the new snapshots that a mirror cannot take, if hosts wait
+// for mirrors. A mirror is admitted only with all snapshots.
+func (tx *Tx) failSnapshotsThatBlockMirrors(share *cairn.Share) {
+	if tx.MirrorSet(share.ID).HasEnoughCopies() || !tx.hasVersion(TaskFailuresVersion) {
+		return
+	}
+	for _, r := range slices.Collect(tx.ReplicasOf(share.ID)) {
+		if r.ID == share.Active || r.IsAsync {
+			continue
+		}
+		for _, i := range slices.Collect(tx.InstancesOn(r.ID)) {
+			if i.Have == cairn.Present || i.Fault.Healthy() {
+				continue
+			}
+			if snap := tx.Snapshot(i.Snapshot); snap != nil && snap.Status == cairn.StatusCreating {
+				tx.rejectSnapshot(snap, tx.faultOnNode(r, i.Fault))
+				tx.updateAllDesiredStates(share.ID, nil)
+			}
+		}
+	}
+}
+
+// rejectSnapshot fails and deletes a new snapshot. The caller must increment the replicas'
+// generation.
+func (tx *Tx) rejectSnapshot(snap *cairn.Snapshot, why cairn.Fault) {
+	tx.emitEvent("snapshot.failed/rejected", snap.Project, snap.Ref(), snap.Name, tx.Share(snap.Share).Name, why.Message)
+	tx.failSnapshotTask(snap, why.Code, "cannot be created: "+why.Message)
+	tx.startSnapshotRemoval(snap, cairn.Absent)
 }

@@ -170,7 +170,10 @@ func (tx *Tx) isSnapshotComplete(snap *cairn.Snapshot) bool {
 			return false
 		}
 	}
-	return true
+	// The snapshot may be the reason why the mirrors have left, and must then still be able to fail.
+	isMember := func(r *cairn.Replica) bool { return r.State != cairn.ReplicaOutOfSync }
+	set := tx.MirrorSet(snap.Share)
+	return set == nil || tx.countNodes(snap.Share, isMember) >= set.MinCopies || !tx.hasVersion(TaskFailuresVersion)
 }
 
 // updateRuleStates marks pending access rule changes as enforced or failed, based on the replica's

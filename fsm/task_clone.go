@@ -25,7 +25,7 @@ func cloneOperation() *Operation {
 		permanent: permanentFaults{faultsThatNeedUser(), "is blocked"},
 		abort:     (*Tx).endTask,
 		cancel:    cancellation{text: "no; delete the share"},
-		failover:  failoverReaction{text: "waits for the node; a failover of its source deletes a direct copy"},
+		failover:  failoverReaction{text: "continues on a mirror that is in sync, or waits for the node; a failover of its source deletes a direct copy"},
 	}
 }
 

@@ -27,7 +27,7 @@ func createOperation() *Operation {
 		permanent: permanentFaults{faultsThatNeedUser(), "is blocked"},
 		abort:     (*Tx).endTask,
 		cancel:    cancellation{text: "no; delete the share"},
-		failover:  failoverReaction{text: "waits for the node"},
+		failover:  failoverReaction{text: "continues on a mirror that is in sync, or waits for the node"},
 	}
 }
 

@@ -94,8 +94,14 @@ func (f *Failover) apply(tx *Tx) error {
 	return nil
 }
 
-// findShareAndTarget returns the share, which must be available, and the replica that will become
-// active.
+// HasDataToFailOver reports whether the share's status allows a failover to the standby. While a
+// volume is being created or restored, only a mirror with all writes can continue that.
+func (v *View) HasDataToFailOver(s *cairn.Share, to cairn.ReplicaID) bool {
+	return s.Status == cairn.StatusAvailable ||
+		s.Status == cairn.StatusCreating && v.MirrorSet(s.ID).CanTakeOver(to) && v.hasVersion(TaskFailuresVersion)
+}
+
+// findShareAndTarget returns the share and the replica that will become active.
 func (f *Failover) findShareAndTarget(tx *Tx) (share *cairn.Share, to *cairn.Replica, err error) {
 	share, to = tx.Share(f.Share), tx.Replica(f.Replica)
 	switch {
@@ -103,7 +109,7 @@ func (f *Failover) findShareAndTarget(tx *Tx) (share *cairn.Share, to *cairn.Rep
 		return nil, nil, notFoundError(cairn.KindShare, f.Share)
 	case to == nil || to.Share != f.Share:
 		return nil, nil, wrapf(cairn.ErrNotFound, "%s: has no replica %q", share.Ref(), f.Replica)
-	case share.Status != cairn.StatusAvailable:
+	case !tx.HasDataToFailOver(share, to.ID):
 		return nil, nil, wrapf(cairn.ErrPrecondition, "%s: is %s, not available", share.Ref(), share.Status)
 	case share.Restored != 0:
 		return nil, nil, wrapf(cairn.ErrPrecondition, "%s: %s", share.Ref(), share.Fault.Message)

@@ -26,7 +26,7 @@ func moveOperation() *Operation {
 		describe:  (*View).describeMove,
 		receiver:  targetReplica,
 		waitsFor:  (*View).waitsForMove,
-		permanent: retriesEveryFault(),
+		permanent: permanentFaults{[]cairn.FaultCode{cairn.FaultUnsupport}, "fails, and the new replica is removed"},
 		abort:     (*Tx).abortMove,
 		cancel:    cancellation{"yes", (*Tx).stopMove},
 		failover:  continuesAfterFailover(),
@@ -330,13 +330,17 @@ func (tx *Tx) finishLostReplicaRebuild(share *cairn.Share, move *cairn.Move, fro
 
 // cancelMove cancels a move and removes its new replica.
 func (tx *Tx) cancelMove(share *cairn.Share, move *cairn.Move) error {
+	return tx.undoMove(share, move, cairn.TaskCancelled, cairn.Fault{})
+}
+
+func (tx *Tx) undoMove(share *cairn.Share, move *cairn.Move, state cairn.TaskState, fault cairn.Fault) error {
 	from, to := tx.Replica(move.From), tx.Replica(move.To)
 	if to.Role == cairn.RoleActive || from.Want.Presence != cairn.Present {
 		return wrapf(cairn.ErrPrecondition, "%s: is already served from pool %s, and only its old replica is still to be removed; to undo the move, move it back afterwards",
 			share.Ref(), tx.poolLabelByID(move.Target))
 	}
 	if tx.isPromotionTarget(to) {
-		tx.cancelPromotion(tx.Task(share.ID), cairn.TaskCancelled, cairn.Fault{})
+		tx.cancelPromotion(tx.Task(share.ID), state, fault)
 	}
 	if err := cmp.Or(tx.checkNoUniqueData(share, to), tx.checkMirrorIsSpare(share, to)); err != nil {
 		return err
@@ -344,7 +348,7 @@ func (tx *Tx) cancelMove(share *cairn.Share, move *cairn.Move) error {
 	if err := tx.removeStandby(share, tx.Replica(move.To)); err != nil {
 		return err
 	}
-	tx.endMove(share, cairn.TaskCancelled, cairn.Fault{})
+	tx.endMove(share, state, fault)
 	return nil
 }
 
@@ -463,6 +467,11 @@ func (tx *Tx) stopMove(task *cairn.Task, _ *StopTask) error {
 	return nil
 }
 
+// abortMove leaves the move running if the share already depends on the new replica.
 func (tx *Tx) abortMove(task *cairn.Task, state cairn.TaskState, fault cairn.Fault) {
-	tx.endMove(tx.Share(task.Share), state, fault)
+	share := tx.Share(task.Share)
+	err := tx.withSavepoint(func() error { return tx.undoMove(share, tx.Move(share.ID), state, fault) })
+	if err == nil && state == cairn.TaskFailed {
+		tx.emitEvent("share.move_failed", share.Project, share.Ref(), share.Name, fault.Message)
+	}
 }

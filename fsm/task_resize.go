@@ -15,14 +15,14 @@ func extendOperation() *Operation {
 		Activity:    "extending",
 		Outcome:     "available",
 		requests:    []Command{&SetSize{}},
-		succeeds:    "every reachable replica has the size",
+		succeeds:    "every reachable replica that can grow has the size",
 		noReturn:    "the primary of a synchronous volume has the size",
 		effect:      changesInPlace,
 		lock:        &lock{allows: changesRules | readsData | harmless},
 		isExclusive: true,
-		advance:     (*report).advanceResize,
+		advance:     (*report).advanceExtension,
 		waitsFor:    (*View).waitsForResize,
-		permanent:   retriesEveryFault(),
+		permanent:   permanentFaults{[]cairn.FaultCode{cairn.FaultUnsupport}, "fails, unless the active replica has grown"},
 		abort:       (*Tx).abortResize,
 		cancel:      cancellation{"yes", (*Tx).cancelResize},
 		failover:    continuesAfterFailover(),
@@ -42,9 +42,9 @@ func shrinkOperation() *Operation {
 		effect:      changesInPlace,
 		lock:        &lock{allows: changesRules | readsData | harmless},
 		isExclusive: true,
-		advance:     (*report).advanceResize,
+		advance:     (*report).advanceShrink,
 		waitsFor:    (*View).waitsForResize,
-		permanent:   permanentFaults{[]cairn.FaultCode{cairn.FaultDataLoss}, "fails"},
+		permanent:   permanentFaults{[]cairn.FaultCode{cairn.FaultDataLoss, cairn.FaultUnsupport}, "fails"},
 		abort:       (*Tx).abortResize,
 		cancel:      cancellation{"yes", (*Tx).cancelResize},
 		failover:    continuesAfterFailover(),
@@ -146,9 +146,9 @@ func (c *SetSize) checkResizeDirection(share *cairn.Share) error {
 	return nil
 }
 
-var resizeVerb = map[cairn.TaskKind]struct{ running, done string }{
-	cairn.TaskExtend: {"extending", "extended"},
-	cairn.TaskShrink: {"shrinking", "shrunk"},
+var resizeVerb = map[cairn.TaskKind]struct{ running, done, rejected string }{
+	cairn.TaskExtend: {"extending", "extended", "extend_failed"},
+	cairn.TaskShrink: {"shrinking", "shrunk", "shrink_refused"},
 }
 
 // reserveSpaceForExtension reserves quota and capacity before an extension starts, so that it
@@ -187,7 +187,7 @@ func (tx *Tx) isResizeComplete(s *cairn.Share) bool {
 		return false
 	}
 	for r := range tx.ReplicasOf(s.ID) {
-		if tx.resizeWaitsFor(s, r) && r.Have.Size != r.Want.Size {
+		if tx.isResizePending(s, r) {
 			return false
 		}
 	}
@@ -233,14 +233,14 @@ func (tx *Tx) abortResize(task *cairn.Task, state cairn.TaskState, fault cairn.F
 	tx.updateAllDesiredStates(s.ID, func(w *cairn.ReplicaWant) { w.Size = s.Size })
 }
 
-// rejectShrink fails a shrink that would lose data. The fault moves from the replica to the task,
+// rejectResize fails a resize that can never succeed. The fault moves from the replica to the task,
 // so the share's health is unaffected.
-func (r *report) rejectShrink(task *cairn.Task) {
+func (r *report) rejectResize(task *cairn.Task) {
 	fault := r.replica.Have.Fault
 	r.endTask(task, cairn.TaskFailed, fault)
 	r.stageDesiredStateChange(func(w *cairn.ReplicaWant) { w.Size = r.share.Size })
 	r.replica.Have.Fault = cairn.Fault{}
-	r.emitEvent("share.shrink_refused", r.share.Project, r.share.Ref(), r.share.Name, r.share.Size, fault.Message)
+	r.emitEvent("share."+resizeVerb[task.Kind].rejected, r.share.Project, r.share.Ref(), r.share.Name, r.share.Size, fault.Message)
 }
 
 // resizeWaitsFor reports whether a resize waits for the replica. It always waits for the active
@@ -255,19 +255,53 @@ func (v *View) resizeWaitsFor(s *cairn.Share, r *cairn.Replica) bool {
 }
 
 func (v *View) waitsForResize(t *cairn.Task) string {
-	return v.waitsForReplicas(t, func(r *cairn.Replica) bool {
-		return v.resizeWaitsFor(v.Share(t.Share), r) && r.Have.Size != r.Want.Size
-	})
+	return v.waitsForReplicas(t, func(r *cairn.Replica) bool { return v.isResizePending(v.Share(t.Share), r) })
+}
+
+// isResizePending reports whether a resize still needs the replica to change its size.
+func (v *View) isResizePending(s *cairn.Share, r *cairn.Replica) bool {
+	// A volume cannot shrink, so an aborted extension may have left the replica larger.
+	isLarger := s.IsVolume() && r.Have.Size > r.Want.Size
+	// Clients may already use the new space, so a standby that cannot grow must fall behind.
+	isLeftBehind := r.ID != s.Active && r.Want.Size > s.Size && OperationOf(cairn.TaskExtend).IsPermanent(r.Have.Fault.Code)
+	if (isLarger || isLeftBehind) && v.hasVersion(TaskFailuresVersion) {
+		return false
+	}
+	return v.resizeWaitsFor(s, r) && r.Have.Size != r.Want.Size
+}
+
+// MustDelayExtension reports whether a standby must wait for the active replica to grow. It may be
+// unable to shrink again if that fails.
+func (v *View) MustDelayExtension(r *cairn.Replica) bool {
+	task := v.runningExclusiveTask(r.Share, cairn.TaskExtend)
+	return task != nil && r.Role == cairn.RoleStandby && v.Replica(v.Share(r.Share).Active).Have.Size < task.Size && v.hasVersion(TaskFailuresVersion)
 }
 
 func (v *View) runningResize(id cairn.ShareID) *cairn.Task {
 	return cmp.Or(v.runningExclusiveTask(id, cairn.TaskExtend), v.runningExclusiveTask(id, cairn.TaskShrink))
 }
 
-func (r *report) advanceResize(task *cairn.Task) bool {
-	switch {
-	case OperationOf(task.Kind).IsPermanent(r.replica.Have.Fault.Code):
-		r.rejectShrink(task)
+func (r *report) advanceExtension(task *cairn.Task) bool {
+	switch have := r.replica.Have; {
+	case r.isResizeComplete(&r.share):
+		r.finishResize(&r.share, task)
+		return true
+	case r.replica.ID != r.share.Active || !r.hasVersion(TaskFailuresVersion):
+	case have.Size >= task.Size:
+		r.notifyReplicaReconcilers(r.share.ID) // See MustDelayExtension.
+	case OperationOf(task.Kind).IsPermanent(have.Fault.Code):
+		r.releaseReservedBytes(&r.share, task.Size-r.share.Size)
+		r.rejectResize(task)
+		return true
+	}
+	return false
+}
+
+func (r *report) advanceShrink(task *cairn.Task) bool {
+	switch have := r.replica.Have; {
+	case have.Fault.Code == cairn.FaultDataLoss,
+		OperationOf(task.Kind).IsPermanent(have.Fault.Code) && r.isResizePending(&r.share, &r.replica) && r.hasVersion(TaskFailuresVersion):
+		r.rejectResize(task)
 	case r.isResizeComplete(&r.share):
 		r.finishResize(&r.share, task)
 	default:

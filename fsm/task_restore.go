@@ -23,7 +23,7 @@ func restoreOperation() *Operation {
 		permanent:   permanentFaults{faultsThatNeedUser(), "fails"},
 		abort:       (*Tx).abortRestore,
 		cancel:      cancellation{"yes; a new share is deleted", (*Tx).cancelRestore},
-		failover:    failoverReaction{text: "waits for the node"},
+		failover:    failoverReaction{text: "continues on a mirror that is in sync, or waits for the node"},
 	}
 }
 

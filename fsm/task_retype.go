@@ -25,7 +25,7 @@ func retypeOperation() *Operation {
 		progress:  (*View).deriveRetypeTaskState,
 		receiver:  targetReplica,
 		waitsFor:  (*View).waitsForConversion,
-		permanent: retriesEveryFault(),
+		permanent: permanentFaults{text: "retries, but fails with its move"},
 		abort:     (*Tx).endTask,
 		cancel:    cancellation{text: "only its move"},
 		failover:  continuesAfterFailover(),

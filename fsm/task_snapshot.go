@@ -22,7 +22,7 @@ func snapshotOperation() *Operation {
 		lock:      noLock(),
 		progress:  (*View).snapshotProgress,
 		waitsFor:  (*View).waitsForSnapshotInstances,
-		permanent: permanentFaults{[]cairn.FaultCode{cairn.FaultUnsupport}, "fails"},
+		permanent: permanentFaults{[]cairn.FaultCode{cairn.FaultUnsupport}, "fails, as it does if too few mirrors can take it"},
 		abort:     (*Tx).endTask,
 		cancel:    cancellation{text: "no; delete the snapshot"},
 		failover:  failoverReaction{text: "fails unless the new active replica has it"},

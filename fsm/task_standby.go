@@ -21,8 +21,8 @@ func addReplicaOperation() *Operation {
 		progress:  (*View).deriveStandbyTaskState,
 		receiver:  subjectReplica,
 		waitsFor:  (*View).waitsForReceiver,
-		permanent: permanentFaults{text: "fails if the standby is corrupt"},
-		abort:     (*Tx).endTask,
+		permanent: permanentFaults{[]cairn.FaultCode{cairn.FaultUnsupport}, "fails, and the standby is removed; a corrupt one stays"},
+		abort:     (*Tx).abortAddReplica,
 		cancel:    cancellation{text: "no; remove the replica"},
 		failover:  continuesAfterFailover(),
 	}
@@ -64,11 +64,25 @@ func removeReplicaOperation() *Operation {
 		isRemoval: true,
 		progress:  (*View).replicaRemovalProgress,
 		waitsFor:  (*View).waitsForSubjectReplica,
-		permanent: retriesEveryFault(),
+		permanent: permanentFaults{text: "retries; a second request with force leaves the data as an orphan"},
 		abort:     (*Tx).endTask,
 		cancel:    cancellation{text: "no"},
 		failover:  continuesAfterFailover(),
 	}
+}
+
+// abortAddReplica removes the new standby, unless its data may be needed.
+func (tx *Tx) abortAddReplica(task *cairn.Task, state cairn.TaskState, fault cairn.Fault) {
+	tx.endTask(task, state, fault)
+	share, r := tx.Share(task.Share), tx.Replica(subjectReplica(task))
+	if r == nil || share.Deleted() || !r.Corrupt.Healthy() || !tx.hasVersion(TaskFailuresVersion) {
+		return
+	}
+	// A standby that cannot be removed stays, with its fault as a health condition.
+	_ = tx.withSavepoint(func() error {
+		_, err := (&RemoveReplica{Replica: r.ID}).apply(tx)
+		return err
+	})
 }
 
 func subjectReplica(t *cairn.Task) cairn.ReplicaID { return cairn.ReplicaID(t.Subject) }
@@ -100,7 +114,8 @@ type AddReplica struct {
 
 // RemoveReplica removes a standby. Without Force, it is rejected while the standby has data that no
 // other replica has. With Force, the row of a standby on a down node is removed immediately. If
-// that node returns, its object is an orphan, which the node logs for an operator to delete.
+// that node returns, its object is an orphan, which the node logs for an operator to delete. The
+// same applies to a standby whose node has failed to delete it.
 type RemoveReplica struct {
 	Replica cairn.ReplicaID
 	Force   bool
@@ -156,6 +171,10 @@ func (c *AddReplica) apply(tx *Tx) (string, error) {
 // addStandby creates the rows of a new standby. replaces is the replica that it will replace in a
 // move, or nil.
 func (tx *Tx) addStandby(share *cairn.Share, where Placement, replaces *cairn.Replica) error {
+	// A standby is filled from sync points.
+	if err := tx.CheckCanQuiesce(share); err != nil && tx.hasVersion(TaskFailuresVersion) {
+		return err
+	}
 	row := &cairn.Replica{
 		Role: cairn.RoleStandby, State: cairn.ReplicaOutOfSync, Epoch: tx.Replica(share.Active).Epoch,
 		Want: cairn.ReplicaWant{Presence: cairn.Present, Size: share.Size}, IsAsync: replaces != nil && replaces.IsAsync,
@@ -182,7 +201,7 @@ func (c *RemoveReplica) apply(tx *Tx) (string, error) {
 		return "", wrapf(cairn.ErrPrecondition, "%s: is the active replica of %s; promote another one first, or delete the %s", row.Ref(), share.Ref(), share.Ref().Kind)
 	case tx.isPromotionTarget(row):
 		return "", tx.busyError(share, tx.Task(share.ID))
-	case c.Force && isNodeDown:
+	case c.Force && (isNodeDown || hasFailedDeletion(row) && tx.hasVersion(TaskFailuresVersion)):
 		tx.finishStandbyRemoval(share, row)
 		return string(c.Replica), nil
 	case row.Want.Presence != cairn.Present:
@@ -207,6 +226,10 @@ func (c *RemoveReplica) apply(tx *Tx) (string, error) {
 		}
 	}
 	return string(c.Replica), tx.removeStandby(share, row)
+}
+
+func hasFailedDeletion(r *cairn.Replica) bool {
+	return r.Want.Presence == cairn.Absent && r.Have.Generation == r.Generation && !r.Have.Fault.Healthy()
 }
 
 // checkNoUniqueData returns an error if the replica has, or may have, data that no other replica

@@ -71,6 +71,7 @@ const (
 	unsupportedVersion             = 8 // a snapshot that can never be taken fails instead of being retried
 
 	EvictionVersion        = 9 // only a lack of disk space purges the recycle bin early, with an event
+	TaskFailuresVersion    = 9 // a permanent fault ends its task, and a volume fails over during its creation
 	machinesVersion        = 9 // events report the moves and the copies of a node
 	formerMirrorVersion    = 9 // force can promote a former mirror until it has discarded its data
 	replicationWaitVersion = 9 // a revert or reimage waits for the standbys, or warns

@@ -50,7 +50,11 @@ func (a *asyncStrategy) observeReplication(ctx context.Context, have *observatio
 		a.follower.updateProgressFromPool(have)
 	case a.want.Replica.Role == cairn.RoleActive && canSend && have.isReady():
 		if err := a.scheduler.observeSyncPoints(ctx, sender, have, a.publisher.hasUnpublishedExport()); err != nil {
-			return wrapPoolError("changes", err)
+			// Exports do not depend on this, so they come first. The next observation fails again.
+			if _, isPending := a.results.nextStep(planExports(a.want, have)); !isPending {
+				return wrapPoolError("changes", err)
+			}
+			have.SyncDue = false
 		}
 	}
 	return nil
@@ -79,7 +83,9 @@ func (a *asyncStrategy) planNextSteps(ctx context.Context) (decision, error) {
 func (a *asyncStrategy) performStep(ctx context.Context, s Step) (handled bool, err error) {
 	switch s.Op {
 	case OpPull:
-		return true, a.follower.pullFromActive(ctx)
+		err = a.follower.pullFromActive(ctx)
+		a.results.copyErr = a.follower.sourceErr
+		return true, err
 	case OpSync:
 		return true, a.scheduler.createSyncPoint(ctx)
 	case OpPrune:

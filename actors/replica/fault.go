@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/internal/block/mirror"
 )
 
 // These errors identify the component that failed, for cases in which that matters more than the
@@ -23,6 +24,7 @@ var faultCodes = []struct {
 }{
 	{errExport, cairn.FaultExport},
 	{errNotReverted, cairn.FaultNoRevert},
+	{mirror.ErrMirrorsCannotGrow, cairn.FaultUnsupport},
 	{context.DeadlineExceeded, cairn.FaultTimeout},
 	{cairn.ErrTimeout, cairn.FaultTimeout},
 	{cairn.ErrNoSpace, cairn.FaultNoSpace},

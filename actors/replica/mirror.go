@@ -46,12 +46,26 @@ func (m *syncStrategy) observeReplication(ctx context.Context, have *observation
 	m.publishSyncPoint(have)
 	if volume := m.findMirrorVolume(m.id); m.isFrozenForRecovery() && volume != nil {
 		volume.lead(0, nil)
+	} else if volume != nil && have.isReady() {
+		m.observeFailedChanges(volume, have)
 	}
 	// In a recovery no step runs, but only an open replica has checked its history against its storage.
 	if have.MirrorHistory.IsKnown() && !have.Object.Sealed {
 		return m.openMirrorVolume(ctx, m.id, m.pool())
 	}
 	return nil
+}
+
+// observeFailedChanges adds the failures that the pool does not show.
+func (m *syncStrategy) observeFailedChanges(volume *mirrorVolume, have *observation) {
+	if m.want.Replica.Role == cairn.RoleActive {
+		// An extension that failed after the file had grown must be repeated.
+		have.Object.Size = min(have.Object.Size, volume.store.Size())
+	} else if failed := volume.store.FailedSnapshot(); failed != nil && isMirroredSnapshot(m.view.Snapshot(failed.ID)) {
+		if snap := have.findSnapshot(failed.ID); snap == nil || !snap.Ready {
+			m.results.failed[stepKey{OpSnapshot, failed.ID}], m.results.copyErr = failed.Err, failed.Err
+		}
+	}
 }
 
 func (m *syncStrategy) planNextSteps(ctx context.Context) (decision, error) {
@@ -123,11 +137,11 @@ func (m *syncStrategy) applyRole(ctx context.Context, volume *mirrorVolume) (err
 		return fmt.Errorf("the takeover has announced a loss: %w", cairn.ErrStale)
 	}
 	m.want.primary = m.primary
-	m.updatePrimary(m.id)
 	m.primary.SetSnapshots(slices.DeleteFunc(mirroredSnapshots(m.view, row.Share), func(id cairn.SnapshotID) bool {
 		snap := m.have.findSnapshot(id)
 		return snap == nil || !snap.Ready
 	}))
+	m.updatePrimary(m.id)
 	return nil
 }
 
@@ -231,6 +245,10 @@ func (m *syncStrategy) performStep(ctx context.Context, s Step) (handled bool, e
 	case !m.needsPrimary(s):
 		return false, nil
 	case s.Op == OpResize:
+		// Check first, because the mirrors grow before the primary, and cannot shrink again.
+		if err := m.findMirrorVolume(m.id).store.CheckMaxSize(m.want.Replica.Want.Size); err != nil {
+			return true, err
+		}
 		return true, m.primary.Grow(ctx, m.want.Replica.Want.Size)
 	}
 	defer m.recordSnapshotTime(s.Snapshot)

@@ -33,7 +33,15 @@ func (s *subject) planSuspended(op Op) []Step {
 // planOpening plans to open the replica. Without new metadata, the first primary of a converted
 // volume would announce a loss. That step needs space, so it precedes the pause.
 func (m *syncStrategy) planOpening() []Step {
-	if m.want.Replica.Role == cairn.RoleActive && m.set.IsConverting() && m.set.NeedsRescan && !m.results.hasSucceeded(opResetMetadata) {
+	isFirst := m.want.Replica.Role == cairn.RoleActive && m.set.IsConverting() && m.set.NeedsRescan
+	hasFailed := m.results.failed[stepKey{opResetMetadata, ""}] != nil || m.results.failed[stepKey{opOpenMirror, ""}] != nil
+	switch {
+	case isFirst && hasFailed && m.set.MinCopies == 1:
+		// No mirror can take over before the rescan, so hosts may write directly until the next pass.
+		direct := *m.want
+		direct.isMirrored = false
+		return planExports(&direct, m.have)
+	case isFirst && !m.results.hasSucceeded(opResetMetadata):
 		return []Step{{Op: opResetMetadata}}
 	}
 	return m.planSuspended(opOpenMirror)

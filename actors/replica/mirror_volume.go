@@ -95,8 +95,14 @@ func (a *Actor) updatePrimary(id cairn.ReplicaID) {
 	if v.primary == nil {
 		return
 	}
-	if set, err := readMirrorSet(a.cfg.Viewer.View(), id); err == nil {
-		v.primary.Update(set)
+	view := a.cfg.Viewer.View()
+	set, err := readMirrorSet(view, id)
+	if err != nil {
+		return
+	}
+	v.primary.Update(set)
+	if stored := view.MirrorSet(view.Replica(id).Share); stored != nil && !stored.HasEnoughCopies() {
+		v.primary.ForgetSnapshots(func(id cairn.SnapshotID) bool { return !isMirroredSnapshot(view.Snapshot(id)) })
 	}
 }
 

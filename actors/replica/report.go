@@ -28,13 +28,14 @@ func (r reporter) proposeStatusReport(ctx context.Context) error {
 		Node: r.cfg.Node, Replica: r.id, Generation: row.Generation, Epoch: row.Epoch,
 		Have:      r.buildReplicaState(failure),
 		RuleFault: r.faultFromError(cairn.Fault{}, r.publisher.ruleErr), Refused: r.publisher.rejectedRules,
+		CopyFault: r.copyFault(),
 	}
 	if r.observeErr == nil && (r.have.isReady() || row.Want.Presence != cairn.Present) {
 		c.Snapshots = append(r.changedSnapshots(), r.unrecordedSnapshots()...)
 	}
 	r.replication.addToReport(&c.Have, failure)
 	inSync := row.Role != cairn.RoleStandby || c.Have.InSync == (row.DisplayState() == cairn.ReplicaInSync)
-	if row.Have.Generation == row.Generation && isSameReplicaState(row.Have, c.Have) && inSync && len(c.Snapshots) == 0 && !r.publisher.hasUnreportedRuleResults(failure) {
+	if row.Have.Generation == row.Generation && isSameReplicaState(row.Have, c.Have) && inSync && len(c.Snapshots) == 0 && c.CopyFault.Healthy() && !r.publisher.hasUnreportedRuleResults(failure) {
 		return nil
 	}
 	// failpoint: reporting
@@ -44,6 +45,15 @@ func (r reporter) proposeStatusReport(ctx context.Context) error {
 		return fmt.Errorf("report: %w", err)
 	}
 	return nil
+}
+
+// copyFault returns a failure of replication if it ends a task. The others are only retried.
+func (r reporter) copyFault() cairn.Fault {
+	fault := r.faultFromError(cairn.Fault{}, cmp.Or(r.results.failed[stepKey{OpSync, ""}], r.results.copyErr))
+	if len(r.view.CopyTasksFailedBy(r.want.Replica, fault.Code)) == 0 {
+		return cairn.Fault{}
+	}
+	return fault
 }
 
 // firstError returns any failure of the attempt, including those that are not faults of the

@@ -13,6 +13,7 @@ type stepResults struct {
 	done    map[stepKey]Step
 	failed  map[stepKey]error
 	blocked error // blocked is the reason why the last plan could not reach the desired state.
+	copyErr error // copyErr is the reason why a standby without a fault has not received a snapshot.
 }
 
 func newStepResults() *stepResults {

@@ -43,6 +43,8 @@ type Want struct {
 	isMirrored   bool
 	primary      drivers.Primary
 	isIncomplete bool // isIncomplete is true while a restore from a backup has not finished writing the data.
+	// mustDelayExtension is true for a standby until the active replica has grown.
+	mustDelayExtension bool
 }
 
 // WantOthers describes the other replicas of the same share.
@@ -80,6 +82,7 @@ func buildDesiredState(v *fsm.View, row *cairn.Replica) *Want {
 		w.Share = &cairn.Share{ID: row.Share}
 	}
 	w.isIncomplete, w.isMirrored = v.IsRestoreIncomplete(row.Share), v.MirrorSet(row.Share) != nil
+	w.mustDelayExtension = v.MustDelayExtension(row)
 	if server := v.ShareServer(w.Share.Server); server != nil && server.Node == row.Node {
 		w.server = server.ID
 	}

@@ -131,6 +131,9 @@ func (p *planner) planStandbyRebuild() {
 	}
 }
 
+// failedMoveCooldown keeps a drain or rebuild from constantly repeating a copy that cannot succeed.
+const failedMoveCooldown = time.Hour
+
 // planMoveOffNode plans a move of a replica that must leave its node, or records why the move has
 // to wait.
 func (p *planner) planMoveOffNode(action Action, from *cairn.Replica, trigger string) {
@@ -143,6 +146,8 @@ func (p *planner) planMoveOffNode(action Action, from *cairn.Replica, trigger st
 	case p.recordWaitReasonIfBusy(trigger):
 	case move.Running():
 		p.setWaitReason(trigger, "another replica is moving", "another of its replicas is moving")
+	case move != nil && move.From == from.ID && move.Fault.Code.IsPermanent() && p.Now.Sub(time.Unix(0, move.EndedAt)) < failedMoveCooldown:
+		p.setWaitReason(trigger, "its move has failed", "its move has failed, and is repeated later: "+move.Fault.Message)
 	default:
 		p.Steps = append(p.Steps, Step{Action: action, Trigger: trigger, Command: &fsm.MoveShare{
 			Share: p.share.ID, Task: cairn.TaskID(p.NewID()), From: from.ID, To: fsm.Placement{ID: cairn.ReplicaID(p.NewID())}, Lost: action == Rebuild,

@@ -122,7 +122,7 @@ it has data that no other replica has (see cairn replica list), or if the active
 			return r.print(newMessageResult(ref, ref+" "+r.taskOutcomeText("removed", "is being removed"), resp))
 		},
 	})
-	cmd.Flags().BoolVar(&force, "force", false, "remove it even if its node is down, or it has data that no other replica has")
+	cmd.Flags().BoolVar(&force, "force", false, "remove it even if its node is down or has failed to delete it, or it has data that no other replica has")
 	return cmd
 }
 
