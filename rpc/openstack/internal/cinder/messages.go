@@ -31,29 +31,29 @@ type messageView struct {
 	Links        []rest.Link `json:"links"`
 }
 
+// messageCodes has Cinder's number for the action of a task, and the resource type of its subject
+// if the message is not about the volume. Any other kind has the action 000.
+var messageCodes = map[cairn.TaskKind]struct{ action, subject string }{
+	cairn.TaskAllow:          {action: "002"},
+	cairn.TaskExport:         {action: "003"},
+	cairn.TaskImport:         {action: "005"},
+	cairn.TaskUnmanage:       {action: "006"},
+	cairn.TaskExtend:         {action: "007"},
+	cairn.TaskSnapshot:       {action: "009", subject: "VOLUME_SNAPSHOT"},
+	cairn.TaskDeleteSnapshot: {action: "010", subject: "VOLUME_SNAPSHOT"},
+}
+
 func newMessageView(r *rest.Request, m resource.Message) messageView {
 	view := messageView{
 		ID: m.ID, Text: m.Text(r), Level: "ERROR", ResourceType: "VOLUME", ResourceID: m.Share.GetId(), RequestID: m.RequestID,
 		CreatedAt: m.CreatedAt, ExpiresAt: m.ExpiresAt, Links: r.Links("messages", m.ID),
 	}
-	// An event ID has Cinder's numbers for an action and a cause. The cause 001 is "unknown".
-	action, cause := "", "001"
-	switch kind := cairn.TaskKind(m.Task.GetKind()); kind {
-	case cairn.TaskAllow:
-		action = "002"
-	case cairn.TaskExport:
-		action = "003"
-	case cairn.TaskImport:
-		action = "005"
-	case cairn.TaskUnmanage:
-		action = "006"
-	case cairn.TaskExtend:
-		action = "007"
-	case cairn.TaskSnapshot:
-		action, view.ResourceType, view.ResourceID = "009", "VOLUME_SNAPSHOT", cmp.Or(m.Task.GetSubject(), view.ResourceID)
-	case cairn.TaskDeleteSnapshot:
-		action, view.ResourceType, view.ResourceID = "010", "VOLUME_SNAPSHOT", cmp.Or(m.Task.GetSubject(), view.ResourceID)
+	codes := messageCodes[cairn.TaskKind(m.Task.GetKind())]
+	if codes.subject != "" {
+		view.ResourceType, view.ResourceID = codes.subject, cmp.Or(m.Task.GetSubject(), view.ResourceID)
 	}
+	// An event ID has Cinder's numbers for an action and a cause. The cause 001 is "unknown".
+	action, cause := codes.action, "001"
 	if resource.IsUnplaced(m.Share) {
 		action, cause = "001", "003"
 	}

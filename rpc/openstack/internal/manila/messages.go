@@ -1,6 +1,7 @@
 package manila
 
 import (
+	"cmp"
 	"net/http"
 	"strings"
 	"time"
@@ -33,6 +34,29 @@ type messageView struct {
 	Links        []rest.Link   `json:"links"`
 }
 
+// messageCodes has Manila's numbers for the failure of a task, and the resource type of its subject
+// if the message is not about the share. The defaults are "update" and "unknown error".
+var messageCodes = map[cairn.TaskKind]struct{ action, detail, dataLossDetail, subject string }{
+	cairn.TaskCreate:         {action: "002"},
+	cairn.TaskManage:         {action: "002"},
+	cairn.TaskClone:          {action: "002", detail: "017"},
+	cairn.TaskSnapshot:       {action: "002", subject: "SHARE_SNAPSHOT"},
+	cairn.TaskAddReplica:     {action: "002", subject: "SHARE_REPLICA"},
+	cairn.TaskDeny:           {action: "003"},
+	cairn.TaskPromote:        {action: "004"},
+	cairn.TaskFailover:       {action: "004"},
+	cairn.TaskResync:         {action: "005", subject: "SHARE_REPLICA"},
+	cairn.TaskRevert:         {action: "006"},
+	cairn.TaskDelete:         {action: "007"},
+	cairn.TaskUnmanage:       {action: "007"},
+	cairn.TaskDeleteSnapshot: {action: "007", subject: "SHARE_SNAPSHOT"},
+	cairn.TaskRemoveReplica:  {action: "007", subject: "SHARE_REPLICA"},
+	cairn.TaskExtend:         {action: "008", detail: "015"},
+	cairn.TaskShrink:         {action: "009", dataLossDetail: "018"},
+	cairn.TaskAllow:          {action: "010"},
+	cairn.TaskSetAccess:      {action: "010"},
+}
+
 // newMessageView converts a message. The numbers are Manila's codes of actions and details.
 func newMessageView(r *rest.Request, m resource.Message) messageView {
 	v := messageView{
@@ -44,33 +68,13 @@ func newMessageView(r *rest.Request, m resource.Message) messageView {
 	} else if resource.IsUnplaced(m.Share) {
 		v.Action, v.Detail, v.Text = "001", "002", "No storage could be allocated for this share request: "+v.Text
 	}
-	switch cairn.TaskKind(m.Task.GetKind()) {
-	case cairn.TaskCreate, cairn.TaskManage, cairn.TaskSnapshot, cairn.TaskAddReplica:
-		v.Action = "002"
-	case cairn.TaskClone:
-		v.Action, v.Detail = "002", "017"
-	case cairn.TaskDeny:
-		v.Action = "003"
-	case cairn.TaskPromote, cairn.TaskFailover:
-		v.Action = "004"
-	case cairn.TaskRevert:
-		v.Action = "006"
-	case cairn.TaskDelete, cairn.TaskUnmanage, cairn.TaskDeleteSnapshot, cairn.TaskRemoveReplica:
-		v.Action = "007"
-	case cairn.TaskExtend:
-		v.Action, v.Detail = "008", "015"
-	case cairn.TaskShrink:
-		if v.Action = "009"; m.Fault.GetCode() == string(cairn.FaultDataLoss) {
-			v.Detail = "018"
-		}
-	case cairn.TaskAllow, cairn.TaskSetAccess:
-		v.Action = "010"
+	codes := messageCodes[cairn.TaskKind(m.Task.GetKind())]
+	v.Action, v.Detail = cmp.Or(codes.action, v.Action), cmp.Or(codes.detail, v.Detail)
+	if m.Fault.GetCode() == string(cairn.FaultDataLoss) {
+		v.Detail = cmp.Or(codes.dataLossDetail, v.Detail)
 	}
-	switch cairn.TaskKind(m.Task.GetKind()) {
-	case cairn.TaskSnapshot, cairn.TaskDeleteSnapshot:
-		v.ResourceType, v.Resource = "SHARE_SNAPSHOT", m.Task.GetSubject()
-	case cairn.TaskAddReplica, cairn.TaskRemoveReplica, cairn.TaskResync:
-		v.ResourceType, v.Resource = "SHARE_REPLICA", m.Task.GetSubject()
+	if codes.subject != "" {
+		v.ResourceType, v.Resource = codes.subject, m.Task.GetSubject()
 	}
 	return v
 }

@@ -50,6 +50,22 @@ func newMessage(s *pb.Share, task *pb.Task, fault *pb.Fault) Message {
 	return m
 }
 
+type taskFault struct {
+	kind cairn.TaskKind
+	code cairn.FaultCode
+}
+
+const copyInterrupted = "the copy was interrupted: a node has stopped, or the request's token has expired or was revoked"
+
+// memberTexts has the faults that members read in other words than the default for their code. ""
+// means the fault's own text.
+var memberTexts = map[taskFault]string{
+	{cairn.TaskAllow, cairn.FaultUnsupport}:     "",
+	{cairn.TaskSetAccess, cairn.FaultUnsupport}: "",
+	{cairn.TaskImport, cairn.FaultTimeout}:      copyInterrupted,
+	{cairn.TaskExport, cairn.FaultTimeout}:      copyInterrupted,
+}
+
 // Text returns what the caller may read. Most faults name pools, paths or free space, so only
 // administrators get their text.
 func (m Message) Text(r *rest.Request) string {
@@ -57,14 +73,14 @@ func (m Message) Text(r *rest.Request) string {
 	if m.Share.DisplayName != nil && m.Share.GetName() != "" {
 		text = strings.ReplaceAll(text, m.Share.GetName(), m.Share.GetId()) // Clients do not know the name.
 	}
-	isAboutRule := code == cairn.FaultUnsupport && (kind == cairn.TaskAllow || kind == cairn.TaskSetAccess)
+	memberText, hasMemberText := memberTexts[taskFault{kind, code}]
 	switch aboutImage, isAboutImage := strings.CutPrefix(text, "its client reported: "); {
 	case isAboutImage:
 		return aboutImage
-	case r.Caller.Admin || isAboutRule || code == faultNotice:
+	case r.Caller.Admin || code == faultNotice:
 		return text
-	case code == cairn.FaultTimeout && (kind == cairn.TaskImport || kind == cairn.TaskExport):
-		return "the copy was interrupted: a node has stopped, or the request's token has expired or was revoked"
+	case hasMemberText:
+		return cmp.Or(memberText, text)
 	case IsUnplaced(m.Share):
 		return cmp.Or(m.Share.GetAnnotations()[publicReasonKey], rest.NoPoolFits)
 	}
