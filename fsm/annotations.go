@@ -49,6 +49,10 @@ func (v *View) Annotated(id string) *Annotated {
 		row := *s
 		return newAnnotated(s.Project, &row.Annotations, func(tx *Tx) error { putRow(tx, tx.shares, &row); return nil })
 	}
+	if u := getRow(v.unplaced, id); u != nil {
+		row := *u
+		return newAnnotated(u.Project, &row.Annotations, func(tx *Tx) error { putRow(tx, tx.unplaced, &row); return nil })
+	}
 	if s := getRow(v.snapshots, id); s != nil {
 		row := *s
 		return newAnnotated(s.Project, &row.Annotations, func(tx *Tx) error { putRow(tx, tx.snapshots, &row); return nil })

@@ -25,6 +25,11 @@ var annotationVerbs = map[string]func(*story, *args) Command{
 			Key: a.takeValue("key", ""), Data: a.takeValue("data", ""), Version: uint64(a.takeInt("version")),
 		}}
 	},
+	"record-unplaced": func(_ *story, a *args) Command {
+		return &RecordUnplacedShare{UnplacedShare{
+			ID: cairn.ShareID(a.positionalArg(0)), Project: "web", Type: cairn.DefaultType, Format: cairn.Format(a.takeValue("format", "files")), Reason: a.takeValue("reason", ""),
+		}}
+	},
 	"delete-document": func(_ *story, a *args) Command {
 		return &DeleteDocument{a.positionalArg(0), a.positionalArg(1), cairn.ProjectID(a.takeValue("project", "web")), uint64(a.takeInt("version"))}
 	},

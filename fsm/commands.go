@@ -143,6 +143,8 @@ const (
 
 	OpReportDuplicate Op = 186
 
+	OpRecordUnplacedShare Op = 187
+
 	OpStartBackup  Op = 200
 	OpStartRestore Op = 201
 	OpStartAttempt Op = 202
@@ -319,6 +321,8 @@ var ops = map[Op]func() Command{
 
 	OpCreateShares: func() Command { return new(CreateShares) },
 
+	OpRecordUnplacedShare: func() Command { return new(RecordUnplacedShare) },
+
 	OpCreateSegmentRange:     func() Command { return new(CreateSegmentRange) },
 	OpDeleteSegmentRange:     func() Command { return new(DeleteSegmentRange) },
 	OpCreateShareNetwork:     func() Command { return new(CreateShareNetwork) },
@@ -472,6 +476,8 @@ func Version(c Command) uint32 {
 		introduced = 4
 	case OpRecoverQuorum:
 		introduced = HistoryVersion
+	case OpRecordUnplacedShare:
+		introduced = UnplacedVersion
 	case OpCreateShares:
 		introduced = 6
 	case OpReportLoops, OpResetPassword:

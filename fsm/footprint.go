@@ -8,7 +8,7 @@ import (
 
 // Every node keeps all rows in memory. A user with the member role can therefore create only a
 // limited number of rows, even in a project without a quota. The counted rows are called records:
-// shares and volumes (including recycled ones), snapshots, access rules, attachments, groups,
+// shares and volumes (also recycled or unplaced), snapshots, access rules, attachments, groups,
 // group snapshots, documents, share networks and security services. Every other row of a project
 // belongs to a record, and each record has a bounded number of such rows.
 
@@ -33,7 +33,7 @@ type Footprint struct {
 
 // Footprint returns the project's current number of records and bytes of metadata.
 func (v *View) Footprint(project cairn.ProjectID) (f Footprint) {
-	for _, t := range [...]tally{v.shares.raw.tally, v.snapshots.raw.tally, v.rules.raw.tally, v.groups.raw.tally, v.groupSnapshots.raw.tally, v.documents.raw.tally, v.networks.raw.tally, v.securityServices.raw.tally} {
+	for _, t := range [...]tally{v.shares.raw.tally, v.snapshots.raw.tally, v.rules.raw.tally, v.groups.raw.tally, v.groupSnapshots.raw.tally, v.documents.raw.tally, v.networks.raw.tally, v.securityServices.raw.tally, v.unplaced.raw.tally} {
 		c := t.get(string(project))
 		f.Records, f.MetadataBytes = f.Records+int64(c.rows), f.MetadataBytes+int64(c.bytes)
 	}

@@ -59,6 +59,7 @@ func TestProjectMembersCannotExceedRecordLimits(t *testing.T) {
 		{"group snapshot", member, &CreateGroupSnapshot{together, members}, true},
 		{"scheduled group snapshot", node, &CutScheduledGroup{Node: "n1", Snapshot: together, Members: members}, true},
 		{"transfer", member, &AcceptShare{ID: "theirs", Hash: offer.Secret.Hash, Project: "web"}, true},
+		{"unplaced share", member, &RecordUnplacedShare{UnplacedShare{ID: "u1", Project: "web", Format: cairn.FormatFiles, Type: cairn.DefaultType}}, true},
 		{"document", member, &PutDocument{cairn.Document{Kind: "note", ID: "d1", Project: "web"}}, true},
 		{"annotation", member, &Annotate{ID: "g1", Set: map[string]string{"k": "v"}}, false},
 		{"display name", member, &UpdateShare{ID: "s1", DisplayName: &text}, false},

@@ -356,6 +356,7 @@ func checkIndexesMatchRebuilt(t rapid.TB, maintained, rebuilt *View) {
 	checkSameIndexes(t, maintained.requests, rebuilt.requests)
 	checkSameIndexes(t, maintained.servers, rebuilt.servers)
 	checkSameIndexes(t, maintained.documents, rebuilt.documents)
+	checkSameIndexes(t, maintained.unplaced, rebuilt.unplaced)
 	checkSameIndexes(t, maintained.groups, rebuilt.groups)
 	checkSameIndexes(t, maintained.groupSnapshots, rebuilt.groupSnapshots)
 }

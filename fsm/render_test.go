@@ -210,6 +210,8 @@ func renderShareTableRow(v *View, c Change) string {
 			}
 			return text + fmt.Sprintf(" %v", s.Snapshots) + renderFault(s.Fault)
 		})
+	case TableUnplaced:
+		return renderRowIfNotNil(getRow(v.unplaced, c.Key), func(u *UnplacedShare) string { return fmt.Sprintf("unplaced %s of %s: %s", u.ID, u.Project, u.Reason) })
 	case TableDocuments:
 		return renderRowIfNotNil(getRow(v.documents, c.Key), renderDocument)
 	case TableFailures:

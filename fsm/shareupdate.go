@@ -29,6 +29,9 @@ func (*UpdateShare) opCode() Op                  { return OpUpdateShare }
 func (c *UpdateShare) idempotencyTarget() string { return "share/" + string(c.ID) }
 
 func (c *UpdateShare) apply(tx *Tx) (string, error) {
+	if u := getRow(tx.unplaced, string(c.ID)); u != nil {
+		return string(c.ID), c.applyToUnplaced(tx, *u)
+	}
 	old := tx.Share(c.ID)
 	if old == nil {
 		return "", notFoundError(cairn.KindShare, c.ID)

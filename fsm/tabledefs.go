@@ -42,6 +42,7 @@ const (
 	TableMoves          Table = "moves"
 	TableFailures       Table = "failures"
 	TableDocuments      Table = "documents"
+	TableUnplaced       Table = "unplaced"
 	TableEvents         Table = "events"
 	TableRequests       Table = "requests"
 	TableHorizons       Table = "horizons"
@@ -88,6 +89,7 @@ type shareTables struct {
 	groupTypes     table[cairn.GroupType]
 	documents      table[cairn.Document]
 	mirrorSets     table[cairn.MirrorSet]
+	unplaced       table[UnplacedShare]
 }
 
 // historyTables holds the tables of events, past requests and ended tasks.
@@ -294,6 +296,7 @@ func newShareTables() shareTables {
 		failures: newTable(TableFailures, func(f *cairn.LoopFailure) string { return loopFailureKey(f.Node, f.ID) }, indexedBy(
 			func(f *cairn.LoopFailure) string { return f.Owner + "\x00" })),
 		documents: newDocumentTable(),
+		unplaced:  newUnplacedTable(),
 	}
 }
 
@@ -365,7 +368,7 @@ func (v *View) tables() []*rawTable {
 		v.groupTypes.raw,
 		v.projects.raw, v.revocations.raw, v.tombstones.raw,
 		v.segmentRanges.raw, v.segments.raw, v.networks.raw, v.securityServices.raw, v.servers.raw,
-		v.mirrorSets.raw,
+		v.mirrorSets.raw, v.unplaced.raw,
 	}
 }
 
@@ -384,6 +387,7 @@ func (v *View) clone(mode cloneMode) *View {
 			cloneTable(v.origins, mode), cloneTable(v.rules, mode), cloneTable(v.tasks, mode), cloneTable(v.running, mode),
 			cloneTable(v.addresses, mode), cloneTable(v.groups, mode), cloneTable(v.groupSnapshots, mode),
 			cloneTable(v.moves, mode), cloneTable(v.failures, mode), cloneTable(v.groupTypes, mode), cloneTable(v.documents, mode), cloneTable(v.mirrorSets, mode),
+			cloneTable(v.unplaced, mode),
 		},
 		historyTables: historyTables{cloneTable(v.events, mode), cloneTable(v.requests, mode), cloneTable(v.horizons, mode), cloneTable(v.ended, mode)},
 		accountTables: accountTables{cloneTable(v.projects, mode), cloneTable(v.revocations, mode), cloneTable(v.tombstones, mode)},

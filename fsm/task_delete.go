@@ -61,6 +61,10 @@ func (*DeleteShare) opCode() Op                  { return OpDeleteShare }
 func (c *DeleteShare) idempotencyTarget() string { return "share/" + string(c.ID) }
 
 func (c *DeleteShare) apply(tx *Tx) (string, error) {
+	if getRow(tx.unplaced, string(c.ID)) != nil {
+		removeRow(tx, tx.unplaced, string(c.ID))
+		return string(c.ID), nil
+	}
 	old, err := tx.shareIfTaskCanStart(c.ID, cairn.TaskDelete)
 	if err != nil {
 		return "", err
@@ -215,6 +219,9 @@ func (*View) checkNotDeleted(s *cairn.Share) error {
 }
 
 func (c *DeleteShare) task(tx *Tx, _ string) taskSpec {
+	if tx.Share(c.ID) == nil { // It was unplaced, so no work remains.
+		return taskSpec{}
+	}
 	return tx.newShareTaskSpec(cairn.TaskDelete, c.ID, "")
 }
 

@@ -120,6 +120,7 @@ func (tx *Tx) runCommand(c Command) Result {
 		}
 		return result
 	}
+	hadUnplaced := tx.hasVersion(UnplacedVersion)
 	hadTenancy := tx.hasVersion(tenancyVersion)
 	result.Err = tx.withSavepoint(func() (err error) {
 		result.ID, err = tx.applyWithTask(c)
@@ -132,6 +133,9 @@ func (tx *Tx) runCommand(c Command) Result {
 	// upgraded, removed or lost. If so, make the existing logins unique.
 	if !hadTenancy && tx.hasVersion(tenancyVersion) {
 		tx.deduplicateLogins()
+	}
+	if !hadUnplaced && tx.hasVersion(UnplacedVersion) {
+		tx.migrateUnplacedDocuments()
 	}
 	tx.updateShareServers()
 	tx.updateMirrorSets()

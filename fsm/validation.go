@@ -71,9 +71,9 @@ func checkCharacters(field, text string, limit int, multiline bool) error {
 }
 
 // checkDetails validates the fields that describe a resource to users and programs.
-func (tx *Tx) checkDetails(displayName *string, description string, metadata, annotations map[string]string) error {
+func (v *View) checkDetails(displayName *string, description string, metadata, annotations map[string]string) error {
 	check := checkText
-	if tx.hasVersion(annotationsVersion) {
+	if v.hasVersion(annotationsVersion) {
 		check = checkCharacters
 	}
 	if displayName != nil {

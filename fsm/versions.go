@@ -43,6 +43,9 @@ const (
 
 	HistoryVersion = 9 // replicas report their histories in a recovery, and an operator can end it
 
+	UnplacedVersion        = 9 // unplaced shares are rows of their own, not documents
+	AllowIncompleteVersion = 9 // front ends ask for incomplete security services in their requests
+
 	BuiltInTypesVersion            = 8 // a share that names a built-in type with failover stores that type
 	ChosenLoginsVersion            = 8 // the salt of a login's secret may be its encrypted password
 	ExpiryVersion                  = 8 // actors purge the recycle bin and cancel overdue tasks

@@ -61,6 +61,12 @@ func testUpgradeOpenStack(t *testing.T, earlier string) {
 	c.attachVolume()
 	c.swapVolumeText("old", "end")
 
+	c.call("DELETE /share/v2/shares/$unplaced_share", "")
+	if list := c.mustRunForOutput("volume", "list", "--unplaced"); !strings.Contains(list, c.expand("$unplaced_volume")) || !strings.Contains(list, "no pool fits") {
+		t.Errorf("unplaced volumes:\n%s", list)
+	}
+	c.mustRunForOutput("volume", "delete", c.expand("$unplaced_volume"))
+
 	c.logIn("$user", "$project")
 	c.call("POST /volume/v3/volume-transfers/$transfer/accept", `{"accept": {"auth_key": "$transfer_key"}}`)
 	c.awaitFields("/volume/v3/volumes/$gift", jsonFields{"volume.status": "available"})
@@ -86,6 +92,8 @@ func (c *cloud) createManilaObjects() {
 	rule := c.call("POST /share/v2/shares/$share/action", `{"allow_access": {"access_type": "user", "access_to": "alice", "metadata": {"team": "web"}}}`)
 	c.vars["rule"], c.vars["access_key"] = rule["access.id"], rule["access.access_key"]
 	c.awaitFields("/share/v2/share-access-rules/$rule", jsonFields{"access.state": "active"})
+	c.create("unplaced_share", "/share/v2/shares", `{"share": {"name": "Too big", "size": 1000000, "share_proto": "WEBDAV", "metadata": {"owner": "ann"}}}`, "error")
+	c.paths = append(c.paths, "/share/v2/messages?resource_id=$unplaced_share")
 	c.call("PUT /share/v2/quota-sets/default", `{"quota_set": {"shares": 7}}`)
 	c.paths = append(c.paths, "/share/v2/share-access-rules/$rule", "/share/v2/shares/$share/export_locations",
 		"/share/v2/quota-sets/default/detail", "/share/v2/shares/detail")
@@ -103,6 +111,7 @@ func (c *cloud) createCinderObjects() {
 	c.attachVolume()
 	c.create("gift", "/volume/v3/volumes", `{"volume": {"size": 1}}`, "available")
 	c.vars["transfer_key"] = c.create("transfer", "/volume/v3/volume-transfers", `{"transfer": {"volume_id": "$gift"}}`, "")["transfer.auth_key"]
+	c.create("unplaced_volume", "/volume/v3/volumes", `{"volume": {"size": 1000000}}`, "error")
 	c.call("PUT /volume/v3/os-quota-sets/default", `{"quota_set": {"volumes": 8}}`)
 	c.paths = append(c.paths, "/volume/v3/os-quota-sets/default?usage=true", "/volume/v3/volumes/detail")
 }

@@ -75,6 +75,13 @@ export const actions = defineActions('share', {
     request: (on, { snapshots }) => ({ share: on.id, snapshots }),
     cliArgs: (on, { snapshots }) => [kindName(on), 'delete', bareName(on), ...flag('--snapshots', snapshots), ...on.flags],
   },
+  deleteUnplaced: {
+    minRole: 'member', label: 'Delete', call: 'ShareService/DeleteShare',
+    title: on => `Delete ${on.name}`,
+    about: 'It is only the record of a request that no pool could accept, and has no data.',
+    request: on => ({ share: on.id }),
+    cliArgs: on => [kindName(on), 'delete', on.id, ...on.flags],
+  },
   // A name in the recycle bin may be in use again, so these two commands give the ID.
   restore: {
     minRole: 'member', label: 'Restore', call: 'ShareService/RestoreShare',

@@ -48,6 +48,20 @@ export const deleted = createListPage({
   ],
 });
 
+export const unplaced = createListPage({
+  name: 'Unplaced', noun: 'request', words: ['share', 'list', '--unplaced'], moreWords: ['volume', 'list', '--unplaced'], empty: 'No failed request is recorded.', bulk: [actions.deleteUnplaced],
+  calls: project => [{ call: 'ShareService/ListShares', request: { project, unplaced: true, read: { stale: true } } }],
+  columns: session => [
+    { name: 'Name', value: row => row.displayName || row.id },
+    { name: 'Kind', value: kindOf },
+    projectColumn(session),
+    { name: 'Size', value: row => Number(row.size ?? 0), cell: row => formatSize(row.size ?? 0), number: true },
+    { name: 'Requested', value: row => row.createdAt, cell: row => formatTime(row.createdAt) },
+    { name: 'Reason', value: row => row.fault.message ?? '' },
+    actionsColumn(row => actionButton(session, actions.deleteUnplaced, shareTarget(session, row))),
+  ],
+});
+
 const usedBytes = pool => (Number(pool.free ?? 0) < 0 ? -1 : Number(pool.total ?? 0) - Number(pool.free ?? 0));
 const poolState = pool => pool.fault?.message ?? pool.conditions?.[0]?.message ?? '';
 

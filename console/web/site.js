@@ -16,7 +16,7 @@ import * as users from './users.js';
 
 // menu has the pages by section. The key of a page is its route: #/shares.
 export const menu = {
-  Storage: { cluster, shares: lists.shares, volumes: lists.volumes, groups: groups.list },
+  Storage: { cluster, shares: lists.shares, volumes: lists.volumes, unplaced: lists.unplaced, groups: groups.list },
   Protection: { snapshots: lists.snapshots, schedules: schedules.list, backups: backups.list, deleted: lists.deleted },
   Setup: { pools: lists.pools, types: types.list, networks: networks.list, servers: networks.servers },
   Access: { projects: projects.list, users: users.users, tokens: users.tokens },

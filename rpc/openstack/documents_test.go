@@ -41,16 +41,15 @@ func TestListWarnsOfUnreadableDocuments(t *testing.T) {
 	t.Parallel()
 	c := startCloud(t)
 	ann := c.member("ann")
-	const path = "/share/v2/shares"
-	ann.expect(200, "POST "+path, `{"share": {"size": 100000, "share_proto": "WEBDAV"}}`)
+	const path = "/volume/v3/backups"
 	for name, d := range map[string]*pb.Document{
 		"not JSON":                   {Data: "{"},
 		"could come with a transfer": {Data: "{}", Owner: ann.createVolume("gift")},
 	} {
-		d.Kind, d.Project = "openstack.unplaced-share", "ann"
+		d.Kind, d.Project = resource.BackupKind, "ann"
 		id := c.putDocument(d)
 		list := c.admin.expect(200, "GET "+path+"?all_tenants=1", "")
-		if warning := list.header.Get("Warning"); list.get("shares.#") != "1" || !strings.Contains(warning, id) {
+		if warning := list.header.Get("Warning"); list.get("backups.#") != "0" || !strings.Contains(warning, id) {
 			t.Errorf("%s: got %s with the warning %q", name, list.body, warning)
 		}
 		ann.expect(409, "GET "+path+"/"+id, "")

@@ -162,6 +162,9 @@ func TestUnplacedShareHasMessage(t *testing.T) {
 		if used := ann.expect(200, "GET /share/v2/quota-sets/ann/detail", "").get("quota_set.shares.in_use"); used != "0" {
 			t.Errorf("%s: the quota's usage is %s, but the limit does not count the share", name, used)
 		}
+		if native, err := c.api.Shares().GetShare(t.Context(), &pb.GetShareRequest{Share: id, Unplaced: true}); native.GetShare().GetDisplayName() != "renamed" {
+			t.Errorf("%s: Cairn's API returns %v, %v", name, native, err)
+		}
 		bob.expect(404, "GET "+path, "")
 		bob.expect(404, "DELETE "+message, "")
 		ann.expect(204, "DELETE "+message, "")

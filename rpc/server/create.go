@@ -79,8 +79,7 @@ func parseCreateShareRequest(who *caller, project string, req *pb.CreateShareReq
 		Name: req.GetName(), Description: req.GetDescription(), Size: req.GetSize(), Type: req.GetType(), Metadata: req.GetMetadata(), Format: cairn.Format(req.GetFormat()),
 		DisplayName: req.DisplayName, Annotations: nilIfEmpty(req.GetAnnotations()), Public: req.GetPublic(),
 	}
-	// gophercloud, and so Terraform, rejects a UUIDv7 as the volume in a scheduler hint.
-	if who.via == cairn.ViaOpenStack && c.Share.Format == cairn.FormatBlock {
+	if req.GetRandomId() {
 		c.Share.ID = cairn.ShareID(uuid.NewString())
 	}
 	c.Protocol, c.group, c.preferredProtocol = req.GetProtocol(), req.GetGroup(), cairn.Protocol(req.GetPreferredProtocol())

@@ -23,6 +23,9 @@ func (s *shareService) DeleteShare(ctx context.Context, req *pb.DeleteShareReque
 	out, err := s.commitMutation(ctx, change{
 		mutation: req.GetMutation(),
 		build: func(v *fsm.View) (fsm.Command, error) {
+			if u := caller.findUnplaced(v, req.GetShare()); u != nil {
+				return &fsm.DeleteShare{ID: u.ID}, nil
+			}
 			share, err := caller.findShare(v, req.GetShare(), req.GetProject())
 			if errors.Is(err, cairn.ErrNotFound) && req.GetNow() {
 				if share, lookupErr := caller.findDeletedShare(v, req.GetShare(), req.GetProject()); lookupErr == nil {

@@ -23,6 +23,9 @@ import (
 // forwardToLeader is the interceptor that forwards a leader-only request, unchanged, to the leader.
 // A request is forwarded at most once: a deposed leader rejects it, so requests cannot loop.
 func (s *Server) forwardToLeader(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
+	if err := s.checkUnplacedCanChange(ctx, req); err != nil {
+		return nil, err
+	}
 	if !methods[info.FullMethod].runsOnLeader() || s.cfg.Leadership.IsLeader() || allowsStaleRead(req) {
 		return s.handleLocallyOrForwardRead(ctx, req, info, handler)
 	}

@@ -58,6 +58,8 @@ const anyUser cairn.UserRole = ""
 // methods holds the policy of every method that users may call. Calls of other methods are
 // rejected.
 var methods = map[string]methodPolicy{
+	pb.ShareService_RecordUnplacedShare_FullMethodName: {cairn.UserMember, scopeProject, leaderChange},
+
 	pb.ShareService_CreateShare_FullMethodName:       {cairn.UserMember, scopeProject, leaderChange},
 	pb.ShareService_CreateShares_FullMethodName:      {cairn.UserMember, scopeProject, leaderChange},
 	pb.ShareService_GetShare_FullMethodName:          {cairn.UserReader, scopeProject, localRead},

@@ -86,9 +86,9 @@ func (s *Server) placeMirrorsForRetype(v *fsm.View, share *cairn.Share, t *cairn
 }
 
 // mayUseAnyType reports whether the caller may give a share a type that is private to other
-// projects. OpenStack's administrators can, and Terraform's types are private by default.
+// projects. An administrator can, who could also offer the type to the project.
 func (c *caller) mayUseAnyType() bool {
-	return c.via == cairn.ViaOpenStack && c.rights.cluster == cairn.UserAdmin
+	return c.rights.cluster == cairn.UserAdmin
 }
 
 // retypeMoveReason returns why a share must move to get the given type, or "" if it can stay in its

@@ -126,15 +126,15 @@ func (s *Server) sealServicePassword(id cairn.SecurityServiceID, password string
 	return seal.Key(s.cfg.AttachmentKey).Seal(seal.ServicePassword, string(id), []byte(password))
 }
 
-// checkServiceUsable rejects a service with which no share server could work. Manila accepts such
-// a service, so OpenStack's clients may create one.
-func (c *caller) checkServiceUsable(s *cairn.SecurityService) error {
+// checkServiceUsable rejects a service with which no share server could work, unless the request
+// allows that. The front ends of older nodes rely on it without asking.
+func checkServiceUsable(v *fsm.View, s *cairn.SecurityService, allowIncomplete bool) error {
 	isLDAP, hasPassword := s.Kind == cairn.SecurityLDAP, len(s.SealedPassword) > 0
 	var problem string
 	switch at := slices.IndexFunc(s.DNS, func(text string) bool { a, err := netip.ParseAddr(text); return err != nil || a.Zone() != "" }); {
 	case !isLDAP && s.Kind != cairn.SecurityActiveDirectory && s.Kind != cairn.SecurityKerberos:
 		problem = fmt.Sprintf("kind %s: want active_directory, kerberos or ldap", quoteTruncated(string(s.Kind)))
-	case c.via == cairn.ViaOpenStack:
+	case allowIncomplete || v.CommandVersion() < fsm.AllowIncompleteVersion:
 		return nil
 	case at >= 0:
 		problem = fmt.Sprintf("name server %s: want an IP address", quoteTruncated(s.DNS[at]))
@@ -165,7 +165,7 @@ func (s *securityService) CreateSecurityService(ctx context.Context, req *pb.Cre
 		return nil, err
 	}
 	row.SealedPassword, err = s.sealServicePassword(row.ID, req.GetPassword())
-	if err = cmp.Or(err, who.checkServiceUsable(&row)); err != nil {
+	if err = cmp.Or(err, checkServiceUsable(s.cfg.State.View(), &row, req.GetAllowIncomplete())); err != nil {
 		return nil, err
 	}
 	out, err := s.commitMutation(ctx, fixedChange(req.GetMutation(), &fsm.CreateSecurityService{Service: row}))
@@ -221,7 +221,7 @@ func (s *securityService) UpdateSecurityService(ctx context.Context, req *pb.Upd
 			if err != nil {
 				return nil, err
 			}
-			return s.planServiceUpdate(who, *old, req)
+			return s.planServiceUpdate(*old, req)
 		},
 		replay: func(id string) fsm.Command { return &fsm.UpdateSecurityService{ID: cairn.SecurityServiceID(id)} },
 	})
@@ -232,7 +232,7 @@ func (s *securityService) UpdateSecurityService(ctx context.Context, req *pb.Upd
 	return &pb.UpdateSecurityServiceResponse{Service: service}, err
 }
 
-func (s *securityService) planServiceUpdate(who *caller, row cairn.SecurityService, req *pb.UpdateSecurityServiceRequest) (_ fsm.Command, err error) {
+func (s *securityService) planServiceUpdate(row cairn.SecurityService, req *pb.UpdateSecurityServiceRequest) (_ fsm.Command, err error) {
 	cmd := &fsm.UpdateSecurityService{ID: row.ID, DetailsUpdate: fsm.DetailsUpdate{Name: req.Name, DisplayName: req.DisplayName, Description: req.Description}}
 	if err := checkDetailsUpdate(cairn.KindSecurityService, cmd.DetailsUpdate); err != nil {
 		return nil, err
@@ -253,11 +253,11 @@ func (s *securityService) planServiceUpdate(who *caller, row cairn.SecurityServi
 		// The log would encode a pointer to a nil slice as no change.
 		cmd.SealedPassword = new(append([]byte{}, row.SealedPassword...))
 	}
-	// An incomplete service from OpenStack can still be renamed.
+	// An incomplete service can still be renamed.
 	if cmd.Kind == nil && cmd.Directory == nil && cmd.SealedPassword == nil {
 		return cmd, nil
 	}
-	return cmd, who.checkServiceUsable(&row)
+	return cmd, checkServiceUsable(s.cfg.State.View(), &row, req.GetAllowIncomplete())
 }
 
 // DeleteSecurityService deletes a service that no network uses.

@@ -304,10 +304,9 @@ func TestServicePasswordIsWriteOnly(t *testing.T) {
 	}
 }
 
-func TestIncompleteServiceIsAcceptedOnlyFromOpenStack(t *testing.T) {
+func TestIncompleteServiceIsAcceptedOnlyOnRequest(t *testing.T) {
 	c := newTestCluster(t, 1)
 	native := c.adminClient().SecurityServices()
-	manila := client.New(c.nodeByName("n1").server.Conn(Principal{User: "admin", FrontEnd: cairn.ViaOpenStack})).SecurityServices()
 	type request = pb.CreateSecurityServiceRequest
 	for want, change := range map[string]func(*request){
 		"needs a domain, a user and a password": func(r *request) { r.Password = "" },
@@ -320,7 +319,8 @@ func TestIncompleteServiceIsAcceptedOnlyFromOpenStack(t *testing.T) {
 		change(in)
 		_, err := native.CreateSecurityService(t.Context(), in)
 		c.expectError(err, cairn.ErrInvalid, want)
-		_, err = manila.CreateSecurityService(t.Context(), in)
+		in.AllowIncomplete = true
+		_, err = native.CreateSecurityService(t.Context(), in)
 		c.expectError(err, nil, "")
 		_, err = native.UpdateSecurityService(t.Context(), &pb.UpdateSecurityServiceRequest{Service: in.GetName(), Description: new("text")})
 		c.expectError(err, nil, "")

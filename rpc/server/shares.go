@@ -23,6 +23,9 @@ func (s *shareService) GetShare(ctx context.Context, req *pb.GetShareRequest) (*
 	if err != nil {
 		return nil, err
 	}
+	if u := callerOf(ctx).findUnplaced(v, req.GetShare()); u != nil && req.GetUnplaced() {
+		return &pb.GetShareResponse{Share: unplacedPB(u), Event: v.LastEvent()}, nil
+	}
 	share, err := callerOf(ctx).findShareToRead(v, req)
 	if err != nil {
 		return nil, err
@@ -47,6 +50,9 @@ func (s *shareService) ListShares(ctx context.Context, req *pb.ListSharesRequest
 	v, err := s.viewForRead(ctx, req.GetRead())
 	if err != nil {
 		return nil, err
+	}
+	if req.GetUnplaced() {
+		return callerOf(ctx).listUnplaced(v, project, format, req)
 	}
 	key := func(s *cairn.Share) string {
 		return string(s.Project) + "\x00" + s.Name + "\x00" + string(s.Format) + "\x00" + fmt.Sprintf("%020d", s.Bin.At)
@@ -191,6 +197,9 @@ func (s *shareService) UpdateShare(ctx context.Context, req *pb.UpdateShareReque
 	var found *cairn.Share
 	c := change{mutation: req.GetMutation(), replay: func(id string) fsm.Command { return command(cairn.ShareID(id)) }}
 	c.build = func(v *fsm.View) (_ fsm.Command, err error) {
+		if u := callerOf(ctx).findUnplaced(v, req.GetShare()); u != nil {
+			return command(u.ID), nil
+		}
 		if found, err = callerOf(ctx).findShare(v, req.GetShare(), req.GetProject()); err != nil {
 			return nil, err
 		}
@@ -208,6 +217,10 @@ func (s *shareService) UpdateShare(ctx context.Context, req *pb.UpdateShareReque
 		return nil, err
 	}
 	response := &pb.UpdateShareResponse{}
+	if out.view.UnplacedShare(cairn.ShareID(out.id)) != nil {
+		response.Share, err = s.changedUnplacedPB(ctx, out)
+		return response, err
+	}
 	if out.isDryRun && found != nil {
 		response.Share = previewUpdatedShare(out.view, found, req)
 	} else if response.Share, err = lookUpSharePB(out.view, out.id); err != nil {

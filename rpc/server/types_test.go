@@ -109,4 +109,8 @@ func TestPrivateTypeIsHiddenFromOtherProjects(t *testing.T) {
 	if _, err := mia.Shares().CreateShare(ctx, create); err != nil {
 		t.Errorf("create with access: %v", err)
 	}
+	create = &pb.CreateShareRequest{Project: "z", Name: "docs", Size: gib, Type: "gold"}
+	c.expectError(errorOf(eve.Shares().RecordUnplacedShare(ctx, &pb.RecordUnplacedShareRequest{Attributes: create})), cairn.ErrNotFound, "gold")
+	c.expectError(errorOf(c.newUserClient("otto", cairn.UserOperator, "").Shares().CreateShare(ctx, create)), cairn.ErrNotFound, "gold")
+	c.expectError(errorOf(admin.Shares().CreateShare(ctx, create)), nil, "")
 }

@@ -6,6 +6,8 @@ import (
 	"testing"
 
 	"github.com/chromedp/chromedp"
+
+	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
 // TestDailyActions takes a share and a volume through their life in the console, first as an
@@ -31,6 +33,7 @@ func TestDailyActions(t *testing.T) {
 		user.testShare()
 		user.testVolume()
 		user.testSeveralRows()
+		user.testUnplacedShare()
 	}
 }
 
@@ -133,6 +136,20 @@ func (u dailyUser) testVolume() {
 	if clone := u.getShare(u.project, "volume/db2"); clone.GetType() != "mirrored" {
 		u.t.Errorf("the clone has the type %q, want that of its source", clone.GetType())
 	}
+}
+
+func (u dailyUser) testUnplacedShare() {
+	api, err := u.cluster.API()
+	u.mustSucceed(err)
+	recorded, err := api.Shares().RecordUnplacedShare(u.t.Context(), &pb.RecordUnplacedShareRequest{
+		Project: u.project, Attributes: &pb.CreateShareRequest{Type: "default", DisplayName: new("Too big")}, Reason: "no pool fits",
+	})
+	u.mustSucceed(err)
+	id := recorded.GetShare().GetId()
+	u.goToPage("unplaced")
+	u.awaitText("tbody", "Too big", "no pool fits")
+	u.perform("Delete share/"+id, "cairn share delete "+id)
+	u.awaitText("main", "No failed request is recorded")
 }
 
 // testSeveralRows deletes three shares, of which one is protected, and then erases them.

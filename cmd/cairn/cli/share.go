@@ -210,7 +210,7 @@ func createShare(ctx context.Context, r *runner, n shareKind, in *pb.CreateShare
 }
 
 func (a *App) newShareListCmd(n shareKind) *cobra.Command {
-	deleted, usage, network := false, false, ""
+	deleted, unplaced, usage, network := false, false, false, ""
 	cmd := n.newCommand(a, commandSpec{
 		use: "list", short: "List shares", features: withOutput | withProject | withStale,
 		long: "List the shares of a project by name; --project '*' lists those of all projects.",
@@ -218,6 +218,10 @@ func (a *App) newShareListCmd(n shareKind) *cobra.Command {
 			switch {
 			case network != "" && (deleted || usage):
 				return usagef("share list: --network cannot be combined with --deleted or --usage")
+			case unplaced && (deleted || usage || network != ""):
+				return usagef("%s list: --unplaced cannot be combined with another selection", n.kind)
+			case unplaced:
+				return r.printUnplacedShares(ctx, n)
 			case deleted:
 				return r.printDeletedShares(ctx, n)
 			case usage:
@@ -234,6 +238,7 @@ func (a *App) newShareListCmd(n shareKind) *cobra.Command {
 		},
 	})
 	cmd.Flags().BoolVar(&deleted, "deleted", false, n.adaptHelpText("list deleted shares that cairn share restore can bring back"))
+	cmd.Flags().BoolVar(&unplaced, "unplaced", false, n.adaptHelpText("list the recorded requests that no pool fits; cairn share delete ID removes one"))
 	cmd.Flags().BoolVar(&usage, "usage", false, n.adaptHelpText("list how full shares are, fullest first"))
 	if n == fileShares {
 		a.addNetworkFlag(cmd, &network, "only the shares in this share network")

@@ -59,7 +59,8 @@ func (b backup) restoreAsOriginal(r *rest.Request, name string) (*pb.Share, erro
 		return nil, err
 	}
 	return b.createVolume(r, &pb.CreateShareRequest{
-		Project: r.Caller.Project, Name: resource.NewName(cairn.KindVolume, name), DisplayName: &name, Description: b.Value.Volume.Description, Type: t.GetId(),
+		RandomId: true,
+		Project:  r.Caller.Project, Name: resource.NewName(cairn.KindVolume, name), DisplayName: &name, Description: b.Value.Volume.Description, Type: t.GetId(),
 	})
 }
 

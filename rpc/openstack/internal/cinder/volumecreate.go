@@ -117,7 +117,8 @@ func (body volumeRequest) toCreateRequest(r *rest.Request) (t *pb.ShareType, req
 		return nil, nil, err
 	}
 	request = &pb.CreateShareRequest{
-		Project: r.Caller.Project, Name: resource.NewName(cairn.KindVolume, *body.initialName()), DisplayName: body.initialName(),
+		RandomId: true, // gophercloud, and so Terraform, rejects a UUIDv7 in a scheduler hint.
+		Project:  r.Caller.Project, Name: resource.NewName(cairn.KindVolume, *body.initialName()), DisplayName: body.initialName(),
 		Description: body.initialDescription(), Metadata: body.Metadata, Format: string(cairn.FormatBlock), Group: cmp.Or(body.GroupID, body.ConsistencyGroupID),
 		// Nova's connectors support iSCSI, but not NBD.
 		PreferredProtocol: string(cairn.ProtocolISCSI),

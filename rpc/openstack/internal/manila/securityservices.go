@@ -126,7 +126,7 @@ func createSecurityService(r *rest.Request) (rest.Response, error) {
 	}
 	request := &pb.CreateSecurityServiceRequest{
 		Project: r.Caller.Project, Name: resource.NewName(cairn.KindSecurityService, b.Name.Value), DisplayName: &b.Name.Value,
-		Description: b.Description.Value, Kind: b.Type.Value, Password: b.Password.Value,
+		Description: b.Description.Value, Kind: b.Type.Value, Password: b.Password.Value, AllowIncomplete: true,
 	}
 	request.Directory, _ = b.directory()
 	response, err := r.SecurityServices.CreateSecurityService(r.Context(), request)
@@ -142,7 +142,9 @@ func updateSecurityService(r *rest.Request, s *pb.SecurityService) (rest.Respons
 	if err != nil {
 		return rest.Response{}, err
 	}
-	request := &pb.UpdateSecurityServiceRequest{Service: s.GetId(), DisplayName: b.Name.Pointer(), Description: b.Description.Pointer(), Kind: b.Type.Pointer()}
+	request := &pb.UpdateSecurityServiceRequest{
+		Service: s.GetId(), DisplayName: b.Name.Pointer(), Description: b.Description.Pointer(), Kind: b.Type.Pointer(), AllowIncomplete: true,
+	}
 	// A client that sends back what it has read must not overwrite the password.
 	if b.Password.Value != passwordMask {
 		request.Password = b.Password.Pointer()

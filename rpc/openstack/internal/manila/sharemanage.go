@@ -163,7 +163,7 @@ func unmanageShare(r *rest.Request) (rest.Response, error) {
 	switch {
 	case err != nil:
 	case resource.IsUnplaced(s):
-		err = resource.DeleteShare(r, s, nil)
+		err = resource.DeleteShare(r, s, &pb.DeleteShareRequest{})
 	case s.GetManilaStatus() == "manage_error":
 		_, err = r.Tasks.CancelTask(r.Context(), &pb.CancelTaskRequest{Id: s.GetTask().GetId()})
 	default:

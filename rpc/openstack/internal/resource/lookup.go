@@ -21,6 +21,13 @@ func FormatOf(protocol string) cairn.Format {
 	return cairn.FormatFiles
 }
 
+func formatOfShare(s *pb.Share) cairn.Format {
+	if IsUnplaced(s) { // Its protocol may be empty or unknown.
+		return cairn.Format(s.GetFormat())
+	}
+	return FormatOf(s.GetProtocol())
+}
+
 // KindOf returns "share" or "volume".
 func KindOf(format cairn.Format) cairn.Kind {
 	if format == cairn.FormatBlock {
@@ -33,7 +40,7 @@ func KindOf(format cairn.Format) cairn.Kind {
 func GetShare(r *rest.Request, format cairn.Format, request *pb.GetShareRequest) (*pb.Share, error) {
 	if IsID(request.GetShare()) {
 		response, err := r.Shares.GetShare(r.Context(), request)
-		if err != nil || FormatOf(response.GetShare().GetProtocol()) == format {
+		if err != nil || formatOfShare(response.GetShare()) == format {
 			return response.GetShare(), err
 		}
 	}

@@ -1927,9 +1927,11 @@ type CreateSecurityServiceRequest struct {
 	// How share servers reach the service.
 	Directory *Directory `protobuf:"bytes,8,opt,name=directory,proto3" json:"directory,omitempty"`
 	// Password of the directory's user, up to 1,024 bytes. It is stored encrypted.
-	Password      string `protobuf:"bytes,9,opt,name=password,proto3" json:"password,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Password string `protobuf:"bytes,9,opt,name=password,proto3" json:"password,omitempty"`
+	// Accept settings with which no share server can work yet.
+	AllowIncomplete bool `protobuf:"varint,10,opt,name=allow_incomplete,json=allowIncomplete,proto3" json:"allow_incomplete,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *CreateSecurityServiceRequest) Reset() {
@@ -2023,6 +2025,13 @@ func (x *CreateSecurityServiceRequest) GetPassword() string {
 		return x.Password
 	}
 	return ""
+}
+
+func (x *CreateSecurityServiceRequest) GetAllowIncomplete() bool {
+	if x != nil {
+		return x.AllowIncomplete
+	}
+	return false
 }
 
 // CreateSecurityServiceResponse holds the service.
@@ -2331,9 +2340,11 @@ type UpdateSecurityServiceRequest struct {
 	// The fields of directory that change, such as "dns". Empty means all of them.
 	DirectoryFields []string `protobuf:"bytes,9,rep,name=directory_fields,json=directoryFields,proto3" json:"directory_fields,omitempty"`
 	// New password, if set. An empty one removes the password.
-	Password      *string `protobuf:"bytes,10,opt,name=password,proto3,oneof" json:"password,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Password *string `protobuf:"bytes,10,opt,name=password,proto3,oneof" json:"password,omitempty"`
+	// Accept settings with which no share server can work yet.
+	AllowIncomplete bool `protobuf:"varint,11,opt,name=allow_incomplete,json=allowIncomplete,proto3" json:"allow_incomplete,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *UpdateSecurityServiceRequest) Reset() {
@@ -2434,6 +2445,13 @@ func (x *UpdateSecurityServiceRequest) GetPassword() string {
 		return *x.Password
 	}
 	return ""
+}
+
+func (x *UpdateSecurityServiceRequest) GetAllowIncomplete() bool {
+	if x != nil {
+		return x.AllowIncomplete
+	}
+	return false
 }
 
 // UpdateSecurityServiceResponse holds the service.
@@ -4256,7 +4274,7 @@ const file_cairn_v1_network_proto_rawDesc = "" +
 	"\x10AnnotationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x0f\n" +
-	"\r_display_name\"\xd5\x03\n" +
+	"\r_display_name\"\x80\x04\n" +
 	"\x1cCreateSecurityServiceRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x18\n" +
 	"\aproject\x18\x02 \x01(\tR\aproject\x12\x12\n" +
@@ -4266,7 +4284,9 @@ const file_cairn_v1_network_proto_rawDesc = "" +
 	"\vannotations\x18\x06 \x03(\v27.cairn.v1.CreateSecurityServiceRequest.AnnotationsEntryR\vannotations\x12\x12\n" +
 	"\x04kind\x18\a \x01(\tR\x04kind\x121\n" +
 	"\tdirectory\x18\b \x01(\v2\x13.cairn.v1.DirectoryR\tdirectory\x12\x1a\n" +
-	"\bpassword\x18\t \x01(\tR\bpassword\x1a>\n" +
+	"\bpassword\x18\t \x01(\tR\bpassword\x12)\n" +
+	"\x10allow_incomplete\x18\n" +
+	" \x01(\bR\x0fallowIncomplete\x1a>\n" +
 	"\x10AnnotationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x0f\n" +
@@ -4287,7 +4307,7 @@ const file_cairn_v1_network_proto_rawDesc = "" +
 	"page_token\x18\x04 \x01(\tR\tpageToken\"}\n" +
 	"\x1cListSecurityServicesResponse\x125\n" +
 	"\bservices\x18\x01 \x03(\v2\x19.cairn.v1.SecurityServiceR\bservices\x12&\n" +
-	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"\xc2\x03\n" +
+	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"\xed\x03\n" +
 	"\x1cUpdateSecurityServiceRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x18\n" +
 	"\aservice\x18\x02 \x01(\tR\aservice\x12\x18\n" +
@@ -4299,7 +4319,8 @@ const file_cairn_v1_network_proto_rawDesc = "" +
 	"\tdirectory\x18\b \x01(\v2\x13.cairn.v1.DirectoryR\tdirectory\x12)\n" +
 	"\x10directory_fields\x18\t \x03(\tR\x0fdirectoryFields\x12\x1f\n" +
 	"\bpassword\x18\n" +
-	" \x01(\tH\x04R\bpassword\x88\x01\x01B\a\n" +
+	" \x01(\tH\x04R\bpassword\x88\x01\x01\x12)\n" +
+	"\x10allow_incomplete\x18\v \x01(\bR\x0fallowIncompleteB\a\n" +
 	"\x05_nameB\x0f\n" +
 	"\r_display_nameB\x0e\n" +
 	"\f_descriptionB\a\n" +

@@ -24,7 +24,7 @@ const (
 // Share is a file share or volume, with its specification and state.
 type Share struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Unique ID: a UUIDv7, except for volumes created through Cinder and IDs given to ManageShare.
+	// Unique ID: a UUIDv7, except with random_id and for IDs given to ManageShare.
 	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	// Project that owns the share.
 	Project string `protobuf:"bytes,2,opt,name=project,proto3" json:"project,omitempty"`
@@ -41,6 +41,7 @@ type Share struct {
 	// Provisioned size in bytes.
 	Size int64 `protobuf:"varint,8,opt,name=size,proto3" json:"size,omitempty"`
 	// creating, available, restoring, importing or deleting; deleted for a share in the recycle bin.
+	// For unplaced, see RecordUnplacedShare.
 	Status string `protobuf:"bytes,9,opt,name=status,proto3" json:"status,omitempty"`
 	// The status that Manila would show, such as "extending" or "error".
 	ManilaStatus string `protobuf:"bytes,10,opt,name=manila_status,json=manilaStatus,proto3" json:"manila_status,omitempty"`
@@ -926,7 +927,9 @@ type CreateShareRequest struct {
 	PreferredProtocol string `protobuf:"bytes,21,opt,name=preferred_protocol,json=preferredProtocol,proto3" json:"preferred_protocol,omitempty"`
 	// ID or name of the share network in which an NFS or SMB share is served. If empty, a clone uses
 	// the network of its source, and any other share the nodes' addresses.
-	Network       string `protobuf:"bytes,23,opt,name=network,proto3" json:"network,omitempty"`
+	Network string `protobuf:"bytes,23,opt,name=network,proto3" json:"network,omitempty"`
+	// Give the share a UUIDv4, for clients that reject a UUIDv7.
+	RandomId      bool `protobuf:"varint,24,opt,name=random_id,json=randomId,proto3" json:"random_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1122,6 +1125,13 @@ func (x *CreateShareRequest) GetNetwork() string {
 	return ""
 }
 
+func (x *CreateShareRequest) GetRandomId() bool {
+	if x != nil {
+		return x.RandomId
+	}
+	return false
+}
+
 // CreateShareResponse holds the share as it is now, most likely still "creating".
 type CreateShareResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1204,6 +1214,135 @@ func (x *CreateShareResponse) GetTask() *Task {
 	return nil
 }
 
+// RecordUnplacedShareRequest describes a request that failed.
+type RecordUnplacedShareRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Idempotency token and dry-run flag.
+	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
+	// Empty means the caller's project.
+	Project string `protobuf:"bytes,2,opt,name=project,proto3" json:"project,omitempty"`
+	// The failed request. It must name its type, and give its source, group and network as IDs. Its
+	// mutation, project and name are ignored.
+	Attributes *CreateShareRequest `protobuf:"bytes,3,opt,name=attributes,proto3" json:"attributes,omitempty"`
+	// Why the request failed, in up to 32 KiB. It becomes the message of the share's fault.
+	Reason string `protobuf:"bytes,4,opt,name=reason,proto3" json:"reason,omitempty"`
+	// Whether the request was to manage an existing object.
+	Adoption      bool `protobuf:"varint,5,opt,name=adoption,proto3" json:"adoption,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RecordUnplacedShareRequest) Reset() {
+	*x = RecordUnplacedShareRequest{}
+	mi := &file_cairn_v1_share_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RecordUnplacedShareRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RecordUnplacedShareRequest) ProtoMessage() {}
+
+func (x *RecordUnplacedShareRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_share_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RecordUnplacedShareRequest.ProtoReflect.Descriptor instead.
+func (*RecordUnplacedShareRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *RecordUnplacedShareRequest) GetMutation() *Mutation {
+	if x != nil {
+		return x.Mutation
+	}
+	return nil
+}
+
+func (x *RecordUnplacedShareRequest) GetProject() string {
+	if x != nil {
+		return x.Project
+	}
+	return ""
+}
+
+func (x *RecordUnplacedShareRequest) GetAttributes() *CreateShareRequest {
+	if x != nil {
+		return x.Attributes
+	}
+	return nil
+}
+
+func (x *RecordUnplacedShareRequest) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+func (x *RecordUnplacedShareRequest) GetAdoption() bool {
+	if x != nil {
+		return x.Adoption
+	}
+	return false
+}
+
+// RecordUnplacedShareResponse contains the record.
+type RecordUnplacedShareResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The unplaced share.
+	Share         *Share `protobuf:"bytes,1,opt,name=share,proto3" json:"share,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RecordUnplacedShareResponse) Reset() {
+	*x = RecordUnplacedShareResponse{}
+	mi := &file_cairn_v1_share_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RecordUnplacedShareResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RecordUnplacedShareResponse) ProtoMessage() {}
+
+func (x *RecordUnplacedShareResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_share_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RecordUnplacedShareResponse.ProtoReflect.Descriptor instead.
+func (*RecordUnplacedShareResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *RecordUnplacedShareResponse) GetShare() *Share {
+	if x != nil {
+		return x.Share
+	}
+	return nil
+}
+
 // GetShareRequest names a share.
 type GetShareRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1216,14 +1355,16 @@ type GetShareRequest struct {
 	// Also find a public share of another project, by its ID.
 	Public bool `protobuf:"varint,4,opt,name=public,proto3" json:"public,omitempty"`
 	// Also find a share in the recycle bin, by its ID.
-	Deleted       bool `protobuf:"varint,5,opt,name=deleted,proto3" json:"deleted,omitempty"`
+	Deleted bool `protobuf:"varint,5,opt,name=deleted,proto3" json:"deleted,omitempty"`
+	// Also find an unplaced share, by its ID.
+	Unplaced      bool `protobuf:"varint,6,opt,name=unplaced,proto3" json:"unplaced,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *GetShareRequest) Reset() {
 	*x = GetShareRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[7]
+	mi := &file_cairn_v1_share_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1235,7 +1376,7 @@ func (x *GetShareRequest) String() string {
 func (*GetShareRequest) ProtoMessage() {}
 
 func (x *GetShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[7]
+	mi := &file_cairn_v1_share_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1248,7 +1389,7 @@ func (x *GetShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetShareRequest.ProtoReflect.Descriptor instead.
 func (*GetShareRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{7}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *GetShareRequest) GetShare() string {
@@ -1286,6 +1427,13 @@ func (x *GetShareRequest) GetDeleted() bool {
 	return false
 }
 
+func (x *GetShareRequest) GetUnplaced() bool {
+	if x != nil {
+		return x.Unplaced
+	}
+	return false
+}
+
 // GetShareResponse holds the share.
 type GetShareResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1299,7 +1447,7 @@ type GetShareResponse struct {
 
 func (x *GetShareResponse) Reset() {
 	*x = GetShareResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[8]
+	mi := &file_cairn_v1_share_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1311,7 +1459,7 @@ func (x *GetShareResponse) String() string {
 func (*GetShareResponse) ProtoMessage() {}
 
 func (x *GetShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[8]
+	mi := &file_cairn_v1_share_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1324,7 +1472,7 @@ func (x *GetShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetShareResponse.ProtoReflect.Descriptor instead.
 func (*GetShareResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{8}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *GetShareResponse) GetShare() *Share {
@@ -1360,14 +1508,16 @@ type ListSharesRequest struct {
 	Public bool `protobuf:"varint,7,opt,name=public,proto3" json:"public,omitempty"`
 	// List only the shares of the share network with this ID or name. An ID selects the network's
 	// project.
-	Network       string `protobuf:"bytes,8,opt,name=network,proto3" json:"network,omitempty"`
+	Network string `protobuf:"bytes,8,opt,name=network,proto3" json:"network,omitempty"`
+	// List the unplaced shares instead. It cannot be combined with deleted, public or network.
+	Unplaced      bool `protobuf:"varint,9,opt,name=unplaced,proto3" json:"unplaced,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ListSharesRequest) Reset() {
 	*x = ListSharesRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[9]
+	mi := &file_cairn_v1_share_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1379,7 +1529,7 @@ func (x *ListSharesRequest) String() string {
 func (*ListSharesRequest) ProtoMessage() {}
 
 func (x *ListSharesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[9]
+	mi := &file_cairn_v1_share_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1392,7 +1542,7 @@ func (x *ListSharesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSharesRequest.ProtoReflect.Descriptor instead.
 func (*ListSharesRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{9}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ListSharesRequest) GetProject() string {
@@ -1451,6 +1601,13 @@ func (x *ListSharesRequest) GetNetwork() string {
 	return ""
 }
 
+func (x *ListSharesRequest) GetUnplaced() bool {
+	if x != nil {
+		return x.Unplaced
+	}
+	return false
+}
+
 // ListSharesResponse is one page.
 type ListSharesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1464,7 +1621,7 @@ type ListSharesResponse struct {
 
 func (x *ListSharesResponse) Reset() {
 	*x = ListSharesResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[10]
+	mi := &file_cairn_v1_share_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1476,7 +1633,7 @@ func (x *ListSharesResponse) String() string {
 func (*ListSharesResponse) ProtoMessage() {}
 
 func (x *ListSharesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[10]
+	mi := &file_cairn_v1_share_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1489,7 +1646,7 @@ func (x *ListSharesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSharesResponse.ProtoReflect.Descriptor instead.
 func (*ListSharesResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{10}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ListSharesResponse) GetShares() []*Share {
@@ -1528,7 +1685,7 @@ type DeleteShareRequest struct {
 
 func (x *DeleteShareRequest) Reset() {
 	*x = DeleteShareRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[11]
+	mi := &file_cairn_v1_share_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1540,7 +1697,7 @@ func (x *DeleteShareRequest) String() string {
 func (*DeleteShareRequest) ProtoMessage() {}
 
 func (x *DeleteShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[11]
+	mi := &file_cairn_v1_share_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1553,7 +1710,7 @@ func (x *DeleteShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteShareRequest.ProtoReflect.Descriptor instead.
 func (*DeleteShareRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{11}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *DeleteShareRequest) GetMutation() *Mutation {
@@ -1613,7 +1770,7 @@ type DeleteShareResponse struct {
 
 func (x *DeleteShareResponse) Reset() {
 	*x = DeleteShareResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[12]
+	mi := &file_cairn_v1_share_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1625,7 +1782,7 @@ func (x *DeleteShareResponse) String() string {
 func (*DeleteShareResponse) ProtoMessage() {}
 
 func (x *DeleteShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[12]
+	mi := &file_cairn_v1_share_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1638,7 +1795,7 @@ func (x *DeleteShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteShareResponse.ProtoReflect.Descriptor instead.
 func (*DeleteShareResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{12}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *DeleteShareResponse) GetId() string {
@@ -1680,7 +1837,7 @@ type RestoreShareRequest struct {
 
 func (x *RestoreShareRequest) Reset() {
 	*x = RestoreShareRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[13]
+	mi := &file_cairn_v1_share_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1692,7 +1849,7 @@ func (x *RestoreShareRequest) String() string {
 func (*RestoreShareRequest) ProtoMessage() {}
 
 func (x *RestoreShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[13]
+	mi := &file_cairn_v1_share_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1705,7 +1862,7 @@ func (x *RestoreShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreShareRequest.ProtoReflect.Descriptor instead.
 func (*RestoreShareRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{13}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *RestoreShareRequest) GetMutation() *Mutation {
@@ -1753,7 +1910,7 @@ type RestoreShareResponse struct {
 
 func (x *RestoreShareResponse) Reset() {
 	*x = RestoreShareResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[14]
+	mi := &file_cairn_v1_share_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1765,7 +1922,7 @@ func (x *RestoreShareResponse) String() string {
 func (*RestoreShareResponse) ProtoMessage() {}
 
 func (x *RestoreShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[14]
+	mi := &file_cairn_v1_share_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1778,7 +1935,7 @@ func (x *RestoreShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreShareResponse.ProtoReflect.Descriptor instead.
 func (*RestoreShareResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{14}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *RestoreShareResponse) GetShare() *Share {
@@ -1828,7 +1985,7 @@ type ResizeShareRequest struct {
 
 func (x *ResizeShareRequest) Reset() {
 	*x = ResizeShareRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[15]
+	mi := &file_cairn_v1_share_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1840,7 +1997,7 @@ func (x *ResizeShareRequest) String() string {
 func (*ResizeShareRequest) ProtoMessage() {}
 
 func (x *ResizeShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[15]
+	mi := &file_cairn_v1_share_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1853,7 +2010,7 @@ func (x *ResizeShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResizeShareRequest.ProtoReflect.Descriptor instead.
 func (*ResizeShareRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{15}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ResizeShareRequest) GetMutation() *Mutation {
@@ -1906,7 +2063,7 @@ type ResizeShareResponse struct {
 
 func (x *ResizeShareResponse) Reset() {
 	*x = ResizeShareResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[16]
+	mi := &file_cairn_v1_share_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1918,7 +2075,7 @@ func (x *ResizeShareResponse) String() string {
 func (*ResizeShareResponse) ProtoMessage() {}
 
 func (x *ResizeShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[16]
+	mi := &file_cairn_v1_share_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1931,7 +2088,7 @@ func (x *ResizeShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResizeShareResponse.ProtoReflect.Descriptor instead.
 func (*ResizeShareResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{16}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ResizeShareResponse) GetShare() *Share {
@@ -1978,7 +2135,7 @@ type RevertShareRequest struct {
 
 func (x *RevertShareRequest) Reset() {
 	*x = RevertShareRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[17]
+	mi := &file_cairn_v1_share_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1990,7 +2147,7 @@ func (x *RevertShareRequest) String() string {
 func (*RevertShareRequest) ProtoMessage() {}
 
 func (x *RevertShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[17]
+	mi := &file_cairn_v1_share_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2003,7 +2160,7 @@ func (x *RevertShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevertShareRequest.ProtoReflect.Descriptor instead.
 func (*RevertShareRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{17}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *RevertShareRequest) GetMutation() *Mutation {
@@ -2063,7 +2220,7 @@ type RevertShareResponse struct {
 
 func (x *RevertShareResponse) Reset() {
 	*x = RevertShareResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[18]
+	mi := &file_cairn_v1_share_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2075,7 +2232,7 @@ func (x *RevertShareResponse) String() string {
 func (*RevertShareResponse) ProtoMessage() {}
 
 func (x *RevertShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[18]
+	mi := &file_cairn_v1_share_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2088,7 +2245,7 @@ func (x *RevertShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevertShareResponse.ProtoReflect.Descriptor instead.
 func (*RevertShareResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{18}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *RevertShareResponse) GetShare() *Share {
@@ -2148,7 +2305,7 @@ type UpdateShareRequest struct {
 
 func (x *UpdateShareRequest) Reset() {
 	*x = UpdateShareRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[19]
+	mi := &file_cairn_v1_share_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2160,7 +2317,7 @@ func (x *UpdateShareRequest) String() string {
 func (*UpdateShareRequest) ProtoMessage() {}
 
 func (x *UpdateShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[19]
+	mi := &file_cairn_v1_share_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2173,7 +2330,7 @@ func (x *UpdateShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateShareRequest.ProtoReflect.Descriptor instead.
 func (*UpdateShareRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{19}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *UpdateShareRequest) GetMutation() *Mutation {
@@ -2280,7 +2437,7 @@ type UpdateShareResponse struct {
 
 func (x *UpdateShareResponse) Reset() {
 	*x = UpdateShareResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[20]
+	mi := &file_cairn_v1_share_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2292,7 +2449,7 @@ func (x *UpdateShareResponse) String() string {
 func (*UpdateShareResponse) ProtoMessage() {}
 
 func (x *UpdateShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[20]
+	mi := &file_cairn_v1_share_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2305,7 +2462,7 @@ func (x *UpdateShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateShareResponse.ProtoReflect.Descriptor instead.
 func (*UpdateShareResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{20}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *UpdateShareResponse) GetShare() *Share {
@@ -2339,7 +2496,7 @@ type SetServiceAddressRequest struct {
 
 func (x *SetServiceAddressRequest) Reset() {
 	*x = SetServiceAddressRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[21]
+	mi := &file_cairn_v1_share_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2351,7 +2508,7 @@ func (x *SetServiceAddressRequest) String() string {
 func (*SetServiceAddressRequest) ProtoMessage() {}
 
 func (x *SetServiceAddressRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[21]
+	mi := &file_cairn_v1_share_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2364,7 +2521,7 @@ func (x *SetServiceAddressRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetServiceAddressRequest.ProtoReflect.Descriptor instead.
 func (*SetServiceAddressRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{21}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *SetServiceAddressRequest) GetMutation() *Mutation {
@@ -2407,7 +2564,7 @@ type SetServiceAddressResponse struct {
 
 func (x *SetServiceAddressResponse) Reset() {
 	*x = SetServiceAddressResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[22]
+	mi := &file_cairn_v1_share_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2419,7 +2576,7 @@ func (x *SetServiceAddressResponse) String() string {
 func (*SetServiceAddressResponse) ProtoMessage() {}
 
 func (x *SetServiceAddressResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[22]
+	mi := &file_cairn_v1_share_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2432,7 +2589,7 @@ func (x *SetServiceAddressResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetServiceAddressResponse.ProtoReflect.Descriptor instead.
 func (*SetServiceAddressResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{22}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *SetServiceAddressResponse) GetShare() *Share {
@@ -2491,7 +2648,7 @@ type ManageShareRequest struct {
 
 func (x *ManageShareRequest) Reset() {
 	*x = ManageShareRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[23]
+	mi := &file_cairn_v1_share_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2503,7 +2660,7 @@ func (x *ManageShareRequest) String() string {
 func (*ManageShareRequest) ProtoMessage() {}
 
 func (x *ManageShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[23]
+	mi := &file_cairn_v1_share_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2516,7 +2673,7 @@ func (x *ManageShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ManageShareRequest.ProtoReflect.Descriptor instead.
 func (*ManageShareRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{23}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ManageShareRequest) GetMutation() *Mutation {
@@ -2660,7 +2817,7 @@ type ManageShareResponse struct {
 
 func (x *ManageShareResponse) Reset() {
 	*x = ManageShareResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[24]
+	mi := &file_cairn_v1_share_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2672,7 +2829,7 @@ func (x *ManageShareResponse) String() string {
 func (*ManageShareResponse) ProtoMessage() {}
 
 func (x *ManageShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[24]
+	mi := &file_cairn_v1_share_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2685,7 +2842,7 @@ func (x *ManageShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ManageShareResponse.ProtoReflect.Descriptor instead.
 func (*ManageShareResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{24}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ManageShareResponse) GetShare() *Share {
@@ -2726,7 +2883,7 @@ type UnmanageShareRequest struct {
 
 func (x *UnmanageShareRequest) Reset() {
 	*x = UnmanageShareRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[25]
+	mi := &file_cairn_v1_share_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2738,7 +2895,7 @@ func (x *UnmanageShareRequest) String() string {
 func (*UnmanageShareRequest) ProtoMessage() {}
 
 func (x *UnmanageShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[25]
+	mi := &file_cairn_v1_share_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2751,7 +2908,7 @@ func (x *UnmanageShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnmanageShareRequest.ProtoReflect.Descriptor instead.
 func (*UnmanageShareRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{25}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *UnmanageShareRequest) GetMutation() *Mutation {
@@ -2799,7 +2956,7 @@ type UnmanageShareResponse struct {
 
 func (x *UnmanageShareResponse) Reset() {
 	*x = UnmanageShareResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[26]
+	mi := &file_cairn_v1_share_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2811,7 +2968,7 @@ func (x *UnmanageShareResponse) String() string {
 func (*UnmanageShareResponse) ProtoMessage() {}
 
 func (x *UnmanageShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[26]
+	mi := &file_cairn_v1_share_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2824,7 +2981,7 @@ func (x *UnmanageShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnmanageShareResponse.ProtoReflect.Descriptor instead.
 func (*UnmanageShareResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{26}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *UnmanageShareResponse) GetId() string {
@@ -2876,7 +3033,7 @@ type MoveShareRequest struct {
 
 func (x *MoveShareRequest) Reset() {
 	*x = MoveShareRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[27]
+	mi := &file_cairn_v1_share_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2888,7 +3045,7 @@ func (x *MoveShareRequest) String() string {
 func (*MoveShareRequest) ProtoMessage() {}
 
 func (x *MoveShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[27]
+	mi := &file_cairn_v1_share_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2901,7 +3058,7 @@ func (x *MoveShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveShareRequest.ProtoReflect.Descriptor instead.
 func (*MoveShareRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{27}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *MoveShareRequest) GetMutation() *Mutation {
@@ -2965,7 +3122,7 @@ type MoveShareResponse struct {
 
 func (x *MoveShareResponse) Reset() {
 	*x = MoveShareResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[28]
+	mi := &file_cairn_v1_share_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2977,7 +3134,7 @@ func (x *MoveShareResponse) String() string {
 func (*MoveShareResponse) ProtoMessage() {}
 
 func (x *MoveShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[28]
+	mi := &file_cairn_v1_share_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2990,7 +3147,7 @@ func (x *MoveShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveShareResponse.ProtoReflect.Descriptor instead.
 func (*MoveShareResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{28}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *MoveShareResponse) GetShare() *Share {
@@ -3056,7 +3213,7 @@ type RetypeShareRequest struct {
 
 func (x *RetypeShareRequest) Reset() {
 	*x = RetypeShareRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[29]
+	mi := &file_cairn_v1_share_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3068,7 +3225,7 @@ func (x *RetypeShareRequest) String() string {
 func (*RetypeShareRequest) ProtoMessage() {}
 
 func (x *RetypeShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[29]
+	mi := &file_cairn_v1_share_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3081,7 +3238,7 @@ func (x *RetypeShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetypeShareRequest.ProtoReflect.Descriptor instead.
 func (*RetypeShareRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{29}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *RetypeShareRequest) GetMutation() *Mutation {
@@ -3160,7 +3317,7 @@ type RetypeShareResponse struct {
 
 func (x *RetypeShareResponse) Reset() {
 	*x = RetypeShareResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[30]
+	mi := &file_cairn_v1_share_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3172,7 +3329,7 @@ func (x *RetypeShareResponse) String() string {
 func (*RetypeShareResponse) ProtoMessage() {}
 
 func (x *RetypeShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[30]
+	mi := &file_cairn_v1_share_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3185,7 +3342,7 @@ func (x *RetypeShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetypeShareResponse.ProtoReflect.Descriptor instead.
 func (*RetypeShareResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{30}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *RetypeShareResponse) GetShare() *Share {
@@ -3242,7 +3399,7 @@ type OfferShareRequest struct {
 
 func (x *OfferShareRequest) Reset() {
 	*x = OfferShareRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[31]
+	mi := &file_cairn_v1_share_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3254,7 +3411,7 @@ func (x *OfferShareRequest) String() string {
 func (*OfferShareRequest) ProtoMessage() {}
 
 func (x *OfferShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[31]
+	mi := &file_cairn_v1_share_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3267,7 +3424,7 @@ func (x *OfferShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfferShareRequest.ProtoReflect.Descriptor instead.
 func (*OfferShareRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{31}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *OfferShareRequest) GetMutation() *Mutation {
@@ -3319,7 +3476,7 @@ type OfferShareResponse struct {
 
 func (x *OfferShareResponse) Reset() {
 	*x = OfferShareResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[32]
+	mi := &file_cairn_v1_share_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3331,7 +3488,7 @@ func (x *OfferShareResponse) String() string {
 func (*OfferShareResponse) ProtoMessage() {}
 
 func (x *OfferShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[32]
+	mi := &file_cairn_v1_share_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3344,7 +3501,7 @@ func (x *OfferShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfferShareResponse.ProtoReflect.Descriptor instead.
 func (*OfferShareResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{32}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *OfferShareResponse) GetKey() string {
@@ -3380,7 +3537,7 @@ type AcceptShareRequest struct {
 
 func (x *AcceptShareRequest) Reset() {
 	*x = AcceptShareRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[33]
+	mi := &file_cairn_v1_share_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3392,7 +3549,7 @@ func (x *AcceptShareRequest) String() string {
 func (*AcceptShareRequest) ProtoMessage() {}
 
 func (x *AcceptShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[33]
+	mi := &file_cairn_v1_share_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3405,7 +3562,7 @@ func (x *AcceptShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptShareRequest.ProtoReflect.Descriptor instead.
 func (*AcceptShareRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{33}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *AcceptShareRequest) GetMutation() *Mutation {
@@ -3462,7 +3619,7 @@ type AcceptShareResponse struct {
 
 func (x *AcceptShareResponse) Reset() {
 	*x = AcceptShareResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[34]
+	mi := &file_cairn_v1_share_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3474,7 +3631,7 @@ func (x *AcceptShareResponse) String() string {
 func (*AcceptShareResponse) ProtoMessage() {}
 
 func (x *AcceptShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[34]
+	mi := &file_cairn_v1_share_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3487,7 +3644,7 @@ func (x *AcceptShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptShareResponse.ProtoReflect.Descriptor instead.
 func (*AcceptShareResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{34}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *AcceptShareResponse) GetShare() *Share {
@@ -3540,7 +3697,7 @@ type CutOverShareRequest struct {
 
 func (x *CutOverShareRequest) Reset() {
 	*x = CutOverShareRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[35]
+	mi := &file_cairn_v1_share_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3552,7 +3709,7 @@ func (x *CutOverShareRequest) String() string {
 func (*CutOverShareRequest) ProtoMessage() {}
 
 func (x *CutOverShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[35]
+	mi := &file_cairn_v1_share_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3565,7 +3722,7 @@ func (x *CutOverShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutOverShareRequest.ProtoReflect.Descriptor instead.
 func (*CutOverShareRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{35}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *CutOverShareRequest) GetMutation() *Mutation {
@@ -3611,7 +3768,7 @@ type CutOverShareResponse struct {
 
 func (x *CutOverShareResponse) Reset() {
 	*x = CutOverShareResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[36]
+	mi := &file_cairn_v1_share_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3623,7 +3780,7 @@ func (x *CutOverShareResponse) String() string {
 func (*CutOverShareResponse) ProtoMessage() {}
 
 func (x *CutOverShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[36]
+	mi := &file_cairn_v1_share_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3636,7 +3793,7 @@ func (x *CutOverShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutOverShareResponse.ProtoReflect.Descriptor instead.
 func (*CutOverShareResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{36}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *CutOverShareResponse) GetShare() *Share {
@@ -3697,7 +3854,7 @@ type CreateSharesRequest struct {
 
 func (x *CreateSharesRequest) Reset() {
 	*x = CreateSharesRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[37]
+	mi := &file_cairn_v1_share_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3709,7 +3866,7 @@ func (x *CreateSharesRequest) String() string {
 func (*CreateSharesRequest) ProtoMessage() {}
 
 func (x *CreateSharesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[37]
+	mi := &file_cairn_v1_share_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3722,7 +3879,7 @@ func (x *CreateSharesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateSharesRequest.ProtoReflect.Descriptor instead.
 func (*CreateSharesRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{37}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *CreateSharesRequest) GetMutation() *Mutation {
@@ -3759,7 +3916,7 @@ type CreateSharesResponse struct {
 
 func (x *CreateSharesResponse) Reset() {
 	*x = CreateSharesResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[38]
+	mi := &file_cairn_v1_share_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3771,7 +3928,7 @@ func (x *CreateSharesResponse) String() string {
 func (*CreateSharesResponse) ProtoMessage() {}
 
 func (x *CreateSharesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[38]
+	mi := &file_cairn_v1_share_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3784,7 +3941,7 @@ func (x *CreateSharesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateSharesResponse.ProtoReflect.Descriptor instead.
 func (*CreateSharesResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{38}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *CreateSharesResponse) GetShares() []*CreateShareResponse {
@@ -3903,7 +4060,7 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"latency_us\x18\x02 \x01(\x03R\tlatencyUs\x12\x1a\n" +
 	"\bcompared\x18\x03 \x01(\x03R\bcompared\x12\x14\n" +
 	"\x05total\x18\x04 \x01(\x03R\x05total\x12\x14\n" +
-	"\x05error\x18\x05 \x01(\tR\x05error\"\xa2\a\n" +
+	"\x05error\x18\x05 \x01(\tR\x05error\"\xbf\a\n" +
 	"\x12CreateShareRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x18\n" +
 	"\aproject\x18\x02 \x01(\tR\aproject\x12\x12\n" +
@@ -3929,7 +4086,8 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\x06public\x18\x13 \x01(\bR\x06public\x12\x14\n" +
 	"\x05group\x18\x14 \x01(\tR\x05group\x12-\n" +
 	"\x12preferred_protocol\x18\x15 \x01(\tR\x11preferredProtocol\x12\x18\n" +
-	"\anetwork\x18\x17 \x01(\tR\anetwork\x1a;\n" +
+	"\anetwork\x18\x17 \x01(\tR\anetwork\x12\x1b\n" +
+	"\trandom_id\x18\x18 \x01(\bR\brandomId\x1a;\n" +
 	"\rMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
@@ -3942,16 +4100,27 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\aexisted\x18\x02 \x01(\bR\aexisted\x12\x14\n" +
 	"\x05event\x18\x03 \x01(\x04R\x05event\x12\x14\n" +
 	"\x05notes\x18\x04 \x03(\tR\x05notes\x12\"\n" +
-	"\x04task\x18\x05 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\x97\x01\n" +
+	"\x04task\x18\x05 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\xd8\x01\n" +
+	"\x1aRecordUnplacedShareRequest\x12.\n" +
+	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x18\n" +
+	"\aproject\x18\x02 \x01(\tR\aproject\x12<\n" +
+	"\n" +
+	"attributes\x18\x03 \x01(\v2\x1c.cairn.v1.CreateShareRequestR\n" +
+	"attributes\x12\x16\n" +
+	"\x06reason\x18\x04 \x01(\tR\x06reason\x12\x1a\n" +
+	"\badoption\x18\x05 \x01(\bR\badoption\"D\n" +
+	"\x1bRecordUnplacedShareResponse\x12%\n" +
+	"\x05share\x18\x01 \x01(\v2\x0f.cairn.v1.ShareR\x05share\"\xb3\x01\n" +
 	"\x0fGetShareRequest\x12\x14\n" +
 	"\x05share\x18\x01 \x01(\tR\x05share\x12\x18\n" +
 	"\aproject\x18\x02 \x01(\tR\aproject\x12\"\n" +
 	"\x04read\x18\x03 \x01(\v2\x0e.cairn.v1.ReadR\x04read\x12\x16\n" +
 	"\x06public\x18\x04 \x01(\bR\x06public\x12\x18\n" +
-	"\adeleted\x18\x05 \x01(\bR\adeleted\"O\n" +
+	"\adeleted\x18\x05 \x01(\bR\adeleted\x12\x1a\n" +
+	"\bunplaced\x18\x06 \x01(\bR\bunplaced\"O\n" +
 	"\x10GetShareResponse\x12%\n" +
 	"\x05share\x18\x01 \x01(\v2\x0f.cairn.v1.ShareR\x05share\x12\x14\n" +
-	"\x05event\x18\x02 \x01(\x04R\x05event\"\xf1\x01\n" +
+	"\x05event\x18\x02 \x01(\x04R\x05event\"\x8d\x02\n" +
 	"\x11ListSharesRequest\x12\x18\n" +
 	"\aproject\x18\x01 \x01(\tR\aproject\x12\x1b\n" +
 	"\tpage_size\x18\x02 \x01(\x05R\bpageSize\x12\x1d\n" +
@@ -3961,7 +4130,8 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\x06format\x18\x05 \x01(\tR\x06format\x12\x18\n" +
 	"\adeleted\x18\x06 \x01(\bR\adeleted\x12\x16\n" +
 	"\x06public\x18\a \x01(\bR\x06public\x12\x18\n" +
-	"\anetwork\x18\b \x01(\tR\anetwork\"e\n" +
+	"\anetwork\x18\b \x01(\tR\anetwork\x12\x1a\n" +
+	"\bunplaced\x18\t \x01(\bR\bunplaced\"e\n" +
 	"\x12ListSharesResponse\x12'\n" +
 	"\x06shares\x18\x01 \x03(\v2\x0f.cairn.v1.ShareR\x06shares\x12&\n" +
 	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"\xc5\x01\n" +
@@ -4156,11 +4326,11 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\x06shares\x18\x03 \x03(\v2\x1c.cairn.v1.CreateShareRequestR\x06shares\"q\n" +
 	"\x14CreateSharesResponse\x125\n" +
 	"\x06shares\x18\x01 \x03(\v2\x1d.cairn.v1.CreateShareResponseR\x06shares\x12\"\n" +
-	"\x04task\x18\x02 \x01(\v2\x0e.cairn.v1.TaskR\x04task2\xa6\n" +
-	"\n" +
+	"\x04task\x18\x02 \x01(\v2\x0e.cairn.v1.TaskR\x04task2\x8a\v\n" +
 	"\fShareService\x12J\n" +
 	"\vCreateShare\x12\x1c.cairn.v1.CreateShareRequest\x1a\x1d.cairn.v1.CreateShareResponse\x12M\n" +
-	"\fCreateShares\x12\x1d.cairn.v1.CreateSharesRequest\x1a\x1e.cairn.v1.CreateSharesResponse\x12A\n" +
+	"\fCreateShares\x12\x1d.cairn.v1.CreateSharesRequest\x1a\x1e.cairn.v1.CreateSharesResponse\x12b\n" +
+	"\x13RecordUnplacedShare\x12$.cairn.v1.RecordUnplacedShareRequest\x1a%.cairn.v1.RecordUnplacedShareResponse\x12A\n" +
 	"\bGetShare\x12\x19.cairn.v1.GetShareRequest\x1a\x1a.cairn.v1.GetShareResponse\x12G\n" +
 	"\n" +
 	"ListShares\x12\x1b.cairn.v1.ListSharesRequest\x1a\x1c.cairn.v1.ListSharesResponse\x12J\n" +
@@ -4191,174 +4361,181 @@ func file_cairn_v1_share_proto_rawDescGZIP() []byte {
 	return file_cairn_v1_share_proto_rawDescData
 }
 
-var file_cairn_v1_share_proto_msgTypes = make([]protoimpl.MessageInfo, 48)
+var file_cairn_v1_share_proto_msgTypes = make([]protoimpl.MessageInfo, 50)
 var file_cairn_v1_share_proto_goTypes = []any{
-	(*Share)(nil),                     // 0: cairn.v1.Share
-	(*Scrub)(nil),                     // 1: cairn.v1.Scrub
-	(*ByteRange)(nil),                 // 2: cairn.v1.ByteRange
-	(*Replica)(nil),                   // 3: cairn.v1.Replica
-	(*Mirror)(nil),                    // 4: cairn.v1.Mirror
-	(*CreateShareRequest)(nil),        // 5: cairn.v1.CreateShareRequest
-	(*CreateShareResponse)(nil),       // 6: cairn.v1.CreateShareResponse
-	(*GetShareRequest)(nil),           // 7: cairn.v1.GetShareRequest
-	(*GetShareResponse)(nil),          // 8: cairn.v1.GetShareResponse
-	(*ListSharesRequest)(nil),         // 9: cairn.v1.ListSharesRequest
-	(*ListSharesResponse)(nil),        // 10: cairn.v1.ListSharesResponse
-	(*DeleteShareRequest)(nil),        // 11: cairn.v1.DeleteShareRequest
-	(*DeleteShareResponse)(nil),       // 12: cairn.v1.DeleteShareResponse
-	(*RestoreShareRequest)(nil),       // 13: cairn.v1.RestoreShareRequest
-	(*RestoreShareResponse)(nil),      // 14: cairn.v1.RestoreShareResponse
-	(*ResizeShareRequest)(nil),        // 15: cairn.v1.ResizeShareRequest
-	(*ResizeShareResponse)(nil),       // 16: cairn.v1.ResizeShareResponse
-	(*RevertShareRequest)(nil),        // 17: cairn.v1.RevertShareRequest
-	(*RevertShareResponse)(nil),       // 18: cairn.v1.RevertShareResponse
-	(*UpdateShareRequest)(nil),        // 19: cairn.v1.UpdateShareRequest
-	(*UpdateShareResponse)(nil),       // 20: cairn.v1.UpdateShareResponse
-	(*SetServiceAddressRequest)(nil),  // 21: cairn.v1.SetServiceAddressRequest
-	(*SetServiceAddressResponse)(nil), // 22: cairn.v1.SetServiceAddressResponse
-	(*ManageShareRequest)(nil),        // 23: cairn.v1.ManageShareRequest
-	(*ManageShareResponse)(nil),       // 24: cairn.v1.ManageShareResponse
-	(*UnmanageShareRequest)(nil),      // 25: cairn.v1.UnmanageShareRequest
-	(*UnmanageShareResponse)(nil),     // 26: cairn.v1.UnmanageShareResponse
-	(*MoveShareRequest)(nil),          // 27: cairn.v1.MoveShareRequest
-	(*MoveShareResponse)(nil),         // 28: cairn.v1.MoveShareResponse
-	(*RetypeShareRequest)(nil),        // 29: cairn.v1.RetypeShareRequest
-	(*RetypeShareResponse)(nil),       // 30: cairn.v1.RetypeShareResponse
-	(*OfferShareRequest)(nil),         // 31: cairn.v1.OfferShareRequest
-	(*OfferShareResponse)(nil),        // 32: cairn.v1.OfferShareResponse
-	(*AcceptShareRequest)(nil),        // 33: cairn.v1.AcceptShareRequest
-	(*AcceptShareResponse)(nil),       // 34: cairn.v1.AcceptShareResponse
-	(*CutOverShareRequest)(nil),       // 35: cairn.v1.CutOverShareRequest
-	(*CutOverShareResponse)(nil),      // 36: cairn.v1.CutOverShareResponse
-	(*CreateSharesRequest)(nil),       // 37: cairn.v1.CreateSharesRequest
-	(*CreateSharesResponse)(nil),      // 38: cairn.v1.CreateSharesResponse
-	nil,                               // 39: cairn.v1.Share.MetadataEntry
-	nil,                               // 40: cairn.v1.Share.AnnotationsEntry
-	nil,                               // 41: cairn.v1.Replica.AnnotationsEntry
-	nil,                               // 42: cairn.v1.CreateShareRequest.MetadataEntry
-	nil,                               // 43: cairn.v1.CreateShareRequest.AnnotationsEntry
-	nil,                               // 44: cairn.v1.UpdateShareRequest.SetMetadataEntry
-	nil,                               // 45: cairn.v1.UpdateShareRequest.SetAnnotationsEntry
-	nil,                               // 46: cairn.v1.ManageShareRequest.MetadataEntry
-	nil,                               // 47: cairn.v1.ManageShareRequest.AnnotationsEntry
-	(*Fault)(nil),                     // 48: cairn.v1.Fault
-	(*Task)(nil),                      // 49: cairn.v1.Task
-	(*ExportLocation)(nil),            // 50: cairn.v1.ExportLocation
-	(*Usage)(nil),                     // 51: cairn.v1.Usage
-	(*Condition)(nil),                 // 52: cairn.v1.Condition
-	(*AccessRule)(nil),                // 53: cairn.v1.AccessRule
-	(*Mutation)(nil),                  // 54: cairn.v1.Mutation
-	(*Read)(nil),                      // 55: cairn.v1.Read
-	(*NewPassword)(nil),               // 56: cairn.v1.NewPassword
+	(*Share)(nil),                       // 0: cairn.v1.Share
+	(*Scrub)(nil),                       // 1: cairn.v1.Scrub
+	(*ByteRange)(nil),                   // 2: cairn.v1.ByteRange
+	(*Replica)(nil),                     // 3: cairn.v1.Replica
+	(*Mirror)(nil),                      // 4: cairn.v1.Mirror
+	(*CreateShareRequest)(nil),          // 5: cairn.v1.CreateShareRequest
+	(*CreateShareResponse)(nil),         // 6: cairn.v1.CreateShareResponse
+	(*RecordUnplacedShareRequest)(nil),  // 7: cairn.v1.RecordUnplacedShareRequest
+	(*RecordUnplacedShareResponse)(nil), // 8: cairn.v1.RecordUnplacedShareResponse
+	(*GetShareRequest)(nil),             // 9: cairn.v1.GetShareRequest
+	(*GetShareResponse)(nil),            // 10: cairn.v1.GetShareResponse
+	(*ListSharesRequest)(nil),           // 11: cairn.v1.ListSharesRequest
+	(*ListSharesResponse)(nil),          // 12: cairn.v1.ListSharesResponse
+	(*DeleteShareRequest)(nil),          // 13: cairn.v1.DeleteShareRequest
+	(*DeleteShareResponse)(nil),         // 14: cairn.v1.DeleteShareResponse
+	(*RestoreShareRequest)(nil),         // 15: cairn.v1.RestoreShareRequest
+	(*RestoreShareResponse)(nil),        // 16: cairn.v1.RestoreShareResponse
+	(*ResizeShareRequest)(nil),          // 17: cairn.v1.ResizeShareRequest
+	(*ResizeShareResponse)(nil),         // 18: cairn.v1.ResizeShareResponse
+	(*RevertShareRequest)(nil),          // 19: cairn.v1.RevertShareRequest
+	(*RevertShareResponse)(nil),         // 20: cairn.v1.RevertShareResponse
+	(*UpdateShareRequest)(nil),          // 21: cairn.v1.UpdateShareRequest
+	(*UpdateShareResponse)(nil),         // 22: cairn.v1.UpdateShareResponse
+	(*SetServiceAddressRequest)(nil),    // 23: cairn.v1.SetServiceAddressRequest
+	(*SetServiceAddressResponse)(nil),   // 24: cairn.v1.SetServiceAddressResponse
+	(*ManageShareRequest)(nil),          // 25: cairn.v1.ManageShareRequest
+	(*ManageShareResponse)(nil),         // 26: cairn.v1.ManageShareResponse
+	(*UnmanageShareRequest)(nil),        // 27: cairn.v1.UnmanageShareRequest
+	(*UnmanageShareResponse)(nil),       // 28: cairn.v1.UnmanageShareResponse
+	(*MoveShareRequest)(nil),            // 29: cairn.v1.MoveShareRequest
+	(*MoveShareResponse)(nil),           // 30: cairn.v1.MoveShareResponse
+	(*RetypeShareRequest)(nil),          // 31: cairn.v1.RetypeShareRequest
+	(*RetypeShareResponse)(nil),         // 32: cairn.v1.RetypeShareResponse
+	(*OfferShareRequest)(nil),           // 33: cairn.v1.OfferShareRequest
+	(*OfferShareResponse)(nil),          // 34: cairn.v1.OfferShareResponse
+	(*AcceptShareRequest)(nil),          // 35: cairn.v1.AcceptShareRequest
+	(*AcceptShareResponse)(nil),         // 36: cairn.v1.AcceptShareResponse
+	(*CutOverShareRequest)(nil),         // 37: cairn.v1.CutOverShareRequest
+	(*CutOverShareResponse)(nil),        // 38: cairn.v1.CutOverShareResponse
+	(*CreateSharesRequest)(nil),         // 39: cairn.v1.CreateSharesRequest
+	(*CreateSharesResponse)(nil),        // 40: cairn.v1.CreateSharesResponse
+	nil,                                 // 41: cairn.v1.Share.MetadataEntry
+	nil,                                 // 42: cairn.v1.Share.AnnotationsEntry
+	nil,                                 // 43: cairn.v1.Replica.AnnotationsEntry
+	nil,                                 // 44: cairn.v1.CreateShareRequest.MetadataEntry
+	nil,                                 // 45: cairn.v1.CreateShareRequest.AnnotationsEntry
+	nil,                                 // 46: cairn.v1.UpdateShareRequest.SetMetadataEntry
+	nil,                                 // 47: cairn.v1.UpdateShareRequest.SetAnnotationsEntry
+	nil,                                 // 48: cairn.v1.ManageShareRequest.MetadataEntry
+	nil,                                 // 49: cairn.v1.ManageShareRequest.AnnotationsEntry
+	(*Fault)(nil),                       // 50: cairn.v1.Fault
+	(*Task)(nil),                        // 51: cairn.v1.Task
+	(*ExportLocation)(nil),              // 52: cairn.v1.ExportLocation
+	(*Usage)(nil),                       // 53: cairn.v1.Usage
+	(*Condition)(nil),                   // 54: cairn.v1.Condition
+	(*AccessRule)(nil),                  // 55: cairn.v1.AccessRule
+	(*Mutation)(nil),                    // 56: cairn.v1.Mutation
+	(*Read)(nil),                        // 57: cairn.v1.Read
+	(*NewPassword)(nil),                 // 58: cairn.v1.NewPassword
 }
 var file_cairn_v1_share_proto_depIdxs = []int32{
-	48, // 0: cairn.v1.Share.fault:type_name -> cairn.v1.Fault
-	49, // 1: cairn.v1.Share.task:type_name -> cairn.v1.Task
-	39, // 2: cairn.v1.Share.metadata:type_name -> cairn.v1.Share.MetadataEntry
-	50, // 3: cairn.v1.Share.locations:type_name -> cairn.v1.ExportLocation
+	50, // 0: cairn.v1.Share.fault:type_name -> cairn.v1.Fault
+	51, // 1: cairn.v1.Share.task:type_name -> cairn.v1.Task
+	41, // 2: cairn.v1.Share.metadata:type_name -> cairn.v1.Share.MetadataEntry
+	52, // 3: cairn.v1.Share.locations:type_name -> cairn.v1.ExportLocation
 	3,  // 4: cairn.v1.Share.replicas:type_name -> cairn.v1.Replica
-	49, // 5: cairn.v1.Share.move:type_name -> cairn.v1.Task
-	51, // 6: cairn.v1.Share.usage:type_name -> cairn.v1.Usage
-	52, // 7: cairn.v1.Share.conditions:type_name -> cairn.v1.Condition
-	40, // 8: cairn.v1.Share.annotations:type_name -> cairn.v1.Share.AnnotationsEntry
-	53, // 9: cairn.v1.Share.attachments:type_name -> cairn.v1.AccessRule
+	51, // 5: cairn.v1.Share.move:type_name -> cairn.v1.Task
+	53, // 6: cairn.v1.Share.usage:type_name -> cairn.v1.Usage
+	54, // 7: cairn.v1.Share.conditions:type_name -> cairn.v1.Condition
+	42, // 8: cairn.v1.Share.annotations:type_name -> cairn.v1.Share.AnnotationsEntry
+	55, // 9: cairn.v1.Share.attachments:type_name -> cairn.v1.AccessRule
 	1,  // 10: cairn.v1.Share.scrub:type_name -> cairn.v1.Scrub
 	2,  // 11: cairn.v1.Scrub.different_ranges:type_name -> cairn.v1.ByteRange
-	49, // 12: cairn.v1.Scrub.task:type_name -> cairn.v1.Task
-	48, // 13: cairn.v1.Replica.fault:type_name -> cairn.v1.Fault
-	50, // 14: cairn.v1.Replica.locations:type_name -> cairn.v1.ExportLocation
-	41, // 15: cairn.v1.Replica.annotations:type_name -> cairn.v1.Replica.AnnotationsEntry
+	51, // 12: cairn.v1.Scrub.task:type_name -> cairn.v1.Task
+	50, // 13: cairn.v1.Replica.fault:type_name -> cairn.v1.Fault
+	52, // 14: cairn.v1.Replica.locations:type_name -> cairn.v1.ExportLocation
+	43, // 15: cairn.v1.Replica.annotations:type_name -> cairn.v1.Replica.AnnotationsEntry
 	4,  // 16: cairn.v1.Replica.mirror:type_name -> cairn.v1.Mirror
-	54, // 17: cairn.v1.CreateShareRequest.mutation:type_name -> cairn.v1.Mutation
-	42, // 18: cairn.v1.CreateShareRequest.metadata:type_name -> cairn.v1.CreateShareRequest.MetadataEntry
-	43, // 19: cairn.v1.CreateShareRequest.annotations:type_name -> cairn.v1.CreateShareRequest.AnnotationsEntry
+	56, // 17: cairn.v1.CreateShareRequest.mutation:type_name -> cairn.v1.Mutation
+	44, // 18: cairn.v1.CreateShareRequest.metadata:type_name -> cairn.v1.CreateShareRequest.MetadataEntry
+	45, // 19: cairn.v1.CreateShareRequest.annotations:type_name -> cairn.v1.CreateShareRequest.AnnotationsEntry
 	0,  // 20: cairn.v1.CreateShareResponse.share:type_name -> cairn.v1.Share
-	49, // 21: cairn.v1.CreateShareResponse.task:type_name -> cairn.v1.Task
-	55, // 22: cairn.v1.GetShareRequest.read:type_name -> cairn.v1.Read
-	0,  // 23: cairn.v1.GetShareResponse.share:type_name -> cairn.v1.Share
-	55, // 24: cairn.v1.ListSharesRequest.read:type_name -> cairn.v1.Read
-	0,  // 25: cairn.v1.ListSharesResponse.shares:type_name -> cairn.v1.Share
-	54, // 26: cairn.v1.DeleteShareRequest.mutation:type_name -> cairn.v1.Mutation
-	49, // 27: cairn.v1.DeleteShareResponse.task:type_name -> cairn.v1.Task
-	54, // 28: cairn.v1.RestoreShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 29: cairn.v1.RestoreShareResponse.share:type_name -> cairn.v1.Share
-	49, // 30: cairn.v1.RestoreShareResponse.task:type_name -> cairn.v1.Task
-	54, // 31: cairn.v1.ResizeShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 32: cairn.v1.ResizeShareResponse.share:type_name -> cairn.v1.Share
-	49, // 33: cairn.v1.ResizeShareResponse.task:type_name -> cairn.v1.Task
-	54, // 34: cairn.v1.RevertShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 35: cairn.v1.RevertShareResponse.share:type_name -> cairn.v1.Share
-	49, // 36: cairn.v1.RevertShareResponse.task:type_name -> cairn.v1.Task
-	54, // 37: cairn.v1.UpdateShareRequest.mutation:type_name -> cairn.v1.Mutation
-	44, // 38: cairn.v1.UpdateShareRequest.set_metadata:type_name -> cairn.v1.UpdateShareRequest.SetMetadataEntry
-	45, // 39: cairn.v1.UpdateShareRequest.set_annotations:type_name -> cairn.v1.UpdateShareRequest.SetAnnotationsEntry
-	0,  // 40: cairn.v1.UpdateShareResponse.share:type_name -> cairn.v1.Share
-	54, // 41: cairn.v1.SetServiceAddressRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 42: cairn.v1.SetServiceAddressResponse.share:type_name -> cairn.v1.Share
-	54, // 43: cairn.v1.ManageShareRequest.mutation:type_name -> cairn.v1.Mutation
-	46, // 44: cairn.v1.ManageShareRequest.metadata:type_name -> cairn.v1.ManageShareRequest.MetadataEntry
-	47, // 45: cairn.v1.ManageShareRequest.annotations:type_name -> cairn.v1.ManageShareRequest.AnnotationsEntry
-	0,  // 46: cairn.v1.ManageShareResponse.share:type_name -> cairn.v1.Share
-	49, // 47: cairn.v1.ManageShareResponse.task:type_name -> cairn.v1.Task
-	54, // 48: cairn.v1.UnmanageShareRequest.mutation:type_name -> cairn.v1.Mutation
-	49, // 49: cairn.v1.UnmanageShareResponse.task:type_name -> cairn.v1.Task
-	54, // 50: cairn.v1.MoveShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 51: cairn.v1.MoveShareResponse.share:type_name -> cairn.v1.Share
-	49, // 52: cairn.v1.MoveShareResponse.task:type_name -> cairn.v1.Task
-	54, // 53: cairn.v1.RetypeShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 54: cairn.v1.RetypeShareResponse.share:type_name -> cairn.v1.Share
-	49, // 55: cairn.v1.RetypeShareResponse.task:type_name -> cairn.v1.Task
-	54, // 56: cairn.v1.OfferShareRequest.mutation:type_name -> cairn.v1.Mutation
-	54, // 57: cairn.v1.AcceptShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 58: cairn.v1.AcceptShareResponse.share:type_name -> cairn.v1.Share
-	56, // 59: cairn.v1.AcceptShareResponse.passwords:type_name -> cairn.v1.NewPassword
-	49, // 60: cairn.v1.AcceptShareResponse.task:type_name -> cairn.v1.Task
-	54, // 61: cairn.v1.CutOverShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 62: cairn.v1.CutOverShareResponse.share:type_name -> cairn.v1.Share
-	49, // 63: cairn.v1.CutOverShareResponse.task:type_name -> cairn.v1.Task
-	54, // 64: cairn.v1.CreateSharesRequest.mutation:type_name -> cairn.v1.Mutation
-	5,  // 65: cairn.v1.CreateSharesRequest.shares:type_name -> cairn.v1.CreateShareRequest
-	6,  // 66: cairn.v1.CreateSharesResponse.shares:type_name -> cairn.v1.CreateShareResponse
-	49, // 67: cairn.v1.CreateSharesResponse.task:type_name -> cairn.v1.Task
-	5,  // 68: cairn.v1.ShareService.CreateShare:input_type -> cairn.v1.CreateShareRequest
-	37, // 69: cairn.v1.ShareService.CreateShares:input_type -> cairn.v1.CreateSharesRequest
-	7,  // 70: cairn.v1.ShareService.GetShare:input_type -> cairn.v1.GetShareRequest
-	9,  // 71: cairn.v1.ShareService.ListShares:input_type -> cairn.v1.ListSharesRequest
-	11, // 72: cairn.v1.ShareService.DeleteShare:input_type -> cairn.v1.DeleteShareRequest
-	13, // 73: cairn.v1.ShareService.RestoreShare:input_type -> cairn.v1.RestoreShareRequest
-	15, // 74: cairn.v1.ShareService.ResizeShare:input_type -> cairn.v1.ResizeShareRequest
-	17, // 75: cairn.v1.ShareService.RevertShare:input_type -> cairn.v1.RevertShareRequest
-	19, // 76: cairn.v1.ShareService.UpdateShare:input_type -> cairn.v1.UpdateShareRequest
-	21, // 77: cairn.v1.ShareService.SetServiceAddress:input_type -> cairn.v1.SetServiceAddressRequest
-	23, // 78: cairn.v1.ShareService.ManageShare:input_type -> cairn.v1.ManageShareRequest
-	25, // 79: cairn.v1.ShareService.UnmanageShare:input_type -> cairn.v1.UnmanageShareRequest
-	27, // 80: cairn.v1.ShareService.MoveShare:input_type -> cairn.v1.MoveShareRequest
-	29, // 81: cairn.v1.ShareService.RetypeShare:input_type -> cairn.v1.RetypeShareRequest
-	31, // 82: cairn.v1.ShareService.OfferShare:input_type -> cairn.v1.OfferShareRequest
-	33, // 83: cairn.v1.ShareService.AcceptShare:input_type -> cairn.v1.AcceptShareRequest
-	35, // 84: cairn.v1.ShareService.CutOverShare:input_type -> cairn.v1.CutOverShareRequest
-	6,  // 85: cairn.v1.ShareService.CreateShare:output_type -> cairn.v1.CreateShareResponse
-	38, // 86: cairn.v1.ShareService.CreateShares:output_type -> cairn.v1.CreateSharesResponse
-	8,  // 87: cairn.v1.ShareService.GetShare:output_type -> cairn.v1.GetShareResponse
-	10, // 88: cairn.v1.ShareService.ListShares:output_type -> cairn.v1.ListSharesResponse
-	12, // 89: cairn.v1.ShareService.DeleteShare:output_type -> cairn.v1.DeleteShareResponse
-	14, // 90: cairn.v1.ShareService.RestoreShare:output_type -> cairn.v1.RestoreShareResponse
-	16, // 91: cairn.v1.ShareService.ResizeShare:output_type -> cairn.v1.ResizeShareResponse
-	18, // 92: cairn.v1.ShareService.RevertShare:output_type -> cairn.v1.RevertShareResponse
-	20, // 93: cairn.v1.ShareService.UpdateShare:output_type -> cairn.v1.UpdateShareResponse
-	22, // 94: cairn.v1.ShareService.SetServiceAddress:output_type -> cairn.v1.SetServiceAddressResponse
-	24, // 95: cairn.v1.ShareService.ManageShare:output_type -> cairn.v1.ManageShareResponse
-	26, // 96: cairn.v1.ShareService.UnmanageShare:output_type -> cairn.v1.UnmanageShareResponse
-	28, // 97: cairn.v1.ShareService.MoveShare:output_type -> cairn.v1.MoveShareResponse
-	30, // 98: cairn.v1.ShareService.RetypeShare:output_type -> cairn.v1.RetypeShareResponse
-	32, // 99: cairn.v1.ShareService.OfferShare:output_type -> cairn.v1.OfferShareResponse
-	34, // 100: cairn.v1.ShareService.AcceptShare:output_type -> cairn.v1.AcceptShareResponse
-	36, // 101: cairn.v1.ShareService.CutOverShare:output_type -> cairn.v1.CutOverShareResponse
-	85, // [85:102] is the sub-list for method output_type
-	68, // [68:85] is the sub-list for method input_type
-	68, // [68:68] is the sub-list for extension type_name
-	68, // [68:68] is the sub-list for extension extendee
-	0,  // [0:68] is the sub-list for field type_name
+	51, // 21: cairn.v1.CreateShareResponse.task:type_name -> cairn.v1.Task
+	56, // 22: cairn.v1.RecordUnplacedShareRequest.mutation:type_name -> cairn.v1.Mutation
+	5,  // 23: cairn.v1.RecordUnplacedShareRequest.attributes:type_name -> cairn.v1.CreateShareRequest
+	0,  // 24: cairn.v1.RecordUnplacedShareResponse.share:type_name -> cairn.v1.Share
+	57, // 25: cairn.v1.GetShareRequest.read:type_name -> cairn.v1.Read
+	0,  // 26: cairn.v1.GetShareResponse.share:type_name -> cairn.v1.Share
+	57, // 27: cairn.v1.ListSharesRequest.read:type_name -> cairn.v1.Read
+	0,  // 28: cairn.v1.ListSharesResponse.shares:type_name -> cairn.v1.Share
+	56, // 29: cairn.v1.DeleteShareRequest.mutation:type_name -> cairn.v1.Mutation
+	51, // 30: cairn.v1.DeleteShareResponse.task:type_name -> cairn.v1.Task
+	56, // 31: cairn.v1.RestoreShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 32: cairn.v1.RestoreShareResponse.share:type_name -> cairn.v1.Share
+	51, // 33: cairn.v1.RestoreShareResponse.task:type_name -> cairn.v1.Task
+	56, // 34: cairn.v1.ResizeShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 35: cairn.v1.ResizeShareResponse.share:type_name -> cairn.v1.Share
+	51, // 36: cairn.v1.ResizeShareResponse.task:type_name -> cairn.v1.Task
+	56, // 37: cairn.v1.RevertShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 38: cairn.v1.RevertShareResponse.share:type_name -> cairn.v1.Share
+	51, // 39: cairn.v1.RevertShareResponse.task:type_name -> cairn.v1.Task
+	56, // 40: cairn.v1.UpdateShareRequest.mutation:type_name -> cairn.v1.Mutation
+	46, // 41: cairn.v1.UpdateShareRequest.set_metadata:type_name -> cairn.v1.UpdateShareRequest.SetMetadataEntry
+	47, // 42: cairn.v1.UpdateShareRequest.set_annotations:type_name -> cairn.v1.UpdateShareRequest.SetAnnotationsEntry
+	0,  // 43: cairn.v1.UpdateShareResponse.share:type_name -> cairn.v1.Share
+	56, // 44: cairn.v1.SetServiceAddressRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 45: cairn.v1.SetServiceAddressResponse.share:type_name -> cairn.v1.Share
+	56, // 46: cairn.v1.ManageShareRequest.mutation:type_name -> cairn.v1.Mutation
+	48, // 47: cairn.v1.ManageShareRequest.metadata:type_name -> cairn.v1.ManageShareRequest.MetadataEntry
+	49, // 48: cairn.v1.ManageShareRequest.annotations:type_name -> cairn.v1.ManageShareRequest.AnnotationsEntry
+	0,  // 49: cairn.v1.ManageShareResponse.share:type_name -> cairn.v1.Share
+	51, // 50: cairn.v1.ManageShareResponse.task:type_name -> cairn.v1.Task
+	56, // 51: cairn.v1.UnmanageShareRequest.mutation:type_name -> cairn.v1.Mutation
+	51, // 52: cairn.v1.UnmanageShareResponse.task:type_name -> cairn.v1.Task
+	56, // 53: cairn.v1.MoveShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 54: cairn.v1.MoveShareResponse.share:type_name -> cairn.v1.Share
+	51, // 55: cairn.v1.MoveShareResponse.task:type_name -> cairn.v1.Task
+	56, // 56: cairn.v1.RetypeShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 57: cairn.v1.RetypeShareResponse.share:type_name -> cairn.v1.Share
+	51, // 58: cairn.v1.RetypeShareResponse.task:type_name -> cairn.v1.Task
+	56, // 59: cairn.v1.OfferShareRequest.mutation:type_name -> cairn.v1.Mutation
+	56, // 60: cairn.v1.AcceptShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 61: cairn.v1.AcceptShareResponse.share:type_name -> cairn.v1.Share
+	58, // 62: cairn.v1.AcceptShareResponse.passwords:type_name -> cairn.v1.NewPassword
+	51, // 63: cairn.v1.AcceptShareResponse.task:type_name -> cairn.v1.Task
+	56, // 64: cairn.v1.CutOverShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 65: cairn.v1.CutOverShareResponse.share:type_name -> cairn.v1.Share
+	51, // 66: cairn.v1.CutOverShareResponse.task:type_name -> cairn.v1.Task
+	56, // 67: cairn.v1.CreateSharesRequest.mutation:type_name -> cairn.v1.Mutation
+	5,  // 68: cairn.v1.CreateSharesRequest.shares:type_name -> cairn.v1.CreateShareRequest
+	6,  // 69: cairn.v1.CreateSharesResponse.shares:type_name -> cairn.v1.CreateShareResponse
+	51, // 70: cairn.v1.CreateSharesResponse.task:type_name -> cairn.v1.Task
+	5,  // 71: cairn.v1.ShareService.CreateShare:input_type -> cairn.v1.CreateShareRequest
+	39, // 72: cairn.v1.ShareService.CreateShares:input_type -> cairn.v1.CreateSharesRequest
+	7,  // 73: cairn.v1.ShareService.RecordUnplacedShare:input_type -> cairn.v1.RecordUnplacedShareRequest
+	9,  // 74: cairn.v1.ShareService.GetShare:input_type -> cairn.v1.GetShareRequest
+	11, // 75: cairn.v1.ShareService.ListShares:input_type -> cairn.v1.ListSharesRequest
+	13, // 76: cairn.v1.ShareService.DeleteShare:input_type -> cairn.v1.DeleteShareRequest
+	15, // 77: cairn.v1.ShareService.RestoreShare:input_type -> cairn.v1.RestoreShareRequest
+	17, // 78: cairn.v1.ShareService.ResizeShare:input_type -> cairn.v1.ResizeShareRequest
+	19, // 79: cairn.v1.ShareService.RevertShare:input_type -> cairn.v1.RevertShareRequest
+	21, // 80: cairn.v1.ShareService.UpdateShare:input_type -> cairn.v1.UpdateShareRequest
+	23, // 81: cairn.v1.ShareService.SetServiceAddress:input_type -> cairn.v1.SetServiceAddressRequest
+	25, // 82: cairn.v1.ShareService.ManageShare:input_type -> cairn.v1.ManageShareRequest
+	27, // 83: cairn.v1.ShareService.UnmanageShare:input_type -> cairn.v1.UnmanageShareRequest
+	29, // 84: cairn.v1.ShareService.MoveShare:input_type -> cairn.v1.MoveShareRequest
+	31, // 85: cairn.v1.ShareService.RetypeShare:input_type -> cairn.v1.RetypeShareRequest
+	33, // 86: cairn.v1.ShareService.OfferShare:input_type -> cairn.v1.OfferShareRequest
+	35, // 87: cairn.v1.ShareService.AcceptShare:input_type -> cairn.v1.AcceptShareRequest
+	37, // 88: cairn.v1.ShareService.CutOverShare:input_type -> cairn.v1.CutOverShareRequest
+	6,  // 89: cairn.v1.ShareService.CreateShare:output_type -> cairn.v1.CreateShareResponse
+	40, // 90: cairn.v1.ShareService.CreateShares:output_type -> cairn.v1.CreateSharesResponse
+	8,  // 91: cairn.v1.ShareService.RecordUnplacedShare:output_type -> cairn.v1.RecordUnplacedShareResponse
+	10, // 92: cairn.v1.ShareService.GetShare:output_type -> cairn.v1.GetShareResponse
+	12, // 93: cairn.v1.ShareService.ListShares:output_type -> cairn.v1.ListSharesResponse
+	14, // 94: cairn.v1.ShareService.DeleteShare:output_type -> cairn.v1.DeleteShareResponse
+	16, // 95: cairn.v1.ShareService.RestoreShare:output_type -> cairn.v1.RestoreShareResponse
+	18, // 96: cairn.v1.ShareService.ResizeShare:output_type -> cairn.v1.ResizeShareResponse
+	20, // 97: cairn.v1.ShareService.RevertShare:output_type -> cairn.v1.RevertShareResponse
+	22, // 98: cairn.v1.ShareService.UpdateShare:output_type -> cairn.v1.UpdateShareResponse
+	24, // 99: cairn.v1.ShareService.SetServiceAddress:output_type -> cairn.v1.SetServiceAddressResponse
+	26, // 100: cairn.v1.ShareService.ManageShare:output_type -> cairn.v1.ManageShareResponse
+	28, // 101: cairn.v1.ShareService.UnmanageShare:output_type -> cairn.v1.UnmanageShareResponse
+	30, // 102: cairn.v1.ShareService.MoveShare:output_type -> cairn.v1.MoveShareResponse
+	32, // 103: cairn.v1.ShareService.RetypeShare:output_type -> cairn.v1.RetypeShareResponse
+	34, // 104: cairn.v1.ShareService.OfferShare:output_type -> cairn.v1.OfferShareResponse
+	36, // 105: cairn.v1.ShareService.AcceptShare:output_type -> cairn.v1.AcceptShareResponse
+	38, // 106: cairn.v1.ShareService.CutOverShare:output_type -> cairn.v1.CutOverShareResponse
+	89, // [89:107] is the sub-list for method output_type
+	71, // [71:89] is the sub-list for method input_type
+	71, // [71:71] is the sub-list for extension type_name
+	71, // [71:71] is the sub-list for extension extendee
+	0,  // [0:71] is the sub-list for field type_name
 }
 
 func init() { file_cairn_v1_share_proto_init() }
@@ -4371,15 +4548,15 @@ func file_cairn_v1_share_proto_init() {
 	file_cairn_v1_share_proto_msgTypes[0].OneofWrappers = []any{}
 	file_cairn_v1_share_proto_msgTypes[3].OneofWrappers = []any{}
 	file_cairn_v1_share_proto_msgTypes[5].OneofWrappers = []any{}
-	file_cairn_v1_share_proto_msgTypes[19].OneofWrappers = []any{}
-	file_cairn_v1_share_proto_msgTypes[23].OneofWrappers = []any{}
+	file_cairn_v1_share_proto_msgTypes[21].OneofWrappers = []any{}
+	file_cairn_v1_share_proto_msgTypes[25].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cairn_v1_share_proto_rawDesc), len(file_cairn_v1_share_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   48,
+			NumMessages:   50,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -19,23 +19,24 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	ShareService_CreateShare_FullMethodName       = "/cairn.v1.ShareService/CreateShare"
-	ShareService_CreateShares_FullMethodName      = "/cairn.v1.ShareService/CreateShares"
-	ShareService_GetShare_FullMethodName          = "/cairn.v1.ShareService/GetShare"
-	ShareService_ListShares_FullMethodName        = "/cairn.v1.ShareService/ListShares"
-	ShareService_DeleteShare_FullMethodName       = "/cairn.v1.ShareService/DeleteShare"
-	ShareService_RestoreShare_FullMethodName      = "/cairn.v1.ShareService/RestoreShare"
-	ShareService_ResizeShare_FullMethodName       = "/cairn.v1.ShareService/ResizeShare"
-	ShareService_RevertShare_FullMethodName       = "/cairn.v1.ShareService/RevertShare"
-	ShareService_UpdateShare_FullMethodName       = "/cairn.v1.ShareService/UpdateShare"
-	ShareService_SetServiceAddress_FullMethodName = "/cairn.v1.ShareService/SetServiceAddress"
-	ShareService_ManageShare_FullMethodName       = "/cairn.v1.ShareService/ManageShare"
-	ShareService_UnmanageShare_FullMethodName     = "/cairn.v1.ShareService/UnmanageShare"
-	ShareService_MoveShare_FullMethodName         = "/cairn.v1.ShareService/MoveShare"
-	ShareService_RetypeShare_FullMethodName       = "/cairn.v1.ShareService/RetypeShare"
-	ShareService_OfferShare_FullMethodName        = "/cairn.v1.ShareService/OfferShare"
-	ShareService_AcceptShare_FullMethodName       = "/cairn.v1.ShareService/AcceptShare"
-	ShareService_CutOverShare_FullMethodName      = "/cairn.v1.ShareService/CutOverShare"
+	ShareService_CreateShare_FullMethodName         = "/cairn.v1.ShareService/CreateShare"
+	ShareService_CreateShares_FullMethodName        = "/cairn.v1.ShareService/CreateShares"
+	ShareService_RecordUnplacedShare_FullMethodName = "/cairn.v1.ShareService/RecordUnplacedShare"
+	ShareService_GetShare_FullMethodName            = "/cairn.v1.ShareService/GetShare"
+	ShareService_ListShares_FullMethodName          = "/cairn.v1.ShareService/ListShares"
+	ShareService_DeleteShare_FullMethodName         = "/cairn.v1.ShareService/DeleteShare"
+	ShareService_RestoreShare_FullMethodName        = "/cairn.v1.ShareService/RestoreShare"
+	ShareService_ResizeShare_FullMethodName         = "/cairn.v1.ShareService/ResizeShare"
+	ShareService_RevertShare_FullMethodName         = "/cairn.v1.ShareService/RevertShare"
+	ShareService_UpdateShare_FullMethodName         = "/cairn.v1.ShareService/UpdateShare"
+	ShareService_SetServiceAddress_FullMethodName   = "/cairn.v1.ShareService/SetServiceAddress"
+	ShareService_ManageShare_FullMethodName         = "/cairn.v1.ShareService/ManageShare"
+	ShareService_UnmanageShare_FullMethodName       = "/cairn.v1.ShareService/UnmanageShare"
+	ShareService_MoveShare_FullMethodName           = "/cairn.v1.ShareService/MoveShare"
+	ShareService_RetypeShare_FullMethodName         = "/cairn.v1.ShareService/RetypeShare"
+	ShareService_OfferShare_FullMethodName          = "/cairn.v1.ShareService/OfferShare"
+	ShareService_AcceptShare_FullMethodName         = "/cairn.v1.ShareService/AcceptShare"
+	ShareService_CutOverShare_FullMethodName        = "/cairn.v1.ShareService/CutOverShare"
 )
 
 // ShareServiceClient is the client API for ShareService service.
@@ -50,6 +51,11 @@ type ShareServiceClient interface {
 	CreateShare(ctx context.Context, in *CreateShareRequest, opts ...grpc.CallOption) (*CreateShareResponse, error)
 	// CreateShares atomically creates up to 250 shares or volumes, each as CreateShare does.
 	CreateShares(ctx context.Context, in *CreateSharesRequest, opts ...grpc.CallOption) (*CreateSharesResponse, error)
+	// RecordUnplacedShare stores a request that no pool could accept, for clients that expect a failed
+	// share instead of an error. The record has the status "unplaced", no replicas, and its ID as its
+	// name. GetShare and ListShares return it with "unplaced". UpdateShare, Annotate and DeleteShare
+	// accept its ID.
+	RecordUnplacedShare(ctx context.Context, in *RecordUnplacedShareRequest, opts ...grpc.CallOption) (*RecordUnplacedShareResponse, error)
 	// GetShare returns one share with its replicas, task and export locations.
 	GetShare(ctx context.Context, in *GetShareRequest, opts ...grpc.CallOption) (*GetShareResponse, error)
 	// ListShares returns shares in order of project and name.
@@ -116,6 +122,16 @@ func (c *shareServiceClient) CreateShares(ctx context.Context, in *CreateSharesR
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(CreateSharesResponse)
 	err := c.cc.Invoke(ctx, ShareService_CreateShares_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *shareServiceClient) RecordUnplacedShare(ctx context.Context, in *RecordUnplacedShareRequest, opts ...grpc.CallOption) (*RecordUnplacedShareResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RecordUnplacedShareResponse)
+	err := c.cc.Invoke(ctx, ShareService_RecordUnplacedShare_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -284,6 +300,11 @@ type ShareServiceServer interface {
 	CreateShare(context.Context, *CreateShareRequest) (*CreateShareResponse, error)
 	// CreateShares atomically creates up to 250 shares or volumes, each as CreateShare does.
 	CreateShares(context.Context, *CreateSharesRequest) (*CreateSharesResponse, error)
+	// RecordUnplacedShare stores a request that no pool could accept, for clients that expect a failed
+	// share instead of an error. The record has the status "unplaced", no replicas, and its ID as its
+	// name. GetShare and ListShares return it with "unplaced". UpdateShare, Annotate and DeleteShare
+	// accept its ID.
+	RecordUnplacedShare(context.Context, *RecordUnplacedShareRequest) (*RecordUnplacedShareResponse, error)
 	// GetShare returns one share with its replicas, task and export locations.
 	GetShare(context.Context, *GetShareRequest) (*GetShareResponse, error)
 	// ListShares returns shares in order of project and name.
@@ -341,6 +362,9 @@ func (UnimplementedShareServiceServer) CreateShare(context.Context, *CreateShare
 }
 func (UnimplementedShareServiceServer) CreateShares(context.Context, *CreateSharesRequest) (*CreateSharesResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method CreateShares not implemented")
+}
+func (UnimplementedShareServiceServer) RecordUnplacedShare(context.Context, *RecordUnplacedShareRequest) (*RecordUnplacedShareResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method RecordUnplacedShare not implemented")
 }
 func (UnimplementedShareServiceServer) GetShare(context.Context, *GetShareRequest) (*GetShareResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetShare not implemented")
@@ -440,6 +464,24 @@ func _ShareService_CreateShares_Handler(srv interface{}, ctx context.Context, de
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(ShareServiceServer).CreateShares(ctx, req.(*CreateSharesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _ShareService_RecordUnplacedShare_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RecordUnplacedShareRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ShareServiceServer).RecordUnplacedShare(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: ShareService_RecordUnplacedShare_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ShareServiceServer).RecordUnplacedShare(ctx, req.(*RecordUnplacedShareRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -728,6 +770,10 @@ var ShareService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "CreateShares",
 			Handler:    _ShareService_CreateShares_Handler,
+		},
+		{
+			MethodName: "RecordUnplacedShare",
+			Handler:    _ShareService_RecordUnplacedShare_Handler,
 		},
 		{
 			MethodName: "GetShare",
