@@ -87,6 +87,7 @@ var layers = map[string][]string{
 	"rpc/peer":                                    {"", "fsm", "actors", "cluster/pools", "drivers", "history", "internal/iostat", "replication", "rpc", "usage"},
 	"rpc/jsonapi":                                 {"", "rpc"},
 	"rpc/openstack":                               {"", "rpc"},
+	"rpc/internal/transfers":                      {"", "rpc/pb"},
 	"rpc/errs":                                    {""},
 	"rpc/client":                                  {"", "rpc"},
 	"rpc/server":                                  {"", "audit", "fsm", "cluster/placement", "internal/iostat", "internal/seal", "rpc", "schedule"},

@@ -35,6 +35,9 @@ const (
 	TaskConfigureServer TaskKind = "configure-server" // Starts a share server, or applies its security services.
 	TaskDeleteServer    TaskKind = "delete-server"
 
+	TaskDeleteBackup TaskKind = "delete-backup"
+	TaskNotify       TaskKind = "notify" // Informs Nova that a volume has changed.
+
 	TaskSnapshot       TaskKind = "snapshot"
 	TaskDeleteSnapshot TaskKind = "delete-snapshot"
 	TaskGroupSnapshot  TaskKind = "group-snapshot"
@@ -131,6 +134,10 @@ type Task struct {
 	// WaitsFor names what must act next for a running task, such as "node n2 (down)". It is derived
 	// and never stored.
 	WaitsFor string `json:",omitempty" since:"9"`
+	// Format is the format of the share, or "" if an earlier release started the task.
+	Format Format `json:",omitempty" since:"9"`
+	// Notify has the IDs of the instances that are notified of the success, separated by spaces.
+	Notify string `json:",omitempty" since:"9"`
 }
 
 // Target returns the replica that the promotion was originally requested for, even during or after

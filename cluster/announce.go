@@ -243,6 +243,10 @@ func checkNodeMaySendCommand(sender cairn.NodeID, meta fsm.Meta, command fsm.Com
 		subject = c.Node
 	case *fsm.StartBackup:
 		subject = c.Node
+	case *fsm.ClaimTask:
+		subject = c.Node
+	case *fsm.ReleaseTask:
+		subject = c.Node
 	case *fsm.StartAttempt:
 		subject = c.Node
 	case *fsm.EndAttempt:

@@ -182,6 +182,10 @@ const (
 
 	OpStartScrub  Op = 170
 	OpReportScrub Op = 171
+
+	OpClaimTask           Op = 178
+	OpReleaseTask         Op = 179
+	OpStartBackupDeletion Op = 180
 )
 
 // ops maps each op number to the constructor of its command.
@@ -344,6 +348,10 @@ var ops = map[Op]func() Command{
 	OpClaimMirrors:  func() Command { return new(ClaimMirrors) },
 	OpChangeMirrors: func() Command { return new(ChangeMirrors) },
 
+	OpClaimTask:           func() Command { return new(ClaimTask) },
+	OpReleaseTask:         func() Command { return new(ReleaseTask) },
+	OpStartBackupDeletion: func() Command { return new(StartBackupDeletion) },
+
 	OpStartScrub:  func() Command { return new(StartScrub) },
 	OpReportScrub: func() Command { return new(ReportScrub) },
 }
@@ -468,6 +476,8 @@ func Version(c Command) uint32 {
 		introduced = MirrorsVersion
 	case OpReportDuplicate:
 		introduced = machinesVersion
+	case OpClaimTask, OpReleaseTask, OpStartBackupDeletion:
+		introduced = CloudTasksVersion
 	case OpMarkCorrupt:
 		introduced = corruptVersion
 	case OpStartImport, OpStartReimage, OpStartExport, OpRenewLease, OpExpireLease, OpAdvanceImport:

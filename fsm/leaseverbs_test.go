@@ -22,7 +22,7 @@ var leaseVerbs = map[string]func(*story, *args) Command{
 		if a.hasFlag("bootable") {
 			update.Bootable = new(true)
 		}
-		return &StartReimage{update, newTestLease(s.nextTaskID(a), a.takeInt("lease")*second)}
+		return &StartReimage{update, newTestLease(s.nextTaskID(a), a.takeInt("lease")*second), a.takeValue("notify", "")}
 	},
 	"export": func(s *story, a *args) Command {
 		return &StartExport{cairn.ShareID(a.positionalArg(0)), newTestLease(s.nextTaskID(a), a.takeInt("lease")*second)}
@@ -51,7 +51,7 @@ func (h *history) randomImportOrExportCommand() Command {
 	tasks, active := v.ImportsAndExportsOf(share), v.Replica(share.Active)
 	switch {
 	case len(tasks) == 0 && h.withProbability(40):
-		return &StartReimage{UpdateShare{ID: id}, lease}
+		return &StartReimage{Update: UpdateShare{ID: id}, Lease: lease}
 	case len(tasks) == 0:
 		return &StartExport{id, lease}
 	}

@@ -44,6 +44,8 @@ type Operation struct {
 	// advance applies a replica's report to an exclusive task of an available share, and reports
 	// whether it has stored the task. It is optional.
 	advance func(*report, *cairn.Task) bool
+	// onSuccess runs in the command that ends the task with success. It is optional.
+	onSuccess func(*Tx, *cairn.Task)
 	// describe adds what only readers need to a copy of the running task. It is optional.
 	describe func(*View, *cairn.Task)
 	// waitsFor names the nodes, or whatever else, that must act next.
@@ -71,6 +73,7 @@ const (
 	RunByServer   Runner = "share server's node"
 	RunByShare    Runner = "share's actor"
 	RunByLeader   Runner = "leader"
+	RunByAnyNode  Runner = "any node"
 )
 
 // permanentFaults lists the faults that a retry cannot clear. All others are retried.
@@ -127,6 +130,7 @@ func init() {
 		allowOperation(), denyOperation(), setAccessOperation(), passwordOperation(),
 		addReplicaOperation(), removeReplicaOperation(), resyncOperation(),
 		moveServerOperation(), configureServerOperation(), deleteServerOperation(),
+		deleteBackupOperation(), notifyOperation(),
 	}
 }
 

@@ -64,6 +64,8 @@ type CreateShare struct {
 	Group cairn.GroupID `since:"8"`
 	// AnyType allows a type that is private to other projects.
 	AnyType bool `since:"8"`
+	// Reimage, if set, starts a reimage of the new volume, which is then never available and empty.
+	Reimage Lease `since:"9"`
 }
 
 func (*CreateShare) opCode() Op { return OpCreateShare }
@@ -147,13 +149,16 @@ func (c *CreateShare) createShare(tx *Tx, opts createOptions) (string, error) {
 		tx.emitEvent("share.creating", row.Project, row.Ref(), row.Name, row.Size, tx.poolLabel(pool))
 	}
 	if c.Group == "" {
-		return string(row.ID), nil
+		return string(row.ID), c.startReimage(tx)
 	}
 	group := tx.Group(c.Group)
 	if group == nil {
 		return "", notFoundError(cairn.KindGroup, c.Group)
 	}
-	return string(row.ID), tx.addSharesToGroup(group, []cairn.ShareID{row.ID})
+	if err := tx.addSharesToGroup(group, []cairn.ShareID{row.ID}); err != nil {
+		return "", err
+	}
+	return string(row.ID), c.startReimage(tx)
 }
 
 // validate checks the fields of the command that do not depend on existing shares or pools.

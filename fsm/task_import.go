@@ -14,6 +14,7 @@ func importOperation() *Operation {
 		effect:      replacesData,
 		lock:        &lock{allows: deletesShare | verifiesData},
 		isExclusive: true,
+		onSuccess:   (*Tx).startNotification,
 		waitsFor:    (*View).waitsForClientOrNode,
 		permanent:   permanentFaults{faultsThatNeedUser(), "fails"},
 		abort:       (*Tx).abortImport,
@@ -36,6 +37,7 @@ type StartReimage struct {
 	// Update names the volume. It is applied first, because the import's lock rejects updates.
 	Update UpdateShare
 	Lease  Lease
+	Notify string `since:"9"` // see cairn.Task
 }
 
 // AdvanceImport reports that the node of the volume has completed a step, or that the import
@@ -97,7 +99,7 @@ func (c *StartReimage) apply(tx *Tx) (string, error) {
 	if err := tx.checkCanOverwrite(s); err != nil {
 		return "", err
 	}
-	task := cairn.Task{Kind: cairn.TaskImport, Step: cairn.StepOpening, Params: overwriteParams}
+	task := cairn.Task{Kind: cairn.TaskImport, Step: cairn.StepOpening, Params: overwriteParams, Notify: c.Notify}
 	if s.Status == cairn.StatusCreating {
 		task.Step = cairn.StepCreating
 	}
@@ -105,6 +107,15 @@ func (c *StartReimage) apply(tx *Tx) (string, error) {
 		return "", err
 	}
 	return string(s.ID), c.Lease.startTask(tx, tx.Share(s.ID), task, cairn.AccessRW)
+}
+
+// startReimage starts the import into the volume that the command has created, if it has one.
+func (c *CreateShare) startReimage(tx *Tx) error {
+	if c.Reimage.Task == "" {
+		return nil
+	}
+	_, err := (&StartReimage{Update: UpdateShare{ID: c.Share.ID, Bootable: new(true)}, Lease: c.Reimage}).apply(tx)
+	return err
 }
 
 func (c *AdvanceImport) apply(tx *Tx) (string, error) {

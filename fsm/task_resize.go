@@ -21,6 +21,7 @@ func extendOperation() *Operation {
 		lock:        &lock{allows: changesRules | readsData | harmless},
 		isExclusive: true,
 		advance:     (*report).advanceExtension,
+		onSuccess:   (*Tx).startNotification,
 		waitsFor:    (*View).waitsForResize,
 		permanent:   permanentFaults{[]cairn.FaultCode{cairn.FaultUnsupport}, "fails, unless the active replica has grown"},
 		abort:       (*Tx).abortResize,
@@ -55,10 +56,11 @@ func shrinkOperation() *Operation {
 // size never resizes the other way. An extension reserves quota and capacity immediately; a shrink
 // releases them when it has finished.
 type SetSize struct {
-	ID   cairn.ShareID
-	Kind cairn.TaskKind
-	Size int64
-	Task cairn.TaskID
+	ID     cairn.ShareID
+	Kind   cairn.TaskKind
+	Size   int64
+	Task   cairn.TaskID
+	Notify string `since:"9"` // see cairn.Task
 }
 
 // ResizeShare is like SetSize but infers the direction from the current size. It remains only for
@@ -76,7 +78,7 @@ func (*ResizeShare) opCode() Op                  { return OpResizeShare }
 func (c *ResizeShare) idempotencyTarget() string { return "share/" + string(c.ID) }
 
 func (c *ResizeShare) apply(tx *Tx) (string, error) {
-	next := SetSize{c.ID, cairn.TaskShrink, c.Size, c.Task}
+	next := SetSize{ID: c.ID, Kind: cairn.TaskShrink, Size: c.Size, Task: c.Task}
 	if share := tx.Share(c.ID); share != nil && c.Size > share.Size {
 		next.Kind = cairn.TaskExtend
 	}
@@ -115,7 +117,7 @@ func (c *SetSize) apply(tx *Tx) (string, error) {
 	if err := tx.checkCapability(share, cairn.CapResize); err != nil {
 		return "", err
 	}
-	task := &cairn.Task{ID: c.Task, Kind: c.Kind, Size: c.Size}
+	task := &cairn.Task{ID: c.Task, Kind: c.Kind, Size: c.Size, Notify: c.Notify}
 	if growth := c.Size - share.Size; growth > 0 {
 		if err := tx.reserveSpaceForExtension(share, growth); err != nil {
 			return "", err

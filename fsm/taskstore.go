@@ -130,6 +130,9 @@ func (tx *Tx) startTask(s *cairn.Share, t *cairn.Task) {
 			t.ShareName = s.Name
 		}
 	}
+	if s := tx.Share(t.Share); s != nil && tx.hasVersion(CloudTasksVersion) {
+		t.Format = cmp.Or(s.Format, cairn.FormatFiles)
+	}
 	t.State, t.StartedAt = cairn.TaskRunning, tx.meta.At
 	tx.updateTask(t)
 	if tx.task == "" && tx.hasVersion(TasksVersion) {
@@ -159,6 +162,9 @@ func (tx *Tx) endTask(old *cairn.Task, state cairn.TaskState, fault cairn.Fault)
 		removeRow(tx, tx.running, taskID(&row))
 	}
 	tx.recordEndedTask(&row)
+	if next := OperationOf(row.Kind).onSuccess; next != nil && state == cairn.TaskSucceeded {
+		next(tx, &row)
+	}
 }
 
 // abortTask ends a task without success, and undoes it. The share of a task that is not exclusive

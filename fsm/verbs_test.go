@@ -172,10 +172,10 @@ var verbs = map[string]func(*story, *args) Command{
 		return &ResizeShare{cairn.ShareID(a.positionalArg(0)), a.parseSize(a.positionalArg(1)), s.nextTaskID(a)}
 	},
 	"extend": func(s *story, a *args) Command {
-		return &SetSize{cairn.ShareID(a.positionalArg(0)), cairn.TaskExtend, a.parseSize(a.positionalArg(1)), s.nextTaskID(a)}
+		return &SetSize{cairn.ShareID(a.positionalArg(0)), cairn.TaskExtend, a.parseSize(a.positionalArg(1)), s.nextTaskID(a), a.takeValue("notify", "")}
 	},
 	"shrink": func(s *story, a *args) Command {
-		return &SetSize{cairn.ShareID(a.positionalArg(0)), cairn.TaskShrink, a.parseSize(a.positionalArg(1)), s.nextTaskID(a)}
+		return &SetSize{cairn.ShareID(a.positionalArg(0)), cairn.TaskShrink, a.parseSize(a.positionalArg(1)), s.nextTaskID(a), ""}
 	},
 	"revert": func(s *story, a *args) Command {
 		return &RevertShare{

@@ -73,6 +73,7 @@ const (
 	tenancyVersion                 = 8 // each project has its own logins, row limits and event retention
 	unsupportedVersion             = 8 // a snapshot that can never be taken fails instead of being retried
 
+	CloudTasksVersion      = 9 // tasks delete backups and notify Nova, and record the format of their share
 	EvictionVersion        = 9 // only a lack of disk space purges the recycle bin early, with an event
 	TaskFailuresVersion    = 9 // a permanent fault ends its task, and a volume fails over during its creation
 	machinesVersion        = 9 // events report the moves and the copies of a node

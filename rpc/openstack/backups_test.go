@@ -56,6 +56,13 @@ func (c *cloud) countBackups(project string) int {
 	return len(response.GetBackups())
 }
 
+func (c *cloud) countRunningTasks() int {
+	c.t.Helper()
+	response, err := c.api.Tasks().ListTasks(c.t.Context(), &pb.ListTasksRequest{Project: "ann", Running: true})
+	c.must(err)
+	return len(response.GetTasks())
+}
+
 // createSmallVolume creates a volume that restic reads quickly.
 func (s *session) createSmallVolume(project string) string {
 	s.t.Helper()
@@ -165,9 +172,13 @@ func TestBackupDeletionWaitsForLock(t *testing.T) {
 	if n := c.countBackups("ann"); n != 2 {
 		t.Fatalf("the locked repository has %d backups, want 2", n)
 	}
+	c.restart()
+	if n := c.countRunningTasks(); n != 2 {
+		t.Errorf("got %d running tasks, want 2", n)
+	}
 	unlock()
 	// No request drives the deletions: only Cairn's API is polled.
-	c.await("the deletions", func() bool { return c.countDocuments("cinder.backup-deletion") == 0 })
+	c.await("the deletions", func() bool { return c.countRunningTasks() == 0 })
 	if data, records := c.countBackups("ann"), c.countDocuments("cinder.backup")+c.countDocuments("cinder.backup-grant"); data != 0 || records != 0 {
 		t.Errorf("%d backups and %d documents are left", data, records)
 	}
@@ -180,11 +191,39 @@ func TestStoredDeletionHasOnlyItsProjectsRights(t *testing.T) {
 	id := ann.createBackup(`"volume_id": %q`, ann.createSmallVolume("ann"))
 	data, err := c.api.Backups().ListBackups(t.Context(), &pb.ListBackupsRequest{Repository: "open", Project: "ann"})
 	c.must(err)
-	c.putDocument(&pb.Document{Kind: "cinder.backup-deletion", Project: "bob", Key: id + " " + data.GetBackups()[0].GetTask(), Data: "{}"})
-	c.await("the deletion", func() bool { return c.countDocuments("cinder.backup-deletion") == 0 })
+	convert := func(project string) {
+		c.putDocument(&pb.Document{Kind: "cinder.backup-deletion", Project: project, Key: id + " " + data.GetBackups()[0].GetTask(), Data: "{}"})
+		c.restart()
+		c.await("the deletion", func() bool { return c.countDocuments("cinder.backup-deletion") == 0 && c.countRunningTasks() == 0 })
+	}
+	convert("bob")
 	if got := ann.expect(200, "GET /volume/v3/backups/"+id, "").get("backup.status"); got != "available" {
 		t.Errorf("status = %s, want available", got)
 	}
+	convert("ann")
+	ann.expect(404, "GET /volume/v3/backups/"+id, "")
+	if n := c.countBackups("ann"); n != 0 {
+		t.Errorf("%d backups are left", n)
+	}
+}
+
+func TestRepositoryFaultsAreReported(t *testing.T) {
+	t.Parallel()
+	c := startBackupCloud(t)
+	ann, repository := c.member("ann"), c.restic[1]
+	id := ann.createBackup(`"volume_id": %q`, ann.createSmallVolume("ann"))
+	c.must(os.RemoveAll(filepath.Join(repository, "index")))
+	volume := ann.expect(202, "POST /volume/v3/backups/"+id+"/restore", `{"restore": {}}`).get("restore.volume_id")
+	ann.awaitGone("/volume/v3/volumes/" + volume)
+	ann.awaitField("/volume/v3/messages", "messages.0.resource_uuid", volume)
+	ann.awaitField("/share/v2/messages", "messages.#", "0")
+	c.member("bob").awaitField("/volume/v3/messages", "messages.#", "0")
+	ann.expect(204, "DELETE /volume/v3/messages/"+ann.expect(200, "GET /volume/v3/messages", "").get("messages.0.id"), "")
+	ann.awaitField("/volume/v3/messages", "messages.#", "0")
+
+	c.must(os.RemoveAll(repository))
+	ann.expect(503, "GET /volume/v3/backups/detail", "")
+	ann.expect(503, "DELETE /volume/v3/backups/"+id, "")
 }
 
 func TestBackupsNeedOpenRepository(t *testing.T) {

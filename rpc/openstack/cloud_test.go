@@ -39,6 +39,8 @@ type cloud struct {
 	api    *client.Client // Cairn's API, as an administrator
 	admin  *session       // the same administrator, in the project "default"
 	restic []string       // arguments that select the backup repository, if there is one
+
+	restart func() // stops the first node, and starts it again
 }
 
 // startCloud starts a node. extraConfig follows the header [openstack] in its configuration.
@@ -68,7 +70,16 @@ func startNode(t testing.TB, extraConfig ...string) *cloud {
 	c.must(err)
 	credentials, err := client.ParseConfig(bundle)
 	c.must(err)
-	c.serve(config)
+	shutDown := c.serve(config)
+	c.restart = func() {
+		shutDown()
+		c.http.CloseIdleConnections()
+		shutDown = c.serve(config)
+		c.await("the node", func() bool {
+			_, err := c.api.Tasks().ListTasks(t.Context(), &pb.ListTasksRequest{})
+			return err == nil
+		})
+	}
 
 	c.api, err = client.Dial(credentials)
 	c.must(err)

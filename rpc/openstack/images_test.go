@@ -234,7 +234,10 @@ func testExtensionEvent(_ *testing.T, e *existingCloud) {
 	e.ann.expect(204, "POST "+attachment+"/action", `{"os-complete": null}`)
 	e.ann.expect(400, "POST "+path+"/action", `{"os-volume_upload_image": {"image_name": "copy", "force": true}}`)
 
+	e.nova.status.Store(http.StatusServiceUnavailable)
 	e.ann.expect(202, "POST "+path+"/action", `{"os-extend": {"new_size": 2}}`)
+	e.expectEvent("2.51", "volume-extended", instance, volume)
+	e.nova.status.Store(http.StatusOK)
 	e.expectEvent("2.51", "volume-extended", instance, volume)
 	e.expectFields(e.ann.expect(200, "GET "+path, ""), map[string]string{"volume.status": "in-use", "volume.size": "2"})
 
@@ -242,4 +245,29 @@ func testExtensionEvent(_ *testing.T, e *existingCloud) {
 	e.ann.expect(202, "POST "+path+"/action", `{"os-extend": {"new_size": 3}}`)
 	e.expectEvent("2.51", "volume-extended", instance, volume)
 	e.awaitMessage(path, "Nova did not accept it")
+}
+
+// Four downloads stall, which the real Glance cannot be made to do, and the fifth import is queued.
+func TestImportsFailVisiblyWhenTheirNodeStops(t *testing.T) {
+	t.Parallel()
+	image := uuid.NewString()
+	glance := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if strings.HasSuffix(r.URL.Path, "/file") {
+			<-r.Context().Done()
+			return
+		}
+		_, _ = fmt.Fprintf(w, `{"id": %q, "status": "active", "size": 512, "disk_format": "raw", "container_format": "bare"}`, image)
+	}))
+	t.Cleanup(glance.Close)
+	c := startCloud(t, "[openstack.glance]", fmt.Sprintf("url = %q\ndir = %q", glance.URL, t.TempDir()))
+	e := &existingCloud{cloud: c, ann: c.member("ann")}
+	var paths []string
+	for range 5 {
+		paths = append(paths, e.createVolumeFrom(image, "downloading"))
+	}
+	c.restart()
+	for _, path := range paths {
+		e.ann.awaitField(path, "volume.status", "error")
+		e.awaitMessage(path, "a node has stopped")
+	}
 }

@@ -50,6 +50,9 @@ type Config struct {
 	Keystone *KeystoneConfig
 	Glance   GlanceConfig
 	Logger   *slog.Logger
+	// IsUpgrading reports whether a node lacks the tasks that delete backups and notify Nova. A
+	// leader of that version would ignore the fields that request them. It may be nil.
+	IsUpgrading func() bool
 }
 
 // ImageCopier moves the data of images between Glance and volumes.
@@ -84,7 +87,11 @@ func New(config Config) (*Handler, error) {
 		return config.API.Conn(server.Principal{User: "openstack:" + user, FrontEnd: cairn.ViaOpenStack, External: &server.Roles{Cluster: cairn.UserReader}})
 	}
 	cloud := &cinder.Cloud{GlanceURL: config.Glance.URL, GlanceHTTP: glance.NewHTTPClient(config.Glance.Roots), Copier: config.Glance.Copier, Logger: config.Logger}
+	if cloud.IsUpgrading = config.IsUpgrading; cloud.IsUpgrading == nil {
+		cloud.IsUpgrading = func() bool { return false }
+	}
 	if k := config.Keystone; k != nil {
+		cloud.Account = keystone.NewServiceAccount(*k, config.Region)
 		external := keystone.NewExternal(*k, config.Region, config.API, config.Logger)
 		host.IdentityURL, host.Authenticate, cloud.Keystone = k.URL, external.Authenticate, external
 		return &Handler{config, []*rest.Service{manila.New(host), cinder.New(host, cloud)}, cloud}, nil
@@ -92,8 +99,13 @@ func New(config Config) (*Handler, error) {
 	return &Handler{config, []*rest.Service{identity.Service(host), manila.New(host), cinder.New(host, cloud), newImageService(host)}, cloud}, nil
 }
 
-// Close cancels the transfers of images, and waits for them until ctx ends.
-func (h *Handler) Close(ctx context.Context) { h.cloud.Close(ctx) }
+// Close fails the transfers of images, and waits for them until ctx ends.
+func (h *Handler) Close(ctx context.Context) { h.cloud.Transfers.Close(ctx) }
+
+// NotifyNova makes one attempt of a task of the kind cairn.TaskNotify. It needs Config.Keystone.
+func (h *Handler) NotifyNova(ctx context.Context, task *cairn.Task) error {
+	return h.cloud.NotifyNova(ctx, cairn.TaskKind(task.Subject), string(task.Share), strings.Fields(task.Notify))
+}
 
 // Serves reports whether a URL's path belongs to one of the APIs.
 func (h *Handler) Serves(path string) bool { return h.serviceOf(path) != nil }

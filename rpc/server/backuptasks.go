@@ -198,7 +198,7 @@ func (s *backupService) startRestore(ctx context.Context, req *pb.RestoreBackupR
 	if create.GetServiceAddress() != "" {
 		return out, fmt.Errorf("restore: cannot set a service address; set it afterwards: %w", cairn.ErrInvalid)
 	}
-	create.Name, create.Size, create.Format = req.GetName(), size, ""
+	create.Name, create.Size, create.Format, create.Reimage = req.GetName(), size, "", false
 	create.Type, create.Protocol = cmp.Or(req.GetType(), from.GetType()), cmp.Or(req.GetProtocol(), from.GetProtocol())
 	sizes := []int64{size}
 	switch isVolume := strings.HasPrefix(from.GetShare(), string(cairn.KindVolume)+"/"); {
@@ -264,6 +264,42 @@ func restoreSizeCandidates(size, needed int64) []int64 {
 		return []int64{larger, size}
 	}
 	return []int64{size, larger}
+}
+
+// StartBackupDeletion starts a task that deletes a backup, and then the documents that describe it.
+func (s *backupService) StartBackupDeletion(ctx context.Context, req *pb.StartBackupDeletionRequest) (*pb.StartBackupDeletionResponse, error) {
+	who := callerOf(ctx)
+	if err := s.checkRepositoryAccess(who, req.GetRepository()); err != nil {
+		return nil, err
+	}
+	if len(req.GetDocuments()) > fsm.MaxBackupDocuments {
+		return nil, fmt.Errorf("documents: want at most %d: %w", fsm.MaxBackupDocuments, cairn.ErrInvalid)
+	}
+	start := &fsm.StartBackupDeletion{Task: cairn.TaskID(newID()), Repository: req.GetRepository(), Backup: req.GetId()}
+	out, err := s.commitMutation(ctx, change{
+		mutation: req.GetMutation(),
+		build: func(v *fsm.View) (fsm.Command, error) {
+			for _, name := range req.GetDocuments() {
+				kind, id, _ := strings.Cut(name, "/")
+				d, err := who.findDocument(v, kind, id)
+				if err == nil {
+					err = who.checkMayChangeDocuments(d.Project)
+				}
+				if err != nil {
+					return nil, err
+				}
+				start.Documents = append(start.Documents, fsm.DeleteDocument{Kind: d.Kind, ID: d.ID, Project: d.Project})
+			}
+			backup, err := s.findBackup(ctx, start.Repository, start.Backup)
+			start.Project, start.Origin = cairn.ProjectID(backup.GetProject()), cairn.TaskID(backup.GetTask())
+			return start, err
+		},
+		replay: func(string) fsm.Command { return start },
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &pb.StartBackupDeletionResponse{Task: out.taskPB()}, nil
 }
 
 // findBackup looks up a backup. It reports one that the caller may not see as not found.

@@ -25,6 +25,7 @@ type creation struct {
 	network, server string
 	// preferredProtocol replaces the default protocol if a pool serves it.
 	preferredProtocol cairn.Protocol
+	isReimaged        bool
 }
 
 // kind returns what messages call the new share. Its protocol is not known yet.
@@ -84,6 +85,9 @@ func parseCreateShareRequest(who *caller, project string, req *pb.CreateShareReq
 	}
 	c.Protocol, c.group, c.preferredProtocol = req.GetProtocol(), req.GetGroup(), cairn.Protocol(req.GetPreferredProtocol())
 	c.network = req.GetNetwork()
+	if c.isReimaged = req.GetReimage(); c.isReimaged && c.IsClone() {
+		return nil, fmt.Errorf("%s %s: cannot be created from both a source and an image: %w", c.kind(), quoteTruncated(c.Share.Name), cairn.ErrInvalid)
+	}
 	return c, c.validateAndAssignID(project)
 }
 
@@ -196,7 +200,12 @@ func (s *Server) planCreateShare(v *fsm.View, c *creation) (fsm.Command, error) 
 		return nil, err
 	}
 	planner := placement.Planner{Free: s.cfg.PoolFree}
-	return planner.Create(v, &c.Creation, c)
+	cmd, err := planner.Create(v, &c.Creation, c)
+	if err == nil && c.isReimaged {
+		create, _ := unwrapCreateCommand(cmd)
+		create.Reimage = s.newImportExportLease("")
+	}
+	return cmd, err
 }
 
 // resolveNetworkAndServer sets the network and the share server that the request names.

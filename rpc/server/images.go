@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"unicode"
 
@@ -30,6 +31,15 @@ func checkLeasesSupported(v *fsm.View) error {
 		return fmt.Errorf("import and export of volumes: every node must be upgraded first; finish the upgrade, or use the previous client: %w", cairn.ErrUpgrade)
 	}
 	return nil
+}
+
+// joinInstances validates the instances that a task notifies, and returns its field Notify.
+func joinInstances(ids []string) (string, error) {
+	const maxInstances = 128
+	if len(ids) > maxInstances || slices.ContainsFunc(ids, func(id string) bool { return !isID(id) }) {
+		return "", fmt.Errorf("notify: want up to %d IDs of instances: %w", maxInstances, cairn.ErrInvalid)
+	}
+	return strings.Join(ids, " "), nil
 }
 
 // ImportVolume creates a volume and a leased attachment through which the client writes an image.
@@ -77,9 +87,13 @@ func (s *volumeService) ReimageVolume(ctx context.Context, req *pb.ReimageVolume
 	if err := checkPairsUpdate("annotation", req.GetSetAnnotations(), req.GetRemoveAnnotations()); err != nil {
 		return nil, err
 	}
+	notify, err := joinInstances(req.GetNotify())
+	if err != nil {
+		return nil, err
+	}
 	lease := s.newImportExportLease(req.GetInitiator())
 	command := func(id string) fsm.Command {
-		return &fsm.StartReimage{Lease: lease, Update: fsm.UpdateShare{
+		return &fsm.StartReimage{Lease: lease, Notify: notify, Update: fsm.UpdateShare{
 			ID: cairn.ShareID(id), Bootable: req.Bootable,
 			SetAnnotations: nilIfEmpty(req.GetSetAnnotations()), RemoveAnnotations: append([]string(nil), req.GetRemoveAnnotations()...),
 		}}

@@ -116,12 +116,16 @@ func (s *shareService) ResizeShare(ctx context.Context, req *pb.ResizeShareReque
 	if err := cairn.CheckSize(req.GetSize()); err != nil {
 		return nil, err
 	}
+	notify, err := joinInstances(req.GetNotify())
+	if err != nil {
+		return nil, err
+	}
 	task := &cairn.Task{ID: cairn.TaskID(newID()), Kind: cairn.TaskExtend, Size: req.GetSize()}
 	if req.GetShrink() {
 		task.Kind = cairn.TaskShrink
 	}
 	command := func(id cairn.ShareID) fsm.Command {
-		return &fsm.SetSize{ID: id, Kind: task.Kind, Size: task.Size, Task: task.ID}
+		return &fsm.SetSize{ID: id, Kind: task.Kind, Size: task.Size, Task: task.ID, Notify: notify}
 	}
 	out, found, err := s.commitShareCommand(ctx, req.GetMutation(), req.GetShare(), req.GetProject(),
 		func(_ *fsm.View, share *cairn.Share) (fsm.Command, error) { return command(share.ID), nil }, command)

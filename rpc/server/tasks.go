@@ -322,7 +322,7 @@ func taskPB(t *cairn.Task) *pb.Task {
 		Id: string(t.ID), Share: string(t.Share), Kind: string(t.Kind), State: string(t.State), Size: t.Size, Snapshot: string(t.Snapshot),
 		Fault: faultPB(fault), StartedAt: formatTimestamp(t.StartedAt), EndedAt: formatTimestamp(t.EndedAt), Replica: string(t.Replica),
 		Project: string(t.Project), Subject: t.Subject, Parent: string(t.Parent), Step: t.Step, Blocked: t.Blocked, Etag: taskEtag(t),
-		Result: t.Result, Warnings: strings.FieldsFunc(t.Warnings, func(r rune) bool { return r == '\n' }),
+		Format: string(t.Format), Result: t.Result, Warnings: strings.FieldsFunc(t.Warnings, func(r rune) bool { return r == '\n' }),
 		Repository: t.Repository, Backup: t.Backup, Deadline: formatTimestamp(t.Deadline), ShareName: t.ShareName, WaitsFor: t.WaitsFor,
 	}
 }

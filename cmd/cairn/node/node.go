@@ -82,6 +82,7 @@ type Node struct {
 	replicator   *replicator
 	gateway      *gateway.Gateway
 	console      *console.Console
+	backups      server.Backups
 	openStack    *openstack.Handler // nil if it is disabled
 	webhooks     []*webhook.Sender
 	failover     *leader.Leader
@@ -252,6 +253,7 @@ func (n *Node) createComponents(ctx context.Context) error {
 		Patience: n.member.Identity().Patience,
 	}))
 	backups := newBackupService(n, visitor, shares)
+	n.backups = backups
 	n.replicator.initServerAndWatcher(n.config, n.member, actor, n.runtime.Wake)
 	n.traces = traces
 	n.waker = &wake.Dispatcher{
@@ -350,6 +352,7 @@ func (n *Node) Serve(ctx context.Context) error {
 	group.Go(func() error { n.reportFailingBackgroundLoops(serving); return nil })
 	group.Go(func() error { n.withdrawStaleExportsLoop(serving); return nil })
 	group.Go(func() error { n.runScrubs(serving); return nil })
+	group.Go(func() error { n.runClaimedTasks(serving); return nil })
 	group.Go(func() error { n.runOpenStack(serving); return nil })
 	for _, gate := range n.fences {
 		group.Go(func() error { gate.Run(serving); return nil })

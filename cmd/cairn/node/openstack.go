@@ -11,8 +11,10 @@ import (
 	"path/filepath"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/actors/replica"
 	"github.com/cairn-storage/cairn/cmd/cairn/internal/admission"
 	"github.com/cairn-storage/cairn/cmd/cairn/internal/imagecopy"
+	"github.com/cairn-storage/cairn/fsm"
 	"github.com/cairn-storage/cairn/rpc/openstack"
 	"github.com/cairn-storage/cairn/rpc/server"
 )
@@ -138,7 +140,8 @@ func newOpenStack(n *Node, api *server.Server) (*openstack.Handler, error) {
 	}
 	return openstack.New(openstack.Config{
 		API: api, URL: n.config.HTTPS.URL, Region: c.region(), Keystone: keystone, Glance: glance,
-		Logger: admission.NewRateLimitedLogger(n.logger, "openstack"),
+		IsUpgrading: func() bool { return n.member.View().CommandVersion() < fsm.CloudTasksVersion },
+		Logger:      admission.NewRateLimitedLogger(n.logger, "openstack"),
 	})
 }
 
@@ -149,10 +152,12 @@ func newNeutron(n *Node) (*openstack.Neutron, error) {
 	return openstack.NewNeutron(keystone, c.region(), n.member.Identity().Cluster.ID), err
 }
 
-// runOpenStack completes the work that Cinder's API has accepted, until ctx ends.
+// runOpenStack converts the deletions of an earlier release, and stops the copies when ctx ends.
 func (n *Node) runOpenStack(ctx context.Context) {
 	if n.openStack != nil {
+		replica.WaitForLogCatchUp(ctx, n.member, announceInterval)
 		n.openStack.ResumeDeletions(ctx, func(kind string) iter.Seq[*cairn.Document] { return n.member.View().Documents(kind, "", "") })
+		<-ctx.Done()
 		grace, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
 		defer cancel()
 		n.openStack.Close(grace)

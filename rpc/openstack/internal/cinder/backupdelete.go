@@ -10,15 +10,15 @@ import (
 	"time"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/rpc/client"
 	"github.com/cairn-storage/cairn/rpc/openstack/internal/resource"
 	"github.com/cairn-storage/cairn/rpc/openstack/internal/rest"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// BackupDeletionKind is the kind of the documents that stand for accepted deletions of backups.
-// Deleting needs the repository's exclusive lock, so it waits for the backups of all projects.
-// ResumeBackupDeletion must run with the rights of the document's creator in the document's
-// project, so a forged document achieves nothing that its writer could not do.
+// BackupDeletionKind is the kind of the documents in which an earlier release stored accepted
+// deletions of backups. ConvertBackupDeletion must run with the rights of the document's creator in
+// the document's project, so a forged document achieves nothing that its writer could not do.
 const BackupDeletionKind = "cinder.backup-deletion"
 
 // backupDeletions have the key backupDeletionKey.
@@ -32,12 +32,25 @@ func backupDeletionKey(d resource.Document[backupRecord]) string {
 // markDeletions sets the status of the backups whose deletion was accepted.
 func markDeletions(r *rest.Request, all []backup) error {
 	deletions, err := backupDeletions.List(r, resource.VisibleProjects(r))
+	if err != nil {
+		return err
+	}
+	tasks, err := rest.AllPages(func(token string) (*pb.ListTasksResponse, error) {
+		return r.Tasks.ListTasks(r.Context(), &pb.ListTasksRequest{Project: resource.VisibleProjects(r), Running: true, PageToken: token})
+	}, (*pb.ListTasksResponse).GetTasks)
+	byOrigin := map[[2]string]*pb.Task{}
+	for _, task := range tasks {
+		if task.GetKind() == string(cairn.TaskDeleteBackup) {
+			byOrigin[[2]string{task.GetRepository(), task.GetSubject()}] = task
+		}
+	}
 	byKey := map[string][]*pb.Document{}
 	for _, d := range deletions {
 		byKey[d.GetKey()] = append(byKey[d.GetKey()], d.Document)
 	}
 	for i := range all {
 		b := &all[i]
+		b.deleting = byOrigin[[2]string{b.Value.Repository, b.Value.Task}]
 		for _, d := range byKey[backupDeletionKey(b.Document)] {
 			if d.GetProject() == "" || d.GetProject() == b.GetProject() {
 				b.deletions = append(b.deletions, d.GetId())
@@ -47,9 +60,8 @@ func markDeletions(r *rest.Request, all []backup) error {
 	return err
 }
 
-// deleteBackup deletes a backup, or stores the deletion if the repository is locked. With
-// os-force_delete it also cancels a running backup.
-func deleteBackup(r *rest.Request, b backup) (rest.Response, error) {
+// deleteBackup deletes a backup. With os-force_delete it also cancels a running backup.
+func (c *Cloud) deleteBackup(r *rest.Request, b backup) (rest.Response, error) {
 	hasDependents, err := backupHasDependents(r, b)
 	switch status := b.displayedStatus(); {
 	case err != nil:
@@ -66,35 +78,50 @@ func deleteBackup(r *rest.Request, b backup) (rest.Response, error) {
 			return rest.Response{}, err
 		}
 	}
-	const timeout = 30 * time.Second // leaves time to store the deletion
+	if b.data != nil && !c.IsUpgrading() {
+		task, err := b.startDeletion(r)
+		if err == nil {
+			awaitFirstAttempt(r, task)
+		}
+		return rest.Empty(http.StatusAccepted, blameRepository(err))
+	}
+	if b.data != nil {
+		_, err = r.Backups.DeleteBackup(r.Context(), &pb.DeleteBackupRequest{Repository: b.data.GetRepository(), Id: b.data.GetId()})
+	}
+	if err == nil {
+		err = b.deleteDocuments(r)
+	}
+	return rest.Empty(http.StatusAccepted, blameRepository(err))
+}
+
+// startDeletion starts the task that deletes the data, and then the record.
+func (b backup) startDeletion(r *rest.Request) (*pb.Task, error) {
+	documents := []string{string(backupRecords) + "/" + b.GetId()}
+	if b.data.GetProject() != b.GetProject() {
+		documents = append(documents, string(backupGrants)+"/"+backupGrantID(b.Document))
+	}
+	response, err := r.Backups.StartBackupDeletion(r.Context(), &pb.StartBackupDeletionRequest{Repository: b.data.GetRepository(), Id: b.data.GetId(), Documents: documents})
+	return response.GetTask(), err
+}
+
+// awaitFirstAttempt lets a client delete the parent of an incremental backup with its next request.
+// The deletion is accepted, so a failed wait is not an error.
+func awaitFirstAttempt(r *rest.Request, task *pb.Task) {
+	const timeout = 20 * time.Second
 	ctx, cancel := context.WithTimeout(r.Context(), timeout)
 	defer cancel()
-	switch err = b.deleteData(ctx, r); {
-	case err == nil:
-		err = b.deleteDocuments(r)
-	case errors.Is(err, cairn.ErrBusy) || ctx.Err() != nil:
-		err = b.storeDeletion(r)
-	}
-	return rest.Empty(http.StatusAccepted, err)
+	_, _ = client.New(r.Conn).WaitTask(ctx, task, func(now *pb.Task) {
+		if now.GetFault() != nil {
+			cancel()
+		}
+	})
 }
 
-func (b backup) storeDeletion(r *rest.Request) error {
-	d := &pb.Document{Key: backupDeletionKey(b.Document)}
-	// Data of another project needs an administrator's rights, and so a document of the cluster.
-	if b.data.GetProject() == b.GetProject() {
-		d.Project = b.GetProject()
-	}
-	if _, err := backupDeletions.Put(r, d, struct{}{}); !errors.Is(err, cairn.ErrExists) {
-		return err
-	}
-	return nil
-}
-
-// ResumeBackupDeletion carries out a stored deletion. It can be repeated after any error.
-func ResumeBackupDeletion(r *rest.Request, id string) error {
+// ConvertBackupDeletion replaces a stored deletion with a task. It can be repeated after any error.
+func ConvertBackupDeletion(r *rest.Request, id string) error {
 	deletion, err := backupDeletions.Get(r, id)
 	if err != nil {
-		return ignoreNotFound(err) // Another node has completed it.
+		return ignoreNotFound(err) // Another node has converted it.
 	}
 	recordID, _, _ := strings.Cut(deletion.GetKey(), " ")
 	record, err := backupRecords.Get(r, recordID)
@@ -112,26 +139,16 @@ func ResumeBackupDeletion(r *rest.Request, id string) error {
 	case b.status == "restoring" || b.status == "creating":
 		return fmt.Errorf("backup %s: is %s: %w", b.GetId(), b.status, cairn.ErrBusy)
 	case b.data == nil:
-		err = checkBackupIsGone(r, b.Value.Repository, b.Value.Task)
+		if err = checkBackupIsGone(r, b.Value.Repository, b.Value.Task); err == nil {
+			err = b.deleteDocuments(r)
+		}
 	default:
-		err = b.deleteData(r.Context(), r)
+		_, err = b.startDeletion(r)
 	}
 	if err != nil {
 		return fmt.Errorf("backup %s: %w", record.GetId(), err)
 	}
-	return all[0].deleteDocuments(r)
-}
-
-// deleteData also succeeds if the backup is gone although freeing its space failed.
-func (b backup) deleteData(ctx context.Context, r *rest.Request) error {
-	if b.data == nil {
-		return nil
-	}
-	_, err := r.Backups.DeleteBackup(ctx, &pb.DeleteBackupRequest{Repository: b.data.GetRepository(), Id: b.data.GetId()})
-	if err != nil && checkBackupIsGone(r, b.data.GetRepository(), b.data.GetTask()) == nil {
-		return nil
-	}
-	return err
+	return ignoreNotFound(backupDeletions.Delete(r, id))
 }
 
 func checkBackupIsGone(r *rest.Request, repository, task string) error {

@@ -62,17 +62,33 @@ type backup struct {
 	status, reason string
 	running        *pb.Task   // the backup task, while it runs
 	data           *pb.Backup // nil unless the backup is in the repository
+	deleting       *pb.Task   // the task that deletes the backup, while it runs
 	deletions      []string   // IDs in backupDeletions
 }
 
 func (b backup) displayedStatus() string {
-	if len(b.deletions) > 0 {
+	if b.deleting != nil || len(b.deletions) > 0 {
 		return "deleting"
 	}
 	if reset := b.Value.Reset; reset != nil && reset.Real == b.status {
 		return reset.Status
 	}
 	return b.status
+}
+
+func (b backup) failReason() string {
+	if b.deleting != nil {
+		return b.deleting.GetFault().GetMessage()
+	}
+	return b.reason
+}
+
+// blameRepository reports an unusable repository as an outage, because the request is valid.
+func blameRepository(err error) error {
+	if errors.Is(err, cairn.ErrPrecondition) || errors.Is(err, cairn.ErrBusy) {
+		return rest.Remap(err, rest.StatusOf(err), http.StatusServiceUnavailable)
+	}
+	return err
 }
 
 func backupGrantID(d resource.Document[backupRecord]) string {
@@ -118,7 +134,7 @@ func listBackupData(r *rest.Request, repository string) (map[string]*pb.Backup, 
 		byTask[data.GetTask()] = data
 	}
 	delete(byTask, "")
-	return byTask, err
+	return byTask, blameRepository(err)
 }
 
 // findBackupTask returns nil if the task's record has expired.

@@ -13,7 +13,7 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-func backupRoutes() []rest.Route {
+func backupRoutes(c *Cloud) []rest.Route {
 	return []rest.Route{
 		{Pattern: "GET /backups", Handle: listBackups("id", "name", "links")},
 		{Pattern: "GET /backups/detail", Handle: listBackups()},
@@ -21,10 +21,10 @@ func backupRoutes() []rest.Route {
 		{Pattern: "POST /backups/import_record", Admin: true, Handle: importBackup},
 		{Pattern: "GET /backups/{backup}", Handle: withBackup(showBackup)},
 		{Pattern: "PUT /backups/{backup}", Since: 9, Handle: updateBackup},
-		{Pattern: "DELETE /backups/{backup}", Handle: withBackup(deleteBackup)},
+		{Pattern: "DELETE /backups/{backup}", Handle: withBackup(c.deleteBackup)},
 		{Pattern: "POST /backups/{backup}/restore", Handle: withBackup(restoreBackup)},
 		{Pattern: "GET /backups/{backup}/export_record", Admin: true, Handle: withBackup(exportBackup)},
-		{Pattern: "POST /backups/{backup}/action", Action: "os-force_delete", Admin: true, Handle: withBackup(deleteBackup)},
+		{Pattern: "POST /backups/{backup}/action", Action: "os-force_delete", Admin: true, Handle: withBackup(c.deleteBackup)},
 		{Pattern: "POST /backups/{backup}/action", Action: "os-reset_status", Admin: true, Handle: withBackup(resetBackupStatus)},
 	}
 }
@@ -60,7 +60,7 @@ type backupView struct {
 func newBackupView(r *rest.Request, b backup, hasDependents bool) backupView {
 	v := b.Value
 	return backupView{
-		ID: b.GetId(), Name: rest.Nullable(v.Name), Description: rest.Nullable(v.Description), Status: b.displayedStatus(), FailReason: rest.Nullable(b.reason),
+		ID: b.GetId(), Name: rest.Nullable(v.Name), Description: rest.Nullable(v.Description), Status: b.displayedStatus(), FailReason: rest.Nullable(b.failReason()),
 		Size: resource.GiB(cmp.Or(b.data.GetSize(), v.Size)), Zone: rest.Nullable(v.Zone), Container: rest.Nullable(cmp.Or(v.Container, v.Repository)),
 		CreatedAt: rest.TimeOf(b.GetCreatedAt()), UpdatedAt: rest.TimeOf(b.GetUpdatedAt()), DataTimestamp: rest.TimeOf(cmp.Or(b.data.GetCreatedAt(), b.GetCreatedAt())),
 		Volume: v.Volume.ID, Snapshot: rest.Nullable(v.Snapshot), Parent: v.Parent, Incremental: v.Parent != "", HasDependents: hasDependents,

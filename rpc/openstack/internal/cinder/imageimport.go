@@ -116,19 +116,29 @@ func (image sourceImage) annotations() map[string]string {
 	return imageAnnotations(metadata)
 }
 
-// startImport starts to overwrite a volume, and returns the volume as it is then.
-func (c *Cloud) startImport(r *rest.Request, v volumeState, image sourceImage, hasData bool) (*pb.Share, func(*rest.Request), error) {
+// startReimage starts to overwrite a volume, and returns the volume as it is then.
+func (c *Cloud) startReimage(r *rest.Request, v volumeState, image sourceImage, hasData bool) (*pb.Share, error) {
 	set := image.annotations()
-	isRebuild, waitUntil := len(c.instancesToNotify(r, v)) > 0, time.Now().Add(time.Duration(resource.GiB(image.Size))*rebuildWaitPerGiB)
-	response, err := r.Volumes.ReimageVolume(r.Context(), &pb.ReimageVolumeRequest{
+	request := &pb.ReimageVolumeRequest{
 		Volume: v.GetId(), Bootable: new(true),
 		SetAnnotations: set, RemoveAnnotations: resource.MissingKeys(imageAnnotations(imageMetadataOf(v.GetAnnotations())), set),
-	})
-	if err != nil {
-		return nil, nil, err
 	}
-	return response.GetVolume(), func(r *rest.Request) {
-		task := response.GetTask()
+	unnotified := c.instancesToNotify(r, v)
+	if !c.IsUpgrading() {
+		request.Notify, unnotified = unnotified, nil
+	}
+	response, err := r.Volumes.ReimageVolume(r.Context(), request)
+	if err == nil {
+		c.copyImage(r, v, response.GetTask(), image, hasData, unnotified)
+	}
+	return response.GetVolume(), err
+}
+
+// copyImage starts the client of an import. It notifies the instances that the task will not.
+func (c *Cloud) copyImage(r *rest.Request, v volumeState, task *pb.Task, image sourceImage, hasData bool, unnotified []string) {
+	isRebuild, waitUntil := len(c.instancesToNotify(r, v)) > 0, time.Now().Add(time.Duration(resource.GiB(image.Size))*rebuildWaitPerGiB)
+	c.Transfers.Go(r.Context(), r.Volumes, task.GetId(), func(ctx context.Context) {
+		r := rest.NewBackgroundRequest(ctx, r.Caller, c.Logger)
 		if isRebuild {
 			ctx, cancel := context.WithCancel(r.Context())
 			defer cancel()
@@ -145,11 +155,16 @@ func (c *Cloud) startImport(r *rest.Request, v volumeState, image sourceImage, h
 			c.Logger.Warn("openstack image was not written to its volume", "image", image.ID, "volume", v.GetId(), "error", err)
 			return
 		}
-		if err := reportTaskWarnings(r, v, task.GetId()); err != nil {
+		err = reportTaskWarnings(r, v, task.GetId())
+		if len(unnotified) > 0 {
+			if failure := c.NotifyNova(ctx, cairn.TaskImport, v.GetId(), unnotified); failure != nil {
+				err = resource.ReportNotice(r, v.Share, cairn.FaultOf(failure).Message)
+			}
+		}
+		if err != nil {
 			c.Logger.Warn("openstack message was not stored", "volume", v.GetId(), "error", err)
 		}
-		c.notifyNova(r, v, novaEvent{"volume-reimaged", "2.93"})
-	}, nil
+	})
 }
 
 // rebuildWaitPerGiB is how long after its request a rebuild may still wait for standbys, for each GiB
@@ -228,25 +243,29 @@ func (image sourceImage) volumeType(r *rest.Request) (string, error) {
 	return name, err
 }
 
-// createVolumeFromImage creates an empty volume, and reimages it. If the node dies between the two
-// steps, the volume remains as what it is: empty, not bootable, and without image metadata.
-func (c *Cloud) createVolumeFromImage(r *rest.Request, image sourceImage, t *pb.ShareType, request *pb.CreateShareRequest) (volume *pb.Share, _ error) {
-	if err := image.check(request.GetSize()); err != nil {
+// createVolumeFromImage creates the volume and its import atomically. During an upgrade these are
+// two steps, and a node that dies between them leaves an empty volume that is not bootable.
+func (c *Cloud) createVolumeFromImage(r *rest.Request, image sourceImage, t *pb.ShareType, request *pb.CreateShareRequest) (*pb.Share, error) {
+	if err := firstError(image.check(request.GetSize()), c.Transfers.CheckCanRun()); err != nil {
 		return nil, err
 	}
-	err := c.continueAfter(r, func() (work func(*rest.Request), _ error) {
-		empty, err := resource.CreateShare(r, t, request)
-		if volume = empty; err != nil || resource.IsUnplaced(empty) {
-			return nil, err
+	if !c.IsUpgrading() {
+		request.Reimage, request.Annotations = true, backupMerged(request.GetAnnotations(), image.annotations())
+	}
+	empty, err := resource.CreateShare(r, t, request)
+	if err != nil || resource.IsUnplaced(empty) {
+		return empty, err
+	}
+	if request.GetReimage() {
+		c.copyImage(r, volumeState{Share: empty}, empty.GetTask(), image, false, nil)
+		return empty, nil
+	}
+	volume, err := c.startReimage(r, volumeState{Share: empty}, image, false)
+	if err != nil {
+		if _, cleanup := r.Shares.DeleteShare(r.Context(), &pb.DeleteShareRequest{Share: empty.GetId(), Now: true, LeaveGroup: true}); cleanup != nil {
+			return nil, fmt.Errorf("%w; delete the empty volume %s", err, empty.GetId())
 		}
-		if volume, work, err = c.startImport(r, volumeState{Share: empty}, image, false); err != nil {
-			_, cleanup := r.Shares.DeleteShare(r.Context(), &pb.DeleteShareRequest{Share: empty.GetId(), Now: true, LeaveGroup: true})
-			if cleanup != nil {
-				return nil, fmt.Errorf("%w; delete the empty volume %s", err, empty.GetId())
-			}
-		}
-		return work, err
-	})
+	}
 	return volume, err
 }
 
@@ -274,11 +293,9 @@ func (c *Cloud) reimageVolume(r *rest.Request, v volumeState) error {
 		return err
 	}
 	image, err := c.findImage(r, body.Image)
-	if err = firstError(err, image.check(v.GetSize())); err != nil {
+	if err = firstError(err, image.check(v.GetSize()), c.Transfers.CheckCanRun()); err != nil {
 		return err
 	}
-	return c.continueAfter(r, func() (func(*rest.Request), error) {
-		_, work, err := c.startImport(r, v, image, true)
-		return work, err
-	})
+	_, err = c.startReimage(r, v, image, true)
+	return err
 }

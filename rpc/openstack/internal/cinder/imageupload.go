@@ -88,26 +88,23 @@ func (c *Cloud) uploadVolume(r *rest.Request, v volumeState) (rest.Response, err
 	if err != nil {
 		return rest.Response{}, err
 	}
-	var image glance.Image
-	err = c.continueAfter(r, func() (func(*rest.Request), error) {
-		// The dry run keeps a rejected request from leaving an image, which may be protected.
-		_, err := r.Volumes.ExportVolume(r.Context(), &pb.ExportVolumeRequest{Volume: v.GetId(), Mutation: &pb.Mutation{DryRun: true}})
-		if err != nil {
-			return nil, err
-		}
-		if image, err = images.Create(r.Context(), body.imageFields(r, v)); err != nil {
-			return nil, err
-		}
-		response, err := r.Volumes.ExportVolume(r.Context(), &pb.ExportVolumeRequest{Volume: v.GetId()})
-		if err != nil {
-			c.deleteImage(r, images, image.ID)
-			return nil, err
-		}
-		return func(r *rest.Request) { c.upload(r, response.GetTask(), images, image.ID, body.DiskFormat) }, nil
-	})
+	// The dry run keeps a rejected request from leaving an image, which may be protected.
+	_, err = r.Volumes.ExportVolume(r.Context(), &pb.ExportVolumeRequest{Volume: v.GetId(), Mutation: &pb.Mutation{DryRun: true}})
+	if err = firstError(c.Transfers.CheckCanRun(), err); err != nil {
+		return rest.Response{}, err
+	}
+	image, err := images.Create(r.Context(), body.imageFields(r, v))
 	if err != nil {
 		return rest.Response{}, err
 	}
+	response, err := r.Volumes.ExportVolume(r.Context(), &pb.ExportVolumeRequest{Volume: v.GetId()})
+	if err != nil {
+		c.deleteImage(r, images, image.ID)
+		return rest.Response{}, err
+	}
+	c.Transfers.Go(r.Context(), r.Volumes, response.GetTask().GetId(), func(ctx context.Context) {
+		c.upload(rest.NewBackgroundRequest(ctx, r.Caller, c.Logger), response.GetTask(), images, image.ID, body.DiskFormat)
+	})
 	return rest.Reply(http.StatusAccepted, r.Action, uploadView{
 		ID: v.GetId(), Status: "uploading", Size: resource.GiB(v.GetSize()), Description: rest.Nullable(v.GetDescription()), UpdatedAt: rest.NewTime(time.Now()),
 		Type: rest.Object{"id": t.GetId(), "name": resource.TypeName(t)}, ImageID: image.ID, ImageName: image.Name,

@@ -1,12 +1,16 @@
 package cinder
 
 import (
+	"cmp"
+	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net/http"
 	"slices"
 	"strings"
 
+	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/rpc/openstack/internal/resource"
 	"github.com/cairn-storage/cairn/rpc/openstack/internal/rest"
 )
@@ -14,9 +18,6 @@ import (
 const novaVersionHeader = "X-Openstack-Nova-Api-Version"
 
 func (c *Cloud) hasNova(r *rest.Request) bool { return c.Keystone != nil && r.Caller.ComputeURL != "" }
-
-// novaEvent is an external event of Nova's API, with the microversion that introduced it.
-type novaEvent struct{ name, version string }
 
 // instancesToNotify returns the instances that the volume is attached to or reserved for, or nil if
 // the cloud has no Nova.
@@ -32,26 +33,36 @@ func (c *Cloud) instancesToNotify(r *rest.Request, v volumeState) (instances []s
 	return instances
 }
 
-// notifyNova sends an event about the volume to its instances. A failure becomes a user message.
-func (c *Cloud) notifyNova(r *rest.Request, v volumeState, event novaEvent) {
+// NotifyNova sends the event of a volume's extension or import to its instances. The error is
+// cairn.ErrNotSupported if Nova has rejected the event. Members may read it, so it has no address.
+func (c *Cloud) NotifyNova(ctx context.Context, change cairn.TaskKind, volume string, instances []string) error {
+	event := map[cairn.TaskKind]struct{ name, version string }{
+		cairn.TaskExtend: {"volume-extended", "2.51"},
+		cairn.TaskImport: {"volume-reimaged", "2.93"},
+	}[change]
 	var events []rest.Object
-	for _, instance := range c.instancesToNotify(r, v) {
-		events = append(events, rest.Object{"name": event.name, "server_uuid": instance, "tag": v.GetId()})
+	for _, instance := range instances {
+		events = append(events, rest.Object{"name": event.name, "server_uuid": instance, "tag": volume})
 	}
-	if len(events) == 0 {
-		return
+	status, err := c.postEvents(ctx, event.version, events)
+	switch status {
+	case http.StatusOK:
+		return nil
+	// Nova answers 207 if it has rejected some of the events.
+	case http.StatusMultiStatus, http.StatusBadRequest, http.StatusForbidden, http.StatusNotFound, http.StatusNotAcceptable:
+		return fmt.Errorf("event %s: Nova did not accept it (status %d), so the instance does not know the change: %w", event.name, status, cairn.ErrNotSupported)
+	}
+	c.Logger.Warn("openstack event was not delivered to Nova", "event", event.name, "volume", volume, "status", status, "error", err)
+	return fmt.Errorf("event %s: Nova is not reachable, so the instance does not know the change yet", event.name)
+}
+
+func (c *Cloud) postEvents(ctx context.Context, version string, events []rest.Object) (status int, _ error) {
+	url, err := c.Account.Endpoint(ctx, "compute")
+	if url == "" {
+		return 0, cmp.Or(err, errors.New("catalog: has no compute service in this region"))
 	}
 	body, _ := json.Marshal(rest.Object{"events": events}) // Strings always encode.
-	url := strings.TrimSuffix(r.Caller.ComputeURL, "/") + "/os-server-external-events"
-	status, err := c.Keystone.PostAsService(r.Context(), url, http.Header{novaVersionHeader: {event.version}}, body)
-	// Nova answers 207 if it has rejected some of the events.
-	if err == nil && status == http.StatusOK {
-		return
-	}
-	c.Logger.Warn("openstack event was not delivered to Nova", "event", event.name, "volume", v.GetId(), "status", status, "error", err)
-	if err := resource.ReportNotice(r, v.Share, "event "+event.name+": Nova did not accept it, so the instance does not know the change"); err != nil {
-		c.Logger.Warn("openstack message was not stored", "volume", v.GetId(), "error", err)
-	}
+	return c.Keystone.PostAsService(ctx, strings.TrimSuffix(url, "/")+"/os-server-external-events", http.Header{novaVersionHeader: {version}}, body)
 }
 
 // checkMayDetach lets only Nova disconnect an attachment that an instance uses. The guest would

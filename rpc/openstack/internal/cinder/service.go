@@ -37,7 +37,7 @@ func New(host rest.Host, cloud *Cloud) *rest.Service {
 			groupTypeRoutes(),
 			groupRoutes(),
 			groupSnapshotRoutes(),
-			backupRoutes(),
+			backupRoutes(cloud),
 		),
 	}
 }

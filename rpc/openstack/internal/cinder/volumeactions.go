@@ -6,7 +6,6 @@ import (
 	"strings"
 
 	"github.com/cairn-storage/cairn"
-	"github.com/cairn-storage/cairn/rpc/client"
 	"github.com/cairn-storage/cairn/rpc/openstack/internal/resource"
 	"github.com/cairn-storage/cairn/rpc/openstack/internal/rest"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
@@ -59,19 +58,12 @@ func (c *Cloud) extendVolume(r *rest.Request, v volumeState) error {
 	if err = firstError(err, resource.CheckTypeSize(t, size)); err != nil {
 		return err
 	}
-	return c.continueAfter(r, func() (func(*rest.Request), error) {
-		response, err := r.Shares.ResizeShare(r.Context(), &pb.ResizeShareRequest{Share: v.GetId(), Size: size})
-		if err != nil || len(c.instancesToNotify(r, v)) == 0 {
-			return nil, err
-		}
-		return func(r *rest.Request) {
-			if _, err := client.New(r.Conn).WaitTask(r.Context(), response.GetTask(), nil); err != nil {
-				c.Logger.Warn("openstack extension did not finish, so Nova was not notified", "volume", v.GetId(), "error", err)
-				return
-			}
-			c.notifyNova(r, v, novaEvent{"volume-extended", "2.51"})
-		}, nil
-	})
+	instances := c.instancesToNotify(r, v)
+	if len(instances) > 0 && c.IsUpgrading() {
+		return rest.Errorf(http.StatusServiceUnavailable, "volume %s: is in use, and Nova cannot be notified while the storage is being upgraded; try again later", v.GetId())
+	}
+	_, err = r.Shares.ResizeShare(r.Context(), &pb.ResizeShareRequest{Share: v.GetId(), Size: size, Notify: instances})
+	return err
 }
 
 func retypeVolume(r *rest.Request, v volumeState) error {

@@ -113,6 +113,9 @@ func (v volumeState) realStatus() string {
 		return status
 	}
 	switch {
+	// A node that is down cannot remove the attachment of a failed import.
+	case v.transfer == "downloading" && v.GetFault() != nil && v.GetTask().GetState() == string(cairn.TaskFailed):
+		return "error"
 	case v.transfer != "":
 		return v.transfer
 	case v.hasAttachment(attachmentAttached):

@@ -12,7 +12,7 @@ import (
 )
 
 // Message reports a fault or a failed task of a share or volume. Messages are derived, not stored:
-// one exists as long as its share and its fault or task do.
+// one exists as long as its fault or task does.
 type Message struct {
 	ID    string
 	Share *pb.Share // may be unplaced
@@ -77,7 +77,7 @@ func (m Message) Text(r *rest.Request) string {
 	switch aboutImage, isAboutImage := strings.CutPrefix(text, "its client reported: "); {
 	case isAboutImage:
 		return aboutImage
-	case r.Caller.Admin || code == faultNotice:
+	case r.Caller.Admin || code == faultNotice || m.Task.GetKind() == string(cairn.TaskNotify):
 		return text
 	case hasMemberText:
 		return cmp.Or(memberText, text)
@@ -158,11 +158,15 @@ func allMessages(r *rest.Request, format cairn.Format, project string) (messages
 			messages = append(messages, shareMessages(s, faulty[s.GetId()])...)
 		}
 	}
-	if format != cairn.FormatFiles { // Cinder has no recycle bin.
-		return messages, nil
+	messages = append(messages, goneShareMessages(format, shares, tasks)...)
+	if format == cairn.FormatFiles { // Cinder has no recycle bin.
+		purges, err := purgeMessages(r, project)
+		if err != nil {
+			return nil, err
+		}
+		messages = append(messages, purges...)
 	}
-	purges, err := purgeMessages(r, project)
-	return append(messages, purges...), err
+	return dropHiddenMessages(r, project, messages)
 }
 
 func (m Message) isHidden() bool { return m.Share.GetAnnotations()[hiddenPrefix+m.ID] != "" }
@@ -204,8 +208,8 @@ func DeleteMessage(r *rest.Request, format cairn.Format, id string) error {
 	if err != nil {
 		return err
 	}
-	if m.isPurge {
-		return hidePurgeMessage(r, m)
+	if m.isPurge || m.Task.GetState() == string(cairn.TaskFailed) {
+		return hideLastingMessage(r, m)
 	}
 	var expired []string
 	for key := range m.Share.GetAnnotations() {

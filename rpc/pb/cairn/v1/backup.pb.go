@@ -553,6 +553,125 @@ func (*DeleteBackupResponse) Descriptor() ([]byte, []int) {
 	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{6}
 }
 
+// StartBackupDeletionRequest names a backup.
+type StartBackupDeletionRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The idempotency token and the dry run.
+	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
+	// The name of the repository.
+	Repository string `protobuf:"bytes,2,opt,name=repository,proto3" json:"repository,omitempty"`
+	// The ID of the backup.
+	Id string `protobuf:"bytes,3,opt,name=id,proto3" json:"id,omitempty"`
+	// Documents that are deleted together with the backup, each as KIND/ID.
+	Documents     []string `protobuf:"bytes,4,rep,name=documents,proto3" json:"documents,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StartBackupDeletionRequest) Reset() {
+	*x = StartBackupDeletionRequest{}
+	mi := &file_cairn_v1_backup_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StartBackupDeletionRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StartBackupDeletionRequest) ProtoMessage() {}
+
+func (x *StartBackupDeletionRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_backup_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StartBackupDeletionRequest.ProtoReflect.Descriptor instead.
+func (*StartBackupDeletionRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *StartBackupDeletionRequest) GetMutation() *Mutation {
+	if x != nil {
+		return x.Mutation
+	}
+	return nil
+}
+
+func (x *StartBackupDeletionRequest) GetRepository() string {
+	if x != nil {
+		return x.Repository
+	}
+	return ""
+}
+
+func (x *StartBackupDeletionRequest) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *StartBackupDeletionRequest) GetDocuments() []string {
+	if x != nil {
+		return x.Documents
+	}
+	return nil
+}
+
+// StartBackupDeletionResponse holds the task.
+type StartBackupDeletionResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Its subject is the task that created the backup, or the backup if there was none.
+	Task          *Task `protobuf:"bytes,1,opt,name=task,proto3" json:"task,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StartBackupDeletionResponse) Reset() {
+	*x = StartBackupDeletionResponse{}
+	mi := &file_cairn_v1_backup_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StartBackupDeletionResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StartBackupDeletionResponse) ProtoMessage() {}
+
+func (x *StartBackupDeletionResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_backup_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StartBackupDeletionResponse.ProtoReflect.Descriptor instead.
+func (*StartBackupDeletionResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *StartBackupDeletionResponse) GetTask() *Task {
+	if x != nil {
+		return x.Task
+	}
+	return nil
+}
+
 // RestoreBackupRequest names a backup and describes the new share.
 type RestoreBackupRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -595,7 +714,7 @@ type RestoreBackupRequest struct {
 
 func (x *RestoreBackupRequest) Reset() {
 	*x = RestoreBackupRequest{}
-	mi := &file_cairn_v1_backup_proto_msgTypes[7]
+	mi := &file_cairn_v1_backup_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -607,7 +726,7 @@ func (x *RestoreBackupRequest) String() string {
 func (*RestoreBackupRequest) ProtoMessage() {}
 
 func (x *RestoreBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_backup_proto_msgTypes[7]
+	mi := &file_cairn_v1_backup_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -620,7 +739,7 @@ func (x *RestoreBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreBackupRequest.ProtoReflect.Descriptor instead.
 func (*RestoreBackupRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{7}
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *RestoreBackupRequest) GetShare() string {
@@ -738,7 +857,7 @@ type RestoreBackupResponse struct {
 
 func (x *RestoreBackupResponse) Reset() {
 	*x = RestoreBackupResponse{}
-	mi := &file_cairn_v1_backup_proto_msgTypes[8]
+	mi := &file_cairn_v1_backup_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -750,7 +869,7 @@ func (x *RestoreBackupResponse) String() string {
 func (*RestoreBackupResponse) ProtoMessage() {}
 
 func (x *RestoreBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_backup_proto_msgTypes[8]
+	mi := &file_cairn_v1_backup_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -763,7 +882,7 @@ func (x *RestoreBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreBackupResponse.ProtoReflect.Descriptor instead.
 func (*RestoreBackupResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{8}
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *RestoreBackupResponse) GetWarnings() []string {
@@ -819,7 +938,7 @@ type BackupPlan struct {
 
 func (x *BackupPlan) Reset() {
 	*x = BackupPlan{}
-	mi := &file_cairn_v1_backup_proto_msgTypes[9]
+	mi := &file_cairn_v1_backup_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -831,7 +950,7 @@ func (x *BackupPlan) String() string {
 func (*BackupPlan) ProtoMessage() {}
 
 func (x *BackupPlan) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_backup_proto_msgTypes[9]
+	mi := &file_cairn_v1_backup_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -844,7 +963,7 @@ func (x *BackupPlan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupPlan.ProtoReflect.Descriptor instead.
 func (*BackupPlan) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{9}
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *BackupPlan) GetShare() string {
@@ -918,7 +1037,7 @@ type BackupRuns struct {
 
 func (x *BackupRuns) Reset() {
 	*x = BackupRuns{}
-	mi := &file_cairn_v1_backup_proto_msgTypes[10]
+	mi := &file_cairn_v1_backup_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -930,7 +1049,7 @@ func (x *BackupRuns) String() string {
 func (*BackupRuns) ProtoMessage() {}
 
 func (x *BackupRuns) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_backup_proto_msgTypes[10]
+	mi := &file_cairn_v1_backup_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -943,7 +1062,7 @@ func (x *BackupRuns) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupRuns.ProtoReflect.Descriptor instead.
 func (*BackupRuns) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{10}
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *BackupRuns) GetLastAt() string {
@@ -989,7 +1108,7 @@ type PlanBackupsRequest struct {
 
 func (x *PlanBackupsRequest) Reset() {
 	*x = PlanBackupsRequest{}
-	mi := &file_cairn_v1_backup_proto_msgTypes[11]
+	mi := &file_cairn_v1_backup_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1001,7 +1120,7 @@ func (x *PlanBackupsRequest) String() string {
 func (*PlanBackupsRequest) ProtoMessage() {}
 
 func (x *PlanBackupsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_backup_proto_msgTypes[11]
+	mi := &file_cairn_v1_backup_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1014,7 +1133,7 @@ func (x *PlanBackupsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanBackupsRequest.ProtoReflect.Descriptor instead.
 func (*PlanBackupsRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{11}
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *PlanBackupsRequest) GetMutation() *Mutation {
@@ -1070,7 +1189,7 @@ type PlanBackupsResponse struct {
 
 func (x *PlanBackupsResponse) Reset() {
 	*x = PlanBackupsResponse{}
-	mi := &file_cairn_v1_backup_proto_msgTypes[12]
+	mi := &file_cairn_v1_backup_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1082,7 +1201,7 @@ func (x *PlanBackupsResponse) String() string {
 func (*PlanBackupsResponse) ProtoMessage() {}
 
 func (x *PlanBackupsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_backup_proto_msgTypes[12]
+	mi := &file_cairn_v1_backup_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1095,7 +1214,7 @@ func (x *PlanBackupsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanBackupsResponse.ProtoReflect.Descriptor instead.
 func (*PlanBackupsResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{12}
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *PlanBackupsResponse) GetPlan() *BackupPlan {
@@ -1120,7 +1239,7 @@ type ListBackupPlansRequest struct {
 
 func (x *ListBackupPlansRequest) Reset() {
 	*x = ListBackupPlansRequest{}
-	mi := &file_cairn_v1_backup_proto_msgTypes[13]
+	mi := &file_cairn_v1_backup_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1132,7 +1251,7 @@ func (x *ListBackupPlansRequest) String() string {
 func (*ListBackupPlansRequest) ProtoMessage() {}
 
 func (x *ListBackupPlansRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_backup_proto_msgTypes[13]
+	mi := &file_cairn_v1_backup_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1145,7 +1264,7 @@ func (x *ListBackupPlansRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBackupPlansRequest.ProtoReflect.Descriptor instead.
 func (*ListBackupPlansRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{13}
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ListBackupPlansRequest) GetProject() string {
@@ -1180,7 +1299,7 @@ type ListBackupPlansResponse struct {
 
 func (x *ListBackupPlansResponse) Reset() {
 	*x = ListBackupPlansResponse{}
-	mi := &file_cairn_v1_backup_proto_msgTypes[14]
+	mi := &file_cairn_v1_backup_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1192,7 +1311,7 @@ func (x *ListBackupPlansResponse) String() string {
 func (*ListBackupPlansResponse) ProtoMessage() {}
 
 func (x *ListBackupPlansResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_backup_proto_msgTypes[14]
+	mi := &file_cairn_v1_backup_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1205,7 +1324,7 @@ func (x *ListBackupPlansResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBackupPlansResponse.ProtoReflect.Descriptor instead.
 func (*ListBackupPlansResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{14}
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ListBackupPlansResponse) GetPlans() []*BackupPlan {
@@ -1224,7 +1343,7 @@ type GetMemberRepositoryRequest struct {
 
 func (x *GetMemberRepositoryRequest) Reset() {
 	*x = GetMemberRepositoryRequest{}
-	mi := &file_cairn_v1_backup_proto_msgTypes[15]
+	mi := &file_cairn_v1_backup_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1236,7 +1355,7 @@ func (x *GetMemberRepositoryRequest) String() string {
 func (*GetMemberRepositoryRequest) ProtoMessage() {}
 
 func (x *GetMemberRepositoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_backup_proto_msgTypes[15]
+	mi := &file_cairn_v1_backup_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1249,7 +1368,7 @@ func (x *GetMemberRepositoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMemberRepositoryRequest.ProtoReflect.Descriptor instead.
 func (*GetMemberRepositoryRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{15}
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{17}
 }
 
 // GetMemberRepositoryResponse names the repository.
@@ -1265,7 +1384,7 @@ type GetMemberRepositoryResponse struct {
 
 func (x *GetMemberRepositoryResponse) Reset() {
 	*x = GetMemberRepositoryResponse{}
-	mi := &file_cairn_v1_backup_proto_msgTypes[16]
+	mi := &file_cairn_v1_backup_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1277,7 +1396,7 @@ func (x *GetMemberRepositoryResponse) String() string {
 func (*GetMemberRepositoryResponse) ProtoMessage() {}
 
 func (x *GetMemberRepositoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_backup_proto_msgTypes[16]
+	mi := &file_cairn_v1_backup_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1290,7 +1409,7 @@ func (x *GetMemberRepositoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMemberRepositoryResponse.ProtoReflect.Descriptor instead.
 func (*GetMemberRepositoryResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{16}
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *GetMemberRepositoryResponse) GetRepository() string {
@@ -1358,7 +1477,16 @@ const file_cairn_v1_backup_proto_rawDesc = "" +
 	"repository\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12.\n" +
 	"\bmutation\x18\x03 \x01(\v2\x12.cairn.v1.MutationR\bmutation\"\x16\n" +
-	"\x14DeleteBackupResponse\"\xb9\x03\n" +
+	"\x14DeleteBackupResponse\"\x9a\x01\n" +
+	"\x1aStartBackupDeletionRequest\x12.\n" +
+	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x1e\n" +
+	"\n" +
+	"repository\x18\x02 \x01(\tR\n" +
+	"repository\x12\x0e\n" +
+	"\x02id\x18\x03 \x01(\tR\x02id\x12\x1c\n" +
+	"\tdocuments\x18\x04 \x03(\tR\tdocuments\"A\n" +
+	"\x1bStartBackupDeletionResponse\x12\"\n" +
+	"\x04task\x18\x01 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\xb9\x03\n" +
 	"\x14RestoreBackupRequest\x12\x14\n" +
 	"\x05share\x18\x01 \x01(\tR\x05share\x12\x1e\n" +
 	"\n" +
@@ -1423,11 +1551,12 @@ const file_cairn_v1_backup_proto_rawDesc = "" +
 	"\n" +
 	"repository\x18\x01 \x01(\tR\n" +
 	"repository\x12\x16\n" +
-	"\x06usable\x18\x02 \x03(\tR\x06usable2\xd3\x04\n" +
+	"\x06usable\x18\x02 \x03(\tR\x06usable2\xb7\x05\n" +
 	"\rBackupService\x12M\n" +
 	"\fCreateBackup\x12\x1d.cairn.v1.CreateBackupRequest\x1a\x1e.cairn.v1.CreateBackupResponse\x12J\n" +
 	"\vListBackups\x12\x1c.cairn.v1.ListBackupsRequest\x1a\x1d.cairn.v1.ListBackupsResponse\x12M\n" +
-	"\fDeleteBackup\x12\x1d.cairn.v1.DeleteBackupRequest\x1a\x1e.cairn.v1.DeleteBackupResponse\x12P\n" +
+	"\fDeleteBackup\x12\x1d.cairn.v1.DeleteBackupRequest\x1a\x1e.cairn.v1.DeleteBackupResponse\x12b\n" +
+	"\x13StartBackupDeletion\x12$.cairn.v1.StartBackupDeletionRequest\x1a%.cairn.v1.StartBackupDeletionResponse\x12P\n" +
 	"\rRestoreBackup\x12\x1e.cairn.v1.RestoreBackupRequest\x1a\x1f.cairn.v1.RestoreBackupResponse\x12J\n" +
 	"\vPlanBackups\x12\x1c.cairn.v1.PlanBackupsRequest\x1a\x1d.cairn.v1.PlanBackupsResponse\x12V\n" +
 	"\x0fListBackupPlans\x12 .cairn.v1.ListBackupPlansRequest\x1a!.cairn.v1.ListBackupPlansResponse\x12b\n" +
@@ -1445,7 +1574,7 @@ func file_cairn_v1_backup_proto_rawDescGZIP() []byte {
 	return file_cairn_v1_backup_proto_rawDescData
 }
 
-var file_cairn_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 17)
+var file_cairn_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
 var file_cairn_v1_backup_proto_goTypes = []any{
 	(*Backup)(nil),                      // 0: cairn.v1.Backup
 	(*CreateBackupRequest)(nil),         // 1: cairn.v1.CreateBackupRequest
@@ -1454,57 +1583,63 @@ var file_cairn_v1_backup_proto_goTypes = []any{
 	(*ListBackupsResponse)(nil),         // 4: cairn.v1.ListBackupsResponse
 	(*DeleteBackupRequest)(nil),         // 5: cairn.v1.DeleteBackupRequest
 	(*DeleteBackupResponse)(nil),        // 6: cairn.v1.DeleteBackupResponse
-	(*RestoreBackupRequest)(nil),        // 7: cairn.v1.RestoreBackupRequest
-	(*RestoreBackupResponse)(nil),       // 8: cairn.v1.RestoreBackupResponse
-	(*BackupPlan)(nil),                  // 9: cairn.v1.BackupPlan
-	(*BackupRuns)(nil),                  // 10: cairn.v1.BackupRuns
-	(*PlanBackupsRequest)(nil),          // 11: cairn.v1.PlanBackupsRequest
-	(*PlanBackupsResponse)(nil),         // 12: cairn.v1.PlanBackupsResponse
-	(*ListBackupPlansRequest)(nil),      // 13: cairn.v1.ListBackupPlansRequest
-	(*ListBackupPlansResponse)(nil),     // 14: cairn.v1.ListBackupPlansResponse
-	(*GetMemberRepositoryRequest)(nil),  // 15: cairn.v1.GetMemberRepositoryRequest
-	(*GetMemberRepositoryResponse)(nil), // 16: cairn.v1.GetMemberRepositoryResponse
-	(*Mutation)(nil),                    // 17: cairn.v1.Mutation
-	(*Task)(nil),                        // 18: cairn.v1.Task
-	(*CreateShareRequest)(nil),          // 19: cairn.v1.CreateShareRequest
-	(*Share)(nil),                       // 20: cairn.v1.Share
-	(*Read)(nil),                        // 21: cairn.v1.Read
+	(*StartBackupDeletionRequest)(nil),  // 7: cairn.v1.StartBackupDeletionRequest
+	(*StartBackupDeletionResponse)(nil), // 8: cairn.v1.StartBackupDeletionResponse
+	(*RestoreBackupRequest)(nil),        // 9: cairn.v1.RestoreBackupRequest
+	(*RestoreBackupResponse)(nil),       // 10: cairn.v1.RestoreBackupResponse
+	(*BackupPlan)(nil),                  // 11: cairn.v1.BackupPlan
+	(*BackupRuns)(nil),                  // 12: cairn.v1.BackupRuns
+	(*PlanBackupsRequest)(nil),          // 13: cairn.v1.PlanBackupsRequest
+	(*PlanBackupsResponse)(nil),         // 14: cairn.v1.PlanBackupsResponse
+	(*ListBackupPlansRequest)(nil),      // 15: cairn.v1.ListBackupPlansRequest
+	(*ListBackupPlansResponse)(nil),     // 16: cairn.v1.ListBackupPlansResponse
+	(*GetMemberRepositoryRequest)(nil),  // 17: cairn.v1.GetMemberRepositoryRequest
+	(*GetMemberRepositoryResponse)(nil), // 18: cairn.v1.GetMemberRepositoryResponse
+	(*Mutation)(nil),                    // 19: cairn.v1.Mutation
+	(*Task)(nil),                        // 20: cairn.v1.Task
+	(*CreateShareRequest)(nil),          // 21: cairn.v1.CreateShareRequest
+	(*Share)(nil),                       // 22: cairn.v1.Share
+	(*Read)(nil),                        // 23: cairn.v1.Read
 }
 var file_cairn_v1_backup_proto_depIdxs = []int32{
-	17, // 0: cairn.v1.CreateBackupRequest.mutation:type_name -> cairn.v1.Mutation
+	19, // 0: cairn.v1.CreateBackupRequest.mutation:type_name -> cairn.v1.Mutation
 	0,  // 1: cairn.v1.CreateBackupResponse.backup:type_name -> cairn.v1.Backup
-	18, // 2: cairn.v1.CreateBackupResponse.task:type_name -> cairn.v1.Task
+	20, // 2: cairn.v1.CreateBackupResponse.task:type_name -> cairn.v1.Task
 	0,  // 3: cairn.v1.ListBackupsResponse.backups:type_name -> cairn.v1.Backup
-	17, // 4: cairn.v1.DeleteBackupRequest.mutation:type_name -> cairn.v1.Mutation
-	17, // 5: cairn.v1.RestoreBackupRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 6: cairn.v1.RestoreBackupRequest.backup:type_name -> cairn.v1.Backup
-	19, // 7: cairn.v1.RestoreBackupRequest.attributes:type_name -> cairn.v1.CreateShareRequest
-	20, // 8: cairn.v1.RestoreBackupResponse.share:type_name -> cairn.v1.Share
-	18, // 9: cairn.v1.RestoreBackupResponse.task:type_name -> cairn.v1.Task
-	10, // 10: cairn.v1.BackupPlan.runs:type_name -> cairn.v1.BackupRuns
-	17, // 11: cairn.v1.PlanBackupsRequest.mutation:type_name -> cairn.v1.Mutation
-	9,  // 12: cairn.v1.PlanBackupsResponse.plan:type_name -> cairn.v1.BackupPlan
-	21, // 13: cairn.v1.ListBackupPlansRequest.read:type_name -> cairn.v1.Read
-	9,  // 14: cairn.v1.ListBackupPlansResponse.plans:type_name -> cairn.v1.BackupPlan
-	1,  // 15: cairn.v1.BackupService.CreateBackup:input_type -> cairn.v1.CreateBackupRequest
-	3,  // 16: cairn.v1.BackupService.ListBackups:input_type -> cairn.v1.ListBackupsRequest
-	5,  // 17: cairn.v1.BackupService.DeleteBackup:input_type -> cairn.v1.DeleteBackupRequest
-	7,  // 18: cairn.v1.BackupService.RestoreBackup:input_type -> cairn.v1.RestoreBackupRequest
-	11, // 19: cairn.v1.BackupService.PlanBackups:input_type -> cairn.v1.PlanBackupsRequest
-	13, // 20: cairn.v1.BackupService.ListBackupPlans:input_type -> cairn.v1.ListBackupPlansRequest
-	15, // 21: cairn.v1.BackupService.GetMemberRepository:input_type -> cairn.v1.GetMemberRepositoryRequest
-	2,  // 22: cairn.v1.BackupService.CreateBackup:output_type -> cairn.v1.CreateBackupResponse
-	4,  // 23: cairn.v1.BackupService.ListBackups:output_type -> cairn.v1.ListBackupsResponse
-	6,  // 24: cairn.v1.BackupService.DeleteBackup:output_type -> cairn.v1.DeleteBackupResponse
-	8,  // 25: cairn.v1.BackupService.RestoreBackup:output_type -> cairn.v1.RestoreBackupResponse
-	12, // 26: cairn.v1.BackupService.PlanBackups:output_type -> cairn.v1.PlanBackupsResponse
-	14, // 27: cairn.v1.BackupService.ListBackupPlans:output_type -> cairn.v1.ListBackupPlansResponse
-	16, // 28: cairn.v1.BackupService.GetMemberRepository:output_type -> cairn.v1.GetMemberRepositoryResponse
-	22, // [22:29] is the sub-list for method output_type
-	15, // [15:22] is the sub-list for method input_type
-	15, // [15:15] is the sub-list for extension type_name
-	15, // [15:15] is the sub-list for extension extendee
-	0,  // [0:15] is the sub-list for field type_name
+	19, // 4: cairn.v1.DeleteBackupRequest.mutation:type_name -> cairn.v1.Mutation
+	19, // 5: cairn.v1.StartBackupDeletionRequest.mutation:type_name -> cairn.v1.Mutation
+	20, // 6: cairn.v1.StartBackupDeletionResponse.task:type_name -> cairn.v1.Task
+	19, // 7: cairn.v1.RestoreBackupRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 8: cairn.v1.RestoreBackupRequest.backup:type_name -> cairn.v1.Backup
+	21, // 9: cairn.v1.RestoreBackupRequest.attributes:type_name -> cairn.v1.CreateShareRequest
+	22, // 10: cairn.v1.RestoreBackupResponse.share:type_name -> cairn.v1.Share
+	20, // 11: cairn.v1.RestoreBackupResponse.task:type_name -> cairn.v1.Task
+	12, // 12: cairn.v1.BackupPlan.runs:type_name -> cairn.v1.BackupRuns
+	19, // 13: cairn.v1.PlanBackupsRequest.mutation:type_name -> cairn.v1.Mutation
+	11, // 14: cairn.v1.PlanBackupsResponse.plan:type_name -> cairn.v1.BackupPlan
+	23, // 15: cairn.v1.ListBackupPlansRequest.read:type_name -> cairn.v1.Read
+	11, // 16: cairn.v1.ListBackupPlansResponse.plans:type_name -> cairn.v1.BackupPlan
+	1,  // 17: cairn.v1.BackupService.CreateBackup:input_type -> cairn.v1.CreateBackupRequest
+	3,  // 18: cairn.v1.BackupService.ListBackups:input_type -> cairn.v1.ListBackupsRequest
+	5,  // 19: cairn.v1.BackupService.DeleteBackup:input_type -> cairn.v1.DeleteBackupRequest
+	7,  // 20: cairn.v1.BackupService.StartBackupDeletion:input_type -> cairn.v1.StartBackupDeletionRequest
+	9,  // 21: cairn.v1.BackupService.RestoreBackup:input_type -> cairn.v1.RestoreBackupRequest
+	13, // 22: cairn.v1.BackupService.PlanBackups:input_type -> cairn.v1.PlanBackupsRequest
+	15, // 23: cairn.v1.BackupService.ListBackupPlans:input_type -> cairn.v1.ListBackupPlansRequest
+	17, // 24: cairn.v1.BackupService.GetMemberRepository:input_type -> cairn.v1.GetMemberRepositoryRequest
+	2,  // 25: cairn.v1.BackupService.CreateBackup:output_type -> cairn.v1.CreateBackupResponse
+	4,  // 26: cairn.v1.BackupService.ListBackups:output_type -> cairn.v1.ListBackupsResponse
+	6,  // 27: cairn.v1.BackupService.DeleteBackup:output_type -> cairn.v1.DeleteBackupResponse
+	8,  // 28: cairn.v1.BackupService.StartBackupDeletion:output_type -> cairn.v1.StartBackupDeletionResponse
+	10, // 29: cairn.v1.BackupService.RestoreBackup:output_type -> cairn.v1.RestoreBackupResponse
+	14, // 30: cairn.v1.BackupService.PlanBackups:output_type -> cairn.v1.PlanBackupsResponse
+	16, // 31: cairn.v1.BackupService.ListBackupPlans:output_type -> cairn.v1.ListBackupPlansResponse
+	18, // 32: cairn.v1.BackupService.GetMemberRepository:output_type -> cairn.v1.GetMemberRepositoryResponse
+	25, // [25:33] is the sub-list for method output_type
+	17, // [17:25] is the sub-list for method input_type
+	17, // [17:17] is the sub-list for extension type_name
+	17, // [17:17] is the sub-list for extension extendee
+	0,  // [0:17] is the sub-list for field type_name
 }
 
 func init() { file_cairn_v1_backup_proto_init() }
@@ -1520,7 +1655,7 @@ func file_cairn_v1_backup_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cairn_v1_backup_proto_rawDesc), len(file_cairn_v1_backup_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   17,
+			NumMessages:   19,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -22,6 +22,7 @@ const (
 	BackupService_CreateBackup_FullMethodName        = "/cairn.v1.BackupService/CreateBackup"
 	BackupService_ListBackups_FullMethodName         = "/cairn.v1.BackupService/ListBackups"
 	BackupService_DeleteBackup_FullMethodName        = "/cairn.v1.BackupService/DeleteBackup"
+	BackupService_StartBackupDeletion_FullMethodName = "/cairn.v1.BackupService/StartBackupDeletion"
 	BackupService_RestoreBackup_FullMethodName       = "/cairn.v1.BackupService/RestoreBackup"
 	BackupService_PlanBackups_FullMethodName         = "/cairn.v1.BackupService/PlanBackups"
 	BackupService_ListBackupPlans_FullMethodName     = "/cairn.v1.BackupService/ListBackupPlans"
@@ -45,6 +46,9 @@ type BackupServiceClient interface {
 	ListBackups(ctx context.Context, in *ListBackupsRequest, opts ...grpc.CallOption) (*ListBackupsResponse, error)
 	// DeleteBackup removes a backup, and prunes the data that no other backup needs.
 	DeleteBackup(ctx context.Context, in *DeleteBackupRequest, opts ...grpc.CallOption) (*DeleteBackupResponse, error)
+	// StartBackupDeletion is like DeleteBackup, but returns a task, which waits while the repository
+	// is locked or unreachable.
+	StartBackupDeletion(ctx context.Context, in *StartBackupDeletionRequest, opts ...grpc.CallOption) (*StartBackupDeletionResponse, error)
 	// RestoreBackup creates a share from a backup. It returns when the share is available, unless
 	// no_wait is set. If the restore fails, the share is deleted.
 	RestoreBackup(ctx context.Context, in *RestoreBackupRequest, opts ...grpc.CallOption) (*RestoreBackupResponse, error)
@@ -89,6 +93,16 @@ func (c *backupServiceClient) DeleteBackup(ctx context.Context, in *DeleteBackup
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(DeleteBackupResponse)
 	err := c.cc.Invoke(ctx, BackupService_DeleteBackup_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *backupServiceClient) StartBackupDeletion(ctx context.Context, in *StartBackupDeletionRequest, opts ...grpc.CallOption) (*StartBackupDeletionResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(StartBackupDeletionResponse)
+	err := c.cc.Invoke(ctx, BackupService_StartBackupDeletion_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -152,6 +166,9 @@ type BackupServiceServer interface {
 	ListBackups(context.Context, *ListBackupsRequest) (*ListBackupsResponse, error)
 	// DeleteBackup removes a backup, and prunes the data that no other backup needs.
 	DeleteBackup(context.Context, *DeleteBackupRequest) (*DeleteBackupResponse, error)
+	// StartBackupDeletion is like DeleteBackup, but returns a task, which waits while the repository
+	// is locked or unreachable.
+	StartBackupDeletion(context.Context, *StartBackupDeletionRequest) (*StartBackupDeletionResponse, error)
 	// RestoreBackup creates a share from a backup. It returns when the share is available, unless
 	// no_wait is set. If the restore fails, the share is deleted.
 	RestoreBackup(context.Context, *RestoreBackupRequest) (*RestoreBackupResponse, error)
@@ -180,6 +197,9 @@ func (UnimplementedBackupServiceServer) ListBackups(context.Context, *ListBackup
 }
 func (UnimplementedBackupServiceServer) DeleteBackup(context.Context, *DeleteBackupRequest) (*DeleteBackupResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method DeleteBackup not implemented")
+}
+func (UnimplementedBackupServiceServer) StartBackupDeletion(context.Context, *StartBackupDeletionRequest) (*StartBackupDeletionResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method StartBackupDeletion not implemented")
 }
 func (UnimplementedBackupServiceServer) RestoreBackup(context.Context, *RestoreBackupRequest) (*RestoreBackupResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method RestoreBackup not implemented")
@@ -264,6 +284,24 @@ func _BackupService_DeleteBackup_Handler(srv interface{}, ctx context.Context, d
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(BackupServiceServer).DeleteBackup(ctx, req.(*DeleteBackupRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _BackupService_StartBackupDeletion_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(StartBackupDeletionRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(BackupServiceServer).StartBackupDeletion(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: BackupService_StartBackupDeletion_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(BackupServiceServer).StartBackupDeletion(ctx, req.(*StartBackupDeletionRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -358,6 +396,10 @@ var BackupService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "DeleteBackup",
 			Handler:    _BackupService_DeleteBackup_Handler,
+		},
+		{
+			MethodName: "StartBackupDeletion",
+			Handler:    _BackupService_StartBackupDeletion_Handler,
 		},
 		{
 			MethodName: "RestoreBackup",

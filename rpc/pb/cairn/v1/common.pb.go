@@ -520,7 +520,9 @@ type Task struct {
 	// started.
 	ShareName string `protobuf:"bytes,26,opt,name=share_name,json=shareName,proto3" json:"share_name,omitempty"`
 	// What must act next for a running task, such as "node n2 (down)" or "its client".
-	WaitsFor      string `protobuf:"bytes,27,opt,name=waits_for,json=waitsFor,proto3" json:"waits_for,omitempty"`
+	WaitsFor string `protobuf:"bytes,27,opt,name=waits_for,json=waitsFor,proto3" json:"waits_for,omitempty"`
+	// The format of the share, which the task can outlive. It is empty in tasks of earlier releases.
+	Format        string `protobuf:"bytes,28,opt,name=format,proto3" json:"format,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -744,6 +746,13 @@ func (x *Task) GetWaitsFor() string {
 	return ""
 }
 
+func (x *Task) GetFormat() string {
+	if x != nil {
+		return x.Format
+	}
+	return ""
+}
+
 var File_cairn_v1_common_proto protoreflect.FileDescriptor
 
 const file_cairn_v1_common_proto_rawDesc = "" +
@@ -779,7 +788,7 @@ const file_cairn_v1_common_proto_rawDesc = "" +
 	"\x03url\x18\x01 \x01(\tR\x03url\x12\x1c\n" +
 	"\tpreferred\x18\x02 \x01(\bR\tpreferred\x12\x1b\n" +
 	"\tread_only\x18\x03 \x01(\bR\breadOnly\x12\x0e\n" +
-	"\x02id\x18\x04 \x01(\tR\x02id\"\xb8\x05\n" +
+	"\x02id\x18\x04 \x01(\tR\x02id\"\xd0\x05\n" +
 	"\x04Task\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
 	"\x05share\x18\x02 \x01(\tR\x05share\x12\x12\n" +
@@ -812,7 +821,8 @@ const file_cairn_v1_common_proto_rawDesc = "" +
 	"\bdeadline\x18\x19 \x01(\tR\bdeadline\x12\x1d\n" +
 	"\n" +
 	"share_name\x18\x1a \x01(\tR\tshareName\x12\x1b\n" +
-	"\twaits_for\x18\x1b \x01(\tR\bwaitsForB8Z6github.com/cairn-storage/cairn/rpc/pb/cairn/v1;cairnv1b\x06proto3"
+	"\twaits_for\x18\x1b \x01(\tR\bwaitsFor\x12\x16\n" +
+	"\x06format\x18\x1c \x01(\tR\x06formatB8Z6github.com/cairn-storage/cairn/rpc/pb/cairn/v1;cairnv1b\x06proto3"
 
 var (
 	file_cairn_v1_common_proto_rawDescOnce sync.Once

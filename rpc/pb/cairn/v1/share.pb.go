@@ -929,7 +929,10 @@ type CreateShareRequest struct {
 	// the network of its source, and any other share the nodes' addresses.
 	Network string `protobuf:"bytes,23,opt,name=network,proto3" json:"network,omitempty"`
 	// Give the share a UUIDv4, for clients that reject a UUIDv7.
-	RandomId      bool `protobuf:"varint,24,opt,name=random_id,json=randomId,proto3" json:"random_id,omitempty"`
+	RandomId bool `protobuf:"varint,24,opt,name=random_id,json=randomId,proto3" json:"random_id,omitempty"`
+	// Also starts the task of ReimageVolume, so that the new volume is never available and empty. The
+	// volume is bootable, and Share.task is that task.
+	Reimage       bool `protobuf:"varint,25,opt,name=reimage,proto3" json:"reimage,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1128,6 +1131,13 @@ func (x *CreateShareRequest) GetNetwork() string {
 func (x *CreateShareRequest) GetRandomId() bool {
 	if x != nil {
 		return x.RandomId
+	}
+	return false
+}
+
+func (x *CreateShareRequest) GetReimage() bool {
+	if x != nil {
+		return x.Reimage
 	}
 	return false
 }
@@ -1978,7 +1988,9 @@ type ResizeShareRequest struct {
 	// The new size in bytes.
 	Size int64 `protobuf:"varint,4,opt,name=size,proto3" json:"size,omitempty"`
 	// True to shrink, false to extend. A size in the other direction is rejected.
-	Shrink        bool `protobuf:"varint,5,opt,name=shrink,proto3" json:"shrink,omitempty"`
+	Shrink bool `protobuf:"varint,5,opt,name=shrink,proto3" json:"shrink,omitempty"`
+	// IDs of Nova's instances. A task of the kind notify informs them after the success.
+	Notify        []string `protobuf:"bytes,6,rep,name=notify,proto3" json:"notify,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2046,6 +2058,13 @@ func (x *ResizeShareRequest) GetShrink() bool {
 		return x.Shrink
 	}
 	return false
+}
+
+func (x *ResizeShareRequest) GetNotify() []string {
+	if x != nil {
+		return x.Notify
+	}
+	return nil
 }
 
 // ResizeShareResponse holds the share with its running task.
@@ -4060,7 +4079,7 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"latency_us\x18\x02 \x01(\x03R\tlatencyUs\x12\x1a\n" +
 	"\bcompared\x18\x03 \x01(\x03R\bcompared\x12\x14\n" +
 	"\x05total\x18\x04 \x01(\x03R\x05total\x12\x14\n" +
-	"\x05error\x18\x05 \x01(\tR\x05error\"\xbf\a\n" +
+	"\x05error\x18\x05 \x01(\tR\x05error\"\xd9\a\n" +
 	"\x12CreateShareRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x18\n" +
 	"\aproject\x18\x02 \x01(\tR\aproject\x12\x12\n" +
@@ -4087,7 +4106,8 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\x05group\x18\x14 \x01(\tR\x05group\x12-\n" +
 	"\x12preferred_protocol\x18\x15 \x01(\tR\x11preferredProtocol\x12\x18\n" +
 	"\anetwork\x18\x17 \x01(\tR\anetwork\x12\x1b\n" +
-	"\trandom_id\x18\x18 \x01(\bR\brandomId\x1a;\n" +
+	"\trandom_id\x18\x18 \x01(\bR\brandomId\x12\x18\n" +
+	"\areimage\x18\x19 \x01(\bR\areimage\x1a;\n" +
 	"\rMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
@@ -4156,13 +4176,14 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\x05share\x18\x01 \x01(\v2\x0f.cairn.v1.ShareR\x05share\x12\x14\n" +
 	"\x05event\x18\x02 \x01(\x04R\x05event\x12\"\n" +
 	"\x04task\x18\x03 \x01(\v2\x0e.cairn.v1.TaskR\x04task\x12\x14\n" +
-	"\x05notes\x18\x04 \x03(\tR\x05notes\"\xa0\x01\n" +
+	"\x05notes\x18\x04 \x03(\tR\x05notes\"\xb8\x01\n" +
 	"\x12ResizeShareRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x14\n" +
 	"\x05share\x18\x02 \x01(\tR\x05share\x12\x18\n" +
 	"\aproject\x18\x03 \x01(\tR\aproject\x12\x12\n" +
 	"\x04size\x18\x04 \x01(\x03R\x04size\x12\x16\n" +
-	"\x06shrink\x18\x05 \x01(\bR\x06shrink\"v\n" +
+	"\x06shrink\x18\x05 \x01(\bR\x06shrink\x12\x16\n" +
+	"\x06notify\x18\x06 \x03(\tR\x06notify\"v\n" +
 	"\x13ResizeShareResponse\x12%\n" +
 	"\x05share\x18\x01 \x01(\v2\x0f.cairn.v1.ShareR\x05share\x12\x14\n" +
 	"\x05event\x18\x02 \x01(\x04R\x05event\x12\"\n" +

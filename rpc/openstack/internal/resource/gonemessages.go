@@ -14,11 +14,11 @@ import (
 const (
 	// purgeMessageRetention is long, because an owner may look only when a restore fails.
 	purgeMessageRetention = 30 * 24 * time.Hour
-	// hiddenPurges holds the deleted messages of purged shares, which have no annotations.
-	hiddenPurges Documents[hiddenPurge] = "manila.hidden-message"
+	// hiddenMessages holds the deleted messages that outlive the annotations of a share or volume.
+	hiddenMessages Documents[hiddenMessage] = "manila.hidden-message"
 )
 
-type hiddenPurge struct {
+type hiddenMessage struct {
 	Message   string
 	ExpiresAt rest.Time
 }
@@ -47,33 +47,52 @@ func purgeMessages(r *rest.Request, project string) (messages []Message, _ error
 			messages = append(messages, m)
 		}
 		if len(page.GetEvents()) == 0 || request.GetAfter() == page.GetNewest() {
-			break
+			return messages, nil
 		}
 	}
+}
+
+// goneShareMessages returns a message for each failed task whose share is not among the given ones.
+func goneShareMessages(format cairn.Format, shares []*pb.Share, tasks []*pb.Task) (messages []Message) {
+	exists := map[string]bool{}
+	for _, s := range shares {
+		exists[s.GetId()] = true
+	}
+	for _, task := range tasks {
+		// A user who deletes a share expects its tasks to end.
+		isFailure := task.GetState() == string(cairn.TaskFailed) && !strings.HasSuffix(task.GetFault().GetMessage(), "was deleted meanwhile")
+		if isFailure && !exists[task.GetShare()] && task.GetFormat() == string(format) {
+			messages = append(messages, newMessage(&pb.Share{Id: task.GetShare(), Project: task.GetProject()}, task, task.GetFault()))
+		}
+	}
+	return messages
+}
+
+func dropHiddenMessages(r *rest.Request, project string, messages []Message) ([]Message, error) {
 	if len(messages) == 0 {
 		return nil, nil
 	}
-	hidden, err := hiddenPurges.List(r, project)
+	hidden, err := hiddenMessages.List(r, project)
 	return slices.DeleteFunc(messages, func(m Message) bool {
-		return slices.ContainsFunc(hidden, func(d Document[hiddenPurge]) bool {
+		return slices.ContainsFunc(hidden, func(d Document[hiddenMessage]) bool {
 			return d.Value.Message == m.ID && d.GetProject() == m.Share.GetProject()
 		})
 	}), err
 }
 
-// hidePurgeMessage hides a message, and deletes the records of hidden messages that have expired.
-func hidePurgeMessage(r *rest.Request, m Message) error {
-	hidden, err := hiddenPurges.List(r, m.Share.GetProject())
+// hideLastingMessage hides a message that outlives its share, and deletes the expired records.
+func hideLastingMessage(r *rest.Request, m Message) error {
+	hidden, err := hiddenMessages.List(r, m.Share.GetProject())
 	if err != nil {
 		return err
 	}
 	for _, d := range hidden {
 		if d.Value.ExpiresAt < rest.NewTime(time.Now()) {
-			if err := hiddenPurges.Delete(r, d.GetId()); err != nil {
+			if err := hiddenMessages.Delete(r, d.GetId()); err != nil {
 				return err
 			}
 		}
 	}
-	_, err = hiddenPurges.Put(r, &pb.Document{Project: m.Share.GetProject()}, hiddenPurge{m.ID, m.ExpiresAt})
+	_, err = hiddenMessages.Put(r, &pb.Document{Project: m.Share.GetProject()}, hiddenMessage{m.ID, max(m.ExpiresAt, rest.NewTime(time.Now().Add(messageRetention)))})
 	return err
 }
