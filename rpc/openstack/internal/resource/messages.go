@@ -62,6 +62,8 @@ const copyInterrupted = "the copy was interrupted: a node has stopped, or the re
 var memberTexts = map[taskFault]string{
 	{cairn.TaskAllow, cairn.FaultUnsupport}:     "",
 	{cairn.TaskSetAccess, cairn.FaultUnsupport}: "",
+	{cairn.TaskNotify, cairn.FaultUnsupport}:    "",
+	{cairn.TaskNotify, cairn.FaultUnknown}:      "",
 	{cairn.TaskImport, cairn.FaultTimeout}:      copyInterrupted,
 	{cairn.TaskExport, cairn.FaultTimeout}:      copyInterrupted,
 }
@@ -77,7 +79,7 @@ func (m Message) Text(r *rest.Request) string {
 	switch aboutImage, isAboutImage := strings.CutPrefix(text, "its client reported: "); {
 	case isAboutImage:
 		return aboutImage
-	case r.Caller.Admin || code == faultNotice || m.Task.GetKind() == string(cairn.TaskNotify):
+	case r.Caller.Admin || code == faultNotice:
 		return text
 	case hasMemberText:
 		return cmp.Or(memberText, text)
