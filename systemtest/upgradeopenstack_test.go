@@ -62,6 +62,7 @@ func testUpgradeOpenStack(t *testing.T, earlier string) {
 	c.swapVolumeText("old", "end")
 
 	c.call("DELETE /share/v2/shares/$unplaced_share", "")
+	c.UseExecutable(binary)
 	if list := c.mustRunForOutput("volume", "list", "--unplaced"); !strings.Contains(list, c.expand("$unplaced_volume")) || !strings.Contains(list, "no pool fits") {
 		t.Errorf("unplaced volumes:\n%s", list)
 	}
