@@ -28,6 +28,8 @@ type AccessRule struct {
 	// ReplaysWrites is set if the host resends the writes that it has not flushed when the server
 	// reports that they may be lost.
 	ReplaysWrites bool `json:",omitempty" since:"8"`
+	// HasNodeAddress is set if an iSCSI host was attached before the volume got its service address.
+	HasNodeAddress bool `json:",omitempty" since:"9"`
 }
 
 // AccessKind specifies how an access rule identifies a client.

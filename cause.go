@@ -24,6 +24,9 @@ const (
 	CauseProtected         Cause = "PROTECTED"
 	CauseDetachStuck       Cause = "DETACH_STUCK"
 	CauseAttached          Cause = "ATTACHED"
+	CauseReserved          Cause = "RESERVED"
+	CauseReadOnly          Cause = "READ_ONLY"
+	CauseIncomplete        Cause = "INCOMPLETE"
 	CauseNoRule            Cause = "NO_ACCESS_RULE"
 	CauseInGroup           Cause = "IN_GROUP"
 	CauseGroupHasMembers   Cause = "GROUP_HAS_MEMBERS"
@@ -66,6 +69,9 @@ func Causes() map[Cause][]string {
 		CauseProtected:         {"kind", "name", "project"},
 		CauseDetachStuck:       nil,
 		CauseAttached:          {"volume", "host", "project"},
+		CauseReserved:          {"volume", "project"},
+		CauseReadOnly:          {"volume", "project"},
+		CauseIncomplete:        {"volume", "project"},
 		CauseNoRule:            nil,
 		CauseInGroup:           {"resource", "group", "project"},
 		CauseGroupHasMembers:   {"group"},

@@ -20,6 +20,9 @@ type Document struct {
 	// Size is the number of bytes that the document stands for elsewhere, such as in a backup. Only
 	// quotas use it.
 	Size int64 `json:",omitempty" since:"8"`
+	// ReservedFor, unless nil, reserves the volume Owner for a consumer (see AccessRule.Consumer) as
+	// long as the document exists. It is "" if the consumer has no name.
+	ReservedFor *string `json:",omitempty" since:"9"`
 }
 
 // Ref returns a reference to the document.

@@ -177,6 +177,7 @@ var eventTexts = map[string]string{
 	"share.purging":          "share %s leaves the recycle bin, and its data is deleted",
 	"share.promotion_undone": "share %s returns to node %s: %s",
 	"share.reimaged":         "share %s was overwritten with an image",
+	"share.data_accepted":    "share %s may have incomplete data, which a user has accepted",
 	"share.renamed":          "share %s is now %s",
 	"share.restored":         "share %s: node %s went back to older data, as after a restore from a backup; node %s has newer data and takes over",
 	"share.restored/forced":  "share %s: continues with the data of node %s at an operator's request; other replicas preserve theirs as snapshots",

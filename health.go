@@ -62,6 +62,7 @@ const (
 	ReasonStandbyFault     Reason = "standby_fault"
 	ReasonStandbyOutOfSync Reason = "standby_out_of_sync"
 	ReasonTooFewCopies     Reason = "too_few_copies"
+	ReasonIncomplete       Reason = "incomplete_data"
 )
 
 // Loop names a kind of work that a node does in the background.

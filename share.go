@@ -66,7 +66,20 @@ type Share struct {
 	NamedAt int64 `json:",omitempty" since:"8"`
 	// Recovery is zero unless Restored is set.
 	Recovery Recovery `json:",omitzero" since:"9"`
+	// ReadOnly lets hosts attach a volume only for reading.
+	ReadOnly bool `json:",omitempty" since:"9"`
+	// Incomplete is set until the volume's data is replaced, or a user accepts it.
+	Incomplete Incomplete `json:",omitzero" since:"9"`
 }
+
+// Incomplete describes a task that has failed to overwrite a volume.
+type Incomplete struct {
+	Task  TaskKind
+	Since int64
+}
+
+// IsIncomplete reports whether a volume may have a mix of old and new data.
+func (s *Share) IsIncomplete() bool { return s.Incomplete.Task != "" }
 
 // Recovery describes a running comparison of a share's replicas.
 type Recovery struct {

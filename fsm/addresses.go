@@ -68,6 +68,7 @@ func (c *SetServiceAddress) apply(tx *Tx) (string, error) {
 	case old.IsValid() && old.String() == c.Address:
 		return string(share.ID), nil
 	default:
+		tx.rememberNodeAddress(share)
 		if err := tx.setAddress(share, c.Address); err != nil {
 			return "", err
 		}

@@ -20,9 +20,13 @@ var annotationVerbs = map[string]func(*story, *args) Command{
 		return &UpdateAccess{cairn.RuleID(a.positionalArg(0)), a.takePrefixed("set"), strings.Fields(a.takeValue("remove", ""))}
 	},
 	"put-document": func(_ *story, a *args) Command {
+		var consumer *string
+		if name := a.takeValue("reserve", ""); name != "" {
+			consumer = &name
+		}
 		return &PutDocument{cairn.Document{
 			Kind: a.positionalArg(0), ID: a.positionalArg(1), Project: cairn.ProjectID(a.takeValue("project", "web")), Owner: cairn.ShareID(a.takeValue("owner", "")),
-			Key: a.takeValue("key", ""), Data: a.takeValue("data", ""), Version: uint64(a.takeInt("version")),
+			Key: a.takeValue("key", ""), Data: a.takeValue("data", ""), Version: uint64(a.takeInt("version")), ReservedFor: consumer,
 		}}
 	},
 	"record-unplaced": func(_ *story, a *args) Command {

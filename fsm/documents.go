@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"cmp"
 	"iter"
 	"slices"
 	"unicode/utf8"
@@ -113,6 +114,10 @@ func (c *PutDocument) apply(tx *Tx) (string, error) {
 			return "", err
 		}
 		row.Owner, row.Creator, row.CreatedAt, row.UpdatedAt = old.Owner, old.Creator, old.CreatedAt, tx.meta.At
+		row.ReservedFor = cmp.Or(row.ReservedFor, old.ReservedFor)
+	}
+	if err := tx.checkReservation(&row); err != nil {
+		return "", err
 	}
 	return row.ID, tx.putNextDocumentVersion(&row)
 }

@@ -25,6 +25,9 @@ func (v *View) ShareConditions(s *cairn.Share) []cairn.Condition {
 		all = append(all, v.faultCondition(s))
 	}
 	if !s.Deleted() {
+		if s.IsIncomplete() {
+			all = append(all, cairn.Condition{Health: cairn.HealthDegraded, Reason: cairn.ReasonIncomplete, Since: s.Incomplete.Since, Message: describeIncomplete(s)})
+		}
 		all = append(all, v.copiesConditions(s)...)
 		all = append(all, v.scrubConditions(s)...)
 		all = append(all, v.standbyConditions(s)...)
@@ -288,6 +291,13 @@ func shareIndexKeyIfFaulty(f cairn.Fault, share cairn.ShareID) string {
 		return ""
 	}
 	return string(share) + "\x00"
+}
+
+func shareIndexKeyIfUnhealthy(s *cairn.Share) string {
+	if s.IsIncomplete() {
+		return string(s.ID) + "\x00"
+	}
+	return shareIndexKeyIfFaulty(s.Fault, s.ID)
 }
 
 func shareIndexKeyIfOutOfSync(r *cairn.Replica) string {

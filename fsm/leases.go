@@ -72,7 +72,7 @@ func (l *Lease) startTask(tx *Tx, s *cairn.Share, task cairn.Task, level cairn.A
 	rule := cairn.AccessRule{
 		ID: l.Rule, Share: s.ID, Kind: cairn.AccessHost, Who: string(task.Kind) + "-" + string(l.Task), Level: level, Secret: l.Secret, Initiator: l.Initiator,
 	}
-	if _, err := (&AllowAccess{Rule: rule}).apply(tx); err != nil {
+	if _, err := (&AllowAccess{Rule: rule}).grant(tx); err != nil {
 		return err
 	}
 	task.ID, task.Subject, task.Size, task.Deadline = l.Task, string(l.Rule), s.Size, tx.meta.At+l.Duration

@@ -21,6 +21,8 @@ func IsReplicating(t *cairn.Task) bool { return t.Running() && t.Step == cairn.S
 
 func (o *Operation) waitsForStandbys() bool { return slices.Contains(o.Steps, cairn.StepReplicating) }
 
+func (o *Operation) writesData() bool { return o.effect == replacesData || o.waitsForStandbys() }
+
 // TracksSyncPoints reports whether the share's replicas must report ReplicaHave.SyncPoint now.
 func (v *View) TracksSyncPoints(id cairn.ShareID) bool {
 	task := v.Task(id)
@@ -94,9 +96,7 @@ func (tx *Tx) interruptReplicationWait(to *cairn.Replica, point cairn.SnapshotID
 // warnIfFailoverWouldUndo adds a warning to a task that is about to succeed, and to its parent, if a
 // failover would lose the data that the task has written.
 func (tx *Tx) warnIfFailoverWouldUndo(task *cairn.Task) {
-	op := OperationOf(task.Kind)
-	writesData := op.effect == replacesData || op.waitsForStandbys()
-	if !writesData || task.Share == "" || !tx.hasVersion(replicationWaitVersion) {
+	if !OperationOf(task.Kind).writesData() || task.Share == "" || !tx.hasVersion(replicationWaitVersion) {
 		return
 	}
 	share := tx.Share(task.Share)

@@ -23,6 +23,9 @@ type UpdateShare struct {
 	Public            *bool             `since:"8"`
 	SetAnnotations    map[string]string `since:"8"`
 	RemoveAnnotations []string          `since:"8"`
+
+	ReadOnly   *bool `since:"9"`
+	AcceptData bool  `since:"9"` // clears Share.Incomplete
 }
 
 func (*UpdateShare) opCode() Op                  { return OpUpdateShare }
@@ -62,6 +65,9 @@ func (c *UpdateShare) apply(tx *Tx) (string, error) {
 		}
 		row.Bootable = *c.Bootable
 	}
+	if err := c.setVolumeFlags(tx, &row); err != nil {
+		return "", err
+	}
 	if c.Protected != nil {
 		row.Protected = *c.Protected
 	}
@@ -81,4 +87,21 @@ func (c *UpdateShare) apply(tx *Tx) (string, error) {
 		tx.notifyReplicaReconcilers(row.ID)
 	}
 	return string(c.ID), nil
+}
+
+func (c *UpdateShare) setVolumeFlags(tx *Tx, row *cairn.Share) error {
+	if c.AcceptData && row.IsIncomplete() {
+		row.Incomplete = cairn.Incomplete{}
+		tx.emitEvent("share.data_accepted", row.Project, row.Ref(), row.Name)
+	}
+	if c.ReadOnly == nil || *c.ReadOnly == row.ReadOnly {
+		return nil
+	}
+	if !row.IsVolume() {
+		return wrapf(cairn.ErrInvalid, "%s: the read-only flag is only for volumes", row.Ref())
+	}
+	if row.ReadOnly = *c.ReadOnly; row.ReadOnly {
+		return tx.checkUnused(row)
+	}
+	return nil
 }

@@ -234,7 +234,7 @@ func newShareTables() shareTables {
 				}
 				return string(s.ID)
 			},
-			func(s *cairn.Share) string { return shareIndexKeyIfFaulty(s.Fault, s.ID) }, shareNameKeyIfPublished, serverIndexKey),
+			shareIndexKeyIfUnhealthy, shareNameKeyIfPublished, serverIndexKey),
 			taskOwnerKey(func(r *cairn.Share) string { return string(r.ID) }),
 			ledgerCharges(chargesAffectedByShare),
 			projectAccounting(func(r *cairn.Share) cairn.ProjectID { return r.Project }, func(r *cairn.Share) int {

@@ -247,6 +247,14 @@ func (tx *Tx) queueRuleChange(to ruleTarget, rule *cairn.AccessRule, queued cair
 }
 
 func (c *AllowAccess) apply(tx *Tx) (string, error) {
+	if err := tx.checkVolumeAdmits(&c.Rule); err != nil {
+		return "", err
+	}
+	return c.grant(tx)
+}
+
+// grant also serves imports and exports, which have their own preconditions.
+func (c *AllowAccess) grant(tx *Tx) (string, error) {
 	to, err := tx.findRuleTarget(c.Rule.Share, c.Rule.Snapshot)
 	if err != nil {
 		return "", err

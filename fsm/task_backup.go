@@ -101,6 +101,8 @@ func (c *StartBackup) apply(tx *Tx) (string, error) {
 		return "", err
 	}
 	switch snap := tx.Snapshot(c.Snapshot); {
+	case c.Snapshot == "" && share.IsIncomplete():
+		return "", checkComplete(share)
 	case c.Snapshot == "":
 	case snap == nil || snap.Share != share.ID:
 		return "", notFoundError(cairn.KindSnapshot, c.Snapshot)

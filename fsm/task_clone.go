@@ -124,6 +124,8 @@ func (tx *Tx) checkCopySource(s *cairn.Share) error {
 		return wrapf(cairn.ErrExists, "snapshot %s: that identifier is taken", s.Source)
 	case origin.Project != s.Project:
 		return wrapf(cairn.ErrInvalid, "%s %s: %s belongs to another project", s.Ref().Kind, s.Name, origin.Ref())
+	case origin.IsIncomplete():
+		return checkComplete(origin)
 	case origin.Format != s.Format:
 		return wrapf(cairn.ErrInvalid, "%s %s: %s has another format", s.Ref().Kind, s.Name, origin.Ref())
 	case s.Size < origin.Size:

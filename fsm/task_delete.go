@@ -121,6 +121,9 @@ func (c *DeleteShare) apply(tx *Tx) (string, error) {
 	default:
 		return "", err
 	}
+	if err := tx.checkNotReserved(old); err != nil {
+		return "", err
+	}
 	if retainFor > 0 {
 		tx.moveToRecycleBin(old, retainFor)
 	} else if err := tx.startDeletion(old); err != nil {

@@ -39,6 +39,9 @@ func (c *StartExport) apply(tx *Tx) (string, error) {
 	if err != nil {
 		return "", err
 	}
+	if err := checkComplete(share); err != nil {
+		return "", err
+	}
 	task := cairn.Task{Kind: cairn.TaskExport, Step: cairn.StepAttaching, Epoch: tx.Replica(share.Active).Epoch}
 	return string(share.ID), c.Lease.startTask(tx, share, task, cairn.AccessRO)
 }

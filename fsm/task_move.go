@@ -227,6 +227,10 @@ func (tx *Tx) checkCanMove(share *cairn.Share, from *cairn.Replica, c *MoveShare
 			return err
 		}
 	}
+	// A held move can copy the data first, so that the hosts are detached only for its cutover.
+	if err := tx.checkHostsCanFollow(share, pool.Node); err != nil && from.ID == share.Active && !c.Held {
+		return err
+	}
 	if c.Lost {
 		return tx.checkReplicaIsLost(share, from)
 	}
@@ -452,6 +456,8 @@ func (v *View) waitsForMove(t *cairn.Task) string {
 		return fmt.Sprintf("task %s (%s)", other.ID, other.Kind)
 	case step == MovePromotes && v.CheckServerAvailable(v.Share(t.Share), v.Replica(t.Replica).Node) != nil:
 		return "a free address or slot for a share server on " + v.nameNodesOf(v.Replica(t.Replica))
+	case step == MovePromotes && v.checkHostsCanFollow(v.Share(t.Share), v.Replica(t.Replica).Node) != nil:
+		return "host " + v.PinningHosts(v.Share(t.Share))[0] + " to be detached"
 	case step == MoveRemoves:
 		return v.nameNodesOf(v.Replica(v.Move(t.Share).From))
 	}

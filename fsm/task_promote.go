@@ -248,7 +248,7 @@ func (v *View) checkPromotionCanSucceed(share *cairn.Share, to *cairn.Replica) e
 		return cairn.CauseNeedsForce.Wrap(wrapf(cairn.ErrPrecondition, "%s: the active replica cannot send its last changes: %s; repair it, or force the promotion", share.Ref(), share.Fault.Message),
 			share.Ref())
 	}
-	return nil
+	return v.checkHostsCanFollow(share, to.Node)
 }
 
 // recordRollbackPoint stores the current active replica and its last sync point in the promotion's

@@ -264,6 +264,9 @@ func (c *OverwriteVolume) apply(tx *Tx) (string, error) {
 	if err := tx.checkCanOverwrite(s); err != nil {
 		return "", err
 	}
+	if err := tx.checkNotReserved(s); err != nil {
+		return "", err
+	}
 	tx.startTask(s, &cairn.Task{ID: c.Task, Kind: cairn.TaskRestore, Step: RestoreReady, Repository: c.Repository, Backup: c.Backup, Size: s.Size, Params: overwriteParams})
 	tx.emitEvent("backup.restoring", s.Project, s.Ref(), s.Ref(), c.Backup, c.Repository)
 	return string(s.ID), nil

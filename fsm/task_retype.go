@@ -227,6 +227,8 @@ func (tx *Tx) checkTypeFeatures(s *cairn.Share, t *cairn.ShareType) error {
 		lacks = "service addresses, and it has one"
 	case s.IsVolume() && attached > 1 && !t.MultiAttach():
 		lacks = "several hosts, and it has that many"
+	case tx.Type(s.Type).MultiAttach() && !t.MultiAttach() && len(tx.ReservationsOf(s.ID)) > 0:
+		lacks = "multi-attach, and it was reserved with that"
 	case s.IsVolume() && hasUnenforceableRateLimit(s.Protocol, t):
 		lacks = "limits of operations or bytes per second over " + string(s.Protocol)
 	}

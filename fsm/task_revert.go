@@ -76,7 +76,7 @@ func (c *RevertShare) startTask(tx *Tx) error {
 	if err := tx.checkCapability(share, cairn.CapRevert); err != nil {
 		return err
 	}
-	if err := tx.checkDetached(share); err != nil {
+	if err := tx.checkUnused(share); err != nil {
 		return err
 	}
 	if err := c.checkTarget(tx, share, snap); err != nil {

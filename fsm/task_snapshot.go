@@ -115,6 +115,9 @@ func (c *CreateSnapshot) apply(tx *Tx) (string, error) {
 	if err := tx.checkSnapshotsSupported(share); err != nil {
 		return "", err
 	}
+	if err := checkComplete(share); err != nil {
+		return "", err
+	}
 	if err := tx.addSnapshot(share, &row); err != nil {
 		return "", err
 	}

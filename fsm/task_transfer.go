@@ -205,7 +205,7 @@ func (tx *Tx) checkCanTransfer(s *cairn.Share, to cairn.ProjectID) error {
 	if err := tx.checkCanDeleteSnapshots(s); err != nil {
 		return err
 	}
-	return tx.checkDetached(s)
+	return tx.checkUnused(s)
 }
 
 // writeTransferredShare writes a share with its new project, and updates the project in its

@@ -60,7 +60,7 @@ func (c *UnmanageShare) apply(tx *Tx) (string, error) {
 	if firstRow(tx.InstancesOn(share.Active)) != nil {
 		return "", wrapf(cairn.ErrBusy, "%s: was copied just now; try again in a moment", share.Ref())
 	}
-	if err := tx.checkDetached(share); err != nil {
+	if err := tx.checkUnused(share); err != nil {
 		return "", err
 	}
 	if n := len(slices.Collect(tx.ReplicasOf(c.ID))); n > 1 {

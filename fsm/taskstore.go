@@ -156,6 +156,9 @@ func (tx *Tx) endTask(old *cairn.Task, state cairn.TaskState, fault cairn.Fault)
 	if state == cairn.TaskSucceeded {
 		tx.warnIfFailoverWouldUndo(&row)
 	}
+	if OperationOf(row.Kind).writesData() && tx.hasVersion(VolumeUseVersion) {
+		tx.endedWriters = append(tx.endedWriters, row.ID)
+	}
 	if isExclusiveTask(&row) {
 		putRow(tx, tx.tasks, &row)
 	} else {

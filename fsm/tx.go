@@ -29,6 +29,8 @@ type Tx struct {
 	vacatedServers []cairn.ShareServerID
 	// mirrored lists the shares whose mirror sets, if they have one, may have to change.
 	mirrored []cairn.ShareID
+	// endedWriters lists the tasks that the command has ended, and that replace a share's data.
+	endedWriters []cairn.TaskID
 }
 
 // newTx returns a transaction on v, with buffers preallocated for a typical command.
@@ -122,6 +124,7 @@ func (tx *Tx) runCommand(c Command) Result {
 	}
 	hadUnplaced := tx.hasVersion(UnplacedVersion)
 	hadTenancy := tx.hasVersion(tenancyVersion)
+	hadVolumeUse := tx.hasVersion(VolumeUseVersion)
 	result.Err = tx.withSavepoint(func() (err error) {
 		result.ID, err = tx.applyWithTask(c)
 		return err
@@ -137,9 +140,13 @@ func (tx *Tx) runCommand(c Command) Result {
 	if !hadUnplaced && tx.hasVersion(UnplacedVersion) {
 		tx.migrateUnplacedDocuments()
 	}
+	if !hadVolumeUse && tx.hasVersion(VolumeUseVersion) {
+		tx.migrateVolumeUse()
+	}
 	tx.updateShareServers()
 	tx.updateMirrorSets()
 	tx.endFinishedTasks()
+	tx.updateIncompleteVolumes()
 	result.Each, result.Task = tx.each, tx.task
 	tx.recordRequest(c, result.ID)
 	return result

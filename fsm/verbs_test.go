@@ -197,6 +197,10 @@ var verbs = map[string]func(*story, *args) Command{
 			is := text == "yes"
 			c.Bootable = &is
 		}
+		if text := a.takeValue("read-only", ""); text != "" {
+			c.ReadOnly = new(text == "yes")
+		}
+		c.AcceptData = a.hasFlag("accept-data")
 		if text := a.takeValue("protected", ""); text != "" {
 			is := text == "yes"
 			c.Protected = &is

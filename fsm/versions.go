@@ -78,5 +78,6 @@ const (
 	TaskFailuresVersion    = 9 // a permanent fault ends its task, and a volume fails over during its creation
 	machinesVersion        = 9 // events report the moves and the copies of a node
 	formerMirrorVersion    = 9 // force can promote a former mirror until it has discarded its data
+	VolumeUseVersion       = 9 // volumes can be reserved, read-only, incomplete, or pinned by their hosts
 	replicationWaitVersion = 9 // a revert or reimage waits for the standbys, or warns
 )

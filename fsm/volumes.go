@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 
@@ -48,6 +49,21 @@ func (tx *Tx) checkDetached(s *cairn.Share) error {
 		return cairn.CauseAttached.Wrap(wrapf(cairn.ErrInUse, "%s: is attached to host %s; detach it first", s.Ref(), rule.Who), s.Name, rule.Who, s.Project)
 	}
 	return nil
+}
+
+// checkVolumeAdmits checks a new or changed attachment against the volume's flags and reservations.
+func (tx *Tx) checkVolumeAdmits(rule *cairn.AccessRule) error {
+	s := tx.Share(rule.Share)
+	if s == nil || !s.IsVolume() || rule.Snapshot != "" {
+		return nil
+	}
+	switch old := tx.findRule(ruleTarget{share: s}, rule); {
+	case s.ReadOnly && rule.Level == cairn.AccessRW && (old == nil || old.Level != rule.Level):
+		return cairn.CauseReadOnly.Wrap(wrapf(cairn.ErrPrecondition, "%s: is read-only; attach it for reading, or clear the flag", s.Ref()), s.Name, s.Project)
+	case old != nil:
+		return nil
+	}
+	return cmp.Or(checkComplete(s), tx.checkNotReservedForOthers(s, rule.Consumer))
 }
 
 // checkAttachmentHost rejects a host that the volume's server could not distinguish from other

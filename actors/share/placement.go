@@ -83,6 +83,10 @@ func (p *planner) planDrain() {
 	if p.view.IsStranded(p.share) && p.share.Server != "" {
 		return // The share leaves the node when it is reunited with its server.
 	}
+	if hosts := p.view.PinningHosts(p.share); len(hosts) > 0 {
+		p.setWaitReason(triggerDraining, "a host cannot follow", "host "+hosts[0]+" cannot follow it to another node: detach it")
+		return
+	}
 	if p.view.HasSiblings(p.share) {
 		p.planServerDrain()
 		return

@@ -90,5 +90,5 @@ func findNextReplicaMove(v *fsm.View, pools []Candidate, done map[cairn.ShareID]
 func canMoveReplica(v *fsm.View, share *cairn.Share, r *cairn.Replica) bool {
 	node := v.Node(r.Node)
 	return share.Network == "" && !share.Deleted() && share.Status == cairn.StatusAvailable && r.Want.Presence == cairn.Present && r.Have.Presence == cairn.Present && node != nil && node.State == cairn.NodeUp &&
-		!v.Task(share.ID).Running() && !v.Move(share.ID).Running()
+		!v.Task(share.ID).Running() && !v.Move(share.ID).Running() && (r.ID != share.Active || v.CheckCanLeaveNode(share) == nil)
 }

@@ -68,6 +68,8 @@ export function draw(main, answers, events, session, at) {
       ['Project', share.project], ['Type', share.type], ['Protocol', share.protocol], ['Share network', share.network && h('a', { href: `#/network/${share.networkId}` }, share.network)],
       ['Share server', share.server], ['Group', share.group && h('a', { href: `#/group/${share.groupId}` }, share.group)],
       ['Description', share.description], ['Created', formatTime(share.createdAt)], ['Protected', share.protected && 'it cannot be deleted'],
+      ['Read-only', share.readOnly && 'hosts can attach it only for reading'], ['Reserved for', share.reservations?.map(one => one.consumer || 'a host').join(', ')],
+      ['Pinned to its node by', share.pinningHosts?.join(', ')],
     ]),
     h('section', { class: 'why' }, renderHeading('Diagnosis', projectCommand('why', name)), renderError(why), renderExplanation(why.value)),
     h('section', {}, renderHeading('Recent events', projectCommand('events', name)), eventList(events.slice(0, 50))));

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/cairn-storage/cairn"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
@@ -170,14 +171,43 @@ func TestVolumeAttachments(t *testing.T) {
 			v.awaitField(v.path, "volume.size", "2")
 		}},
 		"attached through Cairn's API": {"", func(v testVolume) {
-			reserved := v.reserve(instanceA)
 			native, err := v.api.Volumes().AttachVolume(v.t.Context(), &pb.AttachVolumeRequest{Volume: v.id, Host: "h1"})
 			v.must(err)
 			v.awaitField(v.path, "volume.status", "in-use")
-			v.connect(400, reserved, "h2")
-			v.awaitField(reserved, "attachment.status", "reserved")
+			v.expect(400, "POST "+attachmentsPath, v.reservation(instanceA, ""))
 			v.expect(200, "DELETE "+attachmentsPath+"/"+native.GetAttachment().GetId(), "")
-			v.check("reserved")
+			v.check("available")
+		}},
+		"rejected connection": {"", func(v testVolume) {
+			v.attach(instanceA, "h1")
+			next := attachmentsPath + "/" + v.expect(200, "POST "+attachmentsPath, v.reservation(instanceA, `"mode": "ro", `)).get("attachment.id")
+			v.connect(400, next, "h1")
+			v.awaitField(next, "attachment.status", "reserved")
+		}},
+		"reservation binds Cairn's API": {"", func(v testVolume) {
+			v.reserve(instanceA)
+			_, err := v.api.Shares().DeleteShare(v.t.Context(), &pb.DeleteShareRequest{Share: v.id})
+			if cause, _ := cairn.CauseOf(err); cause != cairn.CauseReserved {
+				v.t.Errorf("got %v, want a rejection for the reservation", err)
+			}
+			c.admin.expect(202, "DELETE "+v.path+"?force=true", "")
+			v.awaitGone(v.path)
+		}},
+		"read-only through Cairn's API": {"", func(v testVolume) {
+			_, err := v.api.Shares().UpdateShare(v.t.Context(), &pb.UpdateShareRequest{Share: v.id, ReadOnly: new(true)})
+			v.must(err)
+			v.awaitField(v.path, "volume.metadata.readonly", "True")
+			v.act(202, "os-update_readonly_flag", `{"readonly": false}`)
+			v.awaitField(v.path, "volume.metadata.readonly", "False")
+		}},
+		"reset accepts incomplete data": {"", func(v testVolume) {
+			started, err := v.api.Volumes().ReimageVolume(v.t.Context(), &pb.ReimageVolumeRequest{Volume: v.id})
+			v.must(err)
+			_, err = v.api.Volumes().RenewLease(v.t.Context(), &pb.RenewLeaseRequest{Id: started.GetTask().GetId(), Failure: "EIO"})
+			v.must(err)
+			v.awaitField(v.path, "volume.status", "error")
+			c.admin.expect(202, "POST "+v.path+"/action", `{"os-reset_status": {"status": "available"}}`)
+			v.attach(instanceA, "h1")
 		}},
 		"detached through Cairn's API": {"", func(v testVolume) {
 			a := v.attach(instanceA, "h1")

@@ -159,6 +159,8 @@ func remediationAdvice(c cairn.Condition) string {
 		return "start the node, or add another replica: cairn replica list " + target
 	case cairn.ReasonTooFewCopies:
 		return "start the nodes of the other replicas or repair their pools, or add a replica; hosts continue once a mirror has caught up: cairn why " + target
+	case cairn.ReasonIncomplete:
+		return "repeat the restore or import, or decide whether to use the data: cairn why " + target
 	case cairn.ReasonReplicasDiffer:
 		return "check the disks of its pools, and decide which replica to retain: cairn why " + target
 	case cairn.LoopScrub.Reason():

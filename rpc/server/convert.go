@@ -70,6 +70,11 @@ func (d proxyNodes) sharePB(v *fsm.View, s *cairn.Share, task *cairn.Task) *pb.S
 	}
 	if s.IsVolume() {
 		out.Attachments = rulesPB(v, s.ID, "")
+		flags := v.MigratedVolume(s)
+		out.ReadOnly, out.Incomplete, out.PinningHosts = flags.ReadOnly, string(flags.Incomplete.Task), v.PinningHosts(s)
+		for _, d := range v.ReservationsOf(s.ID) {
+			out.Reservations = append(out.Reservations, &pb.Reservation{Id: d.ID, Kind: d.Kind, Consumer: *d.ReservedFor})
+		}
 	}
 	if g := v.Group(s.Group); g != nil {
 		out.Group = g.Name

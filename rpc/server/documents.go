@@ -46,7 +46,7 @@ func (c *caller) checkMayChangeDocuments(project cairn.ProjectID) error {
 func (s *Server) documentPB(who *caller, d *cairn.Document) (*pb.Document, error) {
 	out := &pb.Document{
 		Id: d.ID, Kind: d.Kind, Project: string(d.Project), Owner: string(d.Owner), Key: d.Key, Data: d.Data, Version: d.Version, Size: d.Size,
-		Creator: d.Creator, CreatedAt: formatTimestamp(d.CreatedAt), UpdatedAt: formatTimestamp(d.UpdatedAt),
+		Creator: d.Creator, CreatedAt: formatTimestamp(d.CreatedAt), UpdatedAt: formatTimestamp(d.UpdatedAt), ReservedFor: d.ReservedFor,
 	}
 	if len(d.SealedSecret) == 0 || who.checkMayChangeDocuments(d.Project) != nil {
 		return out, nil
@@ -113,6 +113,9 @@ func (s *annotationService) PutDocument(ctx context.Context, req *pb.PutDocument
 		mutation: req.GetMutation(),
 		build: func(v *fsm.View) (fsm.Command, error) {
 			err := who.setDocumentProject(v, &row, req.GetDocument())
+			if d := req.GetDocument(); d != nil && v.CommandVersion() >= fsm.VolumeUseVersion {
+				row.ReservedFor = d.ReservedFor
+			}
 			return &fsm.PutDocument{Document: row}, err
 		},
 		replay: func(string) fsm.Command { return &fsm.PutDocument{Document: row} },

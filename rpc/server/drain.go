@@ -49,6 +49,9 @@ func (s *Server) checkDrainable(v *fsm.View, share *cairn.Share, states map[cair
 		}
 		return nil
 	}
+	if err := v.CheckCanLeaveNode(share); err != nil {
+		return err
+	}
 	var blocked []string
 	for r := range v.ReplicasOf(share.ID) {
 		if r.ID == active.ID {

@@ -108,6 +108,8 @@ func (q *explainer) shareSummary(s *cairn.Share, task *cairn.Task, active *cairn
 		return " is being deleted: " + progress
 	case !s.Fault.Healthy():
 		return fmt.Sprintf(" has had a fault for %s (%s): %s", q.formatAge(s.Fault.At), s.Fault.Message, progress)
+	case s.IsIncomplete():
+		return fmt.Sprintf(" may have incomplete data: its %s ended unfinished %s ago", s.Incomplete.Task, q.formatAge(s.Incomplete.Since))
 	case len(pending) > 0:
 		return fmt.Sprintf(" is available and waits for %s: %s", strings.Join(pending, ", "), progress)
 	case task != nil && task.State == cairn.TaskFailed:

@@ -194,7 +194,7 @@ func (s *shareService) UpdateShare(ctx context.Context, req *pb.UpdateShareReque
 	command := func(id cairn.ShareID) fsm.Command {
 		return &fsm.UpdateShare{
 			ID: id, Name: req.Name, Description: req.Description, SetMetadata: req.GetSetMetadata(), RemoveMetadata: req.GetRemoveMetadata(), Bootable: req.Bootable, Protected: req.Protected,
-			DisplayName: req.DisplayName, Public: req.Public,
+			DisplayName: req.DisplayName, Public: req.Public, ReadOnly: req.ReadOnly, AcceptData: req.GetAcceptData(),
 			SetAnnotations: nilIfEmpty(req.GetSetAnnotations()), RemoveAnnotations: append([]string(nil), req.GetRemoveAnnotations()...),
 		}
 	}
@@ -265,6 +265,12 @@ func previewUpdatedShare(v *fsm.View, share *cairn.Share, req *pb.UpdateShareReq
 	}
 	if req.Bootable != nil {
 		response.Bootable = req.GetBootable()
+	}
+	if req.ReadOnly != nil {
+		response.ReadOnly = req.GetReadOnly()
+	}
+	if req.GetAcceptData() {
+		response.Incomplete = ""
 	}
 	if req.Protected != nil {
 		response.Protected = req.GetProtected()

@@ -169,9 +169,10 @@ func (q *explainer) explainAttachments(f *facts, s *cairn.Share) {
 	for _, rule := range rules {
 		f.addLine("attachment", "host %s, %s, %s, created %s ago", rule.Who, rule.Level, rule.State, q.formatAge(rule.CreatedAt))
 	}
+	q.explainRestrictions(f, s)
 	kind := q.view.Type(s.Type)
 	switch {
-	case s.Status != cairn.StatusAvailable:
+	case s.Status != cairn.StatusAvailable, s.IsIncomplete():
 	case len(rules) == 0 && len(q.hostsDetachedByFailover(s)) > 0:
 		cause := "a failover detached host %s, and the new active replica may lack the last writes"
 		if q.view.MirrorSet(s.ID) != nil {
@@ -180,6 +181,7 @@ func (q *explainer) explainAttachments(f *facts, s *cairn.Share) {
 		for _, host := range q.hostsDetachedByFailover(s) {
 			f.addLine("attachment", cause+"; check the file systems after: cairn volume attach %s --host %s --project %s", host, s.Name, host, s.Project)
 		}
+	case len(rules) == 0 && len(q.view.ReservationsOf(s.ID)) > 0:
 	case len(rules) == 0:
 		f.addLine("attachment", "none; to attach it: cairn volume attach %s --project %s", s.Name, s.Project)
 	case kind != nil && !kind.MultiAttach() && !rules[0].State.Denied():
@@ -187,6 +189,23 @@ func (q *explainer) explainAttachments(f *facts, s *cairn.Share) {
 	}
 	if active := q.view.Replica(s.Active); active != nil && s.Status == cairn.StatusAvailable && len(activeExportLocations(active)) == 0 {
 		f.addLine("not served", "node %s has not reported an address for hosts", nodeName(q.view, active.Node))
+	}
+}
+
+// explainRestrictions adds what limits the use of a volume, and how to end each limit.
+func (q *explainer) explainRestrictions(f *facts, s *cairn.Share) {
+	for _, d := range q.view.ReservationsOf(s.ID) {
+		f.addLine("reserved", "for %s by a %s, %s ago; if that machine no longer exists: cairn volume release %s %s --project %s",
+			cmp.Or(*d.ReservedFor, "a host"), d.Kind, q.formatAge(d.CreatedAt), s.Name, d.ID, s.Project)
+	}
+	if hosts := q.view.PinningHosts(s); len(hosts) > 0 {
+		f.addLine("pinned", "to its node until these hosts, which were attached without a service address, are detached: %s", joinUpToFiveNames(hosts))
+	}
+	if s.ReadOnly {
+		f.addLine("read-only", "to let hosts attach it for writing: cairn volume set %s --read-only=false --project %s", s.Name, s.Project)
+	}
+	if s.IsIncomplete() {
+		f.addLine("incomplete", "it cannot be attached or copied; to use the data as it is: cairn volume set %s --accept-data --project %s", s.Name, s.Project)
 	}
 }
 

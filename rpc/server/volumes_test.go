@@ -136,3 +136,21 @@ func TestCreateUsesPreferredProtocolIfServed(t *testing.T) {
 		}
 	}
 }
+
+func TestDrainNamesHostThatCannotFollow(t *testing.T) {
+	c := newTestCluster(t, 1)
+	api, pool := c.adminClient(), *c.machine.View().Pool(cairn.MakePoolID(c.nodeByName("n1").id, "data"))
+	pool.Protocols = []cairn.Protocol{cairn.ProtocolISCSI}
+	c.mustApply(&fsm.RegisterPools{Node: pool.Node, Pools: []cairn.Pool{pool}})
+	if _, err := api.Shares().CreateShare(t.Context(), &pb.CreateShareRequest{Name: "db", Size: gib, Format: "block"}); err != nil {
+		t.Fatal(err)
+	}
+	c.reconcileReplicas()
+	if _, err := api.Volumes().AttachVolume(t.Context(), &pb.AttachVolumeRequest{Volume: "db", Host: "web1", Initiator: "iqn.2020-01.org.example:web1"}); err != nil {
+		t.Fatal(err)
+	}
+	response, err := api.Nodes().DrainNode(t.Context(), &pb.DrainNodeRequest{Node: "n1"})
+	if err != nil || !strings.Contains(strings.Join(response.GetStaying(), "\n"), "host web1 cannot follow") {
+		t.Errorf("got %v, %v; want the volume to stay for its host", response, err)
+	}
+}

@@ -49,6 +49,7 @@ var shareView = view[*pb.Share]{
 		displayNameColumn[*pb.Share](),
 		{Header: "NETWORK", Wide: true, Cell: func(_ formatter, s *pb.Share) string { return s.GetNetwork() }},
 		{Header: "SERVER", Wide: true, Cell: func(_ formatter, s *pb.Share) string { return s.GetServer() }},
+		{Header: "RESTRICTIONS", Wide: true, Cell: formatRestrictions},
 	},
 }
 

@@ -13,7 +13,7 @@ func (a *App) newShareSetCmd(n shareKind) *cobra.Command {
 	var description string
 	var displayName *string
 	var remove []string
-	var bootable, protected bool
+	var bootable, protected, readOnly, acceptData bool
 	retype := &pb.RetypeShareRequest{}
 	var cmd *cobra.Command
 	cmd = n.newCommand(a, commandSpec{
@@ -29,7 +29,7 @@ cairn share set docs --protected
 cairn share set docs --type fast`,
 		features: withOutput | withProject | withDryRun,
 		run: func(ctx context.Context, r *runner, args []string) error {
-			in := &pb.UpdateShareRequest{Share: args[0], RemoveMetadata: remove, DisplayName: displayName}
+			in := &pb.UpdateShareRequest{Share: args[0], RemoveMetadata: remove, DisplayName: displayName, AcceptData: acceptData}
 			if cmd.Flags().Changed("description") {
 				in.Description = &description
 			}
@@ -46,7 +46,10 @@ cairn share set docs --type fast`,
 			if cmd.Flags().Changed("protected") {
 				in.Protected = &protected
 			}
-			switch changes := len(set)+len(remove) > 0 || in.Description != nil || in.DisplayName != nil || in.Bootable != nil || in.Protected != nil; {
+			if cmd.Flags().Changed("read-only") {
+				in.ReadOnly = &readOnly
+			}
+			switch changes := len(set)+len(remove) > 0 || in.Description != nil || in.DisplayName != nil || in.Bootable != nil || in.Protected != nil || in.ReadOnly != nil || acceptData; {
 			case changes && retype.GetType() != "":
 				return usagef("%s: --type cannot be combined with other changes; make them with a separate command", shareNameToRef(args[0]))
 			case retype.GetType() != "":
@@ -66,6 +69,8 @@ cairn share set docs --type fast`,
 	mustRegisterCompletion(cmd, "type", a.completeFlag(completeTypes))
 	if n == volumes {
 		cmd.Flags().BoolVar(&bootable, "bootable", false, "mark it as bootable; --bootable=false removes the mark")
+		cmd.Flags().BoolVar(&readOnly, "read-only", false, "let hosts attach it only for reading; --read-only=false allows writing again")
+		cmd.Flags().BoolVar(&acceptData, "accept-data", false, "use its data as it is, although a restore or import did not finish")
 	}
 	return cmd
 }
@@ -75,6 +80,9 @@ func updateShare(ctx context.Context, r *runner, action string, in *pb.UpdateSha
 	resp, err := r.UpdateShare(ctx, in)
 	if err != nil {
 		return err
+	}
+	if in.GetReadOnly() && !resp.GetShare().GetReadOnly() {
+		return preconditionf("%s: the leader does not know the read-only flag; upgrade all nodes first", shareRef(resp.GetShare()))
 	}
 	r.printNotes(shareRef(resp.GetShare()), resp.GetNotes())
 	r.printIfDryRun("change %s: %s", shareNameToRef(in.GetShare()), action)

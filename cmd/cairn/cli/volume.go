@@ -73,7 +73,7 @@ terminal, pass --yes. It refuses while the volume is attached.`+revertSnapshotsH
 thin pool if it has one. Elsewhere it is a directory in the root of the pool with a single file named disk: a raw image.`),
 		withHelp(a.newShareUnmanageCmd(n), `Stop managing a volume and keep its data on the pool. cairn volume manage imports it again. The command refuses if the
 volume is attached or has snapshots.`),
-		a.newVolumeAttachCmd(), a.newVolumeDetachCmd(), a.newVolumeAttachmentsCmd(), a.newVolumeImportCmd(), a.newVolumeExportCmd(), a.newVolumeScrubCmd(), a.newVolumeDiskCmd())
+		a.newVolumeAttachCmd(), a.newVolumeDetachCmd(), a.newVolumeAttachmentsCmd(), a.newVolumeReleaseCmd(), a.newVolumeImportCmd(), a.newVolumeExportCmd(), a.newVolumeScrubCmd(), a.newVolumeDiskCmd())
 }
 
 // resolveHost returns the given host name, or this machine's name if none is given.

@@ -201,6 +201,9 @@ func (r *run) grantAccess(ctx context.Context, i *item) error {
 	if len(i.Snapshots) > 0 {
 		update = &pb.UpdateShareRequest{SetAnnotations: map[string]string{stageKey: stageSnapshots}}
 	}
+	if i.Annotations[readOnlyKey] == "True" {
+		update.ReadOnly = new(true)
+	}
 	if i.IsBootable {
 		update.Bootable = new(true)
 	}

@@ -121,7 +121,7 @@ func (v volumeState) attach(r *rest.Request, body attachRequest) (err error) {
 		return rest.BadRequest("os-attach: want a UUID as instance_uuid, or a host_name")
 	case body.Mountpoint == "" || max(len(body.Mountpoint), len(body.HostName)) > maxLabelLength:
 		return rest.BadRequest("mountpoint and host_name: want 1 to %d characters", maxLabelLength)
-	case v.isReadOnly() && mode != string(cairn.AccessRO):
+	case v.GetReadOnly() && mode != string(cairn.AccessRO):
 		return rest.BadRequest("volume %s: is read-only; use the mode ro", v.GetId())
 	}
 	var a attachment

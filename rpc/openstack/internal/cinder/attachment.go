@@ -15,7 +15,7 @@ import (
 )
 
 // Cinder attaches a volume to an instance, and Cairn to a host. Each of Cinder's attachments is
-// therefore a document that the volume owns, and the instances on a host share Cairn's attachment.
+// therefore a document that reserves the volume, and instances on a host share Cairn's attachment.
 // Only Cairn's attachment grants access, and Cairn alone decides which hosts may have one.
 //
 // A document names its host before that host gets access, and is deleted only after the host has
@@ -101,33 +101,13 @@ func (v volumeState) ruleOf(host string) *pb.AccessRule {
 
 // reserve creates an attachment without a host.
 func (v volumeState) reserve(r *rest.Request, record attachmentRecord) (attachment, error) {
-	t, err := typeOfVolume(r, v.Share)
-	if err != nil {
-		return attachment{}, err
-	}
-	// An instance that migrates, or is resized or shelved, gets its next attachment before it loses
-	// the current one.
-	others := v.attachmentsWhere(func(a attachment) bool { return a.Instance != record.Instance || a.Instance == "" })
-	if len(others) > 0 && !isMultiattach(t) {
-		return attachment{}, rest.BadRequest("volume %s: already has the attachment %s, and its type does not allow multiattach", v.GetId(), others[0].id)
-	}
 	if err := v.checkStatus("attaching it", "available", "reserved", "attaching", "in-use"); err != nil {
 		return attachment{}, err
 	}
-	if len(v.attachments) == 0 && v.isBoundToNode() && v.GetMove().GetState() == string(cairn.TaskRunning) {
-		return attachment{}, rest.BadRequest("volume %s: is migrating, and its address will change; attach it afterwards", v.GetId())
-	}
-	d := &pb.Document{Owner: v.GetId(), Project: v.GetProject()}
-	if len(v.attachments) == 0 && !isMultiattach(t) {
-		d.Key = v.GetId() // Keys are unique, so only one of several concurrent requests succeeds.
-	}
-	if record.Status, record.Mode = attachmentReserved, cmp.Or(record.Mode, string(cairn.AccessRW)); v.isReadOnly() {
+	if record.Status, record.Mode = attachmentReserved, cmp.Or(record.Mode, string(cairn.AccessRW)); v.GetReadOnly() {
 		record.Mode = string(cairn.AccessRO)
 	}
-	doc, err := attachmentDocuments.Put(r, d, record)
-	if errors.Is(err, cairn.ErrExists) {
-		err = rest.BadRequest("volume %s: was just reserved by another request, and its type does not allow multiattach", v.GetId())
-	}
+	doc, err := v.putReservation(r, &pb.Document{Owner: v.GetId(), Project: v.GetProject(), ReservedFor: &record.Instance}, record)
 	return attachmentOf(doc), err
 }
 
@@ -140,7 +120,9 @@ func (a *attachment) update(r *rest.Request, change func(*attachmentRecord) erro
 		if d.Value.Status == attachmentDetaching {
 			return rest.BadRequest("attachment %s: is being deleted; repeat the deletion, and create another one", a.id)
 		}
-		return change(&d.Value)
+		err := change(&d.Value)
+		d.ReservedFor = new(d.Value.Instance)
+		return err
 	})
 	if err == nil {
 		*a = attachmentOf(doc)

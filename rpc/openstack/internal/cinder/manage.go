@@ -55,8 +55,10 @@ func unmanageVolume(r *rest.Request, v volumeState) error {
 	if resource.IsUnplaced(v.Share) {
 		return forceDeleteVolume(r, v)
 	}
-	_, err := r.Shares.UnmanageShare(r.Context(), &pb.UnmanageShareRequest{Share: v.GetId(), Object: "volume-" + v.GetId()})
-	return err
+	return v.overrideReservations(r, func() error {
+		_, err := r.Shares.UnmanageShare(r.Context(), &pb.UnmanageShareRequest{Share: v.GetId(), Object: "volume-" + v.GetId()})
+		return err
+	})
 }
 
 func unmanageSnapshot(r *rest.Request, s *pb.Snapshot) (rest.Response, error) {

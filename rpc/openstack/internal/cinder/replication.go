@@ -154,11 +154,11 @@ func (f backendFailover) promote(r *rest.Request, volume *pb.Share, target strin
 	at := slices.IndexFunc(standbys, func(s *pb.Replica) bool {
 		return s.GetState() == string(cairn.ReplicaInSync) && !s.GetAsync() && f.isUp[backendOf(s)] && (target == "" || target == backendOf(s))
 	})
-	switch {
+	switch pinned := checkNotPinned(volume); {
 	case at < 0:
 		return rest.BadRequest("volume %s: has no standby that is up and in sync on %s", volume.GetId(), cmp.Or(target, "any back end"))
-	case len(volume.GetAttachments()) > 0 && volumeState{Share: volume}.isBoundToNode() && f.isUp[backendOf(volume.GetReplicas()[0])]:
-		return rest.BadRequest("volume %s: its hosts could not follow it to another node; detach it, or give it a service address", volume.GetId())
+	case pinned != nil && f.isUp[backendOf(volume.GetReplicas()[0])]:
+		return pinned
 	}
 	request := &pb.PromoteShareRequest{Share: volume.GetId(), Replica: standbys[at].GetId()}
 	_, err := r.Replicas.PromoteShare(r.Context(), request)

@@ -84,18 +84,12 @@ func retypeVolume(r *rest.Request, v volumeState) error {
 	if t.GetName() == v.GetType() {
 		return rest.BadRequest("volume %s: already has the type %.60q", v.GetId(), body.Type)
 	}
-	stay := body.Policy != "on-demand" || len(v.attachments) > 0 && v.isBoundToNode()
+	stay := body.Policy != "on-demand" || checkNotPinned(v.Share) != nil
 	response, err := r.Shares.RetypeShare(r.Context(), &pb.RetypeShareRequest{Share: v.GetId(), Type: t.GetName(), Stay: stay})
 	if err != nil || response.GetPool() == "" {
 		return err
 	}
 	return v.displayDuringMove(r, response.GetShare(), "retyping")
-}
-
-// isBoundToNode reports whether hosts lose the volume when it moves to another node. Nothing tells
-// Nova the new address.
-func (v volumeState) isBoundToNode() bool {
-	return v.GetProtocol() == string(cairn.ProtocolISCSI) && v.GetServiceAddress() == ""
 }
 
 // displayDuringMove displays a status until the move that has just started ends.
@@ -119,8 +113,8 @@ func migrateVolume(r *rest.Request, v volumeState) error {
 	if err = firstError(err, v.checkStatus("migrating it", "available", "in-use")); err != nil {
 		return err
 	}
-	if len(v.attachments) > 0 && v.isBoundToNode() && node != v.GetReplicas()[0].GetNode() {
-		return rest.BadRequest("volume %s: its hosts could not follow it to another node; detach it, or give it a service address", v.GetId())
+	if err := checkNotPinned(v.Share); err != nil && node != v.GetReplicas()[0].GetNode() {
+		return err
 	}
 	response, err := r.Shares.MoveShare(r.Context(), &pb.MoveShareRequest{Share: v.GetId(), Pool: node + "/" + pool})
 	if err != nil || !body.Lock {
@@ -187,14 +181,17 @@ func setVolumeReadOnly(r *rest.Request, v volumeState) error {
 	if body.ReadOnly == nil {
 		return rest.BadRequest("readonly: want true or false")
 	}
-	flag := "False"
-	if *body.ReadOnly {
-		flag = "True"
-	}
-	return resource.AnnotateShare(r, v.Share, map[string]string{volumeReadOnlyKey: flag})
+	isReadOnly := bool(*body.ReadOnly)
+	_, err := resource.UpdateShare(r, v.Share, &pb.UpdateShareRequest{ReadOnly: &isReadOnly, SetAnnotations: map[string]string{volumeReadOnlyKey: formatFlag(isReadOnly)}})
+	return err
 }
 
-func (v volumeState) isReadOnly() bool { return v.GetAnnotations()[volumeReadOnlyKey] == "True" }
+func formatFlag(isSet bool) string {
+	if isSet {
+		return "True"
+	}
+	return "False"
+}
 
 func showImageMetadata(_ *rest.Request, v volumeState) (rest.Response, error) {
 	return rest.OK("metadata", imageMetadataOf(v.GetAnnotations()))
@@ -234,7 +231,20 @@ func unsetImageMetadata(r *rest.Request, v volumeState) (rest.Response, error) {
 }
 
 func forceDeleteVolume(r *rest.Request, v volumeState) error {
-	return resource.DeleteShare(r, v.Share, &pb.DeleteShareRequest{})
+	return v.overrideReservations(r, func() error { return resource.DeleteShare(r, v.Share, &pb.DeleteShareRequest{}) })
+}
+
+// overrideReservations releases the volume's known reservations if they prevent its removal. An
+// administrator has then forced the removal, or reset the status.
+func (v volumeState) overrideReservations(r *rest.Request, remove func() error) error {
+	err := remove()
+	if cause, _ := cairn.CauseOf(err); cause != cairn.CauseReserved {
+		return err
+	}
+	if _, err := dropReservations(r, v); err != nil {
+		return err
+	}
+	return remove()
 }
 
 func resetVolumeStatus(r *rest.Request, v volumeState) (err error) {
@@ -265,6 +275,14 @@ func resetVolumeStatus(r *rest.Request, v volumeState) (err error) {
 		return rest.BadRequest("volume %s: has no attachment, so it cannot be in use", v.GetId())
 	case attach == "detached":
 		if v, err = dropReservations(r, v); err != nil {
+			return err
+		}
+	}
+	if v.GetIncomplete() != "" && slices.Contains([]string{"available", "reserved", "in-use"}, status) {
+		if _, err := r.Shares.UpdateShare(r.Context(), &pb.UpdateShareRequest{Share: v.GetId(), AcceptData: true}); err != nil {
+			return err
+		}
+		if v, err = findVolumeState(r, v.GetId()); err != nil {
 			return err
 		}
 	}

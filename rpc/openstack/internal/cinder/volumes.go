@@ -180,7 +180,7 @@ func deleteVolume(r *rest.Request, v volumeState) (rest.Response, error) {
 		err = v.checkCanRemove("deleting it")
 	}
 	if err == nil {
-		err = resource.DeleteShare(r, v.Share, &pb.DeleteShareRequest{Snapshots: cascade})
+		err = v.overrideReservations(r, func() error { return resource.DeleteShare(r, v.Share, &pb.DeleteShareRequest{Snapshots: cascade}) })
 	}
 	return acceptedUnless(err)
 }

@@ -124,24 +124,16 @@ func (v volumeState) realStatus() string {
 		return "detaching"
 	case slices.ContainsFunc(v.attachments, func(a attachment) bool { return a.Legacy || a.Status != attachmentReserved }):
 		return "attaching"
-	case v.hasFailedImport():
+	case v.GetIncomplete() == string(cairn.TaskImport):
 		return "error"
 	case len(v.attachments) > 0:
 		return "reserved"
-	case v.GetTask().GetKind() == string(cairn.TaskRestore) && v.GetTask().GetState() == string(cairn.TaskFailed):
+	case v.GetIncomplete() != "":
 		return "error_restoring"
 	case isOffered(v.Share):
 		return "awaiting-transfer"
 	}
 	return "available"
-}
-
-// hasFailedImport reports whether the last task is an import that did not succeed. A later
-// reservation shows that an administrator has reset the status.
-func (v volumeState) hasFailedImport() bool {
-	task := v.GetTask()
-	return task.GetKind() == string(cairn.TaskImport) && task.GetState() != string(cairn.TaskSucceeded) &&
-		!slices.ContainsFunc(v.attachments, func(a attachment) bool { return a.createdAt > rest.TimeOf(task.GetStartedAt()) })
 }
 
 // transferStatus returns the status for the host name that Cairn gives an import or export, and ""

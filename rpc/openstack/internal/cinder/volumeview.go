@@ -13,7 +13,9 @@ import (
 
 // Annotations of volumes.
 const (
-	volumeReadOnlyKey = "openstack/readonly" // "True" or "False"
+	// volumeReadOnlyKey makes the metadata show the flag even if it is clear. Its value counts only
+	// before command version 9.
+	volumeReadOnlyKey = "openstack/readonly"
 	// imageMetadataPrefix precedes each key of the image metadata. Snapshots and clones inherit it.
 	imageMetadataPrefix = "openstack/image/"
 )
@@ -83,10 +85,10 @@ func newVolumeView(r *rest.Request, v volumeState, t *pb.ShareType) volumeDetail
 		Metadata: v.GetMetadata(), Links: r.Links("volumes", v.GetId()), UserID: v.GetCreator(), Bootable: strconv.FormatBool(v.GetBootable()),
 		MigrationStatus: migration, ReplicationStatus: replicationStatus(v.Share, t), ConsumesQuota: !resource.IsUnplaced(v.Share),
 	}
-	if flag, ok := v.GetAnnotations()[volumeReadOnlyKey]; ok {
+	if _, ok := v.GetAnnotations()[volumeReadOnlyKey]; ok || v.GetReadOnly() {
 		view.Metadata = map[string]string{}
 		maps.Copy(view.Metadata, v.GetMetadata())
-		view.Metadata["readonly"] = flag
+		view.Metadata["readonly"] = formatFlag(v.GetReadOnly())
 	}
 	if replicas := v.GetReplicas(); len(replicas) > 0 {
 		view.Host = rest.Nullable(resource.Host(replicas[0].GetNode(), replicas[0].GetPool()))

@@ -181,7 +181,10 @@ type Document struct {
 	UpdatedAt string `protobuf:"bytes,11,opt,name=updated_at,json=updatedAt,proto3" json:"updated_at,omitempty"`
 	// Bytes that the document stands for elsewhere, such as in a backup. They count against the limit
 	// document-size:KIND.
-	Size          int64 `protobuf:"varint,12,opt,name=size,proto3" json:"size,omitempty"`
+	Size int64 `protobuf:"varint,12,opt,name=size,proto3" json:"size,omitempty"`
+	// If set, the document reserves its owner, a volume, for this consumer until the document is
+	// deleted. See AttachVolumeRequest. It is ignored until all nodes are upgraded.
+	ReservedFor   *string `protobuf:"bytes,13,opt,name=reserved_for,json=reservedFor,proto3,oneof" json:"reserved_for,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -298,6 +301,13 @@ func (x *Document) GetSize() int64 {
 		return x.Size
 	}
 	return 0
+}
+
+func (x *Document) GetReservedFor() string {
+	if x != nil && x.ReservedFor != nil {
+		return *x.ReservedFor
+	}
+	return ""
 }
 
 // PutDocumentRequest holds the document.
@@ -790,7 +800,7 @@ const file_cairn_v1_annotation_proto_rawDesc = "" +
 	"\vannotations\x18\x01 \x03(\v2+.cairn.v1.AnnotateResponse.AnnotationsEntryR\vannotations\x1a>\n" +
 	"\x10AnnotationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xa2\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xdb\x02\n" +
 	"\bDocument\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x18\n" +
@@ -806,7 +816,9 @@ const file_cairn_v1_annotation_proto_rawDesc = "" +
 	" \x01(\tR\tcreatedAt\x12\x1d\n" +
 	"\n" +
 	"updated_at\x18\v \x01(\tR\tupdatedAt\x12\x12\n" +
-	"\x04size\x18\f \x01(\x03R\x04size\"t\n" +
+	"\x04size\x18\f \x01(\x03R\x04size\x12&\n" +
+	"\freserved_for\x18\r \x01(\tH\x00R\vreservedFor\x88\x01\x01B\x0f\n" +
+	"\r_reserved_for\"t\n" +
 	"\x12PutDocumentRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12.\n" +
 	"\bdocument\x18\x02 \x01(\v2\x12.cairn.v1.DocumentR\bdocument\"E\n" +
@@ -909,6 +921,7 @@ func file_cairn_v1_annotation_proto_init() {
 		return
 	}
 	file_cairn_v1_common_proto_init()
+	file_cairn_v1_annotation_proto_msgTypes[2].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

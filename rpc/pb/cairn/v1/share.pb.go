@@ -118,7 +118,17 @@ type Share struct {
 	// For a synchronous volume, the number of replicas in sync below which hosts wait; otherwise 0.
 	MinCopies int32 `protobuf:"varint,43,opt,name=min_copies,json=minCopies,proto3" json:"min_copies,omitempty"`
 	// The scrubs of a synchronous volume; absent for any other share.
-	Scrub         *Scrub `protobuf:"bytes,44,opt,name=scrub,proto3" json:"scrub,omitempty"`
+	Scrub *Scrub `protobuf:"bytes,44,opt,name=scrub,proto3" json:"scrub,omitempty"`
+	// True if hosts can attach the volume only for reading.
+	ReadOnly bool `protobuf:"varint,45,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
+	// Kind of the task that has failed to overwrite the volume: restore or import. Unless it is empty,
+	// the volume cannot be attached, exported, copied, backed up or snapshotted.
+	Incomplete string `protobuf:"bytes,46,opt,name=incomplete,proto3" json:"incomplete,omitempty"`
+	// The reservations of a volume.
+	Reservations []*Reservation `protobuf:"bytes,47,rep,name=reservations,proto3" json:"reservations,omitempty"`
+	// The attached hosts that cannot follow the volume to another node. They prevent moves and planned
+	// promotions, but no failover.
+	PinningHosts  []string `protobuf:"bytes,48,rep,name=pinning_hosts,json=pinningHosts,proto3" json:"pinning_hosts,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -457,6 +467,34 @@ func (x *Share) GetMinCopies() int32 {
 func (x *Share) GetScrub() *Scrub {
 	if x != nil {
 		return x.Scrub
+	}
+	return nil
+}
+
+func (x *Share) GetReadOnly() bool {
+	if x != nil {
+		return x.ReadOnly
+	}
+	return false
+}
+
+func (x *Share) GetIncomplete() string {
+	if x != nil {
+		return x.Incomplete
+	}
+	return ""
+}
+
+func (x *Share) GetReservations() []*Reservation {
+	if x != nil {
+		return x.Reservations
+	}
+	return nil
+}
+
+func (x *Share) GetPinningHosts() []string {
+	if x != nil {
+		return x.PinningHosts
 	}
 	return nil
 }
@@ -2318,8 +2356,13 @@ type UpdateShareRequest struct {
 	SetAnnotations map[string]string `protobuf:"bytes,12,rep,name=set_annotations,json=setAnnotations,proto3" json:"set_annotations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// Annotations to remove.
 	RemoveAnnotations []string `protobuf:"bytes,13,rep,name=remove_annotations,json=removeAnnotations,proto3" json:"remove_annotations,omitempty"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	// Whether hosts can attach the volume only for reading, if set. A volume that is attached or
+	// reserved cannot become read-only.
+	ReadOnly *bool `protobuf:"varint,14,opt,name=read_only,json=readOnly,proto3,oneof" json:"read_only,omitempty"`
+	// Makes an incomplete volume usable with the data that it has.
+	AcceptData    bool `protobuf:"varint,15,opt,name=accept_data,json=acceptData,proto3" json:"accept_data,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *UpdateShareRequest) Reset() {
@@ -2441,6 +2484,20 @@ func (x *UpdateShareRequest) GetRemoveAnnotations() []string {
 		return x.RemoveAnnotations
 	}
 	return nil
+}
+
+func (x *UpdateShareRequest) GetReadOnly() bool {
+	if x != nil && x.ReadOnly != nil {
+		return *x.ReadOnly
+	}
+	return false
+}
+
+func (x *UpdateShareRequest) GetAcceptData() bool {
+	if x != nil {
+		return x.AcceptData
+	}
+	return false
 }
 
 // UpdateShareResponse holds the changed share.
@@ -3977,11 +4034,75 @@ func (x *CreateSharesResponse) GetTask() *Task {
 	return nil
 }
 
+// Reservation is a document with reserved_for. DeleteDocument releases it.
+type Reservation struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The document's ID.
+	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// The document's kind, such as cinder.attachment.
+	Kind string `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`
+	// As in AttachVolumeRequest; may be empty.
+	Consumer      string `protobuf:"bytes,3,opt,name=consumer,proto3" json:"consumer,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Reservation) Reset() {
+	*x = Reservation{}
+	mi := &file_cairn_v1_share_proto_msgTypes[41]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Reservation) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Reservation) ProtoMessage() {}
+
+func (x *Reservation) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_share_proto_msgTypes[41]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Reservation.ProtoReflect.Descriptor instead.
+func (*Reservation) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{41}
+}
+
+func (x *Reservation) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *Reservation) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *Reservation) GetConsumer() string {
+	if x != nil {
+		return x.Consumer
+	}
+	return ""
+}
+
 var File_cairn_v1_share_proto protoreflect.FileDescriptor
 
 const file_cairn_v1_share_proto_rawDesc = "" +
 	"\n" +
-	"\x14cairn/v1/share.proto\x12\bcairn.v1\x1a\x15cairn/v1/access.proto\x1a\x15cairn/v1/common.proto\"\xdb\f\n" +
+	"\x14cairn/v1/share.proto\x12\bcairn.v1\x1a\x15cairn/v1/access.proto\x1a\x15cairn/v1/common.proto\"\xf8\r\n" +
 	"\x05Share\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x18\n" +
 	"\aproject\x18\x02 \x01(\tR\aproject\x12\x12\n" +
@@ -4033,7 +4154,13 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\tserver_id\x18* \x01(\tR\bserverId\x12\x1d\n" +
 	"\n" +
 	"min_copies\x18+ \x01(\x05R\tminCopies\x12%\n" +
-	"\x05scrub\x18, \x01(\v2\x0f.cairn.v1.ScrubR\x05scrub\x1a;\n" +
+	"\x05scrub\x18, \x01(\v2\x0f.cairn.v1.ScrubR\x05scrub\x12\x1b\n" +
+	"\tread_only\x18- \x01(\bR\breadOnly\x12\x1e\n" +
+	"\n" +
+	"incomplete\x18. \x01(\tR\n" +
+	"incomplete\x129\n" +
+	"\freservations\x18/ \x03(\v2\x15.cairn.v1.ReservationR\freservations\x12#\n" +
+	"\rpinning_hosts\x180 \x03(\tR\fpinningHosts\x1a;\n" +
 	"\rMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
@@ -4199,7 +4326,7 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\x13RevertShareResponse\x12%\n" +
 	"\x05share\x18\x01 \x01(\v2\x0f.cairn.v1.ShareR\x05share\x12\x14\n" +
 	"\x05event\x18\x02 \x01(\x04R\x05event\x12\"\n" +
-	"\x04task\x18\x03 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\x95\x06\n" +
+	"\x04task\x18\x03 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\xe6\x06\n" +
 	"\x12UpdateShareRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x14\n" +
 	"\x05share\x18\x02 \x01(\tR\x05share\x12\x18\n" +
@@ -4214,7 +4341,10 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	" \x01(\tH\x04R\vdisplayName\x88\x01\x01\x12\x1b\n" +
 	"\x06public\x18\v \x01(\bH\x05R\x06public\x88\x01\x01\x12Y\n" +
 	"\x0fset_annotations\x18\f \x03(\v20.cairn.v1.UpdateShareRequest.SetAnnotationsEntryR\x0esetAnnotations\x12-\n" +
-	"\x12remove_annotations\x18\r \x03(\tR\x11removeAnnotations\x1a>\n" +
+	"\x12remove_annotations\x18\r \x03(\tR\x11removeAnnotations\x12 \n" +
+	"\tread_only\x18\x0e \x01(\bH\x06R\breadOnly\x88\x01\x01\x12\x1f\n" +
+	"\vaccept_data\x18\x0f \x01(\bR\n" +
+	"acceptData\x1a>\n" +
 	"\x10SetMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1aA\n" +
@@ -4227,7 +4357,9 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\n" +
 	"_protectedB\x0f\n" +
 	"\r_display_nameB\t\n" +
-	"\a_public\"R\n" +
+	"\a_publicB\f\n" +
+	"\n" +
+	"_read_only\"R\n" +
 	"\x13UpdateShareResponse\x12%\n" +
 	"\x05share\x18\x01 \x01(\v2\x0f.cairn.v1.ShareR\x05share\x12\x14\n" +
 	"\x05notes\x18\x02 \x03(\tR\x05notes\"\xa3\x01\n" +
@@ -4347,7 +4479,11 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\x06shares\x18\x03 \x03(\v2\x1c.cairn.v1.CreateShareRequestR\x06shares\"q\n" +
 	"\x14CreateSharesResponse\x125\n" +
 	"\x06shares\x18\x01 \x03(\v2\x1d.cairn.v1.CreateShareResponseR\x06shares\x12\"\n" +
-	"\x04task\x18\x02 \x01(\v2\x0e.cairn.v1.TaskR\x04task2\x8a\v\n" +
+	"\x04task\x18\x02 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"M\n" +
+	"\vReservation\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
+	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x1a\n" +
+	"\bconsumer\x18\x03 \x01(\tR\bconsumer2\x8a\v\n" +
 	"\fShareService\x12J\n" +
 	"\vCreateShare\x12\x1c.cairn.v1.CreateShareRequest\x1a\x1d.cairn.v1.CreateShareResponse\x12M\n" +
 	"\fCreateShares\x12\x1d.cairn.v1.CreateSharesRequest\x1a\x1e.cairn.v1.CreateSharesResponse\x12b\n" +
@@ -4382,7 +4518,7 @@ func file_cairn_v1_share_proto_rawDescGZIP() []byte {
 	return file_cairn_v1_share_proto_rawDescData
 }
 
-var file_cairn_v1_share_proto_msgTypes = make([]protoimpl.MessageInfo, 50)
+var file_cairn_v1_share_proto_msgTypes = make([]protoimpl.MessageInfo, 51)
 var file_cairn_v1_share_proto_goTypes = []any{
 	(*Share)(nil),                       // 0: cairn.v1.Share
 	(*Scrub)(nil),                       // 1: cairn.v1.Scrub
@@ -4425,138 +4561,140 @@ var file_cairn_v1_share_proto_goTypes = []any{
 	(*CutOverShareResponse)(nil),        // 38: cairn.v1.CutOverShareResponse
 	(*CreateSharesRequest)(nil),         // 39: cairn.v1.CreateSharesRequest
 	(*CreateSharesResponse)(nil),        // 40: cairn.v1.CreateSharesResponse
-	nil,                                 // 41: cairn.v1.Share.MetadataEntry
-	nil,                                 // 42: cairn.v1.Share.AnnotationsEntry
-	nil,                                 // 43: cairn.v1.Replica.AnnotationsEntry
-	nil,                                 // 44: cairn.v1.CreateShareRequest.MetadataEntry
-	nil,                                 // 45: cairn.v1.CreateShareRequest.AnnotationsEntry
-	nil,                                 // 46: cairn.v1.UpdateShareRequest.SetMetadataEntry
-	nil,                                 // 47: cairn.v1.UpdateShareRequest.SetAnnotationsEntry
-	nil,                                 // 48: cairn.v1.ManageShareRequest.MetadataEntry
-	nil,                                 // 49: cairn.v1.ManageShareRequest.AnnotationsEntry
-	(*Fault)(nil),                       // 50: cairn.v1.Fault
-	(*Task)(nil),                        // 51: cairn.v1.Task
-	(*ExportLocation)(nil),              // 52: cairn.v1.ExportLocation
-	(*Usage)(nil),                       // 53: cairn.v1.Usage
-	(*Condition)(nil),                   // 54: cairn.v1.Condition
-	(*AccessRule)(nil),                  // 55: cairn.v1.AccessRule
-	(*Mutation)(nil),                    // 56: cairn.v1.Mutation
-	(*Read)(nil),                        // 57: cairn.v1.Read
-	(*NewPassword)(nil),                 // 58: cairn.v1.NewPassword
+	(*Reservation)(nil),                 // 41: cairn.v1.Reservation
+	nil,                                 // 42: cairn.v1.Share.MetadataEntry
+	nil,                                 // 43: cairn.v1.Share.AnnotationsEntry
+	nil,                                 // 44: cairn.v1.Replica.AnnotationsEntry
+	nil,                                 // 45: cairn.v1.CreateShareRequest.MetadataEntry
+	nil,                                 // 46: cairn.v1.CreateShareRequest.AnnotationsEntry
+	nil,                                 // 47: cairn.v1.UpdateShareRequest.SetMetadataEntry
+	nil,                                 // 48: cairn.v1.UpdateShareRequest.SetAnnotationsEntry
+	nil,                                 // 49: cairn.v1.ManageShareRequest.MetadataEntry
+	nil,                                 // 50: cairn.v1.ManageShareRequest.AnnotationsEntry
+	(*Fault)(nil),                       // 51: cairn.v1.Fault
+	(*Task)(nil),                        // 52: cairn.v1.Task
+	(*ExportLocation)(nil),              // 53: cairn.v1.ExportLocation
+	(*Usage)(nil),                       // 54: cairn.v1.Usage
+	(*Condition)(nil),                   // 55: cairn.v1.Condition
+	(*AccessRule)(nil),                  // 56: cairn.v1.AccessRule
+	(*Mutation)(nil),                    // 57: cairn.v1.Mutation
+	(*Read)(nil),                        // 58: cairn.v1.Read
+	(*NewPassword)(nil),                 // 59: cairn.v1.NewPassword
 }
 var file_cairn_v1_share_proto_depIdxs = []int32{
-	50, // 0: cairn.v1.Share.fault:type_name -> cairn.v1.Fault
-	51, // 1: cairn.v1.Share.task:type_name -> cairn.v1.Task
-	41, // 2: cairn.v1.Share.metadata:type_name -> cairn.v1.Share.MetadataEntry
-	52, // 3: cairn.v1.Share.locations:type_name -> cairn.v1.ExportLocation
+	51, // 0: cairn.v1.Share.fault:type_name -> cairn.v1.Fault
+	52, // 1: cairn.v1.Share.task:type_name -> cairn.v1.Task
+	42, // 2: cairn.v1.Share.metadata:type_name -> cairn.v1.Share.MetadataEntry
+	53, // 3: cairn.v1.Share.locations:type_name -> cairn.v1.ExportLocation
 	3,  // 4: cairn.v1.Share.replicas:type_name -> cairn.v1.Replica
-	51, // 5: cairn.v1.Share.move:type_name -> cairn.v1.Task
-	53, // 6: cairn.v1.Share.usage:type_name -> cairn.v1.Usage
-	54, // 7: cairn.v1.Share.conditions:type_name -> cairn.v1.Condition
-	42, // 8: cairn.v1.Share.annotations:type_name -> cairn.v1.Share.AnnotationsEntry
-	55, // 9: cairn.v1.Share.attachments:type_name -> cairn.v1.AccessRule
+	52, // 5: cairn.v1.Share.move:type_name -> cairn.v1.Task
+	54, // 6: cairn.v1.Share.usage:type_name -> cairn.v1.Usage
+	55, // 7: cairn.v1.Share.conditions:type_name -> cairn.v1.Condition
+	43, // 8: cairn.v1.Share.annotations:type_name -> cairn.v1.Share.AnnotationsEntry
+	56, // 9: cairn.v1.Share.attachments:type_name -> cairn.v1.AccessRule
 	1,  // 10: cairn.v1.Share.scrub:type_name -> cairn.v1.Scrub
-	2,  // 11: cairn.v1.Scrub.different_ranges:type_name -> cairn.v1.ByteRange
-	51, // 12: cairn.v1.Scrub.task:type_name -> cairn.v1.Task
-	50, // 13: cairn.v1.Replica.fault:type_name -> cairn.v1.Fault
-	52, // 14: cairn.v1.Replica.locations:type_name -> cairn.v1.ExportLocation
-	43, // 15: cairn.v1.Replica.annotations:type_name -> cairn.v1.Replica.AnnotationsEntry
-	4,  // 16: cairn.v1.Replica.mirror:type_name -> cairn.v1.Mirror
-	56, // 17: cairn.v1.CreateShareRequest.mutation:type_name -> cairn.v1.Mutation
-	44, // 18: cairn.v1.CreateShareRequest.metadata:type_name -> cairn.v1.CreateShareRequest.MetadataEntry
-	45, // 19: cairn.v1.CreateShareRequest.annotations:type_name -> cairn.v1.CreateShareRequest.AnnotationsEntry
-	0,  // 20: cairn.v1.CreateShareResponse.share:type_name -> cairn.v1.Share
-	51, // 21: cairn.v1.CreateShareResponse.task:type_name -> cairn.v1.Task
-	56, // 22: cairn.v1.RecordUnplacedShareRequest.mutation:type_name -> cairn.v1.Mutation
-	5,  // 23: cairn.v1.RecordUnplacedShareRequest.attributes:type_name -> cairn.v1.CreateShareRequest
-	0,  // 24: cairn.v1.RecordUnplacedShareResponse.share:type_name -> cairn.v1.Share
-	57, // 25: cairn.v1.GetShareRequest.read:type_name -> cairn.v1.Read
-	0,  // 26: cairn.v1.GetShareResponse.share:type_name -> cairn.v1.Share
-	57, // 27: cairn.v1.ListSharesRequest.read:type_name -> cairn.v1.Read
-	0,  // 28: cairn.v1.ListSharesResponse.shares:type_name -> cairn.v1.Share
-	56, // 29: cairn.v1.DeleteShareRequest.mutation:type_name -> cairn.v1.Mutation
-	51, // 30: cairn.v1.DeleteShareResponse.task:type_name -> cairn.v1.Task
-	56, // 31: cairn.v1.RestoreShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 32: cairn.v1.RestoreShareResponse.share:type_name -> cairn.v1.Share
-	51, // 33: cairn.v1.RestoreShareResponse.task:type_name -> cairn.v1.Task
-	56, // 34: cairn.v1.ResizeShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 35: cairn.v1.ResizeShareResponse.share:type_name -> cairn.v1.Share
-	51, // 36: cairn.v1.ResizeShareResponse.task:type_name -> cairn.v1.Task
-	56, // 37: cairn.v1.RevertShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 38: cairn.v1.RevertShareResponse.share:type_name -> cairn.v1.Share
-	51, // 39: cairn.v1.RevertShareResponse.task:type_name -> cairn.v1.Task
-	56, // 40: cairn.v1.UpdateShareRequest.mutation:type_name -> cairn.v1.Mutation
-	46, // 41: cairn.v1.UpdateShareRequest.set_metadata:type_name -> cairn.v1.UpdateShareRequest.SetMetadataEntry
-	47, // 42: cairn.v1.UpdateShareRequest.set_annotations:type_name -> cairn.v1.UpdateShareRequest.SetAnnotationsEntry
-	0,  // 43: cairn.v1.UpdateShareResponse.share:type_name -> cairn.v1.Share
-	56, // 44: cairn.v1.SetServiceAddressRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 45: cairn.v1.SetServiceAddressResponse.share:type_name -> cairn.v1.Share
-	56, // 46: cairn.v1.ManageShareRequest.mutation:type_name -> cairn.v1.Mutation
-	48, // 47: cairn.v1.ManageShareRequest.metadata:type_name -> cairn.v1.ManageShareRequest.MetadataEntry
-	49, // 48: cairn.v1.ManageShareRequest.annotations:type_name -> cairn.v1.ManageShareRequest.AnnotationsEntry
-	0,  // 49: cairn.v1.ManageShareResponse.share:type_name -> cairn.v1.Share
-	51, // 50: cairn.v1.ManageShareResponse.task:type_name -> cairn.v1.Task
-	56, // 51: cairn.v1.UnmanageShareRequest.mutation:type_name -> cairn.v1.Mutation
-	51, // 52: cairn.v1.UnmanageShareResponse.task:type_name -> cairn.v1.Task
-	56, // 53: cairn.v1.MoveShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 54: cairn.v1.MoveShareResponse.share:type_name -> cairn.v1.Share
-	51, // 55: cairn.v1.MoveShareResponse.task:type_name -> cairn.v1.Task
-	56, // 56: cairn.v1.RetypeShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 57: cairn.v1.RetypeShareResponse.share:type_name -> cairn.v1.Share
-	51, // 58: cairn.v1.RetypeShareResponse.task:type_name -> cairn.v1.Task
-	56, // 59: cairn.v1.OfferShareRequest.mutation:type_name -> cairn.v1.Mutation
-	56, // 60: cairn.v1.AcceptShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 61: cairn.v1.AcceptShareResponse.share:type_name -> cairn.v1.Share
-	58, // 62: cairn.v1.AcceptShareResponse.passwords:type_name -> cairn.v1.NewPassword
-	51, // 63: cairn.v1.AcceptShareResponse.task:type_name -> cairn.v1.Task
-	56, // 64: cairn.v1.CutOverShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 65: cairn.v1.CutOverShareResponse.share:type_name -> cairn.v1.Share
-	51, // 66: cairn.v1.CutOverShareResponse.task:type_name -> cairn.v1.Task
-	56, // 67: cairn.v1.CreateSharesRequest.mutation:type_name -> cairn.v1.Mutation
-	5,  // 68: cairn.v1.CreateSharesRequest.shares:type_name -> cairn.v1.CreateShareRequest
-	6,  // 69: cairn.v1.CreateSharesResponse.shares:type_name -> cairn.v1.CreateShareResponse
-	51, // 70: cairn.v1.CreateSharesResponse.task:type_name -> cairn.v1.Task
-	5,  // 71: cairn.v1.ShareService.CreateShare:input_type -> cairn.v1.CreateShareRequest
-	39, // 72: cairn.v1.ShareService.CreateShares:input_type -> cairn.v1.CreateSharesRequest
-	7,  // 73: cairn.v1.ShareService.RecordUnplacedShare:input_type -> cairn.v1.RecordUnplacedShareRequest
-	9,  // 74: cairn.v1.ShareService.GetShare:input_type -> cairn.v1.GetShareRequest
-	11, // 75: cairn.v1.ShareService.ListShares:input_type -> cairn.v1.ListSharesRequest
-	13, // 76: cairn.v1.ShareService.DeleteShare:input_type -> cairn.v1.DeleteShareRequest
-	15, // 77: cairn.v1.ShareService.RestoreShare:input_type -> cairn.v1.RestoreShareRequest
-	17, // 78: cairn.v1.ShareService.ResizeShare:input_type -> cairn.v1.ResizeShareRequest
-	19, // 79: cairn.v1.ShareService.RevertShare:input_type -> cairn.v1.RevertShareRequest
-	21, // 80: cairn.v1.ShareService.UpdateShare:input_type -> cairn.v1.UpdateShareRequest
-	23, // 81: cairn.v1.ShareService.SetServiceAddress:input_type -> cairn.v1.SetServiceAddressRequest
-	25, // 82: cairn.v1.ShareService.ManageShare:input_type -> cairn.v1.ManageShareRequest
-	27, // 83: cairn.v1.ShareService.UnmanageShare:input_type -> cairn.v1.UnmanageShareRequest
-	29, // 84: cairn.v1.ShareService.MoveShare:input_type -> cairn.v1.MoveShareRequest
-	31, // 85: cairn.v1.ShareService.RetypeShare:input_type -> cairn.v1.RetypeShareRequest
-	33, // 86: cairn.v1.ShareService.OfferShare:input_type -> cairn.v1.OfferShareRequest
-	35, // 87: cairn.v1.ShareService.AcceptShare:input_type -> cairn.v1.AcceptShareRequest
-	37, // 88: cairn.v1.ShareService.CutOverShare:input_type -> cairn.v1.CutOverShareRequest
-	6,  // 89: cairn.v1.ShareService.CreateShare:output_type -> cairn.v1.CreateShareResponse
-	40, // 90: cairn.v1.ShareService.CreateShares:output_type -> cairn.v1.CreateSharesResponse
-	8,  // 91: cairn.v1.ShareService.RecordUnplacedShare:output_type -> cairn.v1.RecordUnplacedShareResponse
-	10, // 92: cairn.v1.ShareService.GetShare:output_type -> cairn.v1.GetShareResponse
-	12, // 93: cairn.v1.ShareService.ListShares:output_type -> cairn.v1.ListSharesResponse
-	14, // 94: cairn.v1.ShareService.DeleteShare:output_type -> cairn.v1.DeleteShareResponse
-	16, // 95: cairn.v1.ShareService.RestoreShare:output_type -> cairn.v1.RestoreShareResponse
-	18, // 96: cairn.v1.ShareService.ResizeShare:output_type -> cairn.v1.ResizeShareResponse
-	20, // 97: cairn.v1.ShareService.RevertShare:output_type -> cairn.v1.RevertShareResponse
-	22, // 98: cairn.v1.ShareService.UpdateShare:output_type -> cairn.v1.UpdateShareResponse
-	24, // 99: cairn.v1.ShareService.SetServiceAddress:output_type -> cairn.v1.SetServiceAddressResponse
-	26, // 100: cairn.v1.ShareService.ManageShare:output_type -> cairn.v1.ManageShareResponse
-	28, // 101: cairn.v1.ShareService.UnmanageShare:output_type -> cairn.v1.UnmanageShareResponse
-	30, // 102: cairn.v1.ShareService.MoveShare:output_type -> cairn.v1.MoveShareResponse
-	32, // 103: cairn.v1.ShareService.RetypeShare:output_type -> cairn.v1.RetypeShareResponse
-	34, // 104: cairn.v1.ShareService.OfferShare:output_type -> cairn.v1.OfferShareResponse
-	36, // 105: cairn.v1.ShareService.AcceptShare:output_type -> cairn.v1.AcceptShareResponse
-	38, // 106: cairn.v1.ShareService.CutOverShare:output_type -> cairn.v1.CutOverShareResponse
-	89, // [89:107] is the sub-list for method output_type
-	71, // [71:89] is the sub-list for method input_type
-	71, // [71:71] is the sub-list for extension type_name
-	71, // [71:71] is the sub-list for extension extendee
-	0,  // [0:71] is the sub-list for field type_name
+	41, // 11: cairn.v1.Share.reservations:type_name -> cairn.v1.Reservation
+	2,  // 12: cairn.v1.Scrub.different_ranges:type_name -> cairn.v1.ByteRange
+	52, // 13: cairn.v1.Scrub.task:type_name -> cairn.v1.Task
+	51, // 14: cairn.v1.Replica.fault:type_name -> cairn.v1.Fault
+	53, // 15: cairn.v1.Replica.locations:type_name -> cairn.v1.ExportLocation
+	44, // 16: cairn.v1.Replica.annotations:type_name -> cairn.v1.Replica.AnnotationsEntry
+	4,  // 17: cairn.v1.Replica.mirror:type_name -> cairn.v1.Mirror
+	57, // 18: cairn.v1.CreateShareRequest.mutation:type_name -> cairn.v1.Mutation
+	45, // 19: cairn.v1.CreateShareRequest.metadata:type_name -> cairn.v1.CreateShareRequest.MetadataEntry
+	46, // 20: cairn.v1.CreateShareRequest.annotations:type_name -> cairn.v1.CreateShareRequest.AnnotationsEntry
+	0,  // 21: cairn.v1.CreateShareResponse.share:type_name -> cairn.v1.Share
+	52, // 22: cairn.v1.CreateShareResponse.task:type_name -> cairn.v1.Task
+	57, // 23: cairn.v1.RecordUnplacedShareRequest.mutation:type_name -> cairn.v1.Mutation
+	5,  // 24: cairn.v1.RecordUnplacedShareRequest.attributes:type_name -> cairn.v1.CreateShareRequest
+	0,  // 25: cairn.v1.RecordUnplacedShareResponse.share:type_name -> cairn.v1.Share
+	58, // 26: cairn.v1.GetShareRequest.read:type_name -> cairn.v1.Read
+	0,  // 27: cairn.v1.GetShareResponse.share:type_name -> cairn.v1.Share
+	58, // 28: cairn.v1.ListSharesRequest.read:type_name -> cairn.v1.Read
+	0,  // 29: cairn.v1.ListSharesResponse.shares:type_name -> cairn.v1.Share
+	57, // 30: cairn.v1.DeleteShareRequest.mutation:type_name -> cairn.v1.Mutation
+	52, // 31: cairn.v1.DeleteShareResponse.task:type_name -> cairn.v1.Task
+	57, // 32: cairn.v1.RestoreShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 33: cairn.v1.RestoreShareResponse.share:type_name -> cairn.v1.Share
+	52, // 34: cairn.v1.RestoreShareResponse.task:type_name -> cairn.v1.Task
+	57, // 35: cairn.v1.ResizeShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 36: cairn.v1.ResizeShareResponse.share:type_name -> cairn.v1.Share
+	52, // 37: cairn.v1.ResizeShareResponse.task:type_name -> cairn.v1.Task
+	57, // 38: cairn.v1.RevertShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 39: cairn.v1.RevertShareResponse.share:type_name -> cairn.v1.Share
+	52, // 40: cairn.v1.RevertShareResponse.task:type_name -> cairn.v1.Task
+	57, // 41: cairn.v1.UpdateShareRequest.mutation:type_name -> cairn.v1.Mutation
+	47, // 42: cairn.v1.UpdateShareRequest.set_metadata:type_name -> cairn.v1.UpdateShareRequest.SetMetadataEntry
+	48, // 43: cairn.v1.UpdateShareRequest.set_annotations:type_name -> cairn.v1.UpdateShareRequest.SetAnnotationsEntry
+	0,  // 44: cairn.v1.UpdateShareResponse.share:type_name -> cairn.v1.Share
+	57, // 45: cairn.v1.SetServiceAddressRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 46: cairn.v1.SetServiceAddressResponse.share:type_name -> cairn.v1.Share
+	57, // 47: cairn.v1.ManageShareRequest.mutation:type_name -> cairn.v1.Mutation
+	49, // 48: cairn.v1.ManageShareRequest.metadata:type_name -> cairn.v1.ManageShareRequest.MetadataEntry
+	50, // 49: cairn.v1.ManageShareRequest.annotations:type_name -> cairn.v1.ManageShareRequest.AnnotationsEntry
+	0,  // 50: cairn.v1.ManageShareResponse.share:type_name -> cairn.v1.Share
+	52, // 51: cairn.v1.ManageShareResponse.task:type_name -> cairn.v1.Task
+	57, // 52: cairn.v1.UnmanageShareRequest.mutation:type_name -> cairn.v1.Mutation
+	52, // 53: cairn.v1.UnmanageShareResponse.task:type_name -> cairn.v1.Task
+	57, // 54: cairn.v1.MoveShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 55: cairn.v1.MoveShareResponse.share:type_name -> cairn.v1.Share
+	52, // 56: cairn.v1.MoveShareResponse.task:type_name -> cairn.v1.Task
+	57, // 57: cairn.v1.RetypeShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 58: cairn.v1.RetypeShareResponse.share:type_name -> cairn.v1.Share
+	52, // 59: cairn.v1.RetypeShareResponse.task:type_name -> cairn.v1.Task
+	57, // 60: cairn.v1.OfferShareRequest.mutation:type_name -> cairn.v1.Mutation
+	57, // 61: cairn.v1.AcceptShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 62: cairn.v1.AcceptShareResponse.share:type_name -> cairn.v1.Share
+	59, // 63: cairn.v1.AcceptShareResponse.passwords:type_name -> cairn.v1.NewPassword
+	52, // 64: cairn.v1.AcceptShareResponse.task:type_name -> cairn.v1.Task
+	57, // 65: cairn.v1.CutOverShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 66: cairn.v1.CutOverShareResponse.share:type_name -> cairn.v1.Share
+	52, // 67: cairn.v1.CutOverShareResponse.task:type_name -> cairn.v1.Task
+	57, // 68: cairn.v1.CreateSharesRequest.mutation:type_name -> cairn.v1.Mutation
+	5,  // 69: cairn.v1.CreateSharesRequest.shares:type_name -> cairn.v1.CreateShareRequest
+	6,  // 70: cairn.v1.CreateSharesResponse.shares:type_name -> cairn.v1.CreateShareResponse
+	52, // 71: cairn.v1.CreateSharesResponse.task:type_name -> cairn.v1.Task
+	5,  // 72: cairn.v1.ShareService.CreateShare:input_type -> cairn.v1.CreateShareRequest
+	39, // 73: cairn.v1.ShareService.CreateShares:input_type -> cairn.v1.CreateSharesRequest
+	7,  // 74: cairn.v1.ShareService.RecordUnplacedShare:input_type -> cairn.v1.RecordUnplacedShareRequest
+	9,  // 75: cairn.v1.ShareService.GetShare:input_type -> cairn.v1.GetShareRequest
+	11, // 76: cairn.v1.ShareService.ListShares:input_type -> cairn.v1.ListSharesRequest
+	13, // 77: cairn.v1.ShareService.DeleteShare:input_type -> cairn.v1.DeleteShareRequest
+	15, // 78: cairn.v1.ShareService.RestoreShare:input_type -> cairn.v1.RestoreShareRequest
+	17, // 79: cairn.v1.ShareService.ResizeShare:input_type -> cairn.v1.ResizeShareRequest
+	19, // 80: cairn.v1.ShareService.RevertShare:input_type -> cairn.v1.RevertShareRequest
+	21, // 81: cairn.v1.ShareService.UpdateShare:input_type -> cairn.v1.UpdateShareRequest
+	23, // 82: cairn.v1.ShareService.SetServiceAddress:input_type -> cairn.v1.SetServiceAddressRequest
+	25, // 83: cairn.v1.ShareService.ManageShare:input_type -> cairn.v1.ManageShareRequest
+	27, // 84: cairn.v1.ShareService.UnmanageShare:input_type -> cairn.v1.UnmanageShareRequest
+	29, // 85: cairn.v1.ShareService.MoveShare:input_type -> cairn.v1.MoveShareRequest
+	31, // 86: cairn.v1.ShareService.RetypeShare:input_type -> cairn.v1.RetypeShareRequest
+	33, // 87: cairn.v1.ShareService.OfferShare:input_type -> cairn.v1.OfferShareRequest
+	35, // 88: cairn.v1.ShareService.AcceptShare:input_type -> cairn.v1.AcceptShareRequest
+	37, // 89: cairn.v1.ShareService.CutOverShare:input_type -> cairn.v1.CutOverShareRequest
+	6,  // 90: cairn.v1.ShareService.CreateShare:output_type -> cairn.v1.CreateShareResponse
+	40, // 91: cairn.v1.ShareService.CreateShares:output_type -> cairn.v1.CreateSharesResponse
+	8,  // 92: cairn.v1.ShareService.RecordUnplacedShare:output_type -> cairn.v1.RecordUnplacedShareResponse
+	10, // 93: cairn.v1.ShareService.GetShare:output_type -> cairn.v1.GetShareResponse
+	12, // 94: cairn.v1.ShareService.ListShares:output_type -> cairn.v1.ListSharesResponse
+	14, // 95: cairn.v1.ShareService.DeleteShare:output_type -> cairn.v1.DeleteShareResponse
+	16, // 96: cairn.v1.ShareService.RestoreShare:output_type -> cairn.v1.RestoreShareResponse
+	18, // 97: cairn.v1.ShareService.ResizeShare:output_type -> cairn.v1.ResizeShareResponse
+	20, // 98: cairn.v1.ShareService.RevertShare:output_type -> cairn.v1.RevertShareResponse
+	22, // 99: cairn.v1.ShareService.UpdateShare:output_type -> cairn.v1.UpdateShareResponse
+	24, // 100: cairn.v1.ShareService.SetServiceAddress:output_type -> cairn.v1.SetServiceAddressResponse
+	26, // 101: cairn.v1.ShareService.ManageShare:output_type -> cairn.v1.ManageShareResponse
+	28, // 102: cairn.v1.ShareService.UnmanageShare:output_type -> cairn.v1.UnmanageShareResponse
+	30, // 103: cairn.v1.ShareService.MoveShare:output_type -> cairn.v1.MoveShareResponse
+	32, // 104: cairn.v1.ShareService.RetypeShare:output_type -> cairn.v1.RetypeShareResponse
+	34, // 105: cairn.v1.ShareService.OfferShare:output_type -> cairn.v1.OfferShareResponse
+	36, // 106: cairn.v1.ShareService.AcceptShare:output_type -> cairn.v1.AcceptShareResponse
+	38, // 107: cairn.v1.ShareService.CutOverShare:output_type -> cairn.v1.CutOverShareResponse
+	90, // [90:108] is the sub-list for method output_type
+	72, // [72:90] is the sub-list for method input_type
+	72, // [72:72] is the sub-list for extension type_name
+	72, // [72:72] is the sub-list for extension extendee
+	0,  // [0:72] is the sub-list for field type_name
 }
 
 func init() { file_cairn_v1_share_proto_init() }
@@ -4577,7 +4715,7 @@ func file_cairn_v1_share_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cairn_v1_share_proto_rawDesc), len(file_cairn_v1_share_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   50,
+			NumMessages:   51,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

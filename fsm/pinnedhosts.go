@@ -1,0 +1,56 @@
+package fsm
+
+import (
+	"slices"
+
+	"github.com/cairn-storage/cairn"
+)
+
+// An iSCSI initiator reconnects only to the address at which it has logged in. If that is a node's
+// own address, the host pins the volume to the node. A failover ignores that.
+
+func (v *View) usesNodeAddress(s *cairn.Share) bool {
+	return s.Protocol == cairn.ProtocolISCSI && !v.ServiceAddress(s.ID).IsValid()
+}
+
+// PinningHosts returns the attached hosts that cannot follow a volume to another node.
+func (v *View) PinningHosts(s *cairn.Share) (hosts []string) {
+	if s.Protocol != cairn.ProtocolISCSI {
+		return nil
+	}
+	for rule := range v.RulesOf(s.ID, "") {
+		if !rule.State.Denied() && (rule.HasNodeAddress || v.usesNodeAddress(s)) {
+			hosts = append(hosts, rule.Who)
+		}
+	}
+	return hosts
+}
+
+// CheckCanLeaveNode returns an error if a host pins the volume to the node of its active replica.
+func (v *View) CheckCanLeaveNode(s *cairn.Share) error {
+	hosts := v.PinningHosts(s)
+	if len(hosts) == 0 {
+		return nil
+	}
+	return wrapf(cairn.ErrPrecondition, "%s: host %s cannot follow it to another node, because it was attached without a service address; detach it first", s.Ref(), hosts[0])
+}
+
+// checkHostsCanFollow returns an error if serving the share from that node would disconnect a host.
+func (v *View) checkHostsCanFollow(s *cairn.Share, to cairn.NodeID) error {
+	if !v.hasVersion(VolumeUseVersion) || v.Replica(s.Active).Node == to {
+		return nil
+	}
+	return v.CheckCanLeaveNode(s)
+}
+
+// rememberNodeAddress marks the attachments of a volume that is about to get a service address.
+func (tx *Tx) rememberNodeAddress(s *cairn.Share) {
+	if !tx.hasVersion(VolumeUseVersion) || !tx.usesNodeAddress(s) {
+		return
+	}
+	for _, rule := range slices.Collect(tx.RulesOf(s.ID, "")) {
+		row := *rule
+		row.HasNodeAddress = true
+		putRow(tx, tx.rules, &row)
+	}
+}
