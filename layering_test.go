@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strconv"
 	"strings"
 	"testing"
@@ -245,5 +246,40 @@ func TestModuleSupportsGoInstall(t *testing.T) {
 		if strings.HasPrefix(line, "replace") || strings.HasPrefix(line, "exclude") {
 			t.Errorf("go.mod: %s", line)
 		}
+	}
+}
+
+// TestFewBranchesOnTaskKinds keeps the behaviour of a kind in its definition.
+func TestFewBranchesOnTaskKinds(t *testing.T) {
+	const limit = 29
+	source, err := os.ReadFile("task.go")
+	if err != nil {
+		t.Fatal(err)
+	}
+	var kinds, branches []string
+	for _, match := range regexp.MustCompile(`(Task\w+) +TaskKind =`).FindAllSubmatch(source, -1) {
+		kinds = append(kinds, string(match[1]))
+	}
+	branch := regexp.MustCompile(`(== |!= |case .*)(string\()?(cairn\.)?\b(` + strings.Join(kinds, "|") + `)\b`)
+	err = filepath.WalkDir(".", func(path string, _ fs.DirEntry, err error) error {
+		if path == "bin" { // It may have the sources of earlier releases.
+			return fs.SkipDir
+		}
+		if err != nil || !strings.HasSuffix(path, ".go") || strings.HasSuffix(path, "_test.go") || strings.HasPrefix(path, "fsm/task_") {
+			return err
+		}
+		text, err := os.ReadFile(path)
+		for line := range strings.Lines(string(text)) {
+			if strings.Contains(line, "Task") && branch.MatchString(line) {
+				branches = append(branches, path+": "+strings.TrimSpace(line))
+			}
+		}
+		return err
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if len(branches) > limit {
+		t.Errorf("%d lines outside the definitions branch on a kind, want at most %d:\n%s", len(branches), limit, strings.Join(branches, "\n"))
 	}
 }
