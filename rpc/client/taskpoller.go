@@ -69,9 +69,9 @@ func (c *Client) pollersForResponseWithoutTask(request, response proto.Message) 
 	case *pb.SetAccessResponse:
 		return []taskPoller{c.newAccessRulesPoller(request, "", cairn.TaskSetAccess)}
 	case *pb.AddReplicaResponse:
-		return []taskPoller{c.newReplicaPoller(request, r.GetReplica().GetId(), cairn.TaskAddReplica)}
+		return []taskPoller{c.newStandbyPoller(request, r.GetReplica().GetId())}
 	case *pb.RemoveReplicaResponse:
-		return []taskPoller{c.newReplicaPoller(request, r.GetId(), cairn.TaskRemoveReplica)}
+		return []taskPoller{c.newReplicaRemovalPoller(request, r.GetId())}
 	case *pb.CreateGroupSnapshotResponse:
 		return []taskPoller{c.newGroupSnapshotPoller(r.GetSnapshot().GetId())}
 	case *pb.CreateSharesResponse:
@@ -221,20 +221,34 @@ func (c *Client) newGroupSnapshotPoller(id string) taskPoller {
 	}
 }
 
-func (c *Client) newReplicaPoller(request proto.Message, id string, kind cairn.TaskKind) taskPoller {
+// findReplica returns a replica of the request's share, or nil.
+func (c *Client) findReplica(ctx context.Context, request proto.Message, id string) (*pb.ReplicaSync, error) {
+	response, err := c.Replicas().ListReplicas(ctx, &pb.ListReplicasRequest{Share: stringField(request, "share"), Project: stringField(request, "project")})
+	for _, s := range response.GetReplicas() {
+		if s.GetReplica().GetId() == id {
+			return s, nil
+		}
+	}
+	return nil, err
+}
+
+func (c *Client) newStandbyPoller(request proto.Message, id string) taskPoller {
 	return func(ctx context.Context) (*pb.Task, error) {
-		response, err := c.Replicas().ListReplicas(ctx, &pb.ListReplicasRequest{Share: stringField(request, "share"), Project: stringField(request, "project")})
-		for _, s := range response.GetReplicas() {
-			if r := s.GetReplica(); r.GetId() == id {
-				task := syntheticTask(kind, kind == cairn.TaskAddReplica && r.GetState() != string(cairn.ReplicaOutOfSync), r.GetState(), r.GetFault())
-				task.Received, task.Total = s.GetReceived(), s.GetTotal()
-				return task, nil
-			}
+		s, err := c.findReplica(ctx, request, id)
+		if s == nil {
+			return failedTask(cairn.TaskAddReplica, cairn.FaultMissing, "the replica was removed meanwhile"), err
 		}
-		if kind == cairn.TaskAddReplica {
-			return failedTask(kind, cairn.FaultMissing, "the replica was removed meanwhile"), err
-		}
-		return syntheticTask(kind, true, "", nil), err
+		r := s.GetReplica()
+		task := syntheticTask(cairn.TaskAddReplica, r.GetState() != string(cairn.ReplicaOutOfSync), r.GetState(), r.GetFault())
+		task.Received, task.Total = s.GetReceived(), s.GetTotal()
+		return task, nil
+	}
+}
+
+func (c *Client) newReplicaRemovalPoller(request proto.Message, id string) taskPoller {
+	return func(ctx context.Context) (*pb.Task, error) {
+		s, err := c.findReplica(ctx, request, id)
+		return syntheticTask(cairn.TaskRemoveReplica, s == nil, s.GetReplica().GetState(), s.GetReplica().GetFault()), err
 	}
 }
 
