@@ -24,7 +24,7 @@ func cloneOperation() *Operation {
 		waitsFor:  (*View).waitsForCloneOrSource,
 		permanent: permanentFaults{faultsThatNeedUser(), "is blocked"},
 		abort:     (*Tx).endTask,
-		cancel:    cancellation{text: "no; delete the share"},
+		cancel:    cancelByRequest("yes; the share is deleted", (*View).undoCreation),
 		failover:  failoverReaction{text: "continues on a mirror that is in sync, or waits for the node; a failover of its source deletes a direct copy"},
 	}
 }

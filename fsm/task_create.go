@@ -26,7 +26,7 @@ func createOperation() *Operation {
 		waitsFor:  (*View).waitsForServingReplicas,
 		permanent: permanentFaults{faultsThatNeedUser(), "is blocked"},
 		abort:     (*Tx).endTask,
-		cancel:    cancellation{text: "no; delete the share"},
+		cancel:    cancelByRequest("yes; the share is deleted", (*View).undoCreation),
 		failover:  failoverReaction{text: "continues on a mirror that is in sync, or waits for the node"},
 	}
 }
@@ -445,6 +445,15 @@ func (tx *Tx) taskForShareCreation(id cairn.ShareID) taskSpec {
 		return tx.newShareTaskSpec(cairn.TaskClone, id, "")
 	}
 	return tx.newShareTaskSpec(cairn.TaskCreate, id, "")
+}
+
+// undoCreation returns nil if the share may have data. A repeated request can wait for a share that
+// another task fills or adopts.
+func (v *View) undoCreation(t *cairn.Task) Command {
+	if v.Task(t.Share).Running() {
+		return nil
+	}
+	return &DeleteShare{ID: t.Share, LeaveGroup: true}
 }
 
 func (*View) checkNotCreating(s *cairn.Share) error {

@@ -27,7 +27,7 @@ func groupSnapshotOperation() *Operation {
 		waitsFor:   (*View).waitsForMemberSnapshots,
 		permanent:  permanentFaults{text: "fails"},
 		abort:      (*Tx).endTask,
-		cancel:     cancellation{text: "no; delete the snapshot"},
+		cancel:     cancelByRequest("yes; the snapshots are deleted", (*View).undoGroupSnapshot),
 		failover:   failoverReaction{text: "fails"},
 	}
 }
@@ -450,6 +450,10 @@ func (v *View) deriveGroupSnapshotTaskState(t *cairn.Task, _ *cairn.Share) deriv
 		return derivedTaskState{state: cairn.TaskFailed, fault: groupSnap.Fault}
 	}
 	return runningTaskState(groupSnap.State, cairn.Fault{}).succeedIf(groupSnap.State == cairn.GroupSnapshotAvailable)
+}
+
+func (*View) undoGroupSnapshot(t *cairn.Task) Command {
+	return &DeleteGroupSnapshot{ID: cairn.GroupSnapshotID(t.Subject)}
 }
 
 func (c *CreateGroupSnapshot) task(tx *Tx, id string) (t taskSpec) {

@@ -24,7 +24,7 @@ func snapshotOperation() *Operation {
 		waitsFor:  (*View).waitsForSnapshotInstances,
 		permanent: permanentFaults{[]cairn.FaultCode{cairn.FaultUnsupport}, "fails, as it does if too few mirrors can take it"},
 		abort:     (*Tx).endTask,
-		cancel:    cancellation{text: "no; delete the snapshot"},
+		cancel:    cancelByRequest("yes; the snapshot is deleted, unless it was being adopted", (*View).undoSnapshot),
 		failover:  failoverReaction{text: "fails unless the new active replica has it"},
 	}
 }
@@ -57,6 +57,14 @@ func (v *View) snapshotProgress(t *cairn.Task, s *cairn.Share) derivedTaskState 
 		return failedTaskState(cairn.FaultMissing, "was deleted before it was complete")
 	}
 	return runningTaskState(snap.Status, cmp.Or(snap.Fault, s.Fault)).succeedIf(snap.Status == cairn.StatusAvailable)
+}
+
+func (v *View) undoSnapshot(t *cairn.Task) Command {
+	id := cairn.SnapshotID(t.Subject)
+	if v.SnapshotOrigin(id) != "" {
+		return &UnmanageSnapshot{ID: id}
+	}
+	return &DeleteSnapshot{ID: id}
 }
 
 func (v *View) snapshotDeletionProgress(t *cairn.Task, s *cairn.Share) derivedTaskState {

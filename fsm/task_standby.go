@@ -23,7 +23,7 @@ func addReplicaOperation() *Operation {
 		waitsFor:  (*View).waitsForReceiver,
 		permanent: permanentFaults{[]cairn.FaultCode{cairn.FaultUnsupport}, "fails, and the standby is removed; a corrupt one stays"},
 		abort:     (*Tx).abortAddReplica,
-		cancel:    cancellation{text: "no; remove the replica"},
+		cancel:    cancelByRequest("yes; the replica is removed", (*View).undoAddReplica),
 		failover:  continuesAfterFailover(),
 	}
 }
@@ -86,6 +86,8 @@ func (tx *Tx) abortAddReplica(task *cairn.Task, state cairn.TaskState, fault cai
 }
 
 func subjectReplica(t *cairn.Task) cairn.ReplicaID { return cairn.ReplicaID(t.Subject) }
+
+func (*View) undoAddReplica(t *cairn.Task) Command { return &RemoveReplica{Replica: subjectReplica(t)} }
 
 func (v *View) waitsForSubjectReplica(t *cairn.Task) string {
 	return v.nameNodesOf(v.Replica(subjectReplica(t)))

@@ -77,6 +77,23 @@ func (tx *Tx) cancelByAborting(task *cairn.Task, _ *StopTask) error {
 	return nil
 }
 
+// cancelByRequest cancels a task by applying the opposite request, with all of its checks. undo
+// returns that request, or nil if it is not safe.
+func cancelByRequest(text string, undo func(*View, *cairn.Task) Command) cancellation {
+	return cancellation{text, func(tx *Tx, task *cairn.Task, _ *StopTask) error {
+		opposite := undo(tx.View, task)
+		if opposite == nil || !tx.hasVersion(undoVersion) {
+			return notCancellableError(task)
+		}
+		tx.endTask(task, cairn.TaskCancelled, cairn.Fault{})
+		_, err := opposite.apply(tx)
+		return err
+	}}
+}
+
+// HasPointOfNoReturn reports whether a task of this kind can reach a step that cannot be undone.
+func (o *Operation) HasPointOfNoReturn() bool { return o.noReturn != "none" }
+
 func (tx *Tx) emitTaskCancelled(s *cairn.Share, kind cairn.TaskKind) {
 	tx.emitEvent("task.cancelled", s.Project, s.Ref(), kind, s.Name)
 }
@@ -100,7 +117,16 @@ func (tx *Tx) cancelSubtasks(task *cairn.Task) error {
 		_, err := (&StopTask{Share: part.Share, Task: part.ID}).apply(tx)
 		return err
 	}
-	return notCancellableError(task)
+	if !tx.hasVersion(undoVersion) || !OperationOf(task.Kind).CanBeCancelled() {
+		return notCancellableError(task)
+	}
+	// The subtasks that have succeeded stay, because their shares may be in use.
+	for _, part := range slices.Collect(scanIndex(tx.running, runningByParent, ownerKey(task.ID))) {
+		if err := new(StopTask).cancel(tx, part); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func notCancellableError(task *cairn.Task) error {

@@ -76,6 +76,7 @@ const (
 	CloudTasksVersion      = 9 // tasks delete backups and notify Nova, and record the format of their share
 	EvictionVersion        = 9 // only a lack of disk space purges the recycle bin early, with an event
 	TaskFailuresVersion    = 9 // a permanent fault ends its task, and a volume fails over during its creation
+	undoVersion            = 9 // the creation of a share, snapshot or replica can be cancelled
 	machinesVersion        = 9 // events report the moves and the copies of a node
 	formerMirrorVersion    = 9 // force can promote a former mirror until it has discarded its data
 	VolumeUseVersion       = 9 // volumes can be reserved, read-only, incomplete, or pinned by their hosts

@@ -8,7 +8,10 @@ import { formatSize } from './format.js';
 import { typeOptions } from './lookup.js';
 
 // The tasks that can be cancelled; see docs/tasks.md.
-export const cancellableTasks = ['manage', 'extend', 'shrink', 'revert', 'promote', 'move', 'retype', 'backup', 'restore', 'import', 'export', 'scrub', 'rebalance'];
+export const cancellableTasks = [
+  'create', 'clone', 'manage', 'extend', 'shrink', 'revert', 'snapshot', 'group-snapshot', 'promote', 'move', 'retype',
+  'backup', 'restore', 'import', 'export', 'scrub', 'rebalance', 'add-replica',
+];
 
 // renderPlacement shows the result of `cairn placement explain`, best pool first.
 async function renderPlacement(_, values, on) {

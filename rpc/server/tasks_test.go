@@ -103,8 +103,8 @@ func TestWaitTaskReportsFaultThenSuccess(t *testing.T) {
 			t.Errorf("%s: %v, want %v", name, err, bad.want)
 		}
 	}
-	if _, err := mia.Tasks().CancelTask(ctx, &pb.CancelTaskRequest{Id: task.GetId()}); !errors.Is(err, cairn.ErrPrecondition) {
-		t.Errorf("cancel a create: %v", err)
+	if _, err := mia.Tasks().CancelTask(ctx, &pb.CancelTaskRequest{Id: task.GetId(), Mutation: &pb.Mutation{DryRun: true}}); err != nil {
+		t.Errorf("dry run of a cancellation: %v", err)
 	}
 
 	r := c.machine.View().Replica(cairn.ReplicaID(created.GetShare().GetReplicas()[0].GetId()))

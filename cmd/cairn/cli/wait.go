@@ -129,7 +129,7 @@ func (r *runner) describeTaskFailure(ref string, t *pb.Task) string {
 		return why + "; Cairn keeps trying, see: " + r.suggestCommand("cairn task list --running")
 	case kind == cairn.TaskMove || kind == cairn.TaskRetype:
 		return "promote: " + why + "; the move tries again in a few minutes, to cancel it: " + r.suggestCommand("cairn task cancel %s", share)
-	case fsm.OperationOf(kind).CanBeCancelled():
+	case kind == cairn.TaskManage:
 		return why + "; Cairn keeps trying until you cancel it with: " + r.suggestCommand("cairn task cancel %s", trimKindPrefix(cairn.KindShare, share))
 	default:
 		return why + "; Cairn keeps trying until you cancel it with: " + r.suggestCommand("cairn %s delete %s", noun, name)
