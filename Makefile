@@ -38,7 +38,7 @@ build: GOFLAGS := $(RELEASE_FLAGS)
 # The compiler and the unit tests are faster if they collect garbage less often.
 build test race race-build sweep bugs: export GOGC ?= 300
 
-.PHONY: all help build packages packages-test image kubernetes-tools test-kubernetes bench-kubernetes kubernetes-suite demo test test-all test-root race race-build lint lint-go lint-api lint-scripts lint-console sweep system console-test upgrade chaos failpoints virtual bugs lab lab-test lab-sweep lab-bench lab-shell record bench bench-check bench-snapshots scale fuzz smbtorture openstack tempest generate clean FORCE
+.PHONY: all help build packages packages-test image kubernetes-tools test-kubernetes bench-kubernetes kubernetes-suite demo test test-all test-root race race-build lint lint-go lint-api lint-scripts lint-console sweep system console-test upgrade chaos failpoints virtual operations bugs lab lab-test lab-sweep lab-bench lab-shell record bench bench-check bench-snapshots scale fuzz smbtorture openstack tempest generate clean FORCE
 
 all: build
 
@@ -80,7 +80,7 @@ test: ## run the unit tests; UNIT selects packages
 
 test-all: ## run every check at full depth, with a new seed unless SEED is set (root, several hours)
 	@seed=$(or $(SEED),$$(($$(od -An -N3 -tu4 /dev/urandom) + 1))); echo "test-all: SEED=$$seed"; status=0; \
-	for check in lint test test-root 'race CHECKS=100 NATIVE=^$$$$' sweep virtual system demo $(RELEASES:%='upgrade FROM=%') chaos failpoints \
+	for check in lint test test-root 'race CHECKS=100 NATIVE=^$$$$' sweep virtual operations system demo $(RELEASES:%='upgrade FROM=%') chaos failpoints \
 	    'bugs BUGS=all' smbtorture 'openstack TESTS=all' packages-test test-kubernetes bench-check lab-test lab-sweep; do \
 	  $(MAKE) $$check SEED=$$seed CAIRN_SEED=$$seed RAPID_SEED=$$seed || { status=1; failed="$$failed [$$check]"; }; \
 	done; \
@@ -159,6 +159,9 @@ bin/cairn-failpoints: FORCE
 
 virtual: ## simulate clusters for HOURS of virtual time, from SEED
 	CAIRN_VIRTUAL_HOURS=$(HOURS) CAIRN_VIRTUAL_SEED=$(CAIRN_SEED) $(GOTEST) -v -count=1 -timeout 30m -run '^Test(Clusters|StateLoss)$$' ./chaos/virtual
+
+operations: ## disrupt each step of each kind of task, and start every pair of kinds, in virtual time
+	CAIRN_OPERATIONS=all CAIRN_VIRTUAL_SEED=$(CAIRN_SEED) $(GOTEST) -v -count=1 -timeout 30m -run '^TestOperation' ./chaos/virtual
 
 bugs: ## check that the planted bugs apply and that tests find a sample of them, or BUGS=all
 	CAIRN_BUGS=$(BUGS) $(GOTEST) -v -count=1 -timeout 120m ./chaos/bugs

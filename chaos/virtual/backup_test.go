@@ -1,9 +1,12 @@
 package virtual
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"io"
+	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -27,6 +30,7 @@ type fakeRepository struct {
 type savedBackup struct {
 	saver.Backup
 	share   cairn.ShareID
+	source  *cairn.Share
 	lines   string
 	task    cairn.TaskID
 	node    string
@@ -78,11 +82,11 @@ func (b backupCopier) Recover(_ context.Context, job saver.Job) (cairn.BackupRes
 // restore of the machine occurred in between.
 func (b backupCopier) Save(ctx context.Context, job saver.Job) (result cairn.BackupResult, err error) {
 	w, began, share := b.world, time.Now(), job.Share.ID
-	id, backup, epoch := job.Share.Active, savedBackup{share: share, task: job.Task, node: b.name, planned: job.Planned}, uint64(0)
+	id, backup, epoch := job.Share.Active, savedBackup{share: share, source: job.Share, task: job.Task, node: b.name, planned: job.Planned}, uint64(0)
 	err = b.newReplicaLocker().Read(ctx, id, func(frozen replica.TempSnapshot) error {
 		for n := range transferChunks {
 			time.Sleep(w.randomDuration(scale * time.Second))
-			c, err := b.pool.readSnapshot(id, cairn.SnapshotID(strings.TrimPrefix(frozen.Root, "@")))
+			c, err := b.pool.readSnapshot(id, frozen.Root)
 			if err != nil {
 				return err
 			}
@@ -139,16 +143,18 @@ func (v *fakeRepository) listBackups(share cairn.ShareID) (found []savedBackup) 
 }
 
 // readSnapshot returns a snapshot, or errDead if the process has crashed.
-func (p *pool) readSnapshot(id cairn.ReplicaID, snapshot cairn.SnapshotID) (storedSnapshot, error) {
+func (p *pool) readSnapshot(id cairn.ReplicaID, root string) (storedSnapshot, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.process.dead.Load() {
 		return storedSnapshot{}, errDead
 	}
-	if o := p.objects[id]; o != nil && o.snapshots[snapshot].order > 0 {
-		return o.snapshots[snapshot], nil
+	for snapshot, c := range cmp.Or(p.objects[id], &object{}).snapshots {
+		if root == cmp.Or(c.file, "@"+string(snapshot)) {
+			return c, nil
+		}
 	}
-	return storedSnapshot{}, fmt.Errorf("snapshot %s of replica %s: %w", snapshot, id, cairn.ErrNotFound)
+	return storedSnapshot{}, fmt.Errorf("snapshot %s of replica %s: %w", root, id, cairn.ErrNotFound)
 }
 
 // requestBackups starts backup tasks and cancels some. It checks that each successful task has a
@@ -228,6 +234,9 @@ func (b backupCopier) Restore(ctx context.Context, job saver.Job) ([]string, err
 	}
 	lines := all[at].lines
 	return nil, b.newReplicaLocker().RestoreInto(ctx, job.Share.Active, func(ctx context.Context, found drivers.Object) error {
+		if found.Root != noFile {
+			return b.restoreVolume(ctx, found, imageOf(lines))
+		}
 		for n := range transferChunks {
 			time.Sleep(b.world.randomDuration(scale * time.Second))
 			if _, isServed := b.exporter.writableExport(job.Share.ID); isServed {
@@ -242,6 +251,31 @@ func (b backupCopier) Restore(ctx context.Context, job saver.Job) ([]string, err
 		}
 		return nil
 	})
+}
+
+// restoreVolume writes through the primary of a synchronous volume, as package backup does.
+func (b backupCopier) restoreVolume(ctx context.Context, found drivers.Object, image []byte) error {
+	write := func(to io.WriterAt) error {
+		for half := range 2 {
+			at := half * len(image) / 2
+			if err := b.pool.modifyWithRandomFaults(ctx, func() error { return nil }); err != nil {
+				return err
+			}
+			if _, err := to.WriteAt(image[at:][:len(image)/2], int64(recordsStart+at)); err != nil {
+				return err
+			}
+			time.Sleep(b.world.randomDuration(scale * time.Second))
+		}
+		return nil
+	}
+	if isMirrored, err := b.newReplicaLocker().WriteMirrored(ctx, found.ID, write); isMirrored {
+		return err
+	}
+	file, err := os.OpenFile(found.Root, os.O_WRONLY, 0)
+	if err != nil {
+		return err
+	}
+	return errors.Join(write(file), file.Close())
 }
 
 // applyCommandWithRetry submits a command to random nodes, with one idempotency token, until it

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"reflect"
 	"slices"
 	"sync"
 
@@ -22,6 +23,10 @@ type exporter struct {
 	quiesced map[drivers.ExportID]int // number of active Quiesce calls per export
 }
 
+func (p *process) newExporter() *exporter {
+	return &exporter{process: p, specs: make(map[drivers.ExportID]drivers.ExportSpec), quiesced: make(map[drivers.ExportID]int)}
+}
+
 // Quiesce implements drivers.Quiescer. Taking the mutex waits for writes in flight. Later writes
 // fail until resume is called, and their clients retry.
 func (e *exporter) Quiesce(ctx context.Context, id drivers.ExportID) (resume func(), err error) {
@@ -37,7 +42,24 @@ func (e *exporter) Quiesce(ctx context.Context, id drivers.ExportID) (resume fun
 	return resume, nil
 }
 
-func (e *exporter) Export(_ context.Context, spec drivers.ExportSpec) ([]cairn.ExportLocation, error) {
+// injectRuleFault fails a change of an export's rules on a broken machine.
+func (m *machine) injectRuleFault(ctx context.Context, e drivers.Exporter, spec drivers.ExportSpec) error {
+	if !m.store.isBroken.Load() {
+		return nil
+	}
+	specs, err := e.Exports(ctx)
+	if slices.ContainsFunc(specs, func(old drivers.ExportSpec) bool {
+		return old.ID == spec.ID && !reflect.DeepEqual(old.Rules, spec.Rules)
+	}) {
+		return errFault
+	}
+	return err
+}
+
+func (e *exporter) Export(ctx context.Context, spec drivers.ExportSpec) ([]cairn.ExportLocation, error) {
+	if err := e.process.injectRuleFault(ctx, e, spec); err != nil {
+		return nil, err
+	}
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	e.specs[spec.ID] = spec

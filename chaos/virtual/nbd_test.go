@@ -25,6 +25,9 @@ func (e nbdExporter) Export(ctx context.Context, spec drivers.ExportSpec) ([]cai
 	if spec.Root == noFile {
 		return e.imports.Export(ctx, spec)
 	}
+	if err := e.imports.process.injectRuleFault(ctx, e, spec); err != nil {
+		return nil, err
+	}
 	return e.Exporter.Export(ctx, spec)
 }
 
@@ -63,10 +66,13 @@ type nbdConn struct {
 // openVolume connects to a volume with NBD_OPT_EXPORT_NAME. It returns nil if the process rejects
 // the host.
 func (p *process) openVolume(volume cairn.ShareID) *nbdConn {
+	return p.openExport(string(volume) + "/" + hostSecret)
+}
+
+func (p *process) openExport(name string) *nbdConn {
 	const greetingSize, exportInfoSize, fixedNewstyleNoZeroes, optExportName = 18, 10, 3, 1
 	conn, accepted := net.Pipe()
 	go p.nbd.ServeConn(p.ctx, accepted)
-	name := string(volume) + "/" + hostSecret
 	option := append(binary.BigEndian.AppendUint32(nil, fixedNewstyleNoZeroes), "IHAVEOPT"...)
 	option = binary.BigEndian.AppendUint32(option, optExportName)
 	option = append(binary.BigEndian.AppendUint32(option, uint32(len(name))), name...)

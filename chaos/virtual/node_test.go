@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"net"
 	"os"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -82,8 +83,8 @@ type machine struct {
 	process *process
 }
 
-// process is one run of a server. It has the components that cmd/cairn/node assembles, except the
-// API and WebDAV.
+// process is one run of a server. It has the components that cmd/cairn/node assembles, except
+// the file servers.
 type process struct {
 	*machine
 	dead              atomic.Bool // the process has crashed, and its actions have no effect
@@ -94,13 +95,15 @@ type process struct {
 	guard             *replica.Guard
 	exporter          *exporter
 	volumeExporter    *exporter
+	sandboxExporters  sync.Map // set of *exporter
 	nbd               nbdExporter
 	actor             *replica.Actor
 	runtime           *actors.Runtime
 	replicationServer *replication.Server
 	conns             *replication.Connections
 	grpc              *grpc.Server
-	ctx               context.Context // ends with the process
+	frontEnds         func() frontEnds // creates them on first use
+	ctx               context.Context  // ends with the process
 	cancel            context.CancelFunc
 	running           sync.WaitGroup
 }
@@ -148,8 +151,7 @@ func (m *machine) startProcess() *process {
 	id := cairn.MakePoolID(p.self, "tank")
 	p.pool = &pool{m.store, p}
 	p.guard = &replica.Guard{Node: p.self, Viewer: p.member, LeaseValid: p.member.LeaseValid}
-	p.exporter = &exporter{process: p, specs: make(map[drivers.ExportID]drivers.ExportSpec), quiesced: make(map[drivers.ExportID]int)}
-	p.volumeExporter = &exporter{process: p, specs: make(map[drivers.ExportID]drivers.ExportSpec)}
+	p.exporter, p.volumeExporter = p.newExporter(), p.newExporter()
 	server, err := nbd.New(nbd.Config{Host: ip, Port: 10809, Plain: true, Guard: p.guard, Logger: logger})
 	m.must(err)
 	p.nbd = nbdExporter{server, p.volumeExporter}
@@ -157,13 +159,19 @@ func (m *machine) startProcess() *process {
 	client, hints := replication.NewClient(p.conns.Conn, 0), new(replication.Hints)
 	gatherer := replica.NewReportBatcher(p.member)
 	gatherer.Timeout *= scale
+	exporters := map[cairn.Protocol]drivers.Exporter{cairn.ProtocolWebDAV: p.exporter, cairn.ProtocolNBD: p.nbd}
+	servers, sources := p.newShareServerActor(), []wake.Source{replica.KeysToWake, share.KeysToWake, group.KeysToWake}
+	if w.hasShareServers {
+		exporters[cairn.ProtocolSMB], sources = servers.Router(cairn.ProtocolSMB, p.newExporter()), append(sources, servers.KeysToWake)
+	}
 	p.actor = replica.New(replica.Config{
 		Node: p.self, Viewer: p.member, Applier: gatherer, Pools: map[cairn.PoolID]drivers.Pool{id: p.pool},
-		Exporters: map[cairn.Protocol]drivers.Exporter{cairn.ProtocolWebDAV: p.exporter, cairn.ProtocolNBD: p.nbd},
+		Exporters: exporters,
 		Boot:      fmt.Sprint("boot-", m.boots), StateDir: m.dir, DialMirror: p.member.DialMirror, Wake: func(key actors.Key) { p.runtime.Wake(key) },
 		Puller: client, Asker: client, Patience: scale, Hint: hints.Publish, Now: m.now, Logger: logger, Recheck: scale * time.Minute, StepTimeout: scale * time.Minute,
 	})
 	p.runtime = actors.New(actors.Config{Logger: logger, SlotTimeout: scale * 10 * time.Second, Backoff: actors.Backoff{Min: scale * 200 * time.Millisecond, Max: scale * time.Minute}})
+	p.runtime.Handle(cairn.KindShareServer, servers)
 	p.runtime.Handle(cairn.KindReplica, p.actor)
 	p.runtime.Handle(cairn.KindPool, &replica.Sweeper{Actor: p.actor, Wake: p.runtime.Wake})
 	visitor := barrierStorage{p.newReplicaLocker()}
@@ -180,6 +188,7 @@ func (m *machine) startProcess() *process {
 	watcher := &replication.Watcher{Self: p.self, State: p.member.Machine(), Conn: p.conns.Conn, Wake: func(id cairn.ReplicaID) { p.wakeActor(actors.Key{Kind: cairn.KindReplica, ID: string(id)}) }}
 	decider = leader.New(failover.Config{Viewer: p.member, Applier: p.member, Asker: client, Leases: p.member, Placer: &placement.Mover{Free: p.member.PoolFree}, Changes: p.member.Machine(), Logger: logger, Free: p.member.PoolFree, Timing: scaledFailoverTiming()}, nil)
 	close(assembled)
+	p.frontEnds = sync.OnceValue(func() frontEnds { return p.newFrontEnds(client, decider, logger) })
 	p.grpc = grpc.NewServer(replication.ServerOption(), grpc.Creds(p.member.ServerCredentials()),
 		// The keepalive policy matches that of package rpc/server.
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 5 * time.Second, PermitWithoutStream: true}))
@@ -193,10 +202,12 @@ func (m *machine) startProcess() *process {
 		replica.WaitForLogCatchUp(ctx, p.member, scale*500*time.Millisecond)
 		(&wake.Dispatcher{
 			Node: p.self, Machine: p.member.Machine(), Wake: p.wakeActor,
-			Sources:   []wake.Source{replica.KeysToWake, share.KeysToWake, group.KeysToWake},
-			Observers: []func(*fsm.View, []fsm.Change){shares.Interrupt},
+			Sources:   sources,
+			Observers: []func(*fsm.View, []fsm.Change){shares.Interrupt, servers.Interrupt},
 		}).Run(ctx)
 	})
+	scrubber := &replica.Scrubber{Actor: p.actor, NewID: w.newToken, Subscribe: p.member.Machine().Subscribe, Observe: func(cairn.ShareID, error) {}}
+	p.running.Go(func() { scrubber.Run(ctx) })
 	p.running.Go(func() { p.announceNode(ctx) })
 	p.running.Go(func() {
 		select {
@@ -228,6 +239,10 @@ func (p *process) announceNode(ctx context.Context) {
 	pool := cairn.Pool{
 		ID: cairn.MakePoolID(p.self, "tank"), Node: p.self, Name: "tank", Driver: "memory", Total: 1 << 40, OverSubscriptionPercent: 100,
 		Protocols: []cairn.Protocol{cairn.ProtocolNBD, cairn.ProtocolWebDAV}, Capabilities: drivers.CapabilitiesOf(p.pool),
+	}
+	if p.world.hasShareServers {
+		pool.Protocols, pool.Capabilities = []cairn.Protocol{cairn.ProtocolSMB}, append(pool.Capabilities, cairn.CapFence, cairn.CapLiveSnapshot)
+		slices.Sort(pool.Capabilities)
 	}
 	for ctx.Err() == nil {
 		attempt, cancel := context.WithTimeout(ctx, scale*30*time.Second)

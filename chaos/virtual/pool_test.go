@@ -7,9 +7,11 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"os"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/cairn-storage/cairn"
@@ -19,8 +21,11 @@ import (
 // poolStore is the in-memory disk behind a machine's pool. It outlives processes, and every change
 // is atomic.
 type poolStore struct {
-	mu      sync.Mutex
-	objects map[cairn.ReplicaID]*object
+	mu        sync.Mutex
+	objects   map[cairn.ReplicaID]*object
+	unmanaged map[string]string // contents of the objects without a Cairn tag, by name
+	// isBroken fails every change of an object or of an export's rules. Clients can still do I/O.
+	isBroken atomic.Bool
 }
 
 // object is a stored replica with its data and snapshots.
@@ -37,7 +42,7 @@ type storedSnapshot struct {
 	lines string
 	order uint64
 	epoch uint64
-	file  string // copy of a synchronous volume; empty for other objects
+	file  string // copy of a volume's file; empty for other objects
 }
 
 // pool implements drivers.Pool for one process on top of a poolStore. It adds latency and random
@@ -59,7 +64,7 @@ func (p *pool) modifyWithRandomFaults(ctx context.Context, change func() error) 
 		return errDead
 	case ctx.Err() != nil:
 		return ctx.Err()
-	case w.withProbability(1):
+	case p.isBroken.Load() || w.withProbability(w.diskFaultPercent):
 		return errFault
 	}
 	p.mu.Lock()
@@ -69,7 +74,7 @@ func (p *pool) modifyWithRandomFaults(ctx context.Context, change func() error) 
 	switch {
 	case p.process.dead.Load():
 		return errDead
-	case err == nil && w.withProbability(1):
+	case err == nil && w.withProbability(w.diskFaultPercent):
 		return fmt.Errorf("the change was applied, but its response was lost: %w", cairn.ErrTimeout)
 	}
 	return err
@@ -122,29 +127,63 @@ func (p *pool) List(context.Context) ([]drivers.Object, error) {
 	return list, nil
 }
 
-func newObject(spec drivers.CreateSpec) *object {
-	return &object{
+func (p *pool) addObject(spec drivers.CreateSpec) *object {
+	o := &object{
 		Object:    drivers.Object{ID: spec.ID, Epoch: spec.Epoch, Size: spec.Size, Ready: true, Root: noFile},
 		snapshots: make(map[cairn.SnapshotID]storedSnapshot), sending: make(map[cairn.SnapshotID]int),
 	}
+	if p.objects[spec.ID] = o; needsFile(spec) {
+		o.Root = p.process.newFilePath()
+	}
+	return o
 }
 
-func (p *pool) Create(ctx context.Context, spec drivers.CreateSpec) (drivers.Object, error) {
+// createFrom creates a replica, unless it exists, with the lines that source returns.
+func (p *pool) createFrom(ctx context.Context, spec drivers.CreateSpec, source func() (lines string, exists bool)) (drivers.Object, error) {
 	err := p.modifyWithRandomFaults(ctx, func() error {
 		if p.objects[spec.ID] != nil {
 			return nil
 		}
-		o := newObject(spec)
-		if p.objects[spec.ID] = o; !needsFile(spec) {
-			return nil
+		lines, exists := source()
+		if !exists {
+			return fmt.Errorf("source of replica %s: %w", spec.ID, cairn.ErrNotFound)
 		}
-		o.Root = p.process.newFilePath()
-		return fileContents{size: spec.Size}.writeTo(o.Root)
+		return p.addObject(spec).writeLines(lines)
 	})
 	if err != nil {
 		return drivers.Object{}, err
 	}
 	return p.Stat(ctx, spec.ID)
+}
+
+func (p *pool) Create(ctx context.Context, spec drivers.CreateSpec) (drivers.Object, error) {
+	return p.createFrom(ctx, spec, func() (string, bool) { return "", true })
+}
+
+func (p *pool) Clone(ctx context.Context, spec drivers.CreateSpec, source cairn.ReplicaID, snap cairn.SnapshotID) (drivers.Object, error) {
+	return p.createFrom(ctx, spec, func() (string, bool) {
+		c, exists := cmp.Or(p.objects[source], &object{}).snapshots[snap]
+		return c.lines, exists
+	})
+}
+
+func (p *pool) Adopt(ctx context.Context, spec drivers.CreateSpec, name string) (drivers.Object, error) {
+	return p.createFrom(ctx, spec, func() (string, bool) {
+		lines, exists := p.unmanaged[name]
+		delete(p.unmanaged, name)
+		return lines, exists
+	})
+}
+
+func (p *pool) Release(ctx context.Context, id cairn.ReplicaID, epoch uint64, name string) error {
+	return ignoreNotFound(p.updateReplica(ctx, id, epoch, func(o *object) (err error) {
+		if len(o.snapshots) > 0 {
+			return fmt.Errorf("has snapshots: %w", cairn.ErrInUse)
+		}
+		delete(p.objects, id)
+		p.unmanaged[name], err = o.readLines()
+		return err
+	}))
 }
 
 func (p *pool) Delete(ctx context.Context, id cairn.ReplicaID, epoch uint64) error {
@@ -164,9 +203,18 @@ func ignoreNotFound(err error) error {
 	return err
 }
 
-func (o *object) addSnapshot(id cairn.SnapshotID, lines, file string) {
+func (p *pool) addSnapshot(o *object, id cairn.SnapshotID) (err error) {
 	o.newest++
-	o.snapshots[id], o.head = storedSnapshot{lines, o.newest, o.Epoch, file}, o.newest
+	c := storedSnapshot{lines: o.lines, order: o.newest, epoch: o.Epoch}
+	if o.Root != noFile {
+		c.file = p.process.newFilePath()
+		if err := copySparseFile(o.Root, c.file); err != nil {
+			return err
+		}
+		c.lines, err = readRecords(c.file)
+	}
+	o.snapshots[id], o.head = c, o.newest
+	return err
 }
 
 func (p *pool) CreateSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uint64, snap cairn.SnapshotID) (drivers.SnapshotObject, error) {
@@ -174,17 +222,7 @@ func (p *pool) CreateSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uin
 		if _, exists := o.snapshots[snap]; exists {
 			return nil
 		}
-		if o.Root == noFile {
-			o.addSnapshot(snap, o.lines, "")
-			return nil
-		}
-		file := p.process.newFilePath()
-		if err := copySparseFile(o.Root, file); err != nil {
-			return err
-		}
-		lines, err := readRecords(file)
-		o.addSnapshot(snap, lines, file)
-		return err
+		return p.addSnapshot(o, snap)
 	})
 	if !strings.HasPrefix(string(snap), "sync-") {
 		p.process.world.triggerWriteBurst()
@@ -210,7 +248,7 @@ func (p *pool) Revert(ctx context.Context, id cairn.ReplicaID, epoch uint64, sna
 		}
 		o.lines, o.head, o.Reverted = c.lines, c.order, snap
 		if o.Root != noFile {
-			return copySparseFile(c.file, o.Root)
+			return errors.Join(copySparseFile(c.file, o.Root), os.Truncate(o.Root, o.Size))
 		}
 		return nil
 	})
@@ -265,7 +303,7 @@ func (p *pool) Changed(_ context.Context, id cairn.ReplicaID, since cairn.Snapsh
 	switch {
 	case !exists:
 		return 0, fmt.Errorf("snapshot %s: %w", since, cairn.ErrNotFound)
-	case c.lines == o.lines:
+	case o.hasLines(c.lines):
 		return 0, nil
 	}
 	return 1, nil
@@ -283,25 +321,29 @@ func (p *pool) Receive(ctx context.Context, spec drivers.ReceiveSpec, r io.Reade
 		case o == nil && spec.Base != "":
 			return fmt.Errorf("base %s: %w", spec.Base, cairn.ErrPrecondition)
 		case o == nil:
-			o = newObject(spec.CreateSpec)
+			o = p.addObject(spec.CreateSpec)
 			o.Sealed = true
-			p.objects[spec.ID] = o
 		case spec.Epoch < o.Epoch:
 			return fmt.Errorf("epoch %d is below %d: %w", spec.Epoch, o.Epoch, cairn.ErrStale)
 		case o.snapshots[spec.Snapshot].order > 0:
 			return nil
 		case spec.Base == "":
 			return fmt.Errorf("full stream for an existing replica: %w", cairn.ErrExists)
-		case o.snapshots[spec.Base].order == 0 || o.lines != o.snapshots[spec.Base].lines || o.head != o.snapshots[spec.Base].order:
+		case o.snapshots[spec.Base].order == 0 || !o.hasLines(o.snapshots[spec.Base].lines) || o.head != o.snapshots[spec.Base].order:
 			return fmt.Errorf("changed since %s: %w", spec.Base, cairn.ErrPrecondition)
 		}
-		o.Epoch, o.lines = spec.Epoch, lines
-		o.addSnapshot(spec.Snapshot, lines, "")
-		return nil
+		o.Epoch = spec.Epoch
+		return errors.Join(o.writeLines(lines), p.addSnapshot(o, spec.Snapshot))
 	})
 }
 
 func (p *pool) Partial(context.Context, cairn.ReplicaID) (string, cairn.SnapshotID, error) {
 	return "", "", nil
 }
-func (p *pool) Abandon(context.Context, cairn.ReplicaID, uint64) error { return nil }
+
+func (p *pool) Abandon(context.Context, cairn.ReplicaID, uint64) error {
+	if p.isBroken.Load() {
+		return errFault
+	}
+	return nil
+}

@@ -3,6 +3,7 @@ package virtual
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"maps"
 	"os"
@@ -21,10 +22,10 @@ import (
 // noFile is the Root of all other objects. It must be an existing directory, but is never read.
 const noFile = "/"
 
-// needsFile reports whether an object is a synchronous volume or its metadata. Imported volumes are
-// larger.
+// needsFile reports whether an object is a volume or its metadata. The volumes of importVolumes are
+// larger, and have none.
 func needsFile(spec drivers.CreateSpec) bool {
-	return spec.Format == cairn.FormatBlock && spec.Size <= volumeSize
+	return spec.Format == cairn.FormatBlock && spec.Size < 1<<30
 }
 
 // fileContents is a copy of a sparse file.
@@ -85,7 +86,11 @@ func readRecords(path string) (string, error) {
 	c, err := readSparseFile(path)
 	var lines strings.Builder
 	for _, offset := range slices.Sorted(maps.Keys(c.extents)) {
-		lines.WriteString(strings.ReplaceAll(string(c.extents[offset]), "\x00", ""))
+		for _, b := range c.extents[offset] {
+			if b != 0 {
+				lines.WriteByte(b)
+			}
+		}
 	}
 	return lines.String(), err
 }
@@ -95,6 +100,35 @@ func (o *object) readLines() (string, error) {
 		return o.lines, nil
 	}
 	return readRecords(o.Root)
+}
+
+func (o *object) hasLines(want string) bool {
+	lines, err := o.readLines()
+	return err == nil && lines == want
+}
+
+// writeLines replaces the object's data.
+func (o *object) writeLines(lines string) error {
+	if o.lines = lines; o.Root == noFile {
+		return nil
+	}
+	c := fileContents{size: o.Size}
+	if lines != "" {
+		c.extents = map[int64][]byte{recordsStart: imageOf(lines)}
+	}
+	return c.writeTo(o.Root)
+}
+
+// imageOf is the inverse of readRecords. It returns a volume's data from recordsStart on.
+func imageOf(lines string) []byte {
+	image := make([]byte, maxRecords*recordSize)
+	for line := range strings.Lines(lines) {
+		var n int
+		if _, err := fmt.Sscanf(line, "volume-%d", &n); err == nil {
+			copy(image[recordOffset(n)-recordsStart:], line)
+		}
+	}
+	return image
 }
 
 // newFilePath returns an unused path outside the data directory.

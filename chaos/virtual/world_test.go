@@ -25,6 +25,8 @@ type world struct {
 	t                *testing.T
 	seed             uint64
 	verbose          bool
+	hasShareServers  bool
+	diskFaultPercent int // probability that a change of a pool fails
 	network          *network
 	machines         []*machine
 	shares           []cairn.ShareID // replicated shares
@@ -47,7 +49,7 @@ type world struct {
 // newSimulatedCluster returns an unstarted cluster of 3 or 5 machines, depending on the seed.
 func newSimulatedCluster(t *testing.T, seed uint64, dir string) *world {
 	w := &world{
-		t: t, seed: seed, random: rand.New(rand.NewPCG(seed, 1)), network: newNetwork(rand.New(rand.NewPCG(seed, 2))),
+		t: t, seed: seed, diskFaultPercent: 1, random: rand.New(rand.NewPCG(seed, 1)), network: newNetwork(rand.New(rand.NewPCG(seed, 2))),
 		began: time.Now(), writeBurst: make(chan struct{}, 1), eventCounts: make(map[string]int), verbose: os.Getenv("CAIRN_VIRTUAL_VERBOSE") != "",
 	}
 	w.history = &history{world: w}
@@ -61,7 +63,7 @@ func newSimulatedCluster(t *testing.T, seed uint64, dir string) *world {
 func (w *world) newMachine(number int, dir string) *machine {
 	name := fmt.Sprintf("n%d", number)
 	m := &machine{world: w, number: number, name: name, dir: filepath.Join(dir, name), address: fmt.Sprintf("10.0.0.%d:7450", number)}
-	m.store = &poolStore{objects: make(map[cairn.ReplicaID]*object)}
+	m.store = &poolStore{objects: make(map[cairn.ReplicaID]*object), unmanaged: make(map[string]string)}
 	return m
 }
 
@@ -156,7 +158,7 @@ func (w *world) runningMachines() (running []*machine) {
 // findLeader returns a process that considers itself the leader, or nil.
 func (w *world) findLeader() *process {
 	for _, m := range w.runningMachines() {
-		if m.process.member.IsLeader() {
+		if m.process.member.IsLeader() && !m.process.dead.Load() {
 			return m.process
 		}
 	}
