@@ -2,7 +2,6 @@ package fsm
 
 import (
 	"cmp"
-	"fmt"
 	"iter"
 	"slices"
 	"time"
@@ -453,7 +452,7 @@ func (v *View) waitsForMove(t *cairn.Task) string {
 	case step == MoveHeld:
 		return "a request to cut over"
 	case other.Running():
-		return fmt.Sprintf("task %s (%s)", other.ID, other.Kind)
+		return v.nameOtherTask(other)
 	case step == MovePromotes && v.CheckServerAvailable(v.Share(t.Share), v.Replica(t.Replica).Node) != nil:
 		return "a free address or slot for a share server on " + v.nameNodesOf(v.Replica(t.Replica))
 	case step == MovePromotes && v.checkHostsCanFollow(v.Share(t.Share), v.Replica(t.Replica).Node) != nil:

@@ -394,7 +394,7 @@ func (v *View) waitsForServerMove(t *cairn.Task) string {
 	for share := range v.LiveSharesOfServer(server) {
 		switch to, other := v.ReplicaOn(share, server.Move.Target), v.Task(share.ID); {
 		case other.Running():
-			return fmt.Sprintf("task %s (%s)", other.ID, other.Kind)
+			return v.nameOtherTask(other)
 		case to != nil && to.ID != share.Active && to.State != cairn.ReplicaInSync:
 			return v.nameNodesOf(v.Replica(share.Active), to)
 		}

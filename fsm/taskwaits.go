@@ -57,3 +57,8 @@ func (v *View) waitsForReceiver(t *cairn.Task) string {
 	}
 	return v.nameNodesOf(v.Replica(Receiver(t)))
 }
+
+// nameOtherTask names a task that must end first, and what that one waits for.
+func (v *View) nameOtherTask(t *cairn.Task) string {
+	return "task " + string(t.ID) + " (" + string(t.Kind) + "), which waits for " + v.DescribeTask(t).WaitsFor
+}
