@@ -33,6 +33,9 @@ func retypeOperation() *Operation {
 }
 
 func (v *View) waitsForConversion(t *cairn.Task) string {
+	if !v.Share(t.Share).Fault.Healthy() {
+		return v.waitsForActiveReplica(t)
+	}
 	return v.waitsForReplicas(t, func(r *cairn.Replica) bool { return v.MirrorSet(t.Share) != nil && r.State == cairn.ReplicaOutOfSync })
 }
 

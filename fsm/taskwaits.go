@@ -50,12 +50,17 @@ func (v *View) waitsForServingReplicas(t *cairn.Task) string {
 	})
 }
 
-// waitsForReceiver names the replica that receives data, or the active one if it cannot send.
+// waitsForReceiver names the side of a copy that has a fault, or else both sides.
 func (v *View) waitsForReceiver(t *cairn.Task) string {
 	if s := v.Share(t.Share); s != nil && !s.Fault.Healthy() {
 		return v.waitsForActiveReplica(t)
 	}
-	return v.nameNodesOf(v.Replica(Receiver(t)))
+	to := v.Replica(Receiver(t))
+	if to != nil && to.Have.Fault.Healthy() && v.Node(to.Node).State != cairn.NodeDown {
+		// An active replica that cannot create a sync point has no fault.
+		return v.nameNodesOf(to, v.Replica(v.Share(to.Share).Active))
+	}
+	return v.nameNodesOf(to)
 }
 
 // nameOtherTask names a task that must end first, and what that one waits for.
