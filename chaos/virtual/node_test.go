@@ -162,7 +162,8 @@ func (m *machine) startProcess() *process {
 	exporters := map[cairn.Protocol]drivers.Exporter{cairn.ProtocolWebDAV: p.exporter, cairn.ProtocolNBD: p.nbd}
 	servers, sources := p.newShareServerActor(), []wake.Source{replica.KeysToWake, share.KeysToWake, group.KeysToWake}
 	if w.hasShareServers {
-		exporters[cairn.ProtocolSMB], sources = servers.Router(cairn.ProtocolSMB, p.newExporter()), append(sources, servers.KeysToWake)
+		exporters = map[cairn.Protocol]drivers.Exporter{cairn.ProtocolSMB: servers.Router(cairn.ProtocolSMB, p.exporter)}
+		sources = append(sources, servers.KeysToWake)
 	}
 	p.actor = replica.New(replica.Config{
 		Node: p.self, Viewer: p.member, Applier: gatherer, Pools: map[cairn.PoolID]drivers.Pool{id: p.pool},
