@@ -51,7 +51,9 @@ func TestCancellationRemovesWhatTheTaskCreated(t *testing.T) {
 }
 
 func TestCancellationKeepsAdoptedSnapshot(t *testing.T) {
-	m := newThreeNodeMachine(t)
+	m, pool := newThreeNodeMachine(t), newPoolWithVolumes("n1", "fast")
+	pool.Capabilities = slices.Sorted(slices.Values(append(pool.Capabilities, cairn.CapAdoptSnapshot)))
+	mustApply(t, m, &RegisterPools{Node: "n1", Pools: []cairn.Pool{pool, newPoolWithVolumes("n1", "slow")}})
 	mustApply(t, m, newCreateShareCommand("x", 1<<30))
 	convergeAllReplicas(t, m)
 	if err := cancelTask(t, m, applyRequest(t, m, &ManageSnapshot{cairn.Snapshot{ID: "p", Share: "x", Name: "p"}, "theirs"})); err != nil {
