@@ -54,12 +54,16 @@ func Open(path string, readOnly bool) (File, error) {
 	if err := IgnoringEINTR(func() error { return unix.Fstatfs(int(file.Fd()), &system) }); err != nil {
 		return File{}, errors.Join(fmt.Errorf("statfs: %w", err), file.Close())
 	}
+	return newFile(file, block, info.Size(), system), nil
+}
+
+func newFile(file *os.File, block bool, length int64, system unix.Statfs_t) File {
 	// In a file with recent writes, OpenZFS blocks all writers during SEEK_DATA until the pool has
 	// committed. Before 2.1.14 and 2.2.2, it can also report new data as a hole.
 	isWritableZFS := system.Type == zfsMagic && system.Flags&unix.ST_RDONLY == 0
 	f := File{File: file, IsBlock: block, hasHoles: !block && !isWritableZFS, fsType: system.Type, maxLength: new(atomic.Int64)}
-	f.maxLength.Store(info.Size())
-	return f, nil
+	f.maxLength.Store(length)
+	return f
 }
 
 const zfsMagic = 0x2fc12fc1

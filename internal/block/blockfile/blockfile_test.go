@@ -112,3 +112,23 @@ func TestNativeIdentitiesFollowMountsAndCopies(t *testing.T) {
 		})
 	}
 }
+
+func TestHolesAreIgnoredOnWritableZFS(t *testing.T) {
+	file, err := os.Open(createVolume(t, t.TempDir()))
+	must(t, err)
+	t.Cleanup(func() { must(t, file.Close()) })
+	for name, c := range map[string]struct {
+		system unix.Statfs_t
+		want   error
+	}{
+		"ZFS dataset":  {unix.Statfs_t{Type: zfsMagic, Flags: unix.ST_NOATIME}, unix.EINVAL},
+		"ZFS snapshot": {unix.Statfs_t{Type: zfsMagic, Flags: unix.ST_NOATIME | unix.ST_RDONLY}, nil},
+		"ext4":         {unix.Statfs_t{Type: unix.EXT4_SUPER_MAGIC}, nil},
+	} {
+		for _, whence := range []int{unix.SEEK_DATA, unix.SEEK_HOLE} {
+			if _, err := newFile(file, false, mib, c.system).Find(0, whence); !errors.Is(err, c.want) {
+				t.Errorf("%s: Find(0, %d) = %v, want %v", name, whence, err, c.want)
+			}
+		}
+	}
+}
