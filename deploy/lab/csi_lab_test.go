@@ -114,6 +114,7 @@ func (h *csiHost) testNFS(v csitest.Volume, dir string) {
 	t := h.operator.T
 	h.expectOwner(dir)
 	assertContains(t, readFile(t, "/proc/self/mounts"), ",hard,")
+	assertContains(t, readFile(t, "/proc/self/mounts"), ",nosharecache,") // The forced unmount must spare other shares.
 	runCommand(t, "nft", "add table inet lost; add chain inet lost input { type filter hook input priority 0; }; add rule inet lost input tcp dport 2049 drop")
 	health := h.node.Health(v)
 	err := errors.Join(h.node.Unpublish(v, csitest.Pod), h.node.Unstage(v))

@@ -76,3 +76,11 @@ func TestChartPreservesNumericParameters(t *testing.T) {
 		}
 	}
 }
+
+// The test cluster has no SELinux. The type must apply to the pod, so that the registrar has it.
+func TestChartGivesNodePodSELinuxType(t *testing.T) {
+	out, err := newCluster(t).withHelm(template + "--show-only templates/node.yaml")
+	if pod, _, _ := strings.Cut(out, " containers:"); err != nil || !strings.Contains(pod, "seLinuxOptions: {type: spc_t}") {
+		t.Errorf("%v\n%s", err, out)
+	}
+}
