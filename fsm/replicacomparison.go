@@ -83,11 +83,9 @@ func (tx *Tx) finishRecovery(id cairn.ShareID) {
 	}
 	newest, isCertain := tx.findLastActiveReplica(active)
 	isMissing := func(r *cairn.Replica) bool { return r.Have.Fault.Code == cairn.FaultMissing }
-	if share.Recovery.HasLostReplicas || tx.hasVersion(HistoryVersion) && tx.countNodes(id, isMissing) > 0 {
+	if newest.Have.History.IsKnown() || share.Recovery.HasLostReplicas || tx.hasVersion(HistoryVersion) && tx.countNodes(id, isMissing) > 0 {
+		// The newest replica may be a standby of one that is lost, unknown or restored from an image.
 		isCertain = wasLastActive(newest)
-	} else if newest.Have.History.IsKnown() {
-		// The newest of these replicas may be a standby of one that the state does not know.
-		isCertain = wasLastActive(newest) || isCertain && newest.Have.Led
 	}
 	tx.continueWith(share, newest, isCertain)
 }

@@ -20,7 +20,11 @@ import (
 // a snapshot. They act like btrfs if seals is true, and like dir pools otherwise. Reverts fail
 // while *stuck is true.
 func newLaggingDataFleet(t *testing.T, seals bool, stuck *bool) *fleet {
-	return newFleetWithPools(t, 2, cairn.FailoverAuto, drivers.CapabilitiesOf(&memoryPool{}), func(m *fleetNode) drivers.Pool {
+	return newLaggingDataFleetOfSize(t, 2, seals, stuck)
+}
+
+func newLaggingDataFleetOfSize(t *testing.T, nodes int, seals bool, stuck *bool) *fleet {
+	return newFleetWithPools(t, nodes, cairn.FailoverAuto, drivers.CapabilitiesOf(&memoryPool{}), func(m *fleetNode) drivers.Pool {
 		m.disk.keepsLiveData = true
 		pool := &memoryPool{memoryDisk: m.disk, cannotSeal: !seals, do: func(ctx context.Context, name string, change func() error) error {
 			if *stuck && name == "revert" {

@@ -81,6 +81,12 @@ func (a *asyncStrategy) planNextSteps(ctx context.Context) (decision, error) {
 }
 
 func (a *asyncStrategy) performStep(ctx context.Context, s Step) (handled bool, err error) {
+	// Any change may raise the epoch, which erases the record of the active role.
+	if s.Op == OpSeal || s.Op.changesData() && a.hasLiveDataOfActiveRole() {
+		if err := a.syncPoints.preserveUnsyncedWrites(ctx); err != nil {
+			return true, err
+		}
+	}
 	switch s.Op {
 	case OpPull:
 		err = a.follower.pullFromActive(ctx)
@@ -94,10 +100,14 @@ func (a *asyncStrategy) performStep(ctx context.Context, s Step) (handled bool, 
 		return true, a.syncPoints.revertToReceivedSnapshot(ctx, s.Snapshot)
 	case opSuspend, opCloseMirror, opDeleteMetadata:
 		return true, a.performConversionStep(ctx, s)
-	case OpSeal:
-		return false, a.syncPoints.preserveUnsyncedWrites(ctx)
 	}
 	return false, nil
+}
+
+// hasLiveDataOfActiveRole reports whether a desired replica's live data is at least as new as its
+// sync points.
+func (a *asyncStrategy) hasLiveDataOfActiveRole() bool {
+	return a.want.Replica.Want.Presence == cairn.Present && a.have.isReady() && a.have.Object.WasActive && a.have.newestSyncPoint() != ""
 }
 
 func (a *asyncStrategy) addToReport(have *cairn.ReplicaHave, failure error) {

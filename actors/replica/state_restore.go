@@ -68,6 +68,10 @@ func (a *asyncStrategy) addRecoveryStateToReport(have *cairn.ReplicaHave) {
 		return
 	}
 	have.History = syncPointHistory(a.pool(), *object)
+	if point, ok := ParseSyncPoint(have.Synced); ok && !have.History.IsSource && !have.Led {
+		// A standby's epoch also rises without new data, for example when it preserves its own.
+		have.History.Term = point.Epoch
+	}
 	// Metadata is left from an earlier conversion, unless it has a later term.
 	if h, ended := a.have.MirrorHistory, a.view.EndedMirrorSet(a.want.Share.ID); h.Term > 0 && (ended == nil || h.Term > ended.Term) && !h.IsPartial {
 		h.IsConverted = true

@@ -97,9 +97,8 @@ func (p syncPointManager) requestDivergedSnapshot(ctx context.Context, divergenc
 }
 
 // preserveUnsyncedWrites requests a snapshot if a standby has writes that are in none of its sync
-// points. It applies to a standby that is still writable, because its disk dates from when the
-// replica was active. If that disk was restored from an image, no other copy of those writes may
-// exist.
+// points. It applies to a standby whose disk dates from when the replica was active. If that disk
+// was restored from an image, no other copy of those writes may exist.
 func (p syncPointManager) preserveUnsyncedWrites(ctx context.Context) error {
 	row := p.want.Replica
 	if row.Role != cairn.RoleStandby || row.Want.Keep != (cairn.Divergence{}) || row.Want.Discard {
