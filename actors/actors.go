@@ -36,11 +36,11 @@ type Actor interface {
 	Reconcile(ctx context.Context, id string) (Outcome, error)
 }
 
-// Outcome is the result of a successful Reconcile call. It says when to reconcile again.
+// Outcome is the result of a Reconcile call. It says when to reconcile again.
 type Outcome struct {
 	// Again is the delay until the next pass if no wake arrives first. The runtime adds up to 10%
 	// of jitter in either direction, so that resources do not reconcile in lockstep. 0 means to
-	// wait for the next wake.
+	// wait for the next wake. After an error, it caps the backoff unless the call was slow.
 	Again time.Duration
 	// Blocked is the reason why due work could not be done, such as a scheduled snapshot that would
 	// exceed a quota. Unlike an error, it does not cause an early retry.

@@ -358,6 +358,9 @@ func (r *Runtime) recordReconcileResult(m *mailbox, outcome Outcome, err error) 
 			// longer after a slow Reconcile call, because such calls may block client writes.
 			wait = min(wait, max(noSpaceRetry, 20*(r.sinceStart()-m.pass.since)))
 		}
+		if outcome.Again > 0 {
+			wait = min(wait, max(outcome.Again, 20*(r.sinceStart()-m.pass.since)))
+		}
 		return wait
 	}
 	m.attempts = 0

@@ -135,6 +135,22 @@ func TestBackoffDoublesUpToMaxAndResetsAfterSuccess(t *testing.T) {
 	})
 }
 
+func TestAgainCapsBackoff(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		passes := 0
+		r := startRuntime(t, Config{Backoff: Backoff{Min: time.Minute, Max: time.Hour}}, func(context.Context, string) (Outcome, error) {
+			passes++
+			return Outcome{Again: 10 * time.Second}, errors.New("snapshot is gone")
+		})
+		r.Wake(replicaKey("a"))
+		advanceTime(65 * time.Second)
+		synctest.Wait()
+		if passes != 7 {
+			t.Errorf("%d passes, want 7", passes)
+		}
+	})
+}
+
 func TestFullDiskIsRetriedSoon(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := startRuntime(t, Config{}, func(context.Context, string) (Outcome, error) { return Outcome{}, cairn.ErrNoSpace })

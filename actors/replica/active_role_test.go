@@ -164,3 +164,13 @@ func TestRestoreAfterInterruptedRestoreLosesNoWrites(t *testing.T) {
 		}
 	}
 }
+
+func TestMissingSnapshotDoesNotDelaySyncPoints(t *testing.T) {
+	f := newFleet(t, 2, cairn.FailoverAuto)
+	f.mustApply(t, &fsm.CreateSnapshot{Snapshot: cairn.Snapshot{ID: "p1", Share: fleetShare, Name: "p1"}})
+	f.advanceOneSyncInterval()
+	f.nodes[node1].disk.loseSnapshots("r1", func(id cairn.SnapshotID) bool { return id == "p1" })
+	if outcome, err := f.nodes[node1].actor.Reconcile(t.Context(), "r1"); err == nil || outcome.Again != defaultInterval {
+		t.Errorf("Reconcile = %+v, %v; want the sync interval and the fault", outcome, err)
+	}
+}

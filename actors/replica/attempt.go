@@ -31,6 +31,10 @@ func (a *attempt) convergeAndReport(ctx context.Context) (actors.Outcome, error)
 		return actors.Outcome{}, err
 	}
 	if err := r.firstError(); err != nil {
+		if len(a.want.Standbys) > 0 {
+			// A lasting fault, such as a missing snapshot, must not delay the sync points.
+			return actors.Outcome{Again: a.want.Interval}, err
+		}
 		return actors.Outcome{}, err
 	}
 	again, err := a.replication.finishAttempt(ctx)

@@ -213,7 +213,7 @@ func (a *Actor) Reconcile(ctx context.Context, id string) (actors.Outcome, error
 				return actors.Outcome{}, err
 			}
 		case err != nil:
-			return actors.Outcome{}, fmt.Errorf("replica: %w", err)
+			return outcome, fmt.Errorf("replica: %w", err)
 		default:
 			return outcome, nil
 		}
