@@ -7,3 +7,6 @@ s|/iscsi\.Door\b|/iscsi.TargetConfig|g
 # actors/replica and barrier
 s|(\*Visit,|(*ExclusiveSession,|g
 s|(Place,|(Session,|g
+# Internal packages that have moved. Other modules cannot name their types.
+s|/internal/mirror\.|/internal/block/mirror.|g
+s|/internal/sandbox\.|/internal/fileserver/sandbox.|g
