@@ -161,8 +161,7 @@ virtual: ## simulate clusters for HOURS of virtual time, from SEED
 	CAIRN_VIRTUAL_HOURS=$(HOURS) CAIRN_VIRTUAL_SEED=$(CAIRN_SEED) $(GOTEST) -v -count=1 -timeout 30m -run '^Test(Clusters|StateLoss)$$' ./chaos/virtual
 
 operations: ## disrupt each step of each kind of task, and start every pair of kinds, in virtual time
-	CAIRN_OPERATIONS=all CAIRN_VIRTUAL_SEED=$(CAIRN_SEED) $(GOTEST) -v -count=1 -timeout 30m -run '^TestOperation' \
-	  -skip '^TestOperations$$/^(extend|snapshot)$$/volume-sync/./active-fails' ./chaos/virtual
+	CAIRN_OPERATIONS=all CAIRN_VIRTUAL_SEED=$(CAIRN_SEED) $(GOTEST) -v -count=1 -timeout 30m -run '^TestOperation' ./chaos/virtual
 
 bugs: ## check that the planted bugs apply and that tests find a sample of them, or BUGS=all
 	CAIRN_BUGS=$(BUGS) $(GOTEST) -v -count=1 -timeout 120m ./chaos/bugs

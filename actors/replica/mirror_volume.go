@@ -215,12 +215,16 @@ func (a *Actor) Close(ctx context.Context) error {
 }
 
 func (v *mirrorVolume) recordChange(snapshot cairn.SnapshotID) {
+	v.mu.Lock()
 	if snapshot != "" && !IsInternalSnapshot(snapshot) {
-		v.mu.Lock()
 		v.created[snapshot] = true
-		v.mu.Unlock()
 	}
-	v.wake()
+	isPrimary := v.leadEpoch != 0
+	v.mu.Unlock()
+	// On the primary, the actor has made the change itself. A wake would retry a failure at once.
+	if !isPrimary {
+		v.wake()
+	}
 }
 
 // lead makes the replica run as the primary in an epoch, or stops that if the epoch is 0.
