@@ -41,6 +41,13 @@ func (a *Actor) Offer(ctx context.Context, request PullRequest) (Offer, SendFunc
 	if !ok {
 		return Offer{}, nil, fmt.Errorf("pool %s: cannot send: %w", row.Pool, cairn.ErrNotSupported)
 	}
+	if newestSyncPoint(request.Have) == "" {
+		unlock, err := a.lockSyncPoints(ctx, row)
+		if err != nil {
+			return Offer{}, nil, err
+		}
+		defer unlock()
+	}
 	object, err := pool.Stat(ctx, row.ID)
 	if err != nil {
 		return Offer{}, nil, fmt.Errorf("active replica %s: %w", row.ID, err)
@@ -254,15 +261,30 @@ type sourceState struct {
 	epoch          uint64
 	bases          map[cairn.ReplicaID]standbyBase
 	createDuration time.Duration // Time taken to create the newest sync point; 0 if unknown.
+	lock           chan struct{} // See lockSyncPoints.
 }
 
 // sourceStateLocked returns the sourceState of an active replica for its current epoch. The caller
 // must hold a.mu.
 func (a *Actor) sourceStateLocked(active *cairn.Replica) *sourceState {
 	if f := a.sources[active.ID]; f == nil || f.epoch != active.Epoch {
-		a.sources[active.ID] = &sourceState{epoch: active.Epoch, bases: make(map[cairn.ReplicaID]standbyBase)}
+		a.sources[active.ID] = &sourceState{epoch: active.Epoch, bases: make(map[cairn.ReplicaID]standbyBase), lock: make(chan struct{}, 1)}
 	}
 	return a.sources[active.ID]
+}
+
+// lockSyncPoints keeps pruning apart from the first offer to a standby. A standby that received a
+// sync point while it was pruned would conclude that the active replica has lost data.
+func (a *Actor) lockSyncPoints(ctx context.Context, active *cairn.Replica) (unlock func(), _ error) {
+	a.mu.Lock()
+	lock := a.sourceStateLocked(active).lock
+	a.mu.Unlock()
+	select {
+	case lock <- struct{}{}:
+		return func() { <-lock }, nil
+	case <-ctx.Done():
+		return nil, fmt.Errorf("sync points of replica %s: %w", active.ID, ctx.Err())
+	}
 }
 
 func (a *Actor) lastSyncPointDuration(active *cairn.Replica) time.Duration {

@@ -56,7 +56,9 @@ func (c *syncScheduler) createSyncPoint(ctx context.Context) error {
 	row := c.want.Replica
 	next := c.syncPointAfter(c.have.SyncPoint)
 	if err := c.mutator.applyPoolStepQuiesced(ctx, Step{Op: OpSnapshot, Snapshot: next.ID()}); err != nil {
-		return c.syncPoints.pruneSyncPointsIfPoolFull(ctx, err, *c.have.Object, c.syncPointsToRetain(c.view, row, readySnapshotIDs(c.have.Object.Snapshots)))
+		return c.withRetainedSyncPoints(ctx, func(keep []cairn.SnapshotID) error {
+			return c.syncPoints.pruneSyncPointsIfPoolFull(ctx, err, *c.have.Object, keep)
+		})
 	}
 	c.mu.Lock()
 	c.sourceStateLocked(row).createDuration = c.cfg.Now().Sub(next.At)
@@ -78,11 +80,24 @@ func (s *subject) syncPointAfter(newest cairn.SnapshotID) SyncPoint {
 
 // pruneUnusedSyncPoints deletes the sync points that no standby needs.
 func (c *syncScheduler) pruneUnusedSyncPoints(ctx context.Context) error {
-	var keep []cairn.SnapshotID
-	if len(c.want.Standbys) > 0 {
-		keep = c.syncPointsToRetain(c.view, c.want.Replica, readySnapshotIDs(c.have.Object.Snapshots))
+	return c.withRetainedSyncPoints(ctx, func(keep []cairn.SnapshotID) error { return c.syncPoints.pruneSyncPoints(ctx, *c.have.Object, keep) })
+}
+
+// withRetainedSyncPoints calls prune with the sync points that the standbys need. It reads a new
+// view, because a standby may have been added and offered a sync point during this pass.
+func (c *syncScheduler) withRetainedSyncPoints(ctx context.Context, prune func(keep []cairn.SnapshotID) error) error {
+	unlock, err := c.lockSyncPoints(ctx, c.want.Replica)
+	if err != nil {
+		return err
 	}
-	return c.syncPoints.pruneSyncPoints(ctx, *c.have.Object, keep)
+	defer unlock()
+	view := c.cfg.Viewer.View()
+	for r := range view.ReplicasOf(c.want.Share.ID) {
+		if r.ID != c.id {
+			return prune(c.syncPointsToRetain(view, c.want.Replica, readySnapshotIDs(c.have.Object.Snapshots)))
+		}
+	}
+	return prune(nil)
 }
 
 // startSyncIntervalIfDue reports whether the sync interval of an active replica has elapsed, and if
