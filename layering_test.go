@@ -104,6 +104,7 @@ var layers = map[string][]string{
 	"actors/shareserver":                          {"", "fsm", "actors", "drivers", "internal/fileserver/directory", "internal/fileserver/sandbox", "internal/seal"},
 	"internal/testkit/networktest":                {"", "fsm"},
 	"internal/fileserver/nodedomain":              {"", "drivers", "internal/fileserver/directory", "internal/fileserver/sandbox", "internal/seal"},
+	"internal/claims":                             {"", "fsm"},
 	"internal/seal":                               {""},
 	"deploy/lab/labdisk":                          {},
 	"deploy/lab/oldcloud":                         {"rpc"},

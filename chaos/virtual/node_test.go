@@ -34,6 +34,7 @@ import (
 	"github.com/cairn-storage/cairn/failover"
 	"github.com/cairn-storage/cairn/fsm"
 	"github.com/cairn-storage/cairn/internal/block/mirror"
+	"github.com/cairn-storage/cairn/internal/claims"
 	"github.com/cairn-storage/cairn/replication"
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
 )
@@ -210,6 +211,9 @@ func (m *machine) startProcess() *process {
 	scrubber := &replica.Scrubber{Actor: p.actor, NewID: w.newToken, Subscribe: p.member.Machine().Subscribe, Observe: func(cairn.ShareID, error) {}}
 	p.running.Go(func() { scrubber.Run(ctx) })
 	p.running.Go(func() { p.announceNode(ctx) })
+	if w.deletesBackups {
+		p.running.Go(func() { p.runBackupDeletions(logger) })
+	}
 	p.running.Go(func() {
 		select {
 		case <-p.member.Stopped():
@@ -328,4 +332,13 @@ func (d *faultyLogStore) StoreLogs(logs []*raft.Log) error {
 		return errDead
 	}
 	return nil
+}
+
+func (p *process) runBackupDeletions(logger *slog.Logger) {
+	claims.Runner{
+		Node: p.self, Cluster: p.member, Kind: cairn.TaskDeleteBackup, Repository: "offsite", Timeout: scale * time.Minute, Logger: logger,
+		Attempt: func(ctx context.Context, task *cairn.Task) error {
+			return backupCatalog{repository: &p.world.repository}.Delete(ctx, task.Repository, task.Backup)
+		},
+	}.Run(p.ctx)
 }

@@ -95,6 +95,7 @@ func runTrial(w *world, dir string, c testCase) outcome {
 
 // startCluster starts enough nodes to leave the first one without a replica.
 func (t *trial) startCluster(dir string) bool {
+	t.deletesBackups = slices.ContainsFunc(t.requests, func(r request) bool { return r.kind == cairn.TaskDeleteBackup })
 	t.hasShareServers = t.layout.protocol == cairn.ProtocolSMB
 	if t.diskFaultPercent, t.machines = 0, t.machines[:3]; !t.bootstrapCluster() {
 		return false

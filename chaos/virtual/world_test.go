@@ -26,7 +26,8 @@ type world struct {
 	seed             uint64
 	verbose          bool
 	hasShareServers  bool
-	diskFaultPercent int // probability that a change of a pool fails
+	deletesBackups   bool // The runner polls too often for long simulations.
+	diskFaultPercent int  // probability that a change of a pool fails
 	network          *network
 	machines         []*machine
 	shares           []cairn.ShareID // replicated shares

@@ -8,7 +8,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/actors/replica"
-	"github.com/cairn-storage/cairn/cmd/cairn/internal/claims"
+	"github.com/cairn-storage/cairn/internal/claims"
 )
 
 const (
