@@ -50,9 +50,14 @@ type Config struct {
 	Keystone *KeystoneConfig
 	Glance   GlanceConfig
 	Logger   *slog.Logger
+	Cluster  Cluster // nil if all nodes have this version
+}
+
+// Cluster describes the other nodes.
+type Cluster interface {
 	// IsUpgrading reports whether a node lacks the tasks that delete backups and notify Nova. A
-	// leader of that version would ignore the fields that request them. It may be nil.
-	IsUpgrading func() bool
+	// leader of that version would ignore the fields that request them.
+	IsUpgrading() bool
 }
 
 // ImageCopier moves the data of images between Glance and volumes.
@@ -87,9 +92,7 @@ func New(config Config) (*Handler, error) {
 		return config.API.Conn(server.Principal{User: "openstack:" + user, FrontEnd: cairn.ViaOpenStack, External: &server.Roles{Cluster: cairn.UserReader}})
 	}
 	cloud := &cinder.Cloud{GlanceURL: config.Glance.URL, GlanceHTTP: glance.NewHTTPClient(config.Glance.Roots), Copier: config.Glance.Copier, Logger: config.Logger}
-	if cloud.IsUpgrading = config.IsUpgrading; cloud.IsUpgrading == nil {
-		cloud.IsUpgrading = func() bool { return false }
-	}
+	cloud.IsUpgrading = func() bool { return config.Cluster != nil && config.Cluster.IsUpgrading() }
 	if k := config.Keystone; k != nil {
 		cloud.Account = keystone.NewServiceAccount(*k, config.Region)
 		external := keystone.NewExternal(*k, config.Region, config.API, config.Logger)

@@ -140,8 +140,8 @@ func newOpenStack(n *Node, api *server.Server) (*openstack.Handler, error) {
 	}
 	return openstack.New(openstack.Config{
 		API: api, URL: n.config.HTTPS.URL, Region: c.region(), Keystone: keystone, Glance: glance,
-		IsUpgrading: func() bool { return n.member.View().CommandVersion() < fsm.CloudTasksVersion },
-		Logger:      admission.NewRateLimitedLogger(n.logger, "openstack"),
+		Cluster: clusterVersion{n},
+		Logger:  admission.NewRateLimitedLogger(n.logger, "openstack"),
 	})
 }
 
@@ -162,4 +162,10 @@ func (n *Node) runOpenStack(ctx context.Context) {
 		defer cancel()
 		n.openStack.Close(grace)
 	}
+}
+
+type clusterVersion struct{ node *Node }
+
+func (c clusterVersion) IsUpgrading() bool {
+	return c.node.member.View().CommandVersion() < fsm.CloudTasksVersion
 }
