@@ -27,6 +27,8 @@ type Move struct {
 	// Why is set if the move retries a failed share creation in another pool. It holds the error
 	// from the Source pool.
 	Why string `since:"3"`
+	// Cutovers counts the promotions that the move has started since it was last held.
+	Cutovers int64 `json:",omitempty" since:"9"`
 }
 
 // Running reports whether the move is in progress. It returns false for a nil move.

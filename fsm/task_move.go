@@ -308,13 +308,31 @@ func (c *AdvanceMove) apply(tx *Tx) (string, error) {
 	}
 	switch from := tx.Replica(move.From); {
 	case tx.StepOf(move) == MovePromotes:
-		_, err = (&PromoteShare{Share: c.Share, Replica: move.To, Task: c.Promotion}).apply(tx)
+		err = c.cutOver(tx, *move)
 	case tx.isMoveSourceLostAndDown(move, from):
 		err = tx.finishLostReplicaRebuild(share, move, from)
 	default:
 		err = tx.removeStandby(share, from)
 	}
 	return string(move.ID), err
+}
+
+// maxCutovers limits the attempts of a move to promote its new replica, because each one pauses the
+// clients. The move is then held.
+const maxCutovers = 3
+
+func (c *AdvanceMove) cutOver(tx *Tx, move cairn.Move) error {
+	if move.Cutovers == maxCutovers {
+		move.Held, move.Cutovers = true, 0
+		putRow(tx, tx.moves, &move)
+		return nil
+	}
+	if tx.hasVersion(TaskFailuresVersion) {
+		move.Cutovers++
+		putRow(tx, tx.moves, &move)
+	}
+	_, err := (&PromoteShare{Share: c.Share, Replica: move.To, Task: c.Promotion}).apply(tx)
+	return err
 }
 
 // finishLostReplicaRebuild ends a move that replaced a replica on a down node. The old replica is

@@ -58,6 +58,30 @@ func TestMoveCoolsDownAfterCancelledPromotion(t *testing.T) {
 	}
 }
 
+func TestMoveIsHeldAfterThreeCutovers(t *testing.T) {
+	f := newFixture(t)
+	f.mustApply(&fsm.RegisterPools{Node: "n1", Pools: []cairn.Pool{*f.machine.View().Pool("n1/data"), newSparePool(f, "n1")}})
+	f.mustApply(&fsm.MoveShare{Share: "s", Task: "m", From: "r1", To: fsm.Placement{ID: "r3", Pool: "n1/spare"}})
+	nextPromotion := func() *cairn.Task {
+		f.reportReplicasConverged()
+		f.now = f.now.Add(5 * time.Minute)
+		if _, err := f.first.Reconcile(t.Context(), "s"); err != nil {
+			t.Fatal(err)
+		}
+		return f.machine.View().Task("s")
+	}
+	for range 3 {
+		f.mustApply(&fsm.StopTask{Share: "s", Task: nextPromotion().ID, Overdue: int64(time.Minute)})
+	}
+	if nextPromotion().Running() || !f.machine.View().Move("s").Held {
+		t.Errorf("after three promotions: %+v, want a held move", f.machine.View().Move("s"))
+	}
+	f.mustApply(&fsm.CutOver{Share: "s", Move: "m"})
+	if !nextPromotion().Running() {
+		t.Error("a request to cut over has started no promotion")
+	}
+}
+
 func newSparePool(f *fixture, node cairn.NodeID) cairn.Pool {
 	p := *f.machine.View().Pool(cairn.MakePoolID(node, "data"))
 	p.ID, p.Name = cairn.MakePoolID(node, "spare"), "spare"
