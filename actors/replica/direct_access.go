@@ -60,10 +60,15 @@ func (v *Locker) Read(ctx context.Context, id cairn.ReplicaID, read func(TempSna
 	if err != nil {
 		return wrapPoolError("stat", err)
 	}
+	// Omit what a failed extension has added. Only a new view covers all that hosts have written.
+	size := object.Size
+	if row := a.cfg.Viewer.View().Replica(id); row != nil && object.Format == cairn.FormatBlock {
+		size = min(size, row.Want.Size)
+	}
 	for _, s := range object.Snapshots {
 		if s.ID == request.Snapshot && s.Ready {
 			return withOpenSnapshot(ctx, pool, object, s.ID, func(volume drivers.VolumeReader) error {
-				return read(TempSnapshot{at, s.Root, object.Size, volume})
+				return read(TempSnapshot{at, s.Root, size, volume})
 			})
 		}
 	}

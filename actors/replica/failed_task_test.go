@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/actors"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/zfs"
 	"github.com/cairn-storage/cairn/fsm"
@@ -113,6 +114,59 @@ func TestFailedTaskLeavesVolumeAsBefore(t *testing.T) {
 				} else if size := f.stat("v2").Size; size != mib {
 					t.Errorf("the standby has %d bytes", size)
 				}
+			})
+		})
+	}
+}
+
+// promoteOversizedMirror makes v2 the primary after an extension that only v2 could perform.
+func (f volumeFleet) promoteOversizedMirror() {
+	f.mustApply(f, &fsm.CreateType{Type: cairn.ShareType{Name: "cloneable", Format: cairn.FormatBlock, Replication: cairn.ReplicationSync, Snapshots: true, Clone: true,
+		Specs: map[string]string{cairn.SpecMinCopies: "1"}}})
+	f.restartWithBrokenPool(node1, "Resize", cairn.ErrNotSupported)
+	f.retype("cloneable")
+	f.awaitStandby("v2")
+	f.runTask(&fsm.SetSize{ID: convertedVolume, Kind: cairn.TaskExtend, Size: 4 * mib, Task: "task"})
+	f.awaitStandby("v2")
+	f.mustApply(f, &fsm.PromoteShare{Share: convertedVolume, Replica: "v2", Task: "promote"})
+	f.await("the promotion", func() bool { return f.View().TaskByID("promote").State == cairn.TaskSucceeded })
+	if size := f.stat("v2").Size; size != 4*mib {
+		f.Fatalf("the new primary has %d bytes", size)
+	}
+}
+
+func TestPrimaryThatIsLargerThanItsVolume(t *testing.T) {
+	for name, check := range map[string]func(volumeFleet){
+		"retains a mirror that cannot grow": func(f volumeFleet) { f.awaitStandby("v1") },
+		"extends only with its mirrors": func(f volumeFleet) {
+			f.mustApply(f, &fsm.SetSize{ID: convertedVolume, Kind: cairn.TaskExtend, Size: 2 * mib, Task: "again"})
+			f.await("the failure", func() bool { return f.View().TaskByID("again").State == cairn.TaskFailed })
+			f.awaitStandby("v1")
+		},
+		"can be cloned": func(f volumeFleet) {
+			f.createSnapshot("p")
+			f.mustApply(f, &fsm.CreateShare{
+				Share:    cairn.Share{ID: "clone", Project: "web", Name: "clone", Format: cairn.FormatBlock, Protocol: cairn.ProtocolNBD, Type: "cloneable", Size: mib, Source: "p"},
+				Replicas: []fsm.Placement{{ID: "c1", Pool: f.View().Replica("v2").Pool}},
+			})
+			f.await("the clone", func() bool { return f.View().Share("clone").Status == cairn.StatusAvailable })
+		},
+		"is backed up without the excess": func(f volumeFleet) {
+			actor := f.nodes["node-2"].actor
+			locker := &Locker{Actor: actor, Wake: func(actors.Key) { go actor.yieldToLockRequest(f.Context(), "v2") }}
+			mustSucceed(f, locker.Read(f.Context(), "v2", func(s TempSnapshot) error {
+				if s.Size != mib {
+					f.Errorf("the backup has %d bytes", s.Size)
+				}
+				return nil
+			}))
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				f := newVolumeFleet(t)
+				f.promoteOversizedMirror()
+				check(f)
 			})
 		})
 	}

@@ -137,6 +137,8 @@ func (m *syncStrategy) applyRole(ctx context.Context, volume *mirrorVolume) (err
 		return fmt.Errorf("the takeover has announced a loss: %w", cairn.ErrStale)
 	}
 	m.want.primary = m.primary
+	// Hosts get the excess of a larger replica only once the mirrors have grown too.
+	m.have.Object.Size = min(m.have.Object.Size, m.primary.Size())
 	m.primary.SetSnapshots(slices.DeleteFunc(mirroredSnapshots(m.view, row.Share), func(id cairn.SnapshotID) bool {
 		snap := m.have.findSnapshot(id)
 		return snap == nil || !snap.Ready

@@ -28,14 +28,7 @@ func (m mutator) applyPoolStep(ctx context.Context, s Step) error {
 		return pool.Delete(ctx, row.ID, epoch)
 	case OpClone:
 		if d, ok := pool.(drivers.Cloner); ok {
-			required, err := readRequiredProperties(ctx, pool, row.Want.SourceReplica)
-			if err != nil {
-				return err
-			}
-			spec := m.buildCreateSpec()
-			spec.Required = required
-			_, err = d.Clone(ctx, spec, row.Want.SourceReplica, row.Want.Source)
-			return err
+			return m.clone(ctx, pool, d)
 		}
 	case OpAdopt:
 		if d, ok := pool.(drivers.Adopter); ok {
@@ -203,4 +196,22 @@ func (m mutator) classifyRevertError(ctx context.Context, pool drivers.Pool, to 
 		return errors.Join(failure, err)
 	}
 	return fmt.Errorf("%w: %w", errNotReverted, failure)
+}
+
+func (m mutator) clone(ctx context.Context, pool drivers.Pool, cloner drivers.Cloner) (err error) {
+	want, spec := m.want.Replica.Want, m.buildCreateSpec()
+	if spec.Required, err = readRequiredProperties(ctx, pool, want.SourceReplica); err != nil {
+		return err
+	}
+	if _, err = cloner.Clone(ctx, spec, want.SourceReplica, want.Source); !errors.Is(err, cairn.ErrDataLoss) || !m.want.Share.IsVolume() {
+		return err
+	}
+	// A failed extension has left the source larger than its volume. The export hides the excess.
+	source, err := pool.Stat(ctx, want.SourceReplica)
+	if err != nil {
+		return err
+	}
+	spec.Size = max(spec.Size, source.Size)
+	_, err = cloner.Clone(ctx, spec, want.SourceReplica, want.Source)
+	return err
 }

@@ -65,7 +65,7 @@ func (c *catchUp) nextSource() (cairn.SnapshotID, int64) {
 	defer c.p.mu.Unlock()
 	id := c.missingSnapshot()
 	c.isLive = id == ""
-	return id, c.p.r.cfg.Store.Size()
+	return id, c.p.Size()
 }
 
 func (c *catchUp) repeatSnapshot(id cairn.SnapshotID) error {
@@ -92,7 +92,7 @@ func (c *catchUp) sendSnapshot(id cairn.SnapshotID, era Era) error {
 		return err
 	}
 	defer snapshot.Close()
-	if err := c.pass(snapshot, snapshot.Size(), min(c.since, era)); err != nil {
+	if err := c.pass(snapshot, min(snapshot.Size(), c.p.Size()), min(c.since, era)); err != nil {
 		return err
 	}
 	c.send(&message{kind: kindSnapshot, payload: []byte(id)})

@@ -72,6 +72,8 @@ type Set struct {
 	Losses uint64
 	// NeedsRescan is set if the primary's data has changed without stamps, as in a revert.
 	NeedsRescan bool
+	// Size is the most that hosts may use of the primary's store, or 0 for all of it.
+	Size int64
 	// Peers are the replicas other than the primary.
 	Peers []Peer
 	// Snapshots are the snapshots that all replicas should have, oldest first.

@@ -7,6 +7,7 @@ import (
 	"math"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/cairn-storage/cairn"
@@ -34,6 +35,7 @@ type Primary struct {
 	cluster Cluster
 	term    uint64
 	losses  uint64
+	size    atomic.Int64 // changed only under mu
 	// inherited is this replica's settled era when the term began.
 	inherited Era
 	ctx       context.Context // done when the primary stops, with the reason as its cause
@@ -67,6 +69,10 @@ type Primary struct {
 
 // Losses returns the set's loss counter, which is constant during a term.
 func (p *Primary) Losses() uint64 { return p.losses }
+
+// Size returns the size that all members have, and that hosts must stay within. A failed extension
+// may have left this replica larger, and the mirrors may be unable to match that.
+func (p *Primary) Size() int64 { return p.size.Load() }
 
 // Write returns once all members have the data in their page cache.
 func (p *Primary) Write(ctx context.Context, data []byte, offset int64) error {
@@ -184,7 +190,7 @@ func (p *Primary) Repair(ctx context.Context, data []byte, offset int64) error {
 		return err
 	}
 	// Rewrite whole blocks, because the kernel would have to read a partial one.
-	blocks := normalize([]drivers.Range{r}, p.r.cfg.Store.Size())[0]
+	blocks := normalize([]drivers.Range{r}, max(p.Size(), r.End))[0]
 	o := &op{kind: opRepair, Range: blocks}
 	if err := p.begin(ctx, o, nil); err != nil {
 		return err
@@ -335,6 +341,7 @@ func (p *Primary) Grow(ctx context.Context, size int64) error {
 		return err
 	}
 	p.mu.Lock()
+	p.size.Store(max(p.Size(), size))
 	p.broadcast(o, &message{kind: kindGrow, Range: drivers.Range{End: size}}) // A mirror may have connected meanwhile.
 	p.mu.Unlock()
 	p.finishLocally(o, nil)

@@ -44,7 +44,7 @@ func (p *Primary) ConfirmSyncPoint() bool {
 	now, lastChange := time.Now(), slices.Max(p.r.stamps.all())
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.point.id == "" || lastChange > p.point.era || p.point.size != p.r.cfg.Store.Size() {
+	if p.point.id == "" || lastChange > p.point.era || p.point.size != p.Size() {
 		return false
 	}
 	p.point.asOf = now
@@ -63,7 +63,7 @@ func (p *Primary) CreateSyncPoint(ctx context.Context, id cairn.SnapshotID) erro
 	if err := p.begin(ctx, o, nil); err != nil {
 		return err
 	}
-	point := syncPoint{id: id, size: p.r.cfg.Store.Size(), asOf: time.Now()}
+	point := syncPoint{id: id, size: p.Size(), asOf: time.Now()}
 	err := p.snapshotLocally(id)
 	p.mu.Lock()
 	point.era = p.era

@@ -240,6 +240,8 @@ func (t *takeover) newPrimary(ctx context.Context, stop context.CancelCauseFunc,
 		mirrors: make(map[cairn.ReplicaID]*mirror), era: firstEra(t.set.Term), snapshotEras: make(map[cairn.SnapshotID]Era),
 		snapshots: slices.DeleteFunc(slices.Clone(t.set.Snapshots), func(id cairn.SnapshotID) bool { return !slices.Contains(local, id) }),
 	}
+	own.Size = min(own.Size, cmp.Or(t.set.Size, own.Size))
+	p.size.Store(own.Size)
 	if err := t.stampAllIfUntracked(p.era); err != nil {
 		return nil, err
 	}
@@ -297,8 +299,7 @@ func (t *takeover) commitMembers(ctx context.Context, own replicaState, snapshot
 // equalize starts the primary, and copies its data to the members wherever any of them has doubts.
 // A write that was not acknowledged is then on all members or on none.
 func (t *takeover) equalize(p *Primary) error {
-	own := t.state()
-	doubts := own.Doubts
+	doubts := t.state().Doubts
 	p.mu.Lock()
 	p.set, p.members = t.set, 1+len(t.set.mirrors())
 	t.streams = slices.DeleteFunc(t.streams, func(s *stream) bool {
@@ -313,7 +314,7 @@ func (t *takeover) equalize(p *Primary) error {
 	links := slices.Clone(p.links)
 	p.mu.Unlock()
 	p.work.Go(p.changeMembers)
-	doubts = normalize(doubts, own.Size)
+	doubts = normalize(doubts, p.Size())
 	var copies sync.WaitGroup
 	for _, l := range links {
 		copies.Go(func() {
@@ -328,7 +329,7 @@ func (t *takeover) equalize(p *Primary) error {
 	copies.Wait()
 	// This empty write gets takeoverSeq. The members have the size already, and only acknowledge.
 	o := &op{kind: opWrite, isInternal: true}
-	if err := p.begin(p.ctx, o, func() { p.broadcast(o, &message{kind: kindGrow, Range: drivers.Range{End: own.Size}}) }); err != nil {
+	if err := p.begin(p.ctx, o, func() { p.broadcast(o, &message{kind: kindGrow, Range: drivers.Range{End: p.Size()}}) }); err != nil {
 		return err
 	}
 	p.finishLocally(o, nil)
