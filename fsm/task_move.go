@@ -213,6 +213,9 @@ func (tx *Tx) checkCanMove(share *cairn.Share, from *cairn.Replica, c *MoveShare
 	last, pool := tx.Move(share.ID), tx.Pool(to)
 	switch {
 	case last != nil && last.State != cairn.TaskSucceeded && tx.Replica(last.To) != nil:
+		if left := tx.Replica(last.To); (tx.Node(left.Node).State == cairn.NodeDown || hasFailedDeletion(left)) && tx.hasVersion(TaskFailuresVersion) {
+			return wrapf(cairn.ErrPrecondition, "%s: %s cannot delete the replica that the last move left there; repair the node, or remove that replica with force", share.Ref(), tx.nameNode(left.Node))
+		}
 		return wrapf(cairn.ErrBusy, "%s: the replica that its last move left in pool %s is still being removed; try again in a moment", share.Ref(), tx.poolLabelByID(last.Target))
 	case from.Want.Presence != cairn.Present:
 		return wrapf(cairn.ErrPrecondition, "%s: is being removed", from.Ref())

@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"errors"
 	"testing"
 
 	"github.com/cairn-storage/cairn"
@@ -27,6 +28,12 @@ func TestFaultsDoNotBlockTasks(t *testing.T) {
 	}{
 		{"a restore fails over", "start-restore" + volume + failover, isActive("r-x-2")},
 		{"a creation fails over", "create-share" + volume + failover, isActive("r-x-2")},
+		{
+			"a creation waits for its dead primary", "create-share" + volume + "node-state n1 down",
+			func(v *View) bool {
+				return createOperation().waitsFor(v, &cairn.Task{Share: "s-x"}) == "node n1 (down)"
+			},
+		},
 		{"an empty mirror does not continue a restore", "start-restore" + volume + "failover s-x:r-x-2:forced", isActive("r-x")},
 		{"a snapshot fails before the ejection", snapshot + rejected + "mirrors r-db", snapshotIs(cairn.StatusDeleting)},
 		{"a snapshot fails after the ejection", snapshot + "mirrors r-db;" + rejected, snapshotIs(cairn.StatusDeleting)},
@@ -47,6 +54,26 @@ func TestFaultsDoNotBlockTasks(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) {
 			if v, err := runMirroredScript(t, test.script); !test.isRight(v) {
 				t.Errorf("wrong state; the last command returned %v", err)
+			}
+		})
+	}
+}
+
+func TestMoveIsBusyOnlyWhileItsLastTargetCanBeDeleted(t *testing.T) {
+	t.Parallel()
+	const cancelled = "create-share x type=twin replicas=n1/fast; report r-x present; move s-x r-x r-left n2/fast task=m; stop s-x m;"
+	for name, test := range map[string]struct {
+		script string
+		want   error
+	}{
+		"the deletion is running": {"", cairn.ErrBusy},
+		"the deletion has failed": {"report r-left present fault=unknown/m;", cairn.ErrPrecondition},
+		"the node is down":        {"node-state n2 down;", cairn.ErrPrecondition},
+		"the removal was forced":  {"node-state n2 down; remove-replica r-left force;", nil},
+	} {
+		t.Run(name, func(t *testing.T) {
+			if _, err := runMirroredScript(t, cancelled+test.script+"move s-x r-x r-next n3/fast"); !errors.Is(err, test.want) {
+				t.Errorf("got %v, want %v", err, test.want)
 			}
 		})
 	}

@@ -45,6 +45,9 @@ func (v *View) waitsForReplicas(t *cairn.Task, isPending func(*cairn.Replica) bo
 
 // waitsForServingReplicas names the active replica, and the mirrors without which it cannot serve.
 func (v *View) waitsForServingReplicas(t *cairn.Task) string {
+	if s := v.Share(t.Share); s != nil && s.Fault.Code == cairn.FaultNodeDown {
+		return v.waitsForActiveReplica(t)
+	}
 	return v.waitsForReplicas(t, func(r *cairn.Replica) bool {
 		return r.Role == cairn.RoleActive && !r.Settled() || v.lacksCopies(t.Share) && r.State == cairn.ReplicaOutOfSync
 	})

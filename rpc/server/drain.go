@@ -54,7 +54,8 @@ func (s *Server) checkDrainable(v *fsm.View, share *cairn.Share, states map[cair
 	}
 	var blocked []string
 	for r := range v.ReplicasOf(share.ID) {
-		if r.ID == active.ID {
+		// The check of the move below explains a replica that the last move has left.
+		if last := v.Move(share.ID); r.ID == active.ID || last != nil && last.State != cairn.TaskSucceeded && last.To == r.ID && r.Want.Presence != cairn.Present {
 			continue
 		}
 		node, why := v.Node(r.Node), promotionBlocker(v, r, states[r.ID])
