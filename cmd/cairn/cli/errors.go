@@ -10,6 +10,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/rpc/client"
 	"github.com/cairn-storage/cairn/rpc/errs"
 )
 
@@ -83,6 +84,10 @@ func formatError(err error) string {
 	// A placement error lists its reasons, and the general advice would explain another request.
 	if cause, _ := cairn.CauseOf(err); cause == cairn.CauseNoPoolFits || strings.Contains(text, "; ") {
 		return "cairn: " + text
+	}
+	// A task may have written data before its node failed. One that has not says so itself.
+	if _, isTask := errors.AsType[*client.TaskError](err); isTask && errors.Is(err, cairn.ErrUnavailable) {
+		return "cairn: " + text + "; see: cairn status"
 	}
 	for _, o := range errorClasses {
 		if errors.Is(err, o.err) && o.advice != "" {

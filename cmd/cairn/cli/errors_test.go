@@ -12,7 +12,16 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/rpc/client"
+	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
+
+func TestInterruptedTaskDoesNotClaimThatNothingChanged(t *testing.T) {
+	task := &pb.Task{Kind: "import", State: "failed", Fault: &pb.Fault{Code: string(cairn.FaultNodeDown), Message: "node n1 is down"}}
+	if got, want := formatError(&client.TaskError{Task: task}), "cairn: import task: failed: node n1 is down; see: cairn status"; got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
 
 // TestExitCodes pins the exit codes. Scripts rely on them, so they must not change.
 func TestExitCodes(t *testing.T) {
