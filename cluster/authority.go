@@ -96,7 +96,8 @@ func (n *Node) distributeCA(ctx context.Context, next *identity.Authority, adopt
 	if err := n.View().CheckNodesCanRotateCA(); err != nil {
 		return nil, err
 	}
-	ctx, cancel := withDefaultTimeout(ctx, n.config.Timing.Call)
+	// A node that has just died must not use up the deadline, or the caller never learns its name.
+	ctx, cancel := context.WithTimeout(ctx, n.config.Timing.Call)
 	defer cancel()
 	certificate, key, err := next.EncodePEM()
 	if err != nil {

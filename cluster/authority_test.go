@@ -1,6 +1,7 @@
 package cluster_test
 
 import (
+	"context"
 	"crypto/tls"
 	"encoding/pem"
 	"errors"
@@ -24,8 +25,10 @@ func TestCARotationLocksOutNoNodeOrUser(t *testing.T) {
 	down := (c.Index(leader) + 1) % 3
 	c.Kill(down)
 	c.WaitFor("an error that clients do not retry", func() bool {
-		err := leader.ReplaceAuthority(t.Context(), clustertest.Meta())
-		if err == nil || !strings.Contains(err.Error(), "node "+c.Nodes[down].Name) {
+		ctx, cancel := context.WithTimeout(t.Context(), 3*c.Timing.Call)
+		defer cancel()
+		err := leader.ReplaceAuthority(ctx, clustertest.Meta())
+		if err == nil || ctx.Err() != nil || !strings.Contains(err.Error(), "node "+c.Nodes[down].Name) {
 			t.Fatalf("ReplaceAuthority() with a node down = %v", err)
 		}
 		return errors.Is(err, cairn.ErrPrecondition)
