@@ -113,7 +113,7 @@ func (s *annotationService) PutDocument(ctx context.Context, req *pb.PutDocument
 		mutation: req.GetMutation(),
 		build: func(v *fsm.View) (fsm.Command, error) {
 			err := who.setDocumentProject(v, &row, req.GetDocument())
-			if d := req.GetDocument(); d != nil && v.CommandVersion() >= fsm.VolumeUseVersion {
+			if d := req.GetDocument(); d != nil {
 				row.ReservedFor = d.ReservedFor
 			}
 			return &fsm.PutDocument{Document: row}, err

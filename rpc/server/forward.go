@@ -53,6 +53,9 @@ func (s *Server) sendToLeader(ctx context.Context, req any, info *grpc.UnaryServ
 	if node := s.cfg.State.View().Node(leader); node != nil && node.CommandVersion < fsm.ShareNetworksVersion && namesShareNetwork(req) {
 		return nil, fmt.Errorf("leader %s: is too old for share networks; upgrade it: %w", node.Name, cairn.ErrUpgrade)
 	}
+	if node := s.cfg.State.View().Node(leader); node != nil && node.CommandVersion < requiredLeaderVersion(req) {
+		return nil, fmt.Errorf("leader %s: is too old for this request; finish the upgrade: %w", node.Name, cairn.ErrUpgrade)
+	}
 	response, err := newResponse(info.FullMethod)
 	if err != nil {
 		return nil, err
@@ -78,6 +81,29 @@ func (s *Server) sendToLeader(ctx context.Context, req any, info *grpc.UnaryServ
 		return nil, err
 	}
 	return response, nil
+}
+
+// requiredLeaderVersion returns the command version below which a leader would ignore a field of
+// the request, and report success.
+func requiredLeaderVersion(req any) uint32 {
+	var isSet bool
+	var version uint32
+	switch r := req.(type) {
+	case *pb.UpdateShareRequest:
+		isSet, version = r.ReadOnly != nil || r.GetAcceptData(), fsm.VolumeUseVersion
+	case *pb.PutDocumentRequest:
+		isSet, version = r.GetDocument() != nil && r.GetDocument().ReservedFor != nil, fsm.VolumeUseVersion
+	case *pb.CreateShareRequest:
+		isSet, version = r.GetReimage(), fsm.CloudTasksVersion
+	case interface{ GetNotify() []string }:
+		isSet, version = len(r.GetNotify()) > 0, fsm.CloudTasksVersion
+	case interface{ GetUnplaced() bool }:
+		isSet, version = r.GetUnplaced(), fsm.UnplacedVersion
+	}
+	if !isSet {
+		return 0
+	}
+	return version
 }
 
 // newResponse returns an empty response message for the method.

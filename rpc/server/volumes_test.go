@@ -154,3 +154,19 @@ func TestDrainNamesHostThatCannotFollow(t *testing.T) {
 		t.Errorf("got %v, %v; want the volume to stay for its host", response, err)
 	}
 }
+
+func TestOlderLeaderGetsNoFieldsThatItWouldIgnore(t *testing.T) {
+	c, ctx := newTestCluster(t, 2), t.Context()
+	api, old := c.adminClient("n2"), *c.machine.View().NodeByName("n1")
+	old.CommandVersion = fsm.VolumeUseVersion - 1
+	c.mustApply(&fsm.RegisterNode{Node: old})
+	for _, err := range []error{
+		errorOf(api.Shares().UpdateShare(ctx, &pb.UpdateShareRequest{ReadOnly: new(false)})),
+		errorOf(api.Shares().UpdateShare(ctx, &pb.UpdateShareRequest{AcceptData: true})),
+		errorOf(api.Shares().CreateShare(ctx, &pb.CreateShareRequest{Reimage: true})),
+		errorOf(api.Shares().ResizeShare(ctx, &pb.ResizeShareRequest{Notify: []string{newID()}})),
+		errorOf(api.Annotations().PutDocument(ctx, &pb.PutDocumentRequest{Document: &pb.Document{ReservedFor: new("vm")}})),
+	} {
+		c.expectError(err, cairn.ErrUpgrade, "leader n1")
+	}
+}

@@ -1,15 +1,18 @@
 package cinder
 
 import (
+	"context"
 	"errors"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/rpc/client"
+	"github.com/cairn-storage/cairn/rpc/openstack/internal/resource"
 	"github.com/cairn-storage/cairn/rpc/openstack/internal/rest"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// The state machine enforces reservations and pinned volumes from command version 9. These checks
-// matter only while a cluster still has older nodes.
+// From command version 9, the state machine restricts volumes and notifies Nova. This file
+// matters only while a cluster still has older nodes.
 
 func checkNotPinned(volume *pb.Share) error {
 	if hosts := volume.GetPinningHosts(); len(hosts) > 0 {
@@ -36,4 +39,44 @@ func (v volumeState) putReservation(r *rest.Request, d *pb.Document, record atta
 		err = rest.BadRequest("volume %s: was just reserved by another request, and its type does not allow multiattach", v.GetId())
 	}
 	return doc, err
+}
+
+// ignoreUpgrade is for a flag that the state machine derives from an annotation during an upgrade.
+func ignoreUpgrade(err error) error {
+	if errors.Is(err, cairn.ErrUpgrade) {
+		return nil
+	}
+	return err
+}
+
+// extendAndNotify notifies Nova without a task. The event is lost if this node stops first.
+func (c *Cloud) extendAndNotify(r *rest.Request, v volumeState, size int64, instances []string) error {
+	if err := c.Transfers.CheckCanRun(); err != nil {
+		return err
+	}
+	response, err := r.Shares.ResizeShare(r.Context(), &pb.ResizeShareRequest{Share: v.GetId(), Size: size})
+	if err != nil {
+		return err
+	}
+	c.Transfers.Go(r.Context(), r.Volumes, response.GetTask().GetId(), func(ctx context.Context) {
+		_, err := client.New(r.Conn).WaitTask(ctx, response.GetTask(), nil)
+		if err == nil {
+			err = c.notifyOnce(rest.NewBackgroundRequest(ctx, r.Caller, c.Logger), v, cairn.TaskExtend, instances)
+		}
+		if err != nil {
+			c.Logger.Warn("openstack extension was not reported to Nova", "volume", v.GetId(), "error", err)
+		}
+	})
+	return nil
+}
+
+// notifyOnce sends an event to the instances, and stores a failure as a user message.
+func (c *Cloud) notifyOnce(r *rest.Request, v volumeState, change cairn.TaskKind, instances []string) error {
+	if len(instances) == 0 {
+		return nil
+	}
+	if err := c.NotifyNova(r.Context(), change, v.GetId(), instances); err != nil {
+		return resource.ReportNotice(r, v.Share, cairn.FaultOf(err).Message)
+	}
+	return nil
 }

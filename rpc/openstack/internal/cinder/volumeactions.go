@@ -60,7 +60,7 @@ func (c *Cloud) extendVolume(r *rest.Request, v volumeState) error {
 	}
 	instances := c.instancesToNotify(r, v)
 	if len(instances) > 0 && c.IsUpgrading() {
-		return rest.Errorf(http.StatusServiceUnavailable, "volume %s: is in use, and Nova cannot be notified while the storage is being upgraded; try again later", v.GetId())
+		return c.extendAndNotify(r, v, size, instances)
 	}
 	_, err = r.Shares.ResizeShare(r.Context(), &pb.ResizeShareRequest{Share: v.GetId(), Size: size, Notify: instances})
 	return err
@@ -182,8 +182,12 @@ func setVolumeReadOnly(r *rest.Request, v volumeState) error {
 		return rest.BadRequest("readonly: want true or false")
 	}
 	isReadOnly := bool(*body.ReadOnly)
-	_, err := resource.UpdateShare(r, v.Share, &pb.UpdateShareRequest{ReadOnly: &isReadOnly, SetAnnotations: map[string]string{volumeReadOnlyKey: formatFlag(isReadOnly)}})
-	return err
+	// The annotation comes first, because it is the flag until an upgrade ends.
+	if err := resource.AnnotateShare(r, v.Share, map[string]string{volumeReadOnlyKey: formatFlag(isReadOnly)}); err != nil {
+		return err
+	}
+	_, err := resource.UpdateShare(r, v.Share, &pb.UpdateShareRequest{ReadOnly: &isReadOnly})
+	return ignoreUpgrade(err)
 }
 
 func formatFlag(isSet bool) string {
@@ -279,7 +283,7 @@ func resetVolumeStatus(r *rest.Request, v volumeState) (err error) {
 		}
 	}
 	if v.GetIncomplete() != "" && slices.Contains([]string{"available", "reserved", "in-use"}, status) {
-		if _, err := r.Shares.UpdateShare(r.Context(), &pb.UpdateShareRequest{Share: v.GetId(), AcceptData: true}); err != nil {
+		if _, err := r.Shares.UpdateShare(r.Context(), &pb.UpdateShareRequest{Share: v.GetId(), AcceptData: true}); ignoreUpgrade(err) != nil {
 			return err
 		}
 		if v, err = findVolumeState(r, v.GetId()); err != nil {

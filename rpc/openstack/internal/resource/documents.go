@@ -45,6 +45,10 @@ func (kind Documents[T]) Put(r *rest.Request, d *pb.Document, value T) (Document
 	}
 	d.Kind, d.Data = string(kind), string(data)
 	response, err := r.Annotations.PutDocument(r.Context(), &pb.PutDocumentRequest{Document: d})
+	if errors.Is(err, cairn.ErrUpgrade) && d.ReservedFor != nil {
+		d.ReservedFor = nil // The end of the upgrade derives it from the attachment's data.
+		return kind.Put(r, d, value)
+	}
 	return Document[T]{response.GetDocument(), value}, err
 }
 

@@ -126,5 +126,9 @@ func (d Display) ResetShare(r *rest.Request, s *pb.Share, value string) error {
 func DeleteShare(r *rest.Request, s *pb.Share, request *pb.DeleteShareRequest) error {
 	request.Share = s.GetId()
 	_, err := r.Shares.DeleteShare(r.Context(), request)
+	// An unplaced share is a document until all nodes are upgraded.
+	if errors.Is(err, cairn.ErrUpgrade) && IsUnplaced(s) && Documents[any]("openstack.unplaced-"+KindOf(formatOfShare(s))).Delete(r, s.GetId()) == nil {
+		return nil
+	}
 	return err
 }
