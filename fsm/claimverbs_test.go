@@ -5,7 +5,7 @@ import "github.com/cairn-storage/cairn"
 // claimVerbs maps the test script verbs of the tasks that any node runs to their command builders.
 var claimVerbs = map[string]func(*story, *args) Command{
 	"delete-backup": func(s *story, a *args) Command {
-		c := &StartBackupDeletion{Task: s.nextTaskID(a), Project: "web", Repository: "far", Backup: a.positionalArg(0)}
+		c := &StartBackupDeletion{Task: s.nextTaskID(a), Project: "web", Repository: a.takeValue("repository", "far"), Backup: a.positionalArg(0)}
 		if id := a.takeValue("document", ""); id != "" {
 			c.Documents = []DeleteDocument{{Kind: "note", ID: id, Project: "web"}}
 		}

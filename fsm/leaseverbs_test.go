@@ -22,7 +22,7 @@ var leaseVerbs = map[string]func(*story, *args) Command{
 		if a.hasFlag("bootable") {
 			update.Bootable = new(true)
 		}
-		return &StartReimage{update, newTestLease(s.nextTaskID(a), a.takeInt("lease")*second), a.takeValue("notify", "")}
+		return &StartReimage{update, newTestLease(s.nextTaskID(a), a.takeInt("lease")*second), a.takeValue("notify", ""), a.hasFlag("reserved")}
 	},
 	"export": func(s *story, a *args) Command {
 		return &StartExport{cairn.ShareID(a.positionalArg(0)), newTestLease(s.nextTaskID(a), a.takeInt("lease")*second)}

@@ -247,3 +247,12 @@ func TestReplicaCountIsLimited(t *testing.T) {
 		}
 	}
 }
+
+func TestFailedStandbyIsRetainedOnRequest(t *testing.T) {
+	for flag, want := range map[string]cairn.Presence{"": cairn.Absent, "retain": cairn.Present} {
+		v := expectLastCommand(t, "add-replica s-x r-new n3/san request=add "+flag+"; report r-new present fault=unsupported/no", "")
+		if got := v.Replica("r-new").Want.Presence; got != want {
+			t.Errorf("flag %q: the standby is to be %s, want %s", flag, got, want)
+		}
+	}
+}

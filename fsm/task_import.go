@@ -38,6 +38,8 @@ type StartReimage struct {
 	Update UpdateShare
 	Lease  Lease
 	Notify string `since:"9"` // see cairn.Task
+	// AllowReserved is for the rebuild of the machine that has reserved the volume.
+	AllowReserved bool `since:"9"`
 }
 
 // AdvanceImport reports that the node of the volume has completed a step, or that the import
@@ -97,6 +99,9 @@ func (c *StartReimage) apply(tx *Tx) (string, error) {
 		return "", err
 	}
 	if err := tx.checkCanOverwrite(s); err != nil {
+		return "", err
+	}
+	if err := tx.checkNotReserved(s); err != nil && !c.AllowReserved {
 		return "", err
 	}
 	task := cairn.Task{Kind: cairn.TaskImport, Step: cairn.StepOpening, Params: overwriteParams, Notify: c.Notify}

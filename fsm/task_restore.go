@@ -62,7 +62,7 @@ func (c *StartRestore) apply(tx *Tx) (string, error) {
 	if err := tx.checkNewBackupOrRestore(c.Task, c.Repository); err != nil {
 		return "", err
 	}
-	if err := checkText("backup", c.Backup, maxMetadataKey, false); err != nil {
+	if err := tx.checkBackupToRestore(c.Repository, c.Backup); err != nil {
 		return "", err
 	}
 	t := tx.FindTypeForCreation(s.Type)
@@ -244,7 +244,7 @@ func (c *OverwriteVolume) apply(tx *Tx) (string, error) {
 	if err := tx.checkNewBackupOrRestore(c.Task, c.Repository); err != nil {
 		return "", err
 	}
-	if err := checkText("backup", c.Backup, maxMetadataKey, false); err != nil {
+	if err := tx.checkBackupToRestore(c.Repository, c.Backup); err != nil {
 		return "", err
 	}
 	s, err := tx.shareIfTaskCanStart(c.Share, cairn.TaskRestore)
@@ -301,4 +301,14 @@ func (tx *Tx) endOverwriteAttempt(task *cairn.Task, fault cairn.Fault, retry boo
 		tx.endTask(&row, cairn.TaskFailed, fault)
 		tx.emitEvent("backup.overwrite_failed", s.Project, s.Ref(), s.Ref(), fault.Message)
 	}
+}
+
+// checkBackupToRestore rejects a backup that may be gone before the restore opens it.
+func (v *View) checkBackupToRestore(repository, backup string) error {
+	for t := range scanRows(v.running, "") {
+		if t.Kind == cairn.TaskDeleteBackup && t.Repository == repository && t.Backup == backup {
+			return wrapf(cairn.ErrPrecondition, "backup %s: is being deleted; cancel task %s to restore it", backup, t.ID)
+		}
+	}
+	return checkText("backup", backup, maxMetadataKey, false)
 }

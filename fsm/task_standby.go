@@ -21,7 +21,7 @@ func addReplicaOperation() *Operation {
 		progress:  (*View).deriveStandbyTaskState,
 		receiver:  subjectReplica,
 		waitsFor:  (*View).waitsForReceiver,
-		permanent: permanentFaults{[]cairn.FaultCode{cairn.FaultUnsupport}, "fails, and the standby is removed; a corrupt one stays"},
+		permanent: permanentFaults{[]cairn.FaultCode{cairn.FaultUnsupport}, "fails, and the standby is removed unless it is corrupt or the request retains it"},
 		abort:     (*Tx).abortAddReplica,
 		cancel:    cancelByRequest("yes; the replica is removed", (*View).undoAddReplica),
 		failover:  continuesAfterFailover(),
@@ -75,7 +75,7 @@ func removeReplicaOperation() *Operation {
 func (tx *Tx) abortAddReplica(task *cairn.Task, state cairn.TaskState, fault cairn.Fault) {
 	tx.endTask(task, state, fault)
 	share, r := tx.Share(task.Share), tx.Replica(subjectReplica(task))
-	if r == nil || share.Deleted() || !r.Corrupt.Healthy() || !tx.hasVersion(TaskFailuresVersion) {
+	if r == nil || share.Deleted() || !r.Corrupt.Healthy() || task.Params == retainParams || !tx.hasVersion(TaskFailuresVersion) {
 		return
 	}
 	// A standby that cannot be removed stays, with its fault as a health condition.
@@ -112,7 +112,12 @@ type AddReplica struct {
 	Annotations *map[string]string `since:"8"`
 	// IsAsync adds an asynchronous standby to a synchronous volume. Other shares ignore it.
 	IsAsync bool `since:"8"`
+	// RetainOnFailure leaves the removal of a failed standby to the user.
+	RetainOnFailure bool `since:"9"`
 }
+
+// retainParams is Task.Params for AddReplica.RetainOnFailure.
+const retainParams = `{"retain":true}`
 
 // RemoveReplica removes a standby. Without Force, it is rejected while the standby has data that no
 // other replica has. With Force, the row of a standby on a down node is removed immediately. If
@@ -411,7 +416,11 @@ func (v *View) deriveStandbyTaskState(t *cairn.Task, _ *cairn.Share) derivedTask
 }
 
 func (c *AddReplica) task(tx *Tx, id string) taskSpec {
-	return tx.newShareTaskSpec(cairn.TaskAddReplica, c.Share, id)
+	spec := tx.newShareTaskSpec(cairn.TaskAddReplica, c.Share, id)
+	if c.RetainOnFailure {
+		spec.Params = retainParams
+	}
+	return spec
 }
 
 func (c *ResyncReplica) task(tx *Tx, id string) taskSpec {

@@ -288,7 +288,7 @@ var verbs = map[string]func(*story, *args) Command{
 	"report":  (*story).buildReplicaReport,
 	"reports": (*story).buildReportBatch,
 	"add-replica": func(s *story, a *args) Command {
-		return &AddReplica{Share: cairn.ShareID(a.positionalArg(0)), Replica: Placement{cairn.ReplicaID(a.positionalArg(1)), cairn.PoolID(a.positionalArg(2))}, IsAsync: a.hasFlag("async")}
+		return &AddReplica{Share: cairn.ShareID(a.positionalArg(0)), Replica: Placement{cairn.ReplicaID(a.positionalArg(1)), cairn.PoolID(a.positionalArg(2))}, IsAsync: a.hasFlag("async"), RetainOnFailure: a.hasFlag("retain")}
 	},
 	"remove-replica": func(s *story, a *args) Command {
 		return &RemoveReplica{cairn.ReplicaID(a.positionalArg(0)), a.hasFlag("force")}

@@ -193,6 +193,10 @@ func TestVolumeAttachments(t *testing.T) {
 			c.admin.expect(202, "DELETE "+v.path+"?force=true", "")
 			v.awaitGone(v.path)
 		}},
+		"reserved through Cairn's API": {"", func(v testVolume) {
+			v.putDocument(&pb.Document{Kind: "note", Owner: v.id, ReservedFor: new("vm")})
+			v.check("reserved")
+		}},
 		"read-only through Cairn's API": {"", func(v testVolume) {
 			_, err := v.api.Shares().UpdateShare(v.t.Context(), &pb.UpdateShareRequest{Share: v.id, ReadOnly: new(true)})
 			v.must(err)

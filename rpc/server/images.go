@@ -93,7 +93,7 @@ func (s *volumeService) ReimageVolume(ctx context.Context, req *pb.ReimageVolume
 	}
 	lease := s.newImportExportLease(req.GetInitiator())
 	command := func(id string) fsm.Command {
-		return &fsm.StartReimage{Lease: lease, Notify: notify, Update: fsm.UpdateShare{
+		return &fsm.StartReimage{Lease: lease, Notify: notify, AllowReserved: req.GetAllowReserved(), Update: fsm.UpdateShare{
 			ID: cairn.ShareID(id), Bootable: req.Bootable,
 			SetAnnotations: nilIfEmpty(req.GetSetAnnotations()), RemoveAnnotations: append([]string(nil), req.GetRemoveAnnotations()...),
 		}}

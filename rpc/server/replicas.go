@@ -48,6 +48,8 @@ func (s *replicaService) AddReplica(ctx context.Context, req *pb.AddReplicaReque
 		func(v *fsm.View, share *cairn.Share) (fsm.Command, error) {
 			pool, err := s.placeReplica(v, share, req)
 			cmd := &fsm.AddReplica{Share: share.ID, Replica: fsm.Placement{ID: id, Pool: pool}, IsAsync: req.GetAsync() && v.MirrorSet(share.ID) != nil}
+			// Earlier versions always retain it.
+			cmd.RetainOnFailure = req.GetRetainOnFailure() && v.CommandVersion() >= fsm.TaskFailuresVersion
 			if len(req.GetAnnotations()) > 0 {
 				cmd.Annotations = new(req.GetAnnotations())
 			}

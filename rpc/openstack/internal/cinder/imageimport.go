@@ -120,7 +120,7 @@ func (image sourceImage) annotations() map[string]string {
 func (c *Cloud) startReimage(r *rest.Request, v volumeState, image sourceImage, hasData bool) (*pb.Share, error) {
 	set := image.annotations()
 	request := &pb.ReimageVolumeRequest{
-		Volume: v.GetId(), Bootable: new(true),
+		Volume: v.GetId(), Bootable: new(true), AllowReserved: len(v.GetReservations()) > 0, // The caller has checked the status.
 		SetAnnotations: set, RemoveAnnotations: resource.MissingKeys(imageAnnotations(imageMetadataOf(v.GetAnnotations())), set),
 	}
 	unnotified := c.instancesToNotify(r, v)
@@ -155,13 +155,7 @@ func (c *Cloud) copyImage(r *rest.Request, v volumeState, task *pb.Task, image s
 			c.Logger.Warn("openstack image was not written to its volume", "image", image.ID, "volume", v.GetId(), "error", err)
 			return
 		}
-		err = reportTaskWarnings(r, v, task.GetId())
-		if len(unnotified) > 0 {
-			if failure := c.NotifyNova(ctx, cairn.TaskImport, v.GetId(), unnotified); failure != nil {
-				err = resource.ReportNotice(r, v.Share, cairn.FaultOf(failure).Message)
-			}
-		}
-		if err != nil {
+		if err := firstError(reportTaskWarnings(r, v, task.GetId()), c.notifyOnce(r, v, cairn.TaskImport, unnotified)); err != nil {
 			c.Logger.Warn("openstack message was not stored", "volume", v.GetId(), "error", err)
 		}
 	})

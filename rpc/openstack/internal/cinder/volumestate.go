@@ -126,7 +126,7 @@ func (v volumeState) realStatus() string {
 		return "attaching"
 	case v.GetIncomplete() == string(cairn.TaskImport):
 		return "error"
-	case len(v.attachments) > 0:
+	case len(v.attachments) > 0 || slices.ContainsFunc(v.GetReservations(), func(r *pb.Reservation) bool { return r.GetKind() != resource.AttachmentKind }):
 		return "reserved"
 	case v.GetIncomplete() != "":
 		return "error_restoring"

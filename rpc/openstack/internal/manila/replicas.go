@@ -222,7 +222,7 @@ func createReplica(r *rest.Request) (rest.Response, error) {
 	if err := cmp.Or(err, checkShareStatus(share, http.StatusBadRequest, "available"), checkShareZone(t, body.AvailabilityZone), body.checkNetwork(r, share)); err != nil {
 		return rest.Response{}, err
 	}
-	request := &pb.AddReplicaRequest{Share: share.GetId()}
+	request := &pb.AddReplicaRequest{Share: share.GetId(), RetainOnFailure: true} // Clients wait for "error".
 	if request.Pool, err = body.pool(r); err != nil {
 		return rest.Response{}, err
 	}

@@ -38,9 +38,11 @@ type AddReplicaRequest struct {
 	Annotations map[string]string `protobuf:"bytes,6,rep,name=annotations,proto3" json:"annotations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// For a synchronous volume: add an asynchronous standby instead of a mirror. Hosts never wait for
 	// it. Other shares have only such standbys, and ignore this field.
-	Async         bool `protobuf:"varint,7,opt,name=async,proto3" json:"async,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Async bool `protobuf:"varint,7,opt,name=async,proto3" json:"async,omitempty"`
+	// If the task fails, retain the replica with its fault instead of removing it.
+	RetainOnFailure bool `protobuf:"varint,8,opt,name=retain_on_failure,json=retainOnFailure,proto3" json:"retain_on_failure,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *AddReplicaRequest) Reset() {
@@ -118,6 +120,13 @@ func (x *AddReplicaRequest) GetAnnotations() map[string]string {
 func (x *AddReplicaRequest) GetAsync() bool {
 	if x != nil {
 		return x.Async
+	}
+	return false
+}
+
+func (x *AddReplicaRequest) GetRetainOnFailure() bool {
+	if x != nil {
+		return x.RetainOnFailure
 	}
 	return false
 }
@@ -1191,7 +1200,7 @@ var File_cairn_v1_replica_proto protoreflect.FileDescriptor
 
 const file_cairn_v1_replica_proto_rawDesc = "" +
 	"\n" +
-	"\x16cairn/v1/replica.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\x1a\x14cairn/v1/share.proto\x1a\x17cairn/v1/snapshot.proto\"\xc1\x02\n" +
+	"\x16cairn/v1/replica.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\x1a\x14cairn/v1/share.proto\x1a\x17cairn/v1/snapshot.proto\"\xed\x02\n" +
 	"\x11AddReplicaRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x14\n" +
 	"\x05share\x18\x02 \x01(\tR\x05share\x12\x18\n" +
@@ -1199,7 +1208,8 @@ const file_cairn_v1_replica_proto_rawDesc = "" +
 	"\x04zone\x18\x04 \x01(\tR\x04zone\x12\x12\n" +
 	"\x04pool\x18\x05 \x01(\tR\x04pool\x12N\n" +
 	"\vannotations\x18\x06 \x03(\v2,.cairn.v1.AddReplicaRequest.AnnotationsEntryR\vannotations\x12\x14\n" +
-	"\x05async\x18\a \x01(\bR\x05async\x1a>\n" +
+	"\x05async\x18\a \x01(\bR\x05async\x12*\n" +
+	"\x11retain_on_failure\x18\b \x01(\bR\x0fretainOnFailure\x1a>\n" +
 	"\x10AnnotationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"{\n" +

@@ -960,7 +960,9 @@ type ReimageVolumeRequest struct {
 	// Keys of the annotations to remove.
 	RemoveAnnotations []string `protobuf:"bytes,7,rep,name=remove_annotations,json=removeAnnotations,proto3" json:"remove_annotations,omitempty"`
 	// IDs of Nova's instances. A task of the kind notify informs them after the success.
-	Notify        []string `protobuf:"bytes,8,rep,name=notify,proto3" json:"notify,omitempty"`
+	Notify []string `protobuf:"bytes,8,rep,name=notify,proto3" json:"notify,omitempty"`
+	// Overwrite the volume even if it is reserved, as when its machine is rebuilt.
+	AllowReserved bool `protobuf:"varint,9,opt,name=allow_reserved,json=allowReserved,proto3" json:"allow_reserved,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1049,6 +1051,13 @@ func (x *ReimageVolumeRequest) GetNotify() []string {
 		return x.Notify
 	}
 	return nil
+}
+
+func (x *ReimageVolumeRequest) GetAllowReserved() bool {
+	if x != nil {
+		return x.AllowReserved
+	}
+	return false
 }
 
 // ReimageVolumeResponse holds the volume and its import.
@@ -1674,7 +1683,7 @@ const file_cairn_v1_volume_proto_rawDesc = "" +
 	"\x14ImportVolumeResponse\x12'\n" +
 	"\x06volume\x18\x01 \x01(\v2\x0f.cairn.v1.ShareR\x06volume\x12\"\n" +
 	"\x04task\x18\x02 \x01(\v2\x0e.cairn.v1.TaskR\x04task\x12\x14\n" +
-	"\x05notes\x18\x03 \x03(\tR\x05notes\"\xab\x03\n" +
+	"\x05notes\x18\x03 \x03(\tR\x05notes\"\xd2\x03\n" +
 	"\x14ReimageVolumeRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x16\n" +
 	"\x06volume\x18\x02 \x01(\tR\x06volume\x12\x18\n" +
@@ -1683,7 +1692,8 @@ const file_cairn_v1_volume_proto_rawDesc = "" +
 	"\bbootable\x18\x05 \x01(\bH\x00R\bbootable\x88\x01\x01\x12[\n" +
 	"\x0fset_annotations\x18\x06 \x03(\v22.cairn.v1.ReimageVolumeRequest.SetAnnotationsEntryR\x0esetAnnotations\x12-\n" +
 	"\x12remove_annotations\x18\a \x03(\tR\x11removeAnnotations\x12\x16\n" +
-	"\x06notify\x18\b \x03(\tR\x06notify\x1aA\n" +
+	"\x06notify\x18\b \x03(\tR\x06notify\x12%\n" +
+	"\x0eallow_reserved\x18\t \x01(\bR\rallowReserved\x1aA\n" +
 	"\x13SetAnnotationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\v\n" +
