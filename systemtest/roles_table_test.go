@@ -15,6 +15,7 @@ const (
 //   - $DIR: a scratch directory
 //   - $PROJECT: the project
 //   - $STANDBY: the node that hosts the standby of share "ha"
+//   - $RESERVATION: the ID of a reservation of volume "db"
 //   - $KEY: a key for accepting a share or volume from another project
 type commandCase struct {
 	role minRole
@@ -107,6 +108,7 @@ func commandCases() []commandCase {
 		{role: projectReader, line: "volume attachments db"},
 		{role: projectMember, line: "volume scrub db", code: exitPrecondition}, // It is not synchronous.
 		{role: projectMember, line: "volume detach db --host web1"},
+		{role: projectMember, line: "volume release db $RESERVATION --yes"},
 		{role: projectMember, line: "snapshot create volume/db first"},
 		{role: projectMember, line: "volume revert db first --yes"},
 		{role: projectMember, line: "volume export db $DIR/db.qcow2"},

@@ -122,6 +122,9 @@ func (c *cluster) checkRolesForAllCommands(project string, withFlag bool, users 
 		if strings.Contains(tc.line, "$STANDBY") {
 			values["STANDBY"] = c.standbyNode("ha", project)
 		}
+		if strings.Contains(tc.line, "$RESERVATION") {
+			values["RESERVATION"] = c.reserveVolume("db", project)
+		}
 		if kind, _, _ := strings.Cut(tc.line, " "); strings.Contains(tc.line, "$KEY") {
 			c.mustRun(nil, kind, "create", "gift", "--size", "16MiB", "--project", "donor")
 			values["KEY"] = strings.TrimSpace(c.runCLI(kind, "transfer", "gift", "--project", "donor").stdout)
@@ -155,6 +158,19 @@ func (c *cluster) checkRolesForAllCommands(project string, withFlag bool, users 
 			}
 		}
 	}
+}
+
+// reserveVolume returns the ID of a new reservation.
+func (c *cluster) reserveVolume(name, project string) string {
+	var volume cairnv1.Share
+	c.mustRun(&volume, "volume", "show", name, "--project", project)
+	api, err := c.API()
+	c.mustSucceed(err)
+	response, err := api.Annotations().PutDocument(c.t.Context(), &cairnv1.PutDocumentRequest{
+		Document: &cairnv1.Document{Kind: "reservation", Project: project, Owner: volume.GetId(), ReservedFor: new("vm1")},
+	})
+	c.mustSucceed(err)
+	return response.GetDocument().GetId()
 }
 
 // standbyNode returns the node of a share's standby.
