@@ -111,6 +111,8 @@ type ReplicaWant struct {
 	// IsUnverified tells a standby to change nothing and to report its history, because its data may
 	// be newer than the cluster's state. Keep is set too, and applies afterwards.
 	IsUnverified bool `json:",omitempty" since:"9"`
+	// IsRedundant is set with IsUnverified if the active replica has all acknowledged writes.
+	IsRedundant bool `json:",omitempty" since:"9"`
 }
 
 // Divergence describes writes that may exist on only one replica. That replica was active when

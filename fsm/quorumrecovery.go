@@ -69,7 +69,7 @@ func (tx *Tx) verifyReturnedReplica(r *cairn.Replica) {
 		return
 	}
 	tx.updateDesiredState(r, func(w *cairn.ReplicaWant) {
-		w.IsUnverified = false
+		w.IsUnverified, w.IsRedundant = false, false
 		if w.Discard = tx.canResumeDiscard(r); w.Discard {
 			w.Keep = cairn.Divergence{}
 		} else if tx.MirrorSet(r.Share) == nil {
@@ -82,8 +82,8 @@ func (tx *Tx) verifyReturnedReplica(r *cairn.Replica) {
 	if tx.supersedeHistory(tx.Replica(r.ID)) {
 		tx.requestRescan(tx.Share(r.Share)) // Its settled era is above the primary's stamps.
 	}
-	// A volume cannot shrink, so the others grow.
-	if share := tx.Share(r.Share); share.IsVolume() && r.Have.Size > r.Want.Size {
+	// A volume cannot shrink, so the others grow, unless a failed extension has left the excess.
+	if share := tx.Share(r.Share); share.IsVolume() && r.Have.Size > r.Want.Size && !r.Want.IsRedundant {
 		if tx.runningResize(share.ID) != nil {
 			tx.failRunningTask(share, cairn.Fault{Code: cairn.FaultUnknown, At: tx.meta.At, Message: "a larger replica has returned, and the volume gets its size"})
 		}

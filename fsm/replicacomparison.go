@@ -87,7 +87,22 @@ func (tx *Tx) finishRecovery(id cairn.ShareID) {
 		// The newest replica may be a standby of one that is lost, unknown or restored from an image.
 		isCertain = wasLastActive(newest)
 	}
+	replicas := slices.Collect(tx.ReplicasOf(id))
 	tx.continueWith(share, newest, isCertain)
+	for _, r := range replicas {
+		// See hasAllAcknowledgedWrites. Keep may be left from an earlier, forced recovery.
+		if row := tx.Replica(r.ID); row != nil && row.Want.IsUnverified && r.Want.Keep == (cairn.Divergence{}) {
+			tx.updateDesiredState(row, func(w *cairn.ReplicaWant) { w.IsRedundant = true })
+		}
+	}
+}
+
+// fitsInPrimary reports whether a mirror got all its writes from a primary. If it is larger, an
+// extension has not completed, and the primary may be unable to grow.
+func (v *View) fitsInPrimary(mirror, primary *cairn.Replica) bool {
+	m, p := mirror.Have.History, primary.Have.History
+	return v.MirrorSet(primary.Share) != nil && primary.Have.Size >= v.Share(primary.Share).Size &&
+		p.IsSource && !p.IsConverted && !m.IsConverted && m.Term == p.Term && m.Changed <= p.Changed
 }
 
 // wasLastActive reports whether a replica's own report shows that its live data is the newest that
@@ -118,7 +133,7 @@ func (tx *Tx) continueWith(share *cairn.Share, chosen *cairn.Replica, isCertain 
 			if isDeferred[r.ID] = isUnreported(r); hasReportedData(r) {
 				tx.supersedeHistory(tx.Replica(r.ID))
 			}
-			if hasReportedData(r) && share.IsVolume() {
+			if hasReportedData(r) && share.IsVolume() && !tx.fitsInPrimary(r, chosen) {
 				size = max(size, r.Have.Size)
 			}
 		}

@@ -98,6 +98,7 @@ func (tx *Tx) startRecovery(share *cairn.Share, why cairn.Fault, canStayInSync f
 		row.Epoch, row.Generation = row.Epoch+restoreEpochJump, row.Generation+1
 		row.Want.Revert, row.Want.Sealed, row.Want.SyncTo, row.Want.Back = "", false, "", cairn.Divergence{}
 		row.Want.CheckOnly, row.Want.Discard, row.Want.IsUnverified = false, tx.mayResumeDiscard(old), false
+		row.Want.IsRedundant = false
 		if row.Role == cairn.RoleStandby && !canStayInSync(old) {
 			row.State = cairn.ReplicaOutOfSync
 		}

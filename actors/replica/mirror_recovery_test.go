@@ -265,3 +265,40 @@ func TestLossFlagIsRemovedWithReplica(t *testing.T) {
 		t.Errorf("IsSet() = %t, %v", isSet, err)
 	}
 }
+
+func TestRecoveryIgnoresExcessOfFailedExtension(t *testing.T) {
+	recoverQuorum := &fsm.RecoverQuorum{Lost: []cairn.NodeID{"node-2"}}
+	for name, test := range map[string]struct {
+		shareType string
+		command   fsm.Command
+	}{
+		"restore":                         {"strict", &fsm.RestoreState{Node: node1}},
+		"recover with the mirror":         {"sync", recoverQuorum},
+		"recover before the mirror is up": {"strict", recoverQuorum},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				f := newVolumeFleet(t)
+				f.mustApply(t, &fsm.CreateType{Type: cairn.ShareType{Name: "strict", Format: cairn.FormatBlock, Replication: cairn.ReplicationSync, Snapshots: true}})
+				f.restartWithBrokenPool(node1, "Resize", cairn.ErrNotSupported)
+				f.retype(test.shareType)
+				f.awaitStandby("v2")
+				f.runTask(&fsm.SetSize{ID: convertedVolume, Kind: cairn.TaskExtend, Size: 4 * mib, Task: "task"})
+				f.awaitStandby("v2")
+				f.write("older")
+				f.stopNode(f.nodes[node1])
+				f.stopNode(f.nodes["node-2"])
+				f.mustApply(t, test.command)
+				f.rejoinNode(t, node1)
+				f.rejoinNode(t, "node-2")
+				f.awaitStandby("v2")
+				if share := f.View().Share(convertedVolume); share.Size != mib || !share.Fault.Healthy() || f.stat("v2").Size != 4*mib {
+					t.Fatalf("the volume has %d bytes and the fault %+v", share.Size, share.Fault)
+				}
+				if f.write("newer"); !f.hasData("v2", "newer") {
+					t.Error("the mirror lacks a write")
+				}
+			})
+		})
+	}
+}
