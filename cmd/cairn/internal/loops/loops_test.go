@@ -236,6 +236,13 @@ func TestLoopFailuresBecomeHealthConditions(t *testing.T) {
 			}()
 			f.expectConditionsAfter(time.Minute, "share/docs degraded: reconcile fails on node n1: the actor panicked; the server's log has the stack")
 		},
+		"data that cannot be deleted is a condition of its node": func(f *fixture) {
+			cleanup := cairn.LoopID{Loop: cairn.LoopReconcile, Instance: "gone"}
+			f.tracker.RecordResult(cleanup, broken)
+			f.expectConditionsAfter(time.Hour, "node/n1 degraded: reconcile fails on node n1: broken")
+			f.tracker.RecordResult(cleanup, nil)
+			f.expectConditionsAfter(reportInterval)
+		},
 		"loops of deleted replicas are forgotten": func(f *fixture) {
 			f.tracker.RecordResult(cairn.LoopID{Loop: cairn.LoopReconcile, Instance: "gone"}, nil)
 			f.tracker.RecordResult(backup, nil)

@@ -66,7 +66,11 @@ func (r *Reporter) Run(ctx context.Context) {
 		}
 		view, now := r.Cluster.View(), time.Now()
 		if now.Sub(pruned) >= pruneInterval {
-			r.Tracker.removeLoopsIf(func(id cairn.LoopID) bool { return r.resourceDependingOnLoop(view, id) == "" })
+			failing := r.Tracker.failingLoops(now)
+			r.Tracker.removeLoopsIf(func(id cairn.LoopID) bool {
+				_, isFailing := failing[id]
+				return r.resourceDependingOnLoop(view, id) == "" || isCleanup(view, id) && !isFailing
+			})
 			pruned = now
 		}
 		err := r.reportFailuresAndRecoveries(ctx, view, now)
@@ -182,6 +186,9 @@ func (r *Reporter) resourceDependingOnLoop(view *fsm.View, id cairn.LoopID) stri
 		if replica := view.Replica(cairn.ReplicaID(id.Instance)); replica != nil {
 			return string(replica.Share)
 		}
+		if isCleanup(view, id) && !r.hasPoolFault(view) { // A faulty pool fails every cleanup.
+			return string(r.Node)
+		}
 	case cairn.LoopBackup:
 		s := view.Share(cairn.ShareID(id.Instance))
 		if s != nil && !s.Deleted() && s.Backups != (cairn.BackupPlan{}) && view.Replica(s.Active).Node == r.Node {
@@ -206,6 +213,20 @@ func (r *Reporter) resourceDependingOnLoop(view *fsm.View, id cairn.LoopID) stri
 		return string(r.Node)
 	}
 	return ""
+}
+
+// isCleanup reports whether a loop removes what is left of a replica that no longer has a row.
+func isCleanup(view *fsm.View, id cairn.LoopID) bool {
+	return id.Loop == cairn.LoopReconcile && view.Replica(cairn.ReplicaID(id.Instance)) == nil
+}
+
+func (r *Reporter) hasPoolFault(view *fsm.View) bool {
+	for pool := range view.PoolsOf(r.Node) {
+		if !pool.Fault.Healthy() {
+			return true
+		}
+	}
+	return false
 }
 
 // isAlreadyReportedAsFault reports whether the replicated state already shows this loop failure as
