@@ -64,7 +64,7 @@ func removeReplicaOperation() *Operation {
 		isRemoval: true,
 		progress:  (*View).replicaRemovalProgress,
 		waitsFor:  (*View).waitsForSubjectReplica,
-		permanent: permanentFaults{text: "retries; a second request with force leaves the data as an orphan"},
+		permanent: permanentFaults{text: "retries; a second request with force ends it, and the node is degraded until the data is deleted"},
 		abort:     (*Tx).endTask,
 		cancel:    cancellation{text: "no"},
 		failover:  continuesAfterFailover(),

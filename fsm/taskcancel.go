@@ -94,6 +94,9 @@ func cancelByRequest(text string, undo func(*View, *cairn.Task) Command) cancell
 // HasPointOfNoReturn reports whether a task of this kind can reach a step that cannot be undone.
 func (o *Operation) HasPointOfNoReturn() bool { return o.noReturn != "none" }
 
+// ReplacesData reports whether a task of this kind overwrites the data of its share.
+func (o *Operation) ReplacesData() bool { return o.effect&replacesData != 0 }
+
 func (tx *Tx) emitTaskCancelled(s *cairn.Share, kind cairn.TaskKind) {
 	tx.emitEvent("task.cancelled", s.Project, s.Ref(), kind, s.Name)
 }

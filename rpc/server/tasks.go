@@ -264,6 +264,11 @@ func (s *taskService) CancelTask(ctx context.Context, req *pb.CancelTaskRequest)
 			switch {
 			case err != nil:
 				return nil, err
+			case req.GetId() == "" && share != nil && !task.Running() && len(v.RunningTasksOf(share.ID)) > 0:
+				// Do not guess: the request may be for a task that has just ended, and cancelling
+				// another one may delete a snapshot or replica.
+				other := v.RunningTasksOf(share.ID)[0]
+				return nil, fmt.Errorf("%s: task %s (%s) is running; name it by its ID: %w", share.Ref(), other.ID, other.Kind, cairn.ErrPrecondition)
 			case task == nil:
 				return &fsm.StopTask{Share: share.ID}, nil
 			case share == nil && !task.Running():

@@ -106,6 +106,9 @@ func TestWaitTaskReportsFaultThenSuccess(t *testing.T) {
 	if _, err := mia.Tasks().CancelTask(ctx, &pb.CancelTaskRequest{Id: task.GetId(), Mutation: &pb.Mutation{DryRun: true}}); err != nil {
 		t.Errorf("dry run of a cancellation: %v", err)
 	}
+	if _, err := mia.Tasks().CancelTask(ctx, &pb.CancelTaskRequest{Share: "docs"}); !errors.Is(err, cairn.ErrPrecondition) || !strings.Contains(err.Error(), task.GetId()) {
+		t.Errorf("cancellation by the share's name: %v, want the task's ID", err)
+	}
 
 	r := c.machine.View().Replica(cairn.ReplicaID(created.GetShare().GetReplicas()[0].GetId()))
 	c.mustApply(&fsm.ReportReplica{Node: r.Node, Replica: r.ID, Generation: r.Generation, Epoch: r.Epoch,

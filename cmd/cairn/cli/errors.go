@@ -10,6 +10,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/fsm"
 	"github.com/cairn-storage/cairn/rpc/client"
 	"github.com/cairn-storage/cairn/rpc/errs"
 )
@@ -63,6 +64,10 @@ var errorClasses = []struct {
 func exitCode(err error) int {
 	if err == nil {
 		return exitOK
+	}
+	if failed, ok := errors.AsType[*client.TaskError](err); ok && errors.Is(err, cairn.ErrUnavailable) &&
+		fsm.OperationOf(cairn.TaskKind(failed.Task.GetKind())).ReplacesData() {
+		return exitTimeout // It may have written some of the data.
 	}
 	for _, o := range errorClasses {
 		if errors.Is(err, o.err) {

@@ -21,6 +21,12 @@ func TestInterruptedTaskDoesNotClaimThatNothingChanged(t *testing.T) {
 	if got, want := formatError(&client.TaskError{Task: task}), "cairn: import task: failed: node n1 is down; see: cairn status"; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
+	for kind, want := range map[string]int{"import": exitTimeout, "restore": exitTimeout, "export": exitUnavailable, "unknown": exitUnavailable} {
+		task.Kind = kind
+		if got := exitCode(&client.TaskError{Task: task}); got != want {
+			t.Errorf("%s: exit code %d, want %d", kind, got, want)
+		}
+	}
 }
 
 // TestExitCodes pins the exit codes. Scripts rely on them, so they must not change.

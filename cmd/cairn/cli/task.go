@@ -243,7 +243,9 @@ func (a *App) newTaskCancelCmd() *cobra.Command {
 	return a.newCommand(commandSpec{
 		use: "cancel", args: []arg{taskArg}, short: "Cancel a task, or the running task of a share",
 		long: `Cancel a task, or the running task of a share. Extend, shrink, manage, promote, move, backup, restore, import, export,
-scrub and rebalance can be cancelled, a revert only while it waits for its nodes.`,
+scrub and rebalance can be cancelled, a revert only while it waits for its nodes.
+
+To cancel the creation of a share, snapshot or replica, which deletes it, name the task's ID: cairn task list -o wide.`,
 		features: withOutput | withProject | withDryRun,
 		run: func(ctx context.Context, r *runner, args []string) error {
 			id, share, err := r.resolveTaskArg(ctx, args[0])
