@@ -104,7 +104,7 @@ func (t *trial) attendTasks(ctx context.Context) {
 		for task := range v.RunningTasks("") {
 			switch step := v.DescribeTask(task).Step; {
 			case step == string(fsm.MoveHeld) && task.Share == "":
-				_, _ = t.call("CutOverShareServer server:%s", t.lookUp("server", 0))
+				_, _ = t.call("CutOverShareServer server:%q", task.Subject)
 			case step == string(fsm.MoveHeld):
 				_, _ = t.call("CutOverShare share:%q", task.Share)
 			case task.Kind == cairn.TaskImport && !fsm.IsReplicating(task) || task.Kind == cairn.TaskExport:
