@@ -104,9 +104,11 @@ func (t *trial) cancelWaitingTasks() bool {
 		return false
 	}
 	isNamed := t.expect("task does not name the cause", checkNamed)
-	if task := t.view().TaskByID(t.watchedTask()); task.Running() {
-		if t.cancel(task); isNamed {
-			t.expect("cancelled task does not name the cause", checkNamed)
+	for _, id := range append([]cairn.TaskID{t.watchedTask()}, t.tasks[1:]...) {
+		if task := t.view().TaskByID(id); task.Running() {
+			if t.cancel(task); isNamed {
+				t.expect("cancelled task does not name the cause", checkNamed)
+			}
 		}
 	}
 	return true
