@@ -38,7 +38,7 @@ build: GOFLAGS := $(RELEASE_FLAGS)
 # The compiler and the unit tests are faster if they collect garbage less often.
 build test race race-build sweep bugs: export GOGC ?= 300
 
-.PHONY: all help build packages packages-test image kubernetes-tools test-kubernetes bench-kubernetes kubernetes-suite demo test test-all test-root race race-build lint lint-go lint-api lint-scripts lint-console sweep system console-test upgrade chaos failpoints virtual operations bugs lab lab-test lab-sweep lab-bench lab-shell record bench bench-check bench-snapshots scale fuzz smbtorture openstack tempest generate clean FORCE
+.PHONY: all help build packages packages-test image kubernetes-tools test-kubernetes bench-kubernetes kubernetes-suite demo test test-all test-root race race-build lint lint-go lint-api lint-scripts lint-console sweep system console-test upgrade chaos failpoints virtual operations lasting bugs lab lab-test lab-sweep lab-bench lab-shell record bench bench-check bench-ceph bench-snapshots scale fuzz smbtorture openstack tempest generate clean FORCE
 
 all: build
 
@@ -80,7 +80,7 @@ test: ## run the unit tests; UNIT selects packages
 
 test-all: ## run every check at full depth, with a new seed unless SEED is set (root, several hours)
 	@seed=$(or $(SEED),$$(($$(od -An -N3 -tu4 /dev/urandom) + 1))); echo "test-all: SEED=$$seed"; status=0; \
-	for check in lint test test-root 'race CHECKS=100 NATIVE=^$$$$' sweep virtual operations system demo $(RELEASES:%='upgrade FROM=%') chaos failpoints \
+	for check in lint test test-root 'race CHECKS=100 NATIVE=^$$$$' sweep virtual operations lasting system demo $(RELEASES:%='upgrade FROM=%') chaos failpoints \
 	    'bugs BUGS=all' smbtorture 'openstack TESTS=all' packages-test test-kubernetes bench-check lab-test lab-sweep; do \
 	  $(MAKE) $$check SEED=$$seed CAIRN_SEED=$$seed RAPID_SEED=$$seed || { status=1; failed="$$failed [$$check]"; }; \
 	done; \
@@ -143,10 +143,10 @@ upgrade: build ## test a rolling upgrade, a rollback, and chaos with both versio
 	bin/cairn chaos run --earlier "$$(tools/release build $(FROM))" --protocols $(if $(filter 0.3.0,$(shell tools/release included $(FROM))),nbd-sync,webdav) \
 	  --seed $(or $(SEED),26) --duration 40s --settle 90s --faults version,kill,power,stall,partition,restart,drain,transfer --report "$${REPORT:-$$(mktemp -d)}"
 
-chaos: build ## inject faults into real servers, in two runs from SEED; REPORT is a directory for the reports
+chaos: build ## inject faults into real servers, in three runs from SEED; REPORT is a directory for the reports
 	@set -e; report="$${REPORT:-$$(mktemp -d)}"; echo "reports in $$report"; \
-	seed=$(or $(SEED),11); for run in "$$seed 3" "$$((seed + 1)) 5 webdav,nbd,nbd-sync"; do set -- $$run; \
-	  bin/cairn chaos run --seed "$$1" --nodes "$${2:-3}" --protocols "$${3:-webdav,nfs}" --duration 30s --settle 90s --report "$$report/$$1"; \
+	seed=$(or $(SEED),11); for run in "$$seed 3" "$$((seed + 1)) 5 webdav,nbd,nbd-sync" "$$((seed + 2)) 3 nbd-sync rot,partition"; do set -- $$run; \
+	  bin/cairn chaos run --seed "$$1" --nodes "$${2:-3}" --protocols "$${3:-webdav,nfs}" $${4:+--faults "$$4"} --duration 30s --settle 90s --report "$$report/$$1"; \
 	done
 
 failpoints: bin/cairn-failpoints ## kill -9 at every failpoint (almost an hour); KILLS=15 runs a sample
@@ -162,6 +162,9 @@ virtual: ## simulate clusters for HOURS of virtual time, from SEED
 
 operations: ## disrupt each step of each kind of task, and start every pair of kinds, in virtual time
 	CAIRN_OPERATIONS=all CAIRN_VIRTUAL_SEED=$(CAIRN_SEED) $(GOTEST) -v -count=1 -timeout 30m -run '^TestOperation' ./chaos/virtual
+
+lasting: ## start each fault that never ends on the leader, the primary and a mirror, in virtual time
+	CAIRN_LASTING=all CAIRN_VIRTUAL_SEED=$(CAIRN_SEED) $(GOTEST) -v -count=1 -timeout 30m -run '^TestLasting$$' ./chaos/virtual
 
 bugs: ## check that the planted bugs apply and that tests find a sample of them, or BUGS=all
 	CAIRN_BUGS=$(BUGS) $(GOTEST) -v -count=1 -timeout 120m ./chaos/bugs
@@ -197,12 +200,15 @@ lab-shell: ## open a shell in the lab
 record: ## record the transcripts in testdata again from the real tools
 	deploy/lab/lab record $(PKG)
 
-bench: ## run the benchmarks and write docs/performance.md (half an hour; see bench/README.md)
+bench: ## run the benchmarks and write docs/performance.md (an hour; see bench/README.md)
 	CAIRN_BENCH_PAGE=write $(GO) test -C bench/suite -v -run '^$$' -bench . -benchtime 1x -timeout 90m
 
 bench-check: ## fail if a ratio to etcd is 30 % below the one in docs/performance.md
-	cd bench/suite && CAIRN_BENCH_PAGE=compare $(GOTEST) -v -run '^TestLosses$$' -bench 'Cairn/etcd/-(128|512)$$' -benchtime 1x -timeout 15m
+	cd bench/suite && CAIRN_BENCH_PAGE=compare $(GOTEST) -v -run '^Test(Losses|UpdatePage)$$' -bench 'Cairn/etcd/-(128|512)$$' -benchtime 1x -timeout 15m
 	$(MAKE) bench-snapshots QUICK=1
+
+bench-ceph: ## compare synchronous volumes with Ceph RBD (root); ROWS='flush-1|first.*' for a part
+	$(GO) test -C bench/suite -v -run '^$$' -bench 'Cairn/mirrors/ceph/^($(or $(ROWS),.*))$$' -benchtime 1x -timeout 120m
 
 bench-snapshots: ## measure snapshots and replication on ext4 and btrfs (root); QUICK=1 for small sizes, ROWS=ext4/share for a part
 	cd bench/suite && $(if $(QUICK),CAIRN_BENCH_FILES=1000 CAIRN_BENCH_VOLUME_MIB=100 CAIRN_BENCH_SNAPSHOTS=50) \

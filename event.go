@@ -92,7 +92,10 @@ var eventTexts = map[string]string{
 	"loop.failing":   "%s: %s fails on node %s: %s",
 	"loop.recovered": "%s: %s no longer fails on node %s",
 
-	"node.down":      "node %s is down",
+	"node.down":              "node %s is down",
+	"node.maintenance":       "node %s is in maintenance for %s, so its replicas are not rebuilt",
+	"node.maintenance_ended": "node %s is no longer in maintenance",
+
 	"node.draining":  "node %s takes no new replicas",
 	"node.duplicate": "a second machine, at %s, claimed to be node %s and was rejected; the node is registered at %s",
 	"node.joined":    "node %s joined at %s",
@@ -102,6 +105,10 @@ var eventTexts = map[string]string{
 	"node.rewound":   "node %s came back with an older data directory, which lacked %s log entries; was its machine restored from an image?",
 	"node.undrained": "node %s takes new replicas again",
 	"node.up":        "node %s is up",
+
+	"node.link_broken": "the network fails between node %s and %s",
+	"node.reachable":   "the network fault of node %s is no longer observed",
+	"node.unreachable": "node %s has lost its connections to nodes that still reach each other (%s)",
 
 	"pool.full":       "pool %s/%s is %s%% full",
 	"pool.full/ended": "pool %s/%s has room again",
@@ -119,6 +126,8 @@ var eventTexts = map[string]string{
 	"quota.set/records": "quota of project %s set to %d records and %b of metadata",
 	"quota.set/volumes": "quota of project %s set to %d shares, %b, %d snapshots, %b of snapshots; for volumes alone %d, %b, %d snapshots, %b of snapshots",
 
+	"share.few_replicas": "shares and volumes with fewer replicas than their type's default: %s, such as %s of project %s; the cluster maintains only the replicas that they have, so add the others",
+
 	"replica.adding":      "share %s gets a replica in pool %s",
 	"replica.corrupt":     "replica of share %s in pool %s: %s",
 	"replica.discarding":  "replica of share %s in pool %s is corrupt, so it is deleted and copied again",
@@ -135,6 +144,10 @@ var eventTexts = map[string]string{
 	"replica.removing":            "share %s loses its replica in pool %s",
 
 	"replica.repaired":       "replica of volume %s in pool %s had damaged data, which a scrub has repaired; check the pool's disks",
+	"replica.repaired/read":  "replica of volume %s in pool %s had damaged data, and reads have repaired %s; check the pool's disks",
+	"replica.damaged":        "replica of volume %s in pool %s has damaged data that could not be repaired, so other copies are used; check the pool's disks",
+	"volume.data_lost":       "volume %s: no reachable replica has a good copy of %s",
+	"volume.unverified":      "volume %s: neither a checksum nor another replica confirms %s; check the data from a host",
 	"volume.replicas_differ": "volume %s: the replicas differ or are unreadable, and a scrub cannot repair %s",
 	"volume.scrubbed":        "volume %s: a scrub has ended: %s",
 
@@ -143,6 +156,7 @@ var eventTexts = map[string]string{
 	"schedule.stopped": "%s gets no scheduled snapshots",
 
 	"share.address":          "share %s has service address %s",
+	"share.address/missing":  "clients of share %s cannot follow a failover: %s",
 	"share.address/removed":  "share %s has no service address any more; it was %s",
 	"share.copy_failed":      "share %s cannot be created: %s left node %s before its data was copied",
 	"share.created":          "share %s is available",
@@ -220,6 +234,8 @@ var eventTexts = map[string]string{
 
 	"segmentrange.created": "segment range %s created",
 	"segmentrange.deleted": "segment range %s deleted",
+	"addressrange.added":   "address range %s added: %s-%s",
+	"addressrange.removed": "address range %s removed",
 
 	"securityservice.created": "security service %s created",
 	"securityservice.deleted": "security service %s deleted",

@@ -32,6 +32,7 @@ const (
 	FaultForeign   FaultCode = "foreign"     // An object that Cairn does not manage is in the way.
 	FaultTimeout   FaultCode = "timeout"     // A storage call timed out, and its outcome is unknown.
 	FaultPool      FaultCode = "pool"        // The pool is unavailable.
+	FaultDisk      FaultCode = "disk"        // The pool's disk returns errors, is read-only or hangs.
 	FaultNodeDown  FaultCode = "node_down"   // The resource's node has no valid lease.
 	FaultUnknown   FaultCode = "unknown"     // The storage returned an unrecognized error.
 	FaultUnsupport FaultCode = "unsupported" // The pool does not support the operation.

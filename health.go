@@ -52,9 +52,12 @@ const (
 	ReasonNoLeader         Reason = "no_leader"
 	ReasonQuorumAtRisk     Reason = "quorum_at_risk"
 	ReasonNodeDown         Reason = "node_down"
+	ReasonNodeUnreachable  Reason = "node_unreachable"
+	ReasonLinkBroken       Reason = "link_broken"
 	ReasonPoolFault        Reason = "pool_fault"
 	ReasonPoolFull         Reason = "pool_full"
 	ReasonReplicaFault     Reason = "replica_fault"
+	ReasonReplicaMissing   Reason = "replica_missing"
 	ReasonReplicasDiffer   Reason = "replicas_differ"
 	ReasonServerFault      Reason = "share_server_fault"
 	ReasonSnapshotFault    Reason = "snapshot_fault"
@@ -63,6 +66,10 @@ const (
 	ReasonStandbyOutOfSync Reason = "standby_out_of_sync"
 	ReasonTooFewCopies     Reason = "too_few_copies"
 	ReasonIncomplete       Reason = "incomplete_data"
+	ReasonNoAddress        Reason = "no_service_address"
+	ReasonDataLost         Reason = "data_lost"
+	ReasonSnapshotDamaged  Reason = "snapshot_damaged"
+	ReasonZoneAtRisk       Reason = "zone_at_risk"
 )
 
 // Loop names a kind of work that a node does in the background.
@@ -81,6 +88,8 @@ const (
 	LoopUsage       Loop = "usage"       // Measures the space that shares use.
 	LoopFailover    Loop = "failover"    // Makes the leader's decisions about shares, such as failovers.
 	LoopFence       Loop = "fence"       // Maintains the packet filter that fences a protocol's server.
+	LoopServe       Loop = "serve"       // Checks that a protocol's server could serve clients.
+	LoopLink        Loop = "link"        // Checks the interface for a network of service addresses.
 	LoopCertificate Loop = "certificate" // Renews the node's certificate.
 	LoopState       Loop = "state"       // Checks the data directory and the state digest.
 	LoopAudit       Loop = "audit"       // Writes the audit log.
@@ -92,6 +101,9 @@ const (
 
 // Reason returns the condition reason to report when the loop fails.
 func (l Loop) Reason() Reason { return Reason(l + "_failing") }
+
+// ChecksService reports whether the loop checks that its node could serve shares.
+func (l Loop) ChecksService() bool { return l == LoopServe || l == LoopLink }
 
 // Health returns the health level to report when the loop fails.
 func (l Loop) Health() Health {

@@ -84,6 +84,7 @@ const (
 	KindShareNetwork    Kind = "share-network"
 	KindSubnet          Kind = "subnet"
 	KindSegmentRange    Kind = "segment-range"
+	KindAddressRange    Kind = "address-range"
 	KindShareServer     Kind = "share-server"
 	KindSecurityService Kind = "security-service"
 )

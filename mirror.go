@@ -39,6 +39,9 @@ type MirrorSet struct {
 	IsEnded bool
 	// IsClosing is set in an ended set until the active replica has stopped running as the primary.
 	IsClosing bool
+	// StoredTerm is a term that all members and eligible replicas have stored. The disk of one that
+	// has a lower term was restored from an earlier image.
+	StoredTerm uint64 `json:",omitempty" since:"9"`
 }
 
 // IsConverting reports whether a retype has yet to reach its min_copies. It returns false for a nil

@@ -1,5 +1,7 @@
 package cairn
 
+import "slices"
+
 // Node is a machine in the cluster.
 type Node struct {
 	ID          NodeID
@@ -25,6 +27,27 @@ type Node struct {
 	ShareServers ShareServerSupport `json:",omitzero" since:"8"`
 	// DuplicateAddress is the address of the last rejected copy since the node registered.
 	DuplicateAddress string `json:",omitzero" since:"9"`
+	// Network is the zero value if no fault is known. A registration resets it.
+	Network NetworkFault `json:",omitzero" since:"9"`
+	// MaintenanceUntil is when the node's maintenance window expires, or 0 if it has none. Its
+	// replicas are not rebuilt during the window.
+	MaintenanceUntil int64 `json:",omitzero" since:"9"`
+	// RegisteredAt is when the node last registered again, which it does at each start.
+	RegisteredAt int64 `json:",omitzero" since:"9"`
+}
+
+// NetworkFault lists the peers with which a running node cannot exchange messages.
+type NetworkFault struct {
+	Peers []NodeID
+	// IsBlamed is true if the fault is the node's, because these peers still reach each other.
+	// Otherwise each link is broken, and only one of its ends lists it.
+	IsBlamed bool
+	Since    int64
+}
+
+// Equal reports whether two faults are the same, apart from when they started.
+func (f NetworkFault) Equal(other NetworkFault) bool {
+	return f.IsBlamed == other.IsBlamed && slices.Equal(f.Peers, other.Peers)
 }
 
 // Ref returns a reference to the node.

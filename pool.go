@@ -29,6 +29,8 @@ type Pool struct {
 	Filled int64 `since:"4"`
 	// FilledAt is when Filled last changed to a level above 0.
 	FilledAt int64 `since:"8"`
+	// RepairedBytes counts the damaged data of synchronous volumes that was repaired in the pool.
+	RepairedBytes int64 `json:",omitempty" since:"9"`
 }
 
 // Ref returns a reference to the pool.

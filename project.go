@@ -8,3 +8,6 @@ type Project struct {
 	Description string
 	Disabled    bool // Whether the roles in the project are suspended.
 }
+
+// ImageCacheProject owns the cached Glance images. Only roles in the whole cluster apply to it.
+const ImageCacheProject ProjectID = "cairn.image-cache"

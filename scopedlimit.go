@@ -38,6 +38,8 @@ const (
 	QuotaGroups         QuotaResource = "groups"
 	QuotaGroupSnapshots QuotaResource = "group-snapshots"
 	QuotaShareNetworks  QuotaResource = "share-networks"
+	// QuotaServiceAddresses counts the addresses that the cluster has assigned to shares and volumes.
+	QuotaServiceAddresses QuotaResource = "service-addresses"
 
 	QuotaVolumes            QuotaResource = "volumes"
 	QuotaVolumeSize         QuotaResource = "volume-size"       // every replica of a volume counts

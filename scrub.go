@@ -1,12 +1,13 @@
 package cairn
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 )
 
 // ScrubState records the scrubs of a synchronous volume. A scrub compares the replicas block by
-// block, and repairs those that differ from the majority.
+// block, and repairs the damaged ones.
 type ScrubState struct {
 	// Since is when the volume's first primary started, in Unix nanoseconds.
 	Since int64
@@ -19,6 +20,22 @@ type ScrubState struct {
 	Differences Differences
 	// DifferentSince is when Differences was set, in Unix nanoseconds, or 0 if it is empty.
 	DifferentSince int64
+	// Damage is what reads, and scrubs of snapshots, could not repair. A complete scrub removes what
+	// it no longer finds.
+	Damage DamageList `json:",omitempty" since:"9"`
+	// DamagedAt is when a read first found damage after the start of a scrub, in Unix nanoseconds.
+	DamagedAt int64 `json:",omitempty" since:"9"`
+	// Spared has the replicas that have repaired snapshots with spare blocks, and when they last did.
+	Spared DamageList `json:",omitempty" since:"9"`
+	// Computing lists the replicas whose checksums are incomplete.
+	Computing []ReplicaID `json:",omitempty" since:"9"`
+	// IsComputingKnown is false from an upgrade or conversion until the first report of a replica.
+	IsComputingKnown bool `json:",omitempty" since:"9"`
+}
+
+// HasUnscrubbedDamage reports whether a read has found damage since the newest scrub started.
+func (s *ScrubState) HasUnscrubbedDamage() bool {
+	return s.DamagedAt > max(s.Current.StartedAt, s.Last.StartedAt)
 }
 
 // Scrub is one comparison of a volume's replicas.
@@ -39,6 +56,19 @@ type ScrubProgress struct {
 	RepairedBytes    int64
 	RepairedReplicas []ReplicaID
 	Differences      Differences
+	// RepairedByReplica has the bytes for each of RepairedReplicas.
+	RepairedByReplica []int64 `json:",omitempty" since:"9"`
+	// Snapshot and SnapshotOffset are the position once the live volume is complete. Snapshots are
+	// scrubbed in the order of their IDs.
+	Snapshot       SnapshotID `json:",omitempty" since:"9"`
+	SnapshotOffset int64      `json:",omitempty" since:"9"`
+	// Damage is what could not be repaired in snapshots.
+	Damage DamageList `json:",omitempty" since:"9"`
+}
+
+// IsBefore reports whether other has advanced further.
+func (p *ScrubProgress) IsBefore(other *ScrubProgress) bool {
+	return cmp.Or(cmp.Compare(p.Offset, other.Offset), cmp.Compare(p.Snapshot, other.Snapshot), cmp.Compare(p.SnapshotOffset, other.SnapshotOffset)) < 0
 }
 
 // Differences describes blocks that a scrub could not repair.
@@ -84,12 +114,17 @@ func (p *ScrubProgress) Summary() string {
 	if p.Copies == 1 {
 		text = "read the only replica"
 	}
+	if p.Snapshot != "" {
+		text += " with snapshots"
+	}
 	if p.RepairedBytes > 0 {
 		text += ", repaired " + FormatSize(p.RepairedBytes)
 	}
 	switch {
 	case p.Differences.Bytes > 0:
 		return text + ", could not repair " + p.Differences.String()
+	case len(p.Damage) > 0:
+		return text + ", could not repair all snapshots"
 	case p.RepairedBytes == 0:
 		return text + ", found no damage"
 	}

@@ -70,6 +70,22 @@ type Share struct {
 	ReadOnly bool `json:",omitempty" since:"9"`
 	// Incomplete is set until the volume's data is replaced, or a user accepts it.
 	Incomplete Incomplete `json:",omitzero" since:"9"`
+	// IsCachedImage marks an entry of the image cache.
+	IsCachedImage bool `json:",omitempty" since:"9"`
+	// IsFromCachedImage is set if Source is the snapshot of a cached image, which users do not see.
+	IsFromCachedImage bool `json:",omitempty" since:"9"`
+	// DesiredReplicas is the number of replicas that the cluster maintains, and that quotas charge.
+	// It is 0 until every node is upgraded.
+	DesiredReplicas int64 `json:",omitempty" since:"9"`
+	// Zones restricts the replicas that the cluster places on its own. Empty allows any zone.
+	Zones []string `json:",omitempty" since:"9"`
+	// ApartFrom lists the shares whose nodes those replicas avoid. Some may no longer exist.
+	ApartFrom []ShareID `json:",omitempty" since:"9"`
+	// LacksReplicasSince is when the share fell below DesiredReplicas, or 0 if it has enough.
+	LacksReplicasSince int64 `json:",omitempty" since:"9"`
+	// MissingAsyncStandbys is how many of the missing replicas were asynchronous standbys of a
+	// synchronous volume.
+	MissingAsyncStandbys int64 `json:",omitempty" since:"9"`
 }
 
 // Incomplete describes a task that has failed to overwrite a volume.
@@ -130,4 +146,6 @@ type ServiceAddress struct {
 	Share ShareID
 	// Address is the IP address with its prefix length in canonical form, such as 10.0.0.9/24.
 	Address string
+	// IsAssigned is set if the cluster took the address from an AddressRange.
+	IsAssigned bool `json:",omitempty" since:"9"`
 }

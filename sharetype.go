@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
+	"time"
 )
 
 // ShareType is a named class of shares, defined by a set of extra specs. A support flag that is
@@ -28,8 +29,8 @@ type ShareType struct {
 	CreatedAt      int64
 	// Schedule is the default snapshot schedule for shares that do not set their own.
 	Schedule Schedule `since:"3"`
-	// RebuildAfter is how long, in nanoseconds, a standby's node may be down before the standby is
-	// rebuilt on another node. 0 disables rebuilding.
+	// RebuildAfter is how long, in nanoseconds, a standby may be lost before it is rebuilt.
+	// RebuildOff disables rebuilding. So does 0, except in the built-in types.
 	RebuildAfter int64 `since:"3"`
 	// Retired is true if the type was deleted and only shares in the recycle bin still use it.
 	Retired bool `since:"3"`
@@ -47,6 +48,12 @@ type ShareType struct {
 	// built-in type gets it with its first update.
 	OptionalReplicas bool `since:"8"`
 }
+
+// Values of ShareType.RebuildAfter.
+const (
+	RebuildOff          = -1
+	DefaultRebuildAfter = 10 * time.Minute // applies to the built-in types
+)
 
 // ID returns the type's unique ID. It is derived from the original name and the creation time, so
 // the types that earlier versions stored have one too.

@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"bufio"
 	"bytes"
 	"context"
 	"errors"
@@ -85,11 +86,18 @@ func (r *Repository) copyToDisk(ctx context.Context, id, device string, size int
 	if err != nil {
 		return fmt.Errorf("backup %s: %w", id, err)
 	}
-	disk.file, disk.progress, disk.old = file, r.progress, make([]byte, sparseBlock)
+	disk.from, disk.progress, disk.old = file, r.progress, make([]byte, sparseBlock)
 	if disk.to == nil {
 		disk.to = file
 	}
-	_, err = r.runRestic(ctx, resticCmd{args: []string{"dump", "--no-lock", b.ID, "/" + volumeFile}, stdout: disk})
+	if verified, ok := disk.to.(io.ReaderAt); ok {
+		disk.from = verified
+	}
+	// Only a write of a whole block replaces a damaged one.
+	aligned := bufio.NewWriterSize(disk, sparseBlock)
+	if _, err = r.runRestic(ctx, resticCmd{args: []string{"dump", "--no-lock", b.ID, "/" + volumeFile}, stdout: aligned}); err == nil {
+		err = aligned.Flush()
+	}
 	if err == nil && disk.offset != b.Of.Size {
 		err = fmt.Errorf("backup %s: is incomplete: it has %d bytes of %d; use another one: %w", id, disk.offset, b.Of.Size, cairn.ErrCorrupt)
 	}
@@ -103,7 +111,7 @@ const sparseBlock = 64 << 10
 type sparseWriter struct {
 	overwrite bool   // false if the file contains only zeros
 	old       []byte // buffer for a block of the file
-	file      *os.File
+	from      io.ReaderAt
 	to        io.WriterAt // changes the file
 	offset    int64
 	progress  *progress
@@ -114,12 +122,11 @@ func (h *sparseWriter) Write(data []byte) (written int, err error) {
 	for len(data) > 0 {
 		part := data[:min(len(data), sparseBlock)]
 		old := h.old[:len(part)]
+		var readErr error
 		if h.overwrite {
-			if _, err := h.file.ReadAt(old, h.offset); err != nil {
-				return written, err
-			}
+			_, readErr = h.from.ReadAt(old, h.offset)
 		}
-		if !bytes.Equal(part, old) {
+		if readErr != nil || !bytes.Equal(part, old) {
 			if _, err := h.to.WriteAt(part, h.offset); err != nil {
 				return written, err
 			}

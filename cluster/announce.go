@@ -237,6 +237,8 @@ func checkNodeMaySendCommand(sender cairn.NodeID, meta fsm.Meta, command fsm.Com
 		subject = c.Node
 	case *fsm.ReportScrub:
 		subject = c.Node
+	case *fsm.ReportChecksums:
+		subject = c.Node
 	case *fsm.MarkCorrupt:
 		subject = c.Node
 	case *fsm.PutAside:

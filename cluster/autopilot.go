@@ -17,9 +17,13 @@ import (
 // would slow down every commit.
 const maxVoters = 5
 
+// zoneKey is the key of a node's zone in the metadata of an autopilot server.
+const zoneKey = "zone"
+
 // voterCandidate holds the properties of a server that planVoterChanges considers.
 type voterCandidate struct {
 	id       raft.ServerID
+	zone     string
 	isVoter  bool
 	isLeader bool
 	healthy  bool // the server is healthy, or has not been unhealthy long enough to be replaced
@@ -31,7 +35,8 @@ type voterCandidate struct {
 // It aims for an odd number of at most five voters, because four tolerate no more failures than
 // three. Two voters are the exception: like one, they tolerate no failure, but every acknowledged
 // write is on two disks. A failed voter is replaced if a healthy server is available. Otherwise it
-// stays, so that a failure never shrinks the quorum and the voter can return.
+// stays, so that a failure never shrinks the quorum and the voter can return. The voters are
+// spread over the zones as evenly as the servers allow.
 func planVoterChanges(servers []voterCandidate) (promote, demote []raft.ServerID) {
 	slices.SortStableFunc(servers, func(a, b voterCandidate) int { return cmp.Compare(a.id, b.id) })
 	var failed, healthy, waiting []voterCandidate
@@ -46,20 +51,46 @@ func planVoterChanges(servers []voterCandidate) (promote, demote []raft.ServerID
 		}
 	}
 	want := targetVoterCount(len(healthy) + len(failed) + len(waiting))
-	for len(failed) > 0 && len(waiting) > 0 {
-		promote, demote = append(promote, waiting[0].id), append(demote, failed[0].id)
-		healthy, waiting, failed = append(healthy, waiting[0]), waiting[1:], failed[1:]
+	inZone := make(map[string]int)
+	for _, s := range healthy {
+		inZone[s.zone]++
 	}
-	for have := len(healthy) + len(failed); have < want && len(waiting) > 0; have++ {
-		promote, waiting = append(promote, waiting[0].id), waiting[1:]
+	byZone := func(a, b voterCandidate) int { return inZone[a.zone] - inZone[b.zone] }
+	nextVoter := func() voterCandidate { return slices.MinFunc(waiting, byZone) }
+	spareVoter := func() voterCandidate {
+		return slices.MaxFunc(slices.DeleteFunc(slices.Clone(healthy), func(s voterCandidate) bool { return s.isLeader }), byZone)
+	}
+	addVoter := func(s voterCandidate) {
+		promote, healthy = append(promote, s.id), append(healthy, s)
+		waiting = slices.DeleteFunc(waiting, func(other voterCandidate) bool { return other == s })
+		inZone[s.zone]++
+	}
+	removeVoter := func(s voterCandidate) {
+		demote = append(demote, s.id)
+		healthy = slices.DeleteFunc(healthy, func(other voterCandidate) bool { return other == s })
+		inZone[s.zone]--
+	}
+	for len(failed) > 0 && len(waiting) > 0 {
+		addVoter(nextVoter())
+		demote, failed = append(demote, failed[0].id), failed[1:]
+	}
+	for len(healthy)+len(failed) < want && len(waiting) > 0 {
+		addVoter(nextVoter())
 	}
 	for surplus := len(healthy) + len(failed) - want; surplus > 0; surplus-- {
 		if len(failed) > 0 {
 			demote, failed = append(demote, failed[0].id), failed[1:]
 			continue
 		}
-		last := slices.IndexFunc(healthy, func(s voterCandidate) bool { return !s.isLeader })
-		demote, healthy = append(demote, healthy[last].id), slices.Delete(healthy, last, last+1)
+		removeVoter(spareVoter())
+	}
+	// Exchange one voter at a time. Autopilot applies only the promotion, and the next plan demotes
+	// the surplus voter.
+	if len(promote)+len(demote) == 0 && len(waiting) > 0 && len(healthy) > 1 {
+		if in, out := nextVoter(), spareVoter(); byZone(out, in) > 1 {
+			addVoter(in)
+			removeVoter(out)
+		}
 	}
 	return promote, demote
 }
@@ -124,6 +155,7 @@ func (v autopilotDelegate) KnownServers() map[raft.ServerID]*autopilot.Server {
 		servers[raftID(node.ID)] = &autopilot.Server{
 			ID: raftID(node.ID), Name: node.Name, Address: raftAddress(node.ID, node.Address), NodeStatus: status,
 			RaftVersion: raft.ProtocolVersionMax, IsLeader: node.ID == v.term.node.identity.Node,
+			Meta: map[string]string{zoneKey: node.Zone},
 		}
 	}
 	return servers
@@ -145,7 +177,7 @@ func (promoter) CalculatePromotionsAndDemotions(config *autopilot.Config, state 
 	var servers []voterCandidate
 	for id, s := range state.Servers {
 		servers = append(servers, voterCandidate{
-			id: id, isVoter: s.HasVotingRights(), isLeader: s.State == autopilot.RaftLeader,
+			id: id, zone: s.Server.Meta[zoneKey], isVoter: s.HasVotingRights(), isLeader: s.State == autopilot.RaftLeader,
 			healthy: s.Health.Healthy || now.Sub(s.Health.StableSince) < failAfter, stable: s.Health.IsStable(now, stabilization),
 		})
 	}

@@ -17,10 +17,11 @@ import (
 
 // parseVoterCandidates parses a list such as "1L 2v 3V 4s 5n". The letters mean leader (L), voter
 // (v), failed voter (V), stable non-voter (s), new non-voter (n) and failed non-voter (x).
+// The rest of a word is the zone.
 func parseVoterCandidates(text string) []voterCandidate {
 	var servers []voterCandidate
 	for _, word := range strings.Fields(text) {
-		s := voterCandidate{id: raft.ServerID(word[:1])}
+		s := voterCandidate{id: raft.ServerID(word[:1]), zone: word[2:]}
 		switch word[1] {
 		case 'L':
 			s.isVoter, s.isLeader, s.healthy = true, true, true
@@ -59,6 +60,11 @@ func TestPlanVoterChanges(t *testing.T) {
 		{"four voters are one too many", "1L 2v 3v 4v", "", "2"},
 		{"the failed one of four voters is demoted", "1L 2v 3v 4V", "", "4"},
 		{"six manually configured voters", "1L 2v 3v 4v 5v 6v", "", "2"},
+		{"new voters are in the zones with the fewest", "1La 2sa 3sa 4sb 5sb 6sc 7sc", "4 6 2 5", ""},
+		{"a voter moves to a zone without one", "1La 2va 3vb 4sc", "4", "2"},
+		{"the surplus voter is in the fullest zone", "1La 2vb 3vc 4va", "", "4"},
+		{"an even spread stays", "1La 2va 3vb 4vb 5vc 6sc", "", ""},
+		{"a failed voter is replaced in the emptiest zone", "1La 2va 3vb 4vb 5Vc 6sa 7sc", "7", "5"},
 		{"a leader without its own heartbeat stays a voter", "1L 2v 3v", "", ""},
 	} {
 		t.Run(test.name, func(t *testing.T) {
@@ -79,14 +85,14 @@ func TestVoterChangesConverge(t *testing.T) {
 	for range 2000 {
 		servers := parseVoterCandidates("0L")
 		for i := range random.IntN(9) {
-			servers = append(servers, parseVoterCandidates(fmt.Sprintf("%d%c", i+1, "vVsnx"[random.IntN(5)]))...)
+			servers = append(servers, parseVoterCandidates(fmt.Sprintf("%d%c%c", i+1, "vVsnx"[random.IntN(5)], "abc"[random.IntN(3)]))...)
 		}
 		for round := 0; ; round++ {
 			promote, demote := planVoterChanges(slices.Clone(servers))
 			if len(promote)+len(demote) == 0 {
 				break
 			}
-			if round > 3 {
+			if round > 5 {
 				t.Fatalf("does not converge: %+v", servers)
 			}
 			healthyBefore, healthyAfter := 0, 0

@@ -20,8 +20,8 @@ func (t *term) handleHeartbeat(node cairn.NodeID, request *peerv1.HeartbeatReque
 	}
 	t.reports.recordHeartbeat(node, request, t.node.config.Now())
 	response := &peerv1.HeartbeatResponse{Sequence: request.GetSequence()}
-	// Treat a node that cannot write its log as unresponsive.
-	if request.GetLogError() != "" && t.hasWritableMajority() {
+	// Treat a node that is isolated or cannot write its log as unresponsive.
+	if t.isolation.contains(node) || request.GetLogError() != "" && t.hasWritableMajority() {
 		return response, nil
 	}
 	grant, fenced := t.leases.RecordHeartbeat(node, request.GetAppliedIndex())
@@ -94,7 +94,7 @@ func (t *term) updateNodeLiveness(ctx context.Context, id cairn.NodeID) {
 		t.leases.Forget(id)
 		return
 	}
-	if _, isMoving := t.moving.Load(id); isMoving {
+	if _, isMoving := t.moving.Load(id); isMoving || node.State == cairn.NodeUp && t.mayBeOwnFault(id) {
 		return
 	}
 	var newState cairn.NodeState

@@ -19,14 +19,15 @@ import (
 	"github.com/cairn-storage/cairn/cluster/consensus"
 	"github.com/cairn-storage/cairn/cluster/gossip"
 	"github.com/cairn-storage/cairn/cluster/identity"
+	"github.com/cairn-storage/cairn/cluster/internal/reach"
 	"github.com/cairn-storage/cairn/cluster/lease"
 	"github.com/cairn-storage/cairn/cluster/mux"
 	"github.com/cairn-storage/cairn/fsm"
 )
 
 // Node is a running cluster member. Besides the goroutines of its components, it runs one each for
-// leadership, heartbeats, membership changes, peer discovery, certificate renewal and CA changes.
-// Close stops and waits for all of them.
+// leadership, heartbeats, probes, membership changes, peer discovery, certificate renewal and CA
+// changes. Close stops and waits for all of them.
 type Node struct {
 	config   Config
 	identity *Identity
@@ -43,6 +44,9 @@ type Node struct {
 	reads    *consensus.Rounds    // batches this node's ReadIndex requests while it is a follower
 	claim    claim
 	life     lifecycle
+
+	prober    *reach.Prober
+	stepdowns stepdownBackoff
 }
 
 // lifecycle holds the state of one run of a node, from Open to Close.
@@ -87,6 +91,7 @@ func Open(_ context.Context, config Config) (_ *Node, err error) {
 	n.life.hosts.Store(&config.Hosts)
 	n.life.ctx, n.life.cancel = context.WithCancel(context.Background())
 	n.peers = newPeers(id, n.rejectLostNodeCert, n.nodeAddresses, config.Network.Dial, config.Timing.Dial)
+	n.prober = n.newProber()
 	n.reads = consensus.NewRounds(n.life.ctx, n.fetchReadIndexFromLeader)
 	defer func() {
 		if err != nil {
@@ -97,6 +102,7 @@ func Open(_ context.Context, config Config) (_ *Node, err error) {
 		identity.ProtocolGRPC:   id.ServerConfig(tls.RequireAndVerifyClientCert, identity.ProtocolGRPC),
 		identity.ProtocolRaft:   id.ServerConfig(tls.RequireAndVerifyClientCert, identity.ProtocolRaft),
 		identity.ProtocolMirror: id.ServerConfig(tls.RequireAndVerifyClientCert, identity.ProtocolMirror),
+		identity.ProtocolProbe:  id.ServerConfig(tls.RequireAndVerifyClientCert, identity.ProtocolProbe),
 		identity.ProtocolJoin:   id.ServerConfig(tls.NoClientCert, identity.ProtocolJoin),
 	}, config.Timing.Handshake, config.Logger, config.Refused)
 	n.raftPort = newRaftPort(n, n.port.Listener(identity.ProtocolRaft))
@@ -119,7 +125,7 @@ func Open(_ context.Context, config Config) (_ *Node, err error) {
 func (n *Node) consensusConfig() consensus.Config {
 	return consensus.Config{
 		Dir: filepath.Join(n.config.DataDir, "raft"), ID: raft.ServerID(n.identity.Node),
-		Streams: n.raftPort.newStreamLayer, Machine: n.machine,
+		Streams: n.raftPort.newStreamLayer, Machine: n.machine, IsUnfit: n.isBlamed,
 		Timing: n.config.Timing.Raft, Clock: n.config.Clock, Middleware: n.config.Middleware, Logger: n.config.Logger,
 	}
 }
@@ -142,6 +148,7 @@ func (n *Node) startBackgroundLoops() {
 	n.life.running.Go(n.verifyClaim)
 	n.life.running.Go(n.watchLeadership)
 	n.life.running.Go(n.runHeartbeats)
+	n.life.running.Go(n.runProbes)
 	n.life.running.Go(n.watchMembers)
 	n.life.running.Go(n.discoverPeers)
 	n.life.running.Go(n.runCertRenewal)

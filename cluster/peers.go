@@ -138,6 +138,8 @@ func (p *peers) candidateAddresses(id cairn.NodeID) []string {
 // attempts therefore run concurrently, with staggered starts.
 func (p *peers) dial(ctx context.Context, id cairn.NodeID, protocol string) (net.Conn, error) {
 	config := p.identity.ClientConfig(protocol, id)
+	// Small TLS records would split a large probe into small frames.
+	config.DynamicRecordSizingDisabled = protocol == identity.ProtocolProbe
 	verify := config.VerifyConnection
 	config.VerifyConnection = func(state tls.ConnectionState) error {
 		if err := verify(state); err != nil {

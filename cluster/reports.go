@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/cluster/internal/reach"
 	"github.com/cairn-storage/cairn/cluster/lease"
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
 )
@@ -29,6 +30,7 @@ type heartbeatReport struct {
 	diverged uint64
 	version  string // version of the node's binary
 	logError string // error that prevents the node from writing its log
+	links    []reach.Link
 }
 
 func newHeartbeatReports(clock lease.Clock) *heartbeatReports {
@@ -44,6 +46,7 @@ func (r *heartbeatReports) recordHeartbeat(node cairn.NodeID, request *peerv1.He
 		at: r.clock(), skew: time.Duration(request.GetWallTime() - now.UnixNano()),
 		lastLog: request.GetLastLogIndex(), lastTerm: request.GetLastLogTerm(),
 		applied: request.GetAppliedIndex(), diverged: request.GetDivergedAt(), version: request.GetVersion(), logError: request.GetLogError(),
+		links: linksFromPB(request.GetLinks()),
 	}
 	owned := func(id cairn.PoolID) bool { owner, _ := id.Split(); return owner == node }
 	maps.DeleteFunc(r.pools, func(id cairn.PoolID, _ int64) bool { return owned(id) })

@@ -33,6 +33,9 @@ type term struct {
 	// moving has the IDs of the nodes that wait for the lease of their former address to expire.
 	// They are not marked down, because that would start needless failovers.
 	moving sync.Map
+
+	startedAt time.Duration
+	isolation isolation
 }
 
 // watchLeadership starts and stops the leader's background work as this node gains and loses
@@ -79,11 +82,14 @@ func (n *Node) runLeaderLoops(ctx context.Context) {
 	t := &term{
 		node: n, raft: n.engine.Raft(), leases: lease.NewTable(n.config.Timing.Lease, n.config.Clock, n.View().Index()),
 		reports: newHeartbeatReports(n.config.Clock), wake: make(chan struct{}, 1), liveness: make(chan struct{}, 1),
+		startedAt: n.config.Clock(),
 	}
+	t.updateIsolation()
 	t.pilot = t.newAutopilot()
 	n.term.Store(t)
 	var running sync.WaitGroup
 	running.Go(func() { runEvery(ctx, n.config.Timing.Heartbeat, func() { t.updateAllLiveness(ctx) }) })
+	running.Go(func() { t.judgeNetwork(ctx) })
 	running.Go(func() { t.reconcileMembership(ctx) })
 	running.Go(func() { t.runCheckpoints(ctx) })
 	running.Go(func() { runEvery(ctx, time.Minute, func() { t.deleteExpiredTokens(ctx) }) })

@@ -51,6 +51,15 @@ type Withholder interface {
 	Withhold(ctx context.Context, timeout time.Duration) (release func(ctx context.Context) error, err error)
 }
 
+// StartDelayer is implemented by exporters whose server exits with this process, and so has to get
+// all its exports again.
+type StartDelayer interface {
+	// DelayStart keeps the server down until start is called. It must precede all other calls.
+	// Meanwhile, exports are validated and recorded, and count as served. start waits until the
+	// server is ready or has failed, or ctx is done. Exports then shows what the server has rejected.
+	DelayStart() (start func(context.Context))
+}
+
 // PrimaryServer is implemented by exporters that obey ExportSpec.Primary. No other exporter is given
 // a synchronous volume, because its writes would bypass the mirrors.
 type PrimaryServer interface {

@@ -12,41 +12,41 @@ import (
 )
 
 // strandedShare is a share that needs a failover. Its active replica is on a node that is down, or
-// in a missing pool on a node that is up.
+// in a missing or failed pool on a node that is up.
 type strandedShare struct {
-	share       *cairn.Share
-	from        *cairn.Replica
-	node        *cairn.Node
-	shareType   *cairn.ShareType
-	standbys    []standby
-	poolMissing bool
-	mirrors     *cairn.MirrorSet // nil unless the share is a synchronous volume
+	share     *cairn.Share
+	from      *cairn.Replica
+	node      *cairn.Node
+	shareType *cairn.ShareType
+	standbys  []standby
+	poolFault cairn.FaultCode  // empty if the node is down
+	mirrors   *cairn.MirrorSet // nil unless the share is a synchronous volume
 }
 
 // sharesNeedingFailover returns the shares that need a failover. It considers only the committed
 // state of nodes and pools.
 func sharesNeedingFailover(view *fsm.View) (out []strandedShare) {
-	add := func(node *cairn.Node, from *cairn.Replica, missing bool) {
+	add := func(node *cairn.Node, from *cairn.Replica, poolFault cairn.FaultCode) {
 		share := view.Share(from.Share)
 		if share.Active != from.ID {
 			return
 		}
 		standbys := slices.DeleteFunc(standbysOf(view, share), func(s standby) bool { return !view.HasDataToFailOver(share, s.Row.ID) })
 		if len(standbys) > 0 {
-			out = append(out, strandedShare{share, from, node, view.Type(share.Type), standbys, missing, view.MirrorSet(share.ID)})
+			out = append(out, strandedShare{share, from, node, view.Type(share.Type), standbys, poolFault, view.MirrorSet(share.ID)})
 		}
 	}
 	for node := range view.Nodes() {
 		if node.State == cairn.NodeDown {
 			for from := range view.ReplicasOn(node.ID) {
-				add(node, from, false)
+				add(node, from, cairn.FaultNone)
 			}
 		}
 	}
 	for pool := range view.Pools() {
-		if node := view.Node(pool.Node); pool.Fault.Code == cairn.FaultPool && node.State != cairn.NodeDown {
+		if node := view.Node(pool.Node); (pool.Fault.Code == cairn.FaultPool || pool.Fault.Code == cairn.FaultDisk) && node.State != cairn.NodeDown {
 			for from := range view.ReplicasIn(pool.ID) {
-				add(node, from, true)
+				add(node, from, pool.Fault.Code)
 			}
 		}
 	}
@@ -56,7 +56,10 @@ func sharesNeedingFailover(view *fsm.View) (out []strandedShare) {
 // lastPossibleWriteTime returns the latest time at which the active replica may have accepted a
 // write. It also returns a reason if the failover must wait.
 func (t *term) lastPossibleWriteTime(view *fsm.View, s *strandedShare) (time.Time, reason) {
-	if !s.poolMissing {
+	if s.poolFault == cairn.FaultDisk && view.CommandVersion() < fsm.FailedPoolVersion {
+		return time.Now(), reason{Cause: "some nodes have to be upgraded first", Text: "its pool has failed, and other replicas take over when all nodes are upgraded"}
+	}
+	if s.poolFault != cairn.FaultPool {
 		return t.outages.lastPossibleWriteTime(s.node.ID), reason{}
 	}
 	since, lost := t.outages.missingSince(s.from.Pool)
@@ -100,9 +103,14 @@ func (t *term) failOverShares(ctx context.Context, view *fsm.View, reasons map[c
 			reasons[s.share.ID] = why
 			continue
 		}
+		if why = t.waitForBlamedNode(s, window, last); why != (reason{}) {
+			reasons[s.share.ID] = why
+			continue
+		}
 		next := decision{
 			fsm.Failover{
-				Share: s.share.ID, Replica: best.Row.ID, Epoch: s.from.Epoch, Snapshot: best.newest, Window: int64(window), Missing: s.poolMissing,
+				Share: s.share.ID, Replica: best.Row.ID, Epoch: s.from.Epoch, Snapshot: best.newest, Window: int64(window),
+				Missing: s.poolFault == cairn.FaultPool, IsFenced: s.poolFault == cairn.FaultDisk,
 				Back: cairn.Divergence{Base: view.GroupFailoverTarget(s.share)},
 			},
 			handover.Attempt{
@@ -111,6 +119,10 @@ func (t *term) failOverShares(ctx context.Context, view *fsm.View, reasons map[c
 		}
 		if old := t.reasons.Get(s.share.ID); old.Rejected.Equal(next.attempt) {
 			reasons[s.share.ID] = old
+			continue
+		}
+		if next.failover.IsFenced && !t.ensureFenced(ctx, s.node.ID) {
+			reasons[s.share.ID] = reason{Text: "its pool has failed, and the lease of node " + s.node.Name + " must expire first"}
 			continue
 		}
 		decided = append(decided, next)

@@ -23,7 +23,7 @@ type standby struct {
 }
 
 func standbysOf(view *fsm.View, share *cairn.Share) (out []standby) {
-	for _, s := range handover.Standbys(view, share) {
+	for _, s := range handover.FailoverStandbys(view, share) {
 		out = append(out, standby{Standby: s})
 	}
 	return out

@@ -3,6 +3,7 @@ package failover
 import (
 	"context"
 	"log/slog"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -147,7 +148,8 @@ func (c *Controller) Timing() Timing { return c.config.Timing }
 // Run performs automatic failovers until ctx is cancelled at the end of the leader's term. Calls
 // must not overlap. No state outlives the term: the next leader resumes from the replicated state.
 func (c *Controller) Run(ctx context.Context) {
-	t := &term{Config: c.config, outages: newOutageTracker(c.config.Viewer, c.config.Timing), failedOver: &c.failoverCount}
+	t := &term{Config: c.config, outages: newOutageTracker(c.config.Viewer, c.config.Timing), failedOver: &c.failoverCount, fences: make(map[cairn.NodeID]*fence)}
+	defer t.fencing.Wait()
 	cancel := c.config.Changes.Subscribe(t.outages.handleChanges)
 	defer cancel()
 	t.outages.handleChanges(nil)
@@ -165,7 +167,9 @@ func (c *Controller) Run(ctx context.Context) {
 		}
 		done := c.config.Observe()
 		t.lastErr = nil
+		t.collectFences()
 		t.runPendingFailovers(ctx)
+		t.releaseFences(ctx)
 		done(t.lastErr)
 	}
 }
@@ -191,6 +195,13 @@ type term struct {
 	// lastErr is the error of the most recent read or proposal in this round whose outcome is
 	// unknown.
 	lastErr error
+
+	fences  map[cairn.NodeID]*fence
+	fencing sync.WaitGroup
+	// lastIndex is the log index of the last confirmed proposal. isUnconfirmed is true if a later
+	// one may still commit.
+	lastIndex     uint64
+	isUnconfirmed bool
 }
 
 // runPendingFailovers decides all pending failovers. It uses a linearizable view, which includes
@@ -224,8 +235,10 @@ func (t *term) propose(ctx context.Context, c *fsm.FailoverShares) (fsm.Result, 
 	ctx, cancel := context.WithTimeout(ctx, t.Timing.Call)
 	defer cancel()
 	result, err := t.Applier.Apply(ctx, fsm.Meta{At: time.Now().UnixNano(), Actor: "cluster"}, c)
-	if err != nil {
+	if t.isUnconfirmed = err != nil; err != nil {
 		t.lastErr = err
+	} else {
+		t.lastIndex = result.Index
 	}
 	return result, err
 }

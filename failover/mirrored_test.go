@@ -181,3 +181,21 @@ func TestForcedFailoverToFormerMirror(t *testing.T) {
 		})
 	}
 }
+
+// Hosts can reach an NBD volume through any node, so a missing link does not prevent its failover.
+func TestMirrorWithoutLinkIsLastResort(t *testing.T) {
+	for want, withoutLink := range map[int][]cairn.NodeID{3: {"n2"}, 2: {"n2", "n3"}} {
+		synctest.Test(t, func(t *testing.T) {
+			f := newMirroredFixture(t, cairn.FailoverAuto, "1")
+			f.mustApply(&fsm.SetServiceAddress{Share: "v", Address: "10.0.0.9/24"})
+			link := f.View().ServiceChecks(f.View().Share("v"))[0]
+			for _, node := range withoutLink {
+				f.mustApply(&fsm.ReportLoops{Node: node, Failing: []cairn.LoopFailure{{Node: node, ID: link, Owner: string(node), Message: "no link"}}})
+			}
+			defer f.startTerm(f.newController())()
+			f.markNodeDown(1)
+			synctest.Wait()
+			f.wantShareActiveOnNode("v", want)
+		})
+	}
+}

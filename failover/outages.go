@@ -20,9 +20,10 @@ type outageTracker struct {
 	timing Timing
 	wake   chan struct{}
 
-	mu      sync.Mutex
-	down    map[cairn.NodeID]time.Time // Time when each node was first seen as down.
-	missing map[cairn.PoolID]time.Time // Time when each pool was first seen as missing.
+	mu            sync.Mutex
+	down          map[cairn.NodeID]time.Time // Time when each node was first seen as down.
+	missing       map[cairn.PoolID]time.Time // Time when each pool was first seen as missing.
+	hasFailedPool bool
 }
 
 func newOutageTracker(viewer Viewer, timing Timing) *outageTracker {
@@ -59,6 +60,11 @@ func (w *outageTracker) handleChanges(changes []fsm.Change) {
 		w.updateDownNodes(view)
 	}
 	w.mu.Unlock()
+	w.signal()
+}
+
+// signal makes the controller start a round.
+func (w *outageTracker) signal() {
 	select {
 	case w.wake <- struct{}{}:
 	default: // A wake is already pending and covers this change.
@@ -82,8 +88,9 @@ func (w *outageTracker) updateDownNodes(view *fsm.View) {
 
 func (w *outageTracker) updateMissingPools(view *fsm.View) {
 	before := w.missing
-	w.missing = make(map[cairn.PoolID]time.Time)
+	w.missing, w.hasFailedPool = make(map[cairn.PoolID]time.Time), false
 	for pool := range view.Pools() {
+		w.hasFailedPool = w.hasFailedPool || pool.Fault.Code == cairn.FaultDisk
 		if pool.Fault.Code != cairn.FaultPool {
 			continue
 		}
@@ -105,11 +112,11 @@ func (w *outageTracker) missingSince(id cairn.PoolID) (since time.Time, lost boo
 	return since, known && time.Since(since) >= w.timing.Missing
 }
 
-// hasOutages reports whether any node is down or any pool is missing.
+// hasOutages reports whether any node is down or any pool is missing or has failed.
 func (w *outageTracker) hasOutages() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return len(w.down) > 0 || len(w.missing) > 0
+	return len(w.down) > 0 || len(w.missing) > 0 || w.hasFailedPool
 }
 
 // lastPossibleWriteTime returns the latest time at which the node may have accepted a write. For a

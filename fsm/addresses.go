@@ -8,8 +8,8 @@ import (
 )
 
 // CreateFencedShare creates an NFS share whose type has automatic failover. Every replica must be
-// on a node that can fence clients from its NFS server. Address is the share's service address, or
-// empty for none.
+// on a node that can fence clients from its NFS server. Address is the share's service address. If
+// it is empty, a file share gets one from an address range, if there is one.
 type CreateFencedShare struct {
 	Create  CreateShare
 	Address string
@@ -35,6 +35,8 @@ func (c *CreateFencedShare) createFencedShare(tx *Tx, from cairn.ReplicaID) (str
 	old := tx.ShareByName(s.Project, s.Format, s.Name)
 	id, err := c.Create.createShare(tx, createOptions{fenced: true, from: from})
 	switch {
+	case err == nil && c.Address == "" && old == nil:
+		return id, tx.assignAddressToNewShare(tx.Share(s.ID))
 	case err != nil || c.Address == "":
 		return id, err
 	case old == nil:
@@ -78,14 +80,21 @@ func (c *SetServiceAddress) apply(tx *Tx) (string, error) {
 	return string(share.ID), nil
 }
 
-// setAddress validates and stores a service address. Each address belongs to one share: two shares
-// with the same address would have to fail over together, which Cairn does not guarantee.
-func (tx *Tx) setAddress(share *cairn.Share, text string) error {
+func (tx *Tx) checkCanHaveAddress(share *cairn.Share) error {
 	if !tx.Type(share.Type).OffersServiceAddress(share.Protocol) {
 		return wrapf(cairn.ErrNotSupported, "%s: cannot have a service address; that needs a type with failover=auto, and nfs, iscsi or synchronous replication", share.Ref())
 	}
 	if share.Network != "" {
 		return wrapf(cairn.ErrNotSupported, "%s: cannot have a service address, because it has the addresses of its share server", share.Ref())
+	}
+	return nil
+}
+
+// setAddress validates and stores a service address. Each address belongs to one share: two shares
+// with the same address would have to fail over together, which Cairn does not guarantee.
+func (tx *Tx) setAddress(share *cairn.Share, text string) error {
+	if err := tx.checkCanHaveAddress(share); err != nil {
+		return err
 	}
 	prefix, err := netip.ParsePrefix(text)
 	address := prefix.Addr()

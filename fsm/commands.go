@@ -142,6 +142,7 @@ const (
 	OpReportLoops Op = 185
 
 	OpReportDuplicate Op = 186
+	OpSetNetworkFault Op = 197
 
 	OpRecordUnplacedShare Op = 187
 
@@ -180,12 +181,19 @@ const (
 	OpClaimMirrors  Op = 158
 	OpChangeMirrors Op = 159
 
-	OpStartScrub  Op = 170
-	OpReportScrub Op = 171
+	OpAddAddressRange      Op = 165
+	OpRemoveAddressRange   Op = 166
+	OpAssignServiceAddress Op = 167
+
+	OpStartScrub      Op = 170
+	OpReportScrub     Op = 171
+	OpReportChecksums Op = 172
 
 	OpClaimTask           Op = 178
 	OpReleaseTask         Op = 179
 	OpStartBackupDeletion Op = 180
+
+	OpSetMaintenance Op = 188
 )
 
 // ops maps each op number to the constructor of its command.
@@ -197,6 +205,7 @@ var ops = map[Op]func() Command{
 	OpDeleteJoinToken:  func() Command { return new(DeleteJoinToken) },
 	OpRegisterNode:     func() Command { return new(RegisterNode) },
 	OpSetNodeState:     func() Command { return new(SetNodeState) },
+	OpSetMaintenance:   func() Command { return new(SetMaintenance) },
 	OpDrainNode:        func() Command { return new(DrainNode) },
 	OpRemoveNode:       func() Command { return new(RemoveNode) },
 	OpRegisterPools:    func() Command { return new(RegisterPools) },
@@ -321,6 +330,7 @@ var ops = map[Op]func() Command{
 	OpFinishAuthority:  func() Command { return new(FinishAuthority) },
 	OpRefreshUser:      func() Command { return new(RefreshUser) },
 	OpReportDuplicate:  func() Command { return new(ReportDuplicate) },
+	OpSetNetworkFault:  func() Command { return new(SetNetworkFault) },
 	OpReportFill:       func() Command { return new(ReportFill) },
 
 	OpCreateShares: func() Command { return new(CreateShares) },
@@ -348,12 +358,17 @@ var ops = map[Op]func() Command{
 	OpClaimMirrors:  func() Command { return new(ClaimMirrors) },
 	OpChangeMirrors: func() Command { return new(ChangeMirrors) },
 
+	OpAddAddressRange:      func() Command { return new(AddAddressRange) },
+	OpRemoveAddressRange:   func() Command { return new(RemoveAddressRange) },
+	OpAssignServiceAddress: func() Command { return new(AssignServiceAddress) },
+
 	OpClaimTask:           func() Command { return new(ClaimTask) },
 	OpReleaseTask:         func() Command { return new(ReleaseTask) },
 	OpStartBackupDeletion: func() Command { return new(StartBackupDeletion) },
 
-	OpStartScrub:  func() Command { return new(StartScrub) },
-	OpReportScrub: func() Command { return new(ReportScrub) },
+	OpStartScrub:      func() Command { return new(StartScrub) },
+	OpReportScrub:     func() Command { return new(ReportScrub) },
+	OpReportChecksums: func() Command { return new(ReportChecksums) },
 }
 
 // Command is one change to the replicated state. Only this package implements it.
@@ -474,10 +489,18 @@ func Version(c Command) uint32 {
 		introduced = MirrorsVersion
 	case OpStartScrub, OpReportScrub:
 		introduced = MirrorsVersion
+	case OpReportChecksums:
+		introduced = ChecksumsVersion
+	case OpSetNetworkFault:
+		introduced = NetworkFaultsVersion
+	case OpAddAddressRange, OpRemoveAddressRange, OpAssignServiceAddress:
+		introduced = addressRangesVersion
 	case OpReportDuplicate:
 		introduced = machinesVersion
 	case OpClaimTask, OpReleaseTask, OpStartBackupDeletion:
 		introduced = CloudTasksVersion
+	case OpSetMaintenance:
+		introduced = HealingVersion
 	case OpMarkCorrupt:
 		introduced = corruptVersion
 	case OpStartImport, OpStartReimage, OpStartExport, OpRenewLease, OpExpireLease, OpAdvanceImport:

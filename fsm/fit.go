@@ -57,6 +57,9 @@ var fitRules = []struct {
 		}
 		return "the node is " + string(n.State)
 	}},
+	{"node", false, NetworkFaultsVersion, func(_ *Fit, n *cairn.Node, _ *cairn.Pool) string {
+		return reasonIfMismatched(!n.Network.IsBlamed, "other nodes cannot reach the node")
+	}},
 	{"draining", false, 0, func(_ *Fit, n *cairn.Node, _ *cairn.Pool) string {
 		return reasonIfMismatched(!n.Draining, "the node is draining")
 	}},

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"iter"
 	"slices"
+	"time"
 
 	"github.com/cairn-storage/cairn"
 )
@@ -28,9 +29,13 @@ func (v *View) ShareConditions(s *cairn.Share) []cairn.Condition {
 		if s.IsIncomplete() {
 			all = append(all, cairn.Condition{Health: cairn.HealthDegraded, Reason: cairn.ReasonIncomplete, Since: s.Incomplete.Since, Message: describeIncomplete(s)})
 		}
+		all = append(all, v.serviceConditions(s)...)
 		all = append(all, v.copiesConditions(s)...)
+		all = append(all, v.damageConditions(s)...)
 		all = append(all, v.scrubConditions(s)...)
+		all = append(all, v.addressConditions(s)...)
 		all = append(all, v.standbyConditions(s)...)
+		all = append(all, v.missingReplicaConditions(s)...)
 		if server := v.serverOf(s); server != nil && !server.Fault.Healthy() && s.Fault.Healthy() {
 			all = append(all, cairn.Condition{
 				Health: cairn.HealthDegraded, Reason: cairn.ReasonServerFault, Since: server.Fault.At,
@@ -111,6 +116,9 @@ func (v *View) standbyConditions(s *cairn.Share) (all []cairn.Condition) {
 			c.Message, c.Since = standby+": "+pool.Fault.Message, pool.Fault.At
 		case !r.Have.Fault.Healthy():
 			c.Message, c.Since = standby+": "+r.Have.Fault.Message, r.Have.Fault.At
+		case r.State == cairn.ReplicaInSync && v.ServiceFailure(r) != nil:
+			f := v.ServiceFailure(r)
+			c.Message, c.Since = standby+" could not be served: "+f.Message, f.Since
 		case r.State == cairn.ReplicaInSync:
 			usable++
 			continue
@@ -154,7 +162,11 @@ func (v *View) PoolConditions(p *cairn.Pool) []cairn.Condition {
 		}
 		all = append(all, c)
 	}
-	return v.appendLoopFailureConditions(v.poolRef(p), "", all)
+	conditions := v.appendLoopFailureConditions(v.poolRef(p), "", all)
+	if p.Fault.Code == cairn.FaultDisk {
+		return conditions[:1] // The failed disk explains the loops that failed before it was noticed.
+	}
+	return conditions
 }
 
 // NodeConditions returns the health problems of a node, worst first.
@@ -166,7 +178,16 @@ func (v *View) NodeConditions(n *cairn.Node) []cairn.Condition {
 		if f := v.LoopFailure(n.ID, cairn.LoopID{Loop: cairn.LoopState}); f != nil {
 			down.Message += "; last report: " + f.Message
 		}
+		if n.MaintenanceUntil != 0 {
+			down.Message += "; it is in maintenance until " + time.Unix(0, n.MaintenanceUntil).UTC().Format(time.RFC3339)
+		}
 		all = append(all, down)
+	}
+	if n.Network.IsBlamed {
+		all = append(all, cairn.Condition{
+			Health: cairn.HealthDegraded, Reason: cairn.ReasonNodeUnreachable, Since: n.Network.Since,
+			Message: fmt.Sprintf("node %s at %s has lost its connections to nodes that still reach each other (%s)", n.Name, n.Address, v.joinNodeNames(n.Network.Peers)),
+		})
 	}
 	return v.appendLoopFailureConditions(n.Ref(), "", all)
 }
@@ -205,7 +226,7 @@ func (v *View) Conditions() iter.Seq[cairn.Condition] {
 			return !slices.ContainsFunc(conditions, func(c cairn.Condition) bool { return !yield(c) })
 		}
 		for n := range v.NodesByName() {
-			if !emit(v.NodeConditions(n)) {
+			if !emit(v.NodeConditions(n)) || !emit(v.linkConditions(n)) {
 				return
 			}
 			for p := range v.PoolsOf(n.ID) {
@@ -233,14 +254,18 @@ func (v *View) Conditions() iter.Seq[cairn.Condition] {
 // possiblyUnhealthyIDs returns the sorted IDs of all shares and groups that may have a health
 // condition.
 func (v *View) possiblyUnhealthyIDs() (ids []string) {
+	ids = v.sharesThatMayLackAddress()
 	for s := range scanIndex(v.shares, sharesFaulty, "") {
 		ids = append(ids, string(s.ID))
 	}
 	for r := range scanIndex(v.replicas, replicasOutOfSync, "") {
 		ids = append(ids, string(r.Share))
 	}
+	for _, r := range v.ReplicasThatCannotServe() {
+		ids = append(ids, string(r.Share))
+	}
 	for set := range scanRows(v.mirrorSets, "") {
-		if !set.HasEnoughCopies() || set.Scrub.Differences.Bytes > 0 {
+		if !set.HasEnoughCopies() || set.Scrub.Differences.Bytes > 0 || len(set.Scrub.Damage) > 0 {
 			ids = append(ids, string(set.Share))
 		}
 	}
@@ -294,7 +319,7 @@ func shareIndexKeyIfFaulty(f cairn.Fault, share cairn.ShareID) string {
 }
 
 func shareIndexKeyIfUnhealthy(s *cairn.Share) string {
-	if s.IsIncomplete() {
+	if s.IsIncomplete() || s.LacksReplicasSince != 0 {
 		return string(s.ID) + "\x00"
 	}
 	return shareIndexKeyIfFaulty(s.Fault, s.ID)

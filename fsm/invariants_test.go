@@ -70,6 +70,9 @@ func checkUsageMatchesRecount(t rapid.TB, v *View) {
 	t.Helper()
 	usage, provisioned := map[cairn.ProjectID]cairn.Usage{}, map[cairn.PoolID]provision{}
 	for s := range scanRows(v.shares, "") {
+		if lacks := int64(v.CountReplicas(s)) < s.DesiredReplicas; lacks != (s.LacksReplicasSince != 0) && s.Status != cairn.StatusDeleting {
+			t.Errorf("%s has %d of %d replicas, and lacks some since %d", s.ID, v.CountReplicas(s), s.DesiredReplicas, s.LacksReplicasSince)
+		}
 		u := usage[s.Project]
 		for r := range v.ReplicasOf(s.ID) {
 			sum := provisioned[r.Pool]
@@ -79,12 +82,18 @@ func checkUsageMatchesRecount(t rapid.TB, v *View) {
 				sum.Bytes += max(s.Size, r.Want.Size)
 			}
 			provisioned[r.Pool] = sum
-			if m := v.Move(s.ID); s.Bin.At != 0 || m != nil && m.To == r.ID && m.State != cairn.TaskSucceeded {
+			bytes := max(s.Size, r.Want.Size)
+			switch m := v.Move(s.ID); {
+			case s.Bin.At != 0, s.DesiredReplicas > 0 && r.ID != s.Active:
+				continue
+			case s.DesiredReplicas > 0:
+				bytes *= s.DesiredReplicas
+			case m != nil && m.To == r.ID && m.State != cairn.TaskSucceeded:
 				continue // The quota counts a moving replica only once.
 			}
-			u.Bytes += max(s.Size, r.Want.Size)
+			u.Bytes += bytes
 			if s.IsVolume() {
-				u.Volumes.Bytes += max(s.Size, r.Want.Size)
+				u.Volumes.Bytes += bytes
 			}
 		}
 		if s.Bin.At != 0 {

@@ -49,6 +49,7 @@ const (
 	meterGroupSnapshots
 	meterDocuments
 	meterShareNetworks
+	meterServiceAddresses
 )
 
 // charge is a number of items and their size.
@@ -146,7 +147,7 @@ func (tx *Tx) replaceEntryAndCharges(t *rawTable, key string, next packed.Entry,
 
 func chargesAffectedByShare(old, next *cairn.Share) chargeSource {
 	if old != nil && next != nil && old.Project == next.Project && old.Creator == next.Creator && old.Type == next.Type &&
-		old.Protocol == next.Protocol && old.Size == next.Size && old.Bin.At == next.Bin.At {
+		old.Protocol == next.Protocol && old.Size == next.Size && old.Bin.At == next.Bin.At && old.DesiredReplicas == next.DesiredReplicas {
 		return nil
 	}
 	return chargesOfShareAndSnapshots(cmp.Or(old, next).ID)
@@ -228,13 +229,11 @@ func (v *View) appendShareCharges(charges []charge, s *cairn.Share) []charge {
 	if s == nil {
 		return charges
 	}
-	size, replicas, replicaBytes := s.Size, int64(0), int64(0)
-	for r := range v.ReplicasOf(s.ID) {
-		if size = max(size, reservedBytes(s, r)); v.countsAgainstQuota(r) {
-			replicas, replicaBytes = replicas+1, replicaBytes+reservedBytes(s, r)
-		}
+	replicas, replicaBytes := v.chargedReplicas(s)
+	charges = v.appendCharge(charges, s, s.Creator, meterShares, 1, v.reservedSize(s))
+	if v.HasAssignedAddress(s.ID) {
+		charges = v.appendCharge(charges, s, s.Creator, meterServiceAddresses, 1, 0)
 	}
-	charges = v.appendCharge(charges, s, s.Creator, meterShares, 1, size)
 	if replicas == 1 {
 		return v.appendCharge(charges, s, s.Creator, meterOnlyReplicas, 1, replicaBytes)
 	}

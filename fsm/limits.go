@@ -71,7 +71,7 @@ func (c *SetLimits) validate(tx *Tx, l cairn.ScopedLimit) error {
 	switch {
 	case l.Scope.Type != "" && t == nil:
 		return notFoundError(cairn.KindType, l.Scope.Type)
-	case !isKnown:
+	case !isKnown || l.Resource == cairn.QuotaServiceAddresses && !tx.hasVersion(addressRangesVersion):
 		why = "is not a resource"
 	case l.Max < cairn.UnsetLimit || l.Max == math.MaxInt64:
 		why = fmt.Sprintf("limit %d: want 0 or more, -1 for no limit, or -2 for the default", l.Max)

@@ -30,6 +30,7 @@ var resourceRules = []resourceRule{
 	{cairn.QuotaGroups, []meteredItem{meterGroups}, false, ""},
 	{cairn.QuotaGroupSnapshots, []meteredItem{meterGroupSnapshots}, false, ""},
 	{cairn.QuotaShareNetworks, []meteredItem{meterShareNetworks}, false, ""},
+	{cairn.QuotaServiceAddresses, []meteredItem{meterServiceAddresses}, false, ""},
 	{cairn.QuotaVolumes, []meteredItem{meterShares}, true, ""},
 	{cairn.QuotaVolumeSize, []meteredItem{meterOnlyReplicas, meterReplicas}, true, ""},
 	{cairn.QuotaVolumeTotalSize, []meteredItem{meterShares, meterSnapshots}, true, ""},
@@ -95,6 +96,8 @@ func (v *View) countsAgainst(c charge, r resourceRule) bool {
 	switch item := c.meter.item; {
 	case !slices.Contains(r.items, item):
 		return false
+	case item == meterServiceAddresses:
+		return true
 	case item == meterDocuments:
 		return c.class == r.documentKind
 	case item == meterGroups:

@@ -47,6 +47,10 @@ func (v *View) checkEffect(s *cairn.Share, e effect) error {
 	if task := v.Task(s.ID); task.Running() && OperationOf(task.Kind).lock.allows&e == 0 {
 		return v.busyError(s, task)
 	}
+	return v.checkNonExclusiveLocks(s, e)
+}
+
+func (v *View) checkNonExclusiveLocks(s *cairn.Share, e effect) error {
 	if err := v.checkNotRecovering(s); err != nil && allowedInRecovery&e == 0 {
 		return err
 	}

@@ -143,6 +143,9 @@ func (tx *Tx) endMirroring(share *cairn.Share, t *cairn.ShareType) error {
 			tx.requestStandbyDeletion(share, &row)
 		}
 	}
+	if t.Replication == cairn.ReplicationNone {
+		tx.lowerDesiredReplicas(share.ID, 1)
+	}
 	tx.updateSnapshotStatuses(share)
 	return nil
 }
@@ -165,9 +168,16 @@ func (tx *Tx) checkCanEndMirroring(share *cairn.Share, t *cairn.ShareType) error
 		if clone := tx.cloneInProgressFrom(r); clone != nil {
 			return wrapf(cairn.ErrInUse, "%s: %s is being created from a snapshot on it", r.Ref(), clone.Ref())
 		}
+		// The replica could not delete its data, and so would never become a standby.
+		if clone := tx.findLinkedClone(r); clone != nil && t.Replication != cairn.ReplicationNone {
+			return wrapf(cairn.ErrInUse, "%s: its clone %s depends on the mirror in pool %s; move the clone's replica out of that pool first", share.Ref(), clone.Name, tx.poolLabelByID(r.Pool))
+		}
 		if t.Replication != cairn.ReplicationNone && tx.IsCrossDriver(active, r) {
 			return wrapf(cairn.ErrPrecondition, "%s: type %s needs one driver for all replicas; move or remove the one in pool %s first", share.Ref(), t.Name, tx.poolLabelByID(r.Pool))
 		}
+	}
+	if tx.hasVersion(ChecksumsVersion) {
+		return tx.checkCanDropChecksums(share)
 	}
 	return nil
 }

@@ -27,6 +27,8 @@ type ClaimMirrors struct {
 	Node    cairn.NodeID
 	Replica cairn.ReplicaID
 	Epoch   uint64
+	// HasCloned makes a mirror that has all data of an unfinished clone the active replica instead.
+	HasCloned bool `since:"9"`
 }
 
 // ChangeMirrors is a primary's request to change the set of its volume.
@@ -66,6 +68,9 @@ func (tx *Tx) findPrimary(node cairn.NodeID, id cairn.ReplicaID) (*cairn.Replica
 }
 
 func (c *ClaimMirrors) apply(tx *Tx) (string, error) {
+	if c.HasCloned {
+		return string(c.Replica), c.continueClone(tx)
+	}
 	row, set, err := tx.findPrimary(c.Node, c.Replica)
 	switch {
 	case err != nil:
@@ -120,6 +125,10 @@ func (c *ChangeMirrors) apply(tx *Tx) (string, error) {
 	// with a report that follows the rescan.
 	needsReport := c.IsLoss || set.NeedsRescan && c.IsRescanned
 	set.NeedsRescan = set.NeedsRescan && !c.IsRescanned
+	// The mirrors have streams in this term. With enough of them, no absent replica stays eligible.
+	if tx.hasVersion(HealingVersion) && int64(1+len(c.Mirrors)) >= set.MinCopies {
+		set.StoredTerm = set.Term
+	}
 	if c.IsLoss {
 		set.Losses++
 		tx.emitEvent("volume.writes_lost", share.Project, share.Ref(), share.Name, tx.Node(primary.Node).Name)
@@ -252,7 +261,15 @@ func (c *CreateShare) createMirrorSet(tx *Tx, share *cairn.Share) error {
 	case len(c.Replicas) < minCopies:
 		return wrapf(cairn.ErrInvalid, "%s: type %s has %s=%d, so it needs at least that many replicas, not %d", share.Ref(), t.Name, cairn.SpecMinCopies, minCopies, len(c.Replicas))
 	}
-	putRow(tx, tx.mirrorSets, &cairn.MirrorSet{Share: share.ID, MinCopies: int64(minCopies), NeedsRescan: share.Source != ""})
+	putRow(tx, tx.mirrorSets, &cairn.MirrorSet{
+		Share: share.ID, MinCopies: int64(minCopies), NeedsRescan: share.Source != "",
+		Scrub: cairn.ScrubState{IsComputingKnown: tx.hasVersion(ChecksumsVersion)},
+	})
+	if snap := tx.Snapshot(share.Source); snap != nil {
+		tx.inheritDamage(share, snap.Share, snap)
+	} else if share.CopyOf != "" {
+		tx.inheritDamage(share, share.CopyOf, nil)
+	}
 	return nil
 }
 

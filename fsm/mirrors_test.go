@@ -184,3 +184,21 @@ func TestSynchronousVolumeRejections(t *testing.T) {
 		})
 	}
 }
+
+func TestStoredTermNeedsEnoughMembers(t *testing.T) {
+	for name, c := range map[string]struct {
+		script    string
+		isCurrent bool
+	}{
+		"a term has only started":          {"claim r-db", false},
+		"an absent mirror stays eligible":  {"claim r-db; mirrors r-db", false},
+		"all that can take over have seen": {"claim r-db; mirrors r-db members=r-db-2", true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			v, err := runMirroredScript(t, c.script)
+			if set := v.MirrorSet("s-db"); err != nil || (set.StoredTerm == set.Term) != c.isCurrent {
+				t.Errorf("the set is %+v; the error is %v", set, err)
+			}
+		})
+	}
+}

@@ -13,6 +13,7 @@ type networkTables struct {
 	networks         table[cairn.ShareNetwork]
 	securityServices table[cairn.SecurityService]
 	servers          table[cairn.ShareServer]
+	addressRanges    table[cairn.AddressRange]
 }
 
 // The indexes of the network tables.
@@ -28,6 +29,7 @@ const (
 func newNetworkTables() networkTables {
 	return networkTables{
 		segmentRanges: newTable(TableSegmentRanges, func(r *cairn.SegmentRange) string { return r.Name }),
+		addressRanges: newTable(TableAddressRanges, func(r *cairn.AddressRange) string { return r.Name }),
 		segments:      newTable(TableSegments, func(u *segmentUse) string { return segmentKey(u.Segment) }),
 		networks: newTable(TableShareNetworks, func(n *cairn.ShareNetwork) string { return string(n.ID) }, indexedBy(
 			func(n *cairn.ShareNetwork) string { return ownerKey(n.Project) + ownerKey(n.Name) }),
@@ -57,7 +59,10 @@ func newNetworkTables() networkTables {
 }
 
 func (t networkTables) clone(mode cloneMode) networkTables {
-	return networkTables{cloneTable(t.segmentRanges, mode), cloneTable(t.segments, mode), cloneTable(t.networks, mode), cloneTable(t.securityServices, mode), cloneTable(t.servers, mode)}
+	return networkTables{
+		cloneTable(t.segmentRanges, mode), cloneTable(t.segments, mode), cloneTable(t.networks, mode), cloneTable(t.securityServices, mode), cloneTable(t.servers, mode),
+		cloneTable(t.addressRanges, mode),
+	}
 }
 
 func detailsBytes(d *cairn.Details) int {

@@ -20,7 +20,12 @@ var networkVerbs = map[string]func(*story, *args) Command{
 			Project: cairn.ProjectID(a.takeValue("project", "")), IPv4: subnet.IPv4, IPv6: subnet.IPv6, MTU: subnet.MTU, Neutron: a.hasFlag("neutron"),
 		}}
 	},
-	"delete-range": func(_ *story, a *args) Command { return &DeleteSegmentRange{a.positionalArg(0)} },
+	"add-addresses": func(_ *story, a *args) Command {
+		return newRangeCommand(a.positionalArg(0), a.positionalArg(1), a.positionalArg(2))
+	},
+	"remove-addresses": func(_ *story, a *args) Command { return &RemoveAddressRange{a.positionalArg(0), a.hasFlag("keep")} },
+	"assign-address":   func(_ *story, a *args) Command { return &AssignServiceAddress{cairn.ShareID(a.positionalArg(0))} },
+	"delete-range":     func(_ *story, a *args) Command { return &DeleteSegmentRange{a.positionalArg(0)} },
 	"create-network": func(_ *story, a *args) Command {
 		name := a.positionalArg(0)
 		return &CreateShareNetwork{cairn.ShareNetwork{
@@ -176,6 +181,10 @@ func renderNetworkTableRow(v *View, c Change) (row string, isNetworkTable bool) 
 	case TableSegmentRanges:
 		return renderRowIfNotNil(getRow(v.segmentRanges, c.Key), func(r *cairn.SegmentRange) string {
 			return fmt.Sprintf("range %s: %s %s %d-%d project=%q", r.Name, r.Physical, r.Kind, r.First, r.Last, r.Project)
+		}), true
+	case TableAddressRanges:
+		return renderRowIfNotNil(getRow(v.addressRanges, c.Key), func(r *cairn.AddressRange) string {
+			return fmt.Sprintf("addresses %s: %s-%s assigned=%q", r.Name, r.First, r.Last, r.Assigned)
 		}), true
 	case TableSegments:
 		return renderRowIfNotNil(getRow(v.segments, c.Key), func(u *segmentUse) string {

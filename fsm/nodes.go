@@ -76,6 +76,10 @@ func (c *RegisterNode) apply(tx *Tx) (string, error) {
 		return string(row.ID), nil
 	}
 	row.Draining, row.JoinedAt, row.ShareServers = old.Draining, old.JoinedAt, old.ShareServers
+	row.MaintenanceUntil = old.MaintenanceUntil
+	if tx.hasVersion(HealingVersion) {
+		row.RegisteredAt = tx.meta.At
+	}
 	putRow(tx, tx.nodes, &row)
 	if old.Address != row.Address && row.Incarnation > old.Incarnation && tx.hasVersion(machinesVersion) {
 		tx.emitEvent("node.moved", "", row.Ref(), row.Name, old.Address, row.Address)
@@ -207,6 +211,7 @@ func (tx *Tx) handleNodeStateChange(node *cairn.Node) {
 			tx.updateDesiredState(r, nil)
 		}
 	}
+	tx.stopWaitingFor(slices.Collect(tx.ReplicasOn(node.ID)))
 }
 
 // handleStandbyDown marks a standby on a down node as out of sync, fails a promotion to it, and
@@ -313,6 +318,7 @@ func (tx *Tx) dropLostReplica(r *cairn.Replica, node *cairn.Node) error {
 				Code: cairn.FaultNodeDown, At: tx.meta.At, Message: "node " + node.Name + ", which it was to go to, was removed",
 			})
 		}
+		tx.countMissingAsyncStandby(tx.Replica(r.ID), +1)
 		share := tx.Share(r.Share)
 		tx.dropReplica(share, tx.Replica(r.ID))
 		tx.emitEventForShare(share.ID, "replica.lost", share.Project, r.Ref(), share.Name, node.Name)

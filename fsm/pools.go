@@ -103,6 +103,7 @@ func (tx *Tx) registerPool(node *cairn.Node, row *cairn.Pool) {
 		return
 	}
 	row.Frozen, row.Filled, row.FilledAt, row.Fault = old.Frozen, old.Filled, old.FilledAt, tx.mergeFault(old.Fault, row.Fault)
+	row.RepairedBytes = old.RepairedBytes
 	putRow(tx, tx.pools, row)
 	tx.handlePoolFaultChange(node, old.Fault, row)
 }
@@ -139,6 +140,7 @@ func (tx *Tx) handlePoolFaultChange(node *cairn.Node, was cairn.Fault, pool *cai
 		tx.emitEvent("pool.faulty", "", pool.Ref(), node.Name, pool.Name, pool.Fault.Message)
 	}
 	tx.refreshShareFaults(tx.ReplicasIn(pool.ID))
+	tx.stopWaitingFor(slices.Collect(tx.ReplicasIn(pool.ID)))
 }
 
 func (c *FreezePool) apply(tx *Tx) (string, error) {

@@ -27,11 +27,7 @@ func (tx *Tx) recycleRetention(s *cairn.Share) time.Duration {
 // quotaUsageOf returns the amounts that a share counts against its project's quota.
 func (tx *Tx) quotaUsageOf(s *cairn.Share) cairn.Limits {
 	sum := cairn.Limits{Shares: 1}
-	for r := range tx.ReplicasOf(s.ID) {
-		if tx.countsAgainstQuota(r) {
-			sum.Bytes += reservedBytes(s, r)
-		}
-	}
+	_, sum.Bytes = tx.chargedReplicas(s)
 	for snap := range tx.SnapshotsOf(s.ID) {
 		sum.Snapshots, sum.SnapshotBytes = sum.Snapshots+1, sum.SnapshotBytes+snap.Size
 	}
@@ -44,16 +40,21 @@ func (tx *Tx) moveToRecycleBin(old *cairn.Share, retainFor time.Duration) {
 		// restored.
 		_ = tx.withSavepoint(func() error { return tx.cancelMove(old, move) })
 	}
-	tx.refundQuota(old, tx.quotaUsageOf(old))
-	for r := range tx.ReplicasOf(old.ID) {
-		tx.addProvisionedBytes(r.Pool, -reservedBytes(old, r), reservedBytes(old, r))
-	}
+	tx.refundRecycledShare(old)
 	row := *old
 	row.Offer, row.Bin = cairn.Offer{}, cairn.Bin{At: tx.meta.At, Until: tx.meta.At + int64(retainFor)}
 	putRow(tx, tx.shares, &row)
 	// Release the service address, so that another share can use it.
 	removeRow(tx, tx.addresses, string(row.ID))
 	tx.updateAllDesiredStates(row.ID, nil)
+}
+
+// refundRecycledShare releases the quota and capacity of a share whose Bin is about to be set.
+func (tx *Tx) refundRecycledShare(s *cairn.Share) {
+	tx.refundQuota(s, tx.quotaUsageOf(s))
+	for r := range tx.ReplicasOf(s.ID) {
+		tx.addProvisionedBytes(r.Pool, -reservedBytes(s, r), reservedBytes(s, r))
+	}
 }
 
 // updateRecycleBinState records that all nodes have unexported a recycled share, or that a restored
@@ -67,11 +68,20 @@ func (tx *Tx) updateRecycleBinState(id cairn.ShareID) {
 		tx.emitEvent("share.undeleted", row.Project, row.Ref(), row.Name)
 		return
 	}
+	if old != nil && old.Status == cairn.StatusDeleting && !old.Bin.Closed {
+		tx.finishShareDeletionEarly(old)
+	}
 	if old == nil || old.Bin.At == 0 || old.Bin.Closed || old.Status != cairn.StatusAvailable {
 		return
 	}
 	for r := range tx.ReplicasOf(id) {
-		if r.Have.Presence == cairn.Present && !r.Settled() {
+		if r.Have.Presence == cairn.Present && !r.Settled() && !tx.canDeleteLater(old, r) {
+			return
+		}
+	}
+	// An image retains its name until it can be cloned, so that it is not imported twice.
+	if old.IsCachedImage {
+		if snap := tx.newestSnapshot(id); snap != nil && snap.Status == cairn.StatusCreating {
 			return
 		}
 	}
@@ -111,7 +121,9 @@ func (tx *Tx) purgeRecycledClones(snap *cairn.Snapshot) {
 		if tx.hasVersion(EvictionVersion) && clone.Project != tx.Share(snap.Share).Project {
 			continue
 		}
-		if clone.Bin.At != 0 && clone.Status == cairn.StatusAvailable && slices.Contains(tx.Pool(tx.Replica(clone.Active).Pool).Capabilities, cairn.CapLinkedClone) {
+		isLinked := slices.Contains(tx.Pool(tx.Replica(clone.Active).Pool).Capabilities, cairn.CapLinkedClone) ||
+			tx.hasVersion(ChecksumsVersion) && tx.isLinkedClone(clone, snap)
+		if clone.Bin.At != 0 && clone.Status == cairn.StatusAvailable && isLinked {
 			_ = tx.evictShare(clone, "share.evicted/source")
 		}
 	}
@@ -158,11 +170,13 @@ func (tx *Tx) purgeRecycledOnLostReplicas(replicas iter.Seq[*cairn.Replica]) boo
 	for _, r := range all {
 		if s := tx.Share(r.Share); s.Bin.At != 0 && s.Status == cairn.StatusAvailable && s.Active == r.ID {
 			_ = tx.evictShare(s, "share.evicted/lost")
+		} else if s.IsCachedImage {
+			tx.expireCachedImage(s)
 		}
 	}
 	return !slices.ContainsFunc(all, func(r *cairn.Replica) bool {
 		s := tx.Share(r.Share)
-		return s.Bin.At == 0 || s.Status == cairn.StatusAvailable && s.Active == r.ID
+		return s.Bin.At == 0 && !s.IsCachedImage || s.Status == cairn.StatusAvailable && s.Active == r.ID
 	})
 }
 

@@ -264,6 +264,9 @@ func renderNode(n *cairn.Node) string {
 	if n.Incarnation != 0 {
 		text += fmt.Sprintf(" incarnation %ds", n.Incarnation/second)
 	}
+	if len(n.Network.Peers) > 0 {
+		text += fmt.Sprintf(" without %s, blamed %t", n.Network.Peers, n.Network.IsBlamed)
+	}
 	return text
 }
 

@@ -336,10 +336,9 @@ func (tx *Tx) adoptObservedSize(id cairn.ShareID, size int64) {
 	if size == 0 || growth == 0 {
 		return
 	}
+	charged, _ := tx.chargedReplicas(&row)
+	tx.adjustUsage(&row, cairn.Limits{Bytes: charged * growth}, +1)
 	for _, r := range slices.Collect(tx.ReplicasOf(id)) {
-		if tx.countsAgainstQuota(r) {
-			tx.adjustUsage(&row, cairn.Limits{Bytes: growth}, +1)
-		}
 		tx.releaseCapacity(&row, r.Pool, -growth)
 	}
 	row.Size = size

@@ -35,7 +35,7 @@ func reservedBytes(s *cairn.Share, r *cairn.Replica) int64 { return max(s.Size, 
 // and quota.
 func (tx *Tx) dropReplica(s *cairn.Share, r *cairn.Replica) {
 	tx.releaseCapacity(s, r.Pool, reservedBytes(s, r))
-	if tx.countsAgainstQuota(r) {
+	if s.DesiredReplicas == 0 && tx.countsAgainstQuota(r) {
 		tx.refundQuota(s, cairn.Limits{Bytes: reservedBytes(s, r)})
 	}
 	tx.deleteIncompleteCopies(s, r)
@@ -43,11 +43,13 @@ func (tx *Tx) dropReplica(s *cairn.Share, r *cairn.Replica) {
 		removeRow(tx, tx.instances, instanceKey(i.Snapshot, i.Replica))
 	}
 	removeRow(tx, tx.replicas, string(r.ID))
+	tx.markForRecount(s.ID)
 	tx.endMoveAfterReplicaRemoval(s, r)
 }
 
 // dropShare removes a share and all its dependent rows, and releases its capacity and quota.
 func (tx *Tx) dropShare(s *cairn.Share) {
+	tx.refundQuota(s, cairn.Limits{Bytes: s.DesiredReplicas * tx.reservedSize(s)})
 	for _, r := range slices.Collect(tx.ReplicasOf(s.ID)) {
 		tx.dropReplica(s, r)
 	}

@@ -86,10 +86,10 @@ func (tx *Tx) checkSnapshotHasNoDependents(snap *cairn.Snapshot) error {
 }
 
 // isLinkedClone reports whether a replica of the clone may depend on the snapshot in its pool.
-func (tx *Tx) isLinkedClone(clone *cairn.Share, snap *cairn.Snapshot) bool {
-	for r := range tx.ReplicasOf(clone.ID) {
-		for source := range tx.ReplicasOf(snap.Share) {
-			if r.Pool == source.Pool && slices.Contains(tx.Pool(r.Pool).Capabilities, cairn.CapLinkedClone) {
+func (v *View) isLinkedClone(clone *cairn.Share, snap *cairn.Snapshot) bool {
+	for r := range v.ReplicasOf(clone.ID) {
+		for source := range v.ReplicasOf(snap.Share) {
+			if r.Pool == source.Pool && slices.Contains(v.Pool(r.Pool).Capabilities, cairn.CapLinkedClone) {
 				return true
 			}
 		}

@@ -11,6 +11,20 @@ var scrubVerbs = map[string]func(*story, *args) Command{
 	"scrub": func(_ *story, a *args) Command {
 		return &StartScrub{Share: cairn.ShareID("s-" + a.positionalArg(0)), Task: cairn.TaskID(a.positionalArg(1)), Node: cairn.NodeID(a.takeValue("node", ""))}
 	},
+	"checksums": func(_ *story, a *args) Command {
+		c := &ReportChecksums{
+			Replica: cairn.ReplicaID(a.positionalArg(0)), Node: cairn.NodeID(a.takeValue("node", "n1")),
+			RepairedBytes: a.takeInt("repaired"), BypassedBytes: a.takeInt("bypassed"), IsComputing: a.hasFlag("computing"),
+			HasNewSpares: a.hasFlag("spares"),
+		}
+		snapshot, at := cairn.SnapshotID(a.takeValue("snapshot", "")), a.takeInt("found")*second
+		for key, list := range map[string]*cairn.DamageList{"lost": &c.Lost, "unverified": &c.Unverified} {
+			if offset := a.takeInt(key); offset > 0 {
+				*list = cairn.DamageList{{Snapshot: snapshot, At: at, Blocks: cairn.Differences{Bytes: 4096, Ranges: []cairn.ByteRange{{Offset: offset, Length: 4096}}}}}
+			}
+		}
+		return c
+	},
 	"scrubbed": func(_ *story, a *args) Command {
 		c := &ReportScrub{
 			Task: cairn.TaskID(a.positionalArg(0)), Node: cairn.NodeID(a.takeValue("node", "n1")), Obstacle: a.takeValue("obstacle", ""), IsComplete: a.hasFlag("complete"),
@@ -35,6 +49,12 @@ func renderScrubState(s *cairn.ScrubState) (text string) {
 	}
 	if s.Differences.Bytes > 0 {
 		text += fmt.Sprintf(", %d bytes differ since %ds", s.Differences.Bytes, s.DifferentSince/second)
+	}
+	for _, d := range s.Damage {
+		text += ", lost " + d.Blocks.String()
+	}
+	if len(s.Computing) > 0 {
+		text += fmt.Sprint(", computing ", s.Computing)
 	}
 	return text
 }

@@ -317,8 +317,8 @@ func (v *View) nodeToFollow(server *cairn.ShareServer) (best cairn.NodeID) {
 	subnet, counts := v.SubnetOf(server), make(map[cairn.NodeID]int)
 	for share := range v.LiveSharesOfServer(server) {
 		active := v.Replica(share.Active)
-		switch node := v.Node(active.Node); {
-		case node.State != cairn.NodeUp || v.Pool(active.Pool).Fault.Code == cairn.FaultPool:
+		switch node, code := v.Node(active.Node), v.Pool(active.Pool).Fault.Code; {
+		case node.State != cairn.NodeUp || code == cairn.FaultPool || code == cairn.FaultDisk:
 		case node.ID == server.Node:
 			return ""
 		case share.Status == cairn.StatusAvailable && subnet.IsReachableFrom(node):

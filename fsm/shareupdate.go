@@ -26,6 +26,8 @@ type UpdateShare struct {
 
 	ReadOnly   *bool `since:"9"`
 	AcceptData bool  `since:"9"` // clears Share.Incomplete
+
+	DesiredReplicas *int64 `since:"9"`
 }
 
 func (*UpdateShare) opCode() Op                  { return OpUpdateShare }
@@ -85,6 +87,9 @@ func (c *UpdateShare) apply(tx *Tx) (string, error) {
 	putRow(tx, tx.shares, &row)
 	if row.Protocol.Traits().Squashes && !maps.Equal(row.Metadata, old.Metadata) {
 		tx.notifyReplicaReconcilers(row.ID)
+	}
+	if c.DesiredReplicas != nil {
+		return string(c.ID), tx.changeDesiredReplicas(&row, *c.DesiredReplicas)
 	}
 	return string(c.ID), nil
 }

@@ -137,6 +137,9 @@ func (tx *Tx) affectsSnapshotStatus(snap *cairn.Snapshot, i *cairn.SnapshotInsta
 
 // updateSnapshotStatus derives the status and fault of a snapshot from its instances.
 func (tx *Tx) updateSnapshotStatus(share *cairn.Share, old *cairn.Snapshot) error {
+	if tx.finishSnapshotDeletionEarly(share, old) {
+		return nil
+	}
 	row, fault := *old, cairn.Fault{}
 	for i := range tx.InstancesOf(old.ID) {
 		if fault.Healthy() && tx.affectsSnapshotStatus(old, i) {

@@ -32,6 +32,9 @@ func (v *View) Survivors(c Command) (survivors []Survivor) {
 		if move := v.Move(c.Share); move.Running() && v.StepOf(move) == MoveRemoves {
 			return v.survivorsOf(c.Share, v.Replica(move.From))
 		}
+		if s := v.Share(c.Share); s != nil && v.SurplusStandby(s) != nil {
+			return v.survivorsOf(c.Share, v.SurplusStandby(s))
+		}
 	case *StopTask:
 		if task := getRow(v.running, string(c.Task)); task != nil && v.serverOfTask(task) != nil {
 			return v.Survivors(&CancelShareServerMove{v.serverOfTask(task).ID})
@@ -64,7 +67,7 @@ func (v *View) survivorsOf(id cairn.ShareID, discarded ...*cairn.Replica) (survi
 	}
 	for r := range v.ReplicasOf(id) {
 		isMember := v.MirrorSet(id) != nil && r.State == cairn.ReplicaInSync
-		isReplacement := move.Running() && r.ID == move.To && isDiscarded(move.From)
+		isReplacement := move != nil && (move.Running() || move.Lost && v.SurplusStandby(share) != nil) && r.ID == move.To && isDiscarded(move.From)
 		if r.ID == share.Active || isReplacement || isMember && !isDiscarded(r.ID) {
 			survivors = append(survivors, Survivor{r, v.commonSnapshots(r, discarded)})
 		}

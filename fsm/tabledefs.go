@@ -50,6 +50,7 @@ const (
 
 	TableSegmentRanges    Table = "segmentranges"
 	TableSegments         Table = "segments"
+	TableAddressRanges    Table = "addressranges"
 	TableShareNetworks    Table = "sharenetworks"
 	TableSecurityServices Table = "securityservices"
 	TableShareServers     Table = "shareservers"
@@ -117,14 +118,15 @@ const (
 	nodesByName    = 0
 	nodesByVersion = 1
 
-	sharesByName   = 0
-	sharesBySource = 1
-	sharesByGroup  = 2
-	sharesInBin    = 3
-	sharesCreating = 4
-	sharesFaulty   = 5
-	sharesPublic   = 6
-	sharesByServer = 7
+	sharesByName      = 0
+	sharesBySource    = 1
+	sharesByGroup     = 2
+	sharesInBin       = 3
+	sharesCreating    = 4
+	sharesFaulty      = 5
+	sharesPublic      = 6
+	sharesByServer    = 7
+	sharesGatedByType = 8
 
 	replicasByShare   = 0
 	replicasByPool    = 1
@@ -234,7 +236,7 @@ func newShareTables() shareTables {
 				}
 				return string(s.ID)
 			},
-			shareIndexKeyIfUnhealthy, shareNameKeyIfPublished, serverIndexKey),
+			shareIndexKeyIfUnhealthy, shareNameKeyIfPublished, serverIndexKey, typeIndexKeyIfGated),
 			taskOwnerKey(func(r *cairn.Share) string { return string(r.ID) }),
 			ledgerCharges(chargesAffectedByShare),
 			projectAccounting(func(r *cairn.Share) cairn.ProjectID { return r.Project }, func(r *cairn.Share) int {
@@ -274,7 +276,7 @@ func newShareTables() shareTables {
 			func(t *cairn.Task) string { return ownerKey(t.ID) }, parentTaskIndexKey)),
 		running: newTable(TableRunningTasks, taskID, indexedBy(runningTaskKey, parentTaskIndexKey)),
 		addresses: newTable(TableAddresses, func(a *cairn.ServiceAddress) string { return string(a.Share) }, indexedBy(
-			func(a *cairn.ServiceAddress) string { return addressKey(a.Address) })),
+			func(a *cairn.ServiceAddress) string { return addressKey(a.Address) }), ledgerCharges(chargesAffectedByAddress)),
 		mirrorSets: newTable(TableMirrorSets, func(s *cairn.MirrorSet) string { return string(s.Share) }),
 		groups: newTable(TableGroups, func(g *cairn.Group) string { return string(g.ID) }, indexedBy(
 			func(g *cairn.Group) string { return string(g.Project) + "\x00" + g.Name + "\x00" }),
@@ -368,7 +370,7 @@ func (v *View) tables() []*rawTable {
 		v.groupTypes.raw,
 		v.projects.raw, v.revocations.raw, v.tombstones.raw,
 		v.segmentRanges.raw, v.segments.raw, v.networks.raw, v.securityServices.raw, v.servers.raw,
-		v.mirrorSets.raw, v.unplaced.raw,
+		v.mirrorSets.raw, v.unplaced.raw, v.addressRanges.raw,
 	}
 }
 

@@ -250,7 +250,14 @@ func (c *AllowAccess) apply(tx *Tx) (string, error) {
 	if err := tx.checkVolumeAdmits(&c.Rule); err != nil {
 		return "", err
 	}
-	return c.grant(tx)
+	// Hosts that are attached without a service address go on using their node's address.
+	s := tx.Share(c.Rule.Share)
+	mayAssign := s != nil && s.IsVolume() && tx.ShouldGetAddress(s) && len(tx.ClientsNeedingAddress(s)) == 0
+	id, err := c.grant(tx)
+	if err == nil && mayAssign && len(tx.ClientsNeedingAddress(s)) > 0 {
+		tx.assignAddressIfPossible(s)
+	}
+	return id, err
 }
 
 // grant also serves imports and exports, which have their own preconditions.

@@ -25,7 +25,7 @@ func cloneOperation() *Operation {
 		permanent: permanentFaults{faultsThatNeedUser(), "is blocked"},
 		abort:     (*Tx).endTask,
 		cancel:    cancelByRequest("yes; the share is deleted", (*View).undoCreation),
-		failover:  failoverReaction{text: "continues on a mirror that is in sync, or waits for the node; a failover of its source deletes a direct copy"},
+		failover:  failoverReaction{text: "continues on a mirror that is in sync or has cloned the source, or waits for the node; a failover of its source deletes a direct copy"},
 	}
 }
 
@@ -146,6 +146,7 @@ func (tx *Tx) requestSnapshotForShareCopy(s *cairn.Share, to cairn.PoolID) (cair
 	}
 	putRow(tx, tx.instances, &cairn.SnapshotInstance{Snapshot: s.Source, Replica: active.ID, Want: cairn.Present, Have: cairn.Absent})
 	tx.updateDesiredState(active, nil)
+	tx.requestSnapshotOnMirrors(origin, s.Source)
 	return active.ID, nil
 }
 
@@ -184,6 +185,9 @@ func (tx *Tx) deleteTemporaryCopySnapshot(s *cairn.Share) {
 // losing the active role or being removed. The copies cannot continue from another replica: the
 // source may already have taken the temporary snapshot, and no snapshot is ever taken twice.
 func (tx *Tx) deleteIncompleteCopies(origin *cairn.Share, active *cairn.Replica) {
+	if active.ID != origin.Active && tx.hasVersion(ChecksumsVersion) {
+		return // No copy depends on the snapshot of a mirror.
+	}
 	for _, i := range slices.Collect(tx.InstancesOn(active.ID)) {
 		if tx.Snapshot(i.Snapshot) != nil {
 			continue

@@ -113,6 +113,9 @@ func (c *CreateShare) createShare(tx *Tx, opts createOptions) (string, error) {
 	if err := tx.chargeQuota(&row, cairn.Limits{Shares: 1}); err != nil {
 		return "", err
 	}
+	if err := c.setDesiredReplicas(tx, &row); err != nil {
+		return "", err
+	}
 	row.Status, row.Fault, row.Active, row.CreatedAt = "", cairn.Fault{}, c.Replicas[0].ID, tx.meta.At
 	if err := c.setSectorSize(tx, &row); err != nil {
 		return "", err
@@ -219,12 +222,8 @@ func (c *CreateShare) checkMatchesExisting(tx *Tx, old *cairn.Share) error {
 	mismatchError := func(field string, has, requested any) error {
 		return wrapf(cairn.ErrExists, "%s: exists with another %s: %v, not %v", old.Ref(), field, has, requested)
 	}
-	active, replicas := tx.Replica(old.Active), 0
-	for r := range tx.ReplicasOf(old.ID) {
-		if tx.countsAgainstQuota(r) { // The two replicas of a move count as one.
-			replicas++
-		}
-	}
+	active := tx.Replica(old.Active)
+	replicas, _ := tx.chargedReplicas(old)
 	switch s := &c.Share; {
 	case old.Deleted():
 		return wrapf(cairn.ErrExists, "%s: is being deleted; its name is free afterwards", old.Ref())
@@ -240,8 +239,8 @@ func (c *CreateShare) checkMatchesExisting(tx *Tx, old *cairn.Share) error {
 		return mismatchError("source", quoted(old.CopyOf), quoted(s.CopyOf))
 	case old.Source != s.Source && s.CopyOf == "":
 		return mismatchError("source snapshot", quoted(old.Source), quoted(s.Source))
-	case replicas != len(c.Replicas):
-		return mismatchError("number of replicas", replicas, len(c.Replicas))
+	case int(replicas) != c.desiredReplicas():
+		return mismatchError("number of replicas", replicas, c.desiredReplicas())
 	case active.Want.Adopt != c.Adopt:
 		return mismatchError("managed object", quoted(active.Want.Adopt), quoted(c.Adopt))
 	case c.Group != "" && old.Group != c.Group:
@@ -288,10 +287,11 @@ func (c *CreateShare) checkType(tx *Tx, fenced bool) error {
 		return tx.checkCopySource(s)
 	}
 	snap := tx.Snapshot(s.Source)
+	isImage := snap != nil && s.IsFromCachedImage && tx.Share(snap.Share).IsCachedImage
 	switch {
-	case snap == nil || tx.Share(snap.Share).Bin.At != 0:
+	case snap == nil || tx.Share(snap.Share).Bin.At != 0 && !isImage:
 		return notFoundError(cairn.KindSnapshot, s.Source)
-	case snap.Project != s.Project:
+	case snap.Project != s.Project && !isImage:
 		return wrapf(cairn.ErrInvalid, "%s %s: %s belongs to another project", s.Ref().Kind, s.Name, snap.Ref())
 	case tx.Share(snap.Share).Format != s.Format:
 		return wrapf(cairn.ErrInvalid, "%s %s: %s has another format", s.Ref().Kind, s.Name, snap.Ref())
@@ -358,7 +358,7 @@ func (tx *Tx) placeReplica(s *cairn.Share, placement Placement, row, replaces *c
 			return wrapf(cairn.ErrPrecondition, "%s %s: already has a replica on node %s; a second one there adds no protection", s.Ref().Kind, s.Name, tx.Node(pool.Node).Name)
 		}
 	}
-	if replaces == nil {
+	if replaces == nil && s.DesiredReplicas == 0 {
 		if err := tx.chargeQuota(s, cairn.Limits{Bytes: row.Want.Size}); err != nil {
 			return err
 		}
@@ -368,6 +368,7 @@ func (tx *Tx) placeReplica(s *cairn.Share, placement Placement, row, replaces *c
 	}
 	row.ID, row.Share, row.Node, row.Pool, row.Generation, row.CreatedAt = placement.ID, s.ID, pool.Node, pool.ID, 1, tx.meta.At
 	row.Have.Presence = cairn.Absent
+	tx.markForRecount(s.ID)
 	putRow(tx, tx.replicas, row)
 	return nil
 }

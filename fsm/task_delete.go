@@ -15,7 +15,7 @@ func deleteOperation() *Operation {
 		Activity:  "deleting",
 		Outcome:   "gone",
 		requests:  []Command{&DeleteShare{}, &DeleteOrphan{}, &DeleteGroup{}},
-		succeeds:  "the share is gone, or in the recycle bin and no longer served",
+		succeeds:  "the share is gone from all reachable replicas, or in the recycle bin and no longer served",
 		noReturn:  "the purge",
 		effect:    deletesShare,
 		lock:      &lock{allows: deletesShare | changesSettings, check: (*View).checkNotDeleted},
@@ -25,7 +25,7 @@ func deleteOperation() *Operation {
 		permanent: retriesEveryFault(),
 		abort:     (*Tx).endTask,
 		cancel:    cancellation{text: "no; restore the share from the recycle bin"},
-		failover:  failoverReaction{text: "waits for the node"},
+		failover:  failoverReaction{text: "waits for the node, unless the share could fail over"},
 	}
 }
 
@@ -155,6 +155,7 @@ func (tx *Tx) startDeletion(old *cairn.Share) error {
 		return err
 	}
 	putRow(tx, tx.shares, &row)
+	tx.expireImageOfFailedClone(old)
 	if tx.Move(row.ID).Running() {
 		tx.endMove(&row, cairn.TaskCancelled, cairn.Fault{})
 	}

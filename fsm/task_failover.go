@@ -55,6 +55,9 @@ type Failover struct {
 	// Back, if set, reverts the share to the user snapshot Back.Base before it is served. Newer
 	// data is preserved as the snapshot Back.Snapshot.
 	Back cairn.Divergence `since:"3"`
+	// IsFenced is set if the active replica's disk has failed on a node that is up. The leader has
+	// let the node's lease expire, and grants the next one after the node has applied the failover.
+	IsFenced bool `json:",omitempty" since:"9"`
 }
 
 func (*FailoverShares) opCode() Op { return OpFailoverShares }
@@ -166,8 +169,8 @@ func (v *View) replicaHasUsableSnapshot(id cairn.ReplicaID, snapshot cairn.Snaps
 }
 
 // checkFencingAndPolicy checks the fencing conditions and the failover policy. An active replica on
-// a node that is up could still write, so replacing it requires a forced failover or a missing
-// pool.
+// a node that is up could still write, so replacing it requires a forced failover, a missing pool
+// or a withheld lease.
 func (f *Failover) checkFencingAndPolicy(tx *Tx, share *cairn.Share, from, to *cairn.Replica) error {
 	t, node := tx.Type(share.Type), tx.Node(to.Node)
 	switch {
@@ -189,7 +192,9 @@ func (f *Failover) checkFencingAndPolicy(tx *Tx, share *cairn.Share, from, to *c
 		return wrapf(cairn.ErrStale, "%s: pool %s with the active replica is available again", share.Ref(), tx.poolLabel(tx.Pool(from.Pool)))
 	case f.Forced:
 		return nil
-	case !f.Missing && tx.Node(from.Node).State != cairn.NodeDown:
+	case f.IsFenced && tx.Pool(from.Pool).Fault.Healthy():
+		return wrapf(cairn.ErrStale, "%s: pool %s with the active replica works again", share.Ref(), tx.poolLabel(tx.Pool(from.Pool)))
+	case !f.Missing && !f.IsFenced && tx.Node(from.Node).State != cairn.NodeDown:
 		return wrapf(cairn.ErrStale, "%s: node %s with the active replica is %s", share.Ref(), tx.Node(from.Node).Name, tx.Node(from.Node).State)
 	case t.Failover != cairn.FailoverAuto:
 		return wrapf(cairn.ErrPrecondition, "%s: type %s leaves failover to an operator", share.Ref(), t.Name)

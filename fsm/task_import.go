@@ -90,6 +90,11 @@ func (c *StartImport) apply(tx *Tx) (string, error) {
 	if _, err := c.Create.apply(tx); err != nil {
 		return "", err
 	}
+	if s.IsCachedImage {
+		if err := tx.admitCachedImage(s); err != nil {
+			return "", err
+		}
+	}
 	return string(s.ID), c.Lease.startTask(tx, tx.Share(s.ID), cairn.Task{Kind: cairn.TaskImport, Step: cairn.StepCreating}, cairn.AccessRW)
 }
 
@@ -158,6 +163,9 @@ func (c *AdvanceImport) apply(tx *Tx) (string, error) {
 		}
 		share.Bootable = c.Bootable
 		putRow(tx, tx.shares, &share)
+		if share.IsCachedImage {
+			return string(c.Task), tx.sealCachedImage(&share, task)
+		}
 		tx.endTask(task, cairn.TaskSucceeded, cairn.Fault{})
 		tx.emitEvent("share.created", share.Project, share.Ref(), share.Name)
 	default:

@@ -34,8 +34,8 @@ func moveOperation() *Operation {
 
 // MoveShare starts to move one replica of a share to another pool. If Held is set, the move pauses
 // once the new replica is in sync, until a CutOver command. Lost means that the old replica is a
-// standby on a down node. If that standby may have data that no other replica has, the new replica
-// is still created, but the old one is not removed.
+// lost standby; see View.IsLost. If that standby may have data that no other replica has, the new
+// replica is still created, but the old one is not removed.
 type MoveShare struct {
 	Share cairn.ShareID
 	Task  cairn.TaskID
@@ -111,7 +111,7 @@ func (v *View) StepOf(m *cairn.Move) MoveStep {
 		return MovePromotes
 	case m.Held && to.Role == cairn.RoleStandby:
 		return MoveHeld
-	case from.Role == cairn.RoleActive:
+	case from.Role == cairn.RoleActive && !v.isNeededAgain(m):
 		return MovePromotes
 	}
 	return MoveRemoves
@@ -121,7 +121,7 @@ func (v *View) StepOf(m *cairn.Move) MoveStep {
 // if AdvanceMove would take it.
 func (v *View) CheckMoveCanAdvance(m *cairn.Move) error {
 	share, from, step := v.Share(m.Share), v.Replica(m.From), v.StepOf(m)
-	if step == MoveCopies || step == MoveHeld || from.Want.Presence != cairn.Present {
+	if step == MoveCopies || step == MoveHeld || from.Want.Presence != cairn.Present && !v.hasLostSource(m) {
 		return wrapf(cairn.ErrStale, "%s: is %s", share.Ref(), step)
 	}
 	if _, err := v.shareIfTaskCanStart(m.Share, cairn.TaskPromote); err != nil {
@@ -138,16 +138,23 @@ func (v *View) CheckMoveCanAdvance(m *cairn.Move) error {
 	case clone != nil:
 		return wrapf(cairn.ErrInUse, "%s: %s is being created from a snapshot on it", from.Ref(), clone.Ref())
 	}
-	if v.isMoveSourceLostAndDown(m, from) {
+	if v.endsWithoutRemoval(m, from) {
 		return nil
 	}
 	return cmp.Or(v.checkNoUniqueData(share, from), v.checkMirrorIsSpare(share, from))
 }
 
-// isMoveSourceLostAndDown reports whether the move replaces a lost replica whose node is still
-// down. Such a move does not wait for that replica's removal, because the node may never return.
-func (v *View) isMoveSourceLostAndDown(m *cairn.Move, from *cairn.Replica) bool {
-	return m.Lost && v.Node(from.Node).State == cairn.NodeDown
+// endsWithoutRemoval reports whether a move does not wait for the old replica's removal, because
+// that replica is lost, or has returned during its rebuild and must stay.
+func (v *View) endsWithoutRemoval(m *cairn.Move, from *cairn.Replica) bool {
+	return v.hasLostSource(m) || v.isNeededAgain(m) ||
+		m.Lost && (v.IsLost(from) || v.hasVersion(HealingVersion) && v.MustRetain(v.Share(m.Share), from))
+}
+
+// hasLostSource reports whether the old replica of a move is unreachable, so that the move ends like
+// a rebuild. It would otherwise block all repairs of the share until that replica returns.
+func (v *View) hasLostSource(m *cairn.Move) bool {
+	return v.hasVersion(HealingVersion) && v.isUnreachable(v.Replica(m.From)) && m.Type == "" && m.Why == "" && !v.isPartOfServerMove(v.Share(m.Share), m.ID)
 }
 
 // promotionCooldown is how long a move waits before it retries its promotion. The wait applies
@@ -185,7 +192,7 @@ func (c *MoveShare) start(tx *Tx) error {
 	if err := checkID(cairn.KindReplica, c.To.ID); err != nil {
 		return err
 	}
-	share, err := tx.shareIfTaskCanStart(c.Share, cairn.TaskMove)
+	share, err := tx.shareIfStandbyCanBeAdded(c.Share, cairn.TaskMove)
 	if err != nil {
 		return err
 	}
@@ -212,7 +219,8 @@ func (tx *Tx) checkCanMove(share *cairn.Share, from *cairn.Replica, c *MoveShare
 	to := c.To.Pool
 	last, pool := tx.Move(share.ID), tx.Pool(to)
 	switch {
-	case last != nil && last.State != cairn.TaskSucceeded && tx.Replica(last.To) != nil:
+	// Only the quota of a share without a desired number depends on the last move's row.
+	case last != nil && last.State != cairn.TaskSucceeded && tx.Replica(last.To) != nil && (!c.Lost || share.DesiredReplicas == 0):
 		if left := tx.Replica(last.To); (tx.Node(left.Node).State == cairn.NodeDown || hasFailedDeletion(left)) && tx.hasVersion(TaskFailuresVersion) {
 			return wrapf(cairn.ErrPrecondition, "%s: %s cannot delete the replica that the last move left there; repair the node, or remove that replica with force", share.Ref(), tx.nameNode(left.Node))
 		}
@@ -221,7 +229,7 @@ func (tx *Tx) checkCanMove(share *cairn.Share, from *cairn.Replica, c *MoveShare
 		return wrapf(cairn.ErrPrecondition, "%s: is being removed", from.Ref())
 	case pool == nil:
 		return notFoundError(cairn.KindPool, to)
-	case from.Pool == to:
+	case from.Pool == to && (!c.Lost || !tx.hasVersion(HealingVersion)):
 		return wrapf(cairn.ErrInvalid, "%s: is already in pool %s", share.Ref(), tx.poolLabel(pool))
 	}
 	if sourcePool := tx.Pool(from.Pool); sourcePool.Driver != pool.Driver && tx.MirrorSet(share.ID) == nil {
@@ -268,10 +276,9 @@ func (v *View) IsCrossDriver(a, b *cairn.Replica) bool {
 	return from != nil && to != nil && from.Driver != to.Driver
 }
 
-// checkReplicaIsLost returns an error unless r is a standby on a down node. Other replicas must not
-// be rebuilt as lost.
+// checkReplicaIsLost returns an error unless r is a lost standby.
 func (tx *Tx) checkReplicaIsLost(share *cairn.Share, r *cairn.Replica) error {
-	if node := tx.Node(r.Node); share.Active == r.ID || node.State != cairn.NodeDown {
+	if node := tx.Node(r.Node); share.Active == r.ID || !tx.IsLost(r) {
 		return wrapf(cairn.ErrStale, "%s: is active, or its node %s is up", r.Ref(), node.Name)
 	}
 	return nil
@@ -303,6 +310,9 @@ func (c *AdvanceMove) apply(tx *Tx) (string, error) {
 		return "", err
 	}
 	move := tx.Move(c.Share)
+	if surplus := tx.SurplusStandby(share); surplus != nil && move.ID == c.Move {
+		return string(move.ID), tx.removeStandby(share, surplus)
+	}
 	if !move.Running() || move.ID != c.Move {
 		return "", wrapf(cairn.ErrStale, "%s: move %s has ended", share.Ref(), c.Move)
 	}
@@ -312,7 +322,7 @@ func (c *AdvanceMove) apply(tx *Tx) (string, error) {
 	switch from := tx.Replica(move.From); {
 	case tx.StepOf(move) == MovePromotes:
 		err = c.cutOver(tx, *move)
-	case tx.isMoveSourceLostAndDown(move, from):
+	case tx.endsWithoutRemoval(move, from):
 		err = tx.finishLostReplicaRebuild(share, move, from)
 	default:
 		err = tx.removeStandby(share, from)
@@ -338,15 +348,17 @@ func (c *AdvanceMove) cutOver(tx *Tx, move cairn.Move) error {
 	return err
 }
 
-// finishLostReplicaRebuild ends a move that replaced a replica on a down node. The old replica is
-// deleted if its node returns. If it has data that no other replica has, it stays as an additional
-// replica instead.
+// finishLostReplicaRebuild ends a move that replaced a lost replica. That replica is deleted when
+// its node and pool allow it. If it may have unique data or is needed again, it stays instead.
 func (tx *Tx) finishLostReplicaRebuild(share *cairn.Share, move *cairn.Move, from *cairn.Replica) error {
-	if tx.checkNoUniqueData(share, from) == nil {
+	if from.Want.Presence == cairn.Present && !tx.MustRetain(share, from) && !tx.isNeededAgain(move) {
 		if err := tx.removeStandby(share, from); err != nil {
 			return err
 		}
 	}
+	row := *move
+	row.Lost = true // See SurplusStandby.
+	putRow(tx, tx.moves, &row)
 	tx.endMove(share, cairn.TaskSucceeded, cairn.Fault{})
 	tx.emitEvent("share.moved", share.Project, share.Ref(), share.Name, tx.poolLabelByID(move.Source), tx.poolLabelByID(move.Target))
 	return nil
@@ -382,8 +394,9 @@ func (tx *Tx) endMove(share *cairn.Share, state cairn.TaskState, fault cairn.Fau
 	row := *tx.Move(share.ID)
 	row.State, row.Fault, row.EndedAt = state, fault, tx.meta.At
 	putRow(tx, tx.moves, &row)
+	tx.markForRecount(share.ID)
 	tx.recordEndedTask(convertMoveToTask(&row))
-	if to := tx.Replica(row.To); state == cairn.TaskSucceeded && to != nil {
+	if to := tx.Replica(row.To); state == cairn.TaskSucceeded && to != nil && share.DesiredReplicas == 0 {
 		tx.adjustUsage(share, cairn.Limits{Bytes: reservedBytes(share, to)}, +1)
 	}
 }
@@ -413,8 +426,8 @@ func (tx *Tx) isMoveSourceOrTarget(r *cairn.Replica) bool {
 	return move.Running() && (r.ID == move.From || r.ID == move.To)
 }
 
-// countsAgainstQuota reports whether the replica counts against the quota. The target of a move
-// counts only once the move has succeeded.
+// countsAgainstQuota reports whether the replica counts against the quota, if its share has no
+// desired number. The target of a move counts only once the move has succeeded.
 func (v *View) countsAgainstQuota(r *cairn.Replica) bool {
 	move := v.Move(r.Share)
 	return move == nil || move.To != r.ID || move.State == cairn.TaskSucceeded

@@ -156,10 +156,13 @@ var resizeVerb = map[cairn.TaskKind]struct{ running, done, rejected string }{
 // reserveSpaceForExtension reserves quota and capacity before an extension starts, so that it
 // cannot run out of them halfway.
 func (tx *Tx) reserveSpaceForExtension(s *cairn.Share, growth int64) error {
+	if err := tx.chargeReplicas(s, s.DesiredReplicas, growth); err != nil {
+		return err
+	}
 	// Collect the replicas first, because reserving capacity may purge other shares during the
 	// loop.
 	for _, r := range slices.Collect(tx.ReplicasOf(s.ID)) {
-		if tx.countsAgainstQuota(r) {
+		if s.DesiredReplicas == 0 && tx.countsAgainstQuota(r) {
 			if err := tx.chargeQuota(s, cairn.Limits{Bytes: growth}); err != nil {
 				return err
 			}
@@ -174,10 +177,9 @@ func (tx *Tx) reserveSpaceForExtension(s *cairn.Share, growth int64) error {
 // releaseReservedBytes releases quota and capacity for each replica of a share. The argument
 // "growth" is the number of bytes per replica.
 func (tx *Tx) releaseReservedBytes(s *cairn.Share, growth int64) {
+	charged, _ := tx.chargedReplicas(s)
+	tx.refundQuota(s, cairn.Limits{Bytes: charged * growth})
 	for r := range tx.ReplicasOf(s.ID) {
-		if tx.countsAgainstQuota(r) {
-			tx.refundQuota(s, cairn.Limits{Bytes: growth})
-		}
 		tx.releaseCapacity(s, r.Pool, growth)
 	}
 }
@@ -246,11 +248,14 @@ func (r *report) rejectResize(task *cairn.Task) {
 }
 
 // resizeWaitsFor reports whether a resize waits for the replica. It always waits for the active
-// one, and for a standby that is present on a node that is up. A standby that returns later gets
-// the desired size then, and so does a mirror when it catches up.
+// one, and for a standby that is present and reachable. A standby that returns later gets the
+// desired size then, and so does a mirror when it catches up.
 func (v *View) resizeWaitsFor(s *cairn.Share, r *cairn.Replica) bool {
 	if v.MirrorSet(s.ID) != nil {
 		return r.State != cairn.ReplicaOutOfSync
+	}
+	if v.hasVersion(HealingVersion) && v.isUnreachable(r) {
+		return r.ID == s.Active
 	}
 	return r.ID == s.Active ||
 		r.Have.Presence == cairn.Present && r.Want.Presence == cairn.Present && v.Node(r.Node).State == cairn.NodeUp

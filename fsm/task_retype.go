@@ -131,6 +131,13 @@ func (tx *Tx) setShareType(share *cairn.Share, t *cairn.ShareType) {
 	row := *tx.Share(share.ID)
 	row.Type = t.Name
 	putRow(tx, tx.shares, &row)
+	if !tx.OffersReplicas(t) {
+		tx.lowerDesiredReplicas(row.ID, 1)
+	}
+	if address := tx.ServiceAddress(row.ID); tx.HasAssignedAddress(row.ID) && !t.OffersServiceAddress(row.Protocol) {
+		removeRow(tx, tx.addresses, string(row.ID))
+		tx.emitEvent("share.address/removed", row.Project, row.Ref(), row.Name, address)
+	}
 	tx.updateAllDesiredStates(row.ID, nil)
 	tx.emitEvent("share.retyped", row.Project, row.Ref(), row.Name, t.Name, share.Type)
 	tx.dropTypeIfUnused(share.Type)
@@ -226,8 +233,11 @@ func (tx *Tx) checkTypeFeatures(s *cairn.Share, t *cairn.ShareType) error {
 		lacks = "mounted snapshots, and it has some"
 	case len(tx.ReplicasAfterRetype(s, t)) > 1 && !tx.Move(s.ID).Running() && !tx.OffersReplicas(t):
 		lacks = "replicas, and it has several"
-	case tx.ServiceAddress(s.ID).IsValid() && !t.OffersServiceAddress(s.Protocol):
+	case tx.ServiceAddress(s.ID).IsValid() && !t.OffersServiceAddress(s.Protocol) && !tx.canReleaseAddress(s):
 		lacks = "service addresses, and it has one"
+		if tx.HasAssignedAddress(s.ID) {
+			lacks += " that its clients use; revoke their access first"
+		}
 	case s.IsVolume() && attached > 1 && !t.MultiAttach():
 		lacks = "several hosts, and it has that many"
 	case tx.Type(s.Type).MultiAttach() && !t.MultiAttach() && len(tx.ReservationsOf(s.ID)) > 0:

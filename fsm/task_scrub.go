@@ -115,10 +115,12 @@ func (c *ReportScrub) apply(tx *Tx) (string, error) {
 		return "", err
 	}
 	task, state := *old, &set.Scrub
-	if c.Progress.Offset < state.Current.Progress.Offset {
+	if c.Progress.IsBefore(&state.Current.Progress) {
 		return "", wrapf(cairn.ErrStale, "task %s: has already reached offset %d", c.Task, state.Current.Progress.Offset)
 	}
 	c.emitFindings(tx, share, &state.Current.Progress)
+	c.countRepairs(tx, &state.Current.Progress)
+	tx.recordDamage(share, state, c.Progress.Damage)
 	state.Current.Progress = c.Progress
 	if c.Progress.Differences.Bytes > 0 {
 		state.Differences, state.DifferentSince = c.Progress.Differences, cmp.Or(state.DifferentSince, tx.meta.At)
@@ -148,15 +150,33 @@ func (c *ReportScrub) emitFindings(tx *Tx, share *cairn.Share, before *cairn.Scr
 	}
 }
 
+// countRepairs adds the repairs since the last report to their pools.
+func (c *ReportScrub) countRepairs(tx *Tx, before *cairn.ScrubProgress) {
+	bytesOf := func(p *cairn.ScrubProgress, id cairn.ReplicaID) int64 {
+		if i := slices.Index(p.RepairedReplicas, id); i >= 0 && i < len(p.RepairedByReplica) {
+			return p.RepairedByReplica[i]
+		}
+		return 0
+	}
+	for _, id := range c.Progress.RepairedReplicas {
+		if r := tx.Replica(id); r != nil {
+			tx.countRepairs(r, bytesOf(&c.Progress, id)-bytesOf(before, id))
+		}
+	}
+}
+
 func (c *ReportScrub) complete(tx *Tx, share *cairn.Share, task *cairn.Task, state *cairn.ScrubState) {
 	state.Last, state.Current = state.Current, cairn.Scrub{}
 	state.Last.EndedAt, task.Result = tx.meta.At, c.Progress.Summary()
 	tx.emitEvent("volume.scrubbed", share.Project, share.Ref(), share.Name, task.Result)
-	if c.Progress.Differences.Bytes > 0 {
+	forgetHealedDamage(state)
+	if c.Progress.Differences.Bytes == 0 {
+		state.Differences, state.DifferentSince = cairn.Differences{}, 0
+	}
+	if c.Progress.Differences.Bytes > 0 || len(c.Progress.Damage) > 0 {
 		tx.endTask(task, cairn.TaskFailed, cairn.Fault{Code: cairn.FaultCorrupt, Message: truncateMessage(task.Result), At: tx.meta.At})
 		return
 	}
-	state.Differences, state.DifferentSince = cairn.Differences{}, 0
 	tx.endTask(task, cairn.TaskSucceeded, cairn.Fault{})
 }
 

@@ -37,7 +37,7 @@ func deleteSnapshotOperation() *Operation {
 		Activity:  "deleting",
 		Outcome:   "gone",
 		requests:  []Command{&DeleteSnapshot{}, &UnmanageSnapshot{}, &DeleteGroupSnapshot{}},
-		succeeds:  "it is deleted or unmanaged",
+		succeeds:  "it is deleted from all reachable replicas, or unmanaged",
 		noReturn:  "the request",
 		effect:    ignoresLocks,
 		lock:      noLock(),

@@ -114,6 +114,8 @@ type AddReplica struct {
 	IsAsync bool `since:"8"`
 	// RetainOnFailure leaves the removal of a failed standby to the user.
 	RetainOnFailure bool `since:"9"`
+	// IsRepair rejects the command unless the share lacks a replica.
+	IsRepair bool `since:"9"`
 }
 
 // retainParams is Task.Params for AddReplica.RetainOnFailure.
@@ -145,7 +147,7 @@ func (c *AddReplica) apply(tx *Tx) (string, error) {
 	if err := checkID(cairn.KindReplica, c.Replica.ID); err != nil {
 		return "", err
 	}
-	share, err := tx.shareIfTaskCanStart(c.Share, cairn.TaskAddReplica)
+	share, err := tx.shareIfStandbyCanBeAdded(c.Share, cairn.TaskAddReplica)
 	if err != nil {
 		return "", err
 	}
@@ -153,7 +155,9 @@ func (c *AddReplica) apply(tx *Tx) (string, error) {
 	switch {
 	case !tx.OffersReplicas(tx.Type(share.Type)):
 		return "", wrapf(cairn.ErrNotSupported, "%s: type %s does not offer replicas", share.Ref(), share.Type)
-	case len(replicas) >= MaxReplicas:
+	case c.IsRepair && share.LacksReplicasSince == 0:
+		return "", wrapf(cairn.ErrStale, "%s: lacks no replica", share.Ref())
+	case len(replicas) >= MaxReplicas && !c.IsRepair:
 		return "", wrapf(cairn.ErrPrecondition, "%s: already has %d replicas", share.Ref(), len(replicas))
 	case tx.Move(c.Share).Running() && tx.MirrorSet(c.Share) == nil && tx.IsCrossDriver(replicas[0], replicas[len(replicas)-1]):
 		return "", wrapf(cairn.ErrBusy, "%s: is moving to a pool with another driver; add the replica after the move", share.Ref())
@@ -161,10 +165,14 @@ func (c *AddReplica) apply(tx *Tx) (string, error) {
 	if err := tx.addStandby(share, c.Replica, nil); err != nil {
 		return "", err
 	}
+	if err := tx.raiseDesiredReplicas(c.Share, min(tx.CountReplicas(share), int(share.DesiredReplicas)+1, MaxReplicas)); err != nil {
+		return "", err
+	}
 	if c.IsAsync && tx.MirrorSet(c.Share) != nil {
 		row := *tx.Replica(c.Replica.ID)
 		row.IsAsync = true
 		putRow(tx, tx.replicas, &row)
+		tx.countMissingAsyncStandby(&row, -1)
 	}
 	if c.Annotations != nil {
 		if _, err := (&Annotate{ID: string(c.Replica.ID), Set: *c.Annotations}).apply(tx); err != nil {
@@ -185,6 +193,9 @@ func (tx *Tx) addStandby(share *cairn.Share, where Placement, replaces *cairn.Re
 	row := &cairn.Replica{
 		Role: cairn.RoleStandby, State: cairn.ReplicaOutOfSync, Epoch: tx.Replica(share.Active).Epoch,
 		Want: cairn.ReplicaWant{Presence: cairn.Present, Size: share.Size}, IsAsync: replaces != nil && replaces.IsAsync,
+	}
+	if tx.ExtensionNeedsMirror(share) {
+		row.Want.Size = tx.reservedSize(share)
 	}
 	if err := tx.placeReplica(share, where, row, replaces); err != nil {
 		return err
@@ -209,7 +220,8 @@ func (c *RemoveReplica) apply(tx *Tx) (string, error) {
 	case tx.isPromotionTarget(row):
 		return "", tx.busyError(share, tx.Task(share.ID))
 	case c.Force && (isNodeDown || hasFailedDeletion(row) && tx.hasVersion(TaskFailuresVersion)):
-		tx.finishStandbyRemoval(share, row)
+		tx.giveUpReplica(row)
+		tx.finishStandbyRemoval(tx.Share(share.ID), row)
 		return string(c.Replica), nil
 	case row.Want.Presence != cairn.Present:
 		return string(c.Replica), nil
@@ -232,7 +244,8 @@ func (c *RemoveReplica) apply(tx *Tx) (string, error) {
 			return "", err
 		}
 	}
-	return string(c.Replica), tx.removeStandby(share, row)
+	tx.giveUpReplica(row)
+	return string(c.Replica), tx.removeStandby(tx.Share(share.ID), row)
 }
 
 func hasFailedDeletion(r *cairn.Replica) bool {
@@ -326,6 +339,7 @@ func (tx *Tx) requestStandbyDeletion(share *cairn.Share, old *cairn.Replica) {
 	row.Want.Presence, row.Want.Keep = cairn.Absent, cairn.Divergence{}
 	row.Generation++
 	putRow(tx, tx.replicas, &row)
+	tx.markForRecount(share.ID)
 	tx.recordLostReplica(share.ID)
 	tx.emitEvent("replica.removing", share.Project, row.Ref(), share.Name, tx.poolLabel(tx.Pool(row.Pool)))
 	tx.updateSnapshotStatuses(share)

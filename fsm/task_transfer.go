@@ -135,6 +135,7 @@ func (c *AcceptShare) apply(tx *Tx) (string, error) {
 	if tx.hasVersion(tenancyVersion) {
 		row.Schedule, row.Backups = cairn.Schedule{}, cairn.BackupPlan{}
 	}
+	row.ApartFrom = nil // The new project must not learn about the shares of the old one.
 	tx.writeTransferredShare(&row)
 	if err := tx.transferDocuments(&row); err != nil {
 		return "", err

@@ -45,6 +45,8 @@ func (c *RestoreShare) apply(tx *Tx) (string, error) {
 		return "", wrapf(cairn.ErrPrecondition, "%s: is no longer in the recycle bin; its data is being deleted", old.Ref())
 	case old.Bin.At == 0:
 		return string(c.ID), nil
+	case old.IsCachedImage:
+		return "", wrapf(cairn.ErrNotSupported, "%s: is a cached image, which cannot be restored", old.Ref())
 	}
 	row := *old
 	row.Bin, row.Name = cairn.Bin{Opened: true}, cmp.Or(c.Name, old.Name)
@@ -84,6 +86,9 @@ func (c *RestoreShare) apply(tx *Tx) (string, error) {
 	putRow(tx, tx.shares, &row)
 	tx.dropTypeIfUnused(old.Type)
 	tx.dispatchQueuedRules(&row)
+	if !row.IsVolume() {
+		tx.assignAddressIfPossible(&row)
+	}
 	tx.updateAllDesiredStates(row.ID, nil)
 	return string(c.ID), nil
 }

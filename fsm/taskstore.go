@@ -155,6 +155,7 @@ func (tx *Tx) endTask(old *cairn.Task, state cairn.TaskState, fault cairn.Fault)
 	row.State, row.Step, row.Fault, row.EndedAt = state, "", fault, tx.meta.At
 	if state == cairn.TaskSucceeded {
 		tx.warnIfFailoverWouldUndo(&row)
+		tx.warnIfDataRemains(&row)
 	}
 	if OperationOf(row.Kind).writesData() && tx.hasVersion(VolumeUseVersion) {
 		tx.endedWriters = append(tx.endedWriters, row.ID)

@@ -31,6 +31,8 @@ type Tx struct {
 	mirrored []cairn.ShareID
 	// endedWriters lists the tasks that the command has ended, and that replace a share's data.
 	endedWriters []cairn.TaskID
+	// recounted lists the shares that may have gained or lost a replica.
+	recounted []cairn.ShareID
 }
 
 // newTx returns a transaction on v, with buffers preallocated for a typical command.
@@ -125,6 +127,7 @@ func (tx *Tx) runCommand(c Command) Result {
 	hadUnplaced := tx.hasVersion(UnplacedVersion)
 	hadTenancy := tx.hasVersion(tenancyVersion)
 	hadVolumeUse := tx.hasVersion(VolumeUseVersion)
+	hadHealing := tx.hasVersion(HealingVersion)
 	result.Err = tx.withSavepoint(func() (err error) {
 		result.ID, err = tx.applyWithTask(c)
 		return err
@@ -143,10 +146,14 @@ func (tx *Tx) runCommand(c Command) Result {
 	if !hadVolumeUse && tx.hasVersion(VolumeUseVersion) {
 		tx.migrateVolumeUse()
 	}
+	if !hadHealing && tx.hasVersion(HealingVersion) {
+		tx.migrateDesiredReplicas()
+	}
 	tx.updateShareServers()
 	tx.updateMirrorSets()
 	tx.endFinishedTasks()
 	tx.updateIncompleteVolumes()
+	tx.recountReplicas()
 	result.Each, result.Task = tx.each, tx.task
 	tx.recordRequest(c, result.ID)
 	return result

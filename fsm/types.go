@@ -151,7 +151,9 @@ func checkType(tx *Tx, t *cairn.ShareType) error {
 		return wrapf(cairn.ErrInvalid, "type %s: automatic failover needs replication", t.Name)
 	case t.MaxRPO < 0 || t.MaxRPO > 0 && t.Failover != cairn.FailoverAuto:
 		return wrapf(cairn.ErrInvalid, "type %s: max_rpo: want a time for automatic failover", t.Name)
-	case t.RebuildAfter < 0 || t.RebuildAfter > 0 && t.Replication == cairn.ReplicationNone:
+	case t.RebuildAfter == cairn.RebuildOff && !tx.hasVersion(HealingVersion):
+		return wrapf(cairn.ErrInvalid, "type %s: rebuild_after: off can be used when every node is upgraded", t.Name)
+	case t.RebuildAfter < cairn.RebuildOff || t.RebuildAfter > 0 && t.Replication == cairn.ReplicationNone:
 		return wrapf(cairn.ErrInvalid, "type %s: rebuild_after: want a time, and a type with replication", t.Name)
 	case t.Replication != cairn.ReplicationNone && t.Format != cairn.FormatFiles && !tx.hasVersion(volumesVersion):
 		return wrapf(cairn.ErrNotSupported, "type %s: only file shares can be replicated", t.Name)
@@ -268,9 +270,10 @@ func (c *DeleteType) apply(tx *Tx) (string, error) {
 	if old == nil {
 		return "", notFoundError(cairn.KindType, c.Name)
 	}
+	tx.expireCachedImagesOf(c.Name)
 	users := 0
 	for s := range tx.Shares("") {
-		if s.Type == c.Name {
+		if s.Type == c.Name && !s.IsCachedImage {
 			users++
 		}
 	}

@@ -73,11 +73,18 @@ func (c *UpdateType) updateShares(tx *Tx, old, row *cairn.ShareType) error {
 		}
 	}
 	for _, s := range tx.sharesOfType(old.Name) {
+		if s.IsCachedImage {
+			tx.expireCachedImage(s)
+			continue
+		}
 		if c.RequireUnused {
 			return wrapf(cairn.ErrInUse, "type %s: this change needs an unused type, but %s of project %s has it", old.Name, s.Ref(), s.Project)
 		}
 		if err := tx.checkShareAllowsSpecs(s, old, row); err != nil {
 			return fmt.Errorf("type %s: cannot be changed: project %s: %w", old.Name, s.Project, err)
+		}
+		if tx.OffersReplicas(old) && !tx.OffersReplicas(row) {
+			tx.lowerDesiredReplicas(s.ID, 1)
 		}
 		tx.updateAllDesiredStates(s.ID, nil)
 	}

@@ -45,8 +45,20 @@ var verbs = map[string]func(*story, *args) Command{
 	"duplicate": func(_ *story, a *args) Command {
 		return &ReportDuplicate{"n1", cairn.NodeID(a.positionalArg(0)), a.positionalArg(1)}
 	},
+	"network-fault": func(_ *story, a *args) Command {
+		c := &SetNetworkFault{Node: cairn.NodeID(a.positionalArg(0)), IsBlamed: a.hasFlag("blamed")}
+		for peer := range strings.SplitSeq(a.positionalArg(1), ",") {
+			if peer != "none" {
+				c.Peers = append(c.Peers, cairn.NodeID(peer))
+			}
+		}
+		return c
+	},
 	"node-state": func(s *story, a *args) Command {
 		return &SetNodeState{cairn.NodeID(a.positionalArg(0)), cairn.NodeState(a.positionalArg(1)), a.hasFlag("lost")}
+	},
+	"maintenance": func(_ *story, a *args) Command {
+		return &SetMaintenance{cairn.NodeID(a.positionalArg(0)), a.takeInt("seconds") * second, a.takeInt("expired") * second}
 	},
 	"drain":   func(s *story, a *args) Command { return &DrainNode{cairn.NodeID(a.positionalArg(0)), true} },
 	"undrain": func(s *story, a *args) Command { return &DrainNode{cairn.NodeID(a.positionalArg(0)), false} },

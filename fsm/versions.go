@@ -40,6 +40,13 @@ const (
 	preconditionsVersion = 9
 	typeSuccessorVersion = 9 // a restored share gets the type that has its deleted type's display name
 	serverTasksVersion   = 9 // changes of share servers have task records
+	addressRangesVersion = 9 // the cluster assigns service addresses from ranges, within a quota
+
+	HealingVersion = 9 // shares store their desired number of replicas, and the cluster maintains it
+
+	FailedPoolVersion    = 9 // a share may fail over from a pool whose disk has failed
+	ServiceChecksVersion = 9 // nodes report the protocols and service addresses that they cannot serve
+	NetworkFaultsVersion = 9 // nodes respond to probes, and their rows record network faults
 
 	HistoryVersion = 9 // replicas report their histories in a recovery, and an operator can end it
 
@@ -74,11 +81,13 @@ const (
 	unsupportedVersion             = 8 // a snapshot that can never be taken fails instead of being retried
 
 	CloudTasksVersion      = 9 // tasks delete backups and notify Nova, and record the format of their share
+	ImageCacheVersion      = 9 // volumes can be clones of cached images
 	EvictionVersion        = 9 // only a lack of disk space purges the recycle bin early, with an event
 	TaskFailuresVersion    = 9 // a permanent fault ends its task, and a volume fails over during its creation
 	undoVersion            = 9 // the creation of a share, snapshot or replica can be cancelled
 	machinesVersion        = 9 // events report the moves and the copies of a node
 	formerMirrorVersion    = 9 // force can promote a former mirror until it has discarded its data
 	VolumeUseVersion       = 9 // volumes can be reserved, read-only, incomplete, or pinned by their hosts
+	ChecksumsVersion       = 9 // synchronous volumes have checksums
 	replicationWaitVersion = 9 // a revert or reimage waits for the standbys, or warns
 )

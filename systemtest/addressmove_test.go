@@ -117,14 +117,13 @@ func (m *nfsMount) verifyFile(ctx context.Context, i int) error {
 	})
 }
 
-// iscsiDisk is an iSCSI volume opened by qemu-io, which reconnects automatically when its session
-// ends.
-type iscsiDisk struct {
+// qemuDisk is a volume opened by qemu-io, which reconnects automatically when its session ends.
+type qemuDisk struct {
 	in  io.Writer
 	out *bufio.Scanner
 }
 
-func (n *networkCluster) attachISCSI(volume string) *iscsiDisk {
+func (n *networkCluster) attachISCSI(volume string) *qemuDisk {
 	n.t.Helper()
 	const initiator = "iqn.2020-01.org.example:web1"
 	var attachment cairnv1.Attachment
@@ -133,9 +132,14 @@ func (n *networkCluster) attachISCSI(volume string) *iscsiDisk {
 	if !strings.HasPrefix(to.GetTargetPortal(), volumeAddress+":") {
 		n.t.Fatalf("target portal = %s, want the service address", to.GetTargetPortal())
 	}
-	qemu := exec.CommandContext(n.t.Context(), "qemu-io", "--object", "secret,id=chap,data="+to.GetAuthPassword(), "--image-opts", fmt.Sprintf(
+	return n.startQEMU("secret,id=chap,data="+to.GetAuthPassword(), fmt.Sprintf(
 		"driver=iscsi,transport=tcp,portal=%s,target=%s,lun=%d,user=%s,password-secret=chap,initiator-name=%s",
 		to.GetTargetPortal(), to.GetTargetIqn(), to.GetTargetLun(), to.GetAuthUsername(), initiator))
+}
+
+func (n *networkCluster) startQEMU(object, options string) *qemuDisk {
+	n.t.Helper()
+	qemu := exec.CommandContext(n.t.Context(), "qemu-io", "--object", object, "--image-opts", options)
 	qemu.Stderr = n.t.Output()
 	in, err := qemu.StdinPipe()
 	n.mustSucceed(err)
@@ -143,7 +147,7 @@ func (n *networkCluster) attachISCSI(volume string) *iscsiDisk {
 	n.mustSucceed(err)
 	n.mustSucceed(qemu.Start())
 	n.t.Cleanup(func() { _ = qemu.Wait() }) // Cancelling the test's context kills qemu-io.
-	return &iscsiDisk{in, bufio.NewScanner(out)}
+	return &qemuDisk{in, bufio.NewScanner(out)}
 }
 
 const (
@@ -153,7 +157,7 @@ const (
 
 // runCommand sends a command to qemu-io and waits for an output line that starts with
 // successPrefix.
-func (a *iscsiDisk) runCommand(successPrefix, command string, args ...any) error {
+func (a *qemuDisk) runCommand(successPrefix, command string, args ...any) error {
 	if _, err := fmt.Fprintf(a.in, command+"\n", args...); err != nil {
 		return err
 	}
@@ -174,12 +178,12 @@ func (a *iscsiDisk) runCommand(successPrefix, command string, args ...any) error
 func blockPattern(i int) int { return 1 + i%251 }
 
 // writeBlock writes block i and flushes it.
-func (a *iscsiDisk) writeBlock(_ context.Context, i int) error {
+func (a *qemuDisk) writeBlock(_ context.Context, i int) error {
 	return a.runCommand("wrote", "write -f -P %d %d %d", blockPattern(i), i%blocks*blockSize, blockSize)
 }
 
 // verifyBlocks reads back the written blocks and checks their patterns.
-func (a *iscsiDisk) verifyBlocks(written int) error {
+func (a *qemuDisk) verifyBlocks(written int) error {
 	for i := max(0, written-blocks); i < written; i++ {
 		if err := a.runCommand("read", "read -P %d %d %d", blockPattern(i), i%blocks*blockSize, blockSize); err != nil {
 			return err

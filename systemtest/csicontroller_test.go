@@ -223,6 +223,13 @@ func TestCSIPlacesAndModifiesVolumes(t *testing.T) {
 		})
 	}
 
+	// Only the number changes while a volume lacks replicas.
+	s.mustRun(nil, "volume", "set", v.ID, "--replicas", "8")
+	_, err := s.ControllerModifyVolume(ctx, &csi.ControllerModifyVolumeRequest{VolumeId: v.ID, MutableParameters: map[string]string{"replicas": "5"}})
+	if desired := s.show(v).GetDesiredReplicas(); err != nil || desired != 5 {
+		t.Errorf("a degraded volume should have %d replicas, want 5: %v", desired, err)
+	}
+
 	s.mustRun(nil, "user", "delete", "kubernetes")
 	csitest.Eventually(t, func() error {
 		if _, err := s.ListVolumes(ctx, &csi.ListVolumesRequest{}); !strings.Contains(fmt.Sprint(err), "into the driver's Secret") {

@@ -101,13 +101,13 @@ func TestHungLeaderDiskCausesElection(t *testing.T) {
 	})
 }
 
-// TestPromotionRecoversFromHungPool hangs the disk under the active replica. The share blocks and
-// `cairn why` reports the reason. An operator then forces a promotion. When the disk recovers, the
-// old active replica syncs as a standby.
+// TestPromotionRecoversFromHungPool hangs the disk under the active replica of a share with manual
+// failover. The share blocks and `cairn why` reports the reason. An operator then forces a
+// promotion. When the disk recovers, the old active replica syncs as a standby.
 func TestPromotionRecoversFromHungPool(t *testing.T) {
 	t.Parallel()
 	withFaultyDisksAt(t, 3, (*local.Server).PoolDir, func(t *testing.T, f *faultyCluster) {
-		s := f.createShareWithFailoverPolicy("auto", "300ms", "docs", "64MiB", 2)
+		s := f.createShareWithFailoverPolicy("manual", "300ms", "docs", "64MiB", 2)
 		s.writeFile("first", "one")
 		s.awaitNoReplicationLag()
 		old := s.activeServer()
@@ -121,7 +121,7 @@ func TestPromotionRecoversFromHungPool(t *testing.T) {
 		s.mustRun(nil, "snapshot", "create", "docs", "meanwhile", "--wait=false")
 		f.waitUntil(30*time.Second, "an explanation", func(context.Context) (bool, error) {
 			why := f.runCLI("why", "share/docs")
-			if strings.Contains(why.stdout, "node "+old.Name+" has been working on it for") {
+			if strings.Contains(why.stdout, "node "+old.Name+" has been working on it for") || strings.Contains(why.stdout, "does not complete I/O") {
 				return true, nil
 			}
 			return false, errors.New(why.stdout + why.stderr)
@@ -135,6 +135,28 @@ func TestPromotionRecoversFromHungPool(t *testing.T) {
 		s.awaitReplicasInSync(2)
 		s.expectFile("first", "one")
 		s.expectFile("third", "three")
+	})
+}
+
+// TestFailedPoolCausesFailover makes every write to the disk under the active replica fail. A standby
+// takes over, and keeps its role when the disk recovers.
+func TestFailedPoolCausesFailover(t *testing.T) {
+	t.Parallel()
+	withFaultyDisksAt(t, 3, (*local.Server).PoolDir, func(t *testing.T, f *faultyCluster) {
+		s := f.createShareWithFailoverPolicy("auto", "300ms", "docs", "64MiB", 2)
+		s.writeFile("first", "one")
+		s.awaitNoReplicationLag()
+		old := s.activeServer()
+		f.disks[old.Name].Set(disk.Fault{Err: syscall.EIO})
+		f.awaitStatusOutput("*", "pool/"+old.Name, "its disk returns errors")
+		s.writeFile("second", "two")
+		f.disks[old.Name].Set(disk.Fault{})
+		f.awaitStatusOutput("default", "is healthy")
+		if s.activeServer() == old {
+			t.Errorf("the share is served by %s again", old.Name)
+		}
+		s.expectFile("first", "one")
+		s.expectFile("second", "two")
 	})
 }
 

@@ -17,30 +17,39 @@ import (
 
 // testForeignGaneshaIsBlocked replaces the active node's Ganesha with one that Cairn did not start,
 // with the same exports. The packet filter must block clients from that server even though the node
-// holds its lease. When the unmanaged server exits, the node's own Ganesha must return.
+// holds its lease. The share must move to the standby. When the unmanaged server exits, the node's
+// own Ganesha must return.
 func (s *nfsFailoverFixture) testForeignGaneshaIsBlocked() {
 	s.t.Helper()
 	s.writeRecords(1)
 	active := s.activeServer()
 	server := s.replaceGanesha(active)
 	s.waitUntil(time.Minute, "the packet filter to block the unmanaged server", func(ctx context.Context) (bool, error) {
+		if s.activeServer() != active {
+			return true, nil
+		}
 		open, err := isNFSAllowedByPacketFilter(ctx, active)
 		return !open, err
 	})
-	s.awaitReadable(active.Name, "127.0.0.1") // The unmanaged server works when accessed locally.
 	out, readErr := runClientInNamespace(s.t.Context(), clientName, "nfs-cat", s.fileURL(active.Host, s.records[0]))
 	open, err := isNFSAllowedByPacketFilter(s.t.Context(), active)
-	s.mustSucceed(server.Kill())
-	s.awaitReadable(clientName, serviceAddress)
 	switch {
 	case s.activeServer() != active:
-		// A slow machine lost the lease and the share failed over, so the result is inconclusive.
+		// On a slow machine the share moves first, so the result is inconclusive.
 		s.t.Logf("the share has moved to %s meanwhile: the packet filter was not checked", s.activeServer().Name)
 	case readErr == nil:
 		s.t.Errorf("a client reached the unmanaged server: %q", out)
 	case open || err != nil:
 		s.t.Errorf("packet filter: open %t, %v", open, err)
 	}
+	s.awaitReadable(active.Name, "127.0.0.1") // The unmanaged server works when accessed locally.
+	s.awaitReadable(clientName, serviceAddress)
+	s.awaitStatusOutput("default", "could not be served", "port 2049")
+	s.mustSucceed(server.Kill())
+	s.waitUntil(3*time.Minute, "the node's own Ganesha", func(context.Context) (bool, error) {
+		o := s.runCLI("status", "--project", "default")
+		return o.code == 0, nil
+	})
 }
 
 // awaitReadable waits until a client in the given namespace can read the first record at an

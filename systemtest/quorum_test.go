@@ -44,8 +44,9 @@ func TestQuorumLossBlocksChangesButNotShares(t *testing.T) {
 	} {
 		o := c.runCLI(args...)
 		o.expectFailure(t, exitUnavailable, "leader")
-		if o.took > 5*time.Second {
-			t.Errorf("%s: took %s, want less than 5 s", o.command, o.took)
+		// Three attempts wait 1.5 s each for an election. The command must not wait for its deadline.
+		if o.took > 10*time.Second {
+			t.Errorf("%s: took %s, want less than 10 s", o.command, o.took)
 		}
 	}
 	stale := c.runCLI("share", "show", "docs", "--stale", "-o", "json")

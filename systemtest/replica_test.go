@@ -104,12 +104,17 @@ func (s *replicatedShare) dialActiveReplica(ctx context.Context) (*dav.Client, e
 	return s.dialURL(share.GetLocations()[0].GetUrl())
 }
 
+// dialURL returns a client that gives up soon, so that a caller can retry at another location.
 func (s *replicatedShare) dialURL(url string) (*dav.Client, error) {
+	return s.dialWithTimeout(url, 2*time.Second)
+}
+
+func (s *replicatedShare) dialWithTimeout(url string, timeout time.Duration) (*dav.Client, error) {
 	ca, err := s.CA()
 	if err != nil {
 		return nil, err
 	}
-	return dav.New(dav.Config{URL: url, CA: ca, User: "tester", Password: s.password, Connections: 2, Timeout: 2 * time.Second})
+	return dav.New(dav.Config{URL: url, CA: ca, User: "tester", Password: s.password, Connections: 2, Timeout: timeout})
 }
 
 // writeFile retries writing a file at the share's current location until it succeeds, and returns
@@ -132,7 +137,13 @@ func (s *replicatedShare) writeFile(name, content string) time.Duration {
 // expectFile checks the content of a file at the share's current location.
 func (s *replicatedShare) expectFile(name, content string) {
 	s.t.Helper()
-	files, err := s.dialActiveReplica(s.t.Context())
+	share, err := s.getShare(s.t.Context())
+	s.mustSucceed(err)
+	if len(share.GetLocations()) == 0 {
+		s.t.Fatalf("share %s has no export location", s.name)
+	}
+	// The first response must be right, so this waits for it instead of retrying.
+	files, err := s.dialWithTimeout(share.GetLocations()[0].GetUrl(), 30*time.Second)
 	s.mustSucceed(err)
 	defer files.Close()
 	if got, err := readDAVFile(s.t.Context(), files, name); err != nil || string(got) != content {

@@ -35,7 +35,7 @@ type commandCase struct {
 // and the CSI plugins, which run until they are stopped.
 func localCommands() []string {
 	return []string{
-		"chaos run", "cluster backup", "cluster init", "cluster recover", "cluster restore", "completion", "dev", "doctor", "help", "node join", "server", "version",
+		"chaos run", "cluster admin", "cluster backup", "cluster init", "cluster recover", "cluster restore", "completion", "dev", "doctor", "help", "node join", "server", "version",
 		"csi controller", "csi node", "csi server",
 	}
 }
@@ -58,6 +58,7 @@ func commandCases() []commandCase {
 		{role: projectMember, line: "share restore spare"},
 		{role: projectMember, line: "share transfer spare"},
 		{role: projectMember, line: "share accept $KEY"},
+		{role: projectMember, line: "share set-address docs auto", code: exitPrecondition},
 		{role: administrator, line: "share set-address docs 127.0.0.9/8", code: exitPrecondition},
 		{role: administrator, line: "share move spare"},
 		{role: administrator, line: "share unmanage spare --yes --dry-run"},
@@ -152,6 +153,9 @@ func commandCases() []commandCase {
 		{role: administrator, line: "segment-range create lan lan:flat --for-project $PROJECT"},
 		{role: projectReader, line: "segment-range list"},
 		{role: administrator, line: "segment-range delete lan"},
+		{role: administrator, line: "address-range add lan 192.0.2.100-192.0.2.199/24 --proto iscsi"},
+		{role: clusterReader, line: "address-range list"},
+		{role: administrator, line: "address-range remove lan"},
 		{role: projectMember, line: "security-service create users ldap --servers 10.0.0.2 --ou dc=example"},
 		{role: projectMember, line: "security-service set users --user cn=reader --password-file /proc/sys/kernel/random/uuid"},
 		{role: projectReader, line: "security-service list"},
@@ -226,6 +230,7 @@ func commandCases() []commandCase {
 		{role: clusterReader, line: "node show n2"},
 		{role: clusterReader, line: "node ok-to-stop n1", code: exitPrecondition},
 		{role: administrator, line: "node drain n2 --undo"},
+		{role: administrator, line: "node maintenance n2 --end"},
 		{role: administrator, line: "node leave n9", code: exitNotFound},
 		{role: administrator, line: "node remove n2 --dry-run", code: exitConflict},
 		{role: administrator, line: "node token create --name n9"},

@@ -23,36 +23,60 @@ func TestScrubRepairsDamagedFiles(t *testing.T) {
 		r := v.awaitInSync().GetReplicas()[index]
 		v.damageReplica(r, "damage")
 		v.expectScrub("compared 3 replicas, repaired 4KiB")
-		v.expectDamagedBlock("")
+		v.expectRepairedBlock()
 		if events := v.runCLI("events", "volume/db").stdout; !strings.Contains(events, "in pool "+r.GetNode()+"/"+r.GetPool()+" had damaged data") {
 			t.Errorf("no event names the pool on %s:\n%s", r.GetNode(), events)
 		}
 	}
 	v.mustFinish(v.writer.Verify)
 
-	// Without a majority, follow the advice in the command's help, and retain a mirror's copy.
+	// One good copy prevails against two equal bad ones, also in a snapshot.
 	replicas := v.awaitInSync().GetReplicas()
+	v.damageReplica(replicas[0], "damage")
+	v.damageReplica(replicas[1], "damage")
+	v.mustRun(nil, "snapshot", "create", v.id, "nightly")
+	v.expectScrub("compared 3 replicas with snapshots, repaired 16KiB")
+	v.expectRepairedBlock()
+	v.expectScrub("compared 3 replicas with snapshots, found no damage")
+	var pool cairnv1.Pool
+	if v.mustRun(&pool, "pool", "show", replicas[0].GetNode()+"/"+replicas[0].GetPool()); pool.GetRepairedBytes() != 3*4096 {
+		t.Errorf("the primary's pool counts %d repaired bytes", pool.GetRepairedBytes())
+	}
+	v.mustRun(nil, "snapshot", "delete", v.id, "nightly", "--yes")
+
+	// A block of zeros can always be restored, so lose one that has data.
+	v.mustSucceed(v.dial().Write(bytes.Repeat([]byte{1}, 4096), damagedOffset))
 	for _, r := range replicas {
 		v.damageReplica(r, r.GetNode())
 	}
-	ranges := fmt.Sprintf("could not repair 4KiB in bytes %d-%d", damagedOffset, damagedOffset+4095)
-	if o := v.runCLI("volume", "scrub", "db"); o.code == 0 || !strings.Contains(o.stderr, ranges) {
+	v.mustRun(nil, "snapshot", "create", v.id, "lost")
+	ranges := fmt.Sprintf("4KiB in bytes %d-%d", damagedOffset, damagedOffset+4095)
+	if o := v.runCLI("volume", "scrub", "db"); o.code == 0 || !strings.Contains(o.stderr, "could not repair "+ranges) {
 		t.Errorf("%s: exit %d: %s", o.command, o.code, o.stderr)
 	}
-	if why := v.runCLI("why", "volume/db").stdout; !strings.Contains(why, "replicas_differ") || !strings.Contains(why, ranges) {
+	if why := v.runCLI("why", "volume/db").stdout; !strings.Contains(why, "data_lost") || !strings.Contains(why, ranges+" of snapshot lost") {
 		t.Errorf("the volume is explained as:\n%s", why)
 	}
-	retained, replaced := replicas[1].GetNode(), replicas[2].GetNode()
-	v.runUntilAccepted("share", "promote", v.id, "--to", retained)
-	v.runUntilAccepted("replica", "remove", "volume/db", replaced, "--yes")
-	v.mustRun(nil, "replica", "add", "volume/db")
-	v.expectScrub("compared 3 replicas, repaired 4KiB")
-	v.expectDamagedBlock(retained)
-	v.expectScrub("compared 3 replicas, found no damage")
-	if volume := v.awaitInSync(); volume.GetScrub().GetDifferentBytes() != 0 {
-		t.Errorf("the differences remain: %v", volume.GetScrub())
-	}
 	v.awaitWrites()
+}
+
+func TestLostChecksumsAreRebuilt(t *testing.T) {
+	t.Parallel()
+	v := startCluster(t, 3).createSyncVolumeOfSize("db", "mirrored", 3, damagedOffset+4096)
+	for index, lose := range []func(string) error{os.Remove, func(path string) error { return os.Truncate(path, 0) }} {
+		r := v.awaitInSync().GetReplicas()[index]
+		path := filepath.Join(v.Server(r.GetNode()).PoolDir(), "mirror-sums-"+r.GetId(), "data/disk")
+		v.mustSucceed(lose(path))
+		v.mustRun(nil, "snapshot", "create", v.id, fmt.Sprint("wake", index), "--wait=false") // The periodic check takes a minute.
+		v.awaitVolume("new checksums", func(volume *cairnv1.Share) error {
+			info, err := os.Stat(path)
+			if state := volume.GetScrub().GetChecksums(); err == nil && (info.Size() == 0 || state != "complete") {
+				return fmt.Errorf("they have %d bytes, and are %s", info.Size(), state)
+			}
+			return err
+		})
+		v.expectHealthy()
+	}
 }
 
 func (v *syncVolume) damageReplica(r *cairnv1.Replica, text string) {
@@ -73,14 +97,14 @@ func (v *syncVolume) expectScrub(result string) {
 	}
 }
 
-// expectDamagedBlock checks that the block has the text, followed by zeros, on all replicas.
-func (v *syncVolume) expectDamagedBlock(text string) {
+// expectRepairedBlock checks that the damaged block has only zeros on all replicas.
+func (v *syncVolume) expectRepairedBlock() {
 	v.t.Helper()
 	for _, r := range v.awaitInSync().GetReplicas() {
 		image, err := os.ReadFile(filepath.Join(v.replicaDir(r), "data/disk"))
 		v.mustSucceed(err)
-		if got := bytes.TrimRight(image[damagedOffset:], "\x00"); string(got) != text {
-			v.t.Fatalf("the replica on %s has %.20q, want %q", r.GetNode(), got, text)
+		if got := bytes.TrimRight(image[damagedOffset:], "\x00"); len(got) > 0 {
+			v.t.Fatalf("the replica on %s has %.20q", r.GetNode(), got)
 		}
 	}
 }

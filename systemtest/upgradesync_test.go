@@ -15,6 +15,8 @@ func testUpgradeSyncVolume(t *testing.T, earlier string) {
 	c := newClusterWithConfig(t, local.Config{Executable: earlier})
 	c.mustSucceed(c.Start(t.Context(), 3))
 	v := c.createSyncVolume("db", "mirrored", 3)
+	// Snapshots of the earlier release have no checksums, so two equal bad copies would outvote there.
+	withoutSnapshots := c.createSyncVolumeOfSize("plain", "mirrored", 3, damagedOffset+4096)
 	v.createSnapshot("before")
 	first, second, last := v.Servers()[0], v.Servers()[1], v.Servers()[2]
 	v.runStep("upgrade a mirror", func(v *syncVolume) {
@@ -34,6 +36,15 @@ func testUpgradeSyncVolume(t *testing.T, earlier string) {
 	v.runStep("kill the primary", func(v *syncVolume) {
 		v.createSnapshot("after")
 		v.writeWithout(v.serverOf(primaryIndex))
+	})
+
+	withoutSnapshots.runStep("two replicas have equal damage in a block without recent writes", func(v *syncVolume) {
+		v.runUntilAccepted("volume", "scrub", v.name) // It waits until all blocks have checksums.
+		for _, r := range v.awaitInSync().GetReplicas()[:2] {
+			v.damageReplica(r, "damage")
+		}
+		v.runUntilAccepted("volume", "scrub", v.name)
+		v.expectRepairedBlock()
 	})
 
 	c.mustSucceed(v.writer.Close())

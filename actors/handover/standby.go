@@ -1,9 +1,10 @@
-// Package handover holds the logic that failovers and drains share: which standbys can become
-// active, and why a share is waiting. It makes no decisions itself.
+// Package handover holds the logic that failovers, drains, promotions and their dry runs share:
+// which standbys can become active, and why a share is waiting. It makes no decisions itself.
 package handover
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/cairn-storage/cairn"
@@ -16,20 +17,57 @@ type Standby struct {
 	Node     *cairn.Node
 	QueryErr error  // Error from querying the standby's node, if the query failed.
 	Obstacle string // Obstacle explains why the standby cannot serve the share now. It is "" if no problem is known.
+
+	isLastResort bool // Some clients could use the standby despite its obstacle.
+}
+
+// NewStandby returns a standby with the obstacle that the replicated state shows, if any.
+func NewStandby(view *fsm.View, row *cairn.Replica) Standby {
+	s := Standby{Row: row, Node: view.Node(row.Node)}
+	if err := view.CheckPoolCanExport(row); err != nil {
+		s.Obstacle = "cannot be served: " + err.Error()
+	} else if f := view.ServiceFailure(row); f != nil {
+		share := view.Share(row.Share)
+		isLink := f.ID.Loop == cairn.LoopLink
+		// If the active replica's node lacks the link too, a change of roles costs nothing.
+		if !isLink || view.LoopFailure(view.Replica(share.Active).Node, f.ID) == nil {
+			// Hosts can reach an NBD volume through any node.
+			s.Obstacle, s.isLastResort = "cannot be served: "+f.Message, isLink && !share.Protocol.Traits().Gated
+		}
+	}
+	switch active := view.Replica(view.Share(row.Share).Active); {
+	case s.Obstacle != "":
+	case s.Node.Network.IsBlamed:
+		s.Obstacle, s.isLastResort = "is not reached by several nodes", true
+	case active != nil && view.Node(active.Node).State == cairn.NodeUp && view.IsLinkBroken(active.Node, row.Node):
+		// A planned promotion would block writes while it waits for the standby.
+		s.Obstacle, s.isLastResort = "cannot reach node "+view.Node(active.Node).Name, true
+	}
+	return s
 }
 
 // Standbys returns the replicas of a share that are not active.
 func Standbys(view *fsm.View, share *cairn.Share) (out []Standby) {
 	for row := range view.ReplicasOf(share.ID) {
 		if row.ID != share.Active {
-			s := Standby{Row: row, Node: view.Node(row.Node)}
-			if err := view.CheckPoolCanExport(row); err != nil {
-				s.Obstacle = "cannot be served: " + err.Error()
-			}
-			out = append(out, s)
+			out = append(out, NewStandby(view, row))
 		}
 	}
 	return out
+}
+
+// FailoverStandbys is like Standbys, for a share that has lost its active replica. If no standby is
+// ready, it accepts those that could serve some clients.
+func FailoverStandbys(view *fsm.View, share *cairn.Share) []Standby {
+	all := Standbys(view, share)
+	if !slices.ContainsFunc(all, Standby.IsReady) {
+		for i := range all {
+			if all[i].isLastResort {
+				all[i].Obstacle = ""
+			}
+		}
+	}
+	return all
 }
 
 // IsComplete reports whether the replica's data exists in a working pool on a node that is up.

@@ -158,6 +158,8 @@ func describeCommand(c fsm.Command) string {
 		return "promote " + string(c.Replica)
 	case *fsm.MoveShare:
 		return fmt.Sprintf("move %s to %s", c.From, c.To.Pool)
+	case *fsm.AddReplica:
+		return fmt.Sprintf("add %s to %s", c.Share, c.Replica.Pool)
 	case *fsm.MoveShareServer:
 		return fmt.Sprintf("move server to %s with %d copies", c.Target, len(c.Copies))
 	case *fsm.StopTask:

@@ -152,7 +152,11 @@ func (j *job) readView(ctx context.Context) *fsm.View {
 func (j *job) propose(ctx context.Context, c fsm.Command) (rejected, err error) {
 	ctx, cancel := context.WithTimeout(ctx, j.Timing.Call)
 	defer cancel()
-	result, err := j.Applier.Apply(ctx, fsm.Meta{At: time.Now().UnixNano(), Actor: "cluster"}, c)
+	meta := fsm.Meta{At: time.Now().UnixNano(), Actor: "cluster"}
+	if _, isAddition := c.(*fsm.AddReplica); isAddition {
+		meta.Task = cairn.TaskID(newID()) // The task holds the copy's slot, and shows its progress.
+	}
+	result, err := j.Applier.Apply(ctx, meta, c)
 	if err != nil {
 		j.lastErr = err
 	}

@@ -33,9 +33,10 @@ const (
 // their target pools.
 type limiter struct {
 	job
-	failover *failover.Controller
-	reasons  handover.Reasons
-	plan     rebalancePlan
+	failover  *failover.Controller
+	reasons   handover.Reasons
+	plan      rebalancePlan
+	handovers handovers
 	// isRetryRound is true in one round of each retryInterval, which started at retriedAt.
 	isRetryRound bool
 	retriedAt    time.Time
@@ -43,9 +44,17 @@ type limiter struct {
 	// as is the number of shares that each node serves.
 	moves, promotions int
 	load              map[cairn.NodeID]int
+	// incoming is the size of the shares that are being copied to each pool.
+	incoming map[cairn.PoolID]int64
+	// lostSince is when this leader first saw each standby as lost.
+	lostSince map[cairn.ReplicaID]time.Time
+	// havePoolsChanged is true if a node or pool has changed since the last round.
+	havePoolsChanged bool
 }
 
 func (l *limiter) runPlacementRound(ctx context.Context) {
+	l.endExpiredMaintenance(ctx, l.Viewer.View())
+	l.havePoolsChanged = l.watch.havePoolsChanged.Swap(false)
 	if view := l.Viewer.View(); len(l.sharesNeedingPlacement(view)) == 0 && view.Rebalance() == nil {
 		l.reasons.Replace(l.Logger, l.name, nil)
 	} else if view = l.readView(ctx); view != nil {
@@ -73,19 +82,25 @@ func (l *limiter) sharesNeedingPlacement(view *fsm.View) (shares []*cairn.Share)
 			seen[s.ID], shares = true, append(shares, s)
 		}
 	}
+	for _, s := range l.handovers.findShares(view, l.Timing.Rest) {
+		add(s, true)
+	}
 	for s := range view.SharesBeingCreated() {
-		add(s, view.CanRetryInAnotherPool(s))
+		add(s, view.CanRetryInAnotherPool(s) || view.FailedMirrorOfCreation(s) != nil)
 	}
 	for s := range view.StrandedShares() {
 		add(s, true)
 	}
+	for _, s := range l.sharesToRepair(view) {
+		add(s, true)
+	}
 	for node := range view.Nodes() {
-		if !node.Draining && node.State != cairn.NodeDown {
+		if !node.Draining {
 			continue
 		}
 		for row := range view.ReplicasOn(node.ID) {
 			s := view.Share(row.Share)
-			add(s, s.Active == row.ID && share.IsActiveOnDrainingNode(view, s) || node.State == cairn.NodeDown && view.Type(s.Type).RebuildAfter > 0)
+			add(s, s.Active == row.ID && share.IsActiveOnDrainingNode(view, s))
 		}
 	}
 	return shares
@@ -93,10 +108,14 @@ func (l *limiter) sharesNeedingPlacement(view *fsm.View) (shares []*cairn.Share)
 
 func (l *limiter) countMovesAndPromotions(view *fsm.View) {
 	l.moves, l.promotions, l.load = 0, 0, make(map[cairn.NodeID]int)
+	l.incoming = make(map[cairn.PoolID]int64)
 	for move := range view.Moves("") {
 		if move.Running() && !move.Held && view.StepOf(move) == fsm.MoveCopies {
-			l.moves++
+			l.countCopy(view, view.Replica(move.To))
 		}
+	}
+	for _, standby := range view.StandbysBeingFilled() {
+		l.countCopy(view, standby)
 	}
 	for server := range view.ShareServers("") {
 		if server.Move.Running() && !server.Move.Held {
@@ -119,14 +138,11 @@ func (l *limiter) proposeStepsWithinLimits(ctx context.Context, view *fsm.View) 
 	}
 	standbys := l.queryStandbys(ctx, view, shares)
 	in := l.newSharePlanInput(share.ByLimiter)
-	in.Telemetry.Load, in.Telemetry.DownFor = l.load, make(map[cairn.NodeID]time.Duration)
-	for node := range view.Nodes() {
-		if node.State == cairn.NodeDown {
-			in.Telemetry.DownFor[node.ID] = time.Since(l.failover.DownSince(node.ID))
-		}
-	}
+	in.Telemetry.Load = l.load
+	l.addOutageTelemetry(view, &in.Telemetry)
 	for _, s := range shares {
 		in.Telemetry.Standbys = standbys[s.ID]
+		in.Telemetry.Fitness = l.handovers.fitness(s, l.Patience, l.Timing.Rest)
 		in.Telemetry.LastTarget, in.Telemetry.Cooldown = l.watch.promotionCooldown(s.ID, l.Timing.Rest)
 		plan := share.Plan(view, s, in)
 		for _, step := range plan.Steps {
@@ -146,13 +162,13 @@ func (l *limiter) proposeStepsWithinLimits(ctx context.Context, view *fsm.View) 
 	return reasons
 }
 
-// queryStandbys returns the standbys of the shares that are leaving a draining node, and records
+// queryStandbys returns the standbys of the shares that must leave their node, and records
 // the load of the standbys' nodes.
 func (l *limiter) queryStandbys(ctx context.Context, view *fsm.View, shares []*cairn.Share) map[cairn.ShareID][]handover.Standby {
 	all := make(map[cairn.ShareID][]handover.Standby)
 	var queried []*handover.Standby
 	for _, s := range shares {
-		if !share.IsActiveOnDrainingNode(view, s) {
+		if !share.IsActiveOnDrainingNode(view, s) && !share.NeedsHandover(view, s) {
 			continue
 		}
 		all[s.ID] = handover.Standbys(view, s)
@@ -194,6 +210,7 @@ func countServedShares(view *fsm.View, node cairn.NodeID) (n int) {
 func (l *limiter) proposeStepIfUnderLimit(ctx context.Context, view *fsm.View, s *cairn.Share, step share.Step) (why handover.Reason, err error) {
 	attempt := handover.Attempt{Share: s, Task: view.Task(s.ID), Type: view.Type(s.Type), From: view.Replica(s.Active)}
 	var slots *int
+	var target cairn.PoolID
 	switch c := step.Command.(type) {
 	case *fsm.PromoteShare:
 		if l.promotions >= maxPromotions {
@@ -206,18 +223,39 @@ func (l *limiter) proposeStepIfUnderLimit(ctx context.Context, view *fsm.View, s
 			return noMoveSlotReason(step), nil
 		}
 		slots, attempt.From = &l.moves, view.Replica(c.From)
-		if step.Action == share.Reunite {
-			c.To.Pool, err = l.planner().PlaceOn(view, s, view.ShareServer(s.Server).Node)
-		} else {
-			c.To.Pool, err = l.Placer.PlaceMove(view, s, attempt.From)
+		switch step.Action {
+		case share.Reunite:
+			target, err = l.planner().PlaceOn(view, s, view.ShareServer(s.Server).Node)
+		case share.Rebuild:
+			if target, why = l.placeRepair(ctx, view, s, attempt.From, step); target == "" {
+				return why, nil
+			}
+		default:
+			target, err = l.Placer.PlaceMove(view, s, attempt.From)
 		}
 		if err != nil {
-			return handover.NewWaitReason(step.Trigger, "no pool fits the replica", err.Error()), nil
+			return handover.NewWaitReason(step.Trigger, causeNoRoom, err.Error()), nil
 		}
+		c.To.Pool = target
+	case *fsm.AddReplica:
+		if l.moves >= maxMoves {
+			return noMoveSlotReason(step), nil
+		}
+		if target, why = l.placeRepair(ctx, view, s, nil, step); target == "" {
+			return why, nil
+		}
+		slots, c.Replica.Pool = &l.moves, target
+	case *fsm.StopTask:
+		slots = new(int)
 	case *fsm.MoveShareServer:
 		return l.moveServer(ctx, view, view.ShareServer(c.ID), step)
 	case *fsm.PlaceElsewhere:
-		if c.To.Pool, err = l.Placer.PlaceNew(view, s); err != nil {
+		if c.From == s.Active {
+			c.To.Pool, err = l.Placer.PlaceNew(view, s)
+		} else {
+			c.To.Pool, err = l.planner().PlaceRepair(view, s, nil, 0)
+		}
+		if err != nil {
 			// No other pool fits. Return no wait reason, because the share's fault already explains
 			// the wait.
 			return why, nil
@@ -238,6 +276,12 @@ func (l *limiter) proposeStepIfUnderLimit(ctx context.Context, view *fsm.View, s
 		return attempt.RejectionReason(rejected), nil
 	}
 	*slots++
+	if step.Action == share.HandOver {
+		l.handovers.recordStart(s.ID)
+	}
+	if target != "" {
+		l.incoming[target] += s.Size
+	}
 	if attempt.To != nil {
 		l.load[attempt.To.Node]++
 	}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"maps"
+	"math"
 	"slices"
 
 	"github.com/cairn-storage/cairn"
@@ -52,7 +53,7 @@ func (l *limiter) purgeRecycleBinOfFullPools(ctx context.Context, view *fsm.View
 	for s := range view.InBin("") {
 		for r := range view.ReplicasOf(s.ID) {
 			// If the node is down, the measurement is outdated, and a purge would free nothing.
-			if view.Node(r.Node).State == cairn.NodeUp && l.isNearlyFull(view.Pool(r.Pool)) && !hasForeignClone(view, r) {
+			if view.Node(r.Node).State == cairn.NodeUp && l.isNearlyFull(view.Pool(r.Pool)) && !hasForeignClone(view, r) && !view.IsPinnedImage(s) {
 				recycled[r.Pool] = append(recycled[r.Pool], r)
 			}
 		}
@@ -68,7 +69,7 @@ func (l *limiter) purgeRecycleBinOfFullPools(ctx context.Context, view *fsm.View
 		}
 		if len(replicas) > 0 {
 			oldest := slices.MinFunc(replicas, func(a, b *cairn.Replica) int {
-				return cmp.Compare(view.Share(a.Share).Bin.At, view.Share(b.Share).Bin.At)
+				return cmp.Compare(purgeOrder(view.Share(a.Share)), purgeOrder(view.Share(b.Share)))
 			})
 			chosen[oldest.Share] = true
 		}
@@ -80,6 +81,14 @@ func (l *limiter) purgeRecycleBinOfFullPools(ctx context.Context, view *fsm.View
 			return
 		}
 	}
+}
+
+// purgeOrder sorts by age, but puts cached images first, because only they can be downloaded again.
+func purgeOrder(s *cairn.Share) int64 {
+	if s.IsCachedImage {
+		return math.MinInt64 + s.Bin.At
+	}
+	return s.Bin.At
 }
 
 // withoutNegligible drops the smallest replicas, which together use at most 1 MiB or 1% of the
@@ -111,8 +120,11 @@ func hasForeignClone(view *fsm.View, r *cairn.Replica) bool {
 	}
 	for snap := range view.SnapshotsOf(r.Share) {
 		for clone := range view.SharesFrom(snap.ID) {
-			if active := view.Replica(clone.Active); active != nil && active.Pool == r.Pool && clone.Project != view.Share(r.Share).Project {
-				return true
+			for other := range view.ReplicasOf(clone.ID) {
+				isCloned := other.ID == clone.Active || view.CloneSource(other) != nil
+				if isCloned && other.Pool == r.Pool && clone.Project != view.Share(r.Share).Project {
+					return true
+				}
 			}
 		}
 	}

@@ -186,10 +186,10 @@ func TestRebuildReplacesStandbyOnDownNode(t *testing.T) {
 		f.wantProposedCommands()
 		advanceTime(2 * time.Second)
 		// Only share a is rebuilt. Share c has no available active replica to copy from.
-		f.wantProposedCommands("move a-2 to n4/p")
+		f.wantProposedCommands("move a-2 to n3/p")
 		advanceTime(time.Minute)
 		f.wantProposedCommands()
-		f.wantWaitReason(c, "a", "node n2, which has a replica, is down, and it is moving to pool n4/p: copying")
+		f.wantWaitReason(c, "a", "node n2, which has a replica, is down, and it is moving to pool n3/p: copying")
 	})
 }
 

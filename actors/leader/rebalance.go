@@ -83,13 +83,17 @@ func (l *limiter) nextRebalanceCommand(ctx context.Context, view *fsm.View, r *f
 	return c
 }
 
-// queryObstacle returns why the target of a promotion cannot take over according to its node, or "".
+// queryObstacle returns why the target of a promotion cannot take over, or "".
 func (l *limiter) queryObstacle(ctx context.Context, view *fsm.View, shift placement.Change) string {
 	for _, s := range handover.Standbys(view, shift.Share) {
-		if s.Row.ID == shift.Replica && needsQuery(view, s) {
-			if l.failover.QueryObstacles(ctx, []*handover.Standby{&s}); s.Obstacle != "" {
-				return fmt.Sprintf("%s: %s", shift.Share.Ref(), s.DescribeState(""))
-			}
+		if s.Row.ID != shift.Replica {
+			continue
+		}
+		if needsQuery(view, s) {
+			l.failover.QueryObstacles(ctx, []*handover.Standby{&s})
+		}
+		if s.Obstacle != "" {
+			return fmt.Sprintf("%s: %s", shift.Share.Ref(), s.DescribeState(""))
 		}
 	}
 	return ""

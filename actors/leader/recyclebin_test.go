@@ -93,3 +93,38 @@ func TestFullPoolRetainsSharesThatFreeNothing(t *testing.T) {
 		})
 	}
 }
+
+func TestImageCacheIsPurgedFirstUnlessPinned(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newUpgradedFixture(t, 1)
+		f.free = func(cairn.PoolID) int64 { return 0 }
+		pool := *f.View().Pool("n1/p")
+		pool.Capabilities = []cairn.Capability{cairn.CapClone, cairn.CapLinkedClone, cairn.CapSnapshot}
+		f.mustApply(&fsm.RegisterPools{Node: "n1", Pools: []cairn.Pool{pool}}, &fsm.ReportFill{Pool: pool.ID, Percent: 95},
+			&fsm.CreateType{Type: cairn.ShareType{Name: "brief", Format: cairn.FormatFiles, Snapshots: true, Clone: true, Specs: map[string]string{cairn.SpecBin: "1h"}}})
+		for _, name := range []string{"user", "pinned", "unused"} {
+			create := createShareCommand(name, "brief", 1)
+			create.Share.IsCachedImage = name != "user"
+			f.mustApply(create)
+			f.reportReplica(name, 1, func(*cairn.ReplicaHave) {})
+			f.mustApply(&fsm.CreateSnapshot{Snapshot: cairn.Snapshot{ID: cairn.SnapshotID(name), Share: create.Share.ID, Name: "image"}},
+				&fsm.DeleteShare{ID: create.Share.ID, Recycle: true, Snapshots: true})
+			advanceTime(time.Minute)
+		}
+		r, clone := f.View().Replica("pinned-1"), createShareCommand("clone", "brief", 1)
+		clone.Share.Source, clone.Share.IsFromCachedImage = "pinned", true
+		f.mustApply(&fsm.ReportReplica{
+			Node: r.Node, Replica: r.ID, Generation: r.Generation, Epoch: r.Epoch, Have: r.Have, Snapshots: []fsm.SnapshotHave{{Snapshot: "pinned", Have: cairn.Present}},
+		}, clone)
+		f.reportReplica("clone", 1, func(*cairn.ReplicaHave) {})
+		defer f.startTerm(f.newLeader())()
+		advanceTime(time.Minute)
+		f.wantProposedCommands("purge unused")
+		advanceTime(2 * time.Hour)
+		f.wantProposedCommands("purge user")
+		f.mustApply(&fsm.DeleteShare{ID: "clone"})
+		f.reportReplica("clone", 1, func(h *cairn.ReplicaHave) { h.Presence, h.Size = cairn.Absent, 0 })
+		advanceTime(time.Hour)
+		f.wantProposedCommands("purge pinned")
+	})
+}

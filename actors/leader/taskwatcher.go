@@ -2,6 +2,7 @@ package leader
 
 import (
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/cairn-storage/cairn"
@@ -15,6 +16,8 @@ import (
 type taskWatcher struct {
 	viewer failover.Viewer
 	tasks  share.Stopwatch
+	// havePoolsChanged is set when a node or pool changes, which may make room for a replica.
+	havePoolsChanged atomic.Bool
 
 	mu        sync.Mutex
 	cancelled map[cairn.ShareID]share.ObservedTask
@@ -28,7 +31,10 @@ func (w *taskWatcher) handleChanges(changes []fsm.Change) (wakeLimiter bool) {
 		switch change.Table {
 		case fsm.TableTasks:
 			shares, wakeLimiter = append(shares, cairn.ShareID(change.Key)), true
-		case fsm.TableNodes, fsm.TablePools, fsm.TableMoves:
+		case fsm.TableNodes, fsm.TablePools:
+			w.havePoolsChanged.Store(true)
+			wakeLimiter = true
+		case fsm.TableMoves:
 			wakeLimiter = true
 		}
 	}

@@ -57,7 +57,7 @@ func (a *attempt) runStepsUntilConverged(ctx context.Context) error {
 			a.results.blocked = a.have.checkReplicaNotLost(a.want)
 			return nil
 		}
-		next, err := a.replication.planNextSteps(ctx)
+		next, err := a.planNextSteps(ctx)
 		if err != nil {
 			return err
 		}
@@ -89,6 +89,13 @@ func (a *attempt) runStepsUntilConverged(ctx context.Context) error {
 	return fmt.Errorf("not done after %d steps", maxSteps)
 }
 
+func (a *attempt) planNextSteps(ctx context.Context) (decision, error) {
+	if a.isUnverifiedClone(a.results) {
+		return decision{steps: []Step{{Op: opVerifyClone}}}, nil
+	}
+	return a.replication.planNextSteps(ctx)
+}
+
 func (a *attempt) observeReplica(ctx context.Context) (*observation, error) {
 	ctx, cancel := context.WithTimeout(ctx, a.cfg.StepTimeout)
 	defer cancel()
@@ -118,6 +125,8 @@ func (a *attempt) performStep(ctx context.Context, s Step) error {
 		return a.publisher.applyExportStep(ctx, s)
 	case OpCopy:
 		return copier{a.subject}.copySnapshot(ctx)
+	case opVerifyClone:
+		return a.verifyClone(ctx)
 	case OpPart:
 		return copier{a.subject}.detachFromSource(ctx, a.pool())
 	case OpSnapshot, OpResize:

@@ -117,6 +117,8 @@ type chaosRun struct {
 	hasMoves      bool   // The history includes moves of replicas between nodes.
 	hasReverted   bool   // A failover has reverted to a user snapshot.
 	finalCheck    func() // Optional extra check at the end of the history.
+
+	retainedSources int // replicas that earlier moves have left in place
 }
 
 // randomizeShareType makes standbys readable in half of the histories.
@@ -299,7 +301,10 @@ func (h *chaosRun) maybeWrite() {
 func (h *chaosRun) loseStandbySnapshot(m *fleetNode) {
 	v := h.View()
 	for r := range v.ReplicasOn(m.id) {
-		holds := func(i *cairn.SnapshotInstance) bool { return v.Snapshot(i.Snapshot).Diverged }
+		holds := func(i *cairn.SnapshotInstance) bool {
+			snap := v.Snapshot(i.Snapshot) // nil if it was deleted while the node was down
+			return snap != nil && snap.Diverged
+		}
 		instances := slices.Collect(v.InstancesOn(r.ID))
 		if r.Role != cairn.RoleStandby || r.Want.Keep != (cairn.Divergence{}) || slices.ContainsFunc(instances, holds) || m.isPartitioned || m.hasCrashed || m.stepsUntilCrash > 0 || m.viewer.old != nil {
 			continue
@@ -416,7 +421,7 @@ func (h *chaosRun) resolveFaultsAsOperator() {
 			continue
 		}
 		for i := range v.InstancesOn(r.ID) {
-			if !v.Snapshot(i.Snapshot).Diverged {
+			if snap := v.Snapshot(i.Snapshot); snap == nil || !snap.Diverged {
 				continue
 			}
 			h.discardedWrites[h.nodes[r.Node].disk.objects[r.ID].snapshots[i.Snapshot]] = true

@@ -5,16 +5,14 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/binary"
-	"errors"
 	"fmt"
 	"hash"
 	"io"
 	"io/fs"
 	"os"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/internal/block/blockfile"
 )
 
 // Content is a digest of a directory tree or a volume. Two nodes exchange digests to compare their
@@ -117,16 +115,12 @@ func hashInt(sum hash.Hash, n int64) {
 // digestVolume returns the digest of a volume. It skips zero blocks, because two copies may differ
 // in size and in where they have holes.
 func digestVolume(ctx context.Context, path string) (Content, error) {
-	disk, err := os.Open(path)
+	disk, err := blockfile.OpenDevice(path, true)
 	if err != nil {
 		return Content{}, fmt.Errorf("content: %w", err)
 	}
 	defer disk.Close()
-	size, err := disk.Seek(0, io.SeekEnd)
-	if err != nil {
-		return Content{}, fmt.Errorf("content: %w", err)
-	}
-	return digestBlocks(ctx, disk, size, func(at int64) int64 { return nextDataOffset(disk, at, size) })
+	return digestVolumeReader(ctx, volumeReader{ctx, disk})
 }
 
 // digestVolumeReader is digestVolume for a snapshot that has no path.
@@ -146,7 +140,7 @@ func digestVolumeReader(ctx context.Context, volume drivers.VolumeReader) (Conte
 	})
 }
 
-// digestBlocks hashes the nonzero blocks of a volume. nextData skips holes, as nextDataOffset does.
+// digestBlocks hashes the nonzero blocks of a volume. nextData returns the next chunk with data.
 func digestBlocks(ctx context.Context, disk io.ReaderAt, size int64, nextData func(at int64) int64) (Content, error) {
 	sum, buffer, zeros := sha256.New(), make([]byte, volumeReadSize), make([]byte, hashBlockSize)
 	for at := nextData(0); at < size; at = nextData(at + volumeReadSize) {
@@ -171,16 +165,3 @@ func digestBlocks(ctx context.Context, disk io.ReaderAt, size int64, nextData fu
 // volumeReadSize is the size of each read from a volume. hashBlockSize is the unit in which zeros
 // are skipped.
 const volumeReadSize, hashBlockSize int64 = 128 << 10, 4 << 10
-
-// nextDataOffset returns the offset of the next chunk that is not a hole in a sparse file. Block
-// devices do not report holes, so for them it returns at.
-func nextDataOffset(disk *os.File, at, size int64) int64 {
-	next, err := unix.Seek(int(disk.Fd()), at, unix.SEEK_DATA)
-	switch {
-	case errors.Is(err, unix.ENXIO):
-		return size
-	case err != nil:
-		return at
-	}
-	return next / volumeReadSize * volumeReadSize
-}

@@ -94,6 +94,25 @@ func (c copier) copySnapshot(ctx context.Context) error {
 	case origin == nil:
 		return fmt.Errorf("no replica has the snapshot any more; delete the %s: %w", c.want.Share.Ref().Kind, cairn.ErrNotFound)
 	}
+	err := c.copyFrom(ctx, receiver, origin)
+	if !isVerifiable(c.view, origin, row.Want.Source) {
+		return err
+	}
+	// The copy of that replica may be damaged.
+	for other := range c.view.ReplicasOf(origin.Share) {
+		if !errors.Is(err, cairn.ErrUnavailable) {
+			break
+		}
+		canSend := FindCopySource(c.view, row, other.Node) != nil && c.view.Node(other.Node).State == cairn.NodeUp && !c.view.IsCrossDriver(other, row)
+		if other.Node != origin.Node && canSend {
+			err = c.copyFrom(ctx, receiver, other)
+		}
+	}
+	return err
+}
+
+func (c copier) copyFrom(ctx context.Context, receiver drivers.Receiver, origin *cairn.Replica) error {
+	row := c.want.Replica
 	ctx, _, end := startTransfer(ctx, c.subject)
 	defer end()
 	request := PullRequest{Share: row.Share, Standby: c.id, Epoch: row.Epoch, Version: drivers.StreamVersion(receiver)}
@@ -199,8 +218,13 @@ func (a *Actor) offerCopy(ctx context.Context, view *fsm.View, row *cairn.Replic
 	if err != nil {
 		return Offer{}, nil, err
 	}
-	return Offer{Snapshot: spec.Snapshot, Resume: spec.Resume, Size: size, Required: required},
-		func(ctx context.Context, w io.Writer) error { return sender.Send(ctx, origin.ID, spec, w) }, nil
+	offer := Offer{Snapshot: spec.Snapshot, Resume: spec.Resume, Size: size, Required: required}
+	send := func(ctx context.Context, w io.Writer) error { return sender.Send(ctx, origin.ID, spec, w) }
+	if !isVerifiable(view, origin, spec.Snapshot) {
+		return offer, send, nil
+	}
+	verify := func(ctx context.Context) error { return a.verifySnapshot(ctx, origin.ID, spec.Snapshot) }
+	return offer, func(ctx context.Context, w io.Writer) error { return sendVerified(ctx, w, send, verify) }, nil
 }
 
 // readRequiredProperties returns the drivers.CreateSpec.Required for a copy of a replica.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"syscall"
 
 	"github.com/cairn-storage/cairn"
@@ -14,6 +15,33 @@ import (
 // with checksums return an error instead of wrong bytes.
 func isCorruptionError(err error) bool {
 	return errors.Is(err, syscall.EIO) || errors.Is(err, syscall.EBADMSG) || errors.Is(err, syscall.EUCLEAN) || errors.Is(err, cairn.ErrCorrupt)
+}
+
+// isDamagedSnapshot reports whether a file of a snapshot is corrupt or missing.
+func isDamagedSnapshot(err error) bool {
+	return isCorruptionError(err) || errors.Is(err, fs.ErrNotExist)
+}
+
+// explainRevertError adds the cause and the remedy if a revert has found its snapshot damaged.
+func (s *subject) explainRevertError(err error) error {
+	if !isDamagedSnapshot(err) {
+		return err
+	}
+	remedy := "use another snapshot or a backup"
+	if len(s.want.Standbys) > 0 {
+		remedy = "promote another replica, and revert again"
+	}
+	return fmt.Errorf("the snapshot is damaged on node %s (%s): %w", s.view.Node(s.cfg.Node).Name, remedy, err)
+}
+
+// explainCloneError adds the remedy if the only replica that clones has found its source damaged.
+func (s *subject) explainCloneError(err error) error {
+	want := s.want.Replica.Want
+	if !isDamagedSnapshot(err) || !isVerifiable(s.view, s.view.Replica(want.SourceReplica), want.Source) {
+		return err
+	}
+	const remedy = "delete the clone, promote another replica of the source, and clone again"
+	return fmt.Errorf("the snapshot is damaged on node %s (%s): %w", s.view.Node(s.cfg.Node).Name, remedy, err)
 }
 
 // describeCorruption describes the corruption that a drill found on the standby, or returns "".

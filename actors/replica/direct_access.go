@@ -14,6 +14,7 @@ import (
 	"github.com/cairn-storage/cairn/actors"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/block"
 )
 
 // tempSnapshotPrefix starts the ID of a temporary snapshot, which exists only while it is being
@@ -31,7 +32,7 @@ type TempSnapshot struct {
 	At   time.Time
 	Root string // Path of the snapshot's data, as in drivers.SnapshotObject.
 	Size int64
-	// Volume is set if the snapshot is of a volume on a drivers.LayeredPool. Root is then unusable.
+	// Volume is set for a volume that is synchronous or on a drivers.LayeredPool. Root is then unusable.
 	Volume drivers.VolumeReader
 }
 
@@ -67,7 +68,7 @@ func (v *Locker) Read(ctx context.Context, id cairn.ReplicaID, read func(TempSna
 	}
 	for _, s := range object.Snapshots {
 		if s.ID == request.Snapshot && s.Ready {
-			return withOpenSnapshot(ctx, pool, object, s.ID, func(volume drivers.VolumeReader) error {
+			return a.withVerifiedSnapshot(ctx, pool, object, s.ID, func(volume drivers.VolumeReader) error {
 				return read(TempSnapshot{at, s.Root, size, volume})
 			})
 		}
@@ -117,9 +118,50 @@ func (v *Locker) ReadExistingSnapshot(ctx context.Context, id cairn.ReplicaID, s
 	if row == nil || found == nil || !found.Ready {
 		return fmt.Errorf("snapshot %s: is not on the active replica: %w", snapshot, cairn.ErrNotFound)
 	}
-	return withOpenSnapshot(ctx, pool, object, snapshot, func(volume drivers.VolumeReader) error {
+	return v.Actor.withVerifiedSnapshot(ctx, pool, object, snapshot, func(volume drivers.VolumeReader) error {
 		return TempSnapshot{time.Unix(0, row.CreatedAt), found.Root, row.Size, volume}.readDisk(read)
 	})
+}
+
+// withVerifiedSnapshot is like withOpenSnapshot, but reads a synchronous volume through its primary.
+func (a *Actor) withVerifiedSnapshot(ctx context.Context, pool drivers.Pool, object drivers.Object, id cairn.SnapshotID, read func(drivers.VolumeReader) error) error {
+	view := a.cfg.Viewer.View()
+	if row := view.Replica(object.ID); row == nil || view.MirrorSet(row.Share) == nil {
+		return withOpenSnapshot(ctx, pool, object, id, read)
+	}
+	primary := a.findPrimary(object.ID)
+	if primary == nil {
+		return fmt.Errorf("replica %s: has not started as the primary: %w", object.ID, cairn.ErrBusy)
+	}
+	snapshot, err := primary.OpenSnapshot(ctx, id)
+	if err != nil {
+		return wrapPoolError("open snapshot", err)
+	}
+	return errors.Join(read(volumeReader{ctx, snapshot}), snapshot.Close())
+}
+
+// volumeReader presents a snapshot as a drivers.VolumeReader.
+type volumeReader struct {
+	ctx context.Context
+	block.Snapshot
+}
+
+func (v volumeReader) ReadAt(p []byte, offset int64) (int, error) {
+	n := int(min(int64(len(p)), v.Size()-offset))
+	if n <= 0 {
+		return 0, io.EOF
+	}
+	switch err := v.Read(v.ctx, p[:n], offset); {
+	case err != nil:
+		return 0, err
+	case n < len(p):
+		return n, io.EOF
+	}
+	return n, nil
+}
+
+func (v volumeReader) DataRanges(r drivers.Range) ([]drivers.Range, error) {
+	return v.Extents(v.ctx, r)
 }
 
 // createTempSnapshot locks the replica and creates the snapshot, quiescing clients if the pool
@@ -136,7 +178,7 @@ func (v *Locker) createTempSnapshot(ctx context.Context, pool drivers.Pool, requ
 	if err != nil {
 		return err
 	}
-	if !session.replicas[0].info.AtomicSnapshots {
+	if c := session.replicas[0]; !c.info.AtomicSnapshots && c.primary == nil { // A primary pauses writes itself.
 		if err := session.Hold(ctx, true); err != nil {
 			return err
 		}

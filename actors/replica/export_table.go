@@ -27,6 +27,8 @@ type exportTable struct {
 	// are newer than the list being read.
 	changed map[cairn.ReplicaID]bool
 	table   map[cairn.ReplicaID][]drivers.ExportSpec
+	// locations holds the exporter's last response for each export that this process has set up.
+	locations map[drivers.ExportID][]cairn.ExportLocation
 }
 
 // replicaExports returns the exports of the replica. The caller must not modify the result.
@@ -119,7 +121,19 @@ func (s *exportTable) export(ctx context.Context, spec drivers.ExportSpec) ([]ca
 		return nil, err
 	}
 	s.setEntry(spec.ID, &spec)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.locations == nil {
+		s.locations = make(map[drivers.ExportID][]cairn.ExportLocation)
+	}
+	s.locations[spec.ID] = locations
 	return locations, nil
+}
+
+func (s *exportTable) lastLocations(id drivers.ExportID) []cairn.ExportLocation {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.locations[id]
 }
 
 // unexport removes an export from the exporter and from the table.
@@ -180,6 +194,8 @@ func (s *exportTable) setEntry(id drivers.ExportID, spec *drivers.ExportSpec) {
 	list := slices.DeleteFunc(slices.Clone(s.table[id.Replica]), func(old drivers.ExportSpec) bool { return old.ID == id })
 	if spec != nil {
 		list = append(list, *spec)
+	} else {
+		delete(s.locations, id)
 	}
 	if len(list) == 0 {
 		delete(s.table, id.Replica)

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/internal/block/mirror"
 )
 
@@ -45,6 +46,9 @@ func wrapPoolError(what string, err error) error {
 	if errors.Is(err, cairn.ErrNotFound) {
 		// Include only the text, so that errors.Is does not match ErrNotFound.
 		return fmt.Errorf("%s: %w: %s", what, errPool, err.Error())
+	}
+	if errors.Is(err, cairn.ErrCorrupt) || errors.Is(err, drivers.ErrForeign) { // The pool has answered.
+		return fmt.Errorf("%s: %w", what, err)
 	}
 	return fmt.Errorf("%s: %w: %w", what, errPool, err)
 }

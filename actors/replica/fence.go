@@ -83,7 +83,9 @@ func (f *Fencer) fenceExport(ctx context.Context, table *exportTable, spec drive
 	id := spec.ID.Replica
 	log := f.Actor.cfg.Logger.With("replica", id, "share", spec.Share, "reason", reason)
 	// A synchronous volume stays writable, because it may already follow the next primary.
-	if row := f.Actor.cfg.Viewer.View().Replica(id); row != nil && spec.Primary == nil {
+	// On a failed disk, sealing could hang until no time is left to unexport.
+	view := f.Actor.cfg.Viewer.View()
+	if row := view.Replica(id); row != nil && spec.Primary == nil && view.Pool(row.Pool).Fault.Code != cairn.FaultDisk {
 		if sealer, ok := f.Actor.pools()[row.Pool].(drivers.Sealer); ok {
 			if err := sealer.Seal(ctx, id, spec.Epoch); err != nil {
 				log.Error("fence: cannot seal the replica; the pool still accepts writes", "error", err)

@@ -53,7 +53,7 @@ type lockedReplica struct {
 	protocol cairn.Protocol
 	device   string             // Path of the block device, or "" if the replica is not one.
 	capture  *backgroundCapture // nil unless the pool is a drivers.Capturer
-	primary  *mirror.Primary    // nil unless the mirrors of a synchronous volume take the snapshot too
+	primary  *mirror.Primary    // nil unless the volume is synchronous
 }
 
 // yieldToLockRequest grants a pending lock request for the replica. It blocks the calling Reconcile
@@ -160,9 +160,12 @@ func (v *ExclusiveSession) prepareReplicaForSnapshot(ctx context.Context, view *
 	if old := have.findSnapshot(c.Snapshot); !object.Ready || old != nil && (old.Ready || !captures) {
 		return fmt.Errorf("snapshot %s: exists already, from another moment: %w", c.Snapshot, cairn.ErrExists)
 	}
-	if view.MirrorSet(row.Share) != nil && !isTempSnapshot(c.Snapshot) {
+	if view.MirrorSet(row.Share) != nil {
 		if c.primary = v.findPrimary(c.Replica); c.primary == nil {
 			return fmt.Errorf("has not started as the primary: %w", cairn.ErrBusy)
+		}
+		if isTempSnapshot(c.Snapshot) {
+			return nil
 		}
 		return c.primary.Flush(ctx) // Flush now, to shorten the time for which clients are paused.
 	}
@@ -274,7 +277,11 @@ func (v *ExclusiveSession) Cut(ctx context.Context) error {
 	}
 	return v.forEachReplica(func(c *lockedReplica) error {
 		if c.primary != nil {
-			return v.createSnapshotsIfLocked([]lockedReplica{*c}, func() error { return c.primary.Snapshot(ctx, c.Snapshot) })
+			create := c.primary.Snapshot
+			if isTempSnapshot(c.Snapshot) {
+				create = c.primary.SnapshotAlone
+			}
+			return v.createSnapshotsIfLocked([]lockedReplica{*c}, func() error { return create(ctx, c.Snapshot) })
 		}
 		if c.capture != nil {
 			c.capture.cut()

@@ -1,14 +1,17 @@
 package replica
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/actors"
+	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/fsm"
 	"github.com/cairn-storage/cairn/internal/block/mirror"
 	"github.com/cairn-storage/cairn/internal/block/mirrorstore"
@@ -22,7 +25,8 @@ const (
 	opDeleteMetadata Op = "delete the replication metadata"
 )
 
-// takeoverWait is how long a pass waits for a primary to start before it reports a fault.
+// takeoverWait is how long a pass waits for a primary to start before it reports a fault, and how
+// long a primary that cannot open keeps its role.
 const takeoverWait = 5 * time.Second
 
 // sealedMarker is the ReplicaHave.Sealed of a primary that serves no host. It names no snapshot,
@@ -34,11 +38,12 @@ const sealedMarker cairn.SnapshotID = "unexported"
 // never seals, pulls or rolls back a standby, which would destroy acknowledged writes.
 type syncStrategy struct {
 	*subject
-	results   *stepResults
-	set       *cairn.MirrorSet
-	primary   *mirror.Primary // nil unless the replica runs as the primary
-	hasWaited bool            // whether this attempt has waited for the takeover
-	isSyncDue bool            // whether the asynchronous standbys' interval has elapsed
+	results     *stepResults
+	set         *cairn.MirrorSet
+	primary     *mirror.Primary // nil unless the replica runs as the primary
+	hasWaited   bool            // whether this attempt has waited for the takeover
+	isSyncDue   bool            // whether the asynchronous standbys' interval has elapsed
+	awaitsClone bool            // whether the deletion of a temporary snapshot is postponed
 }
 
 func (m *syncStrategy) observeReplication(ctx context.Context, have *observation) error {
@@ -61,7 +66,7 @@ func (m *syncStrategy) observeFailedChanges(volume *mirrorVolume, have *observat
 	if m.want.Replica.Role == cairn.RoleActive {
 		// An extension that failed after the file had grown must be repeated.
 		have.Object.Size = min(have.Object.Size, volume.store.Size())
-	} else if failed := volume.store.FailedSnapshot(); failed != nil && isMirroredSnapshot(m.view.Snapshot(failed.ID)) {
+	} else if failed := volume.FailedSnapshot(); failed != nil && isMirroredSnapshot(m.view.Snapshot(failed.ID)) {
 		if snap := have.findSnapshot(failed.ID); snap == nil || !snap.Ready {
 			m.results.failed[stepKey{OpSnapshot, failed.ID}], m.results.copyErr = failed.Err, failed.Err
 		}
@@ -77,6 +82,8 @@ func (m *syncStrategy) planNextSteps(ctx context.Context) (decision, error) {
 	switch {
 	case !shouldBeOpen && volume != nil:
 		before = opCloseMirror
+	case volume != nil && (volume.metadata.IsLost() || volume.sums != nil && volume.sums.IsLost()):
+		before = opCloseMirror // Opening it again replaces what is lost.
 	case m.have.Damage != nil:
 		return m.planDamagedReplica(ctx)
 	case row.Want.Presence != cairn.Present && !m.results.hasSucceeded(opDeleteMetadata):
@@ -86,6 +93,10 @@ func (m *syncStrategy) planNextSteps(ctx context.Context) (decision, error) {
 	case shouldBeOpen && m.have.Object.Sealed:
 		before = OpUnseal
 	case shouldBeOpen && volume == nil:
+		// Only a running primary hands over by itself.
+		if failure := m.results.failed[stepKey{opOpenMirror, ""}]; failure != nil && m.shouldHandOver() {
+			return decision{}, m.handOverLostPrimary(ctx, failure)
+		}
 		return decision{steps: m.planOpening()}, nil
 	}
 	if before != "" {
@@ -93,6 +104,10 @@ func (m *syncStrategy) planNextSteps(ctx context.Context) (decision, error) {
 	}
 	var blocked error
 	if volume != nil {
+		m.enableChecksums(ctx, volume)
+		if err := m.continueClone(ctx, volume); err != nil {
+			return decision{}, err
+		}
 		if blocked = m.applyRole(ctx, volume); errors.Is(blocked, cairn.ErrStale) {
 			return decision{}, blocked
 		}
@@ -154,9 +169,11 @@ func (m *syncStrategy) planWithoutStreams() (decision, error) {
 	if errors.Is(err, cairn.ErrStale) {
 		return decision{}, err
 	}
+	m.awaitsClone = slices.ContainsFunc(steps, m.isAwaitedByClone)
 	canChange := m.primary != nil && m.set.HasEnoughCopies()
 	return decision{blocked: err, steps: slices.DeleteFunc(steps, func(s Step) bool {
-		return s.Op == OpPull || s.Op == OpPrepare || m.needsPrimary(s) && !canChange || m.mayBeArriving(s)
+		return s.Op == OpPull || s.Op == OpPrepare || m.needsPrimary(s) && !canChange || m.mayBeArriving(s) ||
+			m.isSnapshotForCopy(s) && m.primary == nil || m.isAwaitedByClone(s)
 	})}, nil
 }
 
@@ -184,7 +201,7 @@ func (m *syncStrategy) planMissingReplica(ctx context.Context) (decision, error)
 	case isActive:
 		return m.planWithoutStreams()
 	}
-	return decision{steps: []Step{{Op: OpCreate}}}, nil
+	return decision{steps: m.planMirrorCreation()}, nil
 }
 
 // planDamagedReplica gives up the active role. It deletes nothing, because the operator may be able
@@ -200,16 +217,36 @@ func (m *syncStrategy) planDamagedReplica(ctx context.Context) (decision, error)
 
 // handOverLostPrimary returns cairn.ErrStale if another replica has become active.
 func (m *syncStrategy) handOverLostPrimary(ctx context.Context, lost error) error {
-	for _, id := range slices.Concat(m.set.Members, m.set.Eligible) {
-		if id == m.id || !isReadyToMirror(m.view, m.view.Replica(id)) {
-			continue
-		}
-		if err := m.propose(ctx, &fsm.ChangeMirrors{Node: m.cfg.Node, Replica: m.id, Version: m.set.Version, Successor: id, Reason: lost.Error()}); err != nil {
-			return fmt.Errorf("hand over to replica %s: %w", id, err)
-		}
-		return mirror.ErrHandedOver
+	id := m.findSuccessor()
+	if id == "" {
+		return nil
 	}
-	return nil
+	reason := strings.ToValidUTF8(lost.Error(), "?")
+	if err := m.propose(ctx, &fsm.ChangeMirrors{Node: m.cfg.Node, Replica: m.id, Version: m.set.Version, Successor: id, Reason: reason}); err != nil {
+		return fmt.Errorf("hand over to replica %s: %w", id, err)
+	}
+	return mirror.ErrHandedOver
+}
+
+// findSuccessor returns another working replica that has all flushed writes, or "".
+func (s *subject) findSuccessor() cairn.ReplicaID {
+	set := s.view.MirrorSet(s.want.Share.ID)
+	for _, id := range slices.Concat(set.Members, set.Eligible) {
+		if r := s.view.Replica(id); id != s.id && isReadyToMirror(s.view, r) && s.view.Pool(r.Pool).Fault.Healthy() {
+			return id
+		}
+	}
+	return ""
+}
+
+// shouldHandOver reports whether a primary has had its fault for too long, and has a successor. The
+// fault is on record, so the role cannot return until the replica works again.
+func (s *subject) shouldHandOver() bool {
+	row := s.want.Replica
+	if s.view.MirrorSet(row.Share) == nil || !s.view.CanLead(row) || row.Have.Fault.Healthy() {
+		return false
+	}
+	return s.cfg.Now().Sub(time.Unix(0, row.Have.Fault.At)) >= takeoverWait*time.Duration(s.cfg.Patience) && s.findSuccessor() != ""
 }
 
 // planAbandonedSnapshots deletes the snapshots that arrived from the primary after their deletion.
@@ -244,6 +281,19 @@ func (m *syncStrategy) performStep(ctx context.Context, s Step) (handled bool, e
 		return true, m.createSyncPoint(ctx)
 	case s.Op == OpCreate && m.want.Replica.Role == cairn.RoleStandby:
 		return true, m.createMirror(ctx)
+	case s.Op == opCloneMirror:
+		m.cloneMirror(ctx)
+		return true, nil
+	case s.Op == OpClone:
+		return true, m.cloneWithSums(ctx, m.buildCreateSpec(), m.want.Replica.Want.SourceReplica)
+	case s.Op == OpCheckRevert && m.primary != nil && m.have.findSnapshot(s.Snapshot) != nil:
+		if err := m.checkRevert(ctx, s.Snapshot); err != nil {
+			// Do not wrap the error, whose sentinel would describe the live replica.
+			return true, fmt.Errorf("%s: %w", err.Error(), cairn.ErrPrecondition)
+		}
+		return false, nil // The pool has its own check.
+	case m.isSnapshotForCopy(s):
+		return true, m.createSnapshotForCopy(ctx, s.Snapshot)
 	case !m.needsPrimary(s):
 		return false, nil
 	case s.Op == OpResize:
@@ -257,27 +307,43 @@ func (m *syncStrategy) performStep(ctx context.Context, s Step) (handled bool, e
 	return true, m.primary.Snapshot(ctx, s.Snapshot)
 }
 
-// createMirror creates a replica with the size of the smallest snapshot. It grows while it repeats
-// the snapshots, so that each gets its original size.
+// checkRevert includes the metadata, which the revert opens when it can no longer be aborted.
+func (m *syncStrategy) checkRevert(ctx context.Context, id cairn.SnapshotID) error {
+	if err := mirrorstore.CheckMetadata(ctx, m.pool(), m.id); err != nil {
+		return fmt.Errorf("promote another replica, and revert again: %w", err)
+	}
+	return m.explainRevertError(m.primary.CheckRevert(ctx, id))
+}
+
 func (m *syncStrategy) createMirror(ctx context.Context) error {
 	if err := m.discardAsyncStream(ctx); err != nil {
 		return err
 	}
+	if err := m.discardFailedClone(ctx); err != nil {
+		return err
+	}
+	_, err := m.pool().Create(ctx, m.buildMirrorSpec())
+	return err
+}
+
+// buildMirrorSpec gives a new mirror the size of the smallest snapshot. It grows while it repeats
+// the snapshots, so that each gets its original size.
+func (m *syncStrategy) buildMirrorSpec() drivers.CreateSpec {
 	spec := m.buildCreateSpec()
 	spec.Size = min(spec.Size, m.want.Share.Size)
 	for _, id := range mirroredSnapshots(m.view, m.want.Share.ID) {
 		spec.Size = min(spec.Size, m.view.Snapshot(id).Size)
 	}
-	_, err := m.pool().Create(ctx, spec)
-	return err
+	return spec
 }
 
-// reportReplicationHealth reports why a mirror does not follow although its node is up.
+// reportReplicationHealth reports why a mirror does not follow although its node is up, or why the
+// checksums fail.
 func (m *syncStrategy) reportReplicationHealth(context.Context) {
 	if m.cfg.ObserveReplication == nil {
 		return
 	}
-	failure := m.results.failed[stepKey{OpSync, ""}]
+	failure := cmp.Or(m.results.failed[stepKey{OpSync, ""}], m.findMirrorVolume(m.id).checkSums())
 	for _, status := range m.MirrorStatus(m.id) {
 		if r := m.view.Replica(status.Replica); r != nil && status.Err != nil && !status.IsCatchingUp && isReadyToMirror(m.view, r) {
 			failure = fmt.Errorf("the mirror on node %s: %w", m.view.Node(r.Node).Name, status.Err)
@@ -314,6 +380,9 @@ func (m *syncStrategy) addToReport(have *cairn.ReplicaHave, failure error) {
 }
 
 func (m *syncStrategy) finishAttempt(context.Context) (time.Duration, error) {
+	if m.awaitsClone || m.want.Share.Status == cairn.StatusCreating && m.view.CloneSource(m.want.Replica) != nil {
+		return cloneRecheck, nil
+	}
 	if m.hasAsyncStandbys() {
 		return m.scheduler().timeUntilNextSync(), nil
 	}

@@ -94,7 +94,7 @@ func readMirrorSet(v *fsm.View, self cairn.ReplicaID) (mirror.Set, error) {
 	if stored == nil {
 		return mirror.Set{}, errNotPrimary
 	}
-	set := mirror.Set{Term: stored.Term, Version: stored.Version, MinCopies: int(stored.MinCopies), Losses: stored.Losses, NeedsRescan: stored.NeedsRescan, Size: row.Want.Size}
+	set := mirror.Set{Term: stored.Term, Version: stored.Version, MinCopies: int(stored.MinCopies), Losses: stored.Losses, NeedsRescan: stored.NeedsRescan, Size: row.Want.Size, StoredTerm: stored.StoredTerm}
 	for r := range v.ReplicasOf(row.Share) {
 		if r.ID == self || r.Want.Presence != cairn.Present {
 			continue

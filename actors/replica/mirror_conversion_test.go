@@ -30,15 +30,20 @@ type primaryExporter struct{ *memoryExporter }
 func (primaryExporter) ServesPrimary() bool { return true }
 
 func newVolumeFleet(t *testing.T) volumeFleet {
-	caps := drivers.CapabilitiesOf(&zfs.Pool{})
-	f := volumeFleet{&fleet{TB: t, nodes: make(map[cairn.NodeID]*fleetNode), testState: newTestState(t, caps), open: func(m *fleetNode) drivers.Pool {
+	caps := append(drivers.CapabilitiesOf(&zfs.Pool{}), cairn.CapLinkedClone)
+	slices.Sort(caps)
+	return newVolumeFleetWithPools(t, caps, func(m *fleetNode) drivers.Pool {
 		machine, err := sim.NewZFS(t.TempDir(), sim.Pool{Name: "tank", Size: 1 << 30})
 		mustSucceed(t, err)
 		pool, err := zfs.Open(t.Context(), zfs.Config{Dataset: "tank/cairn", PoolID: cairn.MakePoolID(m.id, "data"), Runner: machine, Logger: slog.New(slog.DiscardHandler)})
 		mustSucceed(t, err)
 		t.Cleanup(func() { mustSucceed(t, pool.Close()) })
 		return pool
-	}}}
+	})
+}
+
+func newVolumeFleetWithPools(t *testing.T, caps []cairn.Capability, open func(*fleetNode) drivers.Pool) volumeFleet {
+	f := volumeFleet{&fleet{TB: t, nodes: make(map[cairn.NodeID]*fleetNode), testState: newTestState(t, caps), open: open}}
 	create := &fsm.CreateShare{Share: cairn.Share{ID: convertedVolume, Project: "web", Name: "db", Format: cairn.FormatBlock, Protocol: cairn.ProtocolNBD, Type: "dr", Size: mib}}
 	for i, id := range []cairn.NodeID{node1, "node-2"} {
 		f.addNode(id, caps)
@@ -53,7 +58,7 @@ func newVolumeFleet(t *testing.T) volumeFleet {
 		create.Replicas = append(create.Replicas, fsm.Placement{ID: cairn.ReplicaID(fmt.Sprint("v", i+1)), Pool: pool.ID})
 	}
 	for _, replication := range []cairn.ReplicationType{cairn.ReplicationDR, cairn.ReplicationSync} {
-		kind := cairn.ShareType{Name: string(replication), Format: cairn.FormatBlock, Replication: replication, Snapshots: true}
+		kind := cairn.ShareType{Name: string(replication), Format: cairn.FormatBlock, Replication: replication, Snapshots: true, Clone: true, Revert: true}
 		if replication == cairn.ReplicationSync {
 			kind.Specs = map[string]string{cairn.SpecMinCopies: "1"}
 		}
@@ -167,7 +172,7 @@ func TestForcedFailoverRevertsAsyncStandby(t *testing.T) {
 	f.await("the next sync point", func() bool { return f.querySyncState("far").Newest > newest && len(f.stat("far").Snapshots) == 1 })
 
 	standby := f.nodes["node-2"]
-	_, err := standby.actor.findMirrorVolume("far").store.WriteAt([]byte("half"), 0)
+	_, err := standby.actor.findMirrorVolume("far").store.File.WriteAt([]byte("half"), 0)
 	mustSucceed(t, err)
 	f.mustApply(t, &fsm.FailoverShares{Failovers: []fsm.Failover{{Share: convertedVolume, Replica: "far", Epoch: 1, Snapshot: newest, Forced: true}}})
 	f.awaitStandby("v1")

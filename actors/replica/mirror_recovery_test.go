@@ -197,7 +197,7 @@ func (f staleVolume) preservedData() (all []string) {
 		reader, err := f.nodes[f.fresh.Node].actor.findMirrorVolume(f.fresh.ID).store.OpenSnapshot(f.Context(), snap.ID)
 		mustSucceed(f, err)
 		data := make([]byte, len("newer"))
-		_, err = reader.ReadAt(data, 0)
+		err = reader.Read(context.Background(), data, 0)
 		mustSucceed(f, errors.Join(err, reader.Close()))
 		all = append(all, string(data))
 	}

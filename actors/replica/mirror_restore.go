@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/cairn-storage/cairn"
-	"github.com/cairn-storage/cairn/internal/block/mirror"
+	"github.com/cairn-storage/cairn/internal/block"
 )
 
 // primaryPollInterval is how often a restore checks whether the actor has started the primary.
@@ -29,7 +29,7 @@ func (v *Locker) WriteMirrored(ctx context.Context, id cairn.ReplicaID, write fu
 		case view.MirrorSet(row.Share) == nil:
 			return false, nil
 		case primary != nil:
-			return true, errors.Join(write(primaryWriter{ctx, primary}), primary.Flush(ctx))
+			return true, errors.Join(write(deviceFile{ctx, primary}), primary.Flush(ctx))
 		}
 		select {
 		case <-poll.C:
@@ -39,13 +39,21 @@ func (v *Locker) WriteMirrored(ctx context.Context, id cairn.ReplicaID, write fu
 	}
 }
 
-type primaryWriter struct {
-	ctx     context.Context
-	primary *mirror.Primary
+// deviceFile presents a device as an io.ReaderAt and io.WriterAt.
+type deviceFile struct {
+	ctx    context.Context
+	device block.Device
 }
 
-func (w primaryWriter) WriteAt(p []byte, offset int64) (int, error) {
-	if err := w.primary.Write(w.ctx, p, offset); err != nil {
+func (f deviceFile) ReadAt(p []byte, offset int64) (int, error) {
+	if err := f.device.Read(f.ctx, p, offset); err != nil {
+		return 0, err
+	}
+	return len(p), nil
+}
+
+func (f deviceFile) WriteAt(p []byte, offset int64) (int, error) {
+	if err := f.device.Write(f.ctx, p, offset); err != nil {
 		return 0, err
 	}
 	return len(p), nil

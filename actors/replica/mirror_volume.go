@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -24,6 +25,8 @@ import (
 const (
 	// maxMirrorWriters limits the concurrent disk writes of all synchronous volumes of a node.
 	maxMirrorWriters = 2048
+	// sumCacheSize limits the memory for their checksums.
+	sumCacheSize = 128 << 20
 	// A primary that fails is restarted after a pause between these two.
 	minLeadPause, maxLeadPause = 20 * time.Millisecond, 5 * time.Second
 )
@@ -34,8 +37,12 @@ type mirrorVolume struct {
 	*mirror.Replica
 	store    *mirrorstore.Store
 	metadata mirrorstore.Metadata
+	sums     *mirrorstore.Sums // nil while the replica has none; only the actor uses it
 	logger   *slog.Logger
 	wake     func() // wakes the replica's actor
+
+	sumsErr        error       // why the checksums could not be created; only the actor uses it
+	hasFailingSums atomic.Bool // whether the last poll found that they cannot be stored
 
 	mu sync.Mutex
 	// leadEpoch is the epoch in which the replica runs as the primary, or 0.
@@ -118,13 +125,17 @@ func (a *Actor) openMirrorVolume(ctx context.Context, id cairn.ReplicaID, anyPoo
 	if v.metadata, err = mirrorstore.OpenMetadata(ctx, pool, id); err != nil {
 		return err
 	}
-	v.store, err = mirrorstore.Open(ctx, mirrorstore.Config{Pool: pool, Replica: id, Writers: a.mirrorWriters, Changed: v.recordChange})
+	v.store, err = mirrorstore.Open(ctx, mirrorstore.Config{Pool: pool, Replica: id, Specs: a.findSpecs(id), Writers: a.mirrorWriters, Changed: v.recordChange})
 	if err != nil {
 		return errors.Join(err, v.metadata.Close())
 	}
-	if v.Replica, err = a.openMirrorReplica(id, v); err != nil {
-		return errors.Join(err, v.store.Close(), v.metadata.Close())
+	if v.sums, err = v.store.OpenSums(ctx); err == nil || errors.Is(err, cairn.ErrNotFound) {
+		v.Replica, err = a.openMirrorReplica(id, v)
 	}
+	if err != nil {
+		return errors.Join(err, v.closeFiles())
+	}
+	a.enableChecksums(ctx, v)
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.mirrors[id] = v
@@ -135,21 +146,38 @@ func (a *Actor) openMirrorReplica(id cairn.ReplicaID, v *mirrorVolume) (_ *mirro
 	cfg := mirror.Config{
 		Store: v.store, Metadata: v.metadata, Boot: a.cfg.Boot, Timeout: time.Duration(a.cfg.Patience) * time.Second, Logger: v.logger,
 		PaceScrub: a.cfg.PaceScrub, PaceCopies: a.cfg.PaceCopies, IsRewritten: isRewritten(a.cfg.Viewer.View(), id),
-		Current: func(asOf time.Time) { a.updateSyncState(id, func(s *SyncState) { s.AsOf = asOf }) },
+		SnapshotFailed: v.wake,
+		IsEncrypted:    mirrorstore.EncryptionSpecs(a.findSpecs(id)) != nil,
+		IsDeleted:      func(snapshot cairn.SnapshotID) bool { return a.isDeletedSnapshot(id, snapshot) },
+		Spared:         func() { a.addReport(&fsm.ReportChecksums{Replica: id, HasNewSpares: true}) },
+		Report:         func(f mirror.Finding) { a.recordFinding(id, f) },
+		Current:        func(asOf time.Time) { a.updateSyncState(id, func(s *SyncState) { s.AsOf = asOf }) },
 	}
 	if row := a.cfg.Viewer.View().Replica(id); row != nil {
 		cfg.Volume = row.Share
 	}
+	if cfg.SumCache = a.sumCache; v.sums != nil {
+		cfg.Sums = v.sums
+	}
 	if a.cfg.StateDir != "" {
 		cfg.Loss = a.lossFlag(id)
 	}
-	if cfg.Cache, err = v.store.CacheID(); err != nil {
+	if cfg.Cache, err = v.store.File.CacheID(); err != nil {
 		return nil, err
 	}
-	if cfg.File, err = v.store.FileID(); err != nil {
+	if cfg.File, err = v.store.File.FileID(); err != nil {
 		return nil, err
 	}
 	return mirror.Open(cfg)
+}
+
+// findSpecs returns the extra specs of a replica's type.
+func (a *Actor) findSpecs(id cairn.ReplicaID) map[string]string {
+	view := a.cfg.Viewer.View()
+	if row := view.Replica(id); row != nil {
+		return view.TypeOf(view.Share(row.Share), row).Specs
+	}
+	return nil
 }
 
 func (a *Actor) lossFlag(id cairn.ReplicaID) mirrorstore.LossFlag {
@@ -191,7 +219,47 @@ func (a *Actor) closeMirrorVolume(ctx context.Context, id cairn.ReplicaID) error
 	a.mu.Lock()
 	delete(a.mirrors, id)
 	a.mu.Unlock()
-	return errors.Join(v.store.Close(), v.metadata.Close())
+	return v.closeFiles()
+}
+
+func (v *mirrorVolume) closeFiles() (err error) {
+	if v.sums != nil {
+		err = v.sums.Close()
+	}
+	return errors.Join(err, v.store.Close(), v.metadata.Close())
+}
+
+// enableChecksums gives a replica checksums once no node can return to a release without them. After
+// a failure, as on a full pool, the replica serves without, and the next pass tries again.
+func (a *Actor) enableChecksums(ctx context.Context, v *mirrorVolume) {
+	if v.Checksums().IsEnabled || a.cfg.Viewer.View().CommandVersion() < fsm.ChecksumsVersion {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, a.cfg.StepTimeout)
+	defer cancel()
+	var err error
+	if v.sums == nil {
+		v.sums, err = v.store.CreateSums(ctx)
+	}
+	if err == nil {
+		err = v.EnableChecksums(ctx, v.sums)
+	}
+	if err != nil && v.sumsErr == nil {
+		v.logger.Warn("mirror: cannot create the replica's checksums; retrying", "error", err)
+	}
+	v.sumsErr = err
+	a.findings.wake()
+}
+
+// checkSums returns why the replica's checksums cannot be created or stored. It accepts a nil volume.
+func (v *mirrorVolume) checkSums() error {
+	if v == nil {
+		return nil
+	}
+	if status := v.Checksums(); status.IsEnabled {
+		return wrapError("store the checksums", status.Err)
+	}
+	return wrapError("create the checksums", v.sumsErr)
 }
 
 // Close flushes and closes the synchronous volumes, so that a reboot loses none of their writes.

@@ -89,12 +89,25 @@ func runChaosWithMoves(t testing.TB, seed uint64, actions int) string {
 				// expect one extra replica.
 				ended++
 			}
+			ended += h.retainedSources + sourcesRetainedByLastMove(h.View())
 			if n := len(slices.Collect(h.View().ReplicasOf(fleetShare))); n != copies+ended {
 				h.Errorf("healed, but there are %d copies, want %d", n, copies+ended)
 			}
 		}
 	})
 	return history
+}
+
+// sourcesRetainedByLastMove returns 1 if the last move has ended without its unreachable source,
+// which stays because it may have unique data. Otherwise it returns 0.
+func sourcesRetainedByLastMove(v *fsm.View) int {
+	stays := func(id cairn.ReplicaID) bool {
+		return v.Replica(id) != nil && v.Replica(id).Want.Presence == cairn.Present
+	}
+	if move := v.Move(fleetShare); move != nil && move.Lost && move.State == cairn.TaskSucceeded && stays(move.From) && stays(move.To) {
+		return 1
+	}
+	return 0
 }
 
 // advancePastMoveCooldown advances the clock past the cooldown of a move whose promotion was rolled
@@ -117,7 +130,7 @@ func (h *chaosRun) deleteSnapshotsBlockingMove() {
 		return
 	}
 	for i := range v.InstancesOn(move.From) {
-		if v.Snapshot(i.Snapshot).Diverged {
+		if snap := v.Snapshot(i.Snapshot); snap != nil && snap.Diverged {
 			h.discardedWrites[h.nodes[v.Replica(move.From).Node].disk.objects[move.From].snapshots[i.Snapshot]] = true
 			h.tracef("an operator reviews and deletes %s: %v", i.Snapshot, h.tryApply(&fsm.DeleteSnapshot{ID: i.Snapshot}))
 		}
@@ -153,5 +166,8 @@ func (h *chaosRun) doRandomMoveAction() {
 	to := fsm.Placement{ID: cairn.ReplicaID(fmt.Sprint("r", 10+h.count)), Pool: cairn.MakePoolID(free[h.random.IntN(len(free))], "data")}
 	err := h.tryApply(&fsm.MoveShare{Share: fleetShare, Task: cairn.TaskID(fmt.Sprint("m", h.count)), From: from.ID, To: to, Held: h.random.IntN(4) == 0})
 	h.tracef("move %s to %s as %s: %v", from.ID, to.Pool, to.ID, err)
+	if err == nil {
+		h.retainedSources += sourcesRetainedByLastMove(v)
+	}
 	h.reconcileAFewTimes()
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/block/mirrorstore"
 )
 
 // mutator performs the steps that modify the replica's object on its pool.
@@ -27,9 +28,8 @@ func (m mutator) applyPoolStep(ctx context.Context, s Step) error {
 		}
 		return pool.Delete(ctx, row.ID, epoch)
 	case OpClone:
-		if d, ok := pool.(drivers.Cloner); ok {
-			return m.clone(ctx, pool, d)
-		}
+		_, err := m.clone(ctx, m.buildCreateSpec(), row.Want.SourceReplica, row.Want.Source)
+		return m.explainCloneError(err)
 	case OpAdopt:
 		if d, ok := pool.(drivers.Adopter); ok {
 			_, err := d.Adopt(ctx, m.buildCreateSpec(), row.Want.Adopt)
@@ -59,7 +59,7 @@ func (m mutator) applyPoolStep(ctx context.Context, s Step) error {
 			return d.Unseal(ctx, row.ID, epoch)
 		}
 	case OpCheckRevert:
-		return m.checkRevertIsPossible(ctx, pool, s.Snapshot)
+		return m.explainRevertError(m.checkRevertIsPossible(ctx, pool, s.Snapshot))
 	case OpRevert:
 		if d, ok := pool.(drivers.Reverter); ok {
 			return m.revertData(ctx, pool, d, s.Snapshot)
@@ -81,20 +81,40 @@ func (m mutator) applyPoolStep(ctx context.Context, s Step) error {
 		}
 	case OpDeleteSnapshot:
 		if d, ok := pool.(drivers.Snapshotter); ok {
+			if m.mayHaveChecksums() {
+				if err := mirrorstore.DeleteSnapshotSums(ctx, d, row.ID, s.Snapshot); err != nil {
+					return err
+				}
+			}
 			return d.DeleteSnapshot(ctx, row.ID, epoch, s.Snapshot)
 		}
 	}
 	return fmt.Errorf("the pool does not support this operation: %w", cairn.ErrNotSupported)
 }
 
+func (m mutator) mayHaveChecksums() bool {
+	return m.view.MirrorSet(m.want.Share.ID) != nil || m.view.EndedMirrorSet(m.want.Share.ID) != nil
+}
+
 // revertData reverts the data, either for a takeover or at a user's request. After a takeover,
 // clients keep their locks. After a user's revert the locks are released: the documents that
 // clients have open no longer match the share, and saving them must not undo the revert.
 func (m mutator) revertData(ctx context.Context, pool drivers.Pool, reverter drivers.Reverter, to cairn.SnapshotID) error {
-	if !m.have.MatchesRevertTarget { // Skip the revert only if the data is certainly equal.
-		if err := reverter.Revert(ctx, m.id, m.driverEpoch(), m.have.revertTarget(to)); err != nil {
-			return m.classifyRevertError(ctx, pool, to, err)
+	target := m.have.revertTarget(to)
+	revert := func() error {
+		if m.have.MatchesRevertTarget { // Skip the revert only if the data is certainly equal.
+			return nil
 		}
+		return reverter.Revert(ctx, m.id, m.driverEpoch(), target)
+	}
+	var err error
+	if m.view.MirrorSet(m.want.Share.ID) != nil {
+		err = mirrorstore.Revert(ctx, pool, m.id, target, revert)
+	} else {
+		err = revert()
+	}
+	if err != nil {
+		return m.classifyRevertError(ctx, pool, to, err)
 	}
 	if err := m.storeEpochOnStorageObject(ctx); err != nil {
 		return err
@@ -198,20 +218,23 @@ func (m mutator) classifyRevertError(ctx context.Context, pool drivers.Pool, to 
 	return fmt.Errorf("%w: %w", errNotReverted, failure)
 }
 
-func (m mutator) clone(ctx context.Context, pool drivers.Pool, cloner drivers.Cloner) (err error) {
-	want, spec := m.want.Replica.Want, m.buildCreateSpec()
-	if spec.Required, err = readRequiredProperties(ctx, pool, want.SourceReplica); err != nil {
-		return err
+func (s *subject) clone(ctx context.Context, spec drivers.CreateSpec, source cairn.ReplicaID, snapshot cairn.SnapshotID) (object drivers.Object, err error) {
+	pool := s.pool()
+	cloner, ok := pool.(drivers.Cloner)
+	if !ok {
+		return object, fmt.Errorf("the pool does not support this operation: %w", cairn.ErrNotSupported)
 	}
-	if _, err = cloner.Clone(ctx, spec, want.SourceReplica, want.Source); !errors.Is(err, cairn.ErrDataLoss) || !m.want.Share.IsVolume() {
-		return err
+	if spec.Required, err = readRequiredProperties(ctx, pool, source); err != nil {
+		return object, err
+	}
+	if object, err = cloner.Clone(ctx, spec, source, snapshot); !errors.Is(err, cairn.ErrDataLoss) || !s.want.Share.IsVolume() {
+		return object, err
 	}
 	// A failed extension has left the source larger than its volume. The export hides the excess.
-	source, err := pool.Stat(ctx, want.SourceReplica)
+	origin, err := pool.Stat(ctx, source)
 	if err != nil {
-		return err
+		return object, err
 	}
-	spec.Size = max(spec.Size, source.Size)
-	_, err = cloner.Clone(ctx, spec, want.SourceReplica, want.Source)
-	return err
+	spec.Size = max(spec.Size, origin.Size)
+	return cloner.Clone(ctx, spec, source, snapshot)
 }

@@ -89,7 +89,7 @@ func (s *subject) observeStorage(ctx context.Context) (*observation, error) {
 		// The replica is corrupt and being deleted. Substitute an empty, incomplete object, so that
 		// the planner unexports the replica and deletes what remains of it.
 		have.Object = &drivers.Object{}
-	case errors.Is(err, cairn.ErrCorrupt) && s.want.isMirrored:
+	case errors.Is(err, cairn.ErrCorrupt) && s.want.isMirrored, s.isInaccessiblePrimary(err):
 		// The replica must still stop mirroring and hand over, so plan as for an incomplete object.
 		have.Object, have.Damage = &drivers.Object{}, fmt.Errorf("stat: %w", err)
 	case errors.Is(err, cairn.ErrCorrupt):
@@ -118,6 +118,9 @@ func (s *subject) observeStorage(ctx context.Context) (*observation, error) {
 		var n int64
 		if want.Revert != "" {
 			n, err = have.bytesChangedSince(ctx, sender, s.id, have.revertTarget(want.Revert))
+			if isDamagedSnapshot(err) {
+				return nil, s.explainRevertError(err)
+			}
 			have.MatchesRevertTarget = n == 0
 		}
 		if want.Keep != (cairn.Divergence{}) && err == nil {
@@ -129,6 +132,13 @@ func (s *subject) observeStorage(ctx context.Context) (*observation, error) {
 		}
 	}
 	return have, nil
+}
+
+// isInaccessiblePrimary reports whether an error of Stat is a reason to hand over. A primary that is
+// open handles the failures of its disk by itself, but does not notice the loss of its ownership mark.
+func (s *subject) isInaccessiblePrimary(err error) bool {
+	isClosed := s.findMirrorVolume(s.id) == nil && !errors.Is(err, cairn.ErrNotFound)
+	return (isClosed || errors.Is(err, drivers.ErrForeign)) && s.shouldHandOver()
 }
 
 // bytesChangedSince estimates the bytes written since a snapshot. If the snapshot is missing or

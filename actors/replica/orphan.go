@@ -195,6 +195,7 @@ func (l strayReplica) deleteOrRecordAsOrphan(ctx context.Context, id cairn.PoolI
 		if err := l.removeLossFlag(owner); err != nil {
 			return err
 		}
+		return wrapError("delete replication metadata", mirrorstore.DeleteObject(ctx, pool, l.id))
 	}
 	actors.SetStep(ctx, "delete an incomplete object")
 	if err := pool.Delete(ctx, l.id, object.Epoch); err != nil {

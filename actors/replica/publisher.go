@@ -68,15 +68,19 @@ func (p *publisher) hasUnpublishedExport() bool {
 	return len(p.locations[""]) > 0 && !p.want.hasPublishedLocations()
 }
 
-// exportLocations returns the locations of an export, or nil if the export does not exist. If this
-// attempt did not create the export, it returns the previous locations, passed in the before
-// argument.
+// exportLocations returns the locations of an export, or nil if the export does not exist. The
+// before argument has those of the cluster state. They are outdated if the report of an earlier
+// attempt was lost, or is not in this attempt's view yet.
 func (p *publisher) exportLocations(snapshot cairn.SnapshotID, before []cairn.ExportLocation) []cairn.ExportLocation {
-	if _, ok := p.have.findExport(snapshot); !ok {
+	spec, ok := p.have.findExport(snapshot)
+	if !ok {
 		return nil
 	}
 	if locations, ok := p.locations[snapshot]; ok {
 		return locations
+	}
+	if last := p.exportTables[p.want.Share.Protocol].lastLocations(spec.ID); len(last) > 0 && len(before) > 0 {
+		return last
 	}
 	return before
 }

@@ -23,6 +23,7 @@ import (
 	"github.com/cairn-storage/cairn/actors"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/block/checksum"
 )
 
 // Viewer reads the replicated state.
@@ -130,6 +131,8 @@ type Actor struct {
 	lockRequests  map[cairn.ReplicaID]*lockRequest  // Pending requests to lock a replica.
 	mirrors       map[cairn.ReplicaID]*mirrorVolume // Open replicas of synchronous volumes.
 	mirrorWriters chan struct{}
+	sumCache      *checksum.Cache
+	findings      *findings
 }
 
 // New returns an Actor with the given configuration.
@@ -166,6 +169,8 @@ func New(cfg Config) *Actor {
 		lockRequests:   make(map[cairn.ReplicaID]*lockRequest),
 		mirrors:        make(map[cairn.ReplicaID]*mirrorVolume),
 		mirrorWriters:  make(chan struct{}, maxMirrorWriters),
+		sumCache:       checksum.NewCache(sumCacheSize),
+		findings:       newFindings(),
 	}
 	a.storage.Store(&cfg.Pools)
 	for protocol, exporter := range cfg.Exporters {

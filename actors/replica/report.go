@@ -96,7 +96,7 @@ func (r reporter) buildReplicaState(failure error) cairn.ReplicaHave {
 		have.SyncPoint = r.have.newestSyncPoint()
 	}
 	switch object := r.have.Object; {
-	case object != nil && r.have.isReady():
+	case object != nil && r.have.isReady() && !r.isUnverifiedClone(r.results):
 		have.Presence, have.Size = cairn.Present, object.Size
 	case row.Want.Presence == cairn.Released && object == nil:
 		have.Presence, have.Size = cairn.Released, 0

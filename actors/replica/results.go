@@ -57,7 +57,7 @@ func (r *stepResults) replicaFailure(w *Want) error {
 	case len(keys) > 0 && w.Replica.Want.Presence != cairn.Present:
 		return r.failed[keys[0]] // Any failure blocks the removal of the replica.
 	}
-	for _, op := range []Op{opResetMetadata, opDeleteMetadata, opSuspend, opCloseMirror, opOpenMirror, OpCreate, OpClone, OpAdopt, OpUnexport, OpSeal, OpUnseal, OpResize, OpPull} {
+	for _, op := range []Op{opResetMetadata, opDeleteMetadata, opSuspend, opCloseMirror, opOpenMirror, OpCreate, OpClone, opVerifyClone, OpAdopt, OpUnexport, OpSeal, OpUnseal, OpResize, OpPull} {
 		if err := r.failed[stepKey{op, ""}]; err != nil {
 			return err
 		}

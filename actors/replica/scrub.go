@@ -5,12 +5,15 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"maps"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/fsm"
 	"github.com/cairn-storage/cairn/internal/block/mirror"
 	"github.com/cairn-storage/cairn/schedule"
@@ -26,6 +29,10 @@ const (
 	repairReportInterval = 5 * time.Second
 	// A scrub that cannot continue is retried after a pause between these two.
 	minScrubPause, maxScrubPause = time.Second, time.Minute
+	// After maxSnapshotFailures in a row, which take over a minute, a snapshot counts as damaged.
+	maxSnapshotFailures = 7
+	// Damage that a read finds starts a scrub after the delay, but not within the cooldown of another.
+	damageScrubDelay, damageScrubCooldown = time.Minute, 6 * time.Hour
 )
 
 // Scrubber scrubs the synchronous volumes whose primary is on this node, one at a time.
@@ -49,6 +56,7 @@ type scrubRun struct {
 	progress cairn.ScrubProgress // may be ahead of the last report
 	pause    time.Duration
 	retryAt  time.Time
+	failures int // consecutive steps in which a replica could not read the snapshot
 }
 
 // scrubJob is a volume whose scrub is running or due.
@@ -81,10 +89,22 @@ func lastScrubActivity(s *cairn.ScrubState) int64 {
 	return max(s.Since, s.Last.EndedAt, s.Current.StartedAt)
 }
 
-// Run returns when ctx is done.
+// isDue reports whether a scrub should start, by the schedule or because a read has found damage.
+func (s *Scrubber) isDue(state *cairn.ScrubState, now time.Time) bool {
+	if s.Schedule == nil {
+		return false
+	}
+	afterDamage := max(state.DamagedAt+int64(damageScrubDelay), max(state.Last.EndedAt, state.Current.StartedAt)+int64(damageScrubCooldown))
+	return state.HasUnscrubbedDamage() && now.UnixNano() >= afterDamage || !s.Schedule.NextDue(lastScrubActivity(state), now).After(now)
+}
+
+// Run also reports the damage that reads find. It returns when ctx is done.
 func (s *Scrubber) Run(ctx context.Context) {
 	s.changed, s.runs = make(chan struct{}, 1), make(map[cairn.ShareID]*scrubRun)
 	defer s.Subscribe(s.noteChanges)()
+	var reporter sync.WaitGroup
+	defer reporter.Wait()
+	reporter.Go(func() { s.Actor.reportFindings(ctx) })
 	for ctx.Err() == nil {
 		job, wait := s.chooseJob()
 		if job != nil {
@@ -132,7 +152,7 @@ func (s *Scrubber) chooseJob() (best *scrubJob, wait time.Duration) {
 		}
 		job.task = view.RunningScrub(set.Share)
 		s.Observe(set.Share, s.checkOverdue(job, now))
-		if job.task == nil && (s.Schedule == nil || s.Schedule.NextDue(lastScrubActivity(job.state), now).After(now)) {
+		if job.task == nil && !s.isDue(job.state, now) {
 			continue
 		}
 		pending[set.Share] = true
@@ -162,10 +182,11 @@ func (s *Scrubber) checkOverdue(job *scrubJob, now time.Time) error {
 // runJob starts a scrub, or continues it until its next report.
 func (s *Scrubber) runJob(ctx context.Context, job *scrubJob) {
 	run := s.runs[job.share.ID]
-	if stored := job.state.Current; run == nil || run.task != stored.Task || run.progress.Offset < stored.Progress.Offset {
+	if stored := job.state.Current; run == nil || run.task != stored.Task || run.progress.IsBefore(&stored.Progress) {
 		run = &scrubRun{task: stored.Task, progress: stored.Progress}
 		// Rows are shared, and must not be modified.
 		run.progress.RepairedReplicas = slices.Clone(stored.Progress.RepairedReplicas)
+		run.progress.RepairedByReplica = slices.Clone(stored.Progress.RepairedByReplica)
 		run.progress.Differences.Ranges = slices.Clone(stored.Progress.Differences.Ranges)
 		s.runs[job.share.ID] = run
 	}
@@ -198,9 +219,12 @@ func (s *Scrubber) compareAndReport(ctx context.Context, job *scrubJob, run *scr
 		return nil
 	}
 	report := &fsm.ReportScrub{Node: s.Actor.cfg.Node, Task: run.task, Progress: run.progress, IsComplete: isComplete}
+	if s.Actor.cfg.Viewer.View().CommandVersion() < fsm.ChecksumsVersion {
+		report.Progress.RepairedByReplica = nil
+	}
 	if obstacle != nil {
 		report.Obstacle = strings.ToValidUTF8(obstacle.Error(), "?")
-		if job.task.Step == cairn.StepWaiting+report.Obstacle && run.progress.Offset == job.state.Current.Progress.Offset {
+		if job.task.Step == cairn.StepWaiting+report.Obstacle && !job.state.Current.Progress.IsBefore(&run.progress) {
 			return obstacle
 		}
 	}
@@ -220,8 +244,8 @@ func (s *Scrubber) compare(ctx context.Context, job *scrubJob, run *scrubRun) (i
 		if primary == nil {
 			return false, errNoPrimary
 		}
-		step, err := primary.Scrub(ctx, run.progress.Offset)
-		if run.add(step, job.share.Active); err != nil || step.IsLast {
+		step, err := s.advance(ctx, primary, job, run)
+		if err != nil || step.IsLast {
 			return err == nil, err
 		}
 		if len(step.Repaired) > 0 {
@@ -246,14 +270,115 @@ func (s *Scrubber) mustYield(job *scrubJob) bool {
 	return !s.Actor.cfg.Viewer.View().TaskByID(job.task.ID).Running()
 }
 
-func (r *scrubRun) add(step mirror.ScrubStep, primary cairn.ReplicaID) {
+// advance performs one step on the live volume or a snapshot. IsLast refers to the whole scrub.
+func (s *Scrubber) advance(ctx context.Context, primary *mirror.Primary, job *scrubJob, run *scrubRun) (step mirror.ScrubStep, err error) {
+	p := &run.progress
+	if p.Snapshot == "" {
+		step, err = primary.Scrub(ctx, p.Offset)
+		run.addLive(step)
+	} else if ids := s.listSnapshots(job); slices.Contains(ids, p.Snapshot) {
+		step, err = primary.ScrubSnapshot(ctx, run.planSnapshot(ids, job.state), p.SnapshotOffset)
+		if failure, ok := errors.AsType[mirror.UnreadableSnapshotError](err); !ok {
+			run.failures = 0
+		} else if run.failures++; run.failures == maxSnapshotFailures {
+			s.skipSnapshot(job, run, failure)
+			run.failures, step.IsLast = 0, true
+		}
+		run.addSnapshot(step, job.share.Active, s.Actor.cfg.Now())
+		run.retainUncheckedDamage(s.Actor.cfg.Viewer.View(), job.state.Damage)
+	} else {
+		step.IsLast = true // The snapshot has been deleted.
+	}
+	if run.addRepairs(step, job.share.Active); !step.IsLast {
+		return step, err
+	}
+	for _, id := range s.listSnapshots(job) {
+		if id > p.Snapshot {
+			p.Snapshot, p.SnapshotOffset, step.IsLast = id, 0, false
+			break
+		}
+	}
+	return step, nil
+}
+
+// skipSnapshot records a replica's copy as damaged, and retains the snapshot's known damage. Waiting
+// for ever would also prevent all later scrubs of the live volume.
+func (s *Scrubber) skipSnapshot(job *scrubJob, run *scrubRun, failure mirror.UnreadableSnapshotError) {
+	p, cfg := &run.progress, &s.Actor.cfg
+	cfg.Logger.Warn("scrub: skipping a snapshot that a replica cannot read", "volume", job.share.ID, "error", failure)
+	if snap := cfg.Viewer.View().Snapshot(p.Snapshot); snap != nil {
+		p.Damage = p.Damage.With(newDamage(snap.ID, cmp.Or(failure.Replica, job.share.Active), cfg.Now(), drivers.Range{End: snap.Size}))
+	}
+	for _, d := range job.state.Damage {
+		if d.Snapshot == p.Snapshot {
+			p.Damage = p.Damage.With(d)
+		}
+	}
+}
+
+// listSnapshots returns the snapshots to scrub, in order. One with a fault has its own condition, and
+// newer ones could keep the scrub from ending.
+func (s *Scrubber) listSnapshots(job *scrubJob) (ids []cairn.SnapshotID) {
+	view := s.Actor.cfg.Viewer.View()
+	if view.CommandVersion() < fsm.ChecksumsVersion {
+		return nil
+	}
+	for snap := range view.SnapshotsOf(job.share.ID) {
+		if isMirroredSnapshot(snap) && snap.Status == cairn.StatusAvailable && snap.Fault.Healthy() && snap.CreatedAt <= job.state.Current.StartedAt {
+			ids = append(ids, snap.ID)
+		}
+	}
+	slices.Sort(ids)
+	return ids
+}
+
+// planSnapshot skips what the current snapshot shares with the previous one, unless either is known to
+// be damaged. The samples of all snapshots add up to one volume, and differ between scrubs.
+func (r *scrubRun) planSnapshot(ids []cairn.SnapshotID, state *cairn.ScrubState) mirror.SnapshotScrub {
+	i, count := slices.Index(ids, r.progress.Snapshot), int64(len(ids))
+	spec := mirror.SnapshotScrub{ID: ids[i], Period: count, Phase: (int64(crc32.ChecksumIEEE([]byte(r.task))) + int64(i)) % count}
+	isRelated := func(d cairn.Damage) bool { return d.Snapshot == ids[i] || d.Snapshot == ids[i-1] }
+	if i > 0 && !slices.ContainsFunc(slices.Concat(state.Damage, r.progress.Damage), isRelated) {
+		spec.Base = ids[i-1]
+	}
+	return spec
+}
+
+// retainUncheckedDamage keeps a scrub from clearing the damage of a replica that it does not reach.
+func (r *scrubRun) retainUncheckedDamage(view *fsm.View, known cairn.DamageList) {
+	for _, d := range known {
+		row := view.Replica(d.Replica)
+		if row != nil && d.Snapshot == r.progress.Snapshot && (row.State == cairn.ReplicaOutOfSync && !row.IsAsync || !isReadyToMirror(view, row)) {
+			r.progress.Damage = r.progress.Damage.With(d)
+		}
+	}
+}
+
+func (r *scrubRun) addSnapshot(step mirror.ScrubStep, primary cairn.ReplicaID, now time.Time) {
+	p := &r.progress
+	if p.SnapshotOffset = max(p.SnapshotOffset, step.Next); len(step.Unrepaired) > 0 {
+		p.Damage = p.Damage.With(newDamage(p.Snapshot, "", now, step.Unrepaired...))
+	}
+	for _, id := range slices.Sorted(maps.Keys(step.Damaged)) {
+		p.Damage = p.Damage.With(newDamage(p.Snapshot, cmp.Or(id, primary), now, step.Damaged[id]...))
+	}
+}
+
+func (r *scrubRun) addRepairs(step mirror.ScrubStep, primary cairn.ReplicaID) {
 	p := &r.progress
 	for _, id := range slices.Sorted(maps.Keys(step.Repaired)) {
-		p.RepairedBytes += step.Repaired[id]
+		bytes := step.Repaired[id]
+		p.RepairedBytes += bytes
 		if id = cmp.Or(id, primary); !slices.Contains(p.RepairedReplicas, id) {
 			p.RepairedReplicas = append(p.RepairedReplicas, id)
 		}
+		p.RepairedByReplica = append(p.RepairedByReplica, make([]int64, len(p.RepairedReplicas)-len(p.RepairedByReplica))...)
+		p.RepairedByReplica[slices.Index(p.RepairedReplicas, id)] += bytes
 	}
+}
+
+func (r *scrubRun) addLive(step mirror.ScrubStep) {
+	p := &r.progress
 	for _, part := range step.Unrepaired {
 		p.Differences.Add(cairn.ByteRange{Offset: part.Start, Length: part.Len()})
 	}

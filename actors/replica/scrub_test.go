@@ -17,6 +17,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/dir"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/block/mirrorstore"
 	"github.com/cairn-storage/cairn/schedule"
 )
 
@@ -32,6 +33,7 @@ type scrubFixture struct {
 	*testing.T
 	*testState
 	actor *Actor
+	files map[cairn.ShareID]string
 
 	seenMu  sync.Mutex
 	reads   int
@@ -39,7 +41,7 @@ type scrubFixture struct {
 }
 
 func newScrubFixture(t *testing.T) *scrubFixture {
-	f := &scrubFixture{T: t, overdue: map[cairn.ShareID]error{}}
+	f := &scrubFixture{T: t, files: map[cairn.ShareID]string{}, overdue: map[cairn.ShareID]error{}}
 	pool, err := dir.Open(t.Context(), dir.Config{Path: scratchDir(t), PoolID: poolOne})
 	f.check(err)
 	f.testState = newTestState(t, drivers.CapabilitiesOf(pool))
@@ -61,8 +63,10 @@ func newScrubFixture(t *testing.T) *scrubFixture {
 		r := f.View().Replica(id)
 		object, err := pool.Create(t.Context(), f.actor.newReconcileSubject(f.View(), r).buildCreateSpec())
 		f.check(err)
+		f.files[r.Share] = object.Root
 		f.check(os.WriteFile(object.Root, make([]byte, size), 0))
 		f.mustApply(t, &fsm.ReportReplica{Node: node1, Replica: id, Generation: r.Generation, Epoch: r.Epoch, Have: cairn.ReplicaHave{Presence: cairn.Present, Size: size}})
+		f.check(mirrorstore.ResetMetadata(t.Context(), pool, id))
 		f.check(f.actor.openMirrorVolume(t.Context(), id, pool))
 		f.actor.findMirrorVolume(id).lead(r.Epoch, mirrorCluster{f.actor, id, r.Epoch})
 		synctest.Wait()

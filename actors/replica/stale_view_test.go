@@ -260,3 +260,29 @@ func TestRevertIsNotReportedWhenTheExporterKeepsServing(t *testing.T) {
 		t.Errorf("task %+v: want it failed in the check phase", task)
 	}
 }
+
+// relocatingExporter moves an export when it gets a rule, as a volume moves to a service address
+// with its first host.
+type relocatingExporter struct{ drivers.Exporter }
+
+func (e relocatingExporter) Export(ctx context.Context, spec drivers.ExportSpec) ([]cairn.ExportLocation, error) {
+	_, err := e.Exporter.Export(ctx, spec)
+	return []cairn.ExportLocation{{URL: fmt.Sprint("https://address-", len(spec.Rules))}}, err
+}
+
+func TestStaleViewDoesNotRestoreOldLocations(t *testing.T) {
+	f, b := newStaleViewFixture(t)
+	f.cfg.Exporters[cairn.ProtocolWebDAV] = relocatingExporter{f.exporter}
+	f.actor = New(f.cfg)
+	f.requestShare("a")
+	f.reconcileShareUntilStable("a")
+	f.mustApply(t, newAllowCommand("a", "", cairn.AccessRW))
+	b.old = f.View()
+	mustSucceed(t, f.reconcileOnce("a"))
+	mustSucceed(t, f.reconcileOnce("a"))
+	b.old = nil
+	f.reconcileShareUntilStable("a")
+	if got := f.fileURL("a", ""); got != "https://address-1" {
+		t.Errorf("location = %s, want the one of the last export", got)
+	}
+}

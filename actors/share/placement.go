@@ -21,13 +21,18 @@ const triggerDraining = "its node is draining"
 // Telemetry holds the inputs to a share's plan that only the leader has.
 type Telemetry struct {
 	// Standbys lists the share's standbys, with the obstacles that their nodes report. It is set
-	// only if IsActiveOnDrainingNode is true for the share.
+	// only if IsActiveOnDrainingNode or NeedsHandover is true for the share.
 	Standbys []handover.Standby
+	Fitness  Fitness
 	// Load is the number of shares that each standby's node serves, including running promotions to
 	// it.
 	Load map[cairn.NodeID]int
 	// DownFor is how long the leader has seen each node as down.
 	DownFor map[cairn.NodeID]time.Duration
+	// LostFor is how long the leader has seen each standby as lost, for any reason.
+	LostFor map[cairn.ReplicaID]time.Duration
+	// Nodes is the number of nodes in the cluster.
+	Nodes int
 	// LastTarget is the target of the last cancelled promotion. Cooldown is the time until the next
 	// promotion may start.
 	LastTarget cairn.ReplicaID
@@ -36,7 +41,7 @@ type Telemetry struct {
 	NeedsSpace bool
 }
 
-// planPlacement plans at most one purge, relocation, reunion, drain or rebuild step, for the leader
+// planPlacement plans at most one purge, relocation, reunion, drain or repair step, for the leader
 // to propose. The command for a move or relocation has no target yet, because the leader chooses
 // it.
 func (p *planner) planPlacement() {
@@ -45,7 +50,7 @@ func (p *planner) planPlacement() {
 		p.addStep(Purge, &fsm.DeleteShare{ID: p.share.ID, Binned: p.share.Bin.At, NeedsSpace: p.view.CommandVersion() >= fsm.EvictionVersion})
 	case p.share.Deleted():
 	default:
-		for _, plan := range []func(){p.planCreationInOtherPool, p.planReunion, p.planDrain, p.planStandbyRebuild} {
+		for _, plan := range []func(){p.planCreationInOtherPool, p.planReunion, p.planHandover, p.planDrain, p.planRepair} {
 			if plan(); len(p.Steps) > 0 {
 				return
 			}
@@ -56,9 +61,15 @@ func (p *planner) planPlacement() {
 // planCreationInOtherPool plans to retry a failed share creation in another pool.
 func (p *planner) planCreationInOtherPool() {
 	age, failing := p.Now.Sub(time.Unix(0, p.share.CreatedAt)), p.Now.Sub(time.Unix(0, p.share.Fault.At))
-	if p.view.CanRetryInAnotherPool(p.share) && failing >= max(creationTimeout, age/2) && p.view.CommandVersion() >= fsm.Version(&fsm.PlaceElsewhere{}) {
+	from := p.share.Active
+	if mirror := p.view.FailedMirrorOfCreation(p.share); mirror != nil {
+		from, failing = mirror.ID, p.Now.Sub(time.Unix(0, mirror.CreatedAt))
+	} else if !p.view.CanRetryInAnotherPool(p.share) {
+		return
+	}
+	if failing >= max(creationTimeout, age/2) && p.view.CommandVersion() >= fsm.Version(&fsm.PlaceElsewhere{}) {
 		p.addStep(Relocate, &fsm.PlaceElsewhere{
-			Share: p.share.ID, Task: cairn.TaskID(p.NewID()), From: p.share.Active, To: fsm.Placement{ID: cairn.ReplicaID(p.NewID())},
+			Share: p.share.ID, Task: cairn.TaskID(p.NewID()), From: from, To: fsm.Placement{ID: cairn.ReplicaID(p.NewID())},
 		})
 	}
 }
@@ -103,36 +114,24 @@ func (p *planner) planDrain() {
 	case len(ready) == 0:
 		p.setWaitReason(triggerDraining, "no replica can take over", "no replica can take over: "+handover.DescribeStandbys(t.Standbys, "is also draining"))
 	default:
-		// Choose the standby on the least loaded node. Its lag does not matter, because a planned
-		// promotion first brings it up to date.
 		if len(ready) > 1 {
 			ready = slices.DeleteFunc(ready, func(s handover.Standby) bool { return s.Row.ID == t.LastTarget })
 		}
-		to := slices.MinFunc(ready, func(a, b handover.Standby) int {
-			return cmp.Or(cmp.Compare(t.Load[a.Node.ID], t.Load[b.Node.ID]), cmp.Compare(a.Row.ID, b.Row.ID))
-		})
-		c := &fsm.PromoteShare{Share: p.share.ID, Replica: to.Row.ID, Task: cairn.TaskID(p.NewID())}
-		p.Steps = append(p.Steps, Step{Action: Drain, Command: c, Trigger: triggerDraining})
+		p.addPromotion(Drain, ready, triggerDraining)
 	}
 }
 
-// planStandbyRebuild plans to replace a standby whose node has been down for longer than the share
-// type's RebuildAfter setting.
-func (p *planner) planStandbyRebuild() {
-	after, active := time.Duration(p.view.Type(p.share.Type).RebuildAfter), p.view.Replica(p.share.Active)
-	if after == 0 || p.view.Node(active.Node).State == cairn.NodeDown || p.view.Pool(active.Pool).Fault.Code == cairn.FaultPool {
-		return // The active replica is unavailable, so there is no source to copy from.
+// addPromotion plans to promote the standby on the least loaded node, and avoids draining ones. Its
+// lag does not matter, because a planned promotion first brings it up to date.
+func (p *planner) addPromotion(action Action, ready []handover.Standby, trigger string) {
+	if staying := slices.DeleteFunc(slices.Clone(ready), func(s handover.Standby) bool { return s.Node.Draining }); len(staying) > 0 {
+		ready = staying
 	}
-	last := p.view.Move(p.share.ID)
-	for row := range p.view.ReplicasOf(p.share.ID) {
-		// Do not rebuild a replica that was already replaced. Such a replica is retained if it
-		// holds data that no other replica has.
-		isReplaced := last != nil && last.From == row.ID && last.State == cairn.TaskSucceeded
-		if p.Telemetry.DownFor[row.Node] >= after && row.Want.Presence == cairn.Present && !isReplaced {
-			p.planMoveOffNode(Rebuild, row, "node "+p.view.Node(row.Node).Name+", which has a replica, is down")
-			return
-		}
-	}
+	to := slices.MinFunc(ready, func(a, b handover.Standby) int {
+		return cmp.Or(cmp.Compare(p.Telemetry.Load[a.Node.ID], p.Telemetry.Load[b.Node.ID]), cmp.Compare(a.Row.ID, b.Row.ID))
+	})
+	c := &fsm.PromoteShare{Share: p.share.ID, Replica: to.Row.ID, Task: cairn.TaskID(p.NewID())}
+	p.Steps = append(p.Steps, Step{Action: action, Command: c, Trigger: trigger})
 }
 
 // failedMoveCooldown keeps a drain or rebuild from constantly repeating a copy that cannot succeed.
@@ -165,7 +164,7 @@ func (p *planner) recordWaitReasonIfBusy(trigger string) bool {
 	switch task := p.view.Task(p.share.ID); {
 	case p.share.Status != cairn.StatusAvailable:
 		p.setWaitReason(trigger, "not available yet", fmt.Sprintf("it is %s", p.share.Status))
-	case task.Running():
+	case task.Running() && !p.view.ExtensionNeedsMirror(p.share):
 		p.setWaitReason(trigger, "another task is running", fmt.Sprintf("task %s (%s) is running", task.ID, task.Kind))
 	default:
 		return false

@@ -26,11 +26,17 @@ const (
 	// Drain promotes a standby to take the share off a draining node. It is subject to a
 	// cluster-wide concurrency limit.
 	Drain Action = "drain"
+	// HandOver promotes a standby because the share's node cannot serve it. It has the same limit.
+	HandOver Action = "hand over"
 	// Evacuate moves the active replica off a draining node. The leader limits concurrent moves and
 	// chooses the pool.
 	Evacuate Action = "evacuate"
 	// Rebuild replaces a lost standby. The leader limits concurrent moves and chooses the pool.
 	Rebuild Action = "rebuild"
+	// Replenish adds a missing replica. It counts as a move, and the leader chooses the pool.
+	Replenish Action = "replenish"
+	// AbandonMove cancels a move whose new replica is lost, so that another rebuild can start.
+	AbandonMove Action = "abandon move"
 	// Reunite promotes or moves a share to the node of its share server.
 	Reunite Action = "reunite"
 	// Relocate retries the share's creation in another pool, which the leader chooses.
@@ -104,6 +110,7 @@ func Plan(view *fsm.View, share *cairn.Share, in Input) Decision {
 		p.planRecycleBinPurge()
 		p.planSnapshots()
 		p.planLeaseExpiry()
+		p.planSurplusRemoval()
 		p.planMove() // Plan the move last, because its promotion locks the share.
 		p.Long = longRunningSteps(view, share)
 	}

@@ -36,6 +36,7 @@ func mayPlanCommands(v *fsm.View, s *cairn.Share, node cairn.NodeID) bool {
 		HasDeadline(v.Task(s.ID)) ||
 		fsm.IsReplicating(v.Task(s.ID)) ||
 		len(v.ImportsAndExportsOf(s)) > 0 ||
+		v.SurplusStandby(s) != nil ||
 		HasRunningMove(v, s, node)
 }
 
@@ -77,7 +78,7 @@ func affectedShares(v *fsm.View, node cairn.NodeID, changes []fsm.Change) (share
 				shares = append(shares, task.Share)
 			}
 		case fsm.TableReplicas: // The next step of a move or backup depends on the replicas.
-			if r := v.Replica(cairn.ReplicaID(change.Key)); r != nil && (v.Move(r.Share).Running() || len(v.RunningBackupsOf(r.Share)) > 0) {
+			if r := v.Replica(cairn.ReplicaID(change.Key)); r != nil && (dependsOnReplicas(v.Move(r.Share)) || len(v.RunningBackupsOf(r.Share)) > 0) {
 				shares = append(shares, r.Share)
 			}
 		}
@@ -91,3 +92,7 @@ func affectedShares(v *fsm.View, node cairn.NodeID, changes []fsm.Change) (share
 	}
 	return shares
 }
+
+// dependsOnReplicas reports whether a move, which may be nil, can have a next step. A rebuild that
+// has ended may still have to remove the old replica.
+func dependsOnReplicas(m *cairn.Move) bool { return m != nil && (m.Running() || m.Lost) }

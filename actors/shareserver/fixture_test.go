@@ -55,10 +55,10 @@ func run(t *testing.T, test func(*fixture)) {
 		f.mustApply(&fsm.InitCluster{Cluster: cairn.Cluster{ID: "c", Name: "c", CAFingerprint: strings.Repeat("0", 64)}, Admin: cairn.User{Name: "admin", Role: cairn.UserAdmin, Serial: "01"}},
 			&fsm.CreateJoinToken{Token: cairn.JoinToken{ID: "t", Node: "n2", Name: "n2", SecretHash: hash, ExpiresAt: 1 << 62}},
 			&fsm.ConsumeJoinToken{ID: "t", SecretHash: hash, KeyHash: hash},
-			&fsm.CreateType{Type: cairn.ShareType{Name: "auto", Format: cairn.FormatFiles, Replication: cairn.ReplicationDR, Failover: cairn.FailoverAuto}})
+			&fsm.CreateType{Type: cairn.ShareType{Name: "auto", Format: cairn.FormatFiles, Replication: cairn.ReplicationDR, Failover: cairn.FailoverAuto, Snapshots: true, MountSnapshots: true}})
 		for _, id := range []cairn.NodeID{"n1", "n2"} {
 			f.mustApply(&fsm.RegisterNode{Node: cairn.Node{ID: id, Name: string(id), Address: "a", CommandVersion: 1}}, &fsm.RegisterPools{Node: id, Pools: []cairn.Pool{{
-				ID: cairn.MakePoolID(id, "p"), Node: id, Name: "p", Driver: "dir", Total: 1 << 40, OverSubscriptionPercent: 100, Capabilities: []cairn.Capability{cairn.CapReplicate},
+				ID: cairn.MakePoolID(id, "p"), Node: id, Name: "p", Driver: "dir", Total: 1 << 40, OverSubscriptionPercent: 100, Capabilities: []cairn.Capability{cairn.CapReplicate, cairn.CapSnapshot},
 			}}})
 			defer f.startNode(id)()
 		}

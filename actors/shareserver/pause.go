@@ -70,8 +70,8 @@ func (p *pauses) end(ctx context.Context, protocol cairn.Protocol) {
 	}
 }
 
-// exportsAllShares reports whether the server stays on this node, and exports each share of the
-// protocol that a client may have mounted.
+// exportsAllShares reports whether the server stays on this node, and exports each share and
+// snapshot of the protocol that a client may have mounted.
 func (a *Actor) exportsAllShares(id cairn.ShareServerID, in *instance, protocol cairn.Protocol) bool {
 	view := a.cfg.Cluster.View()
 	row := view.ShareServer(id)
@@ -80,14 +80,22 @@ func (a *Actor) exportsAllShares(id cairn.ShareServerID, in *instance, protocol 
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
+	isServed := func(export drivers.ExportID) bool {
+		_, isExported := in.exports[export]
+		_, isChanging := in.pending[export]
+		return isExported && !isChanging
+	}
 	for share := range view.LiveSharesOfServer(row) {
 		if share.Protocol != protocol || share.Status != cairn.StatusAvailable || view.IsStranded(share) {
 			continue
 		}
-		export := drivers.ExportID{Replica: share.Active}
-		_, isExported := in.exports[export]
-		if _, isChanging := in.pending[export]; !isExported || isChanging {
+		if !isServed(drivers.ExportID{Replica: share.Active}) {
 			return false
+		}
+		for rule := range view.AllRulesOf(share.ID) {
+			if rule.Snapshot != "" && rule.State == cairn.RuleActive && !isServed(drivers.ExportID{Replica: share.Active, Snapshot: rule.Snapshot}) {
+				return false
+			}
 		}
 	}
 	return true

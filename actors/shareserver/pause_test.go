@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/fsm"
 )
 
@@ -63,5 +64,31 @@ func TestMissingExportPausesClientsOnlyWhenGateOpens(t *testing.T) {
 		box.wantPaused("after the limit", false)
 		advanceTime(checkInterval - arrivalPause + 10*time.Second)
 		box.wantPaused("after the next check", false)
+	})
+}
+
+func TestClientsArePausedUntilMountedSnapshotIsExported(t *testing.T) {
+	runWithTwoExports(t, func(f *fixture, id cairn.ShareServerID, box *fakeSandbox) {
+		f.mustApply(&fsm.CreateSnapshot{Snapshot: cairn.Snapshot{ID: "s", Share: "a", Name: "s"}})
+		report := func() {
+			for r := range f.View().ReplicasOf("a") {
+				f.mustApply(&fsm.ReportReplica{
+					Node: r.Node, Replica: r.ID, Generation: r.Generation, Epoch: r.Epoch, Have: r.Have,
+					Snapshots: []fsm.SnapshotHave{{Snapshot: "s", Have: cairn.Present}},
+				})
+			}
+		}
+		report()
+		f.mustApply(&fsm.AllowAccess{Rule: cairn.AccessRule{ID: "r", Share: "a", Snapshot: "s", Kind: cairn.AccessIP, Who: "10.0.0.1", Level: cairn.AccessRO}})
+		report()
+		if err := box.spec.Verify(f.Context()); err != nil {
+			f.Fatal(err)
+		}
+		box.wantPaused("without the snapshot", true)
+		spec := drivers.ExportSpec{ID: drivers.ExportID{Replica: "an1", Snapshot: "s"}, Share: "a", Epoch: f.View().Replica("an1").Epoch, Server: id}
+		if _, err := f.router("n1").Export(f.Context(), spec); err != nil {
+			f.Fatal(err)
+		}
+		box.wantPaused("with the snapshot", false)
 	})
 }

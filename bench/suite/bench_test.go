@@ -26,9 +26,21 @@ const pageFile = "../../docs/performance.md"
 
 // BenchmarkCairn runs all benchmarks. A missed goal is reported but does not fail the run, because
 // results depend on the machine and its load. CAIRN_BENCH_PAGE=write writes docs/performance.md.
+// CAIRN_BENCH_PAGE=update replaces only the measured rows, each as soon as it is complete.
 // CAIRN_BENCH_PAGE=compare fails if a ratio is far below the one on that page.
 func BenchmarkCairn(b *testing.B) {
 	r := &report{}
+	if os.Getenv("CAIRN_BENCH_PAGE") == "update" {
+		r.onRow = func(one row) {
+			page, err := os.ReadFile(pageFile)
+			if err == nil {
+				err = os.WriteFile(pageFile, []byte(updatePage(string(page), one)), 0o644)
+			}
+			if err != nil {
+				b.Error(err)
+			}
+		}
+	}
 	b.Run("etcd", r.benchAgainstEtcd)
 	b.Run("disk", r.benchDisk)
 	b.Run("log", r.benchRaftLog)

@@ -57,42 +57,67 @@ type cephCluster struct {
 	dir string
 }
 
-// startCeph creates an RBD image with three replicas, and returns fio's options for it.
-func startCeph(b *testing.B, sizeMiB int) []string {
+// startCeph starts a cluster. Unless memoryMiB is 0, the caches of the OSDs get a quarter of it,
+// and the launcher starts the OSDs.
+func startCeph(b *testing.B, launcher string, memoryMiB int) cephCluster {
 	b.Helper()
-	if _, err := exec.LookPath("ceph-osd"); err != nil {
-		b.Skip("needs the packages ceph-mon, ceph-osd and ceph-common")
-	}
 	c, fsid := cephCluster{b, b.TempDir()}, uuid.NewString()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	mustSucceed(b, err)
 	mustSucceed(b, listener.Close())
-	var quiet strings.Builder
+	var settings strings.Builder
 	for part := range strings.FieldsSeq("ms osd bluestore bluefs bdev rocksdb optracker objecter rbd rados monc auth throttle finisher heartbeatmap perfcounter asok") {
-		fmt.Fprintf(&quiet, "debug_%s = 0/0\n", part)
+		fmt.Fprintf(&settings, "debug_%s = 0/0\n", part)
+	}
+	if memoryMiB > 0 {
+		// Automatic tuning needs 896 MiB for each OSD.
+		fmt.Fprintf(&settings, "bluestore_cache_autotune = false\nbluestore_cache_size = %d\n", memoryMiB*mib/4/3)
 	}
 	config, monmap := filepath.Join(c.dir, "ceph.conf"), filepath.Join(c.dir, "monmap")
-	mustSucceed(b, os.WriteFile(config, fmt.Appendf(nil, cephConfig, fsid, c.dir, listener.Addr(), int64(2*sizeMiB+4096)*mib, &quiet), 0o600))
+	mustSucceed(b, os.WriteFile(config, fmt.Appendf(nil, cephConfig, fsid, c.dir, listener.Addr(), int64(64<<10+4*memoryMiB)*mib, &settings), 0o600))
 	mustSucceed(b, os.WriteFile(filepath.Join(c.dir, "keyring"), nil, 0o600))
 	b.Setenv("CEPH_CONF", config)
 	b.Setenv("CEPH_ARGS", "")
 	b.Setenv("TCMALLOC_MAX_TOTAL_THREAD_CACHE_BYTES", "134217728") // as in /etc/default/ceph
 	c.run("monmaptool", "--create", "--fsid", fsid, "--addv", "a", fmt.Sprintf("[v2:%s]", listener.Addr()), monmap)
 	c.run("ceph-mon", "--mkfs", "-i", "a", "--monmap", monmap)
-	c.startDaemon("ceph-mon", "a")
+	c.startDaemon("", "ceph-mon", "a")
 	for i := range 3 {
 		id, osd := strconv.Itoa(i), uuid.NewString()
 		mustSucceed(b, os.Mkdir(filepath.Join(c.dir, "osd"+id), 0o700))
 		c.run("ceph", "osd", "new", osd, id)
 		c.run("ceph-osd", "--mkfs", "--no-mon-config", "-i", id, "--osd-uuid", osd)
-		c.startDaemon("ceph-osd", id)
+		c.startDaemon(launcher, "ceph-osd", id)
 	}
 	mustSucceed(b, local.Await(b.Context(), "three OSDs", func(context.Context) (bool, error) {
 		return strings.Contains(c.run("ceph", "osd", "stat"), " 3 up"), nil
 	}))
 	c.run("ceph", "osd", "pool", "create", "rbd", "32", "32")
-	c.run("rbd", "create", "disk", "--size", strconv.Itoa(sizeMiB))
-	return []string{"--ioengine=rbd", "--clientname=admin", "--pool=rbd", "--rbdname=disk"}
+	return c
+}
+
+func (c cephCluster) createVolume(b *testing.B, name string, sizeMiB int) blockVolume {
+	c.b = b
+	c.run("rbd", "create", name, "--size", strconv.Itoa(sizeMiB))
+	return blockVolume{
+		name: name,
+		fio:  []string{"--ioengine=rbd", "--clientname=admin", "--pool=rbd", "--rbdname=" + name, fioSize(sizeMiB)},
+		qemu: []string{"--image-opts", fmt.Sprintf("driver=rbd,pool=rbd,image=%s,conf=%s/ceph.conf", name, c.dir)},
+	}
+}
+
+func (c cephCluster) takeSnapshot(b *testing.B, volume string) {
+	c.b = b
+	c.run("rbd", "snap", "create", volume+"@"+uniqueName())
+}
+
+// awaitReplicas fails if an OSD is down, because nothing restarts it.
+func (c cephCluster) awaitReplicas(b *testing.B, _ string) bool {
+	c.b = b
+	if status := c.run("ceph", "osd", "stat"); !strings.Contains(status, " 3 up") {
+		b.Fatalf("an OSD is down: %s", status)
+	}
+	return false
 }
 
 func (c cephCluster) run(name string, args ...string) string {
@@ -106,9 +131,13 @@ func (c cephCluster) run(name string, args ...string) string {
 	return string(out)
 }
 
-func (c cephCluster) startDaemon(name, id string) {
+func (c cephCluster) startDaemon(launcher, name, id string) {
 	c.b.Helper()
-	cmd := exec.CommandContext(c.b.Context(), name, "-f", "-i", id)
+	args := []string{name, "-f", "-i", id}
+	if launcher != "" {
+		args = append([]string{"sh", launcher}, args...)
+	}
+	cmd := exec.CommandContext(c.b.Context(), args[0], args[1:]...)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	mustSucceed(c.b, cmd.Start())
 	c.b.Cleanup(func() { _ = cmd.Wait() }) // The context has killed it.

@@ -102,7 +102,7 @@ func (p *inProcessCluster) reconnectClients() {
 	for _, config := range p.configs {
 		p.admin.Addresses = append(p.admin.Addresses, config.Listen)
 		one := p.admin
-		one.Addresses = []string{config.Listen}
+		one.Addresses, one.FixedAddresses = []string{config.Listen}, true
 		c, err := client.Dial(one)
 		p.mustSucceed(err)
 		p.perServer = append(p.perServer, c)

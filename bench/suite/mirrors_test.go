@@ -22,11 +22,17 @@ import (
 
 const (
 	mirroredSizeMiB = 512
-	mirrorsAnchor   = "synchronous-volumes"
+	emptySizeMiB    = 60 << 10
+	// Hosts overwrite so little of this size in one turn that no pool copies ahead.
+	scatteredSizeMiB = 3 << 10
+	fillOptions      = "--rw=write --bs=4m --iodepth=4 --fsync=32 --end_fsync=1"
+	mirrorsAnchor    = "synchronous-volumes"
 )
 
 func (r *report) benchMirrors(b *testing.B) {
 	b.Run("ceph", r.benchAgainstCeph)
+	b.Run("ceph-disk", r.benchDiskReads)
+	b.Run("clone", r.benchMirroredClones)
 	b.Run("pause", r.benchMirrorPauses)
 	b.Run("idle", r.benchIdleMirrors)
 }
@@ -52,59 +58,135 @@ func (s *processCluster) attachMirrored(name string, sizeMiB int) *url.URL {
 }
 
 func (r *report) benchAgainstCeph(b *testing.B) {
-	ceph := startCeph(b, mirroredSizeMiB)
-	s := startServers(b, 3, "10GiB", dirPools)
-	// fio accepts no path to the CA.
-	ours := []string{"--ioengine=nbd", "--uri=" + s.attachMirrored("bench", mirroredSizeMiB).String() + "?tls-verify-peer=false"}
-	s.awaitReplicasInSync("volume/bench")
-	for _, target := range [][]string{ours, ceph} {
-		runFio(b, target, "--rw=write --bs=4m --iodepth=4 --end_fsync=1")
+	c := r.startContest(b, 0)
+	full := func(b *testing.B, one *contestant) blockVolume { return one.fullVolume(b, "full", mirroredSizeMiB) }
+	empty := func(b *testing.B, one *contestant) blockVolume {
+		return one.createVolume(b, uniqueName(), emptySizeMiB)
 	}
+	// BlueStore caches only what it has read.
+	cached := func(b *testing.B, one *contestant) blockVolume {
+		volume := full(b, one)
+		runFio(b, volume.fio, "--rw=read --bs=64k --iodepth=8")
+		return volume
+	}
+	// The snapshots remain, because Ceph would delete them during another system's turn.
+	withSnapshot := func(sizeMiB int) func(*testing.B, *contestant) blockVolume {
+		return func(b *testing.B, one *contestant) blockVolume {
+			volume := one.fullVolume(b, fmt.Sprint("snapshotted-", sizeMiB), sizeMiB)
+			one.takeSnapshot(b, volume.name)
+			return volume
+		}
+	}
+	snapshotted, scattered := withSnapshot(mirroredSizeMiB), withSnapshot(scatteredSizeMiB)
+	const (
+		write, read = "--rw=randwrite --time_based --norandommap ", "--rw=randread --time_based --norandommap "
+		// fio writes no block twice, and stops early if it has written all.
+		writeOnce = "--rw=randwrite "
+	)
 	for _, job := range []struct {
 		name, title, options string
+		prepare              func(*testing.B, *contestant) blockVolume
 		goal                 float64
 	}{
-		{"flush-1", "4 KiB write with flush, depth 1", "--rw=randwrite --iodepth=1 --fsync=1", 4},
-		{"flush-32", "4 KiB write with flush, depth 32", "--rw=randwrite --iodepth=32 --fsync=1", 8},
-		{"write-1", "4 KiB write, depth 1", "--rw=randwrite --iodepth=1", 14},
-		{"write-32", "4 KiB write, depth 32", "--rw=randwrite --iodepth=32", 20},
-		{"read-1", "4 KiB read, depth 1", "--rw=randread --iodepth=1", 4},
-		{"read-32", "4 KiB read, depth 32", "--rw=randread --iodepth=32", 4},
-		{"large", "1 MiB write, depth 4, with a flush at the end", "--rw=write --bs=1m --iodepth=4 --end_fsync=1", 2},
+		{"flush-1", "4 KiB write with flush, depth 1", write + "--iodepth=1 --fsync=1", full, 4},
+		{"flush-32", "4 KiB write with flush, depth 32", write + "--iodepth=32 --fsync=1", full, 8},
+		{"write-1", "4 KiB write, depth 1", write + "--iodepth=1", full, 14},
+		{"write-32", "4 KiB write, depth 32", write + "--iodepth=32", full, 20},
+		{"read-1", "4 KiB read, depth 1", read + "--iodepth=1", cached, 4},
+		{"read-32", "4 KiB read, depth 32", read + "--iodepth=32", cached, 6},
+		{"first-flush-1", "first 4 KiB write after a snapshot, with flush, depth 1", writeOnce + "--iodepth=1 --fsync=1", snapshotted, 2.5},
+		{"first-flush-32", "first 4 KiB write after a snapshot, with flush, depth 32", writeOnce + "--iodepth=32 --fsync=1", snapshotted, 3.5},
+		{"first-write-32", "first 4 KiB write after a snapshot, depth 32", writeOnce + "--iodepth=32", snapshotted, 4},
+		{"scattered-32", "scattered first 4 KiB write after a snapshot of 3 GiB, with flush, depth 32", writeOnce + "--iodepth=32 --fsync=1", scattered, 3.5},
+		{"empty-1", "4 KiB write with flush all over an empty 60 GiB, depth 1", writeOnce + "--iodepth=1 --fsync=1", empty, 3.5},
+		{"empty-32", "4 KiB write with flush all over an empty 60 GiB, depth 32", writeOnce + "--iodepth=32 --fsync=1", empty, 5},
 	} {
 		b.Run(job.name, func(b *testing.B) {
-			var samples [2][]sample
-			for range rounds {
-				for i, target := range [][]string{ours, ceph} {
-					samples[i] = append(samples[i], runFio(b, target, "--time_based --runtime=2 --randrepeat=0 --norandommap --bs=4k "+job.options))
-					syscall.Sync() // The other system must not wait for this one's dirty pages.
-				}
+			c := c
+			if strings.HasPrefix(job.name, "first-") {
+				c.seconds *= 3 // Copying ahead starts, and pays, only after many writes.
 			}
-			one := compareRates("synchronous volume, "+job.title, samples[0], "Ceph RBD", samples[1])
-			one.goal, one.missAnchor = goalAtLeast(job.goal), mirrorsAnchor
-			r.addRow(one)
+			c.compare(b, blockJob{
+				title: job.title, goal: goalAtLeast(job.goal), run: c.newFioRun(b, "--bs=4k "+job.options),
+				prepare: func(one *contestant) blockVolume { return job.prepare(b, one) },
+			})
 		})
+	}
+	b.Run("large", c.benchLargeWrites)
+	b.Run("pgbench", c.benchPostgres)
+}
+
+func (c contest) benchLargeWrites(b *testing.B) {
+	const copies = 3
+	// Without the flushes, the page cache would absorb all passes over the volume but the last.
+	run := c.newFioRun(b, "--rw=write --time_based --bs=1m --iodepth=4 --fsync=256 --end_fsync=1")
+	files := blockVolume{fio: []string{
+		"--ioengine=libaio", "--direct=1", "--directory=" + b.TempDir(), fmt.Sprint("--numjobs=", copies), "--group_reporting", fioSize(mirroredSizeMiB),
+	}}
+	runFio(b, files.fio, fillOptions)
+	c.compare(b, blockJob{
+		title: "1 MiB write, depth 4", goal: goalAtLeast(0.9), run: run,
+		prepare: func(one *contestant) blockVolume { return one.fullVolume(b, "full", mirroredSizeMiB) },
+		probeDisk: func() blockSample {
+			result := run(nil, files)
+			result.perSecond /= copies
+			return result
+		},
+	})
+}
+
+// benchDiskReads has servers of its own, because a cgroup does not count the memory that a process
+// had before it joined.
+func (r *report) benchDiskReads(b *testing.B) {
+	if os.Getuid() != 0 {
+		b.Skip("needs root, to create cgroups")
+	}
+	b.Run("disk-read", func(b *testing.B) {
+		memoryMiB := sizeFromEnv(b, "CAIRN_BENCH_MEMORY_MIB", 256, 1024)
+		sizeMiB := sizeFromEnv(b, "CAIRN_BENCH_VOLUME_MIB", 100, 4*memoryMiB)
+		c := r.startContest(b, memoryMiB)
+		c.compare(b, blockJob{
+			title: "4 KiB read from the disk, depth 32", goal: goalAtLeast(3), note: fmt.Sprintf("; volume of %d MiB, memory of %d MiB", sizeMiB, memoryMiB),
+			run: c.newFioRun(b, "--rw=randread --time_based --norandommap --bs=4k --iodepth=32"),
+			prepare: func(one *contestant) blockVolume {
+				volume := one.fullVolume(b, "large", sizeMiB)
+				one.memory.setLimit(b, memoryMiB)
+				return volume
+			},
+		})
+	})
+}
+
+func (c contest) newFioRun(b *testing.B, options string) func(*contestant, blockVolume) blockSample {
+	return func(_ *contestant, volume blockVolume) blockSample {
+		return runFio(b, volume.fio, fmt.Sprintf("--runtime=%d --randrepeat=0 %s", c.seconds, options))
 	}
 }
 
+func fioSize(sizeMiB int) string { return fmt.Sprint("--size=", sizeMiB, "m") }
+
 // runFio runs one job, and returns the rate and latency of its reads or writes.
-func runFio(b *testing.B, target []string, options string) sample {
+func runFio(b *testing.B, target []string, options string) blockSample {
 	b.Helper()
-	args := slices.Concat([]string{"--output-format=json", "--name=job", fmt.Sprint("--size=", mirroredSizeMiB, "m")}, target, strings.Fields(options))
-	out, err := exec.CommandContext(b.Context(), "fio", args...).Output()
+	cmd := exec.CommandContext(b.Context(), "fio", slices.Concat([]string{"--output-format=json", "--name=job", "--lat_percentiles=1"}, target, strings.Fields(options))...)
+	cmd.Stderr = os.Stderr
+	out, err := cmd.Output()
 	if err != nil {
 		b.Fatalf("fio %s: %v\n%s", options, err, out)
 	}
 	type direction struct {
 		IOPS    float64 `json:"iops"`
 		Latency struct {
-			Percentile map[string]float64 `json:"percentile"`
-		} `json:"clat_ns"`
+			Percentile struct {
+				P99 time.Duration `json:"99.000000"`
+			} `json:"percentile"`
+		} `json:"lat_ns"`
 	}
 	var result struct {
 		Jobs []struct {
 			Read  direction `json:"read"`
 			Write direction `json:"write"`
+			Sync  direction `json:"sync"`
 		} `json:"jobs"`
 	}
 	mustSucceed(b, json.Unmarshal(out[bytes.IndexByte(out, '{'):], &result))
@@ -112,7 +194,7 @@ func runFio(b *testing.B, target []string, options string) sample {
 	if d.IOPS == 0 {
 		d = result.Jobs[0].Read
 	}
-	return sample{perSecond: d.IOPS, p50: time.Duration(d.Latency.Percentile["50.000000"])}
+	return blockSample{sample{perSecond: d.IOPS, p99: d.Latency.Percentile.P99}, result.Jobs[0].Sync.Latency.Percentile.P99}
 }
 
 // benchMirrorPauses measures the longest write of a host while one node fails. The host connects

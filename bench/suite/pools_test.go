@@ -65,6 +65,11 @@ func mountImage(b *testing.B, fs fileSystem, dir string, size int64) string {
 	b.Helper()
 	image := dir + ".img"
 	mustSucceed(b, errors.Join(os.WriteFile(image, nil, 0o600), os.Truncate(image, size)))
+	return formatAndMount(b, fs, image, dir)
+}
+
+func formatAndMount(b *testing.B, fs fileSystem, image, dir string) string {
+	b.Helper()
 	runProgram(b, "mkfs."+fs.name, append([]string{"-q", image}, fs.mkfsOptions...)...)
 	device := runProgram(b, "losetup", "--find", "--show", "--direct-io=on", image)
 	// The kernel detaches a mounted device when it is unmounted.

@@ -49,7 +49,13 @@ const (
 // startServers runs n server processes with default timings.
 func startServers(b *testing.B, n int, poolSize string, kind poolKind) *processCluster {
 	b.Helper()
-	c, err := local.New(local.Config{Dir: b.TempDir(), Executable: buildProgram(b, "../..", "./cmd/cairn"), PoolSize: poolSize})
+	return startConfiguredServers(b, n, local.Config{Executable: buildProgram(b, "../..", "./cmd/cairn"), PoolSize: poolSize}, kind)
+}
+
+func startConfiguredServers(b *testing.B, n int, config local.Config, kind poolKind) *processCluster {
+	b.Helper()
+	config.Dir = b.TempDir()
+	c, err := local.New(config)
 	mustSucceed(b, err)
 	b.Cleanup(func() { mustSucceed(b, c.Close()) })
 	self, err := os.Executable()

@@ -1,6 +1,7 @@
 package suite
 
 import (
+	"cmp"
 	"fmt"
 	"os"
 	"runtime"
@@ -68,12 +69,37 @@ func (r row) String() string {
 type report struct {
 	rows   []row
 	curves []curve
+	onRow  func(row) // called for each new row, if set
 }
 
 // addRow adds a row to the report and prints it immediately.
 func (r *report) addRow(one row) {
 	r.rows = append(r.rows, one)
 	fmt.Println(one)
+	if r.onRow != nil {
+		r.onRow(one)
+	}
+}
+
+// updatePage replaces the row with the same title. A new row follows the last one whose title has
+// the same text before the first comma, or else ends the table.
+func updatePage(page string, one row) string {
+	lines := strings.Split(page, "\n")
+	kind, _, _ := strings.Cut(one.title, ",")
+	var last, lastOfKind int
+	for i, line := range lines {
+		if strings.HasPrefix(line, "| "+one.title+" | ") {
+			lines[i] = one.String()
+			return strings.Join(lines, "\n")
+		}
+		if strings.HasPrefix(line, "|") {
+			last = i
+		}
+		if strings.HasPrefix(line, "| "+kind+",") {
+			lastOfKind = i
+		}
+	}
+	return strings.Join(slices.Insert(lines, cmp.Or(lastOfKind, last)+1, one.String()), "\n")
 }
 
 const pageFormat = `# Performance
@@ -145,6 +171,24 @@ func TestLosses(t *testing.T) {
 	} {
 		if got := strings.Join((&report{rows: []row{c.now}}).findRegressions(page), "\n"); got != c.want {
 			t.Errorf("%s: got %q, want %q", name, got, c.want)
+		}
+	}
+}
+
+func TestUpdatePage(t *testing.T) {
+	newRow := func(title string, figure float64) row { return row{title: title, figures: []float64{figure}} }
+	render := func(rows ...row) string { return (&report{rows: rows}).renderPage("any") }
+	first, second := newRow("volume, depth 16", 1), newRow("gets", 1)
+	for name, c := range map[string]struct {
+		measured int
+		want     []row
+	}{
+		"same title": {0, []row{newRow(first.title, 2), second}},
+		"same kind":  {1, []row{first, newRow("volume, depth 1", 2), second}},
+		"new kind":   {2, []row{first, second, newRow("puts", 2)}},
+	} {
+		if got, want := updatePage(render(first, second), c.want[c.measured]), render(c.want...); got != want {
+			t.Errorf("%s: got\n%s\nwant\n%s", name, got, want)
 		}
 	}
 }

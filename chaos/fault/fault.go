@@ -30,11 +30,14 @@ type World struct {
 	Versions []string
 	API      *client.Client
 	Guest    string // name of the spare node, whose disks may be wiped; "" if none
+	Volume   string // ID of the synchronous volume; "" if none
 	Log      func(format string, args ...any)
 
 	mu    sync.Mutex
 	joins []model.Join
 	wiped bool
+	// rotten is the node whose damage no scrub has repaired yet. Rot runs alone, so it needs no lock.
+	rotten string
 }
 
 // Needs is a set of requirements that a fault has of its environment.
@@ -55,6 +58,7 @@ const (
 	NeedsDirectories
 	NeedsVersions
 	NeedsMirrors
+	NeedsChecksums
 )
 
 // Fault defines one kind of fault: its requirements, its duration and how to inject it.
@@ -104,6 +108,7 @@ func Table() []Fault {
 		{"version", "a server restarts with either version; the first server keeps the earlier one, so that a downgrade stays possible", NeedsVersions, 100 * time.Millisecond, 4 * time.Second, switchServerVersion},
 		{"rejoin", "a node is removed and joins again with empty disks; two machines race with one token", NeedsGuest, 0, 0, removeAndRejoin},
 		{"blackout", "all servers lose power at once, or all but one, which is only killed", NeedsFailing | NeedsMirrors, 0, 0, cutAllPower},
+		{Rot, "a replica of the synchronous volume gets flipped bits and zeroed, stale and misplaced blocks", NeedsMirrors | NeedsChecksums, time.Second, 4 * time.Second, injectRot},
 	}
 }
 
@@ -114,11 +119,12 @@ func (f Fault) IsPersistent() bool {
 }
 
 // Choose returns the named faults that this environment supports, and the reason for each one that
-// it does not. If names is empty, it considers all faults.
+// it does not. If names is empty, it considers all faults except Rot, whose scrubs would hide
+// replicas that differ because of another fault.
 func (w *World) Choose(names []string) (chosen []Fault, cannot []string) {
 	has := w.metFaultRequirements()
 	for _, f := range Table() {
-		if len(names) > 0 && !slices.Contains(names, f.Name) {
+		if (len(names) > 0 || f.Name == Rot) && !slices.Contains(names, f.Name) {
 			continue
 		}
 		if len(names) == 0 && f.Needs&^has&NeedsMirrors != 0 {
@@ -178,6 +184,8 @@ func (w *World) metFaultRequirements() Needs {
 	}
 	if len(w.Versions) > 0 {
 		has |= NeedsVersions
+	} else {
+		has |= NeedsChecksums
 	}
 	return has
 }
@@ -193,6 +201,7 @@ func (n Needs) String() string {
 		{NeedsNFS, "servers of its own that serve NFS"}, {NeedsTools, "servers of its own that serve NFS, timeout and setpriv"},
 		{NeedsClocks, "time namespaces (root)"}, {NeedsDirectories, "pools on directories (no NFS)"},
 		{NeedsMirrors, "a synchronous volume on disks of its own (--protocols nbd-sync, root)"},
+		{NeedsChecksums, "checksums on all servers (no --earlier)"},
 		{NeedsVersions, "an earlier version of the program (--earlier)"}, {NeedsGuest, "a node to spare (4 nodes or more)"}, {NeedsDelay, "network namespaces and /dev/net/tun (root)"},
 	} {
 		if n&need.bit != 0 {

@@ -136,13 +136,7 @@ func (w *World) nodeName(ctx context.Context, target *local.Server, random *rand
 // packets (deaf), or both.
 func injectPartition(mute, deaf bool) func(context.Context, *World, *local.Server, *rand.Rand) (Heal, error) {
 	return func(ctx context.Context, w *World, target *local.Server, _ *rand.Rand) (Heal, error) {
-		var others []string
-		for _, other := range w.Cluster.Servers() {
-			if other != target {
-				others = append(others, other.Host)
-			}
-		}
-		return w.Network.Cut(ctx, network.WiresOf(target.Host, others, mute, deaf))
+		return w.Network.Cut(ctx, network.WiresOf(target.Host, hostsExcept(w.Cluster.Servers(), target), mute, deaf))
 	}
 }
 

@@ -30,7 +30,7 @@ func (c *Cluster) ClientConfig(servers ...*Server) (client.Config, error) {
 	if len(servers) == 0 {
 		servers = c.runningServers()
 	}
-	cfg.Addresses = nil
+	cfg.Addresses, cfg.FixedAddresses = nil, true
 	for _, s := range servers {
 		cfg.Addresses = append(cfg.Addresses, s.Address())
 	}
@@ -47,13 +47,9 @@ func (c *Cluster) runningServers() []*Server {
 	return running
 }
 
-// writeClientConfig writes a client configuration for the servers and returns its path. The file
+// writeClientConfig writes a client configuration and returns its path. The file
 // name is a hash of the content, so concurrent commands do not interfere.
-func (c *Cluster) writeClientConfig(servers []*Server) (string, error) {
-	cfg, err := c.ClientConfig(servers...)
-	if err != nil {
-		return "", err
-	}
+func (c *Cluster) writeClientConfig(cfg client.Config) (string, error) {
 	text := cfg.TOML()
 	sum := sha256.Sum256(text)
 	path := filepath.Join(c.config.Dir, "client-"+hex.EncodeToString(sum[:6])+".toml")

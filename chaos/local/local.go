@@ -17,6 +17,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"time"
 
@@ -29,6 +30,8 @@ type Config struct {
 	Dir        string // existing directory for all files of the cluster
 	Executable string // the cairn binary
 	PoolSize   string // size of each server's pool, such as "10GiB"; "" for the whole file system
+	// OverSubscriptionPercent is how much of a pool may be allocated. Zero means 100.
+	OverSubscriptionPercent int
 	// PoolDriver is the driver of each server's pool. The default is "dir". For "btrfs", the caller
 	// mounts a file system on Server.PoolDir before the server starts.
 	PoolDriver string
@@ -39,6 +42,8 @@ type Config struct {
 	// If it is set, every server runs NFS-Ganesha on that network and uses a btrfs pool. A plain
 	// directory pool cannot be snapshotted while clients write over NFS.
 	Clients netip.Addr
+	// Zones is the number of zones that the servers are spread over. Zero gives each its own.
+	Zones int
 	// FirstRelease restricts configuration files to the keys that the first release supports.
 	FirstRelease bool
 	// Patience is the factor that scales the cluster's timeouts. Zero means 1.
@@ -215,6 +220,9 @@ func (c *Cluster) Prepare() (*Server, error) {
 		File: filepath.Join(dir, "cairn.toml"), Log: filepath.Join(dir, "server.log"), executable: c.config.Executable, repository: c.repository,
 		launcher: c.config.Launcher,
 	}
+	if c.config.Zones > 0 {
+		s.zone = fmt.Sprint("zone-", (number-1)%c.config.Zones+1)
+	}
 	if clients := c.config.Clients; clients.Is4() {
 		s.NFSHost = formatIPv4(binary.BigEndian.Uint32(clients.AsSlice()) + uint32(number))
 	}
@@ -255,12 +263,17 @@ func (c *Cluster) Run(ctx context.Context, args ...string) ([]byte, error) {
 
 // RunAt is like Run but uses only the given servers, even if they are stopped.
 func (c *Cluster) RunAt(ctx context.Context, servers []*Server, args ...string) ([]byte, error) {
-	file, err := c.writeClientConfig(servers)
+	cfg, err := c.ClientConfig(servers...)
+	if err != nil {
+		return nil, err
+	}
+	file, err := c.writeClientConfig(cfg)
 	if err != nil {
 		return nil, err
 	}
 	name, args := withLauncher(c.config.Launcher, c.config.Executable, append(args, "--config", file))
-	result, err := c.tools.Run(ctx, tool.Cmd{Name: name, Args: args})
+	// CAIRN_ADDR keeps the command from falling back on other nodes.
+	result, err := c.tools.Run(ctx, tool.Cmd{Name: name, Args: args, Env: []string{"CAIRN_ADDR=" + strings.Join(cfg.Addresses, ",")}})
 	return result.Stdout, err
 }
 

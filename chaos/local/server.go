@@ -39,6 +39,7 @@ type Server struct {
 	File      string // path of the configuration file
 	Log       string
 
+	zone        string // see Zone
 	executable  string
 	launcher    string                       // optional script that starts the process; see Config.Launcher
 	repository  string                       // backup section of the configuration; see AddRepository
@@ -52,8 +53,8 @@ func (s *Server) Address() string { return net.JoinHostPort(s.Host, apiPort) }
 // HTTPAddress returns the server's WebDAV address.
 func (s *Server) HTTPAddress() string { return net.JoinHostPort(s.Host, httpPort) }
 
-// Zone returns the server's failure domain. Each server has its own.
-func (s *Server) Zone() string { return "zone-" + s.Name }
+// Zone returns the server's failure domain. See Config.Zones.
+func (s *Server) Zone() string { return cmp.Or(s.zone, "zone-"+s.Name) }
 
 // Disk returns the parent of the data directory, where a test can mount a file system.
 func (s *Server) Disk() string { return filepath.Join(s.Dir, "disk") }
@@ -103,6 +104,9 @@ zone = %q
 	text += fmt.Sprintf("[[pool]]\nname = \"data\"\ndriver = %q\npath = %q\n", driver, s.PoolDir())
 	if cfg.PoolSize != "" {
 		text += fmt.Sprintf("max_size = %q\n", cfg.PoolSize)
+	}
+	if cfg.OverSubscriptionPercent != 0 {
+		text += fmt.Sprintf("over_subscription_percent = %d\n", cfg.OverSubscriptionPercent)
 	}
 	if !cfg.FirstRelease {
 		text += fmt.Sprintf("[nbd]\nlisten = %q\n", net.JoinHostPort(s.Host, nbdPort))

@@ -141,7 +141,8 @@ type Takeover struct {
 	// reported by the cluster. It is 0 for a planned promotion.
 	LeftBehind time.Duration
 	// At is the last moment at which the old active replica can have accepted a write, relative to
-	// the start of the run. For a failover, that is when its node was declared down.
+	// the start of the run. For a failover, that is when its node was declared down, or the time
+	// of the failover if only its pool has failed.
 	At time.Duration
 }
 

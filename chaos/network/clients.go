@@ -36,5 +36,14 @@ func (n *Network) CreateClientNetwork(ctx context.Context, servers int) error {
 	return n.RunCommands(ctx, commands)
 }
 
+// SetClientLink connects or disconnects the cable between a server and the client network.
+func (n *Network) SetClientLink(ctx context.Context, server string, isUp bool) error {
+	state := "down"
+	if isUp {
+		state = "up"
+	}
+	return n.runCommand(ctx, "ip", "link", "set", "clients-"+server, state)
+}
+
 // ClientAddress returns the address of the i-th server in the client network, counting from 1.
 func ClientAddress(i int) string { return fmt.Sprintf("10.78.0.%d", i) }

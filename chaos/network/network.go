@@ -35,7 +35,7 @@ type Network struct {
 	tools     tool.Runner
 
 	mu     sync.Mutex
-	cuts   map[*[]Wire]bool
+	cuts   map[*[]Wire]string              // the nftables match that selects the dropped packets
 	losses map[Wire]int                    // packet loss in percent
 	delays map[[2]netip.Addr]time.Duration // latency by source and destination address
 }
@@ -43,7 +43,7 @@ type Network struct {
 // Prepare sets up the current namespaces for a server network. It mounts a private /run for
 // namespace names and enables loopback.
 func Prepare(ctx context.Context) (*Network, error) {
-	n := &Network{tools: tool.NewMachine(), cuts: map[*[]Wire]bool{}, losses: map[Wire]int{}, delays: map[[2]netip.Addr]time.Duration{}}
+	n := &Network{tools: tool.NewMachine(), cuts: map[*[]Wire]string{}, losses: map[Wire]int{}, delays: map[[2]netip.Addr]time.Duration{}}
 	// The ip tool stores the names of network namespaces under /run.
 	if err := syscall.Mount("tmpfs", "/run", "tmpfs", 0, ""); err != nil {
 		return nil, fmt.Errorf("network: private /run: %w", err)
@@ -150,10 +150,15 @@ func WiresOf(server string, others []string, outgoing, incoming bool) []Wire {
 // The caller must call it even after an error, because a killed nft may still have installed the
 // rules.
 func (n *Network) Cut(ctx context.Context, wires []Wire) (heal func(context.Context) error, err error) {
+	return n.Drop(ctx, wires, "")
+}
+
+// Drop is like Cut, but drops only the packets that an nftables expression matches.
+func (n *Network) Drop(ctx context.Context, wires []Wire, match string) (heal func(context.Context) error, err error) {
 	cut := &wires
 	return func(ctx context.Context) error {
 		return n.updateDropRules(ctx, func() { delete(n.cuts, cut) })
-	}, n.updateDropRules(ctx, func() { n.cuts[cut] = true })
+	}, n.updateDropRules(ctx, func() { n.cuts[cut] = match })
 }
 
 // Lose randomly drops the given percentage of packets from one server to another. Zero stops the
@@ -173,9 +178,9 @@ func (n *Network) updateDropRules(ctx context.Context, change func()) error {
 	change()
 	var rules strings.Builder
 	rules.WriteString("table inet chaos\ndelete table inet chaos\ntable inet chaos {\n chain forward {\n  type filter hook forward priority 0;\n")
-	for cut := range n.cuts {
+	for cut, match := range n.cuts {
 		for _, wire := range *cut {
-			fmt.Fprintf(&rules, "  ip saddr %s ip daddr %s drop\n", wire.From, wire.To)
+			fmt.Fprintf(&rules, "  ip saddr %s ip daddr %s %s drop\n", wire.From, wire.To, match)
 		}
 	}
 	for wire, percent := range n.losses {

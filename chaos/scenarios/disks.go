@@ -98,13 +98,21 @@ func (r *run) expectedPoolObjects(shares []*cairnv1.Share, snapshots []*cairnv1.
 	for _, share := range shares {
 		for _, replica := range share.GetReplicas() {
 			want[replica.GetNode()] = append(want[replica.GetNode()], replica.GetId())
+			sums := fault.MirrorSumsPrefix + replica.GetId()
 			if volume := r.traffic.SynchronousVolume(); volume != nil && volume.ID == share.GetId() {
 				want[replica.GetNode()] = append(want[replica.GetNode()], fault.MirrorMetadataPrefix+replica.GetId())
+				if r.Earlier == "" || slices.Contains(have[replica.GetNode()], sums) {
+					want[replica.GetNode()] = append(want[replica.GetNode()], sums)
+				}
 			}
 			for _, snap := range snapshots {
 				path := filepath.Join(replica.GetId(), "snapshots", snap.GetId())
 				if snap.GetShare() != share.GetId() {
 					continue
+				}
+				// A snapshot can be older than the replica's checksums.
+				if path := filepath.Join(sums, "snapshots", snap.GetId()); slices.Contains(have[replica.GetNode()], path) {
+					want[replica.GetNode()] = append(want[replica.GetNode()], path)
 				}
 				if exists := slices.Contains(have[replica.GetNode()], path); exists || !snap.GetDiverged() && replica.GetState() != "out_of_sync" {
 					want[replica.GetNode()] = append(want[replica.GetNode()], path)
@@ -132,6 +140,11 @@ func (r *run) collectSnapshotCopies(f *model.Final, shares []*cairnv1.Share, sna
 					return err
 				}
 				f.Copies = append(f.Copies, model.Copy{Share: share.Name, Snapshot: name, Node: replica.GetNode(), Counts: replica.GetState() != "out_of_sync", Sum: sum})
+			}
+			if replicas := row.GetReplicas(); share.IsSynchronous && r.hasRot() {
+				if err := r.sumWithSpares(f.Copies[len(f.Copies)-len(replicas):], replicas, snapshots[i]); err != nil {
+					return err
+				}
 			}
 		}
 	}

@@ -299,6 +299,8 @@ func extractTakeovers(streams []model.Stream, shares []*traffic.Share, acks []mo
 		switch {
 		case event.Kind == "node.down":
 			down[strings.TrimPrefix(event.Resource, "node/")] = event.At
+		case event.Kind == "node.up": // A later failover from this node is due to its pool.
+			delete(down, strings.TrimPrefix(event.Resource, "node/"))
 		case name == "":
 		case event.Kind == "share.promoted":
 			all = append(all, model.Takeover{Share: name, From: epochAt(acks, name, event.At), Planned: true, At: event.At})

@@ -25,12 +25,15 @@ func TestTakeoverEpochComesFromAcks(t *testing.T) {
 		event(5, "node.down", "node/n1", ""),
 		event(6, "share.failover", "share/share-0", failover.Message()),
 		event(9, "share.promoted", "share/other", "share other is served by node n2"),
+		event(10, "node.up", "node/n1", ""),
+		event(20, "share.failover", "share/share-0", failover.Message()),
 	}
 	acks := []model.Ack{ack(1, 1), ack(2, 3), ack(3, 4), ack(4, 7)}
 	got := extractTakeovers([]model.Stream{{Events: events}}, []*traffic.Share{{Name: "share-0"}}, acks)
 	want := []model.Takeover{
 		{Share: "share-0", From: 1, Planned: true, At: 2 * time.Second},
 		{Share: "share-0", From: 3, LeftBehind: 3 * time.Second, At: 5 * time.Second},
+		{Share: "share-0", From: 4, LeftBehind: 3 * time.Second, At: 20 * time.Second},
 	}
 	if !reflect.DeepEqual(got, want) {
 		t.Errorf("%+v\nwant %+v", got, want)

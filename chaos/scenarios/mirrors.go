@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/cairn-storage/cairn/chaos/fault"
 	"github.com/cairn-storage/cairn/chaos/model"
 	"github.com/cairn-storage/cairn/chaos/traffic"
 	"github.com/cairn-storage/cairn/chaos/validate"
@@ -22,6 +23,10 @@ const SynchronousNBD = "nbd-sync"
 
 func (r *run) hasSynchronousVolume() bool { return slices.Contains(r.Protocols, SynchronousNBD) }
 
+func (r *run) hasRot() bool {
+	return slices.ContainsFunc(r.result.Plan, func(s Step) bool { return s.Fault.Name == fault.Rot })
+}
+
 // inspectSynchronousVolume reads the volume once more, and then the file of each replica.
 func (r *run) inspectSynchronousVolume(ctx context.Context, healed time.Duration, f *model.Final) error {
 	volume := r.traffic.SynchronousVolume()
@@ -33,6 +38,11 @@ func (r *run) inspectSynchronousVolume(ctx context.Context, healed time.Duration
 	}
 	if r.world.Cluster == nil {
 		return nil
+	}
+	if r.hasRot() {
+		if err := r.retryUntilConvergenceTimeout(ctx, "a scrub of volume "+volume.Name, r.world.Scrub); err != nil {
+			f.Transient = append(f.Transient, model.Transient{Resource: "volume/" + volume.Name, State: "not repaired: " + err.Error(), For: r.traffic.Now() - healed})
+		}
 	}
 	// On a slow machine, a mirror can lag and be ejected even now, so wait for its return.
 	var replicas []*cairnv1.Replica

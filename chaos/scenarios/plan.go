@@ -59,7 +59,7 @@ func Plan(seed uint64, nodes int, duration time.Duration, faults []fault.Fault) 
 		step := randomStep(random, nodes, faults)
 		step.At = at
 		if nodes >= 5 && step.Fault.Needs != fault.NeedsAPI && step.Fault.Most > 0 && random.IntN(100) < 40 {
-			if other := randomStep(random, nodes, faults); other.Fault.Most > 0 {
+			if other := randomStep(random, nodes, faults); other.Fault.Most > 0 && step.Fault.Name != fault.Rot && other.Fault.Name != fault.Rot {
 				step.With = &other
 			}
 		}

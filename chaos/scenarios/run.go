@@ -25,11 +25,14 @@ import (
 
 // Config describes a chaos run.
 type Config struct {
-	Seed       uint64
-	Nodes      int           // number of servers to start
-	Duration   time.Duration // how long the clients run
-	Faults     []string      // names of the faults to inject; all supported ones if empty
-	NoFaults   bool
+	Seed     uint64
+	Nodes    int           // number of servers to start
+	Duration time.Duration // how long the clients run
+	Faults   []string      // names of the faults to inject; all supported ones if empty
+	NoFaults bool
+	// Lasting replaces the planned faults, unless it is zero. Duration is then the deadline of each
+	// of its checks.
+	Lasting    LastingCase
 	Protocols  []string // protocols for writing records; WebDAV is always used
 	Dir        string   // existing empty directory for the servers' files
 	Executable string   // the cairn binary
@@ -77,7 +80,8 @@ type run struct {
 	mu      sync.Mutex
 	// subvolumes lists the pools' subvolumes for Ganesha. It is nil without NFS.
 	subvolumes *nfs.Subvolumes
-	visibility validate.Verdict
+	// duringFaults has the verdicts of the checks that run while a fault lasts.
+	duringFaults []validate.Verdict
 }
 
 // overhead is the time allowed for creating, healing and inspecting the cluster, in addition to the
@@ -88,6 +92,9 @@ const overhead = 5 * time.Minute
 // the cluster are reported in the result.
 func Run(ctx context.Context, cfg Config) (result Result, err error) {
 	limit := cfg.Duration + cfg.Limits.Settle + overhead
+	if cfg.isLasting() {
+		limit += 5 * cfg.Duration // Each of two faults is watched, and then a volume is created and deleted.
+	}
 	ctx, cancel := context.WithTimeoutCause(ctx, limit, fmt.Errorf("run: not finished after %s", limit))
 	defer cancel()
 	r := &run{Config: cfg, result: &Result{Config: cfg, Began: time.Now()}}
@@ -95,21 +102,21 @@ func Run(ctx context.Context, cfg Config) (result Result, err error) {
 	if err := r.setUpCluster(ctx); err != nil {
 		return *r.result, err
 	}
-	faults, cannot := r.world.Choose(cfg.Faults)
-	r.result.Cannot = append(r.result.Cannot, cannot...)
-	if cfg.NoFaults {
-		faults = nil
+	if cfg.isLasting() && !r.canInject(cfg.Lasting.Fault) {
+		return *r.result, nil
 	}
-	r.result.Plan = Plan(cfg.Seed, cfg.Nodes, cfg.Duration, faults)
+	if err := r.startCluster(ctx); err != nil {
+		return *r.result, err
+	}
 	if err := r.setUpTraffic(ctx); err != nil {
 		return *r.result, err
 	}
-	r.logf("%d clients' worth of traffic for %s, %d faults", r.testProjectCount()*2, cfg.Duration, len(r.result.Plan))
-	r.traffic.Start(ctx)
-	err = r.injectPlannedFaults(ctx)
-	if err == nil {
-		err = r.checkHealthShowsFault(ctx, faults)
+	injectFaults, err := r.prepareFaults(ctx)
+	if err != nil {
+		return *r.result, err
 	}
+	r.traffic.Start(ctx)
+	err = injectFaults()
 	healed := r.traffic.Now()
 	r.traffic.Stop()
 	if err != nil {
@@ -120,6 +127,29 @@ func Run(ctx context.Context, cfg Config) (result Result, err error) {
 	}
 	r.computeVerdicts()
 	return *r.result, nil
+}
+
+func (c Config) isLasting() bool { return c.Lasting != LastingCase{} }
+
+// prepareFaults returns a function that injects the run's faults, and heals them in the end.
+func (r *run) prepareFaults(ctx context.Context) (func() error, error) {
+	if r.isLasting() {
+		checks, err := r.prepareLastingFault(ctx)
+		return func() error { return r.runLastingFaults(ctx, checks) }, err
+	}
+	faults, cannot := r.world.Choose(r.Faults)
+	r.result.Cannot = append(r.result.Cannot, cannot...)
+	if r.NoFaults {
+		faults = nil
+	}
+	r.result.Plan = Plan(r.Seed, r.Nodes, r.Duration, faults)
+	r.logf("%d clients' worth of traffic for %s, %d faults", r.testProjectCount()*2, r.Duration, len(r.result.Plan))
+	return func() error {
+		if err := r.injectPlannedFaults(ctx); err != nil {
+			return err
+		}
+		return r.checkHealthShowsFault(ctx, faults)
+	}, nil
 }
 
 func (r *run) logf(format string, args ...any) {
@@ -139,7 +169,7 @@ func (r *run) recordAnomaly(format string, args ...any) {
 	r.result.Notes = append(r.result.Notes, fmt.Sprintf(format, args...))
 }
 
-// setUpCluster creates and starts the cluster, or selects the external one.
+// setUpCluster creates the cluster, or selects the external one.
 func (r *run) setUpCluster(ctx context.Context) error {
 	r.world = &fault.World{Log: r.recordAnomaly}
 	overNFS := r.shouldServeNFS(ctx)
@@ -154,6 +184,9 @@ func (r *run) setUpCluster(ctx context.Context) error {
 	}
 	var err error
 	config := local.Config{Dir: r.Dir, FirstRelease: r.canRunFirstRelease()}
+	if r.isLasting() && r.Nodes >= LastingNodes {
+		config.Zones = lastingZones
+	}
 	if r.Isolated {
 		if r.world.Network, err = network.New(ctx, r.Nodes); err != nil {
 			return err
@@ -200,8 +233,15 @@ func (r *run) setUpCluster(ctx context.Context) error {
 		}
 	}
 	r.detectClockSupport(ctx)
-	if r.Nodes >= 4 {
+	if r.Nodes >= 4 && !r.isLasting() {
 		r.world.Guest = r.world.Cluster.Servers()[r.Nodes-1].Name
+	}
+	return nil
+}
+
+func (r *run) startCluster(ctx context.Context) (err error) {
+	if r.world.Cluster == nil {
+		return nil
 	}
 	if err := r.world.Cluster.Start(ctx, r.Nodes); err != nil {
 		return err
@@ -232,11 +272,16 @@ const sourceCount = 3
 
 func (r *run) testProjectCount() int { return 3 }
 
+func (r *run) replicaCount() int { return min(r.Nodes, 3) }
+
 func (r *run) setUpTraffic(ctx context.Context) error {
 	cfg := traffic.Config{
-		API: r.api, Prefix: fmt.Sprintf("chaos-%d", r.Seed), Seed: r.Seed, Slots: r.testProjectCount(), Shares: 2, Replicas: min(r.Nodes, 3), Pause: 120 * time.Millisecond,
+		API: r.api, Prefix: fmt.Sprintf("chaos-%d", r.Seed), Seed: r.Seed, Slots: r.testProjectCount(), Shares: 2, Replicas: r.replicaCount(), Pause: 120 * time.Millisecond,
 		NFS: r.nfsTrafficConfig(), Volume: slices.Contains(r.Protocols, string(cairn.ProtocolNBD)), FirstRelease: r.canRunFirstRelease(),
 		SynchronousVolume: r.hasSynchronousVolume(),
+	}
+	if r.isLasting() { // Less load, so that the measured times are not those of a busy processor.
+		cfg.Slots, cfg.Shares, cfg.Pause, cfg.KeepsReplicas = 1, 1, 500*time.Millisecond, true
 	}
 	switch {
 	case r.External != nil:
@@ -260,6 +305,9 @@ func (r *run) setUpTraffic(ctx context.Context) error {
 		return err
 	}
 	r.world.API = r.traffic.API()
+	if volume := r.traffic.SynchronousVolume(); volume != nil {
+		r.world.Volume = volume.ID
+	}
 	return nil
 }
 
@@ -300,31 +348,39 @@ func sleepForStep(step Step) func(context.Context) {
 // injectAndHealFault injects one fault and heals it again. In between it calls the hold function,
 // which returns when the fault should end.
 func (r *run) injectAndHealFault(ctx context.Context, step Step, target *local.Server, hold func(context.Context)) error {
-	f := model.Fault{Kind: step.Fault.Name, Target: r.faultTargetName(step.Fault, target), From: r.traffic.Now()}
-	r.logf("%s: %s", f.Target, f.Kind)
-	within, cancel := context.WithTimeout(ctx, healTimeout)
-	defer cancel()
-	heal, err := step.Fault.Inject(within, r.world, target, newRandom(step.Seed))
+	end, err := r.injectFault(ctx, step, target)
 	if err != nil {
-		r.recordAnomaly("%s of %s was not fully injected: %v", f.Kind, f.Target, err)
+		r.recordAnomaly("%s of %s was not fully injected: %v", step.Fault.Name, r.faultTargetName(step.Fault, target), err)
 	} else {
 		hold(ctx)
 	}
-	if heal != nil {
-		err := local.Await(context.WithoutCancel(within), "the end of "+f.Kind+" of "+f.Target, func(ctx context.Context) (bool, error) {
-			ctx, cancel := context.WithTimeout(ctx, healTimeout)
-			defer cancel()
-			err := heal(ctx)
-			return err == nil, err
-		})
-		if err != nil {
-			return err
+	return end()
+}
+
+// injectFault injects one fault. The caller must call end, which heals it, even after an error.
+func (r *run) injectFault(ctx context.Context, step Step, target *local.Server) (end func() error, err error) {
+	f := model.Fault{Kind: step.Fault.Name, Target: r.faultTargetName(step.Fault, target), From: r.traffic.Now()}
+	r.logf("%s: %s", f.Target, f.Kind)
+	within, cancel := context.WithTimeout(ctx, healTimeout)
+	heal, err := step.Fault.Inject(within, r.world, target, newRandom(step.Seed))
+	return func() error {
+		defer cancel()
+		if heal != nil {
+			err := local.Await(context.WithoutCancel(ctx), "the end of "+f.Kind+" of "+f.Target, func(ctx context.Context) (bool, error) {
+				ctx, cancel := context.WithTimeout(ctx, healTimeout)
+				defer cancel()
+				err := heal(ctx)
+				return err == nil, err
+			})
+			if err != nil {
+				return err
+			}
 		}
-	}
-	f.To = r.traffic.Now()
-	r.traffic.Fault(f)
-	r.logf("%s: %s is over", f.Target, f.Kind)
-	return nil
+		f.To = r.traffic.Now()
+		r.traffic.Fault(f)
+		r.logf("%s: %s is over", f.Target, f.Kind)
+		return nil
+	}, err
 }
 
 // faultTargetName returns the name of a fault's target for logs and reports.
@@ -332,7 +388,7 @@ func (r *run) faultTargetName(f fault.Fault, victim *local.Server) string {
 	switch {
 	case f.Needs == fault.NeedsGuest:
 		return r.world.Guest
-	case victim == nil || f.Most == 0: // Instantaneous faults affect all servers.
+	case victim == nil || f.Most == 0 && !r.isLasting(): // Instantaneous faults affect all servers.
 		return model.WholeCluster
 	}
 	return victim.Name
@@ -398,7 +454,8 @@ func (r *run) computeVerdicts() {
 	for _, message := range r.traffic.UnexpectedErrors() {
 		answers.Violations = append(answers.Violations, validate.Violation{Subject: "unexpected error", Message: message})
 	}
-	r.result.Verdicts = append(r.result.Verdicts, answers, r.visibility, r.checkForPanics())
+	r.result.Verdicts = append(r.result.Verdicts, answers)
+	r.result.Verdicts = append(append(r.result.Verdicts, r.duringFaults...), r.checkForPanics())
 }
 
 // checkForPanics searches the servers' logs for panics, fatal errors and data races.

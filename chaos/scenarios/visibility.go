@@ -17,7 +17,8 @@ import (
 // checkHealthShowsFault injects one more fault, chosen by the seed, and heals it only after the
 // cluster reports a new health condition for it. The planned faults are too short for this check.
 func (r *run) checkHealthShowsFault(ctx context.Context, faults []fault.Fault) error {
-	r.visibility = validate.Verdict{Check: "faults are visible"}
+	r.duringFaults = []validate.Verdict{{Check: "faults are visible"}}
+	visibility := &r.duringFaults[0]
 	lasting := slices.DeleteFunc(slices.Clone(faults), func(f fault.Fault) bool { return !f.IsPersistent() })
 	if len(lasting) == 0 || r.Earlier != "" { // Earlier versions do not report health.
 		return nil
@@ -26,7 +27,7 @@ func (r *run) checkHealthShowsFault(ctx context.Context, faults []fault.Fault) e
 	target := r.selectFaultTarget(ctx, Victim{Role: "active"}, nil)
 	began := time.Now()
 	return r.injectAndHealFault(ctx, step, target, func(ctx context.Context) {
-		r.visibility.Looked++
+		visibility.Looked++
 		err := local.Await(ctx, "a health condition", func(ctx context.Context) (bool, error) {
 			c, err := r.findNewHealthCondition(ctx, target.Name, began)
 			if c != nil {
@@ -35,7 +36,7 @@ func (r *run) checkHealthShowsFault(ctx context.Context, faults []fault.Fault) e
 			return c != nil, err
 		})
 		if err != nil {
-			r.visibility.Violations = append(r.visibility.Violations, validate.Violation{
+			visibility.Violations = append(visibility.Violations, validate.Violation{
 				Subject: target.Name, Message: fmt.Sprintf("cairn status does not show %s: %v", step.Fault.Name, err),
 			})
 		}

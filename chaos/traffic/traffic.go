@@ -29,6 +29,8 @@ type Config struct {
 	Volume   bool     // whether to create an additional volume
 	// SynchronousVolume adds a volume that is replicated synchronously.
 	SynchronousVolume bool
+	// KeepsReplicas stops clients from promoting, adding and removing the replicas of Shares.
+	KeepsReplicas bool
 	// FirstRelease restricts clients to the features of the first release, which has no groups.
 	FirstRelease bool
 	Pause        time.Duration // mean time between two operations of a client
@@ -176,7 +178,7 @@ func (t *Traffic) addWriters(ctx context.Context) error {
 			return err
 		}
 		a.pause *= 10
-		k := &shareAdmin{worker: a, share: share, replicas: t.config.Replicas}
+		k := &shareAdmin{worker: a, share: share, replicas: t.config.Replicas, keepsReplicas: t.config.KeepsReplicas}
 		t.shareAdmins, t.runs = append(t.shareAdmins, k), append(t.runs, func(ctx context.Context) { k.repeatWithPauses(ctx, k.runRandomOp) })
 	}
 	return nil
@@ -188,7 +190,7 @@ func (t *Traffic) newWorker() (worker, error) {
 	number := len(t.apis)
 	cfg := t.config.API
 	if number%2 == 1 {
-		cfg.Addresses = cfg.Addresses[number/2%len(cfg.Addresses):][:1]
+		cfg.Addresses, cfg.FixedAddresses = cfg.Addresses[number/2%len(cfg.Addresses):][:1], true
 	}
 	api, err := t.dial(cfg)
 	return worker{

@@ -2,6 +2,7 @@ package traffic
 
 import (
 	"context"
+	"strings"
 	"time"
 
 	"github.com/cairn-storage/cairn/chaos/model"
@@ -59,8 +60,13 @@ func (w *watcher) recordEvent(next *cairnv1.FollowEventsResponse) {
 		if err != nil {
 			at = time.Time{} // Use the zero time for an unparsable timestamp, so that it stands out in the report.
 		}
+		message := e.GetMessage()
+		if !strings.HasPrefix(e.GetResource(), "volume/") {
+			// The events of a volume's parts call it a share once it is deleted.
+			message = strings.Replace(message, "volume ", "share ", 1)
+		}
 		w.stream.Events = append(w.stream.Events, model.Event{
-			Seq: e.GetSeq(), Index: e.GetIndex(), At: w.SinceStart(at), Kind: e.GetKind(), Project: e.GetProject(), Resource: e.GetResource(), Message: e.GetMessage(),
+			Seq: e.GetSeq(), Index: e.GetIndex(), At: w.SinceStart(at), Kind: e.GetKind(), Project: e.GetProject(), Resource: e.GetResource(), Message: message,
 		})
 	}
 	w.seen = max(w.seen, next.GetSeq())

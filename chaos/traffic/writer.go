@@ -43,7 +43,10 @@ type writer struct {
 	current   int
 }
 
-func (w *writer) writeRecord(ctx context.Context) {
+// writeRecord records no failed write, because it may or may not have been stored.
+func (w *writer) writeRecord(ctx context.Context) { _ = w.tryWrite(ctx) }
+
+func (w *writer) tryWrite(ctx context.Context) error {
 	if w.withProbability(10) {
 		w.current = w.random.IntN(len(w.endpoints))
 	}
@@ -54,10 +57,11 @@ func (w *writer) writeRecord(ctx context.Context) {
 	committer, err := w.endpoints[w.current].Put(ctx, ack.Path, content)
 	if err != nil {
 		w.current = w.random.IntN(len(w.endpoints))
-		return // Do not record the failed write, because it may or may not have been stored.
+		return err
 	}
 	ack.Return, ack.Node, ack.Epoch = w.Now(), committer.Node, committer.Epoch
 	w.addAck(ack)
+	return nil
 }
 
 // shareAdmin creates and deletes snapshots of a share, and promotes, removes and adds its replicas.
@@ -65,6 +69,7 @@ type shareAdmin struct {
 	worker
 	share         *Share
 	replicas      int
+	keepsReplicas bool
 	snapshots     []string // names of the snapshots reported as available, oldest first
 	snapshotCount int
 }
@@ -74,7 +79,7 @@ const retainedSnapshots = 3
 
 func (k *shareAdmin) runRandomOp(ctx context.Context) {
 	switch dice := k.random.IntN(10); {
-	case dice < 5:
+	case dice < 5 || k.keepsReplicas:
 		k.rotateSnapshots(ctx)
 	case dice < 7:
 		k.runUncheckedOp(ctx, "promote", func(ctx context.Context) error {

@@ -112,7 +112,7 @@ func (e *exporter) write(share cairn.ShareID, line string, acknowledged func(dri
 	store.mu.Lock()
 	defer store.mu.Unlock()
 	o := store.objects[spec.ID.Replica]
-	if o == nil || o.Sealed {
+	if o == nil || o.Sealed || store.hasFailed.Load() || store.hung.Load() != nil {
 		return fmt.Errorf("share %s: %w", share, errFault)
 	}
 	o.lines += line + "\n"

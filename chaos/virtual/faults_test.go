@@ -120,6 +120,8 @@ func (t *nemesis) healNetworkAndDisks() {
 	t.network.changeConnectivity(func() {
 		clear(t.network.blocked)
 		clear(t.network.paused)
+		clear(t.network.firewalled)
+		clear(t.network.smallMTU)
 		clear(t.network.extraDelay)
 	})
 }

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 
 	"github.com/cairn-storage/cairn/actors/leader"
+	"github.com/cairn-storage/cairn/cluster"
 	"github.com/cairn-storage/cairn/replication"
 	"github.com/cairn-storage/cairn/rpc/openstack"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
@@ -29,7 +30,7 @@ type frontEnds struct {
 func (p *process) newFrontEnds(client *replication.Client, decider *leader.Leader, logger *slog.Logger) frontEnds {
 	id := p.member.Identity()
 	api := server.New(server.Config{
-		Self: p.self, State: p.member, Leadership: p.member, Authority: p.member, Logger: logger,
+		Self: p.self, State: p.member, Leadership: p.member, Membership: membership{node: p.member}, Authority: p.member, Logger: logger,
 		Replication: &peer.Standbys{Client: client, Failover: decider}, MirrorStates: client.MirrorStates,
 		Storage: server.Storage{PoolFree: p.member.PoolFree, Backups: backupCatalog{repository: &p.world.repository}},
 		Proof:   server.Proof{PasswordKey: id.Secret, AttachmentKey: id.ClusterKey},
@@ -38,6 +39,14 @@ func (p *process) newFrontEnds(client *replication.Client, decider *leader.Leade
 	p.must(err)
 	return frontEnds{api, handler}
 }
+
+// membership tells the API the leader. Health therefore has no condition for a quorum at risk.
+type membership struct {
+	server.Membership // nil, because no test removes a node through the API
+	node              *cluster.Node
+}
+
+func (m membership) Status() server.Status { return server.Status{Leader: m.node.Status().Leader} }
 
 // backupCatalog gives the API access to the fake repository.
 type backupCatalog struct {

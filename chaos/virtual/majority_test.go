@@ -8,7 +8,6 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/cluster"
-	"github.com/cairn-storage/cairn/fsm"
 )
 
 // loseMajorityAndRecover permanently destroys all machines but one, recovers the cluster from the
@@ -57,8 +56,11 @@ func (t *nemesis) loseMajorityAndRecover() {
 	if t.t.Failed() || !t.waitForVoters() {
 		return
 	}
-	if t.volume != nil { // The volume may need a second copy to serve its host.
-		t.mustApply(&fsm.AddReplica{Share: volumeID, Replica: fsm.Placement{ID: "volume-new", Pool: cairn.MakePoolID(lostMachines[0].process.self, "tank")}})
+	// The volume may need a second copy to serve its host.
+	if t.volume != nil && !t.waitFor("the volume gets a new replica", scale*5*time.Minute, func() bool {
+		return len(slices.Collect(survivor.process.member.View().ReplicasOf(volumeID))) > 1
+	}) {
+		return
 	}
 	if t.waitFor("the cluster is healthy on new machines", scale*time.Minute, t.isHealthy) {
 		t.checkVolume()

@@ -32,6 +32,8 @@ type network struct {
 	conns      map[*conn]bool
 	blocked    map[[2]string]bool       // blocked links, keyed by source and destination
 	paused     map[string]bool          // hosts that are paused
+	firewalled map[string]bool          // host:port addresses that drop what arrives
+	smallMTU   map[string]bool          // hosts whose link drops messages above maxSmallFrame
 	maxDelay   time.Duration            // maximum random delay of a message
 	extraDelay map[string]time.Duration // additional delay by destination host
 	loss       int                      // percentage of gossip packets lost
@@ -52,6 +54,7 @@ func (n *network) takeTrafficCounters() map[string]traffic {
 func newNetwork(random *rand.Rand) *network {
 	return &network{
 		random: random, sent: make(map[string]traffic), listeners: make(map[string]*listener), conns: make(map[*conn]bool), blocked: make(map[[2]string]bool),
+		firewalled: make(map[string]bool), smallMTU: make(map[string]bool),
 		paused: make(map[string]bool), extraDelay: make(map[string]time.Duration), transports: make(map[string]*gossipTransport), maxDelay: 2 * time.Millisecond,
 	}
 }
@@ -60,6 +63,15 @@ func newNetwork(random *rand.Rand) *network {
 // n.mu.
 func (n *network) isLinkUp(from, to string) bool {
 	return !n.blocked[[2]string{from, to}] && !n.paused[from] && !n.paused[to]
+}
+
+// maxSmallFrame is the largest message that passes a link with a small MTU. The sender expects
+// jumbo frames, so it does not split a larger one.
+const maxSmallFrame = 1500
+
+// isTooLarge reports whether a link drops a message for its size. The caller must hold n.mu.
+func (n *network) isTooLarge(from, to string, size int) bool {
+	return size > maxSmallFrame && from != to && (n.smallMTU[from] || n.smallMTU[to])
 }
 
 func (n *network) randomDelay() time.Duration {
@@ -146,7 +158,7 @@ func (n *network) dial(ctx context.Context, from, address string) (net.Conn, err
 	for waited := time.Duration(0); ; waited += dialTimeout / 4 {
 		n.mu.Lock()
 		p, delay := n.listeners[address], n.randomDelay()
-		reached := p != nil && n.isLinkUp(from, p.host) && n.isLinkUp(p.host, from)
+		reached := p != nil && n.isLinkUp(from, p.host) && n.isLinkUp(p.host, from) && (!n.firewalled[address] || from == p.host)
 		n.mu.Unlock()
 		wait := dialTimeout / 4
 		if reached || p == nil {
@@ -178,6 +190,9 @@ func (n *network) createConnPair(from string, to *listener) (net.Conn, error) {
 	a := &conn{network: n, local: from, remote: to.host, in: newFlow(n, to.host, from)}
 	b := &conn{network: n, local: to.host, remote: from, in: newFlow(n, from, to.host)}
 	a.peer, b.peer = b, a
+	if from != to.host {
+		b.in.port = to.address
+	}
 	a.in.other, b.in.other = b.in, a.in
 	n.mu.Lock()
 	n.conns[a], n.conns[b] = true, true
@@ -231,7 +246,8 @@ func (c *conn) SetReadDeadline(t time.Time) error { c.in.setReadDeadline(t); ret
 type flow struct {
 	network  *network
 	from, to string
-	other    *flow // flow in the opposite direction of the same connection
+	port     string // the listener's address, if the flow arrives there from another host
+	other    *flow  // flow in the opposite direction of the same connection
 
 	mu           sync.Mutex
 	changed      sync.Cond
@@ -249,6 +265,8 @@ type segment struct {
 	at   time.Time
 	data []byte
 	last bool
+	// isTooLarge is set if the link dropped it. It blocks the stream until the link is repaired.
+	isTooLarge bool
 }
 
 func newFlow(n *network, from, to string) *flow {
@@ -257,11 +275,17 @@ func newFlow(n *network, from, to string) *flow {
 	return f
 }
 
+// isOpen reports whether data can pass. The caller must hold f.network.mu.
+func (f *flow) isOpen() bool {
+	return f.network.isLinkUp(f.from, f.to) && !f.network.firewalled[f.port]
+}
+
 func (f *flow) send(data []byte, last bool) {
 	f.network.mu.Lock()
 	sent := f.network.sent[f.from]
 	f.network.sent[f.from] = traffic{sent.messages + 1, sent.bytes + len(data)}
-	delay, open := f.network.randomDelay()+f.network.extraDelay[f.to], f.network.isLinkUp(f.from, f.to)
+	delay, open := f.network.randomDelay()+f.network.extraDelay[f.to], f.isOpen()
+	isTooLarge := f.network.isTooLarge(f.from, f.to, len(data))
 	f.network.mu.Unlock()
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -272,7 +296,7 @@ func (f *flow) send(data []byte, last bool) {
 	if n := len(f.pending); n > 0 && f.pending[n-1].at.After(at) {
 		at = f.pending[n-1].at // A stream never reorders data.
 	}
-	f.pending = append(f.pending, segment{at, data, last})
+	f.pending = append(f.pending, segment{at, data, last, isTooLarge})
 	if open && !f.peerDead {
 		time.AfterFunc(time.Until(at), f.deliverDueSegments)
 	} else {
@@ -294,11 +318,12 @@ func (f *flow) startStallTimer() {
 // deliverDueSegments delivers the pending segments whose arrival time has passed.
 func (f *flow) deliverDueSegments() {
 	f.network.mu.Lock()
-	open := f.network.isLinkUp(f.from, f.to)
+	open, dropsLarge := f.isOpen(), f.network.isTooLarge(f.from, f.to, maxSmallFrame+1)
 	f.network.mu.Unlock()
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if !open || f.peerDead {
+	isBlocked := func() bool { return dropsLarge && len(f.pending) > 0 && f.pending[0].isTooLarge }
+	if !open || f.peerDead || isBlocked() {
 		f.startStallTimer()
 		return
 	}
@@ -308,6 +333,10 @@ func (f *flow) deliverDueSegments() {
 	}
 	now := time.Now()
 	for len(f.pending) > 0 && !f.pending[0].at.After(now) {
+		if isBlocked() {
+			f.startStallTimer()
+			break
+		}
 		f.ready = append(f.ready, f.pending[0].data...)
 		f.ended = f.ended || f.pending[0].last
 		f.pending = f.pending[1:]
@@ -443,7 +472,7 @@ func (p *gossipTransport) WriteTo(b []byte, address string) (time.Time, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	to := n.transports[address]
-	if to == nil || n.random.IntN(100) < n.loss || !n.isLinkUp(p.host, to.host) {
+	if to == nil || n.random.IntN(100) < n.loss || !n.isLinkUp(p.host, to.host) || n.isTooLarge(p.host, to.host, len(b)) {
 		return now, nil
 	}
 	packet := &memberlist.Packet{Buf: append([]byte(nil), b...), From: &net.UDPAddr{IP: p.ip, Port: p.port}}

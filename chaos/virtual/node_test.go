@@ -29,6 +29,7 @@ import (
 	"github.com/cairn-storage/cairn/barrier"
 	"github.com/cairn-storage/cairn/cluster"
 	"github.com/cairn-storage/cairn/cluster/placement"
+	"github.com/cairn-storage/cairn/cluster/pools"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/nbd"
 	"github.com/cairn-storage/cairn/failover"
@@ -70,6 +71,7 @@ type machine struct {
 	world       *world
 	number      int
 	name        string
+	zone        string
 	dir         string
 	address     string
 	store       *poolStore
@@ -79,6 +81,8 @@ type machine struct {
 	logDiskFull atomic.Bool // whether the Raft log's disk is full
 	image       *image      // backup of the machine; nil if none
 	log         logTail     // recent log output of its processes
+	// isPoolMissing makes the next process start without the pool's disk.
+	isPoolMissing bool
 	// process is nil while the machine is down. Only the test goroutine replaces it, holding
 	// users.mu once users are running.
 	process *process
@@ -166,8 +170,14 @@ func (m *machine) startProcess() *process {
 		exporters = map[cairn.Protocol]drivers.Exporter{cairn.ProtocolSMB: servers.Router(cairn.ProtocolSMB, p.exporter)}
 		sources = append(sources, servers.KeysToWake)
 	}
+	poolDrivers := map[cairn.PoolID]drivers.Pool{id: p.pool}
+	row := p.describePool()
+	if m.isPoolMissing {
+		clear(poolDrivers)
+		row.Fault = cairn.Fault{Code: cairn.FaultPool, Message: "the disk is missing"}
+	}
 	p.actor = replica.New(replica.Config{
-		Node: p.self, Viewer: p.member, Applier: gatherer, Pools: map[cairn.PoolID]drivers.Pool{id: p.pool},
+		Node: p.self, Viewer: p.member, Applier: gatherer, Pools: poolDrivers,
 		Exporters: exporters,
 		Boot:      fmt.Sprint("boot-", m.boots), StateDir: m.dir, DialMirror: p.member.DialMirror, Wake: func(key actors.Key) { p.runtime.Wake(key) },
 		Puller: client, Asker: client, Patience: scale, Hint: hints.Publish, Now: m.now, Logger: logger, Recheck: scale * time.Minute, StepTimeout: scale * time.Minute,
@@ -210,7 +220,19 @@ func (m *machine) startProcess() *process {
 	})
 	scrubber := &replica.Scrubber{Actor: p.actor, NewID: w.newToken, Subscribe: p.member.Machine().Subscribe, Observe: func(cairn.ShareID, error) {}}
 	p.running.Go(func() { scrubber.Run(ctx) })
-	p.running.Go(func() { p.announceNode(ctx) })
+	probe := &pools.Probe{Driver: func() drivers.Pool { return p.pool }, TimeoutScale: scale, Report: func(failure error) {
+		if row.Fault = (cairn.Fault{}); failure != nil {
+			row.Fault = pools.DescribeFailure(failure)
+		}
+		p.announceNode(ctx, row)
+		for r := range p.member.View().ReplicasOn(p.self) {
+			p.wakeActor(actors.Key{Kind: cairn.KindReplica, ID: string(r.ID)})
+		}
+	}}
+	p.running.Go(func() {
+		p.announceNode(ctx, row)
+		probe.Run(ctx)
+	})
 	if w.deletesBackups {
 		p.running.Go(func() { p.runBackupDeletions(logger) })
 	}
@@ -239,8 +261,7 @@ func (p *process) wakeActor(key actors.Key) {
 	p.runtime.Wake(key)
 }
 
-// announceNode registers the node and its pool with the cluster, retrying until it succeeds.
-func (p *process) announceNode(ctx context.Context) {
+func (p *process) describePool() cairn.Pool {
 	pool := cairn.Pool{
 		ID: cairn.MakePoolID(p.self, "tank"), Node: p.self, Name: "tank", Driver: "memory", Total: 1 << 40, OverSubscriptionPercent: 100,
 		Protocols: []cairn.Protocol{cairn.ProtocolNBD, cairn.ProtocolWebDAV}, Capabilities: drivers.CapabilitiesOf(p.pool),
@@ -249,9 +270,14 @@ func (p *process) announceNode(ctx context.Context) {
 		pool.Protocols, pool.Capabilities = []cairn.Protocol{cairn.ProtocolSMB}, append(pool.Capabilities, cairn.CapFence, cairn.CapLiveSnapshot)
 		slices.Sort(pool.Capabilities)
 	}
+	return pool
+}
+
+// announceNode registers the node and its pool with the cluster, retrying until it succeeds.
+func (p *process) announceNode(ctx context.Context, pool cairn.Pool) {
 	for ctx.Err() == nil {
 		attempt, cancel := context.WithTimeout(ctx, scale*30*time.Second)
-		err := p.member.Announce(attempt, cairn.Node{HTTPAddress: p.address}, []cairn.Pool{pool})
+		err := p.member.Announce(attempt, cairn.Node{HTTPAddress: p.address, Zone: p.zone}, []cairn.Pool{pool})
 		cancel()
 		if err == nil {
 			p.runtime.Wake(actors.Key{Kind: cairn.KindPool, ID: string(pool.ID)})

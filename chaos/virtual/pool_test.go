@@ -26,6 +26,10 @@ type poolStore struct {
 	unmanaged map[string]string // contents of the objects without a Cairn tag, by name
 	// isBroken fails every change of an object or of an export's rules. Clients can still do I/O.
 	isBroken atomic.Bool
+	// hasFailed fails every change of an object, and hung blocks it. Both stop the clients of shares,
+	// but not the I/O of volumes.
+	hasFailed atomic.Bool
+	hung      atomic.Pointer[chan struct{}]
 }
 
 // object is a stored replica with its data and snapshots.
@@ -59,12 +63,13 @@ var errFault = errors.New("input/output error")
 func (p *pool) modifyWithRandomFaults(ctx context.Context, change func() error) error {
 	w := p.process.world
 	time.Sleep(w.randomDuration(20 * time.Millisecond))
+	diskErr := p.CheckDisk(ctx)
 	switch {
 	case p.process.dead.Load():
 		return errDead
 	case ctx.Err() != nil:
 		return ctx.Err()
-	case p.isBroken.Load() || w.withProbability(w.diskFaultPercent):
+	case p.isBroken.Load() || diskErr != nil || w.withProbability(w.diskFaultPercent):
 		return errFault
 	}
 	p.mu.Lock()
@@ -78,6 +83,20 @@ func (p *pool) modifyWithRandomFaults(ctx context.Context, change func() error) 
 		return fmt.Errorf("the change was applied, but its response was lost: %w", cairn.ErrTimeout)
 	}
 	return err
+}
+
+// CheckDisk implements drivers.DiskChecker. Like a real disk, it ignores ctx while it hangs.
+func (p *pool) CheckDisk(context.Context) error {
+	if hung := p.hung.Load(); hung != nil {
+		select {
+		case <-*hung:
+		case <-p.process.ctx.Done():
+		}
+	}
+	if p.hasFailed.Load() {
+		return errFault
+	}
+	return nil
 }
 
 // updateReplica rejects a stale epoch, stores a newer one, and applies f to the replica.

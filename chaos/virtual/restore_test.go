@@ -39,7 +39,7 @@ func (t *nemesis) backUpOrRestoreMachine() {
 	v, node := m.process.member.View(), m.process.self
 	for row := range v.ReplicasOn(node) {
 		for i := range v.InstancesOn(row.ID) {
-			if v.Snapshot(i.Snapshot).Diverged {
+			if snap := v.Snapshot(i.Snapshot); snap != nil && snap.Diverged {
 				return // Skip this machine: it has the only copy of a diverged snapshot, which a restore would lose.
 			}
 		}

@@ -107,27 +107,32 @@ func (t *trial) startCluster(dir string) bool {
 		}
 		m.process, t.machines = m.startProcess(), append(t.machines, m)
 	}
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	t.must(err)
-	csr, err := x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{}, key)
-	t.must(err)
-	_, err = t.leader().member.IssueUser(t.t.Context(), t.newCommandMeta(), trialUser, cairn.UserAdmin, "", csr, 1000*time.Hour)
-	t.must(err)
+	t.issueAdministrator()
 	response, err := t.call(`CreateToken token{name:"openstack"}`)
 	t.must(err)
 	t.token = response.(*pb.CreateTokenResponse).GetSecret()
 	return t.waitFor("all pools exist", recoveryTime, func() bool { return len(slices.Collect(t.view().Pools())) == len(t.machines) })
 }
 
-func (t *trial) must(err error) {
-	if t.t.Helper(); err != nil {
-		t.t.Fatal(err)
+// issueAdministrator creates trialUser.
+func (w *world) issueAdministrator() {
+	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	w.must(err)
+	csr, err := x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{}, key)
+	w.must(err)
+	_, err = w.leader().member.IssueUser(w.t.Context(), w.newCommandMeta(), trialUser, cairn.UserAdmin, "", csr, 1000*time.Hour)
+	w.must(err)
+}
+
+func (w *world) must(err error) {
+	if w.t.Helper(); err != nil {
+		w.t.Fatal(err)
 	}
 }
 
-func (t *trial) leader() (p *process) {
-	if !t.waitFor("a leader", recoveryTime, func() bool { p = t.findLeader(); return p != nil }) {
-		t.t.FailNow()
+func (w *world) leader() (p *process) {
+	if !w.waitFor("a leader", recoveryTime, func() bool { p = w.findLeader(); return p != nil }) {
+		w.t.FailNow()
 	}
 	return p
 }

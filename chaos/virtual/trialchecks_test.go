@@ -115,8 +115,15 @@ func (t *trial) cancelWaitingTasks() bool {
 }
 
 func (t *trial) cancel(task *cairn.Task) {
-	_, err := t.call("CancelTask id:%q", task.ID)
-	t.logEvent("call", "CancelTask: %v", err)
+	var err error
+	// The response to a task whose attempt is in progress advises trying again.
+	t.expect("task stays too busy to be cancelled", func() error {
+		_, err = t.call("CancelTask id:%q", task.ID)
+		if t.logEvent("call", "CancelTask: %v", err); errors.Is(err, cairn.ErrBusy) && t.view().TaskByID(task.ID).Running() {
+			return err
+		}
+		return nil
+	})
 	isTooLate := fsm.OperationOf(task.Kind).HasPointOfNoReturn() && (errors.Is(err, cairn.ErrPrecondition) || errors.Is(err, cairn.ErrInUse))
 	if err != nil && !isTooLate && t.view().TaskByID(task.ID).Running() {
 		t.addFinding("task cannot be cancelled: %v", err)

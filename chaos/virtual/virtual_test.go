@@ -206,7 +206,7 @@ func (t *nemesis) deleteBlockingDivergedSnapshots() {
 				continue
 			}
 			for i := range v.InstancesOn(row.ID) {
-				if !v.Snapshot(i.Snapshot).Diverged || v.Snapshot(i.Snapshot).Status == cairn.StatusDeleting {
+				if snap := v.Snapshot(i.Snapshot); snap == nil || !snap.Diverged || snap.Status == cairn.StatusDeleting {
 					continue
 				}
 				data, err := t.readReplicaContents(row, i.Snapshot)

@@ -80,15 +80,19 @@ func (w *world) createVolume() bool {
 		all = append(all, fsm.Placement{ID: cairn.ReplicaID("volume-" + m.name), Pool: cairn.MakePoolID(m.process.self, "tank")})
 	}
 	count := []int{2, 3, 3}[w.randomInt(3)]
-	w.mustApply(&fsm.CreateShare{Replicas: all[:count], Share: cairn.Share{
+	w.mustApply(&fsm.CreateShare{Replicas: slices.Clone(all[:count]), Share: cairn.Share{
 		ID: volumeID, Project: cairn.DefaultProject, Name: string(volumeID), Format: cairn.FormatBlock, Protocol: cairn.ProtocolNBD, Type: kind.Name, Size: volumeSize,
 	}})
 	w.volume = &volumeHistory{burst: make(chan struct{})}
 	if !w.waitFor("the volume is created", scale*time.Minute, w.isHealthy) {
 		return false
 	}
-	if count < len(all) && w.withProbability(50) {
-		w.mustApply(&fsm.AddReplica{Share: volumeID, Replica: all[count], IsAsync: true})
+	// After a disk error, the cluster may have replaced a mirror with one in another pool.
+	for r := range w.leader().member.View().ReplicasOf(volumeID) {
+		all = slices.DeleteFunc(all, func(p fsm.Placement) bool { return p.Pool == r.Pool })
+	}
+	if len(all) > 0 && w.withProbability(50) {
+		w.mustApply(&fsm.AddReplica{Share: volumeID, Replica: fsm.Placement{ID: "volume-async", Pool: all[0].Pool}, IsAsync: true})
 	}
 	return w.waitFor("the volume is in sync", scale*time.Minute, w.isHealthy)
 }

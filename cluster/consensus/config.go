@@ -20,6 +20,8 @@ type Config struct {
 	Timing  Timing
 	// Clock is a monotonic clock that includes suspend time. It timestamps the proof of leadership.
 	Clock func() time.Duration
+	// IsUnfit, if set, reports whether other nodes should get a head start in an election.
+	IsUnfit func() bool
 	// Middleware, if set, wraps the log store for fault injection and measurement. The wrappers of
 	// package guard are applied on top of it.
 	Middleware func(raft.LogStore) raft.LogStore

@@ -1,6 +1,7 @@
 package consensus
 
 import (
+	"errors"
 	"sync"
 	"time"
 
@@ -14,7 +15,12 @@ const (
 	// abstainFor is how long a node stays out of elections after a failed write, in heartbeat
 	// timeouts. This lets a node with a working disk win.
 	abstainFor = 5
+	// hangsAfter is how long a write may take before it counts as failed, in units of
+	// Timing.DiskLimit. It is long, because the node then loses its shares.
+	hangsAfter = 20
 )
+
+var errLogHangs = errors.New("a write hangs")
 
 // diskFault holds the outcome of the latest write of log entries or of a snapshot from the leader.
 type diskFault struct {
@@ -48,7 +54,12 @@ func (f *diskFault) recentError(age time.Duration) error {
 
 // LogError returns the error that prevents this node from writing its log, or nil. The node's state
 // does not advance while the error lasts.
-func (e *Engine) LogError() error { return e.stores.fault.recentError(faultLifetime) }
+func (e *Engine) LogError() error {
+	if e.DiskWaiting() > hangsAfter*e.config.Timing.DiskLimit {
+		return errLogHangs
+	}
+	return e.stores.fault.recentError(faultLifetime)
+}
 
 // faultRecordingLog records the outcome of each append. On a full disk it releases reserved space.
 type faultRecordingLog struct {

@@ -33,6 +33,7 @@ type Engine struct {
 	positionDue chan struct{} // requests an early exchange of log positions
 	failed      chan error
 	restarts    chan string
+	abstainedAt atomic.Pointer[time.Time]
 	lifetime
 }
 
@@ -107,7 +108,7 @@ func (e *Engine) startRaftInstance(bootstrap *raft.Configuration) error {
 		MsgpackUseNewTimeFormat: true,
 	})
 	i.transport = guard.NewTransport(wire, e.stores.disk, e.config.Timing.DiskLimit, i.ledger, e.rewind)
-	i.transport.Unfit = func() error { return e.stores.fault.recentError(abstainFor * e.config.Timing.Heartbeat) }
+	i.transport.Unfit = e.checkMayStand
 	cached, err := raft.NewLogCache(logCacheSize, e.stores.logs)
 	if err != nil {
 		return fmt.Errorf("raft: %w", err)

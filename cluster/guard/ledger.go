@@ -58,6 +58,15 @@ func (l *Ledger) recordAck(id raft.ServerID, term uint64, mark Mark) {
 	}
 }
 
+// LastAck returns when the newest request that the peer acknowledged was sent, and whether that was
+// in the given term.
+func (l *Ledger) LastAck(peer raft.ServerID, term uint64) (Mark, bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	ack, ok := l.peers[peer]
+	return ack.mark, ok && ack.term == term
+}
+
 // NextAck returns a channel that is closed by the next acknowledgement. To avoid a lost wakeup,
 // call NextAck, then check Proof, then receive.
 func (l *Ledger) NextAck() <-chan struct{} {

@@ -139,7 +139,7 @@ func (t *Transport) RequestVote(id raft.ServerID, to raft.ServerAddress, request
 func (t *Transport) checkMayRequestVote(id raft.ServerID, to raft.ServerAddress, term uint64, last Point) error {
 	if t.Unfit != nil {
 		if err := t.Unfit(); err != nil {
-			return fmt.Errorf("this node cannot write its log: %w", err)
+			return err
 		}
 	}
 	switch {

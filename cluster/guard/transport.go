@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -18,6 +19,8 @@ var ErrDiskHung = errors.New("local disk does not answer")
 // not read or write its log. Unguarded Raft treats this as a log mismatch and backs up one entry
 // per attempt, until it sends a snapshot older than the follower's state.
 var ErrLogRefuses = errors.New("its log cannot be written")
+
+var errMuted = errors.New("this node has resigned")
 
 // Inner is the underlying transport that Transport wraps.
 type Inner interface {
@@ -42,6 +45,7 @@ type Transport struct {
 	ledger *Ledger
 	inbox  *inbox
 	rewind *Rewind
+	muted  atomic.Uint64 // term in which the node sends nothing as leader, or 0
 
 	mu sync.Mutex
 	// next holds the message to send once the current one completes, or nil. It has a key for each
@@ -66,6 +70,9 @@ func NewTransport(inner Inner, disk *Disk, limit time.Duration, ledger *Ledger, 
 	return t
 }
 
+// Mute stops all heartbeats and entries of the given term, so that its leader loses its majority.
+func (t *Transport) Mute(term uint64) { t.muted.Store(term) }
+
 // AppendEntriesPipeline implements raft.Transport.
 func (t *Transport) AppendEntriesPipeline(raft.ServerID, raft.ServerAddress) (raft.AppendPipeline, error) {
 	return nil, raft.ErrPipelineReplicationNotSupported
@@ -75,6 +82,9 @@ func (t *Transport) AppendEntriesPipeline(raft.ServerID, raft.ServerAddress) (ra
 func (t *Transport) AppendEntries(id raft.ServerID, to raft.ServerAddress, request *raft.AppendEntriesRequest, response *raft.AppendEntriesResponse) error {
 	if waiting := t.disk.Waiting(); waiting > t.limit {
 		return fmt.Errorf("%w for %s", ErrDiskHung, waiting.Round(time.Millisecond))
+	}
+	if muted := t.muted.Load(); muted != 0 && request.Term == muted {
+		return errMuted
 	}
 	// Cap the commit index at the request's last entry. Otherwise the follower could commit later
 	// entries of its own, which the request has not verified.

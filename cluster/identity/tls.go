@@ -4,6 +4,7 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/cairn-storage/cairn"
@@ -14,6 +15,7 @@ const (
 	ProtocolMirror = "cairn-mirror" // streams of synchronous volumes; node certificate required
 	ProtocolGRPC   = "h2"           // clients and peers; client certificate required
 	ProtocolRaft   = "cairn-raft"   // Raft streams; node certificates only
+	ProtocolProbe  = "cairn-probe"  // probes between nodes; node certificates only
 	ProtocolJoin   = "cairn-join"   // JoinService; no client certificate
 )
 
@@ -34,7 +36,7 @@ func (i *Identity) ServerConfig(auth tls.ClientAuthType, protocols ...string) *t
 				return nil
 			}
 			subject, err := PeerOf(state)
-			if err == nil && (state.NegotiatedProtocol == ProtocolRaft || state.NegotiatedProtocol == ProtocolMirror) {
+			if err == nil && slices.Contains([]string{ProtocolRaft, ProtocolMirror, ProtocolProbe}, state.NegotiatedProtocol) {
 				_, err = subject.Node()
 			}
 			return err

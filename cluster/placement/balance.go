@@ -24,21 +24,15 @@ type Shift struct {
 	To    cairn.PoolID
 }
 
-// Balance returns a sequence of replica moves that evens out pool utilization. Each step tries the
-// pools from fullest to emptiest, and moves the largest replica that fits into a much emptier pool.
-// At most one replica per share moves.
+// Balance returns a sequence of replica moves. The first ones spread the shares that the loss of one
+// zone would stop. The others even out pool utilization: each tries the pools from fullest to
+// emptiest, and moves the largest replica that fits into a much emptier pool. They move at most one
+// replica per share, and never into a zone that has more of its replicas.
 func Balance(v *fsm.View, candidates []Candidate) (shifts []Shift) {
 	pools := slices.Clone(candidates)
 	done := make(map[cairn.ShareID]bool)
-	for len(shifts) < maxMovesPerPlan {
-		slices.SortFunc(pools, func(a, b Candidate) int {
-			return cmp.Or(cmp.Compare(utilization(b, 0), utilization(a, 0)), cmp.Compare(a.Pool.ID, b.Pool.ID))
-		})
-		next := findNextReplicaMove(v, pools, done)
-		if next == nil {
-			break
-		}
-		shifts = append(shifts, *next)
+	add := func(next Shift) {
+		shifts = append(shifts, next)
 		done[next.Share.ID] = true
 		for i := range pools {
 			switch pools[i].Pool.ID {
@@ -48,6 +42,26 @@ func Balance(v *fsm.View, candidates []Candidate) (shifts []Shift) {
 				pools[i].Provisioned += next.Share.Size
 			}
 		}
+	}
+	for share := range crowdedShares(v) {
+		if len(shifts) >= maxMovesPerPlan {
+			break
+		}
+		for _, next := range planSpread(v, share, func() []Candidate { return pools }) {
+			if canMoveReplica(v, share, next.From) {
+				add(next)
+			}
+		}
+	}
+	for len(shifts) < maxMovesPerPlan {
+		slices.SortFunc(pools, func(a, b Candidate) int {
+			return cmp.Or(cmp.Compare(utilization(b, 0), utilization(a, 0)), cmp.Compare(a.Pool.ID, b.Pool.ID))
+		})
+		next := findNextReplicaMove(v, pools, done)
+		if next == nil {
+			break
+		}
+		add(*next)
 	}
 	return shifts
 }
@@ -73,8 +87,10 @@ func findNextReplicaMove(v *fsm.View, pools []Candidate, done map[cairn.ShareID]
 			if done[share.ID] || !canMoveReplica(v, share, r) || utilization(full, 0)-utilization(pools[len(pools)-1], share.Size) < imbalanceThreshold {
 				continue
 			}
-			to, err := Place(MoveRequest(v, share, r), pools)
-			if err != nil {
+			req := MoveRequest(v, share, r)
+			req.applyStoredConstraints(v, share)
+			to, err := Place(req, pools)
+			if err != nil || req.countInZone(v.Node(to.Node).Zone) > req.countInZone(full.zone()) {
 				continue
 			}
 			at := slices.IndexFunc(pools, func(c Candidate) bool { return c.Pool.ID == to.ID })

@@ -117,6 +117,9 @@ func (p *Planner) Create(v *fsm.View, c *Creation, names Resolver) (fsm.Command,
 	share.Type, share.Format, c.Share.Format = kind.Name, kind.Format, kind.Format
 	old := v.ShareByName(share.Project, share.Format, share.Name)
 	count := c.replicaCount(kind)
+	if v.CommandVersion() >= fsm.HealingVersion {
+		share.DesiredReplicas = int64(cmp.Or(c.Replicas, kind.DefaultReplicas()))
+	}
 	switch {
 	case c.Protocol == "" && share.Protocol == "" && old != nil:
 		// Use the existing share's protocol, because the default may have changed since its
@@ -168,12 +171,18 @@ func (p *Planner) Create(v *fsm.View, c *Creation, names Resolver) (fsm.Command,
 	if err := req.AddNeighbours(v, c.Near, c.Far, names.FindShare); err != nil {
 		return nil, err
 	}
+	if err := c.recordConstraints(v, &share, zone, names); err != nil {
+		return nil, err
+	}
 	var pools []cairn.PoolID
 	candidates := Candidates(v, p.Free)
 	if c.Adopt != "" { // The other pools would only bury the reason in an error.
 		candidates = slices.DeleteFunc(candidates, func(other Candidate) bool { return other.Pool.ID != req.Pool })
 	}
-	set := replicaSet{candidates, count, v}
+	set := replicaSet{candidates: candidates, count: count, view: v}
+	if origin != nil && kind.Replication == cairn.ReplicationSync {
+		set.sources = set.findCloneSources(origin, cairn.SnapshotID(c.Source))
+	}
 	switch {
 	case c.CopyOf != "":
 		pools, err = set.placeShareClone(req, v.Pool(v.Replica(origin.Active).Pool))
@@ -304,21 +313,29 @@ type replicaSet struct {
 	candidates []Candidate
 	count      int
 	view       *fsm.View
+	sources    []Candidate // the pools in which a replica of a synchronous clone needs no transfer
+	activeZone string      // the zone that only the active replica must be in, or ""
 }
 
 // placeAllReplicas places the active replica, and then each standby on a different node. The source
-// pool and affinity constraints apply only to the active replica.
+// pool and affinity constraints apply only to the active replica. It leaves out the standbys for
+// which only nodes or pools that are out of service have room.
 func (s replicaSet) placeAllReplicas(req Request) (pools []cairn.PoolID, err error) {
+	zone := req.Zone
+	req.Zone = cmp.Or(zone, s.activeZone)
 	for range s.count {
-		pool, err := Place(req, s.candidates)
+		pool, err := s.placeReplica(req)
+		if err != nil && s.canCompleteLater(req, len(pools)) {
+			break
+		}
 		if err != nil {
 			return nil, fmt.Errorf("replica %d of %d: %w", len(pools)+1, s.count, err)
 		}
 		if pools = append(pools, pool.ID); len(pools) == 1 {
 			s.constrainStandbys(&req, pool.Node)
 		}
-		req.Pool, req.Needs, req.Driver, req.Near = "", nil, requiredDriver(req.Type, pool), nil
-		req.Apart = append(req.Apart, pool.Node)
+		req.Pool, req.Zone, req.Needs, req.Driver, req.Near = "", zone, nil, requiredDriver(req.Type, pool), nil
+		req.addReplica(s.view.Node(pool.Node))
 	}
 	return pools, nil
 }
@@ -341,7 +358,10 @@ func (s replicaSet) placeStreamedClone(req Request, source *cairn.Pool) ([]cairn
 func (s replicaSet) placeClone(req Request, v *fsm.View, snapshot cairn.SnapshotID) ([]cairn.PoolID, cairn.ReplicaID, error) {
 	var rejection error
 	var sender *cairn.Replica
-	for instance := range v.InstancesOf(snapshot) {
+	if pools := s.placeCloneOfMirrors(req, v.Snapshot(snapshot)); pools != nil {
+		return pools, "", nil
+	}
+	for _, instance := range s.rankInstances(snapshot) {
 		replica := v.Replica(instance.Replica)
 		if replica == nil || !replica.Corrupt.Healthy() || instance.Have != cairn.Present || instance.Want != cairn.Present {
 			continue

@@ -3,6 +3,7 @@ package placement
 import (
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/fsm"
@@ -30,6 +31,7 @@ var filters = []func(*evaluator, Candidate) *fsm.Misfit{
 	func(j *evaluator, c Candidate) *fsm.Misfit {
 		return newPoolRejection("filter", false, j.exprs.rejectionReason(j.Request, c))
 	},
+	newFilter("link", false, checkLink),
 	newFilter("capacity", false, checkCapacity),
 	newFilter("free space", false, checkFreeSpace),
 }
@@ -59,6 +61,9 @@ func checkRequestedPool(req Request, c Candidate) string {
 }
 
 func checkZone(req Request, c Candidate) string {
+	if len(req.Zones) > 0 && (c.Node == nil || !slices.Contains(req.Zones, c.Node.Zone)) {
+		return "is not in zone " + strings.Join(req.Zones, " or ")
+	}
 	if req.Zone == "" || c.Node != nil && c.Node.Zone == req.Zone {
 		return ""
 	}
@@ -89,6 +94,13 @@ func checkAffinity(req Request, c Candidate) string {
 	return ""
 }
 
+func checkLink(req Request, c Candidate) string {
+	if slices.Contains(req.Unreachable, c.Pool.Node) {
+		return "the node cannot reach the active replica"
+	}
+	return ""
+}
+
 // checkZeroOnDelete rejects pools that cannot overwrite deleted data, if the share type requires
 // overwriting.
 func checkZeroOnDelete(req Request, c Candidate) string {
@@ -112,7 +124,7 @@ func checkCapacity(req Request, c Candidate) string {
 // current free space, but a pool that has already used part of its reserve accepts no new replicas.
 func checkFreeSpace(req Request, c Candidate) string {
 	reserved := c.Pool.Total / 100 * c.Pool.ReservedPercent
-	fits := c.Free > reserved
+	fits := c.Free-req.Incoming > reserved
 	if slices.Contains(c.Pool.Capabilities, cairn.CapThick) {
 		// An object that is adopted already occupies its space.
 		fits = c.Free-reserved >= req.Size || slices.Contains(req.Needs, cairn.CapAdopt)
@@ -120,5 +132,9 @@ func checkFreeSpace(req Request, c Candidate) string {
 	if c.Free < 0 || fits {
 		return ""
 	}
-	return fmt.Sprintf("%s free on disk, %s reserved", cairn.FormatSize(c.Free), cairn.FormatSize(reserved))
+	reason := fmt.Sprintf("%s free on disk, %s reserved", cairn.FormatSize(c.Free), cairn.FormatSize(reserved))
+	if req.Incoming > 0 {
+		reason += ", " + cairn.FormatSize(req.Incoming) + " to copy"
+	}
+	return reason
 }

@@ -1,7 +1,6 @@
 package placement
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -42,16 +41,17 @@ func GroupPool(v *fsm.View, g *cairn.Group) *cairn.Pool {
 	return v.Pool(g.Pool)
 }
 
-// placeMember places a new share in the pool that its group prefers, or else in that pool's zone,
-// or else wherever the request allows.
+// placeMember places the active replica of a new share in the pool that its group prefers, or else
+// in that pool's zone, or else wherever the request allows.
 func (s replicaSet) placeMember(req Request, v *fsm.View, g *cairn.Group) ([]cairn.PoolID, error) {
 	if pool := GroupPool(v, g); pool != nil {
-		inPool, inZone := req, req
-		inPool.Pool, inZone.Zone = pool.ID, cmp.Or(req.Zone, v.Node(pool.Node).Zone)
-		for _, preferred := range []Request{inPool, inZone} {
-			if pools, err := s.placeAllReplicas(preferred); err == nil {
-				return pools, nil
-			}
+		inPool, inZone := req, s
+		inPool.Pool, inZone.activeZone = pool.ID, v.Node(pool.Node).Zone
+		if pools, err := s.placeAllReplicas(inPool); err == nil {
+			return pools, nil
+		}
+		if pools, err := inZone.placeAllReplicas(req); err == nil {
+			return pools, nil
 		}
 	}
 	return s.placeAllReplicas(req)

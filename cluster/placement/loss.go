@@ -71,6 +71,7 @@ func bestSurvivingReplica(v *fsm.View, share *cairn.Share, left []*cairn.Replica
 func (l *Loss) placeReplacementReplica(v *fsm.View, others []*cairn.Replica, left []Candidate) {
 	req := ReplicaRequest(v, l.Share)
 	req.Driver = requiredDriver(req.Type, v.Pool(l.Active.Pool))
+	req.removeZone(v.Node(l.Lost.Node).Zone)
 	for _, r := range others {
 		req.Apart = append(req.Apart, r.Node)
 	}

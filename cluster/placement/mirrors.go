@@ -47,3 +47,74 @@ func nodesServing(v *fsm.View, protocol cairn.Protocol) map[cairn.NodeID]bool {
 	}
 	return nodes
 }
+
+// findCloneSources returns the pools that can clone a snapshot of a synchronous volume or, if the ID
+// is empty, its current data.
+func (s replicaSet) findCloneSources(origin *cairn.Share, snapshot cairn.SnapshotID) (sources []Candidate) {
+	if s.view.MirrorSet(origin.ID) == nil {
+		return nil
+	}
+	for r := range s.view.ReplicasOf(origin.ID) {
+		hasData := snapshot == "" && r.State != cairn.ReplicaOutOfSync || s.hasSnapshot(r, snapshot)
+		i := slices.IndexFunc(s.candidates, func(c Candidate) bool { return c.Pool.ID == r.Pool })
+		// An asynchronous standby may be too far away for a mirror.
+		if i >= 0 && hasData && !r.IsAsync && slices.Contains(s.candidates[i].Pool.Capabilities, cairn.CapClone) {
+			sources = append(sources, s.candidates[i])
+		}
+	}
+	return sources
+}
+
+func (s replicaSet) hasSnapshot(r *cairn.Replica, snapshot cairn.SnapshotID) bool {
+	i := s.view.Instance(snapshot, r.ID)
+	return i != nil && i.Have == cairn.Present && i.Want == cairn.Present && i.Fault.Healthy() && r.Corrupt.Healthy() && r.Have.Fault.Healthy()
+}
+
+// rankInstances returns the instances of a snapshot. Those of faulty mirrors come last, because the
+// snapshot may share its blocks with a damaged file.
+func (s replicaSet) rankInstances(snapshot cairn.SnapshotID) []*cairn.SnapshotInstance {
+	var healthy, faulty []*cairn.SnapshotInstance
+	for i := range s.view.InstancesOf(snapshot) {
+		if r := s.view.Replica(i.Replica); r != nil && s.view.MirrorSet(r.Share) != nil && !s.hasSnapshot(r, snapshot) {
+			faulty = append(faulty, i)
+		} else {
+			healthy = append(healthy, i)
+		}
+	}
+	return append(healthy, faulty...)
+}
+
+// placeReplica prefers the pools that have a clone's data, unless another pool spreads the clone
+// over more zones.
+func (s replicaSet) placeReplica(req Request) (*cairn.Pool, error) {
+	best, err := Place(req, s.candidates)
+	if err != nil || len(s.sources) == 0 {
+		return best, err
+	}
+	count := func(p *cairn.Pool) int { return req.countInZone(s.view.Node(p.Node).Zone) }
+	if source, err := Place(req, s.sources); err == nil && count(source) <= count(best) {
+		return source, nil
+	}
+	return best, nil
+}
+
+// placeCloneOfMirrors returns the best pools for a clone of a synchronous volume's snapshot, or nil.
+// If several replicas clone it, any can be the primary, which spreads the clones of one image. A
+// single one belongs with the source's primary, which can replace damaged blocks.
+func (s replicaSet) placeCloneOfMirrors(req Request, snap *cairn.Snapshot) []cairn.PoolID {
+	if snap == nil || s.view.MirrorSet(snap.Share) == nil {
+		return nil
+	}
+	isSource := func(id cairn.PoolID) bool {
+		return slices.ContainsFunc(s.sources, func(c Candidate) bool { return c.Pool.ID == id })
+	}
+	if pools, err := s.placeAllReplicas(req); err == nil && isSource(pools[0]) && slices.ContainsFunc(pools[1:], isSource) {
+		return pools
+	}
+	primary := s.view.Replica(s.view.Share(snap.Share).Active)
+	if !s.hasSnapshot(primary, snap.ID) {
+		return nil
+	}
+	pools, _ := s.placeCloneInSourcePool(req, primary.Pool) // The caller tries all pools, and explains a failure.
+	return pools
+}

@@ -16,6 +16,9 @@ func MoveRequest(v *fsm.View, share *cairn.Share, from *cairn.Replica) Request {
 		req.Driver = requiredDriver(req.Type, source)
 	}
 	req.Apart = NodesOf(v, share)
+	if protectsFromZoneLoss(from) {
+		req.removeZone(v.Node(from.Node).Zone)
+	}
 	if req.Network != nil && req.Subnet == "" && from.ID == share.Active {
 		for node := range v.Nodes() {
 			if v.CheckServerAvailable(share, node.ID) == nil {
@@ -49,7 +52,13 @@ type Mover = Planner
 
 // PlaceMove chooses a pool on another node for a replica. The error explains why no pool fits.
 func (p *Planner) PlaceMove(v *fsm.View, share *cairn.Share, from *cairn.Replica) (cairn.PoolID, error) {
-	pool, err := Place(MoveRequest(v, share, from), Candidates(v, p.Free))
+	req, candidates := MoveRequest(v, share, from), Candidates(v, p.Free)
+	constrained := req
+	constrained.applyStoredConstraints(v, share)
+	pool, err := Place(constrained, candidates)
+	if err != nil { // An operator has asked for the node to be emptied, so any pool will do.
+		pool, err = Place(req, candidates)
+	}
 	if err != nil {
 		return "", err
 	}
@@ -57,14 +66,15 @@ func (p *Planner) PlaceMove(v *fsm.View, share *cairn.Share, from *cairn.Replica
 }
 
 // PlaceNew chooses another pool for a share whose creation failed in its current pool. If possible,
-// it also avoids the pool that was tried before that one.
+// it also avoids the pool that was tried before that one. If no new pool fits, it chooses that of a
+// standby.
 func (p *Planner) PlaceNew(v *fsm.View, share *cairn.Share) (cairn.PoolID, error) {
 	failed := v.Replica(share.Active).Pool
 	req := Request{Fit: v.FitOf(share), Size: share.Size}
 	for r := range v.ReplicasOf(share.ID) {
 		if r.ID != share.Active {
 			req.Replicated, req.Driver = true, requiredDriver(req.Type, v.Pool(r.Pool))
-			req.Apart = append(req.Apart, r.Node)
+			req.addReplica(v.Node(r.Node))
 		}
 	}
 	candidates := slices.DeleteFunc(Candidates(v, p.Free), func(c Candidate) bool { return c.Pool.ID == failed })
@@ -75,8 +85,11 @@ func (p *Planner) PlaceNew(v *fsm.View, share *cairn.Share) (cairn.PoolID, error
 		}
 	}
 	pool, err := Place(req, candidates)
-	if err != nil {
-		return "", err
+	if err == nil {
+		return pool.ID, nil
 	}
-	return pool.ID, nil
+	if standby := findStandbyToContinue(v, share); standby != "" {
+		return standby, nil
+	}
+	return "", err
 }

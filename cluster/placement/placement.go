@@ -24,6 +24,12 @@ type Request struct {
 	Size int64        // size of the share in bytes
 	Zone string       // required zone; "" allows any
 	Pool cairn.PoolID // required pool, such as that of a clone's source; "" allows any
+	// Zones, unless it is empty, lists the allowed zones.
+	Zones []string
+	// Incoming is the data that the replica receives at once, in bytes.
+	Incoming int64
+	// Unreachable lists the nodes that could not receive the data, because their link is broken.
+	Unreachable []cairn.NodeID
 	// Apart lists the nodes that already have a replica. A second one there would add no
 	// redundancy.
 	Apart []cairn.NodeID
@@ -32,6 +38,9 @@ type Request struct {
 	Near, Far []Neighbour
 	// Preferred lists nodes that win over all others, whatever their pools' scores.
 	Preferred []cairn.NodeID
+	// OtherZones has the zone of each other replica. After Preferred, the zone with the fewest wins,
+	// whatever its pools' scores.
+	OtherZones []string
 }
 
 // Neighbour is another share that a new replica must be placed with (affinity) or away from
@@ -71,9 +80,10 @@ type Term struct {
 	Value, Weight float64
 }
 
-// Place returns the highest-scoring pool among those that pass every filter. The lowest ID wins a
-// tie. If no pool passes, the error lists the pools with their first failing filter. It wraps
-// cairn.ErrNotSupported if no pool could ever fit, and cairn.ErrCapacity otherwise.
+// Place returns the best pool among those that pass every filter: by Preferred, then by OtherZones,
+// then by score. The lowest ID wins a tie. If no pool passes, the error lists the pools with their
+// first failing filter. It wraps cairn.ErrNotSupported if no pool could ever fit, and
+// cairn.ErrCapacity otherwise.
 func Place(req Request, candidates []Candidate) (*cairn.Pool, error) {
 	j, err := newEvaluator(req, candidates)
 	if err != nil {
@@ -81,6 +91,7 @@ func Place(req Request, candidates []Candidate) (*cairn.Pool, error) {
 	}
 	var best *cairn.Pool
 	var bestScore float64
+	var bestCount int
 	isPreferred := func(c Candidate) bool {
 		return slices.Contains(req.Preferred, c.Pool.Node) && j.firstFilterRejection(c) == nil
 	}
@@ -89,8 +100,9 @@ func Place(req Request, candidates []Candidate) (*cairn.Pool, error) {
 		if j.firstFilterRejection(c) != nil || hasPreferred && !isPreferred(c) {
 			continue
 		}
-		if score := j.scorePool(c, nil); best == nil || score > bestScore || score == bestScore && c.Pool.ID < best.ID {
-			best, bestScore = c.Pool, score
+		count, score := req.countInZone(c.zone()), j.scorePool(c, nil)
+		if best == nil || cmp.Or(count-bestCount, cmp.Compare(bestScore, score), cmp.Compare(c.Pool.ID, best.ID)) < 0 {
+			best, bestCount, bestScore = c.Pool, count, score
 		}
 	}
 	if best == nil {

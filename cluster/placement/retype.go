@@ -41,7 +41,8 @@ func PlaceMirrorsForRetype(v *fsm.View, share *cairn.Share, t *cairn.ShareType, 
 		if err != nil {
 			return nil, fmt.Errorf("%s: replica %d of %d for type %s: %w", share.Ref(), copies+1, wanted, t.Name, err)
 		}
-		pools, req.Apart = append(pools, pool.ID), append(req.Apart, pool.Node)
+		pools = append(pools, pool.ID)
+		req.addReplica(v.Node(pool.Node))
 	}
 	return pools, nil
 }

@@ -14,7 +14,7 @@ import (
 // ReplicaRequest returns the placement request for another replica of a share. If the share fails
 // over with its share server, the request prefers the nodes that the server's other shares use.
 func ReplicaRequest(v *fsm.View, share *cairn.Share) Request {
-	req := Request{Fit: v.FitOf(share), Size: share.Size}
+	req := Request{Fit: v.FitOf(share), Size: share.Size, OtherZones: zonesOf(v, share)}
 	req.Replicated = true
 	if req.Subnet == "" {
 		return req

@@ -58,6 +58,13 @@ func (f *FreeSpace) Bytes() map[cairn.PoolID]int64 {
 // Measure queries each pool's free space once.
 func (f *FreeSpace) Measure(ctx context.Context) {
 	for _, p := range f.pools {
+		// Each call to a disk that hangs would occupy a thread.
+		if !p.Fault().Healthy() {
+			f.mu.Lock()
+			delete(f.free, p.ID)
+			f.mu.Unlock()
+			continue
+		}
 		ctx, cancel := context.WithTimeout(ctx, f.interval)
 		done := f.loops.BeginRun(cairn.LoopID{Loop: cairn.LoopCapacity, Instance: string(p.ID)}, 2*f.interval)
 		info, err := p.Driver().Info(ctx)

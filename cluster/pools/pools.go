@@ -1,5 +1,5 @@
 // Package pools manages the pools of one node: it opens them, waits for missing disks, replaces
-// lost ones, measures free space, and describes each pool to the cluster.
+// lost ones, probes the others, measures free space, and describes each pool to the cluster.
 //
 // It depends on no particular driver, actor or RPC.
 package pools
@@ -10,7 +10,9 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"path/filepath"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/cairn-storage/cairn"
@@ -32,8 +34,10 @@ type Pool struct {
 	Config Config
 
 	dataDir    string
+	realPath   string // Config.Path without symbolic links; set before the driver is available
 	storage    *storage
-	wasMissing bool // the disk was missing when Set.Drivers was called
+	wasMissing bool                  // the disk was missing when Set.Drivers was called
+	failure    atomic.Pointer[error] // nil unless the pool's Probe has reported a failure
 }
 
 // Driver returns the pool's driver. While the disk is missing, it returns a placeholder whose calls
@@ -47,6 +51,9 @@ func (p *Pool) MissingDiskError() error { return p.storage.Missing() }
 // Replace creates an empty pool on the disk that replaces a lost one. A dry run only checks the
 // preconditions.
 func (p *Pool) Replace(ctx context.Context, dry bool) error {
+	if !p.Fault().Healthy() {
+		return fmt.Errorf("its failed disk is still open; stop the server, replace the disk, and start the server first: %w", cairn.ErrPrecondition)
+	}
 	if p.MissingDiskError() == nil {
 		return fmt.Errorf("its disk is available, so it is not replaced: %w", cairn.ErrPrecondition)
 	}
@@ -76,6 +83,9 @@ func (p *Pool) openDriver(ctx context.Context, used bool) (drivers.Pool, error) 
 	driver, err := p.Config.Open(ctx, p.ID, used)
 	if err != nil {
 		return nil, err
+	}
+	if path, err := filepath.EvalSymlinks(p.Config.Path); err == nil {
+		p.realPath = path
 	}
 	// failpoint: pool-opened
 	err = recordPoolUsed(p.dataDir, p.Config)

@@ -39,14 +39,20 @@ func supportedProtocols(exporters map[cairn.Protocol]drivers.Exporter, info driv
 // DescribeMissing returns the record to store in the replicated state for a pool whose disk is
 // missing. It copies the previous record, old, which may be nil, and adds a fault with the reason.
 func (p *Pool) DescribeMissing(nodeName string, old *cairn.Pool, why error) cairn.Pool {
+	return p.DescribeFaulty(old, cairn.Fault{Code: cairn.FaultPool, Message: fmt.Sprintf(
+		"%s; the pool is used again when its disk is back; if the disk is lost: cairn pool replace %s/%s",
+		strings.TrimSuffix(why.Error(), ": "+cairn.ErrUnavailable.Error()), nodeName, p.Config.Name)})
+}
+
+// DescribeFaulty returns the previous record, which may be nil, with the fault. It does not query
+// the driver.
+func (p *Pool) DescribeFaulty(old *cairn.Pool, fault cairn.Fault) cairn.Pool {
 	node, name := p.ID.Split()
 	row := cairn.Pool{ID: p.ID, Node: node, Name: name, Driver: p.Config.Driver}
 	if old != nil {
 		row = *old
 	}
-	row.Fault = cairn.Fault{Code: cairn.FaultPool, Message: fmt.Sprintf(
-		"%s; the pool is used again when its disk is back; if the disk is lost: cairn pool replace %s/%s",
-		strings.TrimSuffix(why.Error(), ": "+cairn.ErrUnavailable.Error()), nodeName, name)}
+	row.Fault = fault
 	return row
 }
 

@@ -73,7 +73,9 @@ func (d *demo) steps() []step {
 		{"a volume: written over NBD, snapshot, damage, revert, every byte compared", d.demonstrateVolumeRevert},
 		{"back up a share outside the cluster, delete it, restore it, and compare every byte", d.backUpAndRestore},
 		{"a synchronous volume: kill -9 its primary under a writer; no error, and no lost block", d.demonstrateSynchronousFailover},
+		{"damage a block on the disk of a synchronous volume's primary; a read returns the right bytes and repairs it", d.demonstrateRepair},
 		{"delete everything: nothing is left in any pool", d.deleteEverything},
+		{"lose a server for good under a writer; the replica of a synchronous volume returns on a spare one", d.demonstrateRebuild},
 	}
 }
 

@@ -3,7 +3,8 @@
 // files, kills the Raft leader with SIGKILL while the share is in use, and reverts the share. In
 // parallel, it kills the server of a replicated share's active replica, waits for the failover, and
 // compares the acknowledged writes with the surviving data. Finally, it kills the primary of a
-// synchronous volume under a writer. It needs no root and no network beyond loopback.
+// synchronous volume under a writer, damages a block on the disk of another one, and loses a server
+// for good, whose replica returns on a spare one. It needs no root and no network beyond loopback.
 //
 // Like an operator and a user, it manages the cluster with the cairn command and transfers files
 // over WebDAV. On success it prints one final line of JSON. It exits with a nonzero code at the

@@ -22,14 +22,7 @@ const (
 // demonstrateSynchronousFailover kills the primary of a synchronous volume under a writer. No
 // request may fail, and no block may be lost.
 func (d *demo) demonstrateSynchronousFailover(ctx context.Context) (string, error) {
-	if err := d.runCLI(ctx, nil, "volume", "create", mirroredVolume, "--size", "16MiB", "--type", "mirrored"); err != nil {
-		return "", err
-	}
-	var attachment cairnv1.Attachment
-	if err := d.runCLI(ctx, &attachment, "volume", "attach", mirroredVolume); err != nil {
-		return "", err
-	}
-	api, err := d.cluster.API(d.cluster.Servers()...)
+	attachment, api, err := d.attachMirroredVolume(ctx, mirroredVolume)
 	if err != nil {
 		return "", err
 	}
@@ -45,10 +38,28 @@ func (d *demo) demonstrateSynchronousFailover(ctx context.Context) (string, erro
 	if closeErr := writer.Close(); err != nil || closeErr != nil {
 		return "", cmp.Or(closeErr, err)
 	}
-	if err := d.runCLI(ctx, nil, "volume", "detach", mirroredVolume); err != nil {
-		return "", err
+	return done, d.deleteAttachedVolume(ctx, mirroredVolume)
+}
+
+// attachMirroredVolume creates and attaches a synchronous volume. It also returns a client of all
+// servers.
+func (d *demo) attachMirroredVolume(ctx context.Context, name string) (*cairnv1.Attachment, *client.Client, error) {
+	if err := d.runCLI(ctx, nil, "volume", "create", name, "--size", "16MiB", "--type", "mirrored"); err != nil {
+		return nil, nil, err
 	}
-	return done, d.runCLI(ctx, nil, "volume", "delete", mirroredVolume, "--yes")
+	var attachment cairnv1.Attachment
+	if err := d.runCLI(ctx, &attachment, "volume", "attach", name); err != nil {
+		return nil, nil, err
+	}
+	api, err := d.cluster.API(d.cluster.Servers()...)
+	return &attachment, api, err
+}
+
+func (d *demo) deleteAttachedVolume(ctx context.Context, name string) error {
+	if err := d.runCLI(ctx, nil, "volume", "detach", name); err != nil {
+		return err
+	}
+	return d.runCLI(ctx, nil, "volume", "delete", name, "--yes")
 }
 
 func (d *demo) killPrimary(ctx context.Context, api *client.Client, volume string, writer *blockwriter.Writer) (string, error) {
@@ -57,10 +68,11 @@ func (d *demo) killPrimary(ctx context.Context, api *client.Client, volume strin
 	if err := writer.AwaitChanges(ctx, mirroredWrites); err != nil {
 		return "", err
 	}
-	old, err := d.awaitMirrorsInSync(ctx, api, volume)
+	primary, err := d.awaitMirrorsInSync(ctx, api, volume)
 	if err != nil {
 		return "", err
 	}
+	old := d.cluster.Server(primary.GetNode())
 	writer.TakeLongestWait()
 	if err := old.Kill(); err != nil {
 		return "", err
@@ -85,8 +97,8 @@ func (d *demo) killPrimary(ctx context.Context, api *client.Client, volume strin
 		old.Name, roundDuration(d.mirrorPause), writer.Changes(), writer.Size()/blockwriter.BlockSize, old.Name, roundDuration(catchUp)), nil
 }
 
-// awaitMirrorsInSync waits until each server has a replica in sync, and returns the primary's.
-func (d *demo) awaitMirrorsInSync(ctx context.Context, api *client.Client, volume string) (primary *local.Server, err error) {
+// awaitMirrorsInSync waits until each server has a replica in sync, and returns the primary.
+func (d *demo) awaitMirrorsInSync(ctx context.Context, api *client.Client, volume string) (primary *cairnv1.Replica, err error) {
 	err = local.Await(ctx, "three replicas in sync", func(ctx context.Context) (bool, error) {
 		response, err := api.Shares().GetShare(ctx, &cairnv1.GetShareRequest{Share: volume})
 		if err != nil {
@@ -101,7 +113,7 @@ func (d *demo) awaitMirrorsInSync(ctx context.Context, api *client.Client, volum
 				return false, fmt.Errorf("the one on %s is out of sync", r.GetNode())
 			}
 		}
-		primary = d.cluster.Server(replicas[0].GetNode())
+		primary = replicas[0]
 		return true, nil
 	})
 	return primary, err

@@ -125,19 +125,23 @@ func (d *demo) copyWithLibnbd(ctx context.Context, from, to string) error {
 	return err
 }
 
-// copyWithBuiltinNBDClient copies a file to the volume at a URL, or that volume to a file.
-func (d *demo) copyWithBuiltinNBDClient(ctx context.Context, from, to string) error {
+func (d *demo) dialVolume(ctx context.Context, url string) (*nbd.Client, error) {
 	ca, err := d.cluster.CA()
 	if err != nil {
-		return err
+		return nil, err
 	}
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(ca)
+	return nbd.Dial(ctx, url, roots, copyTimeout)
+}
+
+// copyWithBuiltinNBDClient copies a file to the volume at a URL, or that volume to a file.
+func (d *demo) copyWithBuiltinNBDClient(ctx context.Context, from, to string) error {
 	url, isUpload := from, filepath.IsAbs(from)
 	if isUpload {
 		url = to
 	}
-	volume, err := nbd.Dial(ctx, url, roots, copyTimeout)
+	volume, err := d.dialVolume(ctx, url)
 	if err != nil {
 		return err
 	}

@@ -64,6 +64,12 @@ groups:
         annotations:
           summary: "A scrub has repaired damaged data of {{ $labels.resource }} of project {{ $labels.project }}, so a disk may be failing."
           description: "See which pool: cairn events {{ $labels.resource }} --project {{ $labels.project }}."
+      - alert: CairnPoolRepaired
+        expr: increase(cairn_pool_repaired_bytes_total[1d]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Damaged data was repaired in pool {{ $labels.pool }}, so a disk may be failing."
+          description: "Check the pool's disks and the node's log."
       - alert: CairnAtRisk
         expr: cairn_health_condition{health="at_risk", reason!="pool_full"} == 1
         for: 5m

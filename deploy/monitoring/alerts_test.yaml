@@ -212,6 +212,18 @@ tests:
       - {alertname: CairnScrubRepaired, eval_time: 1450m, exp_alerts: []}
   - interval: 1m
     input_series:
+      - {series: 'cairn_pool_repaired_bytes_total{pool="n1/data"}', values: 0 4096x10}
+      - {series: 'cairn_pool_repaired_bytes_total{pool="n2/data"}', values: 4096x11}
+    alert_rule_test:
+      - alertname: CairnPoolRepaired
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {severity: warning, pool: n1/data}
+            exp_annotations:
+              summary: "Damaged data was repaired in pool n1/data, so a disk may be failing."
+              description: "Check the pool's disks and the node's log."
+  - interval: 1m
+    input_series:
       - {series: 'cairn_health_condition{project="web", resource="share/docs", reason="backup_failing", health="at_risk"}', values: 1x40}
       - {series: 'cairn_health_condition{project="web", resource="volume/db", reason="standby_out_of_sync", health="degraded"}', values: 1x40}
       - {series: 'cairn_health_condition{project="web", resource="volume/log", reason="too_few_copies", health="unavailable"}', values: 1x40}

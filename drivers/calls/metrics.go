@@ -17,6 +17,11 @@ type Kind struct {
 	Outcome string
 }
 
+// SuggestsFailedDisk reports whether the calls ended as they would on a failed disk.
+func (k Kind) SuggestsFailedDisk() bool {
+	return k.Outcome == "error" || k.Outcome == outcomeLabel(cairn.ErrUnavailable) || k.Outcome == outcomeLabel(cairn.ErrTimeout)
+}
+
 // Total is the number and the cumulative duration of the calls of one Kind.
 type Total struct {
 	Calls uint64

@@ -30,12 +30,14 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"sync"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/calls"
+	"github.com/cairn-storage/cairn/drivers/internal/cow"
 	"github.com/cairn-storage/cairn/drivers/pooldir"
 )
 
@@ -67,21 +69,22 @@ type Config struct {
 // if the disk hangs. The goroutine then stops before its next step, and holds the replica's lock
 // until it does.
 type Pool struct {
-	path    string // absolute path of the pool directory
-	poolID  cairn.PoolID
-	log     *slog.Logger
-	step    func(name string, do func() error) error
-	dir     *os.File // the pool directory, locked against other processes
-	device  uint64   // device number of the file system, used to detect nested mounts
-	reflink bool
-	size    *pooldir.Size
-	budget  *pooldir.Budget
-	reserve reserve
-	quota   quota
-	claims  calls.Claims
-	indexes indexes
-	calls   calls.Calls
-	volumes openVolumes
+	path     string // absolute path of the pool directory
+	poolID   cairn.PoolID
+	log      *slog.Logger
+	step     func(name string, do func() error) error
+	dir      *os.File // the pool directory, locked against other processes
+	device   uint64   // device number of the file system, used to detect nested mounts
+	reflink  bool
+	size     *pooldir.Size
+	budget   *pooldir.Budget
+	reserve  reserve
+	quota    quota
+	claims   calls.Claims
+	indexes  indexes
+	calls    calls.Calls
+	volumes  openVolumes
+	mapCache func() *cow.Cache
 
 	directWrites bool
 	journals     journals
@@ -113,6 +116,7 @@ func Open(ctx context.Context, cfg Config) (*Pool, error) {
 		return nil, fmt.Errorf("pool directory %s: %w", cfg.Path, err)
 	}
 	p := &Pool{path: path, poolID: cfg.PoolID, log: cfg.Logger, step: cfg.Step, directWrites: cfg.DirectWrites, calls: calls.Calls{Pool: cfg.PoolID}}
+	p.mapCache = sync.OnceValue(newMapCache)
 	if p.log == nil {
 		p.log = slog.Default()
 	}

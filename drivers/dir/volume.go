@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"sync"
@@ -61,6 +62,11 @@ func (p *Pool) mayLayer(isVolume, isExclusive bool) bool {
 	return isVolume && isExclusive && !p.reflink && !p.directWrites
 }
 
+// mapCacheSize limits the memory for the maps of all layers in a pool.
+const mapCacheSize = 16 << 20
+
+func newMapCache() *cow.Cache { return cow.NewCache(mapCacheSize) }
+
 // openVolumes holds the one cow.Volume of each volume, which its exporter and all calls share.
 type openVolumes struct{ byID sync.Map }
 
@@ -114,13 +120,13 @@ func (o *op) volume() (*cow.Volume, error) {
 	return o.volumes.get(o.id, func() (*cow.Volume, error) {
 		// The volume outlives this call, so its steps must not depend on the call's context.
 		steps := &op{Pool: o.Pool, ctx: context.Background(), id: o.id}
-		return openVolumeIn(o.replicaDir(o.id), steps.runModifyingStep)
+		return openVolumeIn(o.replicaDir(o.id), steps.runModifyingStep, o.mapCache(), o.log)
 	})
 }
 
 // openVolumeIn opens the volume in a replica's directory.
-func openVolumeIn(home string, step cow.Step) (*cow.Volume, error) {
-	return cow.Open(image.Path(filepath.Join(home, "data")), filepath.Join(home, "layers"), step)
+func openVolumeIn(home string, step cow.Step, maps *cow.Cache, log *slog.Logger) (*cow.Volume, error) {
+	return cow.Open(image.Path(filepath.Join(home, "data")), filepath.Join(home, "layers"), step, maps, log)
 }
 
 // hasLayers reports whether the replica is a volume with layers. Its disk image must then be
@@ -203,7 +209,7 @@ func ReadVolumeSnapshot(dir string) ([]byte, error) {
 	} else if ref == nil {
 		return os.ReadFile(image.Path(dir))
 	}
-	v, err := openVolumeIn(filepath.Dir(filepath.Dir(dir)), nil)
+	v, err := openVolumeIn(filepath.Dir(filepath.Dir(dir)), nil, newMapCache(), slog.Default())
 	if err != nil {
 		return nil, err
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers/image"
 	"github.com/cairn-storage/cairn/drivers/internal/cow"
 	"github.com/cairn-storage/cairn/drivers/pooldir"
+	"github.com/cairn-storage/cairn/internal/block"
 )
 
 // takeLayeredSnapshot snapshots the first size bytes of a volume, which has only zeros after them.
@@ -120,7 +121,7 @@ func (o *op) copyLayeredSnapshot(snap cairn.SnapshotID, dir string, maxSize int6
 	if err != nil {
 		return err
 	}
-	return o.runCopyWithinSpaceBudget(pooldir.Cost{Bytes: cow.Total(data)}, func(o *op) error {
+	return o.runCopyWithinSpaceBudget(pooldir.Cost{Bytes: block.Ranges(data).Total()}, func(o *op) error {
 		if err := o.makeImage(dir, from.Size()); err != nil {
 			return err
 		}

@@ -14,6 +14,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers/internal/cow"
 	"github.com/cairn-storage/cairn/drivers/pooldir"
 	"github.com/cairn-storage/cairn/drivers/tree"
+	"github.com/cairn-storage/cairn/internal/block"
 )
 
 // volumeChanged is Changed for a volume with layers.
@@ -54,8 +55,8 @@ func (o *op) compareLive(base drivers.VolumeReader) (live drivers.VolumeReader, 
 		return nil, 0, err
 	}
 	errDiffers := errors.New("differs")
-	if err = cow.Compare(o.ctx, base, live, candidates, func(cow.Difference, []byte) error { return errDiffers }); errors.Is(err, errDiffers) {
-		return live, cow.Total(candidates), nil
+	if err = cow.Compare(o.ctx, base, live, candidates, func(cow.Difference, []byte) error { return errDiffers }); errors.Is(err, errDiffers) || errors.Is(err, cow.ErrLost) {
+		return live, block.Ranges(candidates).Total(), nil
 	}
 	return live, 0, err
 }
@@ -119,7 +120,7 @@ func (o *op) volumeSendSize(spec drivers.SendSpec) (size int64, err error) {
 			if err != nil {
 				return err
 			}
-			size += cow.Total(data)
+			size += block.Ranges(data).Total()
 		}
 		return nil
 	})
@@ -167,7 +168,7 @@ func (o *op) receiveFullVolume(spec drivers.ReceiveSpec, r io.Reader) error {
 			if err := o.makeImage(data, disk.Size); err != nil {
 				return err
 			}
-			v, err := openVolumeIn(home, o.runModifyingStep)
+			v, err := openVolumeIn(home, o.runModifyingStep, o.mapCache(), o.log)
 			if err != nil {
 				return err
 			}

@@ -146,6 +146,10 @@ func (a *Addresses) chooseInterface(ctx context.Context, address netip.Prefix) (
 	if err != nil {
 		return "", err
 	}
+	return a.findInterface(links, address)
+}
+
+func (a *Addresses) findInterface(links []link, address netip.Prefix) (string, error) {
 	found := a.Interface
 	for _, link := range links {
 		for _, info := range link.Addresses {

@@ -65,7 +65,7 @@ func (e *Exporter) offersName(ctx context.Context, id drivers.ExportID) (bool, e
 	if !hasAlias(entry, countClaims(e.record)) {
 		return entry.Spec.Name != "", nil
 	}
-	err := e.server.checkExportListed(entry.AliasNumber)
+	err := e.checkServed(entry.AliasNumber)
 	if err != nil {
 		e.config.Logger.Warn("ganesha: share is served only by its ID", "name", entry.Spec.Name, "error", err)
 	}

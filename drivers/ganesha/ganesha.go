@@ -81,10 +81,11 @@ type Exporter struct {
 
 	daemon daemon.Switch
 
-	state    *semaphore.Weighted // guards the fields below; held while Ganesha reloads
-	record   *record.Record
-	security Security
-	stale    bool // whether Ganesha may not have read the current file yet
+	state     *semaphore.Weighted // guards the fields below; held while Ganesha reloads
+	record    *record.Record
+	security  Security
+	isDelayed bool // see DelayStart
+	stale     bool // whether Ganesha may not have read the current file yet
 	// rejected holds the rule changes that Ganesha rejected. They are not retried, because each
 	// attempt would interrupt the share.
 	rejected map[drivers.ExportID]rejection
@@ -131,6 +132,13 @@ func (e *Exporter) Close() error {
 
 // PID returns the ID of the Ganesha process, or 0 if none is running.
 func (e *Exporter) PID() int { return e.server.pid() }
+
+// ServerError returns why Ganesha is down. It returns nil before the first start.
+func (e *Exporter) ServerError() error {
+	e.server.mu.Lock()
+	defer e.server.mu.Unlock()
+	return e.server.failure
+}
 
 // Export serves spec.
 //
@@ -226,12 +234,10 @@ func (e *Exporter) replaceExport(ctx context.Context, spec drivers.ExportSpec) e
 	// Force a reload if Ganesha does not serve this export, because it may accept an export that it
 	// rejected earlier.
 	e.stale = e.stale || e.server.checkExportListed(now.Number) != nil
-	if err := e.applyRecordedExports(ctx, ""); err != nil {
+	if err := e.applyRecordedExports(ctx, ""); err != nil || e.isDelayed {
 		return err
 	}
-	e.server.updateState(func() { e.server.started = true })
-	e.daemon.Start()
-	if err := e.server.waitReady(ctx); err != nil {
+	if err := e.startDaemon(ctx); err != nil {
 		return err
 	}
 	return e.server.checkExportListed(now.Number)
@@ -402,7 +408,7 @@ func (e *Exporter) Exports(ctx context.Context) ([]drivers.ExportSpec, error) {
 		// Look up the entry that is served under this export's name. Another entry may take
 		// precedence over this one.
 		active := served[record.Name(entry.Spec)]
-		if entry.Withdrawn || e.server.checkExportListed(active.Number) != nil {
+		if entry.Withdrawn || e.checkServed(active.Number) != nil {
 			entry.Spec.Rules = nil
 		}
 		list = append(list, entry.Spec)

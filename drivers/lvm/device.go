@@ -14,7 +14,9 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/calls"
+	"github.com/cairn-storage/cairn/internal/block/blockfile"
 )
 
 // deviceUsers tracks the users of snapshot devices, so that a device is deactivated after its last
@@ -126,7 +128,7 @@ func flushDevice(v volume) error {
 // pool. The pool silently ignores some discards, such as partial blocks, so after a discard the
 // range is read back and any remaining data is overwritten.
 func discardAndZero(f *os.File, start, end int64) error {
-	err := unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, start, end-start)
+	err := blockfile.Punch(f, drivers.Range{Start: start, End: end})
 	if err == nil || !errors.Is(err, unix.EOPNOTSUPP) {
 		return err
 	}

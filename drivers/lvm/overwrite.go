@@ -8,6 +8,9 @@ import (
 	"strconv"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/internal/block/blockfile"
 )
 
 // bytesPerStep is the amount written in one step. A call can be cancelled between steps.
@@ -74,7 +77,7 @@ func copyBlocks(to, from *os.File, start, end int64) error {
 // zeroRange zeroes a range of a device. The kernel offloads this to the disk if the disk guarantees
 // zeros, and writes them itself otherwise. A plain discard would guarantee nothing.
 func zeroRange(f *os.File, start, end int64) error {
-	err := unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, start, end-start)
+	err := blockfile.Punch(f, drivers.Range{Start: start, End: end})
 	if errors.Is(err, unix.EOPNOTSUPP) {
 		err = unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_ZERO_RANGE|unix.FALLOC_FL_KEEP_SIZE, start, end-start)
 	}

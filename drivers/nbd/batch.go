@@ -19,6 +19,9 @@ const (
 type batchConn struct {
 	*socket
 	out tlsbatch.Conn
+	// beforeRead, if set, runs before each read from the socket. crypto/tls does not reveal whether
+	// it has buffered further requests, so only the transport knows when the reader may block.
+	beforeRead func()
 
 	// Only the connection's reader uses these fields. They are zero outside readBatched.
 	missing int    // plaintext bytes that the message still lacks
@@ -48,6 +51,9 @@ func (b *batchConn) readBatched(r io.Reader, p, scratch []byte) error {
 
 func (b *batchConn) Read(p []byte) (int, error) {
 	if len(b.unread) == 0 {
+		if b.beforeRead != nil {
+			b.beforeRead()
+		}
 		// crypto/tls reads only if it holds less than one record, and ciphertext is longer than its
 		// plaintext. So at least this many more bytes belong to the message. A batch that includes
 		// no others is consumed before readBatched gives up its buffer.
@@ -93,8 +99,9 @@ func (c *connection) sendCachedData(q request, offset uint64, length int, flags 
 	if !c.encrypted || length <= batchSize || !c.structured || q.flags&flagDF != 0 {
 		return 0
 	}
-	// Probe the last byte, so that a read that needs the disk does not wait for the lock first.
-	if !c.readCachedData(make([]byte, 1), offset+uint64(length)-1) {
+	// Probe the last block, so that a read that needs the disk does not wait for the lock first.
+	const probeSize = 4096
+	if !c.readCachedData(make([]byte, probeSize), offset+uint64(length)-probeSize) {
 		return 0
 	}
 	c.sending.Lock()
@@ -118,5 +125,5 @@ func (c *connection) sendCachedData(q request, offset uint64, length int, flags 
 // readCachedData fills p from the page cache if the client may still be served, and reports whether
 // it did.
 func (c *connection) readCachedData(p []byte, offset uint64) bool {
-	return c.ctx.Err() == nil && c.volume.readCached(p, int64(offset))
+	return c.ctx.Err() == nil && c.volume.device.TryRead(p, int64(offset))
 }

@@ -162,3 +162,20 @@ func TestLargeTLSRequestsRoundTrip(t *testing.T) {
 		t.Errorf("the data read back differs from the data written (%v)", err)
 	}
 }
+
+func TestBufferedRecordsShareOneBatchOfReplies(t *testing.T) {
+	const requests = 8
+	p, batches := newBatchPair(t), 0
+	p.batch.beforeRead = func() { batches++ }
+	for range requests {
+		_, err := p.client.Write(make([]byte, requestSize))
+		must(t, err)
+	}
+	for range requests {
+		_, err := io.ReadFull(p.server, make([]byte, requestSize))
+		must(t, err)
+	}
+	if batches != 1 {
+		t.Errorf("%d batches, want 1", batches)
+	}
+}

@@ -27,10 +27,11 @@ type connection struct {
 	raw     *batchConn // the transport beneath TLS
 	in      *bufio.Reader
 	buffers *buffers
-	// pending holds the replies that the reading goroutine has batched. Only that goroutine uses
-	// them, and it sends them before it blocks.
-	pending []byte
+	// Only the reading goroutine uses its batch, and it finishes the batch before it blocks.
+	pending []byte    // replies
+	missed  []request // small reads whose data was not cached
 	started writeQueue
+	flushes flushQueue
 	budget  *semaphore.Weighted
 
 	ctx    context.Context // canceled when the connection is aborted
@@ -50,6 +51,7 @@ func newConnection(ctx context.Context, negotiated session, raw *batchConn, b *b
 		budget: semaphore.NewWeighted(maxPayload), done: make(chan struct{}),
 	}
 	c.ctx, c.cancel = context.WithCancel(ctx)
+	raw.beforeRead = c.finishBatch
 	return c
 }
 
@@ -74,54 +76,60 @@ func (c *connection) serve() error {
 // block, it starts a new goroutine to continue reading, executes the request itself and returns.
 // This keeps a write's payload on the CPU that received it.
 func (c *connection) readRequests() {
+	q, payload, result, err := c.readUntilBlocking()
+	if c.finishBatch(); err != nil {
+		if protocolErr, ok := errors.AsType[violation](err); ok {
+			c.failure = protocolErr
+		}
+		return
+	}
+	c.work.Go(c.readRequests)
+	switch {
+	case result != codeOK:
+		c.replyError(q, result)
+	case q.command == cmdFlush:
+		c.executeFlushes(q)
+		return
+	default:
+		c.executeRequest(q, payload)
+	}
+	c.releaseRequest(q, payload)
+}
+
+// readUntilBlocking returns the first request that is invalid or may block. After an error the
+// connection must be closed.
+func (c *connection) readUntilBlocking() (request, *buffer, code, error) {
 	for c.ctx.Err() == nil {
 		q, err := c.readRequest()
 		if err != nil {
-			var protocolErr violation
-			if errors.As(err, &protocolErr) {
-				c.failure = protocolErr
-			}
-			return
+			return q, nil, 0, err
 		}
 		if !c.volume.memory.tryReserve(q.maxMemory()) {
-			if c.executeWithSmallBuffer(q) != nil {
-				return
+			if err := c.executeWithSmallBuffer(q); err != nil {
+				return q, nil, 0, err
 			}
 			continue
 		}
 		var payload *buffer
 		if q.command == cmdWrite {
 			payload = c.buffers.get(int(q.length))
-			if c.readFull(payload.data()) != nil {
+			if err := c.readFull(payload.data()); err != nil {
 				c.releaseRequest(q, payload)
-				return
+				return q, nil, 0, err
 			}
 		}
-		result := c.validateRequest(q)
-		if result == codeOK && !c.waitForRateLimit(q) {
+		if result := c.validateRequest(q); result != codeOK {
+			return q, payload, result, nil
+		}
+		if !c.waitForRateLimit(q) {
 			c.releaseRequest(q, payload)
-			return
+			break
 		}
-		if result == codeOK {
-			c.volume.startRequest(&q)
+		if c.volume.startRequest(&q); !c.tryInline(q, payload) {
+			return q, payload, codeOK, nil
 		}
-		if result == codeOK && q.command == cmdRead && c.tryInlineRead(q) {
-			c.releaseRequest(q, nil)
-			continue
-		}
-		if result == codeOK && q.command == cmdWrite && c.tryInlineWrite(q, payload) {
-			continue
-		}
-		c.sendPendingReplies()
-		c.work.Go(c.readRequests)
-		if result != codeOK {
-			c.replyError(q, result)
-		} else {
-			c.executeRequest(q, payload)
-		}
-		c.releaseRequest(q, payload)
-		return
 	}
+	return request{}, nil, 0, errClosed
 }
 
 // violation is a protocol error by the client. Network errors and disconnects are not violations.
@@ -141,7 +149,6 @@ func (c *connection) readRequest() (request, error) {
 	case !ok:
 		return q, violation("invalid request magic")
 	case q.command == cmdDisconnect:
-		c.sendPendingReplies()
 		return q, io.EOF
 	case q.command == cmdWrite && q.length > maxPayload:
 		return q, violation("write exceeds the maximum payload size")
@@ -149,7 +156,7 @@ func (c *connection) readRequest() (request, error) {
 	if c.budget.TryAcquire(q.inFlightCost()) {
 		return q, nil
 	}
-	c.sendPendingReplies()
+	c.finishBatch()
 	return q, c.budget.Acquire(c.ctx, q.inFlightCost())
 }
 
@@ -173,11 +180,8 @@ func (c *connection) releaseRequest(q request, payload *buffer) {
 	c.budget.Release(q.inFlightCost())
 }
 
-// readFull fills p from the client. It sends the pending replies first if the read may block.
+// readFull fills p from the client.
 func (c *connection) readFull(p []byte) error {
-	if c.in.Buffered() < len(p) {
-		c.sendPendingReplies()
-	}
 	if scratch := c.reserveBatchBuffer(len(p)); scratch != nil {
 		defer c.releaseBatchBuffer(scratch)
 		return c.raw.readBatched(c.in, p, scratch.data())

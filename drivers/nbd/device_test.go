@@ -1,19 +1,22 @@
 package nbd
 
 import (
-	"bytes"
+	"context"
 	"errors"
 	"math/rand/v2"
 	"os"
 	"os/exec"
+	"slices"
 	"strings"
 	"testing"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/drivertest/testseed"
-	"github.com/cairn-storage/cairn/internal/block/blockfile"
+	"github.com/cairn-storage/cairn/internal/block"
+	"github.com/cairn-storage/cairn/internal/block/hostio"
 )
 
 // attachLoopDevice attaches image to a loop device and returns the device's path.
@@ -31,78 +34,52 @@ func (f *fixture) attachLoopDevice(image string) string {
 	return device
 }
 
-// TestDeviceMatchesMemoryModel applies random operations at random offsets to a file or block
-// device, and compares it with a copy in memory.
-func TestDeviceMatchesMemoryModel(t *testing.T) {
-	for _, kind := range []string{"file", "block device"} {
-		t.Run(kind, func(t *testing.T) {
-			f := newFixture(t, nil)
-			path := f.createFile("device", 256<<10)
-			if kind == "block device" {
-				path = f.attachLoopDevice(path)
-			}
-			d, err := openDevice(path, false)
-			f.must(err)
-			defer d.close()
-			seed := testseed.Get(t)
-			f.checkRandomOperations(d, rand.New(rand.NewPCG(seed, 0)))
-		})
-	}
-}
-
-func (f *fixture) checkRandomOperations(d *device, random *rand.Rand) {
+func TestExtentsCoverUnalignedRanges(t *testing.T) {
 	const size = 256 << 10
-	want := make([]byte, size)
-	for step := range 300 {
-		offset, length := random.IntN(size), 1+random.IntN(50_000)
-		if random.IntN(2) == 0 {
-			offset, length = offset&^4095, (length+4095)&^4095
-		}
-		length = min(length, size-offset)
-		at, end := int64(offset), int64(offset+length)
-		part := want[offset:end]
-		var err error
-		action := random.IntN(4)
-		hole, fast := random.IntN(2) == 0, random.IntN(2) == 0
-		switch action {
-		case 0, 1:
-			for i := range part {
-				part[i] = byte(step)
+	f := newFixture(t, nil)
+	f.spec.Root = f.createFile("device", size)
+	d, err := f.e.openDevice(f.ctx, f.spec)
+	f.must(err)
+	defer d.close()
+	random, content := rand.New(rand.NewPCG(testseed.Get(t), 0)), make([]byte, size)
+	for range 100 {
+		written, at := random.Int64N(size), random.Int64N(size)
+		content[written] = 1
+		f.must(d.Device.Write(f.ctx, []byte{1}, written))
+		end := at + 1 + random.Int64N(size-at)
+		found, err := d.listExtents(f.ctx, at, end, size)
+		f.must(err)
+		for _, e := range found {
+			if e.length <= 0 || at+e.length > end || e.hole && slices.Contains(content[at:at+e.length], 1) {
+				f.Fatalf("extents %v up to %d: the extent at %d is wrong", found, end, at)
 			}
-			err = d.write(part, at)
-		case 2:
-			if err = d.zeroRange(at, end-at, hole, fast); fast && errors.Is(err, blockfile.ErrSlowZero) {
-				// A rejected fast zero is not a failure, but must leave the range unchanged.
-				err = nil
-			} else {
-				clear(part)
-			}
-		case 3:
-			f.must(d.trim(at, end-at))
-			err = d.read(part, at) // The trimmed range is undefined; the rest must not change.
+			at += e.length
 		}
-		got := make([]byte, size)
-		f.must(errors.Join(err, d.read(got, 0)))
-		if !bytes.Equal(got, want) {
-			f.Fatalf("step %d: action %d (hole %t, fast %t) on %d bytes at %d: device differs from the model", step, action, hole, fast, length, offset)
+		if at != end {
+			f.Fatalf("extents %v end at %d, want %d", found, at, end)
 		}
-		f.checkExtents(d, want, at, end)
 	}
 }
 
-// checkExtents fails the test unless the extents cover the range and all holes read as zeros.
-func (f *fixture) checkExtents(d *device, content []byte, at, end int64) {
-	f.Helper()
-	found, err := d.listExtents(at, end, 1<<20)
-	f.must(err)
-	for _, e := range found {
-		if e.length <= 0 || at+e.length > end || e.hole && len(bytes.Trim(content[at:at+e.length], "\x00")) > 0 {
-			f.Fatalf("extents %v up to %d: the extent at %d is wrong", found, end, at)
-		}
-		at += e.length
+// fragmentedDevice has data in every other block, and counts the extents that it finds.
+type fragmentedDevice struct {
+	block.Device
+	found int
+}
+
+func (d *fragmentedDevice) Extents(_ context.Context, r drivers.Range) (data []drivers.Range, err error) {
+	for at := r.Start; at < r.End; at += 8192 {
+		data = append(data, drivers.Range{Start: at, End: at + 4096})
 	}
-	if at != end {
-		f.Fatalf("extents %v end at %d, want %d", found, at, end)
+	d.found += len(data)
+	return data, nil
+}
+
+func TestRequestForOneExtentFindsFewOthers(t *testing.T) {
+	fragmented := &fragmentedDevice{}
+	d := device{Executor: hostio.Executor{Device: fragmented, MayServe: func() bool { return true }}}
+	if got, err := d.listExtents(t.Context(), 0, 1<<30, 1); err != nil || !slices.Equal(got, []extent{{4096, false}}) || fragmented.found > 16 {
+		t.Errorf("listExtents() = %v, %v after finding %d extents", got, err, fragmented.found)
 	}
 }
 

@@ -26,19 +26,48 @@ func (c *connection) reserveReplySpace(length int) []byte {
 	return c.pending
 }
 
-// tryInlineRead executes a small read if all its data is in the page cache, and reports whether it
-// did.
+// tryInline adds a request to the batch if it can. The caller must then not release the request.
+func (c *connection) tryInline(q request, payload *buffer) bool {
+	switch {
+	case q.command == cmdFlush:
+		return c.flushes.join(q)
+	case q.length == 0 || q.length > maxInlineSize:
+		return false
+	case q.command == cmdRead:
+		if !c.tryInlineRead(q) {
+			c.missed = append(c.missed, q)
+		}
+		return true
+	}
+	return q.command == cmdWrite && c.tryInlineWrite(q, payload)
+}
+
+// finishBatch repeats the missed reads, and sends the replies. A miss makes the kernel fetch the
+// data, so a fast disk has delivered most of it by now. Each other read gets a goroutine.
+func (c *connection) finishBatch() {
+	for _, q := range c.missed {
+		if !c.tryInlineRead(q) {
+			c.work.Go(func() {
+				c.executeRead(q)
+				c.releaseRequest(q, nil)
+			})
+		}
+	}
+	c.missed = c.missed[:0]
+	c.sendPendingReplies()
+}
+
+// tryInlineRead executes and releases a read if all its data is in the page cache, and reports
+// whether it did.
 func (c *connection) tryInlineRead(q request) bool {
 	length := int(q.length)
-	if length == 0 || length > maxInlineSize {
-		return false
-	}
 	b := c.appendDataHeader(c.reserveReplySpace(dataSize+length), q, q.offset, q.length, chunkDone)
 	end := len(b) + length
-	if !c.volume.readCached(b[len(b):end], int64(q.offset)) {
+	if !c.volume.device.TryRead(b[len(b):end], int64(q.offset)) {
 		return false
 	}
 	c.pending = b[:end]
+	c.releaseRequest(q, nil)
 	return true
 }
 
@@ -46,20 +75,21 @@ func (c *connection) tryInlineRead(q request) bool {
 // slow, or a snapshot needs a copy first. If it returns true, the caller must not release the request.
 func (c *connection) tryInlineWrite(q request, payload *buffer) bool {
 	v, start := c.volume, time.Now()
-	if q.length == 0 || q.length > maxInlineSize || q.flags&flagFUA != 0 || start.UnixNano() < v.slowUntil.Load() || !v.writers.TryAcquire(1) {
+	if q.flags&flagFUA != 0 || start.UnixNano() < v.slowUntil.Load() || !v.writers.TryAcquire(1) {
 		return false
 	}
-	// Test this as one of the writers, so that no snapshot can start before the write.
-	if !v.device.isPrepared(int64(q.offset), int64(q.length)) || v.checkLeaseAndEpoch() != nil {
-		v.writers.Release(1)
+	// No snapshot can start while this is one of the writers.
+	isStarted, pending, err := v.device.TryWrite(c.ctx, payload.data(), int64(q.offset))
+	if v.endInlineWrite(start); !isStarted {
 		return false
 	}
-	if primary := v.device.primary; primary != nil {
-		defer v.endInlineWrite(start)
-		return c.tryStartMirroredWrite(primary, q, payload)
+	if pending != nil {
+		c.buffers.put(payload)
+		if c.started.push(startedWrite{q, pending}) {
+			c.work.Go(c.finishStartedWrites)
+		}
+		return true
 	}
-	err := v.device.write(payload.data(), int64(q.offset))
-	v.endInlineWrite(start)
 	if err != nil {
 		c.replyDeviceError(q, err)
 	} else {

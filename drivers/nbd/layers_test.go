@@ -141,7 +141,7 @@ func TestLayeredSnapshotReportsItsOwnHoles(t *testing.T) {
 	f.must(errors.Join(c.write(7<<20, "new"), c.sendRequest(cmdTrim, 0, 0, 2<<20, ""), c.expectSuccess()))
 	f.must(errors.Join(snapshot.flush(), snapshot.sendRequest(cmdCache, 0, 0, 4096, ""), snapshot.expectSuccess()))
 	v, _ := f.e.lookupExport(id)
-	got, err := v.device.listExtents(0, layeredSize, maxStatusExtents)
+	got, err := v.device.listExtents(f.ctx, 0, layeredSize, maxStatusExtents)
 	if want := []extent{{6 << 20, false}, {2 << 20, true}}; err != nil || !slices.Equal(got, want) {
 		t.Errorf("extents: %v, %v; want %v", got, err, want)
 	}

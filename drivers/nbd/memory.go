@@ -51,7 +51,7 @@ func (q request) maxMemory() int64 {
 // error the connection must be closed.
 func (c *connection) executeWithSmallBuffer(q request) error {
 	defer c.budget.Release(q.inFlightCost())
-	c.sendPendingReplies()
+	c.finishBatch()
 	result := c.validateRequest(q)
 	if result == codeOK {
 		if !c.waitForRateLimit(q) {

@@ -1,6 +1,7 @@
 package nbd
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"os"
@@ -173,6 +174,25 @@ func TestUnexportEndsRequestsThatWaitForMirrors(t *testing.T) {
 	})
 }
 
+func TestHungReadsOfPrimaryAreLimited(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		primary := &recordingPrimary{wait: func(ctx context.Context) error {
+			<-ctx.Done()
+			return ctx.Err()
+		}}
+		f := newMirroredFixture(t, primary)
+		host := f.mustConnect(reader)
+		for range volumeThreads + 1 {
+			f.must(host.sendRequest(cmdRead, 0, 0, 4, ""))
+		}
+		synctest.Wait()
+		if got := strings.Count(primary.recorded(), "view"); got != volumeThreads {
+			t.Errorf("%d reads are running, want %d", got, volumeThreads)
+		}
+		f.must(f.e.Unexport(f.ctx, f.spec.ID))
+	})
+}
+
 func TestReadErrorIsServedFromMirror(t *testing.T) {
 	for name, c := range map[string]struct {
 		repairErr error
@@ -206,5 +226,20 @@ func TestVerifierChangesOnlyWithLoss(t *testing.T) {
 	}
 	if distinct := slices.Compact(slices.Clone(verifiers)); len(distinct) != 2 || verifiers[0] != verifiers[1] {
 		t.Errorf("three primaries, the last after a loss, have the verifiers %q", verifiers)
+	}
+}
+
+func TestMissedReadIsAnsweredBeforeDisconnect(t *testing.T) {
+	f := newMirroredFixture(t, &recordingPrimary{})
+	host := f.mustConnect(reader)
+	// One write puts both requests into the same batch.
+	var both bytes.Buffer
+	recorder := client{Conn: &memoryConn{wire: &both}}
+	f.must(recorder.sendRequest(cmdRead, 0, 0, 4, ""))
+	f.must(recorder.sendRequest(cmdDisconnect, 0, 0, 0, ""))
+	_, err := host.Write(both.Bytes())
+	f.must(err)
+	if result, _, err := host.readReply(4); err != nil || result != codeOK {
+		t.Errorf("the read got the code %d, %v", result, err)
 	}
 }

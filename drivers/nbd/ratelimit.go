@@ -54,7 +54,7 @@ func (c *connection) waitForRateLimit(q request) bool {
 	if wait == 0 {
 		return true
 	}
-	c.sendPendingReplies()
+	c.finishBatch()
 	timer := time.NewTimer(wait)
 	defer timer.Stop()
 	select {

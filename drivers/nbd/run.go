@@ -4,8 +4,8 @@ import (
 	"encoding/binary"
 	"errors"
 
-	"golang.org/x/sync/semaphore"
-
+	"github.com/cairn-storage/cairn"
+	nbdclient "github.com/cairn-storage/cairn/drivers/nbd/client"
 	"github.com/cairn-storage/cairn/internal/block/blockfile"
 )
 
@@ -28,29 +28,30 @@ func (c *connection) executeRequest(q request, payload *buffer) {
 	case cmdResume:
 		c.executeResume(q)
 	case cmdCache:
-		c.replyResult(q, c.withDevice(func(d *device) error { return d.prefetch(int64(q.offset), int64(q.length)) }))
+		c.replyResult(q, c.execute(q, nil))
 	default:
 		c.replyResult(q, c.executeWrite(q, payload))
 	}
 }
 
-// withDevice calls the do function while holding one of the limited I/O slots. The slot is released
-// before the reply is sent, so a client that does not read replies blocks no other client. If this
-// node may no longer serve the volume, withDevice aborts the connection and returns errClosed. The
-// client then retries at the volume's new location instead of treating its data as lost.
-func (c *connection) withDevice(do func(*device) error) error {
-	v := c.volume
-	for _, threads := range []*semaphore.Weighted{v.threads, v.nodeThreads} {
-		if threads.Acquire(c.ctx, 1) != nil {
-			return errClosed
-		}
-		defer threads.Release(1)
+// execute runs a request on the device. It holds no thread while the reply is sent, so a client that
+// does not read replies blocks no other client.
+func (c *connection) execute(q request, data []byte) error {
+	return c.abortIfInterrupted(c.volume.device.Execute(c.ctx, nbdclient.Request{Flags: q.flags, Command: uint16(q.command), Offset: q.offset, Length: q.length}, data))
+}
+
+// abortIfInterrupted closes the connection if this node can no longer serve the volume, so that the
+// client repeats the request elsewhere. It returns errClosed then, and any other error unchanged.
+func (c *connection) abortIfInterrupted(err error) error {
+	if err == nil || !errors.Is(err, cairn.ErrStale) && c.ctx.Err() == nil {
+		return err
 	}
-	if v.checkLeaseAndEpoch() != nil {
-		c.abort()
-		return errClosed
-	}
-	return do(v.device)
+	c.abort()
+	return errClosed
+}
+
+func (c *connection) readDevice(p []byte, offset int64) error {
+	return c.execute(request{command: cmdRead, offset: uint64(offset), length: uint32(len(p))}, p)
 }
 
 // executeWrite runs a write, trim, write-zeroes or flush request. It waits while the volume is
@@ -60,35 +61,10 @@ func (c *connection) executeWrite(q request, payload *buffer) error {
 		return errClosed
 	}
 	defer c.volume.writers.Release(1)
-	if primary := c.volume.device.primary; primary != nil {
-		return c.executeMirroredWrite(primary, q, payload)
+	if q.command == cmdWrite && q.length > 0 {
+		return c.execute(q, payload.data())
 	}
-	offset, length := int64(q.offset), int64(q.length)
-	// Copying blocks for a snapshot can take long, so check the lease again after it.
-	if q.command != cmdFlush && !c.volume.device.isPrepared(offset, length) {
-		if err := c.withDevice(func(d *device) error { return d.prepare(offset, length) }); err != nil {
-			return err
-		}
-	}
-	return c.withDevice(func(d *device) error {
-		var err error
-		switch {
-		case q.command == cmdFlush:
-			return d.sync()
-		case length == 0:
-			return nil
-		case q.command == cmdWrite:
-			err = d.write(payload.data(), offset)
-		case q.command == cmdTrim:
-			err = d.trim(offset, length)
-		case q.command == cmdWriteZeroes:
-			err = d.zeroRange(offset, length, q.flags&flagNoHole == 0, q.flags&flagFastZero != 0)
-		}
-		if err == nil && q.flags&flagFUA != 0 {
-			err = d.sync()
-		}
-		return err
-	})
+	return c.execute(q, nil)
 }
 
 // replyResult sends the reply to a request that returns no data.
@@ -155,11 +131,8 @@ func (c *connection) executeRead(q request) {
 }
 
 func (c *connection) listExtents(q request, limit int) (found []extent, err error) {
-	err = c.withRange(int64(q.offset), int64(q.length), func(d *device) error {
-		found, err = d.listExtents(int64(q.offset), int64(q.offset)+int64(q.length), limit)
-		return err
-	})
-	return found, err
+	found, err = c.volume.device.listExtents(c.ctx, int64(q.offset), int64(q.offset)+int64(q.length), limit)
+	return found, c.abortIfInterrupted(err)
 }
 
 func totalLength(extents []extent) (sum int64) {

@@ -40,10 +40,7 @@ func (v *volume) isSuspended() bool { return v.settings.Load().spec.Root == "" }
 
 func (v *volume) flush(ctx context.Context) error {
 	opened := v.device
-	if opened.primary != nil {
-		return opened.primary.Flush(ctx)
-	}
-	_, err := runCancelable(ctx, func() (struct{}, error) { return struct{}{}, opened.sync() }, nil)
+	_, err := runCancelable(ctx, func() (struct{}, error) { return struct{}{}, opened.Device.Flush(ctx) }, nil)
 	return err
 }
 
@@ -70,7 +67,7 @@ func (v *volume) pauseClients(ctx context.Context) error {
 
 // resume continues a suspended volume on the device of spec. After an error it stays suspended.
 func (e *Exporter) resume(ctx context.Context, v *volume, spec drivers.ExportSpec) error {
-	opened, err := runCancelable(ctx, func() (*device, error) { return openExportedDevice(ctx, spec) }, (*device).close)
+	opened, err := e.openDevice(ctx, spec)
 	if err != nil {
 		return err
 	}

@@ -41,10 +41,8 @@ type volume struct {
 	settings atomic.Pointer[settings]
 	// writers is a semaphore of which each in-flight write or flush holds one unit; see Quiesce.
 	writers *semaphore.Weighted
-	// threads and nodeThreads limit the concurrent device calls of this volume and of all volumes.
-	threads, nodeThreads *semaphore.Weighted
-	limiter              rateLimiter
-	memory               memoryBudget
+	limiter rateLimiter
+	memory  memoryBudget
 	// verifier is a token that changes each time the device is opened, so that clients can detect
 	// lost writes. While it is unchanged, an acknowledged write is either retained or makes every
 	// later flush fail.
@@ -68,14 +66,14 @@ type volume struct {
 
 // openVolume opens a volume's device and applies spec.
 func (e *Exporter) openVolume(ctx context.Context, spec drivers.ExportSpec) (*volume, error) {
-	opened, err := runCancelable(ctx, func() (*device, error) { return openExportedDevice(ctx, spec) }, (*device).close)
+	opened, err := e.openDevice(ctx, spec)
 	if err != nil {
 		return nil, err
 	}
 	v := &volume{
 		device: opened, guard: e.config.Guard, logger: e.config.Logger.With("volume", exportName(spec)),
-		writers: semaphore.NewWeighted(allWriters), threads: semaphore.NewWeighted(volumeThreads), nodeThreads: e.threads,
-		memory: memoryBudget{limit: volumeMemory, parent: &e.memory}, verifier: newVerifier(spec),
+		writers: semaphore.NewWeighted(allWriters),
+		memory:  memoryBudget{limit: volumeMemory, parent: &e.memory}, verifier: newVerifier(spec),
 		connections: make(map[*connection]struct{}), openedAt: time.Now(),
 	}
 	if err := v.applySpec(ctx, spec); err != nil {

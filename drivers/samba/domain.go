@@ -135,7 +135,7 @@ func (e *Exporter) Suspend(ctx context.Context, cause error) error {
 	if err := killSambaProcesses(ctx, e.server.dir, group); err != nil {
 		return err
 	}
-	e.server.updateState(func() { e.server.failure, e.server.group = cause, 0 })
+	e.server.updateState(func() { e.server.failure, e.server.isPaused, e.server.group = cause, true, 0 })
 	return nil
 }
 
@@ -149,7 +149,7 @@ func (e *Exporter) Resume(ctx context.Context, domain *Domain) error {
 	if err != nil {
 		return fmt.Errorf("samba: %w", err)
 	}
-	e.server.updateState(func() { e.server.failure, e.server.domain = nil, domain })
+	e.server.updateState(func() { e.server.failure, e.server.isPaused, e.server.domain = nil, false, domain })
 	if !e.daemon.Resume() {
 		return nil
 	}

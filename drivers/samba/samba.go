@@ -72,6 +72,7 @@ type exportState struct {
 	domain        *Domain // nil for a standalone server
 	domainFailure error   // see SetDomainFailure
 	suspended     bool
+	isDelayed     bool // see DelayStart
 }
 
 var (
@@ -171,6 +172,17 @@ func (e *Exporter) Close() error {
 // PID returns the process ID of this exporter's main smbd, or 0 if it is not running.
 func (e *Exporter) PID() int { smbd, _ := e.server.pids(); return smbd }
 
+// ServerError returns why smbd is down. It returns nil before the first start, and while
+// suspended.
+func (e *Exporter) ServerError() error {
+	e.server.mu.Lock()
+	defer e.server.mu.Unlock()
+	if e.server.isPaused {
+		return nil
+	}
+	return e.server.failure
+}
+
 // CheckPool implements drivers.PoolChecker.
 func (e *Exporter) CheckPool(info drivers.Info) error {
 	if info.Enforcement != drivers.EnforcedByFileSystem && !e.config.IgnoreSize {
@@ -231,12 +243,14 @@ func (e *Exporter) applyExport(ctx context.Context, spec drivers.ExportSpec) err
 	if err != nil {
 		return err
 	}
-	e.daemon.Start()
+	isStarted := e.startDaemon()
 	if err := e.updateConversion(ctx, record.Name(spec), spec); err != nil {
 		return err
 	}
-	if err := e.server.waitUntilReady(ctx); err != nil {
-		return err
+	if isStarted {
+		if err := e.server.waitUntilReady(ctx); err != nil {
+			return err
+		}
 	}
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -339,7 +353,7 @@ func (e *Exporter) Exports(context.Context) ([]drivers.ExportSpec, error) {
 	var list []drivers.ExportSpec
 	for _, entry := range e.record.Entries() {
 		served := e.services[record.Name(entry.Spec)]
-		if entry.Withdrawn || smbd == 0 || len(entry.Spec.Rules) > 0 && served.admission == "" ||
+		if entry.Withdrawn || smbd == 0 && !e.isDelayed || len(entry.Spec.Rules) > 0 && served.admission == "" ||
 			e.checkDomainRules(served.access) != nil || e.checkDomainWorks(served.access) != nil {
 			entry.Spec.Rules = nil
 		}

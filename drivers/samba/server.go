@@ -41,6 +41,7 @@ type server struct {
 	canReload bool
 	ready     bool
 	failure   error // why smbd is down; nil before the first start and while it runs
+	isPaused  bool  // failure is the cause of a Suspend
 	logTail   []string
 	domain    *Domain // changes only while smbd is suspended
 }

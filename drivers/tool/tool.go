@@ -30,7 +30,8 @@ import (
 type Cmd struct {
 	Name  string // looked up in PATH unless it has a slash
 	Args  []string
-	Dir   string // working directory; empty for that of this process
+	Dir   string   // working directory; empty for that of this process
+	Env   []string // additional environment variables
 	Stdin []byte
 	// Stderr, if not nil, receives a copy of the tool's stderr as it is written. It is ignored if
 	// Steady is set.
@@ -165,7 +166,7 @@ func (c Cmd) stderrWriter(captured *limitedBuffer) io.Writer {
 // newExecCmd prepares a tool to run in its own process group, which is killed when ctx is done.
 func (m *Machine) newExecCmd(ctx context.Context, c Cmd) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, c.Name, c.Args...)
-	cmd.Env, cmd.Dir = toolEnv(), c.Dir
+	cmd.Env, cmd.Dir = append(toolEnv(), c.Env...), c.Dir
 	cmd.Stdin = bytes.NewReader(c.Stdin)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
 	cmd.Cancel = func() error { return killGroup(cmd.Process.Pid) }

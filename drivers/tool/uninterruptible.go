@@ -25,7 +25,7 @@ func (m *Machine) runUninterruptible(ctx context.Context, c Cmd) (Result, error)
 		return Result{}, notStartedError(c, err)
 	}
 	cmd := exec.Command(c.Name, c.Args...)
-	cmd.Env, cmd.Dir, cmd.Stdout, cmd.Stderr = toolEnv(), c.Dir, stdout, stderr
+	cmd.Env, cmd.Dir, cmd.Stdout, cmd.Stderr = append(toolEnv(), c.Env...), c.Dir, stdout, stderr
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	if err := cmd.Start(); err != nil {
 		return Result{}, errors.Join(notStartedError(c, err), stdout.Close(), stderr.Close())

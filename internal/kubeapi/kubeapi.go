@@ -1,5 +1,5 @@
-// Package kubeapi reads node labels, and reads and writes Secrets, from inside a Kubernetes pod.
-// For these few requests, client-go would double the size of the program.
+// Package kubeapi sends the few requests that Cairn needs from inside a Kubernetes pod. For these,
+// client-go would double the size of the program.
 package kubeapi
 
 import (
@@ -25,7 +25,7 @@ const AccountDir = "/var/run/secrets/kubernetes.io/serviceaccount"
 
 const (
 	requestTimeout  = 15 * time.Second
-	maxResponseSize = 4 << 20
+	maxResponseSize = 64 << 20
 )
 
 // Client is a client of the Kubernetes API server.

@@ -34,6 +34,8 @@ import (
 //     same token, on another node if there is one. Retries end at the context's deadline (by
 //     default 15 seconds), or after 3 seconds if no attempt can have had an effect. Other errors
 //     are not retried.
+//   - The client learns the cluster's other nodes from responses. It uses them while none of
+//     Config.Addresses responds and has a leader.
 type Client struct {
 	conn grpc.ClientConnInterface
 }
@@ -56,32 +58,34 @@ func Dial(cfg Config) (*Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	nodes := manual.NewBuilderWithScheme("cairn")
-	state := resolver.State{}
-	for _, address := range cfg.Addresses {
-		state.Endpoints = append(state.Endpoints, resolver.Endpoint{Addresses: []resolver.Address{{Addr: address}}})
-	}
-	nodes.InitialState(state)
-	interceptors := interceptor{project: cfg.Project}
-	conn, err := grpc.NewClient("cairn:///cluster",
-		grpc.WithResolvers(nodes),
-		// Ignore HTTPS_PROXY. It is meant for internet traffic, and NO_PROXY cannot exempt a node.
-		grpc.WithNoProxy(),
-		grpc.WithDefaultServiceConfig(`{"loadBalancingConfig":[{"round_robin":{}}]}`),
-		grpc.WithTransportCredentials(credentials.NewTLS(tlsConfig)),
-		grpc.WithConnectParams(grpc.ConnectParams{
-			Backoff:           backoff.Config{BaseDelay: 100 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: 2 * time.Second},
-			MinConnectTimeout: 3 * time.Second,
-		}),
-		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 5 * time.Second}),
-		grpc.WithStaticStreamWindowSize(window), grpc.WithStaticConnWindowSize(window),
-		grpc.WithChainUnaryInterceptor(interceptors.interceptUnary),
-		grpc.WithChainStreamInterceptor(interceptors.interceptStream),
-	)
+	return dial(cfg, grpc.WithTransportCredentials(credentials.NewTLS(tlsConfig)))
+}
+
+func dial(cfg Config, transport ...grpc.DialOption) (*Client, error) {
+	nodes, err := newNodeSet(cfg.Addresses, func(address string) (*grpc.ClientConn, error) { return newNodeConn(address, transport) })
 	if err != nil {
 		return nil, fmt.Errorf("client: %v: %w", err, cairn.ErrInvalid)
 	}
-	return &Client{conn}, nil
+	return &Client{&clusterConn{interceptor{project: cfg.Project}, nodes, newDiscovery(cfg, nodes)}}, nil
+}
+
+// connectTimeout limits an attempt to connect to a node.
+const connectTimeout = 3 * time.Second
+
+func newNodeConn(address string, transport []grpc.DialOption) (*grpc.ClientConn, error) {
+	target := manual.NewBuilderWithScheme("cairn")
+	target.InitialState(resolver.State{Addresses: []resolver.Address{{Addr: address}}})
+	return grpc.NewClient("cairn:///cluster", append([]grpc.DialOption{
+		grpc.WithResolvers(target),
+		// Ignore HTTPS_PROXY. It is meant for internet traffic, and NO_PROXY cannot exempt a node.
+		grpc.WithNoProxy(),
+		grpc.WithConnectParams(grpc.ConnectParams{
+			Backoff:           backoff.Config{BaseDelay: 100 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: 2 * time.Second},
+			MinConnectTimeout: connectTimeout,
+		}),
+		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 5 * time.Second}),
+		grpc.WithStaticStreamWindowSize(window), grpc.WithStaticConnWindowSize(window),
+	}, transport...)...)
 }
 
 // newTLSConfig returns a configuration that presents the user's certificate and accepts any node of

@@ -31,6 +31,14 @@ type Config struct {
 	// CA is the cluster's CA certificate. Certificate and Key belong to the user. All are
 	// PEM-encoded.
 	CA, Certificate, Key []byte
+
+	// The following fields are not part of the configuration file.
+
+	// FixedAddresses restricts the client to Addresses, even if it learns of other nodes.
+	FixedAddresses bool
+	// CacheDir stores the learned nodes for later processes, unless FixedAddresses is set. Clients
+	// of any clusters can share it. If it is empty or not writable, they are kept only in memory.
+	CacheDir string
 }
 
 // configFile is the TOML form of Config.

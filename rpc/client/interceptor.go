@@ -41,11 +41,13 @@ const unavailableTimeout = 3 * time.Second
 type retryDelay time.Duration
 
 // sleep doubles the delay and waits before the next attempt. It returns false if ctx ends first.
-func (p *retryDelay) sleep(ctx context.Context) bool {
+func (p *retryDelay) sleep(ctx context.Context) bool { return p.sleepAtMost(ctx, maxRetryDelay) }
+
+func (p *retryDelay) sleepAtMost(ctx context.Context, limit time.Duration) bool {
 	if *p = min(2*(*p), retryDelay(maxRetryDelay)); *p == 0 {
 		*p = retryDelay(minRetryDelay)
 	}
-	timer := time.NewTimer(time.Duration(*p)/2 + rand.N(time.Duration(*p)/2))
+	timer := time.NewTimer(min(limit, time.Duration(*p)/2+rand.N(time.Duration(*p)/2)))
 	defer timer.Stop()
 	select {
 	case <-ctx.Done():
@@ -61,7 +63,10 @@ func isRetryable(err error) bool {
 	return errors.Is(err, cairn.ErrUnavailable) || errors.Is(err, cairn.ErrUnknownOutcome)
 }
 
-func (c interceptor) interceptUnary(ctx context.Context, method string, req, reply any, conn *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+// invoker makes one attempt of a call.
+type invoker func(ctx context.Context, method string, req, reply any, opts ...grpc.CallOption) error
+
+func (c interceptor) interceptUnary(ctx context.Context, method string, req, reply any, invoke invoker, opts ...grpc.CallOption) error {
 	ctx, cancel := withDefaultDeadline(ctx)
 	defer cancel()
 	message, isMutation := c.withDefaultTokenAndProject(req)
@@ -70,7 +75,7 @@ func (c interceptor) interceptUnary(ctx context.Context, method string, req, rep
 	var last error
 	for mayHaveApplied := false; ; {
 		reached := &peer.Peer{}
-		err := errs.FromCall(invoke(ctx, method, message, reply, conn, append(opts, grpc.Peer(reached))...), reached.Addr != nil, isMutation)
+		err := errs.FromCall(invoke(ctx, method, message, reply, append(opts, grpc.Peer(reached))...), reached.Addr != nil, isMutation)
 		if err == nil || !isRetryable(err) {
 			return errorAfterRetries(err, mayHaveApplied)
 		}
@@ -83,7 +88,11 @@ func (c interceptor) interceptUnary(ctx context.Context, method string, req, rep
 		if firstFailure.IsZero() {
 			firstFailure = time.Now()
 		}
-		if !mayHaveApplied && time.Since(firstFailure) > unavailableTimeout || !wait.sleep(ctx) {
+		limit := maxRetryDelay
+		if !mayHaveApplied {
+			limit = unavailableTimeout - time.Since(firstFailure)
+		}
+		if limit <= 0 || !wait.sleepAtMost(ctx, limit) {
 			return errorAfterRetries(err, mayHaveApplied)
 		}
 	}
@@ -156,18 +165,11 @@ func setIfEmpty(message protoreflect.Message, name protoreflect.Name, value stri
 	}
 }
 
-func (c interceptor) interceptStream(ctx context.Context, desc *grpc.StreamDesc, conn *grpc.ClientConn, method string, open grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
-	s, err := open(ctx, desc, conn, method, opts...)
-	if err != nil {
-		return nil, errs.FromStatus(err)
-	}
-	return &stream{s, c}, nil
-}
-
 // stream wraps a gRPC stream to apply request defaults and convert errors to Cairn's sentinels.
 type stream struct {
 	grpc.ClientStream
 	interceptor interceptor
+	onError     func(error) // receives the error that ends the stream
 }
 
 // SendMsg implements grpc.ClientStream.
@@ -177,4 +179,10 @@ func (s *stream) SendMsg(m any) error {
 }
 
 // RecvMsg implements grpc.ClientStream. It returns io.EOF at the end of the stream.
-func (s *stream) RecvMsg(m any) error { return errs.FromStatus(s.ClientStream.RecvMsg(m)) }
+func (s *stream) RecvMsg(m any) error {
+	err := s.ClientStream.RecvMsg(m)
+	if err != nil {
+		s.onError(err)
+	}
+	return errs.FromStatus(err)
+}

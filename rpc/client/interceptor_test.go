@@ -22,7 +22,7 @@ import (
 func TestDeadlineBeforeRetryReturnsServerError(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		answered := false
-		invoke := func(ctx context.Context, _ string, _, _ any, _ *grpc.ClientConn, opts ...grpc.CallOption) error {
+		invoke := func(ctx context.Context, _ string, _, _ any, opts ...grpc.CallOption) error {
 			if answered {
 				<-ctx.Done()
 				return status.FromContextError(ctx.Err()).Err()
@@ -37,7 +37,7 @@ func TestDeadlineBeforeRetryReturnsServerError(t *testing.T) {
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		err := interceptor{}.interceptUnary(ctx, pb.ShareService_CreateShare_FullMethodName, &pb.CreateShareRequest{}, &pb.CreateShareResponse{}, nil, invoke)
+		err := interceptor{}.interceptUnary(ctx, pb.ShareService_CreateShare_FullMethodName, &pb.CreateShareRequest{}, &pb.CreateShareResponse{}, invoke)
 		if err == nil || !strings.Contains(err.Error(), "no leader") {
 			t.Errorf("got error %v, want the server's last error", err)
 		}

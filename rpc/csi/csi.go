@@ -14,7 +14,9 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/internal/kubeapi"
 	"github.com/cairn-storage/cairn/rpc/csi/internal/controller"
+	"github.com/cairn-storage/cairn/rpc/csi/internal/fencing"
 	"github.com/cairn-storage/cairn/rpc/csi/internal/node"
 	"github.com/cairn-storage/cairn/rpc/csi/internal/plugin"
 )
@@ -64,16 +66,41 @@ func (c Config) serve(ctx context.Context, cluster *plugin.Cluster, callTimeout 
 
 // ServeController serves the controller and group controller services until ctx is done.
 func ServeController(ctx context.Context, c Config) error {
-	cluster, err := plugin.OpenCluster(c.ClientFile)
+	return ServeFencingController(ctx, c, Fencing{})
+}
+
+// Fencing holds the settings for the pods of unreachable Kubernetes nodes.
+type Fencing struct {
+	// After is how long a node must be unreachable until it is fenced. 0 disables fencing.
+	After time.Duration
+	// Getenv and AccountDir provide the environment and the service account of the controller's pod.
+	Getenv     func(string) string
+	AccountDir string
+}
+
+// ServeFencingController is like ServeController. It also revokes the access of unreachable nodes,
+// and deletes their pods, so that those start elsewhere.
+func ServeFencingController(ctx context.Context, c Config, f Fencing) error {
+	cluster, err := plugin.OpenCluster(c.ClientFile, "")
 	if err != nil {
 		return err
 	}
 	service := &controller.Service{Cluster: cluster, Log: c.Log}
+	jobs := []job{{"delete leftovers", 5 * time.Minute, service.Collect}}
+	if f.After > 0 {
+		kube, err := kubeapi.New(f.Getenv, f.AccountDir)
+		if err != nil {
+			return err
+		}
+		fencer := &fencing.Fencer{Kubernetes: kube, Storage: service, After: f.After, Now: time.Now, Log: c.Log}
+		service.CheckCanPublish = fencer.CheckCanPublish
+		jobs = append(jobs, job{"fence unreachable nodes", min(f.After, 10*time.Second), fencer.Run})
+	}
 	// The timeout is short, because a call that hangs delays the next one for its volume.
 	return c.serve(ctx, cluster, 35*time.Second, func(server *grpc.Server) {
 		csi.RegisterControllerServer(server, service)
 		csi.RegisterGroupControllerServer(server, service)
-	}, job{"delete leftovers", 5 * time.Minute, service.Collect})
+	}, jobs...)
 }
 
 // ServeNode serves the node service until ctx is done. Mounted volumes keep working afterwards.
@@ -81,7 +108,7 @@ func ServeNode(ctx context.Context, c NodeConfig) error {
 	if err := cairn.CheckName("node", c.ID); err != nil {
 		return err
 	}
-	cluster, err := plugin.OpenCluster(c.ClientFile)
+	cluster, err := plugin.OpenCluster(c.ClientFile, c.StateDir)
 	if err != nil {
 		return err
 	}

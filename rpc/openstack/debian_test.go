@@ -176,6 +176,9 @@ func TestOpenStackExistingCloud(t *testing.T) {
 		{"reimage", testReimage},
 		{"extension of an attached volume", testExtensionEvent},
 		{"Neutron", testNeutron},
+		{"image cache", testImageCache},
+		{"image cache that lost an entry", testLostCachedImage},
+		{"image cache with mirrors", testMirroredImageCache},
 	} {
 		t.Run(test.name, func(t *testing.T) { test.run(t, e.with(t)) })
 	}

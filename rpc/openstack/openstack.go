@@ -92,6 +92,9 @@ func New(config Config) (*Handler, error) {
 		return config.API.Conn(server.Principal{User: "openstack:" + user, FrontEnd: cairn.ViaOpenStack, External: &server.Roles{Cluster: cairn.UserReader}})
 	}
 	cloud := &cinder.Cloud{GlanceURL: config.Glance.URL, GlanceHTTP: glance.NewHTTPClient(config.Glance.Roots), Copier: config.Glance.Copier, Logger: config.Logger}
+	cloud.ImageCache = func() grpc.ClientConnInterface {
+		return config.API.Conn(server.Principal{User: "cairn:image-cache", FrontEnd: cairn.ViaOpenStack, External: &server.Roles{Cluster: cairn.UserAdmin}})
+	}
 	cloud.IsUpgrading = func() bool { return config.Cluster != nil && config.Cluster.IsUpgrading() }
 	if k := config.Keystone; k != nil {
 		cloud.Account = keystone.NewServiceAccount(*k, config.Region)

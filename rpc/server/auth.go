@@ -45,6 +45,7 @@ type claim struct {
 	session      SessionRef // set if the user logged in with a password, or exchanged the API token
 	subject      string     // see Principal.Subject
 	external     *Roles     // see Principal.External
+	isLocalRoot  bool       // see Principal.IsLocalRoot
 	// role and project restrict the user's rights for this call. A front end sets them; see
 	// Principal.
 	role    cairn.UserRole
@@ -87,6 +88,8 @@ type caller struct {
 	forwarded  bool // whether another node forwarded the request
 	address    string
 	via        string // front end that received the request, such as gRPC
+
+	cachedImage string // see Principal.CachedImage
 }
 
 // creator returns the identity that is recorded as the creator of the caller's resources.
@@ -153,6 +156,9 @@ func (s *Server) unverifiedCaller(ctx context.Context) (*caller, error) {
 	c := &caller{claim: who, address: peerAddress(ctx), via: cairn.ViaGRPC}
 	if err != nil || who.node == "" || who.node != s.cfg.Self {
 		return c, err
+	}
+	if isLocalRootCall(ctx) {
+		return s.localRootCaller(c.address), nil
 	}
 	md, _ := metadata.FromIncomingContext(ctx)
 	users, serials, addresses := md.Get(onBehalfUserKey), md.Get(onBehalfSerialKey), md.Get(onBehalfAddressKey)

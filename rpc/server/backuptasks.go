@@ -145,7 +145,7 @@ func (s *backupService) RestoreBackup(ctx context.Context, req *pb.RestoreBackup
 	if out.isDryRun {
 		out.cmd = &out.cmd.(*fsm.StartRestore).Create
 		share, err := s.createdSharePB(out)
-		return &pb.RestoreBackupResponse{Share: share, Notes: missingReplicaNotes(out.view, share)}, err
+		return &pb.RestoreBackupResponse{Share: share, Notes: missingReplicaNotes(out, share)}, err
 	}
 	v, task, err := s.waitForBackupOrRestore(ctx, out, req.GetNoWait())
 	if err != nil {
@@ -156,7 +156,7 @@ func (s *backupService) RestoreBackup(ctx context.Context, req *pb.RestoreBackup
 	// Omit the share from the response if it has been deleted. The task records the reason.
 	if v.Share(task.Share) != nil {
 		response.Share, err = lookUpSharePB(v, string(task.Share))
-		response.Notes = missingReplicaNotes(v, response.GetShare())
+		response.Notes = missingReplicaNotes(outcome{view: v}, response.GetShare())
 	}
 	return response, err
 }

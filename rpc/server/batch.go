@@ -56,7 +56,7 @@ func (s *shareService) CreateShares(ctx context.Context, req *pb.CreateSharesReq
 			return nil, objectDeletedError(cairn.KindShare, c.Share.Name)
 		}
 		part := out
-		part.task = fsm.SubtaskID(out.task, string(row.ID))
+		part.view, part.task = v, fsm.SubtaskID(out.task, string(row.ID))
 		response.Shares = append(response.Shares, s.newCreateResponse(c, part, sharePB(v, row, v.Task(row.ID))))
 	}
 	return response, nil

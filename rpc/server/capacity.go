@@ -26,7 +26,7 @@ func (s *quotaService) GetCapacity(ctx context.Context, req *pb.GetCapacityReque
 	}
 	replicas := cmp.Or(int(req.GetReplicas()), shareType.DefaultReplicas())
 	want := placement.Request{Fit: fsm.Fit{Protocol: protocol, Type: shareType, Replicated: replicas > 1}, Zone: req.GetZone()}
-	available, largest, err := placement.Capacity(want, replicas, s.placementCandidates(v))
+	available, largest, err := placement.CapacityDuringOutages(v, want, replicas, s.placementCandidates(v))
 	if err != nil {
 		return nil, err
 	}

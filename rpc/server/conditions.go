@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/cluster/placement"
 	"github.com/cairn-storage/cairn/fsm"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
@@ -41,7 +42,7 @@ func (s *clusterService) GetHealth(ctx context.Context, req *pb.GetHealthRequest
 		v = s.cfg.State.View()
 	}
 	all := quorumConditions(v, s.cfg.Membership.Status(), s.cfg.Self, hasQuorum, project == "" && who.boundProject() == "")
-	for c := range v.Conditions() {
+	for c := range placement.Conditions(v) {
 		if (project == "" || c.Project == project) && who.canSee(c.Project) {
 			all = append(all, c)
 		}
@@ -149,6 +150,10 @@ func remediationAdvice(c cairn.Condition) string {
 			return "start the node, or check whether a standby can take over: cairn why " + target
 		}
 		return "start the node's server, or check its network and log; if the machine is lost: cairn node remove --help"
+	case cairn.ReasonNodeUnreachable:
+		return "check the node's firewall, cable, switch port and MTU; it returns by itself after the repair"
+	case cairn.ReasonLinkBroken:
+		return "check the firewalls, routes and MTU between these nodes, in both directions; for their addresses: cairn node list"
 	case cairn.ReasonPoolFault:
 		return "check the pool's disk: cairn why " + target
 	case cairn.ReasonPoolFull:
@@ -157,10 +162,20 @@ func remediationAdvice(c cairn.Condition) string {
 		return "fix the cause, such as a security service's password; the node keeps trying: cairn why " + target
 	case cairn.ReasonStandbyDown:
 		return "start the node, or add another replica: cairn replica list " + target
+	case cairn.ReasonZoneAtRisk:
+		return "an administrator can move replicas to other zones: cairn rebalance --dry-run"
 	case cairn.ReasonTooFewCopies:
 		return "start the nodes of the other replicas or repair their pools, or add a replica; hosts continue once a mirror has caught up: cairn why " + target
+	case cairn.ReasonReplicaMissing:
+		return "the cluster adds the replica when a pool has room; start or add a node, or lower the number with set --replicas: cairn replica list " + target
+	case cairn.ReasonNoAddress:
+		return "assign one, and let the clients mount or attach it again: cairn share set-address --help"
 	case cairn.ReasonIncomplete:
 		return "repeat the restore or import, or decide whether to use the data: cairn why " + target
+	case cairn.ReasonDataLost:
+		return "start any replica that is down; otherwise overwrite the bytes, restore the volume, or delete the named snapshot; then scrub it: cairn volume scrub --help"
+	case cairn.ReasonSnapshotDamaged:
+		return "check the pool's disks and free space; replace its replica or delete the snapshot, and scrub the volume: cairn replica list " + target
 	case cairn.ReasonReplicasDiffer:
 		return "check the disks of its pools, and decide which replica to retain: cairn why " + target
 	case cairn.LoopScrub.Reason():
@@ -179,6 +194,10 @@ func remediationAdvice(c cairn.Condition) string {
 		return "check the pool's disks and the node's log"
 	case cairn.LoopPoolCheck.Reason():
 		return "follow the advice in the warning; to see all notes about the pool: cairn pool show " + c.Resource.Name
+	case cairn.LoopServe.Reason():
+		return "stop the program that has the port, or fix what keeps the server from starting; the node keeps trying"
+	case cairn.LoopLink.Reason():
+		return "check the interface, its cable and its switch port"
 	case cairn.LoopState.Reason():
 		return "check the disk of the node's data directory; if the node's state has diverged, remove the node and join it again"
 	case cairn.LoopWebhook.Reason(), cairn.LoopTraces.Reason():

@@ -9,6 +9,7 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/cluster/placement"
 	"github.com/cairn-storage/cairn/fsm"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
@@ -52,21 +53,22 @@ func (d proxyNodes) sharePB(v *fsm.View, s *cairn.Share, task *cairn.Task) *pb.S
 		Fault: faultPB(s.Fault), Task: taskPB(task), Move: movePB(v, v.Move(s.ID)), Metadata: s.Metadata, SourceSnapshot: string(s.Source), SourceShare: string(s.CopyOf), Bootable: s.Bootable, Protected: s.Protected, CreatedAt: formatTimestamp(s.CreatedAt),
 		DisplayName: s.DisplayName, Annotations: s.Annotations, Creator: s.Creator, Public: s.Public, GroupId: string(s.Group), AccessState: accessState(v, s.ID),
 	}
-	if s.CopyOf != "" {
-		out.SourceSnapshot = "" // Copying a share uses a temporary source snapshot, which is hidden from users.
+	if s.CopyOf != "" || s.IsFromCachedImage {
+		out.SourceSnapshot = "" // Users see neither the temporary snapshot of a copy nor the image cache.
 	}
-	out.Health, out.Conditions = healthPB(v.ShareConditions(s))
+	out.Health, out.Conditions = healthPB(placement.ShareConditions(v, s))
 	if t := v.Type(s.Type); t != nil {
 		out.TypeId = string(t.ID())
 	}
 	out.OfferedUntil, out.MinCopies = formatTimestamp(s.Offer.Until), minCopiesOf(v, s.ID)
 	out.Scrub = scrubPB(v, s.ID)
+	out.DesiredReplicas, out.AllowedZones, out.ApartFrom = int32(v.DesiredReplicas(s)), v.AllowedZones(s), toStrings(s.ApartFrom)
 	if s.Bin.At != 0 {
 		out.Status = map[bool]string{false: string(cairn.StatusDeleting), true: "deleted"}[s.Bin.Closed]
 		out.ManilaStatus, out.DeletedAt, out.RestorableUntil = out.Status, formatTimestamp(s.Bin.At), formatTimestamp(s.Bin.Until)
 	}
 	if address := v.ServiceAddress(s.ID); address.IsValid() {
-		out.ServiceAddress = address.String()
+		out.ServiceAddress, out.ServiceAddressAssigned = address.String(), v.HasAssignedAddress(s.ID)
 	}
 	if s.IsVolume() {
 		out.Attachments = rulesPB(v, s.ID, "")
@@ -260,7 +262,7 @@ func poolPB(v *fsm.View, p *cairn.Pool, free int64, raft Status) *pb.Pool {
 	out := &pb.Pool{
 		Name: poolName(v, p.ID), Node: nodeName(v, p.Node), Driver: p.Driver, Total: p.Total, Free: free, Provisioned: v.Provisioned(p.ID),
 		Provisionable: p.Provisionable(), ReservedPercent: p.ReservedPercent, OverSubscriptionPercent: p.OverSubscriptionPercent,
-		Frozen: p.Frozen, Fault: faultPB(fault), Capabilities: toStrings(p.Capabilities), Protocols: toStrings(p.Protocols),
+		Frozen: p.Frozen, RepairedBytes: p.RepairedBytes, Fault: faultPB(fault), Capabilities: toStrings(p.Capabilities), Protocols: toStrings(p.Protocols),
 		Notes: p.Notes,
 	}
 	out.Health, out.Conditions = healthPB(v.PoolConditions(p))
@@ -274,6 +276,7 @@ func nodePB(v *fsm.View, n *cairn.Node, raft Status) *pb.Node {
 		Draining: n.Draining, RaftRole: raft.raftRole(n.ID), CommandVersion: n.CommandVersion, JoinedAt: formatTimestamp(n.JoinedAt), Lost: n.Lost,
 	}
 	out.Health, out.Conditions = healthPB(v.NodeConditions(raft.nodeWithCurrentLiveness(n)))
+	out.MaintenanceUntil = formatTimestamp(n.MaintenanceUntil)
 	out.Replicas = int64(v.CountOn(n.ID, cairn.RoleActive) + v.CountOn(n.ID, cairn.RoleStandby))
 	for _, physical := range n.ShareServers.Networks {
 		out.PhysicalNetworks = append(out.PhysicalNetworks, &pb.PhysicalNetwork{Name: physical.Name, Kinds: toStrings(physical.Kinds)})

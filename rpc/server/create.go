@@ -96,7 +96,10 @@ func (s *Server) newCreateResponse(c *creation, out outcome, share *pb.Share) *p
 	if !response.GetExisted() {
 		response.Notes = s.overcommitWarnings(share, out.view)
 	}
-	response.Notes = slices.Concat(response.GetNotes(), singleReplicaNotes(out.view.FindTypeForCreation(share.GetType()), len(share.GetReplicas())), smbNameNotes(out.view, share))
+	desired := out.desiredReplicas(share)
+	response.Notes = slices.Concat(response.GetNotes(), outageNotes(share, desired),
+		singleReplicaNotes(out.view.FindTypeForCreation(share.GetType()), desired), smbNameNotes(out.view, share))
+	response.Notes = append(response.Notes, newShareAddressNotes(out.view, share, desired)...)
 	return response
 }
 
@@ -176,8 +179,13 @@ func (s *Server) commitCreateShare(ctx context.Context, m *pb.Mutation, c *creat
 			}
 			return cmd, err
 		},
-		build:  func(v *fsm.View) (fsm.Command, error) { return s.planCreateShare(v, c) },
-		replay: func(string) fsm.Command { return c.ReplayCommand() },
+		build: func(v *fsm.View) (fsm.Command, error) { return s.planCreateShare(v, c) },
+		replay: func(string) fsm.Command {
+			if c.caller.cachedImage != "" {
+				return &fsm.CreateFromSnapshot{Create: fsm.CreateFencedShare{Create: fsm.CreateShare{Share: c.Share}}}
+			}
+			return c.ReplayCommand()
+		},
 	})
 	if c.Exists && errors.Is(err, cairn.ErrNotFound) {
 		return out, fmt.Errorf("%s %s: another one with that name was deleted concurrently; try again: %w", c.kind(), c.Share.Name, cairn.ErrBusy)
@@ -201,6 +209,9 @@ func (s *Server) planCreateShare(v *fsm.View, c *creation) (fsm.Command, error) 
 	}
 	planner := placement.Planner{Free: s.cfg.PoolFree}
 	cmd, err := planner.Create(v, &c.Creation, c)
+	if err == nil && c.caller.cachedImage != "" {
+		return s.planWithImageCache(v, c, cmd)
+	}
 	if err == nil && c.isReimaged {
 		create, _ := unwrapCreateCommand(cmd)
 		create.Reimage = s.newImportExportLease("")

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/cluster/placement"
 	"github.com/cairn-storage/cairn/fsm"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
@@ -61,7 +62,7 @@ func (q *explainer) explainShare(s *cairn.Share) *pb.WhyResponse {
 	task, active := q.view.Task(s.ID), q.view.Replica(s.Active)
 	var f facts
 	f.addLine("status", "%s (Manila: %s)", cairn.DisplayStatus(s, task), cairn.ManilaStatus(s, task))
-	q.addHealthConditionLines(&f, q.view.ShareConditions(s))
+	q.addHealthConditionLines(&f, placement.ShareConditions(q.view, s))
 	f.addFaultLine("fault", q, s.Fault)
 	if task != nil {
 		f.addLine("task", "%s", q.describeTask(task))
@@ -129,7 +130,7 @@ func (q *explainer) shareSummary(s *cairn.Share, task *cairn.Task, active *cairn
 			return " is available, and " + lag
 		}
 	}
-	if unhealthy := describeWorstCondition(q.view.ShareConditions(s)); unhealthy != "" {
+	if unhealthy := describeWorstCondition(placement.ShareConditions(q.view, s)); unhealthy != "" {
 		return " is available" + unhealthy
 	}
 	return " is available" + q.describeAttachedHosts(s) + "; nothing is pending"

@@ -9,14 +9,14 @@ import (
 )
 
 // unreachableActiveReplica returns a replicated share's active replica if its node is down or its
-// pool is missing. Otherwise it returns nil.
+// pool is missing or has failed. Otherwise it returns nil.
 func unreachableActiveReplica(v *fsm.View, s *cairn.Share) *cairn.Replica {
 	active := v.Replica(s.Active)
 	if active == nil || s.Status != cairn.StatusAvailable {
 		return nil
 	}
 	node, pool := v.Node(active.Node), v.Pool(active.Pool)
-	if down := node != nil && node.State == cairn.NodeDown; !down && (pool == nil || pool.Fault.Code != cairn.FaultPool) {
+	if down := node != nil && node.State == cairn.NodeDown; !down && (pool == nil || pool.Fault.Healthy()) {
 		return nil
 	}
 	for r := range v.ReplicasOf(s.ID) {

@@ -79,7 +79,7 @@ func (s *volumeService) ImportVolume(ctx context.Context, req *pb.ImportVolumeRe
 	if err != nil {
 		return nil, err
 	}
-	return &pb.ImportVolumeResponse{Volume: volume, Task: out.taskPB(), Notes: missingReplicaNotes(out.view, volume)}, nil
+	return &pb.ImportVolumeResponse{Volume: volume, Task: out.taskPB(), Notes: missingReplicaNotes(out, volume)}, nil
 }
 
 // ReimageVolume creates a leased attachment through which the client overwrites a volume.

@@ -49,6 +49,7 @@ func (s *Server) buildInterceptorChains() {
 		unaryErrorToStatus,
 		auth.UnaryServerInterceptor(s.authenticateAndAudit),
 		s.auditUnary,
+		s.attachNodeList,
 		s.traceMutation,
 		s.addDefaultDeadline,
 		s.forwardToLeader,

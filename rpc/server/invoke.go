@@ -88,6 +88,9 @@ func (s *Server) beginInProcessCall(ctx context.Context, p Principal, method str
 	if release, err = s.cfg.Limiter.AcquireCallSlot(p.person()); err != nil {
 		return nil, nil, err
 	}
+	if name, ok := ctx.Value(cachedImageKey{}).(string); ok {
+		p.CachedImage = name
+	}
 	ctx = metadata.NewOutgoingContext(metadata.NewIncomingContext(ctx, nil), nil)
 	ctx = grpc.NewContextWithServerTransportStream(ctx, localTransport(method))
 	return context.WithValue(ctx, principalKey{}, p), release, nil

@@ -128,6 +128,11 @@ var methods = map[string]methodPolicy{
 	pb.GroupTypeService_UpdateGroupType_FullMethodName: {cairn.UserAdmin, scopeCluster, leaderChange},
 	pb.GroupTypeService_DeleteGroupType_FullMethodName: {cairn.UserAdmin, scopeCluster, leaderChange},
 
+	pb.NetworkService_AddAddressRange_FullMethodName:      {cairn.UserAdmin, scopeCluster, leaderChange},
+	pb.NetworkService_ListAddressRanges_FullMethodName:    {cairn.UserReader, scopeCluster, localRead},
+	pb.NetworkService_RemoveAddressRange_FullMethodName:   {cairn.UserAdmin, scopeCluster, leaderChange},
+	pb.NetworkService_AssignServiceAddress_FullMethodName: {cairn.UserMember, scopeProject, leaderChange},
+
 	pb.NetworkService_CreateSegmentRange_FullMethodName: {cairn.UserAdmin, scopeCluster, leaderChange},
 	pb.NetworkService_ListSegmentRanges_FullMethodName:  {cairn.UserReader, scopeProject, localRead},
 	pb.NetworkService_DeleteSegmentRange_FullMethodName: {cairn.UserAdmin, scopeCluster, leaderChange},
@@ -212,14 +217,16 @@ var methods = map[string]methodPolicy{
 	pb.ClusterService_ReplaceAuthority_FullMethodName:   {cairn.UserAdmin, scopeCluster, leaderChange},
 	pb.ClusterService_FinishAuthority_FullMethodName:    {cairn.UserAdmin, scopeCluster, leaderChange},
 
-	pb.NodeService_CreateNodeToken_FullMethodName: {cairn.UserAdmin, scopeCluster, leaderChange},
-	pb.NodeService_ListNodeTokens_FullMethodName:  {cairn.UserAdmin, scopeCluster, localRead},
-	pb.NodeService_DeleteNodeToken_FullMethodName: {cairn.UserAdmin, scopeCluster, leaderChange},
-	pb.NodeService_ListNodes_FullMethodName:       {cairn.UserReader, scopeCluster, localRead},
-	pb.NodeService_GetNode_FullMethodName:         {cairn.UserReader, scopeCluster, localRead},
-	pb.NodeService_DrainNode_FullMethodName:       {cairn.UserOperator, scopeCluster, leaderChange},
-	pb.NodeService_RemoveNode_FullMethodName:      {cairn.UserAdmin, scopeCluster, leaderChange},
-	pb.NodeService_CheckNodeStop_FullMethodName:   {cairn.UserReader, scopeCluster, localRead},
+	pb.NodeService_CreateNodeToken_FullMethodName:    {cairn.UserAdmin, scopeCluster, leaderChange},
+	pb.NodeService_ListNodeTokens_FullMethodName:     {cairn.UserAdmin, scopeCluster, localRead},
+	pb.NodeService_DeleteNodeToken_FullMethodName:    {cairn.UserAdmin, scopeCluster, leaderChange},
+	pb.NodeService_ListNodes_FullMethodName:          {cairn.UserReader, scopeCluster, localRead},
+	pb.NodeService_GetNode_FullMethodName:            {cairn.UserReader, scopeCluster, localRead},
+	pb.NodeService_SetNodeMaintenance_FullMethodName: {cairn.UserOperator, scopeCluster, leaderChange},
+
+	pb.NodeService_DrainNode_FullMethodName:     {cairn.UserOperator, scopeCluster, leaderChange},
+	pb.NodeService_RemoveNode_FullMethodName:    {cairn.UserAdmin, scopeCluster, leaderChange},
+	pb.NodeService_CheckNodeStop_FullMethodName: {cairn.UserReader, scopeCluster, localRead},
 
 	pb.PoolService_ListPools_FullMethodName:        {cairn.UserReader, scopeCluster, leaderRead},
 	pb.PoolService_GetPool_FullMethodName:          {cairn.UserReader, scopeCluster, leaderRead},

@@ -229,3 +229,37 @@ func TestNodeStopNamesHostsThatLoseTheDisk(t *testing.T) {
 		})
 	}
 }
+
+func TestSynchronousCloneIsPlacedWithItsSource(t *testing.T) {
+	c := newTestCluster(t, 5)
+	c.serveVolumes("dir", "dir", "dir", "dir", "dir")
+	api := c.adminClient()
+	create := func(request *pb.CreateShareRequest) (nodes []string) {
+		created, err := api.Shares().CreateShare(t.Context(), request)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, r := range created.GetShare().GetReplicas() {
+			nodes = append(nodes, r.GetNode())
+		}
+		return nodes
+	}
+	source := create(mirroredRequest("db"))
+	c.reconcileReplicas()
+	c.setMirrors("db", source[1:]...)
+	c.reconcileReplicas()
+	snapshot := c.createSnapshot(api, "volume/db", "s").GetId()
+	c.reconcileReplicas()
+	for _, test := range []struct {
+		request *pb.CreateShareRequest
+		want    []string
+	}{
+		{&pb.CreateShareRequest{Name: "snapshot", SourceSnapshot: snapshot}, source},
+		{&pb.CreateShareRequest{Name: "volume", SourceShare: "volume/db"}, source},
+		{&pb.CreateShareRequest{Name: "single", SourceSnapshot: snapshot, Type: cairn.VolumeType}, source[:1]},
+	} {
+		if got := create(test.request); !slices.Equal(slices.Sorted(slices.Values(got)), slices.Sorted(slices.Values(test.want))) {
+			t.Errorf("%s: is on %v, want %v", test.request.GetName(), got, test.want)
+		}
+	}
+}

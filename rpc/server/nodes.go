@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/actors/handover"
 	"github.com/cairn-storage/cairn/fsm"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
@@ -303,10 +304,7 @@ func describeNodeStopImpact(v *fsm.View, n *cairn.Node, raft Status) (reasons []
 func describeLossOfActive(v *fsm.View, s *cairn.Share, node cairn.NodeID, keepsQuorum bool) string {
 	const advice = "; promote another replica first to avoid that"
 	t := v.Type(s.Type)
-	hasStandby := slices.ContainsFunc(slices.Collect(v.ReplicasOf(s.ID)), func(r *cairn.Replica) bool {
-		other := v.Node(r.Node)
-		return r.Node != node && r.State == cairn.ReplicaInSync && other != nil && other.State == cairn.NodeUp
-	})
+	hasStandby := slices.ContainsFunc(handover.FailoverStandbys(v, s), handover.Standby.IsReady)
 	_, lacksCopies := copiesWithoutNode(v, s.ID, node)
 	switch {
 	case !keepsQuorum || t.Failover != cairn.FailoverAuto || !hasStandby || lacksCopies:
@@ -320,16 +318,10 @@ func describeLossOfActive(v *fsm.View, s *cairn.Share, node cairn.NodeID, keepsQ
 	return "would fail over, while its hosts wait" + advice
 }
 
-// hostsBoundToOneNode returns the hosts of a volume that may not find its next primary. Only
-// Cairn's own NBD client, which also replays writes, does so without a service address.
-func hostsBoundToOneNode(v *fsm.View, s *cairn.Share) (hosts []string) {
+// hostsBoundToOneNode returns the hosts of a volume that may not find its next primary.
+func hostsBoundToOneNode(v *fsm.View, s *cairn.Share) []string {
 	if v.ServiceAddress(s.ID).IsValid() {
 		return nil
 	}
-	for rule := range v.RulesOf(s.ID, "") {
-		if !rule.ReplaysWrites && !rule.State.Denied() {
-			hosts = append(hosts, rule.Who)
-		}
-	}
-	return hosts
+	return v.ClientsNeedingAddress(s)
 }

@@ -36,11 +36,38 @@ func singleReplicaNotes(t *cairn.ShareType, replicas int) []string {
 	return []string{fmt.Sprintf("warning: type %s has failover=auto, but with one replica no node can take over; add a replica", t.Name)}
 }
 
+// desiredReplicas returns the number of replicas that a new share should have. The share may be the
+// preview of a dry run.
+func (out outcome) desiredReplicas(share *pb.Share) int {
+	desired := int64(0)
+	if row := out.view.Share(cairn.ShareID(share.GetId())); row != nil {
+		desired = row.DesiredReplicas
+	} else if out.isDryRun {
+		create, _ := unwrapCreateCommand(out.cmd)
+		desired = create.Share.DesiredReplicas
+	}
+	return max(int(desired), len(share.GetReplicas()))
+}
+
+// outageNotes warns if a new share starts with fewer replicas than it should have.
+func outageNotes(share *pb.Share, desired int) []string {
+	if len(share.GetReplicas()) >= desired {
+		return nil
+	}
+	return []string{fmt.Sprintf("warning: it has %d of %d replicas, because a node or pool is out of service; the cluster adds the rest when there is room", len(share.GetReplicas()), desired)}
+}
+
 // missingReplicaNotes warns if a restored or imported share lacks the standbys of its type.
-func missingReplicaNotes(v *fsm.View, share *pb.Share) []string {
-	t := v.FindTypeForCreation(share.GetType())
+func missingReplicaNotes(out outcome, share *pb.Share) []string {
+	t := out.view.FindTypeForCreation(share.GetType())
+	if t != nil && t.Replication == cairn.ReplicationSync {
+		return outageNotes(share, out.desiredReplicas(share))
+	}
 	if t == nil || len(share.GetReplicas()) != 1 || t.DefaultReplicas() == 1 && t.Failover != cairn.FailoverAuto {
 		return nil
+	}
+	if out.desiredReplicas(share) > 1 {
+		return []string{"it starts with one replica, and gets its standbys when the task has ended"}
 	}
 	return []string{fmt.Sprintf("warning: it starts with one replica, although its type %s is replicated; add a replica when the task has ended", t.Name)}
 }

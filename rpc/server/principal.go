@@ -36,6 +36,12 @@ type Principal struct {
 	// External, if set, holds the roles of a user whom the front end authenticated at an identity
 	// provider. User is then not a stored user, but a name such as "oidc:ann".
 	External *Roles `json:"external,omitempty"`
+	// CachedImage, if set, names a cached image that the front end has authorized the user to read.
+	// CreateShare then clones that image or fails, and ImportVolume adds it to the cache.
+	CachedImage string `json:"cachedImage,omitempty"`
+	// IsLocalRoot marks an external user who has presented a node's certificate to that node; see
+	// AsLocalRoot. Front ends never set it.
+	IsLocalRoot bool `json:"isLocalRoot,omitempty"`
 }
 
 type principalKey struct{}
@@ -66,9 +72,9 @@ func (p Principal) validate() error {
 func (p Principal) person() string { return cmp.Or(p.Subject, p.User) }
 
 func (p Principal) toCaller() *caller {
-	return &caller{address: p.Address, via: p.FrontEnd, claim: claim{
+	return &caller{address: p.Address, via: p.FrontEnd, cachedImage: p.CachedImage, claim: claim{
 		user: p.User, serial: p.Serial, token: p.Token, isVouchedFor: p.Serial == "" && p.Token == "", role: p.Role, project: p.Project,
-		session: p.Session, subject: p.Subject, external: p.External,
+		session: p.Session, subject: p.Subject, external: p.External, isLocalRoot: p.IsLocalRoot,
 	}}
 }
 
@@ -89,12 +95,12 @@ const (
 // forwardedMetadata returns the gRPC metadata that identifies the caller to the leader.
 func (c *caller) forwardedMetadata() (metadata.MD, error) {
 	who := c.claim
-	if who.isUnrestrictedCert() {
+	if who.isUnrestrictedCert() && c.cachedImage == "" {
 		return metadata.Pairs(forwardedFor, who.user, forwardedSerial, who.serial, forwardedAddress, c.address, forwardedVia, c.via), nil
 	}
 	text, err := json.Marshal(Principal{
 		User: who.user, Project: who.project, Role: who.role, FrontEnd: c.via, Address: c.address, Serial: who.serial, Token: who.token,
-		Session: who.session, Subject: who.subject, External: who.external,
+		Session: who.session, Subject: who.subject, External: who.external, CachedImage: c.cachedImage, IsLocalRoot: who.isLocalRoot,
 	})
 	if err != nil {
 		return nil, fmt.Errorf("principal: %w", err)

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/actors/handover"
 	"github.com/cairn-storage/cairn/cluster/placement"
 	"github.com/cairn-storage/cairn/fsm"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
@@ -341,11 +342,11 @@ func (s *Server) choosePromotionTarget(ctx context.Context, v *fsm.View, share *
 // promotionBlocker returns why a standby could not take over even if it were in sync, or "" if it
 // could.
 func promotionBlocker(v *fsm.View, r *cairn.Replica, state *SyncState) string {
-	switch err := v.CheckPoolCanExport(r); {
+	switch obstacle := handover.NewStandby(v, r).Obstacle; {
 	case !r.Corrupt.Healthy():
 		return "is corrupt"
-	case err != nil:
-		return "cannot be served: " + err.Error()
+	case obstacle != "":
+		return obstacle
 	case state != nil:
 		return state.Obstacle
 	}

@@ -138,7 +138,9 @@ func (c claim) restrictRights(v *fsm.View, r rights) rights {
 		token := v.APIToken(c.token)
 		r = r.restrictTo(token.Role, token.Project)
 	}
-	return r.restrictTo(c.role, c.project)
+	r = r.restrictTo(c.role, c.project)
+	delete(r.projects, cairn.ImageCacheProject) // A member could change the images of all projects.
+	return r
 }
 
 // authoriseMethod checks that the caller may call the method. It returns a copy of the caller that
@@ -171,7 +173,7 @@ func (c caller) authoriseMethod(v *fsm.View, method string) (*caller, error) {
 	if err := checkUserMayCall(&user, method); err != nil {
 		return nil, err
 	}
-	if needsCertificate(method) && !c.claim.isUnrestrictedCert() {
+	if needsCertificate(method) && !c.claim.isUnrestrictedCert() && !c.claim.isLocalRoot {
 		return nil, fmt.Errorf("user %s: %s issues a credential, so it needs the user's client certificate: %w", user.Name, shortMethodName(method), cairn.ErrDenied)
 	}
 	if needsLogin(method) && !c.claim.isLogin() {

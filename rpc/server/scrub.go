@@ -2,6 +2,7 @@ package server
 
 import (
 	"context"
+	"slices"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/fsm"
@@ -36,7 +37,7 @@ func scrubPB(v *fsm.View, id cairn.ShareID) *pb.Scrub {
 		return nil
 	}
 	state := &set.Scrub
-	out := &pb.Scrub{DifferentBytes: state.Differences.Bytes}
+	out := &pb.Scrub{DifferentBytes: state.Differences.Bytes, Checksums: checksumState(v, set)}
 	for _, r := range state.Differences.Ranges {
 		out.DifferentRanges = append(out.DifferentRanges, &pb.ByteRange{Offset: r.Offset, Length: r.Length})
 	}
@@ -46,8 +47,21 @@ func scrubPB(v *fsm.View, id cairn.ShareID) *pb.Scrub {
 	if task := v.RunningScrub(id); task != nil {
 		out.Task = taskPB(v.DescribeTask(task))
 		addScrubProgress(v, out.GetTask())
+		if snap := v.Snapshot(state.Current.Progress.Snapshot); snap != nil {
+			out.Snapshot = snap.Name
+		}
 	}
 	return out
+}
+
+func checksumState(v *fsm.View, set *cairn.MirrorSet) string {
+	switch {
+	case v.CommandVersion() < fsm.ChecksumsVersion:
+		return "off"
+	case !set.Scrub.IsComputingKnown, slices.ContainsFunc(set.Members, func(id cairn.ReplicaID) bool { return slices.Contains(set.Scrub.Computing, id) }):
+		return "computing"
+	}
+	return "complete"
 }
 
 // addScrubProgress adds the position of a running scrub to its task. It ignores other tasks.
@@ -74,7 +88,7 @@ func (q *explainer) explainScrub(f *facts, s *cairn.Share) {
 		return
 	}
 	if set.Scrub.Last.Progress.Copies < int64(len(set.Members)) && set.Scrub.Last.EndedAt != 0 {
-		f.addLine("operator", "more replicas are in sync now, and may form a majority: cairn volume scrub %s --project %s", s.Name, s.Project)
+		f.addLine("operator", "more replicas are in sync now, and may have a good copy: cairn volume scrub %s --project %s", s.Name, s.Project)
 		return
 	}
 	f.addLine("operator", "overwrite these bytes from a host, or choose the replica to retain (see: cairn volume scrub --help); then run: cairn volume scrub %s --project %s", s.Name, s.Project)

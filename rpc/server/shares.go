@@ -192,11 +192,15 @@ func (s *shareService) UpdateShare(ctx context.Context, req *pb.UpdateShareReque
 		return nil, err
 	}
 	command := func(id cairn.ShareID) fsm.Command {
-		return &fsm.UpdateShare{
+		c := &fsm.UpdateShare{
 			ID: id, Name: req.Name, Description: req.Description, SetMetadata: req.GetSetMetadata(), RemoveMetadata: req.GetRemoveMetadata(), Bootable: req.Bootable, Protected: req.Protected,
 			DisplayName: req.DisplayName, Public: req.Public, ReadOnly: req.ReadOnly, AcceptData: req.GetAcceptData(),
 			SetAnnotations: nilIfEmpty(req.GetSetAnnotations()), RemoveAnnotations: append([]string(nil), req.GetRemoveAnnotations()...),
 		}
+		if req.DesiredReplicas != nil {
+			c.DesiredReplicas = new(int64(req.GetDesiredReplicas()))
+		}
+		return c
 	}
 	var found *cairn.Share
 	c := change{mutation: req.GetMutation(), replay: func(id string) fsm.Command { return command(cairn.ShareID(id)) }}
@@ -268,6 +272,9 @@ func previewUpdatedShare(v *fsm.View, share *cairn.Share, req *pb.UpdateShareReq
 	}
 	if req.ReadOnly != nil {
 		response.ReadOnly = req.GetReadOnly()
+	}
+	if req.DesiredReplicas != nil {
+		response.DesiredReplicas = req.GetDesiredReplicas()
 	}
 	if req.GetAcceptData() {
 		response.Incomplete = ""

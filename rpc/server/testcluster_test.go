@@ -443,7 +443,7 @@ func (c *testCluster) dial(cert tls.Certificate, nodes ...string) *client.Client
 	if len(nodes) == 0 {
 		nodes = []string{"n1"}
 	}
-	cfg := client.Config{CA: c.ca.pem, Certificate: certPEM(cert), Key: keyPEM(c.t, cert)}
+	cfg := client.Config{CA: c.ca.pem, Certificate: certPEM(cert), Key: keyPEM(c.t, cert), FixedAddresses: true}
 	for _, name := range nodes {
 		cfg.Addresses = append(cfg.Addresses, c.nodeByName(name).address)
 	}

@@ -33,9 +33,12 @@ var stringSpecs = map[string]stringSpec{
 	"failover":         func(t *cairn.ShareType) *string { return (*string)(&t.Failover) },
 }
 
-// specRebuildAfter names a share type option: how long a standby's node may be down before the
-// standby is rebuilt on another node.
-const specRebuildAfter = "rebuild_after"
+// specRebuildAfter names a share type option: how long a standby may be lost before it is rebuilt,
+// or rebuildOff.
+const (
+	specRebuildAfter = "rebuild_after"
+	rebuildOff       = "off"
+)
 
 // specMaxRPO names a share type option: the longest time span of writes that an automatic failover
 // may lose.
@@ -104,8 +107,15 @@ func parseExtraSpec(row *cairn.ShareType, key, value string) error {
 		*flag(row) = on
 		return nil
 	}
+	if key == specRebuildAfter && value == rebuildOff {
+		row.RebuildAfter = cairn.RebuildOff
+		return nil
+	}
 	if into, ok := durationSpecFields(row)[key]; ok {
 		length, err := time.ParseDuration(value)
+		if (err != nil || length <= 0) && key == specRebuildAfter {
+			return fmt.Errorf("extra spec %s: %s: want a duration such as 30s, or %s: %w", key, quoteTruncated(value), rebuildOff, cairn.ErrInvalid)
+		}
 		if err != nil || length <= 0 {
 			return fmt.Errorf("extra spec %s: %s: want a duration such as 30s: %w", key, quoteTruncated(value), cairn.ErrInvalid)
 		}
@@ -215,6 +225,12 @@ func typePB(v *fsm.View, t *cairn.ShareType) *pb.ShareType {
 		if *length > 0 {
 			specs[key] = time.Duration(*length).String()
 		}
+	}
+	// Setting a time on a type with optional replicas would require pools that can replicate.
+	if after := v.RebuildAfter(t); after > 0 && t.Replication != cairn.ReplicationNone {
+		specs[specRebuildAfter] = after.String()
+	} else if t.RebuildAfter == cairn.RebuildOff {
+		specs[specRebuildAfter] = rebuildOff
 	}
 	for key, flag := range boolSpecs {
 		specs[key] = strconv.FormatBool(*flag(t))

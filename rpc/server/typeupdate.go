@@ -57,8 +57,13 @@ func buildTypeUpdate(v *fsm.View, req *pb.UpdateTypeRequest) (fsm.Command, error
 	// typePB shows optional replicas as replication_type=dr. Storing that would exclude the pools
 	// that cannot replicate.
 	isOptional := old.Replication == cairn.ReplicationNone && v.OffersReplicas(old)
-	if isOptional && row.Replication == cairn.ReplicationDR && row.Failover != cairn.FailoverAuto && row.RebuildAfter == 0 {
+	if isOptional && row.Replication == cairn.ReplicationDR && row.Failover != cairn.FailoverAuto && row.RebuildAfter <= 0 {
 		row.Replication, row.OptionalReplicas = cairn.ReplicationNone, true
+	}
+	// Storing the default that typePB shows would count as a change of the specs.
+	unset := row
+	if unset.RebuildAfter = 0; old.RebuildAfter == 0 && row.RebuildAfter == int64(v.RebuildAfter(&unset)) {
+		row = unset
 	}
 	row.Revision = old.Revision
 	return &fsm.UpdateType{ID: old.ID(), Type: row, RequireUnused: req.GetRequireUnused()}, nil

@@ -74,7 +74,16 @@ func (s *volumeService) AttachVolume(ctx context.Context, req *pb.AttachVolumeRe
 	case row == nil:
 		return nil, objectDeletedError(cairn.KindRule, out.id)
 	}
-	return &pb.AttachVolumeResponse{Attachment: s.attachmentPB(out.view, row, !out.isDryRun), Event: out.view.LastEvent(), Task: out.taskPB()}, nil
+	response := &pb.AttachVolumeResponse{Attachment: s.attachmentPB(out.view, row, !out.isDryRun), Event: out.view.LastEvent(), Task: out.taskPB()}
+	v, err := s.viewWithChange(ctx, out)
+	if err != nil {
+		return nil, err
+	}
+	if address := v.ServiceAddress(row.Share); address.IsValid() {
+		response.ServiceAddress = address.String()
+	}
+	response.Notes = s.attachmentAddressNotes(v, row)
+	return response, nil
 }
 
 // DetachVolume revokes a host's access to a volume.
@@ -150,7 +159,7 @@ func (s *Server) attachmentPB(v *fsm.View, rule *cairn.AccessRule, withSecret bo
 	}
 	if withSecret {
 		key, _ := s.attachmentSecret(rule.ID)
-		if c := newConnection(rule, key, v.Replica(v.Share(rule.Share).Active)); c != nil {
+		if c := newConnection(rule, key, v.Replica(v.Share(rule.Share).Active)); c != nil && !c.awaitsAssignedAddress(v) {
 			response.Urls, response.Connection = c.targetURLs(), c.toPB()
 			response.SectorSize = v.Share(rule.Share).SectorSize
 			response.Connection.Data.QosSpecs = qosSpecs(v.Type(v.Share(rule.Share).Type))
@@ -200,6 +209,9 @@ func (q *explainer) explainRestrictions(f *facts, s *cairn.Share) {
 	}
 	if hosts := q.view.PinningHosts(s); len(hosts) > 0 {
 		f.addLine("pinned", "to its node until these hosts, which were attached without a service address, are detached: %s", joinUpToFiveNames(hosts))
+	}
+	if hosts := q.view.ClientsNeedingAddress(s); len(hosts) > 0 && s.Protocol == cairn.ProtocolNBD && q.view.CanGetAddress(s) {
+		f.addLine("address", "none, so host %s loses the disk if its node fails; see: cairn share set-address --help", joinUpToFiveNames(hosts))
 	}
 	if s.ReadOnly {
 		f.addLine("read-only", "to let hosts attach it for writing: cairn volume set %s --read-only=false --project %s", s.Name, s.Project)

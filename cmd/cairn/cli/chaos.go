@@ -35,6 +35,8 @@ type chaosFlags struct {
 	seed      uint64
 	earlier   string
 	report    string
+	lasting   bool
+	targets   []string
 	existing  bool
 	addr      string
 	// dir and isolated are hidden flags for the child process that runs in its own namespaces.
@@ -50,7 +52,7 @@ func (a *App) newChaosRunCmd() *cobra.Command {
 	var f chaosFlags
 	cmd := &cobra.Command{
 		Use: "run", Short: "Run clients and inject faults, then check that every guarantee held",
-		Example: "  cairn chaos run --nodes 5 --duration 60s --report chaos-report\n  cairn chaos run --faults kill,partition --seed 7\n  cairn chaos run --existing --duration 30s",
+		Example: "  cairn chaos run --nodes 5 --duration 60s --report chaos-report\n  cairn chaos run --faults kill,partition --seed 7\n  cairn chaos run --existing --duration 30s\n  cairn chaos run --lasting --faults firewall,zone --targets leader",
 		Long: `Start a cluster of real server processes on this machine and run clients that use the whole API and write numbered
 records to shares. Inject faults meanwhile, repair them, and then check: the API is linearizable, no two replicas were
 writable at once, no acknowledged write is lost beyond what a failover reported, snapshots are complete, disks match the
@@ -63,14 +65,27 @@ With --existing the clients use the cluster of the client configuration, in proj
 chaos-SEED; afterwards they delete what they created. No faults are injected there unless --faults names them; only
 transfer and drain are possible.
 
+With --lasting, each fault hits each target in a new cluster and does not end. The run measures how long clients pause,
+and how soon cairn status names the fault and the replicas are back. It then adds a second lasting fault. The defaults
+are 6 nodes, the protocols webdav and nbd-sync, and a --duration of 2m, which is the deadline of each of these checks.
+
 Exit code 0 means that every check passed.
 
-Faults: ` + strings.Join(chaosfault.Names(), ", ") + ".",
+Faults: ` + strings.Join(chaosfault.Names(), ", ") + ".\n\nOnly with --lasting: " + strings.Join(lastingOnlyFaults(chaosfault.Names()), ", ") + ".",
 		Args: newArgsValidator(nil), ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			f.existing = f.existing || f.addr != ""
 			if !cmd.Flags().Changed("seed") {
 				f.seed = uint64(a.Now().UnixNano()) % 1_000_000_000
+			}
+			faults, run := chaosfault.Names(), a.runChaos
+			if f.lasting {
+				if err := f.setUpLasting(cmd.Flags()); err != nil {
+					return err
+				}
+				faults, run = scenarios.LastingFaults(), a.runLastingChaos
+			} else if len(f.targets) > 0 {
+				return usagef("chaos run: --targets: needs --lasting")
 			}
 			if f.nodes < 1 || f.nodes > dev.MaxNodes || f.duration <= 0 || f.settle <= 0 {
 				return usagef("chaos run: want --nodes from 1 to %d, and --duration and --settle above 0", dev.MaxNodes)
@@ -81,7 +96,7 @@ Faults: ` + strings.Join(chaosfault.Names(), ", ") + ".",
 			if slices.Contains(f.protocols, scenarios.SynchronousNBD) && (f.nodes < 3 || slices.Contains(f.protocols, "nfs")) {
 				return usagef("chaos run: --protocols: %s needs 3 nodes or more, and cannot be used with nfs", scenarios.SynchronousNBD)
 			}
-			if err := checkFlagValues("--faults", f.faults, chaosfault.Names()); err != nil {
+			if err := checkFlagValues("--faults", f.faults, faults); err != nil {
 				return err
 			}
 			if f.earlier != "" {
@@ -89,15 +104,17 @@ Faults: ` + strings.Join(chaosfault.Names(), ", ") + ".",
 					return err
 				}
 			}
-			return a.runChaos(cmd.Context(), f)
+			return run(cmd.Context(), f)
 		},
 	}
 	flags := cmd.Flags()
 	flags.IntVar(&f.nodes, "nodes", 3, "number of servers, 1 to 9")
 	flags.DurationVar(&f.duration, "duration", time.Minute, "how long to run clients and inject faults")
 	flags.DurationVar(&f.settle, "settle", 30*time.Second, "how long the cluster may take to converge after the last fault")
-	flags.StringSliceVar(&f.faults, "faults", nil, "inject only these `FAULTS` (default: all that this machine supports)")
+	flags.StringSliceVar(&f.faults, "faults", nil, "inject only these `FAULTS` (default: all that this machine supports, except rot)")
 	flags.StringSliceVar(&f.protocols, "protocols", chaosProtocols, "`PROTOCOLS` that clients write records over: webdav (always included), nfs, nbd for a volume, and nbd-sync for a synchronous volume")
+	flags.BoolVar(&f.lasting, "lasting", false, "start faults that do not end, and check that the cluster serves and repairs itself")
+	flags.StringSliceVar(&f.targets, "targets", nil, "with --lasting, the `ROLES` of the faulty node: "+strings.Join(scenarios.LastingTargets(), ", ")+" (default: all)")
 	flags.Uint64Var(&f.seed, "seed", 0, "repeat the decisions of the run with this `SEED` (default: random)")
 	flags.StringVar(&f.earlier, "earlier", "", "an earlier version of this `PROGRAM`: servers start with it, and change versions during the run")
 	flags.StringVar(&f.report, "report", "", "`DIR` for report.html, and for the servers' logs if a check fails")
@@ -156,10 +173,13 @@ func (f chaosFlags) commandLine() string {
 	if len(f.faults) > 0 {
 		text += " --faults " + strings.Join(f.faults, ",")
 	}
+	if f.lasting {
+		text += " --lasting --targets " + strings.Join(f.targets, ",")
+	}
 	if f.earlier != "" {
 		text += " --earlier " + f.earlier
 	}
-	if !slices.Equal(f.protocols, chaosProtocols) {
+	if f.lasting || !slices.Equal(f.protocols, chaosProtocols) {
 		text += " --protocols " + strings.Join(f.protocols, ",")
 	}
 	return text
@@ -187,6 +207,9 @@ func (a *App) runChaos(ctx context.Context, f chaosFlags) (err error) {
 	cfg := scenarios.Config{
 		Seed: f.seed, Nodes: f.nodes, Duration: f.duration, Faults: f.faults, Protocols: f.protocols, Dir: f.dir, Executable: program, Earlier: f.earlier, Isolated: f.isolated,
 		Limits: validate.Limits{Linear: time.Minute, Settle: f.settle}, Out: a.Stdout,
+	}
+	if f.lasting {
+		cfg.Lasting = scenarios.LastingCase{Fault: f.faults[0], Target: f.targets[0]}
 	}
 	if f.existing {
 		if err := a.useExistingCluster(f, &cfg); err != nil {
@@ -220,7 +243,7 @@ func (a *App) runInNamespaces(ctx context.Context, program string, f chaosFlags)
 		"--mount", "--net", "--propagation", "private", "--", program, "chaos", "run", "--isolated", "--dir", f.dir,
 		"--nodes", fmt.Sprint(f.nodes), "--duration", f.duration.String(), "--settle", f.settle.String(), "--seed", fmt.Sprint(f.seed),
 		"--report", f.report, "--faults", strings.Join(f.faults, ","), "--protocols", strings.Join(f.protocols, ","),
-		"--earlier", f.earlier,
+		"--earlier", f.earlier, fmt.Sprint("--lasting=", f.lasting), "--targets", strings.Join(f.targets, ","),
 	}
 	process, err := tool.Start(tool.Spec{Name: "unshare", Args: args, Stdout: a.Stdout, Stderr: a.Stderr})
 	if err != nil {

@@ -113,7 +113,7 @@ func (a *App) newUserRefreshCmd() *cobra.Command {
 		use: "refresh", short: "Update your client configuration during a CA rotation", features: withOutput | withDryRun,
 		long: `Update your client configuration during a CA rotation. The new CA signs your certificate, and the cluster's current CA
 certificates are stored in the file. Your key, name and expiry date do not change. The command rewrites the
-configuration file that it connects with.`,
+configuration file that it connects with. If the file has the address of a node, those of the other nodes are added.`,
 		run: func(ctx context.Context, r *runner, _ []string) error { return refreshClientConfig(ctx, r) },
 	})
 }
@@ -142,6 +142,7 @@ func refreshClientConfig(ctx context.Context, r *runner) (err error) {
 	}
 	if !r.printIfDryRun("write %s", path) {
 		cfg.Certificate, cfg.CA = []byte(resp.GetCertificate()), []byte(resp.GetCa())
+		cfg.Addresses = r.client.CompleteAddresses(cfg.Addresses)
 		if err := file.commit(cfg.TOML()); err != nil {
 			return err
 		}

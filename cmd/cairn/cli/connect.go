@@ -50,6 +50,10 @@ func (a *App) connect(f *flags) (*runner, error) {
 	if err != nil {
 		return nil, err
 	}
+	return a.connectWith(cfg, f)
+}
+
+func (a *App) connectWith(cfg client.Config, f *flags) (*runner, error) {
 	c, err := a.Dial(cfg)
 	if err != nil {
 		return nil, err
@@ -80,11 +84,25 @@ func (a *App) loadClientConfig(f *flags) (client.Config, error) {
 		if cfg.Addresses, err = splitAddresses(list); err != nil {
 			return cfg, err
 		}
+		cfg.FixedAddresses = true
 	}
+	cfg.CacheDir = a.cacheDir(path)
 	if f.project != "" {
 		cfg.Project = f.project
 	}
 	return cfg, nil
+}
+
+// cacheDir returns the directory for the nodes that the client learns. System services often have
+// no home directory, and then use that of the configuration file.
+func (a *App) cacheDir(configPath string) string {
+	if dir := a.Getenv("XDG_CACHE_HOME"); filepath.IsAbs(dir) {
+		return filepath.Join(dir, "cairn")
+	}
+	if home := a.Getenv("HOME"); filepath.IsAbs(home) {
+		return filepath.Join(home, ".cache", "cairn")
+	}
+	return filepath.Dir(configPath)
 }
 
 func (a *App) clientConfigPath(f *flags) (string, error) {

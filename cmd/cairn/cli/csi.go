@@ -48,13 +48,20 @@ func (a *App) registerPluginFlags(cmd *cobra.Command, config *csi.Config) {
 
 func (a *App) newCSIControllerCmd() *cobra.Command {
 	var config csi.Config
+	fencing := csi.Fencing{Getenv: a.Getenv, AccountDir: kubeapi.AccountDir}
 	cmd := newPodCommand(&cobra.Command{
 		Use: "controller", Short: "Serve the controller plugin of the CSI driver",
 		Example: "  cairn csi controller --endpoint /csi/csi.sock --config /etc/cairn/config.toml",
 		Long: `Serve the controller plugin of the CSI driver, until SIGTERM or SIGINT stops it. It creates, attaches, extends and deletes
 volumes and shares for Kubernetes, and takes their snapshots. The Helm chart runs it. The log goes to stderr.`,
-	}, []string{"endpoint", "config"}, func(ctx context.Context) error { return csi.ServeController(ctx, config) })
+	}, []string{"endpoint", "config"}, func(ctx context.Context) error {
+		if fencing.After != 0 && fencing.After < time.Second {
+			return usagef("--fence-after %s: want at least 1s, or 0 to fence no node", fencing.After)
+		}
+		return csi.ServeFencingController(ctx, config, fencing)
+	})
 	a.registerPluginFlags(cmd, &config)
+	cmd.Flags().DurationVar(&fencing.After, "fence-after", 0, "fence a node that Kubernetes cannot reach for this long, and delete its fenced pods (default: never)")
 	return cmd
 }
 

@@ -112,7 +112,7 @@ func (a *App) checkCluster(ctx context.Context, f *flags) []doctor.Finding {
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(config.CA)
 	findings := checkUserCertificate(config.Certificate, a.Now())
-	status, nodes, err := a.fetchClusterStatusAndNodes(ctx, f, config.Addresses)
+	status, nodes, err := a.fetchClusterStatusAndNodes(ctx, f, nil)
 	if err != nil {
 		return append(findings, skipCheck(strings.TrimPrefix(a.formatErrorForHost(err), "cairn: "))...)
 	}
@@ -136,13 +136,15 @@ func (a *App) checkCluster(ctx context.Context, f *flags) []doctor.Finding {
 }
 
 // fetchClusterStatusAndNodes requests the cluster status and the node list from one of the
-// addresses.
+// addresses, or from any node if there are none.
 func (a *App) fetchClusterStatusAndNodes(ctx context.Context, f *flags, addresses []string) (*pb.GetClusterStatusResponse, []*pb.Node, error) {
 	config, err := a.loadClientConfig(f)
 	if err != nil {
 		return nil, nil, err
 	}
-	config.Addresses = addresses
+	if len(addresses) > 0 {
+		config.Addresses, config.FixedAddresses = addresses, true
+	}
 	c, err := a.Dial(config)
 	if err != nil {
 		return nil, nil, err

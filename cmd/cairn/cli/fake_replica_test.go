@@ -61,7 +61,8 @@ func (srv *fakeServer) addMirrors() {
 	for _, s := range srv.shares {
 		if s.GetName() == "db" {
 			s.Scrub = &pb.Scrub{
-				EndedAt: s.GetCreatedAt(), Result: "compared 3 replicas, repaired 4KiB", Task: &pb.Task{Step: "comparing", Received: 1 << 30, Total: 2 << 30},
+				Checksums: "complete",
+				EndedAt:   s.GetCreatedAt(), Result: "compared 3 replicas, repaired 4KiB", Task: &pb.Task{Step: "comparing", Received: 1 << 30, Total: 2 << 30},
 			}
 			s.MinCopies, s.Replicas = 2, append(s.Replicas,
 				&pb.Replica{Id: "m2", Node: "n2", Pool: "data", State: "in_sync", Mirror: &pb.Mirror{State: "in_sync", LatencyUs: 250}},

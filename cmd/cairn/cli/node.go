@@ -33,6 +33,7 @@ var nodeView = view[*pb.Node]{
 		{Header: "NETWORKS", Wide: true, Cell: func(_ formatter, n *pb.Node) string {
 			return strings.Join(mapToStrings(n.GetPhysicalNetworks(), func(p *pb.PhysicalNetwork) string { return p.GetName() + ":" + strings.Join(p.GetKinds(), "+") }), "\n")
 		}},
+		{Header: "MAINTENANCE UNTIL", Wide: true, Cell: func(f formatter, n *pb.Node) string { return f.formatTime(n.GetMaintenanceUntil()) }},
 	},
 }
 
@@ -40,17 +41,21 @@ func formatNodeState(n *pb.Node) string {
 	if n.GetLost() {
 		return "lost"
 	}
+	state := n.GetState()
 	if n.GetDraining() {
-		return n.GetState() + ", draining"
+		state += ", draining"
 	}
-	return n.GetState()
+	if n.GetMaintenanceUntil() != "" {
+		state += ", maintenance"
+	}
+	return state
 }
 
 var nodeArg = arg{"NODE", completeNodes}
 
 func (a *App) newNodeCmd() *cobra.Command {
 	return a.newParentCommand("node", "Nodes of the cluster",
-		a.newNodeTokenCmd(), a.newNodeJoinCmd(), a.newNodeListCmd(), a.newNodeShowCmd(), a.newNodeDrainCmd(), a.newNodeLeaveCmd(), a.newNodeRemoveCmd(), a.newNodeOkToStopCmd())
+		a.newNodeTokenCmd(), a.newNodeJoinCmd(), a.newNodeListCmd(), a.newNodeShowCmd(), a.newNodeDrainCmd(), a.newNodeMaintenanceCmd(), a.newNodeLeaveCmd(), a.newNodeRemoveCmd(), a.newNodeOkToStopCmd())
 }
 
 func (a *App) newNodeListCmd() *cobra.Command {

@@ -36,6 +36,7 @@ var poolView = view[*pb.Pool]{
 		}},
 		healthColumn[*pb.Pool](),
 		conditionsColumn[*pb.Pool](),
+		{Header: "REPAIRED", Wide: true, Cell: func(f formatter, p *pb.Pool) string { return f.formatSize(p.GetRepairedBytes()) }},
 	},
 }
 
@@ -47,6 +48,8 @@ func formatPoolState(p *pb.Pool) string {
 		return "frozen (missing)"
 	case p.GetFault().GetCode() == string(cairn.FaultPool):
 		return "missing"
+	case p.GetFault().GetCode() == string(cairn.FaultDisk) && !p.GetFrozen():
+		return "failed"
 	case p.GetFrozen():
 		return formatStatus("frozen", p.GetFault())
 	case p.GetFault() != nil:

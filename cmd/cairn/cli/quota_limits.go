@@ -80,16 +80,17 @@ func (o *limitOptions) addFlags(flags *pflag.FlagSet) {
 	flags.BoolVar(&o.defaults, "defaults", false, "set the limits of the projects that have none of their own")
 	o.limits = map[cairn.QuotaResource]**int64{}
 	for resource, usage := range map[cairn.QuotaResource]string{
-		cairn.QuotaLogicalSize:     "total size of shares, each counted once",
-		cairn.QuotaMaxShareSize:    "size of one share",
-		cairn.QuotaReplicas:        "number of replicas of replicated shares",
-		cairn.QuotaReplicaSize:     "total size of the replicas of replicated shares",
-		cairn.QuotaGroups:          "number of groups",
-		cairn.QuotaGroupSnapshots:  "number of group snapshots",
-		cairn.QuotaShareNetworks:   "number of share networks",
-		cairn.QuotaVolumeTotalSize: "total size of volumes and their snapshots, each counted once",
-		cairn.QuotaMaxVolumeSize:   "size of one volume",
-		cairn.QuotaVolumeGroups:    "number of groups with a group type for volumes",
+		cairn.QuotaLogicalSize:      "total size of shares, each counted once",
+		cairn.QuotaMaxShareSize:     "size of one share",
+		cairn.QuotaReplicas:         "number of replicas of replicated shares",
+		cairn.QuotaReplicaSize:      "total size of the replicas of replicated shares",
+		cairn.QuotaGroups:           "number of groups",
+		cairn.QuotaGroupSnapshots:   "number of group snapshots",
+		cairn.QuotaShareNetworks:    "number of share networks",
+		cairn.QuotaServiceAddresses: "number of service addresses that the cluster assigns",
+		cairn.QuotaVolumeTotalSize:  "total size of volumes and their snapshots, each counted once",
+		cairn.QuotaMaxVolumeSize:    "size of one volume",
+		cairn.QuotaVolumeGroups:     "number of groups with a group type for volumes",
 	} {
 		o.limits[resource] = new(*int64)
 		flags.Var(newLimitFlag(resource, o.limits[resource]), string(resource), usage+", unlimited, or default")

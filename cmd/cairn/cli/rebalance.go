@@ -33,6 +33,7 @@ func (a *App) newRebalanceCmd() *cobra.Command {
 		use: "rebalance", short: "Move replicas so that pools are equally full",
 		long: `Move replicas from fuller pools to emptier ones, one after the other, while clients use them. Pools whose fill levels
 are within a tenth of each other are left alone. The command first lists what will move; with --dry-run it stops there.
+Shares and volumes that the loss of one zone would stop move first, to other zones.
 
 With --roles no data is copied. Instead, standbys are promoted until all nodes serve the same number of shares, for
 example after maintenance of a node. Eight shares change at a time, and their clients cannot write for about a second.

@@ -20,6 +20,9 @@ var mirrorView = view[*pb.Replica]{
 			if r.GetAsync() {
 				state += " (async)"
 			}
+			if isBeingRemoved(r) {
+				state += " (deleting)"
+			}
 			return state
 		}},
 		{Header: "LATENCY", Cell: formatMirrorLatency},
@@ -67,10 +70,13 @@ func formatMirrorLatency(f formatter, r *pb.Replica) string {
 	}
 }
 
+// isBeingRemoved is true for a replaced replica until its node returns, which may be never.
+func isBeingRemoved(r *pb.Replica) bool { return r.GetStatus() == string(cairn.StatusDeleting) }
+
 // describeCopies tells how many replicas of a synchronous volume are in sync, and how many must be.
 func describeCopies(replicas []*pb.Replica, minCopies int32) string {
 	members := 0
-	replicas = slices.DeleteFunc(slices.Clone(replicas), (*pb.Replica).GetAsync)
+	replicas = slices.DeleteFunc(slices.Clone(replicas), func(r *pb.Replica) bool { return r.GetAsync() || isBeingRemoved(r) })
 	for _, r := range replicas {
 		if r.GetState() != string(cairn.ReplicaOutOfSync) {
 			members++

@@ -15,6 +15,7 @@ const rootLong = `Cairn turns Linux machines with disks into a storage cluster.
 
 Commands need a client configuration from cairn cluster init, cairn user create or cairn dev. They look for it in this order:
 --config FILE, $CAIRN_CONFIG, ~/.config/cairn/config.toml. $CAIRN_ADDR (host:port, separated by commas) replaces its addresses.
+Without $CAIRN_ADDR, commands fall back on the cluster's other nodes, which they remember in ~/.cache/cairn.
 
 Results go to stdout, everything else to stderr. -o chooses the format: json is the proto JSON of the resource (an array for
 lists), and name prints what other commands accept. Write sizes as 10GiB or 1.5TiB. 10G means 10GiB, 10GB means 10 times
@@ -44,7 +45,7 @@ Flags:
 func (a *App) newRootCmd() *cobra.Command {
 	root := a.newParentCommand("cairn", "A storage cluster in one binary",
 		a.newServerCmd(), a.newDevCmd(), a.newStatusCmd(), a.newClusterCmd(), a.newNodeCmd(), a.newPoolCmd(), a.newTypeCmd(), a.newShareCmd(), a.newVolumeCmd(), a.newReplicaCmd(), a.newFailoverDrillCmd(), a.newSnapshotCmd(), a.newGroupCmd(), a.newScheduleCmd(), a.newBackupCmd(), a.newAccessCmd(), a.newProjectCmd(), a.newQuotaCmd(),
-		a.newShareNetworkCmd(), a.newShareServerCmd(), a.newSecurityServiceCmd(), a.newSegmentRangeCmd(),
+		a.newShareNetworkCmd(), a.newShareServerCmd(), a.newSecurityServiceCmd(), a.newSegmentRangeCmd(), a.newAddressRangeCmd(),
 		a.newApplyCmd(), a.newDiffCmd(), a.newExportCmd(), a.newTakeoverCmd(), a.newCSICmd(),
 		a.newTaskCmd(), a.newUserCmd(), a.newEventsCmd(), a.newHistoryCmd(), a.newTopCmd(), a.newWhyCmd(), a.newPlacementCmd(), a.newRebalanceCmd(), a.newChaosCmd(), a.newDoctorCmd(), a.newSupportBundleCmd(), a.newCompletionCmd(), a.newVersionCmd())
 	addCommonForms(root)

@@ -50,6 +50,7 @@ var shareView = view[*pb.Share]{
 		{Header: "NETWORK", Wide: true, Cell: func(_ formatter, s *pb.Share) string { return s.GetNetwork() }},
 		{Header: "SERVER", Wide: true, Cell: func(_ formatter, s *pb.Share) string { return s.GetServer() }},
 		{Header: "RESTRICTIONS", Wide: true, Cell: formatRestrictions},
+		{Header: "REDUNDANCY", Wide: true, Cell: formatRedundancy},
 	},
 }
 

@@ -2,6 +2,8 @@ package cli
 
 import (
 	"context"
+	"fmt"
+	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -14,6 +16,7 @@ func (a *App) newShareSetCmd(n shareKind) *cobra.Command {
 	var displayName *string
 	var remove []string
 	var bootable, protected, readOnly, acceptData bool
+	var replicas int32
 	retype := &pb.RetypeShareRequest{}
 	var cmd *cobra.Command
 	cmd = n.newCommand(a, commandSpec{
@@ -49,7 +52,10 @@ cairn share set docs --type fast`,
 			if cmd.Flags().Changed("read-only") {
 				in.ReadOnly = &readOnly
 			}
-			switch changes := len(set)+len(remove) > 0 || in.Description != nil || in.DisplayName != nil || in.Bootable != nil || in.Protected != nil || in.ReadOnly != nil || acceptData; {
+			if cmd.Flags().Changed("replicas") {
+				in.DesiredReplicas = &replicas
+			}
+			switch changes := in.DesiredReplicas != nil || len(set)+len(remove) > 0 || in.Description != nil || in.DisplayName != nil || in.Bootable != nil || in.Protected != nil || in.ReadOnly != nil || acceptData; {
 			case changes && retype.GetType() != "":
 				return usagef("%s: --type cannot be combined with other changes; make them with a separate command", shareNameToRef(args[0]))
 			case retype.GetType() != "":
@@ -64,6 +70,7 @@ cairn share set docs --type fast`,
 	addDisplayNameFlag(cmd, &displayName)
 	cmd.Flags().StringArrayVar(&remove, "remove", nil, "remove this metadata `KEY`; may be repeated")
 	cmd.Flags().BoolVar(&protected, "protected", false, "protect it from deletion; --protected=false removes the protection")
+	cmd.Flags().Int32Var(&replicas, "replicas", 0, "the number of replicas that the cluster maintains; to have fewer, use cairn replica remove")
 	cmd.Flags().StringVar(&retype.Type, "type", "", n.adaptHelpText("change the type of the share"))
 	cmd.Flags().BoolVar(&retype.Stay, "stay", false, n.adaptHelpText("with --type: refuse if the share would have to move"))
 	mustRegisterCompletion(cmd, "type", a.completeFlag(completeTypes))
@@ -83,6 +90,9 @@ func updateShare(ctx context.Context, r *runner, action string, in *pb.UpdateSha
 	}
 	if in.GetReadOnly() && !resp.GetShare().GetReadOnly() {
 		return preconditionf("%s: the leader does not know the read-only flag; upgrade all nodes first", shareRef(resp.GetShare()))
+	}
+	if in.DesiredReplicas != nil && resp.GetShare().GetDesiredReplicas() == 0 {
+		return preconditionf("%s: the leader cannot set the number of replicas; upgrade all nodes first", shareRef(resp.GetShare()))
 	}
 	r.printNotes(shareRef(resp.GetShare()), resp.GetNotes())
 	r.printIfDryRun("change %s: %s", shareNameToRef(in.GetShare()), action)
@@ -141,4 +151,19 @@ func countRetainedReplicas(share *pb.Share) (n int) {
 		}
 	}
 	return n
+}
+
+// formatRedundancy returns the desired number of replicas and their constraints.
+func formatRedundancy(_ formatter, s *pb.Share) string {
+	if s.GetDesiredReplicas() == 0 {
+		return ""
+	}
+	text := fmt.Sprintf("replicas=%d", s.GetDesiredReplicas())
+	if zones := s.GetAllowedZones(); len(zones) > 0 {
+		text += ",zone=" + strings.Join(zones, "+")
+	}
+	if others := s.GetApartFrom(); len(others) > 0 {
+		text += ",apart-from=" + strings.Join(others, "+")
+	}
+	return text
 }

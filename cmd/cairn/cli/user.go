@@ -56,17 +56,22 @@ reader    read only, in one project with --project`,
 	})
 	cmd.Flags().StringVar(&in.role, "role", "", "admin, operator, member or reader")
 	cmd.Flags().StringVar(&in.project, "project", "", "project of a member or reader")
-	cmd.Flags().StringVar(&in.out, "out", "", "`FILE` for the user's client configuration")
-	cmd.Flags().Int64Var(&in.days, "days", 365, "how many days the certificate is valid, at most 3650")
-	cmd.Flags().BoolVar(&in.force, "force", false, "replace the file if it exists")
+	in.addFileFlags(cmd)
 	mustRegisterCompletion(cmd, "role", cobra.FixedCompletions(roles, cobra.ShellCompDirectiveNoFileComp))
 	mustRegisterCompletion(cmd, "project", a.completeFlag(completeProjects))
 	return cmd
 }
 
+// addFileFlags adds the flags about the certificate and its file.
+func (u *userOptions) addFileFlags(cmd *cobra.Command) {
+	cmd.Flags().StringVar(&u.out, "out", "", "`FILE` for the user's client configuration")
+	cmd.Flags().Int64Var(&u.days, "days", 365, "how many days the certificate is valid, at most 3650")
+	cmd.Flags().BoolVar(&u.force, "force", false, "replace the file if it exists")
+}
+
 var roles = []string{string(cairn.UserAdmin), string(cairn.UserOperator), string(cairn.UserMember), string(cairn.UserReader)}
 
-func (u userOptions) validate() error {
+func (u *userOptions) validate() error {
 	if err := cairn.CheckName("user", u.name); err != nil {
 		return err
 	}
@@ -102,7 +107,7 @@ func createUser(ctx context.Context, r *runner, u userOptions) (err error) {
 	}
 	if !r.printIfDryRun("create %s with role %s and write %s", userRef(resp.GetUser()), u.role, u.out) {
 		cfg := client.Config{
-			Addresses: r.config.Addresses, Project: u.project,
+			Addresses: r.client.CompleteAddresses(r.config.Addresses), Project: u.project,
 			CA: []byte(resp.GetCa()), Certificate: []byte(resp.GetCertificate()), Key: key,
 		}
 		if err := file.commit(cfg.TOML()); err != nil {

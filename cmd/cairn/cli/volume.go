@@ -195,14 +195,17 @@ func attachVolume(ctx context.Context, r *runner, volume *pb.Share, in *pb.Attac
 		return err
 	}
 	in.ReplaysWrites = here
-	attachment, err := r.attachAndWait(ctx, in)
+	resp, err := r.attachAndWait(ctx, in)
 	if err != nil {
 		return err
 	}
-	ref := volumes.withKindPrefix(in.GetVolume())
+	attachment, ref := resp.GetAttachment(), volumes.withKindPrefix(in.GetVolume())
+	r.printNotes(ref, resp.GetNotes())
 	if format.name != attachAsURL {
 		r.warnAboutPartialSector(shareRef(volume), volume.GetSize())
-		r.warnAboutGuestFailover(volume)
+		if resp.GetServiceAddress() == "" && len(resp.GetNotes()) == 0 {
+			r.warnAboutGuestFailover(volume)
+		}
 	}
 	if r.printIfDryRun("attach %s to host %s (%s)", ref, in.GetHost(), in.GetLevel()) {
 		return r.print(attachmentView.newRowResult(attachment))
@@ -228,7 +231,7 @@ func attachVolume(ctx context.Context, r *runner, volume *pb.Share, in *pb.Attac
 
 // attachAndWait attaches a volume and waits until the host can connect. The attachment may exist
 // even if an error is returned.
-func (r *runner) attachAndWait(ctx context.Context, in *pb.AttachVolumeRequest) (*pb.Attachment, error) {
+func (r *runner) attachAndWait(ctx context.Context, in *pb.AttachVolumeRequest) (*pb.AttachVolumeResponse, error) {
 	in.Mutation = r.newMutationOptions()
 	resp, err := r.AttachVolume(ctx, in)
 	if err != nil {
@@ -240,10 +243,11 @@ func (r *runner) attachAndWait(ctx context.Context, in *pb.AttachVolumeRequest) 
 		err = preconditionf("%s: cannot be attached to host %s; see: %s", ref, in.GetHost(), r.suggestCommand("cairn why %s", ref))
 	}
 	if err != nil || !r.shouldWait() {
-		return attachment, err
+		return resp, err
 	}
 	current, err := r.ListAttachments(ctx, &pb.ListAttachmentsRequest{Volume: attachment.GetVolume()})
-	return findUpdatedItem(attachment, current.GetAttachments()), err
+	resp.Attachment = findUpdatedItem(attachment, current.GetAttachments())
+	return resp, err
 }
 
 func (a *App) newVolumeDetachCmd() *cobra.Command {

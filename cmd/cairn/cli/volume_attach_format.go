@@ -112,7 +112,8 @@ func (d vmDisk) qemuOptions(tlsDir string) string {
 		blockdev = fmt.Sprintf("driver=iscsi,transport=tcp,portal=%s,target=%s,lun=%d,initiator-name=%s,user=%s,password-secret=%s-chap",
 			d.GetTargetPortal(), d.GetTargetIqn(), d.GetTargetLun(), strings.ReplaceAll(d.attachment.GetInitiator(), ",", ",,"), d.GetAuthUsername(), id)
 	} else {
-		blockdev = fmt.Sprintf("driver=nbd,server.type=inet,server.host=%s,server.port=%s,export=%s,reconnect-delay=60", d.host, d.port, d.GetExportName())
+		// Without keep-alive, QEMU waits forever for the response of a node that has lost power.
+		blockdev = fmt.Sprintf("driver=nbd,server.type=inet,server.host=%s,server.port=%s,server.keep-alive=on,export=%s,reconnect-delay=60", d.host, d.port, d.GetExportName())
 	}
 	if d.GetTls() {
 		object = fmt.Sprintf("-object tls-creds-x509,id=%s-tls,endpoint=client,dir=%s\n", id, tlsDir)

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -64,6 +65,7 @@ func (r *runner) connectLocalDevice(ctx context.Context, attachment *pb.Attachme
 
 func (a *App) newVolumeDiskCmd() *cobra.Command {
 	var leaveCgroups bool
+	var cacheDir string
 	cmd := a.newCommand(commandSpec{
 		use: diskCommand, args: []arg{{name: "VOLUME"}, {name: "ATTACHMENT"}}, short: "Relay the kernel's NBD requests for a volume", features: noDeadline,
 		run: func(ctx context.Context, r *runner, args []string) error {
@@ -78,7 +80,12 @@ func (a *App) newVolumeDiskCmd() *cobra.Command {
 			flusherErr := process.SetIOFlusher()
 			relay := &attach.Relay{
 				Volume: args[0], Attachment: args[1],
-				Config: func() (client.Config, error) { return r.loadClientConfig(r.flags) },
+				Config: func() (client.Config, error) {
+					cfg, err := r.loadClientConfig(r.flags)
+					// The relay outlives the shell whose CAIRN_ADDR it inherits.
+					cfg.FixedAddresses, cfg.CacheDir = false, cmp.Or(cacheDir, cfg.CacheDir)
+					return cfg, err
+				},
 				Ready: func(device string) error {
 					if flusherErr != nil { // Earlier output would be reported as the cause of a failed start.
 						fmt.Fprintln(r.Stderr, "warning:", flusherErr)
@@ -91,6 +98,7 @@ func (a *App) newVolumeDiskCmd() *cobra.Command {
 		},
 	})
 	cmd.Flags().BoolVar(&leaveCgroups, "leave-cgroups", false, "leave the control groups of the container that started this process")
+	cmd.Flags().StringVar(&cacheDir, "cache-dir", "", "`DIRECTORY` that stores the addresses of the cluster's nodes")
 	cmd.Hidden = true
 	return cmd
 }

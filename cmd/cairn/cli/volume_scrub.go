@@ -13,12 +13,15 @@ import (
 func (a *App) newVolumeScrubCmd() *cobra.Command {
 	return a.newCommand(commandSpec{
 		use: "scrub", args: []arg{volumeArg}, short: "Compare the replicas of a synchronous volume, and repair them",
-		long: `Compare the replicas of a synchronous volume block by block, while hosts use it. A block that differs from the majority, or
-that cannot be read, is repaired. Nodes also do this by a schedule, weekly by default. If the command is interrupted, the scrub
-continues; cairn task cancel stops it.
+		long: `Verify a synchronous volume and its snapshots on all replicas, while hosts use it. A block that does not match its checksum,
+or that cannot be read, is repaired from a good copy. Nodes also do this weekly by default, and after a read has found damage.
+If the command is interrupted, the scrub continues; cairn task cancel stops it.
 
-Without a majority, the scrub changes nothing, and the command fails with the affected bytes. Overwrite them from a host, or
-choose the replica to retain:
+If damage remains, the command fails, and cairn why names the bytes. If no replica has a good copy (data_lost), overwrite them
+from a host, revert or restore the volume, or delete the damaged snapshot. Then scrub again.
+
+Copies can also differ without a majority (only replicas_differ), if they did so before they had checksums. Overwrite the
+bytes, or choose the replica to retain:
 
   1. Make it the primary with cairn share promote, and check the data from a host. That overwrites no replica.
   2. Replace a mirror with cairn replica remove and cairn replica add, or only add one. It is a copy of the primary.
@@ -57,12 +60,17 @@ func newScrubView(volume string) view[*pb.Task] {
 	}
 }
 
-// describeScrub returns a line about a volume's last scrub, and one about its running scrub.
+// describeScrub returns a line each about a volume's checksums, last scrub and running scrub.
 func describeScrub(f formatter, s *pb.Scrub) (lines string) {
-	if s.GetEndedAt() != "" {
-		lines = fmt.Sprintf("last scrub (%s): %s\n", f.formatAge(s.GetEndedAt()), s.GetResult())
+	if s.GetChecksums() != "" {
+		lines = "checksums: " + s.GetChecksums() + "\n"
 	}
-	if s.GetTask() != nil {
+	if s.GetEndedAt() != "" {
+		lines += fmt.Sprintf("last scrub (%s): %s\n", f.formatAge(s.GetEndedAt()), s.GetResult())
+	}
+	if s.GetSnapshot() != "" {
+		lines += "running scrub: " + sanitizeLine(s.GetTask().GetStep()+", snapshot "+s.GetSnapshot()) + "\n"
+	} else if s.GetTask() != nil {
 		lines += "running scrub: " + sanitizeLine(formatTaskProgress(f, s.GetTask())) + "\n"
 	}
 	return lines

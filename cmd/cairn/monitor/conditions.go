@@ -4,6 +4,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/cluster/placement"
 )
 
 // Conditions is a prometheus.Collector of health conditions. Only the leader exports them, so each
@@ -35,7 +36,7 @@ func (c *Conditions) Collect(out chan<- prometheus.Metric) {
 		health   cairn.Health
 	}
 	sent := make(map[series]bool)
-	for condition := range c.node.State.View().Conditions() {
+	for condition := range placement.Conditions(c.node.State.View()) {
 		s := series{condition.Project, condition.Resource.String(), condition.Reason, condition.Health}
 		if !sent[s] {
 			emitGauge(out, c.condition, 1, string(s.project), s.resource, string(s.reason), string(s.health))

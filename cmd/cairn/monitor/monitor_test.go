@@ -165,6 +165,7 @@ pool_free_bytes n1/data: 7
 pool_healthy n1/data: 1
 pool_promisable_bytes n1/data: 1.099511627776e+12
 pool_promised_bytes n1/data: 1.048576e+06
+pool_repaired_bytes_total n1/data: 0
 pool_size_bytes n1/data: 1.099511627776e+12
 `)
 }

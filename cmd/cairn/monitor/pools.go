@@ -12,7 +12,7 @@ import (
 type Pools struct {
 	node                                            Node
 	size, free, provisioned, provisionable, healthy *prometheus.Desc
-	calls                                           *prometheus.Desc
+	calls, repaired                                 *prometheus.Desc
 }
 
 // NewPools returns a collector of pool metrics.
@@ -24,13 +24,14 @@ func NewPools(node Node) *Pools {
 		provisioned:   newDesc("pool_promised_bytes", "Sum of the sizes of shares and volumes in a pool.", "pool"),
 		provisionable: newDesc("pool_promisable_bytes", "Capacity that a pool may allocate: its unreserved size times the over-subscription ratio.", "pool"),
 		healthy:       newDesc("pool_healthy", "0 if a pool has a fault, such as a missing disk.", "pool"),
+		repaired:      newDesc("pool_repaired_bytes_total", "Damaged bytes of synchronous volumes that reads and scrubs have repaired in a pool.", "pool"),
 		calls:         newDesc("driver_call_duration_seconds", "Calls to the driver of a pool, and how long they took.", "pool", "verb", "outcome"),
 	}
 }
 
 // Describe implements prometheus.Collector.
 func (p *Pools) Describe(out chan<- *prometheus.Desc) {
-	for _, desc := range []*prometheus.Desc{p.size, p.free, p.provisioned, p.provisionable, p.healthy, p.calls} {
+	for _, desc := range []*prometheus.Desc{p.size, p.free, p.provisioned, p.provisionable, p.healthy, p.calls, p.repaired} {
 		out <- desc
 	}
 }
@@ -51,6 +52,7 @@ func (p *Pools) Collect(out chan<- prometheus.Metric) {
 			healthy = 1
 		}
 		emitGauge(out, p.healthy, healthy, name)
+		out <- prometheus.MustNewConstMetric(p.repaired, prometheus.CounterValue, float64(pool.RepairedBytes), name)
 		for kind, total := range p.node.Calls(pool.ID) {
 			out <- prometheus.MustNewConstSummary(p.calls, total.Calls, total.Took.Seconds(), nil, name, kind.Verb, kind.Outcome)
 		}

@@ -17,8 +17,8 @@ import (
 const announceInterval = 500 * time.Millisecond
 
 // publishNodeOnEveryChange publishes the node's addresses and pools to the cluster at startup. It
-// publishes them again when a missing pool becomes available, the configuration is reloaded, or
-// packet filtering becomes usable.
+// publishes them again when a pool fails or returns, the configuration is reloaded, or packet
+// filtering becomes usable.
 func (n *Node) publishNodeOnEveryChange(ctx context.Context) error {
 	for returned := false; ; {
 		if err := n.publishNodeWithRetry(ctx); err != nil {
@@ -29,7 +29,7 @@ func (n *Node) publishNodeOnEveryChange(ctx context.Context) error {
 		}
 		returned = false
 		select {
-		case <-n.poolReturned:
+		case <-n.poolChanged:
 			returned = true
 		case <-n.reannounce:
 		case <-ctx.Done():
@@ -59,11 +59,16 @@ func (n *Node) waitForMissingPools(ctx context.Context) {
 	n.pools.AwaitMissingDisks(ctx, func(p *pools.Pool) {
 		n.logger.Info("pool is available again", "pool", p.Config.Name)
 		n.actor.SetPool(p.ID, p.Driver())
-		select {
-		case n.poolReturned <- struct{}{}:
-		default: // A request to publish the node's pools is already pending and will cover this pool.
-		}
+		n.handlePoolChange()
 	})
+}
+
+// handlePoolChange requests that the node's pools be published, and their actors woken.
+func (n *Node) handlePoolChange() {
+	select {
+	case n.poolChanged <- struct{}{}:
+	default: // A request is already pending and will cover this change.
+	}
 }
 
 // publishNodeWithRetry publishes the node's addresses and pools to the cluster. It retries
@@ -112,7 +117,12 @@ func (n *Node) publishNodeAndPools(ctx context.Context) error {
 		var err error
 		if cause := p.MissingDiskError(); cause != nil {
 			row = p.DescribeMissing(id.Name, n.lookupPoolRecord(ctx, p.ID), cause)
+		} else if fault := p.Fault(); !fault.Healthy() {
+			row = p.DescribeFaulty(n.lookupPoolRecord(ctx, p.ID), fault)
 		} else if row, err = p.Describe(ctx, n.exporters, n.fences); err != nil {
+			if n.member.Announced() { // The disk may be failing, which must not stop the server.
+				return fmt.Errorf("%w: %w", err, cairn.ErrUnavailable)
+			}
 			return err
 		} else {
 			n.config.ShareServers.addTenantCapability(&row)

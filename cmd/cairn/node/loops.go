@@ -67,6 +67,8 @@ func (n *Node) reportFailingBackgroundLoops(ctx context.Context) {
 	}
 	poll(cairn.LoopState, "", n.checkReplicatedStateHealth)
 	poll(cairn.LoopAudit, "", func(context.Context) error { return n.audit.Err() })
+	watcher := &loops.ServiceWatcher{Node: id.Node, Tracker: &n.loops, Cluster: n.member, Services: n.serviceChecks(), TimeoutScale: id.Patience}
+	running.Go(func() { watcher.Run(ctx) })
 	for protocol, gate := range n.fences {
 		poll(cairn.LoopFence, string(protocol), func(context.Context) error { return gate.Err() })
 	}
@@ -75,6 +77,18 @@ func (n *Node) reportFailingBackgroundLoops(ctx context.Context) {
 	}
 	reporter := &loops.Reporter{Node: id.Node, Tracker: &n.loops, Cluster: n.member, Logger: n.logger, TimeoutScale: id.Patience}
 	reporter.Run(ctx)
+}
+
+// serviceChecks returns the checks of the protocols that have their own server or service addresses.
+func (n *Node) serviceChecks() map[cairn.Protocol]loops.Service {
+	all := make(map[cairn.Protocol]loops.Service)
+	for protocol, gate := range n.fences {
+		all[protocol] = loops.Service{CheckServer: gate.CheckServer, CheckLinks: gate.Addresses().CheckLinks}
+	}
+	if n.volumes != nil && n.volumes.addresses.Unsupported == nil {
+		all[cairn.ProtocolNBD] = loops.Service{CheckLinks: n.volumes.addresses.Addresses.CheckLinks}
+	}
+	return all
 }
 
 // checkReplicatedStateHealth returns an error if the node's copy of the replicated state has

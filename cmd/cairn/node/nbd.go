@@ -44,7 +44,13 @@ type volumeServer struct {
 
 // Export implements drivers.Exporter.
 func (s *volumeServer) Export(ctx context.Context, spec drivers.ExportSpec) ([]cairn.ExportLocation, error) {
-	return s.addresses.Export(ctx, spec)
+	locations, err := s.addresses.Export(ctx, spec)
+	if err == nil && spec.Address.IsValid() && s.addresses.Unsupported != nil {
+		// Nothing would respond at the service address, so hosts get this node's own.
+		locations[1].Preferred = locations[0].Preferred
+		locations = locations[1:]
+	}
+	return locations, err
 }
 
 // Unexport implements drivers.Exporter.

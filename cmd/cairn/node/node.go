@@ -74,10 +74,12 @@ type Node struct {
 	fencer    *replica.Fencer
 	// fences holds, by protocol, the packet filters that block clients when the node's lease
 	// expires. Only protocols whose servers outlive this process have one.
-	fences    map[cairn.Protocol]*fence.FencedExporter
-	volumes   *volumeServer          // NBD server; nil if NBD is disabled
-	sandboxes *sandbox.Host          // runs share servers; nil if they are disabled
-	domain    *nodedomain.Membership // of the node's own Samba; nil without [smb.domain]
+	fences map[cairn.Protocol]*fence.FencedExporter
+	// delayedStarts holds, by protocol, the functions that let Ganesha and Samba start.
+	delayedStarts map[cairn.Protocol]func(context.Context)
+	volumes       *volumeServer          // NBD server; nil if NBD is disabled
+	sandboxes     *sandbox.Host          // runs share servers; nil if they are disabled
+	domain        *nodedomain.Membership // of the node's own Samba; nil without [smb.domain]
 	gauges
 	replicator   *replicator
 	gateway      *gateway.Gateway
@@ -89,7 +91,7 @@ type Node struct {
 	grpc         *grpc.Server
 	http         *http.Server
 	httpListener net.Listener  // listener of the HTTP server
-	poolReturned chan struct{} // signals that a missing pool became available
+	poolChanged  chan struct{} // signals that a pool has failed or returned
 	reloadState
 }
 
@@ -111,7 +113,7 @@ func Open(ctx context.Context, config Config, drivers map[string]OpenPool, logge
 	if config.Name != "" && config.Name != id.Name {
 		return nil, fmt.Errorf("data directory %s: belongs to node %s, but the configuration is for %s: %w", config.DataDir, id.Name, config.Name, cairn.ErrPrecondition)
 	}
-	n := &Node{config: config, logger: logger.With("node", id.Name), poolReturned: make(chan struct{}, 1)}
+	n := &Node{config: config, logger: logger.With("node", id.Name), poolChanged: make(chan struct{}, 1)}
 	n.audit = audit.Open(config.Log.Audit, n.logger)
 	n.reannounce = make(chan struct{}, 1)
 	n.live.Store(&config)
@@ -176,12 +178,14 @@ func (n *Node) createComponents(ctx context.Context) error {
 		BaseURL: cmp.Or(n.config.HTTPS.URL, n.config.httpURL(n.httpListener.Addr())), Guard: guard, Logger: admission.NewRateLimitedLogger(n.logger, "webdav"), Named: gateway.ShareResolver(n.member),
 	})
 	n.exporters, n.fences = map[cairn.Protocol]drivers.Exporter{cairn.ProtocolWebDAV: files}, make(map[cairn.Protocol]*fence.FencedExporter)
+	n.delayedStarts = make(map[cairn.Protocol]func(context.Context))
 	nfsExporter, err := openNFS(n.config, guard, n.logger)
 	if err != nil {
 		return err
 	}
 	if nfsExporter != nil {
 		n.exporters[cairn.ProtocolNFS] = nfsExporter
+		n.delayStart(cairn.ProtocolNFS, nfsExporter)
 		gate, err := newFencedNFSExporter(ctx, n.config, nfsExporter, guard, n.member, n.logger)
 		if err != nil {
 			return err
@@ -343,6 +347,7 @@ func (n *Node) Serve(ctx context.Context) error {
 	group.Go(func() error { return serveHTTP(serving, n.http, admission.LimitHTTPListener(n.httpListener)) })
 	group.Go(func() error {
 		replica.WaitForLogCatchUp(serving, n.member, announceInterval)
+		n.startFileServers(serving, group)
 		n.waker.Run(serving)
 		return nil
 	})
@@ -371,6 +376,10 @@ func (n *Node) Serve(ctx context.Context) error {
 	}
 	group.Go(func() error { return n.publishNodeOnEveryChange(serving) })
 	group.Go(func() error { n.waitForMissingPools(serving); return nil })
+	group.Go(func() error {
+		n.pools.RunProbes(serving, n.member.Identity().Patience, n.handlePoolChange, n.logger)
+		return nil
+	})
 	group.Go(func() error {
 		select {
 		case <-serving.Done():

@@ -56,6 +56,7 @@ func (n *Node) openSMB(ctx context.Context, guard drivers.Guard) (*fence.FencedE
 	if err != nil {
 		return nil, err
 	}
+	n.delayStart(cairn.ProtocolSMB, exporter)
 	if config.SMB.Domain != nil {
 		n.domain = n.openSMBDomain(ctx, exporter, addresses)
 	}

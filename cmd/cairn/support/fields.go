@@ -19,10 +19,10 @@ var allowedFields = map[protoreflect.FullName]string{
 	"cairn.v1.Member":                   "node address role state clock_offset_ms last_index",
 	"cairn.v1.Node":                     "id name address http_address zone state draining raft_role replicas command_version joined_at lost",
 	"cairn.v1.Pool": "name node driver capabilities protocols total free provisioned provisionable reserved_percent over_subscription_percent " +
-		"frozen fault replicas notes",
+		"frozen fault replicas notes repaired_bytes",
 	"cairn.v1.Share": "id project name format protocol type size status manila_status fault task source_snapshot replicas created_at service_address " +
 		"source_share group protected move deleted_at restorable_until usage network server min_copies scrub read_only incomplete",
-	"cairn.v1.Scrub":   "ended_at result repaired_bytes different_bytes task",
+	"cairn.v1.Scrub":   "ended_at result repaired_bytes different_bytes task checksums",
 	"cairn.v1.Replica": "id node pool state epoch settled fault lag_ms mirror",
 	"cairn.v1.Mirror":  "state latency_us compared total",
 	"cairn.v1.Task":    "id share kind state size snapshot fault started_at ended_at replica step received total reason",

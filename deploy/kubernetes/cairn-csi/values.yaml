@@ -15,6 +15,11 @@ kubeletDir: /var/lib/kubelet
 # and volumeBindingMode WaitForFirstConsumer then stays pending for lack of space, which misleads.
 storageCapacity: false
 
+# If Kubernetes cannot reach a node for this many seconds, the controller revokes the node's access
+# and deletes its pods that have only Cairn's volumes, so that they start elsewhere. It may then
+# list and delete pods in all namespaces. 0 turns this off; 30 is a reasonable value.
+fenceAfterSeconds: 0
+
 # Each entry becomes a StorageClass. null removes one. To change the parameters of an existing class,
 # delete it with kubectl first; its volumes are not affected.
 storageClasses:

@@ -63,6 +63,17 @@ func TestChartRejectsBadValues(t *testing.T) {
 	}
 }
 
+func TestChartLetsControllerDeletePodsOnlyForFencing(t *testing.T) {
+	for flags, want := range map[string]bool{"": false, "--set fenceAfterSeconds=30": true} {
+		out, err := newCluster(t).withHelm(template + flags)
+		for _, text := range []string{"--fence-after=30s]", "[pods], verbs: [list, delete]", "[volumeattachments], verbs: [delete]"} {
+			if err != nil || strings.Contains(out, text) != want {
+				t.Errorf("%q: %v; has %q: want %v", flags, err, text, want)
+			}
+		}
+	}
+}
+
 func TestChartPreservesNumericParameters(t *testing.T) {
 	for parameter, want := range map[string]string{
 		`uid: 1000680000`: `uid: "1000680000"`,

@@ -6,6 +6,7 @@ import (
 	"os"
 
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/internal/block"
 )
 
 // bufferSize is the most that one read or write transfers.
@@ -19,18 +20,18 @@ type Difference struct {
 
 // Compare calls visit, in order, for the blocks within sorted ranges in which a volume differs from
 // old. visit also gets the volume's data, which is valid until it returns. Both volumes count as
-// zeros beyond their ends, and a nil old is all zeros.
-func Compare(ctx context.Context, volume, old drivers.VolumeReader, ranges []Range, visit func(Difference, []byte) error) error {
-	size := min(bufferSize, Total(ranges))
+// zeros beyond their ends, and a nil old is all zeros. An unreadable block of old differs.
+func Compare(ctx context.Context, volume, old drivers.VolumeReader, ranges block.Ranges, visit func(Difference, []byte) error) error {
+	size := min(bufferSize, ranges.Total())
 	data, oldData := make([]byte, size), make([]byte, size)
 	// The window bounds the search for data, so that a caller that stops early does little work.
 	const window = 1 << 30
-	for r := range pieces(ranges, window) {
+	for r := range ranges.Pieces(window) {
 		used, err := usedBlocks(r, volume, old)
 		if err != nil {
 			return err
 		}
-		for piece := range pieces(used, bufferSize) {
+		for piece := range block.Ranges(used).Pieces(bufferSize) {
 			data, oldData := data[:piece.Len()], oldData[:piece.Len()]
 			if err := ctx.Err(); err != nil {
 				return err
@@ -38,7 +39,7 @@ func Compare(ctx context.Context, volume, old drivers.VolumeReader, ranges []Ran
 			if err := readPadded(volume, data, piece.Start); err != nil {
 				return err
 			}
-			if err := readPadded(old, oldData, piece.Start); err != nil {
+			if err := readOld(old, oldData, data, piece.Start); err != nil {
 				return err
 			}
 			if err := compareBytes(piece.Start, data, oldData, visit); err != nil {
@@ -64,7 +65,7 @@ func usedBlocks(r Range, volumes ...drivers.VolumeReader) (used []Range, err err
 			used = append(used, Range{Start: max(d.Start, r.Start), End: min(d.End, r.End)})
 		}
 	}
-	return normalize(used), nil
+	return block.Union(used), nil
 }
 
 // readPadded fills p from a volume, which may be nil, and with zeros beyond its end.
@@ -88,20 +89,20 @@ func compareBytes(offset int64, data, old []byte, visit func(Difference, []byte)
 		}
 		return visit(run, data[run.Start-offset:run.End-offset])
 	}
-	for block := range pieces([]Range{{Start: offset, End: offset + int64(len(data))}}, blockSize) {
-		part := data[block.Start-offset : block.End-offset]
-		if bytes.Equal(part, old[block.Start-offset:block.End-offset]) {
+	for piece := range (block.Ranges{{Start: offset, End: offset + int64(len(data))}}).Pieces(blockSize) {
+		part := data[piece.Start-offset : piece.End-offset]
+		if bytes.Equal(part, old[piece.Start-offset:piece.End-offset]) {
 			continue
 		}
 		isZero := bytes.Equal(part, zeros[:len(part)])
-		if run.Len() > 0 && run.End == block.Start && run.IsZero == isZero {
-			run.End = block.End
+		if run.Len() > 0 && run.End == piece.Start && run.IsZero == isZero {
+			run.End = piece.End
 			continue
 		}
 		if err := flush(); err != nil {
 			return err
 		}
-		run = Difference{block, isZero}
+		run = Difference{piece, isZero}
 	}
 	return flush()
 }
@@ -129,7 +130,7 @@ func Copy(ctx context.Context, to *os.File, from drivers.VolumeReader) error {
 // moment, even if power fails.
 func copyRanges(ctx context.Context, to *os.File, from drivers.VolumeReader, ranges []Range) error {
 	info, err := to.Stat()
-	if err != nil {
+	if err != nil || len(ranges) == 0 {
 		return err
 	}
 	if end := ranges[len(ranges)-1].End; info.Size() < end {

@@ -12,11 +12,14 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"log/slog"
 	"os"
 	"slices"
 	"sync"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/cairn-storage/cairn/drivers"
 )
 
 // Step wraps each change to the disk. It must call do, or return an error.
@@ -27,11 +30,17 @@ type Step func(name string, do func() error) error
 // The caller must serialize Cut, Prune and the changes in update.go. All other methods may run
 // concurrently with these and with each other.
 type Volume struct {
-	dir      string // the directory of the layers
-	live     *os.File
-	step     Step
-	syncData func(*os.File) error // fdatasync, which tests replace to simulate a disk's cache
-	lastSeq  uint64               // the highest sequence number that was ever seen or used
+	dir     string // the directory of the layers
+	live    *os.File
+	step    Step
+	cache   *Cache
+	log     *slog.Logger
+	lastSeq uint64 // the highest sequence number that was ever seen or used
+
+	// Tests replace these to simulate a disk's cache, free space and bad sectors.
+	syncData func(*os.File) error
+	statFS   func(string, *unix.Statfs_t) error
+	readLive func() (drivers.VolumeReader, error)
 
 	// copying is held while blocks are copied to the head, and while the head is replaced.
 	copying sync.Mutex
@@ -47,20 +56,18 @@ type Volume struct {
 
 // Open opens the live file and the layers in dir, which need not exist before the first Cut. It
 // changes nothing.
-func Open(live, dir string, step Step) (*Volume, error) {
-	v := &Volume{dir: dir, step: step, syncData: fdatasync}
+func Open(live, dir string, step Step, cache *Cache, log *slog.Logger) (*Volume, error) {
+	v := &Volume{dir: dir, step: step, cache: cache, log: log, syncData: fdatasync, statFS: unix.Statfs}
+	v.readLive = v.Live
 	files, err := listLayerFiles(dir)
 	if err != nil {
 		return nil, err
 	}
 	for _, file := range files {
 		if v.lastSeq = file.seq; file.suffix == mapSuffix {
-			v.layers = append(v.layers, newLayer(dir, file.seq))
-		}
-	}
-	if len(v.layers) > 0 {
-		if err := v.layers[len(v.layers)-1].load(); err != nil {
-			return nil, err
+			v.layers = append(v.layers, v.newLayer(file.seq))
+		} else if at, ok := findLayer(v.layers, file.seq); ok && file.suffix == lostSuffix {
+			v.layers[at].hasLost.Store(true)
 		}
 	}
 	if v.live, err = os.OpenFile(live, os.O_RDWR|unix.O_NOFOLLOW, 0); err != nil {
@@ -89,7 +96,7 @@ func (v *Volume) chain() ([]*layer, error) {
 	return v.layers, nil
 }
 
-// head returns the layer that receives copies, or nil if there are no layers. Its map is loaded.
+// head returns the layer that receives copies, or nil if there are no layers.
 func (v *Volume) head() (*layer, error) {
 	layers, err := v.chain()
 	if len(layers) == 0 {
@@ -110,7 +117,7 @@ func (v *Volume) Len() int {
 // there are no writers. After an error, Prune removes what Cut left.
 func (v *Volume) Cut(pause func() (resume func() error, err error)) (seq uint64, err error) {
 	v.lastSeq++
-	l := newLayer(v.dir, v.lastSeq)
+	l := v.newLayer(v.lastSeq)
 	if err := v.createLayer(l); err != nil {
 		return 0, err
 	}

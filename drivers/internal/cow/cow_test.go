@@ -17,11 +17,12 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers/drivertest/testseed"
+	"github.com/cairn-storage/cairn/internal/block/blockfile"
 )
 
 func TestRandomOperationsKeepSnapshots(t *testing.T) {
 	seed := testseed.Get(t)
-	m := newModel(t, seed, 2*minHoleSearch+777)
+	m := newModel(t, seed, 2*blockfile.MinHoleSearch+777)
 	for i := range 150 {
 		must(t, m.changeRandomly())
 		if i%40 == 0 {
@@ -166,15 +167,16 @@ func TestMergeNeedsLittleSpace(t *testing.T) {
 		if err := do(); err != nil || name != "preserve blocks" {
 			return err
 		}
-		a, errA := allocatedBytes(newLayer(m.dir, first).path + blocksSuffix)
-		b, errB := allocatedBytes(newLayer(m.dir, second).path + blocksSuffix)
+		a, errA := allocatedBytes(m.layerPath(first) + blocksSuffix)
+		b, errB := allocatedBytes(m.layerPath(second) + blocksSuffix)
 		if must(t, errors.Join(errA, errB)); a+b <= limit {
 			return nil
 		}
-		f, err := os.OpenFile(newLayer(m.dir, first).path+blocksSuffix, os.O_RDWR, 0)
+		f, err := os.OpenFile(m.layerPath(first)+blocksSuffix, os.O_RDWR, 0)
 		must(t, err)
 		defer f.Close()
-		_, unmapped := m.layers[0].split([]Range{{End: size}})
+		_, unmapped, err := m.layers[0].bits.split([]Range{{End: size}})
+		must(t, err)
 		must(t, zero(f, unmapped[0]))
 		return unix.ENOSPC
 	}

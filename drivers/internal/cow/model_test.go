@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"log/slog"
 	"maps"
 	"math/rand/v2"
 	"os"
@@ -14,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/internal/block/blockfile"
 )
 
 func must(t testing.TB, err error) {
@@ -56,10 +58,18 @@ func newModel(t *testing.T, seed uint64, size int) *model {
 
 // openVolume opens a volume whose syncs do nothing, because only a simulated disk can observe them.
 func openVolume(t *testing.T, root string) *Volume {
-	v, err := Open(filepath.Join(root, "disk"), filepath.Join(root, "layers"), runStep)
+	v, err := Open(filepath.Join(root, "disk"), filepath.Join(root, "layers"), runStep, NewCache(2*pageSize), slog.New(slog.DiscardHandler))
 	must(t, err)
 	v.syncData = func(*os.File) error { return nil }
+	v.statFS = freePercent(50)
 	return v
+}
+
+func freePercent(free uint64) func(string, *unix.Statfs_t) error {
+	return func(_ string, fs *unix.Statfs_t) error {
+		fs.Blocks, fs.Bavail = 100, free
+		return nil
+	}
 }
 
 func (m *model) reopen() {
@@ -82,7 +92,7 @@ func (m *model) write(r Range, data []byte) (err error) {
 		return err
 	}
 	if data == nil {
-		err = fallocate(m.live, unix.FALLOC_FL_PUNCH_HOLE, r)
+		err = blockfile.Fallocate(m.live, unix.FALLOC_FL_PUNCH_HOLE, r)
 	} else {
 		_, err = m.live.WriteAt(data, r.Start)
 	}

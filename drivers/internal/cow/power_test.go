@@ -13,10 +13,12 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cairn-storage/cairn/drivers/drivertest/testseed"
+	"github.com/cairn-storage/cairn/internal/block"
 )
 
 // simulatedDisk remembers what each file contained at its last sync. After a power failure, each
-// sector has either that or its current contents. Names and sizes are always durable.
+// sector has either that or its current contents. Names are always durable, and so is the size of
+// the live file.
 type simulatedDisk struct {
 	r       *rand.Rand
 	durable map[string][]byte
@@ -42,10 +44,13 @@ func (d *simulatedDisk) copyAfterPowerFailure(from, to string) error {
 	}
 	old := make([]byte, len(data))
 	copy(old, d.durable[from])
-	for sector := range pieces([]Range{{End: int64(len(data))}}, 512) {
+	for sector := range (block.Ranges{{End: int64(len(data))}}).Pieces(512) {
 		if d.r.IntN(2) == 0 {
 			copy(data[sector.Start:sector.End], old[sector.Start:])
 		}
+	}
+	if from != to && filepath.Base(from) != "disk" && d.r.IntN(2) == 0 {
+		data = data[:len(d.durable[from])]
 	}
 	return os.WriteFile(to, data, 0o600)
 }
@@ -64,6 +69,20 @@ func (d *simulatedDisk) checkPowerFailure(m *model, scratch string) error {
 	v := openVolume(m.t, scratch)
 	defer v.Close()
 	return checkSnapshots(v, m.snapshots)
+}
+
+func TestPreservedHolesSurvivePowerFailure(t *testing.T) {
+	m, scratch := newModel(t, testseed.Get(t), 2*blockSize), inMemoryDir(t)
+	disk := &simulatedDisk{r: m.r, durable: map[string][]byte{}}
+	m.syncData = disk.sync
+	_, err := m.cut()
+	must(t, err)
+	for n := range int64(2) {
+		must(t, m.write(blockAt(n), []byte{1}))
+		for range 8 {
+			must(t, disk.checkPowerFailure(m, scratch))
+		}
+	}
 }
 
 func TestSnapshotsSurvivePowerFailure(t *testing.T) {

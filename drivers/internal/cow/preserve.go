@@ -2,9 +2,13 @@ package cow
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/internal/block"
 )
 
 var _ drivers.WriteHook = (*Volume)(nil)
@@ -13,23 +17,30 @@ var _ drivers.WriteHook = (*Volume)(nil)
 // turns.
 const maxBatch = 64 << 20
 
+// purpose is why blocks are preserved. Calls with different purposes never run concurrently.
+type purpose int
+
+const (
+	forHost    purpose = iota // may copy ahead, and may give up unreadable blocks
+	forRevert                 // may give up unreadable blocks
+	forReceive                // needs every block, so that it can be undone
+)
+
 // batch is the ranges of several writers, which share one copy and its two syncs.
 type batch struct {
-	ranges []Range
-	done   chan struct{} // closed when err is set
-	err    error
+	purpose purpose
+	ranges  []Range
+	done    chan struct{} // closed when err is set
+	err     error
 }
 
-// IsPrepared implements drivers.WriteHook.
+// IsPrepared implements drivers.WriteHook. It is false if that part of the map is not cached.
 func (v *Volume) IsPrepared(offset, length int64) bool {
 	head, err := v.head()
 	if head == nil || length == 0 {
 		return err == nil
 	}
-	head.mu.RLock()
-	defer head.mu.RUnlock()
-	isSet, end := head.bits.firstRun(Range{Start: offset, End: offset + length})
-	return isSet && end == offset+length
+	return head.bits.hasCached(Range{Start: offset, End: offset + length})
 }
 
 // Prepare implements drivers.WriteHook.
@@ -37,20 +48,38 @@ func (v *Volume) Prepare(offset, length int64) error {
 	if v.IsPrepared(offset, length) {
 		return nil
 	}
-	return v.prepareRanges(context.Background(), []Range{{Start: offset, End: offset + length}})
+	return v.PrepareRanges([]Range{{Start: offset, End: offset + length}})
 }
 
-// prepareRanges is Prepare for many ranges, with few syncs.
-func (v *Volume) prepareRanges(ctx context.Context, ranges []Range) error {
+// PrepareRanges is Prepare for many ranges, which share their syncs.
+func (v *Volume) PrepareRanges(ranges []Range) error {
+	return v.prepareRanges(context.Background(), forHost, ranges)
+}
+
+// isPreserved spares a writer the wait for a batch after a miss in the cache. If the map cannot be
+// read, the batch tries again and reports the error.
+func (v *Volume) isPreserved(ranges []Range) bool {
+	head, err := v.head()
+	if head == nil {
+		return err == nil
+	}
+	_, lacks, err := head.bits.split(ranges)
+	return err == nil && len(lacks) == 0
+}
+
+func (v *Volume) prepareRanges(ctx context.Context, why purpose, ranges []Range) error {
 	blocks := make([]Range, len(ranges))
 	for i, r := range ranges {
 		blocks[i] = wholeBlocks(r)
 	}
-	for _, group := range batches(normalize(blocks), maxBatch) {
+	for _, group := range batches(block.Union(blocks), maxBatch) {
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		if err := v.joinBatch(group); err != nil {
+		if v.isPreserved(group) {
+			continue
+		}
+		if err := v.joinBatch(why, group); err != nil {
 			return fmt.Errorf("preserve the blocks of a snapshot: %w", err)
 		}
 	}
@@ -60,11 +89,11 @@ func (v *Volume) prepareRanges(ctx context.Context, ranges []Range) error {
 // joinBatch adds ranges to the next batch and waits for it. The first member does all the work,
 // including the copying. If members wrote their own copies, a failed sync of the previous batch
 // could lose their pages and consume the error.
-func (v *Volume) joinBatch(ranges []Range) error {
+func (v *Volume) joinBatch(why purpose, ranges []Range) error {
 	v.mu.Lock()
 	b, isFirst := v.waiting, v.waiting == nil
 	if isFirst {
-		b = &batch{done: make(chan struct{})}
+		b = &batch{purpose: why, done: make(chan struct{})}
 		v.waiting = b
 	}
 	b.ranges = append(b.ranges, ranges...)
@@ -83,23 +112,45 @@ func (v *Volume) runBatch(b *batch) {
 	v.mu.Lock()
 	v.waiting = nil
 	v.mu.Unlock()
-	b.err = v.copyToHead(normalize(b.ranges))
+	b.err = v.copyToHead(b.purpose, block.Union(b.ranges))
 	close(b.done)
 }
 
 // copyToHead copies the blocks that the head lacks. No writer can be changing them.
-func (v *Volume) copyToHead(ranges []Range) error {
+func (v *Volume) copyToHead(why purpose, ranges []Range) error {
 	head, err := v.head()
 	if head == nil {
 		return err
 	}
-	_, lacks := head.split(ranges)
-	if len(lacks) == 0 {
-		return nil
+	_, needed, err := head.bits.split(ranges)
+	if len(needed) == 0 {
+		return err
 	}
-	live, err := newFile(v.live)
+	live, err := v.readLive()
 	if err != nil {
 		return err
 	}
-	return v.store(head, live, lacks)
+	if why == forHost {
+		ahead, err := v.planAhead(head, needed, live.Size())
+		if err != nil {
+			return err
+		}
+		// Blocks that the writers do not need must not fail them, so try again without those.
+		if len(ahead) > 0 && v.storeAhead(head, live, needed, ahead) == nil {
+			return nil
+		}
+	}
+	if err = v.store(head, live, needed, nil); why == forReceive || !errors.Is(err, unix.EIO) {
+		return err
+	}
+	// Only a write repairs a bad sector, and the snapshots cannot read it anyway.
+	lost, readErr := findUnreadable(live, needed)
+	if len(lost) == 0 {
+		return errors.Join(err, readErr)
+	}
+	if err := v.store(head, live, needed, lost); err != nil {
+		return err
+	}
+	v.log.Error("snapshots have lost blocks that the disk cannot read", "file", v.live.Name(), "offset", lost[0].Start, "bytes", block.Ranges(lost).Total())
+	return nil
 }

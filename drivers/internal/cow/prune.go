@@ -80,14 +80,10 @@ func (v *Volume) unlinkLayer(ctx context.Context, l, previous *layer) error {
 // splitByLayer divides the blocks of l into those that another layer has and those that it lacks.
 func splitByLayer(l, other *layer) (has, lacks []Range, err error) {
 	all, err := union(l)
-	if err == nil {
-		err = other.load()
-	}
 	if err != nil {
 		return nil, nil, err
 	}
-	has, lacks = other.split(all)
-	return has, lacks, nil
+	return other.bits.split(all)
 }
 
 // merge gives the previous layer the blocks of l that it lacks. It frees each batch before it
@@ -133,7 +129,11 @@ func (v *Volume) moveBlocks(from, to *layer, ranges []Range) error {
 		return err
 	}
 	defer blocks.Close()
-	return v.store(to, blocks, ranges)
+	lost, err := from.findLost(ranges)
+	if err != nil {
+		return err
+	}
+	return v.store(to, blocks, ranges, lost)
 }
 
 // freeBlocks deallocates blocks of a pruned layer that the previous layer durably has.
@@ -142,6 +142,10 @@ func (v *Volume) freeBlocks(l *layer, ranges []Range) error {
 		return nil
 	}
 	v.waitForReads()
+	return v.dropBlocks(l, ranges)
+}
+
+func (v *Volume) dropBlocks(l *layer, ranges []Range) error {
 	return v.step("drop blocks", func() error {
 		f, err := os.OpenFile(l.path+blocksSuffix, os.O_RDWR, 0)
 		if err != nil {
@@ -179,7 +183,7 @@ func (v *Volume) removeUnlinkedFiles() error {
 		}
 		v.waitForReads()
 		err := v.step("remove layer file", func() error {
-			if err := os.Remove(newLayer(v.dir, file.seq).path + file.suffix); err != nil {
+			if err := os.Remove(v.layerPath(file.seq) + file.suffix); err != nil {
 				return err
 			}
 			return pooldir.Sync(v.dir)

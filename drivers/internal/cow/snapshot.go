@@ -8,6 +8,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/internal/block"
 )
 
 // Snapshot reads the volume as it was when a layer started.
@@ -46,6 +47,9 @@ func (s *Snapshot) ReadAt(p []byte, offset int64) (int, error) {
 	}
 	n := max(0, min(int64(len(p)), s.size-offset))
 	err := s.locate(Range{Start: offset, End: offset + n}, func(f *os.File, r Range) error {
+		if f == nil {
+			return fmt.Errorf("bytes %d to %d of the snapshot: %w", r.Start, r.End, ErrLost)
+		}
 		if err := readFull(f, p[r.Start-offset:r.End-offset], r.Start); err != nil {
 			return fmt.Errorf("%s: %w", f.Name(), err)
 		}
@@ -64,14 +68,18 @@ func (s *Snapshot) ReadAt(p []byte, offset int64) (int, error) {
 func (s *Snapshot) DataRanges(r Range) ([]Range, error) {
 	var all []Range
 	err := s.locate(Range{Start: r.Start, End: min(r.End, s.size)}, func(f *os.File, r Range) error {
+		if f == nil { // A hole would pass for zeros.
+			all = append(all, r)
+			return nil
+		}
 		found, err := dataRanges(f, r)
 		all = append(all, found...)
 		return err
 	})
-	return normalize(all), err
+	return block.Union(all), err
 }
 
-// locate calls visit for each part of r with the file that has it.
+// locate calls visit for each part of r with the file that has it, or nil if it is lost.
 //
 // Writers do not wait for readers, so a part may be overwritten while it is read from the live
 // file. But its bit is set before that. So locate checks the layers again afterwards, and visits
@@ -106,11 +114,10 @@ func (s *Snapshot) visitLayers(ranges []Range, visit func(*os.File, Range) error
 		return nil, err
 	}
 	for i := 0; i < len(layers) && len(ranges) > 0; i++ {
-		if err := layers[i].load(); err != nil {
-			return nil, err
-		}
 		var has []Range
-		if has, ranges = layers[i].split(ranges); len(has) > 0 {
+		if has, ranges, err = layers[i].bits.split(ranges); err != nil {
+			return nil, err
+		} else if len(has) > 0 {
 			if err := layers[i].visitBlocks(has, visit); err != nil {
 				return nil, err
 			}
@@ -119,13 +126,22 @@ func (s *Snapshot) visitLayers(ranges []Range, visit func(*os.File, Range) error
 	return ranges, nil
 }
 
-func (l *layer) visitBlocks(ranges []Range, visit func(*os.File, Range) error) error {
+func (l *layer) visitBlocks(ranges block.Ranges, visit func(*os.File, Range) error) error {
 	f, err := l.openBlocks(ranges)
 	if err != nil {
 		return err
 	}
 	defer f.Close()
-	for _, r := range ranges {
+	lost, err := l.findLost(ranges)
+	if err != nil {
+		return err
+	}
+	for _, r := range lost {
+		if err := visit(nil, r); err != nil {
+			return err
+		}
+	}
+	for _, r := range ranges.Without(lost) {
 		if err := visit(f.File, r); err != nil {
 			return err
 		}
@@ -178,5 +194,5 @@ func (s *Snapshot) Exclusive() (int64, error) {
 		return allocated, err
 	}
 	both, _, err := splitByLayer(s.layer, layers[at-1])
-	return min(allocated, Total(both)), err
+	return min(allocated, block.Ranges(both).Total()), err
 }

@@ -8,6 +8,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/internal/block"
+	"github.com/cairn-storage/cairn/internal/block/blockfile"
 )
 
 // This file changes the live volume in place, while it has no other writer. The changes keep all
@@ -77,11 +79,14 @@ func (v *Volume) PlanRevert(ctx context.Context, target drivers.VolumeReader) (*
 			return nil, err
 		}
 		if !d.IsZero {
-			r.Space += d.Len() - Total(data)
+			r.Space += d.Len() - block.Ranges(data).Total()
 		}
 		if head != nil {
-			_, unprepared := head.split(data)
-			r.Space += Total(unprepared)
+			_, unprepared, err := head.bits.split(data)
+			if err != nil {
+				return nil, err
+			}
+			r.Space += block.Ranges(unprepared).Total()
 		}
 	}
 	return r, nil
@@ -90,7 +95,7 @@ func (v *Volume) PlanRevert(ctx context.Context, target drivers.VolumeReader) (*
 // Reserve does all that needs space, without changing the volume's contents: it preserves the
 // blocks that will be overwritten, and allocates the holes that will be filled.
 func (r *Revert) Reserve(ctx context.Context) error {
-	if err := r.v.prepareRanges(ctx, rangesOf(r.differences)); err != nil {
+	if err := r.v.prepareRanges(ctx, forRevert, rangesOf(r.differences)); err != nil {
 		return err
 	}
 	return r.v.step("allocate blocks", func() error {
@@ -98,7 +103,7 @@ func (r *Revert) Reserve(ctx context.Context) error {
 			if d.IsZero {
 				continue
 			}
-			if err := fallocate(r.v.live, 0, d.Range); err != nil && !errors.Is(err, unix.EOPNOTSUPP) {
+			if err := blockfile.Fallocate(r.v.live, 0, d.Range); err != nil && !errors.Is(err, unix.EOPNOTSUPP) {
 				return err
 			}
 		}
@@ -112,7 +117,7 @@ func (r *Revert) TargetSize() int64 { return r.target.Size() }
 // Apply durably overwrites the blocks that differ, and then sets the size as Truncate does.
 func (r *Revert) Apply(ctx context.Context, size int64) error {
 	ranges := rangesOf(r.differences)
-	if err := r.v.prepareRanges(ctx, ranges); err != nil {
+	if err := r.v.prepareRanges(ctx, forRevert, ranges); err != nil {
 		return err
 	}
 	for _, group := range batches(ranges, maxBatch) {
@@ -128,7 +133,7 @@ func (r *Revert) Apply(ctx context.Context, size int64) error {
 
 func rangesOf(differences []Difference) (ranges []Range) {
 	for _, d := range differences {
-		ranges = appendRange(ranges, d.Range)
+		ranges = block.AppendRange(ranges, d.Range)
 	}
 	return ranges
 }
@@ -169,7 +174,7 @@ func (w *Writer) Write(ctx context.Context, r Range, data []byte) error {
 		}
 		return err
 	}
-	for piece := range pieces([]Range{r}, bufferSize) {
+	for piece := range (block.Ranges{r}).Pieces(bufferSize) {
 		old := w.old[:piece.Len()]
 		if err := readFull(w.v.live, old, piece.Start); err != nil {
 			return err
@@ -202,7 +207,7 @@ func (w *Writer) Flush(ctx context.Context) error {
 	for i, d := range pending {
 		ranges[i] = d.Range
 	}
-	if err := w.v.prepareRanges(ctx, ranges); err != nil {
+	if err := w.v.prepareRanges(ctx, forReceive, ranges); err != nil {
 		return err
 	}
 	return w.v.step("write blocks", func() (err error) {

@@ -1,4 +1,4 @@
-// Package blockfile opens and zeroes the file or block device that holds a volume.
+// Package blockfile has the lowest layers of a volume: its file or block device, and its snapshots.
 package blockfile
 
 import (
@@ -120,22 +120,6 @@ func (f File) SyncData() error {
 		return fmt.Errorf("fdatasync: %w", err)
 	}
 	return f.CheckLength()
-}
-
-// Find returns the offset of the next data or hole, for unix.SEEK_DATA or unix.SEEK_HOLE. It returns
-// unix.EINVAL if holes cannot be trusted, so that the caller must read the data.
-func (f File) Find(offset int64, whence int) (found int64, err error) {
-	if !f.hasHoles {
-		return 0, unix.EINVAL
-	}
-	err = IgnoringEINTR(func() error {
-		found, err = unix.Seek(int(f.Fd()), offset, whence)
-		return err
-	})
-	if f.CheckLength() != nil {
-		return 0, unix.EINVAL // The read reports the error, or gets the data from a mirror.
-	}
-	return found, err
 }
 
 // ErrSlowZero means that zeroing a range would be no faster than writing it.

@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/internal/testkit/disktest"
 )
 
@@ -39,7 +40,13 @@ func TestTruncatedFileFailsAllIO(t *testing.T) {
 		"write at the end":     {func(f File) error { _, err := f.WriteAt(block, mib-4096); return err }, cairn.ErrCorrupt},
 		"zero":                 {func(f File) error { return f.Zero(0, 4096, true, false) }, cairn.ErrCorrupt},
 		"sync":                 {File.SyncData, cairn.ErrCorrupt},
-		"search for data":      {func(f File) error { _, err := f.Find(mib/2, unix.SEEK_DATA); return err }, unix.EINVAL},
+		"search for data": {func(f File) error {
+			d := &Device{File: f}
+			if data, err := d.Extents(t.Context(), drivers.Range{Start: mib / 2, End: mib}); len(data) == 0 {
+				return err
+			}
+			return d.Read(t.Context(), block, mib/2)
+		}, cairn.ErrCorrupt},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f, err := Open(createVolume(t, t.TempDir()), false)
@@ -114,21 +121,21 @@ func TestNativeIdentitiesFollowMountsAndCopies(t *testing.T) {
 }
 
 func TestHolesAreIgnoredOnWritableZFS(t *testing.T) {
-	file, err := os.Open(createVolume(t, t.TempDir()))
+	file, err := os.Create(filepath.Join(t.TempDir(), "hole"))
 	must(t, err)
+	must(t, file.Truncate(mib))
 	t.Cleanup(func() { must(t, file.Close()) })
 	for name, c := range map[string]struct {
 		system unix.Statfs_t
-		want   error
+		want   int
 	}{
-		"ZFS dataset":  {unix.Statfs_t{Type: zfsMagic, Flags: unix.ST_NOATIME}, unix.EINVAL},
-		"ZFS snapshot": {unix.Statfs_t{Type: zfsMagic, Flags: unix.ST_NOATIME | unix.ST_RDONLY}, nil},
-		"ext4":         {unix.Statfs_t{Type: unix.EXT4_SUPER_MAGIC}, nil},
+		"ZFS dataset":  {unix.Statfs_t{Type: zfsMagic, Flags: unix.ST_NOATIME}, 1},
+		"ZFS snapshot": {unix.Statfs_t{Type: zfsMagic, Flags: unix.ST_NOATIME | unix.ST_RDONLY}, 0},
+		"ext4":         {unix.Statfs_t{Type: unix.EXT4_SUPER_MAGIC}, 0},
 	} {
-		for _, whence := range []int{unix.SEEK_DATA, unix.SEEK_HOLE} {
-			if _, err := newFile(file, false, mib, c.system).Find(0, whence); !errors.Is(err, c.want) {
-				t.Errorf("%s: Find(0, %d) = %v, want %v", name, whence, err, c.want)
-			}
+		d := &Device{File: newFile(file, false, mib, c.system)}
+		if data, err := d.Extents(t.Context(), drivers.Range{End: mib}); err != nil || len(data) != c.want {
+			t.Errorf("%s: Extents() = %v, %v; want %d", name, data, err, c.want)
 		}
 	}
 }

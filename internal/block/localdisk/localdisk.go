@@ -70,7 +70,7 @@ func (d Devices) Connect(ctx context.Context, spec drivers.ExportSpec) (iscsi.De
 	} else if err != nil {
 		return nil, err
 	}
-	file, err := blockfile.Open(spec.Root, true)
+	file, err := blockfile.OpenDevice(spec.Root, true)
 	if err != nil {
 		return nil, errors.Join(err, driver.Close())
 	}

@@ -16,26 +16,18 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/nbd/client"
+	"github.com/cairn-storage/cairn/internal/block"
+	"github.com/cairn-storage/cairn/internal/block/hostio"
 )
 
-const (
-	// retryInterval is how often a waiting request checks whether the node has its lease again.
-	retryInterval = 100 * time.Millisecond
-	flagNoHole    = 1 << 1
-)
+// retryInterval is how often a waiting request checks whether the node has its lease again.
+const retryInterval = 100 * time.Millisecond
 
-// replicaFile is the local replica, opened read-only.
-type replicaFile interface {
-	io.ReaderAt
-	io.Closer
-}
-
-// server executes the kernel's NBD requests on a primary. Unlike package nbd, it cannot disconnect
+// server passes the kernel's NBD requests to a primary. Unlike package nbd, it cannot disconnect
 // its client to make it retry, so it holds the requests that it must not answer.
 type server struct {
-	primary  drivers.Primary
-	file     replicaFile
-	mayServe func() bool
+	executor hostio.Executor
+	file     block.Snapshot // the local replica, opened read-only
 	logger   *slog.Logger
 
 	isLive  atomic.Bool // until it is set, reads return zeros and all else fails
@@ -47,10 +39,12 @@ type server struct {
 	cancel context.CancelFunc
 }
 
-func newServer(spec drivers.ExportSpec, file replicaFile, guard drivers.Guard, logger *slog.Logger) *server {
+func newServer(spec drivers.ExportSpec, file block.Snapshot, guard drivers.Guard, logger *slog.Logger) *server {
 	s := &server{
-		primary: spec.Primary, file: file, logger: logger.With("volume", spec.Share),
-		mayServe: func() bool { return guard.Check(spec.ID.Replica, spec.Epoch) == nil },
+		file: file, logger: logger.With("volume", spec.Share),
+		executor: hostio.Executor{
+			Device: hostio.FromPrimary(spec.Primary, file), MayServe: func() bool { return guard.Check(spec.ID.Replica, spec.Epoch) == nil },
+		},
 	}
 	s.resume()
 	return s
@@ -127,7 +121,7 @@ func (s *server) executeWhenPossible(ctx context.Context, q client.Request, data
 		return cairn.ErrUnavailable
 	}
 	for ctx.Err() == nil {
-		err := s.execute(ctx, q, data)
+		err := s.executor.Execute(ctx, q, data)
 		if err == nil {
 			return nil
 		}
@@ -141,53 +135,4 @@ func (s *server) executeWhenPossible(ctx context.Context, q client.Request, data
 		}
 	}
 	return ctx.Err()
-}
-
-func (s *server) checkMayServe() error {
-	if !s.mayServe() {
-		return cairn.ErrStale
-	}
-	return nil
-}
-
-func (s *server) execute(ctx context.Context, q client.Request, data []byte) error {
-	err := s.checkMayServe()
-	if err != nil {
-		return err
-	}
-	r := drivers.Range{Start: int64(q.Offset), End: int64(q.Offset) + int64(q.Length)}
-	switch q.Command {
-	case client.Read:
-		return s.read(ctx, r, data)
-	case client.Flush:
-		return s.primary.Flush(ctx)
-	case client.Write:
-		err = s.primary.Write(ctx, data, r.Start)
-	case client.Trim, client.WriteZeroes:
-		err = s.primary.Zero(ctx, r, q.Flags&flagNoHole == 0)
-	default:
-		return cairn.ErrNotSupported
-	}
-	if err == nil && q.Flags&client.FlagFUA != 0 {
-		err = s.primary.Flush(ctx)
-	}
-	return err
-}
-
-// read checks the lease last, because it may expire while the read waits.
-func (s *server) read(ctx context.Context, r drivers.Range, data []byte) error {
-	var readErr error
-	err := s.primary.View(ctx, r, func() error {
-		_, readErr = s.file.ReadAt(data, r.Start)
-		return nil
-	})
-	if err == nil && readErr != nil {
-		if err = s.primary.Repair(ctx, data, r.Start); err != nil {
-			err = errors.Join(readErr, err)
-		}
-	}
-	if stale := s.checkMayServe(); stale != nil {
-		return stale
-	}
-	return err
 }

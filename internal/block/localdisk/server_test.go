@@ -1,16 +1,19 @@
 package localdisk
 
 import (
+	"errors"
 	"io"
 	"log/slog"
 	"net"
-	"strings"
+	"os"
+	"path/filepath"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/nbd/client"
+	"github.com/cairn-storage/cairn/internal/block/blockfile"
 )
 
 // kernel plays the kernel's side of a live device, whose replica has the 8 bytes "replica.".
@@ -22,13 +25,18 @@ type kernel struct {
 	guard   testGuard
 }
 
+const flagNoHole = 1 << 1
+
 func newKernel(t *testing.T) *kernel {
 	ours, theirs := net.Pipe()
 	k := &kernel{T: t, conn: theirs}
-	file := struct {
-		io.ReaderAt
-		io.Closer
-	}{ReaderAt: strings.NewReader("replica.")}
+	path := filepath.Join(t.TempDir(), "disk")
+	writeErr := os.WriteFile(path, []byte("replica."), 0o600)
+	file, err := blockfile.OpenDevice(path, true)
+	if err := errors.Join(writeErr, err); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = file.Close() })
 	k.server = newServer(drivers.ExportSpec{Primary: &k.primary}, file, &k.guard, slog.New(slog.DiscardHandler))
 	k.isLive.Store(true)
 	go k.serve(ours)

@@ -1,6 +1,7 @@
 package mirror
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"slices"
@@ -19,7 +20,18 @@ type LossFlag interface {
 var (
 	errTruncated = errors.New("the volume's file was truncated")
 	errCopied    = errors.New("the volume's file was replaced by a copy")
+	errImage     = errors.New("the volume's disk was restored from an earlier image")
 )
+
+// detectEarlierImage makes a replica altered if it lacks a term that it has stored. The next session
+// records that with its term, which ends the evidence.
+func (r *Replica) detectEarlierImage(storedTerm uint64) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.term < storedTerm && !r.header.IsUntracked {
+		r.isImage, r.condition, r.failure = true, suspect, errImage
+	}
+}
 
 // assessStorage sets the condition of a replica that is being opened, and updates its header. It
 // trusts the header only as far as the storage is still the one that the header describes.
@@ -55,7 +67,11 @@ func (r *Replica) assessStorage() error {
 			return fmt.Errorf("drop the cache: %w", err)
 		}
 	}
+	if err := r.loadSums(context.Background()); err != nil {
+		return err
+	}
 	h.Cache, h.File, h.Size = cfg.Cache, cfg.File, cfg.Store.Size()
+	h.Stamped = min(h.Stamped, r.stamps.countStamped(h.Size)) // The file may be shorter now.
 	if err := writeHeader(cfg.Metadata, *h); err != nil {
 		return err
 	}
@@ -67,7 +83,7 @@ func (r *Replica) recordFailedSync() error {
 	err := r.updateHeader(func(h *header) {
 		h.Boot = ""
 		if errors.Is(r.syncs.err, cairn.ErrCorrupt) {
-			h.Settled, h.IsAltered, h.IsPartial = 0, true, true
+			h.Settled, h.Summed, h.IsAltered, h.IsPartial = 0, 0, true, true
 		}
 	})
 	if err == nil || r.cfg.Loss == nil {

@@ -2,17 +2,19 @@ package mirror
 
 import (
 	"bytes"
-	"cmp"
+	"context"
 	"crypto/sha256"
 	"iter"
 	"slices"
 
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/internal/block"
+	"github.com/cairn-storage/cairn/internal/block/checksum"
 )
 
 const (
 	// blockSize is the unit in which replicas are compared.
-	blockSize = 4096
+	blockSize = checksum.BlockSize
 	hashSize  = 16
 	// maxCompareSize limits the bytes that one hash request covers.
 	maxCompareSize = 1 << 20
@@ -44,34 +46,19 @@ func appendBlockHashes(hashes, data []byte, isHole bool) []byte {
 
 func blockCount(r drivers.Range) int { return int((r.Len() + blockSize - 1) / blockSize) }
 
-// readSparse fills p with a range of the volume, which counts as zeros beyond its end. If the range
-// is one hole, it reports that and leaves p unchanged.
-func readSparse(volume drivers.VolumeReader, r drivers.Range, p []byte) (isHole bool, err error) {
-	if r.End = min(r.End, volume.Size()); r.Len() <= 0 {
-		return true, nil
-	}
-	if data, err := volume.DataRanges(r); err != nil || len(data) == 0 {
-		return err == nil, err
-	}
-	clear(p[r.Len():])
-	_, err = volume.ReadAt(p[:r.Len()], r.Start)
-	return false, err
+// hasNoData reports whether a range of whole blocks has no data. The volume has none beyond its end.
+func hasNoData(ctx context.Context, volume block.Reader, r drivers.Range) bool {
+	return leadingHole(ctx, volume, r) == r
 }
 
 // normalize extends ranges to whole blocks, clips them to size, and sorts and merges them.
-func normalize(ranges []drivers.Range, size int64) (merged []drivers.Range) {
-	slices.SortFunc(ranges, func(a, b drivers.Range) int { return cmp.Compare(a.Start, b.Start) })
-	for _, r := range ranges {
-		r = drivers.Range{Start: max(0, r.Start-r.Start%blockSize), End: min(size, (r.End+blockSize-1)/blockSize*blockSize)}
-		switch last := len(merged) - 1; {
-		case r.Len() <= 0:
-		case last >= 0 && r.Start <= merged[last].End:
-			merged[last].End = max(merged[last].End, r.End)
-		default:
-			merged = append(merged, r)
-		}
+func normalize(ranges []drivers.Range, size int64) []drivers.Range {
+	blocks := make([]drivers.Range, len(ranges))
+	for i, r := range ranges {
+		r = checksum.WholeBlocks(r)
+		blocks[i] = drivers.Range{Start: max(0, r.Start), End: min(size, r.End)}
 	}
-	return merged
+	return block.Union(blocks)
 }
 
 // batches splits normalized ranges into lists that each cover at most maxCompareSize bytes.
@@ -115,6 +102,10 @@ func (s *blockSet) add(r drivers.Range) bool {
 		s.words[block/64] |= 1 << (block % 64)
 	}
 	return len(s.words) <= maxBlockSetWords
+}
+
+func (s *blockSet) contains(offset int64) bool {
+	return s.words[offset/blockSize/64]&(1<<(offset/blockSize%64)) != 0
 }
 
 func (s *blockSet) ranges(size int64) []drivers.Range {

@@ -41,7 +41,7 @@ func (p *Primary) catchUp(l *link) error {
 		if err := p.awaitLocalWrites(); err != nil {
 			return err
 		}
-		if err := c.pass(nil, size, c.since); err != nil {
+		if err := c.pass(p.r.live(), size, c.since); err != nil {
 			return err
 		}
 		if isJoined, err := c.join(); isJoined || err != nil {
@@ -55,7 +55,8 @@ type catchUp struct {
 	*link
 	settled Era
 	// The mirror can differ from the live volume only in regions with a stamp above since.
-	since Era
+	since      Era
+	badSectors int
 }
 
 // nextSource returns the oldest snapshot that the mirror lacks. If there is none, it makes the link
@@ -78,6 +79,7 @@ func (c *catchUp) repeatSnapshot(id cairn.SnapshotID) error {
 			c.mirror.missed = nil
 		}
 		peer, _ := p.set.peer(c.peer.Replica)
+		delete(p.former.ids, c.peer.Replica)
 		return !peer.IsEligible
 	}) {
 		return context.Cause(c.ctx)
@@ -87,7 +89,7 @@ func (c *catchUp) repeatSnapshot(id cairn.SnapshotID) error {
 
 // sendSnapshot makes the mirror equal to a snapshot that ended an era, and lets it take its own.
 func (c *catchUp) sendSnapshot(id cairn.SnapshotID, era Era) error {
-	snapshot, err := c.p.r.cfg.Store.OpenSnapshot(c.ctx, id)
+	snapshot, err := c.p.r.openSource(c.ctx, id)
 	if err != nil {
 		return err
 	}
@@ -100,9 +102,8 @@ func (c *catchUp) sendSnapshot(id cairn.SnapshotID, era Era) error {
 	return nil
 }
 
-// pass makes the mirror equal to a snapshot or, if that is nil, to the live volume. They differ
-// only in changes after an era.
-func (c *catchUp) pass(snapshot drivers.VolumeReader, size int64, since Era) error {
+// pass makes the mirror equal to a source. They differ only in changes after an era.
+func (c *catchUp) pass(from *source, size int64, since Era) error {
 	p := c.p
 	c.send(&message{kind: kindGrow, Range: drivers.Range{End: size}})
 	timeout := slowTimeouts * p.r.cfg.Timeout
@@ -127,7 +128,12 @@ func (c *catchUp) pass(snapshot drivers.VolumeReader, size int64, since Era) err
 	// A copy stamps its region, so that an interrupted catch-up compares the region again.
 	era := c.state.Settled + 1
 	p.mu.Unlock()
-	return (&comparison{link: c.link, snapshot: snapshot, era: era, timeout: timeout, isMostlyEqual: isMostlyEqual}).run(ranges)
+	if err := (&comparison{link: c.link, from: from, era: era, timeout: timeout, isMostlyEqual: isMostlyEqual, badSectors: &c.badSectors}).run(ranges); err != nil {
+		return err
+	}
+	// Uncertain sums do not keep a mirror out. The primary tries again after the admission.
+	_ = c.shareSums(from)
+	return context.Cause(c.ctx)
 }
 
 // join makes the primary wait for the mirror, and allows its admission once all members have
@@ -158,13 +164,19 @@ func (c *catchUp) join() (isJoined bool, err error) {
 	if err := p.wait(c.ctx, o); err != nil {
 		return false, err
 	}
+	if p.isRecovering.Load() { // Witnesses must not replace a block that hosts read without them.
+		defer p.resolving.lock(newBarrier().Range)()
+	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if c.isBroken {
 		return false, context.Cause(c.ctx)
 	}
+	p.former = formerMembers{}
+	p.isRecovering.Store(false)
 	c.isJoined, c.mirror.missed, c.mirror.status.Err = true, nil, nil
 	signal(p.hasChange)
+	signal(p.r.hasUncertainSums)
 	signal(p.hasWrites) // The mirror needs a settled era, or it would compare all this again.
 	return true, nil
 }

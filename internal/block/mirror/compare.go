@@ -4,14 +4,22 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/internal/block"
+	"github.com/cairn-storage/cairn/internal/block/checksum"
 )
 
-// compareWindow is the number of hash requests in flight.
-const compareWindow = 4
+const (
+	// compareWindow is the number of hash requests in flight.
+	compareWindow = 4
+	// maxBadSectors limits the unreadable blocks that one stream gives up. More of them suggest that
+	// the whole disk is unavailable.
+	maxBadSectors = 4096
+)
 
 // comparison sends a mirror the blocks in which it differs from a source.
 //
@@ -19,20 +27,23 @@ const compareWindow = 4
 // equals the current block, then the same writes lead the mirror to the same block.
 type comparison struct {
 	*link
-	snapshot drivers.VolumeReader // the source; nil for the live volume
-	era      Era                  // the stamp of the copies
-	timeout  time.Duration
+	from    *source
+	era     Era // the stamp of the copies
+	timeout time.Duration
 	// isMostlyEqual is set if the ranges come from stamps, not from a record of the changed blocks.
 	isMostlyEqual bool
+	// badSectors counts the unreadable blocks that were given up. If it is nil, none may be.
+	badSectors *int
 
 	steps   []func() error // each waits for one request in flight, oldest first
 	data    []byte
-	unpaced int64 // bytes sent since the last call of pace
+	lost    lostBlocks // the blocks that data lacks
+	unpaced int64      // bytes sent since the last call of pace
 }
 
 // run compares normalized ranges.
 func (c *comparison) run(ranges []drivers.Range) error {
-	for batch := range batches(ranges) {
+	for batch := range c.batchesWithData(ranges) {
 		if c.isMostlyEqual {
 			c.requestGroups(batch)
 		} else {
@@ -51,7 +62,7 @@ func (c *comparison) requestBlocks(batch []drivers.Range) {
 
 // enqueueStep requests the hashes of a batch. finishSteps passes them to handle.
 func (c *comparison) enqueueStep(k kind, batch []drivers.Range, handle func(hashes []byte) error) {
-	wait := c.request(&message{kind: k, payload: appendRanges(nil, batch)}, c.timeout)
+	wait := c.request(&message{kind: k, payload: block.EncodeRanges(nil, batch)}, c.timeout)
 	c.steps = append(c.steps, func() error {
 		hashes, err := wait()
 		if err != nil {
@@ -116,7 +127,7 @@ func (c *comparison) pace() {
 // overwrites a newer write.
 func (c *comparison) copyDifferences(r drivers.Range, hashes []byte) error {
 	o := &op{kind: opCopy, isInternal: true}
-	if c.snapshot == nil { // Writes do not change a snapshot, so they need not wait for it.
+	if c.from.id == "" { // Writes do not change a snapshot, so they need not wait for it.
 		o.Range = r
 	}
 	if err := c.p.begin(c.ctx, o, nil); err != nil {
@@ -124,6 +135,9 @@ func (c *comparison) copyDifferences(r drivers.Range, hashes []byte) error {
 	}
 	defer c.p.release(o)
 	isHole, err := c.readSource(r)
+	if err == nil && c.from.id == "" && len(c.p.needsWitnesses(r)) > 0 && !slices.Equal(hashes, appendBlockHashes(nil, c.data, isHole)) {
+		isHole, err = false, c.resolveSource(r)
+	}
 	if err != nil {
 		return fmt.Errorf("%w at offset %d: %w", errUnreadable, r.Start, err)
 	}
@@ -143,7 +157,7 @@ func (c *comparison) copyDifferences(r drivers.Range, hashes []byte) error {
 		if !isHole {
 			own = hashBlock(c.data[start-r.Start : end-r.Start])
 		}
-		if own == blockHash(hashes[:hashSize]) {
+		if _, isLost := c.lost[start]; isLost || own == blockHash(hashes[:hashSize]) {
 			continue
 		} else if own != (blockHash{}) {
 			kind = kindWrite
@@ -162,18 +176,20 @@ func (c *comparison) copyDifferences(r drivers.Range, hashes []byte) error {
 
 var errUnreadable = errors.New("the primary cannot read")
 
-// readSource fills c.data, unless the range is a hole. Another mirror supplies live data that the
-// primary cannot read, because one bad sector would otherwise prevent every admission.
+// readSource fills c.data, unless the range is a hole. Other replicas supply what the primary
+// cannot read or verify, because one bad sector would otherwise prevent every admission.
 func (c *comparison) readSource(r drivers.Range) (isHole bool, err error) {
-	c.data = slices.Grow(c.data[:0], int(r.Len()))[:r.Len()]
-	if c.snapshot != nil {
-		return readSparse(c.snapshot, r, c.data)
+	c.data, c.lost = slices.Grow(c.data[:0], blockCount(r)*blockSize)[:r.Len()], nil
+	if hasNoData(c.ctx, snapshotReader{c.from, c.p}, r) {
+		return true, nil
 	}
-	store := c.p.r.cfg.Store
-	if isHole, err = readSparse(store, r, c.data); err == nil {
-		return isHole, nil
+	isFinal, err := c.p.readLocally(c.p.ctx, c.from, c.data, r.Start)
+	if !isFinal {
+		return false, c.resolveSource(r)
+	} else if err == nil || c.from.id != "" {
+		return false, err
 	}
-	data, _ := c.p.readFromMirror(drivers.Range{Start: r.Start, End: min(r.End, store.Size())})
+	data, _ := c.p.readFromMirror(drivers.Range{Start: r.Start, End: min(r.End, c.from.Size())})
 	if data == nil {
 		return false, err
 	}
@@ -181,9 +197,49 @@ func (c *comparison) readSource(r drivers.Range) (isHole bool, err error) {
 	return false, nil
 }
 
+// resolveSource sends only the sum of a block without a good copy. The mirror then fails to read it
+// too, but can be admitted.
+func (c *comparison) resolveSource(r drivers.Range) (err error) {
+	data := c.data[:blockCount(r)*blockSize]
+	c.lost, err = c.p.resolve(c.from, data, r.Start)
+	if isBadSector(err) && c.badSectors != nil {
+		// Wait once for each stream, so that a short fault of the disk does not spread to the mirror.
+		if *c.badSectors == 0 && sleep(c.ctx, patientTimeouts*c.p.r.cfg.Timeout) {
+			c.lost, err = c.p.resolve(c.from, data, r.Start)
+		}
+		if *c.badSectors += len(c.lost); isBadSector(err) && *c.badSectors <= maxBadSectors && !c.needsAbsentWitness() {
+			err = nil
+		}
+	}
+	if err != nil || len(c.lost) == 0 {
+		return err
+	}
+	c.p.mu.Lock()
+	defer c.p.mu.Unlock()
+	for _, run := range c.lost.ranges() {
+		m := &message{kind: kindLost, era: c.era, Range: run}
+		for at := run.Start; at < run.End; at += blockSize {
+			m.payload = checksum.AppendSums(m.payload, c.lost[at]|checksum.Lost)
+		}
+		c.enqueue(m)
+	}
+	return nil
+}
+
+// needsAbsentWitness reports whether only an eligible replica that is not connected can tell the sum
+// of a lost block. An admission would end its vote.
+func (c *comparison) needsAbsentWitness() bool {
+	c.p.mu.Lock()
+	defer c.p.mu.Unlock()
+	return slices.Contains(slices.Collect(maps.Values(c.lost)), checksum.None) && slices.ContainsFunc(c.p.set.Peers, func(peer Peer) bool {
+		return peer.IsEligible && len(c.p.linksWhere(func(l *link) bool { return l.peer.Replica == peer.Replica })) == 0
+	})
+}
+
 func (c *comparison) record(compared, sent int64) {
 	c.p.mu.Lock()
 	defer c.p.mu.Unlock()
 	c.mirror.status.Compared += compared
 	c.mirror.status.Sent += sent
+	c.recordComparison(compared)
 }

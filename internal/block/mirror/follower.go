@@ -11,20 +11,15 @@ import (
 	"sync/atomic"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/internal/block"
 )
 
 const (
 	helloTimeout = 10 * time.Second
 	// readAhead is the size of a TLS record.
 	readAhead = 16 << 10
-	// maxBatchSize limits the bytes that a mirror reads before it applies them.
-	maxBatchSize = 256 << 10
-	// maxPrepares limits the concurrent Prepare calls for one batch.
-	maxPrepares = 32
 )
 
 // Host finds the replicas of a node.
@@ -37,7 +32,7 @@ type Host interface {
 // error only for a stream that it rejects. The primary logs why other streams end.
 func Accept(ctx context.Context, conn net.Conn, host Host) error {
 	defer conn.Close()
-	f := &follower{conn: conn, in: bufio.NewReaderSize(conn, readAhead), sending: newSemaphore(), hasFlush: make(chan struct{}, 1)}
+	f := &follower{conn: conn, inbox: inbox{in: bufio.NewReaderSize(conn, readAhead)}, sending: newSemaphore(), hasFlush: make(chan struct{}, 1), hasSettled: make(chan struct{}, 1)}
 	greeting, err := f.readHello()
 	if err != nil {
 		return err
@@ -45,6 +40,7 @@ func Accept(ctx context.Context, conn net.Conn, host Host) error {
 	if f.Replica = host.FindMirror(greeting.Replica); f.Replica == nil {
 		return f.reject(fmt.Errorf("the replica is not open on its node: %w", cairn.ErrUnavailable))
 	}
+	f.detectEarlierImage(greeting.StoredTerm)
 	ctx, end, err := f.fence(ctx, greeting.Term)
 	if err != nil {
 		return f.reject(err)
@@ -58,11 +54,11 @@ func Accept(ctx context.Context, conn net.Conn, host Host) error {
 	if err := f.sendState(ctx); err != nil {
 		return f.reject(err)
 	}
-	var flusher sync.WaitGroup
-	flusher.Go(func() { end(f.flushLoop(ctx)) })
+	f.background.Go(func() { end(f.flushLoop(ctx)) })
+	f.background.Go(func() { end(f.checkpointLoop(ctx)) })
 	end(f.receive(ctx))
-	flusher.Wait()
-	f.scrubs.Wait()
+	f.background.Wait()
+	f.inbox.reader.Wait()
 	return nil
 }
 
@@ -70,15 +66,15 @@ func Accept(ctx context.Context, conn net.Conn, host Host) error {
 type follower struct {
 	*Replica
 	conn    net.Conn
-	in      *bufio.Reader
+	inbox   inbox
 	sending semaphore
-	buffers sync.Pool // of *[]byte, so that an idle stream holds no large buffer
 
 	flushMu  sync.Mutex
 	flush    flushRequest
 	hasFlush chan struct{}
 
-	scrubs      sync.WaitGroup
+	hasSettled  chan struct{}
+	background  sync.WaitGroup // work beside the stream
 	isScrubbing atomic.Bool
 }
 
@@ -94,7 +90,7 @@ func (f *follower) readHello() (h hello, err error) {
 	if err := f.conn.SetDeadline(time.Now().Add(helloTimeout)); err != nil {
 		return h, err
 	}
-	m, _, err := readMessage(f.in, nil)
+	m, _, err := readMessage(f.inbox.in, nil)
 	if err != nil {
 		return h, fmt.Errorf("read hello: %w", err)
 	}
@@ -138,30 +134,14 @@ func (f *follower) fail(err error) error {
 
 // receive handles the primary's messages until the stream fails.
 func (f *follower) receive(ctx context.Context) error {
-	var batch []message
 	for ctx.Err() == nil {
-		if _, err := f.in.Peek(1); err != nil {
+		batch, err := f.inbox.next()
+		if err != nil {
 			return err
-		}
-		buf, _ := f.buffers.Get().(*[]byte)
-		if buf == nil {
-			buf = new([]byte)
-		}
-		*buf, batch = (*buf)[:0], batch[:0]
-		for hasMore := true; hasMore; {
-			m, extended, err := readMessage(f.in, *buf)
-			if err != nil {
-				return err
-			}
-			*buf, batch = extended, append(batch, m)
-			// Only the last message of a batch may be slow, or depend on earlier changes.
-			hasMore = m.flags&flagMore != 0 && len(*buf) < maxBatchSize && (m.isChange() || m.kind == kindFlush)
 		}
 		if err := f.handleBatch(ctx, batch); err != nil {
 			return err
 		}
-		clear(batch)
-		f.buffers.Put(buf)
 	}
 	return context.Cause(ctx)
 }
@@ -218,17 +198,18 @@ func (f *follower) prepareChanges(batch []message) error {
 		}
 	}
 	f.updateDoubts(batch[len(batch)-1].watermark, doubts)
-	if err := f.stamps.stamp(era, ranges...); err != nil || len(ranges) < 2 {
-		return err
-	}
-	var prepares errgroup.Group
-	prepares.SetLimit(maxPrepares)
-	for _, r := range ranges {
-		if !f.cfg.Store.IsPrepared(r.Start, r.Len()) {
-			prepares.Go(func() error { return f.cfg.Store.Prepare(r.Start, r.Len()) })
+	if !f.stamps.want(era, ranges) {
+		f.inbox.readAhead()
+		if err := f.stamps.stamp(era, ranges...); err != nil {
+			return err
 		}
 	}
-	return prepares.Wait()
+	ranges = slices.DeleteFunc(ranges, func(r drivers.Range) bool { return f.cfg.Store.IsPrepared(r.Start, r.Len()) })
+	if len(ranges) == 0 {
+		return nil
+	}
+	f.inbox.readAhead()
+	return f.cfg.Store.PrepareRanges(ranges)
 }
 
 func (f *follower) handle(ctx context.Context, m *message) (reply []byte, err error) {
@@ -248,7 +229,7 @@ func (f *follower) handle(ctx context.Context, m *message) (reply []byte, err er
 		if err := f.sync(); err != nil {
 			return nil, err
 		}
-		return nil, f.cfg.Store.CreateSnapshot(ctx, cairn.SnapshotID(m.payload))
+		return nil, f.followSnapshot(ctx, cairn.SnapshotID(m.payload))
 	case kindStamps:
 		f.degrade(intact, nil)
 		if err := f.updateHeader(func(h *header) { h.IsPartial = true }); err != nil {
@@ -259,33 +240,70 @@ func (f *follower) handle(ctx context.Context, m *message) (reply []byte, err er
 		}
 		return appendStamps(nil, f.stamps.all()), nil
 	case kindHash:
-		return f.hashRanges(parseRanges(m.payload))
+		return f.hashRanges(ctx, block.DecodeRanges(m.payload))
 	case kindRead:
-		return f.read(m.Range), nil
+		return f.read(ctx, m.Range), nil
 	case kindGroups:
-		return f.summarizeRanges(parseRanges(m.payload))
-	case kindScrubHash, kindScrubRead, kindScrubWrite, kindScrubSync:
+		return f.summarizeRanges(ctx, block.DecodeRanges(m.payload))
+	case kindScrubHash, kindScrubRead, kindScrubWrite, kindScrubSync, kindScrubSnapshot:
 		return nil, f.handleScrub(ctx, m)
+	case kindCheck, kindFind, kindUncertain, kindHole, kindExtents, kindDigest:
+		return nil, f.handleQuery(ctx, *m)
+	case kindRepair, kindConfirm, kindLost:
+		return nil, f.applyVerdict(ctx, m)
 	}
 	return nil, protocolError("message %d is unknown", m.kind)
 }
 
-func (f *follower) hashRanges(ranges []drivers.Range) (hashes []byte, err error) {
+// SnapshotFailure describes a snapshot that a mirror could not create.
+type SnapshotFailure struct {
+	ID  cairn.SnapshotID
+	Err error
+}
+
+// FailedSnapshot returns why the replica has not created the last snapshot of its primary, or nil.
+func (r *Replica) FailedSnapshot() *SnapshotFailure {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.failedSnapshot
+}
+
+func (f *follower) followSnapshot(ctx context.Context, id cairn.SnapshotID) error {
+	err := f.createSnapshot(ctx, id)
+	var failure *SnapshotFailure
+	if err != nil && ctx.Err() == nil {
+		failure = &SnapshotFailure{id, err}
+	}
+	f.mu.Lock()
+	f.failedSnapshot = failure
+	f.mu.Unlock()
+	if failure != nil && f.cfg.SnapshotFailed != nil {
+		f.cfg.SnapshotFailed()
+	}
+	return err
+}
+
+func (f *follower) hashRanges(ctx context.Context, ranges []drivers.Range) (hashes []byte, err error) {
 	var data []byte
 	free := int64(maxCompareSize)
 	for _, r := range ranges {
 		if free -= r.Len(); !f.contains(r) || free < 0 {
 			return nil, protocolError("cannot hash from %d to %d", r.Start, r.End)
 		}
-		data = slices.Grow(data[:0], int(r.Len()))[:r.Len()]
-		isHole, err := readSparse(f.cfg.Store, r, data)
-		if err != nil {
-			// No block has this hash, so the primary overwrites what cannot be read.
-			f.cfg.Logger.Warn("mirror: cannot read a range; the primary sends it again", "offset", r.Start, "error", err)
-			hashes = append(hashes, slices.Repeat([]byte{0xff}, blockCount(r)*hashSize)...)
+		size := blockCount(r) * blockSize
+		if data = slices.Grow(data[:0], size)[:size]; hasNoData(ctx, f.data, r) {
+			hashes = appendBlockHashes(hashes, data, true)
 			continue
 		}
-		hashes = appendBlockHashes(hashes, data, isHole)
+		blocks, err := f.data.Inspect(ctx, data, r.Start)
+		if err != nil {
+			return nil, err
+		}
+		// The primary overwrites a bad block, because none of its own has that hash.
+		for i, b := range blocks {
+			hash := hashChecked(data[i*blockSize:min(int(r.Len()), (i+1)*blockSize)], b)
+			hashes = append(hashes, hash[:]...)
+		}
 	}
 	if !slices.ContainsFunc(hashes, func(b byte) bool { return b != 0 }) {
 		return nil, nil
@@ -294,12 +312,12 @@ func (f *follower) hashRanges(ranges []drivers.Range) (hashes []byte, err error)
 }
 
 // read returns a range's data, or nil if this replica cannot read it either.
-func (f *follower) read(r drivers.Range) []byte {
+func (f *follower) read(ctx context.Context, r drivers.Range) []byte {
 	if !f.contains(r) || r.Len() > maxPayload {
 		return nil
 	}
 	data := make([]byte, r.Len())
-	if _, err := f.cfg.Store.ReadAt(data, r.Start); err != nil {
+	if err := f.data.Read(ctx, data, r.Start); err != nil {
 		f.cfg.Logger.Error("mirror: cannot read a range for the primary", "offset", r.Start, "error", err)
 		return nil
 	}
@@ -339,6 +357,9 @@ func (f *follower) flushLoop(ctx context.Context) error {
 		if err := f.completeFlush(request); err != nil {
 			return f.fail(err)
 		}
+		if request.settle != 0 {
+			signal(f.hasSettled)
+		}
 		if err := f.send(message{kind: kindFlushed, seq: request.seq}); err != nil {
 			return err
 		}
@@ -347,6 +368,28 @@ func (f *follower) flushLoop(ctx context.Context) error {
 		}
 		if err := f.send(message{kind: kindReply}); err != nil {
 			return err
+		}
+	}
+}
+
+// checkpointLoop stores the sums of each settled era. No flush waits for that.
+func (f *follower) checkpointLoop(ctx context.Context) error {
+	var retry <-chan time.Time
+	if f.Checksums().Err != nil {
+		signal(f.hasFailedCheckpoint)
+	}
+	for {
+		select {
+		case <-f.hasFailedCheckpoint:
+			retry = time.After(eraDuration)
+			continue
+		case <-retry:
+		case <-f.hasSettled:
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		}
+		if err := f.checkpoint(ctx); err != nil {
+			return f.fail(err)
 		}
 	}
 }
@@ -360,7 +403,9 @@ func (f *follower) completeFlush(request flushRequest) error {
 			return err
 		}
 	}
-	return f.updateHeader(func(h *header) { h.Settled = max(h.Settled, request.settle) })
+	return f.updateHeader(func(h *header) {
+		h.Settled, h.IsRescanned = max(h.Settled, request.settle), h.IsRescanned && request.settle == 0
+	})
 }
 
 // signal wakes the goroutine that waits on a channel of capacity one.

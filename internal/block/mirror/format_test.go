@@ -18,6 +18,8 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/internal/block"
+	"github.com/cairn-storage/cairn/internal/block/checksum"
 )
 
 var rewrite = flag.Bool("rewrite", false, "rewrite the golden files")
@@ -51,7 +53,7 @@ func compareGolden(t *testing.T, name, got string) {
 func TestMetadataFormat(t *testing.T) {
 	file := &memoryFile{make([]byte, MetadataSize)}
 	written := header{Format: headerFormat, Term: 7, Settled: firstEra(6) + 2, Joined: 6<<32 + 1, Boot: "boot-id", IsUntracked: true}
-	stamps, err := openStampTable(file, defaultRegionSize, 1<<40, true)
+	stamps, err := openStampTable(file, defaultRegionSize, 1<<40, &written)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -74,8 +76,26 @@ func TestMetadataFormat(t *testing.T) {
 	compareGolden(t, "metadata.golden", text.String())
 }
 
+func TestChecksumHeaderFormat(t *testing.T) {
+	const term = 999_999
+	era, file := firstEra(term)+2, &memoryFile{make([]byte, MetadataSize)}
+	// All fields must fit together.
+	written := header{
+		Format: checksumFormat, Term: term, Settled: era, Joined: uint64(era), Admitted: uint64(era), Summed: era - 1, Checkpoint: 1 << 32,
+		Boot: strings.Repeat("b", 36), Volume: cairn.ShareID(strings.Repeat("v", 36)), File: strings.Repeat("f", 42), Cache: 1 << 63, Size: 1 << 50,
+		IsUntracked: true, IsAltered: true, IsPartial: true, IsRescanned: true, IsSummed: true, Stamped: 1 << 17,
+	}
+	if err := writeHeader(file, written); err != nil {
+		t.Fatal(err)
+	}
+	if read, ok, err := readHeader(file); read != written || !ok || err != nil {
+		t.Errorf("readHeader() = %+v, %t, %v, want %+v", read, ok, err, written)
+	}
+	compareGolden(t, "header2.golden", hex.Dump(file.data[:headerSize]))
+}
+
 func TestNewerMetadataIsRejected(t *testing.T) {
-	sector := fmt.Appendf(nil, `....%-508s`, `{"format":2}`)
+	sector := fmt.Appendf(nil, `....%-508s`, `{"format":3}`)
 	binary.BigEndian.PutUint32(sector, crc32.ChecksumIEEE(sector[crc32.Size:]))
 	if _, err := Open(Config{Metadata: &memoryFile{sector}, Boot: "boot-id"}); !errors.Is(err, cairn.ErrUpgrade) {
 		t.Errorf("Open() = %v, want ErrUpgrade", err)
@@ -102,6 +122,11 @@ func mustMarshal(t *testing.T, value any) []byte {
 func TestWireFormat(t *testing.T) {
 	r, era := drivers.Range{Start: 0x1000, End: 0x1004}, firstEra(3)+1
 	state := replicaState{Condition: warm, Joined: 9, Settled: 8, Size: 8192, Doubts: []drivers.Range{r}, Snapshots: []cairn.SnapshotID{"s1"}}
+	whole, sum := checksum.WholeBlocks(r), checksum.Of([]byte("data"))
+	var blocks []checksum.Block
+	for _, state := range []checksum.State{checksum.Unreadable, checksum.Damaged, checksum.Unknown, checksum.Plausible, checksum.Verified} {
+		blocks = append(blocks, checksum.Block{State: state, Actual: sum, Expected: checksum.None})
+	}
 	hash := hashBlock([]byte("data"))
 	var text strings.Builder
 	for _, c := range []struct {
@@ -117,7 +142,7 @@ func TestWireFormat(t *testing.T) {
 		{"grow", message{kind: kindGrow, Range: drivers.Range{End: 1 << 40}}},
 		{"snapshot", message{kind: kindSnapshot, payload: []byte("s1")}},
 		{"stamps", message{kind: kindStamps, payload: appendStamps(nil, []Era{era, 1})}},
-		{"hash", message{kind: kindHash, payload: appendRanges(nil, []drivers.Range{r})}},
+		{"hash", message{kind: kindHash, payload: block.EncodeRanges(nil, []drivers.Range{r})}},
 		{"read", message{kind: kindRead, Range: r}},
 		{"sync", message{kind: kindSync}},
 		{"applied", message{kind: kindApplied, seq: 6}},
@@ -125,6 +150,14 @@ func TestWireFormat(t *testing.T) {
 		{"reply to hello", message{kind: kindReply, payload: mustMarshal(t, state)}},
 		{"reply to hash", message{kind: kindReply, payload: hash[:]}},
 		{"failure", message{kind: kindFailure, payload: []byte("why")}},
+		{"check", message{kind: kindCheck, era: 1, Range: whole, payload: []byte("s1")}},
+		{"answer to check", message{kind: kindAnswer, era: 1, payload: encodeBlocks(blocks)}},
+		{"find", message{kind: kindFind, era: 2, Range: whole, payload: append(checksum.AppendSums(nil, sum), "s1"...)}},
+		{"uncertain", message{kind: kindUncertain, era: 3}},
+		{"hole", message{kind: kindHole, era: 4, Range: whole}},
+		{"repair", message{kind: kindRepair, Range: r, payload: []byte("data")}},
+		{"confirm", message{kind: kindConfirm, Range: whole, payload: checksum.AppendSums(nil, sum)}},
+		{"lost", message{kind: kindLost, era: era, Range: whole, payload: checksum.AppendSums(nil, sum|checksum.Lost)}},
 	} {
 		encoded := c.appendTo(nil)
 		fmt.Fprintf(&text, "%s\n%s\n", c.name, hex.Dump(encoded))
@@ -142,8 +175,11 @@ func TestWireFormat(t *testing.T) {
 func TestRegionsTileAnyVolume(t *testing.T) {
 	const g, largest = geometry(defaultRegionSize), 1 << 60
 	count := g.regionAt(largest-1) + 1
-	if size := count * stampSize; stampsOffset+size > MetadataSize || size > maxPayload {
+	if size := count * stampSize; stampsOffset+size > spareIndexOffset || size > maxPayload {
 		t.Errorf("the stamps of 1 EiB need %d bytes", size)
+	}
+	if stampsOffset+g.regionCount(maxChecksummedSize)*stampSize > min(copyDistance, spareIndexOffset-copyDistance) {
+		t.Error("the two copies of the stamps do not fit")
 	}
 	if g.regionStart(0) != 0 || g.regionStart(count) != largest {
 		t.Errorf("the regions reach from %d to %d", g.regionStart(0), g.regionStart(count))

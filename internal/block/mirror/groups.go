@@ -1,6 +1,7 @@
 package mirror
 
 import (
+	"context"
 	"fmt"
 	"slices"
 
@@ -22,8 +23,8 @@ func hashGroups(blockHashes []byte) (hashes []byte) {
 }
 
 // summarizeRanges is like hashRanges, but returns a hash for each group.
-func (f *follower) summarizeRanges(ranges []drivers.Range) (hashes []byte, err error) {
-	blockHashes, err := f.hashRanges(ranges)
+func (f *follower) summarizeRanges(ctx context.Context, ranges []drivers.Range) (hashes []byte, err error) {
+	blockHashes, err := f.hashRanges(ctx, ranges)
 	if len(blockHashes) == 0 {
 		return nil, err
 	}

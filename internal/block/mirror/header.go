@@ -11,7 +11,8 @@ import (
 )
 
 const (
-	headerFormat = 1
+	// A replica has the first format until it gets checksums. Release 0.3.0 rejects the second.
+	headerFormat, checksumFormat = 1, 2
 	// headerSize is one sector, so a power failure leaves the old header or the new one.
 	headerSize = 512
 	// cleanStop is the header's Boot if all data is on disk.
@@ -46,6 +47,15 @@ type header struct {
 	Cache uint64 `json:"cache,omitempty"`
 	File  string `json:"file,omitempty"`
 	Size  int64  `json:"size,omitempty"`
+	// IsRescanned is set from a rescan until an era settles. Eligible replicas may have the old data.
+	IsRescanned bool `json:"rescanned,omitempty"`
+	// Checkpoint is the oldest checkpoint of the sums that is valid, or 0 if none is.
+	Checkpoint uint64 `json:"checkpoint,omitempty"`
+	// Summed is the last settled era whose sums are durable. IsSummed is set if all sums are.
+	Summed   Era  `json:"summed,omitempty"`
+	IsSummed bool `json:"all_summed,omitempty"`
+	// Stamped is at most the number of regions with a stamp. It reveals stamps that became zeros.
+	Stamped int `json:"stamped,omitempty"`
 }
 
 // Format initializes a File that is all zeros, for a replica that is about to be created empty. A
@@ -63,14 +73,14 @@ func readHeader(file File) (h header, ok bool, err error) {
 	if binary.BigEndian.Uint32(sector) != crc32.ChecksumIEEE(sector[crc32.Size:]) {
 		return header{IsUntracked: true}, false, nil
 	}
-	if err := json.Unmarshal(sector[crc32.Size:], &h); err != nil || h.Format != headerFormat {
-		return h, false, fmt.Errorf("metadata: has format %d, but this program reads format %d: %w", h.Format, headerFormat, cairn.ErrUpgrade)
+	if err := json.Unmarshal(sector[crc32.Size:], &h); err != nil || h.Format < headerFormat || h.Format > checksumFormat {
+		return h, false, fmt.Errorf("metadata: has format %d, but this program reads up to format %d: %w", h.Format, checksumFormat, cairn.ErrUpgrade)
 	}
 	return h, true, nil
 }
 
 func writeHeader(file File, h header) error {
-	h.Format = headerFormat
+	h.Format = max(h.Format, headerFormat)
 	text, err := json.Marshal(h)
 	if err != nil || len(text) > headerSize-crc32.Size {
 		return fmt.Errorf("metadata: boot ID %.40q does not fit: %w", h.Boot, cairn.ErrInvalid)

@@ -1,7 +1,7 @@
 package mirror
 
 import (
-	"fmt"
+	"errors"
 	"slices"
 
 	"github.com/cairn-storage/cairn"
@@ -23,18 +23,34 @@ func ReadHistory(file File, size int64) (cairn.ReplicaHistory, cairn.ShareID, er
 	if err != nil || !isValid {
 		return cairn.ReplicaHistory{Changed: 1}, "", err // as openStampTable would leave it
 	}
-	stamps := make([]byte, (geometry(defaultRegionSize).regionAt(max(size, 1)-1)+1)*stampSize)
-	if _, err := file.ReadAt(stamps, stampsOffset); err != nil {
-		return cairn.ReplicaHistory{}, "", fmt.Errorf("read stamps: %w", err)
+	stamps, _, err := readStamps(file, &h, geometry(defaultRegionSize).regionCount(size))
+	if errors.Is(err, errStampsLost) {
+		return cairn.ReplicaHistory{Changed: 1}, h.Volume, nil
+	} else if err != nil {
+		return cairn.ReplicaHistory{}, "", err
 	}
 	h.IsPartial = h.IsPartial || size < h.Size
-	return h.history(parseStamps(stamps)), h.Volume, nil
+	return h.history(slices.Max(stamps)), h.Volume, nil
+}
+
+// countStamped returns the number of regions below a size that durably have a stamp.
+func (t *stampTable) countStamped(size int64) int {
+	stamps := t.all()
+	return len(slices.DeleteFunc(stamps[:min(len(stamps), t.regionCount(size))], func(e Era) bool { return e == 0 }))
+}
+
+// isStamped reports whether the region of an offset may ever have changed.
+func (t *stampTable) isStamped(offset int64) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	region := t.regionAt(offset)
+	return region >= len(t.durable) || t.durable[region] != 0
 }
 
 // history does not use h.Term, which a mere query raises.
-func (h *header) history(stamps []Era) cairn.ReplicaHistory {
+func (h *header) history(newestStamp Era) cairn.ReplicaHistory {
 	admitted := Era(max(h.Admitted, h.Joined))
-	changed := slices.Max(append(stamps, firstEra(admitted.term())))
+	changed := max(newestStamp, firstEra(admitted.term()))
 	term := max(changed, h.Settled).term()
 	history := cairn.ReplicaHistory{
 		Term: term, Settled: uint64(h.Settled), Changed: uint64(changed), IsSource: term != 0 && admitted == firstEra(term),

@@ -15,7 +15,7 @@ import (
 
 const (
 	// maxBacklog limits the unsent bytes for a mirror that the primary does not wait for.
-	maxBacklog = 64 << 20
+	maxBacklog = maxLead + 2*maxChangeSize
 	// maxDirectSize is the largest write that a request sends itself, which spares it waking a thread.
 	maxDirectSize = 16 << 10
 )
@@ -29,17 +29,20 @@ type stream struct {
 }
 
 // openStream connects to a mirror, which rejects all lower terms from then on.
-func openStream(ctx context.Context, cluster Cluster, peer Peer, term uint64, timeout time.Duration) (_ *stream, err error) {
+func openStream(ctx context.Context, cluster Cluster, peer Peer, greeting hello, timeout time.Duration) (*stream, error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
+	errSilent := fmt.Errorf("did not respond within %s: %w", timeout, cairn.ErrTimeout)
 	conn, err := cluster.Dial(ctx, peer)
-	if err != nil {
+	if deadline, _ := ctx.Deadline(); err != nil && !time.Now().Before(deadline) {
+		return nil, errSilent
+	} else if err != nil {
 		return nil, err
 	}
 	stop := context.AfterFunc(ctx, func() { conn.Close() })
 	s := &stream{peer: peer, conn: conn, in: bufio.NewReader(conn)}
-	if err = s.greet(term); !stop() {
-		return nil, fmt.Errorf("did not respond within %s: %w", timeout, cairn.ErrTimeout)
+	if err = s.greet(greeting); !stop() {
+		return nil, errSilent
 	} else if err != nil {
 		conn.Close()
 		return nil, err
@@ -47,8 +50,8 @@ func openStream(ctx context.Context, cluster Cluster, peer Peer, term uint64, ti
 	return s, nil
 }
 
-func (s *stream) greet(term uint64) error {
-	text, err := json.Marshal(hello{Replica: s.peer.Replica, Term: term})
+func (s *stream) greet(greeting hello) error {
+	text, err := json.Marshal(greeting)
 	if err != nil {
 		return err
 	}
@@ -85,17 +88,20 @@ func (s *stream) read() (message, error) {
 // link is the primary's side of a stream. A broken link is never resumed.
 type link struct {
 	*stream
-	p      *Primary
-	mirror *mirror
-	ctx    context.Context // done when the link is broken, with the reason as its cause
-	cancel context.CancelCauseFunc
-	hasOut chan struct{}
+	p       *Primary
+	mirror  *mirror
+	ctx     context.Context // done when the link is broken, with the reason as its cause
+	cancel  context.CancelCauseFunc
+	hasOut  chan struct{}
+	queries chan struct{} // has an element for each query in progress
 
 	// The primary's mutex guards the remaining fields, and the stream's state.
 	out       *[]byte // messages that are not sent yet
 	lastStart int     // offset of the last message in out
 	isSending bool    // whether a goroutine has the right to write to the connection
 	replies   []chan []byte
+	answers   map[Era]chan []byte // by the numbers of their messages
+	asked     Era
 	// A link passes these stages in order. A live link gets all changes. The primary waits for an
 	// awaited link. A joined link has all data, so its mirror can be admitted.
 	isLive, isAwaited, isJoined bool
@@ -106,14 +112,16 @@ type link struct {
 	awaitedTicks     int    // runs of the watchdog since the link became awaited
 	probeSeq         uint64 // the write whose latency is being measured, or 0
 	probeStart       time.Time
+	lag
 }
 
 // addLink starts to serve a stream. p.mu is held.
 func (p *Primary) addLink(m *mirror, s *stream) *link {
-	l := &link{stream: s, p: p, mirror: m, hasOut: make(chan struct{}, 1)}
+	l := &link{stream: s, p: p, mirror: m, hasOut: make(chan struct{}, 1), queries: make(chan struct{}, maxQueries), answers: make(map[Era]chan []byte)}
 	l.ctx, l.cancel = context.WithCancelCause(p.ctx)
 	context.AfterFunc(l.ctx, func() { s.conn.Close() })
 	p.links, m.link = append(p.links, l), l
+	p.wakeWaiters()
 	p.work.Go(func() { l.fail(l.sendLoop()) })
 	p.work.Go(func() { l.fail(l.receiveLoop()) })
 	return l
@@ -241,6 +249,7 @@ func (l *link) receiveLoop() error {
 		if err != nil {
 			return err
 		}
+		l.p.received.Add(1)
 		if err := l.handle(&m); err != nil {
 			return err
 		}
@@ -257,17 +266,20 @@ func (l *link) handle(m *message) error {
 		l.replies[0] <- m.payload
 		l.replies = l.replies[1:]
 		return nil
-	case m.kind == kindScrubReply:
-		l.p.scrub.deliver(m)
+	case m.kind == kindAnswer && l.answers[m.era] != nil:
+		l.answers[m.era] <- m.payload
+		delete(l.answers, m.era)
 		return nil
 	case m.seq > l.p.seq:
 		return protocolError("request %d is acknowledged before it was sent", m.seq)
 	case m.kind == kindFlushed:
 		l.flushed = max(l.flushed, m.seq)
+		l.unflushed.confirm(m.seq)
 	case m.kind != kindApplied:
 		return protocolError("message %d is unexpected", m.kind)
 	}
 	l.applied = max(l.applied, m.seq)
+	l.recordProgress(l.unapplied.confirm(m.seq))
 	if l.probeSeq != 0 && l.applied >= l.probeSeq {
 		l.probeSeq = 0
 		l.mirror.recordLatency(time.Since(l.probeStart))
@@ -314,6 +326,7 @@ func (l *link) failLocked(reason error) {
 	}
 	l.isBroken = true
 	l.cancel(reason)
+	l.wakeHosts() // The watchdog does not see a link that has been released.
 	if l.p.ctx.Err() != nil {
 		return
 	}

@@ -30,6 +30,8 @@ type mirror struct {
 	status MirrorStatus
 	// sending is the sync point that an asynchronous standby is receiving, or "".
 	sending cairn.SnapshotID
+	// tooSlowUntil is when hosts wait for the replica to catch up again.
+	tooSlowUntil time.Time
 }
 
 // MirrorStatus describes a replica as its primary sees it.
@@ -160,6 +162,7 @@ func (p *Primary) releaseLinks() {
 // changeMembers proposes ejections and admissions, one change at a time.
 func (p *Primary) changeMembers() {
 	for pause := time.Duration(0); sleep(p.ctx, pause); {
+		p.probeIfStalled()
 		change, isNeeded := p.nextChange()
 		if !isNeeded {
 			pause = 0
@@ -236,18 +239,19 @@ func (p *Primary) await(ctx context.Context, isMet func() bool) bool {
 func (p *Primary) maintain(m *mirror) {
 	var pause time.Duration
 	for {
-		peer, exists, isUrgent := Peer{}, false, false
+		peer, greeting, exists, isUrgent := Peer{}, hello{}, false, false
 		if !p.await(p.ctx, func() bool {
 			if peer, exists = p.set.peer(m.id); !exists && m.link == nil {
 				delete(p.mirrors, m.id)
 			}
+			greeting = p.set.greeting(peer)
 			// A join must not get the takeover's sequence number.
 			return m.link == nil && (!exists || peer.IsReady && p.seq >= takeoverSeq)
 		}) || !exists {
 			return
 		}
 		start := time.Now()
-		hasConnected := p.follow(m, peer)
+		hasConnected := p.follow(m, peer, greeting)
 		if time.Since(start) > stableAfter {
 			pause = 0
 		}
@@ -276,8 +280,8 @@ func (p *Primary) pauseUnlessUrgent(pause time.Duration) {
 
 // follow connects to a replica that is not a member and lets it catch up. It returns when the link
 // has broken, and reports whether there was one.
-func (p *Primary) follow(m *mirror, peer Peer) bool {
-	s, err := openStream(p.ctx, p.cluster, peer, p.term, patientTimeouts*p.r.cfg.Timeout)
+func (p *Primary) follow(m *mirror, peer Peer, greeting hello) bool {
+	s, err := openStream(p.ctx, p.cluster, peer, greeting, patientTimeouts*p.r.cfg.Timeout)
 	p.mu.Lock()
 	if err != nil {
 		if p.ctx.Err() == nil {

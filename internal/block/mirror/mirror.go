@@ -15,22 +15,20 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/internal/block"
 )
 
 // Store is the local data of one replica. It is safe for concurrent use.
 type Store interface {
-	drivers.VolumeReader
-	// Prepare and IsPrepared let a caller overlap the disk waits of several changes. WriteAt and
+	block.Device
+	// Prepare and IsPrepared let a caller overlap the disk waits of several changes. Write and
 	// Zero prepare their range themselves.
 	drivers.WriteHook
-	io.WriterAt
-	// Zero makes a range read as zeros, and may deallocate it if mayPunch is set.
-	Zero(r drivers.Range, mayPunch bool) error
-	// Sync makes all completed changes durable.
-	Sync() error
-	// DropCache makes reads return what the disk has. After a failed Sync, the cache may differ.
+	// PrepareRanges prepares several ranges with one wait for the disk, if the pool can.
+	PrepareRanges([]drivers.Range) error
+	// DropCache makes reads return what the disk has. After a failed Flush, the cache may differ.
 	DropCache() error
-	// ReadDisk is like ReadAt at the start of a block, but bypasses the page cache where it can.
+	// ReadDisk is like Read at the start of a block, but bypasses the page cache where it can.
 	ReadDisk(p []byte, offset int64) error
 	// Grow durably extends the volume with zeros.
 	Grow(ctx context.Context, size int64) error
@@ -38,7 +36,7 @@ type Store interface {
 	Snapshots(ctx context.Context) ([]cairn.SnapshotID, error)
 	// CreateSnapshot durably snapshots all completed changes. No change is in progress meanwhile.
 	CreateSnapshot(ctx context.Context, id cairn.SnapshotID) error
-	OpenSnapshot(ctx context.Context, id cairn.SnapshotID) (drivers.VolumeReader, error)
+	OpenSnapshot(ctx context.Context, id cairn.SnapshotID) (block.Snapshot, error)
 }
 
 // File stores a replica's metadata. It has MetadataSize bytes, and is not part of any snapshot.
@@ -66,6 +64,8 @@ type Set struct {
 	Term uint64
 	// Version increases with every change of the term, the members or the eligible replicas.
 	Version uint64
+	// StoredTerm is a term that all members and eligible replicas have stored.
+	StoredTerm uint64
 	// MinCopies is the number of members, including the primary, below which requests wait.
 	MinCopies int
 	// Losses counts how often acknowledged writes that were not flushed may have been lost.
@@ -101,6 +101,15 @@ func (s *Set) peer(id cairn.ReplicaID) (Peer, bool) {
 		return Peer{}, false
 	}
 	return s.Peers[i], true
+}
+
+// greeting returns the first message of a stream to a peer.
+func (s *Set) greeting(peer Peer) hello {
+	h := hello{Replica: peer.Replica, Term: s.Term}
+	if peer.IsMember || peer.IsEligible {
+		h.StoredTerm = s.StoredTerm
+	}
+	return h
 }
 
 // mirrors returns the members other than the primary.

@@ -2,9 +2,7 @@ package mirror
 
 import (
 	"context"
-	"fmt"
 	"slices"
-	"time"
 
 	"github.com/cairn-storage/cairn/drivers"
 )
@@ -31,13 +29,18 @@ type op struct {
 	seq        uint64  // 0 until the op is sent to the mirrors
 	claimed    []*link // the links to which the request sends its message itself
 	// The watchdog counts its runs instead of time, so a pause of this process ejects no mirror.
-	localTicks, mirrorTicks int
+	// They count the waits for the primary alone, for mirrors alone, and for both.
+	localTicks, mirrorTicks, sharedTicks int
+	toleratedTimeouts                    int
 	// Waiters create these channels. They are closed when isLocal is set, and when the op ends.
 	local, done chan struct{}
 	isDone      bool
 }
 
-func (o *op) overlaps(other *op) bool { return o.Start < other.End && other.Start < o.End }
+// overlaps reports whether two ops share a block, and so a checksum.
+func (o *op) overlaps(other *op) bool {
+	return o.Start&^(blockSize-1) < other.End && other.Start&^(blockSize-1) < o.End
+}
 
 func (o *op) changesData() bool { return o.kind == opWrite || o.kind == opRepair }
 
@@ -54,6 +57,11 @@ func lazyChannel(c *chan struct{}) <-chan struct{} {
 func (p *Primary) obstacle(o *op) <-chan struct{} {
 	if !o.isInternal && p.members < p.set.MinCopies {
 		return p.updated
+	}
+	if o.kind == opWrite && !o.isInternal {
+		if progressed := p.throttle(); progressed != nil {
+			return progressed
+		}
 	}
 	isEarlier := true
 	for _, other := range p.ops {
@@ -125,18 +133,20 @@ func (p *Primary) broadcast(o *op, m *message) {
 		if l.isLive {
 			l.enqueue(m)
 		}
+		if m.isChange() {
+			l.recordChange(m, l.isLive)
+		}
 	}
 	if m.isChange() {
+		p.isAfterLoss = false
+		p.former.recordWrite(m.Range)
 		p.scrub.recordWrite(m.Range)
 		for _, mirror := range p.mirrors {
 			mirror.recordMissed(m.Range)
 		}
 		signal(p.hasWrites)
 	}
-	if !p.isWatching {
-		p.isWatching = true
-		time.AfterFunc(p.r.cfg.Timeout/ticksPerTimeout, p.watch)
-	}
+	p.startWatchdog()
 }
 
 // startRequest is broadcast for a host's request. The caller must call sendClaimed after it has
@@ -264,69 +274,4 @@ func (p *Primary) awaitLocalWrites() error {
 		}
 	}
 	return nil
-}
-
-const (
-	ticksPerTimeout = 10
-	// patientTimeouts is the multiple of Config.Timeout after which a replica is given up although
-	// hosts gain nothing from that at once.
-	patientTimeouts = 10
-)
-
-// watch runs periodically while ops wait for disks. It ejects mirrors that lag behind the primary,
-// and stops a primary that lags behind its mirrors.
-func (p *Primary) watch() {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.isWatching = false
-	if p.ctx.Err() != nil {
-		return
-	}
-	factor := 1
-	if slices.ContainsFunc(p.ops, func(o *op) bool { return o.kind == opBarrier && o.seq != 0 }) {
-		factor = slowTimeouts
-	}
-	for _, l := range p.links {
-		if l.isAwaited {
-			l.awaitedTicks++
-		}
-	}
-	for _, o := range p.ops {
-		switch isConfirmed := p.isConfirmed(o); {
-		case o.seq == 0, o.isLocal && isConfirmed:
-			continue
-		case o.isLocal:
-			o.mirrorTicks++
-			p.ejectLaggards(o, factor)
-		case isConfirmed && p.members > 1:
-			if o.localTicks++; o.localTicks > ticksPerTimeout*patientTimeouts {
-				p.failDisk(fmt.Errorf("the disk is more than %s behind the mirrors", patientTimeouts*p.r.cfg.Timeout))
-			}
-		}
-		p.isWatching = true
-	}
-	if p.isWatching {
-		time.AfterFunc(p.r.cfg.Timeout/ticksPerTimeout, p.watch)
-	}
-}
-
-func (p *Primary) ejectLaggards(o *op, factor int) {
-	for _, l := range p.links {
-		if !l.isAwaited || l.hasConfirmed(o) {
-			continue
-		}
-		others, timeouts := 1, factor
-		for _, other := range p.links {
-			if other != l && other.isJoined && !other.isBroken {
-				others++
-			}
-		}
-		if others < p.set.MinCopies {
-			timeouts = max(timeouts, patientTimeouts)
-		}
-		// An op may have waited for other mirrors long before this one joined.
-		if min(o.mirrorTicks, l.awaitedTicks) > ticksPerTimeout*timeouts {
-			l.failLocked(fmt.Errorf("is more than %s behind the primary", time.Duration(timeouts)*p.r.cfg.Timeout))
-		}
-	}
 }

@@ -38,6 +38,17 @@ type Primary struct {
 	size    atomic.Int64 // changed only under mu
 	// inherited is this replica's settled era when the term began.
 	inherited Era
+	history   cairn.ReplicaHistory // of this replica, when the term began
+	startedAt time.Time
+	// resolving is held while blocks or their sums are repaired, which also reads do.
+	resolving rangeLock
+	// isRecovering is set from a restart until a mirror has caught up. It is cleared under resolving.
+	isRecovering atomic.Bool
+	isConfirming atomic.Bool // whether the primary's own uncertain sums are being confirmed
+	// isStalled is set when a request has waited for mirrors for Config.Timeout.
+	isStalled atomic.Bool
+	received  atomic.Uint64 // counts the messages from all links
+
 	ctx       context.Context // done when the primary stops, with the reason as its cause
 	stop      context.CancelCauseFunc
 	work      sync.WaitGroup // goroutines, and requests that access the disk
@@ -58,13 +69,15 @@ type Primary struct {
 	era        Era
 	joins      uint64
 	isWatching bool
+	// isAfterLoss is set if the term began with a loss, and hosts have written nothing since.
+	isAfterLoss bool
+	former      formerMembers
 	// snapshots lists the snapshots that every member must have, oldest first.
 	snapshots []cairn.SnapshotID
 	// snapshotEras has the last era of each snapshot that was taken in this term.
-	snapshotEras  map[cairn.SnapshotID]Era
-	scrub         *scrub // the step in progress, or nil
-	scrubRequests Era
-	point         syncPoint // the newest sync point of this term
+	snapshotEras map[cairn.SnapshotID]Era
+	scrub        *scrub    // the step in progress, or nil
+	point        syncPoint // the newest sync point of this term
 }
 
 // Losses returns the set's loss counter, which is constant during a term.
@@ -86,11 +99,11 @@ func (p *Primary) Write(ctx context.Context, data []byte, offset int64) error {
 	return nil
 }
 
-// TryWrite starts a write. It returns nil if the write would have to wait for its range, a stamp or
-// a snapshot's copy.
+// TryWrite starts a write. It returns nil if the write would have to wait for its range, a stamp,
+// a checksum or a snapshot's copy.
 func (p *Primary) TryWrite(data []byte, offset int64) drivers.PendingWrite {
 	m := &message{kind: kindWrite, Range: drivers.Range{Start: offset, End: offset + int64(len(data))}, payload: data}
-	if !p.r.contains(m.Range) || m.Len() > maxChangeSize || !p.r.cfg.Store.IsPrepared(offset, m.Len()) {
+	if !p.r.contains(m.Range) || m.Len() > maxChangeSize || !p.r.cfg.Store.IsPrepared(offset, m.Len()) || !p.r.data.IsCached(m.Range) {
 		return nil
 	}
 	w := &pendingWrite{p: p, op: op{kind: opWrite, Range: m.Range}}
@@ -133,6 +146,7 @@ func (p *Primary) change(ctx context.Context, m *message) error {
 	if err := p.r.checkRange(m.Range); err != nil {
 		return err
 	}
+	p.repairEdges(ctx, m.Range)
 	o := &op{kind: opWrite, Range: m.Range}
 	if err := p.begin(ctx, o, func() { p.startRequest(o, m) }); err != nil {
 		return err
@@ -157,76 +171,6 @@ func (p *Primary) Flush(ctx context.Context) error {
 	return p.wait(ctx, o)
 }
 
-// View calls read while the local replica has only acknowledged data in the range, and returns its
-// error. The caller must check in read that the node still has its lease.
-func (p *Primary) View(ctx context.Context, r drivers.Range, read func() error) error {
-	o := &op{kind: opRead, Range: r}
-	if err := p.begin(ctx, o, nil); err != nil {
-		return err
-	}
-	defer p.release(o)
-	return read()
-}
-
-// TryView is like View, but returns false instead of waiting.
-func (p *Primary) TryView(r drivers.Range, read func() bool) bool {
-	o := &op{kind: opRead, Range: r}
-	p.mu.Lock()
-	isStarted := p.tryBegin(o)
-	p.mu.Unlock()
-	if !isStarted {
-		return false
-	}
-	defer p.release(o)
-	return read()
-}
-
-// Repair fills data from a mirror, because the local disk cannot read it, and rewrites it locally.
-// It returns cairn.ErrCorrupt if no member can read the range. It must not be called within View,
-// and the caller must check afterwards that the node still has its lease.
-func (p *Primary) Repair(ctx context.Context, data []byte, offset int64) error {
-	r := drivers.Range{Start: offset, End: offset + int64(len(data))}
-	if err := p.r.checkRange(r); err != nil {
-		return err
-	}
-	// Rewrite whole blocks, because the kernel would have to read a partial one.
-	blocks := normalize([]drivers.Range{r}, max(p.Size(), r.End))[0]
-	o := &op{kind: opRepair, Range: blocks}
-	if err := p.begin(ctx, o, nil); err != nil {
-		return err
-	}
-	defer p.release(o)
-	found, from := p.readFromMirror(blocks)
-	switch {
-	case p.ctx.Err() != nil:
-		return ErrStopped
-	case found == nil:
-		return fmt.Errorf("no mirror can read it either: %w", cairn.ErrCorrupt)
-	}
-	copy(data, found[offset-blocks.Start:])
-	if _, err := p.r.cfg.Store.WriteAt(found, blocks.Start); err != nil {
-		p.failDisk(fmt.Errorf("rewrite unreadable data: %w", err))
-	} else {
-		p.r.cfg.Logger.Warn("mirror: rewrote unreadable data from a mirror", "offset", blocks.Start, "bytes", blocks.Len(), "mirror", from)
-	}
-	return nil
-}
-
-// readFromMirror returns a range's data from the first mirror that can read it, or nil. The caller
-// holds off writes to the range.
-func (p *Primary) readFromMirror(r drivers.Range) ([]byte, cairn.ReplicaID) {
-	p.mu.Lock()
-	links := slices.DeleteFunc(slices.Clone(p.links), func(l *link) bool { return !l.isEqual() })
-	p.mu.Unlock()
-	for _, l := range links {
-		data, err := l.request(&message{kind: kindRead, Range: r}, patientTimeouts*p.r.cfg.Timeout)()
-		if err == nil && int64(len(data)) == r.Len() {
-			return data, l.peer.Replica
-		}
-	}
-	return nil, ""
-}
-
 // newBarrier returns an op that excludes all writes.
 func newBarrier() *op { return &op{kind: opBarrier, Range: drivers.Range{End: math.MaxInt64}} }
 
@@ -247,7 +191,9 @@ func (p *Primary) Snapshot(ctx context.Context, id cairn.SnapshotID) error {
 	}
 	p.mu.Lock()
 	for _, l := range p.links {
-		l.isLive = l.isAwaited // Any other mirror must first compare against the snapshot.
+		if !l.isAwaited {
+			l.skipSnapshot(id)
+		}
 	}
 	p.broadcast(o, &message{kind: kindSnapshot, payload: []byte(id)})
 	p.snapshots, p.snapshotEras[id] = append(p.snapshots, id), p.era
@@ -257,10 +203,29 @@ func (p *Primary) Snapshot(ctx context.Context, id cairn.SnapshotID) error {
 	return nil
 }
 
+// SnapshotAlone takes a snapshot that the mirrors do not repeat. It needs no other member.
+func (p *Primary) SnapshotAlone(ctx context.Context, id cairn.SnapshotID) error {
+	o := newBarrier()
+	o.isInternal = true
+	// Sync ahead, which shortens the time for which writes wait.
+	ahead := &op{kind: opFlush, isInternal: true}
+	if err := p.begin(ctx, ahead, nil); err != nil {
+		return err
+	}
+	_ = p.r.sync() // The next sync returns the same error.
+	p.release(ahead)
+	if err := p.begin(ctx, o, nil); err != nil {
+		return err
+	}
+	defer p.release(o)
+	return p.snapshotLocally(id)
+}
+
 // snapshotLocally ignores the caller's deadline: writes must wait until the outcome is known.
 func (p *Primary) snapshotLocally(id cairn.SnapshotID) error {
 	ctx, cancel := context.WithTimeout(p.ctx, slowTimeouts*p.r.cfg.Timeout)
 	defer cancel()
+	defer p.resolving.lock(newBarrier().Range)()
 	store := p.r.cfg.Store
 	existing, err := store.Snapshots(ctx)
 	if err != nil {
@@ -273,7 +238,7 @@ func (p *Primary) snapshotLocally(id cairn.SnapshotID) error {
 		p.failDisk(err)
 		return err
 	}
-	failure := store.CreateSnapshot(ctx, id)
+	failure := p.r.createSnapshot(ctx, id)
 	if failure == nil {
 		return nil
 	}
@@ -386,12 +351,17 @@ func (p *Primary) endEras() {
 	for {
 		select {
 		case <-p.hasWrites:
+		case <-p.r.hasFailedCheckpoint:
 		case <-p.ctx.Done():
 			return
 		}
 		if !sleep(p.ctx, eraDuration) || p.endEra() != nil {
 			return
 		}
+		if err := p.r.checkpoint(p.ctx); err != nil {
+			p.failDisk(err)
+		}
+		signal(p.r.hasUncertainSums) // A disk error may have left some on any member.
 	}
 }
 
@@ -414,7 +384,7 @@ func (p *Primary) endEra() error {
 	if err := p.wait(p.ctx, o); err != nil {
 		return err
 	}
-	if err := p.r.updateHeader(func(h *header) { h.Settled = ended }); err != nil {
+	if err := p.r.updateHeader(func(h *header) { h.Settled, h.IsRescanned = ended, false }); err != nil {
 		p.failDisk(err)
 		return err
 	}

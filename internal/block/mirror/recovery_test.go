@@ -18,11 +18,16 @@ const sectorsPerBlock = blockSize / sectorSize
 // settled a volume that is full of data. Afterwards it checks that they are equal members again.
 func inWorld(t *testing.T, minCopies, blocks int, script func(t *testing.T, w *world, a, b, c *node)) {
 	t.Helper()
+	inWorldWith(t, setup{minCopies: minCopies}, blocks, script)
+}
+
+// inWorldWith is like inWorld, and completes a setup.
+func inWorldWith(t *testing.T, s setup, blocks int, script func(t *testing.T, w *world, a, b, c *node)) {
+	t.Helper()
+	s.seed, s.initialSize, s.regionSize, s.sumCacheSize = 1, int64(blocks)*blockSize, 16*blockSize, 1<<20
+	s.diskDelay, s.netDelay, s.raftDelay = 100*time.Microsecond, 100*time.Microsecond, 2*time.Millisecond
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, setup{
-			seed: 1, minCopies: minCopies, initialSize: int64(blocks) * blockSize, regionSize: 16 * blockSize,
-			diskDelay: 100 * time.Microsecond, netDelay: 100 * time.Microsecond, raftDelay: 2 * time.Millisecond,
-		})
+		w := newWorld(t, s)
 		defer w.close()
 		defer w.lock()()
 		w.mustRecover()

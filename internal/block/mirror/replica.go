@@ -11,15 +11,31 @@ import (
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/time/rate"
+
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/internal/block/checksum"
 )
 
 // Config configures a Replica.
 type Config struct {
 	Store    Store
 	Metadata File
-	Volume   cairn.ShareID
+	// Sums is nil if the replica has no checksums. SumCache is required for any.
+	Sums     SumStore
+	SumCache *checksum.Cache
+	// SnapshotFailed is called when FailedSnapshot has news. It may be nil.
+	SnapshotFailed func()
+	// Report receives the damage that reads have found. It must not block, and may be nil.
+	Report func(Finding)
+	// IsDeleted reports whether the deletion of a snapshot has been requested. Spared is called when a
+	// snapshot starts to depend on spare blocks. Both may be nil.
+	IsDeleted func(cairn.SnapshotID) bool
+	Spared    func()
+	// IsEncrypted keeps the volume's data out of Metadata, which is not encrypted.
+	IsEncrypted bool
+	Volume      cairn.ShareID
 	// Boot changes whenever the machine may have lost its page cache. It must not be empty.
 	Boot string
 	// Cache changes when the pool alone has lost its page cache, and File when the data is replaced
@@ -30,8 +46,8 @@ type Config struct {
 	IsRewritten bool
 	// Loss may be nil.
 	Loss LossFlag
-	// Timeout is how long a mirror may lag behind the primary's disk. All other timeouts are
-	// multiples of it. The default is one second.
+	// Timeout is how long a mirror without load may lag behind the primary's disk. All other timeouts
+	// are multiples of it. The default is one second.
 	Timeout time.Duration
 	Logger  *slog.Logger
 	// PaceScrub limits what scrubs read from this replica. PaceCopies limits what it sends to mirrors
@@ -71,6 +87,11 @@ const takeoverSeq = 1
 type Replica struct {
 	cfg    Config
 	stamps *stampTable
+	data   *checksum.Device // the store, with its checksums
+	sums   SumStore         // valid once data has sums
+	// summing is held while the sums are created, stored, extended or snapshotted.
+	summing                               semaphore
+	hasUncertainSums, hasFailedCheckpoint chan struct{}
 	// owner is held by the running session, until its last access to the disk has returned.
 	owner semaphore
 	// headerWriter serializes writes of the header.
@@ -78,6 +99,11 @@ type Replica struct {
 	// isHeaderUnknown is set after a failed write of the header. headerWriter guards it.
 	isHeaderUnknown bool
 	syncs           syncGroup
+	// sparing is held while spares are stored. It guards sparedSnapshots, which are the snapshots at
+	// the last search for unused spares.
+	sparing         semaphore
+	sparedSnapshots []cairn.SnapshotID
+	damageLog       *rate.Limiter
 
 	mu         sync.Mutex
 	header     header
@@ -87,9 +113,16 @@ type Replica struct {
 	doubts     []doubt
 	endSession context.CancelCauseFunc
 	isClosed   bool
+	isImage    bool // set from detectEarlierImage until the replica has caught up
+	// cutOffAt is when a term ended because no mirror responded, and handedOverAt when that last led
+	// to a handover.
+	cutOffAt, handedOverAt time.Time
+
+	checkpointErr  error
+	failedSnapshot *SnapshotFailure
 }
 
-// Open loads a replica's metadata. The caller closes Store and Metadata after Close.
+// Open loads a replica's metadata. The caller closes Store, Metadata and Sums after Close.
 func Open(cfg Config) (*Replica, error) {
 	if cfg.Boot == "" || cfg.Boot == cleanStop {
 		return nil, fmt.Errorf("boot ID %q: is reserved: %w", cfg.Boot, cairn.ErrInvalid)
@@ -100,14 +133,38 @@ func Open(cfg Config) (*Replica, error) {
 		return nil, err
 	}
 	r := &Replica{cfg: cfg, owner: newSemaphore(), headerWriter: newSemaphore(), header: h, term: h.Term, endSession: func(error) {}}
-	r.syncs.running = newSemaphore()
-	if r.stamps, err = openStampTable(cfg.Metadata, geometry(cmp.Or(cfg.regionSize, defaultRegionSize)), cfg.Store.Size(), isValid); err != nil {
+	r.syncs.running, r.summing, r.hasUncertainSums = newSemaphore(), newSemaphore(), make(chan struct{}, 1)
+	r.hasFailedCheckpoint = make(chan struct{}, 1)
+	r.sparing, r.damageLog = newSemaphore(), rate.NewLimiter(rate.Every(time.Minute), damageLogBurst)
+	r.data = checksum.New(r.checksumConfig(), cfg.Store)
+	if err := r.openStamps(isValid); err != nil {
 		return nil, err
 	}
 	if err := r.assessStorage(); err != nil {
+		r.data.Release()
 		return nil, err
 	}
 	return r, nil
+}
+
+// openStamps treats lost stamps like lost metadata.
+func (r *Replica) openStamps(hasHeader bool) (err error) {
+	g, size := geometry(cmp.Or(r.cfg.regionSize, defaultRegionSize)), r.cfg.Store.Size()
+	if hasHeader {
+		if r.stamps, err = openStampTable(r.cfg.Metadata, g, size, &r.header); err == nil && r.stamps.wasDamaged {
+			r.logDamage("mirror: repaired damaged stamps from their second copy")
+		}
+		if err == nil && r.stamps.countStamped(r.header.Size) < r.header.Stamped {
+			err = errStampsLost
+		}
+		if !errors.Is(err, errStampsLost) {
+			return err
+		}
+		r.logDamage("mirror: the stamps are damaged; the whole volume is compared")
+		r.header = header{IsUntracked: true, Term: r.header.Term}
+	}
+	r.stamps, err = openStampTable(r.cfg.Metadata, g, size, nil)
+	return err
 }
 
 // Close ends the session, and makes the data durable, so that a reboot loses nothing. If ctx is
@@ -123,14 +180,25 @@ func (r *Replica) Close(ctx context.Context) error {
 	case <-ctx.Done():
 		return fmt.Errorf("the disk does not respond: %w: %w", cairn.ErrTimeout, ctx.Err())
 	}
+	defer r.data.Release()
 	// A failure here loses nothing that was flushed, and the next Open finds the replica suspect.
-	if r.sync() != nil || r.state().Condition == suspect {
+	if r.sync() != nil || r.checkpoint(ctx) != nil || r.state().Condition == suspect {
 		return nil
 	}
-	if err := r.updateHeader(func(h *header) { h.Boot = cleanStop }); err != nil {
+	sums := r.Checksums()
+	if err := r.updateHeader(func(h *header) { h.Boot, h.IsSummed = cleanStop, sums.IsEnabled && sums.Err == nil }); err != nil {
 		r.cfg.Logger.Warn("mirror: cannot record the clean stop", "error", err)
 	}
 	return nil
+}
+
+const damageLogBurst = 20
+
+// logDamage logs a burst of warnings and then one each minute, so that a dying disk fills no log.
+func (r *Replica) logDamage(text string, args ...any) {
+	if r.damageLog.Allow() {
+		r.cfg.Logger.Warn(text, args...)
+	}
 }
 
 // Settled returns the replica's last settled era.
@@ -185,18 +253,22 @@ func (r *Replica) beginSession(ctx context.Context, term uint64) (err error) {
 		if err := r.cfg.Store.DropCache(); err != nil {
 			return fmt.Errorf("drop the cache: %w", err)
 		}
+		r.distrustRecentSums()
 		r.syncs.err = nil
 	}
 	// An extension may have failed halfway.
-	if err := r.stamps.grow(r.cfg.Store.Size()); err != nil {
-		return err
-	}
+	r.stamps.grow(r.cfg.Store.Size())
 	r.mu.Lock()
 	for i := range r.doubts {
 		r.doubts[i].seq = takeoverSeq
 	}
+	isImage := r.isImage
 	r.mu.Unlock()
-	return r.updateHeader(func(h *header) { h.Term, h.Size = term, r.cfg.Store.Size() })
+	return r.updateHeader(func(h *header) {
+		if h.Term, h.Size = term, r.cfg.Store.Size(); isImage {
+			h.Boot, h.IsAltered = "", true
+		}
+	})
 }
 
 // updateHeader durably changes the header.
@@ -234,7 +306,7 @@ func (r *Replica) becomeWarm(joined uint64) error {
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.condition, r.failure = warm, nil
+	r.condition, r.failure, r.isImage = warm, nil, false
 	return nil
 }
 
@@ -262,8 +334,8 @@ type replicaState struct {
 func (r *Replica) state() replicaState {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	s := replicaState{Condition: r.condition, Joined: r.header.Joined, Settled: r.header.Settled, Size: r.cfg.Store.Size(), IsAltered: r.header.IsAltered}
-	s.History = r.header.history(r.stamps.all())
+	s := replicaState{Condition: r.condition, Joined: r.header.Joined, Settled: r.header.Settled, Size: r.cfg.Store.Size(), IsAltered: r.header.IsAltered || r.isImage}
+	s.History = r.header.history(r.stamps.newest())
 	if r.failure != nil {
 		s.Failure = r.failure.Error()
 	}
@@ -291,24 +363,28 @@ func (r *Replica) checkRange(part drivers.Range) error {
 	return fmt.Errorf("bytes %d to %d: are not a part of the volume: %w", part.Start, part.End, cairn.ErrInvalid)
 }
 
-// apply performs a write or zero message, whose range must be stamped.
+// apply performs a write or zero message, whose range must be stamped. Other members may have it,
+// so it cannot be cancelled.
 func (r *Replica) apply(m *message) error {
 	if m.kind == kindZero {
-		return r.cfg.Store.Zero(m.Range, m.flags&flagPunch != 0)
+		return r.data.Zero(context.Background(), m.Range, m.flags&flagPunch != 0)
 	}
-	_, err := r.cfg.Store.WriteAt(m.payload, m.Start)
-	return err
+	return r.data.Write(context.Background(), m.payload, m.Start)
 }
 
 func (r *Replica) grow(ctx context.Context, size int64) error {
 	if size > r.cfg.Store.Size() {
+		defer r.summing.lock()()
+		if r.data.HasSums() {
+			if err := r.growSums(ctx, r.sums, size); err != nil {
+				return err
+			}
+		}
 		if err := r.cfg.Store.Grow(ctx, size); err != nil {
 			return fmt.Errorf("extend: %w", err)
 		}
 	}
-	if err := r.stamps.grow(r.cfg.Store.Size()); err != nil {
-		return err
-	}
+	r.stamps.grow(r.cfg.Store.Size())
 	return r.updateHeader(func(h *header) { h.Size = r.cfg.Store.Size() })
 }
 
@@ -330,7 +406,7 @@ func (r *Replica) sync() error {
 		return g.err
 	}
 	g.finished = g.started.Add(1)
-	if err := r.cfg.Store.Sync(); err != nil {
+	if err := r.data.Flush(context.Background()); err != nil {
 		g.err = fmt.Errorf("sync: %w", err)
 		r.degrade(suspect, g.err)
 		if err := r.recordFailedSync(); err != nil {

@@ -31,6 +31,8 @@ type ScrubStep struct {
 	Repaired map[cairn.ReplicaID]int64
 	// Unrepaired lists the blocks that have no majority, or that could not be rewritten, in order.
 	Unrepaired []drivers.Range
+	// Damaged lists the blocks of a snapshot that have a good copy, but stay damaged on a replica.
+	Damaged map[cairn.ReplicaID][]drivers.Range
 }
 
 var (
@@ -40,9 +42,13 @@ var (
 )
 
 // Scrub compares up to ScrubStepSize bytes from an offset on the disks of all members, and skips
-// the hole that follows on all of them. It repairs a block if most of its readable copies are equal.
+// the hole that follows on all of them. It repairs a block if most of its good copies are equal.
 // After an error only Repaired is valid, and the call can be repeated.
 func (p *Primary) Scrub(ctx context.Context, offset int64) (ScrubStep, error) {
+	return p.runScrubStep(ctx, offset, (*scrub).run)
+}
+
+func (p *Primary) runScrubStep(ctx context.Context, offset int64, run func(*scrub) error) (ScrubStep, error) {
 	s, err := p.startScrub(offset)
 	if err != nil {
 		return ScrubStep{}, err
@@ -51,7 +57,7 @@ func (p *Primary) Scrub(ctx context.Context, offset int64) (ScrubStep, error) {
 	done := make(chan error, 1)
 	go func() {
 		defer p.work.Done()
-		err := s.run()
+		err := run(s)
 		p.mu.Lock()
 		p.scrub = nil
 		p.mu.Unlock()
@@ -84,9 +90,26 @@ type scrub struct {
 	result  ScrubStep
 	damaged []bool // for each block, whether it is left unrepaired
 
-	// The primary's mutex guards these fields.
+	// The primary's mutex guards this field.
 	isWritten []bool // for each block, whether a write was in progress since the attempt began
-	replies   map[Era]chan []byte
+}
+
+// comparableMembers returns the mirrors to compare with, or why to wait for more. p.mu is held.
+func (p *Primary) comparableMembers() (members []*link, err error) {
+	for _, l := range p.links {
+		switch peer, _ := p.set.peer(l.peer.Replica); {
+		case l.isBroken:
+		case l.isEqual():
+			members = append(members, l)
+		case peer.IsAdmissible:
+			// It would miss this part of the comparison, and may be about to break a tie.
+			return nil, errCatchingUp
+		}
+	}
+	if len(members) == 0 && slices.ContainsFunc(p.set.Peers, func(peer Peer) bool { return !peer.IsAsync }) {
+		return nil, errTooFewMembers
+	}
+	return members, nil
 }
 
 func (p *Primary) startScrub(offset int64) (*scrub, error) {
@@ -97,20 +120,16 @@ func (p *Primary) startScrub(offset int64) (*scrub, error) {
 		return nil, ErrStopped
 	case p.scrub != nil:
 		return nil, errSlowScrub
+	case p.isConfirming.Load():
+		return nil, errConfirming // Two copies without sums would outvote a verified one.
 	}
-	s := &scrub{p: p, size: p.r.cfg.Store.Size(), voters: []*link{nil}, replies: make(map[Era]chan []byte)}
-	for _, l := range p.links {
-		switch peer, _ := p.set.peer(l.peer.Replica); {
-		case l.isBroken:
-		case l.isEqual():
-			s.voters, s.size = append(s.voters, l), min(s.size, l.state.Size)
-		case peer.IsAdmissible:
-			// It would miss this part of the scrub, and may be about to break a tie.
-			return nil, errCatchingUp
-		}
+	members, err := p.comparableMembers()
+	if err != nil {
+		return nil, err
 	}
-	if len(s.voters) < 2 && slices.ContainsFunc(p.set.Peers, func(peer Peer) bool { return !peer.IsAsync }) {
-		return nil, errTooFewMembers
+	s := &scrub{p: p, size: p.r.cfg.Store.Size(), voters: append([]*link{nil}, members...)}
+	for _, l := range members {
+		s.size = min(s.size, l.state.Size)
 	}
 	if s.Start = offset - offset%blockSize; offset >= s.size {
 		s.Start = s.size
@@ -133,14 +152,6 @@ func (s *scrub) recordWrite(r drivers.Range) {
 	}
 }
 
-// deliver passes on a mirror's reply. It accepts a nil scrub. p.mu is held.
-func (s *scrub) deliver(m *message) {
-	if s != nil && s.replies[m.era] != nil {
-		s.replies[m.era] <- m.payload
-		delete(s.replies, m.era)
-	}
-}
-
 func (s *scrub) blockAt(offset int64) int { return int((offset - s.Start) / blockSize) }
 
 // span returns the bytes from the first to the last of some sorted blocks.
@@ -148,13 +159,33 @@ func (s *scrub) span(blocks ...int) drivers.Range {
 	return drivers.Range{Start: s.Start + int64(blocks[0])*blockSize, End: min(s.End, s.Start+int64(blocks[len(blocks)-1]+1)*blockSize)}
 }
 
-func (s *scrub) run() (err error) {
-	pending := make([]int, len(s.damaged))
-	for block := range pending {
-		pending[block] = block
+// compare tries to repair the blocks that are marked as damaged, and updates the marks.
+func (s *scrub) compare() (err error) {
+	var pending []int
+	for block, isDamaged := range s.damaged {
+		if isDamaged {
+			pending = append(pending, block)
+		}
 	}
-	for attempt := 0; attempt < scrubAttempts && len(pending) > 0; attempt++ {
-		if pending, err = s.attempt(pending); err != nil {
+	clear(s.damaged)
+	for attempt := 0; attempt < scrubAttempts && len(pending) > 0 && err == nil; attempt++ {
+		pending, err = s.attempt(pending)
+	}
+	return err
+}
+
+func (s *scrub) run() error {
+	s.damaged = slices.Repeat([]bool{true}, len(s.damaged))
+	if err := s.compare(); err != nil {
+		return err
+	}
+	if slices.Contains(s.damaged, true) && s.p.r.data.HasSums() {
+		// A snapshot or a standby may have a block that all members lack. A read finds it there, or
+		// reports it as lost.
+		if err := s.p.Repair(s.p.ctx, make([]byte, s.Len()), s.Start); err != nil && !errors.Is(err, cairn.ErrCorrupt) {
+			return err
+		}
+		if err := s.compare(); err != nil {
 			return err
 		}
 	}
@@ -171,6 +202,9 @@ func (s *scrub) run() (err error) {
 func (s *scrub) attempt(blocks []int) (again []int, err error) {
 	s.p.mu.Lock()
 	clear(s.isWritten)
+	if s.p.Size() > s.size { // A write beyond the old end changes the sum of a partial last block.
+		s.recordWrite(drivers.Range{Start: s.size, End: s.p.Size()})
+	}
 	for _, o := range s.p.ops {
 		if o.kind == opWrite && o.isStarted {
 			s.recordWrite(o.Range)
@@ -323,7 +357,7 @@ func (s *scrub) repair(blocks []int, hashes [][]blockHash, source, target int) (
 			repaired += part.Len()
 			continue
 		}
-		p.r.cfg.Logger.Error("mirror: a scrub cannot repair a range", "copy", voterName(s.voters[target]), "offset", part.Start, "bytes", part.Len(), "error", string(failure))
+		p.r.logDamage("mirror: a scrub cannot repair a range", "copy", voterName(s.voters[target]), "offset", part.Start, "bytes", part.Len(), "error", string(failure))
 		for _, block := range run {
 			s.damaged[block] = true
 		}
@@ -340,7 +374,7 @@ func (s *scrub) commitRepairs(voter *link, bytes int64) error {
 		return err
 	}
 	s.result.Repaired[voterID(voter)] += bytes
-	s.p.r.cfg.Logger.Warn("mirror: a scrub has repaired damaged data", "copy", voterName(voter), "from", s.Start, "to", s.End, "bytes", bytes)
+	s.p.r.logDamage("mirror: a scrub has repaired damaged data", "copy", voterName(voter), "from", s.Start, "to", s.End, "bytes", bytes)
 	return nil
 }
 
@@ -377,19 +411,5 @@ func (s *scrub) ask(voter *link, m message) (wait func() ([]byte, error)) {
 		}
 		return func() ([]byte, error) { return reply, err }
 	}
-	reply := make(chan []byte, 1)
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.scrubRequests++
-	m.era = p.scrubRequests
-	s.replies[m.era] = reply
-	voter.enqueue(&m)
-	return func() ([]byte, error) {
-		select {
-		case payload := <-reply:
-			return payload, nil
-		case <-voter.ctx.Done():
-			return nil, fmt.Errorf("mirror %s: %w", voter.peer.Replica, context.Cause(voter.ctx))
-		}
-	}
+	return voter.ask(m)
 }

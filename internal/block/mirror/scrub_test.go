@@ -38,7 +38,7 @@ func (w *world) mustScrub() ScrubStep {
 	return sum
 }
 
-// runScrubs scrubs with any process that believes it is the primary. There is no silent damage, so
+// runScrubs scrubs with any process that believes it is the primary. Without silent damage,
 // a scrub may find something only after one of its reads has failed.
 func (w *world) runScrubs(ctx context.Context) {
 	defer w.lock()()
@@ -47,13 +47,29 @@ func (w *world) runScrubs(ctx context.Context) {
 		if p == nil || p.primary == nil {
 			continue
 		}
+		if len(w.wantedSnapshots) > 0 && w.rng.IntN(8) == 0 {
+			p.scrubRandomSnapshot()
+			continue
+		}
 		sum, err := w.scrubOnce(p.primary)
 		if err == nil {
 			w.counts["scrubs"]++
 		}
-		if len(sum.Repaired)+len(sum.Unrepaired) > 0 && w.counts["scrub errors"] == 0 {
+		if len(sum.Repaired)+len(sum.Unrepaired) > 0 && !w.hasDamage && len(w.wasDamaged) == 0 && w.counts["scrub errors"] == 0 {
 			w.failf("%s: a scrub finds damage where there is none: %+v", p.id, sum)
 		}
+	}
+}
+
+func (p *process) scrubRandomSnapshot() {
+	primary, id := p.primary, p.wantedSnapshots[p.rng.IntN(len(p.wantedSnapshots))]
+	p.mu.Unlock()
+	step, err := primary.ScrubSnapshot(p.ctx, SnapshotScrub{ID: id}, 0)
+	if p.mu.Lock(); err == nil {
+		p.counts["snapshot scrubs"]++
+	}
+	if len(step.Repaired)+len(step.Unrepaired)+len(step.Damaged) > 0 && !p.hasDamage && len(p.wasDamaged) == 0 {
+		p.failf("%s: a scrub of snapshot %s finds damage where there is none: %+v", p.id, id, step)
 	}
 }
 
@@ -133,7 +149,7 @@ func TestScrubRepairsUnderWrites(t *testing.T) {
 	for seed := first; seed < first+20; seed++ {
 		synctest.Test(t, func(t *testing.T) {
 			s := randomSetup(seed)
-			s.syncInterval = 0 // A standby would copy the damage.
+			s.syncInterval, s.hasSums = 0, false // Without checksums, a standby would copy the damage.
 			w := newWorld(t, s)
 			defer w.close()
 			defer w.lock()()
@@ -282,5 +298,29 @@ func TestCatchingUpIsPacedUnlessHostsWait(t *testing.T) {
 			t.Errorf("a host has waited for %s", longest)
 		}
 		w.start(c)
+	})
+}
+
+func TestScrubIgnoresPartialBlockThatGrows(t *testing.T) {
+	inWorldWith(t, setup{minCopies: 2, hasSums: true}, 4, func(t *testing.T, w *world, _, _, _ *node) {
+		grow := func() {
+			w.wantedSize += sectorSize
+			w.publish()
+			w.pass(200 * time.Millisecond)
+			if err := w.active.running.newRequest(len(w.versions)-1, 1).write(w.ctx, false); err != nil {
+				t.Error(err)
+			}
+		}
+		grow()
+		for _, n := range w.nodes {
+			n.readTime = time.Second
+		}
+		w.after(100*time.Millisecond, grow)
+		if got := w.mustScrub(); len(got.Repaired)+len(got.Unrepaired) > 0 {
+			t.Errorf("the result is %+v", got)
+		}
+		for _, n := range w.nodes {
+			n.readTime = 0
+		}
 	})
 }

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/internal/block/checksum"
 )
 
 // This file has the part of a scrub that every member performs on its own disk.
@@ -21,16 +22,30 @@ const (
 	kindScrubRead  kind = 21 // the reply is the range's data on the disk, or empty after an error
 	kindScrubWrite kind = 22 // repairs a range; the reply is empty, or the error
 	kindScrubSync  kind = 23 // the empty reply follows when all earlier changes are durable
-	kindScrubReply kind = 40
+
+	kindScrubSnapshot kind = 31 // checks or repairs a range of a snapshot; see snapshotReply
 )
 
-// unreadableHash stands for a block that cannot be read.
+// unreadableHash stands for a block that cannot be read, or does not match its checksum.
 func unreadableHash() blockHash { return blockHash(slices.Repeat([]byte{0xff}, hashSize)) }
+
+func hashChecked(data []byte, b checksum.Block) blockHash {
+	if b.State < checksum.Unknown {
+		return unreadableHash()
+	}
+	return hashBlock(data)
+}
+
+// maxSkippedHole limits the search for the next data.
+const maxSkippedHole = 64 << 30
 
 // serveScrub performs a request of a scrub. An error means that the replica cannot stay a member.
 func (r *Replica) serveScrub(ctx context.Context, m *message) (reply []byte, err error) {
 	if m.kind == kindScrubSync {
 		return nil, r.sync()
+	}
+	if m.kind == kindScrubSnapshot {
+		return r.serveSnapshotScrub(ctx, m)
 	}
 	if !r.contains(m.Range) || m.Len() > ScrubStepSize || m.Start%blockSize != 0 || m.kind == kindScrubWrite && m.Len() != int64(len(m.payload)) {
 		return nil, protocolError("cannot scrub from %d to %d", m.Start, m.End)
@@ -46,20 +61,15 @@ func (r *Replica) serveScrub(ctx context.Context, m *message) (reply []byte, err
 	}
 	// A repair changes nothing that the replica should have, so it needs no stamp. If it fails, the
 	// replica is no worse than before, and catching up would not visit the range.
-	if _, err := r.cfg.Store.WriteAt(m.payload, m.Start); err != nil {
+	if err := r.data.Repair(context.WithoutCancel(ctx), m.payload, m.Start); err != nil {
 		return []byte(err.Error()), nil
 	}
 	return nil, nil
 }
 
 func (r *Replica) hashDisk(ctx context.Context, part drivers.Range) ([]byte, error) {
-	store, next := r.cfg.Store, part.Start
-	rest := drivers.Range{Start: part.Start, End: store.Size()}
-	if data, err := store.DataRanges(rest); err == nil && len(data) == 0 {
-		next = rest.End
-	} else if err == nil {
-		next = data[0].Start
-	}
+	store := r.cfg.Store
+	next := leadingHole(ctx, r.data, drivers.Range{Start: part.Start, End: min(store.Size(), part.Start+maxSkippedHole)}).End
 	reply := binary.BigEndian.AppendUint64(nil, uint64(next))
 	if next >= part.End {
 		return reply, nil
@@ -77,7 +87,11 @@ func (r *Replica) hashDisk(ctx context.Context, part drivers.Range) ([]byte, err
 		}
 		hash := unreadableHash()
 		if isRead || store.ReadDisk(block, offset) == nil {
-			hash = hashBlock(block)
+			checked, err := r.data.Check(ctx, block, offset)
+			if err != nil {
+				return nil, err
+			}
+			hash = hashChecked(block, checked[0])
 		}
 		reply, offset = append(reply, hash[:]...), offset+blockSize
 	}
@@ -93,7 +107,7 @@ func (f *follower) handleScrub(ctx context.Context, m *message) error {
 			return err
 		}
 		// The receiving side of the session notices a broken stream.
-		_ = f.send(message{kind: kindScrubReply, era: m.era, payload: reply})
+		_ = f.send(message{kind: kindAnswer, era: m.era, payload: reply})
 		return nil
 	}
 	// The primary waits for each reply, so a disk that hangs occupies only one thread.
@@ -103,8 +117,8 @@ func (f *follower) handleScrub(ctx context.Context, m *message) error {
 	if m.kind == kindScrubWrite {
 		return serve(m)
 	}
-	request := &message{kind: m.kind, era: m.era, Range: m.Range}
-	f.scrubs.Go(func() {
+	request := &message{kind: m.kind, era: m.era, Range: m.Range, payload: slices.Clone(m.payload)}
+	f.background.Go(func() {
 		if err := serve(request); err != nil && ctx.Err() == nil {
 			_ = f.fail(fmt.Errorf("scrub: %w", err)) // The primary receives the error.
 			f.conn.Close()

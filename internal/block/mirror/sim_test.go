@@ -10,7 +10,6 @@ import (
 	"slices"
 	"strconv"
 	"sync"
-	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -18,6 +17,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/drivertest/testseed"
+	"github.com/cairn-storage/cairn/internal/block"
 )
 
 const (
@@ -30,25 +30,43 @@ const (
 // the history. CAIRN_MIRROR_HISTORIES sets the number of histories. A history's seed repeats its
 // setup, but the Go scheduler can change its course.
 func TestRandomFaults(t *testing.T) {
+	runHistories(t, randomSetup, "writes", "reads", "flushes", "snapshots", "snapshot reads", "ejections", "failovers", "handovers", "losses", "reverts", "scrubs", "upgrades", "received sync points")
+}
+
+// TestRandomDamage adds silent damage to the faults. A read must return what was written, and may
+// fail only if no member has a good copy.
+func TestRandomDamage(t *testing.T) {
+	runHistories(t, func(seed uint64) setup {
+		s := randomSetup(seed)
+		s.hasSums, s.hasDamage = true, true
+		return s
+	}, "reads", "snapshot reads", "losses", "repaired ranges", "snapshot scrubs", "lost ranges")
+}
+
+// runHistories fails if the histories lack any of the events.
+func runHistories(t *testing.T, newSetup func(seed uint64) setup, events ...string) {
+	t.Helper()
 	count, err := strconv.Atoi(cmp.Or(os.Getenv("CAIRN_MIRROR_HISTORIES"), strconv.Itoa(defaultHistories)))
 	if err != nil {
 		t.Fatal(err)
 	}
 	first, totals := testseed.Get(t), map[string]int{}
-	for seed := first; seed < first+uint64(count); seed++ {
-		synctest.Test(t, func(t *testing.T) {
-			w := newWorld(t, randomSetup(seed))
-			defer w.close()
-			defer w.lock()()
-			w.runHistory()
-			for name, n := range w.counts {
-				totals[name] += n
-			}
+	for seed := first; seed < first+uint64(count) && !t.Failed(); seed++ {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				w := newWorld(t, newSetup(seed))
+				defer w.close()
+				defer w.lock()()
+				w.runHistory()
+				for name, n := range w.counts {
+					totals[name] += n
+				}
+			})
 		})
 	}
 	t.Logf("%d histories: %v", count, totals)
-	for _, name := range []string{"writes", "reads", "flushes", "snapshots", "ejections", "failovers", "handovers", "losses", "reverts", "scrubs", "received sync points"} {
-		if count >= defaultHistories && totals[name] == 0 {
+	for _, name := range events {
+		if count >= defaultHistories && totals[name] == 0 && !t.Failed() {
 			t.Errorf("the histories have no %s", name)
 		}
 	}
@@ -64,12 +82,20 @@ func randomSetup(seed uint64) setup {
 	if seed%3 == 0 {
 		s.syncInterval = 500 * time.Millisecond << rng.IntN(5)
 	}
+	s.hasSums, s.isUpgraded, s.sumCacheSize = seed%5 < 3, seed%5 == 3, []int64{0, pageSize, 1 << 20}[rng.IntN(3)]
 	return s
 }
 
 func (w *world) runHistory() {
 	faults, remaining := w.randomFaults(), faultsPerHistory
+	if w.hasDamage {
+		faults = append(faults, w.damageFaults()...)
+	}
+	upgradeAt := 1 + w.rng.IntN(faultsPerHistory)
 	inject := func(n *node) {
+		if w.isUpgraded && remaining == upgradeAt {
+			w.upgrade(w.randomDuration)
+		}
 		if remaining > 0 {
 			remaining--
 			faults[w.rng.IntN(len(faults))](n)
@@ -99,13 +125,16 @@ func (w *world) runHistory() {
 	w.logf("faults end")
 	for _, n := range w.nodes {
 		clear(n.unreadable)
-		n.failures, n.syncErrors, n.syncTime = 0, 0, 0
+		n.failures, n.syncErrors, n.sumSyncErrors, n.syncTime = 0, 0, 0, 0
 	}
 	stopHosts()
 	w.mu.Unlock()
 	hosts.Wait()
 	w.mu.Lock()
 	w.sleepUnlocked(w.ctx, 3*time.Minute) // All faults have a shorter duration.
+	if w.hasDamage || len(w.wasDamaged) > 0 {
+		w.healDamage()
+	}
 	w.checkAtRest()
 }
 
@@ -161,6 +190,7 @@ func (w *world) randomFaults() (selected []func(*node)) {
 		func(n *node) { n.fullUntil = w.randomTime() },
 		func(n *node) { n.failures = 1 + w.rng.IntN(2) },
 		func(n *node) { n.syncErrors = 1 },
+		func(n *node) { n.sumSyncErrors = 1 },
 		func(n *node) { n.syncTime = w.randomDelay(400*time.Millisecond) % time.Second },
 		func(n *node) { n.unreadable[w.rng.IntN(len(n.data.cache))] = true },
 		func(*node) { w.requestSnapshot() },
@@ -223,7 +253,7 @@ func (w *world) restoreImage(n *node, images map[*node]*diskContents) {
 func (w *world) runHost(ctx context.Context) {
 	defer w.lock()()
 	var previous *process
-	mix := []requestKind{hostRead, hostRead, hostRead, hostFlush, hostZero, hostWrite, hostWrite, hostWrite, hostWrite}
+	mix := []requestKind{hostReadSnapshot, hostRead, hostRead, hostRead, hostFlush, hostZero, hostWrite, hostWrite, hostWrite, hostWrite}
 	for ctx.Err() == nil {
 		total := len(w.versions)
 		first := w.rng.IntN(total)
@@ -239,7 +269,7 @@ func (w *world) runHost(ctx context.Context) {
 			}
 			if previous == nil || previous.primary == nil {
 				w.awaitChange(call)
-			} else if previous.newRequest(first, count).perform(call, kind) == nil {
+			} else if err := previous.newRequest(first, count).perform(call, kind); err == nil || errors.Is(err, cairn.ErrCorrupt) {
 				break
 			} else {
 				w.sleepUnlocked(call, w.randomDuration()/4)
@@ -268,6 +298,7 @@ type requestKind int
 
 const (
 	hostRead requestKind = iota
+	hostReadSnapshot
 	hostWrite
 	hostZero
 	hostFlush
@@ -277,6 +308,11 @@ func (r *request) perform(ctx context.Context, kind requestKind) error {
 	switch kind {
 	case hostRead:
 		return r.read(ctx)
+	case hostReadSnapshot:
+		if len(r.wantedSnapshots) > 0 {
+			_ = r.readSnapshot(ctx, r.wantedSnapshots[r.rng.IntN(len(r.wantedSnapshots))]) // It checks its own error.
+		}
+		return nil
 	case hostFlush:
 		return r.flush(ctx)
 	}
@@ -324,38 +360,60 @@ func (r *request) flush(ctx context.Context) error {
 	return err
 }
 
-func (r *request) read(ctx context.Context) error {
-	data := make([]byte, r.bytes().Len())
-	finish := func() error {
-		defer r.lock()()
-		if !r.hasLease() {
-			return cairn.ErrStale
-		}
-		r.endRead(decodeSectors(data))
-		return nil
+func (r *request) read(ctx context.Context) (err error) {
+	if r.bytes().End > r.node.size.Load() {
+		return cairn.ErrStale // An old primary may have missed an extension.
 	}
-	readLocally := func() error {
-		if r.bytes().End > r.node.size.Load() {
-			return cairn.ErrStale // An old primary may have missed an extension.
-		}
-		if _, err := (simStore{r.process}).ReadAt(data, r.bytes().Start); err != nil {
+	data := make([]byte, r.bytes().Len())
+	r.mu.Unlock()
+	if r.started%2 != 0 || !r.primary.TryRead(data, r.bytes().Start) {
+		err = r.readFrom(ctx, r.primary, data)
+	}
+	r.mu.Lock()
+	switch {
+	case !r.hasLease():
+		return cairn.ErrStale
+	case err != nil:
+		r.checkReadError(ctx, "", err)
+	default:
+		r.endRead(decodeSectors(data))
+	}
+	return err
+}
+
+// readFrom fills data, which is zero. Some requests skip a hole.
+func (r *request) readFrom(ctx context.Context, from block.Reader, data []byte) error {
+	if r.started%3 == 0 {
+		if extents, err := from.Extents(ctx, r.bytes()); len(extents) == 0 {
 			return err
 		}
-		return finish()
 	}
+	return from.Read(ctx, data, r.bytes().Start)
+}
+
+func (r *request) readSnapshot(ctx context.Context, id cairn.SnapshotID) error {
+	if r.first+r.count > len(r.snapshots[id]) || !r.available[id] {
+		return cairn.ErrNotFound
+	}
+	data := make([]byte, r.bytes().Len())
 	r.mu.Unlock()
-	defer r.mu.Lock()
-	if r.started%2 == 0 && r.primary.TryView(r.bytes(), func() bool { return readLocally() == nil }) {
-		return nil
+	snapshot, err := r.primary.OpenSnapshot(ctx, id)
+	if err == nil {
+		err = errors.Join(r.readFrom(ctx, snapshot, data), snapshot.Close())
 	}
-	err := r.primary.View(ctx, r.bytes(), readLocally)
-	if !errors.Is(err, syscall.EIO) {
+	if r.mu.Lock(); snapshot == nil || r.isDead || !slices.Contains(r.wantedSnapshots, id) {
+		return err
+	} else if err != nil {
+		r.checkReadError(ctx, id, err)
 		return err
 	}
-	if err := r.primary.Repair(ctx, data, r.bytes().Start); err != nil {
-		return err
+	r.counts["snapshot reads"]++
+	for i, value := range decodeSectors(data) {
+		if want := r.valuesIn(id, r.first+i); !slices.Contains(want, value) && !r.isExcused[(r.first+i)/sectorsPerBlock] {
+			r.failf("%s reads %d in sector %d of snapshot %s, want %v", r.id, value, r.first+i, id, want)
+		}
 	}
-	return finish()
+	return nil
 }
 
 // awaitMembers returns the primary's process once all replicas are members, or nil after a failure.
@@ -367,6 +425,9 @@ func (w *world) awaitMembers() *process {
 			return p
 		}
 		if !w.awaitChange(ctx) {
+			if p := w.active.running; p != nil && p.primary != nil {
+				w.logf("%+v", p.primary.Status())
+			}
 			w.failf("the replicas do not all become members")
 			return nil
 		}
@@ -394,8 +455,9 @@ func (w *world) checkAtRest() {
 		w.failf("at rest, the size is %d instead of %d", w.servedSize, w.wantedSize)
 	}
 	w.checkStandbyAtRest(p)
+	w.checkSumsAtRest()
 	for _, n := range w.nodes {
-		if !slices.Equal(n.data.disk, p.data.cache) || n.condition() != warm && !n.isAsync {
+		if len(n.data.disk) != len(p.data.cache) || !w.areEqual(n.data.disk, p.data.cache) || n.condition() != warm && !n.isAsync {
 			w.failf("at rest, %s has %v in condition %d, but the primary has %v", n.id, n.data.disk, n.condition(), p.data.cache)
 		}
 		for _, id := range w.wantedSnapshots {

@@ -11,6 +11,7 @@ import (
 // clusterState models the rules of fsm/mirrors.go. Each node has the state of its replica.
 type clusterState struct {
 	term, version, losses uint64
+	storedTerm            uint64
 	needsRescan           bool
 	active                *node
 	wantedSnapshots       []cairn.SnapshotID
@@ -45,7 +46,7 @@ func (w *world) isAdmissible(n *node) bool {
 func (w *world) setFor(primary *node) Set {
 	s := Set{
 		Term: w.term, Version: w.version, MinCopies: w.minCopies, Losses: w.losses, NeedsRescan: w.needsRescan,
-		Snapshots: slices.Clone(w.wantedSnapshots),
+		Snapshots: slices.Clone(w.wantedSnapshots), StoredTerm: w.storedTerm,
 	}
 	for _, n := range w.nodes {
 		if n != primary {
@@ -144,7 +145,7 @@ func (w *world) revert(id cairn.SnapshotID) {
 	w.wantedSnapshots = w.wantedSnapshots[:slices.Index(w.wantedSnapshots, id)+1]
 	w.term++
 	w.revertTo, w.mustRevert, w.needsRescan, w.firstLeased, w.firstValid = id, true, true, w.term, w.term
-	w.resetHistory(w.active.snapshots[id])
+	w.resetHistory(id)
 	w.ejectMirrors()
 	w.commit()
 }
@@ -229,6 +230,9 @@ func (w *world) changeMembers(c Change) {
 		w.losses++
 	}
 	w.needsRescan = w.needsRescan && !c.IsRescanned
+	if 1+len(c.Mirrors) >= w.minCopies {
+		w.storedTerm = w.term
+	}
 	for _, n := range w.nodes {
 		switch {
 		case slices.Contains(c.Mirrors, n.id):

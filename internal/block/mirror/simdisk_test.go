@@ -13,6 +13,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/internal/block"
 )
 
 // sectorSize is the unit of a simulated volume. A sector is a number, followed by zeros.
@@ -24,7 +25,7 @@ type sectors []uint32
 func (s sectors) encode(p []byte) []byte {
 	clear(p)
 	for i, value := range s {
-		binary.BigEndian.PutUint32(p[i*sectorSize:], value)
+		binary.BigEndian.PutUint32(p[i*sectorSize:], value&^damageMark)
 	}
 	return p
 }
@@ -32,14 +33,6 @@ func (s sectors) encode(p []byte) []byte {
 func decodeSectors(p []byte) (s sectors) {
 	for sector := range slices.Chunk(p, sectorSize) {
 		s = append(s, binary.BigEndian.Uint32(sector))
-	}
-	return s
-}
-
-// trimmed drops the trailing zeros, in which replicas of different sizes may differ.
-func (s sectors) trimmed() sectors {
-	for len(s) > 0 && s[len(s)-1] == 0 {
-		s = s[:len(s)-1]
 	}
 	return s
 }
@@ -97,26 +90,30 @@ func (m *medium[T]) image() medium[T] {
 
 // diskContents is everything that a replica stores.
 type diskContents struct {
-	data      medium[uint32]
-	metadata  medium[[headerSize]byte]
-	snapshots map[cairn.SnapshotID]sectors
+	data         medium[uint32]
+	metadata     medium[[headerSize]byte]
+	snapshots    map[cairn.SnapshotID]sectors
+	sums         medium[string]
+	sumSnapshots map[cairn.SnapshotID]sumSnapshot
 }
 
 func (c *diskContents) image() *diskContents {
-	return &diskContents{c.data.image(), c.metadata.image(), maps.Clone(c.snapshots)}
+	return &diskContents{c.data.image(), c.metadata.image(), maps.Clone(c.snapshots), c.sums.image(), maps.Clone(c.sumSnapshots)}
 }
 
 // disk is a node's storage and its faults.
 type disk struct {
 	diskContents
-	size       atomic.Int64 // The engine reads it while it holds its own locks.
-	unreadable map[int]bool // sectors that fail until they are rewritten
-	hangsUntil time.Time
-	fullUntil  time.Time
-	failures   int // how many of the next calls fail
-	syncErrors int // how many of the next syncs of data fail
-	syncTime   time.Duration
-	readTime   time.Duration // of ReadDisk
+	size          atomic.Int64 // The engine reads it while it holds its own locks.
+	unreadable    map[int]bool // sectors that fail until they are rewritten
+	hangsUntil    time.Time
+	fullUntil     time.Time
+	failures      int       // how many of the next calls fail
+	syncErrors    int       // how many of the next syncs of data fail
+	sumSyncErrors int       // the same for the sums
+	failedAt      time.Time // when a call last returned EIO
+	syncTime      time.Duration
+	readTime      time.Duration // of ReadDisk
 	// hasUnrecordedFailure is set from a failed sync until the metadata or the flag records it.
 	hasUnrecordedFailure bool
 	hasLossFlag          bool
@@ -146,6 +143,7 @@ func (p *process) access(call func() error) error {
 	if p.failures--; p.rng.IntN(2) == 0 {
 		_ = call()
 	}
+	p.failedAt = time.Now()
 	p.logf("%s: a disk call fails", p.id)
 	return syscall.EIO
 }
@@ -163,27 +161,36 @@ func (p *process) allocate(call func() error) error {
 // simStore is a process's Store.
 type simStore struct{ *process }
 
-func (s simStore) Size() int64  { return s.size.Load() }
-func (s simStore) Close() error { return nil }
+func (s simStore) Size() int64 { return s.size.Load() }
 
 func (s simStore) IsPrepared(offset, _ int64) bool { return offset%blockSize == 0 }
 func (s simStore) Prepare(_, _ int64) error        { return s.allocate(func() error { return nil }) }
 
-func (s simStore) DataRanges(r drivers.Range) ([]drivers.Range, error) {
+func (s simStore) PrepareRanges([]drivers.Range) error { return s.Prepare(0, 0) }
+
+func (s simStore) Extents(ctx context.Context, r drivers.Range) ([]drivers.Range, error) {
 	defer s.lock()()
-	return frozen(s.data.cache).DataRanges(r)
+	s.excuseUndetectable("")
+	return frozen(s.data.cache).Extents(ctx, r)
 }
 
-func (s simStore) ReadAt(p []byte, offset int64) (int, error) {
-	return len(p), s.access(func() error {
+func (s simStore) Read(ctx context.Context, p []byte, offset int64) error {
+	return s.access(func() error {
+		s.excuseUndetectable("")
 		for i := range len(p) / sectorSize {
 			if s.unreadable[int(offset/sectorSize)+i] {
+				s.failedAt = time.Now()
 				return syscall.EIO
 			}
 		}
-		_, err := frozen(s.data.cache).ReadAt(p, offset)
-		return err
+		return frozen(s.data.cache).Read(ctx, p, offset)
 	})
+}
+
+func (s simStore) TryRead(p []byte, offset int64) bool {
+	defer s.lock()()
+	s.excuseUndetectable("")
+	return !s.isDead && len(s.unreadable) == 0 && frozen(s.data.cache).Read(s.ctx, p, offset) == nil
 }
 
 // ReadDisk returns dirty sectors from the cache, as if it had written them back. It reads each
@@ -218,17 +225,26 @@ func (s simStore) ReadDisk(p []byte, offset int64) error {
 	return nil
 }
 
-func (s simStore) WriteAt(p []byte, offset int64) (int, error) {
-	return len(p), s.write(decodeSectors(p), offset)
+func (s simStore) Write(_ context.Context, p []byte, offset int64) error {
+	return s.write(decodeSectors(p), offset)
 }
 
-func (s simStore) Zero(r drivers.Range, _ bool) error {
+func (s simStore) Zero(_ context.Context, r drivers.Range, _ bool) error {
 	return s.write(make(sectors, r.Len()/sectorSize), r.Start)
 }
 
 // write stores two halves separately, so that a write can be torn.
 func (s simStore) write(values sectors, offset int64) error {
 	next := int(offset / sectorSize)
+	// No checksum can show that a partial write has replaced the damaged part of a block.
+	s.mu.Lock()
+	for _, edge := range []int{next, next + len(values) - 1} {
+		if other := edge ^ 1; isDamaged(s.data.cache[edge]) && (other < next || other >= next+len(values)) && other < len(s.data.cache) && !s.isDead {
+			s.data.cache[other] |= damageMark
+			s.data.disk[other] |= damageMark
+		}
+	}
+	s.mu.Unlock()
 	for half := range slices.Chunk(values, (len(values)+1)/2) {
 		if err := s.allocate(func() error {
 			for i, value := range half {
@@ -244,7 +260,7 @@ func (s simStore) write(values sectors, offset int64) error {
 	return nil
 }
 
-func (s simStore) Sync() error {
+func (s simStore) Flush(context.Context) error {
 	s.mu.Lock()
 	syncTime := s.syncTime
 	s.mu.Unlock()
@@ -289,9 +305,10 @@ func (s simStore) CreateSnapshot(_ context.Context, id cairn.SnapshotID) error {
 	})
 }
 
-func (s simStore) OpenSnapshot(_ context.Context, id cairn.SnapshotID) (drivers.VolumeReader, error) {
+func (s simStore) OpenSnapshot(_ context.Context, id cairn.SnapshotID) (block.Snapshot, error) {
 	var snapshot frozen
 	err := s.access(func() error {
+		s.excuseUndetectable(id)
 		if snapshot = frozen(s.snapshots[id]); snapshot == nil {
 			return cairn.ErrNotFound
 		}
@@ -306,15 +323,18 @@ type frozen sectors
 func (f frozen) Size() int64  { return int64(len(f)) * sectorSize }
 func (f frozen) Close() error { return nil }
 
-func (f frozen) ReadAt(p []byte, offset int64) (int, error) {
-	return len(sectors(f[offset/sectorSize:][:len(p)/sectorSize]).encode(p)), nil
+func (f frozen) Read(_ context.Context, p []byte, offset int64) error {
+	sectors(f[offset/sectorSize:][:len(p)/sectorSize]).encode(p)
+	return nil
 }
 
-func (f frozen) DataRanges(r drivers.Range) ([]drivers.Range, error) {
-	if len(sectors(f[r.Start/sectorSize:r.End/sectorSize]).trimmed()) == 0 {
-		return nil, nil
+func (f frozen) Extents(_ context.Context, r drivers.Range) (data []drivers.Range, _ error) {
+	for part := range (block.Ranges{r}).Pieces(blockSize) {
+		if slices.ContainsFunc(f[part.Start/sectorSize:part.End/sectorSize], func(value uint32) bool { return value&^damageMark != 0 }) {
+			data = block.AppendRange(data, part)
+		}
 	}
-	return []drivers.Range{r}, nil
+	return data, nil
 }
 
 // simFile is a process's File.
@@ -343,6 +363,7 @@ func (f simFile) WriteAt(p []byte, offset int64) (int, error) {
 		}
 		h, _ := parseHeader(f.metadata.cache)
 		f.hasUnrecordedFailure = f.hasUnrecordedFailure && h.Boot != ""
+		f.hasNewCheckpoint = f.hasNewCheckpoint || h.Checkpoint != before.Checkpoint || h.Summed != before.Summed
 		if h.Settled > before.Settled {
 			f.checkSettled(f.node, h.Settled)
 		}
@@ -365,6 +386,10 @@ func (f simFile) Sync() error {
 	defer f.lock()()
 	if err != nil && !f.isDead {
 		f.metadata.loseSome(f.rng)
+	}
+	if f.hasNewCheckpoint {
+		f.hasNewCheckpoint = false
+		f.checkDurableSums(f.node)
 	}
 	return err
 }

@@ -1,6 +1,8 @@
 package mirror
 
 import (
+	"bytes"
+	"fmt"
 	"maps"
 	"math"
 	"slices"
@@ -30,6 +32,8 @@ type history struct {
 	lastValue  uint32
 	starts     map[uint64]termStart
 	contents   map[cairn.SnapshotID]sectors
+	// snapshotValues has what each sector of a snapshot may contain. Damage can leave that open.
+	snapshotValues map[cairn.SnapshotID]map[int]sectors
 }
 
 // termStart is the state with which a primary began to serve.
@@ -48,7 +52,7 @@ type request struct {
 }
 
 func newHistory(size int64) history {
-	h := history{starts: map[uint64]termStart{}, contents: map[cairn.SnapshotID]sectors{}}
+	h := history{starts: map[uint64]termStart{}, contents: map[cairn.SnapshotID]sectors{}, snapshotValues: map[cairn.SnapshotID]map[int]sectors{}}
 	h.recordSize(size)
 	return h
 }
@@ -64,9 +68,19 @@ func (h *history) recordSize(size int64) {
 	}
 }
 
-func (h *history) resetHistory(data sectors) {
+func (h *history) valuesIn(id cairn.SnapshotID, sector int) sectors {
+	if values := h.snapshotValues[id][sector]; values != nil {
+		return values
+	}
+	return sectors{h.contents[id].at(sector)}
+}
+
+func (h *history) resetHistory(id cairn.SnapshotID) {
 	for i := range h.versions {
-		h.versions[i] = []*version{{value: data.at(i), replaced: never}}
+		h.versions[i] = nil
+		for _, value := range h.valuesIn(id, i) {
+			h.versions[i] = append(h.versions[i], &version{value: value, replaced: never})
+		}
 	}
 }
 
@@ -140,7 +154,7 @@ func (r *request) checkCopies() {
 // checkReplicas checks that whichever replica takes over has the data, or knows that it may not.
 func (r *request) checkReplicas(what string, data sectors) {
 	for _, n := range r.nodes {
-		if got := n.data.cache[min(r.first, len(n.data.cache)):]; n.canTakeOver() && n.condition() != suspect && !slices.Equal(got[:min(r.count, len(got))], data) {
+		if n.canTakeOver() && n.condition() != suspect && (len(n.data.cache) < r.first+r.count || !r.contains(n.data.cache, r.first, data)) {
 			r.failf("%s %s %v at sector %d, but %s can take over with %v", r.id, what, data, r.first, n.id, n.data.cache)
 		}
 	}
@@ -155,7 +169,7 @@ func (r *request) checkStamps(data sectors) {
 		for i, value := range data {
 			sector := r.first + i
 			region := geometry(r.regionSize).regionAt(int64(sector) * sectorSize)
-			if !isTracked || sectors(n.data.disk).at(sector) == value || n.durableStamp(region) > settled {
+			if !isTracked || r.agree(sector, sectors(n.data.disk).at(sector), value) || n.durableStamp(region) > settled {
 				continue
 			}
 			for _, source := range r.nodes {
@@ -176,7 +190,7 @@ func (w *world) checkSettled(settler *node, era Era) {
 		}
 		for sector, value := range settler.data.disk {
 			region := geometry(w.regionSize).regionAt(int64(sector) * sectorSize)
-			if sectors(n.data.disk).at(sector) != value && max(n.durableStamp(region), settler.durableStamp(region)) <= era {
+			if !w.agree(sector, sectors(n.data.disk).at(sector), value) && max(n.durableStamp(region), settler.durableStamp(region)) <= era {
 				w.failf("%s settles era %x, but %s can take over and differs in sector %d", settler.id, era, n.id, sector)
 			}
 		}
@@ -190,10 +204,21 @@ func parseHeader(metadata [][headerSize]byte) (h header, isValid bool) {
 	return h, isValid
 }
 
-func (d *disk) durableStamp(region int) Era {
+func (d *disk) durableStamp(region int) (stamp Era) {
+	stored := func(offset int) Era {
+		d.metadata.grow(offset/headerSize + 1)
+		return parseStamps(d.metadata.disk[offset/headerSize][offset%headerSize:][:stampSize])[0]
+	}
 	offset := stampsOffset + region*stampSize
-	d.metadata.grow(offset/headerSize + 1)
-	return parseStamps(d.metadata.disk[offset/headerSize][offset%headerSize:][:stampSize])[0]
+	if plain := stored(offset); !bytes.Contains(d.metadata.disk[0][:], []byte(`"format":2`)) {
+		return plain
+	}
+	for _, era := range []Era{unscramble(stored(offset), region), unscramble(stored(offset+copyDistance), region)} {
+		if era.term() < 1<<16 {
+			stamp = max(stamp, era)
+		}
+	}
+	return stamp
 }
 
 func (r *request) beginWrite(data sectors) (written []*version) {
@@ -216,7 +241,7 @@ func (r *request) endWrite(data sectors, written []*version, err error) {
 	r.checkCopies()
 	if next, ok := r.successor(); !ok {
 		r.checkReplicas("acknowledges", data)
-	} else if !slices.Equal(next.data[r.first:][:r.count], data) {
+	} else if !r.contains(next.data, r.first, data) {
 		r.failf("old primary %s acknowledges %v at sector %d, but the next one started with %v", r.id, data, r.first, next.data)
 	}
 	for i := range data {
@@ -229,7 +254,7 @@ func (r *request) endRead(data sectors) {
 	r.counts["reads"]++
 	r.checkCopies()
 	for i, value := range data {
-		if !r.isCurrent(r.first+i, value, r.started) {
+		if !r.isCurrent(r.first+i, value, r.started) && !r.isExcused[(r.first+i)/sectorsPerBlock] {
 			r.failf("%s reads %d in sector %d, which has been replaced or was never written", r.id, value, r.first+i)
 		}
 	}
@@ -259,12 +284,12 @@ func (r *request) endFlush() {
 // checkDisks checks that all flushed writes would survive a power loss and any failover.
 func (w *world) checkDisks() {
 	for _, n := range w.nodes {
-		if !n.canTakeOver() || w.revertTo != "" {
+		if !n.canTakeOver() || w.revertTo != "" || n == w.restored {
 			continue
 		}
 		for i, versions := range w.versions {
 			value := sectors(n.data.disk).at(i)
-			if !slices.ContainsFunc(versions, func(v *version) bool { return v.value == value && !v.isGone }) {
+			if !w.isUnchecked(i, value) && !slices.ContainsFunc(versions, func(v *version) bool { return v.value == value && !v.isGone }) {
 				w.failf("%s can take over, but lacks a flushed write: its disk has %d in sector %d", n.id, value, i)
 			}
 		}
@@ -276,6 +301,11 @@ func (w *world) checkSnapshot(n *node, id cairn.SnapshotID) {
 	data := n.snapshots[id]
 	w.logf("%s: takes snapshot %s", n.id, id)
 	defer w.publish()
+	if sums, exists := n.sumSnapshots[id]; exists {
+		w.checkSums(fmt.Sprintf("snapshot %s of %s", id, n.id), data, sums.sumPages, nil)
+	} else if n.running.summed.HasSums() {
+		w.failf("snapshot %s of %s has no sums", id, n.id)
+	}
 	if isSimSyncPoint(id) {
 		w.checkSyncPoint(n, id)
 	}
@@ -283,15 +313,24 @@ func (w *world) checkSnapshot(n *node, id cairn.SnapshotID) {
 		return
 	}
 	if first, exists := w.contents[id]; exists {
-		if !slices.Equal(first.trimmed(), data.trimmed()) {
+		if !w.areEqual(first, data) {
 			w.failf("snapshot %s has %v on %s, but %v elsewhere", id, data, n.id, first)
 		}
 		return
 	}
 	w.counts["snapshots"]++
-	w.contents[id] = data
-	for i := range w.versions {
-		if !w.isCurrent(i, data.at(i), w.now) {
+	w.contents[id], w.snapshotValues[id] = data, map[int]sectors{}
+	for i := len(w.versions); i < len(data); i++ {
+		w.snapshotValues[id][i] = sectors{0}
+	}
+	for i, versions := range w.versions {
+		if w.isUnchecked(i, data.at(i)) {
+			for _, v := range versions {
+				if v.replaced > w.now {
+					w.snapshotValues[id][i] = append(w.snapshotValues[id][i], v.value)
+				}
+			}
+		} else if !w.isCurrent(i, data.at(i), w.now) {
 			w.failf("snapshot %s has %d in sector %d, which has been replaced", id, data.at(i), i)
 		}
 	}

@@ -26,6 +26,8 @@ type simConn struct {
 	deadline time.Time
 	isClosed bool
 	isCut    bool // whether further incoming data is lost
+	// busyUntil is when the data that was written will have arrived, if the bandwidth is limited.
+	busyUntil time.Time
 }
 
 // connect returns both ends of a new connection. The world is locked.
@@ -88,7 +90,15 @@ func (c *simConn) Write(p []byte) (int, error) {
 	if c.isClosed {
 		return 0, net.ErrClosed
 	}
-	c.other.deliver(slices.Clone(p), c.owner.randomDelay(c.owner.netDelay))
+	delay := c.owner.randomDelay(c.owner.netDelay)
+	if rate := c.other.owner.bandwidth; rate != 0 {
+		delay = max(0, time.Until(c.busyUntil)) + time.Duration(len(p))*time.Second/time.Duration(rate)
+		c.busyUntil = time.Now().Add(delay)
+	}
+	if c.owner.maxFrame != 0 && len(p) > c.owner.maxFrame {
+		c.other.isCut = true
+	}
+	c.other.deliver(slices.Clone(p), delay)
 	return len(p), nil
 }
 

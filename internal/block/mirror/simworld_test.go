@@ -13,9 +13,10 @@ import (
 	"time"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/internal/block/checksum"
 )
 
-// setup is what stays constant in a world.
+// setup configures a world.
 type setup struct {
 	seed        uint64
 	minCopies   int
@@ -23,6 +24,10 @@ type setup struct {
 	regionSize  int64
 	// syncInterval, if not 0, adds an asynchronous standby on a fourth node.
 	syncInterval time.Duration
+	// hasSums is set once replicas get checksums, and isUpgraded if that happens among the faults.
+	hasSums, isUpgraded bool
+	hasDamage           bool // whether disks change silently
+	sumCacheSize        int64
 	// These are the usual upper limits of the time that a call takes.
 	diskDelay, netDelay, raftDelay time.Duration
 }
@@ -37,13 +42,15 @@ type world struct {
 	tasks sync.WaitGroup
 	began time.Time
 
-	mu     sync.Mutex
-	rng    *rand.Rand
-	nodes  []*node
-	counts map[string]int
-	onCall func(*node) // may inject a fault at a call of the engine
+	mu       sync.Mutex
+	rng      *rand.Rand
+	nodes    []*node
+	counts   map[string]int
+	onCall   func(*node) // may inject a fault at a call of the engine
+	restored *node       // may take over for the cluster, although its disk is an earlier image
 	clusterState
 	history
+	damageLog
 
 	logMu sync.Mutex
 	log   []string
@@ -59,6 +66,8 @@ type node struct {
 	isAsync                    bool
 	stallsUntil                [4]time.Time // for data to each node
 	isolatedUntil              time.Time    // from the cluster's leader
+	bandwidth                  int          // bytes per second that the node receives, or 0 for any
+	maxFrame                   int          // if not 0, a larger message from the node stalls its connection
 }
 
 // process is one run of a node's server. It is the engine's Cluster and Host. Once it is dead, its
@@ -66,12 +75,15 @@ type node struct {
 type process struct {
 	*world
 	*node
-	ctx     context.Context
-	cancel  context.CancelFunc
-	isDead  bool
-	conns   []*simConn
-	replica *Replica
-	primary *Primary
+	ctx                         context.Context
+	cancel                      context.CancelFunc
+	isDead                      bool
+	conns                       []*simConn
+	replica                     *Replica
+	primary                     *Primary
+	summed                      *checksum.Device // of the replica that was opened last
+	acting                      semaphore        // held while the replica gets checksums or is closed
+	isLeading, hasNewCheckpoint bool
 }
 
 const mirroredNodes = 3
@@ -84,6 +96,7 @@ func newWorld(t *testing.T, s setup) *world {
 	w.ctx, w.end = context.WithCancel(t.Context())
 	w.available, w.changed, w.wantedSize = map[cairn.SnapshotID]bool{}, make(chan struct{}), s.initialSize
 	w.history = newHistory(s.initialSize)
+	w.wasDamaged, w.wasLost, w.isExcused = map[int]bool{}, map[int]bool{}, map[int]bool{}
 	ids := []cairn.ReplicaID{"a", "b", "c"}
 	if s.syncInterval != 0 {
 		ids = append(ids, "d")
@@ -91,6 +104,7 @@ func newWorld(t *testing.T, s setup) *world {
 	for i, id := range ids {
 		n := &node{id: id, index: i, isUp: true, isMember: i == 0, isAsync: i == mirroredNodes}
 		n.snapshots, n.unreadable = map[cairn.SnapshotID]sectors{}, map[int]bool{}
+		n.sumSnapshots = map[cairn.SnapshotID]sumSnapshot{}
 		n.grow(s.initialSize)
 		if err := Format(simFile{&process{world: w, node: n, ctx: w.ctx}}); err != nil {
 			t.Fatal(err)
@@ -213,7 +227,7 @@ func (w *world) start(n *node) {
 		return
 	}
 	w.logf("%s: starts", n.id)
-	p := &process{world: w, node: n}
+	p := &process{world: w, node: n, acting: newSemaphore()}
 	p.ctx, p.cancel = context.WithCancel(w.ctx)
 	n.running = p
 	w.tasks.Go(p.run)
@@ -251,6 +265,9 @@ func (w *world) cutPower(n *node) {
 	n.data.dropCache()
 	n.metadata.loseSome(w.rng)
 	n.metadata.dropCache()
+	n.sums.loseSome(w.rng)
+	n.sums.dropCache()
+	w.checkDurableSums(n)
 	w.kill(n)
 }
 
@@ -269,6 +286,7 @@ func (w *world) shutDown(n *node) {
 	w.logf("%s: shuts down", n.id)
 	replica := p.replica
 	w.mu.Unlock()
+	defer p.acting.lock()()
 	_ = replica.Close(p.ctx) // It fails only if the process is killed meanwhile.
 	w.mu.Lock()
 	if !p.isDead {
@@ -303,30 +321,36 @@ func (p *process) open() {
 	cfg := Config{
 		Store: simStore{p}, Metadata: simFile{p}, Boot: fmt.Sprint("boot-", p.boots), regionSize: p.regionSize,
 		Cache: 1 + p.mounts, File: fmt.Sprint("file-", p.copies), Loss: simLossFlag{p}, Logger: slog.New(slog.NewTextHandler(p, nil)),
+		SumCache: checksum.NewCache(p.sumCacheSize), Report: p.checkFinding, IsRewritten: p.needsRescan && p.active == p.node,
+	}
+	if len(p.sums.cache) > 0 {
+		cfg.Sums = simSums{p}
 	}
 	p.mu.Unlock()
 	replica, err := Open(cfg)
 	p.mu.Lock()
 	if p.replica = replica; err != nil {
 		p.sleepUnlocked(p.ctx, time.Second)
+		return
 	}
+	p.summed = replica.data
+	p.enableChecksums()
 }
 
 // revertLocally replaces the data while the replica is closed.
 func (p *process) revertLocally() {
-	replica := p.replica
+	replica, id, term := p.replica, p.revertTo, p.term
 	p.replica = nil
 	p.mu.Unlock()
+	defer p.acting.lock()()
 	err := replica.Close(p.ctx)
-	p.mu.Lock()
-	if err != nil || p.isDead || p.active != p.node {
+	if err == nil {
+		err = Rewrite(simFile{p}, func() (bool, error) { return p.revertFiles(id) })
+	}
+	if p.mu.Lock(); p.isDead {
 		return
 	}
-	for i := range p.data.cache {
-		p.data.write(i, p.snapshots[p.revertTo].at(i))
-	}
-	p.data.sync()
-	p.mustRevert = false
+	p.mustRevert = p.mustRevert && (err != nil || p.term != term)
 	if p.hasUnrecordedFailure {
 		p.kill(p.node)
 		p.start(p.node)
@@ -337,6 +361,7 @@ func (p *process) lead() {
 	ctx, cancel := context.WithCancel(p.ctx)
 	defer cancel()
 	replica := p.replica
+	p.isLeading = true
 	p.mu.Unlock()
 	err := replica.Lead(ctx, p, func(primary *Primary) {
 		defer p.lock()()
@@ -350,7 +375,7 @@ func (p *process) lead() {
 		p.publish()
 	})
 	p.mu.Lock()
-	p.primary = nil
+	p.primary, p.isLeading = nil, false
 	if !p.isDead {
 		p.logf("%s: stops leading: %v", p.id, err)
 	}

@@ -19,7 +19,7 @@ func firstEra(term uint64) Era { return Era(term << 32) }
 func (e Era) term() uint64 { return uint64(e >> 32) }
 
 const (
-	// MetadataSize is the size of a replica's File. It has space for the stamps of any volume.
+	// MetadataSize is the size of a replica's File. Its first half fits the stamps of any volume.
 	MetadataSize = 4 << 20
 
 	defaultRegionSize = 4 << 20
@@ -61,8 +61,10 @@ func (g geometry) changedSince(stamps []Era, since Era, size int64) (changed []d
 // stampTable stores an upper bound on the era of the last change to each region.
 type stampTable struct {
 	geometry
-	file    File
-	writing semaphore // held while the file is written
+	file       File
+	writing    semaphore   // held while the file is written
+	layout     stampLayout // guarded by writing
+	wasDamaged bool        // whether opening has repaired a copy
 
 	mu      sync.Mutex
 	durable []Era
@@ -70,42 +72,32 @@ type stampTable struct {
 	// active has the regions that were changed in activeEra. They are likely to change again.
 	active    map[int]struct{}
 	activeEra Era
+	misses    int // how many changes have waited for a stamp in activeEra
 }
 
-// openStampTable reads the stamps of a volume. If they are not valid, it stamps every region.
-func openStampTable(file File, g geometry, size int64, isValid bool) (*stampTable, error) {
-	t := &stampTable{geometry: g, file: file, writing: newSemaphore(), wanted: map[int]Era{}, active: map[int]struct{}{}}
-	if err := t.grow(size); err != nil {
+// openStampTable reads the stamps of a volume. Without a header, it stamps every region.
+func openStampTable(file File, g geometry, size int64, h *header) (t *stampTable, err error) {
+	t = &stampTable{geometry: g, file: file, writing: newSemaphore(), wanted: map[int]Era{}, active: map[int]struct{}{}}
+	if h == nil {
+		t.durable = slices.Repeat([]Era{1}, g.regionCount(size))
+		return t, t.rewrite(plainStamps)
+	}
+	// A file that was truncated has stamps beyond its end.
+	if t.durable, t.wasDamaged, err = readStamps(file, h, g.regionCount(max(size, h.Size))); err != nil {
 		return nil, err
 	}
-	if !isValid {
-		t.durable = slices.Repeat([]Era{1}, len(t.durable))
-	}
 	// An earlier process may have written stamps without syncing them.
-	if _, err := file.WriteAt(appendStamps(nil, t.durable), stampsOffset); err != nil {
-		return nil, fmt.Errorf("write stamps: %w", err)
-	}
-	if err := file.Sync(); err != nil {
-		return nil, fmt.Errorf("sync stamps: %w", err)
-	}
-	return t, nil
+	return t, t.rewrite(h.stampLayout())
 }
 
-// grow loads the stamps of the regions up to size.
-func (t *stampTable) grow(size int64) error {
+func (g geometry) regionCount(size int64) int { return g.regionAt(max(size, 1)-1) + 1 }
+
+// grow adds the regions up to size, which have only zeros.
+func (t *stampTable) grow(size int64) {
 	defer t.writing.lock()()
-	known := len(t.durable)
-	data := make([]byte, max(0, t.regionAt(size-1)+1-known)*stampSize)
-	if len(data) == 0 {
-		return nil
-	}
-	if _, err := t.file.ReadAt(data, stampsOffset+int64(known)*stampSize); err != nil {
-		return fmt.Errorf("read stamps: %w", err)
-	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.durable = append(t.durable, parseStamps(data)...)
-	return nil
+	t.durable = append(t.durable, make([]Era, max(0, t.regionCount(size)-len(t.durable)))...)
 }
 
 // stamp returns once the regions of the ranges durably have at least the given era.
@@ -127,10 +119,13 @@ func (t *stampTable) want(era Era, ranges []drivers.Range) (isStamped bool) {
 		for region := range t.active {
 			t.wanted[region] = max(t.wanted[region], era)
 		}
-		t.active, t.activeEra = map[int]struct{}{}, era
+		t.active, t.activeEra, t.misses = map[int]struct{}{}, era, 0
 	}
 	isStamped = true
 	for _, r := range ranges {
+		if first := t.regionAt(r.Start); era == t.activeEra && max(t.durable[first], t.wanted[first]) < era {
+			t.wantNeighbors(first)
+		}
 		for region, last := t.regionAt(r.Start), t.regionAt(r.End-1); region <= last; region++ {
 			if era == t.activeEra {
 				t.active[region] = struct{}{}
@@ -141,6 +136,20 @@ func (t *stampTable) want(era Era, ranges []drivers.Range) (isStamped bool) {
 		}
 	}
 	return isStamped
+}
+
+// After missesBeforeAhead changes of one era have waited, each stamps a group of regions. A catch-up
+// then reads more, but a few scattered writes do not cause that.
+const missesBeforeAhead, aheadRegions = 256, 32
+
+func (t *stampTable) wantNeighbors(region int) {
+	if t.misses++; t.misses <= missesBeforeAhead {
+		return
+	}
+	first := region - region%aheadRegions
+	for other := first; other < min(first+aheadRegions, len(t.durable)); other++ {
+		t.wanted[other] = max(t.wanted[other], t.activeEra)
+	}
 }
 
 // merge durably raises each stamp to at least its counterpart in other.
@@ -180,8 +189,8 @@ func (t *stampTable) write(stamps map[int]Era) error {
 		return nil
 	}
 	for _, first := range slices.Sorted(maps.Keys(pages)) {
-		if _, err := t.file.WriteAt(appendStamps(nil, pages[first]), stampsOffset+int64(first)*stampSize); err != nil {
-			return fmt.Errorf("write stamps: %w", err)
+		if err := t.layout.store(t.file, first, pages[first]); err != nil {
+			return err
 		}
 	}
 	if err := t.file.Sync(); err != nil {
@@ -200,6 +209,17 @@ func (t *stampTable) all() []Era {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return slices.Clone(t.durable)
+}
+
+// newest returns the highest durable stamp.
+func (t *stampTable) newest() Era {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	var newest Era
+	for _, era := range t.durable {
+		newest = max(newest, era)
+	}
+	return newest
 }
 
 func appendStamps(b []byte, stamps []Era) []byte {

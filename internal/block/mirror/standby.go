@@ -41,7 +41,7 @@ func (p *Primary) LacksSyncPoint() bool {
 // ConfirmSyncPoint reports whether the volume still equals its newest sync point. If so, it tells
 // the standbys.
 func (p *Primary) ConfirmSyncPoint() bool {
-	now, lastChange := time.Now(), slices.Max(p.r.stamps.all())
+	now, lastChange := time.Now(), p.r.stamps.newest()
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.point.id == "" || lastChange > p.point.era || p.point.size != p.Size() {

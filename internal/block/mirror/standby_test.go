@@ -53,7 +53,7 @@ func (w *world) checkSyncPoint(n *node, id cairn.SnapshotID) {
 		w.contents[id] = data
 	case !n.isAsync:
 		w.failf("mirror %s has taken sync point %s", n.id, id)
-	case !slices.Equal(first.trimmed(), data.trimmed()):
+	case !w.areEqual(first, data):
 		w.failf("sync point %s has %v on the standby, but %v on the primary", id, data, first)
 	default:
 		w.counts["received sync points"]++
@@ -66,7 +66,7 @@ func (w *world) checkStandbyAtRest(p *process) {
 		return
 	}
 	points := p.primary.SyncPointsInUse()
-	if len(points) != 1 || !slices.Equal(w.nodes[mirroredNodes].snapshots[points[0]], p.data.cache) {
+	if len(points) != 1 || !w.areEqual(w.nodes[mirroredNodes].snapshots[points[0]], p.data.cache) {
 		w.failf("at rest, the standby lacks the primary's data; sync points in use: %v", points)
 	}
 }

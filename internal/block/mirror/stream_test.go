@@ -11,6 +11,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/internal/block"
 )
 
 func TestMirrorEndsMalformedStream(t *testing.T) {
@@ -34,8 +35,8 @@ func TestMirrorEndsMalformedStream(t *testing.T) {
 		"negative offset":   {encode(message{kind: kindZero, Range: drivers.Range{Start: -blockSize, End: blockSize}}), false, "a change from"},
 		"beyond the end":    {encode(message{kind: kindZero, Range: drivers.Range{End: size + 1}}), false, "a change from"},
 		"reversed range":    {encode(message{kind: kindZero, Range: drivers.Range{Start: blockSize}}), false, "a change from"},
-		"hash past the end": {encode(message{kind: kindHash, payload: appendRanges(nil, []drivers.Range{{End: 2 * size}})}), false, "cannot hash"},
-		"too many hashes":   {encode(message{kind: kindHash, payload: appendRanges(nil, slices.Repeat([]drivers.Range{whole}, 17))}), false, "cannot hash"},
+		"hash past the end": {encode(message{kind: kindHash, payload: block.EncodeRanges(nil, []drivers.Range{{End: 2 * size}})}), false, "cannot hash"},
+		"too many hashes":   {encode(message{kind: kindHash, payload: block.EncodeRanges(nil, slices.Repeat([]drivers.Range{whole}, 17))}), false, "cannot hash"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inWorld(t, 2, size/blockSize, func(t *testing.T, w *world, a, b, _ *node) {
@@ -49,7 +50,7 @@ func TestMirrorEndsMalformedStream(t *testing.T) {
 				s := &stream{conn: client, in: bufio.NewReader(client)}
 				var err error
 				if !c.isFirst {
-					err = s.greet(term)
+					err = s.greet(hello{Replica: b.id, Term: term})
 				}
 				if c.data != nil && err == nil {
 					_, err = client.Write(c.data)

@@ -25,6 +25,9 @@ func (r *Replica) Lead(ctx context.Context, cluster Cluster, serve func(*Primary
 	if err != nil {
 		return fmt.Errorf("start a term: %w", err)
 	}
+	if !set.NeedsRescan { // The operator may have chosen a replica that was no member.
+		r.detectEarlierImage(set.StoredTerm)
+	}
 	ctx, stop, err := r.fence(ctx, set.Term)
 	if err != nil {
 		return err
@@ -66,15 +69,18 @@ func (t *takeover) run(ctx context.Context, stop context.CancelCauseFunc) (*Prim
 	// Decide without the local disk, which may hang.
 	own := t.state()
 	if !t.set.NeedsRescan {
+		if err := t.handOverIfCutOff(ctx); err != nil {
+			return nil, err
+		}
 		if err := t.queryCandidates(ctx, own); err != nil {
 			return nil, err
 		}
 		if best := t.betterCandidate(own); best != nil {
-			return nil, t.handOver(ctx, best)
+			return nil, t.handOver(ctx, best.peer.Replica, t.reason())
 		}
 		for _, peer := range t.set.Peers {
 			if own.IsAltered && !peer.IsReady && (peer.IsMember || peer.IsEligible) {
-				return nil, fmt.Errorf("its file was truncated or replaced by a copy, so replica %s may have newer writes; start that replica's node, or remove it", peer.Replica)
+				return nil, fmt.Errorf("its file was truncated or replaced by a copy or an earlier image, so replica %s may have newer writes; start that replica's node, or remove it", peer.Replica)
 			}
 		}
 	}
@@ -145,13 +151,13 @@ func (t *takeover) queryCandidates(ctx context.Context, own replicaState) error 
 
 func (t *takeover) openCandidate(ctx context.Context, peer Peer, own condition) (*stream, error) {
 	if own != suspect {
-		return openStream(ctx, t.cluster, peer, t.set.Term, t.cfg.Timeout)
+		return openStream(ctx, t.cluster, peer, t.set.greeting(peer), t.cfg.Timeout)
 	}
 	// Retry within this term, because each new one is a log entry.
 	ctx, cancel := context.WithTimeout(ctx, 3*t.cfg.Timeout)
 	defer cancel()
 	for {
-		s, err := openStream(ctx, t.cluster, peer, t.set.Term, 3*t.cfg.Timeout)
+		s, err := openStream(ctx, t.cluster, peer, t.set.greeting(peer), 3*t.cfg.Timeout)
 		if err == nil || !sleep(ctx, 2*firstRetry) {
 			return s, err
 		}
@@ -207,8 +213,8 @@ func (t *takeover) reason() string {
 	return "the primary has restarted"
 }
 
-func (t *takeover) handOver(ctx context.Context, to *stream) error {
-	set, err := t.cluster.Change(ctx, Change{Version: t.set.Version, Successor: to.peer.Replica, Reason: t.reason()})
+func (t *takeover) handOver(ctx context.Context, to cairn.ReplicaID, reason string) error {
+	set, err := t.cluster.Change(ctx, Change{Version: t.set.Version, Successor: to, Reason: reason})
 	switch {
 	case err != nil:
 		return fmt.Errorf("hand over: %w", err)
@@ -236,6 +242,7 @@ func (t *takeover) newPrimary(ctx context.Context, stop context.CancelCauseFunc,
 	}
 	p := &Primary{
 		r: t.Replica, cluster: t.cluster, term: t.set.Term, inherited: own.Settled, ctx: ctx, stop: stop,
+		history: own.History, startedAt: time.Now(), isAfterLoss: own.Condition == suspect,
 		hasChange: make(chan struct{}, 1), hasWrites: make(chan struct{}, 1), updated: make(chan struct{}),
 		mirrors: make(map[cairn.ReplicaID]*mirror), era: firstEra(t.set.Term), snapshotEras: make(map[cairn.SnapshotID]Era),
 		snapshots: slices.DeleteFunc(slices.Clone(t.set.Snapshots), func(id cairn.SnapshotID) bool { return !slices.Contains(local, id) }),
@@ -245,6 +252,12 @@ func (t *takeover) newPrimary(ctx context.Context, stop context.CancelCauseFunc,
 	if err := t.stampAllIfUntracked(p.era); err != nil {
 		return nil, err
 	}
+	// Lost metadata may have recorded a rescan.
+	if err := t.updateHeader(func(h *header) { h.IsRescanned = h.IsRescanned || h.IsUntracked || t.set.NeedsRescan }); err != nil {
+		return nil, err
+	}
+	p.former = newFormerMembers(t.set, own.Condition)
+	p.isRecovering.Store(len(p.former.ids) > 0)
 	if err := t.commitMembers(ctx, own, p.snapshots); err != nil {
 		return nil, err
 	}
@@ -257,9 +270,9 @@ func (t *takeover) newPrimary(ctx context.Context, stop context.CancelCauseFunc,
 
 func (t *takeover) stampAllIfUntracked(era Era) error {
 	t.mu.Lock()
-	isUntracked := t.header.IsUntracked
+	isUntracked := t.header.IsUntracked || t.set.NeedsRescan && !t.header.isUnchangedClone()
 	t.mu.Unlock()
-	if !isUntracked && !t.set.NeedsRescan {
+	if !isUntracked {
 		return nil
 	}
 	return t.stamps.merge(slices.Repeat([]Era{era}, len(t.stamps.all())))
@@ -318,7 +331,7 @@ func (t *takeover) equalize(p *Primary) error {
 	var copies sync.WaitGroup
 	for _, l := range links {
 		copies.Go(func() {
-			c := &comparison{link: l, era: firstEra(p.term), timeout: patientTimeouts * t.cfg.Timeout}
+			c := &comparison{link: l, from: t.live(), era: firstEra(p.term), timeout: patientTimeouts * t.cfg.Timeout}
 			if err := c.run(doubts); errors.Is(err, errUnreadable) {
 				p.failDisk(err) // The members may have the only readable copy, so they must stay.
 			} else if err != nil {
@@ -341,6 +354,8 @@ func (t *takeover) equalize(p *Primary) error {
 	}
 	signal(p.hasWrites)
 	p.work.Go(p.endEras)
+	p.work.Go(p.probeWhileHostsWait)
+	p.work.Go(p.confirmSums)
 	return nil
 }
 

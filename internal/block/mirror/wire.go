@@ -37,6 +37,7 @@ const (
 	kindFlushed kind = 33 // all changes up to seq are durable
 	kindReply   kind = 34 // answers the oldest request
 	kindFailure kind = 35 // the payload explains why the mirror closes the stream
+	kindAnswer  kind = 40 // answers the message with the same number in its era field
 )
 
 const (
@@ -68,6 +69,9 @@ type message struct {
 type hello struct {
 	Replica cairn.ReplicaID
 	Term    uint64
+	// StoredTerm is the lowest term that the replica can have, unless its disk is an earlier image.
+	StoredTerm uint64 `json:",omitempty"`
+	Padding    string `json:",omitempty"` // makes a probe large
 }
 
 func (m *message) isChange() bool { return m.kind == kindWrite || m.kind == kindZero }
@@ -104,18 +108,4 @@ func readMessage(r io.Reader, buf []byte) (message, []byte, error) {
 
 func protocolError(format string, args ...any) error {
 	return fmt.Errorf("mirror protocol: %s: %w", fmt.Sprintf(format, args...), cairn.ErrInvalid)
-}
-
-func appendRanges(b []byte, ranges []drivers.Range) []byte {
-	for _, r := range ranges {
-		b = binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(b, uint64(r.Start)), uint64(r.End))
-	}
-	return b
-}
-
-func parseRanges(b []byte) (ranges []drivers.Range) {
-	for ; len(b) >= 16; b = b[16:] {
-		ranges = append(ranges, drivers.Range{Start: int64(binary.BigEndian.Uint64(b)), End: int64(binary.BigEndian.Uint64(b[8:]))})
-	}
-	return ranges
 }

@@ -18,10 +18,13 @@ const (
 	metadataEpoch = 1
 )
 
-// OwnerOf returns the replica whose metadata an object holds. For any other object, it returns that
-// object and false.
+// OwnerOf returns the replica whose metadata or checksums an object holds. For any other object, it
+// returns that object and false.
 func OwnerOf(object cairn.ReplicaID) (owner cairn.ReplicaID, ok bool) {
-	id, ok := strings.CutPrefix(string(object), metadataPrefix)
+	id, ok := strings.CutPrefix(string(object), sumsPrefix)
+	if !ok {
+		id, ok = strings.CutPrefix(id, metadataPrefix)
+	}
 	return cairn.ReplicaID(id), ok
 }
 
@@ -31,16 +34,36 @@ type Metadata struct{ blockfile.File }
 // Sync implements mirror.File.
 func (m Metadata) Sync() error { return m.SyncData() }
 
-// OpenMetadata opens a replica's metadata. If there is none, it creates one that is all zeros.
+// IsLost reports whether the open file is known to be truncated or deleted.
+func (m Metadata) IsLost() bool { return isLost(m.File) }
+
+// OpenMetadata opens a replica's metadata. If there is none, or its file is lost, it creates one that
+// is all zeros.
 func OpenMetadata(ctx context.Context, pool drivers.Pool, owner cairn.ReplicaID) (Metadata, error) {
-	object, err := pool.Create(ctx, drivers.CreateSpec{
+	spec := drivers.CreateSpec{
 		ID: metadataPrefix + owner, Epoch: metadataEpoch, Size: mirror.MetadataSize, Format: cairn.FormatBlock, Label: "replication-metadata",
-	})
+	}
+	object, err := pool.Create(ctx, spec)
+	// Check again, because the error may concern a tool's output. The pool deletes only an object whose
+	// ownership mark is intact.
+	isDamaged := errors.Is(err, cairn.ErrCorrupt) && errors.Is(CheckMetadata(ctx, pool, owner), cairn.ErrCorrupt)
+	if isDamaged && pool.Delete(ctx, spec.ID, spec.Epoch) == nil {
+		object, err = pool.Create(ctx, spec)
+	}
 	if err != nil {
 		return Metadata{}, fmt.Errorf("metadata: %w", err)
 	}
 	file, err := blockfile.Open(object.Root, false)
 	return Metadata{file}, err
+}
+
+// CheckMetadata returns an error if the pool finds a replica's metadata damaged or foreign. It does
+// not open it, because a device admits only one writer.
+func CheckMetadata(ctx context.Context, pool drivers.Pool, owner cairn.ReplicaID) error {
+	if _, err := pool.Stat(ctx, metadataPrefix+owner); ignore(err, cairn.ErrNotFound) != nil {
+		return fmt.Errorf("metadata: %w", err)
+	}
+	return nil
 }
 
 // ReadHistory returns the history and the volume of a replica that is not open. Both are zero if it
@@ -61,8 +84,12 @@ func ReadHistory(ctx context.Context, pool drivers.Pool, owner drivers.Object) (
 	return mirror.ReadHistory(Metadata{file}, owner.Size)
 }
 
-// DeleteMetadata deletes a replica's metadata, if it has any.
+// DeleteMetadata deletes a replica's metadata and checksums, if it has any. Checksums that a linked
+// clone depends on stay, but no metadata vouches for them.
 func DeleteMetadata(ctx context.Context, pool drivers.Pool, owner cairn.ReplicaID) error {
+	if err := ignore(DeleteObject(ctx, pool, sumsPrefix+owner), cairn.ErrInUse); err != nil {
+		return fmt.Errorf("checksums: %w", err)
+	}
 	return pool.Delete(ctx, metadataPrefix+owner, metadataEpoch)
 }
 

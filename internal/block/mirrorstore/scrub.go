@@ -18,14 +18,14 @@ const directAlignment = 4096
 func (s *Store) ReadDisk(p []byte, offset int64) error {
 	// The flag would affect all users of the store's descriptor, and a second one that stayed open
 	// would cost every idle volume.
-	file, err := os.OpenFile(fmt.Sprintf("/proc/self/fd/%d", s.Fd()), os.O_RDONLY|unix.O_DIRECT, 0)
+	file, err := os.OpenFile(fmt.Sprintf("/proc/self/fd/%d", s.File.Fd()), os.O_RDONLY|unix.O_DIRECT, 0)
 	if err == nil {
 		defer file.Close()
 		if err := readAligned(file, p, offset); !errors.Is(err, unix.EINVAL) {
-			return cmp.Or(s.CheckLength(), err)
+			return cmp.Or(s.File.CheckLength(), err)
 		}
 	}
-	_, err = s.ReadAt(p, offset)
+	_, err = s.File.ReadAt(p, offset)
 	return err
 }
 

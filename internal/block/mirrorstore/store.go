@@ -11,12 +11,12 @@ import (
 	"io"
 	"io/fs"
 	"slices"
-	"sync/atomic"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/internal/block"
 	"github.com/cairn-storage/cairn/internal/block/blockfile"
 )
 
@@ -31,7 +31,8 @@ type Pool interface {
 type Config struct {
 	Pool    Pool
 	Replica cairn.ReplicaID
-	// Writers limits the concurrent writes of all stores that share it, by its capacity. Each write
+	Specs   map[string]string // the extra specs of the volume's type
+	// Writers limits the concurrent I/O of all stores that share it, by its capacity. Each call
 	// to a hung disk occupies a thread, and Go aborts a process with more than 10,000.
 	Writers chan struct{}
 	// Changed is called after the store may have created a snapshot, or grown if the ID is empty.
@@ -40,17 +41,8 @@ type Config struct {
 
 // Store implements mirror.Store.
 type Store struct {
-	fileReader
-	cfg  Config
-	hook drivers.WriteHook // nil unless the pool is layered
-	// failure is nil unless the last call of CreateSnapshot has failed.
-	failure atomic.Pointer[SnapshotFailure]
-}
-
-// SnapshotFailure describes a snapshot that the pool could not create.
-type SnapshotFailure struct {
-	ID  cairn.SnapshotID
-	Err error
+	blockfile.Snapshotted
+	cfg Config
 }
 
 // Open opens a replica that is ready and writable.
@@ -61,65 +53,72 @@ func Open(ctx context.Context, cfg Config) (*Store, error) {
 	}
 	s := &Store{cfg: cfg}
 	if layers, ok := cfg.Pool.(drivers.LayeredPool); ok {
-		if s.hook, err = layers.OpenWriteHook(ctx, cfg.Replica); err != nil {
+		if s.Hook, err = layers.OpenWriteHook(ctx, cfg.Replica); err != nil {
 			return nil, err
 		}
 	}
-	if s.File, err = blockfile.Open(object.Root, false); err != nil {
+	if s.Device, err = openDevice(object.Root, false); err != nil {
 		return nil, err
 	}
-	s.size.Store(object.Size)
+	s.SetSize(object.Size)
 	return s, nil
 }
 
-// Prepare implements drivers.WriteHook.
-func (s *Store) Prepare(offset, length int64) error {
-	if s.IsPrepared(offset, length) {
-		return nil
+func openDevice(path string, readOnly bool) (*blockfile.Device, error) {
+	d, err := blockfile.OpenDevice(path, readOnly)
+	if err == nil {
+		d.MinHoleSearch = blockfile.MinHoleSearch
 	}
-	defer s.limitWriters()()
-	if err := s.CheckLength(); err != nil { // The snapshot would get zeros for the lost blocks.
-		return err
-	}
-	return s.hook.Prepare(offset, length)
+	return d, err
 }
 
-// IsPrepared implements drivers.WriteHook.
-func (s *Store) IsPrepared(offset, length int64) bool {
-	return s.hook == nil || s.hook.IsPrepared(offset, length)
-}
-
-func (s *Store) limitWriters() (release func()) {
+func (s *Store) limitThreads() (release func()) {
 	s.cfg.Writers <- struct{}{}
 	return func() { <-s.cfg.Writers }
 }
 
-// WriteAt implements io.WriterAt.
-func (s *Store) WriteAt(p []byte, offset int64) (int, error) {
-	if err := s.Prepare(offset, int64(len(p))); err != nil {
-		return 0, err
-	}
-	defer s.limitWriters()()
-	n, err := s.File.WriteAt(p, offset)
-	var withPath *fs.PathError
-	if errors.As(err, &withPath) {
-		return n, fmt.Errorf("write: %w", withPath.Err) // Users see this error, so omit the path.
-	}
-	return n, err
+// Prepare implements drivers.WriteHook.
+func (s *Store) Prepare(offset, length int64) error {
+	defer s.limitThreads()()
+	return s.Snapshotted.Prepare(offset, length)
 }
 
-// Zero implements mirror.Store.
-func (s *Store) Zero(r drivers.Range, mayPunch bool) error {
-	if err := s.Prepare(r.Start, r.Len()); err != nil {
-		return err
-	}
-	defer s.limitWriters()()
-	isThin := s.IsBlock && mayPunch
-	err := s.File.Zero(r.Start, r.Len(), mayPunch, isThin)
-	if errors.Is(err, blockfile.ErrSlowZero) {
-		return s.overwriteData(r)
+// Read implements block.Reader.
+func (s *Store) Read(ctx context.Context, p []byte, offset int64) error {
+	defer s.limitThreads()()
+	return withoutPath(s.Device.Read(ctx, p, offset))
+}
+
+// Extents implements block.Reader.
+func (s *Store) Extents(ctx context.Context, r drivers.Range) ([]drivers.Range, error) {
+	defer s.limitThreads()()
+	return s.Device.Extents(ctx, r)
+}
+
+// Write implements block.Device.
+func (s *Store) Write(ctx context.Context, p []byte, offset int64) error {
+	defer s.limitThreads()()
+	return withoutPath(s.Snapshotted.Write(ctx, p, offset))
+}
+
+// withoutPath shortens an error that users see.
+func withoutPath(err error) error {
+	if withPath, ok := errors.AsType[*fs.PathError](err); ok {
+		return fmt.Errorf("%s: %w", withPath.Op, withPath.Err)
 	}
 	return err
+}
+
+// Zero implements block.Device.
+func (s *Store) Zero(ctx context.Context, r drivers.Range, mayPunch bool) error {
+	defer s.limitThreads()()
+	if isThin := s.File.IsBlock && mayPunch; !isThin {
+		return s.Snapshotted.Zero(ctx, r, mayPunch)
+	}
+	if err := s.ZeroFast(r, true); !errors.Is(err, blockfile.ErrSlowZero) {
+		return err
+	}
+	return s.overwriteData(r)
 }
 
 // overwriteData zeroes only the parts of a range that have data. A discard need not leave zeros, and
@@ -129,7 +128,7 @@ func (s *Store) overwriteData(r drivers.Range) error {
 	chunk := make([]byte, chunkSize)
 	for start := r.Start; start < r.End; start += chunkSize {
 		part := chunk[:min(chunkSize, r.End-start)]
-		if _, err := s.ReadAt(part, start); err == nil && !slices.ContainsFunc(part, func(b byte) bool { return b != 0 }) {
+		if _, err := s.File.ReadAt(part, start); err == nil && !slices.ContainsFunc(part, func(b byte) bool { return b != 0 }) {
 			continue
 		}
 		clear(part)
@@ -140,26 +139,23 @@ func (s *Store) overwriteData(r drivers.Range) error {
 	return nil
 }
 
-// Sync implements mirror.Store.
-func (s *Store) Sync() error { return s.SyncData() }
-
 // DropCache implements mirror.Store.
 func (s *Store) DropCache() error {
 	// The kernel evicts only clean pages. It has reported any earlier failure, so this sync succeeds
 	// unless the disk is still failing.
-	if err := s.SyncData(); err != nil {
+	if err := s.File.SyncData(); err != nil {
 		return err
 	}
-	return unix.Fadvise(int(s.Fd()), 0, 0, unix.FADV_DONTNEED)
+	return unix.Fadvise(int(s.File.Fd()), 0, 0, unix.FADV_DONTNEED)
 }
 
 // CheckMaxSize returns cairn.ErrNotSupported if the file system has no files of that size. Linux
 // applies the same limit to offsets, so the check changes nothing.
 func (s *Store) CheckMaxSize(size int64) error {
-	if s.IsBlock {
+	if s.File.IsBlock {
 		return nil
 	}
-	_, err := s.Seek(size, io.SeekStart)
+	_, err := s.File.Seek(size, io.SeekStart)
 	if errors.Is(err, unix.EINVAL) {
 		return fmt.Errorf("the pool's file system cannot hold a file of %s: %w", cairn.FormatSize(size), cairn.ErrNotSupported)
 	}
@@ -174,14 +170,14 @@ func (s *Store) Grow(ctx context.Context, size int64) error {
 		return err
 	}
 	defer s.cfg.Changed("")
-	if err := s.CheckLength(); err != nil {
+	if err := s.File.CheckLength(); err != nil {
 		return err
 	}
 	if err := s.cfg.Pool.Resize(ctx, s.cfg.Replica, object.Epoch, max(size, object.Size)); err != nil {
 		return err
 	}
-	s.size.Store(max(size, object.Size))
-	return s.CheckLength()
+	s.SetSize(max(size, object.Size))
+	return s.File.CheckLength()
 }
 
 // Snapshots implements mirror.Store.
@@ -201,19 +197,6 @@ func (s *Store) Snapshots(ctx context.Context) (ids []cairn.SnapshotID, err erro
 // CreateSnapshot implements mirror.Store.
 func (s *Store) CreateSnapshot(ctx context.Context, id cairn.SnapshotID) error {
 	defer s.cfg.Changed(id)
-	err := s.createSnapshot(ctx, id)
-	if err == nil {
-		s.failure.Store(nil)
-	} else if ctx.Err() == nil {
-		s.failure.Store(&SnapshotFailure{id, err})
-	}
-	return err
-}
-
-// FailedSnapshot returns why the last snapshot was not created, or nil if it was.
-func (s *Store) FailedSnapshot() *SnapshotFailure { return s.failure.Load() }
-
-func (s *Store) createSnapshot(ctx context.Context, id cairn.SnapshotID) error {
 	object, err := s.cfg.Pool.Stat(ctx, s.cfg.Replica)
 	if err != nil {
 		return err
@@ -232,9 +215,10 @@ func (s *Store) createSnapshot(ctx context.Context, id cairn.SnapshotID) error {
 }
 
 // OpenSnapshot implements mirror.Store.
-func (s *Store) OpenSnapshot(ctx context.Context, id cairn.SnapshotID) (drivers.VolumeReader, error) {
+func (s *Store) OpenSnapshot(ctx context.Context, id cairn.SnapshotID) (block.Snapshot, error) {
 	if layers, ok := s.cfg.Pool.(drivers.LayeredPool); ok {
-		return layers.OpenVolumeSnapshot(ctx, s.cfg.Replica, id)
+		volume, err := layers.OpenVolumeSnapshot(ctx, s.cfg.Replica, id)
+		return blockfile.PoolSnapshot{VolumeReader: volume}, err
 	}
 	object, err := s.cfg.Pool.Stat(ctx, s.cfg.Replica)
 	if err != nil {
@@ -251,42 +235,16 @@ func (s *Store) OpenSnapshot(ctx context.Context, id cairn.SnapshotID) (drivers.
 		}
 		reader.release = func() error { return opener.CloseSnapshot(context.WithoutCancel(ctx), s.cfg.Replica, id) }
 	}
-	if reader.File, err = blockfile.Open(object.Snapshots[i].Root, true); err != nil {
+	if reader.Device, err = openDevice(object.Snapshots[i].Root, true); err != nil {
 		return nil, errors.Join(err, reader.release())
 	}
-	size, err := reader.Seek(0, io.SeekEnd)
-	if err != nil {
-		return nil, errors.Join(err, reader.Close())
-	}
 	// A device may be rounded up to the pool's unit of allocation.
-	reader.size.Store(min(size, object.Size))
+	reader.SetSize(min(reader.Size(), object.Size))
 	return reader, nil
 }
 
-// fileReader implements drivers.VolumeReader.
-type fileReader struct {
-	blockfile.File
-	size atomic.Int64
-}
-
-func (f *fileReader) Size() int64 { return f.size.Load() }
-
-// DataRanges omits only the hole at the start of r.
-func (f *fileReader) DataRanges(r drivers.Range) ([]drivers.Range, error) {
-	start, err := f.Find(r.Start, unix.SEEK_DATA)
-	switch {
-	case errors.Is(err, unix.ENXIO), err == nil && start >= r.End:
-		return nil, nil
-	case errors.Is(err, unix.EINVAL): // Holes are not known.
-		return []drivers.Range{r}, nil
-	case err != nil:
-		return nil, err
-	}
-	return []drivers.Range{{Start: start, End: r.End}}, nil
-}
-
 type snapshotReader struct {
-	fileReader
+	*blockfile.Device
 	release func() error
 }
 

@@ -14,6 +14,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers/lvmsim"
 	"github.com/cairn-storage/cairn/drivers/sim"
 	"github.com/cairn-storage/cairn/drivers/zfs"
+	"github.com/cairn-storage/cairn/internal/block"
 	"github.com/cairn-storage/cairn/internal/block/mirror"
 )
 
@@ -31,7 +32,8 @@ func must(t *testing.T, err error) {
 	}
 }
 
-func TestConformance(t *testing.T) {
+// TestStore checks what package mirror requires of a replica beyond block.Device.
+func TestStore(t *testing.T) {
 	logger := slog.New(slog.DiscardHandler)
 	for name, open := range map[string]func(t *testing.T) (Pool, error){
 		"dir": func(t *testing.T) (Pool, error) {
@@ -52,19 +54,13 @@ func TestConformance(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			pool, err := open(t)
 			must(t, err)
-			testConformance(t, pool)
+			t.Run("extension", func(t *testing.T) { testExtension(t, pool) })
+			t.Run("metadata", func(t *testing.T) { testMetadata(t, pool) })
 		})
 	}
 }
 
-// testConformance checks what package mirror requires of a replica in an empty pool.
-func testConformance(t *testing.T, pool Pool) {
-	t.Helper()
-	t.Run("data", func(t *testing.T) { testData(t, pool) })
-	t.Run("metadata", func(t *testing.T) { testMetadata(t, pool) })
-}
-
-func testData(t *testing.T, pool Pool) {
+func testExtension(t *testing.T, pool Pool) {
 	t.Helper()
 	ctx := t.Context()
 	_, err := pool.Create(ctx, drivers.CreateSpec{ID: testReplica, Epoch: 3, Size: 4 * mib, Format: cairn.FormatBlock, Exclusive: true})
@@ -75,23 +71,15 @@ func testData(t *testing.T, pool Pool) {
 	defer func() { must(t, store.Close()) }()
 	want := make([]byte, 4*mib)
 	write := func(offset, length int64, fill byte) {
-		_, err := store.WriteAt(bytes.Repeat([]byte{fill}, int(length)), offset)
+		err := store.Write(ctx, bytes.Repeat([]byte{fill}, int(length)), offset)
 		must(t, err)
 		copy(want[offset:], bytes.Repeat([]byte{fill}, int(length)))
 	}
-	zero := func(offset, length int64, mayPunch bool) {
-		must(t, store.Zero(drivers.Range{Start: offset, End: offset + length}, mayPunch))
-		clear(want[offset : offset+length])
-	}
 	write(mib, 2*mib, 1)
-	must(t, store.Sync())
+	must(t, store.Flush(ctx))
 	must(t, store.CreateSnapshot(ctx, testSnapshot))
 	inSnapshot := slices.Clone(want)
 
-	write(100, 5000, 2)
-	zero(mib+7, 70_000, true)
-	zero(2*mib, 128<<10, true)
-	zero(2*mib+256<<10, 128<<10, false)
 	must(t, store.Grow(ctx, 8*mib))
 	want = append(want, make([]byte, 4*mib)...)
 	write(8*mib-512, 512, 3)
@@ -115,15 +103,15 @@ func testData(t *testing.T, pool Pool) {
 	}
 }
 
-// checkContents reads only what DataRanges reports, as a comparison does.
-func checkContents(t *testing.T, what string, volume drivers.VolumeReader, want []byte) {
+// checkContents reads only what Extents reports, as a comparison does.
+func checkContents(t *testing.T, what string, volume block.Reader, want []byte) {
 	t.Helper()
 	got := make([]byte, volume.Size())
 	for start := int64(0); start < volume.Size(); start += mib {
-		ranges, err := volume.DataRanges(drivers.Range{Start: start, End: start + mib})
+		ranges, err := volume.Extents(t.Context(), drivers.Range{Start: start, End: start + mib})
 		must(t, err)
 		for _, r := range ranges {
-			_, err := volume.ReadAt(got[r.Start:r.End], r.Start)
+			err := volume.Read(t.Context(), got[r.Start:r.End], r.Start)
 			must(t, err)
 		}
 	}

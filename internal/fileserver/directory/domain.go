@@ -2,6 +2,7 @@ package directory
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"regexp"
@@ -35,10 +36,12 @@ func (m *Member) setUpDomain(ctx context.Context, wanted services) (*samba.Domai
 	if !a.belongsTo(s) {
 		return nil, s.describe(joinErrors(err, m.stopWinbind()))
 	}
-	if startErr := m.ensureWinbind(ctx, s, err == nil); !m.winbind.ready {
+	if startErr := m.ensureWinbind(ctx, s, err); !m.winbind.ready {
 		return nil, s.describe(joinErrors(err, startErr))
 	} else if err == nil {
 		err = startErr
+	} else if m.isWinbindOffline() {
+		err = fmt.Errorf("%w; only local users can log in until a controller responds", err)
 	}
 	domain, secretsErr := newSambaDomain(m.host.Name, s, a)
 	return domain, s.describe(joinErrors(err, secretsErr))
@@ -66,13 +69,20 @@ func newSambaDomain(name string, s *Service, a account) (*samba.Domain, error) {
 	return &samba.Domain{Workgroup: a.Workgroup, Realm: a.Realm, Settings: renderSambaSettings(name, s, a.Workgroup), Secrets: secrets}, nil
 }
 
+// outageError means that no controller responds.
+type outageError struct{ error }
+
+func (e outageError) Unwrap() error { return e.error }
+
 func (m *Member) checkOrJoin(ctx context.Context, s *Service, needsKeytab bool) error {
 	joined := m.identity.Domain.belongsTo(s)
 	if err := s.requireLogin(); err != nil && !joined {
 		return err
 	}
 	c, err := m.findController(ctx, s)
-	if err != nil {
+	if errors.Is(err, cairn.ErrUnavailable) || errors.Is(err, cairn.ErrTimeout) {
+		return outageError{err}
+	} else if err != nil {
 		return err
 	}
 	if joined {

@@ -2,6 +2,7 @@ package directory
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -54,9 +55,9 @@ func renderSambaSettings(name string, s *Service, workgroup string) string {
 }
 
 // createSambaDir replaces a directory with one that has smb.conf, the account's secrets, and no
-// caches.
-func (m *Member) createSambaDir(dir string, s *Service, a account) error {
-	config := "[global]\n" + renderSambaSettings(m.host.Name, s, a.Workgroup) + "\tdisable netbios = yes\n\tlog file = /dev/null\n"
+// caches. The extra lines of smb.conf override the others.
+func (m *Member) createSambaDir(dir string, s *Service, a account, extra ...string) error {
+	config := "[global]\n" + renderSambaSettings(m.host.Name, s, a.Workgroup) + "\tdisable netbios = yes\n\tlog file = /dev/null\n" + strings.Join(extra, "")
 	if err := joinErrors(os.RemoveAll(dir), os.Mkdir(dir, 0o700)); err != nil {
 		return err
 	}
@@ -79,26 +80,36 @@ func (m *Member) createSambaDir(dir string, s *Service, a account) error {
 	return os.WriteFile(dir+"/smb.conf", []byte(config), 0o600)
 }
 
-// ensureWinbind runs winbindd. If the domain is known to work, it also checks that winbindd reaches
-// it, and restarts one that still remembers an outage. During an outage it must not restart,
-// because its cache then keeps known users working.
-func (m *Member) ensureWinbind(ctx context.Context, s *Service, domainWorks bool) error {
+// offlineSettings keep winbindd from searching for a controller (get_dc_list in Samba's
+// source3/libsmb/namequery.c). A new winbindd maps no ID, not even of a local user, before it has
+// looked up its domain, and that takes minutes to fail.
+const offlineSettings = "\tname resolve order = lmhosts\n\tpassword server = *\n"
+
+// ensureWinbind runs winbindd. domainErr is the result of the domain's check. If the domain works,
+// it also checks that winbindd reaches it, and restarts one that still remembers an outage. During
+// an outage it must not restart, because its cache then keeps known users working. One that has to
+// start during an outage serves only local users, and is replaced afterwards.
+func (m *Member) ensureWinbind(ctx context.Context, s *Service, domainErr error) error {
 	a, dir := m.identity.Domain, m.host.WinbindDir
 	config := renderSambaSettings(m.host.Name, s, a.Workgroup) + string(a.Secrets)
 	ping := func() error {
-		if !domainWorks {
+		if domainErr != nil {
 			return nil
 		}
 		_, err := command{action: "connect winbindd to the domain", user: m.host.Name, args: []string{"wbinfo", "--ping-dc"}}.run(ctx)
 		return err
 	}
-	if m.winbind.runs(config) {
+	extra := ""
+	if errors.As(domainErr, new(outageError)) && !m.winbind.runs(config) {
+		extra = offlineSettings
+	}
+	if config += extra; m.winbind.runs(config) {
 		if err := ping(); err == nil || ctx.Err() != nil {
 			return err
 		}
 	}
 	m.winbind.stop()
-	if err := joinErrors(m.createSambaDir(dir, s, a), os.MkdirAll(WinbindSocketDir, 0o755), writeOrRemove(winbindSocket, nil)); err != nil {
+	if err := joinErrors(m.createSambaDir(dir, s, a, extra), os.MkdirAll(WinbindSocketDir, 0o755), writeOrRemove(winbindSocket, nil)); err != nil {
 		return err
 	}
 	option := "--configfile=" + dir + "/smb.conf"
@@ -113,6 +124,9 @@ func (m *Member) ensureWinbind(ctx context.Context, s *Service, domainWorks bool
 	}
 	return ping()
 }
+
+// isWinbindOffline reports whether winbindd runs without its domain.
+func (m *Member) isWinbindOffline() bool { return strings.HasSuffix(m.winbind.config, offlineSettings) }
 
 // renderFixedGroups returns the IDs of the well-known groups in users' tokens. The first,
 // Everyone, is the group of all SMB users, which may enter shares. Samba 4.17 cannot allocate an ID

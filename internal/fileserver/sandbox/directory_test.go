@@ -314,6 +314,18 @@ func TestNativeDomainFailures(t *testing.T) {
 	must(t, m.configure(service))
 	must(t, dc.SMB(at.URL, "", "alice", "ls"))
 
+	// A server that starts during an outage serves local users, and domain users afterwards. Its
+	// name server is silent, as that of a controller that is switched off.
+	silent := with(service, func(s *directory.Service) { s.Servers, s.DNS = nil, []string{"10.9.0.99"} })
+	m.restart()
+	m.expectFailure("only local users can log in", true, silent)
+	localURL := m.export(m.box, cairn.ProtocolSMB, m.newExport(cairn.ProtocolSMB, "local"))[0].URL
+	_, err := dc.Run("smbclient", "-s", "client.conf", strings.TrimPrefix(localURL, "smb:"), "-U", `CAIRN\alice%`+password+"local", "-c", "put client.conf outage")
+	must(t, err)
+	m.export(m.box, cairn.ProtocolSMB, share)
+	must(t, m.configure(service))
+	must(t, dc.SMB(at.URL, "", "alice", "ls"))
+
 	// A server whose account was deleted joins again.
 	dc.LDAP("ldapdelete", "CN="+memberName+","+directorytest.OU)
 	m.restart()
@@ -352,7 +364,7 @@ func TestNativeDomainFailures(t *testing.T) {
 	ldif := filepath.Join(t.TempDir(), "record")
 	must(t, os.WriteFile(ldif, []byte("dn: "+record+"\nobjectClass: dnsNode\n"), 0o600))
 	dc.LDAP("ldapadd", "-f", ldif)
-	err := m.configure(anonymous)
+	err = m.configure(anonymous)
 	if expectText(t, err, "does not know files1.corp.test; register in DNS"); !directory.IsWarning(err) {
 		t.Errorf("%v is no warning", err)
 	}

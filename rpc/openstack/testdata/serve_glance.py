@@ -15,6 +15,8 @@ use_stderr = true
 default_log_levels = glance=WARN,glance_store=WARN,keystonemiddleware=ERROR,werkzeug=WARN
 [database]
 connection = sqlite:///{directory}/glance.db
+[oslo_policy]
+policy_file = {directory}/policy.yaml
 [glance_store]
 filesystem_store_datadir = {directory}/images
 [keystone_authtoken]
@@ -28,6 +30,8 @@ user_domain_name = Default
 project_domain_name = Default
 {"cafile = " + ca[0] if ca else ""}
 """)
+with open(os.path.join(directory, "policy.yaml"), "w") as file:
+    file.write("download_image: not 'restricted':%(name)s\n")
 with open(os.path.join(directory, "glance-api-paste.ini"), "w") as file:
     file.write("""[pipeline:glance-api]
 pipeline = versionnegotiation authtoken context rootapp

@@ -129,7 +129,7 @@ func (r *Reporter) unreportedFailures(view *fsm.View, now time.Time) (rows []cai
 		}
 		// Delay reporting a failure that began while the node had no leader, because nearly every
 		// loop fails then. Actors retry within a minute after an election.
-		if since.Before(r.offline.Add(r.scaleTimeout(callTimeout))) && now.Sub(r.offline) < time.Minute+r.scaleTimeout(grace) {
+		if !id.Loop.ChecksService() && since.Before(r.offline.Add(r.scaleTimeout(callTimeout))) && now.Sub(r.offline) < time.Minute+r.scaleTimeout(grace) {
 			continue
 		}
 		owner := r.resourceDependingOnLoop(view, id)
@@ -152,6 +152,9 @@ func (r *Reporter) unreportedFailures(view *fsm.View, now time.Time) (rows []cai
 }
 
 func (r *Reporter) gracePeriod(loop cairn.Loop) time.Duration {
+	if loop.ChecksService() { // The ServiceWatcher has already confirmed the failure.
+		return 0
+	}
 	if loop == cairn.LoopBackup {
 		return r.scaleTimeout(backupGrace)
 	}

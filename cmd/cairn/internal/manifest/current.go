@@ -97,8 +97,13 @@ func shareFromPB(live *pb.Share, rules []*pb.AccessRule) *share {
 	if cairn.Protocol(s.protocol).Traits().Format == cairn.FormatBlock {
 		s.kind = cairn.KindVolume
 	}
-	if isRunning(live.GetMove()) { // The source and target of a move count as one replica.
+	if desired := live.GetDesiredReplicas(); desired > 0 { // Earlier releases report none.
+		s.replicas = int(desired)
+	} else if isRunning(live.GetMove()) { // The source and target of a move count as one replica.
 		s.replicas = max(1, s.replicas-1)
+	}
+	if n := live.GetDesiredReplicas(); n > 0 { // The cluster adds those that are missing.
+		s.replicas = int(n)
 	}
 	for _, r := range rules {
 		if !cairn.RuleState(r.GetState()).Denied() {

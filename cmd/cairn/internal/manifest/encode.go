@@ -92,7 +92,9 @@ func (s *share) toYAML() *yaml.Node {
 	if s.replicas > 1 || s.live.GetMinCopies() > 0 { // A synchronous volume has another default.
 		m.addUnquoted("replicas", fmt.Sprint(s.replicas))
 	}
-	m.addString("service_address", *s.address)
+	if !s.live.GetServiceAddressAssigned() { // A new share gets an address of its own.
+		m.addString("service_address", *s.address)
+	}
 	m.addLabels(s.labels)
 	if *s.protected {
 		m.addUnquoted("protected", "true")

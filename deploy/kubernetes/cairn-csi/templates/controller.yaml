@@ -7,6 +7,10 @@
 - {apiGroups: [storage.k8s.io], resources: [storageclasses, csinodes, volumeattributesclasses], verbs: [get, list, watch]}
 - {apiGroups: [storage.k8s.io], resources: [volumeattachments], verbs: [get, list, watch, patch]}
 - {apiGroups: [storage.k8s.io], resources: [volumeattachments/status], verbs: [patch]}
+{{- if .Values.fenceAfterSeconds }}
+- {apiGroups: [""], resources: [pods], verbs: [list, delete]}
+- {apiGroups: [storage.k8s.io], resources: [volumeattachments], verbs: [delete]}
+{{- end }}
 {{- if include "hasSnapshots" . }}
 - {apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshotclasses], verbs: [get, list, watch]}
 - {apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshots, volumesnapshotcontents], verbs: [get, list, watch, update, patch]}
@@ -58,7 +62,7 @@ spec:
       containers:
         - name: cairn
           {{- include "image" . | nindent 10 }}
-          args: [csi, controller, --endpoint=/csi/csi.sock, --config=/etc/cairn/config.toml]
+          args: [csi, controller, --endpoint=/csi/csi.sock, --config=/etc/cairn/config.toml{{ with .Values.fenceAfterSeconds }}, --fence-after={{ int . }}s{{ end }}]
           {{- include "unprivileged" . | nindent 10 }}
           terminationMessagePolicy: FallbackToLogsOnError
           resources: {{ toJson .Values.controller.resources }}

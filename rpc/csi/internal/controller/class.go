@@ -103,7 +103,8 @@ func (s *Service) typeSpecs(ctx context.Context, name string) (map[string]string
 	response, err := s.Cluster.API().Types().GetType(ctx, &pb.GetTypeRequest{Name: name})
 	switch builtIn := cairn.FailoverType(name); {
 	case errors.Is(err, cairn.ErrNotFound) && builtIn != nil: // The first share stores this type.
-		return map[string]string{"replication_type": string(builtIn.Replication)}, nil
+		builtIn.Specs["replication_type"] = string(builtIn.Replication)
+		return builtIn.Specs, nil
 	case errors.Is(err, cairn.ErrNotFound):
 		return nil, fmt.Errorf("type %.60q: does not exist; see cairn type list: %w", name, cairn.ErrInvalid)
 	}

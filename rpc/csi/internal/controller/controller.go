@@ -32,6 +32,8 @@ type Service struct {
 	csi.UnimplementedGroupControllerServer
 	Cluster *plugin.Cluster
 	Log     *slog.Logger
+	// CheckCanPublish, if it is not nil, can keep a node from getting access to a volume.
+	CheckCanPublish func(ctx context.Context, volume, node string) error
 }
 
 // ControllerGetCapabilities implements csi.ControllerServer.

@@ -185,7 +185,9 @@ func (s *Service) preferredZone(ctx context.Context, req *csi.CreateVolumeReques
 	if len(preferred) == 0 || preferred[0].GetSegments()[plugin.ZoneKey] == "" || c.replicas > 1 {
 		return "", nil
 	}
-	if specs, err := s.typeSpecs(ctx, c.typeName); err != nil || isSynchronous(specs) {
+	specs, err := s.typeSpecs(ctx, c.typeName)
+	hasStandbys := c.replicas == 0 && cmp.Or(specs[cairn.SpecDefaultReplicas], "1") != "1"
+	if err != nil || isSynchronous(specs) || hasStandbys {
 		return "", err
 	}
 	return preferred[0].GetSegments()[plugin.ZoneKey], nil

@@ -91,6 +91,14 @@ func (s *Service) setReplicas(ctx context.Context, share *pb.Share, count int) e
 	replicas := slices.DeleteFunc(slices.Clone(share.GetReplicas()), func(r *pb.Replica) bool {
 		return r.GetAsync() || r.GetStatus() == string(cairn.StatusDeleting)
 	})
+	// The cluster adds the replicas that a degraded volume lacks, so only their number changes.
+	retained := slices.DeleteFunc(slices.Clone(share.GetReplicas()), func(r *pb.Replica) bool { return r.GetStatus() == string(cairn.StatusDeleting) })
+	if len(retained) < int(share.GetDesiredReplicas()) {
+		desired := int32(len(retained) + max(count-len(replicas), 0))
+		if _, err := s.Cluster.API().Shares().UpdateShare(ctx, &pb.UpdateShareRequest{Share: share.GetId(), DesiredReplicas: &desired}); err != nil || count >= len(replicas) {
+			return err
+		}
+	}
 	var added []*pb.Replica
 	for range count - len(replicas) {
 		response, err := s.Cluster.API().Replicas().AddReplica(ctx, &pb.AddReplicaRequest{Share: share.GetId()})

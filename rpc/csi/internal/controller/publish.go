@@ -36,6 +36,11 @@ func (s *Service) ControllerPublishVolume(ctx context.Context, req *csi.Controll
 	if err != nil {
 		return nil, err
 	}
+	if s.CheckCanPublish != nil {
+		if err := s.CheckCanPublish(ctx, share.GetId(), req.GetNodeId()); err != nil {
+			return nil, err
+		}
+	}
 	nodes, err := s.Cluster.Nodes(ctx)
 	if err != nil {
 		return nil, err

@@ -84,7 +84,7 @@ func (h *Host) connect(ctx context.Context, attachment *pb.Attachment) (device s
 	plugin.Step(ctx, "connecting to %s", portal)
 	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
-	program, args := h.program(), []string{"volume", "disk", attachment.GetVolume(), attachment.GetId(), "--config", h.configPath()}
+	program, args := h.program(), []string{"volume", "disk", attachment.GetVolume(), attachment.GetId(), "--config", h.configPath(), "--cache-dir", h.StateDir}
 	if h.IsInContainer {
 		program, args = "nsenter", append([]string{"--target=1", "--mount", "--net", "--ipc", "--uts", "--cgroup", "--", program}, append(args, "--leave-cgroups")...)
 	}

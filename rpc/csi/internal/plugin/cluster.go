@@ -25,8 +25,8 @@ const jobTimeout = 2 * time.Minute
 // Cluster is a connection to Cairn that follows changes of its configuration file, because
 // Kubernetes replaces that file when its Secret changes.
 type Cluster struct {
-	path    string
-	current atomic.Pointer[connection]
+	path, cacheDir string
+	current        atomic.Pointer[connection]
 }
 
 type connection struct {
@@ -34,9 +34,10 @@ type connection struct {
 	api    *client.Client
 }
 
-// OpenCluster reads a client configuration. It sends no request.
-func OpenCluster(path string) (*Cluster, error) {
-	c := &Cluster{path: path}
+// OpenCluster reads a client configuration. It sends no request. cacheDir, which may be empty,
+// stores the nodes that the client learns.
+func OpenCluster(path, cacheDir string) (*Cluster, error) {
+	c := &Cluster{path: path, cacheDir: cacheDir}
 	return c, c.Reload()
 }
 
@@ -47,6 +48,7 @@ func (c *Cluster) Reload() error {
 	if err != nil || old != nil && bytes.Equal(config.TOML(), old.config.TOML()) {
 		return err
 	}
+	config.CacheDir = c.cacheDir
 	api, err := client.Dial(config)
 	if err != nil {
 		return fmt.Errorf("client configuration %s: %w", c.path, err)

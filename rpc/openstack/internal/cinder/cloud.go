@@ -6,6 +6,8 @@ import (
 	"log/slog"
 	"net/http"
 
+	"google.golang.org/grpc"
+
 	"github.com/cairn-storage/cairn/rpc/internal/transfers"
 	"github.com/cairn-storage/cairn/rpc/openstack/internal/keystone"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
@@ -26,6 +28,7 @@ type Cloud struct {
 	GlanceURL   string
 	GlanceHTTP  *http.Client
 	Copier      ImageCopier
+	ImageCache  func() grpc.ClientConnInterface // has an administrator's rights, only for cacheImage
 	Transfers   transfers.Host
 	Keystone    *keystone.External       // nil without an external Keystone
 	Account     *keystone.ServiceAccount // nil without an external Keystone

@@ -101,6 +101,10 @@ func (image sourceImage) format() string {
 	return ""
 }
 
+func (image sourceImage) download(ctx context.Context) (io.ReadCloser, error) {
+	return image.glance.Download(ctx, image.Image)
+}
+
 // annotations returns the image metadata of a volume that has the image's data.
 func (image sourceImage) annotations() map[string]string {
 	metadata := maps.Clone(image.Properties)
@@ -129,13 +133,14 @@ func (c *Cloud) startReimage(r *rest.Request, v volumeState, image sourceImage, 
 	}
 	response, err := r.Volumes.ReimageVolume(r.Context(), request)
 	if err == nil {
-		c.copyImage(r, v, response.GetTask(), image, hasData, unnotified)
+		c.copyImage(r, v, response.GetTask(), image, hasData, unnotified, nil)
 	}
 	return response.GetVolume(), err
 }
 
 // copyImage starts the client of an import. It notifies the instances that the task will not.
-func (c *Cloud) copyImage(r *rest.Request, v volumeState, task *pb.Task, image sourceImage, hasData bool, unnotified []string) {
+// onSuccess may be nil.
+func (c *Cloud) copyImage(r *rest.Request, v volumeState, task *pb.Task, image sourceImage, hasData bool, unnotified []string, onSuccess func(context.Context)) {
 	isRebuild, waitUntil := len(c.instancesToNotify(r, v)) > 0, time.Now().Add(time.Duration(resource.GiB(image.Size))*rebuildWaitPerGiB)
 	c.Transfers.Go(r.Context(), r.Volumes, task.GetId(), func(ctx context.Context) {
 		r := rest.NewBackgroundRequest(ctx, r.Caller, c.Logger)
@@ -145,8 +150,7 @@ func (c *Cloud) copyImage(r *rest.Request, v volumeState, task *pb.Task, image s
 			go limitReplicationWait(ctx, r.Tasks, task.GetId(), waitUntil)
 		}
 		err := client.New(r.Conn).Transfer(r.Context(), task, func(ctx context.Context, to *pb.Attachment) error {
-			download := func(ctx context.Context) (io.ReadCloser, error) { return image.glance.Download(ctx, image.Image) }
-			if err := c.Copier.Import(ctx, to, task.GetSize(), hasData, image.format(), download); err != nil || isRebuild {
+			if err := c.Copier.Import(ctx, to, task.GetSize(), hasData, image.format(), image.download); err != nil || isRebuild {
 				return err
 			}
 			return waitForStandbys(ctx, r.Replicas, v.GetId())
@@ -157,6 +161,9 @@ func (c *Cloud) copyImage(r *rest.Request, v volumeState, task *pb.Task, image s
 		}
 		if err := firstError(reportTaskWarnings(r, v, task.GetId()), c.notifyOnce(r, v, cairn.TaskImport, unnotified)); err != nil {
 			c.Logger.Warn("openstack message was not stored", "volume", v.GetId(), "error", err)
+		}
+		if onSuccess != nil {
+			onSuccess(ctx)
 		}
 	})
 }
@@ -237,21 +244,32 @@ func (image sourceImage) volumeType(r *rest.Request) (string, error) {
 	return name, err
 }
 
-// createVolumeFromImage creates the volume and its import atomically. During an upgrade these are
-// two steps, and a node that dies between them leaves an empty volume that is not bootable.
+// createVolumeFromImage clones a cached image, or creates the volume and its import atomically.
+// During an upgrade these are two steps, and a node that dies between them leaves an empty volume
+// that is not bootable.
 func (c *Cloud) createVolumeFromImage(r *rest.Request, image sourceImage, t *pb.ShareType, request *pb.CreateShareRequest) (*pb.Share, error) {
 	if err := firstError(image.check(request.GetSize()), c.Transfers.CheckCanRun()); err != nil {
 		return nil, err
 	}
+	shouldCache := false
 	if !c.IsUpgrading() {
 		request.Reimage, request.Annotations = true, backupMerged(request.GetAnnotations(), image.annotations())
+		clone, isMissing, err := c.cloneCachedImage(r, image, t, request)
+		if clone != nil || err != nil {
+			return clone, err
+		}
+		shouldCache = isMissing
 	}
 	empty, err := resource.CreateShare(r, t, request)
 	if err != nil || resource.IsUnplaced(empty) {
 		return empty, err
 	}
 	if request.GetReimage() {
-		c.copyImage(r, volumeState{Share: empty}, empty.GetTask(), image, false, nil)
+		c.copyImage(r, volumeState{Share: empty}, empty.GetTask(), image, false, nil, func(ctx context.Context) {
+			if shouldCache {
+				c.cacheImage(ctx, image, t, empty, request.GetZone())
+			}
+		})
 		return empty, nil
 	}
 	volume, err := c.startReimage(r, volumeState{Share: empty}, image, false)

@@ -19,7 +19,8 @@ import (
 )
 
 const (
-	dialTimeout = 10 * time.Second
+	dialTimeout  = 10 * time.Second
+	probeTimeout = 5 * time.Second
 	// stallTimeout ends a request on whose connection no data moves.
 	stallTimeout     = 5 * time.Minute
 	maxResponseBytes = 4 << 20
@@ -118,6 +119,20 @@ func (c Client) Download(ctx context.Context, image Image) (io.ReadCloser, error
 		return nil, err
 	}
 	return newVerifier(image, response.Body), nil
+}
+
+// CheckCanDownload returns an error unless Glance starts to send the image's data. No other request
+// applies its download policy, and not every store supports ranges.
+func (c Client) CheckCanDownload(ctx context.Context, image Image) error {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	data, err := c.Download(ctx, image)
+	if err != nil {
+		return err
+	}
+	defer data.Close()
+	_, err = io.ReadFull(data, make([]byte, 1))
+	return err
 }
 
 func (c Client) call(ctx context.Context, method, path string, request, reply any) error {

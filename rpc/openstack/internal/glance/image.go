@@ -18,6 +18,8 @@ import (
 type Image struct {
 	ID              string `json:"id"`
 	Name            string `json:"name"`
+	Owner           string `json:"owner"`
+	CreatedAt       string `json:"created_at"`
 	Status          string `json:"status"`
 	DiskFormat      string `json:"disk_format"`
 	ContainerFormat string `json:"container_format"`
@@ -32,6 +34,11 @@ type Image struct {
 	Protected       bool   `json:"protected"`
 
 	Properties map[string]string `json:"-"`
+}
+
+// HasStrongHash reports whether Client.Download verifies the data with a collision-resistant hash.
+func (i *Image) HasStrongHash() bool {
+	return i.Hash != "" && (i.HashAlgorithm == "sha256" || i.HashAlgorithm == "sha512")
 }
 
 // IsProperty reports whether a key of an image is a property that users set, and not an attribute

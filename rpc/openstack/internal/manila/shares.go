@@ -179,7 +179,9 @@ func checkShareHasNoReplicas(s *pb.Share) error {
 
 // removeShare deletes a share, and erases a soft-deleted one.
 func removeShare(r *rest.Request, s *pb.Share) error {
-	if err := checkShareHasNoReplicas(s); err != nil {
+	// A standby on a node that is down stays in the status deleting, and must not block this.
+	isRetained := func(r *pb.Replica) bool { return !isActiveReplica(r) && r.GetStatus() != string(cairn.StatusDeleting) }
+	if err := checkShareHasNoReplicas(s); err != nil && slices.ContainsFunc(s.GetReplicas(), isRetained) {
 		return err
 	}
 	// The mark outlasts a restore.

@@ -47,13 +47,16 @@ func GetShare(r *rest.Request, format cairn.Format, request *pb.GetShareRequest)
 	return nil, notFound(string(KindOf(format)), request.GetShare())
 }
 
-// ListShares returns all pages of a list of shares or volumes.
+// ListShares returns all pages of a list of shares or volumes, without cached images.
 func ListShares(r *rest.Request, request *pb.ListSharesRequest) ([]*pb.Share, error) {
-	return rest.AllPages(func(token string) (*pb.ListSharesResponse, error) {
+	all, err := rest.AllPages(func(token string) (*pb.ListSharesResponse, error) {
 		request.PageToken = token
 		return r.Shares.ListShares(r.Context(), request)
 	}, (*pb.ListSharesResponse).GetShares)
+	return slices.DeleteFunc(all, func(s *pb.Share) bool { return isImageCache(s.GetProject()) }), err
 }
+
+func isImageCache(project string) bool { return project == string(cairn.ImageCacheProject) }
 
 // GetSnapshot returns a snapshot of a share or volume by its ID.
 func GetSnapshot(r *rest.Request, format cairn.Format, id string) (*pb.Snapshot, error) {
@@ -72,7 +75,7 @@ func ListSnapshots(r *rest.Request, format cairn.Format, request *pb.ListSnapsho
 		request.PageToken = token
 		return r.Snapshots.ListSnapshots(r.Context(), request)
 	}, (*pb.ListSnapshotsResponse).GetSnapshots)
-	return slices.DeleteFunc(all, func(s *pb.Snapshot) bool { return FormatOf(s.GetProtocol()) != format }), err
+	return slices.DeleteFunc(all, func(s *pb.Snapshot) bool { return FormatOf(s.GetProtocol()) != format || isImageCache(s.GetProject()) }), err
 }
 
 // FindZone returns the zone that restricts a placement to an availability zone. The result is

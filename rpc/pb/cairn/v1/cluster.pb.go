@@ -2398,6 +2398,8 @@ type Node struct {
 	Conditions []*Condition `protobuf:"bytes,16,rep,name=conditions,proto3" json:"conditions,omitempty"`
 	// The networks in which the node can run share servers.
 	PhysicalNetworks []*PhysicalNetwork `protobuf:"bytes,17,rep,name=physical_networks,json=physicalNetworks,proto3" json:"physical_networks,omitempty"`
+	// When the node's maintenance window expires (RFC 3339); empty if it has none.
+	MaintenanceUntil string `protobuf:"bytes,20,opt,name=maintenance_until,json=maintenanceUntil,proto3" json:"maintenance_until,omitempty"`
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
 }
@@ -2549,6 +2551,13 @@ func (x *Node) GetPhysicalNetworks() []*PhysicalNetwork {
 		return x.PhysicalNetworks
 	}
 	return nil
+}
+
+func (x *Node) GetMaintenanceUntil() string {
+	if x != nil {
+		return x.MaintenanceUntil
+	}
+	return ""
 }
 
 // PhysicalNetwork is a network that a node is connected to.
@@ -3325,6 +3334,116 @@ func (x *DrainNodeResponse) GetStaying() []string {
 	return nil
 }
 
+// SetNodeMaintenanceRequest names a node and the length of its maintenance window.
+type SetNodeMaintenanceRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Idempotency token and dry-run flag.
+	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
+	// Name or ID of the node.
+	Node string `protobuf:"bytes,2,opt,name=node,proto3" json:"node,omitempty"`
+	// Length of the window from now, at most 7 days. 0 ends it.
+	Seconds       int64 `protobuf:"varint,3,opt,name=seconds,proto3" json:"seconds,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetNodeMaintenanceRequest) Reset() {
+	*x = SetNodeMaintenanceRequest{}
+	mi := &file_cairn_v1_cluster_proto_msgTypes[51]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetNodeMaintenanceRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetNodeMaintenanceRequest) ProtoMessage() {}
+
+func (x *SetNodeMaintenanceRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_cluster_proto_msgTypes[51]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetNodeMaintenanceRequest.ProtoReflect.Descriptor instead.
+func (*SetNodeMaintenanceRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{51}
+}
+
+func (x *SetNodeMaintenanceRequest) GetMutation() *Mutation {
+	if x != nil {
+		return x.Mutation
+	}
+	return nil
+}
+
+func (x *SetNodeMaintenanceRequest) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *SetNodeMaintenanceRequest) GetSeconds() int64 {
+	if x != nil {
+		return x.Seconds
+	}
+	return 0
+}
+
+// SetNodeMaintenanceResponse holds the changed node.
+type SetNodeMaintenanceResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The node.
+	Node          *Node `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetNodeMaintenanceResponse) Reset() {
+	*x = SetNodeMaintenanceResponse{}
+	mi := &file_cairn_v1_cluster_proto_msgTypes[52]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetNodeMaintenanceResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetNodeMaintenanceResponse) ProtoMessage() {}
+
+func (x *SetNodeMaintenanceResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_cluster_proto_msgTypes[52]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetNodeMaintenanceResponse.ProtoReflect.Descriptor instead.
+func (*SetNodeMaintenanceResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{52}
+}
+
+func (x *SetNodeMaintenanceResponse) GetNode() *Node {
+	if x != nil {
+		return x.Node
+	}
+	return nil
+}
+
 // RemoveNodeRequest names a node.
 type RemoveNodeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3341,7 +3460,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[51]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3353,7 +3472,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[51]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3366,7 +3485,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{51}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *RemoveNodeRequest) GetMutation() *Mutation {
@@ -3402,7 +3521,7 @@ type RemoveNodeResponse struct {
 
 func (x *RemoveNodeResponse) Reset() {
 	*x = RemoveNodeResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[52]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3414,7 +3533,7 @@ func (x *RemoveNodeResponse) String() string {
 func (*RemoveNodeResponse) ProtoMessage() {}
 
 func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[52]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3427,7 +3546,7 @@ func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeResponse.ProtoReflect.Descriptor instead.
 func (*RemoveNodeResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{52}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *RemoveNodeResponse) GetLostShares() []string {
@@ -3448,7 +3567,7 @@ type CheckNodeStopRequest struct {
 
 func (x *CheckNodeStopRequest) Reset() {
 	*x = CheckNodeStopRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[53]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3460,7 +3579,7 @@ func (x *CheckNodeStopRequest) String() string {
 func (*CheckNodeStopRequest) ProtoMessage() {}
 
 func (x *CheckNodeStopRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[53]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3473,7 +3592,7 @@ func (x *CheckNodeStopRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckNodeStopRequest.ProtoReflect.Descriptor instead.
 func (*CheckNodeStopRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{53}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *CheckNodeStopRequest) GetNode() string {
@@ -3496,7 +3615,7 @@ type CheckNodeStopResponse struct {
 
 func (x *CheckNodeStopResponse) Reset() {
 	*x = CheckNodeStopResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[54]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3508,7 +3627,7 @@ func (x *CheckNodeStopResponse) String() string {
 func (*CheckNodeStopResponse) ProtoMessage() {}
 
 func (x *CheckNodeStopResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[54]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3521,7 +3640,7 @@ func (x *CheckNodeStopResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckNodeStopResponse.ProtoReflect.Descriptor instead.
 func (*CheckNodeStopResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{54}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *CheckNodeStopResponse) GetOk() bool {
@@ -3574,14 +3693,16 @@ type Pool struct {
 	// One of: healthy, degraded, at_risk, unavailable.
 	Health string `protobuf:"bytes,16,opt,name=health,proto3" json:"health,omitempty"`
 	// The reasons why the resource is not healthy, most severe first.
-	Conditions    []*Condition `protobuf:"bytes,17,rep,name=conditions,proto3" json:"conditions,omitempty"`
+	Conditions []*Condition `protobuf:"bytes,17,rep,name=conditions,proto3" json:"conditions,omitempty"`
+	// Damaged bytes of synchronous volumes that reads and scrubs have repaired in this pool.
+	RepairedBytes int64 `protobuf:"varint,18,opt,name=repaired_bytes,json=repairedBytes,proto3" json:"repaired_bytes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Pool) Reset() {
 	*x = Pool{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[55]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3593,7 +3714,7 @@ func (x *Pool) String() string {
 func (*Pool) ProtoMessage() {}
 
 func (x *Pool) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[55]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3606,7 +3727,7 @@ func (x *Pool) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pool.ProtoReflect.Descriptor instead.
 func (*Pool) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{55}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *Pool) GetName() string {
@@ -3728,6 +3849,13 @@ func (x *Pool) GetConditions() []*Condition {
 	return nil
 }
 
+func (x *Pool) GetRepairedBytes() int64 {
+	if x != nil {
+		return x.RepairedBytes
+	}
+	return 0
+}
+
 // ListPoolsRequest has no filters.
 type ListPoolsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3739,7 +3867,7 @@ type ListPoolsRequest struct {
 
 func (x *ListPoolsRequest) Reset() {
 	*x = ListPoolsRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[56]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3751,7 +3879,7 @@ func (x *ListPoolsRequest) String() string {
 func (*ListPoolsRequest) ProtoMessage() {}
 
 func (x *ListPoolsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[56]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3764,7 +3892,7 @@ func (x *ListPoolsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPoolsRequest.ProtoReflect.Descriptor instead.
 func (*ListPoolsRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{56}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *ListPoolsRequest) GetRead() *Read {
@@ -3785,7 +3913,7 @@ type ListPoolsResponse struct {
 
 func (x *ListPoolsResponse) Reset() {
 	*x = ListPoolsResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[57]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3797,7 +3925,7 @@ func (x *ListPoolsResponse) String() string {
 func (*ListPoolsResponse) ProtoMessage() {}
 
 func (x *ListPoolsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[57]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3810,7 +3938,7 @@ func (x *ListPoolsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPoolsResponse.ProtoReflect.Descriptor instead.
 func (*ListPoolsResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{57}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *ListPoolsResponse) GetPools() []*Pool {
@@ -3833,7 +3961,7 @@ type GetPoolRequest struct {
 
 func (x *GetPoolRequest) Reset() {
 	*x = GetPoolRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[58]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3845,7 +3973,7 @@ func (x *GetPoolRequest) String() string {
 func (*GetPoolRequest) ProtoMessage() {}
 
 func (x *GetPoolRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[58]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3858,7 +3986,7 @@ func (x *GetPoolRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPoolRequest.ProtoReflect.Descriptor instead.
 func (*GetPoolRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{58}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *GetPoolRequest) GetPool() string {
@@ -3886,7 +4014,7 @@ type GetPoolResponse struct {
 
 func (x *GetPoolResponse) Reset() {
 	*x = GetPoolResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[59]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3898,7 +4026,7 @@ func (x *GetPoolResponse) String() string {
 func (*GetPoolResponse) ProtoMessage() {}
 
 func (x *GetPoolResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[59]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3911,7 +4039,7 @@ func (x *GetPoolResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPoolResponse.ProtoReflect.Descriptor instead.
 func (*GetPoolResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{59}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *GetPoolResponse) GetPool() *Pool {
@@ -3936,7 +4064,7 @@ type FreezePoolRequest struct {
 
 func (x *FreezePoolRequest) Reset() {
 	*x = FreezePoolRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[60]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3948,7 +4076,7 @@ func (x *FreezePoolRequest) String() string {
 func (*FreezePoolRequest) ProtoMessage() {}
 
 func (x *FreezePoolRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[60]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3961,7 +4089,7 @@ func (x *FreezePoolRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FreezePoolRequest.ProtoReflect.Descriptor instead.
 func (*FreezePoolRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{60}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *FreezePoolRequest) GetMutation() *Mutation {
@@ -3996,7 +4124,7 @@ type FreezePoolResponse struct {
 
 func (x *FreezePoolResponse) Reset() {
 	*x = FreezePoolResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[61]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4008,7 +4136,7 @@ func (x *FreezePoolResponse) String() string {
 func (*FreezePoolResponse) ProtoMessage() {}
 
 func (x *FreezePoolResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[61]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4021,7 +4149,7 @@ func (x *FreezePoolResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FreezePoolResponse.ProtoReflect.Descriptor instead.
 func (*FreezePoolResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{61}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *FreezePoolResponse) GetPool() *Pool {
@@ -4045,7 +4173,7 @@ type ReplacePoolRequest struct {
 
 func (x *ReplacePoolRequest) Reset() {
 	*x = ReplacePoolRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[62]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4057,7 +4185,7 @@ func (x *ReplacePoolRequest) String() string {
 func (*ReplacePoolRequest) ProtoMessage() {}
 
 func (x *ReplacePoolRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[62]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4070,7 +4198,7 @@ func (x *ReplacePoolRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplacePoolRequest.ProtoReflect.Descriptor instead.
 func (*ReplacePoolRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{62}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *ReplacePoolRequest) GetMutation() *Mutation {
@@ -4105,7 +4233,7 @@ type ReplacePoolResponse struct {
 
 func (x *ReplacePoolResponse) Reset() {
 	*x = ReplacePoolResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[63]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4117,7 +4245,7 @@ func (x *ReplacePoolResponse) String() string {
 func (*ReplacePoolResponse) ProtoMessage() {}
 
 func (x *ReplacePoolResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[63]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4130,7 +4258,7 @@ func (x *ReplacePoolResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplacePoolResponse.ProtoReflect.Descriptor instead.
 func (*ReplacePoolResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{63}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *ReplacePoolResponse) GetPool() *Pool {
@@ -4176,7 +4304,7 @@ type ListPoolObjectsRequest struct {
 
 func (x *ListPoolObjectsRequest) Reset() {
 	*x = ListPoolObjectsRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[64]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4188,7 +4316,7 @@ func (x *ListPoolObjectsRequest) String() string {
 func (*ListPoolObjectsRequest) ProtoMessage() {}
 
 func (x *ListPoolObjectsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[64]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4201,7 +4329,7 @@ func (x *ListPoolObjectsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPoolObjectsRequest.ProtoReflect.Descriptor instead.
 func (*ListPoolObjectsRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{64}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *ListPoolObjectsRequest) GetPool() string {
@@ -4240,7 +4368,7 @@ type ListPoolObjectsResponse struct {
 
 func (x *ListPoolObjectsResponse) Reset() {
 	*x = ListPoolObjectsResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[65]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4252,7 +4380,7 @@ func (x *ListPoolObjectsResponse) String() string {
 func (*ListPoolObjectsResponse) ProtoMessage() {}
 
 func (x *ListPoolObjectsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[65]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4265,7 +4393,7 @@ func (x *ListPoolObjectsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPoolObjectsResponse.ProtoReflect.Descriptor instead.
 func (*ListPoolObjectsResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{65}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *ListPoolObjectsResponse) GetObjects() []*PoolObject {
@@ -4304,7 +4432,7 @@ type DeletePoolObjectRequest struct {
 
 func (x *DeletePoolObjectRequest) Reset() {
 	*x = DeletePoolObjectRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[66]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4316,7 +4444,7 @@ func (x *DeletePoolObjectRequest) String() string {
 func (*DeletePoolObjectRequest) ProtoMessage() {}
 
 func (x *DeletePoolObjectRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[66]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4329,7 +4457,7 @@ func (x *DeletePoolObjectRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletePoolObjectRequest.ProtoReflect.Descriptor instead.
 func (*DeletePoolObjectRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{66}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *DeletePoolObjectRequest) GetMutation() *Mutation {
@@ -4370,7 +4498,7 @@ type DeletePoolObjectResponse struct {
 
 func (x *DeletePoolObjectResponse) Reset() {
 	*x = DeletePoolObjectResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[67]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4382,7 +4510,7 @@ func (x *DeletePoolObjectResponse) String() string {
 func (*DeletePoolObjectResponse) ProtoMessage() {}
 
 func (x *DeletePoolObjectResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[67]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4395,7 +4523,7 @@ func (x *DeletePoolObjectResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletePoolObjectResponse.ProtoReflect.Descriptor instead.
 func (*DeletePoolObjectResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{67}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *DeletePoolObjectResponse) GetObject() *PoolObject {
@@ -4452,7 +4580,7 @@ type PoolObject struct {
 
 func (x *PoolObject) Reset() {
 	*x = PoolObject{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[68]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4464,7 +4592,7 @@ func (x *PoolObject) String() string {
 func (*PoolObject) ProtoMessage() {}
 
 func (x *PoolObject) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[68]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4477,7 +4605,7 @@ func (x *PoolObject) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PoolObject.ProtoReflect.Descriptor instead.
 func (*PoolObject) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{68}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *PoolObject) GetName() string {
@@ -4567,7 +4695,7 @@ type Orphan struct {
 
 func (x *Orphan) Reset() {
 	*x = Orphan{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[69]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4579,7 +4707,7 @@ func (x *Orphan) String() string {
 func (*Orphan) ProtoMessage() {}
 
 func (x *Orphan) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[69]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4592,7 +4720,7 @@ func (x *Orphan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Orphan.ProtoReflect.Descriptor instead.
 func (*Orphan) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{69}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *Orphan) GetCreatedAt() string {
@@ -4673,7 +4801,7 @@ type ReplicaHistory struct {
 
 func (x *ReplicaHistory) Reset() {
 	*x = ReplicaHistory{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[70]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4685,7 +4813,7 @@ func (x *ReplicaHistory) String() string {
 func (*ReplicaHistory) ProtoMessage() {}
 
 func (x *ReplicaHistory) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[70]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4698,7 +4826,7 @@ func (x *ReplicaHistory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaHistory.ProtoReflect.Descriptor instead.
 func (*ReplicaHistory) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{70}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *ReplicaHistory) GetTerm() uint64 {
@@ -4754,7 +4882,7 @@ type ListZonesRequest struct {
 
 func (x *ListZonesRequest) Reset() {
 	*x = ListZonesRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[71]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4766,7 +4894,7 @@ func (x *ListZonesRequest) String() string {
 func (*ListZonesRequest) ProtoMessage() {}
 
 func (x *ListZonesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[71]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4779,7 +4907,7 @@ func (x *ListZonesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListZonesRequest.ProtoReflect.Descriptor instead.
 func (*ListZonesRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{71}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *ListZonesRequest) GetRead() *Read {
@@ -4800,7 +4928,7 @@ type ListZonesResponse struct {
 
 func (x *ListZonesResponse) Reset() {
 	*x = ListZonesResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[72]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4812,7 +4940,7 @@ func (x *ListZonesResponse) String() string {
 func (*ListZonesResponse) ProtoMessage() {}
 
 func (x *ListZonesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[72]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4825,7 +4953,7 @@ func (x *ListZonesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListZonesResponse.ProtoReflect.Descriptor instead.
 func (*ListZonesResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{72}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *ListZonesResponse) GetZones() []*Zone {
@@ -4848,7 +4976,7 @@ type Zone struct {
 
 func (x *Zone) Reset() {
 	*x = Zone{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[73]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4860,7 +4988,7 @@ func (x *Zone) String() string {
 func (*Zone) ProtoMessage() {}
 
 func (x *Zone) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[73]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4873,7 +5001,7 @@ func (x *Zone) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Zone.ProtoReflect.Descriptor instead.
 func (*Zone) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{73}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *Zone) GetName() string {
@@ -5052,7 +5180,7 @@ const file_cairn_v1_cluster_proto_rawDesc = "" +
 	"\x16FinishAuthorityRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x14\n" +
 	"\x05force\x18\x02 \x01(\bR\x05force\"\x19\n" +
-	"\x17FinishAuthorityResponse\"\xde\x04\n" +
+	"\x17FinishAuthorityResponse\"\x8b\x05\n" +
 	"\x04Node\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
@@ -5073,7 +5201,8 @@ const file_cairn_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"conditions\x18\x10 \x03(\v2\x13.cairn.v1.ConditionR\n" +
 	"conditions\x12F\n" +
-	"\x11physical_networks\x18\x11 \x03(\v2\x19.cairn.v1.PhysicalNetworkR\x10physicalNetworks\x1a9\n" +
+	"\x11physical_networks\x18\x11 \x03(\v2\x19.cairn.v1.PhysicalNetworkR\x10physicalNetworks\x12+\n" +
+	"\x11maintenance_until\x18\x14 \x01(\tR\x10maintenanceUntil\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\";\n" +
@@ -5121,7 +5250,13 @@ const file_cairn_v1_cluster_proto_rawDesc = "" +
 	"\x11DrainNodeResponse\x12\"\n" +
 	"\x04node\x18\x01 \x01(\v2\x0e.cairn.v1.NodeR\x04node\x12\x16\n" +
 	"\x06shares\x18\x02 \x03(\tR\x06shares\x12\x18\n" +
-	"\astaying\x18\x03 \x03(\tR\astaying\"m\n" +
+	"\astaying\x18\x03 \x03(\tR\astaying\"y\n" +
+	"\x19SetNodeMaintenanceRequest\x12.\n" +
+	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x12\n" +
+	"\x04node\x18\x02 \x01(\tR\x04node\x12\x18\n" +
+	"\aseconds\x18\x03 \x01(\x03R\aseconds\"@\n" +
+	"\x1aSetNodeMaintenanceResponse\x12\"\n" +
+	"\x04node\x18\x01 \x01(\v2\x0e.cairn.v1.NodeR\x04node\"m\n" +
 	"\x11RemoveNodeRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x14\n" +
@@ -5133,7 +5268,7 @@ const file_cairn_v1_cluster_proto_rawDesc = "" +
 	"\x04node\x18\x01 \x01(\tR\x04node\"A\n" +
 	"\x15CheckNodeStopResponse\x12\x0e\n" +
 	"\x02ok\x18\x01 \x01(\bR\x02ok\x12\x18\n" +
-	"\areasons\x18\x02 \x03(\tR\areasons\"\x9f\x04\n" +
+	"\areasons\x18\x02 \x03(\tR\areasons\"\xc6\x04\n" +
 	"\x04Pool\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x16\n" +
@@ -5154,7 +5289,8 @@ const file_cairn_v1_cluster_proto_rawDesc = "" +
 	"\x06health\x18\x10 \x01(\tR\x06health\x123\n" +
 	"\n" +
 	"conditions\x18\x11 \x03(\v2\x13.cairn.v1.ConditionR\n" +
-	"conditions\"6\n" +
+	"conditions\x12%\n" +
+	"\x0erepaired_bytes\x18\x12 \x01(\x03R\rrepairedBytes\"6\n" +
 	"\x10ListPoolsRequest\x12\"\n" +
 	"\x04read\x18\x01 \x01(\v2\x0e.cairn.v1.ReadR\x04read\"9\n" +
 	"\x11ListPoolsResponse\x12$\n" +
@@ -5247,14 +5383,15 @@ const file_cairn_v1_cluster_proto_rawDesc = "" +
 	"\fGetAuthority\x12\x1d.cairn.v1.GetAuthorityRequest\x1a\x1e.cairn.v1.GetAuthorityResponse\x12Y\n" +
 	"\x10ReplaceAuthority\x12!.cairn.v1.ReplaceAuthorityRequest\x1a\".cairn.v1.ReplaceAuthorityResponse\x12V\n" +
 	"\x0fFinishAuthority\x12 .cairn.v1.FinishAuthorityRequest\x1a!.cairn.v1.FinishAuthorityResponse\x12D\n" +
-	"\tListZones\x12\x1a.cairn.v1.ListZonesRequest\x1a\x1b.cairn.v1.ListZonesResponse2\xf9\x04\n" +
+	"\tListZones\x12\x1a.cairn.v1.ListZonesRequest\x1a\x1b.cairn.v1.ListZonesResponse2\xda\x05\n" +
 	"\vNodeService\x12V\n" +
 	"\x0fCreateNodeToken\x12 .cairn.v1.CreateNodeTokenRequest\x1a!.cairn.v1.CreateNodeTokenResponse\x12S\n" +
 	"\x0eListNodeTokens\x12\x1f.cairn.v1.ListNodeTokensRequest\x1a .cairn.v1.ListNodeTokensResponse\x12V\n" +
 	"\x0fDeleteNodeToken\x12 .cairn.v1.DeleteNodeTokenRequest\x1a!.cairn.v1.DeleteNodeTokenResponse\x12D\n" +
 	"\tListNodes\x12\x1a.cairn.v1.ListNodesRequest\x1a\x1b.cairn.v1.ListNodesResponse\x12>\n" +
 	"\aGetNode\x12\x18.cairn.v1.GetNodeRequest\x1a\x19.cairn.v1.GetNodeResponse\x12D\n" +
-	"\tDrainNode\x12\x1a.cairn.v1.DrainNodeRequest\x1a\x1b.cairn.v1.DrainNodeResponse\x12G\n" +
+	"\tDrainNode\x12\x1a.cairn.v1.DrainNodeRequest\x1a\x1b.cairn.v1.DrainNodeResponse\x12_\n" +
+	"\x12SetNodeMaintenance\x12#.cairn.v1.SetNodeMaintenanceRequest\x1a$.cairn.v1.SetNodeMaintenanceResponse\x12G\n" +
 	"\n" +
 	"RemoveNode\x12\x1b.cairn.v1.RemoveNodeRequest\x1a\x1c.cairn.v1.RemoveNodeResponse\x12P\n" +
 	"\rCheckNodeStop\x12\x1e.cairn.v1.CheckNodeStopRequest\x1a\x1f.cairn.v1.CheckNodeStopResponse2\xdb\x03\n" +
@@ -5279,7 +5416,7 @@ func file_cairn_v1_cluster_proto_rawDescGZIP() []byte {
 	return file_cairn_v1_cluster_proto_rawDescData
 }
 
-var file_cairn_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 75)
+var file_cairn_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 77)
 var file_cairn_v1_cluster_proto_goTypes = []any{
 	(*GetHealthRequest)(nil),           // 0: cairn.v1.GetHealthRequest
 	(*GetHealthResponse)(nil),          // 1: cairn.v1.GetHealthResponse
@@ -5332,40 +5469,42 @@ var file_cairn_v1_cluster_proto_goTypes = []any{
 	(*GetNodeResponse)(nil),            // 48: cairn.v1.GetNodeResponse
 	(*DrainNodeRequest)(nil),           // 49: cairn.v1.DrainNodeRequest
 	(*DrainNodeResponse)(nil),          // 50: cairn.v1.DrainNodeResponse
-	(*RemoveNodeRequest)(nil),          // 51: cairn.v1.RemoveNodeRequest
-	(*RemoveNodeResponse)(nil),         // 52: cairn.v1.RemoveNodeResponse
-	(*CheckNodeStopRequest)(nil),       // 53: cairn.v1.CheckNodeStopRequest
-	(*CheckNodeStopResponse)(nil),      // 54: cairn.v1.CheckNodeStopResponse
-	(*Pool)(nil),                       // 55: cairn.v1.Pool
-	(*ListPoolsRequest)(nil),           // 56: cairn.v1.ListPoolsRequest
-	(*ListPoolsResponse)(nil),          // 57: cairn.v1.ListPoolsResponse
-	(*GetPoolRequest)(nil),             // 58: cairn.v1.GetPoolRequest
-	(*GetPoolResponse)(nil),            // 59: cairn.v1.GetPoolResponse
-	(*FreezePoolRequest)(nil),          // 60: cairn.v1.FreezePoolRequest
-	(*FreezePoolResponse)(nil),         // 61: cairn.v1.FreezePoolResponse
-	(*ReplacePoolRequest)(nil),         // 62: cairn.v1.ReplacePoolRequest
-	(*ReplacePoolResponse)(nil),        // 63: cairn.v1.ReplacePoolResponse
-	(*ListPoolObjectsRequest)(nil),     // 64: cairn.v1.ListPoolObjectsRequest
-	(*ListPoolObjectsResponse)(nil),    // 65: cairn.v1.ListPoolObjectsResponse
-	(*DeletePoolObjectRequest)(nil),    // 66: cairn.v1.DeletePoolObjectRequest
-	(*DeletePoolObjectResponse)(nil),   // 67: cairn.v1.DeletePoolObjectResponse
-	(*PoolObject)(nil),                 // 68: cairn.v1.PoolObject
-	(*Orphan)(nil),                     // 69: cairn.v1.Orphan
-	(*ReplicaHistory)(nil),             // 70: cairn.v1.ReplicaHistory
-	(*ListZonesRequest)(nil),           // 71: cairn.v1.ListZonesRequest
-	(*ListZonesResponse)(nil),          // 72: cairn.v1.ListZonesResponse
-	(*Zone)(nil),                       // 73: cairn.v1.Zone
-	nil,                                // 74: cairn.v1.Node.LabelsEntry
-	(*Condition)(nil),                  // 75: cairn.v1.Condition
-	(*Mutation)(nil),                   // 76: cairn.v1.Mutation
-	(*Task)(nil),                       // 77: cairn.v1.Task
-	(*Read)(nil),                       // 78: cairn.v1.Read
-	(*Fault)(nil),                      // 79: cairn.v1.Fault
+	(*SetNodeMaintenanceRequest)(nil),  // 51: cairn.v1.SetNodeMaintenanceRequest
+	(*SetNodeMaintenanceResponse)(nil), // 52: cairn.v1.SetNodeMaintenanceResponse
+	(*RemoveNodeRequest)(nil),          // 53: cairn.v1.RemoveNodeRequest
+	(*RemoveNodeResponse)(nil),         // 54: cairn.v1.RemoveNodeResponse
+	(*CheckNodeStopRequest)(nil),       // 55: cairn.v1.CheckNodeStopRequest
+	(*CheckNodeStopResponse)(nil),      // 56: cairn.v1.CheckNodeStopResponse
+	(*Pool)(nil),                       // 57: cairn.v1.Pool
+	(*ListPoolsRequest)(nil),           // 58: cairn.v1.ListPoolsRequest
+	(*ListPoolsResponse)(nil),          // 59: cairn.v1.ListPoolsResponse
+	(*GetPoolRequest)(nil),             // 60: cairn.v1.GetPoolRequest
+	(*GetPoolResponse)(nil),            // 61: cairn.v1.GetPoolResponse
+	(*FreezePoolRequest)(nil),          // 62: cairn.v1.FreezePoolRequest
+	(*FreezePoolResponse)(nil),         // 63: cairn.v1.FreezePoolResponse
+	(*ReplacePoolRequest)(nil),         // 64: cairn.v1.ReplacePoolRequest
+	(*ReplacePoolResponse)(nil),        // 65: cairn.v1.ReplacePoolResponse
+	(*ListPoolObjectsRequest)(nil),     // 66: cairn.v1.ListPoolObjectsRequest
+	(*ListPoolObjectsResponse)(nil),    // 67: cairn.v1.ListPoolObjectsResponse
+	(*DeletePoolObjectRequest)(nil),    // 68: cairn.v1.DeletePoolObjectRequest
+	(*DeletePoolObjectResponse)(nil),   // 69: cairn.v1.DeletePoolObjectResponse
+	(*PoolObject)(nil),                 // 70: cairn.v1.PoolObject
+	(*Orphan)(nil),                     // 71: cairn.v1.Orphan
+	(*ReplicaHistory)(nil),             // 72: cairn.v1.ReplicaHistory
+	(*ListZonesRequest)(nil),           // 73: cairn.v1.ListZonesRequest
+	(*ListZonesResponse)(nil),          // 74: cairn.v1.ListZonesResponse
+	(*Zone)(nil),                       // 75: cairn.v1.Zone
+	nil,                                // 76: cairn.v1.Node.LabelsEntry
+	(*Condition)(nil),                  // 77: cairn.v1.Condition
+	(*Mutation)(nil),                   // 78: cairn.v1.Mutation
+	(*Task)(nil),                       // 79: cairn.v1.Task
+	(*Read)(nil),                       // 80: cairn.v1.Read
+	(*Fault)(nil),                      // 81: cairn.v1.Fault
 }
 var file_cairn_v1_cluster_proto_depIdxs = []int32{
-	75, // 0: cairn.v1.GetHealthResponse.conditions:type_name -> cairn.v1.Condition
+	77, // 0: cairn.v1.GetHealthResponse.conditions:type_name -> cairn.v1.Condition
 	4,  // 1: cairn.v1.GetClusterStatusResponse.members:type_name -> cairn.v1.Member
-	76, // 2: cairn.v1.TransferLeadershipRequest.mutation:type_name -> cairn.v1.Mutation
+	78, // 2: cairn.v1.TransferLeadershipRequest.mutation:type_name -> cairn.v1.Mutation
 	9,  // 3: cairn.v1.WhyResponse.lines:type_name -> cairn.v1.WhyLine
 	12, // 4: cairn.v1.GetHistoryResponse.series:type_name -> cairn.v1.History
 	15, // 5: cairn.v1.GetActivityResponse.total:type_name -> cairn.v1.IORates
@@ -5376,107 +5515,111 @@ var file_cairn_v1_cluster_proto_depIdxs = []int32{
 	20, // 10: cairn.v1.PlacementVerdict.terms:type_name -> cairn.v1.PlacementTerm
 	23, // 11: cairn.v1.SimulateLossResponse.replicas:type_name -> cairn.v1.LostReplica
 	28, // 12: cairn.v1.PlanRebalanceResponse.shifts:type_name -> cairn.v1.Shift
-	76, // 13: cairn.v1.StartRebalanceRequest.mutation:type_name -> cairn.v1.Mutation
+	78, // 13: cairn.v1.StartRebalanceRequest.mutation:type_name -> cairn.v1.Mutation
 	28, // 14: cairn.v1.StartRebalanceResponse.shifts:type_name -> cairn.v1.Shift
-	77, // 15: cairn.v1.StartRebalanceResponse.task:type_name -> cairn.v1.Task
-	78, // 16: cairn.v1.GetAuthorityRequest.read:type_name -> cairn.v1.Read
+	79, // 15: cairn.v1.StartRebalanceResponse.task:type_name -> cairn.v1.Task
+	80, // 16: cairn.v1.GetAuthorityRequest.read:type_name -> cairn.v1.Read
 	31, // 17: cairn.v1.GetAuthorityResponse.authorities:type_name -> cairn.v1.Authority
-	76, // 18: cairn.v1.ReplaceAuthorityRequest.mutation:type_name -> cairn.v1.Mutation
-	76, // 19: cairn.v1.FinishAuthorityRequest.mutation:type_name -> cairn.v1.Mutation
-	74, // 20: cairn.v1.Node.labels:type_name -> cairn.v1.Node.LabelsEntry
-	75, // 21: cairn.v1.Node.conditions:type_name -> cairn.v1.Condition
+	78, // 18: cairn.v1.ReplaceAuthorityRequest.mutation:type_name -> cairn.v1.Mutation
+	78, // 19: cairn.v1.FinishAuthorityRequest.mutation:type_name -> cairn.v1.Mutation
+	76, // 20: cairn.v1.Node.labels:type_name -> cairn.v1.Node.LabelsEntry
+	77, // 21: cairn.v1.Node.conditions:type_name -> cairn.v1.Condition
 	37, // 22: cairn.v1.Node.physical_networks:type_name -> cairn.v1.PhysicalNetwork
-	76, // 23: cairn.v1.CreateNodeTokenRequest.mutation:type_name -> cairn.v1.Mutation
-	78, // 24: cairn.v1.ListNodeTokensRequest.read:type_name -> cairn.v1.Read
+	78, // 23: cairn.v1.CreateNodeTokenRequest.mutation:type_name -> cairn.v1.Mutation
+	80, // 24: cairn.v1.ListNodeTokensRequest.read:type_name -> cairn.v1.Read
 	42, // 25: cairn.v1.ListNodeTokensResponse.tokens:type_name -> cairn.v1.NodeToken
-	76, // 26: cairn.v1.DeleteNodeTokenRequest.mutation:type_name -> cairn.v1.Mutation
-	78, // 27: cairn.v1.ListNodesRequest.read:type_name -> cairn.v1.Read
+	78, // 26: cairn.v1.DeleteNodeTokenRequest.mutation:type_name -> cairn.v1.Mutation
+	80, // 27: cairn.v1.ListNodesRequest.read:type_name -> cairn.v1.Read
 	36, // 28: cairn.v1.ListNodesResponse.nodes:type_name -> cairn.v1.Node
-	78, // 29: cairn.v1.GetNodeRequest.read:type_name -> cairn.v1.Read
+	80, // 29: cairn.v1.GetNodeRequest.read:type_name -> cairn.v1.Read
 	36, // 30: cairn.v1.GetNodeResponse.node:type_name -> cairn.v1.Node
-	55, // 31: cairn.v1.GetNodeResponse.pools:type_name -> cairn.v1.Pool
-	76, // 32: cairn.v1.DrainNodeRequest.mutation:type_name -> cairn.v1.Mutation
+	57, // 31: cairn.v1.GetNodeResponse.pools:type_name -> cairn.v1.Pool
+	78, // 32: cairn.v1.DrainNodeRequest.mutation:type_name -> cairn.v1.Mutation
 	36, // 33: cairn.v1.DrainNodeResponse.node:type_name -> cairn.v1.Node
-	76, // 34: cairn.v1.RemoveNodeRequest.mutation:type_name -> cairn.v1.Mutation
-	79, // 35: cairn.v1.Pool.fault:type_name -> cairn.v1.Fault
-	75, // 36: cairn.v1.Pool.conditions:type_name -> cairn.v1.Condition
-	78, // 37: cairn.v1.ListPoolsRequest.read:type_name -> cairn.v1.Read
-	55, // 38: cairn.v1.ListPoolsResponse.pools:type_name -> cairn.v1.Pool
-	78, // 39: cairn.v1.GetPoolRequest.read:type_name -> cairn.v1.Read
-	55, // 40: cairn.v1.GetPoolResponse.pool:type_name -> cairn.v1.Pool
-	76, // 41: cairn.v1.FreezePoolRequest.mutation:type_name -> cairn.v1.Mutation
-	55, // 42: cairn.v1.FreezePoolResponse.pool:type_name -> cairn.v1.Pool
-	76, // 43: cairn.v1.ReplacePoolRequest.mutation:type_name -> cairn.v1.Mutation
-	55, // 44: cairn.v1.ReplacePoolResponse.pool:type_name -> cairn.v1.Pool
-	68, // 45: cairn.v1.ListPoolObjectsResponse.objects:type_name -> cairn.v1.PoolObject
-	76, // 46: cairn.v1.DeletePoolObjectRequest.mutation:type_name -> cairn.v1.Mutation
-	68, // 47: cairn.v1.DeletePoolObjectResponse.object:type_name -> cairn.v1.PoolObject
-	77, // 48: cairn.v1.DeletePoolObjectResponse.task:type_name -> cairn.v1.Task
-	69, // 49: cairn.v1.PoolObject.orphan:type_name -> cairn.v1.Orphan
-	70, // 50: cairn.v1.Orphan.history:type_name -> cairn.v1.ReplicaHistory
-	78, // 51: cairn.v1.ListZonesRequest.read:type_name -> cairn.v1.Read
-	73, // 52: cairn.v1.ListZonesResponse.zones:type_name -> cairn.v1.Zone
-	2,  // 53: cairn.v1.ClusterService.GetClusterStatus:input_type -> cairn.v1.GetClusterStatusRequest
-	0,  // 54: cairn.v1.ClusterService.GetHealth:input_type -> cairn.v1.GetHealthRequest
-	5,  // 55: cairn.v1.ClusterService.TransferLeadership:input_type -> cairn.v1.TransferLeadershipRequest
-	7,  // 56: cairn.v1.ClusterService.Why:input_type -> cairn.v1.WhyRequest
-	10, // 57: cairn.v1.ClusterService.GetHistory:input_type -> cairn.v1.GetHistoryRequest
-	13, // 58: cairn.v1.ClusterService.GetActivity:input_type -> cairn.v1.GetActivityRequest
-	17, // 59: cairn.v1.ClusterService.ExplainPlacement:input_type -> cairn.v1.ExplainPlacementRequest
-	21, // 60: cairn.v1.ClusterService.SimulateLoss:input_type -> cairn.v1.SimulateLossRequest
-	24, // 61: cairn.v1.ClusterService.PlanRebalance:input_type -> cairn.v1.PlanRebalanceRequest
-	26, // 62: cairn.v1.ClusterService.StartRebalance:input_type -> cairn.v1.StartRebalanceRequest
-	29, // 63: cairn.v1.ClusterService.GetAuthority:input_type -> cairn.v1.GetAuthorityRequest
-	32, // 64: cairn.v1.ClusterService.ReplaceAuthority:input_type -> cairn.v1.ReplaceAuthorityRequest
-	34, // 65: cairn.v1.ClusterService.FinishAuthority:input_type -> cairn.v1.FinishAuthorityRequest
-	71, // 66: cairn.v1.ClusterService.ListZones:input_type -> cairn.v1.ListZonesRequest
-	38, // 67: cairn.v1.NodeService.CreateNodeToken:input_type -> cairn.v1.CreateNodeTokenRequest
-	40, // 68: cairn.v1.NodeService.ListNodeTokens:input_type -> cairn.v1.ListNodeTokensRequest
-	43, // 69: cairn.v1.NodeService.DeleteNodeToken:input_type -> cairn.v1.DeleteNodeTokenRequest
-	45, // 70: cairn.v1.NodeService.ListNodes:input_type -> cairn.v1.ListNodesRequest
-	47, // 71: cairn.v1.NodeService.GetNode:input_type -> cairn.v1.GetNodeRequest
-	49, // 72: cairn.v1.NodeService.DrainNode:input_type -> cairn.v1.DrainNodeRequest
-	51, // 73: cairn.v1.NodeService.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
-	53, // 74: cairn.v1.NodeService.CheckNodeStop:input_type -> cairn.v1.CheckNodeStopRequest
-	56, // 75: cairn.v1.PoolService.ListPools:input_type -> cairn.v1.ListPoolsRequest
-	58, // 76: cairn.v1.PoolService.GetPool:input_type -> cairn.v1.GetPoolRequest
-	60, // 77: cairn.v1.PoolService.FreezePool:input_type -> cairn.v1.FreezePoolRequest
-	62, // 78: cairn.v1.PoolService.ReplacePool:input_type -> cairn.v1.ReplacePoolRequest
-	64, // 79: cairn.v1.PoolService.ListPoolObjects:input_type -> cairn.v1.ListPoolObjectsRequest
-	66, // 80: cairn.v1.PoolService.DeletePoolObject:input_type -> cairn.v1.DeletePoolObjectRequest
-	3,  // 81: cairn.v1.ClusterService.GetClusterStatus:output_type -> cairn.v1.GetClusterStatusResponse
-	1,  // 82: cairn.v1.ClusterService.GetHealth:output_type -> cairn.v1.GetHealthResponse
-	6,  // 83: cairn.v1.ClusterService.TransferLeadership:output_type -> cairn.v1.TransferLeadershipResponse
-	8,  // 84: cairn.v1.ClusterService.Why:output_type -> cairn.v1.WhyResponse
-	11, // 85: cairn.v1.ClusterService.GetHistory:output_type -> cairn.v1.GetHistoryResponse
-	14, // 86: cairn.v1.ClusterService.GetActivity:output_type -> cairn.v1.GetActivityResponse
-	18, // 87: cairn.v1.ClusterService.ExplainPlacement:output_type -> cairn.v1.ExplainPlacementResponse
-	22, // 88: cairn.v1.ClusterService.SimulateLoss:output_type -> cairn.v1.SimulateLossResponse
-	25, // 89: cairn.v1.ClusterService.PlanRebalance:output_type -> cairn.v1.PlanRebalanceResponse
-	27, // 90: cairn.v1.ClusterService.StartRebalance:output_type -> cairn.v1.StartRebalanceResponse
-	30, // 91: cairn.v1.ClusterService.GetAuthority:output_type -> cairn.v1.GetAuthorityResponse
-	33, // 92: cairn.v1.ClusterService.ReplaceAuthority:output_type -> cairn.v1.ReplaceAuthorityResponse
-	35, // 93: cairn.v1.ClusterService.FinishAuthority:output_type -> cairn.v1.FinishAuthorityResponse
-	72, // 94: cairn.v1.ClusterService.ListZones:output_type -> cairn.v1.ListZonesResponse
-	39, // 95: cairn.v1.NodeService.CreateNodeToken:output_type -> cairn.v1.CreateNodeTokenResponse
-	41, // 96: cairn.v1.NodeService.ListNodeTokens:output_type -> cairn.v1.ListNodeTokensResponse
-	44, // 97: cairn.v1.NodeService.DeleteNodeToken:output_type -> cairn.v1.DeleteNodeTokenResponse
-	46, // 98: cairn.v1.NodeService.ListNodes:output_type -> cairn.v1.ListNodesResponse
-	48, // 99: cairn.v1.NodeService.GetNode:output_type -> cairn.v1.GetNodeResponse
-	50, // 100: cairn.v1.NodeService.DrainNode:output_type -> cairn.v1.DrainNodeResponse
-	52, // 101: cairn.v1.NodeService.RemoveNode:output_type -> cairn.v1.RemoveNodeResponse
-	54, // 102: cairn.v1.NodeService.CheckNodeStop:output_type -> cairn.v1.CheckNodeStopResponse
-	57, // 103: cairn.v1.PoolService.ListPools:output_type -> cairn.v1.ListPoolsResponse
-	59, // 104: cairn.v1.PoolService.GetPool:output_type -> cairn.v1.GetPoolResponse
-	61, // 105: cairn.v1.PoolService.FreezePool:output_type -> cairn.v1.FreezePoolResponse
-	63, // 106: cairn.v1.PoolService.ReplacePool:output_type -> cairn.v1.ReplacePoolResponse
-	65, // 107: cairn.v1.PoolService.ListPoolObjects:output_type -> cairn.v1.ListPoolObjectsResponse
-	67, // 108: cairn.v1.PoolService.DeletePoolObject:output_type -> cairn.v1.DeletePoolObjectResponse
-	81, // [81:109] is the sub-list for method output_type
-	53, // [53:81] is the sub-list for method input_type
-	53, // [53:53] is the sub-list for extension type_name
-	53, // [53:53] is the sub-list for extension extendee
-	0,  // [0:53] is the sub-list for field type_name
+	78, // 34: cairn.v1.SetNodeMaintenanceRequest.mutation:type_name -> cairn.v1.Mutation
+	36, // 35: cairn.v1.SetNodeMaintenanceResponse.node:type_name -> cairn.v1.Node
+	78, // 36: cairn.v1.RemoveNodeRequest.mutation:type_name -> cairn.v1.Mutation
+	81, // 37: cairn.v1.Pool.fault:type_name -> cairn.v1.Fault
+	77, // 38: cairn.v1.Pool.conditions:type_name -> cairn.v1.Condition
+	80, // 39: cairn.v1.ListPoolsRequest.read:type_name -> cairn.v1.Read
+	57, // 40: cairn.v1.ListPoolsResponse.pools:type_name -> cairn.v1.Pool
+	80, // 41: cairn.v1.GetPoolRequest.read:type_name -> cairn.v1.Read
+	57, // 42: cairn.v1.GetPoolResponse.pool:type_name -> cairn.v1.Pool
+	78, // 43: cairn.v1.FreezePoolRequest.mutation:type_name -> cairn.v1.Mutation
+	57, // 44: cairn.v1.FreezePoolResponse.pool:type_name -> cairn.v1.Pool
+	78, // 45: cairn.v1.ReplacePoolRequest.mutation:type_name -> cairn.v1.Mutation
+	57, // 46: cairn.v1.ReplacePoolResponse.pool:type_name -> cairn.v1.Pool
+	70, // 47: cairn.v1.ListPoolObjectsResponse.objects:type_name -> cairn.v1.PoolObject
+	78, // 48: cairn.v1.DeletePoolObjectRequest.mutation:type_name -> cairn.v1.Mutation
+	70, // 49: cairn.v1.DeletePoolObjectResponse.object:type_name -> cairn.v1.PoolObject
+	79, // 50: cairn.v1.DeletePoolObjectResponse.task:type_name -> cairn.v1.Task
+	71, // 51: cairn.v1.PoolObject.orphan:type_name -> cairn.v1.Orphan
+	72, // 52: cairn.v1.Orphan.history:type_name -> cairn.v1.ReplicaHistory
+	80, // 53: cairn.v1.ListZonesRequest.read:type_name -> cairn.v1.Read
+	75, // 54: cairn.v1.ListZonesResponse.zones:type_name -> cairn.v1.Zone
+	2,  // 55: cairn.v1.ClusterService.GetClusterStatus:input_type -> cairn.v1.GetClusterStatusRequest
+	0,  // 56: cairn.v1.ClusterService.GetHealth:input_type -> cairn.v1.GetHealthRequest
+	5,  // 57: cairn.v1.ClusterService.TransferLeadership:input_type -> cairn.v1.TransferLeadershipRequest
+	7,  // 58: cairn.v1.ClusterService.Why:input_type -> cairn.v1.WhyRequest
+	10, // 59: cairn.v1.ClusterService.GetHistory:input_type -> cairn.v1.GetHistoryRequest
+	13, // 60: cairn.v1.ClusterService.GetActivity:input_type -> cairn.v1.GetActivityRequest
+	17, // 61: cairn.v1.ClusterService.ExplainPlacement:input_type -> cairn.v1.ExplainPlacementRequest
+	21, // 62: cairn.v1.ClusterService.SimulateLoss:input_type -> cairn.v1.SimulateLossRequest
+	24, // 63: cairn.v1.ClusterService.PlanRebalance:input_type -> cairn.v1.PlanRebalanceRequest
+	26, // 64: cairn.v1.ClusterService.StartRebalance:input_type -> cairn.v1.StartRebalanceRequest
+	29, // 65: cairn.v1.ClusterService.GetAuthority:input_type -> cairn.v1.GetAuthorityRequest
+	32, // 66: cairn.v1.ClusterService.ReplaceAuthority:input_type -> cairn.v1.ReplaceAuthorityRequest
+	34, // 67: cairn.v1.ClusterService.FinishAuthority:input_type -> cairn.v1.FinishAuthorityRequest
+	73, // 68: cairn.v1.ClusterService.ListZones:input_type -> cairn.v1.ListZonesRequest
+	38, // 69: cairn.v1.NodeService.CreateNodeToken:input_type -> cairn.v1.CreateNodeTokenRequest
+	40, // 70: cairn.v1.NodeService.ListNodeTokens:input_type -> cairn.v1.ListNodeTokensRequest
+	43, // 71: cairn.v1.NodeService.DeleteNodeToken:input_type -> cairn.v1.DeleteNodeTokenRequest
+	45, // 72: cairn.v1.NodeService.ListNodes:input_type -> cairn.v1.ListNodesRequest
+	47, // 73: cairn.v1.NodeService.GetNode:input_type -> cairn.v1.GetNodeRequest
+	49, // 74: cairn.v1.NodeService.DrainNode:input_type -> cairn.v1.DrainNodeRequest
+	51, // 75: cairn.v1.NodeService.SetNodeMaintenance:input_type -> cairn.v1.SetNodeMaintenanceRequest
+	53, // 76: cairn.v1.NodeService.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
+	55, // 77: cairn.v1.NodeService.CheckNodeStop:input_type -> cairn.v1.CheckNodeStopRequest
+	58, // 78: cairn.v1.PoolService.ListPools:input_type -> cairn.v1.ListPoolsRequest
+	60, // 79: cairn.v1.PoolService.GetPool:input_type -> cairn.v1.GetPoolRequest
+	62, // 80: cairn.v1.PoolService.FreezePool:input_type -> cairn.v1.FreezePoolRequest
+	64, // 81: cairn.v1.PoolService.ReplacePool:input_type -> cairn.v1.ReplacePoolRequest
+	66, // 82: cairn.v1.PoolService.ListPoolObjects:input_type -> cairn.v1.ListPoolObjectsRequest
+	68, // 83: cairn.v1.PoolService.DeletePoolObject:input_type -> cairn.v1.DeletePoolObjectRequest
+	3,  // 84: cairn.v1.ClusterService.GetClusterStatus:output_type -> cairn.v1.GetClusterStatusResponse
+	1,  // 85: cairn.v1.ClusterService.GetHealth:output_type -> cairn.v1.GetHealthResponse
+	6,  // 86: cairn.v1.ClusterService.TransferLeadership:output_type -> cairn.v1.TransferLeadershipResponse
+	8,  // 87: cairn.v1.ClusterService.Why:output_type -> cairn.v1.WhyResponse
+	11, // 88: cairn.v1.ClusterService.GetHistory:output_type -> cairn.v1.GetHistoryResponse
+	14, // 89: cairn.v1.ClusterService.GetActivity:output_type -> cairn.v1.GetActivityResponse
+	18, // 90: cairn.v1.ClusterService.ExplainPlacement:output_type -> cairn.v1.ExplainPlacementResponse
+	22, // 91: cairn.v1.ClusterService.SimulateLoss:output_type -> cairn.v1.SimulateLossResponse
+	25, // 92: cairn.v1.ClusterService.PlanRebalance:output_type -> cairn.v1.PlanRebalanceResponse
+	27, // 93: cairn.v1.ClusterService.StartRebalance:output_type -> cairn.v1.StartRebalanceResponse
+	30, // 94: cairn.v1.ClusterService.GetAuthority:output_type -> cairn.v1.GetAuthorityResponse
+	33, // 95: cairn.v1.ClusterService.ReplaceAuthority:output_type -> cairn.v1.ReplaceAuthorityResponse
+	35, // 96: cairn.v1.ClusterService.FinishAuthority:output_type -> cairn.v1.FinishAuthorityResponse
+	74, // 97: cairn.v1.ClusterService.ListZones:output_type -> cairn.v1.ListZonesResponse
+	39, // 98: cairn.v1.NodeService.CreateNodeToken:output_type -> cairn.v1.CreateNodeTokenResponse
+	41, // 99: cairn.v1.NodeService.ListNodeTokens:output_type -> cairn.v1.ListNodeTokensResponse
+	44, // 100: cairn.v1.NodeService.DeleteNodeToken:output_type -> cairn.v1.DeleteNodeTokenResponse
+	46, // 101: cairn.v1.NodeService.ListNodes:output_type -> cairn.v1.ListNodesResponse
+	48, // 102: cairn.v1.NodeService.GetNode:output_type -> cairn.v1.GetNodeResponse
+	50, // 103: cairn.v1.NodeService.DrainNode:output_type -> cairn.v1.DrainNodeResponse
+	52, // 104: cairn.v1.NodeService.SetNodeMaintenance:output_type -> cairn.v1.SetNodeMaintenanceResponse
+	54, // 105: cairn.v1.NodeService.RemoveNode:output_type -> cairn.v1.RemoveNodeResponse
+	56, // 106: cairn.v1.NodeService.CheckNodeStop:output_type -> cairn.v1.CheckNodeStopResponse
+	59, // 107: cairn.v1.PoolService.ListPools:output_type -> cairn.v1.ListPoolsResponse
+	61, // 108: cairn.v1.PoolService.GetPool:output_type -> cairn.v1.GetPoolResponse
+	63, // 109: cairn.v1.PoolService.FreezePool:output_type -> cairn.v1.FreezePoolResponse
+	65, // 110: cairn.v1.PoolService.ReplacePool:output_type -> cairn.v1.ReplacePoolResponse
+	67, // 111: cairn.v1.PoolService.ListPoolObjects:output_type -> cairn.v1.ListPoolObjectsResponse
+	69, // 112: cairn.v1.PoolService.DeletePoolObject:output_type -> cairn.v1.DeletePoolObjectResponse
+	84, // [84:113] is the sub-list for method output_type
+	55, // [55:84] is the sub-list for method input_type
+	55, // [55:55] is the sub-list for extension type_name
+	55, // [55:55] is the sub-list for extension extendee
+	0,  // [0:55] is the sub-list for field type_name
 }
 
 func init() { file_cairn_v1_cluster_proto_init() }
@@ -5491,7 +5634,7 @@ func file_cairn_v1_cluster_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cairn_v1_cluster_proto_rawDesc), len(file_cairn_v1_cluster_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   75,
+			NumMessages:   77,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

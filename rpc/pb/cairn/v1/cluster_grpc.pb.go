@@ -669,14 +669,15 @@ var ClusterService_ServiceDesc = grpc.ServiceDesc{
 }
 
 const (
-	NodeService_CreateNodeToken_FullMethodName = "/cairn.v1.NodeService/CreateNodeToken"
-	NodeService_ListNodeTokens_FullMethodName  = "/cairn.v1.NodeService/ListNodeTokens"
-	NodeService_DeleteNodeToken_FullMethodName = "/cairn.v1.NodeService/DeleteNodeToken"
-	NodeService_ListNodes_FullMethodName       = "/cairn.v1.NodeService/ListNodes"
-	NodeService_GetNode_FullMethodName         = "/cairn.v1.NodeService/GetNode"
-	NodeService_DrainNode_FullMethodName       = "/cairn.v1.NodeService/DrainNode"
-	NodeService_RemoveNode_FullMethodName      = "/cairn.v1.NodeService/RemoveNode"
-	NodeService_CheckNodeStop_FullMethodName   = "/cairn.v1.NodeService/CheckNodeStop"
+	NodeService_CreateNodeToken_FullMethodName    = "/cairn.v1.NodeService/CreateNodeToken"
+	NodeService_ListNodeTokens_FullMethodName     = "/cairn.v1.NodeService/ListNodeTokens"
+	NodeService_DeleteNodeToken_FullMethodName    = "/cairn.v1.NodeService/DeleteNodeToken"
+	NodeService_ListNodes_FullMethodName          = "/cairn.v1.NodeService/ListNodes"
+	NodeService_GetNode_FullMethodName            = "/cairn.v1.NodeService/GetNode"
+	NodeService_DrainNode_FullMethodName          = "/cairn.v1.NodeService/DrainNode"
+	NodeService_SetNodeMaintenance_FullMethodName = "/cairn.v1.NodeService/SetNodeMaintenance"
+	NodeService_RemoveNode_FullMethodName         = "/cairn.v1.NodeService/RemoveNode"
+	NodeService_CheckNodeStop_FullMethodName      = "/cairn.v1.NodeService/CheckNodeStop"
 )
 
 // NodeServiceClient is the client API for NodeService service.
@@ -698,6 +699,9 @@ type NodeServiceClient interface {
 	// DrainNode stops the placement of new replicas on a node, or allows it again with undo. It lists
 	// the shares that remain on the node.
 	DrainNode(ctx context.Context, in *DrainNodeRequest, opts ...grpc.CallOption) (*DrainNodeResponse, error)
+	// SetNodeMaintenance starts, changes or ends a maintenance window, during which the node's
+	// replicas are not rebuilt.
+	SetNodeMaintenance(ctx context.Context, in *SetNodeMaintenanceRequest, opts ...grpc.CallOption) (*SetNodeMaintenanceResponse, error)
 	// RemoveNode removes a node from the cluster. A node that has replicas requires force, and the
 	// response lists the lost shares.
 	RemoveNode(ctx context.Context, in *RemoveNodeRequest, opts ...grpc.CallOption) (*RemoveNodeResponse, error)
@@ -773,6 +777,16 @@ func (c *nodeServiceClient) DrainNode(ctx context.Context, in *DrainNodeRequest,
 	return out, nil
 }
 
+func (c *nodeServiceClient) SetNodeMaintenance(ctx context.Context, in *SetNodeMaintenanceRequest, opts ...grpc.CallOption) (*SetNodeMaintenanceResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(SetNodeMaintenanceResponse)
+	err := c.cc.Invoke(ctx, NodeService_SetNodeMaintenance_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *nodeServiceClient) RemoveNode(ctx context.Context, in *RemoveNodeRequest, opts ...grpc.CallOption) (*RemoveNodeResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(RemoveNodeResponse)
@@ -812,6 +826,9 @@ type NodeServiceServer interface {
 	// DrainNode stops the placement of new replicas on a node, or allows it again with undo. It lists
 	// the shares that remain on the node.
 	DrainNode(context.Context, *DrainNodeRequest) (*DrainNodeResponse, error)
+	// SetNodeMaintenance starts, changes or ends a maintenance window, during which the node's
+	// replicas are not rebuilt.
+	SetNodeMaintenance(context.Context, *SetNodeMaintenanceRequest) (*SetNodeMaintenanceResponse, error)
 	// RemoveNode removes a node from the cluster. A node that has replicas requires force, and the
 	// response lists the lost shares.
 	RemoveNode(context.Context, *RemoveNodeRequest) (*RemoveNodeResponse, error)
@@ -844,6 +861,9 @@ func (UnimplementedNodeServiceServer) GetNode(context.Context, *GetNodeRequest) 
 }
 func (UnimplementedNodeServiceServer) DrainNode(context.Context, *DrainNodeRequest) (*DrainNodeResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method DrainNode not implemented")
+}
+func (UnimplementedNodeServiceServer) SetNodeMaintenance(context.Context, *SetNodeMaintenanceRequest) (*SetNodeMaintenanceResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method SetNodeMaintenance not implemented")
 }
 func (UnimplementedNodeServiceServer) RemoveNode(context.Context, *RemoveNodeRequest) (*RemoveNodeResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method RemoveNode not implemented")
@@ -980,6 +1000,24 @@ func _NodeService_DrainNode_Handler(srv interface{}, ctx context.Context, dec fu
 	return interceptor(ctx, in, info, handler)
 }
 
+func _NodeService_SetNodeMaintenance_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(SetNodeMaintenanceRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(NodeServiceServer).SetNodeMaintenance(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: NodeService_SetNodeMaintenance_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(NodeServiceServer).SetNodeMaintenance(ctx, req.(*SetNodeMaintenanceRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _NodeService_RemoveNode_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(RemoveNodeRequest)
 	if err := dec(in); err != nil {
@@ -1046,6 +1084,10 @@ var NodeService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "DrainNode",
 			Handler:    _NodeService_DrainNode_Handler,
+		},
+		{
+			MethodName: "SetNodeMaintenance",
+			Handler:    _NodeService_SetNodeMaintenance_Handler,
 		},
 		{
 			MethodName: "RemoveNode",

@@ -618,6 +618,566 @@ func (*DeleteSegmentRangeResponse) Descriptor() ([]byte, []int) {
 	return file_cairn_v1_network_proto_rawDescGZIP(), []int{8}
 }
 
+// AddressRange is a set of at most 65,536 IP addresses that the cluster assigns as service
+// addresses. No other machine may use them.
+type AddressRange struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Unique name.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The network, such as 10.0.0.0/24. Each node needs an interface in it.
+	Cidr string `protobuf:"bytes,2,opt,name=cidr,proto3" json:"cidr,omitempty"`
+	// The first address, such as 10.0.0.100.
+	First string `protobuf:"bytes,3,opt,name=first,proto3" json:"first,omitempty"`
+	// The last address, such as 10.0.0.199.
+	Last string `protobuf:"bytes,4,opt,name=last,proto3" json:"last,omitempty"`
+	// The only project that gets these addresses; empty means all.
+	Project string `protobuf:"bytes,5,opt,name=project,proto3" json:"project,omitempty"`
+	// The only protocols that get these addresses: nfs, smb, nbd or iscsi. Empty means all.
+	Protocols []string `protobuf:"bytes,6,rep,name=protocols,proto3" json:"protocols,omitempty"`
+	// Number of addresses that the cluster has assigned.
+	Assigned int64 `protobuf:"varint,7,opt,name=assigned,proto3" json:"assigned,omitempty"`
+	// Number of addresses that no share or node has.
+	Free int64 `protobuf:"varint,8,opt,name=free,proto3" json:"free,omitempty"`
+	// Creation time (RFC 3339).
+	CreatedAt     string `protobuf:"bytes,9,opt,name=created_at,json=createdAt,proto3" json:"created_at,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AddressRange) Reset() {
+	*x = AddressRange{}
+	mi := &file_cairn_v1_network_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AddressRange) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AddressRange) ProtoMessage() {}
+
+func (x *AddressRange) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_network_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AddressRange.ProtoReflect.Descriptor instead.
+func (*AddressRange) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *AddressRange) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *AddressRange) GetCidr() string {
+	if x != nil {
+		return x.Cidr
+	}
+	return ""
+}
+
+func (x *AddressRange) GetFirst() string {
+	if x != nil {
+		return x.First
+	}
+	return ""
+}
+
+func (x *AddressRange) GetLast() string {
+	if x != nil {
+		return x.Last
+	}
+	return ""
+}
+
+func (x *AddressRange) GetProject() string {
+	if x != nil {
+		return x.Project
+	}
+	return ""
+}
+
+func (x *AddressRange) GetProtocols() []string {
+	if x != nil {
+		return x.Protocols
+	}
+	return nil
+}
+
+func (x *AddressRange) GetAssigned() int64 {
+	if x != nil {
+		return x.Assigned
+	}
+	return 0
+}
+
+func (x *AddressRange) GetFree() int64 {
+	if x != nil {
+		return x.Free
+	}
+	return 0
+}
+
+func (x *AddressRange) GetCreatedAt() string {
+	if x != nil {
+		return x.CreatedAt
+	}
+	return ""
+}
+
+// AddAddressRangeRequest describes the new range.
+type AddAddressRangeRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Idempotency token and dry-run flag.
+	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
+	// The range, without assigned, free and created_at.
+	Range         *AddressRange `protobuf:"bytes,2,opt,name=range,proto3" json:"range,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AddAddressRangeRequest) Reset() {
+	*x = AddAddressRangeRequest{}
+	mi := &file_cairn_v1_network_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AddAddressRangeRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AddAddressRangeRequest) ProtoMessage() {}
+
+func (x *AddAddressRangeRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_network_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AddAddressRangeRequest.ProtoReflect.Descriptor instead.
+func (*AddAddressRangeRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *AddAddressRangeRequest) GetMutation() *Mutation {
+	if x != nil {
+		return x.Mutation
+	}
+	return nil
+}
+
+func (x *AddAddressRangeRequest) GetRange() *AddressRange {
+	if x != nil {
+		return x.Range
+	}
+	return nil
+}
+
+// AddAddressRangeResponse holds the range.
+type AddAddressRangeResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The range.
+	Range *AddressRange `protobuf:"bytes,1,opt,name=range,proto3" json:"range,omitempty"`
+	// Warnings, such as that nodes may have no interface in the network.
+	Notes         []string `protobuf:"bytes,2,rep,name=notes,proto3" json:"notes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AddAddressRangeResponse) Reset() {
+	*x = AddAddressRangeResponse{}
+	mi := &file_cairn_v1_network_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AddAddressRangeResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AddAddressRangeResponse) ProtoMessage() {}
+
+func (x *AddAddressRangeResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_network_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AddAddressRangeResponse.ProtoReflect.Descriptor instead.
+func (*AddAddressRangeResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *AddAddressRangeResponse) GetRange() *AddressRange {
+	if x != nil {
+		return x.Range
+	}
+	return nil
+}
+
+func (x *AddAddressRangeResponse) GetNotes() []string {
+	if x != nil {
+		return x.Notes
+	}
+	return nil
+}
+
+// ListAddressRangesRequest selects a page.
+type ListAddressRangesRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Consistency options of the read.
+	Read *Read `protobuf:"bytes,1,opt,name=read,proto3" json:"read,omitempty"`
+	// Maximum number of results; 0 means 1000.
+	PageSize int32 `protobuf:"varint,2,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
+	// The next_page_token of the previous response.
+	PageToken     string `protobuf:"bytes,3,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListAddressRangesRequest) Reset() {
+	*x = ListAddressRangesRequest{}
+	mi := &file_cairn_v1_network_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListAddressRangesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListAddressRangesRequest) ProtoMessage() {}
+
+func (x *ListAddressRangesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_network_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListAddressRangesRequest.ProtoReflect.Descriptor instead.
+func (*ListAddressRangesRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *ListAddressRangesRequest) GetRead() *Read {
+	if x != nil {
+		return x.Read
+	}
+	return nil
+}
+
+func (x *ListAddressRangesRequest) GetPageSize() int32 {
+	if x != nil {
+		return x.PageSize
+	}
+	return 0
+}
+
+func (x *ListAddressRangesRequest) GetPageToken() string {
+	if x != nil {
+		return x.PageToken
+	}
+	return ""
+}
+
+// ListAddressRangesResponse is one page.
+type ListAddressRangesResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// In order of name.
+	Ranges []*AddressRange `protobuf:"bytes,1,rep,name=ranges,proto3" json:"ranges,omitempty"`
+	// Empty on the last page.
+	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListAddressRangesResponse) Reset() {
+	*x = ListAddressRangesResponse{}
+	mi := &file_cairn_v1_network_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListAddressRangesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListAddressRangesResponse) ProtoMessage() {}
+
+func (x *ListAddressRangesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_network_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListAddressRangesResponse.ProtoReflect.Descriptor instead.
+func (*ListAddressRangesResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *ListAddressRangesResponse) GetRanges() []*AddressRange {
+	if x != nil {
+		return x.Ranges
+	}
+	return nil
+}
+
+func (x *ListAddressRangesResponse) GetNextPageToken() string {
+	if x != nil {
+		return x.NextPageToken
+	}
+	return ""
+}
+
+// RemoveAddressRangeRequest names the range to remove.
+type RemoveAddressRangeRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Idempotency token and dry-run flag.
+	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
+	// Name of the range.
+	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	// Also remove a range from which addresses are assigned. Their shares keep them.
+	KeepAssigned  bool `protobuf:"varint,3,opt,name=keep_assigned,json=keepAssigned,proto3" json:"keep_assigned,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RemoveAddressRangeRequest) Reset() {
+	*x = RemoveAddressRangeRequest{}
+	mi := &file_cairn_v1_network_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RemoveAddressRangeRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RemoveAddressRangeRequest) ProtoMessage() {}
+
+func (x *RemoveAddressRangeRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_network_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RemoveAddressRangeRequest.ProtoReflect.Descriptor instead.
+func (*RemoveAddressRangeRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *RemoveAddressRangeRequest) GetMutation() *Mutation {
+	if x != nil {
+		return x.Mutation
+	}
+	return nil
+}
+
+func (x *RemoveAddressRangeRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *RemoveAddressRangeRequest) GetKeepAssigned() bool {
+	if x != nil {
+		return x.KeepAssigned
+	}
+	return false
+}
+
+// RemoveAddressRangeResponse has no fields.
+type RemoveAddressRangeResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RemoveAddressRangeResponse) Reset() {
+	*x = RemoveAddressRangeResponse{}
+	mi := &file_cairn_v1_network_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RemoveAddressRangeResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RemoveAddressRangeResponse) ProtoMessage() {}
+
+func (x *RemoveAddressRangeResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_network_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RemoveAddressRangeResponse.ProtoReflect.Descriptor instead.
+func (*RemoveAddressRangeResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{15}
+}
+
+// AssignServiceAddressRequest names a share or volume whose type has automatic failover.
+type AssignServiceAddressRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Idempotency token and dry-run flag.
+	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
+	// ID or name of the share.
+	Share string `protobuf:"bytes,2,opt,name=share,proto3" json:"share,omitempty"`
+	// Project in which names are resolved; empty means the caller's.
+	Project       string `protobuf:"bytes,3,opt,name=project,proto3" json:"project,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AssignServiceAddressRequest) Reset() {
+	*x = AssignServiceAddressRequest{}
+	mi := &file_cairn_v1_network_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AssignServiceAddressRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AssignServiceAddressRequest) ProtoMessage() {}
+
+func (x *AssignServiceAddressRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_network_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AssignServiceAddressRequest.ProtoReflect.Descriptor instead.
+func (*AssignServiceAddressRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *AssignServiceAddressRequest) GetMutation() *Mutation {
+	if x != nil {
+		return x.Mutation
+	}
+	return nil
+}
+
+func (x *AssignServiceAddressRequest) GetShare() string {
+	if x != nil {
+		return x.Share
+	}
+	return ""
+}
+
+func (x *AssignServiceAddressRequest) GetProject() string {
+	if x != nil {
+		return x.Project
+	}
+	return ""
+}
+
+// AssignServiceAddressResponse holds the share with its address. Its locations change once the node
+// has applied the address.
+type AssignServiceAddressResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The share.
+	Share         *Share `protobuf:"bytes,1,opt,name=share,proto3" json:"share,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AssignServiceAddressResponse) Reset() {
+	*x = AssignServiceAddressResponse{}
+	mi := &file_cairn_v1_network_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AssignServiceAddressResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AssignServiceAddressResponse) ProtoMessage() {}
+
+func (x *AssignServiceAddressResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_network_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AssignServiceAddressResponse.ProtoReflect.Descriptor instead.
+func (*AssignServiceAddressResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{17}
+}
+
+func (x *AssignServiceAddressResponse) GetShare() *Share {
+	if x != nil {
+		return x.Share
+	}
+	return nil
+}
+
 // Subnet is the part of a share network in one zone.
 type Subnet struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -652,7 +1212,7 @@ type Subnet struct {
 
 func (x *Subnet) Reset() {
 	*x = Subnet{}
-	mi := &file_cairn_v1_network_proto_msgTypes[9]
+	mi := &file_cairn_v1_network_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -664,7 +1224,7 @@ func (x *Subnet) String() string {
 func (*Subnet) ProtoMessage() {}
 
 func (x *Subnet) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_network_proto_msgTypes[9]
+	mi := &file_cairn_v1_network_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -677,7 +1237,7 @@ func (x *Subnet) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Subnet.ProtoReflect.Descriptor instead.
 func (*Subnet) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_network_proto_rawDescGZIP(), []int{9}
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Subnet) GetId() string {
@@ -792,7 +1352,7 @@ type ShareNetwork struct {
 
 func (x *ShareNetwork) Reset() {
 	*x = ShareNetwork{}
-	mi := &file_cairn_v1_network_proto_msgTypes[10]
+	mi := &file_cairn_v1_network_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -804,7 +1364,7 @@ func (x *ShareNetwork) String() string {
 func (*ShareNetwork) ProtoMessage() {}
 
 func (x *ShareNetwork) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_network_proto_msgTypes[10]
+	mi := &file_cairn_v1_network_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -817,7 +1377,7 @@ func (x *ShareNetwork) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareNetwork.ProtoReflect.Descriptor instead.
 func (*ShareNetwork) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_network_proto_rawDescGZIP(), []int{10}
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ShareNetwork) GetId() string {
@@ -926,7 +1486,7 @@ type AttachedService struct {
 
 func (x *AttachedService) Reset() {
 	*x = AttachedService{}
-	mi := &file_cairn_v1_network_proto_msgTypes[11]
+	mi := &file_cairn_v1_network_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -938,7 +1498,7 @@ func (x *AttachedService) String() string {
 func (*AttachedService) ProtoMessage() {}
 
 func (x *AttachedService) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_network_proto_msgTypes[11]
+	mi := &file_cairn_v1_network_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -951,7 +1511,7 @@ func (x *AttachedService) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttachedService.ProtoReflect.Descriptor instead.
 func (*AttachedService) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_network_proto_rawDescGZIP(), []int{11}
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *AttachedService) GetId() string {
@@ -1000,7 +1560,7 @@ type CreateShareNetworkRequest struct {
 
 func (x *CreateShareNetworkRequest) Reset() {
 	*x = CreateShareNetworkRequest{}
-	mi := &file_cairn_v1_network_proto_msgTypes[12]
+	mi := &file_cairn_v1_network_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1012,7 +1572,7 @@ func (x *CreateShareNetworkRequest) String() string {
 func (*CreateShareNetworkRequest) ProtoMessage() {}
 
 func (x *CreateShareNetworkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_network_proto_msgTypes[12]
+	mi := &file_cairn_v1_network_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1025,7 +1585,7 @@ func (x *CreateShareNetworkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateShareNetworkRequest.ProtoReflect.Descriptor instead.
 func (*CreateShareNetworkRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_network_proto_rawDescGZIP(), []int{12}
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *CreateShareNetworkRequest) GetMutation() *Mutation {
@@ -1095,7 +1655,7 @@ type CreateShareNetworkResponse struct {
 
 func (x *CreateShareNetworkResponse) Reset() {
 	*x = CreateShareNetworkResponse{}
-	mi := &file_cairn_v1_network_proto_msgTypes[13]
+	mi := &file_cairn_v1_network_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1107,7 +1667,7 @@ func (x *CreateShareNetworkResponse) String() string {
 func (*CreateShareNetworkResponse) ProtoMessage() {}
 
 func (x *CreateShareNetworkResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_network_proto_msgTypes[13]
+	mi := &file_cairn_v1_network_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1120,7 +1680,7 @@ func (x *CreateShareNetworkResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateShareNetworkResponse.ProtoReflect.Descriptor instead.
 func (*CreateShareNetworkResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_network_proto_rawDescGZIP(), []int{13}
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *CreateShareNetworkResponse) GetNetwork() *ShareNetwork {
@@ -1145,7 +1705,7 @@ type GetShareNetworkRequest struct {
 
 func (x *GetShareNetworkRequest) Reset() {
 	*x = GetShareNetworkRequest{}
-	mi := &file_cairn_v1_network_proto_msgTypes[14]
+	mi := &file_cairn_v1_network_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1157,7 +1717,7 @@ func (x *GetShareNetworkRequest) String() string {
 func (*GetShareNetworkRequest) ProtoMessage() {}
 
 func (x *GetShareNetworkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_network_proto_msgTypes[14]
+	mi := &file_cairn_v1_network_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1170,7 +1730,7 @@ func (x *GetShareNetworkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetShareNetworkRequest.ProtoReflect.Descriptor instead.
 func (*GetShareNetworkRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_network_proto_rawDescGZIP(), []int{14}
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *GetShareNetworkRequest) GetNetwork() string {
@@ -1205,7 +1765,7 @@ type GetShareNetworkResponse struct {
 
 func (x *GetShareNetworkResponse) Reset() {
 	*x = GetShareNetworkResponse{}
-	mi := &file_cairn_v1_network_proto_msgTypes[15]
+	mi := &file_cairn_v1_network_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1217,7 +1777,7 @@ func (x *GetShareNetworkResponse) String() string {
 func (*GetShareNetworkResponse) ProtoMessage() {}
 
 func (x *GetShareNetworkResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_network_proto_msgTypes[15]
+	mi := &file_cairn_v1_network_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1230,7 +1790,7 @@ func (x *GetShareNetworkResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetShareNetworkResponse.ProtoReflect.Descriptor instead.
 func (*GetShareNetworkResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_network_proto_rawDescGZIP(), []int{15}
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *GetShareNetworkResponse) GetNetwork() *ShareNetwork {
@@ -1257,7 +1817,7 @@ type ListShareNetworksRequest struct {
 
 func (x *ListShareNetworksRequest) Reset() {
 	*x = ListShareNetworksRequest{}
-	mi := &file_cairn_v1_network_proto_msgTypes[16]
+	mi := &file_cairn_v1_network_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1269,7 +1829,7 @@ func (x *ListShareNetworksRequest) String() string {
 func (*ListShareNetworksRequest) ProtoMessage() {}
 
 func (x *ListShareNetworksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_network_proto_msgTypes[16]
+	mi := &file_cairn_v1_network_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1282,7 +1842,7 @@ func (x *ListShareNetworksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListShareNetworksRequest.ProtoReflect.Descriptor instead.
 func (*ListShareNetworksRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_network_proto_rawDescGZIP(), []int{16}
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ListShareNetworksRequest) GetProject() string {
@@ -1326,7 +1886,7 @@ type ListShareNetworksResponse struct {
 
 func (x *ListShareNetworksResponse) Reset() {
 	*x = ListShareNetworksResponse{}
-	mi := &file_cairn_v1_network_proto_msgTypes[17]
+	mi := &file_cairn_v1_network_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1338,7 +1898,7 @@ func (x *ListShareNetworksResponse) String() string {
 func (*ListShareNetworksResponse) ProtoMessage() {}
 
 func (x *ListShareNetworksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_network_proto_msgTypes[17]
+	mi := &file_cairn_v1_network_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1351,7 +1911,7 @@ func (x *ListShareNetworksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListShareNetworksResponse.ProtoReflect.Descriptor instead.
 func (*ListShareNetworksResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_network_proto_rawDescGZIP(), []int{17}
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ListShareNetworksResponse) GetNetworks() []*ShareNetwork {
@@ -1398,7 +1958,7 @@ type UpdateShareNetworkRequest struct {
 
 func (x *UpdateShareNetworkRequest) Reset() {
 	*x = UpdateShareNetworkRequest{}
-	mi := &file_cairn_v1_network_proto_msgTypes[18]
+	mi := &file_cairn_v1_network_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1410,7 +1970,7 @@ func (x *UpdateShareNetworkRequest) String() string {
 func (*UpdateShareNetworkRequest) ProtoMessage() {}
 
 func (x *UpdateShareNetworkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_network_proto_msgTypes[18]
+	mi := &file_cairn_v1_network_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1423,7 +1983,7 @@ func (x *UpdateShareNetworkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateShareNetworkRequest.ProtoReflect.Descriptor instead.
 func (*UpdateShareNetworkRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_network_proto_rawDescGZIP(), []int{18}
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *UpdateShareNetworkRequest) GetMutation() *Mutation {
@@ -1507,7 +2067,7 @@ type UpdateShareNetworkResponse struct {
 
 func (x *UpdateShareNetworkResponse) Reset() {
 	*x = UpdateShareNetworkResponse{}
-	mi := &file_cairn_v1_network_proto_msgTypes[19]
+	mi := &file_cairn_v1_network_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1519,7 +2079,7 @@ func (x *UpdateShareNetworkResponse) String() string {
 func (*UpdateShareNetworkResponse) ProtoMessage() {}
 
 func (x *UpdateShareNetworkResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_network_proto_msgTypes[19]
+	mi := &file_cairn_v1_network_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1532,7 +2092,7 @@ func (x *UpdateShareNetworkResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateShareNetworkResponse.ProtoReflect.Descriptor instead.
 func (*UpdateShareNetworkResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_network_proto_rawDescGZIP(), []int{19}
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *UpdateShareNetworkResponse) GetNetwork() *ShareNetwork {
@@ -1557,7 +2117,7 @@ type DeleteShareNetworkRequest struct {
 
 func (x *DeleteShareNetworkRequest) Reset() {
 	*x = DeleteShareNetworkRequest{}
-	mi := &file_cairn_v1_network_proto_msgTypes[20]
+	mi := &file_cairn_v1_network_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1569,7 +2129,7 @@ func (x *DeleteShareNetworkRequest) String() string {
 func (*DeleteShareNetworkRequest) ProtoMessage() {}
 
 func (x *DeleteShareNetworkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_network_proto_msgTypes[20]
+	mi := &file_cairn_v1_network_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1582,7 +2142,7 @@ func (x *DeleteShareNetworkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteShareNetworkRequest.ProtoReflect.Descriptor instead.
 func (*DeleteShareNetworkRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_network_proto_rawDescGZIP(), []int{20}
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *DeleteShareNetworkRequest) GetMutation() *Mutation {
@@ -1617,7 +2177,7 @@ type DeleteShareNetworkResponse struct {
 
 func (x *DeleteShareNetworkResponse) Reset() {
 	*x = DeleteShareNetworkResponse{}
-	mi := &file_cairn_v1_network_proto_msgTypes[21]
+	mi := &file_cairn_v1_network_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1629,7 +2189,7 @@ func (x *DeleteShareNetworkResponse) String() string {
 func (*DeleteShareNetworkResponse) ProtoMessage() {}
 
 func (x *DeleteShareNetworkResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_network_proto_msgTypes[21]
+	mi := &file_cairn_v1_network_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1642,7 +2202,7 @@ func (x *DeleteShareNetworkResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteShareNetworkResponse.ProtoReflect.Descriptor instead.
 func (*DeleteShareNetworkResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_network_proto_rawDescGZIP(), []int{21}
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *DeleteShareNetworkResponse) GetId() string {
@@ -1674,7 +2234,7 @@ type Directory struct {
 
 func (x *Directory) Reset() {
 	*x = Directory{}
-	mi := &file_cairn_v1_network_proto_msgTypes[22]
+	mi := &file_cairn_v1_network_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1686,7 +2246,7 @@ func (x *Directory) String() string {
 func (*Directory) ProtoMessage() {}
 
 func (x *Directory) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_network_proto_msgTypes[22]
+	mi := &file_cairn_v1_network_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1699,7 +2259,7 @@ func (x *Directory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Directory.ProtoReflect.Descriptor instead.
 func (*Directory) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_network_proto_rawDescGZIP(), []int{22}
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Directory) GetDomain() string {
@@ -1781,7 +2341,7 @@ type SecurityService struct {
 
 func (x *SecurityService) Reset() {
 	*x = SecurityService{}
-	mi := &file_cairn_v1_network_proto_msgTypes[23]
+	mi := &file_cairn_v1_network_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1793,7 +2353,7 @@ func (x *SecurityService) String() string {
 func (*SecurityService) ProtoMessage() {}
 
 func (x *SecurityService) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_network_proto_msgTypes[23]
+	mi := &file_cairn_v1_network_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1806,7 +2366,7 @@ func (x *SecurityService) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SecurityService.ProtoReflect.Descriptor instead.
 func (*SecurityService) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_network_proto_rawDescGZIP(), []int{23}
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *SecurityService) GetId() string {
@@ -1936,7 +2496,7 @@ type CreateSecurityServiceRequest struct {
 
 func (x *CreateSecurityServiceRequest) Reset() {
 	*x = CreateSecurityServiceRequest{}
-	mi := &file_cairn_v1_network_proto_msgTypes[24]
+	mi := &file_cairn_v1_network_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1948,7 +2508,7 @@ func (x *CreateSecurityServiceRequest) String() string {
 func (*CreateSecurityServiceRequest) ProtoMessage() {}
 
 func (x *CreateSecurityServiceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_network_proto_msgTypes[24]
+	mi := &file_cairn_v1_network_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1961,7 +2521,7 @@ func (x *CreateSecurityServiceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateSecurityServiceRequest.ProtoReflect.Descriptor instead.
 func (*CreateSecurityServiceRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_network_proto_rawDescGZIP(), []int{24}
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *CreateSecurityServiceRequest) GetMutation() *Mutation {
@@ -2045,7 +2605,7 @@ type CreateSecurityServiceResponse struct {
 
 func (x *CreateSecurityServiceResponse) Reset() {
 	*x = CreateSecurityServiceResponse{}
-	mi := &file_cairn_v1_network_proto_msgTypes[25]
+	mi := &file_cairn_v1_network_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2057,7 +2617,7 @@ func (x *CreateSecurityServiceResponse) String() string {
 func (*CreateSecurityServiceResponse) ProtoMessage() {}
 
 func (x *CreateSecurityServiceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_network_proto_msgTypes[25]
+	mi := &file_cairn_v1_network_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2070,7 +2630,7 @@ func (x *CreateSecurityServiceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateSecurityServiceResponse.ProtoReflect.Descriptor instead.
 func (*CreateSecurityServiceResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_network_proto_rawDescGZIP(), []int{25}
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *CreateSecurityServiceResponse) GetService() *SecurityService {
@@ -2095,7 +2655,7 @@ type GetSecurityServiceRequest struct {
 
 func (x *GetSecurityServiceRequest) Reset() {
 	*x = GetSecurityServiceRequest{}
-	mi := &file_cairn_v1_network_proto_msgTypes[26]
+	mi := &file_cairn_v1_network_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2107,7 +2667,7 @@ func (x *GetSecurityServiceRequest) String() string {
 func (*GetSecurityServiceRequest) ProtoMessage() {}
 
 func (x *GetSecurityServiceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_network_proto_msgTypes[26]
+	mi := &file_cairn_v1_network_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2120,7 +2680,7 @@ func (x *GetSecurityServiceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSecurityServiceRequest.ProtoReflect.Descriptor instead.
 func (*GetSecurityServiceRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_network_proto_rawDescGZIP(), []int{26}
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *GetSecurityServiceRequest) GetService() string {
@@ -2155,7 +2715,7 @@ type GetSecurityServiceResponse struct {
 
 func (x *GetSecurityServiceResponse) Reset() {
 	*x = GetSecurityServiceResponse{}
-	mi := &file_cairn_v1_network_proto_msgTypes[27]
+	mi := &file_cairn_v1_network_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2167,7 +2727,7 @@ func (x *GetSecurityServiceResponse) String() string {
 func (*GetSecurityServiceResponse) ProtoMessage() {}
 
 func (x *GetSecurityServiceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_network_proto_msgTypes[27]
+	mi := &file_cairn_v1_network_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2180,7 +2740,7 @@ func (x *GetSecurityServiceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSecurityServiceResponse.ProtoReflect.Descriptor instead.
 func (*GetSecurityServiceResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_network_proto_rawDescGZIP(), []int{27}
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *GetSecurityServiceResponse) GetService() *SecurityService {
@@ -2207,7 +2767,7 @@ type ListSecurityServicesRequest struct {
 
 func (x *ListSecurityServicesRequest) Reset() {
 	*x = ListSecurityServicesRequest{}
-	mi := &file_cairn_v1_network_proto_msgTypes[28]
+	mi := &file_cairn_v1_network_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2219,7 +2779,7 @@ func (x *ListSecurityServicesRequest) String() string {
 func (*ListSecurityServicesRequest) ProtoMessage() {}
 
 func (x *ListSecurityServicesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_network_proto_msgTypes[28]
+	mi := &file_cairn_v1_network_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2232,7 +2792,7 @@ func (x *ListSecurityServicesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSecurityServicesRequest.ProtoReflect.Descriptor instead.
 func (*ListSecurityServicesRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_network_proto_rawDescGZIP(), []int{28}
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ListSecurityServicesRequest) GetProject() string {
@@ -2276,7 +2836,7 @@ type ListSecurityServicesResponse struct {
 
 func (x *ListSecurityServicesResponse) Reset() {
 	*x = ListSecurityServicesResponse{}
-	mi := &file_cairn_v1_network_proto_msgTypes[29]
+	mi := &file_cairn_v1_network_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2288,7 +2848,7 @@ func (x *ListSecurityServicesResponse) String() string {
 func (*ListSecurityServicesResponse) ProtoMessage() {}
 
 func (x *ListSecurityServicesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_network_proto_msgTypes[29]
+	mi := &file_cairn_v1_network_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2301,7 +2861,7 @@ func (x *ListSecurityServicesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSecurityServicesResponse.ProtoReflect.Descriptor instead.
 func (*ListSecurityServicesResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_network_proto_rawDescGZIP(), []int{29}
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ListSecurityServicesResponse) GetServices() []*SecurityService {
@@ -2349,7 +2909,7 @@ type UpdateSecurityServiceRequest struct {
 
 func (x *UpdateSecurityServiceRequest) Reset() {
 	*x = UpdateSecurityServiceRequest{}
-	mi := &file_cairn_v1_network_proto_msgTypes[30]
+	mi := &file_cairn_v1_network_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2361,7 +2921,7 @@ func (x *UpdateSecurityServiceRequest) String() string {
 func (*UpdateSecurityServiceRequest) ProtoMessage() {}
 
 func (x *UpdateSecurityServiceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_network_proto_msgTypes[30]
+	mi := &file_cairn_v1_network_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2374,7 +2934,7 @@ func (x *UpdateSecurityServiceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateSecurityServiceRequest.ProtoReflect.Descriptor instead.
 func (*UpdateSecurityServiceRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_network_proto_rawDescGZIP(), []int{30}
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *UpdateSecurityServiceRequest) GetMutation() *Mutation {
@@ -2465,7 +3025,7 @@ type UpdateSecurityServiceResponse struct {
 
 func (x *UpdateSecurityServiceResponse) Reset() {
 	*x = UpdateSecurityServiceResponse{}
-	mi := &file_cairn_v1_network_proto_msgTypes[31]
+	mi := &file_cairn_v1_network_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2477,7 +3037,7 @@ func (x *UpdateSecurityServiceResponse) String() string {
 func (*UpdateSecurityServiceResponse) ProtoMessage() {}
 
 func (x *UpdateSecurityServiceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_network_proto_msgTypes[31]
+	mi := &file_cairn_v1_network_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2490,7 +3050,7 @@ func (x *UpdateSecurityServiceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateSecurityServiceResponse.ProtoReflect.Descriptor instead.
 func (*UpdateSecurityServiceResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_network_proto_rawDescGZIP(), []int{31}
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *UpdateSecurityServiceResponse) GetService() *SecurityService {
@@ -2515,7 +3075,7 @@ type DeleteSecurityServiceRequest struct {
 
 func (x *DeleteSecurityServiceRequest) Reset() {
 	*x = DeleteSecurityServiceRequest{}
-	mi := &file_cairn_v1_network_proto_msgTypes[32]
+	mi := &file_cairn_v1_network_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2527,7 +3087,7 @@ func (x *DeleteSecurityServiceRequest) String() string {
 func (*DeleteSecurityServiceRequest) ProtoMessage() {}
 
 func (x *DeleteSecurityServiceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_network_proto_msgTypes[32]
+	mi := &file_cairn_v1_network_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2540,7 +3100,7 @@ func (x *DeleteSecurityServiceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteSecurityServiceRequest.ProtoReflect.Descriptor instead.
 func (*DeleteSecurityServiceRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_network_proto_rawDescGZIP(), []int{32}
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *DeleteSecurityServiceRequest) GetMutation() *Mutation {
@@ -2573,7 +3133,7 @@ type DeleteSecurityServiceResponse struct {
 
 func (x *DeleteSecurityServiceResponse) Reset() {
 	*x = DeleteSecurityServiceResponse{}
-	mi := &file_cairn_v1_network_proto_msgTypes[33]
+	mi := &file_cairn_v1_network_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2585,7 +3145,7 @@ func (x *DeleteSecurityServiceResponse) String() string {
 func (*DeleteSecurityServiceResponse) ProtoMessage() {}
 
 func (x *DeleteSecurityServiceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_network_proto_msgTypes[33]
+	mi := &file_cairn_v1_network_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2598,7 +3158,7 @@ func (x *DeleteSecurityServiceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteSecurityServiceResponse.ProtoReflect.Descriptor instead.
 func (*DeleteSecurityServiceResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_network_proto_rawDescGZIP(), []int{33}
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{42}
 }
 
 // ShareServer is an NFS and SMB server with its own addresses in one subnet.
@@ -2656,7 +3216,7 @@ type ShareServer struct {
 
 func (x *ShareServer) Reset() {
 	*x = ShareServer{}
-	mi := &file_cairn_v1_network_proto_msgTypes[34]
+	mi := &file_cairn_v1_network_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2668,7 +3228,7 @@ func (x *ShareServer) String() string {
 func (*ShareServer) ProtoMessage() {}
 
 func (x *ShareServer) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_network_proto_msgTypes[34]
+	mi := &file_cairn_v1_network_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2681,7 +3241,7 @@ func (x *ShareServer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareServer.ProtoReflect.Descriptor instead.
 func (*ShareServer) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_network_proto_rawDescGZIP(), []int{34}
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ShareServer) GetId() string {
@@ -2860,7 +3420,7 @@ type ServedShare struct {
 
 func (x *ServedShare) Reset() {
 	*x = ServedShare{}
-	mi := &file_cairn_v1_network_proto_msgTypes[35]
+	mi := &file_cairn_v1_network_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2872,7 +3432,7 @@ func (x *ServedShare) String() string {
 func (*ServedShare) ProtoMessage() {}
 
 func (x *ServedShare) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_network_proto_msgTypes[35]
+	mi := &file_cairn_v1_network_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2885,7 +3445,7 @@ func (x *ServedShare) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServedShare.ProtoReflect.Descriptor instead.
 func (*ServedShare) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_network_proto_rawDescGZIP(), []int{35}
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ServedShare) GetId() string {
@@ -2941,7 +3501,7 @@ type ServerMove struct {
 
 func (x *ServerMove) Reset() {
 	*x = ServerMove{}
-	mi := &file_cairn_v1_network_proto_msgTypes[36]
+	mi := &file_cairn_v1_network_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2953,7 +3513,7 @@ func (x *ServerMove) String() string {
 func (*ServerMove) ProtoMessage() {}
 
 func (x *ServerMove) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_network_proto_msgTypes[36]
+	mi := &file_cairn_v1_network_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2966,7 +3526,7 @@ func (x *ServerMove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerMove.ProtoReflect.Descriptor instead.
 func (*ServerMove) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_network_proto_rawDescGZIP(), []int{36}
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ServerMove) GetId() string {
@@ -3059,7 +3619,7 @@ type GetShareServerRequest struct {
 
 func (x *GetShareServerRequest) Reset() {
 	*x = GetShareServerRequest{}
-	mi := &file_cairn_v1_network_proto_msgTypes[37]
+	mi := &file_cairn_v1_network_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3071,7 +3631,7 @@ func (x *GetShareServerRequest) String() string {
 func (*GetShareServerRequest) ProtoMessage() {}
 
 func (x *GetShareServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_network_proto_msgTypes[37]
+	mi := &file_cairn_v1_network_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3084,7 +3644,7 @@ func (x *GetShareServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetShareServerRequest.ProtoReflect.Descriptor instead.
 func (*GetShareServerRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_network_proto_rawDescGZIP(), []int{37}
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *GetShareServerRequest) GetServer() string {
@@ -3112,7 +3672,7 @@ type GetShareServerResponse struct {
 
 func (x *GetShareServerResponse) Reset() {
 	*x = GetShareServerResponse{}
-	mi := &file_cairn_v1_network_proto_msgTypes[38]
+	mi := &file_cairn_v1_network_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3124,7 +3684,7 @@ func (x *GetShareServerResponse) String() string {
 func (*GetShareServerResponse) ProtoMessage() {}
 
 func (x *GetShareServerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_network_proto_msgTypes[38]
+	mi := &file_cairn_v1_network_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3137,7 +3697,7 @@ func (x *GetShareServerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetShareServerResponse.ProtoReflect.Descriptor instead.
 func (*GetShareServerResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_network_proto_rawDescGZIP(), []int{38}
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *GetShareServerResponse) GetServer() *ShareServer {
@@ -3168,7 +3728,7 @@ type ListShareServersRequest struct {
 
 func (x *ListShareServersRequest) Reset() {
 	*x = ListShareServersRequest{}
-	mi := &file_cairn_v1_network_proto_msgTypes[39]
+	mi := &file_cairn_v1_network_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3180,7 +3740,7 @@ func (x *ListShareServersRequest) String() string {
 func (*ListShareServersRequest) ProtoMessage() {}
 
 func (x *ListShareServersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_network_proto_msgTypes[39]
+	mi := &file_cairn_v1_network_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3193,7 +3753,7 @@ func (x *ListShareServersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListShareServersRequest.ProtoReflect.Descriptor instead.
 func (*ListShareServersRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_network_proto_rawDescGZIP(), []int{39}
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ListShareServersRequest) GetProject() string {
@@ -3251,7 +3811,7 @@ type ListShareServersResponse struct {
 
 func (x *ListShareServersResponse) Reset() {
 	*x = ListShareServersResponse{}
-	mi := &file_cairn_v1_network_proto_msgTypes[40]
+	mi := &file_cairn_v1_network_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3263,7 +3823,7 @@ func (x *ListShareServersResponse) String() string {
 func (*ListShareServersResponse) ProtoMessage() {}
 
 func (x *ListShareServersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_network_proto_msgTypes[40]
+	mi := &file_cairn_v1_network_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3276,7 +3836,7 @@ func (x *ListShareServersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListShareServersResponse.ProtoReflect.Descriptor instead.
 func (*ListShareServersResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_network_proto_rawDescGZIP(), []int{40}
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ListShareServersResponse) GetServers() []*ShareServer {
@@ -3319,7 +3879,7 @@ type ManageShareServerRequest struct {
 
 func (x *ManageShareServerRequest) Reset() {
 	*x = ManageShareServerRequest{}
-	mi := &file_cairn_v1_network_proto_msgTypes[41]
+	mi := &file_cairn_v1_network_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3331,7 +3891,7 @@ func (x *ManageShareServerRequest) String() string {
 func (*ManageShareServerRequest) ProtoMessage() {}
 
 func (x *ManageShareServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_network_proto_msgTypes[41]
+	mi := &file_cairn_v1_network_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3344,7 +3904,7 @@ func (x *ManageShareServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ManageShareServerRequest.ProtoReflect.Descriptor instead.
 func (*ManageShareServerRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_network_proto_rawDescGZIP(), []int{41}
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ManageShareServerRequest) GetMutation() *Mutation {
@@ -3416,7 +3976,7 @@ type ManageShareServerResponse struct {
 
 func (x *ManageShareServerResponse) Reset() {
 	*x = ManageShareServerResponse{}
-	mi := &file_cairn_v1_network_proto_msgTypes[42]
+	mi := &file_cairn_v1_network_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3428,7 +3988,7 @@ func (x *ManageShareServerResponse) String() string {
 func (*ManageShareServerResponse) ProtoMessage() {}
 
 func (x *ManageShareServerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_network_proto_msgTypes[42]
+	mi := &file_cairn_v1_network_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3441,7 +4001,7 @@ func (x *ManageShareServerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ManageShareServerResponse.ProtoReflect.Descriptor instead.
 func (*ManageShareServerResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_network_proto_rawDescGZIP(), []int{42}
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ManageShareServerResponse) GetServer() *ShareServer {
@@ -3471,7 +4031,7 @@ type UnmanageShareServerRequest struct {
 
 func (x *UnmanageShareServerRequest) Reset() {
 	*x = UnmanageShareServerRequest{}
-	mi := &file_cairn_v1_network_proto_msgTypes[43]
+	mi := &file_cairn_v1_network_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3483,7 +4043,7 @@ func (x *UnmanageShareServerRequest) String() string {
 func (*UnmanageShareServerRequest) ProtoMessage() {}
 
 func (x *UnmanageShareServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_network_proto_msgTypes[43]
+	mi := &file_cairn_v1_network_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3496,7 +4056,7 @@ func (x *UnmanageShareServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnmanageShareServerRequest.ProtoReflect.Descriptor instead.
 func (*UnmanageShareServerRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_network_proto_rawDescGZIP(), []int{43}
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *UnmanageShareServerRequest) GetMutation() *Mutation {
@@ -3526,7 +4086,7 @@ type UnmanageShareServerResponse struct {
 
 func (x *UnmanageShareServerResponse) Reset() {
 	*x = UnmanageShareServerResponse{}
-	mi := &file_cairn_v1_network_proto_msgTypes[44]
+	mi := &file_cairn_v1_network_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3538,7 +4098,7 @@ func (x *UnmanageShareServerResponse) String() string {
 func (*UnmanageShareServerResponse) ProtoMessage() {}
 
 func (x *UnmanageShareServerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_network_proto_msgTypes[44]
+	mi := &file_cairn_v1_network_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3551,7 +4111,7 @@ func (x *UnmanageShareServerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnmanageShareServerResponse.ProtoReflect.Descriptor instead.
 func (*UnmanageShareServerResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_network_proto_rawDescGZIP(), []int{44}
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *UnmanageShareServerResponse) GetId() string {
@@ -3581,7 +4141,7 @@ type DeleteShareServerRequest struct {
 
 func (x *DeleteShareServerRequest) Reset() {
 	*x = DeleteShareServerRequest{}
-	mi := &file_cairn_v1_network_proto_msgTypes[45]
+	mi := &file_cairn_v1_network_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3593,7 +4153,7 @@ func (x *DeleteShareServerRequest) String() string {
 func (*DeleteShareServerRequest) ProtoMessage() {}
 
 func (x *DeleteShareServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_network_proto_msgTypes[45]
+	mi := &file_cairn_v1_network_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3606,7 +4166,7 @@ func (x *DeleteShareServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteShareServerRequest.ProtoReflect.Descriptor instead.
 func (*DeleteShareServerRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_network_proto_rawDescGZIP(), []int{45}
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *DeleteShareServerRequest) GetMutation() *Mutation {
@@ -3636,7 +4196,7 @@ type DeleteShareServerResponse struct {
 
 func (x *DeleteShareServerResponse) Reset() {
 	*x = DeleteShareServerResponse{}
-	mi := &file_cairn_v1_network_proto_msgTypes[46]
+	mi := &file_cairn_v1_network_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3648,7 +4208,7 @@ func (x *DeleteShareServerResponse) String() string {
 func (*DeleteShareServerResponse) ProtoMessage() {}
 
 func (x *DeleteShareServerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_network_proto_msgTypes[46]
+	mi := &file_cairn_v1_network_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3661,7 +4221,7 @@ func (x *DeleteShareServerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteShareServerResponse.ProtoReflect.Descriptor instead.
 func (*DeleteShareServerResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_network_proto_rawDescGZIP(), []int{46}
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *DeleteShareServerResponse) GetId() string {
@@ -3697,7 +4257,7 @@ type MoveShareServerRequest struct {
 
 func (x *MoveShareServerRequest) Reset() {
 	*x = MoveShareServerRequest{}
-	mi := &file_cairn_v1_network_proto_msgTypes[47]
+	mi := &file_cairn_v1_network_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3709,7 +4269,7 @@ func (x *MoveShareServerRequest) String() string {
 func (*MoveShareServerRequest) ProtoMessage() {}
 
 func (x *MoveShareServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_network_proto_msgTypes[47]
+	mi := &file_cairn_v1_network_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3722,7 +4282,7 @@ func (x *MoveShareServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveShareServerRequest.ProtoReflect.Descriptor instead.
 func (*MoveShareServerRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_network_proto_rawDescGZIP(), []int{47}
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *MoveShareServerRequest) GetMutation() *Mutation {
@@ -3777,7 +4337,7 @@ type MoveShareServerResponse struct {
 
 func (x *MoveShareServerResponse) Reset() {
 	*x = MoveShareServerResponse{}
-	mi := &file_cairn_v1_network_proto_msgTypes[48]
+	mi := &file_cairn_v1_network_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3789,7 +4349,7 @@ func (x *MoveShareServerResponse) String() string {
 func (*MoveShareServerResponse) ProtoMessage() {}
 
 func (x *MoveShareServerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_network_proto_msgTypes[48]
+	mi := &file_cairn_v1_network_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3802,7 +4362,7 @@ func (x *MoveShareServerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveShareServerResponse.ProtoReflect.Descriptor instead.
 func (*MoveShareServerResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_network_proto_rawDescGZIP(), []int{48}
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *MoveShareServerResponse) GetServer() *ShareServer {
@@ -3848,7 +4408,7 @@ type ShareCopy struct {
 
 func (x *ShareCopy) Reset() {
 	*x = ShareCopy{}
-	mi := &file_cairn_v1_network_proto_msgTypes[49]
+	mi := &file_cairn_v1_network_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3860,7 +4420,7 @@ func (x *ShareCopy) String() string {
 func (*ShareCopy) ProtoMessage() {}
 
 func (x *ShareCopy) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_network_proto_msgTypes[49]
+	mi := &file_cairn_v1_network_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3873,7 +4433,7 @@ func (x *ShareCopy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareCopy.ProtoReflect.Descriptor instead.
 func (*ShareCopy) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_network_proto_rawDescGZIP(), []int{49}
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *ShareCopy) GetShare() string {
@@ -3910,7 +4470,7 @@ type CutOverShareServerRequest struct {
 
 func (x *CutOverShareServerRequest) Reset() {
 	*x = CutOverShareServerRequest{}
-	mi := &file_cairn_v1_network_proto_msgTypes[50]
+	mi := &file_cairn_v1_network_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3922,7 +4482,7 @@ func (x *CutOverShareServerRequest) String() string {
 func (*CutOverShareServerRequest) ProtoMessage() {}
 
 func (x *CutOverShareServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_network_proto_msgTypes[50]
+	mi := &file_cairn_v1_network_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3935,7 +4495,7 @@ func (x *CutOverShareServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutOverShareServerRequest.ProtoReflect.Descriptor instead.
 func (*CutOverShareServerRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_network_proto_rawDescGZIP(), []int{50}
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *CutOverShareServerRequest) GetMutation() *Mutation {
@@ -3963,7 +4523,7 @@ type CutOverShareServerResponse struct {
 
 func (x *CutOverShareServerResponse) Reset() {
 	*x = CutOverShareServerResponse{}
-	mi := &file_cairn_v1_network_proto_msgTypes[51]
+	mi := &file_cairn_v1_network_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3975,7 +4535,7 @@ func (x *CutOverShareServerResponse) String() string {
 func (*CutOverShareServerResponse) ProtoMessage() {}
 
 func (x *CutOverShareServerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_network_proto_msgTypes[51]
+	mi := &file_cairn_v1_network_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3988,7 +4548,7 @@ func (x *CutOverShareServerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutOverShareServerResponse.ProtoReflect.Descriptor instead.
 func (*CutOverShareServerResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_network_proto_rawDescGZIP(), []int{51}
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *CutOverShareServerResponse) GetServer() *ShareServer {
@@ -4011,7 +4571,7 @@ type CancelShareServerMoveRequest struct {
 
 func (x *CancelShareServerMoveRequest) Reset() {
 	*x = CancelShareServerMoveRequest{}
-	mi := &file_cairn_v1_network_proto_msgTypes[52]
+	mi := &file_cairn_v1_network_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4023,7 +4583,7 @@ func (x *CancelShareServerMoveRequest) String() string {
 func (*CancelShareServerMoveRequest) ProtoMessage() {}
 
 func (x *CancelShareServerMoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_network_proto_msgTypes[52]
+	mi := &file_cairn_v1_network_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4036,7 +4596,7 @@ func (x *CancelShareServerMoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelShareServerMoveRequest.ProtoReflect.Descriptor instead.
 func (*CancelShareServerMoveRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_network_proto_rawDescGZIP(), []int{52}
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *CancelShareServerMoveRequest) GetMutation() *Mutation {
@@ -4064,7 +4624,7 @@ type CancelShareServerMoveResponse struct {
 
 func (x *CancelShareServerMoveResponse) Reset() {
 	*x = CancelShareServerMoveResponse{}
-	mi := &file_cairn_v1_network_proto_msgTypes[53]
+	mi := &file_cairn_v1_network_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4076,7 +4636,7 @@ func (x *CancelShareServerMoveResponse) String() string {
 func (*CancelShareServerMoveResponse) ProtoMessage() {}
 
 func (x *CancelShareServerMoveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_network_proto_msgTypes[53]
+	mi := &file_cairn_v1_network_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4089,7 +4649,7 @@ func (x *CancelShareServerMoveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelShareServerMoveResponse.ProtoReflect.Descriptor instead.
 func (*CancelShareServerMoveResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_network_proto_rawDescGZIP(), []int{53}
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *CancelShareServerMoveResponse) GetServer() *ShareServer {
@@ -4103,7 +4663,7 @@ var File_cairn_v1_network_proto protoreflect.FileDescriptor
 
 const file_cairn_v1_network_proto_rawDesc = "" +
 	"\n" +
-	"\x16cairn/v1/network.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\"d\n" +
+	"\x16cairn/v1/network.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\x1a\x14cairn/v1/share.proto\"d\n" +
 	"\n" +
 	"Addressing\x12\x12\n" +
 	"\x04cidr\x18\x01 \x01(\tR\x04cidr\x12\x18\n" +
@@ -4146,7 +4706,43 @@ const file_cairn_v1_network_proto_rawDesc = "" +
 	"\x19DeleteSegmentRangeRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\"\x1c\n" +
-	"\x1aDeleteSegmentRangeResponse\"\xde\x03\n" +
+	"\x1aDeleteSegmentRangeResponse\"\xe7\x01\n" +
+	"\fAddressRange\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
+	"\x04cidr\x18\x02 \x01(\tR\x04cidr\x12\x14\n" +
+	"\x05first\x18\x03 \x01(\tR\x05first\x12\x12\n" +
+	"\x04last\x18\x04 \x01(\tR\x04last\x12\x18\n" +
+	"\aproject\x18\x05 \x01(\tR\aproject\x12\x1c\n" +
+	"\tprotocols\x18\x06 \x03(\tR\tprotocols\x12\x1a\n" +
+	"\bassigned\x18\a \x01(\x03R\bassigned\x12\x12\n" +
+	"\x04free\x18\b \x01(\x03R\x04free\x12\x1d\n" +
+	"\n" +
+	"created_at\x18\t \x01(\tR\tcreatedAt\"v\n" +
+	"\x16AddAddressRangeRequest\x12.\n" +
+	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12,\n" +
+	"\x05range\x18\x02 \x01(\v2\x16.cairn.v1.AddressRangeR\x05range\"]\n" +
+	"\x17AddAddressRangeResponse\x12,\n" +
+	"\x05range\x18\x01 \x01(\v2\x16.cairn.v1.AddressRangeR\x05range\x12\x14\n" +
+	"\x05notes\x18\x02 \x03(\tR\x05notes\"z\n" +
+	"\x18ListAddressRangesRequest\x12\"\n" +
+	"\x04read\x18\x01 \x01(\v2\x0e.cairn.v1.ReadR\x04read\x12\x1b\n" +
+	"\tpage_size\x18\x02 \x01(\x05R\bpageSize\x12\x1d\n" +
+	"\n" +
+	"page_token\x18\x03 \x01(\tR\tpageToken\"s\n" +
+	"\x19ListAddressRangesResponse\x12.\n" +
+	"\x06ranges\x18\x01 \x03(\v2\x16.cairn.v1.AddressRangeR\x06ranges\x12&\n" +
+	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"\x84\x01\n" +
+	"\x19RemoveAddressRangeRequest\x12.\n" +
+	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12#\n" +
+	"\rkeep_assigned\x18\x03 \x01(\bR\fkeepAssigned\"\x1c\n" +
+	"\x1aRemoveAddressRangeResponse\"}\n" +
+	"\x1bAssignServiceAddressRequest\x12.\n" +
+	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x14\n" +
+	"\x05share\x18\x02 \x01(\tR\x05share\x12\x18\n" +
+	"\aproject\x18\x03 \x01(\tR\aproject\"E\n" +
+	"\x1cAssignServiceAddressResponse\x12%\n" +
+	"\x05share\x18\x01 \x01(\v2\x0f.cairn.v1.ShareR\x05share\"\xde\x03\n" +
 	"\x06Subnet\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04zone\x18\x02 \x01(\tR\x04zone\x12+\n" +
@@ -4452,7 +5048,7 @@ const file_cairn_v1_network_proto_rawDesc = "" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x16\n" +
 	"\x06server\x18\x02 \x01(\tR\x06server\"N\n" +
 	"\x1dCancelShareServerMoveResponse\x12-\n" +
-	"\x06server\x18\x01 \x01(\v2\x15.cairn.v1.ShareServerR\x06server2\x89\x06\n" +
+	"\x06server\x18\x01 \x01(\v2\x15.cairn.v1.ShareServerR\x06server2\x87\t\n" +
 	"\x0eNetworkService\x12_\n" +
 	"\x12CreateSegmentRange\x12#.cairn.v1.CreateSegmentRangeRequest\x1a$.cairn.v1.CreateSegmentRangeResponse\x12\\\n" +
 	"\x11ListSegmentRanges\x12\".cairn.v1.ListSegmentRangesRequest\x1a#.cairn.v1.ListSegmentRangesResponse\x12_\n" +
@@ -4461,7 +5057,11 @@ const file_cairn_v1_network_proto_rawDesc = "" +
 	"\x0fGetShareNetwork\x12 .cairn.v1.GetShareNetworkRequest\x1a!.cairn.v1.GetShareNetworkResponse\x12\\\n" +
 	"\x11ListShareNetworks\x12\".cairn.v1.ListShareNetworksRequest\x1a#.cairn.v1.ListShareNetworksResponse\x12_\n" +
 	"\x12UpdateShareNetwork\x12#.cairn.v1.UpdateShareNetworkRequest\x1a$.cairn.v1.UpdateShareNetworkResponse\x12_\n" +
-	"\x12DeleteShareNetwork\x12#.cairn.v1.DeleteShareNetworkRequest\x1a$.cairn.v1.DeleteShareNetworkResponse2\x9e\x04\n" +
+	"\x12DeleteShareNetwork\x12#.cairn.v1.DeleteShareNetworkRequest\x1a$.cairn.v1.DeleteShareNetworkResponse\x12V\n" +
+	"\x0fAddAddressRange\x12 .cairn.v1.AddAddressRangeRequest\x1a!.cairn.v1.AddAddressRangeResponse\x12\\\n" +
+	"\x11ListAddressRanges\x12\".cairn.v1.ListAddressRangesRequest\x1a#.cairn.v1.ListAddressRangesResponse\x12_\n" +
+	"\x12RemoveAddressRange\x12#.cairn.v1.RemoveAddressRangeRequest\x1a$.cairn.v1.RemoveAddressRangeResponse\x12e\n" +
+	"\x14AssignServiceAddress\x12%.cairn.v1.AssignServiceAddressRequest\x1a&.cairn.v1.AssignServiceAddressResponse2\x9e\x04\n" +
 	"\x16SecurityServiceService\x12h\n" +
 	"\x15CreateSecurityService\x12&.cairn.v1.CreateSecurityServiceRequest\x1a'.cairn.v1.CreateSecurityServiceResponse\x12_\n" +
 	"\x12GetSecurityService\x12#.cairn.v1.GetSecurityServiceRequest\x1a$.cairn.v1.GetSecurityServiceResponse\x12e\n" +
@@ -4490,7 +5090,7 @@ func file_cairn_v1_network_proto_rawDescGZIP() []byte {
 	return file_cairn_v1_network_proto_rawDescData
 }
 
-var file_cairn_v1_network_proto_msgTypes = make([]protoimpl.MessageInfo, 61)
+var file_cairn_v1_network_proto_msgTypes = make([]protoimpl.MessageInfo, 70)
 var file_cairn_v1_network_proto_goTypes = []any{
 	(*Addressing)(nil),                    // 0: cairn.v1.Addressing
 	(*Segment)(nil),                       // 1: cairn.v1.Segment
@@ -4501,179 +5101,205 @@ var file_cairn_v1_network_proto_goTypes = []any{
 	(*ListSegmentRangesResponse)(nil),     // 6: cairn.v1.ListSegmentRangesResponse
 	(*DeleteSegmentRangeRequest)(nil),     // 7: cairn.v1.DeleteSegmentRangeRequest
 	(*DeleteSegmentRangeResponse)(nil),    // 8: cairn.v1.DeleteSegmentRangeResponse
-	(*Subnet)(nil),                        // 9: cairn.v1.Subnet
-	(*ShareNetwork)(nil),                  // 10: cairn.v1.ShareNetwork
-	(*AttachedService)(nil),               // 11: cairn.v1.AttachedService
-	(*CreateShareNetworkRequest)(nil),     // 12: cairn.v1.CreateShareNetworkRequest
-	(*CreateShareNetworkResponse)(nil),    // 13: cairn.v1.CreateShareNetworkResponse
-	(*GetShareNetworkRequest)(nil),        // 14: cairn.v1.GetShareNetworkRequest
-	(*GetShareNetworkResponse)(nil),       // 15: cairn.v1.GetShareNetworkResponse
-	(*ListShareNetworksRequest)(nil),      // 16: cairn.v1.ListShareNetworksRequest
-	(*ListShareNetworksResponse)(nil),     // 17: cairn.v1.ListShareNetworksResponse
-	(*UpdateShareNetworkRequest)(nil),     // 18: cairn.v1.UpdateShareNetworkRequest
-	(*UpdateShareNetworkResponse)(nil),    // 19: cairn.v1.UpdateShareNetworkResponse
-	(*DeleteShareNetworkRequest)(nil),     // 20: cairn.v1.DeleteShareNetworkRequest
-	(*DeleteShareNetworkResponse)(nil),    // 21: cairn.v1.DeleteShareNetworkResponse
-	(*Directory)(nil),                     // 22: cairn.v1.Directory
-	(*SecurityService)(nil),               // 23: cairn.v1.SecurityService
-	(*CreateSecurityServiceRequest)(nil),  // 24: cairn.v1.CreateSecurityServiceRequest
-	(*CreateSecurityServiceResponse)(nil), // 25: cairn.v1.CreateSecurityServiceResponse
-	(*GetSecurityServiceRequest)(nil),     // 26: cairn.v1.GetSecurityServiceRequest
-	(*GetSecurityServiceResponse)(nil),    // 27: cairn.v1.GetSecurityServiceResponse
-	(*ListSecurityServicesRequest)(nil),   // 28: cairn.v1.ListSecurityServicesRequest
-	(*ListSecurityServicesResponse)(nil),  // 29: cairn.v1.ListSecurityServicesResponse
-	(*UpdateSecurityServiceRequest)(nil),  // 30: cairn.v1.UpdateSecurityServiceRequest
-	(*UpdateSecurityServiceResponse)(nil), // 31: cairn.v1.UpdateSecurityServiceResponse
-	(*DeleteSecurityServiceRequest)(nil),  // 32: cairn.v1.DeleteSecurityServiceRequest
-	(*DeleteSecurityServiceResponse)(nil), // 33: cairn.v1.DeleteSecurityServiceResponse
-	(*ShareServer)(nil),                   // 34: cairn.v1.ShareServer
-	(*ServedShare)(nil),                   // 35: cairn.v1.ServedShare
-	(*ServerMove)(nil),                    // 36: cairn.v1.ServerMove
-	(*GetShareServerRequest)(nil),         // 37: cairn.v1.GetShareServerRequest
-	(*GetShareServerResponse)(nil),        // 38: cairn.v1.GetShareServerResponse
-	(*ListShareServersRequest)(nil),       // 39: cairn.v1.ListShareServersRequest
-	(*ListShareServersResponse)(nil),      // 40: cairn.v1.ListShareServersResponse
-	(*ManageShareServerRequest)(nil),      // 41: cairn.v1.ManageShareServerRequest
-	(*ManageShareServerResponse)(nil),     // 42: cairn.v1.ManageShareServerResponse
-	(*UnmanageShareServerRequest)(nil),    // 43: cairn.v1.UnmanageShareServerRequest
-	(*UnmanageShareServerResponse)(nil),   // 44: cairn.v1.UnmanageShareServerResponse
-	(*DeleteShareServerRequest)(nil),      // 45: cairn.v1.DeleteShareServerRequest
-	(*DeleteShareServerResponse)(nil),     // 46: cairn.v1.DeleteShareServerResponse
-	(*MoveShareServerRequest)(nil),        // 47: cairn.v1.MoveShareServerRequest
-	(*MoveShareServerResponse)(nil),       // 48: cairn.v1.MoveShareServerResponse
-	(*ShareCopy)(nil),                     // 49: cairn.v1.ShareCopy
-	(*CutOverShareServerRequest)(nil),     // 50: cairn.v1.CutOverShareServerRequest
-	(*CutOverShareServerResponse)(nil),    // 51: cairn.v1.CutOverShareServerResponse
-	(*CancelShareServerMoveRequest)(nil),  // 52: cairn.v1.CancelShareServerMoveRequest
-	(*CancelShareServerMoveResponse)(nil), // 53: cairn.v1.CancelShareServerMoveResponse
-	nil,                                   // 54: cairn.v1.Subnet.AnnotationsEntry
-	nil,                                   // 55: cairn.v1.ShareNetwork.AnnotationsEntry
-	nil,                                   // 56: cairn.v1.CreateShareNetworkRequest.AnnotationsEntry
-	nil,                                   // 57: cairn.v1.SecurityService.AnnotationsEntry
-	nil,                                   // 58: cairn.v1.CreateSecurityServiceRequest.AnnotationsEntry
-	nil,                                   // 59: cairn.v1.ShareServer.AnnotationsEntry
-	nil,                                   // 60: cairn.v1.ManageShareServerRequest.AnnotationsEntry
-	(*Mutation)(nil),                      // 61: cairn.v1.Mutation
-	(*Read)(nil),                          // 62: cairn.v1.Read
-	(*Fault)(nil),                         // 63: cairn.v1.Fault
-	(*Condition)(nil),                     // 64: cairn.v1.Condition
-	(*Task)(nil),                          // 65: cairn.v1.Task
+	(*AddressRange)(nil),                  // 9: cairn.v1.AddressRange
+	(*AddAddressRangeRequest)(nil),        // 10: cairn.v1.AddAddressRangeRequest
+	(*AddAddressRangeResponse)(nil),       // 11: cairn.v1.AddAddressRangeResponse
+	(*ListAddressRangesRequest)(nil),      // 12: cairn.v1.ListAddressRangesRequest
+	(*ListAddressRangesResponse)(nil),     // 13: cairn.v1.ListAddressRangesResponse
+	(*RemoveAddressRangeRequest)(nil),     // 14: cairn.v1.RemoveAddressRangeRequest
+	(*RemoveAddressRangeResponse)(nil),    // 15: cairn.v1.RemoveAddressRangeResponse
+	(*AssignServiceAddressRequest)(nil),   // 16: cairn.v1.AssignServiceAddressRequest
+	(*AssignServiceAddressResponse)(nil),  // 17: cairn.v1.AssignServiceAddressResponse
+	(*Subnet)(nil),                        // 18: cairn.v1.Subnet
+	(*ShareNetwork)(nil),                  // 19: cairn.v1.ShareNetwork
+	(*AttachedService)(nil),               // 20: cairn.v1.AttachedService
+	(*CreateShareNetworkRequest)(nil),     // 21: cairn.v1.CreateShareNetworkRequest
+	(*CreateShareNetworkResponse)(nil),    // 22: cairn.v1.CreateShareNetworkResponse
+	(*GetShareNetworkRequest)(nil),        // 23: cairn.v1.GetShareNetworkRequest
+	(*GetShareNetworkResponse)(nil),       // 24: cairn.v1.GetShareNetworkResponse
+	(*ListShareNetworksRequest)(nil),      // 25: cairn.v1.ListShareNetworksRequest
+	(*ListShareNetworksResponse)(nil),     // 26: cairn.v1.ListShareNetworksResponse
+	(*UpdateShareNetworkRequest)(nil),     // 27: cairn.v1.UpdateShareNetworkRequest
+	(*UpdateShareNetworkResponse)(nil),    // 28: cairn.v1.UpdateShareNetworkResponse
+	(*DeleteShareNetworkRequest)(nil),     // 29: cairn.v1.DeleteShareNetworkRequest
+	(*DeleteShareNetworkResponse)(nil),    // 30: cairn.v1.DeleteShareNetworkResponse
+	(*Directory)(nil),                     // 31: cairn.v1.Directory
+	(*SecurityService)(nil),               // 32: cairn.v1.SecurityService
+	(*CreateSecurityServiceRequest)(nil),  // 33: cairn.v1.CreateSecurityServiceRequest
+	(*CreateSecurityServiceResponse)(nil), // 34: cairn.v1.CreateSecurityServiceResponse
+	(*GetSecurityServiceRequest)(nil),     // 35: cairn.v1.GetSecurityServiceRequest
+	(*GetSecurityServiceResponse)(nil),    // 36: cairn.v1.GetSecurityServiceResponse
+	(*ListSecurityServicesRequest)(nil),   // 37: cairn.v1.ListSecurityServicesRequest
+	(*ListSecurityServicesResponse)(nil),  // 38: cairn.v1.ListSecurityServicesResponse
+	(*UpdateSecurityServiceRequest)(nil),  // 39: cairn.v1.UpdateSecurityServiceRequest
+	(*UpdateSecurityServiceResponse)(nil), // 40: cairn.v1.UpdateSecurityServiceResponse
+	(*DeleteSecurityServiceRequest)(nil),  // 41: cairn.v1.DeleteSecurityServiceRequest
+	(*DeleteSecurityServiceResponse)(nil), // 42: cairn.v1.DeleteSecurityServiceResponse
+	(*ShareServer)(nil),                   // 43: cairn.v1.ShareServer
+	(*ServedShare)(nil),                   // 44: cairn.v1.ServedShare
+	(*ServerMove)(nil),                    // 45: cairn.v1.ServerMove
+	(*GetShareServerRequest)(nil),         // 46: cairn.v1.GetShareServerRequest
+	(*GetShareServerResponse)(nil),        // 47: cairn.v1.GetShareServerResponse
+	(*ListShareServersRequest)(nil),       // 48: cairn.v1.ListShareServersRequest
+	(*ListShareServersResponse)(nil),      // 49: cairn.v1.ListShareServersResponse
+	(*ManageShareServerRequest)(nil),      // 50: cairn.v1.ManageShareServerRequest
+	(*ManageShareServerResponse)(nil),     // 51: cairn.v1.ManageShareServerResponse
+	(*UnmanageShareServerRequest)(nil),    // 52: cairn.v1.UnmanageShareServerRequest
+	(*UnmanageShareServerResponse)(nil),   // 53: cairn.v1.UnmanageShareServerResponse
+	(*DeleteShareServerRequest)(nil),      // 54: cairn.v1.DeleteShareServerRequest
+	(*DeleteShareServerResponse)(nil),     // 55: cairn.v1.DeleteShareServerResponse
+	(*MoveShareServerRequest)(nil),        // 56: cairn.v1.MoveShareServerRequest
+	(*MoveShareServerResponse)(nil),       // 57: cairn.v1.MoveShareServerResponse
+	(*ShareCopy)(nil),                     // 58: cairn.v1.ShareCopy
+	(*CutOverShareServerRequest)(nil),     // 59: cairn.v1.CutOverShareServerRequest
+	(*CutOverShareServerResponse)(nil),    // 60: cairn.v1.CutOverShareServerResponse
+	(*CancelShareServerMoveRequest)(nil),  // 61: cairn.v1.CancelShareServerMoveRequest
+	(*CancelShareServerMoveResponse)(nil), // 62: cairn.v1.CancelShareServerMoveResponse
+	nil,                                   // 63: cairn.v1.Subnet.AnnotationsEntry
+	nil,                                   // 64: cairn.v1.ShareNetwork.AnnotationsEntry
+	nil,                                   // 65: cairn.v1.CreateShareNetworkRequest.AnnotationsEntry
+	nil,                                   // 66: cairn.v1.SecurityService.AnnotationsEntry
+	nil,                                   // 67: cairn.v1.CreateSecurityServiceRequest.AnnotationsEntry
+	nil,                                   // 68: cairn.v1.ShareServer.AnnotationsEntry
+	nil,                                   // 69: cairn.v1.ManageShareServerRequest.AnnotationsEntry
+	(*Mutation)(nil),                      // 70: cairn.v1.Mutation
+	(*Read)(nil),                          // 71: cairn.v1.Read
+	(*Share)(nil),                         // 72: cairn.v1.Share
+	(*Fault)(nil),                         // 73: cairn.v1.Fault
+	(*Condition)(nil),                     // 74: cairn.v1.Condition
+	(*Task)(nil),                          // 75: cairn.v1.Task
 }
 var file_cairn_v1_network_proto_depIdxs = []int32{
-	0,  // 0: cairn.v1.SegmentRange.ipv4:type_name -> cairn.v1.Addressing
-	0,  // 1: cairn.v1.SegmentRange.ipv6:type_name -> cairn.v1.Addressing
-	61, // 2: cairn.v1.CreateSegmentRangeRequest.mutation:type_name -> cairn.v1.Mutation
-	2,  // 3: cairn.v1.CreateSegmentRangeRequest.range:type_name -> cairn.v1.SegmentRange
-	2,  // 4: cairn.v1.CreateSegmentRangeResponse.range:type_name -> cairn.v1.SegmentRange
-	62, // 5: cairn.v1.ListSegmentRangesRequest.read:type_name -> cairn.v1.Read
-	2,  // 6: cairn.v1.ListSegmentRangesResponse.ranges:type_name -> cairn.v1.SegmentRange
-	61, // 7: cairn.v1.DeleteSegmentRangeRequest.mutation:type_name -> cairn.v1.Mutation
-	1,  // 8: cairn.v1.Subnet.segment:type_name -> cairn.v1.Segment
-	0,  // 9: cairn.v1.Subnet.ipv4:type_name -> cairn.v1.Addressing
-	0,  // 10: cairn.v1.Subnet.ipv6:type_name -> cairn.v1.Addressing
-	54, // 11: cairn.v1.Subnet.annotations:type_name -> cairn.v1.Subnet.AnnotationsEntry
-	55, // 12: cairn.v1.ShareNetwork.annotations:type_name -> cairn.v1.ShareNetwork.AnnotationsEntry
-	9,  // 13: cairn.v1.ShareNetwork.subnets:type_name -> cairn.v1.Subnet
-	11, // 14: cairn.v1.ShareNetwork.security_services:type_name -> cairn.v1.AttachedService
-	61, // 15: cairn.v1.CreateShareNetworkRequest.mutation:type_name -> cairn.v1.Mutation
-	56, // 16: cairn.v1.CreateShareNetworkRequest.annotations:type_name -> cairn.v1.CreateShareNetworkRequest.AnnotationsEntry
-	9,  // 17: cairn.v1.CreateShareNetworkRequest.subnets:type_name -> cairn.v1.Subnet
-	10, // 18: cairn.v1.CreateShareNetworkResponse.network:type_name -> cairn.v1.ShareNetwork
-	62, // 19: cairn.v1.GetShareNetworkRequest.read:type_name -> cairn.v1.Read
-	10, // 20: cairn.v1.GetShareNetworkResponse.network:type_name -> cairn.v1.ShareNetwork
-	62, // 21: cairn.v1.ListShareNetworksRequest.read:type_name -> cairn.v1.Read
-	10, // 22: cairn.v1.ListShareNetworksResponse.networks:type_name -> cairn.v1.ShareNetwork
-	61, // 23: cairn.v1.UpdateShareNetworkRequest.mutation:type_name -> cairn.v1.Mutation
-	9,  // 24: cairn.v1.UpdateShareNetworkRequest.add_subnets:type_name -> cairn.v1.Subnet
-	10, // 25: cairn.v1.UpdateShareNetworkResponse.network:type_name -> cairn.v1.ShareNetwork
-	61, // 26: cairn.v1.DeleteShareNetworkRequest.mutation:type_name -> cairn.v1.Mutation
-	57, // 27: cairn.v1.SecurityService.annotations:type_name -> cairn.v1.SecurityService.AnnotationsEntry
-	22, // 28: cairn.v1.SecurityService.directory:type_name -> cairn.v1.Directory
-	61, // 29: cairn.v1.CreateSecurityServiceRequest.mutation:type_name -> cairn.v1.Mutation
-	58, // 30: cairn.v1.CreateSecurityServiceRequest.annotations:type_name -> cairn.v1.CreateSecurityServiceRequest.AnnotationsEntry
-	22, // 31: cairn.v1.CreateSecurityServiceRequest.directory:type_name -> cairn.v1.Directory
-	23, // 32: cairn.v1.CreateSecurityServiceResponse.service:type_name -> cairn.v1.SecurityService
-	62, // 33: cairn.v1.GetSecurityServiceRequest.read:type_name -> cairn.v1.Read
-	23, // 34: cairn.v1.GetSecurityServiceResponse.service:type_name -> cairn.v1.SecurityService
-	62, // 35: cairn.v1.ListSecurityServicesRequest.read:type_name -> cairn.v1.Read
-	23, // 36: cairn.v1.ListSecurityServicesResponse.services:type_name -> cairn.v1.SecurityService
-	61, // 37: cairn.v1.UpdateSecurityServiceRequest.mutation:type_name -> cairn.v1.Mutation
-	22, // 38: cairn.v1.UpdateSecurityServiceRequest.directory:type_name -> cairn.v1.Directory
-	23, // 39: cairn.v1.UpdateSecurityServiceResponse.service:type_name -> cairn.v1.SecurityService
-	61, // 40: cairn.v1.DeleteSecurityServiceRequest.mutation:type_name -> cairn.v1.Mutation
-	63, // 41: cairn.v1.ShareServer.fault:type_name -> cairn.v1.Fault
-	64, // 42: cairn.v1.ShareServer.conditions:type_name -> cairn.v1.Condition
-	35, // 43: cairn.v1.ShareServer.shares:type_name -> cairn.v1.ServedShare
-	36, // 44: cairn.v1.ShareServer.move:type_name -> cairn.v1.ServerMove
-	59, // 45: cairn.v1.ShareServer.annotations:type_name -> cairn.v1.ShareServer.AnnotationsEntry
-	63, // 46: cairn.v1.ServerMove.fault:type_name -> cairn.v1.Fault
-	62, // 47: cairn.v1.GetShareServerRequest.read:type_name -> cairn.v1.Read
-	34, // 48: cairn.v1.GetShareServerResponse.server:type_name -> cairn.v1.ShareServer
-	62, // 49: cairn.v1.ListShareServersRequest.read:type_name -> cairn.v1.Read
-	34, // 50: cairn.v1.ListShareServersResponse.servers:type_name -> cairn.v1.ShareServer
-	61, // 51: cairn.v1.ManageShareServerRequest.mutation:type_name -> cairn.v1.Mutation
-	60, // 52: cairn.v1.ManageShareServerRequest.annotations:type_name -> cairn.v1.ManageShareServerRequest.AnnotationsEntry
-	34, // 53: cairn.v1.ManageShareServerResponse.server:type_name -> cairn.v1.ShareServer
-	65, // 54: cairn.v1.ManageShareServerResponse.task:type_name -> cairn.v1.Task
-	61, // 55: cairn.v1.UnmanageShareServerRequest.mutation:type_name -> cairn.v1.Mutation
-	65, // 56: cairn.v1.UnmanageShareServerResponse.task:type_name -> cairn.v1.Task
-	61, // 57: cairn.v1.DeleteShareServerRequest.mutation:type_name -> cairn.v1.Mutation
-	65, // 58: cairn.v1.DeleteShareServerResponse.task:type_name -> cairn.v1.Task
-	61, // 59: cairn.v1.MoveShareServerRequest.mutation:type_name -> cairn.v1.Mutation
-	34, // 60: cairn.v1.MoveShareServerResponse.server:type_name -> cairn.v1.ShareServer
-	49, // 61: cairn.v1.MoveShareServerResponse.copies:type_name -> cairn.v1.ShareCopy
-	65, // 62: cairn.v1.MoveShareServerResponse.task:type_name -> cairn.v1.Task
-	61, // 63: cairn.v1.CutOverShareServerRequest.mutation:type_name -> cairn.v1.Mutation
-	34, // 64: cairn.v1.CutOverShareServerResponse.server:type_name -> cairn.v1.ShareServer
-	61, // 65: cairn.v1.CancelShareServerMoveRequest.mutation:type_name -> cairn.v1.Mutation
-	34, // 66: cairn.v1.CancelShareServerMoveResponse.server:type_name -> cairn.v1.ShareServer
-	3,  // 67: cairn.v1.NetworkService.CreateSegmentRange:input_type -> cairn.v1.CreateSegmentRangeRequest
-	5,  // 68: cairn.v1.NetworkService.ListSegmentRanges:input_type -> cairn.v1.ListSegmentRangesRequest
-	7,  // 69: cairn.v1.NetworkService.DeleteSegmentRange:input_type -> cairn.v1.DeleteSegmentRangeRequest
-	12, // 70: cairn.v1.NetworkService.CreateShareNetwork:input_type -> cairn.v1.CreateShareNetworkRequest
-	14, // 71: cairn.v1.NetworkService.GetShareNetwork:input_type -> cairn.v1.GetShareNetworkRequest
-	16, // 72: cairn.v1.NetworkService.ListShareNetworks:input_type -> cairn.v1.ListShareNetworksRequest
-	18, // 73: cairn.v1.NetworkService.UpdateShareNetwork:input_type -> cairn.v1.UpdateShareNetworkRequest
-	20, // 74: cairn.v1.NetworkService.DeleteShareNetwork:input_type -> cairn.v1.DeleteShareNetworkRequest
-	24, // 75: cairn.v1.SecurityServiceService.CreateSecurityService:input_type -> cairn.v1.CreateSecurityServiceRequest
-	26, // 76: cairn.v1.SecurityServiceService.GetSecurityService:input_type -> cairn.v1.GetSecurityServiceRequest
-	28, // 77: cairn.v1.SecurityServiceService.ListSecurityServices:input_type -> cairn.v1.ListSecurityServicesRequest
-	30, // 78: cairn.v1.SecurityServiceService.UpdateSecurityService:input_type -> cairn.v1.UpdateSecurityServiceRequest
-	32, // 79: cairn.v1.SecurityServiceService.DeleteSecurityService:input_type -> cairn.v1.DeleteSecurityServiceRequest
-	37, // 80: cairn.v1.ShareServerService.GetShareServer:input_type -> cairn.v1.GetShareServerRequest
-	39, // 81: cairn.v1.ShareServerService.ListShareServers:input_type -> cairn.v1.ListShareServersRequest
-	41, // 82: cairn.v1.ShareServerService.ManageShareServer:input_type -> cairn.v1.ManageShareServerRequest
-	43, // 83: cairn.v1.ShareServerService.UnmanageShareServer:input_type -> cairn.v1.UnmanageShareServerRequest
-	45, // 84: cairn.v1.ShareServerService.DeleteShareServer:input_type -> cairn.v1.DeleteShareServerRequest
-	47, // 85: cairn.v1.ShareServerService.MoveShareServer:input_type -> cairn.v1.MoveShareServerRequest
-	50, // 86: cairn.v1.ShareServerService.CutOverShareServer:input_type -> cairn.v1.CutOverShareServerRequest
-	52, // 87: cairn.v1.ShareServerService.CancelShareServerMove:input_type -> cairn.v1.CancelShareServerMoveRequest
-	4,  // 88: cairn.v1.NetworkService.CreateSegmentRange:output_type -> cairn.v1.CreateSegmentRangeResponse
-	6,  // 89: cairn.v1.NetworkService.ListSegmentRanges:output_type -> cairn.v1.ListSegmentRangesResponse
-	8,  // 90: cairn.v1.NetworkService.DeleteSegmentRange:output_type -> cairn.v1.DeleteSegmentRangeResponse
-	13, // 91: cairn.v1.NetworkService.CreateShareNetwork:output_type -> cairn.v1.CreateShareNetworkResponse
-	15, // 92: cairn.v1.NetworkService.GetShareNetwork:output_type -> cairn.v1.GetShareNetworkResponse
-	17, // 93: cairn.v1.NetworkService.ListShareNetworks:output_type -> cairn.v1.ListShareNetworksResponse
-	19, // 94: cairn.v1.NetworkService.UpdateShareNetwork:output_type -> cairn.v1.UpdateShareNetworkResponse
-	21, // 95: cairn.v1.NetworkService.DeleteShareNetwork:output_type -> cairn.v1.DeleteShareNetworkResponse
-	25, // 96: cairn.v1.SecurityServiceService.CreateSecurityService:output_type -> cairn.v1.CreateSecurityServiceResponse
-	27, // 97: cairn.v1.SecurityServiceService.GetSecurityService:output_type -> cairn.v1.GetSecurityServiceResponse
-	29, // 98: cairn.v1.SecurityServiceService.ListSecurityServices:output_type -> cairn.v1.ListSecurityServicesResponse
-	31, // 99: cairn.v1.SecurityServiceService.UpdateSecurityService:output_type -> cairn.v1.UpdateSecurityServiceResponse
-	33, // 100: cairn.v1.SecurityServiceService.DeleteSecurityService:output_type -> cairn.v1.DeleteSecurityServiceResponse
-	38, // 101: cairn.v1.ShareServerService.GetShareServer:output_type -> cairn.v1.GetShareServerResponse
-	40, // 102: cairn.v1.ShareServerService.ListShareServers:output_type -> cairn.v1.ListShareServersResponse
-	42, // 103: cairn.v1.ShareServerService.ManageShareServer:output_type -> cairn.v1.ManageShareServerResponse
-	44, // 104: cairn.v1.ShareServerService.UnmanageShareServer:output_type -> cairn.v1.UnmanageShareServerResponse
-	46, // 105: cairn.v1.ShareServerService.DeleteShareServer:output_type -> cairn.v1.DeleteShareServerResponse
-	48, // 106: cairn.v1.ShareServerService.MoveShareServer:output_type -> cairn.v1.MoveShareServerResponse
-	51, // 107: cairn.v1.ShareServerService.CutOverShareServer:output_type -> cairn.v1.CutOverShareServerResponse
-	53, // 108: cairn.v1.ShareServerService.CancelShareServerMove:output_type -> cairn.v1.CancelShareServerMoveResponse
-	88, // [88:109] is the sub-list for method output_type
-	67, // [67:88] is the sub-list for method input_type
-	67, // [67:67] is the sub-list for extension type_name
-	67, // [67:67] is the sub-list for extension extendee
-	0,  // [0:67] is the sub-list for field type_name
+	0,   // 0: cairn.v1.SegmentRange.ipv4:type_name -> cairn.v1.Addressing
+	0,   // 1: cairn.v1.SegmentRange.ipv6:type_name -> cairn.v1.Addressing
+	70,  // 2: cairn.v1.CreateSegmentRangeRequest.mutation:type_name -> cairn.v1.Mutation
+	2,   // 3: cairn.v1.CreateSegmentRangeRequest.range:type_name -> cairn.v1.SegmentRange
+	2,   // 4: cairn.v1.CreateSegmentRangeResponse.range:type_name -> cairn.v1.SegmentRange
+	71,  // 5: cairn.v1.ListSegmentRangesRequest.read:type_name -> cairn.v1.Read
+	2,   // 6: cairn.v1.ListSegmentRangesResponse.ranges:type_name -> cairn.v1.SegmentRange
+	70,  // 7: cairn.v1.DeleteSegmentRangeRequest.mutation:type_name -> cairn.v1.Mutation
+	70,  // 8: cairn.v1.AddAddressRangeRequest.mutation:type_name -> cairn.v1.Mutation
+	9,   // 9: cairn.v1.AddAddressRangeRequest.range:type_name -> cairn.v1.AddressRange
+	9,   // 10: cairn.v1.AddAddressRangeResponse.range:type_name -> cairn.v1.AddressRange
+	71,  // 11: cairn.v1.ListAddressRangesRequest.read:type_name -> cairn.v1.Read
+	9,   // 12: cairn.v1.ListAddressRangesResponse.ranges:type_name -> cairn.v1.AddressRange
+	70,  // 13: cairn.v1.RemoveAddressRangeRequest.mutation:type_name -> cairn.v1.Mutation
+	70,  // 14: cairn.v1.AssignServiceAddressRequest.mutation:type_name -> cairn.v1.Mutation
+	72,  // 15: cairn.v1.AssignServiceAddressResponse.share:type_name -> cairn.v1.Share
+	1,   // 16: cairn.v1.Subnet.segment:type_name -> cairn.v1.Segment
+	0,   // 17: cairn.v1.Subnet.ipv4:type_name -> cairn.v1.Addressing
+	0,   // 18: cairn.v1.Subnet.ipv6:type_name -> cairn.v1.Addressing
+	63,  // 19: cairn.v1.Subnet.annotations:type_name -> cairn.v1.Subnet.AnnotationsEntry
+	64,  // 20: cairn.v1.ShareNetwork.annotations:type_name -> cairn.v1.ShareNetwork.AnnotationsEntry
+	18,  // 21: cairn.v1.ShareNetwork.subnets:type_name -> cairn.v1.Subnet
+	20,  // 22: cairn.v1.ShareNetwork.security_services:type_name -> cairn.v1.AttachedService
+	70,  // 23: cairn.v1.CreateShareNetworkRequest.mutation:type_name -> cairn.v1.Mutation
+	65,  // 24: cairn.v1.CreateShareNetworkRequest.annotations:type_name -> cairn.v1.CreateShareNetworkRequest.AnnotationsEntry
+	18,  // 25: cairn.v1.CreateShareNetworkRequest.subnets:type_name -> cairn.v1.Subnet
+	19,  // 26: cairn.v1.CreateShareNetworkResponse.network:type_name -> cairn.v1.ShareNetwork
+	71,  // 27: cairn.v1.GetShareNetworkRequest.read:type_name -> cairn.v1.Read
+	19,  // 28: cairn.v1.GetShareNetworkResponse.network:type_name -> cairn.v1.ShareNetwork
+	71,  // 29: cairn.v1.ListShareNetworksRequest.read:type_name -> cairn.v1.Read
+	19,  // 30: cairn.v1.ListShareNetworksResponse.networks:type_name -> cairn.v1.ShareNetwork
+	70,  // 31: cairn.v1.UpdateShareNetworkRequest.mutation:type_name -> cairn.v1.Mutation
+	18,  // 32: cairn.v1.UpdateShareNetworkRequest.add_subnets:type_name -> cairn.v1.Subnet
+	19,  // 33: cairn.v1.UpdateShareNetworkResponse.network:type_name -> cairn.v1.ShareNetwork
+	70,  // 34: cairn.v1.DeleteShareNetworkRequest.mutation:type_name -> cairn.v1.Mutation
+	66,  // 35: cairn.v1.SecurityService.annotations:type_name -> cairn.v1.SecurityService.AnnotationsEntry
+	31,  // 36: cairn.v1.SecurityService.directory:type_name -> cairn.v1.Directory
+	70,  // 37: cairn.v1.CreateSecurityServiceRequest.mutation:type_name -> cairn.v1.Mutation
+	67,  // 38: cairn.v1.CreateSecurityServiceRequest.annotations:type_name -> cairn.v1.CreateSecurityServiceRequest.AnnotationsEntry
+	31,  // 39: cairn.v1.CreateSecurityServiceRequest.directory:type_name -> cairn.v1.Directory
+	32,  // 40: cairn.v1.CreateSecurityServiceResponse.service:type_name -> cairn.v1.SecurityService
+	71,  // 41: cairn.v1.GetSecurityServiceRequest.read:type_name -> cairn.v1.Read
+	32,  // 42: cairn.v1.GetSecurityServiceResponse.service:type_name -> cairn.v1.SecurityService
+	71,  // 43: cairn.v1.ListSecurityServicesRequest.read:type_name -> cairn.v1.Read
+	32,  // 44: cairn.v1.ListSecurityServicesResponse.services:type_name -> cairn.v1.SecurityService
+	70,  // 45: cairn.v1.UpdateSecurityServiceRequest.mutation:type_name -> cairn.v1.Mutation
+	31,  // 46: cairn.v1.UpdateSecurityServiceRequest.directory:type_name -> cairn.v1.Directory
+	32,  // 47: cairn.v1.UpdateSecurityServiceResponse.service:type_name -> cairn.v1.SecurityService
+	70,  // 48: cairn.v1.DeleteSecurityServiceRequest.mutation:type_name -> cairn.v1.Mutation
+	73,  // 49: cairn.v1.ShareServer.fault:type_name -> cairn.v1.Fault
+	74,  // 50: cairn.v1.ShareServer.conditions:type_name -> cairn.v1.Condition
+	44,  // 51: cairn.v1.ShareServer.shares:type_name -> cairn.v1.ServedShare
+	45,  // 52: cairn.v1.ShareServer.move:type_name -> cairn.v1.ServerMove
+	68,  // 53: cairn.v1.ShareServer.annotations:type_name -> cairn.v1.ShareServer.AnnotationsEntry
+	73,  // 54: cairn.v1.ServerMove.fault:type_name -> cairn.v1.Fault
+	71,  // 55: cairn.v1.GetShareServerRequest.read:type_name -> cairn.v1.Read
+	43,  // 56: cairn.v1.GetShareServerResponse.server:type_name -> cairn.v1.ShareServer
+	71,  // 57: cairn.v1.ListShareServersRequest.read:type_name -> cairn.v1.Read
+	43,  // 58: cairn.v1.ListShareServersResponse.servers:type_name -> cairn.v1.ShareServer
+	70,  // 59: cairn.v1.ManageShareServerRequest.mutation:type_name -> cairn.v1.Mutation
+	69,  // 60: cairn.v1.ManageShareServerRequest.annotations:type_name -> cairn.v1.ManageShareServerRequest.AnnotationsEntry
+	43,  // 61: cairn.v1.ManageShareServerResponse.server:type_name -> cairn.v1.ShareServer
+	75,  // 62: cairn.v1.ManageShareServerResponse.task:type_name -> cairn.v1.Task
+	70,  // 63: cairn.v1.UnmanageShareServerRequest.mutation:type_name -> cairn.v1.Mutation
+	75,  // 64: cairn.v1.UnmanageShareServerResponse.task:type_name -> cairn.v1.Task
+	70,  // 65: cairn.v1.DeleteShareServerRequest.mutation:type_name -> cairn.v1.Mutation
+	75,  // 66: cairn.v1.DeleteShareServerResponse.task:type_name -> cairn.v1.Task
+	70,  // 67: cairn.v1.MoveShareServerRequest.mutation:type_name -> cairn.v1.Mutation
+	43,  // 68: cairn.v1.MoveShareServerResponse.server:type_name -> cairn.v1.ShareServer
+	58,  // 69: cairn.v1.MoveShareServerResponse.copies:type_name -> cairn.v1.ShareCopy
+	75,  // 70: cairn.v1.MoveShareServerResponse.task:type_name -> cairn.v1.Task
+	70,  // 71: cairn.v1.CutOverShareServerRequest.mutation:type_name -> cairn.v1.Mutation
+	43,  // 72: cairn.v1.CutOverShareServerResponse.server:type_name -> cairn.v1.ShareServer
+	70,  // 73: cairn.v1.CancelShareServerMoveRequest.mutation:type_name -> cairn.v1.Mutation
+	43,  // 74: cairn.v1.CancelShareServerMoveResponse.server:type_name -> cairn.v1.ShareServer
+	3,   // 75: cairn.v1.NetworkService.CreateSegmentRange:input_type -> cairn.v1.CreateSegmentRangeRequest
+	5,   // 76: cairn.v1.NetworkService.ListSegmentRanges:input_type -> cairn.v1.ListSegmentRangesRequest
+	7,   // 77: cairn.v1.NetworkService.DeleteSegmentRange:input_type -> cairn.v1.DeleteSegmentRangeRequest
+	21,  // 78: cairn.v1.NetworkService.CreateShareNetwork:input_type -> cairn.v1.CreateShareNetworkRequest
+	23,  // 79: cairn.v1.NetworkService.GetShareNetwork:input_type -> cairn.v1.GetShareNetworkRequest
+	25,  // 80: cairn.v1.NetworkService.ListShareNetworks:input_type -> cairn.v1.ListShareNetworksRequest
+	27,  // 81: cairn.v1.NetworkService.UpdateShareNetwork:input_type -> cairn.v1.UpdateShareNetworkRequest
+	29,  // 82: cairn.v1.NetworkService.DeleteShareNetwork:input_type -> cairn.v1.DeleteShareNetworkRequest
+	10,  // 83: cairn.v1.NetworkService.AddAddressRange:input_type -> cairn.v1.AddAddressRangeRequest
+	12,  // 84: cairn.v1.NetworkService.ListAddressRanges:input_type -> cairn.v1.ListAddressRangesRequest
+	14,  // 85: cairn.v1.NetworkService.RemoveAddressRange:input_type -> cairn.v1.RemoveAddressRangeRequest
+	16,  // 86: cairn.v1.NetworkService.AssignServiceAddress:input_type -> cairn.v1.AssignServiceAddressRequest
+	33,  // 87: cairn.v1.SecurityServiceService.CreateSecurityService:input_type -> cairn.v1.CreateSecurityServiceRequest
+	35,  // 88: cairn.v1.SecurityServiceService.GetSecurityService:input_type -> cairn.v1.GetSecurityServiceRequest
+	37,  // 89: cairn.v1.SecurityServiceService.ListSecurityServices:input_type -> cairn.v1.ListSecurityServicesRequest
+	39,  // 90: cairn.v1.SecurityServiceService.UpdateSecurityService:input_type -> cairn.v1.UpdateSecurityServiceRequest
+	41,  // 91: cairn.v1.SecurityServiceService.DeleteSecurityService:input_type -> cairn.v1.DeleteSecurityServiceRequest
+	46,  // 92: cairn.v1.ShareServerService.GetShareServer:input_type -> cairn.v1.GetShareServerRequest
+	48,  // 93: cairn.v1.ShareServerService.ListShareServers:input_type -> cairn.v1.ListShareServersRequest
+	50,  // 94: cairn.v1.ShareServerService.ManageShareServer:input_type -> cairn.v1.ManageShareServerRequest
+	52,  // 95: cairn.v1.ShareServerService.UnmanageShareServer:input_type -> cairn.v1.UnmanageShareServerRequest
+	54,  // 96: cairn.v1.ShareServerService.DeleteShareServer:input_type -> cairn.v1.DeleteShareServerRequest
+	56,  // 97: cairn.v1.ShareServerService.MoveShareServer:input_type -> cairn.v1.MoveShareServerRequest
+	59,  // 98: cairn.v1.ShareServerService.CutOverShareServer:input_type -> cairn.v1.CutOverShareServerRequest
+	61,  // 99: cairn.v1.ShareServerService.CancelShareServerMove:input_type -> cairn.v1.CancelShareServerMoveRequest
+	4,   // 100: cairn.v1.NetworkService.CreateSegmentRange:output_type -> cairn.v1.CreateSegmentRangeResponse
+	6,   // 101: cairn.v1.NetworkService.ListSegmentRanges:output_type -> cairn.v1.ListSegmentRangesResponse
+	8,   // 102: cairn.v1.NetworkService.DeleteSegmentRange:output_type -> cairn.v1.DeleteSegmentRangeResponse
+	22,  // 103: cairn.v1.NetworkService.CreateShareNetwork:output_type -> cairn.v1.CreateShareNetworkResponse
+	24,  // 104: cairn.v1.NetworkService.GetShareNetwork:output_type -> cairn.v1.GetShareNetworkResponse
+	26,  // 105: cairn.v1.NetworkService.ListShareNetworks:output_type -> cairn.v1.ListShareNetworksResponse
+	28,  // 106: cairn.v1.NetworkService.UpdateShareNetwork:output_type -> cairn.v1.UpdateShareNetworkResponse
+	30,  // 107: cairn.v1.NetworkService.DeleteShareNetwork:output_type -> cairn.v1.DeleteShareNetworkResponse
+	11,  // 108: cairn.v1.NetworkService.AddAddressRange:output_type -> cairn.v1.AddAddressRangeResponse
+	13,  // 109: cairn.v1.NetworkService.ListAddressRanges:output_type -> cairn.v1.ListAddressRangesResponse
+	15,  // 110: cairn.v1.NetworkService.RemoveAddressRange:output_type -> cairn.v1.RemoveAddressRangeResponse
+	17,  // 111: cairn.v1.NetworkService.AssignServiceAddress:output_type -> cairn.v1.AssignServiceAddressResponse
+	34,  // 112: cairn.v1.SecurityServiceService.CreateSecurityService:output_type -> cairn.v1.CreateSecurityServiceResponse
+	36,  // 113: cairn.v1.SecurityServiceService.GetSecurityService:output_type -> cairn.v1.GetSecurityServiceResponse
+	38,  // 114: cairn.v1.SecurityServiceService.ListSecurityServices:output_type -> cairn.v1.ListSecurityServicesResponse
+	40,  // 115: cairn.v1.SecurityServiceService.UpdateSecurityService:output_type -> cairn.v1.UpdateSecurityServiceResponse
+	42,  // 116: cairn.v1.SecurityServiceService.DeleteSecurityService:output_type -> cairn.v1.DeleteSecurityServiceResponse
+	47,  // 117: cairn.v1.ShareServerService.GetShareServer:output_type -> cairn.v1.GetShareServerResponse
+	49,  // 118: cairn.v1.ShareServerService.ListShareServers:output_type -> cairn.v1.ListShareServersResponse
+	51,  // 119: cairn.v1.ShareServerService.ManageShareServer:output_type -> cairn.v1.ManageShareServerResponse
+	53,  // 120: cairn.v1.ShareServerService.UnmanageShareServer:output_type -> cairn.v1.UnmanageShareServerResponse
+	55,  // 121: cairn.v1.ShareServerService.DeleteShareServer:output_type -> cairn.v1.DeleteShareServerResponse
+	57,  // 122: cairn.v1.ShareServerService.MoveShareServer:output_type -> cairn.v1.MoveShareServerResponse
+	60,  // 123: cairn.v1.ShareServerService.CutOverShareServer:output_type -> cairn.v1.CutOverShareServerResponse
+	62,  // 124: cairn.v1.ShareServerService.CancelShareServerMove:output_type -> cairn.v1.CancelShareServerMoveResponse
+	100, // [100:125] is the sub-list for method output_type
+	75,  // [75:100] is the sub-list for method input_type
+	75,  // [75:75] is the sub-list for extension type_name
+	75,  // [75:75] is the sub-list for extension extendee
+	0,   // [0:75] is the sub-list for field type_name
 }
 
 func init() { file_cairn_v1_network_proto_init() }
@@ -4682,20 +5308,21 @@ func file_cairn_v1_network_proto_init() {
 		return
 	}
 	file_cairn_v1_common_proto_init()
+	file_cairn_v1_share_proto_init()
 	file_cairn_v1_network_proto_msgTypes[2].OneofWrappers = []any{}
-	file_cairn_v1_network_proto_msgTypes[10].OneofWrappers = []any{}
-	file_cairn_v1_network_proto_msgTypes[12].OneofWrappers = []any{}
-	file_cairn_v1_network_proto_msgTypes[18].OneofWrappers = []any{}
-	file_cairn_v1_network_proto_msgTypes[23].OneofWrappers = []any{}
-	file_cairn_v1_network_proto_msgTypes[24].OneofWrappers = []any{}
-	file_cairn_v1_network_proto_msgTypes[30].OneofWrappers = []any{}
+	file_cairn_v1_network_proto_msgTypes[19].OneofWrappers = []any{}
+	file_cairn_v1_network_proto_msgTypes[21].OneofWrappers = []any{}
+	file_cairn_v1_network_proto_msgTypes[27].OneofWrappers = []any{}
+	file_cairn_v1_network_proto_msgTypes[32].OneofWrappers = []any{}
+	file_cairn_v1_network_proto_msgTypes[33].OneofWrappers = []any{}
+	file_cairn_v1_network_proto_msgTypes[39].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cairn_v1_network_proto_rawDesc), len(file_cairn_v1_network_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   61,
+			NumMessages:   70,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

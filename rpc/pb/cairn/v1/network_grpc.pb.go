@@ -19,21 +19,26 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	NetworkService_CreateSegmentRange_FullMethodName = "/cairn.v1.NetworkService/CreateSegmentRange"
-	NetworkService_ListSegmentRanges_FullMethodName  = "/cairn.v1.NetworkService/ListSegmentRanges"
-	NetworkService_DeleteSegmentRange_FullMethodName = "/cairn.v1.NetworkService/DeleteSegmentRange"
-	NetworkService_CreateShareNetwork_FullMethodName = "/cairn.v1.NetworkService/CreateShareNetwork"
-	NetworkService_GetShareNetwork_FullMethodName    = "/cairn.v1.NetworkService/GetShareNetwork"
-	NetworkService_ListShareNetworks_FullMethodName  = "/cairn.v1.NetworkService/ListShareNetworks"
-	NetworkService_UpdateShareNetwork_FullMethodName = "/cairn.v1.NetworkService/UpdateShareNetwork"
-	NetworkService_DeleteShareNetwork_FullMethodName = "/cairn.v1.NetworkService/DeleteShareNetwork"
+	NetworkService_CreateSegmentRange_FullMethodName   = "/cairn.v1.NetworkService/CreateSegmentRange"
+	NetworkService_ListSegmentRanges_FullMethodName    = "/cairn.v1.NetworkService/ListSegmentRanges"
+	NetworkService_DeleteSegmentRange_FullMethodName   = "/cairn.v1.NetworkService/DeleteSegmentRange"
+	NetworkService_CreateShareNetwork_FullMethodName   = "/cairn.v1.NetworkService/CreateShareNetwork"
+	NetworkService_GetShareNetwork_FullMethodName      = "/cairn.v1.NetworkService/GetShareNetwork"
+	NetworkService_ListShareNetworks_FullMethodName    = "/cairn.v1.NetworkService/ListShareNetworks"
+	NetworkService_UpdateShareNetwork_FullMethodName   = "/cairn.v1.NetworkService/UpdateShareNetwork"
+	NetworkService_DeleteShareNetwork_FullMethodName   = "/cairn.v1.NetworkService/DeleteShareNetwork"
+	NetworkService_AddAddressRange_FullMethodName      = "/cairn.v1.NetworkService/AddAddressRange"
+	NetworkService_ListAddressRanges_FullMethodName    = "/cairn.v1.NetworkService/ListAddressRanges"
+	NetworkService_RemoveAddressRange_FullMethodName   = "/cairn.v1.NetworkService/RemoveAddressRange"
+	NetworkService_AssignServiceAddress_FullMethodName = "/cairn.v1.NetworkService/AssignServiceAddress"
 )
 
 // NetworkServiceClient is the client API for NetworkService service.
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// NetworkService manages share networks, and the segment ranges that their subnets are on.
+// NetworkService manages share networks, the segment ranges that their subnets are on, and the
+// ranges of service addresses.
 type NetworkServiceClient interface {
 	// CreateSegmentRange lets one project, or all, use a range of segments. If the name exists with
 	// the same settings, it returns that range.
@@ -52,6 +57,16 @@ type NetworkServiceClient interface {
 	UpdateShareNetwork(ctx context.Context, in *UpdateShareNetworkRequest, opts ...grpc.CallOption) (*UpdateShareNetworkResponse, error)
 	// DeleteShareNetwork deletes a share network that has no shares, and its share servers.
 	DeleteShareNetwork(ctx context.Context, in *DeleteShareNetworkRequest, opts ...grpc.CallOption) (*DeleteShareNetworkResponse, error)
+	// AddAddressRange lets the cluster assign a range of service addresses: to new NFS and SMB shares
+	// that fail over, and to volumes when a host that needs one attaches them. It changes no existing
+	// export. If the name exists with the same settings, it returns that range.
+	AddAddressRange(ctx context.Context, in *AddAddressRangeRequest, opts ...grpc.CallOption) (*AddAddressRangeResponse, error)
+	// ListAddressRanges returns the ranges of service addresses in order of name.
+	ListAddressRanges(ctx context.Context, in *ListAddressRangesRequest, opts ...grpc.CallOption) (*ListAddressRangesResponse, error)
+	// RemoveAddressRange removes a range of service addresses.
+	RemoveAddressRange(ctx context.Context, in *RemoveAddressRangeRequest, opts ...grpc.CallOption) (*RemoveAddressRangeResponse, error)
+	// AssignServiceAddress gives a share or volume an address of a range, unless it has an address.
+	AssignServiceAddress(ctx context.Context, in *AssignServiceAddressRequest, opts ...grpc.CallOption) (*AssignServiceAddressResponse, error)
 }
 
 type networkServiceClient struct {
@@ -142,11 +157,52 @@ func (c *networkServiceClient) DeleteShareNetwork(ctx context.Context, in *Delet
 	return out, nil
 }
 
+func (c *networkServiceClient) AddAddressRange(ctx context.Context, in *AddAddressRangeRequest, opts ...grpc.CallOption) (*AddAddressRangeResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(AddAddressRangeResponse)
+	err := c.cc.Invoke(ctx, NetworkService_AddAddressRange_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *networkServiceClient) ListAddressRanges(ctx context.Context, in *ListAddressRangesRequest, opts ...grpc.CallOption) (*ListAddressRangesResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListAddressRangesResponse)
+	err := c.cc.Invoke(ctx, NetworkService_ListAddressRanges_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *networkServiceClient) RemoveAddressRange(ctx context.Context, in *RemoveAddressRangeRequest, opts ...grpc.CallOption) (*RemoveAddressRangeResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RemoveAddressRangeResponse)
+	err := c.cc.Invoke(ctx, NetworkService_RemoveAddressRange_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *networkServiceClient) AssignServiceAddress(ctx context.Context, in *AssignServiceAddressRequest, opts ...grpc.CallOption) (*AssignServiceAddressResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(AssignServiceAddressResponse)
+	err := c.cc.Invoke(ctx, NetworkService_AssignServiceAddress_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // NetworkServiceServer is the server API for NetworkService service.
 // All implementations must embed UnimplementedNetworkServiceServer
 // for forward compatibility.
 //
-// NetworkService manages share networks, and the segment ranges that their subnets are on.
+// NetworkService manages share networks, the segment ranges that their subnets are on, and the
+// ranges of service addresses.
 type NetworkServiceServer interface {
 	// CreateSegmentRange lets one project, or all, use a range of segments. If the name exists with
 	// the same settings, it returns that range.
@@ -165,6 +221,16 @@ type NetworkServiceServer interface {
 	UpdateShareNetwork(context.Context, *UpdateShareNetworkRequest) (*UpdateShareNetworkResponse, error)
 	// DeleteShareNetwork deletes a share network that has no shares, and its share servers.
 	DeleteShareNetwork(context.Context, *DeleteShareNetworkRequest) (*DeleteShareNetworkResponse, error)
+	// AddAddressRange lets the cluster assign a range of service addresses: to new NFS and SMB shares
+	// that fail over, and to volumes when a host that needs one attaches them. It changes no existing
+	// export. If the name exists with the same settings, it returns that range.
+	AddAddressRange(context.Context, *AddAddressRangeRequest) (*AddAddressRangeResponse, error)
+	// ListAddressRanges returns the ranges of service addresses in order of name.
+	ListAddressRanges(context.Context, *ListAddressRangesRequest) (*ListAddressRangesResponse, error)
+	// RemoveAddressRange removes a range of service addresses.
+	RemoveAddressRange(context.Context, *RemoveAddressRangeRequest) (*RemoveAddressRangeResponse, error)
+	// AssignServiceAddress gives a share or volume an address of a range, unless it has an address.
+	AssignServiceAddress(context.Context, *AssignServiceAddressRequest) (*AssignServiceAddressResponse, error)
 	mustEmbedUnimplementedNetworkServiceServer()
 }
 
@@ -198,6 +264,18 @@ func (UnimplementedNetworkServiceServer) UpdateShareNetwork(context.Context, *Up
 }
 func (UnimplementedNetworkServiceServer) DeleteShareNetwork(context.Context, *DeleteShareNetworkRequest) (*DeleteShareNetworkResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method DeleteShareNetwork not implemented")
+}
+func (UnimplementedNetworkServiceServer) AddAddressRange(context.Context, *AddAddressRangeRequest) (*AddAddressRangeResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method AddAddressRange not implemented")
+}
+func (UnimplementedNetworkServiceServer) ListAddressRanges(context.Context, *ListAddressRangesRequest) (*ListAddressRangesResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListAddressRanges not implemented")
+}
+func (UnimplementedNetworkServiceServer) RemoveAddressRange(context.Context, *RemoveAddressRangeRequest) (*RemoveAddressRangeResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method RemoveAddressRange not implemented")
+}
+func (UnimplementedNetworkServiceServer) AssignServiceAddress(context.Context, *AssignServiceAddressRequest) (*AssignServiceAddressResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method AssignServiceAddress not implemented")
 }
 func (UnimplementedNetworkServiceServer) mustEmbedUnimplementedNetworkServiceServer() {}
 func (UnimplementedNetworkServiceServer) testEmbeddedByValue()                        {}
@@ -364,6 +442,78 @@ func _NetworkService_DeleteShareNetwork_Handler(srv interface{}, ctx context.Con
 	return interceptor(ctx, in, info, handler)
 }
 
+func _NetworkService_AddAddressRange_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(AddAddressRangeRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(NetworkServiceServer).AddAddressRange(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: NetworkService_AddAddressRange_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(NetworkServiceServer).AddAddressRange(ctx, req.(*AddAddressRangeRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _NetworkService_ListAddressRanges_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListAddressRangesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(NetworkServiceServer).ListAddressRanges(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: NetworkService_ListAddressRanges_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(NetworkServiceServer).ListAddressRanges(ctx, req.(*ListAddressRangesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _NetworkService_RemoveAddressRange_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RemoveAddressRangeRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(NetworkServiceServer).RemoveAddressRange(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: NetworkService_RemoveAddressRange_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(NetworkServiceServer).RemoveAddressRange(ctx, req.(*RemoveAddressRangeRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _NetworkService_AssignServiceAddress_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(AssignServiceAddressRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(NetworkServiceServer).AssignServiceAddress(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: NetworkService_AssignServiceAddress_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(NetworkServiceServer).AssignServiceAddress(ctx, req.(*AssignServiceAddressRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // NetworkService_ServiceDesc is the grpc.ServiceDesc for NetworkService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -402,6 +552,22 @@ var NetworkService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "DeleteShareNetwork",
 			Handler:    _NetworkService_DeleteShareNetwork_Handler,
+		},
+		{
+			MethodName: "AddAddressRange",
+			Handler:    _NetworkService_AddAddressRange_Handler,
+		},
+		{
+			MethodName: "ListAddressRanges",
+			Handler:    _NetworkService_ListAddressRanges_Handler,
+		},
+		{
+			MethodName: "RemoveAddressRange",
+			Handler:    _NetworkService_RemoveAddressRange_Handler,
+		},
+		{
+			MethodName: "AssignServiceAddress",
+			Handler:    _NetworkService_AssignServiceAddress_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

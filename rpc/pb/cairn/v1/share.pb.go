@@ -63,6 +63,8 @@ type Share struct {
 	// An address that follows the active replica, such as 10.0.0.9/24. If empty, clients use the
 	// addresses of that replica's node.
 	ServiceAddress string `protobuf:"bytes,18,opt,name=service_address,json=serviceAddress,proto3" json:"service_address,omitempty"`
+	// True if the cluster has assigned service_address from an address range.
+	ServiceAddressAssigned bool `protobuf:"varint,55,opt,name=service_address_assigned,json=serviceAddressAssigned,proto3" json:"service_address_assigned,omitempty"`
 	// ID of the share that this one was cloned from directly, if any. source_snapshot is then empty.
 	SourceShare string `protobuf:"bytes,19,opt,name=source_share,json=sourceShare,proto3" json:"source_share,omitempty"`
 	// True if the volume is bootable. Copies and clones inherit this flag. It has no other effect.
@@ -128,7 +130,13 @@ type Share struct {
 	Reservations []*Reservation `protobuf:"bytes,47,rep,name=reservations,proto3" json:"reservations,omitempty"`
 	// The attached hosts that cannot follow the volume to another node. They prevent moves and planned
 	// promotions, but no failover.
-	PinningHosts  []string `protobuf:"bytes,48,rep,name=pinning_hosts,json=pinningHosts,proto3" json:"pinning_hosts,omitempty"`
+	PinningHosts []string `protobuf:"bytes,48,rep,name=pinning_hosts,json=pinningHosts,proto3" json:"pinning_hosts,omitempty"`
+	// The number of replicas that the cluster maintains, and that quotas charge.
+	DesiredReplicas int32 `protobuf:"varint,52,opt,name=desired_replicas,json=desiredReplicas,proto3" json:"desired_replicas,omitempty"`
+	// The zones in which the cluster places replicas on its own; empty allows all.
+	AllowedZones []string `protobuf:"bytes,53,rep,name=allowed_zones,json=allowedZones,proto3" json:"allowed_zones,omitempty"`
+	// IDs of the shares whose nodes those replicas avoid.
+	ApartFrom     []string `protobuf:"bytes,54,rep,name=apart_from,json=apartFrom,proto3" json:"apart_from,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -287,6 +295,13 @@ func (x *Share) GetServiceAddress() string {
 		return x.ServiceAddress
 	}
 	return ""
+}
+
+func (x *Share) GetServiceAddressAssigned() bool {
+	if x != nil {
+		return x.ServiceAddressAssigned
+	}
+	return false
 }
 
 func (x *Share) GetSourceShare() string {
@@ -499,6 +514,27 @@ func (x *Share) GetPinningHosts() []string {
 	return nil
 }
 
+func (x *Share) GetDesiredReplicas() int32 {
+	if x != nil {
+		return x.DesiredReplicas
+	}
+	return 0
+}
+
+func (x *Share) GetAllowedZones() []string {
+	if x != nil {
+		return x.AllowedZones
+	}
+	return nil
+}
+
+func (x *Share) GetApartFrom() []string {
+	if x != nil {
+		return x.ApartFrom
+	}
+	return nil
+}
+
 // Scrub describes the comparisons of a synchronous volume's replicas.
 type Scrub struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -513,7 +549,12 @@ type Scrub struct {
 	// The first 16 ranges of those bytes.
 	DifferentRanges []*ByteRange `protobuf:"bytes,5,rep,name=different_ranges,json=differentRanges,proto3" json:"different_ranges,omitempty"`
 	// The running scrub; absent if there is none.
-	Task          *Task `protobuf:"bytes,6,opt,name=task,proto3" json:"task,omitempty"`
+	Task *Task `protobuf:"bytes,6,opt,name=task,proto3" json:"task,omitempty"`
+	// The state of the checksums of the replicas that are in sync: complete, computing, or off until
+	// all nodes are upgraded.
+	Checksums string `protobuf:"bytes,7,opt,name=checksums,proto3" json:"checksums,omitempty"`
+	// Name of the snapshot that the running scrub has reached; empty while it reads the live volume.
+	Snapshot      string `protobuf:"bytes,8,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -588,6 +629,20 @@ func (x *Scrub) GetTask() *Task {
 		return x.Task
 	}
 	return nil
+}
+
+func (x *Scrub) GetChecksums() string {
+	if x != nil {
+		return x.Checksums
+	}
+	return ""
+}
+
+func (x *Scrub) GetSnapshot() string {
+	if x != nil {
+		return x.Snapshot
+	}
+	return ""
 }
 
 // ByteRange is a part of a volume.
@@ -2360,9 +2415,12 @@ type UpdateShareRequest struct {
 	// reserved cannot become read-only.
 	ReadOnly *bool `protobuf:"varint,14,opt,name=read_only,json=readOnly,proto3,oneof" json:"read_only,omitempty"`
 	// Makes an incomplete volume usable with the data that it has.
-	AcceptData    bool `protobuf:"varint,15,opt,name=accept_data,json=acceptData,proto3" json:"accept_data,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	AcceptData bool `protobuf:"varint,15,opt,name=accept_data,json=acceptData,proto3" json:"accept_data,omitempty"`
+	// New number of replicas, if set. The cluster adds those that are missing. To have fewer than the
+	// share has, use RemoveReplica.
+	DesiredReplicas *int32 `protobuf:"varint,16,opt,name=desired_replicas,json=desiredReplicas,proto3,oneof" json:"desired_replicas,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *UpdateShareRequest) Reset() {
@@ -2498,6 +2556,13 @@ func (x *UpdateShareRequest) GetAcceptData() bool {
 		return x.AcceptData
 	}
 	return false
+}
+
+func (x *UpdateShareRequest) GetDesiredReplicas() int32 {
+	if x != nil && x.DesiredReplicas != nil {
+		return *x.DesiredReplicas
+	}
+	return 0
 }
 
 // UpdateShareResponse holds the changed share.
@@ -4102,7 +4167,7 @@ var File_cairn_v1_share_proto protoreflect.FileDescriptor
 
 const file_cairn_v1_share_proto_rawDesc = "" +
 	"\n" +
-	"\x14cairn/v1/share.proto\x12\bcairn.v1\x1a\x15cairn/v1/access.proto\x1a\x15cairn/v1/common.proto\"\xf8\r\n" +
+	"\x14cairn/v1/share.proto\x12\bcairn.v1\x1a\x15cairn/v1/access.proto\x1a\x15cairn/v1/common.proto\"\xa1\x0f\n" +
 	"\x05Share\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x18\n" +
 	"\aproject\x18\x02 \x01(\tR\aproject\x12\x12\n" +
@@ -4123,7 +4188,8 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\breplicas\x18\x10 \x03(\v2\x11.cairn.v1.ReplicaR\breplicas\x12\x1d\n" +
 	"\n" +
 	"created_at\x18\x11 \x01(\tR\tcreatedAt\x12'\n" +
-	"\x0fservice_address\x18\x12 \x01(\tR\x0eserviceAddress\x12!\n" +
+	"\x0fservice_address\x18\x12 \x01(\tR\x0eserviceAddress\x128\n" +
+	"\x18service_address_assigned\x187 \x01(\bR\x16serviceAddressAssigned\x12!\n" +
 	"\fsource_share\x18\x13 \x01(\tR\vsourceShare\x12\x1a\n" +
 	"\bbootable\x18\x14 \x01(\bR\bbootable\x12\x14\n" +
 	"\x05group\x18\x15 \x01(\tR\x05group\x12\x1c\n" +
@@ -4160,21 +4226,27 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"incomplete\x18. \x01(\tR\n" +
 	"incomplete\x129\n" +
 	"\freservations\x18/ \x03(\v2\x15.cairn.v1.ReservationR\freservations\x12#\n" +
-	"\rpinning_hosts\x180 \x03(\tR\fpinningHosts\x1a;\n" +
+	"\rpinning_hosts\x180 \x03(\tR\fpinningHosts\x12)\n" +
+	"\x10desired_replicas\x184 \x01(\x05R\x0fdesiredReplicas\x12#\n" +
+	"\rallowed_zones\x185 \x03(\tR\fallowedZones\x12\x1d\n" +
+	"\n" +
+	"apart_from\x186 \x03(\tR\tapartFrom\x1a;\n" +
 	"\rMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
 	"\x10AnnotationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x0f\n" +
-	"\r_display_name\"\xee\x01\n" +
+	"\r_display_name\"\xa8\x02\n" +
 	"\x05Scrub\x12\x19\n" +
 	"\bended_at\x18\x01 \x01(\tR\aendedAt\x12\x16\n" +
 	"\x06result\x18\x02 \x01(\tR\x06result\x12%\n" +
 	"\x0erepaired_bytes\x18\x03 \x01(\x03R\rrepairedBytes\x12'\n" +
 	"\x0fdifferent_bytes\x18\x04 \x01(\x03R\x0edifferentBytes\x12>\n" +
 	"\x10different_ranges\x18\x05 \x03(\v2\x13.cairn.v1.ByteRangeR\x0fdifferentRanges\x12\"\n" +
-	"\x04task\x18\x06 \x01(\v2\x0e.cairn.v1.TaskR\x04task\";\n" +
+	"\x04task\x18\x06 \x01(\v2\x0e.cairn.v1.TaskR\x04task\x12\x1c\n" +
+	"\tchecksums\x18\a \x01(\tR\tchecksums\x12\x1a\n" +
+	"\bsnapshot\x18\b \x01(\tR\bsnapshot\";\n" +
 	"\tByteRange\x12\x16\n" +
 	"\x06offset\x18\x01 \x01(\x03R\x06offset\x12\x16\n" +
 	"\x06length\x18\x02 \x01(\x03R\x06length\"\x9e\x04\n" +
@@ -4326,7 +4398,7 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\x13RevertShareResponse\x12%\n" +
 	"\x05share\x18\x01 \x01(\v2\x0f.cairn.v1.ShareR\x05share\x12\x14\n" +
 	"\x05event\x18\x02 \x01(\x04R\x05event\x12\"\n" +
-	"\x04task\x18\x03 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\xe6\x06\n" +
+	"\x04task\x18\x03 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\xab\a\n" +
 	"\x12UpdateShareRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x14\n" +
 	"\x05share\x18\x02 \x01(\tR\x05share\x12\x18\n" +
@@ -4344,7 +4416,8 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\x12remove_annotations\x18\r \x03(\tR\x11removeAnnotations\x12 \n" +
 	"\tread_only\x18\x0e \x01(\bH\x06R\breadOnly\x88\x01\x01\x12\x1f\n" +
 	"\vaccept_data\x18\x0f \x01(\bR\n" +
-	"acceptData\x1a>\n" +
+	"acceptData\x12.\n" +
+	"\x10desired_replicas\x18\x10 \x01(\x05H\aR\x0fdesiredReplicas\x88\x01\x01\x1a>\n" +
 	"\x10SetMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1aA\n" +
@@ -4359,7 +4432,8 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\r_display_nameB\t\n" +
 	"\a_publicB\f\n" +
 	"\n" +
-	"_read_only\"R\n" +
+	"_read_onlyB\x13\n" +
+	"\x11_desired_replicas\"R\n" +
 	"\x13UpdateShareResponse\x12%\n" +
 	"\x05share\x18\x01 \x01(\v2\x0f.cairn.v1.ShareR\x05share\x12\x14\n" +
 	"\x05notes\x18\x02 \x03(\tR\x05notes\"\xa3\x01\n" +

@@ -547,7 +547,11 @@ type AttachVolumeResponse struct {
 	// Sequence number of the newest event. Pass it to FollowEvents to wait for later changes.
 	Event uint64 `protobuf:"varint,2,opt,name=event,proto3" json:"event,omitempty"`
 	// The task to pass to WaitTask. Absent in a dry run, and until all nodes are upgraded.
-	Task          *Task `protobuf:"bytes,3,opt,name=task,proto3" json:"task,omitempty"`
+	Task *Task `protobuf:"bytes,3,opt,name=task,proto3" json:"task,omitempty"`
+	// The volume's service address, which this request may have assigned; empty if it has none.
+	ServiceAddress string `protobuf:"bytes,4,opt,name=service_address,json=serviceAddress,proto3" json:"service_address,omitempty"`
+	// Warnings, such as that no service address was free.
+	Notes         []string `protobuf:"bytes,5,rep,name=notes,proto3" json:"notes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -599,6 +603,20 @@ func (x *AttachVolumeResponse) GetEvent() uint64 {
 func (x *AttachVolumeResponse) GetTask() *Task {
 	if x != nil {
 		return x.Task
+	}
+	return nil
+}
+
+func (x *AttachVolumeResponse) GetServiceAddress() string {
+	if x != nil {
+		return x.ServiceAddress
+	}
+	return ""
+}
+
+func (x *AttachVolumeResponse) GetNotes() []string {
+	if x != nil {
+		return x.Notes
 	}
 	return nil
 }
@@ -1648,13 +1666,15 @@ const file_cairn_v1_volume_proto_rawDesc = "" +
 	"\x05level\x18\x05 \x01(\tR\x05level\x12\x1c\n" +
 	"\tinitiator\x18\x06 \x01(\tR\tinitiator\x12\x1a\n" +
 	"\bconsumer\x18\a \x01(\tR\bconsumer\x12%\n" +
-	"\x0ereplays_writes\x18\b \x01(\bR\rreplaysWrites\"\x86\x01\n" +
+	"\x0ereplays_writes\x18\b \x01(\bR\rreplaysWrites\"\xc5\x01\n" +
 	"\x14AttachVolumeResponse\x124\n" +
 	"\n" +
 	"attachment\x18\x01 \x01(\v2\x14.cairn.v1.AttachmentR\n" +
 	"attachment\x12\x14\n" +
 	"\x05event\x18\x02 \x01(\x04R\x05event\x12\"\n" +
-	"\x04task\x18\x03 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\x8b\x01\n" +
+	"\x04task\x18\x03 \x01(\v2\x0e.cairn.v1.TaskR\x04task\x12'\n" +
+	"\x0fservice_address\x18\x04 \x01(\tR\x0eserviceAddress\x12\x14\n" +
+	"\x05notes\x18\x05 \x03(\tR\x05notes\"\x8b\x01\n" +
 	"\x13DetachVolumeRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x16\n" +
 	"\x06volume\x18\x02 \x01(\tR\x06volume\x12\x18\n" +

@@ -378,7 +378,9 @@ type HeartbeatRequest struct {
 	Version string `protobuf:"bytes,8,opt,name=version,proto3" json:"version,omitempty"`
 	// Why the node cannot write its Raft log; empty if it can. Such a heartbeat does not renew the
 	// lease.
-	LogError      string `protobuf:"bytes,9,opt,name=log_error,json=logError,proto3" json:"log_error,omitempty"`
+	LogError string `protobuf:"bytes,9,opt,name=log_error,json=logError,proto3" json:"log_error,omitempty"`
+	// The results of the node's probes. Releases up to 0.3.0 do not probe.
+	Links         []*PeerLink `protobuf:"bytes,10,rep,name=links,proto3" json:"links,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -476,6 +478,85 @@ func (x *HeartbeatRequest) GetLogError() string {
 	return ""
 }
 
+func (x *HeartbeatRequest) GetLinks() []*PeerLink {
+	if x != nil {
+		return x.Links
+	}
+	return nil
+}
+
+// PeerLink is what a node has observed of its connection to a peer.
+type PeerLink struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	NodeId string                 `protobuf:"bytes,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	// True if probes keep failing in at least one direction.
+	IsBroken bool `protobuf:"varint,2,opt,name=is_broken,json=isBroken,proto3" json:"is_broken,omitempty"`
+	// True if a probe has recently passed in at least one direction.
+	IsAlive bool `protobuf:"varint,3,opt,name=is_alive,json=isAlive,proto3" json:"is_alive,omitempty"`
+	// Time since the node sent its last successful probe; the largest value if there was none.
+	SuccessAgeNanos int64 `protobuf:"varint,4,opt,name=success_age_nanos,json=successAgeNanos,proto3" json:"success_age_nanos,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
+}
+
+func (x *PeerLink) Reset() {
+	*x = PeerLink{}
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PeerLink) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PeerLink) ProtoMessage() {}
+
+func (x *PeerLink) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PeerLink.ProtoReflect.Descriptor instead.
+func (*PeerLink) Descriptor() ([]byte, []int) {
+	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *PeerLink) GetNodeId() string {
+	if x != nil {
+		return x.NodeId
+	}
+	return ""
+}
+
+func (x *PeerLink) GetIsBroken() bool {
+	if x != nil {
+		return x.IsBroken
+	}
+	return false
+}
+
+func (x *PeerLink) GetIsAlive() bool {
+	if x != nil {
+		return x.IsAlive
+	}
+	return false
+}
+
+func (x *PeerLink) GetSuccessAgeNanos() int64 {
+	if x != nil {
+		return x.SuccessAgeNanos
+	}
+	return 0
+}
+
 // PoolTelemetry holds measurements that change too often to be replicated.
 type PoolTelemetry struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -487,7 +568,7 @@ type PoolTelemetry struct {
 
 func (x *PoolTelemetry) Reset() {
 	*x = PoolTelemetry{}
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[7]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -499,7 +580,7 @@ func (x *PoolTelemetry) String() string {
 func (*PoolTelemetry) ProtoMessage() {}
 
 func (x *PoolTelemetry) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[7]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -512,7 +593,7 @@ func (x *PoolTelemetry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PoolTelemetry.ProtoReflect.Descriptor instead.
 func (*PoolTelemetry) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{7}
+	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *PoolTelemetry) GetPoolId() string {
@@ -545,7 +626,7 @@ type HeartbeatResponse struct {
 
 func (x *HeartbeatResponse) Reset() {
 	*x = HeartbeatResponse{}
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[8]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -557,7 +638,7 @@ func (x *HeartbeatResponse) String() string {
 func (*HeartbeatResponse) ProtoMessage() {}
 
 func (x *HeartbeatResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[8]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -570,7 +651,7 @@ func (x *HeartbeatResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeartbeatResponse.ProtoReflect.Descriptor instead.
 func (*HeartbeatResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{8}
+	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *HeartbeatResponse) GetSequence() uint64 {
@@ -616,7 +697,7 @@ type Process struct {
 
 func (x *Process) Reset() {
 	*x = Process{}
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[9]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -628,7 +709,7 @@ func (x *Process) String() string {
 func (*Process) ProtoMessage() {}
 
 func (x *Process) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[9]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -641,7 +722,7 @@ func (x *Process) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Process.ProtoReflect.Descriptor instead.
 func (*Process) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{9}
+	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Process) GetId() string {
@@ -679,7 +760,7 @@ type HelloRequest struct {
 
 func (x *HelloRequest) Reset() {
 	*x = HelloRequest{}
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[10]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -691,7 +772,7 @@ func (x *HelloRequest) String() string {
 func (*HelloRequest) ProtoMessage() {}
 
 func (x *HelloRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[10]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -704,7 +785,7 @@ func (x *HelloRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloRequest.ProtoReflect.Descriptor instead.
 func (*HelloRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{10}
+	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *HelloRequest) GetProcess() *Process {
@@ -748,7 +829,7 @@ type HelloResponse struct {
 
 func (x *HelloResponse) Reset() {
 	*x = HelloResponse{}
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[11]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -760,7 +841,7 @@ func (x *HelloResponse) String() string {
 func (*HelloResponse) ProtoMessage() {}
 
 func (x *HelloResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[11]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -773,7 +854,7 @@ func (x *HelloResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloResponse.ProtoReflect.Descriptor instead.
 func (*HelloResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{11}
+	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *HelloResponse) GetNodeId() string {
@@ -839,7 +920,7 @@ type AnnounceRequest struct {
 
 func (x *AnnounceRequest) Reset() {
 	*x = AnnounceRequest{}
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[12]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -851,7 +932,7 @@ func (x *AnnounceRequest) String() string {
 func (*AnnounceRequest) ProtoMessage() {}
 
 func (x *AnnounceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[12]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -864,7 +945,7 @@ func (x *AnnounceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AnnounceRequest.ProtoReflect.Descriptor instead.
 func (*AnnounceRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{12}
+	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *AnnounceRequest) GetRegisterNode() []byte {
@@ -906,7 +987,7 @@ type AnnounceResponse struct {
 
 func (x *AnnounceResponse) Reset() {
 	*x = AnnounceResponse{}
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[13]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -918,7 +999,7 @@ func (x *AnnounceResponse) String() string {
 func (*AnnounceResponse) ProtoMessage() {}
 
 func (x *AnnounceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[13]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -931,7 +1012,7 @@ func (x *AnnounceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AnnounceResponse.ProtoReflect.Descriptor instead.
 func (*AnnounceResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{13}
+	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *AnnounceResponse) GetIndex() uint64 {
@@ -959,7 +1040,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[14]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -971,7 +1052,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[14]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -984,7 +1065,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{14}
+	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *JoinRequest) GetTokenId() string {
@@ -1048,7 +1129,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[15]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1060,7 +1141,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[15]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1073,7 +1154,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{15}
+	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *JoinResponse) GetCertificate() []byte {
@@ -1166,7 +1247,7 @@ type ClusterInfo struct {
 
 func (x *ClusterInfo) Reset() {
 	*x = ClusterInfo{}
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[16]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1178,7 +1259,7 @@ func (x *ClusterInfo) String() string {
 func (*ClusterInfo) ProtoMessage() {}
 
 func (x *ClusterInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[16]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1191,7 +1272,7 @@ func (x *ClusterInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterInfo.ProtoReflect.Descriptor instead.
 func (*ClusterInfo) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{16}
+	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ClusterInfo) GetId() string {
@@ -1232,7 +1313,7 @@ type AdmitRequest struct {
 
 func (x *AdmitRequest) Reset() {
 	*x = AdmitRequest{}
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[17]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1244,7 +1325,7 @@ func (x *AdmitRequest) String() string {
 func (*AdmitRequest) ProtoMessage() {}
 
 func (x *AdmitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[17]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1257,7 +1338,7 @@ func (x *AdmitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdmitRequest.ProtoReflect.Descriptor instead.
 func (*AdmitRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{17}
+	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *AdmitRequest) GetRequest() *JoinRequest {
@@ -1277,7 +1358,7 @@ type AdmitResponse struct {
 
 func (x *AdmitResponse) Reset() {
 	*x = AdmitResponse{}
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[18]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1289,7 +1370,7 @@ func (x *AdmitResponse) String() string {
 func (*AdmitResponse) ProtoMessage() {}
 
 func (x *AdmitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[18]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1302,7 +1383,7 @@ func (x *AdmitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdmitResponse.ProtoReflect.Descriptor instead.
 func (*AdmitResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{18}
+	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *AdmitResponse) GetResponse() *JoinResponse {
@@ -1323,7 +1404,7 @@ type RenewCertificateRequest struct {
 
 func (x *RenewCertificateRequest) Reset() {
 	*x = RenewCertificateRequest{}
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[19]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1335,7 +1416,7 @@ func (x *RenewCertificateRequest) String() string {
 func (*RenewCertificateRequest) ProtoMessage() {}
 
 func (x *RenewCertificateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[19]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1348,7 +1429,7 @@ func (x *RenewCertificateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewCertificateRequest.ProtoReflect.Descriptor instead.
 func (*RenewCertificateRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{19}
+	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *RenewCertificateRequest) GetCertificateRequest() []byte {
@@ -1369,7 +1450,7 @@ type RenewCertificateResponse struct {
 
 func (x *RenewCertificateResponse) Reset() {
 	*x = RenewCertificateResponse{}
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[20]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1381,7 +1462,7 @@ func (x *RenewCertificateResponse) String() string {
 func (*RenewCertificateResponse) ProtoMessage() {}
 
 func (x *RenewCertificateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[20]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1394,7 +1475,7 @@ func (x *RenewCertificateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewCertificateResponse.ProtoReflect.Descriptor instead.
 func (*RenewCertificateResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{20}
+	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *RenewCertificateResponse) GetCertificate() []byte {
@@ -1417,7 +1498,7 @@ type TakeAuthorityRequest struct {
 
 func (x *TakeAuthorityRequest) Reset() {
 	*x = TakeAuthorityRequest{}
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[21]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1429,7 +1510,7 @@ func (x *TakeAuthorityRequest) String() string {
 func (*TakeAuthorityRequest) ProtoMessage() {}
 
 func (x *TakeAuthorityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[21]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1442,7 +1523,7 @@ func (x *TakeAuthorityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeAuthorityRequest.ProtoReflect.Descriptor instead.
 func (*TakeAuthorityRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{21}
+	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *TakeAuthorityRequest) GetCertificatePem() []byte {
@@ -1475,7 +1556,7 @@ type TakeAuthorityResponse struct {
 
 func (x *TakeAuthorityResponse) Reset() {
 	*x = TakeAuthorityResponse{}
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[22]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1487,7 +1568,7 @@ func (x *TakeAuthorityResponse) String() string {
 func (*TakeAuthorityResponse) ProtoMessage() {}
 
 func (x *TakeAuthorityResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[22]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1500,7 +1581,7 @@ func (x *TakeAuthorityResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeAuthorityResponse.ProtoReflect.Descriptor instead.
 func (*TakeAuthorityResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{22}
+	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{23}
 }
 
 // BackupRequest asks for a backup.
@@ -1512,7 +1593,7 @@ type BackupRequest struct {
 
 func (x *BackupRequest) Reset() {
 	*x = BackupRequest{}
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[23]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1524,7 +1605,7 @@ func (x *BackupRequest) String() string {
 func (*BackupRequest) ProtoMessage() {}
 
 func (x *BackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[23]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1537,7 +1618,7 @@ func (x *BackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupRequest.ProtoReflect.Descriptor instead.
 func (*BackupRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{23}
+	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{24}
 }
 
 // BackupResponse is the next part of a backup.
@@ -1550,7 +1631,7 @@ type BackupResponse struct {
 
 func (x *BackupResponse) Reset() {
 	*x = BackupResponse{}
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[24]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1562,7 +1643,7 @@ func (x *BackupResponse) String() string {
 func (*BackupResponse) ProtoMessage() {}
 
 func (x *BackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[24]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1575,7 +1656,7 @@ func (x *BackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupResponse.ProtoReflect.Descriptor instead.
 func (*BackupResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{24}
+	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *BackupResponse) GetData() []byte {
@@ -1612,7 +1693,7 @@ const file_cairn_peer_v1_peer_proto_rawDesc = "" +
 	"\arefused\x18\x01 \x01(\v2\x16.cairn.peer.v1.FailureR\arefused\"\x12\n" +
 	"\x10ReadIndexRequest\")\n" +
 	"\x11ReadIndexResponse\x12\x14\n" +
-	"\x05index\x18\x01 \x01(\x04R\x05index\"\xc6\x02\n" +
+	"\x05index\x18\x01 \x01(\x04R\x05index\"\xf5\x02\n" +
 	"\x10HeartbeatRequest\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x12\x1b\n" +
 	"\twall_time\x18\x02 \x01(\x03R\bwallTime\x122\n" +
@@ -1623,7 +1704,14 @@ const file_cairn_peer_v1_peer_proto_rawDesc = "" +
 	"\vdiverged_at\x18\a \x01(\x04R\n" +
 	"divergedAt\x12\x18\n" +
 	"\aversion\x18\b \x01(\tR\aversion\x12\x1b\n" +
-	"\tlog_error\x18\t \x01(\tR\blogError\"G\n" +
+	"\tlog_error\x18\t \x01(\tR\blogError\x12-\n" +
+	"\x05links\x18\n" +
+	" \x03(\v2\x17.cairn.peer.v1.PeerLinkR\x05links\"\x87\x01\n" +
+	"\bPeerLink\x12\x17\n" +
+	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x1b\n" +
+	"\tis_broken\x18\x02 \x01(\bR\bisBroken\x12\x19\n" +
+	"\bis_alive\x18\x03 \x01(\bR\aisAlive\x12*\n" +
+	"\x11success_age_nanos\x18\x04 \x01(\x03R\x0fsuccessAgeNanos\"G\n" +
 	"\rPoolTelemetry\x12\x17\n" +
 	"\apool_id\x18\x01 \x01(\tR\x06poolId\x12\x1d\n" +
 	"\n" +
@@ -1727,7 +1815,7 @@ func file_cairn_peer_v1_peer_proto_rawDescGZIP() []byte {
 	return file_cairn_peer_v1_peer_proto_rawDescData
 }
 
-var file_cairn_peer_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 26)
+var file_cairn_peer_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 27)
 var file_cairn_peer_v1_peer_proto_goTypes = []any{
 	(*Failure)(nil),                  // 0: cairn.peer.v1.Failure
 	(*ApplyRequest)(nil),             // 1: cairn.peer.v1.ApplyRequest
@@ -1736,64 +1824,66 @@ var file_cairn_peer_v1_peer_proto_goTypes = []any{
 	(*ReadIndexRequest)(nil),         // 4: cairn.peer.v1.ReadIndexRequest
 	(*ReadIndexResponse)(nil),        // 5: cairn.peer.v1.ReadIndexResponse
 	(*HeartbeatRequest)(nil),         // 6: cairn.peer.v1.HeartbeatRequest
-	(*PoolTelemetry)(nil),            // 7: cairn.peer.v1.PoolTelemetry
-	(*HeartbeatResponse)(nil),        // 8: cairn.peer.v1.HeartbeatResponse
-	(*Process)(nil),                  // 9: cairn.peer.v1.Process
-	(*HelloRequest)(nil),             // 10: cairn.peer.v1.HelloRequest
-	(*HelloResponse)(nil),            // 11: cairn.peer.v1.HelloResponse
-	(*AnnounceRequest)(nil),          // 12: cairn.peer.v1.AnnounceRequest
-	(*AnnounceResponse)(nil),         // 13: cairn.peer.v1.AnnounceResponse
-	(*JoinRequest)(nil),              // 14: cairn.peer.v1.JoinRequest
-	(*JoinResponse)(nil),             // 15: cairn.peer.v1.JoinResponse
-	(*ClusterInfo)(nil),              // 16: cairn.peer.v1.ClusterInfo
-	(*AdmitRequest)(nil),             // 17: cairn.peer.v1.AdmitRequest
-	(*AdmitResponse)(nil),            // 18: cairn.peer.v1.AdmitResponse
-	(*RenewCertificateRequest)(nil),  // 19: cairn.peer.v1.RenewCertificateRequest
-	(*RenewCertificateResponse)(nil), // 20: cairn.peer.v1.RenewCertificateResponse
-	(*TakeAuthorityRequest)(nil),     // 21: cairn.peer.v1.TakeAuthorityRequest
-	(*TakeAuthorityResponse)(nil),    // 22: cairn.peer.v1.TakeAuthorityResponse
-	(*BackupRequest)(nil),            // 23: cairn.peer.v1.BackupRequest
-	(*BackupResponse)(nil),           // 24: cairn.peer.v1.BackupResponse
-	nil,                              // 25: cairn.peer.v1.Failure.ArgumentsEntry
+	(*PeerLink)(nil),                 // 7: cairn.peer.v1.PeerLink
+	(*PoolTelemetry)(nil),            // 8: cairn.peer.v1.PoolTelemetry
+	(*HeartbeatResponse)(nil),        // 9: cairn.peer.v1.HeartbeatResponse
+	(*Process)(nil),                  // 10: cairn.peer.v1.Process
+	(*HelloRequest)(nil),             // 11: cairn.peer.v1.HelloRequest
+	(*HelloResponse)(nil),            // 12: cairn.peer.v1.HelloResponse
+	(*AnnounceRequest)(nil),          // 13: cairn.peer.v1.AnnounceRequest
+	(*AnnounceResponse)(nil),         // 14: cairn.peer.v1.AnnounceResponse
+	(*JoinRequest)(nil),              // 15: cairn.peer.v1.JoinRequest
+	(*JoinResponse)(nil),             // 16: cairn.peer.v1.JoinResponse
+	(*ClusterInfo)(nil),              // 17: cairn.peer.v1.ClusterInfo
+	(*AdmitRequest)(nil),             // 18: cairn.peer.v1.AdmitRequest
+	(*AdmitResponse)(nil),            // 19: cairn.peer.v1.AdmitResponse
+	(*RenewCertificateRequest)(nil),  // 20: cairn.peer.v1.RenewCertificateRequest
+	(*RenewCertificateResponse)(nil), // 21: cairn.peer.v1.RenewCertificateResponse
+	(*TakeAuthorityRequest)(nil),     // 22: cairn.peer.v1.TakeAuthorityRequest
+	(*TakeAuthorityResponse)(nil),    // 23: cairn.peer.v1.TakeAuthorityResponse
+	(*BackupRequest)(nil),            // 24: cairn.peer.v1.BackupRequest
+	(*BackupResponse)(nil),           // 25: cairn.peer.v1.BackupResponse
+	nil,                              // 26: cairn.peer.v1.Failure.ArgumentsEntry
 }
 var file_cairn_peer_v1_peer_proto_depIdxs = []int32{
-	25, // 0: cairn.peer.v1.Failure.arguments:type_name -> cairn.peer.v1.Failure.ArgumentsEntry
+	26, // 0: cairn.peer.v1.Failure.arguments:type_name -> cairn.peer.v1.Failure.ArgumentsEntry
 	0,  // 1: cairn.peer.v1.ApplyResponse.refused:type_name -> cairn.peer.v1.Failure
 	0,  // 2: cairn.peer.v1.ApplyResponse.undecided:type_name -> cairn.peer.v1.Failure
 	3,  // 3: cairn.peer.v1.ApplyResponse.each:type_name -> cairn.peer.v1.PartResult
 	0,  // 4: cairn.peer.v1.PartResult.refused:type_name -> cairn.peer.v1.Failure
-	7,  // 5: cairn.peer.v1.HeartbeatRequest.pools:type_name -> cairn.peer.v1.PoolTelemetry
-	9,  // 6: cairn.peer.v1.HelloRequest.process:type_name -> cairn.peer.v1.Process
-	9,  // 7: cairn.peer.v1.AnnounceRequest.process:type_name -> cairn.peer.v1.Process
-	16, // 8: cairn.peer.v1.JoinResponse.cluster:type_name -> cairn.peer.v1.ClusterInfo
-	0,  // 9: cairn.peer.v1.JoinResponse.refused:type_name -> cairn.peer.v1.Failure
-	14, // 10: cairn.peer.v1.AdmitRequest.request:type_name -> cairn.peer.v1.JoinRequest
-	15, // 11: cairn.peer.v1.AdmitResponse.response:type_name -> cairn.peer.v1.JoinResponse
-	1,  // 12: cairn.peer.v1.PeerService.Apply:input_type -> cairn.peer.v1.ApplyRequest
-	4,  // 13: cairn.peer.v1.PeerService.ReadIndex:input_type -> cairn.peer.v1.ReadIndexRequest
-	6,  // 14: cairn.peer.v1.PeerService.Heartbeat:input_type -> cairn.peer.v1.HeartbeatRequest
-	10, // 15: cairn.peer.v1.PeerService.Hello:input_type -> cairn.peer.v1.HelloRequest
-	12, // 16: cairn.peer.v1.PeerService.Announce:input_type -> cairn.peer.v1.AnnounceRequest
-	17, // 17: cairn.peer.v1.PeerService.Admit:input_type -> cairn.peer.v1.AdmitRequest
-	19, // 18: cairn.peer.v1.PeerService.RenewCertificate:input_type -> cairn.peer.v1.RenewCertificateRequest
-	21, // 19: cairn.peer.v1.PeerService.TakeAuthority:input_type -> cairn.peer.v1.TakeAuthorityRequest
-	23, // 20: cairn.peer.v1.PeerService.Backup:input_type -> cairn.peer.v1.BackupRequest
-	14, // 21: cairn.peer.v1.JoinService.Join:input_type -> cairn.peer.v1.JoinRequest
-	2,  // 22: cairn.peer.v1.PeerService.Apply:output_type -> cairn.peer.v1.ApplyResponse
-	5,  // 23: cairn.peer.v1.PeerService.ReadIndex:output_type -> cairn.peer.v1.ReadIndexResponse
-	8,  // 24: cairn.peer.v1.PeerService.Heartbeat:output_type -> cairn.peer.v1.HeartbeatResponse
-	11, // 25: cairn.peer.v1.PeerService.Hello:output_type -> cairn.peer.v1.HelloResponse
-	13, // 26: cairn.peer.v1.PeerService.Announce:output_type -> cairn.peer.v1.AnnounceResponse
-	18, // 27: cairn.peer.v1.PeerService.Admit:output_type -> cairn.peer.v1.AdmitResponse
-	20, // 28: cairn.peer.v1.PeerService.RenewCertificate:output_type -> cairn.peer.v1.RenewCertificateResponse
-	22, // 29: cairn.peer.v1.PeerService.TakeAuthority:output_type -> cairn.peer.v1.TakeAuthorityResponse
-	24, // 30: cairn.peer.v1.PeerService.Backup:output_type -> cairn.peer.v1.BackupResponse
-	15, // 31: cairn.peer.v1.JoinService.Join:output_type -> cairn.peer.v1.JoinResponse
-	22, // [22:32] is the sub-list for method output_type
-	12, // [12:22] is the sub-list for method input_type
-	12, // [12:12] is the sub-list for extension type_name
-	12, // [12:12] is the sub-list for extension extendee
-	0,  // [0:12] is the sub-list for field type_name
+	8,  // 5: cairn.peer.v1.HeartbeatRequest.pools:type_name -> cairn.peer.v1.PoolTelemetry
+	7,  // 6: cairn.peer.v1.HeartbeatRequest.links:type_name -> cairn.peer.v1.PeerLink
+	10, // 7: cairn.peer.v1.HelloRequest.process:type_name -> cairn.peer.v1.Process
+	10, // 8: cairn.peer.v1.AnnounceRequest.process:type_name -> cairn.peer.v1.Process
+	17, // 9: cairn.peer.v1.JoinResponse.cluster:type_name -> cairn.peer.v1.ClusterInfo
+	0,  // 10: cairn.peer.v1.JoinResponse.refused:type_name -> cairn.peer.v1.Failure
+	15, // 11: cairn.peer.v1.AdmitRequest.request:type_name -> cairn.peer.v1.JoinRequest
+	16, // 12: cairn.peer.v1.AdmitResponse.response:type_name -> cairn.peer.v1.JoinResponse
+	1,  // 13: cairn.peer.v1.PeerService.Apply:input_type -> cairn.peer.v1.ApplyRequest
+	4,  // 14: cairn.peer.v1.PeerService.ReadIndex:input_type -> cairn.peer.v1.ReadIndexRequest
+	6,  // 15: cairn.peer.v1.PeerService.Heartbeat:input_type -> cairn.peer.v1.HeartbeatRequest
+	11, // 16: cairn.peer.v1.PeerService.Hello:input_type -> cairn.peer.v1.HelloRequest
+	13, // 17: cairn.peer.v1.PeerService.Announce:input_type -> cairn.peer.v1.AnnounceRequest
+	18, // 18: cairn.peer.v1.PeerService.Admit:input_type -> cairn.peer.v1.AdmitRequest
+	20, // 19: cairn.peer.v1.PeerService.RenewCertificate:input_type -> cairn.peer.v1.RenewCertificateRequest
+	22, // 20: cairn.peer.v1.PeerService.TakeAuthority:input_type -> cairn.peer.v1.TakeAuthorityRequest
+	24, // 21: cairn.peer.v1.PeerService.Backup:input_type -> cairn.peer.v1.BackupRequest
+	15, // 22: cairn.peer.v1.JoinService.Join:input_type -> cairn.peer.v1.JoinRequest
+	2,  // 23: cairn.peer.v1.PeerService.Apply:output_type -> cairn.peer.v1.ApplyResponse
+	5,  // 24: cairn.peer.v1.PeerService.ReadIndex:output_type -> cairn.peer.v1.ReadIndexResponse
+	9,  // 25: cairn.peer.v1.PeerService.Heartbeat:output_type -> cairn.peer.v1.HeartbeatResponse
+	12, // 26: cairn.peer.v1.PeerService.Hello:output_type -> cairn.peer.v1.HelloResponse
+	14, // 27: cairn.peer.v1.PeerService.Announce:output_type -> cairn.peer.v1.AnnounceResponse
+	19, // 28: cairn.peer.v1.PeerService.Admit:output_type -> cairn.peer.v1.AdmitResponse
+	21, // 29: cairn.peer.v1.PeerService.RenewCertificate:output_type -> cairn.peer.v1.RenewCertificateResponse
+	23, // 30: cairn.peer.v1.PeerService.TakeAuthority:output_type -> cairn.peer.v1.TakeAuthorityResponse
+	25, // 31: cairn.peer.v1.PeerService.Backup:output_type -> cairn.peer.v1.BackupResponse
+	16, // 32: cairn.peer.v1.JoinService.Join:output_type -> cairn.peer.v1.JoinResponse
+	23, // [23:33] is the sub-list for method output_type
+	13, // [13:23] is the sub-list for method input_type
+	13, // [13:13] is the sub-list for extension type_name
+	13, // [13:13] is the sub-list for extension extendee
+	0,  // [0:13] is the sub-list for field type_name
 }
 
 func init() { file_cairn_peer_v1_peer_proto_init() }
@@ -1807,7 +1897,7 @@ func file_cairn_peer_v1_peer_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cairn_peer_v1_peer_proto_rawDesc), len(file_cairn_peer_v1_peer_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   26,
+			NumMessages:   27,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -39,22 +39,8 @@ func (q *writeQueue) takeAll() (writes []startedWrite) {
 	return writes
 }
 
-// tryStartMirroredWrite starts a write unless that may block, and reports whether it did. The
-// caller is one of the volume's writers. A snapshot or flush that follows includes the write.
-func (c *connection) tryStartMirroredWrite(primary drivers.Primary, q request, payload *buffer) bool {
-	pending := primary.TryWrite(payload.data(), int64(q.offset))
-	if pending == nil {
-		return false
-	}
-	c.buffers.put(payload)
-	if c.started.push(startedWrite{q, pending}) {
-		c.work.Go(c.finishMirroredWrites)
-	}
-	return true
-}
-
-// finishMirroredWrites replies to the started writes until none is left.
-func (c *connection) finishMirroredWrites() {
+// finishStartedWrites replies to the started writes until none is left.
+func (c *connection) finishStartedWrites() {
 	for writes := c.started.takeAll(); len(writes) > 0; writes = c.started.takeAll() {
 		replies := make([]byte, 0, len(writes)*simpleSize)
 		for _, w := range writes {

@@ -1,0 +1,76 @@
+package share
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/actors/handover"
+	"github.com/cairn-storage/cairn/fsm"
+)
+
+// Fitness is what the leader remembers about a share whose node cannot serve it.
+type Fitness struct {
+	// IsConfirmed is true once the other nodes have had the time to report the same fault.
+	IsConfirmed bool
+	// Backoff is the time until the share may be handed over again.
+	Backoff time.Duration
+}
+
+// NeedsHandover reports whether the node of the share's active replica is up but cannot serve it or
+// reach its standbys, and the cluster may promote a standby.
+func NeedsHandover(view *fsm.View, share *cairn.Share) bool {
+	active := view.Replica(share.Active)
+	return !share.Deleted() && (view.ServiceFailure(active) != nil || canAvoidBrokenLink(view, share)) && view.Node(active.Node).State == cairn.NodeUp &&
+		view.Type(share.Type).Failover == cairn.FailoverAuto && view.RunningPromotion(share.ID) == nil
+}
+
+// canAvoidBrokenLink reports whether the active replica does not reach a standby, another one reaches
+// them all, and the clients would follow. They are still served, so nothing else justifies a move.
+func canAvoidBrokenLink(view *fsm.View, share *cairn.Share) bool {
+	if view.ReachesOtherReplicas(view.Replica(share.Active)) || share.Server != "" || len(view.PinningHosts(share)) > 0 ||
+		share.Protocol.Traits().Gated && !view.ServiceAddress(share.ID).IsValid() {
+		return false
+	}
+	return slices.ContainsFunc(handover.Standbys(view, share), func(s handover.Standby) bool { return avoidsBrokenLink(view, s) })
+}
+
+// avoidsBrokenLink reports whether a share would reach all its replicas from the standby's node, and
+// could stay there. A drain would move it back to one end of the link.
+func avoidsBrokenLink(view *fsm.View, s handover.Standby) bool {
+	return s.IsReady() && !s.Row.IsAsync && !s.Node.Draining && view.ReachesOtherReplicas(s.Row)
+}
+
+// planHandover plans to promote a standby whose node can serve the share. The old node still has
+// the data, so a planned promotion loses nothing.
+func (p *planner) planHandover() {
+	if !NeedsHandover(p.view, p.share) {
+		return
+	}
+	active, t := p.view.Replica(p.share.Active), p.Telemetry
+	trigger := "node " + p.view.Node(active.Node).Name + " cannot serve it"
+	isServed := p.view.ServiceFailure(active) == nil
+	if isServed {
+		trigger = "node " + p.view.Node(active.Node).Name + " cannot reach a standby"
+	}
+	// A node of an earlier release reports no failures, so it is not known to be fitter.
+	fitter := slices.DeleteFunc(slices.Clone(t.Standbys), func(s handover.Standby) bool {
+		return !s.IsReady() || s.Row.IsAsync || p.view.ServiceFailure(s.Row) != nil || s.Node.CommandVersion < fsm.ServiceChecksVersion ||
+			isServed && !avoidsBrokenLink(p.view, s)
+	})
+	untried := slices.DeleteFunc(slices.Clone(fitter), func(s handover.Standby) bool { return t.Cooldown > 0 && s.Row.ID == t.LastTarget })
+	switch {
+	case !t.Fitness.IsConfirmed:
+		p.setWaitReason(trigger, "", "the other nodes may have the same fault")
+	case len(fitter) == 0:
+		p.setWaitReason(trigger, "no replica can take over", "no replica can take over: "+handover.DescribeStandbys(t.Standbys, "is not known to do better"))
+	case p.recordWaitReasonIfBusy(trigger):
+	case t.Fitness.Backoff > 0:
+		p.setWaitReason(trigger, "it has moved too often", fmt.Sprintf("it has moved too often; the next attempt is in %s", t.Fitness.Backoff.Round(time.Second)))
+	case len(untried) == 0:
+		p.recordWaitReasonIfCoolingDown(trigger)
+	default:
+		p.addPromotion(HandOver, untried, trigger)
+	}
+}

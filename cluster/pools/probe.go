@@ -1,0 +1,170 @@
+package pools
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"syscall"
+	"time"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/drivers/calls"
+)
+
+// A Probe counts ticks instead of reading the clock, so that a paused process blames no disk. A tick
+// is a second at a timeout scale of 1.
+const (
+	checkTicks = 3
+	// toolCheckTicks is the interval for LVM and ZFS, whose check runs tools and adds a line to the
+	// zpool's history. Failed I/O also fails the measurement of free space, which starts a check.
+	toolCheckTicks = 60
+	// A check may take hangTicks while the device completes no write, and busyTicks otherwise.
+	hangTicks = 20
+	busyTicks = 300
+	// A failure ends after recoveryTicks without an error. Each relapse doubles that time, until the
+	// pool has worked for maxRecoveryTicks.
+	recoveryTicks    = 10
+	maxRecoveryTicks = 900
+	maxRelapses      = 7 // enough to reach maxRecoveryTicks
+	// maxErrors is how many checks must fail without a recovery in between.
+	maxErrors = 3
+)
+
+var errHangs = errors.New("its disk does not complete I/O")
+
+// Probe decides whether the disk of one pool has failed: it returns errors, is read-only, or hangs.
+// A full or busy disk has not failed.
+type Probe struct {
+	// Driver returns the pool's driver. Only a drivers.DiskChecker is probed.
+	Driver func() drivers.Pool
+	// UsesTools selects the longer interval between checks.
+	UsesTools bool
+	// Writes returns a number that changes whenever the device completes a write. It may be nil.
+	Writes func() uint64
+	// TimeoutScale multiplies all times.
+	TimeoutScale int
+	// Report is called with the cause when the disk fails, and with nil when it has recovered.
+	Report func(failure error)
+
+	ticks     <-chan time.Time
+	hasFailed bool
+	errors    int // failed checks since the last recovery
+	goodTicks int // ticks since the last failed check
+	relapses  int
+}
+
+// Run checks the disk until ctx is done. Checks never overlap.
+func (p *Probe) Run(ctx context.Context) {
+	ticker := time.NewTicker(time.Second * time.Duration(max(1, p.TimeoutScale)))
+	defer ticker.Stop()
+	p.ticks = ticker.C
+	interval := checkTicks
+	if p.UsesTools {
+		interval = toolCheckTicks
+	}
+	var failedCalls uint64
+	for idle := 1; ; idle++ {
+		select {
+		case <-p.ticks:
+		case <-ctx.Done():
+			return
+		}
+		p.goodTicks++
+		driver, before := p.Driver(), failedCalls
+		failedCalls = countFailedCalls(driver)
+		disk, ok := driver.(drivers.DiskChecker)
+		if !ok || idle < interval && p.errors == 0 && failedCalls == before {
+			continue
+		}
+		idle = 0
+		if err := p.check(ctx, disk); ctx.Err() == nil {
+			p.record(err)
+		}
+	}
+}
+
+// check runs one check. It records a hang at once, but waits on, because each abandoned check would
+// occupy a thread.
+func (p *Probe) check(ctx context.Context, disk drivers.DiskChecker) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	result := make(chan error, 1)
+	go func() { result <- disk.CheckDisk(ctx) }()
+	var writes uint64
+	for waited, stalled := 1, 0; waited <= busyTicks; waited++ {
+		select {
+		case err := <-result:
+			return err
+		case <-p.ticks:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+		if stalled++; p.Writes != nil {
+			if now := p.Writes(); now != writes {
+				writes, stalled = now, 1
+			}
+		}
+		if stalled >= hangTicks {
+			p.record(errHangs)
+		}
+	}
+	return errHangs
+}
+
+func (p *Probe) record(err error) {
+	switch {
+	case isShortage(err):
+	case err != nil:
+		p.errors, p.goodTicks = p.errors+1, 0
+		if !p.hasFailed && (p.errors >= maxErrors || errors.Is(err, errHangs)) {
+			p.hasFailed = true
+			p.Report(err)
+		}
+	case p.goodTicks >= maxRecoveryTicks && !p.hasFailed:
+		p.errors, p.relapses = 0, 0
+	case p.goodTicks >= min(recoveryTicks<<p.relapses, maxRecoveryTicks):
+		if p.errors = 0; p.hasFailed {
+			p.hasFailed, p.goodTicks, p.relapses = false, 0, min(p.relapses+1, maxRelapses)
+			p.Report(nil)
+		}
+	}
+}
+
+// isShortage reports whether a check lacked space or another resource, which says nothing about the
+// disk.
+func isShortage(err error) bool {
+	for _, shortage := range []error{cairn.ErrNoSpace, syscall.EMFILE, syscall.ENFILE, syscall.ENOMEM, syscall.EAGAIN} {
+		if errors.Is(err, shortage) {
+			return true
+		}
+	}
+	return false
+}
+
+// countFailedCalls returns how many of the driver's calls have ended as they would on a failed disk.
+func countFailedCalls(driver drivers.Pool) (n uint64) {
+	if tracked, ok := driver.(interface{ Calls() *calls.Calls }); ok {
+		for kind, total := range tracked.Calls().Totals {
+			if kind.SuggestsFailedDisk() {
+				n += total.Calls
+			}
+		}
+	}
+	return n
+}
+
+// DescribeFailure returns the fault of a pool whose Probe has reported a failure.
+func DescribeFailure(failure error) cairn.Fault {
+	cause := "its disk returns errors (" + cairn.FaultOf(failure).Message + ")"
+	var errno syscall.Errno
+	switch {
+	case errors.Is(failure, errHangs):
+		cause = errHangs.Error()
+	case errors.Is(failure, syscall.EROFS):
+		cause = "its file system is read-only"
+	case errors.As(failure, &errno):
+		cause = fmt.Sprintf("its disk returns errors (%v)", errno)
+	}
+	return cairn.Fault{Code: cairn.FaultDisk, Message: cause + "; see the kernel's log, and repair or replace the disk"}
+}

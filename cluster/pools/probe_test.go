@@ -1,0 +1,105 @@
+package pools
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/drivers/calls"
+)
+
+// scriptedDisk answers each check by the second at which it starts.
+type scriptedDisk struct {
+	drivers.Pool
+	start   time.Time
+	script  func(second int) (takes int, err error)
+	tracker calls.Calls
+}
+
+func (d *scriptedDisk) second() int         { return int(time.Since(d.start) / time.Second) }
+func (d *scriptedDisk) Calls() *calls.Calls { return &d.tracker }
+
+func (d *scriptedDisk) CheckDisk(ctx context.Context) error {
+	takes, err := d.script(d.second())
+	select {
+	case <-time.After(time.Duration(takes)*time.Second + time.Millisecond):
+		return err
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// failDuring returns a script that fails in the given half-open ranges of seconds.
+func failDuring(err error, bounds ...int) func(int) (int, error) {
+	return func(second int) (int, error) {
+		for r := range slices.Chunk(bounds, 2) {
+			if r[0] <= second && second < r[1] {
+				return 0, err
+			}
+		}
+		return 0, nil
+	}
+}
+
+func TestProbe(t *testing.T) {
+	const end = 400
+	takes := func(seconds int) func(int) (int, error) { return func(int) (int, error) { return seconds, nil } }
+	for name, test := range map[string]struct {
+		script              func(int) (int, error)
+		isWriting, hasTools bool
+		failedCallAt        int
+		want                []string
+	}{
+		"healthy":             {script: takes(0)},
+		"errors":              {script: failDuring(syscall.EIO, 10, end), want: []string{"14 its disk returns errors (input/output error)"}},
+		"read-only":           {script: failDuring(syscall.EROFS, 10, end), want: []string{"14 its file system is read-only"}},
+		"brief errors":        {script: failDuring(syscall.EIO, 12, 14, 59, 61)},
+		"intermittent errors": {script: failDuring(syscall.EIO, 12, 13, 16, 17, 20, 21), want: []string{"20 its disk returns errors (input/output error)", "30 works"}},
+		"full":                {script: failDuring(cairn.ErrNoSpace, 0, end)},
+		"no descriptors":      {script: failDuring(syscall.EMFILE, 0, end)},
+		"slow":                {script: takes(hangTicks - 1)},
+		"busy":                {script: takes(100), isWriting: true},
+		"hangs":               {script: takes(end), want: []string{"23 its disk does not complete I/O"}},
+		"starved":             {script: takes(end), isWriting: true, want: []string{"303 its disk does not complete I/O"}},
+		"relapse": {script: failDuring(syscall.EROFS, 10, 20, 50, 60), want: []string{
+			"14 its file system is read-only", "29 works", "52 its file system is read-only", "79 works",
+		}},
+		"idle pool with tools": {script: failDuring(syscall.EROFS, 10, end), hasTools: true, want: []string{"62 its file system is read-only"}},
+		"failed call":          {script: failDuring(syscall.EROFS, 10, end), hasTools: true, failedCallAt: 10, want: []string{"13 its file system is read-only"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				disk := &scriptedDisk{start: time.Now(), script: test.script}
+				var got []string
+				probe := &Probe{Driver: func() drivers.Pool { return disk }, UsesTools: test.hasTools, Report: func(failure error) {
+					text := "works"
+					if failure != nil {
+						text, _, _ = strings.Cut(DescribeFailure(failure).Message, ";")
+					}
+					got = append(got, fmt.Sprint(disk.second(), " ", text))
+				}}
+				if test.isWriting {
+					probe.Writes = func() uint64 { return uint64(disk.second()) }
+				}
+				ctx, cancel := context.WithTimeout(t.Context(), end*time.Second-time.Second/2)
+				defer cancel()
+				if test.failedCallAt > 0 {
+					time.AfterFunc(time.Duration(test.failedCallAt)*time.Second+time.Second/2, func() {
+						_, _ = calls.RunUnlocked(ctx, disk.Calls(), "", "info", func() (int, error) { return 0, syscall.EIO })
+					})
+				}
+				probe.Run(ctx)
+				if !slices.Equal(got, test.want) {
+					t.Errorf("reports = %q, want %q", got, test.want)
+				}
+			})
+		})
+	}
+}

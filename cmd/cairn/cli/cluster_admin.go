@@ -1,0 +1,50 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/spf13/cobra"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/cmd/cairn/node"
+	"github.com/cairn-storage/cairn/rpc/errs"
+)
+
+func (a *App) newClusterAdminCmd() *cobra.Command {
+	in := userOptions{role: string(cairn.UserAdmin)}
+	cmd := a.newLocalCommand(&cobra.Command{
+		Use: "admin", Short: "Issue an administrator's client configuration on any node",
+		Example: "  cairn cluster admin --config /etc/cairn/cairn.toml --out admin.toml",
+		Long: `Create an administrator and write its client configuration, for example when the first node and its credentials are lost. Run
+the command as root on a node whose server is running. The cluster needs a quorum; see cairn cluster recover if it has lost that.
+
+If the user exists, it becomes an administrator and gets a new certificate, and the old one stops working. Other users do not
+change. Events and the audit log name the caller root:NODE.`,
+	}, nil, func(ctx context.Context, cfg node.Config, _ []string) error { return a.createAdmin(ctx, cfg, in) })
+	cmd.Flags().StringVar(&in.name, "name", "", "name of the user (default: admin-NODE)")
+	in.addFileFlags(cmd)
+	return cmd
+}
+
+func (a *App) createAdmin(ctx context.Context, cfg node.Config, in userOptions) error {
+	name, local, err := node.LocalRootConfig(cfg)
+	if err != nil {
+		return err
+	}
+	r, err := a.connectWith(local, &flags{output: outputFlags{style: "table"}})
+	if err != nil {
+		return err
+	}
+	defer r.close()
+	in.name = cmp.Or(in.name, "admin-"+name)
+	switch err = createUser(node.AsLocalRoot(ctx), r, in); {
+	case errors.Is(err, errs.ErrNoServer):
+		return &messageError{fmt.Sprintf("node %s: does not respond at %s; start its server, or use another node", name, local.Addresses[0]), cairn.ErrUnavailable}
+	case errors.Is(err, cairn.ErrDenied):
+		return &messageError{fmt.Sprintf("node %s: its server or the leader is too old for this command; finish the upgrade", name), cairn.ErrUpgrade}
+	}
+	return err
+}

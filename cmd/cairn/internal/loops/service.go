@@ -1,0 +1,151 @@
+package loops
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/fsm"
+)
+
+// A check must fail this often in a row to be reported, and pass recoveryChecks times to be cleared.
+// A server gets the time for a restart.
+const (
+	linkChecks     = 2
+	serverChecks   = 5
+	recoveryChecks = 10
+)
+
+// Service holds the checks of one protocol. Either may be nil.
+type Service struct {
+	// CheckServer returns why the protocol's server could not serve clients.
+	CheckServer func() error
+	// CheckLinks returns, for each service address, why clients could not reach it. An error means
+	// that this is unknown.
+	CheckLinks func(context.Context, []netip.Prefix) ([]error, error)
+}
+
+// ServiceWatcher checks every second whether the node could serve the replicated shares of which it
+// has a replica. It records the results as the loops that fsm.View.ServiceChecks names.
+type ServiceWatcher struct {
+	Node     cairn.NodeID
+	Tracker  *Tracker
+	Cluster  Cluster
+	Services map[cairn.Protocol]Service
+	// TimeoutScale multiplies the interval.
+	TimeoutScale int
+
+	index  uint64 // log index at which checks was last updated
+	checks map[cairn.LoopID]*serviceCheck
+}
+
+type serviceCheck struct {
+	protocol         cairn.Protocol
+	address          netip.Prefix // one of the network's service addresses; only for LoopLink
+	failures, passes int          // consecutive results
+	isFailing        bool
+}
+
+// Run checks until ctx is cancelled.
+func (w *ServiceWatcher) Run(ctx context.Context) {
+	if len(w.Services) == 0 {
+		return
+	}
+	tick := time.NewTicker(time.Second * time.Duration(max(1, w.TimeoutScale)))
+	defer tick.Stop()
+	for {
+		select {
+		case <-tick.C:
+		case <-ctx.Done():
+			return
+		}
+		// A node that is cut off could report its lost link only after the repair.
+		if !w.Cluster.LeaseValid() {
+			for _, c := range w.checks {
+				c.failures = 0
+			}
+			continue
+		}
+		w.updateChecks(w.Cluster.View())
+		for protocol, service := range w.Services {
+			w.checkService(ctx, protocol, service)
+		}
+	}
+}
+
+// updateChecks selects the checks that the node's replicas need, and ends the others.
+func (w *ServiceWatcher) updateChecks(view *fsm.View) {
+	if view.Index() == w.index {
+		return
+	}
+	old := w.checks
+	w.index, w.checks = view.Index(), make(map[cairn.LoopID]*serviceCheck)
+	for r := range view.ReplicasOn(w.Node) {
+		share := view.Share(r.Share)
+		for _, id := range view.ServiceChecks(share) {
+			if w.checks[id] != nil || share.Deleted() || !isReplicated(view, r) {
+				continue
+			}
+			if w.checks[id] = old[id]; old[id] == nil {
+				w.checks[id] = &serviceCheck{protocol: share.Protocol, isFailing: view.LoopFailure(w.Node, id) != nil}
+			}
+			w.checks[id].address = view.ServiceAddress(share.ID)
+		}
+	}
+	for id := range old {
+		if w.checks[id] == nil {
+			w.Tracker.RecordResult(id, nil)
+		}
+	}
+}
+
+func isReplicated(view *fsm.View, r *cairn.Replica) bool {
+	return r.Role != cairn.RoleActive || len(slices.Collect(view.ReplicasOf(r.Share))) > 1
+}
+
+func (w *ServiceWatcher) checkService(ctx context.Context, protocol cairn.Protocol, service Service) {
+	var links []cairn.LoopID
+	var addresses []netip.Prefix
+	for id, c := range w.checks {
+		switch {
+		case c.protocol != protocol:
+		case id.Loop == cairn.LoopLink && service.CheckLinks != nil:
+			links, addresses = append(links, id), append(addresses, c.address)
+		case id.Loop == cairn.LoopServe && service.CheckServer != nil:
+			err := service.CheckServer()
+			if err != nil {
+				err = fmt.Errorf("%s: %w", protocol, err)
+			}
+			w.record(id, err, serverChecks)
+		}
+	}
+	if len(links) == 0 {
+		return
+	}
+	// An unknown state changes nothing. Addresses that cannot be renewed are reported elsewhere.
+	if problems, err := service.CheckLinks(ctx, addresses); err == nil {
+		for i, id := range links {
+			w.record(id, problems[i], linkChecks)
+		}
+	}
+}
+
+// record passes a result to the tracker once it is confirmed, so that a flapping link stays failed.
+func (w *ServiceWatcher) record(id cairn.LoopID, err error, needed int) {
+	c := w.checks[id]
+	if err != nil {
+		c.failures, c.passes = c.failures+1, 0
+		if c.isFailing = c.isFailing || c.failures >= needed; c.isFailing {
+			w.Tracker.RecordResult(id, errors.New(cairn.FaultOf(err).Message))
+		}
+		return
+	}
+	c.failures, c.passes = 0, c.passes+1
+	if c.isFailing = c.isFailing && c.passes < recoveryChecks; !c.isFailing {
+		w.Tracker.RecordResult(id, nil)
+	}
+}

@@ -1,0 +1,67 @@
+package fence
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+
+	"github.com/cairn-storage/cairn"
+)
+
+// CheckServer returns why clients could not use the exporter's server now: another program has its
+// port, it has failed to start, or an export that cannot be withdrawn keeps the gate closed. A
+// server that was never needed passes.
+func (k *FencedExporter) CheckServer() error {
+	if err := k.checkPortOwner(); errors.Is(err, cairn.ErrInUse) {
+		return err
+	}
+	var failure error
+	if server, ok := k.config.Exporter.(interface{ ServerError() error }); ok {
+		failure = server.ServerError()
+	}
+	// Other errors of the gate are mostly late renewals, which load alone can cause.
+	if err := k.Err(); failure == nil && errors.Is(err, cairn.ErrStale) && !errors.Is(err, errGateLost) {
+		return err
+	}
+	return failure
+}
+
+// Addresses returns the manager of the exporter's service addresses.
+func (k *FencedExporter) Addresses() *Addresses { return k.config.Addresses }
+
+// CheckLinks returns, for each address, why clients could not reach it on this machine, or nil. An
+// error means that the interfaces could not be listed.
+func (a *Addresses) CheckLinks(ctx context.Context, addresses []netip.Prefix) ([]error, error) {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	links, err := a.listLinks(ctx)
+	if err != nil {
+		return nil, err
+	}
+	problems := make([]error, len(addresses))
+	for i, address := range addresses {
+		// An address that is configured by hand says nothing about the others in its network.
+		if err := a.checkLink(links, address); err != nil && !errors.Is(err, cairn.ErrExists) {
+			problems[i] = fmt.Errorf("service addresses in %s: %w", address.Masked(), err)
+		}
+	}
+	return problems, nil
+}
+
+func (a *Addresses) checkLink(links []link, address netip.Prefix) error {
+	name, err := a.findInterface(links, address)
+	if err != nil {
+		return err
+	}
+	switch i := slices.IndexFunc(links, func(l link) bool { return l.Name == name }); {
+	case i < 0:
+		return fmt.Errorf("interface %s does not exist", name)
+	case !slices.Contains(links[i].Flags, "UP"):
+		return fmt.Errorf("interface %s is down", name)
+	case slices.Contains(links[i].Flags, "NO-CARRIER"):
+		return fmt.Errorf("interface %s has no link", name)
+	}
+	return nil
+}

@@ -1,0 +1,54 @@
+package fence
+
+import (
+	"errors"
+	"fmt"
+	"net/netip"
+	"strings"
+	"testing"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers"
+)
+
+func TestCheckLinks(t *testing.T) {
+	const listing = `[{"ifname": "eth1", "flags": [%s], "addr_info": [{"local": "10.0.0.1", "prefixlen": 24, "valid_life_time": 4294967295}]}]`
+	for name, test := range map[string]struct{ flags, configured, address, want string }{
+		"up":                 {`"UP", "LOWER_UP"`, "", "10.0.0.9/24", "<nil>"},
+		"no carrier":         {`"NO-CARRIER", "UP"`, "", "10.0.0.9/24", "service addresses in 10.0.0.0/24: interface eth1 has no link"},
+		"down":               {`"BROADCAST"`, "", "10.0.0.9/24", "interface eth1 is down"},
+		"other network":      {`"UP"`, "", "10.1.0.9/24", "no interface of this node has an address in the same network"},
+		"removed interface":  {`"UP"`, "eth2", "10.0.0.9/24", "interface eth2 does not exist"},
+		"configured by hand": {`"UP"`, "", "10.0.0.1/24", "<nil>"},
+	} {
+		a := &Addresses{Runner: fixedOutputRunner(fmt.Sprintf(listing, test.flags)), Interface: test.configured}
+		problems, err := a.CheckLinks(t.Context(), []netip.Prefix{netip.MustParsePrefix(test.address)})
+		if err != nil || !strings.Contains(fmt.Sprint(problems), test.want) {
+			t.Errorf("%s: CheckLinks() = %v, %v; want %q", name, problems, err, test.want)
+		}
+	}
+}
+
+type failedServer struct {
+	drivers.Exporter
+	err error
+}
+
+func (s failedServer) ServerError() error { return s.err }
+
+func TestCheckServer(t *testing.T) {
+	exited := errors.New("exit 1")
+	for name, test := range map[string]struct{ port, server, gate, want error }{
+		"healthy":          {},
+		"port is taken":    {port: cairn.ErrInUse, server: exited, want: cairn.ErrInUse},
+		"unknown listener": {port: cairn.ErrDenied},
+		"server is down":   {server: exited, want: exited},
+		"late renewal":     {gate: errGateLost},
+		"gate is stuck":    {gate: cairn.ErrStale, want: cairn.ErrStale},
+	} {
+		k := &FencedExporter{config: Config{Exporter: failedServer{err: test.server}, Foreign: func() error { return test.port }}, lastErr: test.gate}
+		if err := k.CheckServer(); !errors.Is(err, test.want) {
+			t.Errorf("%s: CheckServer() = %v, want %v", name, err, test.want)
+		}
+	}
+}

@@ -1,0 +1,243 @@
+package fsm
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/cairn-storage/cairn"
+)
+
+// The leader repairs a share with ordinary commands: AddReplica for a missing replica, and MoveShare
+// for a lost one, which is discarded only once its replacement is in sync.
+
+// RebuildAfter returns how long a standby of the type may be lost before it is rebuilt, or 0 if it
+// never is. The default of the built-in types is not stored, so it applies to existing clusters too.
+func (v *View) RebuildAfter(t *cairn.ShareType) time.Duration {
+	if t.RebuildAfter != 0 || !v.hasVersion(HealingVersion) {
+		return time.Duration(max(t.RebuildAfter, 0))
+	}
+	// An operator's type can have the name of a built-in one, and a built-in one can be renamed.
+	isOrigin := func(b cairn.ShareType) bool { return t.Description == b.Description && t.Replication == b.Replication }
+	if t.Replication == cairn.ReplicationNone && v.OffersReplicas(t) || t.Failover == cairn.FailoverAuto && slices.ContainsFunc(cairn.FailoverTypes(), isOrigin) {
+		return cairn.DefaultRebuildAfter
+	}
+	return 0
+}
+
+// IsLost reports whether a replica's node is down or cut off, its pool has failed, or its data is
+// missing or unreadable. Data that only differs is not lost, because the other replicas may be the
+// wrong ones.
+func (v *View) IsLost(r *cairn.Replica) bool {
+	if v.Node(r.Node).State == cairn.NodeDown || v.IsCutOff(r) {
+		return true
+	}
+	isBroken := slices.Contains([]cairn.FaultCode{cairn.FaultMissing, cairn.FaultPool, cairn.FaultTimeout, cairn.FaultUnknown}, r.Have.Fault.Code)
+	if r.Have.Fault.Code == cairn.FaultNoSpace { // A rebuild that does not fit must start again elsewhere.
+		move := v.Move(r.Share)
+		isBroken = move.Running() && move.Lost && move.To == r.ID
+	}
+	return v.hasVersion(HealingVersion) && (!v.Pool(r.Pool).Fault.Healthy() || isBroken && r.Corrupt.Healthy())
+}
+
+// MustRetain reports whether a replica that has been replaced may have data that the others lack.
+func (v *View) MustRetain(s *cairn.Share, r *cairn.Replica) bool {
+	if v.checkNoUniqueData(s, r) != nil {
+		return true
+	}
+	if !v.hasVersion(HealingVersion) {
+		return false
+	}
+	for i := range v.InstancesOn(r.ID) {
+		if snap := v.Snapshot(i.Snapshot); snap != nil && snap.Diverged && i.Want == cairn.Present && !v.hasOtherWorkingCopy(i) {
+			return true
+		}
+	}
+	if !r.Corrupt.Healthy() { // It only differs from the active replica.
+		return true
+	}
+	set := v.MirrorSet(s.ID)
+	if set == nil {
+		return v.MayBeNewerThanActive(s, r)
+	}
+	isLostData := func(d cairn.Damage) bool { return d.Replica == "" && v.isCurrentDamage(d) }
+	return set.Scrub.Differences.Bytes > 0 || slices.ContainsFunc(set.Scrub.Damage, isLostData)
+}
+
+// maxDetectionDelay covers the time from the restart of a cluster until it declares nodes down.
+const maxDetectionDelay = 2 * time.Minute
+
+// MayBeNewerThanActive reports whether the active replica's node has restarted while the standby was
+// away. It may have been restored from an older image, which only the standby can tell.
+func (v *View) MayBeNewerThanActive(s *cairn.Share, r *cairn.Replica) bool {
+	started := v.Node(v.Replica(s.Active).Node).RegisteredAt
+	return r.State == cairn.ReplicaOutOfSync && r.OutOfSyncAt != 0 && r.Have.Fault.Code != cairn.FaultMissing &&
+		started > max(r.CreatedAt, r.OutOfSyncAt-int64(maxDetectionDelay))
+}
+
+// hasOtherWorkingCopy reports whether a replica that is not lost has the instance's snapshot too.
+func (v *View) hasOtherWorkingCopy(instance *cairn.SnapshotInstance) bool {
+	for i := range v.InstancesOf(instance.Snapshot) {
+		if i.Replica != instance.Replica && i.Want == cairn.Present && i.Have == cairn.Present && i.Fault.Healthy() && !v.IsLost(v.Replica(i.Replica)) {
+			return true
+		}
+	}
+	return false
+}
+
+// isNeededAgain reports whether the old replica of a rebuild is back, and has become active or makes
+// up for another one that was lost meanwhile. Two replicas on one node would protect like one.
+func (v *View) isNeededAgain(m *cairn.Move) bool {
+	from := v.Replica(m.From)
+	if !m.Lost || !v.hasVersion(HealingVersion) || from.Node == v.Replica(m.To).Node {
+		return false
+	}
+	return from.Role == cairn.RoleActive || !v.IsLost(from) && slices.ContainsFunc(slices.Collect(v.ReplicasOf(m.Share)), func(r *cairn.Replica) bool {
+		return r.Want.Presence == cairn.Present && v.IsLost(r)
+	})
+}
+
+// SpareCopies returns how many more replicas the share can lose and still serve its clients. It is
+// negative if the hosts of a synchronous volume wait.
+func (v *View) SpareCopies(s *cairn.Share) int {
+	needed := int64(1)
+	if set := v.MirrorSet(s.ID); set != nil {
+		needed = set.MinCopies
+	}
+	return v.CountWorkingCopies(s) - int(needed)
+}
+
+// CountWorkingCopies returns the number of nodes with a replica that is current and not lost.
+func (v *View) CountWorkingCopies(s *cairn.Share) int {
+	return int(v.countNodes(s.ID, func(r *cairn.Replica) bool { return r.State != cairn.ReplicaOutOfSync && !v.IsLost(r) }))
+}
+
+// ExtensionNeedsMirror reports whether a volume is being extended, and has too few working copies
+// for that. The extension then must not delay a new mirror, or both would wait forever.
+func (v *View) ExtensionNeedsMirror(s *cairn.Share) bool {
+	return v.hasVersion(HealingVersion) && v.MirrorSet(s.ID) != nil && v.runningExclusiveTask(s.ID, cairn.TaskExtend) != nil && v.SpareCopies(s) < 0
+}
+
+// shareIfStandbyCanBeAdded is shareIfTaskCanStart for a task that adds a standby.
+func (v *View) shareIfStandbyCanBeAdded(id cairn.ShareID, kind cairn.TaskKind) (*cairn.Share, error) {
+	if s := v.Share(id); s != nil && v.ExtensionNeedsMirror(s) {
+		return s, v.checkNonExclusiveLocks(s, OperationOf(kind).effect)
+	}
+	return v.shareIfTaskCanStart(id, kind)
+}
+
+// SharesToRepair returns the shares that lack replicas, and the lost standbys. It reads indexes, so
+// healthy shares cost nothing.
+func (v *View) SharesToRepair() (lacking []*cairn.Share, lost []*cairn.Replica) {
+	for s := range scanIndex(v.shares, sharesFaulty, "") {
+		if s.LacksReplicasSince != 0 {
+			lacking = append(lacking, s)
+		}
+	}
+	add := func(r *cairn.Replica) {
+		if r.Role == cairn.RoleStandby && r.Want.Presence == cairn.Present && v.IsLost(r) {
+			lost = append(lost, r)
+		}
+	}
+	for r := range scanIndex(v.replicas, replicasOutOfSync, "") {
+		add(r)
+	}
+	for p := range v.Pools() {
+		if p.Fault.Healthy() {
+			continue
+		}
+		for r := range v.ReplicasIn(p.ID) {
+			if r.State == cairn.ReplicaInSync {
+				add(r)
+			}
+		}
+	}
+	for _, r := range v.replicasAtNetworkFaults(v.IsCutOff) {
+		if r.State == cairn.ReplicaInSync && v.Pool(r.Pool).Fault.Healthy() {
+			add(r)
+		}
+	}
+	return lacking, lost
+}
+
+// StandbysBeingFilled returns the standbys that running tasks other than moves bring in sync.
+func (v *View) StandbysBeingFilled() (standbys []*cairn.Replica) {
+	for task := range scanRows(v.running, "") {
+		if r := v.Replica(Receiver(task)); r != nil && r.DisplayState() == cairn.ReplicaOutOfSync {
+			standbys = append(standbys, r)
+		}
+	}
+	return standbys
+}
+
+// SurplusStandby returns the replica that the share's last move has replaced but retained, once the
+// share no longer needs it, or its replacement if it has become active. Otherwise it returns nil.
+func (v *View) SurplusStandby(s *cairn.Share) *cairn.Replica {
+	move := v.Move(s.ID)
+	if move == nil || !move.Lost || move.State != cairn.TaskSucceeded || s.DesiredReplicas == 0 || !v.isRetained(move.From) {
+		return nil
+	}
+	from := v.Replica(move.From)
+	if from.ID == s.Active && v.isRetained(move.To) {
+		from = v.Replica(move.To)
+	}
+	if from.ID == s.Active || v.CountReplicas(s) <= int(s.DesiredReplicas) || v.MustRetain(s, from) || v.cloneInProgressFrom(from) != nil ||
+		v.CheckLocks(s.ID, cairn.TaskMove) != nil || v.checkMirrorIsSpare(s, from) != nil {
+		return nil
+	}
+	for r := range v.ReplicasOf(s.ID) {
+		if r.ID != from.ID && r.Want.Presence == cairn.Present && (r.DisplayState() == cairn.ReplicaOutOfSync || v.IsLost(r)) {
+			return nil
+		}
+	}
+	return from
+}
+
+// markForRecount makes the command end by comparing the share's replicas with its desired number.
+func (tx *Tx) markForRecount(id cairn.ShareID) { tx.recounted = append(tx.recounted, id) }
+
+// recountReplicas updates Share.LacksReplicasSince. It runs after the command, because reports
+// overwrite the share's row with their working copy.
+func (tx *Tx) recountReplicas() {
+	for _, id := range tx.recounted {
+		old := tx.Share(id)
+		if old == nil || old.DesiredReplicas == 0 {
+			continue
+		}
+		row, missing := *old, max(old.DesiredReplicas-int64(tx.CountReplicas(old)), 0)
+		row.MissingAsyncStandbys = min(old.MissingAsyncStandbys, missing)
+		if missing == 0 {
+			row.LacksReplicasSince = 0
+		} else if old.LacksReplicasSince == 0 {
+			row.LacksReplicasSince = max(tx.meta.At, 1)
+		}
+		if row.LacksReplicasSince != old.LacksReplicasSince || row.MissingAsyncStandbys != old.MissingAsyncStandbys {
+			putRow(tx, tx.shares, &row)
+		}
+	}
+	tx.recounted = nil
+}
+
+// countMissingAsyncStandby records that an asynchronous standby was lost (+1) or added (-1), so that
+// no mirror replaces it.
+func (tx *Tx) countMissingAsyncStandby(r *cairn.Replica, change int64) {
+	if row := *tx.Share(r.Share); r.IsAsync && r.Want.Presence == cairn.Present && row.DesiredReplicas > 0 {
+		row.MissingAsyncStandbys = max(row.MissingAsyncStandbys+change, 0)
+		putRow(tx, tx.shares, &row)
+	}
+}
+
+// missingReplicaConditions returns a condition if a share has fewer replicas than it should.
+func (v *View) missingReplicaConditions(s *cairn.Share) []cairn.Condition {
+	if s.LacksReplicasSince == 0 || s.Status != cairn.StatusAvailable {
+		return nil
+	}
+	c := cairn.Condition{
+		Health: cairn.HealthDegraded, Reason: cairn.ReasonReplicaMissing, Since: s.LacksReplicasSince,
+		Message: fmt.Sprintf("has %d of %d replicas", v.CountReplicas(s), s.DesiredReplicas),
+	}
+	if v.SpareCopies(s) <= 0 {
+		c.Health = cairn.HealthAtRisk
+	}
+	return []cairn.Condition{c}
+}

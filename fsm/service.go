@@ -1,0 +1,73 @@
+package fsm
+
+import (
+	"fmt"
+
+	"github.com/cairn-storage/cairn"
+)
+
+// Nodes check whether they could serve the shares of which they have a replica, and report problems
+// as failures of the loops LoopServe and LoopLink. These are observations, which no command reads.
+
+// ServiceChecks returns the loops that check whether a node could serve the share. It returns none
+// for a share in a share network, whose server has faults of its own.
+func (v *View) ServiceChecks(s *cairn.Share) (ids []cairn.LoopID) {
+	if s.Network != "" {
+		return nil
+	}
+	if s.Protocol.Traits().Gated {
+		ids = append(ids, cairn.LoopID{Loop: cairn.LoopServe, Instance: string(s.Protocol)})
+	}
+	if address := v.ServiceAddress(s.ID); address.IsValid() {
+		ids = append(ids, cairn.LoopID{Loop: cairn.LoopLink, Instance: string(s.Protocol) + " " + address.Masked().String()})
+	}
+	return ids
+}
+
+// ServiceFailure returns why clients could not use the replica if it were active, according to its
+// node. It returns nil if the node has reported no such problem.
+func (v *View) ServiceFailure(r *cairn.Replica) *cairn.LoopFailure {
+	if firstRow(v.LoopFailuresOn(r.Node)) == nil {
+		return nil
+	}
+	for _, id := range v.ServiceChecks(v.Share(r.Share)) {
+		if f := v.LoopFailure(r.Node, id); f != nil {
+			return f
+		}
+	}
+	return nil
+}
+
+// serviceConditions returns a condition if the node of the active replica cannot serve the share.
+func (v *View) serviceConditions(s *cairn.Share) []cairn.Condition {
+	active := v.Replica(s.Active)
+	if active == nil || !s.Fault.Healthy() {
+		return nil
+	}
+	f := v.ServiceFailure(active)
+	if f == nil {
+		return nil
+	}
+	return []cairn.Condition{{
+		Health: cairn.HealthUnavailable, Reason: f.ID.Loop.Reason(), Since: f.Since,
+		Message: fmt.Sprintf("node %s cannot serve it: %s", v.Node(f.Node).Name, f.Message),
+	}}
+}
+
+// ReplicasThatCannotServe returns the replicas that have a ServiceFailure. It costs nothing while no
+// node reports one.
+func (v *View) ReplicasThatCannotServe() (all []*cairn.Replica) {
+	seen := make(map[cairn.NodeID]bool)
+	for f := range scanRows(v.failures, "") {
+		if !f.ID.Loop.ChecksService() || seen[f.Node] {
+			continue
+		}
+		seen[f.Node] = true
+		for r := range v.ReplicasOn(f.Node) {
+			if v.ServiceFailure(r) != nil {
+				all = append(all, r)
+			}
+		}
+	}
+	return all
+}

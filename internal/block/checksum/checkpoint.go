@@ -1,0 +1,160 @@
+package checksum
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"slices"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/cairn-storage/cairn/internal/block"
+)
+
+const (
+	// checkpointBatch is the number of pages after which a checkpoint lets other writers take turns.
+	checkpointBatch = 512
+	// maxWrites limits the concurrent writes of pages, which share their waits for a pool's snapshots.
+	maxWrites = 32
+)
+
+func acquire(semaphore chan struct{}) (release func()) {
+	semaphore <- struct{}{}
+	return func() { <-semaphore }
+}
+
+// limitDirtyPages writes some pages if the cache has nothing else to evict.
+func (t *table) limitDirtyPages(ctx context.Context) error {
+	for t.cache.pages.Load() >= t.cache.limit && !t.cache.makeRoom() {
+		t.mu.Lock()
+		indexes := someKeys(t.dirty, evictionBatch)
+		t.mu.Unlock()
+		if len(indexes) < int(min(evictionBatch, max(1, t.cache.limit))) {
+			return nil
+		}
+		if err := t.writePages(ctx, indexes); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// writePages writes both copies of those pages that are dirty. It does not sync them.
+func (t *table) writePages(ctx context.Context, indexes []int64) error {
+	defer acquire(t.writing)()
+	var (
+		written  block.Ranges
+		encoded  []byte
+		versions = make(map[int64]uint64)
+	)
+	for _, index := range slices.Sorted(slices.Values(indexes)) {
+		t.mu.Lock()
+		if p := t.dirty[index]; p != nil {
+			written, encoded, versions[index] = block.AppendRange(written, pageRange(index)), AppendSums(encoded, p.sums...), p.version
+		}
+		t.mu.Unlock()
+	}
+	var writes errgroup.Group
+	writes.SetLimit(maxWrites)
+	for run := range written.Pieces(stripeSpan) {
+		data := encoded[:run.Len()/pageSpan*pageSize]
+		encoded = encoded[len(data):]
+		for i := range copies {
+			writes.Go(func() error { return t.writer.Write(ctx, data, pageOffset(run.Start/pageSpan, i)) })
+		}
+	}
+	if err := writes.Wait(); err != nil {
+		return fmt.Errorf("write checksums: %w", err)
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.unsynced = block.Union(t.unsynced, written); len(t.unsynced) > maxRanges {
+		t.unsynced = block.Ranges{{Start: t.unsynced[0].Start, End: t.unsynced[len(t.unsynced)-1].End}}
+	}
+	for index, version := range versions {
+		if p := t.dirty[index]; p != nil && p.version == version {
+			delete(t.dirty, index)
+			t.clean[index] = p
+		}
+	}
+	return nil
+}
+
+// sync makes the written pages durable. The kernel reports a lost page only once, so after a
+// failure the cached ones are dirty again, and the others uncertain.
+func (t *table) sync(ctx context.Context) error {
+	defer acquire(t.syncing)()
+	t.mu.Lock()
+	unsynced := t.unsynced
+	t.unsynced = nil
+	t.mu.Unlock()
+	err := t.writer.Flush(ctx)
+	if err == nil {
+		return nil
+	}
+	defer acquire(t.writing)()
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	var evicted block.Ranges
+	for part := range block.Union(unsynced, t.unsynced).Pieces(pageSpan) {
+		if p := t.lookup(part.Start / pageSpan); p != nil {
+			t.markDirty(part.Start/pageSpan, p)
+		} else {
+			evicted = block.AppendRange(evicted, part)
+		}
+	}
+	t.distrust(evicted...)
+	t.failedSyncs++
+	return fmt.Errorf("sync checksums: %w", err)
+}
+
+// Checkpoint makes the sums of all completed changes durable, and returns its number. It calls
+// syncData to flush the data. The device must have sums, and calls must not overlap.
+func (d *Device) Checkpoint(ctx context.Context, syncData func() error) (uint64, error) {
+	t := d.table.Load()
+	// A sum is stored as certain only after it and its block are durable.
+	t.mu.Lock()
+	t.checkpoint++
+	next, dirty, failedSyncs := t.record, slices.Sorted(maps.Keys(t.dirty)), t.failedSyncs
+	isClosed := t.isClosed
+	t.mu.Unlock()
+	if isClosed {
+		return 0, fs.ErrClosed
+	}
+	if err := syncData(); err != nil {
+		return 0, err
+	}
+	for batch := range slices.Chunk(dirty, checkpointBatch) {
+		if err := t.writePages(ctx, batch); err != nil {
+			return 0, err
+		}
+	}
+	if err := t.sync(ctx); err != nil {
+		return 0, err
+	}
+	if t.hasFailedSince(failedSyncs) {
+		return 0, errConcurrentSync
+	}
+	// One copy is durable while the other is written. Both are synced, because the caller rejects an
+	// older one, and one damaged block must not discard all sums.
+	encoded := next.encode()
+	for i := range int64(copies) {
+		if err := t.writer.Write(ctx, encoded, i*recordSize); err != nil {
+			return 0, fmt.Errorf("write checksums: %w", err)
+		}
+		if err := t.sync(ctx); err != nil {
+			return 0, err
+		}
+	}
+	return next.checkpoint, nil
+}
+
+var errConcurrentSync = errors.New("sync checksums: a concurrent sync has failed")
+
+func (t *table) hasFailedSince(failedSyncs int) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.failedSyncs != failedSyncs
+}

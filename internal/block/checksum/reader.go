@@ -1,0 +1,203 @@
+package checksum
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"sync/atomic"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/internal/block"
+)
+
+// Config configures the layer. Both fields are required.
+type Config struct {
+	Cache  *Cache
+	Logger *slog.Logger
+}
+
+// Reader verifies what it reads from the layer below. Without sums, it verifies nothing. A block
+// that changes during a read may be reported as damaged.
+type Reader struct {
+	cfg   Config
+	data  block.Reader
+	table atomic.Pointer[table] // nil while there are no sums
+}
+
+// NewReader returns a reader without sums.
+func NewReader(cfg Config, data block.Reader) *Reader { return &Reader{cfg: cfg, data: data} }
+
+// LoadSnapshot starts to use a snapshot of the sums, which was taken just after a checkpoint.
+func (r *Reader) LoadSnapshot(ctx context.Context, file block.Reader) error {
+	return r.load(ctx, file, nil, 1)
+}
+
+func (r *Reader) load(ctx context.Context, file block.Reader, writer block.Device, minCheckpoint uint64) error {
+	if file.Size() < FileSize(r.Size()) {
+		return ErrUnusable
+	}
+	found, err := readRecord(ctx, file, minCheckpoint)
+	if err == nil {
+		r.table.Store(newTable(r.cfg, r.data, file, writer, found))
+	}
+	return err
+}
+
+// IsMislabeled reports whether the sums of a snapshot name another one, or none. Damage to the pool's
+// record of a snapshot can replace both copies of its sums by those of a later version.
+func (r *Reader) IsMislabeled(id cairn.SnapshotID) bool {
+	t := r.table.Load()
+	if t == nil || id == "" {
+		return false
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.label != labelOf(id)
+}
+
+// Release discards the cached sums. Later requests fail.
+func (r *Reader) Release() {
+	if t := r.table.Load(); t != nil {
+		t.cache.remove(t)
+	}
+}
+
+// HasSums reports whether the reader verifies anything.
+func (r *Reader) HasSums() bool { return r.table.Load() != nil }
+
+// Uncertain returns the blocks whose sums are uncertain, and whether that is because they have
+// never had any.
+func (r *Reader) Uncertain() (blocks block.Ranges, isBuilding bool) {
+	t := r.table.Load()
+	if t == nil {
+		return block.Ranges{WholeBlocks(drivers.Range{End: r.Size()})}, true
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.uncertain, t.isBuilding
+}
+
+// Size implements block.Reader.
+func (r *Reader) Size() int64 { return r.data.Size() }
+
+// Read implements block.Reader. It fails for a block that is Damaged or Unknown.
+func (r *Reader) Read(ctx context.Context, p []byte, offset int64) error {
+	if !r.HasSums() {
+		return r.data.Read(ctx, p, offset)
+	}
+	whole, buf := WholeBlocks(span(offset, len(p))), p
+	if whole.Len() != int64(len(p)) {
+		buf = make([]byte, whole.Len())
+		defer copy(p, buf[offset-whole.Start:])
+	}
+	if err := ReadPadded(ctx, r.data, buf, whole.Start); err != nil {
+		return err
+	}
+	blocks, err := r.Check(ctx, buf, whole.Start)
+	if i := slices.IndexFunc(blocks, func(b Block) bool { return b.State < Plausible }); i >= 0 {
+		return fmt.Errorf("the block at byte %d: does not match its checksum: %w", whole.Start+int64(i)*BlockSize, cairn.ErrCorrupt)
+	}
+	return err
+}
+
+// TryRead implements block.CachedReader.
+func (r *Reader) TryRead(p []byte, offset int64) bool {
+	t := r.table.Load()
+	cached, ok := r.data.(block.CachedReader)
+	if !ok || t != nil && !isAligned(span(offset, len(p))) || !cached.TryRead(p, offset) {
+		return false
+	}
+	for at := 0; t != nil && at < len(p); at += BlockSize {
+		if !t.matchesCached(offset+int64(at), Of(p[at:at+BlockSize])) {
+			return false
+		}
+	}
+	return true
+}
+
+func isAligned(r drivers.Range) bool { return r == WholeBlocks(r) }
+
+// Extents implements block.Reader. A hole that should have data counts as data, so that it is read.
+func (r *Reader) Extents(ctx context.Context, part drivers.Range) ([]drivers.Range, error) {
+	t := r.table.Load()
+	data, err := r.data.Extents(ctx, part)
+	if err != nil || t == nil || block.Ranges(data).Total() == part.Len() {
+		return data, err
+	}
+	summed, err := t.extents(ctx, part)
+	return block.Union(data, summed.Within(part)), err
+}
+
+// Check describes blocks that the caller has read from the start of a block.
+func (r *Reader) Check(ctx context.Context, p []byte, offset int64) ([]Block, error) {
+	return r.compare(ctx, appendSumsOf(make([]Sum, 0, 4), p), offset)
+}
+
+// Inspect reads whole blocks, also damaged ones, and describes each. Beyond the end, it reads zeros.
+func (r *Reader) Inspect(ctx context.Context, p []byte, offset int64) ([]Block, error) {
+	if ReadPadded(ctx, r.data, p, offset) == nil {
+		return r.Check(ctx, p, offset)
+	}
+	actual := slices.Repeat([]Sum{None}, len(p)/BlockSize)
+	for i := range actual {
+		if data := p[i*BlockSize:][:BlockSize]; ReadPadded(ctx, r.data, data, offset+int64(i)*BlockSize) == nil {
+			actual[i] = Of(data)
+		} else if ctx.Err() != nil {
+			return nil, ctx.Err()
+		}
+	}
+	return r.compare(ctx, actual, offset)
+}
+
+func (r *Reader) compare(ctx context.Context, actual []Sum, offset int64) ([]Block, error) {
+	blocks := make([]Block, len(actual))
+	for i, sum := range actual {
+		blocks[i] = newBlock(sum, None, false)
+	}
+	t := r.table.Load()
+	if t == nil {
+		return blocks, nil
+	}
+	stored := WholeBlocks(drivers.Range{Start: offset, End: min(r.Size(), offset+int64(len(actual))*BlockSize)})
+	if err := t.visit(ctx, stored, func(p *page, part drivers.Range) {
+		for at := part.Start; at < part.End; at += BlockSize {
+			i := (at - offset) / BlockSize
+			blocks[i] = newBlock(actual[i], p.sums[slotOf(at)], t.isCertain(p, at))
+		}
+	}); err != nil {
+		return nil, err
+	}
+	return blocks, nil
+}
+
+// ErrUncertain means that sums have become uncertain.
+var ErrUncertain = errors.New("the checksums are uncertain")
+
+// Sums returns the stored sums of whole blocks, or nil if all are 0. It fails if any is uncertain.
+func (r *Reader) Sums(ctx context.Context, blocks drivers.Range) (sums []Sum, err error) {
+	t := r.table.Load()
+	if t == nil {
+		return nil, ErrUncertain
+	}
+	used, err := t.extents(ctx, blocks)
+	if len(used) > 0 {
+		sums, err = t.get(ctx, blocks)
+	}
+	// Check last, because an unreadable page makes its sums uncertain.
+	if uncertain, _ := r.Uncertain(); len(uncertain.Within(blocks)) > 0 {
+		return nil, ErrUncertain
+	}
+	return sums, err
+}
+
+// ReadPadded is like Read, but returns zeros beyond the end of the volume.
+func ReadPadded(ctx context.Context, from block.Reader, p []byte, offset int64) error {
+	n := max(0, min(int64(len(p)), from.Size()-offset))
+	if clear(p[n:]); n == 0 {
+		return nil
+	}
+	return from.Read(ctx, p[:n], offset)
+}

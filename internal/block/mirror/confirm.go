@@ -1,0 +1,178 @@
+package mirror
+
+import (
+	"cmp"
+	"errors"
+	"time"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/internal/block"
+	"github.com/cairn-storage/cairn/internal/block/checksum"
+)
+
+// This file makes uncertain sums certain, in the background. The primary confirms its own by a vote
+// of the members. A mirror gets the primary's, so no data is read for it.
+
+// sumsWindow is the most data whose sums are sent, or whose holes are searched, under one lock.
+const sumsWindow = 256 << 20
+
+var (
+	errConfirming = errors.New("checksums are being computed")
+	errNoSums     = errors.New("a mirror has no checksums yet")
+)
+
+// confirmSums runs until the primary stops.
+func (p *Primary) confirmSums() {
+	for pause := time.Duration(0); p.ctx.Err() == nil; {
+		var retry <-chan time.Time
+		if err := p.confirmAll(); err == nil {
+			pause = 0
+		} else {
+			if pause == eraDuration/2 {
+				p.r.cfg.Logger.Info("mirror: cannot confirm the checksums now; retrying", "error", err)
+			}
+			pause = min(max(2*pause, eraDuration/32), eraDuration)
+			retry = time.After(pause)
+		}
+		select {
+		case <-p.r.hasUncertainSums:
+		case <-retry:
+		case <-p.ctx.Done():
+		}
+	}
+}
+
+func (p *Primary) confirmAll() (failure error) {
+	if !p.r.data.HasSums() {
+		return nil
+	}
+	defer p.isConfirming.Store(false)
+	uncertain, _ := p.r.data.Uncertain()
+	for _, rest := range uncertain {
+		for p.isConfirming.Store(true); rest.Len() > 0; {
+			end, err := p.confirmStep(rest)
+			if end == rest.Start {
+				return err
+			}
+			rest.Start, failure = end, cmp.Or(failure, err)
+		}
+	}
+	p.mu.Lock()
+	members := p.linksWhere((*link).isEqual)
+	p.mu.Unlock()
+	for _, l := range members {
+		failure = cmp.Or(l.shareSums(p.r.live()), failure)
+	}
+	return failure
+}
+
+// confirmStep confirms the start of a range, and returns where to continue. It skips blocks that no
+// member can read.
+func (p *Primary) confirmStep(r drivers.Range) (end int64, err error) {
+	r.End = min(r.End, r.Start+sumsWindow)
+	p.mu.Lock()
+	members, err := p.comparableMembers()
+	p.mu.Unlock()
+	if err != nil {
+		return r.Start, err
+	}
+	if end, err = p.confirmHole(members, r); end > r.Start || err != nil {
+		return end, err
+	}
+	r.End = min(r.End, r.Start+maxCompareSize)
+	if pace := p.r.cfg.PaceScrub; pace != nil {
+		if err := pace(p.ctx, int(r.Len())); err != nil {
+			return r.Start, err
+		}
+	}
+	o := &op{kind: opRead, Range: r}
+	if err := p.begin(p.ctx, o, nil); err != nil {
+		return r.Start, err
+	}
+	defer p.release(o)
+	err = (&resolution{p: p, from: p.r.live(), Range: r, data: make([]byte, r.Len()), lost: make(lostBlocks), isConfirming: true}).run()
+	if err != nil && !errors.Is(err, cairn.ErrCorrupt) {
+		return r.Start, err
+	}
+	signal(p.hasWrites) // The end of the era stores the progress.
+	return r.End, err
+}
+
+// confirmHole confirms the hole that all members have at the start of a range, and returns its end.
+func (p *Primary) confirmHole(members []*link, r drivers.Range) (end int64, err error) {
+	if r = leadingHole(p.ctx, p.r.data, r); r.Len() == 0 {
+		return r.Start, nil
+	}
+	o := &op{kind: opRead, Range: r}
+	if err := p.begin(p.ctx, o, nil); err != nil {
+		return r.Start, err
+	}
+	defer p.release(o)
+	defer p.resolving.lock(r)()
+	r = leadingHole(p.ctx, p.r.data, r)
+	for _, a := range p.queryAll(members, message{kind: kindHole, Range: r}) {
+		hole := block.DecodeRanges(a.payload)
+		if len(hole) != 1 {
+			return r.Start, errNoResponse
+		}
+		r.End = min(r.End, hole[0].End)
+	}
+	if err := p.r.data.Confirm(p.ctx, r, nil); err != nil {
+		return r.Start, err
+	}
+	signal(p.hasWrites)
+	return r.End, nil
+}
+
+// shareSums replaces a mirror's uncertain sums by the certain ones of a source that it equals.
+func (l *link) shareSums(from *source) error {
+	if !from.HasSums() {
+		return nil
+	}
+	reply, err := l.query(message{kind: kindUncertain})
+	if len(reply) == 0 {
+		return cmp.Or(err, errNoSums)
+	}
+	own, _ := from.Uncertain()
+	size := min(from.Size(), l.p.Size())
+	wanted := block.Union(block.DecodeRanges(reply[1:])).Within(checksum.WholeBlocks(drivers.Range{End: size})).Without(own)
+	var unacknowledged int64
+	for r := range wanted.Pieces(sumsWindow) {
+		if err := l.sendSums(from, r); err != nil {
+			return err
+		}
+		// Wait for the mirror, so that writes do not queue behind many sums.
+		if unacknowledged += r.Len(); unacknowledged >= sumsWindow {
+			if _, err := l.query(message{kind: kindHole}); err != nil {
+				return err
+			}
+			unacknowledged = 0
+		}
+	}
+	return nil
+}
+
+func (l *link) sendSums(from *source, r drivers.Range) error {
+	p, o := l.p, &op{kind: opCopy, isInternal: true}
+	if from.id == "" {
+		o.Range = r
+	}
+	if err := p.begin(l.ctx, o, nil); err != nil {
+		return err
+	}
+	defer p.release(o)
+	sums, err := from.Sums(l.ctx, r)
+	if err != nil {
+		return err
+	}
+	m := &message{kind: kindConfirm, Range: r, payload: checksum.AppendSums(nil, sums...)}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if from.id == "" && !l.isLive { // It has missed the writes since a new snapshot.
+		return errCatchingUp
+	}
+	l.enqueue(m)
+	signal(p.hasWrites)
+	return nil
+}

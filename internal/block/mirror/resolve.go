@@ -1,0 +1,433 @@
+package mirror
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"syscall"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/internal/block"
+	"github.com/cairn-storage/cairn/internal/block/checksum"
+)
+
+// This file resolves blocks that the primary cannot verify alone. It first decides which sum each
+// should have, and then takes the data from any replica that has a block with that sum.
+
+// Outcome is what has happened to blocks that did not match their checksums.
+type Outcome string
+
+// The outcomes of a Finding.
+const (
+	Repaired   Outcome = "repaired"   // The replica's copy was replaced.
+	Bypassed   Outcome = "bypassed"   // Another copy was used, but the replica's is still damaged.
+	Lost       Outcome = "lost"       // No reachable replica has a good copy.
+	Unverified Outcome = "unverified" // Neither a checksum nor another replica confirms the copy in use.
+)
+
+// Finding describes adjacent blocks with the same outcome.
+type Finding struct {
+	Outcome  Outcome
+	Replica  cairn.ReplicaID  // empty for the replica that reports
+	Snapshot cairn.SnapshotID // empty for the live volume
+	drivers.Range
+}
+
+func (r *Replica) report(f Finding) {
+	if f.Snapshot != "" && r.cfg.IsDeleted != nil && r.cfg.IsDeleted(f.Snapshot) {
+		return // Its data or its sums may have vanished during the read.
+	}
+	f.End = min(f.End, r.cfg.Store.Size())
+	r.logDamage("mirror: blocks do not match their checksums", "outcome", f.Outcome, "copy", cmp.Or(f.Replica, "local"), "snapshot", f.Snapshot, "offset", f.Start, "bytes", f.Len())
+	if r.cfg.Report != nil {
+		r.cfg.Report(f)
+	}
+}
+
+// lostBlocks has the expected sums of blocks without a good copy, by their offsets.
+type lostBlocks map[int64]checksum.Sum
+
+func (l lostBlocks) ranges() block.Ranges {
+	var all []drivers.Range
+	for offset := range l {
+		all = append(all, drivers.Range{Start: offset, End: offset + blockSize})
+	}
+	return block.Union(all)
+}
+
+func (l lostBlocks) describe() error {
+	first := l.ranges()[0]
+	return fmt.Errorf("bytes %d-%d: are damaged, and no reachable replica has a good copy: %w", first.Start, first.End-1, cairn.ErrCorrupt)
+}
+
+// resolve fills data with whole blocks, except for the lost ones, and repairs the live volume. The
+// caller holds off writes to the range. If the disk cannot read a lost block, the error is a
+// badSectorError, and the results are valid.
+func (p *Primary) resolve(from *source, data []byte, offset int64) (_ lostBlocks, failure error) {
+	lost := make(lostBlocks)
+	for part := range slices.Chunk(data, maxCompareSize) {
+		s := &resolution{p: p, from: from, data: part, lost: lost, Range: drivers.Range{Start: offset, End: offset + int64(len(part))}}
+		if err := s.run(); isBadSector(err) {
+			failure = cmp.Or(failure, err)
+		} else if err != nil {
+			return nil, err
+		}
+		offset = s.End
+	}
+	return lost, failure
+}
+
+// badSectorError means that the primary cannot read a block that no other replica has. Unlike a wrong
+// sum, that may pass.
+type badSectorError struct{ error }
+
+func (e badSectorError) Unwrap() error { return e.error }
+
+func isBadSector(err error) bool {
+	_, ok := errors.AsType[badSectorError](err)
+	return ok
+}
+
+// resolution resolves up to maxCompareSize bytes.
+type resolution struct {
+	p    *Primary
+	from *source
+	drivers.Range
+	data []byte
+	lost lostBlocks
+	// isConfirming is set if the sums become certain. Then plausible blocks are compared too.
+	isConfirming bool
+	isRecovering bool // They are also compared while this is set.
+
+	own    []checksum.Block
+	voters []*voter
+	// hasWitnesses is set if the voters may differ in unacknowledged writes. They are eligible replicas
+	// or, if isTakeover is set, members.
+	hasWitnesses, isTakeover bool
+	verdicts                 []verdict
+	missing                  []checksum.Sum // for each block, the sum that data should have but lacks, or None
+}
+
+type voter struct {
+	*link
+	blocks []checksum.Block
+}
+
+func (s *resolution) run() (err error) {
+	if s.from.id == "" {
+		defer s.p.resolving.lock(s.Range)()
+		s.isRecovering = s.p.isRecovering.Load()
+	}
+	if s.own, err = s.from.Inspect(s.p.ctx, s.data, s.Start); err != nil {
+		return err
+	}
+	if slices.ContainsFunc(s.own, s.isOpen) {
+		if err := s.collectVotes(); err != nil {
+			return err
+		}
+	}
+	s.decide()
+	if err := s.fetchMissing(); err != nil {
+		return err
+	}
+	if lost := s.runs(s.isLost); s.isTakeover && len(lost) > 0 { // A member's own version is as good.
+		return lostBlocks{lost[0].Start: checksum.None}.describe()
+	}
+	// Report a guess before storing it, because a repair that fails halfway may have spread it.
+	_, isBuilding := s.from.Uncertain()
+	s.reportRuns(Unverified, "", func(i int) bool { return s.verdicts[i].isDisputed || s.verdicts[i].isGuess && !isBuilding })
+	if s.from.id != "" {
+		s.repairSnapshot()
+	} else if err := s.repair(); err != nil {
+		return err
+	}
+	s.reportRuns(Lost, "", s.isLost)
+	for i, own := range s.own {
+		if !s.isLost(i) {
+			continue
+		}
+		if own.State == checksum.Unreadable && err == nil {
+			err = badSectorError{lostBlocks{s.offsetOf(i): checksum.None}.describe()}
+		}
+		s.lost[s.offsetOf(i)] = s.verdicts[i].sum
+	}
+	if err != nil {
+		return err
+	}
+	return s.confirm()
+}
+
+func (s *resolution) isOpen(b checksum.Block) bool {
+	return b.State < checksum.Plausible || b.State == checksum.Plausible && (s.isConfirming || s.isRecovering || s.from.id != "")
+}
+
+func (s *resolution) isLost(i int) bool {
+	return s.missing[i] != checksum.None || s.verdicts[i].sum == checksum.None
+}
+
+func (s *resolution) isReplaced(i int) bool {
+	return !s.isLost(i) && s.own[i].Actual != s.verdicts[i].sum
+}
+
+func (s *resolution) offsetOf(i int) int64 { return s.Start + int64(i)*blockSize }
+
+func (s *resolution) bytesOf(r drivers.Range) []byte { return s.data[r.Start-s.Start : r.End-s.Start] }
+
+// runs returns the blocks that meet a condition.
+func (s *resolution) runs(isMet func(i int) bool) (found block.Ranges) {
+	for i := range s.own {
+		if isMet(i) {
+			found = block.AppendRange(found, drivers.Range{Start: s.offsetOf(i), End: s.offsetOf(i + 1)})
+		}
+	}
+	return found
+}
+
+func (s *resolution) reportRuns(outcome Outcome, replica cairn.ReplicaID, isMet func(i int) bool) {
+	for _, r := range s.runs(isMet) {
+		s.p.r.report(Finding{outcome, replica, s.from.id, r})
+	}
+}
+
+func (s *resolution) collectVotes() (failure error) {
+	links, err := s.chooseVoters()
+	if err != nil {
+		return err
+	}
+	for i, reply := range s.p.queryAll(links, message{kind: kindCheck, Range: s.Range, payload: []byte(s.from.id)}) {
+		if blocks := parseBlocks(reply.payload); len(blocks) == len(s.own) {
+			s.voters = append(s.voters, &voter{links[i], blocks})
+		}
+		failure = cmp.Or(failure, reply.err)
+	}
+	if s.hasWitnesses && !s.isTakeover {
+		s.weighWitnesses()
+	}
+	return failure
+}
+
+// chooseVoters returns the links whose copies should equal the primary's.
+func (s *resolution) chooseVoters() ([]*link, error) {
+	p := s.p
+	p.awaitFirstLinks()
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.isEjecting() {
+		return nil, errNoResponse
+	}
+	if s.from.id != "" {
+		return p.linksWhere(func(l *link) bool { return !l.peer.IsAsync && slices.Contains(l.state.Snapshots, s.from.id) }), nil
+	}
+	// A query follows all copies in the stream of an awaited link, except during the takeover.
+	if members := p.linksWhere(func(l *link) bool { return l.isAwaited }); len(members) > 0 {
+		s.isTakeover = p.seq < takeoverSeq
+		s.hasWitnesses = s.isTakeover
+		return members, nil
+	}
+	// Neither a host nor a mirror can use a verdict now, and a guess would outlast the witnesses' absence.
+	if p.members < p.set.MinCopies && !slices.ContainsFunc(p.links, func(l *link) bool { return !l.isBroken }) {
+		return nil, errNoResponse
+	}
+	s.hasWitnesses = true
+	return p.linksWhere(p.isWitness), nil
+}
+
+func (s *resolution) decide() {
+	for i, own := range s.own {
+		v := verdict{sum: own.Actual}
+		if s.isOpen(own) && s.offsetOf(i) < s.from.Size() {
+			copies := []checksum.Block{own}
+			for _, voter := range s.voters {
+				if b := voter.blocks[i]; !s.hasWitnesses || s.isEvidence(own, b) {
+					copies = append(copies, b)
+				}
+			}
+			v = vote(copies, s.p.r.stamps.isStamped(s.offsetOf(i)))
+		}
+		missing := v.sum
+		if missing == own.Actual {
+			missing = checksum.None
+		}
+		s.verdicts, s.missing = append(s.verdicts, v), append(s.missing, missing)
+	}
+}
+
+// fetchMissing asks the voters that have a missing block, then this replica's other versions of it,
+// and then all other replicas.
+func (s *resolution) fetchMissing() error {
+	hasMissing := func(v *voter) bool {
+		return len(s.runs(func(i int) bool { return s.missing[i] != checksum.None && s.missing[i] == v.blocks[i].Actual })) > 0
+	}
+	for _, v := range s.voters {
+		if !hasMissing(v) {
+			continue
+		}
+		wanted := slices.Clone(s.missing)
+		for i, b := range v.blocks {
+			if wanted[i] != b.Actual {
+				wanted[i] = checksum.None
+			}
+		}
+		_ = s.fetch(v.link, wanted) // The next check notices a failure.
+	}
+	if slices.ContainsFunc(s.voters, hasMissing) {
+		return errNoResponse
+	}
+	s.p.r.find(s.p.ctx, s.from.id, s.missing, s.data, s.Start)
+	s.p.mu.Lock()
+	links := s.p.linksWhere(func(*link) bool { return true })
+	s.p.mu.Unlock()
+	var failure error
+	for _, l := range links {
+		if isAnyWanted(s.missing) {
+			if err := s.fetch(l, s.missing); !l.peer.IsAsync {
+				failure = cmp.Or(failure, err)
+			}
+		}
+	}
+	if isAnyWanted(s.missing) {
+		return failure
+	}
+	return nil
+}
+
+func (s *resolution) fetch(l *link, wanted []checksum.Sum) error {
+	found, err := l.query(message{kind: kindFind, Range: s.Range, payload: append(checksum.AppendSums(nil, wanted...), s.from.id...)})
+	if len(found) == len(s.data) {
+		takeMatching(s.missing, s.data, found)
+	}
+	return err
+}
+
+// repair stores the verdicts on the primary and on the members.
+func (s *resolution) repair() error {
+	for _, r := range s.runs(s.isReplaced) {
+		if err := s.repairLocally(r); err != nil {
+			return err
+		}
+	}
+	needsSum := func(i int) bool {
+		// A sum for a disputed block would decide the next vote.
+		isKept := s.verdicts[i].isDisputed && !s.hasWitnesses || s.own[i].State == checksum.Unreadable
+		return s.isOpen(s.own[i]) && !s.isReplaced(i) && !isKept && s.offsetOf(i) < s.from.Size()
+	}
+	for _, r := range s.runs(needsSum) {
+		if err := s.p.r.data.SetSums(s.p.ctx, r.Start, s.sumsOf(r)...); err != nil {
+			s.p.r.cfg.Logger.Warn("mirror: cannot store the checksums; they stay in memory", "error", err)
+		}
+	}
+	if s.hasWitnesses {
+		s.closeVote()
+		return nil // Catching up makes them equal.
+	}
+	for _, v := range s.voters {
+		for _, r := range s.runs(func(i int) bool {
+			b, isDecided := v.blocks[i], s.isOpen(s.own[i]) || s.own[i].State == checksum.Verified
+			isWrong := b.State < checksum.Unknown || b.State != checksum.Verified && b.Actual != s.verdicts[i].sum
+			return isWrong && isDecided && !s.isLost(i) && !s.verdicts[i].isDisputed && s.offsetOf(i) < s.p.Size()
+		}) {
+			v.send(&message{kind: kindRepair, Range: r, payload: s.bytesOf(r)})
+		}
+	}
+	return nil
+}
+
+func (s *resolution) repairLocally(r drivers.Range) (err error) {
+	p := s.p
+	// A witness's block may be another valid version, which is a change and not a repair.
+	isChange := s.hasWitnesses && len(s.runs(func(i int) bool { return s.own[i].Expected != s.verdicts[i].sum }).Within(r)) > 0
+	if isChange {
+		if err := s.awaitSpace(r); err != nil {
+			return err
+		}
+		err = s.announceChange(r)
+	}
+	if err == nil {
+		err = p.r.data.Repair(context.WithoutCancel(p.ctx), s.bytesOf(r), r.Start)
+	}
+	if err != nil && (isChange || !errors.Is(err, syscall.ENOSPC)) {
+		p.failDisk(fmt.Errorf("rewrite damaged data: %w", err))
+	}
+	if isChange {
+		return err
+	}
+	p.r.reportRepair(r, err)
+	signal(p.hasWrites) // The end of the era makes the repair durable.
+	return nil
+}
+
+// awaitSpace waits while the pool is too full to change a range. Ending the term instead would
+// discard the verdict, and the next one may lack the witnesses. It leaves other errors to the write.
+func (s *resolution) awaitSpace(r drivers.Range) error {
+	p := s.p
+	for !s.isTakeover && errors.Is(p.r.cfg.Store.Prepare(r.Start, min(r.End, s.from.Size())-r.Start), syscall.ENOSPC) {
+		p.r.logDamage("mirror: the pool is too full to replace outvoted blocks; waiting for space", "offset", r.Start)
+		if !sleep(p.ctx, p.r.cfg.Timeout) {
+			return ErrStopped
+		}
+	}
+	return nil
+}
+
+// announceChange passes blocks from a witness to the mirrors, which may have compared them already,
+// and stamps them.
+func (s *resolution) announceChange(r drivers.Range) error {
+	p := s.p
+	p.r.logDamage("mirror: replacing blocks that are damaged or were written during a crash", "offset", r.Start, "bytes", r.Len())
+	p.r.updateDoubts(0, []doubt{{r, takeoverSeq}})
+	p.mu.Lock()
+	era := p.era
+	for _, m := range p.mirrors {
+		m.recordMissed(r)
+	}
+	for _, l := range p.links {
+		if part := (drivers.Range{Start: r.Start, End: min(r.End, l.state.Size)}); l.isLive && part.Len() > 0 {
+			l.enqueue(&message{kind: kindWrite, era: era, Range: part, payload: s.bytesOf(part)})
+		}
+	}
+	p.mu.Unlock()
+	return p.r.stamps.stamp(era, drivers.Range{Start: r.Start, End: min(r.End, s.from.Size())})
+}
+
+func (r *Replica) reportRepair(blocks drivers.Range, failure error) {
+	f := Finding{Outcome: Repaired, Range: blocks}
+	if failure != nil {
+		r.logDamage("mirror: cannot rewrite damaged data", "offset", blocks.Start, "error", failure)
+		f.Outcome = Bypassed
+	}
+	r.report(f)
+}
+
+// sumsOf returns the verdicts for a range as they are stored.
+func (s *resolution) sumsOf(r drivers.Range) (sums []checksum.Sum) {
+	for i := int((r.Start - s.Start) / blockSize); s.offsetOf(i) < r.End; i++ {
+		if sums = append(sums, s.verdicts[i].sum); s.isLost(i) {
+			sums[len(sums)-1] |= checksum.Lost
+		}
+	}
+	return sums
+}
+
+// confirm makes the sums certain. Each member retains its copy of a disputed block, for a scrub to
+// report and an operator to choose from.
+func (s *resolution) confirm() error {
+	if !s.isConfirming {
+		return nil
+	}
+	for _, v := range s.voters {
+		sums := s.sumsOf(s.Range)
+		for i, b := range v.blocks {
+			if s.verdicts[i].isDisputed {
+				sums[i] = b.Actual
+			}
+		}
+		// A failed extension may have left the primary larger than the mirror.
+		if r := checksum.WholeBlocks(drivers.Range{Start: s.Start, End: min(s.End, s.p.Size())}); !s.hasWitnesses && r.Len() > 0 {
+			v.send(&message{kind: kindConfirm, Range: r, payload: checksum.AppendSums(nil, sums[:blockCount(r)]...)})
+		}
+	}
+	return s.p.r.data.Confirm(s.p.ctx, s.Range, s.sumsOf(s.Range))
+}

@@ -1,0 +1,249 @@
+package mirror
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"log/slog"
+	"slices"
+	"syscall"
+	"time"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/internal/block"
+	"github.com/cairn-storage/cairn/internal/block/checksum"
+)
+
+// sumPages is the contents of a file of sums. Each page lacks its trailing zeros.
+type sumPages []string
+
+func (s sumPages) Size() int64  { return int64(len(s)) * pageSize }
+func (s sumPages) Close() error { return nil }
+
+func (s sumPages) Read(_ context.Context, p []byte, offset int64) error {
+	clear(p)
+	for i, page := range s[offset/pageSize:][:len(p)/pageSize] {
+		copy(p[i*pageSize:], page)
+	}
+	return nil
+}
+
+func (s sumPages) Extents(_ context.Context, r drivers.Range) (data []drivers.Range, _ error) {
+	for at := r.Start; at < r.End; at += pageSize {
+		if s[at/pageSize] != "" {
+			data = block.AppendRange(data, drivers.Range{Start: at, End: at + pageSize})
+		}
+	}
+	return data, nil
+}
+
+// sumSnapshot is a snapshot of the sums, and their state when it was taken.
+type sumSnapshot struct {
+	sumPages
+	uncertain  block.Ranges
+	isBuilding bool
+	openErr    error // why it has no pages
+}
+
+// simSums is a process's SumStore.
+type simSums struct{ *process }
+
+func (s simSums) Size() int64 {
+	defer s.lock()()
+	return sumPages(s.sums.cache).Size()
+}
+
+func (s simSums) Grow(_ context.Context, size int64) error {
+	return s.allocate(func() error { s.sums.grow(int(size / pageSize)); return nil })
+}
+
+func (s simSums) Read(ctx context.Context, p []byte, offset int64) error {
+	return s.access(func() error { return sumPages(s.sums.cache).Read(ctx, p, offset) })
+}
+
+func (s simSums) Extents(ctx context.Context, r drivers.Range) (data []drivers.Range, err error) {
+	err = s.access(func() error { data, err = sumPages(s.sums.cache).Extents(ctx, r); return err })
+	return data, err
+}
+
+func (s simSums) Write(_ context.Context, p []byte, offset int64) error {
+	return s.allocate(func() error {
+		for i := range len(p) / pageSize {
+			page := p[i*pageSize:][:pageSize]
+			page = bytes.TrimSuffix(page, make([]byte, pageSize-128)) // This is much faster.
+			s.sums.write(int(offset/pageSize)+i, string(bytes.TrimRight(page, "\x00")))
+		}
+		return nil
+	})
+}
+
+func (s simSums) Zero(_ context.Context, r drivers.Range, _ bool) error {
+	return s.allocate(func() error {
+		for at := r.Start; at < r.End; at += pageSize {
+			s.sums.write(int(at/pageSize), "")
+		}
+		return nil
+	})
+}
+
+func (s simSums) Flush(context.Context) error {
+	err := s.access(func() error {
+		if s.sums.isDirty[0] && s.rng.IntN(2) == 0 { // The disk may store the record first.
+			s.sums.disk[0] = s.sums.cache[0]
+			s.checkDurableSums(s.node)
+		}
+		if s.sumSyncErrors == 0 {
+			s.sums.sync()
+			return nil
+		}
+		s.sumSyncErrors--
+		s.sums.loseSome(s.rng)
+		if s.rng.IntN(2) == 0 {
+			s.sums.dropCache()
+		}
+		s.logf("%s: a sync of the sums fails", s.id)
+		return syscall.EIO
+	})
+	s.delay(s.diskDelay)
+	return err
+}
+
+func (s simSums) CreateSnapshot(_ context.Context, id cairn.SnapshotID) error {
+	return s.allocate(func() error {
+		if _, exists := s.sumSnapshots[id]; exists {
+			return cairn.ErrExists
+		}
+		uncertain, isBuilding := s.summed.Uncertain()
+		s.sumSnapshots[id] = sumSnapshot{slices.Clone(s.sums.cache), uncertain, isBuilding, nil}
+		return nil
+	})
+}
+
+func (s simSums) OpenSnapshot(_ context.Context, id cairn.SnapshotID) (block.Snapshot, error) {
+	var snapshot sumSnapshot
+	err := s.access(func() error {
+		if snapshot = s.sumSnapshots[id]; snapshot.sumPages == nil {
+			return cmp.Or(snapshot.openErr, cairn.ErrNotFound)
+		}
+		return nil
+	})
+	return snapshot, err
+}
+
+func (s simSums) DeleteSnapshot(_ context.Context, id cairn.SnapshotID) error {
+	return s.access(func() error { delete(s.sumSnapshots, id); return nil })
+}
+
+// upgrade lets each running replica get checksums within some time.
+func (w *world) upgrade(delay func() time.Duration) {
+	if w.hasSums {
+		return
+	}
+	w.logf("checksums are enabled")
+	w.counts["upgrades"]++
+	w.hasSums = true
+	for _, n := range w.nodes {
+		if p := n.running; p != nil && p.replica != nil {
+			w.after(delay(), p.enableChecksums)
+		}
+	}
+}
+
+// enableChecksums retries in the background after a failure, while the replica serves without.
+func (p *process) enableChecksums() {
+	p.mu.Unlock()
+	defer p.acting.lock()()
+	p.mu.Lock()
+	replica := p.replica
+	if replica == nil || p.isDead || !p.hasSums {
+		return
+	}
+	p.mu.Unlock()
+	err := replica.EnableChecksums(p.ctx, simSums{p})
+	if p.mu.Lock(); err != nil {
+		p.after(time.Second, p.enableChecksums)
+	}
+}
+
+// revertFiles is the part of a revert that the pool performs. It can be interrupted between the files.
+func (p *process) revertFiles(id cairn.SnapshotID) (hasSums bool, err error) {
+	if err := p.access(func() error {
+		if p.active != p.node || !p.mustRevert || p.revertTo != id {
+			return drivers.ErrOverBudget
+		}
+		for i := range p.data.cache {
+			p.data.write(i, p.snapshots[id].at(i))
+		}
+		p.data.sync()
+		p.checkDurableSums(p.node)
+		return nil
+	}); err != nil {
+		return false, err
+	}
+	err = p.access(func() error {
+		for i, page := range p.sumSnapshots[id].sumPages {
+			p.sums.write(i, page)
+			hasSums = true
+		}
+		p.sums.sync()
+		return nil
+	})
+	return hasSums, err
+}
+
+// checkSums checks that no certain sum in a file contradicts data that is not damaged.
+func (w *world) checkSums(what string, data sectors, sums sumPages, uncertain block.Ranges) {
+	r := checksum.NewReader(checksum.Config{Cache: checksum.NewCache(1 << 20), Logger: slog.New(slog.DiscardHandler)}, frozen(data))
+	if err := r.LoadSnapshot(w.ctx, sums); err != nil && !w.hasDamage {
+		w.failf("%s: %v", what, err)
+	}
+	blocks, err := r.Inspect(w.ctx, make([]byte, blockCount(drivers.Range{End: r.Size()})*blockSize), 0)
+	if err != nil {
+		w.failf("%s: %v", what, err)
+	}
+	for i, b := range blocks {
+		if b.State == checksum.Damaged && !uncertain.Contains(int64(i)*blockSize) && !w.wasDamaged[i] {
+			w.failf("%s: block %d of %v has a wrong sum: %+v", what, i, data, b)
+		}
+	}
+}
+
+// checkDurableSums checks the sums with which a replica would start if it lost power now.
+func (w *world) checkDurableSums(n *node) {
+	h, _ := parseHeader(n.metadata.disk)
+	if h.Checkpoint == 0 || w.hasDamage {
+		return
+	}
+	var recent block.Ranges
+	for at := int64(0); at < n.size.Load() && !h.IsSummed; at += w.regionSize {
+		if n.durableStamp(geometry(w.regionSize).regionAt(at)) > h.Summed {
+			recent = block.AppendRange(recent, drivers.Range{Start: at, End: at + w.regionSize})
+		}
+	}
+	w.checkSums("the disk of "+string(n.id), n.data.disk, n.sums.disk, recent)
+}
+
+// checkSumsAtRest checks that every block of every member is verified.
+func (w *world) checkSumsAtRest() {
+	for _, n := range w.nodes {
+		if h, _ := parseHeader(n.metadata.disk); (h.Format == checksumFormat) != w.hasSums {
+			w.failf("at rest, %s has format %d", n.id, h.Format)
+		}
+		if !w.hasSums || w.ctx.Err() != nil {
+			continue
+		}
+		replica := n.running.replica
+		w.mu.Unlock()
+		blocks, err := replica.data.Inspect(w.ctx, make([]byte, blockCount(drivers.Range{End: n.size.Load()})*blockSize), 0)
+		w.mu.Lock()
+		if status := replica.Checksums(); err != nil || status != (ChecksumStatus{IsEnabled: true}) {
+			w.failf("at rest, the checksums of %s are %+v: %v", n.id, status, err)
+		}
+		for i, b := range blocks {
+			if b.Actual != b.Expected && b.State != checksum.Unreadable && (!n.isAsync || !w.wasDamaged[i]) {
+				w.failf("at rest, block %d of %s is %+v", i, n.id, b)
+			}
+		}
+	}
+}

@@ -1,0 +1,137 @@
+package mirror
+
+import (
+	"bytes"
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/internal/block"
+	"github.com/cairn-storage/cairn/internal/block/checksum"
+)
+
+// The sums of a snapshot are never confirmed. Where they are uncertain or missing, only the other
+// replicas can verify its data and its holes.
+
+// needsVotes returns the parts of a range that a snapshot's sums do not verify.
+func (p *Primary) needsVotes(from *source, r drivers.Range) block.Ranges {
+	if from.id == "" || !p.r.data.HasSums() {
+		return nil
+	}
+	uncertain, _ := from.Uncertain()
+	return uncertain.Within(r)
+}
+
+// Extents includes the unverified holes in which a voter has data. It leaves a voter's failure to
+// the read that follows.
+func (s snapshotReader) Extents(ctx context.Context, r drivers.Range) ([]drivers.Range, error) {
+	data, err := s.source.Extents(ctx, r)
+	holes := s.p.needsVotes(s.source, r).Without(data)
+	if err != nil || len(holes) == 0 {
+		return data, err
+	}
+	voters, err := (&resolution{p: s.p, from: s.source}).chooseVoters()
+	if err != nil {
+		return block.Union(data, holes), nil
+	}
+	var found []drivers.Range
+	for part := range (block.Ranges{checksum.WholeBlocks(r)}).Pieces(sumsWindow) {
+		if ctx.Err() != nil || len(holes.Within(part)) == 0 {
+			continue
+		}
+		for _, a := range s.p.queryAll(voters, message{kind: kindExtents, Range: part, payload: []byte(s.id)}) {
+			if len(a.payload) == 0 {
+				found = append(found, part)
+			} else {
+				found = append(found, block.DecodeRanges(a.payload[1:])...)
+			}
+		}
+	}
+	if s.p.ctx.Err() != nil { // It had no voters left.
+		return nil, ErrStopped
+	}
+	return block.Union(data, block.Union(found).Within(r)), ctx.Err()
+}
+
+// CheckRevert returns an error if a revert to a snapshot would spread damage that only a vote can
+// detect. The mirrors copy the result of a revert, so they cannot outvote it afterwards.
+func (p *Primary) CheckRevert(ctx context.Context, id cairn.SnapshotID) error {
+	if !p.r.data.HasSums() {
+		return nil
+	}
+	from, err := p.r.openSource(ctx, id)
+	if err != nil {
+		return err
+	}
+	defer from.Close()
+	for window := range (block.Ranges{checksum.WholeBlocks(drivers.Range{End: from.Size()})}).Pieces(sumsWindow) {
+		if p.hasAgreedSums(ctx, from, window) {
+			continue
+		}
+		data, err := snapshotReader{from, p}.Extents(ctx, window)
+		if err != nil {
+			return err
+		}
+		for piece := range (block.Ranges{window}).Pieces(maxCompareSize) {
+			if len(block.Ranges(data).Within(piece)) == 0 {
+				continue
+			}
+			if err := p.checkNotOutvoted(ctx, from, checksum.WholeBlocks(piece)); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// digestSums returns a hash of the sums of whole blocks, or nil if any is in doubt or unreadable.
+func digestSums(ctx context.Context, from *source, r drivers.Range) []byte {
+	if r.End > checksum.WholeBlocks(drivers.Range{End: from.Size()}).End || from.IsMislabeled(from.id) {
+		return nil
+	}
+	sums, err := from.Sums(ctx, r)
+	if err != nil {
+		return nil
+	}
+	digest := sha256.Sum256(bytes.TrimRight(checksum.AppendSums(nil, sums...), "\x00"))
+	return digest[:]
+}
+
+// hasAgreedSums reports whether all voters have the primary's sums for a part of a snapshot. Damage to
+// the pool's record of a snapshot can replace both copies of a sum by those of another version.
+func (p *Primary) hasAgreedSums(ctx context.Context, from *source, r drivers.Range) bool {
+	own := digestSums(ctx, from, r)
+	voters, err := (&resolution{p: p, from: from}).chooseVoters()
+	if own == nil || err != nil {
+		return false
+	}
+	answers := p.queryAll(voters, message{kind: kindDigest, Range: r, payload: []byte(from.id)})
+	return !slices.ContainsFunc(answers, func(a answer) bool { return !bytes.Equal(a.payload, own) })
+}
+
+func (p *Primary) checkNotOutvoted(ctx context.Context, from *source, r drivers.Range) error {
+	p.awaitEjections(ctx)
+	o := &op{kind: opCopy, isInternal: true}
+	if err := p.begin(ctx, o, nil); err != nil {
+		return err
+	}
+	defer p.release(o)
+	s := &resolution{p: p, from: from, Range: r, data: make([]byte, r.Len()), lost: make(lostBlocks)}
+	if err := s.run(); err != nil && (!errors.Is(err, cairn.ErrCorrupt) || s.verdicts == nil) {
+		return err
+	}
+	// Wrong data with the right sum is harmless, because it is repaired after the revert.
+	if bad := s.runs(func(i int) bool {
+		if s.isLost(i) {
+			return s.own[i].State == checksum.Damaged && from.IsMislabeled(from.id)
+		}
+		return s.own[i].Expected != s.verdicts[i].sum && (s.isReplaced(i) || s.own[i].State == checksum.Damaged)
+	}); len(bad) > 0 {
+		return fmt.Errorf("bytes %d-%d: are damaged in the primary's copy; promote another replica first", bad[0].Start, bad[0].End-1)
+	}
+	return ctx.Err()
+}

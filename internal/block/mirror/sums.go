@@ -1,0 +1,283 @@
+package mirror
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"slices"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/internal/block"
+	"github.com/cairn-storage/cairn/internal/block/checksum"
+)
+
+// This file keeps a replica's checksums in step with its data, through crashes and snapshots.
+
+// SumStore holds the checksums of one replica, and has a snapshot for each of the replica's.
+type SumStore interface {
+	block.Device
+	Grow(ctx context.Context, size int64) error
+	CreateSnapshot(ctx context.Context, id cairn.SnapshotID) error
+	// OpenSnapshot returns cairn.ErrNotFound if the snapshot does not exist.
+	OpenSnapshot(ctx context.Context, id cairn.SnapshotID) (block.Snapshot, error)
+	// DeleteSnapshot succeeds if the snapshot does not exist.
+	DeleteSnapshot(ctx context.Context, id cairn.SnapshotID) error
+}
+
+// loadSums uses the stored sums if the header vouches for them. Otherwise it removes them from the
+// header, which the caller writes before the data can change.
+func (r *Replica) loadSums(ctx context.Context) error {
+	h, err := &r.header, checksum.ErrUnusable
+	// After a truncation, copies get stamps below the summed era.
+	defer func() { h.IsSummed, h.Summed = false, min(h.Summed, h.Settled) }()
+	if h.Checkpoint == 0 {
+		return nil
+	}
+	if r.cfg.Sums != nil {
+		if err = r.growSums(ctx, r.cfg.Sums, r.cfg.Store.Size()); err == nil {
+			r.sums = r.cfg.Sums
+			err = r.data.Load(ctx, r.sums, h.Checkpoint)
+		}
+	}
+	switch {
+	case errors.Is(err, checksum.ErrUnusable):
+		r.cfg.Logger.Warn("mirror: the replica has lost its checksums; they are rebuilt from the other replicas")
+		h.Checkpoint = 0
+	case err != nil:
+		return err
+	case !h.IsSummed:
+		r.distrustRecentSums()
+	}
+	return nil
+}
+
+// distrustRecentSums covers the changes that may have reached only one of the data and the sums.
+func (r *Replica) distrustRecentSums() {
+	r.mu.Lock()
+	summed := r.header.Summed
+	r.mu.Unlock()
+	r.data.Distrust(r.stamps.changedSince(r.stamps.all(), summed, r.cfg.Store.Size())...)
+}
+
+func (r *Replica) growSums(ctx context.Context, sums SumStore, volumeSize int64) error {
+	if err := checkChecksummedSize(volumeSize); err != nil {
+		return err
+	}
+	if size := checksum.FileSize(volumeSize); size > sums.Size() {
+		if err := sums.Grow(ctx, size); err != nil {
+			return fmt.Errorf("extend the checksums: %w", err)
+		}
+	}
+	return nil
+}
+
+// EnableChecksums starts to maintain checksums, unless the replica has them. Hosts may be using it.
+// Release 0.3.0 cannot open the replica afterwards, and must not run on any of its peers.
+func (r *Replica) EnableChecksums(ctx context.Context, sums SumStore) error {
+	defer r.summing.lock()()
+	if r.data.HasSums() {
+		return nil
+	}
+	// Only the stamps of a tracked replica show where it has data.
+	isTracked := !r.cfg.IsRewritten
+	size := r.cfg.Store.Size()
+	if err := r.growSums(ctx, sums, size); err != nil {
+		return err
+	}
+	if err := r.stamps.migrate(func() error {
+		return r.updateHeader(func(h *header) { h.Format, isTracked = checksumFormat, isTracked && !h.IsUntracked })
+	}); err != nil {
+		return err
+	}
+	r.sums = sums
+	if err := r.data.Create(ctx, sums, func() []drivers.Range {
+		if !isTracked {
+			return []drivers.Range{{End: size}}
+		}
+		return r.stamps.changedSince(r.stamps.all(), 0, size)
+	}); err != nil {
+		return err
+	}
+	defer signal(r.hasUncertainSums)
+	// No sum is confirmed yet, so this checkpoint depends on no data.
+	return r.checkpointLocked(ctx, func() error { return nil })
+}
+
+// ChecksumStatus describes the checksums of a replica.
+type ChecksumStatus struct {
+	IsEnabled bool
+	// Uncertain is the number of bytes whose checksums have yet to be confirmed.
+	Uncertain int64
+	// Err is why the last checkpoint has failed, or nil.
+	Err error
+}
+
+// Checksums returns the state of the replica's checksums.
+func (r *Replica) Checksums() ChecksumStatus {
+	uncertain, _ := r.data.Uncertain()
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return ChecksumStatus{IsEnabled: r.data.HasSums(), Uncertain: uncertain.Total(), Err: r.checkpointErr}
+}
+
+// checkpoint makes the sums of the settled era durable. It returns an error only if the data cannot
+// be synced: without a checkpoint, a crash merely leaves more sums uncertain.
+func (r *Replica) checkpoint(ctx context.Context) (syncErr error) {
+	defer r.summing.lock()()
+	if !r.data.HasSums() {
+		return nil
+	}
+	if err := r.checkpointLocked(ctx, func() error { syncErr = r.sync(); return syncErr }); err != nil && syncErr == nil {
+		r.logDamage("mirror: cannot store the checksums; they stay in memory", "error", err)
+	}
+	return syncErr
+}
+
+func (r *Replica) checkpointLocked(ctx context.Context, syncData func() error) error {
+	r.mu.Lock()
+	settled := r.header.Settled
+	r.mu.Unlock()
+	number, err := r.data.Checkpoint(context.WithoutCancel(ctx), syncData)
+	if err == nil {
+		err = r.updateHeader(func(h *header) {
+			h.Checkpoint, h.Summed, h.Stamped = number, min(settled, h.Settled), r.stamps.countStamped(h.Size)
+		})
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.checkpointErr = err; err != nil {
+		signal(r.hasFailedCheckpoint)
+	}
+	return err
+}
+
+// createSnapshot snapshots the sums first, so that no snapshot of the data lacks them. The data is
+// synced, and no change is in progress.
+func (r *Replica) createSnapshot(ctx context.Context, id cairn.SnapshotID) error {
+	defer r.summing.lock()()
+	store := r.cfg.Store
+	if !r.data.HasSums() {
+		return store.CreateSnapshot(ctx, id)
+	}
+	r.data.Label(id)
+	defer r.data.Label("")
+	if existing, err := store.Snapshots(ctx); err != nil || slices.Contains(existing, id) {
+		return cmp.Or(err, fmt.Errorf("snapshot %s: was taken earlier: %w", id, cairn.ErrExists))
+	}
+	err := r.sums.DeleteSnapshot(ctx, id) // An earlier attempt may have left the sums of other data.
+	if err == nil {
+		err = r.checkpointLocked(ctx, func() error { return nil })
+	}
+	if err == nil {
+		err = r.sums.CreateSnapshot(ctx, id)
+	}
+	if err == nil {
+		err = store.CreateSnapshot(ctx, id)
+	}
+	if err == nil {
+		return nil
+	}
+	if existing, listErr := store.Snapshots(ctx); listErr == nil && !slices.Contains(existing, id) {
+		return errors.Join(err, r.sums.DeleteSnapshot(ctx, id))
+	}
+	return err
+}
+
+// source is a replica's own copy of the live volume or of a snapshot.
+type source struct {
+	*checksum.Reader
+	id    cairn.SnapshotID // empty for the live volume
+	files []block.Snapshot
+	// The other fields are set only for a snapshot.
+	replica    *Replica
+	isScrubbed bool
+}
+
+func (r *Replica) live() *source { return &source{Reader: &r.data.Reader} }
+
+// openSource opens a snapshot or, if the ID is empty, the live volume.
+func (r *Replica) openSource(ctx context.Context, id cairn.SnapshotID) (*source, error) {
+	if id == "" {
+		return r.live(), nil
+	}
+	data, err := r.cfg.Store.OpenSnapshot(ctx, id)
+	if err != nil {
+		return nil, err
+	}
+	s := &source{Reader: checksum.NewReader(r.checksumConfig(), data), id: id, replica: r, files: []block.Snapshot{data}}
+	if !r.data.HasSums() {
+		return s, nil
+	}
+	sums, err := r.sums.OpenSnapshot(ctx, id)
+	if err == nil {
+		s.files = append(s.files, sums)
+		err = s.LoadSnapshot(ctx, sums)
+	}
+	switch {
+	case err == nil, errors.Is(err, cairn.ErrNotFound): // The snapshot may be older than the sums.
+	case errors.Is(err, cairn.ErrCorrupt), errors.Is(err, fs.ErrNotExist):
+		r.logDamage("mirror: a snapshot has lost its checksums; other replicas verify it", "snapshot", id, "error", err)
+	default:
+		return nil, errors.Join(fmt.Errorf("checksums: %w", err), s.Close())
+	}
+	return s, nil
+}
+
+func (s *source) Close() (err error) {
+	if s.id != "" {
+		s.Release()
+	}
+	for _, file := range s.files {
+		err = errors.Join(err, file.Close())
+	}
+	return err
+}
+
+// OpenSnapshot opens this replica's copy of a snapshot. Unlike with Primary.OpenSnapshot, reads of
+// blocks that do not match their checksums fail.
+func (r *Replica) OpenSnapshot(ctx context.Context, id cairn.SnapshotID) (block.Snapshot, error) {
+	s, err := r.openSource(ctx, id)
+	if err != nil {
+		return nil, err
+	}
+	return s, nil
+}
+
+func (r *Replica) checksumConfig() checksum.Config {
+	return checksum.Config{Cache: r.cfg.SumCache, Logger: r.cfg.Logger}
+}
+
+// Rewrite calls replace to change the data of a closed replica, as in a revert or clone. replace
+// reports whether it has also put the matching snapshot of the sums in place. Otherwise the sums are
+// rebuilt, unless replace returns drivers.ErrOverBudget, which means that it has changed nothing.
+func Rewrite(file File, replace func() (hasSums bool, err error)) error {
+	before, isValid, err := readHeader(file)
+	if err != nil {
+		return err
+	}
+	h := before
+	if h.Checkpoint = 0; h != before {
+		if err := writeHeader(file, h); err != nil {
+			return err
+		}
+	}
+	hasSums, err := replace()
+	switch {
+	case errors.Is(err, drivers.ErrOverBudget) && h != before:
+		return errors.Join(err, writeHeader(file, before))
+	case err != nil || !hasSums || !isValid:
+		return err
+	}
+	h.Format, h.Checkpoint, h.IsSummed = checksumFormat, 1, true
+	if before.Format == checksumFormat {
+		return writeHeader(file, h)
+	}
+	stamps, err := openStampTable(file, defaultRegionSize, h.Size, &before)
+	if err != nil {
+		return err
+	}
+	return stamps.migrate(func() error { return writeHeader(file, h) })
+}

@@ -1,0 +1,94 @@
+package systemtest
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/cairn-storage/cairn"
+	wires "github.com/cairn-storage/cairn/chaos/network"
+	"github.com/cairn-storage/cairn/rpc/client"
+	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
+)
+
+// An operator declares a range of one address. A member's QEMU then survives the loss of the primary.
+func TestQEMUFollowsAssignedAddress(t *testing.T) {
+	t.Parallel()
+	if _, err := exec.LookPath("qemu-io"); err != nil {
+		t.Skip("needs qemu-io: apt-get install qemu-utils")
+	}
+	withCustomNetwork(t, func(t *testing.T) (*wires.Network, error) { return createBridge(t, 3) }, func(t *testing.T, n *networkCluster) {
+		for range 3 {
+			s, err := n.Prepare()
+			n.mustSucceed(err)
+			text, err := os.ReadFile(s.File)
+			n.mustSucceed(err)
+			const listen = "[nbd]\nlisten = \""
+			n.mustSucceed(os.WriteFile(s.File, []byte(strings.Replace(string(text), listen+s.Host, listen+"0.0.0.0", 1)), 0o600))
+		}
+		n.mustSucceed(n.Start(t.Context(), 3))
+		n.mustRun(nil, "address-range", "add", "lan", volumeAddress+"-"+volumeAddress+bridgeBits)
+		file := filepath.Join(t.TempDir(), "ann.toml")
+		n.mustRun(nil, "user", "create", "ann", "--role", "member", "--project", "default", "--out", file)
+		config, err := client.LoadConfig(file)
+		n.mustSucceed(err)
+		member, err := client.Dial(config)
+		n.mustSucceed(err)
+		defer member.Close()
+		attach := func(name string) *cairnv1.AttachVolumeResponse {
+			n.mustRun(nil, "volume", "create", name, "--type", cairn.MirroredType, "--size", "64MiB")
+			attached, err := member.Volumes().AttachVolume(t.Context(), &cairnv1.AttachVolumeRequest{Volume: name, Host: "web1"})
+			n.mustSucceed(err)
+			_, err = member.WaitTask(t.Context(), attached.GetTask(), nil)
+			n.mustSucceed(err)
+			return attached
+		}
+		first := attach("db")
+		if got := first.GetServiceAddress(); got != volumeAddress+bridgeBits {
+			t.Fatalf("service address = %q, want that of the range", got)
+		}
+		if portal := first.GetAttachment().GetConnection().GetData().GetTargetPortal(); portal != "" && !strings.HasPrefix(portal, volumeAddress) {
+			t.Errorf("the response sends the host to %s, where it cannot follow a failover", portal)
+		}
+		if notes := fmt.Sprint(attach("logs").GetNotes()); !strings.Contains(notes, "address-range/lan has no free address") {
+			t.Errorf("notes = %s, want that the range is exhausted", notes)
+		}
+		n.runCLI("address-range", "remove", "lan").expectFailure(t, exitConflict, "volume/db")
+
+		listed, err := member.Volumes().ListAttachments(t.Context(), &cairnv1.ListAttachmentsRequest{Volume: "db"})
+		n.mustSucceed(err)
+		disk, volume := n.openWithQEMU(listed.GetAttachments()[0].GetConnection().GetData()), &replicatedShare{n.cluster, "volume/db", ""}
+		volume.awaitReplicasInSync(3)
+		flushed := n.startBackgroundClient(disk.writeBlock)
+		flushed.awaitProgress()
+		n.mustSucceed(volume.activeServer().Kill())
+		flushed.awaitProgress()
+		n.mustSucceed(disk.verifyBlocks(flushed.stopAndWait()))
+	})
+}
+
+func (n *networkCluster) openWithQEMU(to *cairnv1.ConnectionData) *qemuDisk {
+	n.t.Helper()
+	dir := n.t.TempDir()
+	ca, err := n.CA()
+	n.mustSucceed(err)
+	n.mustSucceed(os.WriteFile(filepath.Join(dir, "ca-cert.pem"), ca, 0o600))
+	host, port, _ := strings.Cut(to.GetTargetPortal(), ":")
+	return n.startQEMU("tls-creds-x509,id=tls,endpoint=client,dir="+dir, fmt.Sprintf(
+		"driver=nbd,server.type=inet,server.host=%s,server.port=%s,export=%s,tls-creds=tls,reconnect-delay=120,open-timeout=60", host, port, to.GetExportName()))
+}
+
+func TestNodeOnSingleAddressReportsItsOwn(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 2)
+	c.mustRun(nil, "address-range", "add", "lan", "192.0.2.100-192.0.2.199/24")
+	c.mustRun(nil, "volume", "create", "db", "--type", cairn.MirroredType, "--size", "16MiB", "--replicas", "2")
+	var attachment cairnv1.Attachment
+	c.mustRun(&attachment, "volume", "attach", "db", "--host", "web1")
+	if portals := attachment.GetConnection().GetData().GetTargetPortals(); len(portals) != 1 || strings.HasPrefix(portals[0], "192.0.2.") {
+		t.Errorf("portals = %v, want only the address on which the node listens", portals)
+	}
+}
