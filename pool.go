@@ -31,6 +31,8 @@ type Pool struct {
 	FilledAt int64 `since:"8"`
 	// RepairedBytes counts the damaged data of synchronous volumes that was repaired in the pool.
 	RepairedBytes int64 `json:",omitempty" since:"9"`
+	// NeedsSearch is set from a recovery of the cluster until the pool has reported its orphans.
+	NeedsSearch bool `json:",omitempty" since:"9"`
 }
 
 // Ref returns a reference to the pool.

@@ -103,6 +103,8 @@ type Recovery struct {
 	IsAfterQuorumLoss bool
 	// HasLostReplicas is set once a replica has been removed, which may have been the newest.
 	HasLostReplicas bool
+	// HasFoundReplicas is set once a pool has reported a replica that the state lacked.
+	HasFoundReplicas bool `json:",omitempty"`
 }
 
 // Ref returns a reference to the share.

@@ -193,7 +193,8 @@ const (
 	OpReleaseTask         Op = 179
 	OpStartBackupDeletion Op = 180
 
-	OpSetMaintenance Op = 188
+	OpSetMaintenance   Op = 188
+	OpReportPoolSearch Op = 189
 )
 
 // ops maps each op number to the constructor of its command.
@@ -209,6 +210,7 @@ var ops = map[Op]func() Command{
 	OpDrainNode:        func() Command { return new(DrainNode) },
 	OpRemoveNode:       func() Command { return new(RemoveNode) },
 	OpRegisterPools:    func() Command { return new(RegisterPools) },
+	OpReportPoolSearch: func() Command { return new(ReportPoolSearch) },
 	OpFreezePool:       func() Command { return new(FreezePool) },
 	OpCreateUser:       func() Command { return new(CreateUser) },
 	OpDeleteUser:       func() Command { return new(DeleteUser) },
@@ -499,7 +501,7 @@ func Version(c Command) uint32 {
 		introduced = machinesVersion
 	case OpClaimTask, OpReleaseTask, OpStartBackupDeletion:
 		introduced = CloudTasksVersion
-	case OpSetMaintenance:
+	case OpSetMaintenance, OpReportPoolSearch:
 		introduced = HealingVersion
 	case OpMarkCorrupt:
 		introduced = corruptVersion

@@ -206,7 +206,7 @@ func checkReplicaInvariants(t rapid.TB, v *View) {
 				t.Errorf("replica %s has epoch %d, the active one %d", r.ID, r.Epoch, active.Epoch)
 			}
 			moves := v.Move(s.ID) != nil && v.Move(s.ID).State != cairn.TaskSucceeded && v.Move(s.ID).To == r.ID
-			if nodes[r.Node] && !moves {
+			if nodes[r.Node] && !moves && !s.Recovery.HasFoundReplicas { // The comparison retains one.
 				t.Errorf("share %s has two replicas on node %s", s.ID, r.Node)
 			}
 			nodes[r.Node] = nodes[r.Node] || !moves

@@ -77,6 +77,13 @@ var lifecycleVerbs = map[string]func(*story, *args) Command{
 	"refresh-user": func(_ *story, a *args) Command {
 		return &RefreshUser{a.positionalArg(0), a.takeValue("serial", "02"), a.takeValue("ca", "")}
 	},
+	"search": func(_ *story, a *args) Command {
+		c := &ReportPoolSearch{Pool: cairn.PoolID(a.positionalArg(0))}
+		if id := a.takeValue("orphan", ""); id != "" {
+			c.Orphans = []OrphanedMirror{{cairn.ReplicaID(id), cairn.ShareID(a.takeValue("volume", "")), uint64(a.takeInt("term"))}}
+		}
+		return c
+	},
 	"recover-quorum": func(_ *story, a *args) Command {
 		c := &RecoverQuorum{}
 		for _, id := range a.pos {

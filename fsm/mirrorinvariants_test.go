@@ -92,6 +92,9 @@ func (h *history) randomMirrorCommand() Command {
 	switch {
 	case share != nil && (set == nil && h.withProbability(25) || h.withProbability(4)):
 		return h.randomConversionCommand(share)
+	case set != nil && share.Restored != 0 && h.withProbability(30):
+		found := h.randomMirrorPlacement()
+		return &ReportPoolSearch{Pool: found.Pool, Orphans: []OrphanedMirror{{found.ID, h.focus, set.Term}}[:h.rng.IntN(2)]}
 	case set == nil || h.withProbability(40):
 		return h.randomCommand()
 	}

@@ -283,7 +283,7 @@ func (c *RemoveNode) apply(tx *Tx) (string, error) {
 		}
 	}
 	for _, p := range slices.Collect(tx.PoolsOf(c.Node)) {
-		removeRow(tx, tx.pools, string(p.ID))
+		tx.removePool(p)
 	}
 	for _, t := range slices.Collect(tx.Tokens()) {
 		if t.Node == c.Node {

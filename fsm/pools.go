@@ -97,13 +97,14 @@ func (tx *Tx) registerPool(node *cairn.Node, row *cairn.Pool) {
 	old := tx.Pool(row.ID)
 	if old == nil {
 		row.Frozen, row.Filled, row.FilledAt, row.Fault = false, 0, 0, tx.mergeFault(cairn.Fault{}, row.Fault)
+		row.NeedsSearch = len(tx.recoveringVolumes()) > 0 // Only the lost state may have known the pool.
 		putRow(tx, tx.pools, row)
 		tx.emitEvent("pool.registered", "", row.Ref(), node.Name, row.Name, row.Total)
 		tx.handlePoolFaultChange(node, cairn.Fault{}, row)
 		return
 	}
 	row.Frozen, row.Filled, row.FilledAt, row.Fault = old.Frozen, old.Filled, old.FilledAt, tx.mergeFault(old.Fault, row.Fault)
-	row.RepairedBytes = old.RepairedBytes
+	row.RepairedBytes, row.NeedsSearch = old.RepairedBytes, old.NeedsSearch
 	putRow(tx, tx.pools, row)
 	tx.handlePoolFaultChange(node, old.Fault, row)
 }
@@ -118,7 +119,7 @@ func (tx *Tx) handleUnlistedPool(node *cairn.Node, old *cairn.Pool) {
 				panic(fmt.Errorf("fsm: %w", err)) // Removing a deleted share cannot fail.
 			}
 		}
-		removeRow(tx, tx.pools, string(old.ID))
+		tx.removePool(old)
 		tx.emitEvent("pool.removed", "", old.Ref(), node.Name, old.Name)
 		return
 	}

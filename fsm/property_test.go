@@ -110,6 +110,11 @@ func checkAllOperationsFinish(t rapid.TB, m *Machine) {
 		}
 		mustApply(t, m, &SetNodeState{Node: n.ID, State: cairn.NodeUp})
 	}
+	for pool := range m.View().Pools() {
+		if pool.NeedsSearch {
+			mustApply(t, m, &ReportPoolSearch{Pool: pool.ID})
+		}
+	}
 	expireLeases(t, m)
 	for set := range m.View().MirrorSets() {
 		if task := m.View().RunningScrub(set.Share); task != nil {

@@ -38,6 +38,7 @@ func (c *RecoverQuorum) apply(tx *Tx) (string, error) {
 			tx.deferComparison(share.ID, func(r *cairn.Replica) bool { return isLost(r) && share.Restored == 0 })
 		}
 	}
+	tx.requestPoolSearches(func(id cairn.NodeID) bool { return slices.Contains(c.Lost, id) })
 	// This comes last, because a node that goes down fails imports, which deletes their volumes.
 	for _, id := range c.Lost {
 		if _, err := (&SetNodeState{Node: id, State: cairn.NodeDown, Lost: true}).apply(tx); err != nil {

@@ -33,6 +33,7 @@ func (tx *Tx) recoveryObstacle(share *cairn.Share) string {
 	replicas := slices.Collect(tx.ReplicasOf(share.ID))
 	active := tx.Replica(share.Active)
 	best, _ := tx.findLastActiveReplica(active)
+	unsearched := tx.poolsToSearch(share)
 	switch i := slices.IndexFunc(replicas, isUnreported); {
 	case i >= 0 && !share.Recovery.IsAfterQuorumLoss:
 		return fmt.Sprintf("is not served since the cluster was restored from a backup: node %s has a replica that may be newer, and has to say so first", tx.Node(replicas[i].Node).Name)
@@ -41,6 +42,8 @@ func (tx *Tx) recoveryObstacle(share *cairn.Share) string {
 			return fmt.Sprintf("is not served since the cluster lost its quorum: node %s has a replica that may be newer; rejoin or remove that node, or promote a replica by force", tx.Node(replicas[lost].Node).Name)
 		}
 		return fmt.Sprintf("is not served since the cluster lost its quorum: node %s has yet to report the state of its replica", tx.Node(replicas[i].Node).Name)
+	case len(unsearched) > 0 && !tx.hasAllAcknowledgedWrites(share, best):
+		return fmt.Sprintf("is not served since the recovery of the cluster: pool %s may have a newer replica, and has not been searched; rejoin or remove its node, or promote a replica by force", tx.poolLabel(unsearched[0]))
 	case tx.hasVersion(HistoryVersion) && (best.Have.Presence != cairn.Present || best.Have.History.IsPartial && best.Have.Synced == ""):
 		return "is not served since the recovery of the cluster, because no replica is complete; restore a backup, or promote a replica by force to read what it has"
 	case active.Have.Fault.Code == cairn.FaultMissing && best.Have.History.IsKnown() && !best.Have.History.IsSource && !best.Have.Led:
@@ -50,10 +53,10 @@ func (tx *Tx) recoveryObstacle(share *cairn.Share) string {
 	return ""
 }
 
-// hasAllAcknowledgedWrites reports whether a synchronous volume need not wait for its replicas on
-// lost nodes: they are too few to have acknowledged a write, and best has all writes of the others.
+// hasAllAcknowledgedWrites reports whether a synchronous volume need not wait for the nodes whose
+// data is unknown: they are too few to have acknowledged a write, and best has all writes of the others.
 func (v *View) hasAllAcknowledgedWrites(share *cairn.Share, best *cairn.Replica) bool {
-	set, unknown := v.MirrorSet(share.ID), int64(0)
+	set, unknown := v.MirrorSet(share.ID), make(map[cairn.NodeID]bool)
 	if set == nil || share.Recovery.HasLostReplicas || !hasReportedData(best) || best.Have.History.IsConverted {
 		return false
 	}
@@ -62,12 +65,15 @@ func (v *View) hasAllAcknowledgedWrites(share *cairn.Share, best *cairn.Replica)
 		case isUnreported(r) && !v.Node(r.Node).Lost:
 			return false
 		case !hasReportedData(r) || history.IsPartial || history.Term == 0:
-			unknown++
+			unknown[r.Node] = true
 		case r.ID != best.ID && !best.Have.History.IsSource && history.Term == best.Have.History.Term && history.Changed == best.Have.History.Changed && !best.Have.History.Contains(history):
 			return false // Either of two mirrors may have been ejected during their last era.
 		}
 	}
-	return unknown < set.MinCopies
+	for _, pool := range v.poolsToSearch(share) {
+		unknown[pool.Node] = true
+	}
+	return int64(len(unknown)) < set.MinCopies
 }
 
 // finishRecovery makes the replica with the newest data active, once that is known.
@@ -125,6 +131,7 @@ func (tx *Tx) recordLostReplica(id cairn.ShareID) {
 // its unique data as a snapshot first.
 func (tx *Tx) continueWith(share *cairn.Share, chosen *cairn.Replica, isCertain bool) {
 	id, row, active := share.ID, *share, tx.Replica(share.Active)
+	replaced := tx.replacedMirrors(share, chosen)
 	row.Restored, row.Recovery = 0, cairn.Recovery{}
 	putRow(tx, tx.shares, &row)
 	size, isDeferred := chosen.Have.Size, make(map[cairn.ReplicaID]bool)
@@ -163,6 +170,9 @@ func (tx *Tx) continueWith(share *cairn.Share, chosen *cairn.Replica, isCertain 
 		tx.emitEvent("share.restored/unsure", share.Project, share.Ref(), share.Name, tx.Node(chosen.Node).Name)
 	}
 	tx.deferComparison(id, func(r *cairn.Replica) bool { return isDeferred[r.ID] })
+	for _, r := range replaced {
+		tx.finishStandbyRemoval(tx.Share(id), tx.Replica(r))
+	}
 	tx.adoptObservedSize(id, size)
 	tx.updateAllDesiredStates(id, nil)
 	tx.refreshShareFaults(tx.ReplicasOf(id))
@@ -233,13 +243,23 @@ func (tx *Tx) preserveSyncPoint(r *cairn.Replica, point cairn.SnapshotID) {
 func (tx *Tx) preserveStandbys(share *cairn.Share, isCertain bool) {
 	tx.renewPreserveRequests(share)
 	for _, r := range slices.Collect(tx.ReplicasOf(share.ID)) {
-		if isPresentAndHealthy(r) && r.Have.Sealed == "" && !r.Want.Discard && (r.ID != share.Active || !isCertain) {
+		if isPresentAndHealthy(r) && tx.mayHaveOwnWrites(r, tx.Replica(share.Active)) && !r.Want.Discard && (r.ID != share.Active || !isCertain) {
 			tx.preserveUnsyncedData(r)
 		}
 	}
 	if !isCertain && tx.hasVersion(HistoryVersion) {
 		tx.detachAllHosts(share) // They may have cached writes that the volume no longer has.
 	}
+}
+
+// mayHaveOwnWrites reports whether clients may have written to a replica after its newest sync point.
+// A seal alone does not exclude that: a former active replica is sealed before it preserves them.
+func (v *View) mayHaveOwnWrites(r, chosen *cairn.Replica) bool {
+	if r.Have.Sealed == "" {
+		return true
+	}
+	hasFollowed := chosen.Have.History.IsSource && chosen.Have.History.Contains(r.Have.History)
+	return v.hasVersion(HistoryVersion) && r.ID != chosen.ID && !hasFollowed
 }
 
 // renewPreserveRequests gives the old state's requests to preserve data a new snapshot ID. The old

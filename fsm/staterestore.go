@@ -45,6 +45,7 @@ func (c *RestoreState) apply(tx *Tx) (string, error) {
 	for _, share := range slices.Collect(scanRows(tx.shares, "")) {
 		tx.startRecovery(share, why, func(*cairn.Replica) bool { return false })
 	}
+	tx.requestPoolSearches(func(cairn.NodeID) bool { return true })
 	tx.emitEvent("cluster.restored", "", clusterRef(tx.Cluster()), self.Name, tx.meta.At-c.Taken)
 	return string(c.Node), nil
 }

@@ -200,12 +200,17 @@ func (tx *Tx) addStandby(share *cairn.Share, where Placement, replaces *cairn.Re
 	if err := tx.placeReplica(share, where, row, replaces); err != nil {
 		return err
 	}
-	for snap := range tx.SnapshotsOf(share.ID) {
+	tx.addSnapshotInstances(row)
+	return nil
+}
+
+// addSnapshotInstances requests the share's replicated snapshots on a new standby.
+func (tx *Tx) addSnapshotInstances(row *cairn.Replica) {
+	for snap := range tx.SnapshotsOf(row.Share) {
 		if !snap.Diverged && snap.Status != cairn.StatusDeleting {
 			putRow(tx, tx.instances, &cairn.SnapshotInstance{Snapshot: snap.ID, Replica: row.ID, Want: cairn.Present, Have: cairn.Absent})
 		}
 	}
-	return nil
 }
 
 func (c *RemoveReplica) apply(tx *Tx) (string, error) {

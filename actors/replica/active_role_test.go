@@ -165,6 +165,31 @@ func TestRestoreAfterInterruptedRestoreLosesNoWrites(t *testing.T) {
 	}
 }
 
+// The old active replica's node crashes at each step of its return, and the state is lost.
+func TestRestoreAfterInterruptedDemotionLosesNoWrites(t *testing.T) {
+	for step := 1; step <= 6; step++ {
+		t.Run(fmt.Sprint("step ", step), func(t *testing.T) {
+			forLaggingPools(t, 2, func(t *testing.T, f *fleet) {
+				saved := f.machine.Snapshot()
+				f.writeData("left behind")
+				f.partitionAndMarkDown(node1)
+				f.failOver("r2", NewDivergedSnapshotID())
+				f.writeData("latest")
+				f.nodes[node1].stepsUntilCrash = step
+				f.bringNodeBackUp(node1)
+
+				f.nodes[node1].stepsUntilCrash = 0
+				f.restoreClusterState(t, saved, node1)
+				f.rejoinNode(t, "node-2")
+				f.expectServed(t, "latest")
+				if f.divergedData()["left behind"] == "" {
+					t.Errorf("diverged snapshots have %v", f.divergedData())
+				}
+			})
+		})
+	}
+}
+
 func TestMissingSnapshotDoesNotDelaySyncPoints(t *testing.T) {
 	f := newFleet(t, 2, cairn.FailoverAuto)
 	f.mustApply(t, &fsm.CreateSnapshot{Snapshot: cairn.Snapshot{ID: "p1", Share: fleetShare, Name: "p1"}})

@@ -94,6 +94,47 @@ func TestRecoveredVolumeContinuesWithNewestReplica(t *testing.T) {
 	}
 }
 
+// Only v3 has the last write. The saved state lacks it, and may list its predecessor v2.
+func TestRecoveryFindsReplicaThatStateLacks(t *testing.T) {
+	for name, test := range map[string]struct {
+		command          fsm.Command
+		knowsPredecessor bool
+	}{
+		"recover before a rebuild":   {&fsm.RecoverQuorum{Lost: []cairn.NodeID{"node-2"}}, true},
+		"restore before a rebuild":   {&fsm.RestoreState{Node: node1}, true},
+		"restore before an addition": {&fsm.RestoreState{Node: node1}, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				f := newRetypedVolume(t, "sync", func(f staleVolume) { f.write("older") })
+				f.mustApply(t, &fsm.RemoveReplica{Replica: "v2"})
+				f.await("the removal", func() bool { return f.View().Replica("v2") == nil })
+				if !test.knowsPredecessor {
+					f.saved = f.machine.Snapshot()
+				}
+				f.mustApply(t, &fsm.AddReplica{Share: convertedVolume, Replica: fsm.Placement{ID: "v3", Pool: f.stale.Pool}})
+				f.awaitStandby("v3")
+				f.stopNode(f.nodes[node1])
+				f.mustApply(t, &fsm.SetNodeState{Node: node1, State: cairn.NodeDown})
+				f.force("v3")
+				mustSucceed(t, f.nodes["node-2"].actor.findPrimary("v3").Write(t.Context(), []byte("newer"), 0))
+
+				f.stale = f.View().Replica("v1")
+				if f.restartStaleNode(test.command); f.nodes[node1].actor.findPrimary("v1") != nil {
+					t.Fatal("the stale replica is served")
+				}
+				f.rejoinNode(t, "node-2")
+				if f.awaitStandby("v1"); !f.hasData("v1", "newer") || !f.hasData("v3", "newer") {
+					t.Error("a replica lacks the newest write")
+				}
+				if f.View().Replica("v2") != nil {
+					t.Error("the replaced replica is still listed")
+				}
+			})
+		})
+	}
+}
+
 func TestReplicaThatReturnsAfterForcedRecoveryIsPreserved(t *testing.T) {
 	withStaleVolume(t, func(t *testing.T, f staleVolume) {
 		f.recoverQuorum()

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/actors"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/drivertest/testseed"
 	"github.com/cairn-storage/cairn/fsm"
@@ -59,6 +60,12 @@ func (f *fleet) rejoinNode(t testing.TB, id cairn.NodeID) {
 	}
 	f.mustApply(t, &fsm.RegisterNode{Node: *f.View().Node(id)})
 	f.nodes[id].isPartitioned = false
+	for pool := range f.View().PoolsOf(id) {
+		if pool.NeedsSearch {
+			_, err := (&Sweeper{Actor: f.nodes[id].actor, Wake: func(actors.Key) {}}).Reconcile(t.Context(), string(pool.ID))
+			mustSucceed(t, err)
+		}
+	}
 	f.reconcileAllUntilStable()
 }
 

@@ -8,6 +8,9 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/actors"
+	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/block/mirrorstore"
 )
 
 // Sweeper is the actor of a pool. It looks for storage objects that the cluster state does not
@@ -46,9 +49,33 @@ func (s *Sweeper) Reconcile(ctx context.Context, id string) (actors.Outcome, err
 	for _, orphan := range ids {
 		s.Wake(actors.Key{Kind: cairn.KindReplica, ID: string(orphan)})
 	}
+	if row := view.Pool(cairn.PoolID(id)); row != nil && row.NeedsSearch {
+		if err := s.reportOrphanedMirrors(ctx, row.ID, pool); err != nil {
+			return actors.Outcome{}, fmt.Errorf("sweep: search for replicas: %w", err)
+		}
+	}
 	every := s.Every
 	if every <= 0 {
 		every = time.Hour
 	}
 	return actors.Outcome{Again: every}, nil
+}
+
+// reportOrphanedMirrors reports the replicas of synchronous volumes that a recovered state lacks.
+func (s *Sweeper) reportOrphanedMirrors(ctx context.Context, id cairn.PoolID, pool drivers.Pool) error {
+	orphans, err := FindOrphans(ctx, pool, s.Actor.cfg.Viewer)
+	if err != nil {
+		return err
+	}
+	report := &fsm.ReportPoolSearch{Pool: id}
+	for _, orphan := range orphans {
+		history, volume, err := mirrorstore.ReadHistory(ctx, pool, orphan)
+		if err != nil {
+			return fmt.Errorf("replica %s: %w", orphan.ID, err)
+		}
+		if volume != "" {
+			report.Orphans = append(report.Orphans, fsm.OrphanedMirror{Replica: orphan.ID, Share: volume, Term: history.Term})
+		}
+	}
+	return s.Actor.propose(ctx, report)
 }

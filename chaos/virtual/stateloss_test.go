@@ -69,8 +69,6 @@ func (w *world) runStateLoss(loseState func(*nemesis, *machine)) {
 // faults continue in between.
 func (t *nemesis) restartFrom(first *machine) bool {
 	t.agreement = newRaftAgreementChecker() // The new log repeats indexes of the lost one.
-	t.moved[volumeID] = t.moved[volumeID] || t.hasRebuiltMirror()
-	t.volume.mayBeOld.Store(t.moved[volumeID])
 	t.staysDown = nil
 	for _, i := range t.randomPermutation(len(t.machines)) {
 		if m := t.machines[i]; m != first {
@@ -92,22 +90,6 @@ func (t *nemesis) restartFrom(first *machine) bool {
 	}
 	t.injectFaults(t.randomInt(3))
 	return !t.t.Failed() && t.healAllFaults() && t.waitForVoters()
-}
-
-// hasRebuiltMirror reports whether a pool has a replica that the volume was not created with. Like
-// the target of a move, it is an orphan for an older state, and may alone have the newest writes.
-func (t *nemesis) hasRebuiltMirror() bool {
-	for _, m := range t.machines {
-		m.store.mu.Lock()
-		objects := cloneObjects(m.store.objects)
-		m.store.mu.Unlock()
-		for id := range objects {
-			if owner, isMetadata := mirrorstore.OwnerOf(id); isMetadata && !strings.HasPrefix(string(owner), "volume-") {
-				return true
-			}
-		}
-	}
-	return false
 }
 
 // recoverOnOutdatedNode runs "cluster recover" on a machine that has usually been down for a while.

@@ -41,8 +41,6 @@ func recordOffset(n int) int {
 type volumeHistory struct {
 	started atomic.Int64  // number of writes that have started
 	burst   chan struct{} // makes a connected writer write without pauses
-	// mayBeOld is set if the cluster may have lost its record of the newest replicas.
-	mayBeOld atomic.Bool
 
 	mu sync.Mutex
 	// confirmed has the records that were acknowledged or read. Every later read must return them.
@@ -228,7 +226,7 @@ func (w *world) readAndVerify(c *nbdConn, start, length int) error {
 	if rest := strings.Trim(string(data), "\x00"); rest != "" {
 		w.history.addViolation("wrong data: a read on %s found %.32q, which was never written there", c.server.name, rest)
 	}
-	if i := slices.IndexFunc(required, func(n int) bool { return isMissing[n] }); i >= 0 && !w.volume.mayBeOld.Load() {
+	if i := slices.IndexFunc(required, func(n int) bool { return isMissing[n] }); i >= 0 {
 		w.history.addViolation("stale read: %s lacks record %s at %s, which was acknowledged or read before", c.server.name, recordText(required[i]), time.Since(w.began))
 	}
 	return nil
