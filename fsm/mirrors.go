@@ -366,6 +366,9 @@ func (tx *Tx) updateMirrorSet(share *cairn.Share) {
 	tx.markTasksDirty(string(set.Share))
 	tx.notifyReplicaReconcilers(set.Share)
 	tx.finishResizeIfComplete(set.Share)
+	if set.MinCopies < old.MinCopies && tx.hasVersion(TaskFailuresVersion) {
+		tx.updateSnapshotStatuses(share) // A new snapshot may have waited for more members.
+	}
 	// A creation or revert ends with the primary's first report that has enough copies.
 	if set.HasEnoughCopies() && !old.HasEnoughCopies() {
 		tx.updateDesiredState(tx.Replica(active.ID), nil)

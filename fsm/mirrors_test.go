@@ -63,6 +63,17 @@ func TestEligiblePrimaryEjectsMembers(t *testing.T) {
 	}
 }
 
+func TestSnapshotCompletesWhenRetypeLowersMinCopies(t *testing.T) {
+	v, err := runMirroredScript(t, `create-type lax format=block replication=sync snapshots clone revert spec.min_copies=1
+create-snapshot s-db two; mirrors r-db; report r-db present p-two:present; retype s-db lax`)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if status := v.Snapshot("p-two").Status; status != cairn.StatusAvailable {
+		t.Errorf("the snapshot is %s", status)
+	}
+}
+
 // TestSynchronousVolumeRejections runs scripts whose last command must be rejected.
 func TestSynchronousVolumeRejections(t *testing.T) {
 	t.Parallel()

@@ -176,7 +176,7 @@ func TestRestoreAfterInterruptedDemotionLosesNoWrites(t *testing.T) {
 				f.failOver("r2", NewDivergedSnapshotID())
 				f.writeData("latest")
 				f.nodes[node1].stepsUntilCrash = step
-				f.bringNodeBackUp(node1)
+				f.rejoinNode(t, node1)
 
 				f.nodes[node1].stepsUntilCrash = 0
 				f.restoreClusterState(t, saved, node1)
