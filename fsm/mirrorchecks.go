@@ -39,6 +39,9 @@ func (v *View) checkCanRemoveMirror(share *cairn.Share, standby *cairn.Replica) 
 	if set != nil && !standby.IsAsync && v.countNodes(share.ID, remains) < max(set.MinCopies, set.TargetCopies) {
 		return tooFewCopiesError(share, standby, set)
 	}
+	if set != nil && v.hasVersion(HealingVersion) && standby.OutOfSyncAt != 0 && v.isUnreachable(standby) && v.mayLackGoodBlocks(set) {
+		return wrapf(cairn.ErrInUse, "%s: may have the only good copy of damaged blocks of %s; bring it back, scrub the volume, or remove it by force", standby.Ref(), share.Ref())
+	}
 	return v.checkMirrorIsSpare(share, standby)
 }
 

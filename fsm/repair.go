@@ -37,7 +37,16 @@ func (v *View) IsLost(r *cairn.Replica) bool {
 		move := v.Move(r.Share)
 		isBroken = move.Running() && move.Lost && move.To == r.ID
 	}
+	if v.IsMirrorWithoutSpace(r) {
+		isBroken = true
+	}
 	return v.hasVersion(HealingVersion) && (!v.Pool(r.Pool).Fault.Healthy() || isBroken && r.Corrupt.Healthy())
+}
+
+// IsMirrorWithoutSpace reports whether a mirror is out of sync because its pool is full.
+func (v *View) IsMirrorWithoutSpace(r *cairn.Replica) bool {
+	isFull := r.Have.LacksSpace || r.Have.Fault.Code == cairn.FaultNoSpace
+	return isFull && r.State == cairn.ReplicaOutOfSync && !r.IsAsync && v.MirrorSet(r.Share) != nil
 }
 
 // MustRetain reports whether a replica that has been replaced may have data that the others lack.
@@ -60,8 +69,14 @@ func (v *View) MustRetain(s *cairn.Share, r *cairn.Replica) bool {
 	if set == nil {
 		return v.MayBeNewerThanActive(s, r)
 	}
+	return v.mayLackGoodBlocks(set)
+}
+
+// mayLackGoodBlocks reports whether only an absent mirror may have a good copy of some block. Until a
+// scrub has run, damage that was found in a deleted snapshot may also be in the live volume.
+func (v *View) mayLackGoodBlocks(set *cairn.MirrorSet) bool {
 	isLostData := func(d cairn.Damage) bool { return d.Replica == "" && v.isCurrentDamage(d) }
-	return set.Scrub.Differences.Bytes > 0 || slices.ContainsFunc(set.Scrub.Damage, isLostData)
+	return set.Scrub.Differences.Bytes > 0 || slices.ContainsFunc(set.Scrub.Damage, isLostData) || set.Scrub.DamagedAt > set.Scrub.Last.StartedAt
 }
 
 // maxDetectionDelay covers the time from the restart of a cluster until it declares nodes down.

@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"errors"
 	"slices"
 	"strings"
 	"testing"
@@ -62,6 +63,27 @@ node-state n2 down; advance-move n1 s-x current`, "r-new r-x*"},
 				t.Errorf("replicas %v and move %s, want %s and succeeded", got, state, test.want)
 			}
 			checkUsageMatchesRecount(t, v)
+		})
+	}
+}
+
+func TestMirrorThatMayHaveLastGoodBlockIsRetained(t *testing.T) {
+	const rebuild = `move s-db r-db-3 r-new n4/fast lost; report r-new present; mirrors r-db members=r-db-2,r-new; advance-move n1 s-db current;`
+	for name, test := range map[string]struct {
+		finding string
+		want    cairn.Presence
+	}{
+		"no damage":                    {"", cairn.Absent},
+		"damage in a deleted snapshot": {"checksums r-db lost=4096 snapshot=p-one;", cairn.Present},
+	} {
+		t.Run(name, func(t *testing.T) {
+			script := strings.Replace(fourthNode, "1TiB", "1TiB:proto~nbd", 1) + "node-state n3 down;" + test.finding + "delete-snapshot p-one;" + rebuild
+			if got := mustRunScript(t, script).m.View().Replica("r-db-3").Want.Presence; got != test.want {
+				t.Errorf("the old mirror should be %s, want %s", got, test.want)
+			}
+			if _, err := runMirroredScript(t, script+"remove-replica r-db-3"); errors.Is(err, cairn.ErrInUse) != (test.want == cairn.Present) {
+				t.Errorf("its removal returns %v", err)
+			}
 		})
 	}
 }

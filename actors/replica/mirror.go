@@ -361,6 +361,9 @@ func (m *syncStrategy) addToReport(have *cairn.ReplicaHave, failure error) {
 	if row.IsAsync {
 		have.InSync = failure == nil && m.have.isReady() && m.have.newestSyncPoint() != ""
 	}
+	if volume := m.findMirrorVolume(m.id); volume != nil && !row.IsAsync && m.view.CommandVersion() >= fsm.HealingVersion {
+		have.LacksSpace = row.State == cairn.ReplicaOutOfSync && volume.LacksSpace()
+	}
 	if m.isFrozenForRecovery() && m.have.isReady() {
 		m.addRecoveryStateToReport(have)
 	}

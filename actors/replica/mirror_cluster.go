@@ -102,6 +102,7 @@ func readMirrorSet(v *fsm.View, self cairn.ReplicaID) (mirror.Set, error) {
 		set.Peers = append(set.Peers, mirror.Peer{
 			Replica: r.ID, Node: r.Node, IsMember: slices.Contains(stored.Members, r.ID), IsEligible: slices.Contains(stored.Eligible, r.ID),
 			IsReady: isReadyToMirror(v, r), IsAdmissible: v.CanAdmit(r), IsAsync: r.IsAsync,
+			WasMember: r.OutOfSyncAt != 0 && !r.IsAsync && r.Have.Fault.Code != cairn.FaultMissing && r.Want.Keep == (cairn.Divergence{}),
 		})
 	}
 	return set, nil

@@ -173,3 +173,49 @@ func TestDeletedChecksumsEndReadOfSnapshot(t *testing.T) {
 		}
 	})
 }
+
+// The fleet's volume has min_copies=1, so its primary continues when the mirror stops.
+func TestRestoredSoleMemberDoesNotOverwriteFormerMember(t *testing.T) {
+	for name, isOutdated := range map[string]bool{"older copy": true, "current copy": false} {
+		withCloneFleet(t, name, false, func(f *cloneFleet) {
+			if isOutdated {
+				f.write("newest")
+			}
+			f.stopNode(f.nodes[node2])
+			f.mustApply(f, &fsm.SetNodeState{Node: node2, State: cairn.NodeDown})
+			f.reconcileAllUntilStable()
+			for i := 0; i < 3 && !isOutdated; i++ {
+				f.write("newest")
+				time.Sleep(time.Minute) // The primary settles the era.
+			}
+			f.stopNode(f.nodes[node1])
+			path := f.stat("v1").Root
+			data, err := os.ReadFile(path)
+			if mustSucceed(f, err); isOutdated {
+				copy(data, "source")
+			}
+			mustSucceed(f, errors.Join(os.WriteFile(path+".copy", data, 0o600), os.Rename(path+".copy", path)))
+			awaitAdvice := func(text string) {
+				f.await(text, func() bool {
+					if f.nodes[node1].actor.findPrimary("v1") != nil {
+						f.Fatal("the copy is served")
+					}
+					return strings.Contains(f.View().Share(convertedVolume).Fault.Message, text)
+				})
+			}
+
+			f.nodes[node1].isPartitioned = false
+			awaitAdvice("start that replica's node")
+			standby := cairn.ReplicaID("v2")
+			f.nodes[node2].isPartitioned = false
+			if f.mustApply(f, &fsm.SetNodeState{Node: node2, State: cairn.NodeUp}); isOutdated {
+				awaitAdvice("promote it by force")
+				f.force("v2")
+				standby = "v1"
+			}
+			if f.awaitStandby(standby); !f.hasData("v1", "newest") || !f.hasData("v2", "newest") {
+				f.Error("a replica lacks the newest write")
+			}
+		})
+	}
+}

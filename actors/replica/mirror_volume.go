@@ -146,12 +146,12 @@ func (a *Actor) openMirrorReplica(id cairn.ReplicaID, v *mirrorVolume) (_ *mirro
 	cfg := mirror.Config{
 		Store: v.store, Metadata: v.metadata, Boot: a.cfg.Boot, Timeout: time.Duration(a.cfg.Patience) * time.Second, Logger: v.logger,
 		PaceScrub: a.cfg.PaceScrub, PaceCopies: a.cfg.PaceCopies, IsRewritten: isRewritten(a.cfg.Viewer.View(), id),
-		SnapshotFailed: v.wake,
-		IsEncrypted:    mirrorstore.EncryptionSpecs(a.findSpecs(id)) != nil,
-		IsDeleted:      func(snapshot cairn.SnapshotID) bool { return a.isDeletedSnapshot(id, snapshot) },
-		Spared:         func() { a.addReport(&fsm.ReportChecksums{Replica: id, HasNewSpares: true}) },
-		Report:         func(f mirror.Finding) { a.recordFinding(id, f) },
-		Current:        func(asOf time.Time) { a.updateSyncState(id, func(s *SyncState) { s.AsOf = asOf }) },
+		Failed:      v.wake,
+		IsEncrypted: mirrorstore.EncryptionSpecs(a.findSpecs(id)) != nil,
+		IsDeleted:   func(snapshot cairn.SnapshotID) bool { return a.isDeletedSnapshot(id, snapshot) },
+		Spared:      func() { a.addReport(&fsm.ReportChecksums{Replica: id, HasNewSpares: true}) },
+		Report:      func(f mirror.Finding) { a.recordFinding(id, f) },
+		Current:     func(asOf time.Time) { a.updateSyncState(id, func(s *SyncState) { s.AsOf = asOf }) },
 	}
 	if row := a.cfg.Viewer.View().Replica(id); row != nil {
 		cfg.Volume = row.Share

@@ -88,7 +88,7 @@ func (r reporter) buildReplicaState(failure error) cairn.ReplicaHave {
 		have.History, have.Term = cairn.ReplicaHistory{}, 0
 	}
 	have.Fault = cmp.Or(r.faultFromError(row.Have.Fault, failure), r.corruptionFault())
-	have.SyncPoint = ""
+	have.SyncPoint, have.LacksSpace = "", false
 	if r.observeErr != nil {
 		return have
 	}
@@ -204,5 +204,6 @@ func (r reporter) checkSnapshotNotLost(s *WantSnapshot, object *drivers.Snapshot
 
 func isSameReplicaState(a, b cairn.ReplicaHave) bool {
 	return a.Presence == b.Presence && a.Size == b.Size && a.Fault == b.Fault && a.SyncPoint == b.SyncPoint && slices.Equal(a.Locations, b.Locations) &&
-		a.Sealed == b.Sealed && a.Synced == b.Synced && a.Kept == b.Kept && a.Epoch == b.Epoch && a.Led == b.Led && a.History == b.History && a.Term == b.Term
+		a.Sealed == b.Sealed && a.Synced == b.Synced && a.Kept == b.Kept && a.Epoch == b.Epoch && a.Led == b.Led && a.History == b.History && a.Term == b.Term &&
+		a.LacksSpace == b.LacksSpace
 }

@@ -4,11 +4,13 @@ import (
 	"bufio"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net"
 	"slices"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"github.com/cairn-storage/cairn"
@@ -129,7 +131,17 @@ func (f *follower) reject(reason error) error {
 // fail ends the stream because the replica could not follow it.
 func (f *follower) fail(err error) error {
 	f.degrade(intact, err)
+	if f.LacksSpace() && f.cfg.Failed != nil {
+		f.cfg.Failed()
+	}
 	return f.reject(err)
+}
+
+// LacksSpace reports whether the replica's last failure was a full pool, and it has not caught up since.
+func (r *Replica) LacksSpace() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return errors.Is(r.failure, cairn.ErrNoSpace) || errors.Is(r.failure, syscall.ENOSPC) || errors.Is(r.failure, syscall.EDQUOT)
 }
 
 // receive handles the primary's messages until the stream fails.
@@ -277,8 +289,8 @@ func (f *follower) followSnapshot(ctx context.Context, id cairn.SnapshotID) erro
 	f.mu.Lock()
 	f.failedSnapshot = failure
 	f.mu.Unlock()
-	if failure != nil && f.cfg.SnapshotFailed != nil {
-		f.cfg.SnapshotFailed()
+	if failure != nil && f.cfg.Failed != nil {
+		f.cfg.Failed()
 	}
 	return err
 }

@@ -87,6 +87,8 @@ type Peer struct {
 	IsMember bool
 	// IsEligible is set for a former member without which nothing was acknowledged.
 	IsEligible bool
+	// WasMember is set for a former member whose data is neither lost nor about to be preserved.
+	WasMember bool
 	// IsReady is set if the replica exists, has no fault, and its node is up.
 	IsReady bool
 	// IsAdmissible is set if the cluster would accept the replica as a member.

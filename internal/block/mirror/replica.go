@@ -25,8 +25,8 @@ type Config struct {
 	// Sums is nil if the replica has no checksums. SumCache is required for any.
 	Sums     SumStore
 	SumCache *checksum.Cache
-	// SnapshotFailed is called when FailedSnapshot has news. It may be nil.
-	SnapshotFailed func()
+	// Failed is called when FailedSnapshot or LacksSpace has news. It may be nil.
+	Failed func()
 	// Report receives the damage that reads have found. It must not block, and may be nil.
 	Report func(Finding)
 	// IsDeleted reports whether the deletion of a snapshot has been requested. Spared is called when a

@@ -78,9 +78,9 @@ func (t *takeover) run(ctx context.Context, stop context.CancelCauseFunc) (*Prim
 		if best := t.betterCandidate(own); best != nil {
 			return nil, t.handOver(ctx, best.peer.Replica, t.reason())
 		}
-		for _, peer := range t.set.Peers {
-			if own.IsAltered && !peer.IsReady && (peer.IsMember || peer.IsEligible) {
-				return nil, fmt.Errorf("its file was truncated or replaced by a copy or an earlier image, so replica %s may have newer writes; start that replica's node, or remove it", peer.Replica)
+		if own.IsAltered {
+			if err := t.checkNoPeerIsNewer(ctx, own); err != nil {
+				return nil, fmt.Errorf("its file was truncated or replaced by a copy or an earlier image, so %w", err)
 			}
 		}
 	}
@@ -97,6 +97,29 @@ func (t *takeover) run(ctx context.Context, stop context.CancelCauseFunc) (*Prim
 	defer p.work.Done()
 	context.AfterFunc(ctx, p.endSession)
 	return p, t.equalize(p)
+}
+
+// checkNoPeerIsNewer keeps an altered replica from overwriting flushed writes that it has lost. With
+// min_copies=1 no replica stays eligible, so a sole member also asks the former members.
+func (t *takeover) checkNoPeerIsNewer(ctx context.Context, own replicaState) error {
+	for _, peer := range t.set.Peers {
+		isCandidate := peer.IsMember || peer.IsEligible
+		switch {
+		case !isCandidate && (!peer.WasMember || len(t.streams) > 0):
+		case !peer.IsReady:
+			return fmt.Errorf("replica %s may have newer writes; start that replica's node, or remove it", peer.Replica)
+		case !isCandidate:
+			s, err := t.openCandidate(ctx, peer, suspect)
+			if err != nil {
+				return fmt.Errorf("replica %s may have newer writes, but cannot be queried: %w", peer.Replica, err)
+			}
+			s.conn.Close()
+			if Era(s.state.History.Changed) > own.Settled {
+				return fmt.Errorf("replica %s may have newer writes; promote it by force, or remove it by force", peer.Replica)
+			}
+		}
+	}
+	return nil
 }
 
 // awaitDisk begins the session. If the disk fails, or hangs while a warm member could serve, the
