@@ -205,47 +205,6 @@ func (tx *Tx) findRuleTarget(share cairn.ShareID, snapshot cairn.SnapshotID) (to
 	return to, nil
 }
 
-// canDispatchRules reports whether rule changes can be sent to the node now. Otherwise they are
-// queued.
-func (tx *Tx) canDispatchRules(to ruleTarget) bool {
-	task := tx.Task(to.share.ID)
-	return to.share.Status == cairn.StatusAvailable && (!task.Running() || IsReplicating(task)) &&
-		(to.snapshot == nil || to.snapshot.Status == cairn.StatusAvailable)
-}
-
-// dispatchedState maps each queued rule state to the state that follows when the change is sent to
-// the node.
-var dispatchedState = map[cairn.RuleState]cairn.RuleState{
-	cairn.RuleQueuedToApply:  cairn.RuleApplying,
-	cairn.RuleQueuedToUpdate: cairn.RuleUpdating,
-	cairn.RuleQueuedToDeny:   cairn.RuleDenying,
-}
-
-// dispatchQueuedRules sends the queued rule changes of a share to its node, if the share accepts
-// them now, and reports whether it sent any. The caller must increment the replicas' generation.
-func (tx *Tx) dispatchQueuedRules(s *cairn.Share) (dispatched bool) {
-	for _, rule := range slices.Collect(tx.allRulesOf(s.ID)) {
-		next, queued := dispatchedState[rule.State]
-		if queued && tx.canDispatchRules(ruleTarget{s, tx.Snapshot(rule.Snapshot)}) {
-			row := *rule
-			row.State = next
-			putRow(tx, tx.rules, &row)
-			dispatched = true
-		}
-	}
-	return dispatched
-}
-
-// queueRuleChange writes the rule in the given queued state, or in the matching dispatched state if
-// the target accepts rule changes now.
-func (tx *Tx) queueRuleChange(to ruleTarget, rule *cairn.AccessRule, queued cairn.RuleState) {
-	rule.State = queued
-	if tx.canDispatchRules(to) {
-		rule.State = dispatchedState[queued]
-	}
-	putRow(tx, tx.rules, rule)
-}
-
 func (c *AllowAccess) apply(tx *Tx) (string, error) {
 	if err := tx.checkVolumeAdmits(&c.Rule); err != nil {
 		return "", err

@@ -177,13 +177,6 @@ func (tx *Tx) abortTask(task *cairn.Task, state cairn.TaskState, fault cairn.Fau
 	OperationOf(task.Kind).abort(tx, task, state, fault)
 }
 
-// resumeQueuedRules dispatches the changes of rules that an exclusive task has held back.
-func (tx *Tx) resumeQueuedRules(id cairn.ShareID) {
-	if tx.dispatchQueuedRules(tx.Share(id)) {
-		tx.updateAllDesiredStates(id, nil)
-	}
-}
-
 // endTaskOfRemovedShare records the outcome of the running exclusive task of a share whose rows are
 // being removed.
 func (tx *Tx) endTaskOfRemovedShare(id cairn.ShareID) {

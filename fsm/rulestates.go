@@ -1,0 +1,101 @@
+package fsm
+
+import (
+	"slices"
+
+	"github.com/cairn-storage/cairn"
+)
+
+// A change of an access rule is queued, dispatched to the node, and ended by the node's report.
+
+// canDispatchRules reports whether rule changes can be sent to the node now. Otherwise they are
+// queued.
+func (tx *Tx) canDispatchRules(to ruleTarget) bool {
+	task := tx.Task(to.share.ID)
+	return to.share.Status == cairn.StatusAvailable && (!task.Running() || IsReplicating(task)) &&
+		(to.snapshot == nil || to.snapshot.Status == cairn.StatusAvailable)
+}
+
+// dispatchedState maps each queued rule state to the state that follows when the change is sent to
+// the node.
+var dispatchedState = map[cairn.RuleState]cairn.RuleState{
+	cairn.RuleQueuedToApply:  cairn.RuleApplying,
+	cairn.RuleQueuedToUpdate: cairn.RuleUpdating,
+	cairn.RuleQueuedToDeny:   cairn.RuleDenying,
+}
+
+// dispatchQueuedRules sends the queued rule changes of a share to its node, if the share accepts
+// them now, and reports whether it sent any. The caller must increment the replicas' generation.
+func (tx *Tx) dispatchQueuedRules(s *cairn.Share) (dispatched bool) {
+	for _, rule := range slices.Collect(tx.allRulesOf(s.ID)) {
+		next, queued := dispatchedState[rule.State]
+		if queued && tx.canDispatchRules(ruleTarget{s, tx.Snapshot(rule.Snapshot)}) {
+			row := *rule
+			row.State = next
+			putRow(tx, tx.rules, &row)
+			dispatched = true
+		}
+	}
+	return dispatched
+}
+
+// queueRuleChange writes the rule in the given queued state, or in the matching dispatched state if
+// the target accepts rule changes now.
+func (tx *Tx) queueRuleChange(to ruleTarget, rule *cairn.AccessRule, queued cairn.RuleState) {
+	rule.State = queued
+	if tx.canDispatchRules(to) {
+		rule.State = dispatchedState[queued]
+	}
+	putRow(tx, tx.rules, rule)
+}
+
+// resumeQueuedRules dispatches the changes of rules that an exclusive task has held back.
+func (tx *Tx) resumeQueuedRules(id cairn.ShareID) {
+	if tx.dispatchQueuedRules(tx.Share(id)) {
+		tx.updateAllDesiredStates(id, nil)
+	}
+}
+
+// updateRuleStates marks pending access rule changes as enforced or failed, based on the replica's
+// report. The report is for the current generation, so it covers all pending changes. The rules
+// stay pending if the replica is absent or faulty, or if applying the report has changed the
+// desired state.
+func (r *report) updateRuleStates() {
+	if !r.isReplicaPresentAndHealthy() || r.desiredChanged {
+		return
+	}
+	for _, rule := range slices.Collect(r.allRulesOf(r.share.ID)) {
+		switch to := (ruleTarget{&r.share, r.Snapshot(rule.Snapshot)}); {
+		case r.replicaEnforcingRules(to) != r.replica.ID:
+		case r.c.RuleFault.Healthy() || len(r.c.Refused) > 0 && !slices.Contains(r.c.Refused, rule.ID):
+			r.markRuleEnforced(to, rule)
+		default:
+			r.markRuleFailed(to, rule)
+		}
+	}
+}
+
+func (r *report) markRuleEnforced(to ruleTarget, rule *cairn.AccessRule) {
+	row := *rule
+	switch rule.State {
+	case cairn.RuleDenying:
+		removeRow(r.Tx, r.rules, string(rule.ID))
+		r.emitAccessEvent("access.removed", to, row.Kind, row.Who, to.ref())
+	case cairn.RuleApplying, cairn.RuleUpdating, cairn.RuleError:
+		row.State = cairn.RuleActive
+		putRow(r.Tx, r.rules, &row)
+		r.emitAccessEvent("access.applied", to, row.Kind, row.Who, row.Level, to.ref())
+	}
+}
+
+// markRuleFailed sets a rule that was being applied or updated to the error state. A rule that is
+// being denied keeps its state, because a rule in the error state counts as granted.
+func (r *report) markRuleFailed(to ruleTarget, rule *cairn.AccessRule) {
+	switch rule.State {
+	case cairn.RuleApplying, cairn.RuleUpdating:
+		row := *rule
+		row.State = cairn.RuleError
+		putRow(r.Tx, r.rules, &row)
+		r.emitAccessEvent("access.error", to, row.Kind, row.Who, to.ref(), truncateMessage(r.c.RuleFault.Message))
+	}
+}
