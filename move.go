@@ -29,6 +29,8 @@ type Move struct {
 	Why string `since:"3"`
 	// Cutovers counts the promotions that the move has started since it was last held.
 	Cutovers int64 `json:",omitempty" since:"9"`
+	// DesiredReplicas is the minimum number of replicas that the share gets with Type, or 0.
+	DesiredReplicas int64 `json:",omitempty" since:"9"`
 }
 
 // Running reports whether the move is in progress. It returns false for a nil move.

@@ -46,12 +46,17 @@ func TestDesiredReplicas(t *testing.T) {
 // mustRunScript runs a script on top of mirroredSetup, and returns the story to continue it.
 func mustRunScript(t *testing.T, lines ...string) *story {
 	s := &story{t: t, m: newThreeNodeMachine(t)}
-	for line := range strings.FieldsFuncSeq(mirroredSetup+"\n"+strings.Join(lines, "\n"), func(r rune) bool { return r == '\n' || r == ';' }) {
-		if meta, c := s.parseCommand(line); tryApply(t, s.m, meta, c).Err != nil {
-			t.Fatalf("%q is rejected", line)
+	s.mustRunLines(mirroredSetup + "\n" + strings.Join(lines, "\n"))
+	return s
+}
+
+func (s *story) mustRunLines(script string) {
+	for line := range strings.FieldsFuncSeq(script, func(r rune) bool { return r == '\n' || r == ';' }) {
+		meta, c := s.parseCommand(line)
+		if err := tryApply(s.t, s.m, meta, c).Err; err != nil {
+			s.t.Fatalf("%q is rejected: %v", line, err)
 		}
 	}
-	return s
 }
 
 func TestChangeDesiredReplicas(t *testing.T) {
@@ -114,5 +119,36 @@ func TestRebuildAfterOfTypes(t *testing.T) {
 		if got := v.RebuildAfter(&test.row); got != test.want {
 			t.Errorf("%s: got %s, want %s", name, got, test.want)
 		}
+	}
+}
+
+func TestRetypeRaisesDesiredReplicas(t *testing.T) {
+	const (
+		quota   = "set-quota web bytes=1GiB;"
+		start   = "retype s-x twin desired=2 to=n2/fast;"
+		cutOver = `report r-next present in-sync; advance-move n1 s-x current; report r-x present sealed=last
+report r-next present in-sync synced=last; report r-next present; report r-next present; advance-move n2 s-x current`
+		end = cutOver + "; report r-x absent"
+	)
+	for _, test := range []struct {
+		name, script, want string
+		err                error
+	}{
+		{"in place", "retype s-x twin desired=2", "twin 2", nil},
+		{"beyond the quota", quota + "retype s-x twin desired=2", "default 1", cairn.ErrQuota},
+		{"too many", "retype s-x twin desired=9", "default 1", cairn.ErrInvalid},
+		{"never lowered", "add-replica s-x r-new n2/fast; retype s-x twin desired=1", "twin 2", nil},
+		{"during a move", start, "default 1", nil},
+		{"after a move", start + end, "twin 2", nil},
+		{"move beyond the quota", quota + start, "default 1", cairn.ErrQuota},
+		{"quota is lowered during the move", start + quota + end, "default 1", nil},
+	} {
+		t.Run(test.name, func(t *testing.T) {
+			v, err := runMirroredScript(t, "create-share x; report r-x present;"+test.script)
+			if got := fmt.Sprint(v.Share("s-x").Type, " ", v.Share("s-x").DesiredReplicas); got != test.want || !errors.Is(err, test.err) {
+				t.Errorf("got %q and %v, want %q and %v", got, err, test.want, test.err)
+			}
+			checkUsageMatchesRecount(t, v)
+		})
 	}
 }

@@ -31,6 +31,7 @@ var lifecycleVerbs = map[string]func(*story, *args) Command{
 		if pool := a.takeValue("to", ""); pool != "" {
 			c.Task, c.To = s.nextTaskID(a), Placement{cairn.ReplicaID(a.takeValue("replica", "r-next")), cairn.PoolID(pool)}
 		}
+		c.DesiredReplicas = int64(a.takeInt("desired"))
 		var mirrors []Placement
 		for pool := range strings.FieldsFuncSeq(a.takeValue("mirrors", ""), func(r rune) bool { return r == ',' }) {
 			mirrors = append(mirrors, Placement{cairn.ReplicaID("r-" + pool[:2]), cairn.PoolID(pool)})

@@ -53,6 +53,8 @@ type RetypeShare struct {
 	// Mirrors are added if the type replicates synchronously. It is a pointer so that the command
 	// stays comparable, as it was released.
 	Mirrors *[]Placement `since:"8"`
+	// DesiredReplicas raises the share's number when it gets the type. It never lowers it.
+	DesiredReplicas int64 `since:"9"`
 }
 
 func (*RetypeShare) opCode() Op                  { return OpRetypeShare }
@@ -109,20 +111,40 @@ func (c *RetypeShare) apply(tx *Tx) (string, error) {
 		}
 	}
 	if c.Task != "" {
-		return string(c.Share), c.startMove(tx, share)
+		return string(c.Share), c.startMove(tx, share, t)
 	}
-	tx.setShareType(share, t)
+	if err := tx.setTypeAndReplicas(share, t, c.DesiredReplicas); err != nil {
+		return "", err
+	}
 	return string(c.Share), c.convertReplication(tx, tx.Share(c.Share), t)
 }
 
-func (c *RetypeShare) startMove(tx *Tx, share *cairn.Share) error {
+func (c *RetypeShare) startMove(tx *Tx, share *cairn.Share, t *cairn.ShareType) error {
+	// The replicas are charged after the move, which should not start if that would fail.
+	if err := tx.tryAndUndo(func() error { return tx.setTypeAndReplicas(share, t, c.DesiredReplicas) }); err != nil {
+		return err
+	}
 	if _, err := (&MoveShare{Share: c.Share, Task: c.Task, From: share.Active, To: c.To, Held: c.Held}).apply(tx); err != nil {
 		return err
 	}
 	row := *tx.Move(c.Share)
-	row.Type = c.Type
+	row.Type, row.DesiredReplicas = c.Type, c.DesiredReplicas
 	putRow(tx, tx.moves, &row)
 	return nil
+}
+
+// setTypeAndReplicas changes the share's type, and raises its desired number unless n is 0. The
+// leader then adds the missing replicas.
+func (tx *Tx) setTypeAndReplicas(share *cairn.Share, t *cairn.ShareType, n int64) error {
+	return tx.withinLimits(func() error {
+		if tx.setShareType(share, t); n == 0 {
+			return nil
+		}
+		if err := tx.checkDesiredReplicas(tx.Share(share.ID), n); err != nil {
+			return err
+		}
+		return tx.raiseDesiredReplicas(share.ID, int(n))
+	})
 }
 
 // setShareType changes the share's type, which the caller has validated. Nodes read the new
@@ -154,15 +176,20 @@ func (tx *Tx) finishRetype(share *cairn.Share, m *cairn.Move) {
 	if t != nil { // The project's access counts when the move starts.
 		err = tx.checkTypeCompatible(share, t)
 	}
+	why := "no longer exists or no longer fits it"
+	if err == nil {
+		why = "needs replicas that its quota or the type no longer allows"
+		if tx.withSavepoint(func() error { return tx.setTypeAndReplicas(share, t, m.DesiredReplicas) }) != nil {
+			err = fmt.Errorf("type %s: %s", m.Type, why) // The texts of quota errors are not frozen.
+		}
+	}
 	if err != nil {
 		tx.emitEvent("share.retype_failed", share.Project, share.Ref(), share.Name, share.Type, err)
 		failed := convertMoveToTask(tx.Move(share.ID))
 		failed.State = cairn.TaskFailed
-		failed.Fault = cairn.Fault{Code: cairn.FaultUnsupport, At: tx.meta.At, Message: "it has moved, but type " + m.Type + " no longer exists or no longer fits it"}
+		failed.Fault = cairn.Fault{Code: cairn.FaultUnsupport, At: tx.meta.At, Message: "it has moved, but type " + m.Type + " " + why}
 		tx.recordEndedTask(failed)
-		return
 	}
-	tx.setShareType(share, t)
 }
 
 // TypeOf returns the type with which a replica is created and served. That is the share's type, or

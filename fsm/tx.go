@@ -173,6 +173,15 @@ func (tx *Tx) withSavepoint(change func() error) error {
 	return err
 }
 
+// tryAndUndo returns the error of change, and always undoes its writes.
+func (tx *Tx) tryAndUndo(change func() error) (err error) {
+	_ = tx.withSavepoint(func() error {
+		err = change()
+		return cairn.ErrStale // Any error undoes the writes.
+	})
+	return err
+}
+
 // wrapf returns an error that prefixes sentinel with a formatted message.
 func wrapf(sentinel error, format string, args ...any) error {
 	return fmt.Errorf("%s: %w", fmt.Sprintf(format, args...), sentinel)

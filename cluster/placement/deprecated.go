@@ -21,3 +21,9 @@ func Unfit(req Request, c Candidate) (string, error) { return IncompatibilityRea
 
 // Deprecated: Use [Loss.SurvivesWithoutOperator].
 func (l *Loss) Automatic(v *fsm.View) bool { return l.SurvivesWithoutOperator(v) }
+
+// Deprecated: Use [PlanMirrorsForRetype].
+func PlaceMirrorsForRetype(v *fsm.View, share *cairn.Share, t *cairn.ShareType, requested int, candidates []Candidate) (pools []cairn.PoolID, err error) {
+	pools, _, err = PlanMirrorsForRetype(v, share, t, requested, candidates)
+	return pools, err
+}

@@ -8,41 +8,50 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-// PlaceMirrorsForRetype chooses the pools of the mirrors that a volume gets with the synchronous
-// type t, so that it has the requested number of replicas. If that is 0, a volume that has one
-// replica and no mirror set gets the type's default, as far as the cluster has nodes for it. Any
-// other gets min_copies.
-func PlaceMirrorsForRetype(v *fsm.View, share *cairn.Share, t *cairn.ShareType, requested int, candidates []Candidate) (pools []cairn.PoolID, err error) {
+// PlanMirrorsForRetype chooses the pools of the mirrors that a volume gets with the synchronous
+// type t, so that it has the requested number of replicas, or a default if that is 0. As in a
+// creation, it postpones the mirrors for which only nodes or pools that are out of service have room.
+func PlanMirrorsForRetype(v *fsm.View, share *cairn.Share, t *cairn.ShareType, requested int, candidates []Candidate) (pools []cairn.PoolID, postponed int, err error) {
 	req := ReplicaRequest(v, share)
 	req.Type = t
-	copies := 0
+	copies, lost := 0, 0
 	for r := range v.ReplicasOf(share.ID) {
 		req.Apart = append(req.Apart, r.Node)
 		if r.Want.Presence == cairn.Present && !r.IsAsync {
-			copies++
+			if copies++; v.IsLost(r) {
+				lost++
+			}
 		} else if r.IsAsync && requested > 0 {
 			requested--
 		}
 	}
-	wanted, _ := t.MinCopies() // A stored type is valid.
+	minCopies, _ := t.MinCopies() // A stored type is valid.
+	wanted := minCopies
 	if requested > 0 {
 		wanted = requested
-	} else if copies == 1 && v.MirrorSet(share.ID) == nil {
+	} else if v.MirrorSet(share.ID) == nil {
 		nodes := make(map[cairn.NodeID]bool)
 		for _, c := range candidates {
 			if slices.Contains(c.Pool.Protocols, share.Protocol) {
 				nodes[c.Pool.Node] = true
 			}
 		}
-		wanted = max(wanted, min(t.DefaultReplicas(), len(nodes)))
+		// The conversion must not wait for standbys that are lost.
+		if copies == 1 || copies-lost < minCopies && lost > 0 || t.Specs[cairn.SpecDefaultReplicas] != "" {
+			wanted = max(wanted, min(t.DefaultReplicas(), len(nodes)))
+		}
 	}
+	set := replicaSet{candidates: candidates, count: wanted, view: v}
 	for ; copies < wanted; copies++ {
 		pool, err := Place(req, candidates)
+		if err != nil && set.canCompleteLater(req, copies) {
+			return pools, wanted - copies, nil
+		}
 		if err != nil {
-			return nil, fmt.Errorf("%s: replica %d of %d for type %s: %w", share.Ref(), copies+1, wanted, t.Name, err)
+			return nil, 0, fmt.Errorf("%s: replica %d of %d for type %s: %w", share.Ref(), copies+1, wanted, t.Name, err)
 		}
 		pools = append(pools, pool.ID)
 		req.addReplica(v.Node(pool.Node))
 	}
-	return pools, nil
+	return pools, 0, nil
 }

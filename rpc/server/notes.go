@@ -97,3 +97,19 @@ func formerMirrorNotes(v *fsm.View, id cairn.ShareID) []string {
 	}
 	return []string{fmt.Sprintf("%s: its mirrors are deleted and copied again; until the first is in sync, %s", v.Share(id).Ref(), risk)}
 }
+
+// pendingReplicaNotes warns if a retype leaves replicas for the cluster to add.
+func pendingReplicaNotes(v *fsm.View, c *fsm.RetypeShare) []string {
+	share := v.Share(c.Share)
+	if share == nil {
+		return nil
+	}
+	desired := share.DesiredReplicas
+	if move := v.Move(share.ID); move.Running() {
+		desired = max(desired, move.DesiredReplicas)
+	}
+	if int64(v.CountReplicas(share)) >= desired {
+		return nil
+	}
+	return []string{fmt.Sprintf("%s: has %d of %d replicas; the cluster adds the rest when there is room", share.Ref(), v.CountReplicas(share), desired)}
+}

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -35,6 +36,9 @@ func (s *shareService) RetypeShare(ctx context.Context, req *pb.RetypeShareReque
 			if err != nil {
 				return nil, err
 			}
+			if c.DesiredReplicas, err = replicasForRetype(v, shareType, int(req.GetReplicas())); err != nil {
+				return nil, err
+			}
 			if why == "" {
 				return c, s.placeMirrorsForRetype(v, share, shareType, int(req.GetReplicas()), c)
 			}
@@ -62,21 +66,37 @@ func (s *shareService) RetypeShare(ctx context.Context, req *pb.RetypeShareReque
 	response.Event, response.Task = out.view.LastEvent(), out.taskPB()
 	if task := response.GetTask(); task != nil {
 		task.Warnings = append(task.Warnings, formerMirrorNotes(out.view, c.Share)...)
+		task.Warnings = append(task.Warnings, pendingReplicaNotes(out.view, c)...)
 	}
 	response.Share, err = lookUpSharePB(out.view, string(c.Share))
 	return response, err
 }
 
+// replicasForRetype validates the number of replicas that a request names. For a type with
+// asynchronous replication, it returns the number that the share should have at least.
+func replicasForRetype(v *fsm.View, t *cairn.ShareType, requested int) (int64, error) {
+	switch {
+	case requested < 0 || requested > fsm.MaxReplicas || requested > 0 && t.Replication == cairn.ReplicationNone:
+		return 0, fmt.Errorf("replicas: %d: want 1 to %d, and a type with replication: %w", requested, fsm.MaxReplicas, cairn.ErrInvalid)
+	case t.Replication == cairn.ReplicationNone || t.Replication == cairn.ReplicationSync:
+	case v.CommandVersion() >= fsm.HealingVersion:
+		return int64(cmp.Or(requested, t.DefaultReplicas())), nil
+	case requested > 1:
+		return 0, fmt.Errorf("replicas: %d: a retype adds standbys only when every node is upgraded; change the type first, and then add them: %w", requested, cairn.ErrInvalid)
+	}
+	return 0, nil
+}
+
 // placeMirrorsForRetype adds to c the mirrors that the volume lacks. requested is the number of
 // replicas that the request names, or 0.
 func (s *Server) placeMirrorsForRetype(v *fsm.View, share *cairn.Share, t *cairn.ShareType, requested int, c *fsm.RetypeShare) error {
-	switch {
-	case requested < 0 || requested > fsm.MaxReplicas || requested > 0 && t.Replication != cairn.ReplicationSync:
-		return fmt.Errorf("replicas: %d: want 1 to %d, and a type with synchronous replication: %w", requested, fsm.MaxReplicas, cairn.ErrInvalid)
-	case t.Replication != cairn.ReplicationSync || t.Name == share.Type || t.Format != share.Format:
+	if t.Replication != cairn.ReplicationSync || t.Name == share.Type || t.Format != share.Format {
 		return nil
 	}
-	pools, err := placement.PlaceMirrorsForRetype(v, share, t, requested, s.placementCandidates(v))
+	pools, postponed, err := placement.PlanMirrorsForRetype(v, share, t, requested, s.placementCandidates(v))
+	if postponed > 0 {
+		c.DesiredReplicas = int64(v.CountReplicas(share) + len(pools) + postponed)
+	}
 	var mirrors []fsm.Placement
 	for _, pool := range pools {
 		mirrors = append(mirrors, fsm.Placement{ID: cairn.ReplicaID(newID()), Pool: pool})

@@ -125,7 +125,8 @@ func (r *runner) retypeShare(ctx context.Context, name string, in *pb.RetypeShar
 	if had, has := countRetainedReplicas(before.GetShare()), countRetainedReplicas(share); has < had {
 		r.notef("type %s does not replicate it, so %d of its %d replicas are being removed", in.GetType(), had-has, had)
 	}
-	if countRetainedReplicas(share) == 1 {
+	// The task has a warning if the cluster is going to add replicas.
+	if countRetainedReplicas(share) == 1 && len(resp.GetTask().GetWarnings()) == 0 {
 		r.warnIfTypeFailsOver(ctx, share, in.GetType())
 	}
 	return r.print(shareView.newRowResult(share))

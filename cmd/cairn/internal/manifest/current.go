@@ -102,9 +102,6 @@ func shareFromPB(live *pb.Share, rules []*pb.AccessRule) *share {
 	} else if isRunning(live.GetMove()) { // The source and target of a move count as one replica.
 		s.replicas = max(1, s.replicas-1)
 	}
-	if n := live.GetDesiredReplicas(); n > 0 { // The cluster adds those that are missing.
-		s.replicas = int(n)
-	}
 	for _, r := range rules {
 		if !cairn.RuleState(r.GetState()).Denied() {
 			s.rules = append(s.rules, rule{kind: r.GetKind(), who: r.GetWho(), level: r.GetLevel()})

@@ -274,8 +274,10 @@ func TestRetypeAddsAndRemovesMirrors(t *testing.T) {
 		declared string
 		replicas int32
 	}{
-		"add":    {&pb.Share{Type: "volume", Replicas: make([]*pb.Replica, 1)}, "type: mirrored, replicas: 4", 4},
-		"remove": {&pb.Share{Type: "mirrored", Replicas: make([]*pb.Replica, 3), MinCopies: 2}, "type: volume, replicas: 1", 0},
+		"add":        {&pb.Share{Type: "volume", Replicas: make([]*pb.Replica, 1)}, "type: mirrored, replicas: 4", 4},
+		"remove":     {&pb.Share{Type: "mirrored", Replicas: make([]*pb.Replica, 3), MinCopies: 2}, "type: volume, replicas: 1", 0},
+		"standbys":   {&pb.Share{Type: "volume", Replicas: make([]*pb.Replica, 1), DesiredReplicas: 1}, "type: replicated-volume, replicas: 3", 3},
+		"no standby": {&pb.Share{Type: "volume", Replicas: make([]*pb.Replica, 1), DesiredReplicas: 1}, "type: replicated-volume, replicas: 1", 1},
 	} {
 		t.Run(name, func(t *testing.T) {
 			c.live.Name, c.live.Project, c.live.Format, c.live.Protocol, c.live.Status = "db", "web", "block", "nbd", "available"
@@ -286,6 +288,26 @@ func TestRetypeAddsAndRemovesMirrors(t *testing.T) {
 			}
 			if n := plan.Changes[0].Request.(*pb.RetypeShareRequest).GetReplicas(); n != c.replicas {
 				t.Errorf("the request names %d replicas, want %d", n, c.replicas)
+			}
+		})
+	}
+}
+
+func TestPlanComparesDesiredReplicas(t *testing.T) {
+	for name, c := range map[string]struct{ has, desired, changes int }{
+		"one is missing":         {2, 3, 0},
+		"a lost one is retained": {4, 3, 0},
+		"one more is declared":   {2, 2, 1},
+		"earlier release":        {2, 0, 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			live := &pb.Share{
+				Name: "db", Project: "web", Format: "block", Protocol: "nbd", Status: "available", Type: "mirrored",
+				Replicas: make([]*pb.Replica, c.has), DesiredReplicas: int32(c.desired),
+			}
+			plan, err := planFromManifestText("project: web\nvolumes: [{name: db, replicas: 3}]", Listing{Shares: []*pb.Share{live}}, Options{})
+			if err != nil || len(plan.Changes) != c.changes {
+				t.Errorf("plan: %v, %v; want %d changes", plan, err, c.changes)
 			}
 		})
 	}

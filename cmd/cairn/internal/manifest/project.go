@@ -84,8 +84,7 @@ func (p *projectPlanner) planShare(want, have *share) {
 	if next.typeName != have.typeName {
 		s.isPending = s.isPending || p.pendingTypes[next.typeName]
 		retype := &pb.RetypeShareRequest{Share: s.target, Project: s.project, Type: next.typeName}
-		if nextType != nil && nextType.specs["replication_type"] == string(cairn.ReplicationSync) && want.replicas > 0 {
-			// The retype adds the mirrors.
+		if nextType != nil && nextType.addsReplicasTo(have.live) && want.replicas > 0 {
 			retype.Replicas, next.replicas = int32(want.replicas), want.replicas
 		}
 		s.addChange(want.keyPosition("type"), stageCreate, Update, retype, "type %s -> %s", have.typeName, next.typeName)
@@ -105,6 +104,13 @@ func (p *projectPlanner) planShare(want, have *share) {
 	if wasBusy && (len(p.Changes) > before || have.live.GetStatus() == string(cairn.StatusCreating)) {
 		p.Busy = append(p.Busy, have.live)
 	}
+}
+
+// addsReplicasTo reports whether a retype of the share to t adds replicas. Earlier releases report
+// no desired number, and add only mirrors.
+func (t *shareType) addsReplicasTo(live *pb.Share) bool {
+	hasStandbys := cmp.Or(t.specs[cairn.SpecDefaultReplicas], "1") != "1"
+	return t.specs["replication_type"] == string(cairn.ReplicationSync) || hasStandbys && live.GetDesiredReplicas() > 0
 }
 
 // isShareBusy reports whether a share is unavailable or has a running task. A running move to
@@ -144,7 +150,8 @@ func (p *projectPlanner) findType(name string) *shareType {
 		return t
 	}
 	// The server stores a built-in type with its first share.
-	return &shareType{name: name, format: string(builtIn.Format), specs: map[string]string{"snapshot_support": "true", "replication_type": string(builtIn.Replication)}}
+	builtIn.Specs["snapshot_support"], builtIn.Specs["replication_type"] = "true", string(builtIn.Replication)
+	return &shareType{name: name, format: string(builtIn.Format), specs: builtIn.Specs}
 }
 
 // validateShareDeclaration rejects declared changes to a share that the API cannot make. It also

@@ -3344,9 +3344,9 @@ type RetypeShareRequest struct {
 	Pool string `protobuf:"bytes,6,opt,name=pool,proto3" json:"pool,omitempty"`
 	// As in MoveShareRequest, if the share moves. It needs the right to call MoveShare.
 	Hold bool `protobuf:"varint,7,opt,name=hold,proto3" json:"hold,omitempty"`
-	// Add mirrors until the volume has this many replicas. It needs a type with synchronous
-	// replication. 0 means the type's default for a volume that has one replica and is not yet
-	// synchronous, and otherwise min_copies.
+	// Add replicas until the share has this many. It needs a type with replication. 0 means the
+	// type's default. With a synchronous type, it means min_copies if the volume is already
+	// synchronous, or has working standbys and the type does not set default_replicas.
 	Replicas      int32 `protobuf:"varint,8,opt,name=replicas,proto3" json:"replicas,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
