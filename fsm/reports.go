@@ -125,6 +125,7 @@ func (c *ReportReplica) apply(tx *Tx) (string, error) {
 	r.advanceExclusiveTask()
 	r.updateRuleStates()
 	r.storeReplicaAndShare()
+	r.divergeLostSnapshots()
 	tx.updateStandbySyncState(r.replica.ID, c.Have.InSync && replica.Want.Keep == (cairn.Divergence{}))
 	tx.advancePromotion(r.share.ID)
 	tx.failCopyTasks(tx.Replica(c.Replica), c.CopyFault)

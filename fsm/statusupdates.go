@@ -43,6 +43,9 @@ func (r *report) applySnapshotReport(have *SnapshotHave) error {
 		row.Fault = r.mergeFault(old.Fault, cairn.Fault{Code: cairn.FaultMissing, Message: "snapshot is not on its replica any more"})
 	}
 	putRow(r.Tx, r.instances, &row)
+	if isMissing(&row) && !isMissing(old) && snap.Status == cairn.StatusAvailable {
+		r.requestReportsOnLostSnapshot(snap)
+	}
 	if r.failUnsupportedSnapshot(snap, &row) {
 		return nil
 	}

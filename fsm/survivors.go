@@ -53,7 +53,8 @@ func (v *View) Survivors(c Command) (survivors []Survivor) {
 }
 
 // survivorsOf returns the replicas on which a share relies without the given standbys: the active
-// one, the mirrors that are in sync, and the one that replaces a standby in a move.
+// one, the mirrors that are in sync, the one that replaces a standby in a move, and those with the
+// same diverged snapshots.
 func (v *View) survivorsOf(id cairn.ShareID, discarded ...*cairn.Replica) (survivors []Survivor) {
 	share, move := v.Share(id), v.Move(id)
 	discarded = slices.DeleteFunc(discarded, func(r *cairn.Replica) bool {
@@ -68,11 +69,34 @@ func (v *View) survivorsOf(id cairn.ShareID, discarded ...*cairn.Replica) (survi
 	for r := range v.ReplicasOf(id) {
 		isMember := v.MirrorSet(id) != nil && r.State == cairn.ReplicaInSync
 		isReplacement := move != nil && (move.Running() || move.Lost && v.SurplusStandby(share) != nil) && r.ID == move.To && isDiscarded(move.From)
-		if r.ID == share.Active || isReplacement || isMember && !isDiscarded(r.ID) {
-			survivors = append(survivors, Survivor{r, v.commonSnapshots(r, discarded)})
+		diverged := v.commonDivergedSnapshots(r, discarded)
+		if r.ID == share.Active || isReplacement || (isMember || len(diverged) > 0) && !isDiscarded(r.ID) {
+			survivors = append(survivors, Survivor{r, append(v.commonSnapshots(r, discarded), diverged...)})
 		}
 	}
+	// A known loss must not block the removal for ever if another survivor confirms the snapshot.
+	for n, s := range survivors {
+		survivors[n].Snapshots = slices.DeleteFunc(s.Snapshots, func(id cairn.SnapshotID) bool {
+			return isMissing(v.Instance(id, s.Replica.ID)) && slices.ContainsFunc(survivors, func(other Survivor) bool {
+				return !isMissing(v.Instance(id, other.Replica.ID)) && slices.Contains(other.Snapshots, id)
+			})
+		})
+	}
 	return survivors
+}
+
+// commonDivergedSnapshots is like commonSnapshots for the diverged ones, unless r is lost.
+func (v *View) commonDivergedSnapshots(r *cairn.Replica, others []*cairn.Replica) (common []cairn.SnapshotID) {
+	for snap := range v.DivergedSnapshotsOf(r.Share) {
+		has := func(r *cairn.Replica) bool {
+			i := v.Instance(snap.ID, r.ID)
+			return i != nil && i.Want == cairn.Present && i.Have == cairn.Present
+		}
+		if has(r) && !v.IsLost(r) && slices.ContainsFunc(others, has) {
+			common = append(common, snap.ID)
+		}
+	}
+	return common
 }
 
 // commonSnapshots returns the snapshots that the rows show on r and on any of the others.
