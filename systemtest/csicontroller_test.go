@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/cairn-storage/cairn/chaos/local"
 	"github.com/cairn-storage/cairn/internal/testkit/csitest"
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
@@ -276,4 +277,36 @@ func TestCSIRulesFollowNodes(t *testing.T) {
 	expect("192.0.2.1=rw 192.0.2.9=ro", "")
 	csitest.Must(t, errors.Join(web1.Attach(v), moved.Attach(v)))
 	expect("192.0.2.1=rw 192.0.2.3=rw 192.0.2.9=ro 2001:db8::1=rw", "web1 web3")
+}
+
+func TestCSILeavesZoneOpenForStandbys(t *testing.T) {
+	t.Parallel()
+	if testing.Short() {
+		t.Skip("starts server processes: run without -short")
+	}
+	// The pod's zone has two nodes, so both replicas would fit into it.
+	c := newClusterWithConfig(t, local.Config{Executable: binary, Zones: 2})
+	c.mustSucceed(c.Start(t.Context(), 3))
+	s := c.startCSI()
+	for _, test := range []struct {
+		name, replicas string
+		zones          int
+	}{
+		// The cluster stores a built-in type with its first volume.
+		{"built-in-type", "", 0},
+		{"stored-type", "", 0},
+		{"one-replica", "1", 1},
+	} {
+		request := newClaim(test.name, "", 4).Request()
+		request.Parameters = map[string]string{"type": "replicated-volume"}
+		if test.replicas != "" {
+			request.Parameters["replicas"] = test.replicas
+		}
+		request.AccessibilityRequirements = &csi.TopologyRequirement{Preferred: []*csi.Topology{{Segments: map[string]string{"topology.kubernetes.io/zone": "zone-1"}}}}
+		created, err := s.CreateVolume(t.Context(), request)
+		csitest.Must(t, err)
+		if zones := s.show(csitest.Volume{ID: created.GetVolume().GetVolumeId()}).GetAllowedZones(); len(zones) != test.zones {
+			t.Errorf("%s: is restricted to the zones %v, want %d", test.name, zones, test.zones)
+		}
+	}
 }

@@ -41,20 +41,27 @@ func (c *cloud) awaitVoters() {
 	})
 }
 
+// createPair returns the ID of a new share, and the path of its standby, which is in sync.
+func (s *session) createPair(active, standby *local.Server) (share, replica string) {
+	s.t.Helper()
+	s.admin.expect(200, "POST /share/v2/types", `{"share_type": {"name": "pair", "extra_specs": {"driver_handles_share_servers": "False", "replication_type": "dr"}}}`)
+	share = s.expect(200, "POST "+sharesPath, fmt.Sprintf(
+		`{"share": {"size": 1, "share_proto": "WEBDAV", "share_type": "pair", "availability_zone": %q}}`, active.Zone())).get("share.id")
+	s.awaitField(sharesPath+"/"+share, "share.status", "available")
+	replica = "/share/v2/share-replicas/" + s.expect(202, "POST /share/v2/share-replicas", fmt.Sprintf(
+		`{"share_replica": {"share_id": %q, "availability_zone": %q}}`, share, standby.Zone())).get("share_replica.id")
+	s.awaitField(replica, "share_replica.replica_state", "in_sync")
+	s.awaitField(replica, "share_replica.status", "available")
+	return share, replica
+}
+
 func TestOnlyAdministratorPromotesWhileActiveNodeIsDown(t *testing.T) {
 	t.Parallel()
 	c := startCloud(t)
 	ann := c.member("ann")
 	second, shutDown := c.addNode()
 	c.addNode() // keeps the quorum when the second node stops
-	c.admin.expect(200, "POST /share/v2/types", `{"share_type": {"name": "pair", "extra_specs": {"driver_handles_share_servers": "False", "replication_type": "dr"}}}`)
-	share := ann.expect(200, "POST "+sharesPath, fmt.Sprintf(
-		`{"share": {"size": 1, "share_proto": "WEBDAV", "share_type": "pair", "availability_zone": %q}}`, second.Zone())).get("share.id")
-	ann.awaitField(sharesPath+"/"+share, "share.status", "available")
-	replica := "/share/v2/share-replicas/" + ann.expect(202, "POST /share/v2/share-replicas", fmt.Sprintf(
-		`{"share_replica": {"share_id": %q, "availability_zone": %q}}`, share, c.server.Zone())).get("share_replica.id")
-	ann.awaitField(replica, "share_replica.replica_state", "in_sync")
-	ann.awaitField(replica, "share_replica.status", "available")
+	share, replica := ann.createPair(second, c.server)
 	c.awaitVoters()
 
 	shutDown()
@@ -67,4 +74,21 @@ func TestOnlyAdministratorPromotesWhileActiveNodeIsDown(t *testing.T) {
 	if s := c.nativeShare(share); s.GetStatus() != "available" || s.GetReplicas()[0].GetNode() != c.server.Name {
 		t.Errorf("after the promotion: %v", s)
 	}
+}
+
+func TestShareIsDeletedWhileItsStandbyIsStuckOnDownNode(t *testing.T) {
+	t.Parallel()
+	c := startCloud(t)
+	ann := c.member("ann")
+	second, shutDown := c.addNode()
+	c.addNode() // keeps the quorum when the second node stops
+	share, replica := ann.createPair(c.server, second)
+	c.awaitVoters()
+
+	shutDown()
+	ann.expect(409, "DELETE "+sharesPath+"/"+share, "")
+	ann.expect(202, "DELETE "+replica, "")
+	ann.expect(200, "GET "+replica, "")
+	ann.expect(202, "DELETE "+sharesPath+"/"+share, "")
+	ann.awaitGone(sharesPath + "/" + share)
 }
