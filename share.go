@@ -36,8 +36,8 @@ type Share struct {
 	Bin Bin `since:"3"`
 	// Offer is set while the share is offered for transfer to another project.
 	Offer Offer `since:"3"`
-	// Pinned is true if the creator chose the share's placement. Cairn then does not retry a failed
-	// creation in another pool.
+	// Pinned is true if the creator chose the share's placement, beyond Zones and ApartFrom. Cairn
+	// then does not retry a failed creation in another pool.
 	Pinned bool `since:"3"`
 	// Restored is the time at which the cluster state was restored from a backup, or recovered after
 	// a loss of quorum. It stays set until the cluster has determined which replica has the newest

@@ -9,7 +9,8 @@ import (
 // PlaceElsewhere retries the creation of a share in another pool, after it failed in the pool of
 // the active replica. It is recorded as a move with no data to copy, and Move.Why keeps the
 // original fault. If a standby is in To.Pool, that one becomes active instead of a new replica.
-// From may also be the result of FailedMirrorOfCreation, which a new mirror then replaces.
+// From may also be the result of FailedMirrorOfCreation, which a new mirror then replaces. If a clone
+// has standbys, the command only deletes them.
 type PlaceElsewhere struct {
 	Share cairn.ShareID
 	Task  cairn.TaskID
@@ -42,6 +43,13 @@ func (c *PlaceElsewhere) apply(tx *Tx) (string, error) {
 			return string(c.Task), nil
 		}
 	}
+	if share.Source != "" && tx.discardStandbysOfClone(share) {
+		return string(c.Task), nil
+	}
+	want, err := c.buildDesiredState(tx, share)
+	if err != nil {
+		return "", err
+	}
 	why, epoch := share.Fault.Message, from.Epoch+1
 	putRow(tx, tx.moves, &cairn.Move{
 		ID: c.Task, Share: c.Share, Project: share.Project, From: from.ID, To: c.To.ID, Source: from.Pool, Target: c.To.Pool,
@@ -56,7 +64,7 @@ func (c *PlaceElsewhere) apply(tx *Tx) (string, error) {
 		}
 		putRow(tx, tx.replicas, &row)
 	}
-	next := &cairn.Replica{Role: cairn.RoleActive, State: cairn.ReplicaActive, Epoch: epoch, Want: cairn.ReplicaWant{Presence: cairn.Present, Size: share.Size}}
+	next := &cairn.Replica{Role: cairn.RoleActive, State: cairn.ReplicaActive, Epoch: epoch, Want: want}
 	if err := tx.placeReplica(share, c.To, next, tx.Replica(from.ID)); err != nil {
 		return "", err
 	}
@@ -66,6 +74,85 @@ func (c *PlaceElsewhere) apply(tx *Tx) (string, error) {
 	tx.emitEvent("share.elsewhere", row.Project, row.Ref(), row.Name, tx.poolLabelByID(from.Pool), tx.poolLabelByID(c.To.Pool), why)
 	tx.stopWaitingFor([]*cairn.Replica{from})
 	return string(c.Task), nil
+}
+
+// discardStandbysOfClone deletes the standbys of a clone that starts again, and reports whether it had
+// any. They may have part of the failed replica's data. The leader adds new ones afterwards.
+func (tx *Tx) discardStandbysOfClone(share *cairn.Share) (hadStandbys bool) {
+	for _, r := range slices.Collect(tx.ReplicasOf(share.ID)) {
+		if r.ID != share.Active && r.Want.Presence == cairn.Present {
+			tx.requestStandbyDeletion(share, r)
+			hadStandbys = true
+		}
+	}
+	return hadStandbys
+}
+
+// buildDesiredState returns that of the new replica. A clone prefers the snapshot in its own pool.
+func (c *PlaceElsewhere) buildDesiredState(tx *Tx, share *cairn.Share) (want cairn.ReplicaWant, err error) {
+	want = cairn.ReplicaWant{Presence: cairn.Present, Size: share.Size, Source: share.Source}
+	for _, source := range tx.WorkingSources(share) {
+		if source.Pool == c.To.Pool {
+			want.SourceReplica = source.ID
+			return want, nil
+		}
+		if want.SourceReplica == "" || err != nil {
+			want.SourceReplica, err = source.ID, tx.checkCanSendSnapshot(share, source.ID, c.To.Pool)
+		}
+	}
+	return want, err
+}
+
+// WorkingSources returns the replicas from which a clone can get its snapshot now.
+func (v *View) WorkingSources(s *cairn.Share) (sources []*cairn.Replica) {
+	if s.Source == "" {
+		return nil
+	}
+	for i := range v.InstancesOf(s.Source) {
+		r := v.Replica(i.Replica)
+		if i.Want == cairn.Present && i.Have == cairn.Present && i.Fault.Healthy() && r.Corrupt.Healthy() && !v.IsLost(r) {
+			sources = append(sources, r)
+		}
+	}
+	return sources
+}
+
+// canRestartClone reports whether the clone of a snapshot has lost its active replica, and can start
+// again in another pool. A synchronous clone continues on a mirror instead.
+func (v *View) canRestartClone(s *cairn.Share) bool {
+	if !v.hasVersion(HealingVersion) || s.CopyOf != "" || v.MirrorSet(s.ID) != nil || !v.isUnreachable(v.Replica(s.Active)) {
+		return false
+	}
+	for r := range v.ReplicasOf(s.ID) {
+		if r.Want.Presence != cairn.Present && r.Have.Fault.Healthy() && !v.isUnreachable(r) {
+			return false // Its node is about to be free for the new replica.
+		}
+	}
+	return len(v.WorkingSources(s)) > 0
+}
+
+// findDownNodeOfCreation returns a node that is down, and why a new share cannot do without it. It
+// returns "" if the creation may continue elsewhere.
+func (v *View) findDownNodeOfCreation(s *cairn.Share) (_ cairn.NodeID, why string) {
+	active, set := v.Replica(s.Active), v.MirrorSet(s.ID)
+	isDown := func(r *cairn.Replica) bool { return r != nil && v.Node(r.Node).State == cairn.NodeDown }
+	isAllowed := func(n *cairn.Node) bool { return n.State == cairn.NodeUp && slices.Contains(s.Zones, n.Zone) }
+	canClone := func(r *cairn.Replica) bool { return !isDown(r) && v.CloneSource(r) != nil }
+	switch source := v.Replica(active.Want.SourceReplica); {
+	case s.Status != cairn.StatusCreating, !v.hasVersion(HealingVersion):
+	case set != nil && len(set.Members)+len(set.Eligible) > 1, slices.ContainsFunc(slices.Collect(v.ReplicasOf(s.ID)), canClone):
+	case isDown(source) && active.Have.Presence != cairn.Present && len(v.WorkingSources(s)) == 0:
+		// The failover of its source is about to fail a direct copy.
+		if origin := v.Share(source.Share); s.CopyOf == "" || v.Type(origin.Type).Failover != cairn.FailoverAuto || v.CountWorkingCopies(origin) == 0 {
+			return source.Node, "no other node has the data to clone"
+		}
+	case !isDown(active):
+	case s.Pinned, len(s.Zones) > 0 && !slices.ContainsFunc(slices.Collect(v.Nodes()), isAllowed):
+		return active.Node, "the request allows no other node"
+	case active.Have.Presence == cairn.Present, active.Want.Adopt != "", s.CopyOf != "", s.Source != "" && set != nil:
+		return active.Node, "no other node can continue the creation"
+	}
+	return "", ""
 }
 
 // FailedMirrorOfCreation returns a mirror without which a new synchronous volume cannot get its
@@ -112,8 +199,8 @@ func (v *View) CanContinueCreation(standby *cairn.Replica) bool {
 		return r.Role == cairn.RoleStandby && v.canTakePartInCreation(r)
 	}
 	needed, _ := v.Type(share.Type).MinCopies() // A stored type is valid.
-	// A share server stays on the node that was chosen for it.
-	return v.hasVersion(HealingVersion) && share.Network == "" && isWorking(standby) && v.countNodes(share.ID, isWorking) >= int64(needed)
+	// A share server stays on the node that was chosen for it. The standby of a clone lacks its data.
+	return v.hasVersion(HealingVersion) && share.Network == "" && share.Source == "" && isWorking(standby) && v.countNodes(share.ID, isWorking) >= int64(needed)
 }
 
 // continueCreation makes the standby active, and deletes the incomplete replica that it replaces.
@@ -131,7 +218,7 @@ func (v *View) CanRetryInAnotherPool(s *cairn.Share) bool {
 		return false
 	}
 	active := v.Replica(s.Active)
-	return s.Status == cairn.StatusCreating && !s.Fault.Healthy() && !s.Pinned && s.Source == "" &&
+	return s.Status == cairn.StatusCreating && !s.Fault.Healthy() && !s.Pinned && (s.Source == "" || v.canRestartClone(s)) &&
 		active.Want.Adopt == "" && active.Have.Presence != cairn.Present && !v.Move(s.ID).Running()
 }
 

@@ -44,6 +44,7 @@ func (tx *Tx) moveToRecycleBin(old *cairn.Share, retainFor time.Duration) {
 	row := *old
 	row.Offer, row.Bin = cairn.Offer{}, cairn.Bin{At: tx.meta.At, Until: tx.meta.At + int64(retainFor)}
 	putRow(tx, tx.shares, &row)
+	tx.deleting = append(tx.deleting, row.ID)
 	// Release the service address, so that another share can use it.
 	removeRow(tx, tx.addresses, string(row.ID))
 	tx.updateAllDesiredStates(row.ID, nil)
@@ -75,7 +76,7 @@ func (tx *Tx) updateRecycleBinState(id cairn.ShareID) {
 		return
 	}
 	for r := range tx.ReplicasOf(id) {
-		if r.Have.Presence == cairn.Present && !r.Settled() && !tx.canDeleteLater(old, r) {
+		if r.Have.Presence == cairn.Present && !r.Settled() && !tx.canDeleteLater(old, r, "") {
 			return
 		}
 	}

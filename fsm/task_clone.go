@@ -25,7 +25,7 @@ func cloneOperation() *Operation {
 		permanent: permanentFaults{faultsThatNeedUser(), "is blocked"},
 		abort:     (*Tx).endTask,
 		cancel:    cancelByRequest("yes; the share is deleted", (*View).undoCreation),
-		failover:  failoverReaction{text: "continues on a mirror that is in sync or has cloned the source, or waits for the node; a failover of its source deletes a direct copy"},
+		failover:  failoverReaction{text: "continues on a mirror or from another copy of the snapshot, or is blocked; a failover of its source deletes a direct copy"},
 	}
 }
 
@@ -199,9 +199,22 @@ func (tx *Tx) deleteIncompleteCopies(origin *cairn.Share, active *cairn.Replica)
 			row := *clone
 			row.Status, row.Group = cairn.StatusDeleting, ""
 			putRow(tx, tx.shares, &row)
+			tx.deleting = append(tx.deleting, row.ID)
+			tx.failCloneTasks(&row, origin.Ref().String()+" left node "+tx.Node(active.Node).Name+" before its data was copied; clone it again")
 			tx.updateAllDesiredStates(row.ID, func(w *cairn.ReplicaWant) { w.Presence, w.Keep = cairn.Absent, cairn.Divergence{} })
 			tx.emitEvent("share.copy_failed", row.Project, row.Ref(), row.Name, origin.Name, tx.Node(active.Node).Name)
 		}
+	}
+}
+
+// failCloneTasks fails the tasks of a clone for a reason that cannot be derived from the rows later.
+func (tx *Tx) failCloneTasks(clone *cairn.Share, why string) {
+	if !tx.hasVersion(HealingVersion) {
+		return
+	}
+	key := runningTaskKey(&cairn.Task{Kind: cairn.TaskClone, Share: clone.ID})
+	for _, task := range slices.Collect(scanIndex(tx.running, runningByOwner, key)) {
+		tx.endTask(task, cairn.TaskFailed, cairn.Fault{Code: cairn.FaultNodeDown, Message: why, At: tx.meta.At})
 	}
 }
 

@@ -27,7 +27,7 @@ func createOperation() *Operation {
 		permanent: permanentFaults{faultsThatNeedUser(), "is blocked"},
 		abort:     (*Tx).endTask,
 		cancel:    cancelByRequest("yes; the share is deleted", (*View).undoCreation),
-		failover:  failoverReaction{text: "continues on a mirror that is in sync, or waits for the node"},
+		failover:  failoverReaction{text: "continues on a mirror or in another pool, or is blocked if the request allows no other node"},
 	}
 }
 
@@ -38,6 +38,9 @@ func (v *View) creationProgress(_ *cairn.Task, s *cairn.Share) derivedTaskState 
 func (v *View) describeCreation(t *cairn.Task) {
 	s := v.Share(t.Share)
 	t.Blocked = s.Status == cairn.StatusCreating && OperationOf(t.Kind).IsPermanent(s.Fault.Code)
+	if node, why := v.findDownNodeOfCreation(s); node != "" {
+		v.blockOnNode(t, node, why)
+	}
 }
 
 // Placement specifies the ID and pool of a new replica.

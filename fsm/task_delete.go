@@ -21,11 +21,12 @@ func deleteOperation() *Operation {
 		lock:      &lock{allows: deletesShare | changesSettings, check: (*View).checkNotDeleted},
 		isRemoval: true,
 		progress:  (*View).deletionProgress,
+		describe:  (*View).describeDeletion,
 		waitsFor:  (*View).waitsForDeletion,
 		permanent: retriesEveryFault(),
 		abort:     (*Tx).endTask,
 		cancel:    cancellation{text: "no; restore the share from the recycle bin"},
-		failover:  failoverReaction{text: "waits for the node, unless the share could fail over"},
+		failover:  failoverReaction{text: "is blocked if the share has clients and cannot fail over"},
 	}
 }
 
@@ -155,6 +156,7 @@ func (tx *Tx) startDeletion(old *cairn.Share) error {
 		return err
 	}
 	putRow(tx, tx.shares, &row)
+	tx.deleting = append(tx.deleting, row.ID)
 	tx.expireImageOfFailedClone(old)
 	if tx.Move(row.ID).Running() {
 		tx.endMove(&row, cairn.TaskCancelled, cairn.Fault{})

@@ -43,6 +43,7 @@ func deleteSnapshotOperation() *Operation {
 		lock:      noLock(),
 		isRemoval: true,
 		progress:  (*View).snapshotDeletionProgress,
+		describe:  (*View).describeDeletion,
 		waitsFor:  (*View).waitsForSnapshotInstances,
 		permanent: retriesEveryFault(),
 		abort:     (*Tx).endTask,
@@ -280,6 +281,7 @@ func (tx *Tx) startSnapshotRemoval(old *cairn.Snapshot, want cairn.Presence) {
 	}
 	row.GroupSnapshot = ""
 	putRow(tx, tx.snapshots, &row)
+	tx.deleting = append(tx.deleting, row.Share)
 	tx.failGroupSnapshotOf(old)
 	tx.purgeRecycledClones(old)
 	for _, i := range slices.Collect(tx.InstancesOf(row.ID)) {

@@ -57,12 +57,13 @@ func removeReplicaOperation() *Operation {
 		Activity:  "removing a replica",
 		Outcome:   "gone",
 		requests:  []Command{&RemoveReplica{}},
-		succeeds:  "the replica is gone",
+		succeeds:  "the replica is gone or unreachable",
 		noReturn:  "the request",
 		effect:    ignoresLocks,
 		lock:      noLock(),
 		isRemoval: true,
 		progress:  (*View).replicaRemovalProgress,
+		describe:  (*View).describeDeletion,
 		waitsFor:  (*View).waitsForSubjectReplica,
 		permanent: permanentFaults{text: "retries; a second request with force ends it, and the node is degraded until the data is deleted"},
 		abort:     (*Tx).endTask,
@@ -93,8 +94,8 @@ func (v *View) waitsForSubjectReplica(t *cairn.Task) string {
 	return v.nameNodesOf(v.Replica(subjectReplica(t)))
 }
 
-func (v *View) replicaRemovalProgress(t *cairn.Task, _ *cairn.Share) derivedTaskState {
-	if r := v.Replica(subjectReplica(t)); r != nil {
+func (v *View) replicaRemovalProgress(t *cairn.Task, s *cairn.Share) derivedTaskState {
+	if r := v.Replica(subjectReplica(t)); r != nil && !v.canDeleteLater(s, r, "") {
 		return runningTaskState(cairn.StatusDeleting, r.Have.Fault)
 	}
 	return derivedTaskState{state: cairn.TaskSucceeded}

@@ -33,6 +33,8 @@ type Tx struct {
 	endedWriters []cairn.TaskID
 	// recounted lists the shares that may have gained or lost a replica.
 	recounted []cairn.ShareID
+	// deleting lists the shares that the command has started to delete, or one of whose snapshots.
+	deleting []cairn.ShareID
 }
 
 // newTx returns a transaction on v, with buffers preallocated for a typical command.
@@ -149,6 +151,7 @@ func (tx *Tx) runCommand(c Command) Result {
 	if !hadHealing && tx.hasVersion(HealingVersion) {
 		tx.migrateDesiredReplicas()
 	}
+	tx.finishDeletionsEarly()
 	tx.updateShareServers()
 	tx.updateMirrorSets()
 	tx.endFinishedTasks()

@@ -16,19 +16,66 @@ func (v *View) isUnreachable(r *cairn.Replica) bool {
 	return v.Node(r.Node).State == cairn.NodeDown || !v.Pool(r.Pool).Fault.Healthy()
 }
 
-// canDeleteLater reports whether a deletion ends without the replica. An active replica might still
-// serve clients, unless it needs its node's lease. A type that overwrites deleted data promises
-// that the data is gone.
-func (tx *Tx) canDeleteLater(s *cairn.Share, r *cairn.Replica) bool {
-	t := tx.Type(s.Type)
+// canDeleteLater reports whether the deletion of a snapshot, or of the whole replica if that is "",
+// ends without the replica. An active replica might still serve its clients, unless it needs its
+// node's lease. A type that overwrites deleted data promises that the data is gone.
+func (v *View) canDeleteLater(s *cairn.Share, r *cairn.Replica, snapshot cairn.SnapshotID) bool {
+	t := v.Type(s.Type)
 	switch {
-	case !tx.hasVersion(HealingVersion), !tx.isUnreachable(r), s.Restored != 0, t.Specs[cairn.SpecClear] == cairn.ClearZero:
+	case !v.hasVersion(HealingVersion), !v.isUnreachable(r), s.Restored != 0, t.Specs[cairn.SpecClear] == cairn.ClearZero, r.Want.Presence == cairn.Released:
 		return false
-	case r.ID != s.Active:
+	case r.ID != s.Active, !v.mayHaveClients(s, snapshot):
 		return true
 	}
 	needsLease := s.DesiredReplicas > 1 && (t.Failover == cairn.FailoverAuto || t.Replication == cairn.ReplicationSync)
-	return needsLease && tx.Node(r.Node).State == cairn.NodeDown && r.Want.Presence != cairn.Released
+	return needsLease && v.Node(r.Node).State == cairn.NodeDown
+}
+
+// mayHaveClients reports whether the node may enforce a rule that gives access to the snapshot, or to
+// any part of the share if that is "". A revoked rule has a row until the node has confirmed that.
+func (v *View) mayHaveClients(s *cairn.Share, snapshot cairn.SnapshotID) bool {
+	for rule := range v.AllRulesOf(s.ID) {
+		isUnsent := rule.State == cairn.RuleQueuedToApply && v.Replica(s.Active).Have.Presence != cairn.Present
+		// The clients of a file share may see its snapshots, for example as previous versions.
+		if !isUnsent && (snapshot == "" || rule.Snapshot == snapshot || !s.IsVolume()) {
+			return true
+		}
+	}
+	return false
+}
+
+// describeDeletion blocks the deletion of a share, snapshot or standby that needs a node which is
+// down.
+func (v *View) describeDeletion(t *cairn.Task) {
+	s := v.Share(t.Share)
+	for r := range v.ReplicasOf(s.ID) {
+		snapshot, isPending := cairn.SnapshotID(""), !r.Settled() && (t.Subject == "" || subjectReplica(t) == r.ID)
+		if i := v.Instance(cairn.SnapshotID(t.Subject), r.ID); i != nil {
+			snapshot, isPending = i.Snapshot, true
+		}
+		if isPending && v.Node(r.Node).State == cairn.NodeDown && v.hasVersion(HealingVersion) && !v.canDeleteLater(s, r, snapshot) {
+			why := "must confirm the deletion"
+			if r.ID == s.Active && v.mayHaveClients(s, snapshot) {
+				why = "may still serve clients"
+			}
+			v.blockOnNode(t, r.Node, why)
+		}
+	}
+}
+
+// blockOnNode ends the wait for a task that continues only when a node is back.
+func (v *View) blockOnNode(t *cairn.Task, id cairn.NodeID, why string) {
+	node := v.Node(id)
+	t.Blocked, t.Fault = true, cairn.Fault{Code: cairn.FaultNodeDown, At: node.DownAt, Message: "node " + node.Name + " is down, and " + why}
+}
+
+// finishDeletionsEarly ends the deletions that the command has started and that only unreachable
+// replicas take part in, so that no report would end them.
+func (tx *Tx) finishDeletionsEarly() {
+	for _, id := range slices.Compact(tx.deleting) {
+		tx.stopWaitingFor(slices.Collect(tx.ReplicasOf(id)))
+	}
+	tx.deleting = nil
 }
 
 // stopWaitingFor ends the deletions and resizes that wait only for unreachable replicas among the
@@ -50,6 +97,7 @@ func (tx *Tx) stopWaitingFor(replicas []*cairn.Replica) {
 		}
 		tx.finishResizeIfComplete(share.ID)
 		tx.updateRecycleBinState(share.ID)
+		tx.markTasksDirty(string(share.ID)) // The removal of a standby ends without a change of its row.
 	}
 }
 
@@ -60,7 +108,7 @@ func (tx *Tx) finishShareDeletionEarly(old *cairn.Share) {
 	for r := range tx.ReplicasOf(old.ID) {
 		switch {
 		case r.Have.Presence != cairn.Present && r.Settled():
-		case tx.canDeleteLater(old, r):
+		case tx.canDeleteLater(old, r, ""):
 			isLeft = true
 		default:
 			return
@@ -92,7 +140,7 @@ func (tx *Tx) finishSnapshotDeletionEarly(share *cairn.Share, snap *cairn.Snapsh
 	}
 	left := slices.Collect(tx.InstancesOf(snap.ID))
 	if len(left) == 0 || slices.ContainsFunc(left, func(i *cairn.SnapshotInstance) bool {
-		return i.Want != cairn.Absent || !tx.canDeleteLater(share, tx.Replica(i.Replica))
+		return i.Want != cairn.Absent || !tx.canDeleteLater(share, tx.Replica(i.Replica), snap.ID)
 	}) {
 		return false
 	}
@@ -113,8 +161,9 @@ func (tx *Tx) warnIfDataRemains(task *cairn.Task) {
 	}
 	var pools []string
 	for r := range tx.ReplicasOf(share.ID) {
-		hasData := share.Status == cairn.StatusDeleting || tx.Instance(cairn.SnapshotID(task.Subject), r.ID) != nil
-		if hasData && tx.canDeleteLater(share, r) {
+		snapshot := cairn.SnapshotID(task.Subject)
+		hasData := share.Status == cairn.StatusDeleting || tx.Instance(snapshot, r.ID) != nil || subjectReplica(task) == r.ID
+		if hasData && tx.canDeleteLater(share, r, snapshot) {
 			pools = append(pools, tx.poolLabelByID(r.Pool))
 		}
 	}

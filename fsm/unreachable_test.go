@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"strings"
 	"testing"
 
 	"github.com/cairn-storage/cairn"
@@ -95,6 +96,52 @@ func TestFailedMirrorOfCreationIsReplaced(t *testing.T) {
 				t.Errorf("replaced: %t (%v)", isReplaced, err)
 			}
 			checkUsageMatchesRecount(t, v)
+		})
+	}
+}
+
+func TestTasksDoNotWaitForDownNode(t *testing.T) {
+	const (
+		single = "create-share x; report r-x present; create-snapshot s-x a; report r-x present p-a:present;"
+		pair   = `create-share x type=twin replicas=n1/fast,n2/fast; report r-x present; create-snapshot s-x a
+report r-x present p-a:present; report r-x-2 present in-sync p-a:present;`
+		client = "allow s-x ip 10.0.0.0/8 rw; report r-x present;"
+		down   = "node-state n1 down;"
+	)
+	for _, test := range []struct{ name, before, request, after, want string }{
+		{"share without clients", single + down, "delete-share s-x snapshots", "", "succeeded: the data in pool n1/fast is unreachable"},
+		{"recycle bin", single + down, "delete-share s-x snapshots recycle", "", "succeeded"},
+		{"share with a client", single + client + down, "delete-share s-x snapshots", "", "blocked: node n1 is down, and may still serve"},
+		{"unfinished share", "create-share x; allow s-x ip 10.0.0.0/8 rw;" + down, "delete-share s-x", "", "succeeded"},
+		{"snapshot", single + down, "delete-snapshot p-a", "", "succeeded: the data in pool n1/fast"},
+		{"snapshot with a client", single + client, "delete-snapshot p-a", down, "blocked: node n1"},
+		{"standby", pair + "node-state n2 down", "remove-replica r-x-2", "", "succeeded: the data in pool n2/fast"},
+		{"standby that goes down later", pair, "remove-replica r-x-2", "node-state n2 down", "succeeded"},
+		{"standby that is up", pair + client + down, "remove-replica r-x-2 force", "", "running"},
+		{"creation that can move", "", "create-share x", down, "running"},
+		{"pinned creation", "", "create-share x pinned", down, "blocked: node n1 is down, and the request allows no other"},
+		{"pinned creation whose node is back", "", "create-share x pinned", down + "node-state n1 up; report r-x present", "succeeded"},
+		{"clone with another source", pair, "create-share c source=p-a", down, "running"},
+		{"clone without one", single, "create-from c source=p-a from=r-x pool=n2/fast", down, "blocked: node n1 is down, and no other node has"},
+		{"direct copy", pair, "create-from c source=p-cut copy-of=s-x", down + "failover s-x:r-x-2", "failed: share/x left node n1"},
+	} {
+		t.Run(test.name, func(t *testing.T) {
+			s := mustRunScript(t, test.before)
+			meta, c := s.parseCommand(test.request)
+			meta.Task = "request"
+			if err := tryApply(t, s.m, meta, c).Err; err != nil {
+				t.Fatal(err)
+			}
+			s.mustRunLines(test.after)
+			task := s.m.View().DescribeTask(s.m.View().TaskByID("request"))
+			state := string(task.State)
+			if task.Blocked {
+				state = "blocked"
+			}
+			if got := state + ": " + task.Fault.Message + task.Warnings; !strings.HasPrefix(got, test.want) {
+				t.Errorf("got %q, want %q", got, test.want)
+			}
+			checkMachineInvariants(t, s.m)
 		})
 	}
 }

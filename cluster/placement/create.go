@@ -104,7 +104,9 @@ func (p *Planner) Create(v *fsm.View, c *Creation, names Resolver) (fsm.Command,
 	if group != nil {
 		zone = cmp.Or(zone, group.Zone)
 	}
-	share.Pinned = v.CommandVersion() >= fsm.Version(&fsm.PlaceElsewhere{}) && (zone != "" || len(c.Near)+len(c.Far) > 0 || c.Pool != "" && c.Adopt == "")
+	// A retry in another pool can respect only the constraints that recordConstraints stores.
+	isUnrecorded := len(c.Near) > 0 || c.Pool != "" && c.Adopt == "" || (zone != "" || len(c.Far) > 0) && v.CommandVersion() < fsm.HealingVersion
+	share.Pinned = isUnrecorded && v.CommandVersion() >= fsm.Version(&fsm.PlaceElsewhere{})
 	c.From = ""
 	origin, err := c.inheritFromSource(v, &share, names)
 	if err != nil {

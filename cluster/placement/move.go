@@ -71,6 +71,9 @@ func (p *Planner) PlaceMove(v *fsm.View, share *cairn.Share, from *cairn.Replica
 func (p *Planner) PlaceNew(v *fsm.View, share *cairn.Share) (cairn.PoolID, error) {
 	failed := v.Replica(share.Active).Pool
 	req := Request{Fit: v.FitOf(share), Size: share.Size}
+	if req.applyStoredConstraints(v, share); share.Source != "" {
+		return p.placeCloneAgain(v, share, req)
+	}
 	for r := range v.ReplicasOf(share.ID) {
 		if r.ID != share.Active {
 			req.Replicated, req.Driver = true, requiredDriver(req.Type, v.Pool(r.Pool))

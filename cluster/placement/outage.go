@@ -1,6 +1,7 @@
 package placement
 
 import (
+	"fmt"
 	"slices"
 
 	"github.com/cairn-storage/cairn"
@@ -69,4 +70,27 @@ func findStandbyToContinue(v *fsm.View, share *cairn.Share) cairn.PoolID {
 		}
 	}
 	return ""
+}
+
+// placeCloneAgain chooses another pool for an unfinished clone, preferably one with the snapshot. It
+// may be that of a standby, because fsm.PlaceElsewhere deletes those first.
+func (p *Planner) placeCloneAgain(v *fsm.View, share *cairn.Share, req Request) (cairn.PoolID, error) {
+	for r := range v.ReplicasOf(share.ID) {
+		if r.Want.Presence != cairn.Present {
+			req.Apart = append(req.Apart, r.Node)
+		}
+	}
+	req.Replicated = share.DesiredReplicas > 1
+	set, sources := replicaSet{candidates: Candidates(v, p.Free), count: 1, view: v}, v.WorkingSources(share)
+	for _, source := range sources {
+		if pools, err := set.placeCloneInSourcePool(req, source.Pool); err == nil {
+			return pools[0], nil
+		}
+	}
+	for _, source := range sources {
+		if pools, err := set.placeStreamedClone(req, v.Pool(source.Pool)); err == nil {
+			return pools[0], nil
+		}
+	}
+	return "", fmt.Errorf("%s: no other pool can clone its snapshot: %w", share.Ref(), cairn.ErrCapacity)
 }

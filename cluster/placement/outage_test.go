@@ -76,3 +76,19 @@ func TestFailedCreationContinuesOnStandby(t *testing.T) {
 		t.Errorf("the failed replica is %+v, and %d are desired", old, share.DesiredReplicas)
 	}
 }
+
+func TestFailedCreationStaysInItsZone(t *testing.T) {
+	f, c := newZonedCluster(t, "abb"), newCreation("v", cairn.VolumeType)
+	c.Zone = "b"
+	share, err := f.create(t, c)
+	if err != nil {
+		t.Fatal(err)
+	}
+	view := f.machine.View
+	f.mustApply(t, &fsm.SetNodeState{Node: view().Replica(share.Active).Node, State: cairn.NodeDown})
+	pool, err := newPlanner().PlaceNew(view(), view().Share("v"))
+	if err != nil || pool == "n1/data" {
+		t.Fatalf("got pool %q (%v), want one in zone b", pool, err)
+	}
+	f.mustApply(t, &fsm.PlaceElsewhere{Share: "v", Task: "t", From: share.Active, To: fsm.Placement{ID: "new", Pool: pool}})
+}

@@ -125,6 +125,8 @@ func (r *runner) describeTaskFailure(ref string, t *pb.Task) string {
 	case t.GetState() == string(cairn.TaskCancelled):
 		return fmt.Sprintf("%s was cancelled: %v", kind, cairn.ErrPrecondition)
 	case !t.GetBlocked():
+	case t.GetStep() == string(cairn.StatusDeleting):
+		return why + "; the deletion ends when the node is back or removed"
 	case name == "":
 		return why + "; Cairn keeps trying, see: " + r.suggestCommand("cairn task list --running")
 	case t.GetStep() == stepAwaitingCutOver:
