@@ -66,8 +66,8 @@ func exitCode(err error) int {
 		return exitOK
 	}
 	if failed, ok := errors.AsType[*client.TaskError](err); ok && errors.Is(err, cairn.ErrUnavailable) &&
-		fsm.OperationOf(cairn.TaskKind(failed.Task.GetKind())).ReplacesData() {
-		return exitTimeout // It may have written some of the data.
+		(failed.Task.GetBlocked() || fsm.OperationOf(cairn.TaskKind(failed.Task.GetKind())).ReplacesData()) {
+		return exitTimeout // It continues later, or may have written some of the data.
 	}
 	for _, o := range errorClasses {
 		if errors.Is(err, o.err) {

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"strings"
@@ -127,19 +128,20 @@ func (r *runner) retypeShare(ctx context.Context, name string, in *pb.RetypeShar
 	}
 	// The task has a warning if the cluster is going to add replicas.
 	if countRetainedReplicas(share) == 1 && len(resp.GetTask().GetWarnings()) == 0 {
-		r.warnIfTypeFailsOver(ctx, share, in.GetType())
+		r.warnIfTypeFailsOver(ctx, share, in.GetType(), in.GetMutation().GetDryRun())
 	}
 	return r.print(shareView.newRowResult(share))
 }
 
 // warnIfTypeFailsOver warns that a share with one replica cannot fail over. The retype has already
 // succeeded, so a failed lookup is only a warning, too.
-func (r *runner) warnIfTypeFailsOver(ctx context.Context, share *pb.Share, typeName string) {
+func (r *runner) warnIfTypeFailsOver(ctx context.Context, share *pb.Share, typeName string, isDryRun bool) {
 	resp, err := r.GetType(ctx, &pb.GetTypeRequest{Name: typeName, IncludeBuiltIn: true})
 	specs := resp.GetType().GetSpecs()
 	switch {
 	case err != nil:
 		r.notef("%s: warning: its failover policy was not checked: %s", shareRef(share), err)
+	case isDryRun && share.GetDesiredReplicas() > 0 && cmp.Or(specs[cairn.SpecDefaultReplicas], "1") != "1": // It would get standbys.
 	case specs["failover"] == string(cairn.FailoverAuto) && specs["replication_type"] != string(cairn.ReplicationSync): // A retype adds mirrors.
 		r.notef("%s: warning: type %s has failover=auto, but with one replica no node can take over; add a replica", shareRef(share), typeName)
 	}
