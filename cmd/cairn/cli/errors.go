@@ -13,6 +13,7 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 	"github.com/cairn-storage/cairn/rpc/client"
 	"github.com/cairn-storage/cairn/rpc/errs"
+	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
 // The exit codes that scripts can rely on.
@@ -66,7 +67,7 @@ func exitCode(err error) int {
 		return exitOK
 	}
 	if failed, ok := errors.AsType[*client.TaskError](err); ok && errors.Is(err, cairn.ErrUnavailable) &&
-		(failed.Task.GetBlocked() || fsm.OperationOf(cairn.TaskKind(failed.Task.GetKind())).ReplacesData()) {
+		(isBlockedCreationOrDeletion(failed.Task) || fsm.OperationOf(cairn.TaskKind(failed.Task.GetKind())).ReplacesData()) {
 		return exitTimeout // It continues later, or may have written some of the data.
 	}
 	for _, o := range errorClasses {
@@ -148,3 +149,9 @@ func preconditionf(format string, args ...any) error {
 func (e *messageError) Error() string { return e.text }
 
 func (e *messageError) Unwrap() error { return e.sentinel }
+
+// isBlockedCreationOrDeletion excludes moves, whose exit code scripts already depend on.
+func isBlockedCreationOrDeletion(t *pb.Task) bool {
+	step := cairn.Status(t.GetStep())
+	return t.GetBlocked() && (step == cairn.StatusCreating || step == cairn.StatusDeleting)
+}
