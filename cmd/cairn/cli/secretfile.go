@@ -21,6 +21,10 @@ type secretFile struct {
 
 // openSecretFile creates the temporary file for path. It fails if path exists, unless force is set.
 func openSecretFile(path string, force bool) (*secretFile, error) {
+	// By the time commit fails, the caller may have revoked the old secret.
+	if info, err := os.Stat(path); force && err == nil && !info.Mode().IsRegular() {
+		return nil, fmt.Errorf("file %s: is not a regular file: %w", path, cairn.ErrInvalid)
+	}
 	// The temporary file has a fixed name, so that a secret left by a killed run is found and
 	// removed.
 	tempPath := filepath.Join(filepath.Dir(path), "."+filepath.Base(path)+".tmp")
