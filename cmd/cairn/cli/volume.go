@@ -210,6 +210,9 @@ func attachVolume(ctx context.Context, r *runner, volume *pb.Share, in *pb.Attac
 	if r.printIfDryRun("attach %s to host %s (%s)", ref, in.GetHost(), in.GetLevel()) {
 		return r.print(attachmentView.newRowResult(attachment))
 	}
+	if !here {
+		r.warnAboutUnservedAddress(ref, resp)
+	}
 	res, url := attachmentView.newRowResult(attachment), attachmentURL(attachment)
 	if here {
 		if url, err = r.connectLocalDevice(ctx, attachment); err != nil {

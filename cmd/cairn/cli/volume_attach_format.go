@@ -4,6 +4,7 @@ import (
 	"encoding/xml"
 	"fmt"
 	"net"
+	"net/netip"
 	"path/filepath"
 	"regexp"
 	"strings"
@@ -64,6 +65,20 @@ func (r *runner) warnAboutGuestFailover(volume *pb.Share) {
 		advice = "give it a synchronous type such as " + cairn.MirroredType + ", " + advice
 	}
 	r.notef("%s: warning: it has no service address, so the guest connects to one node and loses the disk if that node fails; %s", shareRef(volume), advice)
+}
+
+// warnAboutUnservedAddress warns if a host gets a node's own address although the volume has a
+// service address.
+func (a *App) warnAboutUnservedAddress(ref string, resp *pb.AttachVolumeResponse) {
+	attachment := resp.GetAttachment()
+	service, err := netip.ParsePrefix(resp.GetServiceAddress())
+	if err != nil || attachment.GetState() != string(cairn.RuleActive) {
+		return
+	}
+	if host, _, err := net.SplitHostPort(attachment.GetConnection().GetData().GetTargetPortal()); err == nil && host != service.Addr().String() {
+		a.notef("%s: warning: its node does not serve the service address %s, so host %s connects to %s and cannot follow a failover; "+
+			"check that every node listens on all addresses (nbd.listen), then repeat this command", ref, service.Addr(), attachment.GetHost(), host)
+	}
 }
 
 // vmDisk is an attachment as a disk of a virtual machine.
