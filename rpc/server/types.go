@@ -112,7 +112,7 @@ func parseExtraSpec(row *cairn.ShareType, key, value string) error {
 		return nil
 	}
 	if into, ok := durationSpecFields(row)[key]; ok {
-		length, err := time.ParseDuration(value)
+		length, err := cairn.ParseDuration(value)
 		if (err != nil || length <= 0) && key == specRebuildAfter {
 			return fmt.Errorf("extra spec %s: %s: want a duration such as 30s, or %s: %w", key, quoteTruncated(value), rebuildOff, cairn.ErrInvalid)
 		}

@@ -85,7 +85,7 @@ func parseSince(text string, now time.Time) (string, error) {
 	if text == "" {
 		return "", nil
 	}
-	if d, err := time.ParseDuration(text); err == nil && d >= 0 {
+	if d, err := cairn.ParseDuration(text); err == nil && d >= 0 {
 		return now.Add(-d).UTC().Format(time.RFC3339Nano), nil
 	}
 	t, err := time.Parse(time.RFC3339, text)

@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"github.com/cairn-storage/cairn"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
@@ -194,3 +195,20 @@ func (r *runner) readOptions() *pb.Read {
 
 // readOptionsWithUsage is like readOptions but always requests usage figures, for detail views.
 func (r *runner) readOptionsWithUsage() *pb.Read { return &pb.Read{Stale: r.flags.stale, Usage: true} }
+
+// durationValue is a flag for a duration that may be in days.
+type durationValue time.Duration
+
+func newDurationValue(into *time.Duration, initial time.Duration) *durationValue {
+	*into = initial
+	return (*durationValue)(into)
+}
+
+func (*durationValue) Type() string     { return "duration" }
+func (d *durationValue) String() string { return time.Duration(*d).String() }
+
+func (d *durationValue) Set(text string) error {
+	length, err := cairn.ParseDuration(text)
+	*d = durationValue(length)
+	return err
+}

@@ -47,7 +47,7 @@ cairn node maintenance n2 --end`,
 			return r.print(nodeView.newRowResult(resp.GetNode()))
 		},
 	})
-	cmd.Flags().DurationVar(&length, "for", time.Hour, "length of the window, at most 168h")
+	cmd.Flags().Var(newDurationValue(&length, time.Hour), "for", "length of the window, at most 168h")
 	cmd.Flags().BoolVar(&end, "end", false, "end the window now")
 	return cmd
 }

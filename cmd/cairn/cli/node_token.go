@@ -40,7 +40,7 @@ to trust. It is a secret and is shown only once, as the only output on stdout.`,
 		},
 	})
 	cmd.Flags().StringVar(&in.Name, "name", "", "`NAME` of the new node")
-	cmd.Flags().DurationVar(&ttl, "ttl", time.Hour, "how long the token is valid, at most 24h")
+	cmd.Flags().Var(newDurationValue(&ttl, time.Hour), "ttl", "how long the token is valid, at most 24h")
 	cmd.Flags().BoolVar(&in.Rejoin, "rejoin", false, "rejoin as the existing node NAME, which has lost its data directory but not its pools")
 	return cmd
 }

@@ -40,7 +40,7 @@ previous one, and --cancel withdraws the offer. The transfer removes the snapsho
 			return r.print(newMessageResult(ref, resp.GetKey(), resp))
 		},
 	})
-	cmd.Flags().DurationVar(&ttl, "ttl", 24*time.Hour, "how long the key is valid, at most 720h")
+	cmd.Flags().Var(newDurationValue(&ttl, 24*time.Hour), "ttl", "how long the key is valid, at most 720h")
 	cmd.Flags().BoolVar(&in.Withdraw, "cancel", false, "withdraw the offer")
 	return cmd
 }

@@ -4,8 +4,6 @@ import (
 	"bytes"
 	"context"
 	"fmt"
-	"strconv"
-	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -91,12 +89,7 @@ func (a *App) addUserFlag(cmd *cobra.Command, user *string, usage string) {
 // parseTokenTTL parses a duration, which may be in days ("30d"), and returns it in seconds.
 func parseTokenTTL(text string) (int64, error) {
 	const day, maxDays = 24 * time.Hour, 3650
-	ttl, err := time.ParseDuration(text)
-	if count, isDays := strings.CutSuffix(text, "d"); isDays {
-		var days uint64
-		days, err = strconv.ParseUint(count, 10, 16)
-		ttl = time.Duration(days) * day
-	}
+	ttl, err := cairn.ParseDuration(text)
 	if err != nil || ttl < time.Second || ttl > maxDays*day {
 		return 0, usagef("--ttl %.40q: want a time such as 12h or 30d, from 1s to %dd", text, maxDays)
 	}

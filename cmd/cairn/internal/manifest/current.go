@@ -6,7 +6,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/cairn-storage/cairn"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
@@ -144,7 +143,7 @@ func normalizeExtraSpecs(specs map[string]string) map[string]string {
 				delete(normal, key)
 			}
 		case "max_rpo", "rebuild_after":
-			if length, err := time.ParseDuration(value); err == nil {
+			if length, err := cairn.ParseDuration(value); err == nil {
 				normal[key] = length.String()
 			}
 		case "driver", "replication_type", "failover":

@@ -7,7 +7,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/rpc/openstack/internal/rest"
@@ -112,8 +111,8 @@ func ExtraSpecs(t *pb.ShareType) map[string]string {
 
 // isSameSetting compares two values of a spec. Cairn reformats durations.
 func isSameSetting(a, b string) bool {
-	x, errX := time.ParseDuration(a)
-	y, errY := time.ParseDuration(b)
+	x, errX := cairn.ParseDuration(a)
+	y, errY := cairn.ParseDuration(b)
 	return a == b || errX == nil && errY == nil && x == y
 }
 
