@@ -28,6 +28,11 @@ type Replica struct {
 	// IsAsync marks a standby of a synchronous volume that receives only sync points. It is never a
 	// member, so its State stays out_of_sync; see DisplayState.
 	IsAsync bool `json:",omitempty" since:"8"`
+	// IsPinned is set if a user chose the zone or pool of this standby, or of the one it replaces.
+	IsPinned bool `json:",omitempty" since:"9"`
+	// IsReplaced marks a lost replica that a repair has retained beside its replacement. It is cleared
+	// once the share has no more replicas than it should.
+	IsReplaced bool `json:",omitempty" since:"9"`
 }
 
 // DisplayState returns the state that users see. It differs from State only if IsAsync is set.

@@ -86,6 +86,8 @@ type Share struct {
 	// MissingAsyncStandbys is how many of the missing replicas were asynchronous standbys of a
 	// synchronous volume.
 	MissingAsyncStandbys int64 `json:",omitempty" since:"9"`
+	// MissingOffSiteZones has the zone of each missing replica that was an off-site standby.
+	MissingOffSiteZones []string `json:",omitempty" since:"9"`
 }
 
 // Incomplete describes a task that has failed to overwrite a volume.

@@ -115,7 +115,7 @@ func (tx *Tx) giveUpReplica(r *cairn.Replica) {
 // setDesiredReplicas validates and charges the number of a new share. It defaults to the number of
 // replicas that the command places.
 func (c *CreateShare) setDesiredReplicas(tx *Tx, s *cairn.Share) error {
-	s.LacksReplicasSince, s.MissingAsyncStandbys = 0, 0
+	s.LacksReplicasSince, s.MissingAsyncStandbys, s.MissingOffSiteZones = 0, 0, nil
 	if !tx.hasVersion(HealingVersion) {
 		s.DesiredReplicas = 0
 		return nil
@@ -186,9 +186,10 @@ func (tx *Tx) migrateDesiredReplicas() {
 }
 
 // zonesOf returns the sorted zones in which the share has replicas. Nodes without a zone add none.
+// Nor do asynchronous standbys of a synchronous volume, whose zone may be too far for a mirror.
 func (v *View) zonesOf(s *cairn.Share) (zones []string) {
 	for r := range v.ReplicasOf(s.ID) {
-		if zone := v.Node(r.Node).Zone; zone != "" && r.Want.Presence == cairn.Present {
+		if zone := v.Node(r.Node).Zone; zone != "" && !r.IsAsync && r.Want.Presence == cairn.Present {
 			zones = append(zones, zone)
 		}
 	}

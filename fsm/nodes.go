@@ -318,6 +318,7 @@ func (tx *Tx) dropLostReplica(r *cairn.Replica, node *cairn.Node) error {
 				Code: cairn.FaultNodeDown, At: tx.meta.At, Message: "node " + node.Name + ", which it was to go to, was removed",
 			})
 		}
+		tx.recordMissingZone(tx.Replica(r.ID))
 		tx.countMissingAsyncStandby(tx.Replica(r.ID), +1)
 		share := tx.Share(r.Share)
 		tx.dropReplica(share, tx.Replica(r.ID))

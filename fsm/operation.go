@@ -34,6 +34,8 @@ type Operation struct {
 	lock   *lock
 	// isExclusive tasks are stored in their share's single row of the tasks table.
 	isExclusive bool
+	// needsMirrors tasks wait while their volume has too few copies; see TaskNeedsMirror.
+	needsMirrors bool
 	// isRemoval tasks succeed when their share is deleted. All others fail then.
 	isRemoval bool
 	// hasNoShare is set if the task neither belongs to a share nor consists of subtasks that do.

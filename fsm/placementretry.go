@@ -171,6 +171,9 @@ func (v *View) isFailedMirrorOfCreation(s *cairn.Share, r *cairn.Replica) bool {
 	if set == nil || s.Status != cairn.StatusCreating || !s.Fault.Healthy() || !v.hasVersion(HealingVersion) {
 		return false
 	}
+	if move := v.Move(s.ID); move.Running() && move.Lost && (r.ID == move.From || r.ID == move.To) {
+		return false // A rebuild during an import handles its own replicas.
+	}
 	return r.Share == s.ID && r.Role == cairn.RoleStandby && r.Want.Presence == cairn.Present && !set.CanTakeOver(r.ID) &&
 		!v.canTakePartInCreation(r) && v.countNodes(s.ID, v.canTakePartInCreation) < set.MinCopies
 }

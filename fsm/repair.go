@@ -127,16 +127,24 @@ func (v *View) CountWorkingCopies(s *cairn.Share) int {
 	return int(v.countNodes(s.ID, func(r *cairn.Replica) bool { return r.State != cairn.ReplicaOutOfSync && !v.IsLost(r) }))
 }
 
-// ExtensionNeedsMirror reports whether a volume is being extended, and has too few working copies
-// for that. The extension then must not delay a new mirror, or both would wait forever.
-func (v *View) ExtensionNeedsMirror(s *cairn.Share) bool {
-	return v.hasVersion(HealingVersion) && v.MirrorSet(s.ID) != nil && v.runningExclusiveTask(s.ID, cairn.TaskExtend) != nil && v.SpareCopies(s) < 0
+// TaskNeedsMirror reports whether a volume is being extended or imported, and has too few working
+// copies for that. The task then must not delay a new mirror, or both would wait forever.
+func (v *View) TaskNeedsMirror(s *cairn.Share) bool {
+	task := v.Task(s.ID)
+	if !task.Running() || !v.hasVersion(HealingVersion) || v.MirrorSet(s.ID) == nil {
+		return false
+	}
+	return OperationOf(task.Kind).needsMirrors && task.Step != cairn.StepCreating && v.SpareCopies(s) < 0
 }
 
 // shareIfStandbyCanBeAdded is shareIfTaskCanStart for a task that adds a standby.
 func (v *View) shareIfStandbyCanBeAdded(id cairn.ShareID, kind cairn.TaskKind) (*cairn.Share, error) {
-	if s := v.Share(id); s != nil && v.ExtensionNeedsMirror(s) {
-		return s, v.checkNonExclusiveLocks(s, OperationOf(kind).effect)
+	if s := v.Share(id); s != nil && v.TaskNeedsMirror(s) {
+		created := *s
+		if s.Status == cairn.StatusCreating { // Only the import still holds the lock of the creation.
+			created.Status = cairn.StatusAvailable
+		}
+		return s, v.checkNonExclusiveLocks(&created, OperationOf(kind).effect)
 	}
 	return v.shareIfTaskCanStart(id, kind)
 }
@@ -185,29 +193,6 @@ func (v *View) StandbysBeingFilled() (standbys []*cairn.Replica) {
 	return standbys
 }
 
-// SurplusStandby returns the replica that the share's last move has replaced but retained, once the
-// share no longer needs it, or its replacement if it has become active. Otherwise it returns nil.
-func (v *View) SurplusStandby(s *cairn.Share) *cairn.Replica {
-	move := v.Move(s.ID)
-	if move == nil || !move.Lost || move.State != cairn.TaskSucceeded || s.DesiredReplicas == 0 || !v.isRetained(move.From) {
-		return nil
-	}
-	from := v.Replica(move.From)
-	if from.ID == s.Active && v.isRetained(move.To) {
-		from = v.Replica(move.To)
-	}
-	if from.ID == s.Active || v.CountReplicas(s) <= int(s.DesiredReplicas) || v.MustRetain(s, from) || v.cloneInProgressFrom(from) != nil ||
-		v.CheckLocks(s.ID, cairn.TaskMove) != nil || v.checkMirrorIsSpare(s, from) != nil {
-		return nil
-	}
-	for r := range v.ReplicasOf(s.ID) {
-		if r.ID != from.ID && r.Want.Presence == cairn.Present && (r.DisplayState() == cairn.ReplicaOutOfSync || v.IsLost(r)) {
-			return nil
-		}
-	}
-	return from
-}
-
 // markForRecount makes the command end by comparing the share's replicas with its desired number.
 func (tx *Tx) markForRecount(id cairn.ShareID) { tx.recounted = append(tx.recounted, id) }
 
@@ -221,12 +206,18 @@ func (tx *Tx) recountReplicas() {
 		}
 		row, missing := *old, max(old.DesiredReplicas-int64(tx.CountReplicas(old)), 0)
 		row.MissingAsyncStandbys = min(old.MissingAsyncStandbys, missing)
+		offSite := min(len(old.MissingOffSiteZones), int(missing))
+		if tx.MirrorSet(id) != nil {
+			offSite = min(offSite, int(row.MissingAsyncStandbys))
+		}
+		row.MissingOffSiteZones = append([]string(nil), old.MissingOffSiteZones[:offSite]...)
+		tx.clearReplacedUnlessSurplus(old)
 		if missing == 0 {
 			row.LacksReplicasSince = 0
 		} else if old.LacksReplicasSince == 0 {
 			row.LacksReplicasSince = max(tx.meta.At, 1)
 		}
-		if row.LacksReplicasSince != old.LacksReplicasSince || row.MissingAsyncStandbys != old.MissingAsyncStandbys {
+		if row.LacksReplicasSince != old.LacksReplicasSince || row.MissingAsyncStandbys != old.MissingAsyncStandbys || offSite != len(old.MissingOffSiteZones) {
 			putRow(tx, tx.shares, &row)
 		}
 	}

@@ -33,7 +33,7 @@ func (v *View) Survivors(c Command) (survivors []Survivor) {
 			return v.survivorsOf(c.Share, v.Replica(move.From))
 		}
 		if s := v.Share(c.Share); s != nil && v.SurplusStandby(s) != nil {
-			return v.survivorsOf(c.Share, v.SurplusStandby(s))
+			return v.survivorsOfSurplus(v.SurplusStandby(s))
 		}
 	case *StopTask:
 		if task := getRow(v.running, string(c.Task)); task != nil && v.serverOfTask(task) != nil {

@@ -127,6 +127,7 @@ const (
 	sharesPublic      = 6
 	sharesByServer    = 7
 	sharesGatedByType = 8
+	sharesApart       = 9
 
 	replicasByShare   = 0
 	replicasByPool    = 1
@@ -236,7 +237,7 @@ func newShareTables() shareTables {
 				}
 				return string(s.ID)
 			},
-			shareIndexKeyIfUnhealthy, shareNameKeyIfPublished, serverIndexKey, typeIndexKeyIfGated),
+			shareIndexKeyIfUnhealthy, shareNameKeyIfPublished, serverIndexKey, typeIndexKeyIfGated, projectIndexKeyIfApart),
 			taskOwnerKey(func(r *cairn.Share) string { return string(r.ID) }),
 			ledgerCharges(chargesAffectedByShare),
 			projectAccounting(func(r *cairn.Share) cairn.ProjectID { return r.Project }, func(r *cairn.Share) int {

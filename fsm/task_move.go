@@ -285,6 +285,7 @@ func (tx *Tx) finishLostReplicaRebuild(share *cairn.Share, move *cairn.Move, fro
 			return err
 		}
 	}
+	tx.setReplaced(from.ID, true)
 	row := *move
 	row.Lost = true // See SurplusStandby.
 	putRow(tx, tx.moves, &row)

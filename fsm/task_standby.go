@@ -117,6 +117,11 @@ type AddReplica struct {
 	RetainOnFailure bool `since:"9"`
 	// IsRepair rejects the command unless the share lacks a replica.
 	IsRepair bool `since:"9"`
+	// IsPinned is set if a user chose the zone or pool.
+	IsPinned bool `since:"9"`
+	// Replaces names a lost standby that MoveShare cannot rebuild, because a share has one move at a
+	// time. The desired number does not rise, so that standby becomes surplus.
+	Replaces cairn.ReplicaID `since:"9"`
 }
 
 // retainParams is Task.Params for AddReplica.RetainOnFailure.
@@ -163,17 +168,12 @@ func (c *AddReplica) apply(tx *Tx) (string, error) {
 	case tx.Move(c.Share).Running() && tx.MirrorSet(c.Share) == nil && tx.IsCrossDriver(replicas[0], replicas[len(replicas)-1]):
 		return "", wrapf(cairn.ErrBusy, "%s: is moving to a pool with another driver; add the replica after the move", share.Ref())
 	}
+	isPinned := c.IsPinned || c.IsRepair && tx.LacksOnlyOffSiteStandbys(share)
 	if err := tx.addStandby(share, c.Replica, nil); err != nil {
 		return "", err
 	}
-	if err := tx.raiseDesiredReplicas(c.Share, min(tx.CountReplicas(share), int(share.DesiredReplicas)+1, MaxReplicas)); err != nil {
+	if err := c.recordPurpose(tx, share, isPinned); err != nil {
 		return "", err
-	}
-	if c.IsAsync && tx.MirrorSet(c.Share) != nil {
-		row := *tx.Replica(c.Replica.ID)
-		row.IsAsync = true
-		putRow(tx, tx.replicas, &row)
-		tx.countMissingAsyncStandby(&row, -1)
 	}
 	if c.Annotations != nil {
 		if _, err := (&Annotate{ID: string(c.Replica.ID), Set: *c.Annotations}).apply(tx); err != nil {
@@ -194,8 +194,9 @@ func (tx *Tx) addStandby(share *cairn.Share, where Placement, replaces *cairn.Re
 	row := &cairn.Replica{
 		Role: cairn.RoleStandby, State: cairn.ReplicaOutOfSync, Epoch: tx.Replica(share.Active).Epoch,
 		Want: cairn.ReplicaWant{Presence: cairn.Present, Size: share.Size}, IsAsync: replaces != nil && replaces.IsAsync,
+		IsPinned: replaces != nil && replaces.IsPinned,
 	}
-	if tx.ExtensionNeedsMirror(share) {
+	if tx.TaskNeedsMirror(share) {
 		row.Want.Size = tx.reservedSize(share)
 	}
 	if err := tx.placeReplica(share, where, row, replaces); err != nil {

@@ -21,6 +21,8 @@ const (
 	// Tasks that operators start count against both limits.
 	maxMoves      = 2
 	maxPromotions = 8
+	// maxUrgentMoves is how many copies for volumes whose hosts wait may run regardless of maxMoves.
+	maxUrgentMoves = 2
 	// maxQueried limits how many standbys the leader asks per round whether they can take over. If
 	// an unasked standby turns out to be unable to, its promotion is cancelled immediately.
 	maxQueried = 512
@@ -44,6 +46,10 @@ type limiter struct {
 	// as is the number of shares that each node serves.
 	moves, promotions int
 	load              map[cairn.NodeID]int
+	// urgentMoves counts the moves of volumes whose hosts wait.
+	urgentMoves int
+	// placed has the shares that got a replica in this round, which its view does not show.
+	placed map[cairn.ShareID]bool
 	// incoming is the size of the shares that are being copied to each pool.
 	incoming map[cairn.PoolID]int64
 	// lostSince is when this leader first saw each standby as lost.
@@ -108,6 +114,7 @@ func (l *limiter) sharesNeedingPlacement(view *fsm.View) (shares []*cairn.Share)
 
 func (l *limiter) countMovesAndPromotions(view *fsm.View) {
 	l.moves, l.promotions, l.load = 0, 0, make(map[cairn.NodeID]int)
+	l.urgentMoves, l.placed = 0, make(map[cairn.ShareID]bool)
 	l.incoming = make(map[cairn.PoolID]int64)
 	for move := range view.Moves("") {
 		if move.Running() && !move.Held && view.StepOf(move) == fsm.MoveCopies {
@@ -219,7 +226,7 @@ func (l *limiter) proposeStepIfUnderLimit(ctx context.Context, view *fsm.View, s
 		slots, attempt.To = &l.promotions, view.Replica(c.Replica)
 		attempt.ToNode = view.Node(attempt.To.Node)
 	case *fsm.MoveShare:
-		if l.moves >= maxMoves {
+		if !l.hasCopySlot(view, s) {
 			return noMoveSlotReason(step), nil
 		}
 		slots, attempt.From = &l.moves, view.Replica(c.From)
@@ -238,10 +245,10 @@ func (l *limiter) proposeStepIfUnderLimit(ctx context.Context, view *fsm.View, s
 		}
 		c.To.Pool = target
 	case *fsm.AddReplica:
-		if l.moves >= maxMoves {
+		if !l.hasCopySlot(view, s) {
 			return noMoveSlotReason(step), nil
 		}
-		if target, why = l.placeRepair(ctx, view, s, nil, step); target == "" {
+		if target, why = l.placeRepair(ctx, view, s, view.Replica(c.Replaces), step); target == "" {
 			return why, nil
 		}
 		slots, c.Replica.Pool = &l.moves, target
@@ -280,7 +287,8 @@ func (l *limiter) proposeStepIfUnderLimit(ctx context.Context, view *fsm.View, s
 		l.handovers.recordStart(s.ID)
 	}
 	if target != "" {
-		l.incoming[target] += s.Size
+		l.placed[s.ID] = true
+		l.countIncoming(view, s, target)
 	}
 	if attempt.To != nil {
 		l.load[attempt.To.Node]++

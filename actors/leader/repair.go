@@ -31,7 +31,9 @@ func (l *limiter) sharesToRepair(view *fsm.View) []*cairn.Share {
 			shares = append(shares, s)
 		}
 	}
-	shares = slices.DeleteFunc(shares, func(s *cairn.Share) bool { return s.Deleted() || s.Status != cairn.StatusAvailable })
+	shares = slices.DeleteFunc(shares, func(s *cairn.Share) bool {
+		return s.Deleted() || s.Status != cairn.StatusAvailable && !view.TaskNeedsMirror(s)
+	})
 	type danger struct{ spare, copies int }
 	dangers := make(map[cairn.ShareID]danger, len(shares))
 	for _, s := range shares {
@@ -62,8 +64,21 @@ func (l *limiter) countCopy(view *fsm.View, to *cairn.Replica) {
 	s := view.Share(to.Share)
 	if !s.Deleted() && !view.IsLost(to) && to.Have.Fault.Healthy() && !view.IsLost(view.Replica(s.Active)) {
 		l.moves++
-		l.incoming[to.Pool] += s.Size
+		l.countIncoming(view, s, to.Pool)
 	}
+}
+
+// countIncoming records the size and urgency of a copy.
+func (l *limiter) countIncoming(view *fsm.View, s *cairn.Share, to cairn.PoolID) {
+	l.incoming[to] += s.Size
+	if view.SpareCopies(s) < 0 {
+		l.urgentMoves++
+	}
+}
+
+// hasCopySlot reports whether the limits allow another copy of the share.
+func (l *limiter) hasCopySlot(view *fsm.View, s *cairn.Share) bool {
+	return l.moves < maxMoves || l.urgentMoves < maxUrgentMoves && view.SpareCopies(s) < 0
 }
 
 // placeRepair chooses the pool for a new standby, which replaces lost unless that is nil. Otherwise
@@ -73,6 +88,9 @@ func (l *limiter) placeRepair(ctx context.Context, view *fsm.View, s *cairn.Shar
 	noRoom := handover.NewWaitReason(step.Trigger, causeNoRoom, "")
 	if old := l.reasons.Get(s.ID); old.Cause == noRoom.Cause && !l.isRetryRound && !l.havePoolsChanged {
 		return "", old
+	}
+	if slices.ContainsFunc(view.SharesApartFrom(s), func(other *cairn.Share) bool { return l.placed[other.ID] }) {
+		return "", handover.NewWaitReason(step.Trigger, "", "a share that it must avoid is being placed")
 	}
 	planner := l.planner()
 	planner.Free = func(id cairn.PoolID) int64 {

@@ -162,9 +162,11 @@ func (p *planner) planMoveOffNode(action Action, from *cairn.Replica, trigger st
 // reason.
 func (p *planner) recordWaitReasonIfBusy(trigger string) bool {
 	switch task := p.view.Task(p.share.ID); {
+	case p.view.TaskNeedsMirror(p.share) && trigger != triggerDraining: // A drain adds no copy.
+		return false
 	case p.share.Status != cairn.StatusAvailable:
 		p.setWaitReason(trigger, "not available yet", fmt.Sprintf("it is %s", p.share.Status))
-	case task.Running() && !p.view.ExtensionNeedsMirror(p.share):
+	case task.Running():
 		p.setWaitReason(trigger, "another task is running", fmt.Sprintf("task %s (%s) is running", task.ID, task.Kind))
 	default:
 		return false

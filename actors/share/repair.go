@@ -33,6 +33,13 @@ func (p *planner) planRepair() {
 			lost = slices.Delete(lost, i, i+1)
 		}
 	}
+	if p.isMoveHeld() { // Its new replica makes up for the old one.
+		lost = slices.DeleteFunc(lost, func(r *cairn.Replica) bool { return r.ID == move.From })
+	}
+	// An off-site standby may wait for its zone forever, so missing replicas come first.
+	if count < desired && !p.view.LacksOnlyOffSiteStandbys(p.share) {
+		lost = slices.DeleteFunc(lost, p.view.IsOffSite)
+	}
 	// A replica that was already replaced but had to be retained is not replaced again.
 	if len(lost) > 0 && count-len(lost) < desired {
 		p.planRebuild(lost)
@@ -96,6 +103,10 @@ func (p *planner) planRebuild(lost []*cairn.Replica) {
 		case move.Running() && move.From == r.ID:
 			return 0
 		case p.isInMaintenance(r):
+			return 6
+		case r.IsReplaced:
+			return 5
+		case p.view.IsOffSite(r):
 			return 4
 		case p.view.MustRetain(p.share, r):
 			return 3
@@ -109,14 +120,26 @@ func (p *planner) planRebuild(lost []*cairn.Replica) {
 	// The replicas on nodes in maintenance are expected back, so they still count.
 	others := slices.DeleteFunc(slices.Clone(lost), p.isInMaintenance)
 	switch {
-	case move.Running():
+	case move.Running() && !p.isMoveHeld():
 		p.planMoveOffNode(Rebuild, from, trigger)
 	case len(others) == 0 || p.view.CountReplicas(p.share)-len(others) >= p.view.DesiredReplicas(p.share):
 		waiting := lost[slices.IndexFunc(lost, p.isInMaintenance)]
 		p.setWaitReason(p.describeLoss(waiting), "", "the node is in maintenance")
-	case !p.recordWaitReasonIfManyNodesDown(trigger):
+	case p.recordWaitReasonIfManyNodesDown(trigger):
+	case !move.Running():
 		p.planMoveOffNode(Rebuild, from, trigger)
+	case !p.recordWaitReasonIfBusy(trigger):
+		p.Steps = append(p.Steps, Step{Action: Replenish, Trigger: trigger, Command: &fsm.AddReplica{
+			Share: p.share.ID, Replica: fsm.Placement{ID: cairn.ReplicaID(p.NewID())}, Replaces: from.ID, RetainOnFailure: true,
+		}})
 	}
+}
+
+// isMoveHeld reports whether a move waits for an operator, and repairs can continue beside it. They
+// cannot beside a retype, because their pools might not suit the new type.
+func (p *planner) isMoveHeld() bool {
+	move := p.view.Move(p.share.ID)
+	return move.Running() && p.view.StepOf(move) == fsm.MoveHeld && move.Type == "" && p.share.DesiredReplicas > 0
 }
 
 func (p *planner) describeLoss(r *cairn.Replica) string {

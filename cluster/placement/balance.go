@@ -89,6 +89,9 @@ func findNextReplicaMove(v *fsm.View, pools []Candidate, done map[cairn.ShareID]
 			}
 			req := MoveRequest(v, share, r)
 			req.applyStoredConstraints(v, share)
+			if v.IsOffSite(r) {
+				req.Zones = []string{full.zone()}
+			}
 			to, err := Place(req, pools)
 			if err != nil || req.countInZone(v.Node(to.Node).Zone) > req.countInZone(full.zone()) {
 				continue

@@ -31,6 +31,7 @@ var filters = []func(*evaluator, Candidate) *fsm.Misfit{
 	func(j *evaluator, c Candidate) *fsm.Misfit {
 		return newPoolRejection("filter", false, j.exprs.rejectionReason(j.Request, c))
 	},
+	newFilter("maintenance", false, checkMaintenance),
 	newFilter("link", false, checkLink),
 	newFilter("capacity", false, checkCapacity),
 	newFilter("free space", false, checkFreeSpace),
@@ -90,6 +91,13 @@ func checkAffinity(req Request, c Candidate) string {
 		if !slices.Contains(other.Nodes, c.Pool.Node) {
 			return "is not on the node of " + other.Name
 		}
+	}
+	return ""
+}
+
+func checkMaintenance(req Request, c Candidate) string {
+	if req.avoidsMaintenance && c.Node != nil && c.Node.MaintenanceUntil != 0 {
+		return "the node is in maintenance"
 	}
 	return ""
 }

@@ -41,6 +41,8 @@ type Request struct {
 	// OtherZones has the zone of each other replica. After Preferred, the zone with the fewest wins,
 	// whatever its pools' scores.
 	OtherZones []string
+	// avoidsMaintenance rejects the nodes that are in maintenance.
+	avoidsMaintenance bool
 }
 
 // Neighbour is another share that a new replica must be placed with (affinity) or away from

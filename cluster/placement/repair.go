@@ -1,6 +1,8 @@
 package placement
 
 import (
+	"cmp"
+	"fmt"
 	"slices"
 	"strings"
 
@@ -30,7 +32,8 @@ func (c *Creation) recordConstraints(v *fsm.View, share *cairn.Share, zone strin
 
 // PlaceRepair chooses the pool for a standby that the cluster adds on its own, within the share's
 // constraints. lost is the replica that it replaces, or nil. Copying that many bytes must not fill
-// the pool into its reserve. If no other node has room, the lost replica's node will do.
+// the pool into its reserve. If no other node has room, the lost replica's node will do. So will a
+// node in maintenance, if hosts wait.
 func (p *Planner) PlaceRepair(v *fsm.View, share *cairn.Share, lost *cairn.Replica, bytes int64) (cairn.PoolID, error) {
 	req := ReplicaRequest(v, share)
 	if lost != nil {
@@ -44,28 +47,66 @@ func (p *Planner) PlaceRepair(v *fsm.View, share *cairn.Share, lost *cairn.Repli
 		}
 	}
 	req.applyStoredConstraints(v, share)
-	candidates := Candidates(v, p.Free)
-	pool, err := Place(req, candidates)
-	if err == nil {
-		return pool.ID, nil
+	var offSite []string
+	if lost == nil && v.LacksOnlyOffSiteStandbys(share) {
+		offSite = share.MissingOffSiteZones
+	} else if lost != nil && v.IsOffSite(lost) {
+		offSite = []string{v.Node(lost.Node).Zone}
+	}
+	if offSite != nil {
+		req.Zones = offSite
+	}
+	req.avoidsMaintenance = true
+	// Each attempt allows more than the one before.
+	attempts := []Request{req}
+	if offSite != nil && len(share.Zones) == 0 {
+		req.Zones = slices.Concat(offSite, unusedZones(v, share))
+		attempts = append(attempts, req)
 	}
 	if lost != nil && v.CommandVersion() >= fsm.HealingVersion {
 		i := slices.Index(req.Apart, lost.Node)
-		req.Apart = slices.Delete(req.Apart, i, i+1)
-		if pool, err := Place(req, candidates); err == nil {
+		req.Apart = slices.Concat(req.Apart[:i], req.Apart[i+1:])
+		attempts = append(attempts, req)
+	}
+	if v.SpareCopies(share) < 0 {
+		req.avoidsMaintenance = false
+		attempts = append(attempts, req)
+	}
+	pool, err := placeFirst(attempts, Candidates(v, p.Free))
+	if err != nil && offSite != nil {
+		err = fmt.Errorf("the standby must stay off-site: %w", err)
+	}
+	return pool, err
+}
+
+// placeFirst returns the pool for the first request that fits, or the error of the first request.
+func placeFirst(attempts []Request, candidates []Candidate) (_ cairn.PoolID, first error) {
+	for _, req := range attempts {
+		pool, err := Place(req, candidates)
+		if err == nil {
 			return pool.ID, nil
 		}
+		first = cmp.Or(first, err)
 	}
-	return "", err
+	return "", first
+}
+
+// unusedZones returns the zones in which no replica counts towards the share's spread.
+func unusedZones(v *fsm.View, share *cairn.Share) (zones []string) {
+	used := zonesOf(v, share)
+	for node := range v.Nodes() {
+		if node.Zone != "" && !slices.Contains(used, node.Zone) && !slices.Contains(zones, node.Zone) {
+			zones = append(zones, node.Zone)
+		}
+	}
+	return zones
 }
 
 // applyStoredConstraints adds the constraints with which the share was created.
 func (r *Request) applyStoredConstraints(v *fsm.View, share *cairn.Share) {
 	r.Zones = v.AllowedZones(share)
-	for _, id := range share.ApartFrom {
-		if other := v.Share(id); other != nil && !other.Deleted() && other.Project == share.Project {
-			r.Far = append(r.Far, Neighbour{other.Ref().String(), NodesOf(v, other)})
-		}
+	for _, other := range v.SharesApartFrom(share) {
+		r.Far = append(r.Far, Neighbour{other.Ref().String(), NodesOf(v, other)})
 	}
 }
 

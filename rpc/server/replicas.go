@@ -49,6 +49,7 @@ func (s *replicaService) AddReplica(ctx context.Context, req *pb.AddReplicaReque
 		func(v *fsm.View, share *cairn.Share) (fsm.Command, error) {
 			pool, err := s.placeReplica(v, share, req)
 			cmd := &fsm.AddReplica{Share: share.ID, Replica: fsm.Placement{ID: id, Pool: pool}, IsAsync: req.GetAsync() && v.MirrorSet(share.ID) != nil}
+			cmd.IsPinned = (req.GetZone() != "" || req.GetPool() != "") && v.CommandVersion() >= fsm.HealingVersion
 			// Earlier versions always retain it.
 			cmd.RetainOnFailure = req.GetRetainOnFailure() && v.CommandVersion() >= fsm.TaskFailuresVersion
 			if len(req.GetAnnotations()) > 0 {
