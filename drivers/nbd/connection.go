@@ -66,6 +66,7 @@ func (c *connection) abort() {
 // has finished. It returns an error only for a protocol violation.
 func (c *connection) serve() error {
 	defer close(c.done)
+	defer c.volume.removeConnection(c)
 	defer c.cancel()
 	c.work.Go(c.readRequests)
 	c.work.Wait()

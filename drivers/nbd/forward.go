@@ -65,7 +65,7 @@ func (u *upstream) close() { _ = u.server.Conn().(*tls.Conn).NetConn().Close() }
 func (e *Exporter) locateVolume(ctx context.Context, q query, slot *clientSlot) (volumeAccess, error) {
 	f, start := e.config.Forwarding, time.Now()
 	for {
-		found, err := e.findLocalVolume(q.credential)
+		found, err := e.findLocalVolume(ctx, q.credential)
 		if err == nil {
 			return found, slot.acquireSlot()
 		}

@@ -1,6 +1,7 @@
 package nbd
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -71,6 +72,55 @@ func TestConnectionLimitPerAddress(t *testing.T) {
 		}
 		f.must(first.Close())
 		f.served.Wait()
+	}
+}
+
+func TestAbandonedConnectionsDoNotLockOutHost(t *testing.T) {
+	for name, requests := range map[string]int{"all requests are read": 1, "the reader waits": maxInFlight + 2} {
+		t.Run(name, func(t *testing.T) {
+			waiting, mirrorsAreBack := make(chan struct{}, maxConnections*requests), make(chan struct{})
+			f := newMirroredFixture(t, &recordingPrimary{wait: func(ctx context.Context) error {
+				waiting <- struct{}{}
+				select {
+				case <-mirrorsAreBack:
+				case <-ctx.Done():
+				}
+				return ctx.Err()
+			}})
+			address := f.serveLoopback()
+			connect := func() (*client, error) {
+				conn, err := net.Dial("tcp", address)
+				f.must(err)
+				f.Cleanup(func() { _ = conn.Close() })
+				return f.runHandshake(conn, testVolume+"/"+writer)
+			}
+			var hosts []*client
+			for range maxConnections {
+				host, err := connect()
+				f.must(err)
+				f.must(host.sendRequest(cmdFlush, 0, 0, 0, ""))
+				<-waiting
+				hosts = append(hosts, host)
+			}
+			if _, err := connect(); err == nil {
+				t.Error("a connection above the limit is accepted")
+			}
+			for range requests - 1 {
+				f.must(hosts[0].sendRequest(cmdFlush, 0, 0, 0, ""))
+			}
+			f.must(hosts[0].Close())
+			// The end of the old connection may arrive after the new one.
+			host, err := connect()
+			for tries := 0; err != nil && tries < 1000; tries++ {
+				host, err = connect()
+			}
+			close(mirrorsAreBack)
+			f.must(err)
+			f.must(host.flush())
+			for _, patient := range hosts[1:] {
+				f.must(patient.expectSuccess())
+			}
+		})
 	}
 }
 

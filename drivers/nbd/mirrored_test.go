@@ -220,7 +220,7 @@ func TestVerifierChangesOnlyWithLoss(t *testing.T) {
 	for _, losses := range []uint64{0, 0, 1} {
 		f.spec.Primary = &recordingPrimary{losses: losses}
 		f.mustExport()
-		access, err := f.e.findLocalVolume(newCredential(testVolume+"/"+writer, ""))
+		access, err := f.e.findLocalVolume(f.ctx, newCredential(testVolume+"/"+writer, ""))
 		f.must(err)
 		verifiers = append(verifiers, access.state.Verifier)
 	}

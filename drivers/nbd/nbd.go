@@ -232,7 +232,7 @@ var errNotServed = &optionError{repErrShut, "this server may not serve the volum
 
 // findLocalVolume looks up the volume that a client requests. An unauthorized client gets the same
 // error as for a volume that does not exist.
-func (e *Exporter) findLocalVolume(cred credential) (volumeAccess, error) {
+func (e *Exporter) findLocalVolume(ctx context.Context, cred credential) (volumeAccess, error) {
 	var best volumeAccess
 	var bestSpec drivers.ExportSpec
 	e.mu.RLock()
@@ -257,7 +257,7 @@ func (e *Exporter) findLocalVolume(cred credential) (volumeAccess, error) {
 		return volumeAccess{}, &optionError{repErrUnknown, "this server has no such volume for you: check its location and secret."}
 	case best.volume.checkLeaseAndEpoch() != nil:
 		return volumeAccess{}, errNotServed
-	case best.volume.isFull():
+	case best.volume.isFull() && !best.volume.closeAbandoned(ctx):
 		return volumeAccess{}, &optionError{repErrPolicy, fmt.Sprintf("the volume has %d connections already.", maxConnections)}
 	}
 	return best, nil

@@ -104,7 +104,6 @@ func (e *Exporter) ServeConn(ctx context.Context, accepted net.Conn) {
 	if !negotiated.volume.addConnection(c) {
 		return // The client's rule or the export was removed meanwhile.
 	}
-	defer negotiated.volume.removeConnection(c)
 	conn.enableBlockingIO()
 	if err := c.serve(); err != nil && negotiated.volume.protocolErrors.shouldLog() {
 		negotiated.volume.logger.Warn("nbd: a client broke the protocol; others within a minute are not logged", "client", conn.RemoteAddr(), "err", err)

@@ -72,6 +72,22 @@ func withFD(conn syscall.Conn, do func(fd int) error) error {
 	return err
 }
 
+// hasPeerClosed reports whether the client has closed or reset the connection, even if some of its
+// requests are still unread.
+func (s *socket) hasPeerClosed() (hasClosed bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.blocking == nil {
+		return false
+	}
+	_ = withFD(s.blocking, func(fd int) error {
+		ready, err := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLRDHUP}}, 0)
+		hasClosed = ready > 0
+		return err
+	})
+	return hasClosed
+}
+
 func (s *socket) Read(p []byte) (n int, err error) {
 	if s.blocking == nil {
 		return s.Conn.Read(p)

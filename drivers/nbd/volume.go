@@ -153,6 +153,16 @@ func (v *volume) isFull() bool {
 	return len(v.connections) >= maxConnections
 }
 
+// closeAbandoned closes the connections whose clients have left while requests wait, for example for
+// mirrors. It reports whether the volume is then below its connection limit.
+func (v *volume) closeAbandoned(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, drainTimeout)
+	defer cancel()
+	// A connection whose request hangs in the disk still counts, because it occupies a thread.
+	_ = v.disconnectClients(ctx, func(c *connection) bool { return c.raw.hasPeerClosed() })
+	return !v.isFull()
+}
+
 // isOpen reports whether the volume accepts new connections.
 func (v *volume) isOpen() bool {
 	v.mu.Lock()
