@@ -43,7 +43,7 @@ func Dial(ctx context.Context, address string) (*Conn, error) {
 	var err error
 	for range tries {
 		var conn net.Conn
-		dialer := net.Dialer{LocalAddr: &net.TCPAddr{Port: lowest + rand.IntN(highest-lowest+1)}}
+		dialer := net.Dialer{LocalAddr: &net.TCPAddr{Port: lowest + rand.IntN(highest-lowest+1)}, Control: reuseAddress}
 		if conn, err = dialer.DialContext(ctx, "tcp", address); err == nil {
 			return &Conn{conn: conn}, nil
 		}
@@ -57,6 +57,14 @@ func Dial(ctx context.Context, address string) (*Conn, error) {
 		}
 	}
 	return nil, err
+}
+
+// reuseAddress lets a socket bind the port of a closed connection. Each would otherwise block one of
+// the few privileged ports for a minute.
+func reuseAddress(_, _ string, raw syscall.RawConn) error {
+	var err error
+	controlErr := raw.Control(func(fd uintptr) { err = syscall.SetsockoptInt(int(fd), syscall.SOL_SOCKET, syscall.SO_REUSEADDR, 1) })
+	return errors.Join(controlErr, err)
 }
 
 // Close closes the connection.

@@ -116,3 +116,25 @@ func TestProbeRejectsHostName(t *testing.T) {
 		t.Errorf("Probe(host name) = %v, want cairn.ErrInvalid", err)
 	}
 }
+
+// Only root uses the privileged ports, of which there are 359.
+func TestClosedConnectionsDoNotUseUpPorts(t *testing.T) {
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer listener.Close()
+	for i := range 500 {
+		conn, err := Dial(t.Context(), listener.Addr().String())
+		if err != nil {
+			t.Fatalf("connection %d: %v", i, err)
+		}
+		accepted, err := listener.Accept()
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := errors.Join(conn.Close(), accepted.Close()); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
