@@ -8,6 +8,7 @@ import (
 	"net/netip"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/cairn-storage/cairn"
@@ -29,6 +30,8 @@ type Addresses struct {
 	Announce func(iface string, address netip.Addr) error
 	Logger   *slog.Logger
 
+	hasRenewalFailed atomic.Bool // the result of the last AddOrRenew
+
 	mu       sync.Mutex
 	assigned map[netip.Prefix]*assignment
 }
@@ -47,7 +50,7 @@ const announcements = 10
 // AddOrRenew adds the address or extends its lifetime. It does nothing if the wanted callback,
 // which runs under a.mu, returns false. It returns cairn.ErrExists if the address is configured
 // outside of Cairn.
-func (a *Addresses) AddOrRenew(ctx context.Context, address netip.Prefix, life time.Duration, wanted func() bool) error {
+func (a *Addresses) AddOrRenew(ctx context.Context, address netip.Prefix, life time.Duration, wanted func() bool) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	a.mu.Lock()
@@ -55,6 +58,7 @@ func (a *Addresses) AddOrRenew(ctx context.Context, address netip.Prefix, life t
 	if !wanted() {
 		return nil
 	}
+	defer func() { a.hasRenewalFailed.Store(err != nil) }()
 	h := a.assigned[address]
 	if h == nil {
 		iface, err := a.chooseInterface(ctx, address)

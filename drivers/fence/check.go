@@ -11,8 +11,8 @@ import (
 )
 
 // CheckServer returns why clients could not use the exporter's server now: another program has its
-// port, it has failed to start, or an export that cannot be withdrawn keeps the gate closed. A
-// server that was never needed passes.
+// port, it has failed to start, or the gate stays closed because nft fails or an export cannot be
+// withdrawn. A server that was never needed passes.
 func (k *FencedExporter) CheckServer() error {
 	if err := k.checkPortOwner(); errors.Is(err, cairn.ErrInUse) {
 		return err
@@ -22,22 +22,32 @@ func (k *FencedExporter) CheckServer() error {
 		failure = server.ServerError()
 	}
 	// Other errors of the gate are mostly late renewals, which load alone can cause.
-	if err := k.Err(); failure == nil && errors.Is(err, cairn.ErrStale) && !errors.Is(err, errGateLost) {
+	if err := k.Err(); failure == nil && (errors.Is(err, cairn.ErrStale) || errors.As(err, new(nftError))) && !errors.Is(err, errGateLost) {
 		return err
 	}
 	return failure
+}
+
+// CheckReplies returns an error while the exporter's server runs but does not reply.
+func (k *FencedExporter) CheckReplies(context.Context) error {
+	if server, ok := k.config.Exporter.(interface{ ReplyError() error }); ok {
+		return server.ReplyError()
+	}
+	return nil
 }
 
 // Addresses returns the manager of the exporter's service addresses.
 func (k *FencedExporter) Addresses() *Addresses { return k.config.Addresses }
 
 // CheckLinks returns, for each address, why clients could not reach it on this machine, or nil. An
-// error means that the interfaces could not be listed.
+// error means that the interfaces could not be listed, although the last renewal worked.
 func (a *Addresses) CheckLinks(ctx context.Context, addresses []netip.Prefix) ([]error, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	links, err := a.listLinks(ctx)
-	if err != nil {
+	if err != nil && a.hasRenewalFailed.Load() {
+		return slices.Repeat([]error{fmt.Errorf("service addresses cannot be renewed: %w", err)}, len(addresses)), nil
+	} else if err != nil {
 		return nil, err
 	}
 	problems := make([]error, len(addresses))

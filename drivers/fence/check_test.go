@@ -1,14 +1,17 @@
 package fence
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"net/netip"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
 func TestCheckLinks(t *testing.T) {
@@ -29,6 +32,23 @@ func TestCheckLinks(t *testing.T) {
 	}
 }
 
+type brokenRunner struct{ tool.Runner }
+
+func (brokenRunner) Run(context.Context, tool.Cmd) (tool.Result, error) {
+	return tool.Result{}, cairn.ErrTimeout
+}
+
+func TestBrokenIPFailsLinksAfterRenewal(t *testing.T) {
+	a, addresses := &Addresses{Runner: brokenRunner{}}, []netip.Prefix{netip.MustParsePrefix("10.0.0.9/24")}
+	if problems, err := a.CheckLinks(t.Context(), addresses); err == nil {
+		t.Errorf("before a renewal: got %v, want an unknown state", problems)
+	}
+	failure := a.AddOrRenew(t.Context(), addresses[0], time.Second, func() bool { return true })
+	if problems, err := a.CheckLinks(t.Context(), addresses); err != nil || problems[0] == nil {
+		t.Errorf("after %v: got %v, %v; want a problem", failure, problems, err)
+	}
+}
+
 type failedServer struct {
 	drivers.Exporter
 	err error
@@ -44,6 +64,8 @@ func TestCheckServer(t *testing.T) {
 		"unknown listener": {port: cairn.ErrDenied},
 		"server is down":   {server: exited, want: exited},
 		"late renewal":     {gate: errGateLost},
+		"nft hangs":        {gate: (&Gate{Runner: brokenRunner{}}).Shut(t.Context()), want: cairn.ErrTimeout},
+		"leader is slow":   {gate: cairn.ErrTimeout},
 		"gate is stuck":    {gate: cairn.ErrStale, want: cairn.ErrStale},
 	} {
 		k := &FencedExporter{config: Config{Exporter: failedServer{err: test.server}, Foreign: func() error { return test.port }}, lastErr: test.gate}

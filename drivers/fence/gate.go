@@ -269,5 +269,13 @@ func (g *Gate) runNft(ctx context.Context, script string, args ...string) ([]byt
 	if errors.As(err, &exit) && exit.Code == 1 && strings.Contains(string(exit.Stderr), "No such file or directory") {
 		return nil, fmt.Errorf("%w: %w", errGateLost, err)
 	}
-	return result.Stdout, err
+	if err != nil {
+		return nil, nftError{err}
+	}
+	return result.Stdout, nil
 }
+
+// nftError means that nft itself has failed or hung.
+type nftError struct{ error }
+
+func (e nftError) Unwrap() error { return e.error }

@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 
 	"github.com/cairn-storage/cairn"
 )
@@ -50,7 +51,16 @@ func Listens(port uint16, pid int) (bool, error) {
 }
 
 // listeningSocketInodes returns the inodes of all sockets that listen on the port.
-func listeningSocketInodes(port uint16) (listening []string, err error) {
+func listeningSocketInodes(port uint16) ([]string, error) {
+	v4, err4 := queryListeners(syscall.AF_INET, port)
+	v6, err6 := queryListeners(syscall.AF_INET6, port)
+	if err4 != nil || err6 != nil {
+		return readListeners(port) // The kernel may lack the module tcp_diag.
+	}
+	return append(v4, v6...), nil
+}
+
+func readListeners(port uint16) (listening []string, err error) {
 	for _, table := range []string{"/proc/self/net/tcp", "/proc/self/net/tcp6"} {
 		text, err := os.ReadFile(table)
 		// A kernel without IPv6 has no /proc/self/net/tcp6.

@@ -4,7 +4,10 @@ import (
 	"errors"
 	"net"
 	"os"
+	"slices"
+	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/cairn-storage/cairn"
@@ -65,4 +68,47 @@ func TestOtherServerOnPortBlocksTraffic(t *testing.T) {
 	if !w.filter.passesTraffic() {
 		t.Error("the gate did not reopen")
 	}
+}
+
+func TestListenerSourcesAgree(t *testing.T) {
+	for address, family := range map[string]byte{"127.0.0.1:0": syscall.AF_INET, "[::1]:0": syscall.AF_INET6} {
+		t.Run(address, func(t *testing.T) {
+			listener, err := net.Listen("tcp", address)
+			if err != nil {
+				t.Skip(err)
+			}
+			defer listener.Close()
+			port := uint16(listener.Addr().(*net.TCPAddr).Port)
+			queried, err := queryListeners(family, port)
+			if err != nil {
+				t.Skip(err)
+			}
+			if read, err := readListeners(port); err != nil || len(queried) == 0 || !slices.Contains(read, queried[0]) {
+				t.Errorf("sock_diag has %v; /proc has %v, %v", queried, read, err)
+			}
+		})
+	}
+}
+
+func TestSlowCheckDoesNotCloseGate(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newFakeNode(t)
+		w.setActiveEpoch("r1", 1)
+		w.leaseExpiry = time.Now().Add(time.Hour)
+		w.startProcess()
+		w.exporter.config.Lease = func() time.Duration { return 2 * time.Second }
+		if _, err := w.exporter.Export(t.Context(), newFencedSpec("r1", 1)); err != nil {
+			t.Fatal(err)
+		}
+		w.exporter.config.Foreign = func() error {
+			<-time.After(1200 * time.Millisecond)
+			return nil
+		}
+		for range 200 {
+			<-time.After(100 * time.Millisecond)
+			if w.exporter.reconcileFilterAndAddresses(t.Context()); !w.filter.passesTraffic() {
+				t.Fatalf("the gate has closed: %v", w.exporter.Err())
+			}
+		}
+	})
 }

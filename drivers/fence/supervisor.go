@@ -1,6 +1,7 @@
 package fence
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -268,14 +269,13 @@ func (k *FencedExporter) renewGate(ctx context.Context) (time.Duration, error) {
 	if now.Before(k.renewAt) {
 		return 0, nil
 	}
-	if err := k.checkGateIntegrity(ctx, now); err != nil {
-		return 0, err
-	}
 	timeout, err := k.config.Gate.Renew(ctx, k.config.Lease)
 	if errors.Is(err, errGateLost) {
 		k.state = closed
 	}
-	return k.scheduleGateRenewal(timeout, err)
+	timeout, err = k.scheduleGateRenewal(timeout, err)
+	// The check comes second, because the gate has the most time left now.
+	return timeout, cmp.Or(k.checkGateIntegrity(ctx, now), err)
 }
 
 // checkGateIntegrity periodically verifies that the gate's nftables table is unchanged and that the

@@ -22,6 +22,7 @@ const checksPerTimeout = 6
 func (s *server) monitorHealth(ctx context.Context, process *tool.Process) {
 	ticker := time.NewTicker(s.silence / checksPerTimeout)
 	defer ticker.Stop()
+	defer s.isSilent.Store(false)
 	for unanswered := 0; unanswered < checksPerTimeout; {
 		select {
 		case <-ctx.Done():
@@ -35,6 +36,7 @@ func (s *server) monitorHealth(ctx context.Context, process *tool.Process) {
 		pingCtx, cancel := context.WithTimeout(ctx, s.silence/checksPerTimeout)
 		err := s.ping(pingCtx)
 		cancel()
+		s.isSilent.Store(err != nil)
 		unanswered++
 		if err == nil {
 			unanswered = 0
@@ -44,6 +46,14 @@ func (s *server) monitorHealth(ctx context.Context, process *tool.Process) {
 	s.updateState(func() { s.errorLines = append(s.errorLines, fmt.Sprintf("it had not answered for %v", s.silence)) })
 	// Ignore the error, because runProcess reports the resulting exit.
 	_ = process.Kill()
+}
+
+// ReplyError returns an error while Ganesha runs but has not replied to the last health check.
+func (e *Exporter) ReplyError() error {
+	if e.server.isSilent.Load() {
+		return fmt.Errorf("ganesha: does not respond; it is restarted after %v", e.server.silence)
+	}
+	return nil
 }
 
 func (s *server) isReady() bool {

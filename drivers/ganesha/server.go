@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -33,8 +34,9 @@ type server struct {
 	prepare func() ([]uint16, error)
 	// ping returns nil once Ganesha replies, or an error when ctx is done. Ganesha is killed if all
 	// pings fail for the period s.silence.
-	ping    func(ctx context.Context) error
-	silence time.Duration
+	ping     func(ctx context.Context) error
+	silence  time.Duration
+	isSilent atomic.Bool // whether the last ping of the running process failed
 
 	mu      sync.Mutex
 	changed chan struct{} // closed whenever a field below changes

@@ -1,10 +1,12 @@
 package ganesha
 
 import (
+	"context"
 	"log/slog"
 	"slices"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
@@ -87,6 +89,21 @@ func TestWaitReadyNeedsProcessHandle(t *testing.T) {
 		synctest.Wait()
 		if !up {
 			t.Error("waitReady failed although the process handle is set")
+		}
+	})
+}
+
+func TestMissingReplyIsReported(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		replies := make(chan error)
+		e := &Exporter{server: &server{ready: true, silence: time.Minute, ping: func(context.Context) error { return <-replies }}}
+		go e.server.monitorHealth(t.Context(), nil)
+		for _, reply := range []error{nil, context.DeadlineExceeded, nil} {
+			replies <- reply
+			synctest.Wait()
+			if err := e.ReplyError(); (err == nil) != (reply == nil) {
+				t.Errorf("after the reply %v: got %v", reply, err)
+			}
 		}
 	})
 }

@@ -71,6 +71,8 @@ func (n *Node) reportFailingBackgroundLoops(ctx context.Context) {
 	running.Go(func() { watcher.Run(ctx) })
 	for protocol, gate := range n.fences {
 		poll(cairn.LoopFence, string(protocol), func(context.Context) error { return gate.Err() })
+		// This instance causes no handover, because a restart keeps the clients' file handles valid.
+		poll(cairn.LoopServe, string(protocol)+" replies", gate.CheckReplies)
 	}
 	if n.volumes != nil {
 		poll(cairn.LoopFence, string(cairn.ProtocolNBD), func(context.Context) error { return n.volumes.addresses.Err() })

@@ -126,7 +126,7 @@ func (w *ServiceWatcher) checkService(ctx context.Context, protocol cairn.Protoc
 	if len(links) == 0 {
 		return
 	}
-	// An unknown state changes nothing. Addresses that cannot be renewed are reported elsewhere.
+	// An unknown state changes nothing.
 	if problems, err := service.CheckLinks(ctx, addresses); err == nil {
 		for i, id := range links {
 			w.record(id, problems[i], linkChecks)
