@@ -25,28 +25,30 @@ func (v *View) RebuildAfter(t *cairn.ShareType) time.Duration {
 	return 0
 }
 
-// IsLost reports whether a replica's node is down or cut off, its pool has failed, or its data is
-// missing or unreadable. Data that only differs is not lost, because the other replicas may be the
-// wrong ones.
+// IsLost reports whether a replica's node is down or cut off, its pool has failed or is too full
+// for it to catch up, or its data is missing or unreadable. Data that only differs is not lost,
+// because the other replicas may be the wrong ones.
 func (v *View) IsLost(r *cairn.Replica) bool {
 	if v.Node(r.Node).State == cairn.NodeDown || v.IsCutOff(r) {
 		return true
 	}
 	isBroken := slices.Contains([]cairn.FaultCode{cairn.FaultMissing, cairn.FaultPool, cairn.FaultTimeout, cairn.FaultUnknown}, r.Have.Fault.Code)
-	if r.Have.Fault.Code == cairn.FaultNoSpace { // A rebuild that does not fit must start again elsewhere.
-		move := v.Move(r.Share)
-		isBroken = move.Running() && move.Lost && move.To == r.ID
-	}
-	if v.IsMirrorWithoutSpace(r) {
-		isBroken = true
-	}
-	return v.hasVersion(HealingVersion) && (!v.Pool(r.Pool).Fault.Healthy() || isBroken && r.Corrupt.Healthy())
+	return v.hasVersion(HealingVersion) && (!v.Pool(r.Pool).Fault.Healthy() || (isBroken || v.IsOutOfSpace(r)) && r.Corrupt.Healthy())
 }
 
-// IsMirrorWithoutSpace reports whether a mirror is out of sync because its pool is full.
-func (v *View) IsMirrorWithoutSpace(r *cairn.Replica) bool {
-	isFull := r.Have.LacksSpace || r.Have.Fault.Code == cairn.FaultNoSpace
-	return isFull && r.State == cairn.ReplicaOutOfSync && !r.IsAsync && v.MirrorSet(r.Share) != nil
+// IsOutOfSpace reports whether a full pool keeps a standby from getting in sync.
+func (v *View) IsOutOfSpace(r *cairn.Replica) bool {
+	switch {
+	case r.State != cairn.ReplicaOutOfSync:
+		return false
+	case r.Have.LacksSpace, r.OutOfSyncAt != 0 && v.Pool(r.Pool).Filled >= poolCritical:
+		return true
+	case r.Have.Fault.Code != cairn.FaultNoSpace:
+		return false
+	}
+	move := v.Move(r.Share)
+	isRebuild := move.Running() && move.Lost && move.To == r.ID
+	return isRebuild || !r.IsAsync && v.MirrorSet(r.Share) != nil
 }
 
 // MustRetain reports whether a replica that has been replaced may have data that the others lack.

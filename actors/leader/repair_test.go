@@ -85,6 +85,12 @@ func TestLostStandbyIsRebuilt(t *testing.T) {
 	cut := func(peers ...cairn.NodeID) func(*fixture) {
 		return func(f *fixture) { f.mustApply(&fsm.SetNetworkFault{Node: "n1", Peers: peers}) }
 	}
+	fill := func(isInSync bool) func(*fixture) {
+		return func(f *fixture) {
+			f.mustApply(&fsm.ReportFill{Pool: "n2/p", Percent: 95})
+			f.reportReplica("a", 2, func(h *cairn.ReplicaHave) { h.InSync = isInSync })
+		}
+	}
 	for name, c := range map[string]struct {
 		nodes int
 		kind  string
@@ -99,6 +105,8 @@ func TestLostStandbyIsRebuilt(t *testing.T) {
 		"its link is broken":     {3, healing, cut("n2"), []string{"move a-2 to n3/p"}},
 		"all links are broken":   {3, healing, cut("n2", "n3"), nil},
 		"another link is broken": {3, healing, cut("n3"), nil},
+		"behind in a full pool":  {3, healing, fill(false), []string{"move a-2 to n3/p"}},
+		"in sync in a full pool": {3, healing, fill(true), nil},
 		"pool has failed": {3, healing, func(f *fixture) {
 			f.changePool(2, func(p *cairn.Pool) { p.Fault = cairn.Fault{Code: cairn.FaultPool, Message: "gone"} })
 		}, []string{"move a-2 to n3/p"}},

@@ -149,7 +149,7 @@ func (p *planner) describeLoss(r *cairn.Replica) string {
 		return "node " + node.Name + ", which has a replica, is down"
 	case !pool.Fault.Healthy():
 		return "pool " + node.Name + "/" + pool.Name + ", which has a replica, has failed"
-	case p.view.IsMirrorWithoutSpace(r):
+	case p.view.IsOutOfSpace(r):
 		return "pool " + node.Name + "/" + pool.Name + ", which has a replica, is full"
 	case p.view.IsCutOff(r):
 		return "node " + node.Name + ", which has a replica, cannot reach the active one"
