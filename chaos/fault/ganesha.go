@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"net"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -30,6 +31,27 @@ func pauseNFS(_ context.Context, _ *World, target *local.Server, _ *rand.Rand) (
 		}
 		return ignoreNoSuchProcess(syscall.Kill(pid, syscall.SIGCONT))
 	}, err
+}
+
+// NFSRestart names the fault after which the file handles of NFS clients must still be valid.
+const NFSRestart = "nfs-restart"
+
+func restartUnderNFS(_ context.Context, _ *World, target *local.Server, _ *rand.Rand) (Heal, error) {
+	return noopHeal, errors.Join(target.Kill(), target.Start())
+}
+
+// takeNFSPort kills a server's Ganesha, if it runs, and listens on its port before it restarts.
+func takeNFSPort(ctx context.Context, w *World, target *local.Server, _ *rand.Rand) (Heal, error) {
+	var listener net.Listener
+	if err := local.Await(ctx, "the NFS port of "+target.Name, func(context.Context) (_ bool, err error) {
+		if _, err = signalNFS(target, syscall.SIGKILL); err == nil {
+			listener, err = w.Network.Listen(target.Name, target.NFSAddress())
+		}
+		return err == nil, err
+	}); err != nil {
+		return nil, err
+	}
+	return func(context.Context) error { return listener.Close() }, nil
 }
 
 // signalNFS sends a signal to a server's Ganesha and returns its PID, or 0 if none is running.

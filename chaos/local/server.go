@@ -22,6 +22,7 @@ const (
 	apiPort    = "7450"
 	gossipPort = "7451"
 	httpPort   = "7452"
+	nfsPort    = "2049"
 	nbdPort    = "10809"
 )
 
@@ -52,6 +53,9 @@ func (s *Server) Address() string { return net.JoinHostPort(s.Host, apiPort) }
 
 // HTTPAddress returns the server's WebDAV address.
 func (s *Server) HTTPAddress() string { return net.JoinHostPort(s.Host, httpPort) }
+
+// NFSAddress returns the server's own NFS address.
+func (s *Server) NFSAddress() string { return net.JoinHostPort(s.NFSHost, nfsPort) }
 
 // Zone returns the server's failure domain. See Config.Zones.
 func (s *Server) Zone() string { return cmp.Or(s.zone, "zone-"+s.Name) }

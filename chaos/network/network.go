@@ -10,14 +10,19 @@ package network
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"net"
 	"net/netip"
 	"os"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"sync"
 	"syscall"
 	"time"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
@@ -105,6 +110,28 @@ func (n *Network) Sources(ctx context.Context, count int) ([]string, error) {
 		all = append(all, address)
 	}
 	return all, nil
+}
+
+// Listen opens a TCP port in a server's namespace, as another program on its machine would.
+func (*Network) Listen(server, address string) (listener net.Listener, err error) {
+	namespace, err := os.Open(filepath.Join("/run/netns", server))
+	if err != nil {
+		return nil, fmt.Errorf("network: %w", err)
+	}
+	defer namespace.Close()
+	// The thread must return instead of exiting, which would kill the processes that it has started.
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	own, err := os.Open("/proc/thread-self/ns/net")
+	if err != nil {
+		return nil, fmt.Errorf("network: %w", err)
+	}
+	defer own.Close()
+	if err := unix.Setns(int(namespace.Fd()), unix.CLONE_NEWNET); err != nil {
+		return nil, fmt.Errorf("network of %s: %w", server, err)
+	}
+	listener, err = net.Listen("tcp", address)
+	return listener, errors.Join(err, unix.Setns(int(own.Fd()), unix.CLONE_NEWNET))
 }
 
 // Wrap writes a wrapper script for the cairn executable to dir/name and returns its path. The

@@ -21,6 +21,8 @@ import (
 const (
 	opClose, opOpen, opOpenConfirm, opRead, opReaddir, opSetClientID, opSetClientIDConfirm, opWrite = 4, 18, 20, 25, 26, 35, 36, 38
 
+	opGetFH, opPutFH = 10, 22
+
 	statusGrace compound.Status = 10013
 
 	accessWrite   = 2
@@ -171,6 +173,25 @@ func (c *Client) List(ctx context.Context) (names []string, err error) {
 		}
 	})
 	return names, err
+}
+
+// RootHandle returns the file handle of the share's root, which a mount keeps for its lifetime.
+func (c *Client) RootHandle(ctx context.Context) (handle []byte, err error) {
+	err = c.runWithRetry(ctx, "lookup", func(ctx context.Context) error {
+		reply, err := c.callCompound(ctx, append(compound.Walk(c.path...), compound.Op(opGetFH)))
+		in := decoder{reply, err}
+		handle = in.readOpaque()
+		return in.err
+	})
+	return handle, err
+}
+
+// CheckHandle returns ErrAnswer if the server rejects a file handle.
+func (c *Client) CheckHandle(ctx context.Context, handle []byte) error {
+	return c.runWithRetry(ctx, "file handle", func(ctx context.Context) error {
+		_, err := c.callCompound(ctx, []*compound.Args{compound.Op(opPutFH).Opaque(string(handle))})
+		return err
+	})
 }
 
 // opsOnFile returns the NFS operations that look up the named file and then apply op to it.

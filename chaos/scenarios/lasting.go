@@ -187,7 +187,11 @@ func (r *run) runLastingFaults(ctx context.Context, checks *lasting.Cluster) (er
 		}
 		described := roles.Describe(c.Fault, c.Target)
 		step := Step{At: r.traffic.Now(), Fault: findLastingFault(c.Fault, r.serversNamed(described.Peers)), Victim: Victim{Role: c.Target}, Seed: r.Seed}
-		outcome, err := checks.Watch(ctx, described, func() error {
+		watch := checks.Watch
+		if c.Fault == fault.NFSRestart {
+			watch = r.withHandleCheck(watch)
+		}
+		outcome, err := watch(ctx, described, func() error {
 			for _, victim := range r.serversNamed(described.Victims) {
 				end, err := r.injectFault(ctx, step, victim)
 				if ends = append(ends, end); err != nil {

@@ -40,6 +40,8 @@ type Fault struct {
 	Peers   []string // the other ends of broken links, which the status may also name
 	// IsHarmless is set if the status need not name the fault, such as some latency.
 	IsHarmless bool
+	// IsRepaired is set if the server ends the fault, so that the status names it only for a while.
+	IsRepaired bool
 	// LosesReplicas is set if the victims' replicas are useless, whatever the cluster reports.
 	LosesReplicas bool
 }
@@ -189,7 +191,7 @@ func (w *watch) poll(ctx context.Context) bool {
 		w.missing = err
 	}
 	isPaused := slices.ContainsFunc(w.clients, func(c *client) bool { return c.isPaused(w.now()) })
-	if healthErr != nil || isPaused || w.condition == "" && !w.fault().IsHarmless || w.missing != nil && w.hasRoom() || changes != w.totalRoleChanges() {
+	if healthErr != nil || isPaused || w.isUnnamed() || w.missing != nil && w.hasRoom() || changes != w.totalRoleChanges() {
 		w.unsettled = w.now()
 	}
 	return w.now() > w.unsettled+quietTime || w.unsettled > w.Deadline
@@ -311,7 +313,7 @@ func (w *watch) outcome() Outcome {
 		}
 	}
 	named := validate.Verdict{Check: "status is right", Looked: 1}
-	if w.condition == "" && !w.fault().IsHarmless {
+	if w.isUnnamed() {
 		addViolation(&named, strings.Join(w.fault().Victims, " and "), "is not named")
 	}
 	for _, resource := range slices.Sorted(maps.Keys(w.blamed)) {

@@ -47,7 +47,13 @@ func (r Roles) Describe(fault, target string) Fault {
 		}
 		slices.Sort(f.Victims)
 		f.LosesReplicas = true
-	case "drain", "clock", "rot", "loss", "latency", "slow-disk", "pool-slow", "nfs-kill", "tool-hang", "tool-fail", "tool-die":
+	case "client-link", "nfs-port":
+		// A node checks only what its replicas need.
+		f.IsHarmless = victim != r.Primary && !slices.Contains(r.Mirrors, victim)
+	case "nfs-pause":
+		// Ganesha starts with a node's first export.
+		f.IsRepaired, f.IsHarmless = true, victim != r.Primary
+	case "drain", "clock", "rot", "loss", "latency", "slow-disk", "pool-slow", "nfs-kill", "nfs-restart", "tool-hang", "tool-fail", "tool-die":
 		f.IsHarmless = true
 	}
 	return f

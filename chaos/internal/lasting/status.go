@@ -40,6 +40,11 @@ func (w *watch) readHealth(ctx context.Context) error {
 	return nil
 }
 
+// isUnnamed reports whether the status should name the fault, and does not.
+func (w *watch) isUnnamed() bool {
+	return w.condition == "" && !w.fault().IsHarmless && (!w.fault().IsRepaired || w.named == 0)
+}
+
 // nodeOf returns the node of a condition whose resource is a node or a pool, and otherwise "".
 func nodeOf(c *pb.Condition) string {
 	kind, rest, _ := strings.Cut(c.GetResource(), "/")
