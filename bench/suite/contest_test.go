@@ -2,6 +2,7 @@ package suite
 
 import (
 	"fmt"
+	"net/url"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -26,6 +27,7 @@ type blockSystem interface {
 // blockVolume tells clients how to open a volume.
 type blockVolume struct {
 	name      string
+	location  *url.URL // only for Cairn
 	fio, qemu []string // arguments of fio and of qemu-nbd
 }
 
@@ -212,7 +214,7 @@ func (c cairnSystem) createVolume(b *testing.B, name string, sizeMiB int) blockV
 	dir := c.Servers()[0].Dir
 	mustSucceed(b, os.WriteFile(filepath.Join(dir, "ca-cert.pem"), ca, 0o600))
 	return blockVolume{
-		name: name,
+		name: name, location: location,
 		// fio accepts no path to the CA.
 		fio: []string{"--ioengine=nbd", "--uri=" + location.String() + "?tls-verify-peer=false", fioSize(sizeMiB)},
 		qemu: []string{

@@ -34,6 +34,8 @@ func (r *report) benchMirrors(b *testing.B) {
 	b.Run("ceph-disk", r.benchDiskReads)
 	b.Run("clone", r.benchMirroredClones)
 	b.Run("pause", r.benchMirrorPauses)
+	b.Run("rebuild", r.benchRebuild)
+	b.Run("load", r.benchMirrorsUnderLoad)
 	b.Run("idle", r.benchIdleMirrors)
 }
 
@@ -168,11 +170,17 @@ func fioSize(sizeMiB int) string { return fmt.Sprint("--size=", sizeMiB, "m") }
 // runFio runs one job, and returns the rate and latency of its reads or writes.
 func runFio(b *testing.B, target []string, options string) blockSample {
 	b.Helper()
-	cmd := exec.CommandContext(b.Context(), "fio", slices.Concat([]string{"--output-format=json", "--name=job", "--lat_percentiles=1"}, target, strings.Fields(options))...)
+	result, err := tryFio(b.Context(), target, options)
+	mustSucceed(b, err)
+	return result
+}
+
+func tryFio(ctx context.Context, target []string, options string) (blockSample, error) {
+	cmd := exec.CommandContext(ctx, "fio", slices.Concat([]string{"--output-format=json", "--name=job", "--lat_percentiles=1"}, target, strings.Fields(options))...)
 	cmd.Stderr = os.Stderr
 	out, err := cmd.Output()
 	if err != nil {
-		b.Fatalf("fio %s: %v\n%s", options, err, out)
+		return blockSample{}, fmt.Errorf("fio %s: %w\n%s", options, err, out)
 	}
 	type direction struct {
 		IOPS    float64 `json:"iops"`
@@ -189,12 +197,17 @@ func runFio(b *testing.B, target []string, options string) blockSample {
 			Sync  direction `json:"sync"`
 		} `json:"jobs"`
 	}
-	mustSucceed(b, json.Unmarshal(out[bytes.IndexByte(out, '{'):], &result))
+	if err := json.Unmarshal(out[bytes.IndexByte(out, '{'):], &result); err != nil {
+		return blockSample{}, fmt.Errorf("fio %s: %w", options, err)
+	}
 	d := result.Jobs[0].Write
 	if d.IOPS == 0 {
 		d = result.Jobs[0].Read
 	}
-	return blockSample{sample{perSecond: d.IOPS, p99: d.Latency.Percentile.P99}, result.Jobs[0].Sync.Latency.Percentile.P99}
+	if d.IOPS == 0 {
+		return blockSample{}, fmt.Errorf("fio %s: did no I/O", options)
+	}
+	return blockSample{sample{perSecond: d.IOPS, p99: d.Latency.Percentile.P99}, result.Jobs[0].Sync.Latency.Percentile.P99}, nil
 }
 
 // benchMirrorPauses measures the longest write of a host while one node fails. The host connects
