@@ -53,16 +53,6 @@ func (v *View) hasEquivalent(r *cairn.Replica) bool {
 	})
 }
 
-// survivorsOfSurplus returns all replicas that remain, because any of them may be the replacement.
-func (v *View) survivorsOfSurplus(surplus *cairn.Replica) (survivors []Survivor) {
-	for r := range v.ReplicasOf(surplus.Share) {
-		if r.ID != surplus.ID && r.Want.Presence == cairn.Present && surplus.Have.Presence == cairn.Present {
-			survivors = append(survivors, Survivor{r, v.commonSnapshots(r, []*cairn.Replica{surplus})})
-		}
-	}
-	return survivors
-}
-
 func (tx *Tx) setReplaced(id cairn.ReplicaID, isReplaced bool) {
 	if r := tx.Replica(id); r != nil && r.IsReplaced != isReplaced && tx.hasVersion(HealingVersion) {
 		row := *r

@@ -33,7 +33,7 @@ func (v *View) Survivors(c Command) (survivors []Survivor) {
 			return v.survivorsOf(c.Share, v.Replica(move.From))
 		}
 		if s := v.Share(c.Share); s != nil && v.SurplusStandby(s) != nil {
-			return v.survivorsOfSurplus(v.SurplusStandby(s))
+			return v.survivorsOf(c.Share, v.SurplusStandby(s))
 		}
 	case *StopTask:
 		if task := getRow(v.running, string(c.Task)); task != nil && v.serverOfTask(task) != nil {
@@ -66,9 +66,12 @@ func (v *View) survivorsOf(id cairn.ShareID, discarded ...*cairn.Replica) (survi
 	isDiscarded := func(id cairn.ReplicaID) bool {
 		return slices.ContainsFunc(discarded, func(r *cairn.Replica) bool { return r.ID == id })
 	}
+	surplus := v.SurplusStandby(share)
 	for r := range v.ReplicasOf(id) {
 		isMember := v.MirrorSet(id) != nil && r.State == cairn.ReplicaInSync
-		isReplacement := move != nil && (move.Running() || move.Lost && v.SurplusStandby(share) != nil) && r.ID == move.To && isDiscarded(move.From)
+		// Any other replica may be the one that has replaced a surplus standby.
+		isReplacement := move.Running() && r.ID == move.To && isDiscarded(move.From) ||
+			surplus != nil && isDiscarded(surplus.ID) && !isDiscarded(r.ID) && r.Want.Presence == cairn.Present
 		diverged := v.commonDivergedSnapshots(r, discarded)
 		if r.ID == share.Active || isReplacement || (isMember || len(diverged) > 0) && !isDiscarded(r.ID) {
 			survivors = append(survivors, Survivor{r, append(v.commonSnapshots(r, discarded), diverged...)})
