@@ -38,7 +38,7 @@ build: GOFLAGS := $(RELEASE_FLAGS)
 # The compiler and the unit tests are faster if they collect garbage less often.
 build test race race-build sweep bugs: export GOGC ?= 300
 
-.PHONY: all help build packages packages-test image kubernetes-tools test-kubernetes bench-kubernetes kubernetes-suite demo test test-all test-root race race-build lint lint-go lint-api lint-scripts lint-console sweep system console-test upgrade chaos failpoints virtual operations lasting bugs lab lab-test lab-sweep lab-bench lab-shell record bench bench-check bench-ceph bench-snapshots scale fuzz smbtorture openstack tempest generate clean FORCE
+.PHONY: all help build packages packages-test image kubernetes-tools test-kubernetes bench-kubernetes kubernetes-suite demo test test-all test-root race race-build lint lint-go lint-api lint-scripts lint-console sweep system console-test upgrade chaos failpoints virtual operations lasting lasting-real bugs lab lab-test lab-sweep lab-bench lab-shell record bench bench-check bench-ceph bench-snapshots scale fuzz smbtorture openstack tempest generate clean FORCE
 
 all: build
 
@@ -80,7 +80,7 @@ test: ## run the unit tests; UNIT selects packages
 
 test-all: ## run every check at full depth, with a new seed unless SEED is set (root, several hours)
 	@seed=$(or $(SEED),$$(($$(od -An -N3 -tu4 /dev/urandom) + 1))); echo "test-all: SEED=$$seed"; status=0; \
-	for check in lint test test-root 'race CHECKS=100 NATIVE=^$$$$' sweep virtual operations lasting system demo $(RELEASES:%='upgrade FROM=%') chaos failpoints \
+	for check in lint test test-root 'race CHECKS=100 NATIVE=^$$$$' sweep virtual operations lasting lasting-real system demo $(RELEASES:%='upgrade FROM=%') chaos failpoints \
 	    'bugs BUGS=all' smbtorture 'openstack TESTS=all' packages-test test-kubernetes bench-check lab-test lab-sweep; do \
 	  $(MAKE) $$check SEED=$$seed CAIRN_SEED=$$seed RAPID_SEED=$$seed || { status=1; failed="$$failed [$$check]"; }; \
 	done; \
@@ -165,6 +165,18 @@ operations: ## disrupt each step of each kind of task, and start every pair of k
 
 lasting: ## start each fault that never ends on the leader, the primary and a mirror, in virtual time
 	CAIRN_LASTING=all CAIRN_VIRTUAL_SEED=$(CAIRN_SEED) $(GOTEST) -v -count=1 -timeout 30m -run '^TestLasting$$' ./chaos/virtual
+
+# Each case is FAULT:PROTOCOL:NODES. The defaults are nbd-sync and 4; 6 nodes get a second fault.
+# pool-slow is left out, because it fails: see chaos/README.md.
+LASTING ?= kill stall power partition mute deaf loss latency firewall mtu link replica-links zone:nbd-sync:6 drain clock rot \
+  full-log hang io-error slow-disk full-pool pool-hang pool-error pool-missing \
+  client-link:nfs:6 nfs-port:nfs nfs-restart:nfs nfs-kill:nfs nfs-pause:nfs tool-hang:nfs tool-fail:nfs tool-die:nfs
+
+lasting-real: build ## start each fault that never ends on the primary of real servers (root); LASTING='kill nfs-port:nfs' for a part
+	@report="$${REPORT:-$$(mktemp -d)}"; echo "reports in $$report"; shard=$(or $(CAIRN_SHARD),1/1); i=0; status=0; IFS=:; \
+	for run in $(LASTING); do set -- $$run; i=$$((i % $${shard#*/} + 1)); [ $$i = $${shard%/*} ] || continue; \
+	  bin/cairn chaos run --lasting --seed 1 --targets primary --faults "$$1" --protocols "webdav,$${2:-nbd-sync}" --nodes "$${3:-4}" --report "$$report/$$1" || status=1; \
+	done; exit $$status
 
 bugs: ## check that the planted bugs apply and that tests find a sample of them, or BUGS=all
 	CAIRN_BUGS=$(BUGS) $(GOTEST) -v -count=1 -timeout 120m ./chaos/bugs

@@ -81,6 +81,7 @@ func suites(t *tree) []suite {
 		{check{name: "virtual", args: []string{"virtual"}, isPreferred: true}, 3, []string{"chaos/virtual"}},
 		{check{name: "operations", args: []string{"operations"}, isPreferred: true}, 4, []string{"chaos/virtual"}},
 		{check{name: "lasting", args: []string{"lasting"}, isPreferred: true}, 3, []string{"chaos/virtual"}},
+		{check{name: "lasting-real", args: []string{"lasting-real"}, retry: retryAll, isScript: true}, 7, []string{server}},
 		{check{name: "bugs", args: []string{"bugs", "BUGS=all"}}, 6, []string{"."}},
 		{check{name: "failpoints", args: []string{"failpoints"}, retry: retryAll}, 8, append(system, "chaos/failpoint")},
 		{check{name: "smbtorture", args: []string{"smbtorture"}, retry: retryAll}, 1, []string{"drivers/samba"}},
