@@ -129,7 +129,8 @@ func (f *fixture) reportReplicasConverged() {
 			Presence: cairn.Present, Size: r.Want.Size, InSync: true, Kept: r.Want.Keep.Snapshot, Locations: []cairn.ExportLocation{{URL: "https://127.0.0.1/"}},
 		}}
 		for i := range view.InstancesOn(id) {
-			if gs := view.Snapshot(i.Snapshot).GroupSnapshot; gs == "" || !view.GroupSnapshot(gs).State.Pending() {
+			// A snapshot that was deleted while the node was down has no row.
+			if snap := view.Snapshot(i.Snapshot); snap == nil || snap.GroupSnapshot == "" || !view.GroupSnapshot(snap.GroupSnapshot).State.Pending() {
 				c.Snapshots = append(c.Snapshots, fsm.SnapshotHave{Snapshot: i.Snapshot, Have: i.Want})
 			}
 		}

@@ -381,7 +381,7 @@ func (h *chaosRun) failOverIfNeeded() {
 	object, back := h.nodes[v.Replica(best.Replica).Node].disk.objects[best.Replica], cairn.Divergence{}
 	if h.random.IntN(3) == 0 && len(h.images) == 0 { // Revert to a snapshot, as a group failover may.
 		for i := range v.InstancesOn(best.Replica) {
-			if snap := v.Snapshot(i.Snapshot); i.Have == cairn.Present && snap.Status == cairn.StatusAvailable && !snap.Diverged {
+			if snap := v.Snapshot(i.Snapshot); snap != nil && i.Have == cairn.Present && snap.Status == cairn.StatusAvailable && !snap.Diverged {
 				back = cairn.Divergence{Snapshot: cairn.SnapshotID(fmt.Sprint("newer-", h.count)), Base: snap.ID}
 			}
 		}

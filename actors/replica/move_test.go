@@ -25,13 +25,18 @@ func (f *fleet) newShareActor(m *fleetNode) *share.Actor {
 type moveCheckingApplier struct{ *fleet }
 
 func (w moveCheckingApplier) Apply(ctx context.Context, meta fsm.Meta, c fsm.Command) (fsm.Result, error) {
+	before := w.View()
 	result, err := w.testState.Apply(ctx, meta, c)
-	v := w.View()
-	move := v.Move(fleetShare)
-	if _, ok := c.(*fsm.AdvanceMove); !ok || result.Err != nil || err != nil || v.Replica(move.From).Want.Presence == cairn.Present {
+	if _, ok := c.(*fsm.AdvanceMove); !ok || result.Err != nil || err != nil {
 		return result, err
 	}
-	to := v.Replica(move.To)
+	v := w.View()
+	move := v.Move(fleetShare)
+	// After its move, the command may discard a replica that an earlier one has replaced.
+	from, to := before.Replica(move.From), v.Replica(move.To)
+	if from == nil || v.Replica(from.ID).Want.Presence == cairn.Present {
+		return result, err
+	}
 	object, statErr := w.nodes[to.Node].pool.Stat(context.WithoutCancel(ctx), to.ID)
 	if w.nodes[to.Node].hasCrashed {
 		return result, err // A crashed node cannot be inspected.

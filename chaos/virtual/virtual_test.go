@@ -271,7 +271,7 @@ func (t *nemesis) checkNoLostWrites(preserved ...string) {
 			}
 			for i := range v.InstancesOn(row.ID) {
 				// An old state may list a snapshot that was deleted before its replica moved.
-				if v.Snapshot(i.Snapshot).Diverged && (!t.moved[share] || i.Fault.Code != cairn.FaultMissing) {
+				if snap := v.Snapshot(i.Snapshot); snap != nil && snap.Diverged && (!t.moved[share] || i.Fault.Code != cairn.FaultMissing) {
 					data, err := t.readReplicaContents(row, i.Snapshot)
 					if err != nil {
 						t.failWithTrace("%s: %v", row.ID, err)
