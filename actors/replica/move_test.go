@@ -94,9 +94,14 @@ func runChaosWithMoves(t testing.TB, seed uint64, actions int) string {
 				// expect one extra replica.
 				ended++
 			}
-			ended += h.retainedSources + sourcesRetainedByLastMove(h.View())
-			if n := len(slices.Collect(h.View().ReplicasOf(fleetShare))); n != copies+ended {
-				h.Errorf("healed, but there are %d copies, want %d", n, copies+ended)
+			// A retained source is discarded once it is known to have no unique data.
+			v := h.View()
+			retained := h.retainedSources + sourcesRetainedByLastMove(v)
+			if n := len(slices.Collect(v.ReplicasOf(fleetShare))); n < copies+ended || n > copies+ended+retained {
+				h.Errorf("healed, but there are %d copies, want %d and up to %d retained ones", n, copies+ended, retained)
+			}
+			if surplus := v.SurplusStandby(v.Share(fleetShare)); surplus != nil {
+				h.Errorf("healed, but %s is surplus", surplus.ID)
 			}
 		}
 	})
