@@ -168,6 +168,12 @@ func TestStateAfterFault(t *testing.T) {
 		"a crash":               {func(f *fixture) { f.Distrust(first) }, Plausible},
 		"a write after a crash": {func(f *fixture) { f.Distrust(first); f.put(f, 2, 0) }, Verified},
 		"a torn write":          {func(f *fixture) { f.disk.writeErr = syscall.EIO; _ = f.Write(f.Context(), filled(2), 0) }, Unknown},
+		"other sums, loaded during a read error": {func(f *fixture) {
+			f.put(f.file, 0x7f, pageOffset(0, 0))
+			f.disk.unreadable = block.Ranges{first}
+			f.stateAt(0)
+			f.disk.unreadable = nil
+		}, Unknown},
 		"a torn repair": {func(f *fixture) {
 			f.put(f.disk, 9, 0)
 			f.disk.writeErr = syscall.EIO

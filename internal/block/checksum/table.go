@@ -173,8 +173,14 @@ func (t *table) readPage(ctx context.Context, index int64, uncertain block.Range
 			sums[slot] &^= Lost
 		case isUncertain: // A crash can separate the two writes.
 			sums[slot] = None
-		case actual == None: // The error may pass, so retain a sum that the block can match.
-			sums[slot] = max(sums[slot], other)
+		case actual == None:
+			// The error may pass, so retain a sum that the block can match. It is a guess, and
+			// must neither outvote other replicas nor cause a rewrite of the other copy.
+			sums[slot], isDamaged = max(sums[slot], other), true
+			t.mu.Lock()
+			t.distrust(drivers.Range{Start: offset, End: offset + BlockSize})
+			t.mu.Unlock()
+			continue
 		default:
 			sums[slot] = None | Lost
 		}
