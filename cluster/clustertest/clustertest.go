@@ -12,6 +12,7 @@ import (
 	"log/slog"
 	"net"
 	"path/filepath"
+	"syscall"
 	"testing"
 	"time"
 
@@ -174,7 +175,7 @@ func (c *Cluster) Open(index int) {
 	s := c.Nodes[index]
 	address := s.Address
 	if address == "" {
-		address = "127.0.0.1:0"
+		address = c.reserveAddress()
 	}
 	listener, err := net.Listen("tcp", address)
 	if err != nil {
@@ -196,6 +197,26 @@ func (c *Cluster) Open(index int) {
 		defer close(s.served)
 		_ = s.grpc.Serve(s.APIListener()) // Serve returns when Kill stops the server.
 	}()
+}
+
+// reserveAddress binds a port until the test ends, without listening. The kernel then assigns it to no
+// other test while its node is stopped, but the node can still listen on it.
+func (c *Cluster) reserveAddress() string {
+	c.t.Helper()
+	socket, err := syscall.Socket(syscall.AF_INET, syscall.SOCK_STREAM|syscall.SOCK_CLOEXEC, 0)
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	c.t.Cleanup(func() { _ = syscall.Close(socket) })
+	bindErr := errors.Join(
+		syscall.Bind(socket, &syscall.SockaddrInet4{Addr: [4]byte{127, 0, 0, 1}}),
+		syscall.SetsockoptInt(socket, syscall.SOL_SOCKET, syscall.SO_REUSEADDR, 1),
+	)
+	bound, err := syscall.Getsockname(socket)
+	if err := errors.Join(bindErr, err); err != nil {
+		c.t.Fatal(err)
+	}
+	return fmt.Sprint("127.0.0.1:", bound.(*syscall.SockaddrInet4).Port)
 }
 
 // newLogger returns a logger that writes a node's messages of level Info and above to the test
