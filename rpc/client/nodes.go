@@ -189,6 +189,8 @@ func (n *node) probe(ctx context.Context) fitness {
 	case err == nil && response.GetStatus() != healthpb.HealthCheckResponse_SERVING:
 		return responding
 	}
+	// gRPC admits calls before it publishes the state Ready, which isServing requires.
+	n.conn.WaitForStateChange(ctx, connectivity.Connecting)
 	return serving // The call itself reports other errors, such as a revoked certificate.
 }
 
