@@ -1,7 +1,6 @@
 package mirror
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"maps"
@@ -39,10 +38,12 @@ type comparison struct {
 	data    []byte
 	lost    lostBlocks // the blocks that data lacks
 	unpaced int64      // bytes sent since the last call of pace
+	turn    turn
 }
 
 // run compares normalized ranges.
 func (c *comparison) run(ranges []drivers.Range) error {
+	c.startTurn()
 	for batch := range c.batchesWithData(ranges) {
 		if c.isMostlyEqual {
 			c.requestGroups(batch)
@@ -101,26 +102,6 @@ func (c *comparison) copyBatch(batch []drivers.Range, hashes []byte) error {
 	}
 	c.pace()
 	return nil
-}
-
-// pace waits, without a lock, until the rate limit allows the copies that were sent. It does not
-// delay a takeover, whose links are joined, or a mirror that hosts wait for.
-func (c *comparison) pace() {
-	p, bytes := c.p, int(c.unpaced)
-	isUrgent := func() bool { return c.isJoined || !c.peer.IsAsync && p.members < p.set.MinCopies }
-	p.mu.Lock()
-	isExempt := isUrgent()
-	p.mu.Unlock()
-	if c.unpaced = 0; bytes == 0 || isExempt || p.r.cfg.PaceCopies == nil {
-		return
-	}
-	ctx, cancel := context.WithCancel(c.ctx)
-	defer cancel()
-	go func() {
-		p.await(ctx, isUrgent)
-		cancel()
-	}()
-	_ = p.r.cfg.PaceCopies(ctx, bytes) // It fails only if ctx is done, and the next request notices a broken link.
 }
 
 // copyDifferences holds off writes to the range until the copies are in the stream, so that no copy
