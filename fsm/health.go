@@ -134,6 +134,7 @@ func (v *View) standbyConditions(s *cairn.Share) (all []cairn.Condition) {
 			c.Health, c.Reason = cairn.HealthDegraded, cairn.ReasonStandbyOutOfSync
 			c.Message, c.Since = standby+" is not in sync yet", cmp.Or(r.OutOfSyncAt, r.CreatedAt)
 		}
+		c.Message += v.describeRepairDelay(s, r)
 		all = append(all, c)
 	}
 	for i := range all {

@@ -68,6 +68,21 @@ func (v *View) IsCrossDriver(a, b *cairn.Replica) bool {
 	return from != nil && to != nil && from.Driver != to.Driver
 }
 
+// IsMovingAcrossDrivers reports whether a move to another driver keeps the share from getting standbys.
+func (v *View) IsMovingAcrossDrivers(s *cairn.Share) bool {
+	if !v.Move(s.ID).Running() || v.MirrorSet(s.ID) != nil {
+		return false
+	}
+	replicas := slices.Collect(v.ReplicasOf(s.ID))
+	return v.IsCrossDriver(replicas[0], replicas[len(replicas)-1])
+}
+
+// CanAbandonMove reports whether a running move still copies, and can be cancelled on its own.
+func (v *View) CanAbandonMove(m *cairn.Move) bool {
+	share, to := v.Share(m.Share), v.Replica(m.To)
+	return v.StepOf(m) == MoveCopies && !v.isPartOfServerMove(share, m.ID) && v.checkNoUniqueData(share, to) == nil && v.checkMirrorIsSpare(share, to) == nil
+}
+
 // checkReplicaIsLost returns an error unless r is a lost standby.
 func (tx *Tx) checkReplicaIsLost(share *cairn.Share, r *cairn.Replica) error {
 	if node := tx.Node(r.Node); share.Active == r.ID || !tx.IsLost(r) {

@@ -47,7 +47,7 @@ func (v *View) IsOutOfSpace(r *cairn.Replica) bool {
 		return false
 	}
 	move := v.Move(r.Share)
-	isRebuild := move.Running() && move.Lost && move.To == r.ID
+	isRebuild := move.Running() && move.To == r.ID && (move.Lost || v.IsLost(v.Replica(move.From)))
 	return isRebuild || !r.IsAsync && v.MirrorSet(r.Share) != nil
 }
 
@@ -129,21 +129,60 @@ func (v *View) CountWorkingCopies(s *cairn.Share) int {
 	return int(v.countNodes(s.ID, func(r *cairn.Replica) bool { return r.State != cairn.ReplicaOutOfSync && !v.IsLost(r) }))
 }
 
-// TaskNeedsMirror reports whether a volume is being extended or imported, and has too few working
-// copies for that. The task then must not delay a new mirror, or both would wait forever.
+// TaskNeedsMirror reports whether a volume has too few working copies for its exclusive task. The
+// task then must not delay a new mirror, or both would wait forever.
 func (v *View) TaskNeedsMirror(s *cairn.Share) bool {
 	task := v.Task(s.ID)
 	if !task.Running() || !v.hasVersion(HealingVersion) || v.MirrorSet(s.ID) == nil {
 		return false
 	}
+	if v.isRevertCommitted(s) { // It has ejected all mirrors, but those that are not lost return.
+		canReturn := func(r *cairn.Replica) bool { return r.Want.Presence == cairn.Present && !v.IsLost(r) }
+		return v.countNodes(s.ID, canReturn) < v.MirrorSet(s.ID).MinCopies
+	}
 	return OperationOf(task.Kind).needsMirrors && task.Step != cairn.StepCreating && v.SpareCopies(s) < 0
+}
+
+// MoveDelaysRebuilds reports whether the share's other lost replicas wait for its move. They wait only
+// for a rebuild that makes progress, because any other move may need an operator. Mirrors do not wait
+// for an asynchronous standby.
+func (v *View) MoveDelaysRebuilds(s *cairn.Share) bool {
+	move := v.Move(s.ID)
+	if !move.Running() || s.DesiredReplicas == 0 {
+		return move.Running()
+	}
+	to := v.Replica(move.To)
+	return move.Lost && !to.IsAsync && !v.IsLost(to) && (v.StepOf(move) == MoveCopies || v.CheckMoveCanAdvance(move) == nil)
+}
+
+// IsReplacedByMove reports whether r is one end of a running move whose other end is not lost.
+func (v *View) IsReplacedByMove(r *cairn.Replica) bool {
+	isWorking := func(id cairn.ReplicaID) bool { return v.isRetained(id) && !v.IsLost(v.Replica(id)) }
+	move := v.Move(r.Share)
+	return move.Running() && (r.ID == move.From && isWorking(move.To) || r.ID == move.To && isWorking(move.From))
+}
+
+// describeRepairDelay returns a clause that names the task for which the repair of a lost replica
+// waits, or "". lost is nil for a missing replica.
+func (v *View) describeRepairDelay(s *cairn.Share, lost *cairn.Replica) string {
+	task := v.Task(s.ID)
+	switch {
+	case lost != nil && (!v.IsLost(lost) || lost.IsReplaced || v.IsReplacedByMove(lost) || v.RebuildAfter(v.Type(s.Type)) == 0):
+		return ""
+	case task.Running() && !v.TaskNeedsMirror(s):
+	case lost != nil && v.MoveDelaysRebuilds(s), v.IsMovingAcrossDrivers(s):
+		task = convertMoveToTask(v.Move(s.ID))
+	default:
+		return ""
+	}
+	return fmt.Sprintf("; the repair waits for task %s (%s)", task.ID, task.Kind)
 }
 
 // shareIfStandbyCanBeAdded is shareIfTaskCanStart for a task that adds a standby.
 func (v *View) shareIfStandbyCanBeAdded(id cairn.ShareID, kind cairn.TaskKind) (*cairn.Share, error) {
 	if s := v.Share(id); s != nil && v.TaskNeedsMirror(s) {
 		created := *s
-		if s.Status == cairn.StatusCreating { // Only the import still holds the lock of the creation.
+		if s.Status == cairn.StatusCreating { // Only the task still holds the lock of the creation.
 			created.Status = cairn.StatusAvailable
 		}
 		return s, v.checkNonExclusiveLocks(&created, OperationOf(kind).effect)
@@ -242,7 +281,7 @@ func (v *View) missingReplicaConditions(s *cairn.Share) []cairn.Condition {
 	}
 	c := cairn.Condition{
 		Health: cairn.HealthDegraded, Reason: cairn.ReasonReplicaMissing, Since: s.LacksReplicasSince,
-		Message: fmt.Sprintf("has %d of %d replicas", v.CountReplicas(s), s.DesiredReplicas),
+		Message: fmt.Sprintf("has %d of %d replicas", v.CountReplicas(s), s.DesiredReplicas) + v.describeRepairDelay(s, nil),
 	}
 	if v.SpareCopies(s) <= 0 {
 		c.Health = cairn.HealthAtRisk

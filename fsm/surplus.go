@@ -75,7 +75,7 @@ func (c *AddReplica) recordPurpose(tx *Tx, share *cairn.Share, isPinned bool) er
 	row := *tx.Replica(c.Replica.ID)
 	if c.Replaces != "" {
 		lost := tx.Replica(c.Replaces)
-		if lost == nil || lost.Share != share.ID || lost.Want.Presence != cairn.Present || !tx.Move(share.ID).Running() || tx.isMoveSourceOrTarget(lost) {
+		if lost == nil || lost.Share != share.ID || lost.Want.Presence != cairn.Present || !tx.Move(share.ID).Running() || tx.IsReplacedByMove(lost) {
 			return wrapf(cairn.ErrStale, "%s: no move delays the rebuild of replica %q", share.Ref(), c.Replaces)
 		}
 		if err := tx.checkReplicaIsLost(share, lost); err != nil {

@@ -153,7 +153,12 @@ func (v *View) endsWithoutRemoval(m *cairn.Move, from *cairn.Replica) bool {
 // hasLostSource reports whether the old replica of a move is unreachable, so that the move ends like
 // a rebuild. It would otherwise block all repairs of the share until that replica returns.
 func (v *View) hasLostSource(m *cairn.Move) bool {
-	return v.hasVersion(HealingVersion) && v.isUnreachable(v.Replica(m.From)) && m.Type == "" && m.Why == "" && !v.isPartOfServerMove(v.Share(m.Share), m.ID)
+	share, from := v.Share(m.Share), v.Replica(m.From)
+	if !v.hasVersion(HealingVersion) || !v.isUnreachable(from) || m.Why != "" || v.isPartOfServerMove(share, m.ID) {
+		return false
+	}
+	// A retype cannot retain the old replica, which does not suit the new type.
+	return m.Type == "" || v.canDeleteLater(share, from, "") && (!v.isRetained(from.ID) || !v.MustRetain(share, from))
 }
 
 // promotionCooldown is how long a move waits before it retries its promotion. The wait applies
@@ -291,6 +296,7 @@ func (tx *Tx) finishLostReplicaRebuild(share *cairn.Share, move *cairn.Move, fro
 	putRow(tx, tx.moves, &row)
 	tx.endMove(share, cairn.TaskSucceeded, cairn.Fault{})
 	tx.emitEvent("share.moved", share.Project, share.Ref(), share.Name, tx.poolLabelByID(move.Source), tx.poolLabelByID(move.Target))
+	tx.finishRetype(share, move)
 	return nil
 }
 

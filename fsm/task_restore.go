@@ -9,21 +9,22 @@ import (
 
 func restoreOperation() *Operation {
 	return &Operation{
-		Kind:        cairn.TaskRestore,
-		Runner:      RunByShare,
-		Steps:       []string{RestoreCreating, RestoreReady, RestoreCopying, RestoreCleaning, RestoreShrinking, RestoreExporting, restoreDeleting},
-		Activity:    "restoring",
-		requests:    []Command{&StartRestore{}, &OverwriteVolume{}},
-		succeeds:    "all data is copied",
-		noReturn:    "the first write to an existing volume",
-		effect:      replacesData,
-		lock:        &lock{allows: deletesShare | verifiesData},
-		isExclusive: true,
-		waitsFor:    (*View).waitsForRepository,
-		permanent:   permanentFaults{faultsThatNeedUser(), "fails"},
-		abort:       (*Tx).abortRestore,
-		cancel:      cancellation{"yes; a new share is deleted", (*Tx).cancelRestore},
-		failover:    failoverReaction{text: "continues on a mirror that is in sync, or waits for the node"},
+		Kind:         cairn.TaskRestore,
+		Runner:       RunByShare,
+		Steps:        []string{RestoreCreating, RestoreReady, RestoreCopying, RestoreCleaning, RestoreShrinking, RestoreExporting, restoreDeleting},
+		Activity:     "restoring",
+		requests:     []Command{&StartRestore{}, &OverwriteVolume{}},
+		succeeds:     "all data is copied",
+		noReturn:     "the first write to an existing volume",
+		effect:       replacesData,
+		lock:         &lock{allows: deletesShare | verifiesData},
+		isExclusive:  true,
+		needsMirrors: true,
+		waitsFor:     (*View).waitsForRepository,
+		permanent:    permanentFaults{faultsThatNeedUser(), "fails"},
+		abort:        (*Tx).abortRestore,
+		cancel:       cancellation{"yes; a new share is deleted", (*Tx).cancelRestore},
+		failover:     failoverReaction{text: "continues on a mirror that is in sync, or waits for the node"},
 	}
 }
 

@@ -258,7 +258,7 @@ func (tx *Tx) checkTypeFeatures(s *cairn.Share, t *cairn.ShareType) error {
 		lacks = "snapshots, and it has a schedule for them"
 	case mounted && !t.MountSnapshots:
 		lacks = "mounted snapshots, and it has some"
-	case len(tx.ReplicasAfterRetype(s, t)) > 1 && !tx.Move(s.ID).Running() && !tx.OffersReplicas(t):
+	case tx.hasStandbysAfterRetype(s, t) && !tx.OffersReplicas(t):
 		lacks = "replicas, and it has several"
 	case tx.ServiceAddress(s.ID).IsValid() && !t.OffersServiceAddress(s.Protocol) && !tx.canReleaseAddress(s):
 		lacks = "service addresses, and it has one"
@@ -279,6 +279,13 @@ func (tx *Tx) checkTypeFeatures(s *cairn.Share, t *cairn.ShareType) error {
 		return err
 	}
 	return tx.checkSectorSize(s, t)
+}
+
+// hasStandbysAfterRetype ignores a running move, and the unreachable replica that a retype has left.
+func (v *View) hasStandbysAfterRetype(s *cairn.Share, t *cairn.ShareType) bool {
+	move := v.Move(s.ID)
+	isLeft := func(r *cairn.Replica) bool { return move != nil && move.Lost && move.Type != "" && r.ID == move.From }
+	return !move.Running() && len(slices.DeleteFunc(v.ReplicasAfterRetype(s, t), isLeft)) > 1
 }
 
 // hasUnenforceableRateLimit reports whether the type sets an I/O rate limit that the protocol's

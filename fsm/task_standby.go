@@ -165,7 +165,7 @@ func (c *AddReplica) apply(tx *Tx) (string, error) {
 		return "", wrapf(cairn.ErrStale, "%s: lacks no replica", share.Ref())
 	case len(replicas) >= MaxReplicas && !c.IsRepair:
 		return "", wrapf(cairn.ErrPrecondition, "%s: already has %d replicas", share.Ref(), len(replicas))
-	case tx.Move(c.Share).Running() && tx.MirrorSet(c.Share) == nil && tx.IsCrossDriver(replicas[0], replicas[len(replicas)-1]):
+	case tx.IsMovingAcrossDrivers(share):
 		return "", wrapf(cairn.ErrBusy, "%s: is moving to a pool with another driver; add the replica after the move", share.Ref())
 	}
 	isPinned := c.IsPinned || c.IsRepair && tx.LacksOnlyOffSiteStandbys(share)

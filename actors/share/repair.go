@@ -22,19 +22,11 @@ func (p *planner) planRepair() {
 	}
 	lost, move := p.overdueStandbys(), p.view.Move(p.share.ID)
 	desired, count := p.view.DesiredReplicas(p.share), p.view.CountReplicas(p.share)
-	if move.Running() && p.view.StepOf(move) == fsm.MoveCopies {
-		i := slices.IndexFunc(lost, func(r *cairn.Replica) bool { return r.ID == move.To })
-		// An operator's move is cancelled only if it is in the way of a repair.
-		if i >= 0 && (move.Lost || len(lost) > 1) && p.share.DesiredReplicas > 0 && !p.isInMaintenance(lost[i]) {
-			p.Steps = append(p.Steps, Step{Action: AbandonMove, Trigger: p.describeLoss(lost[i]), Command: &fsm.StopTask{Share: p.share.ID, Task: move.ID}})
+	if move.Running() {
+		if p.planMoveCancellation(move, lost) {
 			return
 		}
-		if i >= 0 {
-			lost = slices.Delete(lost, i, i+1)
-		}
-	}
-	if p.isMoveHeld() { // Its new replica makes up for the old one.
-		lost = slices.DeleteFunc(lost, func(r *cairn.Replica) bool { return r.ID == move.From })
+		lost = p.withoutReplicasOfMove(move, lost)
 	}
 	// An off-site standby may wait for its zone forever, so missing replicas come first.
 	if count < desired && !p.view.LacksOnlyOffSiteStandbys(p.share) {
@@ -47,6 +39,34 @@ func (p *planner) planRepair() {
 	if count < desired && len(p.Steps) == 0 {
 		p.planNewStandby(desired - count)
 	}
+}
+
+// planMoveCancellation plans to cancel a move whose target is lost, and reports whether it did. An
+// operator's move is cancelled only if it is in the way of a repair.
+func (p *planner) planMoveCancellation(move *cairn.Move, lost []*cairn.Replica) bool {
+	to := p.view.Replica(move.To)
+	isInTheWay := move.Lost || len(lost) > 1 || p.share.LacksReplicasSince != 0 && p.view.IsMovingAcrossDrivers(p.share)
+	if !containsReplica(lost, to.ID) || !isInTheWay || p.share.DesiredReplicas == 0 || p.isInMaintenance(to) || !p.view.CanAbandonMove(move) {
+		return false
+	}
+	p.Steps = append(p.Steps, Step{Action: AbandonMove, Trigger: p.describeLoss(to), Command: &fsm.StopTask{Share: p.share.ID, Task: move.ID}})
+	return true
+}
+
+// withoutReplicasOfMove counts the two replicas of a move as one, which is lost only if both are.
+func (p *planner) withoutReplicasOfMove(move *cairn.Move, lost []*cairn.Replica) []*cairn.Replica {
+	from, to := p.view.Replica(move.From), p.view.Replica(move.To)
+	isTargetLost := containsReplica(lost, to.ID) && !p.isInMaintenance(to)
+	if containsReplica(lost, from.ID) && !isTargetLost && len(lost) == 1 {
+		p.planMoveOffNode(Rebuild, from, p.describeLoss(from)) // This only records the wait reason.
+	}
+	return slices.DeleteFunc(lost, func(r *cairn.Replica) bool {
+		return r.ID == from.ID && !isTargetLost || r.ID == to.ID && from.Want.Presence == cairn.Present
+	})
+}
+
+func containsReplica(all []*cairn.Replica, id cairn.ReplicaID) bool {
+	return slices.ContainsFunc(all, func(r *cairn.Replica) bool { return r.ID == id })
 }
 
 // onlyMirrorToVerifyPrimary returns a lost mirror that may have newer writes than the primary, if
@@ -100,8 +120,6 @@ func (p *planner) planRebuild(lost []*cairn.Replica) {
 	move := p.view.Move(p.share.ID)
 	rank := func(r *cairn.Replica) int {
 		switch {
-		case move.Running() && move.From == r.ID:
-			return 0
 		case p.isInMaintenance(r):
 			return 6
 		case r.IsReplaced:
@@ -120,7 +138,7 @@ func (p *planner) planRebuild(lost []*cairn.Replica) {
 	// The replicas on nodes in maintenance are expected back, so they still count.
 	others := slices.DeleteFunc(slices.Clone(lost), p.isInMaintenance)
 	switch {
-	case move.Running() && !p.isMoveHeld():
+	case p.view.MoveDelaysRebuilds(p.share):
 		p.planMoveOffNode(Rebuild, from, trigger)
 	case len(others) == 0 || p.view.CountReplicas(p.share)-len(others) >= p.view.DesiredReplicas(p.share):
 		waiting := lost[slices.IndexFunc(lost, p.isInMaintenance)]
@@ -133,13 +151,6 @@ func (p *planner) planRebuild(lost []*cairn.Replica) {
 			Share: p.share.ID, Replica: fsm.Placement{ID: cairn.ReplicaID(p.NewID())}, Replaces: from.ID, RetainOnFailure: true,
 		}})
 	}
-}
-
-// isMoveHeld reports whether a move waits for an operator, and repairs can continue beside it. They
-// cannot beside a retype, because their pools might not suit the new type.
-func (p *planner) isMoveHeld() bool {
-	move := p.view.Move(p.share.ID)
-	return move.Running() && p.view.StepOf(move) == fsm.MoveHeld && move.Type == "" && p.share.DesiredReplicas > 0
 }
 
 func (p *planner) describeLoss(r *cairn.Replica) string {

@@ -177,6 +177,9 @@ func (t *trial) createShare() bool {
 		}
 	}
 	for _, kind := range []cairn.ShareType{l.shareType("tested"), other.shareType("other"), tuned} {
+		if slices.Contains(standbyLosses, t.disruption) {
+			kind.RebuildAfter, kind.Specs[cairn.SpecDefaultReplicas] = int64(stallTime), strconv.Itoa(l.replicas)
+		}
 		t.mustApply(&fsm.CreateType{Type: kind})
 	}
 	create := &fsm.CreateShare{Share: cairn.Share{
@@ -296,6 +299,9 @@ func (t *trial) runDisrupted() {
 	if t.disruption == activeDies {
 		t.expect("no failover", t.checkFailedOver)
 	}
+	if slices.Contains(standbyLosses, t.disruption) {
+		t.expect("no rebuild", t.checkRebuilt)
+	}
 	isServed := wasServed && t.expect("not served", t.checkServedIfPossible)
 	t.expect("APIs disagree", t.checkAPIsAgree)
 	if t.cancelWaitingTasks() && isServed {
@@ -323,20 +329,34 @@ func (t *trial) watchSteps(v *fsm.View, clients *sync.WaitGroup) {
 		}
 		t.logEvent("step", "step %s", step)
 		if t.watched, t.steps = task.ID, append(t.steps, op.Steps[i]); op.Steps[i] == t.step {
-			t.disrupt(task, t.machineOf(v.Replica(v.Share(cmp.Or(task.Share, trialShare)).Active)), clients)
+			t.disrupt(v, task, clients)
 		}
 	}
 }
 
-func (t *trial) disrupt(task *cairn.Task, active *machine, clients *sync.WaitGroup) {
+func (t *trial) disrupt(v *fsm.View, task *cairn.Task, clients *sync.WaitGroup) {
+	active := t.machineOf(v.Replica(v.Share(cmp.Or(task.Share, trialShare)).Active))
+	victim := active
+	if slices.Contains(standbyLosses, t.disruption) {
+		victim = t.findStandby(v, task.Share)
+	}
 	t.logEvent("disruption", "%s, with the active replica on %s", t.disruption, active.name)
 	switch t.disruption {
 	case userCancels:
 		clients.Go(func() { t.cancel(task) })
-	case activeDies:
-		t.victims = []*machine{active}
-		active.process.dead.Store(true)
-		clients.Go(func() { active.process.crash(true) })
+	case activeDies, standbyDies:
+		t.victims = []*machine{victim}
+		victim.process.dead.Store(true)
+		clients.Go(func() { victim.process.crash(true) })
+	case standbyDiskFails:
+		t.victims = []*machine{victim}
+		victim.store.hasFailed.Store(true)
+	case standbyIsCutOff:
+		t.victims = []*machine{victim}
+		t.network.changeConnectivity(func() {
+			t.network.blocked[[2]string{active.name, victim.name}] = true
+			t.network.blocked[[2]string{victim.name, active.name}] = true
+		})
 	case activeFails, othersFail:
 		for _, m := range t.machines {
 			if (m == active) == (t.disruption == activeFails) {
@@ -349,7 +369,9 @@ func (t *trial) disrupt(task *cairn.Task, active *machine, clients *sync.WaitGro
 
 func (t *trial) repair() {
 	t.logEvent("repair", "the disruption ends")
+	t.network.changeConnectivity(func() { clear(t.network.blocked) })
 	for _, m := range t.victims {
+		m.store.hasFailed.Store(false)
 		if m.store.isBroken.Store(false); m.process.dead.Load() {
 			m.process = m.startProcess()
 		}

@@ -72,11 +72,24 @@ func (p *Planner) PlaceRepair(v *fsm.View, share *cairn.Share, lost *cairn.Repli
 		req.avoidsMaintenance = false
 		attempts = append(attempts, req)
 	}
+	if move := v.Move(share.ID); move.Running() && move.Type != "" { // Prefer a pool that suits the next type.
+		retyped := attempts[0]
+		retyped.Type = v.TypeOf(share, v.Replica(move.To))
+		if pool, err := Place(retyped, acceptedCandidates(attempts[0], Candidates(v, p.Free))); err == nil {
+			return pool.ID, nil
+		}
+	}
 	pool, err := placeFirst(attempts, Candidates(v, p.Free))
 	if err != nil && offSite != nil {
 		err = fmt.Errorf("the standby must stay off-site: %w", err)
 	}
 	return pool, err
+}
+
+// acceptedCandidates removes the candidates that the request rejects.
+func acceptedCandidates(req Request, all []Candidate) []Candidate {
+	j, err := newEvaluator(req, all)
+	return slices.DeleteFunc(all, func(c Candidate) bool { return err != nil || j.firstFilterRejection(c) != nil })
 }
 
 // placeFirst returns the pool for the first request that fits, or the error of the first request.
