@@ -174,8 +174,15 @@ func (v *View) isFailedMirrorOfCreation(s *cairn.Share, r *cairn.Replica) bool {
 	if move := v.Move(s.ID); move.Running() && move.Lost && (r.ID == move.From || r.ID == move.To) {
 		return false // A rebuild during an import handles its own replicas.
 	}
-	return r.Share == s.ID && r.Role == cairn.RoleStandby && r.Want.Presence == cairn.Present && !set.CanTakeOver(r.ID) &&
+	return r.Share == s.ID && r.Role == cairn.RoleStandby && r.Want.Presence == cairn.Present && (!set.CanTakeOver(r.ID) || v.isStillEmpty(s, set)) &&
 		!v.canTakePartInCreation(r) && v.countNodes(s.ID, v.canTakePartInCreation) < set.MinCopies
+}
+
+// isStillEmpty reports whether nothing can have written to a volume that is being created. After a
+// recovery of the cluster, the rows may be older than the data.
+func (v *View) isStillEmpty(s *cairn.Share, set *cairn.MirrorSet) bool {
+	task := v.Task(s.ID)
+	return s.Source == "" && s.Restored == 0 && set.Losses == 0 && !v.mayHaveClients(s, "") && (!task.Running() || task.Step == cairn.StepCreating)
 }
 
 func (v *View) canTakePartInCreation(r *cairn.Replica) bool {

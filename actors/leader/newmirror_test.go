@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/fsm"
 )
 
 func TestFailedMirrorOfNewVolumeGetsAnotherPool(t *testing.T) {
@@ -25,5 +26,19 @@ func TestFailedMirrorOfNewVolumeGetsAnotherPool(t *testing.T) {
 		f.wantProposedCommands("make a in n3/p")
 		advanceTime(time.Minute)
 		f.wantProposedCommands()
+	})
+}
+
+func TestMirrorThatDiesRightAfterItsAdmissionGetsAnotherPool(t *testing.T) {
+	zonedTest(t, "mmm", func(f *fixture, _ *Leader) {
+		f.mustApply(&fsm.StartRestore{
+			Create: fsm.CreateFencedShare{Create: *createPairCommand("a", cairn.MirroredType)}, Task: "restore", Repository: "r", Backup: "b", Size: 1 << 20,
+		})
+		f.reportReplica("a", 1, func(*cairn.ReplicaHave) {})
+		f.reportReplica("a", 2, func(*cairn.ReplicaHave) {})
+		f.setMirrors("a", "a-2")
+		f.loseMirrors("a")
+		advanceTime(time.Minute)
+		f.wantProposedCommands("make a in n3/p")
 	})
 }
