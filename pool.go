@@ -3,6 +3,7 @@ package cairn
 import (
 	"math"
 	"math/bits"
+	"slices"
 )
 
 // Pool is storage on one node that holds replicas. The node reports Total, Capabilities and the
@@ -54,6 +55,12 @@ func (p *Pool) Provisionable() int64 {
 // Available returns how many more bytes may be provisioned in the pool, given the bytes already
 // provisioned.
 func (p *Pool) Available(provisioned int64) int64 { return max(0, p.Provisionable()-provisioned) }
+
+// IsFull reports whether a thin pool with that many free bytes, or -1 if they are unknown, is too full
+// for a new replica. A file system that rejects writes usually still reports some free blocks.
+func (p *Pool) IsFull(free int64) bool {
+	return free >= 0 && free < min(p.Total/100, 64<<20) && !slices.Contains(p.Capabilities, CapThick)
+}
 
 // WarningPrefix marks an entry of Pool.Notes that requires operator action. Other notes are
 // informational.

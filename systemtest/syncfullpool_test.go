@@ -35,3 +35,29 @@ func TestMirrorInFullPoolIsRebuilt(t *testing.T) {
 		v.awaitWrites()
 	})
 }
+
+// TestNewVolumeLeavesFullPool creates a volume right after the pool with the best score has filled
+// up. Usually the leader does not know that yet.
+func TestNewVolumeLeavesFullPool(t *testing.T) {
+	t.Parallel()
+	withMountNamespace(t, func(t *testing.T) {
+		c := newCluster(t)
+		for _, size := range []int64{256 << 20, 128 << 20, 128 << 20} {
+			server, err := c.Prepare()
+			c.mustSucceed(err)
+			mountSmallFS(t, server.PoolDir(), size)
+		}
+		c.mustSucceed(c.Start(t.Context(), 3))
+		full := c.Servers()[0]
+		fillFileSystem(t, filepath.Join(full.PoolDir(), "first"), 32<<20)
+		fillFileSystem(t, filepath.Join(full.PoolDir(), "second"), 0)
+		fillFileSystem(t, filepath.Join(full.PoolDir(), "rest"), 64<<10) // A sync releases some blocks.
+		var volume cairnv1.Share
+		c.mustRun(&volume, "volume", "create", "db", "--size", "8MiB", "--type", "mirrored")
+		for _, r := range volume.GetReplicas() {
+			if r.GetState() == "active" && r.GetNode() == full.Name {
+				t.Errorf("the primary is in the full pool: %v", volume.GetReplicas())
+			}
+		}
+	})
+}

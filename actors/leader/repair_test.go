@@ -198,12 +198,12 @@ func TestRepairRespectsConstraintsAndReserves(t *testing.T) {
 		}
 		f.free = func(id cairn.PoolID) int64 {
 			if id == "n6/p" {
-				return 1 << 19
+				return 1 << 29
 			}
-			return 1 << 10
+			return 1 << 27
 		}
 		f.used = func(context.Context, *fsm.View, []*cairn.Replica) (map[cairn.ReplicaID]int64, error) {
-			return map[cairn.ReplicaID]int64{"a-1": 1 << 18}, nil
+			return map[cairn.ReplicaID]int64{"a-1": 1 << 28}, nil
 		}
 		f.addShare("other", healing, 6)
 		create := createShareCommand("a", healing, 1)

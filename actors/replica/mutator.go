@@ -20,6 +20,9 @@ func (m mutator) applyPoolStep(ctx context.Context, s Step) error {
 	pool := m.pool()
 	switch s.Op {
 	case OpCreate:
+		if err := m.checkSpaceForNewShare(ctx); err != nil {
+			return err
+		}
 		_, err := pool.Create(ctx, m.buildCreateSpec())
 		return err
 	case OpDelete:
@@ -237,4 +240,17 @@ func (s *subject) clone(ctx context.Context, spec drivers.CreateSpec, source cai
 	}
 	spec.Size = max(spec.Size, origin.Size)
 	return cloner.Clone(ctx, spec, source, snapshot)
+}
+
+// checkSpaceForNewShare rejects a new share in a pool that has filled up since the leader's last
+// measurement, so that the leader places it again. An empty replica would fit, but no write to it.
+func (m mutator) checkSpaceForNewShare(ctx context.Context) error {
+	if m.want.Replica.Role != cairn.RoleActive || m.want.Share.Status != cairn.StatusCreating {
+		return nil
+	}
+	info, err := m.pool().Info(ctx)
+	if pool := m.view.Pool(m.want.Replica.Pool); err == nil && pool.IsFull(info.Free) {
+		return fmt.Errorf("pool %s: is full: %w", pool.Name, cairn.ErrNoSpace)
+	}
+	return err
 }

@@ -3,6 +3,7 @@ package placement
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -56,6 +57,9 @@ func newExprEnv(req Request, c Candidate) exprEnv {
 	f := exprEnv{
 		Size: req.Size, Protocol: string(req.Protocol), Zone: req.Zone, MiB: 1 << 20, GiB: 1 << 30, TiB: 1 << 40,
 		Pool: poolFact{Name: c.Pool.Name, Driver: c.Pool.Driver, Total: c.Pool.Total, Promised: c.Provisioned, Free: c.Free},
+	}
+	if slices.Contains(req.offSiteZones, c.zone()) {
+		f.Zone = c.zone()
 	}
 	for _, capability := range c.Pool.Capabilities {
 		f.Pool.Capabilities = append(f.Pool.Capabilities, string(capability))

@@ -137,6 +137,9 @@ func checkFreeSpace(req Request, c Candidate) string {
 		// An object that is adopted already occupies its space.
 		fits = c.Free-reserved >= req.Size || slices.Contains(req.Needs, cairn.CapAdopt)
 	}
+	if fits && c.Pool.IsFull(c.Free) && !slices.Contains(req.Needs, cairn.CapAdopt) {
+		return "is full: " + cairn.FormatSize(c.Free) + " free on disk"
+	}
 	if c.Free < 0 || fits {
 		return ""
 	}

@@ -19,6 +19,9 @@ func MoveRequest(v *fsm.View, share *cairn.Share, from *cairn.Replica) Request {
 	if protectsFromZoneLoss(from) {
 		req.removeZone(v.Node(from.Node).Zone)
 	}
+	if v.IsOffSite(from) {
+		req.offSiteZones = []string{v.Node(from.Node).Zone}
+	}
 	if req.Network != nil && req.Subnet == "" && from.ID == share.Active {
 		for node := range v.Nodes() {
 			if v.CheckServerAvailable(share, node.ID) == nil {

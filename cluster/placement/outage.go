@@ -19,11 +19,11 @@ func minReplicas(v *fsm.View, t *cairn.ShareType, desired int) int {
 }
 
 // withoutOutages returns the candidates as they will be when all nodes are in service and all pools
-// work again.
+// accept writes again.
 func withoutOutages(candidates []Candidate) []Candidate {
 	all := slices.Clone(candidates)
 	for i, c := range all {
-		if c.Node == nil || c.Node.State == cairn.NodeUp && !c.Node.Draining && !c.Node.Network.IsBlamed && c.Pool.Fault.Healthy() {
+		if c.Node == nil || c.Node.State == cairn.NodeUp && !c.Node.Draining && !c.Node.Network.IsBlamed && c.Pool.Fault.Healthy() && !c.Pool.IsFull(c.Free) {
 			continue
 		}
 		node, pool := *c.Node, *c.Pool

@@ -43,6 +43,9 @@ type Request struct {
 	OtherZones []string
 	// avoidsMaintenance rejects the nodes that are in maintenance.
 	avoidsMaintenance bool
+	// offSiteZones has the zones of the off-site standbys that the replica may replace. A type's
+	// expressions see them as requested.
+	offSiteZones []string
 }
 
 // Neighbour is another share that a new replica must be placed with (affinity) or away from
@@ -59,6 +62,21 @@ type Candidate struct {
 	Provisioned int64       // bytes provisioned in the pool
 	Free        int64       // free bytes on disk, from heartbeats; -1 if unknown
 	Leaders     int         // number of active replicas on the node
+}
+
+// nearlyFullPercent is the usage level at which health reports a pool as at risk.
+const nearlyFullPercent = 95
+
+// isNearlyFull reports whether writes to a new replica might soon fail. A new leader has only the
+// recorded usage level.
+func (c Candidate) isNearlyFull() bool {
+	switch {
+	case slices.Contains(c.Pool.Capabilities, cairn.CapThick):
+		return false
+	case c.Free < 0:
+		return c.Pool.Filled >= nearlyFullPercent
+	}
+	return c.Free <= c.Pool.Total/100*(100-nearlyFullPercent)
 }
 
 // Verdict is the result of evaluating one pool.
@@ -83,9 +101,9 @@ type Term struct {
 }
 
 // Place returns the best pool among those that pass every filter: by Preferred, then by OtherZones,
-// then by score. The lowest ID wins a tie. If no pool passes, the error lists the pools with their
-// first failing filter. It wraps cairn.ErrNotSupported if no pool could ever fit, and
-// cairn.ErrCapacity otherwise.
+// then by score. The lowest ID wins a tie. Only Preferred lets a nearly full pool win over one that
+// is not. If no pool passes, the error lists the pools with their first failing filter. It wraps
+// cairn.ErrNotSupported if no pool could ever fit, and cairn.ErrCapacity otherwise.
 func Place(req Request, candidates []Candidate) (*cairn.Pool, error) {
 	j, err := newEvaluator(req, candidates)
 	if err != nil {
@@ -103,6 +121,9 @@ func Place(req Request, candidates []Candidate) (*cairn.Pool, error) {
 			continue
 		}
 		count, score := req.countInZone(c.zone()), j.scorePool(c, nil)
+		if c.isNearlyFull() {
+			count += len(req.OtherZones) + 1 // worse than the most crowded zone
+		}
 		if best == nil || cmp.Or(count-bestCount, cmp.Compare(bestScore, score), cmp.Compare(c.Pool.ID, best.ID)) < 0 {
 			best, bestCount, bestScore = c.Pool, count, score
 		}
@@ -163,6 +184,9 @@ func (j *evaluator) evaluatePools(candidates []Candidate) (all []Verdict) {
 			v.Filter, v.Reason, v.permanent = m.Rule, m.Reason, m.Never
 		} else {
 			v.Accepted, v.Note = true, Overcommitted(j.Size, c.Free)
+			if c.isNearlyFull() {
+				v.Note = strings.TrimPrefix(v.Note+"; is nearly full, so other pools come first", "; ")
+			}
 			v.Score = j.scorePool(c, func(t Term) { v.Terms = append(v.Terms, t) })
 		}
 		all = append(all, v)

@@ -54,7 +54,7 @@ func (p *Planner) PlaceRepair(v *fsm.View, share *cairn.Share, lost *cairn.Repli
 		offSite = []string{v.Node(lost.Node).Zone}
 	}
 	if offSite != nil {
-		req.Zones = offSite
+		req.Zones, req.offSiteZones = offSite, offSite
 	}
 	req.avoidsMaintenance = true
 	// Each attempt allows more than the one before.

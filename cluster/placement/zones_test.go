@@ -163,3 +163,27 @@ func TestBalanceKeepsReplicasInDifferentZones(t *testing.T) {
 		}
 	}
 }
+
+// The filter is the one that docs/operations/placement.md recommends.
+func TestFilterReservesZoneForOffSiteStandbys(t *testing.T) {
+	f := newZonedCluster(t, "mmmmff")
+	kind := cairn.NewMirroredType()
+	kind.Name, kind.Specs = "local", map[string]string{SpecFilter: `node.zone != "f" || zone == "f"`}
+	f.mustApply(t, &fsm.CreateType{Type: kind})
+	share := f.createMirrored(t, newCreation("v", kind.Name).Share, 1, 2, 3)
+	f.mustApply(t, &fsm.AddReplica{Share: "v", Replica: fsm.Placement{ID: "v-5", Pool: "n5/data"}, IsAsync: true})
+	v := f.machine.View()
+	for id, want := range map[cairn.ReplicaID]cairn.PoolID{"v-2": "n4/data", "v-5": "n6/data"} {
+		if got, err := newPlanner().PlaceRepair(v, share, v.Replica(id), 0); got != want {
+			t.Errorf("%s is rebuilt in %q (%v), want %s", id, got, err, want)
+		}
+		if got, err := newPlanner().PlaceMove(v, share, v.Replica(id)); got != want {
+			t.Errorf("%s moves to %q (%v), want %s", id, got, err, want)
+		}
+	}
+	f.mustApply(t, &fsm.RemoveNode{Node: "n5", Force: true})
+	v = f.machine.View()
+	if got, err := newPlanner().PlaceRepair(v, v.Share("v"), nil, 0); got != "n6/data" {
+		t.Errorf("the missing standby goes to %q (%v), want n6/data", got, err)
+	}
+}

@@ -54,7 +54,7 @@ func outageNotes(share *pb.Share, desired int) []string {
 	if len(share.GetReplicas()) >= desired {
 		return nil
 	}
-	return []string{fmt.Sprintf("warning: it has %d of %d replicas, because a node or pool is out of service; the cluster adds the rest when there is room", len(share.GetReplicas()), desired)}
+	return []string{fmt.Sprintf("warning: it has %d of %d replicas, because a node or pool is out of service or full; the cluster adds the rest when there is room", len(share.GetReplicas()), desired)}
 }
 
 // missingReplicaNotes warns if a restored or imported share lacks the standbys of its type.

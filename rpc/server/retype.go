@@ -125,6 +125,9 @@ func (s *Server) retypeMoveReason(v *fsm.View, share *cairn.Share, shareType *ca
 		if at < 0 {
 			continue
 		}
+		if req.Zone = ""; v.IsOffSite(r) { // The type's filter may allow its zone only on request.
+			req.Zone = v.Node(r.Node).Zone
+		}
 		if why, err := placement.IncompatibilityReason(req, candidates[at]); err != nil || why != "" {
 			return "pool " + poolName(v, r.Pool) + ": " + why, err
 		}
