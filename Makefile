@@ -167,9 +167,8 @@ lasting: ## start each fault that never ends on the leader, the primary and a mi
 	CAIRN_LASTING=all CAIRN_VIRTUAL_SEED=$(CAIRN_SEED) $(GOTEST) -v -count=1 -timeout 30m -run '^TestLasting$$' ./chaos/virtual
 
 # Each case is FAULT:PROTOCOL:NODES. The defaults are nbd-sync and 4; 6 nodes get a second fault.
-# pool-slow is left out, because it fails: see chaos/README.md.
 LASTING ?= kill stall power partition mute deaf loss latency firewall mtu link replica-links zone:nbd-sync:6 drain clock rot \
-  full-log hang io-error slow-disk full-pool pool-hang pool-error pool-missing \
+  full-log hang io-error slow-disk full-pool pool-slow pool-hang pool-error pool-missing \
   client-link:nfs:6 nfs-port:nfs nfs-restart:nfs nfs-kill:nfs nfs-pause:nfs tool-hang:nfs tool-fail:nfs tool-die:nfs
 
 lasting-real: build ## start each fault that never ends on the primary of real servers (root); LASTING='kill nfs-port:nfs' for a part

@@ -117,6 +117,8 @@ var eventTexts = map[string]string{
 	"pool.healthy":    "pool %s/%s is healthy again",
 	"pool.registered": "pool %s/%s registered with %b",
 	"pool.removed":    "pool %s/%s removed",
+	"pool.slow":       "pool %s/%s has a slow disk",
+	"pool.slow/ended": "pool %s/%s is no longer slow",
 	"pool.thawed":     "pool %s takes new replicas again",
 
 	"quota.set":         "quota of project %s set to %d shares, %b, %d snapshots, %b of snapshots",

@@ -56,6 +56,7 @@ const (
 	ReasonLinkBroken       Reason = "link_broken"
 	ReasonPoolFault        Reason = "pool_fault"
 	ReasonPoolFull         Reason = "pool_full"
+	ReasonPoolSlow         Reason = "pool_slow"
 	ReasonReplicaFault     Reason = "replica_fault"
 	ReasonReplicaMissing   Reason = "replica_missing"
 	ReasonReplicasDiffer   Reason = "replicas_differ"

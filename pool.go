@@ -4,6 +4,7 @@ import (
 	"math"
 	"math/bits"
 	"slices"
+	"time"
 )
 
 // Pool is storage on one node that holds replicas. The node reports Total, Capabilities and the
@@ -34,6 +35,28 @@ type Pool struct {
 	RepairedBytes int64 `json:",omitempty" since:"9"`
 	// NeedsSearch is set from a recovery of the cluster until the pool has reported its orphans.
 	NeedsSearch bool `json:",omitempty" since:"9"`
+	// SlowAt is when the leader found the pool's disk slow, or 0 if it is not.
+	SlowAt int64 `json:",omitempty" since:"9"`
+}
+
+// IsSlow reports whether the pool's disk works, but much more slowly than those of other nodes.
+func (p *Pool) IsSlow() bool { return p.SlowAt != 0 }
+
+// SlowDiskLatency is the latency from which a disk may be slow, at a timeout scale of 1.
+const SlowDiskLatency = 150 * time.Millisecond
+
+// DiskLatency is how long the recent checks of a pool's disk took. It is telemetry, and the zero
+// value means unknown.
+type DiskLatency struct {
+	// Typical is the median, or the latest check if that took longer.
+	Typical time.Duration
+	// Sustained is the minimum. It is 0 if there are too few checks, or load may explain one.
+	Sustained time.Duration
+}
+
+// IsFarBelow reports whether the latency is known, and at most a fifth of the other.
+func (l DiskLatency) IsFarBelow(other time.Duration) bool {
+	return l.Typical > 0 && 5*l.Typical <= other
 }
 
 // Ref returns a reference to the pool.

@@ -36,6 +36,8 @@ type Config struct {
 	// Free reports the free bytes of the node's pools; it is called with every heartbeat and must
 	// not block. May be nil.
 	Free func() map[cairn.PoolID]int64
+	// Latency reports the latency of a pool that Free lists, under the same rules.
+	Latency func(cairn.PoolID) cairn.DiskLatency
 	// Duties are additional jobs that run while this node is the leader. Each starts in its own
 	// goroutine when a term starts, and its context is canceled when the term ends. The node's next
 	// term waits until every job has returned.
@@ -157,6 +159,9 @@ func (c *Config) setDefaults(timeoutScale int) {
 	}
 	if c.Network == nil {
 		c.Network = &Network{Dial: dialTCP}
+	}
+	if c.Latency == nil {
+		c.Latency = func(cairn.PoolID) cairn.DiskLatency { return cairn.DiskLatency{} }
 	}
 	if c.Free == nil {
 		c.Free = func() map[cairn.PoolID]int64 { return nil }

@@ -181,7 +181,10 @@ func (n *Node) newHeartbeat(sequence uint64) *peerv1.HeartbeatRequest {
 		request.LogError = strings.ToValidUTF8(err.Error(), "?")
 	}
 	for pool, free := range n.config.Free() {
-		request.Pools = append(request.Pools, &peerv1.PoolTelemetry{PoolId: string(pool), FreeBytes: free})
+		latency := n.config.Latency(pool)
+		request.Pools = append(request.Pools, &peerv1.PoolTelemetry{
+			PoolId: string(pool), FreeBytes: free, TypicalLatencyNanos: int64(latency.Typical), SustainedLatencyNanos: int64(latency.Sustained),
+		})
 	}
 	return request
 }

@@ -18,7 +18,7 @@ type heartbeatReports struct {
 
 	mu    sync.Mutex
 	nodes map[cairn.NodeID]heartbeatReport
-	pools map[cairn.PoolID]int64
+	pools map[cairn.PoolID]*peerv1.PoolTelemetry
 }
 
 type heartbeatReport struct {
@@ -34,7 +34,7 @@ type heartbeatReport struct {
 }
 
 func newHeartbeatReports(clock lease.Clock) *heartbeatReports {
-	return &heartbeatReports{clock: clock, nodes: make(map[cairn.NodeID]heartbeatReport), pools: make(map[cairn.PoolID]int64)}
+	return &heartbeatReports{clock: clock, nodes: make(map[cairn.NodeID]heartbeatReport), pools: make(map[cairn.PoolID]*peerv1.PoolTelemetry)}
 }
 
 // recordHeartbeat stores a heartbeat. It ignores pools of other nodes, and forgets pools that the
@@ -49,10 +49,10 @@ func (r *heartbeatReports) recordHeartbeat(node cairn.NodeID, request *peerv1.He
 		links: linksFromPB(request.GetLinks()),
 	}
 	owned := func(id cairn.PoolID) bool { owner, _ := id.Split(); return owner == node }
-	maps.DeleteFunc(r.pools, func(id cairn.PoolID, _ int64) bool { return owned(id) })
+	maps.DeleteFunc(r.pools, func(id cairn.PoolID, _ *peerv1.PoolTelemetry) bool { return owned(id) })
 	for _, pool := range request.GetPools() {
 		if id := cairn.PoolID(pool.GetPoolId()); owned(id) {
-			r.pools[id] = pool.GetFreeBytes()
+			r.pools[id] = pool
 		}
 	}
 }
@@ -61,10 +61,25 @@ func (r *heartbeatReports) recordHeartbeat(node cairn.NodeID, request *peerv1.He
 func (r *heartbeatReports) freeBytes(pool cairn.PoolID) int64 {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if free, ok := r.pools[pool]; ok {
-		return free
+	if report, ok := r.pools[pool]; ok {
+		return report.GetFreeBytes()
 	}
 	return -1
+}
+
+// PoolLatency returns a pool's latency from the latest heartbeat. Only the leader knows it.
+func (n *Node) PoolLatency(pool cairn.PoolID) cairn.DiskLatency {
+	if t := n.term.Load(); t != nil {
+		return t.reports.latency(pool)
+	}
+	return cairn.DiskLatency{}
+}
+
+func (r *heartbeatReports) latency(pool cairn.PoolID) cairn.DiskLatency {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	report := r.pools[pool]
+	return cairn.DiskLatency{Typical: time.Duration(report.GetTypicalLatencyNanos()), Sustained: time.Duration(report.GetSustainedLatencyNanos())}
 }
 
 // latestReport returns a node's latest heartbeat report and its age, and whether there is one.

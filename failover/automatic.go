@@ -81,7 +81,7 @@ type decision struct {
 // failOverShares decides and proposes a failover for each share whose active replica is
 // unavailable. It adds an entry to reasons for each share that cannot fail over.
 func (t *term) failOverShares(ctx context.Context, view *fsm.View, reasons map[cairn.ShareID]reason) {
-	shares := sharesNeedingFailover(view)
+	shares := append(sharesNeedingFailover(view), t.sharesStuckInSlowPools(view)...)
 	querySyncStates(ctx, t.Config, standbysToQuery(shares))
 	var decided []decision
 	targets := t.serverTargets(view, shares)

@@ -73,8 +73,7 @@ type Placer interface {
 }
 
 // Config holds the dependencies of the leader's jobs. Fields without a default are required. A
-// Controller does not use Placer, Free, Timing.Promotion or Timing.Rest; the jobs in package
-// actors/leader do.
+// Controller does not use Placer, Free or Timing.Rest; the jobs in package actors/leader do.
 type Config struct {
 	Viewer  Viewer
 	Applier Applier
@@ -88,6 +87,8 @@ type Config struct {
 	// Free returns a pool's free bytes, or -1 if unknown. If Free is nil, no pool is considered
 	// full.
 	Free func(cairn.PoolID) int64
+	// Latency returns the latency of a pool's disk. If it is nil, no pool is found slow.
+	Latency func(cairn.PoolID) cairn.DiskLatency
 	// Used returns the bytes that replicas of one node use with their snapshots. It omits those
 	// whose usage is unknown. May be nil.
 	Used func(context.Context, *fsm.View, []*cairn.Replica) (map[cairn.ReplicaID]int64, error)
@@ -190,6 +191,7 @@ func (c *Controller) Failovers() uint64 { return c.failoverCount.Load() }
 type term struct {
 	Config
 	outages    *outageTracker
+	handovers  slowHandovers
 	reasons    handover.Reasons
 	failedOver *atomic.Uint64 // Counts the shares that were failed over.
 	// lastErr is the error of the most recent read or proposal in this round whose outcome is
@@ -207,7 +209,7 @@ type term struct {
 // runPendingFailovers decides all pending failovers. It uses a linearizable view, which includes
 // every earlier failover, even one whose outcome this leader never learned.
 func (t *term) runPendingFailovers(ctx context.Context) {
-	if !t.outages.hasOutages() {
+	if !t.outages.hasOutages() && len(t.handovers.recent(t.Timing.Promotion)) == 0 {
 		t.reasons.Replace(t.Logger, "failover", nil)
 		return
 	}

@@ -188,6 +188,7 @@ const (
 
 	OpSetMaintenance   Op = 188
 	OpReportPoolSearch Op = 189
+	OpReportSlowPool   Op = 190
 )
 
 // ops maps each op number to the constructor of its command.
@@ -327,6 +328,7 @@ var ops = map[Op]func() Command{
 	OpReportDuplicate:  func() Command { return new(ReportDuplicate) },
 	OpSetNetworkFault:  func() Command { return new(SetNetworkFault) },
 	OpReportFill:       func() Command { return new(ReportFill) },
+	OpReportSlowPool:   func() Command { return new(ReportSlowPool) },
 
 	OpCreateShares: func() Command { return new(CreateShares) },
 
@@ -425,7 +427,7 @@ func Version(c Command) uint32 {
 		introduced = machinesVersion
 	case OpClaimTask, OpReleaseTask, OpStartBackupDeletion:
 		introduced = CloudTasksVersion
-	case OpSetMaintenance, OpReportPoolSearch:
+	case OpSetMaintenance, OpReportPoolSearch, OpReportSlowPool:
 		introduced = HealingVersion
 	case OpMarkCorrupt:
 		introduced = corruptVersion

@@ -163,6 +163,7 @@ func (v *View) PoolConditions(p *cairn.Pool) []cairn.Condition {
 		}
 		all = append(all, c)
 	}
+	all = append(all, v.slowPoolConditions(p)...)
 	conditions := v.appendLoopFailureConditions(v.poolRef(p), "", all)
 	if p.Fault.Code == cairn.FaultDisk {
 		return conditions[:1] // The failed disk explains the loops that failed before it was noticed.

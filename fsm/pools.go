@@ -105,6 +105,7 @@ func (tx *Tx) registerPool(node *cairn.Node, row *cairn.Pool) {
 	}
 	row.Frozen, row.Filled, row.FilledAt, row.Fault = old.Frozen, old.Filled, old.FilledAt, tx.mergeFault(old.Fault, row.Fault)
 	row.RepairedBytes, row.NeedsSearch = old.RepairedBytes, old.NeedsSearch
+	row.SlowAt = old.SlowAt
 	putRow(tx, tx.pools, row)
 	tx.handlePoolFaultChange(node, old.Fault, row)
 }

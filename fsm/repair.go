@@ -26,14 +26,14 @@ func (v *View) RebuildAfter(t *cairn.ShareType) time.Duration {
 }
 
 // IsLost reports whether a replica's node is down or cut off, its pool has failed or is too full
-// for it to catch up, or its data is missing or unreadable. Data that only differs is not lost,
-// because the other replicas may be the wrong ones.
+// or slow for it to catch up, or its data is missing or unreadable. Data that only differs is not
+// lost, because the other replicas may be the wrong ones.
 func (v *View) IsLost(r *cairn.Replica) bool {
 	if v.Node(r.Node).State == cairn.NodeDown || v.IsCutOff(r) {
 		return true
 	}
 	isBroken := slices.Contains([]cairn.FaultCode{cairn.FaultMissing, cairn.FaultPool, cairn.FaultTimeout, cairn.FaultUnknown}, r.Have.Fault.Code)
-	return v.hasVersion(HealingVersion) && (!v.Pool(r.Pool).Fault.Healthy() || (isBroken || v.IsOutOfSpace(r)) && r.Corrupt.Healthy())
+	return v.hasVersion(HealingVersion) && (!v.Pool(r.Pool).Fault.Healthy() || (isBroken || v.IsOutOfSpace(r) || v.IsTooSlow(r)) && r.Corrupt.Healthy())
 }
 
 // IsOutOfSpace reports whether a full pool keeps a standby from getting in sync.

@@ -57,6 +57,7 @@ type Failover struct {
 	Back cairn.Divergence `since:"3"`
 	// IsFenced is set if the active replica's disk has failed on a node that is up. The leader has
 	// let the node's lease expire, and grants the next one after the node has applied the failover.
+	// A disk that is too slow to complete a promotion counts as failed.
 	IsFenced bool `json:",omitempty" since:"9"`
 }
 
@@ -192,7 +193,7 @@ func (f *Failover) checkFencingAndPolicy(tx *Tx, share *cairn.Share, from, to *c
 		return wrapf(cairn.ErrStale, "%s: pool %s with the active replica is available again", share.Ref(), tx.poolLabel(tx.Pool(from.Pool)))
 	case f.Forced:
 		return nil
-	case f.IsFenced && tx.Pool(from.Pool).Fault.Healthy():
+	case f.IsFenced && tx.Pool(from.Pool).Fault.Healthy() && !tx.isLeavingSlowPool(from):
 		return wrapf(cairn.ErrStale, "%s: pool %s with the active replica works again", share.Ref(), tx.poolLabel(tx.Pool(from.Pool)))
 	case !f.Missing && !f.IsFenced && tx.Node(from.Node).State != cairn.NodeDown:
 		return wrapf(cairn.ErrStale, "%s: node %s with the active replica is %s", share.Ref(), tx.Node(from.Node).Name, tx.Node(from.Node).State)

@@ -42,6 +42,7 @@ type fixture struct {
 	// beforeApply is a hook that can delay, drop or fail each proposal.
 	beforeApply func(fsm.Command) (apply bool, err error)
 	obstacles   map[cairn.ReplicaID]string
+	latencies   map[cairn.PoolID]cairn.DiskLatency
 }
 
 func newFixture(t *testing.T, nodes int) *fixture {
@@ -218,7 +219,7 @@ func (f *fixture) PlaceNew(view *fsm.View, share *cairn.Share) (cairn.PoolID, er
 
 func (f *fixture) newLeader() *Leader {
 	return New(failover.Config{
-		Viewer: f, Applier: f, Asker: f, Placer: f, Changes: f.machine, Free: f.free, Used: f.used, Patience: f.timeoutScale, Logger: slog.New(slog.DiscardHandler),
+		Viewer: f, Applier: f, Asker: f, Placer: f, Changes: f.machine, Free: f.free, Latency: f.latency, Used: f.used, Patience: f.timeoutScale, Logger: slog.New(slog.DiscardHandler),
 	}, nil)
 }
 

@@ -28,7 +28,7 @@ type handovers struct {
 func (h *handovers) findShares(view *fsm.View, rest time.Duration) (shares []*cairn.Share) {
 	before := h.unservedSince
 	h.unservedSince = make(map[cairn.ReplicaID]time.Time)
-	for _, r := range append(view.ReplicasThatCannotServe(), view.ReplicasAtBrokenLinks()...) {
+	for _, r := range slices.Concat(view.ReplicasThatCannotServe(), view.ReplicasAtBrokenLinks(), replicasInSlowPools(view)) {
 		if s := view.Share(r.Share); s.Active == r.ID && share.NeedsHandover(view, s) {
 			since, known := before[r.ID]
 			if !known {

@@ -60,6 +60,7 @@ type limiter struct {
 
 func (l *limiter) runPlacementRound(ctx context.Context) {
 	l.endExpiredMaintenance(ctx, l.Viewer.View())
+	l.reportSlowPools(ctx, l.Viewer.View())
 	l.havePoolsChanged = l.watch.havePoolsChanged.Swap(false)
 	if view := l.Viewer.View(); len(l.sharesNeedingPlacement(view)) == 0 && view.Rebalance() == nil {
 		l.reasons.Replace(l.Logger, l.name, nil)
@@ -145,7 +146,7 @@ func (l *limiter) proposeStepsWithinLimits(ctx context.Context, view *fsm.View) 
 	}
 	standbys := l.queryStandbys(ctx, view, shares)
 	in := l.newSharePlanInput(share.ByLimiter)
-	in.Telemetry.Load = l.load
+	in.Telemetry.Load, in.Telemetry.Latency = l.load, l.poolLatencies(view)
 	l.addOutageTelemetry(view, &in.Telemetry)
 	for _, s := range shares {
 		in.Telemetry.Standbys = standbys[s.ID]
@@ -272,6 +273,9 @@ func (l *limiter) proposeStepIfUnderLimit(ctx context.Context, view *fsm.View, s
 	default:
 		return why, fmt.Errorf("%s: needs no admission: %w", step.Action, cairn.ErrInvalid)
 	}
+	if replacesSlowWithSlow(view, step.Command, target) {
+		return handover.NewWaitReason(step.Trigger, causeNoRoom, "its disk is slow, and no faster pool fits the replica"), nil
+	}
 	attempt.FromNode = view.Node(attempt.From.Node)
 	if old := l.reasons.Get(s.ID); old.Rejected.Equal(attempt) && !l.isRetryRound {
 		return old, nil
@@ -285,6 +289,9 @@ func (l *limiter) proposeStepIfUnderLimit(ctx context.Context, view *fsm.View, s
 	*slots++
 	if step.Action == share.HandOver {
 		l.handovers.recordStart(s.ID)
+		if c, ok := step.Command.(*fsm.PromoteShare); ok && view.Pool(attempt.From.Pool).IsSlow() {
+			l.failover.WatchHandover(c)
+		}
 	}
 	if target != "" {
 		l.placed[s.ID] = true

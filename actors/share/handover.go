@@ -18,22 +18,39 @@ type Fitness struct {
 	Backoff time.Duration
 }
 
-// NeedsHandover reports whether the node of the share's active replica is up but cannot serve it or
-// reach its standbys, and the cluster may promote a standby.
+// NeedsHandover reports whether the node of the share's active replica is up but cannot serve it,
+// cannot reach its standbys or has a slow disk, and the cluster may promote a standby.
 func NeedsHandover(view *fsm.View, share *cairn.Share) bool {
 	active := view.Replica(share.Active)
-	return !share.Deleted() && (view.ServiceFailure(active) != nil || canAvoidBrokenLink(view, share)) && view.Node(active.Node).State == cairn.NodeUp &&
-		view.Type(share.Type).Failover == cairn.FailoverAuto && view.RunningPromotion(share.ID) == nil
+	return !share.Deleted() && (view.ServiceFailure(active) != nil || canAvoidBrokenLink(view, share) || canAvoidSlowPool(view, share)) &&
+		view.Node(active.Node).State == cairn.NodeUp && view.Type(share.Type).Failover == cairn.FailoverAuto && view.RunningPromotion(share.ID) == nil
 }
 
 // canAvoidBrokenLink reports whether the active replica does not reach a standby, another one reaches
 // them all, and the clients would follow. They are still served, so nothing else justifies a move.
 func canAvoidBrokenLink(view *fsm.View, share *cairn.Share) bool {
-	if view.ReachesOtherReplicas(view.Replica(share.Active)) || share.Server != "" || len(view.PinningHosts(share)) > 0 ||
-		share.Protocol.Traits().Gated && !view.ServiceAddress(share.ID).IsValid() {
+	if view.ReachesOtherReplicas(view.Replica(share.Active)) || share.Server != "" || !canClientsFollow(view, share) {
 		return false
 	}
 	return slices.ContainsFunc(handover.Standbys(view, share), func(s handover.Standby) bool { return avoidsBrokenLink(view, s) })
+}
+
+// canAvoidSlowPool is like canAvoidBrokenLink, for an active replica in a slow pool. A pool that has
+// also failed cannot take part in a planned promotion.
+func canAvoidSlowPool(view *fsm.View, share *cairn.Share) bool {
+	pool := view.Pool(view.Replica(share.Active).Pool)
+	return pool.IsSlow() && pool.Fault.Healthy() && share.Server == "" && canClientsFollow(view, share) &&
+		slices.ContainsFunc(handover.Standbys(view, share), func(s handover.Standby) bool { return avoidsBrokenLink(view, s) })
+}
+
+func canClientsFollow(view *fsm.View, share *cairn.Share) bool {
+	return len(view.PinningHosts(share)) == 0 && (!share.Protocol.Traits().Gated || view.ServiceAddress(share.ID).IsValid())
+}
+
+// hasFasterDisk reports whether a standby's disk is known to be much faster than the active one's.
+func (p *planner) hasFasterDisk(s handover.Standby) bool {
+	latency := p.Telemetry.Latency
+	return !p.view.Pool(s.Row.Pool).IsSlow() && latency[s.Row.Pool].IsFarBelow(latency[p.view.Replica(p.share.Active).Pool].Typical)
 }
 
 // avoidsBrokenLink reports whether a share would reach all its replicas from the standby's node, and
@@ -51,13 +68,16 @@ func (p *planner) planHandover() {
 	active, t := p.view.Replica(p.share.Active), p.Telemetry
 	trigger := "node " + p.view.Node(active.Node).Name + " cannot serve it"
 	isServed := p.view.ServiceFailure(active) == nil
-	if isServed {
+	isOnlySlow := isServed && !canAvoidBrokenLink(p.view, p.share)
+	if isOnlySlow {
+		trigger = "its disk on node " + p.view.Node(active.Node).Name + " is slow"
+	} else if isServed {
 		trigger = "node " + p.view.Node(active.Node).Name + " cannot reach a standby"
 	}
 	// A node of an earlier release reports no failures, so it is not known to be fitter.
 	fitter := slices.DeleteFunc(slices.Clone(t.Standbys), func(s handover.Standby) bool {
 		return !s.IsReady() || s.Row.IsAsync || p.view.ServiceFailure(s.Row) != nil || s.Node.CommandVersion < fsm.ServiceChecksVersion ||
-			isServed && !avoidsBrokenLink(p.view, s)
+			isServed && !avoidsBrokenLink(p.view, s) || isOnlySlow && !p.hasFasterDisk(s)
 	})
 	untried := slices.DeleteFunc(slices.Clone(fitter), func(s handover.Standby) bool { return t.Cooldown > 0 && s.Row.ID == t.LastTarget })
 	switch {

@@ -27,6 +27,8 @@ type Telemetry struct {
 	// Load is the number of shares that each standby's node serves, including running promotions to
 	// it.
 	Load map[cairn.NodeID]int
+	// Latency has the known latencies of the working pools.
+	Latency map[cairn.PoolID]cairn.DiskLatency
 	// DownFor is how long the leader has seen each node as down.
 	DownFor map[cairn.NodeID]time.Duration
 	// LostFor is how long the leader has seen each standby as lost, for any reason.
@@ -121,11 +123,14 @@ func (p *planner) planDrain() {
 	}
 }
 
-// addPromotion plans to promote the standby on the least loaded node, and avoids draining ones. Its
-// lag does not matter, because a planned promotion first brings it up to date.
+// addPromotion plans to promote the standby on the least loaded node, and avoids draining nodes and
+// slow pools. Its lag does not matter, because a planned promotion first brings it up to date.
 func (p *planner) addPromotion(action Action, ready []handover.Standby, trigger string) {
 	if staying := slices.DeleteFunc(slices.Clone(ready), func(s handover.Standby) bool { return s.Node.Draining }); len(staying) > 0 {
 		ready = staying
+	}
+	if fast := slices.DeleteFunc(slices.Clone(ready), func(s handover.Standby) bool { return p.view.Pool(s.Row.Pool).IsSlow() }); len(fast) > 0 {
+		ready = fast
 	}
 	to := slices.MinFunc(ready, func(a, b handover.Standby) int {
 		return cmp.Or(cmp.Compare(p.Telemetry.Load[a.Node.ID], p.Telemetry.Load[b.Node.ID]), cmp.Compare(a.Row.ID, b.Row.ID))

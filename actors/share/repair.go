@@ -162,6 +162,8 @@ func (p *planner) describeLoss(r *cairn.Replica) string {
 		return "pool " + node.Name + "/" + pool.Name + ", which has a replica, has failed"
 	case p.view.IsOutOfSpace(r):
 		return "pool " + node.Name + "/" + pool.Name + ", which has a replica, is full"
+	case p.view.IsTooSlow(r):
+		return "pool " + node.Name + "/" + pool.Name + ", which has a replica, is too slow"
 	case p.view.IsCutOff(r):
 		return "node " + node.Name + ", which has a replica, cannot reach the active one"
 	}

@@ -201,6 +201,8 @@ func hangFault(*rand.Rand) disk.Fault { return disk.Fault{Hang: true} }
 
 func ioErrorFault(*rand.Rand) disk.Fault { return disk.Fault{Err: syscall.EIO} }
 
+const minDelay, maxDelay = 5 * time.Millisecond, 205 * time.Millisecond
+
 func delayFault(random *rand.Rand) disk.Fault {
-	return disk.Fault{Delay: 5*time.Millisecond + time.Duration(random.Int64N(int64(200*time.Millisecond)))}
+	return disk.Fault{Delay: minDelay + time.Duration(random.Int64N(int64(maxDelay-minDelay)))}
 }

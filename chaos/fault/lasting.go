@@ -8,6 +8,7 @@ import (
 	"slices"
 	"syscall"
 
+	"github.com/cairn-storage/cairn/chaos/disk"
 	"github.com/cairn-storage/cairn/chaos/local"
 	"github.com/cairn-storage/cairn/chaos/network"
 )
@@ -23,6 +24,10 @@ func Lasting(peers []*local.Server) []Fault {
 	}
 	// A pause that lasts is a stall, and a change of version is over once the server runs.
 	all := slices.DeleteFunc(Table(), func(f Fault) bool { return f.Most == 0 || f.Name == "pause" || f.Name == "version" })
+	// The status must name a slow pool, and a short delay is normal for a hard disk.
+	slow := &all[slices.IndexFunc(all, func(f Fault) bool { return f.Name == "pool-slow" })]
+	slow.About = fmt.Sprintf("the disk of a pool takes %s longer for every change", maxDelay)
+	slow.Inject = injectDiskFault(poolDisks, func(*rand.Rand) disk.Fault { return disk.Fault{Delay: maxDelay} })
 	return append(all,
 		Fault{Name: "firewall", About: "what other servers send to a server's cluster port is dropped", Needs: NeedsNetwork, Inject: injectFirewall},
 		Fault{Name: "mtu", About: "large packets between a server and all others are dropped", Needs: NeedsNetwork, Inject: injectSmallMTU},

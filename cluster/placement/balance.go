@@ -93,7 +93,7 @@ func findNextReplicaMove(v *fsm.View, pools []Candidate, done map[cairn.ShareID]
 				req.Zones = []string{full.zone()}
 			}
 			to, err := Place(req, pools)
-			if err != nil || req.countInZone(v.Node(to.Node).Zone) > req.countInZone(full.zone()) {
+			if err != nil || to.IsSlow() || req.countInZone(v.Node(to.Node).Zone) > req.countInZone(full.zone()) {
 				continue
 			}
 			at := slices.IndexFunc(pools, func(c Candidate) bool { return c.Pool.ID == to.ID })

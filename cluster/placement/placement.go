@@ -101,9 +101,10 @@ type Term struct {
 }
 
 // Place returns the best pool among those that pass every filter: by Preferred, then by OtherZones,
-// then by score. The lowest ID wins a tie. Only Preferred lets a nearly full pool win over one that
-// is not. If no pool passes, the error lists the pools with their first failing filter. It wraps
-// cairn.ErrNotSupported if no pool could ever fit, and cairn.ErrCapacity otherwise.
+// then by score. The lowest ID wins a tie. Unless they are preferred, slow pools come after the
+// others, and nearly full ones come last. If no pool passes, the error lists the pools with their
+// first failing filter. It wraps cairn.ErrNotSupported if no pool could ever fit, and
+// cairn.ErrCapacity otherwise.
 func Place(req Request, candidates []Candidate) (*cairn.Pool, error) {
 	j, err := newEvaluator(req, candidates)
 	if err != nil {
@@ -111,7 +112,7 @@ func Place(req Request, candidates []Candidate) (*cairn.Pool, error) {
 	}
 	var best *cairn.Pool
 	var bestScore float64
-	var bestCount int
+	var bestRank, bestCount int
 	isPreferred := func(c Candidate) bool {
 		return slices.Contains(req.Preferred, c.Pool.Node) && j.firstFilterRejection(c) == nil
 	}
@@ -121,17 +122,26 @@ func Place(req Request, candidates []Candidate) (*cairn.Pool, error) {
 			continue
 		}
 		count, score := req.countInZone(c.zone()), j.scorePool(c, nil)
-		if c.isNearlyFull() {
-			count += len(req.OtherZones) + 1 // worse than the most crowded zone
-		}
-		if best == nil || cmp.Or(count-bestCount, cmp.Compare(bestScore, score), cmp.Compare(c.Pool.ID, best.ID)) < 0 {
-			best, bestCount, bestScore = c.Pool, count, score
+		rank, _ := c.drawback()
+		if best == nil || cmp.Or(rank-bestRank, count-bestCount, cmp.Compare(bestScore, score), cmp.Compare(c.Pool.ID, best.ID)) < 0 {
+			best, bestRank, bestCount, bestScore = c.Pool, rank, count, score
 		}
 	}
 	if best == nil {
 		return nil, noPoolFitsError(req, j.evaluatePools(candidates))
 	}
 	return best, nil
+}
+
+// drawback returns why other pools come first. A higher rank is worse.
+func (c Candidate) drawback() (rank int, text string) {
+	switch {
+	case c.isNearlyFull():
+		return 2, "is nearly full"
+	case c.Pool.IsSlow():
+		return 1, "has a slow disk"
+	}
+	return 0, ""
 }
 
 // Explain returns, for each candidate pool, why Place would reject it or how Place would score it.
@@ -184,8 +194,8 @@ func (j *evaluator) evaluatePools(candidates []Candidate) (all []Verdict) {
 			v.Filter, v.Reason, v.permanent = m.Rule, m.Reason, m.Never
 		} else {
 			v.Accepted, v.Note = true, Overcommitted(j.Size, c.Free)
-			if c.isNearlyFull() {
-				v.Note = strings.TrimPrefix(v.Note+"; is nearly full, so other pools come first", "; ")
+			if _, drawback := c.drawback(); drawback != "" {
+				v.Note = strings.TrimPrefix(v.Note+"; "+drawback+", so other pools come first", "; ")
 			}
 			v.Score = j.scorePool(c, func(t Term) { v.Terms = append(v.Terms, t) })
 		}

@@ -88,7 +88,7 @@ func collectPossiblePromotions(v *fsm.View) (activeCounts map[cairn.NodeID]int, 
 			continue
 		}
 		for r := range v.ReplicasOf(share.ID) {
-			if r.ID == active.ID || r.State != cairn.ReplicaInSync || !canMoveReplica(v, share, r) || v.Node(r.Node).Draining {
+			if r.ID == active.ID || r.State != cairn.ReplicaInSync || !canMoveReplica(v, share, r) || v.Node(r.Node).Draining || v.Pool(r.Pool).IsSlow() {
 				continue
 			}
 			key := [2]cairn.NodeID{active.Node, r.Node}

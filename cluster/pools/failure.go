@@ -2,18 +2,11 @@ package pools
 
 import (
 	"context"
-	"fmt"
 	"log/slog"
-	"os"
-	"path/filepath"
-	"strconv"
-	"strings"
 	"sync"
-
-	"golang.org/x/sys/unix"
+	"time"
 
 	"github.com/cairn-storage/cairn"
-	"github.com/cairn-storage/cairn/drivers/mounts"
 )
 
 // RunProbes probes the disks of all pools until ctx is done. It calls changed, which must not block,
@@ -33,6 +26,10 @@ func (s Set) RunProbes(ctx context.Context, timeoutScale int, changed func(), lo
 		}}
 		if p.Config.Path != "" {
 			probe.Writes = func() uint64 { return completedWrites(p.realPath) }
+			probe.meter = &latencyMeter{
+				readLoad: func() diskLoad { return readLoad(p.realPath) }, timeoutScale: time.Duration(max(1, timeoutScale)),
+			}
+			p.meter.Store(probe.meter)
 		}
 		running.Go(func() { probe.Run(ctx) })
 	}
@@ -45,34 +42,4 @@ func (p *Pool) Fault() cairn.Fault {
 		return DescribeFailure(*failure)
 	}
 	return cairn.Fault{}
-}
-
-// completedWrites returns how many writes the block device under a directory has completed, or 0 if
-// that is unknown. It does not access the directory, which may hang.
-func completedWrites(dir string) uint64 {
-	table, err := mounts.Read("/proc/self/mountinfo")
-	if err == nil {
-		dir, err = filepath.Abs(dir)
-	}
-	if err != nil {
-		return 0
-	}
-	mount, found := table[dir]
-	for !found && dir != filepath.Dir(dir) {
-		dir = filepath.Dir(dir)
-		mount, found = table[dir]
-	}
-	// btrfs has a device number of its own, which belongs to no block device.
-	var source unix.Stat_t
-	if mount.Type == "btrfs" && unix.Stat(mount.Source, &source) == nil {
-		mount.Device = mounts.Device{Major: unix.Major(source.Rdev), Minor: unix.Minor(source.Rdev)}
-	}
-	text, err := os.ReadFile(fmt.Sprintf("/sys/dev/block/%d:%d/stat", mount.Device.Major, mount.Device.Minor))
-	const writesField = 4 // See Documentation/block/stat.rst in the kernel.
-	fields := strings.Fields(string(text))
-	if err != nil || len(fields) <= writesField {
-		return 0
-	}
-	writes, _ := strconv.ParseUint(fields[writesField], 10, 64)
-	return writes
 }

@@ -36,8 +36,9 @@ type Pool struct {
 	dataDir    string
 	realPath   string // Config.Path without symbolic links; set before the driver is available
 	storage    *storage
-	wasMissing bool                  // the disk was missing when Set.Drivers was called
-	failure    atomic.Pointer[error] // nil unless the pool's Probe has reported a failure
+	wasMissing bool                         // the disk was missing when Set.Drivers was called
+	failure    atomic.Pointer[error]        // nil unless the pool's Probe has reported a failure
+	meter      atomic.Pointer[latencyMeter] // nil unless its checks are timed
 }
 
 // Driver returns the pool's driver. While the disk is missing, it returns a placeholder whose calls

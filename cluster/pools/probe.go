@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 	"syscall"
 	"time"
 
@@ -34,7 +35,7 @@ const (
 var errHangs = errors.New("its disk does not complete I/O")
 
 // Probe decides whether the disk of one pool has failed: it returns errors, is read-only, or hangs.
-// A full or busy disk has not failed.
+// A full, busy or slow disk has not failed.
 type Probe struct {
 	// Driver returns the pool's driver. Only a drivers.DiskChecker is probed.
 	Driver func() drivers.Pool
@@ -47,6 +48,7 @@ type Probe struct {
 	// Report is called with the cause when the disk fails, and with nil when it has recovered.
 	Report func(failure error)
 
+	meter     *latencyMeter // may be nil
 	ticks     <-chan time.Time
 	hasFailed bool
 	errors    int // failed checks since the last recovery
@@ -74,7 +76,7 @@ func (p *Probe) Run(ctx context.Context) {
 		driver, before := p.Driver(), failedCalls
 		failedCalls = countFailedCalls(driver)
 		disk, ok := driver.(drivers.DiskChecker)
-		if !ok || idle < interval && p.errors == 0 && failedCalls == before {
+		if !ok || idle < interval && p.errors == 0 && failedCalls == before && !p.meter.wasLastCheckSlow() {
 			continue
 		}
 		idle = 0
@@ -87,8 +89,13 @@ func (p *Probe) Run(ctx context.Context) {
 // check runs one check. It records a hang at once, but waits on, because each abandoned check would
 // occupy a thread.
 func (p *Probe) check(ctx context.Context, disk drivers.DiskChecker) error {
+	var timing sync.WaitGroup
+	defer timing.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+	if p.meter != nil {
+		timing.Go(func() { p.meter.timeCheck(ctx) })
+	}
 	result := make(chan error, 1)
 	go func() { result <- disk.CheckDisk(ctx) }()
 	var writes uint64

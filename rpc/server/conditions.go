@@ -156,6 +156,8 @@ func remediationAdvice(c cairn.Condition) string {
 		return "check the firewalls, routes and MTU between these nodes, in both directions; for their addresses: cairn node list"
 	case cairn.ReasonPoolFault:
 		return "check the pool's disk: cairn why " + target
+	case cairn.ReasonPoolSlow:
+		return "check the disk, its cable and the kernel's log; move its replicas away before you replace it: cairn why " + target
 	case cairn.ReasonPoolFull:
 		return "extend the pool, or delete snapshots or shares: cairn share list --usage --project '*'"
 	case cairn.ReasonServerFault:

@@ -53,7 +53,7 @@ func (r Roles) Describe(fault, target string) Fault {
 	case "nfs-pause":
 		// Ganesha starts with a node's first export.
 		f.IsRepaired, f.IsHarmless = true, victim != r.Primary
-	case "drain", "clock", "rot", "loss", "latency", "slow-disk", "pool-slow", "nfs-kill", "nfs-restart", "tool-hang", "tool-fail", "tool-die":
+	case "drain", "clock", "rot", "loss", "latency", "slow-disk", "nfs-kill", "nfs-restart", "tool-hang", "tool-fail", "tool-die":
 		f.IsHarmless = true
 	}
 	return f

@@ -145,7 +145,7 @@ func Open(ctx context.Context, config Config, drivers map[string]OpenPool, logge
 		case <-ctx.Done():
 		}
 	}
-	if n.member, err = openClusterMember(ctx, config, n.free, leaderTask, newRejectedCertAuditor(n.audit.Write), n.newLoopResultRecorder(cairn.LoopCertificate), n.logger); err != nil {
+	if n.member, err = openClusterMember(ctx, config, n.pools, n.free, leaderTask, newRejectedCertAuditor(n.audit.Write), n.newLoopResultRecorder(cairn.LoopCertificate), n.logger); err != nil {
 		return nil, err
 	}
 	if err := n.createComponents(ctx); err != nil {
@@ -155,7 +155,7 @@ func Open(ctx context.Context, config Config, drivers map[string]OpenPool, logge
 	return n, nil
 }
 
-func openClusterMember(ctx context.Context, config Config, free *pools.FreeSpace, leaderTask func(context.Context), onRejected func(net.Addr, error), onRenewed func(error), logger *slog.Logger) (*cluster.Node, error) {
+func openClusterMember(ctx context.Context, config Config, set pools.Set, free *pools.FreeSpace, leaderTask func(context.Context), onRejected func(net.Addr, error), onRenewed func(error), logger *slog.Logger) (*cluster.Node, error) {
 	listener, err := listen("listen", config.Listen)
 	if err != nil {
 		return nil, err
@@ -163,7 +163,7 @@ func openClusterMember(ctx context.Context, config Config, free *pools.FreeSpace
 	return cluster.Open(ctx, cluster.Config{
 		DataDir: config.DataDir, Listener: admission.LimitAPIListener(listener), Advertise: config.advertisedAddress(config.Listen), Seeds: config.Seeds, Hosts: config.Hosts(),
 		Gossip: cluster.GossipPort{Bind: config.Gossip, Advertise: config.advertisedAddress(config.Gossip)},
-		Free:   free.Bytes, Duties: []func(context.Context){leaderTask}, Refused: onRejected, Renewed: onRenewed, Logger: admission.NewRateLimitedLogger(logger, "cluster"),
+		Free:   free.Bytes, Latency: set.Latency, Duties: []func(context.Context){leaderTask}, Refused: onRejected, Renewed: onRenewed, Logger: admission.NewRateLimitedLogger(logger, "cluster"),
 	})
 }
 
@@ -281,7 +281,7 @@ func (n *Node) createComponents(ctx context.Context) error {
 	storage := disks.ClusterWideStorage(n.member, self)
 	n.failover = leader.New(failover.Config{
 		Viewer: n.member, Applier: n.member, Asker: n.replicator.client, Leases: n.member, Placer: &placement.Planner{Free: n.member.PoolFree}, Changes: n.member.Machine(), Logger: n.logger,
-		Patience: n.member.Identity().Patience, Free: n.member.PoolFree, Used: usageReader{storage}.readReplicas,
+		Patience: n.member.Identity().Patience, Free: n.member.PoolFree, Latency: n.member.PoolLatency, Used: usageReader{storage}.readReplicas,
 	}, func(job string) func(error) {
 		return n.loops.BeginRun(cairn.LoopID{Loop: cairn.LoopFailover, Instance: job}, decisionLimit)
 	})

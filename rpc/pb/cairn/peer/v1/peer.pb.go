@@ -559,11 +559,15 @@ func (x *PeerLink) GetSuccessAgeNanos() int64 {
 
 // PoolTelemetry holds measurements that change too often to be replicated.
 type PoolTelemetry struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	PoolId        string                 `protobuf:"bytes,1,opt,name=pool_id,json=poolId,proto3" json:"pool_id,omitempty"`
-	FreeBytes     int64                  `protobuf:"varint,2,opt,name=free_bytes,json=freeBytes,proto3" json:"free_bytes,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	PoolId    string                 `protobuf:"bytes,1,opt,name=pool_id,json=poolId,proto3" json:"pool_id,omitempty"`
+	FreeBytes int64                  `protobuf:"varint,2,opt,name=free_bytes,json=freeBytes,proto3" json:"free_bytes,omitempty"`
+	// Median duration of the recent checks of the disk, or that of the latest if longer. 0 if unknown.
+	TypicalLatencyNanos int64 `protobuf:"varint,3,opt,name=typical_latency_nanos,json=typicalLatencyNanos,proto3" json:"typical_latency_nanos,omitempty"`
+	// Duration of the fastest recent check. 0 if unknown, or if the disk was busy.
+	SustainedLatencyNanos int64 `protobuf:"varint,4,opt,name=sustained_latency_nanos,json=sustainedLatencyNanos,proto3" json:"sustained_latency_nanos,omitempty"`
+	unknownFields         protoimpl.UnknownFields
+	sizeCache             protoimpl.SizeCache
 }
 
 func (x *PoolTelemetry) Reset() {
@@ -606,6 +610,20 @@ func (x *PoolTelemetry) GetPoolId() string {
 func (x *PoolTelemetry) GetFreeBytes() int64 {
 	if x != nil {
 		return x.FreeBytes
+	}
+	return 0
+}
+
+func (x *PoolTelemetry) GetTypicalLatencyNanos() int64 {
+	if x != nil {
+		return x.TypicalLatencyNanos
+	}
+	return 0
+}
+
+func (x *PoolTelemetry) GetSustainedLatencyNanos() int64 {
+	if x != nil {
+		return x.SustainedLatencyNanos
 	}
 	return 0
 }
@@ -1711,11 +1729,13 @@ const file_cairn_peer_v1_peer_proto_rawDesc = "" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x1b\n" +
 	"\tis_broken\x18\x02 \x01(\bR\bisBroken\x12\x19\n" +
 	"\bis_alive\x18\x03 \x01(\bR\aisAlive\x12*\n" +
-	"\x11success_age_nanos\x18\x04 \x01(\x03R\x0fsuccessAgeNanos\"G\n" +
+	"\x11success_age_nanos\x18\x04 \x01(\x03R\x0fsuccessAgeNanos\"\xb3\x01\n" +
 	"\rPoolTelemetry\x12\x17\n" +
 	"\apool_id\x18\x01 \x01(\tR\x06poolId\x12\x1d\n" +
 	"\n" +
-	"free_bytes\x18\x02 \x01(\x03R\tfreeBytes\"\x8e\x01\n" +
+	"free_bytes\x18\x02 \x01(\x03R\tfreeBytes\x122\n" +
+	"\x15typical_latency_nanos\x18\x03 \x01(\x03R\x13typicalLatencyNanos\x126\n" +
+	"\x17sustained_latency_nanos\x18\x04 \x01(\x03R\x15sustainedLatencyNanos\"\x8e\x01\n" +
 	"\x11HeartbeatResponse\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x12\x1b\n" +
 	"\tttl_nanos\x18\x02 \x01(\x03R\bttlNanos\x12&\n" +

@@ -1,0 +1,95 @@
+package pools
+
+import (
+	"context"
+	"errors"
+	"os"
+	"path/filepath"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers"
+)
+
+func TestProbeMeasuresLatency(t *testing.T) {
+	// slowDuring returns a script whose checks take that many seconds in a half-open range of seconds.
+	slowDuring := func(takes, from, to int) func(int) (int, error) {
+		return func(second int) (int, error) {
+			if from <= second && second < to {
+				return takes, nil
+			}
+			return 0, nil
+		}
+	}
+	const end = 100
+	fast, explained := cairn.DiskLatency{Typical: latencyStep, Sustained: latencyStep}, cairn.DiskLatency{Typical: time.Second}
+	for name, test := range map[string]struct {
+		script    func(int) (int, error)
+		perSecond diskLoad
+		want      cairn.DiskLatency
+	}{
+		"healthy":        {script: slowDuring(0, 0, 0), want: fast},
+		"slow":           {script: slowDuring(1, 75, end), perSecond: diskLoad{10, 1 << 20}, want: cairn.DiskLatency{Typical: time.Second, Sustained: time.Second}},
+		"briefly slow":   {script: slowDuring(1, 85, end), want: cairn.DiskLatency{Typical: time.Second, Sustained: latencyStep}},
+		"recovered":      {script: slowDuring(1, 0, 70), want: fast},
+		"many requests":  {script: slowDuring(1, 0, end), perSecond: diskLoad{requests: 75}, want: explained},
+		"large requests": {script: slowDuring(1, 0, end), perSecond: diskLoad{10, 10 << 20}, want: explained},
+		"hangs":          {script: slowDuring(end, 90, end), want: cairn.DiskLatency{Typical: maxLatency, Sustained: latencyStep}},
+		"too few checks": {script: slowDuring(15, 0, end), want: cairn.DiskLatency{Typical: maxLatency}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				disk := &scriptedDisk{start: time.Now(), script: test.script}
+				meter := &latencyMeter{timeoutScale: 1, readLoad: func() diskLoad {
+					return diskLoad{test.perSecond.requests * uint64(disk.second()), test.perSecond.bytes * uint64(disk.second())}
+				}}
+				probe := &Probe{Driver: func() drivers.Pool { return disk }, meter: meter, Report: func(err error) { t.Errorf("the pool has failed: %v", err) }}
+				ctx, cancel := context.WithCancel(t.Context())
+				time.AfterFunc(end*time.Second-time.Second/2, func() {
+					if got := meter.latency(); got != test.want {
+						t.Errorf("latency = %+v, want %+v", got, test.want)
+					}
+					cancel()
+				})
+				probe.Run(ctx)
+			})
+		})
+	}
+}
+
+func TestPausedProcessDoesNotBlameDisk(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		check, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		meter := &latencyMeter{timeoutScale: 1, readLoad: func() diskLoad {
+			<-check.Done() // The meter does not run while the check lasts.
+			return diskLoad{}
+		}}
+		meter.timeCheck(check)
+		if got := meter.latency().Typical; got != latencyStep {
+			t.Errorf("latency = %s, want %s", got, latencyStep)
+		}
+	})
+}
+
+func TestLoadIncludesWholeDisks(t *testing.T) {
+	sys := t.TempDir()
+	for name, text := range map[string]string{
+		"sda/stat": "1 0 10 0 2 0 20 0 0 0 0 4 0 40 0", "sda/sda1/stat": "1 0 1", "sda/sda1/partition": "1", "dm-0/stat": "1 0 1",
+	} {
+		path := filepath.Join(sys, name)
+		if err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, []byte(text), 0o600)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if err := errors.Join(os.Mkdir(sys+"/dm-0/slaves", 0o700), os.Symlink("../../sda/sda1", sys+"/dm-0/slaves/sda1")); err != nil {
+		t.Fatal(err)
+	}
+	for _, device := range []string{"sda", "sda/sda1", "dm-0"} {
+		if got, want := readDeviceLoad(filepath.Join(sys, device)), (diskLoad{7, 70 * sectorSize}); got != want {
+			t.Errorf("load of %s = %v, want %v", device, got, want)
+		}
+	}
+}
