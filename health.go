@@ -90,7 +90,7 @@ const (
 	LoopFailover    Loop = "failover"    // Makes the leader's decisions about shares, such as failovers.
 	LoopFence       Loop = "fence"       // Maintains the packet filter that fences a protocol's server.
 	LoopServe       Loop = "serve"       // Checks that a protocol's server could serve clients.
-	LoopLink        Loop = "link"        // Checks the interface for a network of service addresses.
+	LoopLink        Loop = "link"        // Checks the interface for service addresses or share servers.
 	LoopCertificate Loop = "certificate" // Renews the node's certificate.
 	LoopState       Loop = "state"       // Checks the data directory and the state digest.
 	LoopAudit       Loop = "audit"       // Writes the audit log.

@@ -9,11 +9,14 @@ import (
 // Nodes check whether they could serve the shares of which they have a replica, and report problems
 // as failures of the loops LoopServe and LoopLink. These are observations, which no command reads.
 
-// ServiceChecks returns the loops that check whether a node could serve the share. It returns none
-// for a share in a share network, whose server has faults of its own.
+// ServiceChecks returns the loops that check whether a node could serve the share. In a share
+// network only the link is checked, because the share server has faults of its own.
 func (v *View) ServiceChecks(s *cairn.Share) (ids []cairn.LoopID) {
 	if s.Network != "" {
-		return nil
+		if physical := v.PhysicalNetworkOf(s); physical != "" {
+			ids = append(ids, cairn.LoopID{Loop: cairn.LoopLink, Instance: "network " + physical})
+		}
+		return ids
 	}
 	if s.Protocol.Traits().Gated {
 		ids = append(ids, cairn.LoopID{Loop: cairn.LoopServe, Instance: string(s.Protocol)})
@@ -22,6 +25,14 @@ func (v *View) ServiceChecks(s *cairn.Share) (ids []cairn.LoopID) {
 		ids = append(ids, cairn.LoopID{Loop: cairn.LoopLink, Instance: string(s.Protocol) + " " + address.Masked().String()})
 	}
 	return ids
+}
+
+// PhysicalNetworkOf returns the physical network of the share's server, or "" if it has no server.
+func (v *View) PhysicalNetworkOf(s *cairn.Share) string {
+	if server := v.serverOf(s); server != nil {
+		return v.SubnetOf(server).Segment.Physical
+	}
+	return ""
 }
 
 // ServiceFailure returns why clients could not use the replica if it were active, according to its

@@ -74,3 +74,26 @@ func TestStrandedShareIsReunitedWithItsServer(t *testing.T) {
 		})
 	}
 }
+
+func TestShareServerIsHandedOverOnce(t *testing.T) {
+	for name, test := range map[string]struct {
+		withoutLink []int
+		want        []string
+	}{
+		"its node has no link": {[]int{1}, []string{"promote a-2"}},
+		"no node has a link":   {[]int{1, 2}, nil},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				f := newServerFixture(t, "auto", 1, 2)
+				defer f.startTerm(f.newLeader())()
+				f.failCheck(cairn.LoopLink, test.withoutLink...)
+				advanceTime(confirmTime + 3*interval)
+				f.wantProposedCommands(test.want...)
+				if got := f.View().RunningPromotion("b"); (got != nil) != (test.want != nil) {
+					t.Errorf("promotion of b = %v, want one only with that of a", got)
+				}
+			})
+		})
+	}
+}

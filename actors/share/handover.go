@@ -80,11 +80,14 @@ func (p *planner) planHandover() {
 			isServed && !avoidsBrokenLink(p.view, s) || isOnlySlow && !p.hasFasterDisk(s)
 	})
 	untried := slices.DeleteFunc(slices.Clone(fitter), func(s handover.Standby) bool { return t.Cooldown > 0 && s.Row.ID == t.LastTarget })
-	switch {
+	switch server := p.view.ShareServer(p.share.Server); {
 	case !t.Fitness.IsConfirmed:
 		p.setWaitReason(trigger, "", "the other nodes may have the same fault")
 	case len(fitter) == 0:
 		p.setWaitReason(trigger, "no replica can take over", "no replica can take over: "+handover.DescribeStandbys(t.Standbys, "is not known to do better"))
+	case server != nil && p.firstShareWithServer(server) != p.share.ID:
+		// One promotion takes all shares of the server along, so they also have one backoff.
+		p.setWaitReason(trigger, "", "it moves with share server "+server.Name)
 	case p.recordWaitReasonIfBusy(trigger):
 	case t.Fitness.Backoff > 0:
 		p.setWaitReason(trigger, "it has moved too often", fmt.Sprintf("it has moved too often; the next attempt is in %s", t.Fitness.Backoff.Round(time.Second)))

@@ -68,6 +68,9 @@ func (n *Node) reportFailingBackgroundLoops(ctx context.Context) {
 	poll(cairn.LoopState, "", n.checkReplicatedStateHealth)
 	poll(cairn.LoopAudit, "", func(context.Context) error { return n.audit.Err() })
 	watcher := &loops.ServiceWatcher{Node: id.Node, Tracker: &n.loops, Cluster: n.member, Services: n.serviceChecks(), TimeoutScale: id.Patience}
+	if n.sandboxes != nil {
+		watcher.CheckNetwork = n.sandboxes.CheckLink
+	}
 	running.Go(func() { watcher.Run(ctx) })
 	for protocol, gate := range n.fences {
 		poll(cairn.LoopFence, string(protocol), func(context.Context) error { return gate.Err() })

@@ -22,6 +22,8 @@ import (
 const (
 	// linkName is the server's interface. Older kernels reject a name that the node has, too.
 	linkName = "cairn0"
+	// portPrefix starts the name of a server's port on a bridge.
+	portPrefix = "cairn"
 	// inUseTimeout limits the wait for the kernel to remove the devices of a dead process.
 	inUseTimeout = 10 * time.Second
 )
@@ -128,7 +130,7 @@ func DeriveMAC(id cairn.ShareServerID) net.HardwareAddr {
 func addVeth(inner netlink.LinkAttrs, bridge netlink.Link) error {
 	// A bridge adopts the lowest MAC address and MTU of its ports, so the port has high ones.
 	outer := netlink.NewLinkAttrs()
-	outer.Name, outer.MTU = fmt.Sprintf("cairn%x", []byte(inner.HardwareAddr[1:])), bridge.Attrs().MTU
+	outer.Name, outer.MTU = fmt.Sprintf("%s%x", portPrefix, []byte(inner.HardwareAddr[1:])), bridge.Attrs().MTU
 	outer.HardwareAddr = append(net.HardwareAddr{0xfe}, inner.HardwareAddr[1:]...)
 	veth := netlink.NewVeth(outer)
 	veth.PeerName, veth.PeerHardwareAddr, veth.PeerNamespace, veth.PeerMTU = inner.Name, inner.HardwareAddr, inner.Namespace, uint32(inner.MTU)
@@ -198,7 +200,7 @@ func (l *link) check() error {
 		switch {
 		case isLinkMissing(err):
 			return fmt.Errorf("its network device was removed: %w", cairn.ErrUnavailable)
-		case err == nil && device.Attrs().RawFlags&unix.IFF_LOWER_UP == 0:
+		case err == nil && !hasCarrier(device):
 			return fmt.Errorf("its network device has no carrier: %w", cairn.ErrUnavailable)
 		}
 		return err

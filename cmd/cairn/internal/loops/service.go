@@ -29,13 +29,16 @@ type Service struct {
 	CheckLinks func(context.Context, []netip.Prefix) ([]error, error)
 }
 
-// ServiceWatcher checks every second whether the node could serve the replicated shares of which it
-// has a replica. It records the results as the loops that fsm.View.ServiceChecks names.
+// ServiceWatcher checks every second whether the node could serve the shares of which it has a
+// replica, if they are replicated or in a share network. It records the results as the loops that
+// fsm.View.ServiceChecks names.
 type ServiceWatcher struct {
 	Node     cairn.NodeID
 	Tracker  *Tracker
 	Cluster  Cluster
 	Services map[cairn.Protocol]Service
+	// CheckNetwork is like Service.CheckLinks, for a physical network of share servers. It may be nil.
+	CheckNetwork func(physical string) (problem, err error)
 	// TimeoutScale multiplies the interval.
 	TimeoutScale int
 
@@ -46,13 +49,14 @@ type ServiceWatcher struct {
 type serviceCheck struct {
 	protocol         cairn.Protocol
 	address          netip.Prefix // one of the network's service addresses; only for LoopLink
+	physical         string       // set instead of address for share servers
 	failures, passes int          // consecutive results
 	isFailing        bool
 }
 
 // Run checks until ctx is cancelled.
 func (w *ServiceWatcher) Run(ctx context.Context) {
-	if len(w.Services) == 0 {
+	if len(w.Services) == 0 && w.CheckNetwork == nil {
 		return
 	}
 	tick := time.NewTicker(time.Second * time.Duration(max(1, w.TimeoutScale)))
@@ -71,6 +75,7 @@ func (w *ServiceWatcher) Run(ctx context.Context) {
 			continue
 		}
 		w.updateChecks(w.Cluster.View())
+		w.checkNetworks()
 		for protocol, service := range w.Services {
 			w.checkService(ctx, protocol, service)
 		}
@@ -87,13 +92,13 @@ func (w *ServiceWatcher) updateChecks(view *fsm.View) {
 	for r := range view.ReplicasOn(w.Node) {
 		share := view.Share(r.Share)
 		for _, id := range view.ServiceChecks(share) {
-			if w.checks[id] != nil || share.Deleted() || !isReplicated(view, r) {
+			if w.checks[id] != nil || share.Deleted() || share.Network == "" && !isReplicated(view, r) {
 				continue
 			}
 			if w.checks[id] = old[id]; old[id] == nil {
 				w.checks[id] = &serviceCheck{protocol: share.Protocol, isFailing: view.LoopFailure(w.Node, id) != nil}
 			}
-			w.checks[id].address = view.ServiceAddress(share.ID)
+			w.checks[id].address, w.checks[id].physical = view.ServiceAddress(share.ID), view.PhysicalNetworkOf(share)
 		}
 	}
 	for id := range old {
@@ -107,12 +112,23 @@ func isReplicated(view *fsm.View, r *cairn.Replica) bool {
 	return r.Role != cairn.RoleActive || len(slices.Collect(view.ReplicasOf(r.Share))) > 1
 }
 
+func (w *ServiceWatcher) checkNetworks() {
+	for id, c := range w.checks {
+		if c.physical == "" || w.CheckNetwork == nil {
+			continue
+		}
+		if problem, err := w.CheckNetwork(c.physical); err == nil {
+			w.record(id, problem, linkChecks)
+		}
+	}
+}
+
 func (w *ServiceWatcher) checkService(ctx context.Context, protocol cairn.Protocol, service Service) {
 	var links []cairn.LoopID
 	var addresses []netip.Prefix
 	for id, c := range w.checks {
 		switch {
-		case c.protocol != protocol:
+		case c.protocol != protocol || c.physical != "":
 		case id.Loop == cairn.LoopLink && service.CheckLinks != nil:
 			links, addresses = append(links, id), append(addresses, c.address)
 		case id.Loop == cairn.LoopServe && service.CheckServer != nil:

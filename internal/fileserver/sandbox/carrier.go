@@ -1,0 +1,51 @@
+package sandbox
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
+
+	"github.com/cairn-storage/cairn"
+)
+
+// CheckLink returns why clients could not reach a share server in a physical network of this node.
+// It needs no running server. An error means that this is unknown.
+func (h *Host) CheckLink(physical string) (problem, err error) {
+	i := slices.IndexFunc(h.config.Networks, func(n Network) bool { return n.Name == physical })
+	if i < 0 {
+		return nil, nil // A standby here would get a server in another subnet.
+	}
+	network := h.config.Networks[i]
+	device, err := network.findActiveDevice()
+	if errors.Is(err, cairn.ErrNotFound) || errors.Is(err, cairn.ErrUnavailable) {
+		return err, nil
+	} else if err != nil {
+		return nil, err
+	}
+	uplinks := []netlink.Link{device}
+	if device.Type() == "bridge" {
+		all, err := netlink.LinkList()
+		if err != nil {
+			return nil, fmt.Errorf("ports of bridge %s: %w", network.Device, err)
+		}
+		uplinks = slices.DeleteFunc(all, func(port netlink.Link) bool { return !isUplink(port, device) })
+	}
+	// A bridge without uplinks has only local clients.
+	if len(uplinks) == 0 || slices.ContainsFunc(uplinks, hasCarrier) {
+		return nil, nil
+	}
+	return fmt.Errorf("device %s of network %s: has no link", uplinks[0].Attrs().Name, network.Name), nil
+}
+
+// isUplink reports whether a device may connect the bridge to other machines. The ports of share
+// servers and guests do not, but they give the bridge itself a carrier.
+func isUplink(port, bridge netlink.Link) bool {
+	isLocal := port.Type() == "tuntap" || port.Type() == "veth" && strings.HasPrefix(port.Attrs().Name, portPrefix)
+	return port.Attrs().MasterIndex == bridge.Attrs().Index && !isLocal
+}
+
+func hasCarrier(device netlink.Link) bool { return device.Attrs().RawFlags&unix.IFF_LOWER_UP != 0 }
