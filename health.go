@@ -91,6 +91,7 @@ const (
 	LoopFence       Loop = "fence"       // Maintains the packet filter that fences a protocol's server.
 	LoopServe       Loop = "serve"       // Checks that a protocol's server could serve clients.
 	LoopLink        Loop = "link"        // Checks the interface for service addresses or share servers.
+	LoopPort        Loop = "port"        // Checks that other nodes still reach a protocol's port.
 	LoopCertificate Loop = "certificate" // Renews the node's certificate.
 	LoopState       Loop = "state"       // Checks the data directory and the state digest.
 	LoopAudit       Loop = "audit"       // Writes the audit log.
@@ -104,7 +105,7 @@ const (
 func (l Loop) Reason() Reason { return Reason(l + "_failing") }
 
 // ChecksService reports whether the loop checks that its node could serve shares.
-func (l Loop) ChecksService() bool { return l == LoopServe || l == LoopLink }
+func (l Loop) ChecksService() bool { return l == LoopServe || l == LoopLink || l == LoopPort }
 
 // Health returns the health level to report when the loop fails.
 func (l Loop) Health() Health {

@@ -7,7 +7,7 @@ import (
 )
 
 // Nodes check whether they could serve the shares of which they have a replica, and report problems
-// as failures of the loops LoopServe and LoopLink. These are observations, which no command reads.
+// as failures of LoopServe, LoopLink and LoopPort. These are observations, which no command reads.
 
 // ServiceChecks returns the loops that check whether a node could serve the share. In a share
 // network only the link is checked, because the share server has faults of its own.
@@ -24,7 +24,8 @@ func (v *View) ServiceChecks(s *cairn.Share) (ids []cairn.LoopID) {
 	if address := v.ServiceAddress(s.ID); address.IsValid() {
 		ids = append(ids, cairn.LoopID{Loop: cairn.LoopLink, Instance: string(s.Protocol) + " " + address.Masked().String()})
 	}
-	return ids
+	// The port comes last, because it is the weakest evidence.
+	return append(ids, cairn.LoopID{Loop: cairn.LoopPort, Instance: string(s.Protocol)})
 }
 
 // PhysicalNetworkOf returns the physical network of the share's server, or "" if it has no server.

@@ -49,7 +49,7 @@ func TestNFSFailover(t *testing.T) {
 		}
 	}
 	withCustomNetwork(t, func(t *testing.T) (*wires.Network, error) { return createBridge(t, 3) }, func(t *testing.T, n *networkCluster) {
-		s := startNFSFailoverFixture(t, n)
+		s := startNFSFailoverFixture(t, n, "")
 		s.testFailoverDrill()
 		s.testForeignGaneshaIsBlocked()
 		s.testKillActiveServer()
@@ -94,9 +94,9 @@ type nfsFailoverFixture struct {
 	records []string // file name of each record, indexed by record number
 }
 
-func startNFSFailoverFixture(t *testing.T, n *networkCluster) *nfsFailoverFixture {
+func startNFSFailoverFixture(t *testing.T, n *networkCluster, extraConfig string) *nfsFailoverFixture {
 	t.Helper()
-	n.startServersWithGanesha(3, "")
+	n.startServersWithGanesha(3, extraConfig)
 	n.mustRun(nil, "type", "create", "safe", "--spec", "replication_type=dr", "--spec", "failover=auto", "--spec", "cairn:replication_interval=300ms")
 	var created cairnv1.Share
 	n.mustRun(&created, "share", "create", "docs", "--size", "64MiB", "--proto", "nfs", "--type", "safe", "--replicas", "2", "--service-address", serviceAddress+bridgeBits)

@@ -31,8 +31,9 @@ func NewStandby(view *fsm.View, row *cairn.Replica) Standby {
 		isLink := f.ID.Loop == cairn.LoopLink
 		// If the active replica's node lacks the link too, a change of roles costs nothing.
 		if !isLink || view.LoopFailure(view.Replica(share.Active).Node, f.ID) == nil {
-			// Hosts can reach an NBD volume through any node.
-			s.Obstacle, s.isLastResort = "cannot be served: "+f.Message, isLink && !share.Protocol.Traits().Gated
+			// Hosts can reach an NBD volume through any node, and a firewall may block only nodes.
+			s.isLastResort = isLink && !share.Protocol.Traits().Gated || f.ID.Loop == cairn.LoopPort
+			s.Obstacle = "cannot be served: " + f.Message
 		}
 	}
 	switch active := view.Replica(view.Share(row.Share).Active); {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/actors/handover"
 	"github.com/cairn-storage/cairn/fsm"
 )
 
@@ -78,6 +79,7 @@ func TestHandover(t *testing.T) {
 		reason       string
 	}{
 		"lost link":             {kind: "auto", loop: cairn.LoopLink, first: []int{1}, want: []string{"promote a-2"}},
+		"blocked port":          {kind: "auto", loop: cairn.LoopPort, first: []int{1, 2}, want: []string{"promote a-3"}},
 		"one standby is unfit":  {kind: "auto", loop: cairn.LoopServe, first: []int{1}, later: []int{2}, want: []string{"promote a-3"}},
 		"all lose their link":   {kind: "auto", loop: cairn.LoopLink, first: []int{1}, later: []int{2, 3}, reason: "node n2 is not known to do better"},
 		"no server starts":      {kind: "auto", loop: cairn.LoopServe, first: []int{1, 2, 3}, reason: "on node n3 cannot be served: broken"},
@@ -155,5 +157,21 @@ func TestBrokenLinkMovesNoShareToDrainingNode(t *testing.T) {
 		f.mustApply(&fsm.DrainNode{Node: "n2"})
 		advanceTime(confirmTime + 2*interval)
 		f.wantProposedCommands("promote a-2")
+	})
+}
+
+// Clients may still reach a port that other nodes do not.
+func TestBlockedPortCausesNoOutage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newServiceFixture(t, "auto")
+		defer f.startTerm(f.newLeader())()
+		f.mustApply(&fsm.SetServiceAddress{Share: "a"})
+		f.failCheck(cairn.LoopPort, 1)
+		advanceTime(time.Minute)
+		f.wantProposedCommands()
+		f.failCheck(cairn.LoopPort, 2, 3)
+		if !slices.ContainsFunc(handover.FailoverStandbys(f.View(), f.View().Share("a")), handover.Standby.IsReady) {
+			t.Error("no standby would take over as a last resort")
+		}
 	})
 }

@@ -22,8 +22,15 @@ type Fitness struct {
 // cannot reach its standbys or has a slow disk, and the cluster may promote a standby.
 func NeedsHandover(view *fsm.View, share *cairn.Share) bool {
 	active := view.Replica(share.Active)
-	return !share.Deleted() && (view.ServiceFailure(active) != nil || canAvoidBrokenLink(view, share) || canAvoidSlowPool(view, share)) &&
+	return !share.Deleted() && (mustLeaveNode(view, share) || canAvoidBrokenLink(view, share) || canAvoidSlowPool(view, share)) &&
 		view.Node(active.Node).State == cairn.NodeUp && view.Type(share.Type).Failover == cairn.FailoverAuto && view.RunningPromotion(share.ID) == nil
+}
+
+// mustLeaveNode reports whether a failed service check justifies a handover. A firewall may block
+// only the other nodes, so it does not justify leaving clients behind.
+func mustLeaveNode(view *fsm.View, share *cairn.Share) bool {
+	f := view.ServiceFailure(view.Replica(share.Active))
+	return f != nil && (f.ID.Loop != cairn.LoopPort || canClientsFollow(view, share))
 }
 
 // canAvoidBrokenLink reports whether the active replica does not reach a standby, another one reaches

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
+	"time"
 
 	"github.com/cairn-storage/cairn"
 )
@@ -34,6 +35,23 @@ func (k *FencedExporter) CheckReplies(context.Context) error {
 		return server.ReplyError()
 	}
 	return nil
+}
+
+// MayHaveBlockedSince reports whether the gate or a pause may have dropped packets since the time.
+func (k *FencedExporter) MayHaveBlockedSince(since time.Time) bool {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	// While a renewal hangs, the gate closes unnoticed.
+	isStalled := k.supportErr == nil && since.Sub(k.reconciledAt) > 2*k.config.Every
+	return isStalled || len(k.withholdTables) > 0 || !k.blockedAt.Before(since)
+}
+
+func (k *FencedExporter) recordBlocking(isBlocking bool) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if k.reconciledAt = time.Now(); isBlocking {
+		k.blockedAt = k.reconciledAt
+	}
 }
 
 // Addresses returns the manager of the exporter's service addresses.

@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/cairn-storage/cairn"
@@ -73,4 +74,39 @@ func TestCheckServer(t *testing.T) {
 			t.Errorf("%s: CheckServer() = %v, want %v", name, err, test.want)
 		}
 	}
+}
+
+func TestMayHaveBlockedSince(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newFakeNode(t)
+		w.startProcess()
+		w.setActiveEpoch("r1", 1)
+		w.grantLease()
+		if _, err := w.exporter.Export(t.Context(), newFencedSpec("r1", 1)); err != nil {
+			t.Fatal(err)
+		}
+		renew := func() { w.grantLease(); w.reconcileNTimes(3) }
+		var endPause func()
+		for _, step := range []struct {
+			name string
+			do   func()
+			want bool
+		}{
+			{"open", renew, false},
+			{"the lease expires", func() { w.reconcileNTimes(30) }, true},
+			{"it reopens", renew, true},
+			{"it stays open", renew, false},
+			{"a pause starts", func() { _, endPause = w.exporter.reservePauseTableName(); renew() }, true},
+			{"it ends", func() { endPause(); renew() }, true},
+			{"it is over", renew, false},
+		} {
+			start := time.Now()
+			if step.do(); w.exporter.MayHaveBlockedSince(start) != step.want {
+				t.Errorf("%s: MayHaveBlockedSince() = %t, want %t", step.name, !step.want, step.want)
+			}
+		}
+		if <-time.After(ttl); !w.exporter.MayHaveBlockedSince(time.Now()) {
+			t.Error("without renewals: MayHaveBlockedSince() = false, want true")
+		}
+	})
 }

@@ -39,7 +39,9 @@ type FencedExporter struct {
 	mu         sync.Mutex
 	supportErr error // why this machine cannot create the packet filter gate, as of the last check
 	lastErr    error // result of the last reconcileGate
-	pending    map[drivers.ExportID]drivers.ExportSpec
+	// reconciledAt is when reconcileGate last ended, and blockedAt when clients were last blocked.
+	reconciledAt, blockedAt time.Time
+	pending                 map[drivers.ExportID]drivers.ExportSpec
 	// fenced holds the exports that need fencing and that clients may be able to reach. The values
 	// are their service addresses.
 	fenced map[drivers.ExportID]netip.Prefix
@@ -169,6 +171,7 @@ func (k *FencedExporter) reconcileGate(ctx context.Context) time.Duration {
 	defer k.gateMu.Unlock()
 	var timeout time.Duration
 	var err error
+	wasClosed := k.state == closed
 	switch bypassErr := k.checkUnfilteredPorts(); {
 	case k.state == absent:
 	case k.hasNoFencedExports():
@@ -183,6 +186,7 @@ func (k *FencedExporter) reconcileGate(ctx context.Context) time.Duration {
 		timeout, err = k.reopenGate(ctx)
 	}
 	k.recordGateError(ctx, err)
+	k.recordBlocking(wasClosed || k.state == closed || err != nil)
 	if err != nil {
 		return 0
 	}

@@ -74,6 +74,7 @@ func (k *FencedExporter) reservePauseTableName() (name string, unreserve func())
 				k.mu.Lock()
 				defer k.mu.Unlock()
 				delete(k.withholdTables, name)
+				k.blockedAt = time.Now()
 			}
 		}
 	}

@@ -200,6 +200,8 @@ func remediationAdvice(c cairn.Condition) string {
 		return "stop the program that has the port, or fix what keeps the server from starting; the node keeps trying"
 	case cairn.LoopLink.Reason():
 		return "check the interface, its cable and its switch port"
+	case cairn.LoopPort.Reason():
+		return "open the port in the node's firewall; if only the other nodes are meant to be blocked, give all nodes the same rule"
 	case cairn.LoopState.Reason():
 		return "check the disk of the node's data directory; if the node's state has diverged, remove the node and join it again"
 	case cairn.LoopWebhook.Reason(), cairn.LoopTraces.Reason():

@@ -139,6 +139,8 @@ func (c *NFSConfig) ganeshaConfig(config Config) (settings ganesha.Config, err e
 	return settings, prefixError("nfs", settings.Validate())
 }
 
+func (c *NFSConfig) port() uint16 { return cmp.Or(c.Port, ganesha.DefaultConfig().Port) }
+
 // fenceTableName returns the name of Cairn's nftables table for a protocol.
 func fenceTableName(protocol cairn.Protocol) string { return "cairn_" + string(protocol) }
 
@@ -147,7 +149,7 @@ func fenceTableName(protocol cairn.Protocol) string { return "cairn_" + string(p
 // stops.
 func newFencedNFSExporter(ctx context.Context, config Config, exporter drivers.Exporter, guard drivers.Guard, member *cluster.Node, logger *slog.Logger) (*fence.FencedExporter, error) {
 	tools := tool.NewMachine()
-	gate := &fence.Gate{Runner: tools, Table: fenceTableName(cairn.ProtocolNFS), Port: cmp.Or(config.NFS.Port, ganesha.DefaultConfig().Port)}
+	gate := &fence.Gate{Runner: tools, Table: fenceTableName(cairn.ProtocolNFS), Port: config.NFS.port()}
 	if config.NFS.Server == NFSKernel {
 		gate.Ports = fence.KernelPorts
 	}

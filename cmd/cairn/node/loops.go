@@ -72,6 +72,7 @@ func (n *Node) reportFailingBackgroundLoops(ctx context.Context) {
 		watcher.CheckNetwork = n.sandboxes.CheckLink
 	}
 	running.Go(func() { watcher.Run(ctx) })
+	running.Go(func() { n.newPortChecker().Run(ctx) })
 	for protocol, gate := range n.fences {
 		poll(cairn.LoopFence, string(protocol), func(context.Context) error { return gate.Err() })
 		// This instance causes no handover, because a restart keeps the clients' file handles valid.

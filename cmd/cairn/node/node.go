@@ -324,6 +324,7 @@ func (n *Node) createComponents(ctx context.Context) error {
 	peerv1.RegisterReplicationServiceServer(n.grpc, n.replicator.server)
 	peerv1.RegisterBarrierServiceServer(n.grpc, barrierServer)
 	peerv1.RegisterBackupServiceServer(n.grpc, backups)
+	peerv1.RegisterPortServiceServer(n.grpc, n.newPortChecker())
 	peerv1.RegisterConsoleServiceServer(n.grpc, &console.Logins{Console: n.console})
 	n.http = newHTTPServer(n.member, &n.credentials, n.config.HTTPS.minTLSVersion(), httpHandlers{n.gateway, auditWebDAV(n.member, n.audit.Write, newShareIndexHandler(n.member)), n.metricsHandler(registry), n.console, jsonAPI, n.openStack}, n.logger)
 	n.http.RegisterOnShutdown(jsonAPI.Close)

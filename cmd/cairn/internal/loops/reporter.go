@@ -152,7 +152,7 @@ func (r *Reporter) unreportedFailures(view *fsm.View, now time.Time) (rows []cai
 }
 
 func (r *Reporter) gracePeriod(loop cairn.Loop) time.Duration {
-	if loop.ChecksService() { // The ServiceWatcher has already confirmed the failure.
+	if loop.ChecksService() { // The check has already confirmed the failure.
 		return 0
 	}
 	if loop == cairn.LoopBackup {

@@ -31,7 +31,7 @@ type Service struct {
 
 // ServiceWatcher checks every second whether the node could serve the shares of which it has a
 // replica, if they are replicated or in a share network. It records the results as the loops that
-// fsm.View.ServiceChecks names.
+// fsm.View.ServiceChecks names, except LoopPort, which package portcheck runs.
 type ServiceWatcher struct {
 	Node     cairn.NodeID
 	Tracker  *Tracker
@@ -92,7 +92,7 @@ func (w *ServiceWatcher) updateChecks(view *fsm.View) {
 	for r := range view.ReplicasOn(w.Node) {
 		share := view.Share(r.Share)
 		for _, id := range view.ServiceChecks(share) {
-			if w.checks[id] != nil || share.Deleted() || share.Network == "" && !isReplicated(view, r) {
+			if id.Loop == cairn.LoopPort || w.checks[id] != nil || share.Deleted() || share.Network == "" && !isReplicated(view, r) {
 				continue
 			}
 			if w.checks[id] = old[id]; old[id] == nil {
