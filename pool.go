@@ -122,6 +122,8 @@ const (
 	// CapTenantNFS means that share servers may export the pool over NFS: no client can forge a
 	// file handle that leads to another share, or the operator accepts that risk.
 	CapTenantNFS Capability = "tenant_nfs"
+	// CapNBDAddress means that the node's NBD server accepts connections at service addresses.
+	CapNBDAddress Capability = "nbd_address"
 )
 
 // HasLinearHistory reports whether the pool can replicate only the snapshots that the live data

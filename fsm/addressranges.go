@@ -204,6 +204,9 @@ func (tx *Tx) assignAddress(s *cairn.Share) error {
 	if len(ranges) == 0 {
 		return wrapf(cairn.ErrPrecondition, "%s: cannot get a service address: project %s has no address range for %s; an administrator can add one", s.Ref(), s.Project, s.Protocol)
 	}
+	if err := tx.checkNodesServeAddress(s); err != nil {
+		return err
+	}
 	for _, r := range ranges {
 		for address := range tx.freeAddresses(r) {
 			return tx.withinLimits(func() error {
@@ -214,6 +217,21 @@ func (tx *Tx) assignAddress(s *cairn.Share) error {
 		}
 	}
 	return wrapf(cairn.ErrPrecondition, "%s: cannot get a service address: %s has no free address; an administrator can add another range", s.Ref(), ranges[0].Ref())
+}
+
+// checkNodesServeAddress returns an error if the NBD server of a volume's primary or of one of its
+// mirrors would not respond at a service address.
+func (v *View) checkNodesServeAddress(s *cairn.Share) error {
+	if s.Protocol != cairn.ProtocolNBD {
+		return nil
+	}
+	for r := range v.ReplicasOf(s.ID) {
+		if r.Want.Presence == cairn.Present && !r.IsAsync && !slices.Contains(v.Pool(r.Pool).Capabilities, cairn.CapNBDAddress) {
+			return wrapf(cairn.ErrPrecondition, "%s: cannot get a service address: node %s could not serve it; its nbd.listen must name all addresses, and its server needs CAP_NET_ADMIN",
+				s.Ref(), v.Node(r.Node).Name)
+		}
+	}
+	return nil
 }
 
 func (tx *Tx) takeAddress(s *cairn.Share, r cairn.AddressRange, address netip.Addr) {

@@ -68,6 +68,9 @@ func TestServiceAddressesAreAssigned(t *testing.T) {
 	node := &RegisterNode{Node: cairn.Node{ID: "n3", Name: "n3", Address: "10.1.0.10:7450", CommandVersion: CurrentVersion}}
 	allow := &AllowAccess{Rule: cairn.AccessRule{ID: "ann", Share: "a", Kind: cairn.AccessUser, Who: "ann", Level: cairn.AccessRW, Secret: cairn.HashSecret(make([]byte, 16), "secret")}}
 	deleteA, retypeA := &DeleteShare{ID: "a", Recycle: true}, &RetypeShare{Share: "a", Type: "manual"}
+	singleAddress := func(node cairn.NodeID) Command {
+		return &RegisterPools{Node: node, Pools: []cairn.Pool{newPoolWithVolumes(node, "fast"), newPoolWithVolumes(node, "slow")}}
+	}
 	type addresses = map[cairn.ShareID]string
 	for name, c := range map[string]struct {
 		commands []Command // Only the last one may fail.
@@ -92,6 +95,8 @@ func TestServiceAddressesAreAssigned(t *testing.T) {
 		"quota ignores by hand":    {commands: []Command{lan, limit(1), a, &SetServiceAddress{"a", "10.1.0.99/24"}, b}, want: addresses{"a": "99", "b": "11"}},
 		"attachment over quota":    {commands: []Command{lan, limit(0), v, attach("qemu", false)}, warned: "v"},
 		"attachment, exhausted":    {commands: []Command{one, a, v, attach("qemu", false)}, want: addresses{"a": "10"}, warned: "v"},
+		"primary cannot serve it":  {commands: []Command{lan, v, singleAddress("n1"), attach("qemu", false)}, warned: "v"},
+		"mirror cannot serve it":   {commands: []Command{lan, v, singleAddress("n2"), &AssignServiceAddress{"v"}}, err: "node n2 could not serve it"},
 		"relay becomes QEMU":       {commands: []Command{lan, v, attach("host", true), attach("host", false)}, want: addresses{"v": "10"}},
 		"existing share":           {commands: []Command{a, lan, allow}, warned: "a"},
 		"existing attachment":      {commands: []Command{v, attach("old", false), lan, attach("old", false), attach("new", false)}, warned: "v"},

@@ -82,7 +82,7 @@ func newTenantMachine(t rapid.TB) *Machine {
 	for node := range m.View().Nodes() {
 		pools := []cairn.Pool{newPoolWithVolumes(node.ID, "fast"), newPoolWithVolumes(node.ID, "slow")}
 		pools[0].Protocols = []cairn.Protocol{cairn.ProtocolNBD, cairn.ProtocolSMB, cairn.ProtocolWebDAV}
-		pools[0].Capabilities = slices.Compact(slices.Sorted(slices.Values(append(pools[0].Capabilities, cairn.CapFence, cairn.CapLiveSnapshot))))
+		pools[0].Capabilities = slices.Compact(slices.Sorted(slices.Values(append(pools[0].Capabilities, cairn.CapFence, cairn.CapLiveSnapshot, cairn.CapNBDAddress))))
 		mustApply(t, m, &RegisterPools{Node: node.ID, Pools: pools})
 		mustApply(t, m, &DeclareServerSupport{node.ID, cairn.ShareServerSupport{
 			Networks: []cairn.PhysicalNetwork{{Name: "lan", Kinds: []cairn.SegmentKind{cairn.SegmentVXLAN}}}, MaxShares: 3,

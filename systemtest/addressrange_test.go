@@ -86,6 +86,10 @@ func TestNodeOnSingleAddressReportsItsOwn(t *testing.T) {
 	c := startCluster(t, 2)
 	c.mustRun(nil, "address-range", "add", "lan", "192.0.2.100-192.0.2.199/24")
 	c.mustRun(nil, "volume", "create", "db", "--type", cairn.MirroredType, "--size", "16MiB", "--replicas", "2")
+	c.mustRun(nil, "volume", "attach", "db", "--host", "web1")
+	c.awaitStatusOutput("default", "it has no service address")
+	c.runCLI("share", "set-address", "volume/db", "auto").expectFailure(t, exitPrecondition, "nbd.listen")
+	c.mustRun(nil, "share", "set-address", "volume/db", "192.0.2.9/24")
 	var attachment cairnv1.Attachment
 	c.mustRun(&attachment, "volume", "attach", "db", "--host", "web1")
 	if portals := attachment.GetConnection().GetData().GetTargetPortals(); len(portals) != 1 || strings.HasPrefix(portals[0], "192.0.2.") {

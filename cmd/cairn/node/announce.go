@@ -126,6 +126,7 @@ func (n *Node) publishNodeAndPools(ctx context.Context) error {
 			return err
 		} else {
 			n.config.ShareServers.addTenantCapability(&row)
+			n.volumes.addAddressCapability(&row)
 		}
 		config := live.findPool(p.Config.Name)
 		row.ReservedPercent, row.OverSubscriptionPercent = config.ReservedPercent, config.OverSubscriptionPercent

@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"net"
 	"net/url"
+	"slices"
 
 	"golang.org/x/sys/unix"
 
@@ -56,6 +57,14 @@ func (s *volumeServer) Export(ctx context.Context, spec drivers.ExportSpec) ([]c
 // Unexport implements drivers.Exporter.
 func (s *volumeServer) Unexport(ctx context.Context, id drivers.ExportID) error {
 	return s.addresses.Unexport(ctx, id)
+}
+
+// addAddressCapability marks a pool whose volumes may get a service address. s may be nil.
+func (s *volumeServer) addAddressCapability(pool *cairn.Pool) {
+	if s != nil && s.addresses.Unsupported == nil {
+		pool.Capabilities = append(pool.Capabilities, cairn.CapNBDAddress)
+		slices.Sort(pool.Capabilities)
+	}
 }
 
 // Close closes the listener, even if the server was never started.
