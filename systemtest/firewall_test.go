@@ -2,8 +2,11 @@ package systemtest
 
 import (
 	"context"
+	"crypto/tls"
+	"crypto/x509"
 	"fmt"
-	"net"
+	"net/http"
+	"os"
 	"os/exec"
 	"strings"
 	"testing"
@@ -23,14 +26,11 @@ func TestFirewallOnClientPorts(t *testing.T) {
 		old := s.activeServer()
 		n.awaitPortProbes(old, 2)
 
-		conn, err := net.Dial("tcp", net.JoinHostPort(old.Host, "2049"))
-		n.mustSucceed(err)
-		defer conn.Close()
-		client := n.startBackgroundClient(func(context.Context, int) error { return callNFSNull(conn) })
+		client := n.startHTTPClient(old)
 		for _, server := range n.Servers() {
 			n.filterInput(server, fromNodes()+" tcp dport 445 drop")
 		}
-		n.filterInput(old, fromNodes()+" tcp dport 2049 drop")
+		n.filterInput(old, fromNodes()+" tcp dport 7452 drop")
 		n.awaitPortProbes(old, 6)
 		if o := n.runCLI("events", "--project", "*"); o.code != 0 || strings.Contains(o.stdout, "no longer reach") {
 			t.Fatalf("want no report while clients are served, got:\n%s%s", o.stdout, o.stderr)
@@ -38,8 +38,8 @@ func TestFirewallOnClientPorts(t *testing.T) {
 		for _, server := range n.Servers() {
 			n.runNft(server, "delete table inet test")
 		}
-		n.awaitPortProbes(old, 2)
 		client.stopAndWait()
+		n.awaitPortProbes(old, 2)
 
 		old, startedAt := s.activeServer(), time.Now()
 		n.filterInput(old, "iifname out tcp dport { 445, 2049, 3260, 7452, 10809 } drop")
@@ -59,17 +59,32 @@ func TestFirewallOnClientPorts(t *testing.T) {
 		awaitFailures(5)
 		n.runNft(old, "delete table inet test")
 		awaitFailures(0)
+		for _, server := range n.Servers() {
+			log, err := os.ReadFile(server.Log)
+			if n.mustSucceed(err); strings.Contains(string(log), `slow" node=`+server.Name+" method=/cairn.peer.v1.PortService") {
+				t.Errorf("%s logs the probes of blocked ports", server.Name)
+			}
+		}
 	})
 }
 
-// callNFSNull calls the procedure NULL of NFS version 4.
-func callNFSNull(conn net.Conn) error {
-	call := [44]byte{0: 0x80, 3: 40, 15: 2, 17: 0x01, 18: 0x86, 19: 0xa3, 23: 4}
-	if _, err := conn.Write(call[:]); err != nil {
-		return err
-	}
-	_, err := conn.Read(call[:])
-	return err
+// startHTTPClient keeps using a server's HTTP port, which has no gate that load could close.
+func (n *networkCluster) startHTTPClient(s *local.Server) *backgroundClient {
+	n.t.Helper()
+	ca, err := n.CA()
+	n.mustSucceed(err)
+	roots := x509.NewCertPool()
+	roots.AppendCertsFromPEM(ca)
+	web := &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}}, Timeout: time.Minute}
+	client := n.startBackgroundClient(func(context.Context, int) error {
+		response, err := web.Head("https://" + s.HTTPAddress() + "/healthz")
+		if err != nil {
+			return err
+		}
+		return response.Body.Close()
+	})
+	client.awaitProgress()
+	return client
 }
 
 func fromNodes() string { return "iifname out ip saddr " + wires.Address(1) + "-" + wires.Address(3) }

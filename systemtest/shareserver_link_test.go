@@ -11,7 +11,7 @@ func TestShareServerLeavesNodeWithoutLink(t *testing.T) {
 	skipWithoutTenantPrograms(t)
 	withCustomNetwork(t, bridgeOfThree, func(t *testing.T, n *networkCluster) {
 		startTenantCluster(n, []string{"shop"}, "")
-		n.mustRun(nil, "type", "create", "safe", "--spec", "replication_type=dr", "--spec", "failover=auto")
+		n.mustRun(nil, "type", "create", "safe", "--spec", "replication_type=dr", "--spec", "failover=auto", "--spec", "cairn:replication_interval=500ms")
 		c := &tenant{cluster: n.cluster, name: "shop-flat", project: "shop"}
 		c.createShares("shop:flat")
 		tenants{c}.useShares()

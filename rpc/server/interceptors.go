@@ -131,7 +131,8 @@ type callLog struct {
 
 // PostCall logs the finished call if it failed or was slow.
 func (l *callLog) PostCall(err error, took time.Duration) {
-	slow := l.call.Typ == interceptors.Unary && took >= l.server.timeouts.slowCall && l.call.Method != "WaitTask"
+	isWaiting := l.call.Method == "WaitTask" || l.call.Method == "ProbePorts"
+	slow := l.call.Typ == interceptors.Unary && took >= l.server.timeouts.slowCall && !isWaiting
 	if err == nil && !slow {
 		return
 	}
