@@ -197,7 +197,7 @@ var eventTexts = map[string]string{
 	"share.renamed":          "share %s is now %s",
 	"share.restored":         "share %s: node %s went back to older data, as after a restore from a backup; node %s has newer data and takes over",
 	"share.restored/forced":  "share %s: continues with the data of node %s at an operator's request; other replicas preserve theirs as snapshots",
-	"share.restored/found":   "volume %s: pool %s has a replica that the recovered state lacked; it is compared with the others",
+	"share.restored/found":   "share %s: pool %s has a replica that the recovered state lacked; it is compared with the others",
 	"share.restored/unsure":  "share %s: continues on node %s, which may not have been active last; look for later writes in its diverged snapshots and in orphans",
 	"share.restored/kept":    "share %s: node %s lacks data that node %s has, as after a restore from a backup; node %[3]s keeps it as a snapshot",
 	"share.restored/standby": "share %s: the disk of node %s may be from when that node had a standby, as after a restore from a backup; it continues from the newest sync point there",

@@ -70,6 +70,7 @@ const (
 	ReasonNoAddress        Reason = "no_service_address"
 	ReasonDataLost         Reason = "data_lost"
 	ReasonSnapshotDamaged  Reason = "snapshot_damaged"
+	ReasonOrphanedReplica  Reason = "orphaned_replica"
 	ReasonZoneAtRisk       Reason = "zone_at_risk"
 )
 

@@ -88,6 +88,8 @@ type Share struct {
 	MissingAsyncStandbys int64 `json:",omitempty" since:"9"`
 	// MissingOffSiteZones has the zone of each missing replica that was an off-site standby.
 	MissingOffSiteZones []string `json:",omitempty" since:"9"`
+	// Orphans were found after a recovery of the cluster, and could not become replicas again.
+	Orphans []ShareOrphan `json:",omitempty" since:"9"`
 }
 
 // Incomplete describes a task that has failed to overwrite a volume.
@@ -107,6 +109,14 @@ type Recovery struct {
 	HasLostReplicas bool
 	// HasFoundReplicas is set once a pool has reported a replica that the state lacked.
 	HasFoundReplicas bool `json:",omitempty"`
+	// Epoch is that of the replicas before the recovery raised it.
+	Epoch uint64 `json:",omitempty"`
+}
+
+// ShareOrphan is a former replica that may have writes that its share lacks.
+type ShareOrphan struct {
+	Replica ReplicaID
+	Pool    PoolID
 }
 
 // Ref returns a reference to the share.

@@ -192,8 +192,8 @@ type CreateSpec struct {
 	// exactly Size bytes, and each snapshot keeps the size that the replica had when it was taken.
 	// A pool without Info.Volumes rejects cairn.FormatBlock with cairn.ErrNotSupported.
 	Format cairn.Format
-	// Label identifies the data for an operator who has only the pool and not the cluster's
-	// metadata. It does not affect behavior.
+	// Label identifies the data if the cluster's state lacks the replica. The pool only stores it.
+	// A recovery of the cluster needs it to find such replicas.
 	Label string
 	// Specs holds the share type's driver-specific options (extra specs), such as zfs:thick. A
 	// driver returns cairn.ErrInvalid for an unknown option with its own prefix.

@@ -81,7 +81,7 @@ var lifecycleVerbs = map[string]func(*story, *args) Command{
 	"search": func(_ *story, a *args) Command {
 		c := &ReportPoolSearch{Pool: cairn.PoolID(a.positionalArg(0))}
 		if id := a.takeValue("orphan", ""); id != "" {
-			c.Orphans = []OrphanedMirror{{cairn.ReplicaID(id), cairn.ShareID(a.takeValue("volume", "")), uint64(a.takeInt("term"))}}
+			c.Orphans = []OrphanedReplica{{Replica: cairn.ReplicaID(id), Share: cairn.ShareID(a.takeValue("volume", "")), Term: uint64(a.takeInt("term"))}}
 		}
 		return c
 	},

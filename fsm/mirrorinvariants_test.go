@@ -92,9 +92,10 @@ func (h *history) randomMirrorCommand() Command {
 	switch {
 	case share != nil && (set == nil && h.withProbability(25) || h.withProbability(4)):
 		return h.randomConversionCommand(share)
-	case set != nil && share.Restored != 0 && h.withProbability(30):
+	case share != nil && share.Restored != 0 && h.withProbability(30):
 		found := h.randomMirrorPlacement()
-		return &ReportPoolSearch{Pool: found.Pool, Orphans: []OrphanedMirror{{found.ID, h.focus, set.Term}}[:h.rng.IntN(2)]}
+		orphan := OrphanedReplica{Replica: found.ID, Share: h.focus, Epoch: share.Recovery.Epoch, IsAsync: h.withProbability(20)}
+		return &ReportPoolSearch{Pool: found.Pool, Orphans: []OrphanedReplica{orphan}[:h.rng.IntN(2)]}
 	case set == nil || h.withProbability(40):
 		return h.randomCommand()
 	}

@@ -130,6 +130,7 @@ func (c *DeleteOrphan) apply(tx *Tx) (string, error) {
 	// deletion.
 	tx.adjustUsage(&row, cairn.Limits{Shares: 1, Bytes: row.Size}, +1)
 	tx.addProvisionedBytes(pool.ID, row.Size, 0)
+	tx.forgetOrphans(pool.ID, c.Replica.ID)
 	tx.emitEvent("share.deleting/orphan", row.Project, row.Ref(), string(c.Replica.ID), row.Size, tx.poolLabel(pool))
 	return string(row.ID), nil
 }

@@ -97,7 +97,7 @@ func (tx *Tx) registerPool(node *cairn.Node, row *cairn.Pool) {
 	old := tx.Pool(row.ID)
 	if old == nil {
 		row.Frozen, row.Filled, row.FilledAt, row.Fault = false, 0, 0, tx.mergeFault(cairn.Fault{}, row.Fault)
-		row.NeedsSearch = len(tx.recoveringVolumes()) > 0 // Only the lost state may have known the pool.
+		row.NeedsSearch = tx.hasRecoveredShares() // Only the lost state may have known the pool.
 		putRow(tx, tx.pools, row)
 		tx.emitEvent("pool.registered", "", row.Ref(), node.Name, row.Name, row.Total)
 		tx.handlePoolFaultChange(node, cairn.Fault{}, row)

@@ -7,20 +7,23 @@ import (
 )
 
 // A restored or recovered state lacks the replicas that were added, moved or rebuilt after it. They
-// may alone have the newest writes of a synchronous volume, so the pools are searched for them.
+// may alone have the newest writes of a share, so the pools are searched for them.
 
-// ReportPoolSearch ends the search of a pool. Each orphan of a recovering volume becomes a standby,
+// ReportPoolSearch ends the search of a pool. Each orphan of a recovering share becomes a standby,
 // and is then compared like the other replicas.
 type ReportPoolSearch struct {
 	Pool    cairn.PoolID
-	Orphans []OrphanedMirror
+	Orphans []OrphanedReplica
+	Gone    []cairn.ReplicaID // those of View.RecordedOrphans that no longer exist
 }
 
-// OrphanedMirror is an orphan whose metadata names a synchronous volume.
-type OrphanedMirror struct {
+// OrphanedReplica is an orphan whose label or mirror metadata names its share.
+type OrphanedReplica struct {
 	Replica cairn.ReplicaID
 	Share   cairn.ShareID
-	Term    uint64 // from its cairn.ReplicaHistory
+	Term    uint64 // from its mirror metadata, or 0
+	Epoch   uint64
+	IsAsync bool
 }
 
 func (*ReportPoolSearch) opCode() Op                  { return OpReportPoolSearch }
@@ -34,42 +37,62 @@ func (c *ReportPoolSearch) apply(tx *Tx) (string, error) {
 	pool := *old
 	pool.NeedsSearch = false
 	putRow(tx, tx.pools, &pool)
+	tx.forgetOrphans(c.Pool, c.Gone...)
 	for _, orphan := range c.Orphans {
 		if err := checkID(cairn.KindReplica, orphan.Replica); err != nil {
 			return "", err
 		}
-		// An orphan of an earlier term was given up before this state.
-		share, set := tx.Share(orphan.Share), tx.MirrorSet(orphan.Share)
-		if set != nil && tx.isRecoveringVolume(share) && orphan.Term >= set.StoredTerm && tx.Replica(orphan.Replica) == nil {
-			tx.adoptMirror(share, orphan.Replica, &pool)
+		switch share := tx.Share(orphan.Share); {
+		case share == nil || tx.Replica(orphan.Replica) != nil:
+		case tx.isComparingReplicas(share) && !tx.wasGivenUp(share, orphan):
+			tx.adoptReplica(share, orphan, &pool)
+		default:
+			tx.recordOrphan(share.ID, cairn.ShareOrphan{Replica: orphan.Replica, Pool: pool.ID})
 		}
 	}
-	for _, volume := range tx.recoveringVolumes() {
-		tx.finishRecovery(volume.ID)
+	for _, share := range tx.recoveringShares() {
+		tx.finishRecovery(share.ID)
 	}
 	return string(c.Pool), nil
 }
 
-// adoptMirror ignores capacity and placement rules, because the data is already on the pool.
-func (tx *Tx) adoptMirror(share *cairn.Share, id cairn.ReplicaID, pool *cairn.Pool) {
+// wasGivenUp reports whether an orphan lost its row before the state from which its share recovers.
+func (v *View) wasGivenUp(share *cairn.Share, orphan OrphanedReplica) bool {
+	if set := v.MirrorSet(share.ID); set != nil && orphan.Term != 0 {
+		return orphan.Term < set.StoredTerm
+	}
+	return orphan.Epoch < share.Recovery.Epoch
+}
+
+// adoptReplica ignores capacity and placement rules, because the data is already on the pool.
+func (tx *Tx) adoptReplica(share *cairn.Share, orphan OrphanedReplica, pool *cairn.Pool) {
+	// The state is provably outdated, so no standby may take over without the comparison.
+	for _, r := range slices.Collect(tx.ReplicasOf(share.ID)) {
+		if r.State == cairn.ReplicaInSync {
+			tx.setStandbySyncState(share, r, cairn.ReplicaOutOfSync)
+		}
+	}
 	row := &cairn.Replica{
-		ID: id, Share: share.ID, Node: pool.Node, Pool: pool.ID, Role: cairn.RoleStandby, State: cairn.ReplicaOutOfSync,
-		Epoch: tx.Replica(share.Active).Epoch, Generation: 1, CreatedAt: tx.meta.At,
+		ID: orphan.Replica, Share: share.ID, Node: pool.Node, Pool: pool.ID, Role: cairn.RoleStandby, State: cairn.ReplicaOutOfSync,
+		Epoch: tx.Replica(share.Active).Epoch, Generation: 1, CreatedAt: tx.meta.At, IsAsync: orphan.IsAsync && tx.MirrorSet(share.ID) != nil,
 		Want: cairn.ReplicaWant{Presence: cairn.Present, Size: share.Size}, Have: cairn.ReplicaHave{Presence: cairn.Present, Size: share.Size},
 	}
 	putRow(tx, tx.replicas, row)
 	tx.releaseCapacity(share, pool.ID, -share.Size)
 	tx.addSnapshotInstances(row)
-	volume := *share
-	volume.Recovery.HasFoundReplicas = true
-	putRow(tx, tx.shares, &volume)
+	updated := *tx.Share(share.ID)
+	updated.Recovery.HasFoundReplicas = true
+	putRow(tx, tx.shares, &updated)
+	if len(share.Orphans) > 0 {
+		tx.forgetOrphans(pool.ID, row.ID)
+	}
 	tx.markForRecount(share.ID)
 	tx.emitEvent("share.restored/found", share.Project, share.Ref(), share.Name, tx.poolLabel(pool))
 }
 
-// replacedMirrors returns the replicas that the found ones have replaced: those whose data is gone,
-// and the older of two on one node. They lose only their rows, so any data remains as an orphan.
-func (v *View) replacedMirrors(share *cairn.Share, chosen *cairn.Replica) (replaced []cairn.ReplicaID) {
+// replacedReplicas returns the replicas that the found ones have replaced: those whose data is
+// gone, those that cannot follow the chosen one, and the older of two on one node.
+func (v *View) replacedReplicas(share *cairn.Share, chosen *cairn.Replica) (replaced []cairn.ReplicaID) {
 	if !share.Recovery.HasFoundReplicas {
 		return nil
 	}
@@ -77,7 +100,7 @@ func (v *View) replacedMirrors(share *cairn.Share, chosen *cairn.Replica) (repla
 	for _, r := range slices.Backward(slices.SortedStableFunc(v.ReplicasOf(share.ID), compareByLastActive)) {
 		switch {
 		case r.ID == chosen.ID:
-		case hasReplica[r.Node] || hasReportedSinceRestore(r) && r.Have.Fault.Code == cairn.FaultMissing:
+		case hasReplica[r.Node], isReportedMissing(r), !v.OffersReplicas(v.Type(share.Type)), v.MirrorSet(share.ID) == nil && v.IsCrossDriver(r, chosen):
 			replaced = append(replaced, r.ID)
 		default:
 			hasReplica[r.Node] = true
@@ -86,23 +109,45 @@ func (v *View) replacedMirrors(share *cairn.Share, chosen *cairn.Replica) (repla
 	return replaced
 }
 
-func (v *View) isRecoveringVolume(s *cairn.Share) bool {
-	return s.Restored != 0 && s.Status == cairn.StatusAvailable && v.MirrorSet(s.ID) != nil && v.hasVersion(HealingVersion)
+func isReportedMissing(r *cairn.Replica) bool {
+	return hasReportedSinceRestore(r) && r.Have.Fault.Code == cairn.FaultMissing
 }
 
-// recoveringVolumes returns the synchronous volumes whose replicas are being compared.
-func (v *View) recoveringVolumes() (volumes []*cairn.Share) {
-	for s := range scanIndex(v.shares, sharesFaulty, "") {
-		if v.isRecoveringVolume(s) {
-			volumes = append(volumes, s)
+// dropReplacedReplica removes only the row, so any data remains as an orphan.
+func (tx *Tx) dropReplacedReplica(r *cairn.Replica) {
+	tx.finishStandbyRemoval(tx.Share(r.Share), r)
+	if r.Have.Presence == cairn.Present && r.Have.Fault.Code != cairn.FaultMissing {
+		tx.recordOrphan(r.Share, cairn.ShareOrphan{Replica: r.ID, Pool: r.Pool})
+	}
+}
+
+// hasRecoveredShares reports whether any share has been through a recovery of the cluster.
+func (v *View) hasRecoveredShares() bool {
+	for r := range v.Replicas() {
+		if r.Epoch > restoreEpochJump {
+			return v.hasVersion(HealingVersion)
 		}
 	}
-	return volumes
+	return false
+}
+
+func (v *View) isComparingReplicas(s *cairn.Share) bool {
+	return s.Restored != 0 && s.Status == cairn.StatusAvailable && v.hasVersion(HealingVersion)
+}
+
+// recoveringShares returns the shares whose replicas are being compared.
+func (v *View) recoveringShares() (shares []*cairn.Share) {
+	for s := range scanIndex(v.shares, sharesFaulty, "") {
+		if v.isComparingReplicas(s) {
+			shares = append(shares, s)
+		}
+	}
+	return shares
 }
 
 // requestPoolSearches marks the pools of the nodes that may have acted on a newer state.
 func (tx *Tx) requestPoolSearches(mayBeNewer func(cairn.NodeID) bool) {
-	if len(tx.recoveringVolumes()) == 0 {
+	if !tx.hasRecoveredShares() {
 		return
 	}
 	for _, old := range slices.Collect(tx.Pools()) {
@@ -115,21 +160,29 @@ func (tx *Tx) requestPoolSearches(mayBeNewer func(cairn.NodeID) bool) {
 
 // poolsToSearch returns the pools that may have unknown replicas of a recovering share.
 func (v *View) poolsToSearch(share *cairn.Share) []*cairn.Pool {
-	if !v.isRecoveringVolume(share) {
+	if !v.isComparingReplicas(share) || v.hasNoSignOfCopies(share) {
 		return nil
 	}
 	return slices.DeleteFunc(slices.Collect(v.Pools()), func(p *cairn.Pool) bool { return !p.NeedsSearch })
 }
 
+// hasNoSignOfCopies reports whether a share has one replica, on which no move or standby has left a
+// sync point or mirror metadata.
+func (v *View) hasNoSignOfCopies(share *cairn.Share) bool {
+	r := v.Replica(share.Active)
+	return v.MirrorSet(share.ID) == nil && v.CountReplicas(share) == 1 && hasReportedData(r) && r.Have.Synced == "" && !r.Have.History.IsConverted
+}
+
 // removePool removes the row of a pool without replicas. If the pool was never searched, it may
-// have had the newest replica of any recovering volume.
+// have had the newest replica of any recovering share.
 func (tx *Tx) removePool(pool *cairn.Pool) {
+	tx.forgetOrphans(pool.ID, tx.RecordedOrphans(pool.ID)...)
 	removeRow(tx, tx.pools, string(pool.ID))
 	if !pool.NeedsSearch {
 		return
 	}
-	for _, volume := range tx.recoveringVolumes() {
-		tx.recordLostReplica(volume.ID)
-		tx.finishRecovery(volume.ID)
+	for _, share := range tx.recoveringShares() {
+		tx.recordLostReplica(share.ID)
+		tx.finishRecovery(share.ID)
 	}
 }

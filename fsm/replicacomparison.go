@@ -49,8 +49,28 @@ func (tx *Tx) recoveryObstacle(share *cairn.Share) string {
 	case active.Have.Fault.Code == cairn.FaultMissing && best.Have.History.IsKnown() && !best.Have.History.IsSource && !best.Have.Led:
 		return fmt.Sprintf("is not served since the recovery of the cluster: its active replica is gone from node %s, and may have moved; manage it if it is an orphan, or promote the replica on node %s by force",
 			tx.Node(active.Node).Name, tx.Node(best.Node).Name)
+	case i < 0 && len(unsearched) == 0 && tx.hasFollowedUnknownReplica(share, best):
+		return fmt.Sprintf("is not served since the recovery of the cluster: the replica that was active last is in no known pool, and may be on a node that joined later; restore a newer state, or promote the replica on node %s by force",
+			tx.Node(best.Node).Name)
 	}
 	return ""
+}
+
+// hasFollowedUnknownReplica reports whether best has data from a term after the recovered state, in
+// which none of the known replicas can have been active.
+func (v *View) hasFollowedUnknownReplica(share *cairn.Share, best *cairn.Replica) bool {
+	set, term, known := v.MirrorSet(share.ID), best.Have.History.Term, share.Recovery.Epoch
+	if set != nil {
+		known = set.StoredTerm
+	}
+	if share.Recovery.Epoch == 0 || share.Recovery.HasLostReplicas || best.Have.History.IsConverted || term <= known {
+		return false
+	}
+	return !slices.ContainsFunc(slices.Collect(v.ReplicasOf(share.ID)), func(r *cairn.Replica) bool {
+		// An asynchronous replica forgets its role when its epoch rises.
+		h := r.Have.History
+		return h.Term >= term && (h.IsSource || r.Have.Led || set == nil && r.Have.Epoch > term)
+	})
 }
 
 // hasAllAcknowledgedWrites reports whether a synchronous volume need not wait for the nodes whose
@@ -131,7 +151,7 @@ func (tx *Tx) recordLostReplica(id cairn.ShareID) {
 // its unique data as a snapshot first.
 func (tx *Tx) continueWith(share *cairn.Share, chosen *cairn.Replica, isCertain bool) {
 	id, row, active := share.ID, *share, tx.Replica(share.Active)
-	replaced := tx.replacedMirrors(share, chosen)
+	replaced := tx.replacedReplicas(share, chosen)
 	row.Restored, row.Recovery = 0, cairn.Recovery{}
 	putRow(tx, tx.shares, &row)
 	size, isDeferred := chosen.Have.Size, make(map[cairn.ReplicaID]bool)
@@ -171,7 +191,7 @@ func (tx *Tx) continueWith(share *cairn.Share, chosen *cairn.Replica, isCertain 
 	}
 	tx.deferComparison(id, func(r *cairn.Replica) bool { return isDeferred[r.ID] })
 	for _, r := range replaced {
-		tx.finishStandbyRemoval(tx.Share(id), tx.Replica(r))
+		tx.dropReplacedReplica(tx.Replica(r))
 	}
 	tx.adoptObservedSize(id, size)
 	tx.updateAllDesiredStates(id, nil)

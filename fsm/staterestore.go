@@ -113,6 +113,9 @@ func (tx *Tx) startRecovery(share *cairn.Share, why cairn.Fault, canStayInSync f
 	}
 	row := *tx.Share(share.ID)
 	if row.Status == cairn.StatusAvailable {
+		if row.Restored == 0 && tx.hasVersion(HealingVersion) {
+			row.Recovery.Epoch = tx.Replica(row.Active).Epoch - restoreEpochJump
+		}
 		row.Restored = tx.meta.At
 	}
 	row.Fault = tx.deriveShareFault(&row, tx.Replica(row.Active))

@@ -120,6 +120,7 @@ func (c *CreateShare) createShare(tx *Tx, opts createOptions) (string, error) {
 		return "", err
 	}
 	row.Status, row.Fault, row.Active, row.CreatedAt = "", cairn.Fault{}, c.Replicas[0].ID, tx.meta.At
+	row.Orphans = nil
 	if err := c.setSectorSize(tx, &row); err != nil {
 		return "", err
 	}
@@ -149,6 +150,7 @@ func (c *CreateShare) createShare(tx *Tx, opts createOptions) (string, error) {
 	}
 	pool := tx.Pool(c.Replicas[0].Pool)
 	if c.Adopt != "" {
+		tx.forgetOrphans(pool.ID, c.Replicas[0].ID)
 		tx.startTask(&row, &cairn.Task{ID: c.Task, Kind: cairn.TaskManage})
 		tx.emitEvent("share.managing", row.Project, row.Ref(), row.Name, row.Size, c.Adopt, tx.poolLabel(pool))
 	} else {

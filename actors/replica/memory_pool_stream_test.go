@@ -101,7 +101,7 @@ func (p *memoryPool) Receive(ctx context.Context, spec drivers.ReceiveSpec, r io
 	if spec.Base == "" {
 		return p.do(ctx, "receive", func() error {
 			object := memoryObject{data: data, snapshots: map[cairn.SnapshotID]string{}, orders: map[cairn.SnapshotID]uint64{}, Object: drivers.Object{
-				ID: spec.ID, Epoch: spec.Epoch, Size: spec.Size, Ready: true, Sealed: !p.cannotSeal, Root: p.name + "/" + string(spec.ID),
+				ID: spec.ID, Epoch: spec.Epoch, Size: spec.Size, Label: spec.Label, Ready: true, Sealed: !p.cannotSeal, Root: p.name + "/" + string(spec.ID),
 			}}
 			object.addSnapshot(spec.Snapshot, data)
 			p.storeObject(object)

@@ -179,7 +179,7 @@ func (p *memoryPool) createObject(ctx context.Context, name string, spec drivers
 	if errors.Is(err, cairn.ErrNotFound) {
 		err = p.do(ctx, name, func() error {
 			p.storeObject(memoryObject{data: data, snapshots: map[cairn.SnapshotID]string{}, orders: map[cairn.SnapshotID]uint64{}, Object: drivers.Object{
-				ID: spec.ID, Epoch: spec.Epoch, Size: spec.Size, Ready: true, Source: source, Root: p.name + "/" + string(spec.ID),
+				ID: spec.ID, Epoch: spec.Epoch, Size: spec.Size, Label: spec.Label, Ready: true, Source: source, Root: p.name + "/" + string(spec.ID),
 			}})
 			return nil
 		})

@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -87,7 +88,7 @@ func OrphanHistory(ctx context.Context, pool drivers.Pool, orphan drivers.Object
 			history.Changed++ // This breaks the tie if an older release has recorded no role.
 		}
 	}
-	return history, share, err
+	return history, cmp.Or(share, ParseLabel(orphan.Label).Share), err
 }
 
 // isDisposable reports whether an object without a replica record holds no data of a user: it is

@@ -84,10 +84,10 @@ func TestStaleStandbyDoesNotReplaceMovedReplica(t *testing.T) {
 		t.Run(pools, func(t *testing.T) {
 			caps := drivers.CapabilitiesOf(&memoryPool{})
 			f := newFleetWithPools(t, 2, cairn.FailoverManual, caps, open)
-			f.addNode("node-3", caps)
 			f.writeData("old")
 			f.advanceOneSyncInterval()
 			saved := f.machine.Snapshot()
+			f.addNode("node-3", caps)
 			f.partitionAndMarkDown("node-2")
 			f.mustApply(t, &fsm.AddReplica{Share: fleetShare, Replica: fsm.Placement{ID: "moved", Pool: cairn.MakePoolID("node-3", "data")}})
 			f.advanceOneSyncInterval()

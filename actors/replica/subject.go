@@ -50,7 +50,7 @@ func (s *subject) stepTimeout(op Op) time.Duration {
 func (s *subject) buildCreateSpec() drivers.CreateSpec {
 	row, share := s.want.Replica, s.want.Share
 	return drivers.CreateSpec{
-		ID: row.ID, Epoch: s.driverEpoch(), Size: row.Want.Size, Format: share.Format, Specs: s.want.Specs, Label: string(share.Project) + "/" + share.Name,
+		ID: row.ID, Epoch: s.driverEpoch(), Size: row.Want.Size, Format: share.Format, Specs: s.want.Specs, Label: s.formatLabel(),
 		Exclusive: isExclusive(s.view, share),
 	}
 }

@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -40,7 +41,8 @@ func (s *Sweeper) Reconcile(ctx context.Context, id string) (actors.Outcome, err
 	if err != nil {
 		return actors.Outcome{}, fmt.Errorf("sweep: %w", err)
 	}
-	ids := Orphans(view, objects)
+	unlisted := Orphans(view, objects)
+	ids := slices.Clone(unlisted)
 	for _, known := range s.Actor.Orphans() {
 		if known.Pool == cairn.PoolID(id) && !slices.Contains(ids, known.Replica) {
 			ids = append(ids, known.Replica)
@@ -49,8 +51,9 @@ func (s *Sweeper) Reconcile(ctx context.Context, id string) (actors.Outcome, err
 	for _, orphan := range ids {
 		s.Wake(actors.Key{Kind: cairn.KindReplica, ID: string(orphan)})
 	}
-	if row := view.Pool(cairn.PoolID(id)); row != nil && row.NeedsSearch {
-		if err := s.reportOrphanedMirrors(ctx, row.ID, pool); err != nil {
+	gone := slices.DeleteFunc(view.RecordedOrphans(cairn.PoolID(id)), func(orphan cairn.ReplicaID) bool { return slices.Contains(unlisted, orphan) })
+	if row := view.Pool(cairn.PoolID(id)); row != nil && (row.NeedsSearch || len(gone) > 0) {
+		if err := s.searchPool(ctx, pool, &fsm.ReportPoolSearch{Pool: row.ID, Gone: gone}); err != nil {
 			return actors.Outcome{}, fmt.Errorf("sweep: search for replicas: %w", err)
 		}
 	}
@@ -61,20 +64,23 @@ func (s *Sweeper) Reconcile(ctx context.Context, id string) (actors.Outcome, err
 	return actors.Outcome{Again: every}, nil
 }
 
-// reportOrphanedMirrors reports the replicas of synchronous volumes that a recovered state lacks.
-func (s *Sweeper) reportOrphanedMirrors(ctx context.Context, id cairn.PoolID, pool drivers.Pool) error {
+// searchPool adds the replicas that a recovered state lacks to a report, and sends it.
+func (s *Sweeper) searchPool(ctx context.Context, pool drivers.Pool, report *fsm.ReportPoolSearch) error {
 	orphans, err := FindOrphans(ctx, pool, s.Actor.cfg.Viewer)
 	if err != nil {
 		return err
 	}
-	report := &fsm.ReportPoolSearch{Pool: id}
 	for _, orphan := range orphans {
 		history, volume, err := mirrorstore.ReadHistory(ctx, pool, orphan)
 		if err != nil {
 			return fmt.Errorf("replica %s: %w", orphan.ID, err)
 		}
-		if volume != "" {
-			report.Orphans = append(report.Orphans, fsm.OrphanedMirror{Replica: orphan.ID, Share: volume, Term: history.Term})
+		label := ParseLabel(orphan.Label)
+		if share := cmp.Or(volume, label.Share); share != "" {
+			report.Orphans = append(report.Orphans, fsm.OrphanedReplica{
+				Replica: orphan.ID, Share: share, Term: history.Term, Epoch: orphan.Epoch,
+				IsAsync: label.IsAsync && history.IsPartial, // A promotion makes it a complete mirror.
+			})
 		}
 	}
 	return s.Actor.propose(ctx, report)

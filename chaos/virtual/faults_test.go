@@ -12,9 +12,6 @@ import (
 type nemesis struct {
 	*users
 	staysDown []*machine // machines that no random action starts
-	// moved is set in runs that lose their state, and has the shares with a requested move. Only one
-	// of several replicas may move then, or the old state might know none that exists.
-	moved map[cairn.ShareID]bool
 }
 
 // injectFaults runs random faults and operator actions, until the test fails.

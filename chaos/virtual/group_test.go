@@ -149,9 +149,6 @@ func (t *nemesis) moveRandomReplica() {
 	v, shares := p.member.View(), slices.Concat(t.replicatedShares(), t.roundRobinShares)
 	share := shares[t.randomInt(len(shares))]
 	all := slices.Collect(v.ReplicasOf(share))
-	if t.moved != nil && (t.moved[share] || len(all) == 1) {
-		return
-	}
 	nodes := slices.Collect(v.Nodes())
 	for _, at := range t.randomPermutation(len(nodes)) {
 		id := nodes[at].ID
@@ -162,9 +159,6 @@ func (t *nemesis) moveRandomReplica() {
 		result, err := p.member.Apply(t.ctx, t.newCommandMeta(), &fsm.MoveShare{
 			Share: share, Task: cairn.TaskID(t.newToken()), From: from.ID, To: fsm.Placement{ID: cairn.ReplicaID(t.newToken()), Pool: cairn.MakePoolID(id, "tank")},
 		})
-		if t.moved != nil {
-			t.moved[share] = true
-		}
 		t.logEvent("move", "%s of %s to %s: %v %v", from.ID, share, id, err, result.Err)
 		return
 	}

@@ -6,14 +6,13 @@ import (
 	"io"
 	"log/slog"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/cluster"
-	"github.com/cairn-storage/cairn/fsm"
-	"github.com/cairn-storage/cairn/internal/block/mirrorstore"
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
 )
 
@@ -45,7 +44,7 @@ func (w *world) runStateLoss(loseState func(*nemesis, *machine)) {
 	if !w.bootstrapCluster() || !w.createShares() || !w.createVolume() {
 		return
 	}
-	t := &nemesis{users: w.startWriters(), moved: make(map[cairn.ShareID]bool)}
+	t := &nemesis{users: w.startWriters()}
 	defer t.stopUsers()
 	t.checkVolume()
 	t.injectFaults(t.randomInt(4))
@@ -174,32 +173,16 @@ func (t *nemesis) crashActiveNode(share cairn.ShareID) {
 	}
 }
 
-// continueWithoutMovedReplicas forces the promotions that a recovery advises, as an operator would.
-func (t *nemesis) continueWithoutMovedReplicas() {
-	p := t.findLeader()
-	if p == nil {
-		return
-	}
-	v := p.member.View()
-	for r := range v.Replicas() {
-		if t.moved[r.Share] && strings.Contains(v.Share(r.Share).Fault.Message, "promote the replica on node "+v.Node(r.Node).Name+" by force") {
-			t.logEvent("operator", "%s is promoted by force", r.ID)
-			// The caller repeats this until the share is served.
-			_, _ = p.member.Apply(t.t.Context(), t.newCommandMeta(), &fsm.FailoverShares{Failovers: []fsm.Failover{{Share: r.Share, Replica: r.ID, Epoch: r.Epoch, Forced: true}}})
-		}
-	}
-}
-
-// readOrphans returns the contents of the replicas that only the lost state knew, with their
-// snapshots. The pools retain them for the operator.
+// readOrphans returns the contents of the orphans that health conditions name, with their snapshots.
 func (t *nemesis) readOrphans() (contents []string) {
 	v := t.machines[0].process.member.View()
+	conditions := slices.Collect(v.Conditions())
 	for _, m := range t.machines {
 		m.store.mu.Lock()
 		objects := cloneObjects(m.store.objects)
 		m.store.mu.Unlock()
 		for id, o := range objects {
-			if _, isMetadata := mirrorstore.OwnerOf(id); isMetadata || v.Replica(id) != nil {
+			if !slices.ContainsFunc(conditions, func(c cairn.Condition) bool { return strings.Contains(c.Message, "orphan "+string(id)+" ") }) {
 				continue
 			}
 			lines, err := o.readLines()

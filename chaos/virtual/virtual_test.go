@@ -164,7 +164,6 @@ func (t *nemesis) healAllFaults() bool {
 	return t.waitFor("everything is well again", scale*time.Minute, func() bool {
 		t.restartFailedProcesses()
 		t.deleteBlockingDivergedSnapshots()
-		t.continueWithoutMovedReplicas()
 		return t.isHealthy()
 	})
 }
@@ -270,8 +269,7 @@ func (t *nemesis) checkNoLostWrites(preserved ...string) {
 				kept += data
 			}
 			for i := range v.InstancesOn(row.ID) {
-				// An old state may list a snapshot that was deleted before its replica moved.
-				if snap := v.Snapshot(i.Snapshot); snap != nil && snap.Diverged && (!t.moved[share] || i.Fault.Code != cairn.FaultMissing) {
+				if snap := v.Snapshot(i.Snapshot); snap != nil && snap.Diverged {
 					data, err := t.readReplicaContents(row, i.Snapshot)
 					if err != nil {
 						t.failWithTrace("%s: %v", row.ID, err)

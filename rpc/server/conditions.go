@@ -178,6 +178,8 @@ func remediationAdvice(c cairn.Condition) string {
 		return "start any replica that is down; otherwise overwrite the bytes, restore the volume, or delete the named snapshot; then scrub it: cairn volume scrub --help"
 	case cairn.ReasonSnapshotDamaged:
 		return "check the pool's disks and free space; replace its replica or delete the snapshot, and scrub the volume: cairn replica list " + target
+	case cairn.ReasonOrphanedReplica:
+		return "an administrator can manage the orphan to read its data, or delete it with cairn pool delete-object; for the manage command: cairn pool list --unmanaged"
 	case cairn.ReasonReplicasDiffer:
 		return "check the disks of its pools, and decide which replica to retain: cairn why " + target
 	case cairn.LoopScrub.Reason():

@@ -95,5 +95,14 @@ func describeDataLostWithNodes(view *fsm.View, lost []*cairn.Node) []string {
 	if len(mirrored) > 0 {
 		lines = append(lines, "may wait until the lost nodes rejoin or are removed, because those may have newer writes: "+formatShareCountAndNames(mirrored))
 	}
-	return lines
+	return append(lines, describeKnownNodes(view))
+}
+
+// describeKnownNodes warns that a recovery searches only the pools of the nodes in its state.
+func describeKnownNodes(view *fsm.View) string {
+	var names []string
+	for n := range view.NodesByName() {
+		names = append(names, n.Name)
+	}
+	return "this state knows only the nodes " + strings.Join(names, ", ") + "; a node that joined later cannot rejoin, and shares and volumes may continue without its newer writes"
 }

@@ -123,5 +123,6 @@ func describeRestore(backup *cluster.Backup, now time.Time) []string {
 	return []string{
 		fmt.Sprintf("the backup is from %s, %s ago, and contains %d shares and volumes", at.UTC().Format(time.RFC3339), now.Sub(at).Round(time.Minute), len(slices.Collect(view.Shares("")))),
 		"access rules and users that were removed since then will be restored; remove them again",
+		describeKnownNodes(view),
 	}
 }
