@@ -153,7 +153,8 @@ func (t *takeover) handOverIfCutOff(ctx context.Context) error {
 		return nil
 	}
 	err := t.handOver(ctx, to, errCutOff.Error())
-	if errors.Is(err, ErrHandedOver) {
+	// The node may see the new roles, and end this term, before the response arrives.
+	if errors.Is(err, ErrHandedOver) || ctx.Err() != nil {
 		t.mu.Lock()
 		t.cutOffAt, t.handedOverAt = time.Time{}, time.Now()
 		t.mu.Unlock()

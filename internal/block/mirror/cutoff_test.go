@@ -77,14 +77,19 @@ func TestPrimaryThatIsCutOffHandsOver(t *testing.T) {
 }
 
 func TestRoleDoesNotCircleIfNoReplicaReachesAnother(t *testing.T) {
-	inWorld(t, 2, 8, func(t *testing.T, w *world, a, b, c *node) {
-		cut(a, b, c)
-		cut(b, c)
-		w.timeUntilServed(110 * time.Second)
-		if w.counts["handovers"] > len(w.nodes) {
-			t.Errorf("the events are %v", w.counts)
-		}
-	})
+	for name, cancels := range map[string]bool{"handovers are acknowledged": false, "terms end first": true} {
+		t.Run(name, func(t *testing.T) {
+			inWorld(t, 2, 8, func(t *testing.T, w *world, a, b, c *node) {
+				w.cancelsAtHandover = cancels
+				cut(a, b, c)
+				cut(b, c)
+				w.timeUntilServed(110 * time.Second)
+				if w.counts["handovers"] > len(w.nodes) {
+					t.Errorf("the events are %v", w.counts)
+				}
+			})
+		})
+	}
 }
 
 func TestPrimaryThatIsCutOffFromTheClusterTooKeepsItsTerm(t *testing.T) {

@@ -214,6 +214,10 @@ func (p *process) Change(ctx context.Context, c Change) (Set, error) {
 		case p.nodeOf(c.Successor).isUp && p.nodeOf(c.Successor).canTakeOver():
 			p.counts["handovers"]++
 			p.switchActive(p.nodeOf(c.Successor))
+			if p.cancelsAtHandover {
+				p.stopLeading()
+				return context.Canceled
+			}
 		}
 		return nil
 	})

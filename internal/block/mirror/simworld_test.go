@@ -54,6 +54,9 @@ type world struct {
 
 	logMu sync.Mutex
 	log   []string
+
+	// cancelsAtHandover ends a term before its handover is acknowledged, as the replica actor can.
+	cancelsAtHandover bool
 }
 
 // node is a machine with one replica.
@@ -84,6 +87,8 @@ type process struct {
 	summed                      *checksum.Device // of the replica that was opened last
 	acting                      semaphore        // held while the replica gets checksums or is closed
 	isLeading, hasNewCheckpoint bool
+
+	stopLeading context.CancelFunc
 }
 
 const mirroredNodes = 3
@@ -361,7 +366,7 @@ func (p *process) lead() {
 	ctx, cancel := context.WithCancel(p.ctx)
 	defer cancel()
 	replica := p.replica
-	p.isLeading = true
+	p.isLeading, p.stopLeading = true, cancel
 	p.mu.Unlock()
 	err := replica.Lead(ctx, p, func(primary *Primary) {
 		defer p.lock()()
