@@ -330,6 +330,7 @@ func (o *op) mountAndStat(f observation) (drivers.Object, error) {
 // be read.
 func (o *op) toDriverObject(f observation, isAccessible func(row) bool) drivers.Object {
 	object := drivers.Object{ID: o.id, Epoch: f.epoch, Size: f.size(), Sealed: f.isSealed(), Reverted: f.reverted, Source: f.source, Tuning: f.row["cairn:tuning"], Format: drivers.FormatOf(f.isVolume())}
+	object.Label = f.row["cairn:label"]
 	object.WasActive = f.row["cairn:active"] == strconv.FormatUint(f.epoch, 10)
 	if isAccessible(f.row) {
 		object.Ready, object.Root = true, f.exportPathIn(f.row["mountpoint"])

@@ -30,7 +30,7 @@ func runReplicaLifecycle(f *fixture, comment func(string)) {
 		checkResult(what, call(), want)
 	}
 	spec := func(id cairn.ReplicaID) drivers.CreateSpec {
-		return drivers.CreateSpec{ID: id, Epoch: 1, Size: gib / 8}
+		return drivers.CreateSpec{ID: id, Epoch: 1, Size: gib / 8, Label: "web/docs:s"}
 	}
 	create := func(s drivers.CreateSpec) func() error {
 		return func() error { _, err := f.p.Create(ctx, s); return err }

@@ -111,9 +111,13 @@ type provenance struct {
 	adopted string
 }
 
-// replicaTagOptions returns the options that tag a new replica with its ID, epoch and state.
+// replicaTagOptions returns the options that tag a new replica with its ID, epoch, state and label.
 func replicaTagOptions(spec drivers.CreateSpec, s state) []string {
-	return propertiesToOptionArgs("cairn:id="+string(spec.ID), epochProperty(spec.Epoch), "cairn:state="+string(s))
+	tags := []string{"cairn:id=" + string(spec.ID), epochProperty(spec.Epoch), "cairn:state=" + string(s)}
+	if spec.Label != "" {
+		tags = append(tags, "cairn:label="+spec.Label)
+	}
+	return propertiesToOptionArgs(tags...)
 }
 
 // propertiesToOptionArgs converts name=value pairs to "-o name=value" arguments.

@@ -218,7 +218,7 @@ func (o *op) revertCloneOptions(f observation, r row) ([]string, error) {
 		"cairn:id=" + string(o.id), epochProperty(f.epoch), "cairn:state=" + string(stateReady),
 		"cairn:reverted=" + r.snapshotName(), "readonly=" + f.row["readonly"],
 	}
-	for _, column := range []string{"cairn:source", "cairn:adopted", "cairn:key", "cairn:tuning", "cairn:active"} {
+	for _, column := range []string{"cairn:source", "cairn:adopted", "cairn:key", "cairn:tuning", "cairn:active", "cairn:label"} {
 		if f.row[column] != "" {
 			set = append(set, column+"="+f.row[column])
 		}

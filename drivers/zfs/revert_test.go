@@ -1,6 +1,7 @@
 package zfs_test
 
 import (
+	"bytes"
 	"os"
 	"path/filepath"
 	"strings"
@@ -33,7 +34,7 @@ func TestRevertPastNewerSnapshots(t *testing.T) {
 func runRevertTests(t *testing.T, m machine) {
 	for name, run := range map[string]func(*fixture){
 		"properties": testRevertKeepsProperties, "encrypted": testRevertReloadsEncryptionKey, "others": testRevertLeavesUnmanagedObjects, "bookmarks": testRevertKeepsBookmarks, "stream": testSendRejectsBaseUndoneByRevert,
-		"partial receive is tagged": testPartialReceiveIsTagged,
+		"partial receive is tagged": testPartialReceiveIsTagged, "label": testRevertKeepsLabel,
 	} {
 		t.Run(name, func(t *testing.T) { run(newFixture(t, m, nil)) })
 	}
@@ -208,4 +209,17 @@ func (f *fixture) resumeToken(id cairn.ReplicaID) string {
 		f.Errorf("Partial: %q, %s, %v", token, snap, err)
 	}
 	return token
+}
+
+func testRevertKeepsLabel(f *fixture) {
+	f.createReplicaWithSnapshots("r1", nil)
+	spec := drivers.ReceiveSpec{CreateSpec: drivers.CreateSpec{ID: "r2", Epoch: 1, Size: gib / 8, Label: "web/docs:s"}, Snapshot: "s1"}
+	must(f.T, f.p.Receive(f.Context(), spec, bytes.NewReader(f.sendToBytes("r1", drivers.SendSpec{Snapshot: "s1"}))))
+	f.replicateSnapshot("r1", "r2", "s2", "s1")
+	must(f.T, f.p.Revert(f.Context(), "r2", 1, "s1"))
+	for id, want := range map[cairn.ReplicaID]string{"r1": "", "r2": spec.Label} {
+		if got := f.mustStat(id).Label; got != want {
+			f.Errorf("%s has the label %q, want %q", id, got, want)
+		}
+	}
 }
