@@ -11,6 +11,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/internal/block/checksum"
 )
 
 const (
@@ -326,13 +327,20 @@ func (s *scrub) repair(blocks []int, hashes [][]blockHash, source, target int) (
 	for _, block := range blocks {
 		isVerified[block] = int64(len(data)) == r.Len() && hashBlock(bytesOf(s.span(block))) == hashes[block][source]
 	}
+	isRefuted, err := s.findRefuted(s.voters[source], data, r)
+	if err != nil {
+		return 0, nil, err
+	}
 	for len(blocks) > 0 {
-		var run []int // the first blocks that are all written, or all not
+		var run []int // the first blocks that get the same treatment
 		var isWritten bool
 		o := &op{kind: opRepair, Range: s.span(blocks...), isInternal: true}
 		if err := p.begin(p.ctx, o, func() {
 			run, isWritten = blocks, s.isWritten[blocks[0]]
-			if i := slices.IndexFunc(blocks, func(block int) bool { return s.isWritten[block] != isWritten }); i >= 0 {
+			differs := func(block int) bool {
+				return s.isWritten[block] != isWritten || isRefuted[block] != isRefuted[blocks[0]]
+			}
+			if i := slices.IndexFunc(blocks, differs); i >= 0 {
 				run = blocks[:i]
 			}
 		}); err != nil {
@@ -348,6 +356,11 @@ func (s *scrub) repair(blocks []int, hashes [][]blockHash, source, target int) (
 			p.release(o)
 			return 0, nil, fmt.Errorf("bytes %d to %d: a replica cannot read them a second time", part.Start, part.End)
 		}
+		if isRefuted[run[0]] {
+			p.release(o)
+			s.markDamaged(run)
+			continue
+		}
 		wait := s.ask(s.voters[target], message{kind: kindScrubWrite, Range: part, payload: bytesOf(part)})
 		p.release(o) // The repair is now in the page cache, or in the stream ahead of any newer write.
 		failure, err := wait()
@@ -358,11 +371,33 @@ func (s *scrub) repair(blocks []int, hashes [][]blockHash, source, target int) (
 			continue
 		}
 		p.r.logDamage("mirror: a scrub cannot repair a range", "copy", voterName(s.voters[target]), "offset", part.Start, "bytes", part.Len(), "error", string(failure))
-		for _, block := range run {
-			s.damaged[block] = true
-		}
+		s.markDamaged(run)
 	}
 	return repaired, skipped, nil
+}
+
+func (s *scrub) markDamaged(blocks []int) {
+	for _, block := range blocks {
+		s.damaged[block] = true
+	}
+}
+
+// findRefuted returns the blocks of a mirror's data that contradict the primary's sums, and that the
+// mirror's sums do not verify. A mirror whose sums are uncertain cannot notice its own damage.
+func (s *scrub) findRefuted(source *link, data []byte, r drivers.Range) (map[int]bool, error) {
+	if source == nil || int64(len(data)) != r.Len() {
+		return nil, nil
+	}
+	own, err := s.p.r.data.Check(s.p.ctx, data, r.Start)
+	if err != nil || !slices.ContainsFunc(own, func(b checksum.Block) bool { return b.State == checksum.Damaged }) {
+		return nil, err
+	}
+	reply, err := source.query(message{kind: kindCheck, Range: checksum.WholeBlocks(r)})
+	theirs, isRefuted := parseBlocks(reply), make(map[int]bool)
+	for i, b := range own {
+		isRefuted[s.blockAt(r.Start)+i] = b.State == checksum.Damaged && (i >= len(theirs) || theirs[i].Expected != b.Actual)
+	}
+	return isRefuted, err
 }
 
 // commitRepairs makes a voter's repairs durable, and only then counts them.

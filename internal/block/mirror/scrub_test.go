@@ -324,3 +324,18 @@ func TestScrubIgnoresPartialBlockThatGrows(t *testing.T) {
 		}
 	})
 }
+
+func TestScrubCopiesNoBlockThatContradictsTheChecksum(t *testing.T) {
+	const block, sector = 1, sectorsPerBlock
+	inWorldWith(t, setup{minCopies: 2, hasSums: true}, 4, func(t *testing.T, w *world, a, b, c *node) {
+		want := a.data.disk[sector]
+		for _, n := range []*node{b, c} {
+			n.running.replica.data.Distrust(drivers.Range{Start: block * blockSize, End: (block + 1) * blockSize})
+			w.corrupt(n, sector, flippedBit)
+		}
+		if got := w.mustScrub(); a.data.cache[sector] != want || len(got.Unrepaired) != 1 {
+			t.Errorf("the primary has %d, want %d; the result is %+v", a.data.cache[sector], want, got)
+		}
+		w.mustWrite(block, 1)
+	})
+}
