@@ -142,6 +142,15 @@ func (a *Actor) openMirrorVolume(ctx context.Context, id cairn.ReplicaID, anyPoo
 	return nil
 }
 
+func (a *Actor) unsyncedIn(pool cairn.PoolID) *atomic.Int64 {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.unsynced[pool] == nil {
+		a.unsynced[pool] = new(atomic.Int64)
+	}
+	return a.unsynced[pool]
+}
+
 func (a *Actor) openMirrorReplica(id cairn.ReplicaID, v *mirrorVolume) (_ *mirror.Replica, err error) {
 	cfg := mirror.Config{
 		Store: v.store, Metadata: v.metadata, Boot: a.cfg.Boot, Timeout: time.Duration(a.cfg.Patience) * time.Second, Logger: v.logger,
@@ -154,7 +163,7 @@ func (a *Actor) openMirrorReplica(id cairn.ReplicaID, v *mirrorVolume) (_ *mirro
 		Current:     func(asOf time.Time) { a.updateSyncState(id, func(s *SyncState) { s.AsOf = asOf }) },
 	}
 	if row := a.cfg.Viewer.View().Replica(id); row != nil {
-		cfg.Volume = row.Share
+		cfg.Volume, cfg.Unsynced = row.Share, a.unsyncedIn(row.Pool)
 	}
 	if cfg.SumCache = a.sumCache; v.sums != nil {
 		cfg.Sums = v.sums

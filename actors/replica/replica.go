@@ -132,6 +132,7 @@ type Actor struct {
 	mirrors       map[cairn.ReplicaID]*mirrorVolume // Open replicas of synchronous volumes.
 	mirrorWriters chan struct{}
 	sumCache      *checksum.Cache
+	unsynced      map[cairn.PoolID]*atomic.Int64 // See mirror.Config.Unsynced.
 	findings      *findings
 }
 
@@ -170,6 +171,7 @@ func New(cfg Config) *Actor {
 		mirrors:        make(map[cairn.ReplicaID]*mirrorVolume),
 		mirrorWriters:  make(chan struct{}, maxMirrorWriters),
 		sumCache:       checksum.NewCache(sumCacheSize),
+		unsynced:       make(map[cairn.PoolID]*atomic.Int64),
 		findings:       newFindings(),
 	}
 	a.storage.Store(&cfg.Pools)

@@ -181,7 +181,7 @@ func (f *follower) handleBatch(ctx context.Context, batch []message) error {
 	if applied == 0 {
 		return nil
 	}
-	return f.send(message{kind: kindApplied, seq: applied})
+	return f.send(message{kind: kindApplied, seq: applied, Range: drivers.Range{End: f.otherUnsynced()}})
 }
 
 // prepareChanges records the changes of a batch as doubts, and stamps and prepares their ranges.

@@ -16,8 +16,8 @@ const (
 	// patientTimeouts is the multiple of Config.Timeout after which a replica is given up although
 	// hosts gain nothing from that at once.
 	patientTimeouts = 10
-	// A mirror may lag one more Config.Timeout for each bytesPerTimeout that it has not flushed, up
-	// to maxLoadTimeouts. A healthy disk or link needs that time under load.
+	// A mirror may lag one more Config.Timeout for each bytesPerTimeout that its pool has not flushed,
+	// up to maxLoadTimeouts. A healthy disk or link needs that time under load.
 	bytesPerTimeout = 8 << 20
 	maxLoadTimeouts = 7
 	// maxLead is how far hosts may write ahead of a mirror that catches up.
@@ -60,9 +60,18 @@ func (b *backlog) confirm(seq uint64) int64 {
 	return before - b.bytes
 }
 
+func (r *Replica) addUnsynced(bytes int64) {
+	r.unsynced.Add(bytes)
+	r.cfg.Unsynced.Add(bytes)
+}
+
+// otherUnsynced returns the bytes of other volumes, behind which a sync of this one may wait.
+func (r *Replica) otherUnsynced() int64 { return r.cfg.Unsynced.Load() - r.unsynced.Load() }
+
 // lag is what a mirror has yet to do. The primary's mutex guards it.
 type lag struct {
 	unapplied, unflushed backlog
+	otherUnsynced        int64 // as the mirror has last reported it
 	// skipped is the newest snapshot that was taken without the mirror since its link began.
 	// isLosing is set once the mirror has needed longer for such a snapshot than the next one took to
 	// come. debt then counts what hosts write, less half of what the mirror compares.
@@ -107,7 +116,7 @@ func (l *lag) wakeHosts() {
 
 // toleratedTimeouts returns the multiple of Config.Timeout for which hosts wait for the mirror.
 func (l *lag) toleratedTimeouts() int {
-	return 1 + int(min(l.unflushed.bytes/bytesPerTimeout, maxLoadTimeouts))
+	return 1 + int(min((l.unflushed.bytes+l.otherUnsynced)/bytesPerTimeout, maxLoadTimeouts))
 }
 
 // holdsBackHosts reports whether writes must wait for a mirror that catches up, because it would

@@ -109,6 +109,22 @@ func TestLoadEjectsNoMirror(t *testing.T) {
 	}
 }
 
+func TestLoadOfOtherVolumesEjectsNoMirror(t *testing.T) {
+	inWorld(t, 2, 8, func(t *testing.T, w *world, _, b, _ *node) {
+		const others = 4 * bytesPerTimeout
+		pool := b.running.replica.cfg.Unsynced
+		pool.Add(others)
+		if err := w.newBlockRequest(0, 1).write(w.ctx, false); err != nil || pool.Load() != others+blockSize {
+			t.Errorf("the write returns %v; the pool has %d bytes to sync", err, pool.Load())
+		}
+		b.syncTime = 3 * time.Second
+		if err := w.newBlockRequest(0, 0).flush(w.ctx); err != nil || !b.isMember || pool.Load() != others {
+			t.Errorf("the flush returns %v; the mirror is a member: %t; the pool has %d bytes to sync", err, b.isMember, pool.Load())
+		}
+		b.syncTime = 0
+	})
+}
+
 func TestHostsWaitForMirrorThatFallsBehindTheSnapshots(t *testing.T) {
 	inWorld(t, 2, loadBlocks, func(t *testing.T, w *world, _, b, _ *node) {
 		w.kill(b)

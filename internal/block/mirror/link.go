@@ -275,7 +275,9 @@ func (l *link) handle(m *message) error {
 	case m.kind == kindFlushed:
 		l.flushed = max(l.flushed, m.seq)
 		l.unflushed.confirm(m.seq)
-	case m.kind != kindApplied:
+	case m.kind == kindApplied:
+		l.otherUnsynced = max(0, m.End)
+	default:
 		return protocolError("message %d is unexpected", m.kind)
 	}
 	l.applied = max(l.applied, m.seq)

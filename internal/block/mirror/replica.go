@@ -25,6 +25,8 @@ type Config struct {
 	// Sums is nil if the replica has no checksums. SumCache is required for any.
 	Sums     SumStore
 	SumCache *checksum.Cache
+	// Unsynced counts the bytes that all replicas of the pool have yet to sync. It may be nil.
+	Unsynced *atomic.Int64
 	// Failed is called when FailedSnapshot or LacksSpace has news. It may be nil.
 	Failed func()
 	// Report receives the damage that reads have found. It must not block, and may be nil.
@@ -99,6 +101,7 @@ type Replica struct {
 	// isHeaderUnknown is set after a failed write of the header. headerWriter guards it.
 	isHeaderUnknown bool
 	syncs           syncGroup
+	unsynced        atomic.Int64 // this replica's part of cfg.Unsynced
 	// sparing is held while spares are stored. It guards sparedSnapshots, which are the snapshots at
 	// the last search for unused spares.
 	sparing         semaphore
@@ -128,6 +131,7 @@ func Open(cfg Config) (*Replica, error) {
 		return nil, fmt.Errorf("boot ID %q: is reserved: %w", cfg.Boot, cairn.ErrInvalid)
 	}
 	cfg.Timeout, cfg.Logger = cmp.Or(cfg.Timeout, time.Second), cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
+	cfg.Unsynced = cmp.Or(cfg.Unsynced, new(atomic.Int64))
 	h, isValid, err := readHeader(cfg.Metadata)
 	if err != nil {
 		return nil, err
@@ -369,6 +373,7 @@ func (r *Replica) apply(m *message) error {
 	if m.kind == kindZero {
 		return r.data.Zero(context.Background(), m.Range, m.flags&flagPunch != 0)
 	}
+	r.addUnsynced(m.Len())
 	return r.data.Write(context.Background(), m.payload, m.Start)
 }
 
@@ -402,7 +407,11 @@ func (r *Replica) sync() error {
 	g := &r.syncs
 	needed := g.started.Load() + 1
 	defer g.running.lock()()
-	if g.finished >= needed || g.err != nil {
+	if g.finished >= needed {
+		return g.err
+	}
+	defer r.addUnsynced(-r.unsynced.Load())
+	if g.err != nil {
 		return g.err
 	}
 	g.finished = g.started.Add(1)

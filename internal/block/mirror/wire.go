@@ -33,7 +33,7 @@ const (
 
 // Messages from a mirror.
 const (
-	kindApplied kind = 32 // all changes up to seq are in the page cache
+	kindApplied kind = 32 // all changes up to seq are in the page cache; End is otherUnsynced
 	kindFlushed kind = 33 // all changes up to seq are durable
 	kindReply   kind = 34 // answers the oldest request
 	kindFailure kind = 35 // the payload explains why the mirror closes the stream
