@@ -342,6 +342,19 @@ func TestUpgradeWithDifferingReplicas(t *testing.T) {
 	})
 }
 
+func TestUpgradeReportsRepairFromUnconfirmedCopy(t *testing.T) {
+	inWorldWith(t, setup{minCopies: 2, hasDamage: true}, 8, func(t *testing.T, w *world, a, b, c *node) {
+		w.writeBadBlock()
+		a.unreadable[badSector], c.unreadable[badSector] = true, true
+		w.flip(b)
+		w.upgradeNow()
+		if !slices.ContainsFunc(w.findings, func(f Finding) bool { return f.Outcome == Unverified }) {
+			t.Errorf("the findings are %+v", w.findings)
+		}
+		w.expectBlock(w.writeBadBlock())
+	})
+}
+
 func TestWitnessDoesNotUndoRevert(t *testing.T) {
 	for name, isRestarted := range map[string]bool{"in its term": false, "after a restart": true} {
 		t.Run(name, func(t *testing.T) {

@@ -138,7 +138,9 @@ func (s *resolution) run() (err error) {
 	}
 	// Report a guess before storing it, because a repair that fails halfway may have spread it.
 	_, isBuilding := s.from.Uncertain()
-	s.reportRuns(Unverified, "", func(i int) bool { return s.verdicts[i].isDisputed || s.verdicts[i].isGuess && !isBuilding })
+	s.reportRuns(Unverified, "", func(i int) bool {
+		return s.verdicts[i].isDisputed || s.verdicts[i].isGuess && (!isBuilding || s.isReplaced(i))
+	})
 	if s.from.id != "" {
 		s.repairSnapshot()
 	} else if err := s.repair(); err != nil {
