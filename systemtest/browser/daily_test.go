@@ -75,6 +75,14 @@ func (u dailyUser) create(noun, name, flags string, fields ...string) {
 	u.goToPage(noun + "/" + u.getShare(u.project, noun+"/"+name).GetId())
 }
 
+// removeStandby waits for the standby of share/docs, and removes it.
+func (u dailyUser) removeStandby() {
+	u.awaitScript(`document.querySelectorAll('[aria-label=Replicas] tbody tr').length === 2`)
+	standby := u.getShare(u.project, "docs").GetReplicas()[1].GetNode()
+	u.perform("Remove the replica of share/docs on "+standby, "cairn replica remove docs "+standby+" --force", "force", "on")
+	u.awaitScript(`document.querySelectorAll('[aria-label=Replicas] tbody tr').length === 1`)
+}
+
 func (u dailyUser) testShare() {
 	u.create("share", "docs", " --proto webdav", "protocol", "webdav")
 	id := u.getShare(u.project, "docs").GetId()
@@ -83,10 +91,9 @@ func (u dailyUser) testShare() {
 	u.awaitText(".tile", "128MiB")
 	u.perform("Change the type of share/docs", "cairn share set docs --type replicated", "type", "replicated")
 	u.awaitText(".facts", "replicated")
+	u.removeStandby() // The cluster adds one for the new type.
 	u.perform("Add a replica of share/docs", "cairn replica add docs")
-	standby := u.getShare(u.project, "docs").GetReplicas()[1].GetNode()
-	u.perform("Remove the replica of share/docs on "+standby, "cairn replica remove docs "+standby+" --force", "force", "on")
-	u.awaitScript(`document.querySelectorAll('[aria-label=Replicas] tbody tr').length === 1`)
+	u.removeStandby()
 
 	u.perform("Allow access to share/docs", "cairn access allow docs ip 192.0.2.7 rw", "who", "192.0.2.7")
 	u.perform("Deny ip 192.0.2.7 access to share/docs", "cairn access deny docs ip 192.0.2.7")
