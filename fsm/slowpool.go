@@ -20,7 +20,7 @@ func (c *ReportSlowPool) apply(tx *Tx) (string, error) {
 	if old.IsSlow() == c.IsSlow {
 		return string(c.Pool), nil
 	}
-	row, event := *old, "pool.slow/ended"
+	row, event := *old, "pool.slow/recovered"
 	if row.SlowAt = 0; c.IsSlow {
 		row.SlowAt, event = tx.meta.At, "pool.slow"
 	}
