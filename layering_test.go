@@ -84,6 +84,7 @@ var layers = map[string][]string{
 	"internal/xfs":                                {"drivers/tool"},
 	"internal/testkit/csitest":                    {"drivers/tool", "rpc/attach"},
 	"internal/testkit/kubetest":                   {"internal/kubeapi"},
+	"internal/testkit/nfsclient":                  {"drivers/nfs/compound"},
 	"internal/kubeapi":                            {""},
 	"rpc/pb":                                      {},
 	"rpc/peer":                                    {"", "fsm", "actors", "cluster/pools", "drivers", "history", "internal/iostat", "replication", "rpc", "usage"},

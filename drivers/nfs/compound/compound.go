@@ -159,3 +159,6 @@ func (a *Args) U64(n uint64) *Args { a.data = binary.BigEndian.AppendUint64(a.da
 func (a *Args) Opaque(text string) *Args {
 	return a.U32(uint32(len(text))).Raw([]byte(text)).Raw(make([]byte, (4-len(text)%4)%4))
 }
+
+// Bytes returns the encoding, for callers that have their own transport.
+func (a *Args) Bytes() []byte { return a.data }
