@@ -108,6 +108,8 @@ var layers = map[string][]string{
 	"actors/shareserver":                          {"", "fsm", "actors", "drivers", "internal/fileserver/directory", "internal/fileserver/sandbox", "internal/seal"},
 	"internal/testkit/networktest":                {"", "fsm"},
 	"internal/fileserver/nodedomain":              {"", "drivers", "internal/fileserver/directory", "internal/fileserver/sandbox", "internal/seal"},
+	"internal/fileserver/volumefs":                {"", "drivers", "internal/block", "internal/xfs"},
+	"internal/fileserver/dedicated":               {"", "drivers"},
 	"internal/claims":                             {"", "fsm"},
 	"internal/seal":                               {""},
 	"deploy/lab/labdisk":                          {},

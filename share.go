@@ -90,6 +90,8 @@ type Share struct {
 	MissingOffSiteZones []string `json:",omitempty" since:"9"`
 	// Orphans were found after a recovery of the cluster, and could not become replicas again.
 	Orphans []ShareOrphan `json:",omitempty" since:"9"`
+	// IsOnVolume is set for a file share whose replicas are synchronous volumes with a file system.
+	IsOnVolume bool `json:",omitempty" since:"9"`
 }
 
 // Incomplete describes a task that has failed to overwrite a volume.

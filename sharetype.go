@@ -102,7 +102,7 @@ const (
 	ReplicationNone     ReplicationType = ""
 	ReplicationReadable ReplicationType = "readable"
 	ReplicationDR       ReplicationType = "dr"
-	// ReplicationSync acknowledges a write to a volume only when all in-sync replicas have it.
+	// ReplicationSync acknowledges a write only when all in-sync replicas have it.
 	ReplicationSync ReplicationType = "sync"
 )
 

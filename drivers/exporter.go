@@ -145,6 +145,13 @@ type ExportSpec struct {
 	Layers LayeredPool `json:"-"`
 	// Primary is set for a synchronous volume. The exporter must then make every change through it.
 	Primary Primary `json:"-"`
+	// IsNew is set for a file share on a volume that has never been available. Only then may a blank
+	// volume be formatted.
+	IsNew bool `json:"-"`
+	// Device is the block device of Root's file system, if an NFS server must read its UUID.
+	Device string `json:"-"`
+	// RecoveryDir, if not empty, is a directory for NFS client records that moves with the data.
+	RecoveryDir string `json:"-"`
 }
 
 // Primary passes a volume's changes to all of its replicas, including the local one. Its methods

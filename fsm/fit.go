@@ -111,6 +111,8 @@ func (f *Fit) driverMismatch(_ *cairn.Node, p *cairn.Pool) string {
 
 func (f *Fit) protocolMismatch(_ *cairn.Node, p *cairn.Pool) string {
 	switch {
+	case f.Type.PutsFilesOnVolume():
+		return f.volumeShareMismatch(p)
 	case f.Protocol == "" || slices.Contains(p.Protocols, f.Protocol):
 		return ""
 	case len(p.Protocols) == 0:
@@ -150,7 +152,7 @@ func (f *Fit) networkMismatch(n *cairn.Node, p *cairn.Pool) string {
 		return "its node reaches no subnet of share network " + f.Network.Name
 	case f.Subnet != "" && !f.Network.Subnet(f.Subnet).IsReachableFrom(n):
 		return "its node does not reach the subnet of the share server, which failover=auto needs"
-	case f.Protocol == cairn.ProtocolNFS && !slices.Contains(p.Capabilities, cairn.CapTenantNFS):
+	case f.Protocol == cairn.ProtocolNFS && !f.Type.PutsFilesOnVolume() && !slices.Contains(p.Capabilities, cairn.CapTenantNFS):
 		return "share servers cannot export it over NFS; use zfs, lvm with share_servers.nfs_server = kernel, or set share_servers.allow_shared_file_systems for dir and btrfs"
 	}
 	return ""

@@ -84,7 +84,7 @@ func (tx *Tx) verifyReturnedReplica(r *cairn.Replica) {
 		tx.requestRescan(tx.Share(r.Share)) // Its settled era is above the primary's stamps.
 	}
 	// A volume cannot shrink, so the others grow, unless a failed extension has left the excess.
-	if share := tx.Share(r.Share); share.IsVolume() && r.Have.Size > r.Want.Size && !r.Want.IsRedundant {
+	if share := tx.Share(r.Share); share.HasBlockReplicas() && r.Have.Size > r.Want.Size && !r.Want.IsRedundant {
 		if tx.runningResize(share.ID) != nil {
 			tx.failRunningTask(share, cairn.Fault{Code: cairn.FaultUnknown, At: tx.meta.At, Message: "a larger replica has returned, and the volume gets its size"})
 		}

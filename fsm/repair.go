@@ -19,7 +19,7 @@ func (v *View) RebuildAfter(t *cairn.ShareType) time.Duration {
 	}
 	// An operator's type can have the name of a built-in one, and a built-in one can be renamed.
 	isOrigin := func(b cairn.ShareType) bool { return t.Description == b.Description && t.Replication == b.Replication }
-	if t.Replication == cairn.ReplicationNone && v.OffersReplicas(t) || t.Failover == cairn.FailoverAuto && slices.ContainsFunc(cairn.FailoverTypes(), isOrigin) {
+	if t.Replication == cairn.ReplicationNone && v.OffersReplicas(t) || t.Failover == cairn.FailoverAuto && slices.ContainsFunc(cairn.BuiltInTypes(), isOrigin) {
 		return cairn.DefaultRebuildAfter
 	}
 	return 0

@@ -160,7 +160,7 @@ func (tx *Tx) continueWith(share *cairn.Share, chosen *cairn.Replica, isCertain 
 			if isDeferred[r.ID] = isUnreported(r); hasReportedData(r) {
 				tx.supersedeHistory(tx.Replica(r.ID))
 			}
-			if hasReportedData(r) && share.IsVolume() && !tx.fitsInPrimary(r, chosen) {
+			if hasReportedData(r) && share.HasBlockReplicas() && !tx.fitsInPrimary(r, chosen) {
 				size = max(size, r.Have.Size)
 			}
 		}

@@ -25,7 +25,7 @@ func (tx *Tx) checkCanQuiesce(s *cairn.Share) error {
 // protocol cannot pause them.
 func (v *View) CheckCanQuiesce(s *cairn.Share) error {
 	pool, traits := v.Pool(v.Replica(s.Active).Pool), s.Protocol.Traits()
-	if s.Protocol == "" || traits.Holds || traits.Disconnects || slices.Contains(pool.Capabilities, cairn.CapLiveSnapshot) {
+	if s.Protocol == "" || s.IsOnVolume || traits.Holds || traits.Disconnects || slices.Contains(pool.Capabilities, cairn.CapLiveSnapshot) {
 		return nil
 	}
 	advice := "moves and replicas need them too, so copy its files to a new share in a pool with another driver"

@@ -113,6 +113,9 @@ func (c *CreateShare) createShare(tx *Tx, opts createOptions) (string, error) {
 	}
 	row := c.Share
 	row.Creator = tx.meta.Creator
+	if err := tx.setVolumeLayout(&row); err != nil {
+		return "", err
+	}
 	if err := tx.chargeQuota(&row, cairn.Limits{Shares: 1}); err != nil {
 		return "", err
 	}
@@ -425,7 +428,8 @@ func (r *report) finishShareCreation() error {
 	if r.share.Status != cairn.StatusCreating || r.share.Active != r.replica.ID || !r.isReplicaPresentAndHealthy() || r.IsRestoreIncomplete(r.share.ID) || r.isCreatedByImport(r.share.ID) {
 		return nil
 	}
-	if r.lacksCopies(r.share.ID) {
+	// The first export creates the file system of a share on a volume.
+	if r.lacksCopies(r.share.ID) || r.share.IsOnVolume && len(r.replica.Have.Locations) == 0 {
 		return nil
 	}
 	if err := transitionStatus(r.share.Ref(), &r.share.Status, cairn.StatusAvailable); err != nil {

@@ -112,6 +112,9 @@ func (c *SetSize) apply(tx *Tx) (string, error) {
 	if share.IsVolume() && c.Kind == cairn.TaskShrink {
 		return "", wrapf(cairn.ErrNotSupported, "%s: a volume cannot shrink, because Cairn does not know which part of it is in use", share.Ref())
 	}
+	if share.IsOnVolume && c.Kind == cairn.TaskShrink {
+		return "", wrapf(cairn.ErrNotSupported, "%s: a synchronous share cannot shrink; restore a backup as a smaller share", share.Ref())
+	}
 	if err := checkSectorMultiple(share, c.Size); err != nil {
 		return "", err
 	}
@@ -269,7 +272,7 @@ func (v *View) waitsForResize(t *cairn.Task) string {
 // isResizePending reports whether a resize still needs the replica to change its size.
 func (v *View) isResizePending(s *cairn.Share, r *cairn.Replica) bool {
 	// A volume cannot shrink, so an aborted extension may have left the replica larger.
-	isLarger := s.IsVolume() && r.Have.Size > r.Want.Size
+	isLarger := s.HasBlockReplicas() && r.Have.Size > r.Want.Size
 	// Clients may already use the new space, so a standby that cannot grow must fall behind.
 	isLeftBehind := r.ID != s.Active && r.Want.Size > s.Size && OperationOf(cairn.TaskExtend).IsPermanent(r.Have.Fault.Code)
 	if (isLarger || isLeftBehind) && v.hasVersion(TaskFailuresVersion) {

@@ -244,6 +244,9 @@ func (tx *Tx) checkTypeFeatures(s *cairn.Share, t *cairn.ShareType) error {
 	for range tx.RulesOf(s.ID, "") {
 		attached++
 	}
+	if err := CheckSameLayout(s, t); err != nil {
+		return err
+	}
 	lacks := ""
 	switch {
 	case t.Format != s.Format:

@@ -70,9 +70,9 @@ func (v *View) FindTypeForCreation(text string) *cairn.ShareType {
 // UnstoredType returns the built-in type with that name if the cluster offers it but has not
 // stored it yet, and otherwise nil.
 func (v *View) UnstoredType(name string) *cairn.ShareType {
-	t := cairn.FailoverType(name)
+	t := cairn.BuiltInType(name)
 	if t == nil || !v.hasVersion(BuiltInTypesVersion) || v.OfferedType(name) != nil || v.TypeByLabel(t.Format, name) != nil ||
-		t.Format == cairn.FormatBlock && !v.hasVolumePool() {
+		t.Format == cairn.FormatBlock && !v.hasVolumePool() || t.PutsFilesOnVolume() && !v.hasVersion(VolumeSharesVersion) {
 		return nil
 	}
 	return t
@@ -141,7 +141,7 @@ func checkType(tx *Tx, t *cairn.ShareType) error {
 		return wrapf(cairn.ErrInvalid, "type %s: replication %q: want readable, dr or sync", t.Name, t.Replication)
 	case t.Replication == cairn.ReplicationSync && !tx.hasVersion(MirrorsVersion):
 		return wrapf(cairn.ErrNotSupported, "type %s: synchronous replication can be used when every node is upgraded", t.Name)
-	case t.Replication == cairn.ReplicationSync && t.Format != cairn.FormatBlock:
+	case t.PutsFilesOnVolume() && !tx.hasVersion(VolumeSharesVersion):
 		return wrapf(cairn.ErrNotSupported, "type %s: only volumes can be replicated synchronously; use replication dr", t.Name)
 	case t.Replication == cairn.ReplicationSync && t.MaxRPO != 0:
 		return wrapf(cairn.ErrInvalid, "type %s: max_rpo: has no effect, because synchronous replication loses no write", t.Name)

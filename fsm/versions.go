@@ -89,5 +89,6 @@ const (
 	formerMirrorVersion    = 9 // force can promote a former mirror until it has discarded its data
 	VolumeUseVersion       = 9 // volumes can be reserved, read-only, incomplete, or pinned by their hosts
 	ChecksumsVersion       = 9 // synchronous volumes have checksums
+	VolumeSharesVersion    = 9 // file shares may be replicated synchronously
 	replicationWaitVersion = 9 // a revert or reimage waits for the standbys, or warns
 )

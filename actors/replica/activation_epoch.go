@@ -97,7 +97,7 @@ func (a activation) ensureLatestData(ctx context.Context) error {
 	if newest == "" || !a.mayHaveStaleStandbyData() {
 		return a.writeEpochUnlessReadOnly(ctx)
 	}
-	if row.Want.Adopt == string(row.ID) && a.want.Share.IsVolume() {
+	if row.Want.Adopt == string(row.ID) && a.want.Share.HasBlockReplicas() {
 		// An orphaned primary has its role in the mirror metadata.
 		switch history, _, err := OrphanHistory(ctx, a.pool(), *h.Object); {
 		case err != nil:

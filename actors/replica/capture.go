@@ -14,7 +14,7 @@ import (
 // isExclusive reports whether a share meets the conditions of drivers.CreateSpec.Exclusive. A
 // restore does not, because it writes to the pool directly.
 func isExclusive(view *fsm.View, share *cairn.Share) bool {
-	return share.Protocol.Traits().Holds && view.RunningRestore(share.ID) == nil && view.CommandVersion() >= fsm.SharedSnapshotsVersion
+	return (share.Protocol.Traits().Holds || share.IsOnVolume) && view.RunningRestore(share.ID) == nil && view.CommandVersion() >= fsm.SharedSnapshotsVersion
 }
 
 // captureSnapshot creates a snapshot on a pool that decides itself when writes must be paused.

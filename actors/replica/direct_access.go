@@ -67,7 +67,9 @@ func (v *Locker) Read(ctx context.Context, id cairn.ReplicaID, read func(TempSna
 		size = min(size, row.Want.Size)
 	}
 	for _, s := range object.Snapshots {
-		if s.ID == request.Snapshot && s.Ready {
+		if s.ID == request.Snapshot && s.Ready && isOnVolume(view, id) {
+			return a.UseFiles(ctx, drivers.ExportID{Replica: id, Snapshot: s.ID}, func(root string) error { return read(TempSnapshot{at, root, size, nil}) })
+		} else if s.ID == request.Snapshot && s.Ready {
 			return a.withVerifiedSnapshot(ctx, pool, object, s.ID, func(volume drivers.VolumeReader) error {
 				return read(TempSnapshot{at, s.Root, size, volume})
 			})
@@ -211,10 +213,12 @@ func (v *Locker) WriteDirectly(ctx context.Context, id cairn.ReplicaID, write fu
 	case !object.Ready || object.Sealed:
 		return fmt.Errorf("replica %s: cannot be written to now: %w", id, cairn.ErrPrecondition)
 	}
-	if err := prepareDirectWrites(ctx, pool, object); err != nil {
-		return err
+	if isOnVolume(view, id) {
+		err = a.writeFiles(ctx, object, write)
+	} else if err = prepareDirectWrites(ctx, pool, object); err == nil {
+		err = write(object)
 	}
-	if err := write(object); err != nil {
+	if err != nil {
 		return err
 	}
 	defer v.Wake(actors.Key{Kind: cairn.KindReplica, ID: string(id)})

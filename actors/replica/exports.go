@@ -29,7 +29,7 @@ func (l wantedExportList) findBySnapshot(snapshot cairn.SnapshotID) (drivers.Exp
 // sync points, plus each existing snapshot that clients may access. A share in the recycle bin has
 // no exports.
 func wantedExports(w *Want, h *observation) wantedExportList {
-	if w.Share.Deleted() || w.lacksServer() {
+	if w.Share.Deleted() || w.lacksServer() || w.Share.IsOnVolume && w.primary == nil {
 		return nil
 	}
 	list := wantedStandbyExports(w, h)
@@ -54,6 +54,7 @@ func wantedExports(w *Want, h *observation) wantedExportList {
 				Squash:      w.Squash,
 				Rate:        w.Rate,
 				Primary:     w.primary,
+				IsNew:       isNew(w.Share),
 				MultiAttach: w.Share.IsVolume() && !w.Share.Protocol.Traits().Gated && (&cairn.ShareType{Specs: w.Specs}).MultiAttach(),
 			},
 		})
@@ -86,6 +87,9 @@ func wantedExports(w *Want, h *observation) wantedExportList {
 	}
 	for i := range list {
 		list[i].spec.Server = w.server
+		if w.Share.IsOnVolume { // Its snapshots are read through the primary, too.
+			list[i].spec.Primary = w.primary
+		}
 	}
 	return list
 }

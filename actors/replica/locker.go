@@ -164,8 +164,12 @@ func (v *ExclusiveSession) prepareReplicaForSnapshot(ctx context.Context, view *
 		if c.primary = v.findPrimary(c.Replica); c.primary == nil {
 			return fmt.Errorf("has not started as the primary: %w", cairn.ErrBusy)
 		}
-		if isTempSnapshot(c.Snapshot) {
-			return nil
+		// The file system's clients may go on writing, because the primary fixes the point in time.
+		if view.Share(row.Share).IsOnVolume {
+			c.info.AtomicSnapshots = true
+		}
+		if err := v.syncFiles(ctx, c.Replica); err != nil || isTempSnapshot(c.Snapshot) {
+			return err
 		}
 		return c.primary.Flush(ctx) // Flush now, to shorten the time for which clients are paused.
 	}
@@ -277,6 +281,9 @@ func (v *ExclusiveSession) Cut(ctx context.Context) error {
 	}
 	return v.forEachReplica(func(c *lockedReplica) error {
 		if c.primary != nil {
+			if err := v.syncFiles(ctx, c.Replica); err != nil {
+				return err
+			}
 			create := c.primary.Snapshot
 			if isTempSnapshot(c.Snapshot) {
 				create = c.primary.SnapshotAlone

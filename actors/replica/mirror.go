@@ -100,7 +100,7 @@ func (m *syncStrategy) planNextSteps(ctx context.Context) (decision, error) {
 		return decision{steps: m.planOpening()}, nil
 	}
 	if before != "" {
-		return decision{steps: append(planUnexportLive(m.have), Step{Op: before})}, nil
+		return decision{steps: append(m.planUnexportMirrored(), Step{Op: before})}, nil
 	}
 	var blocked error
 	if volume != nil {
@@ -119,13 +119,6 @@ func (m *syncStrategy) planNextSteps(ctx context.Context) (decision, error) {
 	}
 	next.steps = slices.Concat(next.steps, m.planAbandonedSnapshots(volume), m.planSyncPoints(volume))
 	return next, err
-}
-
-func planUnexportLive(h *observation) []Step {
-	if _, isServed := h.findExport(""); isServed {
-		return []Step{{Op: OpUnexport}}
-	}
-	return nil
 }
 
 // applyRole starts or stops the primary. It returns why an active replica has none.
@@ -172,7 +165,7 @@ func (m *syncStrategy) planWithoutStreams() (decision, error) {
 	m.awaitsClone = slices.ContainsFunc(steps, m.isAwaitedByClone)
 	canChange := m.primary != nil && m.set.HasEnoughCopies()
 	return decision{blocked: err, steps: slices.DeleteFunc(steps, func(s Step) bool {
-		return s.Op == OpPull || s.Op == OpPrepare || m.needsPrimary(s) && !canChange || m.mayBeArriving(s) ||
+		return s.Op == OpPull || s.Op == OpPrepare || (m.needsPrimary(s) || m.needsMount(s)) && !canChange || m.mayBeArriving(s) ||
 			m.isSnapshotForCopy(s) && m.primary == nil || m.isAwaitedByClone(s)
 	})}, nil
 }
@@ -212,7 +205,7 @@ func (m *syncStrategy) planDamagedReplica(ctx context.Context) (decision, error)
 			return decision{}, err
 		}
 	}
-	return decision{steps: planUnexportLive(m.have), blocked: m.have.Damage}, nil
+	return decision{steps: m.planUnexportMirrored(), blocked: m.have.Damage}, nil
 }
 
 // handOverLostPrimary returns cairn.ErrStale if another replica has become active.
@@ -267,6 +260,11 @@ func (m *syncStrategy) planAbandonedSnapshots(volume *mirrorVolume) (steps []Ste
 }
 
 func (m *syncStrategy) performStep(ctx context.Context, s Step) (handled bool, err error) {
+	if s.Op == OpSnapshot && m.primary != nil {
+		if err := m.syncFiles(ctx, m.id); err != nil {
+			return true, err
+		}
+	}
 	switch {
 	case s.Op == opOpenMirror:
 		if err := m.discardAsyncStream(ctx); err != nil {

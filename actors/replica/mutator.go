@@ -230,7 +230,7 @@ func (s *subject) clone(ctx context.Context, spec drivers.CreateSpec, source cai
 	if spec.Required, err = readRequiredProperties(ctx, pool, source); err != nil {
 		return object, err
 	}
-	if object, err = cloner.Clone(ctx, spec, source, snapshot); !errors.Is(err, cairn.ErrDataLoss) || !s.want.Share.IsVolume() {
+	if object, err = cloner.Clone(ctx, spec, source, snapshot); !errors.Is(err, cairn.ErrDataLoss) || !s.want.Share.HasBlockReplicas() {
 		return object, err
 	}
 	// A failed extension has left the source larger than its volume. The export hides the excess.

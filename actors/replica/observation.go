@@ -103,7 +103,7 @@ func (s *subject) observeStorage(ctx context.Context) (*observation, error) {
 	if err := s.observeReaders(ctx, have); err != nil {
 		return nil, err
 	}
-	if s.isFrozenForRecovery() && s.want.Share.IsVolume() && have.isReady() && s.findMirrorVolume(s.id) == nil {
+	if s.isFrozenForRecovery() && s.want.Share.HasBlockReplicas() && have.isReady() && s.findMirrorVolume(s.id) == nil {
 		if have.MirrorHistory, _, err = mirrorstore.ReadHistory(ctx, pool, object); err != nil {
 			return nil, wrapPoolError("history", err)
 		}
@@ -282,7 +282,7 @@ func (w *Want) checkNotTruncated(object drivers.Object) error {
 	row := w.Replica
 	hasLiveData := row.Role == cairn.RoleActive || w.isMirrored && row.State == cairn.ReplicaInSync
 	isChanging := row.Want.Presence != cairn.Present || row.Want.Revert != "" || w.Share.Restored != 0
-	if !w.Share.IsVolume() || !object.Ready || !hasLiveData || isChanging || object.Size >= row.Have.Size {
+	if !w.Share.HasBlockReplicas() || !object.Ready || !hasLiveData || isChanging || object.Size >= row.Have.Size {
 		return nil
 	}
 	return fmt.Errorf("the volume's file was truncated from %d to %d bytes: %w", row.Have.Size, object.Size, cairn.ErrCorrupt)

@@ -305,7 +305,7 @@ func planRevertOrResize(w *Want, h *observation) []Step {
 		return []Step{{Op: OpRevert, Snapshot: want.Revert}}
 	}
 	// A volume cannot shrink after an aborted extension. Its export hides the excess.
-	if h.Object.Size == want.Size || w.Share.IsVolume() && h.Object.Size > want.Size || w.mustDelayExtension {
+	if h.Object.Size == want.Size || w.Share.HasBlockReplicas() && h.Object.Size > want.Size || w.mustDelayExtension {
 		return nil
 	}
 	// An exporter that enforces the size must learn the smaller size first. Otherwise a write could

@@ -30,14 +30,14 @@ func (p *publisher) applyExportStep(ctx context.Context, s Step) error {
 		return fmt.Errorf("this node has no exporter for %s: %w", p.want.Share.Protocol, cairn.ErrNotSupported)
 	}
 	opener, opens := p.pool().(drivers.SnapshotOpener)
-	opens = opens && s.Snapshot != ""
+	opens = opens && s.Snapshot != "" && !p.want.Share.IsOnVolume
 	if s.Op == OpUnexport {
 		if err := table.unexport(ctx, drivers.ExportID{Replica: p.id, Snapshot: s.Snapshot}); err != nil || !opens {
 			return err
 		}
 		return opener.CloseSnapshot(ctx, p.id, s.Snapshot)
 	}
-	if server, ok := p.cfg.Exporters[p.want.Share.Protocol].(drivers.PrimaryServer); s.Export.Primary != nil && (!ok || !server.ServesPrimary()) {
+	if server, ok := table.exporter.(drivers.PrimaryServer); s.Export.Primary != nil && (!ok || !server.ServesPrimary()) {
 		return fmt.Errorf("this node cannot serve synchronous volumes over %s: %w", p.want.Share.Protocol, cairn.ErrNotSupported)
 	}
 	if opens {

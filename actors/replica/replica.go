@@ -56,6 +56,8 @@ type Config struct {
 	Applier   Applier
 	Pools     map[cairn.PoolID]drivers.Pool
 	Exporters map[cairn.Protocol]drivers.Exporter
+	// Mounter is nil on a node that cannot serve shares on volumes.
+	Mounter Mounter
 	// Puller fetches snapshots from the nodes of active replicas. It is nil on a node that cannot
 	// host standbys.
 	Puller Puller
@@ -176,6 +178,9 @@ func New(cfg Config) *Actor {
 	}
 	a.storage.Store(&cfg.Pools)
 	for protocol, exporter := range cfg.Exporters {
+		if cfg.Mounter != nil && protocol.VolumeCapability() != "" {
+			exporter = cfg.Mounter.Wrap(protocol, exporter)
+		}
 		a.exportTables[protocol] = &exportTable{exporter: exporter, now: cfg.Now, maxAge: cfg.Recheck}
 	}
 	return a

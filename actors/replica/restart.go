@@ -25,11 +25,13 @@ func (a *Actor) MissingExports(ctx context.Context, protocol cairn.Protocol) (mi
 			continue
 		}
 		w := buildDesiredState(v, row)
+		// Clients at a service address reach a share on a volume only once it is exported.
+		w.isMirrored = w.isMirrored && w.Address.IsValid()
 		if w.shouldExport() && w.hasPublishedLocations() && len(w.Rules) > 0 {
 			missing = append(missing, drivers.ExportID{Replica: row.ID})
 		}
 		for _, s := range w.Snapshots {
-			if s.isMounted() && len(s.Locations) > 0 {
+			if s.isMounted() && len(s.Locations) > 0 && (!share.IsOnVolume || row.Role == cairn.RoleActive) {
 				missing = append(missing, drivers.ExportID{Replica: row.ID, Snapshot: s.Snapshot})
 			}
 		}

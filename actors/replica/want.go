@@ -104,6 +104,9 @@ func buildDesiredState(v *fsm.View, row *cairn.Replica) *Want {
 	}
 	w.Rules = w.collectRules(v, "")
 	w.Snapshots = w.collectSnapshots(v, versions)
+	if w.Share.IsOnVolume {
+		limitVersions(w.Snapshots)
+	}
 	w.Interval = syncInterval(w.Specs)
 	for other := range v.ReplicasOf(row.Share) {
 		switch {

@@ -116,6 +116,7 @@ func (p *Planner) Create(v *fsm.View, c *Creation, names Resolver) (fsm.Command,
 	if err != nil {
 		return nil, err
 	}
+	kind = c.replaceDefaultType(v, &share, kind)
 	share.Type, share.Format, c.Share.Format = kind.Name, kind.Format, kind.Format
 	old := v.ShareByName(share.Project, share.Format, share.Name)
 	count := c.replicaCount(kind)
@@ -127,9 +128,8 @@ func (p *Planner) Create(v *fsm.View, c *Creation, names Resolver) (fsm.Command,
 		// Use the existing share's protocol, because the default may have changed since its
 		// creation.
 		share.Protocol = old.Protocol
-	case c.Protocol == "" && share.Protocol == "" && kind.Replication == cairn.ReplicationSync && len(nodesServing(v, cairn.ProtocolNBD)) > 0:
-		// Ignore a preference for iSCSI, whose hosts follow a failover only with a service address.
-		share.Protocol = cairn.ProtocolNBD
+	case c.Protocol == "" && share.Protocol == "" && defaultSynchronousProtocol(v, kind) != "":
+		share.Protocol = defaultSynchronousProtocol(v, kind)
 	case c.Protocol == "" && share.Protocol == "" && share.Network != "":
 		share.Protocol = cairn.ProtocolNFS
 	case c.Protocol != "" || share.Protocol == "":
@@ -146,6 +146,14 @@ func (p *Planner) Create(v *fsm.View, c *Creation, names Resolver) (fsm.Command,
 	}
 	if c.Exists = old != nil; c.Exists {
 		return c.buildCommand(share, make([]cairn.PoolID, count)), nil
+	}
+	if err := fsm.CheckVolumeShare(&share, kind); err != nil {
+		return nil, err
+	}
+	if origin != nil {
+		if err := fsm.CheckCloneLayout(origin, kind); err != nil {
+			return nil, err
+		}
 	}
 	if err := checkNodesForMirrors(v, &share, kind, count); err != nil {
 		return nil, err
@@ -196,7 +204,7 @@ func (p *Planner) Create(v *fsm.View, c *Creation, names Resolver) (fsm.Command,
 		pools, err = set.placeAllReplicas(req)
 	}
 	if err != nil {
-		return nil, explainMissingNodes(v, &share, count, err)
+		return nil, explainMissingNodes(v, &share, kind, count, err)
 	}
 	return c.buildCommand(share, pools), nil
 }
@@ -212,8 +220,8 @@ func (c *Creation) replicaCount(t *cairn.ShareType) int {
 
 // explainMissingNodes adds to a placement error that too few nodes serve the share's protocol,
 // which the reasons of single pools do not show.
-func explainMissingNodes(v *fsm.View, share *cairn.Share, replicas int, err error) error {
-	nodes := len(nodesServing(v, share.Protocol))
+func explainMissingNodes(v *fsm.View, share *cairn.Share, t *cairn.ShareType, replicas int, err error) error {
+	nodes := len(nodesServing(v, t, share.Protocol))
 	switch cause, _ := cairn.CauseOf(err); {
 	case cause != cairn.CauseNoPoolFits, nodes >= replicas, share.Network != "":
 		return err
@@ -222,6 +230,8 @@ func explainMissingNodes(v *fsm.View, share *cairn.Share, replicas int, err erro
 			replicas, share.Type, share.Protocol, nodes, err)
 	case share.Protocol == cairn.ProtocolWebDAV: // No section enables it.
 		return err
+	case len(nodesServing(v, cairn.BuiltInType(cairn.LocalShareType), share.Protocol)) > 0:
+		return fmt.Errorf("no pool serves type %s over %s (use type %s or %s, which work on any pool): %w", t.Name, share.Protocol, cairn.LocalShareType, cairn.MirroredShareType, err)
 	}
 	return fmt.Errorf("no node serves %s (add a section [%[1]s] to a node's configuration): %w", share.Protocol, err)
 }
@@ -232,9 +242,9 @@ func (c *Creation) resolveShareType(v *fsm.View, share *cairn.Share) (*cairn.Sha
 	if share.Type == "" && share.Format == cairn.FormatBlock {
 		name = cairn.VolumeType
 	}
-	kind, builtIn := v.FindTypeForCreation(name), cairn.FailoverType(name)
+	kind, builtIn := v.FindTypeForCreation(name), cairn.BuiltInType(name)
 	switch {
-	case kind == nil && builtIn != nil && v.CommandVersion() < fsm.BuiltInTypesVersion:
+	case kind == nil && builtIn != nil && (v.CommandVersion() < fsm.BuiltInTypesVersion || builtIn.PutsFilesOnVolume() && v.CommandVersion() < fsm.VolumeSharesVersion):
 		return nil, fmt.Errorf("type %s: can be used when every node is upgraded: %w", name, cairn.ErrNotSupported)
 	case kind == nil && (name == cairn.VolumeType || builtIn != nil && builtIn.Format == cairn.FormatBlock && v.FindType(cairn.VolumeType) == nil):
 		return nil, fmt.Errorf("volume %s: no node serves volumes yet; add a section [nbd] or [iscsi] to the configuration of a node with a pool: %w", share.Name, cairn.ErrNotSupported)

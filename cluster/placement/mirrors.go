@@ -23,25 +23,27 @@ func checkNodesForMirrors(v *fsm.View, share *cairn.Share, t *cairn.ShareType, r
 	if t.Replication != cairn.ReplicationSync {
 		return nil
 	}
-	nodes := nodesServing(v, share.Protocol)
+	nodes := nodesServing(v, t, share.Protocol)
 	minCopies, _ := t.MinCopies() // A stored type is valid.
 	needed, advice := max(replicas, minCopies), "add nodes"
 	switch {
 	case len(nodes) >= needed:
 		return nil
+	case t.PutsFilesOnVolume() && len(nodes) == 0:
+		advice = "each needs root, xfsprogs and a section [" + string(share.Protocol) + "], and the notes of its pools say what it lacks"
 	case len(nodes) >= minCopies:
 		advice += ", or request fewer replicas"
 	default:
 		advice += ", or use another type"
 	}
-	return fmt.Errorf("volume %s: %d replicas of type %s need %[2]d nodes with a pool that serves %[4]s, and the cluster has %d; %s: %w",
-		share.Name, needed, t.Name, share.Protocol, len(nodes), advice, cairn.ErrPrecondition)
+	return fmt.Errorf("%s: %d replicas of type %s need %[2]d nodes with a pool that serves %[4]s, and the cluster has %d; %s: %w",
+		share.Ref(), needed, t.Name, share.Protocol, len(nodes), advice, cairn.ErrPrecondition)
 }
 
-func nodesServing(v *fsm.View, protocol cairn.Protocol) map[cairn.NodeID]bool {
+func nodesServing(v *fsm.View, t *cairn.ShareType, protocol cairn.Protocol) map[cairn.NodeID]bool {
 	nodes := make(map[cairn.NodeID]bool)
 	for pool := range v.Pools() {
-		if slices.Contains(pool.Protocols, protocol) {
+		if fsm.CanServe(pool, t, protocol) {
 			nodes[pool.Node] = true
 		}
 	}
@@ -117,4 +119,38 @@ func (s replicaSet) placeCloneOfMirrors(req Request, snap *cairn.Snapshot) []cai
 	}
 	pools, _ := s.placeCloneInSourcePool(req, primary.Pool) // The caller tries all pools, and explains a failure.
 	return pools
+}
+
+// defaultSynchronousProtocol returns the first protocol that a pool serves for the type, or "". It
+// ignores a preference for iSCSI, whose hosts follow a failover only with a service address.
+func defaultSynchronousProtocol(v *fsm.View, t *cairn.ShareType) cairn.Protocol {
+	switch {
+	case t.Replication != cairn.ReplicationSync:
+	case t.Format == cairn.FormatBlock && len(nodesServing(v, t, cairn.ProtocolNBD)) > 0:
+		return cairn.ProtocolNBD
+	case t.Format == cairn.FormatFiles && len(nodesServing(v, t, cairn.ProtocolNFS)) == 0 && len(nodesServing(v, t, cairn.ProtocolSMB)) > 0:
+		return cairn.ProtocolSMB
+	case t.Format == cairn.FormatFiles:
+		return cairn.ProtocolNFS
+	}
+	return ""
+}
+
+// replaceDefaultType returns cairn.LocalShareType for a new share of the default type whose
+// protocol the pools serve only on volumes. Otherwise it returns t.
+func (c *Creation) replaceDefaultType(v *fsm.View, share *cairn.Share, t *cairn.ShareType) *cairn.ShareType {
+	protocol := cairn.Protocol(c.Protocol)
+	if t.Name != cairn.DefaultType || c.IsClone() || c.Adopt != "" || protocol.VolumeCapability() == "" {
+		return t
+	}
+	local := v.FindTypeForCreation(cairn.LocalShareType)
+	if local == nil || !local.PutsFilesOnVolume() || !local.IsOfferedTo(share.Project) {
+		return t
+	}
+	// A repeated request must match the share that it has created.
+	if old := v.ShareByName(share.Project, t.Format, share.Name); old != nil && old.Type == local.Name ||
+		old == nil && len(nodesServing(v, t, protocol)) == 0 && len(nodesServing(v, local, protocol)) > 0 {
+		return local
+	}
+	return t
 }

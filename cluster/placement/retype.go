@@ -2,7 +2,6 @@ package placement
 
 import (
 	"fmt"
-	"slices"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/fsm"
@@ -32,7 +31,7 @@ func PlanMirrorsForRetype(v *fsm.View, share *cairn.Share, t *cairn.ShareType, r
 	} else if v.MirrorSet(share.ID) == nil {
 		nodes := make(map[cairn.NodeID]bool)
 		for _, c := range candidates {
-			if slices.Contains(c.Pool.Protocols, share.Protocol) {
+			if fsm.CanServe(c.Pool, t, share.Protocol) {
 				nodes[c.Pool.Node] = true
 			}
 		}

@@ -5,8 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"net"
 	"os"
 	"path/filepath"
+	"strconv"
 	"sync/atomic"
 	"syscall"
 
@@ -52,27 +54,45 @@ func (f *fuseFile) open(name string, mode int) (fd int, err error) {
 		return -1, err
 	}
 	defer os.Remove(dir)
+	if err := f.serve(dir, name, true); err != nil {
+		return -1, err
+	}
+	// os.Open would add the file to this process's poller, which can deadlock a FUSE server.
+	fd, err = unix.Open(filepath.Join(dir, name), mode|unix.O_DIRECT|unix.O_CLOEXEC, 0)
+	return fd, errors.Join(err, unix.Unmount(dir, unix.MNT_DETACH))
+}
+
+// ServeFile serves a FUSE file system that another process has mounted with the descriptor fuseFD
+// of /dev/fuse. Its only file has the given name and the largest possible size, and sends NBD
+// requests to conn. ServeFile returns once the file can be opened. It owns fuseFD and conn.
+func ServeFile(fuseFD int, name string, conn net.Conn) error {
+	f := &fuseFile{relay: newRequester(conn)}
+	f.size.Store(1 << 62)
+	return f.serve("/dev/fd/"+strconv.Itoa(fuseFD), name, false)
+}
+
+// serve starts the server of a file system that contains only f. Unless it should mount, the mount
+// point names a descriptor.
+func (f *fuseFile) serve(point, name string, shouldMount bool) error {
 	root := &fs.Inode{}
-	server, err := fs.Mount(dir, root, &fs.Options{
+	server, err := fs.Mount(point, root, &fs.Options{
 		OnAdd: func(ctx context.Context) {
 			root.AddChild(name, root.NewPersistentInode(ctx, f, fs.StableAttr{}), false)
 		},
 		MountOptions: fuse.MountOptions{
-			Name: "cairn", DirectMountStrict: true, DisableXAttrs: true, MaxWrite: 1 << 20, MaxBackground: 128,
+			Name: "cairn", DirectMountStrict: shouldMount, DisableXAttrs: true, MaxWrite: 1 << 20, MaxBackground: 128,
 			// Without this capability the loop driver sends one request at a time.
 			ExtraCapabilities: fuse.CAP_ASYNC_DIO,
 		},
 	})
 	if err != nil {
-		return -1, fmt.Errorf("mount FUSE: %w", err)
+		return fmt.Errorf("mount FUSE: %w", err)
 	}
 	go func() { // The kernel may drop the request for Release when it destroys the file system.
 		server.Wait()
 		f.relay.conn.Close()
 	}()
-	// os.Open would add the file to this process's poller, which can deadlock a FUSE server.
-	fd, err = unix.Open(filepath.Join(dir, name), mode|unix.O_DIRECT|unix.O_CLOEXEC, 0)
-	return fd, errors.Join(err, unix.Unmount(dir, unix.MNT_DETACH))
+	return nil
 }
 
 func (f *fuseFile) Getattr(_ context.Context, _ fs.FileHandle, out *fuse.AttrOut) syscall.Errno {

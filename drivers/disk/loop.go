@@ -60,19 +60,33 @@ func (d *loopDriver) createDevice(name string, server *client.Client, socket *os
 		return "", err
 	}
 	defer unix.Close(backing)
-	config := &unix.LoopConfig{Fd: uint32(backing), Size: max(blockSize, server.MinBlock), Info: unix.LoopInfo64{Flags: unix.LO_FLAGS_DIRECT_IO}}
+	device, err := ConfigureLoop(&unix.LoopConfig{Fd: uint32(backing), Size: max(blockSize, server.MinBlock), Info: unix.LoopInfo64{Flags: unix.LO_FLAGS_DIRECT_IO}})
+	if err != nil {
+		return "", err
+	}
+	return device.Name(), device.Close()
+}
+
+// ConfigureLoop configures a free loop device, and returns it open.
+func ConfigureLoop(config *unix.LoopConfig) (*os.File, error) {
 	for attempt := 0; ; attempt++ {
 		var index int
 		if err := controlLoop("/dev/loop-control", func(fd int) (err error) {
 			index, err = unix.IoctlRetInt(fd, unix.LOOP_CTL_GET_FREE)
 			return err
 		}); err != nil {
-			return "", err
+			return nil, err
 		}
-		device := loopPrefix + strconv.Itoa(index)
-		err := controlLoop(device, func(fd int) error { return unix.IoctlLoopConfigure(fd, config) })
-		if !errors.Is(err, unix.EBUSY) || attempt == 100 { // EBUSY: another process took the device first.
-			return device, err
+		device, err := os.OpenFile(loopPrefix+strconv.Itoa(index), os.O_RDWR, 0)
+		if err == nil {
+			if err = unix.IoctlLoopConfigure(int(device.Fd()), config); err == nil {
+				return device, nil
+			}
+			err = errors.Join(fmt.Errorf("%s: %w", device.Name(), err), device.Close())
+		}
+		// Another process has taken the device first, or is still releasing it.
+		if !errors.Is(err, unix.EBUSY) && !errors.Is(err, unix.ENXIO) || attempt == 1000 {
+			return nil, err
 		}
 	}
 }

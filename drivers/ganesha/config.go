@@ -42,9 +42,14 @@ func (c Config) renderFile(r *record.Record, served map[string]record.Entry, sec
 	if tracing {
 		level = "DEBUG"
 	}
+	recoveryDir, monitoring, identity := filepath.Join(c.StateDir, "recovery"), "", ""
+	if d := c.Dedicated; d != nil {
+		// A Ganesha that was built with metrics exits if another has their port.
+		recoveryDir, monitoring, identity = d.RecoveryDir, "Monitoring_Port = 0; ", fmt.Sprintf("\tServer_Owner = %q;\n", d.Owner)
+	}
 	fmt.Fprintf(&out, `
 LOG { Default_Log_Level = EVENT; COMPONENTS { EXPORT = %s; } }
-NFS_CORE_PARAM { Protocols = 4; NFS_Port = %d; Enable_NLM = false; Enable_RQUOTA = false; Enable_UDP = false; Allow_Set_Io_Flusher_Fail = true; }
+NFS_CORE_PARAM { Protocols = 4; NFS_Port = %d; Enable_NLM = false; Enable_RQUOTA = false; Enable_UDP = false; Allow_Set_Io_Flusher_Fail = true; %s}
 NFS_KRB5 { %s }
 NFSv4 {
 	Minor_Versions = 0, 1, 2;
@@ -53,9 +58,9 @@ NFSv4 {
 	RecoveryBackend = fs;
 	RecoveryRoot = "%s";
 	Only_Numeric_Owners = true;
-}
+%s}
 EXPORT_DEFAULTS { Access_Type = NONE; %s Protocols = 4; Transports = TCP; Squash = %s; }
-`, level, c.Port, security.renderKerberos(), wholeSeconds(c.Grace), wholeSeconds(c.leaseTime()), filepath.Join(c.StateDir, "recovery"),
+`, level, c.listenPort(), monitoring, security.renderKerberos(), wholeSeconds(c.Grace), wholeSeconds(c.leaseTime()), recoveryDir, identity,
 		security.renderDefaults(), c.Squash)
 	out.WriteString(security.renderLookups())
 	claims := countClaims(r)
@@ -102,6 +107,13 @@ func (c Config) renderExport(out *bytes.Buffer, name string, entry record.Entry,
 // that time.
 func (c Config) leaseTime() time.Duration { return c.Grace * 2 / 3 }
 
+func (c Config) listenPort() uint16 {
+	if c.Dedicated != nil {
+		return c.Dedicated.Port
+	}
+	return c.Port
+}
+
 func wholeSeconds(d time.Duration) int { return int(d / time.Second) }
 
 func (c Config) pseudoPath(name string) string { return filepath.Join(c.Root, name) }
@@ -130,6 +142,8 @@ func (c Config) Validate() error {
 		return fmt.Errorf("root %q: want a clean absolute path of letters, digits and ._-/: %w", c.Root, cairn.ErrInvalid)
 	case !isQuotable(c.StateDir):
 		return fmt.Errorf("state directory %q: %s: %w", c.StateDir, wantQuotable, cairn.ErrInvalid)
+	case c.Dedicated != nil && !isQuotable(c.Dedicated.RecoveryDir):
+		return fmt.Errorf("recovery directory %q: %s: %w", c.Dedicated.RecoveryDir, wantQuotable, cairn.ErrInvalid)
 	case len(c.ServiceAddresses) == 0:
 		return fmt.Errorf("service addresses: want at least one: %w", cairn.ErrInvalid)
 	case c.Port == 0:

@@ -63,8 +63,20 @@ type Config struct {
 	// Subvolumes declares that the btrfs subvolumes are mounted, so Ganesha finds them even if it
 	// was built without libbtrfsutil.
 	Subvolumes bool
-	Guard      drivers.Guard
-	Logger     *slog.Logger
+	// Dedicated is set for a server that has one share, and moves with it.
+	Dedicated *Dedicated
+	Guard     drivers.Guard
+	Logger    *slog.Logger
+}
+
+// Dedicated holds the settings of a server that has one share.
+type Dedicated struct {
+	// Port is where Ganesha listens. The caller redirects Config.Port to it.
+	Port uint16
+	// Owner identifies the server to clients, which reclaim their locks only if it is unchanged.
+	Owner string
+	// RecoveryDir replaces Config.StateDir for the recovery records.
+	RecoveryDir string
 }
 
 // DefaultConfig returns the default configuration.
@@ -119,7 +131,7 @@ func New(config Config) (*Exporter, error) {
 	e := &Exporter{config: config, file: &configFile{path: config.configPath(), text: text}, state: semaphore.NewWeighted(1), record: known,
 		rejected: make(map[drivers.ExportID]rejection)}
 	e.server = &server{binary: config.Binary, dir: config.StateDir, logger: config.Logger, prepare: e.file.writeBeforeStart,
-		silence: config.Silence, ping: func(ctx context.Context) error { return pingServer(ctx, config.Port) }}
+		silence: config.Silence, ping: func(ctx context.Context) error { return pingServer(ctx, config.listenPort()) }}
 	e.daemon.Supervise = e.server.supervise
 	return e, nil
 }

@@ -6,8 +6,11 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"math"
+	"math/rand/v2"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -93,7 +96,12 @@ func (s *server) runProcess(ctx context.Context) error {
 		Name: s.binary,
 		Args: []string{
 			"-F", "-f", filepath.Join(s.dir, "ganesha.conf"), "-p", filepath.Join(s.dir, "ganesha.pid"), "-L", "STDERR", "-N", "NIV_EVENT",
+			// The epoch is the write verifier, whose change makes clients repeat uncommitted writes. Its
+			// default, the time in seconds, can equal that of the share's previous server.
+			"-E", strconv.Itoa(1 + rand.IntN(math.MaxInt32-1)),
 		},
+		// libblkid's cache would have the UUID of a loop device's previous file system.
+		Env:    []string{"BLKID_FILE=/dev/null"},
 		Stdout: log, Stderr: log, OwnGroup: true,
 	})
 	if err != nil {

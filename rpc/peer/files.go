@@ -13,6 +13,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/actors/replica"
 	"github.com/cairn-storage/cairn/cluster/pools"
+	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/rpc/errs"
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
@@ -28,6 +29,8 @@ type Files struct {
 	// mounting is a semaphore of size one. It keeps one reader from unmounting a snapshot that
 	// another has mounted but not yet opened.
 	mounting chan struct{}
+	// UseFiles mounts the snapshot of a share on a volume. It must be set if the node has such shares.
+	UseFiles func(ctx context.Context, id drivers.ExportID, use func(root string) error) error
 }
 
 // NewFiles returns the Files of the node self.

@@ -55,6 +55,15 @@ func (f *Files) withSnapshot(ctx context.Context, at *peerv1.FileLocation, read 
 	if err != nil {
 		return err
 	}
+	if view.Share(s.replica.Share).IsOnVolume {
+		return f.UseFiles(ctx, drivers.ExportID{Replica: s.replica.ID, Snapshot: s.id}, func(root string) error {
+			if err := s.openRoot(root); err != nil {
+				return err
+			}
+			defer s.root.Release()
+			return read(s)
+		})
+	}
 	if opener, ok := s.pool.(drivers.SnapshotOpener); ok {
 		defer func() { err = errors.Join(err, f.unmount(ctx, opener, s)) }()
 		err = f.whileMounting(ctx, func() error {

@@ -240,6 +240,9 @@ func (s *backupService) startRestore(ctx context.Context, req *pb.RestoreBackupR
 				if err != nil {
 					return nil, err
 				}
+				if inner, _ := unwrapCreateCommand(cmd); v.FindTypeForCreation(inner.Share.Type).PutsFilesOnVolume() {
+					start.Size, start.Fallback = c.Share.Size, 0 // Its size cannot change during the restore.
+				}
 				return wrap(cmd), nil
 			},
 			replay: func(string) fsm.Command { return wrap(c.ReplayCommand()) },

@@ -90,7 +90,7 @@ func replicasForRetype(v *fsm.View, t *cairn.ShareType, requested int) (int64, e
 // placeMirrorsForRetype adds to c the mirrors that the volume lacks. requested is the number of
 // replicas that the request names, or 0.
 func (s *Server) placeMirrorsForRetype(v *fsm.View, share *cairn.Share, t *cairn.ShareType, requested int, c *fsm.RetypeShare) error {
-	if t.Replication != cairn.ReplicationSync || t.Name == share.Type || t.Format != share.Format {
+	if t.Replication != cairn.ReplicationSync || t.Name == share.Type || t.Format != share.Format || share.IsOnVolume != t.PutsFilesOnVolume() {
 		return nil
 	}
 	pools, postponed, err := placement.PlanMirrorsForRetype(v, share, t, requested, s.placementCandidates(v))

@@ -144,7 +144,7 @@ func (s *snapshotService) findFileSource(ctx context.Context, req fileRequest) (
 func replicaWithSnapshot(v *fsm.View, share *cairn.Share, id cairn.SnapshotID) (found *cairn.Replica) {
 	for instance := range v.InstancesOf(id) {
 		replica := v.Replica(instance.Replica)
-		if replica == nil || instance.Want != cairn.Present || instance.Have != cairn.Present {
+		if replica == nil || instance.Want != cairn.Present || instance.Have != cairn.Present || share.IsOnVolume && replica.ID != share.Active {
 			continue
 		}
 		if node := v.Node(replica.Node); node != nil && node.State != cairn.NodeDown && (found == nil || replica.ID == share.Active) {

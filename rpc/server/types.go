@@ -143,7 +143,7 @@ func parseExtraSpec(row *cairn.ShareType, key, value string) error {
 		}
 	}
 	check, isVolumeSpec := volumeSpecs[key]
-	if isVolumeSpec && row.Format != cairn.FormatBlock {
+	if isVolumeSpec && row.Format != cairn.FormatBlock && key != cairn.SpecMinCopies {
 		return fmt.Errorf("extra spec %s: is for volumes, whose types have format block: %w", key, cairn.ErrInvalid)
 	}
 	if isVolumeSpec {
@@ -327,7 +327,7 @@ func (s *typeService) ListTypes(ctx context.Context, req *pb.ListTypesRequest) (
 		response.Types = append(response.Types, callerOf(ctx).visibleTypePB(v, t))
 	}
 	if req.GetIncludeBuiltIn() {
-		for _, builtIn := range cairn.FailoverTypes() {
+		for _, builtIn := range cairn.BuiltInTypes() {
 			if t := v.UnstoredType(builtIn.Name); t != nil {
 				response.Types = append(response.Types, unstoredTypePB(v, t))
 			}

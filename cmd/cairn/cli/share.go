@@ -121,7 +121,7 @@ cairn share create docs --size 10GiB --dry-run`,
 	if n == volumes {
 		typeHelp += "; the built-in type " + cairn.MirroredType + " replicates synchronously, and " + cairn.ReplicatedVolumeType + " asynchronously"
 	} else {
-		typeHelp += "; the built-in type " + cairn.ReplicatedType + " fails over automatically"
+		typeHelp += "; the built-in type " + cairn.MirroredShareType + " replicates NFS and SMB shares synchronously, and " + cairn.ReplicatedType + " any share asynchronously"
 	}
 	cmd.Flags().StringVar(&in.Type, "type", "", typeHelp+" (default: "+n.defaultType+")")
 	cmd.Flags().StringVar(&in.Zone, "zone", "", "only pools of nodes in this zone")
@@ -151,7 +151,7 @@ cairn share create docs --size 10GiB --dry-run`,
 
 func createShare(ctx context.Context, r *runner, n shareKind, in *pb.CreateShareRequest) error {
 	in.Format = string(n.requestFormat)
-	if n == fileShares && cairn.FailoverType(in.GetType()) != nil {
+	if n == fileShares && cairn.BuiltInType(in.GetType()) != nil {
 		// As in the releases, a stored type decides the format. For a built-in type that is not
 		// stored yet, the server explains a mismatch.
 		_, err := r.GetType(ctx, &pb.GetTypeRequest{Name: in.GetType()})

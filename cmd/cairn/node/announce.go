@@ -119,14 +119,11 @@ func (n *Node) publishNodeAndPools(ctx context.Context) error {
 			row = p.DescribeMissing(id.Name, n.lookupPoolRecord(ctx, p.ID), cause)
 		} else if fault := p.Fault(); !fault.Healthy() {
 			row = p.DescribeFaulty(n.lookupPoolRecord(ctx, p.ID), fault)
-		} else if row, err = p.Describe(ctx, n.exporters, n.fences); err != nil {
+		} else if row, err = n.describePool(ctx, p); err != nil {
 			if n.member.Announced() { // The disk may be failing, which must not stop the server.
 				return fmt.Errorf("%w: %w", err, cairn.ErrUnavailable)
 			}
 			return err
-		} else {
-			n.config.ShareServers.addTenantCapability(&row)
-			n.volumes.addAddressCapability(&row)
 		}
 		config := live.findPool(p.Config.Name)
 		row.ReservedPercent, row.OverSubscriptionPercent = config.ReservedPercent, config.OverSubscriptionPercent
@@ -136,6 +133,21 @@ func (n *Node) publishNodeAndPools(ctx context.Context) error {
 		ID: id.Node, Name: id.Name, Address: n.config.advertisedAddress(n.config.Listen), HTTPAddress: n.config.advertisedAddress(n.config.HTTP),
 		Zone: live.Zone, Labels: live.Labels, State: cairn.NodeUp, CommandVersion: fsm.CurrentVersion,
 	}, rows)
+}
+
+// describePool returns the record of a working pool, with the capabilities that depend on the node.
+func (n *Node) describePool(ctx context.Context, p *pools.Pool) (cairn.Pool, error) {
+	row, err := p.Describe(ctx, n.exporters, n.fences)
+	if err != nil {
+		return row, err
+	}
+	n.config.ShareServers.addTenantCapability(&row)
+	n.volumes.addAddressCapability(&row)
+	if err := n.addVolumeShareCapabilities(ctx, &row, p.Driver()); err != nil {
+		return row, fmt.Errorf("pool %q: %w", p.Config.Name, err)
+	}
+	n.addFenceCapability(&row)
+	return row, nil
 }
 
 // lookupPoolRecord returns the cluster's record of a pool, or nil if it is unavailable. A node that

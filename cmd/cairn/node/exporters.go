@@ -10,6 +10,7 @@ import (
 	"net"
 	"net/netip"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"github.com/cairn-storage/cairn"
@@ -20,6 +21,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers/ganesha"
 	"github.com/cairn-storage/cairn/drivers/nfs"
 	"github.com/cairn-storage/cairn/drivers/tool"
+	"github.com/cairn-storage/cairn/internal/fileserver/dedicated"
 )
 
 // NFSConfig configures NFS exports of file shares. NFS is disabled if the section is absent.
@@ -90,7 +92,7 @@ func parseServiceAddresses(section string, texts []string, advertised string) ([
 }
 
 // openNFS creates the configured NFS exporter. It returns nil if NFS is disabled.
-func openNFS(config Config, guard drivers.Guard, logger *slog.Logger) (drivers.Exporter, error) {
+func openNFS(config Config, self cairn.NodeID, guard drivers.Guard, logger *slog.Logger) (drivers.Exporter, error) {
 	c := config.NFS
 	if c == nil {
 		return nil, nil
@@ -109,7 +111,7 @@ func openNFS(config Config, guard drivers.Guard, logger *slog.Logger) (drivers.E
 		return nil, err
 	}
 	settings.Guard, settings.Logger = guard, logger
-	exporter, err := ganesha.New(settings)
+	exporter, err := dedicated.New(settings, filepath.Join(dedicatedNFSRoot, string(self)))
 	return exporter, prefixError("nfs", err)
 }
 
@@ -141,20 +143,26 @@ func (c *NFSConfig) ganeshaConfig(config Config) (settings ganesha.Config, err e
 
 func (c *NFSConfig) port() uint16 { return cmp.Or(c.Port, ganesha.DefaultConfig().Port) }
 
-// fenceTableName returns the name of Cairn's nftables table for a protocol.
-func fenceTableName(protocol cairn.Protocol) string { return "cairn_" + string(protocol) }
+// newGate returns the packet filter gate of a protocol. Nodes that clients reach only at a loopback
+// address may share a machine, so the names of their tables include the port.
+func (c *Config) newGate(protocol cairn.Protocol, port uint16) *fence.Gate {
+	table := "cairn_" + string(protocol)
+	if address, err := netip.ParseAddrPort(c.clientAddresses()[string(protocol)]); err == nil && address.Addr().IsLoopback() {
+		table += fmt.Sprint("_", port)
+	}
+	return &fence.Gate{Runner: tool.NewMachine(), Table: table, Port: port}
+}
 
 // newFencedNFSExporter wraps an NFS exporter with a packet filter that blocks clients when the
 // node's lease expires. The filter is needed because the NFS server keeps running if this process
 // stops.
 func newFencedNFSExporter(ctx context.Context, config Config, exporter drivers.Exporter, guard drivers.Guard, member *cluster.Node, logger *slog.Logger) (*fence.FencedExporter, error) {
-	tools := tool.NewMachine()
-	gate := &fence.Gate{Runner: tools, Table: fenceTableName(cairn.ProtocolNFS), Port: config.NFS.port()}
+	gate := config.newGate(cairn.ProtocolNFS, config.NFS.port())
 	if config.NFS.Server == NFSKernel {
 		gate.Ports = fence.KernelPorts
 	}
 	var checkListener func() error
-	if own, ok := exporter.(*ganesha.Exporter); ok {
+	if own, ok := exporter.(*dedicated.Exporter); ok {
 		checkListener = func() error { return fence.CheckPortOwner(gate.Port, own.PID) }
 	}
 	keeper, err := newFencedExporter(ctx, fence.Config{Protocol: cairn.ProtocolNFS, Exporter: exporter, Foreign: checkListener, Guard: guard, Gate: gate, Logger: logger}, config.NFS.Interface, member)
@@ -177,12 +185,12 @@ func prefixError(prefix string, err error) error {
 	return nil
 }
 
-// closeExporters stops the servers that the exporters started. The kernel's NFS server keeps
-// running, so clients of a share with one replica do not notice a restart of Cairn.
-func closeExporters(exporters map[cairn.Protocol]drivers.Exporter) error {
+// closeExporters stops the servers of either the fileProtocols or all others. The kernel's NFS
+// server keeps running, so clients of a share with one replica do not notice a restart of Cairn.
+func closeExporters(exporters map[cairn.Protocol]drivers.Exporter, areFileServers bool) error {
 	var failed []error
-	for _, exporter := range exporters {
-		if closer, ok := exporter.(io.Closer); ok {
+	for protocol, exporter := range exporters {
+		if closer, ok := exporter.(io.Closer); ok && slices.Contains(fileProtocols(), protocol) == areFileServers {
 			failed = append(failed, closer.Close())
 		}
 	}

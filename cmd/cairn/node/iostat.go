@@ -3,6 +3,7 @@ package node
 import (
 	"context"
 	"log/slog"
+	"maps"
 	"sync"
 
 	"github.com/cairn-storage/cairn"
@@ -26,6 +27,7 @@ func (n *Node) newIOMeter(files *webdav.Exporter, logger *slog.Logger) *iostat.M
 		for id, path := range n.localDevices.paths.Range {
 			roots[id.(cairn.ReplicaID)] = path.(string)
 		}
+		maps.Copy(roots, n.mounter.Devices())
 		err := kernel.Collect(roots, add)
 		if err != nil && !isFailing {
 			logger.Warn("cannot measure the I/O of some shares or volumes", "error", err)

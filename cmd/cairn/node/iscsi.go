@@ -15,7 +15,6 @@ import (
 	"github.com/cairn-storage/cairn/drivers/iscsi"
 	"github.com/cairn-storage/cairn/drivers/lio"
 	"github.com/cairn-storage/cairn/drivers/tgt"
-	"github.com/cairn-storage/cairn/drivers/tool"
 	"github.com/cairn-storage/cairn/internal/block/localdisk"
 )
 
@@ -137,7 +136,7 @@ func (n *Node) openISCSI(ctx context.Context, guard drivers.Guard) error {
 	gate, err := newFencedExporter(ctx, fence.Config{
 		Protocol: cairn.ProtocolISCSI, Exporter: exporter, Guard: guard, Logger: n.logger,
 		Foreign: checkListener,
-		Gate:    &fence.Gate{Runner: tool.NewMachine(), Table: fenceTableName(cairn.ProtocolISCSI), Port: listen[0].Port()},
+		Gate:    n.config.newGate(cairn.ProtocolISCSI, listen[0].Port()),
 	}, c.Interface, n.member)
 	if err != nil {
 		return err

@@ -41,6 +41,7 @@ import (
 	"github.com/cairn-storage/cairn/gateway"
 	"github.com/cairn-storage/cairn/internal/fileserver/nodedomain"
 	"github.com/cairn-storage/cairn/internal/fileserver/sandbox"
+	"github.com/cairn-storage/cairn/internal/fileserver/volumefs"
 	"github.com/cairn-storage/cairn/replication"
 	"github.com/cairn-storage/cairn/rpc/openstack"
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
@@ -80,6 +81,7 @@ type Node struct {
 	volumes       *volumeServer          // NBD server; nil if NBD is disabled
 	sandboxes     *sandbox.Host          // runs share servers; nil if they are disabled
 	domain        *nodedomain.Membership // of the node's own Samba; nil without [smb.domain]
+	mounter       *volumefs.Mounter
 	gauges
 	replicator   *replicator
 	gateway      *gateway.Gateway
@@ -179,7 +181,10 @@ func (n *Node) createComponents(ctx context.Context) error {
 	})
 	n.exporters, n.fences = map[cairn.Protocol]drivers.Exporter{cairn.ProtocolWebDAV: files}, make(map[cairn.Protocol]*fence.FencedExporter)
 	n.delayedStarts = make(map[cairn.Protocol]func(context.Context))
-	nfsExporter, err := openNFS(n.config, guard, n.logger)
+	if err := n.openMounter(guard); err != nil {
+		return err
+	}
+	nfsExporter, err := openNFS(n.config, self, guard, n.logger)
 	if err != nil {
 		return err
 	}
@@ -227,7 +232,7 @@ func (n *Node) createComponents(ctx context.Context) error {
 		Boot: boot, StateDir: n.config.DataDir, DialMirror: n.member.DialMirror, Wake: func(key actors.Key) { n.runtime.Wake(key) },
 		PaceScrub: n.config.Scrub.newPacer(), PaceCopies: func(ctx context.Context, bytes int) error { return n.replicator.server.Pace(ctx, bytes) },
 		Node: self, Viewer: n.member, Applier: replica.NewReportBatcher(n.member), Pools: n.pools.Drivers(),
-		Exporters: exporters, Puller: n.replicator.client, Asker: n.replicator.client, Patience: n.member.Identity().Patience, Hint: n.replicator.hints.Publish, Logger: n.logger,
+		Exporters: exporters, Mounter: n.mounter, Puller: n.replicator.client, Asker: n.replicator.client, Patience: n.member.Identity().Patience, Hint: n.replicator.hints.Publish, Logger: n.logger,
 		ObserveReplication: func(id cairn.ReplicaID, err error) {
 			n.loops.RecordResult(cairn.LoopID{Loop: cairn.LoopReplication, Instance: string(id)}, err)
 		},
@@ -287,7 +292,7 @@ func (n *Node) createComponents(ctx context.Context) error {
 	})
 	storage.PoolFree, storage.Backups = n.member.PoolFree, backups
 	snapshotFiles := peer.NewFiles(n.pools, n.member, n.member, self)
-	storage.Files = snapshotFiles
+	storage.Files, snapshotFiles.UseFiles = snapshotFiles, actor.UseFiles
 	storage.MemberRepository, _ = n.config.memberRepository() // The configuration is valid.
 	limits := &admission.FrontEnds{}
 	api := server.New(server.Config{
@@ -390,11 +395,15 @@ func (n *Node) Serve(ctx context.Context) error {
 		}
 	})
 	err := group.Wait()
+	defer n.audit.Close()
 	grace, stop := context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
 	defer stop()
-	defer n.audit.Close()
-	return errors.Join(err, n.runtime.Close(grace), n.actor.Close(grace), n.traces.Close(grace), n.replicator.connections.Close(), n.closeShareServers(),
-		closeExporters(n.exporters), n.member.Close(), n.pools.Close())
+	err = errors.Join(err, n.runtime.Close(grace), n.closeFileServers())
+	// Unmounting may have used up the time in which the volumes are flushed.
+	grace, stop = context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
+	defer stop()
+	return errors.Join(err, n.actor.Close(grace), n.traces.Close(grace), n.replicator.connections.Close(),
+		closeExporters(n.exporters, false), n.member.Close(), n.pools.Close())
 }
 
 // withLeadershipTransfer returns a context that is cancelled after ctx, once this node has tried to
@@ -429,7 +438,7 @@ func (n *Node) closeAfterFailedOpen() error {
 	if n.httpListener != nil {
 		err = errors.Join(err, n.httpListener.Close())
 	}
-	return errors.Join(err, n.closeShareServers(), closeExporters(n.exporters), n.pools.Close())
+	return errors.Join(err, n.closeFileServers(), closeExporters(n.exporters, false), n.pools.Close())
 }
 
 // serveGRPC serves until ctx is cancelled, then gives calls in progress closeTimeout to finish.

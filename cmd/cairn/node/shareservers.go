@@ -20,7 +20,7 @@ import (
 // A node without the section [share_servers] has the actor too: it may have had servers, whose
 // shares must not reach its own exporters.
 func (n *Node) openShareServers(guard drivers.Guard, ports shareserver.Ports) (*shareserver.Actor, map[cairn.Protocol]drivers.Exporter, error) {
-	id, protocols := n.member.Identity(), []cairn.Protocol{cairn.ProtocolNFS, cairn.ProtocolSMB}
+	id, protocols := n.member.Identity(), fileProtocols()
 	config := shareserver.Config{
 		Node: id.Node, Cluster: n.member, Key: id.ClusterKey, Guard: guard, Ports: ports,
 		Start: func(context.Context, sandbox.Spec) (shareserver.Sandbox, error) {

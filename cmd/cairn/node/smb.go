@@ -11,7 +11,6 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/fence"
 	"github.com/cairn-storage/cairn/drivers/samba"
-	"github.com/cairn-storage/cairn/drivers/tool"
 	"github.com/cairn-storage/cairn/internal/seal"
 )
 
@@ -63,7 +62,7 @@ func (n *Node) openSMB(ctx context.Context, guard drivers.Guard) (*fence.FencedE
 	return newFencedExporter(ctx, fence.Config{
 		Protocol: cairn.ProtocolSMB, Exporter: exporter, Guard: guard, Logger: logger,
 		Foreign: func() error { return fence.CheckPortOwner(settings.Port, exporter.PID) },
-		Gate:    &fence.Gate{Runner: tool.NewMachine(), Table: fenceTableName(cairn.ProtocolSMB), Port: settings.Port},
+		Gate:    config.newGate(cairn.ProtocolSMB, settings.Port),
 	}, config.SMB.Interface, member)
 }
 

@@ -1,9 +1,9 @@
-// Package localdisk presents the primary of a synchronous volume as a block device of this machine,
-// for iSCSI targets, which can serve only a file or a device. The kernel's NBD driver sends the
-// device's requests to this process over a socket pair.
+// Package localdisk presents the primary of a synchronous volume as a block device of this machine.
+// The device's requests reach this process as NBD over a socket pair. A request that cannot be
+// served waits. It fails only when its owner says that no client can see the error.
 //
-// A request that cannot be served waits, even after this process has died. It fails only when its
-// owner says that no host can see the error.
+// Devices serves iSCSI targets, which outlive this process, so their requests wait even after it has
+// died. Loops serves file systems that this process uses too, so their requests fail then.
 package localdisk
 
 import (
@@ -24,7 +24,9 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/disk"
 	"github.com/cairn-storage/cairn/drivers/iscsi"
+	"github.com/cairn-storage/cairn/internal/block"
 	"github.com/cairn-storage/cairn/internal/block/blockfile"
+	"github.com/cairn-storage/cairn/internal/block/hostio"
 )
 
 const (
@@ -74,7 +76,7 @@ func (d Devices) Connect(ctx context.Context, spec drivers.ExportSpec) (iscsi.De
 	if err != nil {
 		return nil, errors.Join(err, driver.Close())
 	}
-	dev := &device{server: newServer(spec, file, d.Guard, d.Logger), driver: driver, label: d.labelPrefix() + string(spec.ID.Replica), size: spec.Size}
+	dev := &device{server: d.newServer(spec, file), file: file, driver: driver, label: d.labelPrefix() + string(spec.ID.Replica), size: spec.Size}
 	if err = dev.connect(uint32(cmp.Or(spec.SectorSize, 512))); errors.Is(err, cairn.ErrDenied) {
 		err = fmt.Errorf("a synchronous volume needs an NBD device to be served over iSCSI; run this node's server with CAP_SYS_ADMIN: %w", cairn.ErrDenied)
 	}
@@ -84,9 +86,15 @@ func (d Devices) Connect(ctx context.Context, spec drivers.ExportSpec) (iscsi.De
 	return dev, nil
 }
 
+func (d Devices) newServer(spec drivers.ExportSpec, replica block.Reader) *server {
+	mayServe := func() bool { return d.Guard.Check(spec.ID.Replica, spec.Epoch) == nil }
+	return newServer(hostio.FromPrimary(spec.Primary, replica), mayServe, d.Logger.With("volume", spec.Share))
+}
+
 // device implements iscsi.Device.
 type device struct {
 	*server
+	file        block.Snapshot // the local replica, opened read-only
 	driver      *disk.Driver
 	label, path string
 	size        int64

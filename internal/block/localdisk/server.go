@@ -14,7 +14,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cairn-storage/cairn"
-	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/nbd/client"
 	"github.com/cairn-storage/cairn/internal/block"
 	"github.com/cairn-storage/cairn/internal/block/hostio"
@@ -27,25 +26,20 @@ const retryInterval = 100 * time.Millisecond
 // its client to make it retry, so it holds the requests that it must not answer.
 type server struct {
 	executor hostio.Executor
-	file     block.Snapshot // the local replica, opened read-only
 	logger   *slog.Logger
 
-	isLive  atomic.Bool // until it is set, reads return zeros and all else fails
-	pending atomic.Int64
-	sending sync.Mutex
+	isLive     atomic.Bool // until it is set, reads return zeros and all else fails
+	isDraining atomic.Bool // once it is set, a request that this node may not serve fails
+	pending    atomic.Int64
+	sending    sync.Mutex
 
 	mu     sync.Mutex
 	ctx    context.Context // done while requests are interrupted
 	cancel context.CancelFunc
 }
 
-func newServer(spec drivers.ExportSpec, file block.Snapshot, guard drivers.Guard, logger *slog.Logger) *server {
-	s := &server{
-		file: file, logger: logger.With("volume", spec.Share),
-		executor: hostio.Executor{
-			Device: hostio.FromPrimary(spec.Primary, file), MayServe: func() bool { return guard.Check(spec.ID.Replica, spec.Epoch) == nil },
-		},
-	}
+func newServer(device block.Device, mayServe func() bool, logger *slog.Logger) *server {
+	s := &server{logger: logger, executor: hostio.Executor{Device: device, MayServe: mayServe}}
 	s.resume()
 	return s
 }
@@ -127,6 +121,9 @@ func (s *server) executeWhenPossible(ctx context.Context, q client.Request, data
 		}
 		if ctx.Err() == nil && !errors.Is(err, cairn.ErrStale) {
 			s.logger.Error("I/O error on a synchronous volume was returned to a host", "command", q.Command, "offset", q.Offset, "error", err)
+			return err
+		}
+		if s.isDraining.Load() {
 			return err
 		}
 		select {

@@ -37,7 +37,7 @@ func newKernel(t *testing.T) *kernel {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = file.Close() })
-	k.server = newServer(drivers.ExportSpec{Primary: &k.primary}, file, &k.guard, slog.New(slog.DiscardHandler))
+	k.server = Devices{Guard: &k.guard, Logger: slog.New(slog.DiscardHandler)}.newServer(drivers.ExportSpec{Primary: &k.primary}, file)
 	k.isLive.Store(true)
 	go k.serve(ours)
 	t.Cleanup(func() { k.Interrupt(); theirs.Close() })

@@ -181,7 +181,7 @@ func (p *planner) planTypes(want, have *Manifest) {
 
 // isBuiltIn reports whether manifests can use the type without declaring it.
 func (t *shareType) isBuiltIn() bool {
-	builtIn := cairn.FailoverType(t.name)
+	builtIn := cairn.BuiltInType(t.name)
 	hasFailover := builtIn != nil && t.specs["replication_type"] == string(builtIn.Replication) &&
 		t.specs[cairn.SpecDefaultReplicas] == builtIn.Specs[cairn.SpecDefaultReplicas]
 	return hasFailover || t.name == cairn.DefaultType || t.name == cairn.VolumeType

@@ -145,7 +145,7 @@ func (p *projectPlanner) planShareCreation(s *objectPlanner, want *share) *share
 
 // findType returns a declared or existing type, or nil.
 func (p *projectPlanner) findType(name string) *shareType {
-	builtIn := cairn.FailoverType(name)
+	builtIn := cairn.BuiltInType(name)
 	if t := p.types[name]; t != nil || builtIn == nil {
 		return t
 	}

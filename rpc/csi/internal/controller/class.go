@@ -101,7 +101,7 @@ func (c class) isVolume() bool { return c.protocol.Traits().Format == cairn.Form
 // typeSpecs returns the extra specs of a type.
 func (s *Service) typeSpecs(ctx context.Context, name string) (map[string]string, error) {
 	response, err := s.Cluster.API().Types().GetType(ctx, &pb.GetTypeRequest{Name: name})
-	switch builtIn := cairn.FailoverType(name); {
+	switch builtIn := cairn.BuiltInType(name); {
 	case errors.Is(err, cairn.ErrNotFound) && builtIn != nil: // The first share stores this type.
 		builtIn.Specs["replication_type"] = string(builtIn.Replication)
 		return builtIn.Specs, nil

@@ -1,0 +1,73 @@
+package fsm
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/cairn-storage/cairn"
+)
+
+// A share on a volume is one share with a mirror set. Its replicas are volumes in their pools, and
+// the node of the primary mounts the file system on them. No request makes it a volume or creates it
+// from one, because a node must not mount blocks that a tenant could write.
+
+// CanServe reports whether the pool can serve shares of the type over the protocol.
+func CanServe(pool *cairn.Pool, t *cairn.ShareType, protocol cairn.Protocol) bool {
+	if t.PutsFilesOnVolume() {
+		return slices.Contains(pool.Capabilities, protocol.VolumeCapability())
+	}
+	return slices.Contains(pool.Protocols, protocol)
+}
+
+// CheckVolumeShare returns an error if the type puts files on a volume, and a share with the
+// protocol and size cannot have one.
+func CheckVolumeShare(s *cairn.Share, t *cairn.ShareType) error {
+	switch {
+	case !t.PutsFilesOnVolume():
+	case s.Protocol.VolumeCapability() == "":
+		return wrapf(cairn.ErrNotSupported, "%s: type %s is served only over nfs or smb, not %s", s.Ref(), t.Name, s.Protocol)
+	case s.Size < cairn.MinVolumeShareSize:
+		return wrapf(cairn.ErrInvalid, "%s: %s is too small for the file system of type %s; want at least %s",
+			s.Ref(), cairn.FormatSize(s.Size), t.Name, cairn.FormatSize(cairn.MinVolumeShareSize))
+	}
+	return nil
+}
+
+// CheckCloneLayout rejects a clone whose type stores files differently from its origin.
+func CheckCloneLayout(origin *cairn.Share, t *cairn.ShareType) error {
+	if origin.IsOnVolume == t.PutsFilesOnVolume() || origin.Format != t.Format {
+		return nil
+	}
+	return wrapf(cairn.ErrNotSupported, "%s: cannot be cloned as type %s, because only one of them is replicated synchronously; clone it with its own type, or restore a backup", origin.Ref(), t.Name)
+}
+
+// setVolumeLayout decides whether a new share is on a volume.
+func (tx *Tx) setVolumeLayout(row *cairn.Share) error {
+	t := tx.Type(row.Type)
+	row.IsOnVolume = t.PutsFilesOnVolume()
+	origin := tx.Share(row.CopyOf)
+	if snap := tx.Snapshot(row.Source); snap != nil {
+		origin = tx.Share(snap.Share)
+	}
+	if origin != nil {
+		if err := CheckCloneLayout(origin, t); err != nil {
+			return err
+		}
+	}
+	return CheckVolumeShare(row, t)
+}
+
+// CheckSameLayout rejects a type that stores files differently from the share.
+func CheckSameLayout(s *cairn.Share, t *cairn.ShareType) error {
+	if s.IsOnVolume == t.PutsFilesOnVolume() || s.Format != t.Format {
+		return nil
+	}
+	return wrapf(cairn.ErrNotSupported, "%s: cannot get type %s, because only one of them is replicated synchronously; restore a backup as a share of that type", s.Ref(), t.Name)
+}
+
+func (f *Fit) volumeShareMismatch(p *cairn.Pool) string {
+	if f.Protocol == "" || CanServe(p, f.Type, f.Protocol) {
+		return ""
+	}
+	return fmt.Sprintf("its node cannot serve synchronous shares over %s, which needs root, xfsprogs and a section [%[1]s]; the notes of the pool say more", f.Protocol)
+}

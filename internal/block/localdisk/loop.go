@@ -1,0 +1,158 @@
+package localdisk
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"net"
+	"os"
+	"sync"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cairn-storage/cairn/drivers/disk"
+	"github.com/cairn-storage/cairn/internal/block"
+	"github.com/cairn-storage/cairn/internal/block/blockfile"
+)
+
+// LoopBlockSize is the sector size of a Loop. All of its requests are aligned to it.
+const LoopBlockSize = 4096
+
+// Loops creates the loop devices of one node. It is safe for concurrent use.
+type Loops struct {
+	Logger *slog.Logger
+
+	// mu also keeps concurrent calls from competing for the same free device.
+	mu    sync.Mutex
+	relay *relay // nil until the first device
+}
+
+// Loop is a loop device. It is bound to one block.Device, and never reconnects. The kernel removes
+// it when it is closed and no longer mounted.
+type Loop struct {
+	server *server
+	relay  net.Conn
+	file   *os.File
+	failed chan struct{}
+}
+
+// Connect creates a loop device. Its requests wait while mayServe returns false.
+func (l *Loops) Connect(device block.Device, mayServe func() bool, logger *slog.Logger) (*Loop, error) {
+	ours, theirs, err := disk.SocketPair()
+	if err != nil {
+		return nil, err
+	}
+	loop := &Loop{server: newServer(device, mayServe, logger), relay: ours, failed: make(chan struct{})}
+	loop.server.isLive.Store(true)
+	go func() {
+		defer close(loop.failed)
+		loop.server.serve(ours)
+	}()
+	if loop.file, err = l.createDevice(theirs, device.Size()); err != nil {
+		return nil, errors.Join(fmt.Errorf("loop device: %w", err), ours.Close())
+	}
+	return loop, nil
+}
+
+// createDevice closes the socket.
+func (l *Loops) createDevice(socket *os.File, size int64) (_ *os.File, err error) {
+	defer socket.Close()
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.relay != nil && l.relay.hasExited() {
+		l.Logger.Error("device relay has exited; its file systems are mounted again", "error", errors.Join(l.relay.Wait(), l.relay.control.Close()))
+		l.relay = nil
+	}
+	if l.relay == nil {
+		if l.relay, err = startRelay(l.Logger); err != nil {
+			return nil, err
+		}
+	}
+	backing, err := l.relay.openFile(socket)
+	if err != nil {
+		return nil, err
+	}
+	defer unix.Close(backing)
+	return disk.ConfigureLoop(&unix.LoopConfig{Fd: uint32(backing), Size: LoopBlockSize, Info: loopInfo(size)})
+}
+
+func loopInfo(size int64) unix.LoopInfo64 {
+	return unix.LoopInfo64{Sizelimit: uint64(size - size%LoopBlockSize), Flags: unix.LO_FLAGS_DIRECT_IO | unix.LO_FLAGS_AUTOCLEAR}
+}
+
+// Close fails the requests of all devices.
+func (l *Loops) Close() error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	relay := l.relay
+	if l.relay = nil; relay == nil {
+		return nil
+	}
+	return errors.Join(relay.Kill(), relay.control.Close())
+}
+
+// Path returns the device's path.
+func (l *Loop) Path() string { return l.file.Name() }
+
+// Lock keeps udev from reading the device until it is closed. It waits for a read in progress.
+func (l *Loop) Lock() error {
+	if err := blockfile.IgnoringEINTR(func() error { return unix.Flock(int(l.file.Fd()), unix.LOCK_EX) }); err != nil {
+		return fmt.Errorf("%s: lock: %w", l.Path(), err)
+	}
+	return nil
+}
+
+// DropCache discards what programs have read from the device itself.
+func (l *Loop) DropCache() error {
+	if err := unix.IoctlSetInt(int(l.file.Fd()), unix.BLKFLSBUF, 0); err != nil {
+		return fmt.Errorf("%s: drop the cache: %w", l.Path(), err)
+	}
+	return nil
+}
+
+// Grow makes the device as large as its block.Device is now.
+func (l *Loop) Grow() error {
+	info := loopInfo(l.server.executor.Device.Size())
+	if err := unix.IoctlLoopSetStatus64(int(l.file.Fd()), &info); err != nil {
+		return fmt.Errorf("%s: resize: %w", l.Path(), err)
+	}
+	return nil
+}
+
+// LimitDirtyPages sets the percentage of the machine's dirty pages that the device may have. The
+// setting outlives the device, and 100 resets it.
+func (l *Loop) LimitDirtyPages(percent int) error {
+	var stat unix.Stat_t
+	if err := unix.Fstat(int(l.file.Fd()), &stat); err != nil {
+		return fmt.Errorf("%s: %w", l.Path(), err)
+	}
+	dir := fmt.Sprintf("/sys/class/bdi/%d:%d/", unix.Major(stat.Rdev), unix.Minor(stat.Rdev))
+	isStrict := "0"
+	if percent < 100 {
+		isStrict = "1"
+	}
+	// Before Linux 6.2, the limit applies only once the machine has half of its dirty pages.
+	if err := os.WriteFile(dir+"strict_limit", []byte(isStrict), 0); err != nil && !errors.Is(err, fs.ErrPermission) && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return os.WriteFile(dir+"max_ratio", fmt.Append(nil, percent), 0)
+}
+
+// Drain makes the requests fail that would wait for a lease or another primary.
+func (l *Loop) Drain() { l.server.isDraining.Store(true) }
+
+// Fail makes all current and future requests fail. It does not block.
+func (l *Loop) Fail() {
+	l.server.Interrupt()
+	_ = l.relay.Close() // Only a second call fails.
+}
+
+// Failed returns a channel that is closed once all requests fail.
+func (l *Loop) Failed() <-chan struct{} { return l.failed }
+
+// Close fails the device's requests, and releases it.
+func (l *Loop) Close() error {
+	l.Fail()
+	return l.file.Close()
+}

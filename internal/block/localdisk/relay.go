@@ -1,0 +1,149 @@
+package localdisk
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"log"
+	"log/slog"
+	"net"
+	"os"
+	"strconv"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cairn-storage/cairn/drivers/disk"
+	"github.com/cairn-storage/cairn/drivers/tool"
+)
+
+// The relay is a child process that turns the FUSE requests of all loop devices into NBD requests.
+// If this process served FUSE itself, kill -9 could never end it: a thread that waits for the
+// mounted file system keeps /dev/fuse open, and so waits for its own process. The relay touches no
+// file system, and the kernel kills it with this process, which fails all requests.
+
+const (
+	relayArg  = "--relay-devices"
+	controlFD = 3
+	fileName  = "volume"
+	// relayTimeout is how long the relay may take to serve a new file before it counts as hung.
+	relayTimeout = 30 * time.Second
+)
+
+// init runs the relay instead of the program, so that a program or test needs no hook of its own.
+func init() {
+	if len(os.Args) != 2 || os.Args[1] != relayArg {
+		return
+	}
+	if err := runRelay(); err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		os.Exit(1)
+	}
+	os.Exit(0)
+}
+
+// runRelay serves one file for each message, which carries a descriptor of /dev/fuse and a socket.
+func runRelay() error {
+	log.SetOutput(io.Discard) // go-fuse logs the normal end of a file system as an error.
+	rights := make([]byte, unix.CmsgSpace(2*4))
+	for {
+		n, rightsLen, _, _, err := unix.Recvmsg(controlFD, make([]byte, 1), rights, 0)
+		if errors.Is(err, unix.EINTR) {
+			continue
+		} else if err != nil || n == 0 {
+			return err
+		}
+		messages, err := unix.ParseSocketControlMessage(rights[:rightsLen])
+		if err != nil || len(messages) != 1 {
+			return errors.Join(io.ErrUnexpectedEOF, err)
+		}
+		fds, err := unix.ParseUnixRights(&messages[0])
+		if err != nil || len(fds) != 2 {
+			return errors.Join(io.ErrUnexpectedEOF, err)
+		}
+		socket := os.NewFile(uintptr(fds[1]), "socket")
+		conn, err := net.FileConn(socket)
+		if err = errors.Join(err, socket.Close()); err != nil {
+			return err
+		}
+		if err := disk.ServeFile(fds[0], fileName, conn); err != nil {
+			// The parent sees the failure when it opens the file.
+			fmt.Fprintln(os.Stderr, errors.Join(err, conn.Close()))
+		}
+	}
+}
+
+// relay is the parent's handle of the child.
+type relay struct {
+	*tool.Process
+	control *os.File
+}
+
+func startRelay(logger *slog.Logger) (*relay, error) {
+	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
+		return nil, fmt.Errorf("device relay: %w", err)
+	}
+	ours, theirs := os.NewFile(uintptr(pair[0]), "control"), os.NewFile(uintptr(pair[1]), "control")
+	defer theirs.Close()
+	output := &tool.Lines{Each: func(line string) { logger.Warn("device relay: " + line) }}
+	// This path is the running binary, even after an upgrade has replaced its file.
+	process, err := tool.Start(tool.Spec{Name: "/proc/self/exe", Args: []string{relayArg}, Stderr: output, OwnGroup: true, Files: []*os.File{theirs}})
+	if err != nil {
+		return nil, errors.Join(fmt.Errorf("device relay: %w", err), ours.Close())
+	}
+	return &relay{process, ours}, nil
+}
+
+func (r *relay) hasExited() bool {
+	select {
+	case <-r.Done():
+		return true
+	default:
+		return false
+	}
+}
+
+// openFile returns the descriptor of a file whose requests the relay sends to the socket. Its file
+// system is in no mount namespace, and lives for as long as the file is open.
+func (r *relay) openFile(socket *os.File) (int, error) {
+	hung := time.AfterFunc(relayTimeout, func() { _ = r.Kill() }) // The open then fails.
+	defer hung.Stop()
+	device, err := unix.Open("/dev/fuse", unix.O_RDWR|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return -1, fmt.Errorf("/dev/fuse: %w", err)
+	}
+	mount, err := mountFUSE(device)
+	if err == nil {
+		defer unix.Close(mount)
+		err = unix.Sendmsg(int(r.control.Fd()), []byte{0}, unix.UnixRights(device, int(socket.Fd())), nil, unix.MSG_NOSIGNAL)
+	}
+	// Only the relay may keep the descriptor, whose last close fails the requests.
+	if err = errors.Join(err, unix.Close(device)); err != nil {
+		return -1, fmt.Errorf("mount FUSE: %w", err)
+	}
+	for {
+		// os.Open would add the file to this process's poller.
+		fd, err := unix.Openat(mount, fileName, unix.O_RDWR|unix.O_DIRECT|unix.O_CLOEXEC, 0)
+		if !errors.Is(err, unix.EINTR) {
+			return fd, os.NewSyscallError("open FUSE file", err)
+		}
+	}
+}
+
+func mountFUSE(device int) (int, error) {
+	config, err := unix.Fsopen("fuse", unix.FSOPEN_CLOEXEC)
+	if err != nil {
+		return -1, err
+	}
+	defer unix.Close(config)
+	for key, value := range map[string]string{"fd": strconv.Itoa(device), "rootmode": "40000", "user_id": "0", "group_id": "0"} {
+		if err := unix.FsconfigSetString(config, key, value); err != nil {
+			return -1, err
+		}
+	}
+	if err := unix.FsconfigCreate(config); err != nil {
+		return -1, err
+	}
+	return unix.Fsmount(config, unix.FSMOUNT_CLOEXEC, 0)
+}

@@ -1,0 +1,214 @@
+package volumefs
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"sync/atomic"
+	"time"
+
+	"github.com/google/uuid"
+	"golang.org/x/sys/unix"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers/calls"
+	"github.com/cairn-storage/cairn/internal/block"
+	"github.com/cairn-storage/cairn/internal/block/localdisk"
+)
+
+// Directories at the top of a file system. Clients see only the first.
+const (
+	dataDir     = "data"
+	recoveryDir = "nfs"
+)
+
+const (
+	// stopTimeout is how long requests may delay an unexport or an unmount before they fail. By then
+	// the service address is gone and the server was killed, so no client sees the errors.
+	stopTimeout = 3 * time.Second
+	// dirtyPercent keeps one stalled share from blocking all writers of the machine.
+	dirtyPercent = 5
+)
+
+// mode specifies when the writes to a file system are durable.
+type mode int
+
+const (
+	// writeThrough makes every change durable before it is acknowledged.
+	writeThrough mode = iota
+	// writeBack defers only file data, until fsync.
+	writeBack
+	// bulk defers everything, until syncfs.
+	bulk
+	readOnly
+)
+
+// mountOptions returns the arguments of mount(2). Ganesha syncs neither directories nor attributes,
+// so wsync must make their changes durable.
+func (m mode) mountOptions() (flags uintptr, options string) {
+	const safe = unix.MS_NOSUID | unix.MS_NODEV
+	switch m {
+	case writeThrough:
+		return safe | unix.MS_SYNCHRONOUS, "nouuid,discard,wsync"
+	case writeBack:
+		return safe, "nouuid,discard,wsync"
+	case bulk:
+		return safe, "nouuid,discard"
+	}
+	return safe | unix.MS_RDONLY, "nouuid"
+}
+
+// volume is a device to mount.
+type volume struct {
+	device   block.Device
+	uuid     uuid.UUID // the ID of the share or snapshot
+	mayServe func() bool
+	logger   *slog.Logger
+	release  func() error // called after the last request; may be nil
+}
+
+// fileSystem is a mounted volume.
+type fileSystem struct {
+	volume
+	mode     mode
+	point    string
+	loop     *localdisk.Loop
+	isBroken atomic.Bool
+	closed   chan struct{}
+}
+
+// mount takes ownership of the volume.
+func (m *Mounter) mount(ctx context.Context, v volume, mode mode) (_ *fileSystem, err error) {
+	f := &fileSystem{volume: v, mode: mode, closed: make(chan struct{})}
+	defer func() {
+		if err != nil {
+			err = errors.Join(fmt.Errorf("mount the file system: %w", err), f.close())
+		}
+	}()
+	device := &relabeled{Device: v.device, uuid: v.uuid}
+	if f.loop, err = m.loops.Connect(device, v.mayServe, v.logger); err != nil {
+		return nil, err
+	}
+	stop := context.AfterFunc(ctx, f.loop.Fail)
+	err = f.attach(m.config.Dir, device)
+	if !stop() {
+		return nil, fmt.Errorf("its volume does not respond: %w", cairn.ErrTimeout)
+	}
+	return f, err
+}
+
+func (f *fileSystem) attach(dir string, device *relabeled) (err error) {
+	if err := f.loop.Lock(); err != nil {
+		return err
+	}
+	if f.mode != readOnly {
+		if err := f.loop.LimitDirtyPages(dirtyPercent); err != nil {
+			f.logger.Warn("cannot limit the dirty pages of a share; its writers can slow down the whole node", "error", err)
+		}
+	}
+	if f.point, err = os.MkdirTemp(dir, f.uuid.String()+"-"); err != nil {
+		return err
+	}
+	flags, options := f.mode.mountOptions()
+	if err := unix.Mount(f.loop.Path(), f.point, "xfs", flags, options); err != nil {
+		return fmt.Errorf("%s: %w; the kernel's log has the reason", f.loop.Path(), err)
+	}
+	device.isMounted.Store(true)
+	return f.loop.DropCache()
+}
+
+// root returns the directory that has the share's files.
+func (f *fileSystem) root() string { return filepath.Join(f.point, dataDir) }
+
+func (f *fileSystem) grow(ctx context.Context, size int64) error {
+	if err := calls.RunWithContext(ctx, func() error { return growXFS(f.point, size, f.loop.Grow) }); err != nil {
+		return fmt.Errorf("extend the file system: %w", err)
+	}
+	return nil
+}
+
+func (f *fileSystem) sync(ctx context.Context) error {
+	err := calls.RunWithContext(ctx, func() error {
+		dir, err := os.Open(f.point)
+		if err != nil {
+			return err
+		}
+		return errors.Join(unix.Syncfs(int(dir.Fd())), dir.Close())
+	})
+	if err != nil {
+		return fmt.Errorf("sync the file system: %w", err)
+	}
+	return nil
+}
+
+// prepareRecoveryDir returns the directory for the share's NFS client records. It removes those
+// that a clone has inherited, because the source's clients never reclaim anything here.
+func (f *fileSystem) prepareRecoveryDir(ctx context.Context) (string, error) {
+	parent := filepath.Join(f.point, recoveryDir)
+	own := filepath.Join(parent, f.uuid.String())
+	return own, calls.RunWithContext(ctx, func() error {
+		if _, err := os.Stat(own); !errors.Is(err, os.ErrNotExist) {
+			return err
+		}
+		// Ganesha runs without the directory, and clients must be able to delete files.
+		if err := errors.Join(os.RemoveAll(parent), os.MkdirAll(own, 0o700)); !errors.Is(err, unix.ENOSPC) {
+			return err
+		}
+		return nil
+	})
+}
+
+// watch calls onBroken once the device has failed or XFS has shut down, unless f is closed first.
+func (f *fileSystem) watch(onBroken func()) {
+	tick := time.NewTicker(time.Second)
+	defer tick.Stop()
+	var err error
+	for !errors.Is(err, unix.EIO) {
+		select {
+		case <-f.closed:
+			return
+		case <-f.loop.Failed():
+			err = unix.EIO
+		case <-tick.C:
+			err = unix.Stat(f.point, new(unix.Stat_t)) // This needs no I/O.
+		}
+	}
+	select {
+	case <-f.closed:
+	default:
+		f.logger.Error("file system has failed, and is mounted again; the kernel's log has the reason", "device", f.loop.Path())
+		f.isBroken.Store(true)
+		onBroken()
+	}
+}
+
+// close unmounts the file system, cleanly if its volume still accepts writes. Afterwards no request
+// reaches the volume, even if another mount namespace still has the mount.
+func (f *fileSystem) close() (err error) {
+	close(f.closed)
+	if f.loop != nil {
+		f.loop.Drain()
+		defer time.AfterFunc(stopTimeout, f.loop.Fail).Stop()
+		if f.point != "" {
+			err = removeMount(f.point)
+		}
+		_ = f.loop.LimitDirtyPages(100) // attach has reported the failure.
+		err = errors.Join(err, f.loop.Close())
+	}
+	if f.release != nil {
+		err = errors.Join(err, f.release())
+	}
+	return err
+}
+
+// removeMount unmounts and removes a mount point. The removal also detaches the copies of the mount
+// in other namespaces.
+func removeMount(point string) error {
+	if err := unix.Unmount(point, unix.MNT_DETACH|unix.UMOUNT_NOFOLLOW); err != nil && !errors.Is(err, unix.EINVAL) {
+		return fmt.Errorf("unmount %s: %w", point, err)
+	}
+	return os.Remove(point)
+}

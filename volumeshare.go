@@ -1,0 +1,66 @@
+package cairn
+
+// The built-in types whose shares are file systems on synchronous volumes.
+const (
+	// MirroredShareType has three replicas and automatic failover.
+	MirroredShareType = "mirrored-share"
+	// LocalShareType has one replica. It replaces the default type where no pool can enforce a size.
+	LocalShareType = "local-share"
+)
+
+// MinVolumeShareSize is the size of the smallest XFS file system.
+const MinVolumeShareSize = 300 << 20
+
+// VolumeShareTypes returns the built-in types of shares on volumes. A cluster stores each with the
+// first share that names it. The state machine uses these values, so a change needs a new command
+// version.
+func VolumeShareTypes() []ShareType {
+	return []ShareType{{
+		Name: MirroredShareType, Description: "NFS and SMB shares that lose no write when a node fails", Format: FormatFiles,
+		Replication: ReplicationSync, Failover: FailoverAuto, Snapshots: true, Clone: true, Revert: true, MountSnapshots: true,
+	}, {
+		Name: LocalShareType, Description: "NFS and SMB shares with sizes and snapshots on any pool", Format: FormatFiles,
+		Replication: ReplicationSync, Snapshots: true, Clone: true, Revert: true, MountSnapshots: true,
+		Specs: map[string]string{SpecDefaultReplicas: "1", SpecMinCopies: "1"},
+	}}
+}
+
+// BuiltInTypes returns FailoverTypes and VolumeShareTypes.
+func BuiltInTypes() []ShareType { return append(FailoverTypes(), VolumeShareTypes()...) }
+
+// BuiltInType returns the type of BuiltInTypes with that name, or nil.
+func BuiltInType(name string) *ShareType {
+	switch name {
+	case MirroredShareType:
+		return &VolumeShareTypes()[0]
+	case LocalShareType:
+		return &VolumeShareTypes()[1]
+	}
+	return FailoverType(name)
+}
+
+// PutsFilesOnVolume reports whether the type's shares have Share.IsOnVolume set.
+func (t *ShareType) PutsFilesOnVolume() bool {
+	return t.Format == FormatFiles && t.Replication == ReplicationSync
+}
+
+// HasBlockReplicas reports whether the share's replicas are volumes in their pools.
+func (s *Share) HasBlockReplicas() bool { return s.IsVolume() || s.IsOnVolume }
+
+// The capabilities of a pool whose node can mount its volumes, and serve their files.
+const (
+	CapVolumeNFS Capability = "volume_nfs"
+	CapVolumeSMB Capability = "volume_smb"
+)
+
+// VolumeCapability returns the capability that a pool needs to serve a share on a volume over the
+// protocol, or "" if the protocol serves no such share.
+func (p Protocol) VolumeCapability() Capability {
+	switch p {
+	case ProtocolNFS:
+		return CapVolumeNFS
+	case ProtocolSMB:
+		return CapVolumeSMB
+	}
+	return ""
+}
