@@ -2,12 +2,16 @@ package drivers
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net/netip"
 	"time"
 
 	"github.com/cairn-storage/cairn"
 )
+
+// ErrNodeUnfit marks the failure of an export whose cause is in this machine, and not in the share.
+var ErrNodeUnfit = errors.New("this node cannot serve it")
 
 // Exporter serves replicas and mounted snapshots to clients. Safe for concurrent use.
 type Exporter interface {
@@ -148,8 +152,8 @@ type ExportSpec struct {
 	// IsNew is set for a file share on a volume that has never been available. Only then may a blank
 	// volume be formatted.
 	IsNew bool `json:"-"`
-	// Device is the block device of Root's file system, if an NFS server must read its UUID.
-	Device string `json:"-"`
+	// IsMounted is set if Root is on a mounted volume, whose device an NFS server must be able to read.
+	IsMounted bool `json:"-"`
 	// RecoveryDir, if not empty, is a directory for NFS client records that moves with the data.
 	RecoveryDir string `json:"-"`
 }

@@ -9,6 +9,7 @@ import (
 	"net"
 	"os"
 	"os/exec"
+	"regexp"
 	"strings"
 	"syscall"
 	"testing"
@@ -31,6 +32,12 @@ type volumeShareCluster struct {
 // withVolumeShares starts the servers. Several servers get an address range.
 func withVolumeShares(t *testing.T, servers int, body func(c *volumeShareCluster)) {
 	t.Helper()
+	withPreparedVolumeShares(t, servers, "", func(*local.Server) {}, body)
+}
+
+// withPreparedVolumeShares adds to the configuration, and calls prepare before each server starts.
+func withPreparedVolumeShares(t *testing.T, servers int, config string, prepare func(*local.Server), body func(c *volumeShareCluster)) {
+	t.Helper()
 	for _, program := range []string{"mkfs.xfs", "ganesha.nfsd", "smbd", "smbclient", "restic"} {
 		if _, err := exec.LookPath(program); err != nil {
 			t.Skipf("needs %s: apt-get install xfsprogs nfs-ganesha nfs-ganesha-vfs samba samba-vfs-modules libnss-wrapper smbclient restic", program)
@@ -43,7 +50,8 @@ func withVolumeShares(t *testing.T, servers int, body func(c *volumeShareCluster
 			n.mustSucceed(err)
 			text, err := os.ReadFile(s.File)
 			n.mustSucceed(err)
-			n.mustSucceed(os.WriteFile(s.File, append(text, "[nfs]\nserver = \"ganesha\"\n[smb]\n"...), 0o600))
+			n.mustSucceed(os.WriteFile(s.File, append(text, "[nfs]\nserver = \"ganesha\"\n[smb]\n"+config...), 0o600))
+			prepare(s)
 		}
 		n.mustSucceed(n.Start(t.Context(), servers))
 		if servers > 1 {
@@ -66,7 +74,7 @@ type volumeShare struct {
 func (c *volumeShareCluster) create(name string, command ...string) *volumeShare {
 	c.t.Helper()
 	c.mustRun(nil, command...)
-	c.mustRun(nil, "access", "allow", name, "ip", wires.Gate, "rw")
+	c.mustRun(nil, "access", "allow", name, "ip", "0.0.0.0/0", "rw")
 	s := &volumeShare{volumeShareCluster: c, state: &replicatedShare{c.cluster, name, ""}}
 	share, err := s.state.getShare(c.ctx)
 	c.mustSucceed(err)
@@ -204,7 +212,10 @@ func TestMirroredSMBShare(t *testing.T) {
 			s.expectRecordsReadable(s.written)
 			c.waitUntil(time.Minute, "a previous version", func(ctx context.Context) (bool, error) {
 				out, err := smbclient(ctx, "allinfo record-0")
-				return strings.Contains(out, "@GMT-"), err
+				if version := regexp.MustCompile(`@GMT-[-.\d]+`).FindString(out); version != "" {
+					out, err = smbclient(ctx, "get "+version+"/record-0 -; ls "+version+"/*")
+				}
+				return strings.Contains(out, recordContent(0)) && !strings.Contains(out, "record-1"), err
 			})
 			c.mustSucceed(repair())
 			c.mustSucceed(c.AwaitUp(c.ctx, old))

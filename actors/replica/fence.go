@@ -2,6 +2,7 @@ package replica
 
 import (
 	"context"
+	"errors"
 	"maps"
 	"slices"
 	"time"
@@ -62,7 +63,7 @@ func (f *Fencer) fenceForbiddenExports(ctx context.Context) {
 	for _, protocol := range f.Protocols {
 		table := f.Actor.exportTables[protocol]
 		for _, spec := range table.writableExports(ctx) {
-			if err := f.Guard.Check(spec.ID.Replica, spec.Epoch); err != nil {
+			if err := f.Guard.Check(spec.ID.Replica, spec.Epoch); err != nil && !canAwaitLease(protocol, spec, err) {
 				f.fenceExport(ctx, table, spec, err)
 			}
 		}
@@ -73,6 +74,15 @@ func (f *Fencer) fenceForbiddenExports(ctx context.Context) {
 			f.Wake(actors.Key{Kind: cairn.KindReplica, ID: string(id)})
 		}
 	}
+}
+
+// canAwaitLease reports whether an export may stay while the node has no lease, as during an
+// election. The gate blocks the clients of a share on a volume, and its device holds all requests.
+// A dedicated NFS server is stopped anyway: it would expire the locks of its blocked clients,
+// whereas they can reclaim them from the next one.
+func canAwaitLease(protocol cairn.Protocol, spec drivers.ExportSpec, reason error) bool {
+	isOnVolume := spec.Primary != nil && protocol.VolumeCapability() != ""
+	return errors.Is(reason, errNoLease) && isOnVolume && spec.Fenced && (protocol != cairn.ProtocolNFS || !spec.Address.IsValid())
 }
 
 // fenceExport makes one replica read-only and unexports it. If the unexport fails, the next

@@ -7,6 +7,8 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
+var errNoLease = fmt.Errorf("this node holds no lease: %w", cairn.ErrUnavailable)
+
 // Guard decides whether this node may let clients access a replica. Exporters consult it on every
 // request. It implements drivers.Guard.
 type Guard struct {
@@ -56,7 +58,7 @@ func (g *Guard) Check(id cairn.ReplicaID, epoch uint64) error {
 		policy = v.Type(share.Type)
 	}
 	if canFailOverAutomatically(replicas, policy) && !g.LeaseValid() {
-		return fmt.Errorf("replica %s: this node holds no lease: %w", id, cairn.ErrUnavailable)
+		return fmt.Errorf("replica %s: %w", id, errNoLease)
 	}
 	return nil
 }

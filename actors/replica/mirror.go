@@ -98,6 +98,8 @@ func (m *syncStrategy) planNextSteps(ctx context.Context) (decision, error) {
 			return decision{}, m.handOverLostPrimary(ctx, failure)
 		}
 		return decision{steps: m.planOpening()}, nil
+	case errors.Is(m.results.failed[stepKey{OpExport, ""}], drivers.ErrNodeUnfit) && m.shouldHandOver():
+		return decision{}, m.handOverLostPrimary(ctx, m.results.failed[stepKey{OpExport, ""}])
 	}
 	if before != "" {
 		return decision{steps: append(m.planUnexportMirrored(), Step{Op: before})}, nil

@@ -29,13 +29,15 @@ type Files struct {
 	// mounting is a semaphore of size one. It keeps one reader from unmounting a snapshot that
 	// another has mounted but not yet opened.
 	mounting chan struct{}
+	// volumeMounts is a semaphore for the calls of UseFiles.
+	volumeMounts chan struct{}
 	// UseFiles mounts the snapshot of a share on a volume. It must be set if the node has such shares.
 	UseFiles func(ctx context.Context, id drivers.ExportID, use func(root string) error) error
 }
 
 // NewFiles returns the Files of the node self.
 func NewFiles(local pools.Set, viewer replica.Viewer, peers Dialer, self cairn.NodeID) *Files {
-	return &Files{pools: local, viewer: viewer, peers: peers, self: self, mounting: make(chan struct{}, 1)}
+	return &Files{pools: local, viewer: viewer, peers: peers, self: self, mounting: make(chan struct{}, 1), volumeMounts: make(chan struct{}, maxVolumeMounts)}
 }
 
 // List implements server.SnapshotFiles.

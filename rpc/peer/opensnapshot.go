@@ -20,6 +20,9 @@ import (
 // unmountTimeout limits the cleanup after a read, which also runs if the call was cancelled.
 const unmountTimeout = time.Minute
 
+// maxVolumeMounts limits the concurrent reads of shares on volumes, because each mounts its snapshot.
+const maxVolumeMounts = 64
+
 // openSnapshot is a local snapshot whose files are being read. It pins nothing: a deletion, revert
 // or promotion takes precedence, and the read fails.
 type openSnapshot struct {
@@ -56,6 +59,12 @@ func (f *Files) withSnapshot(ctx context.Context, at *peerv1.FileLocation, read 
 		return err
 	}
 	if view.Share(s.replica.Share).IsOnVolume {
+		select {
+		case f.volumeMounts <- struct{}{}:
+			defer func() { <-f.volumeMounts }()
+		default:
+			return fmt.Errorf("its node is reading %d snapshots of synchronous shares; try again later: %w", maxVolumeMounts, cairn.ErrBusy)
+		}
 		return f.UseFiles(ctx, drivers.ExportID{Replica: s.replica.ID, Snapshot: s.id}, func(root string) error {
 			if err := s.openRoot(root); err != nil {
 				return err

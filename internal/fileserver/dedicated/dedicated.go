@@ -92,7 +92,7 @@ func (e *Exporter) Export(ctx context.Context, spec drivers.ExportSpec) (locatio
 	}
 	if s == nil {
 		if s, err = e.createServer(spec); err != nil {
-			return nil, fmt.Errorf("export %s: its NFS server: %w", spec.ID, err)
+			return nil, fmt.Errorf("export %s: %w: its NFS server: %w", spec.ID, drivers.ErrNodeUnfit, err)
 		}
 	}
 	if locations, err = s.Export(ctx, spec); err != nil {

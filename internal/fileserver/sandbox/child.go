@@ -109,6 +109,8 @@ type child struct {
 
 	mu    sync.Mutex
 	roots map[string]*attachedRoot // by mount point
+	// hasExportedNFS is set once Ganesha may have read its client records.
+	hasExportedNFS bool
 }
 
 // methods returns the calls that the parent can make with Sandbox.call.

@@ -18,12 +18,14 @@ import (
 )
 
 // exportRequest comes with one file, a detached mount of Spec.Root. Without it, the export keeps
-// the root that is attached.
+// the root that is attached. A second file is a detached mount of Spec.RecoveryDir.
 type exportRequest struct {
 	Protocol cairn.Protocol
 	Spec     drivers.ExportSpec
 	Logins   []login
 	Used     int64
+	// NeedsDevice is set if the root's device must be visible.
+	NeedsDevice bool
 }
 
 type login struct {
@@ -47,6 +49,7 @@ type attachedRoot struct {
 	exportRequest // the latest request, with the node's path of the root
 	// started and finished count the export calls that use the mount.
 	started, finished int
+	records           *recordsCopier // nil unless the root is on a volume, and served over NFS
 }
 
 func (c *child) export(ctx context.Context, request exportRequest, files []*os.File) (locations []cairn.ExportLocation, err error) {
@@ -55,7 +58,7 @@ func (c *child) export(ctx context.Context, request exportRequest, files []*os.F
 		if len(files) == 0 {
 			spec.Root, err = c.reuseRoot(request)
 		} else {
-			spec.Root, err = c.attachRoot(request, files[0])
+			spec.Root, err = c.attachRoot(request, files)
 		}
 		if err != nil {
 			return fmt.Errorf("export %s: root %s: %w", spec.ID, request.Spec.Root, err)
@@ -74,7 +77,8 @@ func (c *child) export(ctx context.Context, request exportRequest, files []*os.F
 
 // attachRoot mounts the root unless it is mounted, and returns the mount point. Another directory
 // at the same path gets another mount point, so that the exporter notices the change.
-func (c *child) attachRoot(request exportRequest, mount *os.File) (string, error) {
+func (c *child) attachRoot(request exportRequest, files []*os.File) (_ string, err error) {
+	mount := files[0]
 	var stat unix.Stat_t
 	if err := unix.Fstat(int(mount.Fd()), &stat); err != nil {
 		return "", err
@@ -95,8 +99,20 @@ func (c *child) attachRoot(request exportRequest, mount *os.File) (string, error
 		}
 		c.roots[point] = &attachedRoot{}
 	}
-	c.roots[point].exportRequest = request
-	c.roots[point].started++
+	root := c.roots[point]
+	root.exportRequest = request
+	if request.NeedsDevice {
+		if err := exposeDevice(point, stat.Dev); err != nil && !errors.Is(err, unix.EEXIST) {
+			return "", fmt.Errorf("device: %w", err)
+		}
+	}
+	if len(files) > 1 && root.records == nil {
+		if root.records, err = c.startRecordsCopier(files[1], !c.hasExportedNFS); err != nil {
+			return "", err
+		}
+	}
+	c.hasExportedNFS = c.hasExportedNFS || request.Protocol == cairn.ProtocolNFS
+	root.started++
 	return point, nil
 }
 
@@ -140,7 +156,10 @@ func (c *child) detachUnusedRoots(ctx context.Context, protocol cairn.Protocol, 
 			return fmt.Errorf("unmount %s: %w", root.Spec.Root, err)
 		}
 		delete(c.roots, point)
-		if err := os.Remove(point); err != nil {
+		if root.records != nil {
+			root.records.stop()
+		}
+		if err := errors.Join(os.Remove(point), hideDevice(point)); err != nil {
 			return err
 		}
 	}

@@ -54,6 +54,9 @@ func pivotRoot(state string) error {
 	if err := errors.Join(mount(state, root+stateDir, "", unix.MS_BIND, ""), mount("proc", root+"/proc", "proc", unix.MS_RDONLY|unix.MS_NOSUID|unix.MS_NODEV, "")); err != nil {
 		return err
 	}
+	if err := mount("tmpfs", root+devicesDir, "tmpfs", unix.MS_NOSUID|unix.MS_NOEXEC, "mode=0700,size=4k"); err != nil {
+		return err
+	}
 	if err := os.Chdir(root); err != nil {
 		return err
 	}
@@ -66,7 +69,7 @@ func pivotRoot(state string) error {
 
 func populateRoot(root string) (err error) {
 	for _, dir := range []string{
-		stateDir, "/proc", "/dev/shm", "/etc/samba", "/etc/ssl", "/run/samba", "/tmp", "/var/tmp", "/var/cache/samba", "/var/lib/nfs/ganesha",
+		stateDir, devicesDir, "/proc", "/dev/shm", "/etc/samba", "/etc/ssl", "/run/samba", "/tmp", "/var/tmp", "/var/cache/samba", "/var/lib/nfs/ganesha",
 		"/var/lib/samba/private", "/var/log/samba",
 	} {
 		err = errors.Join(err, os.MkdirAll(root+dir, 0o755))

@@ -36,7 +36,7 @@ var _ drivers.Withholder = exporter{}
 
 // Export implements drivers.Exporter.
 func (e exporter) Export(ctx context.Context, spec drivers.ExportSpec) ([]cairn.ExportLocation, error) {
-	request := exportRequest{Protocol: e.protocol, Spec: spec}
+	request := exportRequest{Protocol: e.protocol, Spec: spec, NeedsDevice: spec.IsMounted && e.protocol == cairn.ProtocolNFS}
 	if e.protocol == cairn.ProtocolSMB {
 		for _, rule := range spec.Rules {
 			if rule.Kind != cairn.AccessUser || rule.State.Denied() {
@@ -64,7 +64,16 @@ func (e exporter) Export(ctx context.Context, spec drivers.ExportSpec) ([]cairn.
 			return fmt.Errorf("export %s: root %s: %w", spec.ID, spec.Root, err)
 		}
 		defer root.Close()
-		return e.sandbox.call(ctx, "export", request, &locations, root)
+		files := []*os.File{root}
+		if spec.RecoveryDir != "" {
+			records, err := cloneMount(spec.RecoveryDir)
+			if err != nil {
+				return fmt.Errorf("export %s: client records: %w", spec.ID, err)
+			}
+			defer records.Close()
+			files = append(files, records)
+		}
+		return e.sandbox.call(ctx, "export", request, &locations, files...)
 	})
 	if err != nil {
 		return nil, err

@@ -26,7 +26,7 @@ const (
 	// callTimeout limits calls whose context has no earlier deadline.
 	callTimeout     = 5 * time.Minute
 	maxMessageBytes = 64 << 20
-	maxFiles        = 2
+	maxFiles        = 3
 )
 
 // errDisconnected means that the child closed a socket without a response.

@@ -111,8 +111,8 @@ func (x exporter) Export(ctx context.Context, spec drivers.ExportSpec) ([]cairn.
 		return nil, err
 	}
 	inner := spec
-	inner.Root, inner.Staging, inner.EnforceSize, inner.Primary, inner.Layers, inner.Device = e.fs.root(), "", false, nil, nil, e.fs.loop.Path()
-	if e.fs.mode == writeBack {
+	inner.Root, inner.Staging, inner.EnforceSize, inner.Primary, inner.IsMounted = e.fs.root(), "", false, nil, true
+	if e.fs.mode == writeBack || x.protocol == cairn.ProtocolNFS && spec.Server != "" && spec.ID.Snapshot == "" {
 		if inner.RecoveryDir, err = e.fs.prepareRecoveryDir(ctx); err != nil {
 			return nil, fmt.Errorf("directory for NFS client records: %w", err)
 		}
@@ -162,7 +162,7 @@ func (x exporter) Unexport(ctx context.Context, id drivers.ExportID) error {
 // withdraw removes the export before its device fails, so that clients get no I/O errors. A server
 // cannot exit while its requests wait for the volume, so those fail after a while.
 func (x exporter) withdraw(ctx context.Context, e *export) error {
-	blocked := time.AfterFunc(stopTimeout, e.fs.loop.Fail)
+	blocked := time.AfterFunc(stopTimeout, e.fs.abort)
 	err := x.Exporter.Unexport(ctx, e.spec.ID)
 	blocked.Stop()
 	if err != nil {

@@ -1,9 +1,11 @@
 package volumefs
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -14,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/calls"
 	"github.com/cairn-storage/cairn/internal/block"
 	"github.com/cairn-storage/cairn/internal/block/localdisk"
@@ -90,7 +93,7 @@ func (m *Mounter) mount(ctx context.Context, v volume, mode mode) (_ *fileSystem
 	}()
 	device := &relabeled{Device: v.device, uuid: v.uuid}
 	if f.loop, err = m.loops.Connect(device, v.mayServe, v.logger); err != nil {
-		return nil, err
+		return nil, fmt.Errorf("%w: %w", drivers.ErrNodeUnfit, err)
 	}
 	stop := context.AfterFunc(ctx, f.loop.Fail)
 	err = f.attach(m.config.Dir, device)
@@ -113,8 +116,11 @@ func (f *fileSystem) attach(dir string, device *relabeled) (err error) {
 		return err
 	}
 	flags, options := f.mode.mountOptions()
-	if err := unix.Mount(f.loop.Path(), f.point, "xfs", flags, options); err != nil {
-		return fmt.Errorf("%s: %w; the kernel's log has the reason", f.loop.Path(), err)
+	switch err := unix.Mount(f.loop.Path(), f.point, "xfs", flags, options); {
+	case errors.Is(err, unix.ENODEV):
+		return fmt.Errorf("%w: load the kernel module xfs", drivers.ErrNodeUnfit)
+	case err != nil:
+		return fmt.Errorf("%w; the node's kernel log has the reason", err)
 	}
 	device.isMounted.Store(true)
 	return f.loop.DropCache()
@@ -153,12 +159,25 @@ func (f *fileSystem) prepareRecoveryDir(ctx context.Context) (string, error) {
 		if _, err := os.Stat(own); !errors.Is(err, os.ErrNotExist) {
 			return err
 		}
-		// Ganesha runs without the directory, and clients must be able to delete files.
-		if err := errors.Join(os.RemoveAll(parent), os.MkdirAll(own, 0o700)); !errors.Is(err, unix.ENOSPC) {
+		// A file system has one such directory from the start. Renaming it works in a full share too.
+		inherited, err := os.ReadDir(parent)
+		if err != nil || len(inherited) == 0 {
+			return cmp.Or(err, fs.ErrNotExist)
+		}
+		old := filepath.Join(parent, inherited[0].Name())
+		if err := removeContents(old); err != nil {
 			return err
 		}
-		return nil
+		return os.Rename(old, own)
 	})
+}
+
+func removeContents(dir string) error {
+	entries, err := os.ReadDir(dir)
+	for _, entry := range entries {
+		err = errors.Join(err, os.RemoveAll(filepath.Join(dir, entry.Name())))
+	}
+	return err
 }
 
 // watch calls onBroken once the device has failed or XFS has shut down, unless f is closed first.
@@ -176,18 +195,22 @@ func (f *fileSystem) watch(onBroken func()) {
 			err = unix.Stat(f.point, new(unix.Stat_t)) // This needs no I/O.
 		}
 	}
-	select {
-	case <-f.closed:
-	default:
+	if !f.isBroken.Swap(true) {
 		f.logger.Error("file system has failed, and is mounted again; the kernel's log has the reason", "device", f.loop.Path())
-		f.isBroken.Store(true)
 		onBroken()
 	}
+}
+
+// abort fails all requests, without a report by watch.
+func (f *fileSystem) abort() {
+	f.isBroken.Store(true)
+	f.loop.Fail()
 }
 
 // close unmounts the file system, cleanly if its volume still accepts writes. Afterwards no request
 // reaches the volume, even if another mount namespace still has the mount.
 func (f *fileSystem) close() (err error) {
+	f.isBroken.Store(true)
 	close(f.closed)
 	if f.loop != nil {
 		f.loop.Drain()

@@ -17,7 +17,17 @@ import (
 )
 
 // prototype lists the directories of a new file system, in the format of mkfs.xfs -p.
-const prototype = "-\n0 0\nd--700 0 0\n" + dataDir + " d--755 0 0\n$\n$\n"
+const prototype = `-
+0 0
+d--700 0 0
+` + dataDir + ` d--755 0 0
+$
+` + recoveryDir + ` d--700 0 0
+new d--700 0 0
+$
+$
+$
+`
 
 // formatIfBlank creates the file system of a new share, unless the volume's first block has data.
 // That block is written last, so an interrupted attempt leaves the volume blank.
@@ -32,7 +42,7 @@ func (m *Mounter) formatIfBlank(ctx context.Context, v volume) error {
 	device := &deferredSuperblock{Device: v.device, first: first}
 	loop, err := m.loops.Connect(device, v.mayServe, v.logger)
 	if err != nil {
-		return err
+		return fmt.Errorf("%w: %w", drivers.ErrNodeUnfit, err)
 	}
 	stop := context.AfterFunc(ctx, loop.Fail)
 	defer stop()
