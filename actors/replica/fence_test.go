@@ -2,10 +2,13 @@ package replica
 
 import (
 	"errors"
+	"net/netip"
 	"testing"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/actors"
+	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/internal/block/mirror"
 )
 
 // The Fencer makes a replica read-only and unexports it when the node may no longer serve it. Once
@@ -57,3 +60,28 @@ func TestFencerUnexportsDespiteBrokenPool(t *testing.T) {
 type rejectingGuard struct{}
 
 func (rejectingGuard) Check(cairn.ReplicaID, uint64) error { return errors.New("no") }
+
+func TestOnlyGatedSharesOnVolumesAwaitTheLease(t *testing.T) {
+	onVolume, address := drivers.ExportSpec{Primary: &mirror.Primary{}, Fenced: true}, netip.MustParsePrefix("10.0.0.9/24")
+	addressed, ungated, native := onVolume, onVolume, onVolume
+	addressed.Address, ungated.Fenced, native.Primary = address, false, nil
+	for name, test := range map[string]struct {
+		protocol cairn.Protocol
+		spec     drivers.ExportSpec
+		reason   error
+		want     bool
+	}{
+		"SMB":                       {cairn.ProtocolSMB, addressed, errNoLease, true},
+		"a shared NFS server":       {cairn.ProtocolNFS, onVolume, errNoLease, true},
+		"a dedicated NFS server":    {cairn.ProtocolNFS, addressed, errNoLease, false},
+		"no gate":                   {cairn.ProtocolSMB, ungated, errNoLease, false},
+		"an asynchronous share":     {cairn.ProtocolSMB, native, errNoLease, false},
+		"iSCSI":                     {cairn.ProtocolISCSI, onVolume, errNoLease, false},
+		"a missing pool":            {cairn.ProtocolSMB, onVolume, cairn.ErrUnavailable, false},
+		"another replica took over": {cairn.ProtocolSMB, onVolume, cairn.ErrStale, false},
+	} {
+		if got := canAwaitLease(test.protocol, test.spec, test.reason); got != test.want {
+			t.Errorf("%s: got %t", name, got)
+		}
+	}
+}

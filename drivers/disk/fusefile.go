@@ -81,6 +81,8 @@ func (f *fuseFile) serve(point, name string, shouldMount bool) error {
 		},
 		MountOptions: fuse.MountOptions{
 			Name: "cairn", DirectMountStrict: shouldMount, DisableXAttrs: true, MaxWrite: 1 << 20, MaxBackground: 128,
+			// The data is in memory anyway, and splicing needs /dev/null, which a relay may lack.
+			DisableSplice: true,
 			// Without this capability the loop driver sends one request at a time.
 			ExtraCapabilities: fuse.CAP_ASYNC_DIO,
 		},

@@ -20,11 +20,16 @@ import (
 // The relay is a child process that turns the FUSE requests of all loop devices into NBD requests.
 // If this process served FUSE itself, kill -9 could never end it: a thread that waits for the
 // mounted file system keeps /dev/fuse open, and so waits for its own process. The relay touches no
-// file system, and the kernel kills it with this process, which fails all requests.
+// file system, and ends with this process, which fails all requests.
+//
+// The last process to leave a mount namespace, as in a container, unmounts its file systems before
+// it closes its files or has its children killed. So the relay has an empty namespace of its own,
+// and watches for its parent to start exiting.
 
 const (
 	relayArg  = "--relay-devices"
 	controlFD = 3
+	parentFD  = 4 // the parent's /proc/self/statm
 	fileName  = "volume"
 	// relayTimeout is how long the relay may take to serve a new file before it counts as hung.
 	relayTimeout = 30 * time.Second
@@ -51,6 +56,14 @@ func runRelay() error {
 	if _, err := unix.Open("/proc/self/ns/mnt", unix.O_RDONLY|unix.O_CLOEXEC, 0); err != nil {
 		return fmt.Errorf("open the mount namespace: %w", err)
 	}
+	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
+		return fmt.Errorf("private mounts: %w", err)
+	}
+	// The copies would keep the node's pools busy. Only an initramfs cannot be detached.
+	if err := unix.Unmount("/", unix.MNT_DETACH); err != nil && !errors.Is(err, unix.EINVAL) {
+		return fmt.Errorf("detach the node's mounts: %w", err)
+	}
+	go exitWithParent()
 	rights := make([]byte, unix.CmsgSpace(2*4))
 	for {
 		n, rightsLen, _, _, err := unix.Recvmsg(controlFD, make([]byte, 1), rights, 0)
@@ -79,6 +92,16 @@ func runRelay() error {
 	}
 }
 
+// exitWithParent exits once the parent has released its memory, which precedes any unmount.
+func exitWithParent() {
+	for range time.Tick(time.Second) {
+		pages := make([]byte, 1)
+		if _, err := unix.Pread(parentFD, pages, 0); pages[0] == '0' || errors.Is(err, unix.ESRCH) {
+			os.Exit(0)
+		}
+	}
+}
+
 // relay is the parent's handle of the child.
 type relay struct {
 	*tool.Process
@@ -86,6 +109,11 @@ type relay struct {
 }
 
 func startRelay(logger *slog.Logger) (*relay, error) {
+	self, err := os.Open("/proc/self/statm")
+	if err != nil {
+		return nil, fmt.Errorf("device relay: %w", err)
+	}
+	defer self.Close()
 	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		return nil, fmt.Errorf("device relay: %w", err)
@@ -94,7 +122,9 @@ func startRelay(logger *slog.Logger) (*relay, error) {
 	defer theirs.Close()
 	output := &tool.Lines{Each: func(line string) { logger.Warn("device relay: " + line) }}
 	// This path is the running binary, even after an upgrade has replaced its file.
-	process, err := tool.Start(tool.Spec{Name: "/proc/self/exe", Args: []string{relayArg}, Stderr: output, OwnGroup: true, Files: []*os.File{theirs}})
+	process, err := tool.Start(tool.Spec{
+		Name: "/proc/self/exe", Args: []string{relayArg}, Stderr: output, OwnGroup: true, Files: []*os.File{theirs, self}, Namespaces: unix.CLONE_NEWNS,
+	})
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("device relay: %w", err), ours.Close())
 	}

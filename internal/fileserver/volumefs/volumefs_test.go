@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"fmt"
+	"io/fs"
 	"log/slog"
 	"maps"
 	"net/netip"
@@ -20,6 +22,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/drivers/tool"
 	"github.com/cairn-storage/cairn/internal/block"
 	"github.com/cairn-storage/cairn/internal/fileserver/volumefs"
 	"github.com/cairn-storage/cairn/internal/testkit/disktest"
@@ -354,5 +357,44 @@ func TestNativeFailedFileSystemIsMountedAgain(t *testing.T) {
 	}
 	if found := f.describe(f.export(spec)); len(found) != 1 {
 		t.Errorf("the new mount has %v", found)
+	}
+}
+
+// TestNativeKillEndsAllProcesses kills the only user of a mount namespace that has dirty pages, as in
+// a container.
+func TestNativeKillEndsAllProcesses(t *testing.T) {
+	const childVariable = "CAIRN_VOLUMEFS_CHILD"
+	f := newFixture(t)
+	if os.Getenv(childVariable) != "" {
+		f.must(unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""))
+		spec := newSpec(newDisk(nil))
+		f.must(os.WriteFile(f.export(spec)+"/file", []byte("dirty"), 0o644))
+		registration, stat := "/sys/fs/xfs/"+filepath.Base(f.mounter.Devices()[spec.ID.Replica]), unix.Stat_t{}
+		f.must(unix.Stat(registration, &stat))
+		fmt.Println(registration, stat.Ino)
+		f.must(unix.Kill(os.Getpid(), unix.SIGKILL))
+	}
+	for range 5 {
+		var output bytes.Buffer
+		child, err := tool.Start(tool.Spec{
+			Name: os.Args[0], Args: []string{"-test.run=^" + t.Name() + "$"}, Env: []string{childVariable + "=1", "TMPDIR=" + t.TempDir()},
+			Stdout: &output, Namespaces: unix.CLONE_NEWNS,
+		})
+		f.must(err)
+		exit := child.Wait()
+		var registration string
+		var inode uint64
+		if _, err := fmt.Sscan(output.String(), &registration, &inode); err != nil {
+			t.Fatalf("the child has mounted nothing: %v: %s", exit, &output)
+		}
+		// An unmount that hangs keeps the file system registered. Another may reuse its device.
+		for tick, deadline := time.Tick(10*time.Millisecond), time.Now().Add(30*time.Second); ; <-tick {
+			var stat unix.Stat_t
+			if err := unix.Stat(registration, &stat); errors.Is(err, fs.ErrNotExist) || err == nil && stat.Ino != inode {
+				break
+			} else if time.Now().After(deadline) {
+				t.Fatalf("%s still exists: %v", registration, err)
+			}
+		}
 	}
 }
