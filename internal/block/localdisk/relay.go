@@ -50,12 +50,6 @@ func init() {
 // runRelay serves one file for each message, which carries a descriptor of /dev/fuse and a socket.
 func runRelay() error {
 	log.SetOutput(io.Discard) // go-fuse logs the normal end of a file system as an error.
-	// The last process of a mount namespace unmounts its file systems before it closes its files, so
-	// a killed relay would wait forever for its own replies. This descriptor stays open, which delays
-	// the unmounting until /dev/fuse is closed too.
-	if _, err := unix.Open("/proc/self/ns/mnt", unix.O_RDONLY|unix.O_CLOEXEC, 0); err != nil {
-		return fmt.Errorf("open the mount namespace: %w", err)
-	}
 	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
 		return fmt.Errorf("private mounts: %w", err)
 	}
