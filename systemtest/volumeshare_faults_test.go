@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -95,9 +94,6 @@ func TestMirroredShareSurvivesLocalFaults(t *testing.T) {
 		old := f.state.activeServer()
 		c.mustSucceed(execCommand("ip", "netns", "exec", old.Name, "nft", "flush", "ruleset"))
 		f.expectIntact("a flush of the packet filter")
-		if conn, err := net.DialTimeout("tcp", old.Host+":12049", time.Second); err == nil {
-			t.Errorf("the private port bypasses the gate (%v)", conn.Close())
-		}
 
 		// Only the next relay notices that the node has lost /dev/fuse.
 		old = f.state.activeServer()

@@ -185,12 +185,11 @@ func prefixError(prefix string, err error) error {
 	return nil
 }
 
-// closeExporters stops the servers of either the fileProtocols or all others. The kernel's NFS
-// server keeps running, so clients of a share with one replica do not notice a restart of Cairn.
-func closeExporters(exporters map[cairn.Protocol]drivers.Exporter, areFileServers bool) error {
+// closeExporters stops the servers that closeFileServers leaves.
+func closeExporters(exporters map[cairn.Protocol]drivers.Exporter) error {
 	var failed []error
 	for protocol, exporter := range exporters {
-		if closer, ok := exporter.(io.Closer); ok && slices.Contains(fileProtocols(), protocol) == areFileServers {
+		if closer, ok := exporter.(io.Closer); ok && !slices.Contains(fileProtocols(), protocol) {
 			failed = append(failed, closer.Close())
 		}
 	}

@@ -403,7 +403,7 @@ func (n *Node) Serve(ctx context.Context) error {
 	grace, stop = context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
 	defer stop()
 	return errors.Join(err, n.actor.Close(grace), n.traces.Close(grace), n.replicator.connections.Close(),
-		closeExporters(n.exporters, false), n.member.Close(), n.pools.Close())
+		closeExporters(n.exporters), n.member.Close(), n.pools.Close())
 }
 
 // withLeadershipTransfer returns a context that is cancelled after ctx, once this node has tried to
@@ -438,7 +438,7 @@ func (n *Node) closeAfterFailedOpen() error {
 	if n.httpListener != nil {
 		err = errors.Join(err, n.httpListener.Close())
 	}
-	return errors.Join(err, n.closeFileServers(), closeExporters(n.exporters, false), n.pools.Close())
+	return errors.Join(err, n.closeFileServers(), closeExporters(n.exporters), n.pools.Close())
 }
 
 // serveGRPC serves until ctx is cancelled, then gives calls in progress closeTimeout to finish.

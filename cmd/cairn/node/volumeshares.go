@@ -2,10 +2,12 @@ package node
 
 import (
 	"context"
-	"errors"
 	"fmt"
+	"io"
 	"path/filepath"
 	"slices"
+
+	"golang.org/x/sync/errgroup"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/actors"
@@ -82,10 +84,19 @@ func (n *Node) addFenceCapability(row *cairn.Pool) {
 }
 
 // closeFileServers stops the NFS and SMB servers, and then unmounts their volumes. The primaries
-// must still run.
+// must still run. The kernel's NFS server keeps running, so clients of a share with one replica do
+// not notice a restart of Cairn.
 func (n *Node) closeFileServers() error {
+	// A server that waits for its volume must not delay the others until their volumes fail.
 	stop := func() error {
-		return errors.Join(n.closeShareServers(), closeExporters(n.exporters, true))
+		var group errgroup.Group
+		group.Go(n.closeShareServers)
+		for _, protocol := range fileProtocols() {
+			if closer, ok := n.exporters[protocol].(io.Closer); ok {
+				group.Go(closer.Close)
+			}
+		}
+		return group.Wait()
 	}
 	if n.mounter == nil {
 		return stop()

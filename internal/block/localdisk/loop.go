@@ -8,6 +8,7 @@ import (
 	"net"
 	"os"
 	"sync"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -18,6 +19,8 @@ import (
 
 // LoopBlockSize is the sector size of a Loop. All of its requests are aligned to it.
 const LoopBlockSize = 4096
+
+const drainTimeout = 3 * time.Second
 
 // Loops creates the loop devices of one node. It is safe for concurrent use.
 type Loops struct {
@@ -31,10 +34,10 @@ type Loops struct {
 // Loop is a loop device. It is bound to one block.Device, and never reconnects. The kernel removes
 // it when it is closed and no longer mounted.
 type Loop struct {
-	server *server
-	relay  net.Conn
-	file   *os.File
-	failed chan struct{}
+	server       *server
+	relay        net.Conn
+	file         *os.File
+	disconnected chan struct{}
 }
 
 // Connect creates a loop device. Its requests wait while mayServe returns false.
@@ -43,10 +46,10 @@ func (l *Loops) Connect(device block.Device, mayServe func() bool, logger *slog.
 	if err != nil {
 		return nil, err
 	}
-	loop := &Loop{server: newServer(device, mayServe, logger), relay: ours, failed: make(chan struct{})}
+	loop := &Loop{server: newServer(device, mayServe, logger), relay: ours, disconnected: make(chan struct{})}
 	loop.server.isLive.Store(true)
 	go func() {
-		defer close(loop.failed)
+		defer close(loop.disconnected)
 		loop.server.serve(ours)
 	}()
 	if loop.file, err = l.createDevice(theirs, device.Size()); err != nil {
@@ -143,16 +146,18 @@ func (l *Loop) LimitDirtyPages(percent int) error {
 func (l *Loop) Drain() { l.server.isDraining.Store(true) }
 
 // Fail makes all current and future requests fail. It does not block.
-func (l *Loop) Fail() {
-	l.server.Interrupt()
-	_ = l.relay.Close() // Only a second call fails.
-}
+func (l *Loop) Fail() { l.server.Interrupt() }
 
-// Failed returns a channel that is closed once all requests fail.
-func (l *Loop) Failed() <-chan struct{} { return l.failed }
+// Disconnected returns a channel that is closed once the relay has exited, or the device is closed.
+func (l *Loop) Disconnected() <-chan struct{} { return l.disconnected }
 
-// Close fails the device's requests, and releases it.
+// Close fails the device's requests, and releases it. It waits for the requests that have started,
+// which could otherwise overwrite the changes of the next mount. One that takes longer than
+// drainTimeout waits for a disk, and the primary has ordered it already.
 func (l *Loop) Close() error {
 	l.Fail()
-	return l.file.Close()
+	for deadline := time.Now().Add(drainTimeout); l.server.IsBusy() && time.Now().Before(deadline); {
+		time.Sleep(time.Millisecond)
+	}
+	return errors.Join(l.file.Close(), l.relay.Close())
 }

@@ -24,7 +24,8 @@ import (
 //
 // The last process to leave a mount namespace, as in a container, unmounts its file systems before
 // it closes its files or has its children killed. So the relay has an empty namespace of its own,
-// and watches for its parent to start exiting.
+// and watches for its parent to start exiting. It lingers then, because the kernel must first kill
+// the file servers, which would pass the errors to their clients.
 
 const (
 	relayArg  = "--relay-devices"
@@ -33,6 +34,7 @@ const (
 	fileName  = "volume"
 	// relayTimeout is how long the relay may take to serve a new file before it counts as hung.
 	relayTimeout = 30 * time.Second
+	linger       = time.Second
 )
 
 // init runs the relay instead of the program, so that a program or test needs no hook of its own.
@@ -50,6 +52,9 @@ func init() {
 // runRelay serves one file for each message, which carries a descriptor of /dev/fuse and a socket.
 func runRelay() error {
 	log.SetOutput(io.Discard) // go-fuse logs the normal end of a file system as an error.
+	if err := unix.Prctl(unix.PR_SET_PDEATHSIG, 0, 0, 0, 0); err != nil {
+		return fmt.Errorf("clear the parent's death signal: %w", err)
+	}
 	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
 		return fmt.Errorf("private mounts: %w", err)
 	}
@@ -64,6 +69,7 @@ func runRelay() error {
 		if errors.Is(err, unix.EINTR) {
 			continue
 		} else if err != nil || n == 0 {
+			time.Sleep(linger)
 			return err
 		}
 		messages, err := unix.ParseSocketControlMessage(rights[:rightsLen])
@@ -79,7 +85,7 @@ func runRelay() error {
 		if err = errors.Join(err, socket.Close()); err != nil {
 			return err
 		}
-		if err := disk.ServeFile(fds[0], fileName, conn); err != nil {
+		if err := disk.ServeFile(fds[0], fileName, lingeringConn{conn}); err != nil {
 			// The parent sees the failure when it opens the file.
 			fmt.Fprintln(os.Stderr, errors.Join(err, conn.Close()))
 		}
@@ -91,9 +97,21 @@ func exitWithParent() {
 	for range time.Tick(time.Second) {
 		pages := make([]byte, 1)
 		if _, err := unix.Pread(parentFD, pages, 0); pages[0] == '0' || errors.Is(err, unix.ESRCH) {
+			time.Sleep(linger)
 			os.Exit(0)
 		}
 	}
+}
+
+// lingeringConn delays the end of a connection, and with it the failure of the requests.
+type lingeringConn struct{ net.Conn }
+
+func (c lingeringConn) Read(p []byte) (int, error) {
+	n, err := c.Conn.Read(p)
+	if err != nil {
+		time.Sleep(linger)
+	}
+	return n, err
 }
 
 // relay is the parent's handle of the child.

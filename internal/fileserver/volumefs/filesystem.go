@@ -189,7 +189,7 @@ func (f *fileSystem) watch(onBroken func()) {
 		select {
 		case <-f.closed:
 			return
-		case <-f.loop.Failed():
+		case <-f.loop.Disconnected():
 			err = unix.EIO
 		case <-tick.C:
 			err = unix.Stat(f.point, new(unix.Stat_t)) // This needs no I/O.

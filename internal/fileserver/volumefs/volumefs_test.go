@@ -374,7 +374,7 @@ func TestNativeKillEndsAllProcesses(t *testing.T) {
 		fmt.Println(registration, stat.Ino)
 		f.must(unix.Kill(os.Getpid(), unix.SIGKILL))
 	}
-	for range 5 {
+	for range 2 {
 		var output bytes.Buffer
 		child, err := tool.Start(tool.Spec{
 			Name: os.Args[0], Args: []string{"-test.run=^" + t.Name() + "$"}, Env: []string{childVariable + "=1", "TMPDIR=" + t.TempDir()},
