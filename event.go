@@ -320,8 +320,11 @@ func (e *Event) Message() string {
 		args[i] = eventArg(arg)
 	}
 	text := eventTexts[name]
-	if e.Ref.Kind == KindVolume {
+	switch {
+	case e.Ref.Kind == KindVolume:
 		text = strings.Replace(text, "share %s", "volume %s", 1)
+	case e.Ref.Kind == KindShare && !strings.Contains(text, "share %s"): // A share on a volume has the events of mirrors.
+		text = strings.Replace(strings.Replace(text, "volume %s", "share %s", 1), "from a host", "from a client", 1)
 	}
 	return fmt.Sprintf(text, args...)
 }

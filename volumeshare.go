@@ -47,6 +47,14 @@ func (t *ShareType) PutsFilesOnVolume() bool {
 // HasBlockReplicas reports whether the share's replicas are volumes in their pools.
 func (s *Share) HasBlockReplicas() bool { return s.IsVolume() || s.IsOnVolume }
 
+// ClientNoun returns what messages call the machines that use the share: "hosts" or "clients".
+func (s *Share) ClientNoun() string {
+	if s.IsVolume() {
+		return "hosts"
+	}
+	return "clients"
+}
+
 // The capabilities of a pool whose node can mount its volumes, and serve their files.
 const (
 	CapVolumeNFS Capability = "volume_nfs"

@@ -82,7 +82,7 @@ func (v *View) copiesConditions(s *cairn.Share) []cairn.Condition {
 	}
 	return []cairn.Condition{{
 		Health: cairn.HealthUnavailable, Reason: cairn.ReasonTooFewCopies, Since: set.BlockedAt,
-		Message: fmt.Sprintf("hosts wait: %s in sync, and %s is %d", plural(len(set.Members), "replica is", "replicas are"), cairn.SpecMinCopies, set.MinCopies),
+		Message: fmt.Sprintf("%s wait: %s in sync, and %s is %d", s.ClientNoun(), plural(len(set.Members), "replica is", "replicas are"), cairn.SpecMinCopies, set.MinCopies),
 	}}
 }
 

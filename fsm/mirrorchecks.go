@@ -40,7 +40,7 @@ func (v *View) checkCanRemoveMirror(share *cairn.Share, standby *cairn.Replica) 
 		return tooFewCopiesError(share, standby, set)
 	}
 	if set != nil && v.hasVersion(HealingVersion) && standby.OutOfSyncAt != 0 && v.isUnreachable(standby) && v.mayLackGoodBlocks(set) {
-		return wrapf(cairn.ErrInUse, "%s: may have the only good copy of damaged blocks of %s; bring it back, scrub the volume, or remove it by force", standby.Ref(), share.Ref())
+		return wrapf(cairn.ErrInUse, "%s: may have the only good copy of damaged blocks of %s; bring it back, scrub the %s, or remove it by force", standby.Ref(), share.Ref(), share.Ref().Kind)
 	}
 	return v.checkMirrorIsSpare(share, standby)
 }
@@ -59,8 +59,8 @@ func (v *View) checkMirrorIsSpare(share *cairn.Share, standby *cairn.Replica) er
 }
 
 func tooFewCopiesError(share *cairn.Share, standby *cairn.Replica, set *cairn.MirrorSet) error {
-	return wrapf(cairn.ErrPrecondition, "%s: %s needs %s in sync to serve hosts; add or repair another one first",
-		standby.Ref(), share.Ref(), plural(int(max(set.MinCopies, set.TargetCopies)), "replica", "replicas"))
+	return wrapf(cairn.ErrPrecondition, "%s: %s needs %s in sync to serve %s; add or repair another one first",
+		standby.Ref(), share.Ref(), plural(int(max(set.MinCopies, set.TargetCopies)), "replica", "replicas"), share.ClientNoun())
 }
 
 // countNodes returns the number of nodes with a matching replica of the share. The two replicas of a

@@ -128,8 +128,8 @@ func (p *Planner) Create(v *fsm.View, c *Creation, names Resolver) (fsm.Command,
 		// Use the existing share's protocol, because the default may have changed since its
 		// creation.
 		share.Protocol = old.Protocol
-	case c.Protocol == "" && share.Protocol == "" && defaultSynchronousProtocol(v, kind) != "":
-		share.Protocol = defaultSynchronousProtocol(v, kind)
+	case c.Protocol == "" && share.Protocol == "" && DefaultSynchronousProtocol(v, kind) != "":
+		share.Protocol = DefaultSynchronousProtocol(v, kind)
 	case c.Protocol == "" && share.Protocol == "" && share.Network != "":
 		share.Protocol = cairn.ProtocolNFS
 	case c.Protocol != "" || share.Protocol == "":

@@ -12,6 +12,7 @@ import (
 	"github.com/expr-lang/expr/vm"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/fsm"
 )
 
 // Extra specs that let a share type control placement. Their values are github.com/expr-lang/expr
@@ -66,6 +67,13 @@ func newExprEnv(req Request, c Candidate) exprEnv {
 	}
 	for _, protocol := range c.Pool.Protocols {
 		f.Pool.Protocols = append(f.Pool.Protocols, string(protocol))
+	}
+	if req.Type != nil && req.Type.PutsFilesOnVolume() {
+		for _, protocol := range cairn.Protocols(cairn.FormatFiles) {
+			if fsm.CanServe(c.Pool, req.Type, protocol) && !slices.Contains(c.Pool.Protocols, protocol) {
+				f.Pool.Protocols = append(f.Pool.Protocols, string(protocol))
+			}
+		}
 	}
 	if c.Node != nil {
 		f.Node = nodeFact{Name: c.Node.Name, Zone: c.Node.Zone, Labels: c.Node.Labels, Active: c.Leaders}

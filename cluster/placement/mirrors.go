@@ -121,9 +121,9 @@ func (s replicaSet) placeCloneOfMirrors(req Request, snap *cairn.Snapshot) []cai
 	return pools
 }
 
-// defaultSynchronousProtocol returns the first protocol that a pool serves for the type, or "". It
+// DefaultSynchronousProtocol returns the first protocol that a pool serves for the type, or "". It
 // ignores a preference for iSCSI, whose hosts follow a failover only with a service address.
-func defaultSynchronousProtocol(v *fsm.View, t *cairn.ShareType) cairn.Protocol {
+func DefaultSynchronousProtocol(v *fsm.View, t *cairn.ShareType) cairn.Protocol {
 	switch {
 	case t.Replication != cairn.ReplicationSync:
 	case t.Format == cairn.FormatBlock && len(nodesServing(v, t, cairn.ProtocolNBD)) > 0:
@@ -149,8 +149,18 @@ func (c *Creation) replaceDefaultType(v *fsm.View, share *cairn.Share, t *cairn.
 	}
 	// A repeated request must match the share that it has created.
 	if old := v.ShareByName(share.Project, t.Format, share.Name); old != nil && old.Type == local.Name ||
-		old == nil && len(nodesServing(v, t, protocol)) == 0 && len(nodesServing(v, local, protocol)) > 0 {
+		old == nil && LocalShareFallback(v, t, protocol) != nil {
 		return local
 	}
 	return t
+}
+
+// LocalShareFallback returns cairn.LocalShareType if t is the default type, and the pools serve the
+// protocol only on volumes. Otherwise it returns nil.
+func LocalShareFallback(v *fsm.View, t *cairn.ShareType, protocol cairn.Protocol) *cairn.ShareType {
+	local := v.FindTypeForCreation(cairn.LocalShareType)
+	if t.Name != cairn.DefaultType || local == nil || len(nodesServing(v, t, protocol)) > 0 || len(nodesServing(v, local, protocol)) == 0 {
+		return nil
+	}
+	return local
 }

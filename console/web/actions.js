@@ -31,7 +31,7 @@ export const actions = defineActions('share', {
       const [types, project, network] = await Promise.all([typeOptions(on.noun), projectField(session), on.noun === 'share' && networkField(listedProject(session))]);
       return [
         nameField('Name'), ...sizeFields(10 * units.GiB),
-        { name: 'protocol', label: 'Protocol', options: [['', 'the cluster’s default'], ...asOptions(protocols[on.noun])] },
+        { name: 'protocol', label: 'Protocol', options: [['', 'the cluster’s default'], ...asOptions(protocols[on.noun])], hint: on.noun === 'share' ? 'synchronous types, such as mirrored-share, need nfs or smb' : undefined },
         { name: 'type', label: 'Type', options: [['', 'the cluster’s default'], ...types] },
         { name: 'replicas', label: 'Replicas', type: 'number', min: 1, max: 9, hint: 'empty: as many as the type specifies' },
         project,
@@ -171,7 +171,7 @@ export const actions = defineActions('share', {
     title: on => `Scrub ${on.name}`,
     about: 'The cluster compares the replicas and repairs the blocks that differ.',
     request: on => ({ volume: on.id }),
-    cliArgs: on => ['volume', 'scrub', bareName(on), ...on.flags],
+    cliArgs: on => [kindName(on), 'scrub', bareName(on), ...on.flags],
   },
   snapshot: {
     minRole: 'member', label: 'Take a snapshot', call: 'SnapshotService/CreateSnapshot',
@@ -183,7 +183,7 @@ export const actions = defineActions('share', {
   revert: {
     minRole: 'member', label: 'Revert', call: 'ShareService/RevertShare',
     title: on => `Revert ${on.name} to ${on.snapshot}`,
-    about: 'Clients have no access during the revert. Newer snapshots are retained. If a ZFS pool would have to delete them, use the command below.',
+    about: 'Clients have no access during the revert, and NFS clients may have to mount again. Newer snapshots are retained. If a ZFS pool would have to delete them, use the command below.',
     risk: on => `${on.name} will lose all changes since snapshot ${on.snapshot}`,
     request: on => ({ share: on.id, snapshot: on.snapshot }),
     cliArgs: on => [kindName(on), 'revert', bareName(on), on.snapshot, ...on.flags],
@@ -191,14 +191,14 @@ export const actions = defineActions('share', {
   promote: {
     minRole: 'operator', label: 'Promote', call: 'ReplicaService/PromoteShare',
     title: on => `Promote the replica of ${on.name} on ${on.node}`,
-    about: 'Nothing is lost. Clients cannot write for about a second.',
+    about: 'Nothing is lost. Clients cannot write for about a second. A dry run shows whether they must mount again.',
     request: on => ({ share: on.id, replica: on.node }),
     cliArgs: on => ['share', 'promote', shareArg(on), '--to', on.node, ...on.flags],
   },
   move: {
     minRole: 'operator', label: 'Move', call: 'ShareService/MoveShare',
     title: on => `Move ${on.name} to another pool`,
-    about: 'Clients keep working. When the new replica is complete it takes over, which pauses them for about a second.',
+    about: 'Clients keep working. When the new replica is complete it takes over, which pauses them for about a second. A dry run shows whether they must mount again.',
     fields: () => [
       { name: 'pool', label: 'To', hint: 'NODE or NODE/POOL; empty: the cluster chooses', autofocus: true },
       { name: 'hold', type: 'checkbox', label: 'Wait for a manual cutover' },

@@ -62,7 +62,7 @@ export function draw(main, answers, events, session, at) {
     h('section', {}, renderHeading('Schedules', !schedules.rows.size && shareButton(scheduleActions.snapshots), !plan && shareButton(scheduleActions.backups), projectCommand('schedule', 'list', short)),
       renderError(schedules), plans && renderError(plans), renderSchedules(session, [...[...schedules.rows.values()].map(snapshotRow), ...(plan ? [backupRow(plan)] : [])])),
     h('section', {}, renderHeading('Replicas', shareButton(actions.addReplica), share.scrub && shareButton(actions.scrub), projectCommand('replica', 'list', short)), renderError(listed),
-      renderReplicas(listed.value, shareButton), share.scrub && renderScrub(share.scrub)),
+      renderReplicas(listed.value, shareButton, noun), share.scrub && renderScrub(share.scrub)),
     h('section', {}, renderHeading('Last 24 hours', projectCommand('history', name)), renderError(past), renderCharts(past.value)),
     renderFacts([
       ['Project', share.project], ['Type', share.type], ['Protocol', share.protocol], ['Share network', share.network && h('a', { href: `#/network/${share.networkId}` }, share.network)],
@@ -82,12 +82,12 @@ export const renderExplanation = why => why && [
 
 const states = { active: ['good', 'active'], in_sync: ['good', 'in sync'], catching_up: ['busy', 'catching up'], out_of_sync: ['busy', 'not in sync'] };
 
-function renderReplicas(answer, shareButton) {
+function renderReplicas(answer, shareButton, noun) {
   if (!answer) return null;
   const minCopies = answer.minCopies ?? 0;
   return [
     answer.waits && h('p', { class: 'notice' }, answer.waits),
-    minCopies > 0 && h('p', { class: 'small' }, `Replicated synchronously. Hosts wait while fewer than ${minCopies} replicas are in sync.`),
+    minCopies > 0 && h('p', { class: 'small' }, `Replicated synchronously. ${noun === 'volume' ? 'Hosts' : 'Clients'} wait while fewer than ${minCopies} replicas are in sync.`),
     renderTable('Replicas', ['Node', 'Pool', 'State', minCopies > 0 ? 'Latency' : 'Lag', 'Note', 'Actions'], (answer.replicas ?? []).map(({ replica, lagMs, lagBytes, received, total, error }) => [
       nodeLink(replica.node), replica.pool, replica.fault ? faultMark(replica.fault) : statusMark(...(states[replica.mirror?.state ?? replica.state] ?? ['off', replica.state])),
       replica.state === 'active' ? '' : replica.mirror ? replica.mirror.latencyUs && formatLatency(replica.mirror.latencyUs / 1e6) : formatLag(lagMs, lagBytes),

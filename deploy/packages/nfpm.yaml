@@ -11,8 +11,9 @@ description: |
   File shares and volumes with snapshots, replicas and access rules, on ZFS, LVM, btrfs or plain directories.
 homepage: https://github.com/cairn-storage/cairn
 license: Apache-2.0
+recommends: [xfsprogs] # synchronous shares
 suggests: [
-  btrfs-progs, lvm2, thin-provisioning-tools, zfsutils-linux, e2fsprogs, xfsprogs, # pools
+  btrfs-progs, lvm2, thin-provisioning-tools, zfsutils-linux, e2fsprogs, # pools
   nfs-kernel-server, nfs-ganesha, nfs-ganesha-vfs, # NFS
   samba, samba-vfs-modules, libnss-wrapper, # SMB
   tgt, open-iscsi, # iSCSI

@@ -7,12 +7,13 @@ truncate -s 512M "$work/btrfs.img"
 mkfs.btrfs -q "$work/btrfs.img" >/dev/null
 mount -o loop "$work/btrfs.img" "$work/btrfs"
 btrfs quota enable "$work/btrfs"
-machine nas storage --bind "$work/btrfs:/mnt/pool" --bind-ro /sys/fs/btrfs
+machine nas storage --bind "$work/btrfs:/mnt/pool" --bind-ro /sys/fs/btrfs --bind /dev/fuse --bind /dev/loop-control
 
 # A container cannot load modules, so a fake modprobe records the call. The restic wrapper records its
 # environment and runs the real restic.
 on nas <<'END'
-printf '#!/bin/sh\n{ echo "$@"; grep CapBnd /proc/self/status; } >/run/modprobe.called\n' >/usr/local/sbin/modprobe
+for n in {0..255}; do mknod -m 600 "/dev/loop$n" b 7 "$n"; done # a container has no devtmpfs
+printf '#!/bin/sh\n{ echo "$@"; grep CapBnd /proc/self/status; } >>/run/modprobe.called\n' >/usr/local/sbin/modprobe
 printf '#!/bin/sh\nenv >/run/restic.env\nexec /usr/bin/restic "$@"\n' >/usr/local/bin/restic
 chmod +x /usr/local/sbin/modprobe /usr/local/bin/restic
 apt-get install -y ./cairn_*.deb
@@ -54,10 +55,14 @@ field() { sed -n "s/.*\"$1\": *\"\([^\"]*\)\".*/\1/p" | sed -n 1p; }
 url() { cairn share show "$1" -o json | field url; }
 smb() { smbclient "//10.0.0.4/$(basename "$(url docs)")" -U "ann%$(cat ann)" "$@"; }
 nfs() { echo "nfs://$(url home | tr -d :)/$(cat nfs.name)?version=4"; }
+member() { CAIRN_CONFIG=~/member.toml cairn "$@"; }
+team() { smbclient "//10.0.0.4/$(basename "$(member share show team -o json | field url)")" -U "bob%$(cat bob)" "$@"; }
+work() { echo "nfs://$(member share show work -o json | field url | tr -d :)/data?version=4"; }
 disk() { echo "iscsi://$(field auth_username <db.json)%$(field auth_password <db.json)@$(field target_portal <db.json)/$(field target_iqn <db.json)/1"; }
 unit() { systemctl show --value -p "$1" cairn; }
 all_served() {
-  smb -c 'get data back' && cmp data back && nfs-cat "$(nfs)" | cmp data && iscsi-readcapacity16 -i iqn.2026-01.test:web1 "$(disk)"
+  team -c 'get data back' && cmp data back && nfs-cat "$(work)" | cmp data &&
+    smb -c 'get data back' && cmp data back && nfs-cat "$(nfs)" | cmp data && iscsi-readcapacity16 -i iqn.2026-01.test:web1 "$(disk)"
 }
 LIB
 END
@@ -76,7 +81,22 @@ cairn volume create db --proto iscsi --size 16MiB
 cairn volume attach db --host web1 --initiator iqn.2026-01.test:web1 -o json >db.json
 END
 eventually nas '. lib.sh; echo $RANDOM >nfs.name; nfs-cp data "$(nfs)"' # after the grace period
-on nas <<<'. lib.sh; all_served'
+
+step "a project member uses shares on volumes"
+on nas <<'END'
+. lib.sh
+cairn user create bob --role member --project web --out member.toml
+member share create team --type local-share --proto smb --size 300MiB
+member access allow team user bob rw -o json | field password >bob
+team -c 'put data'
+member snapshot create team first
+member share extend team --size 400MiB
+member share scrub team
+member share create work --type local-share --proto nfs --size 300MiB
+member access allow work ip 10.0.0.0/24 rw
+nfs-cp data "$(work)"
+all_served
+END
 
 step "a snapshot is deleted while an SMB client has it open"
 on nas <<'END'
@@ -150,6 +170,7 @@ printf '[[pool]]\nname = "lvm"\ndriver = "lvm"\n[pool.lvm]\nvolume_group = "data
 if systemctl start cairn; then false; fi # LVM is not installed
 systemctl stop cairn
 grep -w dm_snapshot /run/modprobe.called
+grep -w "fuse loop xfs" /run/modprobe.called
 grep -Fx "$(grep CapBnd /proc/1/status)" /run/modprobe.called
 echo 'lisen = 1' >/etc/cairn/cairn.toml
 if systemctl start cairn; then false; fi

@@ -114,3 +114,20 @@ func TestEncryptedTypeIsRejectedWithoutItsFilter(t *testing.T) {
 		}
 	}
 }
+
+func TestSynchronousShareTypeIsShownAsDR(t *testing.T) {
+	c := startCloud(t)
+	created := c.admin.expect(200, "POST /share/v2/types", `{"share_type": {"name": "ha", "extra_specs": {"driver_handles_share_servers": "False", "cairn:synchronous": "True"}}}`)
+	native, err := c.api.Types().CreateType(t.Context(), &pb.CreateTypeRequest{Type: &pb.ShareType{
+		Name: "native", Format: "files", Specs: map[string]string{"replication_type": "sync", "default_replicas": "1", "min_copies": "1"},
+	}})
+	c.must(err)
+	for _, id := range []string{created.get("share_type.id"), native.GetType().GetId()} {
+		path := "/share/v2/types/" + id + "/extra_specs"
+		c.admin.expect(200, "POST "+path, `{"extra_specs": {"snapshot_support": "True"}}`)
+		shown, specs := c.admin.expect(200, "GET "+path, ""), c.realSpecs(id)
+		if shown.get("extra_specs.replication_type") != "dr" || shown.get("extra_specs.cairn:synchronous") != "True" || specs["replication_type"] != "sync" || specs["placement:filter"] != "" {
+			t.Errorf("after an edit, Manila shows %s, and the real specs are %v", shown.body, specs)
+		}
+	}
+}

@@ -142,6 +142,14 @@ func remediationAdvice(c cairn.Condition) string {
 	if c.Project != "" {
 		target += " --project " + string(c.Project)
 	}
+	switch isShare := c.Resource.Kind == cairn.KindShare; {
+	case isShare && c.Reason == cairn.ReasonTooFewCopies:
+		return "start the nodes of the other replicas or repair their pools, or add a replica; clients continue once a mirror has caught up: cairn why " + target
+	case isShare && c.Reason == cairn.ReasonDataLost:
+		return "start any replica that is down; otherwise revert the share, restore a backup, or delete the named snapshot; then scrub it: cairn share scrub --help"
+	case isShare && c.Reason == cairn.ReasonSnapshotDamaged:
+		return "check the pool's disks and free space; replace its replica or delete the snapshot, and scrub the share: cairn replica list " + target
+	}
 	switch c.Reason {
 	case cairn.ReasonNoLeader, cairn.ReasonQuorumAtRisk:
 		return "start the voters that are down, or repair their network: cairn cluster status"

@@ -362,14 +362,14 @@ func EventPB(e *cairn.Event) *pb.Event {
 	}
 }
 
-// EventPBInView is like EventPB, but also says "volume" in the events of a volume's snapshots and
-// replicas. The event does not record that, so the volume must still be in v.
+// EventPBInView is like EventPB, but also chooses between "share" and "volume" in the events of
+// snapshots and replicas. The event does not record that, so their owner must still be in v.
 func EventPBInView(v *fsm.View, e *cairn.Event) *pb.Event {
 	out := EventPB(e)
-	if owner := v.Share(e.Share); owner != nil && owner.IsVolume() {
-		ofVolume := *e
-		ofVolume.Ref = owner.Ref()
-		out.Message = ofVolume.Message()
+	if owner := v.Share(e.Share); owner != nil && owner.HasBlockReplicas() {
+		ofOwner := *e
+		ofOwner.Ref = owner.Ref()
+		out.Message = ofOwner.Message()
 	}
 	return out
 }

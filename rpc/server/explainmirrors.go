@@ -15,7 +15,7 @@ func (q *explainer) explainMirrors(f *facts, s *cairn.Share) string {
 	if set == nil || s.Deleted() {
 		return ""
 	}
-	f.addLine("copies", "%d in sync; hosts need %s=%d", len(set.Members), cairn.SpecMinCopies, set.MinCopies)
+	f.addLine("copies", "%d in sync; %s need %s=%d", len(set.Members), s.ClientNoun(), cairn.SpecMinCopies, set.MinCopies)
 	// Mirrors can only catch up with a primary that has its data.
 	active := q.view.Replica(s.Active)
 	if set.HasEnoughCopies() && !set.IsConverting() || !s.Fault.Healthy() || active.Have.Presence != cairn.Present || !q.view.CanLead(active) {
@@ -44,7 +44,7 @@ func (q *explainer) explainMirrors(f *facts, s *cairn.Share) string {
 	case s.Status == cairn.StatusCreating:
 		return fmt.Sprintf(" has been creating for %s, and waits %s", q.formatAge(s.CreatedAt), waits)
 	}
-	return fmt.Sprintf(" has blocked its hosts for %s, and waits %s", q.formatAge(set.BlockedAt), waits)
+	return fmt.Sprintf(" has blocked its %s for %s, and waits %s", s.ClientNoun(), q.formatAge(set.BlockedAt), waits)
 }
 
 // describeMirrorLag describes why a mirror is not in sync, or returns "" if it is.

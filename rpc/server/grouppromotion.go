@@ -11,12 +11,17 @@ import (
 
 // PromoteGroup promotes a standby of each member of a group.
 func (s *groupService) PromoteGroup(ctx context.Context, req *pb.PromoteGroupRequest) (*pb.PromoteGroupResponse, error) {
+	var notes []string
 	out, err := s.commitMutation(ctx, change{
 		mutation: req.GetMutation(),
 		build: func(v *fsm.View) (fsm.Command, error) {
 			g, err := callerOf(ctx).findGroup(v, req.GetGroup(), req.GetProject())
 			if err != nil {
 				return nil, err
+			}
+			notes = nil
+			for share := range v.Members(g.ID) {
+				notes = append(notes, withShareName(share, remountNotes(v, share, nil))...)
 			}
 			return s.planGroupPromotion(ctx, v, g, req.GetNode())
 		},
@@ -26,7 +31,7 @@ func (s *groupService) PromoteGroup(ctx context.Context, req *pb.PromoteGroupReq
 		return nil, err
 	}
 	group, err := lookUpGroupPB(out.view, out.id)
-	return &pb.PromoteGroupResponse{Group: group, Event: out.view.LastEvent(), Task: out.taskPB(), Members: lastPromotedMembers(out.view, cairn.GroupID(out.id))}, err
+	return &pb.PromoteGroupResponse{Group: group, Event: out.view.LastEvent(), Task: out.taskPB(), Notes: notes, Members: lastPromotedMembers(out.view, cairn.GroupID(out.id))}, err
 }
 
 // lastPromotedMembers returns the IDs of the shares in the group's most recent promotion. The tasks

@@ -264,5 +264,9 @@ func (s *groupService) RevertGroup(ctx context.Context, req *pb.RevertGroupReque
 		return nil, err
 	}
 	group, err := lookUpGroupPB(out.view, out.id)
-	return &pb.RevertGroupResponse{Group: group, Event: out.view.LastEvent(), Task: out.taskPB()}, err
+	response := &pb.RevertGroupResponse{Group: group, Event: out.view.LastEvent(), Task: out.taskPB()}
+	for share := range out.view.Members(cairn.GroupID(out.id)) {
+		response.Notes = append(response.Notes, withShareName(share, revertNotes(out.view, share))...)
+	}
+	return response, err
 }

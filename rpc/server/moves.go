@@ -18,6 +18,7 @@ import (
 // MoveShare starts moving one of a share's replicas to another pool.
 func (s *shareService) MoveShare(ctx context.Context, req *pb.MoveShareRequest) (*pb.MoveShareResponse, error) {
 	replica, task, why := cairn.ReplicaID(newID()), cairn.TaskID(newID()), ""
+	var notes []string
 	out, found, err := s.commitShareCommand(ctx, req.GetMutation(), req.GetShare(), req.GetProject(),
 		func(v *fsm.View, share *cairn.Share) (fsm.Command, error) {
 			from, err := findMoveSource(v, share, req.GetReplica())
@@ -26,6 +27,9 @@ func (s *shareService) MoveShare(ctx context.Context, req *pb.MoveShareRequest) 
 			}
 			c := &fsm.MoveShare{Share: share.ID, Task: task, From: from.ID, To: fsm.Placement{ID: replica}, Held: req.GetHold()}
 			c.To.Pool, why, err = s.chooseMoveTarget(v, share, from, req.GetPool())
+			if err == nil && from.ID == share.Active {
+				notes = remountNotes(v, share, v.Pool(c.To.Pool))
+			}
 			return c, err
 		},
 		func(share cairn.ShareID) fsm.Command { return &fsm.MoveShare{Share: share} })
@@ -33,7 +37,7 @@ func (s *shareService) MoveShare(ctx context.Context, req *pb.MoveShareRequest) 
 		return nil, err
 	}
 	c := out.cmd.(*fsm.MoveShare)
-	response := &pb.MoveShareResponse{Pool: poolName(out.view, c.To.Pool), Why: why, Event: out.view.LastEvent(), Task: out.taskPB()}
+	response := &pb.MoveShareResponse{Pool: poolName(out.view, c.To.Pool), Why: why, Notes: notes, Event: out.view.LastEvent(), Task: out.taskPB()}
 	if out.isDryRun && found != nil {
 		response.Share = sharePB(out.view, found, out.view.Task(found.ID))
 		return response, nil
@@ -111,18 +115,22 @@ func describePoolChoice(chosen cairn.PoolID, verdicts []placement.Verdict) strin
 func (s *shareService) CutOverShare(ctx context.Context, req *pb.CutOverShareRequest) (*pb.CutOverShareResponse, error) {
 	command := func(id cairn.ShareID) fsm.Command { return &fsm.CutOver{Share: id} }
 	var to *cairn.Replica
+	var notes []string
 	out, _, err := s.commitShareCommand(ctx, req.GetMutation(), req.GetShare(), req.GetProject(),
 		func(v *fsm.View, share *cairn.Share) (fsm.Command, error) {
 			c := &fsm.CutOver{Share: share.ID}
 			if move := v.Move(share.ID); move != nil {
 				c.Move, to = move.ID, v.Replica(move.To)
+				if move.From == share.Active {
+					notes = promotionNotes(v, share, move.To)
+				}
 			}
 			return c, nil
 		}, command)
 	if err != nil {
 		return nil, err
 	}
-	response := &pb.CutOverShareResponse{Event: out.view.LastEvent(), Task: out.taskPB(), LagMs: -1, LagBytes: -1}
+	response := &pb.CutOverShareResponse{Event: out.view.LastEvent(), Task: out.taskPB(), LagMs: -1, LagBytes: -1, Notes: notes}
 	if to != nil && !isMirror(out.view, to) {
 		state := s.fetchSyncStates(ctx, out.view, []*cairn.Replica{to})[to.ID]
 		copied := replicaSyncPB(out.view, to, state)

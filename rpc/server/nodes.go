@@ -174,6 +174,7 @@ func (s *nodeService) DrainNode(ctx context.Context, req *pb.DrainNodeRequest) (
 	response.Shares = truncateToMessageLimit(response.Shares)
 	if n.Draining {
 		response.Staying = truncateToMessageLimit(s.drainBlockers(ctx, out.view, n.ID))
+		response.Notes = drainNotes(out.view, n.ID)
 	}
 	return response, nil
 }
@@ -293,7 +294,7 @@ func describeNodeStopImpact(v *fsm.View, n *cairn.Node, raft Status) (reasons []
 			reasons = append(reasons, fmt.Sprintf("%s %s/%s: is served by this node and %s", s.Ref().Kind, s.Project, s.Name, describeLossOfActive(v, s, n.ID, keepsQuorum)))
 		}
 		if copies, isNeeded := copiesWithoutNode(v, s.ID, n.ID); isNeeded {
-			reasons = append(reasons, fmt.Sprintf("volume %s/%s: would have %d in sync, and hosts need %s=%d", s.Project, s.Name, copies, cairn.SpecMinCopies, minCopiesOf(v, s.ID)))
+			reasons = append(reasons, fmt.Sprintf("%s %s/%s: would have %d in sync, and %s need %s=%d", s.Ref().Kind, s.Project, s.Name, copies, s.ClientNoun(), cairn.SpecMinCopies, minCopiesOf(v, s.ID)))
 		}
 	}
 	return reasons
@@ -311,6 +312,10 @@ func describeLossOfActive(v *fsm.View, s *cairn.Share, node cairn.NodeID, keepsQ
 		return "would become unavailable"
 	case t.Replication != cairn.ReplicationSync:
 		return "would fail over without its last writes" + advice
+	case s.IsOnVolume && !hasFloatingAddress(v, s):
+		return "would fail over, but has no service address, so its clients must mount it again; set a service address and mount it there first"
+	case s.IsOnVolume:
+		return "would fail over, while its clients wait" + advice
 	}
 	if hosts := hostsBoundToOneNode(v, s); len(hosts) > 0 {
 		return fmt.Sprintf("would fail over, but has no service address, so host %s loses the disk if it connects to this node; set a service address and reconnect the host first", joinUpToFiveNames(hosts))

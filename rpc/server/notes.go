@@ -91,7 +91,7 @@ func formerMirrorNotes(v *fsm.View, id cairn.ShareID) []string {
 	}) {
 		return nil
 	}
-	risk := "the volume has no second copy"
+	risk := fmt.Sprintf("the %s has no second copy", v.Share(id).Ref().Kind)
 	if slices.ContainsFunc(replicas, v.MustDelayDiscard) {
 		risk = "new writes have no second copy, and a failover needs force"
 	}

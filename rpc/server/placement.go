@@ -44,6 +44,9 @@ func (s *clusterService) ExplainPlacement(ctx context.Context, req *pb.ExplainPl
 	if err != nil {
 		return nil, err
 	}
+	if err := fsm.CheckVolumeShare(&cairn.Share{Name: "NAME", Protocol: protocol, Size: req.GetSize()}, shareType); err != nil {
+		return nil, err
+	}
 	want := placement.Request{Fit: fsm.Fit{Protocol: protocol, Type: shareType}, Size: req.GetSize(), Zone: req.GetZone()}
 	if req.GetNetwork() != "" {
 		if req.GetProtocol() == "" {
@@ -87,6 +90,11 @@ func (c *caller) findTypeAndProtocol(v *fsm.View, typeName, protocolName string)
 		return nil, "", typeNotFoundError(typeName)
 	}
 	protocol, err := parseProtocol(v, protocolName, shareType.Format)
+	if protocolName == "" {
+		protocol = cmp.Or(placement.DefaultSynchronousProtocol(v, shareType), protocol)
+	} else if local := placement.LocalShareFallback(v, shareType, protocol); local != nil && c.canSeeType(local) {
+		shareType = local
+	}
 	return shareType, protocol, err
 }
 

@@ -272,6 +272,7 @@ func (s *replicaService) PromoteShare(ctx context.Context, req *pb.PromoteShareR
 	case req.GetForce():
 		return s.forcePromotion(ctx, req)
 	}
+	var notes []string
 	task := &cairn.Task{ID: cairn.TaskID(newID()), Kind: cairn.TaskPromote}
 	command := func(id cairn.ShareID) fsm.Command {
 		return &fsm.PromoteShare{Share: id, Replica: task.Replica, Task: task.ID}
@@ -286,7 +287,7 @@ func (s *replicaService) PromoteShare(ctx context.Context, req *pb.PromoteShareR
 			if err != nil {
 				return nil, err
 			}
-			task.Replica = row.ID
+			task.Replica, notes = row.ID, promotionNotes(v, share, row.ID)
 			return command(share.ID), nil
 		}, command)
 	if err != nil {
@@ -296,7 +297,7 @@ func (s *replicaService) PromoteShare(ctx context.Context, req *pb.PromoteShareR
 	if err != nil {
 		return nil, err
 	}
-	return &pb.PromoteShareResponse{Share: share, Event: out.view.LastEvent(), Task: out.taskPB()}, nil
+	return &pb.PromoteShareResponse{Share: share, Event: out.view.LastEvent(), Task: out.taskPB(), Notes: notes}, nil
 }
 
 // chooseStandby returns the replica that the request names, or by default the first in-sync standby
@@ -400,6 +401,7 @@ func (s *replicaService) forcePromotion(ctx context.Context, req *pb.PromoteShar
 	}
 	set := after.MirrorSet(share.ID)
 	return &pb.PromoteShareResponse{
+		Notes: promotionNotes(v, share, target),
 		Share: response, Event: after.LastEvent(), Task: taskPB(after.DescribeTask(task)), LeftBehindMs: window.Milliseconds(),
 		WritesLost: before != nil && set != nil && set.Losses > before.Losses,
 	}, err

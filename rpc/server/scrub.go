@@ -9,14 +9,15 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// ScrubVolume starts a task that compares and repairs the replicas of a synchronous volume.
+// ScrubVolume starts a task that compares and repairs the replicas of a synchronous volume or
+// share.
 func (s *volumeService) ScrubVolume(ctx context.Context, req *pb.ScrubVolumeRequest) (*pb.ScrubVolumeResponse, error) {
 	task := cairn.TaskID(newID())
 	command := func(id string) fsm.Command { return &fsm.StartScrub{Share: cairn.ShareID(id), Task: task} }
 	out, err := s.commitMutation(ctx, change{
 		mutation: req.GetMutation(),
 		build: func(v *fsm.View) (fsm.Command, error) {
-			volume, err := callerOf(ctx).findVolume(v, req.GetVolume(), req.GetProject())
+			volume, err := callerOf(ctx).findShare(v, qualifyVolumeName(req.GetVolume()), req.GetProject())
 			if err != nil {
 				return nil, err
 			}
@@ -88,7 +89,11 @@ func (q *explainer) explainScrub(f *facts, s *cairn.Share) {
 		return
 	}
 	if set.Scrub.Last.Progress.Copies < int64(len(set.Members)) && set.Scrub.Last.EndedAt != 0 {
-		f.addLine("operator", "more replicas are in sync now, and may have a good copy: cairn volume scrub %s --project %s", s.Name, s.Project)
+		f.addLine("operator", "more replicas are in sync now, and may have a good copy: cairn %s scrub %s --project %s", s.Ref().Kind, s.Name, s.Project)
+		return
+	}
+	if s.IsOnVolume {
+		f.addLine("operator", "revert the share, restore a backup, or choose the replica to retain (see: cairn share scrub --help); then run: cairn share scrub %s --project %s", s.Name, s.Project)
 		return
 	}
 	f.addLine("operator", "overwrite these bytes from a host, or choose the replica to retain (see: cairn volume scrub --help); then run: cairn volume scrub %s --project %s", s.Name, s.Project)

@@ -22,12 +22,17 @@ func (s *Server) attachmentSecret(id cairn.RuleID) (string, cairn.Secret) {
 	return cairn.AttachmentSecret(s.cfg.AttachmentKey, id)
 }
 
+// qualifyVolumeName adds "volume/" to a name without a prefix.
+func qualifyVolumeName(text string) string {
+	if !strings.Contains(text, "/") && !isID(text) && text != "" {
+		return string(cairn.KindVolume) + "/" + text
+	}
+	return text
+}
+
 // findVolume finds a volume by name or ID. The name needs no "volume/" prefix.
 func (c *caller) findVolume(v *fsm.View, text, project string) (*cairn.Share, error) {
-	if !strings.Contains(text, "/") && !isID(text) && text != "" {
-		text = string(cairn.KindVolume) + "/" + text
-	}
-	share, err := c.findShare(v, text, project)
+	share, err := c.findShare(v, qualifyVolumeName(text), project)
 	if err == nil && !share.IsVolume() {
 		return nil, fmt.Errorf("%s: is not a volume: %w", share.Ref(), cairn.ErrInvalid)
 	}

@@ -294,6 +294,7 @@ member.`,
 			if err != nil {
 				return err
 			}
+			r.printNotes(groupRef(args[0]), resp.GetNotes())
 			if !r.printIfDryRun("promote %s", groupRef(args[0])) {
 				if err := r.waitForOperation(ctx, groupRef(args[0]), in, resp); err != nil {
 					return err

@@ -217,6 +217,7 @@ confirmation; without a terminal, pass --yes. If one member cannot be reverted, 
 				return err
 			}
 			reverted := resp.GetGroup()
+			r.printNotes(groupRef(reverted.GetName()), resp.GetNotes())
 			if !r.printIfDryRun("revert %s to snapshot %s%s", groupRef(reverted.GetName()), name, deletions) {
 				if err := r.waitForOperation(ctx, groupRef(reverted.GetName()), in, resp); err != nil {
 					return err

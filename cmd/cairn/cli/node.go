@@ -117,7 +117,7 @@ again, but moves nothing back.`,
 				if shares := resp.GetShares(); len(shares) > 0 {
 					r.notef("node/%s still holds %s", resp.GetNode().GetName(), formatShareCountAndNames(shares))
 				}
-				for _, why := range resp.GetStaying() {
+				for _, why := range append(resp.GetNotes(), resp.GetStaying()...) {
 					r.notef("%s", why)
 				}
 			}

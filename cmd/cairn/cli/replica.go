@@ -57,7 +57,7 @@ func (a *App) newReplicaAddCmd() *cobra.Command {
 		long: `Add a replica of a share on another node. It receives its data from the active replica, and is out_of_sync until it has
 everything, including snapshots. Types that were created without replication_type do not allow it.
 
-A synchronous volume gets a mirror. With --async it gets a standby that hosts never wait for, such as in a distant zone.`,
+A synchronous volume or share gets a mirror. With --async a volume gets a standby that hosts never wait for, such as in a distant zone.`,
 		example:  "cairn replica add docs --zone ber2",
 		features: withOutput | withProject | withDryRun | withWait,
 		run: func(ctx context.Context, r *runner, args []string) error {
@@ -134,7 +134,7 @@ func (a *App) newReplicaListCmd() *cobra.Command {
 estimates how much data it lacks. If the share's type is readable, -o wide shows where clients can read each standby; they see
 the share as it was LAG ago.
 
-For a synchronous volume, LATENCY is how long a mirror takes to acknowledge a write, and COMPARED is the progress of one that
+For a synchronous volume or share, LATENCY is how long a mirror takes to acknowledge a write, and COMPARED is the progress of one that
 is catching up.
 
 --diverged lists data that only a formerly active replica has, as snapshots. You can mount them (cairn snapshot allow), copy
@@ -160,7 +160,7 @@ them (cairn share create --from-snapshot) and delete them (cairn snapshot delete
 				for _, s := range resp.GetReplicas() {
 					replicas = append(replicas, s.GetReplica())
 				}
-				r.notef("%s: %s", shareNameToRef(share), describeCopies(replicas, resp.GetMinCopies()))
+				r.notef("%s: %s", shareNameToRef(share), describeCopies(strings.HasPrefix(share, string(cairn.KindVolume)+"/"), replicas, resp.GetMinCopies()))
 				return r.print(mirrorSyncView(replicas...).newListResult(resp.GetReplicas(), "no replicas"))
 			}
 			return r.print(syncView.newListResult(resp.GetReplicas(), "no replicas"))
@@ -205,13 +205,15 @@ replica by its node or ID; without it the cluster chooses one that is in sync.
 
 With --force the replica takes over without a final sync from the active replica. Use it when the active replica's node
 will not be back soon. The old replica keeps what was written since the last sync: see cairn replica list --diverged.
-A mirror of a synchronous volume lacks no flushed write if it is in sync.`,
+A mirror of a synchronous volume or share lacks no flushed write if it is in sync.
+
+` + remountHelp,
 		example:  "cairn share promote docs --to n2",
 		features: withOutput | withProject | withDryRun | withWait | withConfirm,
 		run: func(ctx context.Context, r *runner, args []string) error {
 			name := trimKindPrefix(cairn.KindShare, args[0])
 			if force {
-				if err := r.confirm(ctx, true, "%s will lack the writes that the new active replica has not received", shareNameToRef(name)); err != nil {
+				if err := r.confirm(ctx, true, "%s will lack the writes that the new active replica has not received%s", shareNameToRef(name), r.promotionRemountClause(ctx, name)); err != nil {
 					return err
 				}
 			}
@@ -223,6 +225,7 @@ A mirror of a synchronous volume lacks no flushed write if it is in sync.`,
 			if force {
 				r.notef("%s", describeForcedLoss(resp))
 			}
+			r.printNotes(shareRef(resp.GetShare()), resp.GetNotes())
 			r.printIfDryRun("promote %s", shareRef(resp.GetShare()))
 			share, err := r.waitForShare(ctx, in, resp)
 			if err != nil {

@@ -8,7 +8,7 @@ import (
 )
 
 func TestReplacedMirrorIsNotCounted(t *testing.T) {
-	got := describeCopies([]*pb.Replica{{State: "active"}, {State: "in_sync"}, {State: "out_of_sync", Status: "deleting"}}, 2)
+	got := describeCopies(true, []*pb.Replica{{State: "active"}, {State: "in_sync"}, {State: "out_of_sync", Status: "deleting"}}, 2)
 	if !strings.HasPrefix(got, "2 of 2 replicas") {
 		t.Errorf("got %q, want 2 of 2 replicas", got)
 	}

@@ -73,16 +73,20 @@ func formatMirrorLatency(f formatter, r *pb.Replica) string {
 // isBeingRemoved is true for a replaced replica until its node returns, which may be never.
 func isBeingRemoved(r *pb.Replica) bool { return r.GetStatus() == string(cairn.StatusDeleting) }
 
-// describeCopies tells how many replicas of a synchronous volume are in sync, and how many must be.
-func describeCopies(replicas []*pb.Replica, minCopies int32) string {
-	members := 0
+// describeCopies tells how many replicas of a synchronous volume or share are in sync, and how many
+// must be.
+func describeCopies(isVolume bool, replicas []*pb.Replica, minCopies int32) string {
+	members, users := 0, "clients"
+	if isVolume {
+		users = "hosts"
+	}
 	replicas = slices.DeleteFunc(slices.Clone(replicas), func(r *pb.Replica) bool { return r.GetAsync() || isBeingRemoved(r) })
 	for _, r := range replicas {
 		if r.GetState() != string(cairn.ReplicaOutOfSync) {
 			members++
 		}
 	}
-	return fmt.Sprintf("%d of %d replicas in sync; hosts need %s=%d", members, len(replicas), cairn.SpecMinCopies, minCopies)
+	return fmt.Sprintf("%d of %d replicas in sync; %s need %s=%d", members, len(replicas), users, cairn.SpecMinCopies, minCopies)
 }
 
 // describeForcedLoss tells which writes a forced promotion has left behind.
@@ -90,6 +94,8 @@ func describeForcedLoss(resp *pb.PromoteShareResponse) string {
 	switch {
 	case resp.GetShare().GetMinCopies() == 0:
 		return fmt.Sprintf("up to %s of writes will be missing", time.Duration(resp.GetLeftBehindMs())*time.Millisecond)
+	case resp.GetWritesLost() && kindOfShare(resp.GetShare()) == fileShares:
+		return "writes may be missing; check the files before you use the share again"
 	case resp.GetWritesLost():
 		return "writes may be missing; check the file systems before you use the volume again"
 	}

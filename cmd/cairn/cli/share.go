@@ -77,7 +77,7 @@ func (a *App) newShareCmd() *cobra.Command {
 	n := fileShares
 	return a.newParentCommand("share", "File shares",
 		a.newShareCreateCmd(n), a.newShareListCmd(n), a.newShareShowCmd(n), a.newShareDeleteCmd(n), a.newShareRestoreCmd(n), a.newShareExtendCmd(n), a.newShareShrinkCmd(), a.newShareRevertCmd(n),
-		a.newShareRenameCmd(n), a.newSharePromoteCmd(), a.newShareMoveCmd(n), a.newShareSetCmd(n), a.newShareSetAddressCmd(), a.newShareTransferCmd(n), a.newShareAcceptCmd(n), a.newShareManageCmd(n), a.newShareUnmanageCmd(n))
+		a.newShareRenameCmd(n), a.newSharePromoteCmd(), a.newShareScrubCmd(), a.newShareMoveCmd(n), a.newShareSetCmd(n), a.newShareSetAddressCmd(), a.newShareTransferCmd(n), a.newShareAcceptCmd(n), a.newShareManageCmd(n), a.newShareUnmanageCmd(n))
 }
 
 // shareArg is the argument that names an existing share.
@@ -128,7 +128,7 @@ cairn share create docs --size 10GiB --dry-run`,
 	a.addAffinityFlags(cmd, &in.Near, &in.ApartFrom)
 	const replicasHelp = "number of replicas, on different nodes; types created without replication_type allow only one, and default_replicas changes the default"
 	if n == fileShares {
-		cmd.Flags().Int32Var(&in.Replicas, "replicas", 1, replicasHelp)
+		cmd.Flags().Int32Var(&in.Replicas, "replicas", 1, replicasHelp+", which is 3 for "+cairn.MirroredShareType)
 	} else {
 		cmd.Flags().Int32Var(&in.Replicas, "replicas", 0, replicasHelp+" (default: 1, or 3 for a synchronous type such as "+cairn.MirroredType+")")
 	}
@@ -281,7 +281,7 @@ func (a *App) newShareShowCmd(n shareKind) *cobra.Command {
 				lines(out, p)
 				out.WriteByte('\n')
 				if s := resp.GetShare(); s.GetMinCopies() > 0 {
-					out.WriteString(describeCopies(s.GetReplicas(), s.GetMinCopies()) + "\n")
+					out.WriteString(describeCopies(kindOfShare(s) == volumes, s.GetReplicas(), s.GetMinCopies()) + "\n")
 					out.WriteString(describeScrub(p.formatter, s.GetScrub()))
 					mirrorView.writeTable(out, p, s.GetReplicas())
 					return

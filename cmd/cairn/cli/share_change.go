@@ -65,7 +65,7 @@ terminal, pass --yes. Clients cannot use the share meanwhile.` + revertSnapshots
 		features: withOutput | withProject | withDryRun | withWait | withConfirm,
 		run: func(ctx context.Context, r *runner, args []string) error {
 			name := trimKindPrefix(cairn.KindShare, args[0])
-			if err := r.confirm(ctx, true, "%s will lose all changes since snapshot %s", shareNameToRef(name), args[1]); err != nil {
+			if err := r.confirm(ctx, true, "%s will lose all changes since snapshot %s%s", shareNameToRef(name), args[1], r.revertRemountClause(ctx, name)); err != nil {
 				return err
 			}
 			in := &pb.RevertShareRequest{Mutation: r.newMutationOptions(), Share: name, Snapshot: args[1]}
@@ -79,6 +79,7 @@ terminal, pass --yes. Clients cannot use the share meanwhile.` + revertSnapshots
 				return err
 			}
 			share := resp.GetShare()
+			r.printNotes(shareRef(share), resp.GetNotes())
 			if !r.printIfDryRun("revert %s to snapshot %s%s", shareRef(share), args[1], deletions) {
 				if share, err = r.waitForShare(ctx, in, resp); err != nil {
 					return err

@@ -13,6 +13,10 @@ import (
 
 func (a *App) newShareMoveCmd(n shareKind) *cobra.Command {
 	in, when := &pb.MoveShareRequest{}, cutOverFlag{}
+	help := ""
+	if n == fileShares {
+		help = "\n\n" + remountHelp
+	}
 	cmd := n.newCommand(a, commandSpec{
 		use: "move", args: []arg{shareArg}, short: "Move a share to another pool while clients use it",
 		long: `Move a share with its snapshots to another pool, on the same node or another one, while clients use it. When the new replica is
@@ -22,7 +26,7 @@ pool, and says why.
 If the share has several replicas, the active one moves, or the one that --from names. cairn task show shows the progress, and
 cairn task cancel cancels the move until the new replica takes over. The move continues if you interrupt this command.
 
-With --cut-over manual the new replica is kept up to date until you run the command again with --cut-over.`,
+With --cut-over manual the new replica is kept up to date until you run the command again with --cut-over.` + help,
 		example:  "cairn share move docs --to n3/tank\ncairn share move docs --cut-over manual\ncairn share move docs --cut-over",
 		features: withOutput | withProject | withDryRun | withWait,
 		run: func(ctx context.Context, r *runner, args []string) error {
@@ -43,6 +47,7 @@ With --cut-over manual the new replica is kept up to date until you run the comm
 			if resp.GetWhy() != "" {
 				r.notef("%s moves to %s: %s", shareRef(share), resp.GetPool(), resp.GetWhy())
 			}
+			r.printNotes(shareRef(share), resp.GetNotes())
 			if !r.printIfDryRun("move %s to %s", shareRef(share), resp.GetPool()) {
 				if share, err = r.waitForShare(ctx, in, resp); err != nil {
 					return err
@@ -78,6 +83,7 @@ func (r *runner) cutOverShare(ctx context.Context, name string) error {
 		r.notef("the new replica is %s behind and lacks about %s; clients wait until it has that",
 			formatDuration(time.Duration(lag)*time.Millisecond), cairn.FormatSize(max(0, resp.GetLagBytes())))
 	}
+	r.printNotes(shareRef(share), resp.GetNotes())
 	if !r.printIfDryRun("make the new replica of %s take over", shareRef(share)) {
 		if share, err = r.waitForShare(ctx, in, resp); err != nil {
 			return err

@@ -6,7 +6,6 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/cairn-storage/cairn"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
@@ -28,30 +27,51 @@ bytes, or choose the replica to retain:
   3. Scrub again. The primary and its copy now repair the third replica.`,
 		example:  "cairn volume scrub db",
 		features: withOutput | withProject | withDryRun | withWait | noDeadline,
-		run: func(ctx context.Context, r *runner, args []string) error {
-			name := trimKindPrefix(cairn.KindVolume, args[0])
-			resp, err := r.ScrubVolume(ctx, &pb.ScrubVolumeRequest{Mutation: r.newMutationOptions(), Volume: name})
-			if err != nil {
-				return err
-			}
-			ref := volumes.withKindPrefix(name)
-			if r.printIfDryRun("scrub %s", ref); resp.GetTask() == nil {
-				return nil
-			}
-			task, err := r.waitForTask(ctx, ref, resp.GetTask())
-			if err != nil {
-				return err
-			}
-			return r.print(newScrubView(name).newRowResult(task))
-		},
+		run:      volumes.scrub,
 	})
 }
 
-func newScrubView(volume string) view[*pb.Task] {
+func (a *App) newShareScrubCmd() *cobra.Command {
+	return a.newCommand(commandSpec{
+		use: "scrub", args: []arg{shareArg}, short: "Compare the replicas of a synchronous share, and repair them",
+		long: `Verify a synchronous share and its snapshots on all replicas, while clients use it. A block that does not match its checksum,
+or that cannot be read, is repaired from a good copy. Nodes also do this weekly by default, and after a read has found damage.
+If the command is interrupted, the scrub continues; cairn task cancel stops it.
+
+If damage remains, the command fails. If no replica has a good copy (data_lost), revert the share, restore a backup, or delete
+the damaged snapshot. Then scrub again. If copies differ without a majority (replicas_differ), choose the replica to retain as
+cairn volume scrub --help describes.`,
+		example:  "cairn share scrub docs",
+		features: withOutput | withProject | withDryRun | withWait | noDeadline,
+		run:      fileShares.scrub,
+	})
+}
+
+func (n shareKind) scrub(ctx context.Context, r *runner, args []string) error {
+	name, ref := trimKindPrefix(n.kind, args[0]), n.withKindPrefix(args[0])
+	in := &pb.ScrubVolumeRequest{Mutation: r.newMutationOptions(), Volume: name}
+	if n == fileShares {
+		in.Volume = ref
+	}
+	resp, err := r.ScrubVolume(ctx, in)
+	if err != nil {
+		return err
+	}
+	if r.printIfDryRun("scrub %s", ref); resp.GetTask() == nil {
+		return nil
+	}
+	task, err := r.waitForTask(ctx, ref, resp.GetTask())
+	if err != nil {
+		return err
+	}
+	return r.print(newScrubView(n, name).newRowResult(task))
+}
+
+func newScrubView(n shareKind, name string) view[*pb.Task] {
 	return view[*pb.Task]{
 		ref: taskRef,
 		columns: []Column[*pb.Task]{
-			{Header: "VOLUME", Cell: func(formatter, *pb.Task) string { return volume }},
+			{Header: n.adaptHelpText("SHARE"), Cell: func(formatter, *pb.Task) string { return name }},
 			{Header: "STATE", Cell: func(_ formatter, t *pb.Task) string { return t.GetState() }},
 			{Header: "TOOK", Cell: func(f formatter, t *pb.Task) string { return f.formatElapsed(t.GetStartedAt(), t.GetEndedAt()) }},
 			{Header: "RESULT", Cell: func(_ formatter, t *pb.Task) string { return t.GetResult() }},

@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -25,9 +26,30 @@ func Machine(config node.Config) []Check {
 		{"clock", func(context.Context) Finding { return checkClockSync() }},
 	}
 	for _, name := range node.Modules(config) {
-		checks = append(checks, Check{"module " + name, func(context.Context) Finding { return checkModule("/", name) }})
+		check := checkModule
+		if slices.Contains(node.OptionalModules(config), name) {
+			check = checkVolumeShareModule
+		}
+		checks = append(checks, Check{"module " + name, func(context.Context) Finding { return check("/", name) }})
+	}
+	if config.CanServeVolumeShares() {
+		checks = append(checks, Check{"tool mkfs.xfs", func(context.Context) Finding {
+			return optionalForVolumeShares(checkProgramInstalled("mkfs.xfs", "xfsprogs"))
+		}})
 	}
 	return checks
+}
+
+func checkVolumeShareModule(root, name string) Finding {
+	return optionalForVolumeShares(checkModule(root, name))
+}
+
+// optionalForVolumeShares reduces a problem to advice, because most nodes have no synchronous shares.
+func optionalForVolumeShares(found Finding) Finding {
+	if found.Level != Problem {
+		return found
+	}
+	return adviceFinding("only synchronous shares need it: %s", found.Text)
 }
 
 // checkModule checks that a kernel module is loaded, built in or loadable. root is "/" except in

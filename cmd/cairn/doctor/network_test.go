@@ -86,6 +86,9 @@ func TestCheckModule(t *testing.T) {
 	write(filepath.Join(dir, "modules.builtin"), "kernel/fs/ext4/ext4.ko\n")
 	write(filepath.Join(dir, "modules.dep"), "kernel/drivers/md/dm-thin-pool.ko.xz: kernel/x.ko\n")
 	write("sys/module/xfs/refcnt", "1")
+	if f := checkVolumeShareModule(root, "fuse"); f.Level != Advice {
+		t.Errorf("a missing module that only synchronous shares need: %+v", f)
+	}
 	for name, want := range map[string]Level{"ext4": OK, "dm_thin_pool": OK, "xfs": OK, "zfs": Problem} {
 		if f := checkModule(root, name); f.Level != want {
 			t.Errorf("%s: %+v, want %s", name, f, want)

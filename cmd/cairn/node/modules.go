@@ -14,8 +14,26 @@ const modprobeTimeout = time.Minute
 // ModuleNBD is the kernel module that only synchronous volumes over iSCSI need.
 const ModuleNBD = "nbd"
 
-// Modules returns the kernel modules that the configuration needs, sorted.
-func Modules(config Config) (names []string) {
+// CanServeVolumeShares reports whether the configuration has a file server for synchronous shares.
+func (c Config) CanServeVolumeShares() bool {
+	return c.SMB != nil || c.NFS != nil && c.NFS.Server != NFSKernel
+}
+
+// Modules returns the kernel modules that the configuration needs, and its OptionalModules, sorted.
+func Modules(config Config) []string {
+	return slices.Sorted(slices.Values(append(requiredModules(config), OptionalModules(config)...)))
+}
+
+// OptionalModules returns the kernel modules that only synchronous shares need.
+func OptionalModules(config Config) []string {
+	if !config.CanServeVolumeShares() {
+		return nil
+	}
+	required := requiredModules(config)
+	return slices.DeleteFunc([]string{"fuse", "loop", "xfs"}, func(name string) bool { return slices.Contains(required, name) })
+}
+
+func requiredModules(config Config) (names []string) {
 	byDriver := map[string][]string{DriverZFS: {"zfs"}, DriverBtrfs: {"btrfs"}, DriverLVM: {"dm_mod", "dm_snapshot", "dm_thin_pool"}}
 	for _, pool := range config.Pools {
 		names = append(names, byDriver[pool.Driver]...)
@@ -54,12 +72,16 @@ func Modules(config Config) (names []string) {
 // LoadModules loads the kernel modules that the configuration needs. A missing module does not
 // prevent the others from being loaded.
 func LoadModules(ctx context.Context, config Config) error {
-	names := Modules(config)
+	ctx, cancel := context.WithTimeout(ctx, modprobeTimeout)
+	defer cancel()
+	if optional := OptionalModules(config); len(optional) > 0 {
+		// The node works without them, and the notes of its pools name what is missing.
+		_, _ = tool.NewMachine().Run(ctx, tool.Cmd{Name: "modprobe", Args: append([]string{"-a"}, optional...)})
+	}
+	names := requiredModules(config)
 	if len(names) == 0 {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, modprobeTimeout)
-	defer cancel()
 	if _, err := tool.NewMachine().Run(ctx, tool.Cmd{Name: "modprobe", Args: append([]string{"-a"}, names...)}); err != nil {
 		return fmt.Errorf("kernel modules: %w; see which are missing: cairn doctor", err)
 	}

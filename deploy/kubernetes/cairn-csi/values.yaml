@@ -29,6 +29,8 @@ storageClasses:
     mountOptions: [discard]
   cairn-shared:
     parameters: {protocol: nfs}
+  cairn-shared-mirrored:
+    parameters: {protocol: nfs, type: mirrored-share}
 
 controller:
   replicas: 2

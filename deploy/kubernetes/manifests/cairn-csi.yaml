@@ -32,6 +32,19 @@ mountOptions: []
 parameters:
   protocol: "nfs"
 ---
+apiVersion: storage.k8s.io/v1
+kind: StorageClass
+metadata:
+  name: "cairn-shared-mirrored"
+provisioner: csi.cairn-storage.github.io
+allowVolumeExpansion: true
+reclaimPolicy: Delete
+volumeBindingMode: Immediate
+mountOptions: []
+parameters:
+  protocol: "nfs"
+  type: "mirrored-share"
+---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata: {name: cairn-csi-controller}

@@ -267,6 +267,13 @@ func TestMirroredTypeIsBuiltIn(t *testing.T) {
 	}
 }
 
+func TestTypesOfSharesOnVolumesAreBuiltIn(t *testing.T) {
+	plan, err := planFromManifestText("shares: [{name: team, size: 1G, type: mirrored-share}]", Listing{}, Options{})
+	if err != nil || len(plan.Changes) != 1 {
+		t.Fatalf("plan: %v, %v; want only the creation of the share", plan, err)
+	}
+}
+
 // TestRetypeAddsAndRemovesMirrors checks that a conversion needs no other change of the replicas.
 func TestRetypeAddsAndRemovesMirrors(t *testing.T) {
 	for name, c := range map[string]struct {

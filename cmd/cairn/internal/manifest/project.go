@@ -76,6 +76,9 @@ func (p *projectPlanner) planShare(want, have *share) {
 	wasBusy := s.isPending && have.live != nil
 	next := *have
 	next.typeName = cmp.Or(want.typeName, have.typeName)
+	if next.typeName == cairn.DefaultType && have.typeName == cairn.LocalShareType {
+		next.typeName = have.typeName // The server has chosen it in place of the default type.
+	}
 	nextType := p.findType(next.typeName)
 	if nextType != nil && nextType.specs["replication_type"] == "" && have.live.GetMinCopies() > 0 {
 		next.replicas = 1 // The retype removes the mirrors.
@@ -150,8 +153,9 @@ func (p *projectPlanner) findType(name string) *shareType {
 		return t
 	}
 	// The server stores a built-in type with its first share.
-	builtIn.Specs["snapshot_support"], builtIn.Specs["replication_type"] = "true", string(builtIn.Replication)
-	return &shareType{name: name, format: string(builtIn.Format), specs: builtIn.Specs}
+	specs := map[string]string{"snapshot_support": "true", "replication_type": string(builtIn.Replication)}
+	maps.Copy(specs, builtIn.Specs)
+	return &shareType{name: name, format: string(builtIn.Format), specs: specs}
 }
 
 // validateShareDeclaration rejects declared changes to a share that the API cannot make. It also

@@ -103,8 +103,9 @@ func (s *Service) typeSpecs(ctx context.Context, name string) (map[string]string
 	response, err := s.Cluster.API().Types().GetType(ctx, &pb.GetTypeRequest{Name: name})
 	switch builtIn := cairn.BuiltInType(name); {
 	case errors.Is(err, cairn.ErrNotFound) && builtIn != nil: // The first share stores this type.
-		builtIn.Specs["replication_type"] = string(builtIn.Replication)
-		return builtIn.Specs, nil
+		specs := map[string]string{"replication_type": string(builtIn.Replication)}
+		maps.Copy(specs, builtIn.Specs)
+		return specs, nil
 	case errors.Is(err, cairn.ErrNotFound):
 		return nil, fmt.Errorf("type %.60q: does not exist; see cairn type list: %w", name, cairn.ErrInvalid)
 	}

@@ -92,6 +92,12 @@ func (s *Service) findOrCreate(ctx context.Context, req *csi.CreateVolumeRequest
 		request.Zone = "" // Nodes reach the pools of every zone.
 		created, err = s.Cluster.API().Shares().CreateShare(ctx, request)
 	}
+	if errors.Is(err, cairn.ErrInvalid) && c.typeName == cairn.DefaultType && request.GetSize() < cairn.MinVolumeShareSize {
+		// The cluster may have replaced the default type with one that has a minimum size.
+		if request.Size, _ = chooseSize(req.GetCapacityRange(), cairn.MinVolumeShareSize); request.GetSize() > 0 {
+			created, err = s.Cluster.API().Shares().CreateShare(ctx, request)
+		}
+	}
 	return created.GetShare(), created.GetTask(), err
 }
 
@@ -101,9 +107,21 @@ func (s *Service) newCreateRequest(ctx context.Context, req *csi.CreateVolumeReq
 		Name: toName(req.GetName()), Type: c.typeName, Replicas: c.replicas, Protocol: string(c.protocol), Format: string(c.protocol.Traits().Format),
 		SourceSnapshot: source.GetSnapshot().GetSnapshotId(), SourceShare: source.GetVolume().GetVolumeId(), Metadata: map[string]string{},
 	}
-	minimum, isNew, err := s.inspectSource(ctx, source)
+	minimum, origin, isNew, err := s.inspectSource(ctx, source)
 	if err != nil {
 		return nil, err
+	}
+	if c.typeName == cairn.DefaultType && origin.GetType() == cairn.LocalShareType {
+		request.Type = origin.GetType() // The cluster has chosen it in place of the default type.
+	}
+	if !c.isVolume() {
+		specs, err := s.typeSpecs(ctx, c.typeName)
+		if err != nil {
+			return nil, err
+		}
+		if isSynchronous(specs) {
+			minimum = max(minimum, cairn.MinVolumeShareSize)
+		}
 	}
 	for _, capability := range req.GetVolumeCapabilities() {
 		access, _ := plugin.ParseAccess(capability) // CreateVolume has checked it.
@@ -134,21 +152,22 @@ func (s *Service) newCreateRequest(ctx context.Context, req *csi.CreateVolumeReq
 	return request, err
 }
 
-// inspectSource returns the size of a new volume's source, and whether the source is still unused.
-func (s *Service) inspectSource(ctx context.Context, source *csi.VolumeContentSource) (size int64, isNew bool, err error) {
+// inspectSource returns the size of a new volume's source, the volume that the source belongs to,
+// and whether the source is still unused.
+func (s *Service) inspectSource(ctx context.Context, source *csi.VolumeContentSource) (size int64, _ *pb.Share, isNew bool, err error) {
 	switch {
 	case source == nil:
-		return 0, true, nil
+		return 0, nil, true, nil
 	case source.GetSnapshot() == nil:
 		volume, err := s.Cluster.Volume(ctx, source.GetVolume().GetVolumeId())
-		return volume.GetSize(), isUnused(volume.GetMetadata()), err
+		return volume.GetSize(), volume, isUnused(volume.GetMetadata()), err
 	}
 	snapshot, err := s.findSnapshot(ctx, source.GetSnapshot().GetSnapshotId())
 	if err != nil {
-		return 0, false, err
+		return 0, nil, false, err
 	}
 	origin, err := s.Cluster.API().Shares().GetShare(ctx, &pb.GetShareRequest{Share: snapshot.GetShare()})
-	return snapshot.GetSize(), isUnused(snapshot.GetMetadata()) || isUnused(origin.GetShare().GetMetadata()), err
+	return snapshot.GetSize(), origin.GetShare(), isUnused(snapshot.GetMetadata()) || isUnused(origin.GetShare().GetMetadata()), err
 }
 
 func isUnused(metadata map[string]string) bool { return metadata[plugin.StateKey] == plugin.StateNew }

@@ -67,6 +67,11 @@ func createShare(r *rest.Request) (rest.Response, error) {
 		return rest.Response{}, err
 	}
 	updateAffinityPeers(r, s, true)
+	if s.GetType() == cairn.LocalShareType && resource.IsBuiltInType(t) { // The cluster has replaced the default type.
+		if t, err = typeOfShare(r, s); err != nil {
+			return rest.Response{}, err
+		}
+	}
 	return rest.OK("share", newShareView(r, s, t))
 }
 

@@ -62,7 +62,7 @@ func newShareView(r *rest.Request, s *pb.Share, t *pb.ShareType) shareView {
 		Metadata: s.GetMetadata(), Public: s.GetPublic(), Type: typeName, VolumeType: typeName, TypeID: s.GetTypeId(), TypeName: typeName,
 		Snapshots: specs["snapshot_support"] == "true", Clones: specs["create_share_from_snapshot_support"] == "true",
 		Reverts: specs["revert_to_snapshot_support"] == "true", MountsSnapshots: specs["mount_snapshot_support"] == "true",
-		TaskState: rest.Nullable(shareTaskState(s)), AccessStatus: shareAccessStatus(r, s), Replication: rest.Nullable(specs["replication_type"]),
+		TaskState: rest.Nullable(shareTaskState(s)), AccessStatus: shareAccessStatus(r, s), Replication: rest.Nullable(resource.ManilaReplicationType(t)),
 		HasReplicas: shareHasReplicas(s), User: rest.Nullable(s.GetCreator()), Group: rest.Nullable(s.GetGroupId()), Progress: shareProgress(s.GetStatus()),
 		Network: rest.Nullable(s.GetNetworkId()), Server: rest.Nullable(s.GetServerId()),
 	}

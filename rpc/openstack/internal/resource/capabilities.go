@@ -146,6 +146,11 @@ func protocolNames(format cairn.Format) (protocols []cairn.Protocol, names []str
 	return []cairn.Protocol{cairn.ProtocolNFS, cairn.ProtocolSMB, cairn.ProtocolWebDAV}, []string{"NFS", "CIFS", "WEBDAV"}
 }
 
+// servesProtocol reports whether a pool serves the protocol for any type.
+func servesProtocol(p *pb.Pool, protocol cairn.Protocol) bool {
+	return slices.Contains(p.GetProtocols(), string(protocol)) || slices.Contains(p.GetCapabilities(), string(protocol.VolumeCapability()))
+}
+
 // protocolCapability is a list such as NFS_CIFS in Manila, and the volume's protocol in Cinder.
 func protocolCapability(format cairn.Format) capability {
 	protocols, names := protocolNames(format)
@@ -155,7 +160,7 @@ func protocolCapability(format cairn.Format) capability {
 			// Manila's tools compare the whole value and know only NFS and CIFS, so the other
 			// protocols appear only as a pool's first.
 			isListed := served == nil || protocol == cairn.ProtocolSMB
-			if isListed && slices.Contains(p.GetProtocols(), string(protocol)) {
+			if isListed && servesProtocol(p, protocol) {
 				served = append(served, names[i])
 			}
 		}

@@ -36,6 +36,9 @@ const (
 	cinderZonesSpec  = "RESKEY:availability_zones"
 	filterSpec       = "placement:filter"
 	replicationSpec  = "replication_type"
+	// synchronousSpec makes a share type replicate synchronously. Manila's clients reject a
+	// replication_type that they do not know, so they see dr.
+	synchronousSpec = "cairn:synchronous"
 )
 
 // FeatureSpecs returns the boolean specs that both Manila and Cairn have. The others need the
@@ -53,7 +56,7 @@ func isSetting(key string) bool {
 		return slices.Contains([]string{"placement", "cairn", "zfs", "btrfs", "lvm", "dir"}, scope)
 	}
 	return slices.Contains(RateSpecs(), key) ||
-		slices.Contains([]string{"driver", "failover", "max_rpo", "rebuild_after", "reattach", cairn.SpecBin, cairn.SpecMinCopies, cairn.SpecSectorSize, cairn.SpecMemberPromotion}, key)
+		slices.Contains([]string{"driver", "failover", "max_rpo", "rebuild_after", "reattach", cairn.SpecDefaultReplicas, cairn.SpecBin, cairn.SpecMinCopies, cairn.SpecSectorSize, cairn.SpecMemberPromotion}, key)
 }
 
 // ParseBoolSpec parses a boolean extra spec, such as "True" or "<is> True".
@@ -99,6 +102,9 @@ func ExtraSpecs(t *pb.ShareType) map[string]string {
 			}
 		}
 	}
+	if format == cairn.FormatFiles {
+		showSynchronousAsDR(t, specs)
+	}
 	// Changing another spec of a type that Cairn's API created must not give members a new right.
 	if format == cairn.FormatFiles && specs[replicationSpec] != "" && t.GetSpecs()[cairn.SpecMemberPromotion] == "" {
 		specs[cairn.SpecMemberPromotion] = "False"
@@ -107,6 +113,29 @@ func ExtraSpecs(t *pb.ShareType) map[string]string {
 		specs[ShareServersSpec] = "False"
 	}
 	return specs
+}
+
+// showSynchronousAsDR makes the extra specs of a share type agree with its real replication type.
+func showSynchronousAsDR(t *pb.ShareType, specs map[string]string) {
+	isRequested, _ := ParseBoolSpec(specs[synchronousSpec])
+	switch isSynchronous := t.GetSpecs()[replicationSpec] == string(cairn.ReplicationSync); {
+	case isSynchronous:
+		specs[replicationSpec] = string(cairn.ReplicationDR)
+		if !isRequested {
+			specs[synchronousSpec] = "True"
+		}
+	case isRequested:
+		delete(specs, synchronousSpec)
+	}
+}
+
+// ManilaReplicationType returns the replication_type that Manila's clients see for a share type.
+// Clients cannot read a mirror, so it is like a replica of type dr.
+func ManilaReplicationType(t *pb.ShareType) string {
+	if kind := t.GetSpecs()[replicationSpec]; kind != string(cairn.ReplicationSync) {
+		return kind
+	}
+	return string(cairn.ReplicationDR)
 }
 
 // isSameSetting compares two values of a spec. Cairn reformats durations.
@@ -127,7 +156,7 @@ func translateSpecs(format cairn.Format, specs, annotations map[string]string) m
 // translateSettings returns the real specs of a type, without the filter for its capabilities.
 func translateSettings(format cairn.Format, specs, annotations map[string]string) map[string]string {
 	settings := maps.Clone(specs)
-	maps.DeleteFunc(settings, func(key, _ string) bool { return !isSetting(key) })
+	maps.DeleteFunc(settings, func(key, _ string) bool { return !isSetting(key) || key == synchronousSpec })
 	isOn := func(key string, otherwise bool) bool {
 		if value, ok := ParseBoolSpec(specs[key]); ok {
 			return value
@@ -141,6 +170,8 @@ func translateSettings(format cairn.Format, specs, annotations map[string]string
 		settings[key] = strconv.FormatBool(isOn(key, isDefault) && isOn(SnapshotsSpec, isVolume))
 	}
 	switch kind := cairn.ReplicationType(specs[replicationSpec]); {
+	case !isVolume && isOn(synchronousSpec, false):
+		settings[replicationSpec] = string(cairn.ReplicationSync)
 	case kind == cairn.ReplicationDR || kind == cairn.ReplicationReadable && !isVolume || kind == cairn.ReplicationSync && isVolume:
 		settings[replicationSpec] = string(kind)
 	case isVolume && RequiresReplication(specs):

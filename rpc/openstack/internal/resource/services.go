@@ -25,7 +25,7 @@ func PoolName(p *pb.Pool) string { return strings.TrimPrefix(p.GetName(), p.GetN
 func ListPools(r *rest.Request, format cairn.Format) ([]*pb.Pool, error) {
 	response, err := r.Pools.ListPools(r.Context(), &pb.ListPoolsRequest{})
 	return slices.DeleteFunc(response.GetPools(), func(p *pb.Pool) bool {
-		return !slices.ContainsFunc(p.GetProtocols(), func(protocol string) bool { return FormatOf(protocol) == format })
+		return !slices.ContainsFunc(cairn.Protocols(format), func(protocol cairn.Protocol) bool { return servesProtocol(p, protocol) })
 	}), err
 }
 

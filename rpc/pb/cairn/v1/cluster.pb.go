@@ -3278,7 +3278,9 @@ type DrainNodeResponse struct {
 	Shares []string `protobuf:"bytes,2,rep,name=shares,proto3" json:"shares,omitempty"`
 	// For shares whose only replica is on the node, why it cannot be copied to another node now. The
 	// cluster retries while the node drains.
-	Staying       []string `protobuf:"bytes,3,rep,name=staying,proto3" json:"staying,omitempty"`
+	Staying []string `protobuf:"bytes,3,rep,name=staying,proto3" json:"staying,omitempty"`
+	// Warnings for the user, such as that clients must mount again.
+	Notes         []string `protobuf:"bytes,4,rep,name=notes,proto3" json:"notes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3330,6 +3332,13 @@ func (x *DrainNodeResponse) GetShares() []string {
 func (x *DrainNodeResponse) GetStaying() []string {
 	if x != nil {
 		return x.Staying
+	}
+	return nil
+}
+
+func (x *DrainNodeResponse) GetNotes() []string {
+	if x != nil {
+		return x.Notes
 	}
 	return nil
 }
@@ -5246,11 +5255,12 @@ const file_cairn_v1_cluster_proto_rawDesc = "" +
 	"\x10DrainNodeRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x12\n" +
-	"\x04undo\x18\x03 \x01(\bR\x04undo\"i\n" +
+	"\x04undo\x18\x03 \x01(\bR\x04undo\"\x7f\n" +
 	"\x11DrainNodeResponse\x12\"\n" +
 	"\x04node\x18\x01 \x01(\v2\x0e.cairn.v1.NodeR\x04node\x12\x16\n" +
 	"\x06shares\x18\x02 \x03(\tR\x06shares\x12\x18\n" +
-	"\astaying\x18\x03 \x03(\tR\astaying\"y\n" +
+	"\astaying\x18\x03 \x03(\tR\astaying\x12\x14\n" +
+	"\x05notes\x18\x04 \x03(\tR\x05notes\"y\n" +
 	"\x19SetNodeMaintenanceRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x18\n" +

@@ -2217,7 +2217,9 @@ type RevertGroupResponse struct {
 	// Sequence number of the newest event. Pass it to FollowEvents to wait for later changes.
 	Event uint64 `protobuf:"varint,2,opt,name=event,proto3" json:"event,omitempty"`
 	// The task to pass to WaitTask. Absent in a dry run, and until all nodes are upgraded.
-	Task          *Task `protobuf:"bytes,3,opt,name=task,proto3" json:"task,omitempty"`
+	Task *Task `protobuf:"bytes,3,opt,name=task,proto3" json:"task,omitempty"`
+	// Warnings for the user, such as that clients must mount again.
+	Notes         []string `protobuf:"bytes,4,rep,name=notes,proto3" json:"notes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2269,6 +2271,13 @@ func (x *RevertGroupResponse) GetEvent() uint64 {
 func (x *RevertGroupResponse) GetTask() *Task {
 	if x != nil {
 		return x.Task
+	}
+	return nil
+}
+
+func (x *RevertGroupResponse) GetNotes() []string {
+	if x != nil {
+		return x.Notes
 	}
 	return nil
 }
@@ -2357,7 +2366,9 @@ type PromoteGroupResponse struct {
 	// IDs of the members that are being promoted. Each has a task.
 	Members []string `protobuf:"bytes,3,rep,name=members,proto3" json:"members,omitempty"`
 	// The task to pass to WaitTask. Absent in a dry run, and until all nodes are upgraded.
-	Task          *Task `protobuf:"bytes,4,opt,name=task,proto3" json:"task,omitempty"`
+	Task *Task `protobuf:"bytes,4,opt,name=task,proto3" json:"task,omitempty"`
+	// Warnings for the user, such as that clients must mount again.
+	Notes         []string `protobuf:"bytes,5,rep,name=notes,proto3" json:"notes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2416,6 +2427,13 @@ func (x *PromoteGroupResponse) GetMembers() []string {
 func (x *PromoteGroupResponse) GetTask() *Task {
 	if x != nil {
 		return x.Task
+	}
+	return nil
+}
+
+func (x *PromoteGroupResponse) GetNotes() []string {
+	if x != nil {
+		return x.Notes
 	}
 	return nil
 }
@@ -2633,21 +2651,23 @@ const file_cairn_v1_group_proto_rawDesc = "" +
 	"\bsnapshot\x18\x02 \x01(\tR\bsnapshot\x12\x14\n" +
 	"\x05group\x18\x03 \x01(\tR\x05group\x12\x18\n" +
 	"\aproject\x18\x04 \x01(\tR\aproject\x12)\n" +
-	"\x10delete_snapshots\x18\x05 \x03(\tR\x0fdeleteSnapshots\"v\n" +
+	"\x10delete_snapshots\x18\x05 \x03(\tR\x0fdeleteSnapshots\"\x8c\x01\n" +
 	"\x13RevertGroupResponse\x12%\n" +
 	"\x05group\x18\x01 \x01(\v2\x0f.cairn.v1.GroupR\x05group\x12\x14\n" +
 	"\x05event\x18\x02 \x01(\x04R\x05event\x12\"\n" +
-	"\x04task\x18\x03 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\x89\x01\n" +
+	"\x04task\x18\x03 \x01(\v2\x0e.cairn.v1.TaskR\x04task\x12\x14\n" +
+	"\x05notes\x18\x04 \x03(\tR\x05notes\"\x89\x01\n" +
 	"\x13PromoteGroupRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\tR\x05group\x12\x18\n" +
 	"\aproject\x18\x03 \x01(\tR\aproject\x12\x12\n" +
-	"\x04node\x18\x04 \x01(\tR\x04node\"\x91\x01\n" +
+	"\x04node\x18\x04 \x01(\tR\x04node\"\xa7\x01\n" +
 	"\x14PromoteGroupResponse\x12%\n" +
 	"\x05group\x18\x01 \x01(\v2\x0f.cairn.v1.GroupR\x05group\x12\x14\n" +
 	"\x05event\x18\x02 \x01(\x04R\x05event\x12\x18\n" +
 	"\amembers\x18\x03 \x03(\tR\amembers\x12\"\n" +
-	"\x04task\x18\x04 \x01(\v2\x0e.cairn.v1.TaskR\x04task2\x81\b\n" +
+	"\x04task\x18\x04 \x01(\v2\x0e.cairn.v1.TaskR\x04task\x12\x14\n" +
+	"\x05notes\x18\x05 \x03(\tR\x05notes2\x81\b\n" +
 	"\fGroupService\x12J\n" +
 	"\vCreateGroup\x12\x1c.cairn.v1.CreateGroupRequest\x1a\x1d.cairn.v1.CreateGroupResponse\x12A\n" +
 	"\bGetGroup\x12\x19.cairn.v1.GetGroupRequest\x1a\x1a.cairn.v1.GetGroupResponse\x12G\n" +

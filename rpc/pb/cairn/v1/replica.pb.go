@@ -805,7 +805,9 @@ type PromoteShareResponse struct {
 	Task *Task `protobuf:"bytes,4,opt,name=task,proto3" json:"task,omitempty"`
 	// Set after a forced promotion of a synchronous volume if the replica may lack acknowledged
 	// writes.
-	WritesLost    bool `protobuf:"varint,5,opt,name=writes_lost,json=writesLost,proto3" json:"writes_lost,omitempty"`
+	WritesLost bool `protobuf:"varint,5,opt,name=writes_lost,json=writesLost,proto3" json:"writes_lost,omitempty"`
+	// Warnings for the user, such as that clients must mount again.
+	Notes         []string `protobuf:"bytes,6,rep,name=notes,proto3" json:"notes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -873,6 +875,13 @@ func (x *PromoteShareResponse) GetWritesLost() bool {
 		return x.WritesLost
 	}
 	return false
+}
+
+func (x *PromoteShareResponse) GetNotes() []string {
+	if x != nil {
+		return x.Notes
+	}
+	return nil
 }
 
 // DrillShareRequest names a share and the standby to test.
@@ -1260,14 +1269,15 @@ const file_cairn_v1_replica_proto_rawDesc = "" +
 	"\x05share\x18\x02 \x01(\tR\x05share\x12\x18\n" +
 	"\aproject\x18\x03 \x01(\tR\aproject\x12\x18\n" +
 	"\areplica\x18\x04 \x01(\tR\areplica\x12\x14\n" +
-	"\x05force\x18\x05 \x01(\bR\x05force\"\xbe\x01\n" +
+	"\x05force\x18\x05 \x01(\bR\x05force\"\xd4\x01\n" +
 	"\x14PromoteShareResponse\x12%\n" +
 	"\x05share\x18\x01 \x01(\v2\x0f.cairn.v1.ShareR\x05share\x12\x14\n" +
 	"\x05event\x18\x02 \x01(\x04R\x05event\x12$\n" +
 	"\x0eleft_behind_ms\x18\x03 \x01(\x03R\fleftBehindMs\x12\"\n" +
 	"\x04task\x18\x04 \x01(\v2\x0e.cairn.v1.TaskR\x04task\x12\x1f\n" +
 	"\vwrites_lost\x18\x05 \x01(\bR\n" +
-	"writesLost\"]\n" +
+	"writesLost\x12\x14\n" +
+	"\x05notes\x18\x06 \x03(\tR\x05notes\"]\n" +
 	"\x11DrillShareRequest\x12\x14\n" +
 	"\x05share\x18\x01 \x01(\tR\x05share\x12\x18\n" +
 	"\aproject\x18\x02 \x01(\tR\aproject\x12\x18\n" +

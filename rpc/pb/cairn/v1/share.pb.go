@@ -2325,7 +2325,9 @@ type RevertShareResponse struct {
 	// Sequence number of the newest event. Pass it to FollowEvents to wait for later changes.
 	Event uint64 `protobuf:"varint,2,opt,name=event,proto3" json:"event,omitempty"`
 	// The task to pass to WaitTask. Absent in a dry run, and until all nodes are upgraded.
-	Task          *Task `protobuf:"bytes,3,opt,name=task,proto3" json:"task,omitempty"`
+	Task *Task `protobuf:"bytes,3,opt,name=task,proto3" json:"task,omitempty"`
+	// Warnings for the user, such as that clients must mount again.
+	Notes         []string `protobuf:"bytes,4,rep,name=notes,proto3" json:"notes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2377,6 +2379,13 @@ func (x *RevertShareResponse) GetEvent() uint64 {
 func (x *RevertShareResponse) GetTask() *Task {
 	if x != nil {
 		return x.Task
+	}
+	return nil
+}
+
+func (x *RevertShareResponse) GetNotes() []string {
+	if x != nil {
+		return x.Notes
 	}
 	return nil
 }
@@ -3256,7 +3265,9 @@ type MoveShareResponse struct {
 	// Why the cluster chose that pool; empty if the request named it.
 	Why string `protobuf:"bytes,4,opt,name=why,proto3" json:"why,omitempty"`
 	// The task to pass to WaitTask. Absent in a dry run, and until all nodes are upgraded.
-	Task          *Task `protobuf:"bytes,5,opt,name=task,proto3" json:"task,omitempty"`
+	Task *Task `protobuf:"bytes,5,opt,name=task,proto3" json:"task,omitempty"`
+	// Warnings for the user, such as that clients must mount again.
+	Notes         []string `protobuf:"bytes,6,rep,name=notes,proto3" json:"notes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3322,6 +3333,13 @@ func (x *MoveShareResponse) GetWhy() string {
 func (x *MoveShareResponse) GetTask() *Task {
 	if x != nil {
 		return x.Task
+	}
+	return nil
+}
+
+func (x *MoveShareResponse) GetNotes() []string {
+	if x != nil {
+		return x.Notes
 	}
 	return nil
 }
@@ -3902,7 +3920,9 @@ type CutOverShareResponse struct {
 	// Estimated client pause in milliseconds; 0 if unknown.
 	PauseMs int64 `protobuf:"varint,5,opt,name=pause_ms,json=pauseMs,proto3" json:"pause_ms,omitempty"`
 	// The task to pass to WaitTask. Absent in a dry run, and until all nodes are upgraded.
-	Task          *Task `protobuf:"bytes,6,opt,name=task,proto3" json:"task,omitempty"`
+	Task *Task `protobuf:"bytes,6,opt,name=task,proto3" json:"task,omitempty"`
+	// Warnings for the user, such as that clients must mount again.
+	Notes         []string `protobuf:"bytes,7,rep,name=notes,proto3" json:"notes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3975,6 +3995,13 @@ func (x *CutOverShareResponse) GetPauseMs() int64 {
 func (x *CutOverShareResponse) GetTask() *Task {
 	if x != nil {
 		return x.Task
+	}
+	return nil
+}
+
+func (x *CutOverShareResponse) GetNotes() []string {
+	if x != nil {
+		return x.Notes
 	}
 	return nil
 }
@@ -4394,11 +4421,12 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\bsnapshot\x18\x04 \x01(\tR\bsnapshot\x12)\n" +
 	"\x10delete_snapshots\x18\x05 \x03(\tR\x0fdeleteSnapshots\x12\x1f\n" +
 	"\vnewest_only\x18\x06 \x01(\bR\n" +
-	"newestOnly\"v\n" +
+	"newestOnly\"\x8c\x01\n" +
 	"\x13RevertShareResponse\x12%\n" +
 	"\x05share\x18\x01 \x01(\v2\x0f.cairn.v1.ShareR\x05share\x12\x14\n" +
 	"\x05event\x18\x02 \x01(\x04R\x05event\x12\"\n" +
-	"\x04task\x18\x03 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\xab\a\n" +
+	"\x04task\x18\x03 \x01(\v2\x0e.cairn.v1.TaskR\x04task\x12\x14\n" +
+	"\x05notes\x18\x04 \x03(\tR\x05notes\"\xab\a\n" +
 	"\x12UpdateShareRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x14\n" +
 	"\x05share\x18\x02 \x01(\tR\x05share\x12\x18\n" +
@@ -4491,13 +4519,14 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\aproject\x18\x03 \x01(\tR\aproject\x12\x12\n" +
 	"\x04pool\x18\x04 \x01(\tR\x04pool\x12\x18\n" +
 	"\areplica\x18\x05 \x01(\tR\areplica\x12\x12\n" +
-	"\x04hold\x18\x06 \x01(\bR\x04hold\"\x9a\x01\n" +
+	"\x04hold\x18\x06 \x01(\bR\x04hold\"\xb0\x01\n" +
 	"\x11MoveShareResponse\x12%\n" +
 	"\x05share\x18\x01 \x01(\v2\x0f.cairn.v1.ShareR\x05share\x12\x14\n" +
 	"\x05event\x18\x02 \x01(\x04R\x05event\x12\x12\n" +
 	"\x04pool\x18\x03 \x01(\tR\x04pool\x12\x10\n" +
 	"\x03why\x18\x04 \x01(\tR\x03why\x12\"\n" +
-	"\x04task\x18\x05 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\xe0\x01\n" +
+	"\x04task\x18\x05 \x01(\v2\x0e.cairn.v1.TaskR\x04task\x12\x14\n" +
+	"\x05notes\x18\x06 \x03(\tR\x05notes\"\xe0\x01\n" +
 	"\x12RetypeShareRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x14\n" +
 	"\x05share\x18\x02 \x01(\tR\x05share\x12\x18\n" +
@@ -4539,14 +4568,15 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\x13CutOverShareRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x14\n" +
 	"\x05share\x18\x02 \x01(\tR\x05share\x12\x18\n" +
-	"\aproject\x18\x03 \x01(\tR\aproject\"\xc6\x01\n" +
+	"\aproject\x18\x03 \x01(\tR\aproject\"\xdc\x01\n" +
 	"\x14CutOverShareResponse\x12%\n" +
 	"\x05share\x18\x01 \x01(\v2\x0f.cairn.v1.ShareR\x05share\x12\x14\n" +
 	"\x05event\x18\x02 \x01(\x04R\x05event\x12\x15\n" +
 	"\x06lag_ms\x18\x03 \x01(\x03R\x05lagMs\x12\x1b\n" +
 	"\tlag_bytes\x18\x04 \x01(\x03R\blagBytes\x12\x19\n" +
 	"\bpause_ms\x18\x05 \x01(\x03R\apauseMs\x12\"\n" +
-	"\x04task\x18\x06 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\x95\x01\n" +
+	"\x04task\x18\x06 \x01(\v2\x0e.cairn.v1.TaskR\x04task\x12\x14\n" +
+	"\x05notes\x18\a \x03(\tR\x05notes\"\x95\x01\n" +
 	"\x13CreateSharesRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x18\n" +
 	"\aproject\x18\x02 \x01(\tR\aproject\x124\n" +

@@ -1378,7 +1378,7 @@ type ScrubVolumeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Idempotency token and dry-run flag.
 	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
-	// ID or name of the volume.
+	// ID or name of the volume. For a synchronous file share, its ID or "share/NAME".
 	Volume string `protobuf:"bytes,2,opt,name=volume,proto3" json:"volume,omitempty"`
 	// Project in which names are resolved; empty means the caller's.
 	Project       string `protobuf:"bytes,3,opt,name=project,proto3" json:"project,omitempty"`
