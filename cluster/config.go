@@ -127,6 +127,7 @@ func DefaultTiming() Timing {
 func (t Timing) scaleBy(n int) Timing {
 	for _, wait := range []*time.Duration{
 		&t.Raft.Heartbeat, &t.Raft.Commit, &t.Raft.DiskLimit, &t.Raft.RPC, &t.Lease.TTL, &t.Lease.Margin, &t.Heartbeat, &t.Election,
+		&t.Probe, &t.Handshake,
 	} {
 		*wait *= time.Duration(max(1, n))
 	}

@@ -198,7 +198,7 @@ func TestTimingScalesProportionally(t *testing.T) {
 	}
 	scaled := usual.scaleBy(6)
 	if scaled.Lease != (lease.Terms{TTL: 12 * time.Second, Margin: 3 * time.Second}) || scaled.Heartbeat != 1500*time.Millisecond ||
-		scaled.Raft.Heartbeat != 1800*time.Millisecond || scaled.Raft.Commit != 600*time.Millisecond {
+		scaled.Raft.Heartbeat != 1800*time.Millisecond || scaled.Raft.Commit != 600*time.Millisecond || scaled.Probe != 1200*time.Millisecond {
 		t.Errorf("timing scaled by 6 is %+v", scaled)
 	}
 }
