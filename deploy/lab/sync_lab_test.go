@@ -197,15 +197,19 @@ func (v *syncVolume) unmountAndCheck() {
 	v.runCLI("volume", "detach", v.name, "--here")
 }
 
-// awaitInSync returns the server of the primary once all replicas are members.
-func (v *syncVolume) awaitInSync() (primary *local.Server) {
-	v.Helper()
-	mustSucceed(v.T, local.Await(v.Context(), "the replicas of "+v.name, func(ctx context.Context) (bool, error) {
-		api, err := v.cluster.API()
+func (v *syncVolume) awaitInSync() { v.awaitMirrors("volume/" + v.name) }
+
+func (v *syncVolume) promote(to *local.Server) { v.promoteMirror("volume/"+v.name, to) }
+
+// awaitMirrors returns the server of the primary once all replicas are members.
+func (s *lan) awaitMirrors(share string) (primary *local.Server) {
+	s.Helper()
+	mustSucceed(s.T, local.Await(s.Context(), "the replicas of "+share, func(ctx context.Context) (bool, error) {
+		api, err := s.cluster.API()
 		if err != nil {
 			return false, err
 		}
-		response, err := api.Shares().GetShare(ctx, &cairnv1.GetShareRequest{Share: "volume/" + v.name})
+		response, err := api.Shares().GetShare(ctx, &cairnv1.GetShareRequest{Share: share})
 		replicas := response.GetShare().GetReplicas()
 		if err != nil || slices.ContainsFunc(replicas, func(r *cairnv1.Replica) bool {
 			return r.GetState() == "out_of_sync" || !r.GetSettled() || r.GetFault() != nil
@@ -213,18 +217,18 @@ func (v *syncVolume) awaitInSync() (primary *local.Server) {
 			local.Pause(ctx, 2*time.Second) // Leave the CPU to the replicas.
 			return false, errors.Join(err, fmt.Errorf("%v", replicas))
 		}
-		primary = v.cluster.Server(replicas[0].GetNode())
+		primary = s.cluster.Server(replicas[0].GetNode())
 		return true, nil
 	}))
 	return primary
 }
 
-func (v *syncVolume) promote(to *local.Server) {
-	v.Helper()
+func (s *lan) promoteMirror(share string, to *local.Server) {
+	s.Helper()
 	// A busy machine can eject a mirror at any time, which rejects or cancels the promotion.
-	for attempt := 1; v.awaitInSync() != to; attempt++ {
-		if _, err := v.cluster.Run(v.Context(), "share", "promote", "volume/"+v.name, "--to", to.Name, "--yes", "--timeout", "5m"); attempt >= 3 {
-			mustSucceed(v.T, err)
+	for attempt := 1; s.awaitMirrors(share) != to; attempt++ {
+		if _, err := s.cluster.Run(s.Context(), "share", "promote", share, "--to", to.Name, "--yes", "--timeout", "5m"); attempt >= 3 {
+			mustSucceed(s.T, err)
 		}
 	}
 }
