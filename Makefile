@@ -145,7 +145,7 @@ upgrade: build ## test a rolling upgrade, a rollback, and chaos with both versio
 
 chaos: build ## inject faults into real servers, in three runs from SEED; REPORT is a directory for the reports
 	@set -e; report="$${REPORT:-$$(mktemp -d)}"; echo "reports in $$report"; \
-	seed=$(or $(SEED),11); for run in "$$seed 3" "$$((seed + 1)) 5 webdav,nbd,nbd-sync" "$$((seed + 2)) 3 nbd-sync rot,partition"; do set -- $$run; \
+	seed=$(or $(SEED),11); for run in "$$seed 3" "$$((seed + 1)) 5 webdav,nbd,nbd-sync,nfs-sync" "$$((seed + 2)) 3 nbd-sync rot,partition"; do set -- $$run; \
 	  bin/cairn chaos run --seed "$$1" --nodes "$${2:-3}" --protocols "$${3:-webdav,nfs}" $${4:+--faults "$$4"} --duration 30s --settle 90s --report "$$report/$$1"; \
 	done
 
@@ -169,12 +169,13 @@ lasting: ## start each fault that never ends on the leader, the primary and a mi
 # Each case is FAULT:PROTOCOL:NODES. The defaults are nbd-sync and 4; 6 nodes get a second fault.
 LASTING ?= kill stall power partition mute deaf loss latency firewall mtu link replica-links zone:nbd-sync:6 drain clock rot \
   full-log hang io-error slow-disk full-pool pool-slow pool-hang pool-error pool-missing \
-  client-link:nfs:6 nfs-port:nfs nfs-restart:nfs nfs-kill:nfs nfs-pause:nfs tool-hang:nfs tool-fail:nfs tool-die:nfs
+  client-link:nfs:6 nfs-port:nfs nfs-restart:nfs nfs-kill:nfs nfs-pause:nfs tool-hang:nfs tool-fail:nfs tool-die:nfs \
+  power:nfs-sync stall:nfs-sync full-pool:nfs-sync client-link:nfs-sync
 
 lasting-real: build ## start each fault that never ends on the primary of real servers (root); LASTING='kill nfs-port:nfs' for a part
 	@report="$${REPORT:-$$(mktemp -d)}"; echo "reports in $$report"; shard=$(or $(CAIRN_SHARD),1/1); i=0; status=0; IFS=:; \
 	for run in $(LASTING); do set -- $$run; i=$$((i % $${shard#*/} + 1)); [ $$i = $${shard%/*} ] || continue; \
-	  bin/cairn chaos run --lasting --seed 1 --targets primary --faults "$$1" --protocols "webdav,$${2:-nbd-sync}" --nodes "$${3:-4}" --report "$$report/$$1" || status=1; \
+	  bin/cairn chaos run --lasting --seed 1 --targets primary --faults "$$1" --protocols "webdav,$${2:-nbd-sync}" --nodes "$${3:-4}" --report "$$report/$$1$${2:+-$$2}" || status=1; \
 	done; exit $$status
 
 bugs: ## check that the planted bugs apply and that tests find a sample of them, or BUGS=all

@@ -31,7 +31,9 @@ type World struct {
 	API      *client.Client
 	Guest    string // name of the spare node, whose disks may be wiped; "" if none
 	Volume   string // ID of the synchronous volume; "" if none
-	Log      func(format string, args ...any)
+	// HasOnlyMirroredShare is set if a share has mirrors, and there is no synchronous volume.
+	HasOnlyMirroredShare bool
+	Log                  func(format string, args ...any)
 
 	mu    sync.Mutex
 	joins []model.Join
@@ -59,6 +61,8 @@ const (
 	NeedsVersions
 	NeedsMirrors
 	NeedsChecksums
+	NeedsVolume
+	NeedsBtrfs
 )
 
 // Fault defines one kind of fault: its requirements, its duration and how to inject it.
@@ -108,7 +112,7 @@ func Table() []Fault {
 		{"version", "a server restarts with either version; the first server keeps the earlier one, so that a downgrade stays possible", NeedsVersions, 100 * time.Millisecond, 4 * time.Second, switchServerVersion},
 		{"rejoin", "a node is removed and joins again with empty disks; two machines race with one token", NeedsGuest, 0, 0, removeAndRejoin},
 		{"blackout", "all servers lose power at once, or all but one, which is only killed", NeedsFailing | NeedsMirrors, 0, 0, cutAllPower},
-		{Rot, "a replica of the synchronous volume gets flipped bits and zeroed, stale and misplaced blocks", NeedsMirrors | NeedsChecksums, time.Second, 4 * time.Second, injectRot},
+		{Rot, "a replica of the synchronous volume gets flipped bits and zeroed, stale and misplaced blocks", NeedsMirrors | NeedsChecksums | NeedsVolume, time.Second, 4 * time.Second, injectRot},
 	}
 }
 
@@ -170,8 +174,14 @@ func (w *World) metFaultRequirements() Needs {
 	}
 	if w.Cluster != nil && slices.ContainsFunc(w.Cluster.Servers(), func(s *local.Server) bool { return s.NFSHost != "" }) {
 		has |= NeedsNFS
+	}
+	if w.Cluster != nil && slices.ContainsFunc(w.Cluster.Servers(), (*local.Server).ServesNFSFromBtrfs) {
+		has |= NeedsBtrfs
 	} else {
 		has |= NeedsDirectories
+	}
+	if !w.HasOnlyMirroredShare {
+		has |= NeedsVolume
 	}
 	if len(w.Tools) > 0 {
 		has |= NeedsTools
@@ -198,9 +208,10 @@ func (n Needs) String() string {
 	}{
 		{NeedsServers, "server processes of its own"}, {NeedsNetwork, "network namespaces (root, iproute2, nft)"},
 		{NeedsDisks, "small disks of its own (root)"}, {NeedsFailing, "a file system in user space (root, /dev/fuse)"},
-		{NeedsNFS, "servers of its own that serve NFS"}, {NeedsTools, "servers of its own that serve NFS, timeout and setpriv"},
+		{NeedsNFS, "servers of its own that serve NFS"}, {NeedsTools, "servers of its own that serve NFS from btrfs, timeout and setpriv"},
 		{NeedsClocks, "time namespaces (root)"}, {NeedsDirectories, "pools on directories (no NFS)"},
 		{NeedsMirrors, "a synchronous volume on disks of its own (--protocols nbd-sync, root)"},
+		{NeedsVolume, "a synchronous volume (--protocols nbd-sync)"}, {NeedsBtrfs, "an NFS share on btrfs (--protocols nfs)"},
 		{NeedsChecksums, "checksums on all servers (no --earlier)"},
 		{NeedsVersions, "an earlier version of the program (--earlier)"}, {NeedsGuest, "a node to spare (4 nodes or more)"}, {NeedsDelay, "network namespaces and /dev/net/tun (root)"},
 	} {

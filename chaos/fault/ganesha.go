@@ -54,25 +54,37 @@ func takeNFSPort(ctx context.Context, w *World, target *local.Server, _ *rand.Ra
 	return func(context.Context) error { return listener.Close() }, nil
 }
 
-// signalNFS sends a signal to a server's Ganesha and returns its PID, or 0 if none is running.
+// dedicatedPIDFiles matches the PID files of the Ganeshas that serve one mirrored share each.
+const dedicatedPIDFiles = "/run/cairn/nfs/*/*/ganesha.pid"
+
+// signalNFS sends a signal to a server's Ganesha and returns its PID, or 0 if none is running. It
+// prefers the Ganesha of a mirrored share.
 func signalNFS(target *local.Server, signal syscall.Signal) (pid int, err error) {
-	text, err := os.ReadFile(filepath.Join(target.DataDir(), "ganesha", "ganesha.pid"))
-	if errors.Is(err, os.ErrNotExist) {
-		return 0, nil
-	} else if err != nil {
-		return 0, fmt.Errorf("ganesha of %s: %w", target.Name, err)
+	files, err := filepath.Glob(dedicatedPIDFiles)
+	if err != nil {
+		return 0, err
 	}
-	pid, err = strconv.Atoi(strings.TrimSpace(string(text)))
-	if err != nil || !isGanesha(target, pid) {
-		return 0, nil // Ganesha is starting, or has exited and its PID may have been reused.
+	for _, file := range append(files, filepath.Join(target.DataDir(), "ganesha", "ganesha.pid")) {
+		text, err := os.ReadFile(file)
+		if errors.Is(err, os.ErrNotExist) {
+			continue
+		} else if err != nil {
+			return 0, fmt.Errorf("ganesha of %s: %w", target.Name, err)
+		}
+		// Ganesha may be starting, or have exited, and its PID may have been reused.
+		if pid, err = strconv.Atoi(strings.TrimSpace(string(text))); err == nil && isGanesha(target, pid) {
+			return pid, ignoreNoSuchProcess(syscall.Kill(pid, signal))
+		}
 	}
-	return pid, ignoreNoSuchProcess(syscall.Kill(pid, signal))
+	return 0, nil
 }
 
-// isGanesha reports whether a process is that server's Ganesha.
+// isGanesha reports whether a process is a Ganesha in the server's network namespace.
 func isGanesha(s *local.Server, pid int) bool {
 	command, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
-	return err == nil && strings.Contains(string(command), filepath.Join(s.DataDir(), "ganesha"))
+	its, itsErr := os.Stat(fmt.Sprintf("/proc/%d/ns/net", pid))
+	servers, serversErr := os.Stat(filepath.Join("/run/netns", s.Name))
+	return errors.Join(err, itsErr, serversErr) == nil && strings.Contains(string(command), "ganesha.pid") && os.SameFile(its, servers)
 }
 
 func ignoreNoSuchProcess(err error) error {

@@ -35,7 +35,7 @@ func Lasting(peers []*local.Server) []Fault {
 		Fault{Name: "replica-links", About: "a server is cut off from those that have the volume's replicas", Needs: NeedsNetwork, Inject: cutPeers},
 		Fault{Name: "pool-missing", About: "a server restarts without the disk of its pool", Needs: NeedsDisks, Inject: hidePool},
 		Fault{Name: "client-link", About: "the interface of a server's service addresses loses its link", Needs: NeedsNFS, Inject: cutClientLink},
-		Fault{Name: "nfs-port", About: "another program takes a server's NFS port", Needs: NeedsNFS, Inject: takeNFSPort},
+		Fault{Name: "nfs-port", About: "another program takes a server's NFS port", Needs: NeedsNFS | NeedsBtrfs, Inject: takeNFSPort},
 		Fault{Name: NFSRestart, About: "kill -9 of a server that runs Ganesha, and an immediate start", Needs: NeedsNFS, Inject: restartUnderNFS},
 		Fault{Name: "zone", About: "kill -9 of all servers of a zone", Needs: NeedsServers, Inject: killServer},
 	)

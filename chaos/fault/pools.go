@@ -17,7 +17,7 @@ import (
 // stored on that disk.
 func (d *Disks) mountPool(ctx context.Context, s *local.Server) error {
 	below, at := s.PoolDir()+".space", s.PoolDir()
-	if s.NFSHost != "" {
+	if s.ServesNFSFromBtrfs() {
 		at += ".disk"
 	}
 	mount := disk.MountLasting
@@ -33,7 +33,7 @@ func (d *Disks) mountPool(ctx context.Context, s *local.Server) error {
 	if err != nil {
 		return fmt.Errorf("disk of the pool of %s: %w", s.Name, err)
 	}
-	if s.NFSHost == "" {
+	if !s.ServesNFSFromBtrfs() {
 		s.PoolSpace = below
 		return nil
 	}

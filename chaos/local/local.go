@@ -39,8 +39,8 @@ type Config struct {
 	// caller has created. If it is unset, servers use free loopback addresses.
 	Base netip.Addr
 	// Clients is the base address of the network for NFS clients: the n-th server gets Clients+n.
-	// If it is set, every server runs NFS-Ganesha on that network and uses a btrfs pool. A plain
-	// directory pool cannot be snapshotted while clients write over NFS.
+	// If it is set, every server runs NFS-Ganesha on that network, and PoolDriver defaults to
+	// "btrfs". A "dir" pool can snapshot only the NFS shares that are on volumes.
 	Clients netip.Addr
 	// Zones is the number of zones that the servers are spread over. Zero gives each its own.
 	Zones int
@@ -225,6 +225,7 @@ func (c *Cluster) Prepare() (*Server, error) {
 	}
 	if clients := c.config.Clients; clients.Is4() {
 		s.NFSHost = formatIPv4(binary.BigEndian.Uint32(clients.AsSlice()) + uint32(number))
+		s.hasDirPool = c.config.PoolDriver == "dir"
 	}
 	if err := s.writeConfig(c.config); err != nil {
 		return nil, err

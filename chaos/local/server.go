@@ -41,6 +41,7 @@ type Server struct {
 	Log       string
 
 	zone        string // see Zone
+	hasDirPool  bool   // its pool is a directory although it serves NFS
 	executable  string
 	launcher    string                       // optional script that starts the process; see Config.Launcher
 	repository  string                       // backup section of the configuration; see AddRepository
@@ -56,6 +57,9 @@ func (s *Server) HTTPAddress() string { return net.JoinHostPort(s.Host, httpPort
 
 // NFSAddress returns the server's own NFS address.
 func (s *Server) NFSAddress() string { return net.JoinHostPort(s.NFSHost, nfsPort) }
+
+// ServesNFSFromBtrfs reports whether the server serves NFS and has a btrfs pool.
+func (s *Server) ServesNFSFromBtrfs() bool { return s.NFSHost != "" && !s.hasDirPool }
 
 // Zone returns the server's failure domain. See Config.Zones.
 func (s *Server) Zone() string { return cmp.Or(s.zone, "zone-"+s.Name) }
@@ -83,7 +87,7 @@ func (s *Server) Impostor() (impostor *Server, remove func() error, err error) {
 	if err != nil {
 		return nil, nil, fmt.Errorf("impostor: %w", err)
 	}
-	impostor = &Server{Name: s.Name, Host: s.Host, NFSHost: s.NFSHost, Dir: dir, File: filepath.Join(dir, "cairn.toml"), Log: filepath.Join(dir, "server.log"), executable: s.executable}
+	impostor = &Server{Name: s.Name, Host: s.Host, NFSHost: s.NFSHost, hasDirPool: s.hasDirPool, Dir: dir, File: filepath.Join(dir, "cairn.toml"), Log: filepath.Join(dir, "server.log"), executable: s.executable}
 	return impostor, func() error { return os.RemoveAll(dir) }, impostor.writeConfig(Config{FirstRelease: true})
 }
 
@@ -102,8 +106,11 @@ zone = %q
 `, s.Name, s.DataDir(), s.Address(), net.JoinHostPort(s.Host, gossipPort), s.HTTPAddress(), s.Zone())
 	driver := cmp.Or(cfg.PoolDriver, "dir")
 	if s.NFSHost != "" {
+		text += fmt.Sprintf("[nfs]\nserver = \"ganesha\"\naddresses = [%q]\n", s.NFSHost)
+	}
+	if s.ServesNFSFromBtrfs() {
 		driver = "btrfs"
-		text += fmt.Sprintf("[nfs]\nserver = \"ganesha\"\naddresses = [%q]\ngrace = \"3s\"\nsubvolumes = true\n", s.NFSHost)
+		text += "grace = \"3s\"\nsubvolumes = true\n"
 	}
 	text += fmt.Sprintf("[[pool]]\nname = \"data\"\ndriver = %q\npath = %q\n", driver, s.PoolDir())
 	if cfg.PoolSize != "" {
@@ -255,7 +262,7 @@ func (s *Server) Objects() ([]string, error) {
 // SnapshotDir returns the directory that contains a snapshot's files.
 func (s *Server) SnapshotDir(replica, snapshot string) string {
 	dir := filepath.Join(s.PoolFiles(), replica, "snapshots", snapshot)
-	if s.NFSHost != "" {
+	if s.ServesNFSFromBtrfs() {
 		// Use only the files subdirectory, because a btrfs snapshot also contains unfinished
 		// uploads.
 		dir = filepath.Join(dir, "files")
@@ -277,7 +284,7 @@ func (s *Server) ListPoolContents() ([]string, error) {
 		return nil, err
 	}
 	dirs := []string{"snapshots", "work", "staging", "revert"}
-	if s.NFSHost != "" {
+	if s.ServesNFSFromBtrfs() {
 		dirs = []string{"snapshots", "receive", "aside"}
 	}
 	for _, replica := range slices.Clone(all) {

@@ -15,6 +15,8 @@ type Final struct {
 	Joins     []Join
 	Groups    []GroupCut
 	Mirrors   []Mirror
+	// ShareMirrors are the replicas of the mirrored share.
+	ShareMirrors []Mirror
 }
 
 // StateAt identifies one node's replicated state at a log index.

@@ -165,4 +165,5 @@ type History struct {
 	Takeovers  []Takeover
 	Faults     []Fault
 	Volume     VolumeHistory // empty without a synchronous volume
+	Mounts     MountHistory  // empty without a mirrored share
 }

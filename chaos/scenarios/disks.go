@@ -99,7 +99,7 @@ func (r *run) expectedPoolObjects(shares []*cairnv1.Share, snapshots []*cairnv1.
 		for _, replica := range share.GetReplicas() {
 			want[replica.GetNode()] = append(want[replica.GetNode()], replica.GetId())
 			sums := fault.MirrorSumsPrefix + replica.GetId()
-			if volume := r.traffic.SynchronousVolume(); volume != nil && volume.ID == share.GetId() {
+			if slices.ContainsFunc(r.sharesWithMirrors(), func(s *traffic.Share) bool { return s.ID == share.GetId() }) {
 				want[replica.GetNode()] = append(want[replica.GetNode()], fault.MirrorMetadataPrefix+replica.GetId())
 				if r.Earlier == "" || slices.Contains(have[replica.GetNode()], sums) {
 					want[replica.GetNode()] = append(want[replica.GetNode()], sums)
@@ -188,6 +188,9 @@ func (r *run) collectDivergedRecords(f *model.Final, shares []*cairnv1.Share, sn
 
 // recordChecksums returns the checksums of the records in a snapshot of a file share or volume.
 func recordChecksums(share *traffic.Share, dir string) (map[string]string, error) {
+	if share.IsOnVolume {
+		return nil, nil // It must lose no record, so a preserved one is no excuse.
+	}
 	if share.Protocol != cairn.ProtocolNBD {
 		return fileChecksums(dir)
 	}
@@ -219,14 +222,14 @@ func readVolumeSnapshot(path string) (disk []byte, err error) {
 
 // snapshotChecksum returns one checksum for a snapshot, or "" if dir does not exist.
 func snapshotChecksum(share *traffic.Share, dir string) (string, error) {
-	if share.Protocol != cairn.ProtocolNBD {
+	if share.Protocol != cairn.ProtocolNBD && !share.IsOnVolume {
 		return treeChecksum(dir)
 	}
 	disk, err := readVolumeSnapshot(dir)
 	if disk == nil || err != nil {
 		return "", err
 	}
-	return traffic.Sum(disk), nil
+	return sparseChecksum(bytes.NewReader(disk))
 }
 
 // fileChecksums returns the checksums of all files below dir by path, or nil if dir does not exist.

@@ -1,7 +1,6 @@
 package scenarios
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -30,13 +29,16 @@ func (r *run) findLeader(ctx context.Context) *local.Server {
 }
 
 // findActiveServer returns the server with the active replica of the share selected by index, or
-// nil if that is unknown. A synchronous volume takes precedence.
+// nil if that is unknown. Shares and volumes with mirrors take precedence.
 func (r *run) findActiveServer(ctx context.Context, index int) *local.Server {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
-	shares := r.traffic.Shares()
+	shares := r.sharesWithMirrors()
+	if len(shares) == 0 {
+		shares = r.traffic.Shares()
+	}
 	resp, err := r.world.API.Shares().GetShare(ctx, &cairnv1.GetShareRequest{
-		Share: cmp.Or(r.traffic.SynchronousVolume(), shares[index%len(shares)]).ID, Read: &cairnv1.Read{Stale: true},
+		Share: shares[index%len(shares)].ID, Read: &cairnv1.Read{Stale: true},
 	})
 	if err != nil || len(resp.GetShare().GetReplicas()) == 0 {
 		return nil
@@ -91,6 +93,9 @@ func (r *run) collectFinalState(ctx context.Context, healed time.Duration, f *mo
 	}
 	if r.world.Cluster == nil {
 		return nil
+	}
+	if err := r.inspectMirroredShare(ctx, f); err != nil {
+		return err
 	}
 	if err := r.probeAccess(ctx, healed, f); err != nil {
 		return err

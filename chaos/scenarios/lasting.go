@@ -1,7 +1,6 @@
 package scenarios
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -39,6 +38,10 @@ func LastingFaults(protocols ...string) (names []string) {
 		unsuitable = 0
 	} else if slices.Contains(protocols, string(cairn.ProtocolNFS)) {
 		unsuitable = fault.NeedsMirrors | fault.NeedsDirectories
+	} else if slices.Contains(protocols, SynchronousNFS) {
+		if unsuitable = fault.NeedsBtrfs | fault.NeedsTools; !slices.Contains(protocols, SynchronousNBD) {
+			unsuitable |= fault.NeedsVolume
+		}
 	}
 	for _, f := range fault.Lasting(nil) {
 		if f.Needs&unsuitable == 0 {
@@ -62,10 +65,14 @@ func (r *run) canInject(name string) bool {
 	return lacks == 0
 }
 
-// watchedShares returns the share whose replicas define the roles, and an asynchronous one.
+// watchedShares returns the shares with mirrors, or else the last share, and then an asynchronous
+// one. The replicas of the first define the roles.
 func (r *run) watchedShares() []*traffic.Share {
 	all := r.traffic.Shares()
-	return slices.Compact([]*traffic.Share{cmp.Or(r.traffic.SynchronousVolume(), all[len(all)-1]), all[0]})
+	if mirrored := r.sharesWithMirrors(); len(mirrored) > 0 {
+		return append(mirrored, all[0])
+	}
+	return slices.Compact([]*traffic.Share{all[len(all)-1], all[0]})
 }
 
 // prepareLastingFault gives the nodes their roles, and creates the clients that the checks watch.
@@ -188,7 +195,7 @@ func (r *run) runLastingFaults(ctx context.Context, checks *lasting.Cluster) (er
 		described := roles.Describe(c.Fault, c.Target)
 		step := Step{At: r.traffic.Now(), Fault: findLastingFault(c.Fault, r.serversNamed(described.Peers)), Victim: Victim{Role: c.Target}, Seed: r.Seed}
 		watch := checks.Watch
-		if c.Fault == fault.NFSRestart {
+		if c.Fault == fault.NFSRestart && !r.hasMirroredShare { // That share's clients have handles.
 			watch = r.withHandleCheck(watch)
 		}
 		outcome, err := watch(ctx, described, func() error {

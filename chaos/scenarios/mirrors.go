@@ -1,9 +1,13 @@
 package scenarios
 
 import (
+	"bytes"
 	"context"
+	"crypto/sha256"
+	"encoding/hex"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"path/filepath"
 	"slices"
@@ -44,9 +48,21 @@ func (r *run) inspectSynchronousVolume(ctx context.Context, healed time.Duration
 			f.Transient = append(f.Transient, model.Transient{Resource: "volume/" + volume.Name, State: "not repaired: " + err.Error(), For: r.traffic.Now() - healed})
 		}
 	}
+	var err error
+	f.Mirrors, err = r.readMirrors(ctx, volume)
+	return err
+}
+
+// sharesWithMirrors returns the synchronous volume and the mirrored share, if they exist.
+func (r *run) sharesWithMirrors() []*traffic.Share {
+	return slices.DeleteFunc(slices.Clone(r.traffic.Shares()), func(s *traffic.Share) bool { return !s.IsSynchronous && !s.IsOnVolume })
+}
+
+// readMirrors returns the state of each replica, and the checksum of its file.
+func (r *run) readMirrors(ctx context.Context, volume *traffic.Share) (mirrors []model.Mirror, _ error) {
 	// On a slow machine, a mirror can lag and be ejected even now, so wait for its return.
 	var replicas []*cairnv1.Replica
-	err := r.retryUntilConvergenceTimeout(ctx, "the mirrors of volume "+volume.Name, func(ctx context.Context) error {
+	err := r.retryUntilConvergenceTimeout(ctx, "the mirrors of "+volume.Name, func(ctx context.Context) error {
 		resp, err := r.world.API.Shares().GetShare(ctx, &cairnv1.GetShareRequest{Share: volume.ID})
 		replicas = resp.GetShare().GetReplicas()
 		if slices.ContainsFunc(replicas, func(r *cairnv1.Replica) bool { return r.GetState() == "out_of_sync" }) {
@@ -55,20 +71,48 @@ func (r *run) inspectSynchronousVolume(ctx context.Context, healed time.Duration
 		return err
 	})
 	if len(replicas) == 0 {
-		return err
+		return nil, err
 	}
 	for _, replica := range replicas {
 		mirror := model.Mirror{Node: replica.GetNode(), State: replica.GetState()}
 		if mirror.State != "out_of_sync" {
-			data, err := os.ReadFile(image.Path(filepath.Join(r.world.Cluster.Server(mirror.Node).PoolFiles(), replica.GetId(), "data")))
-			if err != nil {
-				return fmt.Errorf("replica on %s: %w", mirror.Node, err)
+			path := image.Path(filepath.Join(r.world.Cluster.Server(mirror.Node).PoolFiles(), replica.GetId(), "data"))
+			if mirror.Sum, err = imageChecksum(path); err != nil {
+				return nil, fmt.Errorf("replica on %s: %w", mirror.Node, err)
 			}
-			mirror.Sum = traffic.Sum(data)
 		}
-		f.Mirrors = append(f.Mirrors, mirror)
+		mirrors = append(mirrors, mirror)
 	}
-	return nil
+	return mirrors, nil
+}
+
+func imageChecksum(path string) (string, error) {
+	file, err := os.Open(path)
+	if err != nil {
+		return "", err
+	}
+	defer file.Close()
+	return sparseChecksum(file)
+}
+
+// sparseChecksum skips the blocks of zeros, which are most of a mirrored share.
+func sparseChecksum(r io.Reader) (string, error) {
+	const blockSize = 64 << 10
+	hash, block, zeros := sha256.New(), make([]byte, blockSize), make([]byte, blockSize)
+	for {
+		n, err := io.ReadFull(r, block)
+		if errors.Is(err, io.EOF) {
+			return hex.EncodeToString(hash.Sum(nil)[:8]), nil
+		} else if err != nil && !errors.Is(err, io.ErrUnexpectedEOF) {
+			return "", err
+		}
+		if bytes.Equal(block[:n], zeros) {
+			hash.Write([]byte{0})
+		} else {
+			hash.Write([]byte{1})
+			hash.Write(block[:n])
+		}
+	}
 }
 
 // checkSynchronousVolume returns the verdicts on the volume, and adds its events to the notes.

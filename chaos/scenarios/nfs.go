@@ -24,7 +24,7 @@ const serviceAddress = "10.78.0.200"
 // shouldServeNFS reports whether NFS is both requested and supported. If it is requested but
 // unsupported, the reason is added to the result.
 func (r *run) shouldServeNFS(ctx context.Context) bool {
-	if !slices.Contains(r.Protocols, string(cairn.ProtocolNFS)) {
+	if !slices.Contains(r.Protocols, string(cairn.ProtocolNFS)) && !slices.Contains(r.Protocols, SynchronousNFS) {
 		return false
 	}
 	if why := r.checkNFSSupport(ctx); why != nil {
@@ -38,6 +38,9 @@ func (r *run) shouldServeNFS(ctx context.Context) bool {
 func (r *run) checkNFSSupport(ctx context.Context) error {
 	if !r.Isolated {
 		return errors.New("needs servers of its own, and root")
+	}
+	if slices.Contains(r.Protocols, SynchronousNFS) {
+		return checkMirroredShareSupport()
 	}
 	for _, program := range []string{"nft", "btrfs", "mkfs.btrfs", "ganesha.nfsd"} {
 		if _, err := tool.Find(program); err != nil {
@@ -55,6 +58,10 @@ func (r *run) checkNFSSupport(ctx context.Context) error {
 // setUpClientNetwork creates the client network and configures the servers to serve NFS on it.
 func (r *run) setUpClientNetwork(ctx context.Context, config *local.Config) error {
 	config.Clients = netip.MustParseAddr(network.ClientBase)
+	if r.hasMirroredShare {
+		// The pools stay small, because a fault fills them. The share uses little of its size.
+		config.PoolDriver, config.OverSubscriptionPercent = "dir", 200
+	}
 	return r.world.Network.CreateClientNetwork(ctx, r.Nodes)
 }
 
@@ -76,10 +83,10 @@ func (r *run) publishSubvolumesInMtab(ctx context.Context) error {
 
 // nfsTrafficConfig returns the addresses at which clients reach the NFS share, or nil without NFS.
 func (r *run) nfsTrafficConfig() *traffic.NFS {
-	if r.subvolumes == nil {
+	if r.subvolumes == nil && !r.hasMirroredShare {
 		return nil
 	}
-	at := &traffic.NFS{Client: network.ClientGate, Service: serviceAddress + network.ClientBits}
+	at := &traffic.NFS{Client: network.ClientGate, Service: serviceAddress + network.ClientBits, IsMirrored: r.hasMirroredShare}
 	for _, s := range r.world.Cluster.Servers() {
 		at.Nodes = append(at.Nodes, s.NFSHost)
 	}

@@ -80,6 +80,8 @@ type run struct {
 	mu      sync.Mutex
 	// subvolumes lists the pools' subvolumes for Ganesha. It is nil without NFS.
 	subvolumes *nfs.Subvolumes
+	// hasMirroredShare is set if SynchronousNFS is both requested and supported.
+	hasMirroredShare bool
 	// duringFaults has the verdicts of the checks that run while a fault lasts.
 	duringFaults []validate.Verdict
 }
@@ -173,6 +175,8 @@ func (r *run) recordAnomaly(format string, args ...any) {
 func (r *run) setUpCluster(ctx context.Context) error {
 	r.world = &fault.World{Log: r.recordAnomaly}
 	overNFS := r.shouldServeNFS(ctx)
+	r.hasMirroredShare = overNFS && slices.Contains(r.Protocols, SynchronousNFS)
+	r.world.HasOnlyMirroredShare = r.hasMirroredShare && !r.hasSynchronousVolume()
 	if r.External != nil {
 		r.api = *r.External
 		r.result.Cannot = append(r.result.Cannot, "disks and rows, snapshots on disks, diverged data, rules from other addresses: not checked on an existing cluster")
@@ -217,14 +221,14 @@ func (r *run) setUpCluster(ctx context.Context) error {
 	}
 	if r.Isolated {
 		mount := fault.Mount
-		if r.hasSynchronousVolume() {
+		if r.hasSynchronousVolume() || r.hasMirroredShare {
 			mount = fault.MountForMirrors
 		}
 		if r.world.Disks, err = mount(ctx, r.world.Cluster.Servers()); err != nil {
 			return err
 		}
 	}
-	if overNFS {
+	if overNFS && !r.hasMirroredShare {
 		if err := r.publishSubvolumesInMtab(ctx); err != nil {
 			return err
 		}
@@ -450,6 +454,7 @@ func (r *run) computeVerdicts() {
 	r.result.History.Takeovers = extractTakeovers(r.result.Final.Streams, r.traffic.Shares(), r.result.History.Acks)
 	r.result.Verdicts = validate.All(r.result.History, r.result.Final, r.Limits)
 	r.result.Verdicts = append(r.result.Verdicts, r.checkSynchronousVolume()...)
+	r.result.Verdicts = append(r.result.Verdicts, r.checkMirroredShare()...)
 	answers := validate.Verdict{Check: "answers", Looked: len(r.result.History.Operations)}
 	for _, message := range r.traffic.UnexpectedErrors() {
 		answers.Violations = append(answers.Violations, validate.Violation{Subject: "unexpected error", Message: message})

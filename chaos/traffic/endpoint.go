@@ -89,6 +89,9 @@ func (d nfsEndpoint) Put(ctx context.Context, name string, content []byte) (Comm
 func (t *Traffic) Endpoints(ctx context.Context, share *Share) ([]Endpoint, error) {
 	switch share.Protocol {
 	case cairn.ProtocolNFS:
+		if share.IsOnVolume {
+			return []Endpoint{mountEndpoint{t.mounts[0]}}, nil
+		}
 		host, _, _ := strings.Cut(t.config.NFS.Service, "/")
 		return []Endpoint{t.newNFSEndpoint(share, host, putTimeout)}, nil
 	case cairn.ProtocolNBD:

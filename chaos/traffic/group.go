@@ -80,7 +80,7 @@ func (t *Traffic) createGroup(ctx context.Context, admin *client.Client) error {
 // another node acknowledged.
 func (t *Traffic) createGroupMember(ctx context.Context, admin *client.Client, number int, zone string) (share *Share, endpoints []Endpoint, err error) {
 	request := &cairnv1.CreateShareRequest{Name: fmt.Sprintf("member-%d", number), Type: t.unreplicatedShareTypeName(), Zone: zone, Replicas: 1}
-	if t.config.NFS != nil && number > 0 {
+	if t.config.NFS != nil && !t.config.NFS.IsMirrored && number > 0 {
 		request.Protocol = string(cairn.ProtocolNFS)
 	}
 	if share, err = t.createShare(ctx, admin, request); err != nil {

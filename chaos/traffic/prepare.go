@@ -139,7 +139,11 @@ func (t *Traffic) createNFSShare(ctx context.Context, admin *client.Client) erro
 	if at == nil {
 		return nil
 	}
-	share, err := t.createShare(ctx, admin, &cairnv1.CreateShareRequest{Name: "share-nfs", Type: t.replicatedShareTypeName(), Protocol: string(cairn.ProtocolNFS), ServiceAddress: at.Service})
+	request := &cairnv1.CreateShareRequest{Name: "share-nfs", Type: t.replicatedShareTypeName(), Protocol: string(cairn.ProtocolNFS), ServiceAddress: at.Service}
+	if at.IsMirrored {
+		request.Type, request.Size = cairn.MirroredShareType, cairn.MinVolumeShareSize
+	}
+	share, err := t.createShare(ctx, admin, request)
 	if err != nil {
 		return err
 	}
@@ -147,6 +151,9 @@ func (t *Traffic) createNFSShare(ctx context.Context, admin *client.Client) erro
 		return err
 	}
 	t.shares = append(t.shares, share)
+	if share.IsOnVolume = at.IsMirrored; share.IsOnVolume {
+		return t.addMountedClients(ctx, share)
+	}
 	endpoints, err := t.Endpoints(ctx, share)
 	if err != nil {
 		return err
@@ -159,7 +166,7 @@ func (t *Traffic) createNFSShare(ctx context.Context, admin *client.Client) erro
 
 // createShare creates a share and waits until all its replicas are in sync.
 func (t *Traffic) createShare(ctx context.Context, admin *client.Client, request *cairnv1.CreateShareRequest) (*Share, error) {
-	request.Project, request.Size, request.Replicas = t.dataProject(), shareSize, cmp.Or(request.Replicas, int32(t.config.Replicas))
+	request.Project, request.Size, request.Replicas = t.dataProject(), cmp.Or(request.Size, shareSize), cmp.Or(request.Replicas, int32(t.config.Replicas))
 	request.Protocol = cmp.Or(request.Protocol, string(cairn.ProtocolWebDAV))
 	resp, err := admin.Shares().CreateShare(ctx, request)
 	if err != nil {

@@ -48,6 +48,7 @@ func (r *Record) History() model.History {
 	h := r.history
 	h.Operations, h.Acks, h.Faults, h.Holds = slices.Clone(h.Operations), slices.Clone(h.Acks), slices.Clone(h.Faults), slices.Clone(h.Holds)
 	h.Volume.IOs, h.Volume.Attachments, h.Volume.Errors = slices.Clone(h.Volume.IOs), slices.Clone(h.Volume.Attachments), slices.Clone(h.Volume.Errors)
+	h.Mounts.Locks, h.Mounts.Reads, h.Mounts.Errors = slices.Clone(h.Mounts.Locks), slices.Clone(h.Mounts.Reads), slices.Clone(h.Mounts.Errors)
 	return h
 }
 
@@ -74,6 +75,12 @@ func (r *Record) updateVolume(update func(*model.VolumeHistory)) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	update(&r.history.Volume)
+}
+
+func (r *Record) updateMounts(update func(*model.MountHistory)) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	update(&r.history.Mounts)
 }
 
 // operationTimeout limits one operation, including the client library's retries.

@@ -41,6 +41,8 @@ type NFS struct {
 	Client  string   // this machine's address as the servers see it
 	Service string   // the share's floating address, in CIDR notation
 	Nodes   []string // the nodes' own addresses
+	// IsMirrored gives the share the type mirrored-share, and clients that keep it mounted.
+	IsMirrored bool
 }
 
 // Traffic manages the clients of a run and the resources that they create.
@@ -55,8 +57,10 @@ type Traffic struct {
 	runs        []func(ctx context.Context)
 	apis        []*client.Client
 	endpoints   []Endpoint
+	mounts      []*mountedClient // of the mirrored share
 
 	stop    context.CancelFunc
+	abandon context.CancelFunc // interrupts the calls of mounts
 	running sync.WaitGroup
 }
 
@@ -152,10 +156,10 @@ func (t *Traffic) addWriters(ctx context.Context) error {
 				return err
 			}
 			w := &writer{worker: a, share: share}
-			if share.IsSynchronous {
+			if share.IsSynchronous || share.IsOnVolume {
 				w.pause *= 8 // Each record flushes the volume, which leaves less to lose.
 			}
-			if share.Protocol == cairn.ProtocolNFS && second == 1 {
+			if share.Protocol == cairn.ProtocolNFS && second == 1 && !share.IsOnVolume {
 				w.endpoints = t.directNFSEndpoints(share, nodeProbeTimeout)
 			} else if w.endpoints, err = t.Endpoints(ctx, share); err != nil {
 				return err
@@ -208,15 +212,23 @@ func (t *Traffic) dial(cfg client.Config) (*client.Client, error) {
 
 // Start starts all clients.
 func (t *Traffic) Start(ctx context.Context) {
+	ctx, t.abandon = context.WithCancel(ctx)
+	calls := ctx
 	ctx, t.stop = context.WithCancel(ctx)
+	for _, m := range t.mounts {
+		t.running.Go(func() { m.run(ctx, calls) })
+	}
 	for _, run := range t.runs {
 		t.running.Go(func() { run(ctx) })
 	}
 }
 
-// Stop stops all clients. Operations in flight are recorded with an unknown outcome.
+// Stop stops all clients. Operations in flight are recorded with an unknown outcome. The
+// mounts of the mirrored share finish theirs.
 func (t *Traffic) Stop() {
 	t.stop()
+	defer t.abandon()
+	defer time.AfterFunc(finishTimeout, t.abandon).Stop()
 	t.running.Wait()
 }
 
@@ -274,6 +286,9 @@ func (t *Traffic) Close() error {
 	}
 	for _, endpoint := range t.endpoints {
 		endpoint.Close()
+	}
+	for _, m := range t.mounts {
+		_ = m.client.Close() // The server may be gone.
 	}
 	return errors.Join(errs...)
 }

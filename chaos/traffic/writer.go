@@ -22,7 +22,9 @@ type Share struct {
 	Password string
 	// IsSynchronous is set for a volume that is replicated synchronously.
 	IsSynchronous bool
-	records       atomic.Uint64
+	// IsOnVolume is set for the mirrored share, which is a file system on such a volume.
+	IsOnVolume bool
+	records    atomic.Uint64
 }
 
 // recordPrefix starts the name of every record. The record's number follows it.
@@ -128,7 +130,8 @@ func (k *shareAdmin) rotateSnapshots(ctx context.Context) {
 			break
 		}
 	}
-	for len(k.snapshots) > retainedSnapshots {
+	// A snapshot of the mirrored share is large, and the final checks read all its copies.
+	for len(k.snapshots) > retainedSnapshots || k.share.IsOnVolume && len(k.snapshots) > 1 {
 		oldest := k.snapshots[0]
 		k.snapshots = k.snapshots[1:]
 		k.runUncheckedOp(ctx, "unsnapshot", func(ctx context.Context) error {

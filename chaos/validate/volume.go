@@ -24,7 +24,7 @@ func SynchronousVolume(h model.History, f model.Final) []Verdict {
 		{"no I/O errors", len(v.IOs), replies},
 		{"stays attached", len(v.Attachments), checkAttachments(v)},
 		{"losses explained", len(v.Losses), checkLossesHaveCause(v.Losses, h.Faults)},
-		{"mirrors equal", len(f.Mirrors), checkMirrorsEqual(f.Mirrors)},
+		{"mirrors equal", len(f.Mirrors), checkMirrorsEqual(volumeSubject, f.Mirrors)},
 	}
 }
 
@@ -230,17 +230,17 @@ func checkLossesHaveCause(lost losses, faults []model.Fault) []Violation {
 }
 
 // checkMirrorsEqual checks that all replicas are in sync and have the same data.
-func checkMirrorsEqual(mirrors []model.Mirror) []Violation {
+func checkMirrorsEqual(subject string, mirrors []model.Mirror) []Violation {
 	var found []Violation
 	var first model.Mirror
 	for _, m := range mirrors {
 		switch {
 		case m.State != "active" && m.State != "in_sync":
-			found = append(found, newViolation(volumeSubject, "the replica on node %s is %s", m.Node, m.State))
+			found = append(found, newViolation(subject, "the replica on node %s is %s", m.Node, m.State))
 		case first.Node == "":
 			first = m
 		case m.Sum != first.Sum:
-			found = append(found, newViolation(volumeSubject, "differs between node %s (%s) and node %s (%s)", first.Node, first.Sum, m.Node, m.Sum))
+			found = append(found, newViolation(subject, "differs between node %s (%s) and node %s (%s)", first.Node, first.Sum, m.Node, m.Sum))
 		}
 	}
 	return found
