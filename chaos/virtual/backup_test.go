@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -149,6 +150,10 @@ func (p *pool) readSnapshot(id cairn.ReplicaID, root string) (storedSnapshot, er
 	if p.process.dead.Load() {
 		return storedSnapshot{}, errDead
 	}
+	if filepath.Ext(root) == mountSuffix {
+		lines, err := os.ReadFile(filepath.Join(root, recordsFile))
+		return storedSnapshot{lines: string(lines)}, err
+	}
 	for snapshot, c := range cmp.Or(p.objects[id], &object{}).snapshots {
 		if root == cmp.Or(c.file, "@"+string(snapshot)) {
 			return c, nil
@@ -234,7 +239,9 @@ func (b backupCopier) Restore(ctx context.Context, job saver.Job) ([]string, err
 	}
 	lines := all[at].lines
 	return nil, b.newReplicaLocker().RestoreInto(ctx, job.Share.Active, func(ctx context.Context, found drivers.Object) error {
-		if found.Root != noFile {
+		if found.Format == cairn.FormatFiles {
+			return b.restoreMounted(ctx, found.Root, lines)
+		} else if found.Root != noFile {
 			return b.restoreVolume(ctx, found, imageOf(lines))
 		}
 		for n := range transferChunks {

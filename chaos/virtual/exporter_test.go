@@ -105,7 +105,7 @@ func (e *exporter) write(share cairn.ShareID, line string, acknowledged func(dri
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	spec, ok := e.writableExportLocked(share)
-	if !ok || e.quiesced[spec.ID] > 0 || e.process.dead.Load() {
+	if !ok || spec.Primary != nil || e.quiesced[spec.ID] > 0 || e.process.dead.Load() {
 		return fmt.Errorf("share %s: %w", share, cairn.ErrUnavailable)
 	}
 	store := e.process.store

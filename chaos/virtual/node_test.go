@@ -170,6 +170,9 @@ func (m *machine) startProcess() *process {
 		exporters = map[cairn.Protocol]drivers.Exporter{cairn.ProtocolSMB: servers.Router(cairn.ProtocolSMB, p.exporter)}
 		sources = append(sources, servers.KeysToWake)
 	}
+	if w.hasMounters {
+		exporters = map[cairn.Protocol]drivers.Exporter{cairn.ProtocolNFS: mounter{p}.Wrap(cairn.ProtocolNFS, p.exporter)}
+	}
 	poolDrivers := map[cairn.PoolID]drivers.Pool{id: p.pool}
 	row := p.describePool()
 	if m.isPoolMissing {
@@ -178,8 +181,8 @@ func (m *machine) startProcess() *process {
 	}
 	p.actor = replica.New(replica.Config{
 		Node: p.self, Viewer: p.member, Applier: gatherer, Pools: poolDrivers,
-		Exporters: exporters,
-		Boot:      fmt.Sprint("boot-", m.boots), StateDir: m.dir, DialMirror: p.member.DialMirror, Wake: func(key actors.Key) { p.runtime.Wake(key) },
+		Exporters: exporters, Mounter: mounter{p},
+		Boot: fmt.Sprint("boot-", m.boots), StateDir: m.dir, DialMirror: p.member.DialMirror, Wake: func(key actors.Key) { p.runtime.Wake(key) },
 		Puller: client, Asker: client, Patience: scale, Hint: hints.Publish, Now: m.now, Logger: logger, Recheck: scale * time.Minute, StepTimeout: scale * time.Minute,
 	})
 	p.runtime = actors.New(actors.Config{Logger: logger, SlotTimeout: scale * 10 * time.Second, Backoff: actors.Backoff{Min: scale * 200 * time.Millisecond, Max: scale * time.Minute}})
@@ -268,8 +271,12 @@ func (p *process) describePool() cairn.Pool {
 	}
 	if p.world.hasShareServers {
 		pool.Protocols, pool.Capabilities = []cairn.Protocol{cairn.ProtocolSMB}, append(pool.Capabilities, cairn.CapFence, cairn.CapLiveSnapshot)
-		slices.Sort(pool.Capabilities)
 	}
+	if p.world.hasMounters {
+		pool.Protocols = []cairn.Protocol{cairn.ProtocolNFS}
+		pool.Capabilities = append(pool.Capabilities, cairn.CapFence, cairn.CapLiveSnapshot, cairn.ProtocolNFS.VolumeCapability())
+	}
+	slices.Sort(pool.Capabilities)
 	return pool
 }
 

@@ -31,9 +31,21 @@ var layouts = []layout{
 	{"share-dr", cairn.FormatFiles, cairn.ProtocolWebDAV, cairn.ReplicationDR, 2},
 	{"share-readable", cairn.FormatFiles, cairn.ProtocolWebDAV, cairn.ReplicationReadable, 2},
 	{"share-server", cairn.FormatFiles, cairn.ProtocolSMB, cairn.ReplicationDR, 2},
+	{"share-sync", cairn.FormatFiles, cairn.ProtocolNFS, cairn.ReplicationSync, 3},
 	{"volume", cairn.FormatBlock, cairn.ProtocolNBD, cairn.ReplicationNone, 1},
 	{"volume-dr", cairn.FormatBlock, cairn.ProtocolNBD, cairn.ReplicationDR, 2},
 	{"volume-sync", cairn.FormatBlock, cairn.ProtocolNBD, cairn.ReplicationSync, 3},
+}
+
+func (l layout) isOnVolume() bool {
+	return l.format == cairn.FormatFiles && l.replication == cairn.ReplicationSync
+}
+
+func (l layout) size() int {
+	if l.isOnVolume() {
+		return cairn.MinVolumeShareSize + trialSize
+	}
+	return trialSize
 }
 
 // disruption is what happens when a task reaches a step.

@@ -96,7 +96,7 @@ func runTrial(w *world, dir string, c testCase) outcome {
 // startCluster starts enough nodes to leave the first one without a replica.
 func (t *trial) startCluster(dir string) bool {
 	t.deletesBackups = slices.ContainsFunc(t.requests, func(r request) bool { return r.kind == cairn.TaskDeleteBackup })
-	t.hasShareServers = t.layout.protocol == cairn.ProtocolSMB
+	t.hasShareServers, t.hasMounters = t.layout.protocol == cairn.ProtocolSMB, t.layout.isOnVolume()
 	if t.diskFaultPercent, t.machines = 0, t.machines[:3]; !t.bootstrapCluster() {
 		return false
 	}
@@ -170,8 +170,10 @@ func (l layout) shareType(name string) cairn.ShareType {
 // converts a volume to or from synchronous replication, and one to "tuned" needs a move.
 func (t *trial) createShare() bool {
 	l, other, tuned := t.layout, t.layout, t.layout.shareType("tuned")
-	if tuned.Specs["memory:tuned"] = "true"; l.format == cairn.FormatBlock {
+	if l.format == cairn.FormatBlock || l.isOnVolume() {
 		t.volume = &volumeHistory{}
+	}
+	if tuned.Specs["memory:tuned"] = "true"; l.format == cairn.FormatBlock {
 		if other.replication, other.replicas = cairn.ReplicationSync, 3; l.replication == cairn.ReplicationSync {
 			other.replication = cairn.ReplicationDR
 		}
@@ -183,7 +185,7 @@ func (t *trial) createShare() bool {
 		t.mustApply(&fsm.CreateType{Type: kind})
 	}
 	create := &fsm.CreateShare{Share: cairn.Share{
-		ID: trialShare, Project: cairn.DefaultProject, Name: "data", Format: l.format, Protocol: l.protocol, Type: "tested", Size: trialSize,
+		ID: trialShare, Project: cairn.DefaultProject, Name: "data", Format: l.format, Protocol: l.protocol, Type: "tested", Size: int64(l.size()),
 	}}
 	for _, m := range t.machines[1:][:l.replicas] {
 		create.Replicas = append(create.Replicas, fsm.Placement{ID: originalReplica(m), Pool: cairn.MakePoolID(m.process.self, "tank")})
@@ -192,6 +194,9 @@ func (t *trial) createShare() bool {
 	commands := []fsm.Command{create}
 	if t.hasShareServers {
 		commands = append(networktest.Setup(t.view()), networktest.InNetwork(create))
+	}
+	if t.hasMounters {
+		commands = []fsm.Command{&fsm.CreateFencedShare{Create: *create}}
 	}
 	for _, c := range commands {
 		t.mustApply(c)
@@ -213,7 +218,8 @@ func (t *trial) lookUp(name string, i int) string {
 	s := cmp.Or(t.view().Share(trialShare), &cairn.Share{})
 	values := map[string]any{
 		"share": trialShare, "new": newName(i), "type": "tested", "format": t.layout.format, "protocol": t.layout.protocol,
-		"size": trialSize, "replicas": t.layout.replicas, "standby": originalReplica(t.machines[2]), "freePool": "n1/tank", "key": t.offerKey,
+		"size": t.layout.size(), "larger": t.layout.size() + trialSize, "smaller": t.layout.size() - trialSize/4,
+		"replicas": t.layout.replicas, "standby": originalReplica(t.machines[2]), "freePool": "n1/tank", "key": t.offerKey,
 		"network": s.Network, "server": cmp.Or(t.view().ShareServer(s.Server), &cairn.ShareServer{}).Name,
 		"snapshot": cmp.Or(t.view().SnapshotByName(trialShare, "old"), &cairn.Snapshot{}).ID,
 		"backup":   append(t.repository.listBackups(""), savedBackup{})[0].ID,

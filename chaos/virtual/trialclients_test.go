@@ -51,6 +51,9 @@ func (t *trial) writeNext(id cairn.ShareID) error {
 func (t *trial) write(id cairn.ShareID, record int) error {
 	if t.layout.format == cairn.FormatFiles {
 		for _, m := range t.machines {
+			if m.process.writeMounted(id, record) == nil {
+				return nil
+			}
 			for _, e := range m.process.fileExporters() {
 				if e.write(id, recordText(record), func(drivers.ExportSpec) {}) == nil {
 					return nil

@@ -116,6 +116,9 @@ func (o *object) writeLines(lines string) error {
 	if lines != "" {
 		c.extents = map[int64][]byte{recordsStart: imageOf(lines)}
 	}
+	if strings.HasPrefix(lines, superblock) {
+		c.extents[0] = []byte(superblock)
+	}
 	return c.writeTo(o.Root)
 }
 

@@ -26,6 +26,7 @@ type world struct {
 	seed             uint64
 	verbose          bool
 	hasShareServers  bool
+	hasMounters      bool // The nodes serve NFS, also from volumes.
 	deletesBackups   bool // The runner polls too often for long simulations.
 	diskFaultPercent int  // probability that a change of a pool fails
 	network          *network
