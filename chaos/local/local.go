@@ -42,6 +42,8 @@ type Config struct {
 	// If it is set, every server runs NFS-Ganesha on that network, and PoolDriver defaults to
 	// "btrfs". A "dir" pool can snapshot only the NFS shares that are on volumes.
 	Clients netip.Addr
+	// ExtraConfig has further sections for each server's configuration file, such as "[smb]\n".
+	ExtraConfig string
 	// Zones is the number of zones that the servers are spread over. Zero gives each its own.
 	Zones int
 	// FirstRelease restricts configuration files to the keys that the first release supports.

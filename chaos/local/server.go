@@ -122,7 +122,7 @@ zone = %q
 	if !cfg.FirstRelease {
 		text += fmt.Sprintf("[nbd]\nlisten = %q\n", net.JoinHostPort(s.Host, nbdPort))
 	}
-	if err := os.WriteFile(s.File, []byte(text+s.repository), 0o600); err != nil {
+	if err := os.WriteFile(s.File, []byte(text+cfg.ExtraConfig+s.repository), 0o600); err != nil {
 		return fmt.Errorf("server %s: %w", s.Name, err)
 	}
 	return nil

@@ -76,6 +76,7 @@ func (d *demo) steps() []step {
 		{"damage a block on the disk of a synchronous volume's primary; a read returns the right bytes and repairs it", d.demonstrateRepair},
 		{"delete everything: nothing is left in any pool", d.deleteEverything},
 		{"lose a server for good under a writer; the replica of a synchronous volume returns on a spare one", d.demonstrateRebuild},
+		{"a mirrored NFS or SMB share: kill -9 its node under a client; no lost file", d.demonstrateShareFailover},
 	}
 }
 

@@ -5,6 +5,7 @@
 // compares the acknowledged writes with the surviving data. Finally, it kills the primary of a
 // synchronous volume under a writer, damages a block on the disk of another one, and loses a server
 // for good, whose replica returns on a spare one. It needs no root and no network beyond loopback.
+// As root with Ganesha or Samba, it also kills the node of a mirrored share under a client.
 //
 // Like an operator and a user, it manages the cluster with the cairn command and transfers files
 // over WebDAV. On success it prints one final line of JSON. It exits with a nonzero code at the
@@ -24,6 +25,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/cairn-storage/cairn"
 )
 
 type options struct {
@@ -51,6 +54,10 @@ func runDemo(ctx context.Context, args []string, out io.Writer) error {
 	opts, err := parseFlags(args)
 	if err != nil {
 		return err
+	}
+	if protocol := os.Getenv(protocolVariable); protocol != "" {
+		child := &demo{options: opts, stage: stage{out: out}, dir: opts.dir}
+		return child.failOverShare(ctx, cairn.Protocol(protocol))
 	}
 	dir, err := os.MkdirTemp(opts.dir, "cairn-demo-")
 	if err != nil {
