@@ -38,7 +38,7 @@ build: GOFLAGS := $(RELEASE_FLAGS)
 # The compiler and the unit tests are faster if they collect garbage less often.
 build test race race-build sweep bugs: export GOGC ?= 300
 
-.PHONY: all help build packages packages-test image kubernetes-tools test-kubernetes bench-kubernetes kubernetes-suite demo test test-all test-root race race-build lint lint-go lint-api lint-scripts lint-console sweep system console-test upgrade chaos failpoints virtual operations lasting lasting-real bugs lab lab-test lab-sweep lab-bench lab-shell record bench bench-check bench-ceph bench-snapshots scale fuzz smbtorture openstack tempest generate clean FORCE
+.PHONY: all help build packages packages-test image kubernetes-tools test-kubernetes bench-kubernetes kubernetes-suite demo test test-all test-root race race-build lint lint-go lint-api lint-scripts lint-console sweep system console-test upgrade chaos failpoints virtual operations lasting lasting-real bugs lab lab-test lab-sweep lab-bench lab-shell record bench bench-check bench-ceph bench-shares bench-snapshots scale fuzz smbtorture openstack tempest generate clean FORCE
 
 all: build
 
@@ -221,6 +221,9 @@ bench-check: ## fail if a ratio to etcd is 30 % below the one in docs/performanc
 
 bench-ceph: ## compare synchronous volumes with Ceph RBD (root); ROWS='flush-1|first.*' for a part
 	$(GO) test -C bench/suite -v -run '^$$' -bench 'Cairn/mirrors/ceph/^($(or $(ROWS),.*))$$' -benchtime 1x -timeout 120m
+
+bench-shares: ## measure the failover and speed of mirrored NFS shares (root); ROWS='pause|large' for a part
+	$(GO) test -C bench/suite -v -run '^$$' -bench 'Cairn/mirrored-share/^($(or $(ROWS),.*))$$' -benchtime 1x -timeout 60m
 
 bench-snapshots: ## measure snapshots and replication on ext4 and btrfs (root); QUICK=1 for small sizes, ROWS=ext4/share for a part
 	cd bench/suite && $(if $(QUICK),CAIRN_BENCH_FILES=1000 CAIRN_BENCH_VOLUME_MIB=100 CAIRN_BENCH_SNAPSHOTS=50) \

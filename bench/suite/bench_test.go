@@ -52,6 +52,7 @@ func BenchmarkCairn(b *testing.B) {
 	b.Run("webdav", r.benchWebDAV)
 	b.Run("nbd", r.benchNBD)
 	b.Run("mirrors", r.benchMirrors)
+	b.Run("mirrored-share", r.benchMirroredShares)
 	b.Run("stream", r.benchReplicationStream)
 	b.Run("snapshots", r.benchSnapshots)
 	b.Run("failover", r.benchLeaderFailover)

@@ -36,6 +36,7 @@ log_file = %[2]s/$name.log
 mon_cluster_log_file = %[2]s/cluster.log
 mon_data = %[2]s/mon
 mon_data_avail_crit = 1
+mds_data = %[2]s/mds
 osd_data = %[2]s/osd$id
 osd_objectstore = bluestore
 crush_location = root=default host=node$id
@@ -66,7 +67,7 @@ func startCeph(b *testing.B, launcher string, memoryMiB int) cephCluster {
 	mustSucceed(b, err)
 	mustSucceed(b, listener.Close())
 	var settings strings.Builder
-	for part := range strings.FieldsSeq("ms osd bluestore bluefs bdev rocksdb optracker objecter rbd rados monc auth throttle finisher heartbeatmap perfcounter asok") {
+	for part := range strings.FieldsSeq("ms osd bluestore bluefs bdev rocksdb optracker objecter rbd rados monc auth throttle finisher heartbeatmap perfcounter asok mds client") {
 		fmt.Fprintf(&settings, "debug_%s = 0/0\n", part)
 	}
 	if memoryMiB > 0 {
@@ -94,6 +95,37 @@ func startCeph(b *testing.B, launcher string, memoryMiB int) cephCluster {
 	}))
 	c.run("ceph", "osd", "pool", "create", "rbd", "32", "32")
 	return c
+}
+
+const cephFSPath = "/cephfs"
+
+// ganeshaConfig follows Ganesha's sample for CephFS, which leaves caching to Ceph's client.
+const ganeshaConfig = `NFS_CORE_PARAM { Protocols = 4; Bind_Addr = 127.0.0.1; Enable_NLM = false; Enable_RQUOTA = false; Enable_UDP = false; Allow_Set_Io_Flusher_Fail = true; }
+NFS_KRB5 { Active_krb5 = false; }
+NFSv4 { Graceless = true; RecoveryBackend = fs; RecoveryRoot = "%[1]s"; Only_Numeric_Owners = true; }
+MDCACHE { Dir_Chunk = 0; }
+CEPH { Ceph_Conf = "%[1]s/ceph.conf"; }
+EXPORT {
+	Export_Id = 1; Path = /; Pseudo = %[2]s; Protocols = 4; Access_Type = RW; Squash = no_root_squash; SecType = sys;
+	Attr_Expiration_Time = 0; FSAL { Name = CEPH; }
+}
+`
+
+// exportCephFS creates a file system with one MDS, and serves it on the loopback address's NFS port.
+// The caller must have a private network.
+func (c cephCluster) exportCephFS() {
+	c.b.Helper()
+	c.run("ceph", "osd", "pool", "create", "metadata", "16", "16")
+	c.run("ceph", "osd", "pool", "create", "data", "32", "32")
+	c.run("ceph", "fs", "new", "cephfs", "metadata", "data")
+	mustSucceed(c.b, os.Mkdir(filepath.Join(c.dir, "mds"), 0o700))
+	c.startDaemon("", "ceph-mds", "a")
+	mustSucceed(c.b, local.Await(c.b.Context(), "an active MDS", func(context.Context) (bool, error) {
+		return strings.Contains(c.run("ceph", "mds", "stat"), "up:active"), nil
+	}))
+	base := filepath.Join(c.dir, "ganesha")
+	mustSucceed(c.b, os.WriteFile(base+".conf", fmt.Appendf(nil, ganeshaConfig, c.dir, cephFSPath), 0o600))
+	c.startProcess("ganesha.nfsd", "-F", "-f", base+".conf", "-p", base+".pid", "-L", base+".log")
 }
 
 func (c cephCluster) createVolume(b *testing.B, name string, sizeMiB int) blockVolume {
@@ -137,6 +169,11 @@ func (c cephCluster) startDaemon(launcher, name, id string) {
 	if launcher != "" {
 		args = append([]string{"sh", launcher}, args...)
 	}
+	c.startProcess(args...)
+}
+
+func (c cephCluster) startProcess(args ...string) {
+	c.b.Helper()
 	cmd := exec.CommandContext(c.b.Context(), args[0], args[1:]...)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	mustSucceed(c.b, cmd.Start())
