@@ -58,7 +58,15 @@ func (h *handle) Allocate(ctx context.Context, at, size uint64, mode uint32) sys
 			return fs.ToErrno(err)
 		}
 	}
-	return h.LoopbackFile.Allocate(ctx, at, size, mode)
+	errno := h.LoopbackFile.Allocate(ctx, at, size, mode)
+	if errno != syscall.EOPNOTSUPP || mode&unix.FALLOC_FL_ZERO_RANGE == 0 {
+		return errno
+	}
+	// A tmpfs lacks this mode. Writing the zeros of a new file system's log would take very long.
+	if errno := h.LoopbackFile.Allocate(ctx, at, size, unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE); errno != 0 {
+		return errno
+	}
+	return h.LoopbackFile.Allocate(ctx, at, size, mode&^unix.FALLOC_FL_ZERO_RANGE)
 }
 
 // PassthroughFd implements fs.FilePassthroughFder. It disables passthrough, which would let writes
