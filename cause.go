@@ -38,6 +38,8 @@ const (
 	CauseRestoreTooSmall   Cause = "RESTORE_TOO_SMALL"
 	CauseMoving            Cause = "MOVING"
 	CauseSeveralReplicas   Cause = "SEVERAL_REPLICAS"
+	CauseNeedsOutage       Cause = "NEEDS_OUTAGE"
+	CauseNeedsConversion   Cause = "NEEDS_CONVERSION"
 	CauseDiverged          Cause = "DIVERGED"
 	CauseMayHaveDiverged   Cause = "MAY_HAVE_DIVERGED"
 	CauseReplicaCorrupt    Cause = "REPLICA_CORRUPT"
@@ -83,6 +85,8 @@ func Causes() map[Cause][]string {
 		CauseRestoreTooSmall:   {"backup"},
 		CauseMoving:            {"resource", "project"},
 		CauseSeveralReplicas:   {"resource"},
+		CauseNeedsOutage:       {"resource", "type", "project"},
+		CauseNeedsConversion:   {"resource", "project"},
 		CauseDiverged:          {"resource", "project"},
 		CauseMayHaveDiverged:   {"node"},
 		CauseReplicaCorrupt:    {"resource", "node", "project"},

@@ -118,6 +118,8 @@ type ReplicaWant struct {
 	IsUnverified bool `json:",omitempty" since:"9"`
 	// IsRedundant is set with IsUnverified if the active replica has all acknowledged writes.
 	IsRedundant bool `json:",omitempty" since:"9"`
+	// IsConversionTarget marks a volume that receives the files of its share. It is not a standby.
+	IsConversionTarget bool `json:",omitempty" since:"9"`
 }
 
 // Divergence describes writes that may exist on only one replica. That replica was active when

@@ -22,6 +22,7 @@ const (
 	TaskFailover TaskKind = "failover" // Promotes a standby by force.
 	TaskMove     TaskKind = "move"
 	TaskRetype   TaskKind = "retype"
+	TaskConvert  TaskKind = "convert"  // Copies the files of a share into a synchronous volume.
 	TaskTransfer TaskKind = "transfer" // Transfers a share to another project.
 
 	TaskRestore   TaskKind = "restore" // Restores a share from a backup.
@@ -73,7 +74,7 @@ type Task struct {
 	State    TaskState
 	Size     int64      // Target size of an extend or shrink; final size of a restore or import.
 	Snapshot SnapshotID // Target snapshot of a revert; source of a backup.
-	Replica  ReplicaID  // Replica that a promotion makes active.
+	Replica  ReplicaID  // Replica that a promotion or conversion makes active.
 	Fault    Fault      // Reason why the task failed or is stalled.
 	// StartedAt and EndedAt are Unix nanoseconds. EndedAt is 0 while the task is running.
 	StartedAt int64
@@ -117,7 +118,7 @@ type Task struct {
 	Deadline int64 `since:"8"`
 	// Params holds additional arguments, in a format that depends on Kind.
 	Params string `since:"8"`
-	// Attempts counts how many times a backup or restore has started copying.
+	// Attempts counts how many times a backup, restore or conversion has started copying.
 	Attempts int64 `since:"8"`
 	// Fallback is the larger size with which a restore is retried if the data does not fit. 0 means
 	// no retry.

@@ -239,6 +239,8 @@ func checkNodeMaySendCommand(sender cairn.NodeID, meta fsm.Meta, command fsm.Com
 		subject = c.Node
 	case *fsm.ReportScrub:
 		subject = c.Node
+	case *fsm.AdvanceConversion:
+		subject = c.Node
 	case *fsm.ReportChecksums:
 		subject = c.Node
 	case *fsm.MarkCorrupt:

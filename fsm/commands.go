@@ -182,6 +182,8 @@ const (
 	OpReportScrub     Op = 171
 	OpReportChecksums Op = 172
 
+	OpAdvanceConversion Op = 175
+
 	OpClaimTask           Op = 178
 	OpReleaseTask         Op = 179
 	OpStartBackupDeletion Op = 180
@@ -366,6 +368,8 @@ var ops = map[Op]func() Command{
 	OpStartScrub:      func() Command { return new(StartScrub) },
 	OpReportScrub:     func() Command { return new(ReportScrub) },
 	OpReportChecksums: func() Command { return new(ReportChecksums) },
+
+	OpAdvanceConversion: func() Command { return new(AdvanceConversion) },
 }
 
 // Command is one change to the replicated state. Only this package implements it.
@@ -419,6 +423,8 @@ func Version(c Command) uint32 {
 		introduced = MirrorsVersion
 	case OpReportChecksums:
 		introduced = ChecksumsVersion
+	case OpAdvanceConversion:
+		introduced = VolumeSharesVersion
 	case OpSetNetworkFault:
 		introduced = NetworkFaultsVersion
 	case OpAddAddressRange, OpRemoveAddressRange, OpAssignServiceAddress:

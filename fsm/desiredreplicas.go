@@ -24,10 +24,10 @@ func (v *View) DesiredReplicas(s *cairn.Share) int {
 }
 
 // CountReplicas returns the number of a share's replicas that are not being removed. The two
-// replicas of a move count as one.
+// replicas of a move or conversion count as one.
 func (v *View) CountReplicas(s *cairn.Share) (n int) {
 	for r := range v.ReplicasOf(s.ID) {
-		if r.ID == s.Active || r.Want.Presence == cairn.Present {
+		if r.ID == s.Active || r.Want.Presence == cairn.Present && !r.Want.IsConversionTarget {
 			n++
 		}
 	}

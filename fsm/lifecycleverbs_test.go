@@ -31,11 +31,18 @@ var lifecycleVerbs = map[string]func(*story, *args) Command{
 		if pool := a.takeValue("to", ""); pool != "" {
 			c.Task, c.To = s.nextTaskID(a), Placement{cairn.ReplicaID(a.takeValue("replica", "r-next")), cairn.PoolID(pool)}
 		}
-		c.DesiredReplicas = int64(a.takeInt("desired"))
+		c.DesiredReplicas, c.IsConversion = int64(a.takeInt("desired")), a.hasFlag("convert")
 		var mirrors []Placement
 		for pool := range strings.FieldsFuncSeq(a.takeValue("mirrors", ""), func(r rune) bool { return r == ',' }) {
 			mirrors = append(mirrors, Placement{cairn.ReplicaID("r-" + pool[:2]), cairn.PoolID(pool)})
 			c.Mirrors = &mirrors
+		}
+		return c
+	},
+	"advance-conversion": func(_ *story, a *args) Command {
+		c := &AdvanceConversion{Node: cairn.NodeID(a.takeValue("node", "n1")), Replica: cairn.ReplicaID(a.positionalArg(0)), Attempt: int64(a.takeInt("attempt")), IsDone: a.hasFlag("done")}
+		if code := a.takeValue("fault", ""); code != "" {
+			c.Fault = cairn.Fault{Code: cairn.FaultCode(code), Message: "the copy has failed"}
 		}
 		return c
 	},

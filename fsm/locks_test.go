@@ -80,7 +80,7 @@ func newDraftWithLock(t *testing.T, kind cairn.TaskKind) (*Draft, cairn.ShareID)
 		mustApply(t, m, c)
 	}
 	draft := m.Draft()
-	if task := (&cairn.Task{ID: "t", Kind: kind}); isEndedByRunner(task) {
+	if task := (&cairn.Task{ID: "t", Kind: kind}); isEndedByRunner(task) || kind == cairn.TaskConvert {
 		newTx(draft.View, Meta{}, &draft.scratch).startTask(draft.Share(share), task)
 	}
 	return draft, share

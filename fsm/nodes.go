@@ -364,5 +364,5 @@ func (tx *Tx) findReplacementReplica(r *cairn.Replica) *cairn.Replica {
 // replicaSurvivesLossOf reports whether the replica "other" remains when replica r is lost. A
 // replica on a lost node remains only after RestoreState, when all nodes are expected to rejoin.
 func (tx *Tx) replicaSurvivesLossOf(other, r *cairn.Replica) bool {
-	return other.ID != r.ID && (!tx.Node(other.Node).Lost || tx.Share(r.Share).Restored != 0)
+	return other.ID != r.ID && !other.Want.IsConversionTarget && (!tx.Node(other.Node).Lost || tx.Share(r.Share).Restored != 0)
 }

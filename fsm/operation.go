@@ -132,7 +132,7 @@ func init() {
 		allowOperation(), denyOperation(), setAccessOperation(), passwordOperation(),
 		addReplicaOperation(), removeReplicaOperation(), resyncOperation(),
 		moveServerOperation(), configureServerOperation(), deleteServerOperation(),
-		deleteBackupOperation(), notifyOperation(),
+		deleteBackupOperation(), notifyOperation(), convertOperation(),
 	}
 }
 

@@ -45,6 +45,7 @@ func (tx *Tx) dropReplica(s *cairn.Share, r *cairn.Replica) {
 	removeRow(tx, tx.replicas, string(r.ID))
 	tx.markForRecount(s.ID)
 	tx.endMoveAfterReplicaRemoval(s, r)
+	tx.failConversionWithout(r)
 }
 
 // dropShare removes a share and all its dependent rows, and releases its capacity and quota.

@@ -28,12 +28,14 @@ func (v *View) CheckCanQuiesce(s *cairn.Share) error {
 	if s.Protocol == "" || s.IsOnVolume || traits.Holds || traits.Disconnects || slices.Contains(pool.Capabilities, cairn.CapLiveSnapshot) {
 		return nil
 	}
-	advice := "moves and replicas need them too, so copy its files to a new share in a pool with another driver"
-	if !v.hasVersion(TaskFailuresVersion) {
-		advice = "move it to a pool with another driver"
+	reject := func(advice string) error {
+		return wrapf(cairn.ErrNotSupported, "%s: pool %s with driver %s cannot create snapshots while clients of %s write; %s",
+			s.Ref(), v.poolLabel(pool), pool.Driver, s.Protocol, advice)
 	}
-	return wrapf(cairn.ErrNotSupported, "%s: pool %s with driver %s cannot create snapshots while clients of %s write; %s",
-		s.Ref(), v.poolLabel(pool), pool.Driver, s.Protocol, advice)
+	if !v.hasVersion(VolumeSharesVersion) {
+		return reject("move it to a pool with another driver")
+	}
+	return cairn.CauseNeedsConversion.Wrap(reject("moves and replicas need them too, so first change its type to "+cairn.LocalShareType+" or "+cairn.MirroredShareType), s.Ref(), s.Project)
 }
 
 // failUnsupportedSnapshot deletes a new snapshot that the active replica's driver does not support,

@@ -93,6 +93,7 @@ func (tx *Tx) failRunningTask(share *cairn.Share, why cairn.Fault) {
 // startRecovery fails the share's running task, raises its epoch, and requests a new report from
 // every replica.
 func (tx *Tx) startRecovery(share *cairn.Share, why cairn.Fault, canStayInSync func(*cairn.Replica) bool) {
+	tx.forgetConversionTarget(share)
 	tx.failRunningTask(share, why)
 	for _, old := range slices.Collect(tx.ReplicasOf(share.ID)) {
 		row := *old

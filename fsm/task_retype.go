@@ -55,6 +55,8 @@ type RetypeShare struct {
 	Mirrors *[]Placement `since:"8"`
 	// DesiredReplicas raises the share's number when it gets the type. It never lowers it.
 	DesiredReplicas int64 `since:"9"`
+	// IsConversion makes Task a conversion into the replica To, instead of a move.
+	IsConversion bool `since:"9"`
 }
 
 func (*RetypeShare) opCode() Op                  { return OpRetypeShare }
@@ -80,6 +82,8 @@ func (c *RetypeShare) apply(tx *Tx) (string, error) {
 		return "", notFoundError(cairn.KindType, c.Type)
 	case t.Name == share.Type:
 		return string(c.Share), nil
+	case c.IsConversion:
+		return string(c.Share), c.startConversion(tx, share, t)
 	}
 	check := tx.checkTypeFeatures
 	if c.Task != "" {
@@ -193,12 +197,15 @@ func (tx *Tx) finishRetype(share *cairn.Share, m *cairn.Move) {
 }
 
 // TypeOf returns the type with which a replica is created and served. That is the share's type, or
-// the new type if the replica is the target of a retype move.
+// the new type if the replica is the target of a retype move or of a conversion.
 func (v *View) TypeOf(share *cairn.Share, r *cairn.Replica) *cairn.ShareType {
 	if m := v.Move(share.ID); m.Running() && m.To == r.ID && m.Type != "" {
 		if t := v.OfferedType(m.Type); t != nil {
 			return t
 		}
+	}
+	if task := v.ConversionInto(r); task != nil {
+		return cmp.Or(v.OfferedType(paramsOfConversion(task).Type), v.Type(share.Type))
 	}
 	return v.Type(share.Type)
 }
@@ -317,6 +324,9 @@ func (v *View) deriveRetypeTaskState(_ *cairn.Task, s *cairn.Share) derivedTaskS
 func (c *RetypeShare) task(tx *Tx, _ string) taskSpec {
 	if move := tx.Move(c.Share); move.Running() && move.ID == c.Task {
 		return taskSpec{Task: *convertMoveToTask(move)}
+	}
+	if tx.PendingConversion(c.Share) != nil {
+		return tx.runningExclusiveTaskSpec(c.Share)
 	}
 	return tx.newShareTaskSpec(cairn.TaskRetype, c.Share, "")
 }

@@ -224,7 +224,7 @@ func (c *RemoveReplica) apply(tx *Tx) (string, error) {
 	switch {
 	case share.Active == c.Replica:
 		return "", wrapf(cairn.ErrPrecondition, "%s: is the active replica of %s; promote another one first, or delete the %s", row.Ref(), share.Ref(), share.Ref().Kind)
-	case tx.isPromotionTarget(row):
+	case tx.isPromotionTarget(row), row.Want.IsConversionTarget && row.Want.Presence == cairn.Present:
 		return "", tx.busyError(share, tx.Task(share.ID))
 	case c.Force && (isNodeDown || hasFailedDeletion(row) && tx.hasVersion(TaskFailuresVersion)):
 		tx.giveUpReplica(row)

@@ -62,6 +62,9 @@ func CheckSameLayout(s *cairn.Share, t *cairn.ShareType) error {
 	if s.IsOnVolume == t.PutsFilesOnVolume() || s.Format != t.Format {
 		return nil
 	}
+	if NeedsConversion(s, t) {
+		return wrapf(cairn.ErrPrecondition, "%s: gets type %s only by a conversion, during which it is not served", s.Ref(), t.Name)
+	}
 	return wrapf(cairn.ErrNotSupported, "%s: cannot get type %s, because only one of them is replicated synchronously; restore a backup as a share of that type", s.Ref(), t.Name)
 }
 

@@ -51,7 +51,7 @@ func (m *syncStrategy) planOpening() []Step {
 // report without a fault proves that it has succeeded.
 func (a *asyncStrategy) withMetadataRemoval(steps []Step) []Step {
 	row := a.want.Replica
-	mayHaveMetadata := a.view.EndedMirrorSet(row.Share) != nil || row.Have.History.IsConverted || row.Want.Adopt == string(row.ID) && a.want.Share.IsVolume()
+	mayHaveMetadata := row.Want.IsConversionTarget || a.view.EndedMirrorSet(row.Share) != nil || row.Have.History.IsConverted || row.Want.Adopt == string(row.ID) && a.want.Share.IsVolume()
 	switch {
 	case row.Settled() || !mayHaveMetadata || a.results.hasSucceeded(opDeleteMetadata):
 		return steps

@@ -318,6 +318,9 @@ func (p *pass) reconcileWithCurrentView(ctx context.Context) (actors.Outcome, er
 		return actors.Outcome{Again: time.Second}, nil
 	}
 	s := p.newReconcileSubject(p.view, row)
+	if row.Want.IsConversionTarget && row.Want.Presence == cairn.Present {
+		return actors.Outcome{}, s.convertFiles(ctx)
+	}
 	a := &attempt{subject: s, confirmView: p.confirmView, results: newStepResults(), publisher: newPublisher(s), mutator: mutator{s}}
 	if set := p.view.MirrorSet(row.Share); set != nil {
 		a.replication = &syncStrategy{subject: s, results: a.results, set: set}

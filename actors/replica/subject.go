@@ -50,12 +50,12 @@ func (s *subject) stepTimeout(op Op) time.Duration {
 func (s *subject) buildCreateSpec() drivers.CreateSpec {
 	row, share := s.want.Replica, s.want.Share
 	format := share.Format
-	if share.IsOnVolume {
+	if share.IsOnVolume || row.Want.IsConversionTarget {
 		format = cairn.FormatBlock
 	}
 	return drivers.CreateSpec{
 		ID: row.ID, Epoch: s.driverEpoch(), Size: row.Want.Size, Format: format, Specs: s.want.Specs, Label: s.formatLabel(),
-		Exclusive: isExclusive(s.view, share),
+		Exclusive: isExclusive(s.view, share) || row.Want.IsConversionTarget,
 	}
 }
 

@@ -43,6 +43,7 @@ type Want struct {
 	isMirrored   bool
 	primary      drivers.Primary
 	isIncomplete bool // isIncomplete is true while a restore from a backup has not finished writing the data.
+	isConverting bool // isConverting is true while the share's files are copied into a volume.
 	// mustDelayExtension is true for a standby until the active replica has grown.
 	mustDelayExtension bool
 }
@@ -82,7 +83,7 @@ func buildDesiredState(v *fsm.View, row *cairn.Replica) *Want {
 		w.Share = &cairn.Share{ID: row.Share}
 	}
 	w.isIncomplete, w.isMirrored = v.IsRestoreIncomplete(row.Share), v.MirrorSet(row.Share) != nil
-	w.mustDelayExtension = v.MustDelayExtension(row)
+	w.mustDelayExtension, w.isConverting = v.MustDelayExtension(row), v.PendingConversion(row.Share) != nil
 	if server := v.ShareServer(w.Share.Server); server != nil && server.Node == row.Node {
 		w.server = server.ID
 	}
@@ -110,7 +111,7 @@ func buildDesiredState(v *fsm.View, row *cairn.Replica) *Want {
 	w.Interval = syncInterval(w.Specs)
 	for other := range v.ReplicasOf(row.Share) {
 		switch {
-		case other.ID == row.ID:
+		case other.ID == row.ID, other.Want.IsConversionTarget:
 		case row.Role == cairn.RoleActive:
 			w.Standbys = append(w.Standbys, other)
 		case other.ID == w.Share.Active:
@@ -211,7 +212,7 @@ func (s WantSnapshot) isMounted() bool { return s.Want == cairn.Present && len(s
 // shouldExport reports whether the replica itself should be exported. It is false while a revert is
 // requested; planSteps explains why.
 func (w *Want) shouldExport() bool {
-	if w.isMirrored && w.primary == nil {
+	if w.isMirrored && w.primary == nil || w.isConverting {
 		return false
 	}
 	return w.Share.Protocol != "" && !w.Share.Deleted() && !w.isIncomplete && !w.lacksServer() && w.isWritable() && w.Replica.Want.Revert == ""

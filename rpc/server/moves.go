@@ -62,6 +62,10 @@ func findMoveSource(v *fsm.View, share *cairn.Share, text string) (*cairn.Replic
 // the source pool or has an incompatible driver. The state machine rejects those cases with more
 // helpful errors.
 func (s *Server) chooseMoveTarget(v *fsm.View, share *cairn.Share, from *cairn.Replica, text string) (pool cairn.PoolID, why string, err error) {
+	// Placement would only list the pools that cannot receive such a share.
+	if err := v.CheckCanQuiesce(share); err != nil && v.CommandVersion() >= fsm.VolumeSharesVersion {
+		return "", "", err
+	}
 	want := placement.MoveRequest(v, share, from)
 	candidates := s.placementCandidates(v)
 	if text != "" {

@@ -28,6 +28,10 @@ func (s *shareService) RetypeShare(ctx context.Context, req *pb.RetypeShareReque
 				return nil, typeNotFoundError(req.GetType())
 			}
 			c := &fsm.RetypeShare{Share: share.ID, Type: shareType.Name, AnyType: anyType}
+			if fsm.NeedsConversion(share, shareType) {
+				c.Task, c.To.ID, response.Why, response.Outage = task, replica, conversionReason, describeConversion(v, share, shareType)
+				return c, s.planConversion(v, share, shareType, req, c)
+			}
 			why, err := s.retypeMoveReason(v, share, shareType)
 			if why == "" && req.GetPool() != "" {
 				why = "the request names a pool"

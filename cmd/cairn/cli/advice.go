@@ -33,6 +33,8 @@ var causeAdvice = map[cairn.Cause]string{
 	cairn.CauseRestoreTooSmall:   "--size sets the size",
 	cairn.CauseMoving:            "run: `cairn task cancel {resource} --project {project}`",
 	cairn.CauseSeveralReplicas:   "use `cairn replica remove` and `cairn replica add`",
+	cairn.CauseNeedsOutage:       "see: `cairn share set {resource} --type {type} --dry-run --project {project}`",
+	cairn.CauseNeedsConversion:   "see: `cairn share set {resource} --type local-share --dry-run --project {project}`",
 	cairn.CauseDiverged:          "see: `cairn replica list {resource} --diverged --project {project}`",
 	cairn.CauseMayHaveDiverged:   "if node {node} is lost, `cairn replica remove --force` gives up those writes",
 	cairn.CauseReplicaCorrupt:    "run: `cairn replica resync {resource} {node} --project {project}`",

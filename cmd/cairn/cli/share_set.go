@@ -19,19 +19,26 @@ func (a *App) newShareSetCmd(n shareKind) *cobra.Command {
 	var bootable, protected, readOnly, acceptData bool
 	var replicas int32
 	retype := &pb.RetypeShareRequest{}
+	features, conversionHelp := withOutput|withProject|withDryRun, ""
+	if n != volumes {
+		features, conversionHelp = features|withConfirm, `
+
+An NFS or SMB share gets a synchronous type, such as mirrored-share, by a conversion. It is not served while its files are
+copied, and its clients must then mount it again. The command says so first. cairn task wait shows the outcome.`
+	}
 	var cmd *cobra.Command
 	cmd = n.newCommand(a, commandSpec{
 		use: "set", args: []arg{shareArg, {name: "KEY=VALUE..."}}, short: "Change metadata, description or type of a share",
 		long: `Change metadata, description or type of a share.
 
 With --type the share stays where it is if its pool supports the new type. Otherwise it moves to a pool that does, while clients
-use it, and then gets the type; it must have a single replica for that. If neither is possible, the command refuses.`,
+use it, and then gets the type; it must have a single replica for that. If neither is possible, the command refuses.` + conversionHelp,
 		example: `
 cairn share set docs owner=ann site=ber
 cairn share set docs --remove site --description "the team's documents"
 cairn share set docs --protected
 cairn share set docs --type fast`,
-		features: withOutput | withProject | withDryRun,
+		features: features,
 		run: func(ctx context.Context, r *runner, args []string) error {
 			in := &pb.UpdateShareRequest{Share: args[0], RemoveMetadata: remove, DisplayName: displayName, AcceptData: acceptData}
 			if cmd.Flags().Changed("description") {
@@ -109,6 +116,9 @@ func (r *runner) retypeShare(ctx context.Context, name string, in *pb.RetypeShar
 		return err
 	}
 	resp, err := r.RetypeShare(ctx, in)
+	if cause, _ := cairn.CauseOf(err); cause == cairn.CauseNeedsOutage {
+		return r.convertShare(ctx, in)
+	}
 	if err != nil {
 		return err
 	}
@@ -131,6 +141,30 @@ func (r *runner) retypeShare(ctx context.Context, name string, in *pb.RetypeShar
 		r.warnIfTypeFailsOver(ctx, share, in.GetType(), in.GetMutation().GetDryRun())
 	}
 	return r.print(shareView.newRowResult(share))
+}
+
+// convertShare performs a retype that interrupts the clients, after it has announced that.
+func (r *runner) convertShare(ctx context.Context, in *pb.RetypeShareRequest) error {
+	in.Mutation, in.AllowOffline = &pb.Mutation{DryRun: true}, true
+	plan, err := r.RetypeShare(ctx, in)
+	if err != nil {
+		return err
+	}
+	ref := shareRef(plan.GetShare())
+	r.notef("%s: warning: %s", ref, plan.GetOutage())
+	if r.printIfDryRun("convert %s to type %s in pool %s", ref, in.GetType(), plan.GetPool()) {
+		return r.print(shareView.newRowResult(plan.GetShare()))
+	}
+	if err := r.confirm(ctx, false, "%s: convert it to type %s in pool %s", ref, in.GetType(), plan.GetPool()); err != nil {
+		return err
+	}
+	in.Mutation = r.newMutationOptions()
+	resp, err := r.RetypeShare(ctx, in)
+	if err != nil {
+		return err
+	}
+	r.notef("%s is being converted; see: %s", ref, r.suggestCommand("cairn task wait %s", resp.GetTask().GetId()))
+	return r.print(shareView.newRowResult(resp.GetShare()))
 }
 
 // warnIfTypeFailsOver warns that a share with one replica cannot fail over. The retype has already

@@ -3365,7 +3365,10 @@ type RetypeShareRequest struct {
 	// Add replicas until the share has this many. It needs a type with replication. 0 means the
 	// type's default. With a synchronous type, it means min_copies if the volume is already
 	// synchronous, or has working standbys and the type does not set default_replicas.
-	Replicas      int32 `protobuf:"varint,8,opt,name=replicas,proto3" json:"replicas,omitempty"`
+	Replicas int32 `protobuf:"varint,8,opt,name=replicas,proto3" json:"replicas,omitempty"`
+	// Accept that the share is not served while its files are copied, and that its clients must then
+	// mount it again. An NFS or SMB share needs this to get its first synchronous type.
+	AllowOffline  bool `protobuf:"varint,9,opt,name=allow_offline,json=allowOffline,proto3" json:"allow_offline,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3456,6 +3459,13 @@ func (x *RetypeShareRequest) GetReplicas() int32 {
 	return 0
 }
 
+func (x *RetypeShareRequest) GetAllowOffline() bool {
+	if x != nil {
+		return x.AllowOffline
+	}
+	return false
+}
+
 // RetypeShareResponse holds the share. If it moves, it has the new type when the move has
 // succeeded.
 type RetypeShareResponse struct {
@@ -3469,7 +3479,9 @@ type RetypeShareResponse struct {
 	// Why the share has to move.
 	Why string `protobuf:"bytes,4,opt,name=why,proto3" json:"why,omitempty"`
 	// The task to pass to WaitTask. Absent in a dry run, and until all nodes are upgraded.
-	Task          *Task `protobuf:"bytes,5,opt,name=task,proto3" json:"task,omitempty"`
+	Task *Task `protobuf:"bytes,5,opt,name=task,proto3" json:"task,omitempty"`
+	// What the share's clients must expect, if the change needs allow_offline.
+	Outage        string `protobuf:"bytes,6,opt,name=outage,proto3" json:"outage,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3537,6 +3549,13 @@ func (x *RetypeShareResponse) GetTask() *Task {
 		return x.Task
 	}
 	return nil
+}
+
+func (x *RetypeShareResponse) GetOutage() string {
+	if x != nil {
+		return x.Outage
+	}
+	return ""
 }
 
 // OfferShareRequest names the share to transfer.
@@ -4526,7 +4545,7 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\x04pool\x18\x03 \x01(\tR\x04pool\x12\x10\n" +
 	"\x03why\x18\x04 \x01(\tR\x03why\x12\"\n" +
 	"\x04task\x18\x05 \x01(\v2\x0e.cairn.v1.TaskR\x04task\x12\x14\n" +
-	"\x05notes\x18\x06 \x03(\tR\x05notes\"\xe0\x01\n" +
+	"\x05notes\x18\x06 \x03(\tR\x05notes\"\x85\x02\n" +
 	"\x12RetypeShareRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x14\n" +
 	"\x05share\x18\x02 \x01(\tR\x05share\x12\x18\n" +
@@ -4535,13 +4554,15 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\x04stay\x18\x05 \x01(\bR\x04stay\x12\x12\n" +
 	"\x04pool\x18\x06 \x01(\tR\x04pool\x12\x12\n" +
 	"\x04hold\x18\a \x01(\bR\x04hold\x12\x1a\n" +
-	"\breplicas\x18\b \x01(\x05R\breplicas\"\x9c\x01\n" +
+	"\breplicas\x18\b \x01(\x05R\breplicas\x12#\n" +
+	"\rallow_offline\x18\t \x01(\bR\fallowOffline\"\xb4\x01\n" +
 	"\x13RetypeShareResponse\x12%\n" +
 	"\x05share\x18\x01 \x01(\v2\x0f.cairn.v1.ShareR\x05share\x12\x14\n" +
 	"\x05event\x18\x02 \x01(\x04R\x05event\x12\x12\n" +
 	"\x04pool\x18\x03 \x01(\tR\x04pool\x12\x10\n" +
 	"\x03why\x18\x04 \x01(\tR\x03why\x12\"\n" +
-	"\x04task\x18\x05 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\xb0\x01\n" +
+	"\x04task\x18\x05 \x01(\v2\x0e.cairn.v1.TaskR\x04task\x12\x16\n" +
+	"\x06outage\x18\x06 \x01(\tR\x06outage\"\xb0\x01\n" +
 	"\x11OfferShareRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x14\n" +
 	"\x05share\x18\x02 \x01(\tR\x05share\x12\x18\n" +
