@@ -92,6 +92,8 @@ type Share struct {
 	Orphans []ShareOrphan `json:",omitempty" since:"9"`
 	// IsOnVolume is set for a file share whose replicas are synchronous volumes with a file system.
 	IsOnVolume bool `json:",omitempty" since:"9"`
+	// RolledBackAt is when such a share last lost acknowledged writes, as in a revert.
+	RolledBackAt int64 `json:",omitempty" since:"9"`
 }
 
 // Incomplete describes a task that has failed to overwrite a volume.

@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"cmp"
 	"iter"
 	"net/netip"
 	"slices"
@@ -250,7 +251,8 @@ func (v *View) ShouldGetAddress(s *cairn.Share) bool {
 
 // CanGetAddress reports whether a share has no service address, and its type offers one.
 func (v *View) CanGetAddress(s *cairn.Share) bool {
-	return s.Network == "" && !v.ServiceAddress(s.ID).IsValid() && v.Type(s.Type).OffersServiceAddress(s.Protocol)
+	t := cmp.Or(v.Type(s.Type), v.UnstoredType(s.Type)) // A dry run stores no type.
+	return s.Network == "" && !v.ServiceAddress(s.ID).IsValid() && t.OffersServiceAddress(s.Protocol)
 }
 
 // assignAddressToNewShare assigns a file share's address before any client learns its location. A

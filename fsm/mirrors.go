@@ -220,6 +220,7 @@ func (tx *Tx) restartMirrorsFrom(share *cairn.Share, mayBeNewer func(*cairn.Repl
 		}
 	}
 	tx.detachAllHosts(share)
+	tx.recordRollback(share.ID)
 	set := *tx.MirrorSet(share.ID)
 	set.Members, set.Eligible, set.Losses = []cairn.ReplicaID{share.Active}, nil, set.Losses+1
 	putRow(tx, tx.mirrorSets, &set)

@@ -89,7 +89,7 @@ func TestSynchronousVolumeRejections(t *testing.T) {
 		want         error
 		text         string
 	}{
-		{"type for files", "create-type t replication=sync", cairn.ErrNotSupported, "only volumes"},
+		{"type for files with an old node", "node n3 version=8; create-type t replication=sync", cairn.ErrNotSupported, "only volumes"},
 		{"type with max_rpo", "create-type t format=block replication=sync failover=auto max-rpo=5", cairn.ErrInvalid, "loses no write"},
 		{"type with no copies", "create-type t format=block replication=sync spec.min_copies=0", cairn.ErrInvalid, "from 1 to 8"},
 		{"min_copies without sync", "create-type t format=block replication=dr spec.min_copies=2", cairn.ErrInvalid, "has no effect"},

@@ -269,6 +269,7 @@ func (tx *Tx) preserveStandbys(share *cairn.Share, isCertain bool) {
 	}
 	if !isCertain && tx.hasVersion(HistoryVersion) {
 		tx.detachAllHosts(share) // They may have cached writes that the volume no longer has.
+		tx.recordRollback(share.ID)
 	}
 }
 

@@ -74,3 +74,13 @@ func (f *Fit) volumeShareMismatch(p *cairn.Pool) string {
 	}
 	return fmt.Sprintf("its node cannot serve synchronous shares over %s, which needs root, xfsprogs and a section [%[1]s]; the notes of the pool say more", f.Protocol)
 }
+
+// recordRollback makes the file handles of a share on a volume stale. Its clients would otherwise
+// reclaim their locks, and repeat their uncommitted writes on the older data. Unlike a counter, the
+// time does not repeat after a restore of the cluster's state.
+func (tx *Tx) recordRollback(id cairn.ShareID) {
+	if row := *tx.Share(id); row.IsOnVolume {
+		row.RolledBackAt = max(tx.meta.At, row.RolledBackAt+1)
+		putRow(tx, tx.shares, &row)
+	}
+}

@@ -304,6 +304,17 @@ func (s *volumeShare) testSize(client *nfsclient.Client) {
 	if !errors.Is(err, nfsclient.ErrNoSpace) {
 		s.t.Fatalf("after %d bytes: %v, want a full share", size, err)
 	}
+	s.waitUntil(time.Minute, "the usage of a full share", func(context.Context) (bool, error) {
+		var share cairnv1.Share
+		s.mustRun(&share, "share", "show", "team")
+		return share.GetUsage().GetBytes() > 296<<20, nil
+	})
+	s.mustRun(nil, "backup", "create", "team", "--to", local.Repository)
+	var restored cairnv1.Share
+	s.mustRun(nil, "backup", "restore", local.Repository, "team", "--as", "roomy")
+	if s.mustRun(&restored, "share", "show", "roomy"); restored.GetSize() <= 300<<20 {
+		s.t.Errorf("a full share is restored with %d bytes, which leaves no room", restored.GetSize())
+	}
 	s.runCLI("share", "shrink", "team", "200MiB").expectFailure(s.t, 5, "cannot shrink")
 	s.mustRun(nil, "share", "extend", "team", "400MiB")
 	s.expectSize(client, 400<<20)

@@ -57,6 +57,9 @@ type Meter struct {
 	// Wanted reports whether users can query a snapshot's size. The files of other snapshots are
 	// not scanned.
 	Wanted func(cairn.SnapshotID) bool
+	// Used returns the usage of a replica that the pool cannot determine, because it contains a
+	// mounted file system. May be nil.
+	Used func(context.Context, cairn.ReplicaID) (int64, bool)
 	// Observe receives the result of each measurement of a pool. May be nil.
 	Observe func(cairn.PoolID, error)
 	Logger  *slog.Logger
@@ -111,6 +114,14 @@ func (m *Meter) measurePool(ctx context.Context, id cairn.PoolID, pool drivers.M
 	start := time.Now()
 	measureCtx, cancel := context.WithTimeout(ctx, measureTimeout)
 	all, err := pool.Measure(measureCtx)
+	if m.Used != nil {
+		for replica, amount := range all {
+			if used, ok := m.Used(measureCtx, replica); ok {
+				amount.Bytes = used
+				all[replica] = amount
+			}
+		}
+	}
 	cancel()
 	if err != nil {
 		return err

@@ -88,7 +88,7 @@ func wantedExports(w *Want, h *observation) wantedExportList {
 	for i := range list {
 		list[i].spec.Server = w.server
 		if w.Share.IsOnVolume { // Its snapshots are read through the primary, too.
-			list[i].spec.Primary = w.primary
+			list[i].spec.Primary, list[i].spec.RolledBackAt = w.primary, w.Share.RolledBackAt
 		}
 	}
 	return list
@@ -99,7 +99,7 @@ func isSameExport(a, b drivers.ExportSpec) bool {
 	return a.ID == b.ID && a.Share == b.Share && a.Name == b.Name && a.Root == b.Root && a.Staging == b.Staging && a.Epoch == b.Epoch &&
 		a.ReadOnly == b.ReadOnly && a.Standby == b.Standby && a.Version == b.Version && a.Size == b.Size && a.EnforceSize == b.EnforceSize && a.Fenced == b.Fenced && a.Address == b.Address && a.Squash == b.Squash && a.Rate == b.Rate &&
 		a.MultiAttach == b.MultiAttach && a.SectorSize == b.SectorSize && a.Server == b.Server && a.Primary == b.Primary &&
-		slices.EqualFunc(a.Rules, b.Rules, isSameRule)
+		a.RolledBackAt == b.RolledBackAt && slices.EqualFunc(a.Rules, b.Rules, isSameRule)
 }
 
 func isSameRule(a, b cairn.AccessRule) bool {

@@ -151,7 +151,9 @@ func (m mutator) applyPoolStepQuiesced(ctx context.Context, s Step) error {
 	exporter, ok := m.cfg.Exporters[m.want.Share.Protocol].(drivers.Quiescer)
 	shrinks := s.Op == OpResize && m.have.Object.Size > m.want.Replica.Want.Size && m.have.Info.Enforcement == drivers.EnforcedByExporter
 	mayTear := s.Op == OpSnapshot && !m.have.Info.AtomicSnapshots
-	if !ok && mayTear && m.exportTables[m.want.Share.Protocol] != nil {
+	_, isServed := m.have.findExport("")
+	isUnmounted := m.want.Share.IsOnVolume && !isServed
+	if !ok && mayTear && !isUnmounted && m.exportTables[m.want.Share.Protocol] != nil {
 		return fmt.Errorf("clients of %s cannot be made to wait, and this pool needs time to create a snapshot: %w", m.want.Share.Protocol, cairn.ErrNotSupported)
 	}
 	if !shrinks && !mayTear {

@@ -242,6 +242,9 @@ func (s *backupService) startRestore(ctx context.Context, req *pb.RestoreBackupR
 				}
 				if inner, _ := unwrapCreateCommand(cmd); v.FindTypeForCreation(inner.Share.Type).PutsFilesOnVolume() {
 					start.Size, start.Fallback = c.Share.Size, 0 // Its size cannot change during the restore.
+					if i == 0 && sizes[0] < sizes[len(sizes)-1] && !fitsOnVolume(from.GetBytes(), sizes[0]) {
+						return nil, cairn.ErrNoSpace // The next size is tried.
+					}
 				}
 				return wrap(cmd), nil
 			},
@@ -268,6 +271,10 @@ func restoreSizeCandidates(size, needed int64) []int64 {
 	}
 	return []int64{size, larger}
 }
+
+// fitsOnVolume reports whether files safely fit into a share on a volume, whose file system needs a
+// log of 64 MiB, and reserves space for its metadata.
+func fitsOnVolume(needed, size int64) bool { return needed+64<<20 <= size-size/8 }
 
 // StartBackupDeletion starts a task that deletes a backup, and then the documents that describe it.
 func (s *backupService) StartBackupDeletion(ctx context.Context, req *pb.StartBackupDeletionRequest) (*pb.StartBackupDeletionResponse, error) {

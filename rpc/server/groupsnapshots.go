@@ -266,7 +266,7 @@ func (s *groupService) RevertGroup(ctx context.Context, req *pb.RevertGroupReque
 	group, err := lookUpGroupPB(out.view, out.id)
 	response := &pb.RevertGroupResponse{Group: group, Event: out.view.LastEvent(), Task: out.taskPB()}
 	for share := range out.view.Members(cairn.GroupID(out.id)) {
-		response.Notes = append(response.Notes, withShareName(share, revertNotes(out.view, share))...)
+		response.Notes = append(response.Notes, withShareName(share, revertNotes(share))...)
 	}
 	return response, err
 }

@@ -49,12 +49,9 @@ func describeRemount(v *fsm.View, s *cairn.Share, to *cairn.Pool, isDrain bool) 
 }
 
 // revertNotes warns the NFS clients of a share that is reverted. SMB clients reconnect by themselves.
-func revertNotes(v *fsm.View, s *cairn.Share) []string {
-	switch {
-	case s == nil || s.Protocol != cairn.ProtocolNFS:
+func revertNotes(s *cairn.Share) []string {
+	if s == nil || s.Protocol != cairn.ProtocolNFS {
 		return nil
-	case s.IsOnVolume && v.ServiceAddress(s.ID).IsValid():
-		return []string{"warning: the handles of files that are newer than the snapshot become stale, so clients that use them must mount it again"}
 	}
 	return []string{"warning: its clients must mount it again, because a revert makes their file handles stale"}
 }

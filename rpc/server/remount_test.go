@@ -49,7 +49,7 @@ func (c *testCluster) createAvailableShare(api *client.Client, request *pb.Creat
 func TestCommandsSayWhenClientsMustMountAgain(t *testing.T) {
 	const address = "10.0.0.9/24"
 	for name, test := range map[string]struct{ driver, kind, protocol, address, move, revert string }{
-		"mirrored":                   {"dir", cairn.MirroredShareType, "nfs", address, "", "newer than the snapshot"},
+		"mirrored":                   {"dir", cairn.MirroredShareType, "nfs", address, "", "must mount it again"},
 		"mirrored without address":   {"dir", cairn.MirroredShareType, "nfs", "", "at the new location", "must mount it again"},
 		"mirrored SMB":               {"dir", cairn.MirroredShareType, "smb", address, "", ""},
 		"SMB without address":        {"btrfs", cairn.ReplicatedType, "smb", "", "at the new location", ""},
@@ -80,7 +80,7 @@ func TestCommandsSayWhenClientsMustMountAgain(t *testing.T) {
 					expect("move of a standby", moved.GetNotes(), err, "")
 				}
 			}
-			expect("revert", revertNotes(v, share), nil, test.revert)
+			expect("revert", revertNotes(share), nil, test.revert)
 		})
 	}
 }
@@ -119,5 +119,20 @@ func TestShareOnVolumeIsTreatedAsShare(t *testing.T) {
 		if strings.Contains(text, "volume") || strings.Contains(text, "hosts") {
 			t.Errorf("a share is described as a volume: %s", text)
 		}
+	}
+}
+
+func TestDryRunWithUnstoredType(t *testing.T) {
+	for _, name := range []string{cairn.MirroredShareType, cairn.LocalShareType, cairn.ReplicatedType} {
+		t.Run(name, func(t *testing.T) {
+			c, api := newFileServingCluster(t, "btrfs", cairn.ProtocolNFS)
+			request := &pb.CreateShareRequest{Name: "team", Size: gib, Type: name, Protocol: "nfs", Mutation: &pb.Mutation{DryRun: true}}
+			if got, err := api.Shares().CreateShare(t.Context(), request); err != nil || got.GetShare().GetType() != name {
+				t.Errorf("dry run: %v, %v", got, err)
+			}
+			if c.machine.View().Type(name) != nil {
+				t.Error("the dry run has stored the type")
+			}
+		})
 	}
 }

@@ -181,7 +181,7 @@ func (s *shareService) RevertShare(ctx context.Context, req *pb.RevertShareReque
 	if err != nil {
 		return nil, err
 	}
-	return &pb.RevertShareResponse{Share: share, Event: out.view.LastEvent(), Task: out.taskPB(), Notes: revertNotes(out.view, found)}, nil
+	return &pb.RevertShareResponse{Share: share, Event: out.view.LastEvent(), Task: out.taskPB(), Notes: revertNotes(found)}, nil
 }
 
 // UpdateShare changes a share's name, description, metadata or flags.

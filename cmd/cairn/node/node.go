@@ -277,6 +277,7 @@ func (n *Node) createComponents(ctx context.Context) error {
 	n.fencer = &replica.Fencer{Actor: actor, Guard: guard, Wake: n.runtime.Wake, Protocols: slices.Sorted(maps.Keys(n.fences))}
 	n.gateway = newGateway(n.config, n.member, auditWebDAV(n.member, n.audit.Write, files), admission.NewRateLimitedLogger(n.logger, "gateway"))
 	n.meter = newUsageMeter(n.pools, n.member, &n.loops, n.logger)
+	n.meter.Used = n.mounter.Used
 	n.io = n.newIOMeter(files, n.logger)
 	if n.webhooks, err = openWebhooks(n); err != nil {
 		return err

@@ -128,10 +128,10 @@ func (x exporter) Export(ctx context.Context, spec drivers.ExportSpec) ([]cairn.
 	return locations, cmp.Or(err, growthErr)
 }
 
-// ensureMounted replaces a mount that belongs to another primary, or has failed.
+// ensureMounted replaces a mount that belongs to another primary or other data, or has failed.
 func (x exporter) ensureMounted(ctx context.Context, e *export, spec drivers.ExportSpec) (err error) {
 	f, mode := e.fs, x.modeFor(spec)
-	if f != nil && (e.spec.Primary != spec.Primary || e.spec.Epoch != spec.Epoch || f.mode != mode || f.isBroken.Load()) {
+	if f != nil && (e.spec.Primary != spec.Primary || e.spec.Epoch != spec.Epoch || e.spec.RolledBackAt != spec.RolledBackAt || f.mode != mode || f.isBroken.Load()) {
 		if err := x.withdraw(ctx, e); err != nil {
 			return err
 		}
@@ -193,6 +193,7 @@ func (x exporter) Exports(ctx context.Context) ([]drivers.ExportSpec, error) {
 		}
 		spec := &all[i]
 		spec.Root, spec.Staging, spec.EnforceSize, spec.Primary, spec.Size = e.spec.Root, e.spec.Staging, e.spec.EnforceSize, e.spec.Primary, min(e.size, e.spec.Size)
+		spec.RolledBackAt = e.spec.RolledBackAt
 		if !isServed || e.fs.isBroken.Load() {
 			spec.Root = ""
 		}

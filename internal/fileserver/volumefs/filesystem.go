@@ -67,7 +67,7 @@ func (m mode) mountOptions() (flags uintptr, options string) {
 // volume is a device to mount.
 type volume struct {
 	device   block.Device
-	uuid     uuid.UUID // the ID of the share or snapshot
+	uuid     uuid.UUID // identifies the share or snapshot in file handles
 	mayServe func() bool
 	logger   *slog.Logger
 	release  func() error // called after the last request; may be nil
@@ -151,7 +151,7 @@ func (f *fileSystem) sync(ctx context.Context) error {
 }
 
 // prepareRecoveryDir returns the directory for the share's NFS client records. It removes those
-// that a clone has inherited, because the source's clients never reclaim anything here.
+// of another UUID, because no client may reclaim anything in a clone or after a rollback.
 func (f *fileSystem) prepareRecoveryDir(ctx context.Context) (string, error) {
 	parent := filepath.Join(f.point, recoveryDir)
 	own := filepath.Join(parent, f.uuid.String())

@@ -21,6 +21,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/drivers/calls"
 	"github.com/cairn-storage/cairn/drivers/tool"
 	"github.com/cairn-storage/cairn/internal/block"
 	"github.com/cairn-storage/cairn/internal/block/localdisk"
@@ -108,7 +109,7 @@ func (m *Mounter) mountSpec(ctx context.Context, spec drivers.ExportSpec, mode m
 	if spec.ID.Snapshot != "" {
 		return m.mountSnapshot(ctx, v, source, spec.ID.Snapshot)
 	}
-	v.uuid, v.mayServe = toUUID(string(spec.Share)), func() bool { return m.config.Guard.Check(spec.ID.Replica, spec.Epoch) == nil }
+	v.uuid, v.mayServe = shareUUID(spec), func() bool { return m.config.Guard.Check(spec.ID.Replica, spec.Epoch) == nil }
 	if err := m.config.Guard.Check(spec.ID.Replica, spec.Epoch); err != nil {
 		return nil, err
 	}
@@ -132,6 +133,14 @@ func (m *Mounter) mountSnapshot(ctx context.Context, v volume, source primary, i
 	// A snapshot never changes, so reading it needs no lease.
 	v.device, v.release, v.uuid, v.mayServe = writable, writable.Close, toUUID(string(id)), func() bool { return true }
 	return m.mount(ctx, v, readOnly)
+}
+
+// shareUUID changes with each rollback, which invalidates all file handles and client records.
+func shareUUID(spec drivers.ExportSpec) uuid.UUID {
+	if spec.RolledBackAt == 0 {
+		return toUUID(string(spec.Share))
+	}
+	return toUUID(fmt.Sprint(spec.Share, "@", spec.RolledBackAt))
 }
 
 // toUUID derives a UUID from an ID that is not one, such as that of a temporary snapshot.
@@ -169,18 +178,37 @@ func (m *Mounter) Use(ctx context.Context, spec drivers.ExportSpec, use func(roo
 	return f.sync(ctx)
 }
 
+// findMount returns the file system of an exported replica, or nil, and the share's size.
+func (m *Mounter) findMount(id cairn.ReplicaID) (*fileSystem, int64) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if e := m.exports[drivers.ExportID{Replica: id}]; e != nil {
+		return e.fs, e.size
+	}
+	return nil, 0
+}
+
 // Sync writes to the volume what clients have written to an exported replica.
 func (m *Mounter) Sync(ctx context.Context, id cairn.ReplicaID) error {
-	var f *fileSystem
-	m.mu.Lock()
-	if e := m.exports[drivers.ExportID{Replica: id}]; e != nil {
-		f = e.fs
+	if f, _ := m.findMount(id); f != nil && f.mode == writeBack {
+		return f.sync(ctx)
 	}
-	m.mu.Unlock()
-	if f == nil || f.mode != writeBack {
-		return nil
+	return nil
+}
+
+// Used returns the size of an exported replica minus what clients can still write, so that a full
+// share has used all of its size. It returns false if the replica is not mounted.
+func (m *Mounter) Used(ctx context.Context, id cairn.ReplicaID) (int64, bool) {
+	f, size := m.findMount(id)
+	if f == nil || size == 0 {
+		return 0, false
 	}
-	return f.sync(ctx)
+	var stat unix.Statfs_t
+	err := calls.RunWithContext(ctx, func() error { return unix.Statfs(f.point, &stat) })
+	if err != nil || f.isBroken.Load() { // watch reports a failure.
+		return 0, false
+	}
+	return max(size-int64(stat.Bavail)*blockSize, 0), true
 }
 
 // Devices returns the device of each mounted replica.
@@ -198,6 +226,13 @@ func (m *Mounter) Devices() map[cairn.ReplicaID]string {
 
 // Close calls stopServers, which must end all use of the exports, and then unmounts them.
 func (m *Mounter) Close(stopServers func() error) error {
+	m.mu.Lock()
+	for _, e := range m.exports {
+		if e.fs != nil {
+			e.fs.isBroken.Store(true) // A failure from now on is expected.
+		}
+	}
+	m.mu.Unlock()
 	hung := time.AfterFunc(stopTimeout, func() { _ = m.loops.Close() }) // The call below reports errors.
 	err := stopServers()
 	hung.Stop()
