@@ -30,6 +30,7 @@ func (v *View) ShareConditions(s *cairn.Share) []cairn.Condition {
 			all = append(all, cairn.Condition{Health: cairn.HealthDegraded, Reason: cairn.ReasonIncomplete, Since: s.Incomplete.Since, Message: describeIncomplete(s)})
 		}
 		all = append(all, v.serviceConditions(s)...)
+		all = append(all, v.conversionConditions(s)...)
 		all = append(all, v.copiesConditions(s)...)
 		all = append(all, v.damageConditions(s)...)
 		all = append(all, v.orphanConditions(s)...)
@@ -100,7 +101,7 @@ func (v *View) standbyConditions(s *cairn.Share) (all []cairn.Condition) {
 		noun, needed = "mirror", set.MinCopies
 	}
 	for r := range v.ReplicasOf(s.ID) {
-		if r.Role != cairn.RoleStandby || r.Want.Presence != cairn.Present {
+		if r.Role != cairn.RoleStandby || r.Want.Presence != cairn.Present || r.Want.IsConversionTarget {
 			continue
 		}
 		node, pool := v.Node(r.Node), v.Pool(r.Pool)

@@ -250,6 +250,9 @@ func (tx *Tx) ejectMirrors(share *cairn.Share) {
 // createMirrorSet gives a new volume its set, if its type replicates synchronously.
 func (c *CreateShare) createMirrorSet(tx *Tx, share *cairn.Share) error {
 	t := tx.Type(share.Type)
+	if c.Found.IsOnVolume {
+		return tx.adoptVolumeShare(share, t)
+	}
 	if t.Replication != cairn.ReplicationSync {
 		return nil
 	}

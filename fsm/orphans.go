@@ -25,6 +25,8 @@ type Found struct {
 	// Snapshots lists the orphan's snapshots, oldest first. They become snapshots of the new share.
 	// A snapshot whose ID is already in use is skipped, because another share has a copy of it.
 	Snapshots []FoundSnapshot
+	// IsOnVolume is set if the orphan was a replica of a share with Share.IsOnVolume.
+	IsOnVolume bool `json:",omitempty" since:"9"`
 }
 
 // FoundSnapshot describes a snapshot of an orphan. CutAt is its creation time, or 0 if unknown.

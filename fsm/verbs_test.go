@@ -429,7 +429,7 @@ func (s *story) buildCreateShare(a *args) Command {
 	if c.Adopt != "" {
 		c.Task = s.nextTaskID(a)
 	}
-	c.Found.Epoch = uint64(a.takeInt("found"))
+	c.Found.Epoch, c.Found.IsOnVolume = uint64(a.takeInt("found")), a.hasFlag("on-volume")
 	for _, name := range strings.FieldsFunc(a.takeValue("snapshots", ""), func(r rune) bool { return r == ',' }) {
 		c.Found.Snapshots = append(c.Found.Snapshots, FoundSnapshot{ID: cairn.SnapshotID("p-" + name), Name: name, CutAt: second})
 	}

@@ -84,3 +84,24 @@ func (tx *Tx) recordRollback(id cairn.ShareID) {
 		putRow(tx, tx.shares, &row)
 	}
 }
+
+// adoptVolumeShare creates the mirror set for the orphan of a share on a volume. As after a retype,
+// its first primary replaces the metadata, which belongs to the former share.
+func (tx *Tx) adoptVolumeShare(s *cairn.Share, t *cairn.ShareType) error {
+	if minCopies, _ := t.MinCopies(); !s.IsOnVolume || minCopies != 1 { // A stored type is valid.
+		return wrapf(cairn.ErrNotSupported, "%s: the orphan has a file system on a volume; manage it with type %s, and then retype it", s.Ref(), cairn.LocalShareType)
+	}
+	putRow(tx, tx.mirrorSets, &cairn.MirrorSet{Share: s.ID, MinCopies: 1, TargetCopies: 1, NeedsRescan: true})
+	return nil
+}
+
+// conversionConditions returns a condition while a conversion keeps the share from being served.
+func (v *View) conversionConditions(s *cairn.Share) []cairn.Condition {
+	task := v.PendingConversion(s.ID)
+	if task == nil {
+		return nil
+	}
+	return []cairn.Condition{{
+		Health: cairn.HealthUnavailable, Reason: cairn.ReasonConverting, Since: task.StartedAt, Message: "it is not served while its files are copied into a volume",
+	}}
+}

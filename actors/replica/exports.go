@@ -54,7 +54,7 @@ func wantedExports(w *Want, h *observation) wantedExportList {
 				Squash:      w.Squash,
 				Rate:        w.Rate,
 				Primary:     w.primary,
-				IsNew:       isNew(w.Share),
+				IsNew:       isNew(w.Share, row),
 				MultiAttach: w.Share.IsVolume() && !w.Share.Protocol.Traits().Gated && (&cairn.ShareType{Specs: w.Specs}).MultiAttach(),
 			},
 		})

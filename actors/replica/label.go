@@ -8,20 +8,26 @@ import (
 )
 
 // Label describes a replica as of its creation. The pool stores it with the object, in the form
-// "PROJECT/NAME:SHARE[:async]".
+// "PROJECT/NAME:SHARE[:files][:async]".
 type Label struct {
 	Name    string        // project and name of the share, which may have been reused
 	Share   cairn.ShareID // empty if the object predates fsm.HealingVersion
 	IsAsync bool          // see cairn.Replica
+	// IsOnVolume marks a volume with a share's file system, whose blocks no tenant has written.
+	IsOnVolume bool
 }
 
-const asyncLabelSuffix = ":async"
+const (
+	filesLabelSuffix = ":files"
+	asyncLabelSuffix = ":async"
+)
 
 // ParseLabel parses drivers.Object.Label.
 func ParseLabel(text string) Label {
 	text, isAsync := strings.CutSuffix(text, asyncLabelSuffix)
+	text, isOnVolume := strings.CutSuffix(text, filesLabelSuffix)
 	name, share, _ := strings.Cut(text, ":")
-	return Label{Name: name, Share: cairn.ShareID(share), IsAsync: isAsync}
+	return Label{Name: name, Share: cairn.ShareID(share), IsAsync: isAsync, IsOnVolume: isOnVolume}
 }
 
 func (s *subject) formatLabel() string {
@@ -31,6 +37,9 @@ func (s *subject) formatLabel() string {
 		return text // An older release would take the rest for a part of the name.
 	}
 	text += ":" + string(share.ID)
+	if share.IsOnVolume || s.want.Replica.Want.IsConversionTarget {
+		text += filesLabelSuffix
+	}
 	if s.want.Replica.IsAsync {
 		text += asyncLabelSuffix
 	}

@@ -48,7 +48,7 @@ func (a *Actor) UseFiles(ctx context.Context, id drivers.ExportID, use func(root
 	case id.Snapshot == "" && !view.IsRestoreIncomplete(row.Share):
 		return fmt.Errorf("replica %s: is no longer being restored: %w", id.Replica, cairn.ErrStale)
 	}
-	return a.cfg.Mounter.Use(ctx, drivers.ExportSpec{ID: id, Share: row.Share, Epoch: row.Epoch, Primary: primary, IsNew: isNew(view.Share(row.Share))}, use)
+	return a.cfg.Mounter.Use(ctx, drivers.ExportSpec{ID: id, Share: row.Share, Epoch: row.Epoch, Primary: primary, IsNew: isNew(view.Share(row.Share), row)}, use)
 }
 
 // writeFiles calls write with the empty directory of a share on a volume that is being restored.
@@ -72,8 +72,8 @@ func (a *Actor) writeFiles(ctx context.Context, object drivers.Object, write fun
 
 // isNew reports whether a share on a volume may still need a file system. It becomes available only
 // after its first export.
-func isNew(s *cairn.Share) bool {
-	return s.IsOnVolume && s.Status == cairn.StatusCreating && s.Source == ""
+func isNew(s *cairn.Share, r *cairn.Replica) bool {
+	return s.IsOnVolume && s.Status == cairn.StatusCreating && s.Source == "" && r.Want.Adopt == ""
 }
 
 func isOnVolume(view *fsm.View, id cairn.ReplicaID) bool {

@@ -180,6 +180,8 @@ func remediationAdvice(c cairn.Condition) string {
 		return "the cluster adds the replica when a pool has room; start or add a node, or lower the number with set --replicas: cairn replica list " + target
 	case cairn.ReasonNoAddress:
 		return "assign one, and let the clients mount or attach it again: cairn share set-address --help"
+	case cairn.ReasonConverting:
+		return "wait for the conversion, or cancel its task: cairn why " + target
 	case cairn.ReasonIncomplete:
 		return "repeat the restore or import, or decide whether to use the data: cairn why " + target
 	case cairn.ReasonDataLost:

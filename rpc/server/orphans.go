@@ -57,13 +57,14 @@ func (s *Server) prepareOrphanAdoption(ctx context.Context, c *creation) error {
 	if err != nil {
 		return err
 	}
-	size, format, row := found.GetSize(), cairn.Format(found.GetFormat()), v.Replica(cairn.ReplicaID(c.Adopt))
+	size, format, row := found.GetSize(), formatOfObject(found), v.Replica(cairn.ReplicaID(c.Adopt))
 	c.Found = orphanEpochAndSnapshots(found.GetOrphan())
 	switch {
 	case row != nil && v.Share(row.Share).Name != c.Share.Name:
 		return fmt.Errorf("object %s: belongs to %s: %w", c.Adopt, v.Share(row.Share).Ref(), cairn.ErrExists)
 	case row != nil: // This is a retry: the orphan has already been adopted.
 		size, format, c.Found.Epoch = v.Share(row.Share).Size, v.Share(row.Share).Format, row.Epoch
+		c.Found.IsOnVolume = v.Share(row.Share).IsOnVolume
 	case found == nil && c.Share.Size == 0:
 		return cairn.CauseNoOrphan.Wrap(fmt.Errorf("pool %s: has no orphan %s: %w", c.Pool, c.Adopt, cairn.ErrNotFound), c.Pool)
 	case found == nil:
@@ -81,13 +82,24 @@ func (s *Server) prepareOrphanAdoption(ctx context.Context, c *creation) error {
 		return cairn.CauseOrphanKind.Wrap(fmt.Errorf("object %s: is a %s; adopt it as a %[2]s: %[3]w", c.Adopt, kind, cairn.ErrInvalid), kind)
 	}
 	c.Share.Size, c.Share.Format = size, format
+	if c.Found.IsOnVolume && c.Share.Type == "" {
+		c.Share.Type = cairn.LocalShareType
+	}
 	return nil
+}
+
+// formatOfObject returns the format that an object has when it is managed.
+func formatOfObject(o *peerv1.ForeignObject) cairn.Format {
+	if o.GetOrphan().GetOnVolume() {
+		return cairn.FormatFiles
+	}
+	return cairn.Format(o.GetFormat())
 }
 
 // orphanEpochAndSnapshots returns the epoch and snapshots that a share inherits when it adopts an
 // orphaned object. The snapshots' names are lost, so they are named after their creation times.
 func orphanEpochAndSnapshots(o *peerv1.Orphan) fsm.Found {
-	found := fsm.Found{Epoch: o.GetEpoch()}
+	found := fsm.Found{Epoch: o.GetEpoch(), IsOnVolume: o.GetOnVolume()}
 	names := make(map[string]int)
 	for _, snap := range o.GetSnapshots() {
 		if snap.GetInternal() {

@@ -52,9 +52,12 @@ func (s *poolService) ListPoolObjects(ctx context.Context, req *pb.ListPoolObjec
 }
 
 func poolObjectPB(v *fsm.View, p *cairn.Pool, f *peerv1.ForeignObject) *pb.PoolObject {
-	out := &pb.PoolObject{Name: f.GetName(), Format: f.GetFormat(), Size: f.GetSize(), Unfit: f.GetUnfit(), Pool: poolName(v, p.ID)}
+	out := &pb.PoolObject{Name: f.GetName(), Format: string(formatOfObject(f)), Size: f.GetSize(), Unfit: f.GetUnfit(), Pool: poolName(v, p.ID)}
 	if f.GetOrphan() != nil {
 		out.Orphan = orphanPB(v, f.GetOrphan())
+		if h := f.GetOrphan().GetHistory(); f.GetOrphan().GetOnVolume() && h != nil && h.GetTerm() == 0 {
+			out.Unfit = "it was never served, and may be an unfinished copy"
+		}
 		return out
 	}
 	if err := checkPoolObjectName(f.GetName()); err != nil && out.GetUnfit() == "" {

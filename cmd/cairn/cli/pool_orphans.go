@@ -38,7 +38,7 @@ type orphanSet []*pb.PoolObject
 func (c orphanSet) findNewerReplicaOfSameShare(o *pb.PoolObject) *pb.PoolObject {
 	best := o
 	for _, other := range c {
-		if areReplicasOfSameShare(o, other) && isNewerReplica(other, best) {
+		if other.GetUnfit() == "" && areReplicasOfSameShare(o, other) && isNewerReplica(other, best) {
 			best = other
 		}
 	}

@@ -125,7 +125,7 @@ func (r *runner) retypeShare(ctx context.Context, name string, in *pb.RetypeShar
 	share := resp.GetShare()
 	switch isDryRun := r.printIfDryRun("change %s to type %s", shareRef(share), in.GetType()); {
 	case resp.GetPool() == "" && resp.GetTask().GetState() == string(cairn.TaskRunning):
-		r.notef("%s is being converted while hosts continue; see: %s", shareRef(share), r.suggestCommand("cairn task wait %s", resp.GetTask().GetId()))
+		r.notef("%s is being converted while it is served; see: %s", shareRef(share), r.suggestCommand("cairn task wait %s", resp.GetTask().GetId()))
 	case resp.GetPool() == "":
 	case isDryRun:
 		r.notef("it would move to %s: %s", resp.GetPool(), resp.GetWhy())

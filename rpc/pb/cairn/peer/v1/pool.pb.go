@@ -1026,7 +1026,9 @@ type Orphan struct {
 	// True if the pool rejects writes to the replica, which means that it was a standby.
 	Sealed bool `protobuf:"varint,5,opt,name=sealed,proto3" json:"sealed,omitempty"`
 	// The age of the data.
-	History       *ReplicaHistory `protobuf:"bytes,6,opt,name=history,proto3" json:"history,omitempty"`
+	History *ReplicaHistory `protobuf:"bytes,6,opt,name=history,proto3" json:"history,omitempty"`
+	// True for a volume that has the file system of a share.
+	OnVolume      bool `protobuf:"varint,7,opt,name=on_volume,json=onVolume,proto3" json:"on_volume,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1101,6 +1103,13 @@ func (x *Orphan) GetHistory() *ReplicaHistory {
 		return x.History
 	}
 	return nil
+}
+
+func (x *Orphan) GetOnVolume() bool {
+	if x != nil {
+		return x.OnVolume
+	}
+	return false
 }
 
 // ReplicaHistory is what a replica's disk records about the age of its data. The numbers are
@@ -1327,7 +1336,7 @@ const file_cairn_peer_v1_pool_proto_rawDesc = "" +
 	"\x04size\x18\x04 \x01(\x03R\x04size\x12\x14\n" +
 	"\x05unfit\x18\x05 \x01(\tR\x05unfit\x12\x10\n" +
 	"\x03key\x18\x06 \x01(\tR\x03key\x12-\n" +
-	"\x06orphan\x18\a \x01(\v2\x15.cairn.peer.v1.OrphanR\x06orphan\"\xe1\x01\n" +
+	"\x06orphan\x18\a \x01(\v2\x15.cairn.peer.v1.OrphanR\x06orphan\"\xfe\x01\n" +
 	"\x06Orphan\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12;\n" +
 	"\tsnapshots\x18\x02 \x03(\v2\x1d.cairn.peer.v1.OrphanSnapshotR\tsnapshots\x12\x14\n" +
@@ -1335,7 +1344,8 @@ const file_cairn_peer_v1_pool_proto_rawDesc = "" +
 	"\n" +
 	"created_at\x18\x04 \x01(\x03R\tcreatedAt\x12\x16\n" +
 	"\x06sealed\x18\x05 \x01(\bR\x06sealed\x127\n" +
-	"\ahistory\x18\x06 \x01(\v2\x1d.cairn.peer.v1.ReplicaHistoryR\ahistory\"\xa5\x01\n" +
+	"\ahistory\x18\x06 \x01(\v2\x1d.cairn.peer.v1.ReplicaHistoryR\ahistory\x12\x1b\n" +
+	"\ton_volume\x18\a \x01(\bR\bonVolume\"\xa5\x01\n" +
 	"\x0eReplicaHistory\x12\x12\n" +
 	"\x04term\x18\x01 \x01(\x04R\x04term\x12\x18\n" +
 	"\asettled\x18\x02 \x01(\x04R\asettled\x12\x18\n" +
