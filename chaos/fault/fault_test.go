@@ -33,7 +33,7 @@ func TestChooseSkipsUnsupportedFaults(t *testing.T) {
 		{"without root", &World{Cluster: servers}, []string{"kill", "partition", "hang"}, "kill", "partition: needs network namespaces"},
 		{"without a device", &World{Cluster: servers, Network: &network.Network{NoLatency: fs.ErrNotExist}}, []string{"loss", "latency"}, "loss", "latency: needs network namespaces and /dev/net/tun"},
 		{"without NFS", &World{Cluster: servers}, []string{"kill", "nfs-kill"}, "kill", "nfs-kill: needs servers of its own that serve NFS"},
-		{"without tools that fail", &World{Cluster: servers}, []string{"kill", "tool-hang"}, "kill", "tool-hang: needs servers of its own that serve NFS, timeout and setpriv"},
+		{"without tools that fail", &World{Cluster: servers}, []string{"kill", "tool-hang"}, "kill", "tool-hang: needs servers of its own that serve NFS from btrfs, timeout and setpriv"},
 		{"tools that fail", &World{Cluster: servers, Tools: []string{"btrfs"}}, []string{"tool-hang", "tool-fail", "tool-die"}, "tool-hang,tool-fail,tool-die", ""},
 		{"one clock", &World{Cluster: servers}, []string{"clock"}, "", "clock: needs time namespaces"},
 		{"a clock each", &World{Cluster: servers, Clocks: true}, []string{"clock"}, "clock", ""},
