@@ -52,6 +52,7 @@ func commandCases() []commandCase {
 		{role: projectMember, line: "share extend docs +16MiB"},
 		{role: projectMember, line: "share shrink docs 16MiB"},
 		{role: projectMember, line: "share set docs owner=ann"},
+		{role: projectMember, line: "share scrub docs", code: exitPrecondition}, // It is not synchronous.
 		{role: projectMember, line: "share create old --size 16MiB"},
 		{role: projectMember, line: "share rename old spare"},
 		{role: projectMember, line: "share delete spare --yes"},
