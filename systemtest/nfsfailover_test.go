@@ -265,6 +265,10 @@ func (s *nfsFailoverFixture) expectRejoinAsStandby(old *local.Server, stale *sta
 // startOrphanedGanesha starts a Ganesha with the exports that a killed server left behind.
 func (s *nfsFailoverFixture) startOrphanedGanesha(old *local.Server) *tool.Process {
 	s.t.Helper()
+	s.waitUntil(time.Minute, "the killed server's Ganesha to release its port", func(ctx context.Context) (bool, error) {
+		listeners, err := runProgram(ctx, "ip", "netns", "exec", old.Name, "ss", "-Hltn", "sport = :2049")
+		return strings.TrimSpace(listeners) == "", err
+	})
 	dir := filepath.Join(old.DataDir(), "ganesha")
 	log, err := os.Create(filepath.Join(s.t.TempDir(), "orphan.log"))
 	s.mustSucceed(err)

@@ -32,15 +32,20 @@ func (s *nfsFailoverFixture) testForeignGaneshaIsBlocked() {
 		return !open, err
 	})
 	out, readErr := runClientInNamespace(s.t.Context(), clientName, "nfs-cat", s.fileURL(active.Host, s.records[0]))
-	open, err := isNFSAllowedByPacketFilter(s.t.Context(), active)
+	var open bool
+	// nft cannot list a table while the server replaces it.
+	s.waitUntil(time.Minute, "the state of the packet filter", func(ctx context.Context) (_ bool, err error) {
+		open, err = isNFSAllowedByPacketFilter(ctx, active)
+		return true, err
+	})
 	switch {
 	case s.activeServer() != active:
 		// On a slow machine the share moves first, so the result is inconclusive.
 		s.t.Logf("the share has moved to %s meanwhile: the packet filter was not checked", s.activeServer().Name)
 	case readErr == nil:
 		s.t.Errorf("a client reached the unmanaged server: %q", out)
-	case open || err != nil:
-		s.t.Errorf("packet filter: open %t, %v", open, err)
+	case open:
+		s.t.Error("the packet filter has opened again")
 	}
 	s.awaitReadable(active.Name, "127.0.0.1") // The unmanaged server works when accessed locally.
 	s.awaitReadable(clientName, serviceAddress)
