@@ -76,9 +76,16 @@ func startShareCluster(b *testing.B, executable string, servers int) shareCluste
 // mountNewShare creates a share whose primary is on the first server.
 func (c shareCluster) mountNewShare(name string, sizeMiB int) *nfsclient.Client {
 	c.b.Helper()
-	c.runCLI("share", "create", name, "--type", cairn.MirroredShareType, "--proto", "nfs", "--size", fmt.Sprint(sizeMiB, "MiB"), "--pool", c.Servers()[0].Name+"/data")
+	c.runCLI("share", "create", name, "--type", cairn.MirroredShareType, "--proto", "nfs", "--size", fmt.Sprint(sizeMiB, "MiB"))
 	c.runCLI("access", "allow", name, "ip", network.ClientGate, "rw")
-	c.awaitReplicasInSync(name)
+	if active, _ := c.awaitReplicasInSync(name); active != c.Servers()[0] {
+		verb := "move"
+		if slices.ContainsFunc(c.getShare(name).GetReplicas(), func(r *cairnv1.Replica) bool { return r.GetNode() == c.Servers()[0].Name }) {
+			verb = "promote"
+		}
+		c.runCLI("share", verb, name, "--to", c.Servers()[0].Name)
+		c.awaitReplicasInSync(name)
+	}
 	host, path, _ := strings.Cut(c.getShare(name).GetLocations()[0].GetUrl(), ":")
 	return c.mount(host, path)
 }
