@@ -7,6 +7,8 @@ import (
 	"log/slog"
 	"net"
 	"os"
+	"strconv"
+	"strings"
 	"sync"
 	"time"
 
@@ -123,23 +125,48 @@ func (l *Loop) Grow() error {
 	return nil
 }
 
-// LimitDirtyPages sets the percentage of the machine's dirty pages that the device may have. The
-// setting outlives the device, and 100 resets it.
-func (l *Loop) LimitDirtyPages(percent int) error {
-	var stat unix.Stat_t
-	if err := unix.Fstat(int(l.file.Fd()), &stat); err != nil {
-		return fmt.Errorf("%s: %w", l.Path(), err)
-	}
-	dir := fmt.Sprintf("/sys/class/bdi/%d:%d/", unix.Major(stat.Rdev), unix.Minor(stat.Rdev))
-	isStrict := "0"
-	if percent < 100 {
-		isStrict = "1"
-	}
-	// Before Linux 6.2, the limit applies only once the machine has half of its dirty pages.
-	if err := os.WriteFile(dir+"strict_limit", []byte(isStrict), 0); err != nil && !errors.Is(err, fs.ErrPermission) && !errors.Is(err, fs.ErrNotExist) {
+// LimitDirtyPages limits the device to a percentage of the machine's dirty pages, and since Linux
+// 6.2 also to maxBytes. The kernel starts to write them at half of that. The limit outlives the
+// device, until ResetDirtyLimit is called.
+func (l *Loop) LimitDirtyPages(percent int, maxBytes int64) error {
+	dir, err := l.writebackDir()
+	if err != nil {
 		return err
 	}
-	return os.WriteFile(dir+"max_ratio", fmt.Append(nil, percent), 0)
+	if err := os.WriteFile(dir+"max_ratio", fmt.Append(nil, percent), 0); err != nil {
+		return err
+	}
+	text, err := os.ReadFile(dir + "max_bytes")
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil // The limit then applies only once the machine has half of its dirty pages.
+	} else if err != nil {
+		return err
+	}
+	if limit, err := strconv.ParseInt(strings.TrimSpace(string(text)), 10, 64); err != nil {
+		return fmt.Errorf("%smax_bytes: %w", dir, err)
+	} else if limit > maxBytes {
+		if err := os.WriteFile(dir+"max_bytes", fmt.Append(nil, maxBytes), 0); err != nil {
+			return err
+		}
+	}
+	return os.WriteFile(dir+"strict_limit", []byte("1"), 0)
+}
+
+// ResetDirtyLimit undoes LimitDirtyPages.
+func (l *Loop) ResetDirtyLimit() error {
+	dir, err := l.writebackDir()
+	if err != nil {
+		return err
+	}
+	return errors.Join(os.WriteFile(dir+"max_ratio", []byte("100"), 0), os.WriteFile(dir+"strict_limit", []byte("0"), 0))
+}
+
+func (l *Loop) writebackDir() (string, error) {
+	var stat unix.Stat_t
+	if err := unix.Fstat(int(l.file.Fd()), &stat); err != nil {
+		return "", fmt.Errorf("%s: %w", l.Path(), err)
+	}
+	return fmt.Sprintf("/sys/class/bdi/%d:%d/", unix.Major(stat.Rdev), unix.Minor(stat.Rdev)), nil
 }
 
 // Drain makes the requests fail that would wait for a lease or another primary.

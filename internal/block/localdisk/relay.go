@@ -35,6 +35,8 @@ const (
 	// relayTimeout is how long the relay may take to serve a new file before it counts as hung.
 	relayTimeout = 30 * time.Second
 	linger       = time.Second
+	// maxMissedHeartbeats is the number of seconds after which a silent relay is killed.
+	maxMissedHeartbeats = 12
 )
 
 // init runs the relay instead of the program, so that a program or test needs no hook of its own.
@@ -63,6 +65,7 @@ func runRelay() error {
 		return fmt.Errorf("detach the node's mounts: %w", err)
 	}
 	go exitWithParent()
+	go sendHeartbeats()
 	rights := make([]byte, unix.CmsgSpace(2*4))
 	for {
 		n, rightsLen, _, _, err := unix.Recvmsg(controlFD, make([]byte, 1), rights, 0)
@@ -103,6 +106,13 @@ func exitWithParent() {
 	}
 }
 
+func sendHeartbeats() {
+	for range time.Tick(time.Second) {
+		// This fails only if the parent is paused or gone.
+		_ = unix.Sendto(controlFD, []byte{0}, unix.MSG_DONTWAIT|unix.MSG_NOSIGNAL, nil)
+	}
+}
+
 // lingeringConn delays the end of a connection, and with it the failure of the requests.
 type lingeringConn struct{ net.Conn }
 
@@ -140,7 +150,38 @@ func startRelay(logger *slog.Logger) (*relay, error) {
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("device relay: %w", err), ours.Close())
 	}
-	return &relay{process, ours}, nil
+	r := &relay{process, ours}
+	go r.killIfSilent(logger)
+	return r, nil
+}
+
+// killIfSilent ends a hung relay, whose devices would block forever. It counts ticks instead of
+// time, because this process may have been paused together with the relay.
+func (r *relay) killIfSilent(logger *slog.Logger) {
+	tick := time.NewTicker(time.Second)
+	defer tick.Stop()
+	for missed := 0; missed < maxMissedHeartbeats; missed++ {
+		select {
+		case <-r.Done():
+			return
+		case <-tick.C:
+		}
+		for r.receiveHeartbeat() {
+			missed = -1
+		}
+	}
+	logger.Error("device relay hangs, and is killed", "error", r.Kill())
+}
+
+func (r *relay) receiveHeartbeat() bool {
+	control, err := r.control.SyscallConn()
+	if err != nil {
+		return false
+	}
+	var n int
+	// This fails only once the relay has been killed.
+	_ = control.Control(func(fd uintptr) { n, _, _ = unix.Recvfrom(int(fd), make([]byte, 1), unix.MSG_DONTWAIT) })
+	return n > 0
 }
 
 func (r *relay) hasExited() bool {

@@ -87,6 +87,19 @@ func (p *Primary) Losses() uint64 { return p.losses }
 // may have left this replica larger, and the mirrors may be unable to match that.
 func (p *Primary) Size() int64 { return p.size.Load() }
 
+// WhyBlocked returns why a change cannot complete now, or nil.
+func (p *Primary) WhyBlocked() error {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	switch {
+	case p.ctx.Err() != nil:
+		return ErrStopped
+	case p.members < p.set.MinCopies:
+		return fmt.Errorf("too few replicas are in sync: %w", cairn.ErrUnavailable)
+	}
+	return nil
+}
+
 // Write returns once all members have the data in their page cache.
 func (p *Primary) Write(ctx context.Context, data []byte, offset int64) error {
 	for part := range slices.Chunk(data, maxChangeSize) {

@@ -107,9 +107,12 @@ func (x exporter) Export(ctx context.Context, spec drivers.ExportSpec) ([]cairn.
 		return nil, err
 	}
 	defer x.mounter.unlockExport(spec.ID, e)
+	ctx, cancel := x.mounter.untilBlocked(ctx, spec)
+	defer cancel()
 	if err := x.ensureMounted(ctx, e, spec); err != nil {
 		return nil, err
 	}
+	defer e.fs.abortIfStale(ctx)()
 	inner := spec
 	inner.Root, inner.Staging, inner.EnforceSize, inner.Primary, inner.IsMounted = e.fs.root(), "", false, nil, true
 	if e.fs.mode == writeBack || x.protocol == cairn.ProtocolNFS && spec.Server != "" && spec.ID.Snapshot == "" {

@@ -34,6 +34,8 @@ const (
 	stopTimeout = 3 * time.Second
 	// dirtyPercent keeps one stalled share from blocking all writers of the machine.
 	dirtyPercent = 5
+	// dirtyBytes keeps commits, snapshots and planned moves short on machines with much memory.
+	dirtyBytes = 64 << 20
 )
 
 // mode specifies when the writes to a file system are durable.
@@ -98,7 +100,7 @@ func (m *Mounter) mount(ctx context.Context, v volume, mode mode) (_ *fileSystem
 	stop := context.AfterFunc(ctx, f.loop.Fail)
 	err = f.attach(m.config.Dir, device)
 	if !stop() {
-		return nil, fmt.Errorf("its volume does not respond: %w", cairn.ErrTimeout)
+		return nil, fmt.Errorf("its volume does not respond: %w: %w", cairn.ErrTimeout, context.Cause(ctx))
 	}
 	return f, err
 }
@@ -108,7 +110,7 @@ func (f *fileSystem) attach(dir string, device *relabeled) (err error) {
 		return err
 	}
 	if f.mode != readOnly {
-		if err := f.loop.LimitDirtyPages(dirtyPercent); err != nil {
+		if err := f.loop.LimitDirtyPages(dirtyPercent, dirtyBytes); err != nil {
 			f.logger.Warn("cannot limit the dirty pages of a share; its writers can slow down the whole node", "error", err)
 		}
 	}
@@ -218,7 +220,7 @@ func (f *fileSystem) close() (err error) {
 		if f.point != "" {
 			err = removeMount(f.point)
 		}
-		_ = f.loop.LimitDirtyPages(100) // attach has reported the failure.
+		_ = f.loop.ResetDirtyLimit() // attach has reported a failure, and older kernels lack a setting.
 		err = errors.Join(err, f.loop.Close())
 	}
 	if f.release != nil {

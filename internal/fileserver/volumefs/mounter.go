@@ -90,6 +90,7 @@ func CheckMachine() error {
 type primary interface {
 	block.Device
 	OpenSnapshot(ctx context.Context, id cairn.SnapshotID) (block.Snapshot, error)
+	WhyBlocked() error
 }
 
 // mountSpec mounts the replica or snapshot that the spec names. It formats only a blank volume of a
@@ -165,7 +166,9 @@ func (m *Mounter) Use(ctx context.Context, spec drivers.ExportSpec, use func(roo
 			return fmt.Errorf("%s: is exported: %w", spec.ID, cairn.ErrInUse)
 		}
 	}
-	f, err := m.mountSpec(ctx, spec, bulk)
+	mounting, cancel := m.untilBlocked(ctx, spec)
+	f, err := m.mountSpec(mounting, spec, bulk)
+	cancel()
 	if err != nil {
 		return err
 	}
@@ -190,10 +193,18 @@ func (m *Mounter) findMount(id cairn.ReplicaID) (*fileSystem, int64) {
 
 // Sync writes to the volume what clients have written to an exported replica.
 func (m *Mounter) Sync(ctx context.Context, id cairn.ReplicaID) error {
-	if f, _ := m.findMount(id); f != nil && f.mode == writeBack {
-		return f.sync(ctx)
+	var e export
+	m.update(func() {
+		if found := m.exports[drivers.ExportID{Replica: id}]; found != nil {
+			e = *found
+		}
+	})
+	if e.fs == nil || e.fs.mode != writeBack {
+		return nil
 	}
-	return nil
+	ctx, cancel := m.untilBlocked(ctx, e.spec)
+	defer cancel()
+	return e.fs.sync(ctx)
 }
 
 // Used returns the size of an exported replica minus what clients can still write, so that a full

@@ -35,6 +35,8 @@ type disk struct {
 	drivers.Primary
 	isStale atomic.Bool
 	held    atomic.Int64 // requests that were rejected as stale
+	// blockedBy is the result of WhyBlocked while isStale is set.
+	blockedBy error
 
 	mu               sync.Mutex
 	durable, current map[int64][]byte
@@ -65,6 +67,13 @@ func (d *disk) use(do func()) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	do()
+	return nil
+}
+
+func (d *disk) WhyBlocked() error {
+	if d.isStale.Load() {
+		return d.blockedBy
+	}
 	return nil
 }
 
@@ -113,10 +122,16 @@ func (d *disk) OpenSnapshot(context.Context, cairn.SnapshotID) (block.Snapshot, 
 type server struct {
 	drivers.Exporter
 	exports  map[drivers.ExportID]drivers.ExportSpec
-	requests sync.WaitGroup // in progress
+	requests sync.WaitGroup          // in progress
+	prepare  func(root string) error // called by Export unless it is nil
 }
 
 func (s *server) Export(_ context.Context, spec drivers.ExportSpec) ([]cairn.ExportLocation, error) {
+	if s.prepare != nil {
+		if err := s.prepare(spec.Root); err != nil {
+			return nil, err
+		}
+	}
 	s.exports[spec.ID] = spec
 	return nil, nil
 }
@@ -134,12 +149,18 @@ func (s *server) Exports(context.Context) ([]drivers.ExportSpec, error) {
 type fixture struct {
 	*testing.T
 	drivers.Exporter
-	mounter *volumefs.Mounter
-	server  *server
-	broken  chan cairn.ReplicaID
+	mounter   *volumefs.Mounter
+	server    *server
+	broken    chan cairn.ReplicaID
+	isDeposed atomic.Bool
 }
 
-func (*fixture) Check(cairn.ReplicaID, uint64) error { return nil }
+func (f *fixture) Check(cairn.ReplicaID, uint64) error {
+	if f.isDeposed.Load() {
+		return cairn.ErrStale
+	}
+	return nil
+}
 
 func newFixture(t *testing.T) *fixture {
 	if err := volumefs.CheckMachine(); err != nil {
