@@ -30,9 +30,8 @@ type fuseFile struct {
 	fs.Inode
 	relay *requester
 	size  atomic.Int64
-	// isChanged is set by the first write. The kernel flushes the file while it creates the loop
-	// device, which is before the relay serves requests.
-	isChanged atomic.Bool
+	// changes counts the completed changes, and flushed those that are durable.
+	changes, flushed atomic.Uint64
 }
 
 var _ interface {
@@ -117,15 +116,22 @@ func (f *fuseFile) Read(_ context.Context, _ fs.FileHandle, into []byte, offset 
 }
 
 func (f *fuseFile) Write(_ context.Context, _ fs.FileHandle, data []byte, offset int64) (uint32, syscall.Errno) {
-	f.isChanged.Store(true)
+	defer f.changes.Add(1)
 	return uint32(len(data)), f.relay.roundTrip(client.Request{Command: client.Write, Offset: uint64(offset), Length: uint32(len(data))}, data)
 }
 
+// Fsync skips a flush that follows no change. A journal sends one before each commit, and the kernel
+// sends one while it creates the loop device, which is before the relay serves requests.
 func (f *fuseFile) Fsync(context.Context, fs.FileHandle, uint32) syscall.Errno {
-	if !f.isChanged.Load() {
+	changes := f.changes.Load()
+	if changes == f.flushed.Load() {
 		return 0
 	}
-	return f.relay.roundTrip(client.Request{Command: client.Flush}, nil)
+	errno := f.relay.roundTrip(client.Request{Command: client.Flush}, nil)
+	if errno == 0 {
+		f.flushed.Store(changes) // Overwriting a higher count only causes another flush.
+	}
+	return errno
 }
 
 // Allocate serves discards and requests to write zeros. The loop driver punches holes for both, so
@@ -138,7 +144,7 @@ func (f *fuseFile) Allocate(_ context.Context, _ fs.FileHandle, offset, length u
 	case mode&unix.FALLOC_FL_ZERO_RANGE != 0:
 		q.Flags = flagNoHole
 	}
-	f.isChanged.Store(true)
+	defer f.changes.Add(1)
 	return f.relay.roundTrip(q, nil)
 }
 

@@ -55,13 +55,13 @@ func TestNativeLoopDevicePassesFlushesAndDiscards(t *testing.T) {
 	}
 	fd, openErr := unix.Open(device, unix.O_RDWR|unix.O_CLOEXEC, 0)
 	_, writeErr := unix.Pwrite(fd, make([]byte, 4096), 8192)
-	flushErr := unix.Fsync(fd)
+	flushErr := errors.Join(unix.Fsync(fd), unix.Fsync(fd)) // The second follows no change.
 	_, _, errno := unix.Syscall(unix.SYS_IOCTL, uintptr(fd), unix.BLKDISCARD, uintptr(unsafe.Pointer(&[2]uint64{65536, 131072})))
-	if err := errors.Join(openErr, writeErr, flushErr, unix.Close(fd), Remove(t.Context(), device), Forget(volume)); err != nil || errno != 0 {
+	if err := errors.Join(openErr, writeErr, flushErr, unix.Fsync(fd), unix.Close(fd), Remove(t.Context(), device), Forget(volume)); err != nil || errno != 0 {
 		t.Fatal(err, errno)
 	}
-	// The removal of the device closes the connection. The kernel may flush once more before that.
-	if got, want := <-changes, []string{"write 8192+4096", "flush 0+0", "zero 65536+131072"}; !slices.Equal(got[:min(len(got), len(want))], want) {
+	// The removal of the device closes the connection.
+	if got, want := <-changes, []string{"write 8192+4096", "flush 0+0", "zero 65536+131072", "flush 0+0"}; !slices.Equal(got, want) {
 		t.Errorf("the relay received %q, want %q", got, want)
 	}
 }
