@@ -100,8 +100,13 @@ func (s *server) runProcess(ctx context.Context) error {
 			// default, the time in seconds, can equal that of the share's previous server.
 			"-E", strconv.Itoa(1 + rand.IntN(math.MaxInt32-1)),
 		},
-		// libblkid's cache would have the UUID of a loop device's previous file system.
-		Env:    []string{"BLKID_FILE=/dev/null"},
+		Env: []string{
+			// libblkid's cache would have the UUID of a loop device's previous file system.
+			"BLKID_FILE=/dev/null",
+			// calloc clears the heap's padding, which makes 25 MiB of Ganesha's empty hash tables
+			// resident. Setting it fixes the thresholds, which must stay above the buffers of 1 MiB.
+			"GLIBC_TUNABLES=glibc.malloc.top_pad=0:glibc.malloc.mmap_threshold=4194304:glibc.malloc.trim_threshold=8388608",
+		},
 		Stdout: log, Stderr: log, OwnGroup: true,
 	})
 	if err != nil {
