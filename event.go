@@ -162,7 +162,7 @@ var eventTexts = map[string]string{
 	"share.address/removed":  "share %s has no service address any more; it was %s",
 	"share.copy_failed":      "share %s cannot be created: %s left node %s before its data was copied",
 	"share.created":          "share %s is available",
-	"share.converting":       "share %s gets type %s, and is not served until its files are copied into a volume in pool %s",
+	"share.converting":       "share %s gets type %s when its files are copied into a volume in pool %s, and is not served during the last pass",
 	"share.creating":         "share %s (%b) is being created in pool %s",
 	"share.cut_over":         "share %s will be served from pool %s as soon as its replica there is in sync",
 	"share.deleted":          "share %s is gone",

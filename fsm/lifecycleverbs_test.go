@@ -40,7 +40,7 @@ var lifecycleVerbs = map[string]func(*story, *args) Command{
 		return c
 	},
 	"advance-conversion": func(_ *story, a *args) Command {
-		c := &AdvanceConversion{Node: cairn.NodeID(a.takeValue("node", "n1")), Replica: cairn.ReplicaID(a.positionalArg(0)), Attempt: int64(a.takeInt("attempt")), IsDone: a.hasFlag("done")}
+		c := &AdvanceConversion{Node: cairn.NodeID(a.takeValue("node", "n1")), Replica: cairn.ReplicaID(a.positionalArg(0)), Attempt: int64(a.takeInt("attempt")), IsDone: a.hasFlag("done"), IsPrepared: a.hasFlag("prepared")}
 		if code := a.takeValue("fault", ""); code != "" {
 			c.Fault = cairn.Fault{Code: cairn.FaultCode(code), Message: "the copy has failed"}
 		}

@@ -11,9 +11,13 @@ import (
 // canDispatchRules reports whether rule changes can be sent to the node now. Otherwise they are
 // queued.
 func (tx *Tx) canDispatchRules(to ruleTarget) bool {
-	task := tx.Task(to.share.ID)
-	return to.share.Status == cairn.StatusAvailable && (!task.Running() || IsReplicating(task)) &&
+	return to.share.Status == cairn.StatusAvailable && !queuesRules(tx.Task(to.share.ID)) &&
 		(to.snapshot == nil || to.snapshot.Status == cairn.StatusAvailable)
+}
+
+// queuesRules reports whether changes of rules wait for an exclusive task, which may be nil.
+func queuesRules(t *cairn.Task) bool {
+	return t.Running() && !IsReplicating(t) && !isCopyingWhileServed(t)
 }
 
 // dispatchedState maps each queued rule state to the state that follows when the change is sent to

@@ -102,7 +102,7 @@ func (v *View) setAccessProgress(t *cairn.Task, s *cairn.Share) derivedTaskState
 }
 
 func (v *View) waitsForRules(t *cairn.Task) string {
-	if other := v.Task(t.Share); other.Running() && !IsReplicating(other) { // The change is queued.
+	if other := v.Task(t.Share); queuesRules(other) {
 		return v.nameOtherTask(other)
 	}
 	return v.waitsForActiveReplica(t)

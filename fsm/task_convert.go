@@ -9,30 +9,34 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// A conversion copies the files of a share into a new volume on the same node. The share is not
-// served meanwhile, so its old replica stays complete and current, and any failure returns to it.
+// A conversion copies the files of a share into a new volume on the same node. Clients write only
+// to the old replica meanwhile, so it stays complete and current, and any failure returns to it.
 //
-//	unexporting   the old replica's node stops serving it
-//	copying       the node creates the target, formats it, and copies the files
+//	copying       the node creates the target, and copies the files while they are served
+//	unexporting   the node stops serving the old replica
+//	finishing     the node copies what has changed
 //	exporting     the target is active, the share has its type, and the old replica is being deleted
 //
-// The target is reported absent until it is complete, so no other command can make it active.
+// Only the process that has copied the files knows which have changed, so each attempt starts with
+// the first step. The target is reported absent until it is complete, so no other command can make
+// it active.
 
 // The steps of a conversion.
 const (
-	convertUnexporting = "unexporting"
 	convertCopying     = "copying"
+	convertUnexporting = "unexporting"
+	convertFinishing   = "finishing"
 	convertExporting   = "exporting"
 )
 
-// maxConversionAttempts ends a conversion whose node keeps restarting, because its clients wait.
+// maxConversionAttempts ends a conversion whose node keeps restarting, because it locks the share.
 const maxConversionAttempts = 3
 
 func convertOperation() *Operation {
 	return &Operation{
 		Kind:        cairn.TaskConvert,
 		Runner:      RunByReplicas,
-		Steps:       []string{convertUnexporting, convertCopying, convertExporting},
+		Steps:       []string{convertCopying, convertUnexporting, convertFinishing, convertExporting},
 		Activity:    "converting",
 		Outcome:     "available",
 		Advice:      "the share keeps its type and its data",
@@ -67,8 +71,7 @@ func NeedsConversion(s *cairn.Share, t *cairn.ShareType) bool {
 	return !s.IsOnVolume && s.Format == cairn.FormatFiles && t.PutsFilesOnVolume()
 }
 
-// PendingConversion returns the share's conversion while the old replica is active, or nil. The
-// share must not be served then.
+// PendingConversion returns the share's conversion while the old replica is active, or nil.
 func (v *View) PendingConversion(id cairn.ShareID) *cairn.Task {
 	if task := v.runningExclusiveTask(id, cairn.TaskConvert); task != nil && task.Step != convertExporting {
 		return task
@@ -76,9 +79,22 @@ func (v *View) PendingConversion(id cairn.ShareID) *cairn.Task {
 	return nil
 }
 
+// IsWithdrawnForConversion reports whether a conversion forbids serving the share's old replica.
+func (v *View) IsWithdrawnForConversion(id cairn.ShareID) bool {
+	task := v.PendingConversion(id)
+	return task != nil && !isCopyingWhileServed(task)
+}
+
+func isCopyingWhileServed(t *cairn.Task) bool {
+	return t.Kind == cairn.TaskConvert && t.Step == convertCopying
+}
+
+// CanFinishConversion reports whether clients can no longer change the files that the task copies.
+func CanFinishConversion(t *cairn.Task) bool { return t.Step == convertFinishing }
+
 // ConversionInto returns the conversion that may now copy files into the replica, or nil.
 func (v *View) ConversionInto(r *cairn.Replica) *cairn.Task {
-	if task := v.PendingConversion(r.Share); task != nil && task.Replica == r.ID && task.Step == convertCopying {
+	if task := v.PendingConversion(r.Share); task != nil && task.Replica == r.ID {
 		return task
 	}
 	return nil
@@ -163,19 +179,17 @@ func (c *RetypeShare) startConversion(tx *Tx, share *cairn.Share, t *cairn.Share
 	if err != nil {
 		return err
 	}
-	task := &cairn.Task{ID: c.Task, Kind: cairn.TaskConvert, Replica: target.ID, Step: convertUnexporting, Params: string(params)}
-	// Clients must not wait for a copy that cannot be used.
+	task := &cairn.Task{ID: c.Task, Kind: cairn.TaskConvert, Replica: target.ID, Step: convertCopying, Params: string(params)}
 	if err := tx.tryAndUndo(func() error { return tx.switchToVolume(share, task) }); err != nil {
 		return err
 	}
 	tx.startTask(share, task)
-	tx.updateDesiredState(source, nil)
 	tx.emitEvent("share.converting", share.Project, share.Ref(), share.Name, t.Name, tx.poolLabelByID(c.To.Pool))
 	return nil
 }
 
-// advanceFileConversion handles the reports of the active replica. The start and the switch have
-// both raised its generation, so a report shows what the node did afterwards.
+// advanceFileConversion handles the reports of the active replica. The withdrawal and the switch
+// have both raised its generation, so a report shows what the node did afterwards.
 func (r *report) advanceFileConversion(task *cairn.Task) bool {
 	row, have := *task, r.replica.Have
 	switch {
@@ -189,16 +203,15 @@ func (r *report) advanceFileConversion(task *cairn.Task) bool {
 		r.abortConversion(task, cairn.TaskFailed, cmp.Or(have.Fault, cairn.Fault{Code: cairn.FaultMissing, At: r.meta.At, Message: "its data is missing"}))
 		r.desiredChanged = true
 	case task.Step == convertUnexporting && len(have.Locations) == 0:
-		row.Step = convertCopying
+		row.Step = convertFinishing
 		r.updateTask(&row)
-		r.updateDesiredState(r.Replica(task.Replica), nil)
 	}
 	return true
 }
 
-// AdvanceConversion starts or ends an attempt to copy a share's files. The node changes the target
-// only after it has started an attempt. That rejects a delayed result of the previous one, which
-// would otherwise activate a volume that is being overwritten, and delete the old replica.
+// AdvanceConversion starts, continues or ends an attempt to copy a share's files. The node changes
+// the target only after it has started an attempt. That rejects a delayed result of the previous
+// one, which would activate a volume that is being overwritten, and delete the old replica.
 type AdvanceConversion struct {
 	Node    cairn.NodeID
 	Replica cairn.ReplicaID // the target
@@ -206,6 +219,8 @@ type AdvanceConversion struct {
 	// IsDone ends the attempt. Without a Fault, the target has all files, and they are durable.
 	IsDone bool
 	Fault  cairn.Fault
+	// IsPrepared requests the withdrawal of the share, because the target has most of its files.
+	IsPrepared bool
 }
 
 func (*AdvanceConversion) opCode() Op                  { return OpAdvanceConversion }
@@ -217,29 +232,51 @@ func (c *AdvanceConversion) apply(tx *Tx) (string, error) {
 		return "", wrapf(cairn.ErrStale, "replica %s: no conversion copies into it on node %s", c.Replica, c.Node)
 	}
 	share, task := tx.Share(target.Share), *tx.ConversionInto(target)
-	if !c.IsDone {
+	isStart := !c.IsDone && !c.IsPrepared
+	if isStart {
 		task.Attempts++
 	}
 	fault := tx.mergeFault(cairn.Fault{}, c.Fault)
+	switchToVolume := func() error { return tx.switchToVolume(share, &task) }
 	switch {
 	case c.Attempt != task.Attempts || c.Attempt == 0:
 		return "", wrapf(cairn.ErrStale, "%s: attempt %d of its conversion is not the current one", share.Ref(), c.Attempt)
 	case task.Attempts > maxConversionAttempts:
 		fault = cairn.Fault{Code: cairn.FaultUnknown, At: tx.meta.At, Message: "the copy was interrupted too often"}
-	case !c.IsDone:
-		tx.updateTask(&task)
+	case isStart:
+		tx.setConversionStep(share, &task, convertCopying)
 		return string(c.Replica), nil
-	case fault.Healthy():
-		if tx.withSavepoint(func() error { return tx.switchToVolume(share, &task) }) == nil {
+	case !fault.Healthy():
+	case c.IsDone && !CanFinishConversion(&task):
+		return "", wrapf(cairn.ErrInvalid, "%s: its conversion cannot be complete while clients can write", share.Ref())
+	case c.IsDone:
+		if tx.withSavepoint(switchToVolume) == nil {
 			task.Step = convertExporting
 			tx.updateTask(&task)
 			return string(c.Replica), nil
 		}
-		// The texts of the errors are not frozen. A new request returns the reason.
+	case task.Step != convertCopying: // The request is repeated.
+		return string(c.Replica), nil
+	case !tx.Replica(share.Active).Settled(): // Only a share that is served can prove a new rule.
+		return "", wrapf(cairn.ErrBusy, "%s: its node is applying a change", share.Ref())
+	case tx.tryAndUndo(switchToVolume) == nil: // Clients must not wait for a copy that cannot be used.
+		tx.setConversionStep(share, &task, convertUnexporting)
+		return string(c.Replica), nil
+	}
+	if fault.Healthy() { // The texts of the errors are not frozen. A new request returns the reason.
 		fault = cairn.Fault{Code: cairn.FaultUnsupport, At: tx.meta.At, Message: "the type no longer exists, or no longer fits the share or its quota"}
 	}
 	tx.abortConversion(&task, cairn.TaskFailed, fault)
 	return string(c.Replica), nil
+}
+
+// setConversionStep stores the task in a step that serves or withdraws the old replica.
+func (tx *Tx) setConversionStep(share *cairn.Share, task *cairn.Task, step string) {
+	if task.Step != step {
+		tx.updateDesiredState(tx.Replica(share.Active), nil)
+	}
+	task.Step = step
+	tx.updateTask(task)
 }
 
 // switchToVolume makes the target active, and gives the share its type. The leader then adds the

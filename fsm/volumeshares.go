@@ -63,7 +63,7 @@ func CheckSameLayout(s *cairn.Share, t *cairn.ShareType) error {
 		return nil
 	}
 	if NeedsConversion(s, t) {
-		return wrapf(cairn.ErrPrecondition, "%s: gets type %s only by a conversion, during which it is not served", s.Ref(), t.Name)
+		return wrapf(cairn.ErrPrecondition, "%s: gets type %s only by a conversion, which interrupts its clients", s.Ref(), t.Name)
 	}
 	return wrapf(cairn.ErrNotSupported, "%s: cannot get type %s, because only one of them is replicated synchronously; restore a backup as a share of that type", s.Ref(), t.Name)
 }
@@ -97,11 +97,10 @@ func (tx *Tx) adoptVolumeShare(s *cairn.Share, t *cairn.ShareType) error {
 
 // conversionConditions returns a condition while a conversion keeps the share from being served.
 func (v *View) conversionConditions(s *cairn.Share) []cairn.Condition {
-	task := v.PendingConversion(s.ID)
-	if task == nil {
+	if !v.IsWithdrawnForConversion(s.ID) {
 		return nil
 	}
 	return []cairn.Condition{{
-		Health: cairn.HealthUnavailable, Reason: cairn.ReasonConverting, Since: task.StartedAt, Message: "it is not served while its files are copied into a volume",
+		Health: cairn.HealthUnavailable, Reason: cairn.ReasonConverting, Message: "it is not served while its last changes are copied into a volume",
 	}}
 }

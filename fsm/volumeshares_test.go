@@ -20,9 +20,14 @@ func TestOnlyItsOwnOrphanBecomesShareOnVolume(t *testing.T) {
 	}
 }
 
-func TestShareIsUnavailableDuringConversion(t *testing.T) {
-	v := expectLastCommand(t, volumeSharePool+"create-share home protocol=nfs replicas=n1/files; report r-home present;"+
-		"retype s-home local-share convert to=n1/files desired=1", "")
+func TestShareIsUnavailableOnlyAtTheEndOfConversion(t *testing.T) {
+	const copying = volumeSharePool + "create-share home protocol=nfs replicas=n1/files; report r-home present;" +
+		"retype s-home local-share convert to=n1/files desired=1; advance-conversion r-next attempt=1"
+	v := expectLastCommand(t, copying, "")
+	if got := v.ShareConditions(v.Share("s-home")); len(got) != 0 {
+		t.Errorf("conditions while it is served: %+v", got)
+	}
+	v = expectLastCommand(t, copying+"; advance-conversion r-next attempt=1 prepared", "")
 	if got := v.ShareConditions(v.Share("s-home")); len(got) != 1 || got[0].Reason != cairn.ReasonConverting || got[0].Health != cairn.HealthUnavailable {
 		t.Errorf("conditions: %+v", got)
 	}

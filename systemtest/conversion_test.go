@@ -7,7 +7,9 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -52,7 +54,6 @@ func (c *volumeShareCluster) testNFSConversion() {
 	s := c.create("home", "share", "create", "home", "--size", "300MiB", "--proto", "nfs")
 	client := c.mount(s.location, "before")
 	c.mustSucceed(client.WriteFile(c.ctx, "report", []byte("text")))
-	c.mustSucceed(client.Close())
 	old := filepath.Dir(c.findFile(s.state.activeServer().PoolDir() + "/*/data/report"))
 	c.mustSucceed(os.Chown(old+"/report", 1234, 5678))
 	c.mustSucceed(os.Link(old+"/report", old+"/link"))
@@ -67,19 +68,26 @@ func (c *volumeShareCluster) testNFSConversion() {
 	if got := c.runCLI("task", "wait", "home"); !strings.Contains(got.stderr, "extend the share first") {
 		c.t.Fatalf("a share that is too small: %s", got.stderr)
 	}
-	c.expectContent(c.mountWhenServed(s, "after the failure"), "report", "text")
+	c.expectContent(client, "report", "text")
 	c.mustSucceed(os.Remove(old + "/large"))
 
 	s.awaitOneReplica()
-	c.mustRun(nil, "share", "set", "home", "--type", cairn.LocalShareType)
-	c.mustRun(nil, "task", "wait", "home")
+	created := c.convertWhileWriting(s, client, old)
 	s.awaitOneReplica()
 	if _, err := os.Stat(old); !os.IsNotExist(err) {
 		c.t.Errorf("the old replica remains: %v", err)
 	}
 	c.mustRun(nil, "snapshot", "create", "home", "first")
 	c.mustRun(nil, "share", "move", "home")
-	c.expectContent(c.mountWhenServed(s, "after the move"), "link", "text")
+	client = c.mountWhenServed(s, "after the move")
+	c.expectContent(client, "link", "TEXT")
+	c.expectContent(client, "renamed", "moved")
+	for _, name := range created {
+		c.expectContent(client, name, name)
+	}
+	if names, err := client.List(c.ctx, ""); err != nil || slices.Contains(names, "draft") {
+		c.t.Errorf("the share has %q: %v", names, err)
+	}
 	share, err := s.state.getShare(c.ctx)
 	c.mustSucceed(err)
 	root := c.findFile(fmt.Sprintf("/proc/%d/root/run/cairn/volumes/*/%s-*/data", s.state.activeServer().Pid(), share.GetId()))
@@ -90,6 +98,46 @@ func (c *volumeShareCluster) testNFSConversion() {
 	if report.Uid != 1234 || report.Gid != 5678 || report.Nlink != 2 || pipe.Mode != syscall.S_IFIFO|0o600 || sparse.Size != 1<<40 {
 		c.t.Errorf("the files have changed:\n%+v\n%+v\n%+v", report, pipe, sparse)
 	}
+}
+
+// convertWhileWriting lets a client change files that the first pass has copied, and then create
+// files until the share is withdrawn. It returns the names of those that were acknowledged.
+func (c *volumeShareCluster) convertWhileWriting(s *volumeShare, client *nfsclient.Client, old string) (created []string) {
+	c.mustSucceed(client.WriteFile(c.ctx, "draft", []byte("moved")))
+	gate := c.blockOpens(old + "/~last")
+	c.mustRun(nil, "share", "set", "home", "--type", cairn.LocalShareType)
+	c.mustSucceed(gate.SetReadDeadline(time.Now().Add(time.Minute)))
+	_, err := gate.Read(make([]byte, 4096))
+	c.mustSucceed(err)
+	c.mustRun(nil, "access", "allow", "home", "ip", "192.0.2.1", "ro")
+	c.mustSucceed(client.WriteFile(c.ctx, "report", []byte("TEXT")))
+	c.mustSucceed(client.Rename(c.ctx, "draft", "renamed"))
+
+	writing, stop := context.WithCancel(c.ctx)
+	var writer sync.WaitGroup
+	writer.Go(func() {
+		for name := "0"; client.WriteFile(writing, name, []byte(name)) == nil; name = fmt.Sprint(len(created)) {
+			created = append(created, name)
+		}
+	})
+	defer stop()
+	c.mustSucceed(gate.Close())
+	c.mustRun(nil, "task", "wait", "home")
+	stop()
+	writer.Wait()
+	return created
+}
+
+// blockOpens creates a file that no process can open until the result is closed. The result becomes
+// readable when a process waits.
+func (c *volumeShareCluster) blockOpens(path string) *os.File {
+	c.mustSucceed(os.WriteFile(path, nil, 0o600))
+	fd, err := unix.FanotifyInit(unix.FAN_CLASS_CONTENT|unix.FAN_CLOEXEC|unix.FAN_NONBLOCK, unix.O_RDONLY|unix.O_CLOEXEC)
+	c.mustSucceed(err)
+	gate := os.NewFile(uintptr(fd), "fanotify")
+	c.t.Cleanup(func() { _ = gate.Close() }) // The test closes it unless it fails.
+	c.mustSucceed(unix.FanotifyMark(fd, unix.FAN_MARK_ADD, unix.FAN_OPEN_PERM, unix.AT_FDCWD, path))
+	return gate
 }
 
 func (s *volumeShare) awaitOneReplica() {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -25,16 +26,22 @@ const (
 	conversionPoll = 500 * time.Millisecond
 	// stalledSteps is how many step timeouts a conversion may pass without progress.
 	stalledSteps = 5
+	// withdrawalPoll is how often a conversion checks whether the last pass may start. Clients wait.
+	withdrawalPoll = 20 * time.Millisecond
+	// shortPass is the duration of a pass after which the share is withdrawn without a further one.
+	shortPass = 2 * time.Second
+	// maxInterruptedPasses limits how often clients may end a pass by moving its directory.
+	maxInterruptedPasses = 10
 )
 
 // filler is a Mounter that can create the file system of a conversion.
 type filler interface {
 	// Fill formats the device, and calls fill with the empty directory for the share's files.
-	Fill(ctx context.Context, share cairn.ShareID, device block.Device, fill func(root string) error) error
+	Fill(ctx context.Context, share cairn.ShareID, device block.Device, fill func(root string, sync func() error) error) error
 }
 
-// fileConversion is one attempt to copy the files of an unexported share into a new volume. Its
-// subject is that volume. It never changes the old replica.
+// fileConversion is one attempt to copy the files of a share into a new volume. Its subject
+// is that volume. It never changes the old replica.
 type fileConversion struct {
 	*subject
 	attempt  int64
@@ -45,7 +52,7 @@ type fileConversion struct {
 func (s *subject) convertFiles(ctx context.Context) error {
 	task := s.view.ConversionInto(s.want.Replica)
 	if task == nil {
-		return nil // The old replica is still exported.
+		return nil
 	}
 	c := &fileConversion{subject: s, attempt: task.Attempts + 1}
 	// The committed start also proves that the view is current, and the volume not in use.
@@ -118,13 +125,17 @@ func (c *fileConversion) checkPoolHasSpace(ctx context.Context) error {
 	return nil
 }
 
-// reportResult retries until the attempt has ended, because the next one would copy everything again.
 func (c *fileConversion) reportResult(ctx context.Context, failure error) error {
-	result := &fsm.AdvanceConversion{Node: c.cfg.Node, Replica: c.id, Attempt: c.attempt, IsDone: true, Fault: c.faultFromError(cairn.Fault{}, failure)}
+	c.proposeUntilAccepted(ctx, &fsm.AdvanceConversion{Node: c.cfg.Node, Replica: c.id, Attempt: c.attempt, IsDone: true, Fault: c.faultFromError(cairn.Fault{}, failure)})
+	return shutdownError(ctx)
+}
+
+// proposeUntilAccepted retries while the attempt runs, because the next would start from zero.
+func (c *fileConversion) proposeUntilAccepted(ctx context.Context, command *fsm.AdvanceConversion) {
 	retry := time.NewTicker(conversionPoll)
 	defer retry.Stop()
 	for ctx.Err() == nil && c.isCurrent() {
-		if err := c.propose(ctx, result); err == nil || errors.Is(err, cairn.ErrStale) {
+		if err := c.propose(ctx, command); err == nil || errors.Is(err, cairn.ErrStale) {
 			break
 		}
 		select {
@@ -132,7 +143,6 @@ func (c *fileConversion) reportResult(ctx context.Context, failure error) error 
 		case <-retry.C:
 		}
 	}
-	return shutdownError(ctx)
 }
 
 // fillVolume returns nil once a new volume durably has all files.
@@ -156,7 +166,7 @@ func (c *fileConversion) fillVolume(ctx context.Context, stop context.CancelCaus
 		return fmt.Errorf("open the volume: %w", err)
 	}
 	device := &strictDevice{Device: store, progress: &c.progress, fail: stop}
-	err = mounter.Fill(ctx, c.want.Share.ID, device, func(root string) error { return c.copyFiles(ctx, from, root) })
+	err = mounter.Fill(ctx, c.want.Share.ID, device, func(root string, sync func() error) error { return c.copyFiles(ctx, from, root, sync) })
 	if device.detach(); err == nil {
 		err = wrapError("flush the volume", store.Flush(ctx))
 	}
@@ -177,22 +187,75 @@ func (c *fileConversion) createVolume(ctx context.Context, pool mirrorstore.Pool
 	return err
 }
 
-func (c *fileConversion) copyFiles(ctx context.Context, from *tree.Dir, root string) error {
+func (c *fileConversion) copyFiles(ctx context.Context, from *tree.Dir, root string, sync func() error) error {
 	to, err := tree.Open(unix.AT_FDCWD, root)
 	if err != nil {
 		return err
 	}
 	defer to.Release()
 	do := tree.DoUntilCancelled(ctx)
-	copier := tree.Copier{Do: func(step string, change func() error) error {
+	updater := tree.NewUpdater(func(step string, change func() error) error {
 		c.progress.Add(1)
 		return do(step, change)
-	}}
-	err = copier.Copy(ctx, from, to)
+	})
+	if err = copyWhileServed(ctx, updater, from, to, sync); err == nil {
+		err = c.copyAfterWithdrawal(ctx, updater, to)
+	}
 	if errors.Is(err, unix.ENOSPC) {
 		return fmt.Errorf("its files do not fit into a file system of %s; extend the share first: %w", cairn.FormatSize(c.want.Replica.Want.Size), cairn.ErrNoSpace)
 	}
 	return wrapError("copy the files", err)
+}
+
+// copyWhileServed repeats passes while that halves their duration, because the last pass must copy
+// what has changed during the one before it. Each ends with a sync, for which no client waits yet.
+func copyWhileServed(ctx context.Context, updater *tree.Updater, from, to *tree.Dir, sync func() error) error {
+	previous := time.Duration(math.MaxInt64)
+	for interrupted := 0; interrupted < maxInterruptedPasses; {
+		start := time.Now()
+		isComplete, err := updater.Prepare(ctx, from, to)
+		if err != nil {
+			return err
+		}
+		if !isComplete {
+			interrupted++
+			continue
+		}
+		err = sync()
+		duration := time.Since(start)
+		if err != nil || duration < shortPass || duration > previous/2 {
+			return err
+		}
+		previous = duration
+	}
+	return fmt.Errorf("clients keep changing the directories that are being read; try again later: %w", cairn.ErrBusy)
+}
+
+// copyAfterWithdrawal has the share withdrawn, and then runs the last pass.
+func (c *fileConversion) copyAfterWithdrawal(ctx context.Context, updater *tree.Updater, to *tree.Dir) error {
+	c.proposeUntilAccepted(ctx, &fsm.AdvanceConversion{Node: c.cfg.Node, Replica: c.id, Attempt: c.attempt, IsPrepared: true})
+	poll := time.NewTicker(withdrawalPoll)
+	defer poll.Stop()
+	for !c.canFinish() {
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-poll.C:
+		}
+	}
+	// The pool may have been mounted again since the first pass.
+	from, err := c.openSource(ctx)
+	if err != nil {
+		return fmt.Errorf("open the old replica: %w", err)
+	}
+	defer from.Release()
+	return updater.Finish(ctx, from, to)
+}
+
+// canFinish ignores the withdrawal for an earlier attempt, which a lagging view may still show.
+func (c *fileConversion) canFinish() bool {
+	task := c.cfg.Viewer.View().ConversionInto(c.want.Replica)
+	return task != nil && task.Attempts == c.attempt && fsm.CanFinishConversion(task)
 }
 
 func (c *fileConversion) openSource(ctx context.Context) (*tree.Dir, error) {

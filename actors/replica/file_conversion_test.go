@@ -35,16 +35,16 @@ type conversionFixture struct {
 	// duringFill, if set, runs before the files are copied.
 	duringFill func(ctx context.Context, device block.Device) error
 	fills      int
+	// afterWithdrawal, if set, runs before the last pass.
+	afterWithdrawal func()
 }
 
 func (*conversionFixture) Wrap(_ cairn.Protocol, inner drivers.Exporter) drivers.Exporter {
 	return primaryExporter{inner.(*memoryExporter)}
 }
 
-func (f *conversionFixture) Fill(ctx context.Context, _ cairn.ShareID, device block.Device, fill func(string) error) error {
-	if f.fills++; len(f.nfs.specs) > 0 {
-		f.Errorf("files are copied while clients can write: %v", f.nfs.specs)
-	}
+func (f *conversionFixture) Fill(ctx context.Context, _ cairn.ShareID, device block.Device, fill func(string, func() error) error) error {
+	f.fills++
 	return runWithFaults(ctx, f.faults, "fill", func() error {
 		if f.duringFill != nil {
 			if err := f.duringFill(ctx, device); err != nil {
@@ -52,12 +52,41 @@ func (f *conversionFixture) Fill(ctx context.Context, _ cairn.ShareID, device bl
 			}
 		}
 		root := f.TempDir()
-		if err := fill(root); err != nil {
+		if err := fill(root, func() error { return runWithFaults(ctx, f.faults, "sync files", func() error { return nil }) }); err != nil {
 			return err
 		}
 		data, err := os.ReadFile(filepath.Join(root, "file"))
 		return errors.Join(err, device.Write(ctx, data, 0))
 	})
+}
+
+// withdrawingApplier runs the old replica's actor while the target's actor waits for it. A client
+// writes convertedText at the last moment.
+type withdrawingApplier struct {
+	Applier
+	f *conversionFixture
+}
+
+func (a withdrawingApplier) Apply(ctx context.Context, meta fsm.Meta, c fsm.Command) (fsm.Result, error) {
+	if advance, ok := c.(*fsm.AdvanceConversion); !ok || !advance.IsPrepared {
+		return a.Applier.Apply(ctx, meta, c)
+	}
+	f := a.f
+	_, _ = f.actor.Reconcile(ctx, "r-a") // The tests cause errors.
+	result, err := a.Applier.Apply(ctx, meta, c)
+	if root := f.served().Root; root != "" {
+		err = errors.Join(err, os.WriteFile(filepath.Join(root, "file"), []byte(convertedText), 0o600))
+	} else if !f.faults.dead {
+		f.Error("the share was not served during the copy")
+	}
+	_, _ = f.actor.Reconcile(ctx, "r-a")
+	if f.faults.dead {
+		return result, errDead
+	}
+	if f.afterWithdrawal != nil {
+		f.afterWithdrawal()
+	}
+	return result, err
 }
 
 func newConversionFixture(t *testing.T) *conversionFixture {
@@ -81,7 +110,9 @@ func (f *conversionFixture) startConverter() {
 	f.cfg.Exporters, f.cfg.Mounter = map[cairn.Protocol]drivers.Exporter{cairn.ProtocolNFS: f.nfs}, f
 	f.cfg.Boot, f.cfg.Wake = "boot", func(actors.Key) {}
 	f.cfg.DialMirror = func(context.Context, cairn.NodeID) (net.Conn, error) { return nil, cairn.ErrUnavailable }
-	f.actor = New(f.cfg)
+	cfg := f.cfg
+	cfg.Applier = withdrawingApplier{cfg.Applier, f}
+	f.actor = New(cfg)
 }
 
 func (f *conversionFixture) served() drivers.ExportSpec {
@@ -126,10 +157,11 @@ func TestFileConversionSurvivesCrashes(t *testing.T) {
 		hasCrashed = false
 		t.Run(fmt.Sprint(point), func(t *testing.T) {
 			f := newConversionFixture(t)
+			mustSucceed(t, os.WriteFile(filepath.Join(f.served().Root, "file"), []byte("an older text"), 0o600))
 			f.faults.points, f.faults.crashAt = 0, point
 			ctx, die := context.WithCancel(t.Context())
 			defer die()
-			f.actor.cfg.Applier = dyingApplier{f.cfg.Applier, die}
+			f.actor.cfg.Applier = dyingApplier{f.actor.cfg.Applier, die}
 			for !f.faults.dead && f.View().PendingConversion("s-a") != nil {
 				f.reconcileBoth(ctx)
 			}
@@ -178,6 +210,14 @@ func TestFileConversionReturnsToTheOldReplica(t *testing.T) {
 		"the unexport fails": {failOnce("unexport", unix.EIO), cairn.TaskFailed, "unexport"},
 		"the pool is full":   {failOnce("create", cairn.ErrNoSpace), cairn.TaskFailed, "create the volume"},
 		"the mount fails":    {failOnce("fill", unix.EIO), cairn.TaskFailed, "input/output error"},
+		"the sync fails":     {failOnce("sync files", unix.ENOSPC), cairn.TaskFailed, "extend the share"},
+		"a user cancels the last pass": {func(f *conversionFixture) {
+			f.afterWithdrawal = func() {
+				if err := f.tryApply(&fsm.StopTask{Share: "s-a", Task: "convert"}); err != nil || len(f.nfs.specs) > 0 {
+					f.Errorf("the last pass starts with the exports %v: %v", f.nfs.specs, err)
+				}
+			}
+		}, cairn.TaskCancelled, ""},
 		"the file system hides a failed write": {func(f *conversionFixture) {
 			f.duringFill = func(ctx context.Context, device block.Device) error {
 				_ = device.Write(ctx, make([]byte, 4096), -4096) // The conversion must notice this itself.

@@ -43,7 +43,7 @@ type Want struct {
 	isMirrored   bool
 	primary      drivers.Primary
 	isIncomplete bool // isIncomplete is true while a restore from a backup has not finished writing the data.
-	isConverting bool // isConverting is true while the share's files are copied into a volume.
+	isConverting bool // isConverting is true during the last pass of a conversion.
 	// mustDelayExtension is true for a standby until the active replica has grown.
 	mustDelayExtension bool
 }
@@ -83,7 +83,7 @@ func buildDesiredState(v *fsm.View, row *cairn.Replica) *Want {
 		w.Share = &cairn.Share{ID: row.Share}
 	}
 	w.isIncomplete, w.isMirrored = v.IsRestoreIncomplete(row.Share), v.MirrorSet(row.Share) != nil
-	w.mustDelayExtension, w.isConverting = v.MustDelayExtension(row), v.PendingConversion(row.Share) != nil
+	w.mustDelayExtension, w.isConverting = v.MustDelayExtension(row), v.IsWithdrawnForConversion(row.Share)
 	if server := v.ShareServer(w.Share.Server); server != nil && server.Node == row.Node {
 		w.server = server.ID
 	}

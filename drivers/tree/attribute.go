@@ -11,6 +11,8 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
+const accessACL = "system.posix_acl_access"
+
 // SetAttributes applies the owner, mode and times in st and the extended attributes to the open
 // file fd. The order matters: chown clears the set-uid bit, and the other changes update the times.
 func SetAttributes(fd int, st *unix.Stat_t, attributes map[string][]byte) error {
@@ -70,7 +72,7 @@ func exceedsAttributeLimit(fd int, attributes map[string][]byte) bool {
 // capabilities. All other attributes belong to the kernel.
 func IsPreservedXattr(name string) bool {
 	switch name {
-	case "system.posix_acl_access", "system.posix_acl_default", "security.capability", "security.NTACL":
+	case accessACL, "system.posix_acl_default", "security.capability", "security.NTACL":
 		return true
 	}
 	return strings.HasPrefix(name, "user.") || strings.HasPrefix(name, "trusted.")
@@ -107,10 +109,30 @@ func SomeAttributes(fd int, wanted func(name string) bool) (map[string][]byte, e
 		if size, err = unix.Fgetxattr(fd, name, value); err != nil {
 			return nil, err
 		}
+		if size > len(value) { // With an empty buffer, the call only returns the size.
+			return nil, unix.ERANGE
+		}
 		attributes[name] = value[:size]
 	}
 	return attributes, nil
 }
+
+// readACL returns the access list of a special file, which must not be opened, or nil.
+func (d *Dir) readACL(name string) ([]byte, error) {
+	const maxAttributeSize = 64 << 10
+	value := make([]byte, maxAttributeSize)
+	size, err := unix.Lgetxattr(d.procPath(name), accessACL, value)
+	if errors.Is(err, unix.ENODATA) || errors.Is(err, unix.ENOTSUP) {
+		return nil, nil
+	}
+	if err != nil {
+		return nil, fmt.Errorf("access list of %s: %w", name, err)
+	}
+	return value[:size], nil
+}
+
+// procPath names an entry for the system calls that accept no directory descriptor.
+func (d *Dir) procPath(name string) string { return fmt.Sprintf("/proc/self/fd/%d/%s", d.fd, name) }
 
 // MakeSpecial creates a FIFO, socket or device with the metadata in st. No other process may write
 // to the directory.

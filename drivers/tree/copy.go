@@ -241,6 +241,10 @@ func copyFile(ctx context.Context, f fileCopy, reflink bool) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, out.Close()) }()
+	return copyOpenFile(ctx, out, in, &st, reflink)
+}
+
+func copyOpenFile(ctx context.Context, out, in *os.File, st *unix.Stat_t, reflink bool) error {
 	if err := CopyData(ctx, out, in, st.Size, reflink); err != nil {
 		return err
 	}
@@ -248,14 +252,21 @@ func copyFile(ctx context.Context, f fileCopy, reflink bool) (err error) {
 	if err != nil {
 		return fmt.Errorf("extended attributes: %w", err)
 	}
-	return SetAttributes(int(out.Fd()), &st, attributes)
+	return SetAttributes(int(out.Fd()), st, attributes)
 }
 
 // copySpecial copies a symbolic link, FIFO, socket or device. It fails if the entry cannot be
 // created, such as a device without privileges, because a copy must not silently omit anything.
 func copySpecial(n *Node, to *Dir) error {
 	if n.Stat.Mode&unix.S_IFMT != unix.S_IFLNK {
-		return to.MakeSpecial(n.Name, &n.Stat)
+		acl, err := n.Dir.readACL(n.Name)
+		if err != nil {
+			return err
+		}
+		if err := to.MakeSpecial(n.Name, &n.Stat); err != nil || acl == nil {
+			return err
+		}
+		return os.NewSyscallError("set the access list", unix.Lsetxattr(to.procPath(n.Name), accessACL, acl, 0))
 	}
 	target, err := Readlink(n.Dir.fd, n.Name)
 	if err != nil {

@@ -35,7 +35,7 @@ type Mirror struct {
 // Run makes the directory to equal to from. It does not sync. It returns cairn.ErrInUse if another
 // file system is mounted inside the source.
 func (m Mirror) Run(ctx context.Context, from, to *Dir) error {
-	run := &mirrorOp{Mirror: m, ctx: ctx, device: from.id.Device, to: to, at: NewCursor(to), copies: make(map[ID]mirroredFile), kept: make(map[ID]bool)}
+	run := newMirrorOp(ctx, m, from, to)
 	defer run.at.Close()
 	if err := Walk(ctx, from, run); err != nil {
 		return err
@@ -53,6 +53,11 @@ type mirrorOp struct {
 	current *mirroredDir
 	copies  map[ID]mirroredFile // the copy of each source file that has several hard links
 	kept    map[ID]bool         // destination files that already stand for a source file
+	updater *Updater            // if set, compares and copies the regular files
+}
+
+func newMirrorOp(ctx context.Context, m Mirror, from, to *Dir) *mirrorOp {
+	return &mirrorOp{Mirror: m, ctx: ctx, device: from.id.Device, to: to, at: NewCursor(to), copies: make(map[ID]mirroredFile), kept: make(map[ID]bool)}
 }
 
 type mirroredFile struct {
@@ -170,7 +175,7 @@ func (m *mirrorOp) mirrorFile(n *Node) error {
 func (m *mirrorOp) copyUnlessEqual(n *Node, old *unix.Stat_t) (err error) {
 	equal := IDOf(old) != IDOf(&n.Stat) && !m.kept[IDOf(old)] && hasSameStatus(old, &n.Stat) && old.Size == n.Stat.Size && old.Rdev == n.Stat.Rdev
 	if equal {
-		if equal, err = m.hasSameContents(n); err != nil {
+		if equal, err = m.hasSameContents(n, old); err != nil {
 			return err
 		}
 	}
@@ -195,6 +200,9 @@ func (m *mirrorOp) copy(n *Node) error {
 	if !IsFile(&n.Stat) {
 		return m.replace(n.Name, "copy special file", func() error { return copySpecial(n, m.at.Dir()) })
 	}
+	if m.updater != nil {
+		return m.replace(n.Name, "copy file", func() error { return m.updater.copyFile(m.ctx, n, m.at.Dir()) })
+	}
 	if m.BeforeCopy != nil {
 		if err := m.BeforeCopy(&n.Stat); err != nil {
 			return err
@@ -204,14 +212,19 @@ func (m *mirrorOp) copy(n *Node) error {
 }
 
 // hasSameContents compares two entries of the same name, type and size.
-func (m *mirrorOp) hasSameContents(n *Node) (bool, error) {
+func (m *mirrorOp) hasSameContents(n *Node, copied *unix.Stat_t) (bool, error) {
 	if n.Stat.Mode&unix.S_IFMT == unix.S_IFLNK {
 		want, err := Readlink(n.Dir.fd, n.Name)
 		got, gotErr := Readlink(m.at.Dir().fd, n.Name)
 		return got == want, errors.Join(err, gotErr)
 	}
 	if !IsFile(&n.Stat) {
-		return true, nil
+		want, err := n.Dir.readACL(n.Name)
+		got, gotErr := m.at.Dir().readACL(n.Name)
+		return bytes.Equal(got, want), errors.Join(err, gotErr)
+	}
+	if m.updater != nil {
+		return m.updater.isCopyOf(copied, &n.Stat), nil
 	}
 	source, err := OpenFile(n.Dir.fd, n.Name, os.O_RDONLY, 0)
 	if err != nil {

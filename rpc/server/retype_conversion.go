@@ -24,9 +24,9 @@ func (s *Server) planConversion(v *fsm.View, share *cairn.Share, t *cairn.ShareT
 	}
 	switch {
 	case req.GetStay() || req.GetHold():
-		return fmt.Errorf("%s: cannot get type %s in place or with a manual cutover: %s while it is not served: %w", share.Ref(), t.Name, conversionReason, cairn.ErrPrecondition)
+		return fmt.Errorf("%s: cannot get type %s in place or with a manual cutover: %s, which interrupts its clients: %w", share.Ref(), t.Name, conversionReason, cairn.ErrPrecondition)
 	case !req.GetAllowOffline():
-		return cairn.CauseNeedsOutage.Wrap(fmt.Errorf("%s: is not served while it is converted to type %s, and the request does not allow that: %w", share.Ref(), t.Name, cairn.ErrPrecondition),
+		return cairn.CauseNeedsOutage.Wrap(fmt.Errorf("%s: is not served at the end of its conversion to type %s, and the request does not allow that: %w", share.Ref(), t.Name, cairn.ErrPrecondition),
 			share.Ref(), t.Name, share.Project)
 	}
 	candidates := s.placementCandidates(v)
@@ -75,5 +75,5 @@ func describeConversion(v *fsm.View, share *cairn.Share, t *cairn.ShareType) str
 	case !next.IsValid() && own.IsValid():
 		where = "at the address of its node"
 	}
-	return "it is not served until all its files are copied, and its clients must then mount it again " + where
+	return "it is served while its files are copied, but not during a last pass that checks them all and copies the changed ones; its clients must then mount it again " + where
 }

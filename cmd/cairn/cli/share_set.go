@@ -23,8 +23,8 @@ func (a *App) newShareSetCmd(n shareKind) *cobra.Command {
 	if n != volumes {
 		features, conversionHelp = features|withConfirm, `
 
-An NFS or SMB share gets a synchronous type, such as mirrored-share, by a conversion. It is not served while its files are
-copied, and its clients must then mount it again. The command says so first. cairn task wait shows the outcome.`
+An NFS or SMB share gets a synchronous type, such as mirrored-share, by a conversion. It is not served during the last pass
+of the copy, and its clients must then mount it again. The command says so first. cairn task wait shows the outcome.`
 	}
 	var cmd *cobra.Command
 	cmd = n.newCommand(a, commandSpec{

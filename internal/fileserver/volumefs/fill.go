@@ -13,8 +13,9 @@ import (
 
 // Fill creates a file system for the share on a device that has no primary yet, and calls fill with
 // the empty directory for its files. It overwrites whatever the device has, and so never mounts
-// foreign blocks. The files are durable when Fill returns nil. All I/O fails once ctx is done.
-func (m *Mounter) Fill(ctx context.Context, share cairn.ShareID, device block.Device, fill func(root string) error) (err error) {
+// foreign blocks. The files are durable when sync or Fill returns nil. All I/O fails once ctx is
+// done.
+func (m *Mounter) Fill(ctx context.Context, share cairn.ShareID, device block.Device, fill func(root string, sync func() error) error) (err error) {
 	if err := errors.Join(os.MkdirAll(filepath.Dir(m.config.Dir), 0o755), os.MkdirAll(m.config.Dir, 0o700)); err != nil {
 		return err
 	}
@@ -32,7 +33,7 @@ func (m *Mounter) Fill(ctx context.Context, share cairn.ShareID, device block.De
 	defer func() { err = errors.Join(err, f.close()) }()
 	defer context.AfterFunc(ctx, f.loop.Fail)()
 	f.loop.Drain() // No other primary can follow.
-	if err := fill(f.root()); err != nil {
+	if err := fill(f.root(), func() error { return f.sync(ctx) }); err != nil {
 		return err
 	}
 	return f.sync(ctx)

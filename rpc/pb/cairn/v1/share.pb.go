@@ -3366,7 +3366,7 @@ type RetypeShareRequest struct {
 	// type's default. With a synchronous type, it means min_copies if the volume is already
 	// synchronous, or has working standbys and the type does not set default_replicas.
 	Replicas int32 `protobuf:"varint,8,opt,name=replicas,proto3" json:"replicas,omitempty"`
-	// Accept that the share is not served while its files are copied, and that its clients must then
+	// Accept that the share is not served at the end of the copy, and that its clients must then
 	// mount it again. An NFS or SMB share needs this to get its first synchronous type.
 	AllowOffline  bool `protobuf:"varint,9,opt,name=allow_offline,json=allowOffline,proto3" json:"allow_offline,omitempty"`
 	unknownFields protoimpl.UnknownFields
