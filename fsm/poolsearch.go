@@ -24,6 +24,8 @@ type OrphanedReplica struct {
 	Term    uint64 // from its mirror metadata, or 0
 	Epoch   uint64
 	IsAsync bool
+	// NeverAdopt marks an orphan from the other side of a conversion, which the share cannot serve.
+	NeverAdopt bool
 }
 
 func (*ReportPoolSearch) opCode() Op                  { return OpReportPoolSearch }
@@ -44,7 +46,7 @@ func (c *ReportPoolSearch) apply(tx *Tx) (string, error) {
 		}
 		switch share := tx.Share(orphan.Share); {
 		case share == nil || tx.Replica(orphan.Replica) != nil:
-		case tx.isComparingReplicas(share) && !tx.wasGivenUp(share, orphan):
+		case tx.isComparingReplicas(share) && !orphan.NeverAdopt && !tx.wasGivenUp(share, orphan):
 			tx.adoptReplica(share, orphan, &pool)
 		default:
 			tx.recordOrphan(share.ID, cairn.ShareOrphan{Replica: orphan.Replica, Pool: pool.ID})

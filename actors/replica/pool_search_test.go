@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"bytes"
 	"slices"
 	"strings"
 	"testing"
@@ -152,4 +153,43 @@ func TestFoundStandbyStaysAsynchronous(t *testing.T) {
 			t.Error("the standby has become a mirror")
 		}
 	})
+}
+
+func TestStateFromBeforeConversionReportsVolume(t *testing.T) {
+	t.Parallel()
+	for name, hasOldReplica := range map[string]bool{"the old replica remains": true, "the old replica is deleted": false} {
+		t.Run(name, func(t *testing.T) {
+			f := newConversionFixture(t)
+			var saved bytes.Buffer
+			_, err := f.machine.Snapshot().WriteTo(&saved)
+			mustSucceed(t, err)
+			if hasOldReplica {
+				f.reconcileShareUntilStable("a")
+				_, _ = f.actor.Reconcile(t.Context(), string(convertedInto)) // The check below covers errors.
+			} else {
+				f.finish()
+			}
+			if !f.shareRow("a").IsOnVolume {
+				t.Fatal("the share is not converted")
+			}
+
+			mustSucceed(t, f.actor.Close(t.Context()))
+			f.machine = fsm.New()
+			mustSucceed(t, f.machine.Restore(&saved))
+			f.mustApply(t, &fsm.RestoreState{Node: node1})
+			f.mustApply(t, &fsm.RegisterNode{Node: *f.View().Node(node1)})
+			f.startConverter()
+			_, err = (&Sweeper{Actor: f.actor, Wake: func(actors.Key) {}}).Reconcile(t.Context(), string(poolOne))
+			mustSucceed(t, err)
+			f.reconcileBoth(t.Context())
+
+			problems := f.View().ShareConditions(f.shareRow("a"))
+			if !slices.ContainsFunc(problems, func(c cairn.Condition) bool { return c.Reason == cairn.ReasonOrphanedReplica }) {
+				t.Errorf("no condition names the volume: %+v", problems)
+			}
+			if f.View().Replica(convertedInto) != nil || !strings.Contains(describeObjects(t, f.pool), string(convertedInto)) {
+				t.Errorf("the volume is adopted or deleted; the pool has %s", describeObjects(t, f.pool))
+			}
+		})
+	}
 }

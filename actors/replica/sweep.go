@@ -76,15 +76,14 @@ func (s *Sweeper) searchPool(ctx context.Context, pool drivers.Pool, report *fsm
 			return fmt.Errorf("replica %s: %w", orphan.ID, err)
 		}
 		label := ParseLabel(orphan.Label)
-		// The state may be from the other side of a conversion, and could not serve such a replica.
-		share := cmp.Or(volume, label.Share)
-		if row := s.Actor.cfg.Viewer.View().Share(share); row != nil && row.Format == cairn.FormatFiles && row.IsOnVolume != (orphan.Format == cairn.FormatBlock) {
-			continue
-		}
-		if share != "" {
+		if share := cmp.Or(volume, label.Share); share != "" {
+			// If the state predates a conversion, its volumes have all later writes. The share cannot
+			// serve them, but must not look healthy with its old directory.
+			row := s.Actor.cfg.Viewer.View().Share(share)
 			report.Orphans = append(report.Orphans, fsm.OrphanedReplica{
 				Replica: orphan.ID, Share: share, Term: history.Term, Epoch: orphan.Epoch,
-				IsAsync: label.IsAsync && history.IsPartial, // A promotion makes it a complete mirror.
+				IsAsync:    label.IsAsync && history.IsPartial, // A promotion makes it a complete mirror.
+				NeverAdopt: row != nil && row.HasBlockReplicas() != (orphan.Format == cairn.FormatBlock),
 			})
 		}
 	}
