@@ -3,6 +3,7 @@ package cli
 import (
 	"cmp"
 	"context"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -59,10 +60,10 @@ func poolObjectView(r *runner, isMultiPool bool, orphans orphanSet) view[*pb.Poo
 				switch better := orphans.findNewerReplicaOfSameShare(o); {
 				case o.GetUnfit() != "":
 					return "- (" + o.GetUnfit() + ")"
-				case o.GetOrphan().GetCopyOf() != "":
-					return "(copy of " + o.GetOrphan().GetCopyOf() + ", which may lack writes that this one has) " + r.suggestCommand("%s", importCommandForOrphan(o))
 				case better != nil:
 					return "- (" + describeOtherCopy(o, better) + ")"
+				case o.GetOrphan().GetCopyOf() != "":
+					return "(copy of " + o.GetOrphan().GetCopyOf() + ", which may lack writes that this one has) " + r.suggestCommand("%s", importCommandForOrphan(o))
 				case o.GetOrphan() != nil:
 					return r.suggestCommand("%s", importCommandForOrphan(o))
 				case o.GetSize() < 0:
@@ -124,6 +125,9 @@ access rules. cairn pool delete-object deletes it.`,
 			all, err := r.listPoolObjects(ctx, pool)
 			if err != nil {
 				return err
+			}
+			if slices.ContainsFunc(all, func(o *pb.PoolObject) bool { return o.GetOrphan().GetHistory().GetShareId() != "" }) {
+				r.notef("other pools may have newer mirrors of these orphans; compare them with: cairn pool list --unmanaged")
 			}
 			return r.print(poolObjectView(r, false, nil).newListResult(all, "no unmanaged objects in "+pool))
 		},

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"strings"
 	"testing"
 
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
@@ -34,5 +35,20 @@ func TestNewestOrphanedReplicaIsPreferredForImport(t *testing.T) {
 				t.Errorf("findBetterReplica() = %v, which is the wrong choice", better)
 			}
 		})
+	}
+}
+
+func TestOutdatedMirrorOfKnownShareIsNotSuggested(t *testing.T) {
+	mirror := func(pool string, changed uint64) *pb.PoolObject {
+		return &pb.PoolObject{Pool: pool, Orphan: &pb.Orphan{CopyOf: "default/team", History: &pb.ReplicaHistory{ShareId: "v", Term: 1, Changed: changed}}}
+	}
+	outdated, current := mirror("n1/a", 1), mirror("n2/a", 2)
+	columns := poolObjectView(&runner{flags: &flags{}}, true, orphanSet{outdated, current}).columns
+	advice := func(o *pb.PoolObject) string { return columns[len(columns)-1].Cell(formatter{}, o) }
+	if got := advice(outdated); strings.Contains(got, " manage ") || !strings.Contains(got, "in n2/a") {
+		t.Errorf("the outdated mirror has the advice %q", got)
+	}
+	if got := advice(current); !strings.Contains(got, " manage ") || !strings.Contains(got, "copy of default/team") {
+		t.Errorf("the current mirror has the advice %q", got)
 	}
 }
