@@ -7,6 +7,7 @@ package usage
 
 import (
 	"context"
+	"fmt"
 	"log/slog"
 	"sync"
 	"time"
@@ -58,8 +59,8 @@ type Meter struct {
 	// not scanned.
 	Wanted func(cairn.SnapshotID) bool
 	// Used returns the usage of a replica that the pool cannot determine, because it contains a
-	// mounted file system. May be nil.
-	Used func(context.Context, cairn.ReplicaID) (int64, bool)
+	// mounted file system. It returns false for any other replica. May be nil.
+	Used func(context.Context, cairn.ReplicaID) (int64, bool, error)
 	// Observe receives the result of each measurement of a pool. May be nil.
 	Observe func(cairn.PoolID, error)
 	Logger  *slog.Logger
@@ -114,19 +115,12 @@ func (m *Meter) measurePool(ctx context.Context, id cairn.PoolID, pool drivers.M
 	start := time.Now()
 	measureCtx, cancel := context.WithTimeout(ctx, measureTimeout)
 	all, err := pool.Measure(measureCtx)
-	if m.Used != nil {
-		for replica, amount := range all {
-			if used, ok := m.Used(measureCtx, replica); ok {
-				amount.Bytes = used
-				all[replica] = amount
-			}
-		}
-	}
+	unmeasured, usedErr := m.measureMounted(measureCtx, all)
 	cancel()
 	if err != nil {
 		return err
 	}
-	for _, c := range m.replaceReadings(id, all) {
+	for _, c := range m.replaceReadings(id, all, unmeasured) {
 		if took := time.Since(start); took >= minBurst {
 			sleep(ctx, cooldownFactor*took)
 			start = time.Now()
@@ -141,7 +135,26 @@ func (m *Meter) measurePool(ctx context.Context, id cairn.PoolID, pool drivers.M
 		}
 	}
 	sleep(ctx, cooldownFactor*time.Since(start))
-	return nil
+	return usedErr
+}
+
+// measureMounted replaces the sizes of the replicas that Used knows. It returns those for which Used
+// has failed, and one of the errors. Their size in the pool is not what their clients see.
+func (m *Meter) measureMounted(ctx context.Context, all map[cairn.ReplicaID]drivers.ReplicaUsage) (unmeasured map[cairn.ReplicaID]bool, failure error) {
+	if m.Used == nil {
+		return nil, nil
+	}
+	unmeasured = make(map[cairn.ReplicaID]bool)
+	for replica, amount := range all {
+		switch used, isMounted, err := m.Used(ctx, replica); {
+		case err != nil:
+			unmeasured[replica], failure = true, fmt.Errorf("replica %s: %w", replica, err)
+		case isMounted:
+			amount.Bytes = used
+			all[replica] = amount
+		}
+	}
+	return unmeasured, failure
 }
 
 // scanJob is a replica or snapshot whose size must be computed by scanning a directory.
@@ -151,8 +164,9 @@ type scanJob struct {
 }
 
 // replaceReadings stores the sizes that the driver reported, and returns the scans still needed.
-// Replicas come first. Snapshots never change, so each is scanned only once.
-func (m *Meter) replaceReadings(id cairn.PoolID, all map[cairn.ReplicaID]drivers.ReplicaUsage) (jobs []scanJob) {
+// Replicas come first. Snapshots never change, so each is scanned only once. An unmeasured replica
+// retains its last reading.
+func (m *Meter) replaceReadings(id cairn.PoolID, all map[cairn.ReplicaID]drivers.ReplicaUsage, unmeasured map[cairn.ReplicaID]bool) (jobs []scanJob) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	old, next, now := m.readings[id], make(map[Place]Reading), time.Now()
@@ -161,6 +175,10 @@ func (m *Meter) replaceReadings(id cairn.PoolID, all map[cairn.ReplicaID]drivers
 		at := Place{Replica: replica}
 		last, known := old[at]
 		switch {
+		case unmeasured[replica]:
+			if known {
+				next[at] = last
+			}
 		case holding.Files != "":
 			jobs = append(jobs, scanJob{at, holding.Files})
 			if known {

@@ -124,3 +124,32 @@ func TestScansFilesWhenSizeIsUnknown(t *testing.T) {
 		}
 	})
 }
+
+func TestFailedFileSystemRetainsItsReading(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		began, failure := time.Now(), errors.New("statfs has failed")
+		pool := &fakePool{result: func() (map[cairn.ReplicaID]drivers.ReplicaUsage, error) {
+			return map[cairn.ReplicaID]drivers.ReplicaUsage{"mounted": {Amount: drivers.Amount{Bytes: 5}}, "other": {}}, nil
+		}}
+		var observed error
+		m := &Meter{
+			Pools:   map[cairn.PoolID]func() drivers.Pool{"n1/data": func() drivers.Pool { return pool }},
+			Observe: func(_ cairn.PoolID, err error) { observed = err }, Logger: slog.New(slog.DiscardHandler),
+			Used: func(_ context.Context, id cairn.ReplicaID) (int64, bool, error) {
+				if id == "mounted" && time.Now().After(began) {
+					return 0, true, failure
+				}
+				return 70, id == "mounted", nil
+			},
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		m.Run(ctx)
+		if got, _ := m.Read("n1/data", Place{Replica: "mounted"}); got.Bytes != 70 || !got.At.Equal(began) || !errors.Is(observed, failure) {
+			t.Errorf("got %+v and %v; want the first reading and the error", got, observed)
+		}
+		if got, _ := m.Read("n1/data", Place{Replica: "other"}); !got.At.After(began) {
+			t.Errorf("the other replica is no longer measured: %+v", got)
+		}
+	})
+}

@@ -209,17 +209,22 @@ func (m *Mounter) Sync(ctx context.Context, id cairn.ReplicaID) error {
 
 // Used returns the size of an exported replica minus what clients can still write, so that a full
 // share has used all of its size. It returns false if the replica is not mounted.
-func (m *Mounter) Used(ctx context.Context, id cairn.ReplicaID) (int64, bool) {
+func (m *Mounter) Used(ctx context.Context, id cairn.ReplicaID) (used int64, isMounted bool, err error) {
 	f, size := m.findMount(id)
 	if f == nil || size == 0 {
-		return 0, false
+		return 0, false, nil
 	}
 	var stat unix.Statfs_t
-	err := calls.RunWithContext(ctx, func() error { return unix.Statfs(f.point, &stat) })
-	if err != nil || f.isBroken.Load() { // watch reports a failure.
-		return 0, false
+	if err = calls.RunWithContext(ctx, func() error { return unix.Statfs(f.point, &stat) }); err == nil && f.isBroken.Load() {
+		err = unix.EIO // XFS still reports its last counters.
 	}
-	return max(size-int64(stat.Bavail)*blockSize, 0), true
+	switch current, _ := m.findMount(id); {
+	case current != f: // It was unmounted meanwhile.
+		return 0, false, nil
+	case err != nil:
+		return 0, true, fmt.Errorf("usage of the file system: %w", err)
+	}
+	return max(size-int64(stat.Bavail)*blockSize, 0), true, nil
 }
 
 // Devices returns the device of each mounted replica.

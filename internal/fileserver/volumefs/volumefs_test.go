@@ -381,6 +381,24 @@ func TestNativeFailedFileSystemIsMountedAgain(t *testing.T) {
 	}
 }
 
+func TestNativeFailedStatfsIsAnError(t *testing.T) {
+	f, spec := newFixture(t), newSpec(newDisk(nil))
+	mounts := filepath.Dir(filepath.Dir(f.export(spec)))
+	f.must(os.Rename(mounts, mounts+".away"))
+	_, _, err := f.mounter.Used(t.Context(), spec.ID.Replica)
+	f.must(os.Rename(mounts+".away", mounts))
+	if !errors.Is(err, fs.ErrNotExist) {
+		t.Errorf("got %v, want the error of statfs", err)
+	}
+	if used, isMounted, err := f.mounter.Used(t.Context(), spec.ID.Replica); used == 0 || !isMounted || err != nil {
+		t.Errorf("afterwards: %d, %t, %v", used, isMounted, err)
+	}
+	f.must(f.Unexport(t.Context(), spec.ID))
+	if _, isMounted, err := f.mounter.Used(t.Context(), spec.ID.Replica); isMounted || err != nil {
+		t.Errorf("after the unexport: %t, %v", isMounted, err)
+	}
+}
+
 // TestNativeKillEndsAllProcesses kills the only user of a mount namespace that has dirty pages, as in
 // a container.
 func TestNativeKillEndsAllProcesses(t *testing.T) {
