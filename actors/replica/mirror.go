@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/cairn-storage/cairn"
@@ -100,6 +99,10 @@ func (m *syncStrategy) planNextSteps(ctx context.Context) (decision, error) {
 		return decision{steps: m.planOpening()}, nil
 	case errors.Is(m.results.failed[stepKey{OpExport, ""}], drivers.ErrNodeUnfit) && m.shouldHandOver():
 		return decision{}, m.handOverLostPrimary(ctx, m.results.failed[stepKey{OpExport, ""}])
+	case isReverting:
+		if err := m.handOverFailedRevert(ctx); err != nil {
+			return decision{}, err
+		}
 	}
 	if before != "" {
 		return decision{steps: append(m.planUnexportMirrored(), Step{Op: before})}, nil
@@ -208,40 +211,6 @@ func (m *syncStrategy) planDamagedReplica(ctx context.Context) (decision, error)
 		}
 	}
 	return decision{steps: m.planUnexportMirrored(), blocked: m.have.Damage}, nil
-}
-
-// handOverLostPrimary returns cairn.ErrStale if another replica has become active.
-func (m *syncStrategy) handOverLostPrimary(ctx context.Context, lost error) error {
-	id := m.findSuccessor()
-	if id == "" {
-		return nil
-	}
-	reason := strings.ToValidUTF8(lost.Error(), "?")
-	if err := m.propose(ctx, &fsm.ChangeMirrors{Node: m.cfg.Node, Replica: m.id, Version: m.set.Version, Successor: id, Reason: reason}); err != nil {
-		return fmt.Errorf("hand over to replica %s: %w", id, err)
-	}
-	return mirror.ErrHandedOver
-}
-
-// findSuccessor returns another working replica that has all flushed writes, or "".
-func (s *subject) findSuccessor() cairn.ReplicaID {
-	set := s.view.MirrorSet(s.want.Share.ID)
-	for _, id := range slices.Concat(set.Members, set.Eligible) {
-		if r := s.view.Replica(id); id != s.id && isReadyToMirror(s.view, r) && s.view.Pool(r.Pool).Fault.Healthy() {
-			return id
-		}
-	}
-	return ""
-}
-
-// shouldHandOver reports whether a primary has had its fault for too long, and has a successor. The
-// fault is on record, so the role cannot return until the replica works again.
-func (s *subject) shouldHandOver() bool {
-	row := s.want.Replica
-	if s.view.MirrorSet(row.Share) == nil || !s.view.CanLead(row) || row.Have.Fault.Healthy() {
-		return false
-	}
-	return s.cfg.Now().Sub(time.Unix(0, row.Have.Fault.At)) >= takeoverWait*time.Duration(s.cfg.Patience) && s.findSuccessor() != ""
 }
 
 // planAbandonedSnapshots deletes the snapshots that arrived from the primary after their deletion.

@@ -9,6 +9,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -26,6 +27,8 @@ type cloneFleet struct {
 	volumeFleet
 	// intercept replaces the pool's cloning of a replica on directory pools.
 	intercept map[cairn.ReplicaID]func(clone func() error) error
+	// cannotRevert lists the replicas whose revert fails on directory pools, after its check.
+	cannotRevert []cairn.ReplicaID
 }
 
 type interceptedPool struct {
@@ -40,6 +43,13 @@ func (p interceptedPool) Clone(ctx context.Context, spec drivers.CreateSpec, sou
 	}
 	err = intercept(func() error { object, err = p.Pool.Clone(ctx, spec, source, id); return err })
 	return object, err
+}
+
+func (p interceptedPool) Revert(ctx context.Context, id cairn.ReplicaID, epoch uint64, to cairn.SnapshotID) error {
+	if slices.Contains(p.f.cannotRevert, id) {
+		return syscall.EIO
+	}
+	return p.Pool.Revert(ctx, id, epoch, to)
 }
 
 func withCloneFleet(t *testing.T, name string, isZFS bool, test func(*cloneFleet)) {

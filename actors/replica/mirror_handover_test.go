@@ -133,6 +133,31 @@ func TestRevertToDamagedSnapshotNamesRemedy(t *testing.T) {
 	}
 }
 
+func TestPrimaryThatCannotRevertHandsOver(t *testing.T) {
+	for name, failing := range map[string][]cairn.ReplicaID{"the primary": {"v1"}, "all replicas": {"v1", "v2"}} {
+		withCloneFleet(t, name, false, func(f *cloneFleet) {
+			f.mustApply(f, &fsm.CreateType{Type: cairn.ShareType{Name: "two", Format: cairn.FormatBlock, Replication: cairn.ReplicationSync, Snapshots: true, Revert: true}})
+			f.mustApply(f, &fsm.RetypeShare{Share: convertedVolume, Type: "two"})
+			f.createSnapshot("s")
+			f.write("later")
+			epoch := f.View().Replica("v1").Epoch
+			f.cannotRevert = failing
+			f.mustApply(f, &fsm.RevertShare{ID: convertedVolume, Snapshot: "s", Task: "revert"})
+			if f.reconcileFor(3 * time.Second); f.View().Share(convertedVolume).Active != "v1" {
+				f.Error("a brief fault has caused a handover")
+			}
+			if f.reconcileFor(30 * time.Second); f.View().Replica("v2").Epoch != epoch+1 {
+				f.Fatalf("%d handovers, want 1", f.View().Replica("v2").Epoch-epoch)
+			}
+			f.cannotRevert = failing[:1]
+			f.await("the revert", func() bool { return !f.View().Task(convertedVolume).Running() })
+			if task := f.View().TaskByID("revert"); task.State != cairn.TaskSucceeded || !f.hasData("v1", "source") || !f.hasData("v2", "source") {
+				f.Errorf("the revert has %s, or a replica is not reverted", task.State)
+			}
+		})
+	}
+}
+
 func TestLostMetadataIsReplaced(t *testing.T) {
 	for id, node := range map[cairn.ReplicaID]cairn.NodeID{"v1": node1, "v2": node2} {
 		for name, lose := range map[string]func(string) error{"deleted": os.Remove, "truncated": func(path string) error { return os.Truncate(path, 0) }} {
