@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -67,7 +68,7 @@ func (c *RegisterPools) apply(tx *Tx) (string, error) {
 			tx.handleUnlistedPool(node, old)
 		}
 	}
-	return string(c.Node), tx.ensureDefaultVolumeType()
+	return string(c.Node), cmp.Or(tx.ensureDefaultVolumeType(), tx.ensureMirroredShareType())
 }
 
 func checkPool(node *cairn.Node, p *cairn.Pool) error {

@@ -19,6 +19,25 @@ func CanServe(pool *cairn.Pool, t *cairn.ShareType, protocol cairn.Protocol) boo
 	return slices.Contains(pool.Protocols, protocol)
 }
 
+// ensureMirroredShareType stores the type as soon as enough nodes can serve it. Manila's clients can
+// name only stored types, because they need an ID.
+func (tx *Tx) ensureMirroredShareType() error {
+	t := tx.UnstoredType(cairn.MirroredShareType)
+	if t == nil {
+		return nil
+	}
+	nodes := make(map[cairn.NodeID]bool)
+	for pool := range tx.Pools() {
+		if CanServe(pool, t, cairn.ProtocolNFS) || CanServe(pool, t, cairn.ProtocolSMB) {
+			nodes[pool.Node] = true
+		}
+	}
+	if len(nodes) < t.DefaultReplicas() {
+		return nil
+	}
+	return tx.ensureBuiltInType(t.Name)
+}
+
 // CheckVolumeShare returns an error if the type puts files on a volume, and a share with the
 // protocol and size cannot have one.
 func CheckVolumeShare(s *cairn.Share, t *cairn.ShareType) error {

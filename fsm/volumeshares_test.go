@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"cmp"
 	"testing"
 
 	"github.com/cairn-storage/cairn"
@@ -30,5 +31,21 @@ func TestShareIsUnavailableOnlyAtTheEndOfConversion(t *testing.T) {
 	v = expectLastCommand(t, copying+"; advance-conversion r-next attempt=1 prepared", "")
 	if got := v.ShareConditions(v.Share("s-home")); len(got) != 1 || got[0].Reason != cairn.ReasonConverting || got[0].Health != cairn.HealthUnavailable {
 		t.Errorf("conditions: %+v", got)
+	}
+}
+
+func TestMirroredShareTypeIsStoredForThreeNodes(t *testing.T) {
+	const two = volumeSharePool + "pools n2 a:1TiB:with~volume_nfs b:1TiB:with~volume_nfs;"
+	for name, test := range map[string]struct{ commands, description string }{
+		"two nodes":        {two + "pools n3 files:1TiB:proto~nfs", "none"},
+		"three nodes":      {two + "pools n3 files:1TiB:with~volume_smb", cairn.BuiltInType(cairn.MirroredShareType).Description},
+		"the name is used": {two + "create-type mirrored-share; pools n3 files:1TiB:with~volume_nfs", ""},
+	} {
+		t.Run(name, func(t *testing.T) {
+			got := cmp.Or(expectLastCommand(t, test.commands, "").Type(cairn.MirroredShareType), &cairn.ShareType{Description: "none"})
+			if got.Description != test.description {
+				t.Errorf("the stored type is %q, want %q", got.Description, test.description)
+			}
+		})
 	}
 }

@@ -144,8 +144,8 @@ func TestDevServesMirroredShares(t *testing.T) {
 		csitest.Must(t, syscall.Mount("tmpfs", "/run", "tmpfs", 0, ""))
 		t.Setenv("HOME", t.TempDir())
 		c := startDevCloud(t)
+		c.useMirroredShareThroughManila() // Manila comes first, because any other use stores the type.
 		c.useMirroredShareThroughCSI()
-		c.useMirroredShareThroughManila() // Manila lists the type after its first use.
 	})
 }
 
@@ -187,6 +187,12 @@ func (c *devCloud) useMirroredShareThroughCSI() {
 }
 
 func (c *devCloud) useMirroredShareThroughManila() {
+	csitest.Eventually(c.t, func() error { // A node may have yet to register its pools.
+		if types := c.call("GET /share/v2/types", ""); !strings.Contains(types, cairn.MirroredShareType) {
+			return fmt.Errorf("the type is not listed: %s", types)
+		}
+		return nil
+	})
 	share := c.create("shares", `{"share": {"size": 1, "share_proto": "NFS", "share_type": %q}}`, cairn.MirroredShareType)
 	if got := c.firstField(c.call("GET /share/v2/shares/"+share, ""), "replication_type"); got != "dr" {
 		c.t.Errorf("Manila shows the replication type %q, want dr", got)
