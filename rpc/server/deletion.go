@@ -79,10 +79,11 @@ func (s *shareService) RestoreShare(ctx context.Context, req *pb.RestoreShareReq
 			restored.Name = req.GetName()
 		}
 		share := sharePB(out.view, &restored, out.view.Task(restored.ID))
-		return &pb.RestoreShareResponse{Share: share, Notes: smbNameNotes(out.view, share)}, nil
+		return &pb.RestoreShareResponse{Share: share, Notes: append(smbNameNotes(out.view, share), restoredAddressNotes(out.view, found)...)}, nil
 	}
 	share, err := lookUpSharePB(out.view, out.id)
-	return &pb.RestoreShareResponse{Share: share, Event: out.view.LastEvent(), Task: out.taskPB(), Notes: smbNameNotes(out.view, share)}, err
+	notes := append(smbNameNotes(out.view, share), restoredAddressNotes(out.view, out.view.Share(cairn.ShareID(out.id)))...)
+	return &pb.RestoreShareResponse{Share: share, Event: out.view.LastEvent(), Task: out.taskPB(), Notes: notes}, err
 }
 
 // findDeletedShare is like findShare for restorable shares in the recycle bin. If several have the

@@ -56,6 +56,20 @@ func revertNotes(s *cairn.Share) []string {
 	return []string{"warning: its clients must mount it again, because a revert makes their file handles stale"}
 }
 
+// restoredAddressNotes warns that a share returns from the recycle bin at another address. In a dry
+// run, the share is still deleted.
+func restoredAddressNotes(v *fsm.View, s *cairn.Share) []string {
+	const reason = "because its deletion has released the old one; its clients must mount it at the new location"
+	switch {
+	case !isMounted(s):
+	case v.HasAssignedAddress(s.ID):
+		return []string{fmt.Sprintf("warning: it has the new service address %s, %s", v.ServiceAddress(s.ID).Addr(), reason)}
+	case s.Deleted() && v.ShouldGetAddress(s):
+		return []string{"warning: it gets a new service address, " + reason}
+	}
+	return nil
+}
+
 // withShareName starts each note with the share's name, for a response about several shares.
 func withShareName(s *cairn.Share, notes []string) (named []string) {
 	for _, note := range notes {

@@ -126,6 +126,9 @@ func TestDryRunWithUnstoredType(t *testing.T) {
 	for _, name := range []string{cairn.MirroredShareType, cairn.LocalShareType, cairn.ReplicatedType} {
 		t.Run(name, func(t *testing.T) {
 			c, api := newFileServingCluster(t, "btrfs", cairn.ProtocolNFS)
+			if name == cairn.MirroredShareType { // The pools have stored it.
+				c.mustApply(&fsm.DeleteType{Name: name})
+			}
 			request := &pb.CreateShareRequest{Name: "team", Size: gib, Type: name, Protocol: "nfs", Mutation: &pb.Mutation{DryRun: true}}
 			if got, err := api.Shares().CreateShare(t.Context(), request); err != nil || got.GetShare().GetType() != name {
 				t.Errorf("dry run: %v, %v", got, err)
@@ -135,4 +138,17 @@ func TestDryRunWithUnstoredType(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestRestoreFromRecycleBinNamesNewAddress(t *testing.T) {
+	c, api := newFileServingCluster(t, "dir")
+	c.mustApply(&fsm.AddAddressRange{Range: cairn.AddressRange{Name: "lan", CIDR: "10.1.0.0/24", First: "10.1.0.1", Last: "10.1.0.9"}})
+	c.createAvailableShare(api, &pb.CreateShareRequest{Name: "team", Size: gib, Type: cairn.MirroredShareType})
+	if _, err := api.Shares().DeleteShare(t.Context(), &pb.DeleteShareRequest{Share: "team"}); err != nil {
+		t.Fatal(err)
+	}
+	restored, err := api.Shares().RestoreShare(t.Context(), &pb.RestoreShareRequest{Share: "team", Mutation: &pb.Mutation{DryRun: true}})
+	c.expectNote(restored, err, "gets a new service address")
+	restored, err = api.Shares().RestoreShare(t.Context(), &pb.RestoreShareRequest{Share: "team"})
+	c.expectNote(restored, err, "has the new service address 10.1.0.2")
 }

@@ -95,7 +95,7 @@ func describeDataLostWithNodes(view *fsm.View, lost []*cairn.Node) []string {
 	if len(mirrored) > 0 {
 		lines = append(lines, "may wait until the lost nodes rejoin or are removed, because those may have newer writes: "+formatShareCountAndNames(mirrored))
 	}
-	return append(lines, describeKnownNodes(view))
+	return slices.Concat(lines, describeStaleHandles(view, isLost), []string{describeKnownNodes(view)})
 }
 
 // describeKnownNodes warns that a recovery searches only the pools of the nodes in its state.

@@ -13,8 +13,10 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/cluster"
 	"github.com/cairn-storage/cairn/cmd/cairn/node"
+	"github.com/cairn-storage/cairn/fsm"
 )
 
 func (a *App) newClusterRestoreCmd() *cobra.Command {
@@ -42,7 +44,7 @@ The command fails while another node of the cluster is running. --dry-run only s
 		if err := restore.Run(ctx, true); err != nil {
 			return err
 		}
-		lines := describeRestore(backup, a.Now())
+		lines := describeRestore(backup.View(), time.Unix(0, backup.At), a.Now())
 		if !yes && !dryRun {
 			if err := a.confirm(ctx, true, fmt.Sprintf("cluster %s will be re-created with this machine as node %s", backup.Cluster.Name, restore.Node), lines...); err != nil {
 				return err
@@ -118,11 +120,10 @@ func writeSecret(path string, data []byte) (err error) {
 }
 
 // describeRestore describes the backup's age and contents, and what restoring it reverts.
-func describeRestore(backup *cluster.Backup, now time.Time) []string {
-	view, at := backup.View(), time.Unix(0, backup.At)
-	return []string{
+func describeRestore(view *fsm.View, at, now time.Time) []string {
+	lines := []string{
 		fmt.Sprintf("the backup is from %s, %s ago, and contains %d shares and volumes", at.UTC().Format(time.RFC3339), now.Sub(at).Round(time.Minute), len(slices.Collect(view.Shares("")))),
 		"access rules and users that were removed since then will be restored; remove them again",
-		describeKnownNodes(view),
 	}
+	return slices.Concat(lines, describeStaleHandles(view, func(*cairn.Replica) bool { return true }), []string{describeKnownNodes(view)})
 }

@@ -2,8 +2,10 @@ package cli
 
 import (
 	"context"
+	"slices"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/fsm"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
@@ -40,4 +42,19 @@ func (r *runner) promotionRemountClause(ctx context.Context, name string) string
 		return ", and its clients may have to mount it again"
 	}
 	return ""
+}
+
+// describeStaleHandles names the synchronous NFS shares that a recovery of the cluster affects. Such
+// a share may continue with older data, so it gets new file handles.
+func describeStaleHandles(view *fsm.View, isAffected func(*cairn.Replica) bool) []string {
+	var names []string
+	for s := range view.Shares("") {
+		if s.IsOnVolume && s.Protocol == cairn.ProtocolNFS && !s.Deleted() && slices.ContainsFunc(slices.Collect(view.ReplicasOf(s.ID)), isAffected) {
+			names = append(names, s.Name)
+		}
+	}
+	if len(names) == 0 {
+		return nil
+	}
+	return []string{"NFS clients must mount these again, because their file handles become stale: " + formatShareCountAndNames(names)}
 }

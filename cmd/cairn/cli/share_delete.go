@@ -72,8 +72,8 @@ func (a *App) newShareRestoreCmd(n shareKind) *cobra.Command {
 			return mapToStrings(shares, (*pb.Share).GetName), err
 		}}}, short: "Restore a deleted share",
 		long: `Restore a deleted share with its data, snapshots and access rules. cairn share list --deleted shows which ones you can restore.
-If several had the same name, the name means the one deleted last; use the ID for the others. Afterwards, set the service
-address again.`,
+If several had the same name, the name means the one deleted last; use the ID for the others. The deletion has released
+its service address. The command warns if it gets a new one from an address range; set one of your own again.`,
 		example:  "cairn share restore docs\ncairn share restore docs --as docs-old",
 		features: withOutput | withProject | withDryRun | withWait,
 		run: func(ctx context.Context, r *runner, args []string) error {
