@@ -21,6 +21,8 @@ import (
 
 	"github.com/hanwen/go-fuse/v2/fs"
 	"github.com/hanwen/go-fuse/v2/fuse"
+
+	"github.com/cairn-storage/cairn/internal/fusemount"
 )
 
 // Fault is applied to every operation that modifies the disk. The zero value is a healthy disk.
@@ -76,7 +78,7 @@ func mountFUSE(d *Disk, backing, at string) (*Disk, error) {
 	root.RootNode = top
 	entryTimeout := entryCacheTimeout
 	// A read of MaxWrite bytes does not fit into a pipe, and the library logs each such splice.
-	server, err := fs.Mount(at, top, &fs.Options{
+	server, err := fusemount.Mount(at, top, &fs.Options{
 		MountOptions:    fuse.MountOptions{DirectMountStrict: true, FsName: backing, Name: "cairn-disk", MaxWrite: 1 << 20, DisableSplice: true},
 		NullPermissions: true,
 		EntryTimeout:    &entryTimeout,

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io/fs"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"syscall"
 	"testing"
@@ -40,6 +41,14 @@ func must(t *testing.T, err error) {
 	t.Helper()
 	if err != nil {
 		t.Fatal(err)
+	}
+}
+
+// A server that inherited the descriptor would hang on its disk once this process is killed.
+func TestChildInheritsNoFUSEDescriptor(t *testing.T) {
+	mountTestDisk(t)
+	if open, err := exec.CommandContext(t.Context(), "ls", "-l", "/proc/self/fd").Output(); err != nil || bytes.Contains(open, []byte("/dev/fuse")) {
+		t.Errorf("the child has these descriptors: %s%v", open, err)
 	}
 }
 

@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cairn-storage/cairn/drivers/nbd/client"
+	"github.com/cairn-storage/cairn/internal/fusemount"
 )
 
 // Constants from the NBD specification.
@@ -73,8 +74,11 @@ func ServeFile(fuseFD int, name string, conn net.Conn) error {
 // serve starts the server of a file system that contains only f. Unless it should mount, the mount
 // point names a descriptor.
 func (f *fuseFile) serve(point, name string, shouldMount bool) error {
-	root := &fs.Inode{}
-	server, err := fs.Mount(point, root, &fs.Options{
+	root, mount := &fs.Inode{}, fs.Mount
+	if shouldMount {
+		mount = fusemount.Mount
+	}
+	server, err := mount(point, root, &fs.Options{
 		OnAdd: func(ctx context.Context) {
 			root.AddChild(name, root.NewPersistentInode(ctx, f, fs.StableAttr{}), false)
 		},

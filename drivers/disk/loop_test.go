@@ -7,7 +7,9 @@ import (
 	"io"
 	"net"
 	"os"
+	"os/exec"
 	"slices"
+	"strings"
 	"testing"
 	"unsafe"
 
@@ -52,6 +54,10 @@ func TestNativeLoopDevicePassesFlushesAndDiscards(t *testing.T) {
 	device, err := new(loopDriver).attachVolume(volume, &client.Client{Size: 1 << 20}, theirs)
 	if err := errors.Join(err, theirs.Close()); err != nil {
 		t.Fatal(err)
+	}
+	// A child with the descriptor would keep the device's requests from failing when the relay dies.
+	if open, err := exec.CommandContext(t.Context(), "ls", "-l", "/proc/self/fd").Output(); err != nil || strings.Contains(string(open), "/dev/fuse") {
+		t.Errorf("a child has these descriptors: %s%v", open, err)
 	}
 	fd, openErr := unix.Open(device, unix.O_RDWR|unix.O_CLOEXEC, 0)
 	_, writeErr := unix.Pwrite(fd, make([]byte, 4096), 8192)
