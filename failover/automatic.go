@@ -95,7 +95,7 @@ func (t *term) failOverShares(ctx context.Context, view *fsm.View, reasons map[c
 		var best *standby
 		var window time.Duration
 		if s.mirrors != nil {
-			best, why = s.chooseMirror()
+			best, why = s.chooseMirror(targets[s.share.Server])
 		} else {
 			best, window, why = s.chooseStandbyOn(targets[s.share.Server], last)
 		}

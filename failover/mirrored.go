@@ -1,6 +1,7 @@
 package failover
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 
@@ -24,15 +25,20 @@ func completeMirror(set *cairn.MirrorSet, standbys []standby) *standby {
 	return nil
 }
 
-// chooseMirror returns the standby that takes over automatically, or the reason why none does.
-func (s *strandedShare) chooseMirror() (*standby, reason) {
+func (s *strandedShare) completeMirrorOn(node cairn.NodeID) *standby {
+	return completeMirror(s.mirrors, slices.DeleteFunc(slices.Clone(s.standbys), func(c standby) bool { return c.Node.ID != node }))
+}
+
+// chooseMirror returns the standby that takes over automatically, or the reason why none does. It
+// prefers the one on the node, which may be "".
+func (s *strandedShare) chooseMirror(node cairn.NodeID) (*standby, reason) {
 	if s.shareType.Failover != cairn.FailoverAuto {
 		return nil, manualFailoverReason(s.shareType)
 	}
 	if s.share.Restored != 0 {
 		return nil, reason{Text: "its replicas have yet to be compared after the recovery of the cluster"}
 	}
-	if best := completeMirror(s.mirrors, s.standbys); best != nil {
+	if best := cmp.Or(s.completeMirrorOn(node), completeMirror(s.mirrors, s.standbys)); best != nil {
 		return best, reason{}
 	}
 	return nil, reason{Cause: "no replica is in sync on a node that is up", Text: "no replica can take over: " + handover.DescribeStandbys(s.standbys, "has no complete mirror")}

@@ -29,7 +29,14 @@ func (t *term) serverTargets(view *fsm.View, shares []strandedShare) map[cairn.S
 		}
 		last, _ := t.lastPossibleWriteTime(view, s)
 		for _, candidate := range s.standbys {
-			if best, window, _ := chooseStandby(s.shareType, []standby{candidate}, last); best != nil {
+			var best *standby
+			var window time.Duration
+			if s.mirrors != nil {
+				best = completeMirror(s.mirrors, []standby{candidate})
+			} else {
+				best, window, _ = chooseStandby(s.shareType, []standby{candidate}, last)
+			}
+			if best != nil {
 				sum := tallies[s.share.Server][candidate.Node.ID]
 				tallies[s.share.Server][candidate.Node.ID] = tally{sum.shares + 1, sum.loss + window}
 			}

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/fsm"
 	"github.com/cairn-storage/cairn/internal/testkit/networktest"
 )
 
@@ -67,4 +68,25 @@ func TestSharesOfServerFailOverToOneNode(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestMirroredSharesOfServerFailOverToOneNode(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t, 3)
+		apply := func(commands ...fsm.Command) {
+			for _, c := range commands {
+				f.mustApply(c)
+			}
+		}
+		apply(networktest.Setup(f.View())...)
+		for _, share := range []cairn.ShareID{"a", "b"} {
+			networktest.AddMirroredShare(f.View, apply, share, cairn.ProtocolNFS, createShareCommand(string(share), "", 1, 2, 3).Replicas...)
+		}
+		networktest.SettleMirrors(f.View, apply, "b", "n2")
+		defer f.startTerm(f.newController())()
+		f.markNodeDown(1)
+		advanceTime(time.Second)
+		f.wantShareActiveOnNode("a", 3)
+		f.wantShareActiveOnNode("b", 3)
+	})
 }

@@ -182,7 +182,8 @@ const (
 	OpReportScrub     Op = 171
 	OpReportChecksums Op = 172
 
-	OpAdvanceConversion Op = 175
+	OpAdvanceConversion  Op = 175
+	OpReuniteShareServer Op = 177
 
 	OpClaimTask           Op = 178
 	OpReleaseTask         Op = 179
@@ -369,7 +370,8 @@ var ops = map[Op]func() Command{
 	OpReportScrub:     func() Command { return new(ReportScrub) },
 	OpReportChecksums: func() Command { return new(ReportChecksums) },
 
-	OpAdvanceConversion: func() Command { return new(AdvanceConversion) },
+	OpAdvanceConversion:  func() Command { return new(AdvanceConversion) },
+	OpReuniteShareServer: func() Command { return new(ReuniteShareServer) },
 }
 
 // Command is one change to the replicated state. Only this package implements it.
@@ -423,7 +425,7 @@ func Version(c Command) uint32 {
 		introduced = MirrorsVersion
 	case OpReportChecksums:
 		introduced = ChecksumsVersion
-	case OpAdvanceConversion:
+	case OpAdvanceConversion, OpReuniteShareServer:
 		introduced = VolumeSharesVersion
 	case OpSetNetworkFault:
 		introduced = NetworkFaultsVersion

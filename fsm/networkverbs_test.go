@@ -117,6 +117,10 @@ var networkVerbs = map[string]func(*story, *args) Command{
 		return &StopTask{Share: move.Share, Task: move.ID}
 	},
 	"cancel-server-move": func(s *story, a *args) Command { return &CancelShareServerMove{s.findServer(a).ID} },
+	"reunite-server": func(s *story, a *args) Command {
+		r := s.m.View().Replica(cairn.ReplicaID(a.positionalArg(0)))
+		return &ReuniteShareServer{r.ID, r.Epoch}
+	},
 	"advance-server": func(s *story, a *args) Command {
 		server := s.findServer(a)
 		return &AdvanceShareServerMove{server.Node, server.ID, server.Move.ID}

@@ -330,6 +330,38 @@ func (v *View) nodeToFollow(server *cairn.ShareServer) (best cairn.NodeID) {
 	return best
 }
 
+// ReuniteShareServer moves a server to the active replica of one of its stranded shares. Unlike a
+// promotion, it needs nothing from the other shares. They are stranded until they follow.
+type ReuniteShareServer struct {
+	Replica cairn.ReplicaID
+	Epoch   uint64
+}
+
+func (*ReuniteShareServer) opCode() Op                  { return OpReuniteShareServer }
+func (c *ReuniteShareServer) idempotencyTarget() string { return "replica/" + string(c.Replica) }
+
+func (c *ReuniteShareServer) apply(tx *Tx) (string, error) {
+	r := tx.Replica(c.Replica)
+	if r == nil || r.Role != cairn.RoleActive || r.Epoch != c.Epoch {
+		return "", wrapf(cairn.ErrStale, "replica %s: is not active in epoch %d", c.Replica, c.Epoch)
+	}
+	share, node := tx.Share(r.Share), tx.Node(r.Node)
+	server := tx.serverOf(share)
+	switch {
+	case server == nil || server.Failover != cairn.FailoverAuto || !tx.IsStranded(share):
+		return "", wrapf(cairn.ErrStale, "%s: does not wait for its share server", share.Ref())
+	case node.State != cairn.NodeUp || !tx.SubnetOf(server).IsReachableFrom(node):
+		return "", wrapf(cairn.ErrPrecondition, "node %s: is down, or does not reach the subnet of %s", node.Name, server.Ref())
+	}
+	if err := tx.checkServerNotMoving(share); err != nil {
+		return "", err
+	}
+	row := *server
+	tx.setServerNode(&row, node.ID)
+	putRow(tx, tx.servers, &row)
+	return string(row.ID), nil
+}
+
 // updateServerOfShare gives a share another server if it has left its own, and updates its fault.
 func (tx *Tx) updateServerOfShare(old *cairn.Share) {
 	row, active := *old, tx.Replica(old.Active)

@@ -137,6 +137,7 @@ func randomTenantCommand(t *rapid.T, v *View, n int) Command {
 		&ExpireShareServer{server.Node, server.ID, server.UnusedSince},
 		&ReportShareServer{Node: nodes[0], ID: server.ID, Generation: server.Generation - 1, Stopped: true},
 		newServerReport(server),
+		&ReuniteShareServer{share.Active, v.Replica(share.Active).Epoch},
 	}
 	if task := v.Task(share.ID); task.Running() {
 		commands = append(commands, &StopTask{Task: task.ID})

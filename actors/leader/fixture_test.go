@@ -163,6 +163,8 @@ func describeCommand(c fsm.Command) string {
 		return fmt.Sprintf("add %s to %s", c.Share, c.Replica.Pool)
 	case *fsm.MoveShareServer:
 		return fmt.Sprintf("move server to %s with %d copies", c.Target, len(c.Copies))
+	case *fsm.ReuniteShareServer:
+		return "take server to " + string(c.Replica)
 	case *fsm.StopTask:
 		return "cancel " + string(c.Share)
 	case *fsm.ExpireTask:

@@ -39,6 +39,7 @@ type limiter struct {
 	reasons   handover.Reasons
 	plan      rebalancePlan
 	handovers handovers
+	reunions  reunions
 	// isRetryRound is true in one round of each retryInterval, which started at retriedAt.
 	isRetryRound bool
 	retriedAt    time.Time
@@ -61,11 +62,13 @@ type limiter struct {
 func (l *limiter) runPlacementRound(ctx context.Context) {
 	l.endExpiredMaintenance(ctx, l.Viewer.View())
 	l.reportSlowPools(ctx, l.Viewer.View())
+	l.reunions.observe(l.Viewer.View(), l.Timing.Rest)
 	l.havePoolsChanged = l.watch.havePoolsChanged.Swap(false)
 	if view := l.Viewer.View(); len(l.sharesNeedingPlacement(view)) == 0 && view.Rebalance() == nil {
 		l.reasons.Replace(l.Logger, l.name, nil)
 	} else if view = l.readView(ctx); view != nil {
 		l.countMovesAndPromotions(view)
+		l.reunions.observe(view, l.Timing.Rest)
 		reasons := l.proposeStepsWithinLimits(ctx, view)
 		if ctx.Err() == nil {
 			l.reasons.Replace(l.Logger, l.name, reasons)
@@ -151,6 +154,7 @@ func (l *limiter) proposeStepsWithinLimits(ctx context.Context, view *fsm.View) 
 	for _, s := range shares {
 		in.Telemetry.Standbys = standbys[s.ID]
 		in.Telemetry.Fitness = l.handovers.fitness(s, l.Patience, l.Timing.Rest)
+		in.Telemetry.Server = l.reunions.history(s.Server)
 		in.Telemetry.LastTarget, in.Telemetry.Cooldown = l.watch.promotionCooldown(s.ID, l.Timing.Rest)
 		plan := share.Plan(view, s, in)
 		for _, step := range plan.Steps {
@@ -253,7 +257,7 @@ func (l *limiter) proposeStepIfUnderLimit(ctx context.Context, view *fsm.View, s
 			return why, nil
 		}
 		slots, c.Replica.Pool = &l.moves, target
-	case *fsm.StopTask:
+	case *fsm.StopTask, *fsm.ReuniteShareServer:
 		slots = new(int)
 	case *fsm.MoveShareServer:
 		return l.moveServer(ctx, view, view.ShareServer(c.ID), step)
@@ -292,6 +296,9 @@ func (l *limiter) proposeStepIfUnderLimit(ctx context.Context, view *fsm.View, s
 		if c, ok := step.Command.(*fsm.PromoteShare); ok && view.Pool(attempt.From.Pool).IsSlow() {
 			l.failover.WatchHandover(c)
 		}
+	}
+	if c, ok := step.Command.(*fsm.PromoteShare); ok && step.Action == share.Reunite {
+		l.reunions.recordPromotion(view, view.Replica(c.Replica))
 	}
 	if target != "" {
 		l.placed[s.ID] = true

@@ -24,6 +24,8 @@ type Telemetry struct {
 	// only if IsActiveOnDrainingNode or NeedsHandover is true for the share.
 	Standbys []handover.Standby
 	Fitness  Fitness
+	// Server is the history of the share's server, if one of its shares is stranded.
+	Server ServerHistory
 	// Load is the number of shares that each standby's node serves, including running promotions to
 	// it.
 	Load map[cairn.NodeID]int

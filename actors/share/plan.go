@@ -37,7 +37,7 @@ const (
 	Replenish Action = "replenish"
 	// AbandonMove cancels a move whose new replica is lost, so that another rebuild can start.
 	AbandonMove Action = "abandon move"
-	// Reunite promotes or moves a share to the node of its share server.
+	// Reunite promotes or moves a share to the node of its share server, or the reverse.
 	Reunite Action = "reunite"
 	// Relocate retries the share's creation in another pool, which the leader chooses.
 	Relocate Action = "relocate"

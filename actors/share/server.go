@@ -20,6 +20,9 @@ func (p *planner) planReunion() {
 	if server == nil || !p.view.IsStranded(p.share) || server.Move.Running() {
 		return
 	}
+	if p.share.IsOnVolume && p.planServerReunion(server) {
+		return
+	}
 	from, to := p.view.Replica(p.share.Active), p.view.ReplicaOn(p.share, server.Node)
 	promote := func(r *cairn.Replica) {
 		c := &fsm.PromoteShare{Share: r.Share, Replica: r.ID, Task: cairn.TaskID(p.NewID())}
@@ -27,12 +30,12 @@ func (p *planner) planReunion() {
 	}
 	switch sibling := p.siblingStandbyOn(server, from.Node); {
 	case p.view.Node(from.Node).State != cairn.NodeUp || p.recordWaitReasonIfBusy(triggerStranded):
-	case p.recordWaitReasonIfCoolingDown(triggerStranded):
+	case p.recordWaitReasonIfReturnIsTooSoon(to):
 	case to != nil && to.State == cairn.ReplicaInSync && p.view.CheckPoolCanExport(to) == nil:
 		promote(to)
 	case to == nil:
 		p.planMoveOffNode(Reunite, from, triggerStranded)
-	case p.view.CheckPoolCanExport(to) != nil && sibling != nil:
+	case !p.share.IsOnVolume && p.view.CheckPoolCanExport(to) != nil && sibling != nil:
 		promote(sibling) // The share cannot go to the server, so the server comes to the share.
 	default:
 		p.setWaitReason(triggerStranded, "no replica can take over", fmt.Sprintf("its replica on node %s cannot take over yet", p.view.Node(server.Node).Name))

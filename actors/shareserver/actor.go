@@ -91,6 +91,7 @@ type instance struct {
 	unreported *[]byte
 	pauses     *pauses // never changes
 	exportState
+	volumeState
 }
 
 // New returns an Actor that runs no servers yet.
@@ -461,7 +462,7 @@ func (a *Actor) instanceOf(id cairn.ShareServerID) *instance {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.instances[id] == nil {
-		a.instances[id] = &instance{pauses: &pauses{resumes: make(map[cairn.Protocol]func(context.Context) error)}}
+		a.instances[id] = &instance{pauses: &pauses{resumes: make(map[cairn.Protocol]func(context.Context) error)}, volumeState: newVolumeState()}
 	}
 	return a.instances[id]
 }

@@ -21,6 +21,9 @@ const (
 	arrivalPause = 20 * time.Second
 	// departurePause outlasts a planned promotion, which is cancelled after a minute.
 	departurePause = 2 * time.Minute
+	// gracePause is the limit for a Ganesha with shares on volumes. It expires the locks of clients
+	// that stay away for longer.
+	gracePause = 10 * time.Second
 )
 
 // pauses holds the functions that resume the clients of one server.
@@ -32,9 +35,20 @@ type pauses struct {
 // pauseUntilExported pauses the clients of each protocol that has a share without an export.
 func (a *Actor) pauseUntilExported(ctx context.Context, id cairn.ShareServerID, in *instance, box Sandbox) (err error) {
 	for _, protocol := range []cairn.Protocol{cairn.ProtocolNFS, cairn.ProtocolSMB} {
-		err = errors.Join(err, a.pauseIfIncomplete(ctx, id, in, box, protocol, arrivalPause))
+		err = errors.Join(err, a.pauseIfIncomplete(ctx, id, in, box, protocol, a.pauseLimit(id, protocol)))
 	}
 	return err
+}
+
+// pauseLimit returns how long a missing share may pause the clients of the protocol.
+func (a *Actor) pauseLimit(id cairn.ShareServerID, protocol cairn.Protocol) time.Duration {
+	switch {
+	case len(volumeShares(a.cfg.Cluster.View(), id, protocol)) == 0:
+		return arrivalPause
+	case protocol == cairn.ProtocolNFS:
+		return gracePause
+	}
+	return volumeWait
 }
 
 // pauseIfIncomplete starts or extends a pause, unless the server exports all its shares.
@@ -80,25 +94,32 @@ func (a *Actor) exportsAllShares(id cairn.ShareServerID, in *instance, protocol 
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	isServed := func(export drivers.ExportID) bool {
-		_, isExported := in.exports[export]
-		_, isChanging := in.pending[export]
-		return isExported && !isChanging
+	if len(in.awaitedShares(view, id, protocol)) > 0 {
+		return false
 	}
 	for share := range view.LiveSharesOfServer(row) {
 		if share.Protocol != protocol || share.Status != cairn.StatusAvailable || view.IsStranded(share) {
 			continue
 		}
-		if !isServed(drivers.ExportID{Replica: share.Active}) {
+		if !in.isServed(drivers.ExportID{Replica: share.Active}) {
+			if share.IsOnVolume {
+				continue // It is no longer awaited.
+			}
 			return false
 		}
 		for rule := range view.AllRulesOf(share.ID) {
-			if rule.Snapshot != "" && rule.State == cairn.RuleActive && !isServed(drivers.ExportID{Replica: share.Active, Snapshot: rule.Snapshot}) {
+			if rule.Snapshot != "" && rule.State == cairn.RuleActive && !in.isServed(drivers.ExportID{Replica: share.Active, Snapshot: rule.Snapshot}) {
 				return false
 			}
 		}
 	}
 	return true
+}
+
+func (s *exportState) isServed(id drivers.ExportID) bool {
+	_, isExported := s.exports[id]
+	_, isChanging := s.pending[id]
+	return isExported && !isChanging
 }
 
 // leavesWithServer reports whether a promotion is taking the share and its server to another node.

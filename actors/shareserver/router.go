@@ -20,6 +20,8 @@ type exportState struct {
 	// pending holds the exports with a call in progress, which clients may already reach.
 	pending map[drivers.ExportID]export
 	calls   uint64 // number of calls that have started or ended
+	// hasStartedNFS is true once waitForSiblings has let an export start the NFS server.
+	hasStartedNFS bool
 }
 
 type export struct {
@@ -55,6 +57,10 @@ func (r *Router) Export(ctx context.Context, spec drivers.ExportSpec) (locations
 		return nil, err
 	}
 	e := export{r.protocol, spec}
+	defer r.actor.recordArrival(in, spec.Share)()
+	if err := r.actor.waitForSiblings(ctx, in, box, e); err != nil {
+		return nil, err
+	}
 	// The guard is checked while the export is pending. So a stale export is either rejected here,
 	// or seen by the verification that opens the gate.
 	err = r.actor.call(ctx, in, box, e, &e, func(exporter drivers.Exporter) (err error) {
@@ -72,9 +78,17 @@ func (r *Router) Unexport(ctx context.Context, id drivers.ExportID) error {
 	if found == nil {
 		return r.node.Unexport(ctx, id)
 	}
+	view, server := r.actor.cfg.Cluster.View(), found.spec.Server
+	mustWait := mustClientsWait(view, found.spec)
+	if mustWait && r.protocol == cairn.ProtocolNFS && r.actor.admitRestart(view, found) {
+		defer r.actor.cfg.Wake(actors.Key{Kind: cairn.KindShareServer, ID: string(server)})
+		return r.actor.stop(ctx, found.instance, found.sandbox)
+	}
 	return r.actor.call(ctx, found.instance, found.sandbox, found.export, nil, func(exporter drivers.Exporter) (err error) {
-		if leavesWithServer(r.actor.cfg.Cluster.View(), found.spec.Share) {
-			err = r.actor.pauseIfIncomplete(ctx, found.spec.Server, found.instance, found.sandbox, r.protocol, departurePause)
+		if leavesWithServer(view, found.spec.Share) {
+			err = r.actor.pauseIfIncomplete(ctx, server, found.instance, found.sandbox, r.protocol, departurePause)
+		} else if mustWait {
+			err = r.actor.pauseIfIncomplete(ctx, server, found.instance, found.sandbox, r.protocol, r.actor.pauseLimit(server, r.protocol))
 		}
 		return errors.Join(err, exporter.Unexport(ctx, id))
 	})

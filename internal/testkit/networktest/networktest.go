@@ -46,3 +46,54 @@ func InNetwork(c *fsm.CreateShare) fsm.Command {
 	c.Share.Network, c.Share.Protocol = Network, cairn.ProtocolSMB
 	return &fsm.CreateFencedShare{Create: *c}
 }
+
+// AddMirroredShare applies the commands that create an available mirrored share in Network, with all
+// replicas in sync. The first placement is active.
+func AddMirroredShare(view func() *fsm.View, apply func(...fsm.Command), id cairn.ShareID, protocol cairn.Protocol, replicas ...fsm.Placement) {
+	for _, r := range replicas {
+		pool := *view().Pool(r.Pool)
+		pool.Capabilities = slices.Compact(slices.Sorted(slices.Values(append([]cairn.Capability{
+			cairn.CapClone, cairn.CapResize, cairn.CapRevert, cairn.CapSnapshot, protocol.VolumeCapability(),
+		}, pool.Capabilities...))))
+		apply(&fsm.RegisterPools{Node: pool.Node, Pools: []cairn.Pool{pool}})
+	}
+	apply(&fsm.CreateFencedShare{Create: fsm.CreateShare{Replicas: replicas, Share: cairn.Share{
+		ID: id, Project: cairn.DefaultProject, Name: string(id), Format: cairn.FormatFiles, Protocol: protocol,
+		Type: cairn.MirroredShareType, Size: cairn.MinVolumeShareSize, Network: Network,
+	}}})
+	SettleMirrors(view, apply, id)
+}
+
+// SettleMirrors reports the desired state of a mirrored share's replicas, and admits all mirrors
+// except those on the given nodes.
+func SettleMirrors(view func() *fsm.View, apply func(...fsm.Command), id cairn.ShareID, except ...cairn.NodeID) {
+	report := func() {
+		for old := range view().ReplicasOf(id) {
+			r := view().Replica(old.ID)
+			have := cairn.ReplicaHave{Presence: cairn.Present, Size: r.Want.Size, InSync: r.State == cairn.ReplicaInSync}
+			if r.Role == cairn.RoleActive {
+				have.Locations = []cairn.ExportLocation{{URL: "nfs://server/" + string(id)}}
+			}
+			if r.Want.Sealed {
+				have.Sealed = "unexported"
+			}
+			apply(&fsm.ReportReplica{Node: r.Node, Replica: r.ID, Generation: r.Generation, Epoch: r.Epoch, Have: have})
+		}
+	}
+	report()
+	active := view().Replica(view().Share(id).Active)
+	c := &fsm.ChangeMirrors{Node: active.Node, Replica: active.ID, Version: view().MirrorSet(id).Version}
+	for r := range view().ReplicasOf(id) {
+		if r.ID != active.ID && !slices.Contains(except, r.Node) {
+			c.Mirrors = append(c.Mirrors, r.ID)
+		}
+	}
+	apply(c)
+	report()
+}
+
+// HandOver returns the command with which a share's primary hands over to the replica.
+func HandOver(v *fsm.View, to cairn.ReplicaID) fsm.Command {
+	share := v.Share(v.Replica(to).Share)
+	return &fsm.ChangeMirrors{Node: v.Replica(share.Active).Node, Replica: share.Active, Version: v.MirrorSet(share.ID).Version, Successor: to, Reason: "it has failed"}
+}
