@@ -56,7 +56,7 @@ url() { cairn share show "$1" -o json | field url; }
 smb() { smbclient "//10.0.0.4/$(basename "$(url docs)")" -U "ann%$(cat ann)" "$@"; }
 nfs() { echo "nfs://$(url home | tr -d :)/$(cat nfs.name)?version=4"; }
 member() { CAIRN_CONFIG=~/member.toml cairn "$@"; }
-team() { smbclient "//10.0.0.4/$(basename "$(member share show team -o json | field url)")" -U "bob%$(cat bob)" "$@"; }
+team() { smbclient "//10.0.0.4/$(basename "$(member share show team -o json | field url)")" -U "web+bob%$(cat bob)" "$@"; }
 work() { echo "nfs://$(member share show work -o json | field url | tr -d :)/data?version=4"; }
 disk() { echo "iscsi://$(field auth_username <db.json)%$(field auth_password <db.json)@$(field target_portal <db.json)/$(field target_iqn <db.json)/1"; }
 unit() { systemctl show --value -p "$1" cairn; }
