@@ -38,7 +38,7 @@ build: GOFLAGS := $(RELEASE_FLAGS)
 # The compiler and the unit tests are faster if they collect garbage less often.
 build test race race-build sweep bugs: export GOGC ?= 300
 
-.PHONY: all help build packages packages-test image kubernetes-tools test-kubernetes bench-kubernetes kubernetes-suite demo test test-all test-root race race-build lint lint-go lint-api lint-scripts lint-console sweep system console-test upgrade chaos failpoints virtual operations lasting lasting-real bugs lab lab-test lab-sweep lab-bench lab-shell record bench bench-check bench-ceph bench-shares bench-snapshots scale fuzz smbtorture openstack tempest generate clean FORCE
+.PHONY: all help build packages packages-test image kubernetes-tools test-kubernetes bench-kubernetes kubernetes-suite demo test test-all test-root race race-build lint lint-go lint-api lint-scripts lint-console sweep system console-test upgrade chaos failpoints virtual operations lasting lasting-real bugs lab lab-test lab-sweep lab-bench lab-shell record bench bench-check bench-ceph bench-shares bench-snapshots scale fuzz smbtorture smbtorture-mirrored openstack tempest generate clean FORCE
 
 all: build
 
@@ -185,7 +185,10 @@ repro-%: ## plant chaos/bugs/%.patch in a copy of the sources, and expect its te
 	CAIRN_BUGS=$* $(GO) test -v -count=1 -timeout 30m -run '^TestRepro$$' ./chaos/bugs
 
 smbtorture: ## compare a share with a plain Samba, using Samba's tests (root, samba-testsuite)
-	CAIRN_SMBTORTURE=1 $(GOTEST) -v -count=1 -timeout 10m -run '^TestTorture$$' ./drivers/samba
+	CAIRN_SMBTORTURE='$(or $(SUITES),.)' $(GOTEST) -v -count=1 -timeout 10m -run '^TestTorture$$' ./drivers/samba
+
+smbtorture-mirrored: ## do the same with mirrored shares on three servers; SUITES is a regular expression
+	CAIRN_SMBTORTURE='$(or $(SUITES),.)' $(GOTEST) -v -count=1 -timeout 10m -run '^TestTortureMirroredShare$$' ./systemtest
 
 openstack: ## run OpenStack's clients and a sample of its test suites (root); TESTS=all, or a regular expression
 	CAIRN_OPENSTACK='$(TESTS)' $(GOTEST) -v -count=1 -timeout 70m -p 1 -run '^TestOpenStack' ./rpc/openstack ./systemtest

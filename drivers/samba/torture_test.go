@@ -1,162 +1,34 @@
 package samba_test
 
 import (
-	"context"
-	"errors"
 	"fmt"
-	"io"
-	"maps"
-	"net/url"
 	"os"
-	"os/exec"
-	"path/filepath"
-	"slices"
-	"strings"
-	"sync"
 	"testing"
-	"time"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
-	"github.com/cairn-storage/cairn/drivers/tool"
+	"github.com/cairn-storage/cairn/internal/testkit/smbtorture"
 )
 
-// suites lists the smbtorture suites that test file serving. The scans and stress tests are
-// omitted, because their results are not reproducible.
-var suites = []string{
-	"acls", "compound", "connect", "create", "credits", "delete-on-close-perms", "dir", "durable-open", "durable-v2-open", "ea", "getinfo", "ioctl", "lease",
-	"lock", "maximum_allowed", "mkdir", "notify", "openattr", "oplock", "read", "rename", "rw", "session", "setinfo", "sharemode", "streams", "tcon", "timestamps", "winattr",
-}
-
-// suiteTimeout stops a suite in which a test hangs.
-const suiteTimeout = 45 * time.Second
-
-// TestTorture runs smbtorture against a Cairn share and against a Samba with a minimal
-// configuration. Every test that passes on the latter must pass on Cairn.
+// TestTorture compares the exporter's shares with those of a plain Samba.
 func TestTorture(t *testing.T) {
 	if os.Getenv("CAIRN_SMBTORTURE") == "" {
 		t.Skip("takes a minute: make smbtorture")
 	}
 	requireSamba(t)
-	if _, err := exec.LookPath("smbtorture"); err != nil {
-		t.Skip("needs smbtorture: apt-get install samba-testsuite")
-	}
-	rule, password := userRule(t, "alice", cairn.AccessRW)
+	rule, password := userRule(t, smbtorture.User, cairn.AccessRW)
 	e, config := newExporter(t, allowAllGuard{})
-	plain := startBaselineSamba(t, filepath.Join(config.StateDir, "run"), freePort(t, config.Port+1))
-	var group sync.WaitGroup
-	var mu sync.Mutex
-	locations := make(map[string]string)
-	ours, theirs := make(map[string]string), make(map[string]string)
-	for i, suite := range suites {
-		spec := drivers.ExportSpec{
-			ID:    drivers.ExportID{Replica: cairn.ReplicaID(fmt.Sprintf("0198c000-0000-7000-8000-%012x", i))},
-			Share: cairn.ShareID(fmt.Sprintf("0198c000-0000-7000-8001-%012x", i)),
+	count := 0
+	smbtorture.Compare(t, &smbtorture.Server{StateDir: config.StateDir, Password: password, CreateShare: func(string) string {
+		count++
+		at, err := e.Export(t.Context(), drivers.ExportSpec{
+			ID:    drivers.ExportID{Replica: cairn.ReplicaID(fmt.Sprintf("0198c000-0000-7000-8000-%012x", count))},
+			Share: cairn.ShareID(fmt.Sprintf("0198c000-0000-7000-8001-%012x", count)),
 			Root:  t.TempDir(), Epoch: 1, Rules: []cairn.AccessRule{rule},
-		}
-		at, err := e.Export(t.Context(), spec)
-		if err != nil {
-			t.Fatal(err)
-		}
-		locations[suite] = at[0].URL
-		for location, results := range map[string]map[string]string{at[0].URL: ours, plain(suite): theirs} {
-			group.Go(func() {
-				found := runSMBTorture(t, location, suite, password)
-				mu.Lock()
-				defer mu.Unlock()
-				maps.Copy(results, found)
-			})
-		}
-	}
-	group.Wait()
-	passed := 0
-	for _, test := range slices.Sorted(maps.Keys(theirs)) {
-		switch {
-		case theirs[test] != success:
-		case ours[test] == success:
-			passed++
-		default:
-			// Retry on the now idle share, because a timing-sensitive test may have failed under
-			// load.
-			suite, _, _ := strings.Cut(test, ".")
-			retried := runSMBTorture(t, locations[suite], test, password)
-			if result := retried[test]; result != success {
-				t.Errorf("%s: %q, then %q; passes on a Samba without Cairn", test, ours[test], result)
-			}
-		}
-	}
-	t.Logf("smbtorture: %d tests pass on both servers, %d of %d on Cairn", passed, countSuccesses(ours), len(ours))
-	if passed == 0 {
-		t.Error("smbtorture has run nothing")
-	}
-}
-
-const success = "success"
-
-func countSuccesses(results map[string]string) (n int) {
-	for _, result := range results {
-		if result == success {
-			n++
-		}
-	}
-	return n
-}
-
-// runSMBTorture runs a suite or a single test, and returns the result of each test.
-func runSMBTorture(t *testing.T, location, what, password string) map[string]string {
-	ctx, cancel := context.WithTimeout(t.Context(), suiteTimeout)
-	defer cancel()
-	u, err := url.Parse(location)
-	if err != nil {
-		t.Error(err)
-		return nil
-	}
-	cmd := exec.CommandContext(ctx, "smbtorture", "//"+u.Hostname()+u.Path, "-p", u.Port(), "-U", "alice%"+password, "smb2."+what)
-	cmd.Dir = t.TempDir()
-	out, err := cmd.CombinedOutput()
-	if exit := (*exec.ExitError)(nil); err != nil && !errors.As(err, &exit) {
-		t.Error(err)
-	}
-	suite, _, _ := strings.Cut(what, ".")
-	results := make(map[string]string)
-	for line := range strings.Lines(string(out)) {
-		for _, result := range []string{success, "failure", "error", "skip"} {
-			if test, ok := strings.CutPrefix(line, result+": "); ok {
-				test, _, _ = strings.Cut(strings.TrimSpace(test), " ")
-				results[suite+"."+test] = result
-			}
-		}
-	}
-	return results
-}
-
-// startBaselineSamba starts a Samba with a minimal configuration and a share for each suite. It
-// reads the user files in another Samba's runtime directory, which may be written later.
-func startBaselineSamba(t *testing.T, users string, port uint16) (location func(suite string) string) {
-	t.Helper()
-	users, err := filepath.EvalSymlinks(users)
-	must(t, err)
-	dir, err := os.MkdirTemp("/tmp", "plain-smb-") // The directory holds sockets, so its path must be short.
-	must(t, err)
-	var text strings.Builder
-	fmt.Fprintf(&text, "[global]\nserver role = standalone server\ndisable netbios = yes\nsmb ports = %d\npassdb backend = smbpasswd:%s/smbpasswd\n", port, users)
-	for _, key := range []string{"private dir", "lock directory", "state directory", "cache directory", "pid directory", "ncalrpc dir"} {
-		fmt.Fprintf(&text, "%s = %s\n", key, dir)
-	}
-	for _, suite := range suites {
-		path := filepath.Join(dir, "share-"+suite)
-		must(t, errors.Join(os.Mkdir(path, 0o777), os.Chmod(path, 0o777)))
-		fmt.Fprintf(&text, "[%s]\npath = %s\nread only = no\nvalid users = alice\n", suite, path)
-	}
-	must(t, errors.Join(os.Chmod(dir, 0o755), os.WriteFile(filepath.Join(dir, "smb.conf"), []byte(text.String()), 0o600)))
-	smbd, err := tool.Start(tool.Spec{
-		Name: "smbd", Args: []string{"--foreground", "--no-process-group", "--debug-stdout", "--configfile=" + filepath.Join(dir, "smb.conf")},
-		Env:    []string{"LD_PRELOAD=libnss_wrapper.so", "NSS_WRAPPER_PASSWD=" + filepath.Join(users, "passwd"), "NSS_WRAPPER_GROUP=" + filepath.Join(users, "group")},
-		Stdout: io.Discard, OwnGroup: true,
-	})
-	must(t, err)
-	t.Cleanup(func() { must(t, errors.Join(smbd.Kill(), os.RemoveAll(dir))) })
-	return func(suite string) string { return fmt.Sprintf("smb://127.0.0.1:%d/%s", port, suite) }
+		})
+		must(t, err)
+		return at[0].URL
+	}}, freePort(t, config.Port+1))
 }
 
 func must(t *testing.T, err error) {

@@ -1,0 +1,178 @@
+// Package smbtorture compares Cairn's SMB shares with a plain Samba, using Samba's own tests.
+package smbtorture
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"net/url"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/cairn-storage/cairn/drivers/tool"
+)
+
+// suites lists the smbtorture suites that test file serving. The scans and stress tests are
+// omitted, because their results are not reproducible.
+var suites = []string{
+	"acls", "compound", "connect", "create", "credits", "delete-on-close-perms", "dir", "durable-open", "durable-v2-open", "ea", "getinfo", "ioctl", "lease",
+	"lock", "maximum_allowed", "mkdir", "notify", "openattr", "oplock", "read", "rename", "rw", "session", "setinfo", "sharemode", "streams", "tcon", "timestamps", "winattr",
+}
+
+// suiteTimeout stops a suite in which a test hangs.
+const suiteTimeout = 45 * time.Second
+
+// User is the login that must have write access to the shares.
+const User = "alice"
+
+// Server is the Samba under test.
+type Server struct {
+	// StateDir belongs to an exporter that knows User. CreateShare may set it and Password.
+	StateDir string
+	Password string
+	// CreateShare returns the URL of a new share.
+	CreateShare func(name string) string
+	// LacksDurableHandles omits the suites and tests that need them.
+	LacksDurableHandles bool
+}
+
+func (s *Server) omits(name string) bool {
+	return s.LacksDurableHandles && strings.Contains(name, "durable")
+}
+
+// Compare runs smbtorture against the server and against a Samba with a minimal configuration,
+// which it starts at the port. Every test that passes on the latter must pass on the server.
+// CAIRN_SMBTORTURE is a regular expression that selects the suites.
+func Compare(t *testing.T, server *Server, port uint16) {
+	if _, err := exec.LookPath("smbtorture"); err != nil {
+		t.Skip("needs smbtorture: apt-get install samba-testsuite")
+	}
+	selected, err := regexp.Compile(os.Getenv("CAIRN_SMBTORTURE"))
+	must(t, err)
+	locations := make(map[string]string)
+	for _, suite := range suites {
+		if selected.MatchString(suite) && !server.omits(suite) {
+			locations[suite] = server.CreateShare(suite)
+		}
+	}
+	plain := startBaselineSamba(t, filepath.Join(server.StateDir, "run"), port)
+	var group sync.WaitGroup
+	var mu sync.Mutex
+	ours, theirs := make(map[string]string), make(map[string]string)
+	for suite, share := range locations {
+		for location, results := range map[string]map[string]string{share: ours, plain(suite): theirs} {
+			group.Go(func() {
+				found := runSMBTorture(t, location, suite, server.Password)
+				mu.Lock()
+				defer mu.Unlock()
+				maps.Copy(results, found)
+			})
+		}
+	}
+	group.Wait()
+	passed := 0
+	for _, test := range slices.Sorted(maps.Keys(theirs)) {
+		switch {
+		case theirs[test] != success, server.omits(test):
+		case ours[test] == success:
+			passed++
+		default:
+			// Retry on the now idle share, because a timing-sensitive test may have failed under
+			// load.
+			suite, _, _ := strings.Cut(test, ".")
+			retried := runSMBTorture(t, locations[suite], test, server.Password)
+			if result := retried[test]; result != success {
+				t.Errorf("%s: %q, then %q; passes on a Samba without Cairn", test, ours[test], result)
+			}
+		}
+	}
+	t.Logf("smbtorture: %d tests pass on both servers, %d of %d on Cairn", passed, countSuccesses(ours), len(ours))
+	if passed == 0 {
+		t.Error("smbtorture has run nothing")
+	}
+}
+
+const success = "success"
+
+func countSuccesses(results map[string]string) (n int) {
+	for _, result := range results {
+		if result == success {
+			n++
+		}
+	}
+	return n
+}
+
+// runSMBTorture runs a suite or a single test, and returns the result of each test.
+func runSMBTorture(t *testing.T, location, what, password string) map[string]string {
+	ctx, cancel := context.WithTimeout(t.Context(), suiteTimeout)
+	defer cancel()
+	u, err := url.Parse(location)
+	if err != nil {
+		t.Error(err)
+		return nil
+	}
+	cmd := exec.CommandContext(ctx, "smbtorture", "//"+u.Hostname()+u.Path, "-p", cmp.Or(u.Port(), "445"), "-U", User+"%"+password, "smb2."+what)
+	cmd.Dir = t.TempDir()
+	out, err := cmd.CombinedOutput()
+	if exit := (*exec.ExitError)(nil); err != nil && !errors.As(err, &exit) {
+		t.Error(err)
+	}
+	suite, _, _ := strings.Cut(what, ".")
+	results := make(map[string]string)
+	for line := range strings.Lines(string(out)) {
+		for _, result := range []string{success, "failure", "error", "skip"} {
+			if test, ok := strings.CutPrefix(line, result+": "); ok {
+				test, _, _ = strings.Cut(strings.TrimSpace(test), " ")
+				results[suite+"."+test] = result
+			}
+		}
+	}
+	return results
+}
+
+// startBaselineSamba starts a Samba with a minimal configuration and a share for each suite. It
+// reads the user files in another Samba's runtime directory.
+func startBaselineSamba(t *testing.T, users string, port uint16) (location func(suite string) string) {
+	t.Helper()
+	users, err := filepath.EvalSymlinks(users)
+	must(t, err)
+	dir, err := os.MkdirTemp("/tmp", "plain-smb-") // The directory holds sockets, so its path must be short.
+	must(t, err)
+	var text strings.Builder
+	fmt.Fprintf(&text, "[global]\nserver role = standalone server\ndisable netbios = yes\nsmb ports = %d\npassdb backend = smbpasswd:%s/smbpasswd\n", port, users)
+	for _, key := range []string{"private dir", "lock directory", "state directory", "cache directory", "pid directory", "ncalrpc dir"} {
+		fmt.Fprintf(&text, "%s = %s\n", key, dir)
+	}
+	for _, suite := range suites {
+		path := filepath.Join(dir, "share-"+suite)
+		must(t, errors.Join(os.Mkdir(path, 0o777), os.Chmod(path, 0o777)))
+		fmt.Fprintf(&text, "[%s]\npath = %s\nread only = no\nvalid users = %s\n", suite, path, User)
+	}
+	must(t, errors.Join(os.Chmod(dir, 0o755), os.WriteFile(filepath.Join(dir, "smb.conf"), []byte(text.String()), 0o600)))
+	smbd, err := tool.Start(tool.Spec{
+		Name: "smbd", Args: []string{"--foreground", "--no-process-group", "--debug-stdout", "--configfile=" + filepath.Join(dir, "smb.conf")},
+		Env:    []string{"LD_PRELOAD=libnss_wrapper.so", "NSS_WRAPPER_PASSWD=" + filepath.Join(users, "passwd"), "NSS_WRAPPER_GROUP=" + filepath.Join(users, "group")},
+		Stdout: io.Discard, OwnGroup: true,
+	})
+	must(t, err)
+	t.Cleanup(func() { must(t, errors.Join(smbd.Kill(), os.RemoveAll(dir))) })
+	return func(suite string) string { return fmt.Sprintf("smb://127.0.0.1:%d/%s", port, suite) }
+}
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
