@@ -162,7 +162,7 @@ type ReplicaHave struct {
 	Term    uint64         `json:",omitempty" since:"9"`
 	// SyncPoint is the replica's newest sync point. Nodes report it only during a revert or import.
 	SyncPoint SnapshotID `json:",omitempty" since:"9"`
-	// LacksSpace is set while a full pool keeps a mirror from catching up. It is not a Fault, so that
-	// the primary keeps trying.
+	// LacksSpace is set while a full pool keeps a mirror from catching up, or the primary from
+	// writing. It is not a Fault, so that the primary keeps trying.
 	LacksSpace bool `json:",omitempty" since:"9"`
 }

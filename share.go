@@ -94,6 +94,8 @@ type Share struct {
 	IsOnVolume bool `json:",omitempty" since:"9"`
 	// RolledBackAt is when such a share last lost acknowledged writes, as in a revert.
 	RolledBackAt int64 `json:",omitempty" since:"9"`
+	// FormattedSize is the size at which the file system of such a share was created or adopted.
+	FormattedSize int64 `json:",omitempty" since:"9"`
 }
 
 // Incomplete describes a task that has failed to overwrite a volume.

@@ -11,6 +11,10 @@ const (
 // MinVolumeShareSize is the size of the smallest XFS file system.
 const MinVolumeShareSize = 300 << 20
 
+// MaxVolumeShareGrowth limits a share to that multiple of Share.FormattedSize. XFS grows by adding
+// allocation groups of the first size, and each mount reads all of them.
+const MaxVolumeShareGrowth = 128
+
 // VolumeShareTypes returns the built-in types of shares on volumes. A cluster stores each with the
 // first share that names it. The state machine uses these values, so a change needs a new command
 // version.

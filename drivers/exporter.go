@@ -188,6 +188,12 @@ type PendingWrite interface {
 	Wait(ctx context.Context) error
 }
 
+// Continues reports whether the spec's primary has all that the primary of old has acknowledged, and
+// nothing newer. Another node can have served the volume only in another epoch.
+func (s ExportSpec) Continues(old ExportSpec) bool {
+	return s.Primary != nil && old.Primary != nil && s.Epoch == old.Epoch && s.RolledBackAt == old.RolledBackAt && s.Primary.Losses() == old.Primary.Losses()
+}
+
 // ServedAt returns the addresses that clients connect to: the service address if there is one,
 // otherwise the node's addresses.
 func (s ExportSpec) ServedAt(node []netip.Addr) []netip.Addr {

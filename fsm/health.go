@@ -75,10 +75,20 @@ func (v *View) faultCondition(s *cairn.Share) cairn.Condition {
 	return c
 }
 
-// copiesConditions returns a condition if a synchronous volume makes its hosts wait for mirrors.
+// copiesConditions returns a condition if a synchronous volume makes its hosts wait for mirrors or
+// for space.
 func (v *View) copiesConditions(s *cairn.Share) []cairn.Condition {
+	if !v.expectsMirrors(s) {
+		return nil
+	}
 	set := v.MirrorSet(s.ID)
-	if set == nil || set.HasEnoughCopies() || !v.expectsMirrors(s) {
+	if set.HasEnoughCopies() {
+		if active := v.Replica(s.Active); active != nil && active.Have.LacksSpace {
+			return []cairn.Condition{{
+				Health: cairn.HealthUnavailable, Reason: cairn.ReasonPoolFull, Since: v.Pool(active.Pool).FilledAt,
+				Message: fmt.Sprintf("%s wait: its pool is full", s.ClientNoun()),
+			}}
+		}
 		return nil
 	}
 	return []cairn.Condition{{

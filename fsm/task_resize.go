@@ -118,6 +118,9 @@ func (c *SetSize) apply(tx *Tx) (string, error) {
 	if err := checkSectorMultiple(share, c.Size); err != nil {
 		return "", err
 	}
+	if err := checkGrowth(share, c.Size); err != nil {
+		return "", err
+	}
 	if err := tx.checkCapability(share, cairn.CapResize); err != nil {
 		return "", err
 	}

@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 
@@ -63,7 +64,9 @@ func CheckCloneLayout(origin *cairn.Share, t *cairn.ShareType) error {
 // setVolumeLayout decides whether a new share is on a volume.
 func (tx *Tx) setVolumeLayout(row *cairn.Share) error {
 	t := tx.Type(row.Type)
-	row.IsOnVolume = t.PutsFilesOnVolume()
+	if row.IsOnVolume = t.PutsFilesOnVolume(); row.IsOnVolume {
+		row.FormattedSize = row.Size
+	}
 	origin := tx.Share(row.CopyOf)
 	if snap := tx.Snapshot(row.Source); snap != nil {
 		origin = tx.Share(snap.Share)
@@ -72,8 +75,18 @@ func (tx *Tx) setVolumeLayout(row *cairn.Share) error {
 		if err := CheckCloneLayout(origin, t); err != nil {
 			return err
 		}
+		row.FormattedSize = origin.FormattedSize
 	}
-	return CheckVolumeShare(row, t)
+	return cmp.Or(CheckVolumeShare(row, t), checkGrowth(row, row.Size))
+}
+
+// checkGrowth rejects a size at which the share's file system would be slow to mount.
+func checkGrowth(s *cairn.Share, size int64) error {
+	if s.FormattedSize == 0 || (size-1)/cairn.MaxVolumeShareGrowth < s.FormattedSize {
+		return nil
+	}
+	return wrapf(cairn.ErrInvalid, "%s: can have at most %s, because its file system was created with %s and would be slow to mount; restore a backup as a larger share",
+		s.Ref(), cairn.FormatSize(cairn.MaxVolumeShareGrowth*s.FormattedSize), cairn.FormatSize(s.FormattedSize))
 }
 
 // CheckSameLayout rejects a type that stores files differently from the share.

@@ -49,3 +49,18 @@ func TestMirroredShareTypeIsStoredForThreeNodes(t *testing.T) {
 		})
 	}
 }
+
+func TestGrowthOfShareOnVolumeIsLimited(t *testing.T) {
+	const create = "pools n1 files:1TiB:proto~nfs:with~volume_nfs; create-share home protocol=nfs type=local-share size=1GiB replicas=n1/files; report r-home present url=n1:home;"
+	const snapshot = "create-snapshot s-home b; report r-home present url=n1:home p-b:present; create-share copy protocol=nfs type=local-share replicas=n1/files source=p-b "
+	for _, test := range []struct{ name, script, rejection string }{
+		{"to the limit", "extend s-home 128GiB", ""},
+		{"beyond it", "extend s-home 129GiB", "can have at most 128GiB"},
+		{"larger clone", snapshot + "size=129GiB", "can have at most 128GiB"},
+	} {
+		t.Run(test.name, func(t *testing.T) { expectLastCommand(t, create+test.script, test.rejection) })
+	}
+	if clone := expectLastCommand(t, create+snapshot+"size=100GiB", "").Share("s-copy"); clone.FormattedSize != 1<<30 {
+		t.Errorf("the clone counts as formatted with %d bytes, want those of its origin", clone.FormattedSize)
+	}
+}

@@ -104,12 +104,24 @@ func TestMirroredShareSurvivesLocalFaults(t *testing.T) {
 		c.mustSucceed(execCommand("nsenter", "--mount", "--target", strconv.Itoa(old.Pid()), "umount", "/dev/fuse"))
 		f.state.awaitReplicasInSync(3)
 
-		f.testFullPools()
+		f.testFullPools("copies")
+	})
+}
+
+// The node's own Ganesha serves this share, and would reject its clients during a new mount.
+func TestLocalShareWaitsForSpace(t *testing.T) {
+	t.Parallel()
+	withPreparedVolumeShares(t, 1, "", func(s *local.Server) { mountSmallFS(t, s.PoolDir(), 512<<20) }, func(c *volumeShareCluster) {
+		s := c.create("team", "share", "create", "team", "--size", "300MiB", "--proto", "nfs", "--type", cairn.LocalShareType)
+		s.lockFile().testFullPools("clients wait: its pool is full")
+		c.waitUntil(time.Minute, "the condition to end", func(context.Context) (bool, error) {
+			return !strings.Contains(c.runCLI("status").stdout, "clients wait"), nil
+		})
 	})
 }
 
 // testFullPools checks that a write waits for space, and that the share is intact afterwards.
-func (f *lockedFile) testFullPools() {
+func (f *lockedFile) testFullPools(condition string) {
 	large, err := f.client.Open(f.ctx, "large")
 	f.mustSucceed(err)
 	for _, s := range f.Servers() {
@@ -117,8 +129,8 @@ func (f *lockedFile) testFullPools() {
 	}
 	data, written := bytes.Repeat([]byte("data"), 8<<20), make(chan error, 1)
 	go func() { written <- large.WriteAt(f.ctx, data, 0) }()
-	f.waitUntil(time.Minute, "the share to lack copies", func(context.Context) (bool, error) {
-		return strings.Contains(f.runCLI("status").stdout, "copies"), nil
+	f.waitUntil(time.Minute, "the share's condition", func(context.Context) (bool, error) {
+		return strings.Contains(f.runCLI("status").stdout, condition), nil
 	})
 	for _, s := range f.Servers() {
 		f.mustSucceed(os.Remove(filepath.Join(s.PoolDir(), "filler")))

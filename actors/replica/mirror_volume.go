@@ -51,6 +51,7 @@ type mirrorVolume struct {
 	primary     *mirror.Primary // nil until the takeover is complete
 	leadErr     error           // why the last term has ended
 	changed     chan struct{}   // closed and replaced when primary or leadErr changes
+	fullUntil   time.Time       // a full pool has ended a term, and would end another before then
 	// created has the snapshots that replication has created, until the actor finds their rows.
 	created map[cairn.SnapshotID]bool
 }
@@ -314,7 +315,7 @@ func (v *mirrorVolume) lead(epoch uint64, cluster mirror.Cluster) {
 	if v.leadEpoch != 0 {
 		v.stopLeading()
 	}
-	if v.leadEpoch, v.primary, v.leadErr = epoch, nil, nil; epoch != 0 {
+	if v.leadEpoch, v.primary, v.leadErr, v.fullUntil = epoch, nil, nil, (time.Time{}); epoch != 0 {
 		var ctx context.Context
 		ctx, v.stopLeading = context.WithCancel(context.Background())
 		go v.runTerms(ctx, cluster)
@@ -349,9 +350,20 @@ func (v *mirrorVolume) publish(ctx context.Context, p *mirror.Primary, err error
 		v.primary, v.leadErr = p, err
 		close(v.changed)
 		v.changed = make(chan struct{})
+		if mirror.IsNoSpace(err) {
+			v.fullUntil = time.Now().Add(2 * maxLeadPause)
+			time.AfterFunc(2*maxLeadPause, v.wake)
+		}
 	}
 	v.mu.Unlock()
 	v.wake()
+}
+
+// writesWaitForSpace reports whether the primary keeps stopping because its pool is full.
+func (v *mirrorVolume) writesWaitForSpace() bool {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	return time.Now().Before(v.fullUntil)
 }
 
 // awaitPrimary returns the primary once the takeover is complete. It returns an error when ctx is

@@ -106,7 +106,15 @@ func (m *syncStrategy) needsMount(s Step) bool {
 		return false
 	}
 	spec, isServed := m.have.findExport("")
-	return !isServed || spec.Primary != s.Export.Primary
+	return !isServed || spec.Root == "" || !s.Export.Continues(spec)
+}
+
+// keepMounts retains the exports of a share on a volume while its primary restarts. Its clients
+// then wait, whereas a server without the export would reject them.
+func (m *syncStrategy) keepMounts() {
+	if spec, isServed := m.have.findExport(""); isServed && m.want.Share.IsOnVolume && spec.Epoch == m.want.Replica.Epoch {
+		m.want.primary = spec.Primary
+	}
 }
 
 // planUnexportMirrored removes the exports that read through the replica's mirror.

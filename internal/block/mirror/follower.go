@@ -141,7 +141,12 @@ func (f *follower) fail(err error) error {
 func (r *Replica) LacksSpace() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return errors.Is(r.failure, cairn.ErrNoSpace) || errors.Is(r.failure, syscall.ENOSPC) || errors.Is(r.failure, syscall.EDQUOT)
+	return IsNoSpace(r.failure)
+}
+
+// IsNoSpace reports whether the cause of a disk error is a full pool.
+func IsNoSpace(err error) bool {
+	return errors.Is(err, cairn.ErrNoSpace) || errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)
 }
 
 // receive handles the primary's messages until the stream fails.

@@ -135,14 +135,29 @@ func (p *Primary) repairEdges(ctx context.Context, r drivers.Range) {
 	}
 }
 
-// OpenSnapshot opens a snapshot whose reads are verified like those of the live volume. Once the
-// primary has stopped, reads that need another replica fail.
+// OpenSnapshot opens a snapshot whose reads are verified like those of the live volume. Reads that
+// need another replica fail from the end of a term until this replica starts another.
 func (p *Primary) OpenSnapshot(ctx context.Context, id cairn.SnapshotID) (block.Snapshot, error) {
 	from, err := p.r.openSource(ctx, id)
 	if err != nil {
 		return nil, err
 	}
-	return snapshotReader{from, p}, nil
+	return lastingReader{snapshotReader{from, p}}, nil
+}
+
+// lastingReader reads through the replica's newest primary.
+type lastingReader struct{ snapshotReader }
+
+func (s lastingReader) Read(ctx context.Context, data []byte, offset int64) error {
+	return s.current().Read(ctx, data, offset)
+}
+
+func (s lastingReader) Extents(ctx context.Context, r drivers.Range) ([]drivers.Range, error) {
+	return s.current().Extents(ctx, r)
+}
+
+func (s lastingReader) current() snapshotReader {
+	return snapshotReader{s.source, s.p.r.lastPrimary.Load()}
 }
 
 type snapshotReader struct {

@@ -107,6 +107,7 @@ type Replica struct {
 	sparing         semaphore
 	sparedSnapshots []cairn.SnapshotID
 	damageLog       *rate.Limiter
+	lastPrimary     atomic.Pointer[Primary] // of the newest term in which the replica has served
 
 	mu         sync.Mutex
 	header     header

@@ -48,6 +48,7 @@ func (r *Replica) Lead(ctx context.Context, cluster Cluster, serve func(*Primary
 	}()
 	select {
 	case p := <-started:
+		r.lastPrimary.Store(p)
 		serve(p)
 		<-ctx.Done()
 	case <-ctx.Done():

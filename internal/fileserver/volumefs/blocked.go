@@ -3,6 +3,7 @@ package volumefs
 import (
 	"context"
 	"errors"
+	"fmt"
 	"time"
 
 	"github.com/cairn-storage/cairn"
@@ -10,25 +11,30 @@ import (
 )
 
 const (
-	// blockedTimeout is how long a call may wait for the lease, or for enough mirrors.
-	blockedTimeout = 10 * time.Second
+	// blockedTimeout is how long a call may wait for the lease, a primary or enough mirrors.
+	blockedTimeout = 5 * time.Second
 	checkInterval  = 100 * time.Millisecond
 )
 
 // whyBlocked returns why the requests of an export's device wait, or nil. The error wraps
-// cairn.ErrStale if they can never complete.
+// cairn.ErrStale only if the epoch has passed.
 func (m *Mounter) whyBlocked(spec drivers.ExportSpec) error {
-	var err error
-	if source, ok := spec.Primary.(primary); ok {
-		err = source.WhyBlocked()
-	}
-	switch {
-	case spec.ID.Snapshot == "":
-		return errors.Join(err, m.config.Guard.Check(spec.ID.Replica, spec.Epoch))
-	case errors.Is(err, cairn.ErrStale):
+	isLive := spec.ID.Snapshot == "" // A snapshot needs neither the lease nor mirrors.
+	if err := m.config.Guard.Check(spec.ID.Replica, spec.Epoch); err != nil && isLive {
 		return err
 	}
-	return nil // A snapshot needs neither the lease nor mirrors.
+	source, ok := spec.Primary.(primary)
+	if !ok {
+		return nil
+	}
+	switch err := source.WhyBlocked(); {
+	case errors.Is(err, cairn.ErrStale):
+		// ErrStale would end the actor's pass, whose next step may free space for the primary.
+		return fmt.Errorf("its primary has stopped: %w", cairn.ErrUnavailable)
+	case isLive:
+		return err
+	}
+	return nil
 }
 
 // untilBlocked returns a context that is done once the export's device stays blocked. Clients may
@@ -54,17 +60,15 @@ func (m *Mounter) untilBlocked(ctx context.Context, spec drivers.ExportSpec) (co
 	return ctx, func() { cancel(nil) }
 }
 
-// abortIfStale ends a server's call that ignores ctx and waits for a device of an old primary. The
-// call must have returned before stop is called.
-func (f *fileSystem) abortIfStale(ctx context.Context) (stop func()) {
+// abortAfter fails the device if a call outlasts ctx, which a system call on the mount would. The
+// caller must call stop when it returns.
+func (f *fileSystem) abortAfter(ctx context.Context) (stop func()) {
 	returned := make(chan struct{})
 	context.AfterFunc(ctx, func() {
-		if errors.Is(context.Cause(ctx), cairn.ErrStale) {
-			select {
-			case <-returned:
-			case <-time.After(stopTimeout):
-				f.abort()
-			}
+		select {
+		case <-returned:
+		case <-time.After(stopTimeout):
+			f.abort()
 		}
 	})
 	return func() { close(returned) }

@@ -112,7 +112,7 @@ func (x exporter) Export(ctx context.Context, spec drivers.ExportSpec) ([]cairn.
 	if err := x.ensureMounted(ctx, e, spec); err != nil {
 		return nil, err
 	}
-	defer e.fs.abortIfStale(ctx)()
+	defer e.fs.abortAfter(ctx)()
 	inner := spec
 	inner.Root, inner.Staging, inner.EnforceSize, inner.Primary, inner.IsMounted = e.fs.root(), "", false, nil, true
 	if e.fs.mode == writeBack || x.protocol == cairn.ProtocolNFS && spec.Server != "" && spec.ID.Snapshot == "" {
@@ -131,10 +131,12 @@ func (x exporter) Export(ctx context.Context, spec drivers.ExportSpec) ([]cairn.
 	return locations, cmp.Or(err, growthErr)
 }
 
-// ensureMounted replaces a mount that belongs to another primary or other data, or has failed.
+// ensureMounted replaces a mount that belongs to other data, or has failed.
 func (x exporter) ensureMounted(ctx context.Context, e *export, spec drivers.ExportSpec) (err error) {
 	f, mode := e.fs, x.modeFor(spec)
-	if f != nil && (e.spec.Primary != spec.Primary || e.spec.Epoch != spec.Epoch || e.spec.RolledBackAt != spec.RolledBackAt || f.mode != mode || f.isBroken.Load()) {
+	if source, ok := spec.Primary.(primary); ok && f != nil && spec.Continues(e.spec) && f.mode == mode && !f.isBroken.Load() {
+		f.current.set(source)
+	} else if f != nil {
 		if err := x.withdraw(ctx, e); err != nil {
 			return err
 		}

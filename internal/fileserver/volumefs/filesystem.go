@@ -69,7 +69,8 @@ func (m mode) mountOptions() (flags uintptr, options string) {
 // volume is a device to mount.
 type volume struct {
 	device   block.Device
-	uuid     uuid.UUID // identifies the share or snapshot in file handles
+	current  *currentPrimary // the device, except for a snapshot, which follows by itself
+	uuid     uuid.UUID       // identifies the share or snapshot in file handles
 	mayServe func() bool
 	logger   *slog.Logger
 	release  func() error // called after the last request; may be nil
@@ -78,11 +79,12 @@ type volume struct {
 // fileSystem is a mounted volume.
 type fileSystem struct {
 	volume
-	mode     mode
-	point    string
-	loop     *localdisk.Loop
-	isBroken atomic.Bool
-	closed   chan struct{}
+	mode         mode
+	point        string
+	deviceNumber uint64
+	loop         *localdisk.Loop
+	isBroken     atomic.Bool
+	closed       chan struct{}
 }
 
 // mount takes ownership of the volume.
@@ -125,7 +127,10 @@ func (f *fileSystem) attach(dir string, device *relabeled) (err error) {
 		return fmt.Errorf("%w; the node's kernel log has the reason", err)
 	}
 	device.isMounted.Store(true)
-	return f.loop.DropCache()
+	var stat unix.Stat_t
+	err = unix.Stat(f.point, &stat)
+	f.deviceNumber = stat.Dev
+	return errors.Join(err, f.loop.DropCache())
 }
 
 // root returns the directory that has the share's files.
@@ -182,19 +187,25 @@ func removeContents(dir string) error {
 	return err
 }
 
-// watch calls onBroken once the device has failed or XFS has shut down, unless f is closed first.
+// hasFailed reports whether XFS has shut down, or someone has unmounted it. It needs no I/O.
+func (f *fileSystem) hasFailed() bool {
+	var stat unix.Stat_t
+	err := unix.Stat(f.point, &stat)
+	return errors.Is(err, unix.EIO) || errors.Is(err, unix.ENOENT) || err == nil && stat.Dev != f.deviceNumber
+}
+
+// watch calls onBroken once the device or the file system has failed, unless f is closed first.
 func (f *fileSystem) watch(onBroken func()) {
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
-	var err error
-	for !errors.Is(err, unix.EIO) {
+	for hasFailed := false; !hasFailed; {
 		select {
 		case <-f.closed:
 			return
 		case <-f.loop.Disconnected():
-			err = unix.EIO
+			hasFailed = true
 		case <-tick.C:
-			err = unix.Stat(f.point, new(unix.Stat_t)) // This needs no I/O.
+			hasFailed = f.hasFailed()
 		}
 	}
 	if !f.isBroken.Swap(true) {

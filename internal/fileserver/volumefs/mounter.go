@@ -23,7 +23,6 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/calls"
 	"github.com/cairn-storage/cairn/drivers/tool"
-	"github.com/cairn-storage/cairn/internal/block"
 	"github.com/cairn-storage/cairn/internal/block/localdisk"
 )
 
@@ -86,13 +85,6 @@ func CheckMachine() error {
 	return unix.Close(fd)
 }
 
-// primary is the part of mirror.Primary that drivers.Primary lacks.
-type primary interface {
-	block.Device
-	OpenSnapshot(ctx context.Context, id cairn.SnapshotID) (block.Snapshot, error)
-	WhyBlocked() error
-}
-
 // mountSpec mounts the replica or snapshot that the spec names. It formats only a blank volume of a
 // new share.
 func (m *Mounter) mountSpec(ctx context.Context, spec drivers.ExportSpec, mode mode) (*fileSystem, error) {
@@ -106,11 +98,12 @@ func (m *Mounter) mountSpec(ctx context.Context, spec drivers.ExportSpec, mode m
 	if err := os.MkdirAll(m.config.Dir, 0o700); err != nil {
 		return nil, err
 	}
-	v := volume{device: source, logger: m.config.Logger.With("share", spec.Share)}
+	v := volume{current: new(currentPrimary), logger: m.config.Logger.With("share", spec.Share)}
+	v.current.set(source)
 	if spec.ID.Snapshot != "" {
 		return m.mountSnapshot(ctx, v, source, spec.ID.Snapshot)
 	}
-	v.uuid, v.mayServe = shareUUID(spec), func() bool { return m.config.Guard.Check(spec.ID.Replica, spec.Epoch) == nil }
+	v.device, v.uuid, v.mayServe = v.current, shareUUID(spec), func() bool { return m.config.Guard.Check(spec.ID.Replica, spec.Epoch) == nil }
 	if err := m.config.Guard.Check(spec.ID.Replica, spec.Epoch); err != nil {
 		return nil, err
 	}

@@ -37,6 +37,7 @@ type disk struct {
 	held    atomic.Int64 // requests that were rejected as stale
 	// blockedBy is the result of WhyBlocked while isStale is set.
 	blockedBy error
+	losses    uint64
 
 	mu               sync.Mutex
 	durable, current map[int64][]byte
@@ -77,8 +78,9 @@ func (d *disk) WhyBlocked() error {
 	return nil
 }
 
-func (d *disk) Size() int64  { return cairn.MinVolumeShareSize }
-func (d *disk) Close() error { return nil }
+func (d *disk) Losses() uint64 { return d.losses }
+func (d *disk) Size() int64    { return cairn.MinVolumeShareSize }
+func (d *disk) Close() error   { return nil }
 
 func (d *disk) Read(_ context.Context, p []byte, offset int64) error {
 	return d.use(func() {
@@ -342,42 +344,59 @@ func TestNativeSnapshotReplaysLogAndHasItsOwnUUID(t *testing.T) {
 	}
 }
 
-// A request waits while its primary is gone, but neither blocks the next export nor reaches it.
-func TestNativeOldMountNeverReachesNextPrimary(t *testing.T) {
-	f, d := newFixture(t), newDisk(nil)
-	spec := newSpec(d)
-	old, err := os.OpenRoot(f.export(spec))
-	f.must(err)
-	defer old.Close()
-	d.isStale.Store(true)
-	var blockedErr error
-	f.server.requests.Go(func() { blockedErr = old.Mkdir("blocked", 0o755) })
+// A request waits while its primary is gone. It does not block the next export, and reaches the next
+// primary only if that has the same data.
+func TestNativeOldMountReachesNextPrimaryOnlyWithoutLoss(t *testing.T) {
+	for name, test := range map[string]struct {
+		epoch, losses uint64
+		want          int // directories in the end
+	}{"restart": {0, 0, 2}, "another epoch": {1, 0, 0}, "loss": {0, 1, 0}} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			f, d := newFixture(t), newDisk(nil)
+			spec := newSpec(d)
+			old, err := os.OpenRoot(f.export(spec))
+			f.must(err)
+			defer old.Close()
+			d.isStale.Store(true)
+			var blockedErr error
+			f.server.requests.Go(func() { blockedErr = old.Mkdir("blocked", 0o755) })
+			for tick := time.Tick(time.Millisecond); d.held.Load() < 2; <-tick {
+			}
 
-	spec.Primary = d.afterPowerFailure()
-	root := f.export(spec)
-	d.isStale.Store(false)
-	if err := old.Mkdir("late", 0o755); err == nil || blockedErr == nil || d.held.Load() < 2 {
-		t.Errorf("the old mount accepts changes, or did not hold them: %v, %v, %d attempts", err, blockedErr, d.held.Load())
-	}
-	if found := f.describe(root); len(found) > 0 {
-		t.Errorf("the new mount has %v", found)
+			next := d.afterPowerFailure()
+			spec.Primary, spec.Epoch, next.losses = next, test.epoch, test.losses
+			f.export(spec)
+			f.server.requests.Wait()
+			d.isStale.Store(false)
+			if err := old.Mkdir("late", 0o755); (err == nil) != (test.want > 0) || (blockedErr == nil) != (test.want > 0) {
+				t.Errorf("the old mount returns %v and %v", blockedErr, err)
+			}
+			if found := f.describe(f.export(newSpec(next.afterPowerFailure()))); len(found) != test.want {
+				t.Errorf("the next primary has %v, want %d directories", found, test.want)
+			}
+		})
 	}
 }
 
 func TestNativeFailedFileSystemIsMountedAgain(t *testing.T) {
-	f := newFixture(t)
-	spec := newSpec(newDisk(nil))
-	root := f.export(spec)
-	f.must(os.Mkdir(root+"/dir", 0o755))
-	disktest.Run(t, "xfs_io", "-x", "-c", "shutdown", root)
-	if id := <-f.broken; id != spec.ID.Replica {
-		t.Errorf("reported %s", id)
-	}
-	if listed, err := f.Exports(t.Context()); err != nil || len(listed) != 1 || listed[0].Root == spec.Root {
-		t.Errorf("exports = %v, %v; want one that differs from its spec", listed, err)
-	}
-	if found := f.describe(f.export(spec)); len(found) != 1 {
-		t.Errorf("the new mount has %v", found)
+	for name, command := range map[string][]string{"shutdown": {"xfs_io", "-x", "-c", "shutdown"}, "unmount": {"umount", "--lazy"}} {
+		t.Run(name, func(t *testing.T) {
+			f := newFixture(t)
+			spec := newSpec(newDisk(nil))
+			root := f.export(spec)
+			f.must(os.Mkdir(root+"/dir", 0o755))
+			disktest.Run(t, command[0], append(command[1:], filepath.Dir(root))...)
+			if id := <-f.broken; id != spec.ID.Replica {
+				t.Errorf("reported %s", id)
+			}
+			if listed, err := f.Exports(t.Context()); err != nil || len(listed) != 1 || listed[0].Root == spec.Root {
+				t.Errorf("exports = %v, %v; want one that differs from its spec", listed, err)
+			}
+			if found := f.describe(f.export(spec)); len(found) != 1 {
+				t.Errorf("the new mount has %v", found)
+			}
+		})
 	}
 }
 
