@@ -28,7 +28,7 @@ const (
 // commit to one SQLite database and unpack trees, and the first has a lock and unsynced writes.
 func TestLabMirroredNFS(t *testing.T) {
 	s := newMirroredShare(t, 2)
-	s.startOnDirPools(func(node *netlab.Node) []string { return node.Command("cairn") }, ganeshaConfig)
+	s.startOnDirPools(ganeshaConfig)
 	s.create("nfs")
 	holder, rival := s.startClient(s.mountNFS(0, "4.2"), "db"), s.startClient(s.mountNFS(1, "4.1"), "db")
 	holder.expect("lock held", "ok")
@@ -52,6 +52,8 @@ type mirroredShare struct {
 	*lan
 	location string
 	mounts   []string
+	// mayInterruptCalls is set if the protocol lets the calls fail that run during a failover.
+	mayInterruptCalls bool
 }
 
 func newMirroredShare(t *testing.T, clients int) *mirroredShare {
@@ -67,8 +69,8 @@ func newMirroredShare(t *testing.T, clients int) *mirroredShare {
 }
 
 // startOnDirPools starts servers whose pools are on the guest's ext4.
-func (s *mirroredShare) startOnDirPools(command func(*netlab.Node) []string, config string) {
-	s.startServers(command, func(server *local.Server) string {
+func (s *mirroredShare) startOnDirPools(config string) {
+	s.startServers(func(node *netlab.Node) []string { return node.Command("cairn") }, func(server *local.Server) string {
 		return fmt.Sprintf("driver = \"dir\"\npath = %q\n%s", server.PoolDir(), config)
 	})
 }
@@ -143,11 +145,12 @@ func (s *mirroredShare) killEachNode(clients []*shareClient, before, after func(
 		}
 		before(primary.Name)
 		var unpacked []<-chan error
+		unpack := func(dir string) <-chan error { return s.start("tar", "-xf", archive, "--no-same-owner", "-C", dir) }
 		for i, c := range clients {
 			trees = append(trees, fmt.Sprint(primary.Name, "-", i))
 			dir := filepath.Join(c.dir, trees[len(trees)-1])
 			mustSucceed(s.T, os.Mkdir(dir, 0o755))
-			unpacked = append(unpacked, s.start("tar", "-xf", archive, "--no-same-owner", "-C", dir))
+			unpacked = append(unpacked, unpack(dir))
 		}
 		mustSucceed(s.T, local.Await(s.Context(), "the first files", func(context.Context) (bool, error) {
 			_, err := os.Stat(filepath.Join(clients[len(clients)-1].dir, trees[len(trees)-1], "0", "1"))
@@ -158,8 +161,16 @@ func (s *mirroredShare) killEachNode(clients []*shareClient, before, after func(
 		s.waitForFailover(primary)
 		s.logPhase("another node is active")
 		for i, c := range clients {
-			c.expect("stop", "ok")
-			if err := <-unpacked[i]; err != nil {
+			if result := c.call("stop"); result != "ok" && s.mayInterruptCalls {
+				c.expect("recover", "ok")
+			} else if result != "ok" {
+				s.Errorf("stop: %s", result)
+			}
+			err := <-unpacked[i]
+			if err != nil && s.mayInterruptCalls {
+				err = <-unpack(filepath.Join(c.dir, trees[len(trees)-len(clients)+i]))
+			}
+			if err != nil {
 				s.Error(err)
 			}
 		}

@@ -13,7 +13,13 @@ directory, client, database = sys.argv[1:]
 os.chdir(directory)
 files, committed = {}, []
 worker, stopping, load = ThreadPoolExecutor(1), threading.Event(), None
-db = sqlite3.connect(database, timeout=600, uri=True, isolation_level=None, check_same_thread=False)
+
+
+def connect():
+    return sqlite3.connect(database, timeout=600, uri=True, isolation_level=None, check_same_thread=False)
+
+
+db = connect()
 
 
 def content(number):
@@ -48,6 +54,16 @@ def start():
 def stop():
     stopping.set()
     load.result()
+
+
+def recover():
+    """Opens the client's own database again after an error. The failed commit may have taken effect."""
+    global db
+    db.close()
+    db = connect()
+    if db.execute("SELECT count(*) FROM rows").fetchone() == (len(committed) + 1,):
+        committed.append(len(committed) + 1)
+    check()
 
 
 def check():
