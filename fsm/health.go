@@ -83,9 +83,9 @@ func (v *View) copiesConditions(s *cairn.Share) []cairn.Condition {
 	}
 	set := v.MirrorSet(s.ID)
 	if set.HasEnoughCopies() {
-		if active := v.Replica(s.Active); active != nil && active.Have.LacksSpace {
+		if v.isPrimaryOutOfSpace(s) {
 			return []cairn.Condition{{
-				Health: cairn.HealthUnavailable, Reason: cairn.ReasonPoolFull, Since: v.Pool(active.Pool).FilledAt,
+				Health: cairn.HealthUnavailable, Reason: cairn.ReasonPoolFull, Since: v.Pool(v.Replica(s.Active).Pool).FilledAt,
 				Message: fmt.Sprintf("%s wait: its pool is full", s.ClientNoun()),
 			}}
 		}
@@ -95,6 +95,11 @@ func (v *View) copiesConditions(s *cairn.Share) []cairn.Condition {
 		Health: cairn.HealthUnavailable, Reason: cairn.ReasonTooFewCopies, Since: set.BlockedAt,
 		Message: fmt.Sprintf("%s wait: %s in sync, and %s is %d", s.ClientNoun(), plural(len(set.Members), "replica is", "replicas are"), cairn.SpecMinCopies, set.MinCopies),
 	}}
+}
+
+func (v *View) isPrimaryOutOfSpace(s *cairn.Share) bool {
+	active := v.Replica(s.Active)
+	return active != nil && active.Have.LacksSpace
 }
 
 // expectsMirrors reports whether s is a synchronous volume whose mirrors should be in sync. They are
@@ -279,7 +284,7 @@ func (v *View) possiblyUnhealthyIDs() (ids []string) {
 		ids = append(ids, string(r.Share))
 	}
 	for set := range scanRows(v.mirrorSets, "") {
-		if !set.HasEnoughCopies() || set.Scrub.Differences.Bytes > 0 || len(set.Scrub.Damage) > 0 {
+		if !set.HasEnoughCopies() || set.Scrub.Differences.Bytes > 0 || len(set.Scrub.Damage) > 0 || v.isPrimaryOutOfSpace(v.Share(set.Share)) {
 			ids = append(ids, string(set.Share))
 		}
 	}

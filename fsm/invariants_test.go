@@ -19,6 +19,7 @@ func checkMachineInvariants(t rapid.TB, m *Machine) {
 		t.Errorf("digest %016x, but the rows have %016x", got, want)
 	}
 	checkUsageMatchesRecount(t, v)
+	checkClusterListsConditions(t, v)
 	checkNoDanglingReferences(t, v)
 	checkReplicaInvariants(t, v)
 	checkGroupInvariants(t, v)
@@ -62,6 +63,17 @@ func cloneViaSnapshot(t rapid.TB, m *Machine) *Machine {
 		t.Fatal(err)
 	}
 	return clone
+}
+
+// checkClusterListsConditions keeps the cluster from looking healthy while a share is not.
+func checkClusterListsConditions(t rapid.TB, v *View) {
+	t.Helper()
+	listed := v.possiblyUnhealthyIDs()
+	for s := range scanRows(v.shares, "") {
+		if conditions := v.ShareConditions(s); len(conditions) > 0 && !slices.Contains(listed, string(s.ID)) {
+			t.Errorf("the cluster's health omits %s: %+v", s.ID, conditions)
+		}
+	}
 }
 
 // checkUsageMatchesRecount recounts quota usage and provisioning. Commands update them
