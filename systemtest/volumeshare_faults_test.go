@@ -104,7 +104,7 @@ func TestMirroredShareSurvivesLocalFaults(t *testing.T) {
 		c.mustSucceed(execCommand("nsenter", "--mount", "--target", strconv.Itoa(old.Pid()), "umount", "/dev/fuse"))
 		f.state.awaitReplicasInSync(3)
 
-		f.testFullPools("copies")
+		f.testFullPools("clients wait")
 	})
 }
 

@@ -144,7 +144,7 @@ func (m *syncStrategy) applyRole(ctx context.Context, volume *mirrorVolume) (err
 	defer cancel()
 	if m.primary, err = volume.awaitPrimary(ctx); err != nil {
 		m.keepMounts()
-		if volume.writesWaitForSpace() && m.view.CommandVersion() >= fsm.HealingVersion {
+		if volume.writesWaitForSpace() && !errors.Is(err, cairn.ErrStale) && m.view.CommandVersion() >= fsm.HealingVersion {
 			return nil // The report has the reason. A fault would end and return with each term.
 		}
 		return err
@@ -335,7 +335,7 @@ func (m *syncStrategy) addToReport(have *cairn.ReplicaHave, failure error) {
 		have.InSync = failure == nil && m.have.isReady() && m.have.newestSyncPoint() != ""
 	}
 	if volume := m.findMirrorVolume(m.id); volume != nil && !row.IsAsync && m.view.CommandVersion() >= fsm.HealingVersion {
-		have.LacksSpace = row.State == cairn.ReplicaOutOfSync && volume.LacksSpace() || row.Role == cairn.RoleActive && volume.writesWaitForSpace()
+		have.LacksSpace = row.State == cairn.ReplicaOutOfSync && volume.LacksSpace() || volume.writesWaitForSpace()
 	}
 	if m.isFrozenForRecovery() && m.have.isReady() {
 		m.addRecoveryStateToReport(have)

@@ -315,7 +315,7 @@ func (v *mirrorVolume) lead(epoch uint64, cluster mirror.Cluster) {
 	if v.leadEpoch != 0 {
 		v.stopLeading()
 	}
-	if v.leadEpoch, v.primary, v.leadErr, v.fullUntil = epoch, nil, nil, (time.Time{}); epoch != 0 {
+	if v.leadEpoch, v.primary, v.leadErr = epoch, nil, nil; epoch != 0 {
 		var ctx context.Context
 		ctx, v.stopLeading = context.WithCancel(context.Background())
 		go v.runTerms(ctx, cluster)
@@ -359,7 +359,8 @@ func (v *mirrorVolume) publish(ctx context.Context, p *mirror.Primary, err error
 	v.wake()
 }
 
-// writesWaitForSpace reports whether the primary keeps stopping because its pool is full.
+// writesWaitForSpace reports whether a full pool has just stopped the primary. That outlasts its
+// role, which goes round while all pools are full.
 func (v *mirrorVolume) writesWaitForSpace() bool {
 	v.mu.Lock()
 	defer v.mu.Unlock()
