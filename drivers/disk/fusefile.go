@@ -74,16 +74,17 @@ func ServeFile(fuseFD int, name string, conn net.Conn) error {
 // serve starts the server of a file system that contains only f. Unless it should mount, the mount
 // point names a descriptor.
 func (f *fuseFile) serve(point, name string, shouldMount bool) error {
-	root, mount := &fs.Inode{}, fs.Mount
+	// Each request in progress holds up to 1 MiB at both ends of the socket, and a node has many files.
+	root, mount, maxRequests := &fs.Inode{}, fs.Mount, 32
 	if shouldMount {
-		mount = fusemount.Mount
+		mount, maxRequests = fusemount.Mount, 128
 	}
 	server, err := mount(point, root, &fs.Options{
 		OnAdd: func(ctx context.Context) {
 			root.AddChild(name, root.NewPersistentInode(ctx, f, fs.StableAttr{}), false)
 		},
 		MountOptions: fuse.MountOptions{
-			Name: "cairn", DirectMountStrict: shouldMount, DisableXAttrs: true, MaxWrite: 1 << 20, MaxBackground: 128,
+			Name: "cairn", DirectMountStrict: shouldMount, DisableXAttrs: true, MaxWrite: 1 << 20, MaxBackground: maxRequests,
 			// The data is in memory anyway, and splicing needs /dev/null, which a relay may lack.
 			DisableSplice: true,
 			// Without this capability the loop driver sends one request at a time.

@@ -22,7 +22,6 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/calls"
-	"github.com/cairn-storage/cairn/drivers/tool"
 	"github.com/cairn-storage/cairn/internal/block/localdisk"
 )
 
@@ -61,28 +60,6 @@ func New(config Config) (*Mounter, error) {
 		return nil, fmt.Errorf("file systems of an earlier process: %w", err)
 	}
 	return &Mounter{config: config, loops: &localdisk.Loops{Logger: config.Logger}, exports: make(map[drivers.ExportID]*export)}, nil
-}
-
-// CheckMachine returns why this machine cannot mount volumes, or nil.
-func CheckMachine() error {
-	if os.Geteuid() != 0 {
-		return errors.New("its server does not run as root")
-	}
-	if _, err := tool.Find("mkfs.xfs"); err != nil {
-		return errors.New("mkfs.xfs is missing; install xfsprogs")
-	}
-	for _, device := range []string{"/dev/fuse", "/dev/loop-control"} {
-		fd, err := unix.Open(device, unix.O_RDWR|unix.O_CLOEXEC, 0)
-		if err != nil {
-			return fmt.Errorf("%s: %w; load the kernel modules fuse and loop", device, err)
-		}
-		_ = unix.Close(fd) // Nothing was written.
-	}
-	fd, err := unix.Fsopen("xfs", unix.FSOPEN_CLOEXEC)
-	if err != nil {
-		return fmt.Errorf("XFS cannot be mounted: %w; load the kernel module xfs, and grant CAP_SYS_ADMIN", err)
-	}
-	return unix.Close(fd)
 }
 
 // mountSpec mounts the replica or snapshot that the spec names. It formats only a blank volume of a
