@@ -15,9 +15,9 @@ const rowsVariable = "CAIRN_BENCH_CHILD_ROWS"
 
 // encodedRow is a row in that file.
 type encodedRow struct {
-	Title, Unit, Relation, Detail string
-	Figures                       []float64
-	Bound                         float64
+	Title, Unit, Relation, Detail, MissAnchor string
+	Figures                                   []float64
+	Bound                                     float64
 }
 
 // runInNamespaces runs a benchmark in a child process with private mounts, networks and processes.
@@ -29,7 +29,7 @@ func (r *report) runInNamespaces(b *testing.B, name string, benchmark func(r *re
 			benchmark(r, b, executable)
 			var rows []encodedRow
 			for _, one := range r.rows {
-				rows = append(rows, encodedRow{one.title, one.unit, one.goal.relation, one.detail, one.figures, one.goal.bound})
+				rows = append(rows, encodedRow{one.title, one.unit, one.goal.relation, one.detail, one.missAnchor, one.figures, one.goal.bound})
 			}
 			data, err := json.Marshal(rows)
 			mustSucceed(b, err)
@@ -50,7 +50,7 @@ func (r *report) runInNamespaces(b *testing.B, name string, benchmark func(r *re
 		var rows []encodedRow
 		mustSucceed(b, json.Unmarshal(data, &rows))
 		for _, one := range rows {
-			r.addRow(row{title: one.Title, figures: one.Figures, unit: one.Unit, goal: goal{one.Relation, one.Bound}, detail: one.Detail})
+			r.addRow(row{title: one.Title, figures: one.Figures, unit: one.Unit, goal: goal{one.Relation, one.Bound}, detail: one.Detail, missAnchor: one.MissAnchor})
 		}
 	})
 }

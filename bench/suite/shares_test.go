@@ -28,6 +28,7 @@ import (
 const (
 	mirroredShareRow = "mirrored NFS share, "
 	lockedFile       = "locked"
+	sharesAnchor     = "mirrored-shares"
 )
 
 func (r *report) benchMirroredShares(b *testing.B) {
@@ -210,7 +211,7 @@ func (r *report) benchSmallFiles(b *testing.B, executable string) {
 			}
 		}
 		one := compareRates(mirroredShareRow+"creating durable files of 4 KiB, "+job.title, samples[0], "CephFS", samples[1])
-		one.goal = goalAtLeast(job.goal)
+		one.goal, one.missAnchor = goalAtLeast(job.goal), sharesAnchor
 		r.addRow(one)
 	}
 }
@@ -220,7 +221,7 @@ func (r *report) benchLargeFile(b *testing.B, executable string) {
 	const depth, commitMiB = 4, 64
 	c, sizeMiB := startShareCluster(b, executable, 3), sizeFromEnv(b, "CAIRN_BENCH_VOLUME_MIB", commitMiB, 512)
 	client, data := c.mountNewShare("bench", 1024+c.rounds*sizeMiB), randomData(mib)
-	one := row{title: mirroredShareRow + "writing a large file: rate against a synchronous volume", unit: "×", goal: goalAtLeast(0.8)}
+	one := row{title: mirroredShareRow + "writing a large file: rate against a synchronous volume", unit: "×", goal: goalAtLeast(0.8), missAnchor: sharesAnchor}
 	var ours, theirs []float64
 	for i := range c.rounds {
 		volume := cairnSystem{c.Cluster}.createVolume(b, uniqueName(), sizeMiB)
