@@ -29,12 +29,12 @@ const pageFile = "../../docs/performance.md"
 // CAIRN_BENCH_PAGE=update replaces only the measured rows, each as soon as it is complete.
 // CAIRN_BENCH_PAGE=compare fails if a ratio is far below the one on that page.
 func BenchmarkCairn(b *testing.B) {
-	r := &report{}
+	r, processor := &report{}, cpuModelName(b)
 	if os.Getenv("CAIRN_BENCH_PAGE") == "update" {
 		r.onRow = func(one row) {
 			page, err := os.ReadFile(pageFile)
 			if err == nil {
-				err = os.WriteFile(pageFile, []byte(updatePage(string(page), one)), 0o644)
+				err = os.WriteFile(pageFile, []byte(updatePage(string(page), one, processor)), 0o644)
 			}
 			if err != nil {
 				b.Error(err)
@@ -66,7 +66,7 @@ func BenchmarkCairn(b *testing.B) {
 	case b.Failed():
 	case mode == "write":
 		mustSucceed(b, os.WriteFile("../../docs/images/cost.svg", []byte(plotSVG(r.curves)), 0o644))
-		mustSucceed(b, os.WriteFile(pageFile, []byte(r.renderPage(cpuModelName(b))), 0o644))
+		mustSucceed(b, os.WriteFile(pageFile, []byte(r.renderPage(processor)), 0o644))
 	case mode == "compare":
 		page, err := os.ReadFile(pageFile)
 		mustSucceed(b, err)

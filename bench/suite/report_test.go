@@ -1,9 +1,9 @@
 package suite
 
 import (
-	"cmp"
 	"fmt"
 	"os"
+	"regexp"
 	"runtime"
 	"slices"
 	"strconv"
@@ -48,21 +48,36 @@ func formatMeasurement(figure float64) string {
 	return fmt.Sprintf("%.3g", figure)
 }
 
-func (r row) String() string {
-	var spread, verdict string
+// pageLine formats the row for the page, which has no goals. A result that misses its goal links to
+// the section that explains it.
+func (r row) pageLine() string {
+	var spread string
 	if len(r.figures) > 1 {
 		spread = formatMeasurement(slices.Min(r.figures)) + " to " + formatMeasurement(slices.Max(r.figures))
 	}
-	switch bound := r.goal.relation + " " + formatMeasurement(r.goal.bound); {
-	case r.goal == goal{}:
-	case !r.goal.isMissedBy(median(r.figures)):
-		verdict = bound + ": met"
-	case r.missAnchor == "":
-		verdict = bound + ": **missed**"
-	default:
-		verdict = fmt.Sprintf("%s: **[missed](../bench/README.md#%s)**", bound, r.missAnchor)
+	if r.missAnchor != "" && r.goal.isMissedBy(median(r.figures)) {
+		r.addDetail("[what limits it](../bench/README.md#" + r.missAnchor + ")")
 	}
-	return fmt.Sprintf("| %s | %s %s | %s | %s | %s |", r.title, formatMeasurement(median(r.figures)), r.unit, spread, verdict, r.detail)
+	return fmt.Sprintf("| %s | %s %s | %s | %s |", r.title, formatMeasurement(median(r.figures)), r.unit, spread, r.detail)
+}
+
+func (r *row) addDetail(text string) {
+	if r.detail != "" {
+		r.detail += "; "
+	}
+	r.detail += text
+}
+
+// String formats the row for the console, where developers also see its goal.
+func (r row) String() string {
+	if r.goal == (goal{}) {
+		return r.pageLine()
+	}
+	verdict := "met"
+	if r.goal.isMissedBy(median(r.figures)) {
+		verdict = "missed"
+	}
+	return fmt.Sprintf("%s goal %s %s: %s", r.pageLine(), r.goal.relation, formatMeasurement(r.goal.bound), verdict)
 }
 
 // report collects the rows and curves for docs/performance.md.
@@ -81,45 +96,104 @@ func (r *report) addRow(one row) {
 	}
 }
 
-// updatePage replaces the row with the same title. A new row follows the last one whose title has
-// the same text before the first comma, or else ends the table.
-func updatePage(page string, one row) string {
-	lines := strings.Split(page, "\n")
-	kind, _, _ := strings.Cut(one.title, ",")
-	var last, lastOfKind int
-	for i, line := range lines {
-		if strings.HasPrefix(line, "| "+one.title+" | ") {
-			lines[i] = one.String()
-			return strings.Join(lines, "\n")
-		}
-		if strings.HasPrefix(line, "|") {
-			last = i
-		}
-		if strings.HasPrefix(line, "| "+kind+",") {
-			lastOfKind = i
-		}
+// keyTitles returns the titles of the page's first table, in order. They are the figures by which
+// people choose storage, so they must include the unfavorable ones.
+func keyTitles() []string {
+	return []string{
+		"synchronous volume, 4 KiB write with flush, depth 1: rate against Ceph RBD",
+		"synchronous volume, 4 KiB read from the disk, depth 32: rate against Ceph RBD",
+		"synchronous volume, 1 MiB write, depth 4: rate against three copies on the bare disk",
+		"synchronous volume, pgbench on ext4, with a snapshot each minute: rate against Ceph RBD",
+		"ext4: 4 KiB first writes after a snapshot: rate against a volume without snapshots",
+		"synchronous volume, longest write while the primary is killed",
+		"synchronous volume, durable 4 KiB writes beside a rebuild: rate against three replicas in sync",
+		mirroredShareRow + "creating durable files of 4 KiB, 1 writer: rate against CephFS",
+		mirroredShareRow + "writing a large file: rate against a synchronous volume",
+		mirroredShareRow + "longest write of a client with a lock while the node is killed",
 	}
-	return strings.Join(slices.Insert(lines, cmp.Or(lastOfKind, last)+1, one.String()), "\n")
 }
+
+const tableHeader = "| what | result | spread | detail |\n|---|---|---|---|\n"
 
 const pageFormat = `# Performance
 
-` + "`make bench`" + ` writes this page. All servers and clients share one machine and one disk: %d cores of %s, %s.
-A result is the median of the rounds, mostly five, in which Cairn and its peer take turns. [How each row is measured](../bench/README.md), and [how far a cluster grows](scale.md).
+## Key figures
+
+A rate above 1 × means that Cairn is faster than what the row compares it with.
+
+` + tableHeader + `%s
+## Method
+
+` + "`make bench`" + ` writes this page. All servers and clients share one machine and one disk. Unless a row names another processor, the machine has %d cores of %s, with %s.
+A result is the median of the rounds, mostly five, in which Cairn and its peer take turns. See [how each row is measured](../bench/README.md), and [how far a cluster grows](scale.md).
+
 Rows that start with ext4 or btrfs run [the same work](../bench/README.md#snapshots-and-replication) on dir pools and on btrfs pools. Each server then has its own file system on a loop device, whose statistics count the bytes written.
 
-| what | result | spread | goal | detail |
-|---|---|---|---|---|
-%s
+## Other results
+
+` + tableHeader + `%s
 ![Cost against the number of shares](images/cost.svg)
 `
 
 func (r *report) renderPage(processor string) string {
-	var table strings.Builder
-	for _, row := range r.rows {
-		fmt.Fprintln(&table, row)
+	var key, other strings.Builder
+	titles := keyTitles()
+	for _, title := range titles {
+		if i := slices.IndexFunc(r.rows, func(one row) bool { return one.title == title }); i >= 0 {
+			fmt.Fprintln(&key, r.rows[i].pageLine())
+		}
 	}
-	return fmt.Sprintf(pageFormat, runtime.NumCPU(), processor, runtime.Version(), &table)
+	for _, one := range r.rows {
+		if !slices.Contains(titles, one.title) {
+			fmt.Fprintln(&other, one.pageLine())
+		}
+	}
+	return fmt.Sprintf(pageFormat, &key, runtime.NumCPU(), processor, runtime.Version(), &other)
+}
+
+// updatePage replaces the row with the same title, or inserts a new row. The row names its
+// processor if the page was written on another one.
+func updatePage(page string, one row, processor string) string {
+	if !strings.Contains(page, " cores of "+processor+", ") {
+		one.addDetail("on " + processor)
+	}
+	lines := strings.Split(page, "\n")
+	if i := findLastLine(lines, "| "+one.title+" | "); i >= 0 {
+		lines[i] = one.pageLine()
+	} else {
+		lines = slices.Insert(lines, findPredecessor(lines, one.title)+1, one.pageLine())
+	}
+	return strings.Join(lines, "\n")
+}
+
+// findPredecessor returns the index of the line that a new row follows. A key row has a fixed place
+// in the first table. Any other row follows the last one of the second table whose title has the
+// same text before the first comma, or else ends that table.
+func findPredecessor(lines []string, title string) int {
+	const separator = "|---"
+	titles := keyTitles()
+	if rank := slices.Index(titles, title); rank >= 0 {
+		last := slices.IndexFunc(lines, func(line string) bool { return strings.HasPrefix(line, separator) })
+		for _, earlier := range titles[:rank] {
+			last = max(last, findLastLine(lines, "| "+earlier+" | "))
+		}
+		return last
+	}
+	kind, _, _ := strings.Cut(title, ",")
+	if last := findLastLine(lines, "| "+kind+","); last > findLastLine(lines, separator) {
+		return last
+	}
+	return findLastLine(lines, "|")
+}
+
+// findLastLine returns the index of the last line with that prefix, or -1.
+func findLastLine(lines []string, prefix string) int {
+	for i, line := range slices.Backward(lines) {
+		if strings.HasPrefix(line, prefix) {
+			return i
+		}
+	}
+	return -1
 }
 
 func cpuModelName(b *testing.B) string {
@@ -127,7 +201,7 @@ func cpuModelName(b *testing.B) string {
 	mustSucceed(b, err)
 	for line := range strings.Lines(string(info)) {
 		if name, found := strings.CutPrefix(line, "model name"); found {
-			return strings.Trim(name, "\t: \n")
+			return strings.NewReplacer("(R)", "", " Processor", "").Replace(strings.Trim(name, "\t: \n"))
 		}
 	}
 	return runtime.GOARCH
@@ -176,19 +250,62 @@ func TestLosses(t *testing.T) {
 }
 
 func TestUpdatePage(t *testing.T) {
+	t.Run("goals", testPageOmitsGoals)
+	t.Run("published page", testPageMatchesGenerator)
 	newRow := func(title string, figure float64) row { return row{title: title, figures: []float64{figure}} }
 	render := func(rows ...row) string { return (&report{rows: rows}).renderPage("any") }
-	first, second := newRow("volume, depth 16", 1), newRow("gets", 1)
+	titles := keyTitles()
+	key, first, second := newRow(titles[1], 1), newRow("volume, depth 16", 1), newRow("gets", 1)
 	for name, c := range map[string]struct {
 		measured int
 		want     []row
 	}{
-		"same title": {0, []row{newRow(first.title, 2), second}},
-		"same kind":  {1, []row{first, newRow("volume, depth 1", 2), second}},
-		"new kind":   {2, []row{first, second, newRow("puts", 2)}},
+		"same title":        {1, []row{key, newRow(first.title, 2), second}},
+		"same kind":         {2, []row{key, first, newRow("volume, depth 1", 2), second}},
+		"new kind":          {3, []row{key, first, second, newRow("puts", 2)}},
+		"kind of a key row": {3, []row{key, first, second, newRow("synchronous volume, trim", 2)}},
+		"same key row":      {0, []row{newRow(key.title, 2), first, second}},
+		"earlier key row":   {3, []row{key, first, second, newRow(titles[0], 2)}},
+		"later key row":     {3, []row{key, first, second, newRow(titles[3], 2)}},
 	} {
-		if got, want := updatePage(render(first, second), c.want[c.measured]), render(c.want...); got != want {
+		if got, want := updatePage(render(key, first, second), c.want[c.measured], "any"), render(c.want...); got != want {
 			t.Errorf("%s: got\n%s\nwant\n%s", name, got, want)
 		}
+	}
+	if got := updatePage(render(second), second, "another"); !strings.Contains(got, "| on another |") {
+		t.Errorf("the row does not name its processor:\n%s", got)
+	}
+}
+
+func testPageOmitsGoals(t *testing.T) {
+	for name, c := range map[string]struct {
+		bound         float64
+		line, verdict string
+	}{
+		"met":    {1, "| gets | 2 × |  | 5/s |", " goal ≥ 1: met"},
+		"missed": {3, "| gets | 2 × |  | 5/s; [what limits it](../bench/README.md#reads) |", " goal ≥ 3: missed"},
+	} {
+		one := row{title: "gets", figures: []float64{2}, unit: "×", goal: goalAtLeast(c.bound), detail: "5/s", missAnchor: "reads"}
+		if one.pageLine() != c.line || one.String() != c.line+c.verdict {
+			t.Errorf("%s: the page has %q, and the console %q", name, one.pageLine(), one)
+		}
+	}
+}
+
+// testPageMatchesGenerator checks that the published page has every key row, and the text that
+// renderPage writes around the rows.
+func testPageMatchesGenerator(t *testing.T) {
+	page, err := os.ReadFile(pageFile)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var keyRows strings.Builder
+	for _, title := range keyTitles() {
+		fmt.Fprintf(&keyRows, `\| %s \| .*\n`, regexp.QuoteMeta(title))
+	}
+	otherRows := `(\|( [^|]* \|){4}\n)+`
+	pattern := fmt.Sprintf(strings.Replace(regexp.QuoteMeta(pageFormat), "%d", "%s", 1), &keyRows, `\d+`, ".+", ".+", otherRows)
+	if !regexp.MustCompile("^" + pattern + "$").Match(page) {
+		t.Errorf("%s: does not match pageFormat and keyTitles", pageFile)
 	}
 }

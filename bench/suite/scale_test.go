@@ -110,7 +110,7 @@ func (r *report) benchRestart(b *testing.B) {
 	})
 	r.addRow(row{
 		title: fmt.Sprintf("node with %d replicas, from its start until all are served", n), figures: took, unit: "s", goal: goalAtMost(5 * float64(n) / goalReplicas),
-		detail: "the goal is 5 s for 10,000; the limit of open files decides how many are tried", missAnchor: "large-states",
+		detail: "the limit of open files decides how many are tried", missAnchor: "large-states",
 	})
 	// Measure for over a minute, because each replica is checked once a minute.
 	idle := measureIdleCPU(b, server, 70*time.Second)

@@ -152,7 +152,7 @@ func (r *report) benchSharePauses(b *testing.B, executable string) {
 	client := c.mountNewShare("bench", 1024)
 	file := c.lockFile(client)
 	killed := row{title: mirroredShareRow + "longest write of a client with a lock while the node is killed", unit: "s", goal: goalAtMost(8)}
-	promoted := row{title: mirroredShareRow + "longest write of that client during a planned promotion", unit: "s", goal: goalAtMost(2)}
+	promoted := row{title: mirroredShareRow + "longest write of a client with a lock during a planned promotion", unit: "s", goal: goalAtMost(2)}
 	moved := row{title: mirroredShareRow + "longest write of that client during a move", unit: "s", goal: goalAtMost(2)}
 	var opened []float64
 	leaders := 0
