@@ -13,23 +13,23 @@ import (
 	"time"
 )
 
-// quickStartMarker precedes each README code block that TestQuickStart runs. The blocks run in
-// order in one shell.
+// quickStartMarker precedes each code block of a page that a test runs. The blocks run in order in
+// one shell.
 const quickStartMarker = "<!-- quick start: tested by systemtest -->"
 
-// TestQuickStart runs the README's commands as a new user would, in a copy of the repository and
-// with an empty home directory. Every command must succeed.
+// TestQuickStart runs the commands of docs/quick-start.md as a new user would, in a copy of the
+// repository and with an empty home directory. Every command must succeed.
 func TestQuickStart(t *testing.T) {
 	t.Parallel()
 	if testing.Short() {
 		t.Skip("starts server processes: run without -short")
 	}
 	clone := copyRepository(t)
-	readme, err := os.ReadFile(filepath.Join(clone, "README.md"))
+	page, err := os.ReadFile(filepath.Join(clone, "docs", "quick-start.md"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	out := runShell(t, clone, strings.Join(extractQuickStartBlocks(t, string(readme)), "\n"),
+	out := runShell(t, clone, strings.Join(extractQuickStartBlocks(t, string(page)), "\n"),
 		"HOME="+t.TempDir(), "GOPATH="+goEnv(t, "GOPATH"), "GOCACHE="+goEnv(t, "GOCACHE"),
 		// Pass on this test's build flags, so that the build reuses the compiled packages.
 		"RELEASE_FLAGS=-buildvcs=false "+goEnv(t, "GOFLAGS"))
@@ -81,10 +81,10 @@ func runShell(t *testing.T, dir, commands string, env ...string) string {
 }
 
 // extractQuickStartBlocks returns the fenced sh blocks that follow a quickStartMarker.
-func extractQuickStartBlocks(t *testing.T, readme string) []string {
+func extractQuickStartBlocks(t *testing.T, page string) []string {
 	t.Helper()
 	var blocks []string
-	for _, part := range strings.Split(readme, quickStartMarker)[1:] {
+	for _, part := range strings.Split(page, quickStartMarker)[1:] {
 		block, ok := strings.CutPrefix(strings.TrimLeft(part, "\n"), "```sh\n")
 		block, _, ended := strings.Cut(block, "\n```")
 		if !ok || !ended {
