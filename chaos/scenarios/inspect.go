@@ -176,8 +176,8 @@ func (r *run) listUnconvergedResources(ctx context.Context) (map[string]string, 
 }
 
 // awaitsOperator reports whether a former active replica cannot follow until an operator deletes
-// its diverged snapshot, as docs/guarantees.md describes. The traffic causes that when it promotes
-// a new replica and deletes the last common snapshot.
+// its diverged snapshot, as docs/operations/failover.md describes. The traffic causes that when it
+// promotes a new replica and deletes the last common snapshot.
 func awaitsOperator(replica *cairnv1.Replica) bool {
 	return strings.Contains(replica.GetFault().GetMessage(), "has no snapshot in common with the active replica, but has diverged snapshot")
 }
