@@ -99,6 +99,7 @@ var layers = map[string][]string{
 	"internal/block":                              {"", "drivers", "internal/block"},
 	"internal/block/mirror":                       {"", "drivers", "internal/block"},
 	"internal/block/blockfile":                    {"", "drivers", "internal/block"},
+	"internal/testkit/smbtorture":                 {"drivers/tool"},
 	"internal/testkit/disktest":                   {"drivers/tool"},
 	"internal/block/localdisk":                    {"", "drivers", "internal/block"},
 	"internal/testkit/blockwriter":                {"", "drivers/disk", "drivers/nbd/client", "rpc/client", "rpc/pb"},

@@ -10,7 +10,6 @@ import (
 	"maps"
 	"net/url"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -54,7 +53,7 @@ func (s *Server) omits(name string) bool {
 // which it starts at the port. Every test that passes on the latter must pass on the server.
 // CAIRN_SMBTORTURE is a regular expression that selects the suites.
 func Compare(t *testing.T, server *Server, port uint16) {
-	if _, err := exec.LookPath("smbtorture"); err != nil {
+	if _, err := tool.Find("smbtorture"); err != nil {
 		t.Skip("needs smbtorture: apt-get install samba-testsuite")
 	}
 	selected, err := regexp.Compile(os.Getenv("CAIRN_SMBTORTURE"))
@@ -122,15 +121,21 @@ func runSMBTorture(t *testing.T, location, what, password string) map[string]str
 		t.Error(err)
 		return nil
 	}
-	cmd := exec.CommandContext(ctx, "smbtorture", "//"+u.Hostname()+u.Path, "-p", cmp.Or(u.Port(), "445"), "-U", User+"%"+password, "smb2."+what)
-	cmd.Dir = t.TempDir()
-	out, err := cmd.CombinedOutput()
-	if exit := (*exec.ExitError)(nil); err != nil && !errors.As(err, &exit) {
+	var out strings.Builder
+	process, err := tool.Start(tool.Spec{
+		Name: "smbtorture", Args: []string{"//" + u.Hostname() + u.Path, "-p", cmp.Or(u.Port(), "445"), "-U", User + "%" + password, "smb2." + what},
+		Dir: t.TempDir(), Stdout: &out, Stderr: &out,
+	})
+	if err != nil {
 		t.Error(err)
+		return nil
 	}
+	// The output has the results, and lacks those of the tests that a timeout has prevented.
+	defer context.AfterFunc(ctx, func() { _ = process.Kill() })()
+	<-process.Done()
 	suite, _, _ := strings.Cut(what, ".")
 	results := make(map[string]string)
-	for line := range strings.Lines(string(out)) {
+	for line := range strings.Lines(out.String()) {
 		for _, result := range []string{success, "failure", "error", "skip"} {
 			if test, ok := strings.CutPrefix(line, result+": "); ok {
 				test, _, _ = strings.Cut(strings.TrimSpace(test), " ")
