@@ -2,6 +2,7 @@ package sandbox
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -226,7 +227,7 @@ func (f *fixture) newTenant(segment cairn.Segment) tenant {
 
 func newNFSClient(at cairn.ExportLocation) *nfs.Client {
 	host, path, _ := strings.Cut(at.URL, ":/")
-	return nfs.New(nfs.Config{Address: host + ":2049", Path: path, Name: "client", Timeout: patience})
+	return nfs.New(nfs.Config{Address: host + ":2049", Path: path, Name: rand.Text(), Timeout: patience})
 }
 
 // read returns the file "owner" of an export. Over SMB, it uses the password of the given owner.
