@@ -33,9 +33,11 @@ func (s *nfsFailoverFixture) testForeignGaneshaIsBlocked() {
 	})
 	out, readErr := runClientInNamespace(s.t.Context(), clientName, "nfs-cat", s.fileURL(active.Host, s.records[0]))
 	var open bool
-	// nft cannot list a table while the server replaces it.
+	// nft cannot list a table while the server replaces it, nor once the share has left the node.
 	s.waitUntil(time.Minute, "the state of the packet filter", func(ctx context.Context) (_ bool, err error) {
-		open, err = isNFSAllowedByPacketFilter(ctx, active)
+		if open, err = isNFSAllowedByPacketFilter(ctx, active); s.activeServer() != active {
+			return true, nil
+		}
 		return true, err
 	})
 	switch {
