@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -20,6 +21,8 @@ type commandSpec struct {
 	example  string
 	features featureSet
 	run      func(ctx context.Context, r *runner, args []string) error
+	// namedProject returns the project that the command creates by naming it, if not --project.
+	namedProject func(args []string) string
 }
 
 // arg is a positional argument. "SHARE" is required, "[SHARE]" is optional, and "RULE..." occurs
@@ -66,7 +69,14 @@ func (a *App) connectAndRun(ctx context.Context, f *flags, hasTimeoutFlag bool, 
 	if err != nil {
 		return err
 	}
-	return commandOrCloseError(s.run(ctx, r, args), r.close())
+	project := ""
+	switch {
+	case s.namedProject != nil:
+		project = s.namedProject(args)
+	case slices.Contains(creatingVerbs, s.use):
+		project = f.project
+	}
+	return commandOrCloseError(r.warnIfProjectIsNew(ctx, project, func() error { return s.run(ctx, r, args) }), r.close())
 }
 
 // commandOrCloseError returns err if it is set, and otherwise the error from closing the

@@ -126,5 +126,4 @@ var realCommands = map[string]string{
 	"group revert":       "cairn group snapshot revert GROUP SNAPSHOT",
 	"snapshot clone":     "cairn share create NAME --from-snapshot SHARE/SNAPSHOT, or cairn volume create",
 	"snapshot revert":    "cairn share revert SHARE SNAPSHOT, or cairn volume revert",
-	"project create":     "cairn quota set PROJECT, or just --project PROJECT: a project exists once it is used",
 }

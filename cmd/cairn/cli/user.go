@@ -25,7 +25,8 @@ func userRef(u *pb.User) string { return string(cairn.KindUser) + "/" + u.GetNam
 
 func (a *App) newUserCmd() *cobra.Command {
 	return a.newParentCommand("user", "Users of the cluster", a.newUserCreateCmd(), a.newUserLoginCmd(), a.newUserRefreshCmd(), a.newUserListCmd(), a.newUserDeleteCmd(),
-		a.newUserAddCmd(), a.newUserPasswordCmd(), a.newUserGrantCmd(), a.newUserRevokeCmd(), a.newUserRolesCmd(), a.newUserTokenCmd())
+		a.newUserAddCmd(), a.newUserShowCmd(), a.newUserSetCmd(), a.newUserDisableCmd(), a.newUserEnableCmd(),
+		a.newUserPasswordCmd(), a.newUserGrantCmd(), a.newUserRevokeCmd(), a.newUserRolesCmd(), a.newUserTokenCmd())
 }
 
 // userOptions holds the argument and flags of cairn user create.
@@ -47,8 +48,9 @@ admin     everything, including nodes and users
 operator  everything with shares of all projects; drain nodes and freeze pools
 member    the shares of one project (--project)
 reader    read only, in one project with --project`,
-		example:  "cairn user create ann --role member --project team-a --out ann.toml",
-		features: withOutput | withDryRun,
+		example:      "cairn user create ann --role member --project team-a --out ann.toml",
+		features:     withOutput | withDryRun,
+		namedProject: func([]string) string { return in.project },
 		run: func(ctx context.Context, r *runner, args []string) error {
 			in.name = args[0]
 			return createUser(ctx, r, in)
@@ -121,6 +123,7 @@ func createUser(ctx context.Context, r *runner, u userOptions) (err error) {
 func (a *App) newUserListCmd() *cobra.Command {
 	return a.newCommand(commandSpec{
 		use: "list", short: "List the users", features: withOutput | withStale,
+		long: "List the users with the role of their certificate. cairn user show has all roles of a user, and whether it is disabled.",
 		run: func(ctx context.Context, r *runner, _ []string) error {
 			resp, err := r.ListUsers(ctx, &pb.ListUsersRequest{Read: r.readOptions()})
 			if err != nil {

@@ -27,8 +27,9 @@ func (a *App) newUserGrantCmd() *cobra.Command {
 		use: "grant", args: []arg{{"USER", completeUsers}, {"PROJECT", completeProjects}, {name: "ROLE"}}, short: "Give a user a role in a project",
 		long: `Give a user the role member or reader in a project, or change its role there. The user keeps its certificate, and selects
 the project with --project.`,
-		example:  "cairn user grant ann team-b reader",
-		features: withOutput | withDryRun,
+		example:      "cairn user grant ann team-b reader",
+		namedProject: func(args []string) string { return args[1] },
+		features:     withOutput | withDryRun,
 		run: func(ctx context.Context, r *runner, args []string) error {
 			grant := &pb.Grant{User: trimKindPrefix(cairn.KindUser, args[0]), Project: args[1], Role: args[2]}
 			resp, err := r.GrantRole(ctx, &pb.GrantRoleRequest{Mutation: r.newMutationOptions(), Grant: grant})

@@ -45,8 +45,9 @@ output on stdout.
 
 The token acts as its user, within --role and --project. It stops working when it expires, when it or its user is deleted,
 and while the user's certificate has expired.`,
-		example:  "TOKEN=$(cairn user token create ci --role member --project team-a --ttl 30d)",
-		features: withOutput | withDryRun,
+		example:      "TOKEN=$(cairn user token create ci --role member --project team-a --ttl 30d)",
+		features:     withOutput | withDryRun,
+		namedProject: func([]string) string { return token.GetProject() },
 		run: func(ctx context.Context, r *runner, args []string) error {
 			seconds, err := parseTokenTTL(ttl)
 			if err != nil {
