@@ -13,11 +13,15 @@ import (
 )
 
 // TestCoverageDocReferencesExist checks that the commands, API methods and tests named in
-// docs/coverage.md exist.
+// docs/coverage.md and drivers/DESIGN.md exist.
 func TestCoverageDocReferencesExist(t *testing.T) {
-	text, err := os.ReadFile("../../../docs/coverage.md")
-	if err != nil {
-		t.Fatal(err)
+	var text []byte
+	for _, file := range []string{"docs/coverage.md", "drivers/DESIGN.md"} {
+		page, err := os.ReadFile("../../../" + file)
+		if err != nil {
+			t.Fatal(err)
+		}
+		text = append(text, page...)
 	}
 	tests, root := findTestNames(t, "../../.."), (&App{}).newRootCmd()
 	kinds := map[string]int{}
