@@ -63,6 +63,7 @@ func (c *Console) handleLiveUpdates(w http.ResponseWriter, r *http.Request) {
 	}
 	w.Header().Set("Content-Type", "text/event-stream")
 	w.Header().Set("Cache-Control", "no-store")
+	w.Header().Set("X-Accel-Buffering", "no") // Otherwise nginx holds events until its buffer is full.
 	// The browser reconnects automatically. Clear its last event ID so that it starts from scratch,
 	// because the events after that ID may have been evicted.
 	if l.writeAndFlush("retry: 1000\n\n") == nil && l.forwardUpdates(ctx, follow) != nil {

@@ -37,7 +37,7 @@ export const hasRole = (session, minRole, project) => userRoles(session, project
  * @property {string} [about]
  * @property {(on: any) => string} [risk] what the user has to confirm
  * @property {(answer: any, values: any, on: any) => any} [preview] adds to the result of a dry run
- * @property {(answer: any) => any} [after] what the dialog shows instead of closing
+ * @property {(answer: any, on: any) => any} [after] what the dialog shows instead of closing
  * @property {string} [name] set by defineActions
  */
 
@@ -151,7 +151,7 @@ export async function openActionDialog(action, on, session) {
     const answer = await send(false);
     if (!answer) return;
     document.dispatchEvent(new Event(changeEvent));
-    const last = [action.after?.(answer), renderNotes(answer)].flat(2).filter(Boolean);
+    const last = [action.after?.(answer, first), renderNotes(answer)].flat(2).filter(Boolean);
     if (!last.length) {
       dialog.close();
       return announce(`${title}: accepted`);

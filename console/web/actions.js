@@ -2,10 +2,11 @@
 
 import { callAPI, defineActions, hasRole } from './act.js';
 import { bareName, flag, kindName, listedProject, projectFlag, renderCopyable, shareArg } from './command.js';
+import { loginOf, renderConnection } from './connect.js';
 import { h } from './dom.js';
-import { asOptions, nameField, networkField, projectField, protocols, sizeFields, sizeInBytes, units } from './fields.js';
+import { nameField, networkField, projectField, sizeFields, sizeInBytes, units } from './fields.js';
 import { formatSize } from './format.js';
-import { typeOptions } from './lookup.js';
+import { protocolOptions, typeOptions } from './lookup.js';
 
 // The tasks that can be cancelled; see docs/tasks.md.
 export const cancellableTasks = [
@@ -28,10 +29,11 @@ export const actions = defineActions('share', {
     minRole: 'member', label: 'Create', call: 'ShareService/CreateShare',
     title: on => `Create a ${on.noun}`,
     async fields(on, session) {
-      const [types, project, network] = await Promise.all([typeOptions(on.noun), projectField(session), on.noun === 'share' && networkField(listedProject(session))]);
+      const [types, protocols, project, network] = await Promise.all([
+        typeOptions(on.noun), protocolOptions(on.noun), projectField(session), on.noun === 'share' && networkField(listedProject(session))]);
       return [
         nameField('Name'), ...sizeFields(10 * units.GiB),
-        { name: 'protocol', label: 'Protocol', options: [['', 'the cluster’s default'], ...asOptions(protocols[on.noun])], hint: on.noun === 'share' ? 'synchronous types, such as mirrored-share, need nfs or smb' : undefined },
+        { name: 'protocol', label: 'Protocol', options: [['', 'the cluster’s default'], ...protocols], hint: on.noun === 'share' ? 'synchronous types, such as mirrored-share, need nfs or smb' : undefined },
         { name: 'type', label: 'Type', options: [['', 'the cluster’s default'], ...types] },
         { name: 'replicas', label: 'Replicas', type: 'number', min: 1, max: 9, hint: 'empty: as many as the type specifies' },
         project,
@@ -224,8 +226,10 @@ export const actions = defineActions('share', {
     ],
     request: (on, { kind, who, level }) => ({ target: { share: on.id }, kind, who, level }),
     cliArgs: (on, { kind, who, level }) => ['access', 'allow', bareName(on), kind, who || 'WHO', level, ...on.flags],
-    after: ({ rule, password }) => password && [
-      h('p', {}, `The password of ${rule.who}. It is shown only once:`), renderCopyable(password.password, 'the password')],
+    after: ({ rule, password }, on) => rule.kind === 'user' && [
+      password ? [h('p', {}, `The password of ${loginOf(rule)}. It is shown only once:`), renderCopyable(password.password, 'the password')]
+        : h('p', {}, `${loginOf(rule)} keeps its password.`),
+      on.locations && renderConnection({ ...on, name: bareName(on) }, [rule])].flat(),
   },
   deny: {
     minRole: 'member', label: 'Deny', call: 'AccessService/DenyAccess',

@@ -1,7 +1,7 @@
 // Entry point: handles the session, routing, and the elements that all pages share.
 
 import { actionButton, openActionDialog } from './act.js';
-import { announce, h } from './dom.js';
+import { announce, h, updateChildren } from './dom.js';
 import { drawHealth, healthCall } from './health.js';
 import { subscribe } from './live.js';
 import { logout, renderLogin, loadSession } from './login.js';
@@ -16,6 +16,7 @@ const pages = Object.assign({}, ...Object.values(menu));
 let session = {};
 let stop = () => {};
 let noticeTimer = 0;
+let lossReason = '';
 let otherNodes = []; // other nodes, whose consoles are offered if this node stops responding
 
 // pageNames lists the pages that the user may open.
@@ -66,9 +67,11 @@ function rememberOtherNodes(answers) {
 }
 
 // setConnectionState shows a notice if the connection stays lost for more than a moment.
-function setConnectionState(up) {
+function setConnectionState(up, reason = '') {
+  lossReason = reason;
   if (!up) {
-    noticeTimer ||= setTimeout(showConnectionLost, 1500);
+    if (connection.hidden) noticeTimer ||= setTimeout(showConnectionLost, 1500);
+    else showConnectionLost();
     return;
   }
   clearTimeout(noticeTimer);
@@ -82,8 +85,9 @@ function setConnectionState(up) {
 
 function showConnectionLost() {
   connection.hidden = false;
-  connection.replaceChildren(
-    `${location.host} does not respond. This page shows the last data received and reconnects automatically. `,
+  updateChildren(connection,
+    lossReason ? `Live updates do not arrive: ${lossReason}. ` : `${location.host} does not respond. `,
+    'This page shows the last data received and reconnects automatically. ',
     ...(otherNodes.length ? ['Other nodes: ', ...otherNodes.flatMap(one => [h('a', { href: `https://${one.httpAddress}/console/${location.hash}` }, one.name), ' '])] : []),
   );
 }

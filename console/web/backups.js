@@ -3,10 +3,10 @@
 import { actionButton, defineActions } from './act.js';
 import { bareName, flag, kindName, projectFlag, shareArg } from './command.js';
 import { h } from './dom.js';
-import { asOptions, nameField, networkField, protocols } from './fields.js';
+import { nameField, networkField } from './fields.js';
 import { formatError, formatSize, formatTime } from './format.js';
 import { actionsColumn, asRows, createListPage, projectColumn } from './listpage.js';
-import { repositoryOptions, typeOptions } from './lookup.js';
+import { protocolOptions, repositoryOptions, typeOptions } from './lookup.js';
 import { withKind } from './parts.js';
 
 const renderStarted = () => h('p', {}, 'The task has started. ', h('a', { href: '#/tasks' }, 'Tasks'), ' shows its progress.');
@@ -29,7 +29,7 @@ export const actions = defineActions('backup', {
     fields: async on => [
       nameField('New name', { value: `${bareName(on)}-restored` }),
       { name: 'type', label: 'Type', options: [['', 'as in the backup'], ...await typeOptions(kindName(on))] },
-      { name: 'protocol', label: 'Protocol', options: [['', 'as in the backup'], ...asOptions(protocols[kindName(on)])] },
+      { name: 'protocol', label: 'Protocol', options: [['', 'as in the backup'], ...await protocolOptions(kindName(on))] },
       kindName(on) === 'share' && await networkField(on.project),
     ],
     request: (on, { name, type, protocol, network }) => ({ repository: on.repository, id: on.backup, project: on.project, name, type, protocol, attributes: { network }, noWait: true }),

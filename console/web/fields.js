@@ -5,8 +5,6 @@ import { networkOptions, projectOptions } from './lookup.js';
 
 export const units = { MiB: 2 ** 20, GiB: 2 ** 30, TiB: 2 ** 40 };
 
-export const protocols = { share: ['webdav', 'nfs', 'smb'], volume: ['nbd', 'iscsi'] };
-
 /** @param {string[]} names */
 export const asOptions = names => names.map(name => [name, name]);
 

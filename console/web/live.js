@@ -3,6 +3,7 @@
 import { callAPI, changeEvent } from './act.js';
 
 const lookupPause = 5000; // milliseconds between two lookups that events cause
+const silenceTimeout = 20_000; // milliseconds without a message; the node sends one every five seconds
 
 // WatchState holds the latest response to one call. For a list, it holds the rows by ID.
 class WatchState {
@@ -58,18 +59,33 @@ function createLookup({ call, request }, state, redraw, signal) {
   };
 }
 
+/**
+ * explainRejection requests a stream again, because an EventSource does not report the response.
+ * @param {string} url
+ */
+async function explainRejection(url) {
+  const response = await fetch(url, { signal: AbortSignal.timeout(silenceTimeout) }).catch(() => null);
+  if (!response || response.ok) {
+    await response?.body?.cancel();
+    return 'the response is not a stream of events';
+  }
+  const body = await response.json().catch(() => null);
+  return body?.error?.message ?? `a proxy responds with status ${response.status}`;
+}
+
 // subscribe streams a page's data until the returned function is called. subscription specifies:
 //   calls: [{call, request, key, fields}], as in console/watch.go
 //   lookup: {call, request, repeatOn}, for a call that is too slow to watch. It is repeated after an
 //     action, and after an event whose kind starts with repeatOn. Its response is the last answer
 //   history, project, resource: the number of past events, and the event filter
-// It calls draw(answers, events) after a change, with the newest event first. It calls state(up)
-// when the connection is lost or restored, and ended() when the session has ended.
+// It calls draw(answers, events) after a change, with the newest event first. It calls
+// state(up, reason) when data arrives or stops; the reason is empty if the node does not respond.
+// It calls ended() when the session has ended.
 export function subscribe(subscription, { draw, state, ended }) {
   /** @type {WatchState[]} */
   const answers = subscription.calls.map(call => new WatchState(call.key));
   const events = new Map();
-  let source = null, frame = 0, retry = 0;
+  let source = null, frame = 0, retry = 0, watchdog = 0, reason = '';
   const closing = new AbortController();
 
   const query = new URLSearchParams(subscription.calls.map(call => ['watch', JSON.stringify(call)]));
@@ -90,11 +106,19 @@ export function subscribe(subscription, { draw, state, ended }) {
     clearTimeout(retry);
     if (closing.signal.aborted || source || document.hidden) return;
     source = new EventSource(`live?${query}`);
+    restartWatchdog();
     source.addEventListener('open', () => {
       answers.forEach(answer => answer.restart());
-      state(true);
       repeatLookup();
     });
+    // Only a message proves that the stream works: a proxy may pass the headers and hold the rest.
+    for (const kind of ['update', 'event', 'alive']) {
+      source.addEventListener(kind, () => {
+        restartWatchdog();
+        reason = '';
+        state(true);
+      });
+    }
     source.addEventListener('update', message => {
       const update = JSON.parse(message.data);
       answers[update.watch].applyUpdate(update);
@@ -111,16 +135,34 @@ export function subscribe(subscription, { draw, state, ended }) {
   };
 
   // The browser reconnects automatically, unless the node rejected the request.
-  const handleError = async () => {
-    state(false);
-    if (source?.readyState !== EventSource.CLOSED) return;
+  const handleError = () => {
+    if (source?.readyState === EventSource.CLOSED) reconnect(() => explainRejection(`live?${query}`), 1000);
+    else state(false, reason);
+  };
+
+  const restartWatchdog = () => {
+    clearTimeout(watchdog);
+    watchdog = setTimeout(reconnect, silenceTimeout, () => 'the node responds, but its stream is silent. A proxy must not buffer /console/live', 0);
+  };
+
+  /**
+   * @param {() => string | Promise<string>} explain returns the reason if other requests reach the node
+   * @param {number} delay in milliseconds
+   */
+  const reconnect = async (explain, delay) => {
     disconnect();
-    const session = await fetch('session').then(answer => answer.json()).catch(() => null);
-    if (session && !session.user && !session.error) ended();
-    else retry = setTimeout(connect, 1000);
+    state(false, reason);
+    const session = await fetch('session', { signal: AbortSignal.timeout(silenceTimeout) }).then(answer => answer.json()).catch(() => null);
+    const found = session?.user ? await explain() : session?.error?.message ?? '';
+    if (closing.signal.aborted || source) return; // the user has left the page, or has come back to it
+    if (session && !session.user && !session.error) return ended();
+    reason = found;
+    state(false, reason);
+    retry = setTimeout(connect, delay);
   };
 
   const disconnect = () => {
+    clearTimeout(watchdog);
     source?.close();
     source = null;
   };

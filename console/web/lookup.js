@@ -2,6 +2,8 @@
 
 import { callAPI, hasRole } from './act.js';
 
+const protocols = { share: ['webdav', 'nfs', 'smb'], volume: ['nbd', 'iscsi'] };
+
 async function list(call, request) {
   const { answer, error } = await callAPI(call, request);
   if (error) throw new Error(error.message);
@@ -28,6 +30,16 @@ export async function listAll(call, request, field) {
 export async function typeOptions(noun) {
   const { types = [] } = await list('TypeService/ListTypes', { includeBuiltIn: true });
   return types.filter(type => (type.format === 'block') === (noun === 'volume')).map(type => [type.name, type.description ? `${type.name}: ${type.description}` : type.name]);
+}
+
+/**
+ * protocolOptions lists the protocols of shares or of volumes that some pool serves.
+ * @param {string} noun share or volume
+ * @returns {Promise<string[][]>}
+ */
+export async function protocolOptions(noun) {
+  const { servedProtocols = [] } = await list('TypeService/ListTypes', {});
+  return protocols[noun].filter(name => servedProtocols.includes(name)).map(name => [name, name]);
 }
 
 /**

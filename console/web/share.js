@@ -7,7 +7,7 @@ import { renderRateTiles, renderTile } from './activity.js';
 import { actions as backupActions } from './backups.js';
 import { renderCharts } from './chart.js';
 import { renderCommand } from './command.js';
-import { renderConnection } from './connect.js';
+import { loginOf, renderConnection } from './connect.js';
 import { h, updateChildren } from './dom.js';
 import { snapshotLink } from './files.js';
 import { formatTime, formatDuration, formatLatency, percent, formatSize } from './format.js';
@@ -56,8 +56,8 @@ export function draw(main, answers, events, session, at) {
     noun === 'volume'
       ? h('section', {}, renderHeading('Attachments', shareButton(actions.attach, { protocol: share.protocol }), projectCommand('volume', 'attachments', share.name)),
         renderAttachments(share.attachments ?? [], shareButton), h('p', { class: 'small' }, 'To attach it as a block device, run this on the host: ', projectCommand('volume', 'attach', share.name, '--here')))
-      : h('section', {}, renderHeading('How to connect'), renderConnection(share)),
-    access && h('section', {}, renderHeading('Access rules', shareButton(actions.allow), projectCommand('access', 'list', share.name)), renderError(access), renderAccessRules(access.value, shareButton)),
+      : h('section', {}, renderHeading('How to connect'), renderConnection(share, access.value?.rules ?? [])),
+    access && h('section', {}, renderHeading('Access rules', shareButton(actions.allow, { protocol: share.protocol, locations: share.locations }), projectCommand('access', 'list', share.name)), renderError(access), renderAccessRules(access.value, shareButton)),
     h('section', {}, renderHeading('Snapshots', projectCommand('snapshot', 'list', short)), renderError(snapshots), renderSnapshots([...snapshots.rows.values()], shareButton, one => snapshotLink(session, share, one))),
     h('section', {}, renderHeading('Schedules', !schedules.rows.size && shareButton(scheduleActions.snapshots), !plan && shareButton(scheduleActions.backups), projectCommand('schedule', 'list', short)),
       renderError(schedules), plans && renderError(plans), renderSchedules(session, [...[...schedules.rows.values()].map(snapshotRow), ...(plan ? [backupRow(plan)] : [])])),
@@ -116,7 +116,7 @@ function renderAccessRules(answer, shareButton) {
   if (!answer) return null;
   if (!answer.rules?.length) return h('p', { class: 'empty' }, 'No access rules yet. Clients need one to connect.');
   return renderTable('Access rules', ['Who', 'Kind', 'Access', 'State', 'Actions'], answer.rules.map(rule => [
-    rule.who, rule.kind, ...ruleCells(rule), shareButton(actions.deny, { rule: rule.id, kind: rule.kind, who: rule.who })]));
+    loginOf(rule), rule.kind, ...ruleCells(rule), shareButton(actions.deny, { rule: rule.id, kind: rule.kind, who: rule.who })]));
 }
 
 function renderAttachments(rules, shareButton) {

@@ -99,6 +99,7 @@ export function createTable({ caption, columns, noun, empty, renderSelection = n
     on.disabled = from + PAGE >= found.length;
   };
 
+  draw();
   return {
     element,
     update(newest, select = () => true) {

@@ -116,3 +116,14 @@ func TestDataFromOutsideStartsWithOneReplica(t *testing.T) {
 		t.Errorf("manage: %v, %v", managed, err)
 	}
 }
+
+func TestMemberLearnsServedProtocols(t *testing.T) {
+	c := newTestCluster(t, 2)
+	pool := *c.machine.View().Pool(cairn.MakePoolID(c.nodeByName("n2").id, "data"))
+	pool.Protocols, pool.Capabilities = []cairn.Protocol{cairn.ProtocolNBD}, []cairn.Capability{cairn.CapVolumeSMB}
+	c.mustApply(&fsm.RegisterPools{Node: pool.Node, Pools: []cairn.Pool{pool}})
+	list, err := c.newUserClient("ann", cairn.UserMember, "web").Types().ListTypes(t.Context(), &pb.ListTypesRequest{})
+	if want := []string{"webdav", "smb", "nbd"}; err != nil || !slices.Equal(list.GetServedProtocols(), want) {
+		t.Errorf("served protocols = %v, %v, want %v", list.GetServedProtocols(), err, want)
+	}
+}

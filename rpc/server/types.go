@@ -322,7 +322,7 @@ func (s *typeService) ListTypes(ctx context.Context, req *pb.ListTypesRequest) (
 	if err != nil {
 		return nil, err
 	}
-	response := &pb.ListTypesResponse{}
+	response := &pb.ListTypesResponse{ServedProtocols: listServedProtocols(v)}
 	for t := range filter(v.Types(), callerOf(ctx).canSeeType) {
 		response.Types = append(response.Types, callerOf(ctx).visibleTypePB(v, t))
 	}
@@ -335,6 +335,19 @@ func (s *typeService) ListTypes(ctx context.Context, req *pb.ListTypesRequest) (
 		slices.SortFunc(response.Types, func(a, b *pb.ShareType) int { return strings.Compare(a.GetName(), b.GetName()) })
 	}
 	return response, nil
+}
+
+// listServedProtocols returns the protocols that some pool serves, directly or on a volume.
+func listServedProtocols(v *fsm.View) (served []string) {
+	for _, protocol := range slices.Concat(cairn.Protocols(cairn.FormatFiles), cairn.Protocols(cairn.FormatBlock)) {
+		for pool := range v.Pools() {
+			if slices.Contains(pool.Protocols, protocol) || slices.Contains(pool.Capabilities, protocol.VolumeCapability()) {
+				served = append(served, string(protocol))
+				break
+			}
+		}
+	}
+	return served
 }
 
 // unstoredTypePB converts a built-in type that gets its ID only when it is stored.

@@ -23,6 +23,7 @@ func TestDailyActions(t *testing.T) {
 	s.testGraphShowsHoverValue()
 	s.testMountCommands()
 	s.testButtonNamesContainLabels()
+	s.testBehindProxy()
 
 	for _, project := range []string{"ops", "web"} {
 		user := s.logIn(project, project == "ops")
@@ -30,6 +31,7 @@ func TestDailyActions(t *testing.T) {
 			user.goToPage("projects")
 			user.perform("Create a project", "", "name", project)
 		}
+		user.testOffersOnlyServedProtocols()
 		user.testShare()
 		user.testVolume()
 		user.testSeveralRows()
@@ -39,18 +41,30 @@ func TestDailyActions(t *testing.T) {
 
 // testMountCommands checks the protocols that the test cluster does not serve.
 func (s *consoleFixture) testMountCommands() {
-	for _, test := range []struct{ protocol, locations, want string }{
-		{"nfs", "10.0.0.1:/srv/cairn/ID", "mount -t nfs -o hard 10.0.0.1:/srv/cairn/ID /mnt/docs"},
-		{"nfs", "nfs://[fd00::1]:2050/srv/cairn/ID", "mount -t nfs -o hard,vers=4,port=2050 '[fd00::1]:/srv/cairn/ID' /mnt/docs"},
-		{"smb", "smb://10.0.0.1:4450/ID", "mount -t cifs -o username=USER,hard,port=4450 //10.0.0.1/ID /mnt/docs"},
-		{"smb", "smb://10.0.0.1/ID smb://10.0.0.1/web~docs", `net use Z: \\10.0.0.1\web~docs /user:USER *`},
+	const ann, host = `{ kind: 'user', who: 'ann', login: 'shop+ann' }`, `{ kind: 'ip', who: '10.0.0.7' }`
+	for name, test := range map[string]struct{ protocol, locations, rule, want string }{
+		"NFS":             {"nfs", "10.0.0.1:/srv/cairn/ID", host, "mkdir -p /mnt/docs && mount -t nfs -o hard 10.0.0.1:/srv/cairn/ID /mnt/docs"},
+		"NFS with a port": {"nfs", "nfs://[fd00::1]:2050/srv/cairn/ID", host, "mount -t nfs -o hard,vers=4,port=2050 '[fd00::1]:/srv/cairn/ID' /mnt/docs"},
+		"SMB user":        {"smb", "smb://10.0.0.1:4450/ID", ann, "mount -t cifs -o username=shop+ann,hard,port=4450 //10.0.0.1/ID /mnt/docs"},
+		"SMB guest":       {"smb", "smb://10.0.0.1/ID", host, "mount -t cifs -o guest,hard //10.0.0.1/ID /mnt/docs"},
+		"Windows":         {"smb", "smb://10.0.0.1/ID smb://10.0.0.1/shop~docs", ann, `net use Z: \\10.0.0.1\shop~docs /user:shop+ann *`},
+		// The line for Windows, which has no safe quotes, would come between these two.
+		"special characters": {"webdav", "https://n1/ID/", `{ kind: 'user', who: "o'neil $x" }`, `-o 'username=o'\''neil $x' https://n1/ID/ /mnt/docsCopymacOS`},
 	} {
 		script := fmt.Sprintf(`import('./connect.js').then(module => module.renderConnection(
-			{ id: 'ID', name: 'docs', protocol: %q, locations: %q.split(' ').map(url => ({ url })) }).textContent)`, test.protocol, test.locations)
+			{ id: 'ID', name: 'docs', protocol: %q, locations: %q.split(' ').map(url => ({ url })) }, [%s])[0].textContent)`, test.protocol, test.locations, test.rule)
 		if got := runActionForResult(s.page, chromedp.Evaluate[string](script, chromedp.EvalAwaitPromise)); !strings.Contains(got, test.want) {
-			s.t.Errorf("locations %s: got %q, want %q in it", test.locations, got, test.want)
+			s.t.Errorf("%s: got %q, want %q in it", name, got, test.want)
 		}
 	}
+}
+
+// testOffersOnlyServedProtocols relies on a test cluster without NFS and SMB.
+func (u dailyUser) testOffersOnlyServedProtocols() {
+	u.goToPage("shares")
+	u.click("Create a share")
+	u.awaitScript(`[...document.querySelectorAll('dialog [name=protocol] option')].map(option => option.value).join() === ',webdav'`)
+	u.awaitScript(`(document.querySelector('dialog')?.close(), !document.querySelector('dialog'))`)
 }
 
 // testButtonNamesContainLabels checks every action, because users of speech input say the visible
@@ -86,7 +100,7 @@ func (u dailyUser) removeStandby() {
 func (u dailyUser) testShare() {
 	u.create("share", "docs", " --proto webdav", "protocol", "webdav")
 	id := u.getShare(u.project, "docs").GetId()
-	u.awaitText("main", "How to connect", "mount -t davfs https://", "/shares/"+id+"/ /mnt/docs", "net use Z:")
+	u.awaitText("main", "How to connect", "mount -t davfs -o username=USER https://", "/shares/"+id+"/ /mnt/docs", "net use Z:")
 	u.perform("Extend share/docs", "cairn share extend docs 0.125GiB", "amount", "0.125", "unit", "GiB")
 	u.awaitText(".tile", "128MiB")
 	u.perform("Change the type of share/docs", "cairn share set docs --type replicated", "type", "replicated")

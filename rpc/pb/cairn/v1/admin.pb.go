@@ -323,9 +323,11 @@ func (x *ListTypesRequest) GetIncludeBuiltIn() bool {
 type ListTypesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// In order of name.
-	Types         []*ShareType `protobuf:"bytes,1,rep,name=types,proto3" json:"types,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Types []*ShareType `protobuf:"bytes,1,rep,name=types,proto3" json:"types,omitempty"`
+	// The protocols that at least one pool serves, for any type.
+	ServedProtocols []string `protobuf:"bytes,2,rep,name=served_protocols,json=servedProtocols,proto3" json:"served_protocols,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *ListTypesResponse) Reset() {
@@ -361,6 +363,13 @@ func (*ListTypesResponse) Descriptor() ([]byte, []int) {
 func (x *ListTypesResponse) GetTypes() []*ShareType {
 	if x != nil {
 		return x.Types
+	}
+	return nil
+}
+
+func (x *ListTypesResponse) GetServedProtocols() []string {
+	if x != nil {
+		return x.ServedProtocols
 	}
 	return nil
 }
@@ -3569,9 +3578,10 @@ const file_cairn_v1_admin_proto_rawDesc = "" +
 	"\x04type\x18\x01 \x01(\v2\x13.cairn.v1.ShareTypeR\x04type\"`\n" +
 	"\x10ListTypesRequest\x12\"\n" +
 	"\x04read\x18\x01 \x01(\v2\x0e.cairn.v1.ReadR\x04read\x12(\n" +
-	"\x10include_built_in\x18\x02 \x01(\bR\x0eincludeBuiltIn\">\n" +
+	"\x10include_built_in\x18\x02 \x01(\bR\x0eincludeBuiltIn\"i\n" +
 	"\x11ListTypesResponse\x12)\n" +
-	"\x05types\x18\x01 \x03(\v2\x13.cairn.v1.ShareTypeR\x05types\"\x8a\x01\n" +
+	"\x05types\x18\x01 \x03(\v2\x13.cairn.v1.ShareTypeR\x05types\x12)\n" +
+	"\x10served_protocols\x18\x02 \x03(\tR\x0fservedProtocols\"\x8a\x01\n" +
 	"\x0eGetTypeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\"\n" +
 	"\x04read\x18\x02 \x01(\v2\x0e.cairn.v1.ReadR\x04read\x12\x16\n" +
