@@ -1,7 +1,8 @@
 package cairn
 
 // BackupPlan specifies when a share is backed up, which backups are retained, and the repository
-// that stores them. When and Keep have the same syntax as in Schedule.
+// that stores them. When and Keep have the same syntax as in Schedule. A share follows the first
+// plan that is not zero: its own, its project's, its type's. When is Never in a plan that opts out.
 type BackupPlan struct {
 	When       string
 	Keep       string

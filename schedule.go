@@ -7,5 +7,5 @@ type Schedule struct {
 	Keep string
 }
 
-// Never is the Schedule.When value with which a share opts out of its type's snapshot schedule.
+// Never is the value of When that opts out of an inherited schedule of snapshots or backups.
 const Never = "never"

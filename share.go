@@ -30,7 +30,7 @@ type Share struct {
 	Group GroupID `since:"3"`
 	// Protected prevents deletion of the share until a user clears the flag.
 	Protected bool `since:"3"`
-	// Backups is the share's backup schedule. The zero value disables scheduled backups.
+	// Backups is the share's backup schedule. The zero value inherits; see BackupPlan.
 	Backups BackupPlan `since:"3"`
 	// Bin is set while the share is in the recycle bin. The share then counts against no quota.
 	Bin Bin `since:"3"`

@@ -47,6 +47,8 @@ type ShareType struct {
 	// OptionalReplicas is true if shares can have standbys although Replication is not set. A
 	// built-in type gets it with its first update.
 	OptionalReplicas bool `since:"8"`
+	// Backups is the backup schedule of the shares that have none, and whose project has none.
+	Backups BackupPlan `json:",omitzero" since:"9"`
 }
 
 // Values of ShareType.RebuildAfter.

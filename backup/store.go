@@ -165,7 +165,7 @@ func (s *Store) Made(ctx context.Context, name string, share cairn.ShareID) (mad
 	all, err := r.List(ctx)
 	for _, b := range all {
 		if b.Of.ID == share && b.Planned {
-			made = append(made, saver.Backup{ID: b.ID, At: b.At.UnixNano()})
+			made = append(made, saver.Backup{ID: b.ID, At: b.At.UnixNano(), Project: b.Of.Project})
 		}
 	}
 	return made, err

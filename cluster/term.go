@@ -146,8 +146,10 @@ func runEvery(ctx context.Context, interval time.Duration, call func()) {
 func (n *Node) initCluster(ctx context.Context) error {
 	cluster := n.View().Cluster()
 	if cluster == nil && n.identity.Founder != nil {
+		row := n.identity.Cluster
+		row.MinPasswordLength = cairn.DefaultMinPasswordLength
 		// failpoint: founding
-		_, err := n.applyLocally(ctx, &fsm.InitCluster{Cluster: n.identity.Cluster, Admin: *n.identity.Founder})
+		_, err := n.applyLocally(ctx, &fsm.InitCluster{Cluster: row, Admin: *n.identity.Founder})
 		// failpoint: founded
 		return err
 	}

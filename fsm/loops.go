@@ -30,7 +30,7 @@ func (c *ReportLoops) apply(tx *Tx) (string, error) {
 			continue
 		}
 		removeRow(tx, tx.failures, loopFailureKey(c.Node, id))
-		if s := tx.Share(cairn.ShareID(old.Owner)); id.Loop == cairn.LoopBackup && s != nil && s.Backups == (cairn.BackupPlan{}) {
+		if s := tx.Share(cairn.ShareID(old.Owner)); id.Loop == cairn.LoopBackup && s != nil && tx.BackupPlanOf(s) == (cairn.BackupPlan{}) {
 			continue // The loop stopped because its schedule was removed, so emit no recovery event.
 		}
 		if ref, project, ok := tx.ResourceByID(old.Owner); ok {

@@ -21,6 +21,7 @@ type UpdateProject struct {
 	ID                       cairn.ProjectID
 	DisplayName, Description *string
 	Disabled                 *bool
+	Backups                  *cairn.BackupPlan `since:"9"`
 }
 
 // DeleteProject deletes a project with its grants and API tokens. Its resources remain.
@@ -42,7 +43,7 @@ func (c *CreateProject) apply(tx *Tx) (string, error) {
 			row.ID = c.Fallback
 		}
 	}
-	if err := cmp.Or(cairn.CheckName("project", string(row.ID)), tx.checkProjectDisplayName(&row)); err != nil {
+	if err := cmp.Or(cairn.CheckName("project", string(row.ID)), tx.checkProjectDisplayName(&row), tx.checkInheritedBackupPlan(row.Backups)); err != nil {
 		return "", err
 	}
 	if getRow(tx.projects, string(row.ID)) != nil {
@@ -51,6 +52,7 @@ func (c *CreateProject) apply(tx *Tx) (string, error) {
 	removeRow(tx, tx.tombstones, tombstoneKey(cairn.KindProject, string(row.ID)))
 	putRow(tx, tx.projects, &row)
 	tx.emitProjectEvent("project.created", row.ID)
+	tx.emitBackupPlanEvent(row.ID, projectRef(row.ID), cairn.BackupPlan{}, row.Backups)
 	return string(row.ID), nil
 }
 
@@ -63,11 +65,13 @@ func (c *UpdateProject) apply(tx *Tx) (string, error) {
 	setIfNotNil(&row.DisplayName, c.DisplayName)
 	setIfNotNil(&row.Description, c.Description)
 	setIfNotNil(&row.Disabled, c.Disabled)
-	if err := tx.checkProjectDisplayName(&row); err != nil || row == *old {
+	setIfNotNil(&row.Backups, c.Backups)
+	if err := cmp.Or(tx.checkProjectDisplayName(&row), tx.checkInheritedBackupPlan(row.Backups)); err != nil || row == *old {
 		return string(c.ID), err
 	}
 	putRow(tx, tx.projects, &row)
 	tx.emitProjectEvent("project.updated", c.ID)
+	tx.emitBackupPlanEvent(c.ID, projectRef(c.ID), old.Backups, row.Backups)
 	return string(c.ID), nil
 }
 
@@ -84,6 +88,9 @@ func (c *DeleteProject) apply(tx *Tx) (string, error) {
 		return "", notFoundError(cairn.KindProject, c.ID)
 	case c.ID == cairn.DefaultProject:
 		return "", wrapf(cairn.ErrPrecondition, "project %s: is built in and cannot be deleted", c.ID)
+	}
+	if err := tx.checkBackupPlanUnused(c.ID); err != nil {
+		return "", err
 	}
 	for _, user := range slices.Collect(tx.Users()) {
 		if user.Project == c.ID {
@@ -104,7 +111,11 @@ func (c *DeleteProject) apply(tx *Tx) (string, error) {
 }
 
 func (tx *Tx) emitProjectEvent(kind string, id cairn.ProjectID) {
-	tx.emitEvent(kind, id, cairn.Ref{Kind: cairn.KindProject, Name: string(id)}, id)
+	tx.emitEvent(kind, id, projectRef(id), id)
+}
+
+func projectRef(id cairn.ProjectID) cairn.Ref {
+	return cairn.Ref{Kind: cairn.KindProject, Name: string(id)}
 }
 
 // Project returns a project, or nil if it was deleted or nothing refers to it.

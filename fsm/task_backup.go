@@ -113,7 +113,7 @@ func (c *StartBackup) apply(tx *Tx) (string, error) {
 	}
 	planned := c.Node != ""
 	switch running := tx.RunningBackupsOf(c.Share); {
-	case planned && (tx.Replica(share.Active).Node != c.Node || share.Backups.Repository != c.Repository):
+	case planned && (tx.Replica(share.Active).Node != c.Node || tx.BackupPlanOf(share).Repository != c.Repository):
 		return "", wrapf(cairn.ErrStale, "%s: node %s has no scheduled backup of it to %s", share.Ref(), c.Node, c.Repository)
 	case len(running) >= maxBackups || planned && len(running) > 0:
 		return "", wrapf(cairn.ErrBusy, "%s: has %s in progress; wait for task %s", share.Ref(), plural(len(running), "backup", "backups"), running[0].ID)

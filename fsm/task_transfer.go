@@ -151,9 +151,7 @@ func (c *AcceptShare) apply(tx *Tx) (string, error) {
 	if tx.hasVersion(tenancyVersion) {
 		tx.transferRules(&row, c.Secrets)
 		tx.emitScheduleEvent(row.Project, row.Ref(), old.Schedule, row.Schedule)
-		if old.Backups != row.Backups {
-			tx.emitEvent("backup.unplanned", row.Project, row.Ref(), row.Ref())
-		}
+		tx.emitBackupPlanEvent(row.Project, row.Ref(), tx.BackupPlanOf(old), tx.BackupPlanOf(&row))
 	}
 	// Emit the event in both projects, because each project sees only its own events.
 	for _, project := range []cairn.ProjectID{old.Project, row.Project} {

@@ -123,7 +123,9 @@ func (c *CreateType) apply(tx *Tx) (string, error) {
 		return "", wrapf(cairn.ErrExists, "type %s: type %s has its identifier; try again", row.Name, other.Name)
 	}
 	putRow(tx, tx.types, &row)
-	tx.emitEvent("type.created", "", cairn.Ref{Kind: cairn.KindType, Name: row.Name}, row.Name)
+	ref := cairn.Ref{Kind: cairn.KindType, Name: row.Name}
+	tx.emitEvent("type.created", "", ref, row.Name)
+	tx.emitBackupPlanEvent("", ref, cairn.BackupPlan{}, row.Backups)
 	return row.Name, nil
 }
 
@@ -176,7 +178,7 @@ func checkType(tx *Tx, t *cairn.ShareType) error {
 	if _, err := t.MinCopies(); err != nil && tx.hasVersion(MirrorsVersion) {
 		return fmt.Errorf("type %s: %w", t.Name, err)
 	}
-	if err := checkTypeAttributes(t); err != nil {
+	if err := cmp.Or(checkTypeAttributes(t), tx.checkInheritedBackupPlan(t.Backups)); err != nil {
 		return fmt.Errorf("type %s: %w", t.Name, err)
 	}
 	return checkMetadata(t.Specs)
@@ -226,6 +228,8 @@ func firstDifferingAttribute(a, b *cairn.ShareType) string {
 		return "display name"
 	case a.Private != b.Private || !slices.Equal(a.Projects, b.Projects):
 		return "project access"
+	case a.Backups != b.Backups && b.Backups.When != "":
+		return "backup schedule"
 	}
 	return ""
 }

@@ -53,6 +53,7 @@ func (c *UpdateType) apply(tx *Tx) (string, error) {
 	}
 	putRow(tx, tx.types, &row)
 	tx.emitEvent("type.updated", "", ref, row.Name)
+	tx.emitBackupPlanEvent("", ref, old.Backups, row.Backups)
 	return string(c.ID), nil
 }
 

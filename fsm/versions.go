@@ -80,6 +80,8 @@ const (
 	tenancyVersion                 = 8 // each project has its own logins, row limits and event retention
 	unsupportedVersion             = 8 // a snapshot that can never be taken fails instead of being retried
 
+	InheritedBackupsVersion = 9 // projects and types have backup schedules, and a share can opt out
+
 	CloudTasksVersion      = 9 // tasks delete backups and notify Nova, and record the format of their share
 	ImageCacheVersion      = 9 // volumes can be clones of cached images
 	EvictionVersion        = 9 // only a lack of disk space purges the recycle bin early, with an event

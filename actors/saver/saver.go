@@ -11,6 +11,7 @@ import (
 	"context"
 	"fmt"
 	"iter"
+	"slices"
 	"time"
 
 	"github.com/cairn-storage/cairn"
@@ -29,6 +30,8 @@ type Viewer interface {
 type Backup struct {
 	ID string
 	At int64 // Time of the backup, in Unix nanoseconds.
+	// Project owned the share at that time. It is empty if the Store does not know it.
+	Project cairn.ProjectID
 }
 
 // Store manages scheduled backups and ignores all other backups. Made lists a share's scheduled
@@ -61,7 +64,7 @@ const callTimeout = 10 * time.Second
 // HasBackupPlan reports whether the share is available and has a backup plan, and the given node is
 // responsible for running that plan.
 func HasBackupPlan(v *fsm.View, s *cairn.Share, node cairn.NodeID) bool {
-	if s == nil || s.Deleted() || s.Status != cairn.StatusAvailable || s.Backups == (cairn.BackupPlan{}) {
+	if s == nil || s.Deleted() || s.Status != cairn.StatusAvailable || v.BackupPlanOf(s) == (cairn.BackupPlan{}) {
 		return false
 	}
 	active := v.Replica(s.Active)
@@ -75,12 +78,14 @@ func KeysToWake(v *fsm.View, node cairn.NodeID, changes []fsm.Change) iter.Seq[a
 		wake := func(id cairn.ShareID) bool {
 			return !HasBackupPlan(v, v.Share(id), node) || yield(actors.Key{Kind: cairn.KindBackup, ID: string(id)})
 		}
+		all := changes == nil
 		for _, change := range changes {
+			all = all || change.Table == fsm.TableTypes || change.Table == fsm.TableProjects
 			if change.Table == fsm.TableShares && !wake(cairn.ShareID(change.Key)) {
 				return
 			}
 		}
-		if changes != nil {
+		if !all {
 			return
 		}
 		for r := range v.ReplicasOn(node) {
@@ -94,11 +99,10 @@ func KeysToWake(v *fsm.View, node cairn.NodeID, changes []fsm.Change) iter.Seq[a
 // Reconcile creates a backup if one is due, and otherwise deletes the backups that the plan no
 // longer retains.
 func (a *Actor) Reconcile(ctx context.Context, id string) (actors.Outcome, error) {
-	share, err := a.readShareIfBackedUpHere(ctx, cairn.ShareID(id))
+	share, plan, err := a.readShareIfBackedUpHere(ctx, cairn.ShareID(id))
 	if share == nil || err != nil {
 		return actors.Outcome{}, err
 	}
-	plan := share.Backups
 	when, whenErr := schedule.ParseWhen(plan.When)
 	keep, keepErr := schedule.ParseKeep(plan.Keep)
 	// The plan has syntax from a newer version, or a time zone that this host lacks.
@@ -117,6 +121,9 @@ func (a *Actor) Reconcile(ctx context.Context, id string) (actors.Outcome, error
 	if err != nil {
 		return actors.Outcome{}, err
 	}
+	// After a transfer, the earlier backups belong to the previous project. The new project's plan
+	// must neither count on them nor expire them.
+	backups = slices.DeleteFunc(slices.Clone(backups), func(b Backup) bool { return b.Project != "" && b.Project != share.Project })
 	due := when.NextDue(max(newestBackupTime(backups), a.cancelledAt), a.Now())
 	if !due.IsZero() && !due.After(a.Now()) {
 		actors.SetStep(ctx, "back up to "+plan.Repository)
@@ -137,20 +144,20 @@ func (a *Actor) Reconcile(ctx context.Context, id string) (actors.Outcome, error
 	return actors.Outcome{Again: max(due.Sub(a.Now())*9/10, time.Second)}, nil
 }
 
-// readShareIfBackedUpHere returns the share if this node runs its backup plan, and nil otherwise.
-// The read is linearizable, because a stale plan could delete backups that the current plan
-// retains.
-func (a *Actor) readShareIfBackedUpHere(ctx context.Context, id cairn.ShareID) (*cairn.Share, error) {
+// readShareIfBackedUpHere returns the share and its backup plan if this node runs that plan, and nil
+// otherwise. The read is linearizable, because a stale plan could delete backups that the current
+// plan retains.
+func (a *Actor) readShareIfBackedUpHere(ctx context.Context, id cairn.ShareID) (*cairn.Share, cairn.BackupPlan, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout*time.Duration(max(1, a.Patience)))
 	defer cancel()
 	view, err := a.Viewer.ReadView(ctx)
 	if err != nil {
-		return nil, fmt.Errorf("backup: %w", err)
+		return nil, cairn.BackupPlan{}, fmt.Errorf("backup: %w", err)
 	}
 	if share := view.Share(id); HasBackupPlan(view, share, a.Node) {
-		return share, nil
+		return share, view.BackupPlanOf(share), nil
 	}
-	return nil, nil
+	return nil, cairn.BackupPlan{}, nil
 }
 
 func newestBackupTime(backups []Backup) (at int64) {

@@ -28,7 +28,7 @@ func (s *fakeStore) Made(_ context.Context, repository string, share cairn.Share
 }
 
 func (s *fakeStore) Make(context.Context, string, cairn.ShareID) error {
-	s.backups = append(s.backups, Backup{s.now.Format("02 15:04"), s.now.UnixNano()})
+	s.backups = append(s.backups, Backup{ID: s.now.Format("02 15:04"), At: s.now.UnixNano()})
 	return nil
 }
 
@@ -131,4 +131,19 @@ func TestBackupPlanCreatesAndExpiresBackups(t *testing.T) {
 	s.fail = nil
 	reconcile()
 	wantBackups("after the plan was removed", "26 05:20, 28 07:20")
+}
+
+func TestInheritedPlanIgnoresBackupsOfPreviousProject(t *testing.T) {
+	m, s := newMachine(t), &fakeStore{now: time.Date(2026, 12, 22, 1, 20, 0, 0, time.UTC)}
+	s.backups = []Backup{{ID: "before the transfer", At: s.now.Add(-time.Minute).UnixNano(), Project: "other"}}
+	m.mustApply(&fsm.UpdateProject{ID: cairn.DefaultProject, Backups: &cairn.BackupPlan{When: "1d", Keep: "1", Repository: "offsite"}})
+	a := &Actor{Node: "n1", Viewer: m, Store: s, Now: func() time.Time { return s.now }, Turns: make(chan struct{}, 1)}
+	for range 2 {
+		if _, err := a.Reconcile(t.Context(), "s"); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if len(s.backups) != 2 {
+		t.Errorf("got %v, want the old backup and a new one", s.backups)
+	}
 }

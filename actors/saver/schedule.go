@@ -45,7 +45,7 @@ func (w *Workers) runBackupSchedule(ctx context.Context, view *fsm.View, s *cair
 	found, _ := w.scheduledRuns.Load(s.ID)
 	run, _ := found.(scheduledRun)
 	switch last := view.TaskByID(run.task); {
-	case last == nil || last.State == cairn.TaskSucceeded || last.Repository != s.Backups.Repository:
+	case last == nil || last.State == cairn.TaskSucceeded || last.Repository != view.BackupPlanOf(s).Repository:
 		w.scheduledRuns.Delete(s.ID)
 	case last.State == cairn.TaskCancelled:
 		actor.cancelledAt = last.StartedAt

@@ -56,7 +56,7 @@ func longRunningSteps(view *fsm.View, share *cairn.Share) (steps []Step) {
 			steps = append(steps, Step{Action: Backup, Task: task.ID})
 		}
 	}
-	if isAvailableAndNotRecycled(share) && share.Backups != (cairn.BackupPlan{}) {
+	if isAvailableAndNotRecycled(share) && view.BackupPlanOf(share) != (cairn.BackupPlan{}) {
 		steps = append(steps, Step{Action: ScheduledBackup})
 	}
 	return steps
@@ -120,7 +120,8 @@ func (a *Actor) Interrupt(view *fsm.View, changes []fsm.Change) {
 		}
 		return true
 	}
-	if changes == nil {
+	mayChangeInheritedPlan := func(c fsm.Change) bool { return c.Table == fsm.TableTypes || c.Table == fsm.TableProjects }
+	if changes == nil || slices.ContainsFunc(changes, mayChangeInheritedPlan) {
 		a.running.Range(check)
 		return
 	}

@@ -76,3 +76,25 @@ func TestLongStepRunsConcurrentlyAndIsInterrupted(t *testing.T) {
 		})
 	}
 }
+
+func TestProjectBackupPlanStartsAndInterruptsLongStep(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f, causes := newFixture(t), make(chan error, 2)
+		f.first.Workers = map[Action]Worker{
+			ScheduledBackup: func(ctx context.Context, _ *fsm.View, _ *cairn.Share, _ Step) (actors.Outcome, error) {
+				<-ctx.Done()
+				causes <- context.Cause(ctx)
+				return actors.Outcome{}, ctx.Err()
+			},
+		}
+		f.startActor(f.first)
+		for _, plan := range []cairn.BackupPlan{{When: "1d", Keep: "3", Repository: "vault"}, {}} {
+			advanceTime(time.Second)
+			f.mustApply(&fsm.UpdateProject{ID: cairn.DefaultProject, Backups: &plan})
+		}
+		advanceTime(time.Second)
+		if len(causes) != 1 || !errors.Is(<-causes, ErrInterrupted) {
+			t.Error("the step did not start, or was not interrupted")
+		}
+	})
+}

@@ -65,6 +65,10 @@ func affectedShares(v *fsm.View, node cairn.NodeID, changes []fsm.Change) (share
 		switch change.Table {
 		case fsm.TableTypes:
 			all = true
+		case fsm.TableProjects: // Shares inherit the project's backup plan.
+			for s := range v.Shares(cairn.ProjectID(change.Key)) {
+				shares = append(shares, s.ID)
+			}
 		case fsm.TableShares: // The share row also changes when another replica becomes active.
 			shares = append(shares, cairn.ShareID(change.Key))
 		case fsm.TableSnapshots:

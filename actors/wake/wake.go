@@ -87,7 +87,7 @@ func (d *Dispatcher) queueChanges(changes []fsm.Change) {
 	d.all = d.all || changes == nil
 	for _, change := range changes {
 		switch change.Table {
-		case fsm.TableReplicas, fsm.TableShares, fsm.TableSnapshots, fsm.TableTypes, fsm.TableGroups,
+		case fsm.TableReplicas, fsm.TableShares, fsm.TableSnapshots, fsm.TableTypes, fsm.TableProjects, fsm.TableGroups,
 			fsm.TableGroupSnapshots, fsm.TableMoves, fsm.TableTasks, fsm.TableRunningTasks, fsm.TableShareServers, fsm.TableNodes:
 			d.pending = append(d.pending, change)
 		}

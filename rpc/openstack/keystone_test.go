@@ -66,7 +66,7 @@ func TestKeystoneTokensEnd(t *testing.T) {
 		"revoked":          {"DELETE" + tokensPath},
 		"deleted":          {"DELETE /identity/v3/users/NAME"},
 		"disabled":         {"PATCH /identity/v3/users/NAME", `{"user": {"enabled": false}}`},
-		"new-password":     {"POST /identity/v3/users/NAME/password", `{"user": {"password": "new", "original_password": "` + password + `"}}`},
+		"new-password":     {"POST /identity/v3/users/NAME/password", `{"user": {"password": "new password", "original_password": "` + password + `"}}`},
 		"no-role":          {"DELETE /identity/v3/projects/NAME/users/NAME/roles/member"},
 		"project-disabled": {"PATCH /identity/v3/projects/NAME", `{"project": {"enabled": false}}`},
 		"project-deleted":  {"DELETE /identity/v3/projects/NAME"},
@@ -86,6 +86,16 @@ func TestKeystoneTokensEnd(t *testing.T) {
 	}
 }
 
+func TestNewClusterRejectsShortPasswords(t *testing.T) {
+	t.Parallel()
+	c := startCloud(t)
+	// Seven characters in more than eight bytes.
+	c.admin.expect(400, "POST /identity/v3/users", `{"user": {"name": "ann", "password": "ééééééé"}}`)
+	c.admin.expect(201, "POST /identity/v3/users", `{"user": {"name": "ann", "password": "12345678"}}`)
+	c.admin.expect(400, "PATCH /identity/v3/users/ann", `{"user": {"password": "a"}}`)
+	c.admin.expect(400, "POST /identity/v3/users/admin/password", `{"user": {"password": "a", "original_password": "`+password+`"}}`)
+}
+
 func TestKeystoneNamesAreNotInherited(t *testing.T) {
 	t.Parallel()
 	c := startCloud(t)
@@ -93,12 +103,12 @@ func TestKeystoneNamesAreNotInherited(t *testing.T) {
 	c.admin.expect(204, "DELETE /identity/v3/users/ann", "")
 	c.admin.expect(204, "DELETE /identity/v3/projects/ann", "")
 	project := c.admin.expect(201, "POST /identity/v3/projects", `{"project": {"name": "ann"}}`).get("project.id")
-	user := c.admin.expect(201, "POST /identity/v3/users", `{"user": {"name": "ann", "password": "new"}}`).get("user.id")
+	user := c.admin.expect(201, "POST /identity/v3/users", `{"user": {"name": "ann", "password": "new password"}}`).get("user.id")
 	if project == "ann" || user == "ann" {
 		t.Errorf("got project %s and user %s, want new IDs", project, user)
 	}
 	c.admin.expect(204, "PUT /identity/v3/projects/"+project+"/users/"+user+"/roles/member", "")
-	c.loginWith(passwordLogin("ann", "new", projectScope("ann"))).expect(404, "GET /share/v2/shares/"+share, "")
+	c.loginWith(passwordLogin("ann", "new password", projectScope("ann"))).expect(404, "GET /share/v2/shares/"+share, "")
 	c.admin.expect(200, "GET /share/v2/shares/"+share, "")
 }
 

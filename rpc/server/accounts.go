@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"strings"
+	"unicode/utf8"
 
 	"github.com/google/uuid"
 
@@ -44,6 +45,14 @@ func checkShortText(what, text string) error {
 func (s *Server) hashOptionalPassword(ctx context.Context, text string) (string, error) {
 	if text == "" {
 		return "", nil
+	}
+	return s.hashNewPassword(ctx, text)
+}
+
+// hashNewPassword enforces the cluster's minimum length. Logins do not, so old passwords stay valid.
+func (s *Server) hashNewPassword(ctx context.Context, text string) (string, error) {
+	if c := s.cfg.State.View().Cluster(); c != nil && int64(utf8.RuneCountInString(text)) < c.MinPasswordLength {
+		return "", fmt.Errorf("password: is too short; choose one with at least %d characters: %w", c.MinPasswordLength, cairn.ErrInvalid)
 	}
 	return s.passwords.Hash(ctx, text)
 }
@@ -108,7 +117,7 @@ func (s *accountService) SetPassword(ctx context.Context, req *pb.SetPasswordReq
 			return nil, err
 		}
 	}
-	hash, err := s.passwords.Hash(ctx, req.GetPassword())
+	hash, err := s.hashNewPassword(ctx, req.GetPassword())
 	if err != nil {
 		return nil, err
 	}

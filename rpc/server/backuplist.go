@@ -118,7 +118,7 @@ func (s *backupService) usableRepositories(ctx context.Context) ([]string, error
 			return nil, err
 		}
 		for share := range v.Shares("") {
-			names = append(names, share.Backups.Repository)
+			names = append(names, v.BackupPlanOf(share).Repository)
 		}
 	}
 	slices.Sort(names)

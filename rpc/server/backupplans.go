@@ -2,6 +2,7 @@ package server
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"time"
 
@@ -12,19 +13,16 @@ import (
 
 // PlanBackups sets or removes a share's backup schedule.
 func (s *backupService) PlanBackups(ctx context.Context, req *pb.PlanBackupsRequest) (*pb.PlanBackupsResponse, error) {
-	times, err := s.parseSchedule(req.GetWhen(), req.GetKeep())
+	plan, err := s.parseBackupSchedule(&pb.BackupSchedule{When: req.GetWhen(), Keep: req.GetKeep(), Repository: req.GetRepository()})
 	if err != nil {
 		return nil, err
 	}
-	if req.GetRepository() != "" {
-		if err := checkRepositoryName(req.GetRepository()); err != nil {
-			return nil, err
-		}
-	}
-	plan := cairn.BackupPlan{When: times.When, Keep: times.Keep, Repository: req.GetRepository()}
 	command := func(id cairn.ShareID) fsm.Command { return &fsm.PlanBackups{Share: id, Plan: plan} }
 	out, share, err := s.commitShareCommand(ctx, req.GetMutation(), req.GetShare(), req.GetProject(),
 		func(v *fsm.View, share *cairn.Share) (fsm.Command, error) {
+			if plan.When == cairn.Never && v.CommandVersion() < fsm.InheritedBackupsVersion {
+				plan = cairn.BackupPlan{} // The share can inherit nothing yet.
+			}
 			return command(share.ID), s.checkCanBackUp(ctx, v, share, plan.Repository)
 		}, command)
 	if err != nil {
@@ -35,16 +33,84 @@ func (s *backupService) PlanBackups(ctx context.Context, req *pb.PlanBackupsRequ
 			return nil, objectDeletedError(cairn.KindShare, out.id)
 		}
 	}
-	return &pb.PlanBackupsResponse{Plan: backupPlanPB(share, plan)}, nil
+	planned := *share
+	planned.Backups = plan
+	return &pb.PlanBackupsResponse{Plan: backupPlanPB(out.view, &planned)}, nil
 }
 
-func backupPlanPB(share *cairn.Share, plan cairn.BackupPlan) *pb.BackupPlan {
+// parseBackupSchedule validates a schedule, which may be nil.
+func (s *Server) parseBackupSchedule(in *pb.BackupSchedule) (cairn.BackupPlan, error) {
+	times, err := s.parseSchedule(in.GetWhen(), in.GetKeep())
+	if err == nil && in.GetRepository() != "" {
+		err = checkRepositoryName(in.GetRepository())
+	}
+	return cairn.BackupPlan{When: times.When, Keep: times.Keep, Repository: in.GetRepository()}, err
+}
+
+// parseInheritedBackupSchedule validates the schedule of a project or type. Its shares may be on any
+// node, so one node with the repository is enough. On the other nodes, they report a failure.
+func (s *Server) parseInheritedBackupSchedule(ctx context.Context, in *pb.BackupSchedule) (cairn.BackupPlan, error) {
+	plan, err := s.parseBackupSchedule(in)
+	checker, ok := s.cfg.Backups.(BackupChecker)
+	if err != nil || !ok || plan.Repository == "" {
+		return plan, err
+	}
+	if err = checker.CheckRepository(ctx, s.cfg.Self, plan.Repository); err == nil {
+		return plan, nil
+	}
+	for node := range s.cfg.State.View().Nodes() {
+		if node.ID != s.cfg.Self && node.State == cairn.NodeUp && checker.CheckRepository(ctx, node.ID, plan.Repository) == nil {
+			return plan, nil
+		}
+	}
+	return plan, err
+}
+
+// parseTypeBackupSchedule is like parseInheritedBackupSchedule, but treats "never" as no schedule,
+// because a type inherits none.
+func (s *Server) parseTypeBackupSchedule(ctx context.Context, in *pb.BackupSchedule) (cairn.BackupPlan, error) {
+	plan, err := s.parseInheritedBackupSchedule(ctx, in)
+	if plan == (cairn.BackupPlan{When: cairn.Never}) {
+		plan.When = ""
+	}
+	return plan, err
+}
+
+// checkMayChangeBackupsByRetype rejects a retype that would end or replace a schedule whose
+// repository is closed to the caller. A shorter retention would delete backups in that repository.
+func (s *Server) checkMayChangeBackupsByRetype(c *caller, v *fsm.View, share *cairn.Share, to *cairn.ShareType) error {
+	plan, from := v.ResolveBackupPlan(share)
+	if from.Kind != cairn.KindType || plan == to.Backups || s.checkRepositoryAccess(c, plan.Repository) == nil {
+		return nil
+	}
+	return fmt.Errorf("%s: follows the backup schedule of type %s, which type %s does not have; this change needs role operator or higher: %w",
+		share.Ref(), share.Type, to.Name, cairn.ErrDenied)
+}
+
+func backupSchedulePB(plan cairn.BackupPlan) *pb.BackupSchedule {
 	if plan == (cairn.BackupPlan{}) {
+		return nil
+	}
+	return &pb.BackupSchedule{When: plan.When, Keep: plan.Keep, Repository: plan.Repository}
+}
+
+// resolveBackupSchedule returns the schedule that applies to a share, or nil, and its origin.
+func resolveBackupSchedule(v *fsm.View, share *cairn.Share) (_ *pb.BackupSchedule, inheritedFrom string) {
+	plan, from := v.ResolveBackupPlan(share)
+	if from.Kind != "" {
+		inheritedFrom = from.String()
+	}
+	return backupSchedulePB(plan), inheritedFrom
+}
+
+func backupPlanPB(v *fsm.View, share *cairn.Share) *pb.BackupPlan {
+	plan, from := resolveBackupSchedule(v, share)
+	if plan == nil {
 		return nil
 	}
 	return &pb.BackupPlan{
 		Share: qualifiedShareName(share), ShareId: string(share.ID), Project: string(share.Project),
-		When: plan.When, Keep: plan.Keep, Repository: plan.Repository,
+		When: plan.GetWhen(), Keep: plan.GetKeep(), Repository: plan.GetRepository(), InheritedFrom: from,
 	}
 }
 
@@ -60,7 +126,7 @@ func (s *backupService) ListBackupPlans(ctx context.Context, req *pb.ListBackupP
 	}
 	response := &pb.ListBackupPlansResponse{}
 	for share := range v.Shares(project) {
-		if plan := backupPlanPB(share, share.Backups); plan != nil {
+		if plan := backupPlanPB(v, share); plan != nil {
 			plan.Failure = backupFailure(v, share)
 			response.Plans = append(response.Plans, plan)
 		}
@@ -84,6 +150,7 @@ func backupFailure(v *fsm.View, share *cairn.Share) string {
 // addRuns reads each repository of the plans once. Only a repository records when a schedule last
 // succeeded.
 func (s *backupService) addRuns(ctx context.Context, plans []*pb.BackupPlan) {
+	plans = slices.DeleteFunc(slices.Clone(plans), func(p *pb.BackupPlan) bool { return p.GetWhen() == cairn.Never })
 	var names []string
 	for _, plan := range plans {
 		names = append(names, plan.GetRepository())

@@ -39,7 +39,7 @@ func TestSetAndListBackupSchedules(t *testing.T) {
 		want                  error
 	}{
 		{"docs", "1s", "3", "offsite", cairn.ErrInvalid}, {"docs", "1d", "", "offsite", cairn.ErrInvalid}, {"docs", "1d", "3", "", cairn.ErrInvalid},
-		{"docs", "1d", "3", "/mnt/usb", cairn.ErrInvalid}, {"docs", "never", "", "", cairn.ErrInvalid}, {"none", "1d", "3", "offsite", cairn.ErrNotFound},
+		{"docs", "1d", "3", "/mnt/usb", cairn.ErrInvalid}, {"docs", "never", "", "offsite", cairn.ErrInvalid}, {"none", "1d", "3", "offsite", cairn.ErrNotFound},
 	} {
 		if err := plan(bad.share, bad.when, bad.keep, bad.to); !errors.Is(err, bad.want) {
 			t.Errorf("%+v: %v", bad, err)

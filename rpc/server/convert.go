@@ -62,6 +62,7 @@ func (d proxyNodes) sharePB(v *fsm.View, s *cairn.Share, task *cairn.Task) *pb.S
 	}
 	out.OfferedUntil, out.MinCopies = formatTimestamp(s.Offer.Until), minCopiesOf(v, s.ID)
 	out.Scrub = scrubPB(v, s.ID)
+	out.BackupSchedule, out.BackupScheduleInheritedFrom = resolveBackupSchedule(v, s)
 	out.DesiredReplicas, out.AllowedZones, out.ApartFrom = int32(v.DesiredReplicas(s)), v.AllowedZones(s), toStrings(s.ApartFrom)
 	if s.Bin.At != 0 {
 		out.Status = map[bool]string{false: string(cairn.StatusDeleting), true: "deleted"}[s.Bin.Closed]

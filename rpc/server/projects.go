@@ -22,8 +22,13 @@ func (s *projectService) CreateProject(ctx context.Context, req *pb.CreateProjec
 	if err := checkProfile(p.GetDisplayName(), p.GetDescription(), p.GetName()); err != nil {
 		return nil, err
 	}
+	backups, err := s.parseInheritedBackupSchedule(ctx, p.GetBackupSchedule())
+	if err != nil {
+		return nil, err
+	}
 	project, err := s.commitProject(ctx, req.GetMutation(), &fsm.CreateProject{Fallback: cairn.ProjectID(randomName()), Project: cairn.Project{
 		ID: cairn.ProjectID(p.GetName()), DisplayName: cmp.Or(p.GetDisplayName(), p.GetName()), Description: p.GetDescription(), Disabled: p.GetDisabled(),
+		Backups: backups,
 	}})
 	return &pb.CreateProjectResponse{Project: project}, err
 }
@@ -33,9 +38,17 @@ func (s *projectService) UpdateProject(ctx context.Context, req *pb.UpdateProjec
 	if err := checkProfile(req.GetDisplayName(), req.GetDescription(), req.GetProject()); err != nil {
 		return nil, err
 	}
-	project, err := s.commitProject(ctx, req.GetMutation(), &fsm.UpdateProject{
+	cmd := &fsm.UpdateProject{
 		ID: cairn.ProjectID(req.GetProject()), DisplayName: req.DisplayName, Description: req.Description, Disabled: req.Disabled,
-	})
+	}
+	if req.GetBackupSchedule() != nil {
+		backups, err := s.parseInheritedBackupSchedule(ctx, req.GetBackupSchedule())
+		if err != nil {
+			return nil, err
+		}
+		cmd.Backups = &backups
+	}
+	project, err := s.commitProject(ctx, req.GetMutation(), cmd)
 	return &pb.UpdateProjectResponse{Project: project}, err
 }
 
@@ -89,5 +102,8 @@ func (s *projectService) ListProjects(ctx context.Context, req *pb.ListProjectsR
 }
 
 func projectPB(p cairn.Project) *pb.Project {
-	return &pb.Project{Id: string(p.ID), Name: string(p.ID), DisplayName: p.DisplayName, Description: p.Description, Disabled: p.Disabled}
+	return &pb.Project{
+		Id: string(p.ID), Name: string(p.ID), DisplayName: p.DisplayName, Description: p.Description, Disabled: p.Disabled,
+		BackupSchedule: backupSchedulePB(p.Backups),
+	}
 }

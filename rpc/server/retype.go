@@ -27,6 +27,9 @@ func (s *shareService) RetypeShare(ctx context.Context, req *pb.RetypeShareReque
 			if shareType == nil || shareType.Name != share.Type && !anyType && !shareType.IsOfferedTo(share.Project) {
 				return nil, typeNotFoundError(req.GetType())
 			}
+			if err := s.checkMayChangeBackupsByRetype(callerOf(ctx), v, share, shareType); err != nil {
+				return nil, err
+			}
 			c := &fsm.RetypeShare{Share: share.ID, Type: shareType.Name, AnyType: anyType}
 			if fsm.NeedsConversion(share, shareType) {
 				c.Task, c.To.ID, response.Why, response.Outage = task, replica, conversionReason, describeConversion(v, share, shareType)

@@ -237,7 +237,7 @@ func typePB(v *fsm.View, t *cairn.ShareType) *pb.ShareType {
 	}
 	out := &pb.ShareType{
 		Id: string(t.ID()), Name: t.Name, Description: t.Description, Format: string(t.Format), Specs: specs, CreatedAt: formatTimestamp(t.CreatedAt),
-		Private: t.Private, Annotations: maps.Clone(t.Annotations), Version: t.Revision + 1,
+		Private: t.Private, Annotations: maps.Clone(t.Annotations), Version: t.Revision + 1, BackupSchedule: backupSchedulePB(t.Backups),
 	}
 	if t.DisplayName != "" {
 		out.DisplayName = new(t.DisplayName)
@@ -284,6 +284,9 @@ func typeChange(m *pb.Mutation, text string, command func(name string) fsm.Comma
 func (s *typeService) CreateType(ctx context.Context, req *pb.CreateTypeRequest) (*pb.CreateTypeResponse, error) {
 	row, err := parseShareType(req.GetType())
 	if err != nil {
+		return nil, err
+	}
+	if row.Backups, err = s.parseTypeBackupSchedule(ctx, req.GetType().GetBackupSchedule()); err != nil {
 		return nil, err
 	}
 	create := changeFromCommand(req.GetMutation(), &fsm.CreateType{Type: row})

@@ -7,6 +7,8 @@ import (
 	"maps"
 	"slices"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/fsm"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
@@ -14,9 +16,13 @@ import (
 
 // UpdateType changes a share type.
 func (s *typeService) UpdateType(ctx context.Context, req *pb.UpdateTypeRequest) (*pb.UpdateTypeResponse, error) {
+	backups, err := s.parseTypeBackupSchedule(ctx, req.GetBackupSchedule())
+	if err != nil {
+		return nil, err
+	}
 	update := change{
 		mutation: req.GetMutation(),
-		build:    func(v *fsm.View) (fsm.Command, error) { return buildTypeUpdate(v, req) },
+		build:    func(v *fsm.View) (fsm.Command, error) { return buildTypeUpdate(v, req, backups) },
 		replay:   func(id string) fsm.Command { return &fsm.UpdateType{ID: cairn.TypeID(id)} },
 	}
 	out, err := s.commitMutation(ctx, update)
@@ -27,8 +33,11 @@ func (s *typeService) UpdateType(ctx context.Context, req *pb.UpdateTypeRequest)
 	if err != nil {
 		return nil, err
 	}
-	t := out.view.TypeByID(cairn.TypeID(out.id))
+	t := out.view.FindType(out.id)
+	create, isCreation := out.cmd.(*fsm.CreateType)
 	switch {
+	case isCreation && out.isDryRun:
+		return &pb.UpdateTypeResponse{Type: unstoredTypePB(out.view, &create.Type)}, nil
 	case t == nil:
 		return nil, objectDeletedError(cairn.KindType, out.id)
 	case out.isDryRun && !out.replayed:
@@ -37,8 +46,14 @@ func (s *typeService) UpdateType(ctx context.Context, req *pb.UpdateTypeRequest)
 	return &pb.UpdateTypeResponse{Type: typePB(out.view, t)}, nil
 }
 
-func buildTypeUpdate(v *fsm.View, req *pb.UpdateTypeRequest) (fsm.Command, error) {
-	if v.UnstoredType(req.GetType()) != nil {
+func buildTypeUpdate(v *fsm.View, req *pb.UpdateTypeRequest, backups cairn.BackupPlan) (fsm.Command, error) {
+	if builtIn := v.UnstoredType(req.GetType()); builtIn != nil {
+		// A backup schedule must be able to precede the first share, so it stores the type.
+		onlyBackups := &pb.UpdateTypeRequest{Mutation: req.GetMutation(), Type: req.GetType(), Version: req.GetVersion(), BackupSchedule: req.GetBackupSchedule()}
+		if req.GetBackupSchedule() != nil && req.GetVersion() <= 1 && proto.Equal(req, onlyBackups) {
+			builtIn.Backups = backups
+			return &fsm.CreateType{Type: *builtIn}, nil
+		}
 		return nil, fmt.Errorf("type %s: is built in, and can be changed after its first use; until then, create a type with this name to replace it: %w", req.GetType(), cairn.ErrPrecondition)
 	}
 	old := v.FindType(req.GetType())
@@ -65,7 +80,10 @@ func buildTypeUpdate(v *fsm.View, req *pb.UpdateTypeRequest) (fsm.Command, error
 	if unset.RebuildAfter = 0; old.RebuildAfter == 0 && row.RebuildAfter == int64(v.RebuildAfter(&unset)) {
 		row = unset
 	}
-	row.Revision = old.Revision
+	row.Revision, row.Backups = old.Revision, old.Backups
+	if req.GetBackupSchedule() != nil {
+		row.Backups = backups
+	}
 	return &fsm.UpdateType{ID: old.ID(), Type: row, RequireUnused: req.GetRequireUnused()}, nil
 }
 

@@ -155,24 +155,24 @@ func (s *loginFixture) awaitAuditEntry(expression string) {
 
 func (s *loginFixture) testPassword() {
 	s.runCLI("user", "add", "ann")
-	s.setPassword("ann", "first")
+	s.setPassword("ann", "first secret")
 	s.openLoginPage()
 	s.submitLogin("user", "ann", "password", "wrong")
 	s.awaitText("[role=alert].fault", "the user name or password is wrong")
 	s.checkAppearance("login")
-	s.submitLogin("password", "first")
+	s.submitLogin("password", "first secret")
 	s.awaitText("[role=alert].fault", "has no role")
 
 	s.runCLI("user", "grant", "ann", "shop", "member")
 	s.runCLI("user", "grant", "ann", "web", "reader")
-	s.logInWithPassword("ann", "first")
+	s.logInWithPassword("ann", "first secret")
 	s.expectResponse("GET", "session", nil, `"user":"ann","role":"member","project":"shop","grants":{"web":"reader"},"method":"password"`)
 	s.expectCreateShare("shop", "by-password", `"answer"`)
 	s.expectCreateShare("web", "by-password", "PermissionDenied")
-	s.setPassword("ann", "second")
+	s.setPassword("ann", "second secret")
 	s.awaitLogout()
 
-	s.logInWithPassword("ann", "second")
+	s.logInWithPassword("ann", "second secret")
 	api, err := s.cluster.API()
 	s.mustSucceed(err)
 	_, err = api.Accounts().UpdateAccount(s.t.Context(), &pb.UpdateAccountRequest{User: "ann", Disabled: new(true)})
@@ -292,6 +292,6 @@ func (s *loginFixture) testProviderOutage() {
 	s.openLoginPage()
 	s.evaluate("document.getElementById('login-oidc').click()")
 	s.awaitText("[role=alert].fault", "cannot reach Glewlwyd")
-	s.setPassword("admin", "third")
-	s.logInWithPassword("admin", "third")
+	s.setPassword("admin", "third secret")
+	s.logInWithPassword("admin", "third secret")
 }

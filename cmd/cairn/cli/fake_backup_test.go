@@ -79,5 +79,6 @@ func (srv *fakeServer) PlanBackups(_ context.Context, in *pb.PlanBackupsRequest)
 func (srv *fakeServer) ListBackupPlans(context.Context, *pb.ListBackupPlansRequest) (*pb.ListBackupPlansResponse, error) {
 	return &pb.ListBackupPlansResponse{Plans: []*pb.BackupPlan{
 		{Share: "docs", Project: "default", When: "1d", Keep: "14x1d", Repository: "offsite"}, {Share: "volume/db", Project: "default", When: "1w", Keep: "8", Repository: "offsite"},
+		{Share: "media", Project: "default", When: "1d", Keep: "7", Repository: "offsite", InheritedFrom: "type/default"},
 	}}, nil
 }

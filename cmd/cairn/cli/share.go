@@ -51,6 +51,7 @@ var shareView = view[*pb.Share]{
 		{Header: "SERVER", Wide: true, Cell: func(_ formatter, s *pb.Share) string { return s.GetServer() }},
 		{Header: "RESTRICTIONS", Wide: true, Cell: formatRestrictions},
 		{Header: "REDUNDANCY", Wide: true, Cell: formatRedundancy},
+		{Header: "BACKUPS", Wide: true, Cell: formatShareBackups},
 	},
 }
 

@@ -18,7 +18,7 @@ func (a *App) newShareTransferCmd(n shareKind) *cobra.Command {
 		use: "transfer", args: []arg{shareArg}, short: "Offer a share to another project",
 		long: `Offer a share to another project, with its data and snapshots. The command prints a key that works once, for a day:
 anyone who has it can take over the share with cairn share accept. Until then nothing changes. A new key replaces the
-previous one, and --cancel withdraws the offer. The transfer removes the snapshot and backup schedules.`,
+previous one, and --cancel withdraws the offer. The transfer removes its own snapshot and backup schedules.`,
 		example:  "cairn share transfer docs\ncairn share transfer docs --cancel",
 		features: withOutput | withProject | withDryRun,
 		run: func(ctx context.Context, r *runner, args []string) error {
@@ -52,7 +52,7 @@ func (a *App) newShareAcceptCmd(n shareKind) *cobra.Command {
 		long: `Take over a share that was offered with cairn share transfer, with its data, snapshots and access rules. It then counts
 against the quota of your project. The command refuses if it is in a group, or is an attached volume.
 
-Its snapshot and backup schedules are removed. Its SMB users log in as users of your project from now on; the command
+Its own snapshot and backup schedules are removed. Its SMB users log in as users of your project from now on; the command
 prints the passwords of users who are new to the project.`,
 		example:  "cairn share accept KEY --as docs-of-ann",
 		features: withOutput | withProject | withDryRun | withWait,

@@ -22,6 +22,7 @@ var typeView = view[*pb.ShareType]{
 		{Header: "ACCESS", Wide: true, Cell: func(_ formatter, t *pb.ShareType) string { return formatTypeAccess(t) }},
 		{Header: "DISPLAY NAME", Wide: true, Cell: func(_ formatter, t *pb.ShareType) string { return sanitizeLine(t.GetDisplayName()) }},
 		{Header: "ID", Wide: true, Cell: func(_ formatter, t *pb.ShareType) string { return t.GetId() }},
+		{Header: "BACKUPS", Wide: true, Cell: func(_ formatter, t *pb.ShareType) string { return formatBackupSchedule(t.GetBackupSchedule()) }},
 	},
 }
 
@@ -44,6 +45,7 @@ func (a *App) newTypeCmd() *cobra.Command {
 func (a *App) newTypeCreateCmd() *cobra.Command {
 	in := &pb.ShareType{}
 	var specs keyValues
+	var backups backupScheduleFlags
 	cmd := a.newCommand(commandSpec{
 		use: "create", args: []arg{{name: "NAME"}}, short: "Create a share type",
 		long: `Create a share type. Its extra specs are those of Manila: driver, snapshot_support, create_share_from_snapshot_support,
@@ -70,7 +72,11 @@ cairn type create slow --format block --spec total_iops_sec=500 --spec total_byt
 			if len(in.GetProjects()) > 0 && !in.GetPrivate() {
 				return usagef("type/%s: every project can use a public type; add --private, or omit --allow", args[0])
 			}
-			in.Name, in.Specs = args[0], specs
+			schedule, err := backups.schedule()
+			if err != nil {
+				return err
+			}
+			in.Name, in.Specs, in.BackupSchedule = args[0], specs, schedule
 			resp, err := r.CreateType(ctx, &pb.CreateTypeRequest{Mutation: r.newMutationOptions(), Type: in})
 			if err != nil {
 				return err
@@ -79,6 +85,7 @@ cairn type create slow --format block --spec total_iops_sec=500 --spec total_byt
 			return r.print(typeView.newRowResult(resp.GetType()))
 		},
 	})
+	backups.addTo(cmd)
 	cmd.Flags().Var(&specs, "spec", "extra spec; may be repeated")
 	cmd.Flags().StringVar(&in.Description, "description", "", "free-form description")
 	cmd.Flags().BoolVar(&in.Private, "private", false, "offer it only to the projects of --allow")
@@ -117,18 +124,20 @@ func (a *App) newTypeShowCmd() *cobra.Command {
 func (a *App) newTypeSetCmd() *cobra.Command {
 	in := &pb.UpdateTypeRequest{}
 	var specs keyValues
+	var backups backupScheduleFlags
 	var name, displayName, description string
 	var private bool
 	var cmd *cobra.Command
 	cmd = a.newCommand(commandSpec{
-		use: "set", args: []arg{typeArg}, short: "Rename a share type, or change its extra specs or projects",
-		long: `Rename a share type, or change its extra specs or projects.
+		use: "set", args: []arg{typeArg}, short: "Rename a share type, or change its extra specs, projects or backup schedule",
+		long: `Rename a share type, or change its extra specs, projects or backup schedule.
 
 New extra specs also apply to the type's existing shares, including those in the recycle bin. The command refuses a change that one
 of them does not allow. A project that loses access to a private type keeps its shares, but cannot create or restore any.`,
 		example: `
 cairn type set plain --name basic --spec recycle_bin=30d
-cairn type set fast --private --allow web --deny test`,
+cairn type set fast --private --allow web --deny test
+cairn type set default --backup-schedule 1d --backup-to offsite --backup-keep 14x1d,8x1w`,
 		features: withOutput | withDryRun,
 		run: func(ctx context.Context, r *runner, args []string) error {
 			flags := cmd.Flags()
@@ -145,7 +154,11 @@ cairn type set fast --private --allow web --deny test`,
 				in.Private = &private
 			}
 			target := trimKindPrefix(cairn.KindType, args[0])
-			if in.SetSpecs = specs; proto.Size(in) == 0 {
+			schedule, err := backups.schedule()
+			if err != nil {
+				return err
+			}
+			if in.SetSpecs, in.BackupSchedule = specs, schedule; proto.Size(in) == 0 {
 				return usagef("type/%s: nothing to set; give a flag such as --spec KEY=VALUE", target)
 			}
 			in.Mutation, in.Type = r.newMutationOptions(), target
@@ -163,6 +176,7 @@ cairn type set fast --private --allow web --deny test`,
 	cmd.Flags().StringVar(&name, "name", "", "new name; its shares keep the type")
 	cmd.Flags().StringVar(&displayName, "display-name", "", "the name that OpenStack's clients see; an empty value removes it")
 	cmd.Flags().StringVar(&description, "description", "", "free-form description; an empty value removes it")
+	backups.addTo(cmd)
 	cmd.Flags().Var(&specs, "spec", "set an extra spec; may be repeated")
 	cmd.Flags().StringArrayVar(&in.RemoveSpecs, "remove", nil, "remove the extra spec `KEY`; may be repeated")
 	cmd.Flags().BoolVar(&private, "private", false, "offer it only to its projects; --private=false offers it to all")

@@ -33,11 +33,12 @@ func (n *Node) newLoopResultRecorder(loop cairn.Loop) func(error) {
 
 // backupTimeLimit returns how long a scheduled backup of a share may take.
 func (n *Node) backupTimeLimit(id string) time.Duration {
-	share := n.member.View().Share(cairn.ShareID(id))
+	view := n.member.View()
+	share := view.Share(cairn.ShareID(id))
 	if share == nil {
 		return copyLimit
 	}
-	return scheduleTimeLimit(share.Backups.When, time.Now())
+	return scheduleTimeLimit(view.BackupPlanOf(share).When, time.Now())
 }
 
 // scheduleTimeLimit returns how long a scheduled run may take before it counts as stalled. A run

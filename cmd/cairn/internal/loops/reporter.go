@@ -194,7 +194,7 @@ func (r *Reporter) resourceDependingOnLoop(view *fsm.View, id cairn.LoopID) stri
 		}
 	case cairn.LoopBackup:
 		s := view.Share(cairn.ShareID(id.Instance))
-		if s != nil && !s.Deleted() && s.Backups != (cairn.BackupPlan{}) && view.Replica(s.Active).Node == r.Node {
+		if s != nil && !s.Deleted() && view.BackupPlanOf(s) != (cairn.BackupPlan{}) && view.Replica(s.Active).Node == r.Node {
 			return id.Instance
 		}
 	case cairn.LoopScrub:

@@ -40,6 +40,9 @@ func FromListing(l Listing) *Manifest {
 		snapshots[[2]string{s.GetProject(), s.GetTarget()}] = scheduleSpec{when: s.GetWhen(), keep: s.GetKeep()}
 	}
 	for _, b := range l.Backups {
+		if b.GetInheritedFrom() != "" {
+			continue
+		}
 		backups[[2]string{b.GetProject(), addDefaultKindPrefix(b.GetShare())}] = scheduleSpec{b.GetWhen(), b.GetKeep(), b.GetRepository()}
 	}
 	for _, t := range l.Types {

@@ -1017,9 +1017,11 @@ type Project struct {
 	// Roles in a disabled project have no effect.
 	Disabled bool `protobuf:"varint,4,opt,name=disabled,proto3" json:"disabled,omitempty"`
 	// Equal to name, for clients that identify every resource by id. Requests ignore it.
-	Id            string `protobuf:"bytes,5,opt,name=id,proto3" json:"id,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Id string `protobuf:"bytes,5,opt,name=id,proto3" json:"id,omitempty"`
+	// The backup schedule of the project's shares and volumes, unless they have their own.
+	BackupSchedule *BackupSchedule `protobuf:"bytes,6,opt,name=backup_schedule,json=backupSchedule,proto3" json:"backup_schedule,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Project) Reset() {
@@ -1085,6 +1087,13 @@ func (x *Project) GetId() string {
 		return x.Id
 	}
 	return ""
+}
+
+func (x *Project) GetBackupSchedule() *BackupSchedule {
+	if x != nil {
+		return x.BackupSchedule
+	}
+	return nil
 }
 
 // CreateProjectRequest describes the project.
@@ -1420,9 +1429,11 @@ type UpdateProjectRequest struct {
 	// New description.
 	Description *string `protobuf:"bytes,4,opt,name=description,proto3,oneof" json:"description,omitempty"`
 	// Disables or enables the project.
-	Disabled      *bool `protobuf:"varint,5,opt,name=disabled,proto3,oneof" json:"disabled,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Disabled *bool `protobuf:"varint,5,opt,name=disabled,proto3,oneof" json:"disabled,omitempty"`
+	// New backup schedule, if set. An empty one removes it.
+	BackupSchedule *BackupSchedule `protobuf:"bytes,6,opt,name=backup_schedule,json=backupSchedule,proto3" json:"backup_schedule,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *UpdateProjectRequest) Reset() {
@@ -1488,6 +1499,13 @@ func (x *UpdateProjectRequest) GetDisabled() bool {
 		return *x.Disabled
 	}
 	return false
+}
+
+func (x *UpdateProjectRequest) GetBackupSchedule() *BackupSchedule {
+	if x != nil {
+		return x.BackupSchedule
+	}
+	return nil
 }
 
 // UpdateProjectResponse holds the project.
@@ -1695,13 +1713,14 @@ const file_cairn_v1_account_proto_rawDesc = "" +
 	"\x14RevokeSessionRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x16\n" +
 	"\x06secret\x18\x02 \x01(\tR\x06secret\"\x17\n" +
-	"\x15RevokeSessionResponse\"\x8e\x01\n" +
+	"\x15RevokeSessionResponse\"\xd1\x01\n" +
 	"\aProject\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12!\n" +
 	"\fdisplay_name\x18\x02 \x01(\tR\vdisplayName\x12 \n" +
 	"\vdescription\x18\x03 \x01(\tR\vdescription\x12\x1a\n" +
 	"\bdisabled\x18\x04 \x01(\bR\bdisabled\x12\x0e\n" +
-	"\x02id\x18\x05 \x01(\tR\x02id\"s\n" +
+	"\x02id\x18\x05 \x01(\tR\x02id\x12A\n" +
+	"\x0fbackup_schedule\x18\x06 \x01(\v2\x18.cairn.v1.BackupScheduleR\x0ebackupSchedule\"s\n" +
 	"\x14CreateProjectRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12+\n" +
 	"\aproject\x18\x02 \x01(\v2\x11.cairn.v1.ProjectR\aproject\"D\n" +
@@ -1719,13 +1738,14 @@ const file_cairn_v1_account_proto_rawDesc = "" +
 	"page_token\x18\x03 \x01(\tR\tpageToken\"m\n" +
 	"\x14ListProjectsResponse\x12-\n" +
 	"\bprojects\x18\x01 \x03(\v2\x11.cairn.v1.ProjectR\bprojects\x12&\n" +
-	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"\xfe\x01\n" +
+	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"\xc1\x02\n" +
 	"\x14UpdateProjectRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x18\n" +
 	"\aproject\x18\x02 \x01(\tR\aproject\x12&\n" +
 	"\fdisplay_name\x18\x03 \x01(\tH\x00R\vdisplayName\x88\x01\x01\x12%\n" +
 	"\vdescription\x18\x04 \x01(\tH\x01R\vdescription\x88\x01\x01\x12\x1f\n" +
-	"\bdisabled\x18\x05 \x01(\bH\x02R\bdisabled\x88\x01\x01B\x0f\n" +
+	"\bdisabled\x18\x05 \x01(\bH\x02R\bdisabled\x88\x01\x01\x12A\n" +
+	"\x0fbackup_schedule\x18\x06 \x01(\v2\x18.cairn.v1.BackupScheduleR\x0ebackupScheduleB\x0f\n" +
 	"\r_display_nameB\x0e\n" +
 	"\f_descriptionB\v\n" +
 	"\t_disabled\"D\n" +
@@ -1799,6 +1819,7 @@ var file_cairn_v1_account_proto_goTypes = []any{
 	(*Grant)(nil),                 // 28: cairn.v1.Grant
 	(*Mutation)(nil),              // 29: cairn.v1.Mutation
 	(*Read)(nil),                  // 30: cairn.v1.Read
+	(*BackupSchedule)(nil),        // 31: cairn.v1.BackupSchedule
 }
 var file_cairn_v1_account_proto_depIdxs = []int32{
 	28, // 0: cairn.v1.Account.roles:type_name -> cairn.v1.Grant
@@ -1817,47 +1838,49 @@ var file_cairn_v1_account_proto_depIdxs = []int32{
 	29, // 13: cairn.v1.UnassignRoleRequest.mutation:type_name -> cairn.v1.Mutation
 	28, // 14: cairn.v1.UnassignRoleRequest.grant:type_name -> cairn.v1.Grant
 	29, // 15: cairn.v1.RevokeSessionRequest.mutation:type_name -> cairn.v1.Mutation
-	29, // 16: cairn.v1.CreateProjectRequest.mutation:type_name -> cairn.v1.Mutation
-	17, // 17: cairn.v1.CreateProjectRequest.project:type_name -> cairn.v1.Project
-	17, // 18: cairn.v1.CreateProjectResponse.project:type_name -> cairn.v1.Project
-	30, // 19: cairn.v1.GetProjectRequest.read:type_name -> cairn.v1.Read
-	17, // 20: cairn.v1.GetProjectResponse.project:type_name -> cairn.v1.Project
-	30, // 21: cairn.v1.ListProjectsRequest.read:type_name -> cairn.v1.Read
-	17, // 22: cairn.v1.ListProjectsResponse.projects:type_name -> cairn.v1.Project
-	29, // 23: cairn.v1.UpdateProjectRequest.mutation:type_name -> cairn.v1.Mutation
-	17, // 24: cairn.v1.UpdateProjectResponse.project:type_name -> cairn.v1.Project
-	29, // 25: cairn.v1.DeleteProjectRequest.mutation:type_name -> cairn.v1.Mutation
-	1,  // 26: cairn.v1.AccountService.CreateAccount:input_type -> cairn.v1.CreateAccountRequest
-	3,  // 27: cairn.v1.AccountService.GetAccount:input_type -> cairn.v1.GetAccountRequest
-	5,  // 28: cairn.v1.AccountService.ListAccounts:input_type -> cairn.v1.ListAccountsRequest
-	7,  // 29: cairn.v1.AccountService.UpdateAccount:input_type -> cairn.v1.UpdateAccountRequest
-	9,  // 30: cairn.v1.AccountService.SetPassword:input_type -> cairn.v1.SetPasswordRequest
-	11, // 31: cairn.v1.AccountService.AssignRole:input_type -> cairn.v1.AssignRoleRequest
-	13, // 32: cairn.v1.AccountService.UnassignRole:input_type -> cairn.v1.UnassignRoleRequest
-	15, // 33: cairn.v1.AccountService.RevokeSession:input_type -> cairn.v1.RevokeSessionRequest
-	18, // 34: cairn.v1.ProjectService.CreateProject:input_type -> cairn.v1.CreateProjectRequest
-	20, // 35: cairn.v1.ProjectService.GetProject:input_type -> cairn.v1.GetProjectRequest
-	22, // 36: cairn.v1.ProjectService.ListProjects:input_type -> cairn.v1.ListProjectsRequest
-	24, // 37: cairn.v1.ProjectService.UpdateProject:input_type -> cairn.v1.UpdateProjectRequest
-	26, // 38: cairn.v1.ProjectService.DeleteProject:input_type -> cairn.v1.DeleteProjectRequest
-	2,  // 39: cairn.v1.AccountService.CreateAccount:output_type -> cairn.v1.CreateAccountResponse
-	4,  // 40: cairn.v1.AccountService.GetAccount:output_type -> cairn.v1.GetAccountResponse
-	6,  // 41: cairn.v1.AccountService.ListAccounts:output_type -> cairn.v1.ListAccountsResponse
-	8,  // 42: cairn.v1.AccountService.UpdateAccount:output_type -> cairn.v1.UpdateAccountResponse
-	10, // 43: cairn.v1.AccountService.SetPassword:output_type -> cairn.v1.SetPasswordResponse
-	12, // 44: cairn.v1.AccountService.AssignRole:output_type -> cairn.v1.AssignRoleResponse
-	14, // 45: cairn.v1.AccountService.UnassignRole:output_type -> cairn.v1.UnassignRoleResponse
-	16, // 46: cairn.v1.AccountService.RevokeSession:output_type -> cairn.v1.RevokeSessionResponse
-	19, // 47: cairn.v1.ProjectService.CreateProject:output_type -> cairn.v1.CreateProjectResponse
-	21, // 48: cairn.v1.ProjectService.GetProject:output_type -> cairn.v1.GetProjectResponse
-	23, // 49: cairn.v1.ProjectService.ListProjects:output_type -> cairn.v1.ListProjectsResponse
-	25, // 50: cairn.v1.ProjectService.UpdateProject:output_type -> cairn.v1.UpdateProjectResponse
-	27, // 51: cairn.v1.ProjectService.DeleteProject:output_type -> cairn.v1.DeleteProjectResponse
-	39, // [39:52] is the sub-list for method output_type
-	26, // [26:39] is the sub-list for method input_type
-	26, // [26:26] is the sub-list for extension type_name
-	26, // [26:26] is the sub-list for extension extendee
-	0,  // [0:26] is the sub-list for field type_name
+	31, // 16: cairn.v1.Project.backup_schedule:type_name -> cairn.v1.BackupSchedule
+	29, // 17: cairn.v1.CreateProjectRequest.mutation:type_name -> cairn.v1.Mutation
+	17, // 18: cairn.v1.CreateProjectRequest.project:type_name -> cairn.v1.Project
+	17, // 19: cairn.v1.CreateProjectResponse.project:type_name -> cairn.v1.Project
+	30, // 20: cairn.v1.GetProjectRequest.read:type_name -> cairn.v1.Read
+	17, // 21: cairn.v1.GetProjectResponse.project:type_name -> cairn.v1.Project
+	30, // 22: cairn.v1.ListProjectsRequest.read:type_name -> cairn.v1.Read
+	17, // 23: cairn.v1.ListProjectsResponse.projects:type_name -> cairn.v1.Project
+	29, // 24: cairn.v1.UpdateProjectRequest.mutation:type_name -> cairn.v1.Mutation
+	31, // 25: cairn.v1.UpdateProjectRequest.backup_schedule:type_name -> cairn.v1.BackupSchedule
+	17, // 26: cairn.v1.UpdateProjectResponse.project:type_name -> cairn.v1.Project
+	29, // 27: cairn.v1.DeleteProjectRequest.mutation:type_name -> cairn.v1.Mutation
+	1,  // 28: cairn.v1.AccountService.CreateAccount:input_type -> cairn.v1.CreateAccountRequest
+	3,  // 29: cairn.v1.AccountService.GetAccount:input_type -> cairn.v1.GetAccountRequest
+	5,  // 30: cairn.v1.AccountService.ListAccounts:input_type -> cairn.v1.ListAccountsRequest
+	7,  // 31: cairn.v1.AccountService.UpdateAccount:input_type -> cairn.v1.UpdateAccountRequest
+	9,  // 32: cairn.v1.AccountService.SetPassword:input_type -> cairn.v1.SetPasswordRequest
+	11, // 33: cairn.v1.AccountService.AssignRole:input_type -> cairn.v1.AssignRoleRequest
+	13, // 34: cairn.v1.AccountService.UnassignRole:input_type -> cairn.v1.UnassignRoleRequest
+	15, // 35: cairn.v1.AccountService.RevokeSession:input_type -> cairn.v1.RevokeSessionRequest
+	18, // 36: cairn.v1.ProjectService.CreateProject:input_type -> cairn.v1.CreateProjectRequest
+	20, // 37: cairn.v1.ProjectService.GetProject:input_type -> cairn.v1.GetProjectRequest
+	22, // 38: cairn.v1.ProjectService.ListProjects:input_type -> cairn.v1.ListProjectsRequest
+	24, // 39: cairn.v1.ProjectService.UpdateProject:input_type -> cairn.v1.UpdateProjectRequest
+	26, // 40: cairn.v1.ProjectService.DeleteProject:input_type -> cairn.v1.DeleteProjectRequest
+	2,  // 41: cairn.v1.AccountService.CreateAccount:output_type -> cairn.v1.CreateAccountResponse
+	4,  // 42: cairn.v1.AccountService.GetAccount:output_type -> cairn.v1.GetAccountResponse
+	6,  // 43: cairn.v1.AccountService.ListAccounts:output_type -> cairn.v1.ListAccountsResponse
+	8,  // 44: cairn.v1.AccountService.UpdateAccount:output_type -> cairn.v1.UpdateAccountResponse
+	10, // 45: cairn.v1.AccountService.SetPassword:output_type -> cairn.v1.SetPasswordResponse
+	12, // 46: cairn.v1.AccountService.AssignRole:output_type -> cairn.v1.AssignRoleResponse
+	14, // 47: cairn.v1.AccountService.UnassignRole:output_type -> cairn.v1.UnassignRoleResponse
+	16, // 48: cairn.v1.AccountService.RevokeSession:output_type -> cairn.v1.RevokeSessionResponse
+	19, // 49: cairn.v1.ProjectService.CreateProject:output_type -> cairn.v1.CreateProjectResponse
+	21, // 50: cairn.v1.ProjectService.GetProject:output_type -> cairn.v1.GetProjectResponse
+	23, // 51: cairn.v1.ProjectService.ListProjects:output_type -> cairn.v1.ListProjectsResponse
+	25, // 52: cairn.v1.ProjectService.UpdateProject:output_type -> cairn.v1.UpdateProjectResponse
+	27, // 53: cairn.v1.ProjectService.DeleteProject:output_type -> cairn.v1.DeleteProjectResponse
+	41, // [41:54] is the sub-list for method output_type
+	28, // [28:41] is the sub-list for method input_type
+	28, // [28:28] is the sub-list for extension type_name
+	28, // [28:28] is the sub-list for extension extendee
+	0,  // [0:28] is the sub-list for field type_name
 }
 
 func init() { file_cairn_v1_account_proto_init() }

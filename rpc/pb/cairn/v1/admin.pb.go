@@ -50,9 +50,11 @@ type ShareType struct {
 	// Key-value pairs that programs keep with the type. Cairn does not interpret them.
 	Annotations map[string]string `protobuf:"bytes,10,rep,name=annotations,proto3" json:"annotations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// Starts at 1 and increases with every update.
-	Version       uint64 `protobuf:"varint,11,opt,name=version,proto3" json:"version,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Version uint64 `protobuf:"varint,11,opt,name=version,proto3" json:"version,omitempty"`
+	// The backup schedule of the type's shares, unless they or their project have one.
+	BackupSchedule *BackupSchedule `protobuf:"bytes,12,opt,name=backup_schedule,json=backupSchedule,proto3" json:"backup_schedule,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *ShareType) Reset() {
@@ -160,6 +162,13 @@ func (x *ShareType) GetVersion() uint64 {
 		return x.Version
 	}
 	return 0
+}
+
+func (x *ShareType) GetBackupSchedule() *BackupSchedule {
+	if x != nil {
+		return x.BackupSchedule
+	}
+	return nil
 }
 
 // CreateTypeRequest describes the type.
@@ -525,8 +534,10 @@ type UpdateTypeRequest struct {
 	Version uint64 `protobuf:"varint,13,opt,name=version,proto3" json:"version,omitempty"`
 	// Fail if any share has the type, even one in the recycle bin.
 	RequireUnused bool `protobuf:"varint,14,opt,name=require_unused,json=requireUnused,proto3" json:"require_unused,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// New backup schedule, if set. An empty one removes it.
+	BackupSchedule *BackupSchedule `protobuf:"bytes,15,opt,name=backup_schedule,json=backupSchedule,proto3" json:"backup_schedule,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *UpdateTypeRequest) Reset() {
@@ -655,6 +666,13 @@ func (x *UpdateTypeRequest) GetRequireUnused() bool {
 		return x.RequireUnused
 	}
 	return false
+}
+
+func (x *UpdateTypeRequest) GetBackupSchedule() *BackupSchedule {
+	if x != nil {
+		return x.BackupSchedule
+	}
+	return nil
 }
 
 // UpdateTypeResponse holds the changed type.
@@ -3548,7 +3566,7 @@ var File_cairn_v1_admin_proto protoreflect.FileDescriptor
 
 const file_cairn_v1_admin_proto_rawDesc = "" +
 	"\n" +
-	"\x14cairn/v1/admin.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\"\x89\x04\n" +
+	"\x14cairn/v1/admin.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\"\xcc\x04\n" +
 	"\tShareType\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12 \n" +
 	"\vdescription\x18\x02 \x01(\tR\vdescription\x12\x16\n" +
@@ -3562,7 +3580,8 @@ const file_cairn_v1_admin_proto_rawDesc = "" +
 	"\bprojects\x18\t \x03(\tR\bprojects\x12F\n" +
 	"\vannotations\x18\n" +
 	" \x03(\v2$.cairn.v1.ShareType.AnnotationsEntryR\vannotations\x12\x18\n" +
-	"\aversion\x18\v \x01(\x04R\aversion\x1a8\n" +
+	"\aversion\x18\v \x01(\x04R\aversion\x12A\n" +
+	"\x0fbackup_schedule\x18\f \x01(\v2\x18.cairn.v1.BackupScheduleR\x0ebackupSchedule\x1a8\n" +
 	"\n" +
 	"SpecsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
@@ -3588,7 +3607,7 @@ const file_cairn_v1_admin_proto_rawDesc = "" +
 	"\x06format\x18\x03 \x01(\tR\x06format\x12(\n" +
 	"\x10include_built_in\x18\x04 \x01(\bR\x0eincludeBuiltIn\":\n" +
 	"\x0fGetTypeResponse\x12'\n" +
-	"\x04type\x18\x01 \x01(\v2\x13.cairn.v1.ShareTypeR\x04type\"\x95\x06\n" +
+	"\x04type\x18\x01 \x01(\v2\x13.cairn.v1.ShareTypeR\x04type\"\xd8\x06\n" +
 	"\x11UpdateTypeRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x12\n" +
 	"\x04type\x18\x02 \x01(\tR\x04type\x12\x17\n" +
@@ -3604,7 +3623,8 @@ const file_cairn_v1_admin_proto_rawDesc = "" +
 	"\x0fset_annotations\x18\v \x03(\v2/.cairn.v1.UpdateTypeRequest.SetAnnotationsEntryR\x0esetAnnotations\x12-\n" +
 	"\x12remove_annotations\x18\f \x03(\tR\x11removeAnnotations\x12\x18\n" +
 	"\aversion\x18\r \x01(\x04R\aversion\x12%\n" +
-	"\x0erequire_unused\x18\x0e \x01(\bR\rrequireUnused\x1a;\n" +
+	"\x0erequire_unused\x18\x0e \x01(\bR\rrequireUnused\x12A\n" +
+	"\x0fbackup_schedule\x18\x0f \x01(\v2\x18.cairn.v1.BackupScheduleR\x0ebackupSchedule\x1a;\n" +
 	"\rSetSpecsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1aA\n" +
@@ -3930,109 +3950,112 @@ var file_cairn_v1_admin_proto_goTypes = []any{
 	nil,                          // 53: cairn.v1.ShareType.AnnotationsEntry
 	nil,                          // 54: cairn.v1.UpdateTypeRequest.SetSpecsEntry
 	nil,                          // 55: cairn.v1.UpdateTypeRequest.SetAnnotationsEntry
-	(*Mutation)(nil),             // 56: cairn.v1.Mutation
-	(*Read)(nil),                 // 57: cairn.v1.Read
-	(*Task)(nil),                 // 58: cairn.v1.Task
+	(*BackupSchedule)(nil),       // 56: cairn.v1.BackupSchedule
+	(*Mutation)(nil),             // 57: cairn.v1.Mutation
+	(*Read)(nil),                 // 58: cairn.v1.Read
+	(*Task)(nil),                 // 59: cairn.v1.Task
 }
 var file_cairn_v1_admin_proto_depIdxs = []int32{
 	52, // 0: cairn.v1.ShareType.specs:type_name -> cairn.v1.ShareType.SpecsEntry
 	53, // 1: cairn.v1.ShareType.annotations:type_name -> cairn.v1.ShareType.AnnotationsEntry
-	56, // 2: cairn.v1.CreateTypeRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 3: cairn.v1.CreateTypeRequest.type:type_name -> cairn.v1.ShareType
-	0,  // 4: cairn.v1.CreateTypeResponse.type:type_name -> cairn.v1.ShareType
-	57, // 5: cairn.v1.ListTypesRequest.read:type_name -> cairn.v1.Read
-	0,  // 6: cairn.v1.ListTypesResponse.types:type_name -> cairn.v1.ShareType
-	57, // 7: cairn.v1.GetTypeRequest.read:type_name -> cairn.v1.Read
-	0,  // 8: cairn.v1.GetTypeResponse.type:type_name -> cairn.v1.ShareType
-	56, // 9: cairn.v1.UpdateTypeRequest.mutation:type_name -> cairn.v1.Mutation
-	54, // 10: cairn.v1.UpdateTypeRequest.set_specs:type_name -> cairn.v1.UpdateTypeRequest.SetSpecsEntry
-	55, // 11: cairn.v1.UpdateTypeRequest.set_annotations:type_name -> cairn.v1.UpdateTypeRequest.SetAnnotationsEntry
-	0,  // 12: cairn.v1.UpdateTypeResponse.type:type_name -> cairn.v1.ShareType
-	56, // 13: cairn.v1.DeleteTypeRequest.mutation:type_name -> cairn.v1.Mutation
-	21, // 14: cairn.v1.Quota.limits:type_name -> cairn.v1.Amounts
-	21, // 15: cairn.v1.Quota.usage:type_name -> cairn.v1.Amounts
-	20, // 16: cairn.v1.Quota.volume_limits:type_name -> cairn.v1.VolumeLimits
-	21, // 17: cairn.v1.Quota.volume_usage:type_name -> cairn.v1.Amounts
-	19, // 18: cairn.v1.Quota.footprint_limits:type_name -> cairn.v1.Footprint
-	19, // 19: cairn.v1.Quota.footprint:type_name -> cairn.v1.Footprint
-	14, // 20: cairn.v1.Quota.scoped_limits:type_name -> cairn.v1.Limit
-	57, // 21: cairn.v1.ListLimitsRequest.read:type_name -> cairn.v1.Read
-	14, // 22: cairn.v1.ListLimitsResponse.limits:type_name -> cairn.v1.Limit
-	56, // 23: cairn.v1.SetLimitsRequest.mutation:type_name -> cairn.v1.Mutation
-	14, // 24: cairn.v1.SetLimitsRequest.limits:type_name -> cairn.v1.Limit
-	14, // 25: cairn.v1.SetLimitsResponse.limits:type_name -> cairn.v1.Limit
-	57, // 26: cairn.v1.GetQuotaRequest.read:type_name -> cairn.v1.Read
-	13, // 27: cairn.v1.GetQuotaResponse.quota:type_name -> cairn.v1.Quota
-	56, // 28: cairn.v1.SetQuotaRequest.mutation:type_name -> cairn.v1.Mutation
-	13, // 29: cairn.v1.SetQuotaResponse.quota:type_name -> cairn.v1.Quota
-	57, // 30: cairn.v1.ListQuotasRequest.read:type_name -> cairn.v1.Read
-	13, // 31: cairn.v1.ListQuotasResponse.quotas:type_name -> cairn.v1.Quota
-	57, // 32: cairn.v1.ListTasksRequest.read:type_name -> cairn.v1.Read
-	58, // 33: cairn.v1.ListTasksResponse.tasks:type_name -> cairn.v1.Task
-	57, // 34: cairn.v1.GetTaskRequest.read:type_name -> cairn.v1.Read
-	58, // 35: cairn.v1.GetTaskResponse.task:type_name -> cairn.v1.Task
-	58, // 36: cairn.v1.WaitTaskResponse.task:type_name -> cairn.v1.Task
-	56, // 37: cairn.v1.CancelTaskRequest.mutation:type_name -> cairn.v1.Mutation
-	58, // 38: cairn.v1.CancelTaskResponse.task:type_name -> cairn.v1.Task
-	56, // 39: cairn.v1.CreateUserRequest.mutation:type_name -> cairn.v1.Mutation
-	36, // 40: cairn.v1.CreateUserRequest.user:type_name -> cairn.v1.User
-	36, // 41: cairn.v1.CreateUserResponse.user:type_name -> cairn.v1.User
-	57, // 42: cairn.v1.ListUsersRequest.read:type_name -> cairn.v1.Read
-	36, // 43: cairn.v1.ListUsersResponse.users:type_name -> cairn.v1.User
-	56, // 44: cairn.v1.DeleteUserRequest.mutation:type_name -> cairn.v1.Mutation
-	56, // 45: cairn.v1.RefreshUserRequest.mutation:type_name -> cairn.v1.Mutation
-	57, // 46: cairn.v1.ListEventsRequest.read:type_name -> cairn.v1.Read
-	47, // 47: cairn.v1.ListEventsResponse.events:type_name -> cairn.v1.Event
-	47, // 48: cairn.v1.FollowEventsResponse.event:type_name -> cairn.v1.Event
-	1,  // 49: cairn.v1.TypeService.CreateType:input_type -> cairn.v1.CreateTypeRequest
-	3,  // 50: cairn.v1.TypeService.ListTypes:input_type -> cairn.v1.ListTypesRequest
-	5,  // 51: cairn.v1.TypeService.GetType:input_type -> cairn.v1.GetTypeRequest
-	7,  // 52: cairn.v1.TypeService.UpdateType:input_type -> cairn.v1.UpdateTypeRequest
-	9,  // 53: cairn.v1.TypeService.DeleteType:input_type -> cairn.v1.DeleteTypeRequest
-	22, // 54: cairn.v1.QuotaService.GetQuota:input_type -> cairn.v1.GetQuotaRequest
-	24, // 55: cairn.v1.QuotaService.SetQuota:input_type -> cairn.v1.SetQuotaRequest
-	26, // 56: cairn.v1.QuotaService.ListQuotas:input_type -> cairn.v1.ListQuotasRequest
-	15, // 57: cairn.v1.QuotaService.ListLimits:input_type -> cairn.v1.ListLimitsRequest
-	17, // 58: cairn.v1.QuotaService.SetLimits:input_type -> cairn.v1.SetLimitsRequest
-	11, // 59: cairn.v1.QuotaService.GetCapacity:input_type -> cairn.v1.GetCapacityRequest
-	28, // 60: cairn.v1.TaskService.ListTasks:input_type -> cairn.v1.ListTasksRequest
-	30, // 61: cairn.v1.TaskService.GetTask:input_type -> cairn.v1.GetTaskRequest
-	32, // 62: cairn.v1.TaskService.WaitTask:input_type -> cairn.v1.WaitTaskRequest
-	34, // 63: cairn.v1.TaskService.CancelTask:input_type -> cairn.v1.CancelTaskRequest
-	37, // 64: cairn.v1.UserService.CreateUser:input_type -> cairn.v1.CreateUserRequest
-	39, // 65: cairn.v1.UserService.ListUsers:input_type -> cairn.v1.ListUsersRequest
-	41, // 66: cairn.v1.UserService.DeleteUser:input_type -> cairn.v1.DeleteUserRequest
-	45, // 67: cairn.v1.UserService.CreateLogin:input_type -> cairn.v1.CreateLoginRequest
-	43, // 68: cairn.v1.UserService.RefreshUser:input_type -> cairn.v1.RefreshUserRequest
-	48, // 69: cairn.v1.EventService.ListEvents:input_type -> cairn.v1.ListEventsRequest
-	50, // 70: cairn.v1.EventService.FollowEvents:input_type -> cairn.v1.FollowEventsRequest
-	2,  // 71: cairn.v1.TypeService.CreateType:output_type -> cairn.v1.CreateTypeResponse
-	4,  // 72: cairn.v1.TypeService.ListTypes:output_type -> cairn.v1.ListTypesResponse
-	6,  // 73: cairn.v1.TypeService.GetType:output_type -> cairn.v1.GetTypeResponse
-	8,  // 74: cairn.v1.TypeService.UpdateType:output_type -> cairn.v1.UpdateTypeResponse
-	10, // 75: cairn.v1.TypeService.DeleteType:output_type -> cairn.v1.DeleteTypeResponse
-	23, // 76: cairn.v1.QuotaService.GetQuota:output_type -> cairn.v1.GetQuotaResponse
-	25, // 77: cairn.v1.QuotaService.SetQuota:output_type -> cairn.v1.SetQuotaResponse
-	27, // 78: cairn.v1.QuotaService.ListQuotas:output_type -> cairn.v1.ListQuotasResponse
-	16, // 79: cairn.v1.QuotaService.ListLimits:output_type -> cairn.v1.ListLimitsResponse
-	18, // 80: cairn.v1.QuotaService.SetLimits:output_type -> cairn.v1.SetLimitsResponse
-	12, // 81: cairn.v1.QuotaService.GetCapacity:output_type -> cairn.v1.GetCapacityResponse
-	29, // 82: cairn.v1.TaskService.ListTasks:output_type -> cairn.v1.ListTasksResponse
-	31, // 83: cairn.v1.TaskService.GetTask:output_type -> cairn.v1.GetTaskResponse
-	33, // 84: cairn.v1.TaskService.WaitTask:output_type -> cairn.v1.WaitTaskResponse
-	35, // 85: cairn.v1.TaskService.CancelTask:output_type -> cairn.v1.CancelTaskResponse
-	38, // 86: cairn.v1.UserService.CreateUser:output_type -> cairn.v1.CreateUserResponse
-	40, // 87: cairn.v1.UserService.ListUsers:output_type -> cairn.v1.ListUsersResponse
-	42, // 88: cairn.v1.UserService.DeleteUser:output_type -> cairn.v1.DeleteUserResponse
-	46, // 89: cairn.v1.UserService.CreateLogin:output_type -> cairn.v1.CreateLoginResponse
-	44, // 90: cairn.v1.UserService.RefreshUser:output_type -> cairn.v1.RefreshUserResponse
-	49, // 91: cairn.v1.EventService.ListEvents:output_type -> cairn.v1.ListEventsResponse
-	51, // 92: cairn.v1.EventService.FollowEvents:output_type -> cairn.v1.FollowEventsResponse
-	71, // [71:93] is the sub-list for method output_type
-	49, // [49:71] is the sub-list for method input_type
-	49, // [49:49] is the sub-list for extension type_name
-	49, // [49:49] is the sub-list for extension extendee
-	0,  // [0:49] is the sub-list for field type_name
+	56, // 2: cairn.v1.ShareType.backup_schedule:type_name -> cairn.v1.BackupSchedule
+	57, // 3: cairn.v1.CreateTypeRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 4: cairn.v1.CreateTypeRequest.type:type_name -> cairn.v1.ShareType
+	0,  // 5: cairn.v1.CreateTypeResponse.type:type_name -> cairn.v1.ShareType
+	58, // 6: cairn.v1.ListTypesRequest.read:type_name -> cairn.v1.Read
+	0,  // 7: cairn.v1.ListTypesResponse.types:type_name -> cairn.v1.ShareType
+	58, // 8: cairn.v1.GetTypeRequest.read:type_name -> cairn.v1.Read
+	0,  // 9: cairn.v1.GetTypeResponse.type:type_name -> cairn.v1.ShareType
+	57, // 10: cairn.v1.UpdateTypeRequest.mutation:type_name -> cairn.v1.Mutation
+	54, // 11: cairn.v1.UpdateTypeRequest.set_specs:type_name -> cairn.v1.UpdateTypeRequest.SetSpecsEntry
+	55, // 12: cairn.v1.UpdateTypeRequest.set_annotations:type_name -> cairn.v1.UpdateTypeRequest.SetAnnotationsEntry
+	56, // 13: cairn.v1.UpdateTypeRequest.backup_schedule:type_name -> cairn.v1.BackupSchedule
+	0,  // 14: cairn.v1.UpdateTypeResponse.type:type_name -> cairn.v1.ShareType
+	57, // 15: cairn.v1.DeleteTypeRequest.mutation:type_name -> cairn.v1.Mutation
+	21, // 16: cairn.v1.Quota.limits:type_name -> cairn.v1.Amounts
+	21, // 17: cairn.v1.Quota.usage:type_name -> cairn.v1.Amounts
+	20, // 18: cairn.v1.Quota.volume_limits:type_name -> cairn.v1.VolumeLimits
+	21, // 19: cairn.v1.Quota.volume_usage:type_name -> cairn.v1.Amounts
+	19, // 20: cairn.v1.Quota.footprint_limits:type_name -> cairn.v1.Footprint
+	19, // 21: cairn.v1.Quota.footprint:type_name -> cairn.v1.Footprint
+	14, // 22: cairn.v1.Quota.scoped_limits:type_name -> cairn.v1.Limit
+	58, // 23: cairn.v1.ListLimitsRequest.read:type_name -> cairn.v1.Read
+	14, // 24: cairn.v1.ListLimitsResponse.limits:type_name -> cairn.v1.Limit
+	57, // 25: cairn.v1.SetLimitsRequest.mutation:type_name -> cairn.v1.Mutation
+	14, // 26: cairn.v1.SetLimitsRequest.limits:type_name -> cairn.v1.Limit
+	14, // 27: cairn.v1.SetLimitsResponse.limits:type_name -> cairn.v1.Limit
+	58, // 28: cairn.v1.GetQuotaRequest.read:type_name -> cairn.v1.Read
+	13, // 29: cairn.v1.GetQuotaResponse.quota:type_name -> cairn.v1.Quota
+	57, // 30: cairn.v1.SetQuotaRequest.mutation:type_name -> cairn.v1.Mutation
+	13, // 31: cairn.v1.SetQuotaResponse.quota:type_name -> cairn.v1.Quota
+	58, // 32: cairn.v1.ListQuotasRequest.read:type_name -> cairn.v1.Read
+	13, // 33: cairn.v1.ListQuotasResponse.quotas:type_name -> cairn.v1.Quota
+	58, // 34: cairn.v1.ListTasksRequest.read:type_name -> cairn.v1.Read
+	59, // 35: cairn.v1.ListTasksResponse.tasks:type_name -> cairn.v1.Task
+	58, // 36: cairn.v1.GetTaskRequest.read:type_name -> cairn.v1.Read
+	59, // 37: cairn.v1.GetTaskResponse.task:type_name -> cairn.v1.Task
+	59, // 38: cairn.v1.WaitTaskResponse.task:type_name -> cairn.v1.Task
+	57, // 39: cairn.v1.CancelTaskRequest.mutation:type_name -> cairn.v1.Mutation
+	59, // 40: cairn.v1.CancelTaskResponse.task:type_name -> cairn.v1.Task
+	57, // 41: cairn.v1.CreateUserRequest.mutation:type_name -> cairn.v1.Mutation
+	36, // 42: cairn.v1.CreateUserRequest.user:type_name -> cairn.v1.User
+	36, // 43: cairn.v1.CreateUserResponse.user:type_name -> cairn.v1.User
+	58, // 44: cairn.v1.ListUsersRequest.read:type_name -> cairn.v1.Read
+	36, // 45: cairn.v1.ListUsersResponse.users:type_name -> cairn.v1.User
+	57, // 46: cairn.v1.DeleteUserRequest.mutation:type_name -> cairn.v1.Mutation
+	57, // 47: cairn.v1.RefreshUserRequest.mutation:type_name -> cairn.v1.Mutation
+	58, // 48: cairn.v1.ListEventsRequest.read:type_name -> cairn.v1.Read
+	47, // 49: cairn.v1.ListEventsResponse.events:type_name -> cairn.v1.Event
+	47, // 50: cairn.v1.FollowEventsResponse.event:type_name -> cairn.v1.Event
+	1,  // 51: cairn.v1.TypeService.CreateType:input_type -> cairn.v1.CreateTypeRequest
+	3,  // 52: cairn.v1.TypeService.ListTypes:input_type -> cairn.v1.ListTypesRequest
+	5,  // 53: cairn.v1.TypeService.GetType:input_type -> cairn.v1.GetTypeRequest
+	7,  // 54: cairn.v1.TypeService.UpdateType:input_type -> cairn.v1.UpdateTypeRequest
+	9,  // 55: cairn.v1.TypeService.DeleteType:input_type -> cairn.v1.DeleteTypeRequest
+	22, // 56: cairn.v1.QuotaService.GetQuota:input_type -> cairn.v1.GetQuotaRequest
+	24, // 57: cairn.v1.QuotaService.SetQuota:input_type -> cairn.v1.SetQuotaRequest
+	26, // 58: cairn.v1.QuotaService.ListQuotas:input_type -> cairn.v1.ListQuotasRequest
+	15, // 59: cairn.v1.QuotaService.ListLimits:input_type -> cairn.v1.ListLimitsRequest
+	17, // 60: cairn.v1.QuotaService.SetLimits:input_type -> cairn.v1.SetLimitsRequest
+	11, // 61: cairn.v1.QuotaService.GetCapacity:input_type -> cairn.v1.GetCapacityRequest
+	28, // 62: cairn.v1.TaskService.ListTasks:input_type -> cairn.v1.ListTasksRequest
+	30, // 63: cairn.v1.TaskService.GetTask:input_type -> cairn.v1.GetTaskRequest
+	32, // 64: cairn.v1.TaskService.WaitTask:input_type -> cairn.v1.WaitTaskRequest
+	34, // 65: cairn.v1.TaskService.CancelTask:input_type -> cairn.v1.CancelTaskRequest
+	37, // 66: cairn.v1.UserService.CreateUser:input_type -> cairn.v1.CreateUserRequest
+	39, // 67: cairn.v1.UserService.ListUsers:input_type -> cairn.v1.ListUsersRequest
+	41, // 68: cairn.v1.UserService.DeleteUser:input_type -> cairn.v1.DeleteUserRequest
+	45, // 69: cairn.v1.UserService.CreateLogin:input_type -> cairn.v1.CreateLoginRequest
+	43, // 70: cairn.v1.UserService.RefreshUser:input_type -> cairn.v1.RefreshUserRequest
+	48, // 71: cairn.v1.EventService.ListEvents:input_type -> cairn.v1.ListEventsRequest
+	50, // 72: cairn.v1.EventService.FollowEvents:input_type -> cairn.v1.FollowEventsRequest
+	2,  // 73: cairn.v1.TypeService.CreateType:output_type -> cairn.v1.CreateTypeResponse
+	4,  // 74: cairn.v1.TypeService.ListTypes:output_type -> cairn.v1.ListTypesResponse
+	6,  // 75: cairn.v1.TypeService.GetType:output_type -> cairn.v1.GetTypeResponse
+	8,  // 76: cairn.v1.TypeService.UpdateType:output_type -> cairn.v1.UpdateTypeResponse
+	10, // 77: cairn.v1.TypeService.DeleteType:output_type -> cairn.v1.DeleteTypeResponse
+	23, // 78: cairn.v1.QuotaService.GetQuota:output_type -> cairn.v1.GetQuotaResponse
+	25, // 79: cairn.v1.QuotaService.SetQuota:output_type -> cairn.v1.SetQuotaResponse
+	27, // 80: cairn.v1.QuotaService.ListQuotas:output_type -> cairn.v1.ListQuotasResponse
+	16, // 81: cairn.v1.QuotaService.ListLimits:output_type -> cairn.v1.ListLimitsResponse
+	18, // 82: cairn.v1.QuotaService.SetLimits:output_type -> cairn.v1.SetLimitsResponse
+	12, // 83: cairn.v1.QuotaService.GetCapacity:output_type -> cairn.v1.GetCapacityResponse
+	29, // 84: cairn.v1.TaskService.ListTasks:output_type -> cairn.v1.ListTasksResponse
+	31, // 85: cairn.v1.TaskService.GetTask:output_type -> cairn.v1.GetTaskResponse
+	33, // 86: cairn.v1.TaskService.WaitTask:output_type -> cairn.v1.WaitTaskResponse
+	35, // 87: cairn.v1.TaskService.CancelTask:output_type -> cairn.v1.CancelTaskResponse
+	38, // 88: cairn.v1.UserService.CreateUser:output_type -> cairn.v1.CreateUserResponse
+	40, // 89: cairn.v1.UserService.ListUsers:output_type -> cairn.v1.ListUsersResponse
+	42, // 90: cairn.v1.UserService.DeleteUser:output_type -> cairn.v1.DeleteUserResponse
+	46, // 91: cairn.v1.UserService.CreateLogin:output_type -> cairn.v1.CreateLoginResponse
+	44, // 92: cairn.v1.UserService.RefreshUser:output_type -> cairn.v1.RefreshUserResponse
+	49, // 93: cairn.v1.EventService.ListEvents:output_type -> cairn.v1.ListEventsResponse
+	51, // 94: cairn.v1.EventService.FollowEvents:output_type -> cairn.v1.FollowEventsResponse
+	73, // [73:95] is the sub-list for method output_type
+	51, // [51:73] is the sub-list for method input_type
+	51, // [51:51] is the sub-list for extension type_name
+	51, // [51:51] is the sub-list for extension extendee
+	0,  // [0:51] is the sub-list for field type_name
 }
 
 func init() { file_cairn_v1_admin_proto_init() }

@@ -920,7 +920,7 @@ type BackupPlan struct {
 	Share string `protobuf:"bytes,1,opt,name=share,proto3" json:"share,omitempty"`
 	// Project of the share.
 	Project string `protobuf:"bytes,2,opt,name=project,proto3" json:"project,omitempty"`
-	// An interval such as 1d, or a cron expression.
+	// An interval such as 1d, a cron expression, or "never". See BackupSchedule.
 	When string `protobuf:"bytes,3,opt,name=when,proto3" json:"when,omitempty"`
 	// Retention of the plan's backups, in the format of Schedule.keep.
 	Keep string `protobuf:"bytes,4,opt,name=keep,proto3" json:"keep,omitempty"`
@@ -931,7 +931,9 @@ type BackupPlan struct {
 	// Why the last run failed; empty if it did not.
 	Failure string `protobuf:"bytes,7,opt,name=failure,proto3" json:"failure,omitempty"`
 	// What the repository records; absent unless the request has read_repositories.
-	Runs          *BackupRuns `protobuf:"bytes,8,opt,name=runs,proto3" json:"runs,omitempty"`
+	Runs *BackupRuns `protobuf:"bytes,8,opt,name=runs,proto3" json:"runs,omitempty"`
+	// Where the plan is set: project/NAME or type/NAME; empty if it is the share's own.
+	InheritedFrom string `protobuf:"bytes,9,opt,name=inherited_from,json=inheritedFrom,proto3" json:"inherited_from,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1022,6 +1024,13 @@ func (x *BackupPlan) GetRuns() *BackupRuns {
 	return nil
 }
 
+func (x *BackupPlan) GetInheritedFrom() string {
+	if x != nil {
+		return x.InheritedFrom
+	}
+	return ""
+}
+
 // BackupRuns holds the times of a plan's backups.
 type BackupRuns struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1087,7 +1096,7 @@ func (x *BackupRuns) GetError() string {
 }
 
 // PlanBackupsRequest describes the plan. If when, keep and repository are empty, the share's plan
-// is removed and its backups are retained.
+// is removed and its backups are retained. The share then follows its project or type.
 type PlanBackupsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Idempotency token and dry-run flag.
@@ -1181,7 +1190,7 @@ func (x *PlanBackupsRequest) GetRepository() string {
 // PlanBackupsResponse holds the plan.
 type PlanBackupsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The plan; absent if it was removed.
+	// The plan that applies to the share; absent if there is none.
 	Plan          *BackupPlan `protobuf:"bytes,1,opt,name=plan,proto3" json:"plan,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1511,7 +1520,7 @@ const file_cairn_v1_backup_proto_rawDesc = "" +
 	"\bwarnings\x18\x01 \x03(\tR\bwarnings\x12%\n" +
 	"\x05share\x18\x02 \x01(\v2\x0f.cairn.v1.ShareR\x05share\x12\"\n" +
 	"\x04task\x18\x03 \x01(\v2\x0e.cairn.v1.TaskR\x04task\x12\x14\n" +
-	"\x05notes\x18\x04 \x03(\tR\x05notes\"\xe3\x01\n" +
+	"\x05notes\x18\x04 \x03(\tR\x05notes\"\x8a\x02\n" +
 	"\n" +
 	"BackupPlan\x12\x14\n" +
 	"\x05share\x18\x01 \x01(\tR\x05share\x12\x18\n" +
@@ -1523,7 +1532,8 @@ const file_cairn_v1_backup_proto_rawDesc = "" +
 	"repository\x12\x19\n" +
 	"\bshare_id\x18\x06 \x01(\tR\ashareId\x12\x18\n" +
 	"\afailure\x18\a \x01(\tR\afailure\x12(\n" +
-	"\x04runs\x18\b \x01(\v2\x14.cairn.v1.BackupRunsR\x04runs\"T\n" +
+	"\x04runs\x18\b \x01(\v2\x14.cairn.v1.BackupRunsR\x04runs\x12%\n" +
+	"\x0einherited_from\x18\t \x01(\tR\rinheritedFrom\"T\n" +
 	"\n" +
 	"BackupRuns\x12\x17\n" +
 	"\alast_at\x18\x01 \x01(\tR\x06lastAt\x12\x17\n" +

@@ -54,7 +54,7 @@ type BackupServiceClient interface {
 	RestoreBackup(ctx context.Context, in *RestoreBackupRequest, opts ...grpc.CallOption) (*RestoreBackupResponse, error)
 	// PlanBackups sets the backup schedule and retention of a share.
 	PlanBackups(ctx context.Context, in *PlanBackupsRequest, opts ...grpc.CallOption) (*PlanBackupsResponse, error)
-	// ListBackupPlans returns the plans of all shares of a project that have one.
+	// ListBackupPlans returns the plans of all shares of a project that have or inherit one.
 	ListBackupPlans(ctx context.Context, in *ListBackupPlansRequest, opts ...grpc.CallOption) (*ListBackupPlansResponse, error)
 	// GetMemberRepository returns the repository that is open to members on the node that handles the
 	// call.
@@ -174,7 +174,7 @@ type BackupServiceServer interface {
 	RestoreBackup(context.Context, *RestoreBackupRequest) (*RestoreBackupResponse, error)
 	// PlanBackups sets the backup schedule and retention of a share.
 	PlanBackups(context.Context, *PlanBackupsRequest) (*PlanBackupsResponse, error)
-	// ListBackupPlans returns the plans of all shares of a project that have one.
+	// ListBackupPlans returns the plans of all shares of a project that have or inherit one.
 	ListBackupPlans(context.Context, *ListBackupPlansRequest) (*ListBackupPlansResponse, error)
 	// GetMemberRepository returns the repository that is open to members on the node that handles the
 	// call.

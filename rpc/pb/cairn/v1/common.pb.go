@@ -753,6 +753,72 @@ func (x *Task) GetFormat() string {
 	return ""
 }
 
+// BackupSchedule specifies the regular backups of a share, or of the shares and volumes of a
+// project or type. A share follows the first that exists: its own, its project's, its type's.
+type BackupSchedule struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// An interval such as 1d, or a cron expression. "never" exempts a share or project from the
+	// schedules that it would inherit, and leaves keep and repository empty.
+	When string `protobuf:"bytes,1,opt,name=when,proto3" json:"when,omitempty"`
+	// Retention of the schedule's backups, in the format of Schedule.keep.
+	Keep string `protobuf:"bytes,2,opt,name=keep,proto3" json:"keep,omitempty"`
+	// Name of the repository.
+	Repository    string `protobuf:"bytes,3,opt,name=repository,proto3" json:"repository,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BackupSchedule) Reset() {
+	*x = BackupSchedule{}
+	mi := &file_cairn_v1_common_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BackupSchedule) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BackupSchedule) ProtoMessage() {}
+
+func (x *BackupSchedule) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_common_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BackupSchedule.ProtoReflect.Descriptor instead.
+func (*BackupSchedule) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_common_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *BackupSchedule) GetWhen() string {
+	if x != nil {
+		return x.When
+	}
+	return ""
+}
+
+func (x *BackupSchedule) GetKeep() string {
+	if x != nil {
+		return x.Keep
+	}
+	return ""
+}
+
+func (x *BackupSchedule) GetRepository() string {
+	if x != nil {
+		return x.Repository
+	}
+	return ""
+}
+
 var File_cairn_v1_common_proto protoreflect.FileDescriptor
 
 const file_cairn_v1_common_proto_rawDesc = "" +
@@ -822,7 +888,13 @@ const file_cairn_v1_common_proto_rawDesc = "" +
 	"\n" +
 	"share_name\x18\x1a \x01(\tR\tshareName\x12\x1b\n" +
 	"\twaits_for\x18\x1b \x01(\tR\bwaitsFor\x12\x16\n" +
-	"\x06format\x18\x1c \x01(\tR\x06formatB8Z6github.com/cairn-storage/cairn/rpc/pb/cairn/v1;cairnv1b\x06proto3"
+	"\x06format\x18\x1c \x01(\tR\x06format\"X\n" +
+	"\x0eBackupSchedule\x12\x12\n" +
+	"\x04when\x18\x01 \x01(\tR\x04when\x12\x12\n" +
+	"\x04keep\x18\x02 \x01(\tR\x04keep\x12\x1e\n" +
+	"\n" +
+	"repository\x18\x03 \x01(\tR\n" +
+	"repositoryB8Z6github.com/cairn-storage/cairn/rpc/pb/cairn/v1;cairnv1b\x06proto3"
 
 var (
 	file_cairn_v1_common_proto_rawDescOnce sync.Once
@@ -836,7 +908,7 @@ func file_cairn_v1_common_proto_rawDescGZIP() []byte {
 	return file_cairn_v1_common_proto_rawDescData
 }
 
-var file_cairn_v1_common_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
+var file_cairn_v1_common_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
 var file_cairn_v1_common_proto_goTypes = []any{
 	(*Mutation)(nil),       // 0: cairn.v1.Mutation
 	(*Read)(nil),           // 1: cairn.v1.Read
@@ -845,6 +917,7 @@ var file_cairn_v1_common_proto_goTypes = []any{
 	(*Condition)(nil),      // 4: cairn.v1.Condition
 	(*ExportLocation)(nil), // 5: cairn.v1.ExportLocation
 	(*Task)(nil),           // 6: cairn.v1.Task
+	(*BackupSchedule)(nil), // 7: cairn.v1.BackupSchedule
 }
 var file_cairn_v1_common_proto_depIdxs = []int32{
 	3, // 0: cairn.v1.Task.fault:type_name -> cairn.v1.Fault
@@ -867,7 +940,7 @@ func file_cairn_v1_common_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cairn_v1_common_proto_rawDesc), len(file_cairn_v1_common_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   7,
+			NumMessages:   8,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

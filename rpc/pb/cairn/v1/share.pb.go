@@ -136,9 +136,13 @@ type Share struct {
 	// The zones in which the cluster places replicas on its own; empty allows all.
 	AllowedZones []string `protobuf:"bytes,53,rep,name=allowed_zones,json=allowedZones,proto3" json:"allowed_zones,omitempty"`
 	// IDs of the shares whose nodes those replicas avoid.
-	ApartFrom     []string `protobuf:"bytes,54,rep,name=apart_from,json=apartFrom,proto3" json:"apart_from,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	ApartFrom []string `protobuf:"bytes,54,rep,name=apart_from,json=apartFrom,proto3" json:"apart_from,omitempty"`
+	// The backup schedule that applies, which may be "never"; absent if there is none.
+	BackupSchedule *BackupSchedule `protobuf:"bytes,56,opt,name=backup_schedule,json=backupSchedule,proto3" json:"backup_schedule,omitempty"`
+	// Where that schedule is set: project/NAME or type/NAME; empty if it is the share's own.
+	BackupScheduleInheritedFrom string `protobuf:"bytes,57,opt,name=backup_schedule_inherited_from,json=backupScheduleInheritedFrom,proto3" json:"backup_schedule_inherited_from,omitempty"`
+	unknownFields               protoimpl.UnknownFields
+	sizeCache                   protoimpl.SizeCache
 }
 
 func (x *Share) Reset() {
@@ -533,6 +537,20 @@ func (x *Share) GetApartFrom() []string {
 		return x.ApartFrom
 	}
 	return nil
+}
+
+func (x *Share) GetBackupSchedule() *BackupSchedule {
+	if x != nil {
+		return x.BackupSchedule
+	}
+	return nil
+}
+
+func (x *Share) GetBackupScheduleInheritedFrom() string {
+	if x != nil {
+		return x.BackupScheduleInheritedFrom
+	}
+	return ""
 }
 
 // Scrub describes the comparisons of a synchronous volume's replicas.
@@ -4213,7 +4231,7 @@ var File_cairn_v1_share_proto protoreflect.FileDescriptor
 
 const file_cairn_v1_share_proto_rawDesc = "" +
 	"\n" +
-	"\x14cairn/v1/share.proto\x12\bcairn.v1\x1a\x15cairn/v1/access.proto\x1a\x15cairn/v1/common.proto\"\xa1\x0f\n" +
+	"\x14cairn/v1/share.proto\x12\bcairn.v1\x1a\x15cairn/v1/access.proto\x1a\x15cairn/v1/common.proto\"\xa9\x10\n" +
 	"\x05Share\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x18\n" +
 	"\aproject\x18\x02 \x01(\tR\aproject\x12\x12\n" +
@@ -4276,7 +4294,9 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\x10desired_replicas\x184 \x01(\x05R\x0fdesiredReplicas\x12#\n" +
 	"\rallowed_zones\x185 \x03(\tR\fallowedZones\x12\x1d\n" +
 	"\n" +
-	"apart_from\x186 \x03(\tR\tapartFrom\x1a;\n" +
+	"apart_from\x186 \x03(\tR\tapartFrom\x12A\n" +
+	"\x0fbackup_schedule\x188 \x01(\v2\x18.cairn.v1.BackupScheduleR\x0ebackupSchedule\x12C\n" +
+	"\x1ebackup_schedule_inherited_from\x189 \x01(\tR\x1bbackupScheduleInheritedFrom\x1a;\n" +
 	"\rMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
@@ -4702,9 +4722,10 @@ var file_cairn_v1_share_proto_goTypes = []any{
 	(*Usage)(nil),                       // 54: cairn.v1.Usage
 	(*Condition)(nil),                   // 55: cairn.v1.Condition
 	(*AccessRule)(nil),                  // 56: cairn.v1.AccessRule
-	(*Mutation)(nil),                    // 57: cairn.v1.Mutation
-	(*Read)(nil),                        // 58: cairn.v1.Read
-	(*NewPassword)(nil),                 // 59: cairn.v1.NewPassword
+	(*BackupSchedule)(nil),              // 57: cairn.v1.BackupSchedule
+	(*Mutation)(nil),                    // 58: cairn.v1.Mutation
+	(*Read)(nil),                        // 59: cairn.v1.Read
+	(*NewPassword)(nil),                 // 60: cairn.v1.NewPassword
 }
 var file_cairn_v1_share_proto_depIdxs = []int32{
 	51, // 0: cairn.v1.Share.fault:type_name -> cairn.v1.Fault
@@ -4719,107 +4740,108 @@ var file_cairn_v1_share_proto_depIdxs = []int32{
 	56, // 9: cairn.v1.Share.attachments:type_name -> cairn.v1.AccessRule
 	1,  // 10: cairn.v1.Share.scrub:type_name -> cairn.v1.Scrub
 	41, // 11: cairn.v1.Share.reservations:type_name -> cairn.v1.Reservation
-	2,  // 12: cairn.v1.Scrub.different_ranges:type_name -> cairn.v1.ByteRange
-	52, // 13: cairn.v1.Scrub.task:type_name -> cairn.v1.Task
-	51, // 14: cairn.v1.Replica.fault:type_name -> cairn.v1.Fault
-	53, // 15: cairn.v1.Replica.locations:type_name -> cairn.v1.ExportLocation
-	44, // 16: cairn.v1.Replica.annotations:type_name -> cairn.v1.Replica.AnnotationsEntry
-	4,  // 17: cairn.v1.Replica.mirror:type_name -> cairn.v1.Mirror
-	57, // 18: cairn.v1.CreateShareRequest.mutation:type_name -> cairn.v1.Mutation
-	45, // 19: cairn.v1.CreateShareRequest.metadata:type_name -> cairn.v1.CreateShareRequest.MetadataEntry
-	46, // 20: cairn.v1.CreateShareRequest.annotations:type_name -> cairn.v1.CreateShareRequest.AnnotationsEntry
-	0,  // 21: cairn.v1.CreateShareResponse.share:type_name -> cairn.v1.Share
-	52, // 22: cairn.v1.CreateShareResponse.task:type_name -> cairn.v1.Task
-	57, // 23: cairn.v1.RecordUnplacedShareRequest.mutation:type_name -> cairn.v1.Mutation
-	5,  // 24: cairn.v1.RecordUnplacedShareRequest.attributes:type_name -> cairn.v1.CreateShareRequest
-	0,  // 25: cairn.v1.RecordUnplacedShareResponse.share:type_name -> cairn.v1.Share
-	58, // 26: cairn.v1.GetShareRequest.read:type_name -> cairn.v1.Read
-	0,  // 27: cairn.v1.GetShareResponse.share:type_name -> cairn.v1.Share
-	58, // 28: cairn.v1.ListSharesRequest.read:type_name -> cairn.v1.Read
-	0,  // 29: cairn.v1.ListSharesResponse.shares:type_name -> cairn.v1.Share
-	57, // 30: cairn.v1.DeleteShareRequest.mutation:type_name -> cairn.v1.Mutation
-	52, // 31: cairn.v1.DeleteShareResponse.task:type_name -> cairn.v1.Task
-	57, // 32: cairn.v1.RestoreShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 33: cairn.v1.RestoreShareResponse.share:type_name -> cairn.v1.Share
-	52, // 34: cairn.v1.RestoreShareResponse.task:type_name -> cairn.v1.Task
-	57, // 35: cairn.v1.ResizeShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 36: cairn.v1.ResizeShareResponse.share:type_name -> cairn.v1.Share
-	52, // 37: cairn.v1.ResizeShareResponse.task:type_name -> cairn.v1.Task
-	57, // 38: cairn.v1.RevertShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 39: cairn.v1.RevertShareResponse.share:type_name -> cairn.v1.Share
-	52, // 40: cairn.v1.RevertShareResponse.task:type_name -> cairn.v1.Task
-	57, // 41: cairn.v1.UpdateShareRequest.mutation:type_name -> cairn.v1.Mutation
-	47, // 42: cairn.v1.UpdateShareRequest.set_metadata:type_name -> cairn.v1.UpdateShareRequest.SetMetadataEntry
-	48, // 43: cairn.v1.UpdateShareRequest.set_annotations:type_name -> cairn.v1.UpdateShareRequest.SetAnnotationsEntry
-	0,  // 44: cairn.v1.UpdateShareResponse.share:type_name -> cairn.v1.Share
-	57, // 45: cairn.v1.SetServiceAddressRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 46: cairn.v1.SetServiceAddressResponse.share:type_name -> cairn.v1.Share
-	57, // 47: cairn.v1.ManageShareRequest.mutation:type_name -> cairn.v1.Mutation
-	49, // 48: cairn.v1.ManageShareRequest.metadata:type_name -> cairn.v1.ManageShareRequest.MetadataEntry
-	50, // 49: cairn.v1.ManageShareRequest.annotations:type_name -> cairn.v1.ManageShareRequest.AnnotationsEntry
-	0,  // 50: cairn.v1.ManageShareResponse.share:type_name -> cairn.v1.Share
-	52, // 51: cairn.v1.ManageShareResponse.task:type_name -> cairn.v1.Task
-	57, // 52: cairn.v1.UnmanageShareRequest.mutation:type_name -> cairn.v1.Mutation
-	52, // 53: cairn.v1.UnmanageShareResponse.task:type_name -> cairn.v1.Task
-	57, // 54: cairn.v1.MoveShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 55: cairn.v1.MoveShareResponse.share:type_name -> cairn.v1.Share
-	52, // 56: cairn.v1.MoveShareResponse.task:type_name -> cairn.v1.Task
-	57, // 57: cairn.v1.RetypeShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 58: cairn.v1.RetypeShareResponse.share:type_name -> cairn.v1.Share
-	52, // 59: cairn.v1.RetypeShareResponse.task:type_name -> cairn.v1.Task
-	57, // 60: cairn.v1.OfferShareRequest.mutation:type_name -> cairn.v1.Mutation
-	57, // 61: cairn.v1.AcceptShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 62: cairn.v1.AcceptShareResponse.share:type_name -> cairn.v1.Share
-	59, // 63: cairn.v1.AcceptShareResponse.passwords:type_name -> cairn.v1.NewPassword
-	52, // 64: cairn.v1.AcceptShareResponse.task:type_name -> cairn.v1.Task
-	57, // 65: cairn.v1.CutOverShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 66: cairn.v1.CutOverShareResponse.share:type_name -> cairn.v1.Share
-	52, // 67: cairn.v1.CutOverShareResponse.task:type_name -> cairn.v1.Task
-	57, // 68: cairn.v1.CreateSharesRequest.mutation:type_name -> cairn.v1.Mutation
-	5,  // 69: cairn.v1.CreateSharesRequest.shares:type_name -> cairn.v1.CreateShareRequest
-	6,  // 70: cairn.v1.CreateSharesResponse.shares:type_name -> cairn.v1.CreateShareResponse
-	52, // 71: cairn.v1.CreateSharesResponse.task:type_name -> cairn.v1.Task
-	5,  // 72: cairn.v1.ShareService.CreateShare:input_type -> cairn.v1.CreateShareRequest
-	39, // 73: cairn.v1.ShareService.CreateShares:input_type -> cairn.v1.CreateSharesRequest
-	7,  // 74: cairn.v1.ShareService.RecordUnplacedShare:input_type -> cairn.v1.RecordUnplacedShareRequest
-	9,  // 75: cairn.v1.ShareService.GetShare:input_type -> cairn.v1.GetShareRequest
-	11, // 76: cairn.v1.ShareService.ListShares:input_type -> cairn.v1.ListSharesRequest
-	13, // 77: cairn.v1.ShareService.DeleteShare:input_type -> cairn.v1.DeleteShareRequest
-	15, // 78: cairn.v1.ShareService.RestoreShare:input_type -> cairn.v1.RestoreShareRequest
-	17, // 79: cairn.v1.ShareService.ResizeShare:input_type -> cairn.v1.ResizeShareRequest
-	19, // 80: cairn.v1.ShareService.RevertShare:input_type -> cairn.v1.RevertShareRequest
-	21, // 81: cairn.v1.ShareService.UpdateShare:input_type -> cairn.v1.UpdateShareRequest
-	23, // 82: cairn.v1.ShareService.SetServiceAddress:input_type -> cairn.v1.SetServiceAddressRequest
-	25, // 83: cairn.v1.ShareService.ManageShare:input_type -> cairn.v1.ManageShareRequest
-	27, // 84: cairn.v1.ShareService.UnmanageShare:input_type -> cairn.v1.UnmanageShareRequest
-	29, // 85: cairn.v1.ShareService.MoveShare:input_type -> cairn.v1.MoveShareRequest
-	31, // 86: cairn.v1.ShareService.RetypeShare:input_type -> cairn.v1.RetypeShareRequest
-	33, // 87: cairn.v1.ShareService.OfferShare:input_type -> cairn.v1.OfferShareRequest
-	35, // 88: cairn.v1.ShareService.AcceptShare:input_type -> cairn.v1.AcceptShareRequest
-	37, // 89: cairn.v1.ShareService.CutOverShare:input_type -> cairn.v1.CutOverShareRequest
-	6,  // 90: cairn.v1.ShareService.CreateShare:output_type -> cairn.v1.CreateShareResponse
-	40, // 91: cairn.v1.ShareService.CreateShares:output_type -> cairn.v1.CreateSharesResponse
-	8,  // 92: cairn.v1.ShareService.RecordUnplacedShare:output_type -> cairn.v1.RecordUnplacedShareResponse
-	10, // 93: cairn.v1.ShareService.GetShare:output_type -> cairn.v1.GetShareResponse
-	12, // 94: cairn.v1.ShareService.ListShares:output_type -> cairn.v1.ListSharesResponse
-	14, // 95: cairn.v1.ShareService.DeleteShare:output_type -> cairn.v1.DeleteShareResponse
-	16, // 96: cairn.v1.ShareService.RestoreShare:output_type -> cairn.v1.RestoreShareResponse
-	18, // 97: cairn.v1.ShareService.ResizeShare:output_type -> cairn.v1.ResizeShareResponse
-	20, // 98: cairn.v1.ShareService.RevertShare:output_type -> cairn.v1.RevertShareResponse
-	22, // 99: cairn.v1.ShareService.UpdateShare:output_type -> cairn.v1.UpdateShareResponse
-	24, // 100: cairn.v1.ShareService.SetServiceAddress:output_type -> cairn.v1.SetServiceAddressResponse
-	26, // 101: cairn.v1.ShareService.ManageShare:output_type -> cairn.v1.ManageShareResponse
-	28, // 102: cairn.v1.ShareService.UnmanageShare:output_type -> cairn.v1.UnmanageShareResponse
-	30, // 103: cairn.v1.ShareService.MoveShare:output_type -> cairn.v1.MoveShareResponse
-	32, // 104: cairn.v1.ShareService.RetypeShare:output_type -> cairn.v1.RetypeShareResponse
-	34, // 105: cairn.v1.ShareService.OfferShare:output_type -> cairn.v1.OfferShareResponse
-	36, // 106: cairn.v1.ShareService.AcceptShare:output_type -> cairn.v1.AcceptShareResponse
-	38, // 107: cairn.v1.ShareService.CutOverShare:output_type -> cairn.v1.CutOverShareResponse
-	90, // [90:108] is the sub-list for method output_type
-	72, // [72:90] is the sub-list for method input_type
-	72, // [72:72] is the sub-list for extension type_name
-	72, // [72:72] is the sub-list for extension extendee
-	0,  // [0:72] is the sub-list for field type_name
+	57, // 12: cairn.v1.Share.backup_schedule:type_name -> cairn.v1.BackupSchedule
+	2,  // 13: cairn.v1.Scrub.different_ranges:type_name -> cairn.v1.ByteRange
+	52, // 14: cairn.v1.Scrub.task:type_name -> cairn.v1.Task
+	51, // 15: cairn.v1.Replica.fault:type_name -> cairn.v1.Fault
+	53, // 16: cairn.v1.Replica.locations:type_name -> cairn.v1.ExportLocation
+	44, // 17: cairn.v1.Replica.annotations:type_name -> cairn.v1.Replica.AnnotationsEntry
+	4,  // 18: cairn.v1.Replica.mirror:type_name -> cairn.v1.Mirror
+	58, // 19: cairn.v1.CreateShareRequest.mutation:type_name -> cairn.v1.Mutation
+	45, // 20: cairn.v1.CreateShareRequest.metadata:type_name -> cairn.v1.CreateShareRequest.MetadataEntry
+	46, // 21: cairn.v1.CreateShareRequest.annotations:type_name -> cairn.v1.CreateShareRequest.AnnotationsEntry
+	0,  // 22: cairn.v1.CreateShareResponse.share:type_name -> cairn.v1.Share
+	52, // 23: cairn.v1.CreateShareResponse.task:type_name -> cairn.v1.Task
+	58, // 24: cairn.v1.RecordUnplacedShareRequest.mutation:type_name -> cairn.v1.Mutation
+	5,  // 25: cairn.v1.RecordUnplacedShareRequest.attributes:type_name -> cairn.v1.CreateShareRequest
+	0,  // 26: cairn.v1.RecordUnplacedShareResponse.share:type_name -> cairn.v1.Share
+	59, // 27: cairn.v1.GetShareRequest.read:type_name -> cairn.v1.Read
+	0,  // 28: cairn.v1.GetShareResponse.share:type_name -> cairn.v1.Share
+	59, // 29: cairn.v1.ListSharesRequest.read:type_name -> cairn.v1.Read
+	0,  // 30: cairn.v1.ListSharesResponse.shares:type_name -> cairn.v1.Share
+	58, // 31: cairn.v1.DeleteShareRequest.mutation:type_name -> cairn.v1.Mutation
+	52, // 32: cairn.v1.DeleteShareResponse.task:type_name -> cairn.v1.Task
+	58, // 33: cairn.v1.RestoreShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 34: cairn.v1.RestoreShareResponse.share:type_name -> cairn.v1.Share
+	52, // 35: cairn.v1.RestoreShareResponse.task:type_name -> cairn.v1.Task
+	58, // 36: cairn.v1.ResizeShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 37: cairn.v1.ResizeShareResponse.share:type_name -> cairn.v1.Share
+	52, // 38: cairn.v1.ResizeShareResponse.task:type_name -> cairn.v1.Task
+	58, // 39: cairn.v1.RevertShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 40: cairn.v1.RevertShareResponse.share:type_name -> cairn.v1.Share
+	52, // 41: cairn.v1.RevertShareResponse.task:type_name -> cairn.v1.Task
+	58, // 42: cairn.v1.UpdateShareRequest.mutation:type_name -> cairn.v1.Mutation
+	47, // 43: cairn.v1.UpdateShareRequest.set_metadata:type_name -> cairn.v1.UpdateShareRequest.SetMetadataEntry
+	48, // 44: cairn.v1.UpdateShareRequest.set_annotations:type_name -> cairn.v1.UpdateShareRequest.SetAnnotationsEntry
+	0,  // 45: cairn.v1.UpdateShareResponse.share:type_name -> cairn.v1.Share
+	58, // 46: cairn.v1.SetServiceAddressRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 47: cairn.v1.SetServiceAddressResponse.share:type_name -> cairn.v1.Share
+	58, // 48: cairn.v1.ManageShareRequest.mutation:type_name -> cairn.v1.Mutation
+	49, // 49: cairn.v1.ManageShareRequest.metadata:type_name -> cairn.v1.ManageShareRequest.MetadataEntry
+	50, // 50: cairn.v1.ManageShareRequest.annotations:type_name -> cairn.v1.ManageShareRequest.AnnotationsEntry
+	0,  // 51: cairn.v1.ManageShareResponse.share:type_name -> cairn.v1.Share
+	52, // 52: cairn.v1.ManageShareResponse.task:type_name -> cairn.v1.Task
+	58, // 53: cairn.v1.UnmanageShareRequest.mutation:type_name -> cairn.v1.Mutation
+	52, // 54: cairn.v1.UnmanageShareResponse.task:type_name -> cairn.v1.Task
+	58, // 55: cairn.v1.MoveShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 56: cairn.v1.MoveShareResponse.share:type_name -> cairn.v1.Share
+	52, // 57: cairn.v1.MoveShareResponse.task:type_name -> cairn.v1.Task
+	58, // 58: cairn.v1.RetypeShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 59: cairn.v1.RetypeShareResponse.share:type_name -> cairn.v1.Share
+	52, // 60: cairn.v1.RetypeShareResponse.task:type_name -> cairn.v1.Task
+	58, // 61: cairn.v1.OfferShareRequest.mutation:type_name -> cairn.v1.Mutation
+	58, // 62: cairn.v1.AcceptShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 63: cairn.v1.AcceptShareResponse.share:type_name -> cairn.v1.Share
+	60, // 64: cairn.v1.AcceptShareResponse.passwords:type_name -> cairn.v1.NewPassword
+	52, // 65: cairn.v1.AcceptShareResponse.task:type_name -> cairn.v1.Task
+	58, // 66: cairn.v1.CutOverShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 67: cairn.v1.CutOverShareResponse.share:type_name -> cairn.v1.Share
+	52, // 68: cairn.v1.CutOverShareResponse.task:type_name -> cairn.v1.Task
+	58, // 69: cairn.v1.CreateSharesRequest.mutation:type_name -> cairn.v1.Mutation
+	5,  // 70: cairn.v1.CreateSharesRequest.shares:type_name -> cairn.v1.CreateShareRequest
+	6,  // 71: cairn.v1.CreateSharesResponse.shares:type_name -> cairn.v1.CreateShareResponse
+	52, // 72: cairn.v1.CreateSharesResponse.task:type_name -> cairn.v1.Task
+	5,  // 73: cairn.v1.ShareService.CreateShare:input_type -> cairn.v1.CreateShareRequest
+	39, // 74: cairn.v1.ShareService.CreateShares:input_type -> cairn.v1.CreateSharesRequest
+	7,  // 75: cairn.v1.ShareService.RecordUnplacedShare:input_type -> cairn.v1.RecordUnplacedShareRequest
+	9,  // 76: cairn.v1.ShareService.GetShare:input_type -> cairn.v1.GetShareRequest
+	11, // 77: cairn.v1.ShareService.ListShares:input_type -> cairn.v1.ListSharesRequest
+	13, // 78: cairn.v1.ShareService.DeleteShare:input_type -> cairn.v1.DeleteShareRequest
+	15, // 79: cairn.v1.ShareService.RestoreShare:input_type -> cairn.v1.RestoreShareRequest
+	17, // 80: cairn.v1.ShareService.ResizeShare:input_type -> cairn.v1.ResizeShareRequest
+	19, // 81: cairn.v1.ShareService.RevertShare:input_type -> cairn.v1.RevertShareRequest
+	21, // 82: cairn.v1.ShareService.UpdateShare:input_type -> cairn.v1.UpdateShareRequest
+	23, // 83: cairn.v1.ShareService.SetServiceAddress:input_type -> cairn.v1.SetServiceAddressRequest
+	25, // 84: cairn.v1.ShareService.ManageShare:input_type -> cairn.v1.ManageShareRequest
+	27, // 85: cairn.v1.ShareService.UnmanageShare:input_type -> cairn.v1.UnmanageShareRequest
+	29, // 86: cairn.v1.ShareService.MoveShare:input_type -> cairn.v1.MoveShareRequest
+	31, // 87: cairn.v1.ShareService.RetypeShare:input_type -> cairn.v1.RetypeShareRequest
+	33, // 88: cairn.v1.ShareService.OfferShare:input_type -> cairn.v1.OfferShareRequest
+	35, // 89: cairn.v1.ShareService.AcceptShare:input_type -> cairn.v1.AcceptShareRequest
+	37, // 90: cairn.v1.ShareService.CutOverShare:input_type -> cairn.v1.CutOverShareRequest
+	6,  // 91: cairn.v1.ShareService.CreateShare:output_type -> cairn.v1.CreateShareResponse
+	40, // 92: cairn.v1.ShareService.CreateShares:output_type -> cairn.v1.CreateSharesResponse
+	8,  // 93: cairn.v1.ShareService.RecordUnplacedShare:output_type -> cairn.v1.RecordUnplacedShareResponse
+	10, // 94: cairn.v1.ShareService.GetShare:output_type -> cairn.v1.GetShareResponse
+	12, // 95: cairn.v1.ShareService.ListShares:output_type -> cairn.v1.ListSharesResponse
+	14, // 96: cairn.v1.ShareService.DeleteShare:output_type -> cairn.v1.DeleteShareResponse
+	16, // 97: cairn.v1.ShareService.RestoreShare:output_type -> cairn.v1.RestoreShareResponse
+	18, // 98: cairn.v1.ShareService.ResizeShare:output_type -> cairn.v1.ResizeShareResponse
+	20, // 99: cairn.v1.ShareService.RevertShare:output_type -> cairn.v1.RevertShareResponse
+	22, // 100: cairn.v1.ShareService.UpdateShare:output_type -> cairn.v1.UpdateShareResponse
+	24, // 101: cairn.v1.ShareService.SetServiceAddress:output_type -> cairn.v1.SetServiceAddressResponse
+	26, // 102: cairn.v1.ShareService.ManageShare:output_type -> cairn.v1.ManageShareResponse
+	28, // 103: cairn.v1.ShareService.UnmanageShare:output_type -> cairn.v1.UnmanageShareResponse
+	30, // 104: cairn.v1.ShareService.MoveShare:output_type -> cairn.v1.MoveShareResponse
+	32, // 105: cairn.v1.ShareService.RetypeShare:output_type -> cairn.v1.RetypeShareResponse
+	34, // 106: cairn.v1.ShareService.OfferShare:output_type -> cairn.v1.OfferShareResponse
+	36, // 107: cairn.v1.ShareService.AcceptShare:output_type -> cairn.v1.AcceptShareResponse
+	38, // 108: cairn.v1.ShareService.CutOverShare:output_type -> cairn.v1.CutOverShareResponse
+	91, // [91:109] is the sub-list for method output_type
+	73, // [73:91] is the sub-list for method input_type
+	73, // [73:73] is the sub-list for extension type_name
+	73, // [73:73] is the sub-list for extension extendee
+	0,  // [0:73] is the sub-list for field type_name
 }
 
 func init() { file_cairn_v1_share_proto_init() }
