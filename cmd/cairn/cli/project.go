@@ -20,6 +20,7 @@ var projectView = view[*pb.Project]{
 		{Header: "STATE", Cell: func(_ formatter, p *pb.Project) string { return formatEnabled(p.GetDisabled()) }},
 		{Header: "DESCRIPTION", Cell: func(_ formatter, p *pb.Project) string { return sanitizeLine(p.GetDescription()) }},
 		{Header: "DISPLAY NAME", Wide: true, Cell: func(_ formatter, p *pb.Project) string { return sanitizeLine(p.GetDisplayName()) }},
+		{Header: "BACKUPS", Cell: func(_ formatter, p *pb.Project) string { return formatBackupSchedule(p.GetBackupSchedule()) }},
 	},
 }
 
@@ -32,6 +33,7 @@ func (a *App) newProjectCmd() *cobra.Command {
 
 func (a *App) newProjectCreateCmd() *cobra.Command {
 	project := &pb.Project{}
+	var backups backupScheduleFlags
 	cmd := a.newCommand(commandSpec{
 		use: "create", args: []arg{{name: "NAME"}}, short: "Create a project",
 		long: `Create a project. If a deleted project had the name, the new one owns the shares and volumes that remain of it.
@@ -39,7 +41,11 @@ cairn user grant gives users a role in the project, and cairn quota set limits i
 		example:  `cairn project create shop --description "The web shop"`,
 		features: withOutput | withDryRun,
 		run: func(ctx context.Context, r *runner, args []string) error {
-			project.Name = args[0]
+			schedule, err := backups.schedule()
+			if err != nil {
+				return err
+			}
+			project.Name, project.BackupSchedule = args[0], schedule
 			resp, err := r.client.Projects().CreateProject(ctx, &pb.CreateProjectRequest{Mutation: r.newMutationOptions(), Project: project})
 			if err != nil {
 				return err
@@ -48,6 +54,7 @@ cairn user grant gives users a role in the project, and cairn quota set limits i
 			return r.print(projectView.newRowResult(resp.GetProject()))
 		},
 	})
+	backups.addTo(cmd)
 	cmd.Flags().StringVar(&project.Description, "description", "", "free text")
 	cmd.Flags().StringVar(&project.DisplayName, "display-name", "", "unique name for OpenStack logins (default: NAME)")
 	return cmd
@@ -91,17 +98,23 @@ func (a *App) newProjectShowCmd() *cobra.Command {
 
 func (a *App) newProjectSetCmd() *cobra.Command {
 	in, isDisabled := &pb.UpdateProjectRequest{}, false
+	var backups backupScheduleFlags
 	var cmd *cobra.Command
 	cmd = a.newCommand(commandSpec{
 		use: "set", args: []arg{projectArg}, short: "Change, disable or enable a project",
-		long:     "Change a project. Roles in a disabled project have no effect, but its shares and volumes keep serving their clients.",
-		example:  "cairn project set shop --description \"The web shop\"\ncairn project set shop --disabled=false",
+		long: `Change a project. Roles in a disabled project have no effect, but its shares and volumes keep serving their clients.
+The project's backup schedule overrides those of types, and so does --backup-schedule never.`,
+		example:  "cairn project set shop --description \"The web shop\"\ncairn project set shop --disabled=false\ncairn project set shop --backup-schedule 1d --backup-to offsite --backup-keep 14x1d,8x1w",
 		features: withOutput | withDryRun,
 		run: func(ctx context.Context, r *runner, args []string) error {
 			if cmd.Flags().Changed("disabled") {
 				in.Disabled = &isDisabled
 			}
-			if in.Disabled == nil && cmp.Or(in.Description, in.DisplayName) == nil {
+			schedule, err := backups.schedule()
+			if err != nil {
+				return err
+			}
+			if in.BackupSchedule = schedule; schedule == nil && in.Disabled == nil && cmp.Or(in.Description, in.DisplayName) == nil {
 				return usagef("project %s: nothing to change; see: cairn project set --help", args[0])
 			}
 			in.Mutation, in.Project = r.newMutationOptions(), args[0]
@@ -115,6 +128,7 @@ func (a *App) newProjectSetCmd() *cobra.Command {
 			return r.print(projectView.newRowResult(resp.GetProject()))
 		},
 	})
+	backups.addTo(cmd)
 	cmd.Flags().Var(optionalString{&in.Description}, "description", "free text")
 	cmd.Flags().Var(optionalString{&in.DisplayName}, "display-name", "unique name for OpenStack logins")
 	cmd.Flags().BoolVar(&isDisabled, "disabled", false, "suspend the roles in the project; --disabled=false restores them")
