@@ -241,6 +241,9 @@ var eventTexts = map[string]string{
 	"addressrange.added":   "address range %s added: %s-%s",
 	"addressrange.removed": "address range %s removed",
 
+	"setting.set":     "%s set for all nodes",
+	"setting.removed": "%s removed from all nodes",
+
 	"securityservice.created": "security service %s created",
 	"securityservice.deleted": "security service %s deleted",
 	"securityservice.updated": "security service %s updated",

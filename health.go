@@ -101,6 +101,7 @@ const (
 	LoopHistory     Loop = "history"     // Records the last day's metrics for graphs.
 	LoopTraces      Loop = "traces"      // Exports traces.
 	LoopDomain      Loop = "domain"      // Keeps the node's own Samba in its Active Directory domain.
+	LoopSetting     Loop = "setting"     // Applies a protocol or repository that is set for the cluster.
 )
 
 // Reason returns the condition reason to report when the loop fails.

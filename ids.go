@@ -80,6 +80,8 @@ const (
 	KindProject       Kind = "project"
 	KindAPIToken      Kind = "apitoken"
 	KindDocument      Kind = "document"
+	KindProtocol      Kind = "protocol"
+	KindRepository    Kind = "repository"
 
 	KindShareNetwork    Kind = "share-network"
 	KindSubnet          Kind = "subnet"

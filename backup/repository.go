@@ -21,15 +21,17 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// Repository is a restic repository. Restic reads the password file itself, so the password never
-// appears in an argument, message or log.
+// Repository is a restic repository. Restic gets its secrets from a file or the environment, so they
+// never appear in an argument, message or log.
 type Repository struct {
 	Name         string // name by which users refer to the repository
 	Node         string // name of the local node, for messages
 	Location     string // in restic's syntax: a directory, sftp:… or s3:…
 	PasswordFile string
-	Cache        string // cache directory, used only by restic
-	progress     *progress
+	// Secrets are used if PasswordFile is empty.
+	Secrets  Secrets
+	Cache    string // cache directory, used only by restic
+	progress *progress
 }
 
 // Backup is a point-in-time copy of a share or volume.
@@ -200,11 +202,15 @@ type resticCmd struct {
 }
 
 func (r *Repository) runRestic(ctx context.Context, cmd resticCmd) ([]byte, error) {
-	if _, err := os.Stat(r.PasswordFile); err != nil {
-		return nil, fmt.Errorf("repository %s: its password on node %s: %w: %w", r.Name, r.Node, err, cairn.ErrPrecondition)
+	args := []string{"--repo", r.Location, "--cache-dir", r.Cache, "--json", "--quiet"}
+	if r.PasswordFile != "" {
+		if _, err := os.Stat(r.PasswordFile); err != nil {
+			return nil, fmt.Errorf("repository %s: its password on node %s: %w: %w", r.Name, r.Node, err, cairn.ErrPrecondition)
+		}
+		args = append(args, "--password-file", r.PasswordFile)
 	}
-	args := []string{"--repo", r.Location, "--password-file", r.PasswordFile, "--cache-dir", r.Cache, "--json", "--quiet"}
-	result, err := tool.NewMachine().Stream(ctx, tool.Cmd{Name: "restic", Dir: cmd.dir, Args: append(args, cmd.args...), Stderr: cmd.stderr}, cmd.stdin, cmd.stdout)
+	restic := tool.Cmd{Name: "restic", Dir: cmd.dir, Args: append(args, cmd.args...), Env: r.Secrets.environment(), Stderr: cmd.stderr}
+	result, err := tool.NewMachine().Stream(ctx, restic, cmd.stdin, cmd.stdout)
 	return result.Stdout, r.translateResticError(err)
 }
 

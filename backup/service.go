@@ -186,7 +186,7 @@ func (s *Service) ListChecked(ctx context.Context, name string) ([]*pb.Backup, [
 }
 
 // RepositoryNames implements server.RepositoryLister.
-func (s *Service) RepositoryNames() []string { return slices.Sorted(maps.Keys(s.Store.Repositories)) }
+func (s *Service) RepositoryNames() []string { return slices.Sorted(maps.Keys(s.Store.repositories())) }
 
 // Delete implements server.Backups.
 func (s *Service) Delete(ctx context.Context, name, backup string) error {

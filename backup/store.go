@@ -46,17 +46,30 @@ type mirroredReplicas interface {
 type Store struct {
 	Node         string                // the node's name, for messages
 	Repositories map[string]Repository // keyed by repository name
-	Replicas     Replicas
-	MapACL       ACLMapper // optional; rewrites Windows access lists on restore
+	// Shared returns further repositories, which can change at any time. It may be nil.
+	Shared   func() map[string]Repository
+	Replicas Replicas
+	MapACL   ACLMapper // optional; rewrites Windows access lists on restore
+}
+
+// repositories returns all repositories by name.
+func (s *Store) repositories() map[string]Repository {
+	all := make(map[string]Repository)
+	if s.Shared != nil {
+		maps.Copy(all, s.Shared())
+	}
+	maps.Copy(all, s.Repositories)
+	return all
 }
 
 // openRepository returns the named repository, which sends its progress to report. report may be
 // nil.
 func (s *Store) openRepository(name string, report func(done, total int64)) (*Repository, error) {
-	r, ok := s.Repositories[name]
+	all := s.repositories()
+	r, ok := all[name]
 	if !ok {
-		known := cmp.Or(strings.Join(slices.Sorted(maps.Keys(s.Repositories)), ", "), "none")
-		return nil, fmt.Errorf("repository %s: is not in the configuration of node %s; it has %s; add a section [backup.%[1]s] there and restart the server: %[4]w",
+		known := cmp.Or(strings.Join(slices.Sorted(maps.Keys(all)), ", "), "none")
+		return nil, fmt.Errorf("repository %s: is not in the configuration of node %s; it has %s; an administrator can add it with cairn repository add: %w",
 			name, s.Node, known, cairn.ErrPrecondition)
 	}
 	if report != nil {

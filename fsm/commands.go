@@ -192,6 +192,9 @@ const (
 	OpSetMaintenance   Op = 188
 	OpReportPoolSearch Op = 189
 	OpReportSlowPool   Op = 190
+
+	OpPutSetting    Op = 198
+	OpDeleteSetting Op = 199
 )
 
 // ops maps each op number to the constructor of its command.
@@ -358,6 +361,9 @@ var ops = map[Op]func() Command{
 	OpClaimMirrors:  func() Command { return new(ClaimMirrors) },
 	OpChangeMirrors: func() Command { return new(ChangeMirrors) },
 
+	OpPutSetting:    func() Command { return new(PutSetting) },
+	OpDeleteSetting: func() Command { return new(DeleteSetting) },
+
 	OpAddAddressRange:      func() Command { return new(AddAddressRange) },
 	OpRemoveAddressRange:   func() Command { return new(RemoveAddressRange) },
 	OpAssignServiceAddress: func() Command { return new(AssignServiceAddress) },
@@ -431,6 +437,8 @@ func Version(c Command) uint32 {
 		introduced = NetworkFaultsVersion
 	case OpAddAddressRange, OpRemoveAddressRange, OpAssignServiceAddress:
 		introduced = addressRangesVersion
+	case OpPutSetting, OpDeleteSetting:
+		introduced = settingsVersion
 	case OpReportDuplicate:
 		introduced = machinesVersion
 	case OpClaimTask, OpReleaseTask, OpStartBackupDeletion:

@@ -23,6 +23,19 @@ var networkVerbs = map[string]func(*story, *args) Command{
 	"add-addresses": func(_ *story, a *args) Command {
 		return newRangeCommand(a.positionalArg(0), a.positionalArg(1), a.positionalArg(2))
 	},
+	"put-setting": func(s *story, a *args) Command {
+		row := cairn.Setting{Section: a.positionalArg(0), Values: map[string]string{}}
+		for _, key := range []string{"grace", cairn.SettingMembers} {
+			if value := a.takeValue(key, ""); value != "" {
+				row.Values[key] = value
+			}
+		}
+		if old := s.m.View().Setting(row.Section); old != nil && !a.hasFlag("stale") {
+			row.UpdatedAt = old.UpdatedAt
+		}
+		return &PutSetting{row}
+	},
+	"delete-setting": func(_ *story, a *args) Command { return &DeleteSetting{a.positionalArg(0)} },
 	"remove-addresses": func(_ *story, a *args) Command { return &RemoveAddressRange{a.positionalArg(0), a.hasFlag("keep")} },
 	"assign-address":   func(_ *story, a *args) Command { return &AssignServiceAddress{cairn.ShareID(a.positionalArg(0))} },
 	"delete-range":     func(_ *story, a *args) Command { return &DeleteSegmentRange{a.positionalArg(0)} },
@@ -186,6 +199,8 @@ func renderNetworkTableRow(v *View, c Change) (row string, isNetworkTable bool) 
 		return renderRowIfNotNil(getRow(v.segmentRanges, c.Key), func(r *cairn.SegmentRange) string {
 			return fmt.Sprintf("range %s: %s %s %d-%d project=%q", r.Name, r.Physical, r.Kind, r.First, r.Last, r.Project)
 		}), true
+	case TableSettings:
+		return renderRowIfNotNil(getRow(v.settings, c.Key), func(s *cairn.Setting) string { return fmt.Sprintf("setting %s: %v", s.Section, s.Values) }), true
 	case TableAddressRanges:
 		return renderRowIfNotNil(getRow(v.addressRanges, c.Key), func(r *cairn.AddressRange) string {
 			return fmt.Sprintf("addresses %s: %s-%s assigned=%q", r.Name, r.First, r.Last, r.Assigned)

@@ -47,6 +47,7 @@ const (
 	TableRequests       Table = "requests"
 	TableHorizons       Table = "horizons"
 	TableDivergence     Table = "divergence"
+	TableSettings       Table = "settings"
 
 	TableSegmentRanges    Table = "segmentranges"
 	TableSegments         Table = "segments"
@@ -70,6 +71,7 @@ type clusterTables struct {
 	tokens      table[cairn.JoinToken]
 	apiTokens   table[cairn.APIToken]
 	grants      table[cairn.Grant]
+	settings    table[cairn.Setting]
 }
 
 // shareTables holds the tables of shares and their dependent rows.
@@ -179,6 +181,7 @@ func newView() *View {
 			tokens:      newTable(TableTokens, func(t *cairn.JoinToken) string { return string(t.ID) }),
 			apiTokens:   newAPITokenTable(),
 			grants:      newGrantTable(),
+			settings:    newTable(TableSettings, func(s *cairn.Setting) string { return s.Section }),
 		},
 		shareTables:   newShareTables(),
 		historyTables: newHistoryTables(),
@@ -371,7 +374,7 @@ func (v *View) tables() []*rawTable {
 		v.groupTypes.raw,
 		v.projects.raw, v.revocations.raw, v.tombstones.raw,
 		v.segmentRanges.raw, v.segments.raw, v.networks.raw, v.securityServices.raw, v.servers.raw,
-		v.mirrorSets.raw, v.unplaced.raw, v.addressRanges.raw,
+		v.mirrorSets.raw, v.unplaced.raw, v.addressRanges.raw, v.settings.raw,
 	}
 }
 
@@ -384,6 +387,7 @@ func (v *View) clone(mode cloneMode) *View {
 			cloneTable(v.clusters, mode), cloneTable(v.nodes, mode), cloneTable(v.pools, mode), cloneTable(v.provisioned, mode),
 			cloneTable(v.types, mode), cloneTable(v.quotas, mode), cloneTable(v.limits, mode),
 			cloneTable(v.usage, mode), cloneTable(v.users, mode), cloneTable(v.tokens, mode), cloneTable(v.apiTokens, mode), cloneTable(v.grants, mode),
+			cloneTable(v.settings, mode),
 		},
 		shareTables: shareTables{
 			cloneTable(v.shares, mode), cloneTable(v.replicas, mode), cloneTable(v.snapshots, mode), cloneTable(v.instances, mode),

@@ -41,6 +41,7 @@ const (
 	typeSuccessorVersion = 9 // a restored share gets the type that has its deleted type's display name
 	serverTasksVersion   = 9 // changes of share servers have task records
 	addressRangesVersion = 9 // the cluster assigns service addresses from ranges, within a quota
+	settingsVersion      = 9 // protocols and backup repositories can be set for all nodes
 
 	HealingVersion = 9 // shares store their desired number of replicas, and the cluster maintains it
 

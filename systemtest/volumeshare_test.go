@@ -35,14 +35,19 @@ func withVolumeShares(t *testing.T, servers int, body func(c *volumeShareCluster
 	withPreparedVolumeShares(t, servers, "", func(*local.Server) {}, body)
 }
 
-// withPreparedVolumeShares adds to the configuration, and calls prepare before each server starts.
-func withPreparedVolumeShares(t *testing.T, servers int, config string, prepare func(*local.Server), body func(c *volumeShareCluster)) {
+func skipUnlessVolumeSharesRun(t *testing.T) {
 	t.Helper()
 	for _, program := range []string{"mkfs.xfs", "ganesha.nfsd", "smbd", "smbclient", "restic"} {
 		if _, err := exec.LookPath(program); err != nil {
 			t.Skipf("needs %s: apt-get install xfsprogs nfs-ganesha nfs-ganesha-vfs samba samba-vfs-modules libnss-wrapper smbclient restic", program)
 		}
 	}
+}
+
+// withPreparedVolumeShares adds to the configuration, and calls prepare before each server starts.
+func withPreparedVolumeShares(t *testing.T, servers int, config string, prepare func(*local.Server), body func(c *volumeShareCluster)) {
+	t.Helper()
+	skipUnlessVolumeSharesRun(t)
 	withCustomNetwork(t, func(t *testing.T) (*wires.Network, error) { return createBridge(t, servers) }, func(t *testing.T, n *networkCluster) {
 		n.mustSucceed(n.AddRepository(t.Context()))
 		for range servers {

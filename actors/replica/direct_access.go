@@ -222,7 +222,7 @@ func (v *Locker) WriteDirectly(ctx context.Context, id cairn.ReplicaID, write fu
 		return err
 	}
 	defer v.Wake(actors.Key{Kind: cairn.KindReplica, ID: string(id)})
-	if table := a.exportTables[view.Share(view.Replica(id).Share).Protocol]; table != nil {
+	if table := a.exportTables()[view.Share(view.Replica(id).Share).Protocol]; table != nil {
 		if err := table.unexport(ctx, drivers.ExportID{Replica: id}); err != nil {
 			return fmt.Errorf("replica %s: unexport after writing: %w", id, err)
 		}

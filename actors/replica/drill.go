@@ -217,7 +217,7 @@ func (d *Driller) prepareFailoverDrill(ctx context.Context, id cairn.ReplicaID) 
 		return nil, fmt.Errorf("replica %s: the node of the active replica is down, so there is nothing to compare it with: %w", id, cairn.ErrPrecondition)
 	case !clones:
 		return nil, fmt.Errorf("pool %s: cannot clone: %w", row.Pool, cairn.ErrNotSupported)
-	case a.exportTables[run.protocol] == nil:
+	case a.exporter(run.protocol) == nil:
 		return nil, fmt.Errorf("node %s: does not serve %s: %w", a.cfg.Node, run.protocol, cairn.ErrNotSupported)
 	}
 	if run.object, err = pool.Stat(ctx, id); err != nil {
@@ -311,7 +311,7 @@ func (d *drillRun) cloneStandbyAndProbeExport(ctx context.Context, startedAt tim
 // probeExport exports the clone and accesses it as a client.
 func (d *drillRun) probeExport(ctx context.Context, clone drivers.Object, client DrillClient, startedAt time.Time, result *Drill) error {
 	password := rand.Text()
-	locations, err := d.Actor.exportTables[d.protocol].export(ctx, drivers.ExportSpec{
+	locations, err := d.Actor.exportTables()[d.protocol].export(ctx, drivers.ExportSpec{
 		ID: drivers.ExportID{Replica: d.id}, Share: cairn.ShareID(uuid.NewString()), Root: clone.Root, Epoch: d.standby.Epoch, ReadOnly: true, Size: clone.Size,
 		Rules: client.accessRules(password),
 	})
@@ -336,7 +336,7 @@ func (d *drillRun) deleteClone(ctx context.Context) error {
 	defer cancel()
 	defer d.Wake(actors.Key{Kind: cairn.KindReplica, ID: string(d.id)})
 	defer d.Actor.releaseFailoverDrillLock()
-	err := d.Actor.exportTables[d.protocol].unexport(ctx, drivers.ExportID{Replica: d.id})
+	err := d.Actor.exportTables()[d.protocol].unexport(ctx, drivers.ExportID{Replica: d.id})
 	if err == nil {
 		err = d.Actor.pools()[d.standby.Pool].Delete(ctx, d.id, d.standby.Epoch)
 	}

@@ -197,7 +197,7 @@ func TestFailoverDrillReportsCauseOfFailure(t *testing.T) {
 			f.mustApply(f, &fsm.SetNodeState{Node: "node-1", State: cairn.NodeDown})
 		}, cairn.ErrPrecondition, "is down"},
 		{"busy", func(f *drillFleet, d *Driller) { f.standby.actor.drillClone = newDrillCloneID("r9") }, cairn.ErrBusy, "already running a drill"},
-		{"protocol", func(f *drillFleet, _ *Driller) { delete(f.standby.actor.exportTables, cairn.ProtocolWebDAV) }, cairn.ErrNotSupported, "webdav"},
+		{"protocol", func(f *drillFleet, _ *Driller) { delete(f.standby.actor.exportTables(), cairn.ProtocolWebDAV) }, cairn.ErrNotSupported, "webdav"},
 		{"source", func(_ *drillFleet, d *Driller) {
 			d.Source = func(context.Context, cairn.NodeID, cairn.ReplicaID, cairn.SnapshotID) (Content, error) {
 				return Content{}, cairn.ErrUnavailable

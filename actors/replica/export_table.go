@@ -2,8 +2,10 @@ package replica
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/cairn-storage/cairn"
@@ -14,9 +16,15 @@ import (
 // use and whenever the copy is older than maxAge. In between, it tracks the actor's own calls.
 // Reading the whole list for each replica would take quadratic time.
 type exportTable struct {
-	exporter drivers.Exporter
-	now      func() time.Time
-	maxAge   time.Duration
+	exporter  drivers.Exporter
+	unwrapped drivers.Exporter // without the Mounter, which hides the optional interfaces
+	now       func() time.Time
+	maxAge    time.Duration
+
+	// Each call that creates an export holds exporting for reading. RetireExporter sets isRetired
+	// while it holds the lock alone.
+	exporting sync.RWMutex
+	isRetired atomic.Bool
 
 	mu          sync.Mutex
 	loadedAt    time.Time // When the exporter's list of exports was last read.
@@ -33,6 +41,9 @@ type exportTable struct {
 
 // replicaExports returns the exports of the replica. The caller must not modify the result.
 func (s *exportTable) replicaExports(ctx context.Context, id cairn.ReplicaID) ([]drivers.ExportSpec, error) {
+	if s.isRetired.Load() {
+		return nil, nil
+	}
 	s.mu.Lock()
 	list, loaded := s.table[id], s.isLoaded
 	due := !s.isReloading && (!loaded || s.isStale || s.now().Sub(s.loadedAt) >= s.maxAge)
@@ -115,6 +126,11 @@ func (s *exportTable) writableExports(ctx context.Context) []drivers.ExportSpec 
 
 // export creates or updates an export and records it in the table.
 func (s *exportTable) export(ctx context.Context, spec drivers.ExportSpec) ([]cairn.ExportLocation, error) {
+	s.exporting.RLock()
+	defer s.exporting.RUnlock()
+	if s.isRetired.Load() {
+		return nil, fmt.Errorf("this node has stopped serving the protocol: %w", cairn.ErrUnavailable)
+	}
 	locations, err := s.exporter.Export(ctx, spec)
 	if err != nil {
 		s.invalidate()
@@ -149,7 +165,7 @@ func (s *exportTable) unexport(ctx context.Context, id drivers.ExportID) error {
 // InvalidateExports makes the actor list the exports of a protocol again, after they have changed
 // without a call of the actor.
 func (a *Actor) InvalidateExports(protocol cairn.Protocol) {
-	if table := a.exportTables[protocol]; table != nil {
+	if table := a.exportTables()[protocol]; table != nil {
 		table.invalidate()
 	}
 }
@@ -159,7 +175,7 @@ func (a *Actor) InvalidateExports(protocol cairn.Protocol) {
 func (a *Actor) ExportedRoots(protocols ...cairn.Protocol) map[cairn.ReplicaID]string {
 	roots := make(map[cairn.ReplicaID]string)
 	for _, protocol := range protocols {
-		table := a.exportTables[protocol]
+		table := a.exportTables()[protocol]
 		if table == nil {
 			continue
 		}

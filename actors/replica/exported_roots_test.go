@@ -22,7 +22,8 @@ func TestExportedRootsSkipSnapshotsAndOtherProtocols(t *testing.T) {
 			table.setEntry(spec.ID, &spec)
 		}
 	}
-	a := &Actor{exportTables: map[cairn.Protocol]*exportTable{cairn.ProtocolSMB: smb, cairn.ProtocolNBD: nbd}}
+	a := &Actor{}
+	a.tables.Store(&map[cairn.Protocol]*exportTable{cairn.ProtocolSMB: smb, cairn.ProtocolNBD: nbd})
 	if got := a.ExportedRoots(cairn.ProtocolSMB, cairn.ProtocolISCSI); !maps.Equal(got, map[cairn.ReplicaID]string{"a": "/a"}) {
 		t.Errorf("%v, want only replica a", got)
 	}

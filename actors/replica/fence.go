@@ -61,7 +61,7 @@ func (f *Fencer) fenceForbiddenExports(ctx context.Context) {
 		f.fenced = make(map[cairn.ReplicaID]uint64)
 	}
 	for _, protocol := range f.Protocols {
-		table := f.Actor.exportTables[protocol]
+		table := f.Actor.exportTables()[protocol]
 		for _, spec := range table.writableExports(ctx) {
 			if err := f.Guard.Check(spec.ID.Replica, spec.Epoch); err != nil && !canAwaitLease(protocol, spec, err) {
 				f.fenceExport(ctx, table, spec, err)

@@ -233,7 +233,7 @@ func (v *ExclusiveSession) Hold(ctx context.Context, alone bool) error {
 	withheld := make(map[server]bool)
 	var holds []func() (func(context.Context) error, error)
 	for _, c := range v.replicas {
-		exporter, key := v.cfg.Exporters[c.protocol], server{protocol: c.protocol}
+		exporter, key := v.exporter(c.protocol), server{protocol: c.protocol}
 		if r, ok := exporter.(router); ok {
 			exporter, key.id = r.ExporterOf(c.Replica)
 		}

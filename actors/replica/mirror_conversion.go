@@ -74,7 +74,7 @@ func (s *subject) performConversionStep(ctx context.Context, step Step) error {
 	}
 	s.updatePrimary(s.id) // Requests must not wait for the mirrors of an ended set.
 	spec, _ := s.have.findExport("")
-	table := s.exportTables[s.want.Share.Protocol]
+	table := s.exportTables()[s.want.Share.Protocol]
 	if exporter, ok := table.exporter.(suspender); ok {
 		err := exporter.Suspend(ctx, spec.ID)
 		if err == nil {

@@ -130,7 +130,7 @@ func (m mutator) revertData(ctx context.Context, pool drivers.Pool, reverter dri
 
 // releaseClientLocks removes the client locks that are stored with the data.
 func (m mutator) releaseClientLocks(ctx context.Context, pool drivers.Pool) error {
-	keeper, ok := m.cfg.Exporters[m.want.Share.Protocol].(drivers.LockKeeper)
+	keeper, ok := m.exporter(m.want.Share.Protocol).(drivers.LockKeeper)
 	object := m.have.Object
 	if !ok || object == nil || object.Root == "" {
 		return nil
@@ -148,12 +148,13 @@ func (m mutator) releaseClientLocks(ctx context.Context, pool drivers.Pool) erro
 // concurrent write could otherwise be torn in the snapshot or exceed the new size. A replica
 // without an exporter has no writers to pause.
 func (m mutator) applyPoolStepQuiesced(ctx context.Context, s Step) error {
-	exporter, ok := m.cfg.Exporters[m.want.Share.Protocol].(drivers.Quiescer)
+	own := m.exporter(m.want.Share.Protocol)
+	exporter, ok := own.(drivers.Quiescer)
 	shrinks := s.Op == OpResize && m.have.Object.Size > m.want.Replica.Want.Size && m.have.Info.Enforcement == drivers.EnforcedByExporter
 	mayTear := s.Op == OpSnapshot && !m.have.Info.AtomicSnapshots
 	_, isServed := m.have.findExport("")
 	isUnmounted := m.want.Share.IsOnVolume && !isServed
-	if !ok && mayTear && !isUnmounted && m.exportTables[m.want.Share.Protocol] != nil {
+	if !ok && mayTear && !isUnmounted && own != nil {
 		return fmt.Errorf("clients of %s cannot be made to wait, and this pool needs time to create a snapshot: %w", m.want.Share.Protocol, cairn.ErrNotSupported)
 	}
 	if !shrinks && !mayTear {
@@ -162,7 +163,7 @@ func (m mutator) applyPoolStepQuiesced(ctx context.Context, s Step) error {
 	// A protocol that cannot pause clients disconnects them, and may fail to restore the export
 	// afterwards. Invalidate the cached exports to detect that.
 	if ok && !m.want.Share.Protocol.Traits().Holds {
-		defer m.exportTables[m.want.Share.Protocol].invalidate()
+		defer m.exportTables()[m.want.Share.Protocol].invalidate()
 	}
 	if capturer, captures := m.pool().(drivers.Capturer); captures && mayTear {
 		return m.captureSnapshot(ctx, capturer, exporter, s)

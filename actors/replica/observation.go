@@ -190,7 +190,7 @@ func (a *Actor) poolInfo(ctx context.Context, id cairn.PoolID, pool drivers.Pool
 
 // listExports returns the current exports of the replica and its snapshots.
 func (s *subject) listExports(ctx context.Context) ([]drivers.ExportSpec, error) {
-	table := s.exportTables[s.want.Share.Protocol]
+	table := s.exportTables()[s.want.Share.Protocol]
 	if table == nil {
 		return nil, nil
 	}

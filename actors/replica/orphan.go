@@ -230,8 +230,8 @@ func (l strayReplica) forgetOrphan(pool cairn.PoolID) {
 func (l strayReplica) unexportFromAllExporters(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, l.cfg.StepTimeout)
 	defer cancel()
-	for _, protocol := range slices.Sorted(maps.Keys(l.exportTables)) {
-		table := l.exportTables[protocol]
+	for _, protocol := range slices.Sorted(maps.Keys(l.exportTables())) {
+		table := l.exportTables()[protocol]
 		list, err := table.replicaExports(ctx, l.id)
 		if err != nil {
 			return fmt.Errorf("exports: %w", err)

@@ -25,7 +25,7 @@ func newPublisher(s *subject) *publisher {
 
 // applyExportStep performs an OpExport or OpUnexport step.
 func (p *publisher) applyExportStep(ctx context.Context, s Step) error {
-	table := p.exportTables[p.want.Share.Protocol]
+	table := p.exportTables()[p.want.Share.Protocol]
 	if table == nil {
 		return fmt.Errorf("this node has no exporter for %s: %w", p.want.Share.Protocol, cairn.ErrNotSupported)
 	}
@@ -79,7 +79,7 @@ func (p *publisher) exportLocations(snapshot cairn.SnapshotID, before []cairn.Ex
 	if locations, ok := p.locations[snapshot]; ok {
 		return locations
 	}
-	if last := p.exportTables[p.want.Share.Protocol].lastLocations(spec.ID); len(last) > 0 && len(before) > 0 {
+	if last := p.exportTables()[p.want.Share.Protocol].lastLocations(spec.ID); len(last) > 0 && len(before) > 0 {
 		return last
 	}
 	return before

@@ -24,7 +24,7 @@ func TestFencerLeavesSynchronousVolumeWritable(t *testing.T) {
 	f := newFleet(t, 2, cairn.FailoverAuto)
 	f.advanceOneSyncInterval()
 	m := f.nodes["node-1"]
-	table := m.actor.exportTables[cairn.ProtocolWebDAV]
+	table := m.actor.exportTables()[cairn.ProtocolWebDAV]
 	spec := table.writableExports(t.Context())[0]
 	spec.Primary = &mirror.Primary{}
 	(&Fencer{Actor: m.actor, Wake: func(actors.Key) {}, fenced: map[cairn.ReplicaID]uint64{}}).fenceExport(t.Context(), table, spec, cairn.ErrStale)

@@ -90,7 +90,7 @@ func wantedStandbyExports(w *Want, h *observation) (list wantedExportList) {
 
 // observeReaders records in have which temporary snapshots and exported sync points are being read.
 func (s *subject) observeReaders(ctx context.Context, have *observation) error {
-	server, ok := s.cfg.Exporters[s.want.Share.Protocol].(drivers.StandbyServer)
+	server, ok := s.exporter(s.want.Share.Protocol).(drivers.StandbyServer)
 	have.CanExportStandby, have.SnapshotsInUse = ok, make(map[cairn.SnapshotID]bool)
 	if have.Object != nil {
 		for _, snap := range have.Object.Snapshots {

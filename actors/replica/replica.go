@@ -49,7 +49,7 @@ type Applier interface {
 }
 
 // Config configures an Actor. Pools and Exporters are those of the local node. The caller must not
-// modify them, except through SetPool.
+// modify them, except through SetPool and SetExporter.
 type Config struct {
 	Node      cairn.NodeID
 	Viewer    Viewer
@@ -106,10 +106,10 @@ const (
 // Actor reconciles replicas. It is safe for concurrent use on different replicas, which is how
 // package actors calls it.
 type Actor struct {
-	cfg          Config
-	storage      atomic.Pointer[map[cairn.PoolID]drivers.Pool]
-	startedAt    time.Time
-	exportTables map[cairn.Protocol]*exportTable
+	cfg       Config
+	storage   atomic.Pointer[map[cairn.PoolID]drivers.Pool]
+	startedAt time.Time
+	tables    atomic.Pointer[map[cairn.Protocol]*exportTable]
 	// hasCaughtUp is set once this process has read a linearizable view. Every later local view
 	// includes all that was committed before the process started.
 	hasCaughtUp atomic.Bool
@@ -159,7 +159,6 @@ func New(cfg Config) *Actor {
 	a := &Actor{
 		cfg:            cfg,
 		startedAt:      cfg.Now(),
-		exportTables:   make(map[cairn.Protocol]*exportTable),
 		infos:          make(map[cairn.PoolID]drivers.Info),
 		orphans:        make(map[cairn.ReplicaID]Orphan),
 		transfers:      make(map[cairn.ReplicaID]*transfer),
@@ -177,11 +176,9 @@ func New(cfg Config) *Actor {
 		findings:       newFindings(),
 	}
 	a.storage.Store(&cfg.Pools)
+	a.tables.Store(&map[cairn.Protocol]*exportTable{})
 	for protocol, exporter := range cfg.Exporters {
-		if cfg.Mounter != nil && protocol.VolumeCapability() != "" {
-			exporter = cfg.Mounter.Wrap(protocol, exporter)
-		}
-		a.exportTables[protocol] = &exportTable{exporter: exporter, now: cfg.Now, maxAge: cfg.Recheck}
+		a.SetExporter(protocol, exporter)
 	}
 	return a
 }

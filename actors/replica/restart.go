@@ -38,7 +38,7 @@ func (a *Actor) MissingExports(ctx context.Context, protocol cairn.Protocol) (mi
 	}
 	return slices.DeleteFunc(missing, func(id drivers.ExportID) bool {
 		// After an error, the export counts as missing until the next call.
-		exports, _ := a.exportTables[protocol].replicaExports(ctx, id.Replica)
+		exports, _ := a.exportTables()[protocol].replicaExports(ctx, id.Replica)
 		return slices.ContainsFunc(exports, func(spec drivers.ExportSpec) bool { return spec.ID == id })
 	})
 }

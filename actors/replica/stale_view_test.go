@@ -106,7 +106,7 @@ func TestExportsContinueWithoutQuorum(t *testing.T) {
 	if err := f.exporter.Unexport(t.Context(), drivers.ExportID{Replica: "r-a"}); err != nil {
 		t.Fatal(err)
 	}
-	f.actor.exportTables[cairn.ProtocolWebDAV].invalidate()
+	f.actor.exportTables()[cairn.ProtocolWebDAV].invalidate()
 	if err := f.reconcileOnce("a"); err != nil {
 		t.Error(err)
 	}

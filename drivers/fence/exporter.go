@@ -76,6 +76,17 @@ func (k *FencedExporter) Close() error {
 	return nil
 }
 
+// RemoveGate removes the packet filter gate of an exporter that has no exports and will get none.
+// Run must have returned.
+func (k *FencedExporter) RemoveGate(ctx context.Context) error {
+	k.gateMu.Lock()
+	defer k.gateMu.Unlock()
+	if k.state == absent {
+		return nil
+	}
+	return k.config.Gate.Remove(ctx)
+}
+
 // trackPendingExport records that clients may reach the export from now on, although Export has not
 // finished.
 func (k *FencedExporter) trackPendingExport(spec drivers.ExportSpec) {

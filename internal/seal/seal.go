@@ -22,6 +22,7 @@ const (
 	ServerIdentity  Purpose = "share-server-identity"     // The owner is the server's ID.
 	NodeIdentity    Purpose = "node-identity"             // The owner is the node's ID.
 	LoginPassword   Purpose = "login-password"            // The owner is the user's name.
+	RepositoryKeys  Purpose = "repository-keys"           // The owner is the repository's section.
 )
 
 // Key is the cluster's key, which never changes and is part of a backup of the cluster.

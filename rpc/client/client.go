@@ -154,6 +154,9 @@ func (c *Client) Snapshots() pb.SnapshotServiceClient { return pb.NewSnapshotSer
 // Groups returns a GroupService client.
 func (c *Client) Groups() pb.GroupServiceClient { return pb.NewGroupServiceClient(c.conn) }
 
+// Settings returns a SettingService client.
+func (c *Client) Settings() pb.SettingServiceClient { return pb.NewSettingServiceClient(c.conn) }
+
 // GroupTypes returns a GroupTypeService client.
 func (c *Client) GroupTypes() pb.GroupTypeServiceClient { return pb.NewGroupTypeServiceClient(c.conn) }
 

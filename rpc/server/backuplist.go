@@ -107,7 +107,7 @@ func (s *backupService) listRepositories(ctx context.Context, names []string) []
 
 // usableRepositories returns the sorted names of the known repositories that the caller may use.
 func (s *backupService) usableRepositories(ctx context.Context) ([]string, error) {
-	names := []string{s.cfg.MemberRepository}
+	names := []string{s.memberRepository()}
 	if callerOf(ctx).canUseAllBackups() {
 		if lister, ok := s.cfg.Backups.(RepositoryLister); ok {
 			names = append(names, lister.RepositoryNames()...)

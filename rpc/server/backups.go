@@ -54,7 +54,7 @@ func (c *caller) canUseAllBackups() bool {
 // checkRepositoryAccess returns an error unless the name is valid and the caller may use the
 // repository.
 func (s *Server) checkRepositoryAccess(c *caller, name string) error {
-	if !c.canUseAllBackups() && (name == "" || name != s.cfg.MemberRepository) {
+	if !c.canUseAllBackups() && (name == "" || name != s.memberRepository()) {
 		return fmt.Errorf("user %s: has role %s, but repository %s is not open to members and needs operator or higher: %w", c.user.Name, c.user.Role, quoteTruncated(name), cairn.ErrDenied)
 	}
 	return checkRepositoryName(name)
@@ -63,7 +63,7 @@ func (s *Server) checkRepositoryAccess(c *caller, name string) error {
 // GetMemberRepository returns the repository that is open to members.
 func (s *backupService) GetMemberRepository(ctx context.Context, _ *pb.GetMemberRepositoryRequest) (*pb.GetMemberRepositoryResponse, error) {
 	usable, err := s.usableRepositories(ctx)
-	return &pb.GetMemberRepositoryResponse{Repository: s.cfg.MemberRepository, Usable: usable}, err
+	return &pb.GetMemberRepositoryResponse{Repository: s.memberRepository(), Usable: usable}, err
 }
 
 // visibleBackups returns the backups of the caller's projects, using the local node's repository

@@ -218,6 +218,8 @@ func remediationAdvice(c cairn.Condition) string {
 		return "check the disk of the node's data directory; if the node's state has diverged, remove the node and join it again"
 	case cairn.LoopWebhook.Reason(), cairn.LoopTraces.Reason():
 		return "check the receiver and its URL in the node's configuration"
+	case cairn.LoopSetting.Reason():
+		return "fix the cause; the node keeps trying"
 	case cairn.LoopDomain.Reason():
 		return "fix the cause, such as the password file of [smb.domain] or the node's clock; the node keeps trying"
 	}

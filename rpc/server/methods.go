@@ -128,6 +128,13 @@ var methods = map[string]methodPolicy{
 	pb.GroupTypeService_UpdateGroupType_FullMethodName: {cairn.UserAdmin, scopeCluster, leaderChange},
 	pb.GroupTypeService_DeleteGroupType_FullMethodName: {cairn.UserAdmin, scopeCluster, leaderChange},
 
+	pb.SettingService_EnableProtocol_FullMethodName:   {cairn.UserAdmin, scopeCluster, leaderChange},
+	pb.SettingService_DisableProtocol_FullMethodName:  {cairn.UserAdmin, scopeCluster, leaderChange},
+	pb.SettingService_AddRepository_FullMethodName:    {cairn.UserAdmin, scopeCluster, leaderChange},
+	pb.SettingService_RemoveRepository_FullMethodName: {cairn.UserAdmin, scopeCluster, leaderChange},
+	pb.SettingService_ListSettings_FullMethodName:     {cairn.UserOperator, scopeCluster, localRead},
+	pb.SettingService_GetNodeConfig_FullMethodName:    {cairn.UserAdmin, scopeCluster, localRead},
+
 	pb.NetworkService_AddAddressRange_FullMethodName:      {cairn.UserAdmin, scopeCluster, leaderChange},
 	pb.NetworkService_ListAddressRanges_FullMethodName:    {cairn.UserReader, scopeCluster, localRead},
 	pb.NetworkService_RemoveAddressRange_FullMethodName:   {cairn.UserAdmin, scopeCluster, leaderChange},

@@ -168,6 +168,8 @@ type Config struct {
 	Proof
 	// Neutron completes the subnets that name a Neutron network. May be nil.
 	Neutron Neutron
+	// Settings connects the cluster's settings to the nodes. If it is nil, they cannot be changed.
+	Settings Settings
 	// Limiter limits calls through Invoke and InvokeStream. May be nil.
 	Limiter Limiter
 	// Interceptors wrap every unary call, outside the server's own interceptors. May be nil.
@@ -280,6 +282,7 @@ func (s *Server) registerServices(g grpc.ServiceRegistrar) {
 	pb.RegisterSnapshotServiceServer(g, &snapshotService{Server: s})
 	pb.RegisterGroupServiceServer(g, &groupService{Server: s})
 	pb.RegisterGroupTypeServiceServer(g, &groupTypeService{Server: s})
+	pb.RegisterSettingServiceServer(g, &settingService{Server: s})
 	pb.RegisterNetworkServiceServer(g, &networkService{Server: s})
 	pb.RegisterSecurityServiceServiceServer(g, &securityService{Server: s})
 	pb.RegisterShareServerServiceServer(g, &shareServerService{Server: s})

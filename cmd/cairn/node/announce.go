@@ -108,6 +108,8 @@ func isTransient(err error) bool {
 }
 
 func (n *Node) publishNodeAndPools(ctx context.Context) error {
+	n.publishing.Lock()
+	defer n.publishing.Unlock()
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
 	id, live := n.member.Identity(), n.live.Load()
@@ -137,16 +139,17 @@ func (n *Node) publishNodeAndPools(ctx context.Context) error {
 
 // describePool returns the record of a working pool, with the capabilities that depend on the node.
 func (n *Node) describePool(ctx context.Context, p *pools.Pool) (cairn.Pool, error) {
-	row, err := p.Describe(ctx, n.exporters, n.fences)
+	served := n.served()
+	row, err := p.Describe(ctx, served.exporters(), served.fences())
 	if err != nil {
 		return row, err
 	}
 	n.config.ShareServers.addTenantCapability(&row)
-	n.volumes.addAddressCapability(&row)
-	if err := n.addVolumeShareCapabilities(ctx, &row, p.Driver()); err != nil {
+	served.volumes().addAddressCapability(&row)
+	if err := served.addVolumeShareCapabilities(ctx, &row, p.Driver()); err != nil {
 		return row, fmt.Errorf("pool %q: %w", p.Config.Name, err)
 	}
-	n.addFenceCapability(&row)
+	served.addFenceCapability(&row)
 	return row, nil
 }
 

@@ -51,18 +51,20 @@ func (c *BackupConfig) validate(name string) error {
 	return cairn.CheckName("backup", name)
 }
 
+func (c *Config) resticCache() string { return filepath.Join(c.DataDir, "restic") }
+
 // newBackupService creates the backup service, which handles requests from the API and from other
 // nodes. It also registers workers with the share actor, which write backups to the configured
 // repositories.
 func newBackupService(n *Node, visitor *replica.Locker, shares *share.Actor) *backup.Service {
 	id := n.member.Identity()
 	store := &backup.Store{
-		Node: id.Name, Repositories: make(map[string]backup.Repository), Replicas: visitor,
+		Node: id.Name, Repositories: make(map[string]backup.Repository), Shared: n.clusterRepositories, Replicas: visitor,
 		MapACL: func(acl []byte, owner uint32) []byte { return samba.AdoptACL(acl, owner, string(id.Cluster.ID)) },
 	}
 	for name, config := range n.config.Backups {
 		store.Repositories[name] = backup.Repository{
-			Name: name, Node: id.Name, Location: config.Repository, PasswordFile: config.PasswordFile, Cache: filepath.Join(n.config.DataDir, "restic"),
+			Name: name, Node: id.Name, Location: config.Repository, PasswordFile: config.PasswordFile, Cache: n.config.resticCache(),
 		}
 	}
 	workers := saver.RegisterWorkers(shares, store, func(id cairn.ShareID) func(error) {

@@ -20,17 +20,24 @@ const (
 func (n *Node) runClaimedTasks(ctx context.Context) {
 	replica.WaitForLogCatchUp(ctx, n.member, announceInterval)
 	var running sync.WaitGroup
-	start := func(r claims.Runner) {
-		r.Node, r.Cluster, r.Logger = n.member.Identity().Node, n.member, n.logger
-		running.Go(func() { r.Run(ctx) })
-	}
 	for name := range n.config.Backups {
-		start(claims.Runner{Kind: cairn.TaskDeleteBackup, Repository: name, Attempt: n.deleteBackup, Timeout: backupDeletionTimeout})
+		running.Go(func() { n.runBackupDeletions(ctx, name) })
 	}
 	if c := n.config.OpenStack; c != nil && c.Keystone != nil {
-		start(claims.Runner{Kind: cairn.TaskNotify, Attempt: n.openStack.NotifyNova, Timeout: notificationTimeout})
+		running.Go(func() {
+			n.runClaims(ctx, claims.Runner{Kind: cairn.TaskNotify, Attempt: n.openStack.NotifyNova, Timeout: notificationTimeout})
+		})
 	}
 	running.Wait()
+}
+
+func (n *Node) runBackupDeletions(ctx context.Context, repository string) {
+	n.runClaims(ctx, claims.Runner{Kind: cairn.TaskDeleteBackup, Repository: repository, Attempt: n.deleteBackup, Timeout: backupDeletionTimeout})
+}
+
+func (n *Node) runClaims(ctx context.Context, r claims.Runner) {
+	r.Node, r.Cluster, r.Logger = n.member.Identity().Node, n.member, n.logger
+	r.Run(ctx)
 }
 
 func (n *Node) deleteBackup(ctx context.Context, task *cairn.Task) error {

@@ -17,6 +17,8 @@ Check a file, and what it needs on this machine, before you use it. This changes
 cairn server --check --config /etc/cairn/cairn.toml
 ` + "```" + `
 
+Protocols and backup repositories can also be [set once for the cluster](operations/settings.md). A section in this file wins.
+
 A running server reads the file again on SIGHUP (` + "`systemctl reload cairn`" + `). Keys marked with ↻ then take effect; all others need a restart, and the log names those that have changed.
 
 This page is generated from the code: ` + "`go test ./cmd/cairn/cli -run Configuration -rewrite`" + `.

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"net"
@@ -38,29 +39,23 @@ func newFailoverDrillRunner(config Config, member *cluster.Node, actor *replica.
 			return webdav.Probe(ctx, files, url, user, password)
 		},
 	}}
-	if config.NBD != nil {
-		clients[cairn.ProtocolNBD] = replica.DrillClient{Reach: func(ctx context.Context, url, _, password string) error {
-			volume, err := client.Dial(ctx, url+"/"+password, id.Roots(), drillTimeout)
-			if err != nil {
-				return err
-			}
-			return errors.Join(volume.Read(make([]byte, 512), 0), volume.Close())
-		}}
-	}
-	if config.NFS != nil {
-		// Ignore the error: the same addresses were parsed successfully when the NFS exporter was
-		// created.
-		addresses, _ := parseServiceAddresses("nfs", config.NFS.Addresses, config.advertisedAddress(config.Listen))
-		clients[cairn.ProtocolNFS] = replica.DrillClient{From: addressStrings(addresses), Reach: func(ctx context.Context, url, _, _ string) error {
-			return compound.Probe(ctx, url)
-		}}
-	}
-	if config.SMB != nil {
-		addresses, _ := config.SMB.serviceAddresses(config)
-		clients[cairn.ProtocolSMB] = replica.DrillClient{From: addressStrings(addresses), Reach: func(ctx context.Context, url, _, _ string) error {
-			return samba.CheckReadable(ctx, url)
-		}}
-	}
+	clients[cairn.ProtocolNBD] = replica.DrillClient{Reach: func(ctx context.Context, url, _, password string) error {
+		volume, err := client.Dial(ctx, url+"/"+password, id.Roots(), drillTimeout)
+		if err != nil {
+			return err
+		}
+		return errors.Join(volume.Read(make([]byte, 512), 0), volume.Close())
+	}}
+	// The cluster may enable a protocol later. Its addresses are then the defaults. If they cannot be
+	// parsed, the protocol is not served, so the errors do not matter.
+	addresses, _ := parseServiceAddresses("nfs", cmp.Or(config.NFS, &NFSConfig{}).Addresses, config.advertisedAddress(config.Listen))
+	clients[cairn.ProtocolNFS] = replica.DrillClient{From: addressStrings(addresses), Reach: func(ctx context.Context, url, _, _ string) error {
+		return compound.Probe(ctx, url)
+	}}
+	addresses, _ = cmp.Or(config.SMB, &SMBConfig{}).serviceAddresses(config)
+	clients[cairn.ProtocolSMB] = replica.DrillClient{From: addressStrings(addresses), Reach: func(ctx context.Context, url, _, _ string) error {
+		return samba.CheckReadable(ctx, url)
+	}}
 	return &replica.Driller{Actor: actor, Source: repl.client.Content, Wake: wake, Clients: clients}
 }
 

@@ -3,14 +3,11 @@ package node
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
-	"io"
 	"log/slog"
 	"net"
 	"net/netip"
 	"path/filepath"
-	"slices"
 	"time"
 
 	"github.com/cairn-storage/cairn"
@@ -91,12 +88,9 @@ func parseServiceAddresses(section string, texts []string, advertised string) ([
 	return addresses, nil
 }
 
-// openNFS creates the configured NFS exporter. It returns nil if NFS is disabled.
+// openNFS creates the configured NFS exporter.
 func openNFS(config Config, self cairn.NodeID, guard drivers.Guard, logger *slog.Logger) (drivers.Exporter, error) {
 	c := config.NFS
-	if c == nil {
-		return nil, nil
-	}
 	if c.Server == NFSKernel {
 		settings, err := c.kernelNFSConfig(config)
 		if err != nil {
@@ -185,17 +179,6 @@ func prefixError(prefix string, err error) error {
 	return nil
 }
 
-// closeExporters stops the servers that closeFileServers leaves.
-func closeExporters(exporters map[cairn.Protocol]drivers.Exporter) error {
-	var failed []error
-	for protocol, exporter := range exporters {
-		if closer, ok := exporter.(io.Closer); ok && !slices.Contains(fileProtocols(), protocol) {
-			failed = append(failed, closer.Close())
-		}
-	}
-	return errors.Join(failed...)
-}
-
 // fencerCatchUpTimeout limits how long a starting node waits for the current replicated state
 // before it withdraws stale exports. It is multiplied by the cluster's timeout scale.
 const fencerCatchUpTimeout = 10 * time.Second
@@ -206,9 +189,10 @@ const fencerCatchUpTimeout = 10 * time.Second
 //
 // The wait is safe: while the node has no lease, the packet filter blocks all exports that require
 // a lease.
-func (n *Node) withdrawStaleExportsLoop(ctx context.Context) {
+func (n *Node) withdrawStaleExportsLoop(ctx context.Context, protocol cairn.Protocol) {
 	catchUpCtx, cancel := context.WithTimeout(ctx, fencerCatchUpTimeout*time.Duration(max(1, n.member.Identity().Patience)))
 	replica.WaitForLogCatchUp(catchUpCtx, n.member, announceInterval)
 	cancel()
-	n.fencer.Run(ctx)
+	fencer := &replica.Fencer{Actor: n.actor, Guard: n.guard, Wake: n.runtime.Wake, Protocols: []cairn.Protocol{protocol}}
+	fencer.Run(ctx)
 }

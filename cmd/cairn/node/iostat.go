@@ -20,8 +20,8 @@ func (n *Node) newIOMeter(files *webdav.Exporter, logger *slog.Logger) *iostat.M
 	return &iostat.Meter{History: &n.history, Collect: func(add func(cairn.ReplicaID, iostat.Reading)) (exported int) {
 		count := func(id cairn.ReplicaID, reading iostat.Reading) { exported++; add(id, reading) }
 		files.CollectIO(count)
-		if n.volumes != nil {
-			n.volumes.CollectIO(count)
+		if volumes := n.served().volumes(); volumes != nil {
+			volumes.CollectIO(count)
 		}
 		roots := n.actor.ExportedRoots(cairn.ProtocolNFS, cairn.ProtocolSMB, cairn.ProtocolISCSI)
 		for id, path := range n.localDevices.paths.Range {

@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"net/netip"
@@ -113,20 +114,20 @@ func tgtConfig(dataDir string, listen []netip.AddrPort, logger *slog.Logger) tgt
 
 // openISCSI creates the iSCSI exporter. The target server runs outside this process, so a packet
 // filter must block clients when the node's lease expires.
-func (n *Node) openISCSI(ctx context.Context, guard drivers.Guard) error {
-	c := n.config.ISCSI
+func (n *Node) openISCSI(ctx context.Context, config Config) (*protocolServer, error) {
+	c, guard := config.ISCSI, n.guard
 	listen, err := c.listenAddresses()
 	if err != nil {
-		return err
+		return nil, err
 	}
-	portals, err := c.portals(n.config)
+	portals, err := c.portals(config)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	devices := localdisk.Devices{Node: n.member.Identity().Node, Guard: guard, Logger: admission.NewRateLimitedLogger(n.logger, "iscsi")}
-	server, checkListener, err := c.newTargetServer(ctx, listen, n.config.DataDir, devices, n.logger)
+	server, checkListener, err := c.newTargetServer(ctx, listen, config.DataDir, devices, n.logger)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	key := n.member.Identity().ClusterKey
 	exporter := iscsi.NewExporter(iscsi.Config{
@@ -136,16 +137,14 @@ func (n *Node) openISCSI(ctx context.Context, guard drivers.Guard) error {
 	gate, err := newFencedExporter(ctx, fence.Config{
 		Protocol: cairn.ProtocolISCSI, Exporter: exporter, Guard: guard, Logger: n.logger,
 		Foreign: checkListener,
-		Gate:    n.config.newGate(cairn.ProtocolISCSI, listen[0].Port()),
+		Gate:    config.newGate(cairn.ProtocolISCSI, listen[0].Port()),
 	}, c.Interface, n.member)
 	if err != nil {
-		return err
+		return nil, errors.Join(err, exporter.Close())
 	}
-	n.fences[cairn.ProtocolISCSI] = gate
-	n.exporters[cairn.ProtocolISCSI] = struct {
+	return &protocolServer{protocol: cairn.ProtocolISCSI, gate: gate, exporter: struct {
 		*fence.FencedExporter
 		drivers.Quiescer
 		drivers.PrimaryServer
-	}{gate, exporter, exporter}
-	return nil
+	}{gate, exporter, exporter}}, nil
 }

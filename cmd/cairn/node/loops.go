@@ -61,39 +61,33 @@ func (n *Node) reportFailingBackgroundLoops(ctx context.Context) {
 	id := n.member.Identity()
 	var running sync.WaitGroup
 	defer running.Wait()
-	poll := func(loop cairn.Loop, instance string, check func(context.Context) error) {
-		running.Go(func() {
-			n.loops.RunPeriodicCheck(ctx, cairn.LoopID{Loop: loop, Instance: instance}, checkInterval*time.Duration(max(1, id.Patience)), check)
-		})
-	}
-	poll(cairn.LoopState, "", n.checkReplicatedStateHealth)
-	poll(cairn.LoopAudit, "", func(context.Context) error { return n.audit.Err() })
-	watcher := &loops.ServiceWatcher{Node: id.Node, Tracker: &n.loops, Cluster: n.member, Services: n.serviceChecks(), TimeoutScale: id.Patience}
+	running.Go(func() { n.pollLoop(ctx, cairn.LoopID{Loop: cairn.LoopState}, n.checkReplicatedStateHealth) })
+	running.Go(func() {
+		n.pollLoop(ctx, cairn.LoopID{Loop: cairn.LoopAudit}, func(context.Context) error { return n.audit.Err() })
+	})
+	watcher := &loops.ServiceWatcher{Node: id.Node, Tracker: &n.loops, Cluster: n.member, Services: n.serviceChecks, TimeoutScale: id.Patience}
 	if n.sandboxes != nil {
 		watcher.CheckNetwork = n.sandboxes.CheckLink
 	}
 	running.Go(func() { watcher.Run(ctx) })
 	running.Go(func() { n.newPortChecker().Run(ctx) })
-	for protocol, gate := range n.fences {
-		poll(cairn.LoopFence, string(protocol), func(context.Context) error { return gate.Err() })
-		// This instance causes no handover, because a restart keeps the clients' file handles valid.
-		poll(cairn.LoopServe, string(protocol)+" replies", gate.CheckReplies)
-	}
-	if n.volumes != nil {
-		poll(cairn.LoopFence, string(cairn.ProtocolNBD), func(context.Context) error { return n.volumes.addresses.Err() })
-	}
 	reporter := &loops.Reporter{Node: id.Node, Tracker: &n.loops, Cluster: n.member, Logger: n.logger, TimeoutScale: id.Patience}
 	reporter.Run(ctx)
 }
 
+// pollLoop runs a check periodically until ctx ends, and records its results.
+func (n *Node) pollLoop(ctx context.Context, id cairn.LoopID, check func(context.Context) error) {
+	n.loops.RunPeriodicCheck(ctx, id, checkInterval*time.Duration(max(1, n.member.Identity().Patience)), check)
+}
+
 // serviceChecks returns the checks of the protocols that have their own server or service addresses.
 func (n *Node) serviceChecks() map[cairn.Protocol]loops.Service {
-	all := make(map[cairn.Protocol]loops.Service)
-	for protocol, gate := range n.fences {
+	all, served := make(map[cairn.Protocol]loops.Service), n.served()
+	for protocol, gate := range served.fences() {
 		all[protocol] = loops.Service{CheckServer: gate.CheckServer, CheckLinks: gate.Addresses().CheckLinks}
 	}
-	if n.volumes != nil && n.volumes.addresses.Unsupported == nil {
-		all[cairn.ProtocolNBD] = loops.Service{CheckLinks: n.volumes.addresses.Addresses.CheckLinks}
+	if volumes := served.volumes(); volumes != nil && volumes.addresses.Unsupported == nil {
+		all[cairn.ProtocolNBD] = loops.Service{CheckLinks: volumes.addresses.Addresses.CheckLinks}
 	}
 	return all
 }

@@ -6,15 +6,15 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"maps"
 	"net"
 	"net/http"
-	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/google/uuid"
 	"golang.org/x/sync/errgroup"
+	"golang.org/x/sync/singleflight"
 	"google.golang.org/grpc"
 
 	"github.com/cairn-storage/cairn"
@@ -24,6 +24,7 @@ import (
 	"github.com/cairn-storage/cairn/actors/replica"
 	"github.com/cairn-storage/cairn/actors/saver"
 	"github.com/cairn-storage/cairn/actors/share"
+	"github.com/cairn-storage/cairn/actors/shareserver"
 	"github.com/cairn-storage/cairn/actors/wake"
 	"github.com/cairn-storage/cairn/audit"
 	"github.com/cairn-storage/cairn/cluster"
@@ -33,7 +34,6 @@ import (
 	"github.com/cairn-storage/cairn/cmd/cairn/internal/loops"
 	"github.com/cairn-storage/cairn/console"
 	"github.com/cairn-storage/cairn/drivers"
-	"github.com/cairn-storage/cairn/drivers/fence"
 	"github.com/cairn-storage/cairn/drivers/tool"
 	"github.com/cairn-storage/cairn/drivers/webdav"
 	"github.com/cairn-storage/cairn/failover"
@@ -61,27 +61,20 @@ const (
 // Node is a running server. Open and Serve start its components. Serve stops them in this order:
 // the listeners, the actors, then the cluster member.
 type Node struct {
-	config Config
-	logger *slog.Logger
-	member *cluster.Node
-	pools  pools.Set
-	// exporters serve the shares of this node, by protocol.
-	exporters map[cairn.Protocol]drivers.Exporter
-	runtime   *actors.Runtime
-	actor     *replica.Actor
-	waker     *wake.Dispatcher
-	traces    *tracing.Tracer
-	loops     loops.Tracker
-	fencer    *replica.Fencer
-	// fences holds, by protocol, the packet filters that block clients when the node's lease
-	// expires. Only protocols whose servers outlive this process have one.
-	fences map[cairn.Protocol]*fence.FencedExporter
-	// delayedStarts holds, by protocol, the functions that let Ganesha and Samba start.
-	delayedStarts map[cairn.Protocol]func(context.Context)
-	volumes       *volumeServer          // NBD server; nil if NBD is disabled
-	sandboxes     *sandbox.Host          // runs share servers; nil if they are disabled
-	domain        *nodedomain.Membership // of the node's own Samba; nil without [smb.domain]
-	mounter       *volumefs.Mounter
+	config       Config
+	logger       *slog.Logger
+	member       *cluster.Node
+	pools        pools.Set
+	guard        drivers.Guard
+	runtime      *actors.Runtime
+	actor        *replica.Actor
+	waker        *wake.Dispatcher
+	traces       *tracing.Tracer
+	loops        loops.Tracker
+	shareServers *shareserver.Actor
+	sandboxes    *sandbox.Host          // runs share servers; nil if they are disabled
+	domain       *nodedomain.Membership // of the node's own Samba; nil without [smb.domain]
+	mounter      *volumefs.Mounter
 	gauges
 	replicator   *replicator
 	gateway      *gateway.Gateway
@@ -95,6 +88,16 @@ type Node struct {
 	httpListener net.Listener  // listener of the HTTP server
 	poolChanged  chan struct{} // signals that a pool has failed or returned
 	reloadState
+	settingsState
+}
+
+// settingsState holds what follows the cluster's settings.
+type settingsState struct {
+	settings   *settingStore
+	protocols  atomic.Pointer[protocolSet]
+	switching  sync.Mutex // held while a protocol is started or stopped
+	publishing sync.Mutex // keeps older records of the pools from overtaking newer ones
+	pathChecks singleflight.Group
 }
 
 // reloadState holds the settings that can change while the server runs.
@@ -119,6 +122,10 @@ func Open(ctx context.Context, config Config, drivers map[string]OpenPool, logge
 	n.audit = audit.Open(config.Log.Audit, n.logger)
 	n.reannounce = make(chan struct{}, 1)
 	n.live.Store(&config)
+	n.protocols.Store(&protocolSet{config: config})
+	if n.settings, err = loadSettings(config.DataDir); err != nil {
+		n.logger.Error("the copy of the cluster's settings cannot be read; the node applies them when it has reached the cluster", "error", err)
+	}
 	customCert, err := config.HTTPS.Load()
 	if err != nil {
 		return nil, err
@@ -179,41 +186,13 @@ func (n *Node) createComponents(ctx context.Context) error {
 	files := webdav.New(webdav.Config{
 		BaseURL: cmp.Or(n.config.HTTPS.URL, n.config.httpURL(n.httpListener.Addr())), Guard: guard, Logger: admission.NewRateLimitedLogger(n.logger, "webdav"), Named: gateway.ShareResolver(n.member),
 	})
-	n.exporters, n.fences = map[cairn.Protocol]drivers.Exporter{cairn.ProtocolWebDAV: files}, make(map[cairn.Protocol]*fence.FencedExporter)
-	n.delayedStarts = make(map[cairn.Protocol]func(context.Context))
+	n.guard = guard
+	n.setServer(cairn.ProtocolWebDAV, &protocolServer{protocol: cairn.ProtocolWebDAV, exporter: files}, n.config)
 	if err := n.openMounter(guard); err != nil {
 		return err
 	}
-	nfsExporter, err := openNFS(n.config, self, guard, n.logger)
-	if err != nil {
+	if err := n.openProtocols(ctx); err != nil {
 		return err
-	}
-	if nfsExporter != nil {
-		n.exporters[cairn.ProtocolNFS] = nfsExporter
-		n.delayStart(cairn.ProtocolNFS, nfsExporter)
-		gate, err := newFencedNFSExporter(ctx, n.config, nfsExporter, guard, n.member, n.logger)
-		if err != nil {
-			return err
-		}
-		n.exporters[cairn.ProtocolNFS], n.fences[cairn.ProtocolNFS] = gate, gate
-	}
-	if n.config.SMB != nil {
-		gate, err := n.openSMB(ctx, guard)
-		if err != nil {
-			return prefixError("smb", err)
-		}
-		n.exporters[cairn.ProtocolSMB], n.fences[cairn.ProtocolSMB] = gate, gate
-	}
-	if n.config.ISCSI != nil {
-		if err := n.openISCSI(ctx, guard); err != nil {
-			return prefixError("iscsi", err)
-		}
-	}
-	if n.config.NBD != nil {
-		if n.volumes, err = openNBD(n.config, n.member, &n.credentials, guard, admission.NewRateLimitedLogger(n.logger, "nbd")); err != nil {
-			return err
-		}
-		n.exporters[cairn.ProtocolNBD] = n.volumes
 	}
 	neutron, err := newNeutron(n)
 	if err != nil {
@@ -274,7 +253,6 @@ func (n *Node) createComponents(ctx context.Context) error {
 			n.runtime.Wake(key)
 		},
 	}
-	n.fencer = &replica.Fencer{Actor: actor, Guard: guard, Wake: n.runtime.Wake, Protocols: slices.Sorted(maps.Keys(n.fences))}
 	n.gateway = newGateway(n.config, n.member, auditWebDAV(n.member, n.audit.Write, files), admission.NewRateLimitedLogger(n.logger, "gateway"))
 	n.meter = newUsageMeter(n.pools, n.member, &n.loops, n.logger)
 	n.meter.Used = n.mounter.Used
@@ -294,13 +272,12 @@ func (n *Node) createComponents(ctx context.Context) error {
 	storage.PoolFree, storage.Backups = n.member.PoolFree, backups
 	snapshotFiles := peer.NewFiles(n.pools, n.member, n.member, self)
 	storage.Files, snapshotFiles.UseFiles = snapshotFiles, actor.UseFiles
-	storage.MemberRepository, _ = n.config.memberRepository() // The configuration is valid.
 	limits := &admission.FrontEnds{}
 	api := server.New(server.Config{
 		Self: self, State: n.member, Leadership: n.member, Membership: membership{n.member}, Authority: n.member,
 		Explain: actorService.StatusFunc(n.member, self), Replication: &peer.Standbys{Client: n.replicator.client, Failover: n.failover},
 		MirrorStates: n.replicator.client.MirrorStates, ConfirmSurvivors: shares.ConfirmSurvivors,
-		Storage: storage, Neutron: neutron,
+		Storage: storage, Neutron: neutron, Settings: settingsAPI{n},
 		Proof: server.Proof{
 			PasswordKey: id.Secret, AttachmentKey: id.ClusterKey,
 			Login: func(user, serial string) (string, time.Time, error) {
@@ -330,6 +307,7 @@ func (n *Node) createComponents(ctx context.Context) error {
 	peerv1.RegisterReplicationServiceServer(n.grpc, n.replicator.server)
 	peerv1.RegisterBarrierServiceServer(n.grpc, barrierServer)
 	peerv1.RegisterBackupServiceServer(n.grpc, backups)
+	peerv1.RegisterConfigServiceServer(n.grpc, configService{node: n})
 	peerv1.RegisterPortServiceServer(n.grpc, n.newPortChecker())
 	peerv1.RegisterConsoleServiceServer(n.grpc, &console.Logins{Console: n.console})
 	n.http = newHTTPServer(n.member, &n.credentials, n.config.HTTPS.minTLSVersion(), httpHandlers{n.gateway, auditWebDAV(n.member, n.audit.Write, newShareIndexHandler(n.member)), n.metricsHandler(registry), n.console, jsonAPI, n.openStack}, n.logger)
@@ -352,9 +330,17 @@ func (n *Node) Serve(ctx context.Context) error {
 	group.Go(func() error { n.replicator.watcher.Run(serving); return nil })
 	group.Go(func() error { return serveGRPC(serving, n.grpc, n.member.APIListener()) })
 	group.Go(func() error { return serveHTTP(serving, n.http, admission.LimitHTTPListener(n.httpListener)) })
+	for _, server := range n.served().servers {
+		n.runProtocol(serving, group, server)
+	}
 	group.Go(func() error {
 		replica.WaitForLogCatchUp(serving, n.member, announceInterval)
-		n.startFileServers(serving, group)
+		for _, server := range n.served().servers {
+			n.startFileServerWithExports(serving, group, server)
+		}
+		if serving.Err() == nil { // Otherwise the state may be older than the saved settings.
+			group.Go(func() error { n.followSettings(serving, group); return nil })
+		}
 		n.waker.Run(serving)
 		return nil
 	})
@@ -362,24 +348,15 @@ func (n *Node) Serve(ctx context.Context) error {
 	group.Go(func() error { n.gauges.runSpaceMeasurements(serving); return nil })
 	group.Go(func() error { n.recordUsageHistory(serving); return nil })
 	group.Go(func() error { n.reportFailingBackgroundLoops(serving); return nil })
-	group.Go(func() error { n.withdrawStaleExportsLoop(serving); return nil })
 	group.Go(func() error { n.runScrubs(serving); return nil })
 	group.Go(func() error { n.runClaimedTasks(serving); return nil })
 	group.Go(func() error { n.runOpenStack(serving); return nil })
-	for _, gate := range n.fences {
-		group.Go(func() error { gate.Run(serving); return nil })
-		group.Go(func() error { n.republishNodeWhenFenceUsable(serving, gate); return nil })
-	}
 	for _, hook := range n.webhooks {
 		group.Go(func() error { n.runWebhook(serving, hook); return nil })
 	}
 	if n.domain != nil {
 		group.Go(func() error { n.domain.Run(serving); return nil })
 		group.Go(func() error { n.wakeReplicasOnDomainChange(serving); return nil })
-	}
-	if n.volumes != nil {
-		group.Go(func() error { return n.volumes.Serve(serving, n.volumes.listener) })
-		group.Go(func() error { n.volumes.addresses.Run(serving); return nil })
 	}
 	group.Go(func() error { return n.publishNodeOnEveryChange(serving) })
 	group.Go(func() error { n.waitForMissingPools(serving); return nil })
@@ -404,7 +381,7 @@ func (n *Node) Serve(ctx context.Context) error {
 	grace, stop = context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
 	defer stop()
 	return errors.Join(err, n.actor.Close(grace), n.traces.Close(grace), n.replicator.connections.Close(),
-		closeExporters(n.exporters), n.member.Close(), n.pools.Close())
+		n.closeOtherServers(), n.member.Close(), n.pools.Close())
 }
 
 // withLeadershipTransfer returns a context that is cancelled after ctx, once this node has tried to
@@ -439,7 +416,7 @@ func (n *Node) closeAfterFailedOpen() error {
 	if n.httpListener != nil {
 		err = errors.Join(err, n.httpListener.Close())
 	}
-	return errors.Join(err, n.closeFileServers(), closeExporters(n.exporters), n.pools.Close())
+	return errors.Join(err, n.closeFileServers(), n.closeOtherServers(), n.pools.Close())
 }
 
 // serveGRPC serves until ctx is cancelled, then gives calls in progress closeTimeout to finish.

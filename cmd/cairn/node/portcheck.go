@@ -13,7 +13,7 @@ import (
 func (n *Node) newPortChecker() *portcheck.Checker {
 	id := n.member.Identity()
 	return &portcheck.Checker{
-		Node: id.Node, Addresses: n.config.clientAddresses(), Network: portcheck.Sockets{},
+		Node: id.Node, Addresses: func() map[string]string { return n.served().config.clientAddresses() }, Network: portcheck.Sockets{},
 		View: n.member.View, Record: n.loops.RecordResult, TimeoutScale: id.Patience,
 		CallPeer: func(ctx context.Context, peer cairn.NodeID, request *peerv1.ProbePortsRequest) (*peerv1.ProbePortsResponse, error) {
 			conn, err := n.member.Conn(ctx, peer)
@@ -23,7 +23,8 @@ func (n *Node) newPortChecker() *portcheck.Checker {
 			return peerv1.NewPortServiceClient(conn).ProbePorts(ctx, request)
 		},
 		WasFencedSince: func(protocol cairn.Protocol, since time.Time) bool {
-			return n.fences[protocol] != nil && n.fences[protocol].MayHaveBlockedSince(since)
+			gate := n.served().fences()[protocol]
+			return gate != nil && gate.MayHaveBlockedSince(since)
 		},
 	}
 }

@@ -3,7 +3,6 @@ package node
 import (
 	"context"
 	"fmt"
-	"maps"
 	"slices"
 
 	"github.com/cairn-storage/cairn"
@@ -42,19 +41,26 @@ func (n *Node) openShareServers(guard drivers.Guard, ports shareserver.Ports) (*
 			return nil, nil, err
 		}
 	}
-	actor, exporters := shareserver.New(config), maps.Clone(n.exporters)
-	for _, protocol := range protocols {
-		if own := exporters[protocol]; own != nil {
-			exporters[protocol] = actor.Router(protocol, own)
-		}
+	n.shareServers = shareserver.New(config)
+	exporters := make(map[cairn.Protocol]drivers.Exporter)
+	for protocol, server := range n.served().servers {
+		exporters[protocol] = n.routedExporter(server)
 	}
-	return actor, exporters, nil
+	return n.shareServers, exporters, nil
+}
+
+// routedExporter returns the exporter for the replica actor.
+func (n *Node) routedExporter(server *protocolServer) drivers.Exporter {
+	if slices.Contains(fileProtocols(), server.protocol) {
+		return n.shareServers.Router(server.protocol, server.exporter)
+	}
+	return server.exporter
 }
 
 // openSandboxHost creates n.sandboxes, and lets the actor with the given configuration use it.
 func (n *Node) openSandboxHost(config *shareserver.Config) error {
 	section, id := n.config.ShareServers, n.member.Identity()
-	settings, err := section.sandboxConfig(n.config)
+	settings, err := section.sandboxConfig(n.served().config)
 	if err != nil {
 		return err
 	}

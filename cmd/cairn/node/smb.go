@@ -3,12 +3,12 @@ package node
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"net/netip"
 	"path/filepath"
 
 	"github.com/cairn-storage/cairn"
-	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/fence"
 	"github.com/cairn-storage/cairn/drivers/samba"
 	"github.com/cairn-storage/cairn/internal/seal"
@@ -40,8 +40,8 @@ func (c *SMBConfig) serviceAddresses(config Config) ([]netip.Addr, error) {
 
 // openSMB creates the SMB exporter. Samba is a separate process, so a packet filter must block
 // clients when the node's lease expires.
-func (n *Node) openSMB(ctx context.Context, guard drivers.Guard) (*fence.FencedExporter, error) {
-	config, member, logger := n.config, n.member, n.logger
+func (n *Node) openSMB(ctx context.Context, config Config) (*protocolServer, error) {
+	guard, member, logger := n.guard, n.member, n.logger
 	addresses, err := config.SMB.serviceAddresses(config)
 	if err != nil {
 		return nil, err
@@ -55,15 +55,19 @@ func (n *Node) openSMB(ctx context.Context, guard drivers.Guard) (*fence.FencedE
 	if err != nil {
 		return nil, err
 	}
-	n.delayStart(cairn.ProtocolSMB, exporter)
+	start := delayStart(exporter)
 	if config.SMB.Domain != nil {
 		n.domain = n.openSMBDomain(ctx, exporter, addresses)
 	}
-	return newFencedExporter(ctx, fence.Config{
+	gate, err := newFencedExporter(ctx, fence.Config{
 		Protocol: cairn.ProtocolSMB, Exporter: exporter, Guard: guard, Logger: logger,
 		Foreign: func() error { return fence.CheckPortOwner(settings.Port, exporter.PID) },
 		Gate:    config.newGate(cairn.ProtocolSMB, settings.Port),
 	}, config.SMB.Interface, member)
+	if err != nil {
+		return nil, errors.Join(err, exporter.Close())
+	}
+	return &protocolServer{protocol: cairn.ProtocolSMB, exporter: gate, gate: gate, start: start}, nil
 }
 
 // smbAccountFunc returns a function that derives the login of a user rule from the cluster's key.

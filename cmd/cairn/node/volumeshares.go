@@ -3,7 +3,6 @@ package node
 import (
 	"context"
 	"fmt"
-	"io"
 	"path/filepath"
 	"slices"
 
@@ -41,8 +40,8 @@ func (n *Node) openMounter(guard drivers.Guard) (err error) {
 
 // addVolumeShareCapabilities records over which protocols the node serves shares on the pool's
 // volumes, and notes why it cannot.
-func (n *Node) addVolumeShareCapabilities(ctx context.Context, row *cairn.Pool, pool drivers.Pool) error {
-	if n.config.NFS == nil && n.config.SMB == nil {
+func (s *protocolSet) addVolumeShareCapabilities(ctx context.Context, row *cairn.Pool, pool drivers.Pool) error {
+	if s.config.NFS == nil && s.config.SMB == nil {
 		return nil
 	}
 	info, err := pool.Info(ctx)
@@ -52,8 +51,8 @@ func (n *Node) addVolumeShareCapabilities(ctx context.Context, row *cairn.Pool, 
 	machineErr := volumefs.CheckMachine()
 	for _, protocol := range fileProtocols() {
 		switch {
-		case n.fences[protocol] == nil:
-		case protocol == cairn.ProtocolNFS && n.config.NFS.Server == NFSKernel:
+		case s.servers[protocol] == nil:
+		case protocol == cairn.ProtocolNFS && s.config.NFS.Server == NFSKernel:
 			row.Notes = append(row.Notes, `no synchronous shares over nfs: they need nfs.server = "ganesha"`)
 		case machineErr != nil:
 			row.Notes = append(row.Notes, fmt.Sprintf("no synchronous shares over %s: %v", protocol, machineErr))
@@ -66,9 +65,9 @@ func (n *Node) addVolumeShareCapabilities(ctx context.Context, row *cairn.Pool, 
 
 // addFenceCapability gives CapFence to a pool that serves files only on volumes, if the node can
 // block their clients.
-func (n *Node) addFenceCapability(row *cairn.Pool) {
+func (s *protocolSet) addFenceCapability(row *cairn.Pool) {
 	canFence, servesVolumeShares := true, false
-	for protocol, gate := range n.fences {
+	for protocol, gate := range s.fences() {
 		isNative, isOnVolume := slices.Contains(row.Protocols, protocol), slices.Contains(row.Capabilities, protocol.VolumeCapability())
 		servesVolumeShares = servesVolumeShares || isOnVolume
 		if err := gate.SupportError(); err != nil && (isNative || isOnVolume) {
@@ -92,8 +91,8 @@ func (n *Node) closeFileServers() error {
 		var group errgroup.Group
 		group.Go(n.closeShareServers)
 		for _, protocol := range fileProtocols() {
-			if closer, ok := n.exporters[protocol].(io.Closer); ok {
-				group.Go(closer.Close)
+			if server := n.served().servers[protocol]; server != nil {
+				group.Go(func() error { return closeExporter(server.exporter) })
 			}
 		}
 		return group.Wait()

@@ -36,7 +36,7 @@ type ServiceWatcher struct {
 	Node     cairn.NodeID
 	Tracker  *Tracker
 	Cluster  Cluster
-	Services map[cairn.Protocol]Service
+	Services func() map[cairn.Protocol]Service
 	// CheckNetwork is like Service.CheckLinks, for a physical network of share servers. It may be nil.
 	CheckNetwork func(physical string) (problem, err error)
 	// TimeoutScale multiplies the interval.
@@ -56,9 +56,6 @@ type serviceCheck struct {
 
 // Run checks until ctx is cancelled.
 func (w *ServiceWatcher) Run(ctx context.Context) {
-	if len(w.Services) == 0 && w.CheckNetwork == nil {
-		return
-	}
 	tick := time.NewTicker(time.Second * time.Duration(max(1, w.TimeoutScale)))
 	defer tick.Stop()
 	for {
@@ -74,9 +71,13 @@ func (w *ServiceWatcher) Run(ctx context.Context) {
 			}
 			continue
 		}
+		services := w.Services()
+		if len(services) == 0 && len(w.checks) == 0 && w.CheckNetwork == nil {
+			continue
+		}
 		w.updateChecks(w.Cluster.View())
 		w.checkNetworks()
-		for protocol, service := range w.Services {
+		for protocol, service := range services {
 			w.checkService(ctx, protocol, service)
 		}
 	}

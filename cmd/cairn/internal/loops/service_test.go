@@ -44,12 +44,13 @@ func TestServiceWatcher(t *testing.T) {
 			}
 			return nil
 		}
-		w := &ServiceWatcher{Node: "n1", Tracker: f.tracker, Cluster: f, Services: map[cairn.Protocol]Service{cairn.ProtocolNFS: {
+		services := map[cairn.Protocol]Service{cairn.ProtocolNFS: {
 			CheckServer: func() error { return failIf(&noServer) },
 			CheckLinks: func(context.Context, []netip.Prefix) ([]error, error) {
 				return []error{failIf(&noLink)}, failIf(&isUnknown)
 			},
-		}}}
+		}}
+		w := &ServiceWatcher{Node: "n1", Tracker: f.tracker, Cluster: f, Services: func() map[cairn.Protocol]Service { return services }}
 		ctx, cancel := context.WithCancel(f.Context())
 		var running sync.WaitGroup
 		defer running.Wait()

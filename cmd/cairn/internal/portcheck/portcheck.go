@@ -38,7 +38,7 @@ type Network interface {
 type Checker struct {
 	peerv1.UnimplementedPortServiceServer
 	Node      cairn.NodeID
-	Addresses map[string]string // the host and port that clients use, by protocol
+	Addresses func() map[string]string // the host and port that clients use, by protocol
 	Network   Network
 	View      func() *fsm.View
 	// CallPeer calls ProbePorts on another node.
@@ -61,6 +61,7 @@ const (
 
 type port struct {
 	protocol  string
+	address   string
 	reachedBy map[cairn.NodeID]bool
 	lostAt    time.Time // when peers first missed the port; zero while they reach it
 	verdict   verdict
@@ -79,10 +80,11 @@ func (c *Checker) scale(d time.Duration) time.Duration {
 // ProbePorts implements peerv1.PortServiceServer. It skips the protocols that this node lacks,
 // because the caller would have no port to compare with.
 func (c *Checker) ProbePorts(ctx context.Context, request *peerv1.ProbePortsRequest) (*peerv1.ProbePortsResponse, error) {
-	results := collect(slices.Collect(maps.Keys(c.Addresses)), func(protocol string) (bool, error) {
+	own := c.Addresses()
+	results := collect(slices.Collect(maps.Keys(own)), func(protocol string) (bool, error) {
 		return c.probe(ctx, request.GetAddresses()[protocol])
 	})
-	return &peerv1.ProbePortsResponse{Reached: results, Addresses: c.Addresses}, nil
+	return &peerv1.ProbePortsResponse{Reached: results, Addresses: own}, nil
 }
 
 func (c *Checker) probe(ctx context.Context, address string) (bool, error) {
@@ -94,20 +96,16 @@ func (c *Checker) probe(ctx context.Context, address string) (bool, error) {
 
 // Run checks the node's ports until ctx is cancelled.
 func (c *Checker) Run(ctx context.Context) {
-	var ports []*port
-	for protocol := range c.Addresses {
-		p := &port{protocol: protocol, reachedBy: make(map[cairn.NodeID]bool)}
-		p.isFailing = c.View().LoopFailure(c.Node, p.loopID()) != nil
-		ports = append(ports, p)
-	}
+	ports := make(map[string]*port)
 	tick := time.NewTicker(c.scale(interval))
 	defer tick.Stop()
 	for {
-		start, peers := time.Now(), c.choosePeers()
+		start, peers, addresses := time.Now(), c.choosePeers(), c.Addresses()
+		c.updatePorts(ports, addresses)
 		all := collect(peers, func(peer cairn.NodeID) (*peerv1.ProbePortsResponse, error) {
 			ctx, cancel := context.WithTimeout(ctx, c.scale(interval))
 			defer cancel()
-			return c.CallPeer(ctx, peer, &peerv1.ProbePortsRequest{Addresses: c.Addresses})
+			return c.CallPeer(ctx, peer, &peerv1.ProbePortsRequest{Addresses: addresses})
 		})
 		var running sync.WaitGroup
 		for _, p := range ports {
@@ -118,6 +116,23 @@ func (c *Checker) Run(ctx context.Context) {
 		case <-tick.C:
 		case <-ctx.Done():
 			return
+		}
+	}
+}
+
+// updatePorts forgets the ports that the node has closed, and adds those that it has opened.
+func (c *Checker) updatePorts(ports map[string]*port, addresses map[string]string) {
+	for protocol, p := range ports {
+		if addresses[protocol] != p.address {
+			c.Record(p.loopID(), nil)
+			delete(ports, protocol)
+		}
+	}
+	for protocol, address := range addresses {
+		if ports[protocol] == nil {
+			p := &port{protocol: protocol, address: address, reachedBy: make(map[cairn.NodeID]bool)}
+			p.isFailing = c.View().LoopFailure(c.Node, p.loopID()) != nil
+			ports[protocol] = p
 		}
 	}
 }
@@ -160,7 +175,7 @@ func (c *Checker) judge(ctx context.Context, p *port, all responses, start time.
 		return unknown
 	case !slices.Contains(slices.Collect(maps.Values(theirs)), true):
 		return restricted
-	case c.Network.HasClientSince(c.Addresses[p.protocol], p.lostAt):
+	case c.Network.HasClientSince(p.address, p.lostAt):
 		return reached
 	}
 	return blocked
@@ -184,7 +199,7 @@ func (c *Checker) record(p *port, v verdict) {
 	case !p.isFailing:
 		c.Record(p.loopID(), nil)
 	case v == blocked: // A failure that no peer confirms after a restart expires in the reporter.
-		c.Record(p.loopID(), fmt.Errorf("%s: other nodes no longer reach %s", p.protocol, c.Addresses[p.protocol]))
+		c.Record(p.loopID(), fmt.Errorf("%s: other nodes no longer reach %s", p.protocol, p.address))
 	}
 }
 

@@ -1,0 +1,71 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"github.com/cairn-storage/cairn"
+)
+
+// Secrets give access to a repository. The access key is only for S3.
+type Secrets struct{ Password, AccessKeyID, SecretAccessKey string }
+
+func (s Secrets) environment() (env []string) {
+	if s.Password != "" {
+		env = append(env, "RESTIC_PASSWORD="+s.Password)
+	}
+	if s.AccessKeyID != "" {
+		// A token of the server's own environment belongs to another key.
+		env = append(env, "AWS_ACCESS_KEY_ID="+s.AccessKeyID, "AWS_SECRET_ACCESS_KEY="+s.SecretAccessKey, "AWS_SESSION_TOKEN=")
+	}
+	return env
+}
+
+// missingError means that a location has no repository.
+type missingError struct{ error }
+
+func (e missingError) Unwrap() error { return e.error }
+
+// Check returns nil if this node can open the repository.
+func (r *Repository) Check(ctx context.Context) error {
+	_, err := r.runRestic(ctx, resticCmd{args: []string{"cat", "config", "--no-lock"}})
+	return err
+}
+
+// Create creates a repository that has Secrets, unless it exists. Then it is like Check.
+func (r *Repository) Create(ctx context.Context) error {
+	err := r.Check(ctx)
+	if _, isMissing := errors.AsType[missingError](err); !isMissing {
+		return err
+	}
+	if filepath.IsAbs(r.Location) {
+		if err := checkEmptyDir(r.Location); err != nil {
+			return fmt.Errorf("repository %s: on node %s: %w", r.Name, r.Node, err)
+		}
+	}
+	_, err = r.runRestic(ctx, resticCmd{args: []string{"init"}})
+	return err
+}
+
+// checkEmptyDir accepts a directory that is missing if its parent exists, and one that has only what
+// a new file system or an interrupted "restic init" leaves.
+func checkEmptyDir(dir string) error {
+	entries, err := os.ReadDir(dir)
+	if errors.Is(err, fs.ErrNotExist) {
+		_, err = os.Stat(filepath.Dir(dir))
+	}
+	if err != nil {
+		return fmt.Errorf("%w; mount the storage first: %w", err, cairn.ErrPrecondition)
+	}
+	for _, entry := range entries {
+		if !slices.Contains([]string{"lost+found", "data", "index", "keys", "locks", "snapshots"}, entry.Name()) {
+			return fmt.Errorf("%s has other files, such as %q; name an empty directory: %w", dir, entry.Name(), cairn.ErrPrecondition)
+		}
+	}
+	return nil
+}

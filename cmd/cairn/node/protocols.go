@@ -1,0 +1,214 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/actors/replica"
+	"github.com/cairn-storage/cairn/cmd/cairn/internal/admission"
+	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/drivers/fence"
+)
+
+// protocolServer serves one protocol.
+type protocolServer struct {
+	protocol cairn.Protocol
+	exporter drivers.Exporter
+	// gate blocks clients when the node's lease expires. Only servers that outlive this process have one.
+	gate    *fence.FencedExporter
+	volumes *volumeServer         // only for NBD
+	start   func(context.Context) // lets Ganesha or Samba start; nil for other servers
+	stop    func()                // ends the server's goroutines; set by runProtocol
+}
+
+// protocolSet is what the node serves at one time. It is replaced and never modified.
+type protocolSet struct {
+	config  Config // the node's file, and the sections of the cluster that are in effect
+	servers map[cairn.Protocol]*protocolServer
+}
+
+func (s *protocolSet) exporters() map[cairn.Protocol]drivers.Exporter {
+	all := make(map[cairn.Protocol]drivers.Exporter)
+	for protocol, server := range s.servers {
+		all[protocol] = server.exporter
+	}
+	return all
+}
+
+func (s *protocolSet) fences() map[cairn.Protocol]*fence.FencedExporter {
+	all := make(map[cairn.Protocol]*fence.FencedExporter)
+	for protocol, server := range s.servers {
+		if server.gate != nil {
+			all[protocol] = server.gate
+		}
+	}
+	return all
+}
+
+// volumes returns the NBD server, or nil if NBD is disabled.
+func (s *protocolSet) volumes() *volumeServer {
+	if server := s.servers[cairn.ProtocolNBD]; server != nil {
+		return server.volumes
+	}
+	return nil
+}
+
+// served returns the protocols that the node serves.
+func (n *Node) served() *protocolSet { return n.protocols.Load() }
+
+// setServer records the server of a protocol, or that it has none. config has its section.
+func (n *Node) setServer(protocol cairn.Protocol, server *protocolServer, config Config) {
+	next := &protocolSet{config: config, servers: make(map[cairn.Protocol]*protocolServer)}
+	maps.Copy(next.servers, n.served().servers)
+	if next.servers[protocol] = server; server == nil {
+		delete(next.servers, protocol)
+	}
+	n.protocols.Store(next)
+}
+
+// openProtocols opens the protocols of the node's file, and those of the cluster that it has saved.
+// Only the former can keep the node from starting: the cluster must run for the latter to be corrected.
+func (n *Node) openProtocols(ctx context.Context) error {
+	for _, protocol := range cairn.SettingProtocols() {
+		if n.config.hasSection(string(protocol)) {
+			server, err := n.openProtocol(ctx, protocol, n.config)
+			if err != nil {
+				return err
+			}
+			n.setServer(protocol, server, n.served().config)
+		} else if row := n.settings.saved(string(protocol)); row != nil {
+			if _, err := n.openClusterProtocol(ctx, row); err != nil {
+				n.logger.Error("protocol is not served; the node keeps trying", "protocol", protocol, "error", err)
+			}
+		}
+	}
+	return nil
+}
+
+func (n *Node) openClusterProtocol(ctx context.Context, row *cairn.Setting) (*protocolServer, error) {
+	protocol := cairn.Protocol(row.Section)
+	config, err := n.served().config.withProtocol(row)
+	if err != nil {
+		return nil, err
+	}
+	server, err := n.openProtocol(ctx, protocol, config)
+	if err != nil {
+		return nil, err
+	}
+	n.setServer(protocol, server, config)
+	n.settings.setInEffect(row.Section, row)
+	return server, nil
+}
+
+func (n *Node) openProtocol(ctx context.Context, protocol cairn.Protocol, config Config) (*protocolServer, error) {
+	switch protocol {
+	case cairn.ProtocolNFS:
+		exporter, err := openNFS(config, n.member.Identity().Node, n.guard, n.logger)
+		if err != nil {
+			return nil, err
+		}
+		start := delayStart(exporter)
+		gate, err := newFencedNFSExporter(ctx, config, exporter, n.guard, n.member, n.logger)
+		if err != nil {
+			return nil, errors.Join(err, closeExporter(exporter))
+		}
+		return &protocolServer{protocol: protocol, exporter: gate, gate: gate, start: start}, nil
+	case cairn.ProtocolSMB:
+		server, err := n.openSMB(ctx, config)
+		return server, prefixError("smb", err)
+	case cairn.ProtocolISCSI:
+		server, err := n.openISCSI(ctx, config)
+		return server, prefixError("iscsi", err)
+	default:
+		volumes, err := openNBD(config, n.member, &n.credentials, n.guard, admission.NewRateLimitedLogger(n.logger, "nbd"))
+		return &protocolServer{protocol: protocol, exporter: volumes, volumes: volumes}, err
+	}
+}
+
+// runProtocol starts the goroutines of a server in group. They run until ctx ends or server.stop is
+// called.
+func (n *Node) runProtocol(ctx context.Context, group *errgroup.Group, server *protocolServer) {
+	ctx, cancel := context.WithCancel(ctx)
+	own, ctx := errgroup.WithContext(ctx)
+	run := func(loop func(context.Context)) { own.Go(func() error { loop(ctx); return nil }) }
+	poll := func(loop cairn.Loop, instance string, check func(context.Context) error) {
+		run(func(ctx context.Context) {
+			replica.WaitForLogCatchUp(ctx, n.member, announceInterval)
+			n.pollLoop(ctx, cairn.LoopID{Loop: loop, Instance: instance}, check)
+		})
+	}
+	name := string(server.protocol)
+	if gate := server.gate; gate != nil {
+		run(gate.Run)
+		run(func(ctx context.Context) { n.republishNodeWhenFenceUsable(ctx, gate) })
+		run(func(ctx context.Context) { n.withdrawStaleExportsLoop(ctx, server.protocol) })
+		poll(cairn.LoopFence, name, func(context.Context) error { return gate.Err() })
+		// This instance causes no handover, because a restart keeps the clients' file handles valid.
+		poll(cairn.LoopServe, name+" replies", gate.CheckReplies)
+	}
+	if volumes := server.volumes; volumes != nil {
+		own.Go(func() error { return volumes.Serve(ctx, volumes.listener) })
+		run(volumes.addresses.Run)
+		poll(cairn.LoopFence, name, func(context.Context) error { return volumes.addresses.Err() })
+	}
+	stopped := make(chan struct{})
+	server.stop = func() {
+		cancel()
+		<-stopped
+		n.loops.RecordResult(cairn.LoopID{Loop: cairn.LoopFence, Instance: name}, nil)
+		n.loops.RecordResult(cairn.LoopID{Loop: cairn.LoopServe, Instance: name + " replies"}, nil)
+	}
+	group.Go(func() error { defer close(stopped); return own.Wait() })
+}
+
+// stopProtocol closes the server of a protocol. It returns cairn.ErrInUse, and changes nothing, if
+// clients could notice.
+func (n *Node) stopProtocol(ctx context.Context, protocol cairn.Protocol) error {
+	server := n.served().servers[protocol]
+	if server == nil {
+		return nil
+	}
+	v, self := n.member.View(), n.member.Identity().Node
+	for share := range v.Shares("") {
+		// Hosts reach any NBD volume through any node.
+		if active := v.Replica(share.Active); share.Protocol == protocol && active != nil && (active.Node == self || protocol == cairn.ProtocolNBD) {
+			return fmt.Errorf("it serves %s: %w", share.Ref(), cairn.ErrInUse)
+		}
+	}
+	if err := n.actor.RetireExporter(ctx, protocol); err != nil {
+		return err
+	}
+	n.setServer(protocol, nil, n.served().config.withoutProtocol(protocol))
+	n.settings.setInEffect(string(protocol), nil)
+	server.stop()
+	err := closeExporter(server.exporter)
+	if server.gate != nil {
+		err = errors.Join(err, server.gate.RemoveGate(ctx))
+	}
+	return err
+}
+
+func closeExporter(exporter drivers.Exporter) error {
+	if closer, ok := exporter.(io.Closer); ok {
+		return closer.Close()
+	}
+	return nil
+}
+
+// closeOtherServers stops the servers that closeFileServers leaves.
+func (n *Node) closeOtherServers() error {
+	var failed []error
+	for protocol, server := range n.served().servers {
+		if !slices.Contains(fileProtocols(), protocol) {
+			failed = append(failed, closeExporter(server.exporter))
+		}
+	}
+	return errors.Join(failed...)
+}

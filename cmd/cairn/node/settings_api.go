@@ -1,0 +1,168 @@
+package node
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"reflect"
+	"slices"
+	"strings"
+
+	"github.com/cairn-storage/cairn"
+	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
+	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
+)
+
+// settingsAPI implements server.Settings.
+type settingsAPI struct{ node *Node }
+
+func (s settingsAPI) CheckSetting(row *cairn.Setting) error {
+	if name, ok := row.Repository(); ok {
+		return checkRepositoryLocation(name, row.Values[cairn.SettingLocation])
+	}
+	// The result must not depend on the node that is the leader.
+	_, err := Config{DataDir: "/var/lib/cairn", Listen: DefaultListen, Gossip: DefaultGossip, HTTP: DefaultHTTP}.withProtocol(row)
+	return err
+}
+
+func (s settingsAPI) PrepareRepository(ctx context.Context, row *cairn.Setting) error {
+	repository, err := s.node.checkedRepository(ctx, row)
+	if err != nil {
+		return err
+	}
+	return repository.Create(ctx)
+}
+
+func (s settingsAPI) MemberRepository() string {
+	if name, _ := s.node.config.memberRepository(); name != "" { // The configuration is valid.
+		return name
+	}
+	for _, row := range s.node.savedRepositories() {
+		// The state decides, because a node that cannot save a change must still close the repository.
+		if current := s.node.member.View().Setting(row.Section); current != nil && current.IsOpenToMembers() {
+			return row.Ref().Name
+		}
+	}
+	return ""
+}
+
+func (s settingsAPI) ReadConfig(ctx context.Context, node cairn.NodeID) (*peerv1.ReadConfigResponse, error) {
+	if node == s.node.member.Identity().Node {
+		return configService{node: s.node}.ReadConfig(ctx, nil)
+	}
+	conn, err := s.node.member.Conn(ctx, node)
+	if err != nil {
+		return nil, err
+	}
+	response, err := peerv1.NewConfigServiceClient(conn).ReadConfig(ctx, &peerv1.ReadConfigRequest{})
+	if err != nil {
+		return nil, fmt.Errorf("it does not respond, or has an older version: %w", cairn.ErrUnavailable)
+	}
+	return response, nil
+}
+
+// configService implements peerv1.ConfigServiceServer.
+type configService struct {
+	peerv1.UnimplementedConfigServiceServer
+	node *Node
+}
+
+func (s configService) ReadConfig(context.Context, *peerv1.ReadConfigRequest) (*peerv1.ReadConfigResponse, error) {
+	n := s.node
+	config, served := *n.live.Load(), n.served().config
+	config.NFS, config.SMB, config.NBD, config.ISCSI = served.NFS, served.SMB, served.NBD, served.ISCSI
+	lister := valueLister{settings: n.settings.allInEffect(), defaults: documentedDefaults()}
+	config.Backups = make(map[string]BackupConfig)
+	maps.Copy(config.Backups, n.config.Backups)
+	for _, row := range n.savedRepositories() {
+		config.Backups[row.Ref().Name] = BackupConfig{Repository: row.Values[cairn.SettingLocation], Members: row.IsOpenToMembers()}
+		lister.settings[row.Section] = row
+	}
+	lister.list("", "", reflect.ValueOf(config))
+
+	sections, inFile := n.settings.allStates(), &peerv1.SectionState{State: string(cairn.SettingInFile)}
+	for name := range n.config.Backups {
+		sections[cairn.RepositorySection(name)] = inFile
+	}
+	for _, protocol := range cairn.SettingProtocols() {
+		if n.config.hasSection(string(protocol)) {
+			sections[string(protocol)] = inFile
+		}
+	}
+	return &peerv1.ReadConfigResponse{Values: lister.values, Sections: sections}, nil
+}
+
+// documentedDefaults returns the default of each key that has one, such as "smb.port".
+func documentedDefaults() map[string]string {
+	defaults := make(map[string]string)
+	for _, s := range documentedSections() {
+		for _, k := range s.keys {
+			defaults[strings.Replace(s.dottedKeyName(k), ".NAME", "", 1)] = strings.ReplaceAll(strings.Trim(k.defaultValue, `"`), ", ", ",")
+		}
+	}
+	return defaults
+}
+
+// valueLister lists the values of a configuration with their sources.
+type valueLister struct {
+	settings map[string]*cairn.Setting // the sections that come from the cluster
+	defaults map[string]string
+	values   []*pb.ConfigValue
+}
+
+// list adds the values in v. key is its name for users, and docKey lacks the names of repeated sections.
+func (l *valueLister) list(key, docKey string, v reflect.Value) {
+	join := func(prefix, name string) string { return strings.Trim(prefix+"."+name, ".") }
+	switch {
+	case v.Kind() == reflect.Pointer:
+		if !v.IsNil() {
+			l.list(key, docKey, v.Elem())
+		}
+	case v.Kind() == reflect.Struct:
+		for i := range v.NumField() {
+			name := v.Type().Field(i).Tag.Get("toml") // empty for an embedded struct
+			l.list(join(key, name), join(docKey, name), v.Field(i))
+		}
+	case v.Kind() == reflect.Map:
+		for _, name := range slices.SortedFunc(slices.Values(v.MapKeys()), func(a, b reflect.Value) int { return strings.Compare(a.String(), b.String()) }) {
+			l.list(join(key, name.String()), docKey, v.MapIndex(name))
+		}
+	case v.Kind() == reflect.Slice && v.Type().Elem().Kind() == reflect.Struct:
+		for i := range v.Len() {
+			name := fmt.Sprint(i)
+			if field := v.Index(i).FieldByName("Name"); field.IsValid() {
+				name = field.String()
+			}
+			l.list(join(key, name), docKey, v.Index(i))
+		}
+	default:
+		l.add(key, docKey, v)
+	}
+}
+
+func (l *valueLister) add(key, docKey string, v reflect.Value) {
+	value := &pb.ConfigValue{Key: key, Value: fmt.Sprint(v), Source: "file"}
+	if v.Kind() == reflect.Slice {
+		list, _ := json.Marshal(v.Interface()) // A list of strings has no errors.
+		value.Value = string(list)
+	}
+	var setting *cairn.Setting
+	dot := strings.LastIndexByte(key, '.')
+	if dot >= 0 {
+		setting = l.settings[key[:dot]]
+	}
+	switch initial := l.defaults[docKey]; {
+	case setting != nil && setting.Values[key[dot+1:]] != "":
+		value.Source = "cluster"
+	case v.IsZero() && initial == "":
+		return
+	case v.IsZero():
+		value.Value, value.Source = initial, "default"
+	case setting != nil || value.GetValue() == initial:
+		value.Source = "default"
+	case docKey == "webhook.url" || docKey == "log.traces": // A URL may have a token in it.
+		value.Value = "(hidden)"
+	}
+	l.values = append(l.values, value)
+}

@@ -1,0 +1,90 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"strings"
+	"syscall"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers/ganesha"
+	"github.com/cairn-storage/cairn/drivers/nfs"
+	"github.com/cairn-storage/cairn/drivers/samba"
+	"github.com/cairn-storage/cairn/drivers/tool"
+)
+
+// requirement is the program that serves a protocol, with the names that Debian uses.
+type requirement struct{ program, packages, unit string }
+
+// requirementOf returns the zero value for a server that is part of this process or of the kernel.
+func requirementOf(protocol cairn.Protocol, config Config) requirement {
+	switch {
+	case protocol == cairn.ProtocolSMB:
+		return requirement{samba.DefaultConfig().Binary, "samba samba-vfs-modules libnss-wrapper", "smbd"}
+	case protocol == cairn.ProtocolNFS && config.NFS.Server == NFSKernel:
+		return requirement{program: "exportfs", packages: "nfs-kernel-server"}
+	case protocol == cairn.ProtocolNFS:
+		return requirement{ganesha.DefaultConfig().Binary, "nfs-ganesha nfs-ganesha-vfs", "nfs-ganesha"}
+	case protocol == cairn.ProtocolISCSI && config.ISCSI.Server == ISCSITgt:
+		return requirement{"tgtd", "tgt", "tgt"}
+	}
+	return requirement{}
+}
+
+// checkInstalled names the packages that this machine lacks for a protocol of the configuration.
+func checkInstalled(ctx context.Context, protocol cairn.Protocol, config Config) error {
+	needs := requirementOf(protocol, config)
+	if needs.program == "" {
+		return nil
+	}
+	if _, err := tool.Find(needs.program); err != nil {
+		return fmt.Errorf("%s; on Debian: apt-get install %s", describeFailure(err), needs.packages)
+	}
+	switch {
+	case protocol == cairn.ProtocolSMB:
+		return samba.DefaultConfig().CheckInstalled(ctx)
+	case protocol == cairn.ProtocolNFS && config.NFS.Server == NFSKernel:
+		return nfs.Running(ctx)
+	}
+	return nil
+}
+
+// checkPortFree rejects the port of another program, which the protocol's packet filter would block.
+// running is the configuration that is in effect.
+func checkPortFree(protocol cairn.Protocol, config, running Config) error {
+	portOf := func(c Config) string {
+		_, port, _ := net.SplitHostPort(c.clientAddresses()[string(protocol)])
+		return port
+	}
+	port, isKernel := portOf(config), func(c Config) bool { return protocol == cairn.ProtocolNFS && c.NFS != nil && c.NFS.Server == NFSKernel }
+	for other, address := range running.clientAddresses() { // Its server may not have started yet.
+		if other != string(protocol) && strings.HasSuffix(address, ":"+port) {
+			return fmt.Errorf("port %s belongs to %s; choose another port", port, other)
+		}
+	}
+	if isKernel(config) || port == portOf(running) && !isKernel(running) {
+		return nil
+	}
+	listener, err := net.Listen("tcp", ":"+port)
+	if err == nil {
+		return listener.Close()
+	}
+	if !errors.Is(err, syscall.EADDRINUSE) {
+		return err
+	}
+	if unit := requirementOf(protocol, config).unit; unit != "" {
+		return fmt.Errorf("another program has port %s; if it is the package's own service, and serves nothing that you need: systemctl disable --now %s", port, unit)
+	}
+	return fmt.Errorf("another program has port %s; stop it, or choose another port", port)
+}
+
+// describeFailure returns the text of an error without the name of its class at the end.
+func describeFailure(err error) string {
+	text := err.Error()
+	for _, class := range []error{cairn.ErrInUse, cairn.ErrInvalid, cairn.ErrNotFound, cairn.ErrNotSupported, cairn.ErrPrecondition} {
+		text = strings.TrimSuffix(text, ": "+class.Error())
+	}
+	return text
+}

@@ -1,0 +1,197 @@
+package server
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"unicode"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/seal"
+	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
+	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
+)
+
+// Settings connects the cluster's settings to the nodes, which alone know what the values mean.
+type Settings interface {
+	// CheckSetting rejects values that are invalid, or that only a node's own file may have.
+	CheckSetting(*cairn.Setting) error
+	// PrepareRepository creates the repository if there is none, and otherwise opens it.
+	PrepareRepository(context.Context, *cairn.Setting) error
+	// ReadConfig queries a node for its configuration.
+	ReadConfig(context.Context, cairn.NodeID) (*peerv1.ReadConfigResponse, error)
+	// MemberRepository replaces Storage.MemberRepository, which cannot change.
+	MemberRepository() string
+}
+
+// settingService implements pb.SettingServiceServer.
+type settingService struct {
+	pb.UnimplementedSettingServiceServer
+	*Server
+}
+
+// maxRepositorySecret limits each secret of a repository, in bytes.
+const maxRepositorySecret = 1 << 10
+
+// memberRepository returns the name of the repository that is open to members, or "".
+func (s *Server) memberRepository() string {
+	if s.cfg.Settings == nil {
+		return s.cfg.MemberRepository
+	}
+	return s.cfg.Settings.MemberRepository()
+}
+
+func settingPB(row *cairn.Setting) *pb.Setting {
+	ref := row.Ref()
+	return &pb.Setting{Kind: string(ref.Kind), Name: ref.Name, Values: row.Values, UpdatedAt: formatTimestamp(row.UpdatedAt)}
+}
+
+func checkProtocolName(name string) error {
+	if !slices.Contains(cairn.SettingProtocols(), cairn.Protocol(name)) {
+		return fmt.Errorf("protocol %s: want one of %s; WebDAV is always enabled: %w",
+			quoteTruncated(name), strings.Join(toStrings(cairn.SettingProtocols()), ", "), cairn.ErrInvalid)
+	}
+	return nil
+}
+
+// putSetting commits a copy of the section's setting after edit has changed it. It returns the row
+// as it is stored, or as it would be after a dry run.
+func (s *settingService) putSetting(ctx context.Context, m *pb.Mutation, section string, edit func(*cairn.Setting) error) (*cairn.Setting, error) {
+	if s.cfg.Settings == nil {
+		return nil, fmt.Errorf("settings: this server cannot apply them: %w", cairn.ErrNotSupported)
+	}
+	row := cairn.Setting{Section: section, Values: map[string]string{}}
+	out, err := s.commitMutation(ctx, change{
+		mutation: m,
+		replay:   func(string) fsm.Command { return &fsm.PutSetting{Setting: row} },
+		build: func(v *fsm.View) (fsm.Command, error) {
+			if old := v.Setting(section); old != nil {
+				row.SealedSecrets, row.UpdatedAt = old.SealedSecrets, old.UpdatedAt
+				maps.Copy(row.Values, old.Values)
+			}
+			if err := edit(&row); err != nil {
+				return nil, err
+			}
+			cmd := &fsm.PutSetting{Setting: row}
+			// A request that will be rejected must not create a repository.
+			if err := cmp.Or(s.cfg.State.Machine().DryRun(fsm.Meta{At: s.nowNanos()}, cmd).Err, s.cfg.Settings.CheckSetting(&row)); err != nil {
+				return nil, err
+			}
+			if _, isRepository := row.Repository(); isRepository && !m.GetDryRun() {
+				return cmd, s.cfg.Settings.PrepareRepository(ctx, &row)
+			}
+			return cmd, nil
+		},
+	})
+	if err != nil || out.isDryRun {
+		return &row, err
+	}
+	return cmp.Or(out.view.Setting(section), &row), nil
+}
+
+// EnableProtocol sets a protocol for all nodes.
+func (s *settingService) EnableProtocol(ctx context.Context, req *pb.EnableProtocolRequest) (*pb.EnableProtocolResponse, error) {
+	if err := checkProtocolName(req.GetName()); err != nil {
+		return nil, err
+	}
+	row, err := s.putSetting(ctx, req.GetMutation(), req.GetName(), func(row *cairn.Setting) error {
+		if req.GetReplace() {
+			clear(row.Values)
+		}
+		maps.Copy(row.Values, req.GetValues())
+		maps.DeleteFunc(row.Values, func(_, value string) bool { return value == "" })
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &pb.EnableProtocolResponse{Setting: settingPB(row)}, nil
+}
+
+// DisableProtocol removes a protocol from the cluster's settings.
+func (s *settingService) DisableProtocol(ctx context.Context, req *pb.DisableProtocolRequest) (*pb.DisableProtocolResponse, error) {
+	if err := checkProtocolName(req.GetName()); err != nil {
+		return nil, err
+	}
+	_, err := s.commitMutation(ctx, fixedChange(req.GetMutation(), &fsm.DeleteSetting{Section: req.GetName()}))
+	return &pb.DisableProtocolResponse{}, err
+}
+
+// AddRepository sets a backup repository for all nodes.
+func (s *settingService) AddRepository(ctx context.Context, req *pb.AddRepositoryRequest) (*pb.AddRepositoryResponse, error) {
+	if err := cmp.Or(checkRepositoryName(req.GetName()), checkRepositorySecrets(req)); err != nil {
+		return nil, err
+	}
+	key := seal.Key(s.cfg.AttachmentKey)
+	generated, err := key.RepositoryPassword(req.GetName())
+	if err != nil {
+		return nil, err
+	}
+	row, err := s.putSetting(ctx, req.GetMutation(), cairn.RepositorySection(req.GetName()), func(row *cairn.Setting) error {
+		if old := row.Values[cairn.SettingLocation]; old != "" && old != req.GetLocation() && !req.GetRelocate() {
+			return fmt.Errorf("%s: is at %s; choose another name, or ask to relocate it: %w", row.Ref(), old, cairn.ErrExists)
+		}
+		row.Values[cairn.SettingLocation] = req.GetLocation()
+		if req.GetMembers() {
+			row.Values[cairn.SettingMembers] = "true"
+		} else if req.Members != nil {
+			delete(row.Values, cairn.SettingMembers)
+		}
+		return updateRepositorySecrets(key, row, req, generated)
+	})
+	if err != nil {
+		return nil, err
+	}
+	response := &pb.AddRepositoryResponse{Setting: settingPB(row)}
+	secrets, err := key.OpenRepository(row)
+	if secrets.Password == generated && !req.GetMutation().GetDryRun() {
+		response.Password = generated
+	}
+	return response, err
+}
+
+// checkRepositorySecrets does not quote the secrets, because errors are logged.
+func checkRepositorySecrets(req *pb.AddRepositoryRequest) error {
+	for _, secret := range []string{req.GetPassword(), req.GetAccessKeyId(), req.GetSecretAccessKey()} {
+		// Restic trims a password file, so the operator could not use such a password after a disaster.
+		if len(secret) > maxRepositorySecret || strings.ContainsFunc(secret, unicode.IsControl) || secret != strings.TrimSpace(secret) {
+			return fmt.Errorf("repository %s: a password or key must be one line of up to %d bytes, without spaces at its ends: %w", req.GetName(), maxRepositorySecret, cairn.ErrInvalid)
+		}
+	}
+	hasKey := req.GetAccessKeyId() != ""
+	if hasKey != (req.GetSecretAccessKey() != "") || hasKey && !strings.HasPrefix(req.GetLocation(), "s3:") {
+		return fmt.Errorf("repository %s: an access key needs its ID, its secret, and a location that starts with s3:: %w", req.GetName(), cairn.ErrInvalid)
+	}
+	return nil
+}
+
+// updateRepositorySecrets keeps the sealed bytes if no secret changes, so that nothing is stored.
+func updateRepositorySecrets(key seal.Key, row *cairn.Setting, req *pb.AddRepositoryRequest, generated string) (err error) {
+	var old seal.RepositorySecrets
+	if len(row.SealedSecrets) > 0 {
+		if old, err = key.OpenRepository(row); err != nil {
+			return err
+		}
+	}
+	next := seal.RepositorySecrets{
+		Password:    cmp.Or(req.GetPassword(), old.Password, generated),
+		AccessKeyID: cmp.Or(req.GetAccessKeyId(), old.AccessKeyID), SecretAccessKey: cmp.Or(req.GetSecretAccessKey(), old.SecretAccessKey),
+	}
+	if next != old {
+		row.SealedSecrets, err = key.SealRepository(row.Section, next)
+	}
+	return err
+}
+
+// RemoveRepository removes a backup repository from the cluster's settings.
+func (s *settingService) RemoveRepository(ctx context.Context, req *pb.RemoveRepositoryRequest) (*pb.RemoveRepositoryResponse, error) {
+	if err := checkRepositoryName(req.GetName()); err != nil {
+		return nil, err
+	}
+	_, err := s.commitMutation(ctx, fixedChange(req.GetMutation(), &fsm.DeleteSetting{Section: cairn.RepositorySection(req.GetName())}))
+	return &pb.RemoveRepositoryResponse{}, err
+}

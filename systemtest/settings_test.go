@@ -1,0 +1,153 @@
+package systemtest
+
+import (
+	"bytes"
+	"context"
+	"io/fs"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/cairn-storage/cairn"
+	wires "github.com/cairn-storage/cairn/chaos/network"
+	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
+)
+
+// expectOutput runs a command line. pattern must match its stdout followed by its stderr.
+func (c *cluster) expectOutput(line string, code int, pattern string) {
+	c.t.Helper()
+	o := c.runCLI(strings.Fields(line)...)
+	if o.code != code || !regexp.MustCompile("(?s)"+pattern).MatchString(o.stdout+o.stderr) {
+		c.t.Fatalf("%s: exit %d, want %d and %q:\n%s%s", o.command, o.code, code, pattern, o.stdout, o.stderr)
+	}
+}
+
+// awaitOutput repeats a command line until pattern matches its stdout.
+func (c *cluster) awaitOutput(line, pattern string) {
+	c.t.Helper()
+	c.waitUntil(time.Minute, line+" shows "+pattern, func(context.Context) (bool, error) {
+		return regexp.MatchString("(?s)"+pattern, c.runCLI(strings.Fields(line)...).stdout)
+	})
+}
+
+// TestClusterSettings sets protocols and a repository on running servers. Only n3 has its own section.
+func TestClusterSettings(t *testing.T) {
+	t.Parallel()
+	skipUnlessVolumeSharesRun(t)
+	withCustomNetwork(t, func(t *testing.T) (*wires.Network, error) { return createBridge(t, 3) }, func(t *testing.T, n *networkCluster) {
+		for i := range 3 {
+			s, err := n.Prepare()
+			n.mustSucceed(err)
+			if text, err := os.ReadFile(s.File); i == 2 {
+				n.mustSucceed(err)
+				n.mustSucceed(os.WriteFile(s.File, append(text, "[smb]\nignore_size = true\n"...), 0o600))
+			}
+		}
+		n.mustSucceed(n.Start(t.Context(), 3))
+		n.mustRun(nil, "address-range", "add", "lan", serviceAddress+"-10.77.0.250"+bridgeBits)
+		n.enableSMBBeforeItIsInstalled()
+		smbclient := n.createSMBShare()
+		n.mustSucceed(smbclient("put /etc/passwd file"))
+		n.changeProtocols()
+		n.addRepository()
+
+		// The saved copy serves a node that starts without a quorum, and the share after all have started.
+		for _, s := range n.Servers() {
+			n.mustSucceed(s.Kill())
+		}
+		n.mustSucceed(n.Server("n1").Start())
+		n.awaitOutput("backup list nas", "team")
+		n.mustSucceed(n.Server("n2").Start())
+		n.waitUntil(time.Minute, "the share is served without n3", func(context.Context) (bool, error) {
+			return smbclient("get file /dev/null") == nil, nil
+		})
+		n.expectOutput("protocol list", 0, `smb +n1:applied n2:applied n3:unknown`)
+	})
+}
+
+func (n *networkCluster) enableSMBBeforeItIsInstalled() {
+	smbd, err := exec.LookPath("smbd")
+	n.mustSucceed(err)
+	n.mustSucceed(syscall.Mount("/dev/null", smbd, "", syscall.MS_BIND, ""))
+	n.expectOutput("protocol enable smb", exitPrecondition, `n1:failed n2:failed n3:file.*apt-get install samba.*not in effect on n1, n2`)
+	n.mustSucceed(syscall.Unmount(smbd, 0))
+	n.awaitOutput("protocol list", `smb +n1:applied n2:applied n3:file`)
+	n.expectOutput("config show --node n1", 0, `smb.ignore_size +false +default`)
+	n.expectOutput("config show --node n3", 0, `smb.ignore_size +true +file`)
+}
+
+// createSMBShare creates the share "team" on n1, and returns a client for it.
+func (n *networkCluster) createSMBShare() func(command string) error {
+	var allowed cairnv1.AllowAccessResponse
+	n.mustRun(nil, "share", "create", "team", "400MiB", "--type", cairn.MirroredShareType, "--proto", "smb", "--node", "n1")
+	n.mustRun(&allowed, "access", "allow", "team", "user", "ann", "rw")
+	(&replicatedShare{n.cluster, "team", ""}).awaitReplicasInSync(3)
+	return func(command string) error {
+		ctx, cancel := context.WithTimeout(n.t.Context(), 20*time.Second)
+		defer cancel()
+		_, err := runProgram(ctx, "smbclient", "//"+serviceAddress+"/team", "-U", "default+ann%"+allowed.GetPassword().GetPassword(), "-c", command)
+		return err
+	}
+}
+
+func (n *networkCluster) changeProtocols() {
+	n.expectOutput("protocol enable smb encrypt=true", exitPrecondition, `n1:waiting n2:applied.*serves share/team`)
+	n.expectOutput("config show --node n1", 0, `smb.encrypt +false +default`)
+	n.expectOutput("config show --node n2", 0, `smb.encrypt +true +cluster`)
+	n.expectOutput("protocol enable smb encrypt=", 0, `n1:applied n2:applied`)
+	n.expectOutput("protocol disable smb", exitConflict, `share/team`)
+
+	n.expectOutput("protocol enable nfs root=/etc", exitUsage, `cannot be set for the cluster`)
+	n.expectOutput("protocol enable nfs port=7450", exitPrecondition, `another program has port 7450`)
+	n.expectOutput("protocol enable nfs port=", 0, `n1:applied n2:applied n3:applied`)
+	n.expectOutput("pool show n2/"+n.poolName(), 0, `nfs`)
+	n.expectOutput("protocol disable nfs", 0, `disabled`)
+	n.expectOutput("share create more 400MiB --type mirrored-share --proto nfs", exitPrecondition, `nfs`)
+}
+
+func (n *networkCluster) poolName() string {
+	_, name, _ := strings.Cut(strings.Fields(n.runCLI("pool", "list", "-o", "name").stdout)[0], "n1/")
+	return name
+}
+
+func (n *networkCluster) addRepository() {
+	n.mustSucceed(syscall.Mount("tmpfs", "/mnt", "tmpfs", 0, ""))
+	n.mustSucceed(os.Symlink("/etc", "/mnt/link"))
+	n.mustSucceed(os.MkdirAll("/mnt/photos/2020", 0o755))
+	n.expectOutput("repository add nas /mnt/link/cairn", exitUsage, `is a link to /etc`)
+	n.expectOutput("repository add nas /mnt/photos", exitPrecondition, `has other files`)
+	n.expectOutput("repository add nas /mnt/unmounted/cairn", exitPrecondition, `mount the storage first`)
+
+	var added cairnv1.AddRepositoryResponse
+	n.mustRun(&added, "repository", "add", "nas", "/mnt/nas")
+	n.expectOutput("repository add other /mnt/nas", exitPrecondition, `has another password`)
+	n.expectOutput("repository add nas /mnt/moved", exitConflict, `is at /mnt/nas`)
+	n.expectOutput("repository add nas /mnt/nas", 0, added.GetPassword())
+	n.mustRun(nil, "project", "set", "default", "--backup-schedule", "1d", "--backup-to", "nas", "--backup-keep", "7")
+	n.awaitOutput("backup list nas", "team")
+	n.expectOutput("repository remove nas", exitConflict, `project/default`)
+
+	// The printed password must open the backups without Cairn, and no node may have stored it.
+	file := filepath.Join(n.t.TempDir(), "password")
+	n.mustSucceed(os.WriteFile(file, []byte(added.GetPassword()+"\n"), 0o600))
+	_, err := runProgram(n.t.Context(), "restic", "--no-cache", "--repo", "/mnt/nas", "--password-file", file, "snapshots")
+	n.mustSucceed(err)
+	for _, s := range n.Servers() {
+		check := func(path string, entry fs.DirEntry, err error) error {
+			if err != nil || entry != nil && !entry.Type().IsRegular() {
+				return nil //nolint:nilerr // The server removes temporary files meanwhile.
+			}
+			if data, _ := os.ReadFile(path); bytes.Contains(data, []byte(added.GetPassword())) {
+				n.t.Errorf("%s has the password", path)
+			}
+			return nil
+		}
+		n.mustSucceed(filepath.WalkDir(s.DataDir(), check))
+		n.mustSucceed(check(s.Log, nil, nil))
+	}
+}
