@@ -33,7 +33,9 @@ func (n *Node) deriveSecret(purpose, token, name string) ([]byte, error) {
 }
 
 // CreateToken creates a join token for a node with the given name, and returns it with the node's
-// future ID. A ttl of 0 means one hour. CreateToken must run on the leader, after the leader has
+// future ID. If name is empty, the joining machine chooses it.
+//
+// A ttl of 0 means one hour. CreateToken must run on the leader, after the leader has
 // registered itself with Announce. If another node registered first, the node that created the
 // cluster would be missing from the member list and count as removed.
 func (n *Node) CreateToken(ctx context.Context, meta fsm.Meta, name string, ttl time.Duration) (string, cairn.NodeID, error) {

@@ -20,6 +20,7 @@ import (
 type JoinConfig struct {
 	DataDir string
 	Token   string
+	Name    string   // the node's name, if the token has none
 	Hosts   []string // names and addresses of this machine, for its certificate
 	// Now returns the wall-clock time, which the leader compares with its own. If nil, time.Now is
 	// used.
@@ -47,6 +48,13 @@ func Join(ctx context.Context, c JoinConfig) (*Identity, error) {
 	if err != nil {
 		return nil, err
 	}
+	var chosenName string
+	if token.Name == "" {
+		if err := cairn.CheckName("node", c.Name); err != nil {
+			return nil, err
+		}
+		token.Name, chosenName = c.Name, c.Name
+	}
 	candidate, err := identity.NewCandidate(c.DataDir, token, c.Hosts)
 	if err != nil {
 		return nil, err
@@ -55,6 +63,7 @@ func Join(ctx context.Context, c JoinConfig) (*Identity, error) {
 	for _, address := range token.Addresses {
 		response, err := sendJoinRequest(ctx, c.Dial, address, &peerv1.JoinRequest{
 			TokenId: string(token.ID), Secret: token.Secret, CertificateRequest: candidate.Request, WallTime: c.Now().UnixNano(), CommandVersion: cmp.Or(c.Version, fsm.CurrentVersion),
+			Name: chosenName,
 		}, token.Fingerprint)
 		if err != nil {
 			failed = append(failed, fmt.Errorf("%s: %w", address, err))

@@ -85,6 +85,7 @@ func (n *Node) admitJoiner(ctx context.Context, request *peerv1.JoinRequest) (*p
 	}
 	consume := &fsm.ConsumeJoinToken{
 		ID: cairn.TokenID(request.GetTokenId()), SecretHash: identity.SecretHash(request.GetSecret()), KeyHash: keyHash,
+		Name: request.GetName(),
 	}
 	// Validate the token with a dry run first, so that a client without a valid token cannot cause
 	// a write to every node's log.

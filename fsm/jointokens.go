@@ -2,15 +2,17 @@ package fsm
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/sha256"
 	"slices"
 
 	"github.com/cairn-storage/cairn"
 )
 
-// CreateJoinToken creates a token with which one machine can join under a name. Only the SHA-256 of
-// the secret enters the log. A rejoin token, for a member that has lost its data directory, also
-// declares that member lost, so the cluster rejects the old directory if it reappears.
+// CreateJoinToken creates a token with which one machine can join. Only the SHA-256 of the secret
+// enters the log. A token without a name gets it from the machine that consumes it. A rejoin token,
+// for a member that has lost its data directory, also declares that member lost, so the cluster
+// rejects the old directory if it reappears.
 type CreateJoinToken struct{ Token cairn.JoinToken }
 
 // ConsumeJoinToken redeems a join token. KeyHash is the SHA-256 of the joining node's public key. A
@@ -19,6 +21,8 @@ type ConsumeJoinToken struct {
 	ID         cairn.TokenID
 	SecretHash []byte
 	KeyHash    []byte
+	// Name is the name that the machine has chosen, if the token was created without one.
+	Name string `since:"9"`
 }
 
 // DeleteJoinToken revokes a join token.
@@ -41,14 +45,16 @@ func (c *CreateJoinToken) apply(tx *Tx) (string, error) {
 	if err := checkID(cairn.KindNode, row.Node); err != nil {
 		return "", err
 	}
-	if err := cairn.CheckName("node", row.Name); err != nil {
-		return "", err
+	if row.Name != "" || row.Rejoin || !tx.hasVersion(UnnamedTokenVersion) {
+		if err := cairn.CheckName("node", row.Name); err != nil {
+			return "", err
+		}
 	}
 	switch {
 	case len(row.SecretHash) != sha256.Size:
-		return "", wrapf(cairn.ErrInvalid, "token for node %s: the secret's hash has %d bytes, want %d", row.Name, len(row.SecretHash), sha256.Size)
+		return "", wrapf(cairn.ErrInvalid, "token for node %s: the secret's hash has %d bytes, want %d", tokenNodeName(&row), len(row.SecretHash), sha256.Size)
 	case row.ExpiresAt <= tx.meta.At:
-		return "", wrapf(cairn.ErrInvalid, "token for node %s: has already expired", row.Name)
+		return "", wrapf(cairn.ErrInvalid, "token for node %s: has already expired", tokenNodeName(&row))
 	case tx.Token(row.ID) != nil:
 		return "", wrapf(cairn.ErrExists, "token %s: exists", row.ID)
 	}
@@ -58,7 +64,7 @@ func (c *CreateJoinToken) apply(tx *Tx) (string, error) {
 	}
 	for _, other := range slices.Collect(tx.Tokens()) {
 		switch {
-		case other.Name != row.Name:
+		case row.Name == "" || other.Name != row.Name:
 		case row.Rejoin && (len(other.UsedBy) > 0 || other.ExpiresAt <= tx.meta.At):
 			removeRow(tx, tx.tokens, string(other.ID))
 		case len(other.UsedBy) > 0 || other.ExpiresAt > tx.meta.At:
@@ -72,7 +78,7 @@ func (c *CreateJoinToken) apply(tx *Tx) (string, error) {
 	}
 	row.UsedBy, row.CreatedAt = nil, tx.meta.At
 	putRow(tx, tx.tokens, &row)
-	tx.emitEvent("token.created", "", tokenRef(&row), row.Name)
+	tx.emitEvent("token.created", "", tokenRef(&row), tokenNodeName(&row))
 	return string(row.ID), nil
 }
 
@@ -95,6 +101,24 @@ func checkNodeMayJoin(tx *Tx, token *cairn.JoinToken, node *cairn.Node) error {
 	return nil
 }
 
+// checkNodeNameIsFree returns an error if a member has the name, or if a token reserves it.
+func (tx *Tx) checkNodeNameIsFree(name string) error {
+	if err := cairn.CheckName("node", name); err != nil {
+		return err
+	}
+	isTaken := tx.NodeByName(name) != nil
+	for token := range tx.Tokens() {
+		isTaken = isTaken || token.Name == name && (len(token.UsedBy) > 0 || token.ExpiresAt > tx.meta.At)
+	}
+	if isTaken {
+		return wrapf(cairn.ErrExists, "node %s: a member or another join token has that name; join with another name, and the same token", name)
+	}
+	return nil
+}
+
+// tokenNodeName returns the name of the token's node for messages.
+func tokenNodeName(t *cairn.JoinToken) string { return cmp.Or(t.Name, "(unnamed)") }
+
 func tokenRef(t *cairn.JoinToken) cairn.Ref {
 	return cairn.Ref{Kind: cairn.KindToken, ID: string(t.ID), Name: t.Name}
 }
@@ -105,10 +129,13 @@ func (c *ConsumeJoinToken) apply(tx *Tx) (string, error) {
 	case token == nil:
 		return "", wrapf(cairn.ErrNotFound, "join token: is not known; it may have been deleted")
 	case !bytes.Equal(token.SecretHash, c.SecretHash):
-		return "", wrapf(cairn.ErrDenied, "join token for node %s: wrong secret", token.Name)
+		return "", wrapf(cairn.ErrDenied, "join token for node %s: wrong secret", tokenNodeName(token))
 	case len(c.KeyHash) != sha256.Size:
-		return "", wrapf(cairn.ErrInvalid, "join token for node %s: the key's hash has %d bytes, want %d", token.Name, len(c.KeyHash), sha256.Size)
+		return "", wrapf(cairn.ErrInvalid, "join token for node %s: the key's hash has %d bytes, want %d", tokenNodeName(token), len(c.KeyHash), sha256.Size)
 	case bytes.Equal(token.UsedBy, c.KeyHash):
+		if c.Name != "" && c.Name != token.Name {
+			return "", wrapf(cairn.ErrPrecondition, "join token: this machine has already used it as node %s; join with that name", token.Name)
+		}
 		if node := tx.Node(token.Node); node != nil && node.Lost {
 			return "", wrapf(cairn.ErrPrecondition, "join token for node %s: is from before that node was declared lost; create a new one", token.Name)
 		}
@@ -116,10 +143,16 @@ func (c *ConsumeJoinToken) apply(tx *Tx) (string, error) {
 	case len(token.UsedBy) > 0:
 		return "", wrapf(cairn.ErrPrecondition, "join token for node %s: was used by another machine; a token works only once, so create a new one", token.Name)
 	case token.ExpiresAt <= tx.meta.At:
-		return "", wrapf(cairn.ErrPrecondition, "join token for node %s: has expired; create a new one", token.Name)
+		return "", wrapf(cairn.ErrPrecondition, "join token for node %s: has expired; create a new one", tokenNodeName(token))
 	}
 	row := *token
 	row.UsedBy = c.KeyHash
+	if row.Name == "" {
+		if err := tx.checkNodeNameIsFree(c.Name); err != nil {
+			return "", err
+		}
+		row.Name = c.Name
+	}
 	putRow(tx, tx.tokens, &row)
 	if token.Rejoin {
 		node := *tx.Node(token.Node)
@@ -138,6 +171,6 @@ func (c *DeleteJoinToken) apply(tx *Tx) (string, error) {
 		return "", notFoundError(cairn.KindToken, c.ID)
 	}
 	removeRow(tx, tx.tokens, string(c.ID))
-	tx.emitEvent("token.deleted", "", tokenRef(token), token.Name)
+	tx.emitEvent("token.deleted", "", tokenRef(token), tokenNodeName(token))
 	return string(c.ID), nil
 }

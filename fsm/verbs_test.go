@@ -27,12 +27,12 @@ var verbs = map[string]func(*story, *args) Command{
 	},
 	"token": func(s *story, a *args) Command {
 		return &CreateJoinToken{cairn.JoinToken{
-			ID: cairn.TokenID(a.positionalArg(0)), Node: cairn.NodeID(a.positionalArg(1)), Name: a.takeValue("name", a.positionalArg(1)),
+			ID: cairn.TokenID(a.positionalArg(0)), Node: cairn.NodeID(a.positionalArg(1)), Name: strings.TrimPrefix(a.takeValue("name", a.positionalArg(1)), "-"),
 			SecretHash: hashOf(a.takeValue("secret", "sesame")), ExpiresAt: a.takeInt("expires") * second, Rejoin: a.hasFlag("rejoin"),
 		}}
 	},
 	"use-token": func(s *story, a *args) Command {
-		return &ConsumeJoinToken{cairn.TokenID(a.positionalArg(0)), hashOf(a.takeValue("secret", "sesame")), hashOf(a.takeValue("key", "key"))}
+		return &ConsumeJoinToken{cairn.TokenID(a.positionalArg(0)), hashOf(a.takeValue("secret", "sesame")), hashOf(a.takeValue("key", "key")), a.takeValue("name", "")}
 	},
 	"delete-token": func(s *story, a *args) Command { return &DeleteJoinToken{cairn.TokenID(a.positionalArg(0))} },
 	"node": func(s *story, a *args) Command {

@@ -20,8 +20,8 @@ const (
 
 const secretBytes = 32
 
-// Token lets one machine join once, as one named node. It contains a secret, so it is shown to the
-// operator but never stored.
+// Token lets one machine join once. If Name is empty, the machine chooses it. A token contains a
+// secret, so it is shown to the operator but never stored.
 type Token struct {
 	ID          cairn.TokenID   `json:"id"`
 	Cluster     cairn.ClusterID `json:"cluster"`
@@ -84,7 +84,7 @@ func ParseToken(text string) (Token, error) {
 	if err := json.Unmarshal(data, &token); err != nil {
 		return Token{}, fmt.Errorf("join token: is incomplete; paste the whole line that `cairn node token create` printed: %w", cairn.ErrInvalid)
 	}
-	if token.ID == "" || token.Cluster == "" || token.Node == "" || token.Name == "" || len(token.Secret) != secretBytes ||
+	if token.ID == "" || token.Cluster == "" || token.Node == "" || len(token.Secret) != secretBytes ||
 		len(token.Fingerprint) != 2*sha256.Size || len(token.Addresses) == 0 {
 		return Token{}, fmt.Errorf("join token: a part is missing; create a new one with `cairn node token create`: %w", cairn.ErrInvalid)
 	}

@@ -58,8 +58,21 @@ func Dial(cfg Config) (*Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	return dial(cfg, grpc.WithTransportCredentials(credentials.NewTLS(tlsConfig)))
+	options := []grpc.DialOption{grpc.WithTransportCredentials(credentials.NewTLS(tlsConfig))}
+	if len(cfg.Metadata) > 0 {
+		options = append(options, grpc.WithPerRPCCredentials(fixedMetadata(cfg.Metadata)))
+	}
+	return dial(cfg, options...)
 }
+
+// fixedMetadata implements credentials.PerRPCCredentials.
+type fixedMetadata map[string]string
+
+func (m fixedMetadata) GetRequestMetadata(context.Context, ...string) (map[string]string, error) {
+	return m, nil
+}
+
+func (fixedMetadata) RequireTransportSecurity() bool { return true }
 
 func dial(cfg Config, transport ...grpc.DialOption) (*Client, error) {
 	nodes, err := newNodeSet(cfg.Addresses, func(address string) (*grpc.ClientConn, error) { return newNodeConn(address, transport) })

@@ -39,6 +39,8 @@ type Config struct {
 	// CacheDir stores the learned nodes for later processes, unless FixedAddresses is set. Clients
 	// of any clusters can share it. If it is empty or not writable, they are kept only in memory.
 	CacheDir string
+	// Metadata is sent with every call.
+	Metadata map[string]string
 }
 
 // configFile is the TOML form of Config.

@@ -158,7 +158,7 @@ func (s *Server) unverifiedCaller(ctx context.Context) (*caller, error) {
 		return c, err
 	}
 	if isLocalRootCall(ctx) {
-		return s.localRootCaller(c.address), nil
+		return s.localRootCaller(ctx, c.address), nil
 	}
 	md, _ := metadata.FromIncomingContext(ctx)
 	users, serials, addresses := md.Get(onBehalfUserKey), md.Get(onBehalfSerialKey), md.Get(onBehalfAddressKey)

@@ -10,26 +10,26 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// localRootKey is the gRPC metadata key that AsLocalRoot sets.
-const localRootKey = "cairn-local-root"
-
-// AsLocalRoot returns a context in which a caller with a node's certificate may call CreateUser on
-// that node. This grants nothing new: a user who can read the node's key can also read the CA's.
-func AsLocalRoot(ctx context.Context) context.Context {
-	return metadata.AppendToOutgoingContext(ctx, localRootKey, "true")
-}
+// LocalRootKey is the gRPC metadata key with which a caller that has a node's certificate may read
+// and call CreateUser on that node. This grants nothing new: a user who can read the node's key can
+// also read its copy of the state, and the CA's key.
+const LocalRootKey = "cairn-local-root"
 
 func isLocalRootCall(ctx context.Context) bool {
-	method, _ := grpc.Method(ctx)
-	return method == pb.UserService_CreateUser_FullMethodName && len(metadata.ValueFromIncomingContext(ctx, localRootKey)) > 0
+	return len(metadata.ValueFromIncomingContext(ctx, LocalRootKey)) > 0
 }
 
-// localRootCaller returns an administrator who is not a stored user, since all of those may be lost.
-// Events and the audit log name it root:NODE.
-func (s *Server) localRootCaller(address string) *caller {
+// localRootCaller returns a caller who is not a stored user, since all of those may be lost. It is
+// an administrator for CreateUser, and a reader otherwise. Events and the audit log name it
+// root:NODE.
+func (s *Server) localRootCaller(ctx context.Context, address string) *caller {
 	name := string(s.cfg.Self)
 	if node := s.cfg.State.View().Node(s.cfg.Self); node != nil {
 		name = node.Name
 	}
-	return Principal{User: "root:" + name, External: &Roles{Cluster: cairn.UserAdmin}, IsLocalRoot: true, FrontEnd: cairn.ViaGRPC, Address: address}.toCaller()
+	root := Principal{User: "root:" + name, External: &Roles{Cluster: cairn.UserReader}, FrontEnd: cairn.ViaGRPC, Address: address}
+	if method, _ := grpc.Method(ctx); method == pb.UserService_CreateUser_FullMethodName {
+		root.External.Cluster, root.IsLocalRoot = cairn.UserAdmin, true
+	}
+	return root.toCaller()
 }

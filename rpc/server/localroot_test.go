@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/rpc/client"
@@ -14,7 +15,7 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-func TestRootOfNodeMayOnlyCreateUsersOnThatNode(t *testing.T) {
+func TestRootOfNodeMayOnlyReadAndCreateUsersOnThatNode(t *testing.T) {
 	c := newTestCluster(t, 2)
 	c.newUserClient("bob", cairn.UserMember, "p")
 	_, csr, err := client.NewKeyAndCSR("rescue")
@@ -25,12 +26,20 @@ func TestRootOfNodeMayOnlyCreateUsersOnThatNode(t *testing.T) {
 		_, err := pb.NewUserServiceClient(conn).CreateUser(ctx, &pb.CreateUserRequest{User: &pb.User{Name: "rescue", Role: "admin"}, Csr: csr})
 		return errs.FromStatus(err)
 	}
-	root, own := AsLocalRoot(t.Context()), c.dialRaw(c.nodeByName("n2").cert, "n2")
+	root, own := metadata.AppendToOutgoingContext(t.Context(), LocalRootKey, "true"), c.dialRaw(c.nodeByName("n2").cert, "n2")
 	_, otherMethod := pb.NewUserServiceClient(own).DeleteUser(root, &pb.DeleteUserRequest{Name: "bob"})
+	list := func(ctx context.Context, conn *grpc.ClientConn) error {
+		_, err := pb.NewNodeServiceClient(conn).ListNodes(ctx, &pb.ListNodesRequest{})
+		return errs.FromStatus(err)
+	}
+	if err := list(root, own); err != nil {
+		t.Errorf("a read on the own node: %v", err)
+	}
 	for name, err := range map[string]error{
 		"another node":     create(root, c.dialRaw(c.nodeByName("n1").cert, "n2")),
 		"a user":           create(root, c.dialRaw(c.ca.issueCertificate(t, "user", "bob", serialOf("bob")), "n2")),
 		"in a node's name": create(t.Context(), own),
+		"read elsewhere":   list(root, c.dialRaw(c.nodeByName("n1").cert, "n2")),
 		"another method":   errs.FromStatus(otherMethod),
 	} {
 		if !errors.Is(err, cairn.ErrDenied) {

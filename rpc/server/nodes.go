@@ -28,8 +28,12 @@ const (
 
 // CreateNodeToken creates a join token for a new or rejoining node.
 func (s *nodeService) CreateNodeToken(ctx context.Context, req *pb.CreateNodeTokenRequest) (*pb.CreateNodeTokenResponse, error) {
-	if err := checkName(cairn.KindNode, req.GetName()); err != nil {
-		return nil, err
+	if req.GetName() != "" || req.GetRejoin() {
+		if err := checkName(cairn.KindNode, req.GetName()); err != nil {
+			return nil, err
+		}
+	} else if s.cfg.State.View().CommandVersion() < fsm.UnnamedTokenVersion {
+		return nil, fmt.Errorf("join token: needs the name of the node until all nodes are upgraded: %w", cairn.ErrUpgrade)
 	}
 	ttl, err := parseTTL("token lifetime in seconds", req.GetTtlSeconds(), time.Second, defaultJoinTokenTTL, maxJoinTokenTTL)
 	if err != nil {

@@ -40,7 +40,7 @@ type Principal struct {
 	// CreateShare then clones that image or fails, and ImportVolume adds it to the cache.
 	CachedImage string `json:"cachedImage,omitempty"`
 	// IsLocalRoot marks an external user who has presented a node's certificate to that node; see
-	// AsLocalRoot. Front ends never set it.
+	// LocalRootKey. Front ends never set it.
 	IsLocalRoot bool `json:"isLocalRoot,omitempty"`
 }
 

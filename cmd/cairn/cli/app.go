@@ -43,6 +43,7 @@ type App struct {
 	prepareServer func() error
 	// isPackaged is true if systemd starts the server on this machine.
 	isPackaged bool
+	machine    machine
 }
 
 // Main runs the command in args and returns the process's exit code. Cancelling ctx interrupts the
@@ -54,6 +55,7 @@ func Main(ctx context.Context, args []string, getenv func(string) string, stdin 
 		Initiator:     func() (string, error) { return disk.InitiatorName("/") },
 		prepareServer: process.PrepareServer,
 		isPackaged:    hasPackagedUnit(),
+		machine:       thisMachine(),
 	}
 	return app.Run(ctx, args)
 }

@@ -76,7 +76,8 @@ func (a *App) connectAndRun(ctx context.Context, f *flags, hasTimeoutFlag bool, 
 	case slices.Contains(creatingVerbs, s.use):
 		project = f.project
 	}
-	return commandOrCloseError(r.warnIfProjectIsNew(ctx, project, func() error { return s.run(ctx, r, args) }), r.close())
+	err = r.warnIfProjectIsNew(ctx, project, func() error { return s.run(ctx, r, args) })
+	return commandOrCloseError(explainLocalRootError(r.config, err), r.close())
 }
 
 // commandOrCloseError returns err if it is set, and otherwise the error from closing the

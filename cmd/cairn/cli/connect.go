@@ -67,9 +67,16 @@ func (a *App) connectWith(cfg client.Config, f *flags) (*runner, error) {
 func (r *runner) close() error { return r.client.Close() }
 
 // loadClientConfig loads the client configuration from --config, $CAIRN_CONFIG or the home
-// directory, in that order. $CAIRN_ADDR and --project override the file's values.
+// directory, in that order, and else uses this machine's node. $CAIRN_ADDR and --project override
+// the file's values.
 func (a *App) loadClientConfig(f *flags) (client.Config, error) {
 	path, err := a.clientConfigPath(f)
+	if err != nil || isMissing(path) {
+		if local, ok := a.findLocalRootConfig(f); ok {
+			local.Project = f.project
+			return local, nil
+		}
+	}
 	if err != nil {
 		return client.Config{}, err
 	}
@@ -112,6 +119,16 @@ func (a *App) clientConfigPath(f *flags) (string, error) {
 	if path := a.Getenv("CAIRN_CONFIG"); path != "" {
 		return path, nil
 	}
+	path, err := a.homeConfigPath()
+	if err != nil || isMissing(path) {
+		if first := a.findFirstAdminConfig(); first != "" {
+			return first, nil
+		}
+	}
+	return path, err
+}
+
+func (a *App) homeConfigPath() (string, error) {
 	if home := a.Getenv("HOME"); home != "" {
 		return filepath.Join(home, ".config", "cairn", "config.toml"), nil
 	}

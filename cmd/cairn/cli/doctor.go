@@ -111,7 +111,10 @@ func (a *App) checkCluster(ctx context.Context, f *flags) []doctor.Finding {
 	}
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(config.CA)
-	findings := checkUserCertificate(config.Certificate, a.Now())
+	var findings []doctor.Finding
+	if !isLocalRoot(config) {
+		findings = checkUserCertificate(config.Certificate, a.Now())
+	}
 	status, nodes, err := a.fetchClusterStatusAndNodes(ctx, f, nil)
 	if err != nil {
 		return append(findings, skipCheck(strings.TrimPrefix(a.formatErrorForHost(err), "cairn: "))...)

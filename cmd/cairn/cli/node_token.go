@@ -31,27 +31,29 @@ func (a *App) newNodeTokenCreateCmd() *cobra.Command {
 	var ttl time.Duration
 	cmd := a.newCommand(commandSpec{
 		use: "create", short: "Create a token that lets one machine join",
-		long: `Create a token that lets one machine join the cluster, once, under the given name. The token also tells the machine which cluster
+		long: `Create a token that lets one machine join the cluster, once. The token also tells the machine which cluster
 to trust. It is a secret and is shown only once, as the only output on stdout.`,
-		example:  "cairn node token create --name n2 --ttl 30m",
+		example:  "cairn node token create\ncairn node token create --name n2 --ttl 30m",
 		features: withOutput | withDryRun,
 		run: func(ctx context.Context, r *runner, _ []string) error {
 			return createJoinToken(ctx, r, in, ttl)
 		},
 	})
-	cmd.Flags().StringVar(&in.Name, "name", "", "`NAME` of the new node")
+	cmd.Flags().StringVar(&in.Name, "name", "", "`NAME` of the new node (default: the machine chooses it)")
 	cmd.Flags().Var(newDurationValue(&ttl, time.Hour), "ttl", "how long the token is valid, at most 24h")
 	cmd.Flags().BoolVar(&in.Rejoin, "rejoin", false, "rejoin as the existing node NAME, which has lost its data directory but not its pools")
 	return cmd
 }
 
 func createJoinToken(ctx context.Context, r *runner, in *pb.CreateNodeTokenRequest, ttl time.Duration) error {
-	name := in.GetName()
-	if name == "" {
-		return usagef("node token: --name is missing; give the name of the new node, such as --name n2")
-	}
-	if err := cairn.CheckName("node", name); err != nil {
-		return err
+	name, subject := in.GetName(), "a new node"
+	if name != "" {
+		if err := cairn.CheckName("node", name); err != nil {
+			return err
+		}
+		subject = "node/" + name
+	} else if in.GetRejoin() {
+		return usagef("node token: --rejoin needs the name of the node, such as --name n2")
 	}
 	if ttl < time.Second {
 		return usagef("node token: --ttl %s: must be at least 1s", ttl)
@@ -61,13 +63,17 @@ func createJoinToken(ctx context.Context, r *runner, in *pb.CreateNodeTokenReque
 	if err != nil {
 		return err
 	}
+	var startFlag string
+	if r.isPackaged {
+		startFlag = " --start"
+	}
 	switch {
 	case in.GetRejoin() && r.printIfDryRun("declare node/%s lost, and create a token for it to rejoin", name):
 	case in.GetRejoin():
-		r.notef("node/%s is lost until it joins with this token, once, within %s; never start it with its old data directory; on the machine with its pools: cairn node join TOKEN --config FILE",
-			name, formatDuration(ttl))
-	case !r.printIfDryRun("create a token for node/%s", name):
-		r.notef("the token for node/%s works once, within %s; on that machine: cairn node join TOKEN --config FILE", name, formatDuration(ttl))
+		r.notef("node/%s is lost until it joins with this token, once, within %s; never start it with its old data directory; on the machine with its pools: cairn node join TOKEN%s",
+			name, formatDuration(ttl), startFlag)
+	case !r.printIfDryRun("create a token for %s", subject):
+		r.notef("the token for %s works once, within %s; on that machine: cairn node join TOKEN%s", subject, formatDuration(ttl), startFlag)
 	}
 	return r.print(result{
 		refs: []string{string(cairn.KindToken) + "/" + resp.GetId()}, messages: []proto.Message{resp},

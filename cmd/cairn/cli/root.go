@@ -15,6 +15,7 @@ const rootLong = `Cairn turns Linux machines with disks into a storage cluster.
 
 Commands need a client configuration from cairn cluster init, cairn user create or cairn dev. They look for it in this order:
 --config FILE, $CAIRN_CONFIG, ~/.config/cairn/config.toml. $CAIRN_ADDR (host:port, separated by commas) replaces its addresses.
+Root on a node needs none: it is the first administrator where it created the cluster, and a reader elsewhere.
 Without $CAIRN_ADDR, commands fall back on the cluster's other nodes, which they remember in ~/.cache/cairn.
 
 Results go to stdout, everything else to stderr. -o chooses the format: json is the proto JSON of the resource (an array for

@@ -1,12 +1,9 @@
 package cli
 
 import (
-	"bytes"
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"os"
 	"os/signal"
@@ -37,10 +34,7 @@ func (a *App) newLocalCommandWithPath(cmd *cobra.Command, args []arg, run func(c
 		if path == "" {
 			return usagef("%s: --config is missing; give the server's configuration file", commandName(cmd))
 		}
-		cfg, err := node.LoadConfig(path)
-		if errors.Is(err, fs.ErrNotExist) {
-			return fmt.Errorf("configuration %s: no such file; give the file that the server uses", path)
-		}
+		cfg, err := loadServerConfig(path)
 		if err != nil {
 			return err
 		}
@@ -48,6 +42,14 @@ func (a *App) newLocalCommandWithPath(cmd *cobra.Command, args []arg, run func(c
 	}
 	cmd.Flags().StringVar(&path, "config", "", "the server's configuration `FILE` (TOML)")
 	return cmd
+}
+
+func loadServerConfig(path string) (node.Config, error) {
+	config, err := node.LoadConfig(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return config, fmt.Errorf("configuration %s: no such file; give the file that the server uses", path)
+	}
+	return config, err
 }
 
 func (a *App) newServerCmd() *cobra.Command {
@@ -96,100 +98,6 @@ server itself lacks the capability to load modules.`,
 		return serve(cmd, args)
 	}
 	return cmd
-}
-
-func (a *App) newNodeJoinCmd() *cobra.Command {
-	return a.newLocalCommandWithPath(&cobra.Command{
-		Use: "join", Short: "Join this machine to a cluster with a token", Example: "  cairn node join - --config /etc/cairn/cairn.toml < token",
-		Long: `Join this machine to a cluster, with a token from cairn node token create. You can repeat the command until it succeeds; then
-the token is used up. TOKEN is a secret: "-" reads it from stdin, which keeps it out of the process list. Then start the
-node with cairn server or, if you installed the package, with systemctl.`,
-	}, []arg{{name: "TOKEN"}}, func(ctx context.Context, cfg node.Config, path string, args []string) error {
-		token := args[0]
-		if token == "-" {
-			text, err := io.ReadAll(io.LimitReader(a.Stdin, 1<<16))
-			if err != nil {
-				return fmt.Errorf("token: %w", err)
-			}
-			token = strings.TrimSpace(string(text))
-		}
-		ctx, cancel := context.WithTimeout(ctx, waitTimeout)
-		defer cancel()
-		if err := node.Join(ctx, cfg, token); err != nil {
-			return err
-		}
-		a.notef("this machine is now a member; start it with: %s", a.startCommand(path))
-		return nil
-	})
-}
-
-func (a *App) newClusterInitCmd() *cobra.Command {
-	var name, out string
-	var force bool
-	var timeoutScale int
-	cmd := a.newLocalCommandWithPath(&cobra.Command{
-		Use: "init", Short: "Create a cluster with this machine as its first node",
-		Example: "  cairn cluster init --config /etc/cairn/cairn.toml --name berlin",
-		Long: `Create a cluster with this machine as its first node: its CA, its keys and the first administrator. The administrator's client
-configuration is written beside the data directory, or to --out, readable only by its owner, and its path is printed. Then
-start the node with cairn server or, if you installed the package, with systemctl.`,
-	}, nil, func(ctx context.Context, cfg node.Config, path string, _ []string) (err error) {
-		if err := cairn.CheckName("cluster", name); err != nil {
-			return err
-		}
-		if out == "" {
-			out = defaultAdminConfigPath(cfg.DataDir)
-		}
-		reportSuccess := func() {
-			fmt.Fprintln(a.Stdout, out)
-			a.notef("start the node with: %s; then use the cluster with: export CAIRN_CONFIG=%s", a.startCommand(path), out)
-		}
-		file, err := openSecretFile(out, force)
-		if errors.Is(err, cairn.ErrExists) {
-			isRetry, memberErr := checkAlreadyInitialized(cfg, name, out, timeoutScale)
-			if isRetry {
-				reportSuccess()
-				return nil
-			}
-			err = cmp.Or(memberErr, err)
-		}
-		if err != nil {
-			return err
-		}
-		defer func() { err = errors.Join(err, file.close()) }()
-		bundle, err := node.InitCluster(cfg, name, timeoutScale)
-		if err != nil {
-			return err
-		}
-		// failpoint: cluster-made
-		if err := file.commit(bundle); err != nil {
-			return err
-		}
-		// failpoint: secret-committed
-		reportSuccess()
-		return nil
-	})
-	cmd.Flags().StringVar(&name, "name", "cairn", "`NAME` of the cluster")
-	cmd.Flags().StringVar(&out, "out", "", "`FILE` for the administrator's configuration (default: cairn-admin.toml beside the data directory)")
-	cmd.Flags().BoolVar(&force, "force", false, "replace the file if it exists")
-	cmd.Flags().IntVar(&timeoutScale, "patience", 1, "wait `N` times as long for nodes before a failover, for slow machines and links; cannot be changed later")
-	return cmd
-}
-
-// checkAlreadyInitialized detects a repeated `cairn cluster init`. isRetry is true if an identical
-// earlier run already created the cluster and wrote the output file; that run may have been killed
-// before it reported success. If this machine belongs to a cluster for another reason, memberErr
-// names that cluster.
-func checkAlreadyInitialized(cfg node.Config, name, out string, timeoutScale int) (isRetry bool, memberErr error) {
-	if joined, err := node.Joined(cfg); err != nil || !joined {
-		return false, err
-	}
-	bundle, err := node.InitCluster(cfg, name, timeoutScale)
-	if err != nil {
-		return false, err
-	}
-	existing, err := os.ReadFile(out)
-	return err == nil && bytes.Equal(existing, bundle), nil
 }
 
 func (a *App) newDevCmd() *cobra.Command {

@@ -65,7 +65,8 @@ func (s section) describeValueType(k key) string {
 }
 
 const exampleIntro = `# Configuration of a Cairn server. Every key is here; a line such as "#zone = ..." is one that is not set.
-# Change name and the addresses, add a pool, then check the file, which changes nothing:
+# cairn cluster init and cairn node join replace this file, unless you have edited it. To write your
+# own, change name and the addresses, add a pool, then check the file, which changes nothing:
 #
 #   cairn server --check --config /etc/cairn/cairn.toml
 `

@@ -57,7 +57,7 @@ func topLevelKeyDocs() section {
 		{name: "data_dir", format: "an absolute path in quotes", example: `"/var/lib/cairn"`, required: true,
 			description: "Directory for this node's identity, keys and cluster state. Each node needs its own. Shares are not stored here."},
 		{name: "name", example: `"n1"`,
-			description: "Name of the node. `cairn cluster init` needs it. A node that joins gets its name from its token; if it is set here, too, both must match."},
+			description: "Name of the node. `cairn cluster init` and `cairn node join` use the name in the token, or else the host name, if it is not set. It cannot be changed later."},
 		{name: "listen", format: "host:port in quotes", example: `"10.0.0.1:7450"`, defaultValue: strconv.Quote(DefaultListen),
 			description: "TCP address for the API, Raft and replication, always with mutual TLS 1.3. Other nodes and users must reach it."},
 		{name: "gossip", format: "host:port in quotes", example: `"10.0.0.1:7451"`, defaultValue: strconv.Quote(DefaultGossip),

@@ -1,7 +1,6 @@
 package node
 
 import (
-	"context"
 	"crypto/x509"
 	"encoding/pem"
 	"fmt"
@@ -12,11 +11,8 @@ import (
 	"github.com/cairn-storage/cairn/rpc/server"
 )
 
-// AsLocalRoot returns a context in which a client with LocalRootConfig may create users.
-func AsLocalRoot(ctx context.Context) context.Context { return server.AsLocalRoot(ctx) }
-
 // LocalRootConfig returns the node's name, and a configuration that connects to the local server
-// with the node's own certificate. It is for calls with AsLocalRoot, and must not be stored.
+// with the node's own certificate. It may read and create users, and must not be stored.
 func LocalRootConfig(config Config) (name string, _ client.Config, _ error) {
 	id, err := cluster.LoadIdentity(config.DataDir)
 	if err != nil {
@@ -33,6 +29,7 @@ func LocalRootConfig(config Config) (name string, _ client.Config, _ error) {
 	}
 	return id.Name, client.Config{
 		Addresses: []string{config.advertisedAddress(config.Listen)}, FixedAddresses: true, CA: authorities,
+		Metadata:    map[string]string{server.LocalRootKey: "true"},
 		Certificate: identity.EncodeCertificate(credential.Certificate[0]), Key: pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key}),
 	}, nil
 }

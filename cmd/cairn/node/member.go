@@ -34,6 +34,9 @@ func InitCluster(config Config, clusterName string, timeoutScale int) ([]byte, e
 	if config.Name == "" {
 		return nil, fmt.Errorf("name: is missing in the configuration; the first node needs one: %w", cairn.ErrInvalid)
 	}
+	if err := checkPoolOwners(config, ""); err != nil {
+		return nil, err
+	}
 	_, err := cluster.Init(cluster.InitConfig{
 		DataDir: config.DataDir, NodeName: config.Name, ClusterName: clusterName, Hosts: config.Hosts(), Patience: timeoutScale,
 	})
@@ -46,12 +49,21 @@ func InitCluster(config Config, clusterName string, timeoutScale int) ([]byte, e
 // isInterruptedClusterInit reports whether `cairn cluster init` created the data directory with the
 // same parameters, and no server has used it yet.
 func isInterruptedClusterInit(config Config, clusterName string, timeoutScale int) bool {
+	_, err := os.Lstat(filepath.Join(config.DataDir, "raft"))
+	return errors.Is(err, fs.ErrNotExist) && IsFounder(config, clusterName, timeoutScale)
+}
+
+// IsFounder reports whether `cairn cluster init` created the data directory with these parameters.
+func IsFounder(config Config, clusterName string, timeoutScale int) bool {
 	id, err := cluster.LoadIdentity(config.DataDir)
-	if err != nil || id.Founder == nil || id.Name != config.Name || id.Cluster.Name != clusterName || id.Patience != timeoutScale {
-		return false
-	}
-	_, err = os.Lstat(filepath.Join(config.DataDir, "raft"))
-	return errors.Is(err, fs.ErrNotExist)
+	return err == nil && id.Founder != nil && id.Name == config.Name && id.Cluster.Name == clusterName && id.Patience == timeoutScale
+}
+
+// InspectToken returns the node name in a join token, which may be empty, and the addresses of the
+// cluster's members.
+func InspectToken(text string) (name string, addresses []string, _ error) {
+	token, err := cluster.ParseToken(text)
+	return token.Name, token.Addresses, err
 }
 
 // Join adds this machine to a cluster, using a join token that the cluster issued. An interrupted
@@ -61,10 +73,13 @@ func Join(ctx context.Context, config Config, text string) error {
 	if err != nil {
 		return err
 	}
-	if config.Name != "" && config.Name != token.Name {
+	if config.Name != "" && token.Name != "" && config.Name != token.Name {
 		return fmt.Errorf("token: is for node %s, but the configuration is for %s: %w", token.Name, config.Name, cairn.ErrPrecondition)
 	}
-	_, err = cluster.Join(ctx, cluster.JoinConfig{DataDir: config.DataDir, Token: text, Hosts: config.Hosts()})
+	if err := checkPoolOwners(config, token.Node); err != nil {
+		return err
+	}
+	_, err = cluster.Join(ctx, cluster.JoinConfig{DataDir: config.DataDir, Token: text, Name: config.Name, Hosts: config.Hosts()})
 	if !errors.Is(err, cairn.ErrExists) {
 		return err
 	}
@@ -72,6 +87,8 @@ func Join(ctx context.Context, config Config, text string) error {
 	switch {
 	case loadErr != nil || id.Node != token.Node || id.Cluster.ID != token.Cluster:
 		return err
+	case config.Name != "" && config.Name != id.Name:
+		return fmt.Errorf("token: this machine has already used it as node %s; join with that name: %w", id.Name, cairn.ErrPrecondition)
 	case id.Incarnation() < token.Incarnation:
 		return fmt.Errorf("data directory %s: holds the obsolete state of node %s from before it was declared lost; move it away, and join again: %w",
 			config.DataDir, id.Name, cairn.ErrExists)

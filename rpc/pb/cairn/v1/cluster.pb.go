@@ -2620,7 +2620,7 @@ type CreateNodeTokenRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Idempotency token and dry-run flag.
 	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
-	// Name of the node.
+	// Name of the node. If it is empty, the joining machine chooses a name that is not in use.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	// Validity of the token in seconds; 0 means one hour, at most a day.
 	TtlSeconds int64 `protobuf:"varint,3,opt,name=ttl_seconds,json=ttlSeconds,proto3" json:"ttl_seconds,omitempty"`

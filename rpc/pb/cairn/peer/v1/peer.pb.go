@@ -1052,8 +1052,10 @@ type JoinRequest struct {
 	// The newest command version that the joining machine supports. The first release does not set
 	// it.
 	CommandVersion uint32 `protobuf:"varint,5,opt,name=command_version,json=commandVersion,proto3" json:"command_version,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// The name that the machine has chosen, if the token names no node.
+	Name          string `protobuf:"bytes,6,opt,name=name,proto3" json:"name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *JoinRequest) Reset() {
@@ -1119,6 +1121,13 @@ func (x *JoinRequest) GetCommandVersion() uint32 {
 		return x.CommandVersion
 	}
 	return 0
+}
+
+func (x *JoinRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
 }
 
 // JoinResponse holds the credentials and settings that a new node needs.
@@ -1766,13 +1775,14 @@ const file_cairn_peer_v1_peer_proto_rawDesc = "" +
 	"\twall_time\x18\x03 \x01(\x03R\bwallTime\x120\n" +
 	"\aprocess\x18\x04 \x01(\v2\x16.cairn.peer.v1.ProcessR\aprocess\"(\n" +
 	"\x10AnnounceResponse\x12\x14\n" +
-	"\x05index\x18\x01 \x01(\x04R\x05index\"\xb7\x01\n" +
+	"\x05index\x18\x01 \x01(\x04R\x05index\"\xcb\x01\n" +
 	"\vJoinRequest\x12\x19\n" +
 	"\btoken_id\x18\x01 \x01(\tR\atokenId\x12\x16\n" +
 	"\x06secret\x18\x02 \x01(\fR\x06secret\x12/\n" +
 	"\x13certificate_request\x18\x03 \x01(\fR\x12certificateRequest\x12\x1b\n" +
 	"\twall_time\x18\x04 \x01(\x03R\bwallTime\x12'\n" +
-	"\x0fcommand_version\x18\x05 \x01(\rR\x0ecommandVersion\"\xc7\x03\n" +
+	"\x0fcommand_version\x18\x05 \x01(\rR\x0ecommandVersion\x12\x12\n" +
+	"\x04name\x18\x06 \x01(\tR\x04name\"\xc7\x03\n" +
 	"\fJoinResponse\x12 \n" +
 	"\vcertificate\x18\x01 \x01(\fR\vcertificate\x12:\n" +
 	"\x19authority_certificate_pem\x18\x02 \x01(\fR\x17authorityCertificatePem\x12*\n" +

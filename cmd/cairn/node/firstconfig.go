@@ -1,0 +1,59 @@
+package node
+
+import (
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"net/netip"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/cluster"
+	"github.com/cairn-storage/cairn/drivers/pooldir"
+)
+
+// IsExample reports whether data is the unedited example of this package or of a released one. An
+// upgrade from the archive leaves the old example in place.
+func IsExample(data []byte) bool {
+	switch fmt.Sprintf("%x", sha256.Sum256(data)) {
+	case "ea87d87fd275dd0ed8be2b091aa507d455f83841ad164f6887cdcd9951d1365a", // 0.2.0
+		"1a0799b97c583b23f857b15a618522d27799099f027436e80afd46079169fb62": // 0.3.0
+		return true
+	}
+	return string(data) == ExampleConfiguration()
+}
+
+// FirstConfiguration returns the file for a machine that has none. NBD listens on all addresses,
+// because it could not serve service addresses otherwise.
+func FirstConfiguration(name string, address netip.Addr, dataDir, poolPath string) []byte {
+	return fmt.Appendf(nil, `# Configuration of this Cairn server. You may edit it; cairn.toml(5) explains every key.
+name = %q
+data_dir = %q
+listen = %q
+gossip = %q
+http = %q
+
+[nbd]
+listen = "0.0.0.0:10809"
+
+[[pool]]
+name = "data"
+driver = "dir"
+path = %q
+`, name, dataDir, netip.AddrPortFrom(address, 7450), netip.AddrPortFrom(address, 7451), netip.AddrPortFrom(address, 7452), poolPath)
+}
+
+// checkPoolOwners rejects a pool directory that belongs to another node, because the server could
+// not start with it. node is empty for a node that has no ID yet. Other problems of a pool are left
+// to the server: its disk may be mounted later.
+func checkPoolOwners(config Config, node cairn.NodeID) error {
+	if _, err := cluster.LoadIdentity(config.DataDir); !errors.Is(err, cairn.ErrNotFound) {
+		return nil // The caller reports the used data directory, which is the real mistake.
+	}
+	for _, pool := range config.Pools {
+		if pool.Path != "" && errors.Is(pooldir.Check(pool.Path, cairn.MakePoolID(node, pool.Name)), cairn.ErrPrecondition) {
+			return fmt.Errorf("pool %q: %s belongs to an earlier node, so the server could not start; "+
+				"rejoin as that node if it is still a member, or else move the directory away or choose another path: %w", pool.Name, pool.Path, cairn.ErrPrecondition)
+		}
+	}
+	return nil
+}
