@@ -35,7 +35,7 @@ var networkVerbs = map[string]func(*story, *args) Command{
 		}
 		return &PutSetting{row}
 	},
-	"delete-setting": func(_ *story, a *args) Command { return &DeleteSetting{a.positionalArg(0)} },
+	"delete-setting":   func(_ *story, a *args) Command { return &DeleteSetting{a.positionalArg(0)} },
 	"remove-addresses": func(_ *story, a *args) Command { return &RemoveAddressRange{a.positionalArg(0), a.hasFlag("keep")} },
 	"assign-address":   func(_ *story, a *args) Command { return &AssignServiceAddress{cairn.ShareID(a.positionalArg(0))} },
 	"delete-range":     func(_ *story, a *args) Command { return &DeleteSegmentRange{a.positionalArg(0)} },
