@@ -171,7 +171,7 @@ func TestDecodeRejectsMalformedInput(t *testing.T) {
 		want error
 	}{
 		{"nothing", nil, cairn.ErrCorrupt},
-		{"an unknown op", append([]byte{199}, good[1:]...), cairn.ErrUpgrade},
+		{"an unknown op", append([]byte{254}, good[1:]...), cairn.ErrUpgrade},
 		{"op 0", append([]byte{0}, good[1:]...), cairn.ErrUpgrade},
 		{"another command's fields", append([]byte{byte(OpResizeShare)}, good[1:]...), cairn.ErrCorrupt},
 		{"a missing byte", good[:len(good)-1], cairn.ErrCorrupt},
