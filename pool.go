@@ -37,6 +37,19 @@ type Pool struct {
 	NeedsSearch bool `json:",omitempty" since:"9"`
 	// SlowAt is when the leader found the pool's disk slow, or 0 if it is not.
 	SlowAt int64 `json:",omitempty" since:"9"`
+	// Storage is where the pool is on its node. It is zero until the node has reported it.
+	Storage PoolStorage `json:",omitzero" since:"9"`
+}
+
+// PoolStorage describes the storage of a pool. A node that has lost its data directory opens the
+// pools that were added by command from this description.
+type PoolStorage struct {
+	Location   string // Directory, ZFS dataset, or LVM "group" or "group/thin-pool".
+	IsAdded    bool   // A command added the pool, so it is not in the node's configuration file.
+	MaxSize    int64  // Maximum capacity in bytes, or 0.
+	FileSystem string // File system of the shares in an LVM thin pool, or "".
+	// UUID identifies the file system that Cairn created and mounts at Location, or is "".
+	UUID string
 }
 
 // IsSlow reports whether the pool's disk works, but much more slowly than those of other nodes.

@@ -215,6 +215,8 @@ func checkNodeMaySendCommand(sender cairn.NodeID, meta fsm.Meta, command fsm.Com
 		subject = c.Node
 	case *fsm.ReportPoolSearch:
 		subject, _ = c.Pool.Split()
+	case *fsm.RemovePool:
+		subject, _ = c.Pool.Split()
 	case *fsm.ReportReplica:
 		subject = c.Node
 	case *fsm.ReportReplicas:

@@ -19,6 +19,7 @@ const (
 	OpRemoveNode       Op = 9
 	OpRegisterPools    Op = 10
 	OpFreezePool       Op = 11
+	OpRemovePool       Op = 191
 	OpCreateUser       Op = 12
 	OpDeleteUser       Op = 13
 	OpCreateType       Op = 14
@@ -212,6 +213,7 @@ var ops = map[Op]func() Command{
 	OpRegisterPools:    func() Command { return new(RegisterPools) },
 	OpReportPoolSearch: func() Command { return new(ReportPoolSearch) },
 	OpFreezePool:       func() Command { return new(FreezePool) },
+	OpRemovePool:       func() Command { return new(RemovePool) },
 	OpCreateUser:       func() Command { return new(CreateUser) },
 	OpDeleteUser:       func() Command { return new(DeleteUser) },
 	OpCreateType:       func() Command { return new(CreateType) },
@@ -439,6 +441,8 @@ func Version(c Command) uint32 {
 		introduced = addressRangesVersion
 	case OpPutSetting, OpDeleteSetting:
 		introduced = settingsVersion
+	case OpRemovePool:
+		introduced = AddedPoolsVersion
 	case OpReportDuplicate:
 		introduced = machinesVersion
 	case OpClaimTask, OpReleaseTask, OpStartBackupDeletion:

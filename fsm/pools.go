@@ -23,6 +23,12 @@ type FreezePool struct {
 	Frozen bool
 }
 
+// RemovePool removes a pool that has no replicas. Its node sends it before it closes the pool, so
+// a concurrent placement either prevents the removal or is rejected.
+type RemovePool struct {
+	Pool cairn.PoolID
+}
+
 // ReportFill records that a pool's disk usage has crossed one of the warning thresholds. Percent is
 // 0 if usage is below all of them.
 type ReportFill struct {
@@ -35,6 +41,9 @@ func (c *RegisterPools) idempotencyTarget() string { return "node/" + string(c.N
 
 func (*FreezePool) opCode() Op                  { return OpFreezePool }
 func (c *FreezePool) idempotencyTarget() string { return "pool/" + string(c.Pool) }
+
+func (*RemovePool) opCode() Op                  { return OpRemovePool }
+func (c *RemovePool) idempotencyTarget() string { return "pool/" + string(c.Pool) }
 
 func (*ReportFill) opCode() Op                  { return OpReportFill }
 func (c *ReportFill) idempotencyTarget() string { return "pool/" + string(c.Pool) }
@@ -107,6 +116,7 @@ func (tx *Tx) registerPool(node *cairn.Node, row *cairn.Pool) {
 	row.Frozen, row.Filled, row.FilledAt, row.Fault = old.Frozen, old.Filled, old.FilledAt, tx.mergeFault(old.Fault, row.Fault)
 	row.RepairedBytes, row.NeedsSearch = old.RepairedBytes, old.NeedsSearch
 	row.SlowAt = old.SlowAt
+	row.Storage = cmp.Or(row.Storage, old.Storage) // A node omits it until it knows the cluster's version.
 	putRow(tx, tx.pools, row)
 	tx.handlePoolFaultChange(node, old.Fault, row)
 }
@@ -162,6 +172,24 @@ func (c *FreezePool) apply(tx *Tx) (string, error) {
 	} else {
 		tx.emitEvent("pool.thawed", "", row.Ref(), tx.poolLabel(&row))
 	}
+	return string(c.Pool), nil
+}
+
+func (c *RemovePool) apply(tx *Tx) (string, error) {
+	old := tx.Pool(c.Pool)
+	if old == nil {
+		return "", notFoundError(cairn.KindPool, c.Pool)
+	}
+	if replicas := slices.Collect(tx.ReplicasIn(old.ID)); len(replicas) > 0 {
+		share, advice := tx.Share(replicas[0].Share), "move or delete it first"
+		if share.Bin.At != 0 {
+			advice = "it is in the recycle bin, so purge it first"
+		}
+		return "", wrapf(cairn.ErrInUse, "pool %s: has a replica of %s %s/%s (%d in all); %s",
+			tx.poolLabel(old), share.Ref().Kind, share.Project, share.Name, len(replicas), advice)
+	}
+	tx.removePool(old)
+	tx.emitEvent("pool.removed", "", old.Ref(), tx.Node(old.Node).Name, old.Name)
 	return string(c.Pool), nil
 }
 

@@ -65,11 +65,12 @@ var verbs = map[string]func(*story, *args) Command{
 	"remove-node": func(s *story, a *args) Command {
 		return &RemoveNode{cairn.NodeID(a.positionalArg(0)), a.hasFlag("force")}
 	},
-	"pools":     (*story).buildRegisterPools,
-	"freeze":    func(s *story, a *args) Command { return &FreezePool{cairn.PoolID(a.positionalArg(0)), true} },
-	"thaw":      func(s *story, a *args) Command { return &FreezePool{cairn.PoolID(a.positionalArg(0)), false} },
-	"slow-pool": func(s *story, a *args) Command { return &ReportSlowPool{cairn.PoolID(a.positionalArg(0)), true} },
-	"fast-pool": func(s *story, a *args) Command { return &ReportSlowPool{cairn.PoolID(a.positionalArg(0)), false} },
+	"pools":       (*story).buildRegisterPools,
+	"freeze":      func(s *story, a *args) Command { return &FreezePool{cairn.PoolID(a.positionalArg(0)), true} },
+	"thaw":        func(s *story, a *args) Command { return &FreezePool{cairn.PoolID(a.positionalArg(0)), false} },
+	"remove-pool": func(s *story, a *args) Command { return &RemovePool{cairn.PoolID(a.positionalArg(0))} },
+	"slow-pool":   func(s *story, a *args) Command { return &ReportSlowPool{cairn.PoolID(a.positionalArg(0)), true} },
+	"fast-pool":   func(s *story, a *args) Command { return &ReportSlowPool{cairn.PoolID(a.positionalArg(0)), false} },
 	"fill": func(s *story, a *args) Command {
 		return &ReportFill{cairn.PoolID(a.positionalArg(0)), a.takeInt("percent")}
 	},

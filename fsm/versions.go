@@ -51,6 +51,8 @@ const (
 	ServiceChecksVersion = 9 // nodes report the protocols and service addresses that they cannot serve
 	NetworkFaultsVersion = 9 // nodes respond to probes, and their rows record network faults
 
+	AddedPoolsVersion = 9 // pools record their storage, and commands add and remove them
+
 	HistoryVersion = 9 // replicas report their histories in a recovery, and an operator can end it
 
 	UnplacedVersion        = 9 // unplaced shares are rows of their own, not documents

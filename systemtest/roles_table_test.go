@@ -261,6 +261,8 @@ func commandCases() []commandCase {
 		{role: administrator, line: "takeover manila --pool old@zfs#tank=n1/data", code: exitUsage},
 		{role: administrator, line: "takeover cinder --pool old@lvm#lvm=n1/data", code: exitUsage},
 		{role: administrator, line: "pool delete-object n1/data none --yes", code: exitUsage},
+		{role: administrator, line: "pool add none/second /srv/second", code: exitNotFound},
+		{role: administrator, line: "pool remove n1/none", code: exitNotFound},
 		{role: administrator, line: "pool replace n1/none --yes", code: exitNotFound},
 		{role: clusterReader, line: "placement explain --size 16MiB"},
 		{role: clusterReader, line: "placement simulate --lose n2"},

@@ -84,22 +84,25 @@ func (m *Meter) Run(ctx context.Context) {
 	var running sync.WaitGroup
 	defer running.Wait()
 	for id, driver := range m.Pools {
-		running.Go(func() {
-			for ctx.Err() == nil {
-				start := time.Now()
-				if pool, ok := driver().(drivers.Measurer); ok {
-					err := m.measurePool(ctx, id, pool)
-					if m.Observe != nil && ctx.Err() == nil {
-						m.Observe(id, err)
-					}
-					if err != nil && ctx.Err() == nil {
-						// Debug level is enough, because users see the age of each reading.
-						m.Logger.Debug("cannot measure pool usage", "pool", id, "error", err)
-					}
-				}
-				sleep(ctx, m.measureInterval(id)-time.Since(start))
+		running.Go(func() { m.RunPool(ctx, id, driver) })
+	}
+}
+
+// RunPool measures one pool periodically until the context is done. It need not be in Pools.
+func (m *Meter) RunPool(ctx context.Context, id cairn.PoolID, driver func() drivers.Pool) {
+	for ctx.Err() == nil {
+		start := time.Now()
+		if pool, ok := driver().(drivers.Measurer); ok {
+			err := m.measurePool(ctx, id, pool)
+			if m.Observe != nil && ctx.Err() == nil {
+				m.Observe(id, err)
 			}
-		})
+			if err != nil && ctx.Err() == nil {
+				// Debug level is enough, because users see the age of each reading.
+				m.Logger.Debug("cannot measure pool usage", "pool", id, "error", err)
+			}
+		}
+		sleep(ctx, m.measureInterval(id)-time.Since(start))
 	}
 }
 

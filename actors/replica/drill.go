@@ -337,8 +337,8 @@ func (d *drillRun) deleteClone(ctx context.Context) error {
 	defer d.Wake(actors.Key{Kind: cairn.KindReplica, ID: string(d.id)})
 	defer d.Actor.releaseFailoverDrillLock()
 	err := d.Actor.exportTables()[d.protocol].unexport(ctx, drivers.ExportID{Replica: d.id})
-	if err == nil {
-		err = d.Actor.pools()[d.standby.Pool].Delete(ctx, d.id, d.standby.Epoch)
+	if pool := d.Actor.pools()[d.standby.Pool]; err == nil && pool != nil {
+		err = pool.Delete(ctx, d.id, d.standby.Epoch)
 	}
 	if err != nil {
 		d.Actor.cfg.Logger.Warn("cannot delete the clone of a drill yet", "replica", d.standby.ID, "clone", d.id, "error", err)

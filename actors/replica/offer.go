@@ -398,10 +398,14 @@ func (a *Actor) loadSyncState(ctx context.Context, id cairn.ReplicaID) (SyncStat
 		return last.state, last.ready
 	}
 	row := a.cfg.Viewer.View().Replica(id)
-	if row == nil || row.Node != a.cfg.Node || row.Role != cairn.RoleStandby || a.pools()[row.Pool] == nil {
+	if row == nil || row.Node != a.cfg.Node || row.Role != cairn.RoleStandby {
 		return SyncState{}, false
 	}
-	object, err := a.pools()[row.Pool].Stat(ctx, id)
+	pool := a.pools()[row.Pool]
+	if pool == nil {
+		return SyncState{}, false
+	}
+	object, err := pool.Stat(ctx, id)
 	if err != nil {
 		return SyncState{}, false
 	}

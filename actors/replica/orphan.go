@@ -177,6 +177,9 @@ func (l strayReplica) deleteOrRecordAsOrphan(ctx context.Context, id cairn.PoolI
 	ctx, cancel := context.WithTimeout(ctx, l.cfg.StepTimeout)
 	defer cancel()
 	pool := l.pools()[id]
+	if pool == nil { // The pool has just been removed.
+		return nil
+	}
 	object, err := pool.Stat(ctx, l.id)
 	switch {
 	case errors.Is(err, cairn.ErrNotFound):

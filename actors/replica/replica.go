@@ -184,10 +184,15 @@ func New(cfg Config) *Actor {
 }
 
 // SetPool replaces a local pool, such as one whose disk was missing. The caller must then wake the
-// pool's replicas. SetPool must not be called concurrently.
+// pool's replicas. A nil pool removes it.
 func (a *Actor) SetPool(id cairn.PoolID, pool drivers.Pool) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	delete(a.infos, id)
 	pools := maps.Clone(a.pools())
-	pools[id] = pool
+	if pools[id] = pool; pool == nil {
+		delete(pools, id)
+	}
 	a.storage.Store(&pools)
 }
 

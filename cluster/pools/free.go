@@ -27,11 +27,13 @@ type Tracker interface {
 // respond, and placement treats that pool's free space as unknown. When a driver's status messages
 // (Info.Notes) change, FreeSpace requests that the node register with the cluster again.
 type FreeSpace struct {
-	pools      Set
 	interval   time.Duration
 	logger     *slog.Logger
 	reannounce chan<- struct{}
 	loops      Tracker
+
+	measuring sync.Mutex // guards pools and notes
+	pools     Set
 	// notes holds each driver's status messages from the last measurement.
 	notes map[cairn.PoolID][]string
 
@@ -55,8 +57,22 @@ func (f *FreeSpace) Bytes() map[cairn.PoolID]int64 {
 	return maps.Clone(f.free)
 }
 
+// SetPools replaces the measured pools. It waits for a measurement in progress, so the caller may
+// then close a pool that it has left out.
+func (f *FreeSpace) SetPools(pools Set) {
+	f.measuring.Lock()
+	defer f.measuring.Unlock()
+	f.pools = pools
+	maps.DeleteFunc(f.notes, func(id cairn.PoolID, _ []string) bool { return pools.Find(id) == nil })
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	maps.DeleteFunc(f.free, func(id cairn.PoolID, _ int64) bool { return pools.Find(id) == nil })
+}
+
 // Measure queries each pool's free space once.
 func (f *FreeSpace) Measure(ctx context.Context) {
+	f.measuring.Lock()
+	defer f.measuring.Unlock()
 	for _, p := range f.pools {
 		// Each call to a disk that hangs would occupy a thread.
 		if !p.Fault().Healthy() {

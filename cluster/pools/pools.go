@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"os"
 	"path/filepath"
 	"slices"
 	"sync/atomic"
@@ -23,6 +24,9 @@ import (
 type Config struct {
 	Name, Driver string
 	Path         string // the pool's directory; "" if the driver has none
+	// IsAdded means that a command added the pool. The pool then exists already, and never prevents
+	// a start, because only a running server can remove it.
+	IsAdded bool
 	// Open opens the driver. If used is true, the pool has existed before, and Open must not create
 	// it.
 	Open func(ctx context.Context, id cairn.PoolID, used bool) (drivers.Pool, error)
@@ -110,7 +114,7 @@ func Open(ctx context.Context, node cairn.NodeID, dataDir string, configs []Conf
 			return pools, fmt.Errorf("pool %q: %w", config.Name, err)
 		}
 		p := &Pool{ID: cairn.MakePoolID(node, config.Name), Config: config, dataDir: dataDir}
-		p.storage = openStorageAsync(ctx, used, p.openDriver)
+		p.storage = openStorageAsync(ctx, used || config.IsAdded, p.openDriver)
 		pools = append(pools, p)
 	}
 	openCtx, cancel := context.WithTimeout(ctx, openTimeout)
@@ -124,13 +128,48 @@ func Open(ctx context.Context, node cairn.NodeID, dataDir string, configs []Conf
 		case p.storage.Missing() == nil:
 		case ctx.Err() != nil:
 			return pools, ctx.Err()
-		case (p.storage.used || openCtx.Err() != nil) && !isConfigError(why):
+		case p.Config.IsAdded, (p.storage.used || openCtx.Err() != nil) && !isConfigError(why):
 			logger.Error("pool is missing; the node starts without it and keeps looking for it", "pool", p.Config.Name, "error", why)
 		default:
 			return pools, fmt.Errorf("pool %q: %w", p.Config.Name, why)
 		}
 	}
 	return pools, nil
+}
+
+// Add opens a pool for a running node. It creates the pool unless mustExist is set. If ctx ends
+// first, the pool is closed when its driver returns.
+func Add(ctx context.Context, id cairn.PoolID, dataDir string, config Config, mustExist bool) (*Pool, error) {
+	p := &Pool{ID: id, Config: config, dataDir: dataDir}
+	p.storage = openStorageAsync(ctx, false, func(ctx context.Context, _ bool) (drivers.Pool, error) { return p.openDriver(ctx, mustExist) })
+	select {
+	case <-p.storage.attempted:
+	case <-ctx.Done():
+		p.storage.cancel()
+		go func() {
+			<-p.storage.done
+			_ = p.storage.close() // The caller has its error already.
+		}()
+		return nil, fmt.Errorf("its storage hangs: %w", cairn.ErrTimeout)
+	}
+	if p.MissingDiskError() != nil {
+		return nil, errors.Join(p.storage.lastError(), p.storage.close())
+	}
+	return p, nil
+}
+
+// Remove closes the pool, and deletes the node's record that it has used it. It changes nothing on
+// the pool's disk, and does not wait long for one that hangs.
+func (p *Pool) Remove() error {
+	closed := make(chan error, 1)
+	go func() { closed <- p.storage.close() }()
+	var err error
+	select {
+	case err = <-closed:
+	case <-time.After(closeTimeout):
+		err = fmt.Errorf("close: its storage hangs: %w", cairn.ErrTimeout)
+	}
+	return errors.Join(err, os.RemoveAll(filepath.Join(p.dataDir, "pools", p.Config.Name)))
 }
 
 // isConfigError reports whether err needs a configuration change or means that another server has

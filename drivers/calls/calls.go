@@ -24,7 +24,8 @@ type Calls struct {
 
 	mu      sync.Mutex
 	locks   map[string]*lock
-	working sync.WaitGroup
+	working int           // number of calls in progress
+	idle    chan struct{} // closed when working drops to 0; nil unless Wait needs it
 	counts  callMetrics
 }
 
@@ -51,7 +52,9 @@ func Do[T any](ctx context.Context, c *Calls, key string, f func() (T, error)) (
 		panicked any
 	}
 	done, finished := make(chan result, 1), make(chan struct{})
-	c.working.Go(func() {
+	c.addWorking(1)
+	go func() {
+		defer c.addWorking(-1)
 		defer release()
 		defer close(finished)
 		var r result
@@ -62,7 +65,7 @@ func Do[T any](ctx context.Context, c *Calls, key string, f func() (T, error)) (
 			done <- r
 		}()
 		r.value, r.err = f()
-	})
+	}()
 	select {
 	case r := <-done:
 		if r.panicked != nil {
@@ -116,7 +119,27 @@ func isClosed(c <-chan struct{}) bool {
 }
 
 // Wait blocks until all calls have finished, including those whose callers have stopped waiting.
-func (c *Calls) Wait() { c.working.Wait() }
+// Unlike a sync.WaitGroup, it tolerates a call that starts meanwhile, as when a pool is removed.
+func (c *Calls) Wait() {
+	c.mu.Lock()
+	if c.working > 0 && c.idle == nil {
+		c.idle = make(chan struct{})
+	}
+	idle := c.idle
+	c.mu.Unlock()
+	if idle != nil {
+		<-idle
+	}
+}
+
+func (c *Calls) addWorking(n int) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.working += n; c.working == 0 && c.idle != nil {
+		close(c.idle)
+		c.idle = nil
+	}
+}
 
 func (c *Calls) acquireLock(ctx context.Context, key string) (release func(), err error) {
 	if err := ctx.Err(); err != nil {

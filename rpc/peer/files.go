@@ -22,10 +22,11 @@ import (
 // Files reads the files of snapshots on any node, and serves this node's to the others.
 type Files struct {
 	peerv1.UnimplementedFileServiceServer
-	pools  pools.Set
-	viewer replica.Viewer
-	peers  Dialer
-	self   cairn.NodeID
+	// FindPool returns a local pool, or nil. A node whose pools change replaces it.
+	FindPool func(cairn.PoolID) *pools.Pool
+	viewer   replica.Viewer
+	peers    Dialer
+	self     cairn.NodeID
 	// mounting is a semaphore of size one. It keeps one reader from unmounting a snapshot that
 	// another has mounted but not yet opened.
 	mounting chan struct{}
@@ -37,7 +38,7 @@ type Files struct {
 
 // NewFiles returns the Files of the node self.
 func NewFiles(local pools.Set, viewer replica.Viewer, peers Dialer, self cairn.NodeID) *Files {
-	return &Files{pools: local, viewer: viewer, peers: peers, self: self, mounting: make(chan struct{}, 1), volumeMounts: make(chan struct{}, maxVolumeMounts)}
+	return &Files{FindPool: local.Find, viewer: viewer, peers: peers, self: self, mounting: make(chan struct{}, 1), volumeMounts: make(chan struct{}, maxVolumeMounts)}
 }
 
 // List implements server.SnapshotFiles.

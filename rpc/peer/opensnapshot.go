@@ -46,7 +46,7 @@ func (f *Files) withSnapshot(ctx context.Context, at *peerv1.FileLocation, read 
 	if err := s.checkState(view); err != nil {
 		return err
 	}
-	local := f.pools.Find(s.replica.Pool)
+	local := f.FindPool(s.replica.Pool)
 	if local == nil {
 		return fmt.Errorf("its pool is not in the configuration of its node: %w", cairn.ErrPrecondition)
 	}

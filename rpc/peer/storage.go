@@ -25,6 +25,8 @@ type Storage struct {
 	History *history.Recorder
 	Self    cairn.NodeID
 	IO      *iostat.Meter
+	// Manager, if set, supplies the pools instead of Pools, and can add and remove them.
+	Manager PoolManager
 
 	active activeShares
 }
@@ -44,6 +46,8 @@ func (s *Storage) ClusterWideStorage(peers Dialer, self cairn.NodeID) server.Sto
 			node, _ := cairn.PoolID(request.GetPool()).Split()
 			return survey(ctx, node, request)
 		},
+		AddPool:      newLocalOrRemoteCall(peers, self, s.addPool, peerv1.StorageServiceClient.AddStorage),
+		RemovePool:   newLocalOrRemoteCall(peers, self, s.removePool, peerv1.StorageServiceClient.RemoveStorage),
 		ReadUsage:    newLocalOrRemoteCall(peers, self, s.ReadUsage, peerv1.StorageServiceClient.ReadUsage),
 		ReadHistory:  newLocalOrRemoteCall(peers, self, s.ReadHistory, peerv1.StorageServiceClient.ReadHistory),
 		ReadActivity: newLocalOrRemoteCall(peers, self, s.ReadActivity, peerv1.StorageServiceClient.ReadActivity),
@@ -60,7 +64,7 @@ func (s *Storage) ReplaceStorage(ctx context.Context, request *peerv1.ReplaceSto
 }
 
 func (s *Storage) replacePool(ctx context.Context, request *peerv1.ReplaceStorageRequest) (*peerv1.ReplaceStorageResponse, error) {
-	pool := s.Pools.Find(cairn.PoolID(request.GetPool()))
+	pool := s.findPool(cairn.PoolID(request.GetPool()))
 	if pool == nil {
 		return nil, fmt.Errorf("is not in the configuration of its node; add it there and restart the server: %w", cairn.ErrPrecondition)
 	}

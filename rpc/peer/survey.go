@@ -24,7 +24,7 @@ func (s *Storage) SurveyStorage(ctx context.Context, request *peerv1.SurveyStora
 }
 
 func (s *Storage) listUnmanagedPoolObjects(ctx context.Context, request *peerv1.SurveyStorageRequest) (*peerv1.SurveyStorageResponse, error) {
-	local := s.Pools.Find(cairn.PoolID(request.GetPool()))
+	local := s.findPool(cairn.PoolID(request.GetPool()))
 	if local == nil {
 		return nil, fmt.Errorf("is not in the configuration of its node: %w", cairn.ErrPrecondition)
 	}

@@ -264,7 +264,7 @@ func poolPB(v *fsm.View, p *cairn.Pool, free int64, raft Status) *pb.Pool {
 		Name: poolName(v, p.ID), Node: nodeName(v, p.Node), Driver: p.Driver, Total: p.Total, Free: free, Provisioned: v.Provisioned(p.ID),
 		Provisionable: p.Provisionable(), ReservedPercent: p.ReservedPercent, OverSubscriptionPercent: p.OverSubscriptionPercent,
 		Frozen: p.Frozen, RepairedBytes: p.RepairedBytes, Fault: faultPB(fault), Capabilities: toStrings(p.Capabilities), Protocols: toStrings(p.Protocols),
-		Notes: p.Notes,
+		Notes: p.Notes, Location: p.Storage.Location, Added: p.Storage.IsAdded, MaxSize: p.Storage.MaxSize, Filesystem: p.Storage.FileSystem,
 	}
 	out.Health, out.Conditions = healthPB(v.PoolConditions(p))
 	out.Replicas = int64(v.CountIn(p.ID, cairn.RoleActive) + v.CountIn(p.ID, cairn.RoleStandby))

@@ -238,6 +238,8 @@ var methods = map[string]methodPolicy{
 	pb.PoolService_ListPools_FullMethodName:        {cairn.UserReader, scopeCluster, leaderRead},
 	pb.PoolService_GetPool_FullMethodName:          {cairn.UserReader, scopeCluster, leaderRead},
 	pb.PoolService_FreezePool_FullMethodName:       {cairn.UserOperator, scopeCluster, leaderChange},
+	pb.PoolService_AddPool_FullMethodName:          {cairn.UserAdmin, scopeCluster, leaderChange},
+	pb.PoolService_RemovePool_FullMethodName:       {cairn.UserAdmin, scopeCluster, leaderChange},
 	pb.PoolService_ReplacePool_FullMethodName:      {cairn.UserAdmin, scopeCluster, leaderChange},
 	pb.PoolService_ListPoolObjects_FullMethodName:  {cairn.UserOperator, scopeCluster, localRead},
 	pb.PoolService_DeletePoolObject_FullMethodName: {cairn.UserOperator, scopeCluster, leaderChange},

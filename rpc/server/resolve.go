@@ -176,9 +176,9 @@ func findNode(v *fsm.View, text string) (*cairn.Node, error) {
 
 // findPool finds a pool by "node/pool", where the node is a name or an ID.
 func findPool(v *fsm.View, text string) (*cairn.Pool, error) {
-	nodeText, name, ok := strings.Cut(text, "/")
-	if !ok || nodeText == "" || name == "" {
-		return nil, fmt.Errorf("pool %s: want node/pool, such as n1/data: %w", quoteTruncated(text), cairn.ErrInvalid)
+	nodeText, name, err := splitPoolName(text)
+	if err != nil {
+		return nil, err
 	}
 	n, err := findNode(v, nodeText)
 	if err != nil {

@@ -204,6 +204,9 @@ type Storage struct {
 	// ReplacePool asks a pool's node to create an empty pool on a new disk. If the dry parameter is
 	// true, it only checks that the node can do so.
 	ReplacePool func(ctx context.Context, pool cairn.PoolID, dry bool) error
+	// AddPool and RemovePool ask a node to change its pools.
+	AddPool    func(context.Context, cairn.NodeID, *peerv1.AddStorageRequest) (*peerv1.AddStorageResponse, error)
+	RemovePool func(context.Context, cairn.NodeID, *peerv1.RemoveStorageRequest) (*peerv1.RemoveStorageResponse, error)
 	// SurveyPool asks a pool's node to list the pool's unmanaged objects.
 	SurveyPool func(context.Context, *peerv1.SurveyStorageRequest) (*peerv1.SurveyStorageResponse, error)
 	// ReadUsage queries a node for the bytes used by replicas and snapshots in its pools.

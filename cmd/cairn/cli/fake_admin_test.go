@@ -161,6 +161,18 @@ func (srv *fakeServer) FreezePool(_ context.Context, in *pb.FreezePoolRequest) (
 	return &pb.FreezePoolResponse{Pool: pool}, nil
 }
 
+func (srv *fakeServer) AddPool(_ context.Context, in *pb.AddPoolRequest) (*pb.AddPoolResponse, error) {
+	if pool, err := findByNameOrID(srv.pools, "pool", in.GetPool(), (*pb.Pool).GetName); err == nil {
+		return &pb.AddPoolResponse{Pool: pool, Unchanged: true}, nil
+	}
+	return &pb.AddPoolResponse{Pool: &pb.Pool{Name: in.GetPool(), Driver: "dir", Location: in.GetLocation(), Added: true}}, nil
+}
+
+func (srv *fakeServer) RemovePool(_ context.Context, in *pb.RemovePoolRequest) (*pb.RemovePoolResponse, error) {
+	pool, err := findByNameOrID(srv.pools, "pool", in.GetPool(), (*pb.Pool).GetName)
+	return &pb.RemovePoolResponse{Pool: pool}, err
+}
+
 func (srv *fakeServer) ReplacePool(_ context.Context, in *pb.ReplacePoolRequest) (*pb.ReplacePoolResponse, error) {
 	pool, err := findByNameOrID(srv.pools, "pool", in.GetPool(), (*pb.Pool).GetName)
 	if err != nil {

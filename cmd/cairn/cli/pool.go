@@ -37,6 +37,7 @@ var poolView = view[*pb.Pool]{
 		healthColumn[*pb.Pool](),
 		conditionsColumn[*pb.Pool](),
 		{Header: "REPAIRED", Wide: true, Cell: func(f formatter, p *pb.Pool) string { return f.formatSize(p.GetRepairedBytes()) }},
+		{Header: "LOCATION", Wide: true, Cell: func(_ formatter, p *pb.Pool) string { return p.GetLocation() }},
 	},
 }
 
@@ -61,7 +62,7 @@ func formatPoolState(p *pb.Pool) string {
 var poolArg = arg{"NODE/POOL", completePools}
 
 func (a *App) newPoolCmd() *cobra.Command {
-	return a.newParentCommand("pool", "Storage for shares and volumes", a.newPoolListCmd(), a.newPoolShowCmd(), a.newPoolFreezeCmd(), a.newPoolThawCmd(), a.newPoolReplaceCmd(), a.newPoolObjectsCmd(), a.newPoolDeleteObjectCmd())
+	return a.newParentCommand("pool", "Storage for shares and volumes", a.newPoolListCmd(), a.newPoolShowCmd(), a.newPoolAddCmd(), a.newPoolRemoveCmd(), a.newPoolFreezeCmd(), a.newPoolThawCmd(), a.newPoolReplaceCmd(), a.newPoolObjectsCmd(), a.newPoolDeleteObjectCmd())
 }
 
 // splitPoolName splits "NODE/POOL" into its two parts.

@@ -52,17 +52,6 @@ func (n *Node) republishNodeWhenFenceUsable(ctx context.Context, gate *fence.Fen
 	}
 }
 
-// waitForMissingPools waits for pools that were unavailable at startup. When a pool appears, it
-// passes the pool to the replica actor and requests that the node's pools be published to the
-// cluster again. Publishing then wakes the actors.
-func (n *Node) waitForMissingPools(ctx context.Context) {
-	n.pools.AwaitMissingDisks(ctx, func(p *pools.Pool) {
-		n.logger.Info("pool is available again", "pool", p.Config.Name)
-		n.actor.SetPool(p.ID, p.Driver())
-		n.handlePoolChange()
-	})
-}
-
 // handlePoolChange requests that the node's pools be published, and their actors woken.
 func (n *Node) handlePoolChange() {
 	select {
@@ -80,8 +69,8 @@ func (n *Node) publishNodeWithRetry(ctx context.Context) error {
 		err := n.publishNodeAndPools(ctx)
 		switch {
 		case err == nil:
-			n.logger.Info("node is a member", "address", n.config.advertisedAddress(n.config.Listen), "pools", len(n.pools))
-			for _, pool := range n.pools {
+			n.logger.Info("node is a member", "address", n.config.advertisedAddress(n.config.Listen), "pools", len(n.pools.current()))
+			for _, pool := range n.pools.current() {
 				n.runtime.Wake(actors.Key{Kind: cairn.KindPool, ID: string(pool.ID)})
 			}
 			return nil
@@ -114,7 +103,7 @@ func (n *Node) publishNodeAndPools(ctx context.Context) error {
 	defer cancel()
 	id, live := n.member.Identity(), n.live.Load()
 	var rows []cairn.Pool
-	for _, p := range n.pools {
+	for _, p := range n.pools.current() {
 		var row cairn.Pool
 		var err error
 		if cause := p.MissingDiskError(); cause != nil {
@@ -127,9 +116,15 @@ func (n *Node) publishNodeAndPools(ctx context.Context) error {
 			}
 			return err
 		}
-		config := live.findPool(p.Config.Name)
-		row.ReservedPercent, row.OverSubscriptionPercent = config.ReservedPercent, config.OverSubscriptionPercent
+		settings := n.findPoolSettings(p.Config.Name)
+		row.ReservedPercent, row.OverSubscriptionPercent, row.Storage = settings.ReservedPercent, settings.OverSubscriptionPercent, settings.Storage
 		rows = append(rows, row)
+	}
+	if !n.canPublishPoolStorage() {
+		for i := range rows {
+			rows[i].Storage = cairn.PoolStorage{}
+		}
+		defer n.republishIfPoolStorageDiffers()
 	}
 	return n.member.Announce(ctx, cairn.Node{
 		ID: id.Node, Name: id.Name, Address: n.config.advertisedAddress(n.config.Listen), HTTPAddress: n.config.advertisedAddress(n.config.HTTP),

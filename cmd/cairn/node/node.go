@@ -34,7 +34,6 @@ import (
 	"github.com/cairn-storage/cairn/cmd/cairn/internal/loops"
 	"github.com/cairn-storage/cairn/console"
 	"github.com/cairn-storage/cairn/drivers"
-	"github.com/cairn-storage/cairn/drivers/tool"
 	"github.com/cairn-storage/cairn/drivers/webdav"
 	"github.com/cairn-storage/cairn/failover"
 	"github.com/cairn-storage/cairn/fsm"
@@ -64,7 +63,7 @@ type Node struct {
 	config       Config
 	logger       *slog.Logger
 	member       *cluster.Node
-	pools        pools.Set
+	pools        livePools
 	guard        drivers.Guard
 	runtime      *actors.Runtime
 	actor        *replica.Actor
@@ -136,14 +135,13 @@ func Open(ctx context.Context, config Config, drivers map[string]OpenPool, logge
 			err = errors.Join(err, n.closeAfterFailedOpen())
 		}
 	}()
-	logStorageToolVersions(ctx, Tools(config), tool.NewMachine(), n.logger)
-	if n.pools, err = openPools(ctx, id.Node, config, drivers, n.logger); err != nil {
+	if err := n.openPools(ctx, id.Node, drivers); err != nil {
 		return nil, err
 	}
 	if n.httpListener, err = listen("http", config.HTTP); err != nil {
 		return nil, err
 	}
-	n.free = pools.NewFreeSpace(n.pools, id.Patience, n.reannounce, &n.loops, n.logger)
+	n.free = pools.NewFreeSpace(n.pools.current(), id.Patience, n.reannounce, &n.loops, n.logger)
 	n.free.Measure(ctx)
 	assembled := make(chan struct{})
 	// Wait for Open to create n.failover: Raft may elect this node before then.
@@ -154,7 +152,7 @@ func Open(ctx context.Context, config Config, drivers map[string]OpenPool, logge
 		case <-ctx.Done():
 		}
 	}
-	if n.member, err = openClusterMember(ctx, config, n.pools, n.free, leaderTask, newRejectedCertAuditor(n.audit.Write), n.newLoopResultRecorder(cairn.LoopCertificate), n.logger); err != nil {
+	if n.member, err = openClusterMember(ctx, config, &n.pools, n.free, leaderTask, newRejectedCertAuditor(n.audit.Write), n.newLoopResultRecorder(cairn.LoopCertificate), n.logger); err != nil {
 		return nil, err
 	}
 	if err := n.createComponents(ctx); err != nil {
@@ -164,7 +162,7 @@ func Open(ctx context.Context, config Config, drivers map[string]OpenPool, logge
 	return n, nil
 }
 
-func openClusterMember(ctx context.Context, config Config, set pools.Set, free *pools.FreeSpace, leaderTask func(context.Context), onRejected func(net.Addr, error), onRenewed func(error), logger *slog.Logger) (*cluster.Node, error) {
+func openClusterMember(ctx context.Context, config Config, set *livePools, free *pools.FreeSpace, leaderTask func(context.Context), onRejected func(net.Addr, error), onRenewed func(error), logger *slog.Logger) (*cluster.Node, error) {
 	listener, err := listen("listen", config.Listen)
 	if err != nil {
 		return nil, err
@@ -172,7 +170,7 @@ func openClusterMember(ctx context.Context, config Config, set pools.Set, free *
 	return cluster.Open(ctx, cluster.Config{
 		DataDir: config.DataDir, Listener: admission.LimitAPIListener(listener), Advertise: config.advertisedAddress(config.Listen), Seeds: config.Seeds, Hosts: config.Hosts(),
 		Gossip: cluster.GossipPort{Bind: config.Gossip, Advertise: config.advertisedAddress(config.Gossip)},
-		Free:   free.Bytes, Latency: set.Latency, Duties: []func(context.Context){leaderTask}, Refused: onRejected, Renewed: onRenewed, Logger: admission.NewRateLimitedLogger(logger, "cluster"),
+		Free:   free.Bytes, Latency: set.latency, Duties: []func(context.Context){leaderTask}, Refused: onRejected, Renewed: onRenewed, Logger: admission.NewRateLimitedLogger(logger, "cluster"),
 	})
 }
 
@@ -210,7 +208,7 @@ func (n *Node) createComponents(ctx context.Context) error {
 	actor := replica.New(replica.Config{
 		Boot: boot, StateDir: n.config.DataDir, DialMirror: n.member.DialMirror, Wake: func(key actors.Key) { n.runtime.Wake(key) },
 		PaceScrub: n.config.Scrub.newPacer(), PaceCopies: func(ctx context.Context, bytes int) error { return n.replicator.server.Pace(ctx, bytes) },
-		Node: self, Viewer: n.member, Applier: replica.NewReportBatcher(n.member), Pools: n.pools.Drivers(),
+		Node: self, Viewer: n.member, Applier: replica.NewReportBatcher(n.member), Pools: n.pools.current().Drivers(),
 		Exporters: exporters, Mounter: n.mounter, Puller: n.replicator.client, Asker: n.replicator.client, Patience: n.member.Identity().Patience, Hint: n.replicator.hints.Publish, Logger: n.logger,
 		ObserveReplication: func(id cairn.ReplicaID, err error) {
 			n.loops.RecordResult(cairn.LoopID{Loop: cairn.LoopReplication, Instance: string(id)}, err)
@@ -254,14 +252,14 @@ func (n *Node) createComponents(ctx context.Context) error {
 		},
 	}
 	n.gateway = newGateway(n.config, n.member, auditWebDAV(n.member, n.audit.Write, files), admission.NewRateLimitedLogger(n.logger, "gateway"))
-	n.meter = newUsageMeter(n.pools, n.member, &n.loops, n.logger)
+	n.meter = newUsageMeter(n.member, &n.loops, n.logger)
 	n.meter.Used = n.mounter.Used
 	n.io = n.newIOMeter(files, n.logger)
 	if n.webhooks, err = openWebhooks(n); err != nil {
 		return err
 	}
 	registry := newRegistry(n, files)
-	disks := &peer.Storage{Pools: n.pools, Viewer: n.member, Meter: n.meter, History: &n.history, Self: self, IO: n.io}
+	disks := &peer.Storage{Manager: poolManager{n}, Viewer: n.member, Meter: n.meter, History: &n.history, Self: self, IO: n.io}
 	storage := disks.ClusterWideStorage(n.member, self)
 	n.failover = leader.New(failover.Config{
 		Viewer: n.member, Applier: n.member, Asker: n.replicator.client, Leases: n.member, Placer: &placement.Planner{Free: n.member.PoolFree}, Changes: n.member.Machine(), Logger: n.logger,
@@ -270,7 +268,8 @@ func (n *Node) createComponents(ctx context.Context) error {
 		return n.loops.BeginRun(cairn.LoopID{Loop: cairn.LoopFailover, Instance: job}, decisionLimit)
 	})
 	storage.PoolFree, storage.Backups = n.member.PoolFree, backups
-	snapshotFiles := peer.NewFiles(n.pools, n.member, n.member, self)
+	snapshotFiles := peer.NewFiles(nil, n.member, n.member, self)
+	snapshotFiles.FindPool = n.pools.find
 	storage.Files, snapshotFiles.UseFiles = snapshotFiles, actor.UseFiles
 	limits := &admission.FrontEnds{}
 	api := server.New(server.Config{
@@ -345,7 +344,7 @@ func (n *Node) Serve(ctx context.Context) error {
 		return nil
 	})
 	group.Go(func() error { n.gateway.Run(serving); return nil })
-	group.Go(func() error { n.gauges.runSpaceMeasurements(serving); return nil })
+	group.Go(func() error { n.free.Run(serving); return nil })
 	group.Go(func() error { n.recordUsageHistory(serving); return nil })
 	group.Go(func() error { n.reportFailingBackgroundLoops(serving); return nil })
 	group.Go(func() error { n.runScrubs(serving); return nil })
@@ -359,11 +358,7 @@ func (n *Node) Serve(ctx context.Context) error {
 		group.Go(func() error { n.wakeReplicasOnDomainChange(serving); return nil })
 	}
 	group.Go(func() error { return n.publishNodeOnEveryChange(serving) })
-	group.Go(func() error { n.waitForMissingPools(serving); return nil })
-	group.Go(func() error {
-		n.pools.RunProbes(serving, n.member.Identity().Patience, n.handlePoolChange, n.logger)
-		return nil
-	})
+	group.Go(func() error { n.runPools(serving); return nil })
 	group.Go(func() error {
 		select {
 		case <-serving.Done():
@@ -381,7 +376,7 @@ func (n *Node) Serve(ctx context.Context) error {
 	grace, stop = context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
 	defer stop()
 	return errors.Join(err, n.actor.Close(grace), n.traces.Close(grace), n.replicator.connections.Close(),
-		n.closeOtherServers(), n.member.Close(), n.pools.Close())
+		n.closeOtherServers(), n.member.Close(), n.pools.current().Close())
 }
 
 // withLeadershipTransfer returns a context that is cancelled after ctx, once this node has tried to
@@ -416,7 +411,7 @@ func (n *Node) closeAfterFailedOpen() error {
 	if n.httpListener != nil {
 		err = errors.Join(err, n.httpListener.Close())
 	}
-	return errors.Join(err, n.closeFileServers(), n.closeOtherServers(), n.pools.Close())
+	return errors.Join(err, n.closeFileServers(), n.closeOtherServers(), n.pools.current().Close())
 }
 
 // serveGRPC serves until ctx is cancelled, then gives calls in progress closeTimeout to finish.

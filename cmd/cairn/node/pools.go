@@ -2,7 +2,6 @@ package node
 
 import (
 	"context"
-	"fmt"
 	"log/slog"
 	"path/filepath"
 
@@ -73,24 +72,6 @@ func openDir(ctx context.Context, id cairn.PoolID, config PoolConfig, used bool,
 		return nil, err
 	}
 	return dir.Open(ctx, dir.Config{Path: config.Path, PoolID: id, MustExist: used, MaxBytes: limit, DirectWrites: config.DirectWrites, Logger: logger})
-}
-
-// openPools opens the configured pools. The caller must close them after an error, too.
-func openPools(ctx context.Context, node cairn.NodeID, config Config, known map[string]OpenPool, logger *slog.Logger) (pools.Set, error) {
-	var configs []pools.Config
-	for _, one := range config.Pools {
-		open, ok := known[one.Driver]
-		if !ok {
-			return nil, fmt.Errorf("pool %q: driver %q: %w", one.Name, one.Driver, cairn.ErrNotSupported)
-		}
-		configs = append(configs, pools.Config{
-			Name: one.Name, Driver: one.Driver, Path: one.Path,
-			Open: func(ctx context.Context, id cairn.PoolID, used bool) (drivers.Pool, error) {
-				return open(ctx, id, one, used, logger.With("pool", one.Name))
-			},
-		})
-	}
-	return pools.Open(ctx, node, config.DataDir, configs, logger)
 }
 
 // PoolUsed reports whether this node has opened the named pool before, and whether the pool had its

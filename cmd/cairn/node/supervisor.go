@@ -135,6 +135,7 @@ func (s Supervisor) runWatchdog(ctx context.Context, probe func()) {
 // becomeIOFlusher protects the volumes that this node both serves and uses. It must precede the
 // opening of pools, which test whether quotas limit this process.
 func becomeIOFlusher(config Config) error {
+	config, _ = config.WithAddedPools() // Open reports the error.
 	runsResize2fs := slices.ContainsFunc(config.Pools, func(p PoolConfig) bool { return p.LVM != nil && p.LVM.FileSystem != "" })
 	return errors.Join(process.SetIOFlusher(), process.DropResourceCapability(runsResize2fs))
 }

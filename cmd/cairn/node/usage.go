@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/cairn-storage/cairn"
@@ -29,34 +28,22 @@ type gauges struct {
 	localDevices localDevices
 }
 
-func (g *gauges) runSpaceMeasurements(ctx context.Context) {
-	var running sync.WaitGroup
-	running.Go(func() { g.free.Run(ctx) })
-	running.Go(func() { g.meter.Run(ctx) })
-	running.Wait()
-}
-
 // newUsageMeter creates the component that measures space usage in the pools. It counts users'
 // snapshots, but not the internal snapshots of replication.
-func newUsageMeter(local pools.Set, state interface{ View() *fsm.View }, tracker *loops.Tracker, logger *slog.Logger) *usage.Meter {
-	m := &usage.Meter{
-		Pools:  make(map[cairn.PoolID]func() drivers.Pool),
+func newUsageMeter(state interface{ View() *fsm.View }, tracker *loops.Tracker, logger *slog.Logger) *usage.Meter {
+	return &usage.Meter{
 		Wanted: func(id cairn.SnapshotID) bool { return state.View().Snapshot(id) != nil },
 		Observe: func(id cairn.PoolID, err error) {
 			tracker.RecordResult(cairn.LoopID{Loop: cairn.LoopUsage, Instance: string(id)}, err)
 		},
 		Logger: logger,
 	}
-	for _, p := range local {
-		m.Pools[p.ID] = p.Driver
-	}
-	return m
 }
 
 // usedBytes returns the most recently measured space usage of an exported share, or 0 before the
 // first measurement.
 func (n *Node) usedBytes(id drivers.ExportID) int64 {
-	for _, p := range n.pools {
+	for _, p := range n.pools.current() {
 		if reading, ok := n.meter.Read(p.ID, usage.Place{Replica: id.Replica, Snapshot: id.Snapshot}); ok {
 			return reading.Bytes
 		}

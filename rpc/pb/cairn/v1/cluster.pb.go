@@ -3705,6 +3705,14 @@ type Pool struct {
 	Conditions []*Condition `protobuf:"bytes,17,rep,name=conditions,proto3" json:"conditions,omitempty"`
 	// Damaged bytes of synchronous volumes that reads and scrubs have repaired in this pool.
 	RepairedBytes int64 `protobuf:"varint,18,opt,name=repaired_bytes,json=repairedBytes,proto3" json:"repaired_bytes,omitempty"`
+	// As in AddPoolRequest. Empty until the node has reported it, which needs all nodes upgraded.
+	Location string `protobuf:"bytes,19,opt,name=location,proto3" json:"location,omitempty"`
+	// True if AddPool added the pool, false if it is in the configuration file of its node.
+	Added bool `protobuf:"varint,20,opt,name=added,proto3" json:"added,omitempty"`
+	// As in AddPoolRequest.
+	MaxSize int64 `protobuf:"varint,21,opt,name=max_size,json=maxSize,proto3" json:"max_size,omitempty"`
+	// As in AddPoolRequest.
+	Filesystem    string `protobuf:"bytes,22,opt,name=filesystem,proto3" json:"filesystem,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3865,6 +3873,318 @@ func (x *Pool) GetRepairedBytes() int64 {
 	return 0
 }
 
+func (x *Pool) GetLocation() string {
+	if x != nil {
+		return x.Location
+	}
+	return ""
+}
+
+func (x *Pool) GetAdded() bool {
+	if x != nil {
+		return x.Added
+	}
+	return false
+}
+
+func (x *Pool) GetMaxSize() int64 {
+	if x != nil {
+		return x.MaxSize
+	}
+	return 0
+}
+
+func (x *Pool) GetFilesystem() string {
+	if x != nil {
+		return x.Filesystem
+	}
+	return ""
+}
+
+// AddPoolRequest describes a new pool.
+type AddPoolRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Idempotency token and dry-run flag.
+	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
+	// The pool, as "node/pool".
+	Pool string `protobuf:"bytes,2,opt,name=pool,proto3" json:"pool,omitempty"`
+	// One of: dir, btrfs, zfs, lvm. Empty means dir, or btrfs if device is set.
+	Driver string `protobuf:"bytes,3,opt,name=driver,proto3" json:"driver,omitempty"`
+	// Empty storage on the node: an absolute path for dir and btrfs, a dataset for zfs, and "group"
+	// or "group/thin-pool" for lvm. At most 255 bytes.
+	Location string `protobuf:"bytes,4,opt,name=location,proto3" json:"location,omitempty"`
+	// Maximum capacity of a dir or btrfs pool in bytes; 0 means the whole file system.
+	MaxSize int64 `protobuf:"varint,5,opt,name=max_size,json=maxSize,proto3" json:"max_size,omitempty"`
+	// Percentage of the capacity that is never provisioned, 0 to 99.
+	ReservedPercent int64 `protobuf:"varint,6,opt,name=reserved_percent,json=reservedPercent,proto3" json:"reserved_percent,omitempty"`
+	// Over-subscription ratio in percent, 100 to 10000; 0 means 100.
+	OverSubscriptionPercent int64 `protobuf:"varint,7,opt,name=over_subscription_percent,json=overSubscriptionPercent,proto3" json:"over_subscription_percent,omitempty"`
+	// For an LVM thin pool that holds file shares instead of volumes: xfs or ext4.
+	Filesystem string `protobuf:"bytes,8,opt,name=filesystem,proto3" json:"filesystem,omitempty"`
+	// A blank block device that the node formats with btrfs, and mounts at location. It needs format.
+	Device string `protobuf:"bytes,9,opt,name=device,proto3" json:"device,omitempty"`
+	// Confirms that device is to be formatted.
+	Format        bool `protobuf:"varint,10,opt,name=format,proto3" json:"format,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AddPoolRequest) Reset() {
+	*x = AddPoolRequest{}
+	mi := &file_cairn_v1_cluster_proto_msgTypes[58]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AddPoolRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AddPoolRequest) ProtoMessage() {}
+
+func (x *AddPoolRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_cluster_proto_msgTypes[58]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AddPoolRequest.ProtoReflect.Descriptor instead.
+func (*AddPoolRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{58}
+}
+
+func (x *AddPoolRequest) GetMutation() *Mutation {
+	if x != nil {
+		return x.Mutation
+	}
+	return nil
+}
+
+func (x *AddPoolRequest) GetPool() string {
+	if x != nil {
+		return x.Pool
+	}
+	return ""
+}
+
+func (x *AddPoolRequest) GetDriver() string {
+	if x != nil {
+		return x.Driver
+	}
+	return ""
+}
+
+func (x *AddPoolRequest) GetLocation() string {
+	if x != nil {
+		return x.Location
+	}
+	return ""
+}
+
+func (x *AddPoolRequest) GetMaxSize() int64 {
+	if x != nil {
+		return x.MaxSize
+	}
+	return 0
+}
+
+func (x *AddPoolRequest) GetReservedPercent() int64 {
+	if x != nil {
+		return x.ReservedPercent
+	}
+	return 0
+}
+
+func (x *AddPoolRequest) GetOverSubscriptionPercent() int64 {
+	if x != nil {
+		return x.OverSubscriptionPercent
+	}
+	return 0
+}
+
+func (x *AddPoolRequest) GetFilesystem() string {
+	if x != nil {
+		return x.Filesystem
+	}
+	return ""
+}
+
+func (x *AddPoolRequest) GetDevice() string {
+	if x != nil {
+		return x.Device
+	}
+	return ""
+}
+
+func (x *AddPoolRequest) GetFormat() bool {
+	if x != nil {
+		return x.Format
+	}
+	return false
+}
+
+// AddPoolResponse holds the pool.
+type AddPoolResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The pool. In a dry run, a new pool has only the fields of the request.
+	Pool *Pool `protobuf:"bytes,1,opt,name=pool,proto3" json:"pool,omitempty"`
+	// True if the node had the same pool already.
+	Unchanged     bool `protobuf:"varint,2,opt,name=unchanged,proto3" json:"unchanged,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AddPoolResponse) Reset() {
+	*x = AddPoolResponse{}
+	mi := &file_cairn_v1_cluster_proto_msgTypes[59]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AddPoolResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AddPoolResponse) ProtoMessage() {}
+
+func (x *AddPoolResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_cluster_proto_msgTypes[59]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AddPoolResponse.ProtoReflect.Descriptor instead.
+func (*AddPoolResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{59}
+}
+
+func (x *AddPoolResponse) GetPool() *Pool {
+	if x != nil {
+		return x.Pool
+	}
+	return nil
+}
+
+func (x *AddPoolResponse) GetUnchanged() bool {
+	if x != nil {
+		return x.Unchanged
+	}
+	return false
+}
+
+// RemovePoolRequest names a pool.
+type RemovePoolRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Idempotency token and dry-run flag.
+	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
+	// The pool, as "node/pool".
+	Pool          string `protobuf:"bytes,2,opt,name=pool,proto3" json:"pool,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RemovePoolRequest) Reset() {
+	*x = RemovePoolRequest{}
+	mi := &file_cairn_v1_cluster_proto_msgTypes[60]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RemovePoolRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RemovePoolRequest) ProtoMessage() {}
+
+func (x *RemovePoolRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_cluster_proto_msgTypes[60]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RemovePoolRequest.ProtoReflect.Descriptor instead.
+func (*RemovePoolRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{60}
+}
+
+func (x *RemovePoolRequest) GetMutation() *Mutation {
+	if x != nil {
+		return x.Mutation
+	}
+	return nil
+}
+
+func (x *RemovePoolRequest) GetPool() string {
+	if x != nil {
+		return x.Pool
+	}
+	return ""
+}
+
+// RemovePoolResponse holds the removed pool.
+type RemovePoolResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The pool before its removal.
+	Pool          *Pool `protobuf:"bytes,1,opt,name=pool,proto3" json:"pool,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RemovePoolResponse) Reset() {
+	*x = RemovePoolResponse{}
+	mi := &file_cairn_v1_cluster_proto_msgTypes[61]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RemovePoolResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RemovePoolResponse) ProtoMessage() {}
+
+func (x *RemovePoolResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_cluster_proto_msgTypes[61]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RemovePoolResponse.ProtoReflect.Descriptor instead.
+func (*RemovePoolResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{61}
+}
+
+func (x *RemovePoolResponse) GetPool() *Pool {
+	if x != nil {
+		return x.Pool
+	}
+	return nil
+}
+
 // ListPoolsRequest has no filters.
 type ListPoolsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3876,7 +4196,7 @@ type ListPoolsRequest struct {
 
 func (x *ListPoolsRequest) Reset() {
 	*x = ListPoolsRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[58]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3888,7 +4208,7 @@ func (x *ListPoolsRequest) String() string {
 func (*ListPoolsRequest) ProtoMessage() {}
 
 func (x *ListPoolsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[58]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3901,7 +4221,7 @@ func (x *ListPoolsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPoolsRequest.ProtoReflect.Descriptor instead.
 func (*ListPoolsRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{58}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *ListPoolsRequest) GetRead() *Read {
@@ -3922,7 +4242,7 @@ type ListPoolsResponse struct {
 
 func (x *ListPoolsResponse) Reset() {
 	*x = ListPoolsResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[59]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3934,7 +4254,7 @@ func (x *ListPoolsResponse) String() string {
 func (*ListPoolsResponse) ProtoMessage() {}
 
 func (x *ListPoolsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[59]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3947,7 +4267,7 @@ func (x *ListPoolsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPoolsResponse.ProtoReflect.Descriptor instead.
 func (*ListPoolsResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{59}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *ListPoolsResponse) GetPools() []*Pool {
@@ -3970,7 +4290,7 @@ type GetPoolRequest struct {
 
 func (x *GetPoolRequest) Reset() {
 	*x = GetPoolRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[60]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3982,7 +4302,7 @@ func (x *GetPoolRequest) String() string {
 func (*GetPoolRequest) ProtoMessage() {}
 
 func (x *GetPoolRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[60]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3995,7 +4315,7 @@ func (x *GetPoolRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPoolRequest.ProtoReflect.Descriptor instead.
 func (*GetPoolRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{60}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *GetPoolRequest) GetPool() string {
@@ -4023,7 +4343,7 @@ type GetPoolResponse struct {
 
 func (x *GetPoolResponse) Reset() {
 	*x = GetPoolResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[61]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4035,7 +4355,7 @@ func (x *GetPoolResponse) String() string {
 func (*GetPoolResponse) ProtoMessage() {}
 
 func (x *GetPoolResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[61]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4048,7 +4368,7 @@ func (x *GetPoolResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPoolResponse.ProtoReflect.Descriptor instead.
 func (*GetPoolResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{61}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *GetPoolResponse) GetPool() *Pool {
@@ -4073,7 +4393,7 @@ type FreezePoolRequest struct {
 
 func (x *FreezePoolRequest) Reset() {
 	*x = FreezePoolRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[62]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4085,7 +4405,7 @@ func (x *FreezePoolRequest) String() string {
 func (*FreezePoolRequest) ProtoMessage() {}
 
 func (x *FreezePoolRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[62]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4098,7 +4418,7 @@ func (x *FreezePoolRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FreezePoolRequest.ProtoReflect.Descriptor instead.
 func (*FreezePoolRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{62}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *FreezePoolRequest) GetMutation() *Mutation {
@@ -4133,7 +4453,7 @@ type FreezePoolResponse struct {
 
 func (x *FreezePoolResponse) Reset() {
 	*x = FreezePoolResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[63]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4145,7 +4465,7 @@ func (x *FreezePoolResponse) String() string {
 func (*FreezePoolResponse) ProtoMessage() {}
 
 func (x *FreezePoolResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[63]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4158,7 +4478,7 @@ func (x *FreezePoolResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FreezePoolResponse.ProtoReflect.Descriptor instead.
 func (*FreezePoolResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{63}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *FreezePoolResponse) GetPool() *Pool {
@@ -4182,7 +4502,7 @@ type ReplacePoolRequest struct {
 
 func (x *ReplacePoolRequest) Reset() {
 	*x = ReplacePoolRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[64]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4194,7 +4514,7 @@ func (x *ReplacePoolRequest) String() string {
 func (*ReplacePoolRequest) ProtoMessage() {}
 
 func (x *ReplacePoolRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[64]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4207,7 +4527,7 @@ func (x *ReplacePoolRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplacePoolRequest.ProtoReflect.Descriptor instead.
 func (*ReplacePoolRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{64}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *ReplacePoolRequest) GetMutation() *Mutation {
@@ -4242,7 +4562,7 @@ type ReplacePoolResponse struct {
 
 func (x *ReplacePoolResponse) Reset() {
 	*x = ReplacePoolResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[65]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4254,7 +4574,7 @@ func (x *ReplacePoolResponse) String() string {
 func (*ReplacePoolResponse) ProtoMessage() {}
 
 func (x *ReplacePoolResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[65]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4267,7 +4587,7 @@ func (x *ReplacePoolResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplacePoolResponse.ProtoReflect.Descriptor instead.
 func (*ReplacePoolResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{65}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *ReplacePoolResponse) GetPool() *Pool {
@@ -4313,7 +4633,7 @@ type ListPoolObjectsRequest struct {
 
 func (x *ListPoolObjectsRequest) Reset() {
 	*x = ListPoolObjectsRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[66]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4325,7 +4645,7 @@ func (x *ListPoolObjectsRequest) String() string {
 func (*ListPoolObjectsRequest) ProtoMessage() {}
 
 func (x *ListPoolObjectsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[66]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4338,7 +4658,7 @@ func (x *ListPoolObjectsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPoolObjectsRequest.ProtoReflect.Descriptor instead.
 func (*ListPoolObjectsRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{66}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *ListPoolObjectsRequest) GetPool() string {
@@ -4377,7 +4697,7 @@ type ListPoolObjectsResponse struct {
 
 func (x *ListPoolObjectsResponse) Reset() {
 	*x = ListPoolObjectsResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[67]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4389,7 +4709,7 @@ func (x *ListPoolObjectsResponse) String() string {
 func (*ListPoolObjectsResponse) ProtoMessage() {}
 
 func (x *ListPoolObjectsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[67]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4402,7 +4722,7 @@ func (x *ListPoolObjectsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPoolObjectsResponse.ProtoReflect.Descriptor instead.
 func (*ListPoolObjectsResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{67}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *ListPoolObjectsResponse) GetObjects() []*PoolObject {
@@ -4441,7 +4761,7 @@ type DeletePoolObjectRequest struct {
 
 func (x *DeletePoolObjectRequest) Reset() {
 	*x = DeletePoolObjectRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[68]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4453,7 +4773,7 @@ func (x *DeletePoolObjectRequest) String() string {
 func (*DeletePoolObjectRequest) ProtoMessage() {}
 
 func (x *DeletePoolObjectRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[68]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4466,7 +4786,7 @@ func (x *DeletePoolObjectRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletePoolObjectRequest.ProtoReflect.Descriptor instead.
 func (*DeletePoolObjectRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{68}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *DeletePoolObjectRequest) GetMutation() *Mutation {
@@ -4507,7 +4827,7 @@ type DeletePoolObjectResponse struct {
 
 func (x *DeletePoolObjectResponse) Reset() {
 	*x = DeletePoolObjectResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[69]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4519,7 +4839,7 @@ func (x *DeletePoolObjectResponse) String() string {
 func (*DeletePoolObjectResponse) ProtoMessage() {}
 
 func (x *DeletePoolObjectResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[69]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4532,7 +4852,7 @@ func (x *DeletePoolObjectResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletePoolObjectResponse.ProtoReflect.Descriptor instead.
 func (*DeletePoolObjectResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{69}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *DeletePoolObjectResponse) GetObject() *PoolObject {
@@ -4589,7 +4909,7 @@ type PoolObject struct {
 
 func (x *PoolObject) Reset() {
 	*x = PoolObject{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[70]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4601,7 +4921,7 @@ func (x *PoolObject) String() string {
 func (*PoolObject) ProtoMessage() {}
 
 func (x *PoolObject) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[70]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4614,7 +4934,7 @@ func (x *PoolObject) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PoolObject.ProtoReflect.Descriptor instead.
 func (*PoolObject) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{70}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *PoolObject) GetName() string {
@@ -4704,7 +5024,7 @@ type Orphan struct {
 
 func (x *Orphan) Reset() {
 	*x = Orphan{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[71]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4716,7 +5036,7 @@ func (x *Orphan) String() string {
 func (*Orphan) ProtoMessage() {}
 
 func (x *Orphan) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[71]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4729,7 +5049,7 @@ func (x *Orphan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Orphan.ProtoReflect.Descriptor instead.
 func (*Orphan) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{71}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *Orphan) GetCreatedAt() string {
@@ -4810,7 +5130,7 @@ type ReplicaHistory struct {
 
 func (x *ReplicaHistory) Reset() {
 	*x = ReplicaHistory{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[72]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4822,7 +5142,7 @@ func (x *ReplicaHistory) String() string {
 func (*ReplicaHistory) ProtoMessage() {}
 
 func (x *ReplicaHistory) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[72]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4835,7 +5155,7 @@ func (x *ReplicaHistory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaHistory.ProtoReflect.Descriptor instead.
 func (*ReplicaHistory) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{72}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *ReplicaHistory) GetTerm() uint64 {
@@ -4891,7 +5211,7 @@ type ListZonesRequest struct {
 
 func (x *ListZonesRequest) Reset() {
 	*x = ListZonesRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[73]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4903,7 +5223,7 @@ func (x *ListZonesRequest) String() string {
 func (*ListZonesRequest) ProtoMessage() {}
 
 func (x *ListZonesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[73]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4916,7 +5236,7 @@ func (x *ListZonesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListZonesRequest.ProtoReflect.Descriptor instead.
 func (*ListZonesRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{73}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *ListZonesRequest) GetRead() *Read {
@@ -4937,7 +5257,7 @@ type ListZonesResponse struct {
 
 func (x *ListZonesResponse) Reset() {
 	*x = ListZonesResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[74]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4949,7 +5269,7 @@ func (x *ListZonesResponse) String() string {
 func (*ListZonesResponse) ProtoMessage() {}
 
 func (x *ListZonesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[74]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4962,7 +5282,7 @@ func (x *ListZonesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListZonesResponse.ProtoReflect.Descriptor instead.
 func (*ListZonesResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{74}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *ListZonesResponse) GetZones() []*Zone {
@@ -4985,7 +5305,7 @@ type Zone struct {
 
 func (x *Zone) Reset() {
 	*x = Zone{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[75]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4997,7 +5317,7 @@ func (x *Zone) String() string {
 func (*Zone) ProtoMessage() {}
 
 func (x *Zone) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[75]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5010,7 +5330,7 @@ func (x *Zone) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Zone.ProtoReflect.Descriptor instead.
 func (*Zone) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{75}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *Zone) GetName() string {
@@ -5278,7 +5598,7 @@ const file_cairn_v1_cluster_proto_rawDesc = "" +
 	"\x04node\x18\x01 \x01(\tR\x04node\"A\n" +
 	"\x15CheckNodeStopResponse\x12\x0e\n" +
 	"\x02ok\x18\x01 \x01(\bR\x02ok\x12\x18\n" +
-	"\areasons\x18\x02 \x03(\tR\areasons\"\xc6\x04\n" +
+	"\areasons\x18\x02 \x03(\tR\areasons\"\xb3\x05\n" +
 	"\x04Pool\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x16\n" +
@@ -5300,7 +5620,35 @@ const file_cairn_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"conditions\x18\x11 \x03(\v2\x13.cairn.v1.ConditionR\n" +
 	"conditions\x12%\n" +
-	"\x0erepaired_bytes\x18\x12 \x01(\x03R\rrepairedBytes\"6\n" +
+	"\x0erepaired_bytes\x18\x12 \x01(\x03R\rrepairedBytes\x12\x1a\n" +
+	"\blocation\x18\x13 \x01(\tR\blocation\x12\x14\n" +
+	"\x05added\x18\x14 \x01(\bR\x05added\x12\x19\n" +
+	"\bmax_size\x18\x15 \x01(\x03R\amaxSize\x12\x1e\n" +
+	"\n" +
+	"filesystem\x18\x16 \x01(\tR\n" +
+	"filesystem\"\xda\x02\n" +
+	"\x0eAddPoolRequest\x12.\n" +
+	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x12\n" +
+	"\x04pool\x18\x02 \x01(\tR\x04pool\x12\x16\n" +
+	"\x06driver\x18\x03 \x01(\tR\x06driver\x12\x1a\n" +
+	"\blocation\x18\x04 \x01(\tR\blocation\x12\x19\n" +
+	"\bmax_size\x18\x05 \x01(\x03R\amaxSize\x12)\n" +
+	"\x10reserved_percent\x18\x06 \x01(\x03R\x0freservedPercent\x12:\n" +
+	"\x19over_subscription_percent\x18\a \x01(\x03R\x17overSubscriptionPercent\x12\x1e\n" +
+	"\n" +
+	"filesystem\x18\b \x01(\tR\n" +
+	"filesystem\x12\x16\n" +
+	"\x06device\x18\t \x01(\tR\x06device\x12\x16\n" +
+	"\x06format\x18\n" +
+	" \x01(\bR\x06format\"S\n" +
+	"\x0fAddPoolResponse\x12\"\n" +
+	"\x04pool\x18\x01 \x01(\v2\x0e.cairn.v1.PoolR\x04pool\x12\x1c\n" +
+	"\tunchanged\x18\x02 \x01(\bR\tunchanged\"W\n" +
+	"\x11RemovePoolRequest\x12.\n" +
+	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x12\n" +
+	"\x04pool\x18\x02 \x01(\tR\x04pool\"8\n" +
+	"\x12RemovePoolResponse\x12\"\n" +
+	"\x04pool\x18\x01 \x01(\v2\x0e.cairn.v1.PoolR\x04pool\"6\n" +
 	"\x10ListPoolsRequest\x12\"\n" +
 	"\x04read\x18\x01 \x01(\v2\x0e.cairn.v1.ReadR\x04read\"9\n" +
 	"\x11ListPoolsResponse\x12$\n" +
@@ -5404,10 +5752,13 @@ const file_cairn_v1_cluster_proto_rawDesc = "" +
 	"\x12SetNodeMaintenance\x12#.cairn.v1.SetNodeMaintenanceRequest\x1a$.cairn.v1.SetNodeMaintenanceResponse\x12G\n" +
 	"\n" +
 	"RemoveNode\x12\x1b.cairn.v1.RemoveNodeRequest\x1a\x1c.cairn.v1.RemoveNodeResponse\x12P\n" +
-	"\rCheckNodeStop\x12\x1e.cairn.v1.CheckNodeStopRequest\x1a\x1f.cairn.v1.CheckNodeStopResponse2\xdb\x03\n" +
+	"\rCheckNodeStop\x12\x1e.cairn.v1.CheckNodeStopRequest\x1a\x1f.cairn.v1.CheckNodeStopResponse2\xe4\x04\n" +
 	"\vPoolService\x12D\n" +
 	"\tListPools\x12\x1a.cairn.v1.ListPoolsRequest\x1a\x1b.cairn.v1.ListPoolsResponse\x12>\n" +
-	"\aGetPool\x12\x18.cairn.v1.GetPoolRequest\x1a\x19.cairn.v1.GetPoolResponse\x12G\n" +
+	"\aGetPool\x12\x18.cairn.v1.GetPoolRequest\x1a\x19.cairn.v1.GetPoolResponse\x12>\n" +
+	"\aAddPool\x12\x18.cairn.v1.AddPoolRequest\x1a\x19.cairn.v1.AddPoolResponse\x12G\n" +
+	"\n" +
+	"RemovePool\x12\x1b.cairn.v1.RemovePoolRequest\x1a\x1c.cairn.v1.RemovePoolResponse\x12G\n" +
 	"\n" +
 	"FreezePool\x12\x1b.cairn.v1.FreezePoolRequest\x1a\x1c.cairn.v1.FreezePoolResponse\x12J\n" +
 	"\vReplacePool\x12\x1c.cairn.v1.ReplacePoolRequest\x1a\x1d.cairn.v1.ReplacePoolResponse\x12V\n" +
@@ -5426,7 +5777,7 @@ func file_cairn_v1_cluster_proto_rawDescGZIP() []byte {
 	return file_cairn_v1_cluster_proto_rawDescData
 }
 
-var file_cairn_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 77)
+var file_cairn_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 81)
 var file_cairn_v1_cluster_proto_goTypes = []any{
 	(*GetHealthRequest)(nil),           // 0: cairn.v1.GetHealthRequest
 	(*GetHealthResponse)(nil),          // 1: cairn.v1.GetHealthResponse
@@ -5486,35 +5837,39 @@ var file_cairn_v1_cluster_proto_goTypes = []any{
 	(*CheckNodeStopRequest)(nil),       // 55: cairn.v1.CheckNodeStopRequest
 	(*CheckNodeStopResponse)(nil),      // 56: cairn.v1.CheckNodeStopResponse
 	(*Pool)(nil),                       // 57: cairn.v1.Pool
-	(*ListPoolsRequest)(nil),           // 58: cairn.v1.ListPoolsRequest
-	(*ListPoolsResponse)(nil),          // 59: cairn.v1.ListPoolsResponse
-	(*GetPoolRequest)(nil),             // 60: cairn.v1.GetPoolRequest
-	(*GetPoolResponse)(nil),            // 61: cairn.v1.GetPoolResponse
-	(*FreezePoolRequest)(nil),          // 62: cairn.v1.FreezePoolRequest
-	(*FreezePoolResponse)(nil),         // 63: cairn.v1.FreezePoolResponse
-	(*ReplacePoolRequest)(nil),         // 64: cairn.v1.ReplacePoolRequest
-	(*ReplacePoolResponse)(nil),        // 65: cairn.v1.ReplacePoolResponse
-	(*ListPoolObjectsRequest)(nil),     // 66: cairn.v1.ListPoolObjectsRequest
-	(*ListPoolObjectsResponse)(nil),    // 67: cairn.v1.ListPoolObjectsResponse
-	(*DeletePoolObjectRequest)(nil),    // 68: cairn.v1.DeletePoolObjectRequest
-	(*DeletePoolObjectResponse)(nil),   // 69: cairn.v1.DeletePoolObjectResponse
-	(*PoolObject)(nil),                 // 70: cairn.v1.PoolObject
-	(*Orphan)(nil),                     // 71: cairn.v1.Orphan
-	(*ReplicaHistory)(nil),             // 72: cairn.v1.ReplicaHistory
-	(*ListZonesRequest)(nil),           // 73: cairn.v1.ListZonesRequest
-	(*ListZonesResponse)(nil),          // 74: cairn.v1.ListZonesResponse
-	(*Zone)(nil),                       // 75: cairn.v1.Zone
-	nil,                                // 76: cairn.v1.Node.LabelsEntry
-	(*Condition)(nil),                  // 77: cairn.v1.Condition
-	(*Mutation)(nil),                   // 78: cairn.v1.Mutation
-	(*Task)(nil),                       // 79: cairn.v1.Task
-	(*Read)(nil),                       // 80: cairn.v1.Read
-	(*Fault)(nil),                      // 81: cairn.v1.Fault
+	(*AddPoolRequest)(nil),             // 58: cairn.v1.AddPoolRequest
+	(*AddPoolResponse)(nil),            // 59: cairn.v1.AddPoolResponse
+	(*RemovePoolRequest)(nil),          // 60: cairn.v1.RemovePoolRequest
+	(*RemovePoolResponse)(nil),         // 61: cairn.v1.RemovePoolResponse
+	(*ListPoolsRequest)(nil),           // 62: cairn.v1.ListPoolsRequest
+	(*ListPoolsResponse)(nil),          // 63: cairn.v1.ListPoolsResponse
+	(*GetPoolRequest)(nil),             // 64: cairn.v1.GetPoolRequest
+	(*GetPoolResponse)(nil),            // 65: cairn.v1.GetPoolResponse
+	(*FreezePoolRequest)(nil),          // 66: cairn.v1.FreezePoolRequest
+	(*FreezePoolResponse)(nil),         // 67: cairn.v1.FreezePoolResponse
+	(*ReplacePoolRequest)(nil),         // 68: cairn.v1.ReplacePoolRequest
+	(*ReplacePoolResponse)(nil),        // 69: cairn.v1.ReplacePoolResponse
+	(*ListPoolObjectsRequest)(nil),     // 70: cairn.v1.ListPoolObjectsRequest
+	(*ListPoolObjectsResponse)(nil),    // 71: cairn.v1.ListPoolObjectsResponse
+	(*DeletePoolObjectRequest)(nil),    // 72: cairn.v1.DeletePoolObjectRequest
+	(*DeletePoolObjectResponse)(nil),   // 73: cairn.v1.DeletePoolObjectResponse
+	(*PoolObject)(nil),                 // 74: cairn.v1.PoolObject
+	(*Orphan)(nil),                     // 75: cairn.v1.Orphan
+	(*ReplicaHistory)(nil),             // 76: cairn.v1.ReplicaHistory
+	(*ListZonesRequest)(nil),           // 77: cairn.v1.ListZonesRequest
+	(*ListZonesResponse)(nil),          // 78: cairn.v1.ListZonesResponse
+	(*Zone)(nil),                       // 79: cairn.v1.Zone
+	nil,                                // 80: cairn.v1.Node.LabelsEntry
+	(*Condition)(nil),                  // 81: cairn.v1.Condition
+	(*Mutation)(nil),                   // 82: cairn.v1.Mutation
+	(*Task)(nil),                       // 83: cairn.v1.Task
+	(*Read)(nil),                       // 84: cairn.v1.Read
+	(*Fault)(nil),                      // 85: cairn.v1.Fault
 }
 var file_cairn_v1_cluster_proto_depIdxs = []int32{
-	77, // 0: cairn.v1.GetHealthResponse.conditions:type_name -> cairn.v1.Condition
+	81, // 0: cairn.v1.GetHealthResponse.conditions:type_name -> cairn.v1.Condition
 	4,  // 1: cairn.v1.GetClusterStatusResponse.members:type_name -> cairn.v1.Member
-	78, // 2: cairn.v1.TransferLeadershipRequest.mutation:type_name -> cairn.v1.Mutation
+	82, // 2: cairn.v1.TransferLeadershipRequest.mutation:type_name -> cairn.v1.Mutation
 	9,  // 3: cairn.v1.WhyResponse.lines:type_name -> cairn.v1.WhyLine
 	12, // 4: cairn.v1.GetHistoryResponse.series:type_name -> cairn.v1.History
 	15, // 5: cairn.v1.GetActivityResponse.total:type_name -> cairn.v1.IORates
@@ -5525,111 +5880,119 @@ var file_cairn_v1_cluster_proto_depIdxs = []int32{
 	20, // 10: cairn.v1.PlacementVerdict.terms:type_name -> cairn.v1.PlacementTerm
 	23, // 11: cairn.v1.SimulateLossResponse.replicas:type_name -> cairn.v1.LostReplica
 	28, // 12: cairn.v1.PlanRebalanceResponse.shifts:type_name -> cairn.v1.Shift
-	78, // 13: cairn.v1.StartRebalanceRequest.mutation:type_name -> cairn.v1.Mutation
+	82, // 13: cairn.v1.StartRebalanceRequest.mutation:type_name -> cairn.v1.Mutation
 	28, // 14: cairn.v1.StartRebalanceResponse.shifts:type_name -> cairn.v1.Shift
-	79, // 15: cairn.v1.StartRebalanceResponse.task:type_name -> cairn.v1.Task
-	80, // 16: cairn.v1.GetAuthorityRequest.read:type_name -> cairn.v1.Read
+	83, // 15: cairn.v1.StartRebalanceResponse.task:type_name -> cairn.v1.Task
+	84, // 16: cairn.v1.GetAuthorityRequest.read:type_name -> cairn.v1.Read
 	31, // 17: cairn.v1.GetAuthorityResponse.authorities:type_name -> cairn.v1.Authority
-	78, // 18: cairn.v1.ReplaceAuthorityRequest.mutation:type_name -> cairn.v1.Mutation
-	78, // 19: cairn.v1.FinishAuthorityRequest.mutation:type_name -> cairn.v1.Mutation
-	76, // 20: cairn.v1.Node.labels:type_name -> cairn.v1.Node.LabelsEntry
-	77, // 21: cairn.v1.Node.conditions:type_name -> cairn.v1.Condition
+	82, // 18: cairn.v1.ReplaceAuthorityRequest.mutation:type_name -> cairn.v1.Mutation
+	82, // 19: cairn.v1.FinishAuthorityRequest.mutation:type_name -> cairn.v1.Mutation
+	80, // 20: cairn.v1.Node.labels:type_name -> cairn.v1.Node.LabelsEntry
+	81, // 21: cairn.v1.Node.conditions:type_name -> cairn.v1.Condition
 	37, // 22: cairn.v1.Node.physical_networks:type_name -> cairn.v1.PhysicalNetwork
-	78, // 23: cairn.v1.CreateNodeTokenRequest.mutation:type_name -> cairn.v1.Mutation
-	80, // 24: cairn.v1.ListNodeTokensRequest.read:type_name -> cairn.v1.Read
+	82, // 23: cairn.v1.CreateNodeTokenRequest.mutation:type_name -> cairn.v1.Mutation
+	84, // 24: cairn.v1.ListNodeTokensRequest.read:type_name -> cairn.v1.Read
 	42, // 25: cairn.v1.ListNodeTokensResponse.tokens:type_name -> cairn.v1.NodeToken
-	78, // 26: cairn.v1.DeleteNodeTokenRequest.mutation:type_name -> cairn.v1.Mutation
-	80, // 27: cairn.v1.ListNodesRequest.read:type_name -> cairn.v1.Read
+	82, // 26: cairn.v1.DeleteNodeTokenRequest.mutation:type_name -> cairn.v1.Mutation
+	84, // 27: cairn.v1.ListNodesRequest.read:type_name -> cairn.v1.Read
 	36, // 28: cairn.v1.ListNodesResponse.nodes:type_name -> cairn.v1.Node
-	80, // 29: cairn.v1.GetNodeRequest.read:type_name -> cairn.v1.Read
+	84, // 29: cairn.v1.GetNodeRequest.read:type_name -> cairn.v1.Read
 	36, // 30: cairn.v1.GetNodeResponse.node:type_name -> cairn.v1.Node
 	57, // 31: cairn.v1.GetNodeResponse.pools:type_name -> cairn.v1.Pool
-	78, // 32: cairn.v1.DrainNodeRequest.mutation:type_name -> cairn.v1.Mutation
+	82, // 32: cairn.v1.DrainNodeRequest.mutation:type_name -> cairn.v1.Mutation
 	36, // 33: cairn.v1.DrainNodeResponse.node:type_name -> cairn.v1.Node
-	78, // 34: cairn.v1.SetNodeMaintenanceRequest.mutation:type_name -> cairn.v1.Mutation
+	82, // 34: cairn.v1.SetNodeMaintenanceRequest.mutation:type_name -> cairn.v1.Mutation
 	36, // 35: cairn.v1.SetNodeMaintenanceResponse.node:type_name -> cairn.v1.Node
-	78, // 36: cairn.v1.RemoveNodeRequest.mutation:type_name -> cairn.v1.Mutation
-	81, // 37: cairn.v1.Pool.fault:type_name -> cairn.v1.Fault
-	77, // 38: cairn.v1.Pool.conditions:type_name -> cairn.v1.Condition
-	80, // 39: cairn.v1.ListPoolsRequest.read:type_name -> cairn.v1.Read
-	57, // 40: cairn.v1.ListPoolsResponse.pools:type_name -> cairn.v1.Pool
-	80, // 41: cairn.v1.GetPoolRequest.read:type_name -> cairn.v1.Read
-	57, // 42: cairn.v1.GetPoolResponse.pool:type_name -> cairn.v1.Pool
-	78, // 43: cairn.v1.FreezePoolRequest.mutation:type_name -> cairn.v1.Mutation
-	57, // 44: cairn.v1.FreezePoolResponse.pool:type_name -> cairn.v1.Pool
-	78, // 45: cairn.v1.ReplacePoolRequest.mutation:type_name -> cairn.v1.Mutation
-	57, // 46: cairn.v1.ReplacePoolResponse.pool:type_name -> cairn.v1.Pool
-	70, // 47: cairn.v1.ListPoolObjectsResponse.objects:type_name -> cairn.v1.PoolObject
-	78, // 48: cairn.v1.DeletePoolObjectRequest.mutation:type_name -> cairn.v1.Mutation
-	70, // 49: cairn.v1.DeletePoolObjectResponse.object:type_name -> cairn.v1.PoolObject
-	79, // 50: cairn.v1.DeletePoolObjectResponse.task:type_name -> cairn.v1.Task
-	71, // 51: cairn.v1.PoolObject.orphan:type_name -> cairn.v1.Orphan
-	72, // 52: cairn.v1.Orphan.history:type_name -> cairn.v1.ReplicaHistory
-	80, // 53: cairn.v1.ListZonesRequest.read:type_name -> cairn.v1.Read
-	75, // 54: cairn.v1.ListZonesResponse.zones:type_name -> cairn.v1.Zone
-	2,  // 55: cairn.v1.ClusterService.GetClusterStatus:input_type -> cairn.v1.GetClusterStatusRequest
-	0,  // 56: cairn.v1.ClusterService.GetHealth:input_type -> cairn.v1.GetHealthRequest
-	5,  // 57: cairn.v1.ClusterService.TransferLeadership:input_type -> cairn.v1.TransferLeadershipRequest
-	7,  // 58: cairn.v1.ClusterService.Why:input_type -> cairn.v1.WhyRequest
-	10, // 59: cairn.v1.ClusterService.GetHistory:input_type -> cairn.v1.GetHistoryRequest
-	13, // 60: cairn.v1.ClusterService.GetActivity:input_type -> cairn.v1.GetActivityRequest
-	17, // 61: cairn.v1.ClusterService.ExplainPlacement:input_type -> cairn.v1.ExplainPlacementRequest
-	21, // 62: cairn.v1.ClusterService.SimulateLoss:input_type -> cairn.v1.SimulateLossRequest
-	24, // 63: cairn.v1.ClusterService.PlanRebalance:input_type -> cairn.v1.PlanRebalanceRequest
-	26, // 64: cairn.v1.ClusterService.StartRebalance:input_type -> cairn.v1.StartRebalanceRequest
-	29, // 65: cairn.v1.ClusterService.GetAuthority:input_type -> cairn.v1.GetAuthorityRequest
-	32, // 66: cairn.v1.ClusterService.ReplaceAuthority:input_type -> cairn.v1.ReplaceAuthorityRequest
-	34, // 67: cairn.v1.ClusterService.FinishAuthority:input_type -> cairn.v1.FinishAuthorityRequest
-	73, // 68: cairn.v1.ClusterService.ListZones:input_type -> cairn.v1.ListZonesRequest
-	38, // 69: cairn.v1.NodeService.CreateNodeToken:input_type -> cairn.v1.CreateNodeTokenRequest
-	40, // 70: cairn.v1.NodeService.ListNodeTokens:input_type -> cairn.v1.ListNodeTokensRequest
-	43, // 71: cairn.v1.NodeService.DeleteNodeToken:input_type -> cairn.v1.DeleteNodeTokenRequest
-	45, // 72: cairn.v1.NodeService.ListNodes:input_type -> cairn.v1.ListNodesRequest
-	47, // 73: cairn.v1.NodeService.GetNode:input_type -> cairn.v1.GetNodeRequest
-	49, // 74: cairn.v1.NodeService.DrainNode:input_type -> cairn.v1.DrainNodeRequest
-	51, // 75: cairn.v1.NodeService.SetNodeMaintenance:input_type -> cairn.v1.SetNodeMaintenanceRequest
-	53, // 76: cairn.v1.NodeService.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
-	55, // 77: cairn.v1.NodeService.CheckNodeStop:input_type -> cairn.v1.CheckNodeStopRequest
-	58, // 78: cairn.v1.PoolService.ListPools:input_type -> cairn.v1.ListPoolsRequest
-	60, // 79: cairn.v1.PoolService.GetPool:input_type -> cairn.v1.GetPoolRequest
-	62, // 80: cairn.v1.PoolService.FreezePool:input_type -> cairn.v1.FreezePoolRequest
-	64, // 81: cairn.v1.PoolService.ReplacePool:input_type -> cairn.v1.ReplacePoolRequest
-	66, // 82: cairn.v1.PoolService.ListPoolObjects:input_type -> cairn.v1.ListPoolObjectsRequest
-	68, // 83: cairn.v1.PoolService.DeletePoolObject:input_type -> cairn.v1.DeletePoolObjectRequest
-	3,  // 84: cairn.v1.ClusterService.GetClusterStatus:output_type -> cairn.v1.GetClusterStatusResponse
-	1,  // 85: cairn.v1.ClusterService.GetHealth:output_type -> cairn.v1.GetHealthResponse
-	6,  // 86: cairn.v1.ClusterService.TransferLeadership:output_type -> cairn.v1.TransferLeadershipResponse
-	8,  // 87: cairn.v1.ClusterService.Why:output_type -> cairn.v1.WhyResponse
-	11, // 88: cairn.v1.ClusterService.GetHistory:output_type -> cairn.v1.GetHistoryResponse
-	14, // 89: cairn.v1.ClusterService.GetActivity:output_type -> cairn.v1.GetActivityResponse
-	18, // 90: cairn.v1.ClusterService.ExplainPlacement:output_type -> cairn.v1.ExplainPlacementResponse
-	22, // 91: cairn.v1.ClusterService.SimulateLoss:output_type -> cairn.v1.SimulateLossResponse
-	25, // 92: cairn.v1.ClusterService.PlanRebalance:output_type -> cairn.v1.PlanRebalanceResponse
-	27, // 93: cairn.v1.ClusterService.StartRebalance:output_type -> cairn.v1.StartRebalanceResponse
-	30, // 94: cairn.v1.ClusterService.GetAuthority:output_type -> cairn.v1.GetAuthorityResponse
-	33, // 95: cairn.v1.ClusterService.ReplaceAuthority:output_type -> cairn.v1.ReplaceAuthorityResponse
-	35, // 96: cairn.v1.ClusterService.FinishAuthority:output_type -> cairn.v1.FinishAuthorityResponse
-	74, // 97: cairn.v1.ClusterService.ListZones:output_type -> cairn.v1.ListZonesResponse
-	39, // 98: cairn.v1.NodeService.CreateNodeToken:output_type -> cairn.v1.CreateNodeTokenResponse
-	41, // 99: cairn.v1.NodeService.ListNodeTokens:output_type -> cairn.v1.ListNodeTokensResponse
-	44, // 100: cairn.v1.NodeService.DeleteNodeToken:output_type -> cairn.v1.DeleteNodeTokenResponse
-	46, // 101: cairn.v1.NodeService.ListNodes:output_type -> cairn.v1.ListNodesResponse
-	48, // 102: cairn.v1.NodeService.GetNode:output_type -> cairn.v1.GetNodeResponse
-	50, // 103: cairn.v1.NodeService.DrainNode:output_type -> cairn.v1.DrainNodeResponse
-	52, // 104: cairn.v1.NodeService.SetNodeMaintenance:output_type -> cairn.v1.SetNodeMaintenanceResponse
-	54, // 105: cairn.v1.NodeService.RemoveNode:output_type -> cairn.v1.RemoveNodeResponse
-	56, // 106: cairn.v1.NodeService.CheckNodeStop:output_type -> cairn.v1.CheckNodeStopResponse
-	59, // 107: cairn.v1.PoolService.ListPools:output_type -> cairn.v1.ListPoolsResponse
-	61, // 108: cairn.v1.PoolService.GetPool:output_type -> cairn.v1.GetPoolResponse
-	63, // 109: cairn.v1.PoolService.FreezePool:output_type -> cairn.v1.FreezePoolResponse
-	65, // 110: cairn.v1.PoolService.ReplacePool:output_type -> cairn.v1.ReplacePoolResponse
-	67, // 111: cairn.v1.PoolService.ListPoolObjects:output_type -> cairn.v1.ListPoolObjectsResponse
-	69, // 112: cairn.v1.PoolService.DeletePoolObject:output_type -> cairn.v1.DeletePoolObjectResponse
-	84, // [84:113] is the sub-list for method output_type
-	55, // [55:84] is the sub-list for method input_type
-	55, // [55:55] is the sub-list for extension type_name
-	55, // [55:55] is the sub-list for extension extendee
-	0,  // [0:55] is the sub-list for field type_name
+	82, // 36: cairn.v1.RemoveNodeRequest.mutation:type_name -> cairn.v1.Mutation
+	85, // 37: cairn.v1.Pool.fault:type_name -> cairn.v1.Fault
+	81, // 38: cairn.v1.Pool.conditions:type_name -> cairn.v1.Condition
+	82, // 39: cairn.v1.AddPoolRequest.mutation:type_name -> cairn.v1.Mutation
+	57, // 40: cairn.v1.AddPoolResponse.pool:type_name -> cairn.v1.Pool
+	82, // 41: cairn.v1.RemovePoolRequest.mutation:type_name -> cairn.v1.Mutation
+	57, // 42: cairn.v1.RemovePoolResponse.pool:type_name -> cairn.v1.Pool
+	84, // 43: cairn.v1.ListPoolsRequest.read:type_name -> cairn.v1.Read
+	57, // 44: cairn.v1.ListPoolsResponse.pools:type_name -> cairn.v1.Pool
+	84, // 45: cairn.v1.GetPoolRequest.read:type_name -> cairn.v1.Read
+	57, // 46: cairn.v1.GetPoolResponse.pool:type_name -> cairn.v1.Pool
+	82, // 47: cairn.v1.FreezePoolRequest.mutation:type_name -> cairn.v1.Mutation
+	57, // 48: cairn.v1.FreezePoolResponse.pool:type_name -> cairn.v1.Pool
+	82, // 49: cairn.v1.ReplacePoolRequest.mutation:type_name -> cairn.v1.Mutation
+	57, // 50: cairn.v1.ReplacePoolResponse.pool:type_name -> cairn.v1.Pool
+	74, // 51: cairn.v1.ListPoolObjectsResponse.objects:type_name -> cairn.v1.PoolObject
+	82, // 52: cairn.v1.DeletePoolObjectRequest.mutation:type_name -> cairn.v1.Mutation
+	74, // 53: cairn.v1.DeletePoolObjectResponse.object:type_name -> cairn.v1.PoolObject
+	83, // 54: cairn.v1.DeletePoolObjectResponse.task:type_name -> cairn.v1.Task
+	75, // 55: cairn.v1.PoolObject.orphan:type_name -> cairn.v1.Orphan
+	76, // 56: cairn.v1.Orphan.history:type_name -> cairn.v1.ReplicaHistory
+	84, // 57: cairn.v1.ListZonesRequest.read:type_name -> cairn.v1.Read
+	79, // 58: cairn.v1.ListZonesResponse.zones:type_name -> cairn.v1.Zone
+	2,  // 59: cairn.v1.ClusterService.GetClusterStatus:input_type -> cairn.v1.GetClusterStatusRequest
+	0,  // 60: cairn.v1.ClusterService.GetHealth:input_type -> cairn.v1.GetHealthRequest
+	5,  // 61: cairn.v1.ClusterService.TransferLeadership:input_type -> cairn.v1.TransferLeadershipRequest
+	7,  // 62: cairn.v1.ClusterService.Why:input_type -> cairn.v1.WhyRequest
+	10, // 63: cairn.v1.ClusterService.GetHistory:input_type -> cairn.v1.GetHistoryRequest
+	13, // 64: cairn.v1.ClusterService.GetActivity:input_type -> cairn.v1.GetActivityRequest
+	17, // 65: cairn.v1.ClusterService.ExplainPlacement:input_type -> cairn.v1.ExplainPlacementRequest
+	21, // 66: cairn.v1.ClusterService.SimulateLoss:input_type -> cairn.v1.SimulateLossRequest
+	24, // 67: cairn.v1.ClusterService.PlanRebalance:input_type -> cairn.v1.PlanRebalanceRequest
+	26, // 68: cairn.v1.ClusterService.StartRebalance:input_type -> cairn.v1.StartRebalanceRequest
+	29, // 69: cairn.v1.ClusterService.GetAuthority:input_type -> cairn.v1.GetAuthorityRequest
+	32, // 70: cairn.v1.ClusterService.ReplaceAuthority:input_type -> cairn.v1.ReplaceAuthorityRequest
+	34, // 71: cairn.v1.ClusterService.FinishAuthority:input_type -> cairn.v1.FinishAuthorityRequest
+	77, // 72: cairn.v1.ClusterService.ListZones:input_type -> cairn.v1.ListZonesRequest
+	38, // 73: cairn.v1.NodeService.CreateNodeToken:input_type -> cairn.v1.CreateNodeTokenRequest
+	40, // 74: cairn.v1.NodeService.ListNodeTokens:input_type -> cairn.v1.ListNodeTokensRequest
+	43, // 75: cairn.v1.NodeService.DeleteNodeToken:input_type -> cairn.v1.DeleteNodeTokenRequest
+	45, // 76: cairn.v1.NodeService.ListNodes:input_type -> cairn.v1.ListNodesRequest
+	47, // 77: cairn.v1.NodeService.GetNode:input_type -> cairn.v1.GetNodeRequest
+	49, // 78: cairn.v1.NodeService.DrainNode:input_type -> cairn.v1.DrainNodeRequest
+	51, // 79: cairn.v1.NodeService.SetNodeMaintenance:input_type -> cairn.v1.SetNodeMaintenanceRequest
+	53, // 80: cairn.v1.NodeService.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
+	55, // 81: cairn.v1.NodeService.CheckNodeStop:input_type -> cairn.v1.CheckNodeStopRequest
+	62, // 82: cairn.v1.PoolService.ListPools:input_type -> cairn.v1.ListPoolsRequest
+	64, // 83: cairn.v1.PoolService.GetPool:input_type -> cairn.v1.GetPoolRequest
+	58, // 84: cairn.v1.PoolService.AddPool:input_type -> cairn.v1.AddPoolRequest
+	60, // 85: cairn.v1.PoolService.RemovePool:input_type -> cairn.v1.RemovePoolRequest
+	66, // 86: cairn.v1.PoolService.FreezePool:input_type -> cairn.v1.FreezePoolRequest
+	68, // 87: cairn.v1.PoolService.ReplacePool:input_type -> cairn.v1.ReplacePoolRequest
+	70, // 88: cairn.v1.PoolService.ListPoolObjects:input_type -> cairn.v1.ListPoolObjectsRequest
+	72, // 89: cairn.v1.PoolService.DeletePoolObject:input_type -> cairn.v1.DeletePoolObjectRequest
+	3,  // 90: cairn.v1.ClusterService.GetClusterStatus:output_type -> cairn.v1.GetClusterStatusResponse
+	1,  // 91: cairn.v1.ClusterService.GetHealth:output_type -> cairn.v1.GetHealthResponse
+	6,  // 92: cairn.v1.ClusterService.TransferLeadership:output_type -> cairn.v1.TransferLeadershipResponse
+	8,  // 93: cairn.v1.ClusterService.Why:output_type -> cairn.v1.WhyResponse
+	11, // 94: cairn.v1.ClusterService.GetHistory:output_type -> cairn.v1.GetHistoryResponse
+	14, // 95: cairn.v1.ClusterService.GetActivity:output_type -> cairn.v1.GetActivityResponse
+	18, // 96: cairn.v1.ClusterService.ExplainPlacement:output_type -> cairn.v1.ExplainPlacementResponse
+	22, // 97: cairn.v1.ClusterService.SimulateLoss:output_type -> cairn.v1.SimulateLossResponse
+	25, // 98: cairn.v1.ClusterService.PlanRebalance:output_type -> cairn.v1.PlanRebalanceResponse
+	27, // 99: cairn.v1.ClusterService.StartRebalance:output_type -> cairn.v1.StartRebalanceResponse
+	30, // 100: cairn.v1.ClusterService.GetAuthority:output_type -> cairn.v1.GetAuthorityResponse
+	33, // 101: cairn.v1.ClusterService.ReplaceAuthority:output_type -> cairn.v1.ReplaceAuthorityResponse
+	35, // 102: cairn.v1.ClusterService.FinishAuthority:output_type -> cairn.v1.FinishAuthorityResponse
+	78, // 103: cairn.v1.ClusterService.ListZones:output_type -> cairn.v1.ListZonesResponse
+	39, // 104: cairn.v1.NodeService.CreateNodeToken:output_type -> cairn.v1.CreateNodeTokenResponse
+	41, // 105: cairn.v1.NodeService.ListNodeTokens:output_type -> cairn.v1.ListNodeTokensResponse
+	44, // 106: cairn.v1.NodeService.DeleteNodeToken:output_type -> cairn.v1.DeleteNodeTokenResponse
+	46, // 107: cairn.v1.NodeService.ListNodes:output_type -> cairn.v1.ListNodesResponse
+	48, // 108: cairn.v1.NodeService.GetNode:output_type -> cairn.v1.GetNodeResponse
+	50, // 109: cairn.v1.NodeService.DrainNode:output_type -> cairn.v1.DrainNodeResponse
+	52, // 110: cairn.v1.NodeService.SetNodeMaintenance:output_type -> cairn.v1.SetNodeMaintenanceResponse
+	54, // 111: cairn.v1.NodeService.RemoveNode:output_type -> cairn.v1.RemoveNodeResponse
+	56, // 112: cairn.v1.NodeService.CheckNodeStop:output_type -> cairn.v1.CheckNodeStopResponse
+	63, // 113: cairn.v1.PoolService.ListPools:output_type -> cairn.v1.ListPoolsResponse
+	65, // 114: cairn.v1.PoolService.GetPool:output_type -> cairn.v1.GetPoolResponse
+	59, // 115: cairn.v1.PoolService.AddPool:output_type -> cairn.v1.AddPoolResponse
+	61, // 116: cairn.v1.PoolService.RemovePool:output_type -> cairn.v1.RemovePoolResponse
+	67, // 117: cairn.v1.PoolService.FreezePool:output_type -> cairn.v1.FreezePoolResponse
+	69, // 118: cairn.v1.PoolService.ReplacePool:output_type -> cairn.v1.ReplacePoolResponse
+	71, // 119: cairn.v1.PoolService.ListPoolObjects:output_type -> cairn.v1.ListPoolObjectsResponse
+	73, // 120: cairn.v1.PoolService.DeletePoolObject:output_type -> cairn.v1.DeletePoolObjectResponse
+	90, // [90:121] is the sub-list for method output_type
+	59, // [59:90] is the sub-list for method input_type
+	59, // [59:59] is the sub-list for extension type_name
+	59, // [59:59] is the sub-list for extension extendee
+	0,  // [0:59] is the sub-list for field type_name
 }
 
 func init() { file_cairn_v1_cluster_proto_init() }
@@ -5644,7 +6007,7 @@ func file_cairn_v1_cluster_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cairn_v1_cluster_proto_rawDesc), len(file_cairn_v1_cluster_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   77,
+			NumMessages:   81,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

@@ -1105,6 +1105,8 @@ var NodeService_ServiceDesc = grpc.ServiceDesc{
 const (
 	PoolService_ListPools_FullMethodName        = "/cairn.v1.PoolService/ListPools"
 	PoolService_GetPool_FullMethodName          = "/cairn.v1.PoolService/GetPool"
+	PoolService_AddPool_FullMethodName          = "/cairn.v1.PoolService/AddPool"
+	PoolService_RemovePool_FullMethodName       = "/cairn.v1.PoolService/RemovePool"
 	PoolService_FreezePool_FullMethodName       = "/cairn.v1.PoolService/FreezePool"
 	PoolService_ReplacePool_FullMethodName      = "/cairn.v1.PoolService/ReplacePool"
 	PoolService_ListPoolObjects_FullMethodName  = "/cairn.v1.PoolService/ListPoolObjects"
@@ -1121,6 +1123,12 @@ type PoolServiceClient interface {
 	ListPools(ctx context.Context, in *ListPoolsRequest, opts ...grpc.CallOption) (*ListPoolsResponse, error)
 	// GetPool returns one pool.
 	GetPool(ctx context.Context, in *GetPoolRequest, opts ...grpc.CallOption) (*GetPoolResponse, error)
+	// AddPool adds a pool to a running node. It succeeds without a change if the node has the same
+	// pool already. A dry run checks the storage on the node.
+	AddPool(ctx context.Context, in *AddPoolRequest, opts ...grpc.CallOption) (*AddPoolResponse, error)
+	// RemovePool removes a pool that AddPool added, and that has neither replicas nor orphans. It
+	// deletes no data.
+	RemovePool(ctx context.Context, in *RemovePoolRequest, opts ...grpc.CallOption) (*RemovePoolResponse, error)
 	// FreezePool stops the placement of new replicas in a pool, or allows it again with thaw.
 	// Existing replicas are not affected.
 	FreezePool(ctx context.Context, in *FreezePoolRequest, opts ...grpc.CallOption) (*FreezePoolResponse, error)
@@ -1157,6 +1165,26 @@ func (c *poolServiceClient) GetPool(ctx context.Context, in *GetPoolRequest, opt
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(GetPoolResponse)
 	err := c.cc.Invoke(ctx, PoolService_GetPool_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *poolServiceClient) AddPool(ctx context.Context, in *AddPoolRequest, opts ...grpc.CallOption) (*AddPoolResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(AddPoolResponse)
+	err := c.cc.Invoke(ctx, PoolService_AddPool_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *poolServiceClient) RemovePool(ctx context.Context, in *RemovePoolRequest, opts ...grpc.CallOption) (*RemovePoolResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RemovePoolResponse)
+	err := c.cc.Invoke(ctx, PoolService_RemovePool_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -1213,6 +1241,12 @@ type PoolServiceServer interface {
 	ListPools(context.Context, *ListPoolsRequest) (*ListPoolsResponse, error)
 	// GetPool returns one pool.
 	GetPool(context.Context, *GetPoolRequest) (*GetPoolResponse, error)
+	// AddPool adds a pool to a running node. It succeeds without a change if the node has the same
+	// pool already. A dry run checks the storage on the node.
+	AddPool(context.Context, *AddPoolRequest) (*AddPoolResponse, error)
+	// RemovePool removes a pool that AddPool added, and that has neither replicas nor orphans. It
+	// deletes no data.
+	RemovePool(context.Context, *RemovePoolRequest) (*RemovePoolResponse, error)
 	// FreezePool stops the placement of new replicas in a pool, or allows it again with thaw.
 	// Existing replicas are not affected.
 	FreezePool(context.Context, *FreezePoolRequest) (*FreezePoolResponse, error)
@@ -1240,6 +1274,12 @@ func (UnimplementedPoolServiceServer) ListPools(context.Context, *ListPoolsReque
 }
 func (UnimplementedPoolServiceServer) GetPool(context.Context, *GetPoolRequest) (*GetPoolResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetPool not implemented")
+}
+func (UnimplementedPoolServiceServer) AddPool(context.Context, *AddPoolRequest) (*AddPoolResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method AddPool not implemented")
+}
+func (UnimplementedPoolServiceServer) RemovePool(context.Context, *RemovePoolRequest) (*RemovePoolResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method RemovePool not implemented")
 }
 func (UnimplementedPoolServiceServer) FreezePool(context.Context, *FreezePoolRequest) (*FreezePoolResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method FreezePool not implemented")
@@ -1306,6 +1346,42 @@ func _PoolService_GetPool_Handler(srv interface{}, ctx context.Context, dec func
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(PoolServiceServer).GetPool(ctx, req.(*GetPoolRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _PoolService_AddPool_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(AddPoolRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PoolServiceServer).AddPool(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: PoolService_AddPool_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PoolServiceServer).AddPool(ctx, req.(*AddPoolRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _PoolService_RemovePool_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RemovePoolRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PoolServiceServer).RemovePool(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: PoolService_RemovePool_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PoolServiceServer).RemovePool(ctx, req.(*RemovePoolRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1396,6 +1472,14 @@ var PoolService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "GetPool",
 			Handler:    _PoolService_GetPool_Handler,
+		},
+		{
+			MethodName: "AddPool",
+			Handler:    _PoolService_AddPool_Handler,
+		},
+		{
+			MethodName: "RemovePool",
+			Handler:    _PoolService_RemovePool_Handler,
 		},
 		{
 			MethodName: "FreezePool",

@@ -682,6 +682,254 @@ func (x *UsageReading) GetAgeMs() int64 {
 	return 0
 }
 
+// AddStorageRequest describes a new pool. See cairn.v1.AddPoolRequest.
+type AddStorageRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// ID of the pool.
+	Pool                    string `protobuf:"bytes,1,opt,name=pool,proto3" json:"pool,omitempty"`
+	DryRun                  bool   `protobuf:"varint,2,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	Driver                  string `protobuf:"bytes,3,opt,name=driver,proto3" json:"driver,omitempty"`
+	Location                string `protobuf:"bytes,4,opt,name=location,proto3" json:"location,omitempty"`
+	MaxSize                 int64  `protobuf:"varint,5,opt,name=max_size,json=maxSize,proto3" json:"max_size,omitempty"`
+	ReservedPercent         int64  `protobuf:"varint,6,opt,name=reserved_percent,json=reservedPercent,proto3" json:"reserved_percent,omitempty"`
+	OverSubscriptionPercent int64  `protobuf:"varint,7,opt,name=over_subscription_percent,json=overSubscriptionPercent,proto3" json:"over_subscription_percent,omitempty"`
+	Filesystem              string `protobuf:"bytes,8,opt,name=filesystem,proto3" json:"filesystem,omitempty"`
+	// The device to format; empty for existing storage.
+	Device        string `protobuf:"bytes,9,opt,name=device,proto3" json:"device,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AddStorageRequest) Reset() {
+	*x = AddStorageRequest{}
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AddStorageRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AddStorageRequest) ProtoMessage() {}
+
+func (x *AddStorageRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AddStorageRequest.ProtoReflect.Descriptor instead.
+func (*AddStorageRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *AddStorageRequest) GetPool() string {
+	if x != nil {
+		return x.Pool
+	}
+	return ""
+}
+
+func (x *AddStorageRequest) GetDryRun() bool {
+	if x != nil {
+		return x.DryRun
+	}
+	return false
+}
+
+func (x *AddStorageRequest) GetDriver() string {
+	if x != nil {
+		return x.Driver
+	}
+	return ""
+}
+
+func (x *AddStorageRequest) GetLocation() string {
+	if x != nil {
+		return x.Location
+	}
+	return ""
+}
+
+func (x *AddStorageRequest) GetMaxSize() int64 {
+	if x != nil {
+		return x.MaxSize
+	}
+	return 0
+}
+
+func (x *AddStorageRequest) GetReservedPercent() int64 {
+	if x != nil {
+		return x.ReservedPercent
+	}
+	return 0
+}
+
+func (x *AddStorageRequest) GetOverSubscriptionPercent() int64 {
+	if x != nil {
+		return x.OverSubscriptionPercent
+	}
+	return 0
+}
+
+func (x *AddStorageRequest) GetFilesystem() string {
+	if x != nil {
+		return x.Filesystem
+	}
+	return ""
+}
+
+func (x *AddStorageRequest) GetDevice() string {
+	if x != nil {
+		return x.Device
+	}
+	return ""
+}
+
+// AddStorageResponse reports whether the pool is new.
+type AddStorageResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// True if the node had the same pool already.
+	Unchanged     bool `protobuf:"varint,1,opt,name=unchanged,proto3" json:"unchanged,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AddStorageResponse) Reset() {
+	*x = AddStorageResponse{}
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AddStorageResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AddStorageResponse) ProtoMessage() {}
+
+func (x *AddStorageResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AddStorageResponse.ProtoReflect.Descriptor instead.
+func (*AddStorageResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *AddStorageResponse) GetUnchanged() bool {
+	if x != nil {
+		return x.Unchanged
+	}
+	return false
+}
+
+// RemoveStorageRequest names a pool of the node.
+type RemoveStorageRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// ID of the pool.
+	Pool          string `protobuf:"bytes,1,opt,name=pool,proto3" json:"pool,omitempty"`
+	DryRun        bool   `protobuf:"varint,2,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RemoveStorageRequest) Reset() {
+	*x = RemoveStorageRequest{}
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RemoveStorageRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RemoveStorageRequest) ProtoMessage() {}
+
+func (x *RemoveStorageRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RemoveStorageRequest.ProtoReflect.Descriptor instead.
+func (*RemoveStorageRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *RemoveStorageRequest) GetPool() string {
+	if x != nil {
+		return x.Pool
+	}
+	return ""
+}
+
+func (x *RemoveStorageRequest) GetDryRun() bool {
+	if x != nil {
+		return x.DryRun
+	}
+	return false
+}
+
+// RemoveStorageResponse has no fields.
+type RemoveStorageResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RemoveStorageResponse) Reset() {
+	*x = RemoveStorageResponse{}
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RemoveStorageResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RemoveStorageResponse) ProtoMessage() {}
+
+func (x *RemoveStorageResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RemoveStorageResponse.ProtoReflect.Descriptor instead.
+func (*RemoveStorageResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{14}
+}
+
 // ReplaceStorageRequest names a pool of the node.
 type ReplaceStorageRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -695,7 +943,7 @@ type ReplaceStorageRequest struct {
 
 func (x *ReplaceStorageRequest) Reset() {
 	*x = ReplaceStorageRequest{}
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[11]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -707,7 +955,7 @@ func (x *ReplaceStorageRequest) String() string {
 func (*ReplaceStorageRequest) ProtoMessage() {}
 
 func (x *ReplaceStorageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[11]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -720,7 +968,7 @@ func (x *ReplaceStorageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplaceStorageRequest.ProtoReflect.Descriptor instead.
 func (*ReplaceStorageRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{11}
+	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ReplaceStorageRequest) GetPool() string {
@@ -746,7 +994,7 @@ type ReplaceStorageResponse struct {
 
 func (x *ReplaceStorageResponse) Reset() {
 	*x = ReplaceStorageResponse{}
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[12]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -758,7 +1006,7 @@ func (x *ReplaceStorageResponse) String() string {
 func (*ReplaceStorageResponse) ProtoMessage() {}
 
 func (x *ReplaceStorageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[12]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -771,7 +1019,7 @@ func (x *ReplaceStorageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplaceStorageResponse.ProtoReflect.Descriptor instead.
 func (*ReplaceStorageResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{12}
+	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{16}
 }
 
 // SurveyStorageRequest names a pool of the node.
@@ -791,7 +1039,7 @@ type SurveyStorageRequest struct {
 
 func (x *SurveyStorageRequest) Reset() {
 	*x = SurveyStorageRequest{}
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[13]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -803,7 +1051,7 @@ func (x *SurveyStorageRequest) String() string {
 func (*SurveyStorageRequest) ProtoMessage() {}
 
 func (x *SurveyStorageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[13]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -816,7 +1064,7 @@ func (x *SurveyStorageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SurveyStorageRequest.ProtoReflect.Descriptor instead.
 func (*SurveyStorageRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{13}
+	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *SurveyStorageRequest) GetPool() string {
@@ -862,7 +1110,7 @@ type SurveyStorageResponse struct {
 
 func (x *SurveyStorageResponse) Reset() {
 	*x = SurveyStorageResponse{}
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[14]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -874,7 +1122,7 @@ func (x *SurveyStorageResponse) String() string {
 func (*SurveyStorageResponse) ProtoMessage() {}
 
 func (x *SurveyStorageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[14]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -887,7 +1135,7 @@ func (x *SurveyStorageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SurveyStorageResponse.ProtoReflect.Descriptor instead.
 func (*SurveyStorageResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{14}
+	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *SurveyStorageResponse) GetObjects() []*ForeignObject {
@@ -934,7 +1182,7 @@ type ForeignObject struct {
 
 func (x *ForeignObject) Reset() {
 	*x = ForeignObject{}
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[15]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -946,7 +1194,7 @@ func (x *ForeignObject) String() string {
 func (*ForeignObject) ProtoMessage() {}
 
 func (x *ForeignObject) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[15]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -959,7 +1207,7 @@ func (x *ForeignObject) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForeignObject.ProtoReflect.Descriptor instead.
 func (*ForeignObject) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{15}
+	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ForeignObject) GetName() string {
@@ -1035,7 +1283,7 @@ type Orphan struct {
 
 func (x *Orphan) Reset() {
 	*x = Orphan{}
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[16]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1047,7 +1295,7 @@ func (x *Orphan) String() string {
 func (*Orphan) ProtoMessage() {}
 
 func (x *Orphan) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[16]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1060,7 +1308,7 @@ func (x *Orphan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Orphan.ProtoReflect.Descriptor instead.
 func (*Orphan) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{16}
+	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Orphan) GetEpoch() uint64 {
@@ -1134,7 +1382,7 @@ type ReplicaHistory struct {
 
 func (x *ReplicaHistory) Reset() {
 	*x = ReplicaHistory{}
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[17]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1146,7 +1394,7 @@ func (x *ReplicaHistory) String() string {
 func (*ReplicaHistory) ProtoMessage() {}
 
 func (x *ReplicaHistory) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[17]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1159,7 +1407,7 @@ func (x *ReplicaHistory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaHistory.ProtoReflect.Descriptor instead.
 func (*ReplicaHistory) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{17}
+	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ReplicaHistory) GetTerm() uint64 {
@@ -1219,7 +1467,7 @@ type OrphanSnapshot struct {
 
 func (x *OrphanSnapshot) Reset() {
 	*x = OrphanSnapshot{}
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[18]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1231,7 +1479,7 @@ func (x *OrphanSnapshot) String() string {
 func (*OrphanSnapshot) ProtoMessage() {}
 
 func (x *OrphanSnapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[18]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1244,7 +1492,7 @@ func (x *OrphanSnapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OrphanSnapshot.ProtoReflect.Descriptor instead.
 func (*OrphanSnapshot) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{18}
+	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *OrphanSnapshot) GetId() string {
@@ -1315,7 +1563,25 @@ const file_cairn_peer_v1_pool_proto_rawDesc = "" +
 	"\x05known\x18\x01 \x01(\bR\x05known\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x03R\x05bytes\x12\x1c\n" +
 	"\texclusive\x18\x03 \x01(\x03R\texclusive\x12\x15\n" +
-	"\x06age_ms\x18\x04 \x01(\x03R\x05ageMs\"D\n" +
+	"\x06age_ms\x18\x04 \x01(\x03R\x05ageMs\"\xae\x02\n" +
+	"\x11AddStorageRequest\x12\x12\n" +
+	"\x04pool\x18\x01 \x01(\tR\x04pool\x12\x17\n" +
+	"\adry_run\x18\x02 \x01(\bR\x06dryRun\x12\x16\n" +
+	"\x06driver\x18\x03 \x01(\tR\x06driver\x12\x1a\n" +
+	"\blocation\x18\x04 \x01(\tR\blocation\x12\x19\n" +
+	"\bmax_size\x18\x05 \x01(\x03R\amaxSize\x12)\n" +
+	"\x10reserved_percent\x18\x06 \x01(\x03R\x0freservedPercent\x12:\n" +
+	"\x19over_subscription_percent\x18\a \x01(\x03R\x17overSubscriptionPercent\x12\x1e\n" +
+	"\n" +
+	"filesystem\x18\b \x01(\tR\n" +
+	"filesystem\x12\x16\n" +
+	"\x06device\x18\t \x01(\tR\x06device\"2\n" +
+	"\x12AddStorageResponse\x12\x1c\n" +
+	"\tunchanged\x18\x01 \x01(\bR\tunchanged\"C\n" +
+	"\x14RemoveStorageRequest\x12\x12\n" +
+	"\x04pool\x18\x01 \x01(\tR\x04pool\x12\x17\n" +
+	"\adry_run\x18\x02 \x01(\bR\x06dryRun\"\x17\n" +
+	"\x15RemoveStorageResponse\"D\n" +
 	"\x15ReplaceStorageRequest\x12\x12\n" +
 	"\x04pool\x18\x01 \x01(\tR\x04pool\x12\x17\n" +
 	"\adry_run\x18\x02 \x01(\bR\x06dryRun\"\x18\n" +
@@ -1356,9 +1622,12 @@ const file_cairn_peer_v1_pool_proto_rawDesc = "" +
 	"\x0eOrphanSnapshot\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x0e\n" +
 	"\x02at\x18\x02 \x01(\x03R\x02at\x12\x1a\n" +
-	"\binternal\x18\x03 \x01(\bR\binternal2\xca\x03\n" +
+	"\binternal\x18\x03 \x01(\bR\binternal2\xf9\x04\n" +
 	"\x0eStorageService\x12]\n" +
-	"\x0eReplaceStorage\x12$.cairn.peer.v1.ReplaceStorageRequest\x1a%.cairn.peer.v1.ReplaceStorageResponse\x12Z\n" +
+	"\x0eReplaceStorage\x12$.cairn.peer.v1.ReplaceStorageRequest\x1a%.cairn.peer.v1.ReplaceStorageResponse\x12Q\n" +
+	"\n" +
+	"AddStorage\x12 .cairn.peer.v1.AddStorageRequest\x1a!.cairn.peer.v1.AddStorageResponse\x12Z\n" +
+	"\rRemoveStorage\x12#.cairn.peer.v1.RemoveStorageRequest\x1a$.cairn.peer.v1.RemoveStorageResponse\x12Z\n" +
 	"\rSurveyStorage\x12#.cairn.peer.v1.SurveyStorageRequest\x1a$.cairn.peer.v1.SurveyStorageResponse\x12N\n" +
 	"\tReadUsage\x12\x1f.cairn.peer.v1.ReadUsageRequest\x1a .cairn.peer.v1.ReadUsageResponse\x12T\n" +
 	"\vReadHistory\x12!.cairn.peer.v1.ReadHistoryRequest\x1a\".cairn.peer.v1.ReadHistoryResponse\x12W\n" +
@@ -1376,7 +1645,7 @@ func file_cairn_peer_v1_pool_proto_rawDescGZIP() []byte {
 	return file_cairn_peer_v1_pool_proto_rawDescData
 }
 
-var file_cairn_peer_v1_pool_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
+var file_cairn_peer_v1_pool_proto_msgTypes = make([]protoimpl.MessageInfo, 23)
 var file_cairn_peer_v1_pool_proto_goTypes = []any{
 	(*ReadActivityRequest)(nil),    // 0: cairn.peer.v1.ReadActivityRequest
 	(*ReadActivityResponse)(nil),   // 1: cairn.peer.v1.ReadActivityResponse
@@ -1389,14 +1658,18 @@ var file_cairn_peer_v1_pool_proto_goTypes = []any{
 	(*StoragePlace)(nil),           // 8: cairn.peer.v1.StoragePlace
 	(*ReadUsageResponse)(nil),      // 9: cairn.peer.v1.ReadUsageResponse
 	(*UsageReading)(nil),           // 10: cairn.peer.v1.UsageReading
-	(*ReplaceStorageRequest)(nil),  // 11: cairn.peer.v1.ReplaceStorageRequest
-	(*ReplaceStorageResponse)(nil), // 12: cairn.peer.v1.ReplaceStorageResponse
-	(*SurveyStorageRequest)(nil),   // 13: cairn.peer.v1.SurveyStorageRequest
-	(*SurveyStorageResponse)(nil),  // 14: cairn.peer.v1.SurveyStorageResponse
-	(*ForeignObject)(nil),          // 15: cairn.peer.v1.ForeignObject
-	(*Orphan)(nil),                 // 16: cairn.peer.v1.Orphan
-	(*ReplicaHistory)(nil),         // 17: cairn.peer.v1.ReplicaHistory
-	(*OrphanSnapshot)(nil),         // 18: cairn.peer.v1.OrphanSnapshot
+	(*AddStorageRequest)(nil),      // 11: cairn.peer.v1.AddStorageRequest
+	(*AddStorageResponse)(nil),     // 12: cairn.peer.v1.AddStorageResponse
+	(*RemoveStorageRequest)(nil),   // 13: cairn.peer.v1.RemoveStorageRequest
+	(*RemoveStorageResponse)(nil),  // 14: cairn.peer.v1.RemoveStorageResponse
+	(*ReplaceStorageRequest)(nil),  // 15: cairn.peer.v1.ReplaceStorageRequest
+	(*ReplaceStorageResponse)(nil), // 16: cairn.peer.v1.ReplaceStorageResponse
+	(*SurveyStorageRequest)(nil),   // 17: cairn.peer.v1.SurveyStorageRequest
+	(*SurveyStorageResponse)(nil),  // 18: cairn.peer.v1.SurveyStorageResponse
+	(*ForeignObject)(nil),          // 19: cairn.peer.v1.ForeignObject
+	(*Orphan)(nil),                 // 20: cairn.peer.v1.Orphan
+	(*ReplicaHistory)(nil),         // 21: cairn.peer.v1.ReplicaHistory
+	(*OrphanSnapshot)(nil),         // 22: cairn.peer.v1.OrphanSnapshot
 }
 var file_cairn_peer_v1_pool_proto_depIdxs = []int32{
 	3,  // 0: cairn.peer.v1.ReadActivityResponse.total:type_name -> cairn.peer.v1.Rates
@@ -1405,22 +1678,26 @@ var file_cairn_peer_v1_pool_proto_depIdxs = []int32{
 	6,  // 3: cairn.peer.v1.ReadHistoryResponse.series:type_name -> cairn.peer.v1.HistorySeries
 	8,  // 4: cairn.peer.v1.ReadUsageRequest.places:type_name -> cairn.peer.v1.StoragePlace
 	10, // 5: cairn.peer.v1.ReadUsageResponse.readings:type_name -> cairn.peer.v1.UsageReading
-	15, // 6: cairn.peer.v1.SurveyStorageResponse.objects:type_name -> cairn.peer.v1.ForeignObject
-	16, // 7: cairn.peer.v1.ForeignObject.orphan:type_name -> cairn.peer.v1.Orphan
-	18, // 8: cairn.peer.v1.Orphan.snapshots:type_name -> cairn.peer.v1.OrphanSnapshot
-	17, // 9: cairn.peer.v1.Orphan.history:type_name -> cairn.peer.v1.ReplicaHistory
-	11, // 10: cairn.peer.v1.StorageService.ReplaceStorage:input_type -> cairn.peer.v1.ReplaceStorageRequest
-	13, // 11: cairn.peer.v1.StorageService.SurveyStorage:input_type -> cairn.peer.v1.SurveyStorageRequest
-	7,  // 12: cairn.peer.v1.StorageService.ReadUsage:input_type -> cairn.peer.v1.ReadUsageRequest
-	4,  // 13: cairn.peer.v1.StorageService.ReadHistory:input_type -> cairn.peer.v1.ReadHistoryRequest
-	0,  // 14: cairn.peer.v1.StorageService.ReadActivity:input_type -> cairn.peer.v1.ReadActivityRequest
-	12, // 15: cairn.peer.v1.StorageService.ReplaceStorage:output_type -> cairn.peer.v1.ReplaceStorageResponse
-	14, // 16: cairn.peer.v1.StorageService.SurveyStorage:output_type -> cairn.peer.v1.SurveyStorageResponse
-	9,  // 17: cairn.peer.v1.StorageService.ReadUsage:output_type -> cairn.peer.v1.ReadUsageResponse
-	5,  // 18: cairn.peer.v1.StorageService.ReadHistory:output_type -> cairn.peer.v1.ReadHistoryResponse
-	1,  // 19: cairn.peer.v1.StorageService.ReadActivity:output_type -> cairn.peer.v1.ReadActivityResponse
-	15, // [15:20] is the sub-list for method output_type
-	10, // [10:15] is the sub-list for method input_type
+	19, // 6: cairn.peer.v1.SurveyStorageResponse.objects:type_name -> cairn.peer.v1.ForeignObject
+	20, // 7: cairn.peer.v1.ForeignObject.orphan:type_name -> cairn.peer.v1.Orphan
+	22, // 8: cairn.peer.v1.Orphan.snapshots:type_name -> cairn.peer.v1.OrphanSnapshot
+	21, // 9: cairn.peer.v1.Orphan.history:type_name -> cairn.peer.v1.ReplicaHistory
+	15, // 10: cairn.peer.v1.StorageService.ReplaceStorage:input_type -> cairn.peer.v1.ReplaceStorageRequest
+	11, // 11: cairn.peer.v1.StorageService.AddStorage:input_type -> cairn.peer.v1.AddStorageRequest
+	13, // 12: cairn.peer.v1.StorageService.RemoveStorage:input_type -> cairn.peer.v1.RemoveStorageRequest
+	17, // 13: cairn.peer.v1.StorageService.SurveyStorage:input_type -> cairn.peer.v1.SurveyStorageRequest
+	7,  // 14: cairn.peer.v1.StorageService.ReadUsage:input_type -> cairn.peer.v1.ReadUsageRequest
+	4,  // 15: cairn.peer.v1.StorageService.ReadHistory:input_type -> cairn.peer.v1.ReadHistoryRequest
+	0,  // 16: cairn.peer.v1.StorageService.ReadActivity:input_type -> cairn.peer.v1.ReadActivityRequest
+	16, // 17: cairn.peer.v1.StorageService.ReplaceStorage:output_type -> cairn.peer.v1.ReplaceStorageResponse
+	12, // 18: cairn.peer.v1.StorageService.AddStorage:output_type -> cairn.peer.v1.AddStorageResponse
+	14, // 19: cairn.peer.v1.StorageService.RemoveStorage:output_type -> cairn.peer.v1.RemoveStorageResponse
+	18, // 20: cairn.peer.v1.StorageService.SurveyStorage:output_type -> cairn.peer.v1.SurveyStorageResponse
+	9,  // 21: cairn.peer.v1.StorageService.ReadUsage:output_type -> cairn.peer.v1.ReadUsageResponse
+	5,  // 22: cairn.peer.v1.StorageService.ReadHistory:output_type -> cairn.peer.v1.ReadHistoryResponse
+	1,  // 23: cairn.peer.v1.StorageService.ReadActivity:output_type -> cairn.peer.v1.ReadActivityResponse
+	17, // [17:24] is the sub-list for method output_type
+	10, // [10:17] is the sub-list for method input_type
 	10, // [10:10] is the sub-list for extension type_name
 	10, // [10:10] is the sub-list for extension extendee
 	0,  // [0:10] is the sub-list for field type_name
@@ -1437,7 +1714,7 @@ func file_cairn_peer_v1_pool_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cairn_peer_v1_pool_proto_rawDesc), len(file_cairn_peer_v1_pool_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   19,
+			NumMessages:   23,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -20,6 +20,8 @@ const _ = grpc.SupportPackageIsVersion9
 
 const (
 	StorageService_ReplaceStorage_FullMethodName = "/cairn.peer.v1.StorageService/ReplaceStorage"
+	StorageService_AddStorage_FullMethodName     = "/cairn.peer.v1.StorageService/AddStorage"
+	StorageService_RemoveStorage_FullMethodName  = "/cairn.peer.v1.StorageService/RemoveStorage"
 	StorageService_SurveyStorage_FullMethodName  = "/cairn.peer.v1.StorageService/SurveyStorage"
 	StorageService_ReadUsage_FullMethodName      = "/cairn.peer.v1.StorageService/ReadUsage"
 	StorageService_ReadHistory_FullMethodName    = "/cairn.peer.v1.StorageService/ReadHistory"
@@ -34,6 +36,10 @@ const (
 type StorageServiceClient interface {
 	// ReplaceStorage creates an empty pool on the disk that replaces a lost one.
 	ReplaceStorage(ctx context.Context, in *ReplaceStorageRequest, opts ...grpc.CallOption) (*ReplaceStorageResponse, error)
+	// AddStorage opens a new pool, and stores it in the node's data directory.
+	AddStorage(ctx context.Context, in *AddStorageRequest, opts ...grpc.CallOption) (*AddStorageResponse, error)
+	// RemoveStorage removes an empty pool that AddStorage added, from the cluster and from the node.
+	RemoveStorage(ctx context.Context, in *RemoveStorageRequest, opts ...grpc.CallOption) (*RemoveStorageResponse, error)
 	// SurveyStorage lists the unmanaged objects in a pool.
 	SurveyStorage(ctx context.Context, in *SurveyStorageRequest, opts ...grpc.CallOption) (*SurveyStorageResponse, error)
 	// ReadUsage returns the cached space usage of replicas and snapshots.
@@ -56,6 +62,26 @@ func (c *storageServiceClient) ReplaceStorage(ctx context.Context, in *ReplaceSt
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ReplaceStorageResponse)
 	err := c.cc.Invoke(ctx, StorageService_ReplaceStorage_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *storageServiceClient) AddStorage(ctx context.Context, in *AddStorageRequest, opts ...grpc.CallOption) (*AddStorageResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(AddStorageResponse)
+	err := c.cc.Invoke(ctx, StorageService_AddStorage_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *storageServiceClient) RemoveStorage(ctx context.Context, in *RemoveStorageRequest, opts ...grpc.CallOption) (*RemoveStorageResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RemoveStorageResponse)
+	err := c.cc.Invoke(ctx, StorageService_RemoveStorage_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -110,6 +136,10 @@ func (c *storageServiceClient) ReadActivity(ctx context.Context, in *ReadActivit
 type StorageServiceServer interface {
 	// ReplaceStorage creates an empty pool on the disk that replaces a lost one.
 	ReplaceStorage(context.Context, *ReplaceStorageRequest) (*ReplaceStorageResponse, error)
+	// AddStorage opens a new pool, and stores it in the node's data directory.
+	AddStorage(context.Context, *AddStorageRequest) (*AddStorageResponse, error)
+	// RemoveStorage removes an empty pool that AddStorage added, from the cluster and from the node.
+	RemoveStorage(context.Context, *RemoveStorageRequest) (*RemoveStorageResponse, error)
 	// SurveyStorage lists the unmanaged objects in a pool.
 	SurveyStorage(context.Context, *SurveyStorageRequest) (*SurveyStorageResponse, error)
 	// ReadUsage returns the cached space usage of replicas and snapshots.
@@ -130,6 +160,12 @@ type UnimplementedStorageServiceServer struct{}
 
 func (UnimplementedStorageServiceServer) ReplaceStorage(context.Context, *ReplaceStorageRequest) (*ReplaceStorageResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ReplaceStorage not implemented")
+}
+func (UnimplementedStorageServiceServer) AddStorage(context.Context, *AddStorageRequest) (*AddStorageResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method AddStorage not implemented")
+}
+func (UnimplementedStorageServiceServer) RemoveStorage(context.Context, *RemoveStorageRequest) (*RemoveStorageResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method RemoveStorage not implemented")
 }
 func (UnimplementedStorageServiceServer) SurveyStorage(context.Context, *SurveyStorageRequest) (*SurveyStorageResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method SurveyStorage not implemented")
@@ -178,6 +214,42 @@ func _StorageService_ReplaceStorage_Handler(srv interface{}, ctx context.Context
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(StorageServiceServer).ReplaceStorage(ctx, req.(*ReplaceStorageRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _StorageService_AddStorage_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(AddStorageRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(StorageServiceServer).AddStorage(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: StorageService_AddStorage_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(StorageServiceServer).AddStorage(ctx, req.(*AddStorageRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _StorageService_RemoveStorage_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RemoveStorageRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(StorageServiceServer).RemoveStorage(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: StorageService_RemoveStorage_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(StorageServiceServer).RemoveStorage(ctx, req.(*RemoveStorageRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -264,6 +336,14 @@ var StorageService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ReplaceStorage",
 			Handler:    _StorageService_ReplaceStorage_Handler,
+		},
+		{
+			MethodName: "AddStorage",
+			Handler:    _StorageService_AddStorage_Handler,
+		},
+		{
+			MethodName: "RemoveStorage",
+			Handler:    _StorageService_RemoveStorage_Handler,
 		},
 		{
 			MethodName: "SurveyStorage",

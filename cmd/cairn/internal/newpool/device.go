@@ -1,0 +1,139 @@
+package newpool
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"github.com/google/uuid"
+	"golang.org/x/sys/unix"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers/mounts"
+	"github.com/cairn-storage/cairn/drivers/tool"
+)
+
+// probeSize is how much of each end of a device must be readable. Signatures are there.
+const probeSize = 4 << 20
+
+func (c Checker) checkFormat(ctx context.Context, path, device string) error {
+	if err := c.checkPath(ctx, path); err != nil {
+		return err
+	}
+	if is, err := isMountPoint(path); err != nil {
+		return err
+	} else if is {
+		return reject(path, "has a mounted file system; choose another directory, or use it without formatting")
+	}
+	if err := checkEmpty(path); err != nil {
+		return err
+	}
+	return checkBlank(ctx, c.Runner, device)
+}
+
+// checkBlank returns an error unless a device is known to be unused and without a signature.
+func checkBlank(ctx context.Context, run tool.Runner, device string) error {
+	var st unix.Stat_t
+	if err := unix.Stat(device, &st); err != nil {
+		return reject(device, "%v; name a disk of the node, as lsblk shows it", err)
+	}
+	if !filepath.IsAbs(device) || st.Mode&unix.S_IFMT != unix.S_IFBLK {
+		return reject(device, "is not the absolute path of a block device; name a disk such as /dev/sdb")
+	}
+	if err := checkKernelUse(device, fmt.Sprintf("/sys/dev/block/%d:%d", unix.Major(st.Rdev), unix.Minor(st.Rdev))); err != nil {
+		return err
+	}
+	// The exclusive open fails for a device that is mounted in any namespace, or is swap space.
+	file, err := os.OpenFile(device, os.O_RDONLY|unix.O_EXCL, 0)
+	if errors.Is(err, unix.EBUSY) {
+		return reject(device, "is mounted or otherwise in use; choose a blank disk")
+	} else if err != nil {
+		return err
+	}
+	defer file.Close()
+	// Probing tools can report a device that they cannot read as blank.
+	size, err := file.Seek(0, io.SeekEnd)
+	buffer := make([]byte, probeSize)
+	for _, offset := range []int64{0, size - probeSize} {
+		if err == nil {
+			_, err = file.ReadAt(buffer, offset)
+		}
+	}
+	if err != nil {
+		return reject(device, "is too small or cannot be read (%v); choose another disk", err)
+	}
+	out, err := run.Run(ctx, tool.Cmd{Name: "wipefs", Args: []string{"--no-act", "--noheadings", "--output", "TYPE", device}})
+	switch found := strings.Fields(string(out.Stdout)); {
+	case err != nil:
+		return fmt.Errorf("%s: cannot search it for signatures, so it is not formatted: %w", device, err)
+	case len(found) > 0:
+		return reject(device, "has a signature (%s), so it may hold data; choose a blank disk, or erase this one yourself", found[0])
+	case len(out.Stderr) > 0:
+		return reject(device, "cannot search it for signatures (%q), so it is not formatted", out.Stderr)
+	}
+	return nil
+}
+
+// checkKernelUse inspects the directory of a device in sysfs.
+func checkKernelUse(device, sys string) error {
+	sys, err := filepath.EvalSymlinks(sys)
+	if err != nil {
+		return err
+	}
+	// A user's volume need not have a signature, and need not be open.
+	for _, prefix := range []string{"dm-", "nbd", "zd"} {
+		if strings.HasPrefix(filepath.Base(sys), prefix) {
+			return reject(device, "is a logical volume, which may hold a user's data; choose a disk, or format and mount this one yourself")
+		}
+	}
+	entries, err := os.ReadDir(sys)
+	if err != nil {
+		return err
+	}
+	for _, entry := range entries {
+		if strings.HasPrefix(entry.Name(), filepath.Base(sys)) {
+			return reject(device, "has the partition %s; choose a blank disk", entry.Name())
+		}
+	}
+	holders, err := os.ReadDir(filepath.Join(sys, "holders"))
+	if len(holders) > 0 {
+		return reject(device, "is used by %s; choose a blank disk", holders[0].Name())
+	}
+	return err
+}
+
+// Format creates a btrfs file system on a device that Check has accepted, and returns its UUID.
+// Without --force, mkfs repeats the checks for signatures and users.
+func Format(ctx context.Context, run tool.Runner, device string) (string, error) {
+	id := uuid.NewString()
+	if _, err := run.Run(ctx, tool.Cmd{Name: "mkfs.btrfs", Args: []string{"--quiet", "--nodiscard", "--uuid", id, device}}); err != nil {
+		return "", fmt.Errorf("format %s with btrfs-progs: %w", device, err)
+	}
+	return id, nil
+}
+
+// Mount mounts the file system that Format has created. It does nothing if path is a mount point
+// already: the pool's ownership tag then decides whether that is the right disk.
+func Mount(ctx context.Context, run tool.Runner, id, path string) error {
+	if is, err := isMountPoint(path); err != nil || is {
+		return err
+	}
+	if err := os.Mkdir(path, 0o755); err != nil && !errors.Is(err, fs.ErrExist) {
+		return err
+	}
+	if _, err := run.Run(ctx, tool.Cmd{Name: "mount", Args: []string{"-t", "btrfs", "-o", "nosuid,nodev", "UUID=" + id, path}}); err != nil {
+		return fmt.Errorf("%v: %w", err, cairn.ErrUnavailable)
+	}
+	return nil
+}
+
+func isMountPoint(path string) (bool, error) {
+	all, err := mounts.Read("/proc/self/mountinfo")
+	_, is := all[path]
+	return is, err
+}

@@ -1,0 +1,157 @@
+package newpool
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cairn-storage/cairn/drivers/pooldir"
+)
+
+// isSystemDirectory reports whether the operating system owns a path. Even an empty directory there
+// is dangerous, because programs that run as root read what appears in it.
+func isSystemDirectory(path string) bool {
+	if strings.HasPrefix(path, "/var/lib/cairn") || strings.HasPrefix(path, "/var/tmp/") {
+		return false
+	}
+	trees := []string{"/bin", "/boot", "/dev", "/efi", "/etc", "/lib", "/lib32", "/lib64", "/libx32", "/proc", "/root", "/run", "/sbin", "/sys", "/usr", "/var"}
+	return slices.Contains([]string{"/", "/home", "/media", "/opt", "/tmp"}, path) ||
+		slices.ContainsFunc(trees, func(tree string) bool { return contains(tree, path) })
+}
+
+// resolve returns a path without symbolic links. Its last element need not exist.
+func resolve(path string) (string, error) {
+	if _, err := os.Lstat(path); errors.Is(err, fs.ErrNotExist) {
+		parent, err := filepath.EvalSymlinks(filepath.Dir(path))
+		return filepath.Join(parent, filepath.Base(path)), err
+	}
+	return filepath.EvalSymlinks(path)
+}
+
+func (c Checker) checkDirectory(ctx context.Context, driver, path string) error {
+	if err := c.checkPath(ctx, path); err != nil {
+		return err
+	}
+	if driver == "btrfs" {
+		var st unix.Statfs_t
+		err := unix.Statfs(path, &st)
+		if errors.Is(err, unix.ENOENT) {
+			err = unix.Statfs(filepath.Dir(path), &st)
+		}
+		if err != nil {
+			return fmt.Errorf("%s: %w", path, err)
+		}
+		if uint32(st.Type) != unix.BTRFS_SUPER_MAGIC {
+			return reject(path, "is not on btrfs; mount its disk, or choose driver dir")
+		}
+	}
+	switch err := pooldir.Check(path, c.Pool); {
+	case err == nil: // An earlier attempt was interrupted, or the pool was removed.
+		return nil
+	case !errors.Is(err, pooldir.ErrNoMark):
+		return fmt.Errorf("%s: %w", path, err)
+	}
+	return checkEmpty(path, "lost+found", pooldir.PoolFile+".tmp")
+}
+
+// checkPath checks where a directory is, and who can replace it.
+func (c Checker) checkPath(ctx context.Context, path string) error {
+	target, err := resolve(path)
+	switch {
+	case isSystemDirectory(path), err == nil && isSystemDirectory(target):
+		return reject(path, "is a system directory; choose one below /srv or /mnt")
+	case errors.Is(err, fs.ErrNotExist):
+		return reject(path, "its parent or its target does not exist on the node; mount its disk, or create it")
+	case err != nil:
+		return reject(path, "%v", err)
+	case target != path: // A link could point elsewhere at the next start.
+		return reject(path, "has a symbolic link; name %s instead", target)
+	}
+	taken := map[string]string{c.DataDir: "the data directory"}
+	for _, other := range c.Others {
+		switch {
+		case other.Driver == "zfs" && !other.IsMissing:
+			mountPoint, _, err := c.readProperty(ctx, other.Location, "mountpoint")
+			if err != nil {
+				return err
+			}
+			taken[mountPoint] = "pool " + other.Name
+		case filepath.IsAbs(other.Location):
+			taken[other.Location] = "pool " + other.Name
+		}
+	}
+	for dir, owner := range taken {
+		// A missing disk cannot be resolved, but its path stays reserved.
+		if target, err := resolve(dir); overlaps(filepath.Clean(dir), path) || err == nil && overlaps(target, path) {
+			return reject(path, "overlaps %s at %s; choose another directory", owner, dir)
+		}
+	}
+	return c.checkAncestors(path)
+}
+
+// checkAncestors detects a pool or the data directory under another name, such as a bind mount. It
+// also rejects a path that another user could redirect after the check.
+func (c Checker) checkAncestors(path string) error {
+	var data unix.Stat_t
+	if err := unix.Stat(c.DataDir, &data); err != nil {
+		return fmt.Errorf("data directory: %w", err)
+	}
+	for dir := path; dir != "/"; dir = filepath.Dir(dir) {
+		var st unix.Stat_t
+		switch err := unix.Stat(dir, &st); {
+		case dir == path && errors.Is(err, unix.ENOENT):
+			continue
+		case err != nil:
+			return fmt.Errorf("%s: %w", dir, err)
+		case st.Mode&unix.S_IFMT != unix.S_IFDIR:
+			return reject(dir, "is not a directory; name one that is empty or does not exist")
+		case st.Dev == data.Dev && st.Ino == data.Ino:
+			return reject(path, "overlaps the data directory at %s; choose another directory", dir)
+		case st.Uid != 0 && int(st.Uid) != os.Geteuid(), st.Mode&unix.S_IWOTH != 0 && (dir == path || st.Mode&unix.S_ISVTX == 0):
+			return reject(dir, "other users can change it; make the server's user its owner and only writer")
+		case dir == path:
+			continue
+		}
+		if _, err := os.Lstat(filepath.Join(dir, pooldir.PoolFile)); err == nil {
+			return reject(path, "is inside the pool at %s; choose another directory", dir)
+		} else if !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+	}
+	return nil
+}
+
+// checkEmpty accepts a directory that does not exist, or has only the ignored entries. An ignored
+// directory must be empty itself.
+func checkEmpty(path string, ignored ...string) error {
+	dir, err := os.Open(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	defer dir.Close()
+	entries, err := dir.ReadDir(len(ignored) + 1)
+	if err != nil && !errors.Is(err, io.EOF) {
+		return err
+	}
+	for _, entry := range entries {
+		if !slices.Contains(ignored, entry.Name()) || entry.Type()&fs.ModeSymlink != 0 {
+			return reject(path, "contains %q; choose an empty directory", entry.Name())
+		}
+		if entry.IsDir() {
+			if err := checkEmpty(filepath.Join(path, entry.Name())); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}

@@ -1,0 +1,168 @@
+// Package newpool decides whether storage that an API request names may become a pool, and formats
+// and mounts blank disks. The server runs as root and operators can adopt what a pool contains, so
+// a request must not reach any data that is on the node already.
+package newpool
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"path"
+	"slices"
+	"strings"
+	"unicode"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers/calls"
+	"github.com/cairn-storage/cairn/drivers/tool"
+)
+
+// maxText is the maximum length of a location or a device, in bytes.
+const maxText = 255
+
+// CheckText checks the location and the other texts of a request, before messages quote them.
+func CheckText(location string, others ...string) error {
+	if location == "" {
+		return fmt.Errorf("location: is missing; give a directory, dataset or volume group: %w", cairn.ErrInvalid)
+	}
+	for _, text := range append([]string{location}, others...) {
+		if len(text) > maxText || strings.ContainsFunc(text, func(r rune) bool { return !unicode.IsPrint(r) }) {
+			return fmt.Errorf("%.60q: want at most %d bytes of printable text: %w", text, maxText, cairn.ErrInvalid)
+		}
+	}
+	return nil
+}
+
+// Other is a pool that the node has already.
+type Other struct {
+	Name, Driver, Location string
+	IsMissing              bool
+}
+
+// Checker checks the storage of one new pool. It changes nothing.
+type Checker struct {
+	Pool    cairn.PoolID
+	DataDir string
+	Others  []Other
+	Runner  tool.Runner
+}
+
+// Check returns an error unless the location is empty or has this pool's ownership tag, and is apart
+// from the system and the other pools. If device is set, it must be blank.
+func (c Checker) Check(ctx context.Context, driver, location, device string) error {
+	// A disk that hangs must block only this goroutine.
+	_, err := calls.Do(ctx, new(calls.Calls), "", func() (struct{}, error) {
+		switch {
+		case driver == "zfs":
+			return struct{}{}, c.checkDataset(ctx, location)
+		case driver == "lvm":
+			return struct{}{}, c.checkVolumeGroup(ctx, location)
+		case device != "":
+			return struct{}{}, c.checkFormat(ctx, location, device)
+		}
+		return struct{}{}, c.checkDirectory(ctx, driver, location)
+	})
+	return err
+}
+
+func reject(location, format string, args ...any) error {
+	return fmt.Errorf("%s: %s: %w", location, fmt.Sprintf(format, args...), cairn.ErrPrecondition)
+}
+
+// contains reports whether inner is outer, or below it.
+func contains(outer, inner string) bool {
+	return strings.HasPrefix(inner+"/", strings.TrimSuffix(outer, "/")+"/")
+}
+
+func overlaps(a, b string) bool { return contains(a, b) || contains(b, a) }
+
+// checkApart rejects a dataset or volume group that overlaps another pool of the same driver.
+func (c Checker) checkApart(driver, location string) error {
+	for _, other := range c.Others {
+		if other.Driver == driver && overlaps(other.Location, location) {
+			return reject(location, "overlaps pool %s at %s; choose other storage", other.Name, other.Location)
+		}
+	}
+	return nil
+}
+
+func (c Checker) checkDataset(ctx context.Context, dataset string) error {
+	if err := c.checkApart("zfs", dataset); err != nil {
+		return err
+	}
+	mountPoint, _, err := c.readProperty(ctx, dataset, "mountpoint")
+	exit, hasFailed := errors.AsType[*tool.ExitError](err)
+	switch {
+	case hasFailed && strings.Contains(dataset, "/") && strings.Contains(string(exit.Stderr), "does not exist"):
+		// The driver creates the dataset, which inherits its mount point.
+		if mountPoint, _, err = c.readProperty(ctx, path.Dir(dataset), "mountpoint"); err != nil {
+			return err
+		}
+		mountPoint = path.Join(mountPoint, path.Base(dataset))
+	case err != nil:
+		return err
+	default:
+		owner, source, err := c.readProperty(ctx, dataset, "cairn:pool")
+		if err != nil || source == "local" && owner == string(c.Pool) {
+			return err
+		}
+		if owner != "-" {
+			return reject(dataset, "belongs to pool %s; choose another dataset", owner)
+		}
+		// A child with another mount point does not appear in the directory.
+		all, err := c.Runner.Run(ctx, tool.Cmd{Name: "zfs", Args: []string{"list", "-H", "-o", "name", "-d", "1", "-t", "filesystem,volume", dataset}})
+		if err != nil {
+			return err
+		}
+		if strings.TrimSpace(string(all.Stdout)) != dataset {
+			return reject(dataset, "contains other datasets; name a new one, such as %s/cairn", dataset)
+		}
+	}
+	if !path.IsAbs(mountPoint) {
+		return reject(dataset, "has no mount point; create the dataset with one")
+	}
+	return c.checkDirectory(ctx, "zfs", mountPoint)
+}
+
+func (c Checker) readProperty(ctx context.Context, dataset, property string) (value, source string, err error) {
+	out, err := c.Runner.Run(ctx, tool.Cmd{Name: "zfs", Args: []string{"get", "-Hp", "-o", "value,source", property, dataset}})
+	value, source, _ = strings.Cut(strings.TrimSpace(string(out.Stdout)), "\t")
+	return value, source, err
+}
+
+func (c Checker) checkVolumeGroup(ctx context.Context, location string) error {
+	group, thin, isThin := strings.Cut(location, "/")
+	if group == "" || strings.HasPrefix(group, "-") || strings.Contains(thin, "/") {
+		return fmt.Errorf("%s: want a volume group, or group/thin-pool: %w", location, cairn.ErrInvalid)
+	}
+	if err := c.checkApart("lvm", location); err != nil {
+		return err
+	}
+	out, err := c.Runner.Run(ctx, tool.Cmd{Name: "lvm", Args: []string{"lvs", "--readonly", "--noheadings", "--separator", "|", "-o", "lv_name,pool_lv,lv_tags,vg_tags", group}})
+	if err != nil {
+		return err
+	}
+	isTagged := func(tags string) bool { return slices.Contains(strings.Split(tags, ","), "cairn.pool="+string(c.Pool)) }
+	exists, foreign := !isThin, ""
+	for line := range strings.Lines(string(out.Stdout)) {
+		fields := strings.Split(strings.TrimSpace(line), "|")
+		if len(fields) != 4 {
+			return fmt.Errorf("lvs: unexpected line %q: %w", line, cairn.ErrNotSupported)
+		}
+		switch name, pool, tags, groupTags := fields[0], fields[1], fields[2], fields[3]; {
+		case name == thin && isTagged(tags), !isThin && isTagged(groupTags):
+			return nil
+		case name == thin:
+			exists = true
+		case !isThin || pool == thin:
+			foreign = name
+		}
+	}
+	switch {
+	case !exists:
+		return reject(location, "does not exist; create the thin pool with lvcreate first")
+	case foreign != "":
+		return reject(location, "contains the logical volume %s; choose an empty group or thin pool", foreign)
+	}
+	return nil
+}
