@@ -45,7 +45,16 @@ func TestPoolIsAddedAndRemovedWhileNodeRuns(t *testing.T) {
 	c.mustSucceed(os.Rename(disk+"-away", disk))
 	c.mustSucceed(c.AwaitServed(t.Context(), "docs"))
 
+	// A replica that returns from a copy of the disk is an orphan.
+	replicas, err := filepath.Glob(filepath.Join(disk, "[0-9a-f]*"))
+	if err != nil || len(replicas) != 1 {
+		t.Fatalf("replicas in the added pool: %v, %v", replicas, err)
+	}
+	c.mustSucceed(os.CopyFS(disk+"-copy", os.DirFS(replicas[0])))
 	c.mustRun(nil, "share", "delete", "docs", "--now", "--yes")
+	c.mustSucceed(os.Rename(disk+"-copy", replicas[0]))
+	waitFor("has orphans (1)", "pool", "remove", "n1/second")
+	c.mustSucceed(os.RemoveAll(replicas[0]))
 	c.mustSucceed(os.WriteFile(filepath.Join(disk, "notes"), nil, 0o600))
 	c.mustRun(nil, "pool", "remove", "n1/second")
 	if _, err := os.Stat(filepath.Join(disk, "notes")); err != nil {

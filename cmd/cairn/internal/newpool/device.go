@@ -1,6 +1,7 @@
 package newpool
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -33,7 +34,7 @@ func (c Checker) checkFormat(ctx context.Context, path, device string) error {
 	if err := checkEmpty(path); err != nil {
 		return err
 	}
-	return checkBlank(ctx, c.Runner, device)
+	return cmp.Or(checkBlank(ctx, c.Runner, device), checkInstalled("mkfs.btrfs", "btrfs-progs"))
 }
 
 // checkBlank returns an error unless a device is known to be unused and without a signature.
@@ -112,7 +113,7 @@ func checkKernelUse(device, sys string) error {
 func Format(ctx context.Context, run tool.Runner, device string) (string, error) {
 	id := uuid.NewString()
 	if _, err := run.Run(ctx, tool.Cmd{Name: "mkfs.btrfs", Args: []string{"--quiet", "--nodiscard", "--uuid", id, device}}); err != nil {
-		return "", fmt.Errorf("format %s with btrfs-progs: %w", device, err)
+		return "", fmt.Errorf("format %s: %w", device, err)
 	}
 	return id, nil
 }

@@ -4,6 +4,7 @@
 package newpool
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -62,7 +63,17 @@ func (c Checker) Check(ctx context.Context, driver, location, device string) err
 		}
 		return struct{}{}, c.checkDirectory(ctx, driver, location)
 	})
+	if pkg := map[string]string{"zfs": "zfsutils-linux", "lvm": "lvm2"}[driver]; pkg != "" && errors.Is(err, cairn.ErrNotSupported) {
+		return cmp.Or(checkInstalled(driver, pkg), err)
+	}
 	return err
+}
+
+func checkInstalled(program, pkg string) error {
+	if _, err := tool.Find(program); err != nil {
+		return reject(program, "is not installed on the node; install the package %s", pkg)
+	}
+	return nil
 }
 
 func reject(location, format string, args ...any) error {
