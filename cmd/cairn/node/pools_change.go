@@ -99,11 +99,7 @@ func (m poolManager) add(ctx, serving context.Context, want poolSettings, device
 	if mustExist && device != "" {
 		return fmt.Errorf("has replicas on other storage; add that storage, or choose another name: %w", cairn.ErrPrecondition)
 	}
-	checker := newpool.Checker{Pool: id, DataDir: m.config.DataDir, Runner: tool.NewMachine()}
-	for _, p := range old.open {
-		s := m.findPoolSettings(p.Config.Name)
-		checker.Others = append(checker.Others, newpool.Other{Name: s.Name, Driver: s.Driver, Location: s.Storage.Location, IsMissing: p.MissingDiskError() != nil})
-	}
+	checker := m.newChecker(id)
 	if err := checker.Check(ctx, want.Driver, want.Storage.Location, device); err != nil || isDryRun {
 		return err
 	}
@@ -146,6 +142,21 @@ func (m poolManager) add(ctx, serving context.Context, want poolSettings, device
 	}
 	m.handlePoolChange()
 	return nil
+}
+
+func (m poolManager) newChecker(id cairn.PoolID) newpool.Checker {
+	checker := newpool.Checker{Pool: id, DataDir: m.config.DataDir, Repositories: map[string]string{}, Runner: tool.NewMachine()}
+	for _, p := range m.pools.current() {
+		s := m.findPoolSettings(p.Config.Name)
+		checker.Others = append(checker.Others, newpool.Other{Name: s.Name, Driver: s.Driver, Location: s.Storage.Location, IsMissing: p.MissingDiskError() != nil})
+	}
+	for name, r := range m.clusterRepositories() {
+		checker.Repositories[name] = r.Location
+	}
+	for name, r := range m.config.Backups {
+		checker.Repositories[name] = r.Repository
+	}
+	return checker
 }
 
 func (m poolManager) Remove(ctx context.Context, id cairn.PoolID, isDryRun bool) error {

@@ -76,6 +76,11 @@ func (c Checker) checkPath(ctx context.Context, path string) error {
 		return reject(path, "has a symbolic link; name %s instead", target)
 	}
 	taken := map[string]string{c.DataDir: "the data directory"}
+	for name, location := range c.Repositories {
+		if filepath.IsAbs(location) {
+			taken[location] = "backup repository " + name
+		}
+	}
 	for _, other := range c.Others {
 		switch {
 		case other.Driver == "zfs" && !other.IsMissing:

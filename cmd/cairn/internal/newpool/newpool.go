@@ -45,7 +45,9 @@ type Checker struct {
 	Pool    cairn.PoolID
 	DataDir string
 	Others  []Other
-	Runner  tool.Runner
+	// Repositories holds the locations of backup repositories, by name.
+	Repositories map[string]string
+	Runner       tool.Runner
 }
 
 // Check returns an error unless the location is empty or has this pool's ownership tag, and is apart

@@ -45,7 +45,7 @@ func TestCheckDirectory(t *testing.T) {
 		os.Symlink(at("disk/pool"), at("alias")), os.Chmod(at("open"), 0o777)); err != nil {
 		t.Fatal(err)
 	}
-	c := Checker{Pool: "n1/new", DataDir: at("node/data"), Others: []Other{
+	c := Checker{Pool: "n1/new", DataDir: at("node/data"), Repositories: map[string]string{"nightly": at("backups")}, Others: []Other{
 		{Name: "data", Driver: "dir", Location: at("alias")}, {Name: "gone", Driver: "dir", Location: at("unmounted/pool"), IsMissing: true},
 	}}
 	for name, tt := range map[string]struct{ path, want string }{
@@ -54,6 +54,7 @@ func TestCheckDirectory(t *testing.T) {
 		"formerly this pool":        {"own", ""},
 		"recovered files":           {"repaired", `contains "#12"`},
 		"foreign data":              {"used", `contains "file"`},
+		"repository":                {"backups", "overlaps backup repository nightly"},
 		"file":                      {"used/file", "is not a directory"},
 		"no parent":                 {"none/new", "does not exist"},
 		"in the data directory":     {"node/data/new", "overlaps the data directory"},
