@@ -29,13 +29,13 @@ func (a *App) newApplyCmd() *cobra.Command {
 	var f manifestFlags
 	cmd := a.newCommand(commandSpec{
 		use: "apply", short: "Create and update resources from a YAML file", features: withProject | withDryRun | withWait | withConfirm,
-		long: `Create and update the types, quotas, networks, shares, volumes, groups, access rules and schedules that a YAML file
-declares. cairn export writes such a file. The command validates the whole file before the first change, and prints each
-change. If it is interrupted, repeat it. Passwords of new users are shown only once.
+		long: `Create and update the pools, protocols, backup repositories, types, quotas, networks, shares, volumes, groups, access
+rules and schedules that a YAML file declares. cairn export writes such a file. The command validates the whole file before
+the first change, and prints each change. If it is interrupted, repeat it. Passwords of new users are shown only once.
 
 Nothing is deleted without --prune, which asks first; without a terminal, pass --yes. Pruning applies to the lists that
 the file contains for a project (shares, volumes, groups), and to the rules, schedules, metadata and members of declared
-resources. It deletes types only with --project '*'.`,
+resources. It deletes types only with --project '*', and never pools, protocols or repositories.`,
 		example: `
 echo 'shares: [{name: docs, size: 10G}]' | cairn apply -f -
 cairn apply -f web.yaml --prune`,
@@ -145,6 +145,16 @@ func (a *App) readManifestFile(ctx context.Context, path string) (manifest.File,
 
 func (r *runner) planChanges(ctx context.Context, want *manifest.Manifest, o manifest.Options) (*manifest.Plan, error) {
 	listing, err := r.fetchResourcesOfProjects(ctx, want.Projects()...)
+	if err != nil {
+		return nil, err
+	}
+	// Read only what the file declares, because these lists need higher roles.
+	if want.HasPools() {
+		err = r.addPoolsToListing(ctx, &listing)
+	}
+	if err == nil && want.HasSettings() {
+		err = r.addSettingsToListing(ctx, &listing)
+	}
 	if err != nil {
 		return nil, err
 	}

@@ -42,13 +42,21 @@ func (r *runner) applyManifestChanges(ctx context.Context, changes []manifest.Ch
 		}
 		r.flags.change.wait = waitsAtEnd || !isLast
 		for _, one := range sent {
-			if err := r.waitForOperation(ctx, one.Ref, one.Request, one.response); err != nil {
+			if err := r.waitForManifestChange(ctx, one); err != nil {
 				return r.reportPartialApply(i+1, changes, one.Wrap(err))
 			}
 		}
 		sent = nil
 	}
 	return nil
+}
+
+// waitForManifestChange waits for the task of a change, or until the nodes have applied a setting.
+func (r *runner) waitForManifestChange(ctx context.Context, c sentChange) error {
+	if changed, ok := c.response.(interface{ GetSetting() *pb.Setting }); ok {
+		return r.finishSettingChange(ctx, changed.GetSetting(), nil)
+	}
+	return r.waitForOperation(ctx, c.Ref, c.Request, c.response)
 }
 
 // waitForBusyShares waits for tasks that started before this command. It waits even with
@@ -95,14 +103,27 @@ func (r *runner) printAppliedManifestChange(c manifest.Change, response proto.Me
 func (r *runner) sendManifestChange(ctx context.Context, c manifest.Change, dryRun bool) (proto.Message, error) {
 	message := proto.Clone(c.Request).ProtoReflect()
 	message.Set(message.Descriptor().Fields().ByName("mutation"), protoreflect.ValueOfMessage((&pb.Mutation{DryRun: dryRun}).ProtoReflect()))
-	if c.PasswordFile != "" {
-		password, err := r.readNewPassword(ctx, c.PasswordFile)
+	for field, file := range map[protoreflect.Name]string{"password": c.PasswordFile, "secret_access_key": c.SecretKeyFile} {
+		if file == "" {
+			continue
+		}
+		secret, err := r.readNewPassword(ctx, file)
 		if err != nil {
 			return nil, err
 		}
-		message.Set(message.Descriptor().Fields().ByName("password"), protoreflect.ValueOfString(password))
+		message.Set(message.Descriptor().Fields().ByName(field), protoreflect.ValueOfString(secret))
 	}
 	switch in := message.Interface().(type) {
+	case *pb.AddPoolRequest:
+		return r.AddPool(ctx, in)
+	case *pb.EnableProtocolRequest:
+		return r.client.Settings().EnableProtocol(ctx, in)
+	case *pb.AddRepositoryRequest:
+		return r.client.Settings().AddRepository(ctx, in)
+	case *pb.CreateProjectRequest:
+		return r.client.Projects().CreateProject(ctx, in)
+	case *pb.UpdateProjectRequest:
+		return r.client.Projects().UpdateProject(ctx, in)
 	case *pb.CreateTypeRequest:
 		return r.CreateType(ctx, in)
 	case *pb.UpdateTypeRequest:

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 
 	"github.com/spf13/cobra"
@@ -18,8 +19,8 @@ func (a *App) newExportCmd() *cobra.Command {
 	return a.newCommand(commandSpec{
 		use: "export", short: "Print types, shares, volumes, groups and quotas as a file for cairn apply", features: withProject | noDeadline,
 		long: `Print the types and segment ranges, and a project's quota, share networks, security services, shares, volumes, groups,
-access rules and schedules, as YAML for cairn apply. --project '*' exports all projects. The file contains neither data nor
-passwords; cairn volume export copies a volume's data.`,
+access rules and schedules, as YAML for cairn apply. --project '*' exports all projects, and the cluster's added pools,
+protocols and backup repositories. The file contains neither data nor passwords; cairn volume export copies a volume's data.`,
 		example: "cairn export > web.yaml\ncairn export --project '*' > cluster.yaml",
 		run: func(ctx context.Context, r *runner, _ []string) error {
 			project, err := r.defaultProject(ctx)
@@ -30,12 +31,17 @@ passwords; cairn volume export copies a volume's data.`,
 			if err != nil {
 				return err
 			}
+			if project == manifest.AllProjects {
+				if err := r.addClusterToListing(ctx, &listing); err != nil {
+					return err
+				}
+			}
 			data, err := manifest.FromListing(listing).Encode()
 			if err != nil {
 				return err
 			}
 			if listing.HidesBackups {
-				r.notef("the file has no backup schedules, because only an operator can read them")
+				r.notef("the file has no backup schedules of shares, because only an operator can read them")
 			}
 			if len(data) > manifest.MaxFileSize {
 				r.notef("warning: cairn apply reads files of up to %s; split this one between its documents", cairn.FormatSize(manifest.MaxFileSize))
@@ -85,7 +91,54 @@ func (r *runner) fetchResourcesOfProjects(ctx context.Context, projects ...strin
 	return l, err
 }
 
+// addClusterToListing adds the pools and settings, unless the caller may not read them or the server
+// is of an earlier release.
+func (r *runner) addClusterToListing(ctx context.Context, l *manifest.Listing) error {
+	switch err := r.addSettingsToListing(ctx, l); {
+	case errors.Is(err, cairn.ErrDenied):
+		r.notef("the file has no pools, protocols or repositories, because only an operator can export them")
+		return nil
+	case errors.Is(err, cairn.ErrNotSupported):
+		return nil
+	case err != nil:
+		return err
+	}
+	return r.addPoolsToListing(ctx, l)
+}
+
+func (r *runner) addPoolsToListing(ctx context.Context, l *manifest.Listing) error {
+	resp, err := r.ListPools(ctx, &pb.ListPoolsRequest{})
+	l.Pools = resp.GetPools()
+	return err
+}
+
+func (r *runner) addSettingsToListing(ctx context.Context, l *manifest.Listing) error {
+	resp, err := r.client.Settings().ListSettings(ctx, &pb.ListSettingsRequest{})
+	l.Settings = resp.GetSettings()
+	return err
+}
+
+// addProjectToListing adds a project if it exists. For all projects, it adds those that have a
+// backup schedule.
+func (r *runner) addProjectToListing(ctx context.Context, project string, l *manifest.Listing) error {
+	if project == manifest.AllProjects {
+		all, err := r.listProjects(ctx)
+		l.Projects = slices.DeleteFunc(all, func(p *pb.Project) bool { return p.GetBackupSchedule() == nil })
+		return err
+	}
+	resp, err := r.client.Projects().GetProject(ctx, &pb.GetProjectRequest{Project: project})
+	if err == nil {
+		l.Projects = append(l.Projects, resp.GetProject())
+	} else if !errors.Is(err, cairn.ErrNotFound) {
+		return err
+	}
+	return nil
+}
+
 func (r *runner) addProjectResourcesToListing(ctx context.Context, project string, l *manifest.Listing) error {
+	if err := r.addProjectToListing(ctx, project, l); err != nil && !errors.Is(err, cairn.ErrNotSupported) {
+		return err
+	}
 	quotas, err := r.listQuotas(ctx, project)
 	if err != nil {
 		return err

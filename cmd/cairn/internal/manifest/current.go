@@ -18,6 +18,9 @@ const failoverNewest = "newest"
 // Listing holds the API's list responses for one or more projects.
 type Listing struct {
 	Types            []*pb.ShareType
+	Pools            []*pb.Pool
+	Settings         []*pb.Setting
+	Projects         []*pb.Project
 	Quotas           []*pb.Quota
 	Shares           []*pb.Share
 	Rules            map[string][]*pb.AccessRule // access rules by share ID
@@ -49,7 +52,12 @@ func FromListing(l Listing) *Manifest {
 		m.types = append(m.types, &shareType{
 			name: t.GetName(), format: t.GetFormat(), description: new(t.GetDescription()), specs: normalizeExtraSpecs(t.GetSpecs()),
 			snapshots: snapshots[[2]string{"", "type/" + t.GetName()}], private: new(t.GetPrivate()), projects: t.GetProjects(), live: t,
+			backups: backupScheduleFromPB(t.GetBackupSchedule()),
 		})
+	}
+	for _, live := range l.Projects {
+		p := m.getOrAddProject(live.GetName())
+		p.exists, p.backups = true, backupScheduleFromPB(live.GetBackupSchedule())
 	}
 	for _, q := range l.Quotas {
 		m.getOrAddProject(q.GetProject()).quota.limits = nonDefaultQuotaLimits(q)
@@ -75,6 +83,7 @@ func FromListing(l Listing) *Manifest {
 		g.snapshots, p.groups = snapshots[[2]string{p.name, g.ref()}], append(p.groups, g)
 	}
 	m.addNetworksFromListing(l)
+	m.addClusterFromListing(l)
 	for _, p := range m.projects {
 		p.hidesBackups = l.HidesBackups
 	}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"sort"
@@ -254,6 +255,15 @@ func (d *decoder) nonEmptyTextDecoder(into *string) field {
 	return func(n *yaml.Node) {
 		if *into = d.decodeText(n); *into == "" {
 			d.failf(d.positionOf(n), "the value is empty; write one, or remove the key")
+		}
+	}
+}
+
+// pathDecoder returns a decoder for a path, which may be relative to the YAML file.
+func (d *decoder) pathDecoder(into *string) field {
+	return func(n *yaml.Node) {
+		if d.nonEmptyTextDecoder(into)(n); !filepath.IsAbs(*into) {
+			*into = filepath.Join(filepath.Dir(d.file), *into)
 		}
 	}
 }

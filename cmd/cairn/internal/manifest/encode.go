@@ -18,16 +18,17 @@ const (
 	exportFooter = "# End of cairn export"
 )
 
-// Encode converts a manifest from FromListing to YAML: one document for the types and segment
-// ranges, and one for each project.
+// Encode converts a manifest from FromListing to YAML: one document for what belongs to the
+// cluster, and one for each project.
 func (m *Manifest) Encode() ([]byte, error) {
 	out := bytes.NewBufferString(exportHeader + "\n")
 	encoder := yaml.NewEncoder(out)
 	encoder.SetIndent(2)
-	types := newMapping()
-	types.add("types", sequenceNode(m.types, (*shareType).toYAML))
-	addList(types, "segment_ranges", m.ranges, (*segmentRange).toYAML)
-	documents := []mapping{types}
+	cluster := newMapping()
+	m.encodeCluster(cluster)
+	cluster.add("types", sequenceNode(m.types, (*shareType).toYAML))
+	addList(cluster, "segment_ranges", m.ranges, (*segmentRange).toYAML)
+	documents := []mapping{cluster}
 	for _, p := range m.projects {
 		documents = append(documents, p.toYAML())
 	}
@@ -50,6 +51,7 @@ func (t *shareType) toYAML() *yaml.Node {
 	m.addString("description", *t.description)
 	m.addStringMap("specs", t.specs)
 	m.addSchedule("snapshots", t.snapshots)
+	m.addSchedule("backups", t.backups)
 	if *t.private {
 		m.addUnquoted("private", "true")
 	}
@@ -72,6 +74,7 @@ func (p *project) toYAML() mapping {
 	if len(quota.Content) > 0 {
 		m.add("quota", quota.Node)
 	}
+	m.addSchedule("backups", p.backups)
 	addList(m, "security_services", p.services, (*securityService).toYAML)
 	addList(m, "share_networks", p.networks, (*shareNetwork).toYAML)
 	for _, kind := range []cairn.Kind{cairn.KindShare, cairn.KindVolume} {

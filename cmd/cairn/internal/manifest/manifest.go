@@ -20,6 +20,10 @@ type Manifest struct {
 	typesAt  Position // position of the types list; zero if it is omitted
 	ranges   []*segmentRange
 	projects []*project
+
+	pools        []*pool
+	protocols    []*protocol
+	repositories []*repository
 }
 
 // Position is a line of a file.
@@ -62,6 +66,7 @@ type shareType struct {
 	description  *string
 	specs        map[string]string
 	snapshots    scheduleSpec
+	backups      scheduleSpec
 	private      *bool
 	projects     []string      // sorted; nil if not declared
 	live         *pb.ShareType // nil for a declaration
@@ -77,8 +82,11 @@ type project struct {
 	// lists holds the file position of each list (shares, volumes, groups) in the project's
 	// declaration. Pruning deletes undeclared objects of a kind only if that kind has a list.
 	lists map[cairn.Kind]Position
-	// hidesBackups is set if the caller may not read backup schedules.
+	// hidesBackups is set if the caller may not read the backup schedules of shares.
 	hidesBackups bool
+	backups      scheduleSpec
+	backupsAt    Position // zero if the project's backup schedule is not declared
+	exists       bool     // set if the cluster knows the project
 }
 
 type quota struct {

@@ -31,10 +31,20 @@ func testListing() Listing {
 	moving.Move, moving.Replicas, creating.Status, deleting.Status = &pb.Task{State: "running"}, []*pb.Replica{{}, {}}, "creating", "deleting"
 	moving.Network = "office"
 	v4, v6 := &pb.Addressing{Cidr: "10.0.0.0/24", First: "10.0.0.200", Last: "10.0.0.250", Gateway: "10.0.0.1"}, &pb.Addressing{Cidr: "fd00::/64", First: "fd00::10", Last: "fd00::20"}
+	daily := &pb.BackupSchedule{When: "1d", Keep: "14", Repository: "offsite"}
 	return Listing{
+		Pools: []*pb.Pool{
+			{Name: "n1/data", Driver: "dir", Location: "/var/lib/data", OverSubscriptionPercent: 100},
+			{Name: "n1/second", Driver: "dir", Location: "/srv/second", Added: true, MaxSize: 1 << 40, ReservedPercent: 5, OverSubscriptionPercent: 200},
+		},
+		Settings: []*pb.Setting{
+			{Kind: "protocol", Name: "nfs"}, {Kind: "protocol", Name: "smb", UpdatedAt: "then", Values: map[string]string{"encrypt": "true"}},
+			{Kind: "repository", Name: "offsite", UpdatedAt: "then", Values: map[string]string{"repository": "/mnt/nas", "members": "true"}},
+		},
+		Projects: []*pb.Project{{Name: "web", BackupSchedule: daily}},
 		Types: []*pb.ShareType{
 			{Name: "default", Format: "files", Specs: map[string]string{"snapshot_support": "true", "replication_type": "dr"}},
-			{Name: "mirror", Format: "files", Specs: map[string]string{"snapshot_support": "true", "replication_type": "dr", "failover": "auto", "max_rpo": "1m0s"}},
+			{Name: "mirror", Format: "files", Specs: map[string]string{"snapshot_support": "true", "replication_type": "dr", "failover": "auto", "max_rpo": "1m0s"}, BackupSchedule: daily},
 			{Name: "plain", Format: "files", Specs: map[string]string{"snapshot_support": "false"}},
 			{Name: "unused", Format: "files", Description: "old"},
 			{Name: "volume", Format: "block", Specs: map[string]string{"snapshot_support": "true"}},
@@ -53,7 +63,10 @@ func testListing() Listing {
 			{Target: "type/mirror", When: "1h", Keep: "24"}, {Target: "share/docs", Project: "web", When: "never"},
 			{Target: "group/shop", Project: "web", When: "30 2 * * *", Keep: "14x1d"},
 		},
-		Backups: []*pb.BackupPlan{{Share: "volume/db", Project: "web", When: "1d", Keep: "7", Repository: "offsite"}},
+		Backups: []*pb.BackupPlan{
+			{Share: "volume/db", Project: "web", When: "1d", Keep: "7", Repository: "offsite"},
+			{Share: "docs", Project: "web", When: "1d", Keep: "14", Repository: "offsite", InheritedFrom: "project/web"},
+		},
 		Ranges: []*pb.SegmentRange{
 			{Name: "lan", PhysicalNetwork: "lan", Kind: "flat", Project: "web", Used: new(int64(1))},
 			{Name: "neutron", PhysicalNetwork: "overlay", Kind: "vxlan", FirstTag: 500, LastTag: 599, Neutron: true},
@@ -103,7 +116,7 @@ func TestExportAndPlanMatchGoldenFiles(t *testing.T) {
 					mark = " ?"
 				}
 				if c.PasswordFile != "" {
-					mark += " < " + c.PasswordFile
+					mark += " < " + strings.TrimSpace(c.PasswordFile+" "+c.SecretKeyFile)
 				}
 				fmt.Fprintf(&out, "stage %d, line %d: %s%s\n", c.Stage, c.Line, c, mark)
 			}

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"net/netip"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -206,13 +205,10 @@ func (p *parser) parseSecurityService(n *yaml.Node) *securityService {
 		"servers":       p.textListDecoder(&d.Servers),
 		"dns":           p.textListDecoder(&d.Dns),
 		"user":          text(&d.User),
-		"password_file": p.nonEmptyTextDecoder(&s.passwordFile),
+		"password_file": p.pathDecoder(&s.passwordFile),
 		"ou":            text(&d.Ou),
 		"nfs_security":  p.textListDecoder(&d.NfsSecurity),
 	}, "name", "kind")
-	if s.passwordFile != "" && !filepath.IsAbs(s.passwordFile) {
-		s.passwordFile = filepath.Join(filepath.Dir(p.file), s.passwordFile)
-	}
 	return s
 }
 

@@ -73,6 +73,9 @@ func (p *parser) parseDocument(root *yaml.Node) {
 			p.manifest.typesAt = p.positionOf(n)
 			p.decodeList(n, p.parseShareType)
 		},
+		"pools":          func(n *yaml.Node) { p.decodeList(n, p.parsePool) },
+		"protocols":      func(n *yaml.Node) { p.decodeList(n, p.parseProtocol) },
+		"repositories":   func(n *yaml.Node) { p.decodeList(n, p.parseRepository) },
 		"segment_ranges": func(n *yaml.Node) { p.decodeList(n, p.parseSegmentRange) },
 		"security_services": func(n *yaml.Node) {
 			p.decodeList(n, func(n *yaml.Node) { part.services = append(part.services, p.parseSecurityService(n)) })
@@ -82,14 +85,17 @@ func (p *parser) parseDocument(root *yaml.Node) {
 		},
 		"project": p.resourceNameDecoder("project", &part.name),
 		"quota":   func(n *yaml.Node) { part.quota = p.parseQuota(n) },
+		"backups": p.backupScheduleDecoder(&part.backups, cairn.KindProject),
 		"shares":  shares(cairn.KindShare),
 		"volumes": shares(cairn.KindVolume),
 		"groups": func(n *yaml.Node) {
 			p.decodeList(n, func(n *yaml.Node) { part.groups = append(part.groups, p.parseGroup(n)) })
 		},
 	})
-	delete(doc.keys, "segment_ranges")
-	if delete(doc.keys, "types"); len(doc.keys) > 0 {
+	for _, key := range []string{"pools", "protocols", "repositories", "types", "segment_ranges"} {
+		delete(doc.keys, key)
+	}
+	if len(doc.keys) > 0 {
 		p.mergeProject(doc, &part)
 	}
 }
@@ -112,6 +118,10 @@ func (p *parser) mergeProject(doc source, part *project) {
 	if part.quota.limits != nil {
 		p.recordUniqueDeclaration(doc.keyPosition("quota"), name, "quota")
 		into.quota = part.quota
+	}
+	if at, ok := doc.keys["backups"]; ok {
+		p.recordUniqueDeclaration(at, name, "backups")
+		into.backups, into.backupsAt = part.backups, at
 	}
 	for _, s := range part.shares {
 		p.recordUniqueDeclaration(s.Position, name, s.ref())
@@ -140,6 +150,7 @@ func (p *parser) parseShareType(n *yaml.Node) {
 		"description": p.optionalTextDecoder(&t.description),
 		"specs":       p.stringMapDecoder(&t.specs),
 		"snapshots":   p.snapshotScheduleDecoder(&t.snapshots, false),
+		"backups":     p.backupScheduleDecoder(&t.backups, cairn.KindType),
 		"private":     p.boolDecoder(&t.private),
 		"projects": func(n *yaml.Node) {
 			t.projects = []string{}
@@ -220,10 +231,7 @@ func (p *parser) parseShare(n *yaml.Node, kind cairn.Kind) *share {
 		"metadata":        p.stringMapDecoder(&s.metadata),
 		"protected":       p.boolDecoder(&s.protected),
 		"snapshots":       p.snapshotScheduleDecoder(&s.snapshots, true),
-		"backups": func(n *yaml.Node) {
-			b := &s.backups
-			p.decodeObject(n, "backups", map[string]field{"when": p.nonEmptyTextDecoder(&b.when), "keep": p.nonEmptyTextDecoder(&b.keep), "to": p.resourceNameDecoder("repository", &b.repository)}, "when", "keep", "to")
-		},
+		"backups":         p.backupScheduleDecoder(&s.backups, kind),
 	}
 	if kind == cairn.KindVolume {
 		fields["bootable"] = p.boolDecoder(&s.bootable)

@@ -22,12 +22,13 @@ type Stage int
 // These are the stages of a plan, in order. Deletions come late, so that a failed apply leaves
 // extra objects rather than missing ones.
 const (
-	stagePrepare  Stage = iota // create share types and networks, and raise quota limits
-	stageCreate                // create shares, change their types, and remove members from groups
-	stageResize                // resize shares; separate from type changes, because both lock the share
-	stageSettings              // changes that need an available share
-	stagePrune                 // delete undeclared objects, groups before their members
-	stageFinish                // delete unused share types and lower quota limits
+	stageCluster  Stage = iota - 1 // add pools, protocols and repositories
+	stagePrepare                   // create share types and networks, and raise quota limits
+	stageCreate                    // create shares, change their types, and remove members from groups
+	stageResize                    // resize shares; separate from type changes, because both lock the share
+	stageSettings                  // changes that need an available share
+	stagePrune                     // delete undeclared objects, groups before their members
+	stageFinish                    // delete unused share types and lower quota limits
 )
 
 // Action is the symbol that marks a change in a diff as a creation, update or deletion.
@@ -52,6 +53,8 @@ type Change struct {
 	Request proto.Message
 	// PasswordFile, if set, has the password that the sender must add to the request.
 	PasswordFile string
+	// SecretKeyFile is like PasswordFile, for the secret of a repository's access key.
+	SecretKeyFile string
 	// dependsOn lists the dry-run errors that earlier changes of the plan may resolve.
 	dependsOn []error
 }
@@ -99,22 +102,25 @@ type planner struct {
 	Options
 	types map[string]*shareType // share types as they will be after the plan
 	// pendingTypes holds the names of the types that this plan creates.
-	pendingTypes     map[string]bool
-	hasPendingRanges bool // the plan creates a segment range
-	typesAt          Position
-	err              error
+	pendingTypes      map[string]bool
+	hasPendingRanges  bool // the plan creates a segment range
+	hasPendingCluster bool // the plan changes a pool, protocol or repository
+	typesAt           Position
+	err               error
 }
 
 // Compare plans the changes that turn the current state (have) into the declared state (want). It
 // returns an error for the first declaration that is impossible or would lose data.
 func Compare(want, have *Manifest, o Options) (*Plan, error) {
 	p := &planner{Options: o, pendingTypes: map[string]bool{}, typesAt: want.typesAt}
+	p.planCluster(want, have)
 	p.planTypes(want, have)
 	p.planSegmentRanges(want, have)
 	current := indexBy(have.projects, func(one *project) string { return one.name })
 	for _, one := range want.projects {
 		p.planProject(one, cmp.Or(current[one.name], &project{}))
 	}
+	p.planInheritedBackups(want, current)
 	slices.SortStableFunc(p.Changes, func(a, b Change) int { return cmp.Compare(a.Stage, b.Stage) })
 	return &p.Plan, p.err
 }
@@ -145,6 +151,9 @@ func (s *objectPlanner) addChange(at Position, stage Stage, action Action, reque
 	if s.isPending {
 		c.dependsOn = []error{cairn.ErrNotFound, cairn.ErrExists, cairn.ErrBusy, cairn.ErrPrecondition, cairn.ErrInUse, cairn.ErrNotSupported}
 	}
+	if s.hasPendingCluster {
+		c.dependsOn = append(c.dependsOn, cairn.ErrPrecondition, cairn.ErrNotSupported, cairn.ErrCapacity)
+	}
 	if s.needsQuota {
 		c.dependsOn = append(c.dependsOn, cairn.ErrQuota)
 	}
@@ -164,7 +173,9 @@ func (p *planner) planTypes(want, have *Manifest) {
 	name := func(t *shareType) string { return t.name }
 	p.types = indexBy(have.types, name)
 	for _, t := range want.types {
-		p.planType(t, p.types[t.name])
+		if p.types[t.name] != nil || !t.isOnlyScheduleOfBuiltInType() {
+			p.planType(t, p.types[t.name])
+		}
 	}
 	if !p.Types || want.typesAt.Line == 0 {
 		return
@@ -219,8 +230,9 @@ func (p *planner) planType(want, have *shareType) {
 	}
 	if have == nil {
 		created := &pb.ShareType{Name: next.name, Format: next.format, Description: *next.description, Specs: next.specs, Private: *next.private, Projects: next.projects}
-		if next.live != nil { // A replacement keeps what a manifest cannot declare.
+		if next.live != nil { // A replacement keeps what a manifest cannot or need not declare.
 			created.DisplayName, created.Annotations = next.live.DisplayName, next.live.GetAnnotations()
+			created.BackupSchedule = next.live.GetBackupSchedule()
 		}
 		s.addChange(want.Position, stagePrepare, Create, &pb.CreateTypeRequest{Type: created}, "create")
 		s.isPending, p.pendingTypes[want.name], next.snapshots = true, true, scheduleSpec{}
