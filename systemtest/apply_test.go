@@ -1,10 +1,16 @@
 package systemtest
 
 import (
+	"context"
+	"errors"
+	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
+	"time"
 )
 
 // mustRunForOutput runs a CLI command that must succeed, and returns its stdout.
@@ -89,4 +95,55 @@ func TestApplyManifest(t *testing.T) {
 	if !strings.Contains(all.stdout, "name: db") || !strings.Contains(all.stdout, "name: cart") || strings.Contains(all.stdout, "secret") {
 		t.Errorf("unexpected export for a member of two projects:\n%s%s", all.stdout, all.stderr)
 	}
+}
+
+// TestApplySetsUpCluster applies a pool, a protocol, a repository and backup schedules in one file.
+// Shares that are created later must be backed up, or be at risk.
+func TestApplySetsUpCluster(t *testing.T) {
+	t.Parallel()
+	if _, err := exec.LookPath("restic"); err != nil {
+		t.Skip("needs restic: apt-get install restic")
+	}
+	withNamespaces(t, syscall.CLONE_NEWNS|syscall.CLONE_NEWNET, func(t *testing.T) {
+		if err := errors.Join(execCommand("ip", "link", "set", "lo", "up"), syscall.Mount("tmpfs", "/mnt", "tmpfs", 0, "")); err != nil {
+			t.Fatal(err)
+		}
+		c := startCluster(t, 1)
+		file := c.writeManifest(fmt.Sprintf(`
+pools: [{name: n1/second, location: %q}]
+protocols: [{name: nbd, values: {plain: true}}]
+repositories: [{name: nas, location: /mnt/cairn, password_file: password}]
+types: [{name: replicated, backups: {when: 1w, keep: 4, to: nas}}]
+project: web
+backups: {when: 1d, keep: 7, to: nas}
+shares: [{name: scratch, size: 16M, backups: {when: never}}]
+`, filepath.Join(c.Servers()[0].Dir, "second")))
+		c.mustSucceed(os.WriteFile(filepath.Join(filepath.Dir(file), "password"), []byte("not for export\n"), 0o600))
+		c.mustRunForOutput("apply", "-f", file)
+		exported := c.mustRunForOutput("export", "--project", "*")
+		if strings.Contains(exported, "not for export") || !strings.Contains(exported, "n1/second") || !strings.Contains(exported, "/mnt/cairn") {
+			t.Errorf("export:\n%s", exported)
+		}
+		c.mustRunForOutput("diff", "-f", file)
+		c.mustRunForOutput("diff", "-f", c.writeManifest(exported), "--prune", "--project", "*")
+		c.runCLI("repository", "remove", "nas").expectFailure(t, exitConflict, "project/web")
+
+		c.mustRunForOutput("share", "create", "docs", "--size", "16M", "--project", "web")
+		c.expectCLIOutput([]string{"share", "show", "docs", "--project", "web"}, "1d to nas, keep 7 (from project/web)")
+		var listed string
+		c.waitUntil(time.Minute, "the first backup", func(context.Context) (bool, error) {
+			listed = c.mustRunForOutput("backup", "list", "nas", "--project", "web")
+			return strings.Contains(listed, "docs@"), nil
+		})
+		if strings.Contains(listed, "scratch@") {
+			t.Errorf("a share that opted out was backed up:\n%s", listed)
+		}
+
+		c.mustSucceed(os.Rename("/mnt/cairn", "/mnt/unplugged"))
+		c.mustRunForOutput("project", "create", "shop", "--backup-schedule", "1d", "--backup-to", "nas", "--backup-keep", "7")
+		c.mustRunForOutput("share", "create", "cart", "--size", "16M", "--project", "shop")
+		c.awaitStatusOutput("shop", "is at risk", "share/cart", "backup fails")
+		c.mustRunForOutput("project", "set", "shop", "--backup-schedule", "")
+		c.awaitStatusOutput("shop", "is healthy")
+	})
 }

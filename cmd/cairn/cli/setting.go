@@ -109,8 +109,8 @@ func (r *runner) waitForSetting(ctx context.Context, changed *pb.Setting) (*pb.S
 	}
 }
 
-// finishSettingChange waits for the nodes, and prints the result. It fails if a node cannot apply the
-// change, because a script must not go on as if the node did.
+// finishSettingChange waits for the nodes, and prints the result unless show is nil. It fails if a
+// node cannot apply the change, because a script must not go on as if the node did.
 func (r *runner) finishSettingChange(ctx context.Context, changed *pb.Setting, show func(*pb.Setting) result) error {
 	s, err := r.waitForSetting(ctx, changed)
 	if err != nil {
@@ -120,8 +120,10 @@ func (r *runner) finishSettingChange(ctx context.Context, changed *pb.Setting, s
 	if inFile := nodesInState(s, cairn.SettingInFile); len(inFile) > 0 {
 		r.notef("%s: the change has no effect on %s, whose own configuration files have the section", settingRef(s), strings.Join(inFile, ", "))
 	}
-	if err := r.print(show(s)); err != nil {
-		return err
+	if show != nil {
+		if err := r.print(show(s)); err != nil {
+			return err
+		}
 	}
 	if failed := nodesInState(s, cairn.SettingFailed, cairn.SettingWaiting); len(failed) > 0 {
 		return preconditionf("%s: the change is stored, but not in effect on %s; follow the advice above, and the nodes apply it by themselves", settingRef(s), strings.Join(failed, ", "))
