@@ -48,9 +48,12 @@ func TestClusterSettings(t *testing.T) {
 				n.mustSucceed(os.WriteFile(s.File, append(text, "[smb]\nignore_size = true\n"...), 0o600))
 			}
 		}
+		// Servers do not see the mounts that follow their start.
+		n.mustSucceed(syscall.Mount("tmpfs", "/mnt", "tmpfs", 0, ""))
+		installSamba := n.hideProgram("smbd")
 		n.mustSucceed(n.Start(t.Context(), 3))
 		n.mustRun(nil, "address-range", "add", "lan", serviceAddress+"-10.77.0.250"+bridgeBits)
-		n.enableSMBBeforeItIsInstalled()
+		n.enableSMBBeforeItIsInstalled(installSamba)
 		smbclient := n.createSMBShare()
 		n.mustSucceed(smbclient("put /etc/passwd file"))
 		n.changeProtocols()
@@ -66,17 +69,26 @@ func TestClusterSettings(t *testing.T) {
 		n.waitUntil(time.Minute, "the share is served without n3", func(context.Context) (bool, error) {
 			return smbclient("get file /dev/null") == nil, nil
 		})
-		n.expectOutput("protocol list", 0, `smb +n1:applied n2:applied n3:unknown`)
+		n.expectOutput("protocol list", 0, `smb +- +n1:applied n2:applied n3:unknown`)
 	})
 }
 
-func (n *networkCluster) enableSMBBeforeItIsInstalled() {
-	smbd, err := exec.LookPath("smbd")
+// hideProgram covers a program with a copy that is not executable until the result is called.
+func (n *networkCluster) hideProgram(name string) (install func()) {
+	path, err := exec.LookPath(name)
 	n.mustSucceed(err)
-	n.mustSucceed(syscall.Mount("/dev/null", smbd, "", syscall.MS_BIND, ""))
+	program, err := os.ReadFile(path)
+	n.mustSucceed(err)
+	cover := filepath.Join(n.t.TempDir(), name)
+	n.mustSucceed(os.WriteFile(cover, program, 0o600))
+	n.mustSucceed(syscall.Mount(cover, path, "", syscall.MS_BIND, ""))
+	return func() { n.mustSucceed(os.Chmod(cover, 0o755)) }
+}
+
+func (n *networkCluster) enableSMBBeforeItIsInstalled(install func()) {
 	n.expectOutput("protocol enable smb", exitPrecondition, `n1:failed n2:failed n3:file.*apt-get install samba.*not in effect on n1, n2`)
-	n.mustSucceed(syscall.Unmount(smbd, 0))
-	n.awaitOutput("protocol list", `smb +n1:applied n2:applied n3:file`)
+	install()
+	n.awaitOutput("protocol list", `smb +- +n1:applied n2:applied n3:file`)
 	n.expectOutput("config show --node n1", 0, `smb.ignore_size +false +default`)
 	n.expectOutput("config show --node n3", 0, `smb.ignore_size +true +file`)
 }
@@ -116,7 +128,6 @@ func (n *networkCluster) poolName() string {
 }
 
 func (n *networkCluster) addRepository() {
-	n.mustSucceed(syscall.Mount("tmpfs", "/mnt", "tmpfs", 0, ""))
 	n.mustSucceed(os.Symlink("/etc", "/mnt/link"))
 	n.mustSucceed(os.MkdirAll("/mnt/photos/2020", 0o755))
 	n.expectOutput("repository add nas /mnt/link/cairn", exitUsage, `is a link to /etc`)

@@ -20,7 +20,8 @@ import (
 // Machine returns checks for problems that do not prevent a start but cause failures later: kernel
 // modules, resource limits, space for the state, and clock synchronization.
 func Machine(config node.Config) []Check {
-	config, _ = config.WithAddedPools() // Server reports the error.
+	config, _ = config.WithAddedPools()       // Server reports the error.
+	config, _ = config.WithClusterProtocols() // The server replaces a damaged copy.
 	checks := []Check{
 		{"open files", func(context.Context) Finding { return checkOpenFileLimit(config.DataDir) }},
 		{"space for state", func(context.Context) Finding { return checkFreeSpaceForRaftState(config.DataDir) }},

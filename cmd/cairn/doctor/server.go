@@ -28,6 +28,7 @@ func Server(config node.Config) []Check {
 		{"data directory", func(context.Context) Finding { return checkDataDir(config) }},
 		{"certificate", func(context.Context) Finding { return checkCertificate(config.HTTPS) }},
 	}
+	config, _ = config.WithClusterProtocols() // The server replaces a damaged copy.
 	config, err := config.WithAddedPools()
 	if errors.Is(err, cairn.ErrCorrupt) { // checkDataDir reports a directory that cannot be read.
 		checks = append(checks, Check{"added pools", func(context.Context) Finding { return problemFinding("%s", errorTextWithoutSentinel(err)) }})

@@ -74,7 +74,9 @@ func requiredModules(config Config) (names []string) {
 func LoadModules(ctx context.Context, config Config) error {
 	ctx, cancel := context.WithTimeout(ctx, modprobeTimeout)
 	defer cancel()
-	config, _ = config.WithAddedPools() // The server reports the error.
+	// The server reports these errors.
+	config, _ = config.WithAddedPools()
+	config, _ = config.WithClusterProtocols()
 	if optional := OptionalModules(config); len(optional) > 0 {
 		// The node works without them, and the notes of its pools name what is missing.
 		_, _ = tool.NewMachine().Run(ctx, tool.Cmd{Name: "modprobe", Args: append([]string{"-a"}, optional...)})

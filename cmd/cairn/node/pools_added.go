@@ -144,6 +144,3 @@ func (c Config) withPools(added []poolSettings) Config {
 	}
 	return c
 }
-
-// AddedPools returns the pools that commands have added, as opposed to the configuration file.
-func (n *Node) AddedPools() []PoolConfig { return Config{}.withPools(n.pools.added()).Pools }

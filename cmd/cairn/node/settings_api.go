@@ -70,9 +70,10 @@ type configService struct {
 
 func (s configService) ReadConfig(context.Context, *peerv1.ReadConfigRequest) (*peerv1.ReadConfigResponse, error) {
 	n := s.node
-	config, served := *n.live.Load(), n.served().config
+	added := n.pools.added()
+	config, served := n.live.Load().withPools(added), n.served().config
 	config.NFS, config.SMB, config.NBD, config.ISCSI = served.NFS, served.SMB, served.NBD, served.ISCSI
-	lister := valueLister{settings: n.settings.allInEffect(), defaults: documentedDefaults()}
+	lister := valueLister{settings: n.settings.allInEffect(), added: added, defaults: documentedDefaults()}
 	config.Backups = make(map[string]BackupConfig)
 	maps.Copy(config.Backups, n.config.Backups)
 	for _, row := range n.savedRepositories() {
@@ -107,6 +108,7 @@ func documentedDefaults() map[string]string {
 // valueLister lists the values of a configuration with their sources.
 type valueLister struct {
 	settings map[string]*cairn.Setting // the sections that come from the cluster
+	added    []poolSettings
 	defaults map[string]string
 	values   []*pb.ConfigValue
 }
@@ -161,6 +163,8 @@ func (l *valueLister) add(key, docKey string, v reflect.Value) {
 		value.Value, value.Source = initial, "default"
 	case setting != nil || value.GetValue() == initial:
 		value.Source = "default"
+	case slices.ContainsFunc(l.added, func(p poolSettings) bool { return key == "pool."+p.Name+strings.TrimPrefix(docKey, "pool") }):
+		value.Source = "command"
 	case docKey == "webhook.url" || docKey == "log.traces": // A URL may have a token in it.
 		value.Value = "(hidden)"
 	}

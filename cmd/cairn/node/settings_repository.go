@@ -105,7 +105,7 @@ func (n *Node) checkRepositoryDir(location string) error {
 	if nfs := n.config.NFS; nfs != nil {
 		taken = append(taken, nfs.Root)
 	}
-	for _, pool := range slices.Concat(n.live.Load().Pools, n.AddedPools()) {
+	for _, pool := range n.config.withPools(n.pools.added()).Pools {
 		taken = append(taken, pool.Path)
 	}
 	for _, other := range taken {

@@ -55,21 +55,21 @@ func loadSettings(dataDir string) (*settingStore, error) {
 
 // WithClusterProtocols returns the configuration with the protocols that the node has got from its
 // cluster.
-func WithClusterProtocols(config Config) (Config, error) {
-	store, err := loadSettings(config.DataDir)
+func (c Config) WithClusterProtocols() (Config, error) {
+	store, err := loadSettings(c.DataDir)
 	if err != nil {
-		return config, err
+		return c, err
 	}
 	for _, protocol := range cairn.SettingProtocols() {
-		if row := store.saved(string(protocol)); row != nil && !config.hasSection(row.Section) {
-			next, err := config.withProtocol(row)
+		if row := store.saved(string(protocol)); row != nil && !c.hasSection(row.Section) {
+			next, err := c.withProtocol(row)
 			if err != nil {
-				return config, err
+				return c, err
 			}
-			config = next
+			c = next
 		}
 	}
-	return config, nil
+	return c, nil
 }
 
 func (s *settingStore) savedRows() map[string]savedSetting {

@@ -66,14 +66,14 @@ func TestSavedProtocolsYieldToTheFile(t *testing.T) {
 	}
 	want := file
 	want.NFS = &NFSConfig{Server: NFSGanesha, Grace: "3s"}
-	if got, err := WithClusterProtocols(file); err != nil || !reflect.DeepEqual(got, want) {
+	if got, err := file.WithClusterProtocols(); err != nil || !reflect.DeepEqual(got, want) {
 		t.Errorf("got %+v, %v; want %+v", got, err, want)
 	}
 
 	if err := os.WriteFile(filepath.Join(file.DataDir, settingsFile), []byte("{"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := WithClusterProtocols(file); err == nil {
+	if _, err := file.WithClusterProtocols(); err == nil {
 		t.Error("a damaged file counts as empty")
 	}
 }
