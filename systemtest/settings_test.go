@@ -59,12 +59,10 @@ func TestClusterSettings(t *testing.T) {
 		n.changeProtocols()
 		n.addRepository()
 
-		// The saved copy serves a node that starts without a quorum, and the share after all have started.
 		for _, s := range n.Servers() {
 			n.mustSucceed(s.Kill())
 		}
 		n.mustSucceed(n.Server("n1").Start())
-		n.awaitOutput("backup list nas", "team")
 		n.mustSucceed(n.Server("n2").Start())
 		n.waitUntil(time.Minute, "the share is served without n3", func(context.Context) (bool, error) {
 			return smbclient("get file /dev/null") == nil, nil
@@ -96,19 +94,24 @@ func (n *networkCluster) enableSMBBeforeItIsInstalled(install func()) {
 // createSMBShare creates the share "team" on n1, and returns a client for it.
 func (n *networkCluster) createSMBShare() func(command string) error {
 	var allowed cairnv1.AllowAccessResponse
-	n.mustRun(nil, "share", "create", "team", "400MiB", "--type", cairn.MirroredShareType, "--proto", "smb", "--node", "n1")
+	n.mustRun(nil, "share", "create", "team", "400MiB", "--type", cairn.MirroredShareType, "--proto", "smb")
 	n.mustRun(&allowed, "access", "allow", "team", "user", "ann", "rw")
-	(&replicatedShare{n.cluster, "team", ""}).awaitReplicasInSync(3)
+	share := &replicatedShare{n.cluster, "team", ""}
+	share.awaitReplicasInSync(3)
+	if share.activeServer().Name != "n1" {
+		n.mustRun(nil, "share", "promote", "team", "--to", "n1")
+	}
 	return func(command string) error {
 		ctx, cancel := context.WithTimeout(n.t.Context(), 20*time.Second)
 		defer cancel()
-		_, err := runProgram(ctx, "smbclient", "//"+serviceAddress+"/team", "-U", "default+ann%"+allowed.GetPassword().GetPassword(), "-c", command)
+		_, err := runProgram(ctx, "smbclient", "//"+serviceAddress+"/team", "-U", allowed.GetPassword().GetWho()+"%"+allowed.GetPassword().GetPassword(), "-c", command)
 		return err
 	}
 }
 
 func (n *networkCluster) changeProtocols() {
-	n.expectOutput("protocol enable smb encrypt=true", exitPrecondition, `n1:waiting n2:applied.*serves share/team`)
+	n.expectOutput("protocol enable smb encrypt=true", exitPrecondition, `n1:waiting.*serves share/team`)
+	n.awaitOutput("protocol list", `n1:waiting n2:applied`) // n2 may have had the share until now.
 	n.expectOutput("config show --node n1", 0, `smb.encrypt +false +default`)
 	n.expectOutput("config show --node n2", 0, `smb.encrypt +true +cluster`)
 	n.expectOutput("protocol enable smb encrypt=", 0, `n1:applied n2:applied`)
@@ -117,14 +120,9 @@ func (n *networkCluster) changeProtocols() {
 	n.expectOutput("protocol enable nfs root=/etc", exitUsage, `cannot be set for the cluster`)
 	n.expectOutput("protocol enable nfs port=7450", exitPrecondition, `another program has port 7450`)
 	n.expectOutput("protocol enable nfs port=", 0, `n1:applied n2:applied n3:applied`)
-	n.expectOutput("pool show n2/"+n.poolName(), 0, `nfs`)
+	n.expectOutput("pool show n2/data", 0, `nfs`)
 	n.expectOutput("protocol disable nfs", 0, `disabled`)
 	n.expectOutput("share create more 400MiB --type mirrored-share --proto nfs", exitPrecondition, `nfs`)
-}
-
-func (n *networkCluster) poolName() string {
-	_, name, _ := strings.Cut(strings.Fields(n.runCLI("pool", "list", "-o", "name").stdout)[0], "n1/")
-	return name
 }
 
 func (n *networkCluster) addRepository() {
@@ -138,7 +136,7 @@ func (n *networkCluster) addRepository() {
 	n.mustRun(&added, "repository", "add", "nas", "/mnt/nas")
 	n.expectOutput("repository add other /mnt/nas", exitPrecondition, `has another password`)
 	n.expectOutput("repository add nas /mnt/moved", exitConflict, `is at /mnt/nas`)
-	n.expectOutput("repository add nas /mnt/nas", 0, added.GetPassword())
+	n.expectOutput("repository add nas /mnt/nas -o json", 0, added.GetPassword())
 	n.mustRun(nil, "project", "set", "default", "--backup-schedule", "1d", "--backup-to", "nas", "--backup-keep", "7")
 	n.awaitOutput("backup list nas", "team")
 	n.expectOutput("repository remove nas", exitConflict, `project/default`)

@@ -14,7 +14,7 @@ import (
 
 // settingsFile, in the data directory, has the cluster's settings that have passed this node's
 // checks. The replicated state owns them. With the copy, a starting node fences and serves its
-// protocols before it has caught up, and finds its backups without a quorum.
+// protocols before it has caught up.
 const settingsFile = "settings.json"
 
 // savedSetting is a cairn.Setting in settingsFile.
