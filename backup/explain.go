@@ -60,7 +60,7 @@ func (r *Repository) translateResticError(err error) error {
 	case code == exitMissing && r.PasswordFile == "":
 		return missingError{fmt.Errorf("repository %s: does not exist at %s on node %s; mount the same storage there on every node: %w", r.Name, r.Location, r.Node, cairn.ErrPrecondition)}
 	case code == exitPassword && r.PasswordFile == "":
-		return fmt.Errorf("repository %s: %s has another password; give that to cairn repository add: %w", r.Name, r.Location, cairn.ErrPrecondition)
+		return fmt.Errorf("repository %s: %s has another password; add the repository with that one: %w", r.Name, r.Location, cairn.ErrPrecondition)
 	case code == exitMissing:
 		return fmt.Errorf("repository %s: does not exist at %s; if it did before, mount its disk; otherwise create it with `restic --repo '%[2]s' --password-file '%s' init` on node %s: %w",
 			r.Name, r.Location, r.PasswordFile, r.Node, cairn.ErrPrecondition)

@@ -69,7 +69,7 @@ func (s *Store) openRepository(name string, report func(done, total int64)) (*Re
 	r, ok := all[name]
 	if !ok {
 		known := cmp.Or(strings.Join(slices.Sorted(maps.Keys(all)), ", "), "none")
-		return nil, fmt.Errorf("repository %s: is not in the configuration of node %s; it has %s; an administrator can add it with cairn repository add: %w",
+		return nil, fmt.Errorf("repository %s: is not in the configuration of node %s; it has %s; an administrator can add the repository: %w",
 			name, s.Node, known, cairn.ErrPrecondition)
 	}
 	if report != nil {
