@@ -28,7 +28,13 @@ func TestPoolIsAddedAndRemovedWhileNodeRuns(t *testing.T) {
 			return strings.Contains(out.stdout+out.stderr, text), nil
 		})
 	}
-	waitFor("would add", "pool", "add", "n1/second", disk, "--dry-run")
+	waitForDryRun := func() {
+		t.Helper()
+		c.waitUntil(20*time.Second, "the node to accept the pool", func(context.Context) (bool, error) {
+			return c.runCLI("pool", "add", "n1/second", disk, "--dry-run").code == 0, nil
+		})
+	}
+	waitForDryRun()
 	if _, err := os.Stat(disk); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("the dry run created the directory: %v", err)
 	}
@@ -56,14 +62,14 @@ func TestPoolIsAddedAndRemovedWhileNodeRuns(t *testing.T) {
 	waitFor("has orphans (1)", "pool", "remove", "n1/second")
 	c.mustSucceed(os.RemoveAll(replicas[0]))
 	c.mustSucceed(os.WriteFile(filepath.Join(disk, "notes"), nil, 0o600))
-	c.mustRun(nil, "pool", "remove", "n1/second")
+	c.mustRunForOutput("pool", "remove", "n1/second")
 	if _, err := os.Stat(filepath.Join(disk, "notes")); err != nil {
 		t.Errorf("the removal deleted a file: %v", err)
 	}
 	c.mustRun(nil, "pool", "add", "n1/second", disk) // The removal has released the directory's lock.
-	c.mustRun(nil, "pool", "remove", "n1/second")
+	c.mustRunForOutput("pool", "remove", "n1/second")
 
 	restart(func() error { return nil })
-	waitFor("would add", "pool", "add", "n1/second", disk, "--dry-run")
+	waitForDryRun()
 	c.runCLI("pool", "show", "n1/second").expectFailure(t, exitNotFound, "n1/second")
 }

@@ -99,6 +99,9 @@ func (d *disks) discoverGroupDisks(o *op) ([]string, error) {
 	return found, nil
 }
 
+// LocalDisks returns the paths of this machine's own disks and partitions. None is a user's volume.
+func LocalDisks() ([]string, error) { return listLocalDisks("/sys") }
+
 // listLocalDisks returns the disks and partitions that are local hardware, as opposed to devices
 // served by this or another machine. It reads only sysfs.
 func listLocalDisks(sys string) ([]string, error) {

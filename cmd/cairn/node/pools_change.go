@@ -13,6 +13,7 @@ import (
 	"github.com/cairn-storage/cairn/actors/replica"
 	"github.com/cairn-storage/cairn/cluster/pools"
 	"github.com/cairn-storage/cairn/cmd/cairn/internal/newpool"
+	"github.com/cairn-storage/cairn/drivers/lvm"
 	"github.com/cairn-storage/cairn/drivers/tool"
 	"github.com/cairn-storage/cairn/fsm"
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
@@ -145,7 +146,7 @@ func (m poolManager) add(ctx, serving context.Context, want poolSettings, device
 }
 
 func (m poolManager) newChecker(id cairn.PoolID) newpool.Checker {
-	checker := newpool.Checker{Pool: id, DataDir: m.config.DataDir, Repositories: map[string]string{}, Runner: tool.NewMachine()}
+	checker := newpool.Checker{Pool: id, DataDir: m.config.DataDir, Repositories: map[string]string{}, Runner: tool.NewMachine(), LocalDisks: lvm.LocalDisks}
 	for _, p := range m.pools.current() {
 		s := m.findPoolSettings(p.Config.Name)
 		checker.Others = append(checker.Others, newpool.Other{Name: s.Name, Driver: s.Driver, Location: s.Storage.Location, IsMissing: p.MissingDiskError() != nil})

@@ -9,6 +9,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"github.com/google/uuid"
@@ -34,11 +35,11 @@ func (c Checker) checkFormat(ctx context.Context, path, device string) error {
 	if err := checkEmpty(path); err != nil {
 		return err
 	}
-	return cmp.Or(checkBlank(ctx, c.Runner, device), checkInstalled("mkfs.btrfs", "btrfs-progs"))
+	return cmp.Or(c.checkBlank(ctx, device), checkInstalled("mkfs.btrfs", "btrfs-progs"))
 }
 
 // checkBlank returns an error unless a device is known to be unused and without a signature.
-func checkBlank(ctx context.Context, run tool.Runner, device string) error {
+func (c Checker) checkBlank(ctx context.Context, device string) error {
 	var st unix.Stat_t
 	if err := unix.Stat(device, &st); err != nil {
 		return reject(device, "%v; name a disk of the node, as lsblk shows it", err)
@@ -46,7 +47,7 @@ func checkBlank(ctx context.Context, run tool.Runner, device string) error {
 	if !filepath.IsAbs(device) || st.Mode&unix.S_IFMT != unix.S_IFBLK {
 		return reject(device, "is not the absolute path of a block device; name a disk such as /dev/sdb")
 	}
-	if err := checkKernelUse(device, fmt.Sprintf("/sys/dev/block/%d:%d", unix.Major(st.Rdev), unix.Minor(st.Rdev))); err != nil {
+	if err := c.checkKernelUse(device, fmt.Sprintf("/sys/dev/block/%d:%d", unix.Major(st.Rdev), unix.Minor(st.Rdev))); err != nil {
 		return err
 	}
 	// The exclusive open fails for a device that is mounted in any namespace, or is swap space.
@@ -68,7 +69,7 @@ func checkBlank(ctx context.Context, run tool.Runner, device string) error {
 	if err != nil {
 		return reject(device, "is too small or cannot be read (%v); choose another disk", err)
 	}
-	out, err := run.Run(ctx, tool.Cmd{Name: "wipefs", Args: []string{"--no-act", "--noheadings", "--output", "TYPE", device}})
+	out, err := c.Runner.Run(ctx, tool.Cmd{Name: "wipefs", Args: []string{"--no-act", "--noheadings", "--output", "TYPE", device}})
 	switch found := strings.Fields(string(out.Stdout)); {
 	case err != nil:
 		return fmt.Errorf("%s: cannot search it for signatures, so it is not formatted: %w", device, err)
@@ -81,16 +82,19 @@ func checkBlank(ctx context.Context, run tool.Runner, device string) error {
 }
 
 // checkKernelUse inspects the directory of a device in sysfs.
-func checkKernelUse(device, sys string) error {
+func (c Checker) checkKernelUse(device, sys string) error {
 	sys, err := filepath.EvalSymlinks(sys)
 	if err != nil {
 		return err
 	}
-	// A user's volume need not have a signature, and need not be open.
-	for _, prefix := range []string{"dm-", "nbd", "zd"} {
-		if strings.HasPrefix(filepath.Base(sys), prefix) {
-			return reject(device, "is a logical volume, which may hold a user's data; choose a disk, or format and mount this one yourself")
-		}
+	local, err := c.LocalDisks()
+	if err != nil {
+		return err
+	}
+	// A user's volume need not have a signature, and need not be open. Cairn's own loop devices
+	// always have a file system.
+	if name := filepath.Base(sys); !slices.Contains(local, "/dev/"+name) && !strings.HasPrefix(name, "loop") {
+		return reject(device, "is not a local disk, so it may be a user's volume; choose another, or format and mount it yourself")
 	}
 	entries, err := os.ReadDir(sys)
 	if err != nil {

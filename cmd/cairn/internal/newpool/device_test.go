@@ -8,12 +8,12 @@ import (
 )
 
 func TestOnlyBlankDevicesAreAccepted(t *testing.T) {
-	machine := tool.NewMachine()
+	c := Checker{Runner: tool.NewMachine(), LocalDisks: localDisks}
 	blank, formatted := disktest.Device(t, t.TempDir(), 16<<20), disktest.Formatted(t, "ext4")
-	expect(t, checkBlank(t.Context(), machine, blank), "")
-	expect(t, checkBlank(t.Context(), transcript{}, blank), "cannot search it")
-	expect(t, checkBlank(t.Context(), machine, t.TempDir()), "block device")
-	expect(t, checkBlank(t.Context(), machine, formatted), "has a signature (ext4)")
+	expect(t, c.checkBlank(t.Context(), blank), "")
+	expect(t, Checker{Runner: transcript{}, LocalDisks: localDisks}.checkBlank(t.Context(), blank), "cannot search it")
+	expect(t, c.checkBlank(t.Context(), t.TempDir()), "block device")
+	expect(t, c.checkBlank(t.Context(), formatted), "has a signature (ext4)")
 	disktest.Mount(t, formatted)
-	expect(t, checkBlank(t.Context(), machine, formatted), "is mounted")
+	expect(t, c.checkBlank(t.Context(), formatted), "is mounted")
 }

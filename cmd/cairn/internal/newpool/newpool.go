@@ -48,6 +48,8 @@ type Checker struct {
 	// Repositories holds the locations of backup repositories, by name.
 	Repositories map[string]string
 	Runner       tool.Runner
+	// LocalDisks returns the node's own disks. Any other device may be a user's volume.
+	LocalDisks func() ([]string, error)
 }
 
 // Check returns an error unless the location is empty or has this pool's ownership tag, and is apart
@@ -151,13 +153,13 @@ func (c Checker) checkVolumeGroup(ctx context.Context, location string) error {
 	if err := c.checkApart("lvm", location); err != nil {
 		return err
 	}
-	out, err := c.Runner.Run(ctx, tool.Cmd{Name: "lvm", Args: []string{"lvs", "--readonly", "--noheadings", "--separator", "|", "-o", "lv_name,pool_lv,lv_tags,vg_tags", group}})
+	out, err := c.listLogicalVolumes(ctx, group)
 	if err != nil {
 		return err
 	}
 	isTagged := func(tags string) bool { return slices.Contains(strings.Split(tags, ","), "cairn.pool="+string(c.Pool)) }
 	exists, foreign := !isThin, ""
-	for line := range strings.Lines(string(out.Stdout)) {
+	for line := range strings.Lines(out) {
 		fields := strings.Split(strings.TrimSpace(line), "|")
 		if len(fields) != 4 {
 			return fmt.Errorf("lvs: unexpected line %q: %w", line, cairn.ErrNotSupported)
@@ -178,4 +180,24 @@ func (c Checker) checkVolumeGroup(ctx context.Context, location string) error {
 		return reject(location, "contains the logical volume %s; choose an empty group or thin pool", foreign)
 	}
 	return nil
+}
+
+// listLogicalVolumes reads only local disks, as the driver does. LVM would otherwise find the groups
+// of guests, and hang on a volume that this node serves.
+func (c Checker) listLogicalVolumes(ctx context.Context, group string) (string, error) {
+	disks, err := c.LocalDisks()
+	if err != nil {
+		return "", err
+	}
+	notFound := reject(group, "is not a volume group on the node's local disks; create it, or configure its disks in the node's file")
+	if len(disks) == 0 {
+		return "", notFound
+	}
+	out, err := c.Runner.Run(ctx, tool.Cmd{Name: "lvm", Args: []string{
+		"lvs", "--devices", strings.Join(disks, ","), "--readonly", "--noheadings", "--separator", "|", "-o", "lv_name,pool_lv,lv_tags,vg_tags", group,
+	}})
+	if exit, ok := errors.AsType[*tool.ExitError](err); ok && strings.Contains(string(exit.Stderr), `" not found`) {
+		return "", notFound
+	}
+	return string(out.Stdout), err
 }

@@ -82,6 +82,10 @@ func TestIsSystemDirectory(t *testing.T) {
 	}
 }
 
+func localDisks() ([]string, error) {
+	return []string{"/dev/sda", "/dev/sdb", "/dev/sdc", "/dev/sdd"}, nil
+}
+
 // transcript maps the end of a command line to its output. Any other command fails.
 type transcript map[string]string
 
@@ -98,13 +102,14 @@ func TestCheckDatasetAndVolumeGroup(t *testing.T) {
 	root := createTree(t, map[string]string{"data/": "", "tank/home/file": "", "tank/old/": ""})
 	c := Checker{Pool: "n1/new", DataDir: root + "/data", Others: []Other{
 		{Name: "old", Driver: "zfs", Location: "tank/old"}, {Name: "thin", Driver: "lvm", Location: "vg/taken"},
-	}, Runner: transcript{
+	}, LocalDisks: localDisks, Runner: transcript{
 		"mountpoint tank": root + "/tank\tdefault\n", "cairn:pool tank": "-\t-\n", "volume tank": "tank\ntank/old\n",
 		"mountpoint tank/old":  root + "/tank/old\tdefault\n",
 		"mountpoint tank/home": root + "/tank/home\tdefault\n", "cairn:pool tank/home": "-\t-\n", "volume tank/home": "tank/home\n",
 		"mountpoint tank/own": root + "/tank/home\tlocal\n", "cairn:pool tank/own": "n1/new\tlocal\n",
 		"mountpoint rpool": "none\tlocal\n", "cairn:pool rpool": "-\t-\n", "volume rpool": "rpool\nrpool/ROOT\n",
-		"vg_tags blank": "", "vg_tags system": "  root|||\n", "vg_tags own": "  r1|||cairn.pool=n1/new\n",
+		"--devices /dev/sda,/dev/sdb,/dev/sdc,/dev/sdd --readonly --noheadings --separator | -o lv_name,pool_lv,lv_tags,vg_tags blank": "",
+		"vg_tags system": "  root|||\n", "vg_tags own": "  r1|||cairn.pool=n1/new\n",
 		"vg_tags vg": "  root|||\n  empty|||\n  used|||\n  vm|used||\n  own||cairn.pool=n1/new|\n  r1|own||\n",
 	}}
 	for name, tt := range map[string]struct{ driver, location, want string }{
@@ -131,7 +136,9 @@ func TestCheckDatasetAndVolumeGroup(t *testing.T) {
 
 func TestCheckKernelUse(t *testing.T) {
 	sys := createTree(t, map[string]string{"sda/holders/": "", "sdb/holders/": "", "sdb/sdb1/": "", "sdc/holders/md0/": "", "dm-3/holders/": "", "sdd/": ""})
-	for device, want := range map[string]string{"sda": "", "sdb": "partition sdb1", "sdc": "used by md0", "dm-3": "logical volume", "sdd": "holders"} {
-		t.Run(device, func(t *testing.T) { expect(t, checkKernelUse(device, filepath.Join(sys, device)), want) })
+	for device, want := range map[string]string{"sda": "", "sdb": "partition sdb1", "sdc": "used by md0", "dm-3": "not a local disk", "sdd": "holders"} {
+		t.Run(device, func(t *testing.T) {
+			expect(t, Checker{LocalDisks: localDisks}.checkKernelUse(device, filepath.Join(sys, device)), want)
+		})
 	}
 }
