@@ -55,6 +55,7 @@ machine() {
   mkdir "$root"
   tar -C "$root" -xf "$store/$2.tar"
   : >"$root/etc/machine-id"
+  echo "$name" >"$root/etc/hostname"
   cp "$deb" "$root/root"
   # In a shared cgroup, each systemd would treat the other machines' units as its own.
   # The name is the same in both hierarchies, or systemd-nspawn would create a third cgroup.
@@ -67,6 +68,17 @@ machine() {
       --link-journal=no --capability=CAP_IPC_LOCK,CAP_NET_ADMIN --system-call-filter='open_by_handle_at quotactl quotactl_fd' "${@:3}"
   ) </dev/null >"$work/$name.console" 2>&1 &
   await "$name to boot" has_booted "$name" $!
+}
+
+# storage_machine NAME BRIDGE ADDRESS [OPTION...] boots storage.tar in its own network namespace,
+# which service addresses and file servers need.
+storage_machine() {
+  ip netns add "$1"
+  ip link add "$1" master "$2" up type veth peer name eth0 netns "$1"
+  ip -n "$1" address add "$3" dev eth0
+  ip -n "$1" link set eth0 up
+  machine "$1" storage --network-namespace-path "/run/netns/$1" --bind /dev/fuse --bind /dev/loop-control "${@:4}"
+  on "$1" <<<'for n in {0..255}; do mknod -m 600 "/dev/loop$n" b 7 "$n"; done' # a container has no devtmpfs
 }
 
 # try NAME runs commands from stdin on a machine until one fails. It writes their output to $output.

@@ -3,12 +3,13 @@
 
 # page MARK prints the manual's code blocks that are tagged with MARK.
 page() {
-  awk -v mark="$1" '/^<!-- install:/ { on = index($0 " ", " " mark " ") } /^```/ { code = !code; on = on && code; next } code && on' docs/operations/{install,disaster,ca,monitoring}.md
+  awk -v mark="$1" '/^<!-- install:/ { on = index($0 " ", " " mark " ") } /^```/ { code = !code; on = on && code; next } code && on' docs/operations/{install,nodes,disaster,ca,monitoring}.md
 }
 
 # joins NUMBER boots another machine and joins it to the cluster.
 joins() {
   machine "n$1" clean
+  page token | on n1
   cp "$work/n1/root/token" "$work/n$1/root"
   { page one | sed -n 's/^apt-get install/& -y/p' && page two; } | sed "s/n1/n$1/; s/10\.0\.0\.1/10.0.0.$1/" | on "n$1"
 }
@@ -26,7 +27,6 @@ on n1 <<<'cairn share create docs --size 1MiB; cairn --version; test "$(stat -c 
 
 step "two more machines"
 joins 2
-on n1 <<<'cairn node token create --name n3 > token'
 joins 3
 up 3
 
@@ -65,7 +65,7 @@ step "all data directories are lost"
 on n1 <<<'systemctl stop cairn; rm -r /var/lib/cairn'
 saved=$(cd "$work/n1/mnt/backup" && ls)
 page restore | sed "s/berlin-[^ ]*\.cairn/$saved/; s/--node/--yes --passphrase-file \/etc\/cairn\/passphrase --node/; s/^export/# &/" | on n1
-on n1 <<<'install -m 600 /var/lib/cairn-restored.toml ~/.config/cairn/config.toml'
+on n1 <<<'install -D -m 600 /var/lib/cairn-restored.toml ~/.config/cairn/config.toml'
 for name in n2 n3; do
   page rejoin | sed -n "s/ *# on n1$//p" | sed "s/n2/$name/" | on n1
   cp "$work/n1/root/token" "$work/$name/root"

@@ -1,17 +1,11 @@
 # shellcheck shell=bash disable=SC2154 # machines.sh sets the variables
 # Part of the package test: three machines with plain directories serve a member's mirrored shares.
 
-# Service addresses and file servers need a network namespace for each machine.
 step "three machines with Ganesha and Samba"
 ip link add lan up type bridge
 for n in 1 2 3; do
-  ip netns add "m$n"
-  ip link add "m$n" master lan up type veth peer name eth0 netns "m$n"
-  ip -n "m$n" address add "10.1.0.$n/24" dev eth0
-  ip -n "m$n" link set eth0 up
-  machine "m$n" storage --network-namespace-path "/run/netns/m$n" --bind /dev/fuse --bind /dev/loop-control
+  storage_machine "m$n" lan "10.1.0.$n/24"
   on "m$n" <<END
-for n in {0..255}; do mknod -m 600 "/dev/loop\$n" b 7 "\$n"; done # a container has no devtmpfs
 apt-get install -y ./cairn_*.deb
 cat >/etc/cairn/cairn.toml <<TOML
 name = "m$n"

@@ -46,7 +46,6 @@ cp /etc/cairn/cairn.toml good.toml
 echo secret >/etc/cairn/usb.password
 /usr/bin/restic --repo /mnt/usb --password-file /etc/cairn/usb.password init
 cairn cluster init --config /etc/cairn/cairn.toml --patience 5
-install -D -m 600 /var/lib/cairn-admin.toml ~/.config/cairn/config.toml
 systemctl enable --now cairn
 head -c 1000 /dev/urandom >data
 

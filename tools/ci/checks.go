@@ -90,7 +90,7 @@ func suites(t *tree) []suite {
 		{check{name: "bench", args: []string{"bench-check"}, retry: retryAll}, 1, []string{server, "bench", "docs/performance.md"}},
 		{check{name: "packages", args: []string{"packages-test"}, retry: retryAll, isScript: true}, 1, []string{
 			server, "LICENSE", "cmd/cairn-demo", "deploy/packages", "deploy/monitoring",
-			"docs/operations/install.md", "docs/operations/disaster.md", "docs/operations/ca.md", "docs/operations/monitoring.md",
+			"docs/tutorial.md", "docs/operations/install.md", "docs/operations/nodes.md", "docs/operations/disaster.md", "docs/operations/ca.md", "docs/operations/monitoring.md",
 		}},
 		{check{name: "kubernetes", args: []string{"test-kubernetes"}, prepare: "kubernetes-tools", retry: retryAll}, 1, []string{server, "LICENSE", "deploy/kubernetes", "docs/kubernetes.md"}},
 	}
