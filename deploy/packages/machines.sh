@@ -6,9 +6,10 @@ work=$(mktemp -d)
 output=$work/output
 declare -A init=() # process ID of each machine's systemd
 cgroups=()
+disks=()
 
 cleanup() {
-  local status=$? name job group
+  local status=$? name job group dir
   for name in "${!init[@]}"; do
     ((status == 0)) || { echo "--- journal of $name" && nsenter -a -t "${init[$name]}" journalctl -u 'cairn*' -n 25 --no-pager; } >&2 || true
     kill -KILL "${init[$name]}" 2>/dev/null || true
@@ -16,7 +17,7 @@ cleanup() {
   for job in $(jobs -p); do kill "$job" 2>/dev/null || true; done # machines that are still booting
   wait
   for group in "${cgroups[@]}"; do find "$group" -depth -type d -delete || true; done
-  [[ ! -d $work/btrfs ]] || umount "$work/btrfs" || true
+  for dir in "${disks[@]}"; do umount "$dir" || true; done
   rm -rf --one-file-system "$work"
 }
 trap cleanup EXIT
@@ -32,6 +33,15 @@ await() {
     ((SECONDS < end)) || { cat "$work/awaited" >&2 && die "timed out waiting for $1"; }
     sleep 0.5
   done
+}
+
+# disk NAME SIZE TYPE mounts a new file system at $work/NAME.
+disk() {
+  mkdir "$work/$1"
+  truncate -s "$2" "$work/$1.img"
+  "mkfs.$3" -q "$work/$1.img" >/dev/null
+  mount -o loop "$work/$1.img" "$work/$1"
+  disks+=("$work/$1")
 }
 
 # own_cgroups prints the directories of this process in the hierarchies that systemd manages.

@@ -14,10 +14,12 @@ step "three machines for the $commands commands of the tutorial"
 ip link add office up type bridge
 mkdir "$work/backup"
 for n in 1 2 3; do
-  storage_machine "store$n" office "192.168.10.$n/24" --bind "$work/backup:/mnt/backup"
+  disk "disk$n" 8G ext4 # The health of a pool must not depend on how full this host is.
+  storage_machine "store$n" office "192.168.10.$n/24" --bind "$work/backup:/mnt/backup" --bind "$work/disk$n:/srv"
   # The machines have no network, so Debian's packages are installed already. Installing Samba
   # starts it.
   on "store$n" <<<'systemctl unmask smbd nmbd; systemctl enable --now smbd'
+  echo 'APT::Get::Assume-Yes "true";' >"$work/store$n/etc/apt/apt.conf.d/yes" # answers its prompt
 done
 
 step "the tutorial"
@@ -41,7 +43,7 @@ on store3 <<'END'
 cairn cluster admin
 head -c 4096 /dev/urandom >data
 cat >lib.sh <<'LIB'
-smb() { smbclient //192.168.10.100/docs -U "team+ann%$(cat password)" "$@"; }
+smb() { smbclient //192.168.10.100/team~docs -U "team+ann%$(cat password)" "$@"; }
 is_mirrored() { [[ $(cairn replica list "$1" --project team | grep -cw in_sync) == 2 ]]; }
 is_on_store1() { cairn replica list "$1" --project team | grep -w active | grep -w store1; }
 LIB

@@ -2,10 +2,7 @@
 # Part of the package test: one machine that serves every protocol under the shipped unit.
 
 step "a machine with Samba, Ganesha, tgt and restic"
-mkdir "$work/btrfs"
-truncate -s 512M "$work/btrfs.img"
-mkfs.btrfs -q "$work/btrfs.img" >/dev/null
-mount -o loop "$work/btrfs.img" "$work/btrfs"
+disk btrfs 512M btrfs
 btrfs quota enable "$work/btrfs"
 machine nas storage --bind "$work/btrfs:/mnt/pool" --bind-ro /sys/fs/btrfs --bind /dev/fuse --bind /dev/loop-control
 
