@@ -70,6 +70,6 @@ timeout 120 dd if=data of="$(cat device)" bs=4096 seek=1 oflag=direct conv=fsync
 cairn volume detach db --here --project team
 END
 # 1 and 2 mean degraded and at risk; 3 would mean that the command got no response.
-eventually store2 'code=0; cairn status >status || code=$?; cat status; ((code == 1 || code == 2)); grep store1 status'
+eventually store2 'code=0; cairn status >status || code=$?; cat status; ((code == 1 || code == 2)); grep -q "store1 is down" status'
 cat "$output"
 for name in store2 store3; do on "$name" <<<'systemctl stop cairn'; done
