@@ -57,7 +57,7 @@ func (s *backupService) listAllRepositories(ctx context.Context) (*pb.ListBackup
 		return nil, err
 	}
 	if len(names) == 0 {
-		const warning = "no repository that you may use is configured on this node; an administrator can add a section [backup.NAME] to its configuration"
+		const warning = "no repository that you may use is configured on this node; an administrator can add one"
 		return &pb.ListBackupsResponse{Warnings: []string{warning}}, nil
 	}
 	response := &pb.ListBackupsResponse{}

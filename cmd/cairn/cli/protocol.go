@@ -36,7 +36,8 @@ The keys are those of that section; see cairn.toml(5). Keys that you do not name
 default. The default servers are ganesha and tgt.
 ` + keys.String() + `
 
-New values never interrupt clients: a node that serves shares over the protocol keeps the old ones until it restarts.`,
+New values never interrupt clients: a node that serves shares over the protocol keeps the old ones until they have moved, or
+until it restarts.`,
 		example: `
 cairn protocol enable smb encrypt=true
 cairn protocol enable nfs server=kernel`,

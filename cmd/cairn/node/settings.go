@@ -151,8 +151,10 @@ func (n *Node) applyProtocol(serving, ctx context.Context, group *errgroup.Group
 	switch {
 	case errors.Is(err, cairn.ErrInUse) && row == nil:
 		return waitingError{fmt.Errorf("the node keeps the protocol, because %s; enable it again, or delete that", describeFailure(err))}
-	case errors.Is(err, cairn.ErrInUse):
+	case errors.Is(err, cairn.ErrInUse) && protocol == cairn.ProtocolNBD:
 		return waitingError{fmt.Errorf("the node keeps the old values, because %s; restart the nodes one at a time", describeFailure(err))}
+	case errors.Is(err, cairn.ErrInUse):
+		return waitingError{fmt.Errorf("the node keeps the old values, because %s; move its active replicas to other nodes, or restart it", describeFailure(err))}
 	case err != nil:
 	case row == nil:
 		err = n.settings.save(section, nil)
