@@ -35,6 +35,7 @@ const (
 	CauseRevertDeletes     Cause = "REVERT_DELETES_SNAPSHOTS"
 	CauseQuotaLimit        Cause = "QUOTA_LIMIT"
 	CauseNoPoolFits        Cause = "NO_POOL_FITS"
+	CauseNotServed         Cause = "PROTOCOL_NOT_SERVED"
 	CauseRestoreTooSmall   Cause = "RESTORE_TOO_SMALL"
 	CauseMoving            Cause = "MOVING"
 	CauseSeveralReplicas   Cause = "SEVERAL_REPLICAS"
@@ -81,7 +82,8 @@ func Causes() map[Cause][]string {
 		CauseInGroupSnapshot:   {"group", "snapshot", "project"},
 		CauseRevertDeletes:     {"ids", "names"},
 		CauseQuotaLimit:        {"project", "limit", "needed"},
-		CauseNoPoolFits:        {"size", "type", "protocol"},
+		CauseNoPoolFits:        {"size", "type", "protocol", "obstacle"},
+		CauseNotServed:         {"protocol", "obstacle"},
 		CauseRestoreTooSmall:   {"backup"},
 		CauseMoving:            {"resource", "project"},
 		CauseSeveralReplicas:   {"resource"},

@@ -46,11 +46,11 @@ func (s *Service) newBackupOrRestoreJob(ctx context.Context, id cairn.ShareID, r
 	}
 	view, err := s.Cluster.ReadView(ctx) // Read linearizably: the share may have just been created.
 	if err != nil {
-		return saver.Job{}, fmt.Errorf("share %s: %w", id, err)
+		return saver.Job{}, fmt.Errorf("share or volume %s: %w", id, err)
 	}
 	share := view.Share(id)
 	if share == nil {
-		return saver.Job{}, fmt.Errorf("share %s: %w", id, cairn.ErrNotFound)
+		return saver.Job{}, fmt.Errorf("share or volume %s: %w", id, cairn.ErrNotFound)
 	}
 	return saver.Job{Share: share, Repository: repository, Backup: backup}, nil
 }

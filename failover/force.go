@@ -24,7 +24,7 @@ func (c *Controller) planForcedFailover(ctx context.Context, id cairn.ShareID, t
 	}
 	share := view.Share(id)
 	if share == nil {
-		return fsm.Failover{}, fmt.Errorf("share %q: %w", id, cairn.ErrNotFound)
+		return fsm.Failover{}, fmt.Errorf("share or volume %q: %w", id, cairn.ErrNotFound)
 	}
 	if row := view.Replica(to); share.Restored != 0 && view.CommandVersion() >= fsm.HistoryVersion && (row == nil || row.State != cairn.ReplicaInSync) {
 		return planEndOfRecovery(share, row)
@@ -181,7 +181,7 @@ func activeNode(v *fsm.View, id cairn.ShareID) (cairn.NodeID, error) {
 			return row.Node, nil
 		}
 	}
-	return "", fmt.Errorf("share %q: %w", id, cairn.ErrNotFound)
+	return "", fmt.Errorf("share or volume %q: %w", id, cairn.ErrNotFound)
 }
 
 // eligibleStandbys returns the candidates for a forced failover: the named standby, or all usable

@@ -106,6 +106,8 @@ func commandCases() []commandCase {
 		{role: projectReader, line: "volume show db"},
 		{role: projectMember, line: "volume extend db +16MiB"},
 		{role: projectMember, line: "volume set db owner=ann"},
+		{role: projectMember, line: "volume set-address db auto", code: exitPrecondition},
+		{role: administrator, line: "volume promote db", code: exitPrecondition}, // It has one replica.
 		{role: projectMember, line: "volume attach db --host web1"},
 		{role: projectReader, line: "volume attachments db"},
 		{role: projectMember, line: "volume scrub db", code: exitPrecondition}, // It is not synchronous.

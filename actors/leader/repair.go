@@ -90,7 +90,7 @@ func (l *limiter) placeRepair(ctx context.Context, view *fsm.View, s *cairn.Shar
 		return "", old
 	}
 	if slices.ContainsFunc(view.SharesApartFrom(s), func(other *cairn.Share) bool { return l.placed[other.ID] }) {
-		return "", handover.NewWaitReason(step.Trigger, "", "a share that it must avoid is being placed")
+		return "", handover.NewWaitReason(step.Trigger, "", "a share or volume that it must avoid is being placed")
 	}
 	planner := l.planner()
 	planner.Free = func(id cairn.PoolID) int64 {

@@ -178,7 +178,7 @@ func (p *planner) recordWaitReasonIfManyNodesDown(trigger string) bool {
 		return false
 	}
 	p.setWaitReason(trigger, "too many nodes are down",
-		fmt.Sprintf("%d of %d nodes are down, so only shares whose hosts wait or that have one copy are repaired; start or remove the nodes", down, all))
+		fmt.Sprintf("%d of %d nodes are down, so only volumes and shares whose hosts wait or that have one copy are repaired; start or remove the nodes", down, all))
 	return true
 }
 

@@ -116,6 +116,7 @@ func (p *Planner) Create(v *fsm.View, c *Creation, names Resolver) (fsm.Command,
 	if err != nil {
 		return nil, err
 	}
+	requested := kind
 	kind = c.replaceDefaultType(v, &share, kind)
 	share.Type, share.Format, c.Share.Format = kind.Name, kind.Format, kind.Format
 	old := v.ShareByName(share.Project, share.Format, share.Name)
@@ -147,7 +148,9 @@ func (p *Planner) Create(v *fsm.View, c *Creation, names Resolver) (fsm.Command,
 	if c.Exists = old != nil; c.Exists {
 		return c.buildCommand(share, make([]cairn.PoolID, count)), nil
 	}
-	if err := fsm.CheckVolumeShare(&share, kind); err != nil {
+	if err := fsm.CheckVolumeShare(&share, kind); err != nil && kind != requested {
+		return nil, notServedError(v, share.Protocol, false, fmt.Sprintf("type %s replaces type %s, which no pool serves over %s", kind.Name, requested.Name, share.Protocol), err)
+	} else if err != nil {
 		return nil, err
 	}
 	if origin != nil {
@@ -230,10 +233,13 @@ func explainMissingNodes(v *fsm.View, share *cairn.Share, t *cairn.ShareType, re
 			replicas, share.Type, share.Protocol, nodes, err)
 	case share.Protocol == cairn.ProtocolWebDAV: // No section enables it.
 		return err
-	case len(nodesServing(v, cairn.BuiltInType(cairn.LocalShareType), share.Protocol)) > 0:
-		return fmt.Errorf("no pool serves type %s over %s (use type %s or %s, which work on any pool): %w", t.Name, share.Protocol, cairn.LocalShareType, cairn.MirroredShareType, err)
 	}
-	return fmt.Errorf("no node serves %s (add a section [%[1]s] to a node's configuration): %w", share.Protocol, err)
+	reason, obstacle := explainUnserved(v, share.Protocol, false)
+	if len(nodesServing(v, cairn.BuiltInType(cairn.LocalShareType), share.Protocol)) > 0 {
+		reason += fmt.Sprintf("; the types %s and %s work on any pool", cairn.LocalShareType, cairn.MirroredShareType)
+	}
+	err = fmt.Errorf("no pool serves type %s over %s (%s): %w", t.Name, share.Protocol, reason, err)
+	return cairn.CauseNoPoolFits.Wrap(err, share.Size, t.Name, share.Protocol, obstacle)
 }
 
 // resolveShareType returns the type that a new share names, or the default type of its format.
@@ -247,7 +253,11 @@ func (c *Creation) resolveShareType(v *fsm.View, share *cairn.Share) (*cairn.Sha
 	case kind == nil && builtIn != nil && (v.CommandVersion() < fsm.BuiltInTypesVersion || builtIn.PutsFilesOnVolume() && v.CommandVersion() < fsm.VolumeSharesVersion):
 		return nil, fmt.Errorf("type %s: can be used when every node is upgraded: %w", name, cairn.ErrNotSupported)
 	case kind == nil && (name == cairn.VolumeType || builtIn != nil && builtIn.Format == cairn.FormatBlock && v.FindType(cairn.VolumeType) == nil):
-		return nil, fmt.Errorf("volume %s: no node serves volumes yet; add a section [nbd] or [iscsi] to the configuration of a node with a pool: %w", share.Name, cairn.ErrNotSupported)
+		protocol := cairn.ProtocolNBD
+		if cairn.Protocol(c.Protocol) == cairn.ProtocolISCSI {
+			protocol = cairn.ProtocolISCSI
+		}
+		return nil, notServedError(v, protocol, false, "volume "+share.Name+": no node serves volumes yet", cairn.ErrNotSupported)
 	case kind == nil || !c.AnyType && !kind.IsOfferedTo(share.Project):
 		return nil, fmt.Errorf("type %.60q: %w", name, cairn.ErrNotFound)
 	case share.Format != "" && share.Format != kind.Format:

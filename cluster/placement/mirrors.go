@@ -29,8 +29,9 @@ func checkNodesForMirrors(v *fsm.View, share *cairn.Share, t *cairn.ShareType, r
 	switch {
 	case len(nodes) >= needed:
 		return nil
-	case t.PutsFilesOnVolume() && len(nodes) == 0:
-		advice = "each needs root, xfsprogs and a section [" + string(share.Protocol) + "], and the notes of its pools say what it lacks"
+	case len(nodes) == 0:
+		what := fmt.Sprintf("%s: no node serves type %s over %s", share.Ref(), t.Name, share.Protocol)
+		return notServedError(v, share.Protocol, t.PutsFilesOnVolume(), what, cairn.ErrPrecondition)
 	case len(nodes) >= minCopies:
 		advice += ", or request fewer replicas"
 	default:

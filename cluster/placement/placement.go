@@ -262,9 +262,9 @@ func noPoolFitsError(req Request, verdicts []Verdict) error {
 	}
 	err := fmt.Errorf("no pool fits a %s of %s: %s: %w", req.kind(), cairn.FormatSize(req.Size), strings.Join(reasons, "; "), cause)
 	if req.Type == nil || req.hasOtherConstraints() {
-		return cairn.CauseNoPoolFits.Wrap(err, req.Size, "", "")
+		return cairn.CauseNoPoolFits.Wrap(err, req.Size, "", "", "")
 	}
-	return cairn.CauseNoPoolFits.Wrap(err, req.Size, req.Type.Name, req.Protocol)
+	return cairn.CauseNoPoolFits.Wrap(err, req.Size, req.Type.Name, req.Protocol, "")
 }
 
 // hasOtherConstraints reports whether more than its size, type and protocol restricts the request.

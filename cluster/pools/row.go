@@ -40,7 +40,7 @@ func supportedProtocols(exporters map[cairn.Protocol]drivers.Exporter, info driv
 // missing. It copies the previous record, old, which may be nil, and adds a fault with the reason.
 func (p *Pool) DescribeMissing(nodeName string, old *cairn.Pool, why error) cairn.Pool {
 	return p.DescribeFaulty(old, cairn.Fault{Code: cairn.FaultPool, Message: fmt.Sprintf(
-		"%s; the pool is used again when its disk is back; if the disk is lost: cairn pool replace %s/%s",
+		"%s; the pool is used again when its disk is back; if the disk is lost, an administrator can run: cairn pool replace %s/%s",
 		strings.TrimSuffix(why.Error(), ": "+cairn.ErrUnavailable.Error()), nodeName, p.Config.Name)})
 }
 

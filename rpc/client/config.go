@@ -20,6 +20,7 @@ import (
 	"golang.org/x/text/transform"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/internal/invisible"
 )
 
 // Config holds the addresses of a cluster and the client's credentials.
@@ -73,7 +74,13 @@ func ParseConfig(data []byte) (Config, error) {
 		return Config{}, err
 	}
 	var f configFile
-	if err := toml.NewDecoder(bytes.NewReader(text)).DisallowUnknownFields().Decode(&f); err != nil {
+	decode := func(text []byte) error {
+		return toml.NewDecoder(bytes.NewReader(text)).DisallowUnknownFields().Decode(&f)
+	}
+	if err := decode(text); err != nil {
+		if line, cause := invisible.FindCause(text, decode); cause != nil {
+			return Config{}, fmt.Errorf("line %d: %w", line, cause)
+		}
 		return Config{}, formatTOMLError(err)
 	}
 	return Config{Addresses: f.Addresses, Project: f.Project, CA: []byte(f.CA), Certificate: []byte(f.Certificate), Key: []byte(f.Key)}, nil

@@ -224,5 +224,13 @@ func (r *remoteError) GRPCStatus() *status.Status { return r.status }
 // logs and terminals.
 func toSingleLine(text string) string {
 	// The text may contain file names, which can be arbitrary bytes.
-	return strings.ToValidUTF8(strings.Join(strings.Fields(text), " "), "?")
+	return explainStreamReset(strings.ToValidUTF8(strings.Join(strings.Fields(text), " "), "?"))
+}
+
+// explainStreamReset replaces gRPC's words for a call that the server has reset. A server resets it
+// with CANCEL when the deadline passes, and the client may notice that before its own timer fires.
+func explainStreamReset(text string) string {
+	const reset = "stream terminated by RST_STREAM with error code: "
+	text = strings.ReplaceAll(text, reset+"CANCEL", "the node did not respond in time")
+	return strings.ReplaceAll(text, reset, "the node ended the call with HTTP/2 error ")
 }

@@ -140,6 +140,23 @@ func TestTransportErrorsMapToSentinels(t *testing.T) {
 	}
 }
 
+func TestStreamResetIsExplained(t *testing.T) {
+	const reset = "stream terminated by RST_STREAM with error code: "
+	late := status.Error(codes.DeadlineExceeded, reset+"CANCEL")
+	for name, test := range map[string]struct {
+		err  error
+		want string
+	}{
+		"timeout":   {errs.FromCall(late, true, true), "the node did not respond in time: timed out"},
+		"forwarded": {errs.FromStatus(sendOverWire(t, errs.FromStatus(late))), "the node did not respond in time: timed out"},
+		"other":     {errs.FromCall(status.Error(codes.Internal, reset+"INTERNAL_ERROR"), true, false), "the node ended the call with HTTP/2 error INTERNAL_ERROR"},
+	} {
+		if got := test.err.Error(); got != test.want {
+			t.Errorf("%s: got %q, want %q", name, got, test.want)
+		}
+	}
+}
+
 func TestBrokenConnectionMeansUnknownOutcome(t *testing.T) {
 	broken := status.Error(codes.Unavailable, "error reading from server: EOF")
 	if got := errs.FromCall(broken, true, true); !errors.Is(got, cairn.ErrUnknownOutcome) || errors.Is(got, cairn.ErrUnavailable) {

@@ -86,7 +86,7 @@ func TestPlacementErrorNamesWhatIsMissing(t *testing.T) {
 		text, protocol string
 	}{
 		"nodes":    {&pb.CreateShareRequest{Size: gib, Type: cairn.ReplicatedType}, cairn.ErrNotSupported, "type replicated need 2 nodes", ""},
-		"protocol": {&pb.CreateShareRequest{Size: gib, Protocol: "smb"}, cairn.ErrNotSupported, "add a section [smb]", "smb"},
+		"protocol": {&pb.CreateShareRequest{Size: gib, Protocol: "smb"}, cairn.ErrNotSupported, "smb is not enabled", "smb"},
 		"zone":     {&pb.CreateShareRequest{Size: cairn.MaxSize, Zone: "far"}, cairn.ErrNotSupported, "no pool fits", ""},
 		"space":    {&pb.CreateShareRequest{Size: cairn.MaxSize}, cairn.ErrCapacity, "no pool fits", "webdav"},
 	} {
@@ -96,6 +96,36 @@ func TestPlacementErrorNamesWhatIsMissing(t *testing.T) {
 		if cause, args := cairn.CauseOf(err); cause != cairn.CauseNoPoolFits || args["protocol"] != test.protocol {
 			t.Errorf("%s: cause %s %v", name, cause, args)
 		}
+	}
+}
+
+func TestUnservedProtocolIsExplained(t *testing.T) {
+	const noQuota = "serves nothing over smb: the size of a share is not enforced there; to accept that, set smb.ignore_size = true"
+	for name, test := range map[string]struct {
+		isEnabled                       bool
+		note, shareType, text, obstacle string
+	}{
+		"disabled":           {text: "smb is not enabled", obstacle: "disabled"},
+		"mirrored, disabled": {shareType: cairn.MirroredShareType, text: "smb is not enabled", obstacle: "disabled"},
+		"no server":          {isEnabled: true, text: "has started its server", obstacle: "not_started"},
+		"no quotas":          {isEnabled: true, note: noQuota, text: "pool n1/data cannot enforce", obstacle: "size_not_enforced"},
+		"the node's section": {note: noQuota, text: "ignore_size = true in the section [smb] of node n1"},
+		"no xfsprogs":        {note: "no synchronous shares over smb: mkfs.xfs is missing", shareType: cairn.MirroredShareType, text: "pool n1/data: mkfs.xfs is missing"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			c := newTestCluster(t, 1)
+			api := c.adminClient()
+			if test.isEnabled {
+				c.mustApply(&fsm.PutSetting{Setting: cairn.Setting{Section: "smb"}})
+			}
+			pool := *c.machine.View().Pool(cairn.MakePoolID(c.nodeByName("n1").id, "data"))
+			pool.Notes = []string{test.note}
+			c.mustApply(&fsm.RegisterPools{Node: pool.Node, Pools: []cairn.Pool{pool}})
+			_, err := api.Shares().CreateShare(t.Context(), &pb.CreateShareRequest{Name: "team", Size: gib, Protocol: "smb", Type: test.shareType})
+			if _, args := cairn.CauseOf(err); err == nil || !strings.Contains(err.Error(), test.text) || args["obstacle"] != test.obstacle || args["protocol"] != "smb" {
+				t.Errorf("got %v, %v; want %q and the obstacle %q", err, args, test.text, test.obstacle)
+			}
+		})
 	}
 }
 

@@ -152,7 +152,7 @@ func remediationAdvice(c cairn.Condition) string {
 	}
 	switch c.Reason {
 	case cairn.ReasonNoLeader, cairn.ReasonQuorumAtRisk:
-		return "start the voters that are down, or repair their network: cairn cluster status"
+		return "an operator must start the voters that are down, or repair their network: cairn cluster status"
 	case cairn.ReasonNodeDown:
 		if c.Project != "" {
 			return "start the node, or check whether a standby can take over: cairn why " + target
@@ -167,7 +167,7 @@ func remediationAdvice(c cairn.Condition) string {
 	case cairn.ReasonPoolSlow:
 		return "check the disk, its cable and the kernel's log; move its replicas away before you replace it: cairn why " + target
 	case cairn.ReasonPoolFull:
-		return "extend the pool, or delete snapshots or shares: cairn share list --usage --project '*'"
+		return "extend the pool, or delete snapshots, shares or volumes: cairn share list --usage --project '*'; cairn volume list --usage --project '*'"
 	case cairn.ReasonServerFault:
 		return "fix the cause, such as a security service's password; the node keeps trying: cairn why " + target
 	case cairn.ReasonStandbyDown:
@@ -179,7 +179,7 @@ func remediationAdvice(c cairn.Condition) string {
 	case cairn.ReasonReplicaMissing:
 		return "the cluster adds the replica when a pool has room; start or add a node, or lower the number with set --replicas: cairn replica list " + target
 	case cairn.ReasonNoAddress:
-		return "assign one, and let the clients mount or attach it again: cairn share set-address --help"
+		return "assign one, and let the clients mount or attach it again: cairn " + string(c.Resource.Kind) + " set-address --help"
 	case cairn.ReasonConverting:
 		return "wait for the conversion, or cancel its task: cairn why " + target
 	case cairn.ReasonIncomplete:

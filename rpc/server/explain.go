@@ -344,7 +344,7 @@ func (q *explainer) explainNode(n *cairn.Node) *pb.WhyResponse {
 	q.addHealthConditionLines(&f, conditions)
 	f.addLine("raft", "%s", cmp.Or(q.raft.raftRole(n.ID), "not a member"))
 	if n.Draining {
-		f.addLine("draining", "accepts no new replicas; to allow them again: cairn node drain --undo %s", n.Name)
+		f.addLine("draining", "accepts no new replicas; to allow them again, an operator can run: cairn node drain --undo %s", n.Name)
 	}
 	for p := range q.view.PoolsOf(n.ID) {
 		f.addFaultLine("pool "+p.Name, q, p.Fault)
@@ -366,7 +366,7 @@ func (q *explainer) explainNode(n *cairn.Node) *pb.WhyResponse {
 	summary := fmt.Sprintf("node %s is %s%s and serves %s", n.Name, state, q.downtimeSuffix(n), count)
 	switch {
 	case n.Lost:
-		summary = fmt.Sprintf("node %s is lost: the cluster continued without it; promote the standbys of its %s, then run: cairn node remove %[1]s --force", n.Name, count)
+		summary = fmt.Sprintf("node %s is lost: the cluster continued without it; promote the standbys of its %s, then an administrator can run: cairn node remove %[1]s --force", n.Name, count)
 	case state != cairn.NodeUp && len(served) > 0:
 		summary = fmt.Sprintf("node %s is %s%s: its %s cannot be reached until it is back", n.Name, state, q.downtimeSuffix(n), count)
 	case n.Draining:
@@ -403,9 +403,9 @@ func (q *explainer) explainPool(p *cairn.Pool) *pb.WhyResponse {
 	if remaining == 0 {
 		blockers = append(blockers, "all its capacity is provisioned")
 	}
-	summary := fmt.Sprintf("pool %s accepts new shares", poolName(q.view, p.ID)) + describeWorstCondition(conditions)
+	summary := fmt.Sprintf("pool %s accepts new replicas", poolName(q.view, p.ID)) + describeWorstCondition(conditions)
 	if len(blockers) > 0 {
-		summary = fmt.Sprintf("pool %s accepts no new shares: %s", poolName(q.view, p.ID), strings.Join(blockers, ", "))
+		summary = fmt.Sprintf("pool %s accepts no new replicas: %s", poolName(q.view, p.ID), strings.Join(blockers, ", "))
 	}
 	return &pb.WhyResponse{Summary: summary, Lines: f}
 }

@@ -66,8 +66,8 @@ func (q *explainer) explainFailover(f *facts, s *cairn.Share) string {
 	if forceTarget == "" {
 		f.addLine("operator", "no replica can take over, even with --force; bring back %s, or the node of another replica", describeOutage(q.view, active))
 	} else {
-		f.addLine("operator", "to force a failover: `cairn share promote %s --project %s --to %s --force`; node %s keeps the writes that the new replica lacks: `cairn replica list %s --project %s --diverged`",
-			qualifiedShareName(s), s.Project, forceTarget, nodeName(q.view, active.Node), qualifiedShareName(s), s.Project)
+		f.addLine("operator", "to force a failover: `cairn %s promote %s --project %s --to %s --force`; node %s keeps the writes that the new replica lacks: `cairn replica list %s --project %s --diverged`",
+			s.Ref().Kind, s.Name, s.Project, forceTarget, nodeName(q.view, active.Node), qualifiedShareName(s), s.Project)
 	}
 	switch {
 	case reason != "":

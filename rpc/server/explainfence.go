@@ -24,7 +24,7 @@ func (q *explainer) explainNetworkFence(f *facts, s *cairn.Share) {
 	}
 	switch {
 	case !address.IsValid():
-		f.addLine("address", "none, so clients must find the new node after a failover; see: cairn share set-address --help")
+		f.addLine("address", "none, so clients must find the new node after a failover; see: cairn %s set-address --help", s.Ref().Kind)
 	case len(activeExportLocations(active)) == 0:
 		f.addLine("address", "%s is not assigned while no node serves clients; node %s adds it when it does", address, nodeName(q.view, active.Node))
 	default:

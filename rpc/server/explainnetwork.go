@@ -39,7 +39,7 @@ func (q *explainer) describeServerMove(s *cairn.ShareServer) string {
 	case move.GetFault() != nil:
 		progress = move.GetFault().GetMessage() + "; Cairn keeps trying"
 	case progress == string(fsm.MoveHeld):
-		progress = "that node has all data; to let it take over: cairn share-server cut-over " + s.Name
+		progress = "that node has all data; to let it take over, an operator can run: cairn share-server cut-over " + s.Name
 	case progress == string(fsm.MoveCopies):
 		progress += fmt.Sprintf(", %d%% done", move.GetPercent())
 	case move.GetWaitingFor() != "":

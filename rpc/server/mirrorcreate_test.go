@@ -191,7 +191,9 @@ func TestNodeStopReportsFailoverOfPrimary(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.reconcileReplicas()
-	for want, mirrors := range map[string][]string{"would fail over": {"n2", "n3"}, "would become unavailable": {"n2"}} {
+	for want, mirrors := range map[string][]string{
+		"would fail over": {"n2", "n3"}, "its hosts would wait for another mirror": {"n2"}, "no other replica can take over (the replica on node n": nil,
+	} {
 		c.setMirrors("db", mirrors...)
 		response, err := api.Nodes().CheckNodeStop(t.Context(), &pb.CheckNodeStopRequest{Node: "n1"})
 		if err != nil || !strings.Contains(response.String(), want) {

@@ -174,7 +174,7 @@ func (q *explainer) explainMove(f *facts, s *cairn.Share) string {
 			progress += fmt.Sprintf(", and clients will wait for about %s when it takes over", state.Pause.Round(time.Second))
 		}
 		if server := q.view.ShareServer(s.Server); server == nil || !server.Move.Running() {
-			progress += fmt.Sprintf("; to let it take over: cairn %s move %s --cut-over", s.Ref().Kind, s.Name)
+			progress += fmt.Sprintf("; to let it take over, an operator can run: cairn %s move %s --cut-over", s.Ref().Kind, s.Name)
 		}
 	case progress == string(fsm.MoveCopies):
 		progress = cmp.Or(q.describeLag(q.view.Replica(move.To)), progress)

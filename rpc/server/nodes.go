@@ -309,11 +309,19 @@ func describeNodeStopImpact(v *fsm.View, n *cairn.Node, raft Status) (reasons []
 func describeLossOfActive(v *fsm.View, s *cairn.Share, node cairn.NodeID, keepsQuorum bool) string {
 	const advice = "; promote another replica first to avoid that"
 	t := v.Type(s.Type)
-	hasStandby := slices.ContainsFunc(handover.FailoverStandbys(v, s), handover.Standby.IsReady)
+	standbys := handover.FailoverStandbys(v, s)
 	_, lacksCopies := copiesWithoutNode(v, s.ID, node)
 	switch {
-	case !keepsQuorum || t.Failover != cairn.FailoverAuto || !hasStandby || lacksCopies:
-		return "would become unavailable"
+	case len(standbys) == 0:
+		return "would become unavailable, because it has no other replica"
+	case !slices.ContainsFunc(standbys, handover.Standby.IsReady):
+		return "would become unavailable, because no other replica can take over (" + handover.DescribeStandbys(standbys, "") + ")"
+	case !keepsQuorum:
+		return "would become unavailable, because a failover needs a quorum"
+	case t.Failover != cairn.FailoverAuto:
+		return "would become unavailable, because type " + t.Name + " has no automatic failover" + advice
+	case lacksCopies:
+		return "would lose no data, but its " + s.ClientNoun() + " would wait for another mirror; add a replica, or wait until all are in sync"
 	case t.Replication != cairn.ReplicationSync:
 		return "would fail over without its last writes" + advice
 	case s.IsOnVolume && !hasFloatingAddress(v, s):

@@ -15,7 +15,7 @@ import (
 // A member may make a share private again.
 func (c *caller) checkMayPublish(public bool) error {
 	if public && roleRank[c.rights.cluster] < roleRank[cairn.UserOperator] {
-		return fmt.Errorf("user %s: making a share public needs role operator or higher: %w", c.user.Name, cairn.ErrDenied)
+		return fmt.Errorf("user %s: making a share or volume public needs role operator or higher: %w", c.user.Name, cairn.ErrDenied)
 	}
 	return nil
 }

@@ -152,7 +152,7 @@ func (c *caller) findSnapshot(v *fsm.View, text, share, project string) (*cairn.
 		return snap, nil
 	}
 	if parent == nil {
-		return nil, fmt.Errorf("snapshot %s: name its share, too, or use the snapshot's ID: %w", quoteTruncated(text), cairn.ErrInvalid)
+		return nil, fmt.Errorf("snapshot %s: name its share or volume, too, or use the snapshot's ID: %w", quoteTruncated(text), cairn.ErrInvalid)
 	}
 	if snap := v.SnapshotByName(parent.ID, text); snap != nil {
 		return snap, nil

@@ -172,7 +172,7 @@ type taskRequest interface {
 func (c *caller) findRequestedTask(v *fsm.View, req taskRequest) (*cairn.Task, *cairn.Share, error) {
 	if req.GetId() != "" {
 		if req.GetShare() != "" {
-			return nil, nil, fmt.Errorf("task: name its ID or its share, not both: %w", cairn.ErrInvalid)
+			return nil, nil, fmt.Errorf("task: name its ID or its share or volume, not both: %w", cairn.ErrInvalid)
 		}
 		task, err := c.findTask(v, req.GetId())
 		return task, nil, err

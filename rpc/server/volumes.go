@@ -216,7 +216,7 @@ func (q *explainer) explainRestrictions(f *facts, s *cairn.Share) {
 		f.addLine("pinned", "to its node until these hosts, which were attached without a service address, are detached: %s", joinUpToFiveNames(hosts))
 	}
 	if hosts := q.view.ClientsNeedingAddress(s); len(hosts) > 0 && s.Protocol == cairn.ProtocolNBD && q.view.CanGetAddress(s) {
-		f.addLine("address", "none, so host %s loses the disk if its node fails; see: cairn share set-address --help", joinUpToFiveNames(hosts))
+		f.addLine("address", "none, so host %s loses the disk if its node fails; see: cairn volume set-address --help", joinUpToFiveNames(hosts))
 	}
 	if s.ReadOnly {
 		f.addLine("read-only", "to let hosts attach it for writing: cairn volume set %s --read-only=false --project %s", s.Name, s.Project)

@@ -18,7 +18,7 @@ func TestAttachAndDetachVolume(t *testing.T) {
 	c := newTestCluster(t, 2)
 	api := c.adminClient("n1")
 	_, err := api.Shares().CreateShare(t.Context(), &pb.CreateShareRequest{Name: "db", Size: gib, Format: "block"})
-	if !errors.Is(err, cairn.ErrNotSupported) || !strings.Contains(err.Error(), "[nbd]") {
+	if !errors.Is(err, cairn.ErrNotSupported) || !strings.Contains(err.Error(), "nbd is not enabled") {
 		t.Errorf("creating a volume when no node serves a block protocol: %v", err)
 	}
 	pool := *c.machine.View().Pool(cairn.MakePoolID(c.nodeByName("n1").id, "data"))

@@ -1,21 +1,27 @@
 package cli
 
 import (
+	"cmp"
+	"context"
+	"errors"
 	"regexp"
 	"strings"
+	"time"
 
 	"github.com/cairn-storage/cairn"
+	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
 // causeAdvice maps each error cause to the CLI command or flag that resolves it. A placeholder such
-// as {name} stands for an argument of the cause.
+// as {name} stands for an argument of the cause. If members may not run the command, the advice
+// starts with privilegedAdvice.
 var causeAdvice = map[cairn.Cause]string{
 	cairn.CauseDeleted:           "run: `cairn {kind} restore {name} --project {project}`",
 	cairn.CauseNotInBin:          "see: `cairn {kind} list --deleted --project {project}`",
 	cairn.CauseRestoreNameTaken:  "run: `cairn {kind} restore {id} --as NAME`",
 	cairn.CauseTransferNameTaken: "add --as NAME",
-	cairn.CauseTransferKey:       "`cairn share transfer` printed it",
-	cairn.CauseTypeDeleted:       "run: `cairn type create {type}`",
+	cairn.CauseTransferKey:       "`cairn share transfer` or `cairn volume transfer` printed it",
+	cairn.CauseTypeDeleted:       "an administrator can run: `cairn type create {type}`",
 	cairn.CauseProtected:         "run: `cairn {kind} set {name} --protected=false --project {project}`",
 	cairn.CauseDetachStuck:       "--now deletes it permanently",
 	cairn.CauseAttached:          "run: `cairn volume detach {volume} --host {host} --project {project}`",
@@ -28,8 +34,8 @@ var causeAdvice = map[cairn.Cause]string{
 	cairn.CauseGroupHasSnapshots: "add --snapshots",
 	cairn.CauseInGroupSnapshot:   "run: `cairn group snapshot delete {group} {snapshot} --project {project}`",
 	cairn.CauseRevertDeletes:     "add --snapshots",
-	cairn.CauseQuotaLimit:        "run: `cairn quota set {project} --{limit} {needed}`",
-	cairn.CauseNoPoolFits:        "see: `cairn placement explain --size {size}B --type {type} --proto {protocol}`",
+	cairn.CauseQuotaLimit:        "an administrator can run: `cairn quota set {project} --{limit} {needed}`",
+	cairn.CauseNoPoolFits:        "an operator can see: `cairn placement explain --size {size}B --type {type} --proto {protocol}`",
 	cairn.CauseRestoreTooSmall:   "--size sets the size",
 	cairn.CauseMoving:            "run: `cairn task cancel {resource} --project {project}`",
 	cairn.CauseSeveralReplicas:   "use `cairn replica remove` and `cairn replica add`",
@@ -39,18 +45,25 @@ var causeAdvice = map[cairn.Cause]string{
 	cairn.CauseMayHaveDiverged:   "if node {node} is lost, `cairn replica remove --force` gives up those writes",
 	cairn.CauseReplicaCorrupt:    "run: `cairn replica resync {resource} {node} --project {project}`",
 	cairn.CauseNeedsForce:        "add --force to proceed anyway",
-	cairn.CauseForcedDryRun:      "leave out --force or --dry-run, and see: `cairn replica list`",
-	cairn.CauseNoOrphan:          "see: `cairn pool objects {pool}`",
-	cairn.CauseOrphanKind:        "use `cairn {kind} manage`",
+	cairn.CauseForcedDryRun:      "leave out --force or --dry-run, and check the replicas with `cairn replica list`",
+	cairn.CauseNoOrphan:          "an operator can see: `cairn pool objects {pool}`",
+	cairn.CauseOrphanKind:        "an operator can use `cairn {kind} manage`",
 	cairn.CauseNodeNotEmpty:      "see: `cairn node leave --help`",
 	cairn.CauseNodeIsMember:      "add --rejoin",
 	cairn.CauseNoCurrentState:    "add --stale",
-	cairn.CauseRotationRunning:   "run: `cairn cluster ca finish`",
-	cairn.CauseNoRotation:        "run: `cairn cluster ca replace`",
+	cairn.CauseRotationRunning:   "an administrator can run: `cairn cluster ca finish`",
+	cairn.CauseNoRotation:        "an administrator can run: `cairn cluster ca replace`",
 	cairn.CauseUsersLockedOut:    "each runs `cairn user refresh`, or add --force",
-	cairn.CauseNodeJoining:       "run: `cairn node token delete {token_id}`",
-	cairn.CauseLeaderLacksKey:    "run: `cairn cluster leader transfer`",
+	cairn.CauseNodeJoining:       "an administrator can run: `cairn node token delete {token_id}`",
+	cairn.CauseLeaderLacksKey:    "an operator can run: `cairn cluster leader transfer`",
 	cairn.CauseNodeAbsent:        "see: `cairn node remove --help`",
+}
+
+// obstacleAdvice replaces causeAdvice if the cause has the argument "obstacle".
+var obstacleAdvice = map[string]string{
+	"disabled":          "an administrator can run: `cairn protocol enable {protocol}`",
+	"size_not_enforced": "to accept that, an administrator can run: `cairn protocol enable {protocol} ignore_size=true`",
+	"not_started":       "an administrator can see: `cairn protocol list`",
 }
 
 var placeholder = regexp.MustCompile(`\{[a-z_]+\}`)
@@ -61,7 +74,7 @@ var placeholder = regexp.MustCompile(`\{[a-z_]+\}`)
 func remedyForError(err error) string {
 	cause, args := cairn.CauseOf(err)
 	isComplete := true
-	advice := placeholder.ReplaceAllStringFunc(causeAdvice[cause], func(name string) string {
+	advice := placeholder.ReplaceAllStringFunc(cmp.Or(obstacleAdvice[args["obstacle"]], causeAdvice[cause]), func(name string) string {
 		value := sanitizeLine(args[strings.Trim(name, "{}")])
 		isComplete = isComplete && value != ""
 		return shellQuote(value)
@@ -70,4 +83,55 @@ func remedyForError(err error) string {
 		return ""
 	}
 	return advice
+}
+
+// privilegedAdvice introduces a command that needs a role in the whole cluster. The words are right
+// for every user, and adaptAdviceToRole replaces them if the user's role is known.
+var privilegedAdvice = regexp.MustCompile(`an (administrator|operator) can (run|see|use)\b`)
+
+// roleLookupTimeout is short, because the user is waiting for the error.
+const roleLookupTimeout = time.Second
+
+// callerError is an error with the role that the user has in the whole cluster, which may be none.
+type callerError struct {
+	error
+	role cairn.UserRole
+}
+
+func (e *callerError) Unwrap() error { return e.error }
+
+// addCallerRole adds the user's role to an error whose advice depends on it, if a node reports it.
+func (r *runner) addCallerRole(ctx context.Context, err error) error {
+	if err == nil || !privilegedAdvice.MatchString(formatError(err)) {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, roleLookupTimeout)
+	defer cancel()
+	resp, lookupErr := r.ListRoles(ctx, &pb.ListRolesRequest{Read: &pb.Read{Stale: true}})
+	if lookupErr != nil {
+		return err
+	}
+	found := &callerError{error: err}
+	for _, g := range resp.GetGrants() {
+		if g.GetProject() == "" {
+			found.role = cairn.UserRole(g.GetRole())
+		}
+	}
+	return found
+}
+
+// adaptAdviceToRole tells users who may run a privileged command to run it, and the others to ask.
+func adaptAdviceToRole(line string, err error) string {
+	caller, ok := errors.AsType[*callerError](err)
+	if !ok {
+		return line
+	}
+	return privilegedAdvice.ReplaceAllStringFunc(line, func(phrase string) string {
+		match := privilegedAdvice.FindStringSubmatch(phrase)
+		who, verb := match[1], match[2]
+		if caller.role == cairn.UserAdmin || who == "operator" && (caller.role == cairn.UserOperator || caller.role != "" && verb == "see") {
+			return verb
+		}
+		return "ask an " + who + ", who can " + verb
+	})
 }

@@ -42,7 +42,7 @@ func TestSuggestedCommandsAreValid(t *testing.T) {
 				}
 			}
 			for _, match := range commands.FindAllStringSubmatch(advice, -1) {
-				if err := parseSuggestedCommand(match[1], strings.HasPrefix(advice, "run: ")); err != nil {
+				if err := parseSuggestedCommand(match[1], strings.Contains(advice, "run: ")); err != nil {
 					t.Errorf("%s: %s: %v", cause, match[0], err)
 				}
 			}
@@ -75,7 +75,7 @@ func TestErrorLineSuggestsCommand(t *testing.T) {
 		"safe to paste":           {cairn.CauseAttached.Wrap(attached, "db", "a b'$x", "web"), "run: `cairn volume detach db --host 'a b'\\''$x' --project web`"},
 		"missing argument":        {cairn.CauseAttached.Wrap(attached, "db"), "remove what depends on it first"},
 		"no repeatable placement": {cairn.CauseNoPoolFits.Wrap(attached, 1, "", ""), ""},
-		"placement":               {cairn.CauseNoPoolFits.Wrap(attached, 1, "gold", "smb"), "see: `cairn placement explain --size 1B --type gold --proto smb`"},
+		"placement":               {cairn.CauseNoPoolFits.Wrap(attached, 1, "gold", "smb"), "an operator can see: `cairn placement explain --size 1B --type gold --proto smb`"},
 		"newer server":            {cairn.Cause("FUTURE").Wrap(attached), "remove what depends on it first"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -83,5 +83,23 @@ func TestErrorLineSuggestsCommand(t *testing.T) {
 				t.Errorf("got %s", got)
 			}
 		})
+	}
+}
+
+func TestAdviceDependsOnRole(t *testing.T) {
+	quota, noPool := cairn.CauseQuotaLimit.Wrap(cairn.ErrQuota, "web", "shares", 2), cairn.CauseNoPoolFits.Wrap(cairn.ErrCapacity, 1, "gold", "smb")
+	for name, test := range map[string]struct {
+		err  error
+		want string
+	}{
+		"unknown role":     {quota, "; an administrator can run: `"},
+		"administrator":    {&callerError{quota, cairn.UserAdmin}, "; run: `"},
+		"operator":         {&callerError{quota, cairn.UserOperator}, "; ask an administrator, who can run: `"},
+		"reader of all":    {&callerError{noPool, cairn.UserReader}, "; see: `"},
+		"no role in whole": {&callerError{noPool, ""}, "; ask an operator, who can see: `"},
+	} {
+		if got := formatError(test.err); !strings.Contains(got, test.want) {
+			t.Errorf("%s: got %q, want %q", name, got, test.want)
+		}
 	}
 }

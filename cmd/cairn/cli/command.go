@@ -77,7 +77,7 @@ func (a *App) connectAndRun(ctx context.Context, f *flags, hasTimeoutFlag bool, 
 		project = f.project
 	}
 	err = r.warnIfProjectIsNew(ctx, project, func() error { return s.run(ctx, r, args) })
-	return commandOrCloseError(explainLocalRootError(r.config, err), r.close())
+	return commandOrCloseError(r.addCallerRole(ctx, explainLocalRootError(r.config, err)), r.close())
 }
 
 // commandOrCloseError returns err if it is set, and otherwise the error from closing the

@@ -45,16 +45,16 @@ var errorClasses = []struct {
 	{cairn.ErrStale, exitConflict, "check the current state, then repeat the command"},
 	{cairn.ErrPrecondition, exitPrecondition, ""},
 	{cairn.ErrQuota, exitPrecondition, "see: cairn quota show"},
-	{cairn.ErrCapacity, exitPrecondition, "see why no pool fits: cairn placement explain --size SIZE"},
+	{cairn.ErrCapacity, exitPrecondition, "for the reason, an operator can see: cairn placement explain --size SIZE"},
 	{cairn.ErrNoSpace, exitPrecondition, "free some space, or extend it"},
 	{cairn.ErrDataLoss, exitPrecondition, "nothing was changed"},
-	{cairn.ErrNotSupported, exitPrecondition, "see: cairn pool list -o wide, cairn type list -o wide"},
-	{cairn.ErrUpgrade, exitPrecondition, "upgrade the oldest node, see: cairn node list -o wide"},
+	{cairn.ErrNotSupported, exitPrecondition, "an operator can see: cairn pool list -o wide, cairn type list -o wide"},
+	{cairn.ErrUpgrade, exitPrecondition, "the oldest node needs an upgrade; an operator can see: cairn node list -o wide"},
 	{cairn.ErrTimeout, exitTimeout, "it may still happen; check before you repeat it"},
 	{cairn.ErrUnknownOutcome, exitTimeout, "check whether it happened before you repeat it"},
 	{context.DeadlineExceeded, exitTimeout, "check whether it happened, or raise --timeout"},
 	{errs.ErrNoServer, exitUnavailable, "is `cairn server` running there? To try other nodes, set CAIRN_ADDR"},
-	{cairn.ErrUnavailable, exitUnavailable, "nothing was changed; see: cairn cluster status"},
+	{cairn.ErrUnavailable, exitUnavailable, "nothing was changed; see: cairn status"},
 	{cairn.ErrDenied, exitOther, "ask an administrator for a user with another role"},
 	{cairn.ErrUnauthenticated, exitOther, "ask an administrator to renew your configuration"},
 	{cairn.ErrCorrupt, exitOther, "keep the evidence before you repair anything"},
@@ -79,7 +79,9 @@ func exitCode(err error) int {
 }
 
 // formatError formats err as exactly one line: what failed, why and, after a semicolon, what to do.
-func formatError(err error) string {
+func formatError(err error) string { return adaptAdviceToRole(formatErrorForAnyRole(err), err) }
+
+func formatErrorForAnyRole(err error) string {
 	text := strings.ReplaceAll(sanitizeLine(err.Error()), context.Canceled.Error(), "interrupted")
 	if rest, ok := strings.CutSuffix(text, ": "+cairn.ErrInvalid.Error()); ok {
 		text = strings.TrimSpace(rest) // Drop the ErrInvalid suffix: the message already says what is invalid.
@@ -88,7 +90,7 @@ func formatError(err error) string {
 		return "cairn: " + text + "; " + advice
 	}
 	// A placement error lists its reasons, and the general advice would explain another request.
-	if cause, _ := cairn.CauseOf(err); cause == cairn.CauseNoPoolFits || strings.Contains(text, "; ") {
+	if cause, _ := cairn.CauseOf(err); cause == cairn.CauseNoPoolFits || cause == cairn.CauseNotServed || strings.Contains(text, "; ") {
 		return "cairn: " + text
 	}
 	// A task may have written data before its node failed. One that has not says so itself.

@@ -44,7 +44,7 @@ protocols and backup repositories. The file contains neither data nor passwords;
 				r.notef("the file has no backup schedules of shares, because only an operator can read them")
 			}
 			if len(data) > manifest.MaxFileSize {
-				r.notef("warning: cairn apply reads files of up to %s; split this one between its documents", cairn.FormatSize(manifest.MaxFileSize))
+				r.notef("warning: the limit of cairn apply is %s for each file; split this one between its documents", cairn.FormatSize(manifest.MaxFileSize))
 			}
 			if _, err := r.Stdout.Write(data); err != nil {
 				return fmt.Errorf("stdout: %w", unwrapPathError(err))

@@ -124,7 +124,7 @@ again, but moves nothing back.`,
 			if err := r.print(nodeView.newRowResult(resp.GetNode())); err != nil || len(resp.GetStaying()) == 0 {
 				return err
 			}
-			return preconditionf("node/%s: cannot be drained completely; the shares above stay there until their problems are fixed", resp.GetNode().GetName())
+			return preconditionf("node/%s: cannot be drained completely; the shares and volumes above stay there until their problems are fixed", resp.GetNode().GetName())
 		},
 	})
 	cmd.Flags().BoolVar(&undo, "undo", false, "allow new replicas on the node again")
@@ -135,16 +135,21 @@ func (r *runner) drainNode(ctx context.Context, node string, undo bool) (*pb.Dra
 	return r.DrainNode(ctx, &pb.DrainNodeRequest{Mutation: r.newMutationOptions(), Node: node, Undo: undo})
 }
 
-// formatShareCountAndNames formats share names with their count, as in "2 shares: docs, media".
+// formatShareCountAndNames formats a list of the API that does not tell shares from volumes.
 func formatShareCountAndNames(names []string) string {
+	return formatCountAndNames(names, "share or volume", "shares or volumes")
+}
+
+// formatCountAndNames formats names with their count, as in "2 shares: docs, media".
+func formatCountAndNames(names []string, singular, plural string) string {
 	if len(names) == 1 {
-		return "1 share: " + names[0]
+		return "1 " + singular + ": " + names[0]
 	}
 	count, more := len(names), 0
 	if _, err := fmt.Sscanf(names[count-1], "and %d more", &more); err == nil {
 		count += more - 1
 	}
-	return fmt.Sprintf("%d shares: %s", count, strings.Join(names, ", "))
+	return fmt.Sprintf("%d %s: %s", count, plural, strings.Join(names, ", "))
 }
 
 func (a *App) newNodeLeaveCmd() *cobra.Command {
@@ -205,7 +210,7 @@ never come back. It asks for confirmation; without a terminal, pass --yes. The d
 		run: func(ctx context.Context, r *runner, args []string) error {
 			name := trimKindPrefix(cairn.KindNode, args[0])
 			if force {
-				if err := r.confirm(ctx, true, "node/%s will be removed, and shares without a replica elsewhere will be lost", name); err != nil {
+				if err := r.confirm(ctx, true, "node/%s will be removed, and shares and volumes without a replica elsewhere will be lost", name); err != nil {
 					return err
 				}
 			}
@@ -249,7 +254,7 @@ func (r *runner) verbOrDryRunText(verb string) string {
 func (a *App) newNodeOkToStopCmd() *cobra.Command {
 	return a.newCommand(commandSpec{
 		use: "ok-to-stop", args: []arg{nodeArg}, short: "Check whether a node can be stopped safely",
-		long:     "Check whether stopping a node now would break the quorum or interrupt shares. Exit code 0 means that it is safe, 5 that it is not.",
+		long:     "Check whether stopping a node now would break the quorum or interrupt shares or volumes. Exit code 0 means that it is safe, 5 that it is not.",
 		features: withOutput,
 		run: func(ctx context.Context, r *runner, args []string) error {
 			name := trimKindPrefix(cairn.KindNode, args[0])

@@ -75,7 +75,7 @@ is the one that would be chosen. -o wide shows how each score is calculated.`,
 	a.addAffinityFlags(explain, &in.Near, &in.ApartFrom)
 	mustRegisterCompletion(explain, "type", a.completeFlag(completeTypes))
 	mustRegisterCompletion(explain, "zone", a.completeFlag(completeZones))
-	return a.newParentCommand("placement", "Where shares are placed", explain, a.newPlacementSimulateCmd())
+	return a.newParentCommand("placement", "Where shares and volumes are placed", explain, a.newPlacementSimulateCmd())
 }
 
 // addAffinityFlags adds --near and --apart-from, which constrain the placement of a new share.
@@ -129,7 +129,7 @@ automatically, and which pool has space for a new replica. Nothing is changed.`,
 				return err
 			}
 			if len(resp.GetReplicas()) == 0 {
-				r.notef("no share has a replica there")
+				r.notef("no share or volume has a replica there")
 			}
 			res := lossView.newListResult(resp.GetReplicas(), "")
 			res.messages, res.isList = []proto.Message{resp}, false

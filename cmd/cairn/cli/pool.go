@@ -186,7 +186,7 @@ func describeReplicasOnLostDisk(c *pb.ReplacePoolResponse) string {
 		parts = append(parts, fmt.Sprintf("standbys that are copied again: %d", n))
 	}
 	if len(parts) == 0 {
-		return "no share had a replica there"
+		return "no share or volume had a replica there"
 	}
 	return strings.Join(parts, "; ")
 }

@@ -140,7 +140,7 @@ func (a *App) newQuotaListCmd() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return r.print(quotaView.newListResult(resp.GetQuotas(), "no project has limits or shares"))
+			return r.print(quotaView.newListResult(resp.GetQuotas(), "no project has limits, shares or volumes"))
 		},
 	})
 }

@@ -56,5 +56,5 @@ func describeStaleHandles(view *fsm.View, isAffected func(*cairn.Replica) bool) 
 	if len(names) == 0 {
 		return nil
 	}
-	return []string{"NFS clients must mount these again, because their file handles become stale: " + formatShareCountAndNames(names)}
+	return []string{"NFS clients must mount these again, because their file handles become stale: " + formatCountAndNames(names, "share", "shares")}
 }

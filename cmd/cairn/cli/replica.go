@@ -44,7 +44,7 @@ func formatReceiveProgress(f formatter, s *pb.ReplicaSync) string {
 }
 
 func (a *App) newReplicaCmd() *cobra.Command {
-	return a.newParentCommand("replica", "Replicas of shares on other nodes", a.newReplicaAddCmd(), a.newReplicaRemoveCmd(), a.newReplicaListCmd(), a.newReplicaResyncCmd())
+	return a.newParentCommand("replica", "Replicas of shares and volumes on other nodes", a.newReplicaAddCmd(), a.newReplicaRemoveCmd(), a.newReplicaListCmd(), a.newReplicaResyncCmd())
 }
 
 // replicaArg identifies a replica of the share in the preceding argument.
@@ -195,19 +195,21 @@ check the data of the active replica first.`,
 	})
 }
 
-func (a *App) newSharePromoteCmd() *cobra.Command {
+func (a *App) newSharePromoteCmd(n shareKind) *cobra.Command {
 	var to string
 	var force bool
-	cmd := a.newCommand(commandSpec{
+	remount := ""
+	if n == fileShares {
+		remount = "\n\n" + remountHelp
+	}
+	cmd := n.newCommand(a, commandSpec{
 		use: "promote", args: []arg{anyShareArg}, short: "Make another replica of a share active",
 		long: `Make another replica of a share active, without data loss. Clients cannot write for about a second. --to names the
 replica by its node or ID; without it the cluster chooses one that is in sync.
 
 With --force the replica takes over without a final sync from the active replica. Use it when the active replica's node
 will not be back soon. The old replica keeps what was written since the last sync: see cairn replica list --diverged.
-A mirror of a synchronous volume or share lacks no flushed write if it is in sync.
-
-` + remountHelp,
+A mirror of a synchronous share lacks no flushed write if it is in sync.` + remount,
 		example:  "cairn share promote docs --to n2",
 		features: withOutput | withProject | withDryRun | withWait | withConfirm,
 		run: func(ctx context.Context, r *runner, args []string) error {

@@ -106,17 +106,15 @@ func (a *App) newShareRenameCmd(n shareKind) *cobra.Command {
 	})
 }
 
-func (a *App) newShareSetAddressCmd() *cobra.Command {
-	return a.newCommand(commandSpec{
-		use: "set-address", args: []arg{shareArg, {name: "ADDRESS"}}, short: "Set the floating service address of a share or volume",
+func (a *App) newShareSetAddressCmd(n shareKind) *cobra.Command {
+	return n.newCommand(a, commandSpec{
+		use: "set-address", args: []arg{shareArg, {name: "ADDRESS"}}, short: "Set the floating service address of a share",
 		long: `Set the service address of an NFS or SMB share. The node that serves the share has this address, and after a failover
 the next node takes it over. Clients that mount through it with the hard option then resume automatically. The share's
 type must have failover=auto. Give the address with its prefix length; each node needs an interface in that network.
 "auto" assigns an address from a range (see cairn address-range), which a project's members may do, too. "none" removes the
-address. Clients that use the old address have to mount again.
-
-Synchronous volumes and volumes over iSCSI can have one, too. QEMU and iSCSI initiators need it to follow a failover.`,
-		example:  "cairn share set-address docs 10.0.0.9/24\ncairn share set-address volume/db auto",
+address. Clients that use the old address have to mount again.`,
+		example:  "cairn share set-address docs 10.0.0.9/24\ncairn share set-address docs auto",
 		features: withOutput | withProject | withDryRun,
 		run: func(ctx context.Context, r *runner, args []string) error {
 			address := args[1]

@@ -95,7 +95,7 @@ func (f formatter) formatElapsed(from, to string) string {
 var taskArg = arg{"SHARE|TASK", completeAnyShare}
 
 func (a *App) newTaskCmd() *cobra.Command {
-	return a.newParentCommand("task", "Operations on shares", a.newTaskListCmd(), a.newTaskShowCmd(), a.newTaskWaitCmd(), a.newTaskCancelCmd())
+	return a.newParentCommand("task", "Operations on shares and volumes", a.newTaskListCmd(), a.newTaskShowCmd(), a.newTaskWaitCmd(), a.newTaskCancelCmd())
 }
 
 func (a *App) newTaskListCmd() *cobra.Command {

@@ -62,7 +62,7 @@ func (o *accountOptions) parseGrant(name string) (*pb.Grant, error) {
 	}
 	switch {
 	case role == cairn.UserOperator:
-		return nil, usagef("user %s: only a user with a certificate can be an operator; use: cairn user create", name)
+		return nil, usagef("user %s: only a user with a certificate can be an operator; see: cairn user create --help", name)
 	case !slices.Contains(roles, string(role)):
 		return nil, usagef("user %s: --role %.40q: want admin, member or reader", name, role)
 	case role == cairn.UserAdmin && o.project != "":

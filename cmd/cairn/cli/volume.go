@@ -68,7 +68,11 @@ reconnects. A volume cannot shrink.`),
 		withHelp(a.newShareRevertCmd(n), `Revert the data of a volume to any of its snapshots. Later changes are lost, so the command asks for confirmation; without a
 terminal, pass --yes. It refuses while the volume is attached.`+revertSnapshotsHelp),
 		withHelp(a.newShareRenameCmd(n), "Rename a volume. Its ID and the URLs of its attachments do not change."),
-		a.newShareTransferCmd(n), a.newShareAcceptCmd(n), a.newShareMoveCmd(n), a.newShareSetCmd(n),
+		a.newShareTransferCmd(n), a.newShareAcceptCmd(n), a.newShareMoveCmd(n), a.newShareSetCmd(n), a.newSharePromoteCmd(n),
+		withHelp(a.newShareSetAddressCmd(n), `Set the service address of a synchronous volume, or of a volume over iSCSI with failover=auto. The node that serves the
+volume has this address, so QEMU and iSCSI initiators that connect to it follow a failover. Give the address with its
+prefix length; each node needs an interface in that network. "auto" assigns an address from a range (see cairn
+address-range), which a project's members may do, too. "none" removes the address.`),
 		withHelp(a.newShareManageCmd(n), `Manage a disk that exists on a pool as a volume, and keep its data. On an lvm pool the object is a logical volume, in the pool's
 thin pool if it has one. Elsewhere it is a directory in the root of the pool with a single file named disk: a raw image.`),
 		withHelp(a.newShareUnmanageCmd(n), `Stop managing a volume and keep its data on the pool. cairn volume manage imports it again. The command refuses if the

@@ -60,7 +60,7 @@ func (r *runner) warnAboutGuestFailover(volume *pb.Share) {
 	if len(volume.GetReplicas()) < 2 || volume.GetServiceAddress() != "" {
 		return
 	}
-	advice := "run " + r.suggestCommand("cairn share set-address %s ADDRESS/PREFIX", shareRef(volume)) + ", then repeat this command"
+	advice := "run " + r.suggestCommand("cairn volume set-address %s auto", volume.GetName()) + " (an operator can give ADDRESS/PREFIX instead), then repeat this command"
 	if volume.GetMinCopies() == 0 {
 		advice = "give it a synchronous type such as " + cairn.MirroredType + ", " + advice
 	}

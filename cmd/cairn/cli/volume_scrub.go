@@ -22,7 +22,7 @@ from a host, revert or restore the volume, or delete the damaged snapshot. Then 
 Copies can also differ without a majority (only replicas_differ), if they did so before they had checksums. Overwrite the
 bytes, or choose the replica to retain:
 
-  1. Make it the primary with cairn share promote, and check the data from a host. That overwrites no replica.
+  1. Make it the primary with cairn volume promote, and check the data from a host. That overwrites no replica.
   2. Replace a mirror with cairn replica remove and cairn replica add, or only add one. It is a copy of the primary.
   3. Scrub again. The primary and its copy now repair the third replica.`,
 		example:  "cairn volume scrub db",

@@ -130,7 +130,7 @@ func (r *runner) describeTaskFailure(ref string, t *pb.Task) string {
 	case name == "":
 		return why + "; Cairn keeps trying, see: " + r.suggestCommand("cairn task list --running")
 	case t.GetStep() == stepAwaitingCutOver:
-		return "promote: " + why + "; the move is held, to try again: " + r.suggestCommand("cairn %s move %s --cut-over", noun, name)
+		return "promote: " + why + "; the move is held; to try again, an operator can run: " + r.suggestCommand("cairn %s move %s --cut-over", noun, name)
 	case kind == cairn.TaskMove || kind == cairn.TaskRetype:
 		return "promote: " + why + "; the move tries again in a few minutes, to cancel it: " + r.suggestCommand("cairn task cancel %s", share)
 	case kind == cairn.TaskManage:

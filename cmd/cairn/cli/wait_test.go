@@ -159,7 +159,7 @@ func TestRetriesUnavailableCluster(t *testing.T) {
 	srv := newFakeServer(t)
 	srv.fail["CreateShare"] = fmt.Errorf("cluster: no leader: %w", cairn.ErrUnavailable)
 	o := srv.runCommand(t.Context(), invocation{args: []string{"share", "create", "new", "--size", "1GiB", "--timeout", "2s"}})
-	if want := "cairn: cluster: no leader: unavailable; nothing was changed; see: cairn cluster status\n"; o.code != exitUnavailable || o.stderr != want {
+	if want := "cairn: cluster: no leader: unavailable; nothing was changed; see: cairn status\n"; o.code != exitUnavailable || o.stderr != want {
 		t.Errorf("exit code %d: %s", o.code, o.stderr)
 	}
 	if requests := srv.takeRequests(); len(requests) < 2 || len(slices.Compact(requests)) != 1 {

@@ -153,6 +153,9 @@ func parseAndValidate(data []byte) (Config, []error) {
 	err = decoder.Decode(&config)
 	problems := convertTOMLErrors(err)
 	if _, unknown := errors.AsType[*toml.StrictMissingError](err); err != nil && !unknown {
+		if cause := findInvisibleCause(text); cause != nil {
+			return Config{}, []error{cause}
+		}
 		return Config{}, problems // The decoder stopped at the error, so the configuration is incomplete.
 	}
 	results := config.validate()

@@ -11,6 +11,7 @@ import (
 	"github.com/pelletier/go-toml/v2/unstable"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/internal/invisible"
 )
 
 // keyError is an error about one configuration key. Its line is 0 until addLineNumber sets it.
@@ -123,6 +124,15 @@ func convertTOMLErrors(err error) (problems []error) {
 		problems = append(problems, &keyError{key: key, line: row, err: fmt.Errorf("unknown key %q; remove it or correct its spelling: %w", key, cairn.ErrInvalid)})
 	}
 	return problems
+}
+
+// findInvisibleCause returns an error if an invisible character breaks the syntax of text.
+func findInvisibleCause(text []byte) error {
+	line, cause := invisible.FindCause(text, func(text []byte) error { return toml.Unmarshal(text, &Config{}) })
+	if cause == nil {
+		return nil
+	}
+	return &keyError{line: line, err: cause}
 }
 
 func convertTOMLDecodeError(err error) error {

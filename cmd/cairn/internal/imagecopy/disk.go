@@ -91,7 +91,7 @@ func (d Disk) Write(ctx context.Context, image *diskimage.Image, size int64) err
 	defer context.AfterFunc(ctx, func() { _ = server.Conn().Close() })()
 	server.SetTimeout(tailTimeout)
 	if err := server.Write(tail, aligned); err != nil {
-		return cmp.Or(ctx.Err(), fmt.Errorf("the server could not store the image: %v; check the pool and its free space with: cairn pool list: %w", err, cairn.ErrPrecondition))
+		return cmp.Or(ctx.Err(), fmt.Errorf("the server could not store the image: %v; for the pool and its free space, an operator can see: cairn pool list: %w", err, cairn.ErrPrecondition))
 	}
 	return nil
 }

@@ -17,6 +17,7 @@ import (
 	"gopkg.in/yaml.v3"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/internal/invisible"
 )
 
 const (
@@ -56,6 +57,27 @@ func (f File) parseDocuments() ([]*yaml.Node, error) {
 		return nil, fmt.Errorf("%s: is empty; want a file as cairn export writes it: %w", f.Name, cairn.ErrInvalid)
 	}
 	return roots, nil
+}
+
+// blameInvisibleCharacter replaces err if an invisible character has caused it. YAML reads a
+// no-break space as part of a word, so err would be about an unknown key or another line.
+func (f File) blameInvisibleCharacter(scope Scope, err error) error {
+	text, decodeErr := toUTF8(f.Data)
+	if decodeErr != nil || len(f.Data) > MaxFileSize {
+		return err
+	}
+	line, cause := invisible.FindCause(text, func(text []byte) error {
+		roots, err := parseYAML(text)
+		p := &parser{scope: scope, declared: map[string]Position{}}
+		for _, root := range roots {
+			p.parseDocument(root)
+		}
+		return errors.Join(err, p.err)
+	})
+	if cause == nil {
+		return err
+	}
+	return Position{f.Name, line}.Wrap(cause)
 }
 
 func countLinesWithPrefix(text []byte, prefix string) (n int) {

@@ -38,14 +38,14 @@ func Parse(scope Scope, files ...File) (*Manifest, error) {
 	for _, f := range files {
 		roots, err := f.parseDocuments()
 		if err != nil {
-			return nil, err
+			return nil, f.blameInvisibleCharacter(scope, err)
 		}
 		p.file = f.Name
 		for _, root := range roots {
 			p.parseDocument(root)
 		}
 		if p.err != nil {
-			return nil, p.err
+			return nil, f.blameInvisibleCharacter(scope, p.err)
 		}
 	}
 	return &p.manifest, nil

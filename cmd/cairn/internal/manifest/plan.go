@@ -223,7 +223,7 @@ func (p *planner) planType(want, have *shareType) {
 	}
 	if key := firstDifferingTypeKey(&next, have); key != "" {
 		if !p.Prune {
-			p.recordError(want.keyPosition(key).preconditionf("%s: exists with other %s, which apply does not change; use cairn type set, declare a type with a new name, or replace an unused type with --prune", s.ref, key))
+			p.recordError(want.keyPosition(key).preconditionf("%s: exists with other %s, which apply does not change; an administrator can use cairn type set, declare a type with a new name, or replace an unused type with --prune", s.ref, key))
 		}
 		s.addChange(want.keyPosition(key), stagePrepare, Delete, &pb.DeleteTypeRequest{Name: want.name}, "delete, to replace it")
 		s.isPending, have = true, nil

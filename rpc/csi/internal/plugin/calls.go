@@ -153,7 +153,7 @@ func toStatus(err error) error {
 	case errors.Is(err, cairn.ErrStale):
 		code = codes.Aborted
 	case errors.Is(err, cairn.ErrUnauthenticated):
-		message += "; put a new client configuration from cairn user create into the driver's Secret"
+		message += "; an administrator must put a new client configuration from cairn user create into the driver's Secret"
 	}
 	for _, redundant := range []error{cairn.ErrInvalid, cairn.ErrPrecondition} {
 		message = strings.TrimSuffix(message, ": "+redundant.Error())
