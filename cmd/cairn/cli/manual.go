@@ -62,15 +62,8 @@ func renderManPage(cmd *cobra.Command) string {
 	}
 	out.WriteString(".SH OPTIONS\n")
 	cmd.Flags().VisitAll(func(flag *pflag.Flag) {
-		value, usage := pflag.UnquoteUsage(flag)
-		short := ""
-		if flag.Shorthand != "" {
-			short = "-" + flag.Shorthand + ", "
-		}
-		if flag.DefValue != "" && flag.DefValue != "false" && flag.DefValue != "0" && flag.DefValue != "[]" && flag.DefValue != "0s" {
-			usage += " (default " + flag.DefValue + ")"
-		}
-		fmt.Fprintf(&out, ".TP\n.B %s\n%s\n", escapeRoff(strings.TrimSpace(short+"--"+flag.Name+" "+value)), escapeRoff(usage))
+		form, usage := describeFlag(flag)
+		fmt.Fprintf(&out, ".TP\n.B %s\n%s\n", escapeRoff(form), escapeRoff(usage))
 	})
 	if cmd.HasExample() {
 		fmt.Fprintf(&out, ".SH EXAMPLES\n%s", renderVerbatim(cmd.Example))
@@ -79,6 +72,19 @@ func renderManPage(cmd *cobra.Command) string {
 		fmt.Fprintf(&out, ".SH SEE ALSO\n.BR %s (1)\n", escapeRoff(manPageName(cmd.Parent())))
 	}
 	return out.String()
+}
+
+// describeFlag returns how a flag is written, such as "-o, --output FORMAT", and its usage with the
+// default value.
+func describeFlag(flag *pflag.Flag) (form, usage string) {
+	value, usage := pflag.UnquoteUsage(flag)
+	if flag.Shorthand != "" {
+		form = "-" + flag.Shorthand + ", "
+	}
+	if flag.DefValue != "" && flag.DefValue != "false" && flag.DefValue != "0" && flag.DefValue != "[]" && flag.DefValue != "0s" {
+		usage += " (default " + flag.DefValue + ")"
+	}
+	return strings.TrimSpace(form + "--" + flag.Name + " " + value), usage
 }
 
 // renderVerbatim returns text as a roff no-fill block, which preserves line breaks.
