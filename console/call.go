@@ -21,8 +21,9 @@ const (
 	// actionTimeout is the timeout for a mutating call. The page may retry, because an idempotency
 	// token ensures that each change is applied once.
 	actionTimeout = 20 * time.Second
-	// repositoryTimeout applies to calls that wait for restic. A deletion prunes the repository.
-	repositoryTimeout = 10 * time.Minute
+	// slowActionTimeout applies to calls that wait for restic or mkfs. Deleting a backup prunes its
+	// repository.
+	slowActionTimeout = 10 * time.Minute
 	// maxCallBytes limits the size of the request body of one call.
 	maxCallBytes = 64 << 10
 )
@@ -57,7 +58,10 @@ var actionMethods = []string{
 	pb.NetworkService_ListShareNetworks_FullMethodName,
 	pb.NetworkService_UpdateShareNetwork_FullMethodName,
 	pb.NodeService_DrainNode_FullMethodName,
+	pb.NodeService_ListNodes_FullMethodName,
+	pb.PoolService_AddPool_FullMethodName,
 	pb.PoolService_FreezePool_FullMethodName,
+	pb.PoolService_RemovePool_FullMethodName,
 	pb.ProjectService_CreateProject_FullMethodName,
 	pb.ProjectService_DeleteProject_FullMethodName,
 	pb.ProjectService_ListProjects_FullMethodName,
@@ -69,6 +73,10 @@ var actionMethods = []string{
 	pb.RoleService_GrantRole_FullMethodName,
 	pb.RoleService_RevokeRole_FullMethodName,
 	pb.SecurityServiceService_ListSecurityServices_FullMethodName,
+	pb.SettingService_AddRepository_FullMethodName,
+	pb.SettingService_DisableProtocol_FullMethodName,
+	pb.SettingService_EnableProtocol_FullMethodName,
+	pb.SettingService_RemoveRepository_FullMethodName,
 	pb.ShareService_CreateShare_FullMethodName,
 	pb.ShareService_CutOverShare_FullMethodName,
 	pb.ShareService_DeleteShare_FullMethodName,
@@ -124,8 +132,9 @@ func (a callRequest) parse(allowed []string) (method string, request proto.Messa
 func timeoutFor(method string) time.Duration {
 	switch method {
 	case pb.BackupService_DeleteBackup_FullMethodName, pb.BackupService_ListBackupPlans_FullMethodName,
-		pb.BackupService_ListBackups_FullMethodName, pb.BackupService_RestoreBackup_FullMethodName:
-		return repositoryTimeout
+		pb.BackupService_ListBackups_FullMethodName, pb.BackupService_RestoreBackup_FullMethodName,
+		pb.PoolService_AddPool_FullMethodName, pb.SettingService_AddRepository_FullMethodName:
+		return slowActionTimeout
 	}
 	return actionTimeout
 }

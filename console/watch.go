@@ -52,6 +52,8 @@ var watchMethods = []string{
 	pb.QuotaService_GetQuota_FullMethodName,
 	pb.QuotaService_ListQuotas_FullMethodName,
 	pb.ReplicaService_ListReplicas_FullMethodName,
+	pb.SettingService_GetNodeConfig_FullMethodName,
+	pb.SettingService_ListSettings_FullMethodName,
 	pb.ShareServerService_ListShareServers_FullMethodName,
 	pb.ShareService_GetShare_FullMethodName,
 	pb.ShareService_ListShares_FullMethodName,

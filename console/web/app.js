@@ -54,7 +54,7 @@ function openPage() {
 function renderMenu(current) {
   const visible = pageNames();
   const renderLink = name => h('li', {}, h('a', {
-    href: `#/${name}`, 'aria-current': (name === current || name === `${current}s` || name === 'cluster' && current === 'node') && 'page',
+    href: `#/${name}`, 'aria-current': (name === current || name === `${current}s` || name === 'cluster' && ['node', 'config'].includes(current)) && 'page',
   }, pages[name].title({})));
   document.getElementById('pages').replaceChildren(...Object.entries(menu).map(([section, entries]) =>
     h('li', {}, h('span', { class: 'small' }, section), h('ul', {}, Object.keys(entries).filter(name => visible.includes(name)).map(renderLink)))));

@@ -44,3 +44,16 @@ export async function networkField(project) {
  * @param {string} text
  */
 export const splitWords = text => text.split(/[\s,]+/).filter(Boolean);
+
+/** @param {Record<string, string>} [pairs] */
+export const formatPairs = pairs => Object.entries(pairs ?? {}).map(([key, value]) => `${key}=${value}`).sort();
+
+/**
+ * parsePairs parses lines of KEY=VALUE. A line without a value gets an empty one, which the API judges.
+ * @param {string} text
+ * @returns {Record<string, string>}
+ */
+export const parsePairs = text => Object.fromEntries(text.split('\n').filter(line => line.trim()).map(line => {
+  const [key, ...value] = line.split('=');
+  return [key.trim(), value.join('=').trim()];
+}));

@@ -6,6 +6,7 @@ import { h, updateChildren } from './dom.js';
 import { renderError, shareTarget } from './parts.js';
 import { createTable } from './table.js';
 
+/** @typedef {import('./act.js').Action} Action */
 /** @typedef {import('./login.js').Session} Session */
 
 // asRows presents a list that is not paginated in the form of one that is.
@@ -28,8 +29,8 @@ export const actionsColumn = cell => ({ name: 'Actions', value: () => '', cell: 
  * @param {(answers: any[], events: any[]) => object} [spec.source] the rows; by default those of the first call
  * @param {(answers: any[]) => (row: any) => boolean} [spec.select] a filter for the rows
  * @param {(answers: any[], health: any) => any} [spec.notices] shown above the table
- * @param {[import('./act.js').Action, object]} [spec.create] the action of the heading, and its target
- * @param {import('./act.js').Action[]} [spec.bulk] the actions for selected shares
+ * @param {[Action | Action[], object]} [spec.create] the actions of the heading, and their target
+ * @param {Action[]} [spec.bulk] the actions for selected shares
  * @param {(session: Session) => boolean} [spec.isVisible] whether the menu has the page
  * @param {boolean} [spec.hasProjects] whether the command lists one project at a time
  * @param {boolean} [spec.descending]
@@ -48,7 +49,7 @@ export function createListPage({ name, noun, empty, words, moreWords, calls, loo
       const renderSelection = bulk && hasRole(session, 'member') ? shares => bulk.map(action => actionButton(session, action, shares.map(share => shareTarget(session, share)))) : null;
       rows = createTable({ caption: name, columns: columns(session).filter(Boolean), noun, empty, renderSelection, descending });
       top = h('div', { class: 'problems' });
-      main.replaceChildren(h('div', { class: 'heading' }, h('h1', {}, name), create && actionButton(session, ...create),
+      main.replaceChildren(h('div', { class: 'heading' }, h('h1', {}, name), create && [create[0]].flat().map(action => actionButton(session, action, create[1])),
         [words, moreWords].map(command => command && renderCommand(...command, ...(hasProjects ? allProjectsFlag(session) : [])))), top, rows.element);
     },
     draw(_, answers, events, __, { health }) {

@@ -10,6 +10,7 @@ import { actionsColumn, asRows, createListPage, projectColumn } from './listpage
 import {
   activeReplica, faultMark, healthMark, isProblem, isVolume, kindOf, nodeLink, qualifiedName, renderUsage, shareLink, shareTarget, statusMark, poolName, shareStatus,
 } from './parts.js';
+import { actions as poolActions } from './pools.js';
 
 const shareFields = ['project', 'name', 'format', 'protocol', 'type', 'size', 'status', 'manila_status', 'fault', 'health', 'conditions', 'task', 'move', 'replicas', 'usage.bytes', 'attachments'];
 
@@ -67,18 +68,19 @@ const poolState = pool => pool.fault?.message ?? pool.conditions?.[0]?.message ?
 
 export const pools = createListPage({
   name: 'Pools', noun: 'pool', words: ['pool', 'list'], empty: 'No node has a pool.', hasProjects: false, isVisible: session => !session.project,
+  create: [[poolActions.add, poolActions.format], {}],
   calls: () => [{ call: 'PoolService/ListPools' }],
   source: ([{ value }]) => asRows(value?.pools ?? [], Boolean(value)),
   columns: session => [
     { name: 'Name', value: row => row.name },
     { name: 'Node', value: row => row.node, cell: row => nodeLink(row.node) },
     { name: 'State', value: row => row.health, cell: row => [healthMark(row.health), row.frozen && [' ', statusMark('off', 'frozen')], h('p', { class: 'small' }, poolState(row))] },
-    { name: 'Driver', value: row => row.driver },
+    { name: 'Driver', value: row => `${row.driver} ${row.location ?? ''}`, cell: row => [row.driver, h('p', { class: 'small' }, row.location)] },
     { name: 'Size', value: row => Number(row.total ?? 0), cell: row => formatSize(row.total), number: true },
     { name: 'Used', value: row => percent(usedBytes(row), row.total), cell: row => renderUsage(usedBytes(row), row.total) },
     { name: 'Provisioned', value: row => Number(row.provisioned ?? 0), cell: row => formatSize(row.provisioned), number: true },
     { name: 'Replicas', value: row => Number(row.replicas ?? 0), number: true },
-    actionsColumn(row => actionButton(session, row.frozen ? actions.thaw : actions.freeze, { pool: row.name })),
+    actionsColumn(row => [row.frozen ? actions.thaw : actions.freeze, row.added && poolActions.remove].map(action => action && actionButton(session, action, { pool: row.name }))),
   ],
 });
 

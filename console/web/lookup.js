@@ -43,6 +43,15 @@ export async function protocolOptions(noun) {
 }
 
 /**
+ * nodeOptions lists the nodes that are up.
+ * @returns {Promise<string[][]>}
+ */
+export async function nodeOptions() {
+  const { nodes = [] } = await list('NodeService/ListNodes', {});
+  return nodes.filter(node => node.state === 'up').map(node => [node.name, node.name]);
+}
+
+/**
  * projectOptions lists the projects in which the user may create shares.
  * @param {import('./login.js').Session} session
  * @returns {Promise<string[][]>}
@@ -69,6 +78,6 @@ export async function networkOptions(project) {
  */
 export async function repositoryOptions() {
   const { usable = [] } = await list('BackupService/GetMemberRepository', {});
-  if (!usable.length) throw new Error('No backup repository is open to you. An administrator adds one with a section [backup.NAME] in the configuration of each node.');
+  if (!usable.length) throw new Error('No backup repository is open to you. An administrator adds one on the page Repositories.');
   return usable.map(name => [name, name]);
 }

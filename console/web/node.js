@@ -6,6 +6,7 @@ import { renderCharts } from './chart.js';
 import { renderCommand } from './command.js';
 import { h, updateChildren } from './dom.js';
 import { renderError, eventList, renderFacts, renderFault, renderHeading, statusMark, poolBar } from './parts.js';
+import { configLink } from './settings.js';
 import { renderExplanation } from './share.js';
 
 export const title = ({ id }) => `Node ${id}`;
@@ -33,7 +34,7 @@ export function draw(main, answers, events, session, { id }) {
     h('section', { class: 'why' }, renderHeading('Diagnosis', renderCommand('why', `node/${node.name}`)), renderError(why), renderExplanation(why.value)),
     renderFacts([
       ['Role', node.raftRole], ['Zone', node.zone], ['Replicas', node.replicas], ['API', node.address],
-      ['Console', h('a', { href: `https://${node.httpAddress}/console/` }, node.httpAddress)],
+      ['Console', h('a', { href: `https://${node.httpAddress}/console/` }, node.httpAddress)], ['Configuration', configLink(session, node.name, 'values in effect')],
     ]),
     h('section', {}, renderHeading('Pools', renderCommand('pool', 'list')), renderError(disks), (disks.value?.pools ?? []).filter(pool => pool.node === node.name).map(pool =>
       h('div', { class: 'pool' }, h('h3', {}, pool.name.split('/').pop(), h('span', { class: 'small' }, ` ${pool.driver}`)), renderFault(pool.fault), poolBar(pool),

@@ -1,11 +1,13 @@
 // Projects with their usage and quotas.
 
 import { actionButton, defineActions, hasRole } from './act.js';
+import { flag } from './command.js';
 import { h } from './dom.js';
 import { descriptionField, nameField, units } from './fields.js';
 import { formatCount, formatSize, percent } from './format.js';
 import { actionsColumn, asRows, createListPage } from './listpage.js';
 import { statusMark, usageBar, usageClass } from './parts.js';
+import { backupsColumn } from './schedules.js';
 
 const maxQuotaCalls = 14; // a page may watch 16 calls
 
@@ -69,12 +71,14 @@ export const actions = defineActions('project', {
     about: 'Grant roles in it on the page Users.',
     fields: () => [nameField('Name'), descriptionField()],
     request: (_, { name, description }) => ({ project: { name, displayName: name, description } }),
+    cliArgs: (_, { name, description }) => ['project', 'create', name || 'NAME', ...flag('--description', description)],
   },
   edit: {
     minRole: 'admin', label: 'Edit', call: 'ProjectService/UpdateProject',
     title: on => `Edit project ${on.project}`,
     fields: on => [descriptionField(on.description), { name: 'disabled', type: 'checkbox', label: 'Disabled: roles in the project have no effect', checked: on.disabled }],
     request: (on, { description, disabled }) => ({ project: on.project, description, disabled }),
+    cliArgs: (on, { description, disabled }) => ['project', 'set', on.project, `--description=${description}`, `--disabled=${disabled}`],
   },
   delete: {
     minRole: 'admin', label: 'Delete', call: 'ProjectService/DeleteProject',
@@ -82,6 +86,7 @@ export const actions = defineActions('project', {
     about: 'Its shares and volumes remain, for operators and administrators.',
     risk: on => `The roles and the API tokens in project ${on.project} will be deleted`,
     request: on => ({ project: on.project }),
+    cliArgs: on => ['project', 'delete', on.project],
   },
   setQuota: {
     minRole: 'admin', label: 'Set the quota', call: 'QuotaService/SetQuota',
@@ -120,6 +125,7 @@ export const list = createListPage({
       cell: ({ quota }) => (quota ? renderAmounts(resource.name, ...readAmounts(resource, quota)) : '–'),
     })),
     { name: 'Other limits', value: () => '', cell: ({ quota }) => quota && h('ul', { class: 'small' }, otherLimits(quota).map(line => h('li', {}, line))) },
+    backupsColumn(session, 'project', row => !row.isDeleted),
     hasRole(session, 'admin') && actionsColumn(({ name, description, disabled, isDeleted, quota }) => !isDeleted && [actions.setQuota, actions.edit, actions.delete].map(action =>
       actionButton(session, action, { project: name, description, disabled, limits: resources.map(resource => describeLimit(resource, quota)) }))),
   ],

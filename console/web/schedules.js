@@ -2,13 +2,13 @@
 // a share or group.
 
 import { actionButton, defineActions, hasRole } from './act.js';
-import { kindName, projectFlag, shareArg } from './command.js';
+import { bareName, kindName, projectFlag, shareArg } from './command.js';
 import { h } from './dom.js';
 import { formatError, formatTime } from './format.js';
 import { renderConditions } from './health.js';
 import { actionsColumn, asRows, createListPage, projectColumn } from './listpage.js';
 import { repositoryOptions } from './lookup.js';
-import { renderTable, resourceLink, statusMark, withKind } from './parts.js';
+import { qualifiedName, renderTable, resourceLink, statusMark, withKind } from './parts.js';
 
 const overdueAfter = 60_000; // milliseconds
 
@@ -29,15 +29,65 @@ const snapshots = {
   cliArgs: (on, { when, keep }) => ['schedule', 'set', shareArg(on), when, ...(when === 'never' ? [] : ['--keep', keep || 'RULE']), ...on.flags],
 };
 
+const backupFields = async on => [...scheduleFields(on, '1d', '14x1d,8x1w'), { name: 'repository', label: 'Repository', value: on.repository, options: await repositoryOptions() }];
+
+const backupSchedule = ({ when, keep, repository }) => (when === 'never' ? { when } : { when, keep, repository });
+
 /** @type {import('./act.js').Action} */
 const backups = {
   minRole: 'operator', label: 'Schedule backups', call: 'BackupService/PlanBackups',
   title: on => `Schedule backups of ${on.name}`,
-  about: 'The schedule deletes only backups that it created.',
-  fields: async on => [...scheduleFields(on, '1d', '14x1d,8x1w'), { name: 'repository', label: 'Repository', value: on.repository, options: await repositoryOptions() }],
-  request: (on, { when, keep, repository }) => ({ share: on.id, when, keep, repository }),
-  cliArgs: (on, { when, keep, repository }) => ['backup', 'schedule', shareArg(on), when, '--keep', keep || 'RULE', '--to', repository, ...on.flags],
+  about: 'The schedule deletes only backups that it created. It overrides those of the project and the type, and so does When: never.',
+  fields: backupFields,
+  request: (on, values) => ({ share: on.id, ...backupSchedule(values) }),
+  cliArgs: (on, { when, keep, repository }) => ['backup', 'schedule', shareArg(on), when, ...(when === 'never' ? [] : ['--keep', keep || 'RULE', '--to', repository]), ...on.flags],
 };
+
+/**
+ * defineInheritedBackups returns the actions for the backup schedule of a type or project.
+ * @param {'type' | 'project'} kind
+ * @param {string} call
+ * @param {string} precedence which schedules override it
+ */
+const defineInheritedBackups = (kind, call, precedence) => defineActions(`${kind}Backups`, {
+  set: {
+    minRole: 'admin', label: 'Schedule', call,
+    title: on => `Schedule backups of ${on.name}`,
+    about: `The schedule applies to existing and new shares and volumes. ${precedence}`,
+    fields: backupFields,
+    request: (on, values) => ({ [kind]: bareName(on), backupSchedule: backupSchedule(values) }),
+    cliArgs: (on, { when, keep, repository }) => [
+      kind, 'set', bareName(on), '--backup-schedule', when || 'WHEN', ...(when === 'never' ? [] : ['--backup-to', repository, '--backup-keep', keep || 'RULE'])],
+  },
+  remove: {
+    minRole: 'admin', label: 'Remove', call,
+    title: on => `Remove the backup schedule of ${on.name}`,
+    about: 'The backups are retained.',
+    request: on => ({ [kind]: bareName(on), backupSchedule: {} }),
+    cliArgs: on => [kind, 'set', bareName(on), '--backup-schedule='],
+  },
+});
+
+export const inheritedBackups = {
+  type: defineInheritedBackups('type', 'TypeService/UpdateType', 'That of a share or of its project overrides it.'),
+  project: defineInheritedBackups('project', 'ProjectService/UpdateProject', 'It overrides those of types, and so does When: never.'),
+};
+
+/**
+ * backupsColumn shows the backup schedule of each type or project, with its buttons.
+ * @param {import('./login.js').Session} session
+ * @param {'type' | 'project'} kind
+ * @param {(row: any) => boolean} canChange
+ */
+export function backupsColumn(session, kind, canChange) {
+  const { set, remove } = inheritedBackups[kind];
+  const describe = ({ backupSchedule: plan }) => (plan?.repository ? `${describeWhen(plan)} to ${plan.repository}, keep ${plan.keep}` : plan?.when ?? '');
+  return {
+    name: 'Backups', value: describe,
+    cell: row => [row.backupSchedule && h('p', {}, describe(row)), canChange(row) && h('span', { class: 'actions' },
+      [set, row.backupSchedule && remove].map(action => action && actionButton(session, action, { name: `${kind}/${row.name}`, ...row.backupSchedule })))],
+  };
+}
 
 export const actions = defineActions('schedule', {
   snapshots,
@@ -54,9 +104,9 @@ export const actions = defineActions('schedule', {
   stopBackups: {
     minRole: 'operator', label: 'Remove', call: 'BackupService/PlanBackups',
     title: on => `Remove the backup schedule of ${on.name}`,
-    about: 'The backups are retained.',
+    about: 'The backups are retained. The schedule of the project or the type applies, if there is one.',
     request: on => ({ share: on.id }),
-    cliArgs: on => ['backup', 'schedule', shareArg(on), 'never', ...on.flags],
+    cliArgs: on => ['backup', 'schedule', shareArg(on), 'inherit', ...on.flags],
   },
 });
 
@@ -65,11 +115,16 @@ export const snapshotRow = ({ target, targetId, project, when, keep, type, lastA
   kind: 'snapshots', name: target, id: targetId, project, when, keep, type, runs: { lastAt, nextAt },
 });
 
-export const backupRow = ({ share, shareId, project, when, keep, repository, failure, runs }) => ({
-  kind: 'backups', name: withKind(share), id: shareId, project, when, keep, repository, failure, runs,
+export const backupRow = ({ share, shareId, project, when, keep, repository, inheritedFrom, failure, runs }) => ({
+  kind: 'backups', name: withKind(share), id: shareId, project, when, keep, repository, inheritedFrom, failure, runs,
 });
 
-const describeKind = row => (row.repository ? `backups to ${row.repository}` : row.type ? `snapshots, from type ${row.type}` : 'snapshots');
+// backupPlanOf returns the backup schedule of a share, for users who may not list backup schedules.
+export const backupPlanOf = share => share.backupSchedule &&
+  { ...share.backupSchedule, share: qualifiedName(share), shareId: share.id, project: share.project, inheritedFrom: share.backupScheduleInheritedFrom };
+
+const describeKind = ({ kind, repository, type, inheritedFrom }) => [
+  kind, repository && ` to ${repository}`, type && `, from type ${type}`, inheritedFrom && `, from ${inheritedFrom.replace('/', ' ')}`].filter(Boolean).join('');
 
 // Other times are shown in the browser's zone, so a cron expression names its own.
 const describeWhen = ({ when }) => (when.includes(' ') && !when.includes('TZ=') ? `${when} (UTC)` : when);
@@ -77,7 +132,8 @@ const describeWhen = ({ when }) => (when.includes(' ') && !when.includes('TZ=') 
 const renderProblem = (state, message) => message && [' ', statusMark('bad', state), h('p', { class: 'small' }, formatError(message))];
 
 // renderLast shows the last success, or the placeholder if the repository has not been read.
-function renderLast({ id, runs, failure }, placeholder) {
+function renderLast({ id, when, runs, failure }, placeholder) {
+  if (when === 'never') return '';
   if (!id) return 'see each share'; // the schedule of a type
   return [
     !runs ? placeholder : runs.error ? 'unknown' : runs.lastAt ? formatTime(runs.lastAt) : 'none yet',
@@ -90,17 +146,17 @@ function renderNext({ runs }) {
   return Date.now() - Date.parse(runs.nextAt) > overdueAfter ? statusMark('busy', `due since ${formatTime(runs.nextAt)}`) : formatTime(runs.nextAt);
 }
 
-function renderButtons(session, { kind, name, id, project, when, keep, repository, type }) {
+function renderButtons(session, { kind, name, id, project, when, keep, repository, type, inheritedFrom }) {
   if (!id && !hasRole(session, 'admin')) return []; // the schedule of a type
   const on = { name, id, project, when, keep, repository, flags: projectFlag(session, project) };
-  return (kind === 'backups' ? [actions.editBackups, actions.stopBackups] : [actions.editSnapshots, !type && actions.stopSnapshots]).map(action => action && actionButton(session, action, on));
+  return (kind === 'backups' ? [actions.editBackups, !inheritedFrom && actions.stopBackups] : [actions.editSnapshots, !type && actions.stopSnapshots]).map(action => action && actionButton(session, action, on));
 }
 
 // renderSchedules shows the schedules of one share or group.
 export function renderSchedules(session, rows) {
   if (!rows.length) return h('p', { class: 'empty' }, 'No schedule yet.');
   return renderTable('Schedules', ['Takes', 'When', 'Keep', 'Last success', 'Next run', 'Actions'], rows.map(row => [
-    describeKind(row), describeWhen(row), row.keep, renderLast(row, h('a', { href: '#/schedules' }, 'see Schedules')), renderNext(row), renderButtons(session, row)]));
+    describeKind(row), describeWhen(row), row.keep, renderLast(row, hasRole(session, 'operator') && h('a', { href: '#/schedules' }, 'see Schedules')), renderNext(row), renderButtons(session, row)]));
 }
 
 export const schedulesCall = request => ({ call: 'SnapshotService/ListSchedules', request: { ...request, read: { stale: true } }, key: ['project', 'target'] });
@@ -109,7 +165,7 @@ export const schedulesCall = request => ({ call: 'SnapshotService/ListSchedules'
 export const backupPlansCalls = session => (hasRole(session, 'operator') ? [{ call: 'BackupService/ListBackupPlans', request: { project: '*', read: { stale: true } } }] : []);
 
 export const list = createListPage({
-  name: 'Schedules', noun: 'schedule', words: ['schedule', 'list'], empty: 'There is no schedule yet. Add one on the page of a share, volume or group, or to a type.',
+  name: 'Schedules', noun: 'schedule', words: ['schedule', 'list'], empty: 'There is no schedule yet. Add one on the page of a share, volume or group, or to a type or project.',
   calls: (project, session) => [schedulesCall({ project }), ...backupPlansCalls(session)],
   lookup: (project, session) => hasRole(session, 'operator') &&
     { call: 'BackupService/ListBackupPlans', request: { project, readRepositories: true, read: { stale: true } }, repeatOn: 'backup.' },

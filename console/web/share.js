@@ -15,7 +15,7 @@ import {
   usageBar, renderError, eventList, faultMark, isMissing, renderFacts, renderFault, renderHeading, renderMissing, renderTable, renderUsage, runningTasks, statusMark, nodeLink,
   shareStatus, shareTarget,
 } from './parts.js';
-import { actions as scheduleActions, backupPlansCalls, backupRow, renderSchedules, schedulesCall, snapshotRow } from './schedules.js';
+import { actions as scheduleActions, backupPlanOf, backupPlansCalls, backupRow, renderSchedules, schedulesCall, snapshotRow } from './schedules.js';
 
 export const title = ({ kind }) => (kind === 'volume' ? 'Volume' : 'Share');
 
@@ -38,7 +38,7 @@ export const subscription = (session, { kind, id }) => ({
 export function draw(main, answers, events, session, at) {
   const [found, listed, snapshots, why, past, activity, schedules, ...optional] = answers, share = found.value?.share;
   if (isMissing(found, share)) return updateChildren(main, renderMissing(share?.name ?? title(at), found), events.length > 0 && eventList(events));
-  const access = at.kind === 'share' && optional.shift(), [plans] = optional, plan = plans?.value?.plans?.find(one => one.shareId === share.id);
+  const access = at.kind === 'share' && optional.shift(), [plans] = optional, plan = plans?.value?.plans?.find(one => one.shareId === share.id) ?? backupPlanOf(share);
   const on = shareTarget(session, share), { name, flags } = on, noun = name.split('/')[0];
   const short = noun === 'volume' ? name : share.name; // for commands that accept both shares and volumes
   const projectCommand = (...words) => renderCommand(...words, ...flags);

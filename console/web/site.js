@@ -8,8 +8,10 @@ import * as groups from './groups.js';
 import * as lists from './lists.js';
 import * as networks from './networks.js';
 import * as node from './node.js';
+import * as pools from './pools.js';
 import * as projects from './projects.js';
 import * as schedules from './schedules.js';
+import * as settings from './settings.js';
 import * as share from './share.js';
 import * as types from './types.js';
 import * as users from './users.js';
@@ -18,13 +20,15 @@ import * as users from './users.js';
 export const menu = {
   Storage: { cluster, shares: lists.shares, volumes: lists.volumes, unplaced: lists.unplaced, groups: groups.list },
   Protection: { snapshots: lists.snapshots, schedules: schedules.list, backups: backups.list, deleted: lists.deleted },
-  Setup: { pools: lists.pools, types: types.list, networks: networks.list, servers: networks.servers },
+  Setup: { pools: lists.pools, protocols: settings.protocols, repositories: settings.repositories, types: types.list, networks: networks.list, servers: networks.servers },
   Access: { projects: projects.list, users: users.users, tokens: users.tokens },
   Activity: { tasks: lists.tasks, events: lists.events },
 };
 
 // details has the pages of single resources: #/share/ID.
-export const details = { share, volume: share, node, files, group: groups.detail, network: networks.detail };
+export const details = { share, volume: share, node, config: settings.config, files, group: groups.detail, network: networks.detail };
 
-export const actionsByName = new Map([shareActions, ...[backups, groups, networks, projects, schedules, types, users].map(module => module.actions)]
+const modules = [backups, groups, networks, pools, projects, schedules, settings, types, users];
+
+export const actionsByName = new Map([shareActions, ...Object.values(schedules.inheritedBackups), ...modules.map(module => module.actions)]
   .flatMap(actions => Object.values(actions)).map(action => [action.name, action]));

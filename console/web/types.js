@@ -3,27 +3,16 @@
 import { actionButton, defineActions, hasRole } from './act.js';
 import { bareName, flag } from './command.js';
 import { h } from './dom.js';
-import { descriptionField, nameField, splitWords } from './fields.js';
+import { descriptionField, formatPairs, nameField, parsePairs, splitWords } from './fields.js';
 import { actionsColumn, asRows, createListPage } from './listpage.js';
-import { actions as scheduleActions } from './schedules.js';
-
-const specLines = specs => Object.entries(specs ?? {}).map(([key, value]) => `${key}=${value}`).sort();
-
-/**
- * parseSpecs parses lines of KEY=VALUE. A line without a value gets an empty one, so that the API rejects it.
- * @param {string} text
- */
-const parseSpecs = text => Object.fromEntries(text.split('\n').filter(line => line.trim()).map(line => {
-  const [key, ...value] = line.split('=');
-  return [key.trim(), value.join('=').trim()];
-}));
+import { actions as scheduleActions, backupsColumn } from './schedules.js';
 
 const repeatFlag = (name, values) => values.flatMap(value => [name, value]);
 
 const typeFields = type => [
   descriptionField(type.description),
   {
-    name: 'specs', label: 'Specs', type: 'textarea', value: specLines(type.specs).join('\n'),
+    name: 'specs', label: 'Specs', type: 'textarea', value: formatPairs(type.specs).join('\n'),
     hint: 'one KEY=VALUE on each line, such as replication_type=dr, failover=auto, default_replicas=2 or driver=zfs',
   },
   { name: 'projects', label: 'Only for these projects', value: (type.projects ?? []).join(', '), hint: type.private && !type.projects ? 'empty: none' : 'empty: all projects' },
@@ -31,7 +20,7 @@ const typeFields = type => [
 
 // changes returns only what the user has changed, which preserves the concurrent changes of others.
 function changes({ specs: oldSpecs = {}, projects: oldProjects = [], ...old }, values) {
-  const specs = parseSpecs(values.specs), projects = splitWords(values.projects);
+  const specs = parsePairs(values.specs), projects = splitWords(values.projects);
   const isPrivate = projects.length > 0 || Boolean(old.private) && !oldProjects.length;
   return {
     description: values.description === (old.description ?? '') ? undefined : values.description,
@@ -51,10 +40,10 @@ export const actions = defineActions('type', {
       nameField('Name'), { name: 'format', label: 'For', options: [['files', 'shares'], ['block', 'volumes']] },
       ...typeFields({ specs: { snapshot_support: true, create_share_from_snapshot_support: true, revert_to_snapshot_support: true } }),
     ],
-    request: (_, { specs, projects, ...type }) => ({ type: { ...type, specs: parseSpecs(specs), private: splitWords(projects).length > 0, projects: splitWords(projects) } }),
+    request: (_, { specs, projects, ...type }) => ({ type: { ...type, specs: parsePairs(specs), private: splitWords(projects).length > 0, projects: splitWords(projects) } }),
     cliArgs: (_, values) => [
       'type', 'create', values.name || 'NAME', '--format', values.format, ...flag('--description', values.description),
-      ...repeatFlag('--spec', specLines(parseSpecs(values.specs))), ...flag('--private', splitWords(values.projects).length > 0), ...repeatFlag('--allow', splitWords(values.projects))],
+      ...repeatFlag('--spec', formatPairs(parsePairs(values.specs))), ...flag('--private', splitWords(values.projects).length > 0), ...repeatFlag('--allow', splitWords(values.projects))],
   },
   edit: {
     minRole: 'admin', label: 'Edit', call: 'TypeService/UpdateType',
@@ -65,7 +54,7 @@ export const actions = defineActions('type', {
       const { setSpecs, removeSpecs, addProjects, removeProjects, ...plain } = changes(on.type, values);
       return [
         'type', 'set', bareName(on), ...Object.entries(plain).filter(([, value]) => value !== undefined).map(([name, value]) => `--${name}=${value}`),
-        ...repeatFlag('--spec', specLines(setSpecs)), ...repeatFlag('--remove', removeSpecs), ...repeatFlag('--allow', addProjects), ...repeatFlag('--deny', removeProjects)];
+        ...repeatFlag('--spec', formatPairs(setSpecs)), ...repeatFlag('--remove', removeSpecs), ...repeatFlag('--allow', addProjects), ...repeatFlag('--deny', removeProjects)];
     },
   },
   delete: {
@@ -87,8 +76,9 @@ export const list = createListPage({
   columns: session => [
     { name: 'Name', value: row => row.name, cell: row => [row.name, h('p', { class: 'small' }, row.description)] },
     { name: 'For', value: row => (row.format === 'block' ? 'volumes' : 'shares') },
-    { name: 'Specs', value: row => specLines(row.specs).join(' '), cell: row => h('ul', { class: 'small' }, specLines(row.specs).map(line => h('li', {}, line))) },
+    { name: 'Specs', value: row => formatPairs(row.specs).join(' '), cell: row => h('ul', { class: 'small' }, formatPairs(row.specs).map(line => h('li', {}, line))) },
     { name: 'Offered to', value: row => (row.private ? (row.projects ?? []).join(', ') || 'selected projects' : 'all projects') },
+    backupsColumn(session, 'type', isStored),
     hasRole(session, 'admin') && actionsColumn(type => (isStored(type)
       ? [actions.edit, scheduleActions.snapshots, actions.delete].map(action => actionButton(session, action, { name: `type/${type.name}`, type, flags: [] }))
       : 'built in, not used yet')),

@@ -59,6 +59,7 @@ export const actions = defineActions('user', {
     title: on => `Make admin: ${on.user}`,
     risk: on => `${on.user} will be able to read and change everything`,
     request: on => ({ grant: { user: on.user, role: 'admin' } }),
+    cliArgs: on => ['user', 'set', on.user, '--role', 'admin'],
   },
   unassign: {
     minRole: 'admin', label: 'Revoke', call: 'AccountService/UnassignRole',
@@ -70,11 +71,13 @@ export const actions = defineActions('user', {
     title: on => `Disable user ${on.user}`,
     about: 'The user’s certificate, password and API tokens stop working until you enable the user.',
     request: on => ({ user: on.user, disabled: true }),
+    cliArgs: on => ['user', 'disable', on.user],
   },
   enable: {
     minRole: 'admin', label: 'Enable', call: 'AccountService/UpdateAccount',
     title: on => `Enable user ${on.user}`,
     request: on => ({ user: on.user, disabled: false }),
+    cliArgs: on => ['user', 'enable', on.user],
   },
   delete: {
     minRole: 'admin', label: 'Delete', call: 'UserService/DeleteUser',

@@ -13,7 +13,8 @@ import (
 )
 
 // TestManagementPages uses the pages for groups, schedules, backups, networks and tokens as an
-// administrator and as a member, and those for types, projects and users as an administrator.
+// administrator and as a member, and those for types, projects, users and the cluster's setup as
+// an administrator.
 func TestManagementPages(t *testing.T) {
 	executable := findChromium(t)
 	repository, section := newRepository(t)
@@ -24,10 +25,14 @@ func TestManagementPages(t *testing.T) {
 
 	admin := s.logIn("ops", true)
 	admin.checkEveryPage("empty")
+	admin.testPools()
+	admin.testProtocols()
 	admin.testProjects()
 	admin.testTypes()
 	admin.testSharedPages()
 	admin.testBackupSchedule(repository)
+	admin.testInheritedBackups()
+	admin.testRepositories()
 	admin.testUsers()
 
 	member := s.logIn("web", false)
@@ -180,7 +185,7 @@ func (u dailyUser) testBackupSchedule(repository string) {
 	u.goToPage("schedules")
 	u.awaitText("tbody", "unknown", "repository vault")
 	u.checkAppearance("schedules-unreadable")
-	u.perform("Remove the backup schedule of share/docs", "cairn backup schedule docs never")
+	u.perform("Remove the backup schedule of share/docs", "cairn backup schedule docs inherit")
 	u.awaitText("main", "There is no schedule yet")
 	u.goToPage("backups")
 	u.awaitText("main [role=alert]", "repository vault: was not listed")
