@@ -74,5 +74,21 @@ func PrepareServer() error {
 	if err != nil {
 		return fmt.Errorf("limit of open files: %w", err)
 	}
+	return disableUnwantedCoreDump()
+}
+
+// disableUnwantedCoreDump lets the server exit after a panic or the watchdog's SIGABRT. With
+// GOTRACEBACK=crash, as in the packaged unit, the kernel starts a core dump even if its size limit
+// is 0, and first waits for all threads. A thread that uses the file system of a mirrored share
+// waits for this process to serve its blocks, so not even SIGKILL would end the process.
+func disableUnwantedCoreDump() error {
+	var limit unix.Rlimit
+	err := unix.Getrlimit(unix.RLIMIT_CORE, &limit)
+	if err == nil && limit.Cur == 0 && os.Getenv("GOTRACEBACK") == "crash" {
+		err = unix.Prctl(unix.PR_SET_DUMPABLE, 0, 0, 0, 0)
+	}
+	if err != nil {
+		return fmt.Errorf("disable core dumps: %w", err)
+	}
 	return nil
 }
