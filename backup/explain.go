@@ -58,7 +58,7 @@ func (r *Repository) translateResticError(err error) error {
 		return fmt.Errorf("repository %s: %s on node %s has keys but no file config; restore that file from a copy, and do not run restic init there: %w",
 			r.Name, r.Location, r.Node, cairn.ErrPrecondition)
 	case code == exitMissing && r.PasswordFile == "":
-		return missingError{fmt.Errorf("repository %s: does not exist at %s on node %s; mount the same storage there on every node: %w", r.Name, r.Location, r.Node, cairn.ErrPrecondition)}
+		return missingError{fmt.Errorf("repository %s: does not exist at %s on node %s; mount the same storage there on every node, or relocate the repository if it is lost: %w", r.Name, r.Location, r.Node, cairn.ErrPrecondition)}
 	case code == exitPassword && r.PasswordFile == "":
 		return fmt.Errorf("repository %s: %s has another password; add the repository with that one: %w", r.Name, r.Location, cairn.ErrPrecondition)
 	case code == exitMissing:

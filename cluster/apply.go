@@ -21,8 +21,8 @@ import (
 // not decided: cairn.ErrUnavailable and cairn.ErrUpgrade guarantee that it had no effect. After
 // cairn.ErrUnknownOutcome it may have been applied, so retry with the same idempotency token.
 func (n *Node) Apply(ctx context.Context, meta fsm.Meta, c fsm.Command) (fsm.Result, error) {
-	if old := n.View().OutdatedNodeNames(fsm.Version(c)); len(old) > 0 {
-		return fsm.Result{}, fmt.Errorf("%s: runs an older version of Cairn that does not know this request; upgrade it first: %w", strings.Join(old, ", "), cairn.ErrUpgrade)
+	if err := n.checkNodesKnow(c); err != nil {
+		return fsm.Result{}, err
 	}
 	data := fsm.Encode(meta.KnownTo(n.View().CommandVersion()), c)
 	ctx, cancel := withDefaultTimeout(ctx, n.config.Timing.Call)
@@ -186,4 +186,12 @@ func (n *Node) applyLocally(ctx context.Context, c fsm.Command) (fsm.Result, err
 		return fsm.Result{}, err
 	}
 	return result, result.Err
+}
+
+// checkNodesKnow returns cairn.ErrUpgrade if a node could not decode the command.
+func (n *Node) checkNodesKnow(c fsm.Command) error {
+	if old := n.View().OutdatedNodeNames(fsm.Version(c)); len(old) > 0 {
+		return fmt.Errorf("%s: runs an older version of Cairn that does not know this request; upgrade it first: %w", strings.Join(old, ", "), cairn.ErrUpgrade)
+	}
+	return nil
 }

@@ -34,6 +34,22 @@ func TestJoinRejectsOlderVersion(t *testing.T) {
 	}
 }
 
+// TestJoinSendsOlderNodesNoName edits a token so that the request has a field of a newer version.
+func TestJoinSendsOlderNodesNoName(t *testing.T) {
+	t.Parallel()
+	c := clustertest.Start(t, 1)
+	token, leader := editToken(t, c.Token("n2"), func(token *cluster.Token) { token.Name = "" }), c.Leader()
+	old := *leader.View().Node(leader.Identity().Node)
+	old.CommandVersion = 8
+	result, err := leader.Apply(t.Context(), fsm.Meta{At: time.Now().UnixNano()}, &fsm.RegisterNode{Node: old})
+	if err = errors.Join(err, result.Err); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := cluster.Join(t.Context(), cluster.JoinConfig{DataDir: t.TempDir(), Token: token, Name: "n2"}); !errors.Is(err, cairn.ErrUpgrade) {
+		t.Errorf("Join() = %v, want ErrUpgrade", err)
+	}
+}
+
 // editToken decodes a join token, applies change and encodes it again.
 func editToken(t *testing.T, text string, change func(*cluster.Token)) string {
 	t.Helper()

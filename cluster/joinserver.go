@@ -95,6 +95,10 @@ func (n *Node) admitJoiner(ctx context.Context, request *peerv1.JoinRequest) (*p
 	if result := n.machine.DryRun(n.internalCommandMeta(), consume); errors.Is(result.Err, cairn.ErrNotFound) || errors.Is(result.Err, cairn.ErrDenied) {
 		return &peerv1.JoinResponse{Refused: errorToPB(result.Err)}, nil
 	}
+	// The joining machine chooses the fields, and an older node would stop at one that it does not know.
+	if err := n.checkNodesKnow(consume); err != nil {
+		return &peerv1.JoinResponse{Refused: errorToPB(err)}, nil
+	}
 	command := fsm.Encode(n.internalCommandMeta(), consume)
 	if token := n.View().Token(cairn.TokenID(request.GetTokenId())); token != nil && token.Rejoin && len(token.UsedBy) == 0 {
 		if err := n.ensureRemovedFromRaft(ctx, token.Node); err != nil {

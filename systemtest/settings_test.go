@@ -115,10 +115,14 @@ func (n *networkCluster) changeProtocols() {
 	n.expectOutput("config show --node n1", 0, `smb.encrypt +false +default`)
 	n.expectOutput("config show --node n2", 0, `smb.encrypt +true +cluster`)
 	n.expectOutput("protocol enable smb encrypt=", 0, `n1:applied n2:applied`)
+	n.expectOutput("protocol enable smb port=4450", exitConflict, `would cut off the clients of share/team`)
+	n.expectOutput("protocol enable smb interface=nope0", exitPrecondition, `n1:failed n2:failed.*interface nope0`)
+	n.expectOutput("protocol enable smb interface= port=445", exitPrecondition, `n1:waiting n2:applied`)
+	n.expectOutput("protocol enable smb port=", 0, `n1:applied n2:applied`)
 	n.expectOutput("protocol disable smb", exitConflict, `share/team`)
 
 	n.expectOutput("protocol enable nfs root=/etc", exitUsage, `cannot be set for the cluster`)
-	n.expectOutput("protocol enable nfs port=7450", exitPrecondition, `another program has port 7450`)
+	n.expectOutput("protocol enable nfs port=445", exitPrecondition, `port 445 belongs to smb`)
 	n.expectOutput("protocol enable nfs port=", 0, `n1:applied n2:applied n3:applied`)
 	n.expectOutput("pool show n2/data", 0, `nfs`)
 	n.expectOutput("protocol disable nfs", 0, `disabled`)
@@ -134,7 +138,16 @@ func (n *networkCluster) addRepository() {
 
 	var added cairnv1.AddRepositoryResponse
 	n.mustRun(&added, "repository", "add", "nas", "/mnt/nas")
-	n.expectOutput("repository add other /mnt/nas", exitPrecondition, `has another password`)
+	n.expectOutput("repository add other /mnt/nas/inner --dry-run", exitUsage, `overlaps /mnt/nas`)
+	n.expectOutput("repository add nas /mnt/nas --password-file /proc/sys/kernel/random/uuid", exitPrecondition, `has another password`)
+
+	// Storage that is not mounted must not get a new repository.
+	n.mustSucceed(os.Rename("/mnt/nas", "/mnt/away"))
+	n.awaitOutput("repository list", `n1:failed n2:failed n3:failed`)
+	n.expectOutput("repository add nas /mnt/nas", exitPrecondition, `does not exist at /mnt/nas`)
+	n.mustSucceed(syscall.Rename("/mnt/away", "/mnt/nas"))
+	n.awaitOutput("repository list", `n1:applied n2:applied n3:applied`)
+
 	n.expectOutput("repository add nas /mnt/moved", exitConflict, `is at /mnt/nas`)
 	n.expectOutput("repository add nas /mnt/nas -o json", 0, added.GetPassword())
 	n.mustRun(nil, "project", "set", "default", "--backup-schedule", "1d", "--backup-to", "nas", "--backup-keep", "7")

@@ -59,7 +59,7 @@ func OpenDriver(ctx context.Context) (*Driver, error) {
 	if errors.Is(err, fs.ErrNotExist) { // Debian 12's kernel does not load the module on demand.
 		_, loadErr := tool.NewMachine().Run(ctx, tool.Cmd{Name: "modprobe", Args: []string{driverName}})
 		if driver, err = findDriver(); errors.Is(err, fs.ErrNotExist) {
-			err = fmt.Errorf("this machine's kernel has no NBD driver (%v): %w", loadErr, cairn.ErrNotSupported)
+			err = fmt.Errorf("this machine's kernel has no NBD driver (%v); if it has the module, run as root: modprobe nbd: %w", loadErr, cairn.ErrNotSupported)
 		}
 	}
 	return driver, err

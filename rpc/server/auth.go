@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net"
 	"net/url"
+	"slices"
 	"strings"
 
 	"google.golang.org/grpc"
@@ -168,9 +169,9 @@ func (s *Server) unverifiedCaller(ctx context.Context) (*caller, error) {
 	return c, nil
 }
 
-// authenticateNode lets any node certificate call the peer protocol. Each handler checks membership
-// itself: a joining node must be able to announce itself, and a removed node must learn of its
-// removal.
+// authenticateNode lets only members call the services that reach a node's disks and configuration.
+// Any node certificate may call the others: a joining node must be able to announce itself, and a
+// removed node must learn of its removal.
 func (s *Server) authenticateNode(ctx context.Context) (context.Context, error) {
 	who, err := claimFromPeer(ctx)
 	if err != nil {
@@ -178,6 +179,13 @@ func (s *Server) authenticateNode(ctx context.Context) (context.Context, error) 
 	}
 	if who.node == "" {
 		return nil, fmt.Errorf("%s: only nodes of the cluster may call this: %w", who, cairn.ErrDenied)
+	}
+	method, _ := grpc.Method(ctx)
+	service, _, _ := strings.Cut(strings.TrimPrefix(method, "/cairn.peer.v1."), "/")
+	if slices.Contains([]string{"StorageService", "FileService", "BackupService", "ConfigService"}, service) {
+		if _, err := s.verifyCaller(ctx, who); err != nil {
+			return nil, err
+		}
 	}
 	return context.WithValue(ctx, callerKey{}, &caller{claim: who}), nil
 }

@@ -76,15 +76,31 @@ func (s *Server) parseTypeBackupSchedule(ctx context.Context, in *pb.BackupSched
 	return plan, err
 }
 
-// checkMayChangeBackupsByRetype rejects a retype that would end or replace a schedule whose
+// checkMayChangeBackupsByRetype rejects a retype that would start, end or replace a schedule whose
 // repository is closed to the caller. A shorter retention would delete backups in that repository.
 func (s *Server) checkMayChangeBackupsByRetype(c *caller, v *fsm.View, share *cairn.Share, to *cairn.ShareType) error {
-	plan, from := v.ResolveBackupPlan(share)
-	if from.Kind != cairn.KindType || plan == to.Backups || s.checkRepositoryAccess(c, plan.Repository) == nil {
+	retyped := *share
+	retyped.Type = to.Name
+	old, next := v.BackupPlanOf(share), v.BackupPlanOf(&retyped)
+	if old == next || !s.isClosedTo(c, old) && !s.isClosedTo(c, next) {
 		return nil
 	}
-	return fmt.Errorf("%s: follows the backup schedule of type %s, which type %s does not have; this change needs role operator or higher: %w",
-		share.Ref(), share.Type, to.Name, cairn.ErrDenied)
+	return fmt.Errorf("%s: type %s has another backup schedule than type %s; this change needs role operator or higher: %w", share.Ref(), to.Name, share.Type, cairn.ErrDenied)
+}
+
+// checkMayDropBackupsByTransfer protects the backups of a share's own schedule, which a transfer
+// clears. After a transfer back, an inherited schedule in the same repository would expire them.
+func (s *Server) checkMayDropBackupsByTransfer(c *caller, v *fsm.View, share *cairn.Share) error {
+	cleared := *share
+	cleared.Backups = cairn.BackupPlan{}
+	if !s.isClosedTo(c, share.Backups) || v.BackupPlanOf(&cleared).Repository != share.Backups.Repository {
+		return nil
+	}
+	return fmt.Errorf("%s: has its own backup schedule, which a transfer would end; this change needs role operator or higher: %w", share.Ref(), cairn.ErrDenied)
+}
+
+func (s *Server) isClosedTo(c *caller, plan cairn.BackupPlan) bool {
+	return plan.Repository != "" && s.checkRepositoryAccess(c, plan.Repository) != nil
 }
 
 func backupSchedulePB(plan cairn.BackupPlan) *pb.BackupSchedule {

@@ -78,7 +78,13 @@ func TestSharesInheritBackupSchedules(t *testing.T) {
 		{"member lists the repository", func() error {
 			return errorOf(ann.Backups().ListBackups(ctx, &pb.ListBackupsRequest{Repository: "a"}))
 		}, cairn.ErrDenied, "1d a type/default"},
+		{"type has no schedule", setType(&pb.BackupSchedule{}), nil, ""},
+		{"member retypes to a schedule", func() error { return errorOf(ann.Shares().RetypeShare(ctx, retype)) }, cairn.ErrDenied, ""},
 		{"administrator retypes", func() error { return errorOf(admin.Shares().RetypeShare(ctx, retype)) }, nil, "1d d type/other"},
+		{"member's transfer would expose backups to a shorter retention", func() error {
+			offer, err := ann.Shares().OfferShare(ctx, &pb.OfferShareRequest{Share: id})
+			return errors.Join(err, setShare(dailyBackupsTo("d"))(), errorOf(eve.Shares().AcceptShare(ctx, &pb.AcceptShareRequest{Key: offer.GetKey()})))
+		}, cairn.ErrDenied, "1d d"},
 		{"transfer ends an opt-out", func() error {
 			offer, err := ann.Shares().OfferShare(ctx, &pb.OfferShareRequest{Share: id})
 			created := errorOf(admin.Projects().CreateProject(ctx, &pb.CreateProjectRequest{Project: &pb.Project{Name: "api", BackupSchedule: dailyBackupsTo("e")}}))
@@ -90,6 +96,9 @@ func TestSharesInheritBackupSchedules(t *testing.T) {
 		}
 		shown, err := admin.Shares().GetShare(ctx, &pb.GetShareRequest{Share: id})
 		listed, listErr := admin.Backups().ListBackupPlans(ctx, &pb.ListBackupPlansRequest{Project: "*"})
+		if err == nil && step.want == "" && shown.GetShare().GetBackupSchedule() == nil {
+			continue
+		}
 		if err != nil || len(listed.GetPlans()) != 1 {
 			t.Fatalf("%s: %v, %v, %v", step.name, err, listed, listErr)
 		}

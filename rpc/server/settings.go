@@ -1,6 +1,7 @@
 package server
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"fmt"
@@ -19,9 +20,9 @@ import (
 // Settings connects the cluster's settings to the nodes, which alone know what the values mean.
 type Settings interface {
 	// CheckSetting rejects values that are invalid, or that only a node's own file may have.
-	CheckSetting(*cairn.Setting) error
-	// PrepareRepository creates the repository if there is none, and otherwise opens it.
-	PrepareRepository(context.Context, *cairn.Setting) error
+	CheckSetting(context.Context, *cairn.Setting) error
+	// OpenRepository verifies the secrets of a repository. If there is none, mayCreate lets it create one.
+	OpenRepository(ctx context.Context, row *cairn.Setting, mayCreate bool) error
 	// ReadConfig queries a node for its configuration.
 	ReadConfig(context.Context, cairn.NodeID) (*peerv1.ReadConfigResponse, error)
 	// MemberRepository replaces Storage.MemberRepository, which cannot change.
@@ -58,9 +59,9 @@ func checkProtocolName(name string) error {
 	return nil
 }
 
-// putSetting commits a copy of the section's setting after edit has changed it. It returns the row
-// as it is stored, or as it would be after a dry run.
-func (s *settingService) putSetting(ctx context.Context, m *pb.Mutation, section string, edit func(*cairn.Setting) error) (*cairn.Setting, error) {
+// putSetting commits a copy of the section's setting after edit has changed it. prepare, which may be
+// nil, runs last before a commit. putSetting returns the row as it is stored, or would be.
+func (s *settingService) putSetting(ctx context.Context, m *pb.Mutation, section string, edit, prepare func(*cairn.Setting) error) (*cairn.Setting, error) {
 	if s.cfg.Settings == nil {
 		return nil, fmt.Errorf("settings: this server cannot apply them: %w", cairn.ErrNotSupported)
 	}
@@ -77,14 +78,15 @@ func (s *settingService) putSetting(ctx context.Context, m *pb.Mutation, section
 				return nil, err
 			}
 			cmd := &fsm.PutSetting{Setting: row}
-			// A request that will be rejected must not create a repository.
-			if err := cmp.Or(s.cfg.State.Machine().DryRun(fsm.Meta{At: s.nowNanos()}, cmd).Err, s.cfg.Settings.CheckSetting(&row)); err != nil {
+			if err := s.cfg.State.Machine().DryRun(fsm.Meta{At: s.nowNanos()}, cmd).Err; err != nil {
 				return nil, err
 			}
-			if _, isRepository := row.Repository(); isRepository && !m.GetDryRun() {
-				return cmd, s.cfg.Settings.PrepareRepository(ctx, &row)
+			// A request that will be rejected must not create a repository.
+			err := s.cfg.Settings.CheckSetting(ctx, &row)
+			if err == nil && prepare != nil && !m.GetDryRun() && len(v.OutdatedNodeNames(fsm.Version(cmd))) == 0 {
+				err = prepare(&row)
 			}
-			return cmd, nil
+			return cmd, err
 		},
 	})
 	if err != nil || out.isDryRun {
@@ -105,7 +107,7 @@ func (s *settingService) EnableProtocol(ctx context.Context, req *pb.EnableProto
 		maps.Copy(row.Values, req.GetValues())
 		maps.DeleteFunc(row.Values, func(_, value string) bool { return value == "" })
 		return nil
-	})
+	}, nil)
 	if err != nil {
 		return nil, err
 	}
@@ -131,7 +133,18 @@ func (s *settingService) AddRepository(ctx context.Context, req *pb.AddRepositor
 	if err != nil {
 		return nil, err
 	}
+	var oldSecrets []byte
+	// The location of a known repository is empty if its storage is not mounted. A new repository
+	// there would take the backups, and vanish below the next mount.
+	open := func(row *cairn.Setting) error {
+		mayCreate := oldSecrets == nil || req.GetRelocate()
+		if !mayCreate && bytes.Equal(oldSecrets, row.SealedSecrets) {
+			return nil
+		}
+		return s.cfg.Settings.OpenRepository(ctx, row, mayCreate)
+	}
 	row, err := s.putSetting(ctx, req.GetMutation(), cairn.RepositorySection(req.GetName()), func(row *cairn.Setting) error {
+		oldSecrets = row.SealedSecrets
 		if old := row.Values[cairn.SettingLocation]; old != "" && old != req.GetLocation() && !req.GetRelocate() {
 			return fmt.Errorf("%s: is at %s; choose another name, or ask to relocate it: %w", row.Ref(), old, cairn.ErrExists)
 		}
@@ -142,7 +155,7 @@ func (s *settingService) AddRepository(ctx context.Context, req *pb.AddRepositor
 			delete(row.Values, cairn.SettingMembers)
 		}
 		return updateRepositorySecrets(key, row, req, generated)
-	})
+	}, open)
 	if err != nil {
 		return nil, err
 	}

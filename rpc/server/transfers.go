@@ -76,8 +76,13 @@ func (s *shareService) AcceptShare(ctx context.Context, req *pb.AcceptShareReque
 	}
 	out, err := s.commitMutation(ctx, change{
 		mutation: mutation,
-		build:    func(v *fsm.View) (fsm.Command, error) { return command(v), nil },
-		replay:   func(string) fsm.Command { return command(s.cfg.State.View()) },
+		build: func(v *fsm.View) (fsm.Command, error) {
+			if share := v.Share(cairn.ShareID(strings.ToLower(id))); share != nil && share.Offer.Secret.Matches(password) {
+				return command(v), s.checkMayDropBackupsByTransfer(callerOf(ctx), v, share)
+			}
+			return command(v), nil
+		},
+		replay: func(string) fsm.Command { return command(s.cfg.State.View()) },
 	})
 	if err != nil {
 		return nil, err

@@ -27,7 +27,7 @@ func (a *App) newRepositoryAddCmd() *cobra.Command {
 that all nodes have mounted below /mnt, /media, /srv or /var/backups. For SFTP, root on each node needs an SSH key that the
 host accepts. Each node needs the package restic.
 
-The command creates the repository if there is none. Without --password-file, the cluster generates a password, and the command
+The first command creates the repository if there is none. Without --password-file, the cluster generates a password, and the command
 prints it each time. Keep it outside the cluster: without it, nobody can read the backups after the cluster is lost.`,
 		example: `
 cairn repository add nas /mnt/nas/cairn
@@ -67,7 +67,7 @@ cairn repository add offsite s3:https://s3.example.com/cairn --access-key-id AKI
 	cmd.Flags().StringVar(&in.AccessKeyId, "access-key-id", "", "`ID` of the access key for S3; its secret is read from --secret-key-file, the terminal or stdin")
 	cmd.Flags().StringVar(&keyFile, "secret-key-file", "", "`FILE` with the secret of the access key")
 	cmd.Flags().BoolVar(&members, "members", false, "let members manage the backups of their projects in it; --members=false closes it again")
-	cmd.Flags().BoolVar(&in.Relocate, "relocate", false, "let an existing repository get another location; no backups are moved")
+	cmd.Flags().BoolVar(&in.Relocate, "relocate", false, "let a known repository get another location, or start empty at its old one; no backups are moved")
 	return cmd
 }
 

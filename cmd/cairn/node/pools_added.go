@@ -50,7 +50,7 @@ func (s poolSettings) validate() error {
 	c := s.config()
 	if err := c.validate(); err != nil {
 		// The caller names the pool with its node.
-		text := strings.TrimPrefix(strings.TrimSuffix(err.Error(), ": "+cairn.ErrInvalid.Error()), fmt.Sprintf("pool %q: ", s.Name))
+		text := strings.TrimPrefix(describeFailure(err), fmt.Sprintf("pool %q: ", s.Name))
 		return fmt.Errorf("%s: %w", text, cairn.ErrInvalid)
 	}
 	switch {
@@ -77,17 +77,16 @@ func (p *PoolConfig) settings() poolSettings {
 	return s
 }
 
-// readAddedPools returns the added pools, except those whose name the configuration file has too.
-func readAddedPools(config Config) ([]poolSettings, error) {
-	var added []poolSettings
+// readAddedPools returns the added pools. Those whose name the configuration file has too are shadowed.
+func readAddedPools(config Config) (added, shadowed []poolSettings, _ error) {
 	path := filepath.Join(config.DataDir, addedPoolsFile)
 	switch data, err := os.ReadFile(path); {
 	case errors.Is(err, fs.ErrNotExist):
 		if added, err = readFormerAddedPools(config.DataDir); err != nil {
-			return nil, err
+			return nil, nil, err
 		}
 	case err != nil:
-		return nil, fmt.Errorf("added pools: %w", err)
+		return nil, nil, fmt.Errorf("added pools: %w", err)
 	default:
 		err = json.Unmarshal(data, &added)
 		for _, s := range added {
@@ -96,10 +95,12 @@ func readAddedPools(config Config) ([]poolSettings, error) {
 			}
 		}
 		if err != nil {
-			return nil, fmt.Errorf("%s: is damaged (%v); move it away, start the server, and add its pools again: %w", path, err, cairn.ErrCorrupt)
+			return nil, nil, fmt.Errorf("%s: is damaged (%v); move it away, start the server, and add its pools again: %w", path, err, cairn.ErrCorrupt)
 		}
 	}
-	return slices.DeleteFunc(added, func(s poolSettings) bool { return config.findPool(s.Name) != nil }), nil
+	isInFile := func(s poolSettings) bool { return config.findPool(s.Name) != nil }
+	shadowed = slices.DeleteFunc(slices.Clone(added), func(s poolSettings) bool { return !isInFile(s) })
+	return slices.DeleteFunc(added, isInFile), shadowed, nil
 }
 
 // readFormerAddedPools returns the added pools that a node had before it lost its data directory.
@@ -133,7 +134,7 @@ func writeAddedPools(dataDir string, added []poolSettings) error {
 // WithAddedPools returns the configuration with the pools that commands have added to its node.
 // After an error it returns the configuration unchanged.
 func (c Config) WithAddedPools() (Config, error) {
-	added, err := readAddedPools(c)
+	added, _, err := readAddedPools(c)
 	return c.withPools(added), err
 }
 

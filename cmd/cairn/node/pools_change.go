@@ -113,6 +113,10 @@ func (m poolManager) add(ctx, serving context.Context, want poolSettings, device
 				err = fmt.Errorf("%s was formatted, but the pool was not added: %w", device, err)
 			}
 		}()
+	} else if want.Driver == DriverBtrfs {
+		if want.Storage.UUID, err = newpool.FormattedUUID(ctx, checker.Runner, want.Storage.Location); err != nil {
+			return err
+		}
 	}
 	config, err := m.newPoolOpener(want.config(), want.Storage)
 	if err != nil {
@@ -124,7 +128,7 @@ func (m poolManager) add(ctx, serving context.Context, want poolSettings, device
 	}
 	next := &poolList{append(slices.Clone(old.open), p), append(slices.Clone(old.added), want)}
 	if _, err = p.Driver().Info(ctx); err == nil {
-		err = writeAddedPools(m.config.DataDir, next.added)
+		err = m.saveAdded(next.added)
 	}
 	if err != nil {
 		return errors.Join(err, p.Remove())
@@ -143,6 +147,10 @@ func (m poolManager) add(ctx, serving context.Context, want poolSettings, device
 	}
 	m.handlePoolChange()
 	return nil
+}
+
+func (m poolManager) saveAdded(added []poolSettings) error {
+	return writeAddedPools(m.config.DataDir, slices.Concat(added, m.pools.shadowed))
 }
 
 func (m poolManager) newChecker(id cairn.PoolID) newpool.Checker {
@@ -216,6 +224,10 @@ func (m poolManager) unregister(ctx context.Context, meta fsm.Meta, command *fsm
 	defer m.publishing.Unlock()
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
+	// Detect a full disk first, because a pool that registers again has lost its settings in the cluster.
+	if err := m.saveAdded(m.pools.added()); err != nil {
+		return err
+	}
 	result, err := m.member.Apply(ctx, meta, command)
 	if err := cmp.Or(err, result.Err); err != nil {
 		return err
@@ -226,7 +238,7 @@ func (m poolManager) unregister(ctx context.Context, meta fsm.Meta, command *fsm
 		open:  slices.DeleteFunc(slices.Clone(old.open), func(p *pools.Pool) bool { return p.ID == command.Pool }),
 		added: slices.DeleteFunc(slices.Clone(old.added), func(s poolSettings) bool { return s.Name == name }),
 	}
-	if err := writeAddedPools(m.config.DataDir, next.added); err != nil {
+	if err := m.saveAdded(next.added); err != nil {
 		return err
 	}
 	m.pools.list.Store(next)

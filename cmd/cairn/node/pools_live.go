@@ -3,6 +3,7 @@ package node
 import (
 	"context"
 	"fmt"
+	"path/filepath"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -18,6 +19,8 @@ import (
 // livePools holds the pools of a running node. Readers never wait for a change.
 type livePools struct {
 	drivers map[string]OpenPool
+	// shadowed has the added pools that a section of the file replaces. Cairn still mounts their disks.
+	shadowed []poolSettings
 	// list changes only under Node.publishing. Otherwise a registration could bring back a pool that
 	// is being removed.
 	list    atomic.Pointer[poolList]
@@ -46,11 +49,12 @@ func (l *livePools) latency(id cairn.PoolID) cairn.DiskLatency { return l.curren
 
 // openPools opens the configured and the added pools. The caller must close them after an error, too.
 func (n *Node) openPools(ctx context.Context, node cairn.NodeID, known map[string]OpenPool) error {
-	added, err := readAddedPools(n.config)
+	added, shadowed, err := readAddedPools(n.config)
 	if err != nil {
 		return err
 	}
 	n.pools.drivers, n.pools.changes, n.pools.stops = known, make(chan func(context.Context)), make(map[cairn.PoolID]func())
+	n.pools.shadowed = shadowed
 	all := n.config.withPools(added)
 	logStorageToolVersions(ctx, Tools(all), tool.NewMachine(), n.logger)
 	configs := make([]pools.Config, len(all.Pools))
@@ -58,6 +62,11 @@ func (n *Node) openPools(ctx context.Context, node cairn.NodeID, known map[strin
 		var storage cairn.PoolStorage
 		if j := i - len(n.config.Pools); j >= 0 {
 			storage = added[j].Storage
+		}
+		for _, s := range shadowed {
+			if s.Name == one.Name && s.Storage.Location == filepath.Clean(one.Path) {
+				storage.UUID = s.Storage.UUID
+			}
 		}
 		if configs[i], err = n.newPoolOpener(one, storage); err != nil {
 			return fmt.Errorf("pool %q: %w", one.Name, err)

@@ -1,11 +1,13 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"maps"
 	"slices"
+	"sync"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -92,23 +94,38 @@ func (n *Node) runSetting(serving, working context.Context, group *errgroup.Grou
 		}
 		return n.applyProtocol(serving, ctx, group, cairn.Protocol(section), row)
 	}
-	for delay := minSettingRetry; working.Err() == nil; delay = min(2*delay, maxSettingRetry) {
-		ctx, cancel := context.WithTimeout(working, settingTimeout)
-		err := apply(ctx)
+	if n.retrySetting(working, section, row, apply); working.Err() != nil {
+		return
+	}
+	n.logger.Info("setting of the cluster is applied", "section", section, "removed", row == nil)
+	if !isRepository || row == nil || n.config.hasSection(section) {
+		return
+	}
+	var deleting sync.WaitGroup
+	defer deleting.Wait()
+	deleting.Go(func() { n.runBackupDeletions(working, name) })
+	for working.Err() == nil {
+		waitForRepositoryCheck(working, row.Values[cairn.SettingLocation])
+		n.retrySetting(working, section, row, apply)
+	}
+}
+
+// retrySetting calls apply until it succeeds or ctx ends, and records each result.
+func (n *Node) retrySetting(ctx context.Context, section string, row *cairn.Setting, apply func(context.Context) error) {
+	for delay := minSettingRetry; ctx.Err() == nil; delay = min(2*delay, maxSettingRetry) {
+		attempt, cancel := context.WithTimeout(ctx, settingTimeout)
+		err := apply(attempt)
 		cancel()
-		if working.Err() != nil {
+		if ctx.Err() != nil {
 			return
 		}
 		if n.recordSetting(section, row, err); err == nil {
-			break
+			return
 		}
 		select {
 		case <-time.After(delay):
-		case <-working.Done():
+		case <-ctx.Done():
 		}
-	}
-	if isRepository && row != nil && !n.config.hasSection(section) {
-		n.runBackupDeletions(working, name)
 	}
 }
 
@@ -120,8 +137,6 @@ func (n *Node) recordSetting(section string, row *cairn.Setting, err error) {
 			state = cairn.SettingWaiting
 		}
 		err = fmt.Errorf("%s: %s", (&cairn.Setting{Section: section}).Ref(), reason)
-	} else {
-		n.logger.Info("setting of the cluster is applied", "section", section, "removed", row == nil)
 	}
 	n.settings.setState(section, row, state, reason)
 	n.loops.RecordResult(cairn.LoopID{Loop: cairn.LoopSetting, Instance: section}, err)
@@ -139,15 +154,16 @@ func (n *Node) applyProtocol(serving, ctx context.Context, group *errgroup.Group
 		}
 		return checkInstalled(ctx, protocol, n.served().config)
 	}
+	var err error
 	if row != nil {
 		if err := n.acceptProtocol(ctx, row); err != nil {
 			return err
 		}
-		if n.sandboxes != nil && slices.Contains(fileProtocols(), protocol) {
-			return waitingError{errors.New("share servers read the setting only when the node starts; restart the node")}
-		}
+		err = n.setShareServerProtocol(row)
 	}
-	err := n.stopProtocol(ctx, protocol)
+	if err == nil {
+		err = n.stopProtocol(ctx, protocol)
+	}
 	switch {
 	case errors.Is(err, cairn.ErrInUse) && row == nil:
 		return waitingError{fmt.Errorf("the node keeps the protocol, because %s; enable it again, or delete that", describeFailure(err))}
@@ -173,10 +189,7 @@ func (n *Node) acceptProtocol(ctx context.Context, row *cairn.Setting) error {
 	protocol, running := cairn.Protocol(row.Section), n.served().config
 	config, err := running.withProtocol(row)
 	if err == nil {
-		err = checkInstalled(ctx, protocol, config)
-	}
-	if err == nil {
-		err = checkPortFree(protocol, config, running)
+		err = cmp.Or(checkInstalled(ctx, protocol, config), checkInterface(row.Values["interface"]), checkPortFree(protocol, config, running))
 	}
 	if err != nil {
 		return err

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -17,21 +18,75 @@ import (
 // settingsAPI implements server.Settings.
 type settingsAPI struct{ node *Node }
 
-func (s settingsAPI) CheckSetting(row *cairn.Setting) error {
-	if name, ok := row.Repository(); ok {
-		return checkRepositoryLocation(name, row.Values[cairn.SettingLocation])
+func (s settingsAPI) CheckSetting(ctx context.Context, row *cairn.Setting) error {
+	if _, ok := row.Repository(); ok {
+		_, err := s.node.checkedRepository(ctx, row)
+		return err
 	}
-	// The result must not depend on the node that is the leader.
-	_, err := Config{DataDir: "/var/lib/cairn", Listen: DefaultListen, Gossip: DefaultGossip, HTTP: DefaultHTTP}.withProtocol(row)
-	return err
+	if err := checkProtocolValues(row, s.node.config); err != nil {
+		return err
+	}
+	v := s.node.member.View()
+	key := changedClientKey(v.Setting(row.Section), row)
+	for share := range v.Shares("") {
+		if key != "" && string(share.Protocol) == row.Section {
+			return fmt.Errorf("%s: a new value of %s would cut off the clients of %s after its next failover; delete that first, or keep the value: %w", row.Ref(), key, share.Ref(), cairn.ErrInUse)
+		}
+	}
+	return nil
 }
 
-func (s settingsAPI) PrepareRepository(ctx context.Context, row *cairn.Setting) error {
-	repository, err := s.node.checkedRepository(ctx, row)
+// changedClientKey returns a key whose change would keep clients from reaching their shares, or "".
+// old may be nil.
+func changedClientKey(old, next *cairn.Setting) string {
+	if old == nil {
+		return ""
+	}
+	defaults := map[string]string{"nfs.server": NFSGanesha, "iscsi.server": ISCSITgt}
+	before, _ := neutralConfig().withProtocol(old)
+	after, _ := neutralConfig().withProtocol(next) // The caller has checked the values.
+	protocol, server := cairn.Protocol(old.Section), defaults[old.Section+".server"]
+	switch {
+	case before.portOf(protocol) != after.portOf(protocol):
+		return "the port"
+	case cmp.Or(old.Values["server"], server) != cmp.Or(next.Values["server"], server):
+		return "server"
+	}
+	for _, key := range []string{"ignore_size", "subvolumes"} {
+		if old.Values[key] == "true" && next.Values[key] != "true" {
+			return key
+		}
+	}
+	return ""
+}
+
+// neutralConfig returns a valid configuration that says nothing about any node.
+func neutralConfig() Config {
+	return Config{DataDir: "/var/lib/cairn", Listen: DefaultListen, Gossip: DefaultGossip, HTTP: DefaultHTTP}
+}
+
+// checkProtocolValues takes only the ports of Cairn from this node, because other nodes may differ.
+func checkProtocolValues(row *cairn.Setting, own Config) error {
+	config, err := neutralConfig().withProtocol(row)
 	if err != nil {
 		return err
 	}
-	return repository.Create(ctx)
+	port := config.portOf(cairn.Protocol(row.Section))
+	if slices.ContainsFunc([]string{own.Listen, own.Gossip, own.HTTP}, func(address string) bool { return strings.HasSuffix(address, ":"+port) }) {
+		return fmt.Errorf("%s: Cairn itself has port %s; choose another one: %w", row.Ref(), port, cairn.ErrInvalid)
+	}
+	return nil
+}
+
+func (s settingsAPI) OpenRepository(ctx context.Context, row *cairn.Setting, mayCreate bool) error {
+	switch repository, err := s.node.clusterRepository(row); {
+	case err != nil:
+		return err
+	case mayCreate:
+		return repository.Create(ctx)
+	default:
+		return repository.Check(ctx)
+	}
 }
 
 func (s settingsAPI) MemberRepository() string {
@@ -83,6 +138,13 @@ func (s configService) ReadConfig(context.Context, *peerv1.ReadConfigRequest) (*
 	lister.list("", "", reflect.ValueOf(config))
 
 	sections, inFile := n.settings.allStates(), &peerv1.SectionState{State: string(cairn.SettingInFile)}
+	for protocol, gate := range n.served().fences() {
+		if old := sections[string(protocol)]; old.GetState() != string(cairn.SettingApplied) {
+			continue
+		} else if err := gate.CheckServer(); err != nil {
+			sections[string(protocol)] = &peerv1.SectionState{State: string(cairn.SettingFailed), Reason: describeFailure(err), UpdatedAt: old.GetUpdatedAt()}
+		}
+	}
 	for name := range n.config.Backups {
 		sections[cairn.RepositorySection(name)] = inFile
 	}

@@ -51,20 +51,34 @@ func checkInstalled(ctx context.Context, protocol cairn.Protocol, config Config)
 	return nil
 }
 
+// checkInterface accepts "", which lets the node choose the interface.
+func checkInterface(name string) error {
+	if name == "" {
+		return nil
+	}
+	if _, err := net.InterfaceByName(name); err != nil {
+		return fmt.Errorf("interface %s: %w; name one that every node has, or restore the default", name, err)
+	}
+	return nil
+}
+
+// portOf returns the port of a protocol, or "" if the protocol is disabled.
+func (c *Config) portOf(protocol cairn.Protocol) string {
+	_, port, _ := net.SplitHostPort(c.clientAddresses()[string(protocol)])
+	return port
+}
+
 // checkPortFree rejects the port of another program, which the protocol's packet filter would block.
 // running is the configuration that is in effect.
 func checkPortFree(protocol cairn.Protocol, config, running Config) error {
-	portOf := func(c Config) string {
-		_, port, _ := net.SplitHostPort(c.clientAddresses()[string(protocol)])
-		return port
-	}
-	port, isKernel := portOf(config), func(c Config) bool { return protocol == cairn.ProtocolNFS && c.NFS != nil && c.NFS.Server == NFSKernel }
+	port := config.portOf(protocol)
+	isKernel := func(c Config) bool { return protocol == cairn.ProtocolNFS && c.NFS != nil && c.NFS.Server == NFSKernel }
 	for other, address := range running.clientAddresses() { // Its server may not have started yet.
 		if other != string(protocol) && strings.HasSuffix(address, ":"+port) {
 			return fmt.Errorf("port %s belongs to %s; choose another port", port, other)
 		}
 	}
-	if isKernel(config) || port == portOf(running) && !isKernel(running) {
+	if isKernel(config) || port == running.portOf(protocol) && !isKernel(running) {
 		return nil
 	}
 	listener, err := net.Listen("tcp", ":"+port)

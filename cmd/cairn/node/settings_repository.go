@@ -6,14 +6,20 @@ import (
 	"fmt"
 	"io/fs"
 	"maps"
+	"os"
 	"path/filepath"
 	"slices"
+	"strings"
+	"time"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/backup"
 	"github.com/cairn-storage/cairn/drivers/ganesha"
+	"github.com/cairn-storage/cairn/drivers/mounts"
 	"github.com/cairn-storage/cairn/internal/seal"
 )
+
+const repositoryCheckInterval = 5 * time.Minute
 
 // clusterRepository returns the repository that a setting describes.
 func (n *Node) clusterRepository(row *cairn.Setting) (backup.Repository, error) {
@@ -65,6 +71,25 @@ func (n *Node) applyRepository(ctx context.Context, section string, row *cairn.S
 	return repository.Check(ctx)
 }
 
+// waitForRepositoryCheck returns when an open repository should be checked again. Opening it takes
+// half a second of CPU time, whereas it is cheap to notice that a directory is not mounted.
+func waitForRepositoryCheck(ctx context.Context, location string) {
+	ctx, cancel := context.WithTimeout(ctx, repositoryCheckInterval)
+	defer cancel()
+	if filepath.IsAbs(location) {
+		go func() { // A mount that hangs must block only this goroutine.
+			defer cancel()
+			for ctx.Err() == nil {
+				<-time.After(checkInterval)
+				if _, err := os.Stat(filepath.Join(location, "config")); err != nil {
+					return
+				}
+			}
+		}()
+	}
+	<-ctx.Done()
+}
+
 // checkedRepository is like clusterRepository, but rejects a location that this node must not use.
 func (n *Node) checkedRepository(ctx context.Context, row *cairn.Setting) (backup.Repository, error) {
 	r, err := n.clusterRepository(row)
@@ -75,7 +100,7 @@ func (n *Node) checkedRepository(ctx context.Context, row *cairn.Setting) (backu
 		return r, err
 	}
 	// A mount whose server is gone blocks without a limit, and must not collect a thread for each attempt.
-	resolved := n.pathChecks.DoChan(r.Location, func() (any, error) { return nil, n.checkRepositoryDir(r.Location) })
+	resolved := n.pathChecks.DoChan(r.Name+r.Location, func() (any, error) { return nil, n.checkRepositoryDir(r.Name, r.Location) })
 	select {
 	case result := <-resolved:
 		err = result.Err
@@ -88,8 +113,8 @@ func (n *Node) checkedRepository(ctx context.Context, row *cairn.Setting) (backu
 	return r, nil
 }
 
-// checkRepositoryDir rejects a link to a system directory, and a place that clients can write to.
-func (n *Node) checkRepositoryDir(location string) error {
+// checkRepositoryDir rejects a link to a system directory, and a place that has other data of Cairn.
+func (n *Node) checkRepositoryDir(name, location string) error {
 	dir, err := resolvePath(location)
 	if err != nil {
 		return err
@@ -105,14 +130,28 @@ func (n *Node) checkRepositoryDir(location string) error {
 	if nfs := n.config.NFS; nfs != nil {
 		taken = append(taken, nfs.Root)
 	}
+	for _, row := range n.savedRepositories() {
+		if row.Ref().Name != name {
+			taken = append(taken, row.Values[cairn.SettingLocation])
+		}
+	}
+	mounted, err := mounts.Read("/proc/self/mountinfo")
+	if err != nil {
+		return err
+	}
 	for _, pool := range n.config.withPools(n.pools.added()).Pools {
 		taken = append(taken, pool.Path)
+		for point, m := range mounted {
+			if pool.ZFS != nil && m.Type == "zfs" && strings.HasPrefix(m.Source+"/", pool.ZFS.Dataset+"/") {
+				taken = append(taken, point)
+			}
+		}
 	}
 	for _, other := range taken {
 		// Only the location is resolved: a pool whose disk hangs must not keep backups from being restored.
 		for _, path := range []string{filepath.Clean(location), dir} {
 			if other != "" && (path == filepath.Clean(other) || isBelow(path, other) || isBelow(other, path)) {
-				return fmt.Errorf("overlaps %s, which has the node's own data; name a directory on other storage: %w", other, cairn.ErrInvalid)
+				return fmt.Errorf("overlaps %s, which has other data of Cairn; name another directory: %w", other, cairn.ErrInvalid)
 			}
 		}
 	}

@@ -18,6 +18,7 @@ func TestCheckSetting(t *testing.T) {
 		"every address":       {"iscsi", "listen", "[::]:3260", ""},
 		"yes":                 {"smb", "encrypt", "yes", "true or false"},
 		"large port":          {"smb", "port", "65536", "1 to 65535"},
+		"port of Cairn":       {"smb", "port", "7451", "Cairn itself"},
 		"unknown server":      {"nfs", "server", "/bin/sh", "kernel or ganesha"},
 		"unknown squash":      {"nfs", "squash", "x;y", "squash"},
 		"root":                {"nfs", "root", "/etc", "cannot be set for the cluster"},
@@ -39,7 +40,10 @@ func TestCheckSetting(t *testing.T) {
 		"password in URL":  {"backup.b", "repository", "s3:https://key:hunter2@host/bucket", "without a password"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			err := settingsAPI{}.CheckSetting(&cairn.Setting{Section: c.section, Values: map[string]string{c.key: c.value}})
+			err := checkRepositoryLocation("b", c.value)
+			if c.key != cairn.SettingLocation {
+				err = checkProtocolValues(&cairn.Setting{Section: c.section, Values: map[string]string{c.key: c.value}}, Config{Gossip: DefaultGossip})
+			}
 			switch {
 			case c.want == "" && err != nil:
 				t.Errorf("got %v, want no error", err)

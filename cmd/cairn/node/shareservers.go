@@ -60,7 +60,9 @@ func (n *Node) routedExporter(server *protocolServer) drivers.Exporter {
 // openSandboxHost creates n.sandboxes, and lets the actor with the given configuration use it.
 func (n *Node) openSandboxHost(config *shareserver.Config) error {
 	section, id := n.config.ShareServers, n.member.Identity()
-	settings, err := section.sandboxConfig(n.served().config)
+	// This includes a protocol that has failed to start. Open has reported a damaged copy of the settings.
+	withCluster, _ := n.config.WithClusterProtocols()
+	settings, err := section.sandboxConfig(withCluster)
 	if err != nil {
 		return err
 	}
@@ -79,6 +81,23 @@ func (n *Node) openSandboxHost(config *shareserver.Config) error {
 		return box, nil
 	}
 	return nil
+}
+
+// setShareServerProtocol gives the values of a protocol to the share servers that start from now on.
+func (n *Node) setShareServerProtocol(row *cairn.Setting) error {
+	protocol := cairn.Protocol(row.Section)
+	if n.sandboxes == nil || !slices.Contains(fileProtocols(), protocol) {
+		return nil
+	}
+	config, err := n.config.withProtocol(row)
+	if err != nil {
+		return err
+	}
+	settings, err := config.ShareServers.sandboxConfig(config)
+	if err != nil {
+		return err
+	}
+	return n.sandboxes.SetProtocol(protocol, settings)
 }
 
 // closeShareServers stops the node's share servers, if it has any.

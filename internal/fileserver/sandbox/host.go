@@ -17,6 +17,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"reflect"
 	"slices"
 	"sync"
 	"time"
@@ -65,6 +66,8 @@ type Host struct {
 	segments segments
 
 	mu      sync.Mutex
+	nfs     *NFS
+	smb     *SMB
 	closed  bool
 	running map[cairn.ShareServerID]*Sandbox
 }
@@ -74,7 +77,7 @@ func NewHost(config Config) (*Host, error) {
 	if err := os.MkdirAll(config.StateDir, 0o700); err != nil {
 		return nil, fmt.Errorf("share servers: %w", err)
 	}
-	h := &Host{config: config, running: make(map[cairn.ShareServerID]*Sandbox)}
+	h := &Host{config: config, nfs: config.NFS, smb: config.SMB, running: make(map[cairn.ShareServerID]*Sandbox)}
 	for _, network := range config.Networks {
 		kinds, err := network.Kinds(config.Management)
 		if err != nil {
@@ -84,6 +87,22 @@ func NewHost(config Config) (*Host, error) {
 	}
 	slices.SortFunc(h.declared, func(a, b cairn.PhysicalNetwork) int { return cmp.Compare(a.Name, b.Name) })
 	return h, nil
+}
+
+// SetProtocol takes the settings of NFS or SMB from config. It returns cairn.ErrInUse if they differ
+// from those of a running sandbox, which cannot change them.
+func (h *Host) SetProtocol(protocol cairn.Protocol, config Config) error {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	nfs, smb := h.nfs, config.SMB
+	if protocol == cairn.ProtocolNFS {
+		nfs, smb = config.NFS, h.smb
+	}
+	if len(h.running) > 0 && (!reflect.DeepEqual(nfs, h.nfs) || !reflect.DeepEqual(smb, h.smb)) {
+		return fmt.Errorf("it runs share servers: %w", cairn.ErrInUse)
+	}
+	h.nfs, h.smb = nfs, smb
+	return nil
 }
 
 // Networks returns the physical networks that this node declares, sorted by name.
@@ -123,6 +142,7 @@ func (h *Host) register(spec Spec) (*Sandbox, error) {
 		return nil, fmt.Errorf("its previous processes have not exited: %w", cairn.ErrExists)
 	}
 	h.running[spec.ID] = newSandbox(h, spec)
+	h.running[spec.ID].nfs, h.running[spec.ID].smb = h.nfs, h.smb
 	return h.running[spec.ID], nil
 }
 

@@ -54,6 +54,8 @@ func (s Spec) validate() error {
 type Sandbox struct {
 	host   *Host
 	spec   Spec
+	nfs    *NFS
+	smb    *SMB
 	logger *slog.Logger
 	life   context.Context // done once the sandbox is stopping
 	cancel context.CancelFunc
@@ -149,7 +151,7 @@ func (s *Sandbox) startChild(ctx context.Context) error {
 	// Open the namespace before the first call. A reply then proves that the PID was the child's.
 	handle, openErr := netns.GetFromPid(s.process.Pid())
 	config := s.host.config
-	request := settings{Hostname: s.spec.Hostname, Addresses: s.spec.Addresses, Cluster: config.Cluster, NFS: config.NFS, SMB: config.SMB,
+	request := settings{Hostname: s.spec.Hostname, Addresses: s.spec.Addresses, Cluster: config.Cluster, NFS: s.nfs, SMB: s.smb,
 		Debug: s.logger.Enabled(ctx, slog.LevelDebug)}
 	if err = errors.Join(s.call(ctx, "start", request, nil), openErr); err != nil {
 		_ = handle.Close()
@@ -220,9 +222,9 @@ var errExited = errors.New("the share server has exited")
 // exporter is also a drivers.Withholder.
 func (s *Sandbox) Exporter(protocol cairn.Protocol) drivers.Exporter {
 	switch {
-	case protocol == cairn.ProtocolNFS && s.host.config.NFS != nil:
+	case protocol == cairn.ProtocolNFS && s.nfs != nil:
 		return exporter{s, protocol, nfsPort}
-	case protocol == cairn.ProtocolSMB && s.host.config.SMB != nil:
+	case protocol == cairn.ProtocolSMB && s.smb != nil:
 		return exporter{s, protocol, smbPort}
 	}
 	return nil

@@ -116,10 +116,26 @@ func (c Checker) checkKernelUse(device, sys string) error {
 // Without --force, mkfs repeats the checks for signatures and users.
 func Format(ctx context.Context, run tool.Runner, device string) (string, error) {
 	id := uuid.NewString()
-	if _, err := run.Run(ctx, tool.Cmd{Name: "mkfs.btrfs", Args: []string{"--quiet", "--nodiscard", "--uuid", id, device}}); err != nil {
+	if _, err := run.Run(ctx, tool.Cmd{Name: "mkfs.btrfs", Args: []string{"--quiet", "--nodiscard", "--uuid", id, "--label", labelPrefix + id, device}}); err != nil {
 		return "", fmt.Errorf("format %s: %w", device, err)
 	}
 	return id, nil
+}
+
+// labelPrefix, followed by the UUID, is the label of a file system that Format has created.
+const labelPrefix = "cairn-"
+
+// FormattedUUID returns the UUID of the btrfs file system that is mounted at path if Format has
+// created it, and otherwise "". Nothing but Cairn mounts such a file system after a reboot.
+func FormattedUUID(ctx context.Context, run tool.Runner, path string) (string, error) {
+	if is, err := isMountPoint(path); err != nil || !is {
+		return "", err
+	}
+	out, err := run.Run(ctx, tool.Cmd{Name: "btrfs", Args: []string{"filesystem", "label", path}})
+	if id, ok := strings.CutPrefix(strings.TrimSpace(string(out.Stdout)), labelPrefix); ok && uuid.Validate(id) == nil {
+		return id, err
+	}
+	return "", err
 }
 
 // Mount mounts the file system that Format has created. It does nothing if path is a mount point
