@@ -17,6 +17,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/cmd/cairn/doctor"
+	"github.com/cairn-storage/cairn/cmd/cairn/internal/newpool"
 	"github.com/cairn-storage/cairn/cmd/cairn/node"
 )
 
@@ -30,9 +31,10 @@ type machine struct {
 	check func(context.Context, node.Config) []doctor.Finding
 }
 
+// thisMachine avoids /srv/cairn for the pool, because the kernel's NFS server mounts shares there.
 func thisMachine() machine {
 	return machine{
-		configPath: packagedConfig, dataDir: "/var/lib/cairn", poolPath: "/srv/cairn", findAddresses: findAddresses,
+		configPath: packagedConfig, dataDir: "/var/lib/cairn", poolPath: "/srv/cairn-pool", findAddresses: findAddresses,
 		check: func(ctx context.Context, config node.Config) []doctor.Finding {
 			return doctor.Run(ctx, doctor.Server(config))
 		},
@@ -40,7 +42,7 @@ func thisMachine() machine {
 }
 
 const setupLong = `If /etc/cairn/cairn.toml is missing or is the package's unedited example, the command writes it: with the host name, the
-machine's address, a pool in /srv/cairn, and NBD for volumes. Any other file is used as it is. You can repeat an interrupted
+machine's address, a pool in /srv/cairn-pool, and NBD for volumes. Any other file is used as it is. You can repeat an interrupted
 command.`
 
 // setupOptions holds the flags that cluster init and node join share.
@@ -54,7 +56,7 @@ func (o *setupOptions) addFlags(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&o.config, "config", "", "the server's configuration `FILE` (default: "+packagedConfig+")")
 	cmd.Flags().StringVar(&o.nodeName, "node-name", "", "`NAME` of this node (default: the host name)")
 	cmd.Flags().StringVar(&o.address, "address", "", "`IP` address at which other nodes and clients reach this node")
-	cmd.Flags().StringVar(&o.poolPath, "pool-path", "", "`DIR` for the data of shares and volumes (default: /srv/cairn)")
+	cmd.Flags().StringVar(&o.poolPath, "pool-path", "", "`DIR` for the data of shares and volumes (default: /srv/cairn-pool)")
 	cmd.Flags().BoolVar(&o.start, "start", false, "enable and start the packaged service, and wait until it serves")
 }
 
@@ -164,6 +166,9 @@ func (a *App) chooseConfig(ctx context.Context, s *setup, o setupOptions, peers 
 	poolPath := cmp.Or(o.poolPath, a.machine.poolPath)
 	if !filepath.IsAbs(poolPath) {
 		return usagef("--pool-path %q: must be an absolute path", poolPath)
+	}
+	if err := newpool.CheckFirst(poolPath); err != nil {
+		return fmt.Errorf("--pool-path %w", err)
 	}
 	if err := cairn.CheckName("node", s.name); err != nil {
 		return err

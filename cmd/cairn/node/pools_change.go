@@ -100,6 +100,9 @@ func (m poolManager) add(ctx, serving context.Context, want poolSettings, device
 	if mustExist && device != "" {
 		return fmt.Errorf("has replicas on other storage; add that storage, or choose another name: %w", cairn.ErrPrecondition)
 	}
+	if root := m.served().config.kernelNFSRoot(); overlaps(root, want.config().Path) {
+		return fmt.Errorf("overlaps %s, where the kernel's NFS server mounts shares; choose another directory: %w", root, cairn.ErrPrecondition)
+	}
 	checker := m.newChecker(id)
 	if err := checker.Check(ctx, want.Driver, want.Storage.Location, device); err != nil || isDryRun {
 		return err

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -47,6 +48,25 @@ func checkInstalled(ctx context.Context, protocol cairn.Protocol, config Config)
 		return samba.DefaultConfig().CheckInstalled(ctx)
 	case protocol == cairn.ProtocolNFS && config.NFS.Server == NFSKernel:
 		return nfs.Running(ctx)
+	}
+	return nil
+}
+
+// kernelNFSRoot returns the directory in which the kernel's NFS server mounts shares, or "".
+func (c Config) kernelNFSRoot() string {
+	if c.NFS == nil || c.NFS.Server != NFSKernel {
+		return ""
+	}
+	return cmp.Or(c.NFS.Root, nfs.DefaultConfig().Root)
+}
+
+// checkNFSRoot rejects a pool in which mounted shares would look like objects that nobody manages.
+func (n *Node) checkNFSRoot(protocol cairn.Protocol, config Config) error {
+	root := config.kernelNFSRoot()
+	for _, pool := range config.withPools(n.pools.added()).Pools {
+		if protocol == cairn.ProtocolNFS && overlaps(root, pool.Path) {
+			return fmt.Errorf("the kernel's server mounts shares in %s, which overlaps pool %s; use Ganesha, or set nfs.root in the file of each node", root, pool.Name)
+		}
 	}
 	return nil
 }

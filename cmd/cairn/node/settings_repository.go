@@ -149,10 +149,8 @@ func (n *Node) checkRepositoryDir(name, location string) error {
 	}
 	for _, other := range taken {
 		// Only the location is resolved: a pool whose disk hangs must not keep backups from being restored.
-		for _, path := range []string{filepath.Clean(location), dir} {
-			if other != "" && (path == filepath.Clean(other) || isBelow(path, other) || isBelow(other, path)) {
-				return fmt.Errorf("overlaps %s, which has other data of Cairn; name another directory: %w", other, cairn.ErrInvalid)
-			}
+		if overlaps(location, other) || overlaps(dir, other) {
+			return fmt.Errorf("overlaps %s, which has other data of Cairn; name another directory: %w", other, cairn.ErrInvalid)
 		}
 	}
 	return nil

@@ -149,3 +149,8 @@ func checkRepositoryLocation(name, location string) error {
 func isBelow(path, dir string) bool {
 	return strings.HasPrefix(filepath.Clean(path), filepath.Clean(dir)+"/")
 }
+
+// overlaps reports whether one directory is or contains the other. "" overlaps nothing.
+func overlaps(a, b string) bool {
+	return a != "" && b != "" && (filepath.Clean(a) == filepath.Clean(b) || isBelow(a, b) || isBelow(b, a))
+}

@@ -62,6 +62,18 @@ func (c Checker) checkDirectory(ctx context.Context, driver, path string) error 
 	return checkEmpty(path, "lost+found", pooldir.PoolFile+".tmp")
 }
 
+// CheckFirst checks the directory of a new node's first pool, which root names on the machine. A
+// pool that is there already is accepted, because its node may be joining again.
+func CheckFirst(path string) error {
+	if target, err := resolve(path); isSystemDirectory(filepath.Clean(path)) || err == nil && isSystemDirectory(target) {
+		return reject(path, "is a system directory; choose one below /srv or /mnt")
+	}
+	if _, err := os.Lstat(filepath.Join(path, pooldir.PoolFile)); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return checkEmpty(path, "lost+found", pooldir.PoolFile+".tmp")
+}
+
 // checkPath checks where a directory is, and who can replace it.
 func (c Checker) checkPath(ctx context.Context, path string) error {
 	target, err := resolve(path)
