@@ -89,6 +89,7 @@ func TestClusterInitChoosesConfiguration(t *testing.T) {
 		"flags":             {addresses: two, args: "--address 10.1.0.1 --node-name elm", want: "node elm at 10.1.0.1:7450"},
 		"address with port": {args: "--address 10.0.0.1:7450", code: exitUsage, want: "without a port"},
 		"relative pool":     {addresses: two[:1], args: "--pool-path here", code: exitUsage, want: "absolute"},
+		"system directory":  {addresses: two[:1], args: "--pool-path /etc", code: exitPrecondition, want: "system directory"},
 		"no service":        {addresses: two[:1], args: "--start", code: exitUsage, want: "needs systemd"},
 	} {
 		t.Run(name, func(t *testing.T) {
