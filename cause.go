@@ -8,55 +8,105 @@ import (
 
 // Cause is a stable code that identifies why a request failed, more precisely than a sentinel
 // error. Each client chooses its own advice by the cause, so server messages never name a client's
-// commands. docs/errors.md describes each cause.
+// commands. The table in docs/errors.md is generated from the comments of the codes.
 type Cause string
 
 // The cause codes. Programs match on the codes and on the names of their arguments, so neither may
 // change.
 const (
-	CauseNoSuchObject      Cause = "NO_SUCH_OBJECT"
-	CauseDeleted           Cause = "DELETED"
-	CauseNotInBin          Cause = "NOT_IN_RECYCLE_BIN"
-	CauseRestoreNameTaken  Cause = "RESTORE_NAME_TAKEN"
+	// No object has this name or ID. Reason: NOT_FOUND.
+	CauseNoSuchObject Cause = "NO_SUCH_OBJECT"
+	// The share or volume is in the recycle bin. Reason: NOT_FOUND, PRECONDITION.
+	CauseDeleted Cause = "DELETED"
+	// The recycle bin has nothing with this name. Reason: NOT_FOUND.
+	CauseNotInBin Cause = "NOT_IN_RECYCLE_BIN"
+	// Another share or volume has the name of the deleted one. Reason: EXISTS.
+	CauseRestoreNameTaken Cause = "RESTORE_NAME_TAKEN"
+	// The accepting project already uses the name. Reason: EXISTS.
 	CauseTransferNameTaken Cause = "TRANSFER_NAME_TAKEN"
-	CauseTransferKey       Cause = "BAD_TRANSFER_KEY"
-	CauseTypeDeleted       Cause = "TYPE_DELETED"
-	CauseProtected         Cause = "PROTECTED"
-	CauseDetachStuck       Cause = "DETACH_STUCK"
-	CauseAttached          Cause = "ATTACHED"
-	CauseReserved          Cause = "RESERVED"
-	CauseReadOnly          Cause = "READ_ONLY"
-	CauseIncomplete        Cause = "INCOMPLETE"
-	CauseNoRule            Cause = "NO_ACCESS_RULE"
-	CauseInGroup           Cause = "IN_GROUP"
-	CauseGroupHasMembers   Cause = "GROUP_HAS_MEMBERS"
+	// The key of a transfer is malformed. Reason: INVALID.
+	CauseTransferKey Cause = "BAD_TRANSFER_KEY"
+	// The type of the deleted share or volume no longer exists. Reason: PRECONDITION.
+	CauseTypeDeleted Cause = "TYPE_DELETED"
+	// The share or volume is protected from deletion. Reason: PRECONDITION.
+	CauseProtected Cause = "PROTECTED"
+	// A fault keeps the volume from detaching. Reason: IN_USE.
+	CauseDetachStuck Cause = "DETACH_STUCK"
+	// A host uses the volume. Reason: IN_USE.
+	CauseAttached Cause = "ATTACHED"
+	// The volume is [reserved](volumes.md#restrictions) for a machine. Reason: IN_USE.
+	CauseReserved Cause = "RESERVED"
+	// The volume can be attached only for reading. Reason: PRECONDITION.
+	CauseReadOnly Cause = "READ_ONLY"
+	// A restore or import into the volume did not finish. Reason: PRECONDITION.
+	CauseIncomplete Cause = "INCOMPLETE"
+	// The user has no access rule on the share. Reason: NOT_FOUND.
+	CauseNoRule Cause = "NO_ACCESS_RULE"
+	// The share or volume is a member of a group. Reason: IN_USE.
+	CauseInGroup Cause = "IN_GROUP"
+	// The group still has members. Reason: IN_USE.
+	CauseGroupHasMembers Cause = "GROUP_HAS_MEMBERS"
+	// The group still has snapshots. Reason: IN_USE.
 	CauseGroupHasSnapshots Cause = "GROUP_HAS_SNAPSHOTS"
-	CauseInGroupSnapshot   Cause = "IN_GROUP_SNAPSHOT"
-	CauseRevertDeletes     Cause = "REVERT_DELETES_SNAPSHOTS"
-	CauseQuotaLimit        Cause = "QUOTA_LIMIT"
-	CauseNoPoolFits        Cause = "NO_POOL_FITS"
-	CauseNotServed         Cause = "PROTOCOL_NOT_SERVED"
-	CauseRestoreTooSmall   Cause = "RESTORE_TOO_SMALL"
-	CauseMoving            Cause = "MOVING"
-	CauseSeveralReplicas   Cause = "SEVERAL_REPLICAS"
-	CauseNeedsOutage       Cause = "NEEDS_OUTAGE"
-	CauseNeedsConversion   Cause = "NEEDS_CONVERSION"
-	CauseDiverged          Cause = "DIVERGED"
-	CauseMayHaveDiverged   Cause = "MAY_HAVE_DIVERGED"
-	CauseReplicaCorrupt    Cause = "REPLICA_CORRUPT"
-	CauseNeedsForce        Cause = "PROMOTION_NEEDS_FORCE"
-	CauseForcedDryRun      Cause = "FORCED_DRY_RUN"
-	CauseNoOrphan          Cause = "NO_SUCH_ORPHAN"
-	CauseOrphanKind        Cause = "ORPHAN_KIND"
-	CauseNodeNotEmpty      Cause = "NODE_NOT_EMPTY"
-	CauseNodeIsMember      Cause = "NODE_IS_MEMBER"
-	CauseNoCurrentState    Cause = "NO_CURRENT_STATE"
-	CauseRotationRunning   Cause = "CA_ROTATION_RUNNING"
-	CauseNoRotation        Cause = "NO_CA_ROTATION"
-	CauseUsersLockedOut    Cause = "USERS_LOCKED_OUT"
-	CauseNodeJoining       Cause = "NODE_JOINING"
-	CauseLeaderLacksKey    Cause = "LEADER_LACKS_CA_KEY"
-	CauseNodeAbsent        Cause = "NODE_ABSENT"
+	// The snapshot is part of a group snapshot. Reason: IN_USE.
+	CauseInGroupSnapshot Cause = "IN_GROUP_SNAPSHOT"
+	// The revert would delete these snapshots, and `delete_snapshots` does not list them all. Both
+	// lists are separated by spaces. Reason: PRECONDITION.
+	CauseRevertDeletes Cause = "REVERT_DELETES_SNAPSHOTS"
+	// A limit of the project is too low. `needed` is a value of it that admits the request. Reason:
+	// QUOTA.
+	CauseQuotaLimit Cause = "QUOTA_LIMIT"
+	// Placement rejected every pool. `size` is in bytes. `type` and `protocol` are empty if the
+	// failure also depends on other constraints. Reason: CAPACITY, NOT_SUPPORTED.
+	CauseNoPoolFits Cause = "NO_POOL_FITS"
+	// No pool serves the protocol in the way that the request needs. Reason: NOT_SUPPORTED,
+	// PRECONDITION, INVALID.
+	CauseNotServed Cause = "PROTOCOL_NOT_SERVED"
+	// The backup does not fit into the new share or its pool. Reason: NO_SPACE.
+	CauseRestoreTooSmall Cause = "RESTORE_TOO_SMALL"
+	// The share or volume is moving to another pool. Reason: BUSY.
+	CauseMoving Cause = "MOVING"
+	// A move to another driver needs a single replica. Reason: PRECONDITION.
+	CauseSeveralReplicas Cause = "SEVERAL_REPLICAS"
+	// The retype is a [conversion](operations/moving.md#converting-an-nfs-or-smb-share), and the
+	// request lacks `allow_offline`. Reason: PRECONDITION.
+	CauseNeedsOutage Cause = "NEEDS_OUTAGE"
+	// The share's pool cannot take snapshots while NFS or SMB clients write. A synchronous type
+	// can. Reason: NOT_SUPPORTED.
+	CauseNeedsConversion Cause = "NEEDS_CONVERSION"
+	// The replica has data that no other replica has. Reason: IN_USE.
+	CauseDiverged Cause = "DIVERGED"
+	// The replica was active before a failover, and its node has not reported whether it has
+	// unreplicated writes. Reason: IN_USE.
+	CauseMayHaveDiverged Cause = "MAY_HAVE_DIVERGED"
+	// A drill found the standby on this node corrupt. Reason: PRECONDITION.
+	CauseReplicaCorrupt Cause = "REPLICA_CORRUPT"
+	// The active replica cannot hand over its last writes. Reason: PRECONDITION.
+	CauseNeedsForce Cause = "PROMOTION_NEEDS_FORCE"
+	// A forced promotion has no dry run. Reason: NOT_SUPPORTED.
+	CauseForcedDryRun Cause = "FORCED_DRY_RUN"
+	// The pool has no such orphan. Reason: NOT_FOUND.
+	CauseNoOrphan Cause = "NO_SUCH_ORPHAN"
+	// The orphan is of the other kind. Reason: INVALID.
+	CauseOrphanKind Cause = "ORPHAN_KIND"
+	// The node still has replicas. Reason: IN_USE.
+	CauseNodeNotEmpty Cause = "NODE_NOT_EMPTY"
+	// A member has the name in the join token. Reason: EXISTS.
+	CauseNodeIsMember Cause = "NODE_IS_MEMBER"
+	// The node cannot confirm that its state is current. Reason: UNAVAILABLE, TIMEOUT.
+	CauseNoCurrentState Cause = "NO_CURRENT_STATE"
+	// A CA rotation is in progress. Reason: EXISTS.
+	CauseRotationRunning Cause = "CA_ROTATION_RUNNING"
+	// No CA rotation is in progress. Reason: PRECONDITION.
+	CauseNoRotation Cause = "NO_CA_ROTATION"
+	// Some users have only a certificate of the old CA. Reason: PRECONDITION.
+	CauseUsersLockedOut Cause = "USERS_LOCKED_OUT"
+	// A node is joining with a certificate of the old CA. Reason: PRECONDITION.
+	CauseNodeJoining Cause = "NODE_JOINING"
+	// The leader does not have the key of the new CA. Reason: PRECONDITION.
+	CauseLeaderLacksKey Cause = "LEADER_LACKS_CA_KEY"
+	// A node does not take part in a CA rotation. Reason: that of the failure.
+	CauseNodeAbsent Cause = "NODE_ABSENT"
 )
 
 // Causes returns every cause with the names of its arguments.

@@ -1,6 +1,8 @@
 package cairn_test
 
 import (
+	"flag"
+	"fmt"
 	"go/ast"
 	"go/parser"
 	"go/token"
@@ -15,18 +17,51 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
+var rewrite = flag.Bool("rewrite", false, "rewrite the generated table in docs/errors.md")
+
+// causeTable returns a row for each constant in cause.go, from its comment and its arguments.
+func causeTable(t *testing.T) string {
+	t.Helper()
+	file, err := parser.ParseFile(token.NewFileSet(), "cause.go", nil, parser.ParseComments)
+	if err != nil {
+		t.Fatal(err)
+	}
+	table, left := "| cause | arguments | reason | meaning |\n|---|---|---|---|\n", cairn.Causes()
+	for node := range ast.Preorder(file) {
+		spec, ok := node.(*ast.ValueSpec)
+		if !ok || !strings.HasPrefix(spec.Names[0].Name, "Cause") {
+			continue
+		}
+		cause := cairn.Cause(strings.Trim(spec.Values[0].(*ast.BasicLit).Value, `"`))
+		meaning, reason, hasReason := strings.Cut(strings.Join(strings.Fields(spec.Doc.Text()), " "), " Reason: ")
+		args, isListed := left[cause]
+		if delete(left, cause); !hasReason || !isListed {
+			t.Errorf("%s: needs an entry in Causes, and a comment that ends with \"Reason: ...\"", cause)
+		}
+		var quoted []string
+		for _, name := range args {
+			quoted = append(quoted, "`"+name+"`")
+		}
+		table += fmt.Sprintf("| `%s` | %s | %s | %s |\n", cause, strings.Join(quoted, ", "), strings.TrimSuffix(reason, "."), meaning)
+	}
+	if len(left) > 0 {
+		t.Errorf("causes without a constant in cause.go: %v", left)
+	}
+	return table
+}
+
 func TestCausesAreDocumented(t *testing.T) {
 	page, err := os.ReadFile("docs/errors.md")
 	if err != nil {
 		t.Fatal(err)
 	}
-	for cause, args := range cairn.Causes() {
-		var quoted []string
-		for _, name := range args {
-			quoted = append(quoted, "`"+name+"`")
-		}
-		if row := "| `" + string(cause) + "` | " + strings.Join(quoted, ", ") + " |"; !strings.Contains(string(page), row) {
-			t.Errorf("docs/errors.md lacks %s", row)
+	old, want := regexp.MustCompile(`(?m)^\| cause \|.*\n(\|.*\n)+`).FindString(string(page)), causeTable(t)
+	if old != want && !*rewrite {
+		t.Fatal("docs/errors.md is outdated; run: go test . -run CausesAreDocumented -rewrite")
+	}
+	if old != want {
+		if err := os.WriteFile("docs/errors.md", []byte(strings.Replace(string(page), old, want, 1)), 0o644); err != nil {
+			t.Fatal(err)
 		}
 	}
 }

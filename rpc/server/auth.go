@@ -223,7 +223,7 @@ func (c claim) verifyCredential(v *fsm.View, at int64) error {
 	case c.token == "" && !c.isVouchedFor && user.Serial != c.serial:
 		return fmt.Errorf("user %s: the certificate was replaced by a newer one; use that: %w", quoteTruncated(c.user), cairn.ErrUnauthenticated)
 	case user.Account.Disabled:
-		return fmt.Errorf("user %s: is disabled: %w", quoteTruncated(c.user), cairn.ErrUnauthenticated)
+		return fmt.Errorf("user %s: is disabled; ask an administrator to enable the user: %w", quoteTruncated(c.user), cairn.ErrUnauthenticated)
 	case c.session.IDs != "" && !c.session.isValid(v, user, at):
 		return errSessionEnded
 	case user.HasCertificate() && user.ExpiresAt <= at:

@@ -75,7 +75,7 @@ func (a *App) newRepositoryRemoveCmd() *cobra.Command {
 	return a.newCommand(commandSpec{
 		use: "remove", args: []arg{{"NAME", completeSettings(cairn.KindRepository)}}, short: "Remove a repository that no schedule uses",
 		features: withOutput | withDryRun | withWait,
-		long:     "Remove a repository that no schedule uses. Its backups stay at its location, but the cluster forgets the password and keys.",
+		long:     "Remove a repository that no schedule uses. Its backups stay at its location, but the cluster forgets a password and keys that\nyou gave it. A generated password depends on the name, so a new repository of that name gets the same one.",
 		run: func(ctx context.Context, r *runner, args []string) error {
 			name := trimKindPrefix(cairn.KindRepository, args[0])
 			if _, err := r.client.Settings().RemoveRepository(ctx, &pb.RemoveRepositoryRequest{Mutation: r.newMutationOptions(), Name: name}); err != nil {

@@ -209,6 +209,9 @@ func (a *App) becomeMember(s *setup, enrol func() error) (err error) {
 	if err := enrol(); err != nil {
 		return err
 	}
+	if err := node.CheckFormerPools(s.config); err != nil {
+		return err
+	}
 	if isNew, err := a.mayWriteConfig(s.path); err != nil || !isNew {
 		return cmp.Or(err, preconditionf("configuration %s: was edited while this command ran; repeat the command to use it", s.path))
 	}

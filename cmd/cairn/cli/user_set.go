@@ -76,7 +76,9 @@ func (a *App) newUserStateCmd(verb, short string, isDisabled bool) *cobra.Comman
 			if err != nil {
 				return err
 			}
-			r.printIfDryRun("%s %s", verb, ref)
+			if !r.printIfDryRun("%s %s", verb, ref) && isDisabled {
+				r.notef("logins to shares belong to their access rules, and still work; see: cairn access list SHARE")
+			}
 			return r.print(newMessageResult(ref, ref+" "+r.verbOrDryRunText(formatEnabled(isDisabled)), resp.GetUser()))
 		},
 	})

@@ -1,10 +1,12 @@
 package node
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"errors"
 	"fmt"
 	"net/netip"
+	"path/filepath"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/cluster"
@@ -40,6 +42,31 @@ name = "data"
 driver = "dir"
 path = %q
 `, name, dataDir, netip.AddrPortFrom(address, 7450), netip.AddrPortFrom(address, 7451), netip.AddrPortFrom(address, 7452), poolPath)
+}
+
+// CheckFormerPools rejects a first configuration that lacks a pool from the file of the node that
+// has just rejoined. The pool would seem lost, and the operator would be advised to replace it.
+func CheckFormerPools(config Config) error {
+	id, err := cluster.LoadIdentity(config.DataDir)
+	if err != nil {
+		return err
+	}
+	return checkFormerPools(config, id.Pools)
+}
+
+func checkFormerPools(config Config, former []cairn.Pool) error {
+	for _, old := range former {
+		have := config.findPool(old.Name)
+		switch {
+		case old.Storage.IsAdded, have != nil && have.Driver == old.Driver && filepath.Clean(have.Path) == old.Storage.Location:
+		case have != nil && have.Driver == old.Driver && old.Storage.Location != "":
+			return fmt.Errorf("pool %s: was in %s; repeat the command with that --pool-path: %w", old.Name, old.Storage.Location, cairn.ErrPrecondition)
+		default:
+			return fmt.Errorf("pool %s: was a %s pool in this node's configuration file, at %s; write that file again, and repeat the command: %w",
+				old.Name, old.Driver, cmp.Or(old.Storage.Location, "an unknown place"), cairn.ErrPrecondition)
+		}
+	}
+	return nil
 }
 
 // checkPoolOwners rejects a pool directory that belongs to another node, because the server could

@@ -160,7 +160,7 @@ func (m poolManager) newChecker(id cairn.PoolID) newpool.Checker {
 	checker := newpool.Checker{Pool: id, DataDir: m.config.DataDir, Repositories: map[string]string{}, Runner: tool.NewMachine(), LocalDisks: lvm.LocalDisks}
 	for _, p := range m.pools.current() {
 		s := m.findPoolSettings(p.Config.Name)
-		checker.Others = append(checker.Others, newpool.Other{Name: s.Name, Driver: s.Driver, Location: s.Storage.Location, IsMissing: p.MissingDiskError() != nil})
+		checker.Others = append(checker.Others, newpool.Other{Name: s.Name, Driver: s.Driver, Location: s.Storage.Location, IsMissing: p.MissingDiskError() != nil || !p.Fault().Healthy()})
 	}
 	for name, r := range m.clusterRepositories() {
 		checker.Repositories[name] = r.Location

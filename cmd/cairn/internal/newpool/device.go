@@ -147,7 +147,7 @@ func Mount(ctx context.Context, run tool.Runner, id, path string) error {
 	if err := os.Mkdir(path, 0o755); err != nil && !errors.Is(err, fs.ErrExist) {
 		return err
 	}
-	if _, err := run.Run(ctx, tool.Cmd{Name: "mount", Args: []string{"-t", "btrfs", "-o", "nosuid,nodev", "UUID=" + id, path}}); err != nil {
+	if _, err := run.Run(ctx, tool.Cmd{Name: "mount", Args: []string{"-t", "btrfs", "-o", "nosuid,nodev,noatime", "UUID=" + id, path}}); err != nil {
 		return fmt.Errorf("%v: %w", err, cairn.ErrUnavailable)
 	}
 	return nil

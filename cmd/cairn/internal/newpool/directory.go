@@ -87,6 +87,7 @@ func (c Checker) checkPath(ctx context.Context, path string) error {
 	case target != path: // A link could point elsewhere at the next start.
 		return reject(path, "has a symbolic link; name %s instead", target)
 	}
+	// Repositories and missing pools are not resolved, because storage that hangs must not block a new pool.
 	taken := map[string]string{c.DataDir: "the data directory"}
 	for name, location := range c.Repositories {
 		if filepath.IsAbs(location) {
@@ -94,20 +95,24 @@ func (c Checker) checkPath(ctx context.Context, path string) error {
 		}
 	}
 	for _, other := range c.Others {
-		switch {
-		case other.Driver == "zfs" && !other.IsMissing:
-			mountPoint, _, err := c.readProperty(ctx, other.Location, "mountpoint")
-			if err != nil {
+		dir := other.Location
+		if other.Driver == "zfs" && !other.IsMissing {
+			if dir, _, err = c.readProperty(ctx, other.Location, "mountpoint"); err != nil {
 				return err
 			}
-			taken[mountPoint] = "pool " + other.Name
-		case filepath.IsAbs(other.Location):
-			taken[other.Location] = "pool " + other.Name
+		}
+		if !filepath.IsAbs(dir) {
+			continue
+		}
+		if taken[dir] = "pool " + other.Name; other.IsMissing {
+			continue
+		}
+		if target, err := resolve(dir); err == nil {
+			taken[target] = taken[dir]
 		}
 	}
 	for dir, owner := range taken {
-		// A missing disk cannot be resolved, but its path stays reserved.
-		if target, err := resolve(dir); overlaps(filepath.Clean(dir), path) || err == nil && overlaps(target, path) {
+		if overlaps(filepath.Clean(dir), path) {
 			return reject(path, "overlaps %s at %s; choose another directory", owner, dir)
 		}
 	}

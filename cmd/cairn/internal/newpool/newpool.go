@@ -37,7 +37,7 @@ func CheckText(location string, others ...string) error {
 // Other is a pool that the node has already.
 type Other struct {
 	Name, Driver, Location string
-	IsMissing              bool
+	IsMissing              bool // or its disk has failed
 }
 
 // Checker checks the storage of one new pool. It changes nothing.
