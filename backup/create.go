@@ -2,6 +2,7 @@ package backup
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -12,8 +13,9 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// Secrets give access to a repository. The access key is only for S3.
-type Secrets struct{ Password, AccessKeyID, SecretAccessKey string }
+// Secrets give access to a repository. The access key is only for S3. If restic's ID of the
+// repository is set, Check rejects any other repository at the location.
+type Secrets struct{ ID, Password, AccessKeyID, SecretAccessKey string }
 
 func (s Secrets) environment() (env []string) {
 	if s.Password != "" {
@@ -31,25 +33,40 @@ type missingError struct{ error }
 
 func (e missingError) Unwrap() error { return e.error }
 
-// Check returns nil if this node can open the repository.
-func (r *Repository) Check(ctx context.Context) error {
-	_, err := r.runRestic(ctx, resticCmd{args: []string{"cat", "config", "--no-lock"}})
-	return err
+// Check returns the repository's ID if this node can open it.
+func (r *Repository) Check(ctx context.Context) (string, error) {
+	output, err := r.runRestic(ctx, resticCmd{args: []string{"cat", "config", "--no-lock"}})
+	if err != nil {
+		return "", err
+	}
+	var config struct {
+		ID string `json:"id"`
+	}
+	if err := json.Unmarshal(output, &config); err != nil {
+		return "", fmt.Errorf("repository %s: its configuration: %w", r.Name, err)
+	}
+	if r.Secrets.ID != "" && config.ID != r.Secrets.ID {
+		return "", fmt.Errorf("repository %s: node %s has another repository at %s; mount the right storage there, or relocate the repository to use this one: %w",
+			r.Name, r.Node, r.Location, cairn.ErrPrecondition)
+	}
+	return config.ID, nil
 }
 
 // Create creates a repository that has Secrets, unless it exists. Then it is like Check.
-func (r *Repository) Create(ctx context.Context) error {
-	err := r.Check(ctx)
+func (r *Repository) Create(ctx context.Context) (string, error) {
+	id, err := r.Check(ctx)
 	if _, isMissing := errors.AsType[missingError](err); !isMissing {
-		return err
+		return id, err
 	}
 	if filepath.IsAbs(r.Location) {
 		if err := checkEmptyDir(r.Location); err != nil {
-			return fmt.Errorf("repository %s: on node %s: %w", r.Name, r.Node, err)
+			return "", fmt.Errorf("repository %s: on node %s: %w", r.Name, r.Node, err)
 		}
 	}
-	_, err = r.runRestic(ctx, resticCmd{args: []string{"init"}})
-	return err
+	if _, err := r.runRestic(ctx, resticCmd{args: []string{"init"}}); err != nil {
+		return "", err
+	}
+	return r.Check(ctx)
 }
 
 // checkEmptyDir accepts a directory that is missing if its parent exists, and one that has only what

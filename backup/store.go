@@ -86,6 +86,9 @@ func (s *Store) Save(ctx context.Context, job saver.Job) (cairn.BackupResult, er
 
 func (s *Store) backUpShare(ctx context.Context, job saver.Job) (b Backup, err error) {
 	r, err := s.openRepository(job.Repository, job.Progress)
+	if err == nil && r.Secrets.ID != "" {
+		_, err = r.Check(ctx) // A backup below a mount point would vanish with the next mount.
+	}
 	if err != nil {
 		return b, err
 	}

@@ -3,12 +3,14 @@ package systemtest
 import (
 	"bytes"
 	"context"
+	"errors"
 	"io/fs"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -116,9 +118,6 @@ func (n *networkCluster) changeProtocols() {
 	n.expectOutput("config show --node n2", 0, `smb.encrypt +true +cluster`)
 	n.expectOutput("protocol enable smb encrypt=", 0, `n1:applied n2:applied`)
 	n.expectOutput("protocol enable smb port=4450", exitConflict, `would cut off the clients of share/team`)
-	n.expectOutput("protocol enable smb interface=nope0", exitPrecondition, `n1:failed n2:failed.*interface nope0`)
-	n.expectOutput("protocol enable smb interface= port=445", exitPrecondition, `n1:waiting n2:applied`)
-	n.expectOutput("protocol enable smb port=", 0, `n1:applied n2:applied`)
 	n.expectOutput("protocol disable smb", exitConflict, `share/team`)
 
 	n.expectOutput("protocol enable nfs root=/etc", exitUsage, `cannot be set for the cluster`)
@@ -137,7 +136,13 @@ func (n *networkCluster) addRepository() {
 	n.expectOutput("repository add nas /mnt/unmounted/cairn", exitPrecondition, `mount the storage first`)
 
 	var added cairnv1.AddRepositoryResponse
+	var racing sync.WaitGroup
+	racing.Go(func() { n.runCLI("repository", "add", "nas", "/mnt/nas") })
 	n.mustRun(&added, "repository", "add", "nas", "/mnt/nas")
+	racing.Wait()
+	if keys, err := os.ReadDir("/mnt/nas/keys"); len(keys) != 1 {
+		n.t.Errorf("two requests have left the keys %v, %v; want one", keys, err)
+	}
 	n.expectOutput("repository add other /mnt/nas/inner --dry-run", exitUsage, `overlaps /mnt/nas`)
 	n.expectOutput("repository add nas /mnt/nas --password-file /proc/sys/kernel/random/uuid", exitPrecondition, `has another password`)
 
@@ -145,7 +150,17 @@ func (n *networkCluster) addRepository() {
 	n.mustSucceed(os.Rename("/mnt/nas", "/mnt/away"))
 	n.awaitOutput("repository list", `n1:failed n2:failed n3:failed`)
 	n.expectOutput("repository add nas /mnt/nas", exitPrecondition, `does not exist at /mnt/nas`)
-	n.mustSucceed(syscall.Rename("/mnt/away", "/mnt/nas"))
+
+	// Nor may a backup go to another repository that has the same password.
+	file := filepath.Join(n.t.TempDir(), "password")
+	n.mustSucceed(os.WriteFile(file, []byte(added.GetPassword()+"\n"), 0o600))
+	restic := func(command string) {
+		_, err := runProgram(n.t.Context(), "restic", "--no-cache", "--repo", "/mnt/nas", "--password-file", file, command)
+		n.mustSucceed(err)
+	}
+	restic("init")
+	n.expectOutput("backup create team --to nas", exitPrecondition, `has another repository`)
+	n.mustSucceed(errors.Join(os.RemoveAll("/mnt/nas"), os.Rename("/mnt/away", "/mnt/nas")))
 	n.awaitOutput("repository list", `n1:applied n2:applied n3:applied`)
 
 	n.expectOutput("repository add nas /mnt/moved", exitConflict, `is at /mnt/nas`)
@@ -155,10 +170,7 @@ func (n *networkCluster) addRepository() {
 	n.expectOutput("repository remove nas", exitConflict, `project/default`)
 
 	// The printed password must open the backups without Cairn, and no node may have stored it.
-	file := filepath.Join(n.t.TempDir(), "password")
-	n.mustSucceed(os.WriteFile(file, []byte(added.GetPassword()+"\n"), 0o600))
-	_, err := runProgram(n.t.Context(), "restic", "--no-cache", "--repo", "/mnt/nas", "--password-file", file, "snapshots")
-	n.mustSucceed(err)
+	restic("snapshots")
 	for _, s := range n.Servers() {
 		check := func(path string, entry fs.DirEntry, err error) error {
 			if err != nil || entry != nil && !entry.Type().IsRegular() {

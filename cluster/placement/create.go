@@ -148,7 +148,7 @@ func (p *Planner) Create(v *fsm.View, c *Creation, names Resolver) (fsm.Command,
 	if c.Exists = old != nil; c.Exists {
 		return c.buildCommand(share, make([]cairn.PoolID, count)), nil
 	}
-	if err := fsm.CheckVolumeShare(&share, kind); err != nil && kind != requested {
+	if err := fsm.CheckVolumeShare(&share, kind); err != nil && kind.Name != requested.Name {
 		return nil, notServedError(v, share.Protocol, false, fmt.Sprintf("type %s replaces type %s, which no pool serves over %s", kind.Name, requested.Name, share.Protocol), err)
 	} else if err != nil {
 		return nil, err

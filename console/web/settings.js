@@ -18,7 +18,7 @@ const protocolNotes = {
   nfs: { purpose: 'shares for Linux and macOS', example: 'server=kernel' },
   smb: { purpose: 'shares for Windows, macOS and Linux', example: 'encrypt=true' },
   nbd: { purpose: 'volumes for Linux and QEMU', example: 'listen=0.0.0.0:10810' },
-  iscsi: { purpose: 'volumes for iSCSI initiators', example: 'interface=eth0' },
+  iscsi: { purpose: 'volumes for iSCSI initiators', example: 'server=lio' },
 };
 
 /**

@@ -12,6 +12,7 @@ import (
 
 // RepositorySecrets are the secrets of a backup repository. Their JSON form is stored.
 type RepositorySecrets struct {
+	ID              string `json:"id"` // restic's ID of the repository that the secrets are for
 	Password        string `json:"password"`
 	AccessKeyID     string `json:"access_key_id,omitempty"`
 	SecretAccessKey string `json:"secret_access_key,omitempty"`

@@ -229,6 +229,8 @@ type Server struct {
 	timeouts  timeouts
 	passwords *password.Checker
 	downloads downloadSlots
+	// addingRepository is a lock that a request can stop waiting for.
+	addingRepository chan struct{}
 
 	endpoints   endpoints
 	unaryChain  []grpc.UnaryServerInterceptor
@@ -262,7 +264,7 @@ func New(cfg Config) *Server {
 	if cfg.Limiter == nil {
 		cfg.Limiter = unlimited{}
 	}
-	s := &Server{cfg: cfg, endpoints: endpoints{}, passwords: password.NewChecker(cfg.Now), timeouts: timeouts{
+	s := &Server{cfg: cfg, endpoints: endpoints{}, addingRepository: make(chan struct{}, 1), passwords: password.NewChecker(cfg.Now), timeouts: timeouts{
 		request: 30 * time.Second, authCheck: 5 * time.Second, slowCall: time.Second, slowReader: 10 * time.Second, keepalive: 5 * time.Second,
 		stall: time.Minute,
 	}}

@@ -21,8 +21,9 @@ import (
 type Settings interface {
 	// CheckSetting rejects values that are invalid, or that only a node's own file may have.
 	CheckSetting(context.Context, *cairn.Setting) error
-	// OpenRepository verifies the secrets of a repository. If there is none, mayCreate lets it create one.
-	OpenRepository(ctx context.Context, row *cairn.Setting, mayCreate bool) error
+	// OpenRepository verifies the secrets of a repository, and returns its ID. isNew accepts any
+	// repository at the location, and creates one if there is none.
+	OpenRepository(ctx context.Context, row *cairn.Setting, isNew bool) (id string, err error)
 	// ReadConfig queries a node for its configuration.
 	ReadConfig(context.Context, cairn.NodeID) (*peerv1.ReadConfigResponse, error)
 	// MemberRepository replaces Storage.MemberRepository, which cannot change.
@@ -77,16 +78,15 @@ func (s *settingService) putSetting(ctx context.Context, m *pb.Mutation, section
 			if err := edit(&row); err != nil {
 				return nil, err
 			}
-			cmd := &fsm.PutSetting{Setting: row}
-			if err := s.cfg.State.Machine().DryRun(fsm.Meta{At: s.nowNanos()}, cmd).Err; err != nil {
+			if err := s.cfg.State.Machine().DryRun(fsm.Meta{At: s.nowNanos()}, &fsm.PutSetting{Setting: row}).Err; err != nil {
 				return nil, err
 			}
 			// A request that will be rejected must not create a repository.
 			err := s.cfg.Settings.CheckSetting(ctx, &row)
-			if err == nil && prepare != nil && !m.GetDryRun() && len(v.OutdatedNodeNames(fsm.Version(cmd))) == 0 {
+			if err == nil && prepare != nil && !m.GetDryRun() && len(v.OutdatedNodeNames(fsm.Version(&fsm.PutSetting{}))) == 0 {
 				err = prepare(&row)
 			}
-			return cmd, err
+			return &fsm.PutSetting{Setting: row}, err
 		},
 	})
 	if err != nil || out.isDryRun {
@@ -137,11 +137,22 @@ func (s *settingService) AddRepository(ctx context.Context, req *pb.AddRepositor
 	// The location of a known repository is empty if its storage is not mounted. A new repository
 	// there would take the backups, and vanish below the next mount.
 	open := func(row *cairn.Setting) error {
-		mayCreate := oldSecrets == nil || req.GetRelocate()
-		if !mayCreate && bytes.Equal(oldSecrets, row.SealedSecrets) {
+		isNew := oldSecrets == nil || req.GetRelocate()
+		if !isNew && bytes.Equal(oldSecrets, row.SealedSecrets) {
 			return nil
 		}
-		return s.cfg.Settings.OpenRepository(ctx, row, mayCreate)
+		id, err := s.cfg.Settings.OpenRepository(ctx, row, isNew)
+		if err != nil {
+			return err
+		}
+		return updateRepositorySecrets(key, row, seal.RepositorySecrets{ID: id}, generated)
+	}
+	// Two runs of "restic init" at one location would leave a damaged repository.
+	select {
+	case s.addingRepository <- struct{}{}:
+		defer func() { <-s.addingRepository }()
+	case <-ctx.Done():
+		return nil, fmt.Errorf("repository %s: another one is still being added; try again: %w", req.GetName(), cairn.ErrBusy)
 	}
 	row, err := s.putSetting(ctx, req.GetMutation(), cairn.RepositorySection(req.GetName()), func(row *cairn.Setting) error {
 		oldSecrets = row.SealedSecrets
@@ -154,7 +165,8 @@ func (s *settingService) AddRepository(ctx context.Context, req *pb.AddRepositor
 		} else if req.Members != nil {
 			delete(row.Values, cairn.SettingMembers)
 		}
-		return updateRepositorySecrets(key, row, req, generated)
+		given := seal.RepositorySecrets{Password: req.GetPassword(), AccessKeyID: req.GetAccessKeyId(), SecretAccessKey: req.GetSecretAccessKey()}
+		return updateRepositorySecrets(key, row, given, generated)
 	}, open)
 	if err != nil {
 		return nil, err
@@ -183,7 +195,7 @@ func checkRepositorySecrets(req *pb.AddRepositoryRequest) error {
 }
 
 // updateRepositorySecrets keeps the sealed bytes if no secret changes, so that nothing is stored.
-func updateRepositorySecrets(key seal.Key, row *cairn.Setting, req *pb.AddRepositoryRequest, generated string) (err error) {
+func updateRepositorySecrets(key seal.Key, row *cairn.Setting, given seal.RepositorySecrets, generated string) (err error) {
 	var old seal.RepositorySecrets
 	if len(row.SealedSecrets) > 0 {
 		if old, err = key.OpenRepository(row); err != nil {
@@ -191,8 +203,8 @@ func updateRepositorySecrets(key seal.Key, row *cairn.Setting, req *pb.AddReposi
 		}
 	}
 	next := seal.RepositorySecrets{
-		Password:    cmp.Or(req.GetPassword(), old.Password, generated),
-		AccessKeyID: cmp.Or(req.GetAccessKeyId(), old.AccessKeyID), SecretAccessKey: cmp.Or(req.GetSecretAccessKey(), old.SecretAccessKey),
+		ID: cmp.Or(given.ID, old.ID), Password: cmp.Or(given.Password, old.Password, generated),
+		AccessKeyID: cmp.Or(given.AccessKeyID, old.AccessKeyID), SecretAccessKey: cmp.Or(given.SecretAccessKey, old.SecretAccessKey),
 	}
 	if next != old {
 		row.SealedSecrets, err = key.SealRepository(row.Section, next)

@@ -31,7 +31,7 @@ func (u dailyUser) testProtocols() {
 	u.goToPage("protocols")
 	u.perform("Enable protocol nbd", "cairn protocol enable nbd plain=true", "values", "plain = true")
 	u.awaitText("tbody", "plain=true", "set in its file")
-	u.perform("Edit protocol nbd", "cairn protocol enable nbd interface=lo plain=", "values", "interface=lo")
+	u.perform("Edit protocol nbd", "cairn protocol enable nbd listen=0.0.0.0:10810 plain=", "values", "listen=0.0.0.0:10810")
 	u.awaitNoText("tbody", "plain")
 	u.checkAppearance("protocols")
 	u.follow("n2")
@@ -39,7 +39,7 @@ func (u dailyUser) testProtocols() {
 	u.checkAppearance("config")
 	u.goToPage("protocols")
 	u.perform("Disable protocol nbd", "cairn protocol disable nbd")
-	u.awaitNoText("tbody", "interface")
+	u.awaitNoText("tbody", "10810")
 }
 
 func (u dailyUser) testRepositories() {

@@ -116,7 +116,7 @@ func (m poolManager) add(ctx, serving context.Context, want poolSettings, device
 				err = fmt.Errorf("%s was formatted, but the pool was not added: %w", device, err)
 			}
 		}()
-	} else if want.Driver == DriverBtrfs {
+	} else if want.config().Path != "" {
 		if want.Storage.UUID, err = newpool.FormattedUUID(ctx, checker.Runner, want.Storage.Location); err != nil {
 			return err
 		}

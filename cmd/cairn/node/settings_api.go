@@ -78,11 +78,12 @@ func checkProtocolValues(row *cairn.Setting, own Config) error {
 	return nil
 }
 
-func (s settingsAPI) OpenRepository(ctx context.Context, row *cairn.Setting, mayCreate bool) error {
+func (s settingsAPI) OpenRepository(ctx context.Context, row *cairn.Setting, isNew bool) (string, error) {
 	switch repository, err := s.node.clusterRepository(row); {
 	case err != nil:
-		return err
-	case mayCreate:
+		return "", err
+	case isNew:
+		repository.Secrets.ID = ""
 		return repository.Create(ctx)
 	default:
 		return repository.Check(ctx)

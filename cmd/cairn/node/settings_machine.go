@@ -71,17 +71,6 @@ func (n *Node) checkNFSRoot(protocol cairn.Protocol, config Config) error {
 	return nil
 }
 
-// checkInterface accepts "", which lets the node choose the interface.
-func checkInterface(name string) error {
-	if name == "" {
-		return nil
-	}
-	if _, err := net.InterfaceByName(name); err != nil {
-		return fmt.Errorf("interface %s: %w; name one that every node has, or restore the default", name, err)
-	}
-	return nil
-}
-
 // portOf returns the port of a protocol, or "" if the protocol is disabled.
 func (c *Config) portOf(protocol cairn.Protocol) string {
 	_, port, _ := net.SplitHostPort(c.clientAddresses()[string(protocol)])

@@ -65,10 +65,10 @@ func (n *Node) applyRepository(ctx context.Context, section string, row *cairn.S
 	if err == nil {
 		err = n.settings.save(section, row)
 	}
-	if err != nil {
-		return err
+	if err == nil {
+		_, err = repository.Check(ctx)
 	}
-	return repository.Check(ctx)
+	return err
 }
 
 // waitForRepositoryCheck returns when an open repository should be checked again. Opening it takes
@@ -79,9 +79,10 @@ func waitForRepositoryCheck(ctx context.Context, location string) {
 	if filepath.IsAbs(location) {
 		go func() { // A mount that hangs must block only this goroutine.
 			defer cancel()
+			first, _ := os.Stat(filepath.Join(location, "config")) // After an error, no file is the same.
 			for ctx.Err() == nil {
 				<-time.After(checkInterval)
-				if _, err := os.Stat(filepath.Join(location, "config")); err != nil {
+				if now, err := os.Stat(filepath.Join(location, "config")); err != nil || !os.SameFile(first, now) {
 					return
 				}
 			}

@@ -18,10 +18,10 @@ import (
 // belong to one machine, so only a node's own file can have them.
 func ClusterKeys(protocol cairn.Protocol) []string {
 	return map[cairn.Protocol][]string{
-		cairn.ProtocolNFS:   {"server", "squash", "interface", "port", "grace", "ignore_size", "subvolumes"},
-		cairn.ProtocolSMB:   {"interface", "port", "encrypt", "ignore_size"},
-		cairn.ProtocolNBD:   {"listen", "plain", "interface"},
-		cairn.ProtocolISCSI: {"server", "listen", "interface"},
+		cairn.ProtocolNFS:   {"server", "squash", "port", "grace", "ignore_size", "subvolumes"},
+		cairn.ProtocolSMB:   {"port", "encrypt", "ignore_size"},
+		cairn.ProtocolNBD:   {"listen", "plain"},
+		cairn.ProtocolISCSI: {"server", "listen"},
 	}[protocol]
 }
 
@@ -93,11 +93,8 @@ func (c Config) withProtocol(row *cairn.Setting) (Config, error) {
 // setValue parses the text of a key into its field. If the text is invalid, it returns what is wanted.
 func setValue(field reflect.Value, key, text string) (want string) {
 	host, port, _ := net.SplitHostPort(text)
-	switch {
-	case key == "listen" && (net.ParseIP(host) == nil || !isWildcard(host) || parsePort(port) == 0):
+	if key == "listen" && (net.ParseIP(host) == nil || !isWildcard(host) || parsePort(port) == 0) {
 		return "an address that every node has, such as 0.0.0.0:PORT or [::]:PORT"
-	case key == "interface" && !regexp.MustCompile(`^\w[\w.-]{0,14}$`).MatchString(text):
-		return "the name of a network interface, such as eth0"
 	}
 	switch field.Kind() {
 	case reflect.Bool:

@@ -30,7 +30,7 @@ func (c Checker) checkFormat(ctx context.Context, path, device string) error {
 	if is, err := isMountPoint(path); err != nil {
 		return err
 	} else if is {
-		return reject(path, "has a mounted file system; choose another directory, or use it without formatting")
+		return reject(path, "has a mounted file system; choose another directory, or add it with driver btrfs and without a device")
 	}
 	if err := checkEmpty(path); err != nil {
 		return err
@@ -128,8 +128,11 @@ const labelPrefix = "cairn-"
 // FormattedUUID returns the UUID of the btrfs file system that is mounted at path if Format has
 // created it, and otherwise "". Nothing but Cairn mounts such a file system after a reboot.
 func FormattedUUID(ctx context.Context, run tool.Runner, path string) (string, error) {
-	if is, err := isMountPoint(path); err != nil || !is {
+	if all, err := mounts.Read("/proc/self/mountinfo"); err != nil || all[path].Type != "btrfs" {
 		return "", err
+	}
+	if _, err := tool.Find("btrfs"); err != nil {
+		return "", nil //nolint:nilerr // Format needs the same package.
 	}
 	out, err := run.Run(ctx, tool.Cmd{Name: "btrfs", Args: []string{"filesystem", "label", path}})
 	if id, ok := strings.CutPrefix(strings.TrimSpace(string(out.Stdout)), labelPrefix); ok && uuid.Validate(id) == nil {
@@ -147,10 +150,35 @@ func Mount(ctx context.Context, run tool.Runner, id, path string) error {
 	if err := os.Mkdir(path, 0o755); err != nil && !errors.Is(err, fs.ErrExist) {
 		return err
 	}
-	if _, err := run.Run(ctx, tool.Cmd{Name: "mount", Args: []string{"-t", "btrfs", "-o", "nosuid,nodev,noatime", "UUID=" + id, path}}); err != nil {
+	device, err := findDevice(ctx, run, id)
+	if err == nil {
+		_, err = run.Run(ctx, tool.Cmd{Name: "mount", Args: []string{"-t", "btrfs", "-o", "nosuid,nodev,noatime", device, path}})
+	}
+	if err != nil {
 		return fmt.Errorf("%v: %w", err, cairn.ErrUnavailable)
 	}
 	return nil
+}
+
+// findDevice returns a device of a btrfs file system. It rejects a disk that has a copy, because
+// the copy may have older data. The disks of one file system differ in their UUID_SUB.
+func findDevice(ctx context.Context, run tool.Runner, id string) (device string, _ error) {
+	out, err := run.Run(ctx, tool.Cmd{Name: "blkid", Args: []string{"--cache-file", "/dev/null", "--match-token", "UUID=" + id, "--output", "export"}})
+	if exit, ok := errors.AsType[*tool.ExitError](err); ok && exit.Code == 2 {
+		return "", fmt.Errorf("no device has the file system %s", id)
+	}
+	seen := make(map[string]string)
+	for line := range strings.FieldsSeq(string(out.Stdout)) {
+		if name, ok := strings.CutPrefix(line, "DEVNAME="); ok {
+			device = name
+		} else if strings.HasPrefix(line, "UUID_SUB=") {
+			if seen[line] != "" {
+				return "", fmt.Errorf("%s and %s are copies of one disk; detach the outdated one, or mount the right one yourself", seen[line], device)
+			}
+			seen[line] = device
+		}
+	}
+	return device, err
 }
 
 func isMountPoint(path string) (bool, error) {
