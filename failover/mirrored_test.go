@@ -188,7 +188,7 @@ func TestMirrorWithoutLinkIsLastResort(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			f := newMirroredFixture(t, cairn.FailoverAuto, "1")
 			f.mustApply(&fsm.SetServiceAddress{Share: "v", Address: "10.0.0.9/24"})
-			link := f.View().ServiceChecks(f.View().Share("v"))[0]
+			link := f.View().ServiceChecks(f.View().Share("v"))[1] // after the server
 			for _, node := range withoutLink {
 				f.mustApply(&fsm.ReportLoops{Node: node, Failing: []cairn.LoopFailure{{Node: node, ID: link, Owner: string(node), Message: "no link"}}})
 			}

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"io/fs"
+	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -16,7 +17,9 @@ import (
 	"time"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/chaos/local"
 	wires "github.com/cairn-storage/cairn/chaos/network"
+	"github.com/cairn-storage/cairn/drivers/tool"
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
@@ -184,4 +187,52 @@ func (n *networkCluster) addRepository() {
 		n.mustSucceed(filepath.WalkDir(s.DataDir(), check))
 		n.mustSucceed(check(s.Log, nil, nil))
 	}
+}
+
+// TestFailoverWaitsForNodeThatServesNBD takes the port of each standby. The volume must be at risk,
+// and fail over to the first node that gets its port back.
+func TestFailoverWaitsForNodeThatServesNBD(t *testing.T) {
+	t.Parallel()
+	skipUnlessInstalled(t, "nbdkit")
+	withCustomNetwork(t, func(t *testing.T) (*wires.Network, error) { return createBridge(t, 3) }, func(t *testing.T, n *networkCluster) {
+		for range 3 {
+			s, err := n.Prepare()
+			n.mustSucceed(err)
+			text, err := os.ReadFile(s.File)
+			n.mustSucceed(err)
+			n.mustSucceed(os.WriteFile(s.File, regexp.MustCompile(`\[nbd\]\n.*\n`).ReplaceAll(text, nil), 0o600))
+		}
+		n.mustSucceed(n.Start(t.Context(), 3))
+		n.expectOutput("protocol enable nbd", 0, `n1:applied n2:applied n3:applied`)
+		var created cairnv1.Share
+		n.mustRun(&created, "volume", "create", "db", "16MiB", "--type", "mirrored")
+		n.mustRun(nil, "volume", "attach", "db", "--host", "web1")
+		volume := &replicatedShare{n.cluster, created.GetId(), ""}
+		first := volume.activeServer()
+		var last *local.Server
+		var freePort func() error
+		for _, s := range n.Servers() {
+			if s == first {
+				continue
+			}
+			n.mustSucceed(s.Stop(t.Context()))
+			other, err := tool.Start(tool.Spec{Name: "ip", Args: []string{"netns", "exec", s.Name, "nbdkit", "--foreground", "null"}, OwnGroup: true})
+			n.mustSucceed(err)
+			kill := sync.OnceValue(other.Kill)
+			t.Cleanup(func() { n.mustSucceed(kill()) })
+			last, freePort = s, kill
+			n.waitUntil(time.Minute, "nbdkit has the port", func(ctx context.Context) (bool, error) {
+				conn, err := new(net.Dialer).DialContext(ctx, "tcp", s.Host+":10809")
+				return err == nil && conn.Close() == nil, nil
+			})
+			n.mustSucceed(s.Start())
+			n.awaitOutput("protocol list", s.Name+":failed")
+			volume.awaitReplicasInSync(3)
+		}
+		n.awaitOutput("status", `volume/db.*at risk.*another program has port 10809`)
+		n.mustSucceed(first.Kill())
+		n.awaitOutput("status", first.Name+" is down")
+		n.mustSucceed(freePort())
+		n.waitUntil(time.Minute, "the failover to "+last.Name, func(context.Context) (bool, error) { return volume.activeServer() == last, nil })
+	})
 }

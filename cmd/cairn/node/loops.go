@@ -89,6 +89,21 @@ func (n *Node) serviceChecks() map[cairn.Protocol]loops.Service {
 	if volumes := served.volumes(); volumes != nil && volumes.addresses.Unsupported == nil {
 		all[cairn.ProtocolNBD] = loops.Service{CheckLinks: volumes.addresses.Addresses.CheckLinks}
 	}
+	// Unlike a protocol of the file, one of the cluster can be missing on a running node.
+	states := n.settings.allStates()
+	for _, protocol := range cairn.SettingProtocols() {
+		service, state := all[protocol], states[string(protocol)]
+		if state == nil || service.CheckServer != nil {
+			continue
+		}
+		service.CheckServer = func() error {
+			if served.servers[protocol] != nil {
+				return nil
+			}
+			return fmt.Errorf("is not served: %s", state.GetReason())
+		}
+		all[protocol] = service
+	}
 	return all
 }
 

@@ -189,7 +189,7 @@ func (n *Node) acceptProtocol(ctx context.Context, row *cairn.Setting) error {
 	protocol, running := cairn.Protocol(row.Section), n.served().config
 	config, err := running.withProtocol(row)
 	if err == nil {
-		err = cmp.Or(checkInstalled(ctx, protocol, config), checkPortFree(protocol, config, running), n.checkNFSRoot(protocol, config))
+		err = cmp.Or(checkInstalled(ctx, protocol, config), checkPortFree(protocol, config, running), checkPortal(protocol, config), n.checkNFSRoot(protocol, config))
 	}
 	if err != nil {
 		return err

@@ -42,7 +42,7 @@ func changedClientKey(old, next *cairn.Setting) string {
 	if old == nil {
 		return ""
 	}
-	defaults := map[string]string{"nfs.server": NFSGanesha, "iscsi.server": ISCSITgt}
+	defaults := map[string]string{"nfs.server": NFSGanesha, "iscsi.server": ISCSITgt, "nfs.squash": documentedDefaults()["nfs.squash"]}
 	before, _ := neutralConfig().withProtocol(old)
 	after, _ := neutralConfig().withProtocol(next) // The caller has checked the values.
 	protocol, server := cairn.Protocol(old.Section), defaults[old.Section+".server"]
@@ -51,6 +51,8 @@ func changedClientKey(old, next *cairn.Setting) string {
 		return "the port"
 	case cmp.Or(old.Values["server"], server) != cmp.Or(next.Values["server"], server):
 		return "server"
+	case cmp.Or(old.Values["squash"], defaults["nfs.squash"]) != cmp.Or(next.Values["squash"], defaults["nfs.squash"]):
+		return "squash"
 	}
 	for _, key := range []string{"ignore_size", "subvolumes"} {
 		if old.Values[key] == "true" && next.Values[key] != "true" {

@@ -71,6 +71,20 @@ func (n *Node) checkNFSRoot(protocol cairn.Protocol, config Config) error {
 	return nil
 }
 
+// checkPortal rejects a target that would not listen at the address that hosts get. Unlike the other
+// servers, a target listens only in the address family of its wildcard.
+func checkPortal(protocol cairn.Protocol, config Config) error {
+	if protocol != cairn.ProtocolISCSI {
+		return nil
+	}
+	listen, _ := config.ISCSI.listenAddresses() // withProtocol has checked both.
+	portals, _ := config.ISCSI.portals(config)
+	if listen[0].Addr().Is4() != portals[0].Addr().Is4() {
+		return fmt.Errorf("listen %s does not include the node's address %s; set 0.0.0.0:PORT for IPv4, or [::]:PORT for IPv6", listen[0], portals[0].Addr())
+	}
+	return nil
+}
+
 // portOf returns the port of a protocol, or "" if the protocol is disabled.
 func (c *Config) portOf(protocol cairn.Protocol) string {
 	_, port, _ := net.SplitHostPort(c.clientAddresses()[string(protocol)])

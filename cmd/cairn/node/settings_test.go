@@ -91,3 +91,52 @@ func TestSettingIsNotAcceptedUnlessSaved(t *testing.T) {
 		t.Errorf("got %v and %v, want an error and no setting", err, store.saved("smb"))
 	}
 }
+
+func TestValuesThatCutOffClients(t *testing.T) {
+	for name, c := range map[string]struct{ section, key, old, next, want string }{
+		"port":           {"nbd", "listen", "", "0.0.0.0:10810", "the port"},
+		"default port":   {"smb", "port", "", "445", ""},
+		"server":         {"nfs", "server", "", "kernel", "server"},
+		"default server": {"iscsi", "server", "tgt", "", ""},
+		"squash":         {"nfs", "squash", "", "all_squash", "squash"},
+		"default squash": {"nfs", "squash", "", "no_root_squash", ""},
+		"fewer pools":    {"smb", "ignore_size", "true", "", "ignore_size"},
+		"more pools":     {"smb", "ignore_size", "", "true", ""},
+	} {
+		setting := func(value string) *cairn.Setting {
+			if value == "" {
+				return &cairn.Setting{Section: c.section}
+			}
+			return &cairn.Setting{Section: c.section, Values: map[string]string{c.key: value}}
+		}
+		if got := changedClientKey(setting(c.old), setting(c.next)); got != c.want {
+			t.Errorf("%s: got %q, want %q", name, got, c.want)
+		}
+	}
+}
+
+func TestTargetMustListenInTheFamilyOfItsPortal(t *testing.T) {
+	for listen, isValid := range map[string]bool{"0.0.0.0:3260": true, "[::]:3260": false} {
+		config, err := neutralConfig().withProtocol(&cairn.Setting{Section: "iscsi", Values: map[string]string{"listen": listen}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := checkPortal(cairn.ProtocolISCSI, config); (err == nil) != isValid {
+			t.Errorf("%s on a node with IPv4: %v", listen, err)
+		}
+	}
+}
+
+func TestMissingProtocolFailsItsServiceCheck(t *testing.T) {
+	n, row := &Node{}, &cairn.Setting{Section: "nbd", UpdatedAt: 1}
+	n.protocols.Store(&protocolSet{})
+	n.settings, _ = loadSettings(t.TempDir())
+	n.settings.setState("nbd", row, cairn.SettingFailed, "another program has port 10809")
+	if err := n.serviceChecks()[cairn.ProtocolNBD].CheckServer(); err == nil || !strings.Contains(err.Error(), "port 10809") {
+		t.Errorf("without a server: %v", err)
+	}
+	n.setServer(cairn.ProtocolNBD, &protocolServer{}, Config{})
+	if err := n.serviceChecks()[cairn.ProtocolNBD].CheckServer(); err != nil {
+		t.Errorf("with a server: %v", err)
+	}
+}
