@@ -36,9 +36,9 @@ export GOFLAGS := $(COMPILE_FLAGS) -vet=off -buildvcs=false
 RELEASE_FLAGS ?= $(COMPILE_FLAGS)
 build: GOFLAGS := $(RELEASE_FLAGS)
 # The compiler and the unit tests are faster if they collect garbage less often.
-build test race race-build sweep bugs: export GOGC ?= 300
+build test race sweep bugs: export GOGC ?= 300
 
-.PHONY: all help build packages packages-test image kubernetes-tools test-kubernetes bench-kubernetes kubernetes-suite demo test test-all test-root race race-build lint lint-go lint-api lint-scripts lint-console sweep system console-test upgrade chaos failpoints virtual operations lasting lasting-real bugs lab lab-test lab-sweep lab-bench lab-shell record bench bench-check bench-ceph bench-shares bench-snapshots scale fuzz smbtorture smbtorture-mirrored openstack tempest generate clean FORCE
+.PHONY: all help build packages packages-test image kubernetes-tools test-kubernetes bench-kubernetes kubernetes-suite demo test test-all test-root race lint lint-go lint-api lint-scripts lint-console sweep system system-servers console-test upgrade chaos failpoints virtual operations lasting lasting-real bugs lab lab-test lab-sweep lab-bench lab-shell record bench bench-check bench-ceph bench-shares bench-snapshots scale fuzz smbtorture smbtorture-mirrored openstack tempest generate clean FORCE
 
 all: build
 
@@ -95,10 +95,6 @@ race: ## run the unit tests under the race detector, with CHECKS cases of each p
 	CGO_ENABLED=1 GORACE="atexit_sleep_ms=0 suppressions='$(CURDIR)/cluster/race.supp'" RAPID_CHECKS=$(or $(CHECKS),25) \
 	  $(GOTEST) -race -timeout 30m -skip '$(NATIVE)|$(SWEEPS)' $(UNIT)
 
-# race-build fills the compiler's cache for race, with processor time that nothing else needs.
-race-build:
-	CGO_ENABLED=1 nice -n 19 $(GO) list -race -test -export $(UNIT) >/dev/null
-
 lint: lint-scripts lint-console lint-api lint-go ## run all linters
 
 lint-go: ## check formatting, comment width, seeds and row comparisons, and run golangci-lint
@@ -129,10 +125,15 @@ sweep: ## test every crash point of the drivers and actors, and a full disk at e
 	CAIRN_SWEEP_EVERY=$(EVERY) $(GOTEST) -v -count=1 -timeout 30m -run '$(SWEEPS)' $(SWEPT)
 
 # Servers mostly wait, so two tests run on each processor.
+SYSTEM_TEST = $(GOTEST) -count=1 -parallel $$(($$(nproc) * 2)) -timeout 30m
+
 system: build ## test clusters of real server processes
 	(cd systemtest/browser && $(GOTEST) -count=1 -timeout 30m .) & browser=$$!; \
-	$(GOTEST) -count=1 -parallel $$(($$(nproc) * 2)) -timeout 30m ./systemtest/...; servers=$$?; \
+	$(SYSTEM_TEST) ./systemtest/...; servers=$$?; \
 	wait $$browser && exit $$servers
+
+system-servers: build ## do the same without the browser; RUN='TestA|TestB' selects tests by their whole names
+	$(SYSTEM_TEST) -run '^($(or $(RUN),.*))$$' ./systemtest/...
 
 console-test: ## test the console in chromium; SHOTS is a directory for screenshots, SHARES the number of shares
 	cd systemtest/browser && $(GOTEST) -count=1 -v -timeout 30m . -args $(if $(SHOTS),-screenshots $(abspath $(SHOTS))) $(if $(SHARES),-shares $(SHARES))

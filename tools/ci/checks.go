@@ -1,10 +1,10 @@
 package main
 
 import (
-	"cmp"
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 )
 
 // A check is one call of make. The checks outside the gate are called units.
@@ -15,9 +15,10 @@ type check struct {
 	retry   retryPolicy
 	// isScript is set if the check runs no Go tests. Any other check fails if no test has passed.
 	isScript bool
-	// isPreferred puts a unit before those that became due at the same time.
-	isPreferred bool
-	inputs      string // digest of the files that a unit depends on
+	// isFrequent marks the units that find regressions at the lowest cost.
+	isFrequent bool
+	// isInput and isOwn match the files that a unit depends on, and those that it is about.
+	isInput, isOwn func(file string) bool
 }
 
 // retryPolicy specifies the second try. Only real processes and virtual machines get one, because
@@ -36,11 +37,8 @@ func gateChecks(t *tree) []check {
 		{name: "lint", args: []string{"lint"}, isScript: true},
 		{name: "demo", args: []string{"demo"}, retry: retryAll, isScript: true},
 		{name: "test", args: []string{"test"}},
-		// These tests mostly wait, which leaves the processors to the compiler.
-		{name: "native", args: []string{"-j2", "test-root", "race-build"}, retry: retryAll},
-		{name: "race", args: []string{"race"}},
-		{name: "system", args: []string{"system"}, retry: retryUnpassed},
-		{name: "chaos", args: []string{"chaos"}, retry: retryAll, isScript: true},
+		raceCheck("core", corePackages()),
+		systemCheck("core", coreSystemTests()),
 		upgradeCheck(t.releases[len(t.releases)-1]),
 	}
 }
@@ -52,15 +50,20 @@ func upgradeCheck(release string) check {
 // A suite is a check before it is divided into units. Add a shard if a unit nears unitLimit.
 type suite struct {
 	check
-	shards int
-	paths  []string // files and directories; the imports of their packages count too
+	shards int // 0 means 1
+
+	// These paths are the inputs, with all that they import. A document counts only if it is named,
+	// and "docs" names all. A change in the first two puts the suite before others.
+	own      []string // files and directories that the suite is about
+	packages []string // likewise, but without the packages below them
+	uses     []string // other files and directories
 }
 
 // unitChecks returns the checks that run when they are due.
 func unitChecks(t *tree) (units []check) {
 	for _, s := range suites(t) {
-		s.inputs = t.digest(s.paths)
-		for i := range s.shards {
+		s.isInput, s.isOwn = t.matchInputs(s), t.matchOwn(s)
+		for i := range max(s.shards, 1) {
 			unit := s.check
 			if s.shards > 1 {
 				unit.name += fmt.Sprint("/", i+1)
@@ -76,31 +79,50 @@ func unitChecks(t *tree) (units []check) {
 const server = "cmd/cairn/main.go"
 
 func suites(t *tree) []suite {
-	system := []string{server, "systemtest"}
-	all := []suite{
-		{check{name: "virtual", args: []string{"virtual"}, isPreferred: true}, 3, []string{"chaos/virtual"}},
-		{check{name: "operations", args: []string{"operations"}, isPreferred: true}, 4, []string{"chaos/virtual"}},
-		{check{name: "lasting", args: []string{"lasting"}, isPreferred: true}, 3, []string{"chaos/virtual"}},
-		{check{name: "lasting-real", args: []string{"lasting-real"}, retry: retryAll, isScript: true}, 7, []string{server}},
-		{check{name: "bugs", args: []string{"bugs", "BUGS=all"}}, 6, []string{"."}},
-		{check{name: "failpoints", args: []string{"failpoints"}, retry: retryAll}, 8, append(system, "chaos/failpoint")},
-		{check{name: "smbtorture", args: []string{"smbtorture"}, retry: retryAll}, 1, []string{"drivers/samba"}},
-		{check{name: "openstack", args: []string{"openstack"}, retry: retryAll}, 1, append(system, "rpc/openstack", "docs/openstack.md")},
-		{check{name: "tempest", args: []string{"tempest"}, retry: retryAll}, 6, system},
-		{check{name: "bench", args: []string{"bench-check"}, retry: retryAll}, 1, []string{server, "bench", "docs/performance.md"}},
-		{check{name: "packages", args: []string{"packages-test"}, retry: retryAll, isScript: true}, 1, []string{
-			server, "LICENSE", "cmd/cairn-demo", "deploy/packages", "deploy/monitoring",
-			"docs/tutorial.md", "docs/operations/install.md", "docs/operations/nodes.md", "docs/operations/disaster.md", "docs/operations/ca.md", "docs/operations/monitoring.md",
+	binary, system, virtual := []string{server}, []string{server, "systemtest"}, []string{"chaos/virtual"}
+	chaos := []string{"chaos/fault", "chaos/local", "chaos/scenarios", "chaos/traffic", "chaos/validate"}
+	all := slices.Concat(raceSuites(t), systemSuites(t), []suite{
+		{check: check{name: "native", args: []string{"test-root"}, retry: retryAll, isFrequent: true}, packages: nativePackages(t), uses: binary},
+		{check: check{name: "chaos", args: []string{"chaos"}, retry: retryAll, isScript: true, isFrequent: true}, own: chaos, uses: binary},
+		{check: check{name: "histories", args: []string{"histories"}}, own: []string{"internal/block"}},
+		{check: check{name: "virtual", args: []string{"virtual"}}, shards: 3, own: virtual},
+		{check: check{name: "operations", args: []string{"operations"}}, shards: 4, own: virtual},
+		{check: check{name: "lasting", args: []string{"lasting"}}, shards: 3, own: virtual},
+		{check: check{name: "lasting-real", args: []string{"lasting-real"}, retry: retryAll, isScript: true}, shards: 7, own: []string{"chaos/fault", "chaos/internal/lasting"}, uses: binary},
+		{check: check{name: "bugs", args: []string{"bugs", "BUGS=all"}}, shards: 6, own: []string{"chaos/bugs"}, uses: []string{"."}},
+		{check: check{name: "failpoints", args: []string{"failpoints"}, retry: retryAll}, shards: 8, uses: system, own: []string{
+			"chaos/failpoint", "systemtest/failpoint_test.go", "systemtest/failpointnetwork_test.go",
 		}},
-		{check{name: "kubernetes", args: []string{"test-kubernetes"}, prepare: "kubernetes-tools", retry: retryAll}, 1, []string{server, "LICENSE", "deploy/kubernetes", "docs/kubernetes.md"}},
-	}
+		{check: check{name: "smbtorture", args: []string{"smbtorture"}, retry: retryAll}, own: []string{"drivers/samba"}},
+		{check: check{name: "openstack", args: []string{"openstack"}, retry: retryAll}, own: []string{"rpc/openstack", "docs/openstack.md"}, uses: system},
+		{check: check{name: "tempest", args: []string{"tempest"}, retry: retryAll}, shards: 6, own: []string{"rpc/openstack"}, uses: system},
+		{check: check{name: "bench", args: []string{"bench-check"}, retry: retryAll}, own: []string{"bench", "docs/performance.md"}, uses: binary},
+		{check: check{name: "packages", args: []string{"packages-test"}, retry: retryAll, isScript: true}, own: []string{"deploy/packages", "docs/operations/install.md"}, uses: []string{
+			server, "LICENSE", "cmd/cairn-demo", "deploy/monitoring",
+			"docs/tutorial.md", "docs/operations/nodes.md", "docs/operations/disaster.md", "docs/operations/ca.md", "docs/operations/monitoring.md",
+		}},
+		{check: check{name: "kubernetes", args: []string{"test-kubernetes"}, prepare: "kubernetes-tools", retry: retryAll}, uses: []string{server, "LICENSE"}, own: []string{
+			"deploy/kubernetes", "rpc/csi", "docs/kubernetes.md",
+		}},
+	})
 	for _, release := range t.releases[:len(t.releases)-1] {
-		all = append(all, suite{upgradeCheck(release), 1, append(system, "RELEASES", "tools/release")})
+		all = append(all, suite{check: upgradeCheck(release), own: []string{"RELEASES", "tools/release", "systemtest/upgrade_test.go"}, uses: system})
 	}
 	for _, dir := range slices.Sorted(maps.Keys(t.packages)) {
 		all = append(all, packageSuites(dir, t.packages[dir])...)
 	}
 	return all
+}
+
+// nativePackages returns the packages of `make test-root`.
+func nativePackages(t *tree) []string {
+	dirs := []string{"drivers/fence", "drivers/samba"}
+	for dir, p := range t.packages {
+		if slices.ContainsFunc(p.tests, func(test string) bool { return strings.HasPrefix(test, "TestNative") }) {
+			dirs = append(dirs, dir)
+		}
+	}
+	return dirs
 }
 
 // packageSuites derives the suites from the names of a package's tests, so that none is forgotten.
@@ -109,13 +131,15 @@ func packageSuites(dir string, p *goPackage) (all []suite) {
 		"lab/deploy/lab": 7, "lab/drivers/nfs": 2, "lab/drivers/lvm": 2, "lab/drivers/zfs": 2,
 		"lab-sweep/actors/replica": 2, "lab-sweep/drivers/lvm": 12, "lab-sweep/drivers/zfs": 10,
 	}
-	lab := []string{dir, "deploy/lab/lab", "deploy/lab/image", "deploy/lab/init", "deploy/lab/suite"}
+	lab := []string{"deploy/lab/lab", "deploy/lab/image", "deploy/lab/init", "deploy/lab/suite"}
 	if dir == "deploy/lab" {
 		lab = append(lab, server)
 	}
-	add := func(c check, paths []string) { all = append(all, suite{c, cmp.Or(shards[c.name], 1), paths}) }
+	add := func(c check, uses []string) {
+		all = append(all, suite{check: c, shards: shards[c.name], packages: []string{dir}, uses: uses})
+	}
 	if p.hasSweeps {
-		add(check{name: "sweep/" + dir, args: []string{"sweep", "SWEPT=./" + dir}, isPreferred: true}, []string{dir})
+		add(check{name: "sweep/" + dir, args: []string{"sweep", "SWEPT=./" + dir}}, nil)
 	}
 	if p.hasLabTests {
 		add(check{name: "lab/" + dir, args: []string{"lab-test", "PKG=./" + dir}, prepare: "lab", retry: retryAll}, lab)

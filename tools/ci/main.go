@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"os"
 	"os/signal"
-	"path/filepath"
 	"syscall"
 	"time"
 )
@@ -16,8 +15,19 @@ import (
 func main() {
 	keepGoing := flag.Bool("k", false, "continue after a check fails")
 	elapsed := flag.Duration("elapsed", 0, "time that the caller has already spent")
+	limit := flag.Duration("limit", 0, "stop units this long after the start (default: 55m, but none if checks are named)")
 	flag.Parse()
-	r := &runner{out: os.Stdout, started: time.Now().Add(-*elapsed), shouldKeepGoing: *keepGoing, execute: runMake}
+	if *limit < 0 {
+		fmt.Fprintln(os.Stderr, "ci: -limit: must not be negative")
+		os.Exit(2)
+	}
+	r := &runner{repository: ".", out: os.Stdout, started: time.Now().Add(-*elapsed), limit: *limit, shouldKeepGoing: *keepGoing, execute: runMake}
+	// This also ends a run that hangs outside a check: in git, in a download or in the kernel.
+	_, hard := r.deadlines(flag.Args())
+	time.AfterFunc(time.Until(hard.Add(exitTimeout)), func() {
+		fmt.Fprintln(os.Stderr, "ci: the run has not stopped at its time limit")
+		os.Exit(1)
+	})
 	if err := runInRepository(r, flag.Args()); err != nil {
 		fmt.Fprintln(os.Stderr, "ci:", err)
 		os.Exit(1)
@@ -27,16 +37,15 @@ func main() {
 func runInRepository(r *runner, names []string) error {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM, syscall.SIGHUP)
 	defer stop()
-	cache, err := os.UserCacheDir()
-	if err != nil {
-		return err
-	}
-	r.records = records(filepath.Join(cache, "cairn", "checks"))
+	var err error
 	if r.skips, err = readSkipList(".ci/skips"); err != nil {
 		return err
 	}
 	t, err := loadTree(".")
 	if err != nil {
+		return err
+	}
+	if err := checkCore(t); err != nil {
 		return err
 	}
 	r.gate, r.units = gateChecks(t), unitChecks(t)

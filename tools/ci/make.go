@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,7 +10,6 @@ import (
 	"path/filepath"
 	"strings"
 	"syscall"
-	"time"
 )
 
 // runMake implements runner.execute. The lab and .ci/gotest write their events into one directory.
@@ -30,11 +28,37 @@ func runMake(ctx context.Context, args, omitted []string) (results, error) {
 	var output strings.Builder
 	command.Stdout, command.Stderr = io.MultiWriter(os.Stdout, &output), os.Stderr
 	command.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGTERM}
-	command.Cancel = func() error { return syscall.Kill(-command.Process.Pid, syscall.SIGTERM) }
-	command.WaitDelay = time.Minute
-	if err = command.Run(); err != nil {
-		err = fmt.Errorf("make %s: %w", strings.Join(args, " "), cmp.Or(context.Cause(ctx), err))
+	var tests results
+	var readErr, cause error
+	command.Cancel = func() error {
+		// The signals make tests fail, so only the earlier results count.
+		tests, readErr = readResults(reports, true)
+		cause = context.Cause(ctx)
+		return stopDescendants(command)
 	}
-	tests, readErr := readResults(reports)
-	return append(tests, parseChaosSkips(output.String())...), errors.Join(err, readErr)
+	command.WaitDelay = signalTimeout
+	err = runAsSubreaper(command)
+	if command.Process == nil {
+		cause = context.Cause(ctx)
+	}
+	if cause == nil {
+		tests, readErr = readResults(reports, false)
+		tests = append(tests, parseChaosSkips(output.String())...)
+	} else {
+		err = fmt.Errorf("%w (%w)", cause, err)
+	}
+	if err != nil {
+		err = fmt.Errorf("%s: %w", formatMake(args), err)
+	}
+	return tests, errors.Join(err, readErr)
+}
+
+// formatMake abbreviates lists of packages and tests. Make prints them in full when it runs.
+func formatMake(args []string) string {
+	const maxLength = 60
+	text := "make " + strings.Join(args, " ")
+	if len(text) > maxLength {
+		return text[:maxLength] + "…"
+	}
+	return text
 }

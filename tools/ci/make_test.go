@@ -1,8 +1,12 @@
 package main
 
 import (
+	"cmp"
+	"context"
+	"errors"
 	"os"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 )
@@ -31,6 +35,7 @@ func TestMain(m *testing.M) { code := m.Run(); os.Exit(code + leaks) }
 
 // TestVerdictsOfRealTests runs make and go test on a small module.
 func TestVerdictsOfRealTests(t *testing.T) {
+	repo := newClone(t).repository
 	t.Chdir(t.TempDir())
 	for file, text := range map[string]string{
 		"go.mod":         "module sample\n",
@@ -61,13 +66,45 @@ func TestVerdictsOfRealTests(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			var log strings.Builder
 			r := &runner{
-				gate:  []check{{name: "check", args: []string{"RUN=" + c.run}, retry: retryUnpassed}},
-				skips: skips, out: &log, started: time.Now(), execute: runMake,
+				gate:       []check{{name: "check", args: []string{"RUN=" + c.run}, retry: retryUnpassed}},
+				repository: repo, skips: skips, out: &log, started: time.Now(), execute: runMake,
 			}
 			if err := r.run(t.Context(), nil); (err == nil) != c.shouldPass || !strings.Contains(log.String(), c.want) {
 				t.Errorf("got %v, and want %q in:\n%s", err, c.want, &log)
 			}
 		})
+	}
+}
+
+// interruptedScript leaves a daemon without its parent, session and environment. It reports one
+// failure before the interruption and one because of it.
+const interruptedScript = `
+(env -i setsid sleep 600 >/dev/null 2>&1 & printf %s $! >daemon)
+printf '{"Action":"fail","Test":"TestEarly"}\n{"Action":"fail",' >"$CI_REPORTS/1.json"
+finish() { echo '"Test":"TestLate"}' >>"$CI_REPORTS/1.json"; exit 1; }
+trap finish TERM
+sleep 600 &
+echo >ready
+wait
+`
+
+func TestInterruptionLeavesNoProcess(t *testing.T) {
+	c := newClone(t)
+	c.write("Makefile", "all:\n\t@sh script\n")
+	c.write("script", interruptedScript)
+	t.Chdir(string(c.repository))
+	c.must(syscall.Mkfifo("ready", 0o600))
+	ctx, cancel := context.WithCancelCause(t.Context())
+	go func() {
+		_, err := os.ReadFile("ready")
+		cancel(cmp.Or(err, errTimeLimit))
+	}()
+	tests, err := runMake(ctx, nil, nil)
+	if got := strings.Join(tests.topLevelNames(failed), " "); !errors.Is(err, errTimeLimit) || got != "TestEarly" {
+		t.Errorf("got the failures %q and %v, want TestEarly and the time limit", got, err)
+	}
+	if _, err := os.Stat("/proc/" + c.read("daemon")); !errors.Is(err, os.ErrNotExist) {
+		t.Errorf("the daemon still exists: %v", err)
 	}
 }
 

@@ -1,109 +1,58 @@
 package main
 
 import (
-	"cmp"
-	"crypto/sha256"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"io/fs"
-	"net/url"
+	"maps"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
-	"time"
+	"strings"
 )
 
-// records is a directory with one record for each unit.
-type records string
+// passedFile has a sorted line "UNIT COMMIT" for the last pass of each unit.
+const passedFile = ".ci/passed"
 
-type record struct {
-	Passed    string    // fingerprint with which the unit last passed; "" after a failure
-	HasFailed bool      `json:",omitzero"`
-	DueSince  time.Time `json:",omitzero"`
-}
-
-// fingerprint identifies what the unit runs, and on which files.
-func (c check) fingerprint() string {
-	return fmt.Sprintf("%x", sha256.Sum256(fmt.Appendf(nil, "%q %s", c.args, c.inputs)))
-}
-
-type dueUnit struct {
-	check
-	last record
-}
-
-// listDue returns the units that have not passed with their current inputs: first those that
-// failed, then the longest overdue. A unit that was not due before is recorded as due since now.
-func (r records) listDue(units []check, now time.Time) (due []dueUnit, err error) {
-	for _, c := range units {
-		last, err := r.read(c)
-		if err != nil {
-			return nil, err
-		}
-		if last.Passed == c.fingerprint() {
-			continue
-		}
-		if last.DueSince.IsZero() {
-			last.DueSince = now.Round(0)
-			if err := r.write(c, last); err != nil {
-				return nil, err
-			}
-		}
-		due = append(due, dueUnit{c, last})
+// readPasses returns the commit of each unit in passedFile.
+func (r repository) readPasses() (map[string]string, error) {
+	data, err := os.ReadFile(filepath.Join(string(r), passedFile))
+	if err != nil {
+		return nil, err
 	}
-	// The fingerprint breaks ties, so that machines without records do not all omit the same units.
-	rank := map[bool]int{true: 0, false: 1}
-	slices.SortFunc(due, func(a, b dueUnit) int {
-		return cmp.Or(
-			rank[a.last.HasFailed]-rank[b.last.HasFailed],
-			a.last.DueSince.Compare(b.last.DueSince),
-			rank[a.isPreferred]-rank[b.isPreferred],
-			cmp.Compare(a.fingerprint(), b.fingerprint()),
-		)
-	})
-	return due, nil
+	passes, format := map[string]string{}, regexp.MustCompile(`^(\S+) ([0-9a-f]{7,})\n?$`)
+	for line := range strings.Lines(string(data)) {
+		match := format.FindStringSubmatch(line)
+		if match == nil {
+			return nil, fmt.Errorf("%s: line %q: want a unit and the hash of a commit", passedFile, line)
+		}
+		passes[match[1]] = match[2]
+	}
+	return passes, nil
 }
 
-// saveVerdict records the end of a unit. A failure revokes an earlier pass.
-func (r records) saveVerdict(c check, hasPassed bool) error {
-	if hasPassed {
-		return r.write(c, record{Passed: c.fingerprint()})
-	}
-	last, err := r.read(c)
+// savePass sets the unit's line in passedFile. An empty hash removes it.
+func (r repository) savePass(unit, hash string) error {
+	passes, err := r.readPasses()
 	if err != nil {
 		return err
 	}
-	return r.write(c, record{HasFailed: true, DueSince: last.DueSince})
-}
-
-func (r records) path(c check) string { return filepath.Join(string(r), url.PathEscape(c.name)) }
-
-func (r records) read(c check) (last record, err error) {
-	data, err := os.ReadFile(r.path(c))
-	if errors.Is(err, fs.ErrNotExist) {
-		return record{}, nil
+	passes[unit] = hash
+	var text []byte
+	for _, name := range slices.Sorted(maps.Keys(passes)) {
+		if passes[name] != "" {
+			text = fmt.Appendf(text, "%s %.12s\n", name, passes[name])
+		}
 	}
-	if err != nil {
-		return record{}, err
-	}
-	if err := json.Unmarshal(data, &last); err != nil {
-		return record{}, fmt.Errorf("record %s: %w; delete it to make the check due", r.path(c), err)
-	}
-	return last, nil
-}
-
-func (r records) write(c check, next record) error {
-	if err := os.MkdirAll(string(r), 0o755); err != nil {
-		return err
-	}
-	file, err := os.CreateTemp(string(r), ".new")
+	path := filepath.Join(string(r), passedFile)
+	file, err := os.CreateTemp(filepath.Dir(path), ".new")
 	if err != nil {
 		return err
 	}
 	defer os.Remove(file.Name())
-	if err := errors.Join(json.NewEncoder(file).Encode(next), file.Sync(), file.Close()); err != nil {
+	_, err = file.Write(text)
+	if err := errors.Join(err, file.Chmod(0o644), file.Sync(), file.Close()); err != nil {
 		return err
 	}
-	return os.Rename(file.Name(), r.path(c))
+	return os.Rename(file.Name(), path)
 }

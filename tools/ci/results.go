@@ -33,7 +33,8 @@ func (r result) topLevelName() string {
 type results []result
 
 // readResults reads the files *.json in dir, which have the format of `go test -json`.
-func readResults(dir string) (all results, err error) {
+// While tests are running, the last line of a file may be incomplete.
+func readResults(dir string, isRunning bool) (all results, err error) {
 	files, err := filepath.Glob(filepath.Join(dir, "*.json"))
 	if err != nil {
 		return nil, err
@@ -42,6 +43,9 @@ func readResults(dir string) (all results, err error) {
 		data, err := os.ReadFile(file)
 		if err != nil {
 			return all, err
+		}
+		if isRunning {
+			data = data[:bytes.LastIndexByte(data, '\n')+1]
 		}
 		messages := map[string]string{}
 		for line := range bytes.Lines(data) {

@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"errors"
-	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -13,8 +12,10 @@ import (
 
 // machine runs checks in virtual time, and retains the records between runs.
 type machine struct {
-	t            *testing.T
-	records      records
+	clone
+	limit, spent time.Duration // the flags -limit and -elapsed
+	took         time.Duration // by the last run
+	early        results       // of a target that is interrupted
 	gate, units  []check
 	durations    map[string]time.Duration // by target
 	failures     map[string]int           // number of tries that will fail, by target
@@ -26,12 +27,12 @@ type machine struct {
 func withMachine(t *testing.T, body func(*machine)) {
 	synctest.Test(t, func(t *testing.T) {
 		m := &machine{
-			t: t, records: records(t.TempDir()), gate: []check{{name: "test", args: []string{"test"}}},
+			clone: newClone(t), gate: []check{{name: "test", args: []string{"test"}}},
 			durations: map[string]time.Duration{"test": 30 * time.Minute}, failures: map[string]int{},
 		}
 		for _, name := range []string{"lab/1", "lab/2", "lab-sweep"} {
-			m.units = append(m.units, check{name: name, args: []string{name}, inputs: "first"})
-			m.durations[name] = 8 * time.Minute
+			m.units = append(m.units, newUnit(name))
+			m.durations[name] = 9 * time.Minute
 		}
 		body(m)
 	})
@@ -41,18 +42,17 @@ func withMachine(t *testing.T, body func(*machine)) {
 func (m *machine) run(shouldPass bool, names ...string) (started []string) {
 	m.t.Helper()
 	m.log.Reset()
-	r := &runner{gate: m.gate, units: m.units, records: m.records, out: &m.log, started: time.Now()}
+	r := &runner{gate: m.gate, units: m.units, repository: m.repository, out: &m.log, started: time.Now().Add(-m.spent), limit: m.limit}
 	r.loadUnits = func() ([]check, error) { return m.units, nil }
 	r.execute = func(ctx context.Context, args, _ []string) (results, error) {
 		started = append(started, args[0])
 		if args[0] == m.editedDuring {
-			m.units = slices.Clone(m.units)
-			m.units[0].inputs = "edited"
+			m.write("lab/1", "edited")
 		}
 		select {
 		case <-time.After(m.durations[args[0]]):
 		case <-ctx.Done():
-			return nil, ctx.Err()
+			return m.early, context.Cause(ctx)
 		}
 		if m.failures[args[0]]--; m.failures[args[0]] >= 0 {
 			return results{{test: "TestA", verdict: failed}}, errors.New("exit status 2")
@@ -62,6 +62,7 @@ func (m *machine) run(shouldPass bool, names ...string) (started []string) {
 	if err := r.run(m.t.Context(), names); (err == nil) != shouldPass {
 		m.t.Fatalf("run %v: %v\n%s", names, err, &m.log)
 	}
+	m.took = time.Since(r.started)
 	return started
 }
 
@@ -79,30 +80,78 @@ func (m *machine) expectLog(text string) {
 	}
 }
 
-func TestOmittedUnitRunsFirstNextTime(t *testing.T) {
-	withMachine(t, func(m *machine) {
-		omitted := ""
-		for range 10 {
-			for i := range m.units {
-				m.units[i].inputs += " changed"
-			}
-			started := m.run(true)
-			if len(started) != 3 || omitted != "" && started[1] != omitted {
-				m.t.Fatalf("started %v after omitting %q", started, omitted)
-			}
-			omitted = m.units[slices.IndexFunc(m.units, func(c check) bool { return !slices.Contains(started, c.name) })].name
-			m.expectLog("DUE  " + omitted)
-		}
-		m.expect(m.run(true, "due"), omitted)
-		m.expect(m.run(true), "test")
-	})
+func TestTimeLimits(t *testing.T) {
+	const minute = time.Minute
+	failure := results{{test: "TestEarly", verdict: failed}}
+	for name, c := range map[string]struct {
+		change     func(m *machine, unit *check)
+		shouldPass bool
+		took       time.Duration
+		log        string
+	}{
+		"a unit is interrupted":              {func(*machine, *check) {}, true, 55 * minute, "1 of 1\nINTERRUPTED lab/1"},
+		"an interruption gets no second try": {func(_ *machine, u *check) { u.retry = retryAll }, true, 55 * minute, "INTERRUPTED"},
+		"a shorter limit spares the gate":    {func(m *machine, _ *check) { m.limit = minute }, true, 50 * minute, "1 of 1\n1 passed"},
+		"a longer limit":                     {func(m *machine, _ *check) { m.limit, m.spent = 80*minute, 25*minute }, true, 80 * minute, "INTERRUPTED"},
+		"a slow installation":                {func(m *machine, _ *check) { m.spent = 20 * minute }, true, 70 * minute, "1 of 1\n1 passed"},
+		"an unfinished gate":                 {func(m *machine, _ *check) { m.spent = 30 * minute }, false, 73 * minute, "FAILED test: stopped"},
+		"no time for the gate":               {func(m *machine, _ *check) { m.spent = 73 * minute }, false, 73 * minute, "NOT RUN test"},
+		"a failure before the interruption":  {func(m *machine, _ *check) { m.early = failure }, false, 55 * minute, "FAILED lab/1: TestEarly"},
+		"a skip before the interruption":     {func(m *machine, _ *check) { m.early = results{{verdict: skipped}} }, false, 55 * minute, "FAILED lab/1: skips"},
+		"a second try may end later":         {func(m *machine, u *check) { m.early, u.retry = failure, retryAll }, true, 64 * minute, "FLAKY lab/1"},
+		"an unfinished second try": {func(m *machine, u *check) {
+			m.limit, m.spent, m.failures[u.name], u.retry = 70*minute, 10*minute, 1, retryAll
+		}, false, 73 * minute, "FAILED lab/1: TestA; second try: stopped"},
+		"cached tools": {func(_ *machine, u *check) { u.prepare = "image" }, true, 55 * minute, "INTERRUPTED"},
+		"no time for the tools": {func(m *machine, u *check) {
+			u.prepare, m.durations["image"] = "image", 6*minute
+			m.units = append(m.units, *u)
+		}, true, 50*minute + cachedTimeout, "NO TIME for `make image`"},
+		"time for the tools": {func(m *machine, u *check) {
+			u.prepare, m.durations["image"], m.limit = "image", 6*minute, 70*minute
+		}, true, 65 * minute, "0 of 1"},
+		"slow tools": {func(m *machine, u *check) {
+			u.prepare, m.durations["image"], m.limit = "image", time.Hour, 70*minute
+		}, true, 65 * minute, "NO TIME"},
+		"broken tools": {func(m *machine, u *check) { u.prepare, m.failures["image"] = "image", 1 }, false, 50 * minute, "FAILED lab/1"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withMachine(t, func(m *machine) {
+				m.units, m.durations["test"] = m.units[:1], 50*minute
+				c.change(m, &m.units[0])
+				m.run(c.shouldPass)
+				m.expectLog(c.log)
+				if m.took != c.took {
+					m.t.Errorf("took %s, want %s", m.took, c.took)
+				}
+			})
+		})
+	}
 }
 
 func TestRunner(t *testing.T) {
 	for name, body := range map[string]func(*machine){
+		"a run follows the plan, and the next resumes it": func(m *machine) {
+			m.run(true, "plan")
+			var plan []string
+			for line := range strings.Lines(m.log.String()) {
+				plan = append(plan, strings.Fields(line)[1])
+			}
+			m.expect(m.run(true), plan[:4]...)
+			m.expect(m.run(true), "test", plan[3])
+			m.expect(m.run(true), "test")
+		},
+		"the record is sorted, and is not an input": func(m *machine) {
+			m.units[0].isInput = func(string) bool { return true }
+			head := m.commit()
+			m.run(true, "lab/2", "lab/1")
+			m.expect(strings.Split(m.read(passedFile), "\n"), "lab/1 "+head, "lab/2 "+head, "")
+			m.commit()
+			m.expect(m.run(true, "due"), "lab-sweep")
+		},
 		"the gate and due ignore the time limit": func(m *machine) {
 			m.gate = slices.Repeat(m.gate, 3)
-			m.expect(m.run(true), "test", "test", "test")
+			m.expect(m.run(true, "gate"), "test", "test", "test")
 			m.run(true, "gate", "due")
 			m.expectLog("0 of 3")
 		},
@@ -116,29 +165,26 @@ func TestRunner(t *testing.T) {
 			m.expect(m.run(false, "lab/2"), "lab/2")
 			m.expect(m.run(true, "due"), "lab/2")
 		},
-		"a unit that failed precedes older ones": func(m *machine) {
-			m.run(true, "lab/2")
+		"a failure with other inputs retains the last pass": func(m *machine) {
+			m.run(true, "due")
+			m.commit("lab/2")
 			m.failures["lab/2"] = 1
-			m.run(false, "lab/2")
-			m.expectLog("after a failure: make lab/2")
-			m.expect(m.run(true)[:2], "test", "lab/2")
+			m.expect(m.run(false, "due"), "lab/2")
+			m.expectLog("1 commits, 0 days      make lab/2")
+			m.expect(m.run(true), "test", "lab/2")
 		},
-		"a pass counts for the inputs that were tested": func(m *machine) {
-			m.editedDuring = "test"
-			m.run(true, "gate", "due")
-			m.expectLog("0 of 3")
-			m.units[0].inputs = "first"
-			m.expect(m.run(true, "due"), "lab/1")
+		"a pass counts only for committed inputs": func(m *machine) {
+			m.write("lab/1", "edited")
+			m.commit()
+			m.write("lab/1", "restored while the unit runs")
+			m.editedDuring = "lab/1"
+			m.run(true, "due")
+			m.expectLog("1 of 3\nNOT RECORDED lab/1")
 		},
 		"an edit during a unit leaves it due": func(m *machine) {
 			m.editedDuring = "lab/1"
 			m.run(true, "due")
 			m.expectLog("1 of 3\nNOT RECORDED lab/1")
-		},
-		"other arguments make a unit due": func(m *machine) {
-			m.run(true, "due")
-			m.units[0].args = []string{"lab/1", "CAIRN_SHARD=1/3"}
-			m.expect(m.run(true, "due"), "lab/1")
 		},
 		"a failed gate leaves every unit due": func(m *machine) {
 			m.failures["test"] = 1
@@ -151,20 +197,13 @@ func TestRunner(t *testing.T) {
 			m.run(true, "gate")
 			m.expectLog("FLAKY test: TestA\n1 passed, 0 failed")
 		},
-		"preparing counts against the time limit": func(m *machine) {
-			m.units[2].isPreferred, m.units[2].prepare, m.durations["image"] = true, "image", 16*time.Minute
-			m.expect(m.run(true), "test", "image")
-			m.expectLog("3 of 3")
-		},
 		"a unit that hangs fails": func(m *machine) {
 			m.durations["lab/1"] = time.Hour
 			m.run(false, "lab/1")
 			m.expectLog("SLOW lab/1")
 		},
 		"a damaged record is an error": func(m *machine) {
-			if err := os.WriteFile(m.records.path(m.units[0]), []byte(`{"Passed":`), 0o600); err != nil {
-				m.t.Fatal(err)
-			}
+			m.write(passedFile, "<<<<<<< HEAD\n")
 			m.expect(m.run(false))
 		},
 	} {

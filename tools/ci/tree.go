@@ -2,92 +2,94 @@ package main
 
 import (
 	"bytes"
-	"crypto/sha256"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"go/build"
 	"io/fs"
-	"maps"
 	"os"
 	"os/exec"
 	"path"
 	"path/filepath"
 	"regexp"
-	"runtime"
 	"slices"
 	"strings"
+	"syscall"
 )
 
-// A tree is the repository: its files, and the packages of the main module by directory.
+// A tree has the packages of the main module, by directory.
 type tree struct {
-	files    map[string]string // mode and digest of each file
+	goFiles  []string // of the packages
 	packages map[string]*goPackage
 	releases []string // versions, oldest first
 }
 
 type goPackage struct {
 	imports, testImports []string // directories of the imported packages
+	tests                []string // tests, examples and fuzz targets that need no lab or other build tag
 
-	hasSweeps, hasLabTests, hasLabSweeps bool
+	hasTestFiles, hasSweeps, hasLabTests, hasLabSweeps bool
 }
 
 // sweepPattern equals SWEEPS in the Makefile.
 const sweepPattern = "(Crash|FullDisk)Sweep"
 
 func loadTree(root string) (*tree, error) {
-	t := &tree{files: map[string]string{}, packages: map[string]*goPackage{}}
+	t := &tree{packages: map[string]*goPackage{}}
 	if err := t.loadReleases(filepath.Join(root, "RELEASES")); err != nil {
 		return nil, err
 	}
 	if err := t.loadPackages(root); err != nil {
 		return nil, err
 	}
-	names, err := commandOutput(root, "git", "ls-files", "-z", "--cached", "--others", "--exclude-standard")
+	names, err := repository(root).list("ls-files", "-z", "--cached", "--others", "--exclude-standard", "*.go")
 	if err != nil {
 		return nil, err
 	}
-	testFunc, sweep := regexp.MustCompile(`(?m)^func (Test\w+)\(`), regexp.MustCompile(sweepPattern)
-	for name := range strings.SplitSeq(strings.TrimSuffix(string(names), "\x00"), "\x00") {
-		data, mode, err := readEntry(filepath.Join(root, name))
-		if errors.Is(err, fs.ErrNotExist) {
-			continue // The file was deleted, but the deletion is not committed yet.
+	for _, name := range names {
+		p := t.packages[path.Dir(name)]
+		if p == nil {
+			continue
 		}
-		if err != nil {
-			return nil, err
-		}
-		t.files[name] = fmt.Sprintf("%v %x", mode, sha256.Sum256(data))
-		if p := t.packages[path.Dir(name)]; p != nil && strings.HasSuffix(name, "_test.go") {
-			for _, match := range testFunc.FindAllStringSubmatch(string(data), -1) {
-				switch test := match[1]; {
-				case !strings.HasSuffix(name, "_lab_test.go"):
-					p.hasSweeps = p.hasSweeps || sweep.MatchString(test)
-				case strings.HasSuffix(test, "Sweep"):
-					p.hasLabSweeps = true
-				case !strings.HasPrefix(test, "TestLabRecord"):
-					p.hasLabTests = true
-				}
+		t.goFiles = append(t.goFiles, name)
+		if strings.HasSuffix(name, "_test.go") {
+			if err := p.loadTests(filepath.Join(root, name)); err != nil {
+				return nil, err
 			}
 		}
 	}
 	return t, nil
 }
 
-// readEntry returns what git stores of a file: its content, its type, and the executable bit.
-func readEntry(file string) ([]byte, fs.FileMode, error) {
-	info, err := os.Lstat(file)
+func (p *goPackage) loadTests(file string) error {
+	data, err := os.ReadFile(file)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil // The file was deleted, but the deletion is not committed yet.
+	}
 	if err != nil {
-		return nil, 0, err
+		return err
 	}
-	switch mode := info.Mode() & (fs.ModeType | 0o100); mode.Type() {
-	case fs.ModeDir: // a nested repository
-		return nil, mode, nil
-	case fs.ModeSymlink:
-		target, err := os.Readlink(file)
-		return []byte(target), mode, err
-	default:
-		data, err := os.ReadFile(file)
-		return data, mode, err
+	isBuilt, err := build.Default.MatchFile(filepath.Split(file))
+	if err != nil {
+		return err
 	}
+	p.hasTestFiles = p.hasTestFiles || isBuilt
+	sweep := regexp.MustCompile(sweepPattern)
+	for _, match := range regexp.MustCompile(`\nfunc ((?:Test|Example|Fuzz)[^\s(]*)\(`).FindAllSubmatch(data, -1) {
+		test := string(match[1])
+		if isBuilt && test != "TestMain" {
+			p.tests = append(p.tests, test)
+		}
+		switch {
+		case !strings.HasSuffix(file, "_lab_test.go"):
+			p.hasSweeps = p.hasSweeps || sweep.MatchString(test)
+		case strings.HasSuffix(test, "Sweep"):
+			p.hasLabSweeps = true
+		case !strings.HasPrefix(test, "TestLabRecord"):
+			p.hasLabTests = true
+		}
+	}
+	return nil
 }
 
 func (t *tree) loadReleases(file string) error {
@@ -133,6 +135,7 @@ func (t *tree) loadPackages(root string) error {
 func commandOutput(dir, name string, args ...string) ([]byte, error) {
 	command := exec.Command(name, args...)
 	command.Dir, command.Stderr = dir, os.Stderr
+	command.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	out, err := command.Output()
 	if err != nil {
 		return nil, fmt.Errorf("%s %s: %w", name, args[0], err)
@@ -153,31 +156,39 @@ func (t *tree) owningPackage(file string) string {
 	return ""
 }
 
-// digest covers the toolchain, the build rules, the paths, and the packages that the Go files in
-// those paths import. Tests of imported packages do not count, but their test data may be shared. A
-// document counts only if a path names it.
-func (t *tree) digest(paths []string) string {
-	paths = append([]string{"go.mod", "go.sum", "Makefile", ".ci"}, paths...)
+// matchInputs matches the build rules, the suite's paths, and the packages that the Go files in
+// those paths import. Tests of imported packages do not count, but their test data may be shared.
+func (t *tree) matchInputs(s suite) func(file string) bool {
+	paths := slices.Concat([]string{"go.mod", "go.sum", "Makefile", ".ci", "tools/ci/checks.go", "tools/ci/core.go"}, s.own, s.packages, s.uses)
 	compiled := map[string]bool{}
-	for file := range t.files {
-		if p := t.packages[path.Dir(file)]; p != nil && path.Ext(file) == ".go" && isAtOrUnder(file, paths...) {
+	for _, file := range t.goFiles {
+		if isAtOrUnder(file, paths...) {
 			t.addWithImports(compiled, path.Dir(file))
 			if strings.HasSuffix(file, "_test.go") {
-				t.addWithImports(compiled, p.testImports...)
+				t.addWithImports(compiled, t.packages[path.Dir(file)].testImports...)
 			}
 		}
 	}
-	sum := sha256.New()
-	fmt.Fprintln(sum, runtime.Version())
-	for _, file := range slices.Sorted(maps.Keys(t.files)) {
-		if path.Ext(file) == ".md" && !strings.Contains(file, "/testdata/") && !slices.Contains(paths, file) {
-			continue
+	return func(file string) bool {
+		if isDocument(file) {
+			return slices.Contains(paths, file) || slices.Contains(paths, "docs")
 		}
-		if isAtOrUnder(file, paths...) || compiled[t.owningPackage(file)] && !strings.HasSuffix(file, "_test.go") {
-			fmt.Fprintln(sum, file, t.files[file])
-		}
+		return isAtOrUnder(file, paths...) || compiled[t.owningPackage(file)] && !strings.HasSuffix(file, "_test.go")
 	}
-	return fmt.Sprintf("%x", sum.Sum(nil))
+}
+
+// matchOwn matches the inputs that the suite is about.
+func (t *tree) matchOwn(s suite) func(file string) bool {
+	return func(file string) bool {
+		if isDocument(file) {
+			return slices.Contains(s.own, file)
+		}
+		return isAtOrUnder(file, s.own...) || slices.Contains(s.packages, t.owningPackage(file))
+	}
+}
+
+func isDocument(file string) bool {
+	return path.Ext(file) == ".md" && !strings.Contains(file, "/testdata/")
 }
 
 func (t *tree) addWithImports(set map[string]bool, dirs ...string) {
