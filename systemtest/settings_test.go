@@ -119,7 +119,12 @@ func (n *networkCluster) changeProtocols() {
 	n.awaitOutput("protocol list", `n1:waiting n2:applied`) // n2 may have had the share until now.
 	n.expectOutput("config show --node n1", 0, `smb.encrypt +false +default`)
 	n.expectOutput("config show --node n2", 0, `smb.encrypt +true +cluster`)
+	n.awaitOutput("status", `node/n3: degraded[^\n]*\[smb\] of the node's file drops the cluster's encrypt = true`)
 	n.expectOutput("protocol enable smb encrypt=", 0, `n1:applied n2:applied`)
+	n.waitUntil(time.Minute, "the condition of n3 ends", func(context.Context) (bool, error) {
+		status := n.runCLI("status").stdout
+		return status != "" && !strings.Contains(status, "[smb]"), nil
+	})
 	n.expectOutput("protocol enable smb port=4450", exitConflict, `would cut off the clients of share/team`)
 	n.expectOutput("protocol disable smb", exitConflict, `share/team`)
 

@@ -84,6 +84,8 @@ func (n *Node) followSettings(ctx context.Context, group *errgroup.Group) {
 // The servers that it starts run until serving ends.
 func (n *Node) runSetting(serving, working context.Context, group *errgroup.Group, section string, row *cairn.Setting) {
 	name, isRepository := (&cairn.Setting{Section: section}).Repository()
+	// A separate instance, because no retry helps: the node reads these sections only at its start.
+	n.loops.RecordResult(cairn.LoopID{Loop: cairn.LoopSetting, Instance: section + " in file"}, n.config.checkOverride(row))
 	apply := func(ctx context.Context) error {
 		switch {
 		case n.config.hasSection(section):

@@ -140,3 +140,40 @@ func TestMissingProtocolFailsItsServiceCheck(t *testing.T) {
 		t.Errorf("with a server: %v", err)
 	}
 }
+
+func TestFileThatWeakensSetting(t *testing.T) {
+	var lax, strict Config
+	lax.SMB, lax.NFS, lax.NBD = &SMBConfig{}, &NFSConfig{}, &NBDConfig{Plain: true}
+	lax.ISCSI, lax.Backups = &ISCSIConfig{}, map[string]BackupConfig{"nas": {Members: true}, "iscsi": {Members: true}}
+	strict.SMB, strict.NFS, strict.NBD = &SMBConfig{Encrypt: true}, &NFSConfig{Squash: "root_squash"}, &NBDConfig{}
+	strict.Backups = map[string]BackupConfig{"nas": {}}
+	for name, c := range map[string]struct {
+		file                      Config
+		section, key, value, want string
+	}{
+		"no section":         {Config{}, "smb", "encrypt", "true", ""},
+		"no encryption":      {lax, "smb", "encrypt", "true", "encrypt = true"},
+		"both encrypt":       {strict, "smb", "encrypt", "true", ""},
+		"neither encrypts":   {lax, "smb", "encrypt", "false", ""},
+		"no squashing":       {lax, "nfs", "squash", "root_squash", `squash = "root_squash"`},
+		"less squashing":     {strict, "nfs", "squash", "all_squash", `squash = "all_squash"`},
+		"equal squashing":    {strict, "nfs", "squash", "root_squash", ""},
+		"more squashing":     {strict, "nfs", "squash", "no_root_squash", ""},
+		"default squashing":  {lax, "nfs", "squash", "no_root_squash", ""},
+		"no TLS":             {lax, "nbd", "listen", "[::]:1", "plain = false"},
+		"both plain":         {lax, "nbd", "plain", "true", ""},
+		"both TLS":           {strict, "nbd", "plain", "false", ""},
+		"open to members":    {lax, "backup.nas", "repository", "/mnt/a", "members = false"},
+		"both open":          {lax, "backup.nas", "members", "true", ""},
+		"both closed":        {strict, "backup.nas", "repository", "/mnt/a", ""},
+		"name of a protocol": {lax, "iscsi", "server", "lio", ""},
+	} {
+		err := c.file.checkOverride(&cairn.Setting{Section: c.section, Values: map[string]string{c.key: c.value}})
+		if (err == nil) != (c.want == "") || err != nil && !strings.Contains(err.Error(), c.want) {
+			t.Errorf("%s: got %v, want %q", name, err, c.want)
+		}
+	}
+	if err := lax.checkOverride(nil); err != nil {
+		t.Errorf("without a setting: %v", err)
+	}
+}
