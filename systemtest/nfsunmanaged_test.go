@@ -22,34 +22,30 @@ import (
 func (s *nfsFailoverFixture) testForeignGaneshaIsBlocked() {
 	s.t.Helper()
 	s.writeRecords(1)
-	active := s.activeServer()
+	// A node removes its filter when the share leaves, so the standby is down during the check.
+	active, standby := s.activeAndStandby()
+	s.mustSucceed(standby.Stop(s.t.Context()))
+	s.awaitReadable(clientName, active.Host)
 	server := s.replaceGanesha(active)
 	s.waitUntil(time.Minute, "the packet filter to block the unmanaged server", func(ctx context.Context) (bool, error) {
-		if s.activeServer() != active {
-			return true, nil
-		}
 		open, err := isNFSAllowedByPacketFilter(ctx, active)
-		return !open, err
+		return err == nil && !open, err
 	})
-	out, readErr := runClientInNamespace(s.t.Context(), clientName, "nfs-cat", s.fileURL(active.Host, s.records[0]))
-	var open bool
-	// nft cannot list a table while the server replaces it, nor once the share has left the node.
-	s.waitUntil(time.Minute, "the state of the packet filter", func(ctx context.Context) (_ bool, err error) {
-		if open, err = isNFSAllowedByPacketFilter(ctx, active); s.activeServer() != active {
-			return true, nil
-		}
-		return true, err
-	})
-	switch {
-	case s.activeServer() != active:
-		// On a slow machine the share moves first, so the result is inconclusive.
-		s.t.Logf("the share has moved to %s meanwhile: the packet filter was not checked", s.activeServer().Name)
-	case readErr == nil:
+	s.awaitReadable(active.Name, "127.0.0.1") // The server works, so only the filter can stop a client.
+	if out, err := runClientInNamespace(s.t.Context(), clientName, "nfs-cat", s.fileURL(active.Host, s.records[0])); err == nil {
 		s.t.Errorf("a client reached the unmanaged server: %q", out)
-	case open:
-		s.t.Error("the packet filter has opened again")
 	}
-	s.awaitReadable(active.Name, "127.0.0.1") // The unmanaged server works when accessed locally.
+	// nft cannot list a table while the server replaces it.
+	s.waitUntil(time.Minute, "the state of the packet filter", func(ctx context.Context) (bool, error) {
+		open, err := isNFSAllowedByPacketFilter(ctx, active)
+		if err == nil && open {
+			s.t.Error("the packet filter has opened again")
+		}
+		return err == nil, err
+	})
+
+	s.mustSucceed(s.Revive(s.t.Context(), standby))
+	s.awaitActiveReplicaMoved(active)
 	s.awaitReadable(clientName, serviceAddress)
 	s.awaitStatusOutput("default", "could not be served", "port 2049")
 	s.mustSucceed(server.Kill())
