@@ -29,6 +29,11 @@ func TestVersion8LogsReplayToSameState(t *testing.T) {
 	replayHistories(t, "histories-v8.gz", 129)
 }
 
+// TestVersion9LogsReplayToSameState does the same for release 0.4.0.
+func TestVersion9LogsReplayToSameState(t *testing.T) {
+	replayHistories(t, "histories-v9.gz", 157)
+}
+
 func replayHistories(t *testing.T, name string, minHistories int) {
 	t.Helper()
 	file, err := os.Open(filepath.Join("testdata", name))

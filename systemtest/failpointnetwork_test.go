@@ -30,7 +30,7 @@ func TestFailpointsOfShareServers(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	withNetworkOf(t, executable, 30*time.Minute, bridgeOfThree, func(t *testing.T, n *networkCluster) {
+	withNetworkOf(t, local.Config{Executable: executable}, 30*time.Minute, bridgeOfThree, func(t *testing.T, n *networkCluster) {
 		p := loadFailpoints(t)
 		s := &shareServerScenario{points: p}
 		s.tenant, s.controller = startClusterWithDomain(n)

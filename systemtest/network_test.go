@@ -28,11 +28,11 @@ func withNetwork(t *testing.T, n int, body func(t *testing.T, net *networkCluste
 // must contain one namespace per server, named after the server.
 func withCustomNetwork(t *testing.T, setup func(t *testing.T) (*wires.Network, error), body func(t *testing.T, net *networkCluster)) {
 	t.Helper()
-	withNetworkOf(t, binary, 5*time.Minute, setup, body)
+	withNetworkOf(t, local.Config{Executable: binary}, 5*time.Minute, setup, body)
 }
 
-// withNetworkOf is like withCustomNetwork, with another executable and timeout.
-func withNetworkOf(t *testing.T, executable string, timeout time.Duration, setup func(t *testing.T) (*wires.Network, error), body func(t *testing.T, net *networkCluster)) {
+// withNetworkOf is like withCustomNetwork, with another configuration and timeout.
+func withNetworkOf(t *testing.T, config local.Config, timeout time.Duration, setup func(t *testing.T) (*wires.Network, error), body func(t *testing.T, net *networkCluster)) {
 	t.Helper()
 	if os.Geteuid() != 0 {
 		t.Skip("creates network namespaces: run as root")
@@ -47,10 +47,11 @@ func withNetworkOf(t *testing.T, executable string, timeout time.Duration, setup
 		if err != nil {
 			t.Fatal(err)
 		}
-		program, err := wires.Wrap(executable, t.TempDir(), "cairn-in-network")
+		config.Base = netip.MustParseAddr(wires.Base)
+		config.Executable, err = wires.Wrap(config.Executable, t.TempDir(), "cairn-in-network")
 		if err != nil {
 			t.Fatal(err)
 		}
-		body(t, &networkCluster{newClusterWithConfig(t, local.Config{Executable: program, Base: netip.MustParseAddr(wires.Base)}), created})
+		body(t, &networkCluster{newClusterWithConfig(t, config), created})
 	})
 }

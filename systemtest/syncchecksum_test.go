@@ -15,6 +15,7 @@ import (
 	"github.com/cairn-storage/cairn/chaos/local"
 	nbd "github.com/cairn-storage/cairn/drivers/nbd/client"
 	"github.com/cairn-storage/cairn/internal/testkit/blockwriter"
+	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
 // TestDamagedBlockNeverLeavesDisk damages one block before each operation that reads it.
@@ -76,7 +77,12 @@ func TestDamagedBlockNeverLeavesDisk(t *testing.T) {
 // damageFirstBlock changes the files of a number of replicas, beginning with the primary.
 func (v *syncVolume) damageFirstBlock(replicas int) {
 	v.t.Helper()
-	for _, r := range v.awaitInSync().GetReplicas()[:replicas] {
+	v.damageFirstBlockOf(v.awaitInSync().GetReplicas()[:replicas])
+}
+
+func (v *syncVolume) damageFirstBlockOf(replicas []*cairnv1.Replica) {
+	v.t.Helper()
+	for _, r := range replicas {
 		file, err := os.OpenFile(filepath.Join(v.replicaDir(r), "data/disk"), os.O_WRONLY, 0)
 		v.mustSucceed(err)
 		_, err = file.WriteString("damage")

@@ -42,6 +42,8 @@ func TestUpgrade(t *testing.T) {
 		{"SyncVolume", "0.3.0", testUpgradeSyncVolume},
 		{"ShareServers", "0.3.0", testUpgradeShareServers},
 		{"OpenStack", "0.3.0", testUpgradeOpenStack},
+		{"Checksums", "0.4.0", testUpgradeChecksums},
+		{"MirroredShare", "0.4.0", testUpgradeMirroredShare},
 	} {
 		if slices.Contains(included, c.since) {
 			t.Run(c.name, func(t *testing.T) {
@@ -181,6 +183,8 @@ func testRollingUpgradeWithTasks(t *testing.T, earlier string) {
 	for name := range requests {
 		c.mustRun(nil, "share", "create", name, "--size", "16MiB", "--near", "move")
 	}
+	// A deletion waits for a node that is down only if the share may have clients.
+	c.mustRun(nil, "access", "allow", "delete", "user", "bob", "rw")
 	c.mustRun(nil, "share", "move", "move", "--cut-over", "manual")
 	c.mustSucceed(last.Stop(t.Context()))
 	for _, request := range requests {

@@ -16,7 +16,7 @@ import (
 // a failover. The share server must also accept a new share.
 func testUpgradeShareServers(t *testing.T, earlier string) {
 	skipWithoutTenantPrograms(t)
-	withNetworkOf(t, earlier, 10*time.Minute, bridgeOfThree, func(t *testing.T, n *networkCluster) {
+	withNetworkOf(t, local.Config{Executable: earlier}, 10*time.Minute, bridgeOfThree, func(t *testing.T, n *networkCluster) {
 		current, err := wires.Wrap(binary, t.TempDir(), "cairn-in-network")
 		n.mustSucceed(err)
 		startTenantCluster(n, []string{"shop"}, "")

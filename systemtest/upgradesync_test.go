@@ -5,6 +5,8 @@ package systemtest
 import (
 	"testing"
 
+	"golang.org/x/sync/errgroup"
+
 	"github.com/cairn-storage/cairn/chaos/local"
 )
 
@@ -15,7 +17,7 @@ func testUpgradeSyncVolume(t *testing.T, earlier string) {
 	c := newClusterWithConfig(t, local.Config{Executable: earlier})
 	c.mustSucceed(c.Start(t.Context(), 3))
 	v := c.createSyncVolume("db", "mirrored", 3)
-	// Snapshots of the earlier release have no checksums, so two equal bad copies would outvote there.
+	// Snapshots of release 0.3.0 have no checksums, so two equal bad copies would outvote there.
 	withoutSnapshots := c.createSyncVolumeOfSize("plain", "mirrored", 3, damagedOffset+4096)
 	v.createSnapshot("before")
 	first, second, last := v.Servers()[0], v.Servers()[1], v.Servers()[2]
@@ -52,6 +54,40 @@ func testUpgradeSyncVolume(t *testing.T, earlier string) {
 	v.runUntilAccepted("volume", "revert", "db", "before", "--yes")
 	v.expectEqualReplicas(v.snapshots[v.findSnapshot("before")])
 	c.awaitSameState()
+}
+
+// testUpgradeChecksums gives two of three replicas equal damage, in a volume and in its snapshot,
+// before this version first opens them. Only the checksums of the earlier release identify the good
+// copy: if they were computed again, the majority would prevail.
+func testUpgradeChecksums(t *testing.T, earlier string) {
+	c := newClusterWithConfig(t, local.Config{Executable: earlier, Patience: 3})
+	c.mustSucceed(c.Start(t.Context(), 3))
+	v := c.createSyncVolumeOfSize("db", "mirrored", 3, 1<<20)
+	c.mustSucceed(v.writer.Close())
+	v.writeFirstBlock("old")
+	c.awaitOutput("volume show db", "checksums: complete")
+	v.damageFirstBlock(2)
+	c.mustRun(nil, "snapshot", "create", "volume/db", "before")
+	v.writeFirstBlock("new")
+
+	replicas := v.awaitInSync().GetReplicas()
+	var stops errgroup.Group
+	for _, s := range c.Servers() {
+		stops.Go(func() error { return s.Stop(t.Context()) })
+	}
+	c.mustSucceed(stops.Wait())
+	v.damageFirstBlockOf(replicas[:2])
+	for _, s := range c.Servers() {
+		s.Use(binary)
+		c.mustSucceed(s.Start())
+	}
+	c.UseExecutable(binary)
+	v.runUntilAccepted("volume", "scrub", "db")
+	v.expectFirstBlock("new")
+	c.mustRun(nil, "volume", "detach", "db", "--host", "web1")
+	v.runUntilAccepted("volume", "revert", "db", "before", "--yes")
+	v.awaitInSync()
+	v.expectFirstBlock("old")
 }
 
 func (v *syncVolume) promoteTo(s *local.Server) {
