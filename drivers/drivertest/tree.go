@@ -211,10 +211,36 @@ func fingerprintEntry(n *tree.Node) (string, error) {
 			return mtime, nil
 		}
 		sum := sha256.New()
-		_, err = io.Copy(sum, file)
+		if n.Stat.Size == sparseFileSize {
+			err = writeNonZeroChunks(sum, file)
+		} else {
+			_, err = io.Copy(sum, file)
+		}
 		return fmt.Sprintf("%s %d %x", mtime, n.Stat.Size, sum.Sum(nil)), err
 	}
 	return mtime, nil
+}
+
+// writeNonZeroChunks writes each chunk of file that is not zero to w, after its offset. The output
+// depends only on the contents. It skips holes, which add up to gigabytes in the test of edge cases.
+func writeNonZeroChunks(w io.Writer, file *os.File) error {
+	const chunkSize = 16 << 10
+	for offset := int64(0); ; offset += chunkSize {
+		data, err := file.Seek(offset, unix.SEEK_DATA)
+		if errors.Is(err, unix.ENXIO) {
+			return nil
+		} else if err != nil {
+			return err
+		}
+		offset = data - data%chunkSize
+		var chunk [chunkSize]byte
+		if _, err := file.ReadAt(chunk[:], offset); err != nil {
+			return err
+		}
+		if chunk != [chunkSize]byte{} {
+			fmt.Fprintf(w, "%d:%s", offset, chunk[:])
+		}
+	}
 }
 
 // shortHash abbreviates a fingerprint for failure messages.
