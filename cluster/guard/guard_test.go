@@ -3,6 +3,8 @@ package guard_test
 import (
 	"context"
 	"errors"
+	"fmt"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -359,9 +361,19 @@ func runSnapshotInstallLoopTest(t *testing.T) {
 }
 
 // TestStuckLeadershipTransferIsDetected interrupts a leadership transfer so that Raft never clears
-// its transfer-in-progress flag. It runs in real time, because the fault leaks a goroutine, which
-// synctest forbids. The fault depends on a random select, so the test retries until it occurs.
+// its transfer-in-progress flag. The fault depends on scheduling, so the test retries until it
+// occurs. It needs virtual time: a pause of the process would depose the stuck leader.
 func TestStuckLeadershipTransferIsDetected(t *testing.T) {
+	defer func() {
+		// The fault leaks a goroutine of Raft, which synctest reports after the test has finished.
+		if r := recover(); r != nil && !strings.Contains(fmt.Sprint(r), "main bubble goroutine has exited") {
+			panic(r)
+		}
+	}()
+	synctest.Test(t, testStuckLeadershipTransfer)
+}
+
+func testStuckLeadershipTransfer(t *testing.T) {
 	const timeout = 50 * time.Millisecond
 	for range 40 {
 		// Use this package's Transport, which disables pipelining as in production.
@@ -416,6 +428,7 @@ func provokeStuckLeaderTransfer(t *testing.T, members []*member) *member {
 	for err := transfer(); err == nil || errors.Is(err, raft.ErrLeadershipTransferInProgress); err = transfer() {
 		<-time.After(time.Millisecond)
 	}
+	synctest.Wait() // Raft reports the failure of a transfer before it accepts the next one.
 	_ = old.LeadershipTransferToServer(target.id, raft.ServerAddress(target.id))
 	for _, m := range members {
 		old.wire.setPartitioned(raft.ServerAddress(m.id), true)

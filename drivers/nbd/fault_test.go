@@ -60,9 +60,14 @@ func runServerProcess(t *testing.T, root string) {
 	fmt.Println(">", listener.Addr())
 	reportRequest := sync.OnceFunc(func() { fmt.Println("> a request is in progress") })
 	for commands := bufio.NewScanner(os.Stdin); commands.Scan(); {
-		ctx, cancel := context.WithTimeout(f.ctx, 200*time.Millisecond)
+		timeout := testTimeout
+		command, isBrief := strings.CutSuffix(commands.Text(), " briefly")
+		if isBrief {
+			timeout = 200 * time.Millisecond
+		}
+		ctx, cancel := context.WithTimeout(f.ctx, timeout)
 		var err error
-		switch commands.Text() {
+		switch command {
 		case "unexport":
 			err = f.e.Unexport(ctx, f.spec.ID)
 		case "fence":
@@ -164,7 +169,7 @@ func (f *faultFixture) testHungDisk() {
 	f.must(c.sendRequest(cmdFlush, 0, 0, 0, ""))
 	f.readResponse()
 	for _, order := range []string{"fence", "unexport", "unexport"} {
-		if response := f.sendServerCommand(order); !strings.HasPrefix(response, "true ") {
+		if response := f.sendServerCommand(order + " briefly"); !strings.HasPrefix(response, "true ") {
 			f.Errorf("%s while the disk hangs: %s; want a timeout", order, response)
 		}
 	}

@@ -128,6 +128,25 @@ func TestRunReportsStartFailures(t *testing.T) {
 	}
 }
 
+// withManualDeadline returns a context whose deadline passes when the test calls expire. A real
+// deadline could pass before the tool has started.
+func withManualDeadline(parent context.Context) (_ context.Context, expire context.CancelFunc) {
+	ctx, cancel := context.WithCancel(parent)
+	return manualDeadline{ctx}, cancel
+}
+
+type manualDeadline struct{ context.Context }
+
+// Value hides the embedded context, whose error derived contexts would otherwise copy.
+func (manualDeadline) Value(any) any { return nil }
+
+func (c manualDeadline) Err() error {
+	if c.Context.Err() != nil {
+		return context.DeadlineExceeded
+	}
+	return nil
+}
+
 // TestRunKillsProcessGroup checks that the end of the context promptly kills both the tool and its
 // child, which keeps the output open.
 func TestRunKillsProcessGroup(t *testing.T) {
@@ -136,9 +155,7 @@ func TestRunKillsProcessGroup(t *testing.T) {
 		end  func(context.Context) (context.Context, context.CancelFunc)
 		want error
 	}{
-		{"deadline", func(ctx context.Context) (context.Context, context.CancelFunc) {
-			return context.WithTimeout(ctx, 200*time.Millisecond)
-		}, cairn.ErrTimeout},
+		{"deadline", withManualDeadline, cairn.ErrTimeout},
 		{"cancellation", context.WithCancel, cairn.ErrUnknownOutcome},
 	}
 	for _, tt := range tests {
@@ -146,9 +163,7 @@ func TestRunKillsProcessGroup(t *testing.T) {
 			file := filepath.Join(t.TempDir(), "pid")
 			ctx, cancel := tt.end(t.Context())
 			defer cancel()
-			if !errors.Is(tt.want, cairn.ErrTimeout) {
-				go func() { readPid(t, file); cancel() }()
-			}
+			go func() { readPid(t, file); cancel() }()
 			_, err := tool.NewMachine().Run(ctx, shellCmd(`sleep 1000 & echo $! > "$1.tmp"; mv "$1.tmp" "$1"; wait`, file))
 			if !errors.Is(err, tt.want) || !strings.Contains(err.Error(), "outcome unknown") {
 				t.Errorf("Run: %v; want %v", err, tt.want)
@@ -245,9 +260,9 @@ func TestUninterruptibleToolSurvivesTimeout(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
-	defer cancel()
-	waits := shellCmd(`read -r word <"$1"; echo to nobody; echo "$word" >"$2"`, ask, answer)
+	ctx, expire := withManualDeadline(t.Context())
+	go func() { readPid(t, ask+".pid"); expire() }()
+	waits := shellCmd(`echo $$ >"$1.pid"; read -r word <"$1"; echo to nobody; echo "$word" >"$2"`, ask, answer)
 	waits.Steady = true
 	if _, err := m.Run(ctx, waits); !errors.Is(err, cairn.ErrTimeout) {
 		t.Errorf("Run() after a timeout = %v", err)

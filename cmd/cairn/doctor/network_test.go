@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -57,9 +58,7 @@ func TestLargeRequestTimeoutIsReportedAsMTUProblem(t *testing.T) {
 	defer server.Close()
 	roots := x509.NewCertPool()
 	roots.AddCert(server.Certificate())
-	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
-	defer cancel()
-	if f := checkLargePackets(ctx, Node{Name: "n2", HTTP: server.Listener.Addr().String()}, roots); f.Level != Problem || !strings.Contains(f.Text, "set the MTU of both") {
+	if f := checkLargePackets(t.Context(), Node{Name: "n2", HTTP: server.Listener.Addr().String()}, roots); f.Level != Problem || !strings.Contains(f.Text, "set the MTU of both") {
 		t.Errorf("%+v", f)
 	}
 }
@@ -98,15 +97,17 @@ func TestCheckModule(t *testing.T) {
 
 // TestHangingCheckTimesOut checks that a hanging check is reported and does not delay the others.
 func TestHangingCheckTimesOut(t *testing.T) {
-	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
-	defer cancel()
-	forever := make(chan struct{})
-	defer close(forever)
-	findings := Run(ctx, []Check{
-		{"disk", func(context.Context) Finding { <-forever; return Finding{} }},
-		{"other", func(context.Context) Finding { return okFinding("fine") }},
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
+		defer cancel()
+		forever := make(chan struct{})
+		defer close(forever)
+		findings := Run(ctx, []Check{
+			{"disk", func(context.Context) Finding { <-forever; return Finding{} }},
+			{"other", func(context.Context) Finding { return okFinding("fine") }},
+		})
+		if findings[0].Level != Problem || findings[0].Check != "disk" || findings[1].Level != OK {
+			t.Errorf("%+v", findings)
+		}
 	})
-	if findings[0].Level != Problem || findings[0].Check != "disk" || findings[1].Level != OK {
-		t.Errorf("%+v", findings)
-	}
 }
