@@ -19,7 +19,7 @@ import (
 func TestDamagedDataDirNeverPanics(t *testing.T) {
 	t.Parallel()
 	c := clustertest.New(t)
-	c.Timing.Raft.SnapshotEvery, c.Timing.Raft.SnapshotCheck, c.Timing.Raft.TrailingLogs = 20, c.Timing.Heartbeat, 2
+	c.Timing.Raft.SnapshotEvery, c.Timing.Raft.SnapshotCheck, c.Timing.Raft.TrailingLogs = 20, c.Timing.Heartbeat/5, 2
 	c.Grow(1)
 	original := c.Nodes[0].DataDir
 	for i := range 25 {

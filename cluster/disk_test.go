@@ -37,7 +37,8 @@ func (l *faultyLog) StoreLogs(logs []*raft.Log) error {
 func startClusterWithFaultyLogs(t *testing.T, n int) (*clustertest.Cluster, []*faultyLog) {
 	t.Helper()
 	c := clustertest.New(t)
-	c.Timing.Raft.DiskLimit = 500 * time.Millisecond
+	c.Timing.Raft.Heartbeat, c.Timing.Raft.DiskLimit = 500*time.Millisecond, 500*time.Millisecond
+	c.Timing.Lease.TTL = 6 * time.Second // A hung node that is marked down cannot apply its return.
 	logs := make([]*faultyLog, n)
 	c.Configure = func(index int, config *cluster.Config) {
 		config.Middleware = func(inner raft.LogStore) raft.LogStore {

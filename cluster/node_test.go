@@ -137,7 +137,13 @@ func TestReadsStayFreshDuringLeaderTransfers(t *testing.T) {
 
 func TestNonVoterReplacesFailedVoter(t *testing.T) {
 	t.Parallel()
-	c := clustertest.Start(t, 7)
+	// Seven nodes share the processor time of one process. A node that misses a timeout reconnects
+	// to all others, so with short timeouts a busy machine would do little else than TLS handshakes.
+	c := clustertest.New(t)
+	c.Timing.Raft.Heartbeat, c.Timing.Raft.Commit = 2*time.Second, 500*time.Millisecond
+	c.Timing.Lease.TTL, c.Timing.Heartbeat = 6*time.Second, 500*time.Millisecond
+	c.Timing.Probe, c.Timing.Dial, c.Timing.Election = 3*time.Second, 10*time.Second, 10*time.Second
+	c.Grow(7)
 	standby := make(map[cairn.NodeID]bool)
 	for _, m := range c.Leader().Status().Members {
 		if !m.Votes {

@@ -54,15 +54,15 @@ type Server struct {
 // set Timing explicitly.
 const Patience = 7
 
-// Timing returns short timeouts that still suffice on a busy machine with the race detector.
+// Timing returns timeouts for nodes that share one process on a busy machine. No node sends more
+// often than by default, because idle traffic and reconnections would starve the elections.
 func Timing() cluster.Timing {
 	timing := cluster.DefaultTiming()
 	// Raft's heartbeat timeout also sets how soon a leader steps down when it cannot reach its
 	// followers.
-	timing.Raft.Heartbeat = 500 * time.Millisecond
-	timing.Raft.Commit = 10 * time.Millisecond
-	timing.Lease = lease.Terms{TTL: 2 * time.Second, Margin: 250 * time.Millisecond}
-	timing.Heartbeat = 50 * time.Millisecond
+	timing.Raft.Heartbeat, timing.Raft.DiskLimit = time.Second, 5*time.Second
+	timing.Lease = lease.Terms{TTL: 3 * time.Second, Margin: 250 * time.Millisecond}
+	timing.Probe, timing.Election = 500*time.Millisecond, 5*time.Second
 	timing.Stable, timing.Pilot = 100*time.Millisecond, 100*time.Millisecond
 	return timing
 }
@@ -143,10 +143,12 @@ func (c *Cluster) addNode() {
 		}); err != nil {
 			c.t.Fatal(err)
 		}
-	} else if _, err := cluster.Join(c.t.Context(), cluster.JoinConfig{
-		DataDir: s.DataDir, Token: c.Token(s.Name), Hosts: []string{"127.0.0.1"},
-	}); err != nil {
-		c.t.Fatal(err)
+	} else {
+		config := cluster.JoinConfig{DataDir: s.DataDir, Token: c.Token(s.Name), Hosts: []string{"127.0.0.1"}}
+		c.WaitFor(s.Name+" joins", func() bool {
+			_, err := cluster.Join(c.t.Context(), config)
+			return c.hasSucceeded(err)
+		})
 	}
 	c.Nodes = append(c.Nodes, s)
 	c.t.Cleanup(func() { c.Kill(index) })
@@ -160,13 +162,19 @@ func (c *Cluster) Token(name string) string {
 	var token string
 	c.WaitFor("a join token", func() bool {
 		text, _, err := c.Leader().CreateToken(c.t.Context(), Meta(), name, 0)
-		if err != nil && !errors.Is(err, cairn.ErrUnavailable) && !errors.Is(err, cairn.ErrUnknownOutcome) {
-			c.t.Fatal(err)
-		}
 		token = text
-		return err == nil
+		return c.hasSucceeded(err)
 	})
 	return token
+}
+
+// hasSucceeded reports whether err is nil. It fails the test unless an election explains the error.
+func (c *Cluster) hasSucceeded(err error) bool {
+	c.t.Helper()
+	if err != nil && !errors.Is(err, cairn.ErrUnavailable) && !errors.Is(err, cairn.ErrUnknownOutcome) {
+		c.t.Fatal(err)
+	}
+	return err == nil
 }
 
 // Open starts a stopped node at its previous address, without announcing it.
