@@ -113,6 +113,9 @@ func placeholderForValue(name, value string) string {
 		return "1700000000"
 	case err != nil:
 		return ""
+	case name == "createtxg" && n == 1:
+		// The root of a zpool always has 1. A placeholder would also replace arguments, as in "-d 1".
+		return ""
 	case name == "guid":
 		return "9000000000000000%d"
 	case name == "createtxg" || name == "objsetid":

@@ -117,6 +117,7 @@ var properties = map[string]nativeProperty{
 	"secondarycache":     {appliesTo: datasets, inherit: true, value: "all", values: []string{"all", "none", "metadata"}},
 	"redundant_metadata": {appliesTo: filesystem, inherit: true, value: "all", values: []string{"all", "most"}},
 	"sharenfs":           {appliesTo: filesystem, inherit: true, value: "off", values: []string{"off"}},
+	"sharesmb":           {appliesTo: filesystem, inherit: true, value: "off", values: []string{"off"}},
 	"snapdir":            {appliesTo: filesystem, inherit: true, value: "hidden", values: []string{"hidden", "visible"}},
 	"sync":               {appliesTo: filesystem, inherit: true, value: "standard", values: []string{"standard", "always", "disabled"}},
 	"xattr":              {appliesTo: datasets, inherit: true, value: "on", values: []string{"on", "off", "dir", "sa"}},
@@ -379,7 +380,7 @@ func validatePropertyValue(name, v string, kind kinds, creating bool) (string, e
 		return parseNumericProperty(name, v)
 	case name == "mountpoint" && !strings.HasPrefix(v, "/") && v != "none" && v != "legacy":
 		return "", newToolError("'mountpoint' must be an absolute path, 'none', or 'legacy'")
-	case name == "sharenfs" && v != "off":
+	case (name == "sharenfs" || name == "sharesmb") && v != "off":
 		return "", notSimulatedError("sharing by zfs itself")
 	case def.values != nil && !slices.Contains(def.values, v):
 		return "", newToolError("'%s' must be one of '%s'", name, formatAllowedValues(name, def))

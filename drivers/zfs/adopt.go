@@ -93,17 +93,17 @@ func (o *op) continueAdoption(f observation, spec drivers.CreateSpec, w createOp
 	if err := o.runZFS("set", "cairn:state="+string(stateReady), "readonly=off", target); err != nil {
 		return drivers.Object{}, err
 	}
+	// This also ends the exports of ZFS, which an adoption that is undone must leave as they were.
 	return o.statCreatedReplica()
 }
 
 // manilaOverrides returns the properties that end the control of Manila's driver over a dataset, or
-// nil if the name is not one of that driver's. Its quota would defeat an extension. Its sharenfs
-// would keep exporting the data to clients whose rules are later revoked in Cairn.
+// nil if the name is not one of that driver's. Its quota would defeat an extension.
 func manilaOverrides(name string) []string {
 	if !manilaName.MatchString(name) {
 		return nil
 	}
-	return []string{"quota=none", "sharenfs=off"}
+	return []string{"quota=none"}
 }
 
 // manilaName matches the datasets of Manila's driver: any prefix, and a UUID with underscores.

@@ -61,10 +61,10 @@ func (o *op) runCmd(c tool.Cmd) (string, error) {
 // may contain any character except a newline.
 var columns = []string{
 	"name", "type", "mounted", "readonly", "refquota", "used", "available", "referenced", "origin", "receive_resume_token",
-	"keystatus", "encryptionroot", "createtxg", "userrefs", "clones", "defer_destroy",
+	"keystatus", "encryptionroot", "createtxg", "userrefs", "clones", "defer_destroy", "sharenfs", "sharesmb", "sync", "checksum",
 	"cairn:pool", "cairn:id", "cairn:epoch", "cairn:state", "cairn:size", "cairn:thick", "cairn:reserve", "cairn:key",
 	"cairn:source", "cairn:adopted", "cairn:released", "cairn:reverted", "cairn:receiving", "cairn:snapshot", "cairn:was", "cairn:tuning", "cairn:format", "cairn:active",
-	"cairn:label", "mountpoint",
+	"cairn:label", "cairn:unshared", "mountpoint",
 }
 
 // row is one line of "zfs list" output, keyed by column. Unset or inapplicable properties are "".

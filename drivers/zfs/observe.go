@@ -366,7 +366,7 @@ func (o *op) toDriverObject(f observation, isAccessible func(row) bool) drivers.
 }
 
 // mountReplica mounts the replica's dataset and its sibling datasets, which hold some of its
-// snapshots. It first loads their shared encryption key if necessary.
+// snapshots. It first loads their shared encryption key if necessary, and leaves them unshared.
 func (o *op) mountReplica(f observation) error {
 	all := append([]row{f.row}, f.siblings...)
 	if f.row["keystatus"] == "unavailable" && slices.ContainsFunc(all, func(r row) bool { return r["mounted"] != "yes" }) {
@@ -378,10 +378,12 @@ func (o *op) mountReplica(f observation) error {
 		if !path.IsAbs(r["mountpoint"]) {
 			return fmt.Errorf("dataset %s: mountpoint is %q, not a path: %w", r["name"], r["mountpoint"], cairn.ErrPrecondition)
 		}
-		if r["mounted"] == "yes" {
-			continue
+		if r["mounted"] != "yes" {
+			if err := o.runZFS("mount", r["name"]); err != nil && !errors.Is(err, errAlreadyPresent) && !o.wasMountedConcurrently(r, err) {
+				return err
+			}
 		}
-		if err := o.runZFS("mount", r["name"]); err != nil && !errors.Is(err, errAlreadyPresent) && !o.wasMountedConcurrently(r, err) {
+		if err := o.ensureUnshared(r); err != nil {
 			return err
 		}
 	}

@@ -227,6 +227,9 @@ func (o *op) moveDatasetOutOfStaging(f observation, spec drivers.ReceiveSpec, w 
 	if err := o.applyTuningProperties(dataset, w.tuning); err != nil {
 		return err
 	}
+	if err := o.unshare(dataset); err != nil {
+		return err
+	}
 	return o.runZFS("rename", dataset, o.replicaDataset(spec.ID))
 }
 

@@ -45,6 +45,9 @@ func (p *Pool) List(ctx context.Context) ([]drivers.Object, error) {
 		for id, rows := range o.groupByReplica(rows[1:]) {
 			replicaOp := &op{Pool: p, ctx: ctx, id: id}
 			f, err := replicaOp.parseObservation(rows)
+			if err == nil {
+				err = replicaOp.endZFSExports(f)
+			}
 			if err != nil {
 				return nil, err
 			}

@@ -186,7 +186,7 @@ func (o *op) createRevertClone(f observation, r row) error {
 	if err != nil {
 		return err
 	}
-	if err := o.runZFS(slices.Concat([]string{"clone"}, options, []string{r["name"], f.name + revertCloneSuffix})...); err != nil {
+	if err := o.runZFS(slices.Concat([]string{"clone"}, options, unsharedOptions(), []string{r["name"], f.name + revertCloneSuffix})...); err != nil {
 		return err
 	}
 	for {

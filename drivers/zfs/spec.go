@@ -160,9 +160,9 @@ func readKeyFile(file string) (format string, key []byte, err error) {
 	return "", nil, fmt.Errorf("encryption key %s: has %d bytes; want 32, or 64 hexadecimal digits: %w", file, len(key), cairn.ErrInvalid)
 }
 
-// createDataset runs a command that creates a dataset, and passes the key on stdin.
+// createDataset runs a command that creates a dataset of a replica, and passes the key on stdin.
 func (o *op) createDataset(w createOptions, args []string, more ...string) error {
-	_, err := o.runCmd(tool.Cmd{Name: "zfs", Args: append(args, more...), Stdin: w.key})
+	_, err := o.runCmd(tool.Cmd{Name: "zfs", Args: slices.Concat(args, unsharedOptions(), more), Stdin: w.key})
 	return w.addRejectedSpecToError(err)
 }
 

@@ -20,6 +20,7 @@ import (
 	"fmt"
 	"log/slog"
 	"path"
+	"slices"
 	"strings"
 
 	"github.com/cairn-storage/cairn"
@@ -159,7 +160,7 @@ func (o *op) openPool(mustExist bool) error {
 	}
 	value, err := o.readPoolTag()
 	if errors.Is(err, errNoDataset) && !mustExist && strings.Contains(o.dataset, "/") {
-		if err := o.runZFS("create", "-o", "cairn:pool="+string(o.poolID), o.dataset); err != nil {
+		if err := o.runZFS("create", "-o", "cairn:pool="+string(o.poolID), "-o", noNFS, "-o", noSMB, o.dataset); err != nil {
 			return err
 		}
 		value, err = o.readPoolTag()
@@ -259,10 +260,11 @@ func (p *Pool) Info(ctx context.Context) (drivers.Info, error) {
 		if err != nil {
 			return drivers.Info{}, err
 		}
-		parent, err := o.readPoolDataset()
+		lineage, err := o.readPoolLineage()
 		if err != nil {
 			return drivers.Info{}, err
 		}
+		parent := lineage[len(lineage)-1]
 		used, free := parent.intValue("used"), parent.intValue("available")
 		info := drivers.Info{Total: used + free, Free: free, Enforcement: drivers.EnforcedByFileSystem, Layout: drivers.LayoutFileSystem, Volumes: true, AtomicSnapshots: true, LinkedClones: true}
 		if health == "DEGRADED" {
@@ -275,6 +277,7 @@ func (p *Pool) Info(ctx context.Context) (drivers.Info, error) {
 		if parent["keystatus"] == "unavailable" {
 			info.Notes = append(info.Notes, cairn.WarningPrefix+fmt.Sprintf("dataset %s: %v", o.dataset, missingKeyError(parent)))
 		}
+		info.Notes = slices.Concat(info.Notes, enclosingExportWarnings(lineage), p.unsafePropertyNotes(parent))
 		return info, nil
 	})
 }
