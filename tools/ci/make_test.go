@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"os"
+	"os/exec"
 	"strings"
 	"syscall"
 	"testing"
@@ -99,7 +100,13 @@ func TestInterruptionLeavesNoProcess(t *testing.T) {
 		_, err := os.ReadFile("ready")
 		cancel(cmp.Or(err, errTimeLimit))
 	}()
+	inherited := exec.Command("cat")
+	input, err := inherited.StdinPipe()
+	c.must(errors.Join(err, inherited.Start()))
 	tests, err := runMake(ctx, nil, nil)
+	if err := errors.Join(input.Close(), inherited.Wait()); err != nil {
+		t.Errorf("a child that belongs to no check ends with %v", err)
+	}
 	if got := strings.Join(tests.topLevelNames(failed), " "); !errors.Is(err, errTimeLimit) || got != "TestEarly" {
 		t.Errorf("got the failures %q and %v, want TestEarly and the time limit", got, err)
 	}

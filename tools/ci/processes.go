@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"os/signal"
+	"slices"
 	"strconv"
 	"syscall"
 	"time"
@@ -69,7 +70,11 @@ func reapOrphans(command *exec.Cmd) (descendants []int, err error) {
 	if err != nil {
 		return nil, err
 	}
-	descendants = children[os.Getpid()]
+	// A check has its own process group. Other children were inherited from the shell, such as a tee.
+	descendants = slices.DeleteFunc(children[os.Getpid()], func(pid int) bool {
+		group, err := syscall.Getpgid(pid)
+		return err == nil && group == syscall.Getpgrp()
+	})
 	for _, pid := range descendants {
 		if pid != command.Process.Pid {
 			_, _ = syscall.Wait4(pid, nil, syscall.WNOHANG, nil) // It fails if pid is already reaped.
