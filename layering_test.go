@@ -68,6 +68,7 @@ var layers = map[string][]string{
 	"drivers/fence":                               {"", "drivers", "drivers/tool"},
 	"drivers/webdav":                              {"", "drivers", "internal/iostat"},
 	"drivers/drivertest":                          {"", "drivers", "internal/testkit/testshard"},
+	"internal/testkit/replay":                     {},
 	"internal/testkit/testshard":                  {},
 	"drivers/nfs":                                 {"", "drivers", "drivers/tool"},
 	"drivers/nfs/nfstest":                         {"", "drivers/tool", "deploy/lab"},

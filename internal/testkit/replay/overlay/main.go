@@ -1,0 +1,106 @@
+// Overlay writes DIR/overlay.json for `go test -tags replay -overlay`. It changes copies of a few
+// files of Go's runtime, so that a seed chooses the schedule of a synctest bubble.
+//
+//	overlay GOROOT DIR
+package main
+
+import (
+	_ "embed"
+	"encoding/json"
+	"fmt"
+	"go/version"
+	"os"
+	"path/filepath"
+	"strings"
+)
+
+// supportedGo is the release whose scheduler the edits were checked against.
+const supportedGo = "go1.26"
+
+//go:embed runtime.go.txt
+var scheduler string
+
+// An edit replaces a text that must occur exactly once. In the new text, @ stands for the old one.
+type edit struct{ file, old, new string }
+
+func listEdits() []edit {
+	return []edit{
+		{"runtime/synctest.go", "\tgp.bubble = bubble\n\tdefer func() {\n\t\tgp.bubble = nil\n\t}()", "@; replayStart(gp)"},
+		{"runtime/proc.go", "func runqput(pp *p, gp *g, next bool) {", "@ if replayEnqueue(gp) { return }"},
+		{"runtime/proc.go", "now, pollUntil, _ := pp.timers.check(0, nil)", "@; replayDispatch(pp)"},
+		{"runtime/coro.go", "setGNoWB(&mp.curg, gnext)", "@; if replay.current.ptr() == gp { replay.current.set(gnext) }"},
+		{"runtime/select.go", "cheaprandn(uint32(norder + 1))", "replayChoose() % uint32(norder+1)"},
+		{"runtime/time.go", "t.rand = cheaprand()", "t.rand = replayChoose()"},
+		{"runtime/rand.go", "func rand() uint64 {", "@ if isReplayed(getg()) { return replayNext(&replay.values) }"},
+		// Maps consume no random number, because a cache creates them only on its first use.
+		{"runtime/rand.go", "func maps_rand() uint64 {", "@ if isReplayed(getg()) { return replayMix(^replay.schedule) }"},
+		{"runtime/alg.go", "hashkey[i] = uintptr(bootstrapRand())", "hashkey[i] = uintptr(replayMix(uint64(i + 1)))"},
+		{"runtime/alg.go", "key[i] = bootstrapRand()", "key[i] = replayMix(uint64(i + 1))"},
+		// A mutex changes its order of waiters after a millisecond of real time.
+		{"internal/sync/mutex.go", "starvationThresholdNs = 1e6", "starvationThresholdNs = 1 << 62"},
+	}
+}
+
+func main() {
+	if len(os.Args) != 3 {
+		fmt.Fprintln(os.Stderr, "usage: overlay GOROOT DIR")
+		os.Exit(2)
+	}
+	files, err := editRuntime(os.Args[1])
+	if err == nil {
+		err = writeOverlay(os.Args[2], files)
+	}
+	if err != nil {
+		fmt.Fprintln(os.Stderr, "overlay:", err)
+		os.Exit(1)
+	}
+}
+
+// editRuntime returns the new contents of files, by their paths.
+func editRuntime(goroot string) (map[string]string, error) {
+	const advice = "use an unmodified " + supportedGo + ", or port internal/testkit/replay/overlay"
+	text, err := os.ReadFile(filepath.Join(goroot, "VERSION"))
+	if err != nil {
+		return nil, err
+	}
+	if found, _, _ := strings.Cut(string(text), "\n"); version.Lang(found) != supportedGo {
+		return nil, fmt.Errorf("%s: has an unknown scheduler; %s", found, advice)
+	}
+	files := map[string]string{filepath.Join(goroot, "src/runtime/replay.go"): scheduler}
+	for _, e := range listEdits() {
+		path := filepath.Join(goroot, "src", e.file)
+		if files[path] == "" {
+			if text, err = os.ReadFile(path); err != nil {
+				return nil, err
+			}
+			files[path] = string(text)
+		}
+		if count := strings.Count(files[path], e.old); count != 1 {
+			return nil, fmt.Errorf("%s: has %q %d times instead of once; %s", e.file, e.old, count, advice)
+		}
+		files[path] = strings.Replace(files[path], e.old, strings.ReplaceAll(e.new, "@", e.old), 1)
+	}
+	return files, nil
+}
+
+func writeOverlay(dir string, files map[string]string) error {
+	dir, err := filepath.Abs(dir)
+	if err != nil {
+		return err
+	}
+	if err := os.MkdirAll(dir, 0o755); err != nil {
+		return err
+	}
+	copies := make(map[string]string)
+	for path, text := range files {
+		copies[path] = filepath.Join(dir, filepath.Base(path))
+		if err := os.WriteFile(copies[path], []byte(text), 0o644); err != nil {
+			return err
+		}
+	}
+	text, err := json.Marshal(struct{ Replace map[string]string }{copies})
+	if err != nil {
+		return err
+	}
+	return os.WriteFile(filepath.Join(dir, "overlay.json"), text, 0o644)
+}
