@@ -36,9 +36,9 @@ export GOFLAGS := $(COMPILE_FLAGS) -vet=off -buildvcs=false
 RELEASE_FLAGS ?= $(COMPILE_FLAGS)
 build: GOFLAGS := $(RELEASE_FLAGS)
 # The compiler and the unit tests are faster if they collect garbage less often.
-build test race sweep bugs: export GOGC ?= 300
+build test race sweep bugs histories: export GOGC ?= 300
 
-.PHONY: all help build packages packages-test image kubernetes-tools test-kubernetes bench-kubernetes kubernetes-suite demo test test-all test-root race lint lint-go lint-api lint-scripts lint-console sweep system system-servers console-test upgrade chaos failpoints virtual operations lasting lasting-real bugs lab lab-test lab-sweep lab-bench lab-shell record bench bench-check bench-ceph bench-shares bench-snapshots scale fuzz smbtorture smbtorture-mirrored openstack tempest generate clean FORCE
+.PHONY: all help build packages packages-test image kubernetes-tools test-kubernetes bench-kubernetes kubernetes-suite demo test test-all test-root race lint lint-go lint-api lint-scripts lint-console sweep system system-servers console-test upgrade chaos failpoints histories replay-virtual virtual operations lasting lasting-real bugs lab lab-test lab-sweep lab-bench lab-shell record bench bench-check bench-ceph bench-shares bench-snapshots scale fuzz smbtorture smbtorture-mirrored openstack tempest generate clean FORCE
 
 all: build
 
@@ -80,7 +80,7 @@ test: ## run the unit tests; UNIT selects packages
 
 test-all: ## run every check at full depth, with a new seed unless SEED is set (root, several hours)
 	@seed=$(or $(SEED),$$(($$(od -An -N3 -tu4 /dev/urandom) + 1))); echo "test-all: SEED=$$seed"; status=0; \
-	for check in lint test test-root 'race CHECKS=100 NATIVE=^$$$$' sweep virtual operations lasting lasting-real system demo $(RELEASES:%='upgrade FROM=%') chaos failpoints \
+	for check in lint test test-root 'race CHECKS=100 NATIVE=^$$$$' sweep histories virtual operations lasting lasting-real system demo $(RELEASES:%='upgrade FROM=%') chaos failpoints \
 	    'bugs BUGS=all' smbtorture 'openstack TESTS=all' packages-test test-kubernetes bench-check lab-test lab-sweep; do \
 	  $(MAKE) $$check SEED=$$seed CAIRN_SEED=$$seed RAPID_SEED=$$seed || { status=1; failed="$$failed [$$check]"; }; \
 	done; \
@@ -157,6 +157,19 @@ bin/cairn-failpoints: FORCE
 	@mkdir -p bin
 	$(GO) run ./chaos/failpoint/overlay bin/.failpoints > bin/failpoints.txt
 	$(GO) build -overlay bin/.failpoints/overlay.json -o $@ ./cmd/cairn
+
+# With these flags, a seed also chooses the order of goroutines.
+REPLAY = -tags replay -overlay bin/.replay/overlay.json
+
+bin/.replay/overlay.json: FORCE
+	$(GO) run ./internal/testkit/replay/overlay "$$($(GO) env GOROOT)" $(@D)
+
+histories: bin/.replay/overlay.json ## simulate HISTORIES of each kind on a mirrored volume, from SEED; each repeats exactly
+	CAIRN_MIRROR_HISTORIES=$(or $(HISTORIES),1000) $(GOTEST) $(REPLAY) -count=1 -timeout $$((600 + $(or $(HISTORIES),1000)))s \
+	  -run '$(or $(RUN),^Test(Random|HistoriesReplay|SeedChooses))' ./internal/block/mirror ./internal/testkit/replay
+
+replay-virtual: bin/.replay/overlay.json ## run the tests RUN of chaos/virtual with the schedule of SEED
+	CAIRN_VIRTUAL_SEED=$(CAIRN_SEED) $(GOTEST) $(REPLAY) -v -count=1 -timeout 30m -run '$(or $(RUN),^TestClustersReplay$$)' ./chaos/virtual
 
 virtual: ## simulate clusters for HOURS of virtual time, from SEED
 	CAIRN_VIRTUAL_HOURS=$(HOURS) CAIRN_VIRTUAL_SEED=$(CAIRN_SEED) $(GOTEST) -v -count=1 -timeout 30m -run '^Test(Clusters|StateLoss)$$' ./chaos/virtual

@@ -84,7 +84,10 @@ func (m *syncStrategy) planNextSteps(ctx context.Context) (decision, error) {
 	case volume != nil && (volume.metadata.IsLost() || volume.sums != nil && volume.sums.IsLost()):
 		before = opCloseMirror // Opening it again replaces what is lost.
 	case m.have.Damage != nil:
-		return m.planDamagedReplica(ctx)
+		return m.planDamagedReplica(ctx, m.have.Damage)
+	case volume != nil && volume.Violation() != nil:
+		volume.lead(0, nil) // It stays open, so that it stays stopped.
+		return m.planDamagedReplica(ctx, volume.Violation())
 	case row.Want.Presence != cairn.Present && !m.results.hasSucceeded(opDeleteMetadata):
 		before = opDeleteMetadata
 	case row.Want.Presence == cairn.Present && !m.have.isReady():
@@ -208,13 +211,13 @@ func (m *syncStrategy) planMissingReplica(ctx context.Context) (decision, error)
 
 // planDamagedReplica gives up the active role. It deletes nothing, because the operator may be able
 // to salvage data.
-func (m *syncStrategy) planDamagedReplica(ctx context.Context) (decision, error) {
+func (m *syncStrategy) planDamagedReplica(ctx context.Context, damage error) (decision, error) {
 	if m.want.Replica.Role == cairn.RoleActive {
-		if err := m.handOverLostPrimary(ctx, m.have.Damage); err != nil {
+		if err := m.handOverLostPrimary(ctx, damage); err != nil {
 			return decision{}, err
 		}
 	}
-	return decision{steps: m.planUnexportMirrored(), blocked: m.have.Damage}, nil
+	return decision{steps: m.planUnexportMirrored(), blocked: damage}, nil
 }
 
 // planAbandonedSnapshots deletes the snapshots that arrived from the primary after their deletion.

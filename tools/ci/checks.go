@@ -84,7 +84,7 @@ func suites(t *tree) []suite {
 	all := slices.Concat(raceSuites(t), systemSuites(t), []suite{
 		{check: check{name: "native", args: []string{"test-root"}, retry: retryAll, isFrequent: true}, packages: nativePackages(t), uses: binary},
 		{check: check{name: "chaos", args: []string{"chaos"}, retry: retryAll, isScript: true, isFrequent: true}, own: chaos, uses: binary},
-		{check: check{name: "histories", args: []string{"histories"}}, own: []string{"internal/block"}},
+		{check: check{name: "histories", args: []string{"histories"}}, own: []string{"internal/block", "internal/testkit/replay"}},
 		{check: check{name: "virtual", args: []string{"virtual"}}, shards: 3, own: virtual},
 		{check: check{name: "operations", args: []string{"operations"}}, shards: 4, own: virtual},
 		{check: check{name: "lasting", args: []string{"lasting"}}, shards: 3, own: virtual},

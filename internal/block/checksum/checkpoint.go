@@ -52,17 +52,18 @@ func (t *table) writePages(ctx context.Context, indexes []int64) error {
 	for _, index := range slices.Sorted(slices.Values(indexes)) {
 		t.mu.Lock()
 		if p := t.dirty[index]; p != nil {
-			written, encoded, versions[index] = block.AppendRange(written, pageRange(index)), AppendSums(encoded, p.sums...), p.version
+			written, encoded, versions[index] = block.AppendRange(written, t.pageRange(index)), AppendSums(encoded, p.sums...), p.version
+			encoded = append(encoded, make([]byte, pageSize-len(p.sums)*SumSize)...)
 		}
 		t.mu.Unlock()
 	}
 	var writes errgroup.Group
 	writes.SetLimit(maxWrites)
-	for run := range written.Pieces(stripeSpan) {
-		data := encoded[:run.Len()/pageSpan*pageSize]
+	for run := range written.Pieces(stripePages * t.pageSpan) {
+		data := encoded[:run.Len()/t.pageSpan*pageSize]
 		encoded = encoded[len(data):]
 		for i := range copies {
-			writes.Go(func() error { return t.writer.Write(ctx, data, pageOffset(run.Start/pageSpan, i)) })
+			writes.Go(func() error { return t.writer.Write(ctx, data, pageOffset(run.Start/t.pageSpan, i)) })
 		}
 	}
 	if err := writes.Wait(); err != nil {
@@ -98,9 +99,9 @@ func (t *table) sync(ctx context.Context) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	var evicted block.Ranges
-	for part := range block.Union(unsynced, t.unsynced).Pieces(pageSpan) {
-		if p := t.lookup(part.Start / pageSpan); p != nil {
-			t.markDirty(part.Start/pageSpan, p)
+	for part := range block.Union(unsynced, t.unsynced).Pieces(t.pageSpan) {
+		if p := t.lookup(part.Start / t.pageSpan); p != nil {
+			t.markDirty(part.Start/t.pageSpan, p)
 		} else {
 			evicted = block.AppendRange(evicted, part)
 		}
@@ -126,16 +127,8 @@ func (d *Device) Checkpoint(ctx context.Context, syncData func() error) (uint64,
 	if err := syncData(); err != nil {
 		return 0, err
 	}
-	for batch := range slices.Chunk(dirty, checkpointBatch) {
-		if err := t.writePages(ctx, batch); err != nil {
-			return 0, err
-		}
-	}
-	if err := t.sync(ctx); err != nil {
+	if err := t.storePages(ctx, dirty, failedSyncs); err != nil {
 		return 0, err
-	}
-	if t.hasFailedSince(failedSyncs) {
-		return 0, errConcurrentSync
 	}
 	// One copy is durable while the other is written. Both are synced, because the caller rejects an
 	// older one, and one damaged block must not discard all sums.
@@ -149,6 +142,22 @@ func (d *Device) Checkpoint(ctx context.Context, syncData func() error) (uint64,
 		}
 	}
 	return next.checkpoint, nil
+}
+
+// storePages makes pages durable. failedSyncs is the table's count from when they were dirty.
+func (t *table) storePages(ctx context.Context, indexes []int64, failedSyncs int) error {
+	for batch := range slices.Chunk(indexes, checkpointBatch) {
+		if err := t.writePages(ctx, batch); err != nil {
+			return err
+		}
+	}
+	if err := t.sync(ctx); err != nil {
+		return err
+	}
+	if t.hasFailedSince(failedSyncs) {
+		return errConcurrentSync
+	}
+	return nil
 }
 
 var errConcurrentSync = errors.New("sync checksums: a concurrent sync has failed")

@@ -28,6 +28,10 @@ func New(cfg Config, data block.Device) *Device {
 
 // Load starts to use existing sums, which must not predate a checkpoint. No change may have run.
 func (d *Device) Load(ctx context.Context, file block.Device, checkpoint uint64) error {
+	// An earlier process may have changed the mark of a lost block without syncing it.
+	if err := file.Flush(ctx); err != nil {
+		return fmt.Errorf("sync checksums: %w", err)
+	}
 	defer d.Label("") // The file may be a former snapshot.
 	return d.load(ctx, file, file, checkpoint)
 }
@@ -98,27 +102,51 @@ func (d *Device) change(ctx context.Context, r drivers.Range, p []byte, apply fu
 		return p[part.Start-r.Start : part.End-r.Start]
 	}
 	var edgeSums [2]Sum
+	renewed := inner // the part that gets valid sums
 	for i, edge := range edges {
 		if edgeSums[i], err = d.sumAfterPartialWrite(ctx, dataOf(edge), edge.Start); err != nil {
 			return err
 		}
+		if edgeSums[i]&^Lost != None {
+			renewed = drivers.Range{Start: min(renewed.Start, edge.Start), End: max(renewed.End, edge.End)}
+		}
 	}
-	switch err = apply(); {
+	switch err = d.overwrite(ctx, renewed, apply); {
 	case err != nil, inner.Len() <= 0:
 	case p == nil:
-		err = t.setZeros(ctx, WholeBlocks(inner))
+		err = t.setZeros(ctx, WholeBlocks(inner), replacing)
 	default:
-		err = t.set(ctx, WholeBlocks(inner), appendSumsOf(make([]Sum, 0, 4), dataOf(inner)))
+		err = t.set(ctx, WholeBlocks(inner), appendSumsOf(make([]Sum, 0, 4), dataOf(inner)), replacing)
 	}
 	for i, edge := range edges {
 		if err == nil && edgeSums[i] != None {
-			err = t.set(ctx, WholeBlocks(edge), edgeSums[i:i+1])
+			err = t.set(ctx, WholeBlocks(edge), edgeSums[i:i+1], replacing)
 		}
 	}
 	if err != nil {
 		d.Distrust(r)
 	}
 	return err
+}
+
+// overwrite calls apply, and syncs its data if the mark of a lost block is about to be cleared. A crash
+// could otherwise leave the old data with an uncertain sum, and that would pass for a recent write.
+func (d *Device) overwrite(ctx context.Context, r drivers.Range, apply func() error) error {
+	if r.Len() == 0 || d.IsCached(WholeBlocks(r)) {
+		return apply()
+	}
+	// Load the sums first: where their copies differ, only the old data shows which one is right.
+	hasMarks, err := d.table.Load().hasMarks(ctx, WholeBlocks(r))
+	if err != nil {
+		return err
+	}
+	if err := apply(); err != nil || !hasMarks {
+		return err
+	}
+	if d.cfg.SyncData != nil {
+		return d.cfg.SyncData()
+	}
+	return d.Flush(ctx)
 }
 
 // Split divides a range into the blocks that it covers, and its parts of up to two others.
@@ -163,7 +191,8 @@ func appendSumsOf(sums []Sum, p []byte) []Sum {
 // Write, damaged blocks stay damaged.
 func (d *Device) Repair(ctx context.Context, p []byte, offset int64) error {
 	p = p[:min(int64(len(p)), d.Size()-offset)]
-	if err := d.device.Write(ctx, p, offset); err != nil || !d.HasSums() {
+	write := func() error { return d.device.Write(ctx, p, offset) }
+	if err := d.overwrite(ctx, span(offset, len(p)), write); err != nil || !d.HasSums() {
 		return err
 	}
 	return d.SetSums(ctx, offset, appendSumsOf(nil, p)...)
@@ -171,7 +200,7 @@ func (d *Device) Repair(ctx context.Context, p []byte, offset int64) error {
 
 // SetSums replaces the sums of the blocks from an offset. The device must have sums.
 func (d *Device) SetSums(ctx context.Context, offset int64, sums ...Sum) error {
-	return d.table.Load().set(ctx, span(offset, len(sums)*BlockSize), sums)
+	return d.table.Load().set(ctx, span(offset, len(sums)*BlockSize), sums, replacing)
 }
 
 // Confirm replaces the uncertain sums of whole blocks, and makes them certain. nil stands for zeros.
@@ -183,9 +212,9 @@ func (d *Device) Confirm(ctx context.Context, blocks drivers.Range, sums []Sum) 
 	t.mu.Unlock()
 	for _, part := range uncertain {
 		if sums == nil {
-			err = t.setZeros(ctx, part)
+			err = t.setZeros(ctx, part, confirming)
 		} else {
-			err = t.set(ctx, part, sums[(part.Start-blocks.Start)/BlockSize:])
+			err = t.set(ctx, part, sums[(part.Start-blocks.Start)/BlockSize:], confirming)
 		}
 		if err != nil {
 			return err

@@ -161,6 +161,7 @@ func TestStateAfterFault(t *testing.T) {
 		"a bad sector":          {func(f *fixture) { f.disk.unreadable = block.Ranges{first} }, Unreadable},
 		"first sums zeroed":     {func(f *fixture) { f.put(f.file, 0, pageOffset(0, 0)) }, Verified},
 		"second sums replaced":  {func(f *fixture) { f.put(f.file, 0xee, pageOffset(0, 1)) }, Verified},
+		"second sums all ones":  {func(f *fixture) { f.put(f.file, 0xff, pageOffset(0, 1)) }, Unknown},
 		"first sums unreadable": {func(f *fixture) { f.file.unreadable = block.Ranges{span(pageOffset(0, 0), 1)} }, Verified},
 		"all sums unreadable":   {func(f *fixture) { f.file.unreadable = block.Ranges{span(pagesOffset, copies*stripeSize)} }, Unknown},
 		"other sums and data":   {func(f *fixture) { f.put(f.file, 7, pageOffset(0, 0)); f.put(f.disk, 9, 0) }, Damaged},
@@ -174,6 +175,11 @@ func TestStateAfterFault(t *testing.T) {
 			f.stateAt(0)
 			f.disk.unreadable = nil
 		}, Unknown},
+		"other sums, a write, and a failed sync of the sums": {func(f *fixture) {
+			f.put(f.file, 0, pageOffset(0, 0))
+			f.file.syncErr = syscall.EIO
+			f.put(f, 2, 0)
+		}, Verified},
 		"a torn repair": {func(f *fixture) {
 			f.put(f.disk, 9, 0)
 			f.disk.writeErr = syscall.EIO

@@ -40,8 +40,6 @@ func pageAt(fileOffset int64) int64 {
 	return at/(copies*stripeSize)*stripePages + at%stripeSize/pageSize
 }
 
-func pageRange(index int64) drivers.Range { return span(index*pageSpan, pageSpan) }
-
 // record describes the sums as of a checkpoint.
 type record struct {
 	checkpoint uint64

@@ -13,10 +13,16 @@ import (
 	"github.com/cairn-storage/cairn/internal/block"
 )
 
-// Config configures the layer. Both fields are required.
+// Config configures the layer. Cache and Logger are required.
 type Config struct {
 	Cache  *Cache
 	Logger *slog.Logger
+	// SyncData, if set, replaces the Flush of the data. The kernel reports a lost page to only one
+	// sync, so an owner that syncs must see all of them.
+	SyncData func() error
+	// SumsPerPage, if not 0, leaves the rest of each page unused. It is for simulations of small
+	// volumes, whose pages must fit one stripe.
+	SumsPerPage int
 }
 
 // Reader verifies what it reads from the layer below. Without sums, it verifies nothing. A block
@@ -165,7 +171,7 @@ func (r *Reader) compare(ctx context.Context, actual []Sum, offset int64) ([]Blo
 	if err := t.visit(ctx, stored, func(p *page, part drivers.Range) {
 		for at := part.Start; at < part.End; at += BlockSize {
 			i := (at - offset) / BlockSize
-			blocks[i] = newBlock(actual[i], p.sums[slotOf(at)], t.isCertain(p, at))
+			blocks[i] = newBlock(actual[i], p.sums[t.slotOf(at)], t.isCertain(p, at))
 		}
 	}); err != nil {
 		return nil, err

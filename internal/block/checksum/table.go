@@ -1,11 +1,14 @@
 package checksum
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io/fs"
 	"log/slog"
+	"math"
+	"slices"
 	"sync"
 
 	"github.com/cairn-storage/cairn"
@@ -19,6 +22,7 @@ type table struct {
 	writer     block.Device // the file, or nil for a snapshot
 	cache      *Cache
 	logger     *slog.Logger
+	pageSpan   int64
 	// These semaphores are held while the file is written, and while it is synced.
 	writing, syncing chan struct{}
 
@@ -42,14 +46,17 @@ func newTable(cfg Config, data, file block.Reader, writer block.Device, r record
 	r.uncertain = r.uncertain.Within(WholeBlocks(drivers.Range{End: data.Size()}))
 	t := &table{
 		data: data, file: file, writer: writer, cache: cfg.Cache, logger: cfg.Logger, record: r,
-		writing: make(chan struct{}, 1), syncing: make(chan struct{}, 1),
+		pageSpan: cmp.Or(int64(cfg.SumsPerPage)*BlockSize, pageSpan),
+		writing:  make(chan struct{}, 1), syncing: make(chan struct{}, 1),
 		clean: make(map[int64]*page), dirty: make(map[int64]*page), loading: make(map[int64]chan struct{}),
 	}
 	t.cache.add(t)
 	return t
 }
 
-func slotOf(offset int64) int64 { return offset % pageSpan / BlockSize }
+func (t *table) slotOf(offset int64) int64 { return offset % t.pageSpan / BlockSize }
+
+func (t *table) pageRange(index int64) drivers.Range { return span(index*t.pageSpan, int(t.pageSpan)) }
 
 // lookup returns a cached page, or nil. t.mu is held.
 func (t *table) lookup(index int64) *page {
@@ -68,7 +75,7 @@ func (t *table) markDirty(index int64, p *page) {
 
 // isCertain reports whether the sum of the block at an offset is certain. t.mu is held.
 func (t *table) isCertain(p *page, offset int64) bool {
-	slot := slotOf(offset)
+	slot := t.slotOf(offset)
 	return p.isFresh[slot/64]&(1<<(slot%64)) != 0 || !t.uncertain.Contains(offset)
 }
 
@@ -82,8 +89,8 @@ func (t *table) distrust(ranges ...drivers.Range) {
 	t.uncertain = block.Union(t.uncertain, added)
 	for _, pages := range []map[int64]*page{t.clean, t.dirty} {
 		for index, p := range pages {
-			for part := range added.Within(pageRange(index)).Pieces(BlockSize) {
-				p.isFresh[slotOf(part.Start)/64] &^= 1 << (slotOf(part.Start) % 64)
+			for part := range added.Within(t.pageRange(index)).Pieces(BlockSize) {
+				p.isFresh[t.slotOf(part.Start)/64] &^= 1 << (t.slotOf(part.Start) % 64)
 			}
 		}
 	}
@@ -93,8 +100,8 @@ func (t *table) distrust(ranges ...drivers.Range) {
 func (t *table) visit(ctx context.Context, r drivers.Range, f func(p *page, part drivers.Range)) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for part := range (block.Ranges{r}).Pieces(pageSpan) {
-		p, err := t.load(ctx, part.Start/pageSpan)
+	for part := range (block.Ranges{r}).Pieces(t.pageSpan) {
+		p, err := t.load(ctx, part.Start/t.pageSpan)
 		if err != nil {
 			return fmt.Errorf("read checksums: %w", err)
 		}
@@ -126,9 +133,12 @@ func (t *table) load(ctx context.Context, index int64) (*page, error) {
 		return nil, fs.ErrClosed
 	case errors.Is(err, errNoCopy) && !errors.Is(err, cairn.ErrNotFound): // A deleted snapshot is no loss.
 		// An error would make these blocks unwritable for as long as the two sectors are bad.
-		t.logger.Error("checksum: a range has lost its checksums", "offset", index*pageSpan, "bytes", pageSpan, "error", err)
-		t.distrust(pageRange(index))
-		sums = make([]Sum, sumsPerPage)
+		t.logger.Error("checksum: a range has lost its checksums", "offset", index*t.pageSpan, "bytes", t.pageSpan, "error", err)
+		t.distrust(t.pageRange(index))
+		sums = make([]Sum, t.pageSpan/BlockSize)
+		for part := range t.uncertain.Within(t.pageRange(index)).Pieces(BlockSize) {
+			sums[t.slotOf(part.Start)] = None // With 0, a hole in place of data would be plausible.
+		}
 	case err != nil:
 		return nil, err
 	}
@@ -141,62 +151,11 @@ func (t *table) load(ctx context.Context, index int64) (*page, error) {
 	return p, nil
 }
 
-var errNoCopy = errors.New("neither copy is readable")
-
-// readPage reads both copies of a page. Where they differ, the block decides which sum is right.
-func (t *table) readPage(ctx context.Context, index int64, uncertain block.Ranges) (sums []Sum, needsRewrite bool, err error) {
-	var found [][]Sum
-	buf := make([]byte, pageSize)
-	for i := range copies {
-		if err = t.file.Read(ctx, buf, pageOffset(index, i)); err == nil {
-			found = append(found, ParseSums(buf))
-		}
-	}
-	if len(found) == 0 {
-		return nil, false, fmt.Errorf("%w: %w", errNoCopy, err)
-	}
-	sums, needsRewrite = found[0], len(found) < copies
-	isDamaged := needsRewrite
-	for slot, other := range found[len(found)-1] {
-		if other == sums[slot] {
-			continue
-		}
-		offset, actual := index*pageSpan+int64(slot)*BlockSize, None
-		if ReadPadded(ctx, t.data, buf, offset) == nil {
-			actual = Of(buf)
-		}
-		isUncertain := uncertain.Contains(offset)
-		switch {
-		case actual != None && (actual == sums[slot]&^Lost || actual == other&^Lost), offset >= t.data.Size():
-			sums[slot] = actual
-		case other&^Lost == sums[slot]&^Lost:
-			sums[slot] &^= Lost
-		case isUncertain: // A crash can separate the two writes.
-			sums[slot] = None
-		case actual == None:
-			// The error may pass, so retain a sum that the block can match. It is a guess, and
-			// must neither outvote other replicas nor cause a rewrite of the other copy.
-			sums[slot], isDamaged = max(sums[slot], other), true
-			t.mu.Lock()
-			t.distrust(drivers.Range{Start: offset, End: offset + BlockSize})
-			t.mu.Unlock()
-			continue
-		default:
-			sums[slot] = None | Lost
-		}
-		needsRewrite, isDamaged = true, isDamaged || !isUncertain
-	}
-	if isDamaged {
-		t.logger.Warn("checksum: one copy of a page of checksums is damaged; using the other", "offset", index*pageSpan)
-	}
-	return sums, needsRewrite, nil
-}
-
 // get returns the stored sums of whole blocks.
 func (t *table) get(ctx context.Context, r drivers.Range) ([]Sum, error) {
 	sums := make([]Sum, 0, r.Len()/BlockSize)
 	err := t.visit(ctx, r, func(p *page, part drivers.Range) {
-		sums = append(sums, p.sums[slotOf(part.Start):][:part.Len()/BlockSize]...)
+		sums = append(sums, p.sums[t.slotOf(part.Start):][:part.Len()/BlockSize]...)
 	})
 	return sums, err
 }
@@ -206,7 +165,7 @@ func (t *table) isCached(r drivers.Range) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for at := r.Start; at < r.End; at += BlockSize {
-		if p := t.lookup(at / pageSpan); p == nil || p.sums[slotOf(at)]&Lost != 0 {
+		if p := t.lookup(at / t.pageSpan); p == nil || p.sums[t.slotOf(at)]&Lost != 0 {
 			return false
 		}
 	}
@@ -217,22 +176,41 @@ func (t *table) isCached(r drivers.Range) bool {
 func (t *table) matchesCached(offset int64, sum Sum) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	p := t.lookup(offset / pageSpan)
-	return p != nil && p.sums[slotOf(offset)] == sum
+	p := t.lookup(offset / t.pageSpan)
+	return p != nil && p.sums[t.slotOf(offset)] == sum
 }
 
+type setMode int
+
+const (
+	replacing  setMode = iota
+	confirming         // The data is unchanged, so a lost block keeps its mark.
+)
+
 // set stores the sums of whole blocks, or zeros if sums is nil.
-func (t *table) set(ctx context.Context, r drivers.Range, sums []Sum) error {
+func (t *table) set(ctx context.Context, r drivers.Range, sums []Sum, mode setMode) error {
 	var urgent []int64
+	var cleared []mark
+	failedSyncs := math.MaxInt
 	err := t.visit(ctx, r, func(p *page, part drivers.Range) {
+		failedSyncs = min(failedSyncs, t.failedSyncs)
 		isChanged, flags := false, Sum(0)
 		for at := part.Start; at < part.End; at += BlockSize {
-			slot, sum := slotOf(at), Sum(0)
+			slot, sum := t.slotOf(at), Sum(0)
 			if sums != nil {
 				sum = sums[(at-r.Start)/BlockSize]
 			}
-			if p.sums[slot] != sum {
+			if mode == confirming && sum == None|Lost && t.isCertain(p, at) {
+				sum = p.sums[slot] // Another replica's loss says nothing against a block that was just written.
+			} else if mode == confirming {
+				sum |= p.sums[slot] & Lost
+			}
+			// An unchanged mark may need a sync too, because an earlier call has failed.
+			if p.sums[slot] != sum || sum&Lost != 0 && (t.dirty[at/t.pageSpan] != nil || t.unsynced.Contains(at)) {
 				flags |= p.sums[slot] | sum
+			}
+			if p.sums[slot]&^sum&Lost != 0 {
+				cleared = append(cleared, mark{at, p.sums[slot]})
 			}
 			// After a failed sync, an uncertain page may differ from the disk.
 			if p.sums[slot] != sum || !t.isCertain(p, at) {
@@ -242,27 +220,61 @@ func (t *table) set(ctx context.Context, r drivers.Range, sums []Sum) error {
 			p.isFresh[slot/64] |= 1 << (slot % 64)
 		}
 		if isChanged {
-			t.markDirty(part.Start/pageSpan, p)
+			t.markDirty(part.Start/t.pageSpan, p)
 		}
 		if flags&Lost != 0 {
-			urgent = append(urgent, part.Start/pageSpan)
+			urgent = append(urgent, part.Start/t.pageSpan)
 		}
 	})
-	if err != nil {
-		return err
-	}
-	if len(urgent) == 0 {
+	if len(urgent) == 0 && err == nil {
 		return t.limitDirtyPages(ctx)
 	}
 	// A Lost sum stays certain after a crash, so it must never be older than a flushed write.
-	if err := t.writePages(ctx, urgent); err != nil {
-		return err
+	if err == nil {
+		err = t.storePages(ctx, urgent, failedSyncs)
 	}
-	return t.sync(ctx)
+	if err != nil {
+		return errors.Join(err, t.restoreMarks(ctx, cleared))
+	}
+	return nil
+}
+
+// hasMarks reports whether any of some whole blocks is marked as lost.
+func (t *table) hasMarks(ctx context.Context, r drivers.Range) (bool, error) {
+	if r.Len() > t.pageSpan { // Only a large range is worth a search for holes.
+		lost, err := t.find(ctx, r, Lost)
+		return len(lost) > 0, err
+	}
+	sums, err := t.get(ctx, r)
+	return slices.ContainsFunc(sums, func(sum Sum) bool { return sum&Lost != 0 }), err
+}
+
+// A mark is the stored sum of a lost block.
+type mark struct {
+	offset int64
+	sum    Sum
+}
+
+// restoreMarks puts back marks that the disk may still have, so that the next write clears them again.
+func (t *table) restoreMarks(ctx context.Context, marks []mark) error {
+	for _, m := range marks {
+		if err := t.visit(ctx, span(m.offset, BlockSize), func(p *page, _ drivers.Range) {
+			p.sums[t.slotOf(m.offset)] = m.sum
+			t.markDirty(m.offset/t.pageSpan, p)
+		}); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // extents returns the blocks in a range whose sums are not 0. It skips the holes of the file.
-func (t *table) extents(ctx context.Context, r drivers.Range) (found block.Ranges, err error) {
+func (t *table) extents(ctx context.Context, r drivers.Range) (block.Ranges, error) {
+	return t.find(ctx, r, ^Sum(0))
+}
+
+// find returns the blocks in a range whose sums have any bit of a mask.
+func (t *table) find(ctx context.Context, r drivers.Range, mask Sum) (found block.Ranges, err error) {
 	pages, err := t.usedPages(ctx, r)
 	if err != nil {
 		return nil, err
@@ -270,7 +282,7 @@ func (t *table) extents(ctx context.Context, r drivers.Range) (found block.Range
 	for _, used := range pages {
 		if err := t.visit(ctx, used, func(p *page, part drivers.Range) {
 			for at := part.Start; at < part.End; at += BlockSize {
-				if p.sums[slotOf(at)] != 0 {
+				if p.sums[t.slotOf(at)]&mask != 0 {
 					found = block.AppendRange(found, span(at, BlockSize))
 				}
 			}
@@ -284,13 +296,13 @@ func (t *table) extents(ctx context.Context, r drivers.Range) (found block.Range
 // usedPages returns the blocks in a range whose pages may have a sum other than 0.
 func (t *table) usedPages(ctx context.Context, r drivers.Range) (block.Ranges, error) {
 	r = WholeBlocks(r)
-	first, last := r.Start/pageSpan, (r.End-1)/pageSpan
+	first, last := r.Start/t.pageSpan, (r.End-1)/t.pageSpan
 	// Check the cache first, because a page leaves it only after the file has it.
 	var used block.Ranges
 	t.mu.Lock()
 	for index := first; index <= last; index++ {
 		if t.lookup(index) != nil {
-			used = block.AppendRange(used, pageRange(index))
+			used = block.AppendRange(used, t.pageRange(index))
 		}
 	}
 	t.mu.Unlock()
@@ -302,19 +314,19 @@ func (t *table) usedPages(ctx context.Context, r drivers.Range) (block.Ranges, e
 		return nil, fmt.Errorf("read checksums: %w", err)
 	}
 	for part := range block.Ranges(stored).Pieces(pageSize) {
-		used = append(used, pageRange(pageAt(part.Start)))
+		used = append(used, t.pageRange(pageAt(part.Start)))
 	}
 	return block.Union(used).Within(r), nil
 }
 
 // setZeros is like set for zeros, but leaves the holes of the file alone.
-func (t *table) setZeros(ctx context.Context, r drivers.Range) error {
+func (t *table) setZeros(ctx context.Context, r drivers.Range, mode setMode) error {
 	used, err := t.usedPages(ctx, r)
 	if err != nil {
 		return err
 	}
-	for part := range used.Pieces(stripeSpan) {
-		if err := t.set(ctx, part, nil); err != nil {
+	for part := range used.Pieces(stripePages * t.pageSpan) {
+		if err := t.set(ctx, part, nil, mode); err != nil {
 			return err
 		}
 	}

@@ -61,11 +61,11 @@ func normalize(ranges []drivers.Range, size int64) []drivers.Range {
 	return block.Union(blocks)
 }
 
-// batches splits normalized ranges into lists that each cover at most maxCompareSize bytes.
-func batches(ranges []drivers.Range) iter.Seq[[]drivers.Range] {
+// batches splits normalized ranges into lists that each cover at most size bytes.
+func batches(ranges []drivers.Range, size int64) iter.Seq[[]drivers.Range] {
 	return func(yield func([]drivers.Range) bool) {
 		var batch []drivers.Range
-		free := int64(maxCompareSize)
+		free := size
 		for _, r := range ranges {
 			for r.Len() > 0 {
 				part := drivers.Range{Start: r.Start, End: min(r.End, r.Start+free)}
@@ -76,7 +76,7 @@ func batches(ranges []drivers.Range) iter.Seq[[]drivers.Range] {
 				if !yield(batch) {
 					return
 				}
-				batch, free = nil, maxCompareSize
+				batch, free = nil, size
 			}
 		}
 		if len(batch) > 0 {

@@ -132,7 +132,7 @@ func (c *catchUp) pass(from *source, size int64, since Era) error {
 		return err
 	}
 	// Uncertain sums do not keep a mirror out. The primary tries again after the admission.
-	_ = c.shareSums(from)
+	_, _ = c.shareSums(from)
 	return context.Cause(c.ctx)
 }
 

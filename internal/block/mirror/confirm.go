@@ -49,7 +49,22 @@ func (p *Primary) confirmAll() (failure error) {
 	}
 	defer p.isConfirming.Store(false)
 	uncertain, _ := p.r.data.Uncertain()
-	for _, rest := range uncertain {
+	if failure = p.confirmRanges(uncertain); failure != nil && !errors.Is(failure, cairn.ErrCorrupt) {
+		return failure
+	}
+	p.mu.Lock()
+	members := p.linksWhere((*link).isEqual)
+	p.mu.Unlock()
+	for _, l := range members {
+		unknown, err := l.shareSums(p.r.live())
+		failure = cmp.Or(err, p.confirmRanges(unknown), failure)
+	}
+	return failure
+}
+
+// confirmRanges confirms sums by a vote. Its error is cairn.ErrCorrupt if it has only skipped blocks.
+func (p *Primary) confirmRanges(ranges block.Ranges) (failure error) {
+	for _, rest := range ranges {
 		for p.isConfirming.Store(true); rest.Len() > 0; {
 			end, err := p.confirmStep(rest)
 			if end == rest.Start {
@@ -58,19 +73,13 @@ func (p *Primary) confirmAll() (failure error) {
 			rest.Start, failure = end, cmp.Or(failure, err)
 		}
 	}
-	p.mu.Lock()
-	members := p.linksWhere((*link).isEqual)
-	p.mu.Unlock()
-	for _, l := range members {
-		failure = cmp.Or(l.shareSums(p.r.live()), failure)
-	}
 	return failure
 }
 
 // confirmStep confirms the start of a range, and returns where to continue. It skips blocks that no
 // member can read.
 func (p *Primary) confirmStep(r drivers.Range) (end int64, err error) {
-	r.End = min(r.End, r.Start+sumsWindow)
+	r.End = min(r.End, r.Start+p.r.cfg.sumsWindow)
 	p.mu.Lock()
 	members, err := p.comparableMembers()
 	p.mu.Unlock()
@@ -80,7 +89,7 @@ func (p *Primary) confirmStep(r drivers.Range) (end int64, err error) {
 	if end, err = p.confirmHole(members, r); end > r.Start || err != nil {
 		return end, err
 	}
-	r.End = min(r.End, r.Start+maxCompareSize)
+	r.End = min(r.End, r.Start+p.r.cfg.compareStep)
 	if pace := p.r.cfg.PaceScrub; pace != nil {
 		if err := pace(p.ctx, int(r.Len())); err != nil {
 			return r.Start, err
@@ -125,54 +134,69 @@ func (p *Primary) confirmHole(members []*link, r drivers.Range) (end int64, err 
 	return r.End, nil
 }
 
-// shareSums replaces a mirror's uncertain sums by the certain ones of a source that it equals.
-func (l *link) shareSums(from *source) error {
+// shareSums replaces a mirror's uncertain sums by the certain ones of a source that it equals. It omits
+// and returns the lost blocks whose sums the source does not know, because the mirror may have them.
+// A mirror with new sums gets those too, or its old data would pass for a good copy.
+func (l *link) shareSums(from *source) (unknown block.Ranges, err error) {
 	if !from.HasSums() {
-		return nil
+		return nil, nil
 	}
 	reply, err := l.query(message{kind: kindUncertain})
 	if len(reply) == 0 {
-		return cmp.Or(err, errNoSums)
+		return nil, cmp.Or(err, errNoSums)
 	}
 	own, _ := from.Uncertain()
-	size := min(from.Size(), l.p.Size())
+	size, window := min(from.Size(), l.p.Size()), l.p.r.cfg.sumsWindow
 	wanted := block.Union(block.DecodeRanges(reply[1:])).Within(checksum.WholeBlocks(drivers.Range{End: size})).Without(own)
 	var unacknowledged int64
-	for r := range wanted.Pieces(sumsWindow) {
-		if err := l.sendSums(from, r); err != nil {
-			return err
+	for r := range wanted.Pieces(window) {
+		omitted, err := l.sendSums(from, r, reply[0] == sumsAreNew)
+		if err != nil {
+			return nil, err
 		}
+		unknown = append(unknown, omitted...)
 		// Wait for the mirror, so that writes do not queue behind many sums.
-		if unacknowledged += r.Len(); unacknowledged >= sumsWindow {
+		if unacknowledged += r.Len(); unacknowledged >= window {
 			if _, err := l.query(message{kind: kindHole}); err != nil {
-				return err
+				return nil, err
 			}
 			unacknowledged = 0
 		}
 	}
-	return nil
+	return unknown, nil
 }
 
-func (l *link) sendSums(from *source, r drivers.Range) error {
+func (l *link) sendSums(from *source, r drivers.Range, needsMarks bool) (omitted block.Ranges, err error) {
 	p, o := l.p, &op{kind: opCopy, isInternal: true}
 	if from.id == "" {
 		o.Range = r
 	}
 	if err := p.begin(l.ctx, o, nil); err != nil {
-		return err
+		return nil, err
 	}
 	defer p.release(o)
 	sums, err := from.Sums(l.ctx, r)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	m := &message{kind: kindConfirm, Range: r, payload: checksum.AppendSums(nil, sums...)}
+	for i, sum := range sums {
+		if at := r.Start + int64(i)*blockSize; sum&^checksum.Lost == checksum.None && !needsMarks {
+			omitted = block.AppendRange(omitted, drivers.Range{Start: at, End: at + blockSize})
+		}
+	}
+	encoded := checksum.AppendSums(nil, sums...)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if from.id == "" && !l.isLive { // It has missed the writes since a new snapshot.
-		return errCatchingUp
+		return nil, errCatchingUp
 	}
-	l.enqueue(m)
+	for _, part := range (block.Ranges{r}).Without(omitted) {
+		m := &message{kind: kindConfirm, Range: part}
+		if sums != nil {
+			m.payload = encoded[(part.Start-r.Start)/blockSize*checksum.SumSize:][:blockCount(part)*checksum.SumSize]
+		}
+		l.enqueue(m)
+	}
 	signal(p.hasWrites)
-	return nil
+	return omitted, nil
 }

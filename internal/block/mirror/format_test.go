@@ -199,7 +199,7 @@ func TestBatchesCoverRangesInBoundedParts(t *testing.T) {
 		t.Fatalf("normalize() = %v, want %v", ranges, want)
 	}
 	var all []drivers.Range
-	for batch := range batches(ranges) {
+	for batch := range batches(ranges, maxCompareSize) {
 		var total int64
 		for _, r := range batch {
 			total += r.Len()

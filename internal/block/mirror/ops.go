@@ -238,7 +238,7 @@ func (p *Primary) completeOps() {
 		if o.seq == 0 {
 			return false
 		}
-		if o.isLocal && p.isConfirmed(o) && (o.isInternal || p.members >= p.set.MinCopies) {
+		if o.isLocal && p.isConfirmed(o) && (o.isInternal || p.members >= p.set.MinCopies) && p.assertAcknowledgement(o) == nil {
 			o.markDone()
 		} else if o.kind != opFlush {
 			p.watermark = min(p.watermark, o.seq-1)

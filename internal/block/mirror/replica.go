@@ -27,7 +27,8 @@ type Config struct {
 	SumCache *checksum.Cache
 	// Unsynced counts the bytes that all replicas of the pool have yet to sync. It may be nil.
 	Unsynced *atomic.Int64
-	// Failed is called when FailedSnapshot or LacksSpace has news. It may be nil.
+	// Failed is called when FailedSnapshot, LacksSpace or Violation has news. It must not block, and
+	// may be nil.
 	Failed func()
 	// Report receives the damage that reads have found. It must not block, and may be nil.
 	Report func(Finding)
@@ -59,7 +60,7 @@ type Config struct {
 	// may be nil.
 	Current func(asOf time.Time)
 
-	regionSize int64 // Tests use small regions.
+	units
 }
 
 // condition describes which acknowledged writes a member or eligible replica has. Higher is better.
@@ -108,6 +109,8 @@ type Replica struct {
 	sparedSnapshots []cairn.SnapshotID
 	damageLog       *rate.Limiter
 	lastPrimary     atomic.Pointer[Primary] // of the newest term in which the replica has served
+	changes         atomic.Int32            // writes and trims in progress
+	isSnapshotting  atomic.Bool
 
 	mu         sync.Mutex
 	header     header
@@ -117,6 +120,7 @@ type Replica struct {
 	doubts     []doubt
 	endSession context.CancelCauseFunc
 	isClosed   bool
+	violation  error
 	isImage    bool // set from detectEarlierImage until the replica has caught up
 	// cutOffAt is when a term ended because no mirror responded, and handedOverAt when that last led
 	// to a handover.
@@ -133,6 +137,7 @@ func Open(cfg Config) (*Replica, error) {
 	}
 	cfg.Timeout, cfg.Logger = cmp.Or(cfg.Timeout, time.Second), cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	cfg.Unsynced = cmp.Or(cfg.Unsynced, new(atomic.Int64))
+	cfg.units = cfg.withDefaults()
 	h, isValid, err := readHeader(cfg.Metadata)
 	if err != nil {
 		return nil, err
@@ -145,6 +150,7 @@ func Open(cfg Config) (*Replica, error) {
 	if err := r.openStamps(isValid); err != nil {
 		return nil, err
 	}
+	r.stamps.perPage = cfg.stampsPerPage
 	if err := r.assessStorage(); err != nil {
 		r.data.Release()
 		return nil, err
@@ -154,7 +160,7 @@ func Open(cfg Config) (*Replica, error) {
 
 // openStamps treats lost stamps like lost metadata.
 func (r *Replica) openStamps(hasHeader bool) (err error) {
-	g, size := geometry(cmp.Or(r.cfg.regionSize, defaultRegionSize)), r.cfg.Store.Size()
+	g, size := geometry(r.cfg.regionSize), r.cfg.Store.Size()
 	if hasHeader {
 		if r.stamps, err = openStampTable(r.cfg.Metadata, g, size, &r.header); err == nil && r.stamps.wasDamaged {
 			r.logDamage("mirror: repaired damaged stamps from their second copy")
@@ -187,7 +193,7 @@ func (r *Replica) Close(ctx context.Context) error {
 	}
 	defer r.data.Release()
 	// A failure here loses nothing that was flushed, and the next Open finds the replica suspect.
-	if r.sync() != nil || r.checkpoint(ctx) != nil || r.state().Condition == suspect {
+	if r.sync() != nil || r.Violation() != nil || r.checkpoint(ctx) != nil || r.state().Condition == suspect {
 		return nil
 	}
 	sums := r.Checksums()
@@ -222,6 +228,8 @@ func (r *Replica) fence(ctx context.Context, term uint64) (context.Context, cont
 	switch {
 	case r.isClosed:
 		return nil, nil, errClosed
+	case r.violation != nil:
+		return nil, nil, r.violation
 	case term < r.term:
 		return nil, nil, fmt.Errorf("term %d has been replaced by %d: %w", term, r.term, cairn.ErrStale)
 	}
@@ -285,6 +293,9 @@ func (r *Replica) updateHeader(change func(*header)) error {
 	next := old
 	if change(&next); next == old && !r.isHeaderUnknown {
 		return nil
+	}
+	if err := r.assertHeader(old, next); err != nil {
+		return err
 	}
 	err := writeHeader(r.cfg.Metadata, next)
 	if r.isHeaderUnknown = err != nil; err != nil {
@@ -371,6 +382,11 @@ func (r *Replica) checkRange(part drivers.Range) error {
 // apply performs a write or zero message, whose range must be stamped. Other members may have it,
 // so it cannot be cancelled.
 func (r *Replica) apply(m *message) error {
+	r.changes.Add(1)
+	defer r.changes.Add(-1)
+	if err := r.assertChange(m); err != nil {
+		return err
+	}
 	if m.kind == kindZero {
 		return r.data.Zero(context.Background(), m.Range, m.flags&flagPunch != 0)
 	}

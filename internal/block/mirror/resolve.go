@@ -68,7 +68,7 @@ func (l lostBlocks) describe() error {
 // badSectorError, and the results are valid.
 func (p *Primary) resolve(from *source, data []byte, offset int64) (_ lostBlocks, failure error) {
 	lost := make(lostBlocks)
-	for part := range slices.Chunk(data, maxCompareSize) {
+	for part := range slices.Chunk(data, int(p.r.cfg.compareStep)) {
 		s := &resolution{p: p, from: from, data: part, lost: lost, Range: drivers.Range{Start: offset, End: offset + int64(len(part))}}
 		if err := s.run(); isBadSector(err) {
 			failure = cmp.Or(failure, err)
@@ -102,8 +102,9 @@ type resolution struct {
 	isConfirming bool
 	isRecovering bool // They are also compared while this is set.
 
-	own    []checksum.Block
-	voters []*voter
+	own     []checksum.Block
+	queried []*link
+	voters  []*voter // the queried links that have described their copies
 	// hasWitnesses is set if the voters may differ in unacknowledged writes. They are eligible replicas
 	// or, if isTakeover is set, members.
 	hasWitnesses, isTakeover bool
@@ -145,6 +146,9 @@ func (s *resolution) run() (err error) {
 		s.repairSnapshot()
 	} else if err := s.repair(); err != nil {
 		return err
+	}
+	if len(s.runs(s.isLost)) > 0 && s.hasNewVoter() {
+		return errNoResponse
 	}
 	s.reportRuns(Lost, "", s.isLost)
 	for i, own := range s.own {
@@ -199,6 +203,7 @@ func (s *resolution) collectVotes() (failure error) {
 	if err != nil {
 		return err
 	}
+	s.queried = links
 	for i, reply := range s.p.queryAll(links, message{kind: kindCheck, Range: s.Range, payload: []byte(s.from.id)}) {
 		if blocks := parseBlocks(reply.payload); len(blocks) == len(s.own) {
 			s.voters = append(s.voters, &voter{links[i], blocks})
@@ -221,10 +226,10 @@ func (s *resolution) chooseVoters() ([]*link, error) {
 		return nil, errNoResponse
 	}
 	if s.from.id != "" {
-		return p.linksWhere(func(l *link) bool { return !l.peer.IsAsync && slices.Contains(l.state.Snapshots, s.from.id) }), nil
+		return p.linksWhere(s.hasVersion), nil
 	}
 	// A query follows all copies in the stream of an awaited link, except during the takeover.
-	if members := p.linksWhere(func(l *link) bool { return l.isAwaited }); len(members) > 0 {
+	if members := p.linksWhere(s.hasVersion); len(members) > 0 {
 		s.isTakeover = p.seq < takeoverSeq
 		s.hasWitnesses = s.isTakeover
 		return members, nil
@@ -235,6 +240,23 @@ func (s *resolution) chooseVoters() ([]*link, error) {
 	}
 	s.hasWitnesses = true
 	return p.linksWhere(p.isWitness), nil
+}
+
+// hasVersion reports whether a mirror has the snapshot, or all of the live volume. p.mu is held.
+func (s *resolution) hasVersion(l *link) bool {
+	if s.from.id == "" {
+		return l.isAwaited
+	}
+	return !l.peer.IsAsync && slices.Contains(l.state.Snapshots, s.from.id)
+}
+
+// hasNewVoter reports whether a mirror has caught up since the vote. It may have a block that seems lost.
+func (s *resolution) hasNewVoter() bool {
+	s.p.mu.Lock()
+	defer s.p.mu.Unlock()
+	return slices.ContainsFunc(s.p.linksWhere(s.hasVersion), func(l *link) bool {
+		return s.hasWitnesses && !s.isTakeover || !slices.Contains(s.queried, l)
+	})
 }
 
 func (s *resolution) decide() {
@@ -422,7 +444,7 @@ func (s *resolution) confirm() error {
 	for _, v := range s.voters {
 		sums := s.sumsOf(s.Range)
 		for i, b := range v.blocks {
-			if s.verdicts[i].isDisputed {
+			if s.verdicts[i].isDisputed && b.State != checksum.Damaged {
 				sums[i] = b.Actual
 			}
 		}

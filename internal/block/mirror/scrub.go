@@ -135,7 +135,7 @@ func (p *Primary) startScrub(offset int64) (*scrub, error) {
 	if s.Start = offset - offset%blockSize; offset >= s.size {
 		s.Start = s.size
 	}
-	s.End = min(s.Start+ScrubStepSize, s.size)
+	s.End = min(s.Start+p.r.cfg.scrubStep, s.size)
 	s.isWritten, s.damaged = make([]bool, blockCount(s.Range)), make([]bool, blockCount(s.Range))
 	s.result = ScrubStep{Next: s.End, Copies: len(s.voters), Repaired: make(map[cairn.ReplicaID]int64)}
 	p.scrub = s

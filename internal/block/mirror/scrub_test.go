@@ -42,7 +42,8 @@ func (w *world) mustScrub() ScrubStep {
 // a scrub may find something only after one of its reads has failed.
 func (w *world) runScrubs(ctx context.Context) {
 	defer w.lock()()
-	for w.sleepUnlocked(ctx, w.randomDuration()/8) {
+	rarity := time.Duration(1) << w.rng.IntN(8) // Frequent scrubs repair damage before it meets other faults.
+	for w.sleepUnlocked(ctx, rarity*w.randomDuration()/8) {
 		p := w.randomNode().running
 		if p == nil || p.primary == nil {
 			continue

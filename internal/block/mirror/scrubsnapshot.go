@@ -107,8 +107,9 @@ func (s *snapshotStep) scrubWindow(start int64) error {
 		next = min(next, replies[i].Next)
 	}
 	s.result.Damaged = make(map[cairn.ReplicaID][]drivers.Range)
-	for piece := range (block.Ranges{window}).Pieces(ScrubStepSize) {
-		n := (piece.Start - start) / ScrubStepSize
+	step := s.p.r.cfg.scrubStep
+	for piece := range (block.Ranges{window}).Pieces(step) {
+		n := (piece.Start - start) / step
 		isDifferent := slices.ContainsFunc(replies, func(r snapshotReply) bool { return r.Digests[n] != replies[0].Digests[n] })
 		var suspects []*link
 		for i, reply := range replies {
@@ -218,11 +219,12 @@ func (reply *snapshotReply) check(ctx context.Context, from *source, spec Snapsh
 	}
 	uncertain, _ := from.Uncertain()
 	reply.IsUncertain = len(uncertain.Within(window)) > 0
-	for at := window.Start; ; at = reply.Next + ScrubStepSize {
+	step := from.replica.cfg.scrubStep
+	for at := window.Start; ; at = reply.Next + step {
 		if reply.Next = spec.findPiece(ctx, from, base, at); reply.Next >= min(window.End, from.Size()) {
 			return nil
 		}
-		piece := drivers.Range{Start: reply.Next, End: min(window.End, reply.Next+ScrubStepSize)}
+		piece := drivers.Range{Start: reply.Next, End: min(window.End, reply.Next+step)}
 		blocks, err := from.inspectPaced(ctx, piece.Len(), piece.Start)
 		if err != nil {
 			return err
@@ -234,21 +236,21 @@ func (reply *snapshotReply) check(ctx context.Context, from *source, spec Snapsh
 			}
 		}
 		if slices.Max(sums) != 0 { // Zeros equal a hole.
-			reply.Digests[(piece.Start-window.Start)/ScrubStepSize] = xxhash.Sum64(sums)
+			reply.Digests[(piece.Start-window.Start)/step] = xxhash.Sum64(sums)
 		}
 	}
 }
 
 // findPiece returns the start of the first piece from an offset that may need to be read.
 func (spec SnapshotScrub) findPiece(ctx context.Context, from, base *source, at int64) int64 {
-	limit := min(from.Size(), at+maxSkippedHole)
+	limit, step := min(from.Size(), at+maxSkippedHole), from.replica.cfg.scrubStep
 	for range maxSkippedPieces {
 		next := leadingHole(ctx, from, drivers.Range{Start: at, End: limit}).End
 		if next >= limit {
 			return max(at, limit)
 		}
-		at = max(at, next-next%ScrubStepSize)
-		piece := checksum.WholeBlocks(drivers.Range{Start: at, End: min(at+ScrubStepSize, from.Size())})
+		at = max(at, next-next%step)
+		piece := checksum.WholeBlocks(drivers.Range{Start: at, End: min(at+step, from.Size())})
 		if base == nil || piece.End > base.Size() || spec.Period > 0 && at/snapshotWindow%spec.Period == spec.Phase {
 			break
 		}
@@ -256,7 +258,7 @@ func (spec SnapshotScrub) findPiece(ctx context.Context, from, base *source, at 
 		if older, err := base.Sums(ctx, piece); ownErr != nil || err != nil || !slices.Equal(own, older) {
 			break
 		}
-		at += ScrubStepSize
+		at += step
 	}
 	return at
 }

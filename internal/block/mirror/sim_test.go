@@ -1,90 +1,22 @@
 package mirror
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
-	"os"
 	"slices"
-	"strconv"
 	"sync"
-	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
-	"github.com/cairn-storage/cairn/drivers/drivertest/testseed"
 	"github.com/cairn-storage/cairn/internal/block"
 )
 
 const (
-	defaultHistories = 60
 	faultsPerHistory = 40
 	maxSimulatedSize = 8 * blockSize
 )
-
-// TestRandomFaults runs hosts and the engine under random faults, and checks every response against
-// the history. CAIRN_MIRROR_HISTORIES sets the number of histories. A history's seed repeats its
-// setup, but the Go scheduler can change its course.
-func TestRandomFaults(t *testing.T) {
-	runHistories(t, randomSetup, "writes", "reads", "flushes", "snapshots", "snapshot reads", "ejections", "failovers", "handovers", "losses", "reverts", "scrubs", "upgrades", "received sync points")
-}
-
-// TestRandomDamage adds silent damage to the faults. A read must return what was written, and may
-// fail only if no member has a good copy.
-func TestRandomDamage(t *testing.T) {
-	runHistories(t, func(seed uint64) setup {
-		s := randomSetup(seed)
-		s.hasSums, s.hasDamage = true, true
-		return s
-	}, "reads", "snapshot reads", "losses", "repaired ranges", "snapshot scrubs", "lost ranges")
-}
-
-// runHistories fails if the histories lack any of the events.
-func runHistories(t *testing.T, newSetup func(seed uint64) setup, events ...string) {
-	t.Helper()
-	count, err := strconv.Atoi(cmp.Or(os.Getenv("CAIRN_MIRROR_HISTORIES"), strconv.Itoa(defaultHistories)))
-	if err != nil {
-		t.Fatal(err)
-	}
-	first, totals := testseed.Get(t), map[string]int{}
-	for seed := first; seed < first+uint64(count) && !t.Failed(); seed++ {
-		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				w := newWorld(t, newSetup(seed))
-				defer w.close()
-				defer w.lock()()
-				w.runHistory()
-				for name, n := range w.counts {
-					totals[name] += n
-				}
-			})
-		})
-	}
-	t.Logf("%d histories: %v", count, totals)
-	for _, name := range events {
-		if count >= defaultHistories && totals[name] == 0 && !t.Failed() {
-			t.Errorf("the histories have no %s", name)
-		}
-	}
-}
-
-func randomSetup(seed uint64) setup {
-	rng := rand.New(rand.NewPCG(seed, 0))
-	delay := func() time.Duration { return 200 * time.Microsecond << (2 * rng.IntN(4)) }
-	s := setup{
-		seed: seed, minCopies: []int{1, 2, 3, 2}[seed%4], initialSize: int64(2+rng.IntN(5)) * blockSize, regionSize: blockSize << rng.IntN(2),
-		diskDelay: delay(), netDelay: delay(), raftDelay: 2 * delay(),
-	}
-	if seed%3 == 0 {
-		s.syncInterval = 500 * time.Millisecond << rng.IntN(5)
-	}
-	s.hasSums, s.isUpgraded, s.sumCacheSize = seed%5 < 3, seed%5 == 3, []int64{0, pageSize, 1 << 20}[rng.IntN(3)]
-	return s
-}
 
 func (w *world) runHistory() {
 	faults, remaining := w.randomFaults(), faultsPerHistory
@@ -101,9 +33,8 @@ func (w *world) runHistory() {
 			faults[w.rng.IntN(len(faults))](n)
 		}
 	}
-	rarity := 15 << w.rng.IntN(4)
 	w.onCall = func(n *node) {
-		if w.rng.IntN(rarity) != 0 {
+		if w.rng.IntN(w.callsPerFault) != 0 {
 			return
 		}
 		if w.rng.IntN(2) == 0 {
@@ -192,7 +123,11 @@ func (w *world) randomFaults() (selected []func(*node)) {
 		func(n *node) { n.syncErrors = 1 },
 		func(n *node) { n.sumSyncErrors = 1 },
 		func(n *node) { n.syncTime = w.randomDelay(400*time.Millisecond) % time.Second },
-		func(n *node) { n.unreadable[w.rng.IntN(len(n.data.cache))] = true },
+		func(n *node) {
+			sector := w.rng.IntN(len(n.data.cache))
+			w.logf("%s: sector %d becomes unreadable", n.id, sector)
+			n.unreadable[sector] = true
+		},
 		func(*node) { w.requestSnapshot() },
 		func(*node) { w.requestSnapshot() },
 		withSnapshot(w.deleteSnapshot),

@@ -3,6 +3,7 @@ package mirror
 import (
 	"cmp"
 	"context"
+	"encoding/binary"
 	"errors"
 	"maps"
 	"math"
@@ -10,6 +11,7 @@ import (
 	"time"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/internal/block"
 	"github.com/cairn-storage/cairn/internal/block/checksum"
 )
@@ -106,18 +108,22 @@ func (w *world) damageFaults() []func(*node) {
 			}
 		}
 	}
-	sumPage := func(n *node) int { return firstSumPage + n.index%2*sumStripePages }
+	usedSums := cmp.Or(w.sumsPerPage, maxSimulatedSize/blockSize) // of each page
+	sumPage := func(n *node) int {
+		return firstSumPage + n.index%2*sumStripePages + w.rng.IntN(len(n.data.disk))/sectorsPerBlock/usedSums
+	}
 	inSums := func(damage func(page string) string) func(*node) {
 		return func(n *node) {
 			if i := []int{sumPage(n), sumPage(n), n.index % 2 * recordPages}[w.rng.IntN(3)]; i < len(n.sums.disk) {
 				w.logf("%s: page %d of the sums is damaged", n.id, i)
 				n.sums.isDirty[i] = false
 				n.sums.corrupt(i, damage(n.sums.disk[i]))
+				n.mayBeMarked |= w.findForgedMarks(n.sums.disk, n.data.cache)
 			}
 		}
 	}
 	flipSum := func(page string) string {
-		return flipByte(page, w.rng.IntN(maxSimulatedSize/blockSize*checksum.SumSize))
+		return flipByte(page, w.rng.IntN(usedSums*checksum.SumSize))
 	}
 	faults := []func(*node){
 		flip,
@@ -133,7 +139,9 @@ func (w *world) damageFaults() []func(*node) {
 				if s, exists := n.sumSnapshots[id]; exists {
 					w.logf("%s: the sums of snapshot %s are damaged", n.id, id)
 					s.sumPages = slices.Clone(s.sumPages)
-					s.sumPages[sumPage(n)] = flipSum(s.sumPages[sumPage(n)])
+					i := sumPage(n)
+					s.sumPages[i] = flipSum(s.sumPages[i])
+					s.mayBeMarked |= w.findForgedMarks(s.sumPages, n.snapshots[id])
 					n.sumSnapshots[id] = s
 				}
 			}))
@@ -155,8 +163,8 @@ func (w *world) damageFaults() []func(*node) {
 
 // damageStamps flips a bit in one of two equal copies of the stamps, or erases that copy.
 func (w *world) damageStamps(n *node) {
-	first, second := stampsOffset/headerSize, (stampsOffset+copyDistance)/headerSize
-	if h, _ := parseHeader(n.metadata.disk); h.Format != checksumFormat || n.metadata.disk[first] != n.metadata.disk[second] {
+	first, second := metadataSector(stampsOffset), metadataSector(stampsOffset+copyDistance)
+	if h, _ := n.parseHeader(n.metadata.disk); h.Format != checksumFormat || n.metadata.disk[first] != n.metadata.disk[second] {
 		return
 	}
 	w.logf("%s: its stamps are damaged", n.id)
@@ -190,12 +198,64 @@ func (n *node) contentsOf(id cairn.SnapshotID) sectors {
 	return n.snapshots[id]
 }
 
+// A mark can cover good data: from a write until its removal is durable, and if damage forges it.
+
+// blockBits returns a bit for each block that some sectors touch.
+func blockBits(first, count int) (bits uint64) {
+	for i := range count {
+		bits |= 1 << ((first + i) / sectorsPerBlock)
+	}
+	return bits
+}
+
+// findMarks returns a bit for each block that the sums mark as lost, or will once they are loaded.
+func (w *world) findMarks(sums sumPages, data sectors) (bits uint64) {
+	perPage := cmp.Or(w.sumsPerPage, pageSize/checksum.SumSize)
+	for i := 0; i < maxSimulatedSize/blockSize && len(sums) > 0; i++ {
+		stored := func(firstPage int) checksum.Sum {
+			var sum [checksum.SumSize]byte
+			page := sums[firstPage+i/perPage]
+			copy(sum[:], page[min(len(page), i%perPage*checksum.SumSize):])
+			return checksum.Sum(binary.BigEndian.Uint32(sum[:]))
+		}
+		one, other := stored(firstSumPage), stored(firstSumPage+sumStripePages)
+		if (one|other)&checksum.Lost != 0 || one != other && slices.ContainsFunc(data.block(i), isDamaged) {
+			bits |= 1 << i
+		}
+	}
+	return bits
+}
+
+// findForgedMarks is findMarks after damage to the sums. It counts those blocks as damaged.
+func (w *world) findForgedMarks(sums sumPages, data sectors) uint64 {
+	bits := w.findMarks(sums, data)
+	for i := 0; i*sectorsPerBlock < len(data); i++ {
+		if bits&(1<<i) != 0 {
+			w.wasDamaged[i] = true
+		}
+	}
+	return bits
+}
+
+// forgetClearedMarks is called after a sync of the sums.
+func (p *process) forgetClearedMarks() {
+	stale := p.mayBeMarked &^ p.findMarks(p.sums.disk, p.data.cache)
+	for i := int64(0); stale>>i != 0 && p.replica != nil; i++ {
+		if p.summed.IsCached(drivers.Range{Start: i * blockSize, End: (i + 1) * blockSize}) { // It has none in memory either.
+			p.mayBeMarked &^= stale & (1 << i)
+		}
+	}
+}
+
 // goodMember returns a member that has had a good copy of a block for as long as a query can take.
 func (w *world) goodMember(id cairn.SnapshotID, index int) *node {
 	for _, n := range w.nodes {
-		data := n.contentsOf(id).block(index)
+		data, marked := n.contentsOf(id).block(index), n.mayBeMarked
+		if id != "" {
+			marked = n.sumSnapshots[id].mayBeMarked
+		}
 		isGood := n.isMember && len(data) > 0 && !slices.ContainsFunc(data, isDamaged) && time.Since(n.failedAt) > 2*time.Minute
-		if isGood && !w.wasLost[index] && !w.isExcused[index] {
+		if isGood && marked&(1<<index) == 0 && !w.wasLost[index] && !w.isExcused[index] {
 			return n
 		}
 	}

@@ -95,10 +95,12 @@ type diskContents struct {
 	snapshots    map[cairn.SnapshotID]sectors
 	sums         medium[string]
 	sumSnapshots map[cairn.SnapshotID]sumSnapshot
+	// mayBeMarked has a bit for each block that the replica may take for lost, whatever its data.
+	mayBeMarked uint64
 }
 
 func (c *diskContents) image() *diskContents {
-	return &diskContents{c.data.image(), c.metadata.image(), maps.Clone(c.snapshots), c.sums.image(), maps.Clone(c.sumSnapshots)}
+	return &diskContents{c.data.image(), c.metadata.image(), maps.Clone(c.snapshots), c.sums.image(), maps.Clone(c.sumSnapshots), c.mayBeMarked}
 }
 
 // disk is a node's storage and its faults.
@@ -106,6 +108,7 @@ type disk struct {
 	diskContents
 	size          atomic.Int64 // The engine reads it while it holds its own locks.
 	unreadable    map[int]bool // sectors that fail until they are rewritten
+	lastHeader    parsedHeader
 	hangsUntil    time.Time
 	fullUntil     time.Time
 	failures      int       // how many of the next calls fail
@@ -130,7 +133,7 @@ func (d *disk) grow(size int64) {
 func (p *process) access(call func() error) error {
 	p.delay(p.diskDelay)
 	defer p.lock()()
-	for !p.isDead && time.Now().Before(p.hangsUntil) {
+	for p.ctx.Err() == nil && time.Now().Before(p.hangsUntil) {
 		p.sleepUnlocked(p.ctx, time.Until(p.hangsUntil))
 	}
 	if p.isDead {
@@ -239,7 +242,7 @@ func (s simStore) write(values sectors, offset int64) error {
 	// No checksum can show that a partial write has replaced the damaged part of a block.
 	s.mu.Lock()
 	for _, edge := range []int{next, next + len(values) - 1} {
-		if other := edge ^ 1; isDamaged(s.data.cache[edge]) && (other < next || other >= next+len(values)) && other < len(s.data.cache) && !s.isDead {
+		if other := edge ^ 1; !s.isDead && isDamaged(s.data.cache[edge]) && (other < next || other >= next+len(values)) && other < len(s.data.cache) {
 			s.data.cache[other] |= damageMark
 			s.data.disk[other] |= damageMark
 		}
@@ -247,6 +250,7 @@ func (s simStore) write(values sectors, offset int64) error {
 	s.mu.Unlock()
 	for half := range slices.Chunk(values, (len(values)+1)/2) {
 		if err := s.allocate(func() error {
+			s.mayBeMarked |= s.findMarks(s.sums.cache, s.data.cache) & blockBits(next, len(half))
 			for i, value := range half {
 				s.data.write(next+i, value)
 				delete(s.unreadable, next+i)
@@ -337,6 +341,28 @@ func (f frozen) Extents(_ context.Context, r drivers.Range) (data []drivers.Rang
 	return data, nil
 }
 
+// metadataSector returns where a medium stores an offset of the metadata. It interleaves the four
+// parts of that file, because only the start of each is in use.
+func metadataSector(offset int) int {
+	return offset%copyDistance/headerSize*(MetadataSize/copyDistance) + offset/copyDistance
+}
+
+// loseSomeMetadata lets each page of stamps reach the disk by itself, even if it shares a sector.
+func (w *world) loseSomeMetadata(n *node) {
+	m, size := &n.metadata, w.stampsPerPage*stampSize
+	for _, i := range []int{metadataSector(stampsOffset), metadataSector(stampsOffset + copyDistance)} {
+		if size == 0 || i >= len(m.disk) || !m.isDirty[i] {
+			continue
+		}
+		for at := 0; at+size <= headerSize; at += size {
+			if w.rng.IntN(2) == 0 {
+				copy(m.disk[i][at:at+size], m.cache[i][at:])
+			}
+		}
+	}
+	m.loseSome(w.rng)
+}
+
 // simFile is a process's File.
 type simFile struct{ *process }
 
@@ -351,7 +377,7 @@ func (f simFile) WriteAt(p []byte, offset int64) (int, error) {
 	return len(p), f.access(func() error {
 		var before header
 		if offset == 0 {
-			before, _ = parseHeader(f.metadata.cache)
+			before, _ = f.parseHeader(f.metadata.cache)
 		}
 		f.eachSector(p, offset, func(i int, part []byte, at int) {
 			sector := f.metadata.cache[i]
@@ -361,7 +387,7 @@ func (f simFile) WriteAt(p []byte, offset int64) (int, error) {
 		if offset > 0 {
 			return nil
 		}
-		h, _ := parseHeader(f.metadata.cache)
+		h, _ := f.parseHeader(f.metadata.cache)
 		f.hasUnrecordedFailure = f.hasUnrecordedFailure && h.Boot != ""
 		f.hasNewCheckpoint = f.hasNewCheckpoint || h.Checkpoint != before.Checkpoint || h.Summed != before.Summed
 		if h.Settled > before.Settled {
@@ -373,7 +399,7 @@ func (f simFile) WriteAt(p []byte, offset int64) (int, error) {
 
 func (f simFile) eachSector(p []byte, offset int64, visit func(i int, part []byte, at int)) {
 	for len(p) > 0 {
-		i, at := int(offset/headerSize), int(offset%headerSize)
+		i, at := metadataSector(int(offset)), int(offset%headerSize)
 		n := min(len(p), headerSize-at)
 		f.metadata.grow(i + 1)
 		visit(i, p[:n], at)
@@ -385,7 +411,7 @@ func (f simFile) Sync() error {
 	err := f.access(func() error { f.metadata.sync(); return nil })
 	defer f.lock()()
 	if err != nil && !f.isDead {
-		f.metadata.loseSome(f.rng)
+		f.loseSomeMetadata(f.node)
 	}
 	if f.hasNewCheckpoint {
 		f.hasNewCheckpoint = false

@@ -164,7 +164,7 @@ func (r *request) checkReplicas(what string, data sectors) {
 // the two has a stamp above its settled era.
 func (r *request) checkStamps(data sectors) {
 	for _, n := range r.nodes {
-		h, isTracked := parseHeader(n.metadata.disk)
+		h, isTracked := n.parseHeader(n.metadata.disk)
 		settled := h.Settled
 		for i, value := range data {
 			sector := r.first + i
@@ -185,7 +185,7 @@ func (r *request) checkStamps(data sectors) {
 // over.
 func (w *world) checkSettled(settler *node, era Era) {
 	for _, n := range w.nodes {
-		if h, isValid := parseHeader(n.metadata.disk); !n.canTakeOver() || !isValid || h.IsUntracked || w.revertTo != "" {
+		if h, isValid := n.parseHeader(n.metadata.disk); !n.canTakeOver() || !isValid || h.IsUntracked || w.revertTo != "" {
 			continue
 		}
 		for sector, value := range settler.data.disk {
@@ -197,17 +197,29 @@ func (w *world) checkSettled(settler *node, era Era) {
 	}
 }
 
-func parseHeader(metadata [][headerSize]byte) (h header, isValid bool) {
-	if len(metadata) > 0 {
-		h, isValid, _ = readHeader(&memoryFile{data: metadata[0][:]})
+// parsedHeader spares the checks most of their time, which is that of parsing JSON.
+type parsedHeader struct {
+	sector [headerSize]byte
+	header
+	isValid bool
+}
+
+func (d *disk) parseHeader(metadata [][headerSize]byte) (h header, isValid bool) {
+	if len(metadata) == 0 {
+		return h, false
 	}
-	return h, isValid
+	last := &d.lastHeader
+	if !last.isValid || last.sector != metadata[0] {
+		last.sector = metadata[0]
+		last.header, last.isValid, _ = readHeader(&memoryFile{data: last.sector[:]})
+	}
+	return last.header, last.isValid
 }
 
 func (d *disk) durableStamp(region int) (stamp Era) {
 	stored := func(offset int) Era {
-		d.metadata.grow(offset/headerSize + 1)
-		return parseStamps(d.metadata.disk[offset/headerSize][offset%headerSize:][:stampSize])[0]
+		d.metadata.grow(metadataSector(offset) + 1)
+		return parseStamps(d.metadata.disk[metadataSector(offset)][offset%headerSize:][:stampSize])[0]
 	}
 	offset := stampsOffset + region*stampSize
 	if plain := stored(offset); !bytes.Contains(d.metadata.disk[0][:], []byte(`"format":2`)) {

@@ -98,6 +98,7 @@ func (c *simConn) Write(p []byte) (int, error) {
 	if c.owner.maxFrame != 0 && len(p) > c.owner.maxFrame {
 		c.other.isCut = true
 	}
+	c.owner.record(p)
 	c.other.deliver(slices.Clone(p), delay)
 	return len(p), nil
 }

@@ -41,9 +41,10 @@ func (s sumPages) Extents(_ context.Context, r drivers.Range) (data []drivers.Ra
 // sumSnapshot is a snapshot of the sums, and their state when it was taken.
 type sumSnapshot struct {
 	sumPages
-	uncertain  block.Ranges
-	isBuilding bool
-	openErr    error // why it has no pages
+	uncertain   block.Ranges
+	isBuilding  bool
+	openErr     error // why it has no pages
+	mayBeMarked uint64
 }
 
 // simSums is a process's SumStore.
@@ -95,6 +96,7 @@ func (s simSums) Flush(context.Context) error {
 		}
 		if s.sumSyncErrors == 0 {
 			s.sums.sync()
+			s.forgetClearedMarks()
 			return nil
 		}
 		s.sumSyncErrors--
@@ -115,7 +117,7 @@ func (s simSums) CreateSnapshot(_ context.Context, id cairn.SnapshotID) error {
 			return cairn.ErrExists
 		}
 		uncertain, isBuilding := s.summed.Uncertain()
-		s.sumSnapshots[id] = sumSnapshot{slices.Clone(s.sums.cache), uncertain, isBuilding, nil}
+		s.sumSnapshots[id] = sumSnapshot{slices.Clone(s.sums.cache), uncertain, isBuilding, nil, s.mayBeMarked}
 		return nil
 	})
 }
@@ -186,6 +188,7 @@ func (p *process) revertFiles(id cairn.SnapshotID) (hasSums bool, err error) {
 			p.sums.write(i, page)
 			hasSums = true
 		}
+		p.mayBeMarked |= p.sumSnapshots[id].mayBeMarked
 		p.sums.sync()
 		return nil
 	})
@@ -194,7 +197,7 @@ func (p *process) revertFiles(id cairn.SnapshotID) (hasSums bool, err error) {
 
 // checkSums checks that no certain sum in a file contradicts data that is not damaged.
 func (w *world) checkSums(what string, data sectors, sums sumPages, uncertain block.Ranges) {
-	r := checksum.NewReader(checksum.Config{Cache: checksum.NewCache(1 << 20), Logger: slog.New(slog.DiscardHandler)}, frozen(data))
+	r := checksum.NewReader(checksum.Config{Cache: checksum.NewCache(1 << 20), Logger: slog.New(slog.DiscardHandler), SumsPerPage: w.sumsPerPage}, frozen(data))
 	if err := r.LoadSnapshot(w.ctx, sums); err != nil && !w.hasDamage {
 		w.failf("%s: %v", what, err)
 	}
@@ -211,7 +214,7 @@ func (w *world) checkSums(what string, data sectors, sums sumPages, uncertain bl
 
 // checkDurableSums checks the sums with which a replica would start if it lost power now.
 func (w *world) checkDurableSums(n *node) {
-	h, _ := parseHeader(n.metadata.disk)
+	h, _ := n.parseHeader(n.metadata.disk)
 	if h.Checkpoint == 0 || w.hasDamage {
 		return
 	}
@@ -227,7 +230,7 @@ func (w *world) checkDurableSums(n *node) {
 // checkSumsAtRest checks that every block of every member is verified.
 func (w *world) checkSumsAtRest() {
 	for _, n := range w.nodes {
-		if h, _ := parseHeader(n.metadata.disk); (h.Format == checksumFormat) != w.hasSums {
+		if h, _ := n.parseHeader(n.metadata.disk); (h.Format == checksumFormat) != w.hasSums {
 			w.failf("at rest, %s has format %d", n.id, h.Format)
 		}
 		if !w.hasSums || w.ctx.Err() != nil {

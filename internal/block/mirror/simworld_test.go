@@ -2,6 +2,7 @@ package mirror
 
 import (
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -12,6 +13,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cespare/xxhash/v2"
+
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/internal/block/checksum"
 )
@@ -21,12 +24,14 @@ type setup struct {
 	seed        uint64
 	minCopies   int
 	initialSize int64
-	regionSize  int64
+	units
 	// syncInterval, if not 0, adds an asynchronous standby on a fourth node.
 	syncInterval time.Duration
 	// hasSums is set once replicas get checksums, and isUpgraded if that happens among the faults.
 	hasSums, isUpgraded bool
 	hasDamage           bool // whether disks change silently
+	expectsViolation    bool
+	callsPerFault       int // on average
 	sumCacheSize        int64
 	// These are the usual upper limits of the time that a call takes.
 	diskDelay, netDelay, raftDelay time.Duration
@@ -54,6 +59,7 @@ type world struct {
 
 	logMu sync.Mutex
 	log   []string
+	trace *xxhash.Digest // of the log, the calls and the messages
 
 	// cancelsAtHandover ends a term before its handover is acknowledged, as the replica actor can.
 	cancelsAtHandover bool
@@ -98,6 +104,7 @@ var errDead = errors.New("the process has ended")
 // newWorld starts three empty replicas. The caller must call close.
 func newWorld(t *testing.T, s setup) *world {
 	w := &world{setup: s, t: t, began: time.Now(), rng: rand.New(rand.NewPCG(s.seed, 1)), counts: map[string]int{}}
+	w.trace = xxhash.New()
 	w.ctx, w.end = context.WithCancel(t.Context())
 	w.available, w.changed, w.wantedSize = map[cairn.SnapshotID]bool{}, make(chan struct{}), s.initialSize
 	w.history = newHistory(s.initialSize)
@@ -124,7 +131,7 @@ func newWorld(t *testing.T, s setup) *world {
 	return w
 }
 
-// close ends all goroutines, and prints the last events if the test has failed.
+// close ends all goroutines, and prints the events if the test has failed.
 func (w *world) close() {
 	w.end()
 	w.mu.Lock()
@@ -137,7 +144,7 @@ func (w *world) close() {
 	w.logMu.Lock()
 	defer w.logMu.Unlock()
 	if w.t.Failed() {
-		w.t.Logf("%+v\n%s", w.setup, strings.Join(w.log[max(0, len(w.log)-150):], "\n"))
+		w.t.Logf("%+v\n%s", w.setup, strings.Join(w.log, "\n"))
 	}
 }
 
@@ -151,7 +158,17 @@ func (w *world) logf(format string, args ...any) {
 	defer w.logMu.Unlock()
 	if w.ctx.Err() == nil {
 		w.log = append(w.log, fmt.Sprintf("%11.6f ", time.Since(w.began).Seconds())+fmt.Sprintf(format, args...))
+		w.trace.WriteString(w.log[len(w.log)-1])
 	}
+}
+
+// record adds an event that is too frequent for the log to the trace.
+func (p *process) record(data []byte) {
+	p.logMu.Lock()
+	defer p.logMu.Unlock()
+	p.trace.Write(binary.BigEndian.AppendUint64(make([]byte, 0, 8), uint64(time.Since(p.began))))
+	p.trace.WriteString(string(p.id))
+	p.trace.Write(data)
 }
 
 // failf reports the first violation, and ends the history.
@@ -223,6 +240,7 @@ func (p *process) delay(limit time.Duration) {
 		p.onCall(p.node)
 	}
 	d := p.randomDelay(limit)
+	p.record(nil)
 	p.mu.Unlock()
 	time.Sleep(d)
 }
@@ -268,7 +286,7 @@ func (w *world) cutPower(n *node) {
 	n.boots, n.hasUnrecordedFailure = n.boots+1, false
 	n.data.loseSome(w.rng)
 	n.data.dropCache()
-	n.metadata.loseSome(w.rng)
+	w.loseSomeMetadata(n)
 	n.metadata.dropCache()
 	n.sums.loseSome(w.rng)
 	n.sums.dropCache()
@@ -324,9 +342,15 @@ func (p *process) run() {
 
 func (p *process) open() {
 	cfg := Config{
-		Store: simStore{p}, Metadata: simFile{p}, Boot: fmt.Sprint("boot-", p.boots), regionSize: p.regionSize,
+		Store: simStore{p}, Metadata: simFile{p}, Boot: fmt.Sprint("boot-", p.boots), units: p.units,
 		Cache: 1 + p.mounts, File: fmt.Sprint("file-", p.copies), Loss: simLossFlag{p}, Logger: slog.New(slog.NewTextHandler(p, nil)),
 		SumCache: checksum.NewCache(p.sumCacheSize), Report: p.checkFinding, IsRewritten: p.needsRescan && p.active == p.node,
+	}
+	var replica *Replica
+	cfg.Failed = func() {
+		if err := replica.Violation(); err != nil && !p.expectsViolation {
+			p.failf("%s: %v", p.id, err)
+		}
 	}
 	if len(p.sums.cache) > 0 {
 		cfg.Sums = simSums{p}

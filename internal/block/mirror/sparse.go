@@ -14,12 +14,12 @@ import (
 // stamps of a sparse volume can cover terabytes, and each MiB of those would need a request.
 func (c *comparison) batchesWithData(ranges []drivers.Range) iter.Seq[[]drivers.Range] {
 	if !c.isMostlyEqual || !c.p.r.data.HasSums() { // A mirror of release 0.3.0 lists no extents.
-		return batches(ranges)
+		return batches(ranges, c.p.r.cfg.compareStep)
 	}
 	return func(yield func([]drivers.Range) bool) {
 		var pending block.Ranges
 		flush := func() bool {
-			for batch := range batches(pending) {
+			for batch := range batches(pending, c.p.r.cfg.compareStep) {
 				if !yield(batch) {
 					return false
 				}
@@ -27,7 +27,7 @@ func (c *comparison) batchesWithData(ranges []drivers.Range) iter.Seq[[]drivers.
 			pending = nil
 			return true
 		}
-		for window := range block.Ranges(ranges).Pieces(sumsWindow) {
+		for window := range block.Ranges(ranges).Pieces(c.p.r.cfg.sumsWindow) {
 			if window.Len() <= int64(c.p.r.stamps.geometry) { // One region is not worth a round trip.
 				pending = append(pending, window)
 			} else if pending = append(pending, c.findData(window)...); !flush() {

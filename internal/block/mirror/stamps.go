@@ -62,6 +62,7 @@ func (g geometry) changedSince(stamps []Era, since Era, size int64) (changed []d
 type stampTable struct {
 	geometry
 	file       File
+	perPage    int         // stamps that are written together
 	writing    semaphore   // held while the file is written
 	layout     stampLayout // guarded by writing
 	wasDamaged bool        // whether opening has repaired a copy
@@ -77,7 +78,7 @@ type stampTable struct {
 
 // openStampTable reads the stamps of a volume. Without a header, it stamps every region.
 func openStampTable(file File, g geometry, size int64, h *header) (t *stampTable, err error) {
-	t = &stampTable{geometry: g, file: file, writing: newSemaphore(), wanted: map[int]Era{}, active: map[int]struct{}{}}
+	t = &stampTable{geometry: g, file: file, perPage: stampsPerPage, writing: newSemaphore(), wanted: map[int]Era{}, active: map[int]struct{}{}}
 	if h == nil {
 		t.durable = slices.Repeat([]Era{1}, g.regionCount(size))
 		return t, t.rewrite(plainStamps)
@@ -179,9 +180,9 @@ func (t *stampTable) write(stamps map[int]Era) error {
 		if era <= t.durable[region] {
 			continue
 		}
-		first := region - region%stampsPerPage
+		first := region - region%t.perPage
 		if pages[first] == nil {
-			pages[first] = slices.Clone(t.durable[first:min(first+stampsPerPage, len(t.durable))])
+			pages[first] = slices.Clone(t.durable[first:min(first+t.perPage, len(t.durable))])
 		}
 		pages[first][region-first] = era
 	}
@@ -209,6 +210,13 @@ func (t *stampTable) all() []Era {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return slices.Clone(t.durable)
+}
+
+// lowest returns the lowest durable stamp of a range, which must not be empty.
+func (t *stampTable) lowest(r drivers.Range) Era {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return slices.Min(t.durable[t.regionAt(r.Start) : t.regionAt(r.End-1)+1])
 }
 
 // newest returns the highest durable stamp.

@@ -77,7 +77,7 @@ func TestStandbyFollowsIncrementally(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const blocks = 64
 		w := newWorld(t, setup{
-			minCopies: 2, initialSize: blocks * blockSize, regionSize: blockSize, syncInterval: time.Second,
+			minCopies: 2, initialSize: blocks * blockSize, units: units{regionSize: blockSize}, syncInterval: time.Second,
 			diskDelay: time.Millisecond, netDelay: time.Millisecond, raftDelay: time.Millisecond,
 		})
 		defer w.close()

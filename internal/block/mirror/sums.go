@@ -158,6 +158,11 @@ func (r *Replica) checkpointLocked(ctx context.Context, syncData func() error) e
 // synced, and no change is in progress.
 func (r *Replica) createSnapshot(ctx context.Context, id cairn.SnapshotID) error {
 	defer r.summing.lock()()
+	r.isSnapshotting.Store(true)
+	defer r.isSnapshotting.Store(false)
+	if err := r.assertSnapshotIsAtomic(); err != nil {
+		return err
+	}
 	store := r.cfg.Store
 	if !r.data.HasSums() {
 		return store.CreateSnapshot(ctx, id)
@@ -246,8 +251,19 @@ func (r *Replica) OpenSnapshot(ctx context.Context, id cairn.SnapshotID) (block.
 	return s, nil
 }
 
+// syncOrEndSession is sync for a repair, whose other errors leave the replica a member.
+func (r *Replica) syncOrEndSession() error {
+	err := r.sync()
+	if err != nil {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		r.endSession(err)
+	}
+	return err
+}
+
 func (r *Replica) checksumConfig() checksum.Config {
-	return checksum.Config{Cache: r.cfg.SumCache, Logger: r.cfg.Logger}
+	return checksum.Config{Cache: r.cfg.SumCache, Logger: r.cfg.Logger, SyncData: r.syncOrEndSession, SumsPerPage: r.cfg.sumsPerPage}
 }
 
 // Rewrite calls replace to change the data of a closed replica, as in a revert or clone. replace

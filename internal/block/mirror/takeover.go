@@ -21,6 +21,9 @@ var ErrHandedOver = fmt.Errorf("another replica takes over: %w", cairn.ErrStale)
 // the term has ended. Requests may still be in progress on a disk that hangs. The set may have
 // changed during the takeover, so the caller must pass the current one to Update.
 func (r *Replica) Lead(ctx context.Context, cluster Cluster, serve func(*Primary)) error {
+	if err := r.Violation(); err != nil {
+		return err
+	}
 	set, err := cluster.Claim(ctx)
 	if err != nil {
 		return fmt.Errorf("start a term: %w", err)

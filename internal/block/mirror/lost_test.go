@@ -1,0 +1,117 @@
+package mirror
+
+import (
+	"testing"
+	"time"
+
+	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/internal/block/checksum"
+)
+
+// loseBadBlock leaves a replica as a partial write to a damaged block does.
+func (w *world) loseBadBlock(n *node) {
+	w.t.Helper()
+	w.flip(n)
+	sums := n.running.summed
+	w.mu.Unlock()
+	err := sums.SetSums(w.ctx, badBlock*blockSize, checksum.None|checksum.Lost)
+	if w.mu.Lock(); err != nil {
+		w.t.Fatal(err)
+	}
+}
+
+func TestCrashAfterWriteToLostBlockRevivesNoOldData(t *testing.T) {
+	inSummedWorld(t, 2, func(_ *testing.T, w *world, _, _, _ *node) {
+		for _, n := range w.nodes {
+			w.loseBadBlock(n)
+		}
+		w.mustWrite(badBlock, 1)
+		for _, n := range w.nodes {
+			clear(n.data.isDirty) // The power fails before any writeback.
+		}
+		w.restartAll((*world).cutPower, func() {})
+		w.expectBlock(sectors{w.lastValue, w.lastValue})
+	})
+}
+
+func TestLossOfPrimaryDoesNotSpreadWithSums(t *testing.T) {
+	t.Run("live volume", func(t *testing.T) {
+		inSummedWorld(t, 2, func(_ *testing.T, w *world, a, b, c *node) {
+			want := w.writeBadBlock()
+			w.loseBadBlock(a)
+			b.running.summed.Distrust(drivers.Range{End: w.initialSize})
+			c.running.summed.Distrust(drivers.Range{End: w.initialSize})
+			w.pass(time.Minute)
+			w.expectFindings("a repaired")
+			w.expectBlock(want)
+		})
+	})
+	t.Run("snapshot", func(t *testing.T) {
+		inSummedWorld(t, 2, func(t *testing.T, w *world, a, b, c *node) {
+			w.writeBadBlock()
+			w.kill(c)
+			w.loseBadBlock(a)
+			id := w.requestSnapshot()
+			w.pass(time.Second)
+			w.writeBadBlock()
+			w.start(c)
+			w.mustRecover()
+			w.shutDown(b)
+			w.pass(time.Second)
+			if err := w.newBlockRequest(badBlock, 1).readSnapshot(w.ctx, id); err != nil {
+				t.Error(err)
+			}
+			w.start(b)
+		})
+	})
+}
+
+func TestMirrorThatJoinsAfterVoteSuppliesBlock(t *testing.T) {
+	inSummedWorld(t, 1, func(_ *testing.T, w *world, a, b, c *node) {
+		w.shutDown(b)
+		w.shutDown(c)
+		w.loseBadBlock(a)
+		w.mustWrite(0, 1) // The page of sums is dirty, so the verdict waits for the disk.
+		w.pass(time.Second)
+		const firstCallAfterVote = 3
+		calls := 0
+		w.onCall = func(*node) {
+			if calls++; calls == firstCallAfterVote {
+				w.onCall = nil
+				w.start(b)
+				w.start(c)
+				w.pass(5 * time.Second)
+			}
+		}
+		w.expectBlock(sectors{1, 1})
+	})
+}
+
+func TestMirrorWithNewSumsDoesNotReviveLostBlock(t *testing.T) {
+	inSummedWorld(t, 2, func(_ *testing.T, w *world, _, b, _ *node) {
+		for _, n := range w.nodes {
+			w.loseBadBlock(n)
+		}
+		w.shutDown(b)
+		w.corrupt(b, badSector, 0)
+		w.corrupt(b, badSector+1, 0)
+		b.sums = medium[string]{}
+		w.start(b)
+		w.pass(time.Minute)
+		w.expectLostBlock()
+		w.writeBadBlock()
+	})
+}
+
+func TestFailedSyncOfRepairEjectsMirror(t *testing.T) {
+	inSummedWorld(t, 2, func(t *testing.T, w *world, a, b, _ *node) {
+		w.flip(a)
+		w.loseBadBlock(b)
+		b.syncErrors = 1
+		_, err := w.readBadBlock()
+		if w.pass(time.Second); err != nil || w.counts["ejections"] != 1 {
+			t.Errorf("the read returns %v, and %d mirrors were ejected", err, w.counts["ejections"])
+		}
+		w.mustScrub()
+	})
+}
