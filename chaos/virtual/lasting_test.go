@@ -9,7 +9,6 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"google.golang.org/grpc"
@@ -21,6 +20,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 	nbdclient "github.com/cairn-storage/cairn/drivers/nbd/client"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/testkit/replay"
 	"github.com/cairn-storage/cairn/internal/testkit/testshard"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 	"github.com/cairn-storage/cairn/rpc/server"
@@ -37,9 +37,9 @@ func TestLasting(t *testing.T) {
 				continue
 			}
 			t.Run(fault+"/"+target, func(t *testing.T) {
-				t.Parallel()
+				replay.Parallel(t)
 				dir, c := newScratchDir(t), &lastingCase{}
-				synctest.Test(t, func(t *testing.T) { c.run(newSimulatedCluster(t, uint64(m.seed), dir), dir, fault, target) })
+				replay.Test(t, uint64(m.seed), func(t *testing.T) { c.run(newSimulatedCluster(t, uint64(m.seed), dir), dir, fault, target) })
 				for _, f := range c.findings {
 					m.report(t, f.text, f.state)
 				}

@@ -10,10 +10,10 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/testkit/replay"
 	"github.com/cairn-storage/cairn/internal/testkit/testshard"
 )
 
@@ -135,7 +135,7 @@ func (m *matrix) report(t *testing.T, finding, details string) {
 // run runs a case in a new cluster.
 func (m *matrix) run(t *testing.T, c testCase) (result outcome) {
 	dir := newScratchDir(t)
-	synctest.Test(t, func(t *testing.T) { result = runTrial(newSimulatedCluster(t, uint64(m.seed), dir), dir, c) })
+	replay.Test(t, uint64(m.seed), func(t *testing.T) { result = runTrial(newSimulatedCluster(t, uint64(m.seed), dir), dir, c) })
 	for _, f := range result.findings {
 		m.report(t, f.text, f.state)
 	}
@@ -159,7 +159,7 @@ func TestOperations(t *testing.T) {
 	m := newMatrix(t)
 	for i, op := range testshard.Select(t, fsm.Operations()) {
 		t.Run(string(op.Kind), func(t *testing.T) {
-			t.Parallel()
+			replay.Parallel(t)
 			var disrupted []string
 			for _, r := range m.requests[op.Kind] {
 				if disrupted = append(disrupted, m.disruptRequest(t, r, m.seed+i)...); !m.isComplete {
@@ -224,7 +224,7 @@ func TestOperationPairs(t *testing.T) {
 			}
 			pair := rotated([]request{rotated(a, m.seed+j)[0], rotated(b, m.seed+i)[0]}, m.seed+n/2)
 			t.Run(pair[0].name+"+"+pair[1].name, func(t *testing.T) {
-				t.Parallel()
+				replay.Parallel(t)
 				for _, l := range rotated(layouts, m.seed+i+j) {
 					if m.isSupported(t, l, pair[0]) && m.isSupported(t, l, pair[1]) {
 						t.Run(l.name, func(t *testing.T) { m.run(t, testCase{layout: l, requests: pair}) })

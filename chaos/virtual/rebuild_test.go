@@ -7,6 +7,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/testkit/replay"
 	"github.com/cairn-storage/cairn/internal/testkit/testshard"
 )
 
@@ -27,7 +28,7 @@ func TestRebuildDuringTask(t *testing.T) {
 	for _, r := range testshard.Select(t, slices.Concat(m.requests[cairn.TaskRestore], m.requests[cairn.TaskRevert])) {
 		for _, d := range standbyLosses {
 			t.Run(r.name+"/"+string(d), func(t *testing.T) {
-				t.Parallel()
+				replay.Parallel(t)
 				if got := m.run(t, testCase{pair, []request{r}, steps[r.kind], d}); !slices.Contains(got.steps, steps[r.kind]) {
 					t.Errorf("the task has reached only the steps %q: %v", got.steps, got.rejection)
 				}

@@ -14,11 +14,11 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/testkit/replay"
 	"github.com/cairn-storage/cairn/internal/testkit/testshard"
 )
 
@@ -45,13 +45,13 @@ func runClusters(t *testing.T, count uint64, run func(*world)) {
 				continue
 			}
 			t.Run(fmt.Sprint(seed+i), func(t *testing.T) {
-				t.Parallel()
+				replay.Parallel(t)
 				if failed.Load() {
 					t.Skip("another cluster has found a violation")
 				}
 				defer func() { failed.Store(failed.Load() || t.Failed()) }()
 				dir := newScratchDir(t)
-				synctest.Test(t, func(t *testing.T) {
+				replay.Test(t, seed+i, func(t *testing.T) {
 					w := newSimulatedCluster(t, seed+i, dir)
 					run(w)
 					mu.Lock()
