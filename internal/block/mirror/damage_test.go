@@ -343,16 +343,22 @@ func TestUpgradeWithDifferingReplicas(t *testing.T) {
 }
 
 func TestUpgradeReportsRepairFromUnconfirmedCopy(t *testing.T) {
-	inWorldWith(t, setup{minCopies: 2, hasDamage: true}, 8, func(t *testing.T, w *world, a, b, c *node) {
-		w.writeBadBlock()
-		a.unreadable[badSector], c.unreadable[badSector] = true, true
-		w.flip(b)
-		w.upgradeNow()
-		if !slices.ContainsFunc(w.findings, func(f Finding) bool { return f.Outcome == Unverified }) {
-			t.Errorf("the findings are %+v", w.findings)
-		}
-		w.expectBlock(w.writeBadBlock())
-	})
+	for name, readable := range map[string]int{"primary": 0, "mirror": 1} {
+		t.Run(name, func(t *testing.T) {
+			inWorldWith(t, setup{minCopies: 2, hasDamage: true}, 8, func(t *testing.T, w *world, _, _, _ *node) {
+				w.writeBadBlock()
+				for _, n := range w.nodes {
+					n.unreadable[badSector] = n.index != readable
+				}
+				w.flip(w.nodes[readable])
+				w.upgradeNow()
+				if !slices.ContainsFunc(w.findings, func(f Finding) bool { return f.Outcome == Unverified }) {
+					t.Errorf("the findings are %+v", w.findings)
+				}
+				w.expectBlock(w.writeBadBlock())
+			})
+		})
+	}
 }
 
 func TestWitnessDoesNotUndoRevert(t *testing.T) {

@@ -115,3 +115,17 @@ func TestFailedSyncOfRepairEjectsMirror(t *testing.T) {
 		w.mustScrub()
 	})
 }
+
+func TestScrubOfIdleVolumeRepairsForgedMark(t *testing.T) {
+	inSummedWorld(t, 2, func(t *testing.T, w *world, _, b, _ *node) {
+		w.shutDown(b)
+		const at = badBlock * checksum.SumSize
+		b.sums.corrupt(firstSumPage, flipByte(flipByte(b.sums.disk[firstSumPage], at), at+1))
+		w.start(b)
+		w.pass(2 * time.Minute)
+		w.mustScrub()
+		if w.pass(time.Second); !b.hasCertainSum("", badBlock) {
+			t.Error("the mirror's sum is uncertain")
+		}
+	})
+}

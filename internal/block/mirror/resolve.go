@@ -139,8 +139,9 @@ func (s *resolution) run() (err error) {
 	}
 	// Report a guess before storing it, because a repair that fails halfway may have spread it.
 	_, isBuilding := s.from.Uncertain()
+	hasMembers := len(s.voters) > 0 && !s.hasWitnesses
 	s.reportRuns(Unverified, "", func(i int) bool {
-		return s.verdicts[i].isDisputed || s.verdicts[i].isGuess && (!isBuilding || s.isReplaced(i))
+		return s.verdicts[i].isDisputed || s.verdicts[i].isGuess && (!isBuilding || s.isReplaced(i) || hasMembers)
 	})
 	if s.from.id != "" {
 		s.repairSnapshot()

@@ -196,6 +196,9 @@ func (s *scrub) run() error {
 		}
 	}
 	s.result.Unrepaired, s.result.IsLast = normalize(s.result.Unrepaired, s.size), s.result.Next >= s.size
+	if s.result.IsLast {
+		signal(s.p.r.hasUncertainSums) // Members may have found damage in their sums.
+	}
 	return nil
 }
 

@@ -378,4 +378,5 @@ func (w *world) healDamage() {
 			w.failf("after a scrub, %s has %v, but the primary has %v", n.id, n.data.cache, p.data.cache)
 		}
 	}
+	w.pass(10 * time.Second) // The primary confirms the sums that the scrub has made uncertain.
 }

@@ -178,8 +178,17 @@ func (s simStore) Extents(ctx context.Context, r drivers.Range) ([]drivers.Range
 }
 
 func (s simStore) Read(ctx context.Context, p []byte, offset int64) error {
+	// The sums may be created, or the term may end, before a read without sums returns.
+	s.mu.Lock()
+	isUnverified := s.isLeading && !s.summed.HasSums()
+	s.mu.Unlock()
 	return s.access(func() error {
 		s.excuseUndetectable("")
+		for i := int(offset / sectorSize); isUnverified && i < (int(offset)+len(p))/sectorSize; i++ {
+			if isDamaged(s.data.cache[i]) {
+				s.excuse(i/sectorsPerBlock, "undetectable blocks")
+			}
+		}
 		for i := range len(p) / sectorSize {
 			if s.unreadable[int(offset/sectorSize)+i] {
 				s.failedAt = time.Now()
