@@ -168,8 +168,8 @@ histories: bin/.replay/overlay.json ## simulate HISTORIES of each kind on a mirr
 	CAIRN_MIRROR_HISTORIES=$(or $(HISTORIES),1000) $(GOTEST) $(REPLAY) -count=1 -timeout $$((600 + $(or $(HISTORIES),1000)))s \
 	  -run '$(or $(RUN),^Test(Random|HistoriesReplay|SeedChooses))' ./internal/block/mirror ./internal/testkit/replay
 
-replay-virtual: bin/.replay/overlay.json ## run the tests RUN of chaos/virtual with the schedule of SEED
-	CAIRN_VIRTUAL_SEED=$(CAIRN_SEED) $(GOTEST) $(REPLAY) -v -count=1 -timeout 30m -run '$(or $(RUN),^TestClustersReplay$$)' ./chaos/virtual
+replay-virtual: bin/.replay/overlay.json ## run the tests RUN of chaos/virtual with the schedule of SEED, which mostly repeats
+	CAIRN_VIRTUAL_SEED=$(CAIRN_SEED) $(GOTEST) $(REPLAY) -v -count=1 -timeout 30m -run '$(or $(RUN),^TestClusters$$)' ./chaos/virtual
 
 virtual: ## simulate clusters for HOURS of virtual time, from SEED
 	CAIRN_VIRTUAL_HOURS=$(HOURS) CAIRN_VIRTUAL_SEED=$(CAIRN_SEED) $(GOTEST) -v -count=1 -timeout 30m -run '^Test(Clusters|StateLoss)$$' ./chaos/virtual

@@ -8,8 +8,8 @@
 // errors and lose no unflushed writes; package internal/block/mirror simulates those faults.
 //
 // A seed determines the cluster, its users and its faults, but not goroutine scheduling. The same
-// seed therefore gives a similar history, not an identical one. Package actors/sim has fully
-// deterministic simulations.
+// seed therefore gives a similar history, not an identical one. `make replay-virtual` comes much
+// closer. Package actors/sim has fully deterministic simulations.
 //
 // All configurable timings of the product are multiplied by the same factor, which preserves their
 // ratios. An hour here is an hour of that slower cluster.

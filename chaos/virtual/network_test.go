@@ -9,6 +9,7 @@ import (
 	"math/rand/v2"
 	"net"
 	"os"
+	"slices"
 	"sync"
 	"syscall"
 	"time"
@@ -28,8 +29,8 @@ const (
 type network struct {
 	mu         sync.Mutex
 	random     *rand.Rand
-	listeners  map[string]*listener // listeners by host:port
-	conns      map[*conn]bool
+	listeners  map[string]*listener     // listeners by host:port
+	conns      []*conn                  // A map would order them by their addresses, which no seed repeats.
 	blocked    map[[2]string]bool       // blocked links, keyed by source and destination
 	paused     map[string]bool          // hosts that are paused
 	firewalled map[string]bool          // host:port addresses that drop what arrives
@@ -53,7 +54,7 @@ func (n *network) takeTrafficCounters() map[string]traffic {
 
 func newNetwork(random *rand.Rand) *network {
 	return &network{
-		random: random, sent: make(map[string]traffic), listeners: make(map[string]*listener), conns: make(map[*conn]bool), blocked: make(map[[2]string]bool),
+		random: random, sent: make(map[string]traffic), listeners: make(map[string]*listener), blocked: make(map[[2]string]bool),
 		firewalled: make(map[string]bool), smallMTU: make(map[string]bool),
 		paused: make(map[string]bool), extraDelay: make(map[string]time.Duration), transports: make(map[string]*gossipTransport), maxDelay: 2 * time.Millisecond,
 	}
@@ -84,7 +85,7 @@ func (n *network) changeConnectivity(f func()) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	f()
-	for c := range n.conns {
+	for _, c := range n.conns {
 		c.in.retryDelivery()
 	}
 }
@@ -94,17 +95,17 @@ func (n *network) changeConnectivity(f func()) {
 func (n *network) killConnections(host string, silently bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	for c := range n.conns {
+	for _, c := range n.conns {
 		switch {
 		case c.local == host:
 			c.in.closeWithError(syscall.ECONNRESET)
-			delete(n.conns, c)
 		case c.remote == host && !silently:
 			c.in.closeWithError(syscall.ECONNRESET)
 		case c.remote == host:
 			c.in.markPeerDead()
 		}
 	}
+	n.conns = slices.DeleteFunc(n.conns, func(c *conn) bool { return c.local == host })
 }
 
 // listener implements net.Listener on the in-memory network.
@@ -195,7 +196,7 @@ func (n *network) createConnPair(from string, to *listener) (net.Conn, error) {
 	}
 	a.in.other, b.in.other = b.in, a.in
 	n.mu.Lock()
-	n.conns[a], n.conns[b] = true, true
+	n.conns = append(n.conns, a, b)
 	n.mu.Unlock()
 	select {
 	case to.accept <- b:
@@ -227,7 +228,7 @@ func (c *conn) Write(b []byte) (int, error) {
 
 func (c *conn) Close() error {
 	c.network.mu.Lock()
-	delete(c.network.conns, c)
+	c.network.conns = slices.DeleteFunc(c.network.conns, func(other *conn) bool { return other == c })
 	c.network.mu.Unlock()
 	if c.in.closeWithError(net.ErrClosed) {
 		c.peer.in.send(nil, true)
