@@ -80,16 +80,15 @@ func Compare(t *testing.T, server *Server, port uint16) {
 	}
 	group.Wait()
 	passed := 0
-	for _, test := range slices.Sorted(maps.Keys(theirs)) {
+	for i, test := range slices.Sorted(maps.Keys(theirs)) {
 		switch {
 		case theirs[test] != success, server.omits(test):
 		case ours[test] == success:
 			passed++
 		default:
-			// Retry on the now idle share, because a timing-sensitive test may have failed under
-			// load.
-			suite, _, _ := strings.Cut(test, ".")
-			retried := runSMBTorture(t, locations[suite], test, server.Password)
+			// A test may have failed or timed out under load. The retry needs a new share, because
+			// an interrupted test leaves files that make it fail the next time.
+			retried := runSMBTorture(t, server.CreateShare(fmt.Sprint("retry-", i)), test, server.Password)
 			if result := retried[test]; result != success {
 				t.Errorf("%s: %q, then %q; passes on a Samba without Cairn", test, ours[test], result)
 			}
