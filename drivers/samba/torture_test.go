@@ -13,7 +13,7 @@ import (
 // TestTorture compares the exporter's shares with those of a plain Samba.
 func TestTorture(t *testing.T) {
 	if os.Getenv("CAIRN_SMBTORTURE") == "" {
-		t.Skip("takes a minute: make smbtorture")
+		t.Skip("takes minutes: make smbtorture")
 	}
 	requireSamba(t)
 	rule, password := userRule(t, smbtorture.User, cairn.AccessRW)

@@ -31,6 +31,9 @@ var suites = []string{
 // suiteTimeout stops a suite in which a test hangs.
 const suiteTimeout = 45 * time.Second
 
+// maxConcurrentSuites leaves each suite enough processor time before its timeout on a slow machine.
+const maxConcurrentSuites = 12
+
 // User is the login that must have write access to the shares.
 const User = "alice"
 
@@ -68,9 +71,12 @@ func Compare(t *testing.T, server *Server, port uint16) {
 	var group sync.WaitGroup
 	var mu sync.Mutex
 	ours, theirs := make(map[string]string), make(map[string]string)
+	slots := make(chan struct{}, maxConcurrentSuites)
 	for suite, share := range locations {
 		for location, results := range map[string]map[string]string{share: ours, plain(suite): theirs} {
+			slots <- struct{}{}
 			group.Go(func() {
+				defer func() { <-slots }()
 				found := runSMBTorture(t, location, suite, server.Password)
 				mu.Lock()
 				defer mu.Unlock()
