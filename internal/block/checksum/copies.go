@@ -118,5 +118,6 @@ func (t *table) resolve(c conflict) (sum Sum, isGuess bool) {
 		// must neither outvote other replicas nor cause a rewrite of the other copy.
 		return max(first, second), true
 	}
-	return None | Lost, false
+	// The block gets no mark, which would outlast a write that is in progress and then fails.
+	return None, false
 }

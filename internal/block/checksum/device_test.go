@@ -180,6 +180,15 @@ func TestStateAfterFault(t *testing.T) {
 			f.file.syncErr = syscall.EIO
 			f.put(f, 2, 0)
 		}, Verified},
+		"other sums, loaded during a write that fails": {func(f *fixture) {
+			f.put(f.file, 0, pageOffset(0, 0))
+			_ = f.change(f.Context(), first, filled(2), func() error {
+				f.put(f.disk, 2, 0)
+				clear(f.table.Load().dirty) // The page has left the cache.
+				f.stateAt(0)
+				return syscall.EIO
+			})
+		}, Unknown},
 		"a torn repair": {func(f *fixture) {
 			f.put(f.disk, 9, 0)
 			f.disk.writeErr = syscall.EIO

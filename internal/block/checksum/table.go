@@ -200,7 +200,7 @@ func (t *table) set(ctx context.Context, r drivers.Range, sums []Sum, mode setMo
 			if sums != nil {
 				sum = sums[(at-r.Start)/BlockSize]
 			}
-			if mode == confirming && sum == None|Lost && t.isCertain(p, at) {
+			if mode == confirming && sum&^Lost == None && t.isCertain(p, at) {
 				sum = p.sums[slot] // Another replica's loss says nothing against a block that was just written.
 			} else if mode == confirming {
 				sum |= p.sums[slot] & Lost

@@ -208,7 +208,7 @@ func blockBits(first, count int) (bits uint64) {
 	return bits
 }
 
-// findMarks returns a bit for each block that the sums mark as lost, or will once they are loaded.
+// findMarks returns a bit for each block that the sums mark as lost, or whose sum no data can decide.
 func (w *world) findMarks(sums sumPages, data sectors) (bits uint64) {
 	perPage := cmp.Or(w.sumsPerPage, pageSize/checksum.SumSize)
 	for i := 0; i < maxSimulatedSize/blockSize && len(sums) > 0; i++ {
