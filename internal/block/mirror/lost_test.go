@@ -67,24 +67,36 @@ func TestLossOfPrimaryDoesNotSpreadWithSums(t *testing.T) {
 }
 
 func TestMirrorThatJoinsAfterVoteSuppliesBlock(t *testing.T) {
-	inSummedWorld(t, 1, func(_ *testing.T, w *world, a, b, c *node) {
-		w.shutDown(b)
-		w.shutDown(c)
-		w.loseBadBlock(a)
-		w.mustWrite(0, 1) // The page of sums is dirty, so the verdict waits for the disk.
-		w.pass(time.Second)
-		const firstCallAfterVote = 3
-		calls := 0
-		w.onCall = func(*node) {
-			if calls++; calls == firstCallAfterVote {
-				w.onCall = nil
-				w.start(b)
-				w.start(c)
-				w.pass(5 * time.Second)
-			}
-		}
-		w.expectBlock(sectors{1, 1})
-	})
+	for name, isInterrupted := range map[string]bool{"connected": false, "interrupted": true} {
+		t.Run(name, func(t *testing.T) {
+			inSummedWorld(t, 1, func(_ *testing.T, w *world, a, b, c *node) {
+				w.shutDown(b)
+				w.shutDown(c)
+				w.loseBadBlock(a)
+				w.mustWrite(0, 1) // The page of sums is dirty, so the verdict waits for the disk.
+				w.pass(time.Second)
+				const firstCallAfterVote = 3
+				calls := 0
+				w.onCall = func(*node) {
+					if calls++; calls == firstCallAfterVote {
+						w.onCall = nil
+						w.start(b)
+						w.start(c)
+						if w.pass(5 * time.Second); isInterrupted {
+							b.running.conns[0].closeLocked()
+							c.running.conns[0].closeLocked()
+							w.pass(w.netDelay)
+						}
+					}
+				}
+				if isInterrupted {
+					_, _ = w.readBadBlock() // checkFinding permits a loss only after the ejections.
+					w.mustRecover()
+				}
+				w.expectBlock(sectors{1, 1})
+			})
+		})
+	}
 }
 
 func TestMirrorWithNewSumsDoesNotReviveLostBlock(t *testing.T) {

@@ -255,8 +255,9 @@ func (s *resolution) hasVersion(l *link) bool {
 func (s *resolution) hasNewVoter() bool {
 	s.p.mu.Lock()
 	defer s.p.mu.Unlock()
-	return slices.ContainsFunc(s.p.linksWhere(s.hasVersion), func(l *link) bool {
-		return s.hasWitnesses && !s.isTakeover || !slices.Contains(s.queried, l)
+	return slices.ContainsFunc(s.p.links, func(l *link) bool {
+		hasVoted := slices.Contains(s.queried, l) && (!s.hasWitnesses || s.isTakeover)
+		return !hasVoted && s.hasVersion(l) && (!l.isBroken || l.isJoined) // A member counts until it is ejected.
 	})
 }
 
