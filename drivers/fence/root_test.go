@@ -101,6 +101,10 @@ func newNetwork(t *testing.T) *network {
 	} {
 		n.runInClientNamespace("ip", args...)
 	}
+	// A new link can drop its first packets, and a dial ends before they are repeated.
+	for _, server := range servers {
+		n.waitFor("the link", func() bool { _, err := n.dialFromClient(server); return errors.Is(err, syscall.ECONNREFUSED) })
+	}
 	return n
 }
 
