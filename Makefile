@@ -26,6 +26,8 @@ packages_with = $$(grep -rlE --include='*_test.go' --exclude-dir='.?*' '^func $(
 # Random tests have fixed seeds. SEED replaces all of them.
 export CAIRN_SEED ?= $(or $(SEED),1)
 export RAPID_SEED ?= $(or $(SEED),1)
+# The trace of a panic names the seed of its history.
+test race histories replay-virtual: export GODEBUG ?= tracebacklabels=1
 
 # Everything compiles as a release does, so the tests run the code that users get, and each target
 # reuses the work of the others. Releases have no DWARF, so the compiler need not generate it; for a

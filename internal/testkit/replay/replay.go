@@ -3,6 +3,9 @@
 package replay
 
 import (
+	"context"
+	"runtime/pprof"
+	"strconv"
 	"testing"
 	"testing/synctest"
 )
@@ -12,7 +15,8 @@ import (
 func Test(t *testing.T, seed uint64, f func(*testing.T)) {
 	t.Helper()
 	seedRuntime(t, seed)
-	synctest.Test(t, f)
+	// A panic in another goroutine names no test. GODEBUG=tracebacklabels=1 adds the label to its trace.
+	pprof.Do(t.Context(), pprof.Labels("seed", strconv.FormatUint(seed, 10)), func(context.Context) { synctest.Test(t, f) })
 }
 
 // Parallel is t.Parallel for the callers of Test. It does nothing if IsExact is set.
