@@ -1,6 +1,7 @@
 package mirror
 
 import (
+	"slices"
 	"testing"
 	"time"
 
@@ -31,6 +32,26 @@ func TestCrashAfterWriteToLostBlockRevivesNoOldData(t *testing.T) {
 		}
 		w.restartAll((*world).cutPower, func() {})
 		w.expectBlock(sectors{w.lastValue, w.lastValue})
+	})
+}
+
+func TestMarkThatOnlyTheDiskHasDoesNotOutliveWrite(t *testing.T) {
+	inSummedWorld(t, 2, func(_ *testing.T, w *world, _, _, _ *node) {
+		marked := map[*node][]string{}
+		for _, n := range w.nodes {
+			w.loseBadBlock(n)
+			marked[n] = slices.Clone(n.sums.disk)
+		}
+		w.mustWrite(badBlock, 1)
+		w.restartAll((*world).kill, func() {
+			for n, pages := range marked { // The sync that should have cleared the marks has failed.
+				copy(n.sums.disk[firstSumPage:], pages[firstSumPage:])
+				n.mayBeMarked |= 1 << badBlock
+			}
+		})
+		want := w.writeBadBlock()
+		w.restartAll((*world).cutPower, func() {})
+		w.expectBlock(want)
 	})
 }
 

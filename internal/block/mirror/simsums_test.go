@@ -114,6 +114,10 @@ func (s simSums) Flush(context.Context) error {
 	return err
 }
 
+func (s simSums) DropCache() error {
+	return s.access(func() error { s.sums.dropCache(); return nil })
+}
+
 func (s simSums) CreateSnapshot(_ context.Context, id cairn.SnapshotID) error {
 	return s.allocate(func() error {
 		if _, exists := s.sumSnapshots[id]; exists {

@@ -19,6 +19,8 @@ import (
 // SumStore holds the checksums of one replica, and has a snapshot for each of the replica's.
 type SumStore interface {
 	block.Device
+	// DropCache makes reads return what the disk has.
+	DropCache() error
 	Grow(ctx context.Context, size int64) error
 	CreateSnapshot(ctx context.Context, id cairn.SnapshotID) error
 	// OpenSnapshot returns cairn.ErrNotFound if the snapshot does not exist.
@@ -37,10 +39,7 @@ func (r *Replica) loadSums(ctx context.Context) error {
 		return nil
 	}
 	if r.cfg.Sums != nil {
-		if err = r.growSums(ctx, r.cfg.Sums, r.cfg.Store.Size()); err == nil {
-			r.sums = r.cfg.Sums
-			err = r.data.Load(ctx, r.sums, h.Checkpoint)
-		}
+		err = r.openSums(ctx)
 	}
 	switch {
 	case errors.Is(err, checksum.ErrUnusable):
@@ -52,6 +51,18 @@ func (r *Replica) loadSums(ctx context.Context) error {
 		r.distrustRecentSums()
 	}
 	return nil
+}
+
+func (r *Replica) openSums(ctx context.Context) error {
+	r.sums = r.cfg.Sums
+	if err := r.growSums(ctx, r.sums, r.cfg.Store.Size()); err != nil {
+		return err
+	}
+	// An earlier sync may have failed, and left other marks in the page cache than on the disk.
+	if err := r.sums.DropCache(); err != nil {
+		return fmt.Errorf("drop the cached checksums: %w", err)
+	}
+	return r.data.Load(ctx, r.sums, r.header.Checkpoint)
 }
 
 // distrustRecentSums covers the changes that may have reached only one of the data and the sums.
