@@ -74,6 +74,7 @@ func (t *table) writePages(ctx context.Context, indexes []int64) error {
 	if t.unsynced = block.Union(t.unsynced, written); len(t.unsynced) > maxRanges {
 		t.unsynced = block.Ranges{{Start: t.unsynced[0].Start, End: t.unsynced[len(t.unsynced)-1].End}}
 	}
+	t.unsaved = t.unsaved.Without(written)
 	for index, version := range versions {
 		if p := t.dirty[index]; p != nil && p.version == version {
 			delete(t.dirty, index)
@@ -107,6 +108,7 @@ func (t *table) sync(ctx context.Context) error {
 		}
 	}
 	t.distrust(evicted...)
+	t.unsaved = block.Union(t.unsaved, evicted)
 	t.failedSyncs++
 	return fmt.Errorf("sync checksums: %w", err)
 }

@@ -369,3 +369,23 @@ func TestRecordSurvivesPowerLossAndDamage(t *testing.T) {
 		}
 	}
 }
+
+func TestZerosAreWrittenAgainAfterFailedSync(t *testing.T) {
+	f, first := newFixture(t, 2*pageSpan, 1), span(0, pageSpan)
+	f.put(f, 1, 0)
+	f.must(errors.Join(f.checkpoint(), f.Zero(t.Context(), first, true)))
+	f.put(f, 1, pageSpan) // This evicts the first page.
+	f.failSyncOfSums(f.checkpoint)
+	// A pool that compresses shows the zeros as a hole, although its disk has the old sums.
+	onDisk := f.file.durable
+	for i := range copies {
+		f.must(f.file.Zero(t.Context(), span(pageOffset(0, i), pageSize), true))
+	}
+	f.must(errors.Join(f.Confirm(t.Context(), first, nil), f.checkpoint()))
+	maps.Copy(onDisk, f.file.durable)
+	f.file.cached = onDisk
+	f.must(f.reopen())
+	if got := f.stateAt(0); got != Verified {
+		t.Errorf("the block has state %d, want %d", got, Verified)
+	}
+}

@@ -31,6 +31,7 @@ type table struct {
 	clean, dirty map[int64]*page
 	loading      map[int64]chan struct{}
 	unsynced     block.Ranges // of the volume; their pages were written since the last sync
+	unsaved      block.Ranges // their sync has failed, so a hole may hide older sums on the disk
 	failedSyncs  int
 	isClosed     bool
 }
@@ -301,7 +302,7 @@ func (t *table) usedPages(ctx context.Context, r drivers.Range) (block.Ranges, e
 	var used block.Ranges
 	t.mu.Lock()
 	for index := first; index <= last; index++ {
-		if t.lookup(index) != nil {
+		if t.lookup(index) != nil || t.unsaved.Contains(index*t.pageSpan) {
 			used = block.AppendRange(used, t.pageRange(index))
 		}
 	}
