@@ -129,26 +129,6 @@ func (d *Device) change(ctx context.Context, r drivers.Range, p []byte, apply fu
 	return err
 }
 
-// overwrite calls apply, and syncs its data if the mark of a lost block is about to be cleared. A crash
-// could otherwise leave the old data with an uncertain sum, and that would pass for a recent write.
-func (d *Device) overwrite(ctx context.Context, r drivers.Range, apply func() error) error {
-	if r.Len() == 0 || d.IsCached(WholeBlocks(r)) {
-		return apply()
-	}
-	// Load the sums first: where their copies differ, only the old data shows which one is right.
-	hasMarks, err := d.table.Load().hasMarks(ctx, WholeBlocks(r))
-	if err != nil {
-		return err
-	}
-	if err := apply(); err != nil || !hasMarks {
-		return err
-	}
-	if d.cfg.SyncData != nil {
-		return d.cfg.SyncData()
-	}
-	return d.Flush(ctx)
-}
-
 // Split divides a range into the blocks that it covers, and its parts of up to two others.
 func (d *Device) Split(r drivers.Range) (inner drivers.Range, edges []drivers.Range) {
 	if r.Start%BlockSize != 0 {

@@ -86,3 +86,17 @@ func TestRandomCopyOfSumsMarksNoBlock(t *testing.T) {
 		})
 	}
 }
+
+func TestInterruptedWriteDoesNotLoseGoodBlockWithMark(t *testing.T) {
+	f := newFixture(t, pageSpan, 2)
+	f.put(f, 1, 0)
+	f.must(errors.Join(f.SetSums(t.Context(), 0, Of(filled(1))|Lost), f.checkpoint()))
+	if f.disk.writeErr = syscall.EIO; f.Write(t.Context(), filled(2), 0) == nil {
+		t.Fatal("the write was not interrupted")
+	}
+	f.must(f.Flush(t.Context()))
+	f.crash()
+	if got := f.stateAt(0); got != Unknown {
+		t.Errorf("the block has state %d, want %d like any other recent write", got, Unknown)
+	}
+}

@@ -8,7 +8,6 @@ import (
 	"io/fs"
 	"log/slog"
 	"math"
-	"slices"
 	"sync"
 
 	"github.com/cairn-storage/cairn"
@@ -240,48 +239,24 @@ func (t *table) set(ctx context.Context, r drivers.Range, sums []Sum, mode setMo
 	return nil
 }
 
-// hasMarks reports whether any of some whole blocks is marked as lost.
-func (t *table) hasMarks(ctx context.Context, r drivers.Range) (bool, error) {
-	if r.Len() > t.pageSpan { // Only a large range is worth a search for holes.
-		lost, err := t.find(ctx, r, Lost)
-		return len(lost) > 0, err
-	}
-	sums, err := t.get(ctx, r)
-	return slices.ContainsFunc(sums, func(sum Sum) bool { return sum&Lost != 0 }), err
-}
-
-// A mark is the stored sum of a lost block.
-type mark struct {
-	offset int64
-	sum    Sum
-}
-
-// restoreMarks puts back marks that the disk may still have, so that the next write clears them again.
-func (t *table) restoreMarks(ctx context.Context, marks []mark) error {
-	for _, m := range marks {
-		if err := t.visit(ctx, span(m.offset, BlockSize), func(p *page, _ drivers.Range) {
-			p.sums[t.slotOf(m.offset)] = m.sum
-			t.markDirty(m.offset/t.pageSpan, p)
-		}); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
 // extents returns the blocks in a range whose sums are not 0. It skips the holes of the file.
 func (t *table) extents(ctx context.Context, r drivers.Range) (block.Ranges, error) {
 	return t.find(ctx, r, ^Sum(0))
 }
 
 // find returns the blocks in a range whose sums have any bit of a mask.
-func (t *table) find(ctx context.Context, r drivers.Range, mask Sum) (found block.Ranges, err error) {
+func (t *table) find(ctx context.Context, r drivers.Range, mask Sum) (block.Ranges, error) {
 	pages, err := t.usedPages(ctx, r)
 	if err != nil {
 		return nil, err
 	}
-	for _, used := range pages {
-		if err := t.visit(ctx, used, func(p *page, part drivers.Range) {
+	return t.scan(ctx, pages, mask)
+}
+
+// scan is like find, but reads all pages of some whole blocks.
+func (t *table) scan(ctx context.Context, blocks block.Ranges, mask Sum) (found block.Ranges, _ error) {
+	for _, r := range blocks {
+		if err := t.visit(ctx, r, func(p *page, part drivers.Range) {
 			for at := part.Start; at < part.End; at += BlockSize {
 				if p.sums[t.slotOf(at)]&mask != 0 {
 					found = block.AppendRange(found, span(at, BlockSize))
