@@ -55,11 +55,16 @@ func (p *Primary) confirmAll() (failure error) {
 	p.mu.Lock()
 	members := p.linksWhere((*link).isEqual)
 	p.mu.Unlock()
+	var unknown block.Ranges
+	var shareErr error
 	for _, l := range members {
-		unknown, err := l.shareSums(p.r.live())
-		failure = cmp.Or(err, p.confirmRanges(unknown), failure)
+		omitted, err := l.shareSums(p.r.live())
+		unknown, shareErr = block.Union(unknown, omitted), cmp.Or(shareErr, err)
 	}
-	return failure
+	if shareErr != nil { // A member that still lacks the marks would win the vote with its old data.
+		return shareErr
+	}
+	return cmp.Or(p.confirmRanges(unknown), failure)
 }
 
 // confirmRanges confirms sums by a vote. Its error is cairn.ErrCorrupt if it has only skipped blocks.
@@ -150,7 +155,7 @@ func (l *link) shareSums(from *source) (unknown block.Ranges, err error) {
 	wanted := block.Union(block.DecodeRanges(reply[1:])).Within(checksum.WholeBlocks(drivers.Range{End: size})).Without(own)
 	var unacknowledged int64
 	for r := range wanted.Pieces(window) {
-		omitted, err := l.sendSums(from, r, reply[0] == sumsAreNew)
+		omitted, err := l.sendSums(from, r, reply[0] != hasAllMarks)
 		if err != nil {
 			return nil, err
 		}

@@ -120,20 +120,42 @@ func TestMirrorThatJoinsAfterVoteSuppliesBlock(t *testing.T) {
 	}
 }
 
+// loseSumsOfLostBlock stops a replica, and leaves it with zeros in a block that all have lost.
+func (w *world) loseSumsOfLostBlock(victim *node) {
+	w.t.Helper()
+	for _, n := range w.nodes {
+		w.loseBadBlock(n)
+	}
+	w.shutDown(victim)
+	w.corrupt(victim, badSector, 0)
+	w.corrupt(victim, badSector+1, 0)
+	victim.sums = medium[string]{}
+}
+
 func TestMirrorWithNewSumsDoesNotReviveLostBlock(t *testing.T) {
-	inSummedWorld(t, 2, func(_ *testing.T, w *world, _, b, _ *node) {
-		for _, n := range w.nodes {
-			w.loseBadBlock(n)
-		}
-		w.shutDown(b)
-		w.corrupt(b, badSector, 0)
-		w.corrupt(b, badSector+1, 0)
-		b.sums = medium[string]{}
-		w.start(b)
-		w.pass(time.Minute)
-		w.expectLostBlock()
-		w.writeBadBlock()
-	})
+	for name, delay := range map[string]time.Duration{"created at once": 0, "created after it has joined": 2 * time.Minute} {
+		t.Run(name, func(t *testing.T) {
+			inSummedWorld(t, 2, func(_ *testing.T, w *world, _, b, c *node) {
+				w.loseSumsOfLostBlock(b)
+				w.hasSums = delay == 0
+				w.start(b)
+				w.pass(time.Second)
+				c.running.summed.Distrust(drivers.Range{End: w.initialSize}) // The primary calls a vote for c.
+				w.pass(delay)
+				w.upgradeNow()
+				w.expectLostBlock()
+				w.writeBadBlock()
+			})
+		})
+	}
+}
+
+func TestUnconfirmedZerosAgainstMarksAreGuess(t *testing.T) {
+	zeros := checksum.Block{State: checksum.Plausible, Expected: checksum.None}
+	marked := checksum.Block{State: checksum.Damaged, Actual: 1, Expected: checksum.None}
+	if got := vote([]checksum.Block{marked, zeros, marked}, true); !got.isGuess {
+		t.Errorf("vote() = %+v, so nothing is reported", got)
+	}
 }
 
 func TestFailedSyncOfRepairEjectsMirror(t *testing.T) {

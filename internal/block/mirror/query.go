@@ -19,7 +19,7 @@ import (
 const (
 	kindCheck     kind = 24 // describes each block of a range; the payload names a snapshot, or is empty
 	kindFind      kind = 25 // returns the blocks with given sums from any version; a likely snapshot follows the sums
-	kindUncertain kind = 26 // returns 1 or sumsAreNew, and the ranges whose sums are uncertain
+	kindUncertain kind = 26 // returns 1 or hasAllMarks, and the ranges whose sums are uncertain
 	kindHole      kind = 27 // returns the hole at the start of a range, which may be empty
 	kindRepair    kind = 28 // no answer: good data for damaged blocks
 	kindConfirm   kind = 29 // no answer: replaces the uncertain sums of a range; no payload stands for zeros
@@ -28,9 +28,9 @@ const (
 	kindDigest    kind = 18 // returns digestSums of a range; the payload names a snapshot
 )
 
-// sumsAreNew means that the replica may have lost the marks of lost blocks with its earlier sums.
-// Release 0.4.0 neither sends nor reads it.
-const sumsAreNew = 2
+// hasAllMarks means that the replica's sums are not new, so they still mark its lost blocks. Release
+// 0.4.0 neither sends nor reads it.
+const hasAllMarks = 2
 
 // maxQueries limits the queries of one link that are in progress.
 const maxQueries = 16
@@ -136,9 +136,9 @@ func (r *Replica) answerQuery(ctx context.Context, m *message) (payload []byte, 
 		}
 		uncertain, isBuilding := r.data.Uncertain()
 		if isBuilding {
-			return block.EncodeRanges([]byte{sumsAreNew}, uncertain), nil
+			return block.EncodeRanges([]byte{1}, uncertain), nil
 		}
-		return block.EncodeRanges([]byte{1}, uncertain), nil
+		return block.EncodeRanges([]byte{hasAllMarks}, uncertain), nil
 	case kindHole:
 		return block.EncodeRanges(nil, []drivers.Range{leadingHole(ctx, r.data, m.Range)}), nil
 	case kindFind:

@@ -37,6 +37,7 @@ func vote(copies []checksum.Block, wasWritten bool) verdict {
 	if best != checksum.None {
 		return verdict{sum: best}
 	}
+	isAlone := len(copies) == 1
 	copies = slices.DeleteFunc(slices.Clone(copies), func(b checksum.Block) bool { return b.State < checksum.Unknown })
 	if len(copies) == 0 {
 		return verdict{sum: checksum.None}
@@ -49,7 +50,7 @@ func vote(copies []checksum.Block, wasWritten bool) verdict {
 	}
 	// Zeros also match a sum that was never stored, so they prove nothing against another copy.
 	for _, b := range copies {
-		if b.State == checksum.Plausible && (b.Actual != 0 || len(copies) == 1) {
+		if b.State == checksum.Plausible && (b.Actual != 0 || isAlone) {
 			return verdict{sum: b.Actual, isGuess: len(copies) > 1} // It may have dropped a write.
 		}
 	}
