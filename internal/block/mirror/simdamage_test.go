@@ -370,6 +370,11 @@ func (w *world) healDamage() {
 			_ = p.newRequest(first, min(sectorsPerBlock, len(w.versions)-first)).write(w.ctx, false) // It checks its own error.
 		}
 	}
+	for _, n := range w.nodes {
+		if w.sumCacheSize <= pageSize {
+			_, _ = w.inspect(n) // This evicts the cached sums, which would hide a damaged page from the scrub.
+		}
+	}
 	if step, err := w.scrubOnce(p.primary); err != nil || len(step.Unrepaired) > 0 {
 		w.failf("at rest, a scrub returns %+v, %v", step, err)
 	}

@@ -234,6 +234,14 @@ func (w *world) checkDurableSums(n *node) {
 	w.checkSums("the disk of "+string(n.id), n.data.disk, n.sums.disk, recent)
 }
 
+// inspect describes all blocks of an open replica.
+func (w *world) inspect(n *node) ([]checksum.Block, error) {
+	data := n.running.summed
+	w.mu.Unlock()
+	defer w.mu.Lock()
+	return data.Inspect(w.ctx, make([]byte, blockCount(drivers.Range{End: n.size.Load()})*blockSize), 0)
+}
+
 // checkSumsAtRest checks that every block of every member is verified.
 func (w *world) checkSumsAtRest() {
 	for _, n := range w.nodes {
@@ -243,11 +251,8 @@ func (w *world) checkSumsAtRest() {
 		if !w.hasSums || w.ctx.Err() != nil {
 			continue
 		}
-		replica := n.running.replica
-		w.mu.Unlock()
-		blocks, err := replica.data.Inspect(w.ctx, make([]byte, blockCount(drivers.Range{End: n.size.Load()})*blockSize), 0)
-		w.mu.Lock()
-		if status := replica.Checksums(); err != nil || status != (ChecksumStatus{IsEnabled: true}) {
+		blocks, err := w.inspect(n)
+		if status := n.running.replica.Checksums(); err != nil || status != (ChecksumStatus{IsEnabled: true}) {
 			w.failf("at rest, the checksums of %s are %+v: %v", n.id, status, err)
 		}
 		for i, b := range blocks {
