@@ -184,3 +184,16 @@ func TestScrubOfIdleVolumeRepairsForgedMark(t *testing.T) {
 		}
 	})
 }
+
+func TestScrubDoesNotSpreadSoleCopyWithoutSum(t *testing.T) {
+	inSummedWorld(t, 2, func(t *testing.T, w *world, a, _, _ *node) {
+		w.flip(w.nodes...)
+		a.running.summed.Distrust(drivers.Range{End: w.initialSize})
+		if got := w.mustScrub(); len(got.Repaired) > 0 || len(got.Unrepaired) != 1 {
+			t.Errorf("the scrub returns %+v", got)
+		}
+		w.expectLostBlock()
+		w.writeBadBlock()
+		w.pass(time.Minute)
+	})
+}

@@ -330,7 +330,7 @@ func (s *scrub) repair(blocks []int, hashes [][]blockHash, source, target int) (
 	for _, block := range blocks {
 		isVerified[block] = int64(len(data)) == r.Len() && hashBlock(bytesOf(s.span(block))) == hashes[block][source]
 	}
-	isRefuted, err := s.findRefuted(s.voters[source], data, r)
+	isRefuted, err := s.findRefuted(s.voters[source], data, r, hashes)
 	if err != nil {
 		return 0, nil, err
 	}
@@ -385,20 +385,29 @@ func (s *scrub) markDamaged(blocks []int) {
 	}
 }
 
-// findRefuted returns the blocks of a mirror's data that contradict the primary's sums, and that the
-// mirror's sums do not verify. A mirror whose sums are uncertain cannot notice its own damage.
-func (s *scrub) findRefuted(source *link, data []byte, r drivers.Range) (map[int]bool, error) {
-	if source == nil || int64(len(data)) != r.Len() {
+// findRefuted returns the blocks of a source's data that its own sums do not verify, and that either
+// contradict the primary's sums or have no support at all. A replica whose sums are uncertain cannot
+// notice its own damage.
+func (s *scrub) findRefuted(source *link, data []byte, r drivers.Range, hashes [][]blockHash) (map[int]bool, error) {
+	if !s.p.r.data.HasSums() || int64(len(data)) != r.Len() {
 		return nil, nil
 	}
 	own, err := s.p.r.data.Check(s.p.ctx, data, r.Start)
-	if err != nil || !slices.ContainsFunc(own, func(b checksum.Block) bool { return b.State == checksum.Damaged }) {
-		return nil, err
+	first, isRefuted := s.blockAt(r.Start), make(map[int]bool)
+	for i, b := range own {
+		readable := slices.DeleteFunc(slices.Clone(hashes[first+i]), func(h blockHash) bool { return h == unreadableHash() })
+		if b.State == checksum.Damaged || b.State == checksum.Unknown && len(readable) == 1 {
+			isRefuted[first+i] = true
+		}
+	}
+	if source == nil || len(isRefuted) == 0 {
+		return isRefuted, err
 	}
 	reply, err := source.query(message{kind: kindCheck, Range: checksum.WholeBlocks(r)})
-	theirs, isRefuted := parseBlocks(reply), make(map[int]bool)
-	for i, b := range own {
-		isRefuted[s.blockAt(r.Start)+i] = b.State == checksum.Damaged && (i >= len(theirs) || theirs[i].Expected != b.Actual)
+	for i, theirs := range parseBlocks(reply) {
+		if i < len(own) && theirs.Expected == own[i].Actual {
+			delete(isRefuted, first+i)
+		}
 	}
 	return isRefuted, err
 }
