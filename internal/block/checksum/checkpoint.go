@@ -43,6 +43,9 @@ func (t *table) limitDirtyPages(ctx context.Context) error {
 
 // writePages writes both copies of those pages that are dirty. It does not sync them.
 func (t *table) writePages(ctx context.Context, indexes []int64) error {
+	if err := t.recordGuesses(ctx); err != nil {
+		return err
+	}
 	defer acquire(t.writing)()
 	var (
 		written  block.Ranges
@@ -51,7 +54,8 @@ func (t *table) writePages(ctx context.Context, indexes []int64) error {
 	)
 	for _, index := range slices.Sorted(slices.Values(indexes)) {
 		t.mu.Lock()
-		if p := t.dirty[index]; p != nil {
+		// A page with a newer guess was read again meanwhile, so the caller's change has been written.
+		if p := t.dirty[index]; p != nil && len(t.unrecorded.Within(t.pageRange(index))) == 0 {
 			written, encoded, versions[index] = block.AppendRange(written, t.pageRange(index)), AppendSums(encoded, p.sums...), p.version
 			encoded = append(encoded, make([]byte, pageSize-len(p.sums)*SumSize)...)
 		}
@@ -120,6 +124,7 @@ func (d *Device) Checkpoint(ctx context.Context, syncData func() error) (uint64,
 	// A sum is stored as certain only after it and its block are durable.
 	t.mu.Lock()
 	t.checkpoint++
+	t.guessed = nil
 	next, dirty, failedSyncs := t.record, slices.Sorted(maps.Keys(t.dirty)), t.failedSyncs
 	isClosed := t.isClosed
 	t.mu.Unlock()
@@ -132,18 +137,47 @@ func (d *Device) Checkpoint(ctx context.Context, syncData func() error) (uint64,
 	if err := t.storePages(ctx, dirty, failedSyncs); err != nil {
 		return 0, err
 	}
-	// One copy is durable while the other is written. Both are synced, because the caller rejects an
-	// older one, and one damaged block must not discard all sums.
-	encoded := next.encode()
-	for i := range int64(copies) {
-		if err := t.writer.Write(ctx, encoded, i*recordSize); err != nil {
-			return 0, fmt.Errorf("write checksums: %w", err)
-		}
-		if err := t.sync(ctx); err != nil {
-			return 0, err
-		}
+	if err := t.updateRecord(ctx, func(r *record) { *r = next }); err != nil {
+		return 0, err
 	}
 	return next.checkpoint, nil
+}
+
+// recordGuesses stores that guessed sums are uncertain, before a page can take them to the disk.
+func (t *table) recordGuesses(ctx context.Context) error {
+	t.mu.Lock()
+	unrecorded := t.unrecorded
+	t.mu.Unlock()
+	if len(unrecorded) == 0 {
+		return nil
+	}
+	if err := t.updateRecord(ctx, func(r *record) { r.uncertain = block.Union(r.uncertain, unrecorded) }); err != nil {
+		return err
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.unrecorded = t.unrecorded.Without(unrecorded)
+	return nil
+}
+
+func (t *table) updateRecord(ctx context.Context, update func(*record)) error {
+	defer acquire(t.recording)()
+	t.mu.Lock()
+	update(&t.stored)
+	t.stored.uncertain = block.Union(t.stored.uncertain, t.guessed)
+	encoded := t.stored.encode()
+	t.mu.Unlock()
+	// One copy is durable while the other is written. Both are synced, because the owner rejects an
+	// older one, and one damaged block must not discard all sums.
+	for i := range int64(copies) {
+		if err := t.writer.Write(ctx, encoded, i*recordSize); err != nil {
+			return fmt.Errorf("write checksums: %w", err)
+		}
+		if err := t.sync(ctx); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // storePages makes pages durable. failedSyncs is the table's count from when they were dirty.

@@ -64,7 +64,7 @@ func (t *table) readPage(ctx context.Context, index int64, uncertain block.Range
 	if len(guessed) > 0 {
 		t.mu.Lock()
 		defer t.mu.Unlock()
-		t.distrust(guessed...)
+		t.distrustGuesses(guessed...)
 	}
 	return sums, needsRewrite, nil
 }

@@ -389,3 +389,29 @@ func TestZerosAreWrittenAgainAfterFailedSync(t *testing.T) {
 		t.Errorf("the block has state %d, want %d", got, Verified)
 	}
 }
+
+func TestUnreadableSumsStayUncertainAfterCrash(t *testing.T) {
+	writeNeighbor := func(f *fixture) {
+		f.file.unreadable = block.Ranges{span(pagesOffset, copies*stripeSize)}
+		f.put(f, 2, 0) // The cache is full, so the page is written.
+		f.file.unreadable = nil
+	}
+	for name, events := range map[string]func(*fixture){
+		"between checkpoints": writeNeighbor,
+		"during a checkpoint": func(f *fixture) {
+			_, err := f.Checkpoint(f.Context(), func() error { writeNeighbor(f); return nil })
+			f.must(err)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := newFixture(t, pageSpan, 1)
+			f.put(f, 1, BlockSize)
+			f.must(errors.Join(f.checkpoint(), f.reopen()))
+			events(f)
+			f.must(f.reopen())
+			if got := f.stateAt(BlockSize); got != Unknown {
+				t.Errorf("the good block has state %d, want %d", got, Unknown)
+			}
+		})
+	}
+}

@@ -22,8 +22,9 @@ type table struct {
 	cache      *Cache
 	logger     *slog.Logger
 	pageSpan   int64
-	// These semaphores are held while the file is written, and while it is synced.
-	writing, syncing chan struct{}
+	// These semaphores are held while pages are written, while the file is synced, and while the record
+	// is replaced.
+	writing, syncing, recording chan struct{}
 
 	mu sync.Mutex // never held during I/O
 	record
@@ -33,6 +34,10 @@ type table struct {
 	unsaved      block.Ranges // their sync has failed, so a hole may hide older sums on the disk
 	failedSyncs  int
 	isClosed     bool
+
+	stored record // the last one that was written
+	// These have the guesses since the last checkpoint began, and those that no durable record has.
+	guessed, unrecorded block.Ranges
 }
 
 type page struct {
@@ -45,9 +50,9 @@ type page struct {
 func newTable(cfg Config, data, file block.Reader, writer block.Device, r record) *table {
 	r.uncertain = r.uncertain.Within(WholeBlocks(drivers.Range{End: data.Size()}))
 	t := &table{
-		data: data, file: file, writer: writer, cache: cfg.Cache, logger: cfg.Logger, record: r,
+		data: data, file: file, writer: writer, cache: cfg.Cache, logger: cfg.Logger, record: r, stored: r,
 		pageSpan: cmp.Or(int64(cfg.SumsPerPage)*BlockSize, pageSpan),
-		writing:  make(chan struct{}, 1), syncing: make(chan struct{}, 1),
+		writing:  make(chan struct{}, 1), syncing: make(chan struct{}, 1), recording: make(chan struct{}, 1),
 		clean: make(map[int64]*page), dirty: make(map[int64]*page), loading: make(map[int64]chan struct{}),
 	}
 	t.cache.add(t)
@@ -96,6 +101,13 @@ func (t *table) distrust(ranges ...drivers.Range) {
 	}
 }
 
+// distrustGuesses is distrust for sums that could not be read. Their blocks have not changed, so
+// after a crash only the record can tell that they are uncertain. t.mu is held.
+func (t *table) distrustGuesses(ranges ...drivers.Range) {
+	t.distrust(ranges...)
+	t.guessed, t.unrecorded = block.Union(t.guessed, ranges), block.Union(t.unrecorded, ranges)
+}
+
 // visit calls f, with t.mu held, for each page of a range of whole blocks.
 func (t *table) visit(ctx context.Context, r drivers.Range, f func(p *page, part drivers.Range)) error {
 	t.mu.Lock()
@@ -134,7 +146,7 @@ func (t *table) load(ctx context.Context, index int64) (*page, error) {
 	case errors.Is(err, errNoCopy) && !errors.Is(err, cairn.ErrNotFound): // A deleted snapshot is no loss.
 		// An error would make these blocks unwritable for as long as the two sectors are bad.
 		t.logger.Error("checksum: a range has lost its checksums", "offset", index*t.pageSpan, "bytes", t.pageSpan, "error", err)
-		t.distrust(t.pageRange(index))
+		t.distrustGuesses(t.pageRange(index))
 		sums = make([]Sum, t.pageSpan/BlockSize)
 		for part := range t.uncertain.Within(t.pageRange(index)).Pieces(BlockSize) {
 			sums[t.slotOf(part.Start)] = None // With 0, a hole in place of data would be plausible.
