@@ -150,11 +150,13 @@ func TestMirrorWithNewSumsDoesNotReviveLostBlock(t *testing.T) {
 	}
 }
 
-func TestUnconfirmedZerosAgainstMarksAreGuess(t *testing.T) {
-	zeros := checksum.Block{State: checksum.Plausible, Expected: checksum.None}
+func TestPlausibleCopyAgainstMarksIsGuess(t *testing.T) {
 	marked := checksum.Block{State: checksum.Damaged, Actual: 1, Expected: checksum.None}
-	if got := vote([]checksum.Block{marked, zeros, marked}, true); !got.isGuess {
-		t.Errorf("vote() = %+v, so nothing is reported", got)
+	for name, sum := range map[string]checksum.Sum{"zeros": 0, "data": 2} {
+		plausible := checksum.Block{State: checksum.Plausible, Actual: sum, Expected: checksum.None}
+		if got := vote([]checksum.Block{marked, plausible, marked}, true); !got.isGuess {
+			t.Errorf("%s: vote() = %+v, so nothing is reported", name, got)
+		}
 	}
 }
 

@@ -51,7 +51,7 @@ func vote(copies []checksum.Block, wasWritten bool) verdict {
 	// Zeros also match a sum that was never stored, so they prove nothing against another copy.
 	for _, b := range copies {
 		if b.State == checksum.Plausible && (b.Actual != 0 || isAlone) {
-			return verdict{sum: b.Actual, isGuess: len(copies) > 1} // It may have dropped a write.
+			return verdict{sum: b.Actual, isGuess: !isAlone} // It may have dropped a write.
 		}
 	}
 	return verdict{sum: copies[0].Actual, isGuess: true, isDisputed: len(copies) > 1}
