@@ -89,7 +89,7 @@ func (t *table) writePages(ctx context.Context, indexes []int64) error {
 }
 
 // sync makes the written pages durable. The kernel reports a lost page only once, so after a
-// failure the cached ones are dirty again, and the others uncertain.
+// failure the cached ones are dirty again, and those that were evicted since are uncertain.
 func (t *table) sync(ctx context.Context) error {
 	defer acquire(t.syncing)()
 	t.mu.Lock()
@@ -105,15 +105,18 @@ func (t *table) sync(ctx context.Context) error {
 	defer t.mu.Unlock()
 	var evicted block.Ranges
 	for part := range block.Union(unsynced, t.unsynced).Pieces(t.pageSpan) {
-		if p := t.lookup(part.Start / t.pageSpan); p != nil {
+		p := t.lookup(part.Start / t.pageSpan)
+		if p != nil {
 			t.markDirty(part.Start/t.pageSpan, p)
-		} else {
+		}
+		if p == nil || p.wasUnsynced {
 			evicted = block.AppendRange(evicted, part)
 		}
 	}
 	t.distrust(evicted...)
 	t.unsaved = block.Union(t.unsaved, evicted)
 	t.failedSyncs++
+	t.losses++
 	return fmt.Errorf("sync checksums: %w", err)
 }
 

@@ -22,6 +22,8 @@ type conflict struct {
 
 func (c conflict) matches(nth int) bool { return c.actual != None && c.actual == c.stored[nth]&^Lost }
 
+func (c conflict) hasMark() bool { return (c.stored[0]|c.stored[1])&Lost != 0 }
+
 // readPage reads both copies of a page. Where they differ, the block decides which sum is right.
 func (t *table) readPage(ctx context.Context, index int64, uncertain block.Ranges) (sums []Sum, needsRewrite bool, err error) {
 	var found [][]Sum
@@ -52,6 +54,7 @@ func (t *table) readPage(ctx context.Context, index int64, uncertain block.Range
 	if needsRewrite || slices.ContainsFunc(conflicts, func(c conflict) bool { return !c.isUncertain }) {
 		t.logger.Warn("checksum: one copy of a page of checksums is damaged; using the other", "offset", index*t.pageSpan)
 	}
+	mayHideMarks := needsRewrite || slices.ContainsFunc(conflicts, conflict.hasMark)
 	dropFalseMarks(conflicts, isPattern)
 	var guessed block.Ranges
 	for _, c := range conflicts {
@@ -61,9 +64,12 @@ func (t *table) readPage(ctx context.Context, index int64, uncertain block.Range
 			guessed = block.AppendRange(guessed, span(c.offset, BlockSize))
 		}
 	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if mayHideMarks {
+		t.hiding = block.Union(t.hiding, block.Ranges{t.pageRange(index)})
+	}
 	if len(guessed) > 0 {
-		t.mu.Lock()
-		defer t.mu.Unlock()
 		t.distrustGuesses(guessed...)
 	}
 	return sums, needsRewrite, nil

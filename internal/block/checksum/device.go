@@ -188,7 +188,7 @@ func (d *Device) SetSums(ctx context.Context, offset int64, sums ...Sum) error {
 func (d *Device) Confirm(ctx context.Context, blocks drivers.Range, sums []Sum) (err error) {
 	t := d.table.Load()
 	t.mu.Lock()
-	uncertain, failedSyncs := t.uncertain.Within(blocks), t.failedSyncs
+	uncertain, losses := t.uncertain.Within(blocks), t.losses
 	t.mu.Unlock()
 	for _, part := range uncertain {
 		if sums == nil {
@@ -202,8 +202,8 @@ func (d *Device) Confirm(ctx context.Context, blocks drivers.Range, sums []Sum) 
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.failedSyncs != failedSyncs {
-		return errConcurrentSync
+	if t.losses != losses {
+		return ErrUncertain
 	}
 	t.uncertain = t.uncertain.Without(uncertain)
 	t.isBuilding = t.isBuilding && len(t.uncertain) > 0

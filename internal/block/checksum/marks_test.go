@@ -59,6 +59,21 @@ func TestOldDataOfLostBlockIsNeverAccepted(t *testing.T) {
 			f.must(f.reopen())
 			f.crash()
 		}, Block{Plausible, newer, None}},
+		"a write while the sums are unreadable, and a crash": {func(f *fixture) {
+			f.file.unreadable = block.Ranges{span(pagesOffset, copies*stripeSize)}
+			f.put(f, 2, 0)
+			f.file.unreadable = nil
+			f.must(f.Flush(f.Context()))
+			f.crash()
+		}, Block{Plausible, newer, None}},
+		"a repair that has reached one copy, a write, and a crash": {func(f *fixture) {
+			f.put(f.disk, 1, 0)
+			f.must(f.file.Write(f.Context(), AppendSums(filled(0)[:0], wanted)[:pageSize], pageOffset(0, 0)))
+			f.must(f.reopen())
+			f.put(f, 2, 0)
+			f.must(f.Flush(f.Context()))
+			f.crash()
+		}, Block{Plausible, newer, None}},
 		"first sums erased":   {func(f *fixture) { f.put(f.file, 0, pageOffset(0, 0)) }, Block{Damaged, 0, None}},
 		"second sums erased":  {func(f *fixture) { f.put(f.file, 0, pageOffset(0, 1)) }, Block{Damaged, 0, None}},
 		"all sums unreadable": {func(f *fixture) { f.file.unreadable = block.Ranges{span(pagesOffset, copies*stripeSize)} }, Block{Unknown, 0, None}},

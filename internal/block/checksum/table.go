@@ -32,7 +32,9 @@ type table struct {
 	loading      map[int64]chan struct{}
 	unsynced     block.Ranges // of the volume; their pages were written since the last sync
 	unsaved      block.Ranges // their sync has failed, so a hole may hide older sums on the disk
+	hiding       block.Ranges // their pages may have marks on the disk that they lack in memory
 	failedSyncs  int
+	losses       int // counts the failed syncs and the unreadable pages
 	isClosed     bool
 
 	stored record // the last one that was written
@@ -45,6 +47,8 @@ type page struct {
 	// isFresh has a bit for each sum that was set since it became uncertain.
 	isFresh [sumsPerPage / 64]uint64
 	version uint64 // counts the changes
+	// wasUnsynced is set if the page was read when the kernel might have lost its last write.
+	wasUnsynced bool
 }
 
 func newTable(cfg Config, data, file block.Reader, writer block.Device, r record) *table {
@@ -134,6 +138,7 @@ func (t *table) load(ctx context.Context, index int64) (*page, error) {
 	}
 	loaded, uncertain := make(chan struct{}), t.uncertain
 	t.loading[index] = loaded
+	wasUnsynced := t.unsynced.Contains(index*t.pageSpan) || len(t.syncing) > 0
 	t.mu.Unlock()
 	t.cache.makeRoom()
 	sums, needsRewrite, err := t.readPage(context.WithoutCancel(ctx), index, uncertain)
@@ -147,6 +152,8 @@ func (t *table) load(ctx context.Context, index int64) (*page, error) {
 		// An error would make these blocks unwritable for as long as the two sectors are bad.
 		t.logger.Error("checksum: a range has lost its checksums", "offset", index*t.pageSpan, "bytes", t.pageSpan, "error", err)
 		t.distrustGuesses(t.pageRange(index))
+		t.hiding = block.Union(t.hiding, block.Ranges{t.pageRange(index)})
+		t.losses++
 		sums = make([]Sum, t.pageSpan/BlockSize)
 		for part := range t.uncertain.Within(t.pageRange(index)).Pieces(BlockSize) {
 			sums[t.slotOf(part.Start)] = None // With 0, a hole in place of data would be plausible.
@@ -154,7 +161,7 @@ func (t *table) load(ctx context.Context, index int64) (*page, error) {
 	case err != nil:
 		return nil, err
 	}
-	p := &page{sums: sums}
+	p := &page{sums: sums, wasUnsynced: wasUnsynced}
 	t.clean[index] = p
 	t.cache.pages.Add(1)
 	if needsRewrite && t.writer != nil {
@@ -177,7 +184,7 @@ func (t *table) isCached(r drivers.Range) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for at := r.Start; at < r.End; at += BlockSize {
-		if p := t.lookup(at / t.pageSpan); p == nil || p.sums[t.slotOf(at)]&Lost != 0 {
+		if p := t.lookup(at / t.pageSpan); p == nil || p.sums[t.slotOf(at)]&Lost != 0 || t.hiding.Contains(at) {
 			return false
 		}
 	}
@@ -203,6 +210,7 @@ const (
 func (t *table) set(ctx context.Context, r drivers.Range, sums []Sum, mode setMode) error {
 	var urgent []int64
 	var cleared []mark
+	var hiding block.Ranges
 	failedSyncs := math.MaxInt
 	err := t.visit(ctx, r, func(p *page, part drivers.Range) {
 		failedSyncs = min(failedSyncs, t.failedSyncs)
@@ -231,6 +239,9 @@ func (t *table) set(ctx context.Context, r drivers.Range, sums []Sum, mode setMo
 			p.sums[slot] = sum
 			p.isFresh[slot/64] |= 1 << (slot % 64)
 		}
+		if t.hiding.Contains(part.Start) {
+			isChanged, flags, hiding = true, Lost, block.AppendRange(hiding, t.pageRange(part.Start/t.pageSpan))
+		}
 		if isChanged {
 			t.markDirty(part.Start/t.pageSpan, p)
 		}
@@ -248,6 +259,9 @@ func (t *table) set(ctx context.Context, r drivers.Range, sums []Sum, mode setMo
 	if err != nil {
 		return errors.Join(err, t.restoreMarks(ctx, cleared))
 	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.hiding = t.hiding.Without(hiding)
 	return nil
 }
 

@@ -1,0 +1,78 @@
+package checksum
+
+import (
+	"errors"
+	"maps"
+	"testing"
+
+	"github.com/cairn-storage/cairn/internal/block"
+)
+
+func TestZerosAreWrittenAgainAfterFailedSync(t *testing.T) {
+	f, first := newFixture(t, 2*pageSpan, 1), span(0, pageSpan)
+	f.put(f, 1, 0)
+	f.must(errors.Join(f.checkpoint(), f.Zero(t.Context(), first, true)))
+	f.put(f, 1, pageSpan) // This evicts the first page.
+	f.failSyncOfSums(f.checkpoint)
+	// A pool that compresses shows the zeros as a hole, although its disk has the old sums.
+	onDisk := f.file.durable
+	for i := range copies {
+		f.must(f.file.Zero(t.Context(), span(pageOffset(0, i), pageSize), true))
+	}
+	f.must(errors.Join(f.Confirm(t.Context(), first, nil), f.checkpoint()))
+	maps.Copy(onDisk, f.file.durable)
+	f.file.cached = onDisk
+	f.must(f.reopen())
+	if got := f.stateAt(0); got != Verified {
+		t.Errorf("the block has state %d, want %d", got, Verified)
+	}
+}
+
+func TestUnreadableSumsStayUncertainAfterCrash(t *testing.T) {
+	writeNeighbor := func(f *fixture) {
+		f.file.unreadable = block.Ranges{span(pagesOffset, copies*stripeSize)}
+		f.put(f, 2, 0) // The cache is full, so the page is written.
+		f.file.unreadable = nil
+	}
+	for name, events := range map[string]func(*fixture){
+		"between checkpoints": writeNeighbor,
+		"during a checkpoint": func(f *fixture) {
+			_, err := f.Checkpoint(f.Context(), func() error { writeNeighbor(f); return nil })
+			f.must(err)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := newFixture(t, pageSpan, 1)
+			f.put(f, 1, BlockSize)
+			f.must(errors.Join(f.checkpoint(), f.reopen()))
+			events(f)
+			f.must(f.reopen())
+			if got := f.stateAt(BlockSize); got != Unknown {
+				t.Errorf("the good block has state %d, want %d", got, Unknown)
+			}
+		})
+	}
+}
+
+func TestPageThatIsReadAgainBeforeItsSyncFailsIsUncertain(t *testing.T) {
+	f := newFixture(t, 2*pageSpan, 1)
+	f.put(f, 1, 0)
+	f.stateAt(pageSpan) // This evicts the first page.
+	f.file.losePower(func() bool { return false })
+	f.stateAt(0)
+	f.failSyncOfSums(f.checkpoint)
+	if got := f.stateAt(0); got != Unknown {
+		t.Errorf("the good block has state %d, want %d", got, Unknown)
+	}
+}
+
+func TestPageThatIsLostDuringConfirmationStaysUncertain(t *testing.T) {
+	f := newFixture(t, pageSpan, 0)
+	f.Distrust(span(0, BlockSize), span(2*BlockSize, BlockSize))
+	f.file.unreadable = block.Ranges{span(pagesOffset, copies*stripeSize)}
+	_ = f.Confirm(t.Context(), span(0, 3*BlockSize), make([]Sum, 3)) // It may fail, or keep the page.
+	f.file.unreadable = nil
+	if got := f.stateAt(0); got == Damaged {
+		t.Error("the good block counts as damaged")
+	}
+}
