@@ -164,8 +164,12 @@ func (c *catchUp) join() (isJoined bool, err error) {
 	if err := p.wait(c.ctx, o); err != nil {
 		return false, err
 	}
-	if p.isRecovering.Load() { // Witnesses must not replace a block that hosts read without them.
+	// Witnesses must not replace a block that hosts read without them, nor one that a member lacks.
+	if p.mayHaveWitnesses() {
 		defer p.resolving.lock(newBarrier().Range)()
+	}
+	if err := c.syncLateCopies(); err != nil {
+		return false, err
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -179,4 +183,15 @@ func (c *catchUp) join() (isJoined bool, err error) {
 	signal(p.r.hasUncertainSums)
 	signal(p.hasWrites) // The mirror needs a settled era, or it would compare all this again.
 	return true, nil
+}
+
+// syncLateCopies waits for the blocks that a vote of witnesses has sent after the flush of the join.
+func (c *catchUp) syncLateCopies() (err error) {
+	c.p.mu.Lock()
+	hasLateCopies := c.hasLateCopies
+	c.p.mu.Unlock()
+	if hasLateCopies {
+		_, err = c.request(&message{kind: kindSync}, patientTimeouts*c.p.r.cfg.Timeout)()
+	}
+	return err
 }

@@ -106,6 +106,7 @@ type link struct {
 	// awaited link. A joined link has all data, so its mirror can be admitted.
 	isLive, isAwaited, isJoined bool
 	isBroken                    bool
+	hasLateCopies               bool // whether it has received a witness's blocks while it was awaited
 	// proposedAt is the newest version of the set for which a change names this mirror as a member.
 	proposedAt       uint64
 	applied, flushed uint64

@@ -412,6 +412,7 @@ func (s *resolution) announceChange(r drivers.Range) error {
 	for _, l := range p.links {
 		if part := (drivers.Range{Start: r.Start, End: min(r.End, l.state.Size)}); l.isLive && part.Len() > 0 {
 			l.enqueue(&message{kind: kindWrite, era: era, Range: part, payload: s.bytesOf(part)})
+			l.hasLateCopies = l.isAwaited
 		}
 	}
 	p.mu.Unlock()

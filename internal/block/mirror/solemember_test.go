@@ -167,3 +167,29 @@ func TestEarlierImageDoesNotReplaceNewerMirror(t *testing.T) {
 		})
 	}
 }
+
+func TestMirrorIsNotAdmittedWithoutBlockOfWitness(t *testing.T) {
+	inSummedWorld(t, 2, func(t *testing.T, w *world, a, b, c *node) {
+		want := w.writeBadBlock()
+		w.kill(a)
+		w.kill(c)
+		w.shutDown(b)
+		for _, n := range []*node{a, c} { // Both have dropped the write, so c catches up without a copy.
+			w.corrupt(n, badSector, 1)
+			w.corrupt(n, badSector+1, 1)
+		}
+		// The vote begins before c joins, and ends after that.
+		c.syncTime, a.fullUntil = 100*time.Millisecond, time.Now().Add(5*time.Second)
+		for _, n := range w.nodes {
+			w.start(n)
+		}
+		w.pass(4 * time.Second)
+		c.hangsUntil = time.Now().Add(4 * time.Second)
+		for !c.isMember && w.awaitChange(w.ctx) {
+			w.logf("c is awaited")
+		}
+		if got := sectors(c.data.disk).block(badBlock); !slices.Equal(got, want) {
+			t.Errorf("the mirror is admitted with %v, want %v", got, want)
+		}
+	})
+}

@@ -40,6 +40,12 @@ func (f *formerMembers) recordWrite(r drivers.Range) {
 	}
 }
 
+func (p *Primary) mayHaveWitnesses() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.isRecovering.Load() || p.members < p.set.MinCopies
+}
+
 // isWitness reports whether a replica that is not a member may vote. p.mu is held.
 func (p *Primary) isWitness(l *link) bool {
 	p.r.mu.Lock()
