@@ -247,6 +247,19 @@ func (p *process) forgetClearedMarks() {
 	}
 }
 
+// noteAdoptedMarks covers the mirrors with new sums that have not yet written the primary's mark.
+func (p *process) noteAdoptedMarks(index int) {
+	for _, n := range p.nodes {
+		if n == p.node || n.running == nil || n.running.replica == nil {
+			continue
+		}
+		sums, at := n.running.summed, int64(index)*blockSize
+		if _, isBuilding := sums.Uncertain(); isBuilding && !sums.IsCached(drivers.Range{Start: at, End: at + blockSize}) {
+			n.mayBeMarked |= 1 << index
+		}
+	}
+}
+
 // goodMember returns a member that has had a good copy of a block for as long as a query can take.
 func (w *world) goodMember(id cairn.SnapshotID, index int) *node {
 	for _, n := range w.nodes {
@@ -337,6 +350,7 @@ func (p *process) checkFinding(f Finding) {
 		case !p.wasDamaged[i] && !p.hasDamage && p.failedAt.IsZero():
 			p.failf("%s finds damage where there is none: %+v", p.id, f)
 		case f.Outcome == Lost:
+			p.noteAdoptedMarks(i)
 			if n := p.goodMember(f.Snapshot, i); n != nil && p.active == p.node && p.revertTo == "" {
 				p.failf("%s reports %+v, but member %s has a good copy of block %d", p.id, f, n.id, i)
 			}
