@@ -120,6 +120,20 @@ func (t *table) sync(ctx context.Context) error {
 	return fmt.Errorf("sync checksums: %w", err)
 }
 
+// detectStalePages makes the sums uncertain whose writeback has failed. Until a sync reports that,
+// a read of their page can return older ones.
+func (t *table) detectStalePages(ctx context.Context) {
+	t.mu.Lock()
+	isSynced := len(t.unsynced) == 0 && len(t.syncing) == 0
+	t.mu.Unlock()
+	if isSynced {
+		return
+	}
+	if err := t.sync(context.WithoutCancel(ctx)); err != nil {
+		t.logger.Warn("checksum: recent checksums may be lost, so they are uncertain", "error", err)
+	}
+}
+
 // Checkpoint makes the sums of all completed changes durable, and returns its number. It calls
 // syncData to flush the data. The device must have sums, and calls must not overlap.
 func (d *Device) Checkpoint(ctx context.Context, syncData func() error) (uint64, error) {

@@ -3,6 +3,7 @@ package checksum
 import (
 	"errors"
 	"maps"
+	"syscall"
 	"testing"
 
 	"github.com/cairn-storage/cairn/internal/block"
@@ -54,15 +55,27 @@ func TestUnreadableSumsStayUncertainAfterCrash(t *testing.T) {
 	}
 }
 
-func TestPageThatIsReadAgainBeforeItsSyncFailsIsUncertain(t *testing.T) {
-	f := newFixture(t, 2*pageSpan, 1)
-	f.put(f, 1, 0)
-	f.stateAt(pageSpan) // This evicts the first page.
-	f.file.losePower(func() bool { return false })
-	f.stateAt(0)
-	f.failSyncOfSums(f.checkpoint)
-	if got := f.stateAt(0); got != Unknown {
-		t.Errorf("the good block has state %d, want %d", got, Unknown)
+func TestPageThatIsReadAfterFailedWritebackIsUncertain(t *testing.T) {
+	for name, next := range map[string]func(*fixture){
+		"a read":       func(*fixture) {},
+		"a checkpoint": func(f *fixture) { f.failSyncOfSums(f.checkpoint) },
+		"a copy of the sums": func(f *fixture) {
+			if sums, err := f.Sums(f.Context(), span(0, BlockSize)); !errors.Is(err, ErrUncertain) {
+				f.Errorf("Sums() = %v, %v", sums, err)
+			}
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := newFixture(t, 2*pageSpan, 1)
+			f.put(f, 1, 0)
+			f.stateAt(pageSpan) // This evicts the first page.
+			f.file.cached, f.file.syncErr = maps.Clone(f.file.durable), syscall.EIO
+			f.stateAt(BlockSize)
+			next(f)
+			if got := f.stateAt(0); got != Unknown {
+				t.Errorf("the good block has state %d, want %d", got, Unknown)
+			}
+		})
 	}
 }
 

@@ -168,12 +168,20 @@ func (r *Reader) compare(ctx context.Context, actual []Sum, offset int64) ([]Blo
 		return blocks, nil
 	}
 	stored := WholeBlocks(drivers.Range{Start: offset, End: min(r.Size(), offset+int64(len(actual))*BlockSize)})
-	if err := t.visit(ctx, stored, func(p *page, part drivers.Range) {
+	mayBeStale := false
+	describe := func(p *page, part drivers.Range) {
 		for at := part.Start; at < part.End; at += BlockSize {
 			i := (at - offset) / BlockSize
 			blocks[i] = newBlock(actual[i], p.sums[t.slotOf(at)], t.isCertain(p, at))
+			mayBeStale = mayBeStale || p.wasUnsynced && blocks[i].State < Unknown
 		}
-	}); err != nil {
+	}
+	err := t.visit(ctx, stored, describe)
+	if err == nil && mayBeStale {
+		t.detectStalePages(ctx)
+		err = t.visit(ctx, stored, describe)
+	}
+	if err != nil {
 		return nil, err
 	}
 	return blocks, nil
@@ -192,6 +200,7 @@ func (r *Reader) Sums(ctx context.Context, blocks drivers.Range) (sums []Sum, er
 	if len(used) > 0 {
 		sums, err = t.get(ctx, blocks)
 	}
+	t.detectStalePages(ctx)
 	// Check last, because an unreadable page makes its sums uncertain.
 	if uncertain, _ := r.Uncertain(); len(uncertain.Within(blocks)) > 0 {
 		return nil, ErrUncertain
