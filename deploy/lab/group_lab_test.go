@@ -71,8 +71,11 @@ type group struct {
 
 func newGroup(t *testing.T) *group {
 	g := &group{lan: newLAN(t, ""), lvm: createLVMPools(t), dirs: map[string]string{"btrfs": createBtrfsPool(t), "dir": t.TempDir()}}
-	// Clients stay quiesced while the storage tools run, which is slow in the lab VM.
-	g.timeoutScale = 30
+	// Clients stay quiesced while the storage tools run, which takes up to 20 s in the lab VM. The
+	// initiator must wait that long too, or its reconnections take the processor from the tools.
+	g.timeoutScale = 60
+	const initiatorConfig = "/etc/iscsi/iscsid.conf"
+	writeFile(t, initiatorConfig, readFile(t, initiatorConfig)+"\nnode.conn[0].timeo.noop_out_timeout = 120\n")
 	startInitiator(t)
 	g.makePrivateMounts("/etc/exports.d", "/srv/cairn")
 	g.createNetwork()
@@ -167,7 +170,7 @@ func (g *group) snapshotAndVerify() {
 	mustSucceed(g.T, local.Await(g.Context(), "a snapshot", func(ctx context.Context) (bool, error) {
 		g.snapshotCount++
 		before = g.writer.written.Load()
-		out, err := g.cluster.Run(ctx, "group", "snapshot", "create", "shop", "--name", fmt.Sprint("at-", g.snapshotCount), "-o", "json")
+		out, err := g.cluster.Run(ctx, "group", "snapshot", "create", "shop", "--name", fmt.Sprint("at-", g.snapshotCount), "--timeout", "5m", "-o", "json")
 		if err == nil {
 			return true, protojson.UnmarshalOptions{DiscardUnknown: true}.Unmarshal(out, &snapshot)
 		}
