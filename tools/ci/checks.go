@@ -142,7 +142,7 @@ func packageSuites(dir string, p *goPackage) (all []suite) {
 		add(check{name: "sweep/" + dir, args: []string{"sweep", "SWEPT=./" + dir}}, nil)
 	}
 	if p.hasLabTests {
-		add(check{name: "lab/" + dir, args: []string{"lab-test", "PKG=./" + dir}, prepare: "lab", retry: retryAll}, lab)
+		add(check{name: "lab/" + dir, args: []string{"lab-test", "PKG=./" + dir}, prepare: "lab", retry: retryUnpassed}, lab)
 	}
 	if p.hasLabSweeps {
 		add(check{name: "lab-sweep/" + dir, args: []string{"lab-sweep", "PKG=./" + dir}, prepare: "lab", retry: retryAll}, lab)
