@@ -208,17 +208,31 @@ func blockBits(first, count int) (bits uint64) {
 	return bits
 }
 
+// storedSums returns both copies of a block's sum, and the page of the first.
+func (w *world) storedSums(sums sumPages, index int) (one, other checksum.Sum, page int) {
+	perPage := cmp.Or(w.sumsPerPage, pageSize/checksum.SumSize)
+	parse := func(page string) checksum.Sum {
+		var sum [checksum.SumSize]byte
+		copy(sum[:], page[min(len(page), index%perPage*checksum.SumSize):])
+		return checksum.Sum(binary.BigEndian.Uint32(sum[:]))
+	}
+	page = firstSumPage + index/perPage
+	return parse(sums[page]), parse(sums[page+sumStripePages]), page
+}
+
+// noteUnreadableSums permits the loss of blocks whose other copy of the sum is damaged.
+func (p *process) noteUnreadableSums(page int) {
+	for i := 0; p.hasDamage && i*sectorsPerBlock < len(p.data.cache); i++ {
+		if one, other, first := p.storedSums(p.sums.cache, i); one != other && page == first+(1-p.index%2)*sumStripePages {
+			p.wasDamaged[i], p.wasLost[i] = true, true
+		}
+	}
+}
+
 // findMarks returns a bit for each block that the sums mark as lost, or whose sum no data can decide.
 func (w *world) findMarks(sums sumPages, data sectors) (bits uint64) {
-	perPage := cmp.Or(w.sumsPerPage, pageSize/checksum.SumSize)
 	for i := 0; i < maxSimulatedSize/blockSize && len(sums) > 0; i++ {
-		stored := func(firstPage int) checksum.Sum {
-			var sum [checksum.SumSize]byte
-			page := sums[firstPage+i/perPage]
-			copy(sum[:], page[min(len(page), i%perPage*checksum.SumSize):])
-			return checksum.Sum(binary.BigEndian.Uint32(sum[:]))
-		}
-		one, other := stored(firstSumPage), stored(firstSumPage+sumStripePages)
+		one, other, _ := w.storedSums(sums, i)
 		if (one|other)&checksum.Lost != 0 || one != other && slices.ContainsFunc(data.block(i), isDamaged) {
 			bits |= 1 << i
 		}

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"errors"
 	"log/slog"
 	"slices"
 	"syscall"
@@ -60,7 +61,12 @@ func (s simSums) Grow(_ context.Context, size int64) error {
 }
 
 func (s simSums) Read(ctx context.Context, p []byte, offset int64) error {
-	return s.access(func() error { return sumPages(s.sums.cache).Read(ctx, p, offset) })
+	err := s.access(func() error { return sumPages(s.sums.cache).Read(ctx, p, offset) })
+	if errors.Is(err, syscall.EIO) {
+		defer s.lock()()
+		s.noteUnreadableSums(int(offset / pageSize))
+	}
+	return err
 }
 
 func (s simSums) Extents(ctx context.Context, r drivers.Range) (data []drivers.Range, err error) {
