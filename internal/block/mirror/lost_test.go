@@ -199,3 +199,18 @@ func TestScrubDoesNotSpreadSoleCopyWithoutSum(t *testing.T) {
 		w.pass(time.Minute)
 	})
 }
+
+func TestLostMetadataDoesNotReviveLostBlock(t *testing.T) {
+	inSummedWorld(t, 2, func(_ *testing.T, w *world, _, _, _ *node) {
+		for _, n := range w.nodes {
+			w.loseBadBlock(n)
+		}
+		w.restartAll((*world).cutPower, func() {
+			for _, n := range w.nodes {
+				n.metadata = medium[[headerSize]byte]{}
+			}
+		})
+		w.expectLostBlock()
+		w.writeBadBlock()
+	})
+}

@@ -151,7 +151,11 @@ func Open(cfg Config) (*Replica, error) {
 		return nil, err
 	}
 	r.stamps.perPage = cfg.stampsPerPage
-	if err := r.assessStorage(); err != nil {
+	hasLostHeader := r.header.IsUntracked && r.header.Checkpoint == 0
+	if err = r.assessStorage(); err == nil && hasLostHeader {
+		err = r.adoptSums(context.Background())
+	}
+	if err != nil {
 		r.data.Release()
 		return nil, err
 	}

@@ -81,6 +81,9 @@ func (s simSums) Write(_ context.Context, p []byte, offset int64) error {
 			page = bytes.TrimSuffix(page, make([]byte, pageSize-128)) // This is much faster.
 			s.sums.write(int(offset/pageSize)+i, string(bytes.TrimRight(page, "\x00")))
 		}
+		if s.summed == nil {
+			return nil
+		}
 		if _, isBuilding := s.summed.Uncertain(); isBuilding { // It adopts the primary's marks.
 			s.mayBeMarked |= s.findMarks(s.sums.cache, nil)
 		}

@@ -62,7 +62,27 @@ func (r *Replica) openSums(ctx context.Context) error {
 	if err := r.sums.DropCache(); err != nil {
 		return fmt.Errorf("drop the cached checksums: %w", err)
 	}
-	return r.data.Load(ctx, r.sums, r.header.Checkpoint)
+	return r.data.Load(ctx, r.sums, max(1, r.header.Checkpoint))
+}
+
+// adoptSums uses the sums of a replica that has lost its metadata. All are uncertain, but new ones
+// would lack the marks, and the data of lost blocks would then be served.
+func (r *Replica) adoptSums(ctx context.Context) error {
+	if r.cfg.Sums == nil || r.cfg.IsRewritten {
+		return nil
+	}
+	if err := r.openSums(ctx); errors.Is(err, checksum.ErrUnusable) {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	r.data.Distrust(drivers.Range{End: r.cfg.Store.Size()})
+	if err := r.stamps.migrate(func() error { return r.updateHeader(func(h *header) { h.Format = checksumFormat }) }); err != nil {
+		return err
+	}
+	// No sum is certain, so this depends on no data. Checksums reports a failure, and a session retries.
+	_ = r.checkpointLocked(ctx, func() error { return nil })
+	return nil
 }
 
 // distrustRecentSums covers the changes that may have reached only one of the data and the sums.
