@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
@@ -74,7 +75,11 @@ func (c *catchUp) repeatSnapshot(id cairn.SnapshotID) error {
 	// An older snapshot may lack acknowledged writes, so the mirror must not become the primary.
 	signal(p.hasChange)
 	var era Era // 0 for a snapshot of an earlier term, which may predate any write
+	isDeleted := false
 	if !p.await(c.ctx, func() bool {
+		if isDeleted = !slices.Contains(p.snapshots, id); isDeleted { // The mirror may stay eligible.
+			return true
+		}
 		if era = p.snapshotEras[id]; c.mirror.missed != nil && era < c.mirror.missed.since {
 			c.mirror.missed = nil
 		}
@@ -83,6 +88,9 @@ func (c *catchUp) repeatSnapshot(id cairn.SnapshotID) error {
 		return !peer.IsEligible
 	}) {
 		return context.Cause(c.ctx)
+	}
+	if isDeleted {
+		return nil
 	}
 	return c.sendSnapshot(id, era)
 }

@@ -338,6 +338,7 @@ func (p *Primary) SetSnapshots(ids []cairn.SnapshotID) {
 		}
 	}
 	p.snapshots, p.snapshotEras = slices.Clone(ids), eras
+	p.wakeWaiters()
 	for _, l := range p.links {
 		if id := l.missingSnapshot(); l.isLive && id != "" {
 			l.failLocked(fmt.Errorf("lacks snapshot %s", id))
@@ -351,6 +352,7 @@ func (p *Primary) ForgetSnapshots(isDeleted func(cairn.SnapshotID) bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.snapshots = slices.DeleteFunc(slices.Clone(p.snapshots), isDeleted)
+	p.wakeWaiters()
 }
 
 // failDisk stops the primary because its own disk has failed. The next term hands over if it can.

@@ -193,3 +193,28 @@ func TestMirrorIsNotAdmittedWithoutBlockOfWitness(t *testing.T) {
 		}
 	})
 }
+
+func TestEligibleMirrorDoesNotWaitForDeletedSnapshot(t *testing.T) {
+	inWorld(t, 3, 8, func(t *testing.T, w *world, a, b, _ *node) {
+		b.fullUntil = time.Now().Add(time.Second)
+		id := w.requestSnapshot()
+		for !b.isEligible && w.awaitChange(w.ctx) {
+			w.logf("b fails to take the snapshot")
+		}
+		w.pass(10 * time.Millisecond)
+		w.onCall = func(n *node) { // The primary's proposals to disqualify b are outdated when they arrive.
+			if n == a {
+				w.commit()
+			}
+		}
+		w.pass(2 * time.Second)
+		w.onCall = nil
+		w.deleteSnapshot(id)
+		a.running.primary.ForgetSnapshots(func(cairn.SnapshotID) bool { return true })
+		w.commit()
+		if !b.isEligible {
+			t.Fatal("the mirror was disqualified")
+		}
+		w.mustRecover()
+	})
+}
