@@ -20,12 +20,15 @@ func (d *Device) overwrite(ctx context.Context, r drivers.Range, apply func() er
 	if err != nil {
 		return err
 	}
+	t.mu.Lock()
+	hasMarks := len(marked) > 0 || len(t.hiding.Within(r)) > 0
+	t.mu.Unlock()
 	for part := range marked.Pieces(t.pageSpan) {
 		if err := d.unmarkGoodBlocks(ctx, part); err != nil {
 			return err
 		}
 	}
-	if err := apply(); err != nil || len(marked) == 0 {
+	if err := apply(); err != nil || !hasMarks {
 		return err
 	}
 	return d.syncData(ctx)

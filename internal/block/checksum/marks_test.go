@@ -63,7 +63,6 @@ func TestOldDataOfLostBlockIsNeverAccepted(t *testing.T) {
 			f.file.unreadable = block.Ranges{span(pagesOffset, copies*stripeSize)}
 			f.put(f, 2, 0)
 			f.file.unreadable = nil
-			f.must(f.Flush(f.Context()))
 			f.crash()
 		}, Block{Plausible, newer, None}},
 		"a repair that has reached one copy, a write, and a crash": {func(f *fixture) {
@@ -71,7 +70,6 @@ func TestOldDataOfLostBlockIsNeverAccepted(t *testing.T) {
 			f.must(f.file.Write(f.Context(), AppendSums(filled(0)[:0], wanted)[:pageSize], pageOffset(0, 0)))
 			f.must(f.reopen())
 			f.put(f, 2, 0)
-			f.must(f.Flush(f.Context()))
 			f.crash()
 		}, Block{Plausible, newer, None}},
 		"first sums erased":   {func(f *fixture) { f.put(f.file, 0, pageOffset(0, 0)) }, Block{Damaged, 0, None}},
