@@ -214,3 +214,22 @@ func TestLostMetadataDoesNotReviveLostBlock(t *testing.T) {
 		w.writeBadBlock()
 	})
 }
+
+func TestLostStampsDoNotReviveOutdatedMark(t *testing.T) {
+	inSummedWorld(t, 2, func(_ *testing.T, w *world, _, _, _ *node) {
+		outdated := map[*node]medium[string]{}
+		for _, n := range w.nodes {
+			w.loseBadBlock(n)
+			outdated[n] = n.sums.image()
+		}
+		want := w.writeBadBlock()
+		w.restartAll((*world).shutDown, func() {
+			for n, sums := range outdated {
+				n.sums = sums
+				clear(n.metadata.cache[1:])
+				clear(n.metadata.disk[1:])
+			}
+		})
+		w.expectBlock(want)
+	})
+}

@@ -151,9 +151,10 @@ func Open(cfg Config) (*Replica, error) {
 		return nil, err
 	}
 	r.stamps.perPage = cfg.stampsPerPage
-	hasLostHeader := r.header.IsUntracked && r.header.Checkpoint == 0
-	if err = r.assessStorage(); err == nil && hasLostHeader {
-		err = r.adoptSums(context.Background())
+	// If only the stamps were lost, the old header still tells whether the sums are current.
+	mayAdopt := r.header.IsUntracked && r.header.Checkpoint == 0 && (h.IsUntracked || h.Checkpoint != 0)
+	if err = r.assessStorage(); err == nil && mayAdopt {
+		err = r.adoptSums(context.Background(), max(1, h.Checkpoint))
 	}
 	if err != nil {
 		r.data.Release()

@@ -39,7 +39,7 @@ func (r *Replica) loadSums(ctx context.Context) error {
 		return nil
 	}
 	if r.cfg.Sums != nil {
-		err = r.openSums(ctx)
+		err = r.openSums(ctx, h.Checkpoint)
 	}
 	switch {
 	case errors.Is(err, checksum.ErrUnusable):
@@ -53,7 +53,7 @@ func (r *Replica) loadSums(ctx context.Context) error {
 	return nil
 }
 
-func (r *Replica) openSums(ctx context.Context) error {
+func (r *Replica) openSums(ctx context.Context, minCheckpoint uint64) error {
 	r.sums = r.cfg.Sums
 	if err := r.growSums(ctx, r.sums, r.cfg.Store.Size()); err != nil {
 		return err
@@ -62,16 +62,16 @@ func (r *Replica) openSums(ctx context.Context) error {
 	if err := r.sums.DropCache(); err != nil {
 		return fmt.Errorf("drop the cached checksums: %w", err)
 	}
-	return r.data.Load(ctx, r.sums, max(1, r.header.Checkpoint))
+	return r.data.Load(ctx, r.sums, minCheckpoint)
 }
 
 // adoptSums uses the sums of a replica that has lost its metadata. All are uncertain, but new ones
 // would lack the marks, and the data of lost blocks would then be served.
-func (r *Replica) adoptSums(ctx context.Context) error {
+func (r *Replica) adoptSums(ctx context.Context, minCheckpoint uint64) error {
 	if r.cfg.Sums == nil || r.cfg.IsRewritten {
 		return nil
 	}
-	if err := r.openSums(ctx); errors.Is(err, checksum.ErrUnusable) {
+	if err := r.openSums(ctx, minCheckpoint); errors.Is(err, checksum.ErrUnusable) {
 		return nil
 	} else if err != nil {
 		return err

@@ -85,7 +85,7 @@ func ReadHistory(ctx context.Context, pool drivers.Pool, owner drivers.Object) (
 }
 
 // DeleteMetadata deletes a replica's metadata and checksums, if it has any. Checksums that a linked
-// clone depends on stay, but no metadata vouches for them.
+// clone depends on stay, but no metadata makes them certain.
 func DeleteMetadata(ctx context.Context, pool drivers.Pool, owner cairn.ReplicaID) error {
 	if err := ignore(DeleteObject(ctx, pool, sumsPrefix+owner), cairn.ErrInUse); err != nil {
 		return fmt.Errorf("checksums: %w", err)
