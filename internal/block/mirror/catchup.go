@@ -174,7 +174,11 @@ func (c *catchUp) join() (isJoined bool, err error) {
 	}
 	// Witnesses must not replace a block that hosts read without them, nor one that a member lacks.
 	if p.mayHaveWitnesses() {
-		defer p.resolving.lock(newBarrier().Range)()
+		unlock, err := p.resolving.lock(c.ctx, newBarrier().Range)
+		if err != nil {
+			return false, err
+		}
+		defer unlock()
 	}
 	if err := c.syncLateCopies(); err != nil {
 		return false, err

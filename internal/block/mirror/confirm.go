@@ -123,7 +123,11 @@ func (p *Primary) confirmHole(members []*link, r drivers.Range) (end int64, err 
 		return r.Start, err
 	}
 	defer p.release(o)
-	defer p.resolving.lock(r)()
+	unlock, err := p.resolving.lock(p.ctx, r)
+	if err != nil {
+		return r.Start, ErrStopped
+	}
+	defer unlock()
 	r = leadingHole(p.ctx, p.r.data, r)
 	for _, a := range p.queryAll(members, message{kind: kindHole, Range: r}) {
 		hole := block.DecodeRanges(a.payload)

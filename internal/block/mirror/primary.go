@@ -238,7 +238,12 @@ func (p *Primary) SnapshotAlone(ctx context.Context, id cairn.SnapshotID) error 
 func (p *Primary) snapshotLocally(id cairn.SnapshotID) error {
 	ctx, cancel := context.WithTimeout(p.ctx, slowTimeouts*p.r.cfg.Timeout)
 	defer cancel()
-	defer p.resolving.lock(newBarrier().Range)()
+	// A repair may be waiting for space that only the caller can free.
+	unlock, err := p.resolving.lock(ctx, newBarrier().Range)
+	if err != nil {
+		return fmt.Errorf("snapshot %s: wait for a repair: %w", id, err)
+	}
+	defer unlock()
 	store := p.r.cfg.Store
 	existing, err := store.Snapshots(ctx)
 	if err != nil {

@@ -1,6 +1,7 @@
 package mirror
 
 import (
+	"context"
 	"sync"
 
 	"github.com/cairn-storage/cairn/drivers"
@@ -12,7 +13,7 @@ type rangeLock struct {
 	holders map[chan struct{}]drivers.Range // each channel is closed at the unlock
 }
 
-func (l *rangeLock) lock(r drivers.Range) (unlock func()) {
+func (l *rangeLock) lock(ctx context.Context, r drivers.Range) (unlock func(), _ error) {
 	var earlier []chan struct{}
 	done := make(chan struct{})
 	l.mu.Lock()
@@ -26,13 +27,19 @@ func (l *rangeLock) lock(r drivers.Range) (unlock func()) {
 	}
 	l.holders[done] = r
 	l.mu.Unlock()
-	for _, other := range earlier {
-		<-other
-	}
-	return func() {
+	unlock = func() {
 		l.mu.Lock()
 		defer l.mu.Unlock()
 		delete(l.holders, done)
 		close(done)
 	}
+	for _, other := range earlier {
+		select {
+		case <-other:
+		case <-ctx.Done():
+			unlock() // Each later caller waits for the earlier holders itself.
+			return nil, context.Cause(ctx)
+		}
+	}
+	return unlock, nil
 }

@@ -119,7 +119,11 @@ type voter struct {
 
 func (s *resolution) run() (err error) {
 	if s.from.id == "" {
-		defer s.p.resolving.lock(s.Range)()
+		unlock, err := s.p.resolving.lock(s.p.ctx, s.Range)
+		if err != nil {
+			return ErrStopped
+		}
+		defer unlock()
 		s.isRecovering = s.p.isRecovering.Load()
 	}
 	if s.own, err = s.from.Inspect(s.p.ctx, s.data, s.Start); err != nil {

@@ -218,3 +218,24 @@ func TestEligibleMirrorDoesNotWaitForDeletedSnapshot(t *testing.T) {
 		w.mustRecover()
 	})
 }
+
+func TestSnapshotDoesNotHangBehindRepairOnFullPool(t *testing.T) {
+	inSummedWorld(t, 2, func(t *testing.T, w *world, a, _, _ *node) {
+		w.writeBadBlock()
+		for _, n := range w.nodes {
+			w.kill(n)
+		}
+		w.flip(a)
+		a.fullUntil = time.Now().Add(3 * time.Minute)
+		for _, n := range w.nodes {
+			w.start(n)
+		}
+		w.pass(5 * time.Second)
+		primary := a.running.primary
+		w.mu.Unlock()
+		err := primary.SnapshotAlone(w.ctx, "backup")
+		if w.mu.Lock(); err == nil || time.Now().After(a.fullUntil) {
+			t.Errorf("the snapshot has waited until there was space, and returns %v", err)
+		}
+	})
+}
