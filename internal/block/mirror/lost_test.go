@@ -87,6 +87,22 @@ func TestLossOfPrimaryDoesNotSpreadWithSums(t *testing.T) {
 	})
 }
 
+// joinAfterVote holds the next read after its vote, while mirrors join and a function runs.
+func (w *world) joinAfterVote(then func(), mirrors ...*node) {
+	const firstCallAfterVote = 3
+	calls := 0
+	w.onCall = func(*node) {
+		if calls++; calls == firstCallAfterVote {
+			w.onCall = nil
+			for _, n := range mirrors {
+				w.start(n)
+			}
+			w.pass(5 * time.Second)
+			then()
+		}
+	}
+}
+
 func TestMirrorThatJoinsAfterVoteSuppliesBlock(t *testing.T) {
 	for name, isInterrupted := range map[string]bool{"connected": false, "interrupted": true} {
 		t.Run(name, func(t *testing.T) {
@@ -96,20 +112,13 @@ func TestMirrorThatJoinsAfterVoteSuppliesBlock(t *testing.T) {
 				w.loseBadBlock(a)
 				w.mustWrite(0, 1) // The page of sums is dirty, so the verdict waits for the disk.
 				w.pass(time.Second)
-				const firstCallAfterVote = 3
-				calls := 0
-				w.onCall = func(*node) {
-					if calls++; calls == firstCallAfterVote {
-						w.onCall = nil
-						w.start(b)
-						w.start(c)
-						if w.pass(5 * time.Second); isInterrupted {
-							b.running.conns[0].closeLocked()
-							c.running.conns[0].closeLocked()
-							w.pass(w.netDelay)
-						}
+				w.joinAfterVote(func() {
+					if isInterrupted {
+						b.running.conns[0].closeLocked()
+						c.running.conns[0].closeLocked()
+						w.pass(w.netDelay)
 					}
-				}
+				}, b, c)
 				if isInterrupted {
 					_, _ = w.readBadBlock() // checkFinding permits a loss only after the ejections.
 					w.mustRecover()
@@ -231,5 +240,23 @@ func TestLostStampsDoNotReviveOutdatedMark(t *testing.T) {
 			}
 		})
 		w.expectBlock(want)
+	})
+}
+
+func TestMirrorThatJoinsAfterVoteReplacesGuess(t *testing.T) {
+	inSummedWorld(t, 1, func(t *testing.T, w *world, a, b, c *node) {
+		w.shutDown(b)
+		w.shutDown(c)
+		w.pass(time.Second)
+		w.flip(a)
+		a.running.summed.Distrust(drivers.Range{Start: badBlock * blockSize, End: (badBlock + 1) * blockSize})
+		w.corrupt(a, badSector+sectorsPerBlock, flippedBit) // The search for this block delays the verdicts.
+		w.joinAfterVote(func() {}, b, c)
+		r := w.newBlockRequest(badBlock, 2)
+		r.started = 1 // It neither reads from the cache nor skips holes.
+		if err := r.read(w.ctx); err != nil || t.Failed() {
+			t.Fatal(err)
+		}
+		w.expectBlock(sectors{1, 1})
 	})
 }

@@ -117,7 +117,19 @@ type voter struct {
 	blocks []checksum.Block
 }
 
-func (s *resolution) run() (err error) {
+var errNewVoter = fmt.Errorf("a mirror has caught up during a vote: %w", errNoResponse)
+
+// run repeats an outdated vote once, because an error would restart a mirror's catching up.
+func (s *resolution) run() error {
+	initial := *s
+	if err := s.attempt(); !errors.Is(err, errNewVoter) {
+		return err
+	}
+	*s = initial
+	return s.attempt()
+}
+
+func (s *resolution) attempt() (err error) {
 	if s.from.id == "" {
 		unlock, err := s.p.resolving.lock(s.p.ctx, s.Range)
 		if err != nil {
@@ -141,6 +153,11 @@ func (s *resolution) run() (err error) {
 	if lost := s.runs(s.isLost); s.isTakeover && len(lost) > 0 { // A member's own version is as good.
 		return lostBlocks{lost[0].Start: checksum.None}.describe()
 	}
+	// A new mirror shares the primary's plausible blocks, so it must not replace the witnesses for those.
+	isUnsupported := func(i int) bool { return s.verdicts[i].isGuess && s.own[i].State != checksum.Plausible }
+	if len(s.runs(isUnsupported)) > 0 && s.hasNewVoter() {
+		return errNewVoter
+	}
 	// Report a guess before storing it, because a repair that fails halfway may have spread it.
 	_, isBuilding := s.from.Uncertain()
 	hasMembers := len(s.voters) > 0 && !s.hasWitnesses
@@ -153,7 +170,7 @@ func (s *resolution) run() (err error) {
 		return err
 	}
 	if len(s.runs(s.isLost)) > 0 && s.hasNewVoter() {
-		return errNoResponse
+		return errNewVoter
 	}
 	s.reportRuns(Lost, "", s.isLost)
 	for i, own := range s.own {
@@ -255,7 +272,7 @@ func (s *resolution) hasVersion(l *link) bool {
 	return !l.peer.IsAsync && slices.Contains(l.state.Snapshots, s.from.id)
 }
 
-// hasNewVoter reports whether a mirror has caught up since the vote. It may have a block that seems lost.
+// hasNewVoter reports whether a mirror has caught up since the vote. It may know better.
 func (s *resolution) hasNewVoter() bool {
 	s.p.mu.Lock()
 	defer s.p.mu.Unlock()
