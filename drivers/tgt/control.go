@@ -61,21 +61,22 @@ type request struct {
 type errorCode uint32
 
 const (
-	noTarget      errorCode = 4
-	noSession     errorCode = 6
-	noConnection  errorCode = 7
-	bindingExists errorCode = 12
-	noBinding     errorCode = 13
-	noUser        errorCode = 15
-	targetActive  errorCode = 19
-	lunActive     errorCode = 20
+	noTarget       errorCode = 4
+	noSession      errorCode = 6
+	noConnection   errorCode = 7
+	bindingExists  errorCode = 12
+	noBinding      errorCode = 13
+	noUser         errorCode = 15
+	invalidRequest errorCode = 17
+	targetActive   errorCode = 19
+	lunActive      errorCode = 20
 )
 
 // Error implements error.
 func (r errorCode) Error() string {
 	if text := map[errorCode]string{
 		noTarget: "no such target", noSession: "no such session", noConnection: "no such connection", noUser: "no such account",
-		targetActive: "the target has sessions", lunActive: "the disk has requests in progress", 17: "invalid request, or the disk cannot be opened",
+		targetActive: "the target has sessions", lunActive: "the disk has requests in progress", invalidRequest: "invalid request, or the disk cannot be opened",
 	}[r]; text != "" {
 		return "tgtd: " + text
 	}

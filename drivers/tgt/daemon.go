@@ -62,38 +62,6 @@ func pollUntil(ctx context.Context, what string, done func() (bool, error)) erro
 	}
 }
 
-// waitForPortals waits until tgtd responds, and checks that it listens on the configured addresses.
-// tgtd silently skips an address that is in use, and falls back to all addresses of the machine.
-func (d *daemon) waitForPortals(ctx context.Context) error {
-	var output string
-	err := pollUntil(ctx, "has not started", func() (bool, error) {
-		var err error
-		output, err = d.control.call(ctx, request{Mode: modePortal, Op: opShow}, "")
-		// Keep polling after an error, because tgtd creates its control socket only when it is
-		// ready.
-		return err == nil, nil
-	})
-	if err != nil {
-		return err
-	}
-	have := make(map[netip.AddrPort]bool)
-	for line := range strings.Lines(output) {
-		text, ok := strings.CutPrefix(strings.TrimSpace(line), "Portal: ")
-		text, _, _ = strings.Cut(text, ",")
-		at, err := netip.ParseAddrPort(text)
-		if !ok || err != nil {
-			return fmt.Errorf("tgtd: portal %q: not understood: %w", line, cairn.ErrCorrupt)
-		}
-		have[at] = true
-	}
-	for _, at := range d.listen {
-		if !have[at] {
-			return fmt.Errorf("tgtd cannot listen on %s: another server, such as the tgt of the distribution, uses it, or this machine does not have the address: %w", at, cairn.ErrInUse)
-		}
-	}
-	return nil
-}
-
 // hasTarget reports whether creation of the named target has been attempted in this process.
 func (d *daemon) hasTarget(name string) bool {
 	d.mu.Lock()

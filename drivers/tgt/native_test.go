@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -130,6 +131,36 @@ func TestNativeTgtdRestartRestoresTargets(t *testing.T) {
 	}
 	if ok, err := h.Read(ctx, 1, 'a'); !ok || err != nil {
 		t.Errorf("data written before the restart is intact: %t, %v", ok, err)
+	}
+}
+
+// TestNativeEveryLoginGetsResponse checks that a tgtd without volumes closes no connection before
+// its login, from the moment at which it listens.
+func TestNativeEveryLoginGetsResponse(t *testing.T) {
+	requirePrograms(t, "tgtd")
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
+	defer cancel()
+	e, server := newExporter(t, allowAllGuard{})
+	spec := newVolumeSpec(t)
+	expectRejection := func(when, target string) {
+		at := cairn.ExportLocation{URL: "iscsi://" + server.config.Listen[0].String() + "/" + target}
+		var err error = syscall.ECONNREFUSED
+		for errors.Is(err, syscall.ECONNREFUSED) && ctx.Err() == nil {
+			_, err = iscsitest.Authenticate(t, at, spec.Rules[0])
+		}
+		if err == nil || !strings.Contains(err.Error(), "status 0203") {
+			t.Errorf("login to %s %s: %v, want the status for a missing target", target, when, err)
+		}
+	}
+	var host sync.WaitGroup
+	host.Go(func() { expectRejection("while tgtd starts", iscsi.Prefix+"other") })
+	_, err := e.Export(ctx, spec)
+	host.Wait()
+	if err := errors.Join(err, e.Unexport(ctx, spec.ID)); err != nil {
+		t.Fatal(err)
+	}
+	for _, target := range []string{iscsi.TargetsOf(spec.Share)[0], iscsi.Prefix + "placeholder"} {
+		expectRejection("after the last volume has left", target)
 	}
 }
 

@@ -239,13 +239,9 @@ func (s *Server) runProcess(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	s.updateState(func() { s.logTail = nil })
-	var portals []string
-	for _, at := range s.config.Listen {
-		portals = append(portals, "portal="+at.String())
-	}
 	socket, log := filepath.Join(s.config.StateDir, "control"), &tool.Lines{Each: s.handleLogLine}
 	process, err := tool.Start(tool.Spec{
-		Name: s.config.Binary, Args: []string{"-f", "-C", controlPort, "--iscsi", strings.Join(portals, ",")}, Env: []string{"TGT_IPC_SOCKET=" + socket},
+		Name: s.config.Binary, Args: []string{"-f", "-C", controlPort, "--iscsi", "portal=" + startPortal}, Env: []string{"TGT_IPC_SOCKET=" + socket},
 		Stdout: log, Stderr: log, OwnGroup: true,
 	})
 	if err != nil {
@@ -299,7 +295,7 @@ func (s *Server) monitorProcess(ctx context.Context, process *tool.Process, d *d
 func (s *Server) restoreTargets(ctx context.Context, d *daemon) error {
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
-	if err := d.waitForPortals(ctx); err != nil {
+	if err := d.openPortals(ctx); err != nil {
 		return err
 	}
 	for {
