@@ -9,6 +9,7 @@ import (
 	"github.com/cairn-storage/cairn/barrier"
 	"github.com/cairn-storage/cairn/cluster"
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/fsm"
 )
 
 // barrierStorage adapts this node's replicas to barrier.Storage, so that they can be snapshotted at
@@ -31,9 +32,25 @@ func newSnapshotBarrier(member *cluster.Node, visitor *replica.Locker) (*barrier
 	coordinator := &barrier.Coordinator{Self: id.Node, Storage: barrierStorage{visitor}, Conn: member.ReadyConn, Patience: id.Patience}
 	return coordinator, &barrier.Server{Storage: barrierStorage{visitor}, Patience: id.Patience, Admit: func(ctx context.Context) error {
 		caller, err := cluster.Caller(ctx)
-		if err == nil && member.View().Node(caller) == nil {
-			err = fmt.Errorf("node %s: is not a node of the cluster: %w", caller, cairn.ErrDenied)
+		if err != nil {
+			return err
 		}
-		return err
+		return checkIsNode(ctx, caller, member.View(), member.ReadView)
 	}}
+}
+
+// checkIsNode rejects a caller only by the current state, because a node that has just started may
+// not have applied its log yet.
+func checkIsNode(ctx context.Context, caller cairn.NodeID, local *fsm.View, readCurrent func(context.Context) (*fsm.View, error)) error {
+	if local.Node(caller) != nil {
+		return nil
+	}
+	current, err := readCurrent(ctx)
+	if err != nil {
+		return fmt.Errorf("membership of node %s: %w", caller, err)
+	}
+	if current.Node(caller) == nil {
+		return fmt.Errorf("node %s: is not a node of the cluster: %w", caller, cairn.ErrDenied)
+	}
+	return nil
 }
