@@ -47,7 +47,12 @@ func TestUnreadableSumsStayUncertainAfterCrash(t *testing.T) {
 			f.put(f, 1, BlockSize)
 			f.must(errors.Join(f.checkpoint(), f.reopen()))
 			events(f)
-			f.must(f.reopen())
+			for at, sector := range f.file.cached {
+				if at >= pagesOffset { // The pages reach the disk, but a record only if it was synced.
+					f.file.durable[at] = sector
+				}
+			}
+			f.crash()
 			if got := f.stateAt(BlockSize); got != Unknown {
 				t.Errorf("the good block has state %d, want %d", got, Unknown)
 			}
