@@ -219,7 +219,7 @@ func remediationAdvice(c cairn.Condition) string {
 	case cairn.LoopWebhook.Reason(), cairn.LoopTraces.Reason():
 		return "check the receiver and its URL in the node's configuration"
 	case cairn.LoopSetting.Reason():
-		return "fix the cause; the node keeps trying, but reads the sections of its file only when it starts: cairn config show --node " + c.Resource.Name
+		return "fix the cause; the node keeps trying, but reads the sections of its file only when it starts; an administrator can see its settings: cairn config show --node " + c.Resource.Name
 	case cairn.LoopDomain.Reason():
 		return "fix the cause, such as the password file of [smb.domain] or the node's clock; the node keeps trying"
 	}
