@@ -10,7 +10,7 @@ import (
 )
 
 const (
-	// startPortal is where tgtd listens until it has a target. No host can reach it. Without any
+	// startPortal is where tgtd listens when it starts. No host can reach it. Without any
 	// portal, tgtd would listen on all addresses.
 	startPortal = "127.0.0.1:0"
 	// placeholderTarget has no disk and admits no host. A tgtd without targets closes each new
