@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"net/netip"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"github.com/cairn-storage/cairn"
@@ -82,6 +83,20 @@ func (c *ISCSIConfig) portals(config Config) ([]netip.AddrPort, error) {
 	return listen, nil
 }
 
+// withPortals adds the portals that no listen address includes. A wildcard covers only its own address
+// family, except that LIO also accepts IPv4 on [::].
+func (c *ISCSIConfig) withPortals(listen, portals []netip.AddrPort) []netip.AddrPort {
+	for _, portal := range portals {
+		if !slices.ContainsFunc(listen, func(at netip.AddrPort) bool {
+			hasFamily := at.Addr().Is4() == portal.Addr().Is4() || at.Addr().Is6() && c.Server == ISCSILIO
+			return at == portal || at.Addr().IsUnspecified() && hasFamily
+		}) {
+			listen = append(listen, portal)
+		}
+	}
+	return listen
+}
+
 // newTargetServer creates the configured iSCSI server. For tgt it also returns a function that
 // checks that no other process listens on the iSCSI port.
 func (c *ISCSIConfig) newTargetServer(ctx context.Context, listen []netip.AddrPort, dataDir string, devices localdisk.Devices, logger *slog.Logger) (iscsi.Server, func() error, error) {
@@ -124,6 +139,7 @@ func (n *Node) openISCSI(ctx context.Context, config Config) (*protocolServer, e
 	if err != nil {
 		return nil, err
 	}
+	listen = c.withPortals(listen, portals)
 	devices := localdisk.Devices{Node: n.member.Identity().Node, Guard: guard, Logger: admission.NewRateLimitedLogger(n.logger, "iscsi")}
 	server, checkListener, err := c.newTargetServer(ctx, listen, config.DataDir, devices, n.logger)
 	if err != nil {

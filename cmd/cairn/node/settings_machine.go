@@ -71,8 +71,8 @@ func (n *Node) checkNFSRoot(protocol cairn.Protocol, config Config) error {
 	return nil
 }
 
-// checkPortal rejects a target that would not listen at the address that hosts get. Unlike the other
-// servers, a target listens only in the address family of its wildcard.
+// checkPortal rejects a wildcard of another address family than the node's. The target would not listen
+// on service addresses in the node's family, and release 0.4.0 not even on the node's own.
 func checkPortal(protocol cairn.Protocol, config Config) error {
 	if protocol != cairn.ProtocolISCSI {
 		return nil
