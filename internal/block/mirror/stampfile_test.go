@@ -53,6 +53,27 @@ func TestStampsSurviveInterruptedMigration(t *testing.T) {
 	}
 }
 
+// cachingFile reads from a page cache that may differ from the disk.
+type cachingFile struct {
+	recordingFile
+	cache memoryFile
+}
+
+func (f *cachingFile) ReadAt(p []byte, offset int64) (int, error) { return f.cache.ReadAt(p, offset) }
+
+func TestStampsSurviveMigrationWithUnsyncedHeader(t *testing.T) {
+	migrated, table := migrateStamps(t)
+	const headerWrite = 2 // It follows both copies of the stamps.
+	file := &cachingFile{cache: memoryFile{migrated.images[headerWrite]}}
+	file.data = migrated.images[headerWrite-1]
+	if _, err := openStampTable(file, defaultRegionSize, 4<<30, &header{Format: checksumFormat, Term: 7}); err != nil {
+		t.Fatal(err)
+	}
+	for _, image := range file.images {
+		expectStamps(t, image, table.all(), nil)
+	}
+}
+
 func TestDamagedStamps(t *testing.T) {
 	for name, damage := range map[string]func(stamps, earlier []byte){
 		"a flipped high bit": func(stamps, _ []byte) { stamps[0] ^= 0x80 },

@@ -87,6 +87,13 @@ func openStampTable(file File, g geometry, size int64, h *header) (t *stampTable
 	if t.durable, t.wasDamaged, err = readStamps(file, h, g.regionCount(max(size, h.Size))); err != nil {
 		return nil, err
 	}
+	// An interrupted migration looks like damage. Its header may be only in the page cache, and the older
+	// one on the disk would take scrambled stamps for plain ones.
+	if t.wasDamaged {
+		if err := writeHeader(file, *h); err != nil {
+			return nil, err
+		}
+	}
 	// An earlier process may have written stamps without syncing them.
 	return t, t.rewrite(h.stampLayout())
 }
