@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/internal/block"
 )
 
@@ -115,6 +116,7 @@ func (t *table) sync(ctx context.Context) error {
 	}
 	t.distrust(evicted...)
 	t.unsaved = block.Union(t.unsaved, evicted)
+	t.stale = block.Union(t.stale, evicted).Within(WholeBlocks(drivers.Range{End: t.data.Size()}))
 	t.failedSyncs++
 	t.losses++
 	return fmt.Errorf("sync checksums: %w", err)

@@ -6,6 +6,7 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/internal/block"
 )
 
@@ -92,5 +93,29 @@ func TestPageThatIsLostDuringConfirmationStaysUncertain(t *testing.T) {
 	f.file.unreadable = nil
 	if got := f.stateAt(0); got == Damaged {
 		t.Error("the good block counts as damaged")
+	}
+}
+
+func TestMatchWithSumThatWasNotStoredProvesNothing(t *testing.T) {
+	for name, loseSum := range map[string]func(*fixture){
+		"failed sync": func(f *fixture) {
+			f.put(f, 1, pageSpan) // This evicts the first page.
+			f.file.syncErr = syscall.EIO
+			f.table.Load().detectStalePages(f.Context())
+		},
+		"new sums": func(f *fixture) {
+			f.Release()
+			f.must(f.Create(f.Context(), f.file, func() []drivers.Range { return block.Ranges{span(0, pageSpan)} }))
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := newFixture(t, 2*pageSpan, 1)
+			f.put(f, 1, 0)
+			loseSum(f)
+			clear(f.disk.cached) // The disk has dropped the write.
+			if got := f.stateAt(0); got != Unknown || f.table.Load().matchesCached(0, 0) {
+				t.Errorf("the zeros are accepted in state %d, want %d", got, Unknown)
+			}
+		})
 	}
 }

@@ -205,7 +205,7 @@ func (d *Device) Confirm(ctx context.Context, blocks drivers.Range, sums []Sum) 
 	if t.losses != losses {
 		return ErrUncertain
 	}
-	t.uncertain = t.uncertain.Without(uncertain)
+	t.uncertain, t.stale = t.uncertain.Without(uncertain), t.stale.Without(uncertain)
 	t.isBuilding = t.isBuilding && len(t.uncertain) > 0
 	return nil
 }

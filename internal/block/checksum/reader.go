@@ -64,6 +64,12 @@ func (r *Reader) IsMislabeled(id cairn.SnapshotID) bool {
 	return t.label != labelOf(id)
 }
 
+// IsMislabeled is like that of Reader, for a snapshot of the sums that no reader has loaded.
+func IsMislabeled(ctx context.Context, file block.Reader, id cairn.SnapshotID) (bool, error) {
+	found, err := readRecord(ctx, file, 1)
+	return err == nil && found.label != labelOf(id), err
+}
+
 // Release discards the cached sums. Later requests fail.
 func (r *Reader) Release() {
 	if t := r.table.Load(); t != nil {
@@ -134,7 +140,9 @@ func (r *Reader) Extents(ctx context.Context, part drivers.Range) ([]drivers.Ran
 		return data, err
 	}
 	summed, err := t.extents(ctx, part)
-	return block.Union(data, summed.Within(part)), err
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return block.Union(data, summed.Within(part), t.stale.Within(part)), err
 }
 
 // Check describes blocks that the caller has read from the start of a block.
@@ -172,7 +180,7 @@ func (r *Reader) compare(ctx context.Context, actual []Sum, offset int64) ([]Blo
 	describe := func(p *page, part drivers.Range) {
 		for at := part.Start; at < part.End; at += BlockSize {
 			i := (at - offset) / BlockSize
-			blocks[i] = newBlock(actual[i], p.sums[t.slotOf(at)], t.isCertain(p, at))
+			blocks[i] = newBlock(actual[i], t.sumToMatch(p, at), t.isCertain(p, at))
 			mayBeStale = mayBeStale || p.wasUnsynced && blocks[i].State < Unknown
 		}
 	}

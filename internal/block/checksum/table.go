@@ -32,6 +32,7 @@ type table struct {
 	loading      map[int64]chan struct{}
 	unsynced     block.Ranges // of the volume; their pages were written since the last sync
 	unsaved      block.Ranges // their sync has failed, so a hole may hide older sums on the disk
+	stale        block.Ranges // their sync has failed, and the uncertain sums may predate any number of writes
 	hiding       block.Ranges // their pages may have marks on the disk that they lack in memory
 	failedSyncs  int
 	losses       int // counts the failed syncs and the unreadable pages
@@ -86,6 +87,17 @@ func (t *table) markDirty(index int64, p *page) {
 func (t *table) isCertain(p *page, offset int64) bool {
 	slot := t.slotOf(offset)
 	return p.isFresh[slot/64]&(1<<(slot%64)) != 0 || !t.uncertain.Contains(offset)
+}
+
+// sumToMatch returns a block's sum, or None if a match would not make the block plausible: a sum that
+// was never stored describes zeros, and a stale one describes a dropped write. t.mu is held.
+func (t *table) sumToMatch(p *page, offset int64) Sum {
+	sum := p.sums[t.slotOf(offset)]
+	isUnset := sum == 0 && t.isBuilding && t.writer != nil
+	if (isUnset || sum&Lost == 0 && t.stale.Contains(offset)) && !t.isCertain(p, offset) {
+		return None
+	}
+	return sum
 }
 
 // distrust makes the sums of the blocks that the ranges touch uncertain. t.mu is held.
@@ -196,7 +208,7 @@ func (t *table) matchesCached(offset int64, sum Sum) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	p := t.lookup(offset / t.pageSpan)
-	return p != nil && p.sums[t.slotOf(offset)] == sum
+	return p != nil && t.sumToMatch(p, offset) == sum
 }
 
 type setMode int

@@ -192,6 +192,9 @@ func Clone(ctx context.Context, pool drivers.Pool, owner drivers.CreateSpec, sou
 	if sourceSize == 0 || err != nil || !canClone {
 		return err
 	}
+	if err := checkLabel(ctx, pool, source, id); err != nil {
+		return err
+	}
 	return rewrite(ctx, pool, owner.ID, func() (bool, error) {
 		spec := sumsSpec(owner.ID, owner.Size, owner.Specs)
 		spec.Size = max(spec.Size, sourceSize)
@@ -202,4 +205,26 @@ func Clone(ctx context.Context, pool drivers.Pool, owner drivers.CreateSpec, sou
 		}
 		return true, nil
 	})
+}
+
+// checkLabel rejects a snapshot whose layers return a later version. Its data and its sums would agree
+// in a clone. Other damage to the sums only leaves the clone without them.
+func checkLabel(ctx context.Context, pool drivers.Pool, owner cairn.ReplicaID, id cairn.SnapshotID) error {
+	layers, ok := pool.(drivers.LayeredPool)
+	if !ok {
+		return nil
+	}
+	isMislabeled := false
+	volume, err := layers.OpenVolumeSnapshot(ctx, sumsPrefix+owner, id)
+	if err == nil {
+		defer volume.Close()
+		isMislabeled, err = checksum.IsMislabeled(ctx, blockfile.PoolSnapshot{VolumeReader: volume}, id)
+	}
+	switch {
+	case isMislabeled:
+		return fmt.Errorf("snapshot %s: is damaged on replica %s; replace that replica: %w", id, owner, cairn.ErrPrecondition)
+	case err != nil && !isDamage(err):
+		return fmt.Errorf("checksums: %w", err)
+	}
+	return nil
 }
