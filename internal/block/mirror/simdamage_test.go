@@ -222,7 +222,7 @@ func (w *world) storedSums(sums sumPages, index int) (one, other checksum.Sum, p
 
 // noteUnreadableSums permits the loss of blocks whose other copy of the sum is damaged.
 func (p *process) noteUnreadableSums(page int) {
-	for i := 0; p.hasDamage && i*sectorsPerBlock < len(p.data.cache); i++ {
+	for i := 0; p.hasDamage && i < maxSimulatedSize/blockSize; i++ {
 		if one, other, first := p.storedSums(p.sums.cache, i); one != other && page == first+(1-p.index%2)*sumStripePages {
 			p.wasDamaged[i], p.wasLost[i] = true, true
 		}
@@ -243,7 +243,7 @@ func (w *world) findMarks(sums sumPages, data sectors) (bits uint64) {
 // findForgedMarks is findMarks after damage to the sums. It counts those blocks as damaged.
 func (w *world) findForgedMarks(sums sumPages, data sectors) uint64 {
 	bits := w.findMarks(sums, data)
-	for i := 0; i*sectorsPerBlock < len(data); i++ {
+	for i := range maxSimulatedSize / blockSize { // An extension adopts the sums beyond the end.
 		if bits&(1<<i) != 0 {
 			w.wasDamaged[i] = true
 		}
@@ -261,10 +261,10 @@ func (p *process) forgetClearedMarks() {
 	}
 }
 
-// noteAdoptedMarks covers the mirrors with new sums that have not yet written the primary's mark.
+// noteAdoptedMarks covers the replicas with new sums that have not yet written another one's mark.
 func (p *process) noteAdoptedMarks(index int) {
 	for _, n := range p.nodes {
-		if n == p.node || n.running == nil || n.running.replica == nil {
+		if n.running == nil || n.running.replica == nil {
 			continue
 		}
 		sums, at := n.running.summed, int64(index)*blockSize
@@ -394,7 +394,7 @@ func (w *world) healDamage() {
 		return
 	}
 	for i := range w.wasDamaged {
-		if first := i * sectorsPerBlock; w.goodMember("", i) == nil {
+		if first := i * sectorsPerBlock; first < len(w.versions) && w.goodMember("", i) == nil {
 			_ = p.newRequest(first, min(sectorsPerBlock, len(w.versions)-first)).write(w.ctx, false) // It checks its own error.
 		}
 	}
