@@ -8,6 +8,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/internal/block"
 )
 
 // syncTimeouts is the multiple of Config.Timeout for syncing a page cache that is full of copies.
@@ -55,8 +56,10 @@ func (p *Primary) catchUp(l *link) error {
 type catchUp struct {
 	*link
 	settled Era
-	// The mirror can differ from the live volume only in regions with a stamp above since.
+	// The mirror can differ from the live volume only in regions with a stamp above since, and
+	// where the last snapshot may have given it a guess or a lost block.
 	since      Era
+	unverified block.Ranges
 	badSectors int
 }
 
@@ -128,6 +131,7 @@ func (c *catchUp) pass(from *source, size int64, since Era) error {
 	if !isMostlyEqual {
 		ranges = c.mirror.missed.ranges(c.state.Size)
 	}
+	ranges = normalize(append(ranges, c.unverified...), c.state.Size)
 	status := &c.mirror.status
 	status.Compared, status.Total = 0, 0
 	for _, r := range ranges {
@@ -136,8 +140,13 @@ func (c *catchUp) pass(from *source, size int64, since Era) error {
 	// A copy stamps its region, so that an interrupted catch-up compares the region again.
 	era := c.state.Settled + 1
 	p.mu.Unlock()
-	if err := (&comparison{link: c.link, from: from, era: era, timeout: timeout, isMostlyEqual: isMostlyEqual, badSectors: &c.badSectors}).run(ranges); err != nil {
+	compared := &comparison{link: c.link, from: from, era: era, timeout: timeout, isMostlyEqual: isMostlyEqual, badSectors: &c.badSectors}
+	if err := compared.run(ranges); err != nil {
 		return err
+	}
+	if from.id != "" {
+		certain := block.Ranges(ranges).Without(p.needsVotes(from, drivers.Range{End: size}))
+		c.unverified = block.Union(block.Ranges(ranges).Without(certain), compared.resolved)
 	}
 	// Uncertain sums do not keep a mirror out. The primary tries again after the admission.
 	_, _ = c.shareSums(from)

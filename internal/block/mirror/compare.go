@@ -34,6 +34,9 @@ type comparison struct {
 	// badSectors counts the unreadable blocks that were given up. If it is nil, none may be.
 	badSectors *int
 
+	// resolved has the ranges that the source could not verify alone.
+	resolved []drivers.Range
+
 	steps   []func() error // each waits for one request in flight, oldest first
 	data    []byte
 	lost    lostBlocks // the blocks that data lacks
@@ -182,6 +185,7 @@ func (c *comparison) readSource(r drivers.Range) (isHole bool, err error) {
 // too, but can be admitted.
 func (c *comparison) resolveSource(r drivers.Range) (err error) {
 	data := c.data[:blockCount(r)*blockSize]
+	c.resolved = append(c.resolved, r)
 	c.lost, err = c.p.resolve(c.from, data, r.Start)
 	if isBadSector(err) && c.badSectors != nil {
 		// Wait once for each stream, so that a short fault of the disk does not spread to the mirror.

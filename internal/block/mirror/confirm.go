@@ -189,7 +189,11 @@ func (l *link) sendSums(from *source, r drivers.Range, needsMarks bool) (omitted
 		return nil, err
 	}
 	for i, sum := range sums {
-		if at := r.Start + int64(i)*blockSize; sum&^checksum.Lost == checksum.None && !needsMarks {
+		switch at := r.Start + int64(i)*blockSize; {
+		case sum&^checksum.Lost != checksum.None:
+		case needsMarks:
+			sums[i] |= checksum.Lost // Only a mark is certain after a crash.
+		default:
 			omitted = block.AppendRange(omitted, drivers.Range{Start: at, End: at + blockSize})
 		}
 	}

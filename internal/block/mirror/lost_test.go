@@ -260,3 +260,101 @@ func TestMirrorThatJoinsAfterVoteReplacesGuess(t *testing.T) {
 		w.expectBlock(sectors{1, 1})
 	})
 }
+
+func TestLostBlockStaysLostAfterCrashAndFailover(t *testing.T) {
+	inSummedWorld(t, 2, func(_ *testing.T, w *world, a, b, c *node) {
+		w.writeBadBlock()
+		w.flip(w.nodes...)
+		w.expectLostBlock()
+		for _, n := range w.nodes {
+			w.cutPower(n)
+		}
+		w.markDown(a)
+		w.failOver(b)
+		w.start(b)
+		w.start(c)
+		w.pass(10 * time.Second)
+		w.expectLostBlock()
+		w.writeBadBlock()
+		a.isUp = true
+		w.start(a)
+		w.publish()
+	})
+}
+
+func TestLostBlockEjectsNoMirrorWithFullPool(t *testing.T) {
+	inSummedWorld(t, 3, func(t *testing.T, w *world, _, b, _ *node) {
+		w.flip(w.nodes...)
+		b.fullUntil = time.Now().Add(time.Second)
+		w.expectLostBlock()
+		if w.pass(time.Second); w.counts["ejections"] > 0 {
+			t.Error("the mirror was ejected")
+		}
+		w.writeBadBlock()
+	})
+}
+
+func TestPrimaryWithNewSumsDoesNotReviveLostBlock(t *testing.T) {
+	for name, test := range map[string]struct {
+		minCopies             int
+		isSumKnown, isSettled bool
+	}{
+		"eligible replicas know the sum": {minCopies: 2, isSumKnown: true},
+		"eligible replicas have marks":   {minCopies: 2},
+		"former members know the sum":    {minCopies: 1, isSumKnown: true},
+		"members know the sum":           {minCopies: 2, isSumKnown: true, isSettled: true},
+		"members have marks":             {minCopies: 2, isSettled: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inSummedWorld(t, test.minCopies, func(_ *testing.T, w *world, a, _, _ *node) {
+				w.writeBadBlock()
+				for _, n := range w.nodes {
+					if w.flip(n); !test.isSumKnown {
+						w.loseBadBlock(n)
+					}
+				}
+				if w.expectLostBlock(); test.isSettled {
+					w.pass(time.Minute)
+				}
+				w.restartAll((*world).shutDown, func() { a.sums = medium[string]{} })
+				w.expectLostBlock()
+				w.writeBadBlock()
+			})
+		})
+	}
+}
+
+func TestOutdatedMirrorBreaksTie(t *testing.T) {
+	inSummedWorld(t, 2, func(_ *testing.T, w *world, a, _, c *node) {
+		want := w.writeBadBlock()
+		w.kill(c)
+		w.mustWrite(0, 1)
+		w.restartAll((*world).kill, func() { w.flip(a) })
+		w.expectBlock(want)
+		w.expectFindings("a unverified")
+	})
+}
+
+func TestMajorityWithDataOfLostBlockIsGuess(t *testing.T) {
+	unmarked := checksum.Block{State: checksum.Unknown, Actual: 1, Expected: checksum.None}
+	for actual, want := range map[checksum.Sum]bool{1: true, 2: false} {
+		marked := checksum.Block{State: checksum.Damaged, Actual: actual, Expected: checksum.None}
+		if got := vote([]checksum.Block{unmarked, unmarked, marked}, true); got != (verdict{sum: 1, isGuess: want}) {
+			t.Errorf("with a lost copy of sum %d, vote() = %+v", actual, got)
+		}
+	}
+}
+
+func TestNewSumsGetMarkForUnknownSum(t *testing.T) {
+	inSummedWorld(t, 2, func(t *testing.T, w *world, a, b, _ *node) {
+		w.restartAll((*world).shutDown, func() {
+			w.flip(a) // Neither copy of its sum matches.
+			a.sums.corrupt(firstSumPage, flipByte(a.sums.disk[firstSumPage], badBlock*checksum.SumSize+1))
+			b.sums = medium[string]{}
+		})
+		if sum, _, _ := w.storedSums(b.sums.disk, badBlock); sum != checksum.None|checksum.Lost {
+			t.Errorf("the mirror's disk has the sum %x, so a crash would make its copy plausible", sum)
+		}
+		w.expectBlock(sectors{1, 1})
+	})
+}

@@ -23,7 +23,7 @@ const (
 	kindHole      kind = 27 // returns the hole at the start of a range, which may be empty
 	kindRepair    kind = 28 // no answer: good data for damaged blocks
 	kindConfirm   kind = 29 // no answer: replaces the uncertain sums of a range; no payload stands for zeros
-	kindLost      kind = 30 // no answer: the sums of blocks that cannot be copied, stamped like a copy
+	kindLost      kind = 30 // no answer: marks blocks as lost; with an era, it replaces a copy and is stamped
 	kindExtents   kind = 19 // returns a byte, and the parts of a range with data; the payload names a snapshot
 	kindDigest    kind = 18 // returns digestSums of a range; the payload names a snapshot
 )
@@ -231,6 +231,8 @@ func (f *follower) applyVerdict(ctx context.Context, m *message) error {
 	switch {
 	case m.kind == kindRepair:
 		f.reportRepair(m.Range, f.data.Repair(ctx, m.payload, m.Start))
+	case m.kind == kindLost && m.era == 0:
+		f.markDamage(ctx, m)
 	case m.kind == kindLost && !f.data.HasSums():
 		return errors.New("has no checksums, so it cannot record that blocks are lost")
 	case m.kind == kindLost:
@@ -244,4 +246,15 @@ func (f *follower) applyVerdict(ctx context.Context, m *message) error {
 		}
 	}
 	return nil
+}
+
+// markDamage marks blocks that all members have lost. A failure leaves the replica no worse than
+// before, so it stays a member. A replica without sums gets the marks with its first ones.
+func (f *follower) markDamage(ctx context.Context, m *message) {
+	if !f.data.HasSums() {
+		return
+	}
+	if err := f.data.SetSums(ctx, m.Start, checksum.ParseSums(m.payload)...); err != nil {
+		f.logDamage("mirror: cannot store the marks of lost blocks; they stay in memory", "error", err)
+	}
 }

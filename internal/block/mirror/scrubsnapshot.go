@@ -41,7 +41,7 @@ type snapshotReply struct {
 	Failure string
 	// Next is the first offset that may need to be read.
 	Next int64
-	// IsUncertain is set if sums are missing, so that only the Digests of the pieces show damage.
+	// IsUncertain is set if sums are missing, and a primary of release 0.4.0 compares the Digests only then.
 	IsUncertain bool
 	Digests     [piecesPerWindow]uint64
 	Damaged     block.Ranges
@@ -113,7 +113,7 @@ func (s *snapshotStep) scrubWindow(start int64) error {
 		isDifferent := slices.ContainsFunc(replies, func(r snapshotReply) bool { return r.Digests[n] != replies[0].Digests[n] })
 		var suspects []*link
 		for i, reply := range replies {
-			if len(reply.Damaged.Within(piece)) > 0 || reply.IsUncertain && isDifferent {
+			if len(reply.Damaged.Within(piece)) > 0 || isDifferent {
 				suspects = append(suspects, s.voters[i])
 			}
 		}
@@ -158,7 +158,7 @@ func (s *snapshotStep) repairPiece(piece drivers.Range, suspects []*link) error 
 
 // readGood fills data, and returns the blocks that have no copy that is known to be good.
 func (s *snapshotStep) readGood(r drivers.Range, data []byte) (lost block.Ranges, err error) {
-	found := &resolution{p: s.p, from: s.from, Range: r, data: data, lost: make(lostBlocks)}
+	found := &resolution{p: s.p, from: s.from, Range: r, data: data, lost: make(lostBlocks), doubtsSums: true}
 	if err := found.run(); err != nil && (!errors.Is(err, cairn.ErrCorrupt) || found.verdicts == nil) {
 		return nil, err
 	}

@@ -29,8 +29,12 @@ func (p *Primary) needsVotes(from *source, r drivers.Range) block.Ranges {
 // Extents includes the unverified holes in which a voter has data. It leaves a voter's failure to
 // the read that follows.
 func (s snapshotReader) Extents(ctx context.Context, r drivers.Range) ([]drivers.Range, error) {
+	return s.extentsWithVotes(ctx, r, s.p.needsVotes(s.source, r))
+}
+
+func (s snapshotReader) extentsWithVotes(ctx context.Context, r drivers.Range, unverified block.Ranges) ([]drivers.Range, error) {
 	data, err := s.source.Extents(ctx, r)
-	holes := s.p.needsVotes(s.source, r).Without(data)
+	holes := unverified.Without(data)
 	if err != nil || len(holes) == 0 {
 		return data, err
 	}
@@ -68,11 +72,14 @@ func (p *Primary) CheckRevert(ctx context.Context, id cairn.SnapshotID) error {
 		return err
 	}
 	defer from.Close()
+	if from.IsMislabeled(id) {
+		return errors.New("the primary's copy of the snapshot is damaged; promote another replica first")
+	}
 	for window := range (block.Ranges{checksum.WholeBlocks(drivers.Range{End: from.Size()})}).Pieces(sumsWindow) {
 		if p.hasAgreedSums(ctx, from, window) {
 			continue
 		}
-		data, err := snapshotReader{from, p}.Extents(ctx, window)
+		data, err := snapshotReader{from, p}.extentsWithVotes(ctx, window, block.Ranges{window})
 		if err != nil {
 			return err
 		}
@@ -90,7 +97,7 @@ func (p *Primary) CheckRevert(ctx context.Context, id cairn.SnapshotID) error {
 
 // digestSums returns a hash of the sums of whole blocks, or nil if any is in doubt or unreadable.
 func digestSums(ctx context.Context, from *source, r drivers.Range) []byte {
-	if r.End > checksum.WholeBlocks(drivers.Range{End: from.Size()}).End || from.IsMislabeled(from.id) {
+	if r.End > checksum.WholeBlocks(drivers.Range{End: from.Size()}).End {
 		return nil
 	}
 	sums, err := from.Sums(ctx, r)
@@ -120,16 +127,13 @@ func (p *Primary) checkNotOutvoted(ctx context.Context, from *source, r drivers.
 		return err
 	}
 	defer p.release(o)
-	s := &resolution{p: p, from: from, Range: r, data: make([]byte, r.Len()), lost: make(lostBlocks)}
+	s := &resolution{p: p, from: from, Range: r, data: make([]byte, r.Len()), lost: make(lostBlocks), doubtsSums: true}
 	if err := s.run(); err != nil && (!errors.Is(err, cairn.ErrCorrupt) || s.verdicts == nil) {
 		return err
 	}
 	// Wrong data with the right sum is harmless, because it is repaired after the revert.
 	if bad := s.runs(func(i int) bool {
-		if s.isLost(i) {
-			return s.own[i].State == checksum.Damaged && from.IsMislabeled(from.id)
-		}
-		return s.own[i].Expected != s.verdicts[i].sum && (s.isReplaced(i) || s.own[i].State == checksum.Damaged)
+		return !s.isLost(i) && s.own[i].Expected != s.verdicts[i].sum && (s.isReplaced(i) || s.own[i].State == checksum.Damaged)
 	}); len(bad) > 0 {
 		return fmt.Errorf("bytes %d-%d: are damaged in the primary's copy; promote another replica first", bad[0].Start, bad[0].End-1)
 	}

@@ -2,11 +2,13 @@ package mirror
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
 )
 
@@ -54,22 +56,76 @@ func TestSnapshotWithoutCertainSumsIsVerifiedByVote(t *testing.T) {
 	}
 }
 
-func TestRevertRejectsSumsOfAnotherVersion(t *testing.T) {
-	inSummedWorld(t, 2, func(t *testing.T, w *world, a, b, _ *node) {
-		older := w.requestSnapshot()
+// replaceByLiveVolume makes a node's snapshot return the live sums, and optionally their label and data.
+func (w *world) replaceByLiveVolume(n *node, id cairn.SnapshotID, withLabel, withData bool) {
+	sums := slices.Clone(n.sums.cache)
+	if !withLabel {
+		copy(sums[:firstSumPage], n.sumSnapshots[id].sumPages)
+	}
+	n.sumSnapshots[id] = sumSnapshot{sumPages: sums}
+	for sector := badSector; withData && sector < badSector+sectorsPerBlock; sector++ {
+		w.corruptSnapshot(n, id, sector, n.data.cache[sector])
+	}
+}
+
+func TestSnapshotThatReadsAsLaterVersion(t *testing.T) {
+	for name, test := range map[string]struct {
+		node                           int
+		withLabel, withData, isTrimmed bool
+		rejection                      string
+	}{
+		"sums":                      {rejection: "bytes 12288-16383"},
+		"sums and label":            {withLabel: true, rejection: "promote"},
+		"sums and data":             {withData: true, rejection: "bytes 12288-16383"},
+		"sums and holes":            {withData: true, isTrimmed: true, rejection: "promote"},
+		"sums, label and data":      {withLabel: true, withData: true, rejection: "promote"},
+		"sums, label and holes":     {withLabel: true, withData: true, isTrimmed: true, rejection: "promote"},
+		"sums and label of mirror":  {node: 1, withLabel: true},
+		"sums and data of a mirror": {node: 1, withData: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inSummedWorld(t, 2, func(t *testing.T, w *world, a, _, _ *node) {
+				id, p := w.requestSnapshot(), a.running.primary
+				w.pass(time.Second)
+				if err := w.newBlockRequest(badBlock, 1).write(w.ctx, test.isTrimmed); err != nil {
+					t.Fatal(err)
+				}
+				w.pass(time.Minute)
+				w.replaceByLiveVolume(w.nodes[test.node], id, test.withLabel, test.withData)
+				if r := w.newBlockRequest(badBlock, 1); test.withLabel {
+					r.started = 0 // It skips holes.
+					if err := r.readSnapshot(w.ctx, id); err != nil {
+						t.Error(err)
+					}
+				}
+				victim := []cairn.ReplicaID{"", "b"}[test.node]
+				if got := w.mustScrubSnapshot(SnapshotScrub{ID: id}); len(got.Damaged) != 1 || got.Damaged[victim] == nil {
+					t.Errorf("the scrub returns %+v", got)
+				}
+				w.mu.Unlock()
+				defer w.mu.Lock()
+				if err := p.CheckRevert(w.ctx, id); (err == nil) != (test.rejection == "") || !strings.Contains(fmt.Sprint(err), test.rejection) {
+					t.Errorf("CheckRevert() = %v, want %q", err, test.rejection)
+				}
+			})
+		})
+	}
+}
+
+func TestGuessInSnapshotDoesNotStayInLiveVolume(t *testing.T) {
+	inSummedWorld(t, 1, func(_ *testing.T, w *world, a, b, c *node) {
+		w.shutDown(b)
+		w.shutDown(c)
+		a.running.summed.Distrust(drivers.Range{End: w.initialSize})
+		want := w.writeBadBlock()
+		id := w.requestSnapshot()
 		w.pass(time.Second)
-		w.writeBadBlock()
-		newer := w.requestSnapshot()
-		w.pass(time.Second)
-		for _, n := range []*node{a, b} {
-			good, p := n.sumSnapshots[older], a.running.primary
-			n.sumSnapshots[older] = n.sumSnapshots[newer]
-			w.mu.Unlock()
-			err := p.CheckRevert(w.ctx, older)
-			w.mu.Lock()
-			if n.sumSnapshots[older] = good; (err != nil) != (n == a) || err != nil && !strings.Contains(err.Error(), "bytes 12288-16383") {
-				t.Errorf("with wrong sums on %s, CheckRevert() = %v", n.id, err)
-			}
+		w.corruptSnapshot(a, id, badSector, flippedBit)
+		for _, n := range []*node{b, c} { // They are compared by stamps.
+			n.metadata = medium[[headerSize]byte]{}
+			w.start(n)
 		}
+		w.mustRecover()
+		w.expectBlock(want)
 	})
 }

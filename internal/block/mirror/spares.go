@@ -50,16 +50,13 @@ func needsSpare(b checksum.Block) bool {
 // cannot be read stays damaged.
 func (s *source) Inspect(ctx context.Context, data []byte, offset int64) ([]checksum.Block, error) {
 	blocks, err := s.Reader.Inspect(ctx, data, offset)
+	if s.IsMislabeled(s.id) { // The sums are those of another version, and the data may be too.
+		for i := range blocks {
+			blocks[i].State, blocks[i].Expected = min(blocks[i].State, checksum.Damaged), checksum.None
+		}
+	}
 	if s.id == "" || !slices.ContainsFunc(blocks, needsSpare) {
 		return blocks, err
-	}
-	if s.IsMislabeled(s.id) {
-		for i, b := range blocks {
-			if needsSpare(b) {
-				blocks[i].Expected = checksum.None // It would select the data of another version.
-			}
-		}
-		return blocks, nil
 	}
 	keys, _ := s.replica.readSpareIndex()
 	spare := make([]byte, blockSize)
@@ -78,6 +75,9 @@ func (s *source) Inspect(ctx context.Context, data []byte, offset int64) ([]chec
 
 // Read implements block.Reader. It uses the spares for a snapshot.
 func (s *source) Read(ctx context.Context, data []byte, offset int64) error {
+	if s.IsMislabeled(s.id) {
+		return errMislabeled
+	}
 	failure := s.Reader.Read(ctx, data, offset)
 	if failure == nil || s.id == "" || !s.HasSums() {
 		return failure

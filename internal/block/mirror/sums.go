@@ -262,6 +262,24 @@ func (r *Replica) openSource(ctx context.Context, id cairn.SnapshotID) (*source,
 	return s, nil
 }
 
+var errMislabeled = fmt.Errorf("the pool returns a later version in place of the snapshot: %w", cairn.ErrCorrupt)
+
+// Extents implements block.Reader. The holes of a mislabeled snapshot may be later trims.
+func (s *source) Extents(ctx context.Context, r drivers.Range) ([]drivers.Range, error) {
+	if s.IsMislabeled(s.id) {
+		return []drivers.Range{r}, nil
+	}
+	return s.Reader.Extents(ctx, r)
+}
+
+// Sums is like that of checksum.Reader, but fails for a mislabeled snapshot.
+func (s *source) Sums(ctx context.Context, blocks drivers.Range) ([]checksum.Sum, error) {
+	if s.IsMislabeled(s.id) {
+		return nil, errMislabeled
+	}
+	return s.Reader.Sums(ctx, blocks)
+}
+
 func (s *source) Close() (err error) {
 	if s.id != "" {
 		s.Release()

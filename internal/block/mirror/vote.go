@@ -19,7 +19,7 @@ func vote(copies []checksum.Block, wasWritten bool) verdict {
 	// overwrite no data unless a copy agrees.
 	hasZeros := !wasWritten || slices.ContainsFunc(copies, func(b checksum.Block) bool { return b.Actual == 0 })
 	// A certain sum counts most, so one good copy prevails against any number of equal bad ones.
-	best, bestScore := checksum.None, 0
+	best, bestScore, isTied := checksum.None, 0, false
 	for _, candidate := range copies {
 		score := 0
 		for _, b := range copies {
@@ -31,13 +31,16 @@ func vote(copies []checksum.Block, wasWritten bool) verdict {
 			}
 		}
 		if score > bestScore {
-			best, bestScore = candidate.Expected, score
+			best, bestScore, isTied = candidate.Expected, score, false
+		} else if score == bestScore && candidate.Expected != best {
+			isTied = true
 		}
 	}
 	if best != checksum.None {
-		return verdict{sum: best}
+		// Witnesses may have different versions that are both valid, but none votes on a verified block.
+		return verdict{sum: best, isDisputed: isTied && copies[0].State == checksum.Verified}
 	}
-	isAlone := len(copies) == 1
+	all, isAlone := copies, len(copies) == 1
 	copies = slices.DeleteFunc(slices.Clone(copies), func(b checksum.Block) bool { return b.State < checksum.Unknown })
 	if len(copies) == 0 {
 		return verdict{sum: checksum.None}
@@ -45,7 +48,8 @@ func vote(copies []checksum.Block, wasWritten bool) verdict {
 	counts := make(map[checksum.Sum]int)
 	for _, b := range copies {
 		if counts[b.Actual]++; counts[b.Actual] > max(1, len(copies)/2) {
-			return verdict{sum: b.Actual}
+			hasLostSameData := func(other checksum.Block) bool { return isLostWithSum(other) && other.Actual == b.Actual }
+			return verdict{sum: b.Actual, isGuess: slices.ContainsFunc(all, hasLostSameData)}
 		}
 	}
 	// Zeros also match a sum that was never stored, so they prove nothing against another copy.
@@ -55,4 +59,15 @@ func vote(copies []checksum.Block, wasWritten bool) verdict {
 		}
 	}
 	return verdict{sum: copies[0].Actual, isGuess: true, isDisputed: len(copies) > 1}
+}
+
+// isLostWithSum reports whether a replica knows only that its copy is wrong.
+func isLostWithSum(b checksum.Block) bool {
+	return b.State == checksum.Damaged && b.Expected == checksum.None
+}
+
+// isAloneAgainstMarks reports whether the first copy matches no sum, and all others are lost.
+func isAloneAgainstMarks(copies []checksum.Block) bool {
+	isUsable := func(b checksum.Block) bool { return b.State >= checksum.Unknown }
+	return copies[0].State == checksum.Unknown && slices.ContainsFunc(copies, isLostWithSum) && !slices.ContainsFunc(copies[1:], isUsable)
 }

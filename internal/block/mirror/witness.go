@@ -83,7 +83,8 @@ func (s *resolution) weighWitnesses() {
 			switch b, at := &v.blocks[i], s.offsetOf(i); {
 			case pending.Contains(at), !isComplete && p.former.written.contains(at):
 				b.State = checksum.Unreadable
-			case b.Actual == s.own[i].Actual: // It changes no data.
+			case b.Expected == s.own[i].Actual: // It changes no data.
+			case b.Expected == checksum.None && b.Actual == s.own[i].Actual:
 			case !isComplete: // Its disk may have been restored since, so it counts only towards a majority.
 				b.State, b.Expected = min(b.State, checksum.Unknown), checksum.None
 			}
@@ -107,7 +108,33 @@ func (s *resolution) isEvidence(own, other checksum.Block) bool {
 	if own.State == checksum.Plausible && !s.isRecovering {
 		return false
 	}
+	if s.hasNewSums && own.State == checksum.Unknown && other.State == checksum.Damaged {
+		return true // Only the witness can know that the block is lost.
+	}
 	return other.State == checksum.Verified || own.Expected == checksum.None && other.State >= checksum.Unknown
+}
+
+// breakTies asks the mirrors that may not vote about disputed blocks of the live volume. They may be
+// outdated, so they choose only among voters that have all writes, and the result is a guess.
+func (s *resolution) breakTies() {
+	if s.from.id != "" || !slices.ContainsFunc(s.verdicts, func(v verdict) bool { return v.isDisputed }) {
+		return
+	}
+	p := s.p
+	p.mu.Lock()
+	others := p.linksWhere(func(l *link) bool { return !l.peer.IsAsync && !slices.Contains(s.queried, l) })
+	complete := slices.DeleteFunc(slices.Clone(s.voters), func(v *voter) bool { return s.hasWitnesses && !p.hasAllWrites(v.link) })
+	p.mu.Unlock()
+	for _, reply := range p.queryAll(others, message{kind: kindCheck, Range: s.Range}) {
+		blocks := parseBlocks(reply.payload) // After a failure, the blocks stay disputed.
+		for i, b := range blocks[:min(len(blocks), len(s.own))] {
+			agrees := func(v *voter) bool { return v.blocks[i].State >= checksum.Unknown && v.blocks[i].Actual == b.Actual }
+			// A new mirror has zeros everywhere.
+			if s.verdicts[i].isDisputed && b.State >= checksum.Unknown && b.Actual != 0 && slices.ContainsFunc(complete, agrees) {
+				s.verdicts[i] = verdict{sum: b.Actual, isGuess: true}
+			}
+		}
+	}
 }
 
 // closeVote keeps a witness that connects later from changing the blocks.
