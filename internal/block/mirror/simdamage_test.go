@@ -128,6 +128,7 @@ func (w *world) damageFaults() []func(*node) {
 	faults := []func(*node){
 		flip,
 		w.damageStamps,
+		w.loseSums,
 		func(*node) { flip(w.active) },
 		inSnapshot(func(n *node, id cairn.SnapshotID) {
 			w.corruptSnapshot(n, id, w.rng.IntN(len(n.snapshots[id])), flippedBit<<n.index)
@@ -159,6 +160,15 @@ func (w *world) damageFaults() []func(*node) {
 			sector := w.rng.IntN(len(n.snapshots[id]))
 			w.corruptSnapshot(n, id, sector, sectors(n.data.cache).at(sector))
 		}))
+}
+
+// loseSums restarts a node without any of its sums.
+func (w *world) loseSums(n *node) {
+	w.logf("%s: loses its sums", n.id)
+	w.cutPower(n)
+	n.sums = medium[string]{}
+	clear(n.sumSnapshots)
+	w.after(w.randomDuration(), func() { w.start(n) })
 }
 
 // damageStamps flips a bit in one of two equal copies of the stamps, or erases that copy.
