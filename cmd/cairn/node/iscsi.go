@@ -69,18 +69,21 @@ func (c *ISCSIConfig) portals(config Config) ([]netip.AddrPort, error) {
 	if err != nil {
 		return nil, err
 	}
-	for i, address := range listen {
-		if !address.Addr().IsUnspecified() {
-			continue
+	var portals []netip.AddrPort
+	for _, address := range listen {
+		if address.Addr().IsUnspecified() {
+			advertised := config.advertisedAddress(config.Listen)
+			public, err := netip.ParseAddrPort(advertised)
+			if err != nil {
+				return nil, fmt.Errorf("listen: has no address that hosts can use, and neither has %q: %w", advertised, cairn.ErrInvalid)
+			}
+			address = netip.AddrPortFrom(public.Addr(), address.Port())
 		}
-		advertised := config.advertisedAddress(config.Listen)
-		public, err := netip.ParseAddrPort(advertised)
-		if err != nil {
-			return nil, fmt.Errorf("listen: has no address that hosts can use, and neither has %q: %w", advertised, cairn.ErrInvalid)
+		if !slices.Contains(portals, address) {
+			portals = append(portals, address)
 		}
-		listen[i] = netip.AddrPortFrom(public.Addr(), address.Port())
 	}
-	return listen, nil
+	return portals, nil
 }
 
 // withPortals adds the portals that no listen address includes. A wildcard covers only its own address

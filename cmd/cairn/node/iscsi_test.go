@@ -22,6 +22,9 @@ func TestTargetListensOnItsPortals(t *testing.T) {
 				t.Fatal(err)
 			}
 			portals, err := c.portals(Config{Listen: test.node})
+			if len(portals) != 1 {
+				t.Errorf("hosts get the portals %v, want one", portals)
+			}
 			if got := fmt.Sprint(c.withPortals(listen, portals)); err != nil || got != "["+test.want+"]" {
 				t.Errorf("the target listens on %s, %v; want %s", got, err, test.want)
 			}
