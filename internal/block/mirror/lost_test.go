@@ -358,3 +358,15 @@ func TestNewSumsGetMarkForUnknownSum(t *testing.T) {
 		w.expectBlock(sectors{1, 1})
 	})
 }
+
+func TestWitnessesVoteSoonAfterRevert(t *testing.T) {
+	inSummedWorld(t, 2, func(_ *testing.T, w *world, a, _, _ *node) {
+		id := w.requestSnapshot()
+		w.pass(time.Second)
+		w.revert(id)
+		w.pass(time.Second)
+		want := w.writeBadBlock()
+		w.restartAll((*world).kill, func() { w.flip(a) })
+		w.expectBlock(want)
+	})
+}

@@ -375,7 +375,8 @@ func (p *Primary) endEras() {
 		case <-p.ctx.Done():
 			return
 		}
-		if !sleep(p.ctx, eraDuration) || p.endEra() != nil {
+		// After a rescan, no replica can be a witness until an era has settled.
+		if !p.r.isRescanned() && !sleep(p.ctx, eraDuration) || p.endEra() != nil {
 			return
 		}
 		if err := p.r.checkpoint(p.ctx); err != nil {

@@ -24,13 +24,17 @@ const (
 	kindRepair    kind = 28 // no answer: good data for damaged blocks
 	kindConfirm   kind = 29 // no answer: replaces the uncertain sums of a range; no payload stands for zeros
 	kindLost      kind = 30 // no answer: marks blocks as lost; with an era, it replaces a copy and is stamped
-	kindExtents   kind = 19 // returns a byte, and the parts of a range with data; the payload names a snapshot
+	kindExtents   kind = 19 // returns 1 or hasWrongLabel, and the parts of a range with data; the payload names a snapshot
 	kindDigest    kind = 18 // returns digestSums of a range; the payload names a snapshot
 )
 
 // hasAllMarks means that the replica's sums are not new, so they still mark its lost blocks. Release
 // 0.4.0 neither sends nor reads it.
 const hasAllMarks = 2
+
+// hasWrongLabel means that a copy of a snapshot says nothing about its holes. Release 0.4.0 neither
+// sends nor reads it.
+const hasWrongLabel = 2
 
 // maxQueries limits the queries of one link that are in progress.
 const maxQueries = 16
@@ -154,7 +158,9 @@ func (r *Replica) answerQuery(ctx context.Context, m *message) (payload []byte, 
 		return digestSums(ctx, from, m.Range), from.Close()
 	}
 	if m.kind == kindExtents {
-		payload = []byte{1}
+		if payload = []byte{1}; from.IsMislabeled(from.id) {
+			payload[0] = hasWrongLabel
+		}
 		if stored := (drivers.Range{Start: m.Start, End: min(m.End, from.Size())}); stored.Len() > 0 {
 			payload = block.EncodeRanges(payload, extentsOrAll(ctx, from, stored))
 		}

@@ -47,12 +47,12 @@ func (p *Primary) TryRead(data []byte, offset int64) bool {
 // Extents implements block.Reader. The caller must check afterwards that the node still has its lease.
 func (p *Primary) Extents(ctx context.Context, r drivers.Range) (data []drivers.Range, err error) {
 	err = p.View(ctx, r, func() error {
-		unverified := p.needsWitnesses(r)
+		data = block.Union(p.needsWitnesses(r), extentsOrAll(ctx, p.r.data, r))
+		// New sums cannot tell a hole from lost data.
 		if uncertain, isBuilding := p.r.data.Uncertain(); isBuilding && p.r.data.HasSums() {
-			unverified = uncertain.Within(r) // New sums cannot tell a hole from lost data.
+			data, err = p.addExtentsOfVoters(ctx, p.r.live(), data, uncertain.Within(r))
 		}
-		data = block.Union(unverified, extentsOrAll(ctx, p.r.data, r))
-		return nil
+		return err
 	})
 	return data, err
 }

@@ -41,7 +41,7 @@ type snapshotReply struct {
 	Failure string
 	// Next is the first offset that may need to be read.
 	Next int64
-	// IsUncertain is set if sums are missing, and a primary of release 0.4.0 compares the Digests only then.
+	// IsUncertain is set if sums are missing, so that only the Digests of the pieces show damage.
 	IsUncertain bool
 	Digests     [piecesPerWindow]uint64
 	Damaged     block.Ranges
@@ -108,12 +108,15 @@ func (s *snapshotStep) scrubWindow(start int64) error {
 	}
 	s.result.Damaged = make(map[cairn.ReplicaID][]drivers.Range)
 	step := s.p.r.cfg.scrubStep
+	certain := slices.DeleteFunc(slices.Clone(replies), func(r snapshotReply) bool { return r.IsUncertain })
 	for piece := range (block.Ranges{window}).Pieces(step) {
 		n := (piece.Start - start) / step
-		isDifferent := slices.ContainsFunc(replies, func(r snapshotReply) bool { return r.Digests[n] != replies[0].Digests[n] })
+		differ := func(among []snapshotReply) bool {
+			return slices.ContainsFunc(among, func(r snapshotReply) bool { return r.Digests[n] != among[0].Digests[n] })
+		}
 		var suspects []*link
 		for i, reply := range replies {
-			if len(reply.Damaged.Within(piece)) > 0 || isDifferent {
+			if len(reply.Damaged.Within(piece)) > 0 || reply.IsUncertain && differ(replies) || differ(certain) {
 				suspects = append(suspects, s.voters[i])
 			}
 		}
@@ -245,7 +248,7 @@ func (reply *snapshotReply) check(ctx context.Context, from *source, spec Snapsh
 func (spec SnapshotScrub) findPiece(ctx context.Context, from, base *source, at int64) int64 {
 	limit, step := min(from.Size(), at+maxSkippedHole), from.replica.cfg.scrubStep
 	for range maxSkippedPieces {
-		next := leadingHole(ctx, from, drivers.Range{Start: at, End: limit}).End
+		next := leadingHole(ctx, from.Reader, drivers.Range{Start: at, End: limit}).End
 		if next >= limit {
 			return max(at, limit)
 		}

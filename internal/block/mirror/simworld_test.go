@@ -33,6 +33,8 @@ type setup struct {
 	expectsViolation    bool
 	callsPerFault       int // on average
 	sumCacheSize        int64
+	// scrubPause delays each step of a scrub, and of the confirmation of sums.
+	scrubPause time.Duration
 	// These are the usual upper limits of the time that a call takes.
 	diskDelay, netDelay, raftDelay time.Duration
 }
@@ -345,6 +347,9 @@ func (p *process) open() {
 		Store: simStore{p}, Metadata: simFile{p}, Boot: fmt.Sprint("boot-", p.boots), units: p.units,
 		Cache: 1 + p.mounts, File: fmt.Sprint("file-", p.copies), Loss: simLossFlag{p}, Logger: slog.New(slog.NewTextHandler(p, nil)),
 		SumCache: checksum.NewCache(p.sumCacheSize), Report: p.checkFinding, IsRewritten: p.needsRescan && p.active == p.node,
+	}
+	if p.scrubPause > 0 {
+		cfg.PaceScrub = func(ctx context.Context, _ int) error { sleep(ctx, p.scrubPause); return ctx.Err() }
 	}
 	var replica *Replica
 	cfg.Failed = func() {

@@ -26,36 +26,45 @@ func (p *Primary) needsVotes(from *source, r drivers.Range) block.Ranges {
 	return uncertain.Within(r)
 }
 
-// Extents includes the unverified holes in which a voter has data. It leaves a voter's failure to
-// the read that follows.
+// Extents includes the unverified holes in which a voter has data.
 func (s snapshotReader) Extents(ctx context.Context, r drivers.Range) ([]drivers.Range, error) {
-	return s.extentsWithVotes(ctx, r, s.p.needsVotes(s.source, r))
+	data, err := s.Reader.Extents(ctx, r)
+	if err != nil {
+		return nil, err
+	}
+	return s.p.addExtentsOfVoters(ctx, s.source, data, s.p.needsVotes(s.source, r))
 }
 
-func (s snapshotReader) extentsWithVotes(ctx context.Context, r drivers.Range, unverified block.Ranges) ([]drivers.Range, error) {
-	data, err := s.source.Extents(ctx, r)
+// addExtentsOfVoters adds to a source's data the unverified holes that the voters do not share. It
+// leaves a voter's failure to the read that follows.
+func (p *Primary) addExtentsOfVoters(ctx context.Context, from *source, data, unverified block.Ranges) (block.Ranges, error) {
 	holes := unverified.Without(data)
-	if err != nil || len(holes) == 0 {
-		return data, err
+	if len(holes) == 0 {
+		return data, nil
 	}
-	voters, err := (&resolution{p: s.p, from: s.source}).chooseVoters()
+	voters, err := (&resolution{p: p, from: from}).chooseVoters()
 	if err != nil {
 		return block.Union(data, holes), nil
 	}
 	var found []drivers.Range
+	r := drivers.Range{Start: holes[0].Start, End: holes[len(holes)-1].End}
 	for part := range (block.Ranges{checksum.WholeBlocks(r)}).Pieces(sumsWindow) {
 		if ctx.Err() != nil || len(holes.Within(part)) == 0 {
 			continue
 		}
-		for _, a := range s.p.queryAll(voters, message{kind: kindExtents, Range: part, payload: []byte(s.id)}) {
+		areAllMislabeled := from.IsMislabeled(from.id)
+		for _, a := range p.queryAll(voters, message{kind: kindExtents, Range: part, payload: []byte(from.id)}) {
 			if len(a.payload) == 0 {
 				found = append(found, part)
-			} else {
-				found = append(found, block.DecodeRanges(a.payload[1:])...)
+			} else if a.payload[0] != hasWrongLabel {
+				found, areAllMislabeled = append(found, block.DecodeRanges(a.payload[1:])...), false
 			}
 		}
+		if areAllMislabeled {
+			found = append(found, part)
+		}
 	}
-	if s.p.ctx.Err() != nil { // It had no voters left.
+	if p.ctx.Err() != nil { // It had no voters left.
 		return nil, ErrStopped
 	}
 	return block.Union(data, block.Union(found).Within(r)), ctx.Err()
@@ -79,12 +88,12 @@ func (p *Primary) CheckRevert(ctx context.Context, id cairn.SnapshotID) error {
 		if p.hasAgreedSums(ctx, from, window) {
 			continue
 		}
-		data, err := snapshotReader{from, p}.extentsWithVotes(ctx, window, block.Ranges{window})
+		data, err := p.addExtentsOfVoters(ctx, from, extentsOrAll(ctx, from, window), block.Ranges{window})
 		if err != nil {
 			return err
 		}
 		for piece := range (block.Ranges{window}).Pieces(maxCompareSize) {
-			if len(block.Ranges(data).Within(piece)) == 0 {
+			if len(data.Within(piece)) == 0 {
 				continue
 			}
 			if err := p.checkNotOutvoted(ctx, from, checksum.WholeBlocks(piece)); err != nil {

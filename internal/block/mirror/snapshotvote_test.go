@@ -1,7 +1,6 @@
 package mirror
 
 import (
-	"context"
 	"fmt"
 	"slices"
 	"strings"
@@ -10,15 +9,15 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/internal/block"
 )
 
 func TestSnapshotWithoutCertainSumsIsVerifiedByVote(t *testing.T) {
 	for name, hasSums := range map[string]bool{"older than the sums": false, "while they are computed": true} {
 		t.Run(name, func(t *testing.T) {
-			inWorldWith(t, setup{minCopies: 2, hasDamage: true}, 8, func(t *testing.T, w *world, a, _, _ *node) {
+			inWorldWith(t, setup{minCopies: 2, hasDamage: true, scrubPause: 5 * time.Second}, 8, func(t *testing.T, w *world, a, _, _ *node) {
 				want, p := w.writeBadBlock(), a.running.primary
 				if hasSums {
-					p.r.cfg.PaceScrub = func(ctx context.Context, _ int) error { sleep(ctx, 5*time.Second); return ctx.Err() }
 					w.upgrade(func() time.Duration { return 0 })
 					w.pass(time.Second)
 				}
@@ -128,4 +127,46 @@ func TestGuessInSnapshotDoesNotStayInLiveVolume(t *testing.T) {
 		w.mustRecover()
 		w.expectBlock(want)
 	})
+}
+
+func TestOnlyHolesThatVotersShareAreSkipped(t *testing.T) {
+	for name, open := range map[string]func(*world, *node) block.Reader{
+		"new sums": func(w *world, a *node) block.Reader {
+			w.restartAll((*world).shutDown, func() { a.sums = medium[string]{} })
+			return a.running.primary
+		},
+		"mislabeled snapshot": func(w *world, a *node) block.Reader {
+			id, p := w.requestSnapshot(), a.running.primary
+			w.pass(time.Second)
+			w.mustWrite(0, 1)
+			w.pass(time.Minute)
+			w.replaceByLiveVolume(a, id, true, false)
+			w.mu.Unlock()
+			defer w.mu.Lock()
+			snapshot, err := p.OpenSnapshot(w.ctx, id)
+			if err != nil {
+				w.t.Fatal(err)
+			}
+			return snapshot
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := setup{minCopies: 2, hasSums: true, hasDamage: true, scrubPause: 10 * time.Second}
+			inWorldWith(t, s, 8, func(t *testing.T, w *world, a, _, _ *node) {
+				if err := w.newBlockRequest(badBlock+1, 4).write(w.ctx, true); err != nil {
+					t.Fatal(err)
+				}
+				w.pass(time.Minute)
+				w.corrupt(a, badSector, 0)
+				w.corrupt(a, badSector+1, 0)
+				from, want := open(w, a), []drivers.Range{{End: (badBlock + 1) * blockSize}}
+				w.mu.Unlock()
+				got, err := from.Extents(w.ctx, drivers.Range{End: w.initialSize})
+				if w.mu.Lock(); err != nil || !slices.Equal(got, want) {
+					t.Errorf("Extents() = %v, %v, want %v", got, err, want)
+				}
+				w.expectBlock(sectors{1, 1})
+			})
+		})
+	}
 }

@@ -272,6 +272,14 @@ func (s *source) Extents(ctx context.Context, r drivers.Range) ([]drivers.Range,
 	return s.Reader.Extents(ctx, r)
 }
 
+// Uncertain is like that of checksum.Reader, but includes all of a mislabeled snapshot.
+func (s *source) Uncertain() (blocks block.Ranges, isBuilding bool) {
+	if s.IsMislabeled(s.id) {
+		return block.Ranges{checksum.WholeBlocks(drivers.Range{End: s.Size()})}, false
+	}
+	return s.Reader.Uncertain()
+}
+
 // Sums is like that of checksum.Reader, but fails for a mislabeled snapshot.
 func (s *source) Sums(ctx context.Context, blocks drivers.Range) ([]checksum.Sum, error) {
 	if s.IsMislabeled(s.id) {

@@ -46,12 +46,15 @@ func (p *Primary) mayHaveWitnesses() bool {
 	return p.isRecovering.Load() || p.members < p.set.MinCopies
 }
 
+func (r *Replica) isRescanned() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.header.IsRescanned
+}
+
 // isWitness reports whether a replica that is not a member may vote. p.mu is held.
 func (p *Primary) isWitness(l *link) bool {
-	p.r.mu.Lock()
-	isRescanned := p.r.header.IsRescanned
-	p.r.mu.Unlock()
-	if isRescanned || l.state.IsAltered || isRolledBack(l.state.History, p.history) {
+	if p.r.isRescanned() || l.state.IsAltered || isRolledBack(l.state.History, p.history) {
 		return false
 	}
 	return p.hasAllWrites(l) || p.former.ids[l.peer.Replica] && (l.state.Condition != suspect || p.former.isAfterLoss)

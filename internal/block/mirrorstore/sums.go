@@ -222,7 +222,7 @@ func checkLabel(ctx context.Context, pool drivers.Pool, owner cairn.ReplicaID, i
 	}
 	switch {
 	case isMislabeled:
-		return fmt.Errorf("snapshot %s: is damaged on replica %s; replace that replica: %w", id, owner, cairn.ErrPrecondition)
+		return fmt.Errorf("snapshot %s: is damaged on replica %s; if the source has another one, promote that, and clone again: %w", id, owner, cairn.ErrPrecondition)
 	case err != nil && !isDamage(err):
 		return fmt.Errorf("checksums: %w", err)
 	}
