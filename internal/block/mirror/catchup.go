@@ -43,6 +43,11 @@ func (p *Primary) catchUp(l *link) error {
 		if err := p.awaitLocalWrites(); err != nil {
 			return err
 		}
+		resume, err := c.pauseWitnesses() // So must the blocks that a vote is changing.
+		if err != nil {
+			return err
+		}
+		resume()
 		if err := c.pass(p.r.live(), size, c.since); err != nil {
 			return err
 		}
@@ -182,13 +187,11 @@ func (c *catchUp) join() (isJoined bool, err error) {
 		return false, err
 	}
 	// Witnesses must not replace a block that hosts read without them, nor one that a member lacks.
-	if p.mayHaveWitnesses() {
-		unlock, err := p.resolving.lock(c.ctx, newBarrier().Range)
-		if err != nil {
-			return false, err
-		}
-		defer unlock()
+	resume, err := c.pauseWitnesses()
+	if err != nil {
+		return false, err
 	}
+	defer resume()
 	if err := c.syncLateCopies(); err != nil {
 		return false, err
 	}
@@ -204,6 +207,14 @@ func (c *catchUp) join() (isJoined bool, err error) {
 	signal(p.r.hasUncertainSums)
 	signal(p.hasWrites) // The mirror needs a settled era, or it would compare all this again.
 	return true, nil
+}
+
+// pauseWitnesses waits for their votes in progress, and holds off new ones.
+func (c *catchUp) pauseWitnesses() (resume func(), err error) {
+	if !c.p.mayHaveWitnesses() {
+		return func() {}, nil
+	}
+	return c.p.resolving.lock(c.ctx, newBarrier().Range)
 }
 
 // syncLateCopies waits for the blocks that a vote of witnesses has sent after the flush of the join.

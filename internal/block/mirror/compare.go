@@ -118,13 +118,11 @@ func (c *comparison) copyDifferences(r drivers.Range, hashes []byte) error {
 		return err
 	}
 	defer c.p.release(o)
-	isHole, err := c.readSource(r)
-	if err == nil && c.from.id == "" && len(c.p.needsWitnesses(r)) > 0 && !slices.Equal(hashes, appendBlockHashes(nil, c.data, isHole)) {
-		isHole, err = false, c.resolveSource(r)
-	}
+	isHole, unlock, err := c.readAndLock(r, hashes)
 	if err != nil {
-		return fmt.Errorf("%w at offset %d: %w", errUnreadable, r.Start, err)
+		return err
 	}
+	defer unlock()
 	var run *message // adjacent blocks that differ, and are all data or all zeros
 	var sent int64
 	flush := func() {
@@ -159,6 +157,28 @@ func (c *comparison) copyDifferences(r drivers.Range, hashes []byte) error {
 }
 
 var errUnreadable = errors.New("the primary cannot read")
+
+// readAndLock is like readSource, and then keeps votes from changing the range. Another comparison may
+// adopt a block of a witness at any time, and an older copy must not follow that in the stream.
+func (c *comparison) readAndLock(r drivers.Range, hashes []byte) (isHole bool, unlock func(), err error) {
+	for {
+		adoptions := c.p.adoptions.Load()
+		isHole, err = c.readSource(r)
+		if err == nil && c.from.id == "" && len(c.p.needsWitnesses(r)) > 0 && !slices.Equal(hashes, appendBlockHashes(nil, c.data, isHole)) {
+			isHole, err = false, c.resolveSource(r)
+		}
+		if err != nil {
+			return false, nil, fmt.Errorf("%w at offset %d: %w", errUnreadable, r.Start, err)
+		}
+		if c.from.id != "" {
+			return isHole, func() {}, nil
+		}
+		if unlock, err = c.p.resolving.lock(c.ctx, r); err != nil || c.p.adoptions.Load() == adoptions {
+			return isHole, unlock, err
+		}
+		unlock()
+	}
+}
 
 // readSource fills c.data, unless the range is a hole. Other replicas supply what the primary
 // cannot read or verify, because one bad sector would otherwise prevent every admission.

@@ -42,6 +42,7 @@ type Primary struct {
 	startedAt time.Time
 	// resolving is held while blocks or their sums are repaired, which also reads do.
 	resolving rangeLock
+	adoptions atomic.Uint64 // counts the completed changes by votes of witnesses
 	// isRecovering is set from a restart until a mirror has caught up. It is cleared under resolving.
 	isRecovering atomic.Bool
 	isConfirming atomic.Bool // whether the primary's own uncertain sums are being confirmed

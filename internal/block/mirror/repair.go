@@ -91,6 +91,7 @@ func (s *resolution) repairLocally(r drivers.Range) (err error) {
 		p.failDisk(fmt.Errorf("rewrite damaged data: %w", err))
 	}
 	if isChange {
+		p.adoptions.Add(1)
 		return err
 	}
 	p.r.reportRepair(r, err)
