@@ -284,12 +284,26 @@ func (p *process) noteAdoptedMarks(index int) {
 	}
 }
 
+// marksInSnapshot is mayBeMarked for a snapshot. A primary with new sums or none adopts all marks.
+func (w *world) marksInSnapshot(n *node, id cairn.SnapshotID) uint64 {
+	own, hasSums := n.sumSnapshots[id]
+	if n != w.active || hasSums && !own.isBuilding {
+		return own.mayBeMarked
+	}
+	var bits uint64
+	for _, other := range w.nodes {
+		sums := other.sumSnapshots[id]
+		bits |= sums.mayBeMarked | w.findMarks(sums.sumPages, other.snapshots[id])
+	}
+	return bits
+}
+
 // goodMember returns a member that has had a good copy of a block for as long as a query can take.
 func (w *world) goodMember(id cairn.SnapshotID, index int) *node {
 	for _, n := range w.nodes {
 		data, marked := n.contentsOf(id).block(index), n.mayBeMarked
 		if id != "" {
-			marked = n.sumSnapshots[id].mayBeMarked
+			marked = w.marksInSnapshot(n, id)
 		}
 		isGood := n.isMember && len(data) > 0 && !slices.ContainsFunc(data, isDamaged) && time.Since(n.failedAt) > 2*time.Minute
 		if isGood && marked&(1<<index) == 0 && !w.wasLost[index] && !w.isExcused[index] {
