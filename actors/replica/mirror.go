@@ -237,6 +237,16 @@ func (m *syncStrategy) planAbandonedSnapshots(volume *mirrorVolume) (steps []Ste
 	return steps
 }
 
+// confirmAbandoned returns nil if a snapshot still has no row. The attempt's view cannot prove that
+// even if it is linearizable, because the primary may have sent the snapshot after it was read.
+func (m *syncStrategy) confirmAbandoned(ctx context.Context, id cairn.SnapshotID) error {
+	view, err := m.cfg.Viewer.ReadView(ctx)
+	if err == nil && view.Instance(id, m.id) != nil {
+		return fmt.Errorf("is newer than the view: %w", cairn.ErrStale)
+	}
+	return err
+}
+
 func (m *syncStrategy) performStep(ctx context.Context, s Step) (handled bool, err error) {
 	if s.Op == OpSnapshot && m.primary != nil {
 		if err := m.syncFiles(ctx, m.id); err != nil {
@@ -268,6 +278,8 @@ func (m *syncStrategy) performStep(ctx context.Context, s Step) (handled bool, e
 			return true, fmt.Errorf("%s: %w", err.Error(), cairn.ErrPrecondition)
 		}
 		return false, nil // The pool has its own check.
+	case s.Op == OpDeleteSnapshot && !IsInternalSnapshot(s.Snapshot) && m.view.Instance(s.Snapshot, m.id) == nil:
+		return false, m.confirmAbandoned(ctx, s.Snapshot)
 	case m.isSnapshotForCopy(s):
 		return true, m.createSnapshotForCopy(ctx, s.Snapshot)
 	case !m.needsPrimary(s):
