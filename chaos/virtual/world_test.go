@@ -142,6 +142,14 @@ func (w *world) describeNodes() string {
 		}
 		for row := range p.member.View().ReplicasOn(p.self) {
 			fmt.Fprintf(&b, "   %s %s %s epoch %d generation %d want %+v have %+v\n      %+v\n", row.ID, row.Role, row.State, row.Epoch, row.Generation, row.Want, row.Have, p.actor.SyncStates(context.Background(), []cairn.ReplicaID{row.ID}))
+			for _, status := range p.actor.MirrorStatus(row.ID) {
+				fmt.Fprintf(&b, "      mirror %+v\n", status)
+			}
+			for i := range p.member.View().InstancesOn(row.ID) {
+				if i.Have != i.Want {
+					fmt.Fprintf(&b, "      snapshot %+v\n", *i)
+				}
+			}
 		}
 	}
 	return b.String()
