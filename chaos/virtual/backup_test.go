@@ -239,7 +239,7 @@ func (b backupCopier) Restore(ctx context.Context, job saver.Job) ([]string, err
 	}
 	lines := all[at].lines
 	return nil, b.newReplicaLocker().RestoreInto(ctx, job.Share.Active, func(ctx context.Context, found drivers.Object) error {
-		if found.Format == cairn.FormatFiles {
+		if filepath.Ext(found.Root) == mountSuffix {
 			return b.restoreMounted(ctx, found.Root, lines)
 		} else if found.Root != noFile {
 			return b.restoreVolume(ctx, found, imageOf(lines))

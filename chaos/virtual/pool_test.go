@@ -148,7 +148,7 @@ func (p *pool) List(context.Context) ([]drivers.Object, error) {
 
 func (p *pool) addObject(spec drivers.CreateSpec) *object {
 	o := &object{
-		Object:    drivers.Object{ID: spec.ID, Epoch: spec.Epoch, Size: spec.Size, Label: spec.Label, Ready: true, Root: noFile},
+		Object:    drivers.Object{ID: spec.ID, Epoch: spec.Epoch, Size: spec.Size, Format: cmp.Or(spec.Format, cairn.FormatFiles), Label: spec.Label, Ready: true, Root: noFile},
 		snapshots: make(map[cairn.SnapshotID]storedSnapshot), sending: make(map[cairn.SnapshotID]int),
 	}
 	if p.objects[spec.ID] = o; needsFile(spec) {

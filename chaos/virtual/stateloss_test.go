@@ -13,6 +13,8 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/cluster"
+	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/testkit/replay"
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
 )
 
@@ -32,6 +34,46 @@ func TestStateLoss(t *testing.T) {
 			runClusters(t, max(1, uintFromEnv(t, "CAIRN_VIRTUAL_HOURS", 0)/20), func(w *world) { w.runStateLoss(c.loseState) })
 		})
 	}
+}
+
+// TestRestoreFindsMovedReplicas restores a state that knows none of the volume's replicas.
+func TestRestoreFindsMovedReplicas(t *testing.T) {
+	dir := newScratchDir(t)
+	replay.Test(t, 1, func(t *testing.T) {
+		w := newSimulatedCluster(t, 1, dir)
+		w.machines = nil
+		for i := range 5 { // Each move needs a node without a replica.
+			w.machines = append(w.machines, w.newMachine(i+1, dir))
+		}
+		defer w.shutDown()
+		if !w.bootstrapCluster() || !w.createShares() || !w.createVolume() {
+			return
+		}
+		n, first := &nemesis{users: w.startWriters()}, w.machines[0]
+		defer n.stopUsers()
+		backup := first.process.fetchStateBackup()
+		for r := range w.leader().member.View().ReplicasOf(volumeID) {
+			w.moveToFreeNode(r)
+		}
+		n.checkVolume()
+		for _, m := range w.machines {
+			n.crashMachine(m)
+		}
+		if n.restoreState(first, backup); n.restartFrom(first) {
+			n.checkVolume()
+		}
+	})
+}
+
+func (w *world) moveToFreeNode(from *cairn.Replica) {
+	v := w.leader().member.View()
+	free := slices.Collect(v.Pools())
+	for r := range v.ReplicasOf(from.Share) {
+		free = slices.DeleteFunc(free, func(p *cairn.Pool) bool { return p.Node == r.Node })
+	}
+	to := fsm.Placement{ID: from.ID + "-moved", Pool: free[0].ID}
+	w.mustApply(&fsm.MoveShare{Share: from.Share, Task: cairn.TaskID(w.newToken()), From: from.ID, To: to})
+	w.waitFor("the replica has moved", scale*time.Minute, w.isHealthy)
 }
 
 // runStateLoss calls loseState, which must stop all machines and leave a state on the given one.
@@ -113,6 +155,10 @@ func (t *nemesis) restoreOutdatedBackup(m *machine) {
 	backup := m.process.fetchStateBackup()
 	t.logEvent("cluster backup", "the state of %s is backed up", m.name)
 	t.runUntilOutage()
+	t.restoreState(m, backup)
+}
+
+func (t *nemesis) restoreState(m *machine, backup *cluster.Backup) {
 	t.logEvent("cluster restore", "the cluster is restored on %s", m.name)
 	m.must(os.RemoveAll(m.dir))
 	m.must((&cluster.Restore{
