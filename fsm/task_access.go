@@ -169,13 +169,19 @@ func (to ruleTarget) snapshotID() cairn.SnapshotID {
 
 // replicaEnforcingRules returns the replica that exports the target and enforces its access rules.
 // That is the active replica or, for a diverged snapshot, the first replica that has the snapshot.
-func (tx *Tx) replicaEnforcingRules(to ruleTarget) cairn.ReplicaID {
+func (v *View) replicaEnforcingRules(to ruleTarget) cairn.ReplicaID {
 	if to.snapshot != nil && to.snapshot.Diverged {
-		if i := firstRow(tx.InstancesOf(to.snapshot.ID)); i != nil {
+		if i := firstRow(v.InstancesOf(to.snapshot.ID)); i != nil {
 			return i.Replica
 		}
 	}
 	return to.share.Active
+}
+
+// EnforcesRule reports whether a replica is the one whose reports change the state of a rule.
+func (v *View) EnforcesRule(id cairn.ReplicaID, rule *cairn.AccessRule) bool {
+	share := v.Share(rule.Share)
+	return share != nil && v.replicaEnforcingRules(ruleTarget{share, v.Snapshot(rule.Snapshot)}) == id
 }
 
 // findRuleTarget looks up the share or snapshot and checks that it can have access rules.

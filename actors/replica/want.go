@@ -32,7 +32,8 @@ type Want struct {
 	Uncut    error // Uncut is the reason why the snapshot from which the share is to be copied is not available yet.
 	WantOthers
 	// InFlight is true if some rules await confirmation that they are enforced. Refused is true if
-	// some were rejected on the last try. Denying is true if some are being revoked.
+	// some were rejected on the last try. Denying is true if some are being revoked. They omit the
+	// rules that another replica enforces, because no report of this one would clear them.
 	InFlight, Refused, Denying bool
 
 	// exportName is the readable name of the share's export, or "".
@@ -180,12 +181,12 @@ func (w *Want) collectRules(v *fsm.View, snapshot cairn.SnapshotID) []cairn.Acce
 	for rule := range v.RulesOf(w.Share.ID, snapshot) {
 		switch rule.State {
 		case cairn.RuleApplying, cairn.RuleUpdating:
-			w.InFlight, w.Unproven[rule.ID] = true, true
+			w.InFlight, w.Unproven[rule.ID] = w.InFlight || v.EnforcesRule(w.Replica.ID, rule), true
 		case cairn.RuleError:
-			w.Refused, w.Unproven[rule.ID] = true, true
+			w.Refused, w.Unproven[rule.ID] = w.Refused || v.EnforcesRule(w.Replica.ID, rule), true
 		case cairn.RuleActive, cairn.RuleQueuedToUpdate:
 		case cairn.RuleDenying:
-			w.Denying = true
+			w.Denying = w.Denying || v.EnforcesRule(w.Replica.ID, rule)
 			continue
 		default: // Queued rules are not passed to the exporter.
 			continue
