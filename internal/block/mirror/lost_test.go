@@ -335,14 +335,24 @@ func TestOutdatedMirrorBreaksTie(t *testing.T) {
 	})
 }
 
-func TestMajorityWithDataOfLostBlockIsGuess(t *testing.T) {
+func TestMajorityAgainstMarkIsGuess(t *testing.T) {
 	unmarked := checksum.Block{State: checksum.Unknown, Actual: 1, Expected: checksum.None}
-	for actual, want := range map[checksum.Sum]bool{1: true, 2: false} {
-		marked := checksum.Block{State: checksum.Damaged, Actual: actual, Expected: checksum.None}
-		if got := vote([]checksum.Block{unmarked, unmarked, marked}, true); got != (verdict{sum: 1, isGuess: want}) {
-			t.Errorf("with a lost copy of sum %d, vote() = %+v", actual, got)
+	for state, want := range map[checksum.State]bool{checksum.Damaged: true, checksum.Unknown: false} {
+		third := checksum.Block{State: state, Actual: 2, Expected: checksum.None}
+		if got := vote([]checksum.Block{third, unmarked, unmarked}, true); got != (verdict{sum: 1, isGuess: want}) {
+			t.Errorf("against a copy in state %d, vote() = %+v", state, got)
 		}
 	}
+}
+
+func TestBadSectorIsReadWhileReplicasGetSums(t *testing.T) {
+	inWorldWith(t, setup{minCopies: 2, scrubPause: 5 * time.Second}, 8, func(_ *testing.T, w *world, a, b, c *node) {
+		a.unreadable[badSector] = true
+		soon := time.Now().Add(500 * time.Millisecond)
+		a.stallsUntil[b.index], a.stallsUntil[c.index] = soon, soon
+		w.upgrade(func() time.Duration { return 100 * time.Millisecond })
+		w.expectBlock(sectors{1, 1})
+	})
 }
 
 func TestNewSumsGetMarkForUnknownSum(t *testing.T) {

@@ -73,7 +73,10 @@ func (p *Primary) Repair(ctx context.Context, data []byte, offset int64) error {
 		return err
 	}
 	if !p.r.data.HasSums() {
-		return p.repairWithoutSums(ctx, data, r)
+		// Mirrors that have just got their sums supply a block only to a vote.
+		if err := p.repairWithoutSums(ctx, data, r); err == nil || !p.r.data.HasSums() {
+			return err
+		}
 	}
 	return p.readResolved(ctx, p.r.live(), data, r)
 }

@@ -40,7 +40,7 @@ func vote(copies []checksum.Block, wasWritten bool) verdict {
 		// Witnesses may have different versions that are both valid, but none votes on a verified block.
 		return verdict{sum: best, isDisputed: isTied && copies[0].State == checksum.Verified}
 	}
-	all, isAlone := copies, len(copies) == 1
+	isAlone, hasMark := len(copies) == 1, slices.ContainsFunc(copies, isLostWithSum)
 	copies = slices.DeleteFunc(slices.Clone(copies), func(b checksum.Block) bool { return b.State < checksum.Unknown })
 	if len(copies) == 0 {
 		return verdict{sum: checksum.None}
@@ -48,8 +48,9 @@ func vote(copies []checksum.Block, wasWritten bool) verdict {
 	counts := make(map[checksum.Sum]int)
 	for _, b := range copies {
 		if counts[b.Actual]++; counts[b.Actual] > max(1, len(copies)/2) {
-			hasLostSameData := func(other checksum.Block) bool { return isLostWithSum(other) && other.Actual == b.Actual }
-			return verdict{sum: b.Actual, isGuess: slices.ContainsFunc(all, hasLostSameData)}
+			// A majority that matches no stored sum may have lost its marks with them.
+			hasSum := b.Actual != 0 && slices.Contains(copies, checksum.Block{State: checksum.Plausible, Actual: b.Actual, Expected: checksum.None})
+			return verdict{sum: b.Actual, isGuess: hasMark && !hasSum}
 		}
 	}
 	// Zeros also match a sum that was never stored, so they prove nothing against another copy.
