@@ -40,7 +40,7 @@ func vote(copies []checksum.Block, wasWritten bool) verdict {
 		// Witnesses may have different versions that are both valid, but none votes on a verified block.
 		return verdict{sum: best, isDisputed: isTied && copies[0].State == checksum.Verified}
 	}
-	isAlone, hasMark := len(copies) == 1, slices.ContainsFunc(copies, isLostWithSum)
+	isAlone, hasMark := len(copies) == 1, slices.ContainsFunc(copies, hasLostDataAndSum)
 	copies = slices.DeleteFunc(slices.Clone(copies), func(b checksum.Block) bool { return b.State < checksum.Unknown })
 	if len(copies) == 0 {
 		return verdict{sum: checksum.None}
@@ -62,13 +62,13 @@ func vote(copies []checksum.Block, wasWritten bool) verdict {
 	return verdict{sum: copies[0].Actual, isGuess: true, isDisputed: len(copies) > 1}
 }
 
-// isLostWithSum reports whether a replica knows only that its copy is wrong.
-func isLostWithSum(b checksum.Block) bool {
+// hasLostDataAndSum reports whether a replica knows only that its copy is wrong.
+func hasLostDataAndSum(b checksum.Block) bool {
 	return b.State == checksum.Damaged && b.Expected == checksum.None
 }
 
 // isAloneAgainstMarks reports whether the first copy matches no sum, and all others are lost.
 func isAloneAgainstMarks(copies []checksum.Block) bool {
 	isUsable := func(b checksum.Block) bool { return b.State >= checksum.Unknown }
-	return copies[0].State == checksum.Unknown && slices.ContainsFunc(copies, isLostWithSum) && !slices.ContainsFunc(copies[1:], isUsable)
+	return copies[0].State == checksum.Unknown && slices.ContainsFunc(copies, hasLostDataAndSum) && !slices.ContainsFunc(copies[1:], isUsable)
 }
