@@ -17,7 +17,7 @@ const syncTimeouts = 300
 // catchUp makes a mirror equal to the primary. The mirror first repeats each snapshot that it has
 // missed, and then compares against the live volume while it receives new writes.
 func (p *Primary) catchUp(l *link) error {
-	c := &catchUp{link: l, settled: l.state.Settled}
+	c := &catchUp{link: l, settled: l.state.Settled, badSectors: make(lostBlocks)}
 	// The primary may have been restored from an image that predates the mirror's settled era.
 	if c.settled.term() != p.term {
 		c.settled = min(c.settled, p.inherited)
@@ -65,7 +65,7 @@ type catchUp struct {
 	// where the last snapshot may have given it a guess or a lost block.
 	since      Era
 	unverified block.Ranges
-	badSectors int
+	badSectors lostBlocks
 }
 
 // nextSource returns the oldest snapshot that the mirror lacks. If there is none, it makes the link
@@ -145,7 +145,7 @@ func (c *catchUp) pass(from *source, size int64, since Era) error {
 	// A copy stamps its region, so that an interrupted catch-up compares the region again.
 	era := c.state.Settled + 1
 	p.mu.Unlock()
-	compared := &comparison{link: c.link, from: from, era: era, timeout: timeout, isMostlyEqual: isMostlyEqual, badSectors: &c.badSectors}
+	compared := &comparison{link: c.link, from: from, era: era, timeout: timeout, isMostlyEqual: isMostlyEqual, badSectors: c.badSectors}
 	if err := compared.run(ranges); err != nil {
 		return err
 	}

@@ -18,6 +18,8 @@ const (
 	// maxBadSectors limits the unreadable blocks that one stream gives up. More of them suggest that
 	// the whole disk is unavailable.
 	maxBadSectors = 4096
+	// maxRereads limits how often a comparison waits for the disk to read one range.
+	maxRereads = 3
 )
 
 // comparison sends a mirror the blocks in which it differs from a source.
@@ -31,8 +33,8 @@ type comparison struct {
 	timeout time.Duration
 	// isMostlyEqual is set if the ranges come from stamps, not from a record of the changed blocks.
 	isMostlyEqual bool
-	// badSectors counts the unreadable blocks that were given up. If it is nil, none may be.
-	badSectors *int
+	// badSectors has the unreadable blocks that the stream has given up. If it is nil, none may be.
+	badSectors lostBlocks
 
 	// resolved has the ranges that the source could not verify alone.
 	resolved []drivers.Range
@@ -203,20 +205,9 @@ func (c *comparison) readSource(r drivers.Range) (isHole bool, err error) {
 
 // resolveSource sends only the sum of a block without a good copy. The mirror then fails to read it
 // too, but can be admitted.
-func (c *comparison) resolveSource(r drivers.Range) (err error) {
-	data := c.data[:blockCount(r)*blockSize]
+func (c *comparison) resolveSource(r drivers.Range) error {
 	c.resolved = append(c.resolved, r)
-	c.lost, err = c.p.resolve(c.from, data, r.Start)
-	if isBadSector(err) && c.badSectors != nil {
-		// Wait once for each stream, so that a short fault of the disk does not spread to the mirror.
-		if *c.badSectors == 0 && sleep(c.ctx, patientTimeouts*c.p.r.cfg.Timeout) {
-			c.lost, err = c.p.resolve(c.from, data, r.Start)
-		}
-		if *c.badSectors += len(c.lost); isBadSector(err) && *c.badSectors <= maxBadSectors && !c.needsAbsentWitness() {
-			err = nil
-		}
-	}
-	if err != nil || len(c.lost) == 0 {
+	if err := c.resolveWithRereads(r); err != nil || len(c.lost) == 0 {
 		return err
 	}
 	c.p.mu.Lock()
@@ -229,6 +220,39 @@ func (c *comparison) resolveSource(r drivers.Range) (err error) {
 		c.enqueue(m)
 	}
 	return nil
+}
+
+// resolveWithRereads fills c.data and c.lost. It keeps a short fault of the disk from spreading to the
+// mirror.
+func (c *comparison) resolveWithRereads(r drivers.Range) (err error) {
+	var earlier lostBlocks
+	for rereads := 0; ; rereads++ {
+		c.lost, err = c.p.resolve(c.from, c.data[:blockCount(r)*blockSize], r.Start)
+		if !isBadSector(err) || c.badSectors == nil {
+			return err
+		}
+		if !c.needsReread(earlier) {
+			break
+		}
+		if earlier = c.lost; rereads == maxRereads || !sleep(c.ctx, patientTimeouts*c.p.r.cfg.Timeout) {
+			return err
+		}
+	}
+	if maps.Copy(c.badSectors, c.lost); len(c.badSectors) > maxBadSectors || c.needsAbsentWitness() {
+		return err
+	}
+	return nil
+}
+
+// needsReread reports whether a block must fail again before it is given up. That applies to the first
+// ones of a stream, and to each without a sum, because nothing could identify its data later.
+func (c *comparison) needsReread(earlier lostBlocks) bool {
+	for offset, sum := range c.lost {
+		if _, hasFailed := earlier[offset]; !hasFailed && (len(c.badSectors) == 0 || sum == checksum.None) {
+			return true
+		}
+	}
+	return false
 }
 
 // needsAbsentWitness reports whether only an eligible replica that is not connected can tell the sum

@@ -162,8 +162,9 @@ func (s *resolution) attempt() (err error) {
 		return errNewVoter
 	}
 	// Report a guess before storing it, because a repair that fails halfway may have spread it.
+	needsEvidence := !s.hasNewSums || len(s.voters) > 0 || s.p.wasVerifiable(s.from)
 	s.reportRuns(Unverified, "", func(i int) bool {
-		return s.verdicts[i].isDisputed || s.verdicts[i].isGuess && (!s.hasNewSums || s.isReplaced(i) || len(s.voters) > 0)
+		return s.verdicts[i].isDisputed || s.verdicts[i].isGuess && (needsEvidence || s.isReplaced(i))
 	})
 	if s.from.id != "" {
 		s.repairSnapshot()

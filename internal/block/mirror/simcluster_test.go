@@ -50,7 +50,10 @@ func (w *world) setFor(primary *node) Set {
 	}
 	for _, n := range w.nodes {
 		if n != primary {
-			s.Peers = append(s.Peers, Peer{Replica: n.id, IsMember: n.isMember, IsEligible: n.isEligible, IsReady: n.isUp, IsAdmissible: w.isAdmissible(n), IsAsync: n.isAsync})
+			s.Peers = append(s.Peers, Peer{
+				Replica: n.id, IsMember: n.isMember, IsEligible: n.isEligible, WasMember: n.wasEjected && !n.isMember,
+				IsReady: n.isUp, IsAdmissible: w.isAdmissible(n), IsAsync: n.isAsync,
+			})
 		}
 	}
 	return s
@@ -88,7 +91,7 @@ func (w *world) publish() {
 	w.changed = make(chan struct{})
 }
 
-func (n *node) eject() { n.isMember, n.isEligible = false, n.canTakeOver() }
+func (n *node) eject() { n.isMember, n.isEligible, n.wasEjected = false, n.canTakeOver(), true }
 
 func (w *world) ejectMirrors() {
 	for _, n := range w.nodes {

@@ -26,6 +26,15 @@ func (p *Primary) needsVotes(from *source, r drivers.Range) block.Ranges {
 	return uncertain.Within(r)
 }
 
+// wasVerifiable reports whether a snapshot has had sums or voters. Otherwise it is from before the
+// volume had either, and unverified reads are no sign of a fault.
+func (p *Primary) wasVerifiable(from *source) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	wasVoter := func(peer Peer) bool { return peer.IsMember || peer.IsEligible || peer.WasMember }
+	return from.hasLostSums || slices.Contains(p.set.Snapshots, from.id) && slices.ContainsFunc(p.set.Peers, wasVoter)
+}
+
 // Extents includes the unverified holes in which a voter has data.
 func (s snapshotReader) Extents(ctx context.Context, r drivers.Range) ([]drivers.Range, error) {
 	data, err := s.Reader.Extents(ctx, r)
@@ -140,11 +149,22 @@ func (p *Primary) checkNotOutvoted(ctx context.Context, from *source, r drivers.
 	if err := s.run(); err != nil && (!errors.Is(err, cairn.ErrCorrupt) || s.verdicts == nil) {
 		return err
 	}
-	// Wrong data with the right sum is harmless, because it is repaired after the revert.
-	if bad := s.runs(func(i int) bool {
-		return !s.isLost(i) && s.own[i].Expected != s.verdicts[i].sum && (s.isReplaced(i) || s.own[i].State == checksum.Damaged)
-	}); len(bad) > 0 {
+	if bad := s.runs(s.isOutvoted); len(bad) > 0 {
 		return fmt.Errorf("bytes %d-%d: are damaged in the primary's copy; promote another replica first", bad[0].Start, bad[0].End-1)
 	}
+	if tied := s.runs(func(i int) bool { return s.verdicts[i].isDisputed }); len(tied) > 0 {
+		return fmt.Errorf("bytes %d-%d: differ between the replicas, and no copy has a majority; "+
+			"wait for any missing mirror, or clone the snapshot and check the clone", tied[0].Start, tied[0].End-1)
+	}
 	return ctx.Err()
+}
+
+// isOutvoted reports whether only the voters know that the primary's block or its sum is wrong. Wrong
+// data with the right sum is harmless, because it is repaired after a revert.
+func (s *resolution) isOutvoted(i int) bool {
+	own := s.own[i]
+	if s.isLost(i) {
+		return own.State >= checksum.Unknown
+	}
+	return own.Expected != s.verdicts[i].sum && (s.isReplaced(i) || own.State == checksum.Damaged)
 }

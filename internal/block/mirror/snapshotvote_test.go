@@ -170,3 +170,68 @@ func TestOnlyHolesThatVotersShareAreSkipped(t *testing.T) {
 		})
 	}
 }
+
+func TestSnapshotWithoutSumsOrVotersIsReported(t *testing.T) {
+	inWorldWith(t, setup{minCopies: 1, hasDamage: true}, 8, func(t *testing.T, w *world, _, b, c *node) {
+		w.writeBadBlock()
+		id := w.requestSnapshot()
+		w.pass(time.Second)
+		w.upgrade(func() time.Duration { return 0 })
+		for _, leaving := range []*node{b, c} {
+			w.pass(time.Minute)
+			w.shutDown(leaving)
+			w.pass(5 * time.Second)
+			if err := w.newBlockRequest(badBlock, 1).readSnapshot(w.ctx, id); err != nil {
+				t.Fatal(err)
+			}
+			isReported := slices.ContainsFunc(w.findings, func(f Finding) bool { return f.Outcome == Unverified })
+			if isReported != (leaving == c) {
+				t.Errorf("after %s has left, the findings are %+v", leaving.id, w.findings)
+			}
+		}
+		w.start(b)
+		w.start(c)
+	})
+}
+
+func TestRevertIsRejectedAfterTie(t *testing.T) {
+	inSummedWorld(t, 2, func(t *testing.T, w *world, a, b, c *node) {
+		id, p := w.requestSnapshot(), a.running.primary
+		w.pass(time.Second)
+		w.writeBadBlock()
+		w.shutDown(c)
+		w.pass(time.Minute)
+		w.replaceByLiveVolume(b, id, false, true)
+		check := func() error {
+			w.mu.Unlock()
+			defer w.mu.Lock()
+			return p.CheckRevert(w.ctx, id)
+		}
+		if err := check(); !strings.Contains(fmt.Sprint(err), "no copy has a majority") {
+			t.Errorf("with one mirror, CheckRevert() = %v", err)
+		}
+		w.start(c)
+		w.mustRecover()
+		if err := check(); err != nil {
+			t.Errorf("with both mirrors, CheckRevert() = %v", err)
+		}
+	})
+}
+
+func TestRevertDoesNotReviveBlockThatMirrorsHaveLost(t *testing.T) {
+	inSummedWorld(t, 2, func(t *testing.T, w *world, a, _, _ *node) {
+		w.writeBadBlock()
+		id, p := w.requestSnapshot(), a.running.primary
+		w.pass(time.Second)
+		w.writeBadBlock()
+		for _, n := range w.nodes {
+			w.corruptSnapshot(n, id, badSector, flippedBit)
+		}
+		delete(a.sumSnapshots, id)
+		w.mu.Unlock()
+		defer w.mu.Lock()
+		if err := p.CheckRevert(w.ctx, id); !strings.Contains(fmt.Sprint(err), "promote another replica") {
+			t.Errorf("CheckRevert() = %v", err)
+		}
+	})
+}

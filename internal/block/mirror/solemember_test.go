@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/internal/block/checksum"
 )
 
@@ -237,5 +238,27 @@ func TestSnapshotDoesNotHangBehindRepairOnFullPool(t *testing.T) {
 		if w.mu.Lock(); err == nil || time.Now().After(a.fullUntil) {
 			t.Errorf("the snapshot has waited until there was space, and returns %v", err)
 		}
+	})
+}
+
+func TestPassingErrorBesideBadSectorLosesNoBlock(t *testing.T) {
+	inSummedWorld(t, 1, func(_ *testing.T, w *world, a, b, c *node) {
+		w.shutDown(b)
+		w.shutDown(c)
+		w.mustWrite(badBlock-1, 1)
+		want := w.writeBadBlock()
+		a.running.summed.Distrust(drivers.Range{End: w.initialSize})
+		a.unreadable[badSector-1] = true
+		w.start(b)
+		w.start(c)
+		w.pass(8 * time.Second)
+		a.unreadable[badSector] = true // It fails only when the primary reads its neighbor again.
+		w.pass(8 * time.Second)
+		delete(a.unreadable, badSector)
+		w.mustRecover()
+		if got := b.contentsOf("").block(badBlock); !slices.Equal(got, want) {
+			w.t.Errorf("the mirror is admitted with %v, want %v", got, want)
+		}
+		w.mustWrite(badBlock-1, 1)
 	})
 }

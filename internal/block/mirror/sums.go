@@ -228,8 +228,9 @@ type source struct {
 	id    cairn.SnapshotID // empty for the live volume
 	files []block.Snapshot
 	// The other fields are set only for a snapshot.
-	replica    *Replica
-	isScrubbed bool
+	replica     *Replica
+	isScrubbed  bool
+	hasLostSums bool
 }
 
 func (r *Replica) live() *source { return &source{Reader: &r.data.Reader} }
@@ -255,6 +256,7 @@ func (r *Replica) openSource(ctx context.Context, id cairn.SnapshotID) (*source,
 	switch {
 	case err == nil, errors.Is(err, cairn.ErrNotFound): // The snapshot may be older than the sums.
 	case errors.Is(err, cairn.ErrCorrupt), errors.Is(err, fs.ErrNotExist):
+		s.hasLostSums = true
 		r.logDamage("mirror: a snapshot has lost its checksums; other replicas verify it", "snapshot", id, "error", err)
 	default:
 		return nil, errors.Join(fmt.Errorf("checksums: %w", err), s.Close())
