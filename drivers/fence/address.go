@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"log/slog"
+	"net"
 	"net/netip"
 	"strconv"
 	"sync"
@@ -20,7 +21,7 @@ import (
 // receives the command. An address may therefore outlive its lease by a second, or by as long as
 // this process was paused. Addresses only direct clients to a node; the Gate does the fencing.
 //
-// A permanent address, which Cairn has not configured, is never touched.
+// An address that Cairn has not configured is never touched.
 type Addresses struct {
 	Runner tool.Runner
 	// Interface is the interface for all addresses. If it is "", each address goes to the interface
@@ -28,17 +29,24 @@ type Addresses struct {
 	Interface string
 	// Announce tells the network's neighbors that the address has moved to the interface.
 	Announce func(iface string, address netip.Addr) error
-	Logger   *slog.Logger
+	// Protect keeps an interface from losing other IPv4 addresses with a service address. It may be nil.
+	Protect func(iface string) error
+	// FindOwner returns the other machine that has an address, if there is one. It may be nil.
+	FindOwner func(ctx context.Context, iface string, address netip.Addr) (net.HardwareAddr, error)
+	Logger    *slog.Logger
 
 	hasRenewalFailed atomic.Bool // the result of the last AddOrRenew
+	exported         sync.Map    // the exportedAddress of each drivers.ExportID
+	withheld         sync.Map    // each netip.Addr that another machine had before its first use
 
 	mu       sync.Mutex
 	assigned map[netip.Prefix]*assignment
+	placedAt time.Time // when the placements were last checked
 }
 
 // assignment is the state of an address that this process has added.
 type assignment struct {
-	iface             string
+	placement
 	announcementsLeft int // number of announcements still to send
 }
 
@@ -48,29 +56,29 @@ type assignment struct {
 const announcements = 10
 
 // AddOrRenew adds the address or extends its lifetime. It does nothing if the wanted callback,
-// which runs under a.mu, returns false. It returns cairn.ErrExists if the address is configured
-// outside of Cairn.
+// which runs under a.mu, returns false, or if the address is withheld because of a conflict. It
+// returns cairn.ErrExists if the address is configured outside of Cairn.
 func (a *Addresses) AddOrRenew(ctx context.Context, address netip.Prefix, life time.Duration, wanted func() bool) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if !wanted() {
+	if _, isWithheld := a.withheld.Load(address.Addr()); isWithheld || !wanted() {
 		return nil
 	}
 	defer func() { a.hasRenewalFailed.Store(err != nil) }()
-	h := a.assigned[address]
-	if h == nil {
-		iface, err := a.chooseInterface(ctx, address)
-		if err != nil {
-			return fmt.Errorf("service address %s: %w", address, err)
-		}
-		h = &assignment{iface: iface, announcementsLeft: announcements}
+	h, err := a.assignmentOf(ctx, address)
+	if err != nil {
+		return fmt.Errorf("service address %s: %w", address, err)
 	}
 	seconds := strconv.FormatInt(int64((life+time.Second-1)/time.Second), 10)
-	args := []string{"address", "replace", address.String(), "dev", h.iface, "valid_lft", seconds, "preferred_lft", seconds}
+	// IPv6 does not choose a deprecated address as the source of a connection.
+	args := []string{"address", "replace", h.prefix.String(), "dev", h.iface, "valid_lft", seconds, "preferred_lft", "0"}
 	if address.Addr().Is6() {
 		args = append(args, "nodad") // Skip duplicate address detection: the previous owner just had the address.
+		if h.hasOwnSubnet {
+			args = append(args, "noprefixroute") // The node's own route would get the address's lifetime.
+		}
 	}
 	if _, err := a.Runner.Run(ctx, tool.Cmd{Name: "ip", Args: args}); err != nil {
 		delete(a.assigned, address)
@@ -100,16 +108,23 @@ func (a *Addresses) Drop(ctx context.Context, address netip.Prefix) error {
 	defer a.mu.Unlock()
 	delete(a.assigned, address)
 	links, err := a.listLinks(ctx)
+	if err == nil {
+		err = a.remove(ctx, links, address)
+	}
 	if err != nil {
 		return fmt.Errorf("service address %s: %w", address, err)
 	}
+	return nil
+}
+
+func (a *Addresses) remove(ctx context.Context, links []link, address netip.Prefix) error {
 	for _, link := range links {
 		for _, info := range link.Addresses {
-			if info.prefix() != address || info.isPermanent() {
+			if info.Local != address.Addr() || !info.isService() {
 				continue
 			}
-			if _, err := a.Runner.Run(ctx, tool.Cmd{Name: "ip", Args: []string{"address", "delete", address.String(), "dev", link.Name}}); err != nil {
-				return fmt.Errorf("service address %s: %w", address, err)
+			if _, err := a.Runner.Run(ctx, tool.Cmd{Name: "ip", Args: []string{"address", "delete", info.prefix().String(), "dev", link.Name}}); err != nil {
+				return err
 			}
 		}
 	}
@@ -124,13 +139,17 @@ type link struct {
 }
 
 type addrInfo struct {
-	Local  netip.Addr `json:"local"`
-	Length int        `json:"prefixlen"`
-	Life   int64      `json:"valid_life_time"` // remaining lifetime in seconds
+	Local        netip.Addr `json:"local"`
+	Length       int        `json:"prefixlen"`
+	Life         int64      `json:"valid_life_time"` // remaining lifetime in seconds
+	IsDeprecated bool       `json:"deprecated"`
 }
 
 func (c addrInfo) prefix() netip.Prefix { return netip.PrefixFrom(c.Local, c.Length) }
-func (c addrInfo) isPermanent() bool    { return c.Life == 1<<32-1 }
+
+// isService tells service addresses from permanent ones and those of DHCP. Release 0.4.0 did not
+// deprecate them, so a lifetime of seconds counts too.
+func (c addrInfo) isService() bool { return c.Life < 1<<32-1 && c.IsDeprecated || c.Life <= 20 }
 
 func (a *Addresses) listLinks(ctx context.Context) ([]link, error) {
 	result, err := a.Runner.Run(ctx, tool.Cmd{Name: "ip", Args: []string{"-j", "address", "show"}})
@@ -142,31 +161,4 @@ func (a *Addresses) listLinks(ctx context.Context) ([]link, error) {
 		return nil, fmt.Errorf("ip address show: %w: %w", err, cairn.ErrCorrupt)
 	}
 	return links, nil
-}
-
-// chooseInterface returns the interface to which an address should be added.
-func (a *Addresses) chooseInterface(ctx context.Context, address netip.Prefix) (string, error) {
-	links, err := a.listLinks(ctx)
-	if err != nil {
-		return "", err
-	}
-	return a.findInterface(links, address)
-}
-
-func (a *Addresses) findInterface(links []link, address netip.Prefix) (string, error) {
-	found := a.Interface
-	for _, link := range links {
-		for _, info := range link.Addresses {
-			switch {
-			case info.Local == address.Addr() && info.isPermanent():
-				return "", fmt.Errorf("is configured on %s, and not by Cairn: %w", link.Name, cairn.ErrExists)
-			case info.Local != address.Addr() && found == "" && info.prefix().Masked().Contains(address.Addr()):
-				found = link.Name
-			}
-		}
-	}
-	if found == "" {
-		return "", fmt.Errorf("no interface of this node has an address in the same network; name one in the key interface of the protocol's section: %w", cairn.ErrPrecondition)
-	}
-	return found, nil
 }

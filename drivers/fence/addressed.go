@@ -46,6 +46,7 @@ type addressedExport struct {
 func (a *AddressedExporter) Export(ctx context.Context, spec drivers.ExportSpec) ([]cairn.ExportLocation, error) {
 	locations, err := a.Exporter.Export(ctx, spec)
 	if err == nil {
+		a.Addresses.probeIfNew(ctx, spec)
 		a.setAddress(ctx, spec.ID, spec.Address, spec.Epoch)
 	}
 	return locations, err
@@ -54,6 +55,7 @@ func (a *AddressedExporter) Export(ctx context.Context, spec drivers.ExportSpec)
 // Unexport implements drivers.Exporter. It removes the address first, so that no client reconnects
 // to this node.
 func (a *AddressedExporter) Unexport(ctx context.Context, id drivers.ExportID) error {
+	a.Addresses.exported.Delete(id)
 	a.setAddress(ctx, id, netip.Prefix{}, 0)
 	return a.Exporter.Unexport(ctx, id)
 }

@@ -79,10 +79,11 @@ func (a *Addresses) CheckLinks(ctx context.Context, addresses []netip.Prefix) ([
 }
 
 func (a *Addresses) checkLink(links []link, address netip.Prefix) error {
-	name, err := a.findInterface(links, address)
+	p, _, err := a.place(links, address)
 	if err != nil {
 		return err
 	}
+	name := p.iface
 	switch i := slices.IndexFunc(links, func(l link) bool { return l.Name == name }); {
 	case i < 0:
 		return fmt.Errorf("interface %s does not exist", name)

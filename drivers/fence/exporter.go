@@ -32,6 +32,7 @@ func (k *FencedExporter) Export(ctx context.Context, spec drivers.ExportSpec) ([
 	}
 	locations, err := k.config.Exporter.Export(ctx, spec)
 	if err == nil {
+		k.config.Addresses.probeIfNew(ctx, spec)
 		k.setServiceAddress(ctx, spec.ID, spec.Address)
 	}
 	return locations, err
@@ -106,6 +107,9 @@ func (k *FencedExporter) clearPendingExport(id drivers.ExportID) {
 
 func (k *FencedExporter) untrackExport(ctx context.Context, id drivers.ExportID) {
 	k.setServiceAddress(ctx, id, netip.Prefix{})
+	if k.config.Addresses != nil {
+		k.config.Addresses.exported.Delete(id)
+	}
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if _, entering := k.pending[id]; !entering {
@@ -122,6 +126,9 @@ func (k *FencedExporter) setServiceAddress(ctx context.Context, id drivers.Expor
 		k.fenced[id] = address
 	}
 	k.mu.Unlock()
+	if address.IsValid() && old != address {
+		k.hasNewAddress.Store(true)
+	}
 	if !known || old == address || !old.IsValid() {
 		return
 	}

@@ -38,16 +38,16 @@ func FuzzAddresses(f *testing.F) {
 	address := netip.MustParsePrefix("10.0.0.9/24")
 	f.Fuzz(func(t *testing.T, out []byte) {
 		a := &Addresses{Runner: fixedOutputRunner(out)}
-		name, err := a.chooseInterface(t.Context(), address)
+		chosen, err := a.assignmentOf(t.Context(), address)
 		links, listErr := a.listLinks(t.Context())
 		if err != nil {
 			return
 		}
 		for _, l := range links {
-			if l.Name == name {
+			if l.Name == chosen.iface {
 				return
 			}
 		}
-		t.Errorf("chose interface %q, which is not in %v (%v)", name, links, listErr)
+		t.Errorf("chose interface %q, which is not in %v (%v)", chosen.iface, links, listErr)
 	})
 }

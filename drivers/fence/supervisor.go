@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net/netip"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/cairn-storage/cairn"
@@ -28,6 +29,8 @@ import (
 type FencedExporter struct {
 	config    Config
 	supported chan struct{} // closed once this machine can create the packet filter gate
+	// hasNewAddress brings the next renewal forward, because clients wait for the address.
+	hasNewAddress atomic.Bool
 
 	// gateMu serializes changes to the packet filter and guards the following four fields.
 	gateMu     sync.Mutex
@@ -270,7 +273,7 @@ func (k *FencedExporter) removeFencedExports(ctx context.Context, cause error) e
 // then records the closed state, so that reopenGate runs next.
 func (k *FencedExporter) renewGate(ctx context.Context) (time.Duration, error) {
 	now := time.Now()
-	if now.Before(k.renewAt) {
+	if !k.hasNewAddress.Swap(false) && now.Before(k.renewAt) {
 		return 0, nil
 	}
 	timeout, err := k.config.Gate.Renew(ctx, k.config.Lease)

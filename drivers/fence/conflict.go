@@ -1,0 +1,69 @@
+package fence
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers"
+)
+
+// probeIfNew withholds an export's address if another machine has it. It probes only an address that no
+// other node can have had: a failover must not wait, and the previous node may still respond.
+func (a *Addresses) probeIfNew(ctx context.Context, spec drivers.ExportSpec) {
+	if a == nil || a.FindOwner == nil {
+		return
+	}
+	now := exportedAddress{spec.Address.Addr(), spec.Epoch}
+	stored, _ := a.exported.Swap(spec.ID, now)
+	before, _ := stored.(exportedAddress)
+	if !now.address.IsValid() || before.address == now.address || now.epoch > 1 && before.epoch != now.epoch {
+		return
+	}
+	// After any other error the address is used, and Inspect reports why it cannot probe.
+	if _, err := a.Inspect(ctx, spec.Address); errors.Is(err, cairn.ErrInUse) {
+		a.withheld.Store(now.address, nil)
+		a.Logger.Warn("service address is not added", "address", now.address, "error", err)
+	}
+}
+
+type exportedAddress struct {
+	address netip.Addr
+	epoch   uint64
+}
+
+// Exported returns the addresses of the exports, including those that could not be added.
+func (a *Addresses) Exported() (all []netip.Addr) {
+	for _, x := range a.exported.Range {
+		if address := x.(exportedAddress).address; address.IsValid() {
+			all = append(all, address)
+		}
+	}
+	return all
+}
+
+// Inspect returns cairn.ErrInUse if another machine has a service address, and otherwise stops
+// withholding it. own is this node's address in the same network, if it has one. FindOwner must be set.
+func (a *Addresses) Inspect(ctx context.Context, address netip.Prefix) (own netip.Addr, err error) {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	links, err := a.listLinks(ctx)
+	if err != nil {
+		return own, err
+	}
+	p, own, err := a.place(links, address)
+	if err != nil {
+		return own, err
+	}
+	owner, err := a.FindOwner(ctx, p.iface, address.Addr())
+	switch {
+	case err != nil:
+		return own, fmt.Errorf("probe on %s: %w", p.iface, err)
+	case owner != nil:
+		return own, fmt.Errorf("belongs to another machine, whose MAC address is %s: %w", owner, cairn.ErrInUse)
+	}
+	a.withheld.Delete(address.Addr())
+	return own, nil
+}
