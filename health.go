@@ -94,6 +94,8 @@ const (
 	LoopServe       Loop = "serve"       // Checks that a protocol's server could serve clients.
 	LoopLink        Loop = "link"        // Checks the interface for service addresses or share servers.
 	LoopPort        Loop = "port"        // Checks that other nodes still reach a protocol's port.
+	LoopAddress     Loop = "address"     // Checks that a service address is unique and reachable.
+	LoopConnections Loop = "connections" // Tracks the connections of clients.
 	LoopCertificate Loop = "certificate" // Renews the node's certificate.
 	LoopState       Loop = "state"       // Checks the data directory and the state digest.
 	LoopAudit       Loop = "audit"       // Writes the audit log.

@@ -116,6 +116,15 @@ func (tx *Tx) setAddress(share *cairn.Share, text string) error {
 	return nil
 }
 
+// ShareAt returns the share that has a service address, or nil.
+func (v *View) ShareAt(address netip.Addr) *cairn.Share {
+	row := firstRow(scanIndex(v.addresses, addressesByAddress, ownerKey(address.String())))
+	if row == nil {
+		return nil
+	}
+	return v.Share(row.Share)
+}
+
 // addressesOfNode returns the IP addresses that a node advertises. It cannot resolve host names.
 func addressesOfNode(n *cairn.Node) (addresses []netip.Addr) {
 	for _, text := range []string{n.Address, n.HTTPAddress} {

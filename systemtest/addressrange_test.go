@@ -2,6 +2,7 @@ package systemtest
 
 import (
 	"fmt"
+	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -9,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/chaos/local"
 	wires "github.com/cairn-storage/cairn/chaos/network"
 	"github.com/cairn-storage/cairn/rpc/client"
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
@@ -24,10 +26,7 @@ func TestQEMUFollowsAssignedAddress(t *testing.T) {
 		for range 3 {
 			s, err := n.Prepare()
 			n.mustSucceed(err)
-			text, err := os.ReadFile(s.File)
-			n.mustSucceed(err)
-			const listen = "[nbd]\nlisten = \""
-			n.mustSucceed(os.WriteFile(s.File, []byte(strings.Replace(string(text), listen+s.Host, listen+"0.0.0.0", 1)), 0o600))
+			serveNBDOnAllAddresses(t, s)
 		}
 		n.mustSucceed(n.Start(t.Context(), 3))
 		n.mustRun(nil, "address-range", "add", "lan", volumeAddress+"-"+volumeAddress+bridgeBits)
@@ -70,13 +69,26 @@ func TestQEMUFollowsAssignedAddress(t *testing.T) {
 	})
 }
 
+func serveNBDOnAllAddresses(t *testing.T, s *local.Server) {
+	t.Helper()
+	const listen = "[nbd]\nlisten = \""
+	text, err := os.ReadFile(s.File)
+	if err == nil {
+		err = os.WriteFile(s.File, []byte(strings.Replace(string(text), listen+s.Host, listen+"0.0.0.0", 1)), 0o600)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
 func (n *networkCluster) openWithQEMU(to *cairnv1.ConnectionData) *qemuDisk {
 	n.t.Helper()
 	dir := n.t.TempDir()
 	ca, err := n.CA()
 	n.mustSucceed(err)
 	n.mustSucceed(os.WriteFile(filepath.Join(dir, "ca-cert.pem"), ca, 0o600))
-	host, port, _ := strings.Cut(to.GetTargetPortal(), ":")
+	host, port, err := net.SplitHostPort(to.GetTargetPortal())
+	n.mustSucceed(err)
 	return n.startQEMU("tls-creds-x509,id=tls,endpoint=client,dir="+dir, fmt.Sprintf(
 		"driver=nbd,server.type=inet,server.host=%s,server.port=%s,export=%s,tls-creds=tls,reconnect-delay=120,open-timeout=60", host, port, to.GetExportName()))
 }

@@ -140,9 +140,9 @@ func (f *lockedFile) testFullPools(condition string) {
 	f.expectIntact("full pools")
 }
 
-// TestMirroredShareInShareNetwork fails over a share server that has two shares on volumes.
-func TestMirroredShareInShareNetwork(t *testing.T) {
-	t.Parallel()
+// withVolumeSharesInNetwork connects the test process to the share network "tenant".
+func withVolumeSharesInNetwork(t *testing.T, body func(c *volumeShareCluster)) {
+	t.Helper()
 	config := fmt.Sprintf("[share_servers]\n[[share_servers.networks]]\nname = \"overlay\"\ndevice = \"out\"\nvxlan_peers = [%q, %q, %q, %q]\n",
 		wires.Gate, wires.Address(1), wires.Address(2), wires.Address(3))
 	withPreparedVolumeShares(t, 3, config, func(*local.Server) {}, func(c *volumeShareCluster) {
@@ -155,6 +155,14 @@ func TestMirroredShareInShareNetwork(t *testing.T) {
 		}
 		c.mustRun(nil, "segment-range", "create", "tenant", "overlay:vxlan:1", "--for-project", "default")
 		c.mustRun(nil, "share-network", "create", "tenant", "--segment", "overlay:vxlan:1", "--cidr", tenantCIDR, "--allocation", tenantServer+"-192.168.0.20")
+		body(c)
+	})
+}
+
+// TestMirroredShareInShareNetwork fails over a share server that has two shares on volumes.
+func TestMirroredShareInShareNetwork(t *testing.T) {
+	t.Parallel()
+	withVolumeSharesInNetwork(t, func(c *volumeShareCluster) {
 		first := c.create("first", "share", "create", "first", "--size", "300MiB", "--type", cairn.MirroredShareType, "--network", "tenant").lockFile()
 		c.mustRun(nil, "snapshot", "create", "first", "start")
 		clone := c.create("clone", "share", "create", "clone", "--from-snapshot", "first/start", "--near", "first").lockFile()

@@ -57,6 +57,7 @@ type Exporter struct {
 	buffers buffers
 	memory  memoryBudget
 	threads *semaphore.Weighted
+	hosts   sync.Map // has a *Host as the key for each connection
 
 	mu      sync.RWMutex
 	volumes map[drivers.ExportID]*volume

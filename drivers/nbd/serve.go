@@ -96,6 +96,7 @@ func (e *Exporter) ServeConn(ctx context.Context, accepted net.Conn) {
 		return
 	}
 	defer negotiated.closeUpstream()
+	defer e.registerHost(negotiated)()
 	if negotiated.upstream != nil {
 		e.config.Forwarding.proxyTraffic(ctx, negotiated, conn)
 		return

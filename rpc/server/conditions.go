@@ -214,6 +214,8 @@ func remediationAdvice(c cairn.Condition) string {
 		return "check the interface, its cable and its switch port"
 	case cairn.LoopPort.Reason():
 		return "open the port in the node's firewall; if only the other nodes are meant to be blocked, give all nodes the same rule"
+	case cairn.LoopAddress.Reason():
+		return "free the address, or allow it for all nodes in the cloud's port security; an administrator can also choose another: cairn " + string(c.Resource.Kind) + " set-address --help"
 	case cairn.LoopState.Reason():
 		return "check the disk of the node's data directory; if the node's state has diverged, remove the node and join it again"
 	case cairn.LoopWebhook.Reason(), cairn.LoopTraces.Reason():

@@ -178,7 +178,7 @@ func (s *nodeService) DrainNode(ctx context.Context, req *pb.DrainNodeRequest) (
 	response.Shares = truncateToMessageLimit(response.Shares)
 	if n.Draining {
 		response.Staying = truncateToMessageLimit(s.drainBlockers(ctx, out.view, n.ID))
-		response.Notes = drainNotes(out.view, n.ID)
+		response.Notes = truncateToMessageLimit(append(s.describeBoundClients(ctx, out.view, n), drainNotes(out.view, n.ID)...))
 	}
 	return response, nil
 }
@@ -273,7 +273,7 @@ func (s *nodeService) CheckNodeStop(ctx context.Context, req *pb.CheckNodeStopRe
 	if err != nil {
 		return nil, err
 	}
-	reasons := describeNodeStopImpact(v, n, s.cfg.Membership.Status())
+	reasons := append(describeNodeStopImpact(v, n, s.cfg.Membership.Status()), s.describeBoundClients(ctx, v, n)...)
 	return &pb.CheckNodeStopResponse{Ok: len(reasons) == 0, Reasons: truncateToMessageLimit(reasons)}, nil
 }
 

@@ -85,7 +85,7 @@ func drainNotes(v *fsm.View, node cairn.NodeID) (notes []string) {
 			notes = append(notes, withShareName(s, describeRemount(v, s, nil, true))...)
 		}
 	}
-	return truncateToMessageLimit(notes)
+	return notes
 }
 
 // promotionNotes returns the remountNotes for the promotion of a replica.

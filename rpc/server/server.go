@@ -162,6 +162,8 @@ type Config struct {
 	// ConfirmSurvivors fails unless the nodes of the replicas confirm their data. It may be nil if no
 	// share has several replicas.
 	ConfirmSurvivors func(context.Context, *fsm.View, []fsm.Survivor) error
+	// ListClients queries a node for its connected clients. May be nil.
+	ListClients func(context.Context, cairn.NodeID) ([]*peerv1.Client, error)
 	// MirrorStates queries a node for the mirrors of its primaries. May be nil.
 	MirrorStates func(ctx context.Context, node cairn.NodeID, primaries []cairn.ReplicaID) ([]*peerv1.MirrorState, error)
 	Storage

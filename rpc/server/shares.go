@@ -306,18 +306,22 @@ func (s *shareService) SetServiceAddress(ctx context.Context, req *pb.SetService
 	command := func(id cairn.ShareID) fsm.Command {
 		return &fsm.SetServiceAddress{Share: id, Address: req.GetServiceAddress()}
 	}
+	var notes []string
 	out, found, err := s.commitShareCommand(ctx, req.GetMutation(), req.GetShare(), req.GetProject(),
-		func(_ *fsm.View, share *cairn.Share) (fsm.Command, error) { return command(share.ID), nil }, command)
+		func(v *fsm.View, share *cairn.Share) (fsm.Command, error) {
+			notes = s.describeClientsOfAddress(ctx, v, share, req.GetServiceAddress())
+			return command(share.ID), nil
+		}, command)
 	if err != nil {
 		return nil, err
 	}
 	if out.isDryRun && found != nil {
 		response := sharePB(out.view, found, out.view.Task(found.ID))
 		response.ServiceAddress = req.GetServiceAddress()
-		return &pb.SetServiceAddressResponse{Share: response}, nil
+		return &pb.SetServiceAddressResponse{Share: response, Notes: notes}, nil
 	}
 	share, err := lookUpSharePB(out.view, out.id)
-	return &pb.SetServiceAddressResponse{Share: share}, err
+	return &pb.SetServiceAddressResponse{Share: share, Notes: notes}, err
 }
 
 // UnmanageShare removes a share from the cluster but leaves its data in the pool.

@@ -132,6 +132,7 @@ address. Clients that use the old address have to mount again.`,
 			}
 			share := resp.GetShare()
 			r.printIfDryRun("serve %s at %s", shareRef(share), args[1])
+			r.printNotes(shareRef(share), resp.GetNotes())
 			return r.print(shareView.newRowResult(share))
 		},
 	})

@@ -71,6 +71,7 @@ func (n *Node) reportFailingBackgroundLoops(ctx context.Context) {
 	}
 	running.Go(func() { watcher.Run(ctx) })
 	running.Go(func() { n.newPortChecker().Run(ctx) })
+	running.Go(func() { n.newAddressChecker().Run(ctx) })
 	reporter := &loops.Reporter{Node: id.Node, Tracker: &n.loops, Cluster: n.member, Logger: n.logger, TimeoutScale: id.Patience}
 	reporter.Run(ctx)
 }

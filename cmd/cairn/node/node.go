@@ -31,6 +31,7 @@ import (
 	"github.com/cairn-storage/cairn/cluster/placement"
 	"github.com/cairn-storage/cairn/cluster/pools"
 	"github.com/cairn-storage/cairn/cmd/cairn/internal/admission"
+	"github.com/cairn-storage/cairn/cmd/cairn/internal/connections"
 	"github.com/cairn-storage/cairn/cmd/cairn/internal/loops"
 	"github.com/cairn-storage/cairn/console"
 	"github.com/cairn-storage/cairn/drivers"
@@ -74,6 +75,7 @@ type Node struct {
 	sandboxes    *sandbox.Host          // runs share servers; nil if they are disabled
 	domain       *nodedomain.Membership // of the node's own Samba; nil without [smb.domain]
 	mounter      *volumefs.Mounter
+	connections  *connections.Tracker
 	gauges
 	replicator   *replicator
 	gateway      *gateway.Gateway
@@ -276,7 +278,7 @@ func (n *Node) createComponents(ctx context.Context) error {
 		Self: self, State: n.member, Leadership: n.member, Membership: membership{n.member}, Authority: n.member,
 		Explain: actorService.StatusFunc(n.member, self), Replication: &peer.Standbys{Client: n.replicator.client, Failover: n.failover},
 		MirrorStates: n.replicator.client.MirrorStates, ConfirmSurvivors: shares.ConfirmSurvivors,
-		Storage: storage, Neutron: neutron, Settings: settingsAPI{n},
+		Storage: storage, Neutron: neutron, Settings: settingsAPI{n}, ListClients: n.listClients,
 		Proof: server.Proof{
 			PasswordKey: id.Secret, AttachmentKey: id.ClusterKey,
 			Login: func(user, serial string) (string, time.Time, error) {
@@ -308,6 +310,8 @@ func (n *Node) createComponents(ctx context.Context) error {
 	peerv1.RegisterBackupServiceServer(n.grpc, backups)
 	peerv1.RegisterConfigServiceServer(n.grpc, configService{node: n})
 	peerv1.RegisterPortServiceServer(n.grpc, n.newPortChecker())
+	n.connections = n.newConnectionTracker()
+	peerv1.RegisterConnectionServiceServer(n.grpc, connectionService{node: n})
 	peerv1.RegisterConsoleServiceServer(n.grpc, &console.Logins{Console: n.console})
 	n.http = newHTTPServer(n.member, &n.credentials, n.config.HTTPS.minTLSVersion(), httpHandlers{n.gateway, auditWebDAV(n.member, n.audit.Write, newShareIndexHandler(n.member)), n.metricsHandler(registry), n.console, jsonAPI, n.openStack}, n.logger)
 	n.http.RegisterOnShutdown(jsonAPI.Close)
@@ -344,6 +348,7 @@ func (n *Node) Serve(ctx context.Context) error {
 		return nil
 	})
 	group.Go(func() error { n.gateway.Run(serving); return nil })
+	group.Go(func() error { n.connections.Run(serving); return nil })
 	group.Go(func() error { n.free.Run(serving); return nil })
 	group.Go(func() error { n.recordUsageHistory(serving); return nil })
 	group.Go(func() error { n.reportFailingBackgroundLoops(serving); return nil })

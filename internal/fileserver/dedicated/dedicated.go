@@ -33,6 +33,9 @@ const (
 	maxServers = 500
 )
 
+// IsPrivatePort reports whether a dedicated server may listen on a port. Its clients see the NFS port.
+func IsPrivatePort(port uint16) bool { return port >= firstPort && port < firstPort+maxServers }
+
 // silence is how long a server may hang before it is restarted. Its clients lose nothing by that.
 const silence = 12 * time.Second
 

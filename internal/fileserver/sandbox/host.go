@@ -105,6 +105,19 @@ func (h *Host) SetProtocol(protocol cairn.Protocol, config Config) error {
 	return nil
 }
 
+// Started returns the sandboxes that have started and are not stopping.
+func (h *Host) Started() map[cairn.ShareServerID]*Sandbox {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	all := make(map[cairn.ShareServerID]*Sandbox)
+	for id, s := range h.running {
+		if s.isStarted.Load() && s.life.Err() == nil {
+			all[id] = s
+		}
+	}
+	return all
+}
+
 // Networks returns the physical networks that this node declares, sorted by name.
 func (h *Host) Networks() []cairn.PhysicalNetwork { return slices.Clone(h.declared) }
 

@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -61,7 +62,8 @@ type Sandbox struct {
 	cancel context.CancelFunc
 	done   chan struct{}
 	// measured has the IDs of the SMB exports as keys.
-	measured sync.Map
+	measured  sync.Map
+	isStarted atomic.Bool
 
 	// The fields below are set during the start, and are nil if it failed before their step.
 	process *tool.Process
@@ -87,6 +89,7 @@ func (s *Sandbox) run(ctx context.Context, started chan<- error) {
 	defer cancel()
 	defer context.AfterFunc(s.life, cancel)()
 	err := s.setUp(ctx)
+	s.isStarted.Store(err == nil)
 	started <- err
 	if err != nil {
 		return
@@ -245,6 +248,14 @@ func (s *Sandbox) Check(ctx context.Context) error {
 		return fmt.Errorf("share server %s: %w", s.spec.Hostname, err)
 	}
 	return nil
+}
+
+// InNetwork calls do on a thread in the server's network namespace.
+func (s *Sandbox) InNetwork(do func() error) error { return s.network.run(do) }
+
+// Ports returns the ports of every share server.
+func Ports() map[cairn.Protocol]uint16 {
+	return map[cairn.Protocol]uint16{cairn.ProtocolNFS: nfsPort, cairn.ProtocolSMB: smbPort}
 }
 
 // Done returns a channel that is closed when the child has exited and its link is gone.

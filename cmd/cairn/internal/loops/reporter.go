@@ -197,6 +197,10 @@ func (r *Reporter) resourceDependingOnLoop(view *fsm.View, id cairn.LoopID) stri
 		if s != nil && !s.Deleted() && view.BackupPlanOf(s) != (cairn.BackupPlan{}) && view.Replica(s.Active).Node == r.Node {
 			return id.Instance
 		}
+	case cairn.LoopAddress:
+		if s := view.Share(cairn.ShareID(id.Instance)); s != nil && view.ServiceAddress(s.ID).IsValid() && !s.Deleted() && view.Replica(s.Active).Node == r.Node {
+			return id.Instance
+		}
 	case cairn.LoopScrub:
 		if s := view.Share(cairn.ShareID(id.Instance)); s != nil && view.CheckCanScrub(s) == nil && view.Replica(s.Active).Node == r.Node {
 			return id.Instance

@@ -2725,7 +2725,9 @@ func (x *SetServiceAddressRequest) GetServiceAddress() string {
 type SetServiceAddressResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The share.
-	Share         *Share `protobuf:"bytes,1,opt,name=share,proto3" json:"share,omitempty"`
+	Share *Share `protobuf:"bytes,1,opt,name=share,proto3" json:"share,omitempty"`
+	// Warnings about the clients that are connected to the old address.
+	Notes         []string `protobuf:"bytes,2,rep,name=notes,proto3" json:"notes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2763,6 +2765,13 @@ func (*SetServiceAddressResponse) Descriptor() ([]byte, []int) {
 func (x *SetServiceAddressResponse) GetShare() *Share {
 	if x != nil {
 		return x.Share
+	}
+	return nil
+}
+
+func (x *SetServiceAddressResponse) GetNotes() []string {
+	if x != nil {
+		return x.Notes
 	}
 	return nil
 }
@@ -4508,9 +4517,10 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x14\n" +
 	"\x05share\x18\x02 \x01(\tR\x05share\x12\x18\n" +
 	"\aproject\x18\x03 \x01(\tR\aproject\x12'\n" +
-	"\x0fservice_address\x18\x04 \x01(\tR\x0eserviceAddress\"B\n" +
+	"\x0fservice_address\x18\x04 \x01(\tR\x0eserviceAddress\"X\n" +
 	"\x19SetServiceAddressResponse\x12%\n" +
-	"\x05share\x18\x01 \x01(\v2\x0f.cairn.v1.ShareR\x05share\"\xd9\x05\n" +
+	"\x05share\x18\x01 \x01(\v2\x0f.cairn.v1.ShareR\x05share\x12\x14\n" +
+	"\x05notes\x18\x02 \x03(\tR\x05notes\"\xd9\x05\n" +
 	"\x12ManageShareRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x18\n" +
 	"\aproject\x18\x02 \x01(\tR\aproject\x12\x12\n" +
