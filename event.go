@@ -103,6 +103,7 @@ var eventTexts = map[string]string{
 	"node.lost":      "node %s is lost: the cluster continued without it",
 	"node.moved":     "node %s has moved from %s to %s",
 	"node.rewound":   "node %s came back with an older data directory, which lacked %s log entries; was its machine restored from an image?",
+	"node.stopping":  "node %s is stopping",
 	"node.undrained": "node %s takes new replicas again",
 	"node.up":        "node %s is up",
 

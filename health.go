@@ -51,6 +51,7 @@ type Reason string
 const (
 	ReasonNoLeader         Reason = "no_leader"
 	ReasonQuorumAtRisk     Reason = "quorum_at_risk"
+	ReasonTooFewVoters     Reason = "too_few_voters"
 	ReasonNodeDown         Reason = "node_down"
 	ReasonNodeUnreachable  Reason = "node_unreachable"
 	ReasonLinkBroken       Reason = "link_broken"

@@ -34,6 +34,8 @@ type Node struct {
 	MaintenanceUntil int64 `json:",omitzero" since:"9"`
 	// RegisteredAt is when the node last registered again, which it does at each start.
 	RegisteredAt int64 `json:",omitzero" since:"9"`
+	// IsStopping is true from the start of a clean stop until the node registers again.
+	IsStopping bool `json:",omitzero" since:"10"`
 }
 
 // NetworkFault lists the peers with which a running node cannot exchange messages.

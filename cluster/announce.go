@@ -211,6 +211,10 @@ func checkNodeMaySendCommand(sender cairn.NodeID, meta fsm.Meta, command fsm.Com
 		subject = c.Node.ID
 	case *fsm.ReportDuplicate:
 		subject = c.Reporter
+	case *fsm.ReportStopping:
+		subject = c.Node
+	case *fsm.HandOverShare:
+		subject = c.Node
 	case *fsm.RegisterPools:
 		subject = c.Node
 	case *fsm.ReportPoolSearch:

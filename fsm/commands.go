@@ -194,6 +194,9 @@ const (
 	OpReportPoolSearch Op = 189
 	OpReportSlowPool   Op = 190
 
+	OpReportStopping Op = 195
+	OpHandOverShare  Op = 196
+
 	OpPutSetting    Op = 198
 	OpDeleteSetting Op = 199
 )
@@ -208,6 +211,8 @@ var ops = map[Op]func() Command{
 	OpRegisterNode:     func() Command { return new(RegisterNode) },
 	OpSetNodeState:     func() Command { return new(SetNodeState) },
 	OpSetMaintenance:   func() Command { return new(SetMaintenance) },
+	OpReportStopping:   func() Command { return new(ReportStopping) },
+	OpHandOverShare:    func() Command { return new(HandOverShare) },
 	OpDrainNode:        func() Command { return new(DrainNode) },
 	OpRemoveNode:       func() Command { return new(RemoveNode) },
 	OpRegisterPools:    func() Command { return new(RegisterPools) },
@@ -449,6 +454,8 @@ func Version(c Command) uint32 {
 		introduced = CloudTasksVersion
 	case OpSetMaintenance, OpReportPoolSearch, OpReportSlowPool:
 		introduced = HealingVersion
+	case OpReportStopping, OpHandOverShare:
+		introduced = CleanStopVersion
 	case OpMarkCorrupt:
 		introduced = corruptVersion
 	case OpStartImport, OpStartReimage, OpStartExport, OpRenewLease, OpExpireLease, OpAdvanceImport:

@@ -57,6 +57,12 @@ var verbs = map[string]func(*story, *args) Command{
 	"node-state": func(s *story, a *args) Command {
 		return &SetNodeState{cairn.NodeID(a.positionalArg(0)), cairn.NodeState(a.positionalArg(1)), a.hasFlag("lost")}
 	},
+	"stopping": func(_ *story, a *args) Command {
+		return &ReportStopping{cairn.NodeID(a.positionalArg(0)), a.takeInt("registered") * second}
+	},
+	"stop-handover": func(s *story, a *args) Command {
+		return &HandOverShare{cairn.NodeID(a.positionalArg(0)), PromoteShare{cairn.ShareID(a.positionalArg(1)), cairn.ReplicaID(a.positionalArg(2)), s.nextTaskID(a)}}
+	},
 	"maintenance": func(_ *story, a *args) Command {
 		return &SetMaintenance{cairn.NodeID(a.positionalArg(0)), a.takeInt("seconds") * second, a.takeInt("expired") * second}
 	},

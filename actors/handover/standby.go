@@ -38,6 +38,8 @@ func NewStandby(view *fsm.View, row *cairn.Replica) Standby {
 	}
 	switch active := view.Replica(view.Share(row.Share).Active); {
 	case s.Obstacle != "":
+	case s.Node.IsStopping && s.Node.State == cairn.NodeUp:
+		s.Obstacle, s.isLastResort = "cannot be served: the node is stopping", true
 	case s.Node.Network.IsBlamed:
 		s.Obstacle, s.isLastResort = "is not reached by several nodes", true
 	case active != nil && view.Node(active.Node).State == cairn.NodeUp && view.IsLinkBroken(active.Node, row.Node):

@@ -30,13 +30,13 @@ func NeedsHandover(view *fsm.View, share *cairn.Share) bool {
 // only the other nodes, so it does not justify leaving clients behind.
 func mustLeaveNode(view *fsm.View, share *cairn.Share) bool {
 	f := view.ServiceFailure(view.Replica(share.Active))
-	return f != nil && (f.ID.Loop != cairn.LoopPort || canClientsFollow(view, share))
+	return f != nil && (f.ID.Loop != cairn.LoopPort || CanClientsFollow(view, share))
 }
 
 // canAvoidBrokenLink reports whether the active replica does not reach a standby, another one reaches
 // them all, and the clients would follow. They are still served, so nothing else justifies a move.
 func canAvoidBrokenLink(view *fsm.View, share *cairn.Share) bool {
-	if view.ReachesOtherReplicas(view.Replica(share.Active)) || share.Server != "" || !canClientsFollow(view, share) {
+	if view.ReachesOtherReplicas(view.Replica(share.Active)) || share.Server != "" || !CanClientsFollow(view, share) {
 		return false
 	}
 	return slices.ContainsFunc(handover.Standbys(view, share), func(s handover.Standby) bool { return avoidsBrokenLink(view, s) })
@@ -46,11 +46,13 @@ func canAvoidBrokenLink(view *fsm.View, share *cairn.Share) bool {
 // also failed cannot take part in a planned promotion.
 func canAvoidSlowPool(view *fsm.View, share *cairn.Share) bool {
 	pool := view.Pool(view.Replica(share.Active).Pool)
-	return pool.IsSlow() && pool.Fault.Healthy() && share.Server == "" && canClientsFollow(view, share) &&
+	return pool.IsSlow() && pool.Fault.Healthy() && share.Server == "" && CanClientsFollow(view, share) &&
 		slices.ContainsFunc(handover.Standbys(view, share), func(s handover.Standby) bool { return avoidsBrokenLink(view, s) })
 }
 
-func canClientsFollow(view *fsm.View, share *cairn.Share) bool {
+// CanClientsFollow reports whether the clients of a share without a share server would reach it on
+// another node.
+func CanClientsFollow(view *fsm.View, share *cairn.Share) bool {
 	return len(view.PinningHosts(share)) == 0 && (!share.Protocol.Traits().Gated || view.ServiceAddress(share.ID).IsValid())
 }
 

@@ -114,6 +114,14 @@ func quorumConditions(v *fsm.View, raft Status, self cairn.NodeID, hasQuorum, de
 	case detailed && up < voters && up <= voters/2+1:
 		c.Health, c.Reason = cairn.HealthAtRisk, cairn.ReasonQuorumAtRisk
 		c.Message = fmt.Sprintf("%d of %d voters are up; one more failure stops all changes and failovers", up, voters)
+	case detailed && raft.MissingVoters > 0:
+		want := voters + raft.MissingVoters
+		c.Health, c.Reason = cairn.HealthDegraded, cairn.ReasonTooFewVoters
+		c.Message = fmt.Sprintf("the cluster has %d of its %d voters, because a node cannot vote yet", voters, want)
+		if voters < 3 && want >= 3 {
+			c.Health = cairn.HealthAtRisk
+			c.Message += "; the failure of a voter stops all changes and failovers"
+		}
 	default:
 		return nil
 	}
@@ -153,6 +161,8 @@ func remediationAdvice(c cairn.Condition) string {
 	switch c.Reason {
 	case cairn.ReasonNoLeader, cairn.ReasonQuorumAtRisk:
 		return "an operator must start the voters that are down, or repair their network: cairn cluster status"
+	case cairn.ReasonTooFewVoters:
+		return "wait a few seconds; if the node still cannot vote, check its network and log: cairn cluster status"
 	case cairn.ReasonNodeDown:
 		if c.Project != "" {
 			return "start the node, or check whether a standby can take over: cairn why " + target

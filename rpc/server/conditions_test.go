@@ -76,6 +76,25 @@ func TestHealthReportsVisibleConditions(t *testing.T) {
 	}
 }
 
+func TestHealthReportsMissingVoters(t *testing.T) {
+	s := newWhyFixture(t)
+	node := s.nodeByName("n1")
+	for name, test := range map[string]struct {
+		voters, missing int
+		want            cairn.Health
+	}{
+		"two nodes":   {1, 1, cairn.HealthDegraded},
+		"three nodes": {2, 1, cairn.HealthAtRisk},
+		"five nodes":  {3, 2, cairn.HealthDegraded},
+	} {
+		status := node.Status()
+		status.Members, status.MissingVoters = status.Members[:test.voters], test.missing
+		if got := quorumConditions(node.View(), status, node.id, true, true); cairn.HealthOf(got) != test.want || got[0].Reason != cairn.ReasonTooFewVoters {
+			t.Errorf("%s: got %v, want %s", name, got, test.want)
+		}
+	}
+}
+
 func TestGetHealthTruncatesConditionList(t *testing.T) {
 	s := newWhyFixture(t)
 	for i := range maxConditions {

@@ -285,7 +285,7 @@ func describeNodeStopImpact(v *fsm.View, n *cairn.Node, raft Status) (reasons []
 			continue
 		}
 		voters++
-		if other := v.Node(m.Node); m.Node != n.ID && other != nil && other.State == cairn.NodeUp {
+		if other := v.Node(m.Node); m.Node != n.ID && other != nil && other.State == cairn.NodeUp && !other.IsStopping {
 			left++
 		}
 	}

@@ -87,6 +87,8 @@ type Status struct {
 	Leader  cairn.NodeID // empty if no leader is known
 	Term    uint64
 	Members []Member
+	// MissingVoters is the number of nodes that should vote, but do not yet.
+	MissingVoters int
 }
 
 // Member is a node in the Raft configuration.

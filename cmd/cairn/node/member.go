@@ -144,7 +144,7 @@ type membership struct{ *cluster.Node }
 // Status implements server.Membership.
 func (m membership) Status() server.Status {
 	status := m.Node.Status()
-	out := server.Status{Leader: status.Leader, Term: status.Term}
+	out := server.Status{Leader: status.Leader, Term: status.Term, MissingVoters: status.MissingVoters()}
 	for _, one := range status.Members {
 		if one.InRaft {
 			out.Members = append(out.Members, server.Member{

@@ -31,6 +31,7 @@ import (
 	"github.com/cairn-storage/cairn/cluster/placement"
 	"github.com/cairn-storage/cairn/cluster/pools"
 	"github.com/cairn-storage/cairn/cmd/cairn/internal/admission"
+	"github.com/cairn-storage/cairn/cmd/cairn/internal/cleanstop"
 	"github.com/cairn-storage/cairn/cmd/cairn/internal/loops"
 	"github.com/cairn-storage/cairn/console"
 	"github.com/cairn-storage/cairn/drivers"
@@ -50,12 +51,8 @@ import (
 	"github.com/cairn-storage/cairn/webhook"
 )
 
-// At shutdown, calls and reconcile runs in progress get closeTimeout to finish, and the leadership
-// transfer gets leadershipTransferTimeout.
-const (
-	closeTimeout              = 5 * time.Second
-	leadershipTransferTimeout = 2 * time.Second
-)
+// At shutdown, calls and reconcile runs in progress get closeTimeout to finish.
+const closeTimeout = 5 * time.Second
 
 // Node is a running server. Open and Serve start its components. Serve stops them in this order:
 // the listeners, the actors, then the cluster member.
@@ -317,11 +314,21 @@ func (n *Node) createComponents(ctx context.Context) error {
 // Member returns the component that runs this node's Raft and gossip membership.
 func (n *Node) Member() *cluster.Node { return n.member }
 
-// Serve runs the server until ctx is cancelled or a fatal error occurs.
+// Serve runs the server until a fatal error occurs, or until ctx is cancelled and the node has handed
+// its roles over.
 func (n *Node) Serve(ctx context.Context) error {
-	serving, cancel := context.WithCancel(n.withLeadershipTransfer(ctx))
+	serving, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
 	group, serving := errgroup.WithContext(serving)
+	group.Go(func() error {
+		defer cancel()
+		select {
+		case <-ctx.Done():
+			cleanstop.Run(serving, n.member, n.logger)
+		case <-serving.Done():
+		}
+		return nil
+	})
 	// Close the replication streams at shutdown, so that a graceful stop does not wait for them.
 	context.AfterFunc(serving, n.replicator.server.Close)
 	context.AfterFunc(serving, n.console.Close) // A graceful stop must not wait for the console's streams.
@@ -377,25 +384,6 @@ func (n *Node) Serve(ctx context.Context) error {
 	defer stop()
 	return errors.Join(err, n.actor.Close(grace), n.traces.Close(grace), n.replicator.connections.Close(),
 		n.closeOtherServers(), n.member.Close(), n.pools.current().Close())
-}
-
-// withLeadershipTransfer returns a context that is cancelled after ctx, once this node has tried to
-// transfer Raft leadership. The node keeps serving during the transfer, so clients see a short
-// pause instead of an election, unless no node can take over.
-func (n *Node) withLeadershipTransfer(ctx context.Context) context.Context {
-	stopping, stop := context.WithCancel(context.WithoutCancel(ctx))
-	context.AfterFunc(ctx, func() {
-		defer stop()
-		if !n.member.IsLeader() {
-			return
-		}
-		grace, cancel := context.WithTimeout(stopping, leadershipTransferTimeout)
-		defer cancel()
-		if err := n.member.TransferLeadership(grace, ""); err != nil {
-			n.logger.Info("leadership was not transferred; the other nodes will elect a leader", "reason", err)
-		}
-	})
-	return stopping
 }
 
 // closeAfterFailedOpen releases the resources that Open acquired before it failed.

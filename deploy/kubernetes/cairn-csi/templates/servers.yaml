@@ -33,6 +33,8 @@ spec:
               - matchFields: [{key: metadata.name, operator: In, values: [{{ quote . }}]}]
               {{- end }}
       hostNetwork: true
+      # A server hands its volumes over, and then flushes them. This is also the default of systemd.
+      terminationGracePeriodSeconds: 90
       containers:
         - name: cairn
           {{- include "image" . | nindent 10 }}

@@ -1,0 +1,156 @@
+package cleanstop
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/google/uuid"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/actors/handover"
+	"github.com/cairn-storage/cairn/actors/share"
+	"github.com/cairn-storage/cairn/fsm"
+)
+
+// maxPromotions limits concurrent promotions, which prolong each other's pauses.
+const maxPromotions = 16
+
+// attempt identifies a promotion that is not repeated, because each one pauses clients. The shares of
+// a share server have one attempt.
+type attempt struct {
+	subject string
+	target  cairn.NodeID
+}
+
+func attemptOf(s *cairn.Share, target cairn.NodeID) attempt {
+	return attempt{cmp.Or(string(s.Server), string(s.ID)), target}
+}
+
+// handOverShares promotes standbys until nothing is left to wait for.
+func (s *stop) handOverShares(ctx context.Context) error {
+	if served, promotions := s.listShares(s.Machine().View()); len(served)+promotions == 0 {
+		return nil
+	}
+	startedAt := time.Now()
+	for pause := settleTime; ; pause = pollInterval {
+		select {
+		case <-time.After(pause):
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+		// Check before the read, which is slow if the leader has exited.
+		if served, promotions := s.listShares(s.Machine().View()); len(served)+promotions == 0 {
+			return nil
+		}
+		if err := s.reportAndCatchUp(ctx); err != nil {
+			return err
+		}
+		isWaiting, err := s.startPromotions(ctx, time.Since(startedAt) < busyTimeout)
+		switch {
+		case errors.Is(err, cairn.ErrUnknownOutcome): // The next read shows the outcome.
+		case err != nil:
+			return err
+		case !isWaiting:
+			s.logRemainingShares()
+			return nil
+		}
+	}
+}
+
+// listShares returns the shares of this node that a stop would fail over or whose group snapshot it
+// could fail, and the number of running promotions that involve the node.
+func (s *stop) listShares(view *fsm.View) (served []*cairn.Share, promotions int) {
+	hasQuorum := s.Status().HasQuorumAfterStop()
+	for r := range view.ReplicasOn(s.self) {
+		switch row := view.Share(r.Share); {
+		case view.RunningPromotion(row.ID) != nil:
+			promotions++
+		case !hasQuorum || row.Active != r.ID || row.Deleted():
+		case wouldFailOver(view, row) || row.Group != "":
+			served = append(served, row)
+		}
+	}
+	return served, promotions
+}
+
+func wouldFailOver(view *fsm.View, s *cairn.Share) bool {
+	return view.Type(s.Type).Failover == cairn.FailoverAuto && len(handover.Standbys(view, s)) > 0
+}
+
+// startPromotions starts the promotions that are possible now, and reports whether the stop has to wait.
+func (s *stop) startPromotions(ctx context.Context, mayWait bool) (isWaiting bool, _ error) {
+	// The draft keeps rejected commands out of the log, and shows which shares a server takes along.
+	draft := s.Machine().Draft()
+	served, promotions := s.listShares(draft.View)
+	for _, row := range served {
+		if promotions >= maxPromotions {
+			break
+		}
+		// A promotion would wait for the snapshot too, but with its clients paused.
+		if mayWait && isTakingSnapshot(draft.View, row) {
+			isWaiting = true
+			continue
+		}
+		for _, to := range s.findTargets(draft.View, row) {
+			c := &fsm.HandOverShare{Node: s.self, Promotion: fsm.PromoteShare{Share: row.ID, Replica: to.Row.ID, Task: cairn.TaskID(uuid.Must(uuid.NewV7()).String())}}
+			if err := draft.Try(s.newMeta(), c).Err; err != nil {
+				isWaiting = isWaiting || mayWait && (errors.Is(err, cairn.ErrBusy) || errors.Is(err, cairn.ErrStale))
+				continue
+			}
+			result, err := s.Apply(ctx, s.newMeta(), c)
+			if err != nil {
+				return true, err
+			}
+			if result.Err == nil { // Otherwise the state has changed, and the next round decides again.
+				s.tried[attemptOf(row, to.Node.ID)] = true
+				s.given[to.Node.ID]++
+			}
+			promotions++
+			break
+		}
+	}
+	return isWaiting || promotions > 0, nil
+}
+
+func isTakingSnapshot(view *fsm.View, s *cairn.Share) bool {
+	for snap := range view.SnapshotsOf(s.ID) {
+		if snap.Status == cairn.StatusCreating && snap.Fault.Healthy() {
+			return true
+		}
+	}
+	return false
+}
+
+// findTargets returns the standbys that could take over, the best first. A share whose clients cannot
+// follow has none, because they continue only if it is still here after a restart.
+func (s *stop) findTargets(view *fsm.View, row *cairn.Share) []handover.Standby {
+	if !wouldFailOver(view, row) || row.Server == "" && !share.CanClientsFollow(view, row) {
+		return nil
+	}
+	targets := slices.DeleteFunc(handover.Standbys(view, row), func(to handover.Standby) bool {
+		return !to.IsReady() || !to.Row.Have.Fault.Healthy() || s.tried[attemptOf(row, to.Node.ID)]
+	})
+	penalty := func(to handover.Standby) int {
+		if to.Node.Draining || view.Pool(to.Row.Pool).IsSlow() {
+			return 1
+		}
+		return 0
+	}
+	slices.SortStableFunc(targets, func(a, b handover.Standby) int {
+		return cmp.Or(penalty(a)-penalty(b), s.given[a.Node.ID]-s.given[b.Node.ID])
+	})
+	return targets
+}
+
+func (s *stop) logRemainingShares() {
+	view := s.Machine().View()
+	served, _ := s.listShares(view)
+	served = slices.DeleteFunc(served, func(row *cairn.Share) bool { return !wouldFailOver(view, row) })
+	if len(served) > 0 {
+		s.logger.Warn("stop: some shares or volumes were not handed over: they are busy, no standby is ready, or their clients cannot follow",
+			"count", len(served), "first", served[0].Ref().String())
+	}
+}
