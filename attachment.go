@@ -18,6 +18,18 @@ func AttachmentSecret(key []byte, id RuleID) (string, Secret) {
 	return secret, HashSecret(deriveKey(key, "attachment-salt", string(id))[:16], secret)
 }
 
+// FencedHost is an attachment that has ended because its host may have lost unflushed writes. A
+// user can enable it again with the same secret. The fields are those of its AccessRule.
+type FencedHost struct {
+	Rule           RuleID
+	Host           string
+	Level          AccessLevel
+	Initiator      string
+	Consumer       string
+	HasNodeAddress bool
+	Since          int64 // when it was fenced, in Unix nanoseconds
+}
+
 // deriveKey returns the HMAC-SHA256 of purpose and input under key.
 func deriveKey(key []byte, purpose, input string) []byte {
 	mac := hmac.New(sha256.New, key)

@@ -141,6 +141,7 @@ var eventTexts = map[string]string{
 	"share.failover/sync":         "volume %s: node %s takes over from node %s, with a complete replica",
 	"share.failover/handover":     "volume %s: node %s takes over from node %s: %s",
 	"share.failover/behind":       "volume %s: node %s takes over from node %s without the last writes, which the other replicas preserve as snapshots",
+	"volume.writes_intact":        "volume %s: no replica kept its cache, but all writes were flushed, so hosts stay attached; node %s continues",
 	"volume.writes_lost":          "volume %s: no replica kept its cache, so writes that were not flushed may be lost; node %s continues",
 	"replica.removed":             "share %s has no replica in pool %s any more",
 	"replica.removing":            "share %s loses its replica in pool %s",

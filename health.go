@@ -67,6 +67,7 @@ const (
 	ReasonStandbyOutOfSync Reason = "standby_out_of_sync"
 	ReasonTooFewCopies     Reason = "too_few_copies"
 	ReasonIncomplete       Reason = "incomplete_data"
+	ReasonHostFenced       Reason = "host_fenced"
 	ReasonConverting       Reason = "converting"
 	ReasonNoAddress        Reason = "no_service_address"
 	ReasonDataLost         Reason = "data_lost"

@@ -42,7 +42,12 @@ type MirrorSet struct {
 	// StoredTerm is a term that all members and eligible replicas have stored. The disk of one that
 	// has a lower term was restored from an earlier image.
 	StoredTerm uint64 `json:",omitempty" since:"9"`
+	// HarmlessLosses counts how often all replicas have lost caches that held no unflushed write.
+	HarmlessLosses uint64 `json:",omitempty" since:"10"`
 }
+
+// CacheLosses returns the loss counter of the primary, which includes the harmless ones.
+func (s *MirrorSet) CacheLosses() uint64 { return s.Losses + s.HarmlessLosses }
 
 // IsConverting reports whether a retype has yet to reach its min_copies. It returns false for a nil
 // set.

@@ -96,6 +96,8 @@ type Share struct {
 	RolledBackAt int64 `json:",omitempty" since:"9"`
 	// FormattedSize is the size at which the file system of such a share was created or adopted.
 	FormattedSize int64 `json:",omitempty" since:"9"`
+	// FencedHosts has the fenced attachments of a volume, oldest first, and at most one for each host.
+	FencedHosts []FencedHost `json:",omitempty" since:"10"`
 }
 
 // Incomplete describes a task that has failed to overwrite a volume.

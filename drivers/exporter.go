@@ -149,6 +149,8 @@ type ExportSpec struct {
 	Layers LayeredPool `json:"-"`
 	// Primary is set for a synchronous volume. The exporter must then make every change through it.
 	Primary Primary `json:"-"`
+	// HarmlessLosses is how many of Primary.Losses have turned out to affect no write.
+	HarmlessLosses uint64 `json:"-"`
 	// IsNew is set for a file share on a volume that has never been available. Only then may a blank
 	// volume be formatted.
 	IsNew bool `json:"-"`

@@ -286,7 +286,7 @@ func (v *View) HasAssignedAddress(id cairn.ShareID) bool {
 
 // canReleaseAddress reports whether the share has an assigned address that no client can be using.
 func (v *View) canReleaseAddress(s *cairn.Share) bool {
-	return v.HasAssignedAddress(s.ID) && len(v.ClientsNeedingAddress(s)) == 0
+	return v.HasAssignedAddress(s.ID) && len(v.ClientsNeedingAddress(s))+len(s.FencedHosts) == 0
 }
 
 // ClientsNeedingAddress returns the clients that find a share's next node only through a service

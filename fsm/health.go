@@ -34,6 +34,7 @@ func (v *View) ShareConditions(s *cairn.Share) []cairn.Condition {
 		all = append(all, v.copiesConditions(s)...)
 		all = append(all, v.damageConditions(s)...)
 		all = append(all, v.orphanConditions(s)...)
+		all = append(all, fencedHostConditions(s)...)
 		all = append(all, v.scrubConditions(s)...)
 		all = append(all, v.addressConditions(s)...)
 		all = append(all, v.standbyConditions(s)...)
@@ -338,7 +339,7 @@ func shareIndexKeyIfFaulty(f cairn.Fault, share cairn.ShareID) string {
 }
 
 func shareIndexKeyIfUnhealthy(s *cairn.Share) string {
-	if s.IsIncomplete() || s.LacksReplicasSince != 0 || len(s.Orphans) > 0 {
+	if s.IsIncomplete() || s.LacksReplicasSince != 0 || len(s.Orphans) > 0 || len(s.FencedHosts) > 0 {
 		return string(s.ID) + "\x00"
 	}
 	return shareIndexKeyIfFaulty(s.Fault, s.ID)

@@ -63,7 +63,7 @@ func (h *history) randomImportOrExportCommand() Command {
 	case n < 8:
 		return &StopTask{Share: id, Task: task.ID}
 	case n < 12:
-		return &DenyAccess{cairn.RuleID(task.Subject)}
+		return &DenyAccess{Rule: cairn.RuleID(task.Subject)}
 	case n < 15:
 		advance.Fault = cairn.Fault{Code: cairn.FaultNoSpace, Message: "m"}
 	case n < 25 || task.Step == cairn.StepTransferring:

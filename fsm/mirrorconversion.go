@@ -76,6 +76,7 @@ func (tx *Tx) startMirroring(share *cairn.Share) error {
 	if old := tx.EndedMirrorSet(share.ID); old != nil {
 		// Hosts may remember the old loss counter, and writes may have been lost uncounted since.
 		set.Term, set.Epoch, set.Version, set.Losses = old.Term+1, old.Epoch, old.Version+1, old.Losses+1
+		set.HarmlessLosses = old.HarmlessLosses
 	}
 	putRow(tx, tx.mirrorSets, &set)
 	for _, r := range slices.Collect(tx.ReplicasOf(share.ID)) {

@@ -50,6 +50,8 @@ type ChangeMirrors struct {
 	// Successor, if set, becomes the active replica. The fields from Mirrors on are then ignored,
 	// except Reason.
 	Successor cairn.ReplicaID
+	// IsFlushed qualifies IsLoss: the replicas prove that every acknowledged write was flushed.
+	IsFlushed bool `since:"10"`
 }
 
 func (*ClaimMirrors) opCode() Op                  { return OpClaimMirrors }
@@ -130,9 +132,8 @@ func (c *ChangeMirrors) apply(tx *Tx) (string, error) {
 		set.StoredTerm = set.Term
 	}
 	if c.IsLoss {
-		set.Losses++
-		tx.emitEvent("volume.writes_lost", share.Project, share.Ref(), share.Name, tx.Node(primary.Node).Name)
-		tx.detachHostsAfterLoss(share)
+		tx.recordCacheLoss(share, &set, c.IsFlushed)
+		share = tx.Share(share.ID)
 	}
 	putRow(tx, tx.mirrorSets, &set)
 	tx.mirrored = append(tx.mirrored, share.ID) // The rescan may complete a conversion.

@@ -18,7 +18,7 @@ var mirrorVerbs = map[string]func(*story, *args) Command{
 		r := s.m.View().Replica(cairn.ReplicaID(a.positionalArg(0)))
 		c := &ChangeMirrors{
 			Node: cairn.NodeID(a.takeValue("node", string(r.Node))), Replica: r.ID, Version: s.m.View().MirrorSet(r.Share).Version - uint64(a.takeInt("behind")),
-			Reason: a.takeValue("reason", ""), IsLoss: a.hasFlag("loss"), IsRescanned: a.hasFlag("rescanned"),
+			Reason: a.takeValue("reason", ""), IsLoss: a.hasFlag("loss"), IsFlushed: a.hasFlag("flushed"), IsRescanned: a.hasFlag("rescanned"),
 			Disqualify: cairn.ReplicaID(a.takeValue("disqualify", "")), Successor: cairn.ReplicaID(a.takeValue("successor", "")),
 		}
 		for id := range strings.FieldsFuncSeq(a.takeValue("members", ""), func(r rune) bool { return r == ',' }) {

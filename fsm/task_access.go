@@ -115,11 +115,17 @@ type AllowAccess struct {
 	Rule cairn.AccessRule
 	// Exclusive rejects the command if the client has a rule that is not being denied.
 	Exclusive bool `since:"8"`
+	// IsReattach rejects the command unless Rule is the attachment of a fenced host.
+	IsReattach bool `since:"10"`
 }
 
 // DenyAccess revokes an access rule. The row is removed once the node reports that it enforces the
 // revocation.
-type DenyAccess struct{ Rule cairn.RuleID }
+type DenyAccess struct {
+	Rule cairn.RuleID
+	// FencedFrom is the volume of a fenced attachment, whose rule may be gone.
+	FencedFrom cairn.ShareID `since:"10"`
+}
 
 // SetAccess atomically replaces all access rules of a share or snapshot with Rules. An existing
 // rule keeps its ID and secret.
@@ -215,9 +221,12 @@ func (c *AllowAccess) apply(tx *Tx) (string, error) {
 	if err := tx.checkVolumeAdmits(&c.Rule); err != nil {
 		return "", err
 	}
+	if err := c.replaceFencedHost(tx); err != nil {
+		return "", err
+	}
 	// Hosts that are attached without a service address go on using their node's address.
 	s := tx.Share(c.Rule.Share)
-	mayAssign := s != nil && s.IsVolume() && tx.ShouldGetAddress(s) && len(tx.ClientsNeedingAddress(s)) == 0
+	mayAssign := !c.IsReattach && s != nil && s.IsVolume() && tx.ShouldGetAddress(s) && len(tx.ClientsNeedingAddress(s)) == 0
 	id, err := c.grant(tx)
 	if err == nil && mayAssign && len(tx.ClientsNeedingAddress(s)) > 0 {
 		tx.assignAddressIfPossible(s)
@@ -348,6 +357,9 @@ func (tx *Tx) emitAccessEvent(kind string, to ruleTarget, args ...any) {
 }
 
 func (c *DenyAccess) apply(tx *Tx) (string, error) {
+	if tx.forgetFencedHost(c.share(tx), func(f cairn.FencedHost) bool { return f.Rule == c.Rule }) {
+		return string(c.Rule), nil
+	}
 	rule := tx.Rule(c.Rule)
 	if rule == nil {
 		return "", notFoundError(cairn.KindRule, c.Rule)
@@ -365,6 +377,13 @@ func (c *DenyAccess) apply(tx *Tx) (string, error) {
 	tx.denyRule(to, rule)
 	tx.updateAllDesiredStates(to.share.ID, nil)
 	return string(c.Rule), nil
+}
+
+func (c *DenyAccess) share(tx *Tx) cairn.ShareID {
+	if rule := tx.Rule(c.Rule); rule != nil {
+		return rule.Share
+	}
+	return c.FencedFrom
 }
 
 func (tx *Tx) denyRule(to ruleTarget, rule *cairn.AccessRule) {
@@ -460,7 +479,7 @@ func (c *AllowAccess) task(tx *Tx, id string) taskSpec {
 }
 
 func (c *DenyAccess) task(tx *Tx, id string) taskSpec {
-	return tx.newShareTaskSpec(cairn.TaskDeny, tx.Rule(c.Rule).Share, id)
+	return tx.newShareTaskSpec(cairn.TaskDeny, c.share(tx), id)
 }
 
 func (c *SetAccess) task(tx *Tx, _ string) taskSpec {

@@ -136,6 +136,8 @@ func (c *AcceptShare) apply(tx *Tx) (string, error) {
 		row.Schedule, row.Backups = cairn.Schedule{}, cairn.BackupPlan{}
 	}
 	row.ApartFrom = nil // The new project must not learn about the shares of the old one.
+	// The old project knows the secrets of the fenced hosts.
+	row.FencedHosts = nil
 	tx.writeTransferredShare(&row)
 	if err := tx.transferDocuments(&row); err != nil {
 		return "", err

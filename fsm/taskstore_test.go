@@ -36,7 +36,7 @@ func TestRequestTasksEndInExpectedState(t *testing.T) {
 		{"snapshot, then delete", snapshot, &DeleteSnapshot{ID: "p"}, "snapshot failed was deleted before it was complete"},
 		{"snapshot, then failover", snapshot, failover, "snapshot failed was not finished before node n2 took over; it is deleted"},
 		{"allow", allow, nil, "allow succeeded "},
-		{"allow, then deny", allow, &DenyAccess{"a"}, "allow failed the rule or attachment was removed meanwhile"},
+		{"allow, then deny", allow, &DenyAccess{Rule: "a"}, "allow failed the rule or attachment was removed meanwhile"},
 		{"extend", &SetSize{ID: "s1", Kind: cairn.TaskExtend, Size: 2 << 30, Task: "t"}, nil, "extend succeeded "},
 		{"failover", failover, nil, "failover succeeded "},
 		{"add a replica", &AddReplica{Share: "v1", Replica: Placement{"r-new", "n3/fast"}}, nil, "add-replica succeeded "},

@@ -283,9 +283,11 @@ var verbs = map[string]func(*story, *args) Command{
 		return &ExpireSnapshot{cairn.NodeID(a.takeValue("node", "n1")), cairn.SnapshotID(a.positionalArg(0))}
 	},
 	"allow": func(s *story, a *args) Command {
-		return &AllowAccess{Rule: s.buildRule(a, cairn.ShareID(a.positionalArg(0)), cairn.SnapshotID(a.takeValue("snapshot", "")), a.pos[1:])}
+		return &AllowAccess{Rule: s.buildRule(a, cairn.ShareID(a.positionalArg(0)), cairn.SnapshotID(a.takeValue("snapshot", "")), a.pos[1:]), IsReattach: a.takeValue("reattach", "") != ""}
 	},
-	"deny": func(s *story, a *args) Command { return &DenyAccess{cairn.RuleID(a.positionalArg(0))} },
+	"deny": func(s *story, a *args) Command {
+		return &DenyAccess{cairn.RuleID(a.positionalArg(0)), cairn.ShareID(a.takeValue("fenced", ""))}
+	},
 	"reset-password": func(s *story, a *args) Command {
 		c := &ResetPassword{Rule: cairn.RuleID(a.positionalArg(0))}
 		if !a.hasFlag("secretless") {

@@ -75,7 +75,7 @@ func syncStateToPB(s replica.SyncState, now time.Time) *peerv1.SyncState {
 	return &peerv1.SyncState{
 		Replica: string(s.Replica), Newest: string(s.Newest), AsOfAgeMs: age, Behind: s.Behind,
 		Received: s.Received, Total: s.Total, Error: toValidUTF8(s.Error), LeftOut: toValidUTF8(s.LeftOut), PauseMs: s.Pause.Milliseconds(),
-		Obstacle: s.Obstacle,
+		Obstacle: s.Obstacle, NewestEra: s.NewestEra,
 	}
 }
 
@@ -83,7 +83,7 @@ func syncStateFromPB(m *peerv1.SyncState, now time.Time) replica.SyncState {
 	state := replica.SyncState{
 		Replica: cairn.ReplicaID(m.GetReplica()), Newest: cairn.SnapshotID(m.GetNewest()), Behind: m.GetBehind(),
 		Received: m.GetReceived(), Total: m.GetTotal(), Error: m.GetError(), LeftOut: m.GetLeftOut(), Pause: durationFromMillis(m.GetPauseMs()),
-		Obstacle: m.GetObstacle(),
+		Obstacle: m.GetObstacle(), NewestEra: m.GetNewestEra(),
 	}
 	if age := m.GetAsOfAgeMs(); age >= 0 {
 		state.AsOf = now.Add(-durationFromMillis(age))

@@ -111,6 +111,7 @@ func commandCases() []commandCase {
 		{role: projectMember, line: "volume attach db --host web1"},
 		{role: projectReader, line: "volume attachments db"},
 		{role: projectMember, line: "volume scrub db", code: exitPrecondition}, // It is not synchronous.
+		{role: projectReader, line: "volume reattach db --yes"},                // No host is fenced, so it only reads.
 		{role: projectMember, line: "volume detach db --host web1"},
 		{role: projectMember, line: "volume release db $RESERVATION --yes"},
 		{role: projectMember, line: "snapshot create volume/db first"},

@@ -86,7 +86,7 @@ func wantedExports(w *Want, h *observation) wantedExportList {
 		})
 	}
 	for i := range list {
-		list[i].spec.Server = w.server
+		list[i].spec.Server, list[i].spec.HarmlessLosses = w.server, w.harmlessLosses
 		if w.Share.IsOnVolume { // Its snapshots are read through the primary, too.
 			list[i].spec.Primary, list[i].spec.RolledBackAt = w.primary, w.Share.RolledBackAt
 		}

@@ -152,11 +152,11 @@ func (m *syncStrategy) applyRole(ctx context.Context, volume *mirrorVolume) (err
 		}
 		return err
 	}
-	if m.primary.Losses() != m.set.Losses {
+	if m.primary.Losses() != m.set.CacheLosses() {
 		// The rules of this view still admit the hosts that the loss has detached.
 		return fmt.Errorf("the takeover has announced a loss: %w", cairn.ErrStale)
 	}
-	m.want.primary = m.primary
+	m.want.primary, m.want.harmlessLosses = m.primary, m.set.HarmlessLosses
 	// Hosts get the excess of a larger replica only once the mirrors have grown too.
 	m.have.Object.Size = min(m.have.Object.Size, m.primary.Size())
 	m.primary.SetSnapshots(slices.DeleteFunc(mirroredSnapshots(m.view, row.Share), func(id cairn.SnapshotID) bool {

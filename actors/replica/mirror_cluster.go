@@ -55,6 +55,7 @@ func (c mirrorCluster) Change(ctx context.Context, change mirror.Change) (mirror
 	view, _, err := c.proposeAndRead(ctx, &fsm.ChangeMirrors{
 		Node: c.cfg.Node, Replica: c.id, Version: change.Version, Mirrors: change.Mirrors, Reason: strings.ToValidUTF8(change.Reason, "?"),
 		Disqualify: change.Disqualify, IsLoss: change.IsLoss, IsRescanned: change.IsRescanned, Successor: change.Successor,
+		IsFlushed: c.isFlushed(ctx, change),
 	})
 	if err != nil {
 		return mirror.Set{}, err
@@ -88,13 +89,13 @@ func readMirrorSet(v *fsm.View, self cairn.ReplicaID) (mirror.Set, error) {
 	}
 	if ended := v.EndedMirrorSet(row.Share); ended != nil {
 		// The primary serves alone until the actor has closed it.
-		return mirror.Set{Term: ended.Term, Version: ended.Version, MinCopies: 1, Losses: ended.Losses}, nil
+		return mirror.Set{Term: ended.Term, Version: ended.Version, MinCopies: 1, Losses: ended.CacheLosses()}, nil
 	}
 	stored := v.MirrorSet(row.Share)
 	if stored == nil {
 		return mirror.Set{}, errNotPrimary
 	}
-	set := mirror.Set{Term: stored.Term, Version: stored.Version, MinCopies: int(stored.MinCopies), Losses: stored.Losses, NeedsRescan: stored.NeedsRescan, Size: row.Want.Size, StoredTerm: stored.StoredTerm}
+	set := mirror.Set{Term: stored.Term, Version: stored.Version, MinCopies: int(stored.MinCopies), Losses: stored.CacheLosses(), NeedsRescan: stored.NeedsRescan, Size: row.Want.Size, StoredTerm: stored.StoredTerm}
 	for r := range v.ReplicasOf(row.Share) {
 		if r.ID == self || r.Want.Presence != cairn.Present {
 			continue

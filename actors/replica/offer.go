@@ -369,6 +369,7 @@ func (a *Actor) SyncStates(ctx context.Context, ids []cairn.ReplicaID) []SyncSta
 			state, ok = a.loadSyncState(ctx, id)
 		}
 		if ok {
+			state.NewestEra = a.newestEra(id)
 			states = append(states, state)
 		}
 	}

@@ -115,6 +115,8 @@ type SyncState struct {
 	// Obstacle explains why the standby could not take over now, such as a full pool. It is "" if
 	// no reason is known.
 	Obstacle string
+	// NewestEra is the newest era that an open mirror has stamped or settled, and otherwise 0.
+	NewestEra uint64
 
 	cost takeoverCost
 }

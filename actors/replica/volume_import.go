@@ -37,7 +37,7 @@ func (a *Actor) flushMirrorsAfter(ctx context.Context, id cairn.ReplicaID, write
 		return err
 	}
 	primary := a.findPrimary(id)
-	if primary == nil || primary.Losses() != before.Losses {
+	if primary == nil || primary.Losses() != before.CacheLosses() {
 		return fmt.Errorf("the primary has failed meanwhile: %w", cairn.ErrUnavailable)
 	}
 	ctx, cancel := context.WithTimeout(ctx, maxImportFlush)

@@ -41,10 +41,12 @@ type Want struct {
 	// server is the share's server if that is on the replica's node, and otherwise "".
 	server cairn.ShareServerID
 	// isMirrored is true for a synchronous volume, which is exported only through its primary.
-	isMirrored   bool
-	primary      drivers.Primary
-	isIncomplete bool // isIncomplete is true while a restore from a backup has not finished writing the data.
-	isConverting bool // isConverting is true during the last pass of a conversion.
+	isMirrored bool
+	primary    drivers.Primary
+	// harmlessLosses is MirrorSet.HarmlessLosses in the term of the primary.
+	harmlessLosses uint64
+	isIncomplete   bool // isIncomplete is true while a restore from a backup has not finished writing the data.
+	isConverting   bool // isConverting is true during the last pass of a conversion.
 	// mustDelayExtension is true for a standby until the active replica has grown.
 	mustDelayExtension bool
 }

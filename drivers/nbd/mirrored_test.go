@@ -217,15 +217,15 @@ func TestReadErrorIsServedFromMirror(t *testing.T) {
 func TestVerifierChangesOnlyWithLoss(t *testing.T) {
 	f := newFixture(t, nil)
 	var verifiers []string
-	for _, losses := range []uint64{0, 0, 1} {
-		f.spec.Primary = &recordingPrimary{losses: losses}
+	for _, losses := range []struct{ all, harmless uint64 }{{0, 0}, {0, 0}, {1, 0}, {2, 1}} {
+		f.spec.Primary, f.spec.HarmlessLosses = &recordingPrimary{losses: losses.all}, losses.harmless
 		f.mustExport()
 		access, err := f.e.findLocalVolume(f.ctx, newCredential(testVolume+"/"+writer, ""))
 		f.must(err)
 		verifiers = append(verifiers, access.state.Verifier)
 	}
-	if distinct := slices.Compact(slices.Clone(verifiers)); len(distinct) != 2 || verifiers[0] != verifiers[1] {
-		t.Errorf("three primaries, the last after a loss, have the verifiers %q", verifiers)
+	if distinct := slices.Compact(slices.Clone(verifiers)); len(distinct) != 2 || verifiers[1] == verifiers[2] {
+		t.Errorf("four primaries, the third after a loss of writes, have the verifiers %q", verifiers)
 	}
 }
 

@@ -88,7 +88,7 @@ func newVerifier(spec drivers.ExportSpec) string {
 		return rand.Text()
 	}
 	// All primaries have all acknowledged writes, until the cluster announces a loss.
-	return fmt.Sprintf("losses-%d", spec.Primary.Losses())
+	return fmt.Sprintf("losses-%d", spec.Primary.Losses()-spec.HarmlessLosses)
 }
 
 // applySpec updates the volume's settings. It disconnects clients that lose access before it

@@ -182,6 +182,8 @@ func remediationAdvice(c cairn.Condition) string {
 		return "assign one, and let the clients mount or attach it again: cairn " + string(c.Resource.Kind) + " set-address --help"
 	case cairn.ReasonConverting:
 		return "wait for the conversion, or cancel its task: cairn why " + target
+	case cairn.ReasonHostFenced:
+		return "stop what uses the volume on the host, and then reattach it; detach a host that no longer needs it: cairn volume reattach --help"
 	case cairn.ReasonIncomplete:
 		return "repeat the restore or import, or decide whether to use the data: cairn why " + target
 	case cairn.ReasonDataLost:

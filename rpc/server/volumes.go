@@ -59,6 +59,14 @@ func (s *volumeService) AttachVolume(ctx context.Context, req *pb.AttachVolumeRe
 				return nil, err
 			}
 			rule.Share = volume.ID
+			if req.GetReattach() {
+				fenced, err := s.findFencedRule(v, volume, rule.Who)
+				if err != nil {
+					return nil, err
+				}
+				rule = fenced
+				return &fsm.AllowAccess{Rule: rule, IsReattach: true}, nil
+			}
 			// Store the initiator name only if the volume's protocol uses one.
 			if rule.Initiator = ""; volume.Protocol.Traits().Initiators {
 				rule.Initiator = req.GetInitiator()
@@ -100,6 +108,10 @@ func (s *volumeService) DetachVolume(ctx context.Context, req *pb.DetachVolumeRe
 			volume, err := callerOf(ctx).findVolume(v, req.GetVolume(), req.GetProject())
 			if err != nil {
 				return nil, err
+			}
+			if fenced, err := s.findFencedRule(v, volume, req.GetHost()); err == nil {
+				found = &fenced
+				return &fsm.DenyAccess{Rule: found.ID, FencedFrom: volume.ID}, nil
 			}
 			if found, err = findAttachment(v, volume, req.GetHost()); err != nil {
 				return nil, err
@@ -149,7 +161,7 @@ func (s *volumeService) ListAttachments(ctx context.Context, req *pb.ListAttachm
 	if err != nil {
 		return nil, err
 	}
-	response := &pb.ListAttachmentsResponse{}
+	response := &pb.ListAttachmentsResponse{Fenced: fencedHostsPB(volume)}
 	for rule := range v.RulesOf(volume.ID, "") {
 		response.Attachments = append(response.Attachments, s.attachmentPB(v, rule, roleRank[caller.rights.roleIn(volume.Project)] >= roleRank[cairn.UserMember]))
 	}
@@ -183,10 +195,11 @@ func (q *explainer) explainAttachments(f *facts, s *cairn.Share) {
 	for _, rule := range rules {
 		f.addLine("attachment", "host %s, %s, %s, created %s ago", rule.Who, rule.Level, rule.State, q.formatAge(rule.CreatedAt))
 	}
+	q.explainFencedHosts(f, s)
 	q.explainRestrictions(f, s)
 	kind := q.view.Type(s.Type)
 	switch {
-	case s.Status != cairn.StatusAvailable, s.IsIncomplete():
+	case s.Status != cairn.StatusAvailable, s.IsIncomplete(), len(s.FencedHosts) > 0:
 	case len(rules) == 0 && len(q.hostsDetachedByFailover(s)) > 0:
 		cause := "a failover detached host %s, and the new active replica may lack the last writes"
 		if q.view.MirrorSet(s.ID) != nil {

@@ -77,7 +77,7 @@ address-range), which a project's members may do, too. "none" removes the addres
 thin pool if it has one. Elsewhere it is a directory in the root of the pool with a single file named disk: a raw image.`),
 		withHelp(a.newShareUnmanageCmd(n), `Stop managing a volume and keep its data on the pool. cairn volume manage imports it again. The command refuses if the
 volume is attached or has snapshots.`),
-		a.newVolumeAttachCmd(), a.newVolumeDetachCmd(), a.newVolumeAttachmentsCmd(), a.newVolumeReleaseCmd(), a.newVolumeImportCmd(), a.newVolumeExportCmd(), a.newVolumeScrubCmd(), a.newVolumeDiskCmd())
+		a.newVolumeAttachCmd(), a.newVolumeDetachCmd(), a.newVolumeReattachCmd(), a.newVolumeAttachmentsCmd(), a.newVolumeReleaseCmd(), a.newVolumeImportCmd(), a.newVolumeExportCmd(), a.newVolumeScrubCmd(), a.newVolumeDiskCmd())
 }
 
 // resolveHost returns the given host name, or this machine's name if none is given.
@@ -252,7 +252,7 @@ func (r *runner) attachAndWait(ctx context.Context, in *pb.AttachVolumeRequest) 
 	if err != nil || !r.shouldWait() {
 		return resp, err
 	}
-	current, err := r.ListAttachments(ctx, &pb.ListAttachmentsRequest{Volume: attachment.GetVolume()})
+	current, err := r.ListAttachments(ctx, &pb.ListAttachmentsRequest{Volume: attachment.GetVolume(), Project: in.GetProject()})
 	resp.Attachment = findUpdatedItem(attachment, current.GetAttachments())
 	return resp, err
 }
@@ -325,7 +325,7 @@ func (a *App) newVolumeAttachmentsCmd() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return r.print(attachmentView.newListResult(resp.GetAttachments(), volumes.withKindPrefix(name)+" is not attached to any host"))
+			return r.print(attachmentView.newListResult(append(resp.GetAttachments(), resp.GetFenced()...), volumes.withKindPrefix(name)+" is not attached to any host"))
 		},
 	})
 }

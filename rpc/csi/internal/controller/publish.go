@@ -10,6 +10,7 @@ import (
 	"github.com/container-storage-interface/spec/lib/go/csi"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/rpc/client"
 	"github.com/cairn-storage/cairn/rpc/csi/internal/plugin"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
@@ -178,6 +179,10 @@ func (s *Service) ControllerUnpublishVolume(ctx context.Context, req *csi.Contro
 		}
 		return isDone, err
 	})
+	if err == nil && client.HasFencedHosts(share) {
+		// A fenced node has no rule, but the volume is degraded until it is detached.
+		err = s.revoke(ctx, share, &pb.AccessRule{Who: req.GetNodeId()})
+	}
 	return &csi.ControllerUnpublishVolumeResponse{}, ignoreNotFound(err)
 }
 

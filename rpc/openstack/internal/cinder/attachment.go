@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/rpc/client"
 	"github.com/cairn-storage/cairn/rpc/openstack/internal/resource"
 	"github.com/cairn-storage/cairn/rpc/openstack/internal/rest"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
@@ -280,7 +281,7 @@ func (a *attachment) releaseHost(r *rest.Request) error {
 			return other.id != a.id && other.hasDocument && other.Status != attachmentDetaching
 		}
 		switch rule := v.ruleOf(a.Host); {
-		case rule == nil:
+		case rule == nil && !client.HasFencedHosts(v.Share):
 			return nil, nil
 		case cairn.RuleState(rule.GetState()).Denied():
 		case slices.ContainsFunc(v.attachmentsOn(a.Host), needsHost):
@@ -288,6 +289,9 @@ func (a *attachment) releaseHost(r *rest.Request) error {
 		default:
 			if _, err := r.Volumes.DetachVolume(r.Context(), &pb.DetachVolumeRequest{Volume: a.volume, Host: a.Host}); err != nil && !errors.Is(err, cairn.ErrNotFound) {
 				return nil, err
+			}
+			if rule == nil { // A fenced host is locked out already.
+				return nil, nil
 			}
 		}
 		return rest.Errorf(http.StatusGatewayTimeout, "volume %s: its node has not confirmed that the host is locked out; repeat the request", a.volume), nil

@@ -449,6 +449,10 @@ type AttachVolumeRequest struct {
 	// has lost. Such an attachment of a synchronous volume, if it is the only one, survives a power
 	// failure of all nodes. Any request for the same host without this field clears it for good.
 	ReplaysWrites bool `protobuf:"varint,8,opt,name=replays_writes,json=replaysWrites,proto3" json:"replays_writes,omitempty"`
+	// Enables the host's attachment from ListAttachmentsResponse.fenced again, with its secret, level,
+	// initiator and consumer. Whatever was using it must have been stopped, because it may rely on
+	// lost writes. Without this field, a fenced host gets a new attachment.
+	Reattach      bool `protobuf:"varint,9,opt,name=reattach,proto3" json:"reattach,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -535,6 +539,13 @@ func (x *AttachVolumeRequest) GetConsumer() string {
 func (x *AttachVolumeRequest) GetReplaysWrites() bool {
 	if x != nil {
 		return x.ReplaysWrites
+	}
+	return false
+}
+
+func (x *AttachVolumeRequest) GetReattach() bool {
+	if x != nil {
+		return x.Reattach
 	}
 	return false
 }
@@ -1551,7 +1562,11 @@ func (x *ListAttachmentsRequest) GetRead() *Read {
 type ListAttachmentsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// In order of host.
-	Attachments   []*Attachment `protobuf:"bytes,1,rep,name=attachments,proto3" json:"attachments,omitempty"`
+	Attachments []*Attachment `protobuf:"bytes,1,rep,name=attachments,proto3" json:"attachments,omitempty"`
+	// Attachments that have ended because their hosts may have lost unflushed writes, oldest first.
+	// Their state is "fenced", and created_at is when they ended. AttachVolume and DetachVolume
+	// remove a host from this list.
+	Fenced        []*Attachment `protobuf:"bytes,2,rep,name=fenced,proto3" json:"fenced,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1589,6 +1604,13 @@ func (*ListAttachmentsResponse) Descriptor() ([]byte, []int) {
 func (x *ListAttachmentsResponse) GetAttachments() []*Attachment {
 	if x != nil {
 		return x.Attachments
+	}
+	return nil
+}
+
+func (x *ListAttachmentsResponse) GetFenced() []*Attachment {
+	if x != nil {
+		return x.Fenced
 	}
 	return nil
 }
@@ -1657,7 +1679,7 @@ const file_cairn_v1_volume_proto_rawDesc = "" +
 	"\x15_target_auth_usernameB\x17\n" +
 	"\x15_target_auth_passwordB\x0e\n" +
 	"\f_export_nameB\x06\n" +
-	"\x04_tls\"\x82\x02\n" +
+	"\x04_tls\"\x9e\x02\n" +
 	"\x13AttachVolumeRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x16\n" +
 	"\x06volume\x18\x02 \x01(\tR\x06volume\x12\x18\n" +
@@ -1666,7 +1688,8 @@ const file_cairn_v1_volume_proto_rawDesc = "" +
 	"\x05level\x18\x05 \x01(\tR\x05level\x12\x1c\n" +
 	"\tinitiator\x18\x06 \x01(\tR\tinitiator\x12\x1a\n" +
 	"\bconsumer\x18\a \x01(\tR\bconsumer\x12%\n" +
-	"\x0ereplays_writes\x18\b \x01(\bR\rreplaysWrites\"\xc5\x01\n" +
+	"\x0ereplays_writes\x18\b \x01(\bR\rreplaysWrites\x12\x1a\n" +
+	"\breattach\x18\t \x01(\bR\breattach\"\xc5\x01\n" +
 	"\x14AttachVolumeResponse\x124\n" +
 	"\n" +
 	"attachment\x18\x01 \x01(\v2\x14.cairn.v1.AttachmentR\n" +
@@ -1744,9 +1767,10 @@ const file_cairn_v1_volume_proto_rawDesc = "" +
 	"\x16ListAttachmentsRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x18\n" +
 	"\aproject\x18\x02 \x01(\tR\aproject\x12\"\n" +
-	"\x04read\x18\x03 \x01(\v2\x0e.cairn.v1.ReadR\x04read\"Q\n" +
+	"\x04read\x18\x03 \x01(\v2\x0e.cairn.v1.ReadR\x04read\"\x7f\n" +
 	"\x17ListAttachmentsResponse\x126\n" +
-	"\vattachments\x18\x01 \x03(\v2\x14.cairn.v1.AttachmentR\vattachments2\x8a\x05\n" +
+	"\vattachments\x18\x01 \x03(\v2\x14.cairn.v1.AttachmentR\vattachments\x12,\n" +
+	"\x06fenced\x18\x02 \x03(\v2\x14.cairn.v1.AttachmentR\x06fenced2\x8a\x05\n" +
 	"\rVolumeService\x12M\n" +
 	"\fAttachVolume\x12\x1d.cairn.v1.AttachVolumeRequest\x1a\x1e.cairn.v1.AttachVolumeResponse\x12M\n" +
 	"\fDetachVolume\x12\x1d.cairn.v1.DetachVolumeRequest\x1a\x1e.cairn.v1.DetachVolumeResponse\x12V\n" +
@@ -1824,27 +1848,28 @@ var file_cairn_v1_volume_proto_depIdxs = []int32{
 	23, // 21: cairn.v1.ScrubVolumeResponse.task:type_name -> cairn.v1.Task
 	25, // 22: cairn.v1.ListAttachmentsRequest.read:type_name -> cairn.v1.Read
 	0,  // 23: cairn.v1.ListAttachmentsResponse.attachments:type_name -> cairn.v1.Attachment
-	3,  // 24: cairn.v1.VolumeService.AttachVolume:input_type -> cairn.v1.AttachVolumeRequest
-	5,  // 25: cairn.v1.VolumeService.DetachVolume:input_type -> cairn.v1.DetachVolumeRequest
-	17, // 26: cairn.v1.VolumeService.ListAttachments:input_type -> cairn.v1.ListAttachmentsRequest
-	7,  // 27: cairn.v1.VolumeService.ImportVolume:input_type -> cairn.v1.ImportVolumeRequest
-	9,  // 28: cairn.v1.VolumeService.ReimageVolume:input_type -> cairn.v1.ReimageVolumeRequest
-	11, // 29: cairn.v1.VolumeService.ExportVolume:input_type -> cairn.v1.ExportVolumeRequest
-	13, // 30: cairn.v1.VolumeService.RenewLease:input_type -> cairn.v1.RenewLeaseRequest
-	15, // 31: cairn.v1.VolumeService.ScrubVolume:input_type -> cairn.v1.ScrubVolumeRequest
-	4,  // 32: cairn.v1.VolumeService.AttachVolume:output_type -> cairn.v1.AttachVolumeResponse
-	6,  // 33: cairn.v1.VolumeService.DetachVolume:output_type -> cairn.v1.DetachVolumeResponse
-	18, // 34: cairn.v1.VolumeService.ListAttachments:output_type -> cairn.v1.ListAttachmentsResponse
-	8,  // 35: cairn.v1.VolumeService.ImportVolume:output_type -> cairn.v1.ImportVolumeResponse
-	10, // 36: cairn.v1.VolumeService.ReimageVolume:output_type -> cairn.v1.ReimageVolumeResponse
-	12, // 37: cairn.v1.VolumeService.ExportVolume:output_type -> cairn.v1.ExportVolumeResponse
-	14, // 38: cairn.v1.VolumeService.RenewLease:output_type -> cairn.v1.RenewLeaseResponse
-	16, // 39: cairn.v1.VolumeService.ScrubVolume:output_type -> cairn.v1.ScrubVolumeResponse
-	32, // [32:40] is the sub-list for method output_type
-	24, // [24:32] is the sub-list for method input_type
-	24, // [24:24] is the sub-list for extension type_name
-	24, // [24:24] is the sub-list for extension extendee
-	0,  // [0:24] is the sub-list for field type_name
+	0,  // 24: cairn.v1.ListAttachmentsResponse.fenced:type_name -> cairn.v1.Attachment
+	3,  // 25: cairn.v1.VolumeService.AttachVolume:input_type -> cairn.v1.AttachVolumeRequest
+	5,  // 26: cairn.v1.VolumeService.DetachVolume:input_type -> cairn.v1.DetachVolumeRequest
+	17, // 27: cairn.v1.VolumeService.ListAttachments:input_type -> cairn.v1.ListAttachmentsRequest
+	7,  // 28: cairn.v1.VolumeService.ImportVolume:input_type -> cairn.v1.ImportVolumeRequest
+	9,  // 29: cairn.v1.VolumeService.ReimageVolume:input_type -> cairn.v1.ReimageVolumeRequest
+	11, // 30: cairn.v1.VolumeService.ExportVolume:input_type -> cairn.v1.ExportVolumeRequest
+	13, // 31: cairn.v1.VolumeService.RenewLease:input_type -> cairn.v1.RenewLeaseRequest
+	15, // 32: cairn.v1.VolumeService.ScrubVolume:input_type -> cairn.v1.ScrubVolumeRequest
+	4,  // 33: cairn.v1.VolumeService.AttachVolume:output_type -> cairn.v1.AttachVolumeResponse
+	6,  // 34: cairn.v1.VolumeService.DetachVolume:output_type -> cairn.v1.DetachVolumeResponse
+	18, // 35: cairn.v1.VolumeService.ListAttachments:output_type -> cairn.v1.ListAttachmentsResponse
+	8,  // 36: cairn.v1.VolumeService.ImportVolume:output_type -> cairn.v1.ImportVolumeResponse
+	10, // 37: cairn.v1.VolumeService.ReimageVolume:output_type -> cairn.v1.ReimageVolumeResponse
+	12, // 38: cairn.v1.VolumeService.ExportVolume:output_type -> cairn.v1.ExportVolumeResponse
+	14, // 39: cairn.v1.VolumeService.RenewLease:output_type -> cairn.v1.RenewLeaseResponse
+	16, // 40: cairn.v1.VolumeService.ScrubVolume:output_type -> cairn.v1.ScrubVolumeResponse
+	33, // [33:41] is the sub-list for method output_type
+	25, // [25:33] is the sub-list for method input_type
+	25, // [25:25] is the sub-list for extension type_name
+	25, // [25:25] is the sub-list for extension extendee
+	0,  // [0:25] is the sub-list for field type_name
 }
 
 func init() { file_cairn_v1_volume_proto_init() }

@@ -648,7 +648,9 @@ type SyncState struct {
 	// Estimated client pause during a planned promotion, in milliseconds; 0 if unknown.
 	PauseMs int64 `protobuf:"varint,9,opt,name=pause_ms,json=pauseMs,proto3" json:"pause_ms,omitempty"`
 	// Why the standby could not take over now, such as a full pool; empty if no reason is known.
-	Obstacle      string `protobuf:"bytes,10,opt,name=obstacle,proto3" json:"obstacle,omitempty"`
+	Obstacle string `protobuf:"bytes,10,opt,name=obstacle,proto3" json:"obstacle,omitempty"`
+	// The newest era that an open mirror has stamped or settled; otherwise 0.
+	NewestEra     uint64 `protobuf:"varint,11,opt,name=newest_era,json=newestEra,proto3" json:"newest_era,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -751,6 +753,13 @@ func (x *SyncState) GetObstacle() string {
 		return x.Obstacle
 	}
 	return ""
+}
+
+func (x *SyncState) GetNewestEra() uint64 {
+	if x != nil {
+		return x.NewestEra
+	}
+	return 0
 }
 
 // GetMirrorStatesRequest names active replicas of synchronous volumes on the called node.
@@ -1293,7 +1302,7 @@ const file_cairn_peer_v1_replication_proto_rawDesc = "" +
 	"\x14GetSyncStatesRequest\x12\x1a\n" +
 	"\bstandbys\x18\x01 \x03(\tR\bstandbys\"I\n" +
 	"\x15GetSyncStatesResponse\x120\n" +
-	"\x06states\x18\x01 \x03(\v2\x18.cairn.peer.v1.SyncStateR\x06states\"\x90\x02\n" +
+	"\x06states\x18\x01 \x03(\v2\x18.cairn.peer.v1.SyncStateR\x06states\"\xaf\x02\n" +
 	"\tSyncState\x12\x18\n" +
 	"\areplica\x18\x01 \x01(\tR\areplica\x12\x16\n" +
 	"\x06newest\x18\x02 \x01(\tR\x06newest\x12\x1f\n" +
@@ -1305,7 +1314,9 @@ const file_cairn_peer_v1_replication_proto_rawDesc = "" +
 	"\bleft_out\x18\b \x01(\tR\aleftOut\x12\x19\n" +
 	"\bpause_ms\x18\t \x01(\x03R\apauseMs\x12\x1a\n" +
 	"\bobstacle\x18\n" +
-	" \x01(\tR\bobstacle\"6\n" +
+	" \x01(\tR\bobstacle\x12\x1d\n" +
+	"\n" +
+	"newest_era\x18\v \x01(\x04R\tnewestEra\"6\n" +
 	"\x16GetMirrorStatesRequest\x12\x1c\n" +
 	"\tprimaries\x18\x01 \x03(\tR\tprimaries\"M\n" +
 	"\x17GetMirrorStatesResponse\x122\n" +
