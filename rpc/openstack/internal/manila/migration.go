@@ -116,7 +116,7 @@ func (m *migration) validate() error {
 }
 
 func (m *migration) checkShare(r *rest.Request, s *pb.Share) error {
-	if err := checkShareHasNoReplicas(s); err != nil {
+	if err := checkNoAddedReplicas(r, s); err != nil {
 		return err
 	}
 	if err := checkShareStatus(s, http.StatusBadRequest, "available"); err != nil {

@@ -103,7 +103,7 @@ func decodeServerMigration(r *rest.Request, s *pb.ShareServer) (m serverMigratio
 	}
 	shares, err := findSharesOfServer(r, s)
 	for _, share := range shares {
-		err = cmp.Or(err, checkShareHasNoReplicas(share), checkShareStatus(share, http.StatusConflict, "available"))
+		err = cmp.Or(err, checkNoAddedReplicas(r, share), checkShareStatus(share, http.StatusConflict, "available"))
 	}
 	return m, &pb.MoveShareServerRequest{Server: s.GetId(), Node: node, Pool: target.Pool.GetName(), Hold: true}, err
 }

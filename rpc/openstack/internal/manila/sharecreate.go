@@ -67,7 +67,7 @@ func createShare(r *rest.Request) (rest.Response, error) {
 		return rest.Response{}, err
 	}
 	updateAffinityPeers(r, s, true)
-	if s.GetType() == cairn.LocalShareType && resource.IsBuiltInType(t) { // The cluster has replaced the default type.
+	if s.GetType() == cairn.LocalShareType && resource.IsBuiltInType(t) { // Not every node is upgraded.
 		if t, err = typeOfShare(r, s); err != nil {
 			return rest.Response{}, err
 		}

@@ -155,7 +155,7 @@ func checkUnmanageVersion(r *rest.Request, s *pb.Share) error {
 func unmanageShare(r *rest.Request) (rest.Response, error) {
 	s, err := findShare(r, r.Param("share"))
 	if err == nil {
-		err = cmp.Or(checkUnmanageVersion(r, s), checkShareHasNoReplicas(s))
+		err = cmp.Or(checkUnmanageVersion(r, s), checkNoAddedReplicas(r, s))
 	}
 	if err == nil {
 		err = checkShareStatus(s, http.StatusForbidden, "available", "error", "manage_error", "extending_error", "shrinking_error", "reverting_error")

@@ -170,18 +170,26 @@ func forceDeleteShare(r *rest.Request) (rest.Response, error) {
 	return rest.Empty(http.StatusAccepted, err)
 }
 
-func checkShareHasNoReplicas(s *pb.Share) error {
-	if shareHasReplicas(s) {
-		return rest.Conflict("share %s: has replicas; delete them first", s.GetId())
+// checkNoAddedReplicas rejects a share that has more replicas than its type gives it.
+func checkNoAddedReplicas(r *rest.Request, s *pb.Share) error {
+	if !shareHasReplicas(s) {
+		return nil
 	}
-	return nil
+	t, err := typeOfShare(r, s)
+	switch n := includedReplicas(s, t); {
+	case err != nil || !hasAddedReplicas(s, t):
+		return err
+	case n > 1:
+		return rest.Conflict("share %s: has more than the %d replicas of its type; delete the others first", s.GetId(), n)
+	}
+	return rest.Conflict("share %s: has replicas; delete them first", s.GetId())
 }
 
 // removeShare deletes a share, and erases a soft-deleted one.
 func removeShare(r *rest.Request, s *pb.Share) error {
 	// A standby on a node that is down stays in the status deleting, and must not block this.
 	isRetained := func(r *pb.Replica) bool { return !isActiveReplica(r) && r.GetStatus() != string(cairn.StatusDeleting) }
-	if err := checkShareHasNoReplicas(s); err != nil && slices.ContainsFunc(s.GetReplicas(), isRetained) {
+	if err := checkNoAddedReplicas(r, s); err != nil && slices.ContainsFunc(s.GetReplicas(), isRetained) {
 		return err
 	}
 	// The mark outlasts a restore.
@@ -223,7 +231,7 @@ func checkShareCanBeRestored(r *rest.Request, s *pb.Share) error {
 	if err := checkShareStatus(s, http.StatusForbidden, "available", "error"); err != nil {
 		return err
 	}
-	if err := checkShareHasNoReplicas(s); err != nil {
+	if err := checkNoAddedReplicas(r, s); err != nil {
 		return err
 	}
 	if s.GetStatus() != string(cairn.StatusAvailable) || s.GetFault().GetCode() == string(cairn.FaultMissing) {

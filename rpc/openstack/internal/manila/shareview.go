@@ -63,7 +63,7 @@ func newShareView(r *rest.Request, s *pb.Share, t *pb.ShareType) shareView {
 		Snapshots: specs["snapshot_support"] == "true", Clones: specs["create_share_from_snapshot_support"] == "true",
 		Reverts: specs["revert_to_snapshot_support"] == "true", MountsSnapshots: specs["mount_snapshot_support"] == "true",
 		TaskState: rest.Nullable(shareTaskState(s)), AccessStatus: shareAccessStatus(r, s), Replication: rest.Nullable(resource.ManilaReplicationType(t)),
-		HasReplicas: shareHasReplicas(s), User: rest.Nullable(s.GetCreator()), Group: rest.Nullable(s.GetGroupId()), Progress: shareProgress(s.GetStatus()),
+		HasReplicas: hasAddedReplicas(s, t), User: rest.Nullable(s.GetCreator()), Group: rest.Nullable(s.GetGroupId()), Progress: shareProgress(s.GetStatus()),
 		Network: rest.Nullable(s.GetNetworkId()), Server: rest.Nullable(s.GetServerId()),
 	}
 	if s.GetAnnotations()[resource.SourceGroupSnapshotKey] != "" {
@@ -150,6 +150,27 @@ func shareHasReplicas(s *pb.Share) bool {
 		}
 	}
 	return n > 1
+}
+
+// includedReplicas returns the number of replicas that a share has because of its type. t is nil if
+// the caller cannot see the type.
+func includedReplicas(s *pb.Share, t *pb.ShareType) int {
+	if t == nil && s.GetMinCopies() > 0 {
+		return max(int(s.GetDesiredReplicas()), len(s.GetReplicas()))
+	}
+	row := cairn.ShareType{Replication: cairn.ReplicationType(t.GetSpecs()["replication_type"]), Specs: t.GetSpecs()}
+	return row.DefaultReplicas()
+}
+
+// hasAddedReplicas reports whether a share has more replicas than its type gives it. Clients delete
+// only the replicas that they have created, and a mirrored share cannot give up its last mirror. The
+// desired number ignores a replica that the cluster is replacing.
+func hasAddedReplicas(s *pb.Share, t *pb.ShareType) bool {
+	if !shareHasReplicas(s) {
+		return false
+	}
+	included := includedReplicas(s, t)
+	return included == 1 || cmp.Or(int(s.GetDesiredReplicas()), len(s.GetReplicas())) > included
 }
 
 // exportPath converts a location to the form in which Manila's clients mount it. A location with a

@@ -279,7 +279,8 @@ func manageSnapshot(r *rest.Request) (rest.Response, error) {
 // findUnreplicatedShare returns a share whose snapshots can be managed and unmanaged.
 func findUnreplicatedShare(r *rest.Request, id string) (*pb.Share, error) {
 	share, err := findShare(r, id)
-	if err == nil && shareHasReplicas(share) {
+	// Mirrors cannot all be deleted, so Cairn's API gives the better reason for them.
+	if err == nil && shareHasReplicas(share) && share.GetMinCopies() <= 1 {
 		return nil, rest.Conflict("share %s: has replicas; delete them before you manage or unmanage its snapshots", id)
 	}
 	return share, err
