@@ -84,9 +84,13 @@ func (v *View) copiesConditions(s *cairn.Share) []cairn.Condition {
 	set := v.MirrorSet(s.ID)
 	if set.HasEnoughCopies() {
 		if v.isPrimaryOutOfSpace(s) {
+			cause := "its pool is full"
+			if len(set.Members) > 1 {
+				cause = "too many pools of its replicas are full"
+			}
 			return []cairn.Condition{{
 				Health: cairn.HealthUnavailable, Reason: cairn.ReasonPoolFull, Since: v.Pool(v.Replica(s.Active).Pool).FilledAt,
-				Message: fmt.Sprintf("%s wait: its pool is full", s.ClientNoun()),
+				Message: fmt.Sprintf("%s cannot write new data: %s", s.ClientNoun(), cause),
 			}}
 		}
 		return nil

@@ -13,6 +13,7 @@ import (
 	"github.com/cairn-storage/cairn/actors/replica"
 	"github.com/cairn-storage/cairn/fsm"
 	"github.com/cairn-storage/cairn/internal/block/mirror"
+	"github.com/cairn-storage/cairn/internal/block/space"
 	"github.com/cairn-storage/cairn/rpc/errs"
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
 )
@@ -36,7 +37,7 @@ type Viewer interface {
 	View() *fsm.View
 }
 
-// ServerConfig configures a Server. Mirrors, Rate, Compression and Stall are optional.
+// ServerConfig configures a Server. Mirrors, MeasurePool, Rate, Compression and Stall are optional.
 type ServerConfig struct {
 	Self   cairn.NodeID
 	Viewer Viewer
@@ -46,6 +47,8 @@ type ServerConfig struct {
 	Driller Driller
 	// Mirrors returns the state of the mirrors of a local primary, or nil for any other replica.
 	Mirrors func(primary cairn.ReplicaID) []mirror.MirrorStatus
+	// MeasurePool returns the space that a local pool has for synchronous volumes.
+	MeasurePool func(context.Context, cairn.PoolID) (space.Free, error)
 	// Caller returns the node that the call's client certificate identifies.
 	Caller func(context.Context) (cairn.NodeID, error)
 	// Rate limits the total rate of all outgoing streams, in bytes per second after compression. 0

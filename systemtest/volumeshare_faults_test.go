@@ -104,39 +104,46 @@ func TestMirroredShareSurvivesLocalFaults(t *testing.T) {
 		c.mustSucceed(execCommand("nsenter", "--mount", "--target", strconv.Itoa(old.Pid()), "umount", "/dev/fuse"))
 		f.state.awaitReplicasInSync(3)
 
-		f.testFullPools("clients wait")
+		f.testFullPools("too many pools")
 	})
 }
 
 // The node's own Ganesha serves this share, and would reject its clients during a new mount.
-func TestLocalShareWaitsForSpace(t *testing.T) {
+func TestLocalShareLeavesFullPool(t *testing.T) {
 	t.Parallel()
 	withPreparedVolumeShares(t, 1, "", func(s *local.Server) { mountSmallFS(t, s.PoolDir(), 512<<20) }, func(c *volumeShareCluster) {
 		s := c.create("team", "share", "create", "team", "--size", "300MiB", "--proto", "nfs", "--type", cairn.LocalShareType)
-		s.lockFile().testFullPools("clients wait: its pool is full")
-		c.waitUntil(time.Minute, "the condition to end", func(context.Context) (bool, error) {
-			return !strings.Contains(c.runCLI("status").stdout, "clients wait"), nil
-		})
+		s.lockFile().testFullPools("its pool is full")
 	})
 }
 
-// testFullPools checks that a write waits for space, and that the share is intact afterwards.
-func (f *lockedFile) testFullPools(condition string) {
-	large, err := f.client.Open(f.ctx, "large")
-	f.mustSucceed(err)
+// testFullPools lets another writer fill all pools completely. The share must reject new data, and
+// accept it again after a file and its snapshot have been deleted.
+func (f *lockedFile) testFullPools(cause string) {
+	data := bytes.Repeat([]byte("data"), 8<<20)
+	f.mustSucceed(f.client.WriteFile(f.ctx, "large", data))
+	f.mustRun(nil, "snapshot", "create", f.state.name, "before")
 	for _, s := range f.Servers() {
 		fillFileSystem(f.t, filepath.Join(s.PoolDir(), "filler"), 0)
 	}
-	data, written := bytes.Repeat([]byte("data"), 8<<20), make(chan error, 1)
-	go func() { written <- large.WriteAt(f.ctx, data, 0) }()
-	f.waitUntil(time.Minute, "the share's condition", func(context.Context) (bool, error) {
-		return strings.Contains(f.runCLI("status").stdout, condition), nil
+	f.waitUntil(time.Minute, "a share without free space", func(ctx context.Context) (bool, error) {
+		_, free, err := f.client.Space(ctx)
+		return err == nil && free <= 1<<20 && strings.Contains(f.runCLI("status").stdout, "clients cannot write new data: "+cause), err
 	})
-	for _, s := range f.Servers() {
-		f.mustSucceed(os.Remove(filepath.Join(s.PoolDir(), "filler")))
+	if err := f.client.WriteFile(f.ctx, "new", data); !errors.Is(err, nfsclient.ErrNoSpace) {
+		f.t.Fatalf("write to full pools: %v, want no space", err)
 	}
-	f.mustSucceed(<-written)
+	primary := f.state.activeServer()
 	f.expectContent(f.client, "large", string(data))
+	f.mustSucceed(f.client.Remove(f.ctx, "large"))
+	if now := f.state.activeServer(); now != primary {
+		f.t.Errorf("the share has moved from %s to %s, whose pool is as full", primary.Name, now.Name)
+	}
+	f.mustRun(nil, "snapshot", "delete", f.state.name, "before", "--yes")
+	f.waitUntil(time.Minute, "the condition to end", func(context.Context) (bool, error) {
+		return !strings.Contains(f.runCLI("status").stdout, "cannot write new data"), nil
+	})
+	f.mustSucceed(f.client.WriteFile(f.ctx, "new", data[:1<<20]))
 	f.expectIntact("full pools")
 }
 

@@ -113,6 +113,7 @@ func (m *syncStrategy) planNextSteps(ctx context.Context) (decision, error) {
 	var blocked error
 	if volume != nil {
 		m.enableChecksums(ctx, volume)
+		m.refillBallast()
 		if err := m.continueClone(ctx, volume); err != nil {
 			return decision{}, err
 		}
@@ -156,7 +157,7 @@ func (m *syncStrategy) applyRole(ctx context.Context, volume *mirrorVolume) (err
 		// The rules of this view still admit the hosts that the loss has detached.
 		return fmt.Errorf("the takeover has announced a loss: %w", cairn.ErrStale)
 	}
-	m.want.primary = m.primary
+	m.want.primary = volume.limit(m.primary)
 	// Hosts get the excess of a larger replica only once the mirrors have grown too.
 	m.have.Object.Size = min(m.have.Object.Size, m.primary.Size())
 	m.primary.SetSnapshots(slices.DeleteFunc(mirroredSnapshots(m.view, row.Share), func(id cairn.SnapshotID) bool {
@@ -248,6 +249,9 @@ func (m *syncStrategy) confirmAbandoned(ctx context.Context, id cairn.SnapshotID
 }
 
 func (m *syncStrategy) performStep(ctx context.Context, s Step) (handled bool, err error) {
+	if s.Op == OpDeleteSnapshot {
+		m.prepareDeletion(ctx)
+	}
 	if s.Op == OpSnapshot && m.primary != nil {
 		if err := m.syncFiles(ctx, m.id); err != nil {
 			return true, err

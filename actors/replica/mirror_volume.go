@@ -20,6 +20,7 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 	"github.com/cairn-storage/cairn/internal/block/mirror"
 	"github.com/cairn-storage/cairn/internal/block/mirrorstore"
+	"github.com/cairn-storage/cairn/internal/block/space"
 )
 
 const (
@@ -38,6 +39,7 @@ type mirrorVolume struct {
 	store    *mirrorstore.Store
 	metadata mirrorstore.Metadata
 	sums     *mirrorstore.Sums // nil while the replica has none; only the actor uses it
+	reserve  *space.Reserve    // nil if the pool has none
 	logger   *slog.Logger
 	wake     func() // wakes the replica's actor
 
@@ -51,7 +53,9 @@ type mirrorVolume struct {
 	primary     *mirror.Primary // nil until the takeover is complete
 	leadErr     error           // why the last term has ended
 	changed     chan struct{}   // closed and replaced when primary or leadErr changes
-	fullUntil   time.Time       // a full pool has ended a term, and would end another before then
+	fullUntil   time.Time       // see recordFull
+	fullTimer   *time.Timer
+	limiter     *space.Limiter // of the last primary that was exported
 	// created has the snapshots that replication has created, until the actor finds their rows.
 	created map[cairn.SnapshotID]bool
 }
@@ -109,6 +113,9 @@ func (a *Actor) updatePrimary(id cairn.ReplicaID) {
 		return
 	}
 	v.primary.Update(set)
+	if v.limiter != nil {
+		v.limiter.SetVolume(a.describeSpace(view, id))
+	}
 	if stored := view.MirrorSet(view.Replica(id).Share); stored != nil && !stored.HasEnoughCopies() {
 		v.primary.ForgetSnapshots(func(id cairn.SnapshotID) bool { return !isMirroredSnapshot(view.Snapshot(id)) })
 	}
@@ -126,9 +133,14 @@ func (a *Actor) openMirrorVolume(ctx context.Context, id cairn.ReplicaID, anyPoo
 	if v.metadata, err = mirrorstore.OpenMetadata(ctx, pool, id); err != nil {
 		return err
 	}
-	v.store, err = mirrorstore.Open(ctx, mirrorstore.Config{Pool: pool, Replica: id, Specs: a.findSpecs(id), Writers: a.mirrorWriters, Changed: v.recordChange})
-	if err != nil {
+	if v.metadata.Retry, err = a.openReserve(ctx, id, v); err != nil {
 		return errors.Join(err, v.metadata.Close())
+	}
+	v.store, err = mirrorstore.Open(ctx, mirrorstore.Config{
+		Pool: pool, Replica: id, Specs: a.findSpecs(id), Writers: a.mirrorWriters, Changed: v.recordChange, Retry: v.metadata.Retry,
+	})
+	if err != nil {
+		return errors.Join(err, v.metadata.Close(), v.closeReserve())
 	}
 	if v.sums, err = v.store.OpenSums(ctx); err == nil || errors.Is(err, cairn.ErrNotFound) {
 		v.Replica, err = a.openMirrorReplica(id, v)
@@ -236,7 +248,7 @@ func (v *mirrorVolume) closeFiles() (err error) {
 	if v.sums != nil {
 		err = v.sums.Close()
 	}
-	return errors.Join(err, v.store.Close(), v.metadata.Close())
+	return errors.Join(err, v.store.Close(), v.metadata.Close(), v.closeReserve())
 }
 
 // enableChecksums gives a replica checksums once no node can return to a release without them. After
@@ -345,26 +357,17 @@ func (v *mirrorVolume) runTerms(ctx context.Context, cluster mirror.Cluster) {
 }
 
 func (v *mirrorVolume) publish(ctx context.Context, p *mirror.Primary, err error) {
+	if ctx.Err() == nil && mirror.IsNoSpace(err) {
+		v.recordFull()
+	}
 	v.mu.Lock()
 	if ctx.Err() == nil {
 		v.primary, v.leadErr = p, err
 		close(v.changed)
 		v.changed = make(chan struct{})
-		if mirror.IsNoSpace(err) {
-			v.fullUntil = time.Now().Add(2 * maxLeadPause)
-			time.AfterFunc(2*maxLeadPause, v.wake)
-		}
 	}
 	v.mu.Unlock()
 	v.wake()
-}
-
-// writesWaitForSpace reports whether a full pool has just stopped the primary. That outlasts its
-// role, which goes round while all pools are full.
-func (v *mirrorVolume) writesWaitForSpace() bool {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	return time.Now().Before(v.fullUntil)
 }
 
 // awaitPrimary returns the primary once the takeover is complete. It returns an error when ctx is

@@ -24,6 +24,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/fsm"
 	"github.com/cairn-storage/cairn/internal/block/checksum"
+	"github.com/cairn-storage/cairn/internal/block/space"
 )
 
 // Viewer reads the replicated state.
@@ -75,6 +76,8 @@ type Config struct {
 	// DialMirror opens a stream to the node of a mirror. It is nil on a node that cannot host
 	// synchronous volumes, which then needs neither Wake nor Boot.
 	DialMirror func(context.Context, cairn.NodeID) (net.Conn, error)
+	// MeasurePool calls Actor.MeasurePool on another node. If it is nil, pools have no reserve.
+	MeasurePool func(context.Context, cairn.NodeID, cairn.PoolID) (space.Free, error)
 	// PaceScrub and PaceCopies limit what scrubs read, and what primaries send to mirrors that catch
 	// up. They may be nil.
 	PaceScrub, PaceCopies func(ctx context.Context, bytes int) error
@@ -136,6 +139,7 @@ type Actor struct {
 	sumCache      *checksum.Cache
 	unsynced      map[cairn.PoolID]*atomic.Int64 // See mirror.Config.Unsynced.
 	findings      *findings
+	spaces        poolSpaces
 }
 
 // New returns an Actor with the given configuration.
@@ -174,6 +178,7 @@ func New(cfg Config) *Actor {
 		sumCache:       checksum.NewCache(sumCacheSize),
 		unsynced:       make(map[cairn.PoolID]*atomic.Int64),
 		findings:       newFindings(),
+		spaces:         poolSpaces{reserves: make(map[cairn.PoolID]*space.Reserve), gauges: make(map[cairn.PoolID]*space.Gauge)},
 	}
 	a.storage.Store(&cfg.Pools)
 	a.tables.Store(&map[cairn.Protocol]*exportTable{})

@@ -46,6 +46,7 @@ func (t *Traffic) addMountedClients(ctx context.Context, share *Share) error {
 		}
 		m := &mountedClient{worker: a}
 		config := nfsclient.Config{Address: net.JoinHostPort(host, nfsPort), Path: "/srv/cairn/" + share.ID, Name: fmt.Sprintf("%s client %d", t.config.Prefix, a.number)}
+		config.WaitsForSpace = true // A fault fills pools.
 		if err := local.Await(ctx, "share "+share.Name+" at its service address", func(ctx context.Context) (_ bool, err error) {
 			m.client, err = nfsclient.Mount(ctx, config)
 			return err == nil, err

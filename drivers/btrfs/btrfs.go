@@ -229,3 +229,6 @@ func (p *Pool) CheckDisk(ctx context.Context) error {
 	})
 	return err
 }
+
+// Dir returns the pool's directory.
+func (p *Pool) Dir() string { return p.path }

@@ -270,3 +270,6 @@ func (p *Pool) CheckDisk(ctx context.Context) error {
 	})
 	return err
 }
+
+// Dir returns the pool's directory.
+func (p *Pool) Dir() string { return p.path }

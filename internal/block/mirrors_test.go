@@ -14,9 +14,11 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/internal/block"
+	"github.com/cairn-storage/cairn/internal/block/blockfile"
 	"github.com/cairn-storage/cairn/internal/block/checksum"
 	"github.com/cairn-storage/cairn/internal/block/mirror"
 	"github.com/cairn-storage/cairn/internal/block/mirrorstore"
+	"github.com/cairn-storage/cairn/internal/block/space"
 )
 
 // mirroredStack is a synchronous volume with a replica in each pool. It needs virtual time.
@@ -36,6 +38,20 @@ func mirroredStack(t *testing.T, pools ...mirrorstore.Pool) *stack {
 	s.Device = c.awaitAllMembers()
 	s.resume = func(drivers.Range) { s.Device = c.awaitAllMembers() }
 	s.snapshot = func(id cairn.SnapshotID) []block.Snapshot { return c.snapshot(s.Device.(*mirror.Primary), id) }
+	return s
+}
+
+func limitedStack(t *testing.T) *stack {
+	s := mirroredStack(t, openDir(t), openDir(t))
+	resume, snapshot := s.resume, s.snapshot
+	limit := func() { s.Device = space.NewLimiter(s.Device.(*mirror.Primary), blockfile.Snapshotted{}, nil) }
+	limit()
+	s.resume = func(r drivers.Range) { resume(r); limit() }
+	s.snapshot = func(id cairn.SnapshotID) []block.Snapshot {
+		s.Device = s.Device.(*space.Limiter).Primary
+		defer limit()
+		return snapshot(id)
+	}
 	return s
 }
 

@@ -39,6 +39,7 @@ func TestConformance(t *testing.T) {
 		"store on dir":           func(t *testing.T) *stack { return storeStack(t, openDir(t)) },
 		"store on simulated zfs": func(t *testing.T) *stack { return storeStack(t, openZFS(t)) },
 		"store on simulated lvm": func(t *testing.T) *stack { return storeStack(t, openLVM(t)) },
+		"limiter":                limitedStack,
 		"mirrors with checksums": func(t *testing.T) *stack { return mirroredStack(t, openDir(t), openZFS(t), openLVM(t)) },
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -167,6 +167,9 @@ func remediationAdvice(c cairn.Condition) string {
 	case cairn.ReasonPoolSlow:
 		return "check the disk, its cable and the kernel's log; move its replicas away before you replace it: cairn why " + target
 	case cairn.ReasonPoolFull:
+		if c.Project != "" {
+			return "delete its snapshots, and delete or trim data that no snapshot contains; an administrator can extend the pools or move replicas: cairn replica list " + target
+		}
 		return "extend the pool, or delete snapshots, shares or volumes: cairn share list --usage --project '*'; cairn volume list --usage --project '*'"
 	case cairn.ReasonServerFault:
 		return "fix the cause, such as a security service's password; the node keeps trying: cairn why " + target

@@ -206,7 +206,7 @@ func (n *Node) createComponents(ctx context.Context) error {
 		return err
 	}
 	actor := replica.New(replica.Config{
-		Boot: boot, StateDir: n.config.DataDir, DialMirror: n.member.DialMirror, Wake: func(key actors.Key) { n.runtime.Wake(key) },
+		Boot: boot, StateDir: n.config.DataDir, DialMirror: n.member.DialMirror, MeasurePool: n.replicator.client.MeasurePool, Wake: func(key actors.Key) { n.runtime.Wake(key) },
 		PaceScrub: n.config.Scrub.newPacer(), PaceCopies: func(ctx context.Context, bytes int) error { return n.replicator.server.Pace(ctx, bytes) },
 		Node: self, Viewer: n.member, Applier: replica.NewReportBatcher(n.member), Pools: n.pools.current().Drivers(),
 		Exporters: exporters, Mounter: n.mounter, Puller: n.replicator.client, Asker: n.replicator.client, Patience: n.member.Identity().Patience, Hint: n.replicator.hints.Publish, Logger: n.logger,

@@ -69,7 +69,7 @@ func (r *replicator) initServerAndWatcher(config Config, member *cluster.Node, a
 	rate, _ := config.Replication.rateLimit() // Validated when the configuration was read.
 	r.server = replication.NewServer(replication.ServerConfig{
 		Self: self, Viewer: member, Source: actor, Hints: r.hints, Caller: cluster.Caller, Driller: newFailoverDrillRunner(config, member, actor, r, wake),
-		Mirrors: actor.MirrorStatus, Rate: rate, Compression: replication.Compression(config.Replication.Compression),
+		Mirrors: actor.MirrorStatus, MeasurePool: actor.MeasurePool, Rate: rate, Compression: replication.Compression(config.Replication.Compression),
 	})
 	r.watcher = &replication.Watcher{
 		Self: self, State: member.Machine(), Conn: r.connections.Conn,

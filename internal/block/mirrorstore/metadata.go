@@ -29,7 +29,19 @@ func OwnerOf(object cairn.ReplicaID) (owner cairn.ReplicaID, ok bool) {
 }
 
 // Metadata is the open metadata of a replica. It implements mirror.File.
-type Metadata struct{ blockfile.File }
+type Metadata struct {
+	blockfile.File
+	Retry Retry
+}
+
+// WriteAt implements mirror.File.
+func (m Metadata) WriteAt(p []byte, offset int64) (n int, err error) {
+	err = m.Retry.run(func() (err error) {
+		n, err = m.File.WriteAt(p, offset)
+		return err
+	})
+	return n, err
+}
 
 // Sync implements mirror.File.
 func (m Metadata) Sync() error { return m.SyncData() }
@@ -54,7 +66,7 @@ func OpenMetadata(ctx context.Context, pool drivers.Pool, owner cairn.ReplicaID)
 		return Metadata{}, fmt.Errorf("metadata: %w", err)
 	}
 	file, err := blockfile.Open(object.Root, false)
-	return Metadata{file}, err
+	return Metadata{File: file}, err
 }
 
 // CheckMetadata returns an error if the pool finds a replica's metadata damaged or foreign. It does
@@ -81,7 +93,7 @@ func ReadHistory(ctx context.Context, pool drivers.Pool, owner drivers.Object) (
 		return cairn.ReplicaHistory{}, "", fmt.Errorf("metadata: %w", err)
 	}
 	defer file.Close()
-	return mirror.ReadHistory(Metadata{file}, owner.Size)
+	return mirror.ReadHistory(Metadata{File: file}, owner.Size)
 }
 
 // DeleteMetadata deletes a replica's metadata and checksums, if it has any. Checksums that a linked

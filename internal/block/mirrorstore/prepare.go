@@ -17,5 +17,5 @@ func (s *Store) PrepareRanges(ranges []drivers.Range) error {
 	if err := s.File.CheckLength(); err != nil { // The snapshot would get zeros for the lost blocks.
 		return err
 	}
-	return hook.PrepareRanges(ranges)
+	return s.cfg.Retry.run(func() error { return hook.PrepareRanges(ranges) })
 }

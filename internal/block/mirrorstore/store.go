@@ -37,6 +37,18 @@ type Config struct {
 	Writers chan struct{}
 	// Changed is called after the store may have created a snapshot, or grown if the ID is empty.
 	Changed func(cairn.SnapshotID)
+	Retry   Retry
+}
+
+// Retry runs an idempotent change, and may repeat it if the pool was full. A nil Retry runs it once.
+// It never gets a flush, whose failure has lost data.
+type Retry func(change func() error) error
+
+func (r Retry) run(change func() error) error {
+	if r == nil {
+		return change()
+	}
+	return r(change)
 }
 
 // Store implements mirror.Store.
@@ -80,7 +92,7 @@ func (s *Store) limitThreads() (release func()) {
 // Prepare implements drivers.WriteHook.
 func (s *Store) Prepare(offset, length int64) error {
 	defer s.limitThreads()()
-	return s.Snapshotted.Prepare(offset, length)
+	return s.cfg.Retry.run(func() error { return s.Snapshotted.Prepare(offset, length) })
 }
 
 // Read implements block.Reader.
@@ -98,7 +110,7 @@ func (s *Store) Extents(ctx context.Context, r drivers.Range) ([]drivers.Range, 
 // Write implements block.Device.
 func (s *Store) Write(ctx context.Context, p []byte, offset int64) error {
 	defer s.limitThreads()()
-	return withoutPath(s.Snapshotted.Write(ctx, p, offset))
+	return withoutPath(s.cfg.Retry.run(func() error { return s.Snapshotted.Write(ctx, p, offset) }))
 }
 
 // withoutPath shortens an error that users see.
@@ -113,7 +125,7 @@ func withoutPath(err error) error {
 func (s *Store) Zero(ctx context.Context, r drivers.Range, mayPunch bool) error {
 	defer s.limitThreads()()
 	if isThin := s.File.IsBlock && mayPunch; !isThin {
-		return s.Snapshotted.Zero(ctx, r, mayPunch)
+		return s.cfg.Retry.run(func() error { return s.Snapshotted.Zero(ctx, r, mayPunch) })
 	}
 	if err := s.ZeroFast(r, true); !errors.Is(err, blockfile.ErrSlowZero) {
 		return err
@@ -197,6 +209,10 @@ func (s *Store) Snapshots(ctx context.Context) (ids []cairn.SnapshotID, err erro
 // CreateSnapshot implements mirror.Store.
 func (s *Store) CreateSnapshot(ctx context.Context, id cairn.SnapshotID) error {
 	defer s.cfg.Changed(id)
+	return s.cfg.Retry.run(func() error { return s.createSnapshot(ctx, id) })
+}
+
+func (s *Store) createSnapshot(ctx context.Context, id cairn.SnapshotID) error {
 	object, err := s.cfg.Pool.Stat(ctx, s.cfg.Replica)
 	if err != nil {
 		return err

@@ -109,6 +109,9 @@ func (x exporter) Export(ctx context.Context, spec drivers.ExportSpec) ([]cairn.
 	defer x.mounter.unlockExport(spec.ID, e)
 	ctx, cancel := x.mounter.untilBlocked(ctx, spec)
 	defer cancel()
+	if thin, ok := spec.Primary.(thinDevice); ok && spec.ID.Snapshot == "" && !spec.IsNew && (e.fs == nil || e.fs.isBroken.Load()) {
+		defer thin.BeginMount()()
+	}
 	if err := x.ensureMounted(ctx, e, spec); err != nil {
 		return nil, err
 	}
@@ -145,6 +148,7 @@ func (x exporter) ensureMounted(ctx context.Context, e *export, spec drivers.Exp
 		if f, err = x.mounter.mountSpec(ctx, spec, mode); err != nil {
 			return err
 		}
+		go f.followFreeSpace()
 		go f.watch(func() { x.mounter.config.Broken(x.protocol, spec.ID.Replica) })
 	}
 	x.mounter.update(func() { e.fs, e.protocol, e.spec = f, x.protocol, spec })

@@ -83,6 +83,7 @@ type fileSystem struct {
 	point        string
 	deviceNumber uint64
 	loop         *localdisk.Loop
+	limit        spaceLimit
 	isBroken     atomic.Bool
 	closed       chan struct{}
 }
@@ -228,6 +229,8 @@ func (f *fileSystem) close() (err error) {
 	if f.loop != nil {
 		f.loop.Drain()
 		defer time.AfterFunc(stopTimeout, f.loop.Fail).Stop()
+		f.limit.updating.Lock()
+		defer f.limit.updating.Unlock()
 		if f.point != "" {
 			err = removeMount(f.point)
 		}

@@ -177,15 +177,15 @@ func (m *Mounter) Sync(ctx context.Context, id cairn.ReplicaID) error {
 	return e.fs.sync(ctx)
 }
 
-// Used returns the size of an exported replica minus what clients can still write, so that a full
+// Used returns the size of an exported replica minus its own free space, so that a full
 // share has used all of its size. It returns false if the replica is not mounted.
 func (m *Mounter) Used(ctx context.Context, id cairn.ReplicaID) (used int64, isMounted bool, err error) {
 	f, size := m.findMount(id)
 	if f == nil || size == 0 {
 		return 0, false, nil
 	}
-	var stat unix.Statfs_t
-	if err = calls.RunWithContext(ctx, func() error { return unix.Statfs(f.point, &stat) }); err == nil && f.isBroken.Load() {
+	var free int64
+	if err = calls.RunWithContext(ctx, func() (err error) { free, err = f.freeBlocks(); return err }); err == nil && f.isBroken.Load() {
 		err = unix.EIO // XFS still reports its last counters.
 	}
 	switch current, _ := m.findMount(id); {
@@ -194,7 +194,7 @@ func (m *Mounter) Used(ctx context.Context, id cairn.ReplicaID) (used int64, isM
 	case err != nil:
 		return 0, true, fmt.Errorf("usage of the file system: %w", err)
 	}
-	return max(size-int64(stat.Bavail)*blockSize, 0), true, nil
+	return max(size-free*blockSize, 0), true, nil
 }
 
 // Devices returns the device of each mounted replica.

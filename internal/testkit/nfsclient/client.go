@@ -41,6 +41,8 @@ type Config struct {
 	Address string // host:port
 	Path    string // path of the export
 	Name    string // client owner, unique for each client
+	// WaitsForSpace repeats a request that would fail with ErrNoSpace on a full file system.
+	WaitsForSpace bool
 	// Dial is optional. The client may call it concurrently, from any goroutine.
 	Dial func(ctx context.Context, address string) (net.Conn, error)
 }

@@ -54,7 +54,7 @@ func (s *session) do(ctx context.Context, r *request) error {
 		err := s.attempt(ctx, r)
 		if hasStatus(err, statusUncachedReply) {
 			r.isResent = true
-		} else if !hasStatus(err, statusGrace, statusDelay) {
+		} else if !hasStatus(err, statusGrace, statusDelay) && (!s.transport.config.WaitsForSpace || !hasStatus(err, statusNoSpace)) {
 			return err
 		}
 		if err := pause(ctx, err); err != nil {

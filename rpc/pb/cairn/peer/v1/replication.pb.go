@@ -1248,6 +1248,106 @@ func (x *Content) GetBytes() int64 {
 	return 0
 }
 
+// MeasurePoolRequest names a pool of the called node.
+type MeasurePoolRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Pool          string                 `protobuf:"bytes,1,opt,name=pool,proto3" json:"pool,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MeasurePoolRequest) Reset() {
+	*x = MeasurePoolRequest{}
+	mi := &file_cairn_peer_v1_replication_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MeasurePoolRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MeasurePoolRequest) ProtoMessage() {}
+
+func (x *MeasurePoolRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_peer_v1_replication_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MeasurePoolRequest.ProtoReflect.Descriptor instead.
+func (*MeasurePoolRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_peer_v1_replication_proto_rawDescGZIP(), []int{17}
+}
+
+func (x *MeasurePoolRequest) GetPool() string {
+	if x != nil {
+		return x.Pool
+	}
+	return ""
+}
+
+// MeasurePoolResponse has numbers of bytes, which may be negative.
+type MeasurePoolResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Space outside the pool's reserve.
+	ForData int64 `protobuf:"varint,1,opt,name=for_data,json=forData,proto3" json:"for_data,omitempty"`
+	// Space for the writes of a deletion, which may use a part of the reserve.
+	ForDeleting   int64 `protobuf:"varint,2,opt,name=for_deleting,json=forDeleting,proto3" json:"for_deleting,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MeasurePoolResponse) Reset() {
+	*x = MeasurePoolResponse{}
+	mi := &file_cairn_peer_v1_replication_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MeasurePoolResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MeasurePoolResponse) ProtoMessage() {}
+
+func (x *MeasurePoolResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_peer_v1_replication_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MeasurePoolResponse.ProtoReflect.Descriptor instead.
+func (*MeasurePoolResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_peer_v1_replication_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *MeasurePoolResponse) GetForData() int64 {
+	if x != nil {
+		return x.ForData
+	}
+	return 0
+}
+
+func (x *MeasurePoolResponse) GetForDeleting() int64 {
+	if x != nil {
+		return x.ForDeleting
+	}
+	return 0
+}
+
 var File_cairn_peer_v1_replication_proto protoreflect.FileDescriptor
 
 const file_cairn_peer_v1_replication_proto_rawDesc = "" +
@@ -1341,12 +1441,18 @@ const file_cairn_peer_v1_replication_proto_rawDesc = "" +
 	"\aContent\x12\x16\n" +
 	"\x06sha256\x18\x01 \x01(\fR\x06sha256\x12\x14\n" +
 	"\x05files\x18\x02 \x01(\x03R\x05files\x12\x14\n" +
-	"\x05bytes\x18\x03 \x01(\x03R\x05bytes2\xf5\x03\n" +
+	"\x05bytes\x18\x03 \x01(\x03R\x05bytes\"(\n" +
+	"\x12MeasurePoolRequest\x12\x12\n" +
+	"\x04pool\x18\x01 \x01(\tR\x04pool\"S\n" +
+	"\x13MeasurePoolResponse\x12\x19\n" +
+	"\bfor_data\x18\x01 \x01(\x03R\aforData\x12!\n" +
+	"\ffor_deleting\x18\x02 \x01(\x03R\vforDeleting2\xcb\x04\n" +
 	"\x12ReplicationService\x12A\n" +
 	"\x04Pull\x12\x1a.cairn.peer.v1.PullRequest\x1a\x1b.cairn.peer.v1.PullResponse0\x01\x12D\n" +
 	"\x05Watch\x12\x1b.cairn.peer.v1.WatchRequest\x1a\x1c.cairn.peer.v1.WatchResponse0\x01\x12Z\n" +
 	"\rGetSyncStates\x12#.cairn.peer.v1.GetSyncStatesRequest\x1a$.cairn.peer.v1.GetSyncStatesResponse\x12`\n" +
-	"\x0fGetMirrorStates\x12%.cairn.peer.v1.GetMirrorStatesRequest\x1a&.cairn.peer.v1.GetMirrorStatesResponse\x12B\n" +
+	"\x0fGetMirrorStates\x12%.cairn.peer.v1.GetMirrorStatesRequest\x1a&.cairn.peer.v1.GetMirrorStatesResponse\x12T\n" +
+	"\vMeasurePool\x12!.cairn.peer.v1.MeasurePoolRequest\x1a\".cairn.peer.v1.MeasurePoolResponse\x12B\n" +
 	"\x05Drill\x12\x1b.cairn.peer.v1.DrillRequest\x1a\x1c.cairn.peer.v1.DrillResponse\x12T\n" +
 	"\vReadContent\x12!.cairn.peer.v1.ReadContentRequest\x1a\".cairn.peer.v1.ReadContentResponseB<Z:github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1;peerv1b\x06proto3"
 
@@ -1362,7 +1468,7 @@ func file_cairn_peer_v1_replication_proto_rawDescGZIP() []byte {
 	return file_cairn_peer_v1_replication_proto_rawDescData
 }
 
-var file_cairn_peer_v1_replication_proto_msgTypes = make([]protoimpl.MessageInfo, 17)
+var file_cairn_peer_v1_replication_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
 var file_cairn_peer_v1_replication_proto_goTypes = []any{
 	(*PullRequest)(nil),             // 0: cairn.peer.v1.PullRequest
 	(*PullResponse)(nil),            // 1: cairn.peer.v1.PullResponse
@@ -1381,6 +1487,8 @@ var file_cairn_peer_v1_replication_proto_goTypes = []any{
 	(*ReadContentRequest)(nil),      // 14: cairn.peer.v1.ReadContentRequest
 	(*ReadContentResponse)(nil),     // 15: cairn.peer.v1.ReadContentResponse
 	(*Content)(nil),                 // 16: cairn.peer.v1.Content
+	(*MeasurePoolRequest)(nil),      // 17: cairn.peer.v1.MeasurePoolRequest
+	(*MeasurePoolResponse)(nil),     // 18: cairn.peer.v1.MeasurePoolResponse
 }
 var file_cairn_peer_v1_replication_proto_depIdxs = []int32{
 	2,  // 0: cairn.peer.v1.PullResponse.offer:type_name -> cairn.peer.v1.PullOffer
@@ -1394,16 +1502,18 @@ var file_cairn_peer_v1_replication_proto_depIdxs = []int32{
 	4,  // 8: cairn.peer.v1.ReplicationService.Watch:input_type -> cairn.peer.v1.WatchRequest
 	6,  // 9: cairn.peer.v1.ReplicationService.GetSyncStates:input_type -> cairn.peer.v1.GetSyncStatesRequest
 	9,  // 10: cairn.peer.v1.ReplicationService.GetMirrorStates:input_type -> cairn.peer.v1.GetMirrorStatesRequest
-	12, // 11: cairn.peer.v1.ReplicationService.Drill:input_type -> cairn.peer.v1.DrillRequest
-	14, // 12: cairn.peer.v1.ReplicationService.ReadContent:input_type -> cairn.peer.v1.ReadContentRequest
-	1,  // 13: cairn.peer.v1.ReplicationService.Pull:output_type -> cairn.peer.v1.PullResponse
-	5,  // 14: cairn.peer.v1.ReplicationService.Watch:output_type -> cairn.peer.v1.WatchResponse
-	7,  // 15: cairn.peer.v1.ReplicationService.GetSyncStates:output_type -> cairn.peer.v1.GetSyncStatesResponse
-	10, // 16: cairn.peer.v1.ReplicationService.GetMirrorStates:output_type -> cairn.peer.v1.GetMirrorStatesResponse
-	13, // 17: cairn.peer.v1.ReplicationService.Drill:output_type -> cairn.peer.v1.DrillResponse
-	15, // 18: cairn.peer.v1.ReplicationService.ReadContent:output_type -> cairn.peer.v1.ReadContentResponse
-	13, // [13:19] is the sub-list for method output_type
-	7,  // [7:13] is the sub-list for method input_type
+	17, // 11: cairn.peer.v1.ReplicationService.MeasurePool:input_type -> cairn.peer.v1.MeasurePoolRequest
+	12, // 12: cairn.peer.v1.ReplicationService.Drill:input_type -> cairn.peer.v1.DrillRequest
+	14, // 13: cairn.peer.v1.ReplicationService.ReadContent:input_type -> cairn.peer.v1.ReadContentRequest
+	1,  // 14: cairn.peer.v1.ReplicationService.Pull:output_type -> cairn.peer.v1.PullResponse
+	5,  // 15: cairn.peer.v1.ReplicationService.Watch:output_type -> cairn.peer.v1.WatchResponse
+	7,  // 16: cairn.peer.v1.ReplicationService.GetSyncStates:output_type -> cairn.peer.v1.GetSyncStatesResponse
+	10, // 17: cairn.peer.v1.ReplicationService.GetMirrorStates:output_type -> cairn.peer.v1.GetMirrorStatesResponse
+	18, // 18: cairn.peer.v1.ReplicationService.MeasurePool:output_type -> cairn.peer.v1.MeasurePoolResponse
+	13, // 19: cairn.peer.v1.ReplicationService.Drill:output_type -> cairn.peer.v1.DrillResponse
+	15, // 20: cairn.peer.v1.ReplicationService.ReadContent:output_type -> cairn.peer.v1.ReadContentResponse
+	14, // [14:21] is the sub-list for method output_type
+	7,  // [7:14] is the sub-list for method input_type
 	7,  // [7:7] is the sub-list for extension type_name
 	7,  // [7:7] is the sub-list for extension extendee
 	0,  // [0:7] is the sub-list for field type_name
@@ -1425,7 +1535,7 @@ func file_cairn_peer_v1_replication_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cairn_peer_v1_replication_proto_rawDesc), len(file_cairn_peer_v1_replication_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   17,
+			NumMessages:   19,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

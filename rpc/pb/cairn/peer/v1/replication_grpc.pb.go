@@ -23,6 +23,7 @@ const (
 	ReplicationService_Watch_FullMethodName           = "/cairn.peer.v1.ReplicationService/Watch"
 	ReplicationService_GetSyncStates_FullMethodName   = "/cairn.peer.v1.ReplicationService/GetSyncStates"
 	ReplicationService_GetMirrorStates_FullMethodName = "/cairn.peer.v1.ReplicationService/GetMirrorStates"
+	ReplicationService_MeasurePool_FullMethodName     = "/cairn.peer.v1.ReplicationService/MeasurePool"
 	ReplicationService_Drill_FullMethodName           = "/cairn.peer.v1.ReplicationService/Drill"
 	ReplicationService_ReadContent_FullMethodName     = "/cairn.peer.v1.ReplicationService/ReadContent"
 )
@@ -44,6 +45,8 @@ type ReplicationServiceClient interface {
 	GetSyncStates(ctx context.Context, in *GetSyncStatesRequest, opts ...grpc.CallOption) (*GetSyncStatesResponse, error)
 	// GetMirrorStates returns the state of the mirrors of primaries on this node.
 	GetMirrorStates(ctx context.Context, in *GetMirrorStatesRequest, opts ...grpc.CallOption) (*GetMirrorStatesResponse, error)
+	// MeasurePool returns the space that a pool of this node has for synchronous volumes.
+	MeasurePool(ctx context.Context, in *MeasurePoolRequest, opts ...grpc.CallOption) (*MeasurePoolResponse, error)
 	// Drill clones a standby on this node, tests the clone and removes it.
 	Drill(ctx context.Context, in *DrillRequest, opts ...grpc.CallOption) (*DrillResponse, error)
 	// ReadContent reads a whole snapshot of an active replica on this node, and returns its checksum.
@@ -116,6 +119,16 @@ func (c *replicationServiceClient) GetMirrorStates(ctx context.Context, in *GetM
 	return out, nil
 }
 
+func (c *replicationServiceClient) MeasurePool(ctx context.Context, in *MeasurePoolRequest, opts ...grpc.CallOption) (*MeasurePoolResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(MeasurePoolResponse)
+	err := c.cc.Invoke(ctx, ReplicationService_MeasurePool_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *replicationServiceClient) Drill(ctx context.Context, in *DrillRequest, opts ...grpc.CallOption) (*DrillResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(DrillResponse)
@@ -153,6 +166,8 @@ type ReplicationServiceServer interface {
 	GetSyncStates(context.Context, *GetSyncStatesRequest) (*GetSyncStatesResponse, error)
 	// GetMirrorStates returns the state of the mirrors of primaries on this node.
 	GetMirrorStates(context.Context, *GetMirrorStatesRequest) (*GetMirrorStatesResponse, error)
+	// MeasurePool returns the space that a pool of this node has for synchronous volumes.
+	MeasurePool(context.Context, *MeasurePoolRequest) (*MeasurePoolResponse, error)
 	// Drill clones a standby on this node, tests the clone and removes it.
 	Drill(context.Context, *DrillRequest) (*DrillResponse, error)
 	// ReadContent reads a whole snapshot of an active replica on this node, and returns its checksum.
@@ -178,6 +193,9 @@ func (UnimplementedReplicationServiceServer) GetSyncStates(context.Context, *Get
 }
 func (UnimplementedReplicationServiceServer) GetMirrorStates(context.Context, *GetMirrorStatesRequest) (*GetMirrorStatesResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetMirrorStates not implemented")
+}
+func (UnimplementedReplicationServiceServer) MeasurePool(context.Context, *MeasurePoolRequest) (*MeasurePoolResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method MeasurePool not implemented")
 }
 func (UnimplementedReplicationServiceServer) Drill(context.Context, *DrillRequest) (*DrillResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Drill not implemented")
@@ -264,6 +282,24 @@ func _ReplicationService_GetMirrorStates_Handler(srv interface{}, ctx context.Co
 	return interceptor(ctx, in, info, handler)
 }
 
+func _ReplicationService_MeasurePool_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(MeasurePoolRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ReplicationServiceServer).MeasurePool(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: ReplicationService_MeasurePool_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ReplicationServiceServer).MeasurePool(ctx, req.(*MeasurePoolRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _ReplicationService_Drill_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(DrillRequest)
 	if err := dec(in); err != nil {
@@ -314,6 +350,10 @@ var ReplicationService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "GetMirrorStates",
 			Handler:    _ReplicationService_GetMirrorStates_Handler,
+		},
+		{
+			MethodName: "MeasurePool",
+			Handler:    _ReplicationService_MeasurePool_Handler,
 		},
 		{
 			MethodName: "Drill",
