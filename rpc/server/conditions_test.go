@@ -88,7 +88,7 @@ func TestHealthReportsMissingVoters(t *testing.T) {
 		"five nodes":  {3, 2, cairn.HealthDegraded},
 	} {
 		status := node.Status()
-		status.Members, status.MissingVoters = status.Members[:test.voters], test.missing
+		status.Members, status.MissingVoters = slices.Repeat(status.Members[:1], test.voters), test.missing
 		if got := quorumConditions(node.View(), status, node.id, true, true); cairn.HealthOf(got) != test.want || got[0].Reason != cairn.ReasonTooFewVoters {
 			t.Errorf("%s: got %v, want %s", name, got, test.want)
 		}
