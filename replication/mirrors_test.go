@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/actors/replica"
 	"github.com/cairn-storage/cairn/internal/block/mirror"
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
 )
@@ -27,5 +28,12 @@ func TestMirrorStatesSurviveGRPC(t *testing.T) {
 	want := []*peerv1.MirrorState{{Replica: "a", Member: true, LatencyNs: 1e6}, {Replica: "b", CatchingUp: true, Compared: 1, Total: 2, Error: "disk ?"}}
 	if !proto.Equal(&peerv1.GetMirrorStatesResponse{States: got}, &peerv1.GetMirrorStatesResponse{States: want}) {
 		t.Errorf("MirrorStates() = %v, want %v", got, want)
+	}
+}
+
+func TestSyncStateRetainsNewestEra(t *testing.T) {
+	want := replica.SyncState{Replica: "a", NewestEra: 3<<32 + 1}
+	if got := syncStateFromPB(syncStateToPB(want, time.Time{}), time.Time{}); got != want {
+		t.Errorf("got %+v, want %+v", got, want)
 	}
 }

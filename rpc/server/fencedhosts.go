@@ -37,8 +37,8 @@ func fencedHostsPB(volume *cairn.Share) (all []*pb.Attachment) {
 
 func (q *explainer) explainFencedHosts(f *facts, s *cairn.Share) {
 	for _, fenced := range s.FencedHosts {
-		target := fmt.Sprintf("%s --host %s --project %s", s.Name, fenced.Host, s.Project)
-		f.addLine("fenced", "host %s may have lost writes %s ago; stop what uses the volume there, and then: cairn volume reattach %s", fenced.Host, q.formatAge(fenced.Since), target)
-		f.addLine("fenced", "if host %s no longer needs the volume: cairn volume detach %s", fenced.Host, target)
+		f.addLine("fenced", "host %s may have lost writes %s ago; stop what uses the volume there, and then: cairn volume reattach %s --host %s --project %s",
+			fenced.Host, q.formatAge(fenced.Since), s.Name, fenced.Host, s.Project)
+		f.addLine("fenced", "if host %s no longer needs the volume: cairn volume detach %s --host %s --project %s", fenced.Host, s.Name, fenced.Host, s.Project)
 	}
 }
