@@ -143,7 +143,14 @@ shares: [{name: scratch, size: 16M, backups: {when: never}}]
 		c.mustRunForOutput("project", "create", "shop", "--backup-schedule", "1d", "--backup-to", "nas", "--backup-keep", "7")
 		c.mustRunForOutput("share", "create", "cart", "--size", "16M", "--project", "shop")
 		c.awaitStatusOutput("shop", "is at risk", "share/cart", "backup fails")
-		c.mustRunForOutput("project", "set", "shop", "--backup-schedule", "")
+		out := runShell(t, t.TempDir(), `cairn type set default --backup-schedule 1d --backup-to nas --backup-keep 7
+cairn project set shop --backup-schedule ''
+cairn type create plain
+cairn share set cart --type plain --project shop --dry-run
+cairn type set default --backup-schedule ''`, "CAIRN_CONFIG="+c.AdminFile())
+		if strings.Count(out, "backups end for share/cart of project shop\n") != 1 || !strings.Contains(out, "backups would end") {
+			t.Error("want a warning from each of the last two commands")
+		}
 		c.awaitStatusOutput("shop", "is healthy")
 	})
 }

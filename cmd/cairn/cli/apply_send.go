@@ -123,10 +123,12 @@ func (r *runner) sendManifestChange(ctx context.Context, c manifest.Change, dryR
 	case *pb.CreateProjectRequest:
 		return r.client.Projects().CreateProject(ctx, in)
 	case *pb.UpdateProjectRequest:
+		defer r.watchBackups(ctx, in)()
 		return r.client.Projects().UpdateProject(ctx, in)
 	case *pb.CreateTypeRequest:
 		return r.CreateType(ctx, in)
 	case *pb.UpdateTypeRequest:
+		defer r.watchBackups(ctx, in)()
 		return r.UpdateType(ctx, in)
 	case *pb.DeleteTypeRequest:
 		return r.DeleteType(ctx, in)
@@ -145,7 +147,12 @@ func (r *runner) sendManifestChange(ctx context.Context, c manifest.Change, dryR
 	case *pb.CreateShareRequest:
 		return r.CreateShare(ctx, in)
 	case *pb.RetypeShareRequest:
-		return r.RetypeShare(ctx, in)
+		resp, err := r.RetypeShare(ctx, in)
+		if task := resp.GetTask(); task != nil { // Only this response has the warnings of the request.
+			r.printWarnings(task.GetWarnings())
+			task.Warnings = nil
+		}
+		return resp, err
 	case *pb.ResizeShareRequest:
 		return r.ResizeShare(ctx, in)
 	case *pb.UpdateShareRequest:

@@ -118,10 +118,12 @@ The project's backup schedule overrides those of types, and so does --backup-sch
 				return usagef("project %s: nothing to change; see: cairn project set --help", args[0])
 			}
 			in.Mutation, in.Project = r.newMutationOptions(), args[0]
+			warn := r.watchBackups(ctx, in)
 			resp, err := r.client.Projects().UpdateProject(ctx, in)
 			if err != nil {
 				return err
 			}
+			warn()
 			if r.printIfDryRun("change project %s", args[0]) {
 				return r.print(newMessageResult(args[0], "project "+args[0]+" unchanged (dry run)", resp.GetProject()))
 			}

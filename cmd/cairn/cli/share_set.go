@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -133,11 +134,15 @@ func (r *runner) retypeShare(ctx context.Context, name string, in *pb.RetypeShar
 		r.notef("%s moves to %s and then gets type %s (%s); see: %s", shareRef(share), resp.GetPool(), in.GetType(), resp.GetWhy(), r.suggestCommand("cairn task show %s", trimKindPrefix(cairn.KindShare, shareRef(share))))
 	}
 	r.printWarnings(resp.GetTask().GetWarnings())
+	if in.GetMutation().GetDryRun() {
+		r.warnIfRetypeWouldEndBackups(ctx, share, in.GetType())
+	}
 	if had, has := countRetainedReplicas(before.GetShare()), countRetainedReplicas(share); has < had {
 		r.notef("type %s does not replicate it, so %d of its %d replicas are being removed", in.GetType(), had-has, had)
 	}
 	// The task has a warning if the cluster is going to add replicas.
-	if countRetainedReplicas(share) == 1 && len(resp.GetTask().GetWarnings()) == 0 {
+	isAboutReplicas := func(warning string) bool { return !strings.Contains(warning, "scheduled backups") }
+	if countRetainedReplicas(share) == 1 && !slices.ContainsFunc(resp.GetTask().GetWarnings(), isAboutReplicas) {
 		r.warnIfTypeFailsOver(ctx, share, in.GetType(), in.GetMutation().GetDryRun())
 	}
 	return r.print(shareView.newRowResult(share))
@@ -152,6 +157,7 @@ func (r *runner) convertShare(ctx context.Context, in *pb.RetypeShareRequest) er
 	}
 	ref := shareRef(plan.GetShare())
 	r.notef("%s: warning: %s", ref, plan.GetOutage())
+	r.warnIfRetypeWouldEndBackups(ctx, plan.GetShare(), in.GetType())
 	if r.printIfDryRun("convert %s to type %s in pool %s", ref, in.GetType(), plan.GetPool()) {
 		return r.print(shareView.newRowResult(plan.GetShare()))
 	}

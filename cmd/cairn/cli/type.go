@@ -162,10 +162,12 @@ cairn type set default --backup-schedule 1d --backup-to offsite --backup-keep 14
 				return usagef("type/%s: nothing to set; give a flag such as --spec KEY=VALUE", target)
 			}
 			in.Mutation, in.Type = r.newMutationOptions(), target
+			warn := r.watchBackups(ctx, in)
 			resp, err := r.UpdateType(ctx, in)
 			if err != nil {
 				return err
 			}
+			warn()
 			r.printIfDryRun("change type/%s", target)
 			if len(in.GetAddProjects())+len(in.GetRemoveProjects()) > 0 && !resp.GetType().GetPrivate() {
 				r.notef("%s is public, so every project can use it; its list of projects applies once it is private", typeRef(resp.GetType()))
