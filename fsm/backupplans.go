@@ -66,6 +66,16 @@ func (tx *Tx) emitBackupPlanEvent(project cairn.ProjectID, ref cairn.Ref, old, n
 	}
 }
 
+// retypeBackupEventsVersion is the command version from which emitBackupChangeOfType emits events.
+const retypeBackupEventsVersion = 10
+
+// emitBackupChangeOfType emits an event if a share's new type starts, changes or ends its backups.
+func (tx *Tx) emitBackupChangeOfType(old, now *cairn.Share) {
+	if tx.hasVersion(retypeBackupEventsVersion) {
+		tx.emitBackupPlanEvent(now.Project, now.Ref(), tx.BackupPlanOf(old), tx.BackupPlanOf(now))
+	}
+}
+
 // BackupPlanOf returns the plan by which a share is backed up, or the zero value if it is not.
 func (v *View) BackupPlanOf(s *cairn.Share) cairn.BackupPlan {
 	if plan, _ := v.ResolveBackupPlan(s); plan.When != cairn.Never {

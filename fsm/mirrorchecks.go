@@ -27,6 +27,7 @@ func (v *View) hasSameMirroring(share *cairn.Share, t *cairn.ShareType) bool {
 	if set == nil {
 		return t.Replication != cairn.ReplicationSync
 	}
+	t = v.EffectiveType(share, t)
 	minCopies, _ := t.MinCopies() // CreateType and UpdateType have validated it.
 	return t.Replication == cairn.ReplicationSync && max(set.MinCopies, set.TargetCopies) == int64(minCopies)
 }

@@ -24,7 +24,7 @@ func (v *View) EndedMirrorSet(id cairn.ShareID) *cairn.MirrorSet {
 // ReplicasAfterRetype returns the replicas that a share retains with type t. A synchronous volume
 // loses its standbys if t has no replication, because they cannot be removed beforehand.
 func (v *View) ReplicasAfterRetype(share *cairn.Share, t *cairn.ShareType) []*cairn.Replica {
-	if v.MirrorSet(share.ID) != nil && t.Replication == cairn.ReplicationNone {
+	if v.MirrorSet(share.ID) != nil && v.EffectiveType(share, t).Replication == cairn.ReplicationNone {
 		return []*cairn.Replica{v.Replica(share.Active)}
 	}
 	return slices.Collect(v.ReplicasOf(share.ID))

@@ -249,7 +249,7 @@ func (tx *Tx) ejectMirrors(share *cairn.Share) {
 
 // createMirrorSet gives a new volume its set, if its type replicates synchronously.
 func (c *CreateShare) createMirrorSet(tx *Tx, share *cairn.Share) error {
-	t := tx.Type(share.Type)
+	t := tx.EffectiveType(share, tx.Type(share.Type))
 	if c.Found.IsOnVolume {
 		return tx.adoptVolumeShare(share, t)
 	}

@@ -18,7 +18,7 @@ import (
 
 // FitOf returns what each replica of the share requires of its pool.
 func (v *View) FitOf(s *cairn.Share) Fit {
-	fit := Fit{Type: v.Type(s.Type), Protocol: s.Protocol}
+	fit := Fit{Type: v.EffectiveType(s, v.Type(s.Type)), Protocol: s.Protocol}
 	if s.Network != "" {
 		fit.Network = v.ShareNetwork(s.Network)
 	}

@@ -21,11 +21,18 @@ func (tx *Tx) checkCanQuiesce(s *cairn.Share) error {
 	return tx.CheckCanQuiesce(s)
 }
 
+// CanSnapshotWhileServed reports whether the pool can take consistent snapshots of a replica that
+// it serves directly over the protocol.
+func CanSnapshotWhileServed(pool *cairn.Pool, protocol cairn.Protocol) bool {
+	traits := protocol.Traits()
+	return protocol == "" || traits.Holds || traits.Disconnects || slices.Contains(pool.Capabilities, cairn.CapLiveSnapshot)
+}
+
 // CheckCanQuiesce rejects a share whose pool needs writes to pause for a snapshot, but whose
 // protocol cannot pause them.
 func (v *View) CheckCanQuiesce(s *cairn.Share) error {
-	pool, traits := v.Pool(v.Replica(s.Active).Pool), s.Protocol.Traits()
-	if s.Protocol == "" || s.IsOnVolume || traits.Holds || traits.Disconnects || slices.Contains(pool.Capabilities, cairn.CapLiveSnapshot) {
+	pool := v.Pool(v.Replica(s.Active).Pool)
+	if s.IsOnVolume || CanSnapshotWhileServed(pool, s.Protocol) {
 		return nil
 	}
 	reject := func(advice string) error {

@@ -25,7 +25,7 @@ func (v *View) Survivors(c Command) (survivors []Survivor) {
 			return v.survivorsOf(r.Share, r)
 		}
 	case *RetypeShare:
-		if t := v.FindTypeForCreation(c.Type); t != nil && t.Replication != cairn.ReplicationSync && v.MirrorSet(c.Share) != nil {
+		if t := v.FindTypeForCreation(c.Type); t != nil && t.Replication != cairn.ReplicationSync && v.MirrorSet(c.Share) != nil && !v.Share(c.Share).IsOnVolume {
 			return v.survivorsOf(c.Share, slices.Collect(v.ReplicasOf(c.Share))...)
 		}
 	case *AdvanceMove:

@@ -66,7 +66,7 @@ func (c *StartRestore) apply(tx *Tx) (string, error) {
 	if err := tx.checkBackupToRestore(c.Repository, c.Backup); err != nil {
 		return "", err
 	}
-	t := tx.FindTypeForCreation(s.Type)
+	t := tx.EffectiveType(s, tx.FindTypeForCreation(s.Type))
 	isMirrored := t != nil && t.Replication == cairn.ReplicationSync // Mirrors receive the backup with the primary.
 	switch old := tx.ShareByName(s.Project, s.Format, s.Name); {
 	case old != nil:

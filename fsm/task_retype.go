@@ -104,7 +104,7 @@ func (c *RetypeShare) apply(tx *Tx) (string, error) {
 	} else if why := tx.ImmutableSpecChangeReason(share, t); why != "" {
 		return "", wrapf(cairn.ErrPrecondition, "%s: cannot get type %s in its pool: %s", share.Ref(), t.Name, why)
 	}
-	fit := Fit{Type: t, Protocol: share.Protocol, Replicated: len(pools) > 1 || c.Task != ""}
+	fit := Fit{Type: tx.EffectiveType(share, t), Protocol: share.Protocol, Replicated: len(pools) > 1 || c.Task != ""}
 	for _, id := range pools {
 		pool := tx.Pool(id)
 		if pool == nil {
@@ -120,7 +120,7 @@ func (c *RetypeShare) apply(tx *Tx) (string, error) {
 	if err := tx.setTypeAndReplicas(share, t, c.DesiredReplicas); err != nil {
 		return "", err
 	}
-	return string(c.Share), c.convertReplication(tx, tx.Share(c.Share), t)
+	return string(c.Share), c.convertReplication(tx, tx.Share(c.Share), tx.EffectiveType(share, t))
 }
 
 func (c *RetypeShare) startMove(tx *Tx, share *cairn.Share, t *cairn.ShareType) error {
@@ -166,6 +166,7 @@ func (tx *Tx) setShareType(share *cairn.Share, t *cairn.ShareType) {
 	}
 	tx.updateAllDesiredStates(row.ID, nil)
 	tx.emitEvent("share.retyped", row.Project, row.Ref(), row.Name, t.Name, share.Type)
+	tx.emitBackupChangeOfType(share, &row)
 	tx.dropTypeIfUnused(share.Type)
 }
 
@@ -251,7 +252,7 @@ func (tx *Tx) checkTypeFeatures(s *cairn.Share, t *cairn.ShareType) error {
 	for range tx.RulesOf(s.ID, "") {
 		attached++
 	}
-	if err := CheckSameLayout(s, t); err != nil {
+	if err := CheckSameLayout(s, tx.EffectiveType(s, t)); err != nil {
 		return err
 	}
 	lacks := ""

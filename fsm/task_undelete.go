@@ -84,6 +84,7 @@ func (c *RestoreShare) apply(tx *Tx) (string, error) {
 		tx.addProvisionedBytes(r.Pool, size, -size)
 	}
 	putRow(tx, tx.shares, &row)
+	tx.emitBackupChangeOfType(old, &row)
 	tx.dropTypeIfUnused(old.Type)
 	tx.dispatchQueuedRules(&row)
 	if !row.IsVolume() {

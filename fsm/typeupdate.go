@@ -110,7 +110,7 @@ func (tx *Tx) checkShareAllowsSpecs(s *cairn.Share, old, row *cairn.ShareType) e
 	if len(replicas) > 1 && tx.OffersReplicas(old) && !tx.OffersReplicas(row) {
 		return wrapf(cairn.ErrInUse, "%s: has several replicas", s.Ref())
 	}
-	fit := Fit{Type: row, Protocol: s.Protocol}
+	fit := Fit{Type: tx.EffectiveType(s, row), Protocol: s.Protocol}
 	for _, r := range replicas {
 		pool := tx.Pool(r.Pool)
 		if misfit := fit.firstViolatedRule(tx.Node(pool.Node), pool, tx.hasVersion); misfit != nil && misfit.Never {

@@ -20,7 +20,7 @@ func (v *View) isUnreachable(r *cairn.Replica) bool {
 // ends without the replica. An active replica might still serve its clients, unless it needs its
 // node's lease. A type that overwrites deleted data promises that the data is gone.
 func (v *View) canDeleteLater(s *cairn.Share, r *cairn.Replica, snapshot cairn.SnapshotID) bool {
-	t := v.Type(s.Type)
+	t := v.EffectiveType(s, v.Type(s.Type))
 	switch {
 	case !v.hasVersion(HealingVersion), !v.isUnreachable(r), s.Restored != 0, t.Specs[cairn.SpecClear] == cairn.ClearZero, r.Want.Presence == cairn.Released:
 		return false

@@ -3,6 +3,7 @@ package fsm
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 
 	"github.com/cairn-storage/cairn"
@@ -11,6 +12,24 @@ import (
 // A share on a volume is one share with a mirror set. Its replicas are volumes in their pools, and
 // the node of the primary mounts the file system on them. No request makes it a volume or creates it
 // from one, because a node must not mount blocks that a tenant could write.
+
+// ShareLayoutVersion is the command version from which a share of a type without replication can be
+// on a volume.
+const ShareLayoutVersion = 10
+
+// EffectiveType returns t as it applies to the replicas of the share. On a volume, a type without
+// replication acts as a synchronous one that needs a single copy. Only t itself specifies whether
+// the share may have standbys. The result is nil if t is.
+func (v *View) EffectiveType(s *cairn.Share, t *cairn.ShareType) *cairn.ShareType {
+	if !s.IsOnVolume || t == nil || t.Format != cairn.FormatFiles || t.Replication != cairn.ReplicationNone || !v.hasVersion(ShareLayoutVersion) {
+		return t
+	}
+	effective := *t
+	effective.Replication, effective.Specs = cairn.ReplicationSync, map[string]string{}
+	maps.Copy(effective.Specs, t.Specs)
+	effective.Specs[cairn.SpecMinCopies], effective.Specs[cairn.SpecDefaultReplicas] = "1", "1"
+	return &effective
+}
 
 // CanServe reports whether the pool can serve shares of the type over the protocol.
 func CanServe(pool *cairn.Pool, t *cairn.ShareType, protocol cairn.Protocol) bool {
@@ -61,15 +80,19 @@ func CheckCloneLayout(origin *cairn.Share, t *cairn.ShareType) error {
 	return wrapf(cairn.ErrNotSupported, "%s: cannot be cloned as type %s, because only one of them is replicated synchronously; clone it with its own type, or restore a backup", origin.Ref(), t.Name)
 }
 
-// setVolumeLayout decides whether a new share is on a volume.
+// setVolumeLayout decides whether a new share is on a volume. If its type allows both layouts, a
+// clone has that of its origin, and any other share the one that the command specifies.
 func (tx *Tx) setVolumeLayout(row *cairn.Share) error {
-	t := tx.Type(row.Type)
-	if row.IsOnVolume = t.PutsFilesOnVolume(); row.IsOnVolume {
-		row.FormattedSize = row.Size
-	}
 	origin := tx.Share(row.CopyOf)
 	if snap := tx.Snapshot(row.Source); snap != nil {
 		origin = tx.Share(snap.Share)
+	}
+	if origin != nil {
+		row.IsOnVolume = origin.IsOnVolume
+	}
+	t := tx.EffectiveType(row, tx.Type(row.Type))
+	if row.IsOnVolume = t.PutsFilesOnVolume(); row.IsOnVolume {
+		row.FormattedSize = row.Size
 	}
 	if origin != nil {
 		if err := CheckCloneLayout(origin, t); err != nil {

@@ -145,6 +145,7 @@ func TestDevServesMirroredShares(t *testing.T) {
 		t.Setenv("HOME", t.TempDir())
 		c := startDevCloud(t)
 		c.useMirroredShareThroughManila() // Manila comes first, because any other use stores the type.
+		c.useDefaultTypeThroughManila()
 		c.useMirroredShareThroughCSI()
 	})
 }
@@ -204,4 +205,19 @@ func (c *devCloud) useMirroredShareThroughManila() {
 	snapshot := c.create("snapshots", `{"snapshot": {"share_id": %q}}`, share)
 	clone := c.create("shares", `{"share": {"share_proto": "NFS", "snapshot_id": %q}}`, snapshot)
 	csitest.Must(c.t, c.mount(clone).Rename(c.t.Context(), "data", "renamed"))
+	c.call("POST /share/v2/shares/"+clone+"/action", `{"soft_delete": null}`)
+	c.call("DELETE /share/v2/shares/"+clone, "")
+}
+
+// useDefaultTypeThroughManila needs a share on a volume, because the dir pools take no other
+// snapshots over NFS.
+func (c *devCloud) useDefaultTypeThroughManila() {
+	share := c.create("shares", `{"share": {"size": 1, "share_proto": "NFS"}}`)
+	csitest.Must(c.t, c.mount(share).Mkdir(c.t.Context(), "data"))
+	snapshot := c.create("snapshots", `{"snapshot": {"share_id": %q}}`, share)
+	clone := c.create("shares", `{"share": {"share_proto": "NFS", "share_type": "default", "snapshot_id": %q}}`, snapshot)
+	csitest.Must(c.t, c.mount(clone).Rename(c.t.Context(), "data", "renamed"))
+	c.call("DELETE /share/v2/shares/"+clone, "")
+	mirror := c.create("share-replicas", `{"share_replica": {"share_id": %q}}`, share)
+	c.call("POST /share/v2/share-replicas/"+mirror+"/action", `{"resync": null}`)
 }

@@ -54,8 +54,8 @@ func (g *Guard) Check(id cairn.ReplicaID, epoch uint64) error {
 		replicas++
 	}
 	var policy *cairn.ShareType
-	if share := v.Share(row.Share); share != nil {
-		policy = v.Type(share.Type)
+	if share := v.Share(row.Share); share != nil && replicas > 1 {
+		policy = v.EffectiveType(share, v.Type(share.Type))
 	}
 	if canFailOverAutomatically(replicas, policy) && !g.LeaseValid() {
 		return fmt.Errorf("replica %s: %w", id, errNoLease)

@@ -100,12 +100,8 @@ func (c *Creation) buildCommand(share cairn.Share, pools []cairn.PoolID) fsm.Com
 // existing share.
 func (p *Planner) Create(v *fsm.View, c *Creation, names Resolver) (fsm.Command, error) {
 	share := c.Share
-	zone, group := c.Zone, v.Group(c.Group)
-	if group != nil {
-		zone = cmp.Or(zone, group.Zone)
-	}
 	// A retry in another pool can respect only the constraints that recordConstraints stores.
-	isUnrecorded := len(c.Near) > 0 || c.Pool != "" && c.Adopt == "" || (zone != "" || len(c.Far) > 0) && v.CommandVersion() < fsm.HealingVersion
+	isUnrecorded := len(c.Near) > 0 || c.Pool != "" && c.Adopt == "" || (c.zone(v) != "" || len(c.Far) > 0) && v.CommandVersion() < fsm.HealingVersion
 	share.Pinned = isUnrecorded && v.CommandVersion() >= fsm.Version(&fsm.PlaceElsewhere{})
 	c.From = ""
 	origin, err := c.inheritFromSource(v, &share, names)
@@ -117,7 +113,10 @@ func (p *Planner) Create(v *fsm.View, c *Creation, names Resolver) (fsm.Command,
 		return nil, err
 	}
 	requested := kind
-	kind = c.replaceDefaultType(v, &share, kind)
+	if v.CommandVersion() >= fsm.ShareLayoutVersion {
+		share.IsOnVolume = c.Found.IsOnVolume || origin != nil && origin.IsOnVolume
+	}
+	kind = v.EffectiveType(&share, c.replaceDefaultType(v, &share, kind))
 	share.Type, share.Format, c.Share.Format = kind.Name, kind.Format, kind.Format
 	old := v.ShareByName(share.Project, share.Format, share.Name)
 	count := c.replicaCount(kind)
@@ -158,10 +157,39 @@ func (p *Planner) Create(v *fsm.View, c *Creation, names Resolver) (fsm.Command,
 			return nil, err
 		}
 	}
-	if err := checkNodesForMirrors(v, &share, kind, count); err != nil {
+	if err := c.recordConstraints(v, &share, c.zone(v), names); err != nil {
 		return nil, err
 	}
-	req := Request{Fit: fsm.Fit{Protocol: share.Protocol, Type: kind, Replicated: count > 1}, Size: share.Size, Zone: zone}
+	place := func(t *cairn.ShareType, candidates []Candidate) ([]cairn.PoolID, error) {
+		return c.choosePools(&share, origin, t, replicaSet{candidates: candidates, count: count, view: v}, names)
+	}
+	var pools []cairn.PoolID
+	if candidates := Candidates(v, p.Free); origin == nil && c.Adopt == "" {
+		pools, err = chooseLayout(v, &share, kind, candidates, place)
+	} else {
+		pools, err = place(kind, candidates)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return c.buildCommand(share, pools), nil
+}
+
+// zone returns the zone that the request or its group requires, or "".
+func (c *Creation) zone(v *fsm.View) string {
+	if group := v.Group(c.Group); group != nil {
+		return cmp.Or(c.Zone, group.Zone)
+	}
+	return c.Zone
+}
+
+// choosePools places the replicas of a new share. origin is the share that it is cloned from, or nil.
+func (c *Creation) choosePools(share, origin *cairn.Share, kind *cairn.ShareType, set replicaSet, names Resolver) (pools []cairn.PoolID, err error) {
+	v, count := set.view, set.count
+	if err := checkNodesForMirrors(v, share, kind, count); err != nil {
+		return nil, err
+	}
+	req := Request{Fit: fsm.Fit{Protocol: share.Protocol, Type: kind, Replicated: count > 1}, Size: share.Size, Zone: c.zone(v)}
 	if share.Network != "" {
 		if req.Network = v.ShareNetwork(share.Network); req.Network == nil {
 			return nil, fmt.Errorf("share network %s: %w", share.Network, cairn.ErrNotFound)
@@ -184,19 +212,13 @@ func (p *Planner) Create(v *fsm.View, c *Creation, names Resolver) (fsm.Command,
 	if err := req.AddNeighbours(v, c.Near, c.Far, names.FindShare); err != nil {
 		return nil, err
 	}
-	if err := c.recordConstraints(v, &share, zone, names); err != nil {
-		return nil, err
-	}
-	var pools []cairn.PoolID
-	candidates := Candidates(v, p.Free)
 	if c.Adopt != "" { // The other pools would only bury the reason in an error.
-		candidates = slices.DeleteFunc(candidates, func(other Candidate) bool { return other.Pool.ID != req.Pool })
+		set.candidates = slices.DeleteFunc(set.candidates, func(other Candidate) bool { return other.Pool.ID != req.Pool })
 	}
-	set := replicaSet{candidates: candidates, count: count, view: v}
 	if origin != nil && kind.Replication == cairn.ReplicationSync {
 		set.sources = set.findCloneSources(origin, cairn.SnapshotID(c.Source))
 	}
-	switch {
+	switch group := v.Group(c.Group); {
 	case c.CopyOf != "":
 		pools, err = set.placeShareClone(req, v.Pool(v.Replica(origin.Active).Pool))
 	case c.Source != "":
@@ -207,9 +229,9 @@ func (p *Planner) Create(v *fsm.View, c *Creation, names Resolver) (fsm.Command,
 		pools, err = set.placeAllReplicas(req)
 	}
 	if err != nil {
-		return nil, explainMissingNodes(v, &share, kind, count, err)
+		return nil, explainMissingNodes(v, share, kind, count, err)
 	}
-	return c.buildCommand(share, pools), nil
+	return pools, nil
 }
 
 // replicaCount returns the number of replicas to create. Asynchronous standbys cannot start before

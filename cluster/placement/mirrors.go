@@ -138,7 +138,7 @@ func DefaultSynchronousProtocol(v *fsm.View, t *cairn.ShareType) cairn.Protocol 
 }
 
 // replaceDefaultType returns cairn.LocalShareType for a new share of the default type whose
-// protocol the pools serve only on volumes. Otherwise it returns t.
+// protocol the pools serve only on volumes, until every node is upgraded. Otherwise it returns t.
 func (c *Creation) replaceDefaultType(v *fsm.View, share *cairn.Share, t *cairn.ShareType) *cairn.ShareType {
 	protocol := cairn.Protocol(c.Protocol)
 	if t.Name != cairn.DefaultType || c.IsClone() || c.Adopt != "" || protocol.VolumeCapability() == "" {
@@ -157,8 +157,12 @@ func (c *Creation) replaceDefaultType(v *fsm.View, share *cairn.Share, t *cairn.
 }
 
 // LocalShareFallback returns cairn.LocalShareType if t is the default type, and the pools serve the
-// protocol only on volumes. Otherwise it returns nil.
+// protocol only on volumes. Otherwise it returns nil. From fsm.ShareLayoutVersion it always does,
+// because such a share keeps its type; see TypeForPlacement.
 func LocalShareFallback(v *fsm.View, t *cairn.ShareType, protocol cairn.Protocol) *cairn.ShareType {
+	if v.CommandVersion() >= fsm.ShareLayoutVersion {
+		return nil
+	}
 	local := v.FindTypeForCreation(cairn.LocalShareType)
 	if t.Name != cairn.DefaultType || local == nil || len(nodesServing(v, t, protocol)) > 0 || len(nodesServing(v, local, protocol)) == 0 {
 		return nil

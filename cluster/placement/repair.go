@@ -74,7 +74,7 @@ func (p *Planner) PlaceRepair(v *fsm.View, share *cairn.Share, lost *cairn.Repli
 	}
 	if move := v.Move(share.ID); move.Running() && move.Type != "" { // Prefer a pool that suits the next type.
 		retyped := attempts[0]
-		retyped.Type = v.TypeOf(share, v.Replica(move.To))
+		retyped.Type = v.EffectiveType(share, v.TypeOf(share, v.Replica(move.To)))
 		if pool, err := Place(retyped, acceptedCandidates(attempts[0], Candidates(v, p.Free))); err == nil {
 			return pool.ID, nil
 		}

@@ -240,7 +240,7 @@ func (s *backupService) startRestore(ctx context.Context, req *pb.RestoreBackupR
 				if err != nil {
 					return nil, err
 				}
-				if inner, _ := unwrapCreateCommand(cmd); v.FindTypeForCreation(inner.Share.Type).PutsFilesOnVolume() {
+				if inner, _ := unwrapCreateCommand(cmd); inner.Share.IsOnVolume || v.FindTypeForCreation(inner.Share.Type).PutsFilesOnVolume() {
 					start.Size, start.Fallback = c.Share.Size, 0 // Its size cannot change during the restore.
 					if i == 0 && sizes[0] < sizes[len(sizes)-1] && !fitsOnVolume(from.GetBytes(), sizes[0]) {
 						return nil, cairn.ErrNoSpace // The next size is tried.

@@ -39,14 +39,20 @@ func singleReplicaNotes(t *cairn.ShareType, replicas int) []string {
 // desiredReplicas returns the number of replicas that a new share should have. The share may be the
 // preview of a dry run.
 func (out outcome) desiredReplicas(share *pb.Share) int {
-	desired := int64(0)
+	return max(int(out.createdRow(share).DesiredReplicas), len(share.GetReplicas()))
+}
+
+// createdRow returns the row of a new share, or the one that a dry run has proposed. The row is empty
+// if the share no longer exists.
+func (out outcome) createdRow(share *pb.Share) *cairn.Share {
 	if row := out.view.Share(cairn.ShareID(share.GetId())); row != nil {
-		desired = row.DesiredReplicas
-	} else if out.isDryRun {
-		create, _ := unwrapCreateCommand(out.cmd)
-		desired = create.Share.DesiredReplicas
+		return row
 	}
-	return max(int(desired), len(share.GetReplicas()))
+	if !out.isDryRun {
+		return &cairn.Share{}
+	}
+	create, _ := unwrapCreateCommand(out.cmd)
+	return &create.Share
 }
 
 // outageNotes warns if a new share starts with fewer replicas than it should have.
@@ -112,4 +118,33 @@ func pendingReplicaNotes(v *fsm.View, c *fsm.RetypeShare) []string {
 		return nil
 	}
 	return []string{fmt.Sprintf("%s: has %d of %d replicas; the cluster adds the rest when there is room", share.Ref(), v.CountReplicas(share), desired)}
+}
+
+// endedBackupNotes warns if a change of the share's type or project ends its scheduled backups.
+func endedBackupNotes(v *fsm.View, old, next *cairn.Share, prefix string) []string {
+	if v.BackupPlanOf(old).Repository == "" || v.BackupPlanOf(next).Repository != "" {
+		return nil
+	}
+	return []string{fmt.Sprintf("%s: its scheduled backups end, because no schedule applies to type %s in project %s; give it one of its own", prefix, next.Type, next.Project)}
+}
+
+// typeNotes warns if a new share lacks something that the requested type promises. The share may be
+// the preview of a dry run.
+func (c *creation) typeNotes(out outcome, share *pb.Share) []string {
+	v, protocol := out.view, cairn.Protocol(share.GetProtocol())
+	t := v.FindTypeForCreation(share.GetType())
+	if t == nil || protocol.VolumeCapability() == "" || len(share.GetReplicas()) == 0 {
+		return nil
+	}
+	if t.Name == cairn.LocalShareType && !c.IsClone() && (c.Share.Type == "" || c.Share.Type == cairn.DefaultType) {
+		return []string{fmt.Sprintf("warning: it has type %s, so the backup and snapshot schedules of type %s do not apply; change its type when every node is upgraded", t.Name, cairn.DefaultType)}
+	}
+	row, active := out.createdRow(share), share.GetReplicas()[0]
+	pool, err := findPool(v, active.GetNode()+"/"+active.GetPool())
+	// An error means that the pool has been removed in the meantime.
+	if err != nil || !t.Snapshots || t.PutsFilesOnVolume() || row.IsOnVolume || fsm.CanSnapshotWhileServed(pool, protocol) {
+		return nil
+	}
+	return []string{fmt.Sprintf("warning: pool %s cannot take its snapshots over %s; they need at least %s and a pool with the capability %s",
+		poolName(v, pool.ID), protocol, cairn.FormatSize(cairn.MinVolumeShareSize), protocol.VolumeCapability())}
 }

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"slices"
 	"strings"
 	"testing"
 
@@ -21,6 +22,8 @@ func TestSMBNameStaysWithItsFirstShare(t *testing.T) {
 	c := newTestCluster(t, 1)
 	pool := *c.machine.View().Pool(cairn.MakePoolID(c.nodeByName("n1").id, "data"))
 	pool.Protocols = []cairn.Protocol{cairn.ProtocolSMB, cairn.ProtocolWebDAV}
+	pool.Capabilities = append([]cairn.Capability{cairn.CapLiveSnapshot}, pool.Capabilities...)
+	slices.Sort(pool.Capabilities)
 	c.mustApply(&fsm.RegisterPools{Node: pool.Node, Pools: []cairn.Pool{pool}})
 	shares, ctx, dryRun := c.adminClient().Shares(), t.Context(), &pb.Mutation{DryRun: true}
 	create := func(m *pb.Mutation, name, protocol, note string) {

@@ -44,6 +44,9 @@ func (s *clusterService) ExplainPlacement(ctx context.Context, req *pb.ExplainPl
 	if err != nil {
 		return nil, err
 	}
+	if req.GetSize() >= cairn.MinVolumeShareSize {
+		shareType = placement.TypeForPlacement(v, shareType, protocol)
+	}
 	if err := fsm.CheckVolumeShare(&cairn.Share{Name: "NAME", Protocol: protocol, Size: req.GetSize()}, shareType); err != nil {
 		return nil, err
 	}

@@ -79,7 +79,7 @@ func (s *replicaService) AddReplica(ctx context.Context, req *pb.AddReplicaReque
 func (s *Server) placeReplica(v *fsm.View, share *cairn.Share, req *pb.AddReplicaRequest) (cairn.PoolID, error) {
 	want := placement.ReplicaRequest(v, share)
 	want.Zone = req.GetZone()
-	if !v.OffersReplicas(want.Type) {
+	if !v.OffersReplicas(v.Type(share.Type)) {
 		return "", fmt.Errorf("%s %s: type %s does not offer replicas: %w", share.Ref().Kind, share.Name, share.Type, cairn.ErrNotSupported)
 	}
 	for r := range v.ReplicasOf(share.ID) {

@@ -20,6 +20,7 @@ func (s *shareService) RetypeShare(ctx context.Context, req *pb.RetypeShareReque
 		}
 	}
 	task, replica, response := cairn.TaskID(newID()), cairn.ReplicaID(newID()), &pb.RetypeShareResponse{}
+	var backupNotes []string
 	out, found, err := s.commitShareCommand(ctx, req.GetMutation(), req.GetShare(), req.GetProject(),
 		func(v *fsm.View, share *cairn.Share) (fsm.Command, error) {
 			shareType := v.FindTypeForCreation(req.GetType())
@@ -30,6 +31,9 @@ func (s *shareService) RetypeShare(ctx context.Context, req *pb.RetypeShareReque
 			if err := s.checkMayChangeBackupsByRetype(callerOf(ctx), v, share, shareType); err != nil {
 				return nil, err
 			}
+			retyped := *share
+			retyped.Type = shareType.Name
+			backupNotes = endedBackupNotes(v, share, &retyped, share.Ref().String())
 			c := &fsm.RetypeShare{Share: share.ID, Type: shareType.Name, AnyType: anyType}
 			if fsm.NeedsConversion(share, shareType) {
 				c.Task, c.To.ID, response.Why, response.Outage = task, replica, conversionReason, describeConversion(v, share, shareType)
@@ -74,6 +78,7 @@ func (s *shareService) RetypeShare(ctx context.Context, req *pb.RetypeShareReque
 	if task := response.GetTask(); task != nil {
 		task.Warnings = append(task.Warnings, formerMirrorNotes(out.view, c.Share)...)
 		task.Warnings = append(task.Warnings, pendingReplicaNotes(out.view, c)...)
+		task.Warnings = append(task.Warnings, backupNotes...)
 	}
 	response.Share, err = lookUpSharePB(out.view, string(c.Share))
 	return response, err
@@ -125,7 +130,7 @@ func (s *Server) retypeMoveReason(v *fsm.View, share *cairn.Share, shareType *ca
 		return why, nil
 	}
 	replicas := v.ReplicasAfterRetype(share, shareType)
-	req := placement.Request{Fit: fsm.Fit{Type: shareType, Protocol: share.Protocol, Replicated: len(replicas) > 1}, Size: share.Size}
+	req := placement.Request{Fit: fsm.Fit{Type: v.EffectiveType(share, shareType), Protocol: share.Protocol, Replicated: len(replicas) > 1}, Size: share.Size}
 	candidates := s.placementCandidates(v)
 	for _, r := range replicas {
 		at := slices.IndexFunc(candidates, func(c placement.Candidate) bool { return c.Pool.ID == r.Pool })
@@ -147,7 +152,7 @@ func (s *Server) retypeMoveReason(v *fsm.View, share *cairn.Share, shareType *ca
 func (s *Server) choosePoolForRetype(v *fsm.View, share *cairn.Share, shareType *cairn.ShareType, text string) (cairn.PoolID, error) {
 	from := v.Replica(share.Active)
 	want := placement.MoveRequest(v, share, from)
-	want.Type, want.Apart = shareType, nil
+	want.Type, want.Apart = v.EffectiveType(share, shareType), nil
 	candidates := slices.DeleteFunc(s.placementCandidates(v), func(c placement.Candidate) bool { return c.Pool.ID == from.Pool })
 	if text != "" {
 		named, err := findTargetPool(v, text)

@@ -74,10 +74,14 @@ func (s *shareService) AcceptShare(ctx context.Context, req *pb.AcceptShareReque
 		// then returns the same error as for a wrong key.
 		return c
 	}
+	var backupNotes []string
 	out, err := s.commitMutation(ctx, change{
 		mutation: mutation,
 		build: func(v *fsm.View) (fsm.Command, error) {
 			if share := v.Share(cairn.ShareID(strings.ToLower(id))); share != nil && share.Offer.Secret.Matches(password) {
+				accepted := *share
+				accepted.Project, accepted.Backups = project, cairn.BackupPlan{}
+				backupNotes = endedBackupNotes(v, share, &accepted, "warning")
 				return command(v), s.checkMayDropBackupsByTransfer(callerOf(ctx), v, share)
 			}
 			return command(v), nil
@@ -88,7 +92,7 @@ func (s *shareService) AcceptShare(ctx context.Context, req *pb.AcceptShareReque
 		return nil, err
 	}
 	share, err := lookUpSharePB(out.view, out.id)
-	response := &pb.AcceptShareResponse{Share: share, Event: out.view.LastEvent(), Task: out.taskPB(), Notes: smbNameNotes(out.view, share)}
+	response := &pb.AcceptShareResponse{Share: share, Event: out.view.LastEvent(), Task: out.taskPB(), Notes: append(smbNameNotes(out.view, share), backupNotes...)}
 	for rule := range out.view.AllRulesOf(cairn.ShareID(out.id)) {
 		if password, ok := passwords[rule.Who]; ok && rule.Secret.Matches(password) {
 			response.Passwords = append(response.Passwords, newPasswordPB(rule, password))

@@ -77,7 +77,7 @@ func (p *projectPlanner) planShare(want, have *share) {
 	next := *have
 	next.typeName = cmp.Or(want.typeName, have.typeName)
 	if next.typeName == cairn.DefaultType && have.typeName == cairn.LocalShareType {
-		next.typeName = have.typeName // The server has chosen it in place of the default type.
+		next.typeName = have.typeName // Release 0.4.0 has chosen it in place of the default type.
 	}
 	nextType := p.findType(next.typeName)
 	if nextType != nil && nextType.specs["replication_type"] == "" && have.live.GetMinCopies() > 0 {

@@ -92,8 +92,8 @@ func (s *Service) findOrCreate(ctx context.Context, req *csi.CreateVolumeRequest
 		request.Zone = "" // Nodes reach the pools of every zone.
 		created, err = s.Cluster.API().Shares().CreateShare(ctx, request)
 	}
-	if errors.Is(err, cairn.ErrInvalid) && c.typeName == cairn.DefaultType && request.GetSize() < cairn.MinVolumeShareSize {
-		// The cluster may have replaced the default type with one that has a minimum size.
+	if errors.Is(err, cairn.ErrInvalid) && !c.isVolume() && request.GetSize() < cairn.MinVolumeShareSize {
+		// The cluster may have to put the share on a volume, which has a minimum size.
 		if request.Size, _ = chooseSize(req.GetCapacityRange(), cairn.MinVolumeShareSize); request.GetSize() > 0 {
 			created, err = s.Cluster.API().Shares().CreateShare(ctx, request)
 		}
@@ -112,7 +112,7 @@ func (s *Service) newCreateRequest(ctx context.Context, req *csi.CreateVolumeReq
 		return nil, err
 	}
 	if c.typeName == cairn.DefaultType && origin.GetType() == cairn.LocalShareType {
-		request.Type = origin.GetType() // The cluster has chosen it in place of the default type.
+		request.Type = origin.GetType() // Release 0.4.0 has chosen it in place of the default type.
 	}
 	if !c.isVolume() {
 		specs, err := s.typeSpecs(ctx, c.typeName)

@@ -287,6 +287,10 @@ func resyncReplica(r *rest.Request, share *pb.Share, replica *pb.Replica) (rest.
 		return rest.Empty(http.StatusOK, nil)
 	}
 	_, err := r.Replicas.ResyncReplica(r.Context(), &pb.ResyncReplicaRequest{Share: share.GetId(), Replica: replica.GetId()})
+	// Clients request a resync before a promotion. A mirror needs none, because it catches up by itself.
+	if replica.GetMirror() != nil && errors.Is(err, cairn.ErrNotSupported) {
+		err = nil
+	}
 	if display := replicaStateDisplay(share, replica); err == nil && replica.GetAnnotations()[display.Key()] != "" {
 		err = display.Reset(r, replica.GetId(), display.Real)
 	}
