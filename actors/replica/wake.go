@@ -48,9 +48,10 @@ func StartupKeys(v *fsm.View, node cairn.NodeID) iter.Seq[actors.Key] {
 // KeysToWake yields the keys of the node's actors that the changes affect. If changes is nil,
 // anything may have changed, and it yields all of them.
 //
-// A change to a replica's desired state updates its row, with two exceptions. A share's first
+// A change to a replica's desired state updates its row, with three exceptions. A share's first
 // standby makes the active replica create sync points, so the standby's row wakes that replica too.
-// A rename or transfer changes the name of an export, so the share's row does as well.
+// A rename or transfer changes the name of an export, so the share's row does as well. So does the
+// row of a snapshot, which can become a previous version through the report of another replica.
 //
 // A deleted row wakes no actor, because the actor has normally removed the storage object already.
 // After a forced removal, Guard rejects the exports immediately, and the next Sweeper run finds the
@@ -61,11 +62,8 @@ func KeysToWake(v *fsm.View, node cairn.NodeID, changes []fsm.Change) iter.Seq[a
 	}
 	return func(yield func(actors.Key) bool) {
 		for _, change := range changes {
-			if change.Table == fsm.TableShares {
-				named := namedReplica(v, cairn.ShareID(change.Key))
-				if named != nil && named.Node == node && !yield(actors.Key{Kind: cairn.KindReplica, ID: string(named.ID)}) {
-					return
-				}
+			if active := exportingReplica(v, change); active != nil && active.Node == node && !yield(actors.Key{Kind: cairn.KindReplica, ID: string(active.ID)}) {
+				return
 			}
 			if change.Table != fsm.TableReplicas {
 				continue
@@ -82,6 +80,21 @@ func KeysToWake(v *fsm.View, node cairn.NodeID, changes []fsm.Change) iter.Seq[a
 			}
 		}
 	}
+}
+
+// exportingReplica returns the replica whose exports depend on a changed share or snapshot, or nil.
+func exportingReplica(v *fsm.View, change fsm.Change) *cairn.Replica {
+	switch change.Table {
+	case fsm.TableShares:
+		return namedReplica(v, cairn.ShareID(change.Key))
+	case fsm.TableSnapshots:
+		if snap := v.Snapshot(cairn.SnapshotID(change.Key)); snap != nil {
+			if share := v.Share(snap.Share); share != nil && share.Protocol.Traits().Versions {
+				return v.Replica(share.Active)
+			}
+		}
+	}
+	return nil
 }
 
 // activeToNotify returns the active replica of a mirror, or of an empty standby that awaits its
