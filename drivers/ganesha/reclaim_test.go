@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers/nfs/compound"
 )
 
@@ -30,6 +31,8 @@ type client struct {
 	conn   *compound.Conn
 	id     uint64
 	serial uint32 // sequence number of the open owner's requests
+
+	isReader bool
 }
 
 // connect registers the client with the server, using the same identity after a restart.
@@ -62,8 +65,11 @@ func (c *client) connect() {
 // openFile opens or reclaims a file and returns its state ID.
 func (c *client) openFile(file string, reclaim bool) (state []byte, status compound.Status) {
 	c.t.Helper()
-	const both = 3
-	open := compound.Op(opOpen).U32(c.serial).U32(both).U32(0).U64(c.id).Opaque(c.name).U32(0)
+	access := uint32(3) // read and write
+	if c.isReader {
+		access = 1
+	}
+	open := compound.Op(opOpen).U32(c.serial).U32(access).U32(0).U64(c.id).Opaque(c.name).U32(0)
 	path := c.path
 	if reclaim {
 		path = append(path[:len(path):len(path)], file)
@@ -118,6 +124,55 @@ func (c *client) mustCall(ops ...*compound.Args) (result []byte, status compound
 	return result, status
 }
 
+// mustOpen opens a file after the grace period, and returns its state ID.
+func (c *client) mustOpen(file string) []byte {
+	c.t.Helper()
+	state, status := c.openFile(file, false)
+	for status == statusGrace && c.ctx.Err() == nil {
+		state, status = c.openFile(file, false)
+	}
+	if status != compound.OK {
+		c.t.Fatalf("OPEN: status %d", status)
+	}
+	return state
+}
+
+func (c *client) mustLock(file string) {
+	c.t.Helper()
+	if status := c.lockFile(file, c.mustOpen(file), false); status != compound.OK {
+		c.t.Fatalf("LOCK: status %d", status)
+	}
+}
+
+// The client's lock on the share must outlast another client's rule, and a snapshot that it has open.
+func TestNativeLockSurvivesUnrelatedChanges(t *testing.T) {
+	n := newNativeFixture(t)
+	n.requireNoError(n.e.Close())
+	n.config.Grace = 90 * time.Second // The lease derives from it, and these clients do not renew theirs.
+	n.openExporter()
+	wider, snapshot := n.spec, n.spec
+	wider.Rules = []cairn.AccessRule{n.spec.Rules[0], {ID: "r2", Kind: cairn.AccessIP, Who: "127.0.0.9", Level: cairn.AccessRW}}
+	snapshot.ID.Snapshot, snapshot.Root = snapshotID, t.TempDir()
+	n.requireNoError(os.WriteFile(filepath.Join(snapshot.Root, "old"), nil, 0o644))
+	n.mustExport(wider)
+	n.mustExport(snapshot)
+	ann := client{ctx: n.ctx, t: t, addr: fmt.Sprintf("127.0.0.1:%d", n.config.Port), name: "ann", path: []string{"srv", "cairn", string(shareID)}}
+	bob := ann
+	bob.name = "bob"
+	ann.connect()
+	ann.mustLock("hello")
+	ann.path, ann.isReader = []string{"srv", "cairn", string(snapshotID)}, true
+	ann.mustOpen("old")
+
+	n.mustExport(n.spec)
+	n.requireNoError(n.e.Unexport(n.ctx, snapshot.ID))
+	bob.connect()
+	const statusDenied = 10010
+	if status := bob.lockFile("hello", bob.mustOpen("hello"), false); status != statusDenied {
+		t.Errorf("LOCK by another client: status %d, want %d", status, statusDenied)
+	}
+}
+
 // TestNativeClientReclaimsLockAfterRestart checks that the recovery records let a client reclaim
 // its open file and lock after Ganesha is killed, before any other client can open the file. A
 // client without a record cannot reclaim.
@@ -130,16 +185,7 @@ func TestNativeClientReclaimsLockAfterRestart(t *testing.T) {
 	known := &client{ctx: n.ctx, t: t, addr: fmt.Sprintf("127.0.0.1:%d", n.config.Port), name: "known", path: []string{"srv", "cairn", string(shareID)}}
 	stranger := &client{ctx: n.ctx, t: t, addr: known.addr, name: "stranger", path: known.path}
 	known.connect()
-	state, status := known.openFile("hello", false)
-	for status == statusGrace && n.ctx.Err() == nil {
-		state, status = known.openFile("hello", false)
-	}
-	if status != compound.OK {
-		t.Fatalf("OPEN: status %d", status)
-	}
-	if status := known.lockFile("hello", state, false); status != compound.OK {
-		t.Fatalf("LOCK: status %d", status)
-	}
+	known.mustLock("hello")
 
 	killed := n.e.PID()
 	n.killGanesha()
@@ -147,7 +193,8 @@ func TestNativeClientReclaimsLockAfterRestart(t *testing.T) {
 		n.requireNoError(n.ctx.Err())
 	}
 	known.connect()
-	if state, status = known.openFile("hello", true); status != compound.OK {
+	state, status := known.openFile("hello", true)
+	if status != compound.OK {
 		t.Fatalf("OPEN that reclaims, after a kill: status %d", status)
 	}
 	if status := known.lockFile("hello", state, true); status != compound.OK {
