@@ -83,6 +83,30 @@ func (a accessList) includes(other accessList) bool {
 		containsAll(a.domainReaders, other.domainReaders) && containsAll(a.domainWriters, other.domainWriters)
 }
 
+// hasSameKind reports whether both lists need the same smb.conf parameters. A process that reloads a
+// share in use keeps the parameters that the new section omits.
+func (a accessList) hasSameKind(other accessList) bool {
+	return a.hostsWrite == other.hostsWrite && (len(a.hosts) > 0) == (len(other.hosts) > 0) &&
+		(len(a.domainNames()) > 0) == (len(other.domainNames()) > 0)
+}
+
+// compareUsers returns the users who have the same account and level in the next list, and those who
+// no longer have their level. Users with only a new password are in neither result.
+func (a accessList) compareUsers(next accessList) (unchanged, denied []string) {
+	compare := func(before, after []Account) {
+		for _, old := range before {
+			if slices.Contains(after, old) {
+				unchanged = append(unchanged, old.Name)
+			} else if !slices.ContainsFunc(after, func(account Account) bool { return account.Name == old.Name }) {
+				denied = append(denied, old.Name)
+			}
+		}
+	}
+	compare(a.readers, next.readers)
+	compare(a.writers, next.writers)
+	return slices.DeleteFunc(unchanged, func(user string) bool { return slices.Contains(denied, user) }), denied
+}
+
 func containsAll[T comparable](all, some []T) bool {
 	return !slices.ContainsFunc(some, func(one T) bool { return !slices.Contains(all, one) })
 }
@@ -90,7 +114,9 @@ func containsAll[T comparable](all, some []T) bool {
 // renderConfig returns the smb.conf lines that admit exactly these clients.
 func (a accessList) renderConfig(domain *Domain) string {
 	if len(a.hosts) == 0 {
-		return fmt.Sprintf("\tvalid users = %s\n\twrite list = %s\n",
+		// When Samba checks a connection again, it starts from that connection's level. So only a read
+		// list, here the group Everyone, reveals that a user is no longer in the write list.
+		return fmt.Sprintf("\tvalid users = %s\n\tread list = S-1-1-0\n\twrite list = %s\n",
 			formatUserList(a.accounts())+domain.formatNames(a.domainNames()), formatUserList(a.writers)+domain.formatNames(a.domainWriters))
 	}
 	var hosts []string

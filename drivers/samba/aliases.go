@@ -47,7 +47,7 @@ func (e *Exporter) revokeAliases() error {
 			return err
 		}
 		a.isRevoked = true
-		e.aliases[key], e.draining[a.admission] = a, a.service
+		e.aliases[key], e.draining[a.admission] = a, section{a.service, a.name}
 	}
 	return nil
 }
@@ -76,5 +76,5 @@ func (e *Exporter) grantAliases() error {
 func (e *Exporter) createAdmissionFile() (string, error) {
 	e.lastAdmissionID++
 	name := strconv.Itoa(e.lastAdmissionID)
-	return name, os.WriteFile(e.admissionFilePath(name), nil, 0o600)
+	return name, os.WriteFile(e.admissionFilePath(name), []byte("0\n"), 0o600)
 }

@@ -85,9 +85,9 @@ type settings struct {
 }
 
 // allowsLiveUpdate reports whether connected clients may stay connected when these settings change
-// to the next ones.
+// to the next ones, provided that they keep their access.
 func (t settings) allowsLiveUpdate(next settings) bool {
-	return t.bindMount == next.bindMount && t.epoch == next.epoch && t.fenced == next.fenced && next.access.includes(t.access)
+	return t.bindMount == next.bindMount && t.epoch == next.epoch && t.fenced == next.fenced && next.access.hasSameKind(t.access)
 }
 
 // service is a share in smb.conf.
@@ -96,6 +96,13 @@ type service struct {
 	// admission names a marker file that must exist for a client to connect to this share. Removing
 	// the file thus revokes these settings, even in an smbd process that has an old configuration.
 	admission string
+	// revision counts the changes of the access list that have revoked something.
+	revision int
+	// isRevoking is set until the connections of earlier revisions have been checked. Those of
+	// unchangedUsers stay, and Samba can find those of deniedUsers by itself.
+	isRevoking                  bool
+	unchangedUsers, deniedUsers []string
+	closingVersions             int // see countClosingVersions
 }
 
 // bindMount is the mount through which smbd reaches a share's files: the share's root directory is
@@ -128,6 +135,8 @@ func (c Config) renderSMBConf(dir string, services map[string]service, aliases m
 	fmt.Fprintf(&out, `# Written by Cairn for the Samba that it runs, anew with each change. Use "cairn access allow" and "deny".
 [global]
 %[6]s	disable netbios = yes
+	# Only service addresses have such a file.
+	config file = %[1]s/smb.conf.%%i
 	smb ports = %[2]d
 	# With Samba's default, a second Samba could bind the port and receive half of the clients.
 	socket options = TCP_NODELAY SO_REUSEPORT=0
@@ -152,9 +161,16 @@ func (c Config) renderSMBConf(dir string, services map[string]service, aliases m
 	acl_xattr:default acl style = everyone
 	root preexec close = yes
 `, dir, c.Port, guestUser, mapToGuest, strings.Join(vfsModules, " "), role)
+	out.Write(c.renderServices(dir, services, aliases, domain, ""))
+	return out.Bytes()
+}
+
+// renderServices returns the sections of the services and their aliases, each with the extra lines.
+func (c Config) renderServices(dir string, services map[string]service, aliases map[string]alias, domain *Domain, extra string) []byte {
+	var out bytes.Buffer
 	aliasOf := make(map[string]alias)
 	for _, a := range aliases {
-		if !a.isRevoked {
+		if _, isWanted := services[a.service]; isWanted && !a.isRevoked {
 			aliasOf[a.service] = a
 		}
 	}
@@ -163,10 +179,10 @@ func (c Config) renderSMBConf(dir string, services map[string]service, aliases m
 		a, hasAlias := aliasOf[name]
 		// Samba filters the browse list by user, but not by address.
 		isListed := len(s.access.hosts) == 0 || s.isSingleProject
-		fmt.Fprintf(&out, "[%s]\n%s", name, c.renderSection(dir, name, s, isListed && !hasAlias, domain))
+		fmt.Fprintf(&out, "[%s]\n%s%s", name, extra, c.renderSection(dir, name, s, isListed && !hasAlias, domain))
 		if hasAlias {
 			s.admission = a.admission
-			fmt.Fprintf(&out, "[%s]\n%s", a.name, c.renderSection(dir, name, s, isListed, domain))
+			fmt.Fprintf(&out, "[%s]\n%s%s", a.name, extra, c.renderSection(dir, name, s, isListed, domain))
 		}
 	}
 	return out.Bytes()
@@ -192,12 +208,21 @@ func (c Config) renderSection(dir, name string, s service, isListed bool, domain
 	if s.fenced {
 		out.WriteString("\tdurable handles = no\n")
 	}
-	// The domain's administrator chooses the names of its users, so they never reach a shell.
-	user := "%u"
-	if len(s.access.domainNames()) > 0 {
-		user = placeholderUser
+	minAsyncRead := 1 // Samba's default
+	if s.closingVersions > 0 {
+		minAsyncRead = 0 // never
 	}
-	fmt.Fprintf(&out, "\troot preexec = /bin/sh %s %s %%d %s\n", filepath.Join(dir, preexecFile), s.admission, user)
+	fmt.Fprintf(&out, "\taio read size = %d\n", minAsyncRead)
+	// The domain's administrator chooses the names of its users, so they never reach a shell.
+	client := "%u"
+	if len(s.access.domainNames()) > 0 {
+		client = placeholderUser
+	} else if len(s.access.hosts) > 0 {
+		client = "%I"
+	}
+	// The zeros let the shell sort the records by revision.
+	fmt.Fprintf(&out, "\troot preexec = /bin/sh %s %s %%d %s %09d\n", filepath.Join(dir, preexecFile), s.admission, client, s.revision)
+	fmt.Fprintf(&out, "\troot postexec = /bin/sh %s %s %%d %s\n", filepath.Join(dir, postexecFile), s.admission, client)
 	return out.Bytes()
 }
 

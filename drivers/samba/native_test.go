@@ -161,6 +161,12 @@ func (s *testShare) keepFileOpen(name string) {
 	s.Cleanup(func() { must(s.T, in.Close()); _ = cmd.Wait() }) // Wait fails if the server has gone.
 	_, err = fmt.Fprintf(in, "open %s\n", name)
 	must(s.T, err)
+	s.waitUntilOpen(name)
+}
+
+// waitUntilOpen waits until a process has a file open whose path ends with the name.
+func (s *testShare) waitUntilOpen(name string) {
+	s.Helper()
 	ticker := time.NewTicker(10 * time.Millisecond)
 	defer ticker.Stop()
 	for timeout := time.After(time.Minute); ; {

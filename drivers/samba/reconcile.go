@@ -31,7 +31,7 @@ func (e *Exporter) updateExports(ctx context.Context, name string, mutate func()
 }
 
 // updateRecordAndRevoke calls the mutate function to change the recorded exports. If a client loses
-// access, it removes the share's admission file, whose existence Samba checks on every connect. No
+// access, it changes or removes the share's admission file, which Samba checks on every connect. No
 // client can then connect under the old settings. The clients that are already connected are
 // recorded in sessionsDir.
 func (e *Exporter) updateRecordAndRevoke(name string, mutate func() error) error {
@@ -41,13 +41,24 @@ func (e *Exporter) updateRecordAndRevoke(name string, mutate func() error) error
 		return err
 	}
 	old, served := e.services[name]
-	if next, wanted := e.desiredSettings(name); !served || wanted && old.allowsLiveUpdate(next) {
+	if !served {
 		return e.revokeAliases()
+	}
+	if next, wanted := e.desiredSettings(name); wanted && old.allowsLiveUpdate(next) {
+		var err error
+		if !next.access.includes(old.access) {
+			err = e.reviseAccess(name, next.access)
+		}
+		if err == nil {
+			return e.revokeAliases()
+		}
+		// Removing the admission file needs no free space.
+		e.config.Logger.Warn("samba: cannot revoke single clients; all clients of the share are disconnected", "share", name, "error", err)
 	}
 	if err := os.Remove(e.admissionFilePath(old.admission)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	e.draining[old.admission] = name
+	e.draining[old.admission] = section{name, name}
 	delete(e.services, name)
 	return e.revokeAliases()
 }
@@ -77,7 +88,7 @@ func (e *Exporter) reconcileSMBShare(ctx context.Context, name string) error {
 	old, mounted := e.mounts[name]
 	e.mu.Unlock()
 	if mounted && (!wanted || old != next.bindMount) {
-		if err := removeBindMount(ctx, old.point); err != nil {
+		if err := e.server.unmountOrKill(ctx, old.point); err != nil {
 			return err
 		}
 		e.mu.Lock()
@@ -96,27 +107,6 @@ func (e *Exporter) reconcileSMBShare(ctx context.Context, name string) error {
 		return err
 	}
 	return e.waitForRevocationTick(ctx)
-}
-
-// disconnectRevokedClients terminates the share's sessions that connected under revoked settings.
-func (e *Exporter) disconnectRevokedClients(ctx context.Context, name string) error {
-	e.mu.Lock()
-	leaving := maps.Clone(e.draining)
-	e.mu.Unlock()
-	for admission, owner := range leaving {
-		if owner != name {
-			continue
-		}
-		if _, group := e.server.pids(); group != 0 {
-			if err := terminateSessions(ctx, e.server.dir, admission, group); err != nil {
-				return err
-			}
-		}
-		e.mu.Lock()
-		delete(e.draining, admission)
-		e.mu.Unlock()
-	}
-	return nil
 }
 
 // writeShareConfigAndReload writes the share's desired settings to smb.conf and reloads smbd. The
@@ -146,6 +136,11 @@ func (e *Exporter) writeShareConfigAndReload(name string, at bindMount) error {
 	if err := e.updateSpaceFiles(name); err != nil {
 		return err
 	}
+	return e.writeConfigAndReload()
+}
+
+// writeConfigAndReload passes the current services to smbd. The caller holds e.mu.
+func (e *Exporter) writeConfigAndReload() error {
 	if err := e.writeConfigFiles(); err != nil {
 		return err
 	}
@@ -174,6 +169,9 @@ func (e *Exporter) writeConfigFiles() error {
 		return err
 	}
 	if err := write(revokedFile, revoked, 0o600); err != nil {
+		return err
+	}
+	if err := e.writeAddressConfigs(); err != nil {
 		return err
 	}
 	return write(configFile, e.config.renderSMBConf(e.server.dir, e.services, e.aliases, e.domain), 0o600)

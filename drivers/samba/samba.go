@@ -3,7 +3,7 @@
 //
 // After Cairn starts, nothing is served until it is exported again, because smbd exits with Cairn
 // and another node may have become the writer. A client's smbd process keeps the rules, root and
-// epoch under which the client connected, so the exporter terminates that process when they change.
+// epoch under which the client connected, so the exporter closes the connection when they change.
 //
 // The package does not depend on how a pool stores its directories. It checks drivers.Guard only in
 // Export, not for each request, so the caller must call Fence when the node loses the right to
@@ -17,6 +17,7 @@ import (
 	"fmt"
 	"io/fs"
 	"maps"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"slices"
@@ -60,12 +61,13 @@ type exportState struct {
 	aliases  map[string]alias // by lowercase name
 	// draining maps each revoked admission file to its smb.conf share, until the clients that
 	// connected under that file are disconnected.
-	draining map[string]string
+	draining map[string]section
 	// mounts holds the bind mount of each smb.conf share. It is recorded before it is created.
 	mounts          map[string]bindMount
 	versions        map[string]version // mounted snapshots by export name
 	lastAdmissionID int
-	space           map[string]string // contents of each smb.conf share's free-space file
+	space           map[string]string     // contents of each smb.conf share's free-space file
+	addressConfigs  map[netip.Addr]string // contents of each service address's configuration file
 
 	revocations revocations
 
@@ -95,8 +97,8 @@ func New(config Config) (*Exporter, error) {
 		conversions: conversions{jobs: make(map[drivers.ExportID]*conversion)},
 		exportState: exportState{
 			record: record.New(), settings: make(map[drivers.ExportID]settings), accounts: make(map[string]Account), services: make(map[string]service),
-			draining: make(map[string]string), mounts: make(map[string]bindMount), versions: make(map[string]version),
-			space: make(map[string]string), aliases: make(map[string]alias),
+			draining: make(map[string]section), mounts: make(map[string]bindMount), versions: make(map[string]version),
+			space: make(map[string]string), aliases: make(map[string]alias), addressConfigs: make(map[netip.Addr]string),
 		},
 	}
 	e.daemon.Supervise = func(ctx context.Context) {
@@ -149,6 +151,7 @@ func (c Config) createRunDir() (string, error) {
 	err = errors.Join(os.Symlink(dir, link), os.Mkdir(filepath.Join(dir, admissionDir), 0o700), os.Mkdir(filepath.Join(dir, rootsDir), 0o711),
 		os.Mkdir(filepath.Join(dir, versionsDir), 0o711),
 		os.WriteFile(filepath.Join(dir, preexecFile), []byte(preexecScript), 0o600),
+		os.WriteFile(filepath.Join(dir, postexecFile), []byte(postexecScript), 0o600),
 		os.Mkdir(filepath.Join(dir, spaceDir), 0o711), os.WriteFile(filepath.Join(dir, spaceDir, spaceScriptFile), []byte(spaceScript), 0o755),
 		os.Chown(dir, 0, loginGID), os.Chmod(dir, 0o710))
 	return dir, err
@@ -344,8 +347,8 @@ func (e *Exporter) Fence(ctx context.Context, id cairn.ReplicaID, below uint64) 
 // cause.
 func (e *Exporter) Exports(context.Context) ([]drivers.ExportSpec, error) {
 	smbd, group := e.server.pids()
-	// Call listSessionPIDs for its side effect: it removes the session records of exited processes.
-	if _, err := listSessionPIDs(e.server.dir, "", group); err != nil && group != 0 {
+	// Call listConnections for its side effect: it removes the session records of exited processes.
+	if _, err := listConnections(e.server.dir, group); err != nil && group != 0 {
 		return nil, fmt.Errorf("exports: %w", err)
 	}
 	e.mu.Lock()
@@ -353,7 +356,7 @@ func (e *Exporter) Exports(context.Context) ([]drivers.ExportSpec, error) {
 	var list []drivers.ExportSpec
 	for _, entry := range e.record.Entries() {
 		served := e.services[record.Name(entry.Spec)]
-		if entry.Withdrawn || smbd == 0 && !e.isDelayed || len(entry.Spec.Rules) > 0 && served.admission == "" ||
+		if entry.Withdrawn || smbd == 0 && !e.isDelayed || len(entry.Spec.Rules) > 0 && served.admission == "" || served.isRevoking ||
 			e.checkDomainRules(served.access) != nil || e.checkDomainWorks(served.access) != nil {
 			entry.Spec.Rules = nil
 		}

@@ -11,6 +11,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -32,6 +33,7 @@ type server struct {
 	cluster     string
 	port        uint16
 	logger      *slog.Logger
+	lastSender  atomic.Uint32 // numbers the sockets of sendMessages
 
 	mu      sync.Mutex
 	changed chan struct{} // closed whenever a field below changes

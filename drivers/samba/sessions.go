@@ -15,27 +15,48 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// Subdirectories of smbd's runtime directory. admissionDir holds a marker file for each share,
-// which must exist for a client to connect. sessionsDir holds a record for each process that has
-// admitted a client, named after the marker file and the PID.
+// Subdirectories of smbd's runtime directory. admissionDir holds a file for each share, which must
+// exist for a client to connect. It contains the revision of the rules, and the users for whom the
+// previous revision is as good. sessionsDir holds an empty file for each connection to a share, named
+// ADMISSION,PID,CLIENT,REVISION,NUMBER.
 const (
 	admissionDir = "doors"
 	sessionsDir  = "sessions"
 )
 
-// preexecScript runs before Samba connects a client to a share, and gets the PID of the serving
-// process. It first records that PID and then checks that the admission file exists. So after
-// removing an admission file, the exporter finds every process that was admitted by it. Finally,
-// the script compares the process's start time with revokedFile.
+// scriptPrologue reads the arguments of both scripts. A login that does not fit into a file name is
+// recorded as unknown.
+const scriptPrologue = `dir=${0%/*} admission=$1 pid=$2 client=$3 revision=$4
+[ ${#client} -le 200 ] || set -- "$1" "$2" ` + placeholderUser + `
+record="$dir/` + sessionsDir + `/$1,$2,$3"
+`
+
+// postexecScript runs after Samba has closed a connection and its files. It cannot tell the
+// connections of one client apart, so it removes the record with the latest revision.
+const (
+	postexecFile   = "leave"
+	postexecScript = scriptPrologue + `for last in "$record",*; do :; done
+exec rm -f "$last"
+`
+)
+
+// preexecScript runs before Samba connects a client to a share. It first records the connection and
+// then checks the admission file. So after changing or removing that file, the exporter finds every
+// connection that it has admitted. Finally, the script compares the process's start time with
+// revokedFile.
 const (
 	preexecFile   = "enter"
-	preexecScript = `dir=${0%/*}
-: > "$dir/` + sessionsDir + `/$1.$2" && test -e "$dir/` + admissionDir + `/$1" || exit 1
-pid=$2 user=$3
-read -r stat < "/proc/$pid/stat" || exit 1
+	preexecScript = scriptPrologue + `n=0
+while [ -e "$record,$revision,$n" ]; do n=$((n + 1)); done
+: > "$record,$revision,$n" || exit 1
+reject() { rm -f "$record,$revision,$n"; exit 1; }
+read -r oldest unchanged < "$dir/` + admissionDir + `/$admission" || reject
+case " $unchanged " in *" $client "*) oldest=$((oldest - 1)) ;; esac
+[ "$revision" -ge "$oldest" ] || reject
+read -r stat < "/proc/$pid/stat" || reject
 set -- ${stat##*) }
 while read -r name at; do
-	if { [ "$name" = "$user" ] || [ "$name" = ` + allAccounts + ` ]; } && [ "${20}" -lt "$at" ]; then
+	if { [ "$name" = "$client" ] || [ "$name" = ` + allAccounts + ` ]; } && [ "${20}" -lt "$at" ]; then
 		kill "$pid"
 		exit 1
 	fi
@@ -51,115 +72,73 @@ const (
 	pollInterval    = 5 * time.Millisecond
 )
 
-// listSessionPIDs returns the live smbd processes of the process group that serve clients. A
-// non-empty admission selects the clients that connected under one version of a share's settings.
-// It also removes the records of exited processes.
-func listSessionPIDs(dir, admission string, group int) (pids []int, err error) {
-	notes, err := os.ReadDir(filepath.Join(dir, sessionsDir))
+// connection is a client's connection to one share, which SMB calls a tree connect.
+type connection struct {
+	path      string // of its record
+	admission string
+	client    string // a login, the address of a guest, or placeholderUser
+	revision  int
+}
+
+// listConnections returns the connections of the group's live processes, by PID. It also removes the
+// records of exited processes.
+func listConnections(dir string, group int) (map[int][]connection, error) {
+	records, err := os.ReadDir(filepath.Join(dir, sessionsDir))
 	if err != nil {
 		return nil, err
 	}
-	for _, note := range notes {
-		admittedBy, number, _ := strings.Cut(note.Name(), ".")
-		if admission != "" && admittedBy != admission {
-			continue
+	processes := make(map[int][]connection)
+	for _, record := range records {
+		var pid int
+		c := connection{path: filepath.Join(dir, sessionsDir, record.Name())}
+		if _, err := fmt.Sscanf(strings.ReplaceAll(record.Name(), ",", " "), "%s %d %s %d", &c.admission, &pid, &c.client, &c.revision); err != nil {
+			return nil, fmt.Errorf("sessions: %q: %w", record.Name(), cairn.ErrCorrupt)
 		}
-		pid, err := strconv.Atoi(number)
-		if err != nil {
-			return nil, fmt.Errorf("sessions: %q: %w", note.Name(), cairn.ErrCorrupt)
-		}
-		alive, err := isAliveInGroup(pid, group)
-		if err != nil {
+		if isAlive, err := isAliveInGroup(pid, group); err != nil {
 			return nil, err
-		}
-		if alive {
-			pids = append(pids, pid)
-			continue
-		}
-		if err := os.Remove(filepath.Join(dir, sessionsDir, note.Name())); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		} else if isAlive {
+			processes[pid] = append(processes[pid], c)
+		} else if err := os.Remove(c.path); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return nil, err
 		}
 	}
-	return pids, nil
+	return processes, nil
 }
 
-// terminateSessions terminates the smbd processes whose clients connected under revoked settings,
-// and waits until they have exited. The admission parameter identifies those settings.
-func terminateSessions(ctx context.Context, dir, admission string, group int) error {
-	ticker := time.NewTicker(pollInterval)
-	defer ticker.Stop()
-	signaled, start := make(map[int]syscall.Signal), time.Now()
-	for {
-		pids, err := listSessionPIDs(dir, admission, group)
-		if err != nil || len(pids) == 0 {
-			return err
+// terminateProcess terminates a client's smbd process, and waits until it has exited.
+func terminateProcess(ctx context.Context, pid, group int) error {
+	var sent syscall.Signal
+	start := time.Now()
+	return pollUntil(ctx, func() (bool, error) {
+		if isAlive, err := isAliveInGroup(pid, group); !isAlive {
+			return true, err
 		}
 		signal := syscall.SIGTERM
 		if time.Since(start) > termGracePeriod {
 			signal = syscall.SIGKILL
 		}
-		for _, pid := range pids {
-			if signaled[pid] == signal {
-				continue
-			}
+		if signal != sent {
 			if err := syscall.Kill(pid, signal); err != nil && !errors.Is(err, syscall.ESRCH) {
-				return fmt.Errorf("process %d of smbd: signal %v: %w", pid, signal, err)
+				return false, fmt.Errorf("process %d of smbd: signal %v: %w", pid, signal, err)
 			}
-			signaled[pid] = signal
+			sent = signal
+		}
+		return false, nil
+	})
+}
+
+// pollUntil calls check until it returns true or an error, and at least once.
+func pollUntil(ctx context.Context, check func() (bool, error)) error {
+	for {
+		if isDone, err := check(); isDone || err != nil {
+			return err
 		}
 		select {
-		case <-ticker.C:
+		case <-time.After(pollInterval):
 		case <-ctx.Done():
 			return fmt.Errorf("smbd: requests in progress: %w: %w", cairn.ErrTimeout, context.Cause(ctx))
 		}
 	}
-}
-
-// unmountSnapshot unmounts a snapshot, and kills the client processes that have a file open in it.
-func unmountSnapshot(ctx context.Context, point string, group int) error {
-	for {
-		attemptCtx, cancel := context.WithTimeout(ctx, termGracePeriod)
-		err := removeBindMount(attemptCtx, point)
-		cancel()
-		if err == nil || ctx.Err() != nil || !errors.Is(err, cairn.ErrTimeout) {
-			return err
-		}
-		pids, err := listGroupProcesses(group, "smbd")
-		if err != nil {
-			return err
-		}
-		for _, pid := range pids {
-			if open, err := hasOpenFilesUnder(pid, group, point); err != nil {
-				return err
-			} else if !open {
-				continue
-			}
-			if err := syscall.Kill(pid, syscall.SIGKILL); err != nil && !errors.Is(err, syscall.ESRCH) {
-				return fmt.Errorf("process %d of smbd: kill: %w", pid, err)
-			}
-		}
-	}
-}
-
-// hasOpenFilesUnder reports whether a process has an open file or its working directory under dir.
-// It returns false for a process that has exited.
-func hasOpenFilesUnder(pid, group int, dir string) (bool, error) {
-	links, _ := filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", pid))
-	for _, link := range append(links, fmt.Sprintf("/proc/%d/cwd", pid)) {
-		at, err := os.Readlink(link)
-		// Reading the /proc links of a process that has just exited also fails with a permission
-		// error.
-		if errors.Is(err, fs.ErrPermission) {
-			if alive, failed := isAliveInGroup(pid, group); !alive {
-				return false, failed
-			}
-			return false, fmt.Errorf("process %d of smbd: %w; give the server the capability CAP_SYS_PTRACE", pid, err)
-		}
-		if err == nil && (at == dir || strings.HasPrefix(at, dir+"/")) {
-			return true, nil
-		}
-	}
-	return false, nil
 }
 
 // isAliveInGroup reports whether pid is a live member of the process group. Zombies do not count.

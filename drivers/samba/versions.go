@@ -21,8 +21,7 @@ func (e *Exporter) reconcileSnapshotMount(ctx context.Context, name string) erro
 	e.mu.Unlock()
 	wanted := entry.Spec.Version != 0
 	if mounted && (!wanted || old.root != entry.Spec.Root) {
-		_, group := e.server.pids()
-		if err := unmountSnapshot(ctx, old.point, group); err != nil {
+		if err := e.unmountVersion(ctx, old.point); err != nil {
 			return err
 		}
 		e.mu.Lock()

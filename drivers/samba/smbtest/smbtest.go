@@ -64,7 +64,7 @@ func (c *Client) withShare(ctx context.Context, at cairn.ExportLocation, use fun
 	defer c.mu.Unlock()
 	if m := c.mounts[at.URL]; m != nil {
 		err := translateError(use(m.share.WithContext(ctx)))
-		if err == nil || isServerResponse(err) {
+		if err == nil || isServerResponse(err) && !isShareClosed(err) {
 			return err
 		}
 		delete(c.mounts, at.URL)
@@ -81,6 +81,13 @@ func (c *Client) withShare(ctx context.Context, at cairn.ExportLocation, use fun
 	}
 	c.mounts[at.URL] = &mount{session, share}
 	return translateError(use(share))
+}
+
+// isShareClosed reports whether the server has closed the connection to the share, but not the session.
+func isShareClosed(err error) bool {
+	const networkNameDeleted = 0xC00000C9
+	var response *smb2.ResponseError
+	return errors.As(err, &response) && response.Code == networkNameDeleted
 }
 
 func isServerResponse(err error) bool {

@@ -226,16 +226,28 @@ func TestNativeDomainLogins(t *testing.T) {
 	must(t, dc.SMB(guestURL, "", "nobody-at-all", "put client.conf guest"))
 	expectText(t, dc.SMB(localURL, memberName, "alice", "ls"), "ACCESS_DENIED")
 
-	// A revocation also ends an open connection.
+	// A revocation also ends an open connection, but not that of another user.
 	connected := &smbtest.Client{User: "carol", Password: directorytest.UserPassword}
 	defer connected.Close()
 	read := func() error {
 		return m.tenant.run(func() error { _, err := connected.Read(t.Context(), at, "ntlm"); return err })
 	}
 	must(t, read())
+	alice := &smbtest.Client{User: "alice", Password: directorytest.UserPassword}
+	defer alice.Close()
+	var upload io.Writer
+	must(t, m.tenant.run(func() (err error) { upload, err = alice.Begin(t.Context(), at, "open", []byte("x")); return err }))
 	share.Rules = share.Rules[:1]
 	m.export(m.box, cairn.ProtocolSMB, share)
 	expectError(t, read(), cairn.ErrDenied, "")
+	_, err := upload.Write([]byte("x"))
+	must(t, err)
+	lowered := share
+	lowered.Rules = []cairn.AccessRule{domainRule("alice", cairn.AccessRO)}
+	m.export(m.box, cairn.ProtocolSMB, lowered)
+	if _, err := upload.Write([]byte("x")); err == nil {
+		t.Error("a user whose level was lowered writes to an open file")
+	}
 
 	m.restart()
 	anonymous := with(service, func(s *directory.Service) { s.User, s.Password = "", "" })
