@@ -117,9 +117,12 @@ func TestConnectedClientsAreCounted(t *testing.T) {
 	withQEMUAndVolumeShares(t, func(c *volumeShareCluster) {
 		volume, to := c.attachMirrored()
 		c.mustSucceed(c.openWithQEMU(to).writeBlock(c.ctx, 0))
-		if o := c.runCLI("volume", "set-address", "db", "none", "--dry-run"); !strings.Contains(o.stderr, "is connected to "+serviceAddress) {
-			c.t.Errorf("set-address does not name the client: %+v", o)
+		expectOutput := func(want string, command ...string) {
+			if out, err := runProgram(c.ctx, binary, append(command, "--config", c.AdminFile())...); !strings.Contains(out, want) {
+				c.t.Errorf("%v prints %s, %v; want %q", command, out, err, want)
+			}
 		}
+		expectOutput("is connected to "+serviceAddress, "volume", "set-address", "db", "none", "--dry-run")
 		front := c.Servers()[0]
 		if front == volume.activeServer() {
 			front = c.Servers()[1]
@@ -131,11 +134,8 @@ func TestConnectedClientsAreCounted(t *testing.T) {
 		to.TargetPortal = front.Host + ":10809"
 		forwarded := c.openWithQEMU(to)
 		c.mustSucceed(forwarded.verifyBlocks(1))
-		for _, command := range [][]string{{"node", "ok-to-stop", front.Name}, {"node", "drain", front.Name, "--dry-run"}} {
-			if o := c.runCLI(command...); !strings.Contains(o.stderr, "volume default/db: client ") {
-				c.t.Errorf("%v does not name the forwarded client: %+v", command, o)
-			}
-		}
+		expectOutput("is not safe to stop now; volume default/db: client ", "node", "ok-to-stop", front.Name)
+		expectOutput("volume default/db: client ", "node", "drain", front.Name, "--dry-run")
 		_, err := fmt.Fprintln(forwarded.in, "quit")
 		c.mustSucceed(err)
 		awaitApproval()
