@@ -198,7 +198,7 @@ func checkMirrorInvariants(t rapid.TB, v *View) {
 			t.Errorf("%s: has outlived its share", renderMirrorSet(set))
 			continue
 		}
-		if set.IsEnded != (v.Type(share.Type).Replication != cairn.ReplicationSync) && !share.Deleted() {
+		if set.IsEnded != (v.EffectiveType(share, v.Type(share.Type)).Replication != cairn.ReplicationSync) && !share.Deleted() {
 			t.Errorf("%s: does not match type %s", renderMirrorSet(set), share.Type)
 		}
 		if set.IsEnded {

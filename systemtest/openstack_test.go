@@ -70,22 +70,49 @@ func TestOpenStackPage(t *testing.T) {
 // TestOpenStackTempest runs the API tests that Manila and Cinder use on themselves.
 func TestOpenStackTempest(t *testing.T) {
 	withOpenStackClients(t, time.Hour, func(t *testing.T) {
-		dir, password := startTempestCloud(t, "", "", "")
+		dir, password := startTempestCloud(t, "btrfs", "", "", "")
 		startGlance(t, dir, password)
-		for _, suite := range []struct{ name, all, sample string }{
-			{"manila", manilaTests, `\.(test_shares|test_metadata|test_microversions|test_revert_to_snapshot|test_share_types|test_share_groups|test_user_messages|test_access_rules_metadata|test_quotas_negative)\.`},
-			{"cinder", `^(tempest\.api\.volume|cinder_tempest_plugin\.api)\.`, `\.(test_volumes_get|test_volumes_list|test_volumes_negative|test_volumes_snapshots|test_volume_transfers|test_volume_types|test_groups|test_qos|test_volumes_actions)\.`},
-		} {
-			t.Run(suite.name, func(t *testing.T) { runTempest(t, dir, suite.all, suite.sample) })
-		}
+		runTempestSuites(t, dir)
 	})
+}
+
+// TestTempestWithMirroredTypes runs the same tests on dir pools, with synchronous default types.
+func TestTempestWithMirroredTypes(t *testing.T) {
+	withOpenStackClients(t, time.Hour, func(t *testing.T) {
+		if err := syscall.Mount("tmpfs", "/run", "tmpfs", 0, ""); err != nil {
+			t.Fatal(err)
+		}
+		// A migration or another replica needs a node without a mirror.
+		dir, password := startTempestCloud(t, "dir", "", "", "", "")
+		startGlance(t, dir, password)
+		// Manila's tests create their own types, and have no option for more extra specs.
+		runShell(t, dir, `cairn type set default --spec replication_type=sync --spec failover=auto
+cairn type set volume --spec replication_type=sync --spec failover=auto
+mkdir plugin
+cp -a /usr/lib/python3/dist-packages/manila_tempest_tests plugin
+sed -i 's/extra_specs_dict = {/&"cairn:synchronous": "True", "failover": "auto", /' plugin/*/tests/api/base.py
+grep -q cairn:synchronous plugin/*/tests/api/base.py
+sed -i -E 's/^(run_manage_unmanage.*|manage_volume|manage_snapshot) = true/\1 = false/; s/= readable/= dr/; /^\[share\]/a run_shrink_tests = false' tempest.conf`,
+			"CAIRN_CONFIG="+dir+"/admin.toml")
+		t.Setenv("PYTHONPATH", dir+"/plugin")
+		runTempestSuites(t, dir)
+	})
+}
+
+func runTempestSuites(t *testing.T, dir string) {
+	for _, suite := range []struct{ name, all, sample string }{
+		{"manila", manilaTests, `\.(test_shares|test_metadata|test_microversions|test_revert_to_snapshot|test_share_types|test_share_groups|test_user_messages|test_access_rules_metadata|test_quotas_negative)\.`},
+		{"cinder", `^(tempest\.api\.volume|cinder_tempest_plugin\.api)\.`, `\.(test_volumes_get|test_volumes_list|test_volumes_negative|test_volumes_snapshots|test_volume_transfers|test_volume_types|test_groups|test_qos|test_volumes_actions)\.`},
+	} {
+		t.Run(suite.name, func(t *testing.T) { runTempest(t, dir, suite.all, suite.sample) })
+	}
 }
 
 // TestOpenStackShareServers runs Manila's API tests with a share network for every share.
 func TestOpenStackShareServers(t *testing.T) {
 	withOpenStackClients(t, time.Hour, func(t *testing.T) {
 		// The tests put a share into one zone, and up to two more replicas into the other.
-		dir, _ := startTempestCloud(t, tenantNode("east"), tenantNode("east"), tenantNode("west"), tenantNode("west"))
+		dir, _ := startTempestCloud(t, "btrfs", tenantNode("east"), tenantNode("east"), tenantNode("west"), tenantNode("west"))
 		runShell(t, dir, `. ./openrc
 cairn segment-range create tenants tenants:vxlan:1-1000 --cidr 10.0.0.0/24 --allocation 10.0.0.10-10.0.0.99
 manila type-key default set driver_handles_share_servers=True
@@ -129,7 +156,7 @@ server = "tgt"
 listen = ["127.0.0.1:74%[1]d4"]
 [[pool]]
 name = "data%[1]d"
-driver = "btrfs"
+driver = "%[3]s"
 path = "%[2]s/n%[1]d/pool"
 [backup.members]
 repository = "%[2]s/backups"
@@ -137,9 +164,9 @@ password_file = "%[2]s/password"
 members = true
 `
 
-// startTempestCloud starts nodes with btrfs pools, Ganesha and tgt, one for each text with more
-// settings. It returns a directory that has tempest.conf, and the administrator's password.
-func startTempestCloud(t *testing.T, nodes ...string) (dir, password string) {
+// startTempestCloud starts nodes with pools of the driver, Ganesha and tgt, one for each text with
+// more settings. It returns a directory that has tempest.conf, and the administrator's password.
+func startTempestCloud(t *testing.T, driver string, nodes ...string) (dir, password string) {
 	t.Helper()
 	must := func(err error) {
 		t.Helper()
@@ -157,10 +184,14 @@ func startTempestCloud(t *testing.T, nodes ...string) (dir, password string) {
 		node := filepath.Join(dir, fmt.Sprint("n", i+1))
 		pools = append(pools, node+"/pool")
 		must(os.MkdirAll(node+"/pool", 0o700))
-		mountBtrfsOfSize(t, node+"/pool", 300<<30)
-		must(os.WriteFile(node+"/cairn.toml", fmt.Appendf(nil, strings.Replace(tempestNode, "@MORE@", more, 1), i+1, dir), 0o600))
+		if driver == "btrfs" {
+			mountBtrfsOfSize(t, node+"/pool", 300<<30)
+		}
+		must(os.WriteFile(node+"/cairn.toml", fmt.Appendf(nil, strings.Replace(tempestNode, "@MORE@", more, 1), i+1, dir, driver), 0o600))
 	}
-	exposeSubvolumesToGanesha(t, pools)
+	if driver == "btrfs" {
+		exposeSubvolumesToGanesha(t, pools)
+	}
 
 	dev := exec.CommandContext(t.Context(), binary, "dev", "--openstack", "--nodes", strconv.Itoa(len(nodes)), "--data-dir", dir)
 	dev.Stderr, dev.WaitDelay, dev.SysProcAttr = t.Output(), time.Minute, &syscall.SysProcAttr{Pdeathsig: syscall.SIGTERM}
