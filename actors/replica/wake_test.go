@@ -12,7 +12,7 @@ import (
 func TestSnapshotWakesReplicaWithPreviousVersions(t *testing.T) {
 	for protocol, want := range map[cairn.Protocol]int{cairn.ProtocolSMB: 1, cairn.ProtocolNFS: 0} {
 		t.Run(string(protocol), func(t *testing.T) {
-			s := newTestState(t, append(drivers.CapabilitiesOf(&memoryPool{}), cairn.CapLiveSnapshot))
+			s := newTestState(t, slices.Sorted(slices.Values(append(drivers.CapabilitiesOf(&memoryPool{}), cairn.CapLiveSnapshot))))
 			pool := *s.View().Pool(poolOne)
 			pool.Protocols = []cairn.Protocol{protocol}
 			s.mustApply(t, &fsm.RegisterPools{Node: node1, Pools: []cairn.Pool{pool}})
