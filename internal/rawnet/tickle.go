@@ -17,15 +17,7 @@ var ErrNotSent = errors.New("the packet was not sent")
 // Tickle sends a client a TCP ACK with a wrong sequence number. The client responds with the right one
 // (RFC 9293, 3.10.7.4), and the kernel then resets the connection unless it has it. It needs CAP_NET_RAW.
 func Tickle(local, remote netip.AddrPort) error {
-	const headerSize, flagACK = 20, 0x10
-	segment := make([]byte, headerSize)
-	binary.BigEndian.PutUint16(segment, local.Port())
-	binary.BigEndian.PutUint16(segment[2:], remote.Port())
-	// The client may ignore numbers that happen to be in its window, so each attempt has others.
-	binary.BigEndian.PutUint64(segment[4:], rand.Uint64())
-	segment[12], segment[13], segment[14] = headerSize/4<<4, flagACK, 0xff // The last opens the window.
-	binary.BigEndian.PutUint16(segment[16:], checksum(local.Addr(), remote.Addr(), unix.IPPROTO_TCP, segment))
-
+	const flagSYN, flagACK = 0x02, 0x10
 	family, from := socketAddress(local.Addr())
 	_, to := socketAddress(remote.Addr())
 	socket, err := unix.Socket(family, unix.SOCK_RAW|unix.SOCK_CLOEXEC, unix.IPPROTO_TCP)
@@ -33,12 +25,28 @@ func Tickle(local, remote netip.AddrPort) error {
 		return fmt.Errorf("raw socket: %w", err)
 	}
 	if err = unix.Bind(socket, from); err == nil {
-		err = unix.Sendto(socket, segment, unix.MSG_DONTWAIT, to)
+		err = unix.Sendto(socket, newSegment(local, remote, flagACK), unix.MSG_DONTWAIT, to)
 	}
 	if err != nil {
-		err = fmt.Errorf("%w: %w", ErrNotSent, err)
+		return errors.Join(fmt.Errorf("%w: %w", ErrNotSent, err), unix.Close(socket))
 	}
-	return errors.Join(err, unix.Close(socket))
+	// Linux's connection tracking finds most such ACKs invalid, so a client's firewall or NAT drops them.
+	// It passes any SYN-ACK of an established connection, which gets the same response (RFC 5961, 4.2).
+	// This machine's firewall may reject that packet, and the ACK has then still been sent.
+	_ = unix.Sendto(socket, newSegment(local, remote, flagSYN|flagACK), unix.MSG_DONTWAIT, to)
+	return unix.Close(socket)
+}
+
+func newSegment(local, remote netip.AddrPort, flags byte) []byte {
+	const headerSize = 20
+	segment := make([]byte, headerSize)
+	binary.BigEndian.PutUint16(segment, local.Port())
+	binary.BigEndian.PutUint16(segment[2:], remote.Port())
+	// The client may ignore numbers that happen to be in its window, so each attempt has others.
+	binary.BigEndian.PutUint64(segment[4:], rand.Uint64())
+	segment[12], segment[13], segment[14] = headerSize/4<<4, flags, 0xff // The last opens the window.
+	binary.BigEndian.PutUint16(segment[16:], checksum(local.Addr(), remote.Addr(), unix.IPPROTO_TCP, segment))
+	return segment
 }
 
 func socketAddress(address netip.Addr) (family int, _ unix.Sockaddr) {

@@ -22,8 +22,11 @@ const (
 	// Each listing walks the kernel's table of all connections, so the interval grows with the number
 	// of share servers.
 	minInterval, intervalPerNetwork = 250 * time.Millisecond, 20 * time.Millisecond
-	// A client gets maxTickles packets, with pauses that double. Linux responds to one in 500 ms.
-	maxTickles, firstPause = 7, 500 * time.Millisecond
+	// Linux responds to one tickle in 500 ms.
+	minPause = 500 * time.Millisecond
+	// A connection that has ended on this node gets fewTickles, because most end normally. Any other
+	// gets maxTickles, because the fault that has moved its address may have cut the client off too.
+	fewTickles, maxTickles = 7, 42
 	// retention exceeds the two hours after which a client's keep-alive ends a connection.
 	retention = 3 * time.Hour
 	// maxConnections keeps a node's list within one message.
@@ -71,8 +74,27 @@ type Tracker struct {
 }
 
 type progress struct {
-	tickles int
-	nextAt  time.Time
+	wasLive         bool // on this node, since it got the address
+	tickles         int
+	firstAt, nextAt time.Time
+}
+
+func (p progress) isDone() bool {
+	return p.tickles == maxTickles || p.wasLive && p.tickles == fewTickles
+}
+
+// advance counts a tickle. The few take half a minute, and the others over two hours.
+func (p progress) advance() progress {
+	now := time.Now()
+	if p.tickles == 0 {
+		p.firstAt = now
+	}
+	pause := max(minPause, now.Sub(p.firstAt)/4)
+	if p.wasLive {
+		pause = minPause << p.tickles
+	}
+	p.tickles, p.nextAt = p.tickles+1, now.Add(pause)
+	return p
 }
 
 // NewTracker returns a tracker that accepts the lists of peers. Run does the rest.
@@ -110,14 +132,17 @@ func (t *Tracker) poll(networks map[cairn.ShareServerID]Network) (failure error)
 		failure = fmt.Errorf("clients have more than %d connections, so some would not notice a failover; add nodes", maxConnections)
 	}
 	next := make(map[Connection]progress)
+	for c := range live {
+		next[c] = progress{wasLive: addresses[c.ShareServer][c.Local.Addr()]}
+	}
 	for c := range t.update(live) {
 		if !addresses[c.ShareServer][c.Local.Addr()] {
 			continue
 		}
 		p := t.progress[c]
-		if p.tickles < maxTickles && !time.Now().Before(p.nextAt) {
+		if !p.isDone() && !time.Now().Before(p.nextAt) {
 			if err := networks[c.ShareServer].Tickle(c); !errors.Is(err, rawnet.ErrNotSent) {
-				p, failure = progress{p.tickles + 1, time.Now().Add(firstPause << p.tickles)}, cmp.Or(failure, err)
+				p, failure = p.advance(), cmp.Or(failure, err)
 			}
 		}
 		next[c] = p
@@ -134,7 +159,7 @@ func (t *Tracker) update(live map[Connection]bool) map[Connection]bool {
 	for c, seenAt := range t.own {
 		switch {
 		case live[c]:
-		case t.progress[c].tickles == maxTickles || time.Since(seenAt) > retention || len(others)+len(live) >= maxConnections:
+		case t.progress[c].isDone() || time.Since(seenAt) > retention || len(others)+len(live) >= maxConnections:
 			delete(t.own, c)
 			t.version++
 		default:

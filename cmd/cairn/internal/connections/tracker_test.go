@@ -84,27 +84,38 @@ func (m *machine) pass(d time.Duration) {
 }
 
 func TestLostConnectionsAreTickled(t *testing.T) {
+	const inFiveMinutes = 26
 	for name, test := range map[string]struct {
 		disrupt func(a, b *machine)
 		want    [2]int
 	}{
 		"no fault":        {func(_, _ *machine) {}, [2]int{}},
 		"election":        {func(a, _ *machine) { a.hasAddress = false; a.pass(time.Minute); a.hasAddress = true }, [2]int{}},
-		"power failure":   {func(a, b *machine) { a.cutPower(); b.hasAddress = true }, [2]int{0, maxTickles}},
-		"reset by a gate": {func(a, _ *machine) { a.hasSocket, a.isFenced = false, true; a.pass(time.Minute); a.isFenced = false }, [2]int{maxTickles}},
+		"power failure":   {func(a, b *machine) { a.cutPower(); b.hasAddress = true }, [2]int{0, inFiveMinutes}},
+		"reset by a gate": {func(a, _ *machine) { a.hasSocket, a.isFenced = false, true; a.pass(time.Minute); a.isFenced = false }, [2]int{fewTickles}},
 		"slow promotion": {func(a, b *machine) {
 			a.hasAddress, a.hasSocket = false, false
 			a.pass(time.Minute)
 			b.hasAddress = true
-		}, [2]int{0, maxTickles}},
+		}, [2]int{0, inFiveMinutes}},
 		"after keep-alive": {func(a, b *machine) { a.cutPower(); a.pass(retention + time.Minute); b.hasAddress = true }, [2]int{}},
+		"client is cut off for an hour": {func(a, b *machine) {
+			a.cutPower()
+			b.hasAddress = true
+			a.pass(time.Hour)
+			missed := b.tickles
+			if a.pass(time.Hour / 4); b.tickles == missed {
+				a.t.Error("the client gets no tickle after it is back")
+			}
+			a.pass(retention / 2)
+		}, [2]int{0, maxTickles}},
 		"peer has restarted": {func(a, b *machine) {
 			b.cutPower()
 			b.boot()
 			a.pass(2 * repeatInterval)
 			a.cutPower()
 			b.hasAddress = true
-		}, [2]int{0, maxTickles}},
+		}, [2]int{0, inFiveMinutes}},
 		"reboot with a damaged file": {func(a, _ *machine) {
 			a.cutPower()
 			if err := os.WriteFile(a.file, []byte("["), 0o600); err != nil {
@@ -112,7 +123,7 @@ func TestLostConnectionsAreTickled(t *testing.T) {
 			}
 			a.boot()
 			a.hasAddress = true
-		}, [2]int{maxTickles}},
+		}, [2]int{inFiveMinutes}},
 		"all nodes lose power": {func(a, b *machine) {
 			a.pass(saveInterval)
 			a.cutPower()
@@ -120,7 +131,7 @@ func TestLostConnectionsAreTickled(t *testing.T) {
 			a.boot()
 			b.boot()
 			b.hasAddress = true
-		}, [2]int{0, maxTickles}},
+		}, [2]int{0, inFiveMinutes}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
