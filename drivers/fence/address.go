@@ -33,11 +33,14 @@ type Addresses struct {
 	Protect func(iface string) error
 	// FindOwner returns the other machine that has an address, if there is one. It may be nil.
 	FindOwner func(ctx context.Context, iface string, address netip.Addr) (net.HardwareAddr, error)
-	Logger    *slog.Logger
+	// ListWithheld returns the addresses that any node reports as withheld. It may be nil.
+	ListWithheld func() []netip.Addr
+	Logger       *slog.Logger
 
 	hasRenewalFailed atomic.Bool // the result of the last AddOrRenew
 	exported         sync.Map    // the exportedAddress of each drivers.ExportID
 	withheld         sync.Map    // each netip.Addr that another machine had before its first use
+	reportedAt       sync.Map    // when ListWithheld last returned each netip.Addr
 
 	mu       sync.Mutex
 	assigned map[netip.Prefix]*assignment

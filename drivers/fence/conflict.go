@@ -5,10 +5,39 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"strings"
+	"time"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
 )
+
+const (
+	// withheldText is part of a stored message that other nodes read, so it must not change.
+	withheldText = ", so it is not added"
+	// reportRetention covers a promotion, during which the previous node withdraws its report.
+	reportRetention = time.Minute
+)
+
+// IsWithheld reports whether the message of an error of Inspect says that the address is withheld.
+func IsWithheld(message string) bool { return strings.Contains(message, withheldText) }
+
+// RememberWithheld records which addresses are withheld in the cluster, so that this node probes them
+// if it takes over. Call it every few seconds.
+func (a *Addresses) RememberWithheld() {
+	if a.ListWithheld == nil {
+		return
+	}
+	for _, address := range a.ListWithheld() {
+		a.reportedAt.Store(address, time.Now())
+	}
+}
+
+func (a *Addresses) wasWithheld(address netip.Addr) bool {
+	a.RememberWithheld()
+	at, isReported := a.reportedAt.Load(address)
+	return isReported && time.Since(at.(time.Time)) < reportRetention
+}
 
 // probeIfNew withholds an export's address if another machine has it. It probes only an address that no
 // other node can have had: a failover must not wait, and the previous node may still respond.
@@ -19,7 +48,10 @@ func (a *Addresses) probeIfNew(ctx context.Context, spec drivers.ExportSpec) {
 	now := exportedAddress{spec.Address.Addr(), spec.Epoch}
 	stored, _ := a.exported.Swap(spec.ID, now)
 	before, _ := stored.(exportedAddress)
-	if !now.address.IsValid() || before.address == now.address || now.epoch > 1 && before.epoch != now.epoch {
+	if !now.address.IsValid() || before.address == now.address {
+		return
+	}
+	if now.epoch > 1 && before.epoch != now.epoch && !a.wasWithheld(now.address) {
 		return
 	}
 	// After any other error the address is used, and Inspect reports why it cannot probe.
@@ -62,7 +94,11 @@ func (a *Addresses) Inspect(ctx context.Context, address netip.Prefix) (own neti
 	case err != nil:
 		return own, fmt.Errorf("probe on %s: %w", p.iface, err)
 	case owner != nil:
-		return own, fmt.Errorf("belongs to another machine, whose MAC address is %s: %w", owner, cairn.ErrInUse)
+		consequence := ""
+		if _, isWithheld := a.withheld.Load(address.Addr()); isWithheld {
+			consequence = withheldText
+		}
+		return own, fmt.Errorf("belongs to another machine, whose MAC address is %s%s: %w", owner, consequence, cairn.ErrInUse)
 	}
 	a.withheld.Delete(address.Addr())
 	return own, nil

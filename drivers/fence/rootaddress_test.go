@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"net"
 	"net/netip"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -106,6 +107,18 @@ func TestRootAddressOfAnotherMachineIsWithheld(t *testing.T) {
 			if _, isWithheld := next.withheld.Load(address.Addr()); isWithheld {
 				t.Errorf("a failover of %s waits for the previous node", text)
 			}
+			_, conflict := a.Inspect(t.Context(), address)
+			if message := cairn.FaultOf(conflict).Message; !IsWithheld(message) {
+				t.Errorf("other nodes cannot tell from %q that the address is withheld", message)
+			}
+			standby, reports := newMachineAddresses(""), []netip.Addr{address.Addr()}
+			standby.ListWithheld = func() []netip.Addr { return reports }
+			standby.RememberWithheld()
+			reports = nil
+			standby.probeIfNew(t.Context(), drivers.ExportSpec{Address: address, Epoch: 2})
+			if n.must(n.renew(standby, address)); n.hasAddress(address.Addr()) {
+				t.Errorf("a promotion has taken %s from the other machine", text)
+			}
 			n.runInClientNamespace("ip", "address", "delete", text, "dev", "eth0")
 			for range 2 { // The second probe must not find this node.
 				_, err := a.Inspect(t.Context(), address)
@@ -149,6 +162,39 @@ func TestRootTickleResetsOnlyLostConnections(t *testing.T) {
 				n.must(rawnet.Tickle(local, remote))
 				return errors.Is(read(100*time.Millisecond), syscall.ECONNRESET)
 			})
+		}
+	})
+}
+
+func TestRootOneTicklePassesStatefulFirewall(t *testing.T) {
+	runInNetNamespace(t, func(t *testing.T, n *network) {
+		n.startEchoServer()
+		n.runInClientNamespace("nft", "table inet firewall { chain in { type filter hook input priority 0; meta l4proto tcp ct state != established drop; }; }")
+		var clients []net.Conn
+		for _, server := range slices.Repeat(servers, 5) { // One in four plain ACKs passes.
+			var client net.Conn
+			n.waitFor("a connection", func() (ok bool) { client, _ = n.dialFromClient(server); return client != nil })
+			n.must(client.SetDeadline(time.Now().Add(testTimeout)))
+			_, writeErr := client.Write([]byte{1})
+			_, readErr := client.Read(make([]byte, 1))
+			n.must(errors.Join(writeErr, readErr))
+			clients = append(clients, client)
+		}
+		n.must(n.gate.Create(t.Context(), false)) // It hides the end of the connections from the clients.
+		sockets, err := rawnet.ListSockets()
+		n.must(err)
+		for _, s := range sockets {
+			n.must(s.Abort())
+		}
+		n.must(n.gate.Remove(t.Context()))
+		for _, s := range sockets {
+			n.must(rawnet.Tickle(s.Local, s.Remote))
+		}
+		for _, client := range clients {
+			n.must(client.SetDeadline(time.Now().Add(5 * time.Second))) // before the first keep-alive
+			if _, err := client.Read(make([]byte, 1)); !errors.Is(err, syscall.ECONNRESET) {
+				t.Fatalf("the client of %s was not reset: %v", client.RemoteAddr(), err)
+			}
 		}
 	})
 }

@@ -7,17 +7,31 @@ import (
 	"slices"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/cluster"
 	"github.com/cairn-storage/cairn/cmd/cairn/internal/portcheck"
 	"github.com/cairn-storage/cairn/drivers/fence"
 	"github.com/cairn-storage/cairn/drivers/tool"
+	"github.com/cairn-storage/cairn/fsm"
 	"github.com/cairn-storage/cairn/internal/rawnet"
 )
 
-func newServiceAddresses(runner tool.Runner, device string, logger *slog.Logger) *fence.Addresses {
+func newServiceAddresses(runner tool.Runner, device string, member *cluster.Node, logger *slog.Logger) *fence.Addresses {
 	return &fence.Addresses{
 		Runner: runner, Interface: device, Logger: logger,
 		Announce: fence.Announce, Protect: rawnet.PromoteSecondaries, FindOwner: rawnet.FindOwner,
+		ListWithheld: func() []netip.Addr { return listWithheldAddresses(member.View()) },
 	}
+}
+
+func listWithheldAddresses(v *fsm.View) (all []netip.Addr) {
+	for node := range v.Nodes() {
+		for failure := range v.LoopFailuresOn(node.ID) {
+			if failure.ID.Loop == cairn.LoopAddress && fence.IsWithheld(failure.Message) {
+				all = append(all, v.ServiceAddress(cairn.ShareID(failure.ID.Instance)).Addr())
+			}
+		}
+	}
+	return all
 }
 
 // addresses returns the manager of a protocol's service addresses, or nil if it can have none.
@@ -44,7 +58,8 @@ func (n *Node) newAddressChecker() *portcheck.AddressChecker {
 	}
 }
 
-// listServiceAddresses returns the addresses of this node's exports.
+// listServiceAddresses returns the addresses of this node's exports, and records those that other nodes
+// withhold.
 func (n *Node) listServiceAddresses() (all []portcheck.ServiceAddress) {
 	v, served := n.member.View(), n.served()
 	for protocol, port := range served.config.clientPorts() {
@@ -52,6 +67,7 @@ func (n *Node) listServiceAddresses() (all []portcheck.ServiceAddress) {
 		if addresses == nil {
 			continue
 		}
+		addresses.RememberWithheld()
 		for _, address := range addresses.Exported() {
 			if share := v.ShareAt(address); share != nil {
 				all = append(all, portcheck.ServiceAddress{Share: share.ID, Protocol: protocol, Prefix: v.ServiceAddress(share.ID), Port: port})

@@ -166,7 +166,7 @@ func newFencedNFSExporter(ctx context.Context, config Config, exporter drivers.E
 // newFencedExporter creates an exporter that blocks clients when the node's lease expires. It first
 // fills in the fields of c that are the same for all protocols.
 func newFencedExporter(ctx context.Context, c fence.Config, device string, member *cluster.Node) (*fence.FencedExporter, error) {
-	c.Addresses = newServiceAddresses(c.Gate.Runner, device, c.Logger)
+	c.Addresses = newServiceAddresses(c.Gate.Runner, device, member, c.Logger)
 	c.Lease = member.LeaseLeft
 	c.Settle = func(ctx context.Context) error { _, err := member.ReadView(ctx); return err }
 	return fence.NewFencedExporter(ctx, c)

@@ -85,7 +85,7 @@ func openNBD(config Config, member *cluster.Node, certs *certSelector, guard dri
 	}
 	id := member.Identity()
 	addresses := &fence.AddressedExporter{
-		Addresses: newServiceAddresses(tool.NewMachine(), config.NBD.Interface, logger),
+		Addresses: newServiceAddresses(tool.NewMachine(), config.NBD.Interface, member, logger),
 		Guard:     guard, Lease: member.LeaseLeft, Logger: logger,
 	}
 	// Allow TLS 1.2, because Linux's nbd-client supports nothing newer.
