@@ -70,6 +70,7 @@ func (e *Exporter) reviseAccess(name string, next accessList) error {
 type eviction struct {
 	messages      []message
 	revoked       []connection // must be closed afterwards
+	mayRevokeMore bool         // Samba decides about further connections
 	mustTerminate bool
 }
 
@@ -92,6 +93,7 @@ func (s service) planEviction(connections []connection, current, withdrawn map[s
 		case !isCurrent || !s.isRevoking || c.revision >= s.revision:
 		case len(s.access.domainNames()) > 0: // Only Samba knows the user's groups.
 			v.addMessage(msgCloseDeniedShare, at)
+			v.mayRevokeMore = true
 		case len(s.access.hosts) > 0:
 			if !s.access.admitsHost(c.client) {
 				v.addMessage(msgCloseShare, at)
@@ -185,5 +187,11 @@ func (s *server) closeConnections(ctx context.Context, pid int, v eviction) erro
 			return err
 		}
 	}
-	return nil
+	if !v.mayRevokeMore {
+		return nil
+	}
+	return pollUntil(ctx, func() (bool, error) {
+		isClosing, err := s.isClosingShare(ctx, pid)
+		return !isClosing, err
+	})
 }

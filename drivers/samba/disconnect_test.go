@@ -1,13 +1,19 @@
 package samba_test
 
 import (
+	"context"
+	"encoding/binary"
+	"errors"
 	"net/netip"
+	"os"
 	"path"
 	"slices"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/cloudsoda/go-smb2"
+	"golang.org/x/sys/unix"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
@@ -111,6 +117,38 @@ func TestRevocationLeavesOtherClientsAlone(t *testing.T) {
 			expectWritable(t, "the other client's file after its own revocation", kept, false)
 		})
 	}
+}
+
+// blockRead starts a read, and returns once it waits in the server's kernel, as for a slow disk.
+func blockRead(t *testing.T, share *smb2.Share, local string) (release func() error) {
+	t.Helper()
+	fd, err := unix.FanotifyInit(unix.FAN_CLASS_CONTENT|unix.FAN_CLOEXEC, unix.O_RDONLY|unix.O_CLOEXEC)
+	must(t, err)
+	events := os.NewFile(uintptr(fd), "fanotify")
+	t.Cleanup(func() { _ = events.Close() })
+	must(t, unix.FanotifyMark(fd, unix.FAN_MARK_ADD, unix.FAN_ACCESS_PERM, unix.AT_FDCWD, local))
+	go func() { _, _ = share.ReadFile(path.Base(local)) }()
+	var event unix.FanotifyEventMetadata
+	must(t, binary.Read(events, binary.NativeEndian, &event))
+	must(t, unix.Close(int(event.Fd)))
+	return events.Close
+}
+
+func TestDomainRevocationAwaitsStartedRequests(t *testing.T) {
+	s := newTestShare(t)
+	name := string(s.spec.Share)
+	share := s.newEditor("alice").mount(name)
+	must(t, share.WriteFile("plan", []byte("text"), 0o666))
+	release := blockRead(t, share, path.Join(s.spec.Root, "plan"))
+	must(t, s.e.RecheckAsDomain(t.Context(), name, false)) // The requests of other users delay nothing.
+
+	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+	defer cancel()
+	if err := s.e.RecheckAsDomain(ctx, name, true); !errors.Is(err, context.DeadlineExceeded) {
+		t.Errorf("revocation during a read: %v, want a timeout", err)
+	}
+	must(t, release())
+	must(t, s.e.RecheckAsDomain(t.Context(), name, true))
 }
 
 func TestUnexportLeavesOtherSharesAlone(t *testing.T) {

@@ -1,16 +1,23 @@
 package samba
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
+	"fmt"
+	"io"
 	"io/fs"
 	"math"
 	"net"
 	"os"
 	"path/filepath"
 	"strconv"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cairn-storage/cairn"
 )
 
 // message is a request to one smbd process. The exporter does not use smbcontrol, which cannot close
@@ -24,6 +31,7 @@ type message struct {
 const (
 	msgPing             = 0x0002
 	msgPong             = 0x0003
+	msgReportMemory     = 0x0009
 	msgCloseShare       = 0x0302
 	msgCloseFile        = 0x0313
 	msgCloseDeniedShare = 0x0321
@@ -51,6 +59,11 @@ func (m message) encode(from, to int) []byte {
 // sendMessages returns nil once the process has handled the messages. They have no replies, but smbd
 // handles them in order, so a ping follows them.
 func (s *server) sendMessages(ctx context.Context, pid int, messages ...message) error {
+	return s.sendWithRights(ctx, pid, nil, messages...)
+}
+
+// sendWithRights is sendMessages with file descriptors for the first message.
+func (s *server) sendWithRights(ctx context.Context, pid int, rights []byte, messages ...message) error {
 	// Debian's Samba has its sockets in the lock directory.
 	dir := filepath.Join(s.dir, "lock", "msg.sock")
 	if _, err := os.Stat(dir); errors.Is(err, fs.ErrNotExist) {
@@ -73,9 +86,10 @@ func (s *server) sendMessages(ctx context.Context, pid int, messages ...message)
 	defer out.Close()
 	defer context.AfterFunc(ctx, func() { in.Close(); out.Close() })()
 	for _, m := range append(messages, message{kind: msgPing}) {
-		if _, err := out.Write(m.encode(sender, pid)); err != nil {
+		if err := sendDatagram(out, m.encode(sender, pid), rights); err != nil {
 			return cmp.Or(ctx.Err(), err)
 		}
+		rights = nil
 	}
 	for reply := make([]byte, messageHeaderSize); binary.LittleEndian.Uint32(reply[messageHeaderSize-4:]) != msgPong; {
 		if _, err := in.Read(reply); err != nil {
@@ -83,4 +97,41 @@ func (s *server) sendMessages(ctx context.Context, pid int, messages ...message)
 		}
 	}
 	return nil
+}
+
+// sendDatagram replaces WriteMsgUnix, which rejects a connected datagram socket.
+func sendDatagram(conn *net.UnixConn, data, rights []byte) error {
+	raw, err := conn.SyscallConn()
+	if err != nil {
+		return err
+	}
+	var sendErr error
+	err = raw.Write(func(fd uintptr) bool {
+		sendErr = unix.Sendmsg(int(fd), data, rights, nil, 0)
+		return !errors.Is(sendErr, unix.EAGAIN)
+	})
+	return cmp.Or(err, sendErr)
+}
+
+// isClosingShare reports whether a process still waits for the reads and writes of a connection that
+// it was told to close. Only the list of its allocations shows that (smbcontrol pool-usage).
+func (s *server) isClosingShare(ctx context.Context, pid int) (bool, error) {
+	// The list may contain secrets, so it stays in memory.
+	fd, err := unix.MemfdCreate("smbd-memory", unix.MFD_CLOEXEC)
+	if err != nil {
+		return false, fmt.Errorf("memory report: %w", err)
+	}
+	file := os.NewFile(uintptr(fd), "memory report")
+	defer file.Close()
+	if err := s.sendWithRights(ctx, pid, unix.UnixRights(fd), message{kind: msgReportMemory}); err != nil {
+		return false, err
+	}
+	report, err := io.ReadAll(io.NewSectionReader(file, 0, math.MaxInt64))
+	if err != nil {
+		return false, err
+	}
+	if !bytes.Contains(report, []byte("struct smbd_server_connection")) {
+		return false, fmt.Errorf("memory report: unknown format: %w", cairn.ErrNotSupported)
+	}
+	return bytes.Contains(report, []byte("struct conn_force_tdis_state")), nil
 }
