@@ -4,12 +4,14 @@ import (
 	"bytes"
 	"context"
 	"fmt"
+	"net"
 	"os"
 	"slices"
 	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
@@ -241,5 +243,54 @@ func TestMissedReadIsAnsweredBeforeDisconnect(t *testing.T) {
 	f.must(err)
 	if result, _, err := host.readReply(4); err != nil || result != codeOK {
 		t.Errorf("the read got the code %d, %v", result, err)
+	}
+}
+
+type fullPrimary struct{ *recordingPrimary }
+
+func (fullPrimary) WaitsForSpace() bool { return true }
+
+func TestAbandonedWriteStopsWaitingForSpace(t *testing.T) {
+	for name, isPause := range map[string]bool{"another host connects": false, "writes are paused": true} {
+		t.Run(name, func(t *testing.T) {
+			f, writes := newFixture(t, nil), make(chan context.Context, 1)
+			f.spec.Primary = fullPrimary{&recordingPrimary{wait: func(ctx context.Context) error {
+				writes <- ctx
+				<-ctx.Done()
+				return ctx.Err()
+			}}}
+			f.mustExport()
+			address := f.serveLoopback()
+			connect := func() *client {
+				conn, err := net.Dial("tcp", address)
+				f.must(err)
+				host, err := f.runHandshake(conn, testVolume+"/"+writer)
+				f.must(err)
+				return host
+			}
+			trigger := func() {
+				if !isPause {
+					f.must(connect().Close())
+					return
+				}
+				ctx, cancel := context.WithTimeout(t.Context(), 10*time.Millisecond)
+				defer cancel()
+				_, _ = f.e.Quiesce(ctx, f.spec.ID) // It fails while the write waits.
+			}
+			host := connect()
+			f.must(host.sendRequest(cmdWrite, 0, 16, 4, "data"))
+			write := <-writes
+			if trigger(); write.Err() != nil {
+				t.Error("the write of a connected host is canceled")
+			}
+			f.must(host.Close())
+			// The end of the connection may arrive later.
+			for tries := 0; write.Err() == nil && tries < 1000; tries++ {
+				trigger()
+			}
+			if write.Err() == nil {
+				t.Error("the abandoned write still waits")
+			}
+		})
 	}
 }

@@ -221,6 +221,7 @@ func (e *Exporter) Quiesce(ctx context.Context, id drivers.ExportID) (resume fun
 	if v == nil {
 		return func() {}, nil
 	}
+	v.cancelAbandonedWrites(ctx)
 	if err := v.writers.Acquire(ctx, allWriters); err != nil {
 		return nil, fmt.Errorf("quiesce %s: writes in progress: %w: %w", id, cairn.ErrTimeout, err)
 	}
@@ -261,5 +262,6 @@ func (e *Exporter) findLocalVolume(ctx context.Context, cred credential) (volume
 	case best.volume.isFull() && !best.volume.closeAbandoned(ctx):
 		return volumeAccess{}, &optionError{repErrPolicy, fmt.Sprintf("the volume has %d connections already.", maxConnections)}
 	}
+	best.volume.cancelAbandonedWrites(ctx)
 	return best, nil
 }

@@ -163,6 +163,17 @@ func (v *volume) closeAbandoned(ctx context.Context) bool {
 	return !v.isFull()
 }
 
+// spaceLimiter is a primary that holds writes back while its pools are full.
+type spaceLimiter interface{ WaitsForSpace() bool }
+
+// cancelAbandonedWrites closes abandoned connections while writes wait for space. Those writes would
+// block backups, and the reads and trims with which another host frees space.
+func (v *volume) cancelAbandonedWrites(ctx context.Context) {
+	if limiter, ok := v.settings.Load().spec.Primary.(spaceLimiter); ok && limiter.WaitsForSpace() {
+		v.closeAbandoned(ctx)
+	}
+}
+
 // isOpen reports whether the volume accepts new connections.
 func (v *volume) isOpen() bool {
 	v.mu.Lock()

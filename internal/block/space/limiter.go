@@ -18,6 +18,8 @@ const (
 	blockSize = 4096
 	// Zeros are admitted in parts between these sizes.
 	minPart, maxPart = 256 << 10, 32 << 20
+	// The first estimates for a write may only have counted overwrites as new data.
+	uncertainAttempts = 3
 )
 
 // Primary is what exporters use of mirror.Primary.
@@ -97,9 +99,12 @@ func (l *Limiter) BeginMount() (end func()) {
 	return func() { l.mounts.Add(-1) }
 }
 
+// WaitsForSpace reports whether a write is held back.
+func (l *Limiter) WaitsForSpace() bool { return l.waiting.Load() > 0 }
+
 // WhyBlocked returns why a change cannot complete now, or nil.
 func (l *Limiter) WhyBlocked() error {
-	if err := l.Primary.WhyBlocked(); err != nil || l.waiting.Load() == 0 {
+	if err := l.Primary.WhyBlocked(); err != nil || !l.WaitsForSpace() {
 		return err
 	}
 	return fmt.Errorf("writes wait for space in a full pool: %w", cairn.ErrUnavailable)
@@ -204,6 +209,24 @@ func (l *Limiter) Read(ctx context.Context, data []byte, offset int64) error {
 	return l.Primary.Read(ctx, data, offset)
 }
 
+// Extents implements block.Reader. A waiting write counts as data. A host would otherwise rely on
+// zeros that the write replaces later, as when it skips the holes of an image that it copies.
+func (l *Limiter) Extents(ctx context.Context, r drivers.Range) ([]drivers.Range, error) {
+	var queued []drivers.Range
+	l.mu.Lock()
+	for _, q := range l.queue {
+		if q.overlaps(r) {
+			queued = append(queued, drivers.Range{Start: max(r.Start, q.Start), End: min(r.End, q.End)})
+		}
+	}
+	l.mu.Unlock()
+	data, err := l.Primary.Extents(ctx, r)
+	if err != nil {
+		return nil, err
+	}
+	return block.Union(data, queued), nil
+}
+
 // TryRead implements block.CachedReader.
 func (l *Limiter) TryRead(data []byte, offset int64) bool {
 	l.mu.Lock()
@@ -265,11 +288,11 @@ func (l *Limiter) writeWhenPossible(ctx context.Context, q *request, r drivers.R
 		if err := l.Primary.WhyBlocked(); errors.Is(err, cairn.ErrStale) {
 			return err
 		}
-		switch {
-		case attempt == 0:
+		if attempt == uncertainAttempts {
 			l.waiting.Add(1)
 			defer l.waiting.Add(-1)
-		case attempt > 2: // The first estimates may only have counted overwrites as new data.
+		}
+		if attempt >= uncertainAttempts {
 			l.onFull()
 		}
 		select {

@@ -128,6 +128,13 @@ func TestWaitingWriteKeepsItsOrder(t *testing.T) {
 			f.expectByte(shared, 2)
 			return 2
 		},
+		"extents": func(f *fixture) byte {
+			r := drivers.Range{Start: hole, End: hole + blockSize}
+			if data, err := f.Extents(f.t.Context(), r); err != nil || len(data) != 1 || data[0] != r {
+				f.t.Errorf("extents: %v, %v; want %v", data, err, r)
+			}
+			return 2
+		},
 		"trim": func(f *fixture) byte {
 			must(f.t, f.Zero(f.t.Context(), drivers.Range{End: hole}, true))
 			return 0
