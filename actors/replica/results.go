@@ -25,6 +25,11 @@ func newStepResults() *stepResults {
 func (r *stepResults) nextStep(steps []Step) (Step, bool) {
 	for _, s := range steps {
 		previous, ok := r.done[s.key()]
+		if r.failed[s.key()] != nil {
+			// A mount on a full pool stops each primary. Repeating it with the next one would postpone
+			// the report, and the deletion of snapshots.
+			previous.Export.Primary = s.Export.Primary
+		}
 		if !ok || s.Op == OpExport && !isSameExport(previous.Export, s.Export) {
 			return s, true
 		}
