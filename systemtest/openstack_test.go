@@ -82,8 +82,10 @@ func TestTempestWithMirroredTypes(t *testing.T) {
 		if err := syscall.Mount("tmpfs", "/run", "tmpfs", 0, ""); err != nil {
 			t.Fatal(err)
 		}
+		// Over iSCSI, synchronous volumes would need the kernel module nbd.
+		const nbd = "[nbd]\nlisten = \"127.0.0.1:74%[1]d6\""
 		// A migration or another replica needs a node without a mirror.
-		dir, password := startTempestCloud(t, "dir", "", "", "", "")
+		dir, password := startTempestCloud(t, "dir", nbd, nbd, nbd, nbd)
 		startGlance(t, dir, password)
 		// Manila's tests create their own types, and have no option for more extra specs.
 		runShell(t, dir, `cairn type set default --spec replication_type=sync --spec failover=auto
