@@ -121,7 +121,7 @@ func minCopiesOf(v *fsm.View, id cairn.ShareID) int32 {
 	return 0
 }
 
-// copiesWithoutNode counts the other nodes that are up and have a synchronous volume in sync, and
+// copiesWithoutNode counts the other nodes that stay up and have a synchronous volume in sync, and
 // reports whether hosts need this node's copy too.
 func copiesWithoutNode(v *fsm.View, id cairn.ShareID, node cairn.NodeID) (copies int, isNeeded bool) {
 	set := v.MirrorSet(id)
@@ -134,7 +134,7 @@ func copiesWithoutNode(v *fsm.View, id cairn.ShareID, node cairn.NodeID) (copies
 		case !slices.Contains(set.Members, r.ID):
 		case r.Node == node:
 			hasCopy = true
-		case n != nil && n.State == cairn.NodeUp:
+		case n != nil && n.State == cairn.NodeUp && !n.IsStopping:
 			others[r.Node] = true
 		}
 	}

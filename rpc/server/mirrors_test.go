@@ -198,14 +198,15 @@ func TestOtherProjectsSeeNoMirrorError(t *testing.T) {
 func TestNodeStopKeepsMinCopies(t *testing.T) {
 	const tooFew = "volume default/db: would have 1 in sync, and hosts need min_copies=2"
 	for name, tc := range map[string]struct {
-		mirrors    []string
-		down, stop string
-		want       bool
+		mirrors              []string
+		down, stopping, stop string
+		want                 bool
 	}{
 		"spare mirror":                     {mirrors: []string{"n2", "n3"}, stop: "n2"},
 		"last mirror":                      {mirrors: []string{"n2"}, stop: "n2", want: true},
 		"primary with one mirror":          {mirrors: []string{"n2"}, stop: "n1", want: true},
 		"mirror that is out of sync":       {mirrors: []string{"n2"}, stop: "n3"},
+		"other mirror is stopping":         {mirrors: []string{"n2", "n3"}, stopping: "n3", stop: "n2", want: true},
 		"other mirror is down, but member": {mirrors: []string{"n2", "n3"}, down: "n3", stop: "n2", want: true},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -213,6 +214,10 @@ func TestNodeStopKeepsMinCopies(t *testing.T) {
 			f.keepMirrors(tc.mirrors...)
 			if tc.down != "" {
 				f.setNodeDown(tc.down)
+			}
+			if tc.stopping != "" {
+				n := f.machine.View().NodeByName(tc.stopping)
+				f.mustApply(&fsm.ReportStopping{Node: n.ID, RegisteredAt: n.RegisteredAt})
 			}
 			response, err := f.api.Nodes().CheckNodeStop(t.Context(), &pb.CheckNodeStopRequest{Node: tc.stop})
 			if err != nil || response.GetOk() == tc.want || slices.Contains(response.GetReasons(), tooFew) != tc.want {
