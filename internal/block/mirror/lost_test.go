@@ -335,6 +335,25 @@ func TestOutdatedMirrorBreaksTie(t *testing.T) {
 	})
 }
 
+func TestTieIsRepeatedAfterWaitForSilentMirror(t *testing.T) {
+	inSummedWorld(t, 2, func(_ *testing.T, w *world, a, b, c *node) {
+		w.shutDown(c)
+		want := w.writeBadBlock()
+		c.syncTime = 2 * time.Second
+		w.start(c)
+		for len(a.running.primary.Status()) < 2 || !a.running.primary.Status()[1].IsCatchingUp {
+			w.pass(time.Millisecond)
+		}
+		c.syncTime, c.hangsUntil = 0, time.Now().Add(12*time.Second)
+		for i, n := range []*node{a, b} {
+			n.running.summed.Distrust(drivers.Range{End: w.initialSize})
+			w.corrupt(n, badSector+i, flippedBit)
+		}
+		w.after(time.Second, func() { b.data.cache[badSector+1], b.data.disk[badSector+1] = want[1], want[1] })
+		w.expectBlock(want)
+	})
+}
+
 func TestMajorityAgainstMarkIsGuess(t *testing.T) {
 	unmarked := checksum.Block{State: checksum.Unknown, Actual: 1, Expected: checksum.None}
 	for state, want := range map[checksum.State]bool{checksum.Damaged: true, checksum.Unknown: false} {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
@@ -101,6 +102,7 @@ type resolution struct {
 	isRecovering bool // They are also compared while this is set.
 	// doubtsSums is set if the replicas may have different sums. Then all blocks are compared.
 	doubtsSums bool
+	isRepeated bool // whether an earlier vote was outdated
 
 	hasNewSums bool // whether the source lacks the marks of blocks that were lost earlier
 
@@ -119,15 +121,16 @@ type voter struct {
 	blocks []checksum.Block
 }
 
-var errNewVoter = fmt.Errorf("a mirror has caught up during a vote: %w", errNoResponse)
+var errOutdatedVote = fmt.Errorf("a mirror may have changed during a vote: %w", errNoResponse)
 
 // run repeats an outdated vote once, because an error would restart a mirror's catching up.
 func (s *resolution) run() error {
 	initial := *s
-	if err := s.attempt(); !errors.Is(err, errNewVoter) {
+	if err := s.attempt(); !errors.Is(err, errOutdatedVote) {
 		return err
 	}
 	*s = initial
+	s.isRepeated = true
 	return s.attempt()
 }
 
@@ -149,7 +152,12 @@ func (s *resolution) attempt() (err error) {
 			return err
 		}
 	}
+	votedAt := time.Now()
 	s.decide()
+	// A voter may have got its sums while a tie waited for a silent mirror.
+	if !s.isRepeated && time.Since(votedAt) > s.p.r.cfg.Timeout {
+		return errOutdatedVote
+	}
 	if err := s.fetchMissing(); err != nil {
 		return err
 	}
@@ -159,7 +167,7 @@ func (s *resolution) attempt() (err error) {
 	// A new mirror shares the primary's plausible blocks, so it must not replace the witnesses for those.
 	isUnsupported := func(i int) bool { return s.verdicts[i].isGuess && s.own[i].State != checksum.Plausible }
 	if len(s.runs(isUnsupported)) > 0 && s.hasNewVoter() {
-		return errNewVoter
+		return errOutdatedVote
 	}
 	// Report a guess before storing it, because a repair that fails halfway may have spread it.
 	needsEvidence := !s.hasNewSums || len(s.voters) > 0 || s.p.wasVerifiable(s.from)
@@ -172,7 +180,7 @@ func (s *resolution) attempt() (err error) {
 		return err
 	}
 	if len(s.runs(s.isLost)) > 0 && s.hasNewVoter() {
-		return errNewVoter
+		return errOutdatedVote
 	}
 	s.reportRuns(Lost, "", s.isLost)
 	for i, own := range s.own {
