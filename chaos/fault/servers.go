@@ -44,8 +44,8 @@ func pauseServer(_ context.Context, _ *World, target *local.Server, _ *rand.Rand
 	return func(context.Context) error { return target.Signal(syscall.SIGCONT) }, nil
 }
 
-// stopTimeout is how long a server may take to shut down gracefully.
-const stopTimeout = 30 * time.Second
+// stopTimeout is how long a server may take to hand its roles over and shut down.
+const stopTimeout = 90 * time.Second
 
 func restartAllServers(ctx context.Context, w *World, _ *local.Server, _ *rand.Rand) (Heal, error) {
 	servers := w.Cluster.Servers()
