@@ -87,8 +87,9 @@ type run struct {
 }
 
 // overhead is the time allowed for creating, healing and inspecting the cluster, in addition to the
-// traffic duration and the convergence timeout.
-const overhead = 5 * time.Minute
+// traffic duration and the convergence timeout. A rolling restart can prolong the traffic by
+// healTimeout, and the inspection then reads several times as many snapshots.
+const overhead = 15 * time.Minute
 
 // Run executes a chaos run. An error means that the run could not start or finish. Violations by
 // the cluster are reported in the result.
