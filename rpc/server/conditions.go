@@ -162,7 +162,7 @@ func remediationAdvice(c cairn.Condition) string {
 	case cairn.ReasonNoLeader, cairn.ReasonQuorumAtRisk:
 		return "an operator must start the voters that are down, or repair their network: cairn cluster status"
 	case cairn.ReasonTooFewVoters:
-		return "wait a few seconds; if the node still cannot vote, check its network and log: cairn cluster status"
+		return "wait a few seconds; if the node still cannot vote, an operator must check its network and log: cairn cluster status"
 	case cairn.ReasonNodeDown:
 		if c.Project != "" {
 			return "start the node, or check whether a standby can take over: cairn why " + target
