@@ -23,7 +23,9 @@ import (
 // that it has a device to, and the processes of its sandboxes.
 func describeNode(t *testing.T) string {
 	t.Helper()
-	out, err := exec.Command("sh", "-c", `ip -o link | cut -d: -f2; ip -o -4 address; ip netns list-id; cat /proc/self/net/udp /proc/self/mounts`).Output()
+	// The namespace has inherited the mounts of other tests, which vanish with their directories.
+	out, err := exec.Command("sh", "-c", `ip -o link | cut -d: -f2; ip -o -4 address; ip netns list-id; cat /proc/self/net/udp
+		awk -v own="/$0" '!/\/Test/ || index($0, own)' /proc/self/mounts`, t.Name()).Output()
 	must(t, err)
 	paths, err := filepath.Glob("/proc/[0-9]*/cmdline")
 	must(t, err)
