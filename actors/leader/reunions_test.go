@@ -10,10 +10,17 @@ import (
 	"github.com/cairn-storage/cairn/internal/testkit/networktest"
 )
 
-func (f *fixture) handOver(to cairn.ReplicaID) { f.mustApply(networktest.HandOver(f.View(), to)) }
+// applyAndWait lets the leader react, so that its commands do not outdate the test's next one.
+func (f *fixture) applyAndWait(commands ...fsm.Command) {
+	f.mustApply(commands...)
+	synctest.Wait()
+}
+
+func (f *fixture) handOver(to cairn.ReplicaID) { f.applyAndWait(networktest.HandOver(f.View(), to)) }
 
 func (f *fixture) settleMirrors(share cairn.ShareID, except ...cairn.NodeID) {
-	networktest.SettleMirrors(f.View, f.mustApply, share, except...)
+	synctest.Wait()
+	networktest.SettleMirrors(f.View, f.applyAndWait, share, except...)
 }
 
 // expectReunion checks the leader's next proposals, and completes the promotions that they start.
