@@ -71,7 +71,10 @@ func (s Ranges) Without(other Ranges) (rest Ranges) {
 }
 
 // Within returns the bytes that are also in r.
-func (s Ranges) Within(r drivers.Range) Ranges { return Ranges{r}.Without(Ranges{r}.Without(s)) }
+func (s Ranges) Within(r drivers.Range) Ranges { return Ranges{r}.Intersect(s) }
+
+// Intersect returns the bytes that are also in other.
+func (s Ranges) Intersect(other Ranges) Ranges { return s.Without(s.Without(other)) }
 
 // Pieces splits the ranges at the multiples of size.
 func (s Ranges) Pieces(size int64) iter.Seq[drivers.Range] {
