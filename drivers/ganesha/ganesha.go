@@ -132,6 +132,9 @@ func New(config Config) (*Exporter, error) {
 		rejected: make(map[drivers.ExportID]rejection)}
 	e.server = &server{binary: config.Binary, dir: config.StateDir, logger: config.Logger, prepare: e.file.writeBeforeStart,
 		silence: config.Silence, ping: func(ctx context.Context) error { return pingServer(ctx, config.listenPort()) }}
+	if d := config.Dedicated; d != nil {
+		e.server.recoveryDir, e.server.grace = d.RecoveryDir, config.Grace
+	}
 	e.daemon.Supervise = e.server.supervise
 	return e, nil
 }

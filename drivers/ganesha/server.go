@@ -41,6 +41,11 @@ type server struct {
 	silence  time.Duration
 	isSilent atomic.Bool // whether the last ping of the running process failed
 
+	recoveryDir   string // empty unless the server is dedicated
+	grace         time.Duration
+	hasGraceEnded atomic.Bool
+	hasStalled    atomic.Bool // whether monitorGrace has killed the last process
+
 	mu      sync.Mutex
 	changed chan struct{} // closed whenever a field below changes
 	started bool
@@ -85,6 +90,7 @@ func (s *server) runProcess(ctx context.Context) error {
 	if err != nil {
 		return s.recordExit(err)
 	}
+	s.hasGraceEnded.Store(false)
 	log := &tool.Lines{Each: s.handleLogLine}
 	s.updateState(func() {
 		s.errorLines = nil
@@ -120,6 +126,7 @@ func (s *server) runProcess(ctx context.Context) error {
 	watched, unwatch := context.WithCancel(ctx)
 	var watching sync.WaitGroup
 	watching.Go(func() { s.monitorHealth(watched, process) })
+	watching.Go(func() { s.monitorGrace(watched, process) })
 	err = process.Wait()
 	unwatch()
 	watching.Wait()
@@ -176,6 +183,8 @@ func (s *server) updateStateFromLog(l logEntry) {
 		s.ready, s.failure = true, nil
 	case strings.HasPrefix(l.text, "SIGHUP_HANDLER: Received SIGHUP"):
 		s.lastReload = reloadState{serial: s.lastReload.serial + 1}
+	case l.text == "NFS Server Now NOT IN GRACE":
+		s.hasGraceEnded.Store(true)
 	case l.text == "Reread exports complete":
 		s.lastReload.read = true
 		s.listing = make(map[uint16]bool)
