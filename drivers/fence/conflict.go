@@ -1,9 +1,11 @@
 package fence
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"net/netip"
 	"strings"
 	"time"
@@ -31,12 +33,17 @@ func (a *Addresses) RememberWithheld() {
 	for _, address := range a.ListWithheld() {
 		a.reportedAt.Store(address, time.Now())
 	}
+	for address, at := range a.reportedAt.Range {
+		if time.Since(at.(time.Time)) >= reportRetention {
+			a.reportedAt.CompareAndDelete(address, at)
+		}
+	}
 }
 
 func (a *Addresses) wasWithheld(address netip.Addr) bool {
 	a.RememberWithheld()
-	at, isReported := a.reportedAt.Load(address)
-	return isReported && time.Since(at.(time.Time)) < reportRetention
+	_, isReported := a.reportedAt.Load(address)
+	return isReported
 }
 
 // probeIfNew withholds an export's address if another machine has it. It probes only an address that no
@@ -89,7 +96,7 @@ func (a *Addresses) Inspect(ctx context.Context, address netip.Prefix) (own neti
 	if err != nil {
 		return own, err
 	}
-	owner, err := a.FindOwner(ctx, p.iface, address.Addr())
+	owner, err := a.findRival(ctx, p.iface, address.Addr(), own)
 	switch {
 	case err != nil:
 		return own, fmt.Errorf("probe on %s: %w", p.iface, err)
@@ -102,4 +109,17 @@ func (a *Addresses) Inspect(ctx context.Context, address netip.Prefix) (own neti
 	}
 	a.withheld.Delete(address.Addr())
 	return own, nil
+}
+
+// findRival returns the MAC address of another machine that has an address, or nil. A machine that also
+// claims the node's own address is a proxy, which responds to every probe.
+func (a *Addresses) findRival(ctx context.Context, iface string, address, own netip.Addr) (net.HardwareAddr, error) {
+	owner, err := a.FindOwner(ctx, iface, address)
+	if owner == nil || !own.IsValid() {
+		return owner, err
+	}
+	if proxy, err := a.FindOwner(ctx, iface, own); err == nil && bytes.Equal(proxy, owner) {
+		return nil, nil
+	}
+	return owner, nil
 }

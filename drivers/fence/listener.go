@@ -8,9 +8,9 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"syscall"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/internal/rawnet"
 )
 
 // CheckPortOwner returns cairn.ErrInUse if a process other than Cairn's server listens on the TCP
@@ -51,13 +51,17 @@ func Listens(port uint16, pid int) (bool, error) {
 }
 
 // listeningSocketInodes returns the inodes of all sockets that listen on the port.
-func listeningSocketInodes(port uint16) ([]string, error) {
-	v4, err4 := queryListeners(syscall.AF_INET, port)
-	v6, err6 := queryListeners(syscall.AF_INET6, port)
-	if err4 != nil || err6 != nil {
+func listeningSocketInodes(port uint16) (inodes []string, _ error) {
+	listeners, err := rawnet.ListListeners()
+	if err != nil {
 		return readListeners(port) // The kernel may lack the module tcp_diag.
 	}
-	return append(v4, v6...), nil
+	for _, s := range listeners {
+		if s.Local.Port() == port {
+			inodes = append(inodes, fmt.Sprint(s.Inode))
+		}
+	}
+	return inodes, nil
 }
 
 func readListeners(port uint16) (listening []string, err error) {

@@ -5,12 +5,12 @@ import (
 	"net"
 	"os"
 	"slices"
-	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/internal/rawnet"
 )
 
 func TestCheckPortOwner(t *testing.T) {
@@ -71,7 +71,10 @@ func TestOtherServerOnPortBlocksTraffic(t *testing.T) {
 }
 
 func TestListenerSourcesAgree(t *testing.T) {
-	for address, family := range map[string]byte{"127.0.0.1:0": syscall.AF_INET, "[::1]:0": syscall.AF_INET6} {
+	if _, err := rawnet.ListListeners(); err != nil { // Both sides would otherwise read /proc.
+		t.Skip(err)
+	}
+	for _, address := range []string{"127.0.0.1:0", "[::1]:0"} {
 		t.Run(address, func(t *testing.T) {
 			listener, err := net.Listen("tcp", address)
 			if err != nil {
@@ -79,9 +82,9 @@ func TestListenerSourcesAgree(t *testing.T) {
 			}
 			defer listener.Close()
 			port := uint16(listener.Addr().(*net.TCPAddr).Port)
-			queried, err := queryListeners(family, port)
+			queried, err := listeningSocketInodes(port)
 			if err != nil {
-				t.Skip(err)
+				t.Fatal(err)
 			}
 			if read, err := readListeners(port); err != nil || len(queried) == 0 || !slices.Contains(read, queried[0]) {
 				t.Errorf("sock_diag has %v; /proc has %v, %v", queried, read, err)

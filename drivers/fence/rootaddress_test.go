@@ -129,6 +129,18 @@ func TestRootAddressOfAnotherMachineIsWithheld(t *testing.T) {
 	})
 }
 
+func TestRootARPProxyWithholdsNoAddress(t *testing.T) {
+	runInNetNamespace(t, func(t *testing.T, n *network) {
+		n.runInClientNamespace("ip", "route", "add", "local", "10.0.0.0/24", "dev", "lo")
+		a, address := newMachineAddresses(""), netip.MustParsePrefix("10.0.0.9/24")
+		n.waitFor("the proxy", func() bool { owner, _ := rawnet.FindOwner(t.Context(), "eth0", address.Addr()); return owner != nil })
+		a.probeIfNew(t.Context(), drivers.ExportSpec{Address: address, Epoch: 1})
+		if n.must(n.renew(a, address)); !n.hasAddress(address.Addr()) {
+			t.Error("the address is withheld")
+		}
+	})
+}
+
 func TestRootTickleResetsOnlyLostConnections(t *testing.T) {
 	runInNetNamespace(t, func(t *testing.T, n *network) {
 		n.startEchoServer()

@@ -78,11 +78,11 @@ func FindOwner(ctx context.Context, iface string, address netip.Addr) (net.Hardw
 		return nil, err
 	}
 	for range probes {
-		if owner, err := p.exchange(ctx, conn, link); !errors.Is(err, context.DeadlineExceeded) {
+		if owner, err := p.exchange(ctx, conn, link); owner != nil || err != nil {
 			return owner, err
 		}
 	}
-	return nil, ctx.Err()
+	return nil, nil
 }
 
 // filterResponses lets the kernel discard all other packets, of which a busy link has many.
@@ -104,14 +104,14 @@ func (p probe) filterResponses(conn *socket.Conn, address netip.Addr) error {
 
 // exchange sends the probe, and returns who responds. This machine's other interfaces do not count.
 func (p probe) exchange(ctx context.Context, conn *socket.Conn, link unix.Sockaddr) (net.HardwareAddr, error) {
-	ctx, cancel := context.WithTimeout(ctx, probeInterval)
-	defer cancel()
 	if err := conn.Sendto(ctx, p.packet, 0, link); err != nil {
 		return nil, err
 	}
+	// A read with a deadline could expire in a starved process although the response has arrived.
+	time.Sleep(probeInterval)
 	for {
-		_, from, err := conn.Recvfrom(ctx, make([]byte, 1), 0)
-		if err != nil {
+		from, err := readSender(conn)
+		if from == nil {
 			return nil, err
 		}
 		sender := from.(*unix.SockaddrLinklayer).Addr[:macSize]
@@ -123,4 +123,17 @@ func (p probe) exchange(ctx context.Context, conn *socket.Conn, link unix.Sockad
 			return sender, nil
 		}
 	}
+}
+
+// readSender returns the sender of a packet that has arrived, or nil. It does not wait.
+func readSender(conn *socket.Conn) (from unix.Sockaddr, _ error) {
+	raw, err := conn.SyscallConn()
+	if err != nil {
+		return nil, err
+	}
+	controlErr := raw.Control(func(fd uintptr) { _, from, err = unix.Recvfrom(int(fd), make([]byte, 1), unix.MSG_DONTWAIT) })
+	if errors.Is(err, unix.EAGAIN) {
+		return nil, nil
+	}
+	return from, errors.Join(controlErr, err)
 }

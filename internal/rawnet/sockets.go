@@ -18,6 +18,7 @@ const netlinkTimeout = 10 * time.Second
 // Socket is one end of a TCP connection.
 type Socket struct {
 	Local, Remote netip.AddrPort
+	Inode         uint32
 
 	family, state uint8
 	id            socketID
@@ -29,8 +30,8 @@ func (s Socket) IsEstablished() bool { return s.state == unix.BPF_TCP_ESTABLISHE
 // IsOpenAtPeer reports whether the other end may consider the connection established.
 func (s Socket) IsOpenAtPeer() bool { return s.IsEstablished() || s.state == unix.BPF_TCP_FIN_WAIT1 }
 
-// socketID, diagRequest and diagReply are inet_diag_sockid, inet_diag_req_v2 and the start of
-// inet_diag_msg in sock_diag(7).
+// socketID, diagRequest and diagReply are inet_diag_sockid, inet_diag_req_v2 and inet_diag_msg
+// in sock_diag(7).
 type (
 	socketID struct {
 		LocalPort, RemotePort [2]byte
@@ -45,12 +46,21 @@ type (
 	diagReply struct {
 		Family, State, _, _ uint8
 		ID                  socketID
+		_                   [4]uint32
+		Inode               uint32
 	}
 )
 
 // ListSockets returns the sockets that can still send data.
-func ListSockets() (all []Socket, err error) {
-	const states = ^uint32(1<<unix.BPF_TCP_LISTEN | 1<<unix.BPF_TCP_TIME_WAIT | 1<<unix.BPF_TCP_CLOSE)
+func ListSockets() ([]Socket, error) {
+	return listSockets(^uint32(1<<unix.BPF_TCP_LISTEN | 1<<unix.BPF_TCP_TIME_WAIT | 1<<unix.BPF_TCP_CLOSE))
+}
+
+// ListListeners returns the sockets that accept connections. Unlike a read of /proc/net/tcp, it does
+// not make the kernel walk its table of all connections.
+func ListListeners() ([]Socket, error) { return listSockets(1 << unix.BPF_TCP_LISTEN) }
+
+func listSockets(states uint32) (all []Socket, _ error) {
 	for _, family := range []uint8{unix.AF_INET, unix.AF_INET6} {
 		request := diagRequest{Family: family, States: states}
 		replies, err := request.send(unix.SOCK_DIAG_BY_FAMILY, netlink.Dump)
@@ -64,7 +74,7 @@ func ListSockets() (all []Socket, err error) {
 			}
 			all = append(all, Socket{
 				Local: r.endpoint(r.ID.Local, r.ID.LocalPort), Remote: r.endpoint(r.ID.Remote, r.ID.RemotePort),
-				family: family, state: r.State, id: r.ID,
+				Inode: r.Inode, family: family, state: r.State, id: r.ID,
 			})
 		}
 	}
