@@ -88,6 +88,8 @@ type Info struct {
 	// LinkedClones is set if a clone depends on its source snapshot for as long as the clone
 	// exists.
 	LinkedClones bool
+	// CopiesClones is set if a clone shares no space with its source. Thick implies it.
+	CopiesClones bool
 	// ReadOnly is set while the pool's storage rejects all writes. The pool then gets no new
 	// shares.
 	ReadOnly bool

@@ -142,3 +142,7 @@ func (p *store) CheckDisk(ctx context.Context) error {
 	})
 	return err
 }
+
+// UnmapsDiscardedChunks reports whether the volumes are thin. A discarded chunk that reads as zeros
+// then stays zero, and after a flush also through a power failure.
+func (p *Pool) UnmapsDiscardedChunks() bool { return !p.isThick() }

@@ -60,13 +60,14 @@ func Open(path string, readOnly bool) (File, error) {
 func newFile(file *os.File, block bool, length int64, system unix.Statfs_t) File {
 	// In a file with recent writes, OpenZFS blocks all writers during SEEK_DATA until the pool has
 	// committed. Before 2.1.14 and 2.2.2, it can also report new data as a hole.
-	isWritableZFS := system.Type == zfsMagic && system.Flags&unix.ST_RDONLY == 0
+	isWritableZFS := system.Type == ZFSMagic && system.Flags&unix.ST_RDONLY == 0
 	f := File{File: file, IsBlock: block, hasHoles: !block && !isWritableZFS, fsType: system.Type, maxLength: new(atomic.Int64)}
 	f.maxLength.Store(length)
 	return f
 }
 
-const zfsMagic = 0x2fc12fc1
+// ZFSMagic is the type that statfs reports for ZFS.
+const ZFSMagic = 0x2fc12fc1
 
 // CheckLength returns cairn.ErrCorrupt if the file has been truncated. A write beyond its new end
 // would turn the lost data into a hole. Callers that extend the file call it before and afterwards.
@@ -164,12 +165,20 @@ func (f File) Zero(offset, length int64, mayPunch, fast bool) error {
 
 // canOffloadZeros reports whether a block device is known to have a command that writes zeros.
 func (f File) canOffloadZeros() bool {
+	limit, err := f.readQueueLimit("write_zeroes_max_bytes")
+	return err == nil && limit != 0
+}
+
+func (f File) readQueueLimit(name string) (limit int64, err error) {
 	var st unix.Stat_t
-	if unix.Fstat(int(f.Fd()), &st) != nil {
-		return false
+	if err := unix.Fstat(int(f.Fd()), &st); err != nil {
+		return 0, fmt.Errorf("fstat: %w", err)
 	}
-	limit, err := os.ReadFile(sysfsDevice(st.Rdev) + "/queue/write_zeroes_max_bytes")
-	return err == nil && string(limit) != "0\n"
+	text, err := os.ReadFile(sysfsDevice(st.Rdev) + "/queue/" + name)
+	if err == nil {
+		_, err = fmt.Sscan(string(text), &limit)
+	}
+	return limit, err
 }
 
 // IgnoringEINTR repeats a system call until no signal interrupts it.

@@ -129,8 +129,8 @@ func TestHolesAreIgnoredOnWritableZFS(t *testing.T) {
 		system unix.Statfs_t
 		want   int
 	}{
-		"ZFS dataset":  {unix.Statfs_t{Type: zfsMagic, Flags: unix.ST_NOATIME}, 1},
-		"ZFS snapshot": {unix.Statfs_t{Type: zfsMagic, Flags: unix.ST_NOATIME | unix.ST_RDONLY}, 0},
+		"ZFS dataset":  {unix.Statfs_t{Type: ZFSMagic, Flags: unix.ST_NOATIME}, 1},
+		"ZFS snapshot": {unix.Statfs_t{Type: ZFSMagic, Flags: unix.ST_NOATIME | unix.ST_RDONLY}, 0},
 		"ext4":         {unix.Statfs_t{Type: unix.EXT4_SUPER_MAGIC}, 0},
 	} {
 		d := &Device{File: newFile(file, false, mib, c.system)}

@@ -87,6 +87,15 @@ func (d *Device) Extents(_ context.Context, r drivers.Range) ([]drivers.Range, e
 	return found, err
 }
 
+// FindsHoles reports whether Extents is known to omit holes. Any file system may report them as data.
+func (d *Device) FindsHoles() bool {
+	switch d.File.fsType {
+	case unix.EXT4_SUPER_MAGIC, unix.XFS_SUPER_MAGIC, unix.BTRFS_SUPER_MAGIC, unix.TMPFS_MAGIC:
+		return d.File.hasHoles
+	}
+	return false
+}
+
 // Write implements block.Device.
 func (d *Device) Write(_ context.Context, p []byte, offset int64) error {
 	_, err := d.File.WriteAt(p, offset)
@@ -100,6 +109,15 @@ func (d *Device) Zero(_ context.Context, r drivers.Range, mayPunch bool) error {
 
 // Flush implements block.Device. The kernel reports lost writes to only one call.
 func (d *Device) Flush(context.Context) error { return d.File.SyncData() }
+
+// DiscardChunks discards the block device's units of allocation that lie completely within a range.
+func (d *Device) DiscardChunks(r drivers.Range) error {
+	chunk, err := d.File.readQueueLimit("discard_granularity")
+	if err != nil || chunk == 0 {
+		return err
+	}
+	return d.discard(drivers.Range{Start: (r.Start + chunk - 1) / chunk * chunk, End: r.End / chunk * chunk})
+}
 
 // discard frees a range as far as the device supports it. Its contents are then undefined.
 func (d *Device) discard(r drivers.Range) (err error) {
