@@ -9,6 +9,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/drivers/image"
 	"github.com/cairn-storage/cairn/drivers/pooldir"
 	"github.com/cairn-storage/cairn/drivers/tree"
 )
@@ -52,7 +53,14 @@ func (o *op) takeFullCopy(f *replicaState, spec drivers.CaptureSpec) error {
 	}
 	o.indexes.putIndex(o.id, x)
 	o.journals.remove(o.id)
-	return o.commitSnapshot(f, spec.Snapshot)
+	if !f.Volume || !spec.Exclusive {
+		return o.commitSnapshot(f, spec.Snapshot)
+	}
+	// The hosts of a mirrored volume are still waiting, so leave the other files of the pool alone.
+	if err := o.runModifyingStep("sync volume", func() error { return pooldir.Sync(image.Path(o.dataDir()), image.Path(work), work) }); err != nil {
+		return err
+	}
+	return o.placeSnapshot(f, spec.Snapshot)
 }
 
 // whilePaused calls capture while writes are paused.
@@ -69,6 +77,11 @@ func (o *op) commitSnapshot(f *replicaState, snap cairn.SnapshotID) error {
 	if err := o.syncFileSystem(); err != nil {
 		return err
 	}
+	return o.placeSnapshot(f, snap)
+}
+
+// placeSnapshot makes the durable snapshot in the work directory ready.
+func (o *op) placeSnapshot(f *replicaState, snap cairn.SnapshotID) error {
 	if err := o.recordNewestSnapshot(f, snap); err != nil {
 		return err
 	}

@@ -34,6 +34,8 @@ func (p *Pool) Changed(ctx context.Context, id cairn.ReplicaID, since cairn.Snap
 		switch {
 		case err != nil:
 			return 0, err
+		case o.isReflinked(f.marker):
+			return o.reflinkedVolumeChanged(since)
 		case hasLayers:
 			return o.volumeChanged(since)
 		case f.distrusts(since), f.Linked && !o.mayLink(f.marker):

@@ -17,6 +17,7 @@
 //	<pool>/<replica>/work/<id>/        partly created or partly removed snapshots
 //	<pool>/<replica>/spare-<n>/        links to a snapshot's files, for use by a later snapshot
 //	<pool>/<replica>/layers/           blocks that a volume's snapshots no longer share with it
+//	<pool>/<replica>/copy.tmp          the partial reflink copy of a layered snapshot
 //	<pool>/<replica>/intent            during an in-place change of a volume: how to recover
 //	<pool>/<replica>/revert/           during a revert: first the new data, then the old
 //	<pool>/<anything else>             unmanaged
@@ -85,6 +86,10 @@ type Pool struct {
 	calls    calls.Calls
 	volumes  openVolumes
 	mapCache func() *cow.Cache
+	cleanups *cleanups
+	// unsyncedIntents has the replicas whose intent may differ from what is durable. unsyncedRefs maps a
+	// replica to the snapshot whose layerRef may be removed, but not durably.
+	unsyncedIntents, unsyncedRefs sync.Map
 
 	directWrites bool
 	journals     journals
@@ -123,6 +128,7 @@ func Open(ctx context.Context, cfg Config) (*Pool, error) {
 	if p.step == nil {
 		p.step = func(_ string, do func() error) error { return do() }
 	}
+	p.cleanups = newCleanups(p.log)
 	o := &op{Pool: p, ctx: ctx}
 	if err := o.initPool(cfg.MustExist); err != nil {
 		if p.dir != nil {
@@ -131,6 +137,7 @@ func Open(ctx context.Context, cfg Config) (*Pool, error) {
 		return nil, fmt.Errorf("pool directory %s: %w", path, calls.Classify(err))
 	}
 	p.size, p.budget = pooldir.NewSize(p.dir, p.poolID, cfg.MaxBytes), pooldir.NewBudget(p.dir)
+	o.resumeCleanups()
 	return p, nil
 }
 
@@ -140,6 +147,7 @@ func (p *Pool) Calls() *calls.Calls { return &p.calls }
 // Close waits for running calls to finish and unlocks the pool for other processes.
 func (p *Pool) Close() error {
 	p.calls.Wait()
+	p.cleanups.close()
 	p.size.Close()
 	p.volumes.closeAll()
 	return errors.Join(p.journals.watcher.Close(), p.reserve.close(), pooldir.Unlock(p.dir))
@@ -229,11 +237,12 @@ func (p *Pool) Info(ctx context.Context) (drivers.Info, error) {
 			Layout:      drivers.LayoutDirectory,
 			Volumes:     true,
 		}
+		info.CopiesClones = !o.reflink
 		if !o.quota.isEnabled() {
 			info.Enforcement = drivers.EnforcedByExporter
 			info.Notes = append(info.Notes, "sizes are enforced by the exporter and not by quotas: "+o.quota.disabledReason)
 		}
-		info.Notes = slices.Concat(info.Notes, o.describeSnapshots(), o.warnings.list())
+		info.Notes = slices.Concat(info.Notes, o.describeSnapshots(), o.warnings.list(), o.cleanups.listWarnings())
 		pooldir.CheckWritable(p.path, &info)
 		return info, nil
 	})

@@ -43,6 +43,7 @@ type index struct {
 	snap       cairn.SnapshotID
 	files      map[string]fileVersion
 	isComplete bool // false if files were omitted because they were written just before the snapshot
+	hasChanged bool // A comparison has found that a volume differs from the snapshot.
 }
 
 // lookUpFileVersion returns the recorded version of a file, and whether the index has it.
@@ -105,4 +106,10 @@ func (i *indexes) getIndex(id cairn.ReplicaID, snap cairn.SnapshotID) index {
 		}
 	}
 	return index{}
+}
+
+func (i *indexes) removeIndexes(id cairn.ReplicaID) {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	delete(i.all, id)
 }

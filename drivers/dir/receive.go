@@ -41,7 +41,7 @@ func (p *Pool) Receive(ctx context.Context, spec drivers.ReceiveSpec, r io.Reade
 		if spec.Base != "" {
 			return fmt.Errorf("base %s: the replica does not exist: %w", spec.Base, cairn.ErrPrecondition)
 		}
-		if o.mayLayer(spec.Format == cairn.FormatBlock, spec.Exclusive) {
+		if o.mayReceiveInPlace(spec.Format == cairn.FormatBlock, spec.Exclusive) {
 			return o.receiveFullVolume(spec, r)
 		}
 		return o.receiveFull(spec, r)
@@ -123,7 +123,7 @@ func (o *op) receiveIncremental(f *replicaState, spec drivers.ReceiveSpec, r io.
 	}
 	work := o.snapshotWorkDir(o.id, spec.Snapshot)
 	receive := o.receiveSnapshot
-	if o.mayLayer(f.Volume, spec.Exclusive) {
+	if o.mayReceiveInPlace(f.Volume, spec.Exclusive) {
 		receive = o.receiveInPlace
 	}
 	if err := receive(f, spec, r); err != nil {

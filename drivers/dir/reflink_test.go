@@ -29,6 +29,8 @@ func TestPoolOnReflinkFileSystems(t *testing.T) {
 				if name == "xfs" {
 					t.Run("conformance of volumes", func(t *testing.T) { drivertest.Conformance(t, newHarness(disk.dir).OfVolumes()) })
 				}
+				t.Run("the copy of a snapshot delays nothing", func(t *testing.T) { testCopyDelaysNothing(t, disk) })
+				t.Run("random calls during copies", func(t *testing.T) { testRandomCallsDuringCopies(t, disk) })
 				t.Run("blocks are shared", func(t *testing.T) { testBlocksAreShared(t, disk.dir) })
 				t.Run("only changes are read and sent", func(t *testing.T) { testOnlyChangesAreRead(t, disk.dir) })
 			})

@@ -322,6 +322,7 @@ func (o *op) ensureReplica(spec drivers.CreateSpec, want *marker, fill func(data
 		}
 	}
 	// A replica whose directory was removed outside of Cairn may still be open.
+	o.cleanups.stop(o.id)
 	defer o.volumes.close(o.id)
 	want.Project = f.Project
 	if err := o.assignQuotaProject(want); err != nil {
@@ -437,6 +438,7 @@ func (o *op) moveToWorkDir(f replicaState) error {
 	if err := o.removeWorkDir(); err != nil {
 		return err
 	}
+	o.cleanups.stop(o.id)
 	o.journals.remove(o.id)
 	o.warnings.update(f.marker, nil)
 	defer o.volumes.close(o.id)

@@ -46,9 +46,9 @@ func (p *Pool) Send(ctx context.Context, id cairn.ReplicaID, spec drivers.SendSp
 			return err
 		}
 		defer release()
-		if hasLayers, err := o.hasLayers(f.marker); err != nil {
+		if isByBlocks, err := o.isComparedByBlocks(f.marker); err != nil {
 			return err
-		} else if hasLayers {
+		} else if isByBlocks {
 			return o.sendVolume(spec, w)
 		}
 		label := archive.Label{Tree: string(spec.Snapshot), Base: string(spec.Base)}
@@ -66,9 +66,9 @@ func (p *Pool) SendSize(ctx context.Context, id cairn.ReplicaID, spec drivers.Se
 			return 0, err
 		}
 		defer release()
-		if hasLayers, err := o.hasLayers(f.marker); err != nil {
+		if isByBlocks, err := o.isComparedByBlocks(f.marker); err != nil {
 			return 0, err
-		} else if hasLayers {
+		} else if isByBlocks {
 			return o.volumeSendSize(spec)
 		}
 		err = o.withSnapshotDiff(f.marker, spec, func(d archive.Diff) (err error) {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/drivers/image"
 	"github.com/cairn-storage/cairn/drivers/pooldir"
 )
 
@@ -116,9 +117,11 @@ func (o *op) copyTreeWithinSpaceBudget(src, dst string, p project) error {
 }
 
 // DeleteSnapshot atomically moves the snapshot to a work directory and then removes it. Clones do
-// not depend on the snapshot, so the error is cairn.ErrInUse only while it is being copied.
+// not depend on the snapshot, so the error is cairn.ErrInUse only while it is being copied. A volume's
+// space may return after the call.
 func (p *Pool) DeleteSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uint64, snap cairn.SnapshotID) error {
-	return runWithReplicaLockNoResult(ctx, p, id, "delete snapshot", func(o *op) error {
+	var needsSpace bool
+	err := runWithReplicaLockNoResult(ctx, p, id, "delete snapshot", func(o *op) error {
 		if err := cairn.CheckName("snapshot", string(snap)); err != nil {
 			return err
 		}
@@ -135,8 +138,19 @@ func (p *Pool) DeleteSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uin
 		if !f.isCommitted { // The replica is being removed, along with its snapshots.
 			return nil
 		}
+		// A mirrored volume deletes the ID of each new snapshot first, while its hosts wait.
+		if _, err := os.Lstat(o.snapshotWorkDir(id, snap)); f.Volume && errors.Is(err, fs.ErrNotExist) && errors.Is(o.checkSnapshotExists(id, snap), cairn.ErrNotFound) {
+			return nil
+		}
+		needsSpace = f.Volume && o.isLowOnSpace()
 		return o.removeSnapshot(f, snap)
 	})
+	if err == nil && needsSpace {
+		ctx, cancel := context.WithTimeout(ctx, fullPoolWait)
+		defer cancel()
+		p.cleanups.wait(ctx, id)
+	}
+	return err
 }
 
 func (o *op) removeSnapshot(f replicaState, snap cairn.SnapshotID) error {
@@ -176,10 +190,15 @@ func (o *op) removeReadySnapshot(f replicaState, snap cairn.SnapshotID) error {
 		return err
 	}
 	work := o.snapshotWorkDir(o.id, snap)
-	if err := o.renameForRemoval("COMMIT take snapshot away", o.snapshotDir(o.id, snap), work); err != nil {
+	err = o.renameForRemoval("COMMIT take snapshot away", o.snapshotDir(o.id, snap), work)
+	if err == nil || o.checkSnapshotExists(o.id, snap) != nil {
+		o.volumes.forget(o.id, image.Path(o.snapshotDir(o.id, snap)))
+	}
+	if err != nil {
 		return err
 	}
-	o.pruneLayers(f.marker) // Until this is done, the work directory makes the caller retry.
+	defer o.deferFreeing(f.marker, work)()
+	o.pruneLayers(f.marker)
 	return o.keepAsSpare(f, work, snap, newest)
 }
 
@@ -195,14 +214,18 @@ func (p *Pool) Revert(ctx context.Context, id cairn.ReplicaID, epoch uint64, sna
 		if err := o.checkSnapshotExists(id, snap); err != nil {
 			return err
 		}
+		if f.Volume {
+			defer o.indexes.removeIndexes(id)
+		}
 		if err := o.finishIntent(f.marker); err != nil {
 			return err
 		}
 		if hasLayers, err := o.hasLayers(f.marker); err != nil {
 			return err
-		} else if hasLayers {
+		} else if hasLayers || o.isReflinked(f.marker) && !o.isLowOnSpace() { // Reflinks cannot reserve space.
 			return o.revertInPlace(&f, snap)
 		}
+		o.cleanups.stop(id)
 		// Lift the limit, because both the old and the new data count until the old data is
 		// removed.
 		err = o.setQuotaLimit(f.Project, unlimited)

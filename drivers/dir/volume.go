@@ -1,6 +1,7 @@
 package dir
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -59,7 +60,13 @@ func readOptionalJSON[T any](path string) (*T, error) {
 
 // mayLayer reports whether a new snapshot of the replica may be layered.
 func (p *Pool) mayLayer(isVolume, isExclusive bool) bool {
-	return isVolume && isExclusive && !p.reflink && !p.directWrites
+	return isVolume && isExclusive && !p.directWrites
+}
+
+// mayReceiveInPlace reports whether a received snapshot may be layered. A standby has no writers that
+// would wait for a reflink copy.
+func (p *Pool) mayReceiveInPlace(isVolume, isExclusive bool) bool {
+	return p.mayLayer(isVolume, isExclusive) && !p.reflink
 }
 
 // mapCacheSize limits the memory for the maps of all layers in a pool.
@@ -109,6 +116,18 @@ func (vs *openVolumes) close(id cairn.ReplicaID) {
 	vs.byID.CompareAndDelete(id, entry)
 }
 
+// forget calls cow.Volume.Forget if the replica's volume is open.
+func (vs *openVolumes) forget(id cairn.ReplicaID, path string) {
+	if found, ok := vs.byID.Load(id); ok {
+		entry := found.(*openVolume)
+		entry.mu.Lock()
+		defer entry.mu.Unlock()
+		if entry.volume != nil {
+			entry.volume.Forget(path)
+		}
+	}
+}
+
 func (vs *openVolumes) closeAll() {
 	for id := range vs.byID.Range {
 		vs.close(id.(cairn.ReplicaID))
@@ -120,7 +139,11 @@ func (o *op) volume() (*cow.Volume, error) {
 	return o.volumes.get(o.id, func() (*cow.Volume, error) {
 		// The volume outlives this call, so its steps must not depend on the call's context.
 		steps := &op{Pool: o.Pool, ctx: context.Background(), id: o.id}
-		return openVolumeIn(o.replicaDir(o.id), steps.runModifyingStep, o.mapCache(), o.log)
+		v, err := openVolumeIn(o.replicaDir(o.id), steps.runModifyingStep, o.mapCache(), o.log)
+		if err == nil {
+			v.HasReflinks = o.reflink
+		}
+		return v, err
 	})
 }
 
@@ -137,6 +160,18 @@ func (o *op) hasLayers(m marker) (bool, error) {
 	}
 	v, err := o.volume()
 	return err == nil && v.Len() > 0, err
+}
+
+// isReflinked reports whether the replica is a volume whose layers may be replaced by reflink copies.
+func (p *Pool) isReflinked(m marker) bool { return m.Volume && m.Shared && p.reflink }
+
+// isComparedByBlocks reports whether the replica is a volume whose snapshots cannot be compared as trees.
+// The copies that replace layers do not have the times of the live file.
+func (o *op) isComparedByBlocks(m marker) (bool, error) {
+	if o.isReflinked(m) {
+		return true, nil
+	}
+	return o.hasLayers(m)
 }
 
 // openSnapshot opens a volume's ready snapshot of either kind.
@@ -188,6 +223,9 @@ func (p *Pool) OpenWriteHook(ctx context.Context, id cairn.ReplicaID) (drivers.W
 func (p *Pool) OpenVolumeSnapshot(ctx context.Context, id cairn.ReplicaID, snap cairn.SnapshotID) (drivers.VolumeReader, error) {
 	return runReadOnlyCall(ctx, p, id, "open snapshot "+string(snap), func(o *op) (drivers.VolumeReader, error) {
 		f, release, err := o.pinSendSnapshots(drivers.SendSpec{Snapshot: snap})
+		if errors.Is(err, cairn.ErrInUse) { // The deletion may have committed already.
+			err = cmp.Or(o.checkSnapshotExists(id, snap), err)
+		}
 		if err != nil {
 			return nil, err
 		}
@@ -195,8 +233,43 @@ func (p *Pool) OpenVolumeSnapshot(ctx context.Context, id cairn.ReplicaID, snap 
 		if err := o.checkIsReadyVolume(f); err != nil {
 			return nil, err
 		}
-		return o.openSnapshot(snap)
+		volume, err := o.openSnapshot(snap)
+		if file, ok := volume.(cow.File); ok && err == nil {
+			return fullCopyReader{file}, nil
+		}
+		return volume, err
 	})
+}
+
+// fullCopyReader fails once its snapshot is deleted, so that its user closes it and frees the space.
+type fullCopyReader struct{ cow.File }
+
+// ReadAt implements io.ReaderAt.
+func (r fullCopyReader) ReadAt(p []byte, offset int64) (int, error) {
+	if err := r.checkExists(); err != nil {
+		return 0, err
+	}
+	return r.File.ReadAt(p, offset)
+}
+
+// DataRanges implements drivers.VolumeReader.
+func (r fullCopyReader) DataRanges(within drivers.Range) ([]drivers.Range, error) {
+	if err := r.checkExists(); err != nil {
+		return nil, err
+	}
+	return r.File.DataRanges(within)
+}
+
+func (r fullCopyReader) checkExists() error {
+	opened, err := r.Stat()
+	if err != nil {
+		return err
+	}
+	current, err := os.Lstat(r.Name())
+	if errors.Is(err, fs.ErrNotExist) || err == nil && !os.SameFile(opened, current) {
+		return cow.ErrDeleted
+	}
+	return err
 }
 
 // ReadVolumeSnapshot returns the contents of the volume snapshot in dir, which is

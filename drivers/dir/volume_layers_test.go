@@ -36,7 +36,7 @@ const (
 	testVolumeSize = 2<<20 + 512
 )
 
-// testVolume is the volume "v" on a pool of its own, which has no reflinks.
+// testVolume is the volume "v" on a pool of its own. By default that has no reflinks.
 type testVolume struct {
 	*dir.Pool
 	t      *testing.T
@@ -45,7 +45,11 @@ type testVolume struct {
 }
 
 func newTestVolume(t *testing.T, size int64) *testVolume {
-	s, remove := newStorage(t, inMemoryDir(t))
+	return newTestVolumeIn(t, inMemoryDir(t), size)
+}
+
+func newTestVolumeIn(t *testing.T, base string, size int64) *testVolume {
+	s, remove := newStorage(t, base)
 	t.Cleanup(remove)
 	v := &testVolume{t: t, size: size, config: dir.Config{Path: s.(storage).Path, PoolID: poolID}}
 	v.restart()

@@ -37,11 +37,15 @@ func (o *op) readIntent(m marker) (in *intent, isPending bool, err error) {
 	return in, false, err
 }
 
-func (o *op) writeIntent(in intent) error { return replaceMarkerFile(o, "intent", o.intentFile(), in) }
+func (o *op) writeIntent(in intent) error {
+	o.unsyncedIntents.Store(o.id, true)
+	return replaceMarkerFile(o, "intent", o.intentFile(), in)
+}
 
 // removeIntent must succeed before a client writes. An intent that returned after a power failure
 // would erase the client's data.
 func (o *op) removeIntent() error {
+	o.unsyncedIntents.Store(o.id, true)
 	return o.runModifyingStep("remove intent", func() error {
 		if err := os.Remove(o.intentFile()); err != nil {
 			return err
@@ -58,9 +62,12 @@ func (o *op) finishIntent(m marker) error {
 	}
 	// An earlier call may have written or removed the intent, or committed its snapshot, and then
 	// failed to sync that.
-	home := o.replicaDir(o.id)
-	if err := pooldir.Sync(home, filepath.Join(home, "snapshots")); err != nil {
-		return err
+	if _, ok := o.unsyncedIntents.Load(o.id); ok {
+		home := o.replicaDir(o.id)
+		if err := pooldir.Sync(home, filepath.Join(home, "snapshots")); err != nil {
+			return err
+		}
+		o.unsyncedIntents.Delete(o.id)
 	}
 	in, isPending, err := o.readIntent(m)
 	if err != nil || in == nil {
@@ -105,6 +112,11 @@ func (o *op) withRevertPlan(snap cairn.SnapshotID, use func(*cow.Revert) error) 
 // revertInPlace overwrites the blocks of a volume that differ from a snapshot. All space is
 // allocated before the intent commits the revert, so a full disk leaves the data unchanged.
 func (o *op) revertInPlace(f *replicaState, snap cairn.SnapshotID) error {
+	if o.reflink { // Reflinks cannot reserve the space for their metadata.
+		if err := o.budget.Check(pooldir.Cost{}); err != nil {
+			return err
+		}
+	}
 	err := o.withRevertPlan(snap, func(plan *cow.Revert) (err error) {
 		if plan.Space == 0 { // Such a revert must work on a pool that has used up its headroom.
 			err = plan.Reserve(o.ctx)

@@ -1,6 +1,7 @@
 package dir
 
 import (
+	"encoding/json"
 	"errors"
 	"os"
 	"path/filepath"
@@ -20,15 +21,21 @@ func (o *op) takeLayeredSnapshot(f *replicaState, snap cairn.SnapshotID, size in
 	if err != nil {
 		return err
 	}
+	if o.reflink {
+		x, err := o.buildFileVersionIndex(snap, o.dataDir())
+		if err != nil {
+			return err
+		}
+		o.indexes.putIndex(o.id, x)
+	}
 	work := o.snapshotWorkDir(o.id, snap)
 	err = o.cutLayer(v, o.replicaDir(o.id), work, size, pause)
 	if err == nil {
-		err = o.recordNewestSnapshot(f, snap)
+		err = o.placeSnapshot(f, snap)
 	}
-	if err == nil {
-		err = o.rename("COMMIT place snapshot", work, o.snapshotDir(o.id, snap))
-	}
-	if err != nil || v.Len() > len(f.Order) { // This call or an earlier one has left a layer.
+	if o.replacesLayers() {
+		o.startCleanup()
+	} else if hasUnusedLayer := err != nil || v.Len() > len(f.Order); hasUnusedLayer && !o.cleanups.wake(o.id) {
 		o.pruneLayers(f.marker)
 	}
 	return err
@@ -61,49 +68,18 @@ func (o *op) cutLayer(v *cow.Volume, home, dir string, size int64, pause func() 
 	if _, ref.Used, err = image.Size(filepath.Join(home, "data")); err != nil {
 		return err
 	}
+	data, err := json.Marshal(ref)
+	if err != nil {
+		return err
+	}
+	// The directory is not in its final location yet, so the file needs no rename.
 	return o.runModifyingStep("write file", func() error {
 		file := filepath.Join(dir, layerRefFile)
-		if err := pooldir.Write(file, ref); err != nil {
+		if err := os.WriteFile(file, append(data, '\n'), 0o600); err != nil {
 			return err
 		}
-		return pooldir.Replace(file)
+		return pooldir.Sync(file, dir)
 	})
-}
-
-// pruneLayers frees the layers that no ready snapshot refers to. Such a layer costs only space, so
-// a failure does not fail the call. The replica's next snapshot or deletion of one tries again.
-func (o *op) pruneLayers(m marker) {
-	if !m.Volume || !m.Shared {
-		return
-	}
-	if err := o.tryPruneLayers(); err != nil {
-		o.log.Warn("dir: cannot free the blocks of a deleted snapshot yet", "replica", o.id, "err", err)
-	}
-}
-
-func (o *op) tryPruneLayers() error {
-	v, err := o.volume()
-	if err != nil {
-		return err
-	}
-	// A snapshot whose removal is not durable could return without its layer.
-	dir := filepath.Join(o.replicaDir(o.id), "snapshots")
-	if err := o.runModifyingStep("sync removal", func() error { return pooldir.Sync(dir) }); err != nil {
-		return err
-	}
-	snapshots, err := listNames(dir)
-	if err != nil {
-		return err
-	}
-	used := make(map[uint64]bool)
-	for _, snap := range snapshots {
-		if ref, err := o.readLayerRef(snap); err != nil {
-			return err
-		} else if ref != nil {
-			used[ref.Layer] = true
-		}
-	}
-	return v.Prune(o.ctx, func(layer uint64) bool { return used[layer] })
 }
 
 // copyLayeredSnapshot creates dir with a full copy of a snapshot of o's volume, if that fits into
@@ -117,11 +93,8 @@ func (o *op) copyLayeredSnapshot(snap cairn.SnapshotID, dir string, maxSize int6
 	if err := checkUsageFits(from.Size(), maxSize); err != nil {
 		return err
 	}
-	data, err := from.DataRanges(drivers.Range{End: from.Size()})
-	if err != nil {
-		return err
-	}
-	return o.runCopyWithinSpaceBudget(pooldir.Cost{Bytes: block.Ranges(data).Total()}, func(o *op) error {
+	fill := cow.Copy
+	create := func(o *op) error {
 		if err := o.makeImage(dir, from.Size()); err != nil {
 			return err
 		}
@@ -130,9 +103,18 @@ func (o *op) copyLayeredSnapshot(snap cairn.SnapshotID, dir string, maxSize int6
 			if err != nil {
 				return err
 			}
-			return errors.Join(cow.Copy(o.ctx, to, from), to.Close())
+			return errors.Join(fill(o.ctx, to, from), to.Close())
 		})
-	})
+	}
+	if o.reflink {
+		fill = cow.Clone
+		return create(o)
+	}
+	data, err := from.DataRanges(drivers.Range{End: from.Size()})
+	if err != nil {
+		return err
+	}
+	return o.runCopyWithinSpaceBudget(pooldir.Cost{Bytes: block.Ranges(data).Total()}, create)
 }
 
 // makeImage creates a directory with an empty disk image.
@@ -162,7 +144,7 @@ func (o *op) snapshotUsage(f replicaState, snap cairn.SnapshotID) drivers.Amount
 		return o.dirUsage(f, o.snapshotDir(o.id, snap), 0)
 	}
 	amount := drivers.Amount{Bytes: ref.Used, Exclusive: drivers.Unknown}
-	if s, err := o.openLayeredSnapshot(*ref); err == nil {
+	if s, err := o.openLayeredSnapshot(*ref); err == nil && !o.reflink {
 		if exclusive, err := s.Exclusive(); err == nil {
 			amount.Exclusive = exclusive
 		}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"path/filepath"
 
 	"github.com/cairn-storage/cairn"
@@ -32,6 +33,27 @@ func (o *op) volumeChanged(since cairn.SnapshotID) (int64, error) {
 		changed++
 	}
 	return changed, err
+}
+
+// reflinkedVolumeChanged is volumeChanged, but remembers the outcome, because listing extents is slow.
+func (o *op) reflinkedVolumeChanged(since cairn.SnapshotID) (int64, error) {
+	known := o.indexes.getIndex(o.id, since)
+	if known.hasChanged {
+		_, used, err := image.Size(o.dataDir())
+		return max(used, 1), err
+	}
+	now, err := o.buildFileVersionIndex(since, o.dataDir())
+	if err != nil || len(now.files) > 0 && now.isComplete && maps.Equal(now.files, known.files) {
+		return 0, err
+	}
+	n, err := o.volumeChanged(since)
+	if err != nil {
+		return 0, err
+	} else if n > 0 {
+		now = index{snap: since, hasChanged: true}
+	}
+	o.indexes.putIndex(o.id, now)
+	return n, nil
 }
 
 // mayMissWrites reports whether other programs may have changed a snapshot through the live volume.

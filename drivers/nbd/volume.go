@@ -167,7 +167,7 @@ func (v *volume) closeAbandoned(ctx context.Context) bool {
 type spaceLimiter interface{ WaitsForSpace() bool }
 
 // cancelAbandonedWrites closes abandoned connections while writes wait for space. Those writes would
-// block backups, and the reads and trims with which another host frees space.
+// block group snapshots, and the reads and trims with which another host frees space.
 func (v *volume) cancelAbandonedWrites(ctx context.Context) {
 	if limiter, ok := v.settings.Load().spec.Primary.(spaceLimiter); ok && limiter.WaitsForSpace() {
 		v.closeAbandoned(ctx)

@@ -207,6 +207,18 @@ func (r *Record) Served() map[string]Entry {
 	return served
 }
 
+// ServedAs returns one entry of Served, without sorting all others.
+func (r *Record) ServedAs(name string) (Entry, bool) {
+	candidates := New()
+	for id, e := range r.entries {
+		if cmp.Or(string(id.Snapshot), string(e.Spec.Share)) == name {
+			candidates.entries[id] = e
+		}
+	}
+	e, ok := candidates.Served()[name]
+	return e, ok
+}
+
 func takesPrecedence(a, b drivers.ExportSpec) bool {
 	if ReadOnly(a) != ReadOnly(b) {
 		return ReadOnly(b)

@@ -45,7 +45,7 @@ func Differences(ctx context.Context, now, before *os.File, size int64, found fu
 	var shared []Difference
 	if size >= minExtentQuerySize {
 		var err error
-		if shared, err = knownEqualRanges(now, before, size); err != nil {
+		if shared, err = KnownEqualRanges(now, before, size); err != nil {
 			return err
 		}
 	}
@@ -74,9 +74,9 @@ func Differences(ctx context.Context, now, before *os.File, size int64, found fu
 	return d.flushPendingRange()
 }
 
-// knownEqualRanges returns the sorted ranges that are equal without reading them: shared extents
+// KnownEqualRanges returns the sorted ranges that are equal without reading them: shared extents
 // and common holes.
-func knownEqualRanges(a, b *os.File, size int64) ([]Difference, error) {
+func KnownEqualRanges(a, b *os.File, size int64) ([]Difference, error) {
 	shared, err := sharedExtents(a, b, size)
 	if err != nil {
 		return nil, err

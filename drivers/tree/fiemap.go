@@ -18,11 +18,14 @@ const (
 	extentShared  = 0x2000
 )
 
+// maxExtents is the most that one query returns.
+const maxExtents = 128
+
 type fiemap struct {
 	start, length           uint64
 	flags, mapped, capacity uint32
 	_                       uint32
-	extents                 [128]fiemapExtent
+	extents                 [maxExtents]fiemapExtent
 }
 
 type fiemapExtent struct {
@@ -43,21 +46,14 @@ type physicalExtent struct {
 // support FIEMAP.
 func physicalExtents(file *os.File, size int64) ([]physicalExtent, error) {
 	var all []physicalExtent
+	flags := uint32(fiemapSync)
 	for next := uint64(0); next < uint64(size); {
-		m := &fiemap{start: next, length: uint64(size) - next, flags: fiemapSync}
-		m.capacity = uint32(len(m.extents))
-		_, _, errno := unix.Syscall(unix.SYS_IOCTL, file.Fd(), fiemapRequest, uintptr(unsafe.Pointer(m)))
-		switch {
-		case errno == unix.EOPNOTSUPP, errno == unix.ENOTTY, errno == unix.EINVAL, errno == unix.EBADR:
-			return nil, nil
-		case errno != 0:
-			return nil, fmt.Errorf("extents: %w", errno)
-		case m.mapped == 0:
-			return all, nil
-		case m.mapped > m.capacity:
-			return nil, errors.New("extents: the kernel returned more than were requested")
+		extents, err := queryExtents(int(file.Fd()), &fiemap{start: next, length: uint64(size) - next, flags: flags, capacity: maxExtents})
+		if len(extents) == 0 {
+			return all, err
 		}
-		for _, e := range m.extents[:m.mapped] {
+		flags = 0
+		for _, e := range extents {
 			if e.flags&^(extentLast|extentMerged|extentShared) == 0 {
 				all = append(all, physicalExtent{int64(e.logical), int64(e.logical + e.length), e.physical})
 			}
@@ -67,6 +63,35 @@ func physicalExtents(file *os.File, size int64) ([]physicalExtent, error) {
 		}
 	}
 	return all, nil
+}
+
+// queryExtents returns no extents if the file system does not support FIEMAP.
+func queryExtents(fd int, m *fiemap) ([]fiemapExtent, error) {
+	_, _, errno := unix.Syscall(unix.SYS_IOCTL, uintptr(fd), fiemapRequest, uintptr(unsafe.Pointer(m)))
+	switch {
+	case errno == unix.EOPNOTSUPP, errno == unix.ENOTTY, errno == unix.EINVAL, errno == unix.EBADR:
+		return nil, nil
+	case errno != 0:
+		return nil, fmt.Errorf("extents: %w", errno)
+	case m.mapped > m.capacity:
+		return nil, errors.New("extents: the kernel returned more than were requested")
+	}
+	return m.extents[:m.mapped], nil
+}
+
+// LimitExtents returns the offset up to which a range of a file has at most count extents, with at most
+// size bytes in them. It returns end if the file system does not report extents.
+func LimitExtents(fd int, start, end int64, count int, size int64) (int64, error) {
+	count = min(count, maxExtents)
+	extents, err := queryExtents(fd, &fiemap{start: uint64(start), length: uint64(end - start), capacity: uint32(count)})
+	for i, e := range extents {
+		from := max(start, int64(e.logical))
+		length := min(size, int64(e.logical+e.length)-from)
+		if size -= length; size == 0 || i == count-1 {
+			return min(end, from+length), nil
+		}
+	}
+	return end, err
 }
 
 // sharedExtents returns the sorted ranges in which two files on one file system use the same disk

@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 
 	"github.com/cairn-storage/cairn/internal/block"
+	"github.com/cairn-storage/cairn/internal/block/blockfile"
 )
 
 // blockMap is a set of blocks in a file. It reports only bits that are durable.
@@ -17,6 +18,11 @@ type blockMap struct {
 
 	settling  sync.Mutex
 	isSettled atomic.Bool
+	summary   summary       // complete once the map is settled
+	version   atomic.Uint64 // counts the changes
+
+	// added collects the new ranges during the layer's merge, and is otherwise nil. Volume.copying guards it.
+	added *[]Range
 
 	// mu is held shared from reading a page until it is cached, and never during a sync.
 	mu sync.RWMutex
@@ -44,6 +50,13 @@ func (m *blockMap) open() (File, error) {
 	// unreachable. So read only what the disk has.
 	if err := errors.Join(fdatasync(f.File), evict(f.File)); err != nil {
 		return File{}, errors.Join(err, f.Close())
+	}
+	data, err := blockfile.DataRanges(f.File, Range{End: f.Size()}, 0)
+	if err != nil {
+		return File{}, errors.Join(err, f.Close())
+	}
+	for _, r := range data {
+		m.summary.add(Range{Start: r.Start * 8 * blockSize, End: r.End * 8 * blockSize})
 	}
 	m.isSettled.Store(true)
 	return f, nil
@@ -100,6 +113,9 @@ func (m *blockMap) hasCached(r Range) bool {
 // split divides sorted ranges into the parts that the map has and those that it lacks.
 func (m *blockMap) split(ranges block.Ranges) (has, lacks []Range, err error) {
 	for _, r := range ranges {
+		if m.isSettled.Load() && !m.summary.overlaps(r) {
+			continue
+		}
 		if r.Len() > maxBatch {
 			if has, err = m.scan(has, r); err != nil {
 				return nil, nil, err
@@ -113,6 +129,9 @@ func (m *blockMap) split(ranges block.Ranges) (has, lacks []Range, err error) {
 			}
 			has = p.appendSet(has, part)
 		}
+	}
+	if len(has) == 0 {
+		return nil, ranges, nil
 	}
 	return has, ranges.Without(has), nil
 }
@@ -155,8 +174,12 @@ func (v *Volume) addToMap(m *blockMap, ranges block.Ranges) error {
 			return err
 		}
 	}
+	if m.added != nil {
+		*m.added = append(*m.added, ranges...)
+	}
 	old, changed := map[int64]*page{}, map[int64]*page{}
 	for part := range ranges.Pieces(pageSpan) {
+		m.summary.add(part)
 		index := part.Start / pageSpan
 		if old[index] == nil {
 			p, err := m.loadPage(index)
@@ -201,5 +224,6 @@ func (v *Volume) writeMap(m *blockMap, pages map[int64]*page) error {
 		m.cache.put(m.id, index, p)
 	}
 	m.pinned = nil
+	m.version.Add(1)
 	return nil
 }

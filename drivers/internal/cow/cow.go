@@ -27,15 +27,19 @@ type Step func(name string, do func() error) error
 
 // Volume is a live file and its layers. A process must have at most one Volume for a file.
 //
-// The caller must serialize Cut, Prune and the changes in update.go. All other methods may run
-// concurrently with these and with each other.
+// The caller must serialize Cut, Retire and the changes in update.go, and run one Prune at a time. All
+// other calls may be concurrent.
 type Volume struct {
+	// HasReflinks makes the volume share blocks instead of copying them. Set it before the first use.
+	HasReflinks bool
+
 	dir     string // the directory of the layers
 	live    *os.File
 	step    Step
 	cache   *Cache
 	log     *slog.Logger
 	lastSeq uint64 // the highest sequence number that was ever seen or used
+	hasDir  bool   // whether dir is known to be durable
 
 	// Tests replace these to simulate a disk's cache, free space and bad sectors.
 	syncData func(*os.File) error
@@ -52,13 +56,16 @@ type Volume struct {
 	layers   []*layer     // oldest first; replaced, never modified; the last one is the head
 	waiting  *batch       // the writers that wait for the next copy
 	isClosed bool
+	// retiredSeq is lastSeq as of the last Retire. Later files may belong to a Cut in progress.
+	retiredSeq uint64
+	redirected map[string]*layer // by the path of the full copy
 }
 
 // Open opens the live file and the layers in dir, which need not exist before the first Cut. It
 // changes nothing.
 func Open(live, dir string, step Step, cache *Cache, log *slog.Logger) (*Volume, error) {
 	v := &Volume{dir: dir, step: step, cache: cache, log: log, syncData: fdatasync, statFS: unix.Statfs}
-	v.readLive = v.Live
+	v.readLive, v.redirected = v.Live, map[string]*layer{}
 	files, err := listLayerFiles(dir)
 	if err != nil {
 		return nil, err
@@ -114,7 +121,7 @@ func (v *Volume) Len() int {
 
 // Cut starts a layer and returns its sequence number. When Cut succeeds, the layer durably stands
 // for the volume's contents during the pause. Cut does no I/O in the pause. pause may be nil if
-// there are no writers. After an error, Prune removes what Cut left.
+// there are no writers. After an error, Retire and Prune remove what Cut left.
 func (v *Volume) Cut(pause func() (resume func() error, err error)) (seq uint64, err error) {
 	v.lastSeq++
 	l := v.newLayer(v.lastSeq)

@@ -31,8 +31,11 @@ const (
 type layer struct {
 	seq  uint64
 	path string // without suffix
-	// isPruned is set once no snapshot refers to the layer. Volume.reading guards it.
-	isPruned bool
+	// isRetired is set once no snapshot refers to the layer. A reader that finds it clear may use the
+	// layer for as long as it holds Volume.reading.
+	isRetired atomic.Bool
+	fullCopy  atomic.Pointer[string] // see Snapshot.Redirect
+	overlap   atomic.Pointer[overlap]
 
 	bits, lost *blockMap
 	hasLost    atomic.Bool // whether the file of lost exists
@@ -81,13 +84,14 @@ func listLayerFiles(dir string) (files []layerFile, err error) {
 func (v *Volume) createLayer(l *layer) error {
 	l.bits.isSettled.Store(true)
 	return v.step("make layer", func() error {
-		if v.Len() == 0 {
+		if !v.hasDir {
 			if err := os.Mkdir(v.dir, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
 				return err
 			}
 			if err := pooldir.Sync(filepath.Dir(v.dir)); err != nil {
 				return err
 			}
+			v.hasDir = true
 		}
 		for _, suffix := range []string{blocksSuffix, mapSuffix} {
 			if err := createFile(l.path+suffix, os.O_CREATE|os.O_EXCL); err != nil {
@@ -176,6 +180,10 @@ func (v *Volume) storeBlocks(l *layer, from drivers.VolumeReader, ranges, lost [
 			if err := f.Truncate(size); err != nil {
 				return err
 			}
+		}
+		// After a failed sync of the map, the disk may have bits for some of these blocks.
+		if v.HasReflinks && len(l.bits.pinned) == 0 {
+			return cloneRanges(context.Background(), f, from, block.Ranges(ranges).Without(lost))
 		}
 		return copyRanges(context.Background(), f, from, block.Ranges(ranges).Without(lost))
 	})

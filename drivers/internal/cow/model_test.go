@@ -114,8 +114,11 @@ func (m *model) cut() (uint64, error) {
 }
 
 func (m *model) prune() error {
-	return m.Prune(m.t.Context(), func(seq uint64) bool { return m.snapshots[seq] != nil })
+	m.retire()
+	return m.Prune(m.t.Context())
 }
+
+func (m *model) retire() { m.Retire(func(seq uint64) bool { return m.snapshots[seq] != nil }) }
 
 func (m *model) pick() uint64 {
 	return slices.Sorted(maps.Keys(m.snapshots))[m.r.IntN(len(m.snapshots))]

@@ -6,75 +6,165 @@ import (
 	"fmt"
 	"os"
 	"slices"
+	"time"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/cairn-storage/cairn/drivers/pooldir"
+	"github.com/cairn-storage/cairn/internal/block"
 )
 
-// minBatch is the size of a merge's batches on a full disk, and so the free space that it needs.
-const minBatch = 256 << 10
+const (
+	// mergeBatch is the size of a merge's batches. The syncs of hosts may have to wait for one.
+	mergeBatch = 1 << 20
+	// minBatch is that size on a full disk, and so the free space that a merge needs.
+	minBatch = 256 << 10
+	// maxLastRanges limits the last batch of the head's merge, during which writers wait.
+	maxLastRanges = 128
+	// These limit the bytes in a brief prune. The size of the maps shows how scattered the blocks are.
+	maxBriefBlocks = 4 << 20
+	maxBriefMaps   = 64 << 10
+)
 
-// Prune removes the layers that no snapshot refers to. isUsed must be false for a layer only if its
-// snapshot is durably gone. Writers and readers of other snapshots may continue. After an error all
-// snapshots are intact, and the next Prune continues.
-func (v *Volume) Prune(ctx context.Context, isUsed func(seq uint64) bool) error {
-	layers, err := v.chain()
-	if err != nil {
+// ErrSlowPrune means that PruneBriefly has left work for Prune.
+var ErrSlowPrune = errors.New("the layers are too large or too busy to be pruned briefly")
+
+// Retire marks the layers that no snapshot refers to, for Prune to remove. isUsed must be false for a
+// layer only if that is durably so. Retire does no I/O.
+func (v *Volume) Retire(isUsed func(seq uint64) bool) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	v.retiredSeq = v.lastSeq
+	for _, l := range v.layers {
+		if !isUsed(l.seq) {
+			l.isRetired.Store(true)
+		}
+	}
+}
+
+// Prune removes the retired layers. After an error all snapshots are intact, and the next Prune continues.
+func (v *Volume) Prune(ctx context.Context) error { return v.prune(ctx, false) }
+
+// PruneBriefly is Prune if that takes only a few batches, and otherwise returns ErrSlowPrune.
+func (v *Volume) PruneBriefly(ctx context.Context) error {
+	if err := v.CheckPruneIsBrief(); err != nil {
 		return err
 	}
-	v.reading.Lock()
-	for _, l := range layers {
-		l.isPruned = l.isPruned || !isUsed(l.seq)
+	return v.prune(ctx, true)
+}
+
+// CheckPruneIsBrief returns ErrSlowPrune if Prune has much to remove, or would wait for a reader.
+func (v *Volume) CheckPruneIsBrief() error {
+	if !v.reading.TryLock() {
+		return ErrSlowPrune
 	}
-	v.reading.Unlock()
-	// Go from the oldest layer to the newest, and stop at an error. A partly merged layer has holes
+	defer v.reading.Unlock()
+	files, layers, err := v.listFilesAndChain()
+	sizes := map[string]int64{}
+	for _, file := range files {
+		if at, ok := findLayer(layers, file.seq); !ok || layers[at].isRetired.Load() {
+			size, err := allocatedBytes(v.layerPath(file.seq) + file.suffix)
+			if err != nil {
+				return err
+			}
+			sizes[file.suffix] += size
+		}
+	}
+	if sizes[blocksSuffix] > maxBriefBlocks || sizes[mapSuffix] > maxBriefMaps {
+		return ErrSlowPrune
+	}
+	return err
+}
+
+func (v *Volume) prune(ctx context.Context, isBrief bool) error {
+	// Take the oldest retired layer each time, and stop at an error. A partly merged layer has holes
 	// in place of the blocks that it gave away, so nothing may ever skip the layer that took them.
-	var previous *layer
-	for _, l := range layers {
-		if !l.isPruned {
-			previous = l
-			continue
-		}
-		if err := v.unlinkLayer(ctx, l, previous); err != nil {
-			return fmt.Errorf("merge layer %d: %w", l.seq, err)
-		}
+	for {
 		if err := v.removeUnlinkedFiles(); err != nil {
 			return err
 		}
+		layers, err := v.chain()
+		at := slices.IndexFunc(layers, func(l *layer) bool { return l.isRetired.Load() })
+		if at < 0 {
+			return err
+		}
+		v.waitForReads()
+		if at == 0 {
+			v.copying.Lock()
+			v.unlinkLayer(layers[0])
+			v.copying.Unlock()
+		} else if err := v.mergeLayer(ctx, layers[at], layers[at-1], isBrief); err != nil {
+			return fmt.Errorf("merge layer %d: %w", layers[at].seq, err)
+		}
 	}
-	return v.removeUnlinkedFiles()
 }
 
-// unlinkLayer takes a layer out of the chain. Older snapshots read through it, so it first gives
-// its blocks to the previous layer, if there is one.
-func (v *Volume) unlinkLayer(ctx context.Context, l, previous *layer) error {
-	if previous != nil {
-		err := v.merge(ctx, l, previous, maxBatch)
-		if errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) {
-			err = v.mergeOnFullDisk(ctx, l, previous)
-		}
-		if err != nil {
-			return err
-		}
-	}
-	v.copying.Lock()
-	defer v.copying.Unlock()
-	if previous != nil {
-		// If l is the head, writers have added blocks meanwhile. Now they wait. Each range that
-		// was prepared stays prepared, because the new head has all blocks of the old one.
-		_, rest, err := splitByLayer(l, previous)
-		if err == nil {
-			err = v.moveBlocks(l, previous, rest)
-		}
-		if err != nil {
-			return err
-		}
-	}
+// unlinkLayer takes a layer out of the chain. The caller must hold v.copying.
+func (v *Volume) unlinkLayer(l *layer) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	v.layers = slices.DeleteFunc(slices.Clone(v.layers), func(other *layer) bool { return other == l })
-	return nil
+}
+
+// mergeLayer gives the blocks of l to the previous layer, because older snapshots read through it, and
+// unlinks it. If l is the head, each round takes what writers have added during the previous one.
+func (v *Volume) mergeLayer(ctx context.Context, l, previous *layer, isBrief bool) error {
+	track := func(added *[]Range) {
+		v.copying.Lock()
+		defer v.copying.Unlock()
+		l.bits.added = added
+	}
+	track(new([]Range))
+	defer track(nil)
+	ranges, err := union(l)
+	if err != nil {
+		return err
+	}
+	for {
+		err = v.merge(ctx, l, previous, ranges, mergeBatch)
+		if errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) {
+			err = v.mergeOnFullDisk(ctx, l, previous, ranges)
+		}
+		if err != nil {
+			return err
+		}
+		if ranges, err = v.finishMerge(l, previous); len(ranges) == 0 {
+			return err
+		} else if isBrief {
+			return ErrSlowPrune
+		}
+	}
+}
+
+// finishMerge moves the blocks that writers have added to l, and unlinks it. Writers wait meanwhile, so
+// if the blocks are many, it returns them instead. Each range that was prepared stays prepared, because
+// the new head has all blocks of the old one.
+func (v *Volume) finishMerge(l, previous *layer) (rest []Range, err error) {
+	v.copying.Lock()
+	defer v.copying.Unlock()
+	added := *l.bits.added
+	if *l.bits.added = nil; len(added) > maxLastRanges || block.Ranges(added).Total() > mergeBatch {
+		return added, nil
+	}
+	lacks, err := findUnmerged(l, previous, added)
+	if err == nil {
+		err = v.moveBlocks(l, previous, lacks)
+	}
+	if err == nil {
+		v.unlinkLayer(l)
+	}
+	return nil, err
+}
+
+// findUnmerged returns the blocks among the ranges that l has, and the previous layer lacks. The ranges
+// may include blocks that a writer has failed to add.
+func findUnmerged(l, previous *layer, ranges []Range) ([]Range, error) {
+	has, _, err := l.bits.split(block.Union(ranges))
+	if err != nil {
+		return nil, err
+	}
+	_, lacks, err := previous.bits.split(has)
+	return lacks, err
 }
 
 // splitByLayer divides the blocks of l into those that another layer has and those that it lacks.
@@ -88,28 +178,50 @@ func splitByLayer(l, other *layer) (has, lacks []Range, err error) {
 
 // merge gives the previous layer the blocks of l that it lacks. It frees each batch before it
 // copies the next, so it needs space for only one.
-func (v *Volume) merge(ctx context.Context, l, previous *layer, batchSize int64) error {
-	_, lacks, err := splitByLayer(l, previous)
+func (v *Volume) merge(ctx context.Context, l, previous *layer, ranges []Range, batchSize int64) error {
+	lacks, err := findUnmerged(l, previous, ranges)
 	if err != nil {
 		return err
 	}
 	var moved []Range
+	var took time.Duration
 	for _, group := range batches(lacks, batchSize) {
-		if err := ctx.Err(); err != nil {
+		// Leave the disk to hosts and failovers for half of the time, unless that would let layers pile up.
+		if v.countRetired() > 1 {
+			took = 0
+		}
+		select {
+		case <-time.After(took):
+		case <-ctx.Done():
+		}
+		// Each call makes progress, however long it has taken to read the maps.
+		if err := ctx.Err(); err != nil && (moved != nil || !errors.Is(err, context.DeadlineExceeded)) {
 			return err
 		}
+		startedAt := time.Now()
 		if err := v.freeBlocks(l, moved); err != nil {
 			return err
 		}
 		if err := v.moveBlocks(l, previous, group); err != nil {
 			return err
 		}
-		moved = group
+		moved, took = group, time.Since(startedAt)
 	}
 	return nil
 }
 
-func (v *Volume) mergeOnFullDisk(ctx context.Context, l, previous *layer) error {
+func (v *Volume) countRetired() (n int) {
+	v.mu.RLock()
+	defer v.mu.RUnlock()
+	for _, l := range v.layers {
+		if l.isRetired.Load() {
+			n++
+		}
+	}
+	return n
+}
+
+func (v *Volume) mergeOnFullDisk(ctx context.Context, l, previous *layer, ranges []Range) error {
 	unneeded, _, err := splitByLayer(l, previous)
 	if err == nil {
 		err = v.freeBlocks(l, unneeded)
@@ -117,7 +229,7 @@ func (v *Volume) mergeOnFullDisk(ctx context.Context, l, previous *layer) error 
 	if err != nil {
 		return err
 	}
-	return v.merge(ctx, l, previous, minBatch)
+	return v.merge(ctx, l, previous, ranges, minBatch)
 }
 
 func (v *Volume) moveBlocks(from, to *layer, ranges []Range) error {
@@ -136,7 +248,7 @@ func (v *Volume) moveBlocks(from, to *layer, ranges []Range) error {
 	return v.store(to, blocks, ranges, lost)
 }
 
-// freeBlocks deallocates blocks of a pruned layer that the previous layer durably has.
+// freeBlocks deallocates blocks of a retired layer that the previous layer durably has.
 func (v *Volume) freeBlocks(l *layer, ranges []Range) error {
 	if len(ranges) == 0 {
 		return nil
@@ -167,13 +279,21 @@ func (v *Volume) waitForReads() {
 	defer v.reading.Unlock()
 }
 
+// listFilesAndChain omits the files of layers that were created after the last Retire.
+func (v *Volume) listFilesAndChain() (files []layerFile, layers []*layer, err error) {
+	v.mu.RLock()
+	last := v.retiredSeq
+	v.mu.RUnlock()
+	if layers, err = v.chain(); err != nil {
+		return nil, nil, err
+	}
+	files, err = listLayerFiles(v.dir)
+	return slices.DeleteFunc(files, func(f layerFile) bool { return f.seq > last }), layers, err
+}
+
 // removeUnlinkedFiles removes the files of layers that are not in the chain, each map first.
 func (v *Volume) removeUnlinkedFiles() error {
-	files, err := listLayerFiles(v.dir)
-	if err != nil {
-		return err
-	}
-	layers, err := v.chain()
+	files, layers, err := v.listFilesAndChain()
 	if err != nil {
 		return err
 	}

@@ -21,7 +21,7 @@ type Snapshot struct {
 var _ drivers.VolumeReader = (*Snapshot)(nil)
 
 // Snapshot returns the first size bytes of the volume as of the Cut that returned seq. The volume
-// must have had only zeros beyond them. Reads fail once the layer is pruned.
+// must have had only zeros beyond them. Reads fail once the layer is retired, unless it is redirected.
 func (v *Volume) Snapshot(seq uint64, size int64) (*Snapshot, error) {
 	layers, err := v.chain()
 	if err != nil {
@@ -29,6 +29,9 @@ func (v *Volume) Snapshot(seq uint64, size int64) (*Snapshot, error) {
 	}
 	at, ok := findLayer(layers, seq)
 	if !ok {
+		if l := v.findRedirected(seq); l != nil {
+			return &Snapshot{v, l, size}, nil
+		}
 		return nil, fmt.Errorf("layer %d: is missing from %s: %w", seq, v.dir, cairn.ErrCorrupt)
 	}
 	return &Snapshot{v, layers[at], size}, nil
@@ -87,7 +90,15 @@ func (s *Snapshot) DataRanges(r Range) ([]Range, error) {
 func (s *Snapshot) locate(r Range, visit func(*os.File, Range) error) error {
 	s.v.reading.RLock()
 	defer s.v.reading.RUnlock()
-	shared, err := s.visitLayers([]Range{r}, visit)
+	if s.layer.isRetired.Load() {
+		return s.withFullCopy(func(f *os.File) error {
+			if r.Len() <= 0 {
+				return nil
+			}
+			return visit(f, r)
+		})
+	}
+	shared, err := s.visitLayers(block.AppendRange(nil, r), visit)
 	if err != nil {
 		return err
 	}
@@ -99,7 +110,11 @@ func (s *Snapshot) locate(r Range, visit func(*os.File, Range) error) error {
 	if shared, err = s.visitLayers(shared, visit); err != nil || len(shared) == 0 {
 		return err
 	}
-	// A search for data takes everything beyond the end of the file for a hole.
+	return s.checkLiveSize()
+}
+
+// checkLiveSize detects a truncation, which a search for data would take for a hole.
+func (s *Snapshot) checkLiveSize() error {
 	live, err := newFile(s.v.live)
 	if err == nil && live.size < s.size {
 		return fmt.Errorf("%s: is truncated, and the snapshot shares its blocks: %w", live.Name(), cairn.ErrCorrupt)
@@ -149,11 +164,9 @@ func (l *layer) visitBlocks(ranges block.Ranges, visit func(*os.File, Range) err
 	return nil
 }
 
-// layers returns the snapshot's layer and all later ones. The caller must hold Volume.reading.
+// layers returns the snapshot's layer and all later ones. The caller must have held Volume.reading
+// since it found that the layer is not retired.
 func (s *Snapshot) layers() ([]*layer, error) {
-	if s.layer.isPruned {
-		return nil, fmt.Errorf("snapshot: was deleted: %w", cairn.ErrNotFound)
-	}
 	layers, err := s.v.chain()
 	at, _ := findLayer(layers, s.layer.seq)
 	return layers[at:], err
@@ -167,6 +180,9 @@ func (s *Snapshot) written(other *Snapshot) ([]Range, error) {
 	}
 	s.v.reading.RLock()
 	defer s.v.reading.RUnlock()
+	if s.layer.isRetired.Load() || other != nil && other.layer.isRetired.Load() {
+		return nil, errRetired
+	}
 	layers, err := s.layers()
 	if err != nil {
 		return nil, err
@@ -193,6 +209,22 @@ func (s *Snapshot) Exclusive() (int64, error) {
 	if err != nil || at == 0 {
 		return allocated, err
 	}
-	both, _, err := splitByLayer(s.layer, layers[at-1])
-	return min(allocated, block.Ranges(both).Total()), err
+	previous := layers[at-1]
+	key := [3]uint64{s.layer.bits.version.Load(), previous.seq, previous.bits.version.Load()}
+	known := s.layer.overlap.Load()
+	if known == nil || known.key != key {
+		both, _, err := splitByLayer(s.layer, previous)
+		if err != nil {
+			return 0, err
+		}
+		known = &overlap{key, block.Ranges(both).Total()}
+		s.layer.overlap.Store(known)
+	}
+	return min(allocated, known.bytes), nil
+}
+
+// overlap caches how much of a layer the previous one has too, until either changes.
+type overlap struct {
+	key   [3]uint64
+	bytes int64
 }

@@ -25,25 +25,6 @@ type borrowedFile struct{ File }
 
 func (borrowedFile) Close() error { return nil }
 
-// Candidates returns the sorted ranges outside of which two volumes are equal. It narrows them down
-// if a is a Snapshot, and b is another Snapshot or the Live reader of the same Volume.
-func Candidates(a, b drivers.VolumeReader) ([]Range, error) {
-	first, isSnapshot := a.(*Snapshot)
-	if isSnapshot {
-		switch second := b.(type) {
-		case *Snapshot:
-			if second.v == first.v {
-				return first.written(second)
-			}
-		case borrowedFile:
-			if second.File.File == first.v.live {
-				return first.written(nil)
-			}
-		}
-	}
-	return []Range{{End: max(a.Size(), b.Size())}}, nil
-}
-
 // Revert is a plan to make the live volume equal to a target.
 type Revert struct {
 	v           *Volume
@@ -68,12 +49,20 @@ func (v *Volume) PlanRevert(ctx context.Context, target drivers.VolumeReader) (*
 		return nil, err
 	}
 	r := &Revert{v: v, target: target}
-	if r.differences, err = Differences(ctx, target, live, candidates); err != nil {
+	// A reflink costs less than a comparison. Layers are still read, to find damage before the first change.
+	if v.HasReflinks && asLayered(target) == nil {
+		for _, c := range candidates {
+			r.differences = append(r.differences, Difference{Range: c})
+		}
+	} else if r.differences, err = Differences(ctx, target, live, candidates); err != nil {
 		return nil, err
 	}
 	for i := range r.differences {
 		d := &r.differences[i]
 		d.End = min(d.End, max(live.Size(), target.Size())) // The last block may be partial.
+		if v.HasReflinks {
+			continue
+		}
 		data, err := live.DataRanges(d.Range)
 		if err != nil {
 			return nil, err
@@ -93,14 +82,15 @@ func (v *Volume) PlanRevert(ctx context.Context, target drivers.VolumeReader) (*
 }
 
 // Reserve does all that needs space, without changing the volume's contents: it preserves the
-// blocks that will be overwritten, and allocates the holes that will be filled.
+// blocks that will be overwritten, and allocates the holes that will be filled. With reflinks, Apply
+// still needs space for metadata.
 func (r *Revert) Reserve(ctx context.Context) error {
 	if err := r.v.prepareRanges(ctx, forRevert, rangesOf(r.differences)); err != nil {
 		return err
 	}
 	return r.v.step("allocate blocks", func() error {
 		for _, d := range r.differences {
-			if d.IsZero {
+			if d.IsZero || r.v.HasReflinks {
 				continue
 			}
 			if err := blockfile.Fallocate(r.v.live, 0, d.Range); err != nil && !errors.Is(err, unix.EOPNOTSUPP) {
@@ -120,8 +110,19 @@ func (r *Revert) Apply(ctx context.Context, size int64) error {
 	if err := r.v.prepareRanges(ctx, forRevert, ranges); err != nil {
 		return err
 	}
+	restore := copyRanges
+	if r.v.HasReflinks {
+		restore = cloneRanges
+		live, err := r.v.Live()
+		if err == nil {
+			err = r.v.Truncate(max(size, live.Size()))
+		}
+		if err != nil {
+			return err
+		}
+	}
 	for _, group := range batches(ranges, maxBatch) {
-		if err := r.v.step("restore blocks", func() error { return copyRanges(ctx, r.v.live, r.target, group) }); err != nil {
+		if err := r.v.step("restore blocks", func() error { return restore(ctx, r.v.live, r.target, group) }); err != nil {
 			return err
 		}
 	}
