@@ -104,22 +104,27 @@ func TestLabISCSIRetype(t *testing.T) {
 	}
 }
 
-func newSyncLAN(t *testing.T) *lan {
-	s := &lan{operator: &operator{T: t}, servers: serverCount, startedAt: time.Now(), timeoutScale: defaultTimeoutScale}
+func createSyncZpool(t *testing.T, name string) {
 	// ZFS's threads have the lowest priority by default, and would starve on the busy CPU.
 	writeFile(t, "/sys/module/spl/parameters/spl_taskq_thread_priority", "0")
 	zfsDisk := strings.TrimSpace(runCommand(t, "losetup", "-f", "--show", labdisk.New(t, 512<<20)))
-	runCommand(t, "zpool", "create", "-m", "/labn1", "labn1", zfsDisk)
-	t.Cleanup(func() { runCommand(t, "sh", "-c", "zpool destroy -f labn1; losetup -d "+zfsDisk) })
+	runCommand(t, "zpool", "create", "-m", "/"+name, name, zfsDisk)
+	t.Cleanup(func() { runCommand(t, "sh", "-c", "zpool destroy -f "+name+"; losetup -d "+zfsDisk) })
+}
+
+// enterNetworkOnly lets a server reach the NBD driver through the network namespace of the guest's init.
+func enterNetworkOnly(node *netlab.Node) []string {
+	return []string{"nsenter", "--net=" + node.NetworkNamespace(), "cairn"}
+}
+
+func newSyncLAN(t *testing.T) *lan {
+	s := &lan{operator: &operator{T: t}, servers: serverCount, startedAt: time.Now(), timeoutScale: defaultTimeoutScale}
+	createSyncZpool(t, "labn1")
 	disk := createLVMPools(t)
 	runCommand(t, "modprobe", "-a", "nbd", "target_core_iblock")
 	startInitiator(t)
 	s.createNetwork()
-	// The servers reach the NBD driver through the network namespace of the guest's init.
-	enter := func(node *netlab.Node) []string {
-		return []string{"nsenter", "--net=" + node.NetworkNamespace(), "cairn"}
-	}
-	s.startServers(enter, func(server *local.Server) string {
+	s.startServers(enterNetworkOnly, func(server *local.Server) string {
 		return map[string]string{
 			"n1": "driver = \"zfs\"\n[pool.zfs]\ndataset = \"labn1\"\n[iscsi]\nserver = \"tgt\"\n",
 			"n2": fmt.Sprintf("driver = \"lvm\"\n[pool.lvm]\nvolume_group = \"labvg\"\nthin_pool = \"volumes\"\ndisks = [%q]\n[iscsi]\nserver = \"lio\"\n", disk),

@@ -71,6 +71,7 @@ type Pool struct {
 	calls                  calls.Calls
 	claims                 calls.Claims
 	syncs                  syncCounter
+	thinMountpoint         string
 }
 
 var (
@@ -148,6 +149,10 @@ func checkNameComponent(name string) error {
 // Calls returns the pool's call tracker.
 func (p *Pool) Calls() *calls.Calls { return &p.calls }
 
+// ThinMountpoint returns a directory for which statfs reports the space that replicas have left. It
+// returns "" if the pool is thick, or if its dataset was not mounted when it was opened.
+func (p *Pool) ThinMountpoint() string { return p.thinMountpoint }
+
 // Close waits for running calls to finish.
 func (p *Pool) Close() error {
 	p.calls.Wait()
@@ -188,6 +193,9 @@ func (o *op) openPool(mustExist bool) error {
 	if parent["type"] != "filesystem" || !path.IsAbs(parent["mountpoint"]) {
 		return fmt.Errorf("is a %s with mountpoint %s; replicas need a file system with a mountpoint above them: %w",
 			parent["type"], parent["mountpoint"], cairn.ErrPrecondition)
+	}
+	if parent["mounted"] == "yes" && !o.thick {
+		o.thinMountpoint = parent["mountpoint"]
 	}
 	o.releaseStaleHolds(rows)
 	o.cleanUpAllSiblingDatasets(rows[1:])

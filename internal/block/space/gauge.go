@@ -34,6 +34,7 @@ type Gauge struct {
 	endedAt  time.Time     // of the last attempt
 	validAt  time.Time     // of the last success
 	isFailed bool
+	err      error // why the pool counts as unlimited
 }
 
 // NewGauge returns a gauge that calls measure in the background, one call at a time.
@@ -43,6 +44,13 @@ func NewGauge(measure func(context.Context) (Free, error), logger *slog.Logger) 
 
 // Refresh starts a measurement, unless the last one is recent.
 func (g *Gauge) Refresh() { g.estimate(maxAge) }
+
+// Err returns the last failure while the pool counts as unlimited for lack of a measurement.
+func (g *Gauge) Err() error {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.err
+}
 
 // estimate starts a measurement if one is due. If the result is outdated, it also returns a channel
 // to wait for.
@@ -75,10 +83,12 @@ func (g *Gauge) update(awaited chan struct{}, included int64) {
 	g.awaited, g.endedAt, g.isFailed = nil, time.Now(), err != nil
 	switch {
 	case err == nil:
-		g.free, g.written, g.validAt = free, g.written-included, g.endedAt
-	case time.Since(g.validAt) >= expiry && g.free != Unlimited():
-		g.logger.Warn("pool: cannot measure its free space, so writes may use up its reserve", "error", err)
-		g.free = Unlimited()
+		g.free, g.written, g.validAt, g.err = free, g.written-included, g.endedAt, nil
+	case time.Since(g.validAt) >= expiry:
+		if g.err == nil {
+			g.logger.Warn("pool: cannot measure its free space, so writes may use up its reserve", "error", err)
+		}
+		g.free, g.err = Unlimited(), err
 	}
 }
 

@@ -20,6 +20,8 @@ const (
 	minPart, maxPart = 256 << 10, 32 << 20
 	// The first estimates for a write may only have counted overwrites as new data.
 	uncertainAttempts = 3
+	// maxFileWrite is Samba's largest write. One that fails may leave that much space unused.
+	maxFileWrite = 8 << 20
 )
 
 // Primary is what exporters use of mirror.Primary.
@@ -35,12 +37,14 @@ type Primary interface {
 type Store interface {
 	Extents(ctx context.Context, r drivers.Range) ([]drivers.Range, error)
 	IsPrepared(offset, length int64) bool
+	FindsHoles() bool
 }
 
 // Volume is what a Limiter knows from the replicated state.
 type Volume struct {
 	Pools
-	// SharesBlocks is set if overwriting may need space, because of snapshots or a clone's source.
+	// SharesBlocks is set if overwriting may need space, because of snapshots or a clone's source, or
+	// because the store reports its holes as data.
 	SharesBlocks bool
 	// HasFileSystem is set for a share. Its file system rejects new data itself, so all of its writes
 	// may use the reserve.
@@ -86,7 +90,7 @@ func (l *Limiter) SetVolume(v Volume) { l.volume.Store(&v) }
 // Available returns how much new data a file system on the volume may accept.
 func (l *Limiter) Available() int64 {
 	free := l.volume.Load().Free()
-	if free.IsFull() {
+	if free.ForData < maxFileWrite+workingSpace {
 		l.onFull()
 	}
 	return max(0, free.ForData)
@@ -98,6 +102,17 @@ func (l *Limiter) BeginMount() (end func()) {
 	l.mounts.Add(1)
 	return func() { l.mounts.Add(-1) }
 }
+
+// CopiesOnTrim reports whether the primary's pool may have to copy a range for a snapshot.
+func (l *Limiter) CopiesOnTrim(r drivers.Range) bool { return !l.store.IsPrepared(r.Start, r.Len()) }
+
+// StoredExtents returns the parts of a range that may use space in the primary's pool.
+func (l *Limiter) StoredExtents(ctx context.Context, r drivers.Range) ([]drivers.Range, error) {
+	return l.store.Extents(ctx, r)
+}
+
+// FindsHoles reports whether StoredExtents is known to omit holes.
+func (l *Limiter) FindsHoles() bool { return l.store.FindsHoles() }
 
 // WaitsForSpace reports whether a write is held back.
 func (l *Limiter) WaitsForSpace() bool { return l.waiting.Load() > 0 }
@@ -175,7 +190,8 @@ func (l *Limiter) Zero(ctx context.Context, r drivers.Range, mayPunch bool) erro
 func (l *Limiter) trim(ctx context.Context, r drivers.Range) error {
 	v := l.volume.Load()
 	if !l.mayBeShared(v, r) || v.Free().ForData >= r.Len() {
-		return l.Primary.Zero(ctx, r, true)
+		// The primary would split the range within chunks of thin LVM, which then stay allocated.
+		return forParts(r, maxPart, func(part drivers.Range) error { return l.Primary.Zero(ctx, part, true) })
 	}
 	return forParts(r, min(max(v.Free().ForDeleting/4/minPart, 1)*minPart, maxPart), func(part drivers.Range) error {
 		select {

@@ -118,6 +118,22 @@ func TestOnlyWritesThatDoNotFitWait(t *testing.T) {
 	}
 }
 
+func TestShareIsFullOnceLargeWritesFail(t *testing.T) {
+	for name, c := range map[string]struct {
+		free   int64
+		isFull bool
+	}{
+		"only small files fit": {4 << 20, true},
+		"any write fits":       {9 << 20, false},
+	} {
+		runLimiter(t, name, Volume{HasFileSystem: true}, Free{ForData: c.free}, func(t *testing.T, f *fixture) {
+			if got := f.Available(); got != c.free || f.isFull.Load() != c.isFull {
+				t.Errorf("%d bytes are available, is full: %t; want %+v", got, f.isFull.Load(), c)
+			}
+		})
+	}
+}
+
 func TestWaitingWriteKeepsItsOrder(t *testing.T) {
 	const shared = hole - blockSize
 	for name, later := range map[string]func(*fixture) (want byte){

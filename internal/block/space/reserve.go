@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/internal/block/blockfile"
 )
 
 const (
@@ -47,6 +48,7 @@ func Unlimited() Free { return Free{math.MaxInt64 / 2, math.MaxInt64 / 2} }
 // exists while the reserve has users. It is safe for concurrent use.
 type Reserve struct {
 	dir      string
+	zfsTotal int64 // 0 unless the pool is a dataset
 	releases atomic.Uint64
 
 	lock       chan struct{} // guards the remaining fields
@@ -57,6 +59,14 @@ type Reserve struct {
 
 // NewReserve returns the reserve of the pool in dir. It does no I/O.
 func NewReserve(dir string) *Reserve { return &Reserve{dir: dir, lock: make(chan struct{}, 1)} }
+
+// NewZFSReserve is like NewReserve for the parent of a pool's datasets, whose statfs omits their size.
+// It has no ballast, because ZFS cannot preallocate, and has a reserve of its own for deletions.
+func NewZFSReserve(mountpoint string, total int64) *Reserve {
+	r := NewReserve(mountpoint)
+	r.zfsTotal = total
+	return r
+}
 
 // withLock lets a disk that hangs occupy only one thread.
 func (r *Reserve) withLock(ctx context.Context, do func() error) error {
@@ -100,7 +110,8 @@ func (r *Reserve) Measure(ctx context.Context) (free Free, err error) {
 		ballast, usable := min(reserve/2, maxBallast), u.available+u.ballast
 		// The last part is for metadata, and for writes that were admitted before the pool filled up.
 		free = Free{ForData: usable - reserve, ForDeleting: usable - ballast/2}
-		if size := wholeSteps(min(ballast, usable-workingSpace)); size > u.ballast && r.users > 0 && time.Since(r.releasedAt) > refillDelay {
+		canRefill := r.zfsTotal == 0 && r.users > 0 && time.Since(r.releasedAt) > refillDelay
+		if size := wholeSteps(min(ballast, usable-workingSpace)); size > u.ballast && canRefill {
 			// Not all file systems can do this, and the pool's probe reports a disk that fails.
 			_ = r.allocate(u.ballast, size)
 		}
@@ -117,6 +128,12 @@ func (r *Reserve) readUsage() (usage, error) {
 		return usage{}, fmt.Errorf("statfs: %w", err)
 	}
 	blocks := int64(system.Bavail)
+	if r.zfsTotal > 0 {
+		if system.Type != blockfile.ZFSMagic {
+			return usage{}, fmt.Errorf("the pool's dataset is not mounted: %w", cairn.ErrUnavailable)
+		}
+		return usage{total: r.zfsTotal, available: blocks * system.Frsize}, nil
+	}
 	if system.Type == unix.EXT4_SUPER_MAGIC && os.Geteuid() == 0 {
 		// Root may use the reserved blocks, except for 2 % of the device, up to 4096 blocks.
 		blocks = max(blocks, int64(system.Bfree)-min(int64(system.Blocks)/45, 4096))
