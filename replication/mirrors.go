@@ -23,6 +23,7 @@ func (s *Server) GetMirrorStates(ctx context.Context, request *peerv1.GetMirrorS
 		for _, m := range s.config.Mirrors(cairn.ReplicaID(primary)) {
 			state := &peerv1.MirrorState{
 				Replica: string(m.Replica), Member: m.IsMember, CatchingUp: m.IsCatchingUp, LatencyNs: int64(m.Latency), Compared: m.Compared, Total: m.Total,
+				RemainingMs: m.Remaining.Milliseconds(), Queued: m.IsQueued,
 			}
 			if m.Err != nil {
 				state.Error = strings.ToValidUTF8(m.Err.Error(), "?") // Protobuf rejects other strings.

@@ -20,12 +20,12 @@ func TestMirrorStatesSurviveGRPC(t *testing.T) {
 	must(t, err)
 	local := map[cairn.ReplicaID][]mirror.MirrorStatus{"primary": {
 		{Replica: "a", IsMember: true, Latency: time.Millisecond},
-		{Replica: "b", IsCatchingUp: true, Compared: 1, Total: 2, Err: errors.New("disk \xff")},
+		{Replica: "b", IsCatchingUp: true, Compared: 1, Total: 2, Remaining: time.Second, IsQueued: true, Err: errors.New("disk \xff")},
 	}}
 	h := l.startServerOn(listener, "n2", fakeSource{}, ServerConfig{Mirrors: func(id cairn.ReplicaID) []mirror.MirrorStatus { return local[id] }})
 	got, err := l.newClient("n1", "n2", h).MirrorStates(t.Context(), "n2", []cairn.ReplicaID{"other", "primary"})
 	must(t, err)
-	want := []*peerv1.MirrorState{{Replica: "a", Member: true, LatencyNs: 1e6}, {Replica: "b", CatchingUp: true, Compared: 1, Total: 2, Error: "disk ?"}}
+	want := []*peerv1.MirrorState{{Replica: "a", Member: true, LatencyNs: 1e6}, {Replica: "b", CatchingUp: true, Compared: 1, Total: 2, RemainingMs: 1000, Queued: true, Error: "disk ?"}}
 	if !proto.Equal(&peerv1.GetMirrorStatesResponse{States: got}, &peerv1.GetMirrorStatesResponse{States: want}) {
 		t.Errorf("MirrorStates() = %v, want %v", got, want)
 	}

@@ -44,6 +44,9 @@ func (t *table) limitDirtyPages(ctx context.Context) error {
 
 // writePages writes both copies of those pages that are dirty. It does not sync them.
 func (t *table) writePages(ctx context.Context, indexes []int64) error {
+	if err := t.recordLayout(ctx); err != nil {
+		return err
+	}
 	if err := t.recordGuesses(ctx); err != nil {
 		return err
 	}
@@ -68,7 +71,7 @@ func (t *table) writePages(ctx context.Context, indexes []int64) error {
 		data := encoded[:run.Len()/t.pageSpan*pageSize]
 		encoded = encoded[len(data):]
 		for i := range copies {
-			writes.Go(func() error { return t.writer.Write(ctx, data, pageOffset(run.Start/t.pageSpan, i)) })
+			writes.Go(func() error { return t.writer.Write(ctx, data, t.currentLayout().pageOffset(run.Start/t.pageSpan, i)) })
 		}
 	}
 	if err := writes.Wait(); err != nil {
@@ -150,16 +153,30 @@ func (d *Device) Checkpoint(ctx context.Context, syncData func() error) (uint64,
 	if isClosed {
 		return 0, fs.ErrClosed
 	}
-	if err := syncData(); err != nil {
-		return 0, err
-	}
-	if err := t.storePages(ctx, dirty, failedSyncs); err != nil {
+	var err error
+	if next.changesHead, err = t.storeChanges(ctx, func() error {
+		if err := syncData(); err != nil {
+			return err
+		}
+		return t.storePages(ctx, dirty, failedSyncs)
+	}); err != nil {
 		return 0, err
 	}
 	if err := t.updateRecord(ctx, func(r *record) { *r = next }); err != nil {
 		return 0, err
 	}
 	return next.checkpoint, nil
+}
+
+// DirtyPages returns the number of pages of sums that a checkpoint would write.
+func (d *Device) DirtyPages() int {
+	t := d.table.Load()
+	if t == nil {
+		return 0
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return len(t.dirty)
 }
 
 // recordGuesses stores that guessed sums are uncertain, before a page can take them to the disk.

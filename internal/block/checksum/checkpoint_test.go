@@ -19,7 +19,7 @@ func TestZerosAreWrittenAgainAfterFailedSync(t *testing.T) {
 	// A pool that compresses shows the zeros as a hole, although its disk has the old sums.
 	onDisk := f.file.durable
 	for i := range copies {
-		f.must(f.file.Zero(t.Context(), span(pageOffset(0, i), pageSize), true))
+		f.must(f.file.Zero(t.Context(), span(withoutChanges.pageOffset(0, i), pageSize), true))
 	}
 	f.must(errors.Join(f.Confirm(t.Context(), first, nil), f.checkpoint()))
 	maps.Copy(onDisk, f.file.durable)

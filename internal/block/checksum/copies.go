@@ -30,7 +30,7 @@ func (t *table) readPage(ctx context.Context, index int64, uncertain block.Range
 	var isPattern [copies]bool // whether a copy repeats a word, other than that of a lost range
 	buf := make([]byte, pageSize)
 	for i := range copies {
-		if err = t.file.Read(ctx, buf, pageOffset(index, i)); err == nil {
+		if err = t.file.Read(ctx, buf, t.currentLayout().pageOffset(index, i)); err == nil {
 			found = append(found, ParseSums(buf[:t.pageSpan/BlockSize*SumSize]))
 			isPattern[i] = ParseSums(buf[:SumSize])[0] != None|Lost && bytes.Equal(buf[8:], buf[:pageSize-8])
 		}

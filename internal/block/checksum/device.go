@@ -27,6 +27,7 @@ func New(cfg Config, data block.Device) *Device {
 }
 
 // Load starts to use existing sums, which must not predate a checkpoint. No change may have run.
+// The caller must then extend the file to the device's FileSize.
 func (d *Device) Load(ctx context.Context, file block.Device, checkpoint uint64) error {
 	// An earlier process may have changed the mark of a lost block without syncing it.
 	if err := file.Flush(ctx); err != nil {
@@ -60,8 +61,9 @@ func (d *Device) Create(ctx context.Context, file block.Device, written func() [
 	return nil
 }
 
-// Distrust makes the sums of some ranges uncertain.
+// Distrust makes the sums of some ranges uncertain, because their data may have changed.
 func (d *Device) Distrust(ranges ...drivers.Range) {
+	d.Changes().Add(ranges...)
 	if t := d.table.Load(); t != nil {
 		t.mu.Lock()
 		defer t.mu.Unlock()
@@ -93,6 +95,11 @@ func (d *Device) change(ctx context.Context, r drivers.Range, p []byte, apply fu
 	t := d.table.Load()
 	if t == nil || r.Len() == 0 {
 		return apply()
+	}
+	if p == nil {
+		d.Changes().AddTrim(r)
+	} else {
+		d.Changes().Add(r)
 	}
 	inner, edges := d.Split(r)
 	dataOf := func(part drivers.Range) []byte {
@@ -171,6 +178,7 @@ func appendSumsOf(sums []Sum, p []byte) []Sum {
 // Write, damaged blocks stay damaged.
 func (d *Device) Repair(ctx context.Context, p []byte, offset int64) error {
 	p = p[:min(int64(len(p)), d.Size()-offset)]
+	d.Changes().Add(span(offset, len(p)))
 	write := func() error { return d.device.Write(ctx, p, offset) }
 	if err := d.overwrite(ctx, span(offset, len(p)), write); err != nil || !d.HasSums() {
 		return err

@@ -159,29 +159,29 @@ func TestStateAfterFault(t *testing.T) {
 		"other data":            {func(f *fixture) { f.put(f.disk, 9, 0) }, Damaged},
 		"a hole":                {func(f *fixture) { clear(f.disk.cached) }, Damaged},
 		"a bad sector":          {func(f *fixture) { f.disk.unreadable = block.Ranges{first} }, Unreadable},
-		"first sums zeroed":     {func(f *fixture) { f.put(f.file, 0, pageOffset(0, 0)) }, Verified},
-		"second sums replaced":  {func(f *fixture) { f.put(f.file, 0xee, pageOffset(0, 1)) }, Verified},
-		"second sums all ones":  {func(f *fixture) { f.put(f.file, 0xff, pageOffset(0, 1)) }, Unknown},
-		"first sums unreadable": {func(f *fixture) { f.file.unreadable = block.Ranges{span(pageOffset(0, 0), 1)} }, Verified},
+		"first sums zeroed":     {func(f *fixture) { f.put(f.file, 0, withoutChanges.pageOffset(0, 0)) }, Verified},
+		"second sums replaced":  {func(f *fixture) { f.put(f.file, 0xee, withoutChanges.pageOffset(0, 1)) }, Verified},
+		"second sums all ones":  {func(f *fixture) { f.put(f.file, 0xff, withoutChanges.pageOffset(0, 1)) }, Unknown},
+		"first sums unreadable": {func(f *fixture) { f.file.unreadable = block.Ranges{span(withoutChanges.pageOffset(0, 0), 1)} }, Verified},
 		"all sums unreadable":   {func(f *fixture) { f.file.unreadable = block.Ranges{span(pagesOffset, copies*stripeSize)} }, Unknown},
-		"other sums and data":   {func(f *fixture) { f.put(f.file, 7, pageOffset(0, 0)); f.put(f.disk, 9, 0) }, Damaged},
+		"other sums and data":   {func(f *fixture) { f.put(f.file, 7, withoutChanges.pageOffset(0, 0)); f.put(f.disk, 9, 0) }, Damaged},
 		"first record replaced": {func(f *fixture) { f.put(f.file, 7, 0); f.must(f.reopen()) }, Verified},
 		"a crash":               {func(f *fixture) { f.Distrust(first) }, Plausible},
 		"a write after a crash": {func(f *fixture) { f.Distrust(first); f.put(f, 2, 0) }, Verified},
 		"a torn write":          {func(f *fixture) { f.disk.writeErr = syscall.EIO; _ = f.Write(f.Context(), filled(2), 0) }, Unknown},
 		"other sums, loaded during a read error": {func(f *fixture) {
-			f.put(f.file, 0x7f, pageOffset(0, 0))
+			f.put(f.file, 0x7f, withoutChanges.pageOffset(0, 0))
 			f.disk.unreadable = block.Ranges{first}
 			f.stateAt(0)
 			f.disk.unreadable = nil
 		}, Unknown},
 		"other sums, a write, and a failed sync of the sums": {func(f *fixture) {
-			f.put(f.file, 0, pageOffset(0, 0))
+			f.put(f.file, 0, withoutChanges.pageOffset(0, 0))
 			f.file.syncErr = syscall.EIO
 			f.put(f, 2, 0)
 		}, Verified},
 		"other sums, loaded during a write that fails": {func(f *fixture) {
-			f.put(f.file, 0, pageOffset(0, 0))
+			f.put(f.file, 0, withoutChanges.pageOffset(0, 0))
 			_ = f.change(f.Context(), first, filled(2), func() error {
 				f.put(f.disk, 2, 0)
 				clear(f.table.Load().dirty) // The page has left the cache.

@@ -5,12 +5,14 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/cespare/xxhash/v2"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/internal/block"
+	"github.com/cairn-storage/cairn/internal/block/changes"
 )
 
 // The file has two copies of the record, and then two copies of each stripe of pages.
@@ -26,18 +28,51 @@ const (
 	stripeSpan  = stripePages * pageSpan
 )
 
+// A layout is the number of stripes that a file had when its record of changes began. The record's
+// pages for those follow them all, and each later stripe is followed by its own. So no page ever moves.
+type layout int64
+
+const (
+	withoutChanges layout = 0
+	changesSize           = changes.PagesPer256MiB * changes.PageSize // for each stripe
+)
+
+func stripeCount(volumeSize int64) int64 { return (volumeSize + stripeSpan - 1) / stripeSpan }
+
 // FileSize returns the number of bytes that the sums of a volume need.
-func FileSize(volumeSize int64) int64 {
-	return pagesOffset + (volumeSize+stripeSpan-1)/stripeSpan*copies*stripeSize
+func FileSize(volumeSize int64) int64 { return withoutChanges.fileSize(volumeSize) }
+
+// FileSizeWithChanges is FileSize with a record of changes.
+func FileSizeWithChanges(volumeSize int64) int64 { return layout(1).fileSize(volumeSize) }
+
+func (l layout) fileSize(volumeSize int64) int64 {
+	return l.stripeOffset(max(int64(l), stripeCount(volumeSize)))
 }
 
-func pageOffset(index int64, nth int) int64 {
-	return pagesOffset + (index/stripePages*copies+int64(nth))*stripeSize + index%stripePages*pageSize
+func (l layout) stripeOffset(stripe int64) int64 {
+	if l == withoutChanges || stripe < int64(l) {
+		return pagesOffset + stripe*copies*stripeSize
+	}
+	return pagesOffset + stripe*(copies*stripeSize+changesSize)
 }
 
-func pageAt(fileOffset int64) int64 {
-	at := fileOffset - pagesOffset
-	return at/(copies*stripeSize)*stripePages + at%stripeSize/pageSize
+func (l layout) pageOffset(index int64, nth int) int64 {
+	return l.stripeOffset(index/stripePages) + int64(nth)*stripeSize + index%stripePages*pageSize
+}
+
+func (l layout) changePageOffset(index int64) int64 {
+	stripesBefore := max(int64(l), index/changes.PagesPer256MiB+1)
+	return pagesOffset + stripesBefore*copies*stripeSize + index*changes.PageSize
+}
+
+// pageAt returns the index of the sums at an offset of the file, if it has sums.
+func (l layout) pageAt(fileOffset int64) (index int64, ok bool) {
+	stripe := (fileOffset - pagesOffset) / (copies * stripeSize)
+	if l != withoutChanges && stripe >= int64(l) {
+		stripe = max(int64(l), (fileOffset-pagesOffset)/(copies*stripeSize+changesSize))
+	}
+	at := fileOffset - l.stripeOffset(stripe)
+	return stripe*stripePages + at%stripeSize/pageSize, at >= 0 && at < copies*stripeSize
 }
 
 // record describes the sums as of a checkpoint.
@@ -47,7 +82,12 @@ type record struct {
 	isBuilding bool
 	uncertain  block.Ranges
 	// label identifies the snapshot that follows the checkpoint, or is 0.
-	label uint32
+	label  uint32
+	layout layout
+	// changesHead is empty until a checkpoint has stored the record of changes.
+	changesHead []byte
+	// isLayoutUnsynced is set while a copy on the disk may have another layout. It is not stored.
+	isLayoutUnsynced bool
 }
 
 func labelOf(id cairn.SnapshotID) uint32 {
@@ -58,11 +98,14 @@ func labelOf(id cairn.SnapshotID) uint32 {
 }
 
 // An encoded record has a hash of the rest, the checkpoint, flags, the number of ranges, and these.
+// With flagChanges, the layout, the size of the head of the changes, and that head follow.
 const (
-	recordHeadSize = 24
-	flagBuilding   = 1
-	labelShift     = 4 // The label shares a number with the flags.
-	maxRanges      = (recordSize - recordHeadSize) / block.RangeSize
+	recordHeadSize  = 24
+	flagBuilding    = 1
+	flagChanges     = 2
+	changesHeadSize = 8
+	labelShift      = 4 // The label shares a number with the flags.
+	maxRanges       = (recordSize - recordHeadSize - changesHeadSize - changes.MaxHeadSize) / block.RangeSize
 )
 
 func (r record) encode() []byte {
@@ -80,6 +123,11 @@ func (r record) encode() []byte {
 	if r.isBuilding {
 		flags |= flagBuilding
 	}
+	if r.layout != withoutChanges {
+		flags |= flagChanges
+		b = binary.BigEndian.AppendUint32(b, uint32(r.layout))
+		b = append(binary.BigEndian.AppendUint32(b, uint32(len(r.changesHead))), r.changesHead...)
+	}
 	binary.BigEndian.PutUint32(b[16:], flags)
 	binary.BigEndian.PutUint32(b[20:], uint32(len(r.uncertain)))
 	binary.BigEndian.PutUint64(b, xxhash.Sum64(b[8:]))
@@ -88,15 +136,23 @@ func (r record) encode() []byte {
 
 // decodeRecord returns the zero record if b is damaged.
 func decodeRecord(b []byte) record {
-	end := recordHeadSize + int64(binary.BigEndian.Uint32(b[20:]))*block.RangeSize
+	flags := binary.BigEndian.Uint32(b[16:])
+	rangesEnd := recordHeadSize + int64(binary.BigEndian.Uint32(b[20:]))*block.RangeSize
+	end := rangesEnd
+	if flags&flagChanges != 0 && end+changesHeadSize <= recordSize {
+		end += changesHeadSize + int64(binary.BigEndian.Uint32(b[end+4:]))
+	}
 	if end > recordSize || binary.BigEndian.Uint64(b) != xxhash.Sum64(b[8:end]) {
 		return record{}
 	}
-	flags := binary.BigEndian.Uint32(b[16:])
-	return record{
+	r := record{
 		checkpoint: binary.BigEndian.Uint64(b[8:]), isBuilding: flags&flagBuilding != 0, label: flags >> labelShift,
-		uncertain: block.DecodeRanges(b[recordHeadSize:end]),
+		uncertain: block.DecodeRanges(b[recordHeadSize:rangesEnd]),
 	}
+	if end > rangesEnd {
+		r.layout, r.changesHead = layout(binary.BigEndian.Uint32(b[rangesEnd:])), slices.Clone(b[rangesEnd+changesHeadSize:end])
+	}
+	return r
 }
 
 // ErrUnusable means that a file has no sums that describe the volume.
@@ -105,13 +161,15 @@ var ErrUnusable = fmt.Errorf("the checksums are missing, damaged or outdated: %w
 // readRecord returns the newest copy of the record, which must not predate a checkpoint.
 func readRecord(ctx context.Context, file block.Reader, minCheckpoint uint64) (newest record, failure error) {
 	b := make([]byte, recordSize)
-	for i := range int64(copies) {
-		if err := file.Read(ctx, b, i*recordSize); err != nil {
+	var found [copies]record
+	for i := range found {
+		if err := file.Read(ctx, b, int64(i)*recordSize); err != nil {
 			failure = errors.Join(failure, err)
-		} else if r := decodeRecord(b); r.checkpoint > newest.checkpoint {
-			newest = r
+		} else if found[i] = decodeRecord(b); found[i].checkpoint > newest.checkpoint {
+			newest = found[i]
 		}
 	}
+	newest.isLayoutUnsynced = failure != nil || found[0].layout != found[1].layout
 	switch {
 	case newest.checkpoint >= minCheckpoint:
 		return newest, nil

@@ -67,13 +67,13 @@ func TestOldDataOfLostBlockIsNeverAccepted(t *testing.T) {
 		}, Block{Plausible, newer, None}},
 		"a repair that has reached one copy, a write, and a crash": {func(f *fixture) {
 			f.put(f.disk, 1, 0)
-			f.must(f.file.Write(f.Context(), AppendSums(filled(0)[:0], wanted)[:pageSize], pageOffset(0, 0)))
+			f.must(f.file.Write(f.Context(), AppendSums(filled(0)[:0], wanted)[:pageSize], withoutChanges.pageOffset(0, 0)))
 			f.must(f.reopen())
 			f.put(f, 2, 0)
 			f.crash()
 		}, Block{Plausible, newer, None}},
-		"first sums erased":   {func(f *fixture) { f.put(f.file, 0, pageOffset(0, 0)) }, Block{Damaged, 0, None}},
-		"second sums erased":  {func(f *fixture) { f.put(f.file, 0, pageOffset(0, 1)) }, Block{Damaged, 0, None}},
+		"first sums erased":   {func(f *fixture) { f.put(f.file, 0, withoutChanges.pageOffset(0, 0)) }, Block{Damaged, 0, None}},
+		"second sums erased":  {func(f *fixture) { f.put(f.file, 0, withoutChanges.pageOffset(0, 1)) }, Block{Damaged, 0, None}},
 		"all sums unreadable": {func(f *fixture) { f.file.unreadable = block.Ranges{span(pagesOffset, copies*stripeSize)} }, Block{Unknown, 0, None}},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -93,7 +93,7 @@ func TestRandomCopyOfSumsMarksNoBlock(t *testing.T) {
 			f, noise := newFixture(t, pageSpan, 2), filled(0)
 			f.put(f, 1, 0)
 			_, err := rand.NewChaCha8([32]byte{}).Read(noise)
-			f.must(errors.Join(err, f.checkpoint(), f.reopen(), f.file.Write(t.Context(), noise, pageOffset(0, 0))))
+			f.must(errors.Join(err, f.checkpoint(), f.reopen(), f.file.Write(t.Context(), noise, withoutChanges.pageOffset(0, 0))))
 			f.Distrust(uncertain...)
 			f.must(f.Read(t.Context(), make([]byte, pageSpan), 0))
 		})

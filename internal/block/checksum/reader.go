@@ -11,6 +11,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/internal/block"
+	"github.com/cairn-storage/cairn/internal/block/changes"
 )
 
 // Config configures the layer. Cache and Logger are required.
@@ -23,6 +24,7 @@ type Config struct {
 	// SumsPerPage, if not 0, leaves the rest of each page unused. It is for simulations of small
 	// volumes, whose pages must fit one stripe.
 	SumsPerPage int
+	ChangeShape changes.Shape
 }
 
 // Reader verifies what it reads from the layer below. Without sums, it verifies nothing. A block
@@ -46,10 +48,23 @@ func (r *Reader) load(ctx context.Context, file block.Reader, writer block.Devic
 		return ErrUnusable
 	}
 	found, err := readRecord(ctx, file, minCheckpoint)
-	if err == nil {
-		r.table.Store(newTable(r.cfg, r.data, file, writer, found))
+	if err != nil {
+		return err
 	}
-	return err
+	if writer == nil && file.Size() < found.layout.fileSize(r.Size()) {
+		return ErrUnusable
+	}
+	t := newTable(r.cfg, r.data, file, writer, found)
+	if len(found.changesHead) > 0 {
+		record, err := changes.Open(t.changesConfig(r.cfg), found.changesHead)
+		if err != nil {
+			t.cache.remove(t)
+			return err
+		}
+		t.changes.Store(record)
+	}
+	r.table.Store(t)
+	return nil
 }
 
 // IsMislabeled reports whether the sums of a snapshot name another one, or none. Damage to the pool's
@@ -157,10 +172,14 @@ func (r *Reader) Inspect(ctx context.Context, p []byte, offset int64) ([]Block, 
 	}
 	actual := slices.Repeat([]Sum{None}, len(p)/BlockSize)
 	for i := range actual {
-		if data := p[i*BlockSize:][:BlockSize]; ReadPadded(ctx, r.data, data, offset+int64(i)*BlockSize) == nil {
+		data := p[i*BlockSize:][:BlockSize]
+		switch err := ReadPadded(ctx, r.data, data, offset+int64(i)*BlockSize); {
+		case err == nil:
 			actual[i] = Of(data)
-		} else if ctx.Err() != nil {
+		case ctx.Err() != nil:
 			return nil, ctx.Err()
+		case errors.Is(err, cairn.ErrNotFound): // A deleted snapshot is not damaged.
+			return nil, err
 		}
 	}
 	return r.compare(ctx, actual, offset)

@@ -9,10 +9,12 @@ import (
 	"log/slog"
 	"math"
 	"sync"
+	"sync/atomic"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/internal/block"
+	"github.com/cairn-storage/cairn/internal/block/changes"
 )
 
 // table caches the pages of a file of sums.
@@ -22,6 +24,7 @@ type table struct {
 	cache      *Cache
 	logger     *slog.Logger
 	pageSpan   int64
+	changes    atomic.Pointer[changes.Record] // nil while there is none
 	// These semaphores are held while pages are written, while the file is synced, and while the record
 	// is replaced.
 	writing, syncing, recording chan struct{}
@@ -323,12 +326,15 @@ func (t *table) usedPages(ctx context.Context, r drivers.Range) (block.Ranges, e
 	if used = used.Within(r); used.Total() == r.Len() {
 		return used, nil
 	}
-	stored, err := t.file.Extents(ctx, drivers.Range{Start: pageOffset(first, 0), End: pageOffset(last, copies-1) + pageSize})
+	l := t.currentLayout()
+	stored, err := t.file.Extents(ctx, drivers.Range{Start: l.pageOffset(first, 0), End: l.pageOffset(last, copies-1) + pageSize})
 	if err != nil {
 		return nil, fmt.Errorf("read checksums: %w", err)
 	}
 	for part := range block.Ranges(stored).Pieces(pageSize) {
-		used = append(used, t.pageRange(pageAt(part.Start)))
+		if index, ok := l.pageAt(part.Start); ok {
+			used = append(used, t.pageRange(index))
+		}
 	}
 	return block.Union(used).Within(r), nil
 }

@@ -70,6 +70,9 @@ func (r *Replica) assessStorage() error {
 	if err := r.loadSums(context.Background()); err != nil {
 		return err
 	}
+	if h.IsAltered || cfg.Store.Size() < h.Size || h.File != "" && h.File != cfg.File {
+		r.data.Changes().AddAll()
+	}
 	h.Cache, h.File, h.Size = cfg.Cache, cfg.File, cfg.Store.Size()
 	h.Stamped = min(h.Stamped, r.stamps.countStamped(h.Size)) // The file may be shorter now.
 	if err := writeHeader(cfg.Metadata, *h); err != nil {

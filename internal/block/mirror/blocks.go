@@ -88,13 +88,8 @@ func batches(ranges []drivers.Range, size int64) iter.Seq[[]drivers.Range] {
 // maxBlockSetWords limits a blockSet to a few MiB. That is at least 512 MiB of changed blocks.
 const maxBlockSetWords = 1 << 17
 
-// blockSet records the blocks that an ejected mirror has missed. It spares reading whole regions.
-type blockSet struct {
-	since Era // the era in which the recording began
-	// joined is the mirror's header.Joined. A disk that is restored from an image has an older one.
-	joined uint64
-	words  map[int64]uint64
-}
+// blockSet is a set of blocks.
+type blockSet struct{ words map[int64]uint64 }
 
 // add records a range, and reports whether the set is still within its limit.
 func (s *blockSet) add(r drivers.Range) bool {
@@ -106,20 +101,4 @@ func (s *blockSet) add(r drivers.Range) bool {
 
 func (s *blockSet) contains(offset int64) bool {
 	return s.words[offset/blockSize/64]&(1<<(offset/blockSize%64)) != 0
-}
-
-func (s *blockSet) ranges(size int64) []drivers.Range {
-	var ranges []drivers.Range
-	for index, word := range s.words {
-		for start := index * 64 * blockSize; word != 0; start, word = start+blockSize, word>>1 {
-			switch last := len(ranges) - 1; {
-			case word&1 == 0:
-			case last >= 0 && ranges[last].End == start:
-				ranges[last].End += blockSize
-			default:
-				ranges = append(ranges, drivers.Range{Start: start, End: start + blockSize})
-			}
-		}
-	}
-	return normalize(ranges, size)
 }

@@ -3,11 +3,11 @@ package mirror
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 
 	"github.com/cairn-storage/cairn"
-	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/internal/block"
 )
 
@@ -17,20 +17,19 @@ const syncTimeouts = 300
 // catchUp makes a mirror equal to the primary. The mirror first repeats each snapshot that it has
 // missed, and then compares against the live volume while it receives new writes.
 func (p *Primary) catchUp(l *link) error {
+	defer p.r.withdrawTicket(l.peer.Replica)
 	c := &catchUp{link: l, settled: l.state.Settled, badSectors: make(lostBlocks)}
 	// The primary may have been restored from an image that predates the mirror's settled era.
 	if c.settled.term() != p.term {
 		c.settled = min(c.settled, p.inherited)
 	}
 	c.since = c.settled
+	if err := c.followRevert(); err != nil && !errors.Is(err, errSuperseded) {
+		return fmt.Errorf("revert: %w", err)
+	}
 	if l.peer.IsAsync {
 		return c.feedStandby()
 	}
-	p.mu.Lock()
-	if missed := l.mirror.missed; missed != nil && (l.state.Condition == suspect || l.state.Joined != missed.joined) {
-		l.mirror.missed = nil
-	}
-	p.mu.Unlock()
 	for {
 		id, size := c.nextSource()
 		if id != "" {
@@ -48,7 +47,9 @@ func (p *Primary) catchUp(l *link) error {
 			return err
 		}
 		resume()
-		if err := c.pass(p.r.live(), size, c.since); err != nil {
+		if err := c.pass(p.r.live(), size, c.since); errors.Is(err, errSuperseded) {
+			continue
+		} else if err != nil {
 			return err
 		}
 		if isJoined, err := c.join(); isJoined || err != nil {
@@ -74,7 +75,7 @@ func (c *catchUp) nextSource() (cairn.SnapshotID, int64) {
 	c.p.mu.Lock()
 	defer c.p.mu.Unlock()
 	id := c.missingSnapshot()
-	c.isLive = id == ""
+	c.isLive, c.equalBelow = id == "", 0
 	return id, c.p.Size()
 }
 
@@ -88,9 +89,7 @@ func (c *catchUp) repeatSnapshot(id cairn.SnapshotID) error {
 		if isDeleted = !slices.Contains(p.snapshots, id); isDeleted { // The mirror may stay eligible.
 			return true
 		}
-		if era = p.snapshotEras[id]; c.mirror.missed != nil && era < c.mirror.missed.since {
-			c.mirror.missed = nil
-		}
+		era = p.snapshotEras[id]
 		peer, _ := p.set.peer(c.peer.Replica)
 		delete(p.former.ids, c.peer.Replica)
 		return !peer.IsEligible
@@ -100,7 +99,24 @@ func (c *catchUp) repeatSnapshot(id cairn.SnapshotID) error {
 	if isDeleted {
 		return nil
 	}
-	return c.sendSnapshot(id, era)
+	if err := c.sendSnapshot(id, era); err == nil || !c.isDeleted(id, err) {
+		return err
+	}
+	c.since = min(c.since, c.settled) // The copies so far have only the stamp of a new link.
+	return nil
+}
+
+// isDeleted reports whether a pass has failed because its snapshot has expired. The pool may delete
+// that before the primary is told.
+func (c *catchUp) isDeleted(id cairn.SnapshotID, failure error) bool {
+	ctx, cancel := context.WithTimeout(c.ctx, patientTimeouts*c.p.r.cfg.Timeout)
+	defer cancel()
+	isDeleted := false
+	c.p.await(ctx, func() bool {
+		isDeleted = !slices.Contains(c.p.snapshots, id)
+		return isDeleted || !errors.Is(failure, cairn.ErrNotFound)
+	})
+	return isDeleted
 }
 
 // sendSnapshot makes the mirror equal to a snapshot that ended an era, and lets it take its own.
@@ -120,42 +136,11 @@ func (c *catchUp) sendSnapshot(id cairn.SnapshotID, era Era) error {
 
 // pass makes the mirror equal to a source. They differ only in changes after an era.
 func (c *catchUp) pass(from *source, size int64, since Era) error {
-	p := c.p
-	c.send(&message{kind: kindGrow, Range: drivers.Range{End: size}})
-	timeout := slowTimeouts * p.r.cfg.Timeout
-	if c.peer.IsAsync { // The standby may be far away.
-		timeout = syncTimeouts * p.r.cfg.Timeout
-	}
-	reply, err := c.request(&message{kind: kindStamps, payload: appendStamps(nil, p.r.stamps.all())}, timeout)()
+	s, err := c.newPass(from, size, since)
 	if err != nil {
 		return err
 	}
-	p.mu.Lock()
-	ranges := p.r.stamps.changedSince(parseStamps(reply), since, c.state.Size)
-	isMostlyEqual := c.mirror.missed == nil
-	if !isMostlyEqual {
-		ranges = c.mirror.missed.ranges(c.state.Size)
-	}
-	ranges = normalize(append(ranges, c.unverified...), c.state.Size)
-	status := &c.mirror.status
-	status.Compared, status.Total = 0, 0
-	for _, r := range ranges {
-		status.Total += r.Len()
-	}
-	// A copy stamps its region, so that an interrupted catch-up compares the region again.
-	era := c.state.Settled + 1
-	p.mu.Unlock()
-	compared := &comparison{link: c.link, from: from, era: era, timeout: timeout, isMostlyEqual: isMostlyEqual, badSectors: c.badSectors}
-	if err := compared.run(ranges); err != nil {
-		return err
-	}
-	if from.id != "" {
-		certain := block.Ranges(ranges).Without(p.needsVotes(from, drivers.Range{End: size}))
-		c.unverified = block.Union(block.Ranges(ranges).Without(certain), compared.resolved)
-	}
-	// Uncertain sums do not keep a mirror out. The primary tries again after the admission.
-	_, _ = c.shareSums(from)
-	return context.Cause(c.ctx)
+	return s.run()
 }
 
 // join makes the primary wait for the mirror, and allows its admission once all members have
@@ -202,7 +187,7 @@ func (c *catchUp) join() (isJoined bool, err error) {
 	}
 	p.former = formerMembers{}
 	p.isRecovering.Store(false)
-	c.isJoined, c.mirror.missed, c.mirror.status.Err = true, nil, nil
+	c.isJoined, c.mirror.status.Err = true, nil
 	signal(p.hasChange)
 	signal(p.r.hasUncertainSums)
 	signal(p.hasWrites) // The mirror needs a settled era, or it would compare all this again.

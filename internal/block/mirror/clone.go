@@ -14,6 +14,16 @@ const cloneEra Era = 1
 // It then catches up like a member that has missed all writes of hosts. The replica must not have
 // been opened since Format. Without the mark, or with a part of it, everything is compared.
 func MarkCloned(file File, size int64) error {
+	return markClone(file, size, func(h *header) { h.Settled, h.Summed = cloneEra, cloneEra })
+}
+
+// MarkSeeded is like MarkCloned for a mirror that is rebuilt, but settles no era. Its snapshot may have
+// been rebuilt too, with guesses or lost blocks that only the record of changes knows.
+func MarkSeeded(file File, size int64) error {
+	return markClone(file, size, func(h *header) { h.IsPartial = true })
+}
+
+func markClone(file File, size int64, mark func(*header)) error {
 	h, isValid, err := readHeader(file)
 	if err != nil {
 		return err
@@ -29,7 +39,7 @@ func MarkCloned(file File, size int64) error {
 	if err := stamps.merge(slices.Repeat([]Era{cloneEra}, len(stamps.all()))); err != nil {
 		return err
 	}
-	h.Settled, h.Summed = cloneEra, cloneEra
+	mark(&h)
 	return writeHeader(file, h)
 }
 

@@ -33,6 +33,11 @@ type comparison struct {
 	timeout time.Duration
 	// isMostlyEqual is set if the ranges come from stamps, not from a record of the changed blocks.
 	isMostlyEqual bool
+	skipsHoles    bool
+	// isRevert is set if the mirror takes the data from its own copy of the source.
+	isRevert bool
+	// advance, if set, is called with the end of each batch. isMostlyEqual would change their order.
+	advance func(position int64) error
 	// badSectors has the unreadable blocks that the stream has given up. If it is nil, none may be.
 	badSectors lostBlocks
 
@@ -50,9 +55,12 @@ type comparison struct {
 func (c *comparison) run(ranges []drivers.Range) error {
 	c.startTurn()
 	for batch := range c.batchesWithData(ranges) {
-		if c.isMostlyEqual {
+		switch {
+		case c.isRevert:
+			c.requestRevert(batch)
+		case c.isMostlyEqual:
 			c.requestGroups(batch)
-		} else {
+		default:
 			c.requestBlocks(batch)
 		}
 		if err := c.finishSteps(compareWindow - 1); err != nil {
@@ -68,13 +76,17 @@ func (c *comparison) requestBlocks(batch []drivers.Range) {
 
 // enqueueStep requests the hashes of a batch. finishSteps passes them to handle.
 func (c *comparison) enqueueStep(k kind, batch []drivers.Range, handle func(hashes []byte) error) {
-	wait := c.request(&message{kind: k, payload: block.EncodeRanges(nil, batch)}, c.timeout)
+	c.enqueueRequest(&message{kind: k, payload: block.EncodeRanges(nil, batch)}, handle)
+}
+
+func (c *comparison) enqueueRequest(m *message, handle func(reply []byte) error) {
+	wait := c.request(m, c.timeout)
 	c.steps = append(c.steps, func() error {
-		hashes, err := wait()
+		reply, err := wait()
 		if err != nil {
 			return err
 		}
-		return handle(hashes)
+		return handle(reply)
 	})
 }
 
@@ -105,8 +117,15 @@ func (c *comparison) copyBatch(batch []drivers.Range, hashes []byte) error {
 		}
 		hashes = hashes[size:]
 	}
+	return c.finishBatch(batch)
+}
+
+func (c *comparison) finishBatch(batch []drivers.Range) (err error) {
+	if c.advance != nil {
+		err = c.advance(batch[len(batch)-1].End)
+	}
 	c.pace()
-	return nil
+	return err
 }
 
 // copyDifferences holds off writes to the range until the copies are in the stream, so that no copy

@@ -59,8 +59,10 @@ func Accept(ctx context.Context, conn net.Conn, host Host) error {
 	f.background.Go(func() { end(f.flushLoop(ctx)) })
 	f.background.Go(func() { end(f.checkpointLoop(ctx)) })
 	end(f.receive(ctx))
+	f.endRevert()
 	f.background.Wait()
 	f.inbox.reader.Wait()
+	f.withdrawTicket(greeting.Replica)
 	return nil
 }
 
@@ -78,6 +80,7 @@ type follower struct {
 	hasSettled  chan struct{}
 	background  sync.WaitGroup // work beside the stream
 	isScrubbing atomic.Bool
+	reverted    *source // the snapshot that a revert is reading, or nil
 }
 
 // flushRequest merges the requests that wait for the next sync.
@@ -174,7 +177,7 @@ func (f *follower) handleBatch(ctx context.Context, batch []message) error {
 		if err != nil {
 			return f.fail(err)
 		}
-		if m.kind == kindStamps || m.kind == kindHash || m.kind == kindGroups || m.kind == kindRead {
+		if m.kind == kindStamps || m.kind == kindHash || m.kind == kindGroups || m.kind == kindRead || m.kind == kindRevert {
 			if err := f.send(message{kind: kindReply, payload: reply}); err != nil {
 				return err
 			}
@@ -248,6 +251,7 @@ func (f *follower) handle(ctx context.Context, m *message) (reply []byte, err er
 		}
 		return nil, f.followSnapshot(ctx, cairn.SnapshotID(m.payload))
 	case kindStamps:
+		f.endRevert()
 		f.degrade(intact, nil)
 		if err := f.updateHeader(func(h *header) { h.IsPartial = true }); err != nil {
 			return nil, err
@@ -264,8 +268,12 @@ func (f *follower) handle(ctx context.Context, m *message) (reply []byte, err er
 		return f.summarizeRanges(ctx, block.DecodeRanges(m.payload))
 	case kindScrubHash, kindScrubRead, kindScrubWrite, kindScrubSync, kindScrubSnapshot:
 		return nil, f.handleScrub(ctx, m)
-	case kindCheck, kindFind, kindUncertain, kindHole, kindExtents, kindDigest:
+	case kindCheck, kindFind, kindUncertain, kindHole, kindExtents, kindDigest, kindBookmarks, kindChanges, kindCheckpoint, kindQueue:
 		return nil, f.handleQuery(ctx, *m)
+	case kindBookmark:
+		return nil, f.handleBookmark(m)
+	case kindRevert:
+		return f.revert(ctx, m)
 	case kindRepair, kindConfirm, kindLost:
 		return nil, f.applyVerdict(ctx, m)
 	}
@@ -402,6 +410,7 @@ func (f *follower) checkpointLoop(ctx context.Context) error {
 			continue
 		case <-retry:
 		case <-f.hasSettled:
+		case <-f.isCrowded:
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		}

@@ -95,7 +95,7 @@ func TestChecksumHeaderFormat(t *testing.T) {
 }
 
 func TestNewerMetadataIsRejected(t *testing.T) {
-	sector := fmt.Appendf(nil, `....%-508s`, `{"format":3}`)
+	sector := fmt.Appendf(nil, `....%-508s`, `{"format":4}`)
 	binary.BigEndian.PutUint32(sector, crc32.ChecksumIEEE(sector[crc32.Size:]))
 	if _, err := Open(Config{Metadata: &memoryFile{sector}, Boot: "boot-id"}); !errors.Is(err, cairn.ErrUpgrade) {
 		t.Errorf("Open() = %v, want ErrUpgrade", err)

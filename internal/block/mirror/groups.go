@@ -60,6 +60,8 @@ func (c *comparison) requestGroups(batch []drivers.Range) {
 		}
 		if len(different) > 0 {
 			c.requestBlocks(normalize(different, batch[len(batch)-1].End))
+		} else {
+			c.pace()
 		}
 		return nil
 	})

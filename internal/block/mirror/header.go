@@ -11,8 +11,9 @@ import (
 )
 
 const (
-	// A replica has the first format until it gets checksums. Release 0.3.0 rejects the second.
-	headerFormat, checksumFormat = 1, 2
+	// A replica has the first format until it gets checksums, and the second until it records changes.
+	// Release 0.3.0 rejects the second, and 0.4.0 the third.
+	headerFormat, checksumFormat, changesFormat = 1, 2, 3
 	// headerSize is one sector, so a power failure leaves the old header or the new one.
 	headerSize = 512
 	// cleanStop is the header's Boot if all data is on disk.
@@ -73,8 +74,8 @@ func readHeader(file File) (h header, ok bool, err error) {
 	if binary.BigEndian.Uint32(sector) != crc32.ChecksumIEEE(sector[crc32.Size:]) {
 		return header{IsUntracked: true}, false, nil
 	}
-	if err := json.Unmarshal(sector[crc32.Size:], &h); err != nil || h.Format < headerFormat || h.Format > checksumFormat {
-		return h, false, fmt.Errorf("metadata: has format %d, but this program reads up to format %d: %w", h.Format, checksumFormat, cairn.ErrUpgrade)
+	if err := json.Unmarshal(sector[crc32.Size:], &h); err != nil || h.Format < headerFormat || h.Format > changesFormat {
+		return h, false, fmt.Errorf("metadata: has format %d, but this program reads up to format %d: %w", h.Format, changesFormat, cairn.ErrUpgrade)
 	}
 	return h, true, nil
 }

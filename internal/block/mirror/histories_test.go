@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/cairn-storage/cairn/drivers/drivertest/testseed"
+	"github.com/cairn-storage/cairn/internal/block/changes"
 	"github.com/cairn-storage/cairn/internal/testkit/replay"
 )
 
@@ -19,7 +20,7 @@ const defaultHistories = 60
 // the history. CAIRN_MIRROR_HISTORIES sets the number of histories. A history's seed repeats its
 // setup, and under `make histories` also its course.
 func TestRandomFaults(t *testing.T) {
-	runHistories(t, randomSetup, "writes", "reads", "flushes", "snapshots", "snapshot reads", "ejections", "failovers", "handovers", "losses", "reverts", "scrubs", "upgrades", "received sync points")
+	runHistories(t, randomSetup, "writes", "reads", "flushes", "snapshots", "snapshot reads", "ejections", "failovers", "handovers", "losses", "reverts", "scrubs", "upgrades", "received sync points", "sectors recorded as equal")
 }
 
 // TestRandomDamage adds silent damage to the faults. A read must return what was written, and may
@@ -76,6 +77,7 @@ func simulate(t *testing.T, s setup) (w *world) {
 func damagedSetup(seed uint64) setup {
 	s := randomSetup(seed)
 	s.hasSums, s.hasDamage = true, true
+	s.hidesHoles = false // A scrub would leave the damage in them.
 	return s
 }
 
@@ -90,11 +92,16 @@ func randomSetup(seed uint64) setup {
 	size := func() int64 { return int64(count()) * blockSize }
 	s.units = units{
 		regionSize: blockSize << rng.IntN(2), scrubStep: size(), compareStep: size(), sumsWindow: 2 * size(),
-		stampsPerPage: count(), sumsPerPage: count(),
+		stampsPerPage: count(), sumsPerPage: count(), unitsPerBookmark: count(), pagesInBarrier: count(),
+		saveInterval: time.Duration(count()), changeShape: changes.Shape{UnitSize: blockSize << (count() / 3), Fanout: int64(2 + rng.IntN(2))},
 	}
+	s.hidesHoles = seed%11 < 4
 	if seed%3 == 0 {
 		s.syncInterval = 500 * time.Millisecond << rng.IntN(5)
 	}
 	s.hasSums, s.isUpgraded, s.sumCacheSize = seed%5 < 3, seed%5 == 3, []int64{0, pageSize, 1 << 20}[rng.IntN(3)]
+	if s.lacksRecords = seed%7 == 0; s.lacksRecords {
+		s.isUpgraded = seed%2 == 0
+	}
 	return s
 }

@@ -35,7 +35,9 @@ type parcel struct {
 }
 
 // endsBatch reports whether a message may be slow, or depend on earlier changes.
-func (m *message) endsBatch() bool { return !m.isChange() && m.kind != kindFlush }
+func (m *message) endsBatch() bool {
+	return !m.isChange() && m.kind != kindFlush && m.kind != kindBookmark
+}
 
 func (p *parcel) endsBatch() bool { return p.err != nil || p.messages[len(p.messages)-1].endsBatch() }
 

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/internal/block/changes"
 )
 
 // This file decides how long hosts wait for a replica that is slower than the others.
@@ -78,6 +79,7 @@ type lag struct {
 	skipped  cairn.SnapshotID
 	isLosing bool
 	debt     int64
+	lastEnd  int64 // of the last change that has added to the debt
 	// idleTicks counts the runs of the watchdog in which hosts have waited, and progress the bytes
 	// that the mirror has handled. Both start again at minProgress.
 	idleTicks  int
@@ -92,6 +94,10 @@ func (l *lag) recordChange(m *message, isSent bool) {
 		l.unflushed.add(m.seq, bytes)
 	} else if l.isLosing {
 		l.debt += bytes
+		if bytes > 0 && m.Start != l.lastEnd { // The mirror will compare the whole unit.
+			l.debt += max(0, changes.UnitSize-bytes)
+		}
+		l.lastEnd = m.End
 	}
 }
 
@@ -123,12 +129,15 @@ func (l *lag) toleratedTimeouts() int {
 // otherwise never finish.
 func (l *link) holdsBackHosts() bool {
 	isBehind := l.isLive && l.unapplied.bytes > maxLead || !l.isLive && l.debt > maxLead
-	return isBehind && !l.isAwaited && !l.isBroken && time.Now().After(l.mirror.tooSlowUntil)
+	return isBehind && !l.isQueued && !l.isAwaited && !l.isBroken && time.Now().After(l.mirror.tooSlowUntil)
 }
 
 // throttle returns a channel for which a host's write must wait, or nil. p.mu is held.
 func (p *Primary) throttle() <-chan struct{} {
 	for _, l := range p.links {
+		if l.isQueued && l.unapplied.bytes > maxLead {
+			l.isLive = false // As after a new snapshot, another pass finds the writes from now on.
+		}
 		if l.holdsBackHosts() {
 			p.startWatchdog()
 			return lazyChannel(&l.progressed)

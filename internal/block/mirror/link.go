@@ -94,6 +94,8 @@ type link struct {
 	cancel  context.CancelCauseFunc
 	hasOut  chan struct{}
 	queries chan struct{} // has an element for each query in progress
+	// renewedAt is when the catch-up, which alone uses it, last sent a ticket. It is zero without one.
+	renewedAt time.Time
 
 	// The primary's mutex guards the remaining fields, and the stream's state.
 	out       *[]byte // messages that are not sent yet
@@ -107,12 +109,16 @@ type link struct {
 	isLive, isAwaited, isJoined bool
 	isBroken                    bool
 	hasLateCopies               bool // whether it has received a witness's blocks while it was awaited
+	// equalBelow is the offset below which a live mirror lacks only what is in its stream.
+	equalBelow int64
 	// proposedAt is the newest version of the set for which a change names this mirror as a member.
 	proposedAt       uint64
 	applied, flushed uint64
 	awaitedTicks     int    // runs of the watchdog since the link became awaited
 	probeSeq         uint64 // the write whose latency is being measured, or 0
 	probeStart       time.Time
+	forecast         *forecast // nil until the first pass, and so in a takeover
+	isQueued         bool
 	lag
 }
 
@@ -334,13 +340,5 @@ func (l *link) failLocked(reason error) {
 		return
 	}
 	l.mirror.recordFailure(l.p, reason)
-	if l.isEqual() {
-		l.mirror.missed = &blockSet{since: l.p.era, joined: l.state.Joined, words: make(map[int64]uint64)}
-		for _, o := range l.p.ops {
-			if o.kind == opWrite && o.seq > l.applied {
-				l.mirror.recordMissed(o.Range)
-			}
-		}
-	}
 	signal(l.p.hasChange)
 }

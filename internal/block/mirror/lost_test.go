@@ -106,7 +106,9 @@ func (w *world) joinAfterVote(then func(), mirrors ...*node) {
 func TestMirrorThatJoinsAfterVoteSuppliesBlock(t *testing.T) {
 	for name, isInterrupted := range map[string]bool{"connected": false, "interrupted": true} {
 		t.Run(name, func(t *testing.T) {
-			inSummedWorld(t, 1, func(_ *testing.T, w *world, a, b, c *node) {
+			s := setup{minCopies: 1, hasSums: true, hasDamage: true}
+			s.changeShape.UnitSize = blockSize // The mirrors join without comparing the bad block.
+			inWorldWith(t, s, 8, func(_ *testing.T, w *world, a, b, c *node) {
 				w.shutDown(b)
 				w.shutDown(c)
 				w.loseBadBlock(a)
@@ -396,6 +398,17 @@ func TestWitnessesVoteSoonAfterRevert(t *testing.T) {
 		w.pass(time.Second)
 		want := w.writeBadBlock()
 		w.restartAll((*world).kill, func() { w.flip(a) })
+		w.expectBlock(want)
+	})
+}
+
+func TestReadWaitsForNeededMirrorThatKeepsFailing(t *testing.T) {
+	inSummedWorld(t, 3, func(_ *testing.T, w *world, a, b, c *node) {
+		want := w.writeBadBlock()
+		w.pass(time.Minute)
+		w.flip(a, b)
+		c.maxFrame = blockSize / 2 // It rejoins, but cannot send the block.
+		w.after(10*time.Minute, func() { c.maxFrame = 0 })
 		w.expectBlock(want)
 	})
 }

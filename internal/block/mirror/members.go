@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/cairn-storage/cairn"
-	"github.com/cairn-storage/cairn/drivers"
 )
 
 const (
@@ -25,9 +24,9 @@ const (
 type mirror struct {
 	id   cairn.ReplicaID
 	link *link // nil while there is none
-	// missed, if not nil, has all blocks in which the replica differs, unless it has lost its cache.
-	missed *blockSet
-	status MirrorStatus
+	// hasReverted is set once a link has called followRevert.
+	hasReverted bool
+	status      MirrorStatus
 	// sending is the sync point that an asynchronous standby is receiving, or "".
 	sending cairn.SnapshotID
 	// tooSlowUntil is when hosts wait for the replica to catch up again.
@@ -41,8 +40,12 @@ type MirrorStatus struct {
 	IsCatchingUp bool
 	// Latency is a moving average of the time from sending a write to its acknowledgement.
 	Latency time.Duration
-	// Compared and Total are the progress, in bytes, of the current or last pass of catching up.
+	// Compared and Total are the progress, in bytes, of the current or last catch-up. Total is an estimate.
 	Compared, Total int64
+	// Remaining is the estimated time until it ends, or 0 if that is unknown.
+	Remaining time.Duration
+	// IsQueued is set while it waits for other volumes.
+	IsQueued bool
 	// Sent counts the bytes that all comparisons in this term have transferred, including hashes.
 	Sent int64
 	// Err is why the last stream ended. It is nil once the replica has caught up.
@@ -59,6 +62,9 @@ func (p *Primary) Status() []MirrorStatus {
 		peer, _ := p.set.peer(id)
 		s := m.status
 		s.Replica, s.IsMember, s.IsCatchingUp = id, peer.IsMember, !peer.IsMember && m.link != nil && !m.link.isBroken
+		if s.IsQueued = s.IsCatchingUp && m.link.isQueued; s.IsQueued || !s.IsCatchingUp || s.Compared >= s.Total {
+			s.Remaining = 0
+		}
 		all = append(all, s)
 	}
 	return all
@@ -69,12 +75,6 @@ func (m *mirror) recordLatency(sample time.Duration) {
 		m.status.Latency = sample
 	}
 	m.status.Latency += (sample - m.status.Latency) / 16
-}
-
-func (m *mirror) recordMissed(r drivers.Range) {
-	if m.missed != nil && !m.missed.add(r) {
-		m.missed = nil
-	}
 }
 
 func (m *mirror) recordFailure(p *Primary, err error) {

@@ -72,6 +72,8 @@ type Set struct {
 	Losses uint64
 	// NeedsRescan is set if the primary's data has changed without stamps, as in a revert.
 	NeedsRescan bool
+	// RevertedTo, if set with NeedsRescan, is the snapshot that the primary's data now equals.
+	RevertedTo cairn.SnapshotID
 	// Size is the most that hosts may use of the primary's store, or 0 for all of it.
 	Size int64
 	// Peers are the replicas other than the primary.

@@ -127,6 +127,9 @@ func (p *Primary) tryBegin(o *op) bool {
 
 // broadcast numbers an op and sends its message to the mirrors. p.mu is held.
 func (p *Primary) broadcast(o *op, m *message) {
+	if m.isChange() {
+		p.countChange(m.Range)
+	}
 	p.seq++
 	o.seq, m.seq, m.era = p.seq, p.seq, p.era
 	for _, l := range p.links {
@@ -141,9 +144,6 @@ func (p *Primary) broadcast(o *op, m *message) {
 		p.isAfterLoss = false
 		p.former.recordWrite(m.Range)
 		p.scrub.recordWrite(m.Range)
-		for _, mirror := range p.mirrors {
-			mirror.recordMissed(m.Range)
-		}
 		signal(p.hasWrites)
 	}
 	p.startWatchdog()

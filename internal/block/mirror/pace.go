@@ -37,6 +37,10 @@ func (c *comparison) pace() {
 	}
 	before := time.Now()
 	c.awaitRateLimit()
+	if c.forecast != nil {
+		c.updateForecast()
+		c.awaitQueues()
+	}
 	c.turn.start = c.turn.start.Add(time.Since(before)) // That wait was no work.
 }
 

@@ -12,6 +12,8 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/internal/block"
+	"github.com/cairn-storage/cairn/internal/block/changes"
 )
 
 const (
@@ -37,14 +39,16 @@ type Primary struct {
 	losses  uint64
 	size    atomic.Int64 // changed only under mu
 	// inherited is this replica's settled era when the term began.
-	inherited Era
-	history   cairn.ReplicaHistory // of this replica, when the term began
-	startedAt time.Time
+	inherited  Era
+	history    cairn.ReplicaHistory // of this replica, when the term began
+	startedAt  time.Time
+	revertedTo cairn.SnapshotID // the snapshot with which the term began, or ""
 	// resolving is held while blocks or their sums are repaired, which also reads do.
 	resolving rangeLock
 	adoptions atomic.Uint64 // counts the completed changes by votes of witnesses
 	// isRecovering is set from a restart until a mirror has caught up. It is cleared under resolving.
 	isRecovering atomic.Bool
+	scrubRate    atomic.Int64
 	isConfirming atomic.Bool // whether the primary's own uncertain sums are being confirmed
 	// isStalled is set when a request has waited for mirrors for Config.Timeout.
 	isStalled atomic.Bool
@@ -79,6 +83,10 @@ type Primary struct {
 	snapshotEras map[cairn.SnapshotID]Era
 	scrub        *scrub    // the step in progress, or nil
 	point        syncPoint // the newest sync point of this term
+	// bookmarked is the last point, and unmarkedUnits counts the changes since.
+	bookmarked    changes.Point
+	unmarkedUnits int
+	adopting      block.Ranges // blocks of witnesses that were sent to the mirrors, and are being written
 }
 
 // Losses returns the set's loss counter, which is constant during a term.
@@ -187,85 +195,6 @@ func (p *Primary) Flush(ctx context.Context) error {
 
 // newBarrier returns an op that excludes all writes.
 func newBarrier() *op { return &op{kind: opBarrier, Range: drivers.Range{End: math.MaxInt64}} }
-
-// Snapshot takes a local snapshot, and tells the mirrors to take theirs before any later write.
-// Mirrors learn of a snapshot only once it is durable here, so an ID never has two contents.
-func (p *Primary) Snapshot(ctx context.Context, id cairn.SnapshotID) error {
-	// Flush ahead, which shortens the time for which writes wait.
-	if err := p.Flush(ctx); err != nil {
-		return err
-	}
-	o := newBarrier()
-	if err := p.begin(ctx, o, nil); err != nil {
-		return err
-	}
-	if err := p.snapshotLocally(id); err != nil {
-		p.release(o)
-		return err
-	}
-	p.mu.Lock()
-	for _, l := range p.links {
-		if !l.isAwaited {
-			l.skipSnapshot(id)
-		}
-	}
-	p.broadcast(o, &message{kind: kindSnapshot, payload: []byte(id)})
-	p.snapshots, p.snapshotEras[id] = append(p.snapshots, id), p.era
-	p.era++
-	p.mu.Unlock()
-	p.finishLocally(o, nil)
-	return nil
-}
-
-// SnapshotAlone takes a snapshot that the mirrors do not repeat. It needs no other member.
-func (p *Primary) SnapshotAlone(ctx context.Context, id cairn.SnapshotID) error {
-	o := newBarrier()
-	o.isInternal = true
-	// Sync ahead, which shortens the time for which writes wait.
-	ahead := &op{kind: opFlush, isInternal: true}
-	if err := p.begin(ctx, ahead, nil); err != nil {
-		return err
-	}
-	_ = p.r.sync() // The next sync returns the same error.
-	p.release(ahead)
-	if err := p.begin(ctx, o, nil); err != nil {
-		return err
-	}
-	defer p.release(o)
-	return p.snapshotLocally(id)
-}
-
-// snapshotLocally ignores the caller's deadline: writes must wait until the outcome is known.
-func (p *Primary) snapshotLocally(id cairn.SnapshotID) error {
-	ctx, cancel := context.WithTimeout(p.ctx, slowTimeouts*p.r.cfg.Timeout)
-	defer cancel()
-	// A repair may be waiting for space that only the caller can free.
-	unlock, err := p.resolving.lock(ctx, newBarrier().Range)
-	if err != nil {
-		return fmt.Errorf("snapshot %s: wait for a repair: %w", id, err)
-	}
-	defer unlock()
-	store := p.r.cfg.Store
-	existing, err := store.Snapshots(ctx)
-	if err != nil {
-		return err
-	}
-	if slices.Contains(existing, id) {
-		return fmt.Errorf("snapshot %s: was taken earlier: %w", id, cairn.ErrExists)
-	}
-	if err := p.r.sync(); err != nil {
-		p.failDisk(err)
-		return err
-	}
-	failure := p.r.createSnapshot(ctx, id)
-	if failure == nil {
-		return nil
-	}
-	if existing, err = store.Snapshots(ctx); err == nil && slices.Contains(existing, id) {
-		return nil
-	}
-	return failure
-}
 
 // ErrMirrorsCannotGrow means that an extension would cost the volume mirrors that it needs. The
 // primary has not grown, so they can return.
@@ -377,7 +306,7 @@ func (p *Primary) endEras() {
 			return
 		}
 		// After a rescan, no replica can be a witness until an era has settled.
-		if !p.r.isRescanned() && !sleep(p.ctx, eraDuration) || p.endEra() != nil {
+		if !p.r.isRescanned() && !p.awaitEndOfEra() || p.endEra() != nil {
 			return
 		}
 		if err := p.r.checkpoint(p.ctx); err != nil {
@@ -387,11 +316,22 @@ func (p *Primary) endEras() {
 	}
 }
 
+// awaitEndOfEra reports whether the primary is still running.
+func (p *Primary) awaitEndOfEra() bool {
+	select {
+	case <-time.After(eraDuration):
+	case <-p.r.isCrowded:
+	case <-p.ctx.Done():
+	}
+	return p.ctx.Err() == nil
+}
+
 // endEra starts a new era, and settles the old one once it is durable on all members.
 func (p *Primary) endEra() error {
 	var ended Era
 	o := &op{kind: opFlush}
 	if err := p.begin(p.ctx, o, func() {
+		p.setBookmark()
 		ended = p.era
 		p.era++
 		p.broadcast(o, &message{kind: kindFlush})

@@ -50,8 +50,11 @@ func (p *Primary) linksWhere(isMet func(*link) bool) []*link {
 // because requests of hosts wait.
 func (l *link) query(m message) ([]byte, error) {
 	timeout := patientTimeouts * l.p.r.cfg.Timeout
-	if m.kind == kindUncertain { // No host waits, and the mirror may have many copies to write first.
+	switch m.kind {
+	case kindUncertain: // No host waits, and the mirror may have many copies to write first.
 		timeout = syncTimeouts * l.p.r.cfg.Timeout
+	case kindBookmarks, kindChanges, kindQueue:
+		timeout = slowTimeouts * l.p.r.cfg.Timeout
 	}
 	l.queries <- struct{}{}
 	defer func() { <-l.queries }()
@@ -116,7 +119,7 @@ func parseBlocks(b []byte) (blocks []checksum.Block) {
 // handleQuery starts a query in the order of the stream, and continues beside it, so that it delays
 // no write. The primary holds off writes to the range meanwhile.
 func (f *follower) handleQuery(ctx context.Context, m message) error {
-	isSmall := m.kind == kindHole || m.Len() <= maxCompareSize || (m.kind == kindExtents || m.kind == kindDigest) && m.Len() <= sumsWindow
+	isSmall := m.kind == kindHole || m.kind == kindChanges || m.Len() <= maxCompareSize || (m.kind == kindExtents || m.kind == kindDigest) && m.Len() <= sumsWindow
 	if m.Start < 0 || m.Len() < 0 || !isSmall || m.Range != checksum.WholeBlocks(m.Range) || m.kind == kindFind && len(m.payload) < blockCount(m.Range)*checksum.SumSize {
 		return protocolError("message %d cannot cover %d to %d", m.kind, m.Start, m.End)
 	}
@@ -143,6 +146,15 @@ func (r *Replica) answerQuery(ctx context.Context, m *message) (payload []byte, 
 			return block.EncodeRanges([]byte{1}, uncertain), nil
 		}
 		return block.EncodeRanges([]byte{hasAllMarks}, uncertain), nil
+	case kindBookmarks, kindChanges:
+		return r.answerFromRecord(ctx, m)
+	case kindCheckpoint:
+		if r.checkpoint(ctx) != nil {
+			return nil, r.syncOrEndSession()
+		}
+		return nil, nil
+	case kindQueue:
+		return r.answerTicket(m)
 	case kindHole:
 		return block.EncodeRanges(nil, []drivers.Range{leadingHole(ctx, r.data, m.Range)}), nil
 	case kindFind:
@@ -245,6 +257,7 @@ func (f *follower) applyVerdict(ctx context.Context, m *message) error {
 		if err := f.stamps.stamp(m.era, stored); err != nil {
 			return err
 		}
+		f.data.Changes().Add(stored)
 		return f.data.SetSums(ctx, m.Start, checksum.ParseSums(m.payload)...)
 	case f.data.HasSums():
 		if err := f.data.Confirm(ctx, m.Range, checksum.ParseSums(m.payload)); err != nil {

@@ -106,8 +106,14 @@ func (p *Primary) readResolved(ctx context.Context, from *source, data []byte, r
 			return ErrStopped
 		case err == nil:
 			return lost.describe()
-		case !errors.Is(err, errNoResponse) || attempt == maxResolveAttempts:
+		case !errors.Is(err, errNoResponse):
 			return err
+		case attempt == maxResolveAttempts:
+			// Below min_copies all requests wait, so a mirror that keeps leaving must not fail this one.
+			if p.awaitEjections(ctx); p.WhyBlocked() == nil || ctx.Err() != nil {
+				return err
+			}
+			attempt = 0
 		}
 		sleep(ctx, firstRetry<<attempt)
 		p.awaitEjections(ctx)

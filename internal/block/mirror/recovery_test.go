@@ -168,7 +168,7 @@ func TestCatchingUpSendsOnlyChangedBlocks(t *testing.T) {
 		maxCompared int64
 		leave       func(w *world, a, b, c *node) (absent *node)
 	}{
-		"mirror is shut down": {32, 32, 32, func(w *world, _, b, _ *node) *node { w.shutDown(b); return b }},
+		"mirror is shut down": {32, 32, blocks / 2, func(w *world, _, b, _ *node) *node { w.shutDown(b); return b }},
 		"mirror is killed":    {32, 32, blocks / 2, func(w *world, _, b, _ *node) *node { w.kill(b); return b }},
 		"mirror loses power":  {2, 32, 64, func(w *world, _, b, _ *node) *node { w.cutPower(b); return b }},
 		"primary is killed":   {2, 32, 64, func(w *world, a, b, _ *node) *node { w.kill(a); failOver(w, b); return a }},

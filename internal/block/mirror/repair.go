@@ -8,6 +8,7 @@ import (
 	"syscall"
 
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/internal/block"
 	"github.com/cairn-storage/cairn/internal/block/checksum"
 )
 
@@ -92,6 +93,9 @@ func (s *resolution) repairLocally(r drivers.Range) (err error) {
 	}
 	if isChange {
 		p.adoptions.Add(1)
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		p.adopting = p.adopting.Without(block.Ranges{r})
 		return err
 	}
 	p.r.reportRepair(r, err)
@@ -120,9 +124,8 @@ func (s *resolution) announceChange(r drivers.Range) error {
 	p.r.updateDoubts(0, []doubt{{r, takeoverSeq}})
 	p.mu.Lock()
 	era := p.era
-	for _, m := range p.mirrors {
-		m.recordMissed(r)
-	}
+	p.adopting = block.Union(p.adopting, block.Ranges{r})
+	p.r.data.Changes().Add(r)
 	for _, l := range p.links {
 		if part := (drivers.Range{Start: r.Start, End: min(r.End, l.state.Size)}); l.isLive && part.Len() > 0 {
 			l.enqueue(&message{kind: kindWrite, era: era, Range: part, payload: s.bytesOf(part)})

@@ -27,6 +27,8 @@ type Config struct {
 	SumCache *checksum.Cache
 	// Unsynced counts the bytes that all replicas of the pool have yet to sync. It may be nil.
 	Unsynced *atomic.Int64
+	// Queue is shared by all replicas of the node. It may be nil.
+	Queue *Queue
 	// Failed is called when FailedSnapshot, LacksSpace or Violation has news. It must not block, and
 	// may be nil.
 	Failed func()
@@ -56,6 +58,8 @@ type Config struct {
 	// PaceScrub limits what scrubs read from this replica. PaceCopies limits what it sends to mirrors
 	// that catch up while hosts do not wait for them. Both may be nil.
 	PaceScrub, PaceCopies Pacer
+	// CanRaiseScrubRate makes the replica follow Primary.SetScrubRate.
+	CanRaiseScrubRate bool
 	// Current tells an asynchronous standby when its newest sync point last equaled the volume. It
 	// may be nil.
 	Current func(asOf time.Time)
@@ -95,6 +99,8 @@ type Replica struct {
 	// summing is held while the sums are created, stored, extended or snapshotted.
 	summing                               semaphore
 	hasUncertainSums, hasFailedCheckpoint chan struct{}
+	isCrowded                             chan struct{} // signaled if the record of changes needs a checkpoint
+	hasNewSums                            bool          // whether this process has created them; summing guards it
 	// owner is held by the running session, until its last access to the disk has returned.
 	owner semaphore
 	// headerWriter serializes writes of the header.
@@ -107,6 +113,7 @@ type Replica struct {
 	// the last search for unused spares.
 	sparing         semaphore
 	sparedSnapshots []cairn.SnapshotID
+	scrubbing       *scrubState
 	damageLog       *rate.Limiter
 	lastPrimary     atomic.Pointer[Primary] // of the newest term in which the replica has served
 	changes         atomic.Int32            // writes and trims in progress
@@ -137,6 +144,7 @@ func Open(cfg Config) (*Replica, error) {
 	}
 	cfg.Timeout, cfg.Logger = cmp.Or(cfg.Timeout, time.Second), cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	cfg.Unsynced = cmp.Or(cfg.Unsynced, new(atomic.Int64))
+	cfg.Queue = cmp.Or(cfg.Queue, new(Queue))
 	cfg.units = cfg.withDefaults()
 	h, isValid, err := readHeader(cfg.Metadata)
 	if err != nil {
@@ -144,8 +152,9 @@ func Open(cfg Config) (*Replica, error) {
 	}
 	r := &Replica{cfg: cfg, owner: newSemaphore(), headerWriter: newSemaphore(), header: h, term: h.Term, endSession: func(error) {}}
 	r.syncs.running, r.summing, r.hasUncertainSums = newSemaphore(), newSemaphore(), make(chan struct{}, 1)
-	r.hasFailedCheckpoint = make(chan struct{}, 1)
+	r.hasFailedCheckpoint, r.isCrowded = make(chan struct{}, 1), make(chan struct{}, 1)
 	r.sparing, r.damageLog = newSemaphore(), rate.NewLimiter(rate.Every(time.Minute), damageLogBurst)
+	r.scrubbing = newScrubState()
 	r.data = checksum.New(r.checksumConfig(), cfg.Store)
 	if err := r.openStamps(isValid); err != nil {
 		return nil, err
@@ -196,6 +205,9 @@ func (r *Replica) Close(ctx context.Context) error {
 	case <-ctx.Done():
 		return fmt.Errorf("the disk does not respond: %w: %w", cairn.ErrTimeout, ctx.Err())
 	}
+	if err := r.ReleaseSnapshot(ctx, ""); err != nil {
+		return err
+	}
 	defer r.data.Release()
 	// A failure here loses nothing that was flushed, and the next Open finds the replica suspect.
 	if r.sync() != nil || r.Violation() != nil || r.checkpoint(ctx) != nil || r.state().Condition == suspect {
@@ -216,6 +228,9 @@ func (r *Replica) logDamage(text string, args ...any) {
 		r.cfg.Logger.Warn(text, args...)
 	}
 }
+
+// HasSession reports whether the replica is the primary, or has a stream from it.
+func (r *Replica) HasSession() bool { return len(r.owner) > 0 }
 
 // Settled returns the replica's last settled era.
 func (r *Replica) Settled() Era { return r.state().Settled }
@@ -282,6 +297,9 @@ func (r *Replica) beginSession(ctx context.Context, term uint64) (err error) {
 	}
 	isImage := r.isImage
 	r.mu.Unlock()
+	if isImage { // The image may have the data and the record from different times.
+		r.data.Changes().AddAll()
+	}
 	return r.updateHeader(func(h *header) {
 		if h.Term, h.Size = term, r.cfg.Store.Size(); isImage {
 			h.Boot, h.IsAltered = "", true
@@ -341,7 +359,7 @@ func (r *Replica) degrade(to condition, failure error) {
 // replicaState is what a replica reports at the start of a stream.
 type replicaState struct {
 	Condition condition
-	Joined    uint64
+	Joined    uint64 // Primaries of release 0.4.0 and earlier read it.
 	Settled   Era
 	Size      int64
 	Doubts    []drivers.Range

@@ -90,6 +90,8 @@ type scrub struct {
 	voters  []*link // nil stands for the primary
 	result  ScrubStep
 	damaged []bool // for each block, whether it is left unrepaired
+	// readsHoles is set once the members must not infer zeros from their records and sums.
+	readsHoles bool
 
 	// The primary's mutex guards this field.
 	isWritten []bool // for each block, whether a write was in progress since the attempt began
@@ -234,6 +236,11 @@ func (s *scrub) attempt(blocks []int) (again []int, err error) {
 	if len(different) == 0 {
 		return again, nil
 	}
+	hasZeros := func(block int) bool { return slices.Contains(hashes[block], blockHash{}) }
+	if !s.readsHoles && s.p.r.data.HasSums() && slices.ContainsFunc(different, hasZeros) {
+		s.readsHoles = true // A copy that was not read must not vote.
+		return s.attempt(blocks)
+	}
 	// A disk that has failed to write back a page has old data, and two of them would outvote the
 	// acknowledged write. Such a member fails this sync.
 	if _, err := s.askAll(message{kind: kindScrubSync}); err != nil {
@@ -246,7 +253,7 @@ func (s *scrub) attempt(blocks []int) (again []int, err error) {
 // collectHashes returns the hashes of a range by block and voter. If the whole step is a hole on
 // all voters, it moves the next step to the end of that hole.
 func (s *scrub) collectHashes(r drivers.Range) ([][]blockHash, error) {
-	replies, err := s.askAll(message{kind: kindScrubHash, Range: r})
+	replies, err := s.askAll(message{kind: kindScrubHash, Range: r, payload: s.encode(scrubRequest{ReadsHoles: s.readsHoles})})
 	if err != nil {
 		return nil, err
 	}
@@ -435,10 +442,14 @@ func voterID(voter *link) cairn.ReplicaID {
 func voterName(voter *link) string { return cmp.Or(string(voterID(voter)), "primary") }
 
 // askAll sends a request to all voters, and waits for all of them even if one fails.
-func (s *scrub) askAll(m message) (replies [][]byte, err error) {
+func (s *scrub) askAll(m message) ([][]byte, error) {
+	return s.askEach(func(*link) message { return m })
+}
+
+func (s *scrub) askEach(requestFor func(*link) message) (replies [][]byte, err error) {
 	waits := make([]func() ([]byte, error), len(s.voters))
 	for i, voter := range slices.Backward(s.voters) { // The mirrors work while the primary does.
-		waits[i] = s.ask(voter, m)
+		waits[i] = s.ask(voter, requestFor(voter))
 	}
 	for _, wait := range waits {
 		reply, failure := wait()

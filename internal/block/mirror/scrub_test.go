@@ -64,8 +64,13 @@ func (w *world) runScrubs(ctx context.Context) {
 
 func (p *process) scrubRandomSnapshot() {
 	primary, id := p.primary, p.wantedSnapshots[p.rng.IntN(len(p.wantedSnapshots))]
+	n := uint64(p.counts["snapshot scrubs"])
+	spec := SnapshotScrub{ID: id, SkipsLive: n%2 == 1, Sample: Sample{Period: (n + 1) % 3, Seed: n}}
+	if i := slices.Index(p.wantedSnapshots, id); i > 0 {
+		spec.Base = p.wantedSnapshots[i-1]
+	}
 	p.mu.Unlock()
-	step, err := primary.ScrubSnapshot(p.ctx, SnapshotScrub{ID: id}, 0)
+	step, err := primary.ScrubSnapshot(p.ctx, spec, 0)
 	if p.mu.Lock(); err == nil {
 		p.counts["snapshot scrubs"]++
 	}

@@ -3,6 +3,7 @@ package mirror
 import (
 	"context"
 	"encoding/binary"
+	"encoding/json"
 	"fmt"
 	"slices"
 
@@ -52,7 +53,11 @@ func (r *Replica) serveScrub(ctx context.Context, m *message) (reply []byte, err
 	}
 	switch m.kind {
 	case kindScrubHash:
-		return r.hashDisk(ctx, m.Range)
+		var request scrubRequest
+		if len(m.payload) > 0 && json.Unmarshal(m.payload, &request) != nil {
+			return nil, protocolError("the request of a scrub is malformed")
+		}
+		return r.hashDisk(ctx, &request, m.Range)
 	case kindScrubRead:
 		if data := make([]byte, m.Len()); r.cfg.Store.ReadDisk(data, m.Start) == nil {
 			return data, nil
@@ -67,19 +72,28 @@ func (r *Replica) serveScrub(ctx context.Context, m *message) (reply []byte, err
 	return nil, nil
 }
 
-func (r *Replica) hashDisk(ctx context.Context, part drivers.Range) ([]byte, error) {
-	store := r.cfg.Store
-	next := leadingHole(ctx, r.data, drivers.Range{Start: part.Start, End: min(store.Size(), part.Start+maxSkippedHole)}).End
+func (r *Replica) hashDisk(ctx context.Context, request *scrubRequest, part drivers.Range) ([]byte, error) {
+	stored, next, err := r.findLiveData(ctx, part, request.ReadsHoles)
 	reply := binary.BigEndian.AppendUint64(nil, uint64(next))
-	if next >= part.End {
-		return reply, nil
+	if err != nil || len(stored) == 0 {
+		return reply, err
 	}
-	if r.cfg.PaceScrub != nil {
-		if err := r.cfg.PaceScrub(ctx, int(part.Len())); err != nil {
+	if err := r.paceScrub(ctx, request, stored.Total()); err != nil {
+		return nil, err
+	}
+	hashes := make([]byte, blockCount(part)*hashSize) // Those of holes are zeros.
+	for _, run := range stored {
+		found, err := r.hashStored(ctx, run)
+		if err != nil {
 			return nil, err
 		}
+		copy(hashes[(run.Start-part.Start)/blockSize*hashSize:], found)
 	}
-	data := make([]byte, part.Len())
+	return append(reply, hashes...), nil
+}
+
+func (r *Replica) hashStored(ctx context.Context, part drivers.Range) (reply []byte, _ error) {
+	store, data := r.cfg.Store, make([]byte, part.Len())
 	isRead, offset := store.ReadDisk(data, part.Start) == nil, part.Start
 	for block := range slices.Chunk(data, blockSize) {
 		if ctx.Err() != nil {

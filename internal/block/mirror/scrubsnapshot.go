@@ -2,6 +2,7 @@ package mirror
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -17,7 +18,7 @@ import (
 )
 
 const (
-	// A step covers a window of several pieces, because some pools are slow to open a snapshot.
+	// A step covers a window of several pieces.
 	piecesPerWindow = 16
 	snapshotWindow  = piecesPerWindow * ScrubStepSize
 	// maxSkippedPieces limits the search for the next piece to read.
@@ -27,15 +28,22 @@ const (
 // SnapshotScrub specifies what to read of a snapshot.
 type SnapshotScrub struct {
 	ID cairn.SnapshotID
-	// Base, if set, is a snapshot without damage. A piece with the same sums in both is skipped,
-	// because the pool stores it once.
+	// Base, if set, is a snapshot that the scrub has read. What both share is skipped.
 	Base cairn.SnapshotID
-	// A piece that was rewritten with the same data is stored twice. So every Period-th window is
-	// read anyway, starting with number Phase. A Period of 0 turns that off.
+	// SkipsLive is set if the scrub has found no damage in the live volume. What that shares is skipped.
+	SkipsLive bool
+	// IsSuspect is set after any damage. The whole piece around each change is then read.
+	IsSuspect bool
+	// Damaged is read anyway. It covers the known damage of both snapshots.
+	Damaged drivers.Range
+	// Sample is read too, because pools store some unchanged data twice.
+	Sample Sample
+	// Without a record of changes, a piece with the sums of Base counts as shared, except in every
+	// Period-th window from number Phase. A Period of 0 turns that off.
 	Period, Phase int64
 }
 
-// snapshotReply answers kindScrubSnapshot. Its request has a SnapshotScrub and a newline. If good
+// snapshotReply answers kindScrubSnapshot. Its request has a scrubRequest and a newline. If good
 // data follows, the replica repairs its copy, and otherwise it checks it.
 type snapshotReply struct {
 	Failure string
@@ -46,6 +54,8 @@ type snapshotReply struct {
 	Digests     [piecesPerWindow]uint64
 	Damaged     block.Ranges
 	Repaired    int64
+	// Unrecorded has the blocks that differ from the base without a recorded change.
+	Unrecorded block.Ranges `json:",omitempty"`
 }
 
 // UnreadableSnapshotError means that a replica cannot open or check its copy of a snapshot.
@@ -63,27 +73,39 @@ func (p *Primary) ScrubSnapshot(ctx context.Context, spec SnapshotScrub, offset 
 		return ScrubStep{}, errConfirming
 	}
 	return p.runScrubStep(ctx, 0, func(s *scrub) error {
-		from, err := p.r.openSource(p.ctx, spec.ID)
-		if err != nil {
-			return UnreadableSnapshotError{error: fmt.Errorf("snapshot %s: %w", spec.ID, err)}
+		step := &snapshotStep{scrub: s, spec: spec, members: s.voters}
+		if err := p.r.withPlan(p.ctx, spec, func(_ context.Context, plan *snapshotPlan) (bool, error) {
+			s.size = plan.from.Size()
+			return false, nil
+		}); err != nil {
+			return step.unreadable(err)
 		}
-		from.isScrubbed = true
 		p.mu.Lock()
 		s.voters = append([]*link{nil}, p.linksWhere(func(l *link) bool { return slices.Contains(l.state.Snapshots, spec.ID) })...)
 		p.mu.Unlock()
-		return errors.Join((&snapshotStep{s, spec, from}).scrubWindow(offset-offset%snapshotWindow), from.Close())
+		err := step.scrubWindow(offset - offset%snapshotWindow)
+		if step.from != nil {
+			err = errors.Join(err, step.from.Close())
+		}
+		return err
 	})
 }
 
 type snapshotStep struct {
 	*scrub
-	spec SnapshotScrub
-	from *source
+	spec    SnapshotScrub
+	members []*link // the voters whose live volume a scrub reads
+	from    *source // nil until a repair needs it
 }
 
-func (s *snapshotStep) newRequest(r drivers.Range, good []byte) message {
-	text, _ := json.Marshal(s.spec) // It has only strings and numbers.
-	return message{kind: kindScrubSnapshot, Range: r, payload: append(append(text, '\n'), good...)}
+func (s *snapshotStep) unreadable(err error) error {
+	return UnreadableSnapshotError{error: fmt.Errorf("snapshot %s: %w", s.spec.ID, err)}
+}
+
+func (s *snapshotStep) newRequest(voter *link, request scrubRequest, r drivers.Range, good []byte) message {
+	request.SnapshotScrub = s.spec
+	request.SkipsLive = request.SkipsLive && slices.Contains(s.members, voter)
+	return message{kind: kindScrubSnapshot, Range: r, payload: append(append(s.encode(request), '\n'), good...)}
 }
 
 func (s *snapshotStep) parseReply(voter *link, payload []byte) (reply snapshotReply, err error) {
@@ -93,20 +115,47 @@ func (s *snapshotStep) parseReply(voter *link, payload []byte) (reply snapshotRe
 	return reply, err
 }
 
+func (s *snapshotStep) collectReplies(request scrubRequest, window drivers.Range) ([]snapshotReply, error) {
+	payloads, err := s.askEach(func(voter *link) message { return s.newRequest(voter, request, window, nil) })
+	replies := make([]snapshotReply, len(payloads))
+	for i := 0; i < len(payloads) && err == nil; i++ {
+		replies[i], err = s.parseReply(s.voters[i], payloads[i])
+	}
+	return replies, err
+}
+
+// completeDigests fetches those of the pieces that only some replicas have skipped. Each follows its own
+// record and pool, so that is no sign of damage.
+func (s *snapshotStep) completeDigests(replies []snapshotReply, window drivers.Range) error {
+	differs := func(r snapshotReply) bool { return r.Digests != replies[0].Digests }
+	if s.p.r.data.Changes() == nil || !slices.ContainsFunc(replies, differs) {
+		return nil
+	}
+	stored, err := s.collectReplies(scrubRequest{IsSumsOnly: true}, window)
+	for i := range stored {
+		for n, digest := range stored[i].Digests {
+			replies[i].Digests[n] = cmp.Or(replies[i].Digests[n], digest)
+		}
+	}
+	return err
+}
+
 func (s *snapshotStep) scrubWindow(start int64) error {
-	window := checksum.WholeBlocks(drivers.Range{Start: start, End: max(start, min(start+snapshotWindow, s.from.Size()))})
-	payloads, err := s.askAll(s.newRequest(window, nil))
+	window := checksum.WholeBlocks(drivers.Range{Start: start, End: max(start, min(start+snapshotWindow, s.size))})
+	replies, err := s.collectReplies(scrubRequest{}, window)
+	if err == nil {
+		err = s.completeDigests(replies, window)
+	}
 	if err != nil {
 		return err
 	}
-	replies, next := make([]snapshotReply, len(payloads)), s.from.Size()
-	for i, payload := range payloads {
-		if replies[i], err = s.parseReply(s.voters[i], payload); err != nil {
-			return err
-		}
-		next = min(next, replies[i].Next)
-	}
 	s.result.Damaged = make(map[cairn.ReplicaID][]drivers.Range)
+	next := s.size
+	for i, reply := range replies {
+		if next = min(next, reply.Next); len(reply.Unrecorded) > 0 {
+			s.result.Damaged[voterID(s.voters[i])] = reply.Unrecorded
+		}
+	}
 	step := s.p.r.cfg.scrubStep
 	certain := slices.DeleteFunc(slices.Clone(replies), func(r snapshotReply) bool { return r.IsUncertain })
 	for piece := range (block.Ranges{window}).Pieces(step) {
@@ -125,7 +174,7 @@ func (s *snapshotStep) scrubWindow(start int64) error {
 		}
 	}
 	s.result.Next = max(next, start+snapshotWindow)
-	s.result.IsLast = s.result.Next >= s.from.Size()
+	s.result.IsLast = s.result.Next >= s.size
 	return nil
 }
 
@@ -140,7 +189,7 @@ func (s *snapshotStep) repairPiece(piece drivers.Range, suspects []*link) error 
 	}
 	s.result.Unrepaired = block.Union(s.result.Unrepaired, lost)
 	for _, voter := range suspects {
-		payload, err := s.ask(voter, s.newRequest(piece, good))()
+		payload, err := s.ask(voter, s.newRequest(voter, scrubRequest{}, piece, good))()
 		if err != nil {
 			return err
 		}
@@ -161,6 +210,12 @@ func (s *snapshotStep) repairPiece(piece drivers.Range, suspects []*link) error 
 
 // readGood fills data, and returns the blocks that have no copy that is known to be good.
 func (s *snapshotStep) readGood(r drivers.Range, data []byte) (lost block.Ranges, err error) {
+	if s.from == nil {
+		if s.from, err = s.p.r.openSource(s.p.ctx, s.spec.ID); err != nil {
+			return nil, s.unreadable(err)
+		}
+		s.from.isScrubbed = true
+	}
 	found := &resolution{p: s.p, from: s.from, Range: r, data: data, lost: make(lostBlocks), doubtsSums: true}
 	if err := found.run(); err != nil && (!errors.Is(err, cairn.ErrCorrupt) || found.verdicts == nil) {
 		return nil, err
@@ -170,39 +225,41 @@ func (s *snapshotStep) readGood(r drivers.Range, data []byte) (lost block.Ranges
 
 // serveSnapshotScrub returns the failures of the pool in the reply, so that they eject no mirror.
 func (r *Replica) serveSnapshotScrub(ctx context.Context, m *message) ([]byte, error) {
-	var spec SnapshotScrub
+	var request scrubRequest
 	text, good, _ := bytes.Cut(m.payload, []byte{'\n'})
 	isValid := m.Start >= 0 && m.Len() >= 0 && m.Len() <= snapshotWindow && m.Range == checksum.WholeBlocks(m.Range)
-	if json.Unmarshal(text, &spec) != nil || spec.ID == "" || !isValid || len(good) > 0 && int64(len(good)) != m.Len() {
+	if json.Unmarshal(text, &request) != nil || request.ID == "" || !isValid || len(good) > 0 && int64(len(good)) != m.Len() {
 		return nil, protocolError("cannot scrub a snapshot from %d to %d", m.Start, m.End)
 	}
 	var reply snapshotReply
-	from, err := r.openSource(ctx, spec.ID)
-	if err == nil {
-		if len(good) > 0 {
-			err = reply.repair(ctx, from, good, m.Start)
-		} else {
-			err = reply.check(ctx, from, spec, m.Range)
+	if err := r.withPlan(ctx, request.SnapshotScrub, func(ctx context.Context, plan *snapshotPlan) (isLast bool, err error) {
+		switch {
+		case len(good) > 0:
+			err = reply.repair(ctx, &request, plan.from, good, m.Start)
+		case request.IsSumsOnly:
+			for piece := range (block.Ranges{m.Range}).Within(drivers.Range{End: plan.end()}).Pieces(plan.step) {
+				sums, _ := storedSums(ctx, plan.from, piece) // The check has read a piece without certain sums.
+				reply.Digests[(piece.Start-m.Start)/plan.step] = digestPiece(sums)
+			}
+		default:
+			err = reply.check(ctx, &request, plan, m.Range)
 		}
-		err = errors.Join(err, from.Close())
-	}
-	if err != nil {
+		return m.Start-m.Start%snapshotWindow+snapshotWindow >= plan.end(), err
+	}); err != nil {
 		reply.Failure = err.Error()
 	}
 	return json.Marshal(reply)
 }
 
-func (s *source) inspectPaced(ctx context.Context, size, offset int64) ([]checksum.Block, error) {
-	if pace := s.replica.cfg.PaceScrub; pace != nil {
-		if err := pace(ctx, int(size)); err != nil {
-			return nil, err
-		}
+func (s *source) inspectPaced(ctx context.Context, request *scrubRequest, size, offset int64) ([]checksum.Block, error) {
+	if err := s.replica.paceScrub(ctx, request, size); err != nil {
+		return nil, err
 	}
 	return s.Inspect(ctx, make([]byte, size), offset)
 }
 
-func (reply *snapshotReply) repair(ctx context.Context, from *source, good []byte, offset int64) error {
-	blocks, err := from.inspectPaced(ctx, int64(len(good)), offset)
+func (reply *snapshotReply) repair(ctx context.Context, request *scrubRequest, from *source, good []byte, offset int64) error {
+	blocks, err := from.inspectPaced(ctx, request, int64(len(good)), offset)
 	for i, isRepaired := range from.replica.storeSpares(ctx, blocks, good, offset) {
 		if at := offset + int64(i)*blockSize; isRepaired {
 			reply.Repaired += blockSize
@@ -213,55 +270,52 @@ func (reply *snapshotReply) repair(ctx context.Context, from *source, good []byt
 	return err
 }
 
-func (reply *snapshotReply) check(ctx context.Context, from *source, spec SnapshotScrub, window drivers.Range) error {
-	var base *source
-	if spec.Base != "" {
-		if base, _ = from.replica.openSource(ctx, spec.Base); base != nil { // Without it, all is read.
-			defer base.Close()
-		}
-	}
-	uncertain, _ := from.Uncertain()
+func (reply *snapshotReply) check(ctx context.Context, request *scrubRequest, plan *snapshotPlan, window drivers.Range) (err error) {
+	uncertain, _ := plan.from.Uncertain()
 	reply.IsUncertain = len(uncertain.Within(window)) > 0
-	step := from.replica.cfg.scrubStep
-	for at := window.Start; ; at = reply.Next + step {
-		if reply.Next = spec.findPiece(ctx, from, base, at); reply.Next >= min(window.End, from.Size()) {
-			return nil
+	for at := window.Start; ; at = reply.Next + plan.step {
+		if reply.Next, err = plan.findPiece(ctx, at, window.End); err != nil || reply.Next >= min(window.End, plan.end()) {
+			return err
 		}
-		piece := drivers.Range{Start: reply.Next, End: min(window.End, reply.Next+step)}
-		blocks, err := from.inspectPaced(ctx, piece.Len(), piece.Start)
+		piece := drivers.Range{Start: reply.Next, End: min(window.End, reply.Next+plan.step)}
+		sums, err := reply.checkPiece(ctx, request, plan, piece)
 		if err != nil {
 			return err
 		}
-		var sums []byte
-		for _, b := range blocks {
-			if sums = checksum.AppendSums(sums, b.Actual); b.State < checksum.Unknown {
-				reply.Damaged = block.AppendRange(reply.Damaged, piece)
-			}
-		}
-		if slices.Max(sums) != 0 { // Zeros equal a hole.
-			reply.Digests[(piece.Start-window.Start)/step] = xxhash.Sum64(sums)
-		}
+		reply.Digests[(piece.Start-window.Start)/plan.step] = digestPiece(sums)
 	}
 }
 
-// findPiece returns the start of the first piece from an offset that may need to be read.
-func (spec SnapshotScrub) findPiece(ctx context.Context, from, base *source, at int64) int64 {
-	limit, step := min(from.Size(), at+maxSkippedHole), from.replica.cfg.scrubStep
-	for range maxSkippedPieces {
-		next := leadingHole(ctx, from.Reader, drivers.Range{Start: at, End: limit}).End
-		if next >= limit {
-			return max(at, limit)
+// checkPiece returns the actual sums of the blocks that it has read, and the stored ones of the others.
+func (reply *snapshotReply) checkPiece(ctx context.Context, request *scrubRequest, plan *snapshotPlan, piece drivers.Range) ([]checksum.Sum, error) {
+	parts := block.Ranges{piece}
+	sums, err := storedSums(ctx, plan.from, piece)
+	if err == nil && piece.End <= plan.end() {
+		unrecorded := plan.findUnrecorded(ctx, piece, sums)
+		if r := plan.from.replica; len(unrecorded) > 0 {
+			r.logDamage("mirror: two snapshots differ without a recorded change; this is damage or a bug", "snapshot", plan.spec.ID, "previous", plan.spec.Base, "offset", unrecorded[0].Start)
+			r.data.Changes().Add(unrecorded...) // Catching up must not rely on these entries.
+			reply.Unrecorded = block.Union(reply.Unrecorded, unrecorded)
 		}
-		at = max(at, next-next%step)
-		piece := checksum.WholeBlocks(drivers.Range{Start: at, End: min(at+step, from.Size())})
-		if base == nil || piece.End > base.Size() || spec.Period > 0 && at/snapshotWindow%spec.Period == spec.Phase {
-			break
-		}
-		own, ownErr := from.Sums(ctx, piece)
-		if older, err := base.Sums(ctx, piece); ownErr != nil || err != nil || !slices.Equal(own, older) {
-			break
-		}
-		at += step
+		parts = block.Union(plan.blocksOf(ctx, piece), unrecorded)
 	}
-	return at
+	for _, part := range parts {
+		blocks, err := plan.from.inspectPaced(ctx, request, part.Len(), part.Start)
+		if err != nil {
+			return nil, err
+		}
+		for i, b := range blocks {
+			if sums[int((part.Start-piece.Start)/blockSize)+i] = b.Actual; b.State < checksum.Unknown {
+				reply.Damaged = block.AppendRange(reply.Damaged, piece)
+			}
+		}
+	}
+	return sums, nil
+}
+
+func digestPiece(sums []checksum.Sum) uint64 {
+	if slices.Max(sums) == 0 { // Zeros equal a hole.
+		return 0
+	}
+	return xxhash.Sum64(checksum.AppendSums(nil, sums...))
 }

@@ -119,7 +119,7 @@ func TestSparesAreBoundedAndReused(t *testing.T) {
 }
 
 func TestScrubSkipsWhatSnapshotsShare(t *testing.T) {
-	inWorldWith(t, setup{minCopies: 2, hasSums: true}, 3*ScrubStepSize/blockSize, func(t *testing.T, w *world, a, _, _ *node) {
+	inWorldWith(t, setup{minCopies: 2, hasSums: true, lacksRecords: true}, 3*ScrubStepSize/blockSize, func(t *testing.T, w *world, a, _, _ *node) {
 		base, _ := w.takeDamagedSnapshot(1)
 		id, _ := w.takeDamagedSnapshot(1)
 		var read int

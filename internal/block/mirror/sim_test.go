@@ -110,6 +110,7 @@ func (w *world) randomFaults() (selected []func(*node)) {
 			cutPower(n)
 			n.metadata = medium[[headerSize]byte]{}
 		},
+		w.damageRecord,
 		w.expireLease,
 		func(*node) { w.expireLease(w.active) },
 		w.breakConnection,

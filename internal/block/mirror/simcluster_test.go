@@ -46,7 +46,7 @@ func (w *world) isAdmissible(n *node) bool {
 func (w *world) setFor(primary *node) Set {
 	s := Set{
 		Term: w.term, Version: w.version, MinCopies: w.minCopies, Losses: w.losses, NeedsRescan: w.needsRescan,
-		Snapshots: slices.Clone(w.wantedSnapshots), StoredTerm: w.storedTerm,
+		Snapshots: slices.Clone(w.wantedSnapshots), StoredTerm: w.storedTerm, RevertedTo: w.revertTo,
 	}
 	for _, n := range w.nodes {
 		if n != primary {

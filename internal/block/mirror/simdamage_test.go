@@ -174,7 +174,7 @@ func (w *world) loseSums(n *node) {
 // damageStamps flips a bit in one of two equal copies of the stamps, or erases that copy.
 func (w *world) damageStamps(n *node) {
 	first, second := metadataSector(stampsOffset), metadataSector(stampsOffset+copyDistance)
-	if h, _ := n.parseHeader(n.metadata.disk); h.Format != checksumFormat || n.metadata.disk[first] != n.metadata.disk[second] {
+	if h, _ := n.parseHeader(n.metadata.disk); h.Format < checksumFormat || n.metadata.disk[first] != n.metadata.disk[second] {
 		return
 	}
 	w.logf("%s: its stamps are damaged", n.id)

@@ -180,6 +180,7 @@ func (s simStore) Extents(ctx context.Context, r drivers.Range) ([]drivers.Range
 func (s simStore) Read(ctx context.Context, p []byte, offset int64) error {
 	// The sums may be created, or the term may end, before a read without sums returns.
 	s.mu.Lock()
+	s.counts["bytes read"] += len(p)
 	isUnverified := s.isLeading && !s.summed.HasSums()
 	s.mu.Unlock()
 	return s.access(func() error {
@@ -327,7 +328,23 @@ func (s simStore) OpenSnapshot(_ context.Context, id cairn.SnapshotID) (block.Sn
 		}
 		return nil
 	})
-	return snapshot, err
+	return simSnapshot{snapshot, s.process, id}, err
+}
+
+// simSnapshot is an open snapshot. As with layers, its reads fail once it is deleted.
+type simSnapshot struct {
+	frozen
+	owner *process
+	id    cairn.SnapshotID
+}
+
+func (s simSnapshot) Read(ctx context.Context, p []byte, offset int64) error {
+	defer s.owner.lock()()
+	if s.owner.snapshots[s.id] == nil {
+		return cairn.ErrNotFound
+	}
+	s.owner.counts["bytes read"] += len(p)
+	return s.frozen.Read(ctx, p, offset)
 }
 
 // frozen reads sectors without delays or faults.

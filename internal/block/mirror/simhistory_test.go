@@ -1,7 +1,6 @@
 package mirror
 
 import (
-	"bytes"
 	"fmt"
 	"maps"
 	"math"
@@ -222,8 +221,8 @@ func (d *disk) durableStamp(region int) (stamp Era) {
 		return parseStamps(d.metadata.disk[metadataSector(offset)][offset%headerSize:][:stampSize])[0]
 	}
 	offset := stampsOffset + region*stampSize
-	if plain := stored(offset); !bytes.Contains(d.metadata.disk[0][:], []byte(`"format":2`)) {
-		return plain
+	if h, _ := d.parseHeader(d.metadata.disk); h.stampLayout() == plainStamps {
+		return stored(offset)
 	}
 	for _, era := range []Era{unscramble(stored(offset), region), unscramble(stored(offset+copyDistance), region)} {
 		if era.term() < 1<<16 {

@@ -155,12 +155,12 @@ func (s simSums) DeleteSnapshot(_ context.Context, id cairn.SnapshotID) error {
 
 // upgrade lets each running replica get checksums within some time.
 func (w *world) upgrade(delay func() time.Duration) {
-	if w.hasSums {
+	if w.hasSums && !w.lacksRecords {
 		return
 	}
 	w.logf("checksums are enabled")
 	w.counts["upgrades"]++
-	w.hasSums = true
+	w.hasSums, w.lacksRecords = true, false
 	for _, n := range w.nodes {
 		if p := n.running; p != nil && p.replica != nil {
 			w.after(delay(), p.enableChecksums)
@@ -173,12 +173,15 @@ func (p *process) enableChecksums() {
 	p.mu.Unlock()
 	defer p.acting.lock()()
 	p.mu.Lock()
-	replica := p.replica
+	replica, needsRecord := p.replica, !p.lacksRecords
 	if replica == nil || p.isDead || !p.hasSums {
 		return
 	}
 	p.mu.Unlock()
 	err := replica.EnableChecksums(p.ctx, simSums{p})
+	if err == nil && needsRecord {
+		err = replica.RecordChanges(p.ctx)
+	}
 	if p.mu.Lock(); err != nil {
 		p.after(time.Second, p.enableChecksums)
 	}
@@ -213,10 +216,12 @@ func (p *process) revertFiles(id cairn.SnapshotID) (hasSums bool, err error) {
 
 // checkSums checks that no certain sum in a file contradicts data that is not damaged.
 func (w *world) checkSums(what string, data sectors, sums sumPages, uncertain block.Ranges) {
-	r := checksum.NewReader(checksum.Config{Cache: checksum.NewCache(1 << 20), Logger: slog.New(slog.DiscardHandler), SumsPerPage: w.sumsPerPage}, frozen(data))
-	if err := r.LoadSnapshot(w.ctx, sums); err != nil && !w.hasDamage {
+	cfg := checksum.Config{Cache: checksum.NewCache(1 << 20), Logger: slog.New(slog.DiscardHandler), SumsPerPage: w.sumsPerPage, ChangeShape: w.changeShape}
+	r := checksum.NewReader(cfg, frozen(data))
+	if err := r.LoadSnapshot(w.ctx, slices.Clone(sums)); err != nil && !w.hasDamage {
 		w.failf("%s: %v", what, err)
 	}
+	w.checkRecord(recordedVersion{what, r.Changes(), slices.Clone(data), uncertain})
 	blocks, err := r.Inspect(w.ctx, make([]byte, blockCount(drivers.Range{End: r.Size()})*blockSize), 0)
 	if err != nil {
 		w.failf("%s: %v", what, err)
@@ -254,7 +259,7 @@ func (w *world) inspect(n *node) ([]checksum.Block, error) {
 // checkSumsAtRest checks that every block of every member is verified.
 func (w *world) checkSumsAtRest() {
 	for _, n := range w.nodes {
-		if h, _ := n.parseHeader(n.metadata.disk); (h.Format == checksumFormat) != w.hasSums {
+		if h, _ := n.parseHeader(n.metadata.disk); (h.Format >= checksumFormat) != w.hasSums {
 			w.failf("at rest, %s has format %d", n.id, h.Format)
 		}
 		if !w.hasSums || w.ctx.Err() != nil {

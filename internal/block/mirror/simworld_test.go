@@ -29,10 +29,13 @@ type setup struct {
 	syncInterval time.Duration
 	// hasSums is set once replicas get checksums, and isUpgraded if that happens among the faults.
 	hasSums, isUpgraded bool
-	hasDamage           bool // whether disks change silently
-	expectsViolation    bool
-	callsPerFault       int // on average
-	sumCacheSize        int64
+	// lacksRecords is set while replicas with checksums record no changes.
+	lacksRecords     bool
+	hasDamage        bool // whether disks change silently
+	hidesHoles       bool
+	expectsViolation bool
+	callsPerFault    int // on average
+	sumCacheSize     int64
 	// scrubPause delays each step of a scrub, and of the confirmation of sums.
 	scrubPause time.Duration
 	// These are the usual upper limits of the time that a call takes.
@@ -55,6 +58,7 @@ type world struct {
 	counts   map[string]int
 	onCall   func(*node) // may inject a fault at a call of the engine
 	restored *node       // may take over for the cluster, although its disk is an earlier image
+	recorded []recordedVersion
 	clusterState
 	history
 	damageLog
@@ -117,12 +121,7 @@ func newWorld(t *testing.T, s setup) *world {
 	}
 	for i, id := range ids {
 		n := &node{id: id, index: i, isUp: true, isMember: i == 0, isAsync: i == mirroredNodes}
-		n.snapshots, n.unreadable = map[cairn.SnapshotID]sectors{}, map[int]bool{}
-		n.sumSnapshots = map[cairn.SnapshotID]sumSnapshot{}
-		n.grow(s.initialSize)
-		if err := Format(simFile{&process{world: w, node: n, ctx: w.ctx}}); err != nil {
-			t.Fatal(err)
-		}
+		w.formatDisk(n)
 		w.nodes = append(w.nodes, n)
 	}
 	defer w.lock()()
@@ -131,6 +130,18 @@ func newWorld(t *testing.T, s setup) *world {
 		w.start(n)
 	}
 	return w
+}
+
+// formatDisk gives a stopped node an empty replica. The world is not locked.
+func (w *world) formatDisk(n *node) {
+	w.mu.Lock()
+	n.diskContents = diskContents{snapshots: map[cairn.SnapshotID]sectors{}, sumSnapshots: map[cairn.SnapshotID]sumSnapshot{}}
+	n.unreadable = map[int]bool{}
+	n.grow(w.initialSize)
+	w.mu.Unlock()
+	if err := Format(simFile{&process{world: w, node: n, ctx: w.ctx}}); err != nil {
+		w.t.Error(err)
+	}
 }
 
 // close ends all goroutines, and prints the events if the test has failed.

@@ -11,6 +11,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/internal/block"
+	"github.com/cairn-storage/cairn/internal/block/changes"
 	"github.com/cairn-storage/cairn/internal/block/checksum"
 )
 
@@ -93,7 +94,11 @@ func (p *Primary) CheckRevert(ctx context.Context, id cairn.SnapshotID) error {
 	if from.IsMislabeled(id) {
 		return errors.New("the primary's copy of the snapshot is damaged; promote another replica first")
 	}
-	for window := range (block.Ranges{checksum.WholeBlocks(drivers.Range{End: from.Size()})}).Pieces(sumsWindow) {
+	affected, err := p.findAffected(ctx, from)
+	if err != nil {
+		return err
+	}
+	for window := range affected.Pieces(sumsWindow) {
 		if p.hasAgreedSums(ctx, from, window) {
 			continue
 		}
@@ -111,6 +116,29 @@ func (p *Primary) CheckRevert(ctx context.Context, id cairn.SnapshotID) error {
 		}
 	}
 	return nil
+}
+
+// findAffected returns the blocks whose data or sums a revert may change. It joins those that are close,
+// because each range costs a query.
+func (p *Primary) findAffected(ctx context.Context, from *source) (affected block.Ranges, _ error) {
+	const maxGap = 16 << 20
+	all := checksum.WholeBlocks(drivers.Range{End: from.Size()})
+	old, live := from.Changes(), p.r.data.Changes()
+	if old == nil || live == nil {
+		return block.Ranges{all}, nil
+	}
+	for d, err := range changes.Diff(ctx, old, live, all) {
+		if err != nil {
+			return nil, err
+		}
+		for _, r := range d.Ranges {
+			if n := len(affected); n > 0 && r.Start-affected[n-1].End <= maxGap {
+				r.Start = affected[n-1].End
+			}
+			affected = block.AppendRange(affected, r)
+		}
+	}
+	return block.Union(affected, p.needsVotes(from, all)), nil
 }
 
 // digestSums returns a hash of the sums of whole blocks, or nil if any is in doubt or unreadable.

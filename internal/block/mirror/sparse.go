@@ -13,7 +13,7 @@ import (
 // batchesWithData is like batches, but omits the holes that both replicas have in large ranges. The
 // stamps of a sparse volume can cover terabytes, and each MiB of those would need a request.
 func (c *comparison) batchesWithData(ranges []drivers.Range) iter.Seq[[]drivers.Range] {
-	if !c.isMostlyEqual || !c.p.r.data.HasSums() { // A mirror of release 0.3.0 lists no extents.
+	if !c.skipsHoles || !c.p.r.data.HasSums() { // A mirror of release 0.3.0 lists no extents.
 		return batches(ranges, c.p.r.cfg.compareStep)
 	}
 	return func(yield func([]drivers.Range) bool) {

@@ -28,7 +28,7 @@ const (
 )
 
 func (h *header) stampLayout() stampLayout {
-	if h.Format == checksumFormat {
+	if h.Format >= checksumFormat {
 		return protectedStamps
 	}
 	return plainStamps

@@ -59,6 +59,7 @@ func (p *Primary) CreateSyncPoint(ctx context.Context, id cairn.SnapshotID) erro
 	if err := p.Flush(ctx); err != nil {
 		return err
 	}
+	p.checkpointAhead(ctx, noLink)
 	o := newBarrier()
 	if err := p.begin(ctx, o, nil); err != nil {
 		return err

@@ -62,7 +62,10 @@ func (r *Replica) openSums(ctx context.Context, minCheckpoint uint64) error {
 	if err := r.sums.DropCache(); err != nil {
 		return fmt.Errorf("drop the cached checksums: %w", err)
 	}
-	return r.data.Load(ctx, r.sums, minCheckpoint)
+	if err := r.data.Load(ctx, r.sums, minCheckpoint); err != nil {
+		return err
+	}
+	return r.growSums(ctx, r.sums, r.cfg.Store.Size()) // A record of changes needs more.
 }
 
 // adoptSums uses the sums of a replica that has lost its metadata. All are uncertain, but new ones
@@ -77,6 +80,7 @@ func (r *Replica) adoptSums(ctx context.Context, minCheckpoint uint64) error {
 		return err
 	}
 	r.data.Distrust(drivers.Range{End: r.cfg.Store.Size()})
+	r.data.Changes().AddAll()
 	if err := r.stamps.migrate(func() error { return r.updateHeader(func(h *header) { h.Format = checksumFormat }) }); err != nil {
 		return err
 	}
@@ -97,7 +101,11 @@ func (r *Replica) growSums(ctx context.Context, sums SumStore, volumeSize int64)
 	if err := checkChecksummedSize(volumeSize); err != nil {
 		return err
 	}
-	if size := checksum.FileSize(volumeSize); size > sums.Size() {
+	return growFile(ctx, sums, r.data.FileSize(volumeSize))
+}
+
+func growFile(ctx context.Context, sums SumStore, size int64) error {
+	if size > sums.Size() {
 		if err := sums.Grow(ctx, size); err != nil {
 			return fmt.Errorf("extend the checksums: %w", err)
 		}
@@ -119,22 +127,25 @@ func (r *Replica) EnableChecksums(ctx context.Context, sums SumStore) error {
 		return err
 	}
 	if err := r.stamps.migrate(func() error {
-		return r.updateHeader(func(h *header) { h.Format, isTracked = checksumFormat, isTracked && !h.IsUntracked })
+		return r.updateHeader(func(h *header) { h.Format, isTracked = max(h.Format, checksumFormat), isTracked && !h.IsUntracked })
 	}); err != nil {
 		return err
 	}
-	r.sums = sums
-	if err := r.data.Create(ctx, sums, func() []drivers.Range {
-		if !isTracked {
-			return []drivers.Range{{End: size}}
-		}
-		return r.stamps.changedSince(r.stamps.all(), 0, size)
-	}); err != nil {
+	r.sums, r.hasNewSums = sums, true
+	if err := r.data.Create(ctx, sums, func() []drivers.Range { return r.writtenRanges(isTracked) }); err != nil {
 		return err
 	}
 	defer signal(r.hasUncertainSums)
 	// No sum is confirmed yet, so this checkpoint depends on no data.
 	return r.checkpointLocked(ctx, func() error { return nil })
+}
+
+// writtenRanges returns where the replica may have data.
+func (r *Replica) writtenRanges(isTracked bool) []drivers.Range {
+	if !isTracked {
+		return []drivers.Range{{End: r.cfg.Store.Size()}}
+	}
+	return r.stamps.changedSince(r.stamps.all(), 0, r.cfg.Store.Size())
 }
 
 // ChecksumStatus describes the checksums of a replica.
@@ -322,7 +333,7 @@ func (r *Replica) syncOrEndSession() error {
 }
 
 func (r *Replica) checksumConfig() checksum.Config {
-	return checksum.Config{Cache: r.cfg.SumCache, Logger: r.cfg.Logger, SyncData: r.syncOrEndSession, SumsPerPage: r.cfg.sumsPerPage}
+	return checksum.Config{Cache: r.cfg.SumCache, Logger: r.cfg.Logger, SyncData: r.syncOrEndSession, SumsPerPage: r.cfg.sumsPerPage, ChangeShape: r.cfg.changeShape}
 }
 
 // Rewrite calls replace to change the data of a closed replica, as in a revert or clone. replace
@@ -346,8 +357,9 @@ func Rewrite(file File, replace func() (hasSums bool, err error)) error {
 	case err != nil || !hasSums || !isValid:
 		return err
 	}
-	h.Format, h.Checkpoint, h.IsSummed = checksumFormat, 1, true
-	if before.Format == checksumFormat {
+	h.Format, h.Checkpoint, h.IsSummed = max(h.Format, checksumFormat), 1, true
+	h.File = "" // The pool may have replaced the file, and the record of changes describes the new one.
+	if before.Format >= checksumFormat {
 		return writeHeader(file, h)
 	}
 	stamps, err := openStampTable(file, defaultRegionSize, h.Size, &before)

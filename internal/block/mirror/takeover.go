@@ -11,6 +11,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/internal/block/changes"
 )
 
 // ErrHandedOver means that another replica has become the primary, because it is in a better
@@ -269,10 +270,13 @@ func (t *takeover) newPrimary(ctx context.Context, stop context.CancelCauseFunc,
 	}
 	p := &Primary{
 		r: t.Replica, cluster: t.cluster, term: t.set.Term, inherited: own.Settled, ctx: ctx, stop: stop,
-		history: own.History, startedAt: time.Now(), isAfterLoss: own.Condition == suspect,
+		bookmarked: newSeries(), history: own.History, startedAt: time.Now(), isAfterLoss: own.Condition == suspect,
 		hasChange: make(chan struct{}, 1), hasWrites: make(chan struct{}, 1), updated: make(chan struct{}),
 		mirrors: make(map[cairn.ReplicaID]*mirror), era: firstEra(t.set.Term), snapshotEras: make(map[cairn.SnapshotID]Era),
 		snapshots: slices.DeleteFunc(slices.Clone(t.set.Snapshots), func(id cairn.SnapshotID) bool { return !slices.Contains(local, id) }),
+	}
+	if t.set.NeedsRescan {
+		p.revertedTo = t.set.RevertedTo
 	}
 	own.Size = min(own.Size, cmp.Or(t.set.Size, own.Size))
 	p.size.Store(own.Size)
@@ -364,6 +368,9 @@ func (t *takeover) equalize(p *Primary) error {
 			} else if err != nil {
 				l.fail(err)
 			}
+			p.mu.Lock()
+			defer p.mu.Unlock()
+			l.equalBelow = changes.Everywhere // After a failure, the link gets no more bookmarks.
 		})
 	}
 	copies.Wait()

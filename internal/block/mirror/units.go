@@ -1,12 +1,21 @@
 package mirror
 
-import "cmp"
+import (
+	"cmp"
+	"time"
+
+	"github.com/cairn-storage/cairn/internal/block/changes"
+)
 
 // units are the sizes into which a replica divides its work. The simulation reduces them, so that a
 // volume of a few blocks crosses their boundaries. Zero stands for the default, which is the maximum.
 type units struct {
 	regionSize, scrubStep, compareStep, sumsWindow int64
+	shortCatchUp                                   int64
 	stampsPerPage, sumsPerPage                     int
+	unitsPerBookmark, pagesInBarrier               int
+	saveInterval                                   time.Duration
+	changeShape                                    changes.Shape
 }
 
 func (u units) withDefaults() units {
@@ -14,6 +23,10 @@ func (u units) withDefaults() units {
 	u.scrubStep = cmp.Or(u.scrubStep, ScrubStepSize)
 	u.compareStep = cmp.Or(u.compareStep, maxCompareSize)
 	u.sumsWindow = cmp.Or(u.sumsWindow, sumsWindow)
+	u.shortCatchUp = cmp.Or(u.shortCatchUp, shortCatchUp)
 	u.stampsPerPage = cmp.Or(u.stampsPerPage, stampsPerPage)
+	u.unitsPerBookmark = cmp.Or(u.unitsPerBookmark, unitsPerBookmark)
+	u.pagesInBarrier = cmp.Or(u.pagesInBarrier, pagesInBarrier)
+	u.saveInterval = cmp.Or(u.saveInterval, saveInterval)
 	return u
 }

@@ -19,11 +19,20 @@ const (
 
 // MarkCloned calls mirror.MarkCloned for a replica that the pool has just cloned.
 func MarkCloned(ctx context.Context, pool drivers.Pool, clone drivers.Object) error {
+	return markClone(ctx, pool, clone, mirror.MarkCloned)
+}
+
+// MarkSeeded does the same with mirror.MarkSeeded.
+func MarkSeeded(ctx context.Context, pool drivers.Pool, clone drivers.Object) error {
+	return markClone(ctx, pool, clone, mirror.MarkSeeded)
+}
+
+func markClone(ctx context.Context, pool drivers.Pool, clone drivers.Object, mark func(mirror.File, int64) error) error {
 	file, err := OpenMetadata(ctx, pool, clone.ID)
 	if err != nil {
 		return err
 	}
-	return errors.Join(mirror.MarkCloned(file, clone.Size), file.Close())
+	return errors.Join(mark(file, clone.Size), file.Close())
 }
 
 // Verify reads all data of a snapshot that verifies its reads.

@@ -130,16 +130,26 @@ func (s *Store) Zero(ctx context.Context, r drivers.Range, mayPunch bool) error 
 	if err := s.ZeroFast(r, true); !errors.Is(err, blockfile.ErrSlowZero) {
 		return err
 	}
+	// Other devices may return zeros after a discard, and data later.
+	if pool, ok := s.cfg.Pool.(thinPool); ok && pool.UnmapsDiscardedChunks() {
+		if err := s.DiscardChunks(r); err != nil {
+			return withoutPath(err)
+		}
+	}
 	return s.overwriteData(r)
 }
+
+// thinPool is an LVM pool.
+type thinPool interface{ UnmapsDiscardedChunks() bool }
 
 // overwriteData zeroes only the parts of a range that have data. A discard need not leave zeros, and
 // writing all of them would fill a thin pool when a host trims an empty volume.
 func (s *Store) overwriteData(r drivers.Range) error {
 	const chunkSize = 16 << 10
 	chunk := make([]byte, chunkSize)
-	for start := r.Start; start < r.End; start += chunkSize {
-		part := chunk[:min(chunkSize, r.End-start)]
+	// The pieces are aligned, so that none reaches into a chunk that has just been discarded.
+	for piece := range (block.Ranges{r}).Pieces(chunkSize) {
+		start, part := piece.Start, chunk[:piece.Len()]
 		if _, err := s.File.ReadAt(part, start); err == nil && !slices.ContainsFunc(part, func(b byte) bool { return b != 0 }) {
 			continue
 		}

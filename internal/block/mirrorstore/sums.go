@@ -42,7 +42,7 @@ func EncryptionSpecs(specs map[string]string) map[string]string {
 // sumsSpec encrypts the sums like their replica, because they would confirm a guess of its data.
 func sumsSpec(owner cairn.ReplicaID, volumeSize int64, specs map[string]string) drivers.CreateSpec {
 	return drivers.CreateSpec{
-		ID: sumsPrefix + owner, Epoch: metadataEpoch, Size: roundSums(checksum.FileSize(volumeSize)), Format: cairn.FormatBlock,
+		ID: sumsPrefix + owner, Epoch: metadataEpoch, Size: roundSums(checksum.FileSizeWithChanges(volumeSize)), Format: cairn.FormatBlock,
 		Label: "checksums", Exclusive: true, Specs: EncryptionSpecs(specs),
 	}
 }

@@ -901,12 +901,16 @@ type Mirror struct {
 	State string `protobuf:"bytes,1,opt,name=state,proto3" json:"state,omitempty"`
 	// Moving average of the microseconds until the mirror acknowledges a write; 0 if unknown.
 	LatencyUs int64 `protobuf:"varint,2,opt,name=latency_us,json=latencyUs,proto3" json:"latency_us,omitempty"`
-	// Bytes that the current pass of catching up has compared; 0 in other states.
+	// Bytes that catching up has compared, in the snapshots and the live volume; 0 in other states.
 	Compared int64 `protobuf:"varint,3,opt,name=compared,proto3" json:"compared,omitempty"`
-	// Bytes that this pass has to compare; 0 in other states.
+	// Estimated bytes that it has to compare in all; 0 in other states.
 	Total int64 `protobuf:"varint,4,opt,name=total,proto3" json:"total,omitempty"`
 	// Why the mirror last stopped following the active replica; empty once it has caught up.
-	Error         string `protobuf:"bytes,5,opt,name=error,proto3" json:"error,omitempty"`
+	Error string `protobuf:"bytes,5,opt,name=error,proto3" json:"error,omitempty"`
+	// Estimated milliseconds until the mirror has caught up; 0 if unknown.
+	RemainingMs int64 `protobuf:"varint,6,opt,name=remaining_ms,json=remainingMs,proto3" json:"remaining_ms,omitempty"`
+	// Set while catching up waits for other volumes on one of its two nodes.
+	Queued        bool `protobuf:"varint,7,opt,name=queued,proto3" json:"queued,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -974,6 +978,20 @@ func (x *Mirror) GetError() string {
 		return x.Error
 	}
 	return ""
+}
+
+func (x *Mirror) GetRemainingMs() int64 {
+	if x != nil {
+		return x.RemainingMs
+	}
+	return 0
+}
+
+func (x *Mirror) GetQueued() bool {
+	if x != nil {
+		return x.Queued
+	}
+	return false
 }
 
 // CreateShareRequest describes the share to create.
@@ -4346,14 +4364,16 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\x10AnnotationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\t\n" +
-	"\a_lag_ms\"\x85\x01\n" +
+	"\a_lag_ms\"\xc0\x01\n" +
 	"\x06Mirror\x12\x14\n" +
 	"\x05state\x18\x01 \x01(\tR\x05state\x12\x1d\n" +
 	"\n" +
 	"latency_us\x18\x02 \x01(\x03R\tlatencyUs\x12\x1a\n" +
 	"\bcompared\x18\x03 \x01(\x03R\bcompared\x12\x14\n" +
 	"\x05total\x18\x04 \x01(\x03R\x05total\x12\x14\n" +
-	"\x05error\x18\x05 \x01(\tR\x05error\"\xd9\a\n" +
+	"\x05error\x18\x05 \x01(\tR\x05error\x12!\n" +
+	"\fremaining_ms\x18\x06 \x01(\x03R\vremainingMs\x12\x16\n" +
+	"\x06queued\x18\a \x01(\bR\x06queued\"\xd9\a\n" +
 	"\x12CreateShareRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x18\n" +
 	"\aproject\x18\x02 \x01(\tR\aproject\x12\x12\n" +

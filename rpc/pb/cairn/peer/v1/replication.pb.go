@@ -860,11 +860,15 @@ type MirrorState struct {
 	CatchingUp bool                   `protobuf:"varint,3,opt,name=catching_up,json=catchingUp,proto3" json:"catching_up,omitempty"`
 	// Moving average of the time until a write is acknowledged.
 	LatencyNs int64 `protobuf:"varint,4,opt,name=latency_ns,json=latencyNs,proto3" json:"latency_ns,omitempty"`
-	// Progress of the current or last pass of catching up, in bytes.
+	// Progress of the current or last catch-up, in bytes.
 	Compared int64 `protobuf:"varint,5,opt,name=compared,proto3" json:"compared,omitempty"`
 	Total    int64 `protobuf:"varint,6,opt,name=total,proto3" json:"total,omitempty"`
 	// Why the last stream ended; empty once the mirror has caught up.
-	Error         string `protobuf:"bytes,7,opt,name=error,proto3" json:"error,omitempty"`
+	Error string `protobuf:"bytes,7,opt,name=error,proto3" json:"error,omitempty"`
+	// Estimated milliseconds until the mirror has caught up; 0 if unknown.
+	RemainingMs int64 `protobuf:"varint,8,opt,name=remaining_ms,json=remainingMs,proto3" json:"remaining_ms,omitempty"`
+	// Set while catching up waits for other volumes.
+	Queued        bool `protobuf:"varint,9,opt,name=queued,proto3" json:"queued,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -946,6 +950,20 @@ func (x *MirrorState) GetError() string {
 		return x.Error
 	}
 	return ""
+}
+
+func (x *MirrorState) GetRemainingMs() int64 {
+	if x != nil {
+		return x.RemainingMs
+	}
+	return 0
+}
+
+func (x *MirrorState) GetQueued() bool {
+	if x != nil {
+		return x.Queued
+	}
+	return false
 }
 
 // DrillRequest names a standby on the called node.
@@ -1420,7 +1438,7 @@ const file_cairn_peer_v1_replication_proto_rawDesc = "" +
 	"\x16GetMirrorStatesRequest\x12\x1c\n" +
 	"\tprimaries\x18\x01 \x03(\tR\tprimaries\"M\n" +
 	"\x17GetMirrorStatesResponse\x122\n" +
-	"\x06states\x18\x01 \x03(\v2\x1a.cairn.peer.v1.MirrorStateR\x06states\"\xc7\x01\n" +
+	"\x06states\x18\x01 \x03(\v2\x1a.cairn.peer.v1.MirrorStateR\x06states\"\x82\x02\n" +
 	"\vMirrorState\x12\x18\n" +
 	"\areplica\x18\x01 \x01(\tR\areplica\x12\x16\n" +
 	"\x06member\x18\x02 \x01(\bR\x06member\x12\x1f\n" +
@@ -1430,7 +1448,9 @@ const file_cairn_peer_v1_replication_proto_rawDesc = "" +
 	"latency_ns\x18\x04 \x01(\x03R\tlatencyNs\x12\x1a\n" +
 	"\bcompared\x18\x05 \x01(\x03R\bcompared\x12\x14\n" +
 	"\x05total\x18\x06 \x01(\x03R\x05total\x12\x14\n" +
-	"\x05error\x18\a \x01(\tR\x05error\"(\n" +
+	"\x05error\x18\a \x01(\tR\x05error\x12!\n" +
+	"\fremaining_ms\x18\b \x01(\x03R\vremainingMs\x12\x16\n" +
+	"\x06queued\x18\t \x01(\bR\x06queued\"(\n" +
 	"\fDrillRequest\x12\x18\n" +
 	"\astandby\x18\x01 \x01(\tR\astandby\"\x9b\x02\n" +
 	"\rDrillResponse\x12\x1a\n" +

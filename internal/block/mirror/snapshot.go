@@ -1,0 +1,133 @@
+package mirror
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/cairn-storage/cairn"
+)
+
+// pagesInBarrier is how many pages of sums a snapshot should store while writes wait.
+const pagesInBarrier = 32
+
+// Snapshot takes a local snapshot, and tells the mirrors to take theirs before any later write.
+// Mirrors learn of a snapshot only once it is durable here, so an ID never has two contents.
+func (p *Primary) Snapshot(ctx context.Context, id cairn.SnapshotID) error {
+	// Flush ahead, which shortens the time for which writes wait.
+	if err := p.Flush(ctx); err != nil {
+		return err
+	}
+	p.checkpointAhead(ctx, (*link).isEqual)
+	o := newBarrier()
+	if err := p.begin(ctx, o, nil); err != nil {
+		return err
+	}
+	if err := p.snapshotLocally(id); err != nil {
+		p.release(o)
+		return err
+	}
+	p.mu.Lock()
+	for _, l := range p.links {
+		if !l.isAwaited {
+			l.skipSnapshot(id)
+		}
+	}
+	p.broadcast(o, &message{kind: kindSnapshot, payload: []byte(id)})
+	p.snapshots, p.snapshotEras[id] = append(p.snapshots, id), p.era
+	p.era++
+	p.mu.Unlock()
+	p.finishLocally(o, nil)
+	return nil
+}
+
+// SnapshotAlone takes a snapshot that the mirrors do not repeat. It needs no other member.
+func (p *Primary) SnapshotAlone(ctx context.Context, id cairn.SnapshotID) error {
+	o := newBarrier()
+	o.isInternal = true
+	// Sync ahead, which shortens the time for which writes wait.
+	ahead := &op{kind: opFlush, isInternal: true}
+	if err := p.begin(ctx, ahead, nil); err != nil {
+		return err
+	}
+	_ = p.r.sync() // The next sync returns the same error.
+	p.release(ahead)
+	p.checkpointAhead(ctx, noLink)
+	if err := p.begin(ctx, o, nil); err != nil {
+		return err
+	}
+	defer p.release(o)
+	return p.snapshotLocally(id)
+}
+
+func noLink(*link) bool { return false }
+
+// checkpointAhead stores the sums here and on some mirrors, so that a snapshot has few left to store
+// while writes wait. Each round leaves those of the writes during it. The snapshot reports failures.
+func (p *Primary) checkpointAhead(ctx context.Context, isIncluded func(*link) bool) {
+	const maxRounds = 3
+	ctx, cancel := context.WithTimeout(ctx, patientTimeouts*p.r.cfg.Timeout)
+	defer cancel()
+	for round := 0; round < maxRounds && p.r.data.DirtyPages() > p.r.cfg.pagesInBarrier; round++ {
+		var links []*link
+		o := &op{kind: opFlush, isInternal: true}
+		if p.begin(ctx, o, func() { links = p.linksWhere(isIncluded) }) != nil {
+			return
+		}
+		if p.r.data.Changes() == nil { // The mirrors may not know the message.
+			links = nil
+		}
+		answered := make(chan struct{}, len(links))
+		for _, l := range links {
+			p.work.Go(func() {
+				_, _ = l.ask(message{kind: kindCheckpoint})()
+				answered <- struct{}{}
+			})
+		}
+		if err := p.r.checkpoint(p.ctx); err != nil {
+			p.failDisk(err)
+		}
+		p.release(o)
+		for range links {
+			select {
+			case <-answered:
+			case <-ctx.Done():
+			}
+		}
+	}
+}
+
+// snapshotLocally ignores the caller's deadline: writes must wait until the outcome is known.
+func (p *Primary) snapshotLocally(id cairn.SnapshotID) error {
+	ctx, cancel := context.WithTimeout(p.ctx, slowTimeouts*p.r.cfg.Timeout)
+	defer cancel()
+	// A repair may be waiting for space that only the caller can free.
+	unlock, err := p.resolving.lock(ctx, newBarrier().Range)
+	if err != nil {
+		return fmt.Errorf("snapshot %s: wait for a repair: %w", id, err)
+	}
+	defer unlock()
+	store := p.r.cfg.Store
+	existing, err := store.Snapshots(ctx)
+	if err != nil {
+		return err
+	}
+	if slices.Contains(existing, id) {
+		return fmt.Errorf("snapshot %s: was taken earlier: %w", id, cairn.ErrExists)
+	}
+	if err := p.r.sync(); err != nil {
+		p.failDisk(err)
+		return err
+	}
+	p.mu.Lock()
+	p.setBookmark()
+	p.mu.Unlock()
+	failure := p.r.createSnapshot(ctx, id)
+	if failure == nil {
+		return nil
+	}
+	if existing, err = store.Snapshots(ctx); err == nil && slices.Contains(existing, id) {
+		return nil
+	}
+	return failure
+}
