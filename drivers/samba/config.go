@@ -137,6 +137,8 @@ func (c Config) renderSMBConf(dir string, services map[string]service, aliases m
 %[6]s	disable netbios = yes
 	# Only service addresses have such a file.
 	config file = %[1]s/smb.conf.%%i
+	# With multichannel, a client's first process would also serve its connections to other addresses.
+	server multi channel support = no
 	smb ports = %[2]d
 	# With Samba's default, a second Samba could bind the port and receive half of the clients.
 	socket options = TCP_NODELAY SO_REUSEPORT=0

@@ -3,6 +3,7 @@ package samba
 import (
 	"context"
 	"errors"
+	"path/filepath"
 )
 
 // RecheckAsDomain handles all connections to a share as after the removal of a domain rule, without
@@ -23,3 +24,6 @@ func (e *Exporter) RecheckAsDomain(ctx context.Context, name string, isDenied bo
 	}
 	return err
 }
+
+// ConfigPath returns the path of smb.conf.
+func (e *Exporter) ConfigPath() string { return filepath.Join(e.server.dir, configFile) }

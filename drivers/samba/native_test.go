@@ -188,6 +188,8 @@ func (s *testShare) waitUntilOpen(name string) {
 func TestSnapshotsAppearAsPreviousVersions(t *testing.T) {
 	s := newTestShare(t)
 	must(t, os.WriteFile(filepath.Join(s.spec.Root, "plan"), []byte("new"), 0o666))
+	// The link keeps a new file from getting the same inode.
+	must(t, os.Link(s.e.ConfigPath(), s.e.ConfigPath()+"-before"))
 	snapshotTime := time.Date(2026, 12, 23, 8, 0, 0, 5, time.UTC)
 	for i, text := range []string{"old", "older"} {
 		version := s.spec
@@ -197,6 +199,11 @@ func TestSnapshotsAppearAsPreviousVersions(t *testing.T) {
 		if at := s.mustExport(version); len(at) != 0 {
 			t.Errorf("a snapshot without rules has locations %v, want none", at)
 		}
+	}
+	before, err := os.Stat(s.e.ConfigPath() + "-before")
+	must(t, err)
+	if after, err := os.Stat(s.e.ConfigPath()); err != nil || !os.SameFile(before, after) {
+		t.Errorf("previous versions have rewritten smb.conf (%v)", err)
 	}
 	listed := s.runSMBClient("allinfo plan")
 	// Two snapshots from the same second get distinct names.

@@ -12,18 +12,20 @@ import (
 	"strings"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/calls"
 	"github.com/cairn-storage/cairn/drivers/record"
 )
 
-// updateExports runs mutate on the recorded exports and applies the result to the named smb.conf
+// updateExports runs mutate on the recorded exports and applies the result to the spec's smb.conf
 // share. When it returns, no client is served under revoked settings. A hung disk blocks no other
 // share.
-func (e *Exporter) updateExports(ctx context.Context, name string, mutate func() error) error {
-	if err := e.updateRecordAndRevoke(name, mutate); err != nil {
+func (e *Exporter) updateExports(ctx context.Context, spec drivers.ExportSpec, mutate func() error) error {
+	name, isSnapshot := record.Name(spec), spec.ID.Snapshot != ""
+	if err := e.updateRecordAndRevoke(name, isSnapshot, mutate); err != nil {
 		return err
 	}
-	_, err := calls.Do(ctx, &e.calls, name, func() (struct{}, error) { return struct{}{}, e.reconcileSMBShare(ctx, name) })
+	_, err := calls.Do(ctx, &e.calls, name, func() (struct{}, error) { return struct{}{}, e.reconcileSMBShare(ctx, name, isSnapshot) })
 	if errors.Is(err, context.DeadlineExceeded) && !errors.Is(err, cairn.ErrTimeout) {
 		err = fmt.Errorf("%w: %w", cairn.ErrTimeout, err)
 	}
@@ -34,14 +36,16 @@ func (e *Exporter) updateExports(ctx context.Context, name string, mutate func()
 // access, it changes or removes the share's admission file, which Samba checks on every connect. No
 // client can then connect under the old settings. The clients that are already connected are
 // recorded in sessionsDir.
-func (e *Exporter) updateRecordAndRevoke(name string, mutate func() error) error {
+func (e *Exporter) updateRecordAndRevoke(name string, isSnapshot bool, mutate func() error) error {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if err := mutate(); err != nil {
 		return err
 	}
 	old, served := e.services[name]
-	if !served {
+	if !served && isSnapshot { // A snapshot claims no alias.
+		return nil
+	} else if !served {
 		return e.revokeAliases()
 	}
 	if next, wanted := e.desiredSettings(name); wanted && old.allowsLiveUpdate(next) {
@@ -70,13 +74,13 @@ func (e *Exporter) admissionFilePath(name string) string {
 // desiredSettings returns the recorded settings of an smb.conf share, and false if the share should
 // have no clients.
 func (e *Exporter) desiredSettings(name string) (settings, bool) {
-	entry, ok := e.record.Served()[name]
+	entry, ok := e.record.ServedAs(name)
 	return e.settings[entry.Spec.ID], ok && len(entry.Spec.Rules) > 0
 }
 
 // reconcileSMBShare disconnects the revoked clients of an smb.conf share. It then updates the
 // share's mounts and smbd's configuration to match the desired settings.
-func (e *Exporter) reconcileSMBShare(ctx context.Context, name string) error {
+func (e *Exporter) reconcileSMBShare(ctx context.Context, name string, isSnapshot bool) error {
 	if err := e.reconcileSnapshotMount(ctx, name); err != nil {
 		return err
 	}
@@ -86,13 +90,18 @@ func (e *Exporter) reconcileSMBShare(ctx context.Context, name string) error {
 	e.mu.Lock()
 	next, wanted := e.desiredSettings(name)
 	old, mounted := e.mounts[name]
+	isConfigCurrent := e.isConfigCurrent
 	e.mu.Unlock()
+	if isSnapshot && !wanted && !mounted && isConfigCurrent {
+		return nil // smbd finds previous versions by their directories, so it needs no reload.
+	}
 	if mounted && (!wanted || old != next.bindMount) {
 		if err := e.server.unmountOrKill(ctx, old.point); err != nil {
 			return err
 		}
 		e.mu.Lock()
 		delete(e.mounts, name)
+		e.isConfigCurrent = false
 		e.mu.Unlock()
 	}
 	if wanted {
@@ -141,10 +150,12 @@ func (e *Exporter) writeShareConfigAndReload(name string, at bindMount) error {
 
 // writeConfigAndReload passes the current services to smbd. The caller holds e.mu.
 func (e *Exporter) writeConfigAndReload() error {
-	if err := e.writeConfigFiles(); err != nil {
-		return err
+	err := e.writeConfigFiles()
+	if err == nil {
+		err = e.server.reloadConfig()
 	}
-	return e.server.reloadConfig()
+	e.isConfigCurrent = err == nil
+	return err
 }
 
 // writeConfigFiles writes the files that smbd reads. It writes the users before the shares that

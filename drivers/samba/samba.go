@@ -68,6 +68,7 @@ type exportState struct {
 	lastAdmissionID int
 	space           map[string]string     // contents of each smb.conf share's free-space file
 	addressConfigs  map[netip.Addr]string // contents of each service address's configuration file
+	isConfigCurrent bool                  // unset while smb.conf is missing, or may have a removed share
 
 	revocations revocations
 
@@ -230,7 +231,7 @@ func (e *Exporter) applyExport(ctx context.Context, spec drivers.ExportSpec) err
 	if err != nil {
 		return err
 	}
-	err = e.updateExports(ctx, record.Name(spec), func() error {
+	err = e.updateExports(ctx, spec, func() error {
 		if err := e.checkDomainRules(admitted); err != nil {
 			return err
 		}
@@ -311,7 +312,7 @@ func (e *Exporter) Unexport(ctx context.Context, id drivers.ExportID) error {
 	if !known {
 		return nil
 	}
-	err := e.updateExports(ctx, record.Name(entry.Spec), func() error { e.record.Withdraw(id); return nil })
+	err := e.updateExports(ctx, entry.Spec, func() error { e.record.Withdraw(id); return nil })
 	if err := cmp.Or(err, e.conversions.stop(ctx, id)); err != nil {
 		return fmt.Errorf("unexport %s: %w", id, err)
 	}

@@ -16,7 +16,7 @@ type version struct{ root, point string }
 // reconcileSnapshotMount mounts or unmounts the named snapshot as a previous version of its share.
 func (e *Exporter) reconcileSnapshotMount(ctx context.Context, name string) error {
 	e.mu.Lock()
-	entry := e.record.Served()[name]
+	entry, _ := e.record.ServedAs(name)
 	old, mounted := e.versions[name]
 	e.mu.Unlock()
 	wanted := entry.Spec.Version != 0

@@ -84,6 +84,7 @@ type fileSystem struct {
 	deviceNumber uint64
 	loop         *localdisk.Loop
 	limit        spaceLimit
+	trimmer      *trimmer // nil unless clients write
 	isBroken     atomic.Bool
 	closed       chan struct{}
 }
@@ -97,6 +98,12 @@ func (m *Mounter) mount(ctx context.Context, v volume, mode mode) (_ *fileSystem
 		}
 	}()
 	device := &relabeled{Device: v.device, uuid: v.uuid}
+	if mode == writeThrough || mode == writeBack {
+		if _, ok := v.current.get().(sparseDevice); ok {
+			f.trimmer = startTrimmer(v)
+			device.Device = f.trimmer
+		}
+	}
 	if f.loop, err = m.loops.Connect(device, v.mayServe, v.logger); err != nil {
 		return nil, fmt.Errorf("%w: %w", drivers.ErrNodeUnfit, err)
 	}
@@ -226,6 +233,10 @@ func (f *fileSystem) abort() {
 func (f *fileSystem) close() (err error) {
 	f.isBroken.Store(true)
 	close(f.closed)
+	if f.trimmer != nil {
+		f.trimmer.cancel()
+		defer f.trimmer.wait()
+	}
 	if f.loop != nil {
 		f.loop.Drain()
 		defer time.AfterFunc(stopTimeout, f.loop.Fail).Stop()

@@ -106,6 +106,11 @@ func (f *fileSystem) hideBlocks(blocks int64) error {
 	if blocks == f.limit.hidden {
 		return nil
 	}
+	return f.withMountPoint(func(dir *os.File) error { return f.reserveBlocks(dir, blocks) })
+}
+
+// withMountPoint calls use unless the file system has been unmounted. The caller holds limit.updating.
+func (f *fileSystem) withMountPoint(use func(dir *os.File) error) error {
 	dir, err := os.Open(f.point)
 	if err != nil {
 		return err
@@ -116,6 +121,10 @@ func (f *fileSystem) hideBlocks(blocks int64) error {
 	if err := unix.Fstat(int(dir.Fd()), &stat); err != nil || stat.Dev != f.deviceNumber {
 		return err
 	}
+	return use(dir)
+}
+
+func (f *fileSystem) reserveBlocks(dir *os.File, blocks int64) error {
 	f.limit.mu.Lock()
 	defer f.limit.mu.Unlock()
 	var reserved reservedBlocks
