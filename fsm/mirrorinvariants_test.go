@@ -48,8 +48,14 @@ func TestRandomCommandsKeepMirrorInvariants(t *testing.T) {
 			}
 		}
 		checkMachineInvariants(t, h.a)
-		if canAllSetsFill(h.a.View()) {
-			checkAllOperationsFinish(t, h.a)
+		if !canAllSetsFill(h.a.View()) {
+			return
+		}
+		// A recovery retains one replica on each node, which may be an asynchronous one.
+		share := h.a.View().Share(h.focus)
+		wasRecovering := share != nil && share.Restored != 0
+		if convergeHealthyNodes(t, h.a); !wasRecovering || canAllSetsFill(h.a.View()) {
+			checkNoOperationIsPending(t, h.a.View())
 		}
 	})
 }

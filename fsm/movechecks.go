@@ -6,13 +6,18 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
+// fullPoolMovesVersion is the command version from which a volume that waits for space can move
+// before the replica of its cancelled move is deleted.
+const fullPoolMovesVersion = 10
+
 // checkCanMove rejects a move that could not complete.
 func (tx *Tx) checkCanMove(share *cairn.Share, from *cairn.Replica, c *MoveShare) error {
 	to := c.To.Pool
 	last, pool := tx.Move(share.ID), tx.Pool(to)
+	isRepair := c.Lost || tx.hasVersion(fullPoolMovesVersion) && tx.isPrimaryOutOfSpace(share)
 	switch {
 	// Only the quota of a share without a desired number depends on the last move's row.
-	case last != nil && last.State != cairn.TaskSucceeded && tx.Replica(last.To) != nil && (!c.Lost || share.DesiredReplicas == 0):
+	case last != nil && last.State != cairn.TaskSucceeded && tx.Replica(last.To) != nil && (!isRepair || share.DesiredReplicas == 0):
 		if left := tx.Replica(last.To); (tx.Node(left.Node).State == cairn.NodeDown || hasFailedDeletion(left)) && tx.hasVersion(TaskFailuresVersion) {
 			return wrapf(cairn.ErrPrecondition, "%s: %s cannot delete the replica that the last move left there; repair the node, or remove that replica with force", share.Ref(), tx.nameNode(left.Node))
 		}
@@ -32,6 +37,9 @@ func (tx *Tx) checkCanMove(share *cairn.Share, from *cairn.Replica, c *MoveShare
 	// A held move can copy the data first, so that the hosts are detached only for its cutover.
 	if err := tx.checkHostsCanFollow(share, pool.Node); err != nil && from.ID == share.Active && !c.Held {
 		return err
+	}
+	if damaged := tx.DamagedReplica(share); c.Lost && damaged != nil && damaged.ID == from.ID && from.ID != share.Active {
+		return nil
 	}
 	if c.Lost {
 		return tx.checkReplicaIsLost(share, from)

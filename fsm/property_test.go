@@ -101,9 +101,15 @@ func checkOneAttachmentPerVolume(t rapid.TB, v *View) {
 }
 
 // checkAllOperationsFinish verifies that all operations finish once the nodes are healthy, whatever
-// commands came before. It marks every node as up. Like a real node, it then reports each replica
-// whose state differs from the rows or whose generation has changed.
+// commands came before.
 func checkAllOperationsFinish(t rapid.TB, m *Machine) {
+	convergeHealthyNodes(t, m)
+	checkNoOperationIsPending(t, m.View())
+}
+
+// convergeHealthyNodes marks every node as up. Like a real node, it then reports each replica whose
+// state differs from the rows or whose generation has changed.
+func convergeHealthyNodes(t rapid.TB, m *Machine) {
 	for n := range m.View().Nodes() {
 		for m.View().Node(n.ID).Lost {
 			mustApply(t, m, nextRejoinCommand(m.View(), n))
@@ -161,7 +167,6 @@ func checkAllOperationsFinish(t rapid.TB, m *Machine) {
 		mustApply(t, m, &StopTask{Task: r.Task.ID})
 	}
 	checkMachineInvariants(t, m)
-	checkNoOperationIsPending(t, m.View())
 }
 
 // reportHasNewInformation reports whether a node would send the report. Nodes do not send a report

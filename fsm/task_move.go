@@ -33,8 +33,8 @@ func moveOperation() *Operation {
 
 // MoveShare starts to move one replica of a share to another pool. If Held is set, the move pauses
 // once the new replica is in sync, until a CutOver command. Lost means that the old replica is a
-// lost standby; see View.IsLost. If that standby may have data that no other replica has, the new
-// replica is still created, but the old one is not removed.
+// lost or damaged standby; see View.IsLost and View.DamagedReplica. If that standby may have data that no
+// other replica has, the new replica is still created, but the old one is not removed.
 type MoveShare struct {
 	Share cairn.ShareID
 	Task  cairn.TaskID

@@ -2,6 +2,7 @@ package schedule
 
 import (
 	"errors"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -138,4 +139,25 @@ func removeSnapshot(all []*cairn.Snapshot, expired *cairn.Snapshot) (rest []*cai
 		}
 	}
 	return rest
+}
+
+func TestSpreadSeparatesOwnersWithinScheduledMinute(t *testing.T) {
+	when, err := ParseWhen("1m")
+	if err != nil {
+		t.Fatal(err)
+	}
+	now, seconds := mustParseTime(t, "2026-12-22 01:20"), map[int]bool{}
+	for id := range 100 {
+		spread := when.Spread(strconv.Itoa(id))
+		first := spread.NextDue(0, now)
+		second := spread.NextDue(first.UnixNano(), first)
+		third := spread.NextDue(second.UnixNano(), second)
+		if !first.Equal(now) || second.UTC().Format(layout) != "2026-12-22 01:21" || third.Sub(second) != time.Minute {
+			t.Errorf("owner %d is due at %s, %s and %s", id, first, second, third)
+		}
+		seconds[second.Second()] = true
+	}
+	if len(seconds) < 30 {
+		t.Errorf("100 owners share %d seconds", len(seconds))
+	}
 }

@@ -7,6 +7,7 @@ package schedule
 
 import (
 	"fmt"
+	"hash/crc32"
 	"strings"
 	"time"
 
@@ -19,6 +20,7 @@ import (
 type When struct {
 	every interval
 	at    cron.Schedule
+	delay time.Duration // see Spread
 }
 
 // ParseWhen parses an interval, such as 15m, 1h, 1d, 1w or 1mo, or a crontab(5) expression, such as
@@ -76,5 +78,18 @@ func (w When) NextDue(last int64, now time.Time) time.Time {
 	if last == 0 || at.After(now.Add(maxClockSkew)) {
 		return now
 	}
-	return w.Next(at)
+	if next := w.Next(at); !next.IsZero() {
+		return next.Add(w.delay)
+	}
+	return time.Time{}
+}
+
+// maxSpread keeps a delayed snapshot within its scheduled minute, on which its name and retention depend.
+const maxSpread = 45 * time.Second
+
+// Spread returns a schedule whose NextDue is delayed by a time that depends only on the ID of its owner,
+// so that the snapshots of many owners do not compete for the disks.
+func (w When) Spread(id string) When {
+	w.delay = time.Duration(crc32.ChecksumIEEE([]byte(id))) * time.Millisecond % maxSpread
+	return w
 }

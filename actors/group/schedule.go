@@ -38,7 +38,7 @@ func (a *Actor) planSchedule(view *fsm.View, id cairn.GroupID) schedulePlan {
 	if err != nil {
 		return schedulePlan{blocked: err}
 	}
-	p := schedulePlan{group: g, due: when.NextDue(g.Scheduled, a.Now())}
+	p := schedulePlan{group: g, due: when.Spread(string(g.ID)).NextDue(g.Scheduled, a.Now())}
 	var taken, failed []*cairn.GroupSnapshot
 	for gs := range view.GroupSnapshots(id) {
 		switch {

@@ -56,9 +56,9 @@ func TestScheduleCreatesAndExpiresSnapshots(t *testing.T) {
 	f.mustApply(&fsm.SetSchedule{Group: "g", Schedule: cairn.Schedule{When: "1h", Keep: "2"}})
 	f.reconcileUntilStable()
 	f.wantSnapshots("the first scheduled snapshot immediately follows the manual one", "a=available group-20261222-0120=available")
-	// The next snapshot is due in 40 minutes. The actor waits for 90% of that time, to allow for
-	// jitter.
-	if again := f.reconcileUntilStable(); again != 36*time.Minute {
+	// The next snapshot is due in 40 minutes and the group's delay. The actor waits for 90% of that time,
+	// to allow for jitter.
+	if again := f.reconcileUntilStable(); again <= 36*time.Minute || again > 37*time.Minute {
 		t.Errorf("40 minutes before the next snapshot, the actor is requeued after %s", again)
 	}
 	for range 30 { // Several missed runs cause only one snapshot.

@@ -23,6 +23,8 @@ const (
 	maxPromotions = 8
 	// maxUrgentMoves is how many copies for volumes whose hosts wait may run regardless of maxMoves.
 	maxUrgentMoves = 2
+	// A copy of largeShare bytes can take hours, so it does not count against smaller shares.
+	largeShare = 256 << 30
 	// maxQueried limits how many standbys the leader asks per round whether they can take over. If
 	// an unasked standby turns out to be unable to, its promotion is cancelled immediately.
 	maxQueried = 512
@@ -49,12 +51,16 @@ type limiter struct {
 	load              map[cairn.NodeID]int
 	// urgentMoves counts the moves of volumes whose hosts wait.
 	urgentMoves int
+	// These count the large shares among moves and urgentMoves.
+	largeMoves, largeUrgentMoves int
 	// placed has the shares that got a replica in this round, which its view does not show.
 	placed map[cairn.ShareID]bool
 	// incoming is the size of the shares that are being copied to each pool.
 	incoming map[cairn.PoolID]int64
 	// lostSince is when this leader first saw each standby as lost.
 	lostSince map[cairn.ReplicaID]time.Time
+	// fullSince is when it first saw each share wait for a replica's full pool.
+	fullSince map[cairn.ShareID]time.Time
 	// havePoolsChanged is true if a node or pool has changed since the last round.
 	havePoolsChanged bool
 }
@@ -119,6 +125,7 @@ func (l *limiter) sharesNeedingPlacement(view *fsm.View) (shares []*cairn.Share)
 func (l *limiter) countMovesAndPromotions(view *fsm.View) {
 	l.moves, l.promotions, l.load = 0, 0, make(map[cairn.NodeID]int)
 	l.urgentMoves, l.placed = 0, make(map[cairn.ShareID]bool)
+	l.largeMoves, l.largeUrgentMoves = 0, 0
 	l.incoming = make(map[cairn.PoolID]int64)
 	for move := range view.Moves("") {
 		if move.Running() && !move.Held && view.StepOf(move) == fsm.MoveCopies {
@@ -158,6 +165,9 @@ func (l *limiter) proposeStepsWithinLimits(ctx context.Context, view *fsm.View) 
 		in.Telemetry.LastTarget, in.Telemetry.Cooldown = l.watch.promotionCooldown(s.ID, l.Timing.Rest)
 		plan := share.Plan(view, s, in)
 		for _, step := range plan.Steps {
+			if step.Action == share.LeaveFullPool && l.placed[s.ID] {
+				break
+			}
 			why, err := l.proposeStepIfUnderLimit(ctx, view, s, step)
 			if err != nil {
 				reasons[s.ID] = handover.UnknownOutcomeReason(err)
@@ -238,7 +248,7 @@ func (l *limiter) proposeStepIfUnderLimit(ctx context.Context, view *fsm.View, s
 		switch step.Action {
 		case share.Reunite:
 			target, err = l.planner().PlaceOn(view, s, view.ShareServer(s.Server).Node)
-		case share.Rebuild:
+		case share.Rebuild, share.LeaveFullPool:
 			if target, why = l.placeRepair(ctx, view, s, attempt.From, step); target == "" {
 				return why, nil
 			}

@@ -14,10 +14,12 @@ import (
 
 const causeNoRoom = "no pool fits the replica"
 
-// sharesToRepair returns the shares that lack a replica or have a lost one, the most endangered
-// first. A share can appear twice. It also records since when each standby is lost.
+// sharesToRepair returns the shares that lack a replica or have a lost, damaged or full one, the most
+// endangered first. A share can appear twice. It also records since when each standby is lost.
 func (l *limiter) sharesToRepair(view *fsm.View) []*cairn.Share {
 	shares, lost := view.SharesToRepair()
+	shares = append(shares, l.findFullShares(view)...)
+	shares = append(shares, view.SharesWithDamagedReplica()...)
 	before := l.lostSince
 	l.lostSince = make(map[cairn.ReplicaID]time.Time, len(lost))
 	for _, r := range lost {
@@ -34,18 +36,49 @@ func (l *limiter) sharesToRepair(view *fsm.View) []*cairn.Share {
 	shares = slices.DeleteFunc(shares, func(s *cairn.Share) bool {
 		return s.Deleted() || s.Status != cairn.StatusAvailable && !view.TaskNeedsMirror(s)
 	})
-	type danger struct{ spare, copies int }
+	type danger struct{ spare, copies, ancestors int }
 	dangers := make(map[cairn.ShareID]danger, len(shares))
 	for _, s := range shares {
-		dangers[s.ID] = danger{view.SpareCopies(s), view.CountWorkingCopies(s)}
+		dangers[s.ID] = danger{view.SpareCopies(s), view.CountWorkingCopies(s), countAncestors(view, s)}
 	}
 	slices.SortStableFunc(shares, func(a, b *cairn.Share) int {
-		return cmp.Or(dangers[a.ID].spare-dangers[b.ID].spare, dangers[a.ID].copies-dangers[b.ID].copies)
+		x, y := dangers[a.ID], dangers[b.ID]
+		return cmp.Or(x.spare-y.spare, x.copies-y.copies, x.ancestors-y.ancestors)
 	})
 	return shares
 }
 
-// addOutageTelemetry adds how long nodes have been down and standbys have been lost.
+// countAncestors orders a clone after its source, whose new replica it can then clone.
+func countAncestors(view *fsm.View, s *cairn.Share) (n int) {
+	for snap := view.Snapshot(s.Source); snap != nil; snap = view.Snapshot(view.Share(snap.Share).Source) {
+		n++
+	}
+	return n
+}
+
+// findFullShares returns the shares that have waited for space for their type's rebuild_after.
+func (l *limiter) findFullShares(view *fsm.View) (overdue []*cairn.Share) {
+	before := l.fullSince
+	l.fullSince = make(map[cairn.ShareID]time.Time)
+	for pool := range view.Pools() {
+		if !handover.IsPoolFull(pool) {
+			continue
+		}
+		for r := range view.ReplicasIn(pool.ID) {
+			s := view.Share(r.Share)
+			if s.Deleted() || share.FindFullReplica(view, s) == nil {
+				continue
+			}
+			l.fullSince[s.ID] = cmp.Or(before[s.ID], time.Now())
+			if after := view.RebuildAfter(view.Type(s.Type)); after > 0 && time.Since(l.fullSince[s.ID]) >= after {
+				overdue = append(overdue, s)
+			}
+		}
+	}
+	return overdue
+}
+
+// addOutageTelemetry adds how long nodes have been down, standbys lost, and shares full.
 func (l *limiter) addOutageTelemetry(view *fsm.View, t *share.Telemetry) {
 	t.DownFor, t.LostFor = make(map[cairn.NodeID]time.Duration), make(map[cairn.ReplicaID]time.Duration)
 	for node := range view.Nodes() {
@@ -55,6 +88,10 @@ func (l *limiter) addOutageTelemetry(view *fsm.View, t *share.Telemetry) {
 	}
 	for id, since := range l.lostSince {
 		t.LostFor[id] = time.Since(since)
+	}
+	t.FullFor = make(map[cairn.ShareID]time.Duration)
+	for id, since := range l.fullSince {
+		t.FullFor[id] = time.Since(since)
 	}
 }
 
@@ -71,14 +108,28 @@ func (l *limiter) countCopy(view *fsm.View, to *cairn.Replica) {
 // countIncoming records the size and urgency of a copy.
 func (l *limiter) countIncoming(view *fsm.View, s *cairn.Share, to cairn.PoolID) {
 	l.incoming[to] += s.Size
-	if view.SpareCopies(s) < 0 {
+	isUrgent := hasWaitingClients(view, s)
+	if isUrgent {
 		l.urgentMoves++
+	}
+	if s.Size >= largeShare {
+		if l.largeMoves++; isUrgent {
+			l.largeUrgentMoves++
+		}
 	}
 }
 
 // hasCopySlot reports whether the limits allow another copy of the share.
 func (l *limiter) hasCopySlot(view *fsm.View, s *cairn.Share) bool {
-	return l.moves < maxMoves || l.urgentMoves < maxUrgentMoves && view.SpareCopies(s) < 0
+	moves, urgentMoves := l.moves, l.urgentMoves
+	if s.Size < largeShare {
+		moves, urgentMoves = moves-l.largeMoves, urgentMoves-l.largeUrgentMoves
+	}
+	return moves < maxMoves || urgentMoves < maxUrgentMoves && hasWaitingClients(view, s)
+}
+
+func hasWaitingClients(view *fsm.View, s *cairn.Share) bool {
+	return view.SpareCopies(s) < 0 || share.FindFullReplica(view, s) != nil
 }
 
 // placeRepair chooses the pool for a new standby, which replaces lost unless that is nil. Otherwise
@@ -92,9 +143,18 @@ func (l *limiter) placeRepair(ctx context.Context, view *fsm.View, s *cairn.Shar
 	if slices.ContainsFunc(view.SharesApartFrom(s), func(other *cairn.Share) bool { return l.placed[other.ID] }) {
 		return "", handover.NewWaitReason(step.Trigger, "", "a share or volume that it must avoid is being placed")
 	}
+	// The view lacks the replicas of this round, and an ancestor's may have postponed the source.
+	for snap := view.Snapshot(s.Source); snap != nil; snap = view.Snapshot(view.Share(snap.Share).Source) {
+		if l.placed[snap.Share] {
+			return "", handover.NewWaitReason(step.Trigger, "", "the source of this clone is being placed")
+		}
+	}
 	planner := l.planner()
 	planner.Free = func(id cairn.PoolID) int64 {
 		if free := l.freeBytes(id); free >= 0 {
+			if step.Action == share.LeaveFullPool { // The replica would otherwise move back and forth.
+				free -= view.Pool(id).Total / 100 * (100 - handover.FullPercent)
+			}
 			return max(free-l.incoming[id], 0)
 		}
 		return -1

@@ -28,6 +28,10 @@ const (
 // long a primary that cannot open keeps its role.
 const takeoverWait = 5 * time.Second
 
+// shortRecheck is for events that wake no actor: the end of a promotion on the former primary, and
+// the recovery of a gauge.
+const shortRecheck = 2 * time.Second
+
 // sealedMarker is the ReplicaHave.Sealed of a primary that serves no host. It names no snapshot,
 // because the mirrors have the live data.
 const sealedMarker cairn.SnapshotID = "unexported"
@@ -43,6 +47,11 @@ type syncStrategy struct {
 	hasWaited   bool            // whether this attempt has waited for the takeover
 	isSyncDue   bool            // whether the asynchronous standbys' interval has elapsed
 	awaitsClone bool            // whether the deletion of a temporary snapshot is postponed
+
+	hasPostponedVersions bool // whether the plan omits steps for previous versions
+	hasUnmeasuredPool    bool // whether the free space of a member is unknown
+
+	origin *cairn.Replica // what a mirror that is rebuilt clones, or nil
 }
 
 func (m *syncStrategy) observeReplication(ctx context.Context, have *observation) error {
@@ -89,6 +98,7 @@ func (m *syncStrategy) planNextSteps(ctx context.Context) (decision, error) {
 		volume.lead(0, nil) // It stays open, so that it stays stopped.
 		return m.planDamagedReplica(ctx, volume.Violation())
 	case row.Want.Presence != cairn.Present && !m.results.hasSucceeded(opDeleteMetadata):
+		m.endOriginWait()
 		before = opDeleteMetadata
 	case row.Want.Presence == cairn.Present && !m.have.isReady():
 		return m.planMissingReplica(ctx)
@@ -127,6 +137,7 @@ func (m *syncStrategy) planNextSteps(ctx context.Context) (decision, error) {
 		next.blocked = blocked
 	}
 	next.steps = slices.Concat(next.steps, m.planAbandonedSnapshots(volume), m.planSyncPoints(volume))
+	next.steps = m.postponeVersions(next.steps)
 	return next, err
 }
 
@@ -203,6 +214,10 @@ func (m *syncStrategy) planMissingReplica(ctx context.Context) (decision, error)
 	case row.Want.Keep != (cairn.Divergence{}):
 		return decision{}, nil // First report that there is no data to preserve.
 	case !m.results.hasSucceeded(opResetMetadata):
+		if m.results.awaitsOrigin = m.awaitOrigin(ctx); m.results.awaitsOrigin {
+			return decision{}, nil
+		}
+		m.endOriginWait()
 		return decision{steps: []Step{{Op: opResetMetadata}}}, nil
 	case isActive:
 		return m.planWithoutStreams()
@@ -258,6 +273,9 @@ func (m *syncStrategy) performStep(ctx context.Context, s Step) (handled bool, e
 		}
 	}
 	switch {
+	case m.isVersionStep(s):
+		actors.ReleaseSlot(ctx) // Other shares may be failing over.
+		return false, nil
 	case s.Op == opOpenMirror:
 		if err := m.discardAsyncStream(ctx); err != nil {
 			return true, err
@@ -330,15 +348,16 @@ func (m *syncStrategy) buildMirrorSpec() drivers.CreateSpec {
 }
 
 // reportReplicationHealth reports why a mirror does not follow although its node is up, or why the
-// checksums fail.
+// checksums or the measurements of free space fail.
 func (m *syncStrategy) reportReplicationHealth(context.Context) {
 	if m.cfg.ObserveReplication == nil {
 		return
 	}
-	failure := cmp.Or(m.results.failed[stepKey{OpSync, ""}], m.findMirrorVolume(m.id).checkSums())
+	failure := cmp.Or(m.results.failed[stepKey{OpSync, ""}], m.findMirrorVolume(m.id).checkSums(), m.checkGauges())
 	for _, status := range m.MirrorStatus(m.id) {
-		if r := m.view.Replica(status.Replica); r != nil && status.Err != nil && !status.IsCatchingUp && isReadyToMirror(m.view, r) {
-			failure = fmt.Errorf("the mirror on node %s: %w", m.view.Node(r.Node).Name, status.Err)
+		view := m.cfg.Viewer.View() // The primary may have ejected a mirror that was removed during this pass.
+		if r := view.Replica(status.Replica); r != nil && r.Want.Presence == cairn.Present && status.Err != nil && !status.IsCatchingUp && isReadyToMirror(view, r) {
+			failure = fmt.Errorf("the mirror on node %s: %w", view.Node(r.Node).Name, status.Err)
 		}
 	}
 	m.cfg.ObserveReplication(m.id, failure)
@@ -375,8 +394,14 @@ func (m *syncStrategy) addToReport(have *cairn.ReplicaHave, failure error) {
 }
 
 func (m *syncStrategy) finishAttempt(context.Context) (time.Duration, error) {
+	if m.results.awaitsOrigin {
+		return m.originRecheck(), nil
+	}
 	if m.awaitsClone || m.want.Share.Status == cairn.StatusCreating && m.view.CloneSource(m.want.Replica) != nil {
 		return cloneRecheck, nil
+	}
+	if m.hasPostponedVersions || m.hasUnmeasuredPool {
+		return shortRecheck, nil
 	}
 	if m.hasAsyncStandbys() {
 		return m.scheduler().timeUntilNextSync(), nil

@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -24,7 +25,7 @@ const cloneRecheck = time.Second
 
 func (m *syncStrategy) planMirrorCreation() []Step {
 	row, share := m.want.Replica, m.want.Share
-	if row.Have.Presence == cairn.Present || m.view.CloneSource(row) == nil || m.results.hasSucceeded(opCloneMirror) {
+	if row.Have.Presence == cairn.Present || m.findCloneSource() == nil || m.results.hasSucceeded(opCloneMirror) {
 		return []Step{{Op: OpCreate}}
 	}
 	if checkCopySource(m.view, share, m.view.Replica(share.Active)) != nil {
@@ -33,8 +34,12 @@ func (m *syncStrategy) planMirrorCreation() []Step {
 	return []Step{{Op: opCloneMirror}}
 }
 
+func (m *syncStrategy) findCloneSource() *cairn.Replica {
+	return cmp.Or(m.origin, m.view.CloneSource(m.want.Replica))
+}
+
 func (m *syncStrategy) cloneMirror(ctx context.Context) {
-	if err := m.cloneWithSums(ctx, m.buildMirrorSpec(), m.view.CloneSource(m.want.Replica).ID); err != nil {
+	if err := m.cloneWithSums(ctx, m.buildMirrorSpec(), m.findCloneSource().ID); err != nil {
 		m.cfg.Logger.Warn("mirror: cannot clone the snapshot; the primary sends the data instead", "replica", m.id, "error", err)
 	}
 }
@@ -46,10 +51,10 @@ func (m *syncStrategy) cloneWithSums(ctx context.Context, spec drivers.CreateSpe
 		return err
 	}
 	object, err := m.clone(ctx, spec, source, snapshot)
-	if err != nil || m.view.CloneSource(m.want.Replica) == nil {
+	if err != nil {
 		return err
 	}
-	return mirrorstore.MarkCloned(ctx, m.pool(), object)
+	return m.markClone(ctx, object)
 }
 
 // continueClone takes over from the failed primary of an unfinished clone, and then returns

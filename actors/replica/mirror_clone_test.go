@@ -18,6 +18,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/dir"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/block/changes"
 )
 
 const node2 cairn.NodeID = "node-2"
@@ -29,6 +30,7 @@ type cloneFleet struct {
 	intercept map[cairn.ReplicaID]func(clone func() error) error
 	// cannotRevert lists the replicas whose revert fails on directory pools, after its check.
 	cannotRevert []cairn.ReplicaID
+	sharesClones bool // whether directory pools claim to have reflinks
 }
 
 type interceptedPool struct {
@@ -141,7 +143,7 @@ func TestMirrorsCloneTheirOwnSnapshots(t *testing.T) {
 			var written int64
 			if c.isLate {
 				mustSucceed(f, f.nodes[node1].actor.findPrimary("c1").Write(f.Context(), []byte("host"), 5*mib))
-				f.nodes[node2].isPartitioned, written = false, 4*mib
+				f.nodes[node2].isPartitioned, written = false, changes.UnitSize
 				_, err := f.nodes[node2].actor.Reconcile(f.Context(), "v2") // It must retain the snapshot.
 				mustSucceed(f, err)
 			}
@@ -151,7 +153,7 @@ func TestMirrorsCloneTheirOwnSnapshots(t *testing.T) {
 			f.mustApply(f, &fsm.RemoveReplica{Replica: "c2"})
 			f.await("the removal", func() bool { return f.View().Replica("c2") == nil })
 			f.mustApply(f, &fsm.AddReplica{Share: "c", Replica: fsm.Placement{ID: "c3", Pool: pool}})
-			f.checkMirror("c3", 12*mib)
+			f.checkMirror("c3", mib+written)
 			if left := slices.Collect(f.View().InstancesOf("s")); c.isCopy && len(left) > 0 {
 				f.Errorf("%d temporary snapshots remain", len(left))
 			}
@@ -165,17 +167,18 @@ func TestReplicaThatCannotCloneIsCompared(t *testing.T) {
 	for name, c := range map[string]struct {
 		replica   cairn.ReplicaID
 		intercept func(func() error) error
+		compared  int64 // A complete clone has the bookmark of its source.
 	}{
-		"no space for the data":      {"c2", noSpace},
-		"no space for the checksums": {"mirror-sums-c2", noSpace},
-		"mirror is not marked":       {"c2", interrupted},
-		"primary is not marked":      {"c1", interrupted},
+		"no space for the data":      {"c2", noSpace, mib},
+		"no space for the checksums": {"mirror-sums-c2", noSpace, mib},
+		"mirror is not marked":       {"c2", interrupted, 0},
+		"primary is not marked":      {"c1", interrupted, 0},
 	} {
 		withCloneFleet(t, name, false, func(f *cloneFleet) {
 			f.createSnapshot("s")
 			f.intercept[c.replica] = c.intercept
 			f.clone("sync", "", node1, node2)
-			f.checkMirror("c2", 12*mib)
+			f.checkMirror("c2", c.compared)
 		})
 	}
 }
@@ -190,7 +193,7 @@ func TestRevertOfCloneReachesItsMirror(t *testing.T) {
 		mustSucceed(f, f.nodes[node1].actor.findPrimary("c1").Write(f.Context(), []byte("host"), 0))
 		f.mustApply(f, &fsm.RevertShare{ID: "c", Snapshot: "own", Task: "revert"})
 		f.await("the revert", func() bool { return !f.View().Task("c").Running() })
-		f.checkMirror("c2", 12*mib)
+		f.checkMirror("c2", changes.UnitSize)
 	})
 }
 

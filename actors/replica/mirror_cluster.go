@@ -42,6 +42,9 @@ func (c mirrorCluster) Claim(ctx context.Context) (mirror.Set, error) {
 	}
 	set, err := readMirrorSet(view, c.id)
 	set.Snapshots = mirroredSnapshots(view, view.Replica(c.id).Share)
+	if task := view.RunningRevert(view.Replica(c.id).Share); task != nil {
+		set.RevertedTo = task.Snapshot
+	}
 	return set, err
 }
 

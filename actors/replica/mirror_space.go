@@ -28,16 +28,26 @@ type poolSpaces struct {
 // directoryPool is a pool whose volumes are files in one file system.
 type directoryPool interface{ Dir() string }
 
+// datasetPool is a ZFS pool.
+type datasetPool interface{ ThinMountpoint() string }
+
 // findReserve returns nil if a local pool has no reserve.
 func (a *Actor) findReserve(id cairn.PoolID) *space.Reserve {
-	pool, ok := a.pools()[id].(directoryPool)
-	if !ok || a.cfg.MeasurePool == nil {
+	pool, row := a.pools()[id], a.cfg.Viewer.View().Pool(id)
+	if pool == nil || row == nil || a.cfg.MeasurePool == nil {
 		return nil
 	}
 	a.spaces.mu.Lock()
 	defer a.spaces.mu.Unlock()
 	if a.spaces.reserves[id] == nil {
-		a.spaces.reserves[id] = space.NewReserve(pool.Dir())
+		switch pool := pool.(type) {
+		case directoryPool:
+			a.spaces.reserves[id] = space.NewReserve(pool.Dir())
+		case datasetPool:
+			if pool.ThinMountpoint() != "" && row.Total > 0 {
+				a.spaces.reserves[id] = space.NewZFSReserve(pool.ThinMountpoint(), row.Total)
+			}
+		}
 	}
 	return a.spaces.reserves[id]
 }
@@ -81,7 +91,12 @@ func (a *Actor) measureAnyPool(ctx context.Context, id cairn.PoolID) (space.Free
 // describeSpace returns what decides whether the writes of a primary fit.
 func (a *Actor) describeSpace(view *fsm.View, primary cairn.ReplicaID) space.Volume {
 	share := view.Share(view.Replica(primary).Share)
-	v := space.Volume{SharesBlocks: share.Source != "", HasFileSystem: share.IsOnVolume}
+	if view.Type(share.Type).Specs["zfs:thick"] == "true" { // The pool's free space omits the volume's own.
+		return space.Volume{}
+	}
+	pool := view.Pool(view.Replica(primary).Pool)
+	hidesHoles := pool != nil && (pool.Driver == "zfs" || pool.Driver == "lvm")
+	v := space.Volume{SharesBlocks: share.Source != "" || hidesHoles, HasFileSystem: share.IsOnVolume}
 	for range view.SnapshotsOf(share.ID) {
 		v.SharesBlocks = true
 		break
@@ -137,6 +152,24 @@ func (m *syncStrategy) refillBallast() {
 	for _, gauge := range m.findGauges(m.view, m.id) {
 		gauge.Refresh()
 	}
+}
+
+// checkGauges returns why a primary counts the pool of a working member as unlimited.
+func (m *syncStrategy) checkGauges() (failure error) {
+	for _, id := range m.set.Members {
+		row := m.view.Replica(id)
+		if m.primary == nil || row == nil || !isReadyToMirror(m.view, row) {
+			continue
+		}
+		for _, gauge := range m.findGauges(m.view, id) {
+			if err := gauge.Err(); err != nil {
+				gauge.Refresh() // An idle volume would never notice the recovery.
+				failure = fmt.Errorf("the pool on node %s: cannot measure its free space, so writes may fill it: %w", m.view.Node(row.Node).Name, err)
+			}
+		}
+	}
+	m.hasUnmeasuredPool = failure != nil
+	return failure
 }
 
 // prepareDeletion lets a snapshot's layer be merged on a pool that other writers have filled.

@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -28,6 +29,8 @@ const (
 	maxMirrorWriters = 2048
 	// sumCacheSize limits the memory for their checksums.
 	sumCacheSize = 128 << 20
+	// changeRecordVersion is the command version from which replicas record their changes.
+	changeRecordVersion = 10
 	// A primary that fails is restarted after a pause between these two.
 	minLeadPause, maxLeadPause = 20 * time.Millisecond, 5 * time.Second
 )
@@ -44,6 +47,7 @@ type mirrorVolume struct {
 	wake     func() // wakes the replica's actor
 
 	sumsErr        error       // why the checksums could not be created; only the actor uses it
+	recordErr      error       // the same for the record of changes
 	hasFailingSums atomic.Bool // whether the last poll found that they cannot be stored
 
 	mu sync.Mutex
@@ -168,6 +172,7 @@ func (a *Actor) openMirrorReplica(id cairn.ReplicaID, v *mirrorVolume) (_ *mirro
 	cfg := mirror.Config{
 		Store: v.store, Metadata: v.metadata, Boot: a.cfg.Boot, Timeout: time.Duration(a.cfg.Patience) * time.Second, Logger: v.logger,
 		PaceScrub: a.cfg.PaceScrub, PaceCopies: a.cfg.PaceCopies, IsRewritten: isRewritten(a.cfg.Viewer.View(), id),
+		Queue:       &a.catchUps,
 		Failed:      v.wake,
 		IsEncrypted: mirrorstore.EncryptionSpecs(a.findSpecs(id)) != nil,
 		IsDeleted:   func(snapshot cairn.SnapshotID) bool { return a.isDeletedSnapshot(id, snapshot) },
@@ -178,6 +183,7 @@ func (a *Actor) openMirrorReplica(id cairn.ReplicaID, v *mirrorVolume) (_ *mirro
 	if row := a.cfg.Viewer.View().Replica(id); row != nil {
 		cfg.Volume, cfg.Unsynced = row.Share, a.unsyncedIn(row.Pool)
 	}
+	cfg.CanRaiseScrubRate = a.cfg.CanRaiseScrubRate
 	if cfg.SumCache = a.sumCache; v.sums != nil {
 		cfg.Sums = v.sums
 	}
@@ -251,10 +257,13 @@ func (v *mirrorVolume) closeFiles() (err error) {
 	return errors.Join(err, v.store.Close(), v.metadata.Close(), v.closeReserve())
 }
 
-// enableChecksums gives a replica checksums once no node can return to a release without them. After
-// a failure, as on a full pool, the replica serves without, and the next pass tries again.
+// enableChecksums gives a replica checksums and a record of changes, each once no node can return to a
+// release without it. After a failure, as on a full pool, the replica serves without, and the next pass
+// tries again.
 func (a *Actor) enableChecksums(ctx context.Context, v *mirrorVolume) {
-	if v.Checksums().IsEnabled || a.cfg.Viewer.View().CommandVersion() < fsm.ChecksumsVersion {
+	version := a.cfg.Viewer.View().CommandVersion()
+	needsRecord := version >= changeRecordVersion && !v.RecordsChanges()
+	if v.Checksums().IsEnabled && !needsRecord || version < fsm.ChecksumsVersion {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, a.cfg.StepTimeout)
@@ -265,6 +274,9 @@ func (a *Actor) enableChecksums(ctx context.Context, v *mirrorVolume) {
 	}
 	if err == nil {
 		err = v.EnableChecksums(ctx, v.sums)
+	}
+	if err == nil && needsRecord {
+		v.recordErr = v.RecordChanges(ctx)
 	}
 	if err != nil && v.sumsErr == nil {
 		v.logger.Warn("mirror: cannot create the replica's checksums; retrying", "error", err)
@@ -279,7 +291,7 @@ func (v *mirrorVolume) checkSums() error {
 		return nil
 	}
 	if status := v.Checksums(); status.IsEnabled {
-		return wrapError("store the checksums", status.Err)
+		return cmp.Or(wrapError("store the checksums", status.Err), wrapError("create the record of changes", v.recordErr))
 	}
 	return wrapError("create the checksums", v.sumsErr)
 }

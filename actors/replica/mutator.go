@@ -84,6 +84,11 @@ func (m mutator) applyPoolStep(ctx context.Context, s Step) error {
 		}
 	case OpDeleteSnapshot:
 		if d, ok := pool.(drivers.Snapshotter); ok {
+			if volume := m.FindMirror(row.ID); volume != nil {
+				if err := volume.ReleaseSnapshot(ctx, s.Snapshot); err != nil {
+					return err
+				}
+			}
 			if m.mayHaveChecksums() {
 				if err := mirrorstore.DeleteSnapshotSums(ctx, d, row.ID, s.Snapshot); err != nil {
 					return err

@@ -24,6 +24,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/fsm"
 	"github.com/cairn-storage/cairn/internal/block/checksum"
+	"github.com/cairn-storage/cairn/internal/block/mirror"
 	"github.com/cairn-storage/cairn/internal/block/space"
 )
 
@@ -81,6 +82,8 @@ type Config struct {
 	// PaceScrub and PaceCopies limit what scrubs read, and what primaries send to mirrors that catch
 	// up. They may be nil.
 	PaceScrub, PaceCopies func(ctx context.Context, bytes int) error
+	// CanRaiseScrubRate lets scrubs exceed PaceScrub, so that they end within their period.
+	CanRaiseScrubRate bool
 	// Wake schedules a pass.
 	Wake func(actors.Key)
 	// Boot changes whenever the machine may have lost its page cache.
@@ -138,6 +141,8 @@ type Actor struct {
 	mirrorWriters chan struct{}
 	sumCache      *checksum.Cache
 	unsynced      map[cairn.PoolID]*atomic.Int64 // See mirror.Config.Unsynced.
+	catchUps      mirror.Queue
+	originWaits   map[cairn.ReplicaID]originWait
 	findings      *findings
 	spaces        poolSpaces
 }
@@ -177,6 +182,7 @@ func New(cfg Config) *Actor {
 		mirrorWriters:  make(chan struct{}, maxMirrorWriters),
 		sumCache:       checksum.NewCache(sumCacheSize),
 		unsynced:       make(map[cairn.PoolID]*atomic.Int64),
+		originWaits:    make(map[cairn.ReplicaID]originWait),
 		findings:       newFindings(),
 		spaces:         poolSpaces{reserves: make(map[cairn.PoolID]*space.Reserve), gauges: make(map[cairn.PoolID]*space.Gauge)},
 	}

@@ -30,7 +30,7 @@ func (r reporter) proposeStatusReport(ctx context.Context) error {
 		RuleFault: r.faultFromError(cairn.Fault{}, r.publisher.ruleErr), Refused: r.publisher.rejectedRules,
 		CopyFault: r.copyFault(),
 	}
-	if r.observeErr == nil && (r.have.isReady() || row.Want.Presence != cairn.Present) {
+	if r.observeErr == nil && (r.have.isReady() || r.results.awaitsOrigin || row.Want.Presence != cairn.Present) {
 		c.Snapshots = append(r.changedSnapshots(), r.unrecordedSnapshots()...)
 	}
 	r.replication.addToReport(&c.Have, failure)
@@ -102,7 +102,7 @@ func (r reporter) buildReplicaState(failure error) cairn.ReplicaHave {
 		have.Presence, have.Size = cairn.Released, 0
 	case (row.Want.Presence == cairn.Absent || row.Want.Discard) && object == nil:
 		have.Presence, have.Size = cairn.Absent, 0
-	case row.Have.Presence == cairn.Present:
+	case row.Have.Presence == cairn.Present && !r.results.awaitsOrigin:
 		// The object is missing or damaged. Keep it recorded as present, or the next pass would
 		// recreate it empty.
 	default:

@@ -14,6 +14,8 @@ type stepResults struct {
 	failed  map[stepKey]error
 	blocked error // blocked is the reason why the last plan could not reach the desired state.
 	copyErr error // copyErr is the reason why a standby without a fault has not received a snapshot.
+	// awaitsOrigin is set if a missing mirror is not created yet; see syncStrategy.awaitOrigin.
+	awaitsOrigin bool
 }
 
 func newStepResults() *stepResults {

@@ -57,6 +57,7 @@ func newScheduleFixture(t *testing.T, plans ...fsm.Command) *scheduleFixture {
 func (h *scheduleFixture) runNextHour(crashAt int) (points int, err error) {
 	h.clock = h.clock.Truncate(time.Hour).Add(time.Hour)
 	h.writeCurrentTime()
+	h.clock = h.clock.Add(time.Minute) // Schedules are spread over the first minute.
 	h.faults.points, h.faults.crashAt = 0, crashAt
 	err = h.runActors()
 	if points = h.faults.points; crashAt > 0 {

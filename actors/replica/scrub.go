@@ -43,8 +43,12 @@ type Scrubber struct {
 	NewID    func() string
 	// Subscribe is fsm.Machine.Subscribe.
 	Subscribe func(func([]fsm.Change)) (cancel func())
-	// Observe receives an error for each volume whose scrub is overdue, and nil for the others.
+	// Observe receives an error for each volume whose scrub is or will be overdue, and nil for the others.
 	Observe func(cairn.ShareID, error)
+	// Stored estimates the bytes of a local replica and its snapshots. It may be nil.
+	Stored func(*fsm.View, *cairn.Replica) int64
+	// Limit is the operator's limit of Config.PaceScrub in bytes per second, or 0.
+	Limit int64
 
 	changed chan struct{}
 	runs    map[cairn.ShareID]*scrubRun
@@ -89,10 +93,17 @@ func lastScrubActivity(s *cairn.ScrubState) int64 {
 	return max(s.Since, s.Last.EndedAt, s.Current.StartedAt)
 }
 
-// isDue reports whether a scrub should start, by the schedule or because a read has found damage.
+// isDue reports whether a scrub should start, by the schedule or because of damage.
 func (s *Scrubber) isDue(state *cairn.ScrubState, now time.Time) bool {
 	if s.Schedule == nil {
 		return false
+	}
+	// After a rebuild, only a scrub can tell whether the damage that a full list omits is gone too.
+	isRemoved := func(d cairn.Damage) bool {
+		return d.Replica != "" && s.Actor.cfg.Viewer.View().Replica(d.Replica) == nil
+	}
+	if len(state.Damage) >= cairn.MaxDamageEntries && state.Current.Task == "" && slices.ContainsFunc(state.Damage, isRemoved) {
+		return true
 	}
 	afterDamage := max(state.DamagedAt+int64(damageScrubDelay), max(state.Last.EndedAt, state.Current.StartedAt)+int64(damageScrubCooldown))
 	return state.HasUnscrubbedDamage() && now.UnixNano() >= afterDamage || !s.Schedule.NextDue(lastScrubActivity(state), now).After(now)
@@ -144,14 +155,14 @@ func (s *Scrubber) findLocalVolume(view *fsm.View, id cairn.ShareID) *cairn.Shar
 // which volumes are overdue.
 func (s *Scrubber) chooseJob() (best *scrubJob, wait time.Duration) {
 	view, now, wait := s.Actor.cfg.Viewer.View(), s.Actor.cfg.Now(), scrubReportInterval
-	pending := make(map[cairn.ShareID]bool)
+	pending, limited := make(map[cairn.ShareID]bool), s.limitedBytes(view)
 	for set := range view.MirrorSets() {
 		job := &scrubJob{share: s.findLocalVolume(view, set.Share), state: &set.Scrub}
 		if job.share == nil || set.Scrub.Since == 0 {
 			continue
 		}
 		job.task = view.RunningScrub(set.Share)
-		s.Observe(set.Share, s.checkOverdue(job, now))
+		s.Observe(set.Share, cmp.Or(s.checkLimit(job, limited), s.checkOverdue(job, now)))
 		if job.task == nil && !s.isDue(job.state, now) {
 			continue
 		}
@@ -239,11 +250,13 @@ func (s *Scrubber) compare(ctx context.Context, job *scrubJob, run *scrubRun) (i
 	if job.task.Step != cairn.StepComparing {
 		interval = firstScrubReport
 	}
+	rate := s.neededRate(s.Actor.cfg.Viewer.View(), start)
 	for {
 		primary := s.Actor.findPrimary(job.share.Active)
 		if primary == nil {
 			return false, errNoPrimary
 		}
+		primary.SetScrubRate(rate)
 		step, err := s.advance(ctx, primary, job, run)
 		if err != nil || step.IsLast {
 			return err == nil, err
@@ -307,11 +320,11 @@ func (s *Scrubber) skipSnapshot(job *scrubJob, run *scrubRun, failure mirror.Unr
 	p, cfg := &run.progress, &s.Actor.cfg
 	cfg.Logger.Warn("scrub: skipping a snapshot that a replica cannot read", "volume", job.share.ID, "error", failure)
 	if snap := cfg.Viewer.View().Snapshot(p.Snapshot); snap != nil {
-		p.Damage = p.Damage.With(newDamage(snap.ID, cmp.Or(failure.Replica, job.share.Active), cfg.Now(), drivers.Range{End: snap.Size}))
+		run.addDamage(newDamage(snap.ID, cmp.Or(failure.Replica, job.share.Active), cfg.Now(), drivers.Range{End: snap.Size}))
 	}
 	for _, d := range job.state.Damage {
 		if d.Snapshot == p.Snapshot {
-			p.Damage = p.Damage.With(d)
+			run.addDamage(d)
 		}
 	}
 }
@@ -332,16 +345,58 @@ func (s *Scrubber) listSnapshots(job *scrubJob) (ids []cairn.SnapshotID) {
 	return ids
 }
 
-// planSnapshot skips what the current snapshot shares with the previous one, unless either is known to
-// be damaged. The samples of all snapshots add up to one volume, and differ between scrubs.
+// planSnapshot skips what the current snapshot shares with the previous one and the live volume, except
+// for a sample that differs between scrubs. It skips less once there is damage.
 func (r *scrubRun) planSnapshot(ids []cairn.SnapshotID, state *cairn.ScrubState) mirror.SnapshotScrub {
-	i, count := slices.Index(ids, r.progress.Snapshot), int64(len(ids))
-	spec := mirror.SnapshotScrub{ID: ids[i], Period: count, Phase: (int64(crc32.ChecksumIEEE([]byte(r.task))) + int64(i)) % count}
-	isRelated := func(d cairn.Damage) bool { return d.Snapshot == ids[i] || d.Snapshot == ids[i-1] }
-	if i > 0 && !slices.ContainsFunc(slices.Concat(state.Damage, r.progress.Damage), isRelated) {
+	p, seed := &r.progress, int64(crc32.ChecksumIEEE([]byte(r.task)))
+	i, count := slices.Index(ids, p.Snapshot), int64(len(ids))
+	spec := mirror.SnapshotScrub{ID: ids[i], Period: count, Phase: (seed + int64(i)) % count, Sample: mirror.Sample{Seed: uint64(seed) + uint64(i)}}
+	if i > 0 {
 		spec.Base = ids[i-1]
 	}
+	known := slices.Concat(state.Damage, p.Damage)
+	for _, d := range known {
+		if d.Snapshot == spec.ID || i > 0 && d.Snapshot == spec.Base {
+			spec.Period, spec.Phase, spec.Damaged = 1, 0, extendToCover(spec.Damaged, d.Blocks)
+		}
+	}
+	switch {
+	case len(known) > 0, p.RepairedBytes+p.Differences.Bytes > 0, state.DamagedAt > state.Last.StartedAt:
+		spec.IsSuspect, spec.Sample.Period = true, uint64(count) // The samples add up to one volume.
+	case spec.Phase == 0: // A sample of each snapshot would read all of their records.
+		spec.SkipsLive, spec.Sample.Period = true, mirror.SamplePeriod
+	default:
+		spec.SkipsLive = true
+	}
 	return spec
+}
+
+// extendToCover returns a range that includes some blocks, also those that a full list omits.
+func extendToCover(r drivers.Range, blocks cairn.Differences) drivers.Range {
+	for _, part := range blocks.Ranges {
+		if r.Len() == 0 || part.Offset < r.Start {
+			r.Start = part.Offset
+		}
+		r.End = max(r.End, part.Offset+part.Length)
+	}
+	if len(blocks.Ranges) >= cairn.MaxDifferentRanges {
+		r.End = 1 << 62
+	}
+	return r
+}
+
+// addDamage makes room for the first entry of each replica, because a rebuild trusts those without one.
+func (r *scrubRun) addDamage(d cairn.Damage) {
+	list := r.progress.Damage
+	first := func(id cairn.ReplicaID) int {
+		return slices.IndexFunc(list, func(old cairn.Damage) bool { return old.Replica == id })
+	}
+	for i := len(list) - 1; i > 0 && len(list) >= cairn.MaxDamageEntries && first(d.Replica) < 0; i-- {
+		if first(list[i].Replica) < i {
+			list = slices.Concat(list[:i], list[i+1:])
+		}
+	}
+	r.progress.Damage = list.With(d)
 }
 
 // retainUncheckedDamage keeps a scrub from clearing the damage of a replica that it does not reach.
@@ -349,7 +404,7 @@ func (r *scrubRun) retainUncheckedDamage(view *fsm.View, known cairn.DamageList)
 	for _, d := range known {
 		row := view.Replica(d.Replica)
 		if row != nil && d.Snapshot == r.progress.Snapshot && (row.State == cairn.ReplicaOutOfSync && !row.IsAsync || !isReadyToMirror(view, row)) {
-			r.progress.Damage = r.progress.Damage.With(d)
+			r.addDamage(d)
 		}
 	}
 }
@@ -357,10 +412,10 @@ func (r *scrubRun) retainUncheckedDamage(view *fsm.View, known cairn.DamageList)
 func (r *scrubRun) addSnapshot(step mirror.ScrubStep, primary cairn.ReplicaID, now time.Time) {
 	p := &r.progress
 	if p.SnapshotOffset = max(p.SnapshotOffset, step.Next); len(step.Unrepaired) > 0 {
-		p.Damage = p.Damage.With(newDamage(p.Snapshot, "", now, step.Unrepaired...))
+		r.addDamage(newDamage(p.Snapshot, "", now, step.Unrepaired...))
 	}
 	for _, id := range slices.Sorted(maps.Keys(step.Damaged)) {
-		p.Damage = p.Damage.With(newDamage(p.Snapshot, cmp.Or(id, primary), now, step.Damaged[id]...))
+		r.addDamage(newDamage(p.Snapshot, cmp.Or(id, primary), now, step.Damaged[id]...))
 	}
 }
 

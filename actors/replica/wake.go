@@ -75,6 +75,11 @@ func KeysToWake(v *fsm.View, node cairn.NodeID, changes []fsm.Change) iter.Seq[a
 			if row.Node == node && !yield(actors.Key{Kind: cairn.KindReplica, ID: change.Key}) {
 				return
 			}
+			for r := range missingMirrorsOfBlockedClone(v, row.Share) {
+				if r.Node == node && !yield(actors.Key{Kind: cairn.KindReplica, ID: string(r.ID)}) {
+					return
+				}
+			}
 			if source := activeToNotify(v, row); source != nil && source.Node == node && !yield(actors.Key{Kind: cairn.KindReplica, ID: string(source.ID)}) {
 				return
 			}

@@ -35,6 +35,8 @@ type Telemetry struct {
 	DownFor map[cairn.NodeID]time.Duration
 	// LostFor is how long the leader has seen each standby as lost, for any reason.
 	LostFor map[cairn.ReplicaID]time.Duration
+	// FullFor is how long the leader has seen FindFullReplica return a replica of each share.
+	FullFor map[cairn.ShareID]time.Duration
 	// Nodes is the number of nodes in the cluster.
 	Nodes int
 	// LastTarget is the target of the last cancelled promotion. Cooldown is the time until the next
@@ -47,14 +49,14 @@ type Telemetry struct {
 
 // planPlacement plans at most one purge, relocation, reunion, drain or repair step, for the leader
 // to propose. The command for a move or relocation has no target yet, because the leader chooses
-// it.
+// it. A repair may have a second step, which applies only if the first one cannot start.
 func (p *planner) planPlacement() {
 	switch {
 	case isRecycled(p.share) && p.Telemetry.NeedsSpace:
 		p.addStep(Purge, &fsm.DeleteShare{ID: p.share.ID, Binned: p.share.Bin.At, NeedsSpace: p.view.CommandVersion() >= fsm.EvictionVersion})
 	case p.share.Deleted():
 	default:
-		for _, plan := range []func(){p.planCreationInOtherPool, p.planReunion, p.planHandover, p.planDrain, p.planRepair} {
+		for _, plan := range []func(){p.planCreationInOtherPool, p.planReunion, p.planHandover, p.planDrain, p.planRepair, p.planDamageRebuild} {
 			if plan(); len(p.Steps) > 0 {
 				return
 			}

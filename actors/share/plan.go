@@ -33,6 +33,9 @@ const (
 	Evacuate Action = "evacuate"
 	// Rebuild replaces a lost standby. The leader limits concurrent moves and chooses the pool.
 	Rebuild Action = "rebuild"
+	// LeaveFullPool moves a replica whose pool keeps a synchronous volume from writing. The leader
+	// places it like a rebuild.
+	LeaveFullPool Action = "leave full pool"
 	// Replenish adds a missing replica. It counts as a move, and the leader chooses the pool.
 	Replenish Action = "replenish"
 	// AbandonMove cancels a move whose new replica is lost, so that another rebuild can start.
@@ -161,7 +164,7 @@ func (p *planner) planSnapshots() {
 			taken = append(taken, s)
 		}
 	}
-	if due := when.NextDue(p.share.Scheduled, p.Now); !due.IsZero() {
+	if due := when.Spread(string(p.share.ID)).NextDue(p.share.Scheduled, p.Now); !due.IsZero() {
 		p.replanAt(due)
 		if !due.After(p.Now) {
 			p.addStep(TakeSnapshot, &fsm.CutScheduled{Node: p.Node, After: p.share.Scheduled, Snapshot: cairn.Snapshot{

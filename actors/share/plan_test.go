@@ -43,6 +43,9 @@ func (c planCase) checkDecision(t *testing.T) Decision {
 	return plan
 }
 
+// scheduleDelay is what schedule.When.Spread adds for the share "s".
+const scheduleDelay = 40339 * time.Millisecond
+
 func (f *fixture) scheduleSnapshots() {
 	f.mustApply(&fsm.SetSchedule{Share: "s", Schedule: cairn.Schedule{When: "1h", Keep: "1"}})
 }
@@ -98,7 +101,7 @@ func TestPlanSchedulesSnapshotsMovesAndBackups(t *testing.T) {
 		"snapshot is due": {prepare: (*fixture).scheduleSnapshots, steps: "scheduled snapshot", again: time.Second},
 		"snapshot is not due": {
 			prepare: func(f *fixture) { f.scheduleSnapshots(); f.reconcile(f.first) },
-			again:   36 * time.Minute,
+			again:   (40*time.Minute + scheduleDelay) * 9 / 10,
 		},
 		"snapshot has expired": {
 			prepare: func(f *fixture) {
@@ -107,7 +110,7 @@ func TestPlanSchedulesSnapshotsMovesAndBackups(t *testing.T) {
 				f.now = f.now.Add(time.Hour)
 				f.reconcile(f.first)
 			},
-			steps: "expire snapshot", again: 36 * time.Minute,
+			steps: "expire snapshot", again: (40*time.Minute + scheduleDelay) * 9 / 10,
 		},
 		"move copies":     {prepare: (*fixture).startMove, again: movePollInterval},
 		"move is in sync": {prepare: func(f *fixture) { f.startMove(); f.reportReplicasConverged() }, steps: "advance move"},

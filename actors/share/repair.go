@@ -39,13 +39,15 @@ func (p *planner) planRepair() {
 	if count < desired && len(p.Steps) == 0 {
 		p.planNewStandby(desired - count)
 	}
+	p.planMoveOffFullPool() // The other repairs may wait for a pool forever.
 }
 
 // planMoveCancellation plans to cancel a move whose target is lost, and reports whether it did. An
 // operator's move is cancelled only if it is in the way of a repair.
 func (p *planner) planMoveCancellation(move *cairn.Move, lost []*cairn.Replica) bool {
 	to := p.view.Replica(move.To)
-	isInTheWay := move.Lost || len(lost) > 1 || p.share.LacksReplicasSince != 0 && p.view.IsMovingAcrossDrivers(p.share)
+	isInTheWay := move.Lost || len(lost) > 1 || FindFullReplica(p.view, p.share) != nil ||
+		p.share.LacksReplicasSince != 0 && p.view.IsMovingAcrossDrivers(p.share)
 	if !containsReplica(lost, to.ID) || !isInTheWay || p.share.DesiredReplicas == 0 || p.isInMaintenance(to) || !p.view.CanAbandonMove(move) {
 		return false
 	}
@@ -161,7 +163,7 @@ func (p *planner) describeLoss(r *cairn.Replica) string {
 	case !pool.Fault.Healthy():
 		return "pool " + node.Name + "/" + pool.Name + ", which has a replica, has failed"
 	case p.view.IsOutOfSpace(r):
-		return "pool " + node.Name + "/" + pool.Name + ", which has a replica, is full"
+		return p.describeFullPool(r)
 	case p.view.IsTooSlow(r):
 		return "pool " + node.Name + "/" + pool.Name + ", which has a replica, is too slow"
 	case p.view.IsCutOff(r):

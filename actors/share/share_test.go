@@ -151,7 +151,7 @@ func TestScheduleCreatesAndExpiresSnapshots(t *testing.T) {
 		f.wantSnapshots("the first snapshot is taken immediately, and only once", "manual auto-20261222-0120")
 	}
 	// The actor waits for 90% of the remaining 40 minutes, to allow for jitter.
-	if again := f.reconcile(f.first); again <= 30*time.Minute || again > 36*time.Minute {
+	if again := f.reconcile(f.first); again <= 30*time.Minute || again > 36*time.Minute+scheduleDelay {
 		t.Errorf("40 minutes before the next snapshot, the actor is requeued after %s", again)
 	}
 	for range 30 { // Several missed runs cause only one snapshot.

@@ -79,7 +79,7 @@ func (p *Planner) PlaceRepair(v *fsm.View, share *cairn.Share, lost *cairn.Repli
 			return pool.ID, nil
 		}
 	}
-	pool, err := placeFirst(attempts, Candidates(v, p.Free))
+	pool, err := p.newRebuildSet(v, share).placeFirst(attempts)
 	if err != nil && offSite != nil {
 		err = fmt.Errorf("the standby must stay off-site: %w", err)
 	}
@@ -92,10 +92,31 @@ func acceptedCandidates(req Request, all []Candidate) []Candidate {
 	return slices.DeleteFunc(all, func(c Candidate) bool { return err != nil || j.firstFilterRejection(c) != nil })
 }
 
+// newRebuildSet prefers the pools in which a new mirror of a clone can share the space of its source.
+// The snapshot need not have arrived there yet.
+func (p *Planner) newRebuildSet(v *fsm.View, share *cairn.Share) replicaSet {
+	set := replicaSet{view: v, candidates: Candidates(v, p.Free)}
+	snap := v.Snapshot(share.Source)
+	if snap == nil || v.MirrorSet(share.ID) == nil || v.MirrorSet(snap.Share) == nil {
+		return set
+	}
+	for r := range v.ReplicasOf(snap.Share) {
+		i := slices.IndexFunc(set.candidates, func(c Candidate) bool { return c.Pool.ID == r.Pool })
+		if i < 0 || r.IsAsync || r.Want.Presence != cairn.Present || v.IsLost(r) {
+			continue
+		}
+		pool := set.candidates[i].Pool
+		if rank, _ := set.candidates[i].drawback(); rank == 0 && !slices.Contains(pool.Capabilities, cairn.CapLinkedClone) && !slices.Contains(pool.Capabilities, cairn.CapThick) {
+			set.sources = append(set.sources, set.candidates[i])
+		}
+	}
+	return set
+}
+
 // placeFirst returns the pool for the first request that fits, or the error of the first request.
-func placeFirst(attempts []Request, candidates []Candidate) (_ cairn.PoolID, first error) {
+func (s replicaSet) placeFirst(attempts []Request) (_ cairn.PoolID, first error) {
 	for _, req := range attempts {
-		pool, err := Place(req, candidates)
+		pool, err := s.placeReplica(req)
 		if err == nil {
 			return pool.ID, nil
 		}
