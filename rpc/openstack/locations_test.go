@@ -26,9 +26,7 @@ func TestNativeExportLocationsOmitNames(t *testing.T) {
 		t.Fatal(err)
 	}
 	c := startCloud(t, fmt.Sprintf("[nfs]\nserver = \"ganesha\"\nport = %d\ngrace = \"3s\"\nignore_size = true", port))
-	// A type without snapshots needs no volume, which this process would have to mount.
-	c.admin.expect(200, "POST /share/v2/types", `{"share_type": {"name": "plain", "extra_specs": {"driver_handles_share_servers": "False"}}}`)
-	id := c.admin.expect(200, "POST /share/v2/shares", `{"share": {"name": "docs", "size": 1, "share_proto": "NFS", "share_type": "plain"}}`).get("share.id")
+	id := c.admin.expect(200, "POST /share/v2/shares", `{"share": {"name": "docs", "size": 1, "share_proto": "NFS"}}`).get("share.id")
 	share := "/share/v2/shares/" + id
 	c.admin.awaitField(share, "share.status", "available")
 	native, err := c.api.Shares().GetShare(t.Context(), &pb.GetShareRequest{Share: id})

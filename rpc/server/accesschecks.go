@@ -7,6 +7,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/namelist"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
@@ -61,7 +62,7 @@ func checkDomainRetained(v *fsm.View, network *cairn.ShareNetwork, update *fsm.U
 	}
 	slices.Sort(names)
 	return fmt.Errorf("%s: the domain rules of %s need its Active Directory; remove those rules first, or replace the service: %w",
-		network.Ref(), joinUpToFiveNames(names), cairn.ErrPrecondition)
+		network.Ref(), namelist.Join(names), cairn.ErrPrecondition)
 }
 
 func hasActiveDirectory(v *fsm.View, services []cairn.SecurityServiceID) bool {

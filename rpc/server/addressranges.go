@@ -9,6 +9,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/namelist"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
@@ -63,7 +64,7 @@ func addressRangeNotes(v *fsm.View, r *cairn.AddressRange) []string {
 	if len(outside) == 0 {
 		return nil
 	}
-	return []string{fmt.Sprintf("warning: these nodes advertise no address in %s, so check that each has an interface there: %s", r.CIDR, joinUpToFiveNames(outside))}
+	return []string{fmt.Sprintf("warning: these nodes advertise no address in %s, so check that each has an interface there: %s", r.CIDR, namelist.Join(outside))}
 }
 
 // ListAddressRanges returns a page of the ranges of service addresses.

@@ -145,7 +145,7 @@ func (s *backupService) RestoreBackup(ctx context.Context, req *pb.RestoreBackup
 	if out.isDryRun {
 		out.cmd = &out.cmd.(*fsm.StartRestore).Create
 		share, err := s.createdSharePB(out)
-		return &pb.RestoreBackupResponse{Share: share, Notes: missingReplicaNotes(out, share)}, err
+		return &pb.RestoreBackupResponse{Share: share, Notes: append(missingReplicaNotes(out, share), growthNotes(out, share, false)...)}, err
 	}
 	v, task, err := s.waitForBackupOrRestore(ctx, out, req.GetNoWait())
 	if err != nil {
@@ -156,7 +156,7 @@ func (s *backupService) RestoreBackup(ctx context.Context, req *pb.RestoreBackup
 	// Omit the share from the response if it has been deleted. The task records the reason.
 	if v.Share(task.Share) != nil {
 		response.Share, err = lookUpSharePB(v, string(task.Share))
-		response.Notes = missingReplicaNotes(outcome{view: v}, response.GetShare())
+		response.Notes = append(missingReplicaNotes(outcome{view: v}, response.GetShare()), growthNotes(outcome{view: v}, response.GetShare(), false)...)
 	}
 	return response, err
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/namelist"
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
 )
 
@@ -90,5 +91,5 @@ func describeClients(addresses []string) string {
 	if addresses = slices.Compact(addresses); len(addresses) == 1 {
 		return "client " + addresses[0] + " is"
 	}
-	return fmt.Sprintf("%d clients (%s) are", len(addresses), joinUpToFiveNames(addresses))
+	return fmt.Sprintf("%d clients (%s) are", len(addresses), namelist.Join(addresses))
 }

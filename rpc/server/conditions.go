@@ -10,6 +10,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/cluster/placement"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/namelist"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
@@ -109,7 +110,7 @@ func quorumConditions(v *fsm.View, raft Status, self cairn.NodeID, hasQuorum, de
 		c.Message = fmt.Sprintf("node %s cannot reach a leader, so changes and failovers are blocked, and other conditions may be outdated", nodeName(v, self))
 		if detailed && len(unresponsive) > 0 {
 			slices.Sort(unresponsive)
-			c.Message += "; no response from " + joinUpToFiveNames(unresponsive)
+			c.Message += "; no response from " + namelist.Join(unresponsive)
 		}
 	case detailed && up < voters && up <= voters/2+1:
 		c.Health, c.Reason = cairn.HealthAtRisk, cairn.ReasonQuorumAtRisk

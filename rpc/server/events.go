@@ -213,6 +213,10 @@ func (s *eventService) FollowEvents(req *pb.FollowEventsRequest, stream pb.Event
 	}
 }
 
+// EndEventStreams sends the followers of events to other nodes. Call it once, before a graceful stop,
+// which would otherwise wait for them.
+func (s *Server) EndEventStreams() { close(s.stopping) }
+
 // sendLoop sends new events after each state change, and periodic keepalives. It returns when the
 // stream ends.
 func (f *eventStream) sendLoop() error {
@@ -226,6 +230,8 @@ func (f *eventStream) sendLoop() error {
 		select {
 		case <-f.stream.Context().Done():
 			return f.stream.Context().Err()
+		case <-f.stopping:
+			return fmt.Errorf("events: the server is stopping; resume after %d: %w", seq, cairn.ErrUnavailable)
 		case <-f.wake:
 		case <-alive.C:
 			if err := f.sendWithTimeout(&pb.FollowEventsResponse{Seq: seq}); err != nil {

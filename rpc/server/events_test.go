@@ -253,3 +253,12 @@ func TestClientWaitSurvivesElectionAndTimesOut(t *testing.T) {
 		t.Errorf("a condition that never holds: %v", err)
 	}
 }
+
+func TestStopEndsEventStreams(t *testing.T) {
+	c := newTestCluster(t, 1)
+	c.nodeByName("n1").server.EndEventStreams()
+	stream := followEvents(t, c.adminClient(), &pb.FollowEventsRequest{Project: allProjects, After: c.machine.View().LastEvent()})
+	if message, err := stream.Recv(); !errors.Is(err, cairn.ErrUnavailable) {
+		t.Errorf("the stream returns %v, %v", message, err)
+	}
+}

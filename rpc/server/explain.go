@@ -10,6 +10,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/cluster/placement"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/namelist"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
@@ -360,7 +361,7 @@ func (q *explainer) explainNode(n *cairn.Node) *pb.WhyResponse {
 		}
 	}
 	if len(served) > 0 {
-		f.addLine("serves", "%s", joinUpToFiveNames(served))
+		f.addLine("serves", "%s", namelist.Join(served))
 	}
 	count := countSharesAndVolumes(len(served)-volumes, volumes)
 	summary := fmt.Sprintf("node %s is %s%s and serves %s", n.Name, state, q.downtimeSuffix(n), count)

@@ -57,14 +57,28 @@ func (q *explainer) describeMirrorLag(r *cairn.Replica) string {
 		return subject + " cannot catch up, because the node is down"
 	case !r.Have.Fault.Healthy():
 		return subject + " cannot catch up: " + r.Have.Fault.Message
+	case q.awaitsSourceSnapshot(r):
+		return subject + " waits for the source snapshot to arrive in its pool, so that it can share that space"
+	case m.GetQueued():
+		return subject + " waits until other volumes have caught up"
 	case m.GetTotal() > 0:
-		return fmt.Sprintf("%s is catching up: %s of %s compared", subject, cairn.FormatSize(m.GetCompared()), cairn.FormatSize(m.GetTotal()))
+		text := fmt.Sprintf("%s is catching up: %s of %s compared", subject, cairn.FormatSize(m.GetCompared()), cairn.FormatSize(m.GetTotal()))
+		if left := (time.Duration(m.GetRemainingMs()) * time.Millisecond).Round(time.Second); left > 0 {
+			text += fmt.Sprintf(", about %s left", left)
+		}
+		return text
 	case m.GetState() == string(cairn.MirrorCatchingUp):
 		return subject + " is catching up"
 	case m.GetError() != "":
 		return subject + " is not in sync: " + m.GetError()
 	}
 	return subject + " has not started to catch up"
+}
+
+// awaitsSourceSnapshot reports whether the node of a clone's mirror has postponed its creation.
+func (q *explainer) awaitsSourceSnapshot(r *cairn.Replica) bool {
+	isPostponed := r.Settled() && r.Want.Presence == cairn.Present && r.Have.Presence == cairn.Absent
+	return isPostponed && q.view.Snapshot(q.view.Share(r.Share).Source) != nil
 }
 
 // addMirrorLines adds the latency of a member, or the ejection of another mirror.

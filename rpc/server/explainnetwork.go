@@ -8,6 +8,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/namelist"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
@@ -118,7 +119,7 @@ func (q *explainer) explainShareServer(s *cairn.ShareServer) *pb.WhyResponse {
 		}
 	}
 	if slices.Sort(served); len(served) > 0 {
-		f.addLine("serves", "%s", joinUpToFiveNames(served))
+		f.addLine("serves", "%s", namelist.Join(served))
 	}
 	summary := "share server " + s.Name + " " + q.describeServer(s) + q.explainStrandedShares(&f, func(share *cairn.Share) bool { return share.Server == s.ID })
 	if q.describeServerProblem(s) == "" {
@@ -148,7 +149,7 @@ func (q *explainer) explainStrandedShares(f *facts, matches func(*cairn.Share) b
 	if len(names) == 0 {
 		return ""
 	}
-	return "; not served: " + joinUpToFiveNames(names)
+	return "; not served: " + namelist.Join(names)
 }
 
 func (q *explainer) addSecurityServiceLines(f *facts, n *cairn.ShareNetwork) {

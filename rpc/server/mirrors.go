@@ -81,6 +81,7 @@ func mirrorSyncState(m *peerv1.MirrorState) *SyncState {
 		state.Latency = time.Duration(m.GetLatencyNs())
 	case m.GetCatchingUp():
 		state.Received, state.Total = m.GetCompared(), m.GetTotal()
+		state.Remaining, state.IsQueued = time.Duration(m.GetRemainingMs())*time.Millisecond, m.GetQueued()
 	}
 	return state
 }
@@ -109,6 +110,7 @@ func mirrorPB(r *cairn.Replica, state *SyncState) *pb.Mirror {
 		out.State, out.LatencyUs = string(cairn.MirrorInSync), state.Latency.Microseconds()
 	case state.IsCatchingUp:
 		out.State, out.Compared, out.Total = string(cairn.MirrorCatchingUp), state.Received, state.Total
+		out.RemainingMs, out.Queued = state.Remaining.Milliseconds(), state.IsQueued
 	}
 	return out
 }
@@ -119,24 +121,4 @@ func minCopiesOf(v *fsm.View, id cairn.ShareID) int32 {
 		return int32(set.MinCopies)
 	}
 	return 0
-}
-
-// copiesWithoutNode counts the other nodes that stay up and have a synchronous volume in sync, and
-// reports whether hosts need this node's copy too.
-func copiesWithoutNode(v *fsm.View, id cairn.ShareID, node cairn.NodeID) (copies int, isNeeded bool) {
-	set := v.MirrorSet(id)
-	if set == nil {
-		return 0, false
-	}
-	hasCopy, others := false, make(map[cairn.NodeID]bool)
-	for r := range v.ReplicasOf(id) {
-		switch n := v.Node(r.Node); {
-		case !slices.Contains(set.Members, r.ID):
-		case r.Node == node:
-			hasCopy = true
-		case n != nil && n.State == cairn.NodeUp && !n.IsStopping:
-			others[r.Node] = true
-		}
-	}
-	return len(others), hasCopy && int64(len(others)) < set.MinCopies
 }

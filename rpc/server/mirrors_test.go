@@ -111,6 +111,11 @@ func TestMirrorsAreExplained(t *testing.T) {
 		"creating":    func(f *mirrorFixture) { f.reported = append(f.reported, catchingUp) },
 		"in sync":     func(f *mirrorFixture) { f.keepMirrors("n2", "n3"); f.reported = append(f.reported, member) },
 		"catching up": func(f *mirrorFixture) { f.keepMirrors("n2"); f.reported = append(f.reported, member, catchingUp) },
+		"queued": func(f *mirrorFixture) {
+			f.keepMirrors()
+			f.reported = append(f.reported, &peerv1.MirrorState{Replica: string(mirrorOn(2)), CatchingUp: true, Total: gib, Queued: true},
+				&peerv1.MirrorState{Replica: string(mirrorOn(3)), CatchingUp: true, Total: gib, RemainingMs: 90_000})
+		},
 		"hosts wait": func(f *mirrorFixture) {
 			f.keepMirrors()
 			f.setNodeDown("n2")
@@ -192,6 +197,30 @@ func TestOtherProjectsSeeNoMirrorError(t *testing.T) {
 	response, err := f.newUserClient("bob", cairn.UserMember, "shop").Shares().GetShare(t.Context(), request)
 	if err != nil || strings.Contains(response.String(), "10.0.0.3") {
 		t.Errorf("GetShare() = %v, %v", response, err)
+	}
+}
+
+func TestNodeStopKeepsSpaceForWrites(t *testing.T) {
+	for name, tc := range map[string]struct {
+		full []string
+		isOK bool
+	}{
+		"other mirror is full": {[]string{"n3"}, false},
+		"primary is full":      {[]string{"n1"}, false},
+		"own pool is full":     {[]string{"n2"}, true},
+		"all pools are full":   {[]string{"n1", "n2", "n3"}, true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := newMirrorFixture(t)
+			f.keepMirrors("n2", "n3")
+			for _, node := range tc.full {
+				f.mustApply(&fsm.ReportFill{Pool: cairn.MakePoolID(f.nodeByName(node).id, "data"), Percent: 95})
+			}
+			response, err := f.api.Nodes().CheckNodeStop(t.Context(), &pb.CheckNodeStopRequest{Node: "n2"})
+			if err != nil || response.GetOk() != tc.isOK {
+				t.Errorf("got %v, %v; want ok: %t", response, err, tc.isOK)
+			}
+		})
 	}
 }
 

@@ -6,12 +6,12 @@ import (
 	"crypto/sha256"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/actors/handover"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/namelist"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
@@ -228,7 +228,7 @@ func (s *nodeService) RemoveNode(ctx context.Context, req *pb.RemoveNodeRequest)
 		}
 		if lost = sharesOnlyOnNode(v, n.ID); len(lost) > 0 && !req.GetForce() {
 			return nil, cairn.CauseNodeNotEmpty.Wrap(fmt.Errorf("node %s: has the only replica of %s; move them to another node first: %w",
-				n.Name, joinUpToFiveNames(lost), cairn.ErrInUse), n.Name)
+				n.Name, namelist.Join(lost), cairn.ErrInUse), n.Name)
 		}
 		return &fsm.RemoveNode{Node: n.ID, Force: req.GetForce()}, nil
 	}
@@ -251,15 +251,6 @@ func (s *nodeService) RemoveNode(ctx context.Context, req *pb.RemoveNodeRequest)
 		return nil, wrapDeadlineAsTimeout(err)
 	}
 	return &pb.RemoveNodeResponse{LostShares: truncateToMessageLimit(lost)}, nil
-}
-
-// joinUpToFiveNames joins the first five names with commas and reports how many more there are.
-func joinUpToFiveNames(names []string) string {
-	const limit = 5
-	if len(names) <= limit {
-		return strings.Join(names, ", ")
-	}
-	return fmt.Sprintf("%s and %d more", strings.Join(names[:limit], ", "), len(names)-limit)
 }
 
 // CheckNodeStop reports whether a node can be stopped without losing quorum or making shares
@@ -297,8 +288,10 @@ func describeNodeStopImpact(v *fsm.View, n *cairn.Node, raft Status) (reasons []
 		if r := v.Replica(s.Active); r != nil && r.Node == n.ID {
 			reasons = append(reasons, fmt.Sprintf("%s %s/%s: is served by this node and %s", s.Ref().Kind, s.Project, s.Name, describeLossOfActive(v, s, n.ID, keepsQuorum)))
 		}
-		if copies, isNeeded := copiesWithoutNode(v, s.ID, n.ID); isNeeded {
+		if copies, isNeeded := handover.CopiesWithoutNode(v, s.ID, n.ID); isNeeded {
 			reasons = append(reasons, fmt.Sprintf("%s %s/%s: would have %d in sync, and %s need %s=%d", s.Ref().Kind, s.Project, s.Name, copies, s.ClientNoun(), cairn.SpecMinCopies, minCopiesOf(v, s.ID)))
+		} else if handover.NeedsSpaceOfNode(v, s.ID, n.ID) {
+			reasons = append(reasons, fmt.Sprintf("%s %s/%s: its writes would depend on a nearly full pool; free space there, or move that replica", s.Ref().Kind, s.Project, s.Name))
 		}
 	}
 	return reasons
@@ -310,7 +303,7 @@ func describeLossOfActive(v *fsm.View, s *cairn.Share, node cairn.NodeID, keepsQ
 	const advice = "; promote another replica first to avoid that"
 	t := v.Type(s.Type)
 	standbys := handover.FailoverStandbys(v, s)
-	_, lacksCopies := copiesWithoutNode(v, s.ID, node)
+	_, lacksCopies := handover.CopiesWithoutNode(v, s.ID, node)
 	switch {
 	case len(standbys) == 0:
 		return "would become unavailable, because it has no other replica"
@@ -330,7 +323,7 @@ func describeLossOfActive(v *fsm.View, s *cairn.Share, node cairn.NodeID, keepsQ
 		return "would fail over, while its clients wait" + advice
 	}
 	if hosts := hostsBoundToOneNode(v, s); len(hosts) > 0 {
-		return fmt.Sprintf("would fail over, but has no service address, so host %s loses the disk if it connects to this node; set a service address and reconnect the host first", joinUpToFiveNames(hosts))
+		return fmt.Sprintf("would fail over, but has no service address, so host %s loses the disk if it connects to this node; set a service address and reconnect the host first", namelist.Join(hosts))
 	}
 	return "would fail over, while its hosts wait" + advice
 }

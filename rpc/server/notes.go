@@ -145,6 +145,27 @@ func (c *creation) typeNotes(out outcome, share *pb.Share) []string {
 	if err != nil || !t.Snapshots || t.PutsFilesOnVolume() || row.IsOnVolume || fsm.CanSnapshotWhileServed(pool, protocol) {
 		return nil
 	}
-	return []string{fmt.Sprintf("warning: pool %s cannot take its snapshots over %s; they need at least %s and a pool with the capability %s",
-		poolName(v, pool.ID), protocol, cairn.FormatSize(cairn.MinVolumeShareSize), protocol.VolumeCapability())}
+	note := fmt.Sprintf("warning: pool %s cannot take its snapshots over %s", poolName(v, pool.ID), protocol)
+	if fsm.CanServe(pool, cairn.BuiltInType(cairn.LocalShareType), protocol) {
+		note += fmt.Sprintf("; to get them, change its type to %s, which needs at least %s", cairn.LocalShareType, cairn.FormatSize(cairn.MinVolumeShareSize))
+	}
+	return []string{note}
+}
+
+// growthNotes reports how far a new share on a volume can grow.
+func growthNotes(out outcome, share *pb.Share, isClone bool) []string {
+	row, t := out.createdRow(share), out.view.FindTypeForCreation(share.GetType())
+	formatted := row.FormattedSize
+	// A preview lacks that size, and a clone inherits it.
+	if formatted == 0 && !isClone && (row.IsOnVolume || t != nil && t.PutsFilesOnVolume()) {
+		formatted = share.GetSize()
+	}
+	if formatted == 0 {
+		return nil
+	}
+	return []string{describeGrowth(formatted)}
+}
+
+func describeGrowth(formatted int64) string {
+	return fmt.Sprintf("it can grow to %s, which is %d times the first size of its file system", cairn.FormatSize(cairn.MaxVolumeShareGrowth*formatted), cairn.MaxVolumeShareGrowth)
 }

@@ -39,6 +39,10 @@ func (s *shareService) RetypeShare(ctx context.Context, req *pb.RetypeShareReque
 				c.Task, c.To.ID, response.Why, response.Outage = task, replica, conversionReason, describeConversion(v, share, shareType)
 				return c, s.planConversion(v, share, shareType, req, c)
 			}
+			// No pool would help, so placement must not give its reasons instead.
+			if err := fsm.CheckSameLayout(share, v.EffectiveType(share, shareType)); err != nil {
+				return nil, err
+			}
 			why, err := s.retypeMoveReason(v, share, shareType)
 			if why == "" && req.GetPool() != "" {
 				why = "the request names a pool"
@@ -79,6 +83,9 @@ func (s *shareService) RetypeShare(ctx context.Context, req *pb.RetypeShareReque
 		task.Warnings = append(task.Warnings, formerMirrorNotes(out.view, c.Share)...)
 		task.Warnings = append(task.Warnings, pendingReplicaNotes(out.view, c)...)
 		task.Warnings = append(task.Warnings, backupNotes...)
+		if c.IsConversion && found != nil {
+			task.Warnings = append(task.Warnings, fmt.Sprintf("%s: after the conversion, %s", found.Ref(), describeGrowth(found.Size)))
+		}
 	}
 	response.Share, err = lookUpSharePB(out.view, string(c.Share))
 	return response, err
@@ -167,6 +174,9 @@ func (s *Server) choosePoolForRetype(v *fsm.View, share *cairn.Share, shareType 
 			want.Driver = named.Driver
 		}
 		candidates = slices.DeleteFunc(candidates, func(c placement.Candidate) bool { return c.Pool.ID != named.ID })
+	}
+	if len(candidates) == 0 {
+		return "", fmt.Errorf("the cluster has no other pool; choose another type, or have an administrator add a pool: %w", cairn.ErrCapacity)
 	}
 	pool, err := placement.Place(want, candidates)
 	if err != nil {

@@ -147,6 +147,8 @@ type SyncState struct {
 	// count the bytes that it compares.
 	Latency      time.Duration
 	IsCatchingUp bool
+	Remaining    time.Duration // until the mirror has caught up; 0 if unknown
+	IsQueued     bool          // whether it waits for other volumes
 }
 
 // Config holds the dependencies of a Server. All fields are required unless noted otherwise.
@@ -235,6 +237,8 @@ type Server struct {
 	downloads downloadSlots
 	// addingRepository is a lock that a request can stop waiting for.
 	addingRepository chan struct{}
+	// stopping is closed by EndEventStreams.
+	stopping chan struct{}
 
 	endpoints   endpoints
 	unaryChain  []grpc.UnaryServerInterceptor
@@ -272,6 +276,7 @@ func New(cfg Config) *Server {
 		request: 30 * time.Second, authCheck: 5 * time.Second, slowCall: time.Second, slowReader: 10 * time.Second, keepalive: 5 * time.Second,
 		stall: time.Minute,
 	}}
+	s.stopping = make(chan struct{})
 	s.buildInterceptorChains()
 	s.registerServices(s.endpoints)
 	return s

@@ -36,13 +36,14 @@ func TestNewShareKeepsItsType(t *testing.T) {
 		isOnVolume              bool
 		wantType, note          string
 	}{
-		"only volumes":             {n1: "volume", isOnVolume: true},
-		"own type, only volumes":   {n1: "volume", shareType: "plain", isOnVolume: true},
-		"snapshots need a volume":  {n1: "direct volume", isOnVolume: true},
+		"only volumes":             {n1: "volume", isOnVolume: true, note: "can grow to 128GiB"},
+		"own type, only volumes":   {n1: "volume", shareType: "plain", isOnVolume: true, note: "can grow to 128GiB"},
+		"type with a volume":       {n1: "volume", shareType: cairn.LocalShareType, size: 2 * gib, isOnVolume: true, note: "can grow to 256GiB"},
+		"direct, as in releases":   {n1: "direct volume", note: "change its type to local-share"},
 		"type without snapshots":   {n1: "direct volume", shareType: "plain"},
 		"first pool has snapshots": {n1: "direct live volume", n2: "direct volume"},
 		"other pool has snapshots": {n1: "direct volume", n2: "direct live volume"},
-		"named pool lacks them":    {n1: "direct volume", n2: "direct live", pool: "n1/data", isOnVolume: true},
+		"named pool lacks them":    {n1: "direct volume", n2: "direct live", pool: "n1/data", note: "cannot take its snapshots"},
 		"too small for a volume":   {n1: "direct volume", size: 1 << 20, note: "cannot take its snapshots"},
 		"no volumes":               {n1: "direct", note: "cannot take its snapshots"},
 		"before the upgrade":       {n1: "volume", version: fsm.ShareLayoutVersion - 1, isOnVolume: true, wantType: cairn.LocalShareType, note: "schedules of type default"},
@@ -115,6 +116,27 @@ func TestShareStaysOnItsVolume(t *testing.T) {
 				t.Fatalf("%s: %s has left its volume or lost its mirror set", step.name, s.Ref())
 			}
 		}
+	}
+}
+
+func TestRetypeWithOnePoolNamesTheObstacle(t *testing.T) {
+	for name, test := range map[string]struct {
+		features, text string
+		err            error
+	}{
+		"on a volume": {"volume", "restore a backup", cairn.ErrNotSupported},
+		"in the pool": {"direct", "no other pool", cairn.ErrCapacity},
+	} {
+		t.Run(name, func(t *testing.T) {
+			c := newTestCluster(t, 1)
+			c.serveNFS("n1", test.features)
+			api := c.adminClient()
+			c.createAvailableShare(api, &pb.CreateShareRequest{Name: "team", Size: gib, Protocol: "nfs"})
+			_, err := api.Shares().RetypeShare(t.Context(), &pb.RetypeShareRequest{Share: "team", Type: "replicated"})
+			if !errors.Is(err, test.err) || !strings.Contains(err.Error(), test.text) {
+				t.Errorf("got %v, want %q and %v", err, test.text, test.err)
+			}
+		})
 	}
 }
 

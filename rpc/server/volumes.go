@@ -9,6 +9,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/namelist"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
@@ -145,9 +146,9 @@ func findAttachment(v *fsm.View, volume *cairn.Share, host string) (*cairn.Acces
 	case len(all) == 0:
 		return nil, fmt.Errorf("%s: is not attached to any host: %w", volume.Ref(), cairn.ErrNotFound)
 	case host == "":
-		return nil, fmt.Errorf("%s: is attached to %d hosts; name one of them: %s: %w", volume.Ref(), len(all), joinUpToFiveNames(hosts), cairn.ErrInvalid)
+		return nil, fmt.Errorf("%s: is attached to %d hosts; name one of them: %s: %w", volume.Ref(), len(all), namelist.Join(hosts), cairn.ErrInvalid)
 	}
-	return nil, fmt.Errorf("%s: is not attached to host %s; it is attached to %s: %w", volume.Ref(), quoteTruncated(host), joinUpToFiveNames(hosts), cairn.ErrNotFound)
+	return nil, fmt.Errorf("%s: is not attached to host %s; it is attached to %s: %w", volume.Ref(), quoteTruncated(host), namelist.Join(hosts), cairn.ErrNotFound)
 }
 
 // ListAttachments returns a volume's attachments. Readers do not receive the connection secrets.
@@ -226,10 +227,10 @@ func (q *explainer) explainRestrictions(f *facts, s *cairn.Share) {
 			cmp.Or(*d.ReservedFor, "a host"), d.Kind, q.formatAge(d.CreatedAt), s.Name, d.ID, s.Project)
 	}
 	if hosts := q.view.PinningHosts(s); len(hosts) > 0 {
-		f.addLine("pinned", "to its node until these hosts, which were attached without a service address, are detached: %s", joinUpToFiveNames(hosts))
+		f.addLine("pinned", "to its node until these hosts, which were attached without a service address, are detached: %s", namelist.Join(hosts))
 	}
 	if hosts := q.view.ClientsNeedingAddress(s); len(hosts) > 0 && s.Protocol == cairn.ProtocolNBD && q.view.CanGetAddress(s) {
-		f.addLine("address", "none, so host %s loses the disk if its node fails; see: cairn volume set-address --help", joinUpToFiveNames(hosts))
+		f.addLine("address", "none, so host %s loses the disk if its node fails; see: cairn volume set-address --help", namelist.Join(hosts))
 	}
 	if s.ReadOnly {
 		f.addLine("read-only", "to let hosts attach it for writing: cairn volume set %s --read-only=false --project %s", s.Name, s.Project)
@@ -266,12 +267,12 @@ func (q *explainer) describeAttachedHosts(s *cairn.Share) string {
 	}
 	if ended := q.hostsDetachedByFailover(s); len(hosts) == 0 && len(ended) > 0 {
 		if q.view.MirrorSet(s.ID) != nil {
-			return ", not attached since a possible loss of writes detached it from " + joinUpToFiveNames(ended)
+			return ", not attached since a possible loss of writes detached it from " + namelist.Join(ended)
 		}
-		return ", not attached since a failover detached it from " + joinUpToFiveNames(ended)
+		return ", not attached since a failover detached it from " + namelist.Join(ended)
 	}
 	if len(hosts) == 0 {
 		return ", not attached"
 	}
-	return ", attached to " + joinUpToFiveNames(hosts)
+	return ", attached to " + namelist.Join(hosts)
 }

@@ -3,6 +3,7 @@ package cli
 import (
 	"context"
 	"fmt"
+	"slices"
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
@@ -47,6 +48,9 @@ func (r *runner) applyManifestChanges(ctx context.Context, changes []manifest.Ch
 			}
 		}
 		sent = nil
+	}
+	if slices.ContainsFunc(changes, func(c manifest.Change) bool { return isDefaultScheduleSetBy(c.Request) }) {
+		r.warnIfLocalSharesLackSchedules(ctx, "*")
 	}
 	return nil
 }

@@ -80,6 +80,9 @@ func (r *runner) printBackupSchedules(ctx context.Context, args []string) error 
 	if err != nil {
 		return err
 	}
+	if len(args) == 0 {
+		r.warnIfLocalSharesLackSchedules(ctx, "")
+	}
 	var found []*pb.BackupPlan
 	for _, plan := range resp.GetPlans() {
 		if len(args) == 0 || plan.GetShare() == trimKindPrefix(cairn.KindShare, args[0]) {

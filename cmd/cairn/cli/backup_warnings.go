@@ -2,12 +2,12 @@ package cli
 
 import (
 	"context"
-	"fmt"
 	"maps"
 	"slices"
 	"strings"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/internal/namelist"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
@@ -34,13 +34,8 @@ func (r *runner) watchBackups(ctx context.Context, in scheduleChange) (warn func
 			return
 		}
 		maps.DeleteFunc(ended, func(id, _ string) bool { return remaining[id] != "" })
-		const maxNames = 5
-		names := slices.Sorted(maps.Values(ended))
-		if len(names) > maxNames {
-			names = append(names[:maxNames], fmt.Sprintf("and %d more", len(names)-maxNames))
-		}
-		if len(names) > 0 {
-			r.notef("warning: scheduled backups end for %s", strings.Join(names, ", "))
+		if len(ended) > 0 {
+			r.notef("warning: scheduled backups end for %s", namelist.Join(slices.Sorted(maps.Values(ended))))
 		}
 	}
 }

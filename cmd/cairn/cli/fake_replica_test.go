@@ -66,7 +66,7 @@ func (srv *fakeServer) addMirrors() {
 			}
 			s.MinCopies, s.Replicas = 2, append(s.Replicas,
 				&pb.Replica{Id: "m2", Node: "n2", Pool: "data", State: "in_sync", Mirror: &pb.Mirror{State: "in_sync", LatencyUs: 250}},
-				&pb.Replica{Id: "m3", Node: "n3", Pool: "data", State: "out_of_sync", Mirror: &pb.Mirror{State: "catching_up", Compared: 1 << 20, Total: 1 << 30}},
+				&pb.Replica{Id: "m3", Node: "n3", Pool: "data", State: "out_of_sync", Mirror: &pb.Mirror{State: "catching_up", Compared: 1 << 20, Total: 1 << 30, RemainingMs: 300_000}},
 				&pb.Replica{Id: "m4", Node: "n4", Pool: "data", State: "out_of_sync", Mirror: &pb.Mirror{State: "out_of_sync", Error: "connection refused"}})
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/internal/namelist"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
@@ -192,10 +193,4 @@ func describeReplicasOnLostDisk(c *pb.ReplacePoolResponse) string {
 }
 
 // summarizeNames joins up to ten names and counts the rest, to keep prompts readable.
-func summarizeNames(names []string) string {
-	const limit = 10
-	if len(names) <= limit {
-		return strings.Join(names, ", ")
-	}
-	return fmt.Sprintf("%s and %d more", strings.Join(names[:limit], ", "), len(names)-limit)
-}
+func summarizeNames(names []string) string { return namelist.JoinUpTo(names, 10) }

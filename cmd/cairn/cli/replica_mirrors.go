@@ -26,9 +26,7 @@ var mirrorView = view[*pb.Replica]{
 			return state
 		}},
 		{Header: "LATENCY", Cell: formatMirrorLatency},
-		{Header: "COMPARED", Cell: func(f formatter, r *pb.Replica) string {
-			return formatReceiveProgress(f, &pb.ReplicaSync{Received: r.GetMirror().GetCompared(), Total: r.GetMirror().GetTotal()})
-		}},
+		{Header: "COMPARED", Cell: formatCatchUp},
 		{Header: "ID", Wide: true, Cell: func(_ formatter, r *pb.Replica) string { return r.GetId() }},
 		{Header: "EPOCH", Wide: true, Cell: func(_ formatter, r *pb.Replica) string { return formatInt(r.GetEpoch()) }},
 		{Header: "ERROR", Cell: func(_ formatter, r *pb.Replica) string {
@@ -56,6 +54,20 @@ func formatAsyncLag(f formatter, s *pb.ReplicaSync) string {
 		return ""
 	}
 	return formatSyncLag(f, s)
+}
+
+// formatCatchUp formats a mirror's progress. Exact output has only the bytes, because scripts parse it.
+func formatCatchUp(f formatter, r *pb.Replica) string {
+	m := r.GetMirror()
+	text := formatReceiveProgress(f, &pb.ReplicaSync{Received: m.GetCompared(), Total: m.GetTotal()})
+	switch {
+	case f.exact:
+	case m.GetQueued():
+		text += ", queued"
+	case m.GetRemainingMs() > 0:
+		text += ", " + formatEstimatedDuration(m.GetRemainingMs()) + " left"
+	}
+	return text
 }
 
 // formatMirrorLatency formats a mirror's latency. Exact output is in microseconds.

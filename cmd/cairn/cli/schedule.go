@@ -79,6 +79,9 @@ cairn schedule set type/default 1d --keep 7`,
 			if err != nil {
 				return err
 			}
+			if isDefaultScheduleSetBy(in) {
+				r.warnIfLocalSharesLackSchedules(ctx, "*")
+			}
 			r.printIfDryRun("set the schedule of %s", resp.GetSchedule().GetTarget())
 			return r.print(scheduleView.newRowResult(resp.GetSchedule()))
 		},
@@ -100,6 +103,9 @@ func (a *App) newScheduleListCmd() *cobra.Command {
 			all, err := r.listSchedules(ctx, in)
 			if err != nil {
 				return err
+			}
+			if len(args) == 0 && !in.GetRead().GetStale() { // The check needs a leader.
+				r.warnIfLocalSharesLackSchedules(ctx, "")
 			}
 			return r.print(scheduleView.newListResult(all, none))
 		},

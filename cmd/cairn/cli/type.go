@@ -168,6 +168,9 @@ cairn type set default --backup-schedule 1d --backup-to offsite --backup-keep 14
 				return err
 			}
 			warn()
+			if isDefaultScheduleSetBy(in) {
+				r.warnIfLocalSharesLackSchedules(ctx, "*")
+			}
 			r.printIfDryRun("change type/%s", target)
 			if len(in.GetAddProjects())+len(in.GetRemoveProjects()) > 0 && !resp.GetType().GetPrivate() {
 				r.notef("%s is public, so every project can use it; its list of projects applies once it is private", typeRef(resp.GetType()))

@@ -9,6 +9,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers/ganesha"
 	"github.com/cairn-storage/cairn/drivers/samba"
 	"github.com/cairn-storage/cairn/drivers/tool"
+	"github.com/cairn-storage/cairn/internal/fileserver/volumefs"
 )
 
 func canRun(server string) bool {
@@ -48,7 +49,9 @@ func (m *member) addMissingSections(cfg Config, number int) error {
 		text = append(text, "\n[openstack]\n"...)
 	}
 	if addsNFS {
-		text = fmt.Appendf(text, "\n[nfs]\nserver = \"ganesha\"\nport = %d\ngrace = \"3s\"\nignore_size = true\n", ports[0])
+		// Manila's clients expect snapshots, which a dir pool takes only of NFS shares on volumes.
+		ignoresSize := cfg.NFS || volumefs.CheckMachine() != nil
+		text = fmt.Appendf(text, "\n[nfs]\nserver = \"ganesha\"\nport = %d\ngrace = \"3s\"\nignore_size = %t\n", ports[0], ignoresSize)
 	}
 	if addsOpenStack && m.config.ISCSI == nil && canRun("tgtd") {
 		text = fmt.Appendf(text, "\n[iscsi]\nserver = \"tgt\"\nlisten = [\"127.0.0.1:%d\"]\n", ports[1])

@@ -21,8 +21,8 @@ func newMirrorMetrics() mirrorMetrics {
 		minCopies: newDesc("volume_min_copies", "Replicas in sync below which the hosts of a synchronous volume wait.", project, resource),
 		state:     newDesc("mirror_state", "1 for the state of a mirror: in_sync, catching_up or out_of_sync.", project, resource, pool, "state"),
 		latency:   newDesc("mirror_latency_seconds", "Moving average of the time until a mirror that is in sync acknowledges a write.", project, resource, pool),
-		compared:  newDesc("mirror_compared_bytes", "Bytes that a mirror has compared in its current pass of catching up.", project, resource, pool),
-		total:     newDesc("mirror_to_compare_bytes", "Bytes that a mirror has to compare in its current pass of catching up.", project, resource, pool),
+		compared:  newDesc("mirror_compared_bytes", "Bytes that a mirror has compared in its current catch-up.", project, resource, pool),
+		total:     newDesc("mirror_to_compare_bytes", "Estimated bytes that a mirror has to compare in its current catch-up.", project, resource, pool),
 
 		scrubbedAt: newDesc("volume_scrub_timestamp_seconds", "When the last complete scrub of a synchronous volume ended; absent before the first.", project, resource),
 		repaired:   newDesc("volume_scrub_repaired_bytes", "Bytes that the last complete scrub has repaired.", project, resource),

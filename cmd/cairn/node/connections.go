@@ -60,6 +60,7 @@ func (n *Node) newConnectionTracker() *connections.Tracker {
 	self := n.member.Identity().Node
 	return connections.NewTracker(connections.Config{
 		Node: self, Networks: n.clientNetworks, File: filepath.Join(n.config.DataDir, "connections.json"),
+		TimeoutScale: n.member.Identity().Patience,
 		Peers: func() (peers []cairn.NodeID) {
 			for node := range n.member.View().Nodes() {
 				if node.ID != self && node.State == cairn.NodeUp && node.CommandVersion >= fsm.ConnectionsVersion {

@@ -235,7 +235,8 @@ func optionalSectionDocs() []section {
 		{header: "[scrub]", description: "Comparison and repair of the replicas of synchronous volumes.", keys: []key{
 			{name: "schedule", format: "a schedule in quotes", defaultValue: strconv.Quote(defaultScrubSchedule),
 				description: "When this node starts to scrub the volumes whose primary it has: an interval such as `1d` or `1mo`, a cron expression, or `off`."},
-			{name: "rate", format: "bytes per second in quotes", defaultValue: strconv.Quote(defaultScrubRate), description: "Limit in bytes per second for all that scrubs read on this node, at least 1 MiB."},
+			{name: "rate", format: "bytes per second in quotes", example: strconv.Quote(defaultScrubRate),
+				description: "Limit in bytes per second for all that scrubs read on this node, at least 1 MiB. Without it, they read 32 MiB/s plus what they need to end within their period."},
 		}},
 		{header: "[backup.NAME]", description: "A restic repository outside the cluster. NAME is the value for `cairn backup create --to`.", keys: []key{
 			{name: "repository", example: `"sftp:backup@10.0.0.9:/srv/cairn"`, required: true, description: "An absolute path, `sftp:USER@HOST:/PATH` or `s3:https://HOST/BUCKET`."},

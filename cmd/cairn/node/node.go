@@ -87,6 +87,8 @@ type Node struct {
 	poolChanged  chan struct{} // signals that a pool has failed or returned
 	reloadState
 	settingsState
+
+	endEventStreams func()
 }
 
 // settingsState holds what follows the cluster's settings.
@@ -209,6 +211,7 @@ func (n *Node) createComponents(ctx context.Context) error {
 		PaceScrub: n.config.Scrub.newPacer(), PaceCopies: func(ctx context.Context, bytes int) error { return n.replicator.server.Pace(ctx, bytes) },
 		Node: self, Viewer: n.member, Applier: replica.NewReportBatcher(n.member), Pools: n.pools.current().Drivers(),
 		Exporters: exporters, Mounter: n.mounter, Puller: n.replicator.client, Asker: n.replicator.client, Patience: n.member.Identity().Patience, Hint: n.replicator.hints.Publish, Logger: n.logger,
+		CanRaiseScrubRate: n.config.Scrub.Rate == "",
 		ObserveReplication: func(id cairn.ReplicaID, err error) {
 			n.loops.RecordResult(cairn.LoopID{Loop: cairn.LoopReplication, Instance: string(id)}, err)
 		},
@@ -298,6 +301,7 @@ func (n *Node) createComponents(ctx context.Context) error {
 	options := admission.APIServerOptions(replication.ServerCodec())
 	n.grpc = grpc.NewServer(append(options, api.Options(admission.WrapAPICredentials(n.member.ServerCredentials()))...)...)
 	api.Register(n.grpc)
+	n.endEventStreams = api.EndEventStreams
 	n.member.RegisterPeer(n.grpc)
 	peerv1.RegisterActorServiceServer(n.grpc, actorService)
 	peerv1.RegisterStorageServiceServer(n.grpc, disks)
@@ -333,9 +337,10 @@ func (n *Node) Serve(ctx context.Context) error {
 		}
 		return nil
 	})
-	// Close the replication streams at shutdown, so that a graceful stop does not wait for them.
+	// A graceful stop must not wait for streams, because the failover of the remaining shares waits for it.
 	context.AfterFunc(serving, n.replicator.server.Close)
-	context.AfterFunc(serving, n.console.Close) // A graceful stop must not wait for the console's streams.
+	context.AfterFunc(serving, n.console.Close)
+	context.AfterFunc(serving, n.endEventStreams)
 	go n.acceptMirrorStreams(serving)
 	group.Go(func() error { n.replicator.watcher.Run(serving); return nil })
 	group.Go(func() error { return serveGRPC(serving, n.grpc, n.member.APIListener()) })

@@ -9,8 +9,10 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/actors/replica"
+	"github.com/cairn-storage/cairn/fsm"
 	"github.com/cairn-storage/cairn/internal/block/mirror"
 	"github.com/cairn-storage/cairn/schedule"
+	"github.com/cairn-storage/cairn/usage"
 )
 
 // ScrubConfig configures how this node compares the replicas of synchronous volumes.
@@ -60,10 +62,24 @@ func (n *Node) runScrubs(ctx context.Context) {
 	replica.WaitForLogCatchUp(ctx, n.member, announceInterval)
 	when, _ := n.config.Scrub.parseSchedule() // Validated when the configuration was read.
 	scrubber := &replica.Scrubber{
-		Actor: n.actor, Schedule: when, NewID: newID, Subscribe: n.member.Machine().Subscribe,
+		Actor: n.actor, Schedule: when, NewID: newID, Subscribe: n.member.Machine().Subscribe, Stored: n.estimateStored,
 		Observe: func(id cairn.ShareID, err error) {
 			n.loops.RecordResult(cairn.LoopID{Loop: cairn.LoopScrub, Instance: string(id)}, err)
 		},
 	}
+	if n.config.Scrub.Rate != "" {
+		scrubber.Limit, _ = n.config.Scrub.parseRate() // Validated too.
+	}
 	scrubber.Run(ctx)
+}
+
+// estimateStored returns a lower bound of the bytes of a replica and its snapshots.
+func (n *Node) estimateStored(view *fsm.View, r *cairn.Replica) int64 {
+	live, _ := n.meter.Read(r.Pool, usage.Place{Replica: r.ID})
+	total := max(0, live.Bytes)
+	for instance := range view.InstancesOn(r.ID) {
+		snapshot, _ := n.meter.Read(r.Pool, usage.Place{Replica: r.ID, Snapshot: instance.Snapshot})
+		total += max(0, snapshot.Exclusive)
+	}
+	return total
 }

@@ -24,7 +24,7 @@ var allowedFields = map[protoreflect.FullName]string{
 		"source_share group protected move deleted_at restorable_until usage network server min_copies scrub read_only incomplete",
 	"cairn.v1.Scrub":   "ended_at result repaired_bytes different_bytes task checksums",
 	"cairn.v1.Replica": "id node pool state epoch settled fault lag_ms mirror",
-	"cairn.v1.Mirror":  "state latency_us compared total",
+	"cairn.v1.Mirror":  "state latency_us compared total remaining_ms queued",
 	"cairn.v1.Task":    "id share kind state size snapshot fault started_at ended_at replica step received total reason",
 	"cairn.v1.Usage":   "bytes at exclusive",
 	"cairn.v1.Fault":   "code message at",

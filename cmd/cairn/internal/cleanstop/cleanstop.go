@@ -17,12 +17,17 @@ import (
 // The timeouts do not grow with the cluster's patience, because those of the supervisor do not either.
 const (
 	// timeout limits everything but the last leadership transfer.
-	timeout         = 15 * time.Second
+	timeout         = 45 * time.Second
 	transferTimeout = 2 * time.Second
+	// startTimeout limits the wait for voters, and the time in which promotions start. Those that run get
+	// the remaining time, because a failover would lose an asynchronous share's last writes.
+	startTimeout = 15 * time.Second
 	// reportTimeout is short, because the leader may have just exited.
 	reportTimeout = time.Second
 	// busyTimeout is how long a promotion waits for the snapshots and tasks of its share.
 	busyTimeout = 5 * time.Second
+	// electionTimeout is how long requests may fail before the quorum counts as lost.
+	electionTimeout = 3 * time.Second
 	// settleTime lets nodes that stop together learn of each other before any share moves.
 	settleTime   = 250 * time.Millisecond
 	pollInterval = 50 * time.Millisecond
@@ -64,7 +69,9 @@ func Run(ctx context.Context, member Member, logger *slog.Logger) {
 			logger.Info("stop: cannot notify the other nodes", "reason", err)
 		}
 	}
-	if err := s.AwaitVoters(limited); err != nil {
+	voting, cancel := context.WithTimeout(limited, startTimeout)
+	defer cancel()
+	if err := s.AwaitVoters(voting); err != nil {
 		logger.Warn("stop: the new nodes do not vote yet, so the cluster has no leader until this node is back", "error", err)
 	}
 	if canHandOver {

@@ -19,8 +19,9 @@ import (
 type fixture struct {
 	*testing.T
 	machine *fsm.Machine
-	readErr error
-	act     func(*cairn.Task)
+	// electedAt is when the cluster has a leader.
+	electedAt time.Time
+	act       func(*cairn.Task)
 	// handedOver lists the targets of the promotions, and then "leadership".
 	handedOver []string
 }
@@ -96,12 +97,15 @@ func (f *fixture) Status() cluster.Status {
 }
 
 func (f *fixture) ReadView(context.Context) (*fsm.View, error) {
+	if time.Now().Before(f.electedAt) {
+		return nil, cairn.ErrUnavailable
+	}
 	for task := range f.machine.View().Tasks("") {
 		if task.Running() {
 			f.act(task)
 		}
 	}
-	return f.machine.View(), f.readErr
+	return f.machine.View(), nil
 }
 
 func (f *fixture) Apply(_ context.Context, _ fsm.Meta, c fsm.Command) (fsm.Result, error) {
@@ -141,13 +145,21 @@ func TestCleanStop(t *testing.T) {
 		"a standby is draining": {arrange: apply(&fsm.DrainNode{Node: "n2", Draining: true}), want: "a-n3"},
 		"a standby is stopping": {arrange: apply(&fsm.ReportStopping{Node: "n2"}), want: "a-n3"},
 		"a majority stops":      {arrange: apply(&fsm.ReportStopping{Node: "n4"}, &fsm.ReportStopping{Node: "n5"})},
-		"no quorum":             {arrange: func(f *fixture) { f.readErr = cairn.ErrUnavailable }},
+		"no quorum":             {arrange: func(f *fixture) { f.electedAt = time.Now().Add(time.Hour) }, takes: electionTimeout},
+		"an election":           {arrange: func(f *fixture) { f.electedAt = time.Now().Add(2 * time.Second) }, want: "a-n2", takes: 2 * time.Second},
 		"an older node":         {arrange: func(f *fixture) { f.register("n5", fsm.CleanStopVersion-1) }},
 		"a promotion hangs":     {arrange: func(f *fixture) { f.act = func(*cairn.Task) {} }, want: "a-n2", takes: timeout},
 		"promotions fail and the node registers again": {want: "a-n2 a-n3", arrange: func(f *fixture) {
 			f.act = func(task *cairn.Task) {
 				f.mustApply(&fsm.StopTask{Share: task.Share, Task: task.ID})
 				f.register("n1", fsm.CurrentVersion)
+			}
+		}},
+		"a promotion fails late": {want: "a-n2", takes: 2 * startTimeout, arrange: func(f *fixture) {
+			f.act = func(task *cairn.Task) {
+				if time.Since(time.Unix(0, task.StartedAt)) >= 2*startTimeout {
+					f.mustApply(&fsm.StopTask{Share: task.Share, Task: task.ID})
+				}
 			}
 		}},
 		"a snapshot goes first": {want: "a-n2", takes: busyTimeout, arrange: func(f *fixture) {

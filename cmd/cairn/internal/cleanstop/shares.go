@@ -34,7 +34,7 @@ func (s *stop) handOverShares(ctx context.Context) error {
 	if served, promotions := s.listShares(s.Machine().View()); len(served)+promotions == 0 {
 		return nil
 	}
-	startedAt := time.Now()
+	startedAt, succeededAt := time.Now(), time.Now()
 	for pause := settleTime; ; pause = pollInterval {
 		select {
 		case <-time.After(pause):
@@ -45,17 +45,19 @@ func (s *stop) handOverShares(ctx context.Context) error {
 		if served, promotions := s.listShares(s.Machine().View()); len(served)+promotions == 0 {
 			return nil
 		}
-		if err := s.reportAndCatchUp(ctx); err != nil {
-			return err
+		isWaiting, err := true, s.reportAndCatchUp(ctx)
+		if err == nil {
+			isWaiting, err = s.startPromotions(ctx, time.Since(startedAt))
 		}
-		isWaiting, err := s.startPromotions(ctx, time.Since(startedAt) < busyTimeout)
 		switch {
-		case errors.Is(err, cairn.ErrUnknownOutcome): // The next read shows the outcome.
-		case err != nil:
-			return err
-		case !isWaiting:
+		case err == nil && isWaiting:
+			succeededAt = time.Now()
+		case err == nil:
 			s.logRemainingShares()
 			return nil
+		case errors.Is(err, cairn.ErrUnknownOutcome): // The next read shows the outcome.
+		case time.Since(succeededAt) >= electionTimeout:
+			return err
 		}
 	}
 }
@@ -81,12 +83,13 @@ func wouldFailOver(view *fsm.View, s *cairn.Share) bool {
 }
 
 // startPromotions starts the promotions that are possible now, and reports whether the stop has to wait.
-func (s *stop) startPromotions(ctx context.Context, mayWait bool) (isWaiting bool, _ error) {
+func (s *stop) startPromotions(ctx context.Context, elapsed time.Duration) (isWaiting bool, _ error) {
+	mayWait := elapsed < busyTimeout
 	// The draft keeps rejected commands out of the log, and shows which shares a server takes along.
 	draft := s.Machine().Draft()
 	served, promotions := s.listShares(draft.View)
 	for _, row := range served {
-		if promotions >= maxPromotions {
+		if promotions >= maxPromotions || elapsed >= startTimeout {
 			break
 		}
 		// A promotion would wait for the snapshot too, but with its clients paused.
@@ -130,6 +133,10 @@ func (s *stop) findTargets(view *fsm.View, row *cairn.Share) []handover.Standby 
 	if !wouldFailOver(view, row) || row.Server == "" && !share.CanClientsFollow(view, row) {
 		return nil
 	}
+	// Clients would wait at the target too, and NFS clients would spend their grace period on that.
+	if _, isNeeded := handover.CopiesWithoutNode(view, row.ID, s.self); isNeeded {
+		return nil
+	}
 	targets := slices.DeleteFunc(handover.Standbys(view, row), func(to handover.Standby) bool {
 		return !to.IsReady() || !to.Row.Have.Fault.Healthy() || s.tried[attemptOf(row, to.Node.ID)]
 	})
@@ -150,7 +157,7 @@ func (s *stop) logRemainingShares() {
 	served, _ := s.listShares(view)
 	served = slices.DeleteFunc(served, func(row *cairn.Share) bool { return !wouldFailOver(view, row) })
 	if len(served) > 0 {
-		s.logger.Warn("stop: some shares or volumes were not handed over: they are busy, no standby is ready, or their clients cannot follow",
+		s.logger.Warn("stop: some shares or volumes were not handed over: they are busy, too few standbys are ready, or their clients cannot follow",
 			"count", len(served), "first", served[0].Ref().String())
 	}
 }

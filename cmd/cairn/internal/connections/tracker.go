@@ -56,6 +56,8 @@ type Config struct {
 	Publish  func(context.Context, cairn.NodeID, *peerv1.PublishConnectionsRequest) error
 	// File retains the node's list through a power failure of all nodes.
 	File string
+	// TimeoutScale prolongs the interval between listings, which would saturate a slow machine.
+	TimeoutScale int
 	// Record receives the result of each run of a part: "", "peers" or "file".
 	Record func(part string, err error)
 }
@@ -111,8 +113,9 @@ func (t *Tracker) Run(ctx context.Context) {
 		networks := t.config.Networks()
 		t.config.Record("", t.poll(networks))
 		t.config.Record("peers", p.publish(ctx))
+		interval := max(minInterval, time.Duration(len(networks))*intervalPerNetwork)
 		select {
-		case <-time.After(max(minInterval, time.Duration(len(networks))*intervalPerNetwork)):
+		case <-time.After(interval * time.Duration(max(1, t.config.TimeoutScale))):
 		case <-ctx.Done():
 			return
 		}

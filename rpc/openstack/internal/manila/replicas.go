@@ -117,6 +117,8 @@ type replicaView struct {
 	Host             string        `json:"host" admin:"true"`
 	ShareServerID    rest.Nullable `json:"share_server_id" admin:"true"`
 	RulesAreReadOnly bool          `json:"cast_rules_to_readonly" since:"30" admin:"true"`
+	// Mirrors have one age, and clients take the first replica of a new share for the active one.
+	IsActive bool `key:"tiebreak"`
 }
 
 func newReplicaView(share *pb.Share, replica *pb.Replica) replicaView {
@@ -124,7 +126,7 @@ func newReplicaView(share *pb.Share, replica *pb.Replica) replicaView {
 		ID: replica.GetId(), ShareID: share.GetId(), Status: replicaStatus(share, replica), State: replicaState(share, replica),
 		AvailabilityZone: resource.AvailabilityZone(replica.GetZone()), CreatedAt: rest.TimeOf(replica.GetCreatedAt()),
 		Host: resource.Host(replica.GetNode(), replica.GetPool()), RulesAreReadOnly: len(replica.GetLocations()) > 0,
-		ShareNetworkID: rest.Nullable(share.GetNetworkId()), ShareServerID: shareInstance{replica, share}.server(),
+		ShareNetworkID: rest.Nullable(share.GetNetworkId()), ShareServerID: shareInstance{replica, share}.server(), IsActive: isActiveReplica(replica),
 	}
 }
 

@@ -84,6 +84,7 @@ type shareInstanceView struct {
 	ReadOnly     bool          `json:"cast_rules_to_readonly" since:"30"`
 	Progress     string        `json:"progress" since:"54"`
 	UpdatedAt    rest.Time     `json:"updated_at" since:"71"`
+	IsActive     bool          `key:"tiebreak"` // as in replicaView
 }
 
 func (i shareInstance) view(r *rest.Request, t *pb.ShareType) shareInstanceView {
@@ -91,7 +92,7 @@ func (i shareInstance) view(r *rest.Request, t *pb.ShareType) shareInstanceView 
 		ID: i.GetId(), Share: i.share.GetId(), Zone: resource.AvailabilityZone(i.GetZone()), Host: resource.Host(i.GetNode(), i.GetPool()),
 		CreatedAt: rest.TimeOf(i.GetCreatedAt()), UpdatedAt: rest.TimeOf(i.GetCreatedAt()), Status: replicaStatus(i.share, i.Replica),
 		AccessStatus: shareAccessStatus(r, i.share), Type: i.share.GetTypeId(), Progress: shareProgress(i.GetStatus()),
-		Network: rest.Nullable(i.share.GetNetworkId()), Server: i.server(),
+		Network: rest.Nullable(i.share.GetNetworkId()), Server: i.server(), IsActive: i.isActive(),
 	}
 	if i.isMoveTarget() && i.GetFault() == nil {
 		v.Status = "migrating_to"

@@ -3,6 +3,7 @@ package resource
 import (
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/rpc/openstack/internal/rest"
@@ -44,10 +45,26 @@ func (d Display) Reset(r *rest.Request, id, value string) error {
 	return err
 }
 
-// ManilaStatus returns the status of a share or volume in Manila's terms. It ignores that the node
-// is down: Cairn continues when the node returns, but OpenStack's clients treat an error as final.
+// takeoverGrace is how long the primary of a synchronous share or volume may fail to start.
+const takeoverGrace = time.Minute
+
+// isFaultTransient reports whether the share's fault is likely to end by itself. A primary reports
+// one if an election or a slow mirror delays its start for a few seconds.
+func isFaultTransient(s *pb.Share) bool {
+	switch cairn.FaultCode(s.GetFault().GetCode()) {
+	case cairn.FaultNodeDown:
+		return true
+	case cairn.FaultTimeout, cairn.FaultUnknown:
+		at, err := time.Parse(time.RFC3339, s.GetFault().GetAt())
+		return err == nil && time.Since(at) < takeoverGrace && s.GetMinCopies() > 0 && s.GetTask().GetState() != string(cairn.TaskFailed)
+	}
+	return false
+}
+
+// ManilaStatus returns the status of a share or volume in Manila's terms. It ignores a transient
+// fault: Cairn continues after it, but OpenStack's clients treat an error as final.
 func ManilaStatus(s *pb.Share) string {
-	if s.GetFault().GetCode() != string(cairn.FaultNodeDown) || s.GetDeletedAt() != "" {
+	if !isFaultTransient(s) || s.GetDeletedAt() != "" {
 		return s.GetManilaStatus()
 	}
 	healthy := &cairn.Share{Status: cairn.Status(s.GetStatus()), Source: cairn.SnapshotID(s.GetSourceSnapshot())}

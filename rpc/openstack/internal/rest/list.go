@@ -24,7 +24,8 @@ type List struct {
 	// Filters are the query parameters that select items with an equal field. One that ends with
 	// "~" selects items whose field contains the value, ignoring case.
 	Filters []string
-	// Sorts are the allowed sort keys. The default order is newest first, by created_at and id.
+	// Sorts are the allowed sort keys. The default order is newest first, by the keys created_at,
+	// tiebreak and id.
 	Sorts []string
 	// CountSince is the first microversion that supports with_count, or 0 if none does.
 	CountSince Version
@@ -147,7 +148,7 @@ func (r *Request) sortOrder(l List, k keys) (order sortOrder, _ error) {
 			order = append(order, sortKey{k[key], descending})
 		}
 	}
-	for _, key := range []string{"created_at", "id"} {
+	for _, key := range []string{"created_at", "tiebreak", "id"} {
 		if k[key] != nil {
 			order = append(order, sortKey{k[key], descending})
 		}
