@@ -1,11 +1,9 @@
 package systemtest
 
 import (
-	"bufio"
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"os/exec"
 	"strings"
 	"testing"
@@ -13,6 +11,7 @@ import (
 
 	wires "github.com/cairn-storage/cairn/chaos/network"
 	"github.com/cairn-storage/cairn/chaos/nfs"
+	"github.com/cairn-storage/cairn/internal/testkit/busyclient"
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
@@ -40,13 +39,13 @@ func TestClientsKeepServiceAddressDuringMove(t *testing.T) {
 		n.mustRun(nil, "access", "allow", "docs", "ip", wires.Gate, "rw")
 		n.mustRun(nil, "volume", "create", "db", "--type", "disks", "--size", "64MiB", "--proto", "iscsi", "--service-address", volumeAddress+bridgeBits)
 		files, disk := n.mountNFS("docs"), n.attachISCSI("db")
-		written, flushed := n.startBackgroundClient(files.writeFile), n.startBackgroundClient(disk.writeBlock)
+		written, flushed := n.startBackgroundClient(files.writeFile), n.startBackgroundClient(disk.WriteBlock)
 		n.moveToOtherNodeAndBack("share", "docs", written)
 		n.moveToOtherNodeAndBack("volume", "db", flushed)
 		for i := range written.stopAndWait() {
 			n.mustSucceed(files.verifyFile(t.Context(), i))
 		}
-		n.mustSucceed(disk.verifyBlocks(flushed.stopAndWait()))
+		n.mustSucceed(disk.VerifyBlocks(flushed.stopAndWait()))
 	})
 }
 
@@ -117,13 +116,7 @@ func (m *nfsMount) verifyFile(ctx context.Context, i int) error {
 	})
 }
 
-// qemuDisk is a volume opened by qemu-io, which reconnects automatically when its session ends.
-type qemuDisk struct {
-	in  io.Writer
-	out *bufio.Scanner
-}
-
-func (n *networkCluster) attachISCSI(volume string) *qemuDisk {
+func (n *networkCluster) attachISCSI(volume string) *busyclient.Disk {
 	n.t.Helper()
 	const initiator = "iqn.2020-01.org.example:web1"
 	var attachment cairnv1.Attachment
@@ -132,62 +125,7 @@ func (n *networkCluster) attachISCSI(volume string) *qemuDisk {
 	if !strings.HasPrefix(to.GetTargetPortal(), volumeAddress+":") {
 		n.t.Fatalf("target portal = %s, want the service address", to.GetTargetPortal())
 	}
-	return n.startQEMU("secret,id=chap,data="+to.GetAuthPassword(), fmt.Sprintf(
-		"driver=iscsi,transport=tcp,portal=%s,target=%s,lun=%d,user=%s,password-secret=chap,initiator-name=%s",
-		to.GetTargetPortal(), to.GetTargetIqn(), to.GetTargetLun(), to.GetAuthUsername(), initiator))
-}
-
-func (n *networkCluster) startQEMU(object, options string) *qemuDisk {
-	n.t.Helper()
-	qemu := exec.CommandContext(n.t.Context(), "qemu-io", "--object", object, "--image-opts", options)
-	qemu.Stderr = n.t.Output()
-	in, err := qemu.StdinPipe()
+	disk, err := busyclient.OpenISCSI(n.t.Context(), to, initiator)
 	n.mustSucceed(err)
-	out, err := qemu.StdoutPipe()
-	n.mustSucceed(err)
-	n.mustSucceed(qemu.Start())
-	n.t.Cleanup(func() { _ = qemu.Wait() }) // Cancelling the test's context kills qemu-io.
-	return &qemuDisk{in, bufio.NewScanner(out)}
-}
-
-const (
-	blockSize = 4 << 10
-	blocks    = 64 << 20 / blockSize
-)
-
-// runCommand sends a command to qemu-io and waits for an output line that starts with
-// successPrefix.
-func (a *qemuDisk) runCommand(successPrefix, command string, args ...any) error {
-	if _, err := fmt.Fprintf(a.in, command+"\n", args...); err != nil {
-		return err
-	}
-	for a.out.Scan() {
-		line := strings.TrimPrefix(a.out.Text(), "qemu-io> ")
-		switch {
-		case strings.HasPrefix(line, successPrefix):
-			return nil
-		case strings.Contains(line, "failed"):
-			// qemu-io reports a failed write, read or pattern check before any success line.
-			return fmt.Errorf("%s: %s", fmt.Sprintf(command, args...), line)
-		}
-	}
-	return fmt.Errorf("qemu-io exited: %w", a.out.Err())
-}
-
-// blockPattern returns the nonzero byte value that fills block i.
-func blockPattern(i int) int { return 1 + i%251 }
-
-// writeBlock writes block i and flushes it.
-func (a *qemuDisk) writeBlock(_ context.Context, i int) error {
-	return a.runCommand("wrote", "write -f -P %d %d %d", blockPattern(i), i%blocks*blockSize, blockSize)
-}
-
-// verifyBlocks reads back the written blocks and checks their patterns.
-func (a *qemuDisk) verifyBlocks(written int) error {
-	for i := max(0, written-blocks); i < written; i++ {
-		if err := a.runCommand("read", "read -P %d %d %d", blockPattern(i), i%blocks*blockSize, blockSize); err != nil {
-			return err
-		}
-	}
-	return nil
+	return disk
 }

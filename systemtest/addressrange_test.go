@@ -2,16 +2,15 @@ package systemtest
 
 import (
 	"fmt"
-	"net"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/chaos/local"
-	wires "github.com/cairn-storage/cairn/chaos/network"
+	"github.com/cairn-storage/cairn/internal/testkit/busyclient"
 	"github.com/cairn-storage/cairn/rpc/client"
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
@@ -22,12 +21,7 @@ func TestQEMUFollowsAssignedAddress(t *testing.T) {
 	if _, err := exec.LookPath("qemu-io"); err != nil {
 		t.Skip("needs qemu-io: apt-get install qemu-utils")
 	}
-	withCustomNetwork(t, func(t *testing.T) (*wires.Network, error) { return createBridge(t, 3) }, func(t *testing.T, n *networkCluster) {
-		for range 3 {
-			s, err := n.Prepare()
-			n.mustSucceed(err)
-			serveNBDOnAllAddresses(t, s)
-		}
+	withNetworkOf(t, local.Config{Executable: binary, NBDHost: "0.0.0.0"}, 5*time.Minute, bridgeOfThree, func(t *testing.T, n *networkCluster) {
 		n.mustSucceed(n.Start(t.Context(), 3))
 		n.mustRun(nil, "address-range", "add", "lan", volumeAddress+"-"+volumeAddress+bridgeBits)
 		file := filepath.Join(t.TempDir(), "ann.toml")
@@ -61,36 +55,21 @@ func TestQEMUFollowsAssignedAddress(t *testing.T) {
 		n.mustSucceed(err)
 		disk, volume := n.openWithQEMU(listed.GetAttachments()[0].GetConnection().GetData()), &replicatedShare{n.cluster, "volume/db", ""}
 		volume.awaitReplicasInSync(3)
-		flushed := n.startBackgroundClient(disk.writeBlock)
+		flushed := n.startBackgroundClient(disk.WriteBlock)
 		flushed.awaitProgress()
 		n.mustSucceed(volume.activeServer().Kill())
 		flushed.awaitProgress()
-		n.mustSucceed(disk.verifyBlocks(flushed.stopAndWait()))
+		n.mustSucceed(disk.VerifyBlocks(flushed.stopAndWait()))
 	})
 }
 
-func serveNBDOnAllAddresses(t *testing.T, s *local.Server) {
-	t.Helper()
-	const listen = "[nbd]\nlisten = \""
-	text, err := os.ReadFile(s.File)
-	if err == nil {
-		err = os.WriteFile(s.File, []byte(strings.Replace(string(text), listen+s.Host, listen+"0.0.0.0", 1)), 0o600)
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
-func (n *networkCluster) openWithQEMU(to *cairnv1.ConnectionData) *qemuDisk {
+func (n *networkCluster) openWithQEMU(to *cairnv1.ConnectionData) *busyclient.Disk {
 	n.t.Helper()
-	dir := n.t.TempDir()
 	ca, err := n.CA()
 	n.mustSucceed(err)
-	n.mustSucceed(os.WriteFile(filepath.Join(dir, "ca-cert.pem"), ca, 0o600))
-	host, port, err := net.SplitHostPort(to.GetTargetPortal())
+	disk, err := busyclient.OpenNBD(n.t.Context(), to, ca, n.t.TempDir())
 	n.mustSucceed(err)
-	return n.startQEMU("tls-creds-x509,id=tls,endpoint=client,dir="+dir, fmt.Sprintf(
-		"driver=nbd,server.type=inet,server.host=%s,server.port=%s,export=%s,tls-creds=tls,reconnect-delay=120,open-timeout=60", host, port, to.GetExportName()))
+	return disk
 }
 
 func TestNodeOnSingleAddressReportsItsOwn(t *testing.T) {

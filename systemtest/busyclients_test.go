@@ -23,7 +23,7 @@ func withQEMUAndVolumeShares(t *testing.T, body func(c *volumeShareCluster)) {
 	if _, err := exec.LookPath("qemu-io"); err != nil {
 		t.Skip("needs qemu-io: apt-get install qemu-utils")
 	}
-	withPreparedVolumeShares(t, 3, "", func(s *local.Server) { serveNBDOnAllAddresses(t, s) }, body)
+	withVolumeSharesOf(t, local.Config{Executable: binary, NBDHost: "0.0.0.0"}, 3, "", func(*local.Server) {}, body)
 }
 
 // attachMirrored creates the volume db, and returns how its host connects.
@@ -64,7 +64,7 @@ func TestWaitingQEMUSurvivesPowerFailure(t *testing.T) {
 		}
 		volume, to := c.attachMirrored("--service-address", address+"/64")
 		disk, old := c.openWithQEMU(to), volume.activeServer()
-		guest := c.startBackgroundClient(disk.writeBlock)
+		guest := c.startBackgroundClient(disk.WriteBlock)
 		guest.awaitProgress()
 		c.awaitListed(old, address)
 		c.mustSucceed(old.Signal(syscall.SIGSTOP))
@@ -78,7 +78,7 @@ func TestWaitingQEMUSurvivesPowerFailure(t *testing.T) {
 		})
 		c.silence(old)
 		guest.awaitProgress()
-		c.mustSucceed(disk.verifyBlocks(guest.stopAndWait()))
+		c.mustSucceed(disk.VerifyBlocks(guest.stopAndWait()))
 	})
 }
 
@@ -116,7 +116,7 @@ func TestConnectedClientsAreCounted(t *testing.T) {
 	t.Parallel()
 	withQEMUAndVolumeShares(t, func(c *volumeShareCluster) {
 		volume, to := c.attachMirrored()
-		c.mustSucceed(c.openWithQEMU(to).writeBlock(c.ctx, 0))
+		c.mustSucceed(c.openWithQEMU(to).WriteBlock(c.ctx, 0))
 		expectOutput := func(want string, command ...string) {
 			if out, err := runProgram(c.ctx, binary, append(command, "--config", c.AdminFile())...); !strings.Contains(out, want) {
 				c.t.Errorf("%v prints %s, %v; want %q", command, out, err, want)
@@ -133,11 +133,10 @@ func TestConnectedClientsAreCounted(t *testing.T) {
 		awaitApproval()
 		to.TargetPortal = front.Host + ":10809"
 		forwarded := c.openWithQEMU(to)
-		c.mustSucceed(forwarded.verifyBlocks(1))
+		c.mustSucceed(forwarded.VerifyBlocks(1))
 		expectOutput("is not safe to stop now; volume default/db: client ", "node", "ok-to-stop", front.Name)
 		expectOutput("volume default/db: client ", "node", "drain", front.Name, "--dry-run")
-		_, err := fmt.Fprintln(forwarded.in, "quit")
-		c.mustSucceed(err)
+		forwarded.Close()
 		awaitApproval()
 	})
 }
@@ -167,6 +166,6 @@ func TestUnusableServiceAddressIsReported(t *testing.T) {
 			c.runNft(s, "delete table inet test")
 		}
 		awaitStatus("address_failing", false)
-		c.mustSucceed(c.openWithQEMU(to).writeBlock(c.ctx, 0))
+		c.mustSucceed(c.openWithQEMU(to).WriteBlock(c.ctx, 0))
 	})
 }

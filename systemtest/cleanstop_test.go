@@ -35,6 +35,21 @@ func TestCleanStopHandsRolesOver(t *testing.T) {
 	}
 }
 
+func TestCleanStopRetainsVolumeThatNeedsTheNode(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 3)
+	c.mustRun(nil, "volume", "create", "db", "--type", "mirrored", "--size", "16MiB", "--replicas", "2")
+	volume := &replicatedShare{c, "volume/db", ""}
+	volume.awaitReplicasInSync(2)
+	old := volume.activeServer()
+	c.mustSucceed(old.Stop(t.Context()))
+	c.mustSucceed(c.Revive(t.Context(), old))
+	volume.awaitReplicasInSync(2)
+	if events := c.runCLI("events").stdout; !strings.Contains(events, "share.created") || strings.Contains(events, "share.promoting") {
+		t.Errorf("the stop has started a promotion:\n%s", events)
+	}
+}
+
 // TestCleanStopAwaitsNewVoters stops the first node as soon as two others have joined.
 func TestCleanStopAwaitsNewVoters(t *testing.T) {
 	t.Parallel()

@@ -51,8 +51,7 @@ func (c *volumeShareCluster) findFile(pattern string) string {
 }
 
 func (c *volumeShareCluster) testNFSConversion() {
-	s := c.create("home", "share", "create", "home", "--size", directShareSize, "--proto", "nfs")
-	c.mustRun(nil, "share", "extend", "home", "300MiB")
+	s := c.create("home", "share", "create", "home", "--size", "300MiB", "--proto", "nfs")
 	client := c.mount(s.location, "before")
 	c.mustSucceed(client.WriteFile(c.ctx, "report", []byte("text")))
 	old := filepath.Dir(c.findFile(s.state.activeServer().PoolDir() + "/*/data/report"))
@@ -158,8 +157,7 @@ func (c *volumeShareCluster) mountWhenServed(s *volumeShare, client string) *nfs
 }
 
 func (c *volumeShareCluster) testSMBConversion() {
-	c.mustRun(nil, "share", "create", "team", "--size", directShareSize, "--proto", "smb")
-	c.mustRun(nil, "share", "extend", "team", "300MiB")
+	c.mustRun(nil, "share", "create", "team", "--size", "300MiB", "--proto", "smb")
 	state, login := &replicatedShare{c.cluster, "team", ""}, (&smbCluster{c.cluster}).grantUserAccess("team", "default", "alice", "rw")
 	run := func(program string, args ...string) string {
 		c.t.Helper()

@@ -35,7 +35,7 @@ type devCloud struct {
 func startDevCloud(t *testing.T) *devCloud {
 	t.Helper()
 	dir := t.TempDir()
-	dev := exec.CommandContext(t.Context(), binary, "dev", "--openstack", "--nfs", "--nodes", "3", "--data-dir", dir)
+	dev := exec.CommandContext(t.Context(), binary, "dev", "--openstack", "--nodes", "3", "--data-dir", dir)
 	dev.Stderr, dev.WaitDelay, dev.SysProcAttr = t.Output(), time.Minute, &syscall.SysProcAttr{Pdeathsig: syscall.SIGTERM}
 	dev.Cancel = func() error { return dev.Process.Signal(syscall.SIGTERM) }
 	stdout, err := dev.StdoutPipe()
@@ -134,9 +134,9 @@ func (c *devCloud) mount(id string) *nfsclient.Client {
 // TestDevServesMirroredShares uses synchronous shares through Manila and CSI, on nodes that share a
 // loopback interface and have no service addresses.
 func TestDevServesMirroredShares(t *testing.T) {
-	for _, program := range []string{"mkfs.xfs", "ganesha.nfsd", "nft"} {
+	for _, program := range []string{"mkfs.xfs", "ganesha.nfsd", "nft", "restic"} {
 		if _, err := exec.LookPath(program); err != nil || os.Geteuid() != 0 {
-			t.Skipf("needs root and %s: apt-get install xfsprogs nfs-ganesha nfs-ganesha-vfs nftables", program)
+			t.Skipf("needs root and %s: apt-get install xfsprogs nfs-ganesha nfs-ganesha-vfs nftables restic", program)
 		}
 	}
 	withNamespacesFor(t, syscall.CLONE_NEWNS|syscall.CLONE_NEWNET, 5*time.Minute, func(t *testing.T) {
@@ -147,6 +147,7 @@ func TestDevServesMirroredShares(t *testing.T) {
 		c.useMirroredShareThroughManila() // Manila comes first, because any other use stores the type.
 		c.useDefaultTypeThroughManila()
 		c.useMirroredShareThroughCSI()
+		c.expectWarningsAboutLocalShare()
 	})
 }
 
@@ -201,6 +202,11 @@ func (c *devCloud) useMirroredShareThroughManila() {
 	if replicas := c.call("GET /share/v2/share-replicas?share_id="+share, ""); strings.Count(replicas, `"replica_state"`) != 3 {
 		c.t.Errorf("replicas: %s; want three", replicas)
 	}
+	for _, path := range []string{"share-replicas?share_id=" + share, "shares/" + share + "/instances"} {
+		if state := c.firstField(c.call("GET /share/v2/"+path, ""), "replica_state"); state != "active" {
+			c.t.Errorf("%s: the first is %s, want the active one", path, state)
+		}
+	}
 	csitest.Must(c.t, c.mount(share).Mkdir(c.t.Context(), "data"))
 	snapshot := c.create("snapshots", `{"snapshot": {"share_id": %q}}`, share)
 	clone := c.create("shares", `{"share": {"share_proto": "NFS", "snapshot_id": %q}}`, snapshot)
@@ -220,4 +226,27 @@ func (c *devCloud) useDefaultTypeThroughManila() {
 	c.call("DELETE /share/v2/shares/"+clone, "")
 	mirror := c.create("share-replicas", `{"share_replica": {"share_id": %q}}`, share)
 	c.call("POST /share/v2/share-replicas/"+mirror+"/action", `{"resync": null}`)
+}
+
+// expectWarningsAboutLocalShare uses the type that release 0.4.0 gave to shares of the default type.
+func (c *devCloud) expectWarningsAboutLocalShare() {
+	dir := c.t.TempDir()
+	csitest.Must(c.t, syscall.Mount("tmpfs", "/mnt", "tmpfs", 0, ""))
+	for _, step := range []struct{ command, warnings string }{
+		{"cairn share create old --size 300MiB --proto nfs --type local-share; cairn schedule list", ""},
+		{"cairn schedule set type/default 1w --keep 1", "snapshot"},
+		{"cairn schedule list", "snapshot"},
+		{"cairn schedule set old never; cairn schedule list", ""},
+		{"cairn repository add nas /mnt/nas; cairn type set default --backup-schedule 1w --backup-to nas --backup-keep 1", "backup"},
+		{"echo 'types: [{name: default, backups: {when: 1w, keep: 2, to: nas}}]' | cairn apply -f -", "backup"},
+		{"cairn backup schedule", "backup"},
+		{"cairn share set old --type default; cairn backup schedule", ""},
+	} {
+		out := runShell(c.t, dir, step.command)
+		for _, kind := range []string{"backup", "snapshot"} {
+			if got := strings.Contains(out, kind+" schedule of type default omits share/old of"); got != (kind == step.warnings) {
+				c.t.Errorf("%s: warns of the %s schedule: %t", step.command, kind, got)
+			}
+		}
+	}
 }

@@ -59,5 +59,5 @@ func TestAddedProtocolIsUsableAfterRestart(t *testing.T) {
 	c.replaceInConfig(s, "[[pool]]", fmt.Sprintf("[smb]\nport = %d\nignore_size = true\n\n[[pool]]", freePort(t)))
 	c.mustSucceed(s.Start())
 	defer func() { c.mustSucceed(s.Stop(t.Context())) }() // A killed server would leave its mounts behind.
-	c.mustRun(nil, "share", "create", "docs", "--size", directShareSize, "--proto", "smb")
+	c.mustRun(nil, "share", "create", "docs", "--size", "1GiB", "--proto", "smb")
 }

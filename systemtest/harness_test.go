@@ -2,6 +2,7 @@ package systemtest
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -19,6 +20,7 @@ import (
 	"github.com/cairn-storage/cairn/chaos/dav"
 	"github.com/cairn-storage/cairn/chaos/local"
 	"github.com/cairn-storage/cairn/drivers/tool"
+	"github.com/cairn-storage/cairn/internal/testkit/costs"
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
@@ -29,6 +31,10 @@ const binary = "cairn"
 const launcher = "testdata/environment.sh"
 
 func TestMain(m *testing.M) {
+	if len(os.Args) > 3 && os.Args[1] == meteredCommand {
+		fmt.Fprintln(os.Stderr, costs.Exec(os.Args[2], os.Args[3:]))
+		os.Exit(1)
+	}
 	flag.Parse()
 	if testing.Short() || isInNamespace() {
 		os.Exit(m.Run())
@@ -85,7 +91,7 @@ func newCluster(t *testing.T) *cluster {
 // newClusterWithConfig creates a cluster from cfg that has no servers yet.
 func newClusterWithConfig(t *testing.T, cfg local.Config) *cluster {
 	t.Helper()
-	cfg.Dir, cfg.PoolSize = t.TempDir(), "10GiB"
+	cfg.Dir, cfg.PoolSize = t.TempDir(), cmp.Or(cfg.PoolSize, "10GiB")
 	// The first release cannot cope with the unusual environment that the launcher script sets up.
 	if !cfg.FirstRelease {
 		cfg.Launcher = launcher

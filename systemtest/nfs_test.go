@@ -28,9 +28,6 @@ type nfsShare struct {
 	url string // format string for a file's URL; %s is the file name
 }
 
-// directShareSize is too small for a volume, so a dir pool stores the share's files directly.
-const directShareSize = "256MiB"
-
 // startNFSCluster starts one server that exports a dir pool through Ganesha, and creates a share.
 func startNFSCluster(t *testing.T) *nfsShare {
 	t.Helper()
@@ -49,7 +46,7 @@ func startNFSCluster(t *testing.T) *nfsShare {
 	c.mustSucceed(os.WriteFile(s.File, []byte(strings.Replace(string(text), "[[pool]]", nfs, 1)), 0o600))
 	c.mustSucceed(c.Start(t.Context(), 1))
 	var created cairnv1.Share
-	c.mustRun(&created, "share", "create", "docs", "--size", directShareSize, "--proto", "nfs")
+	c.mustRun(&created, "share", "create", "docs", "--size", "1GiB", "--proto", "nfs")
 	if len(created.GetLocations()) != 2 {
 		t.Fatalf("locations %v, want one by ID and one by name", created.GetLocations())
 	}

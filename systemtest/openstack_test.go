@@ -87,6 +87,11 @@ func TestTempestWithMirroredTypes(t *testing.T) {
 		// A migration or another replica needs a node without a mirror.
 		dir, password := startTempestCloud(t, "dir", nbd, nbd, nbd, nbd)
 		startGlance(t, dir, password)
+		t.Setenv("CAIRN_CONFIG", dir+"/admin.toml")
+		patch, err := filepath.Abs("testdata/tempest/mirrored_backend.py")
+		if err != nil {
+			t.Fatal(err)
+		}
 		// Manila's tests create their own types, and have no option for more extra specs.
 		runShell(t, dir, `cairn type set default --spec replication_type=sync --spec failover=auto
 cairn type set volume --spec replication_type=sync --spec failover=auto
@@ -94,19 +99,20 @@ mkdir plugin
 cp -a /usr/lib/python3/dist-packages/manila_tempest_tests plugin
 sed -i 's/extra_specs_dict = {/&"cairn:synchronous": "True", "failover": "auto", /' plugin/*/tests/api/base.py
 grep -q cairn:synchronous plugin/*/tests/api/base.py
+cat "$PATCH" >>plugin/manila_tempest_tests/utils.py
 sed -i -E 's/^(run_manage_unmanage.*|manage_volume|manage_snapshot) = true/\1 = false/; s/= readable/= dr/; /^\[share\]/a run_shrink_tests = false' tempest.conf`,
-			"CAIRN_CONFIG="+dir+"/admin.toml")
+			"PATCH="+patch)
 		t.Setenv("PYTHONPATH", dir+"/plugin")
-		runTempestSuites(t, dir)
+		runTempestSuites(t, dir, "excluded-mirrored.txt")
 	})
 }
 
-func runTempestSuites(t *testing.T, dir string) {
+func runTempestSuites(t *testing.T, dir string, exclusions ...string) {
 	for _, suite := range []struct{ name, all, sample string }{
 		{"manila", manilaTests, `\.(test_shares|test_metadata|test_microversions|test_revert_to_snapshot|test_share_types|test_share_groups|test_user_messages|test_access_rules_metadata|test_quotas_negative)\.`},
 		{"cinder", `^(tempest\.api\.volume|cinder_tempest_plugin\.api)\.`, `\.(test_volumes_get|test_volumes_list|test_volumes_negative|test_volumes_snapshots|test_volume_transfers|test_volume_types|test_groups|test_qos|test_volumes_actions)\.`},
 	} {
-		t.Run(suite.name, func(t *testing.T) { runTempest(t, dir, suite.all, suite.sample) })
+		t.Run(suite.name, func(t *testing.T) { runTempest(t, dir, suite.all, suite.sample, exclusions...) })
 	}
 }
 
@@ -193,6 +199,9 @@ func startTempestCloud(t *testing.T, driver string, nodes ...string) (dir, passw
 	}
 	if driver == "btrfs" {
 		exposeSubvolumesToGanesha(t, pools)
+	} else {
+		// The mirrors keep a small machine busy, and tempest repeats no request that an election fails.
+		must(execCommand(binary, "cluster", "init", "--config", dir+"/n1/cairn.toml", "--name", "dev", "--patience", "5"))
 	}
 
 	dev := exec.CommandContext(t.Context(), binary, "dev", "--openstack", "--nodes", strconv.Itoa(len(nodes)), "--data-dir", dir)

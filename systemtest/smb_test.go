@@ -43,7 +43,7 @@ func startSMBCluster(t *testing.T) *smbCluster {
 func (s *smbCluster) createSMBShare(name, project string) cairn.ExportLocation {
 	s.t.Helper()
 	var created cairnv1.Share
-	s.mustRun(&created, "share", "create", name, "--size", directShareSize, "--proto", "smb", "--project", project)
+	s.mustRun(&created, "share", "create", name, "--size", "1GiB", "--proto", "smb", "--project", project)
 	return cairn.ExportLocation{URL: created.GetLocations()[0].GetUrl()}
 }
 

@@ -47,8 +47,13 @@ func skipUnlessVolumeSharesRun(t *testing.T) {
 // withPreparedVolumeShares adds to the configuration, and calls prepare before each server starts.
 func withPreparedVolumeShares(t *testing.T, servers int, config string, prepare func(*local.Server), body func(c *volumeShareCluster)) {
 	t.Helper()
+	withVolumeSharesOf(t, local.Config{Executable: binary}, servers, config, prepare, body)
+}
+
+func withVolumeSharesOf(t *testing.T, base local.Config, servers int, config string, prepare func(*local.Server), body func(c *volumeShareCluster)) {
+	t.Helper()
 	skipUnlessVolumeSharesRun(t)
-	withCustomNetwork(t, func(t *testing.T) (*wires.Network, error) { return createBridge(t, servers) }, func(t *testing.T, n *networkCluster) {
+	withNetworkOf(t, base, 5*time.Minute, func(t *testing.T) (*wires.Network, error) { return createBridge(t, servers) }, func(t *testing.T, n *networkCluster) {
 		n.mustSucceed(n.AddRepository(t.Context()))
 		for range servers {
 			s, err := n.Prepare()

@@ -21,6 +21,7 @@ import (
 	"github.com/cairn-storage/cairn/chaos/local"
 	"github.com/cairn-storage/cairn/chaos/network"
 	"github.com/cairn-storage/cairn/internal/fileserver/volumefs"
+	"github.com/cairn-storage/cairn/internal/testkit/busyclient"
 	"github.com/cairn-storage/cairn/internal/testkit/nfsclient"
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
@@ -39,6 +40,11 @@ func (r *report) benchMirroredShares(b *testing.B) {
 		b.Skip("needs the package nfs-ganesha-vfs")
 	}
 	r.runInNamespaces(b, "pause", (*report).benchSharePauses)
+	if err := busyclient.CheckMachine(); err == nil {
+		r.runInNamespaces(b, "programs", (*report).benchProgramPauses)
+	} else {
+		b.Run("programs", func(b *testing.B) { b.Skip(err) })
+	}
 	if _, err := exec.LookPath("ceph-mds"); err == nil {
 		r.runInNamespaces(b, "files", (*report).benchSmallFiles)
 	} else {
@@ -55,9 +61,10 @@ type shareCluster struct {
 	*processCluster
 	ctx    context.Context // limits the calls of clients, which otherwise retry forever
 	rounds int
+	wires  *network.Network
 }
 
-func startShareCluster(b *testing.B, executable string, servers int) shareCluster {
+func startShareCluster(b *testing.B, executable string, servers int, extraConfig string) shareCluster {
 	b.Helper()
 	wires, err := network.New(b.Context(), servers)
 	mustSucceed(b, err)
@@ -65,13 +72,13 @@ func startShareCluster(b *testing.B, executable string, servers int) shareCluste
 	executable, err = network.Wrap(executable, b.TempDir(), "cairn-in-network")
 	mustSucceed(b, err)
 	s := startConfiguredServers(b, servers, local.Config{
-		Executable: executable, PoolDriver: "dir", OverSubscriptionPercent: 10000,
+		Executable: executable, PoolDriver: "dir", OverSubscriptionPercent: 10000, NBDHost: "0.0.0.0", ExtraConfig: extraConfig,
 		Base: netip.MustParseAddr(network.Base), Clients: netip.MustParseAddr(network.ClientBase),
 	}, dirPools)
 	s.runCLI("address-range", "add", "lan", "10.78.0.20-10.78.0.250"+network.ClientBits)
 	ctx, cancel := context.WithTimeout(b.Context(), 20*time.Minute)
 	b.Cleanup(cancel)
-	return shareCluster{s, ctx, roundsFromEnv(b, "CAIRN_BENCH_ROUNDS", rounds)}
+	return shareCluster{s, ctx, roundsFromEnv(b, "CAIRN_BENCH_ROUNDS", rounds), wires}
 }
 
 // mountNewShare creates a share whose primary is on the first server.
@@ -148,7 +155,7 @@ func (c shareCluster) longestStableWrite(file *nfsclient.File, action func()) fl
 
 // benchSharePauses measures how long a client with a lock waits when its share changes nodes.
 func (r *report) benchSharePauses(b *testing.B, executable string) {
-	c := startShareCluster(b, executable, 4)
+	c := startShareCluster(b, executable, 4, "")
 	client := c.mountNewShare("bench", 1024)
 	file := c.lockFile(client)
 	killed := row{title: mirroredShareRow + "longest write of a client with a lock while the node is killed", unit: "s", goal: goalAtMost(8)}
@@ -188,7 +195,7 @@ func (r *report) benchSharePauses(b *testing.B, executable string) {
 
 // benchSmallFiles compares the creation of durable files with CephFS behind the same NFS server.
 func (r *report) benchSmallFiles(b *testing.B, executable string) {
-	c, files := startShareCluster(b, executable, 3), sizeFromEnv(b, "CAIRN_BENCH_FILES", 16, 1000)
+	c, files := startShareCluster(b, executable, 3, ""), sizeFromEnv(b, "CAIRN_BENCH_FILES", 16, 1000)
 	startCeph(b, "", 0).exportCephFS()
 	clients, data := []*nfsclient.Client{c.mountNewShare("bench", 4096), c.mount("127.0.0.1", cephFSPath)}, randomData(4096)
 	for _, job := range []struct {
@@ -219,7 +226,7 @@ func (r *report) benchSmallFiles(b *testing.B, executable string) {
 // benchLargeFile compares the sequential writing of a new file with that of a new volume.
 func (r *report) benchLargeFile(b *testing.B, executable string) {
 	const depth, commitMiB = 4, 64
-	c, sizeMiB := startShareCluster(b, executable, 3), sizeFromEnv(b, "CAIRN_BENCH_VOLUME_MIB", commitMiB, 512)
+	c, sizeMiB := startShareCluster(b, executable, 3, ""), sizeFromEnv(b, "CAIRN_BENCH_VOLUME_MIB", commitMiB, 512)
 	client, data := c.mountNewShare("bench", 1024+c.rounds*sizeMiB), randomData(mib)
 	one := row{title: mirroredShareRow + "writing a large file: rate against a synchronous volume", unit: "×", goal: goalAtLeast(0.8), missAnchor: sharesAnchor}
 	var ours, theirs []float64
@@ -245,7 +252,7 @@ func (r *report) benchLargeFile(b *testing.B, executable string) {
 
 // benchManyMirroredShares kills the node that serves many shares, each with a client.
 func (r *report) benchManyMirroredShares(b *testing.B, executable string) {
-	c, count := startShareCluster(b, executable, 3), sizeFromEnv(b, "CAIRN_BENCH_FLEET", 1, 50)
+	c, count := startShareCluster(b, executable, 3, ""), sizeFromEnv(b, "CAIRN_BENCH_FLEET", 1, 50)
 	node := c.Servers()[0]
 	before := proportionalMiB(b, node)
 	clients, files := make([]*nfsclient.Client, count), make([]*nfsclient.File, count)

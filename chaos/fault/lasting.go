@@ -28,6 +28,7 @@ func Lasting(peers []*local.Server) []Fault {
 	slow := &all[slices.IndexFunc(all, func(f Fault) bool { return f.Name == "pool-slow" })]
 	slow.About = fmt.Sprintf("the disk of a pool takes %s longer for every change", maxDelay)
 	slow.Inject = injectDiskFault(poolDisks, func(*rand.Rand) disk.Fault { return disk.Fault{Delay: maxDelay} })
+	all[slices.IndexFunc(all, func(f Fault) bool { return f.Name == "power" })].Inject = cutPowerSilently
 	return append(all,
 		Fault{Name: "firewall", About: "what other servers send to a server's cluster port is dropped", Needs: NeedsNetwork, Inject: injectFirewall},
 		Fault{Name: "mtu", About: "large packets between a server and all others are dropped", Needs: NeedsNetwork, Inject: injectSmallMTU},

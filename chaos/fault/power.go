@@ -24,6 +24,15 @@ func cutPower(_ context.Context, w *World, target *local.Server, random *rand.Ra
 	return func(context.Context) error { return ensureRunning(target) }, w.dropPageCache(target, random)
 }
 
+// cutPowerSilently is like cutPower, but no other machine learns that its connections have ended.
+func cutPowerSilently(ctx context.Context, w *World, target *local.Server, random *rand.Rand) (Heal, error) {
+	reconnect, err := w.Network.Silence(ctx, target.Name, target.Host)
+	if err == nil {
+		_, err = cutPower(ctx, w, target, random)
+	}
+	return func(ctx context.Context) error { return errors.Join(reconnect(ctx), ensureRunning(target)) }, err
+}
+
 // dropPageCache discards the unsynced writes of a stopped server's Raft log and synchronous volumes.
 func (w *World) dropPageCache(s *local.Server, random *rand.Rand) error {
 	torn := random.IntN(2) == 0

@@ -51,7 +51,8 @@ func restartAllServers(ctx context.Context, w *World, _ *local.Server, _ *rand.R
 	servers := w.Cluster.Servers()
 	heal := func(context.Context) error { return ensureAllRunning(servers) }
 	for _, s := range servers {
-		stop, cancel := context.WithTimeout(ctx, stopTimeout)
+		// The healing would take a server that is still stopping for one that runs.
+		stop, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopTimeout)
 		err := s.Stop(stop)
 		cancel()
 		if err == nil {

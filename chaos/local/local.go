@@ -42,6 +42,9 @@ type Config struct {
 	// If it is set, every server runs NFS-Ganesha on that network, and PoolDriver defaults to
 	// "btrfs". A "dir" pool can snapshot only the NFS shares that are on volumes.
 	Clients netip.Addr
+	// NBDHost is where each server listens for NBD, if not at its own address. Service addresses need
+	// "0.0.0.0", and so a network namespace for each server.
+	NBDHost string
 	// ExtraConfig has further sections for each server's configuration file, such as "[smb]\n".
 	ExtraConfig string
 	// Zones is the number of zones that the servers are spread over. Zero gives each its own.

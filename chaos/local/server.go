@@ -120,7 +120,7 @@ zone = %q
 		text += fmt.Sprintf("over_subscription_percent = %d\n", cfg.OverSubscriptionPercent)
 	}
 	if !cfg.FirstRelease {
-		text += fmt.Sprintf("[nbd]\nlisten = %q\n", net.JoinHostPort(s.Host, nbdPort))
+		text += fmt.Sprintf("[nbd]\nlisten = %q\n", net.JoinHostPort(cmp.Or(cfg.NBDHost, s.Host), nbdPort))
 	}
 	if err := os.WriteFile(s.File, []byte(text+cfg.ExtraConfig+s.repository), 0o600); err != nil {
 		return fmt.Errorf("server %s: %w", s.Name, err)

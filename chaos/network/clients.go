@@ -2,6 +2,7 @@ package network
 
 import (
 	"context"
+	"errors"
 	"fmt"
 )
 
@@ -33,6 +34,7 @@ func (n *Network) CreateClientNetwork(ctx context.Context, servers int) error {
 			[]string{"ip", "-n", name, "addr", "add", ClientAddress(i) + ClientBits, "dev", ClientInterface},
 			[]string{"ip", "-n", name, "link", "set", ClientInterface, "up"})
 	}
+	n.hasClientNetwork = true
 	return n.RunCommands(ctx, commands)
 }
 
@@ -43,6 +45,25 @@ func (n *Network) SetClientLink(ctx context.Context, server string, isUp bool) e
 		state = "up"
 	}
 	return n.runCommand(ctx, "ip", "link", "set", "clients-"+server, state)
+}
+
+// Silence cuts a server off from the others and from the client network, until heal is called. If the
+// server is then killed, its kernel cannot close their connections, as after a power failure.
+func (n *Network) Silence(ctx context.Context, server, host string) (heal func(context.Context) error, _ error) {
+	var others []string
+	for i := 1; i <= n.servers; i++ {
+		if Address(i) != host {
+			others = append(others, Address(i))
+		}
+	}
+	reconnect, err := n.Cut(ctx, WiresOf(host, others, true, true))
+	if err != nil || !n.hasClientNetwork {
+		return reconnect, err
+	}
+	heal = func(ctx context.Context) error {
+		return errors.Join(reconnect(ctx), n.SetClientLink(ctx, server, true))
+	}
+	return heal, n.SetClientLink(ctx, server, false)
 }
 
 // ClientAddress returns the address of the i-th server in the client network, counting from 1.

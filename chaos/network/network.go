@@ -36,8 +36,10 @@ const (
 
 // Network controls the links between servers. It is safe for concurrent use.
 type Network struct {
-	NoLatency error // why latency cannot be injected; nil if it can
-	tools     tool.Runner
+	NoLatency        error // why latency cannot be injected; nil if it can
+	tools            tool.Runner
+	servers          int
+	hasClientNetwork bool
 
 	mu     sync.Mutex
 	cuts   map[*[]Wire]string              // the nftables match that selects the dropped packets
@@ -63,6 +65,7 @@ func New(ctx context.Context, servers int) (*Network, error) {
 	if err != nil {
 		return nil, err
 	}
+	n.servers = servers
 	for i := 1; i <= servers; i++ {
 		if err := n.connectServer(ctx, i); err != nil {
 			return nil, err

@@ -99,7 +99,7 @@ func (r *run) expectedPoolObjects(shares []*cairnv1.Share, snapshots []*cairnv1.
 		for _, replica := range share.GetReplicas() {
 			want[replica.GetNode()] = append(want[replica.GetNode()], replica.GetId())
 			sums := fault.MirrorSumsPrefix + replica.GetId()
-			if slices.ContainsFunc(r.sharesWithMirrors(), func(s *traffic.Share) bool { return s.ID == share.GetId() }) {
+			if share.GetType() == cairn.MirroredType || share.GetType() == cairn.MirroredShareType {
 				want[replica.GetNode()] = append(want[replica.GetNode()], fault.MirrorMetadataPrefix+replica.GetId())
 				if r.Earlier == "" || slices.Contains(have[replica.GetNode()], sums) {
 					want[replica.GetNode()] = append(want[replica.GetNode()], sums)

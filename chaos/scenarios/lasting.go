@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -87,21 +88,27 @@ func (r *run) prepareLastingFault(ctx context.Context) (*lasting.Cluster, error)
 		}
 		checks.Replicas[share.ID], checks.Clients[share.Name] = r.replicaCount(), probe
 	}
-	for _, share := range r.watchedShares() {
-		response, err := r.world.API.Shares().GetShare(ctx, &pb.GetShareRequest{Share: share.ID})
+	if r.hasPrograms {
+		if err := r.startPrograms(ctx, checks); err != nil {
+			return nil, err
+		}
+	}
+	watched := slices.Sorted(maps.Keys(checks.Replicas))
+	for _, id := range watched {
+		response, err := r.world.API.Shares().GetShare(ctx, &pb.GetShareRequest{Share: id})
 		if err == nil {
 			_, err = r.world.Cluster.Run(ctx, "type", "set", response.GetShare().GetType(), "--spec", "rebuild_after="+lasting.RebuildAfter.String())
 		}
 		if err != nil {
-			return nil, fmt.Errorf("type of %s: %w", share.Name, err)
+			return nil, fmt.Errorf("type of share %s: %w", id, err)
 		}
 	}
-	return checks, local.Await(ctx, "the roles of the nodes", r.assignRoles)
+	return checks, local.Await(ctx, "the roles of the nodes", func(ctx context.Context) (bool, error) { return r.assignRoles(ctx, watched) })
 }
 
 // assignRoles takes one step towards a node that serves all watched shares, and that is the leader
 // only if the target says so. It reports whether that is reached.
-func (r *run) assignRoles(ctx context.Context) (bool, error) {
+func (r *run) assignRoles(ctx context.Context, watched []string) (bool, error) {
 	roles, voters, err := r.findRoles(ctx)
 	if err != nil {
 		return false, err
@@ -118,23 +125,23 @@ func (r *run) assignRoles(ctx context.Context) (bool, error) {
 		_, err = api.Cluster().TransferLeadership(ctx, &pb.TransferLeadershipRequest{})
 		return false, err
 	}
-	for _, share := range r.watchedShares() {
-		response, err := api.Shares().GetShare(ctx, &pb.GetShareRequest{Share: share.ID})
+	for _, id := range watched {
+		response, err := api.Shares().GetShare(ctx, &pb.GetShareRequest{Share: id})
 		if err != nil {
 			return false, err
 		}
 		replicas := response.GetShare().GetReplicas()
 		switch i := slices.IndexFunc(replicas, func(r *pb.Replica) bool { return r.GetNode() == roles.Primary }); {
 		case len(replicas) != r.replicaCount() || response.GetShare().GetHealth() != string(cairn.HealthHealthy):
-			return false, fmt.Errorf("%s has %d replicas and is %s", share.Name, len(replicas), response.GetShare().GetHealth())
+			return false, fmt.Errorf("%s has %d replicas and is %s", response.GetShare().GetName(), len(replicas), response.GetShare().GetHealth())
 		case i < 0:
-			_, err = r.world.Cluster.Run(ctx, "share", "move", share.ID, "--to", roles.Primary+"/data")
+			_, err = r.world.Cluster.Run(ctx, "share", "move", id, "--to", roles.Primary+"/data")
 			return false, err
 		case i > 0:
-			_, err = api.Replicas().PromoteShare(ctx, &pb.PromoteShareRequest{Share: share.ID, Replica: replicas[i].GetId()})
+			_, err = api.Replicas().PromoteShare(ctx, &pb.PromoteShareRequest{Share: id, Replica: replicas[i].GetId()})
 			return false, err
 		}
-		if err := r.world.Cluster.AwaitServed(ctx, share.ID); err != nil {
+		if err := r.world.Cluster.AwaitServed(ctx, id); err != nil {
 			return false, err
 		}
 	}
@@ -177,6 +184,9 @@ func (r *run) runLastingFaults(ctx context.Context, checks *lasting.Cluster) (er
 		for _, end := range ends {
 			err = errors.Join(err, end())
 		}
+		if r.hasPrograms {
+			r.stopPrograms(ctx)
+		}
 	}()
 	cases := []LastingCase{r.Lasting}
 	if second := lasting.SecondFault(r.Lasting.Fault); r.Nodes < nodesForSecondFault {
@@ -197,6 +207,9 @@ func (r *run) runLastingFaults(ctx context.Context, checks *lasting.Cluster) (er
 		watch := checks.Watch
 		if c.Fault == fault.NFSRestart && !r.hasMirroredShare { // That share's clients have handles.
 			watch = r.withHandleCheck(watch)
+		}
+		if r.hasPrograms {
+			watch = r.withProgramPauses(watch)
 		}
 		outcome, err := watch(ctx, described, func() error {
 			for _, victim := range r.serversNamed(described.Victims) {

@@ -62,6 +62,9 @@ func (r *run) setUpClientNetwork(ctx context.Context, config *local.Config) erro
 		// The pools stay small, because a fault fills them. The share uses little of its size.
 		config.PoolDriver, config.OverSubscriptionPercent = "dir", 200
 	}
+	if r.hasPrograms = r.shouldRunPrograms(); r.hasPrograms {
+		config.OverSubscriptionPercent, config.NBDHost, config.ExtraConfig = 400, "0.0.0.0", "[smb]\n"
+	}
 	return r.world.Network.CreateClientNetwork(ctx, r.Nodes)
 }
 

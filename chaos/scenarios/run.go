@@ -20,6 +20,7 @@ import (
 	"github.com/cairn-storage/cairn/chaos/nfs"
 	"github.com/cairn-storage/cairn/chaos/traffic"
 	"github.com/cairn-storage/cairn/chaos/validate"
+	"github.com/cairn-storage/cairn/internal/testkit/busyclient"
 	"github.com/cairn-storage/cairn/rpc/client"
 )
 
@@ -82,6 +83,9 @@ type run struct {
 	subvolumes *nfs.Subvolumes
 	// hasMirroredShare is set if SynchronousNFS is both requested and supported.
 	hasMirroredShare bool
+	// hasPrograms is the same for Programs, which run while a fault lasts.
+	hasPrograms bool
+	programs    *busyclient.Set
 	// duringFaults has the verdicts of the checks that run while a fault lasts.
 	duringFaults []validate.Verdict
 }
