@@ -40,7 +40,7 @@ build: GOFLAGS := $(RELEASE_FLAGS)
 # The compiler and the unit tests are faster if they collect garbage less often.
 build test race sweep bugs histories: export GOGC ?= 300
 
-.PHONY: all help build packages packages-test image kubernetes-tools test-kubernetes bench-kubernetes kubernetes-suite demo test test-all test-root race lint lint-go lint-api lint-scripts lint-console sweep system system-servers console-test upgrade chaos failpoints histories replay-virtual virtual operations lasting lasting-real bugs lab lab-test lab-sweep lab-bench lab-shell record bench bench-check bench-ceph bench-shares bench-snapshots scale fuzz smbtorture smbtorture-mirrored openstack tempest tempest-mirrored generate clean FORCE
+.PHONY: all help build packages packages-test image kubernetes-tools test-kubernetes bench-kubernetes kubernetes-suite demo test test-all test-root race lint lint-go lint-api lint-scripts lint-console sweep system system-servers console-test upgrade chaos costs failpoints histories replay-virtual virtual operations lasting lasting-real bugs lab lab-test lab-sweep lab-bench lab-shell record bench bench-check bench-ceph bench-shares bench-snapshots scale fuzz smbtorture smbtorture-mirrored openstack tempest tempest-mirrored generate clean FORCE
 
 all: build
 
@@ -82,7 +82,7 @@ test: ## run the unit tests; UNIT selects packages
 
 test-all: ## run every check at full depth, with a new seed unless SEED is set (root, several hours)
 	@seed=$(or $(SEED),$$(($$(od -An -N3 -tu4 /dev/urandom) + 1))); echo "test-all: SEED=$$seed"; status=0; \
-	for check in lint test test-root 'race CHECKS=100 NATIVE=^$$$$' sweep histories virtual operations lasting lasting-real system demo $(RELEASES:%='upgrade FROM=%') chaos failpoints \
+	for check in lint test test-root 'race CHECKS=100 NATIVE=^$$$$' sweep histories virtual operations lasting lasting-real system demo $(RELEASES:%='upgrade FROM=%') chaos failpoints 'costs RUN=ext4' \
 	    'bugs BUGS=all' smbtorture 'openstack TESTS=all' packages-test test-kubernetes bench-check lab-test lab-sweep; do \
 	  $(MAKE) $$check SEED=$$seed CAIRN_SEED=$$seed RAPID_SEED=$$seed || { status=1; failed="$$failed [$$check]"; }; \
 	done; \
@@ -152,6 +152,10 @@ chaos: build ## inject faults into real servers, in three runs from SEED; REPORT
 	  bin/cairn chaos run --seed "$$1" --nodes "$${2:-3}" --protocols "$${3:-webdav,nfs}" $${4:+--faults "$$4"} --duration 30s --settle 90s --report "$$report/$$1"; \
 	done
 
+costs: ## check what the cost of each operation depends on (root); RUN='ext4|XFS|btrfs|small|share' selects fixtures
+	counts=$$(mktemp -d) && trap 'rm -r "$$counts"' EXIT && \
+	CAIRN_COSTS=$$counts $(GOTEST) -v -count=1 -parallel 5 -timeout 80m -run '^TestCosts$$/^($(or $(RUN),.*))$$' ./systemtest
+
 failpoints: bin/cairn-failpoints ## kill -9 at every failpoint (almost an hour); KILLS=15 runs a sample
 	CAIRN_FAILPOINT_KILLS=$(KILLS) $(GOTEST) -v -count=1 -timeout 120m -run '^TestFailpoints' ./systemtest
 
@@ -183,10 +187,12 @@ lasting: ## start each fault that never ends on the leader, the primary and a mi
 	CAIRN_LASTING=all CAIRN_VIRTUAL_SEED=$(CAIRN_SEED) $(GOTEST) -v -count=1 -timeout 30m -run '^TestLasting$$' ./chaos/virtual
 
 # Each case is FAULT:PROTOCOL:NODES. The defaults are nbd-sync and 4; 6 nodes get a second fault.
+WITH_PROGRAMS := :nfs-sync,programs:3
 LASTING ?= kill stall power partition mute deaf loss latency firewall mtu link replica-links zone:nbd-sync:6 drain clock rot \
   full-log hang io-error slow-disk full-pool pool-slow pool-hang pool-error pool-missing \
   client-link:nfs:6 nfs-port:nfs nfs-restart:nfs nfs-kill:nfs nfs-pause:nfs tool-hang:nfs tool-fail:nfs tool-die:nfs \
-  power:nfs-sync stall:nfs-sync full-pool:nfs-sync client-link:nfs-sync
+  power:nfs-sync stall:nfs-sync full-pool:nfs-sync client-link:nfs-sync \
+  $(addsuffix $(WITH_PROGRAMS),power stall partition drain client-link pool-hang pool-error)
 
 lasting-real: build ## start each fault that never ends on the primary of real servers (root); LASTING='kill nfs-port:nfs' for a part
 	@report="$${REPORT:-$$(mktemp -d)}"; echo "reports in $$report"; shard=$(or $(CAIRN_SHARD),1/1); i=0; status=0; IFS=:; \

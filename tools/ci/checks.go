@@ -93,6 +93,9 @@ func suites(t *tree) []suite {
 		{check: check{name: "failpoints", args: []string{"failpoints"}, retry: retryAll}, shards: 8, uses: system, own: []string{
 			"chaos/failpoint", "systemtest/failpoint_test.go", "systemtest/failpointnetwork_test.go",
 		}},
+		{check: check{name: "costs/ext4", args: []string{"costs", "RUN=ext4"}, retry: retryAll}, uses: system, own: []string{
+			"internal/testkit/costs", "systemtest/costsfixture_test.go", "systemtest/costsoperations_test.go",
+		}},
 		{check: check{name: "smbtorture", args: []string{"smbtorture"}, retry: retryAll}, own: []string{"drivers/samba"}},
 		{check: check{name: "openstack", args: []string{"openstack"}, retry: retryAll}, own: []string{"rpc/openstack", "docs/openstack.md"}, uses: system},
 		{check: check{name: "tempest", args: []string{"tempest"}, retry: retryAll}, shards: 6, own: []string{"rpc/openstack"}, uses: system},

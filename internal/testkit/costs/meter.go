@@ -1,0 +1,203 @@
+package costs
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"strings"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// A host's request may write ProbeSize bytes at ProbeOffset of a volume. The meter ignores that block.
+const ProbeOffset, ProbeSize = 257 * ProbeSize, 4096
+
+// yieldTime is how long the meter suspends other work for a host's request.
+const yieldTime = 150 * time.Millisecond
+
+// A Meter counts what servers do in their pools, which are directories named "pool".
+type Meter struct {
+	socket *net.UnixConn
+
+	mu       sync.Mutex
+	cost     Cost
+	read     map[string]int64 // DataRead of each node
+	lastWork time.Time
+	err      error
+	probe    func() error // sends one request of a host; may be nil
+	request  *request     // the request in progress, or nil
+	recent   Counts       // work since the last request has ended
+}
+
+type request struct {
+	ctx     context.Context // is done when the request has ended
+	yield   <-chan struct{} // is closed when other work may continue; may be nil
+	yieldAt float64         // weight of the recent work at which it is next suspended
+}
+
+// Listen creates a meter, and its socket for Exec.
+func Listen(socket string) (*Meter, error) {
+	conn, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: socket})
+	if err != nil {
+		return nil, fmt.Errorf("meter: %w", err)
+	}
+	m := &Meter{socket: conn, read: map[string]int64{}}
+	go func() {
+		for {
+			listener, err := m.accept()
+			if err != nil {
+				m.fail(err)
+				return
+			}
+			go func() { m.fail(errors.Join(m.serve(listener), unix.Close(listener))) }()
+		}
+	}()
+	return m, nil
+}
+
+// Close closes the socket. The meter serves running processes until they exit.
+func (m *Meter) Close() error { return m.socket.Close() }
+
+func (m *Meter) fail(err error) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.err = errors.Join(m.err, err)
+}
+
+func (m *Meter) serve(listener int) error {
+	var suspended sync.WaitGroup
+	defer suspended.Wait()
+	for {
+		n, err := receive(listener)
+		if n == nil || err != nil {
+			return err
+		}
+		if yield := m.record(classify(n)); yield != nil {
+			suspended.Go(func() { <-yield; resume(listener, n) })
+		} else {
+			resume(listener, n)
+		}
+	}
+}
+
+// classify returns the work of a call, and the directory that contains its pool.
+func classify(n *notification) (work Counts, node string) {
+	if n.call == unix.SYS_EXECVE {
+		// These two renew leases and check addresses, so their number depends on time.
+		if name := programOf(n); name != "nft" && name != "ip" {
+			work[ToolRuns] = 1
+		}
+		return work, ""
+	}
+	link := fmt.Sprintf("/proc/%d/fd/%d", n.thread, n.args[0])
+	path, _ := os.Readlink(link) // If the link is missing, the call fails too.
+	node, path, isInPool := strings.Cut(path+"/", "/pool/")
+	isMap := strings.Contains(path, ".map")
+	read, written := DataRead, DataWritten
+	switch {
+	case !isInPool, path == ".cairn-pool/", isMap && n.call == unix.SYS_PREAD64:
+		return work, "" // Nodes check their disks and measure their snapshots periodically.
+	case isMap, strings.Contains(path, "mirror-"):
+		read, written = Metadata, Metadata
+	case n.args[2] == ProbeSize && n.args[3] == ProbeOffset:
+		return work, ""
+	}
+	switch n.call {
+	case unix.SYS_PREAD64:
+		work[read] = int64(n.args[2])
+	case unix.SYS_PWRITE64:
+		work[written] = int64(n.args[2])
+	case unix.SYS_COPY_FILE_RANGE:
+		if info, err := os.Stat(link); err == nil {
+			work[read] = min(int64(n.args[4]), info.Size())
+			work[written] += work[read]
+		}
+	default:
+		work[Syncs] = 1
+	}
+	return work, node
+}
+
+// record counts a call, and may return a channel for which the call must wait.
+//
+// Work starts the host's requests, so their number does not depend on time. On a busy machine, much
+// work could pass a request that does not wait for it. So work yields each time that it has doubled.
+func (m *Meter) record(work Counts, node string) <-chan struct{} {
+	if work == (Counts{}) {
+		return nil
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if work[ToolRuns] == 0 {
+		m.lastWork = time.Now()
+	}
+	m.cost.Total.add(work)
+	m.recent.add(work)
+	m.read[node] += work[DataRead]
+	m.cost.MaxRead = max(m.cost.MaxRead, m.read[node])
+	if m.request == nil && m.probe != nil && m.recent.weight() > 0.1 {
+		m.startRequest()
+	}
+	r := m.request
+	if r == nil {
+		return nil
+	}
+	if weight := m.recent.weight(); weight > r.yieldAt {
+		ctx, cancel := context.WithCancel(r.ctx)
+		time.AfterFunc(yieldTime, cancel)
+		r.yield, r.yieldAt = ctx.Done(), 2*weight
+	}
+	select {
+	case <-r.yield:
+		r.yield = nil
+	default:
+	}
+	return r.yield
+}
+
+func (m *Meter) startRequest() {
+	ctx, cancel := context.WithCancel(context.Background())
+	probe := m.probe
+	m.request = &request{ctx: ctx, yieldAt: 0.25}
+	go func() {
+		defer cancel()
+		m.fail(probe())
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		for c, n := range m.recent {
+			m.cost.Waiting[c] = max(m.cost.Waiting[c], n)
+		}
+		m.request, m.recent = nil, Counts{}
+	}()
+}
+
+// IsIdle reports whether no host waits, and the pools have been unused for some time.
+func (m *Meter) IsIdle(d time.Duration) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.request == nil && time.Since(m.lastWork) > d
+}
+
+// Measure returns the cost of an operation. Meanwhile it calls probe repeatedly, unless that is nil.
+// Each call must complete one request of a host.
+func (m *Meter) Measure(operation func(), probe func() error) (Cost, error) {
+	m.mu.Lock()
+	m.cost, m.recent, m.probe, m.lastWork = Cost{}, Counts{}, probe, time.Now()
+	clear(m.read)
+	m.mu.Unlock()
+	operation()
+	m.mu.Lock()
+	last := m.request
+	m.probe = nil
+	m.mu.Unlock()
+	if last != nil {
+		<-last.ctx.Done()
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.cost, m.err
+}
