@@ -21,7 +21,7 @@ type snapshotPlan struct {
 	// shared is the last generation that both have passed, or 0 if their records do not tell.
 	shared changes.Generation
 
-	// These describe the covered part of the snapshot. Changed is relative to the shared generation.
+	// These describe the covered part of the snapshot. Changed has what either has changed since shared.
 	covered         drivers.Range
 	wanted, changed block.Ranges
 }
@@ -41,9 +41,9 @@ func (p *snapshotPlan) wholePieces(ranges block.Ranges) (pieces block.Ranges) {
 	return pieces
 }
 
-// since returns the snapshot's changes in a range, and shortens that to the whole pieces that it covers.
-func (p *snapshotPlan) since(ctx context.Context, after changes.Generation, r *drivers.Range) (block.Ranges, error) {
-	found, end, err := p.from.Changes().Since(ctx, after, *r)
+// since returns a snapshot's changes in a range, and shortens that to the whole pieces that it covers.
+func (p *snapshotPlan) since(ctx context.Context, of *source, after changes.Generation, r *drivers.Range) (block.Ranges, error) {
+	found, end, err := of.Changes().Since(ctx, after, *r)
 	var total int64
 	for _, part := range found {
 		if total += part.Len(); total > maxPlannedBytes {
@@ -62,22 +62,25 @@ func (p *snapshotPlan) cover(ctx context.Context, start int64) error {
 		p.covered, p.wanted = rest, block.Ranges{rest}
 		return nil
 	}
-	wanted, err := p.since(ctx, p.shared, &rest)
+	wanted, err := p.since(ctx, p.from, p.shared, &rest)
+	if err == nil && p.shared > 0 {
+		var reverted block.Ranges // After a revert to an older snapshot, only the base has these changes.
+		reverted, err = p.since(ctx, p.base, p.shared, &rest)
+		wanted = block.Union(wanted, reverted)
+	}
 	written := wanted
 	if err == nil && p.shared > 0 && p.spec.Sample.Period > 0 {
-		written, err = p.since(ctx, 0, &rest)
+		written, err = p.since(ctx, p.from, 0, &rest)
 	}
 	if err != nil {
 		return err
 	}
 	changed := wanted.Within(rest)
 	if wanted = changed; p.shared > 0 {
-		// A pool may have copied the neighbors of a change too.
-		near := p.wholePieces(changed)
-		if !p.spec.IsSuspect {
-			near = p.findUnshared(p.base.files[0], near.Without(changed))
+		if p.spec.IsSuspect { // A pool may have copied the neighbors of a change too.
+			wanted = p.wholePieces(changed)
 		}
-		wanted = block.Union(changed, near)
+		wanted = block.Union(wanted, p.findUnshared(p.base.files[0], block.Ranges{rest}))
 	}
 	switch {
 	case p.spec.SkipsLive:
@@ -194,7 +197,7 @@ func (p *snapshotPlan) findUnrecorded(ctx context.Context, piece drivers.Range, 
 			found = block.AppendRange(found, drivers.Range{Start: at, End: at + blockSize})
 		}
 	}
-	return found.Without(p.base.Changes().Among(ctx, p.shared, found))
+	return found
 }
 
 // storedSums is like Sums, but always returns one for each block.

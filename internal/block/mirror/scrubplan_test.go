@@ -22,6 +22,10 @@ const blocksInUnit = changes.UnitSize / blockSize
 // HidesHoles affects only scrubs.
 func (s simStore) HidesHoles() bool { return s.hidesHoles }
 
+func (s simSnapshot) Unshared(_ block.Snapshot, ranges block.Ranges) (block.Ranges, error) {
+	return ranges.Intersect(s.owner.storedTwice), nil
+}
+
 func (w *world) takeSnapshotAfterWrite(unit int) cairn.SnapshotID {
 	w.mustWrite(unit*blocksInUnit, blocksInUnit)
 	defer w.pass(time.Second)
@@ -96,6 +100,39 @@ func TestScrubFindsDamageInUnchangedUnit(t *testing.T) {
 				}
 				for _, id := range ids {
 					w.expectServedAlone(victim, id, a.snapshots[id])
+				}
+			})
+		})
+	}
+}
+
+// A revert restores the record too, so only the pool or the previous snapshot knows of it.
+func TestScrubReadsRevertedBlocks(t *testing.T) {
+	for name, c := range map[string]struct {
+		storedTwice block.Ranges
+		isBaseNewer bool
+	}{
+		"the pool has copied them":             {storedTwice: block.Ranges{{End: changes.UnitSize}}},
+		"the base was taken before the revert": {isBaseNewer: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := setup{minCopies: 2, hasSums: true, hasDamage: true, storedTwice: c.storedTwice}
+			inWorldWith(t, s, 2*blocksInUnit, func(t *testing.T, w *world, a, _, _ *node) {
+				target := w.takeSnapshotAfterWrite(0)
+				base := target
+				if w.mustWrite(badBlock, 1); c.isBaseNewer {
+					base = w.takeSnapshotAfterWrite(0)
+				}
+				all := slices.Clone(w.wantedSnapshots)
+				w.revert(target)
+				w.wantedSnapshots = all
+				w.publish()
+				w.pass(time.Minute)
+				id := w.requestSnapshot()
+				w.pass(time.Second)
+				w.corruptSnapshot(a, id, badSector, flippedBit)
+				if got := w.mustScrubSnapshot(SnapshotScrub{ID: id, Base: base}); got.Repaired[""] != blockSize {
+					t.Errorf("the result is %+v", got)
 				}
 			})
 		})

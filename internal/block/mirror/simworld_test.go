@@ -16,6 +16,7 @@ import (
 	"github.com/cespare/xxhash/v2"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/internal/block"
 	"github.com/cairn-storage/cairn/internal/block/checksum"
 )
 
@@ -33,6 +34,7 @@ type setup struct {
 	lacksRecords     bool
 	hasDamage        bool // whether disks change silently
 	hidesHoles       bool
+	storedTwice      block.Ranges // what the pools report that no two versions share
 	expectsViolation bool
 	callsPerFault    int // on average
 	sumCacheSize     int64
