@@ -168,6 +168,15 @@ func (d *Device) Checkpoint(ctx context.Context, syncData func() error) (uint64,
 	return next.checkpoint, nil
 }
 
+// LastCheckpoint returns the number of the checkpoint that was loaded or begun last. The device must have
+// sums.
+func (d *Device) LastCheckpoint() uint64 {
+	t := d.table.Load()
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.checkpoint
+}
+
 // DirtyPages returns the number of pages of sums that a checkpoint would write.
 func (d *Device) DirtyPages() int {
 	t := d.table.Load()

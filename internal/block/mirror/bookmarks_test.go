@@ -157,6 +157,21 @@ func TestAlteredReplicaDistrustsItsRecord(t *testing.T) {
 	})
 }
 
+func TestRecordThatIsNewerThanItsReplicaIsDistrusted(t *testing.T) {
+	inAgedWorld(t, setup{}, func(w *world, _, b, c *node) {
+		older := b.image()
+		w.switchActive(c)
+		w.mustRecover()
+		w.mustWrite(7, 1)
+		w.pass(time.Minute)
+		w.shutDown(b)
+		w.pass(time.Second)
+		b.data, b.metadata, w.restored = older.data, older.metadata, b
+		w.wasDamaged[7] = true // Its sum is newer.
+		w.start(b)
+	})
+}
+
 func TestBookmarkExceptsWriteInProgress(t *testing.T) {
 	inAgedWorld(t, setup{}, func(w *world, a, _, _ *node) {
 		// Only the mirrors perform the write, because the primary fails to stamp it.

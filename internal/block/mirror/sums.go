@@ -45,12 +45,24 @@ func (r *Replica) loadSums(ctx context.Context) error {
 	case errors.Is(err, checksum.ErrUnusable):
 		r.cfg.Logger.Warn("mirror: the replica has lost its checksums; they are rebuilt from the other replicas")
 		h.Checkpoint = 0
+		return nil
 	case err != nil:
 		return err
 	case !h.IsSummed:
 		r.distrustRecentSums()
 	}
+	if h.predates(r.data.LastCheckpoint()) { // The data may be as old as the header.
+		r.data.Changes().AddAll()
+	}
 	return nil
+}
+
+// anyCheckpoint is the header's checkpoint after a pool has replaced the sums.
+const anyCheckpoint = 1
+
+// predates reports whether the header lacks more checkpoints than a crash explains.
+func (h *header) predates(checkpoint uint64) bool {
+	return h.Checkpoint != anyCheckpoint && (checkpoint > h.Checkpoint+1 || h.IsSummed && checkpoint > h.Checkpoint)
 }
 
 func (r *Replica) openSums(ctx context.Context, minCheckpoint uint64) error {
@@ -357,7 +369,7 @@ func Rewrite(file File, replace func() (hasSums bool, err error)) error {
 	case err != nil || !hasSums || !isValid:
 		return err
 	}
-	h.Format, h.Checkpoint, h.IsSummed = max(h.Format, checksumFormat), 1, true
+	h.Format, h.Checkpoint, h.IsSummed = max(h.Format, checksumFormat), anyCheckpoint, true
 	h.File = "" // The pool may have replaced the file, and the record of changes describes the new one.
 	if before.Format >= checksumFormat {
 		return writeHeader(file, h)
