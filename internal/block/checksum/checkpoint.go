@@ -153,6 +153,7 @@ func (d *Device) Checkpoint(ctx context.Context, syncData func() error) (uint64,
 	if isClosed {
 		return 0, fs.ErrClosed
 	}
+	next.size = d.Size()
 	var err error
 	if next.changesHead, err = t.storeChanges(ctx, func() error {
 		if err := syncData(); err != nil {

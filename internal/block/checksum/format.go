@@ -84,6 +84,8 @@ type record struct {
 	// label identifies the snapshot that follows the checkpoint, or is 0.
 	label  uint32
 	layout layout
+	// size is that of the volume. Only a record with a layout stores it.
+	size int64
 	// changesHead is empty until a checkpoint has stored the record of changes.
 	changesHead []byte
 	// isLayoutUnsynced is set while a copy on the disk may have another layout. It is not stored.
@@ -98,12 +100,12 @@ func labelOf(id cairn.SnapshotID) uint32 {
 }
 
 // An encoded record has a hash of the rest, the checkpoint, flags, the number of ranges, and these.
-// With flagChanges, the layout, the size of the head of the changes, and that head follow.
+// With flagChanges, the layout, the sizes of the changes' head and of the volume, and that head follow.
 const (
 	recordHeadSize  = 24
 	flagBuilding    = 1
 	flagChanges     = 2
-	changesHeadSize = 8
+	changesHeadSize = 16
 	labelShift      = 4 // The label shares a number with the flags.
 	maxRanges       = (recordSize - recordHeadSize - changesHeadSize - changes.MaxHeadSize) / block.RangeSize
 )
@@ -126,7 +128,8 @@ func (r record) encode() []byte {
 	if r.layout != withoutChanges {
 		flags |= flagChanges
 		b = binary.BigEndian.AppendUint32(b, uint32(r.layout))
-		b = append(binary.BigEndian.AppendUint32(b, uint32(len(r.changesHead))), r.changesHead...)
+		b = binary.BigEndian.AppendUint32(b, uint32(len(r.changesHead)))
+		b = append(binary.BigEndian.AppendUint64(b, uint64(r.size)), r.changesHead...)
 	}
 	binary.BigEndian.PutUint32(b[16:], flags)
 	binary.BigEndian.PutUint32(b[20:], uint32(len(r.uncertain)))
@@ -151,6 +154,7 @@ func decodeRecord(b []byte) record {
 	}
 	if end > rangesEnd {
 		r.layout, r.changesHead = layout(binary.BigEndian.Uint32(b[rangesEnd:])), slices.Clone(b[rangesEnd+changesHeadSize:end])
+		r.size = int64(binary.BigEndian.Uint64(b[rangesEnd+8:]))
 	}
 	return r
 }

@@ -51,6 +51,9 @@ func (r *Reader) load(ctx context.Context, file block.Reader, writer block.Devic
 	if err != nil {
 		return err
 	}
+	if writer == nil && r.Size() < found.size {
+		r.data = padded{r.data, found.size}
+	}
 	if writer == nil && file.Size() < found.layout.fileSize(r.Size()) {
 		return ErrUnusable
 	}

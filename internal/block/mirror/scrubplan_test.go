@@ -139,6 +139,26 @@ func TestScrubReadsRevertedBlocks(t *testing.T) {
 	}
 }
 
+func TestTruncatedSnapshotIsDamaged(t *testing.T) {
+	for name, index := range map[string]int{"primary": 0, "mirror": 1} {
+		t.Run(name, func(t *testing.T) {
+			inWorldWith(t, setup{minCopies: 2, hasSums: true, hasDamage: true}, 2*blocksInUnit, func(t *testing.T, w *world, _, _, c *node) {
+				id, victim := w.takeSnapshotAfterWrite(1), w.nodes[index]
+				w.takeSnapshotAfterWrite(1)
+				whole := victim.snapshots[id]
+				defer func() { victim.snapshots[id] = whole }()
+				victim.snapshots[id] = whole[:len(whole)-sectorsPerBlock]
+				w.replaceDisk(c)
+				if w.mustRecover(); !slices.Equal(c.snapshots[id], whole) {
+					t.Errorf("the rebuilt snapshot has %v, want %v", c.snapshots[id], whole)
+				}
+				w.scrubSnapshots(id)
+				w.expectServedAlone(victim, id, whole)
+			})
+		})
+	}
+}
+
 func TestScrubReportsUnrecordedChange(t *testing.T) {
 	inWorldWith(t, setup{minCopies: 2, hasSums: true, hasDamage: true}, 2*blocksInUnit, func(t *testing.T, w *world, _, _, _ *node) {
 		base, id := w.takeSnapshotAfterWrite(1), w.takeSnapshotAfterWrite(1)
