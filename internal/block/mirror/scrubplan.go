@@ -91,6 +91,9 @@ func (p *snapshotPlan) cover(ctx context.Context, start int64) error {
 	if p.spec.Sample.Period > 0 {
 		wanted = block.Union(wanted, p.spec.Sample.of(written, p.step))
 	}
+	if stored := p.from.files[0].Size(); stored < p.from.Size() { // A truncated end shares nothing.
+		wanted = block.Union(wanted, block.Ranges{checksum.WholeBlocks(drivers.Range{Start: stored, End: p.end()})})
+	}
 	uncertain, _ := p.from.Uncertain()
 	p.covered, p.changed, p.wanted = rest, changed, block.Union(wanted, uncertain, block.Ranges{checksum.WholeBlocks(p.spec.Damaged)}).Within(rest)
 	return nil

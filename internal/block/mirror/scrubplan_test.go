@@ -144,7 +144,6 @@ func TestTruncatedSnapshotIsDamaged(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			inWorldWith(t, setup{minCopies: 2, hasSums: true, hasDamage: true}, 2*blocksInUnit, func(t *testing.T, w *world, _, _, c *node) {
 				id, victim := w.takeSnapshotAfterWrite(1), w.nodes[index]
-				w.takeSnapshotAfterWrite(1)
 				whole := victim.snapshots[id]
 				defer func() { victim.snapshots[id] = whole }()
 				victim.snapshots[id] = whole[:len(whole)-sectorsPerBlock]
@@ -153,6 +152,7 @@ func TestTruncatedSnapshotIsDamaged(t *testing.T) {
 					t.Errorf("the rebuilt snapshot has %v, want %v", c.snapshots[id], whole)
 				}
 				w.scrubSnapshots(id)
+				w.takeSnapshotAfterWrite(1) // No other version has the block now.
 				w.expectServedAlone(victim, id, whole)
 			})
 		})
