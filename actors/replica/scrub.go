@@ -411,6 +411,7 @@ func (r *scrubRun) retainUncheckedDamage(view *fsm.View, known cairn.DamageList)
 
 func (r *scrubRun) addSnapshot(step mirror.ScrubStep, primary cairn.ReplicaID, now time.Time) {
 	p := &r.progress
+	r.addCopies(step)
 	if p.SnapshotOffset = max(p.SnapshotOffset, step.Next); len(step.Unrepaired) > 0 {
 		r.addDamage(newDamage(p.Snapshot, "", now, step.Unrepaired...))
 	}
@@ -437,7 +438,12 @@ func (r *scrubRun) addLive(step mirror.ScrubStep) {
 	for _, part := range step.Unrepaired {
 		p.Differences.Add(cairn.ByteRange{Offset: part.Start, Length: part.Len()})
 	}
-	if step.Copies > 0 {
-		p.Offset, p.Copies = max(p.Offset, step.Next), min(cmp.Or(p.Copies, int64(step.Copies)), int64(step.Copies))
+	p.Offset = max(p.Offset, step.Next)
+	r.addCopies(step)
+}
+
+func (r *scrubRun) addCopies(step mirror.ScrubStep) {
+	if copies := int64(step.Copies); copies > 0 {
+		r.progress.Copies = min(cmp.Or(r.progress.Copies, copies), copies)
 	}
 }

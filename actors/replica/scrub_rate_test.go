@@ -11,6 +11,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/block/mirror"
 	"github.com/cairn-storage/cairn/schedule"
 )
 
@@ -93,4 +94,15 @@ func TestScrubReadsBlocksThatWereCopiedAhead(t *testing.T) {
 		}
 		f.Skip("the pool has reflinks or little space, so it has not copied ahead")
 	})
+}
+
+func TestScrubDoesNotCountMirrorThatMissesSnapshots(t *testing.T) {
+	var run scrubRun
+	run.addLive(mirror.ScrubStep{Copies: 3})
+	for _, copies := range []int{2, 0, 3} { // A step that fails has none.
+		run.addSnapshot(mirror.ScrubStep{Copies: copies}, "primary", time.Time{})
+	}
+	if run.progress.Copies != 2 {
+		t.Errorf("the scrub has compared %d replicas, want 2", run.progress.Copies)
+	}
 }
