@@ -118,6 +118,18 @@ func TestRebuildReadsStoredDataOnce(t *testing.T) {
 	}
 }
 
+func TestRebuildRepeatsSnapshotThatPrimaryCannotOpen(t *testing.T) {
+	inAgedWorld(t, setup{hasDamage: true}, func(w *world, primary, rebuilt, _ *node) {
+		id := w.wantedSnapshots[0]
+		whole := primary.snapshots[id]
+		defer func() { primary.snapshots[id] = whole }()
+		primary.snapshots[id] = sectors{}
+		w.replaceDisk(rebuilt)
+		w.mustRecover()
+		w.expectServedAlone(rebuilt, id, whole)
+	})
+}
+
 func TestStandbyReadsOnlyChanges(t *testing.T) {
 	inAgedWorld(t, setup{syncInterval: time.Second}, func(w *world, _, b, _ *node) {
 		w.expectReads(2*2, func() {

@@ -121,7 +121,7 @@ func (c *catchUp) isDeleted(id cairn.SnapshotID, failure error) bool {
 
 // sendSnapshot makes the mirror equal to a snapshot that ended an era, and lets it take its own.
 func (c *catchUp) sendSnapshot(id cairn.SnapshotID, era Era) error {
-	snapshot, err := c.p.r.openSource(c.ctx, id)
+	snapshot, err := c.p.r.salvageSnapshot(c.ctx, id)
 	if err != nil {
 		return err
 	}

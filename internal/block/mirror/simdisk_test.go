@@ -325,6 +325,8 @@ func (s simStore) OpenSnapshot(_ context.Context, id cairn.SnapshotID) (block.Sn
 		s.excuseUndetectable(id)
 		if snapshot = frozen(s.snapshots[id]); snapshot == nil {
 			return cairn.ErrNotFound
+		} else if len(snapshot) == 0 {
+			return cairn.ErrCorrupt
 		}
 		return nil
 	})

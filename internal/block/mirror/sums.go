@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"slices"
 
@@ -267,6 +268,40 @@ func (r *Replica) openSource(ctx context.Context, id cairn.SnapshotID) (*source,
 	if err != nil {
 		return nil, err
 	}
+	return r.newSource(ctx, id, data)
+}
+
+// salvageSnapshot is like openSource, but treats data that is too damaged to open as truncated. The sums
+// then identify its blocks in other versions and replicas.
+func (r *Replica) salvageSnapshot(ctx context.Context, id cairn.SnapshotID) (*source, error) {
+	s, failure := r.openSource(ctx, id)
+	if !isDamagedFile(failure) {
+		return s, failure
+	}
+	s, err := r.newSource(ctx, id, noData{})
+	if err == nil && s.Size() > 0 && !s.IsMislabeled(id) {
+		r.logDamage("mirror: cannot open a snapshot; other copies supply its blocks", "snapshot", id, "error", failure)
+		return s, nil
+	} else if err == nil {
+		err = s.Close()
+	}
+	return nil, errors.Join(fmt.Errorf("%w; delete that snapshot, or have an administrator promote another replica", failure), err)
+}
+
+func isDamagedFile(err error) bool {
+	return errors.Is(err, cairn.ErrCorrupt) || errors.Is(err, fs.ErrNotExist)
+}
+
+// noData is a snapshot of size 0.
+type noData struct{}
+
+func (noData) Size() int64                                                     { return 0 }
+func (noData) Close() error                                                    { return nil }
+func (noData) Read(context.Context, []byte, int64) error                       { return io.EOF }
+func (noData) Extents(context.Context, drivers.Range) ([]drivers.Range, error) { return nil, nil }
+
+// newSource adds the sums to the data of a snapshot. It closes that after an error.
+func (r *Replica) newSource(ctx context.Context, id cairn.SnapshotID, data block.Snapshot) (*source, error) {
 	s := &source{Reader: checksum.NewReader(r.checksumConfig(), data), id: id, replica: r, files: []block.Snapshot{data}}
 	if !r.data.HasSums() {
 		return s, nil
@@ -278,7 +313,7 @@ func (r *Replica) openSource(ctx context.Context, id cairn.SnapshotID) (*source,
 	}
 	switch {
 	case err == nil, errors.Is(err, cairn.ErrNotFound): // The snapshot may be older than the sums.
-	case errors.Is(err, cairn.ErrCorrupt), errors.Is(err, fs.ErrNotExist):
+	case isDamagedFile(err):
 		s.hasLostSums = true
 		r.logDamage("mirror: a snapshot has lost its checksums; other replicas verify it", "snapshot", id, "error", err)
 	default:
