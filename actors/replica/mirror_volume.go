@@ -183,6 +183,12 @@ func (a *Actor) openMirrorReplica(id cairn.ReplicaID, v *mirrorVolume) (_ *mirro
 	if row := a.cfg.Viewer.View().Replica(id); row != nil {
 		cfg.Volume, cfg.Unsynced = row.Share, a.unsyncedIn(row.Pool)
 	}
+	cfg.SnapshotSize = func(id cairn.SnapshotID) int64 {
+		if snapshot := a.cfg.Viewer.View().Snapshot(id); snapshot != nil {
+			return snapshot.Size
+		}
+		return 0
+	}
 	cfg.CanRaiseScrubRate = a.cfg.CanRaiseScrubRate
 	if cfg.SumCache = a.sumCache; v.sums != nil {
 		cfg.Sums = v.sums

@@ -38,6 +38,8 @@ type Config struct {
 	// snapshot starts to depend on spare blocks. Both may be nil.
 	IsDeleted func(cairn.SnapshotID) bool
 	Spared    func()
+	// SnapshotSize returns the size that the cluster knows for a snapshot, or 0. It may be nil.
+	SnapshotSize func(cairn.SnapshotID) int64
 	// IsEncrypted keeps the volume's data out of Metadata, which is not encrypted.
 	IsEncrypted bool
 	Volume      cairn.ShareID

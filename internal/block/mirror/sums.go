@@ -279,7 +279,7 @@ func (r *Replica) salvageSnapshot(ctx context.Context, id cairn.SnapshotID) (*so
 		return s, failure
 	}
 	s, err := r.newSource(ctx, id, noData{})
-	if err == nil && s.Size() > 0 && !s.IsMislabeled(id) {
+	if err == nil && s.Size() > 0 && s.HasSums() && !s.IsMislabeled(id) {
 		r.logDamage("mirror: cannot open a snapshot; other copies supply its blocks", "snapshot", id, "error", failure)
 		return s, nil
 	} else if err == nil {
@@ -318,6 +318,9 @@ func (r *Replica) newSource(ctx context.Context, id cairn.SnapshotID, data block
 		r.logDamage("mirror: a snapshot has lost its checksums; other replicas verify it", "snapshot", id, "error", err)
 	default:
 		return nil, errors.Join(fmt.Errorf("checksums: %w", err), s.Close())
+	}
+	if r.cfg.SnapshotSize != nil {
+		s.ExpectSize(r.cfg.SnapshotSize(id))
 	}
 	return s, nil
 }
