@@ -322,7 +322,10 @@ func (m *syncStrategy) checkRevert(ctx context.Context, id cairn.SnapshotID) err
 	if err := mirrorstore.CheckMetadata(ctx, m.pool(), m.id); err != nil {
 		return fmt.Errorf("promote another replica, and revert again: %w", err)
 	}
-	return m.explainRevertError(m.primary.CheckRevert(ctx, id))
+	if err := m.primary.CheckRevert(ctx, id); err != nil {
+		return m.explainRevertError(err)
+	}
+	return m.primary.CheckRevertFits(ctx, id, m.spaceOfMirrors())
 }
 
 func (m *syncStrategy) createMirror(ctx context.Context) error {

@@ -108,6 +108,16 @@ func (a *Actor) describeSpace(view *fsm.View, primary cairn.ReplicaID) space.Vol
 	return v
 }
 
+// spaceOfMirrors returns the bytes that fit into as many mirrors as the volume needs.
+func (m *syncStrategy) spaceOfMirrors() int64 {
+	pools, own := m.describeSpace(m.view, m.id).Pools, m.findGauges(m.view, m.id)
+	if pools.MinCopies--; pools.MinCopies <= 0 {
+		return space.Unlimited().ForDeleting
+	}
+	pools.Gauges = slices.DeleteFunc(pools.Gauges, func(g *space.Gauge) bool { return slices.Contains(own, g) })
+	return max(0, pools.Free().ForDeleting)
+}
+
 // mayUseBallast reports whether a volume depends on a replica whose pool is full. Any other replica
 // is ejected instead, because hosts continue to write and would use up the ballast.
 func (a *Actor) mayUseBallast(id cairn.ReplicaID) bool {

@@ -156,6 +156,54 @@ func TestMirrorsRevertTheirOwnCopies(t *testing.T) {
 	})
 }
 
+func TestRevertNeedsSpaceOnMirrors(t *testing.T) {
+	for name, c := range map[string]struct {
+		change func(*world)
+		blocks int64
+	}{
+		"overwritten": {func(w *world) { w.mustWrite(0, 5) }, 0},
+		"held by a newer snapshot": {func(w *world) {
+			w.mustWrite(0, 5)
+			w.requestSnapshot()
+			w.pass(time.Second)
+			w.mustWrite(0, 2)
+		}, 3},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inAgedWorld(t, setup{}, func(w *world, primary, _, _ *node) {
+				id, p := w.writeAndSnapshot(), primary.running.primary
+				c.change(w)
+				w.mu.Unlock()
+				defer w.mu.Lock()
+				for free := range int64(6) {
+					if err := p.CheckRevertFits(w.ctx, id, free*blockSize); (err == nil) != (free >= c.blocks) {
+						t.Errorf("with %d free blocks, CheckRevertFits() = %v", free, err)
+					}
+				}
+			})
+		})
+	}
+}
+
+func TestTruncatedSnapshotWithoutRecordIsRepeatedInFull(t *testing.T) {
+	for name, hasSums := range map[string]bool{"sums of release 0.4.0": true, "lost sums": false} {
+		t.Run(name, func(t *testing.T) {
+			inWorldWith(t, setup{minCopies: 2, hasSums: true, hasDamage: true, lacksRecords: hasSums}, blocksInUnit, func(_ *testing.T, w *world, a, _, c *node) {
+				id := w.takeSnapshotAfterWrite(0)
+				whole, sums := a.snapshots[id], a.sumSnapshots[id]
+				defer func() { a.snapshots[id], a.sumSnapshots[id] = whole, sums }()
+				if a.snapshots[id] = whole[:sectorsPerBlock]; !hasSums {
+					delete(a.sumSnapshots, id)
+				}
+				a.running.replica.cfg.SnapshotSize = func(cairn.SnapshotID) int64 { return w.initialSize }
+				w.replaceDisk(c)
+				w.mustRecover()
+				w.expectServedAlone(c, id, whole)
+			})
+		})
+	}
+}
+
 func TestAlteredReplicaDistrustsItsRecord(t *testing.T) {
 	inAgedWorld(t, setup{}, func(w *world, _, b, _ *node) {
 		older := b.data.image()
