@@ -108,14 +108,27 @@ func (a *Actor) describeSpace(view *fsm.View, primary cairn.ReplicaID) space.Vol
 	return v
 }
 
-// spaceOfMirrors returns the bytes that fit into as many mirrors as the volume needs.
-func (m *syncStrategy) spaceOfMirrors() int64 {
+// spaceOfMirrors returns the bytes that fit into as many mirrors as the volume needs. It measures anew,
+// because a gauge may be outdated. As for writes, a pool that does not respond sets no limit.
+func (m *syncStrategy) spaceOfMirrors(ctx context.Context) int64 {
 	pools, own := m.describeSpace(m.view, m.id).Pools, m.findGauges(m.view, m.id)
-	if pools.MinCopies--; pools.MinCopies <= 0 {
+	var free []int64
+	for _, gauge := range pools.Gauges {
+		if slices.Contains(own, gauge) {
+			continue
+		}
+		if measured, err := gauge.Measure(ctx); err != nil {
+			m.cfg.Logger.Warn("pool: cannot check that a revert fits a mirror", "replica", m.id, "error", err)
+		} else {
+			free = append(free, max(0, measured.ForDeleting))
+		}
+	}
+	needed := min(len(free), pools.MinCopies-1)
+	if needed <= 0 {
 		return space.Unlimited().ForDeleting
 	}
-	pools.Gauges = slices.DeleteFunc(pools.Gauges, func(g *space.Gauge) bool { return slices.Contains(own, g) })
-	return max(0, pools.Free().ForDeleting)
+	slices.Sort(free)
+	return free[len(free)-needed]
 }
 
 // mayUseBallast reports whether a volume depends on a replica whose pool is full. Any other replica

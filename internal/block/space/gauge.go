@@ -37,13 +37,20 @@ type Gauge struct {
 	err      error // why the pool counts as unlimited
 }
 
-// NewGauge returns a gauge that calls measure in the background, one call at a time.
+// NewGauge returns a gauge that updates its estimate in the background, one call of measure at a time.
 func NewGauge(measure func(context.Context) (Free, error), logger *slog.Logger) *Gauge {
 	return &Gauge{measure: measure, logger: logger, free: Unlimited()}
 }
 
 // Refresh starts a measurement, unless the last one is recent.
 func (g *Gauge) Refresh() { g.estimate(maxAge) }
+
+// Measure returns a new measurement, without changing the estimate.
+func (g *Gauge) Measure(ctx context.Context) (Free, error) {
+	ctx, cancel := context.WithTimeout(ctx, measureTimeout)
+	defer cancel()
+	return g.measure(ctx)
+}
 
 // Err returns the last failure while the pool counts as unlimited for lack of a measurement.
 func (g *Gauge) Err() error {
@@ -74,9 +81,7 @@ func (g *Gauge) update(awaited chan struct{}, included int64) {
 	endWait := sync.OnceFunc(func() { close(awaited) })
 	defer endWait()
 	defer time.AfterFunc(maxWait, endWait).Stop()
-	ctx, cancel := context.WithTimeout(context.Background(), measureTimeout)
-	defer cancel()
-	free, err := g.measure(ctx)
+	free, err := g.Measure(context.Background())
 
 	g.mu.Lock()
 	defer g.mu.Unlock()
