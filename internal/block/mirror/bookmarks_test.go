@@ -127,6 +127,9 @@ func TestRebuildRepeatsSnapshotThatPrimaryCannotOpen(t *testing.T) {
 		w.replaceDisk(rebuilt)
 		w.mustRecover()
 		w.expectServedAlone(rebuilt, id, whole)
+		if got := w.mustScrubSnapshot(SnapshotScrub{ID: id}); len(got.Unrepaired) > 0 || len(got.Damaged) != 1 || len(got.Damaged[""]) == 0 {
+			t.Errorf("the scrub returns %+v, want damage only on the primary", got)
+		}
 	})
 }
 

@@ -122,7 +122,9 @@ func (c *catchUp) isDeleted(id cairn.SnapshotID, failure error) bool {
 // sendSnapshot makes the mirror equal to a snapshot that ended an era, and lets it take its own.
 func (c *catchUp) sendSnapshot(id cairn.SnapshotID, era Era) error {
 	snapshot, err := c.p.r.salvageSnapshot(c.ctx, id)
-	if err != nil {
+	if isDamagedFile(err) {
+		return fmt.Errorf("%w; delete that snapshot, or have an administrator promote another replica", err)
+	} else if err != nil {
 		return err
 	}
 	defer snapshot.Close()

@@ -211,7 +211,7 @@ func (s *snapshotStep) repairPiece(piece drivers.Range, suspects []*link) error 
 // readGood fills data, and returns the blocks that have no copy that is known to be good.
 func (s *snapshotStep) readGood(r drivers.Range, data []byte) (lost block.Ranges, err error) {
 	if s.from == nil {
-		if s.from, err = s.p.r.openSource(s.p.ctx, s.spec.ID); err != nil {
+		if s.from, err = s.p.r.salvageSnapshot(s.p.ctx, s.spec.ID); err != nil {
 			return nil, s.unreadable(err)
 		}
 		s.from.isScrubbed = true
@@ -259,6 +259,10 @@ func (s *source) inspectPaced(ctx context.Context, request *scrubRequest, size, 
 }
 
 func (reply *snapshotReply) repair(ctx context.Context, request *scrubRequest, from *source, good []byte, offset int64) error {
+	if from.isSalvaged {
+		reply.Damaged = block.Ranges{{Start: offset, End: offset + int64(len(good))}}
+		return nil
+	}
 	blocks, err := from.inspectPaced(ctx, request, int64(len(good)), offset)
 	for i, isRepaired := range from.replica.storeSpares(ctx, blocks, good, offset) {
 		if at := offset + int64(i)*blockSize; isRepaired {

@@ -117,7 +117,7 @@ func (r *Replica) isBeingDeleted(id cairn.SnapshotID) bool {
 
 func (r *Replica) openPlan(ctx context.Context, spec SnapshotScrub) (err error) {
 	s, plan := r.scrubbing, &snapshotPlan{spec: spec, step: r.cfg.scrubStep}
-	if plan.from, err = r.openSource(ctx, spec.ID); err != nil {
+	if plan.from, err = r.salvageSnapshot(ctx, spec.ID); err != nil {
 		return err
 	}
 	if spec.Base != "" && !r.isBeingDeleted(spec.Base) {

@@ -55,7 +55,7 @@ func (s *source) Inspect(ctx context.Context, data []byte, offset int64) ([]chec
 			blocks[i].State, blocks[i].Expected = min(blocks[i].State, checksum.Damaged), checksum.None
 		}
 	}
-	if s.id == "" || !slices.ContainsFunc(blocks, needsSpare) {
+	if s.id == "" || s.isSalvaged || !slices.ContainsFunc(blocks, needsSpare) {
 		return blocks, err
 	}
 	keys, _ := s.replica.readSpareIndex()

@@ -255,6 +255,8 @@ type source struct {
 	replica     *Replica
 	isScrubbed  bool
 	hasLostSums bool
+	// isSalvaged is set if the data cannot be opened. Spares must not hide that from scrubs.
+	isSalvaged bool
 }
 
 func (r *Replica) live() *source { return &source{Reader: &r.data.Reader} }
@@ -280,12 +282,13 @@ func (r *Replica) salvageSnapshot(ctx context.Context, id cairn.SnapshotID) (*so
 	}
 	s, err := r.newSource(ctx, id, noData{})
 	if err == nil && s.Size() > 0 && s.HasSums() && !s.IsMislabeled(id) {
+		s.isSalvaged = true
 		r.logDamage("mirror: cannot open a snapshot; other copies supply its blocks", "snapshot", id, "error", failure)
 		return s, nil
 	} else if err == nil {
 		err = s.Close()
 	}
-	return nil, errors.Join(fmt.Errorf("%w; delete that snapshot, or have an administrator promote another replica", failure), err)
+	return nil, errors.Join(failure, err)
 }
 
 func isDamagedFile(err error) bool {
