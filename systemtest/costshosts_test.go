@@ -5,8 +5,11 @@ import (
 	"context"
 	"crypto/x509"
 	"fmt"
+	"io"
 	"net"
 	"net/url"
+	"syscall"
+	"time"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/chaos/local"
@@ -69,24 +72,44 @@ func (h *agedVolumeHost) dialPrimary(ctx context.Context) (*nbd.Client, error) {
 	return nbd.Dial(ctx, h.address.String(), h.roots, syncTimeout)
 }
 
-func (h *agedVolumeHost) write(ctx context.Context, data []byte, offset int64) (err error) {
+func (h *agedVolumeHost) send(ctx context.Context, request func() error) (err error) {
 	if h.client == nil {
 		if h.client, err = h.dialPrimary(ctx); err != nil {
 			return err
 		}
 	}
-	if err = h.client.Write(data, offset); err == nil && offset != costs.ProbeOffset {
-		err = h.client.Flush()
-	}
-	if err != nil {
+	if err = request(); err != nil {
 		h.client.Conn().Close()
 		h.client = nil
 	}
 	return err
 }
 
+func (h *agedVolumeHost) write(ctx context.Context, data []byte, offset int64) error {
+	return h.send(ctx, func() error { return h.client.Write(data, offset) })
+}
+
+// probe avoids Client.Write, whose FUA flag would add a sync on each replica.
 func (h *agedVolumeHost) probe(ctx context.Context) error {
-	return h.write(ctx, bytes.Repeat([]byte{1}, costs.ProbeSize), costs.ProbeOffset)
+	request := nbd.Request{Command: nbd.Write, Offset: costs.ProbeOffset, Length: costs.ProbeSize}
+	message := append(request.Append(nil), bytes.Repeat([]byte{1}, costs.ProbeSize)...)
+	return h.send(ctx, func() error {
+		conn, header := h.client.Conn(), make([]byte, nbd.ReplySize)
+		if err := conn.SetDeadline(time.Now().Add(syncTimeout)); err != nil {
+			return err
+		}
+		if _, err := conn.Write(message); err != nil {
+			return err
+		}
+		if _, err := io.ReadFull(conn, header); err != nil {
+			return err
+		}
+		reply, err := nbd.ParseReply(header)
+		if err == nil && reply.Error != 0 {
+			err = syscall.Errno(reply.Error)
+		}
+		return err
+	})
 }
 
 // agedShareHost has a file for each offset.
