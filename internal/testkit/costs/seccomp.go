@@ -32,7 +32,16 @@ func newFilter() *unix.SockFprog {
 		unix.SYS_PREAD64, unix.SYS_PWRITE64, unix.SYS_COPY_FILE_RANGE,
 		unix.SYS_FSYNC, unix.SYS_FDATASYNC, unix.SYS_SYNCFS, unix.SYS_EXECVE,
 	}
-	program := []unix.SockFilter{{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS}}
+	// Reported calls fail once the meter has exited. A device relay would then outlive its server,
+	// which it watches with reads of one byte. So those pass unreported.
+	const load, lengthOffset = unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, 32
+	program := []unix.SockFilter{
+		{Code: load},
+		{Code: unix.BPF_JMP | unix.BPF_JEQ, K: unix.SYS_PREAD64, Jf: 2},
+		{Code: load, K: lengthOffset},
+		{Code: unix.BPF_JMP | unix.BPF_JEQ, K: 1, Jt: uint8(len(calls) + 1)},
+		{Code: load},
+	}
 	for i, call := range calls {
 		program = append(program, unix.SockFilter{Code: unix.BPF_JMP | unix.BPF_JEQ, K: call, Jt: uint8(len(calls) - i)})
 	}
