@@ -21,6 +21,9 @@ import (
 // meteredCommand is the first argument with which the test binary executes a server under a meter.
 const meteredCommand = "metered"
 
+// stepTimeout is generous, because the test checks counts and not times.
+const stepTimeout = 6 * time.Minute
+
 const (
 	unitSize     = 64 << 10
 	historyUnits = 31 // versions that the snapshots hold together, however many they are
@@ -64,7 +67,8 @@ func withAgedFixture(t *testing.T, suite costSuite, tenfold costs.Dimensions, bo
 	if suite.fixture == costs.Share {
 		f.kind, config.ExtraConfig = "share", config.ExtraConfig+"[smb]\nignore_size = true\n"
 	}
-	withNetworkOf(t, config, 15*time.Minute, bridgeOfThree, func(t *testing.T, n *networkCluster) {
+	// Each step has its own timeout. A busy machine makes their sum five times as long.
+	withNetworkOf(t, config, time.Hour, bridgeOfThree, func(t *testing.T, n *networkCluster) {
 		f.syncVolume = &syncVolume{cluster: n.cluster, name: "aged", replicas: 3}
 		if suite.fixture == costs.SmallVolume {
 			f.mustSucceed(f.AddRepository(t.Context()))
@@ -80,7 +84,11 @@ func (f *agedFixture) startServers(fileSystem string) {
 	socket, script := filepath.Join(dir, "meter"), filepath.Join(dir, "server")
 	self, err := os.Executable()
 	f.mustSucceed(err)
-	f.meter, err = costs.Listen(socket)
+	yieldTime := 150 * time.Millisecond
+	if f.kind == "share" { // After a failover, its host may have to wait for TCP to repeat a SYN.
+		yieldTime += time.Second
+	}
+	f.meter, err = costs.Listen(socket, yieldTime)
 	f.mustSucceed(err)
 	f.t.Cleanup(func() { f.meter.Close() })
 	// Fifteen servers run concurrently, so each gets one processor and collects garbage seldom.
@@ -169,14 +177,15 @@ func (f *agedFixture) writeUnit(host agedHost, offset int64) {
 }
 
 func (f *agedFixture) retry(request func(context.Context) error) error {
-	ctx, cancel := context.WithTimeout(f.t.Context(), 3*syncTimeout)
+	ctx, cancel := context.WithTimeout(f.t.Context(), stepTimeout)
 	defer cancel()
 	return local.Await(ctx, "a request of the host", func(ctx context.Context) (bool, error) { return true, request(ctx) })
 }
 
 func (f *agedFixture) run(format string, args ...any) {
 	f.t.Helper()
-	if o := f.runCLI(strings.Fields(fmt.Sprintf(format, args...))...); o.code != 0 {
+	command := append(strings.Fields(fmt.Sprintf(format, args...)), "--timeout", stepTimeout.String())
+	if o := f.runCLI(command...); o.code != 0 {
 		f.t.Fatalf("%s: exit %d: %s", o.command, o.code, o.stderr)
 	}
 }
@@ -193,7 +202,7 @@ func (f *agedFixture) awaitIdle() {
 	f.t.Helper()
 	api, err := f.API()
 	f.mustSucceed(err)
-	f.waitUntil(3*syncTimeout, "idle servers", func(ctx context.Context) (bool, error) {
+	f.waitUntil(stepTimeout, "idle servers", func(ctx context.Context) (bool, error) {
 		const quietTime = 700 * time.Millisecond
 		if !f.meter.IsIdle(quietTime) {
 			return false, errors.New("the pools are in use")
@@ -209,9 +218,30 @@ func (f *agedFixture) awaitIdle() {
 					return false, fmt.Errorf("replica of %s: %v", s.GetName(), r)
 				}
 			}
+			if f.kind == "share" && s.GetId() == f.id {
+				err = f.checkPreviousVersions(ctx, s)
+			}
 		}
 		return f.meter.IsIdle(quietTime), err
 	})
+}
+
+// checkPreviousVersions returns an error until the primary's node has mounted each snapshot. It
+// does that in the background, with pauses that would pass for idleness on a busy machine.
+func (f *agedFixture) checkPreviousVersions(ctx context.Context, share *cairnv1.Share) error {
+	api, err := f.API()
+	f.mustSucceed(err)
+	list, err := api.Snapshots().ListSnapshots(ctx, &cairnv1.ListSnapshotsRequest{Share: f.id})
+	if err != nil {
+		return err
+	}
+	primary := f.Server(share.GetReplicas()[primaryIndex].GetNode())
+	mounts, err := os.ReadFile(fmt.Sprintf("/proc/%d/mounts", primary.Pid()))
+	f.mustSucceed(err)
+	if got, want := strings.Count(string(mounts), "/@GMT-"), len(list.GetSnapshots()); got != want {
+		return fmt.Errorf("%s has mounted %d of %d previous versions", primary.Name, got, want)
+	}
+	return nil
 }
 
 func (f *agedFixture) promote(node string) {

@@ -1,6 +1,7 @@
 package systemtest
 
 import (
+	"context"
 	"errors"
 	"os"
 	"path/filepath"
@@ -28,10 +29,12 @@ func (f *agedFixture) measureVolume() {
 	if got := f.measured["add-replica"].Total; got[costs.DataWritten] < f.coldUnits*unitSize || got[costs.Syncs] == 0 {
 		f.t.Fatalf("the meter misses work: it has counted %s for a rebuild", got)
 	}
-	for _, name := range []string{"scrub", "move", "add-replica"} {
-		// The earlier crash makes the regions of the history count as changed once more.
-		f.expectGoal(name, f.coldUnits+historyUnits, historyUnits)
-	}
+	// The earlier crash makes the regions of the history count as changed once more.
+	stored := f.coldUnits + historyUnits
+	f.expectGoal("move", stored, historyUnits)
+	f.expectGoal("add-replica", stored, historyUnits)
+	// A scrub also reads a random sample. Of so few pieces, it can be far above its mean of 1/16.
+	f.expectGoal("scrub", stored, historyUnits+stored/8)
 	f.measureSnapshots()
 	if f.fixture != costs.Ext4 { // There, the primary compares the changes several times.
 		f.expectGoal("revert", changedUnits, hotPlaces)
@@ -89,7 +92,12 @@ func (f *agedFixture) measureRecoveries() {
 	f.measure("a mirror's node stops", func() { f.mustFinish(f.Server("n3").Stop) })
 	measureReturn("a stopped mirror returns", "n3")
 	f.change()
-	f.measure("the primary's node crashes", f.failOver)
+	f.measure("the primary's node crashes", func() {
+		// If an era has just ended, the crash would leave nothing in doubt. A write stamps the
+		// regions of that era again.
+		f.writeUnit(f.host, f.place(0, hotPlaces))
+		f.failOver()
+	})
 	measureReturn("a crashed node returns", "n1")
 	f.promote("n1")
 	f.change()
@@ -108,7 +116,10 @@ func (f *agedFixture) measureRecoveries() {
 
 // measureLostFiles erases each file that describes a mirror's data.
 func (f *agedFixture) measureLostFiles() {
-	for _, lost := range []struct{ name, prefix string }{{"stamps", "mirror-"}, {"checksums", "mirror-sums-"}} {
+	// Until its era ends, the next recovery would repeat the comparison of a new mirror, or of one
+	// that has lost its stamps. So the stamps come last.
+	f.awaitEndOfEra()
+	for _, lost := range []struct{ name, prefix string }{{"checksums", "mirror-sums-"}, {"stamps", "mirror-"}} {
 		for _, r := range f.awaitInSync().GetReplicas() {
 			if s := f.Server(r.GetNode()); s.Name == "n3" {
 				f.mustFinish(s.Stop)
@@ -160,6 +171,9 @@ func (f *agedFixture) measureShare() {
 	f.measureCommand("password", "access reset-password aged other")
 	f.measureCommand("promote", "share promote aged --to n2")
 	f.promote("n1")
+	// Each mount clears 2 MiB of the log. Without a bookmark after that, which a snapshot sets, a
+	// returning mirror would compare them unless an era happens to end first.
+	f.run("snapshot create %s mounted", f.id)
 	f.measureRecoveries()
 	f.host = nil
 	f.awaitEndOfEra()
@@ -170,5 +184,12 @@ func (f *agedFixture) measureShare() {
 	f.measure("convert", func() {
 		f.run("share set plain --type mirrored-share")
 		f.run("task wait plain")
+		// The cluster adds the mirrors after the task.
+		f.waitUntil(stepTimeout, "the mirrors", func(ctx context.Context) (bool, error) {
+			api, err := f.API()
+			f.mustSucceed(err)
+			share, err := getShareAt(ctx, api, "plain")
+			return len(share.GetReplicas()) == f.replicas, err
+		})
 	})
 }

@@ -16,12 +16,10 @@ import (
 // A host's request may write ProbeSize bytes at ProbeOffset of a volume. The meter ignores that block.
 const ProbeOffset, ProbeSize = 257 * ProbeSize, 4096
 
-// yieldTime is how long the meter suspends other work for a host's request.
-const yieldTime = 150 * time.Millisecond
-
 // A Meter counts what servers do in their pools, which are directories named "pool".
 type Meter struct {
-	socket *net.UnixConn
+	socket    *net.UnixConn
+	yieldTime time.Duration
 
 	mu       sync.Mutex
 	cost     Cost
@@ -39,13 +37,14 @@ type request struct {
 	yieldAt float64         // weight of the recent work at which it is next suspended
 }
 
-// Listen creates a meter, and its socket for Exec.
-func Listen(socket string) (*Meter, error) {
+// Listen creates a meter, and its socket for Exec. The meter suspends other work for up to
+// yieldTime, so that a host's request can finish.
+func Listen(socket string, yieldTime time.Duration) (*Meter, error) {
 	conn, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: socket})
 	if err != nil {
 		return nil, fmt.Errorf("meter: %w", err)
 	}
-	m := &Meter{socket: conn, read: map[string]int64{}}
+	m := &Meter{socket: conn, yieldTime: yieldTime, read: map[string]int64{}}
 	go func() {
 		for {
 			listener, err := m.accept()
@@ -84,11 +83,27 @@ func (m *Meter) serve(listener int) error {
 	}
 }
 
+// isRunBySamba reports whether a process descends from smbd. That runs scripts for each connection,
+// so their number depends on how often a waiting host retries.
+func isRunBySamba(process uint32) bool {
+	for process > 1 {
+		stat, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", process))
+		name, rest, _ := strings.Cut(string(stat), ") ")
+		if strings.Contains(name, "(smbd") {
+			return true
+		}
+		if _, err := fmt.Sscan(rest, new(string), &process); err != nil { // It has exited.
+			break
+		}
+	}
+	return false
+}
+
 // classify returns the work of a call, and the directory that contains its pool.
 func classify(n *notification) (work Counts, node string) {
 	if n.call == unix.SYS_EXECVE {
 		// These two renew leases and check addresses, so their number depends on time.
-		if name := programOf(n); name != "nft" && name != "ip" {
+		if name := programOf(n); name != "nft" && name != "ip" && !isRunBySamba(n.thread) {
 			work[ToolRuns] = 1
 		}
 		return work, ""
@@ -148,7 +163,7 @@ func (m *Meter) record(work Counts, node string) <-chan struct{} {
 	}
 	if weight := m.recent.weight(); weight > r.yieldAt {
 		ctx, cancel := context.WithCancel(r.ctx)
-		time.AfterFunc(yieldTime, cancel)
+		time.AfterFunc(m.yieldTime, cancel)
 		r.yield, r.yieldAt = ctx.Done(), 2*weight
 	}
 	select {
