@@ -106,6 +106,8 @@ func (f *agedFixture) measureRecoveries() {
 		// Until the replicas report, the state is that from before the failure.
 		if f.kind == "volume" { // The recovery may end an early attachment.
 			f.runUntilAccepted("volume", "attach", "aged", "--host", "host")
+		} else {
+			f.runUntilAccepted("share", "show", "aged")
 		}
 		f.connect()
 		f.mustSucceed(f.retry(f.host.probe))
