@@ -15,7 +15,7 @@ import (
 // versionExporter reports the calls for snapshots. Like Samba, it gives those no location.
 type versionExporter struct {
 	primaryExporter
-	onVersion func()
+	onVersion func(cairn.ReplicaID)
 }
 
 func (e versionExporter) Export(ctx context.Context, spec drivers.ExportSpec) ([]cairn.ExportLocation, error) {
@@ -23,19 +23,19 @@ func (e versionExporter) Export(ctx context.Context, spec drivers.ExportSpec) ([
 	if spec.ID.Snapshot == "" {
 		return locations, err
 	}
-	e.onVersion()
+	e.onVersion(spec.ID.Replica)
 	return nil, err
 }
 
 func (e versionExporter) Unexport(ctx context.Context, id drivers.ExportID) error {
 	if id.Snapshot != "" {
-		e.onVersion()
+		e.onVersion(id.Replica)
 	}
 	return e.primaryExporter.Unexport(ctx, id)
 }
 
 // createSMBShare creates the share "docs" on a volume, with the replicas d1 and d2.
-func (f volumeFleet) createSMBShare(onVersion func()) {
+func (f volumeFleet) createSMBShare(onVersion func(cairn.ReplicaID)) {
 	f.mustApply(f, &fsm.CreateType{Type: cairn.ShareType{
 		Name: "files", Format: cairn.FormatFiles, Replication: cairn.ReplicationSync, Snapshots: true, MountSnapshots: true, Specs: map[string]string{cairn.SpecMinCopies: "1"},
 	}})
@@ -73,9 +73,9 @@ func TestChangeOfRolesWaitsForNoPreviousVersion(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				f, mustReturn := newVolumeFleet(t), test.returns
-				f.createSMBShare(func() {
+				f.createSMBShare(func(own cairn.ReplicaID) {
 					v := f.View()
-					if v.RunningPromotion("docs") != nil || f.countVersions(node2) > 0 && !v.Replica("d2").Settled() {
+					if v.RunningPromotion("docs") != nil || !v.Replica(own).Settled() {
 						t.Error("a previous version was mounted or unmounted before the roles had changed")
 					}
 					if mustReturn && f.countVersions(node2) == 1 {
