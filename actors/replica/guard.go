@@ -2,6 +2,9 @@ package replica
 
 import (
 	"fmt"
+	"sync"
+	"sync/atomic"
+	"weak"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/fsm"
@@ -16,6 +19,21 @@ type Guard struct {
 	Viewer interface{ View() *fsm.View }
 	// LeaseValid reports whether this node holds a lease now.
 	LeaseValid func() bool
+
+	cache atomic.Pointer[guardCache]
+}
+
+// guardCache has the replicas that one view lets this node serve, because decoding their rows for
+// each request is slow. It does not keep the view in memory.
+type guardCache struct {
+	view    weak.Pointer[fsm.View]
+	permits sync.Map // from cairn.ReplicaID to permit
+}
+
+// permit has the conditions under which this node may serve a replica.
+type permit struct {
+	epoch      uint64
+	needsLease bool
 }
 
 // Check returns nil if this node may serve the replica in the given epoch.
@@ -29,25 +47,45 @@ type Guard struct {
 // failover needs no lease: there can be no second writer, so stopping would cost availability and
 // protect nothing.
 func (g *Guard) Check(id cairn.ReplicaID, epoch uint64) error {
-	v := g.Viewer.View()
 	// A clone made for a failover drill may be exported whenever its standby may, so check the
 	// standby instead.
 	if standby, ok := parseDrillCloneID(id); ok {
 		id = standby
 	}
+	v, cache := g.Viewer.View(), g.cache.Load()
+	if cache == nil || cache.view.Value() != v {
+		cache = &guardCache{view: weak.Make(v)}
+		g.cache.Store(cache)
+	}
+	cached, _ := cache.permits.Load(id)
+	p, isCached := cached.(permit)
+	if !isCached || p.epoch != epoch {
+		var err error
+		if p, err = g.findPermit(v, id, epoch); err != nil {
+			return err
+		}
+		cache.permits.Store(id, p)
+	}
+	if p.needsLease && !g.LeaseValid() {
+		return fmt.Errorf("replica %s: %w", id, errNoLease)
+	}
+	return nil
+}
+
+func (g *Guard) findPermit(v *fsm.View, id cairn.ReplicaID, epoch uint64) (permit, error) {
 	row := v.Replica(id)
 	switch {
 	case row == nil:
-		return fmt.Errorf("replica %s: has no row: %w", id, cairn.ErrStale)
+		return permit{}, fmt.Errorf("replica %s: has no row: %w", id, cairn.ErrStale)
 	case row.Node != g.Node:
-		return fmt.Errorf("replica %s: belongs to another node: %w", id, cairn.ErrStale)
+		return permit{}, fmt.Errorf("replica %s: belongs to another node: %w", id, cairn.ErrStale)
 	case row.Epoch != epoch:
-		return fmt.Errorf("replica %s: the current epoch is %d, not %d: %w", id, row.Epoch, epoch, cairn.ErrStale)
+		return permit{}, fmt.Errorf("replica %s: the current epoch is %d, not %d: %w", id, row.Epoch, epoch, cairn.ErrStale)
 	}
 	// Refuse while the cluster considers the pool missing, even if the disk is back: the share may
 	// fail over at any moment.
 	if pool := v.Pool(row.Pool); pool != nil && pool.Fault.Code == cairn.FaultPool {
-		return fmt.Errorf("replica %s: its pool counts as missing: %w", id, cairn.ErrUnavailable)
+		return permit{}, fmt.Errorf("replica %s: its pool counts as missing: %w", id, cairn.ErrUnavailable)
 	}
 	replicas := 0
 	for range v.ReplicasOf(row.Share) {
@@ -57,10 +95,7 @@ func (g *Guard) Check(id cairn.ReplicaID, epoch uint64) error {
 	if share := v.Share(row.Share); share != nil && replicas > 1 {
 		policy = v.EffectiveType(share, v.Type(share.Type))
 	}
-	if canFailOverAutomatically(replicas, policy) && !g.LeaseValid() {
-		return fmt.Errorf("replica %s: %w", id, errNoLease)
-	}
-	return nil
+	return permit{epoch, canFailOverAutomatically(replicas, policy)}, nil
 }
 
 // canFailOverAutomatically reports whether the cluster may promote another replica without an

@@ -3,8 +3,10 @@ package replica
 import (
 	"errors"
 	"testing"
+	"testing/synctest"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/fsm"
 )
 
 func TestAccessCheckRejectsWrongNodeOrEpoch(t *testing.T) {
@@ -33,6 +35,30 @@ func TestAccessCheckRejectsWrongNodeOrEpoch(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestAccessEndsWithLeaseOrEpoch(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f, hasLease := newVolumeFleet(t), true
+		f.mustApply(t, &fsm.RetypeShare{Share: convertedVolume, Type: "sync"})
+		f.awaitStandby("v2")
+		synctest.Wait()
+		guard := &Guard{Node: node1, Viewer: f.testState, LeaseValid: func() bool { return hasLease }}
+		epoch := f.View().Replica("v1").Epoch
+		mustSucceed(t, guard.Check("v1", epoch))
+
+		hasLease = false
+		if err := guard.Check("v1", epoch); !errors.Is(err, errNoLease) {
+			t.Errorf("without a lease, Check() = %v", err)
+		}
+
+		hasLease = true
+		f.mustApply(t, &fsm.PromoteShare{Share: convertedVolume, Replica: "v2", Task: "promote"})
+		f.await("a new epoch", func() bool { return f.View().Replica("v1").Epoch > epoch })
+		if err := guard.Check("v1", epoch); !errors.Is(err, cairn.ErrStale) {
+			t.Errorf("after a promotion, Check() = %v", err)
+		}
+	})
 }
 
 func TestCanFailOverAutomatically(t *testing.T) {
