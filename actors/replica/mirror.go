@@ -325,7 +325,7 @@ func (m *syncStrategy) checkRevert(ctx context.Context, id cairn.SnapshotID) err
 	if err := m.primary.CheckRevert(ctx, id); err != nil {
 		return m.explainRevertError(err)
 	}
-	return m.primary.CheckRevertFits(ctx, id, m.spaceOfMirrors(ctx))
+	return m.checkRevertFits(ctx, id)
 }
 
 func (m *syncStrategy) createMirror(ctx context.Context) error {

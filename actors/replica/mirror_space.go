@@ -108,27 +108,30 @@ func (a *Actor) describeSpace(view *fsm.View, primary cairn.ReplicaID) space.Vol
 	return v
 }
 
-// spaceOfMirrors returns the bytes that fit into as many mirrors as the volume needs. It measures anew,
-// because a gauge may be outdated. As for writes, a pool that does not respond sets no limit.
-func (m *syncStrategy) spaceOfMirrors(ctx context.Context) int64 {
+// checkRevertFits returns an error unless as many mirrors as the volume needs are known to have space
+// for a revert. It measures their pools, because a gauge may be outdated.
+func (m *syncStrategy) checkRevertFits(ctx context.Context, id cairn.SnapshotID) error {
 	pools, own := m.describeSpace(m.view, m.id).Pools, m.findGauges(m.view, m.id)
-	var free []int64
-	for _, gauge := range pools.Gauges {
-		if slices.Contains(own, gauge) {
-			continue
-		}
-		if measured, err := gauge.Measure(ctx); err != nil {
-			m.cfg.Logger.Warn("pool: cannot check that a revert fits a mirror", "replica", m.id, "error", err)
-		} else {
-			free = append(free, max(0, measured.ForDeleting))
-		}
-	}
-	needed := min(len(free), pools.MinCopies-1)
+	gauges := slices.DeleteFunc(pools.Gauges, func(g *space.Gauge) bool { return slices.Contains(own, g) })
+	needed := min(len(gauges), pools.MinCopies-1)
 	if needed <= 0 {
-		return space.Unlimited().ForDeleting
+		return nil
+	}
+	var unmeasured error
+	free := make([]int64, len(gauges))
+	for i, gauge := range gauges {
+		if measured, err := gauge.Measure(ctx); err != nil {
+			unmeasured = err
+		} else {
+			free[i] = max(0, measured.ForDeleting)
+		}
 	}
 	slices.Sort(free)
-	return free[len(free)-needed]
+	err := m.primary.CheckRevertFits(ctx, id, free[len(free)-needed])
+	if err != nil && unmeasured != nil {
+		return fmt.Errorf("%w, or wait for a mirror whose space is unknown: %w", err, unmeasured)
+	}
+	return err
 }
 
 // mayUseBallast reports whether a volume depends on a replica whose pool is full. Any other replica

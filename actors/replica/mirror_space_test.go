@@ -39,24 +39,36 @@ func TestUnmeasuredPoolIsReportedUntilItRecovers(t *testing.T) {
 }
 
 func TestRevertThatWouldFillNeededMirrorFails(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		f := newVolumeFleet(t)
-		actor := f.nodes[node1].actor
-		actor.cfg.MeasurePool = func(context.Context, cairn.NodeID, cairn.PoolID) (space.Free, error) { return space.Free{}, nil }
-		f.mustApply(t, &fsm.CreateType{Type: cairn.ShareType{
-			Name: "two", Format: cairn.FormatBlock, Replication: cairn.ReplicationSync, Snapshots: true, Clone: true, Revert: true,
-			Specs: map[string]string{cairn.SpecMinCopies: "2"},
-		}})
-		f.mustApply(t, &fsm.RetypeShare{Share: convertedVolume, Type: "two"})
-		f.awaitStandby("v2")
-		f.await("the checksums", func() bool { return actor.findMirrorVolume("v1").Checksums().Uncertain == 0 })
-		f.write("old")
-		f.createSnapshot("s")
-		mustSucceed(t, actor.findPrimary("v1").Zero(t.Context(), drivers.Range{End: mib}, true))
-		f.mustApply(t, &fsm.RevertShare{ID: convertedVolume, Snapshot: "s", Task: "revert"})
-		f.await("the revert", func() bool { return !f.View().TaskByID("revert").Running() })
-		if fault := f.View().TaskByID("revert").Fault; !strings.Contains(fault.Message, "the mirrors need 4KiB") || f.hasData("v1", "old") {
-			t.Errorf("the revert has changed the data, or has the fault %q", fault.Message)
-		}
-	})
+	for name, test := range map[string]struct {
+		failure error
+		want    string
+	}{
+		"full pool":       {want: "the mirrors need 4KiB"},
+		"unmeasured pool": {errors.New("statfs failed"), "space is unknown: statfs failed"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				f := newVolumeFleet(t)
+				actor := f.nodes[node1].actor
+				actor.cfg.MeasurePool = func(context.Context, cairn.NodeID, cairn.PoolID) (space.Free, error) {
+					return space.Free{}, test.failure
+				}
+				f.mustApply(t, &fsm.CreateType{Type: cairn.ShareType{
+					Name: "two", Format: cairn.FormatBlock, Replication: cairn.ReplicationSync, Snapshots: true, Clone: true, Revert: true,
+					Specs: map[string]string{cairn.SpecMinCopies: "2"},
+				}})
+				f.mustApply(t, &fsm.RetypeShare{Share: convertedVolume, Type: "two"})
+				f.awaitStandby("v2")
+				f.await("the checksums", func() bool { return actor.findMirrorVolume("v1").Checksums().Uncertain == 0 })
+				f.write("old")
+				f.createSnapshot("s")
+				mustSucceed(t, actor.findPrimary("v1").Zero(t.Context(), drivers.Range{End: mib}, true))
+				f.mustApply(t, &fsm.RevertShare{ID: convertedVolume, Snapshot: "s", Task: "revert"})
+				f.await("the revert", func() bool { return !f.View().TaskByID("revert").Running() })
+				if fault := f.View().TaskByID("revert").Fault; !strings.Contains(fault.Message, test.want) || f.hasData("v1", "old") {
+					t.Errorf("the revert has changed the data, or has the fault %q", fault.Message)
+				}
+			})
+		})
+	}
 }
