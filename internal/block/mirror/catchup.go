@@ -24,7 +24,7 @@ func (p *Primary) catchUp(l *link) error {
 		c.settled = min(c.settled, p.inherited)
 	}
 	c.since = c.settled
-	if err := c.followRevert(); err != nil && !errors.Is(err, errSuperseded) {
+	if err := c.followRevert(); err != nil && !errors.Is(err, errSourceObsolete) {
 		return fmt.Errorf("revert: %w", err)
 	}
 	if l.peer.IsAsync {
@@ -47,7 +47,7 @@ func (p *Primary) catchUp(l *link) error {
 			return err
 		}
 		resume()
-		if err := c.pass(p.r.live(), size, c.since); errors.Is(err, errSuperseded) {
+		if err := c.pass(p.r.live(), size, c.since); errors.Is(err, errSourceObsolete) {
 			continue
 		} else if err != nil {
 			return err

@@ -20,8 +20,8 @@ const (
 	maxPlannedRanges = 1 << 20
 )
 
-// errSuperseded ends a pass whose snapshot was deleted, or whose live volume has a new snapshot.
-var errSuperseded = errors.New("the source of the comparison is no longer needed")
+// errSourceObsolete ends a pass whose snapshot was deleted, or whose live volume has a new snapshot.
+var errSourceObsolete = errors.New("the source of the comparison is no longer needed")
 
 // A pass makes a mirror equal to one source, from its start to its end.
 type pass struct {
@@ -141,7 +141,7 @@ func (s *pass) advanceTo(position int64) error {
 	case s.from.id == "" && s.isLive:
 		s.equalBelow = s.position // A new snapshot saves this.
 	case s.from.id == "", !s.bookmark.IsTemporary && !slices.Contains(s.p.snapshots, s.from.id):
-		return errSuperseded
+		return errSourceObsolete
 	}
 	return nil
 }

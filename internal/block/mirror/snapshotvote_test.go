@@ -129,6 +129,32 @@ func TestGuessInSnapshotDoesNotStayInLiveVolume(t *testing.T) {
 	})
 }
 
+func TestGuessInSnapshotIsComparedAgainByNextStream(t *testing.T) {
+	s := setup{minCopies: 1, hasSums: true, hasDamage: true}
+	inWorldWith(t, s, 8, func(t *testing.T, w *world, a, b, c *node) {
+		w.shutDown(b)
+		w.shutDown(c)
+		a.running.summed.Distrust(drivers.Range{End: w.initialSize})
+		want := w.writeBadBlock()
+		id := w.requestSnapshot()
+		w.pass(time.Second)
+		w.corruptSnapshot(a, id, badSector, flippedBit)
+		w.netDelay = 10 * time.Millisecond
+		for w.start(b); b.snapshots[id] == nil && w.ctx.Err() == nil; {
+			w.pass(time.Millisecond)
+		}
+		if b.data.cache[badSector] == want[0] {
+			t.Fatal("the mirror has not received the guess")
+		}
+		b.running.conns[len(b.running.conns)-1].closeLocked()
+		w.pass(time.Minute)
+		if got := b.data.cache[badSector]; got != want[0] {
+			t.Errorf("the mirror has retained the guess %v, want %v", got, want[0])
+		}
+		w.start(c)
+	})
+}
+
 func TestOnlyHolesThatVotersShareAreSkipped(t *testing.T) {
 	for name, open := range map[string]func(*world, *node) block.Reader{
 		"new sums": func(w *world, a *node) block.Reader {
