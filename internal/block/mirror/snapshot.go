@@ -9,7 +9,7 @@ import (
 )
 
 // pagesInBarrier is how many pages of sums a snapshot should store while writes wait.
-const pagesInBarrier = 32
+const pagesInBarrier = 8
 
 // Snapshot takes a local snapshot, and tells the mirrors to take theirs before any later write.
 // Mirrors learn of a snapshot only once it is durable here, so an ID never has two contents.
@@ -23,6 +23,8 @@ func (p *Primary) Snapshot(ctx context.Context, id cairn.SnapshotID) error {
 	if err := p.begin(ctx, o, nil); err != nil {
 		return err
 	}
+	// The mirrors store their last writes and sums beside the primary, instead of after it.
+	p.requestCheckpoints((*link).isEqual)
 	if err := p.snapshotLocally(id); err != nil {
 		p.release(o)
 		return err
@@ -69,32 +71,43 @@ func (p *Primary) checkpointAhead(ctx context.Context, isIncluded func(*link) bo
 	ctx, cancel := context.WithTimeout(ctx, patientTimeouts*p.r.cfg.Timeout)
 	defer cancel()
 	for round := 0; round < maxRounds && p.r.data.DirtyPages() > p.r.cfg.pagesInBarrier; round++ {
-		var links []*link
 		o := &op{kind: opFlush, isInternal: true}
-		if p.begin(ctx, o, func() { links = p.linksWhere(isIncluded) }) != nil {
+		if p.begin(ctx, o, nil) != nil {
 			return
 		}
-		if p.r.data.Changes() == nil { // The mirrors may not know the message.
-			links = nil
-		}
-		answered := make(chan struct{}, len(links))
-		for _, l := range links {
-			p.work.Go(func() {
-				_, _ = l.ask(message{kind: kindCheckpoint})()
-				answered <- struct{}{}
-			})
-		}
+		answered := p.requestCheckpoints(isIncluded)
 		if err := p.r.checkpoint(p.ctx); err != nil {
 			p.failDisk(err)
 		}
 		p.release(o)
-		for range links {
-			select {
-			case <-answered:
-			case <-ctx.Done():
-			}
+		select {
+		case <-answered:
+		case <-ctx.Done():
 		}
 	}
+}
+
+// requestCheckpoints returns a channel that is closed when each of some mirrors has stored its sums, or
+// has failed. The caller has begun an op.
+func (p *Primary) requestCheckpoints(isIncluded func(*link) bool) <-chan struct{} {
+	if p.r.data.Changes() == nil { // The mirrors may not know the message.
+		isIncluded = noLink
+	}
+	p.mu.Lock()
+	links := p.linksWhere(isIncluded)
+	p.mu.Unlock()
+	var waits []func() ([]byte, error)
+	for _, l := range links {
+		waits = append(waits, l.ask(message{kind: kindCheckpoint}))
+	}
+	answered := make(chan struct{})
+	p.work.Go(func() {
+		defer close(answered)
+		for _, wait := range waits {
+			_, _ = wait() // The link reports its own failure.
+		}
+	})
+	return answered
 }
 
 // snapshotLocally ignores the caller's deadline: writes must wait until the outcome is known.
