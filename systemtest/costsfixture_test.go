@@ -24,6 +24,9 @@ const meteredCommand = "metered"
 // stepTimeout is generous, because the test checks counts and not times.
 const stepTimeout = 6 * time.Minute
 
+// eraDuration exceeds the time after which a mirrored volume settles a change.
+const eraDuration = 31 * time.Second
+
 const (
 	unitSize     = 64 << 10
 	historyUnits = 31 // versions that the snapshots hold together, however many they are
@@ -193,7 +196,7 @@ func (f *agedFixture) run(format string, args ...any) {
 // awaitEndOfEra waits until the changes are old. Nothing that an operator sees reports that.
 func (f *agedFixture) awaitEndOfEra() {
 	f.awaitIdle()
-	local.Pause(f.t.Context(), 31*time.Second)
+	local.Pause(f.t.Context(), eraDuration)
 	f.awaitIdle()
 }
 

@@ -120,7 +120,11 @@ type agedShareHost struct {
 
 func (f *agedFixture) connectToShare(name, user string) agedHost {
 	var share cairnv1.Share
-	f.mustRun(&share, "share", "show", name)
+	// A share has no location while it recovers from a power failure.
+	f.waitUntil(stepTimeout, "a location", func(context.Context) (bool, error) {
+		f.mustRun(&share, "share", "show", name)
+		return len(share.GetLocations()) > 0, nil
+	})
 	login := (&smbCluster{f.cluster}).grantUserAccess(name, "default", user, "rw")
 	host := &agedShareHost{&smbtest.Client{User: login.GetWho(), Password: login.GetPassword()}, cairn.ExportLocation{URL: share.GetLocations()[0].GetUrl()}}
 	f.mustSucceed(f.retry(func(ctx context.Context) error { return host.write(ctx, nil, costs.ProbeOffset) }))

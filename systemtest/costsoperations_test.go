@@ -178,7 +178,10 @@ func (f *agedFixture) measureShare() {
 	f.run("snapshot create %s mounted", f.id)
 	f.measureRecoveries()
 	f.host = nil
-	f.awaitEndOfEra()
+	// A file system writes to its log for a minute after its mount, and each write starts an era.
+	f.waitUntil(stepTimeout, "the end of all eras", func(context.Context) (bool, error) {
+		return f.meter.IsIdle(eraDuration), nil
+	})
 	f.measure("create", func() { f.create("new") })
 	f.run("share create plain --size %dB --proto smb", f.size)
 	f.writeColdData(f.connectToShare("plain", "owner"))
