@@ -107,6 +107,9 @@ func (f *agedFixture) startServers(fileSystem string) {
 		disktest.Run(f.t, "mount", "-o", "loop", image, s.PoolDir())
 		f.t.Cleanup(func() { f.mustSucceed(errors.Join(s.Kill(), syscall.Unmount(s.PoolDir(), syscall.MNT_DETACH))) })
 		f.mustSucceed(os.RemoveAll(filepath.Join(s.PoolDir(), "lost+found")))
+		// SEEK_DATA reports the cached pages of a preallocated range, such as a share's log, as data.
+		// With readahead, each copy would therefore read more of those zeros than the previous one.
+		disktest.Run(f.t, "sh", "-c", `blockdev --setra 0 "$(findmnt -no SOURCE "$0")"`, s.PoolDir())
 	}
 	f.UseExecutable(executable) // The command line is not metered.
 	f.mustSucceed(f.Start(f.t.Context(), 3))
