@@ -16,7 +16,8 @@ import (
 // A host's request may write ProbeSize bytes at ProbeOffset of a volume. The meter ignores that block.
 const ProbeOffset, ProbeSize = 257 * ProbeSize, 4096
 
-// A Meter counts what servers do in their pools, which are directories named "pool".
+// A Meter counts what servers do in their pools, which are directories named "pool", or LVM
+// volume groups.
 type Meter struct {
 	socket    *net.UnixConn
 	yieldTime time.Duration
@@ -83,6 +84,17 @@ func (m *Meter) serve(listener int) error {
 	}
 }
 
+// locateFile splits the name of an open file into a part that identifies its node, and its path in
+// the pool. The name of a volume group must have no hyphen.
+func locateFile(link string) (node, path string, isInPool bool) {
+	path, _ = os.Readlink(link) // If the link is missing, the call fails too.
+	if number, isMapped := strings.CutPrefix(path, "/dev/dm-"); isMapped {
+		name, _ := os.ReadFile("/sys/block/dm-" + number + "/dm/name")
+		return strings.Cut(string(name), "-")
+	}
+	return strings.Cut(path+"/", "/pool/")
+}
+
 // isRunBySamba reports whether a process descends from smbd. That runs scripts for each connection,
 // so their number depends on how often a waiting host retries.
 func isRunBySamba(process uint32) bool {
@@ -99,7 +111,7 @@ func isRunBySamba(process uint32) bool {
 	return false
 }
 
-// classify returns the work of a call, and the directory that contains its pool.
+// classify returns the work of a call, and the node whose pool it uses.
 func classify(n *notification) (work Counts, node string) {
 	if n.call == unix.SYS_EXECVE {
 		// These two renew leases and check addresses, so their number depends on time.
@@ -109,8 +121,7 @@ func classify(n *notification) (work Counts, node string) {
 		return work, ""
 	}
 	link := fmt.Sprintf("/proc/%d/fd/%d", n.thread, n.args[0])
-	path, _ := os.Readlink(link) // If the link is missing, the call fails too.
-	node, path, isInPool := strings.Cut(path+"/", "/pool/")
+	node, path, isInPool := locateFile(link)
 	isMap := strings.Contains(path, ".map")
 	read, written := DataRead, DataWritten
 	switch {
