@@ -54,6 +54,7 @@ type Gossip struct {
 	list    *memberlist.Memberlist
 	address string
 	known   *memberCache
+	logger  *slog.Logger
 }
 
 // Open starts listening. The member knows no peers until Join is called.
@@ -104,7 +105,7 @@ func Open(c Config) (*Gossip, error) {
 	if err != nil {
 		return nil, fmt.Errorf("gossip: %w", err)
 	}
-	return &Gossip{list: list, address: list.LocalNode().Address(), known: members}, nil
+	return &Gossip{list: list, address: list.LocalNode().Address(), known: members, logger: c.Logger}, nil
 }
 
 func parseHostPort(address string) (string, int, error) {
@@ -153,7 +154,7 @@ func (g *Gossip) Close() error {
 		return fmt.Errorf("gossip: %w", err)
 	}
 	if leaveErr != nil && g.list.NumMembers() > 1 {
-		return fmt.Errorf("gossip: leave: %w", leaveErr)
+		g.logger.Warn("gossip: other nodes may notice this stop late", "error", leaveErr)
 	}
 	return nil
 }

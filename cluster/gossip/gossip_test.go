@@ -54,6 +54,30 @@ func TestMembersLearnOfEachOther(t *testing.T) {
 	}
 }
 
+func TestCloseSucceedsWithUnsentLeaveMessage(t *testing.T) {
+	var members []*gossip.Gossip
+	for _, id := range []cairn.NodeID{"n1", "n2", "n3"} {
+		g, err := gossip.Open(gossip.Config{
+			Bind: "127.0.0.1:0", Key: bytes.Repeat([]byte{1}, 32), Self: gossip.Member{ID: id},
+			Probe: time.Hour, Logger: slog.New(slog.DiscardHandler),
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() {
+			if err := g.Close(); err != nil {
+				t.Error(err)
+			}
+		})
+		for _, earlier := range members {
+			if err := g.Join(earlier.Address()); err != nil {
+				t.Fatal(err)
+			}
+		}
+		members = append(members, g)
+	}
+}
+
 func TestWrongKeyOrLabelCannotJoin(t *testing.T) {
 	member := openMember(t, "n1", 1, "c")
 	for name, stranger := range map[string]*gossip.Gossip{
