@@ -97,11 +97,6 @@ func formatErrorForAnyRole(err error) string {
 	if _, isTask := errors.AsType[*client.TaskError](err); isTask && errors.Is(err, cairn.ErrUnavailable) {
 		return "cairn: " + text + "; see: cairn status"
 	}
-	// The name was right. A recovery from a power failure, for example, ends all attachments.
-	if failed, ok := errors.AsType[*client.TaskError](err); ok && errors.Is(err, cairn.ErrNotFound) &&
-		failed.Task.GetKind() == string(cairn.TaskAllow) {
-		return "cairn: " + text + "; try again"
-	}
 	for _, o := range errorClasses {
 		if errors.Is(err, o.err) && o.advice != "" {
 			return "cairn: " + text + "; " + o.advice

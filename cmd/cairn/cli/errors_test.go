@@ -16,14 +16,6 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-func TestEndedAttachmentDoesNotBlameTheName(t *testing.T) {
-	fault := &pb.Fault{Code: string(cairn.FaultMissing), Message: "was removed"}
-	err := &client.TaskError{Task: &pb.Task{Kind: "allow", State: "failed", Fault: fault}}
-	if got, want := formatError(err), "cairn: allow task: failed: was removed; try again"; got != want {
-		t.Errorf("got %q, want %q", got, want)
-	}
-}
-
 func TestInterruptedTaskDoesNotClaimThatNothingChanged(t *testing.T) {
 	task := &pb.Task{Kind: "import", State: "failed", Fault: &pb.Fault{Code: string(cairn.FaultNodeDown), Message: "node n1 is down"}}
 	if got, want := formatError(&client.TaskError{Task: task}), "cairn: import task: failed: node n1 is down; see: cairn status"; got != want {
