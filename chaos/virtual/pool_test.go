@@ -109,9 +109,17 @@ func (p *pool) updateReplica(ctx context.Context, id cairn.ReplicaID, epoch uint
 		case epoch < o.Epoch:
 			return fmt.Errorf("epoch %d is below %d: %w", epoch, o.Epoch, cairn.ErrStale)
 		}
-		o.Epoch = epoch
+		o.raiseEpoch(epoch)
 		return f(o)
 	})
+}
+
+func (o *object) raiseEpoch(epoch uint64) {
+	o.Epoch, o.WasActive = epoch, o.WasActive && epoch == o.Epoch
+}
+
+func (p *pool) RecordActive(ctx context.Context, id cairn.ReplicaID, epoch uint64) error {
+	return p.updateReplica(ctx, id, epoch, func(o *object) error { o.WasActive = true; return nil })
 }
 
 func (p *pool) Info(context.Context) (drivers.Info, error) {
@@ -351,7 +359,7 @@ func (p *pool) Receive(ctx context.Context, spec drivers.ReceiveSpec, r io.Reade
 		case o.snapshots[spec.Base].order == 0 || !o.hasLines(o.snapshots[spec.Base].lines) || o.head != o.snapshots[spec.Base].order:
 			return fmt.Errorf("changed since %s: %w", spec.Base, cairn.ErrPrecondition)
 		}
-		o.Epoch = spec.Epoch
+		o.raiseEpoch(spec.Epoch)
 		return errors.Join(o.writeLines(lines), p.addSnapshot(o, spec.Snapshot))
 	})
 }

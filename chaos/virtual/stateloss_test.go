@@ -65,6 +65,37 @@ func TestRestoreFindsMovedReplicas(t *testing.T) {
 	})
 }
 
+// A promotion seals the active replica. Only its record of the role then shows that the share was not
+// served from a pool that the restored state lacks.
+func TestRestoreDuringSecondPromotion(t *testing.T) {
+	dir := newScratchDir(t)
+	replay.Test(t, 1, func(t *testing.T) {
+		w := newSimulatedCluster(t, 1, dir)
+		defer w.shutDown()
+		if !w.bootstrapCluster() || !w.createShares() || !w.createVolume() {
+			return
+		}
+		n, first := &nemesis{users: w.startWriters()}, w.machines[0]
+		defer n.stopUsers()
+		backup := first.process.fetchStateBackup()
+		row := func(id cairn.ReplicaID) *cairn.Replica { return w.leader().member.View().Replica(id) }
+		w.mustApply(&fsm.PromoteShare{Share: "s1", Replica: "s1-r2", Task: cairn.TaskID(w.newToken())})
+		w.waitFor("the first promotion has ended", scale*time.Minute, w.isHealthy)
+		for _, m := range w.machines {
+			m.store.isBroken.Store(m.process.self == row("s1-r1").Node)
+		}
+		w.mustApply(&fsm.PromoteShare{Share: "s1", Replica: "s1-r1", Task: cairn.TaskID(w.newToken())})
+		w.waitFor("the active replica is sealed", scale*time.Minute, func() bool { return row("s1-r2").Have.Sealed != "" })
+		for _, m := range w.machines {
+			n.crashMachine(m)
+			m.store.isBroken.Store(false)
+		}
+		if n.restoreState(first, backup); n.restartFrom(first) {
+			n.checkNoLostWrites()
+		}
+	})
+}
+
 func (w *world) moveToFreeNode(from *cairn.Replica) {
 	v := w.leader().member.View()
 	free := slices.Collect(v.Pools())

@@ -140,6 +140,9 @@ func (w *world) describeNodes() string {
 		if set := p.member.View().MirrorSet(volumeID); set != nil {
 			fmt.Fprintf(&b, "   mirrors %+v\n", *set)
 		}
+		for c := range p.member.View().Conditions() {
+			fmt.Fprintf(&b, "   condition: %s\n", c.Message)
+		}
 		for row := range p.member.View().ReplicasOn(p.self) {
 			fmt.Fprintf(&b, "   %s %s %s epoch %d generation %d want %+v have %+v\n      %+v\n", row.ID, row.Role, row.State, row.Epoch, row.Generation, row.Want, row.Have, p.actor.SyncStates(context.Background(), []cairn.ReplicaID{row.ID}))
 			for _, status := range p.actor.MirrorStatus(row.ID) {
