@@ -90,7 +90,7 @@ func (m *syncStrategy) planNextSteps(ctx context.Context) (decision, error) {
 	switch {
 	case !shouldBeOpen && volume != nil:
 		before = opCloseMirror
-	case volume != nil && (volume.metadata.IsLost() || volume.sums != nil && volume.sums.IsLost()):
+	case volume != nil && volume.hasLostFile():
 		before = opCloseMirror // Opening it again replaces what is lost.
 	case m.have.Damage != nil:
 		return m.planDamagedReplica(ctx, m.have.Damage)

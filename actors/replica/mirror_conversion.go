@@ -51,14 +51,18 @@ func (m *syncStrategy) planOpening() []Step {
 // report without a fault proves that it has succeeded.
 func (a *asyncStrategy) withMetadataRemoval(steps []Step) []Step {
 	row := a.want.Replica
-	mayHaveMetadata := row.Want.IsConversionTarget || a.view.EndedMirrorSet(row.Share) != nil || row.Have.History.IsConverted || row.Want.Adopt == string(row.ID) && a.want.Share.IsVolume()
 	switch {
-	case row.Settled() || !mayHaveMetadata || a.results.hasSucceeded(opDeleteMetadata):
+	case row.Settled() || !a.mayHaveMetadata() || a.results.hasSucceeded(opDeleteMetadata):
 		return steps
 	case row.Role == cairn.RoleActive: // Hosts may be waiting for the export.
 		return append(steps, Step{Op: opDeleteMetadata})
 	}
 	return slices.Insert(steps, 0, Step{Op: opDeleteMetadata})
+}
+
+func (s *subject) mayHaveMetadata() bool {
+	row := s.want.Replica
+	return row.Want.IsConversionTarget || s.view.EndedMirrorSet(row.Share) != nil || row.Have.History.IsConverted || row.Want.Adopt == string(row.ID) && s.want.Share.IsVolume()
 }
 
 // performConversionStep performs the steps that both strategies have.

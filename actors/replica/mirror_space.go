@@ -12,6 +12,7 @@ import (
 	"github.com/cairn-storage/cairn/internal/block/mirror"
 	"github.com/cairn-storage/cairn/internal/block/mirrorstore"
 	"github.com/cairn-storage/cairn/internal/block/space"
+	"github.com/cairn-storage/cairn/internal/block/writelog"
 )
 
 // fullDuration is how long a volume counts as full after the last sign of that. It outlasts the
@@ -23,6 +24,7 @@ type poolSpaces struct {
 	mu       sync.Mutex
 	reserves map[cairn.PoolID]*space.Reserve
 	gauges   map[cairn.PoolID]*space.Gauge
+	logs     map[cairn.PoolID]*writelog.Budget
 }
 
 // directoryPool is a pool whose volumes are files in one file system.
@@ -55,7 +57,9 @@ func (a *Actor) findReserve(id cairn.PoolID) *space.Reserve {
 // MeasurePool returns the space that a local pool has for synchronous volumes.
 func (a *Actor) MeasurePool(ctx context.Context, id cairn.PoolID) (space.Free, error) {
 	if reserve := a.findReserve(id); reserve != nil {
-		return reserve.Measure(ctx)
+		deferred := a.logBudget(id).Deferred()
+		free, err := reserve.Measure(ctx)
+		return space.Free{ForData: free.ForData - deferred, ForDeleting: free.ForDeleting - deferred}, err
 	}
 	return space.Unlimited(), nil
 }
@@ -212,7 +216,7 @@ func (v *mirrorVolume) limit(p *mirror.Primary) *space.Limiter {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if v.limiter == nil || v.limiter.Primary != p {
-		v.limiter = space.NewLimiter(p, v.store, v.recordFull)
+		v.limiter = space.NewLimiter(p, loggedStore{v.store, v.Replica}, v.recordFull)
 	}
 	return v.limiter
 }

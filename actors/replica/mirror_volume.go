@@ -29,7 +29,7 @@ const (
 	maxMirrorWriters = 2048
 	// sumCacheSize limits the memory for their checksums.
 	sumCacheSize = 128 << 20
-	// changeRecordVersion is the command version from which replicas record their changes.
+	// changeRecordVersion is the command version from which replicas record their changes, and have logs.
 	changeRecordVersion = 10
 	// A primary that fails is restarted after a pause between these two.
 	minLeadPause, maxLeadPause = 20 * time.Millisecond, 5 * time.Second
@@ -42,12 +42,13 @@ type mirrorVolume struct {
 	store    *mirrorstore.Store
 	metadata mirrorstore.Metadata
 	sums     *mirrorstore.Sums // nil while the replica has none; only the actor uses it
+	log      *mirrorstore.Log  // the same
 	reserve  *space.Reserve    // nil if the pool has none
 	logger   *slog.Logger
 	wake     func() // wakes the replica's actor
 
 	sumsErr        error       // why the checksums could not be created; only the actor uses it
-	recordErr      error       // the same for the record of changes
+	recordErr      error       // the same for the record of changes and the log
 	hasFailingSums atomic.Bool // whether the last poll found that they cannot be stored
 
 	mu sync.Mutex
@@ -147,6 +148,9 @@ func (a *Actor) openMirrorVolume(ctx context.Context, id cairn.ReplicaID, anyPoo
 		return errors.Join(err, v.metadata.Close(), v.closeReserve())
 	}
 	if v.sums, err = v.store.OpenSums(ctx); err == nil || errors.Is(err, cairn.ErrNotFound) {
+		v.log, err = v.store.OpenLog(ctx)
+	}
+	if err == nil || errors.Is(err, cairn.ErrNotFound) {
 		v.Replica, err = a.openMirrorReplica(id, v)
 	}
 	if err != nil {
@@ -181,7 +185,7 @@ func (a *Actor) openMirrorReplica(id cairn.ReplicaID, v *mirrorVolume) (_ *mirro
 		Current:     func(asOf time.Time) { a.updateSyncState(id, func(s *SyncState) { s.AsOf = asOf }) },
 	}
 	if row := a.cfg.Viewer.View().Replica(id); row != nil {
-		cfg.Volume, cfg.Unsynced = row.Share, a.unsyncedIn(row.Pool)
+		cfg.Volume, cfg.Unsynced, cfg.LogBudget = row.Share, a.unsyncedIn(row.Pool), a.logBudget(row.Pool)
 	}
 	cfg.SnapshotSize = func(id cairn.SnapshotID) int64 {
 		if snapshot := a.cfg.Viewer.View().Snapshot(id); snapshot != nil {
@@ -192,6 +196,9 @@ func (a *Actor) openMirrorReplica(id cairn.ReplicaID, v *mirrorVolume) (_ *mirro
 	cfg.CanRaiseScrubRate = a.cfg.CanRaiseScrubRate
 	if cfg.SumCache = a.sumCache; v.sums != nil {
 		cfg.Sums = v.sums
+	}
+	if v.log != nil {
+		cfg.Log = v.log
 	}
 	if a.cfg.StateDir != "" {
 		cfg.Loss = a.lossFlag(id)
@@ -256,19 +263,26 @@ func (a *Actor) closeMirrorVolume(ctx context.Context, id cairn.ReplicaID) error
 	return v.closeFiles()
 }
 
+func (v *mirrorVolume) hasLostFile() bool {
+	return v.metadata.IsLost() || v.sums != nil && v.sums.IsLost() || v.log != nil && v.log.IsLost()
+}
+
 func (v *mirrorVolume) closeFiles() (err error) {
 	if v.sums != nil {
 		err = v.sums.Close()
 	}
+	if v.log != nil {
+		err = errors.Join(err, v.log.Close())
+	}
 	return errors.Join(err, v.store.Close(), v.metadata.Close(), v.closeReserve())
 }
 
-// enableChecksums gives a replica checksums and a record of changes, each once no node can return to a
-// release without it. After a failure, as on a full pool, the replica serves without, and the next pass
+// enableChecksums gives a replica checksums, a record of changes and a log, each once no node can return
+// to a release without it. After a failure, as on a full pool, the replica serves without, and the next pass
 // tries again.
 func (a *Actor) enableChecksums(ctx context.Context, v *mirrorVolume) {
 	version := a.cfg.Viewer.View().CommandVersion()
-	needsRecord := version >= changeRecordVersion && !v.RecordsChanges()
+	needsRecord := version >= changeRecordVersion && (!v.RecordsChanges() || !v.HasLog())
 	if v.Checksums().IsEnabled && !needsRecord || version < fsm.ChecksumsVersion {
 		return
 	}
@@ -282,7 +296,9 @@ func (a *Actor) enableChecksums(ctx context.Context, v *mirrorVolume) {
 		err = v.EnableChecksums(ctx, v.sums)
 	}
 	if err == nil && needsRecord {
-		v.recordErr = v.RecordChanges(ctx)
+		if v.recordErr = wrapError("create the record of changes", v.RecordChanges(ctx)); v.recordErr == nil {
+			v.recordErr = wrapError("start the write log", v.startLog(ctx))
+		}
 	}
 	if err != nil && v.sumsErr == nil {
 		v.logger.Warn("mirror: cannot create the replica's checksums; retrying", "error", err)
@@ -297,7 +313,7 @@ func (v *mirrorVolume) checkSums() error {
 		return nil
 	}
 	if status := v.Checksums(); status.IsEnabled {
-		return cmp.Or(wrapError("store the checksums", status.Err), wrapError("create the record of changes", v.recordErr))
+		return cmp.Or(wrapError("store the checksums", status.Err), v.recordErr)
 	}
 	return wrapError("create the checksums", v.sumsErr)
 }

@@ -108,6 +108,11 @@ func (s *subject) observeStorage(ctx context.Context) (*observation, error) {
 			return nil, wrapPoolError("history", err)
 		}
 	}
+	if have.isReady() {
+		if err := s.replayLog(ctx); err != nil {
+			return nil, wrapPoolError("replay the write log", err)
+		}
+	}
 	_, have.CanSeal = pool.(drivers.Sealer)
 	if tuner, ok := pool.(drivers.Tuner); ok && have.isReady() {
 		wanted := tuner.Tuning(s.want.Specs)

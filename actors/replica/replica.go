@@ -26,6 +26,7 @@ import (
 	"github.com/cairn-storage/cairn/internal/block/checksum"
 	"github.com/cairn-storage/cairn/internal/block/mirror"
 	"github.com/cairn-storage/cairn/internal/block/space"
+	"github.com/cairn-storage/cairn/internal/block/writelog"
 )
 
 // Viewer reads the replicated state.
@@ -184,7 +185,7 @@ func New(cfg Config) *Actor {
 		unsynced:       make(map[cairn.PoolID]*atomic.Int64),
 		originWaits:    make(map[cairn.ReplicaID]originWait),
 		findings:       newFindings(),
-		spaces:         poolSpaces{reserves: make(map[cairn.PoolID]*space.Reserve), gauges: make(map[cairn.PoolID]*space.Gauge)},
+		spaces:         poolSpaces{reserves: make(map[cairn.PoolID]*space.Reserve), gauges: make(map[cairn.PoolID]*space.Gauge), logs: make(map[cairn.PoolID]*writelog.Budget)},
 	}
 	a.storage.Store(&cfg.Pools)
 	a.tables.Store(&map[cairn.Protocol]*exportTable{})

@@ -69,7 +69,7 @@ func cutAllPower(ctx context.Context, w *World, _ *local.Server, random *rand.Ra
 	return func(context.Context) error { return ensureAllRunning(servers) }, errors.Join(errs...)
 }
 
-// isMirrorFile reports whether a path in a pool belongs to a synchronous volume's replica or its
+// isMirrorFile reports whether a path in a pool belongs to a synchronous volume's replica, log or
 // metadata, and is synced by itself. The driver makes the files that it prepares in other
 // directories durable with syncfs, which a FUSE disk does not see.
 func isMirrorFile(pool, path string) bool {
@@ -77,6 +77,7 @@ func isMirrorFile(pool, path string) bool {
 	if dir, _, _ := strings.Cut(inside, "/"); dir == "work" || dir == "snapshots" {
 		return false
 	}
+	object = strings.TrimPrefix(object, MirrorMetadataPrefix+"log-")
 	_, err := os.Stat(filepath.Join(pool, MirrorMetadataPrefix+strings.TrimPrefix(object, MirrorMetadataPrefix)))
 	return err == nil
 }

@@ -38,3 +38,16 @@ type CachedReader interface {
 	// TryRead fills p if that needs no waiting, and reports whether it did.
 	TryRead(p []byte, offset int64) bool
 }
+
+// DurableWriter is implemented by layers that have a faster way than WriteAndFlush.
+type DurableWriter interface {
+	WriteDurably(ctx context.Context, p []byte, offset int64) error
+}
+
+// WriteAndFlush returns once a write is durable.
+func WriteAndFlush(ctx context.Context, d Device, p []byte, offset int64) error {
+	if err := d.Write(ctx, p, offset); err != nil {
+		return err
+	}
+	return d.Flush(ctx)
+}

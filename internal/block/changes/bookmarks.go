@@ -58,16 +58,33 @@ func ParseBookmarks(p []byte) []Bookmark {
 }
 
 // SetBookmark records that the replica now equals a point, except in some ranges of the volume. Those
-// must include the changes in progress.
-func (r *Record) SetBookmark(b Bookmark, except []drivers.Range) {
+// must include the changes in progress. It returns the bookmark's generation.
+func (r *Record) SetBookmark(b Bookmark, except []drivers.Range) Generation {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	r.setBookmarkLocked(b, except)
+	return r.Now - 1
+}
+
+// RepeatBookmark restores a bookmark with its generation, and the changes since the previous one. It does
+// nothing if the record was stored after them. The caller must then add all later changes.
+func (r *Record) RepeatBookmark(changed []drivers.Range, b Bookmark, except []drivers.Range) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if b.Generation >= r.Now {
+		r.Now = b.Generation
+		r.addLocked(changed, false)
+		r.setBookmarkLocked(b, except)
+	}
+}
+
+func (r *Record) setBookmarkLocked(b Bookmark, except []drivers.Range) {
 	b.Generation, b.Earlier = r.Now, 0
 	r.Now++
 	r.addLocked(except, false)
 	if n := len(r.bookmarks); n > 0 {
 		last := r.bookmarks[n-1]
-		if last.Series == b.Series && last.Number+1 == b.Number && last.End == b.End && last.hasKindOf(b) {
+		if last.Series == b.Series && last.Number+1 == b.Number && last.Generation+1 == b.Generation && last.End == b.End && last.hasKindOf(b) {
 			b.Earlier = last.Earlier + 1
 			r.bookmarks[n-1] = b
 			return

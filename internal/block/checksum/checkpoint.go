@@ -65,6 +65,12 @@ func (t *table) writePages(ctx context.Context, indexes []int64) error {
 		}
 		t.mu.Unlock()
 	}
+	// After a crash, only the journal tells which sums may be newer than their blocks.
+	if j, ok := t.data.(journal); ok && len(written) > 0 {
+		if err := j.SyncRecords(); err != nil {
+			return err
+		}
+	}
 	var writes errgroup.Group
 	writes.SetLimit(maxWrites)
 	for run := range written.Pieces(stripePages * t.pageSpan) {

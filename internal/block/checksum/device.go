@@ -13,17 +13,21 @@ import (
 
 // Device maintains the sums of a volume. The caller must not change a block twice at the same time.
 // After a crash or a failed Flush, it must pass Distrust all that has changed since the last
-// checkpoint began.
+// checkpoint began, except for what it passes to Restore.
 type Device struct {
 	Reader
-	device block.Device
+	device journal
 }
 
 var _ block.Device = (*Device)(nil)
 
 // New returns a device without sums.
 func New(cfg Config, data block.Device) *Device {
-	return &Device{Reader: Reader{cfg: cfg, data: data}, device: data}
+	device, ok := data.(journal)
+	if !ok {
+		device = withoutJournal{data}
+	}
+	return &Device{Reader: Reader{cfg: cfg, data: data}, device: device}
 }
 
 // Load starts to use existing sums, which must not predate a checkpoint. No change may have run.
@@ -82,16 +86,18 @@ func (d *Device) Flush(ctx context.Context) error { return d.device.Flush(ctx) }
 
 // Write implements block.Device.
 func (d *Device) Write(ctx context.Context, p []byte, offset int64) error {
-	return d.change(ctx, span(offset, len(p)), p, func() error { return d.device.Write(ctx, p, offset) })
+	return d.change(ctx, span(offset, len(p)), p, func() (func(), error) { return d.device.BeginWrite(ctx, p, offset) })
 }
 
 // Zero implements block.Device.
 func (d *Device) Zero(ctx context.Context, r drivers.Range, mayPunch bool) error {
-	return d.change(ctx, r, nil, func() error { return d.device.Zero(ctx, r, mayPunch) })
+	return d.change(ctx, r, nil, func() (func(), error) { return d.device.BeginZero(ctx, r, mayPunch, d.hasOnlyZeros(ctx, r)) })
 }
 
-// change calls apply to store p, or zeros if that is nil, and updates the sums.
-func (d *Device) change(ctx context.Context, r drivers.Range, p []byte, apply func() error) (err error) {
+// change calls begin to store p, or zeros if that is nil, and updates the sums.
+func (d *Device) change(ctx context.Context, r drivers.Range, p []byte, begin func() (func(), error)) (err error) {
+	apply, end := splitChange(begin)
+	defer end()
 	t := d.table.Load()
 	if t == nil || r.Len() == 0 {
 		return apply()
@@ -179,7 +185,8 @@ func appendSumsOf(sums []Sum, p []byte) []Sum {
 func (d *Device) Repair(ctx context.Context, p []byte, offset int64) error {
 	p = p[:min(int64(len(p)), d.Size()-offset)]
 	d.Changes().Add(span(offset, len(p)))
-	write := func() error { return d.device.Write(ctx, p, offset) }
+	write, end := splitChange(func() (func(), error) { return d.device.BeginWrite(ctx, p, offset) })
+	defer end()
 	if err := d.overwrite(ctx, span(offset, len(p)), write); err != nil || !d.HasSums() {
 		return err
 	}
@@ -208,6 +215,11 @@ func (d *Device) Confirm(ctx context.Context, blocks drivers.Range, sums []Sum) 
 			return err
 		}
 	}
+	return t.trust(uncertain, losses)
+}
+
+// trust makes sums certain that were set while the table had a number of losses.
+func (t *table) trust(uncertain block.Ranges, losses int) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.losses != losses {

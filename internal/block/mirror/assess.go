@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 
 	"github.com/cairn-storage/cairn"
 )
@@ -36,30 +35,37 @@ func (r *Replica) detectEarlierImage(storedTerm uint64) {
 // assessStorage sets the condition of a replica that is being opened, and updates its header. It
 // trusts the header only as far as the storage is still the one that the header describes.
 func (r *Replica) assessStorage() error {
-	h, cfg := &r.header, &r.cfg
+	ctx, h, cfg := context.Background(), &r.header, &r.cfg
+	hasLoss, err := r.hasLoss()
+	if err != nil {
+		return err
+	}
+	isCacheValid := !hasLoss && (h.Boot == cleanStop || h.Boot == cfg.Boot && (h.Cache == 0 || h.Cache == cfg.Cache))
+	recovery, err := r.openLog(ctx, isCacheValid)
+	if err != nil {
+		return err
+	}
 	switch {
 	case cfg.IsRewritten:
 	case cfg.Store.Size() < h.Size:
 		r.failure, h.Settled, h.IsPartial = errTruncated, 0, true
 	case h.File != "" && h.File != cfg.File:
 		// The data and the metadata may have been copied at different times.
-		r.failure = errCopied
-		if err := r.stamps.merge(slices.Repeat([]Era{h.Settled + 1}, len(r.stamps.all()))); err != nil {
-			return err
-		}
+		r.failure, err = errCopied, r.stampAllAsUnsettled()
 	}
-	h.IsAltered = h.IsAltered || r.failure != nil
-	hasLoss, err := r.hasLoss()
+	if recovery.HasLoss {
+		r.failure, err = errLogLost, r.stampAllAsUnsettled()
+	}
 	if err != nil {
 		return err
 	}
-	hasSameCache := h.Boot == cfg.Boot && (h.Cache == 0 || h.Cache == cfg.Cache)
+	h.IsAltered = h.IsAltered || r.failure != nil
 	h.Admitted, h.Volume = max(h.Admitted, h.Joined), cfg.Volume
 	if h.Boot != cleanStop {
 		// An image of the running replica has the same header, but lacks the later writes.
 		h.Joined = 0
 	}
-	if r.failure == nil && !hasLoss && (h.Boot == cleanStop || hasSameCache) {
+	if r.failure == nil && isCacheValid {
 		r.condition, h.Boot = intact, cfg.Boot
 	} else {
 		h.Boot = ""
@@ -67,11 +73,9 @@ func (r *Replica) assessStorage() error {
 			return fmt.Errorf("drop the cache: %w", err)
 		}
 	}
-	if err := r.loadSums(context.Background()); err != nil {
+	isReplaced := h.IsAltered || cfg.Store.Size() < h.Size || h.File != "" && h.File != cfg.File
+	if err := r.recoverSums(ctx, recovery, isReplaced); err != nil {
 		return err
-	}
-	if h.IsAltered || cfg.Store.Size() < h.Size || h.File != "" && h.File != cfg.File {
-		r.data.Changes().AddAll()
 	}
 	h.Cache, h.File, h.Size = cfg.Cache, cfg.File, cfg.Store.Size()
 	h.Stamped = min(h.Stamped, r.stamps.countStamped(h.Size)) // The file may be shorter now.

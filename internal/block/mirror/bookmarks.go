@@ -66,13 +66,23 @@ func (r *Replica) setBookmark(b changes.Bookmark, except []drivers.Range) {
 	if record == nil {
 		return
 	}
-	if record.SetBookmark(b, normalize(except, r.cfg.Store.Size())); record.NeedsStore() && r.Checksums().Err == nil {
+	except = normalize(except, r.cfg.Store.Size())
+	b.Generation = record.SetBookmark(b, except)
+	if r.log.Note(encodeBookmark(b, except)); record.NeedsStore() && r.Checksums().Err == nil {
 		signal(r.isCrowded)
 	}
 }
 
 func newBookmarkMessage(b changes.Bookmark, except []drivers.Range) *message {
-	return &message{kind: kindBookmark, payload: block.EncodeRanges(changes.AppendBookmarks(nil, b), except)}
+	return &message{kind: kindBookmark, payload: encodeBookmark(b, except)}
+}
+
+func encodeBookmark(b changes.Bookmark, except []drivers.Range) []byte {
+	return block.EncodeRanges(changes.AppendBookmarks(nil, b), except)
+}
+
+func decodeBookmark(p []byte) (b changes.Bookmark, except []drivers.Range) {
+	return changes.ParseBookmarks(p[:changes.BookmarkSize])[0], block.DecodeRanges(p[changes.BookmarkSize:])
 }
 
 // countChange sets a bookmark before a change, if one is due. p.mu is held.
@@ -165,7 +175,7 @@ func (f *follower) handleBookmark(m *message) error {
 	if len(m.payload) < changes.BookmarkSize {
 		return protocolError("a bookmark has %d bytes", len(m.payload))
 	}
-	f.setBookmark(changes.ParseBookmarks(m.payload[:changes.BookmarkSize])[0], block.DecodeRanges(m.payload[changes.BookmarkSize:]))
+	f.setBookmark(decodeBookmark(m.payload))
 	return nil
 }
 

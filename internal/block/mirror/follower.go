@@ -16,6 +16,8 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/internal/block"
+	"github.com/cairn-storage/cairn/internal/block/checksum"
+	"github.com/cairn-storage/cairn/internal/block/writelog"
 )
 
 const (
@@ -89,6 +91,7 @@ type flushRequest struct {
 	settle     Era
 	joined     uint64 // 0 unless the replica joins
 	needsReply bool
+	position   writelog.Position
 }
 
 func (f *follower) readHello() (h hello, err error) {
@@ -167,12 +170,18 @@ func (f *follower) receive(ctx context.Context) error {
 }
 
 func (f *follower) handleBatch(ctx context.Context, batch []message) error {
-	if err := f.prepareChanges(batch); err != nil {
+	if err := f.prepareChanges(ctx, batch); err != nil {
 		return f.fail(err)
 	}
 	var applied uint64
 	for i := range batch {
 		m := &batch[i]
+		// The primary must not take the wait for a fault.
+		if m.isChange() && f.log.IsBusy(m.Range, m.kind == kindZero) {
+			if err := f.send(message{kind: kindApplied, seq: applied, Range: drivers.Range{End: maxLoadTimeouts * bytesPerTimeout}}); err != nil {
+				return err
+			}
+		}
 		reply, err := f.handle(ctx, m)
 		if err != nil {
 			return f.fail(err)
@@ -194,15 +203,13 @@ func (f *follower) handleBatch(ctx context.Context, batch []message) error {
 
 // prepareChanges records the changes of a batch as doubts, and stamps and prepares their ranges.
 // The changes then share their waits for the disk.
-func (f *follower) prepareChanges(batch []message) error {
+func (f *follower) prepareChanges(ctx context.Context, batch []message) error {
 	var (
 		doubts []doubt
 		ranges []drivers.Range
 		era    Era
 	)
-	f.mu.Lock()
-	isWarm := f.condition == warm
-	f.mu.Unlock()
+	isWarm := f.isWarm()
 	for i := range batch {
 		m := &batch[i]
 		if !m.isChange() {
@@ -224,12 +231,35 @@ func (f *follower) prepareChanges(batch []message) error {
 			return err
 		}
 	}
-	ranges = slices.DeleteFunc(ranges, func(r drivers.Range) bool { return f.cfg.Store.IsPrepared(r.Start, r.Len()) })
-	if len(ranges) == 0 {
+	return f.prepareStorage(ctx, batch)
+}
+
+// prepareStorage reads the missing sums of a batch at the same time. While the batch waits for the disk, or
+// is large, another goroutine receives and decrypts the next one.
+func (f *follower) prepareStorage(ctx context.Context, batch []message) error {
+	var writes, zeros, uncached []drivers.Range
+	size := 0
+	for i := range batch {
+		m := &batch[i]
+		if m.kind == kindZero {
+			zeros = append(zeros, m.Range)
+		}
+		if m.kind != kindWrite {
+			continue
+		}
+		if size += len(m.payload); !f.log.IsPrepared(m.Start, m.Len()) {
+			writes = append(writes, m.Range)
+		}
+		if !f.data.IsCached(checksum.WholeBlocks(m.Range)) {
+			uncached = append(uncached, m.Range)
+		}
+	}
+	if len(writes)+len(zeros)+len(uncached) == 0 && size < maxBatchSize {
 		return nil
 	}
 	f.inbox.readAhead()
-	return f.cfg.Store.PrepareRanges(ranges)
+	f.data.Prefetch(ctx, uncached)
+	return f.log.Prepare(context.WithoutCancel(ctx), writes, zeros)
 }
 
 func (f *follower) handle(ctx context.Context, m *message) (reply []byte, err error) {
@@ -354,6 +384,10 @@ func (f *follower) requestFlush(m *message) {
 	defer f.flushMu.Unlock()
 	f.flush.seq = max(f.flush.seq, m.seq)
 	switch m.kind {
+	case kindFlush:
+		if m.End != 0 {
+			f.flush.position = positionOf(m)
+		}
 	case kindSettle:
 		f.flush.settle = m.era
 	case kindJoin:
@@ -421,6 +455,9 @@ func (f *follower) checkpointLoop(ctx context.Context) error {
 }
 
 func (f *follower) completeFlush(request flushRequest) error {
+	if request.joined != 0 || f.isWarm() { // Any other replica may lack earlier changes.
+		f.log.SetPosition(request.position)
+	}
 	if err := f.sync(); err != nil {
 		return err
 	}

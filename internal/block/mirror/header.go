@@ -57,6 +57,8 @@ type header struct {
 	IsSummed bool `json:"all_summed,omitempty"`
 	// Stamped is at most the number of regions with a stamp. It reveals stamps that became zeros.
 	Stamped int `json:"stamped,omitempty"`
+	// Log is at most the first record of the write log, or 0 without one. IsSummed says that it is empty.
+	Log uint64 `json:"log,omitempty"`
 }
 
 // Format initializes a File that is all zeros, for a replica that is about to be created empty. A

@@ -221,7 +221,7 @@ func (l *link) claimIfIdle() bool {
 func (l *link) sendQueued(isClaimedByRequest bool) {
 	l.p.mu.Lock()
 	defer l.p.mu.Unlock()
-	if out := l.out; !isClaimedByRequest || len(*out) <= maxDirectSize+messageHeaderSize {
+	if out := l.out; !isClaimedByRequest || len(*out) <= maxDirectSize+2*messageHeaderSize {
 		l.out = nil
 		l.p.mu.Unlock()
 		err := l.write(*out, isClaimedByRequest)

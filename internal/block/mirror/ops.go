@@ -132,6 +132,9 @@ func (p *Primary) broadcast(o *op, m *message) {
 	}
 	p.seq++
 	o.seq, m.seq, m.era = p.seq, p.seq, p.era
+	if m.kind == kindFlush && !o.isInternal { // The primary has no part in the flush of a join.
+		m.End = int64(p.lastChange)
+	}
 	for _, l := range p.links {
 		if l.isLive {
 			l.enqueue(m)
@@ -141,7 +144,7 @@ func (p *Primary) broadcast(o *op, m *message) {
 		}
 	}
 	if m.isChange() {
-		p.isAfterLoss = false
+		p.isAfterLoss, p.lastChange = false, m.seq
 		p.former.recordWrite(m.Range)
 		p.scrub.recordWrite(m.Range)
 		signal(p.hasWrites)

@@ -61,14 +61,15 @@ type Primary struct {
 	hasChange chan struct{}  // signaled if the members may have to change
 	hasWrites chan struct{}  // signaled if an era must be ended
 
-	mu      sync.Mutex
-	set     Set
-	members int           // including the primary
-	updated chan struct{} // closed and replaced when the set changes
-	mirrors map[cairn.ReplicaID]*mirror
-	links   []*link
-	ops     []*op // in order of arrival
-	seq     uint64
+	mu         sync.Mutex
+	set        Set
+	members    int           // including the primary
+	updated    chan struct{} // closed and replaced when the set changes
+	mirrors    map[cairn.ReplicaID]*mirror
+	links      []*link
+	ops        []*op // in order of arrival
+	seq        uint64
+	lastChange uint64 // the seq of the last write or trim
 	// watermark is the sequence number up to which all members have all changes.
 	watermark  uint64
 	era        Era
@@ -125,7 +126,7 @@ func (p *Primary) Write(ctx context.Context, data []byte, offset int64) error {
 // a checksum or a snapshot's copy.
 func (p *Primary) TryWrite(data []byte, offset int64) drivers.PendingWrite {
 	m := &message{kind: kindWrite, Range: drivers.Range{Start: offset, End: offset + int64(len(data))}, payload: data}
-	if !p.r.contains(m.Range) || m.Len() > maxChangeSize || !p.r.cfg.Store.IsPrepared(offset, m.Len()) || !p.r.data.IsCached(m.Range) {
+	if !p.r.contains(m.Range) || m.Len() > maxChangeSize || !p.r.log.IsPrepared(offset, m.Len()) || !p.r.data.IsCached(m.Range) {
 		return nil
 	}
 	w := &pendingWrite{p: p, op: op{kind: opWrite, Range: m.Range}}
@@ -174,22 +175,59 @@ func (p *Primary) change(ctx context.Context, m *message) error {
 		return err
 	}
 	o.sendClaimed()
-	err := p.r.stamps.stamp(m.era, m.Range)
-	if err == nil {
-		err = p.r.apply(m)
-	}
-	p.finishLocally(o, err)
+	p.finishLocally(o, p.changeLocally(m))
 	return p.wait(ctx, o)
+}
+
+func (p *Primary) changeLocally(m *message) error {
+	if err := p.r.stamps.stamp(m.era, m.Range); err != nil {
+		return err
+	}
+	return p.r.apply(m)
+}
+
+// WriteDurably is Write and Flush in one round trip.
+func (p *Primary) WriteDurably(ctx context.Context, data []byte, offset int64) error {
+	r := drivers.Range{Start: offset, End: offset + int64(len(data))}
+	if !p.r.contains(r) || r.Len() > maxChangeSize {
+		return block.WriteAndFlush(ctx, p, data, offset)
+	}
+	p.repairEdges(ctx, r)
+	write, m := &op{kind: opWrite, Range: r}, &message{kind: kindWrite, Range: r, payload: data}
+	flush, request := &op{kind: opFlush}, &message{kind: kindFlush}
+	if err := p.begin(ctx, write, func() {
+		p.startRequest(write, m)
+		if p.tryBegin(flush) { // It fails only if the primary has just stopped.
+			p.broadcast(flush, request)
+		}
+	}); err != nil {
+		return err
+	}
+	write.sendClaimed()
+	if p.finishLocally(write, p.changeLocally(m)); !flush.isStarted {
+		return ErrStopped
+	}
+	p.finishLocally(flush, p.flushLocally(request))
+	return p.wait(ctx, flush)
+}
+
+// flushLocally makes the changes durable that precede a flush in the stream, as the mirrors do.
+func (p *Primary) flushLocally(flush *message) error {
+	if err := p.awaitLocalWrites(); err != nil {
+		return err
+	}
+	p.r.log.SetPosition(positionOf(flush))
+	return p.r.sync()
 }
 
 // Flush returns once all acknowledged writes are durable on all members.
 func (p *Primary) Flush(ctx context.Context) error {
-	o := &op{kind: opFlush}
-	if err := p.begin(ctx, o, func() { p.startRequest(o, &message{kind: kindFlush}) }); err != nil {
+	o, m := &op{kind: opFlush}, &message{kind: kindFlush}
+	if err := p.begin(ctx, o, func() { p.startRequest(o, m) }); err != nil {
 		return err
 	}
 	o.sendClaimed()
-	p.finishLocally(o, p.r.sync())
+	p.finishLocally(o, p.flushLocally(m))
 	return p.wait(ctx, o)
 }
 
@@ -329,20 +367,16 @@ func (p *Primary) awaitEndOfEra() bool {
 // endEra starts a new era, and settles the old one once it is durable on all members.
 func (p *Primary) endEra() error {
 	var ended Era
-	o := &op{kind: opFlush}
+	o, m := &op{kind: opFlush}, &message{kind: kindFlush}
 	if err := p.begin(p.ctx, o, func() {
 		p.setBookmark()
 		ended = p.era
 		p.era++
-		p.broadcast(o, &message{kind: kindFlush})
+		p.broadcast(o, m)
 	}); err != nil {
 		return err
 	}
-	err := p.awaitLocalWrites()
-	if err == nil {
-		err = p.r.sync()
-	}
-	p.finishLocally(o, err)
+	p.finishLocally(o, p.flushLocally(m))
 	if err := p.wait(p.ctx, o); err != nil {
 		return err
 	}

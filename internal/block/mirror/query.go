@@ -257,6 +257,11 @@ func (f *follower) applyVerdict(ctx context.Context, m *message) error {
 		if err := f.stamps.stamp(m.era, stored); err != nil {
 			return err
 		}
+		end, err := f.log.Announce(ctx, stored)
+		defer end()
+		if err != nil {
+			return err
+		}
 		f.data.Changes().Add(stored)
 		return f.data.SetSums(ctx, m.Start, checksum.ParseSums(m.payload)...)
 	case f.data.HasSums():

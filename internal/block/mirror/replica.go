@@ -16,6 +16,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/internal/block/checksum"
+	"github.com/cairn-storage/cairn/internal/block/writelog"
 )
 
 // Config configures a Replica.
@@ -25,6 +26,9 @@ type Config struct {
 	// Sums is nil if the replica has no checksums. SumCache is required for any.
 	Sums     SumStore
 	SumCache *checksum.Cache
+	// Log is nil if the pool has no write log for the replica. LogBudget may be nil.
+	Log       writelog.File
+	LogBudget *writelog.Budget
 	// Unsynced counts the bytes that all replicas of the pool have yet to sync. It may be nil.
 	Unsynced *atomic.Int64
 	// Queue is shared by all replicas of the node. It may be nil.
@@ -96,9 +100,11 @@ const takeoverSeq = 1
 type Replica struct {
 	cfg    Config
 	stamps *stampTable
-	data   *checksum.Device // the store, with its checksums
+	log    *writelog.Device // the store, with its write log
+	data   *checksum.Device // the same, with its checksums
 	sums   SumStore         // valid once data has sums
-	// summing is held while the sums are created, stored, extended or snapshotted.
+	// summing is held while the sums are created, stored, extended or snapshotted, and for the same
+	// steps of the log.
 	summing                               semaphore
 	hasUncertainSums, hasFailedCheckpoint chan struct{}
 	isCrowded                             chan struct{} // signaled if the record of changes needs a checkpoint
@@ -120,6 +126,8 @@ type Replica struct {
 	lastPrimary     atomic.Pointer[Primary] // of the newest term in which the replica has served
 	changes         atomic.Int32            // writes and trims in progress
 	isSnapshotting  atomic.Bool
+	advancing       sync.WaitGroup
+	isAdvanceDue    atomic.Bool // whether one of advancing has yet to start
 
 	mu         sync.Mutex
 	header     header
@@ -139,7 +147,7 @@ type Replica struct {
 	failedSnapshot *SnapshotFailure
 }
 
-// Open loads a replica's metadata. The caller closes Store, Metadata and Sums after Close.
+// Open loads a replica's metadata. The caller closes Store, Metadata, Sums and Log after Close.
 func Open(cfg Config) (*Replica, error) {
 	if cfg.Boot == "" || cfg.Boot == cleanStop {
 		return nil, fmt.Errorf("boot ID %q: is reserved: %w", cfg.Boot, cairn.ErrInvalid)
@@ -157,7 +165,8 @@ func Open(cfg Config) (*Replica, error) {
 	r.hasFailedCheckpoint, r.isCrowded = make(chan struct{}, 1), make(chan struct{}, 1)
 	r.sparing, r.damageLog = newSemaphore(), rate.NewLimiter(rate.Every(time.Minute), damageLogBurst)
 	r.scrubbing = newScrubState()
-	r.data = checksum.New(r.checksumConfig(), cfg.Store)
+	r.log = r.newLog()
+	r.data = checksum.New(r.checksumConfig(), r.log)
 	if err := r.openStamps(isValid); err != nil {
 		return nil, err
 	}
@@ -169,6 +178,7 @@ func Open(cfg Config) (*Replica, error) {
 	}
 	if err != nil {
 		r.data.Release()
+		r.log.Close(context.Background())
 		return nil, err
 	}
 	return r, nil
@@ -188,7 +198,7 @@ func (r *Replica) openStamps(hasHeader bool) (err error) {
 			return err
 		}
 		r.logDamage("mirror: the stamps are damaged; the whole volume is compared")
-		r.header = header{IsUntracked: true, Term: r.header.Term}
+		r.header = header{IsUntracked: true, Term: r.header.Term, Log: r.header.Log}
 	}
 	r.stamps, err = openStampTable(r.cfg.Metadata, g, size, nil)
 	return err
@@ -210,6 +220,8 @@ func (r *Replica) Close(ctx context.Context) error {
 	if err := r.ReleaseSnapshot(ctx, ""); err != nil {
 		return err
 	}
+	r.advancing.Wait()
+	defer r.log.Close(ctx)
 	defer r.data.Release()
 	// A failure here loses nothing that was flushed, and the next Open finds the replica suspect.
 	if r.sync() != nil || r.Violation() != nil || r.checkpoint(ctx) != nil || r.state().Condition == suspect {
@@ -277,19 +289,8 @@ func (r *Replica) beginSession(ctx context.Context, term uint64) (err error) {
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
 	}
-	if r.syncs.err != nil {
-		// The failed sync may not have been able to record itself.
-		if err := r.recordFailedSync(); err != nil {
-			return err
-		}
-		if err := r.clearLoss(); err != nil {
-			return err
-		}
-		if err := r.cfg.Store.DropCache(); err != nil {
-			return fmt.Errorf("drop the cache: %w", err)
-		}
-		r.distrustRecentSums()
-		r.syncs.err = nil
+	if err := r.recoverFromFailedSync(ctx); err != nil {
+		return err
 	}
 	// An extension may have failed halfway.
 	r.stamps.grow(r.cfg.Store.Size())
@@ -301,6 +302,12 @@ func (r *Replica) beginSession(ctx context.Context, term uint64) (err error) {
 	r.mu.Unlock()
 	if isImage { // The image may have the data and the record from different times.
 		r.data.Changes().AddAll()
+		if err := r.log.MarkIncomplete(ctx); err != nil {
+			return err
+		}
+	}
+	if err := r.log.Resume(ctx); err != nil {
+		return err
 	}
 	return r.updateHeader(func(h *header) {
 		if h.Term, h.Size = term, r.cfg.Store.Size(); isImage {
@@ -351,6 +358,12 @@ func (r *Replica) becomeWarm(joined uint64) error {
 	return nil
 }
 
+func (r *Replica) isWarm() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.condition == warm
+}
+
 // degrade lowers the replica's condition, because of a disk error or, if that is nil, a catch-up.
 func (r *Replica) degrade(to condition, failure error) {
 	r.mu.Lock()
@@ -368,6 +381,7 @@ type replicaState struct {
 	Snapshots []cairn.SnapshotID
 	IsAltered bool                 `json:",omitempty"`
 	History   cairn.ReplicaHistory `json:",omitzero"`
+	Position  writelog.Position    `json:",omitzero"`
 	Failure   string               `json:",omitempty"` // the disk error that has lowered the condition
 }
 
@@ -376,7 +390,7 @@ func (r *Replica) state() replicaState {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	s := replicaState{Condition: r.condition, Joined: r.header.Joined, Settled: r.header.Settled, Size: r.cfg.Store.Size(), IsAltered: r.header.IsAltered || r.isImage}
-	s.History = r.header.history(r.stamps.newest())
+	s.History, s.Position = r.header.history(r.stamps.newest()), r.log.Status().Position
 	if r.failure != nil {
 		s.Failure = r.failure.Error()
 	}
@@ -433,36 +447,4 @@ func (r *Replica) grow(ctx context.Context, size int64) error {
 	}
 	r.stamps.grow(r.cfg.Store.Size())
 	return r.updateHeader(func(h *header) { h.Size = r.cfg.Store.Size() })
-}
-
-// syncGroup lets concurrent callers share one sync.
-type syncGroup struct {
-	running  semaphore
-	started  atomic.Uint64
-	finished uint64
-	// err stays set until the next session. The kernel reports lost pages only once.
-	err error
-}
-
-// sync makes all completed changes durable.
-func (r *Replica) sync() error {
-	g := &r.syncs
-	needed := g.started.Load() + 1
-	defer g.running.lock()()
-	if g.finished >= needed {
-		return g.err
-	}
-	defer r.addUnsynced(-r.unsynced.Load())
-	if g.err != nil {
-		return g.err
-	}
-	g.finished = g.started.Add(1)
-	if err := r.data.Flush(context.Background()); err != nil {
-		g.err = fmt.Errorf("sync: %w", err)
-		r.degrade(suspect, g.err)
-		if err := r.recordFailedSync(); err != nil {
-			g.err = fmt.Errorf("%w; %w", g.err, err)
-		}
-	}
-	return g.err
 }

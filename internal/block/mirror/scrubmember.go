@@ -59,7 +59,7 @@ func (r *Replica) serveScrub(ctx context.Context, m *message) (reply []byte, err
 		}
 		return r.hashDisk(ctx, &request, m.Range)
 	case kindScrubRead:
-		if data := make([]byte, m.Len()); r.cfg.Store.ReadDisk(data, m.Start) == nil {
+		if data := make([]byte, m.Len()); r.log.ReadDisk(data, m.Start) == nil {
 			return data, nil
 		}
 		return nil, nil
@@ -93,7 +93,7 @@ func (r *Replica) hashDisk(ctx context.Context, request *scrubRequest, part driv
 }
 
 func (r *Replica) hashStored(ctx context.Context, part drivers.Range) (reply []byte, _ error) {
-	store, data := r.cfg.Store, make([]byte, part.Len())
+	store, data := r.log, make([]byte, part.Len())
 	isRead, offset := store.ReadDisk(data, part.Start) == nil, part.Start
 	for block := range slices.Chunk(data, blockSize) {
 		if ctx.Err() != nil {

@@ -11,6 +11,9 @@ import (
 // pagesInBarrier is how many pages of sums a snapshot should store while writes wait.
 const pagesInBarrier = 8
 
+// blocksPerPage is how many logged blocks count as one of those pages.
+const blocksPerPage = 8
+
 // Snapshot takes a local snapshot, and tells the mirrors to take theirs before any later write.
 // Mirrors learn of a snapshot only once it is durable here, so an ID never has two contents.
 func (p *Primary) Snapshot(ctx context.Context, id cairn.SnapshotID) error {
@@ -70,7 +73,7 @@ func (p *Primary) checkpointAhead(ctx context.Context, isIncluded func(*link) bo
 	const maxRounds = 3
 	ctx, cancel := context.WithTimeout(ctx, patientTimeouts*p.r.cfg.Timeout)
 	defer cancel()
-	for round := 0; round < maxRounds && p.r.data.DirtyPages() > p.r.cfg.pagesInBarrier; round++ {
+	for round := 0; round < maxRounds && max(p.r.data.DirtyPages(), p.r.log.Status().Blocks/blocksPerPage) > p.r.cfg.pagesInBarrier; round++ {
 		o := &op{kind: opFlush, isInternal: true}
 		if p.begin(ctx, o, nil) != nil {
 			return

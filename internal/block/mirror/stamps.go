@@ -74,6 +74,7 @@ type stampTable struct {
 	active    map[int]struct{}
 	activeEra Era
 	misses    int // how many changes have waited for a stamp in activeEra
+	isCoarse  bool
 }
 
 // openStampTable reads the stamps of a volume. Without a header, it stamps every region.
@@ -150,12 +151,23 @@ func (t *stampTable) want(era Era, ranges []drivers.Range) (isStamped bool) {
 // then reads more, but a few scattered writes do not cause that.
 const missesBeforeAhead, aheadRegions = 256, 32
 
+// coarsen saves more syncs, for a replica whose write log tells what a crash leaves in doubt.
+func (t *stampTable) coarsen() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.isCoarse = true
+}
+
 func (t *stampTable) wantNeighbors(region int) {
-	if t.misses++; t.misses <= missesBeforeAhead {
+	misses, group := missesBeforeAhead, aheadRegions
+	if t.isCoarse {
+		misses, group = missesBeforeAhead/8, stampsPerPage
+	}
+	if t.misses++; t.misses <= misses {
 		return
 	}
-	first := region - region%aheadRegions
-	for other := first; other < min(first+aheadRegions, len(t.durable)); other++ {
+	first := region - region%group
+	for other := first; other < min(first+group, len(t.durable)); other++ {
 		t.wanted[other] = max(t.wanted[other], t.activeEra)
 	}
 }

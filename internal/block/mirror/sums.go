@@ -13,6 +13,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/internal/block"
 	"github.com/cairn-storage/cairn/internal/block/checksum"
+	"github.com/cairn-storage/cairn/internal/block/writelog"
 )
 
 // This file keeps a replica's checksums in step with its data, through crashes and snapshots.
@@ -30,32 +31,45 @@ type SumStore interface {
 	DeleteSnapshot(ctx context.Context, id cairn.SnapshotID) error
 }
 
+// recoverSums loads the sums and the record of changes, and adds what has happened since their checkpoint.
+func (r *Replica) recoverSums(ctx context.Context, recovery *writelog.Recovery, isReplaced bool) error {
+	h := &r.header
+	if err := r.loadSums(ctx); err != nil {
+		return err
+	}
+	// The data may be as old as the header.
+	isReplaced = isReplaced || r.data.HasSums() && h.predates(r.data.LastCheckpoint())
+	canReplay := recovery.IsComplete && !isReplaced && r.data.Changes() != nil
+	if !canReplay && !h.IsSummed {
+		r.distrustRecentSums()
+	}
+	// After a truncation, copies get stamps below the summed era.
+	h.IsSummed, h.Summed = false, min(h.Summed, h.Settled)
+	if canReplay {
+		r.replayLog(ctx, recovery)
+		return nil
+	}
+	if isReplaced {
+		r.data.Changes().AddAll()
+	}
+	return r.log.MarkIncomplete(ctx)
+}
+
 // loadSums uses the stored sums if the header vouches for them. Otherwise it removes them from the
 // header, which the caller writes before the data can change.
 func (r *Replica) loadSums(ctx context.Context) error {
 	h, err := &r.header, checksum.ErrUnusable
-	// After a truncation, copies get stamps below the summed era.
-	defer func() { h.IsSummed, h.Summed = false, min(h.Summed, h.Settled) }()
 	if h.Checkpoint == 0 {
 		return nil
 	}
 	if r.cfg.Sums != nil {
 		err = r.openSums(ctx, h.Checkpoint)
 	}
-	switch {
-	case errors.Is(err, checksum.ErrUnusable):
+	if errors.Is(err, checksum.ErrUnusable) {
 		r.cfg.Logger.Warn("mirror: the replica has lost its checksums; they are rebuilt from the other replicas")
-		h.Checkpoint = 0
-		return nil
-	case err != nil:
-		return err
-	case !h.IsSummed:
-		r.distrustRecentSums()
+		h.Checkpoint, err = 0, nil
 	}
-	if h.predates(r.data.LastCheckpoint()) { // The data may be as old as the header.
-		r.data.Changes().AddAll()
-	}
-	return nil
+	return err
 }
 
 // anyCheckpoint is the header's checkpoint after a pool has replaced the sums.
@@ -98,7 +112,7 @@ func (r *Replica) adoptSums(ctx context.Context, minCheckpoint uint64) error {
 		return err
 	}
 	// No sum is certain, so this depends on no data. Checksums reports a failure, and a session retries.
-	_ = r.checkpointLocked(ctx, func() error { return nil })
+	_ = r.recordCheckpoint(r.storeSums(ctx, func() error { return nil }))
 	return nil
 }
 
@@ -150,7 +164,7 @@ func (r *Replica) EnableChecksums(ctx context.Context, sums SumStore) error {
 	}
 	defer signal(r.hasUncertainSums)
 	// No sum is confirmed yet, so this checkpoint depends on no data.
-	return r.checkpointLocked(ctx, func() error { return nil })
+	return r.recordCheckpoint(r.storeSums(ctx, func() error { return nil }))
 }
 
 // writtenRanges returns where the replica may have data.
@@ -178,13 +192,10 @@ func (r *Replica) Checksums() ChecksumStatus {
 	return ChecksumStatus{IsEnabled: r.data.HasSums(), Uncertain: uncertain.Total(), Err: r.checkpointErr}
 }
 
-// checkpoint makes the sums of the settled era durable. It returns an error only if the data cannot
-// be synced: without a checkpoint, a crash merely leaves more sums uncertain.
+// checkpoint applies the log, and makes the sums of the settled era durable. It returns an error only if the
+// data cannot be synced: without a checkpoint, a crash merely leaves more sums uncertain.
 func (r *Replica) checkpoint(ctx context.Context) (syncErr error) {
 	defer r.summing.lock()()
-	if !r.data.HasSums() {
-		return nil
-	}
 	if err := r.checkpointLocked(ctx, func() error { syncErr = r.sync(); return syncErr }); err != nil && syncErr == nil {
 		r.logDamage("mirror: cannot store the checksums; they stay in memory", "error", err)
 	}
@@ -192,15 +203,29 @@ func (r *Replica) checkpoint(ctx context.Context) (syncErr error) {
 }
 
 func (r *Replica) checkpointLocked(ctx context.Context, syncData func() error) error {
+	ctx = context.WithoutCancel(ctx)
+	return r.recordCheckpoint(r.log.Checkpoint(ctx, func() error { return r.storeSums(ctx, syncData) }))
+}
+
+func (r *Replica) storeSums(ctx context.Context, syncData func() error) error {
+	if !r.data.HasSums() {
+		return nil
+	}
 	r.mu.Lock()
 	settled := r.header.Settled
 	r.mu.Unlock()
 	number, err := r.data.Checkpoint(context.WithoutCancel(ctx), syncData)
-	if err == nil {
-		err = r.updateHeader(func(h *header) {
-			h.Checkpoint, h.Summed, h.Stamped = number, min(settled, h.Settled), r.stamps.countStamped(h.Size)
-		})
+	if err != nil {
+		return err
 	}
+	return r.updateHeader(func(h *header) {
+		h.Checkpoint, h.Summed, h.Stamped = number, min(settled, h.Settled), r.stamps.countStamped(h.Size)
+		h.Log = r.log.Status().First
+	})
+}
+
+// recordCheckpoint returns the result of a checkpoint, and has a failed one repeated.
+func (r *Replica) recordCheckpoint(err error) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.checkpointErr = err; err != nil {
@@ -220,6 +245,9 @@ func (r *Replica) createSnapshot(ctx context.Context, id cairn.SnapshotID) error
 	}
 	store := r.cfg.Store
 	if !r.data.HasSums() {
+		if err := r.checkpointLocked(ctx, r.sync); err != nil {
+			return err
+		}
 		return store.CreateSnapshot(ctx, id)
 	}
 	r.data.Label(id)
@@ -392,6 +420,7 @@ func (r *Replica) checksumConfig() checksum.Config {
 // Rewrite calls replace to change the data of a closed replica, as in a revert or clone. replace
 // reports whether it has also put the matching snapshot of the sums in place. Otherwise the sums are
 // rebuilt, unless replace returns drivers.ErrOverBudget, which means that it has changed nothing.
+// After the data, replace must delete the write log.
 func Rewrite(file File, replace func() (hasSums bool, err error)) error {
 	before, isValid, err := readHeader(file)
 	if err != nil {
@@ -407,8 +436,11 @@ func Rewrite(file File, replace func() (hasSums bool, err error)) error {
 	switch {
 	case errors.Is(err, drivers.ErrOverBudget) && h != before:
 		return errors.Join(err, writeHeader(file, before))
-	case err != nil || !hasSums || !isValid:
+	case err != nil || !isValid:
 		return err
+	}
+	if h.Log = 0; !hasSums {
+		return writeHeader(file, h)
 	}
 	h.Format, h.Checkpoint, h.IsSummed = max(h.Format, checksumFormat), anyCheckpoint, true
 	h.File = "" // The pool may have replaced the file, and the record of changes describes the new one.

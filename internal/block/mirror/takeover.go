@@ -85,14 +85,14 @@ func (t *takeover) run(ctx context.Context, stop context.CancelCauseFunc) (*Prim
 		}
 		if own.IsAltered {
 			if err := t.checkNoPeerIsNewer(ctx, own); err != nil {
-				return nil, fmt.Errorf("its file was truncated or replaced by a copy or an earlier image, so %w", err)
+				return nil, fmt.Errorf("its write log is damaged, or its file was truncated or replaced by a copy or an earlier image, so %w", err)
 			}
 		}
 	}
 	if err := t.awaitDisk(ctx, stop); err != nil {
 		return nil, err
 	}
-	p, err := t.newPrimary(ctx, stop, own.Condition)
+	p, err := t.newPrimary(ctx, stop, own)
 	if err != nil {
 		t.owner.unlock()
 		return nil, err
@@ -220,11 +220,11 @@ func (t *takeover) betterCandidate(own replicaState) (best *stream) {
 }
 
 // compareDurableData orders candidates by how likely they are to have all flushed writes. A lower
-// settled era may mean that a disk was restored from an image.
+// position may mean that the end of a log is damaged, or that a disk was restored from an image.
 func compareDurableData(a, b replicaState) int {
 	switch {
 	case a.IsAltered == b.IsAltered:
-		return cmp.Compare(a.Settled, b.Settled)
+		return cmp.Or(a.durablePosition().Compare(b.durablePosition()), cmp.Compare(a.Settled, b.Settled))
 	case a.IsAltered:
 		return -1
 	}
@@ -256,12 +256,12 @@ var errSetChanged = errors.New("the replicas have changed during the takeover")
 
 // newPrimary commits which members stay, and returns a primary with links to them. The session has
 // begun.
-func (t *takeover) newPrimary(ctx context.Context, stop context.CancelCauseFunc, decidedAs condition) (*Primary, error) {
+func (t *takeover) newPrimary(ctx context.Context, stop context.CancelCauseFunc, decidedAs replicaState) (*Primary, error) {
 	own := t.state()
 	if ctx.Err() != nil {
 		return nil, context.Cause(ctx)
 	}
-	if own.Condition != decidedAs {
+	if own.Condition != decidedAs.Condition || own.IsAltered && !decidedAs.IsAltered || own.Position != decidedAs.Position && own.Condition == suspect {
 		return nil, errSetChanged
 	}
 	local, err := t.cfg.Store.Snapshots(ctx)
@@ -291,6 +291,9 @@ func (t *takeover) newPrimary(ctx context.Context, stop context.CancelCauseFunc,
 	p.isRecovering.Store(len(p.former.ids) > 0)
 	if err := t.commitMembers(ctx, own, p.snapshots); err != nil {
 		return nil, err
+	}
+	if own.Failure == errLogLost.Error() { // No other replica is left to supply the lost writes.
+		t.report(Finding{Outcome: Unverified, Range: drivers.Range{End: own.Size}})
 	}
 	if err := t.becomeWarm(uint64(p.era)); err != nil {
 		return nil, err

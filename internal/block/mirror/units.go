@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/cairn-storage/cairn/internal/block/changes"
+	"github.com/cairn-storage/cairn/internal/block/writelog"
 )
 
 // units are the sizes into which a replica divides its work. The simulation reduces them, so that a
@@ -16,6 +17,7 @@ type units struct {
 	unitsPerBookmark, pagesInBarrier               int
 	saveInterval                                   time.Duration
 	changeShape                                    changes.Shape
+	logShape                                       writelog.Shape
 }
 
 func (u units) withDefaults() units {

@@ -18,7 +18,7 @@ const (
 	kindHello    kind = 1  // JSON of hello; the reply is JSON of replicaState
 	kindWrite    kind = 2  // data for a range
 	kindZero     kind = 3  // zeros for a range
-	kindFlush    kind = 4  // acknowledged when all earlier changes are durable
+	kindFlush    kind = 4  // acknowledged when all earlier changes are durable; End is the seq of the last one
 	kindJoin     kind = 5  // ends the catch-up, with the next flush; the era field has header.Joined
 	kindSettle   kind = 6  // the era is durable on all members
 	kindGrow     kind = 7  // the volume has at least End bytes

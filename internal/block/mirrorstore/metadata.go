@@ -18,14 +18,15 @@ const (
 	metadataEpoch = 1
 )
 
-// OwnerOf returns the replica whose metadata or checksums an object holds. For any other object, it
+// OwnerOf returns the replica whose metadata, checksums or log an object holds. For any other object, it
 // returns that object and false.
 func OwnerOf(object cairn.ReplicaID) (owner cairn.ReplicaID, ok bool) {
-	id, ok := strings.CutPrefix(string(object), sumsPrefix)
-	if !ok {
-		id, ok = strings.CutPrefix(id, metadataPrefix)
+	for _, prefix := range []string{sumsPrefix, logPrefix, metadataPrefix} {
+		if id, ok := strings.CutPrefix(string(object), prefix); ok {
+			return cairn.ReplicaID(id), true
+		}
 	}
-	return cairn.ReplicaID(id), ok
+	return object, false
 }
 
 // Metadata is the open metadata of a replica. It implements mirror.File.
@@ -96,11 +97,14 @@ func ReadHistory(ctx context.Context, pool drivers.Pool, owner drivers.Object) (
 	return mirror.ReadHistory(Metadata{File: file}, owner.Size)
 }
 
-// DeleteMetadata deletes a replica's metadata and checksums, if it has any. Checksums that a linked
+// DeleteMetadata deletes a replica's metadata, checksums and log, if it has any. Checksums that a linked
 // clone depends on stay, but no metadata makes them certain.
 func DeleteMetadata(ctx context.Context, pool drivers.Pool, owner cairn.ReplicaID) error {
 	if err := ignore(DeleteObject(ctx, pool, sumsPrefix+owner), cairn.ErrInUse); err != nil {
 		return fmt.Errorf("checksums: %w", err)
+	}
+	if err := deleteLog(ctx, pool, owner); err != nil {
+		return err
 	}
 	return pool.Delete(ctx, metadataPrefix+owner, metadataEpoch)
 }

@@ -171,6 +171,9 @@ func Revert(ctx context.Context, pool drivers.Pool, owner cairn.ReplicaID, id ca
 		if err := revertData(); err != nil {
 			return false, err
 		}
+		if err := deleteLog(ctx, pool, owner); err != nil {
+			return false, err
+		}
 		reverter, canRevert := pool.(drivers.Reverter)
 		if size, err := statSnapshotSums(ctx, pool, owner, id); size == 0 || err != nil || !canRevert {
 			return false, err

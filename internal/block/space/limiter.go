@@ -29,6 +29,7 @@ type Primary interface {
 	drivers.Primary
 	block.Device
 	block.CachedReader
+	block.DurableWriter
 	OpenSnapshot(ctx context.Context, id cairn.SnapshotID) (block.Snapshot, error)
 	WhyBlocked() error
 }
@@ -164,8 +165,15 @@ func (l *Limiter) TryWrite(data []byte, offset int64) drivers.PendingWrite {
 
 // Write implements block.Device.
 func (l *Limiter) Write(ctx context.Context, data []byte, offset int64) error {
-	r := rangeOf(data, offset)
-	write := func() error { return l.Primary.Write(ctx, data, offset) }
+	return l.write(ctx, rangeOf(data, offset), func() error { return l.Primary.Write(ctx, data, offset) })
+}
+
+// WriteDurably implements block.DurableWriter.
+func (l *Limiter) WriteDurably(ctx context.Context, data []byte, offset int64) error {
+	return l.write(ctx, rangeOf(data, offset), func() error { return l.Primary.WriteDurably(ctx, data, offset) })
+}
+
+func (l *Limiter) write(ctx context.Context, r drivers.Range, write func() error) error {
 	if v := l.tryAdmit(r); v != nil {
 		defer v.endWrite(r.Len())
 		return write()

@@ -1,0 +1,189 @@
+package mirror
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/internal/block/writelog"
+)
+
+// This file connects a replica to its write log.
+
+var errLogLost = errors.New("the volume's write log is damaged")
+
+func (r *Replica) newLog() *writelog.Device {
+	return writelog.New(writelog.Config{
+		Store: r.cfg.Store, Budget: r.cfg.LogBudget, Logger: r.cfg.Logger, Timeout: r.cfg.Timeout, Shape: r.cfg.logShape,
+		Filled: r.advanceLog,
+		Failed: func() { _ = r.syncOrEndSession() }, // The caller of the log gets the same error.
+	})
+}
+
+// HasLog reports whether the replica has a write log.
+func (r *Replica) HasLog() bool { return r.log.Status().IsEnabled }
+
+// StartLog begins a write log, unless the replica has one. It must record its changes, and hosts may be
+// using it.
+func (r *Replica) StartLog(ctx context.Context, file writelog.File) error {
+	defer r.summing.lock()()
+	if r.HasLog() {
+		return nil
+	}
+	if err := r.log.Start(ctx, file, func(first uint64) error { return r.updateHeader(func(h *header) { h.Log = first }) }); err != nil {
+		return err
+	}
+	r.stamps.coarsen()
+	return nil
+}
+
+// StoredExtents returns the parts of a range that use space in the pool, or soon will.
+func (r *Replica) StoredExtents(ctx context.Context, part drivers.Range) ([]drivers.Range, error) {
+	return r.log.Extents(ctx, part)
+}
+
+// loadLog uses the log that the header names. If the header was lost, any log counts, because it may
+// have flushed writes.
+func loadLog(ctx context.Context, log *writelog.Device, file writelog.File, h *header) (*writelog.Recovery, error) {
+	if h.Log == 0 && !h.IsUntracked {
+		return new(writelog.Recovery), nil
+	}
+	if file != nil {
+		if recovery, err := log.Load(ctx, file, h.Log); !errors.Is(err, writelog.ErrUnusable) {
+			return recovery, err
+		}
+	}
+	return &writelog.Recovery{HasLoss: h.Log != 0 && !h.IsSummed}, nil
+}
+
+// openLog loads the log of a replica that is being opened.
+func (r *Replica) openLog(ctx context.Context, isCacheValid bool) (*writelog.Recovery, error) {
+	if r.cfg.Log != nil && !isCacheValid {
+		if err := r.cfg.Log.DropCache(); err != nil {
+			return nil, err
+		}
+	}
+	recovery, err := loadLog(ctx, r.log, r.cfg.Log, &r.header)
+	if err != nil {
+		return nil, err
+	}
+	if recovery.HasLoss || len(recovery.Damaged) > 0 {
+		r.logDamage("mirror: the write log is damaged; the other replicas supply its data")
+	}
+	if !r.HasLog() {
+		r.header.Log = 0
+		return recovery, nil
+	}
+	r.header.Log = max(r.header.Log, 1)
+	r.stamps.coarsen()
+	return recovery, nil
+}
+
+// replayLog brings the sums and the record of changes from their checkpoint to the end of a complete log.
+func (r *Replica) replayLog(ctx context.Context, recovery *writelog.Recovery) {
+	record := r.data.Changes()
+	var changed []drivers.Range
+	for _, entry := range recovery.Entries {
+		if entry.Note == nil {
+			changed = append(changed, entry.Range)
+			continue
+		}
+		b, except := decodeBookmark(entry.Note)
+		record.RepeatBookmark(changed, b, except)
+		changed = nil
+	}
+	record.Add(append(changed, recovery.Doubts...)...)
+	if err := r.data.Restore(ctx, recovery.Sums, recovery.Doubts); err != nil {
+		r.cfg.Logger.Warn("mirror: cannot restore the checksums of the write log; they are uncertain", "error", err)
+	}
+}
+
+// reloadLog continues with what a failed sync has left of the log.
+func (r *Replica) reloadLog(ctx context.Context) error {
+	hasLoss, err := r.log.Reload(ctx)
+	if err != nil || !hasLoss {
+		return err
+	}
+	r.degrade(suspect, errLogLost)
+	if err := r.stampAllAsUnsettled(); err != nil {
+		return err
+	}
+	return r.updateHeader(func(h *header) { h.IsAltered = true })
+}
+
+func (r *Replica) stampAllAsUnsettled() error {
+	return r.stamps.merge(slices.Repeat([]Era{r.Settled() + 1}, len(r.stamps.all())))
+}
+
+// advanceLog retires the full segment in the background. Only a change calls it, so Close can wait for it.
+func (r *Replica) advanceLog() {
+	if r.isAdvanceDue.Swap(true) {
+		return
+	}
+	r.advancing.Go(func() {
+		defer r.summing.lock()()
+		r.isAdvanceDue.Store(false)
+		ctx := context.Background()
+		if err := r.log.Advance(ctx, func() error { return r.storeSums(ctx, r.syncOrEndSession) }); err != nil {
+			_ = r.recordCheckpoint(err) // Checksums reports it.
+		}
+	})
+}
+
+// positionOf returns what a replica has once it has applied all that precedes a flush.
+func positionOf(flush *message) writelog.Position {
+	if flush.End == 0 {
+		return writelog.Position{}
+	}
+	return writelog.Position{Era: uint64(flush.era), Seq: uint64(flush.End)}
+}
+
+// durablePosition returns the last flush that the replica is known to have.
+func (s *replicaState) durablePosition() writelog.Position {
+	return slices.MaxFunc([]writelog.Position{s.Position, {Era: uint64(s.Settled + 1)}}, writelog.Position.Compare)
+}
+
+// ErrLogDamaged means that a replica lacks flushed writes that only its log had.
+var ErrLogDamaged = errors.New("the write log is damaged or missing, so some flushed writes are lost")
+
+// ReplayLog makes the store of a closed replica complete by itself, so that the log may be deleted. It returns
+// the number of bytes that it has written. Without a log, file and store are nil.
+func ReplayLog(ctx context.Context, metadata File, file writelog.File, store writelog.Store, force bool) (int64, error) {
+	return replayClosed(ctx, metadata, file, writelog.Config{Store: store}, force)
+}
+
+func replayClosed(ctx context.Context, metadata File, file writelog.File, cfg writelog.Config, force bool) (int64, error) {
+	h, isValid, err := readHeader(metadata)
+	if err != nil {
+		return 0, err
+	}
+	log := writelog.New(cfg)
+	recovery, err := loadLog(ctx, log, file, &h)
+	if err != nil {
+		return 0, err
+	}
+	if (recovery.HasLoss || len(recovery.Damaged) > 0) && !force {
+		return 0, ErrLogDamaged
+	}
+	size := int64(log.Status().Blocks) * blockSize
+	if !isValid || h.Log == 0 {
+		return size, log.Replay(ctx)
+	}
+	interim := h
+	if interim.Boot = ""; recovery.HasLoss { // Nothing else would record a failed sync, or the loss.
+		interim.File = replacedFile
+		h = interim
+	}
+	if err := writeHeader(metadata, interim); err != nil {
+		return 0, err
+	}
+	if err := log.Replay(ctx); err != nil {
+		return 0, err
+	}
+	h.Log = 0
+	return size, writeHeader(metadata, h)
+}
+
+// replacedFile is a header.File that makes a replica open like a copy.
+const replacedFile = "replaced"

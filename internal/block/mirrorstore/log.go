@@ -1,0 +1,101 @@
+package mirrorstore
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/internal/block/mirror"
+	"github.com/cairn-storage/cairn/internal/block/writelog"
+)
+
+// A replica's write log is another volume in its pool. It has the replica's data, so it is encrypted alike.
+
+const logPrefix = metadataPrefix + "log-"
+
+// Log implements writelog.File.
+type Log struct{ *Store }
+
+// OpenLog opens the replica's write log. It returns cairn.ErrNotFound if there is none, or if the pool
+// finds it incomplete or damaged.
+func (s *Store) OpenLog(ctx context.Context) (*Log, error) { return openLog(ctx, s.cfg) }
+
+func openLog(ctx context.Context, cfg Config) (*Log, error) {
+	cfg.Replica = logPrefix + cfg.Replica
+	object, err := cfg.Pool.Stat(ctx, cfg.Replica)
+	if errors.Is(err, cairn.ErrCorrupt) || err == nil && !object.Ready {
+		err = cairn.ErrNotFound
+	}
+	store := &Store{cfg: cfg}
+	if err == nil {
+		store.Device, err = openDevice(object.Root, false)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("write log: %w", err)
+	}
+	return &Log{store}, nil
+}
+
+// CreateLog replaces the log that OpenLog has not found by an empty object, and opens it.
+func (s *Store) CreateLog(ctx context.Context) (*Log, error) {
+	if err := deleteLog(ctx, s.cfg.Pool, s.cfg.Replica); err != nil {
+		return nil, err
+	}
+	if _, err := s.cfg.Pool.Create(ctx, drivers.CreateSpec{
+		ID: logPrefix + s.cfg.Replica, Epoch: metadataEpoch, Size: writelog.FileSize, Format: cairn.FormatBlock,
+		Label: "write-log", Specs: EncryptionSpecs(s.cfg.Specs),
+	}); err != nil {
+		return nil, fmt.Errorf("write log: %w", err)
+	}
+	return s.OpenLog(ctx)
+}
+
+// IsLost reports whether the open file is known to be truncated or deleted.
+func (l *Log) IsLost() bool { return isLost(l.File) }
+
+func deleteLog(ctx context.Context, pool drivers.Pool, owner cairn.ReplicaID) error {
+	if err := DeleteObject(ctx, pool, logPrefix+owner); err != nil {
+		return fmt.Errorf("write log: %w", err)
+	}
+	return nil
+}
+
+// ReplayLog makes the data of a closed replica complete by itself, and deletes its log. It returns the
+// number of bytes that it has written. Without force, it changes nothing if the log is damaged or
+// missing, and returns mirror.ErrLogDamaged.
+func ReplayLog(ctx context.Context, pool Pool, owner cairn.ReplicaID, force bool) (_ int64, err error) {
+	cfg := Config{Pool: pool, Replica: owner, Writers: make(chan struct{}, 1)}
+	log, err := openLog(ctx, cfg)
+	if errors.Is(err, cairn.ErrNotFound) {
+		if _, err := pool.Stat(ctx, metadataPrefix+owner); err != nil {
+			return 0, ignore(err, cairn.ErrNotFound, cairn.ErrCorrupt)
+		}
+		return replay(ctx, cfg, nil, force)
+	} else if err != nil {
+		return 0, err
+	}
+	written, err := replay(ctx, cfg, log, force)
+	if err := errors.Join(err, log.Close()); err != nil {
+		return 0, err
+	}
+	return written, deleteLog(ctx, pool, owner)
+}
+
+func replay(ctx context.Context, cfg Config, log writelog.File, force bool) (_ int64, err error) {
+	metadata, err := OpenMetadata(ctx, cfg.Pool, cfg.Replica)
+	if err != nil {
+		return 0, err
+	}
+	defer func() { err = errors.Join(err, metadata.Close()) }()
+	if log == nil { // An exporter may have the data open by now, and a device admits only one writer.
+		return mirror.ReplayLog(ctx, metadata, nil, nil, force)
+	}
+	store, err := Open(ctx, cfg)
+	if err != nil {
+		return 0, err
+	}
+	defer func() { err = errors.Join(err, store.Close()) }()
+	return mirror.ReplayLog(ctx, metadata, log, store, force)
+}
