@@ -31,9 +31,18 @@ type fuseFile struct {
 	fs.Inode
 	relay *requester
 	size  atomic.Int64
-	// changes counts the completed changes, and flushed those that are durable.
+	// changes counts the completed changes that need a flush, and flushed those that had one.
 	changes, flushed atomic.Uint64
+
+	// canUseFUA is false for an attachment, whose relay needs the flushes to empty its journal.
+	canUseFUA  bool
+	writes     atomic.Uint64 // started since the last Fsync
+	loneWrites atomic.Uint64 // consecutive writes that each had their own Fsync
 }
+
+// minLoneWrites is the number of lone writes after which the next is expected to be one too.
+// Concurrent writers rarely reach it. With FUA, they would share fewer syncs.
+const minLoneWrites = 16
 
 var _ interface {
 	fs.NodeGetattrer
@@ -64,9 +73,10 @@ func (f *fuseFile) open(name string, mode int) (fd int, err error) {
 
 // ServeFile serves a FUSE file system that another process has mounted with the descriptor fuseFD
 // of /dev/fuse. Its only file has the given name and the largest possible size, and sends NBD
-// requests to conn. ServeFile returns once the file can be opened. It owns fuseFD and conn.
+// requests to conn, whose server must support FUA. ServeFile returns once the file can be opened.
+// It owns fuseFD and conn.
 func ServeFile(fuseFD int, name string, conn net.Conn) error {
-	f := &fuseFile{relay: newRequester(conn)}
+	f := &fuseFile{relay: newRequester(conn), canUseFUA: true}
 	f.size.Store(1 << 62)
 	return f.serve("/dev/fd/"+strconv.Itoa(fuseFD), name, false)
 }
@@ -120,14 +130,29 @@ func (f *fuseFile) Read(_ context.Context, _ fs.FileHandle, into []byte, offset 
 	return fuse.ReadResultData(into), f.relay.roundTrip(client.Request{Command: client.Read, Offset: uint64(offset), Length: uint32(len(into))}, into)
 }
 
+// Write uses FUA if it expects a flush for this write alone, which saves that flush's round trip.
+// The loop driver has no FUA, so the kernel's own arrives as a write and a flush.
 func (f *fuseFile) Write(_ context.Context, _ fs.FileHandle, data []byte, offset int64) (uint32, syscall.Errno) {
-	defer f.changes.Add(1)
-	return uint32(len(data)), f.relay.roundTrip(client.Request{Command: client.Write, Offset: uint64(offset), Length: uint32(len(data))}, data)
+	q := client.Request{Command: client.Write, Offset: uint64(offset), Length: uint32(len(data))}
+	isFirstChange := f.writes.Add(1) == 1 && f.changes.Load() == f.flushed.Load()
+	if f.canUseFUA && isFirstChange && f.loneWrites.Load() >= minLoneWrites {
+		q.Flags = client.FlagFUA
+	}
+	errno := f.relay.roundTrip(q, data)
+	if q.Flags != client.FlagFUA || errno != 0 {
+		f.changes.Add(1)
+	}
+	return q.Length, errno
 }
 
 // Fsync skips a flush that follows no change. A journal sends one before each commit, and the kernel
 // sends one while it creates the loop device, which is before the relay serves requests.
 func (f *fuseFile) Fsync(context.Context, fs.FileHandle, uint32) syscall.Errno {
+	if writes := f.writes.Swap(0); writes == 1 {
+		f.loneWrites.Add(1)
+	} else if writes > 1 {
+		f.loneWrites.Store(0)
+	}
 	changes := f.changes.Load()
 	if changes == f.flushed.Load() {
 		return 0

@@ -34,6 +34,9 @@ func recordChanges(conn net.Conn) (changes []string) {
 			fallthrough
 		default:
 			name := map[uint16]string{client.Write: "write", client.Flush: "flush", client.WriteZeroes: "zero"}[q.Command]
+			if q.Flags&client.FlagFUA != 0 {
+				name = "durable " + name
+			}
 			changes = append(changes, fmt.Sprintf("%s %d+%d", name, q.Offset, q.Length))
 		}
 		_, _ = conn.Write(reply)

@@ -275,8 +275,14 @@ func TestNativeSharedServerWritesThrough(t *testing.T) {
 	f, d := newFixture(t), newDisk(nil)
 	spec := newSpec(d)
 	spec.Address = netip.Prefix{}
-	f.must(os.WriteFile(f.export(spec)+"/file", []byte("data"), 0o644))
-	f.expectFile(f.export(newSpec(d.afterPowerFailure()))+"/file", "data")
+	root := f.export(spec)
+	for i := range 21 {
+		name := fmt.Sprint("/file", i)
+		f.must(os.WriteFile(root+name, []byte("data"), 0o644))
+		if i%10 == 0 { // The first files are flushed, and later ones are written with FUA.
+			f.expectFile(f.export(newSpec(d.afterPowerFailure()))+name, "data")
+		}
+	}
 }
 
 func TestNativeOnlyBlankNewVolumeIsFormatted(t *testing.T) {
