@@ -39,13 +39,16 @@ type CachedReader interface {
 	TryRead(p []byte, offset int64) bool
 }
 
-// DurableWriter is implemented by layers that have a faster way than WriteAndFlush.
+// DurableWriter is implemented by layers that have a faster way than Write and Flush.
 type DurableWriter interface {
 	WriteDurably(ctx context.Context, p []byte, offset int64) error
 }
 
-// WriteAndFlush returns once a write is durable.
-func WriteAndFlush(ctx context.Context, d Device, p []byte, offset int64) error {
+// WriteDurably returns once a write and all completed changes are durable.
+func WriteDurably(ctx context.Context, d Device, p []byte, offset int64) error {
+	if w, ok := d.(DurableWriter); ok {
+		return w.WriteDurably(ctx, p, offset)
+	}
 	if err := d.Write(ctx, p, offset); err != nil {
 		return err
 	}

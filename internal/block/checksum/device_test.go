@@ -182,11 +182,11 @@ func TestStateAfterFault(t *testing.T) {
 		}, Verified},
 		"other sums, loaded during a write that fails": {func(f *fixture) {
 			f.put(f.file, 0, withoutChanges.pageOffset(0, 0))
-			_ = f.change(f.Context(), first, filled(2), func() error {
+			_ = f.change(f.Context(), first, filled(2), func() (func(), error) {
 				f.put(f.disk, 2, 0)
 				clear(f.table.Load().dirty) // The page has left the cache.
 				f.stateAt(0)
-				return syscall.EIO
+				return func() {}, syscall.EIO
 			})
 		}, Unknown},
 		"a torn repair": {func(f *fixture) {

@@ -97,8 +97,8 @@ func (e *Executor) Execute(ctx context.Context, q client.Request, data []byte) e
 		}
 	}
 	return e.call(ctx, func() error {
-		if w, ok := e.Device.(block.DurableWriter); ok && q.Command == client.Write && q.Flags&client.FlagFUA != 0 {
-			return w.WriteDurably(ctx, data, r.Start)
+		if q.Command == client.Write && q.Flags&client.FlagFUA != 0 {
+			return block.WriteDurably(ctx, e.Device, data, r.Start)
 		}
 		if err := e.change(ctx, q, r, data); err != nil || q.Flags&client.FlagFUA == 0 {
 			return err

@@ -11,6 +11,7 @@ import (
 
 	"github.com/cairn-storage/cairn/drivers/drivertest/testseed"
 	"github.com/cairn-storage/cairn/internal/block/changes"
+	"github.com/cairn-storage/cairn/internal/block/writelog"
 	"github.com/cairn-storage/cairn/internal/testkit/replay"
 )
 
@@ -20,7 +21,7 @@ const defaultHistories = 60
 // the history. CAIRN_MIRROR_HISTORIES sets the number of histories. A history's seed repeats its
 // setup, and under `make histories` also its course.
 func TestRandomFaults(t *testing.T) {
-	runHistories(t, randomSetup, "writes", "reads", "flushes", "snapshots", "snapshot reads", "ejections", "failovers", "handovers", "losses", "reverts", "scrubs", "upgrades", "received sync points", "sectors recorded as equal")
+	runHistories(t, randomSetup, "writes", "reads", "flushes", "snapshots", "snapshot reads", "ejections", "failovers", "handovers", "losses", "reverts", "scrubs", "upgrades", "received sync points", "sectors recorded as equal", "logged blocks at power failures")
 }
 
 // TestRandomDamage adds silent damage to the faults. A read must return what was written, and may
@@ -102,6 +103,9 @@ func randomSetup(seed uint64) setup {
 	s.hasSums, s.isUpgraded, s.sumCacheSize = seed%5 < 3, seed%5 == 3, []int64{0, pageSize, 1 << 20}[rng.IntN(3)]
 	if s.lacksRecords = seed%7 == 0; s.lacksRecords {
 		s.isUpgraded = seed%2 == 0
+	}
+	s.hasLog, s.logShape = seed%13 > 2, writelog.Shape{
+		SegmentSize: int64(6+2*count()) * blockSize, LargeWrite: int64(2+rng.IntN(3)) * sectorSize, HotSize: size(), MaxUnsynced: uint64(count()),
 	}
 	return s
 }

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/internal/block/changes"
 	"github.com/cairn-storage/cairn/internal/block/writelog"
 )
 
@@ -82,7 +83,13 @@ func (r *Replica) openLog(ctx context.Context, isCacheValid bool) (*writelog.Rec
 
 // replayLog brings the sums and the record of changes from their checkpoint to the end of a complete log.
 func (r *Replica) replayLog(ctx context.Context, recovery *writelog.Recovery) {
-	record := r.data.Changes()
+	replayChanges(r.data.Changes(), recovery)
+	if err := r.data.Restore(ctx, recovery.Sums, recovery.Doubts); err != nil {
+		r.cfg.Logger.Warn("mirror: cannot restore the checksums of the write log; they are uncertain", "error", err)
+	}
+}
+
+func replayChanges(record *changes.Record, recovery *writelog.Recovery) {
 	var changed []drivers.Range
 	for _, entry := range recovery.Entries {
 		if entry.Note == nil {
@@ -94,9 +101,6 @@ func (r *Replica) replayLog(ctx context.Context, recovery *writelog.Recovery) {
 		changed = nil
 	}
 	record.Add(append(changed, recovery.Doubts...)...)
-	if err := r.data.Restore(ctx, recovery.Sums, recovery.Doubts); err != nil {
-		r.cfg.Logger.Warn("mirror: cannot restore the checksums of the write log; they are uncertain", "error", err)
-	}
 }
 
 // reloadLog continues with what a failed sync has left of the log.

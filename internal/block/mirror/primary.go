@@ -189,11 +189,15 @@ func (p *Primary) changeLocally(m *message) error {
 // WriteDurably is Write and Flush in one round trip.
 func (p *Primary) WriteDurably(ctx context.Context, data []byte, offset int64) error {
 	r := drivers.Range{Start: offset, End: offset + int64(len(data))}
-	if !p.r.contains(r) || r.Len() > maxChangeSize {
-		return block.WriteAndFlush(ctx, p, data, offset)
+	if err := p.r.checkRange(r); err != nil {
+		return err
+	}
+	r.Start = max(r.Start, r.End-maxChangeSize)
+	if err := p.Write(ctx, data[:r.Start-offset], offset); err != nil {
+		return err
 	}
 	p.repairEdges(ctx, r)
-	write, m := &op{kind: opWrite, Range: r}, &message{kind: kindWrite, Range: r, payload: data}
+	write, m := &op{kind: opWrite, Range: r}, &message{kind: kindWrite, Range: r, payload: data[r.Start-offset:]}
 	flush, request := &op{kind: opFlush}, &message{kind: kindFlush}
 	if err := p.begin(ctx, write, func() {
 		p.startRequest(write, m)

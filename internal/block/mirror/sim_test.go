@@ -262,10 +262,14 @@ func (r *request) write(ctx context.Context, isZero bool) (err error) {
 		data = slices.Repeat(sectors{r.lastValue}, r.count)
 	}
 	written := r.beginWrite(data)
+	isDurable := !isZero && r.onCall != nil && r.started%5 == 0
 	r.mu.Unlock()
-	if isZero {
+	switch {
+	case isZero:
 		err = r.primary.Zero(ctx, r.bytes(), true)
-	} else {
+	case isDurable:
+		err = r.primary.WriteDurably(ctx, data.encode(make([]byte, r.bytes().Len())), r.bytes().Start)
+	default:
 		err = r.writeLikeExporter(ctx, data.encode(make([]byte, r.bytes().Len())))
 	}
 	r.mu.Lock()
@@ -274,6 +278,10 @@ func (r *request) write(ctx context.Context, isZero bool) (err error) {
 	isOld := r.primary.term != r.term && errors.Is(err, cairn.ErrInvalid)
 	if err != nil && ctx.Err() == nil && !errors.Is(err, ErrStopped) && !isOld {
 		r.failf("a write returns %v", err)
+	}
+	if isDurable && err == nil {
+		r.endDurableWrite(written)
+		return nil
 	}
 	r.endWrite(data, written, err)
 	return err
@@ -393,8 +401,8 @@ func (w *world) checkAtRest() {
 	w.checkStandbyAtRest(p)
 	w.checkSumsAtRest()
 	for _, n := range w.nodes {
-		if len(n.data.disk) != len(p.data.cache) || !w.areEqual(n.data.disk, p.data.cache) || n.condition() != warm && !n.isAsync {
-			w.failf("at rest, %s has %v in condition %d, but the primary has %v", n.id, n.data.disk, n.condition(), p.data.cache)
+		if len(n.durable()) != len(p.cached()) || !w.areEqual(n.durable(), p.cached()) || n.condition() != warm && !n.isAsync {
+			w.failf("at rest, %s has %v in condition %d, but the primary has %v", n.id, n.durable(), n.condition(), p.cached())
 		}
 		for _, id := range w.wantedSnapshots {
 			if n.snapshots[id] == nil {

@@ -118,7 +118,7 @@ func (w *world) damageFaults() []func(*node) {
 				w.logf("%s: page %d of the sums is damaged", n.id, i)
 				n.sums.isDirty[i] = false
 				n.sums.corrupt(i, damage(n.sums.disk[i]))
-				n.mayBeMarked |= w.findForgedMarks(n.sums.disk, n.data.cache)
+				n.mayBeMarked |= w.findForgedMarks(n.sums.disk, n.cached())
 			}
 		}
 	}
@@ -203,7 +203,7 @@ func (w *world) dropWrite(n *node) (data sectors) {
 // contentsOf returns a snapshot or, if the ID is empty, the live volume.
 func (n *node) contentsOf(id cairn.SnapshotID) sectors {
 	if id == "" {
-		return n.data.cache
+		return n.cached()
 	}
 	return n.snapshots[id]
 }
@@ -263,7 +263,7 @@ func (w *world) findForgedMarks(sums sumPages, data sectors) uint64 {
 
 // forgetClearedMarks is called after a sync of the sums.
 func (p *process) forgetClearedMarks() {
-	stale := p.mayBeMarked &^ p.findMarks(p.sums.disk, p.data.cache)
+	stale := p.mayBeMarked &^ p.findMarks(p.sums.disk, p.cached())
 	for i := int64(0); stale>>i != 0 && p.replica != nil; i++ {
 		if p.summed.IsCached(drivers.Range{Start: i * blockSize, End: (i + 1) * blockSize}) { // It has none in memory either.
 			p.mayBeMarked &^= stale & (1 << i)
@@ -431,8 +431,8 @@ func (w *world) healDamage() {
 		w.failf("at rest, a scrub returns %+v, %v", step, err)
 	}
 	for _, n := range w.nodes[:mirroredNodes] {
-		if !slices.EqualFunc(n.data.cache, p.data.cache, func(a, b uint32) bool { return (a^b)&^damageMark == 0 }) {
-			w.failf("after a scrub, %s has %v, but the primary has %v", n.id, n.data.cache, p.data.cache)
+		if !slices.EqualFunc(n.cached(), p.cached(), func(a, b uint32) bool { return (a^b)&^damageMark == 0 }) {
+			w.failf("after a scrub, %s has %v, but the primary has %v", n.id, n.cached(), p.cached())
 		}
 	}
 	w.pass(10 * time.Second) // The primary confirms the sums that the scrub has made uncertain.

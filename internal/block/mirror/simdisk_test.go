@@ -97,10 +97,11 @@ type diskContents struct {
 	sumSnapshots map[cairn.SnapshotID]sumSnapshot
 	// mayBeMarked has a bit for each block that the replica may take for lost, whatever its data.
 	mayBeMarked uint64
+	writeLog    logContents
 }
 
 func (c *diskContents) image() *diskContents {
-	return &diskContents{c.data.image(), c.metadata.image(), maps.Clone(c.snapshots), c.sums.image(), maps.Clone(c.sumSnapshots), c.mayBeMarked}
+	return &diskContents{c.data.image(), c.metadata.image(), maps.Clone(c.snapshots), c.sums.image(), maps.Clone(c.sumSnapshots), c.mayBeMarked, c.writeLog.image()}
 }
 
 // disk is a node's storage and its faults.
@@ -260,9 +261,9 @@ func (s simStore) write(values sectors, offset int64) error {
 	s.mu.Unlock()
 	for half := range slices.Chunk(values, (len(values)+1)/2) {
 		if err := s.allocate(func() error {
-			s.mayBeMarked |= s.findMarks(s.sums.cache, s.data.cache) & blockBits(next, len(half))
+			s.mayBeMarked |= s.findMarks(s.sums.cache, s.cached()) & blockBits(next, len(half))
 			for i, value := range half {
-				s.data.write(next+i, value)
+				s.data.write(next+i, s.withLoggedDamage(next+i, value))
 				delete(s.unreadable, next+i)
 			}
 			return nil
@@ -274,24 +275,28 @@ func (s simStore) write(values sectors, offset int64) error {
 	return nil
 }
 
-func (s simStore) Flush(context.Context) error {
-	s.mu.Lock()
-	syncTime := s.syncTime
-	s.mu.Unlock()
-	sleep(s.ctx, syncTime)
-	err := s.access(func() error {
-		if s.syncErrors == 0 {
-			s.data.sync()
+func (s simStore) Flush(context.Context) error { return s.syncData(s.data.sync, s.data.loseSome) }
+
+// syncData syncs the store or the log.
+func (p *process) syncData(sync func(), loseSome func(*rand.Rand)) error {
+	p.mu.Lock()
+	syncTime := p.syncTime
+	p.counts["syncs"]++
+	p.mu.Unlock()
+	sleep(p.ctx, syncTime)
+	err := p.access(func() error {
+		if p.syncErrors == 0 {
+			sync()
 			return nil
 		}
-		s.syncErrors--
-		s.data.loseSome(s.rng)
-		s.hasUnrecordedFailure = true
-		s.logf("%s: a sync fails", s.id)
+		p.syncErrors--
+		loseSome(p.rng)
+		p.hasUnrecordedFailure = true
+		p.logf("%s: a sync fails", p.id)
 		return syscall.EIO
 	})
 	// Later writes may complete before the caller learns the result.
-	s.delay(s.diskDelay)
+	p.delay(p.diskDelay)
 	return err
 }
 

@@ -120,8 +120,8 @@ func (w *world) recordLoss() {
 }
 
 func (w *world) recordStart(n *node, p *Primary) {
-	w.logf("%s: serves term %d with %v", n.id, p.term, sectors(n.data.cache[:min(len(n.data.cache), 16)]))
-	w.starts[p.term] = termStart{slices.Clone(n.data.cache), p.Losses()}
+	w.logf("%s: serves term %d with %v", n.id, p.term, n.cached()[:min(len(n.data.cache), 16)])
+	w.starts[p.term] = termStart{slices.Clone(n.cached()), p.Losses()}
 	if p.term == w.term && n.size.Load() < w.servedSize {
 		w.failf("primary %s lacks an acknowledged extension", n.id)
 	}
@@ -153,8 +153,8 @@ func (r *request) checkCopies() {
 // checkReplicas checks that whichever replica takes over has the data, or knows that it may not.
 func (r *request) checkReplicas(what string, data sectors) {
 	for _, n := range r.nodes {
-		if n.canTakeOver() && n.condition() != suspect && (len(n.data.cache) < r.first+r.count || !r.contains(n.data.cache, r.first, data)) {
-			r.failf("%s %s %v at sector %d, but %s can take over with %v", r.id, what, data, r.first, n.id, n.data.cache)
+		if n.canTakeOver() && n.condition() != suspect && (len(n.data.cache) < r.first+r.count || !r.contains(n.cached(), r.first, data)) {
+			r.failf("%s %s %v at sector %d, but %s can take over with %v", r.id, what, data, r.first, n.id, n.cached())
 		}
 	}
 }
@@ -168,7 +168,7 @@ func (r *request) checkStamps(data sectors) {
 		for i, value := range data {
 			sector := r.first + i
 			region := geometry(r.regionSize).regionAt(int64(sector) * sectorSize)
-			if !isTracked || r.agree(sector, sectors(n.data.disk).at(sector), value) || n.durableStamp(region) > settled {
+			if !isTracked || r.agree(sector, n.durable().at(sector), value) || n.durableStamp(region) > settled {
 				continue
 			}
 			for _, source := range r.nodes {
@@ -187,9 +187,9 @@ func (w *world) checkSettled(settler *node, era Era) {
 		if h, isValid := n.parseHeader(n.metadata.disk); !n.canTakeOver() || !isValid || h.IsUntracked || w.revertTo != "" {
 			continue
 		}
-		for sector, value := range settler.data.disk {
+		for sector, value := range settler.durable() {
 			region := geometry(w.regionSize).regionAt(int64(sector) * sectorSize)
-			if !w.agree(sector, sectors(n.data.disk).at(sector), value) && max(n.durableStamp(region), settler.durableStamp(region)) <= era {
+			if !w.agree(sector, n.durable().at(sector), value) && max(n.durableStamp(region), settler.durableStamp(region)) <= era {
 				w.failf("%s settles era %x, but %s can take over and differs in sector %d", settler.id, era, n.id, sector)
 			}
 		}
@@ -260,6 +260,21 @@ func (r *request) endWrite(data sectors, written []*version, err error) {
 	}
 }
 
+// endDurableWrite does not compare the replicas, because later writes need not wait for its flush.
+func (r *request) endDurableWrite(written []*version) {
+	r.tick()
+	for i, v := range written {
+		if v.ended = r.now; r.isObsolete() {
+			continue
+		}
+		r.replace(r.first+i, r.started)
+		for _, old := range r.versions[r.first+i] {
+			old.isGone = old.isGone || old.ended < r.started
+		}
+	}
+	r.endFlush()
+}
+
 func (r *request) endRead(data sectors) {
 	r.tick()
 	r.counts["reads"]++
@@ -299,7 +314,7 @@ func (w *world) checkDisks() {
 			continue
 		}
 		for i, versions := range w.versions {
-			value := sectors(n.data.disk).at(i)
+			value := n.durable().at(i)
 			if !w.isUnchecked(i, value) && !slices.ContainsFunc(versions, func(v *version) bool { return v.value == value && !v.isGone }) {
 				w.failf("%s can take over, but lacks a flushed write: its disk has %d in sector %d", n.id, value, i)
 			}
@@ -313,7 +328,7 @@ func (w *world) checkSnapshot(n *node, id cairn.SnapshotID) {
 	w.logf("%s: takes snapshot %s", n.id, id)
 	defer w.publish()
 	if sums, exists := n.sumSnapshots[id]; exists {
-		w.checkSums(fmt.Sprintf("snapshot %s of %s", id, n.id), data, sums.sumPages, nil)
+		w.checkSums(fmt.Sprintf("snapshot %s of %s", id, n.id), data, sums.sumPages, nil, nil)
 	} else if n.running.summed.HasSums() {
 		w.failf("snapshot %s of %s has no sums", id, n.id)
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/internal/block"
 	"github.com/cairn-storage/cairn/internal/block/checksum"
+	"github.com/cairn-storage/cairn/internal/block/writelog"
 )
 
 // sumPages is the contents of a file of sums. Each page lacks its trailing zeros.
@@ -182,6 +183,9 @@ func (p *process) enableChecksums() {
 	if err == nil && needsRecord {
 		err = replica.RecordChanges(p.ctx)
 	}
+	if err == nil && needsRecord && p.hasLog {
+		err = replica.StartLog(p.ctx, p.createLog())
+	}
 	if p.mu.Lock(); err != nil {
 		p.after(time.Second, p.enableChecksums)
 	}
@@ -203,6 +207,7 @@ func (p *process) revertFiles(id cairn.SnapshotID) (hasSums bool, err error) {
 		return false, err
 	}
 	err = p.access(func() error {
+		p.writeLog = logContents{}
 		for i, page := range p.sumSnapshots[id].sumPages {
 			p.sums.write(i, page)
 			hasSums = true
@@ -215,13 +220,22 @@ func (p *process) revertFiles(id cairn.SnapshotID) (hasSums bool, err error) {
 }
 
 // checkSums checks that no certain sum in a file contradicts data that is not damaged.
-func (w *world) checkSums(what string, data sectors, sums sumPages, uncertain block.Ranges) {
+func (w *world) checkSums(what string, data sectors, sums sumPages, uncertain block.Ranges, log *writelog.Recovery) {
 	cfg := checksum.Config{Cache: checksum.NewCache(1 << 20), Logger: slog.New(slog.DiscardHandler), SumsPerPage: w.sumsPerPage, ChangeShape: w.changeShape}
 	r := checksum.NewReader(cfg, frozen(data))
 	if err := r.LoadSnapshot(w.ctx, slices.Clone(sums)); err != nil && !w.hasDamage {
 		w.failf("%s: %v", what, err)
 	}
-	w.checkRecord(recordedVersion{what, r.Changes(), slices.Clone(data), uncertain})
+	if log != nil && log.IsComplete && r.Changes() != nil {
+		replayChanges(r.Changes(), log)
+		w.checkRecord(recordedVersion{what, r.Changes(), slices.Clone(data), nil})
+		uncertain = log.Doubts
+		for offset := range log.Sums {
+			uncertain = block.Union(uncertain, block.Ranges{{Start: offset, End: offset + blockSize}})
+		}
+	} else {
+		w.checkRecord(recordedVersion{what, r.Changes(), slices.Clone(data), uncertain})
+	}
 	blocks, err := r.Inspect(w.ctx, make([]byte, blockCount(drivers.Range{End: r.Size()})*blockSize), 0)
 	if err != nil {
 		w.failf("%s: %v", what, err)
@@ -245,7 +259,11 @@ func (w *world) checkDurableSums(n *node) {
 			recent = block.AppendRange(recent, drivers.Range{Start: at, End: at + w.regionSize})
 		}
 	}
-	w.checkSums("the disk of "+string(n.id), n.data.disk, n.sums.disk, recent)
+	log := n.writeLog.durable().Recovery
+	if log.IsComplete = log.IsComplete && h.Log != 0; log.HasLoss || len(log.Damaged) > 0 {
+		w.failf("the log of %s looks damaged: %+v", n.id, log)
+	}
+	w.checkSums("the disk of "+string(n.id), n.durable(), n.sums.disk, recent, &log)
 }
 
 // inspect describes all blocks of an open replica.

@@ -32,6 +32,7 @@ type setup struct {
 	hasSums, isUpgraded bool
 	// lacksRecords is set while replicas with checksums record no changes.
 	lacksRecords     bool
+	hasLog           bool // whether replicas that record changes have a write log
 	hasDamage        bool // whether disks change silently
 	hidesHoles       bool
 	storedTwice      block.Ranges // what the pools report that no two versions share
@@ -305,6 +306,11 @@ func (w *world) cutPower(n *node) {
 	n.metadata.dropCache()
 	n.sums.loseSome(w.rng)
 	n.sums.dropCache()
+	if len(n.writeLog.cache) > 0 {
+		n.writeLog.loseSome(w.rng)
+		n.writeLog.dropCache()
+		w.counts["logged blocks at power failures"] += len(n.writeLog.durable().Sums)
+	}
 	w.checkDurableSums(n)
 	w.kill(n)
 }
@@ -372,6 +378,12 @@ func (p *process) open() {
 	}
 	if len(p.sums.cache) > 0 {
 		cfg.Sums = simSums{p}
+	}
+	if len(p.writeLog.cache) > 0 && p.onCall != nil && p.rng.IntN(8) == 0 {
+		p.replayOffline()
+	}
+	if len(p.writeLog.cache) > 0 {
+		cfg.Log = simLog{p}
 	}
 	p.mu.Unlock()
 	replica, err := Open(cfg)

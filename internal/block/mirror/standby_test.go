@@ -66,7 +66,7 @@ func (w *world) checkStandbyAtRest(p *process) {
 		return
 	}
 	points := p.primary.SyncPointsInUse()
-	if len(points) != 1 || !w.areEqual(w.nodes[mirroredNodes].snapshots[points[0]], p.data.cache) {
+	if len(points) != 1 || !w.areEqual(w.nodes[mirroredNodes].snapshots[points[0]], p.cached()) {
 		w.failf("at rest, the standby lacks the primary's data; sync points in use: %v", points)
 	}
 }

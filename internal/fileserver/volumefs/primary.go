@@ -37,6 +37,10 @@ func (c *currentPrimary) Write(ctx context.Context, p []byte, offset int64) erro
 	return c.get().Write(ctx, p, offset)
 }
 
+func (c *currentPrimary) WriteDurably(ctx context.Context, p []byte, offset int64) error {
+	return block.WriteDurably(ctx, c.get(), p, offset)
+}
+
 func (c *currentPrimary) Zero(ctx context.Context, r drivers.Range, mayPunch bool) error {
 	return c.get().Zero(ctx, r, mayPunch)
 }

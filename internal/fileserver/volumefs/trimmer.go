@@ -81,6 +81,13 @@ func (t *trimmer) Write(ctx context.Context, p []byte, offset int64) error {
 	return t.currentPrimary.Write(ctx, p, offset)
 }
 
+func (t *trimmer) WriteDurably(ctx context.Context, p []byte, offset int64) error {
+	if err := t.dequeue(ctx, drivers.Range{Start: offset, End: offset + int64(len(p))}); err != nil {
+		return err
+	}
+	return t.currentPrimary.WriteDurably(ctx, p, offset)
+}
+
 func (t *trimmer) Zero(ctx context.Context, r drivers.Range, mayPunch bool) error {
 	parts := block.Ranges{r}
 	if mayPunch {

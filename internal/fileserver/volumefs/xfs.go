@@ -36,6 +36,10 @@ type relabeled struct {
 	isMounted atomic.Bool
 }
 
+func (r *relabeled) WriteDurably(ctx context.Context, p []byte, offset int64) error {
+	return block.WriteDurably(ctx, r.Device, p, offset)
+}
+
 func (r *relabeled) Read(ctx context.Context, p []byte, offset int64) error {
 	err := r.Device.Read(ctx, p, offset)
 	if err == nil && offset == 0 && r.isMounted.Load() {
