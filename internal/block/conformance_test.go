@@ -35,6 +35,8 @@ type stack struct {
 	plain *blockfile.Snapshotted
 	// snapshot takes a snapshot, and opens each copy of it.
 	snapshot func(cairn.SnapshotID) []block.Snapshot
+	// drain writes what a log holds to the disks.
+	drain func() error
 	// resume does what the stack requires of its user after a fault in a range. It may replace Device.
 	resume func(drivers.Range)
 }
@@ -151,9 +153,16 @@ func (m *model) change(r drivers.Range) {
 	}
 }
 
+func (m *model) flushToDisks() error {
+	if m.drain != nil {
+		return m.drain()
+	}
+	return m.Flush(m.Context())
+}
+
 // writeWithFault writes and flushes while a disk fails. Only replicas can hide that from the host.
 func (m *model) writeWithFault(disk *faultyDisk, f fault) {
-	must(m.T, m.Flush(m.Context()))
+	must(m.T, m.flushToDisks())
 	r, old := m.randomRange(), slices.Clone(m.want)
 	for r.Len() < 2*sectorSize {
 		r = m.randomRange()
@@ -163,7 +172,7 @@ func (m *model) writeWithFault(disk *faultyDisk, f fault) {
 	err := m.write(r)
 	isAcknowledged, isReplicated := err == nil, len(m.disks) > 1
 	if isAcknowledged {
-		err = m.Flush(m.Context())
+		err = m.flushToDisks()
 	}
 	if disk.setFault(noFault) != noFault {
 		m.Fatalf("%s at %v: the request has not reached the disk; error: %v", f, r, err)

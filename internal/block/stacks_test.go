@@ -20,6 +20,7 @@ import (
 	"github.com/cairn-storage/cairn/internal/block/blockfile"
 	"github.com/cairn-storage/cairn/internal/block/checksum"
 	"github.com/cairn-storage/cairn/internal/block/mirrorstore"
+	"github.com/cairn-storage/cairn/internal/block/writelog"
 	"github.com/cairn-storage/cairn/internal/testkit/disktest"
 )
 
@@ -39,6 +40,7 @@ func TestConformance(t *testing.T) {
 		"store on dir":           func(t *testing.T) *stack { return storeStack(t, openDir(t)) },
 		"store on simulated zfs": func(t *testing.T) *stack { return storeStack(t, openZFS(t)) },
 		"store on simulated lvm": func(t *testing.T) *stack { return storeStack(t, openLVM(t)) },
+		"write log":              loggedStack,
 		"limiter":                limitedStack,
 		"mirrors with checksums": func(t *testing.T) *stack { return mirroredStack(t, openDir(t), openZFS(t), openLVM(t)) },
 	} {
@@ -139,6 +141,23 @@ func snapshottedStack(t *testing.T) *stack {
 	disk := s.disks[0]
 	s.plain = &disk.Device.(*mirrorstore.Store).Snapshotted
 	disk.Device, disk.file.MinHoleSearch = s.plain, 0
+	return s
+}
+
+func loggedStack(t *testing.T) *stack {
+	s := storeStack(t, openDir(t))
+	store, snapshot := s.disks[0].Device.(*mirrorstore.Store), s.snapshot
+	file, err := store.CreateLog(t.Context())
+	must(t, err)
+	closeLater(t, file)
+	log := writelog.New(writelog.Config{Store: faultyStore{store, s.disks[0]}, Filled: func() {}})
+	must(t, log.Start(t.Context(), file, func(uint64) error { return nil }))
+	s.Device, s.drain = log, func() error { return log.Checkpoint(t.Context(), func() error { return nil }) }
+	s.snapshot = func(id cairn.SnapshotID) []block.Snapshot { must(t, s.drain()); return snapshot(id) }
+	s.resume = func(drivers.Range) {
+		_, err := log.Reload(t.Context())
+		must(t, errors.Join(err, s.drain()))
+	}
 	return s
 }
 

@@ -1,0 +1,119 @@
+package mirror
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/cairn-storage/cairn/internal/block/changes"
+	"github.com/cairn-storage/cairn/internal/block/writelog"
+)
+
+const loggedBlocks = 8
+
+// inLoggedWorld runs a script while only the logs have some flushed writes, each to another region.
+func inLoggedWorld(t *testing.T, script func(t *testing.T, w *world, a, b, c *node)) {
+	t.Helper()
+	s := setup{minCopies: 2, hasSums: true, hasLog: true}
+	s.units = units{changeShape: changes.Shape{UnitSize: blockSize}, unitsPerBookmark: 1, logShape: writelog.Shape{SegmentSize: 16 * blockSize, LargeWrite: 2 * blockSize}}
+	inWorldWith(t, s, 16*loggedBlocks, func(t *testing.T, w *world, a, b, c *node) {
+		for i := range loggedBlocks {
+			w.mustWrite(16*i, 1)
+			if err := w.newBlockRequest(0, 1).flush(w.ctx); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if logged := len(a.writeLog.durable().Sums); logged != loggedBlocks {
+			t.Fatalf("the log has %d blocks", logged)
+		}
+		script(t, w, a, b, c)
+	})
+}
+
+func TestPowerFailureOfAllLeavesNothingToRead(t *testing.T) {
+	inLoggedWorld(t, func(t *testing.T, w *world, a, _, _ *node) {
+		w.counts["bytes read"] = 0
+		for range 2 {
+			w.restartAll((*world).cutPower, func() {})
+		}
+		if read, sums := w.counts["bytes read"], a.running.replica.Checksums(); read > 0 || sums.Uncertain > 0 {
+			t.Errorf("the replicas have read %d bytes of their stores, and the sums are %+v", read, sums)
+		}
+		for _, status := range w.mustRecover().Status() {
+			if status.Compared > blockSize {
+				t.Errorf("more than the last write was compared: %+v", status)
+			}
+		}
+	})
+}
+
+func TestCleanStopEmptiesLog(t *testing.T) {
+	inLoggedWorld(t, func(t *testing.T, w *world, a, _, _ *node) {
+		want := a.durable()
+		w.restartAll((*world).shutDown, func() {
+			for _, n := range w.nodes {
+				if n.writeLog = (logContents{}); !slices.Equal(n.data.disk, want) {
+					t.Errorf("the store of %s is incomplete", n.id)
+				}
+			}
+		})
+		if w.losses != 0 {
+			t.Error("an empty log was missed")
+		}
+	})
+}
+
+func TestDamagedLogOfPrimaryLosesNoWrite(t *testing.T) {
+	flip := func(record int, at int64) func(*logContents) {
+		return func(l *logContents) {
+			at := at + l.durable().sectors[16*record*sectorsPerBlock].offset
+			l.corrupt(int(at/logSectorSize), flipByte(l.disk[at/logSectorSize], int(at%logSectorSize)))
+		}
+	}
+	for name, damage := range map[string]func(*logContents){
+		"an early header": flip(2, -1),
+		"early data":      flip(2, 1),
+		"the last header": flip(loggedBlocks-1, -1),
+		"the last data":   flip(loggedBlocks-1, 1),
+		"the whole file":  func(l *logContents) { *l = logContents{} },
+	} {
+		t.Run(name, func(t *testing.T) {
+			inLoggedWorld(t, func(t *testing.T, w *world, a, _, _ *node) {
+				want := a.durable()
+				w.hasDamage, w.restored = true, a
+				w.restartAll((*world).cutPower, func() { damage(&a.writeLog) })
+				w.pass(2 * time.Minute)
+				for _, n := range w.nodes {
+					if !slices.Equal(n.durable(), want) {
+						t.Errorf("%s has lost a flushed write", n.id)
+					}
+				}
+			})
+		})
+	}
+}
+
+func TestDurableWriteNeedsOneRoundTripAndOneSync(t *testing.T) {
+	inLoggedWorld(t, func(t *testing.T, w *world, a, b, _ *node) {
+		w.counts["syncs"] = 0
+		b.stallsUntil[a.index] = time.Now().Add(time.Second / 2) // No acknowledgement arrives.
+		primary, data := a.running.primary, a.cached().block(0).encode(make([]byte, blockSize))
+		w.tasks.Go(func() { _ = primary.WriteDurably(w.ctx, data, 0) })
+		if w.pass(time.Second / 4); w.counts["syncs"] != mirroredNodes {
+			t.Errorf("the replicas have synced %d times", w.counts["syncs"])
+		}
+	})
+}
+
+func TestMirrorThatWaitsForItsLogStaysMember(t *testing.T) {
+	inLoggedWorld(t, func(t *testing.T, w *world, _, b, _ *node) {
+		ejections, start := w.counts["ejections"], time.Now()
+		w.after(3*time.Second, b.running.replica.summing.lock()) // Its checkpoint is slow.
+		for i := range 48 {
+			w.mustWrite(i, 1)
+		}
+		if took := time.Since(start); took < 3*time.Second || w.counts["ejections"] != ejections {
+			t.Errorf("the writes took %s, with %d ejections", took, w.counts["ejections"]-ejections)
+		}
+	})
+}
