@@ -17,11 +17,16 @@ const (
 	busySize = 16 << 10
 	// minFreePercent of the file system must be free for copying ahead.
 	minFreePercent = 20
+	// A batch of manyRanges, as from a write log, shares its syncs well enough.
+	manyRanges = 256
 )
 
 // planAhead returns the blocks that the head lacks, and that hosts will probably overwrite soon
 // after the needed ones: the rest of each unit that is busy, or that a sequential writer enters.
 func (v *Volume) planAhead(head *layer, needed block.Ranges, size int64) (ahead []Range, err error) {
+	if len(needed) >= manyRanges {
+		return nil, nil
+	}
 	for r := range needed.Pieces(unitSize) {
 		start := r.Start / unitSize * unitSize
 		unit := wholeBlocks(Range{Start: start, End: min(start+unitSize, size)})

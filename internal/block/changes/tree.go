@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"slices"
 	"time"
 
@@ -203,14 +204,14 @@ func (u *updater) apply(ctx context.Context, n node, changes []datedChange) ref 
 		return n.ref
 	}
 	children, span := u.read(ctx, n), u.spans[n.level-1]
-	byChild := make([][]datedChange, len(children))
+	byChild := make(map[int64][]datedChange)
 	for _, c := range changes {
 		for i := max(0, c.Start-r.Start) / span; r.Start+i*span < min(c.End, r.End); i++ {
 			byChild[i] = append(byChild[i], c)
 		}
 	}
-	for i, child := range children {
-		children[i] = u.apply(ctx, u.child(n, i, child), byChild[i])
+	for _, i := range slices.Sorted(maps.Keys(byChild)) {
+		children[i] = u.apply(ctx, u.child(n, int(i), children[i]), byChild[i])
 	}
 	return u.write(ctx, n, children)
 }

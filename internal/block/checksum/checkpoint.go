@@ -1,6 +1,7 @@
 package checksum
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -8,18 +9,12 @@ import (
 	"maps"
 	"slices"
 
-	"golang.org/x/sync/errgroup"
-
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/internal/block"
 )
 
-const (
-	// checkpointBatch is the number of pages after which a checkpoint lets other writers take turns.
-	checkpointBatch = 512
-	// maxWrites limits the concurrent writes of pages, which share their waits for a pool's snapshots.
-	maxWrites = 32
-)
+// checkpointBatch is the number of pages after which a checkpoint lets other writers take turns.
+const checkpointBatch = 512
 
 func acquire(semaphore chan struct{}) (release func()) {
 	semaphore <- struct{}{}
@@ -53,7 +48,7 @@ func (t *table) writePages(ctx context.Context, indexes []int64) error {
 	defer acquire(t.writing)()
 	var (
 		written  block.Ranges
-		encoded  []byte
+		encoded  = make([]byte, 0, len(indexes)*pageSize)
 		versions = make(map[int64]uint64)
 	)
 	for _, index := range slices.Sorted(slices.Values(indexes)) {
@@ -71,16 +66,7 @@ func (t *table) writePages(ctx context.Context, indexes []int64) error {
 			return err
 		}
 	}
-	var writes errgroup.Group
-	writes.SetLimit(maxWrites)
-	for run := range written.Pieces(stripePages * t.pageSpan) {
-		data := encoded[:run.Len()/t.pageSpan*pageSize]
-		encoded = encoded[len(data):]
-		for i := range copies {
-			writes.Go(func() error { return t.writer.Write(ctx, data, t.currentLayout().pageOffset(run.Start/t.pageSpan, i)) })
-		}
-	}
-	if err := writes.Wait(); err != nil {
+	if err := t.writeCopies(ctx, written, encoded); err != nil {
 		return fmt.Errorf("write checksums: %w", err)
 	}
 	t.mu.Lock()
@@ -96,6 +82,30 @@ func (t *table) writePages(ctx context.Context, indexes []int64) error {
 		}
 	}
 	return nil
+}
+
+// writeCopies writes the encoded pages for some ranges of the volume.
+func (t *table) writeCopies(ctx context.Context, ranges block.Ranges, encoded []byte) error {
+	var targets []drivers.Range
+	for run := range ranges.Pieces(stripePages * t.pageSpan) {
+		for i := range copies {
+			targets = append(targets, span(t.currentLayout().pageOffset(run.Start/t.pageSpan, i), int(run.Len()/t.pageSpan*pageSize)))
+		}
+	}
+	// All pages share one wait for the pool's snapshots.
+	if p, ok := t.writer.(interface{ PrepareRanges([]drivers.Range) error }); ok {
+		if err := p.PrepareRanges(targets); err != nil {
+			return err
+		}
+	}
+	var failure error
+	for both := range slices.Chunk(targets, copies) {
+		for _, target := range both { // One bad sector must not keep the other pages from the disk.
+			failure = cmp.Or(failure, t.writer.Write(ctx, encoded[:target.Len()], target.Start))
+		}
+		encoded = encoded[both[0].Len():]
+	}
+	return failure
 }
 
 // sync makes the written pages durable. The kernel reports a lost page only once, so after a

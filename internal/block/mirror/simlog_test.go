@@ -138,7 +138,7 @@ func (l simLog) Read(ctx context.Context, p []byte, offset int64) error {
 // Write needs space on every other node, as on a pool that copies on write.
 func (l simLog) Write(_ context.Context, p []byte, offset int64) error {
 	return []func(func() error) error{l.access, l.allocate}[l.index%2](func() error {
-		if !l.hasDamage && len(l.wasDamaged) == 0 {
+		if !l.hasDamage && len(l.wasDamaged) == 0 || len(p) <= blockSize {
 			l.writeLog.put(p, offset)
 			return nil
 		}

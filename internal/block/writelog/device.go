@@ -246,9 +246,15 @@ func (d *Device) readLogged(ctx context.Context, p []byte, offset int64, logged 
 
 // TryRead implements block.CachedReader.
 func (d *Device) TryRead(p []byte, offset int64) bool {
-	cached, ok := d.cfg.Store.(block.CachedReader)
-	logged, _ := d.lookUp(span(offset, len(p)))
-	return ok && len(logged) == 0 && cached.TryRead(p, offset)
+	logged, before := d.lookUp(span(offset, len(p)))
+	if len(logged) == 0 {
+		cached, ok := d.cfg.Store.(block.CachedReader)
+		return ok && cached.TryRead(p, offset)
+	}
+	cached, ok := d.file.(block.CachedReader)
+	ok = ok && logged[0].block() == span(offset, len(p)) && cached.TryRead(p, logged[0].inFile)
+	_, after := d.lookUp(drivers.Range{})
+	return ok && after == before
 }
 
 // Extents implements block.Reader.
