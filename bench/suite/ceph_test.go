@@ -52,15 +52,15 @@ rbd_cache = false
 rbd_default_features = 1
 `
 
-// cephCluster is one monitor and three BlueStore OSDs on files, on the loopback address.
+// cephCluster is one monitor and three BlueStore OSDs on the loopback address.
 type cephCluster struct {
 	b   *testing.B
 	dir string
 }
 
-// startCeph starts a cluster. Unless memoryMiB is 0, the caches of the OSDs get a quarter of it,
-// and the launcher starts the OSDs.
-func startCeph(b *testing.B, launcher string, memoryMiB int) cephCluster {
+// startCeph starts a cluster in which each OSD has its own disk. Unless memoryMiB is 0, the caches
+// of the OSDs get a quarter of it, and the launcher starts the OSDs.
+func startCeph(b *testing.B, fs fileSystem, launcher string, memoryMiB int) cephCluster {
 	b.Helper()
 	c, fsid := cephCluster{b, b.TempDir()}, uuid.NewString()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
@@ -86,6 +86,7 @@ func startCeph(b *testing.B, launcher string, memoryMiB int) cephCluster {
 	for i := range 3 {
 		id, osd := strconv.Itoa(i), uuid.NewString()
 		mustSucceed(b, os.Mkdir(filepath.Join(c.dir, "osd"+id), 0o700))
+		createOSDDisk(b, fs, filepath.Join(c.dir, "osd"+id))
 		c.run("ceph", "osd", "new", osd, id)
 		c.run("ceph-osd", "--mkfs", "--no-mon-config", "-i", id, "--osd-uuid", osd)
 		c.startDaemon(launcher, "ceph-osd", id)
@@ -95,6 +96,28 @@ func startCeph(b *testing.B, launcher string, memoryMiB int) cephCluster {
 	}))
 	c.run("ceph", "osd", "pool", "create", "rbd", "32", "32")
 	return c
+}
+
+// createOSDDisk gives BlueStore a slow disk without a file system. In a sparse file, it would wait
+// for the journal too, and lose almost half of its rate.
+func createOSDDisk(b *testing.B, fs fileSystem, dir string) {
+	if !fs.isSlow {
+		mountImage(b, fs, dir, diskSize)
+		return
+	}
+	device := attachLoop(b, delaySyncs(b, createImage(b, dir, diskSize)))
+	// The kernel detaches an open device at its last close.
+	defer runProgram(b, "losetup", "--detach", device)
+	file, err := os.Open(device)
+	mustSucceed(b, err)
+	b.Cleanup(func() { mustSucceed(b, file.Close()) })
+	mustSucceed(b, os.Symlink(device, filepath.Join(dir, "block")))
+}
+
+// describeSetup names the file system and Ceph's version, for the detail of a row.
+func describeSetup(b *testing.B, fs fileSystem) string {
+	b.Helper()
+	return fmt.Sprintf("%s, Ceph %s", fs.description, strings.Fields(runProgram(b, "ceph-osd", "--version"))[2])
 }
 
 const cephFSPath = "/cephfs"

@@ -18,9 +18,9 @@ func (r *report) benchMirroredClones(b *testing.B) {
 	const smallMiB, largeMiB = 16, 1 << 20
 	dataMiB := sizeFromEnv(b, "CAIRN_BENCH_VOLUME_MIB", 100, mirroredSizeMiB)
 	for _, fs := range []fileSystem{
-		{"xfs", "dir", []string{"-l", "size=64m"}},
-		{"btrfs", "btrfs", nil},
-		{"ext4", "dir", []string{"-T", "largefile4", "-J", "size=64"}},
+		xfsDisk(),
+		{name: "btrfs", driver: "btrfs"},
+		{name: "ext4", driver: "dir", mkfsOptions: []string{"-T", "largefile4", "-J", "size=64"}},
 	} {
 		b.Run(fs.name, func(b *testing.B) {
 			c := startPoolCluster(b, fs, 3, int64(rounds)*largeMiB*mib/2)

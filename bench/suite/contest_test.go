@@ -38,12 +38,14 @@ type contestant struct {
 	volumes map[string]blockVolume
 }
 
-// fullVolume returns a volume in which every block is written. It creates it on first use.
+// fullVolume returns a volume that has been filled, and then aged by scattered writes. It creates
+// it on first use.
 func (c *contestant) fullVolume(b *testing.B, name string, sizeMiB int) blockVolume {
 	b.Helper()
 	if _, exists := c.volumes[name]; !exists {
 		volume := c.createVolume(b, name, sizeMiB)
 		runFio(b, volume.fio, fillOptions)
+		runFio(b, volume.fio, ageOptions)
 		c.awaitReplicas(b, name)
 		c.volumes[name] = volume
 	}
@@ -55,16 +57,18 @@ type contest struct {
 	*report
 	cairn           cairnSystem
 	contestants     []*contestant // Cairn first, then Ceph
+	fs              fileSystem
 	rounds, seconds int
+	turnMiB         int // if set, ends the turns of Cairn instead of the time
 }
 
 // startContest starts all systems. Unless memoryMiB is 0, each runs in a cgroup of its own.
-func (r *report) startContest(b *testing.B, memoryMiB int) contest {
+func (r *report) startContest(b *testing.B, fs fileSystem, memoryMiB int) contest {
 	b.Helper()
 	if _, err := exec.LookPath("ceph-osd"); err != nil {
 		b.Skip("needs the packages ceph-mon, ceph-osd and ceph-common")
 	}
-	c := contest{report: r, rounds: roundsFromEnv(b, "CAIRN_BENCH_ROUNDS", 3), seconds: sizeFromEnv(b, "CAIRN_BENCH_SECONDS", 1, 10)}
+	c := contest{report: r, fs: fs, rounds: roundsFromEnv(b, "CAIRN_BENCH_ROUNDS", 3), seconds: sizeFromEnv(b, "CAIRN_BENCH_SECONDS", 1, 10)}
 	add := func(name string, start func(launcher string) blockSystem) {
 		one, launcher := &contestant{name: name, volumes: map[string]blockVolume{}}, ""
 		if memoryMiB > 0 {
@@ -75,12 +79,12 @@ func (r *report) startContest(b *testing.B, memoryMiB int) contest {
 		c.contestants = append(c.contestants, one)
 	}
 	add("Cairn", func(launcher string) blockSystem {
-		c.cairn = startCairnSystem(b, buildProgram(b, "../..", "./cmd/cairn"), launcher)
+		c.cairn = startCairnSystem(b, fs, cairnBinary(b), launcher)
 		return c.cairn
 	})
-	add("Ceph RBD", func(launcher string) blockSystem { return startCeph(b, launcher, memoryMiB) })
+	add("Ceph RBD", func(launcher string) blockSystem { return startCeph(b, fs, launcher, memoryMiB) })
 	if other := os.Getenv("CAIRN_BENCH_OTHER"); other != "" {
-		add("the other binary", func(launcher string) blockSystem { return startCairnSystem(b, other, launcher) })
+		add("the other binary", func(launcher string) blockSystem { return startCairnSystem(b, fs, other, launcher) })
 	}
 	return c
 }
@@ -93,6 +97,10 @@ func roundsFromEnv(b *testing.B, name string, full int) int {
 	}
 	return n
 }
+
+// turnMiBFromEnv returns how much hosts write in a turn. The default is three times the largest
+// write log of a replica, so that a rate includes the work that the log defers.
+func turnMiBFromEnv(b *testing.B) int { return sizeFromEnv(b, "CAIRN_BENCH_TURN_MIB", 1, 96) }
 
 // blockSample is the result of one turn.
 type blockSample struct {
@@ -144,10 +152,14 @@ func (c contest) compare(b *testing.B, job blockJob) {
 			disk = append(disk, job.probeDisk())
 		}
 	}
+	turns := fmt.Sprintf("%d × %d s", c.rounds, c.seconds)
+	if c.turnMiB > 0 {
+		turns = fmt.Sprintf("%d × %d MiB (Ceph: %d s)", c.rounds, c.turnMiB, c.seconds)
+	}
 	newRow := func(peer string, theirs []blockSample, goal goal) row {
 		one := row{
-			title: "synchronous volume, " + job.title + ": rate against " + peer, unit: "×", goal: goal, missAnchor: mirrorsAnchor,
-			detail: fmt.Sprintf("%s; %s: %s; %d × %d s%s", formatBlockSamples(samples[0]), peer, formatBlockSamples(theirs), c.rounds, c.seconds, job.note),
+			title: "synchronous volume, " + job.title + c.fs.titleSuffix + ": rate against " + peer, unit: "×", goal: goal, missAnchor: mirrorsAnchor,
+			detail: fmt.Sprintf("%s; %s: %s; %s%s; %s", formatBlockSamples(samples[0]), peer, formatBlockSamples(theirs), turns, job.note, describeSetup(b, c.fs)),
 		}
 		for i, ours := range samples[0] {
 			one.figures = append(one.figures, ours.perSecond/theirs[i].perSecond)
@@ -163,7 +175,7 @@ func (c contest) compare(b *testing.B, job blockJob) {
 		fmt.Println(newRow(c.contestants[2].name, samples[2], goal{})) // Readers of the page lack that binary.
 	}
 	if dir := os.Getenv("CAIRN_BENCH_PROFILE"); dir != "" {
-		c.profile(b, job, filepath.Join(dir, filepath.Base(b.Name())+".perf"))
+		c.profile(b, job, filepath.Join(dir, filepath.Base(filepath.Dir(b.Name())), filepath.Base(b.Name())+".perf"))
 	}
 }
 
@@ -197,9 +209,9 @@ func (c contest) profile(b *testing.B, job blockJob, path string) {
 // cairnSystem implements blockSystem.
 type cairnSystem struct{ *local.Cluster }
 
-func startCairnSystem(b *testing.B, executable, launcher string) cairnSystem {
+func startCairnSystem(b *testing.B, fs fileSystem, executable, launcher string) cairnSystem {
 	b.Helper()
-	return cairnSystem{startConfiguredServers(b, 3, local.Config{Executable: executable, Launcher: launcher, OverSubscriptionPercent: 10000}, dirPools).Cluster}
+	return cairnSystem{startConfiguredServers(b, 3, local.Config{Executable: executable, Launcher: launcher, OverSubscriptionPercent: 10000}, fs.mountPool).Cluster}
 }
 
 func (c cairnSystem) with(b *testing.B) *processCluster {

@@ -19,7 +19,7 @@ type sample struct {
 }
 
 func (s sample) String() string {
-	return fmt.Sprintf("%s/s, p50 %s ms", formatMeasurement(s.perSecond), formatMeasurement(toMilliseconds(s.p50)))
+	return fmt.Sprintf("%s/s, p50 %s ms, p99 %s ms", formatMeasurement(s.perSecond), formatMeasurement(toMilliseconds(s.p50)), formatMeasurement(toMilliseconds(s.p99)))
 }
 
 // runLoad distributes the given total number of calls over concurrent clients. Each client makes
@@ -94,10 +94,11 @@ func formatClientCount(n int) string {
 	return fmt.Sprint(n, " clients")
 }
 
-// medianSample returns the median p50 and the median rate of the samples, computed independently.
+// medianSample returns the median of each figure of the samples, computed independently.
 func medianSample(samples []sample) sample {
 	return sample{
 		p50:       time.Duration(median(mapToFloats(samples, func(s sample) float64 { return float64(s.p50) }))),
+		p99:       time.Duration(median(mapToFloats(samples, func(s sample) float64 { return float64(s.p99) }))),
 		perSecond: median(mapToFloats(samples, func(s sample) float64 { return s.perSecond })),
 	}
 }

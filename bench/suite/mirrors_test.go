@@ -26,11 +26,16 @@ const (
 	// Hosts overwrite so little of this size in one turn that no pool copies ahead.
 	scatteredSizeMiB = 3 << 10
 	fillOptions      = "--rw=write --bs=4m --iodepth=4 --fsync=32 --end_fsync=1"
+	ageOptions       = "--rw=randwrite --bs=4k --iodepth=32 --io_size=8m --end_fsync=1"
 	mirrorsAnchor    = "synchronous-volumes"
 )
 
 func (r *report) benchMirrors(b *testing.B) {
-	b.Run("ceph", r.benchAgainstCeph)
+	for _, fs := range []fileSystem{ext4Disk(), xfsDisk()} {
+		b.Run("ceph-"+fs.name, func(b *testing.B) { r.benchAgainstCeph(b, fs) })
+		b.Run("power-cut-"+fs.name, func(b *testing.B) { r.benchPowerCut(b, fs) })
+	}
+	b.Run("ceph-slow", func(b *testing.B) { r.benchAgainstCeph(b, slowDisk()) })
 	b.Run("ceph-disk", r.benchDiskReads)
 	b.Run("clone", r.benchMirroredClones)
 	b.Run("pause", r.benchMirrorPauses)
@@ -59,8 +64,8 @@ func (s *processCluster) attachMirrored(name string, sizeMiB int) *url.URL {
 	return location
 }
 
-func (r *report) benchAgainstCeph(b *testing.B) {
-	c := r.startContest(b, 0)
+func (r *report) benchAgainstCeph(b *testing.B, fs fileSystem) {
+	c := r.startContest(b, fs, 0)
 	full := func(b *testing.B, one *contestant) blockVolume { return one.fullVolume(b, "full", mirroredSizeMiB) }
 	empty := func(b *testing.B, one *contestant) blockVolume {
 		return one.createVolume(b, uniqueName(), emptySizeMiB)
@@ -97,33 +102,49 @@ func (r *report) benchAgainstCeph(b *testing.B) {
 		{"read-1", "4 KiB read, depth 1", read + "--iodepth=1", cached, 4},
 		{"read-32", "4 KiB read, depth 32", read + "--iodepth=32", cached, 6},
 		{"first-flush-1", "first 4 KiB write after a snapshot, with flush, depth 1", writeOnce + "--iodepth=1 --fsync=1", snapshotted, 2.5},
-		{"first-flush-32", "first 4 KiB write after a snapshot, with flush, depth 32", writeOnce + "--iodepth=32 --fsync=1", snapshotted, 3.5},
+		{"first-flush-32", "first 4 KiB write after a snapshot, with flush, depth 32", writeOnce + "--iodepth=32 --fsync=1", snapshotted, 5},
 		{"first-write-32", "first 4 KiB write after a snapshot, depth 32", writeOnce + "--iodepth=32", snapshotted, 4},
 		{"scattered-32", "scattered first 4 KiB write after a snapshot of 3 GiB, with flush, depth 32", writeOnce + "--iodepth=32 --fsync=1", scattered, 3.5},
 		{"empty-1", "4 KiB write with flush all over an empty 60 GiB, depth 1", writeOnce + "--iodepth=1 --fsync=1", empty, 3.5},
 		{"empty-32", "4 KiB write with flush all over an empty 60 GiB, depth 32", writeOnce + "--iodepth=32 --fsync=1", empty, 5},
 	} {
+		if fs.isSlow && !strings.Contains(job.name, "flush") {
+			continue
+		}
 		b.Run(job.name, func(b *testing.B) {
-			c := c
+			c, target := c, goalAtLeast(job.goal)
+			if fs.isSlow {
+				target = goal{}
+			}
+			// At depth 1, a slow disk would need minutes to fill the log once.
+			if strings.Contains(job.options, "--fsync") && (!fs.isSlow || strings.HasSuffix(job.name, "-32")) {
+				c.turnMiB = turnMiBFromEnv(b)
+			}
 			if strings.HasPrefix(job.name, "first-") {
-				c.seconds *= 3 // Copying ahead starts, and pays, only after many writes.
+				c.seconds *= 3 // Both systems are slowest right after the snapshot.
 			}
 			c.compare(b, blockJob{
-				title: job.title, goal: goalAtLeast(job.goal), run: c.newFioRun(b, "--bs=4k "+job.options),
+				title: job.title, goal: target, run: c.newFioRun(b, "--bs=4k "+job.options),
 				prepare: func(one *contestant) blockVolume { return job.prepare(b, one) },
 			})
 		})
 	}
-	b.Run("large", c.benchLargeWrites)
-	b.Run("pgbench", c.benchPostgres)
+	if !fs.isSlow {
+		b.Run("large", c.benchLargeWrites)
+		b.Run("pgbench", c.benchPostgres)
+	}
 }
 
 func (c contest) benchLargeWrites(b *testing.B) {
 	const copies = 3
 	// Without the flushes, the page cache would absorb all passes over the volume but the last.
 	run := c.newFioRun(b, "--rw=write --time_based --bs=1m --iodepth=4 --fsync=256 --end_fsync=1")
+	var dirs []string
+	for range copies {
+		dirs = append(dirs, c.fs.mountTempDir(b))
+	}
 	files := blockVolume{fio: []string{
-		"--ioengine=libaio", "--direct=1", "--directory=" + b.TempDir(), fmt.Sprint("--numjobs=", copies), "--group_reporting", fioSize(mirroredSizeMiB),
+		"--ioengine=libaio", "--direct=1", "--directory=" + strings.Join(dirs, ":"), fmt.Sprint("--numjobs=", copies), "--group_reporting", fioSize(mirroredSizeMiB),
 	}}
 	runFio(b, files.fio, fillOptions)
 	c.compare(b, blockJob{
@@ -146,7 +167,7 @@ func (r *report) benchDiskReads(b *testing.B) {
 	b.Run("disk-read", func(b *testing.B) {
 		memoryMiB := sizeFromEnv(b, "CAIRN_BENCH_MEMORY_MIB", 256, 1024)
 		sizeMiB := sizeFromEnv(b, "CAIRN_BENCH_VOLUME_MIB", 100, 4*memoryMiB)
-		c := r.startContest(b, memoryMiB)
+		c := r.startContest(b, ext4Disk(), memoryMiB)
 		c.compare(b, blockJob{
 			title: "4 KiB read from the disk, depth 32", goal: goalAtLeast(3), note: fmt.Sprintf("; volume of %d MiB, memory of %d MiB", sizeMiB, memoryMiB),
 			run: c.newFioRun(b, "--rw=randread --time_based --norandommap --bs=4k --iodepth=32"),
@@ -161,7 +182,11 @@ func (r *report) benchDiskReads(b *testing.B) {
 
 func (c contest) newFioRun(b *testing.B, options string) func(*contestant, blockVolume) blockSample {
 	return func(_ *contestant, volume blockVolume) blockSample {
-		return runFio(b, volume.fio, fmt.Sprintf("--runtime=%d --randrepeat=0 %s", c.seconds, options))
+		limit := fmt.Sprint("--runtime=", c.seconds)
+		if isCairn := volume.location != nil; isCairn && c.turnMiB > 0 {
+			limit = fmt.Sprintf("--time_based=0 --io_size=%dm", c.turnMiB)
+		}
+		return runFio(b, volume.fio, options+" --randrepeat=0 "+limit)
 	}
 }
 
@@ -213,7 +238,7 @@ func tryFio(ctx context.Context, target []string, options string) (blockSample, 
 // benchMirrorPauses measures the longest write of a host while one node fails. The host connects
 // through a node that does not fail.
 func (r *report) benchMirrorPauses(b *testing.B) {
-	s := startServers(b, 3, "10GiB", dirPools)
+	s := startServers(b, 3, "10GiB", ext4Disk().mountPool)
 	location := s.attachMirrored("bench", mirroredSizeMiB)
 	for _, fault := range []struct {
 		title     string

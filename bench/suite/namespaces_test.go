@@ -24,7 +24,7 @@ type encodedRow struct {
 // The benchmark gets the path of the cairn binary.
 func (r *report) runInNamespaces(b *testing.B, name string, benchmark func(r *report, b *testing.B, executable string)) {
 	b.Run(name, func(b *testing.B) {
-		executable := buildProgram(b, "../..", "./cmd/cairn")
+		executable := cairnBinary(b)
 		if file := os.Getenv(rowsVariable); file != "" && os.Getpid() == 1 {
 			benchmark(r, b, executable)
 			var rows []encodedRow
@@ -36,11 +36,9 @@ func (r *report) runInNamespaces(b *testing.B, name string, benchmark func(r *re
 			mustSucceed(b, os.WriteFile(file, data, 0o600))
 			return
 		}
-		self, err := os.Executable()
-		mustSucceed(b, err)
 		file := filepath.Join(b.TempDir(), "rows")
 		child := exec.CommandContext(b.Context(), "unshare", "--mount", "--propagation", "private", "--net", "--pid", "--mount-proc", "--kill-child", "--",
-			self, "-test.run=^$", "-test.benchtime=1x", "-test.bench=^"+strings.ReplaceAll(b.Name(), "/", "$/^")+"$")
+			testBinary(b), "-test.run=^$", "-test.benchtime=1x", "-test.bench=^"+strings.ReplaceAll(b.Name(), "/", "$/^")+"$")
 		child.Env, child.SysProcAttr = append(os.Environ(), rowsVariable+"="+file, "CAIRN_BENCH_PAGE="), &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 		if out, err := child.CombinedOutput(); err != nil {
 			b.Fatalf("%v\n%s", err, out)

@@ -22,12 +22,6 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// fileSystem is a file system and the pool driver that runs on it.
-type fileSystem struct {
-	name, driver string
-	mkfsOptions  []string
-}
-
 // poolCluster is a cluster in which each server's pool has a file system on a loop device.
 type poolCluster struct {
 	*processCluster
@@ -39,7 +33,7 @@ type poolCluster struct {
 // creates the types "files" and "block", which allow standbys.
 func startPoolCluster(b *testing.B, fs fileSystem, n int, dataSize int64) *poolCluster {
 	b.Helper()
-	cluster, err := local.New(local.Config{Dir: b.TempDir(), Executable: buildProgram(b, "../..", "./cmd/cairn"), PoolDriver: fs.driver})
+	cluster, err := local.New(local.Config{Dir: b.TempDir(), Executable: cairnBinary(b), PoolDriver: fs.driver})
 	mustSucceed(b, err)
 	c := &poolCluster{processCluster: &processCluster{Cluster: cluster, b: b}, devices: make(map[*local.Server]string)}
 	for range n {
@@ -57,26 +51,6 @@ func startPoolCluster(b *testing.B, fs fileSystem, n int, dataSize int64) *poolC
 		mustSucceed(b, err)
 	}
 	return c
-}
-
-// mountImage mounts a new file system on dir and returns its loop device. The device uses direct
-// I/O, because a buffered one would cache all data a second time.
-func mountImage(b *testing.B, fs fileSystem, dir string, size int64) string {
-	b.Helper()
-	image := dir + ".img"
-	mustSucceed(b, errors.Join(os.WriteFile(image, nil, 0o600), os.Truncate(image, size)))
-	return formatAndMount(b, fs, image, dir)
-}
-
-func formatAndMount(b *testing.B, fs fileSystem, image, dir string) string {
-	b.Helper()
-	runProgram(b, "mkfs."+fs.name, append([]string{"-q", image}, fs.mkfsOptions...)...)
-	device := runProgram(b, "losetup", "--find", "--show", "--direct-io=on", image)
-	// The kernel detaches a mounted device when it is unmounted.
-	defer runProgram(b, "losetup", "--detach", device)
-	runProgram(b, "mount", device, dir)
-	b.Cleanup(func() { mustSucceed(b, unix.Unmount(dir, unix.MNT_DETACH)) })
-	return filepath.Base(device)
 }
 
 func runProgram(b *testing.B, name string, args ...string) string {

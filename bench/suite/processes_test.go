@@ -19,12 +19,19 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// TestMain lets the test binary also act as `cairn server --config FILE` with no-op pools.
+// TestMain lets the test binary also act as `cairn server --config FILE` with no-op pools, and
+// as the server of a slow disk.
 func TestMain(m *testing.M) {
-	if len(os.Args) != 4 || os.Args[1] != "server" {
+	var err error
+	switch {
+	case len(os.Args) == 4 && os.Args[1] == "server":
+		err = runNoopServer(os.Args[3])
+	case len(os.Args) == 4 && os.Args[1] == slowDiskCommand:
+		err = serveSlowDisk(os.Args[2], os.Args[3])
+	default:
 		os.Exit(m.Run())
 	}
-	if err := runNoopServer(os.Args[3]); err != nil {
+	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1)
 	}
@@ -38,18 +45,33 @@ func runNoopServer(file string) error {
 	return node.Run(context.Background(), config, noopDrivers(config), os.Stderr, nil, nil, node.Supervisor{})
 }
 
-// poolKind selects the pool driver that the servers use.
-type poolKind bool
+// poolKind prepares the pool of a server that has not started yet.
+type poolKind func(*testing.B, *local.Server)
 
-const (
-	dirPools  poolKind = false
-	noopPools poolKind = true
-)
+func dirPools(*testing.B, *local.Server) {}
+
+func noopPools(b *testing.B, server *local.Server) { server.Use(testBinary(b)) }
+
+func testBinary(b *testing.B) string {
+	b.Helper()
+	self, err := os.Executable()
+	mustSucceed(b, err)
+	return self
+}
+
+// cairnBinary returns the path of the binary to measure.
+func cairnBinary(b *testing.B) string {
+	b.Helper()
+	if path := os.Getenv("CAIRN_BENCH_BINARY"); path != "" {
+		return path
+	}
+	return buildProgram(b, "../..", "./cmd/cairn")
+}
 
 // startServers runs n server processes with default timings.
 func startServers(b *testing.B, n int, poolSize string, kind poolKind) *processCluster {
 	b.Helper()
-	return startConfiguredServers(b, n, local.Config{Executable: buildProgram(b, "../..", "./cmd/cairn"), PoolSize: poolSize}, kind)
+	return startConfiguredServers(b, n, local.Config{Executable: cairnBinary(b), PoolSize: poolSize}, kind)
 }
 
 func startConfiguredServers(b *testing.B, n int, config local.Config, kind poolKind) *processCluster {
@@ -57,16 +79,12 @@ func startConfiguredServers(b *testing.B, n int, config local.Config, kind poolK
 	config.Dir = b.TempDir()
 	c, err := local.New(config)
 	mustSucceed(b, err)
-	b.Cleanup(func() { mustSucceed(b, c.Close()) })
-	self, err := os.Executable()
-	mustSucceed(b, err)
 	for range n {
 		server, err := c.Prepare()
 		mustSucceed(b, err)
-		if kind == noopPools {
-			server.Use(self)
-		}
+		kind(b, server)
 	}
+	b.Cleanup(func() { mustSucceed(b, c.Close()) })
 	mustSucceed(b, c.Start(b.Context(), n))
 	s := &processCluster{Cluster: c, b: b}
 	_, err = s.leaderClient().Types().CreateType(b.Context(), &cairnv1.CreateTypeRequest{Type: &cairnv1.ShareType{Name: shareType, Format: "files"}})

@@ -14,7 +14,7 @@ import (
 
 // benchProgramPauses measures how long qemu-io, smbclient and libnfs wait when all three change nodes.
 func (r *report) benchProgramPauses(b *testing.B, executable string) {
-	c := startShareCluster(b, executable, 3, "[smb]\n")
+	c := startShareCluster(b, ext4Disk(), executable, 3, "[smb]\n")
 	busy, err := busyclient.Start(c.ctx, busyclient.Config{
 		Cluster: c.Cluster, FirstAddress: netip.MustParsePrefix("10.78.0.20" + network.ClientBits), Dir: b.TempDir(), Interval: 20 * time.Millisecond,
 	})

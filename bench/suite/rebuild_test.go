@@ -23,9 +23,9 @@ import (
 func (r *report) benchRebuild(b *testing.B) {
 	sizeMiB := sizeFromEnv(b, "CAIRN_BENCH_VOLUME_MIB", 16, 2048)
 	turn := time.Duration(sizeFromEnv(b, "CAIRN_BENCH_SECONDS", 1, 10)) * time.Second
-	c := startCairnSystem(b, buildProgram(b, "../..", "./cmd/cairn"), "")
+	c := startCairnSystem(b, ext4Disk(), cairnBinary(b), "")
 	s, volume := c.with(b), c.createVolume(b, "bench", sizeMiB)
-	source := filepath.Join(b.TempDir(), "source")
+	source := filepath.Join(ext4Disk().mountTempDir(b), "source")
 	runFio(b, volume.fio, fillOptions)
 	runFio(b, []string{"--filename=" + source, fioSize(sizeMiB)}, "--rw=write --bs=4m --end_fsync=1")
 	removeMirror := func() {
@@ -103,7 +103,7 @@ func (r *report) benchMirrorsUnderLoad(b *testing.B) {
 	if seconds == 0 {
 		b.Skip("set CAIRN_BENCH_LOAD_SECONDS, such as 1200")
 	}
-	c := startCairnSystem(b, buildProgram(b, "../..", "./cmd/cairn"), "")
+	c := startCairnSystem(b, ext4Disk(), cairnBinary(b), "")
 	jobs := []string{"--rw=write --bs=1m --iodepth=8 --fsync=256", "--rw=randwrite --bs=4k --iodepth=32", "--rw=randrw --bs=4k --iodepth=32 --fsync=1"}
 	var volumes []blockVolume
 	for i := range jobs {

@@ -45,13 +45,17 @@ func (r *report) benchMirroredShares(b *testing.B) {
 	} else {
 		b.Run("programs", func(b *testing.B) { b.Skip(err) })
 	}
-	if _, err := exec.LookPath("ceph-mds"); err == nil {
-		r.runInNamespaces(b, "files", (*report).benchSmallFiles)
-	} else {
-		b.Run("files", func(b *testing.B) {
-			b.Skip("needs the packages ceph-mon, ceph-osd, ceph-common, ceph-mds and nfs-ganesha-ceph")
-		})
+	runOnDisks := func(name, program, packages string, benchmark func(*testing.B, fileSystem, string)) {
+		for _, fs := range []fileSystem{ext4Disk(), xfsDisk()} {
+			if _, err := exec.LookPath(program); err != nil {
+				b.Run(name+"-"+fs.name, func(b *testing.B) { b.Skip("needs the packages " + packages) })
+				continue
+			}
+			r.runInNamespaces(b, name+"-"+fs.name, func(_ *report, b *testing.B, executable string) { benchmark(b, fs, executable) })
+		}
 	}
+	runOnDisks("files", "ceph-mds", "ceph-mon, ceph-osd, ceph-common, ceph-mds and nfs-ganesha-ceph", r.benchSmallFiles)
+	runOnDisks("smb", "smbd", "samba and smbclient", r.benchSMBCopies)
 	r.runInNamespaces(b, "large", (*report).benchLargeFile)
 	r.runInNamespaces(b, "fleet", (*report).benchManyMirroredShares)
 }
@@ -64,7 +68,7 @@ type shareCluster struct {
 	wires  *network.Network
 }
 
-func startShareCluster(b *testing.B, executable string, servers int, extraConfig string) shareCluster {
+func startShareCluster(b *testing.B, fs fileSystem, executable string, servers int, extraConfig string) shareCluster {
 	b.Helper()
 	wires, err := network.New(b.Context(), servers)
 	mustSucceed(b, err)
@@ -74,7 +78,7 @@ func startShareCluster(b *testing.B, executable string, servers int, extraConfig
 	s := startConfiguredServers(b, servers, local.Config{
 		Executable: executable, PoolDriver: "dir", OverSubscriptionPercent: 10000, NBDHost: "0.0.0.0", ExtraConfig: extraConfig,
 		Base: netip.MustParseAddr(network.Base), Clients: netip.MustParseAddr(network.ClientBase),
-	}, dirPools)
+	}, fs.mountPool)
 	s.runCLI("address-range", "add", "lan", "10.78.0.20-10.78.0.250"+network.ClientBits)
 	ctx, cancel := context.WithTimeout(b.Context(), 20*time.Minute)
 	b.Cleanup(cancel)
@@ -155,7 +159,7 @@ func (c shareCluster) longestStableWrite(file *nfsclient.File, action func()) fl
 
 // benchSharePauses measures how long a client with a lock waits when its share changes nodes.
 func (r *report) benchSharePauses(b *testing.B, executable string) {
-	c := startShareCluster(b, executable, 4, "")
+	c := startShareCluster(b, ext4Disk(), executable, 4, "")
 	client := c.mountNewShare("bench", 1024)
 	file := c.lockFile(client)
 	killed := row{title: mirroredShareRow + "longest write of a client with a lock while the node is killed", unit: "s", goal: goalAtMost(8)}
@@ -194,15 +198,15 @@ func (r *report) benchSharePauses(b *testing.B, executable string) {
 }
 
 // benchSmallFiles compares the creation of durable files with CephFS behind the same NFS server.
-func (r *report) benchSmallFiles(b *testing.B, executable string) {
-	c, files := startShareCluster(b, executable, 3, ""), sizeFromEnv(b, "CAIRN_BENCH_FILES", 16, 1000)
-	startCeph(b, "", 0).exportCephFS()
+func (r *report) benchSmallFiles(b *testing.B, fs fileSystem, executable string) {
+	c, files := startShareCluster(b, fs, executable, 3, ""), sizeFromEnv(b, "CAIRN_BENCH_FILES", 16, 1000)
+	startCeph(b, fs, "", 0).exportCephFS()
 	clients, data := []*nfsclient.Client{c.mountNewShare("bench", 4096), c.mount("127.0.0.1", cephFSPath)}, randomData(4096)
 	for _, job := range []struct {
 		title   string
 		writers int
 		goal    float64
-	}{{"1 writer", 1, 1.5}, {"16 writers", 16, 3}} {
+	}{{"1 writer", 1, 2}, {"16 writers", 16, 4}} {
 		samples := make([][]sample, len(clients))
 		for round := range c.rounds {
 			for turn := range clients {
@@ -217,7 +221,8 @@ func (r *report) benchSmallFiles(b *testing.B, executable string) {
 				samples[i] = append(samples[i], result)
 			}
 		}
-		one := compareRates(mirroredShareRow+"creating durable files of 4 KiB, "+job.title, samples[0], "CephFS", samples[1])
+		one := compareRates(mirroredShareRow+"creating durable files of 4 KiB, "+job.title+fs.titleSuffix, samples[0], "CephFS", samples[1])
+		one.addDetail(fmt.Sprintf("%d × %d files; %s", c.rounds, files, describeSetup(b, fs)))
 		one.goal, one.missAnchor = goalAtLeast(job.goal), sharesAnchor
 		r.addRow(one)
 	}
@@ -226,7 +231,7 @@ func (r *report) benchSmallFiles(b *testing.B, executable string) {
 // benchLargeFile compares the sequential writing of a new file with that of a new volume.
 func (r *report) benchLargeFile(b *testing.B, executable string) {
 	const depth, commitMiB = 4, 64
-	c, sizeMiB := startShareCluster(b, executable, 3, ""), sizeFromEnv(b, "CAIRN_BENCH_VOLUME_MIB", commitMiB, 512)
+	c, sizeMiB := startShareCluster(b, ext4Disk(), executable, 3, ""), sizeFromEnv(b, "CAIRN_BENCH_VOLUME_MIB", commitMiB, 512)
 	client, data := c.mountNewShare("bench", 1024+c.rounds*sizeMiB), randomData(mib)
 	one := row{title: mirroredShareRow + "writing a large file: rate against a synchronous volume", unit: "×", goal: goalAtLeast(0.8), missAnchor: sharesAnchor}
 	var ours, theirs []float64
@@ -252,7 +257,7 @@ func (r *report) benchLargeFile(b *testing.B, executable string) {
 
 // benchManyMirroredShares kills the node that serves many shares, each with a client.
 func (r *report) benchManyMirroredShares(b *testing.B, executable string) {
-	c, count := startShareCluster(b, executable, 3, ""), sizeFromEnv(b, "CAIRN_BENCH_FLEET", 1, 50)
+	c, count := startShareCluster(b, ext4Disk(), executable, 3, ""), sizeFromEnv(b, "CAIRN_BENCH_FLEET", 1, 50)
 	node := c.Servers()[0]
 	before := proportionalMiB(b, node)
 	clients, files := make([]*nfsclient.Client, count), make([]*nfsclient.File, count)

@@ -40,8 +40,8 @@ func (r *report) benchSnapshots(b *testing.B) {
 	}
 	for _, fs := range []fileSystem{
 		// Without these options, ext4 initializes itself in the background, which counts as writes.
-		{"ext4", "dir", []string{"-E", "lazy_itable_init=0,lazy_journal_init=0"}},
-		{"btrfs", "btrfs", nil},
+		{name: "ext4", driver: "dir", mkfsOptions: []string{"-E", "lazy_itable_init=0,lazy_journal_init=0"}},
+		{name: "btrfs", driver: "btrfs"},
 	} {
 		s := snapshotBench{
 			report: r, fs: fs, files: sizeFromEnv(b, "CAIRN_BENCH_FILES", 100, 100_000),
