@@ -185,6 +185,10 @@ func (c contest) newFioRun(b *testing.B, options string) func(*contestant, block
 		limit := fmt.Sprint("--runtime=", c.seconds)
 		if isCairn := volume.location != nil; isCairn && c.turnMiB > 0 {
 			limit = fmt.Sprintf("--time_based=0 --io_size=%dm", c.turnMiB)
+		} else if !isCairn && strings.HasSuffix(options, "--iodepth=32 --fsync=1") {
+			// Flushes should take half of the queue, but with RBD they can displace almost all
+			// writes. Those are durable without them.
+			limit += " --iodepth=16 --fsync=0"
 		}
 		return runFio(b, volume.fio, options+" --randrepeat=0 "+limit)
 	}
