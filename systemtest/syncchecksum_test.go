@@ -14,7 +14,6 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/chaos/local"
 	nbd "github.com/cairn-storage/cairn/drivers/nbd/client"
-	"github.com/cairn-storage/cairn/internal/testkit/blockwriter"
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
@@ -28,7 +27,7 @@ func TestDamagedBlockNeverLeavesDisk(t *testing.T) {
 		c.mustSucceed(err)
 	}
 	c.mustSucceed(c.Start(t.Context(), 3))
-	v := c.createSyncVolumeOfSize("db", "mirrored", 3, blockwriter.BlockSize*64)
+	v := c.createSyncVolumeOfSize("db", "mirrored", 3, unloggedSize)
 	v.mustSucceed(v.writer.Close())
 	v.writeFirstBlock("good")
 
@@ -37,6 +36,7 @@ func TestDamagedBlockNeverLeavesDisk(t *testing.T) {
 	v.expectFirstBlock("good")
 
 	t.Log("a backup")
+	v.writeFirstBlock("good") // A repair that is still in the log would hide the damage.
 	v.damageFirstBlock(1)
 	v.mustRun(nil, "backup", "create", "volume/db", "--to", local.Repository)
 	v.mustRun(nil, "backup", "restore", local.Repository, "volume/db", "--as", "restored")
@@ -53,6 +53,7 @@ func TestDamagedBlockNeverLeavesDisk(t *testing.T) {
 	}
 
 	t.Log("a revert to a snapshot that is damaged on the primary")
+	v.writeFirstBlock("good")
 	v.damageFirstBlock(1)
 	v.mustRun(nil, "snapshot", "create", "volume/db", "damaged")
 	v.writeFirstBlock("newer")
@@ -92,7 +93,7 @@ func (v *syncVolume) damageFirstBlockOf(replicas []*cairnv1.Replica) {
 
 func (v *syncVolume) writeFirstBlock(text string) {
 	v.t.Helper()
-	data := make([]byte, blockwriter.BlockSize)
+	data := make([]byte, unloggedSize)
 	copy(data, text)
 	_, err := v.requestFirstBlock(nbd.Write, data)
 	v.mustSucceed(err)
@@ -111,14 +112,14 @@ func (v *syncVolume) requestFirstBlock(command uint16, payload []byte) (string, 
 	conn := v.dial().Conn()
 	defer conn.Close()
 	v.mustSucceed(conn.SetDeadline(time.Now().Add(syncTimeout)))
-	_, writeErr := conn.Write(append(nbd.Request{Command: command, Length: blockwriter.BlockSize}.Append(nil), payload...))
+	_, writeErr := conn.Write(append(nbd.Request{Command: command, Length: unloggedSize}.Append(nil), payload...))
 	header := make([]byte, nbd.ReplySize)
 	_, readErr := io.ReadFull(conn, header)
 	reply, err := nbd.ParseReply(header)
 	if v.mustSucceed(errors.Join(writeErr, readErr, err)); reply.Error != 0 {
 		return "", fmt.Errorf("NBD error %d", reply.Error)
 	}
-	data := make([]byte, blockwriter.BlockSize-len(payload))
+	data := make([]byte, unloggedSize-len(payload))
 	_, err = io.ReadFull(conn, data)
 	v.mustSucceed(err)
 	return string(bytes.TrimRight(data, "\x00")), nil

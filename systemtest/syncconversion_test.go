@@ -200,7 +200,6 @@ func TestAsyncStandbyOfSyncVolume(t *testing.T) {
 		return err
 	}))
 	v.mustSucceed(v.writer.Close())
-	disk := filepath.Join(v.replicaDir(replica), "data/disk")
 	c.waitUntil(syncTimeout, "the forced promotion", func(context.Context) (bool, error) {
 		o := v.runCLI("share", "promote", v.id, "--force", "--to", server.Name, "--yes")
 		if o.code != 0 {
@@ -208,7 +207,7 @@ func TestAsyncStandbyOfSyncVolume(t *testing.T) {
 		}
 		return true, nil
 	})
-	image, err := os.ReadFile(disk)
+	image, err := readLiveData(v.replicaDir(replica))
 	v.mustSucceed(errors.Join(err, expectedImage{before, after, v.writer.Size()}.check(image)))
 }
 

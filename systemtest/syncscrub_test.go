@@ -31,6 +31,7 @@ func TestScrubRepairsDamagedFiles(t *testing.T) {
 	v.mustFinish(v.writer.Verify)
 
 	// One good copy prevails against two equal bad ones, also in a snapshot.
+	v.emptyLogs()
 	replicas := v.awaitInSync().GetReplicas()
 	v.damageReplica(replicas[0], "damage")
 	v.damageReplica(replicas[1], "damage")
@@ -46,6 +47,7 @@ func TestScrubRepairsDamagedFiles(t *testing.T) {
 
 	// A block of zeros can always be restored, so lose one that has data.
 	v.mustSucceed(v.dial().Write(bytes.Repeat([]byte{1}, 4096), damagedOffset))
+	v.emptyLogs()
 	for _, r := range replicas {
 		v.damageReplica(r, r.GetNode())
 	}
@@ -79,6 +81,13 @@ func TestLostChecksumsAreRebuilt(t *testing.T) {
 	}
 }
 
+// emptyLogs writes the logged blocks to the replicas' files, so that damage there has an effect.
+func (v *syncVolume) emptyLogs() {
+	v.t.Helper()
+	v.mustRun(nil, "snapshot", "create", v.id, "checkpoint")
+	v.mustRun(nil, "snapshot", "delete", v.id, "checkpoint", "--yes")
+}
+
 func (v *syncVolume) damageReplica(r *cairnv1.Replica, text string) {
 	v.t.Helper()
 	file, err := os.OpenFile(filepath.Join(v.replicaDir(r), "data/disk"), os.O_WRONLY, 0)
@@ -101,7 +110,7 @@ func (v *syncVolume) expectScrub(result string) {
 func (v *syncVolume) expectRepairedBlock() {
 	v.t.Helper()
 	for _, r := range v.awaitInSync().GetReplicas() {
-		image, err := os.ReadFile(filepath.Join(v.replicaDir(r), "data/disk"))
+		image, err := readLiveData(v.replicaDir(r))
 		v.mustSucceed(err)
 		if got := bytes.TrimRight(image[damagedOffset:], "\x00"); len(got) > 0 {
 			v.t.Fatalf("the replica on %s has %.20q", r.GetNode(), got)

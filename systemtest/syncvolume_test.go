@@ -4,7 +4,7 @@ import (
 	"bytes"
 	"context"
 	"fmt"
-	"os"
+	"io"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -14,6 +14,7 @@ import (
 	"github.com/cairn-storage/cairn/chaos/local"
 	"github.com/cairn-storage/cairn/drivers/dir"
 	"github.com/cairn-storage/cairn/internal/testkit/blockwriter"
+	"github.com/cairn-storage/cairn/internal/testkit/loggedimage"
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
@@ -147,6 +148,15 @@ func (v *syncVolume) replicaDir(r *cairnv1.Replica) string {
 	return filepath.Join(v.Server(r.GetNode()).PoolDir(), r.GetId())
 }
 
+// unloggedSize is the size of a write that bypasses the log, even if it replaces logged blocks.
+const unloggedSize = 512 << 10
+
+// readLiveData returns the contents of a replica's file, with the writes that its log has.
+func readLiveData(replicaDir string) ([]byte, error) {
+	pool, id := filepath.Split(replicaDir)
+	return loggedimage.Read(replicaDir+"/data/disk", pool+"mirror-log-"+id+"/data/disk", io.ReadAll)
+}
+
 // expectHealthy checks that the writer continues, that the replicas catch up meanwhile, and that
 // the volume and each replica have exactly the acknowledged writes.
 func (v *syncVolume) expectHealthy() {
@@ -191,7 +201,7 @@ func (v *syncVolume) expectEqualReplicas(live expectedImage) {
 			first = image
 		}
 	}
-	compare("data/disk", live, os.ReadFile)
+	compare(".", live, readLiveData)
 	for id, want := range v.snapshots {
 		compare("snapshots/"+id, want, dir.ReadVolumeSnapshot)
 	}

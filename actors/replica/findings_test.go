@@ -48,6 +48,7 @@ func TestLostBlockIsReportedUntilHealed(t *testing.T) {
 		id, data := f.View().Share("a").Active, bytes.Repeat([]byte{1}, 4096)
 		primary := f.actor.findPrimary(id)
 		f.check(primary.Write(t.Context(), data, 4096))
+		time.Sleep(time.Minute) // A checkpoint moves the block from the log to the file.
 		file, err := os.OpenFile(f.files["a"], os.O_WRONLY, 0)
 		f.check(err)
 		_, err = file.WriteAt([]byte{2}, 5000)

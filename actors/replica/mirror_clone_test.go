@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
 	"slices"
 	"strings"
 	"syscall"
@@ -112,8 +111,8 @@ func (f *cloneFleet) checkMirror(id cairn.ReplicaID, compared int64) {
 
 func (f *cloneFleet) checkEqualsC1(id cairn.ReplicaID) {
 	f.Helper()
-	first, err1 := os.ReadFile(f.stat("c1").Root)
-	other, err2 := os.ReadFile(f.stat(id).Root)
+	first, err1 := f.readData("c1")
+	other, err2 := f.readData(id)
 	if mustSucceed(f, errors.Join(err1, err2)); !bytes.Equal(first, other) || !f.hasData(id, "source") {
 		f.Errorf("replica %s differs from c1 or from the source", id)
 	}
@@ -121,6 +120,7 @@ func (f *cloneFleet) checkEqualsC1(id cairn.ReplicaID) {
 
 // damage changes the first block of a replica behind its checksums.
 func (f *cloneFleet) damage(id cairn.ReplicaID) {
+	time.Sleep(time.Minute) // A checkpoint moves the block from the log to the file.
 	mustSucceed(f, f.nodes[f.View().Replica(id).Node].actor.findMirrorVolume(id).store.Write(f.Context(), []byte("rotten"), 0))
 }
 

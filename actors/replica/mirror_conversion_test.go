@@ -3,6 +3,7 @@ package replica
 import (
 	"context"
 	"fmt"
+	"io"
 	"log/slog"
 	"net"
 	"os"
@@ -17,6 +18,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers/zfs"
 	"github.com/cairn-storage/cairn/fsm"
 	"github.com/cairn-storage/cairn/internal/block/mirror"
+	"github.com/cairn-storage/cairn/internal/testkit/loggedimage"
 )
 
 const convertedVolume cairn.ShareID = "v"
@@ -122,8 +124,17 @@ func (f volumeFleet) write(text string) {
 	mustSucceed(f, err)
 }
 
+// readData returns the contents of a replica's file, with the writes that its log has.
+func (f volumeFleet) readData(id cairn.ReplicaID) ([]byte, error) {
+	log, err := f.nodes[f.View().Replica(id).Node].pool.Stat(f.Context(), "mirror-log-"+id)
+	if err != nil || f.View().MirrorSet(f.View().Replica(id).Share) == nil {
+		return os.ReadFile(f.stat(id).Root)
+	}
+	return loggedimage.Read(f.stat(id).Root, log.Root, io.ReadAll)
+}
+
 func (f volumeFleet) hasData(id cairn.ReplicaID, text string) bool {
-	data, err := os.ReadFile(f.stat(id).Root)
+	data, err := f.readData(id)
 	return err == nil && len(data) > len(text) && string(data[:len(text)]) == text
 }
 

@@ -115,6 +115,7 @@ func TestRevertToDamagedSnapshotNamesRemedy(t *testing.T) {
 			f.createSnapshot("s")
 			f.write("later")
 			f.awaitStandby("v2")
+			time.Sleep(time.Minute) // A checkpoint makes the snapshot copy the block.
 			damage(f)
 			revert := func(id cairn.TaskID) cairn.Fault {
 				f.mustApply(f, &fsm.RevertShare{ID: convertedVolume, Snapshot: "s", Task: id})

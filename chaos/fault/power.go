@@ -16,6 +16,9 @@ import (
 // MirrorMetadataPrefix and a replica's ID name the metadata of a synchronous volume's replica.
 const MirrorMetadataPrefix = "mirror-"
 
+// MirrorLogPrefix and a replica's ID name its write log.
+const MirrorLogPrefix = MirrorMetadataPrefix + "log-"
+
 // cutPower kills a server and discards its unsynced writes.
 func cutPower(_ context.Context, w *World, target *local.Server, random *rand.Rand) (Heal, error) {
 	if err := target.Kill(); err != nil {
@@ -77,7 +80,7 @@ func isMirrorFile(pool, path string) bool {
 	if dir, _, _ := strings.Cut(inside, "/"); dir == "work" || dir == "snapshots" {
 		return false
 	}
-	object = strings.TrimPrefix(object, MirrorMetadataPrefix+"log-")
+	object = strings.TrimPrefix(object, MirrorLogPrefix)
 	_, err := os.Stat(filepath.Join(pool, MirrorMetadataPrefix+strings.TrimPrefix(object, MirrorMetadataPrefix)))
 	return err == nil
 }

@@ -101,8 +101,10 @@ func (r *run) expectedPoolObjects(shares []*cairnv1.Share, snapshots []*cairnv1.
 			sums := fault.MirrorSumsPrefix + replica.GetId()
 			if share.GetType() == cairn.MirroredType || share.GetType() == cairn.MirroredShareType {
 				want[replica.GetNode()] = append(want[replica.GetNode()], fault.MirrorMetadataPrefix+replica.GetId())
-				if r.Earlier == "" || slices.Contains(have[replica.GetNode()], sums) {
-					want[replica.GetNode()] = append(want[replica.GetNode()], sums)
+				for _, object := range []string{sums, fault.MirrorLogPrefix + replica.GetId()} {
+					if r.Earlier == "" || slices.Contains(have[replica.GetNode()], object) {
+						want[replica.GetNode()] = append(want[replica.GetNode()], object)
+					}
 				}
 			}
 			for _, snap := range snapshots {

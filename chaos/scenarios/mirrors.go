@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -19,6 +18,7 @@ import (
 	"github.com/cairn-storage/cairn/chaos/traffic"
 	"github.com/cairn-storage/cairn/chaos/validate"
 	"github.com/cairn-storage/cairn/drivers/image"
+	"github.com/cairn-storage/cairn/internal/testkit/loggedimage"
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
@@ -58,7 +58,7 @@ func (r *run) sharesWithMirrors() []*traffic.Share {
 	return slices.DeleteFunc(slices.Clone(r.traffic.Shares()), func(s *traffic.Share) bool { return !s.IsSynchronous && !s.IsOnVolume })
 }
 
-// readMirrors returns the state of each replica, and the checksum of its file.
+// readMirrors returns the state of each replica, and the checksum of its data.
 func (r *run) readMirrors(ctx context.Context, volume *traffic.Share) (mirrors []model.Mirror, _ error) {
 	// On a slow machine, a mirror can lag and be ejected even now, so wait for its return.
 	var replicas []*cairnv1.Replica
@@ -76,23 +76,16 @@ func (r *run) readMirrors(ctx context.Context, volume *traffic.Share) (mirrors [
 	for _, replica := range replicas {
 		mirror := model.Mirror{Node: replica.GetNode(), State: replica.GetState()}
 		if mirror.State != "out_of_sync" {
-			path := image.Path(filepath.Join(r.world.Cluster.Server(mirror.Node).PoolFiles(), replica.GetId(), "data"))
-			if mirror.Sum, err = imageChecksum(path); err != nil {
+			pool := r.world.Cluster.Server(mirror.Node).PoolFiles()
+			data := image.Path(filepath.Join(pool, replica.GetId(), "data"))
+			log := image.Path(filepath.Join(pool, fault.MirrorLogPrefix+replica.GetId(), "data"))
+			if mirror.Sum, err = loggedimage.Read(data, log, sparseChecksum); err != nil {
 				return nil, fmt.Errorf("replica on %s: %w", mirror.Node, err)
 			}
 		}
 		mirrors = append(mirrors, mirror)
 	}
 	return mirrors, nil
-}
-
-func imageChecksum(path string) (string, error) {
-	file, err := os.Open(path)
-	if err != nil {
-		return "", err
-	}
-	defer file.Close()
-	return sparseChecksum(file)
 }
 
 // sparseChecksum skips the blocks of zeros, which are most of a mirrored share.

@@ -6,12 +6,14 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"path/filepath"
 	"time"
 
 	"github.com/cairn-storage/cairn/chaos/local"
 	"github.com/cairn-storage/cairn/drivers/image"
+	"github.com/cairn-storage/cairn/internal/testkit/loggedimage"
 	"github.com/cairn-storage/cairn/rpc/client"
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
@@ -20,6 +22,7 @@ const (
 	repairedVolume = "ledger"
 	damagedOffset  = 1 << 20
 	damagedSize    = 4096
+	unloggedSize   = 128 << 10 // a smaller write would stay in the write log
 	repairTimeout  = 2 * time.Minute
 )
 
@@ -40,8 +43,10 @@ func (d *demo) demonstrateRepair(ctx context.Context) (string, error) {
 		return "", errors.New("the attachment has no URL")
 	}
 	start := time.Now()
-	path := image.Path(filepath.Join(d.cluster.Server(primary.GetNode()).PoolDir(), primary.GetId(), "data"))
-	done, err := d.damageAndReadBlock(ctx, attachment.GetUrls()[0], path)
+	pool := d.cluster.Server(primary.GetNode()).PoolDir()
+	path := image.Path(filepath.Join(pool, primary.GetId(), "data"))
+	logPath := image.Path(filepath.Join(pool, "mirror-log-"+primary.GetId(), "data"))
+	done, err := d.damageAndReadBlock(ctx, attachment.GetUrls()[0], path, logPath)
 	if err != nil {
 		return "", err
 	}
@@ -52,7 +57,7 @@ func (d *demo) demonstrateRepair(ctx context.Context) (string, error) {
 	return done + "\n" + event, d.deleteAttachedVolume(ctx, repairedVolume)
 }
 
-func (d *demo) damageAndReadBlock(ctx context.Context, url, path string) (string, error) {
+func (d *demo) damageAndReadBlock(ctx context.Context, url, path, logPath string) (string, error) {
 	volume, err := d.dialVolume(ctx, url)
 	if err != nil {
 		return "", err
@@ -60,7 +65,7 @@ func (d *demo) damageAndReadBlock(ctx context.Context, url, path string) (string
 	defer volume.Close() // The write is already durable.
 	written, read, stored := make([]byte, damagedSize), make([]byte, damagedSize), make([]byte, damagedSize)
 	_, _ = rand.Read(written) // rand.Read never fails.
-	if err := volume.Write(written, damagedOffset); err != nil {
+	if err := volume.Write(bytes.Repeat(written, unloggedSize/damagedSize), damagedOffset); err != nil {
 		return "", fmt.Errorf("write of the block: %w", err)
 	}
 	file, err := os.OpenFile(path, os.O_RDWR|os.O_SYNC, 0)
@@ -79,11 +84,14 @@ func (d *demo) damageAndReadBlock(ctx context.Context, url, path string) (string
 		return "", fmt.Errorf("mismatch: the host wrote %.8x… and read %.8x…", written, read)
 	}
 	err = local.Await(ctx, "the repair of "+path, func(context.Context) (bool, error) {
-		_, err := file.ReadAt(stored, damagedOffset)
+		data, err := loggedimage.Read(path, logPath, io.ReadAll)
+		if err == nil {
+			copy(stored, data[damagedOffset:])
+		}
 		return bytes.Equal(stored, written), err
 	})
-	return fmt.Sprintf("%.8x… written by the host\n%.8x… in the primary's file after the damage\n"+
-		"%.8x… read by the host\n%.8x… in the primary's file after that read", written, damage, read, stored), err
+	return fmt.Sprintf("%.8x… written by the host\n%.8x… on the primary's disk after the damage\n"+
+		"%.8x… read by the host\n%.8x… on the primary's disk after that read", written, damage, read, stored), err
 }
 
 func awaitRepairEvent(ctx context.Context, api *client.Client, since time.Time) (message string, err error) {
