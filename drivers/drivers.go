@@ -42,6 +42,11 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
+// OwnerError reports that storage has the ownership tag of this pool, not of the expected one.
+type OwnerError cairn.PoolID
+
+func (e OwnerError) Error() string { return "belongs to pool " + string(e) }
+
 // ErrForeign reports that the name is taken by an object without Cairn's ownership mark.
 var ErrForeign = fmt.Errorf("foreign object: %w", cairn.ErrExists)
 

@@ -202,7 +202,7 @@ func (s *store) checkPoolOwnerTag(owner string) error {
 	case "":
 		return errNoPoolTag
 	}
-	return fmt.Errorf("belongs to pool %s, not to %s; rejoin as its node, or choose another thin pool or volume group: %w", owner, s.poolID, cairn.ErrPrecondition)
+	return fmt.Errorf("%w, not to %s; rejoin as its node, or choose another thin pool or volume group: %w", drivers.OwnerError(owner), s.poolID, cairn.ErrPrecondition)
 }
 
 // errNoPoolTag means that the thin pool or volume group is accessible but untagged, so it is not

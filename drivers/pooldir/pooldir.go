@@ -78,7 +78,7 @@ func Check(path string, pool cairn.PoolID) error {
 	case err != nil:
 		return err
 	case m.Pool != pool:
-		return fmt.Errorf("belongs to pool %s, not to %s: %w", m.Pool, pool, cairn.ErrPrecondition)
+		return fmt.Errorf("%w, not to %s: %w", drivers.OwnerError(m.Pool), pool, cairn.ErrPrecondition)
 	}
 	return nil
 }

@@ -180,7 +180,7 @@ func (o *op) openPool(mustExist bool) error {
 			return err
 		}
 	case value != string(o.poolID):
-		return fmt.Errorf("belongs to pool %s, not to %s; rejoin as its node, or choose another dataset: %w", value, o.poolID, cairn.ErrPrecondition)
+		return fmt.Errorf("%w, not to %s; rejoin as its node, or choose another dataset: %w", drivers.OwnerError(value), o.poolID, cairn.ErrPrecondition)
 	}
 	rows, err := o.runZFSList("-d", "2", "-t", "filesystem,volume,snapshot", o.dataset)
 	if err != nil {

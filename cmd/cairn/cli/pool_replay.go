@@ -1,0 +1,64 @@
+package cli
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/spf13/cobra"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/cmd/cairn/node"
+	"github.com/cairn-storage/cairn/internal/block/mirror"
+)
+
+func (a *App) newPoolReplayCmd() *cobra.Command {
+	var force bool
+	cmd := a.newLocalCommandWithPath(&cobra.Command{
+		Use: "replay", Short: "Complete the files of synchronous volumes after a crash",
+		Example: "  systemctl stop cairn\n  cairn pool replay --config /etc/cairn/cairn.toml",
+		Long: `Apply the write logs in all pools of this node, and print the file or device of each synchronous replica. Run it before
+you read such a file after a crash. Stop the server first. The command needs no cluster and no data directory, and does
+not change snapshots. A server that starts does not need it.
+
+A replica that was out of sync lacks the later writes, so use the node with the highest TERM, and then the highest ERA.
+A replica that is not CONSISTENT was catching up, or is damaged.`,
+	}, nil, func(ctx context.Context, cfg node.Config, _ string, _ []string) (err error) {
+		replicas, failures := node.ReplayLogs(ctx, cfg, node.Drivers(), force)
+		if len(replicas) > 0 {
+			_, err = a.Stdout.Write(formatReplayed(replicas))
+		} else if len(failures) == 0 {
+			a.notef("the pools of this node have no synchronous replicas")
+		}
+		for _, failure := range failures {
+			if err != nil { // The caller prints the last one.
+				_, _ = fmt.Fprintln(a.Stderr, formatError(err))
+			}
+			if err = failure; errors.Is(err, mirror.ErrLogDamaged) {
+				err = fmt.Errorf("%w; use another node's replica, or accept the loss with --force", err)
+			} else if errors.Is(err, cairn.ErrInUse) {
+				err = fmt.Errorf("%w; stop it first", err)
+			}
+		}
+		return err
+	})
+	cmd.Flags().BoolVar(&force, "force", false, "apply what is left of damaged logs, and lose the rest")
+	return cmd
+}
+
+func formatReplayed(replicas []node.ReplayedReplica) []byte {
+	rows := [][]string{{"NAME", "REPLAYED", "TERM", "ERA", "CONSISTENT", "PATH"}}
+	for _, r := range replicas {
+		h, consistent := r.History, "yes"
+		if h.IsPartial {
+			consistent = "no"
+		} else if h.Term == 0 {
+			consistent = "unknown"
+		}
+		rows = append(rows, []string{r.Name, cairn.FormatSize(r.Written), fmt.Sprint(h.Term), fmt.Sprint(h.Changed), consistent, r.Path})
+	}
+	var out bytes.Buffer
+	writeAligned(&out, rows, make([]int, len(rows[0])))
+	return out.Bytes()
+}
