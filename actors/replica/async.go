@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -77,7 +78,7 @@ func (a *asyncStrategy) planNextSteps(ctx context.Context) (decision, error) {
 	if errors.Is(err, cairn.ErrStale) {
 		return decision{}, err
 	}
-	return decision{a.withMetadataRemoval(steps), err}, nil
+	return decision{a.withMetadataRemoval(steps), cmp.Or(err, a.have.ReplayErr)}, nil
 }
 
 func (a *asyncStrategy) performStep(ctx context.Context, s Step) (handled bool, err error) {

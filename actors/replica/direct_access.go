@@ -213,6 +213,9 @@ func (v *Locker) WriteDirectly(ctx context.Context, id cairn.ReplicaID, write fu
 	case !object.Ready || object.Sealed:
 		return fmt.Errorf("replica %s: cannot be written to now: %w", id, cairn.ErrPrecondition)
 	}
+	if err := checkLogReplayed(ctx, view, pool, view.Replica(id)); err != nil {
+		return fmt.Errorf("replica %s: %w", id, err)
+	}
 	if isOnVolume(view, id) {
 		err = a.writeFiles(ctx, object, write)
 	} else if err = prepareDirectWrites(ctx, pool, object); err == nil {

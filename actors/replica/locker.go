@@ -173,6 +173,9 @@ func (v *ExclusiveSession) prepareReplicaForSnapshot(ctx context.Context, view *
 		}
 		return c.primary.Flush(ctx) // Flush now, to shorten the time for which clients are paused.
 	}
+	if err := checkLogReplayed(ctx, view, c.pool, row); err != nil {
+		return err
+	}
 	if captures {
 		return v.startCapture(ctx, c, capturer, isExclusive(view, view.Share(row.Share)))
 	}

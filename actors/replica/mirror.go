@@ -84,8 +84,7 @@ func (m *syncStrategy) observeFailedChanges(volume *mirrorVolume, have *observat
 func (m *syncStrategy) planNextSteps(ctx context.Context) (decision, error) {
 	row, volume := m.want.Replica, m.findMirrorVolume(m.id)
 	m.primary, m.want.primary = nil, nil
-	isReverting := row.Want.Revert != "" && !row.Want.CheckOnly
-	shouldBeOpen := row.Want.Presence == cairn.Present && m.have.isReady() && row.Want.Keep == (cairn.Divergence{}) && !isReverting
+	shouldBeOpen := row.Want.Presence == cairn.Present && m.have.isReady() && row.Want.Keep == (cairn.Divergence{}) && !isReverting(row)
 	var before Op // a step that must succeed before any other
 	switch {
 	case !shouldBeOpen && volume != nil:
@@ -112,7 +111,7 @@ func (m *syncStrategy) planNextSteps(ctx context.Context) (decision, error) {
 		return decision{steps: m.planOpening()}, nil
 	case errors.Is(m.results.failed[stepKey{OpExport, ""}], drivers.ErrNodeUnfit) && m.shouldHandOver():
 		return decision{}, m.handOverLostPrimary(ctx, m.results.failed[stepKey{OpExport, ""}])
-	case isReverting:
+	case isReverting(row):
 		if err := m.handOverFailedRevert(ctx); err != nil {
 			return decision{}, err
 		}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/fsm"
 	"github.com/cairn-storage/cairn/internal/block/mirrorstore"
 )
 
@@ -33,7 +34,7 @@ func (s *subject) planSuspended(op Op) []Step {
 // planOpening plans to open the replica. Without new metadata, the first primary of a converted
 // volume would announce a loss. That step needs space, so it precedes the pause.
 func (m *syncStrategy) planOpening() []Step {
-	isFirst := m.want.Replica.Role == cairn.RoleActive && m.set.IsConverting() && m.set.NeedsRescan
+	isFirst := m.isFirstPrimary()
 	hasFailed := m.results.failed[stepKey{opResetMetadata, ""}] != nil || m.results.failed[stepKey{opOpenMirror, ""}] != nil
 	switch {
 	case isFirst && hasFailed && m.set.MinCopies == 1:
@@ -47,12 +48,18 @@ func (m *syncStrategy) planOpening() []Step {
 	return m.planSuspended(opOpenMirror)
 }
 
+func (s *subject) isFirstPrimary() bool {
+	return isRewritten(s.view, s.id) && s.view.MirrorSet(s.want.Share.ID).IsConverting()
+}
+
 // withMetadataRemoval adds the removal of a formerly synchronous replica's metadata to a plan. A
 // report without a fault proves that it has succeeded.
 func (a *asyncStrategy) withMetadataRemoval(steps []Step) []Step {
 	row := a.want.Replica
 	switch {
-	case row.Settled() || !a.mayHaveMetadata() || a.results.hasSucceeded(opDeleteMetadata):
+	case row.Settled() || !mayHaveMetadata(a.view, row) || a.results.hasSucceeded(opDeleteMetadata):
+		return steps
+	case a.have.ReplayErr != nil: // A forced promotion would need the log.
 		return steps
 	case row.Role == cairn.RoleActive: // Hosts may be waiting for the export.
 		return append(steps, Step{Op: opDeleteMetadata})
@@ -60,9 +67,8 @@ func (a *asyncStrategy) withMetadataRemoval(steps []Step) []Step {
 	return slices.Insert(steps, 0, Step{Op: opDeleteMetadata})
 }
 
-func (s *subject) mayHaveMetadata() bool {
-	row := s.want.Replica
-	return row.Want.IsConversionTarget || s.view.EndedMirrorSet(row.Share) != nil || row.Have.History.IsConverted || row.Want.Adopt == string(row.ID) && s.want.Share.IsVolume()
+func mayHaveMetadata(view *fsm.View, row *cairn.Replica) bool {
+	return row.Want.IsConversionTarget || view.EndedMirrorSet(row.Share) != nil || row.Have.History.IsConverted || row.Want.Adopt == string(row.ID) && view.Share(row.Share).IsVolume()
 }
 
 // performConversionStep performs the steps that both strategies have.

@@ -7,6 +7,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/fsm"
 	"github.com/cairn-storage/cairn/internal/block/mirror"
 	"github.com/cairn-storage/cairn/internal/block/mirrorstore"
 	"github.com/cairn-storage/cairn/internal/block/writelog"
@@ -53,28 +54,50 @@ func (s *subject) usesDataWithoutLog() bool {
 	case s.findMirrorVolume(s.id) != nil, s.isFrozenForRecovery(), row.Want.Presence != cairn.Present && row.Want.Release == "":
 		return false
 	case s.view.MirrorSet(row.Share) != nil:
-		return row.Want.Keep != (cairn.Divergence{}) || row.Want.Release != ""
+		// An interrupted revert must not leave a log beside the reverted data.
+		return row.Want.Keep != (cairn.Divergence{}) || row.Want.Release != "" || isReverting(row) || s.isFirstPrimary()
 	default:
-		return !row.Settled() && (s.mayHaveMetadata() || row.Have.History.IsKnown() && s.want.Share.HasBlockReplicas())
+		return mayHaveLeftoverLog(s.view, row)
 	}
 }
 
-// replayLog writes what a crash or a full pool has left in the log to the replica, if that is needed.
-func (s *subject) replayLog(ctx context.Context) error {
+// replayLog applies what a crash or a full pool has left in the log, if that is needed.
+func (s *subject) replayLog(ctx context.Context, have *observation) error {
 	pool, canMirror := s.pool().(mirrorstore.Pool)
 	if !canMirror || !s.usesDataWithoutLog() {
 		return nil
 	}
 	row := s.want.Replica
+	isPreserving := row.Want.Keep != (cairn.Divergence{})
 	_, err := mirrorstore.ReplayLog(ctx, pool, s.id, false)
 	switch isDamaged := errors.Is(err, mirror.ErrLogDamaged); {
-	case row.Want.Discard: // A full pool must not keep the data from being deleted.
-		return nil
-	case isDamaged && row.Role == cairn.RoleActive && s.view.MirrorSet(row.Share) == nil:
-		return fmt.Errorf("%w; to accept that, an administrator stops the node and runs cairn pool replay --force", err)
+	case s.want.isMirrored && isReverting(row) && !isPreserving:
+		return nil // The revert deletes the log, and may free space.
+	case isDamaged && row.Role == cairn.RoleActive && (!s.want.isMirrored || !isPreserving):
+		return fmt.Errorf("%w; to accept that, an administrator stops the node and forces a replay of its pools", err)
 	case isDamaged:
 		s.cfg.Logger.Warn("mirror: the write log is damaged; the replica lacks some of its last writes", "replica", s.id)
 		_, err = mirrorstore.ReplayLog(ctx, pool, s.id, true)
 	}
+	if row.Want.Discard && !isPreserving { // A full pool must not keep the data from being deleted.
+		have.ReplayErr, err = wrapError("replay the write log", err), nil
+	}
 	return err
+}
+
+func isReverting(row *cairn.Replica) bool { return row.Want.Revert != "" && !row.Want.CheckOnly }
+
+// checkLogReplayed rejects direct access to a formerly synchronous replica that still has a log.
+func checkLogReplayed(ctx context.Context, view *fsm.View, pool drivers.Pool, row *cairn.Replica) error {
+	if view.MirrorSet(row.Share) != nil || !mayHaveLeftoverLog(view, row) {
+		return nil
+	}
+	if hasLog, err := mirrorstore.HasLog(ctx, pool, row.ID); !hasLog {
+		return wrapError("write log", err)
+	}
+	return fmt.Errorf("its write log is not yet applied; try again: %w", cairn.ErrBusy)
+}
+
+func mayHaveLeftoverLog(view *fsm.View, row *cairn.Replica) bool {
+	return !row.Settled() && (mayHaveMetadata(view, row) || row.Have.History.IsKnown() && view.Share(row.Share).HasBlockReplicas())
 }

@@ -20,6 +20,8 @@ type observation struct {
 	Object *drivers.Object
 	// Damage is set if the object of a synchronous volume exists but is unusable.
 	Damage error
+	// ReplayErr is why a former mirror, which may still be deleted, cannot apply its write log.
+	ReplayErr error
 	// Exports lists the current exports of the replica and of its snapshots.
 	Exports []drivers.ExportSpec
 	// Info describes the capabilities of the pool.
@@ -109,7 +111,7 @@ func (s *subject) observeStorage(ctx context.Context) (*observation, error) {
 		}
 	}
 	if have.isReady() {
-		if err := s.replayLog(ctx); err != nil {
+		if err := s.replayLog(ctx, have); err != nil {
 			return nil, wrapPoolError("replay the write log", err)
 		}
 	}

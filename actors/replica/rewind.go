@@ -12,6 +12,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/actors"
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/internal/block/mirrorstore"
 )
 
 // A standby may hold the only good copy of the data, however healthy the active replica appears. A
@@ -238,6 +239,11 @@ func (r rewinder) deleteStandbyForReseed(ctx context.Context, object drivers.Obj
 	for _, id := range sortSnapshotsForDeletion(all) {
 		if err := r.unexportAndDeleteSnapshot(ctx, snapshotter, id); err != nil {
 			return fmt.Errorf("delete snapshot %s: %w", id, err)
+		}
+	}
+	if mayHaveMetadata(r.view, r.want.Replica) { // A log must not be applied to the new copy.
+		if err := mirrorstore.DeleteMetadata(ctx, pool, r.id); err != nil {
+			return err
 		}
 	}
 	if err := pool.Delete(ctx, r.id, epoch); err != nil {

@@ -19,7 +19,14 @@ import (
 func (v *Locker) ReceiveVolume(ctx context.Context, id cairn.ReplicaID, wait func(context.Context) error) (sector []byte, err error) {
 	err = v.RestoreInto(ctx, id, func(ctx context.Context, object drivers.Object) (err error) {
 		sector, err = flushAfterWrite(object.Root, func() error { return v.Actor.flushMirrorsAfter(ctx, id, wait) })
-		return err
+		if err != nil {
+			return err
+		}
+		primary, err := v.Actor.waitForPrimary(ctx, id)
+		if primary == nil {
+			return err
+		}
+		return primary.Read(ctx, sector, 0) // The sector may be only in the write log.
 	})
 	return sector, err
 }

@@ -55,6 +55,12 @@ func (s *Store) CreateLog(ctx context.Context) (*Log, error) {
 // IsLost reports whether the open file is known to be truncated or deleted.
 func (l *Log) IsLost() bool { return isLost(l.File) }
 
+// HasLog reports whether a replica has a write log, which may be open.
+func HasLog(ctx context.Context, pool drivers.Pool, owner cairn.ReplicaID) (bool, error) {
+	_, err := pool.Stat(ctx, logPrefix+owner)
+	return err == nil, ignore(err, cairn.ErrNotFound)
+}
+
 func deleteLog(ctx context.Context, pool drivers.Pool, owner cairn.ReplicaID) error {
 	if err := DeleteObject(ctx, pool, logPrefix+owner); err != nil {
 		return fmt.Errorf("write log: %w", err)
@@ -69,7 +75,7 @@ func ReplayLog(ctx context.Context, pool Pool, owner cairn.ReplicaID, force bool
 	cfg := Config{Pool: pool, Replica: owner, Writers: make(chan struct{}, 1)}
 	log, err := openLog(ctx, cfg)
 	if errors.Is(err, cairn.ErrNotFound) {
-		if _, err := pool.Stat(ctx, metadataPrefix+owner); err != nil {
+		if object, err := pool.Stat(ctx, metadataPrefix+owner); err != nil || !object.Ready {
 			return 0, ignore(err, cairn.ErrNotFound, cairn.ErrCorrupt)
 		}
 		return replay(ctx, cfg, nil, force)
@@ -91,6 +97,17 @@ func replay(ctx context.Context, cfg Config, log writelog.File, force bool) (_ i
 	defer func() { err = errors.Join(err, metadata.Close()) }()
 	if log == nil { // An exporter may have the data open by now, and a device admits only one writer.
 		return mirror.ReplayLog(ctx, metadata, nil, nil, force)
+	}
+	object, err := cfg.Pool.Stat(ctx, cfg.Replica)
+	if err != nil {
+		return 0, err
+	}
+	// A former mirror is sealed even if its replay has failed.
+	if sealer, ok := cfg.Pool.(drivers.Sealer); ok && object.Sealed {
+		defer func() { err = errors.Join(err, sealer.Seal(ctx, object.ID, object.Epoch)) }()
+		if err := sealer.Unseal(ctx, object.ID, object.Epoch); err != nil {
+			return 0, err
+		}
 	}
 	store, err := Open(ctx, cfg)
 	if err != nil {
