@@ -29,7 +29,7 @@ func ReadHistory(file File, size int64) (cairn.ReplicaHistory, cairn.ShareID, er
 	} else if err != nil {
 		return cairn.ReplicaHistory{}, "", err
 	}
-	h.IsPartial = h.IsPartial || size < h.Size
+	h.IsPartial = h.IsPartial || size < h.Size || h.File == replacedFile
 	return h.history(slices.Max(stamps)), h.Volume, nil
 }
 

@@ -151,7 +151,7 @@ func (s *replicaState) durablePosition() writelog.Position {
 // ErrLogDamaged means that a replica lacks flushed writes that only its log had.
 var ErrLogDamaged = errors.New("the write log is damaged or missing, so some flushed writes are lost")
 
-// ReplayLog makes the store of a closed replica complete by itself, so that the log may be deleted. It returns
+// ReplayLog makes the store of a closed replica complete, so that the log may be deleted. It returns
 // the number of bytes that it has written. Without a log, file and store are nil.
 func ReplayLog(ctx context.Context, metadata File, file writelog.File, store writelog.Store, force bool) (int64, error) {
 	return replayClosed(ctx, metadata, file, writelog.Config{Store: store}, force)
