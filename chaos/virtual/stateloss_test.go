@@ -262,7 +262,7 @@ func (t *nemesis) readOrphans() (contents []string) {
 			if !slices.ContainsFunc(conditions, func(c cairn.Condition) bool { return strings.Contains(c.Message, "orphan "+string(id)+" ") }) {
 				continue
 			}
-			lines, err := o.readLines()
+			lines, err := o.readLinesWithLog(objects)
 			m.must(err)
 			contents = append(contents, lines)
 			for _, c := range o.snapshots {

@@ -208,7 +208,7 @@ func (w *world) readReplicaContents(row *cairn.Replica, snapshot cairn.SnapshotI
 		case o == nil:
 			return "", fmt.Errorf("replica %s on %s: %w", row.ID, m.name, cairn.ErrNotFound)
 		case snapshot == "":
-			return o.readLines()
+			return o.readLinesWithLog(m.store.objects)
 		}
 		c, exists := o.snapshots[snapshot]
 		if !exists {

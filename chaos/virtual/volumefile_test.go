@@ -1,6 +1,7 @@
 package virtual
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -14,6 +15,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/internal/testkit/loggedimage"
 )
 
 // The product opens synchronous volumes, their snapshots and their metadata by path, so the pool
@@ -100,6 +102,29 @@ func (o *object) readLines() (string, error) {
 		return o.lines, nil
 	}
 	return readRecords(o.Root)
+}
+
+// readLinesWithLog includes the write log, of which the pool itself knows nothing.
+func (o *object) readLinesWithLog(objects map[cairn.ReplicaID]*object) (string, error) {
+	log := objects["mirror-log-"+o.ID]
+	if log == nil {
+		return o.readLines()
+	}
+	return loggedimage.Read(o.Root, log.Root, func(image io.Reader) (string, error) {
+		var lines []byte
+		data, zeros := make([]byte, 32<<10), make([]byte, 32<<10)
+		for {
+			n, err := image.Read(data)
+			if !bytes.Equal(data[:n], zeros[:n]) {
+				lines = append(lines, slices.DeleteFunc(data[:n], func(b byte) bool { return b == 0 })...)
+			}
+			if errors.Is(err, io.EOF) {
+				return string(lines), nil
+			} else if err != nil {
+				return "", err
+			}
+		}
+	})
 }
 
 func (o *object) hasLines(want string) bool {
