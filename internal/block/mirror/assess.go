@@ -54,7 +54,7 @@ func (r *Replica) assessStorage() error {
 		r.failure, err = errCopied, r.stampAllAsUnsettled()
 	}
 	if recovery.HasLoss {
-		r.failure, err = errLogLost, r.stampAllAsUnsettled()
+		r.failure, h.HasLostLog, err = ErrLogDamaged, true, r.stampAllAsUnsettled()
 	}
 	if err != nil {
 		return err
@@ -77,6 +77,7 @@ func (r *Replica) assessStorage() error {
 	if err := r.recoverSums(ctx, recovery, isReplaced); err != nil {
 		return err
 	}
+	r.markLost(ctx, recovery.Damaged)
 	h.Cache, h.File, h.Size = cfg.Cache, cfg.File, cfg.Store.Size()
 	h.Stamped = min(h.Stamped, r.stamps.countStamped(h.Size)) // The file may be shorter now.
 	if err := writeHeader(cfg.Metadata, *h); err != nil {

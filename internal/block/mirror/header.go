@@ -59,6 +59,8 @@ type header struct {
 	Stamped int `json:"stamped,omitempty"`
 	// Log is at most the first record of the write log, or 0 without one. IsSummed says that it is empty.
 	Log uint64 `json:"log,omitempty"`
+	// HasLostLog is set with IsAltered if the replica certainly lacks flushed writes.
+	HasLostLog bool `json:"lost,omitempty"`
 }
 
 // Format initializes a File that is all zeros, for a replica that is about to be created empty. A

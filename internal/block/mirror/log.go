@@ -6,13 +6,16 @@ import (
 	"slices"
 
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/internal/block"
 	"github.com/cairn-storage/cairn/internal/block/changes"
+	"github.com/cairn-storage/cairn/internal/block/checksum"
 	"github.com/cairn-storage/cairn/internal/block/writelog"
 )
 
 // This file connects a replica to its write log.
 
-var errLogLost = errors.New("the volume's write log is damaged")
+// ErrLogDamaged means that a replica lacks flushed writes that only its log had.
+var ErrLogDamaged = errors.New("the write log is damaged or missing, so the replica lacks some flushed writes")
 
 func (r *Replica) newLog() *writelog.Device {
 	return writelog.New(writelog.Config{
@@ -41,6 +44,9 @@ func (r *Replica) StartLog(ctx context.Context, file writelog.File) error {
 
 // StoredExtents returns the parts of a range that use space in the pool, or soon will.
 func (r *Replica) StoredExtents(ctx context.Context, part drivers.Range) ([]drivers.Range, error) {
+	if r.log.Status().IsBypassed { // Overwriting a logged block may then fill a hole.
+		return r.cfg.Store.Extents(ctx, part)
+	}
 	return r.log.Extents(ctx, part)
 }
 
@@ -70,7 +76,7 @@ func (r *Replica) openLog(ctx context.Context, isCacheValid bool) (*writelog.Rec
 		return nil, err
 	}
 	if recovery.HasLoss || len(recovery.Damaged) > 0 {
-		r.logDamage("mirror: the write log is damaged; the other replicas supply its data")
+		r.logDamage("mirror: the write log is damaged; only other replicas can supply its data")
 	}
 	if !r.HasLog() {
 		r.header.Log = 0
@@ -103,17 +109,30 @@ func replayChanges(record *changes.Record, recovery *writelog.Recovery) {
 	record.Add(append(changed, recovery.Doubts...)...)
 }
 
+// markLost keeps the blocks of corrupt records from hosts and from votes.
+func (r *Replica) markLost(ctx context.Context, blocks block.Ranges) {
+	if !r.data.HasSums() {
+		return
+	}
+	for _, run := range blocks.Within(checksum.WholeBlocks(drivers.Range{End: r.data.Size()})) {
+		marks := slices.Repeat([]checksum.Sum{checksum.None | checksum.Lost}, blockCount(run))
+		if err := r.data.SetSums(ctx, run.Start, marks...); err != nil {
+			r.logDamage("mirror: cannot store the marks of lost blocks; they stay in memory", "error", err)
+		}
+	}
+}
+
 // reloadLog continues with what a failed sync has left of the log.
 func (r *Replica) reloadLog(ctx context.Context) error {
 	hasLoss, err := r.log.Reload(ctx)
 	if err != nil || !hasLoss {
 		return err
 	}
-	r.degrade(suspect, errLogLost)
+	r.degrade(suspect, ErrLogDamaged)
 	if err := r.stampAllAsUnsettled(); err != nil {
 		return err
 	}
-	return r.updateHeader(func(h *header) { h.IsAltered = true })
+	return r.updateHeader(func(h *header) { h.IsAltered, h.HasLostLog = true, true })
 }
 
 func (r *Replica) stampAllAsUnsettled() error {
@@ -148,9 +167,6 @@ func (s *replicaState) durablePosition() writelog.Position {
 	return slices.MaxFunc([]writelog.Position{s.Position, {Era: uint64(s.Settled + 1)}}, writelog.Position.Compare)
 }
 
-// ErrLogDamaged means that a replica lacks flushed writes that only its log had.
-var ErrLogDamaged = errors.New("the write log is damaged or missing, so some flushed writes are lost")
-
 // ReplayLog makes the store of a closed replica complete, so that the log may be deleted. It returns
 // the number of bytes that it has written. Without a log, file and store are nil.
 func ReplayLog(ctx context.Context, metadata File, file writelog.File, store writelog.Store, force bool) (int64, error) {
@@ -167,16 +183,17 @@ func replayClosed(ctx context.Context, metadata File, file writelog.File, cfg wr
 	if err != nil {
 		return 0, err
 	}
-	if (recovery.HasLoss || len(recovery.Damaged) > 0) && !force {
+	isDamaged := h.HasLostLog || recovery.HasLoss || len(recovery.Damaged) > 0
+	if isDamaged && !force {
 		return 0, ErrLogDamaged
 	}
 	size := int64(log.Status().Blocks) * blockSize
-	if !isValid || h.Log == 0 {
+	if !isValid || h.Log == 0 && !isDamaged {
 		return size, log.Replay(ctx)
 	}
 	interim := h
-	if interim.Boot = ""; recovery.HasLoss { // Nothing else would record a failed sync, or the loss.
-		interim.File = replacedFile
+	if interim.Boot = ""; isDamaged { // Nothing else would record a failed sync, or the loss.
+		interim.File, interim.HasLostLog = replacedFile, false
 		h = interim
 	}
 	if err := writeHeader(metadata, interim); err != nil {

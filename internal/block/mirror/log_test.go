@@ -1,10 +1,12 @@
 package mirror
 
 import (
+	"errors"
 	"slices"
 	"testing"
 	"time"
 
+	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/internal/block/changes"
 	"github.com/cairn-storage/cairn/internal/block/writelog"
 )
@@ -63,18 +65,20 @@ func TestCleanStopEmptiesLog(t *testing.T) {
 	})
 }
 
-func TestDamagedLogOfPrimaryLosesNoWrite(t *testing.T) {
-	flip := func(record int, at int64) func(*logContents) {
-		return func(l *logContents) {
-			at := at + l.durable().sectors[16*record*sectorsPerBlock].offset
-			l.corrupt(int(at/logSectorSize), flipByte(l.disk[at/logSectorSize], int(at%logSectorSize)))
-		}
+// flipRecord damages a byte at a distance from the data of a record.
+func flipRecord(record int, at int64) func(*logContents) {
+	return func(l *logContents) {
+		at := at + l.durable().sectors[16*record*sectorsPerBlock].offset
+		l.corrupt(int(at/logSectorSize), flipByte(l.disk[at/logSectorSize], int(at%logSectorSize)))
 	}
+}
+
+func TestDamagedLogOfPrimaryLosesNoWrite(t *testing.T) {
 	for name, damage := range map[string]func(*logContents){
-		"an early header": flip(2, -1),
-		"early data":      flip(2, 1),
-		"the last header": flip(loggedBlocks-1, -1),
-		"the last data":   flip(loggedBlocks-1, 1),
+		"an early header": flipRecord(2, -1),
+		"early data":      flipRecord(2, 1),
+		"the last header": flipRecord(loggedBlocks-1, -1),
+		"the last data":   flipRecord(loggedBlocks-1, 1),
 		"the whole file":  func(l *logContents) { *l = logContents{} },
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -91,6 +95,44 @@ func TestDamagedLogOfPrimaryLosesNoWrite(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestRecordThatAllHaveDamagedIsNotServed(t *testing.T) {
+	inLoggedWorld(t, func(t *testing.T, w *world, _, _, _ *node) {
+		w.hasDamage, w.isExcused[16] = true, true
+		w.restartAll((*world).cutPower, func() {
+			for _, n := range w.nodes {
+				flipRecord(1, 1)(&n.writeLog)
+			}
+		})
+		if err := w.newBlockRequest(16, 1).read(w.ctx); !errors.Is(err, cairn.ErrCorrupt) {
+			t.Errorf("read = %v", err)
+		}
+		w.mustWrite(16, 1)
+	})
+}
+
+func TestLossOfAllLogsWaitsForOperator(t *testing.T) {
+	inLoggedWorld(t, func(t *testing.T, w *world, _, b, _ *node) {
+		w.hasDamage = true
+		for i := range loggedBlocks {
+			w.isExcused[16*i] = true
+		}
+		for restart := range 2 {
+			for _, n := range w.nodes {
+				if w.cutPower(n); restart == 0 {
+					n.writeLog = logContents{}
+				}
+				w.start(n)
+			}
+			if w.pass(time.Minute); w.active.running.primary != nil {
+				t.Fatal("a replica serves old data")
+			}
+		}
+		w.shutDown(b)
+		(&process{world: w, node: b, ctx: w.ctx}).replayOffline(true)
+		w.start(b)
+	})
 }
 
 func TestDurableWriteNeedsOneRoundTripAndOneSync(t *testing.T) {

@@ -348,7 +348,7 @@ func (r *Replica) becomeWarm(joined uint64) error {
 	}
 	if err := r.updateHeader(func(h *header) {
 		h.Boot, h.Joined, h.Admitted = r.cfg.Boot, joined, joined
-		h.IsUntracked, h.IsAltered, h.IsPartial = false, false, false
+		h.IsUntracked, h.IsAltered, h.IsPartial, h.HasLostLog = false, false, false, false
 	}); err != nil {
 		return err
 	}
@@ -373,16 +373,17 @@ func (r *Replica) degrade(to condition, failure error) {
 
 // replicaState is what a replica reports at the start of a stream.
 type replicaState struct {
-	Condition condition
-	Joined    uint64 // Primaries of release 0.4.0 and earlier read it.
-	Settled   Era
-	Size      int64
-	Doubts    []drivers.Range
-	Snapshots []cairn.SnapshotID
-	IsAltered bool                 `json:",omitempty"`
-	History   cairn.ReplicaHistory `json:",omitzero"`
-	Position  writelog.Position    `json:",omitzero"`
-	Failure   string               `json:",omitempty"` // the disk error that has lowered the condition
+	Condition  condition
+	Joined     uint64 // Primaries of release 0.4.0 and earlier read it.
+	Settled    Era
+	Size       int64
+	Doubts     []drivers.Range
+	Snapshots  []cairn.SnapshotID
+	IsAltered  bool                 `json:",omitempty"`
+	History    cairn.ReplicaHistory `json:",omitzero"`
+	Position   writelog.Position    `json:",omitzero"`
+	HasLostLog bool                 `json:",omitempty"`
+	Failure    string               `json:",omitempty"` // the disk error that has lowered the condition
 }
 
 // state returns the replica's state, without its snapshots.
@@ -390,7 +391,7 @@ func (r *Replica) state() replicaState {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	s := replicaState{Condition: r.condition, Joined: r.header.Joined, Settled: r.header.Settled, Size: r.cfg.Store.Size(), IsAltered: r.header.IsAltered || r.isImage}
-	s.History, s.Position = r.header.history(r.stamps.newest()), r.log.Status().Position
+	s.History, s.Position, s.HasLostLog = r.header.history(r.stamps.newest()), r.log.Status().Position, r.header.HasLostLog
 	if r.failure != nil {
 		s.Failure = r.failure.Error()
 	}

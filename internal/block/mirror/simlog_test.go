@@ -210,10 +210,10 @@ func (p *process) createLog() simLog {
 }
 
 // replayOffline empties the log of a closed replica, as an operator can. Faults may interrupt it.
-func (p *process) replayOffline() {
+func (p *process) replayOffline(force bool) {
 	p.logf("%s: replays its log", p.id)
 	p.mu.Unlock()
-	size, err := replayClosed(p.ctx, simFile{p}, simLog{p}, writelog.Config{Store: simStore{p}, Shape: p.logShape}, false)
+	size, err := replayClosed(p.ctx, simFile{p}, simLog{p}, writelog.Config{Store: simStore{p}, Shape: p.logShape}, force)
 	if p.mu.Lock(); err == nil && !p.isDead {
 		p.counts["replayed bytes"] += int(size)
 		p.writeLog = logContents{}

@@ -380,7 +380,7 @@ func (p *process) open() {
 		cfg.Sums = simSums{p}
 	}
 	if len(p.writeLog.cache) > 0 && p.onCall != nil && p.rng.IntN(8) == 0 {
-		p.replayOffline()
+		p.replayOffline(false)
 	}
 	if len(p.writeLog.cache) > 0 {
 		cfg.Log = simLog{p}

@@ -439,7 +439,7 @@ func Rewrite(file File, replace func() (hasSums bool, err error)) error {
 	case err != nil || !isValid:
 		return err
 	}
-	if h.Log = 0; !hasSums {
+	if h.Log, h.HasLostLog = 0, false; !hasSums {
 		return writeHeader(file, h)
 	}
 	h.Format, h.Checkpoint, h.IsSummed = max(h.Format, checksumFormat), anyCheckpoint, true

@@ -83,9 +83,12 @@ func (t *takeover) run(ctx context.Context, stop context.CancelCauseFunc) (*Prim
 		if best := t.betterCandidate(own); best != nil {
 			return nil, t.handOver(ctx, best.peer.Replica, t.reason())
 		}
+		if own.HasLostLog {
+			return nil, fmt.Errorf("%w; start another replica's node, or have an administrator accept that with a forced replay of this node's pools", ErrLogDamaged)
+		}
 		if own.IsAltered {
 			if err := t.checkNoPeerIsNewer(ctx, own); err != nil {
-				return nil, fmt.Errorf("its write log is damaged, or its file was truncated or replaced by a copy or an earlier image, so %w", err)
+				return nil, fmt.Errorf("its file was truncated or replaced by a copy or an earlier image, so %w", err)
 			}
 		}
 	}
@@ -223,9 +226,9 @@ func (t *takeover) betterCandidate(own replicaState) (best *stream) {
 // position may mean that the end of a log is damaged, or that a disk was restored from an image.
 func compareDurableData(a, b replicaState) int {
 	switch {
-	case a.IsAltered == b.IsAltered:
+	case a.IsAltered == b.IsAltered && a.HasLostLog == b.HasLostLog:
 		return cmp.Or(a.durablePosition().Compare(b.durablePosition()), cmp.Compare(a.Settled, b.Settled))
-	case a.IsAltered:
+	case a.HasLostLog, !b.IsAltered:
 		return -1
 	}
 	return 1
@@ -261,7 +264,7 @@ func (t *takeover) newPrimary(ctx context.Context, stop context.CancelCauseFunc,
 	if ctx.Err() != nil {
 		return nil, context.Cause(ctx)
 	}
-	if own.Condition != decidedAs.Condition || own.IsAltered && !decidedAs.IsAltered || own.Position != decidedAs.Position && own.Condition == suspect {
+	if own.Condition != decidedAs.Condition || own.HasLostLog != decidedAs.HasLostLog || own.Position != decidedAs.Position && own.Condition == suspect {
 		return nil, errSetChanged
 	}
 	local, err := t.cfg.Store.Snapshots(ctx)
@@ -291,9 +294,6 @@ func (t *takeover) newPrimary(ctx context.Context, stop context.CancelCauseFunc,
 	p.isRecovering.Store(len(p.former.ids) > 0)
 	if err := t.commitMembers(ctx, own, p.snapshots); err != nil {
 		return nil, err
-	}
-	if own.Failure == errLogLost.Error() { // No other replica is left to supply the lost writes.
-		t.report(Finding{Outcome: Unverified, Range: drivers.Range{End: own.Size}})
 	}
 	if err := t.becomeWarm(uint64(p.era)); err != nil {
 		return nil, err

@@ -58,6 +58,11 @@ func (d *Device) append(ctx context.Context, r record) error {
 	if err := d.resume(ctx); err != nil {
 		return err
 	}
+	if r.kind == kindWrite {
+		if err := d.allocateNextSegment(ctx); err != nil {
+			return err
+		}
+	}
 	s, records := d.current, d.numberWithNotes(r)
 	buf, _ := d.buffers.Get().(*[]byte)
 	if buf == nil {
@@ -71,8 +76,11 @@ func (d *Device) append(ctx context.Context, r record) error {
 	// The kernel would have to read a page that the write covers only in part.
 	size := s.size + int64(len(b))
 	padded := roundUp(size, blockSize)
-	if padded > d.allocated[s.slot] && r.kind == kindWrite {
-		padded = min(roundUp(size, allocationStep), d.cfg.SegmentSize)
+	if r.kind == kindWrite {
+		withRevocations := roundUp(size+int64(len(d.index)+1)*headerSize, allocationStep)
+		if wanted := min(withRevocations, d.cfg.SegmentSize, d.cfg.Budget.share()); wanted > d.allocated[s.slot] {
+			padded = max(padded, wanted)
+		}
 	}
 	*buf = append(b, make([]byte, padded-size)...)
 	err := d.file.Write(ctx, *buf, start)
@@ -83,6 +91,21 @@ func (d *Device) append(ctx context.Context, r record) error {
 	}
 	s.size, d.logSync.written = size, d.logSync.written+uint64(len(records))
 	d.applyRecord(&r, d.startOf(s.slot)+size-r.size())
+	return nil
+}
+
+// allocateNextSegment lets a full pool revoke the current segment's records after it has been sealed.
+func (d *Device) allocateNextSegment(ctx context.Context) error {
+	slot, wanted := 1-d.current.slot, min(allocationStep, d.cfg.SegmentSize)
+	size := d.allocated[slot]
+	if size >= wanted {
+		return nil
+	}
+	if err := d.file.Write(ctx, make([]byte, wanted-size), d.startOf(slot)+size); err != nil {
+		return wrap(err)
+	}
+	defer d.lock()()
+	d.setAllocated(slot, wanted)
 	return nil
 }
 

@@ -84,6 +84,9 @@ func (d *Device) shrink(ctx context.Context, keep int64) {
 	if d.needsResume { // The disk may have an older superblock, in which their records count.
 		return
 	}
+	if len(d.index) > 0 {
+		keep = max(keep, allocationStep)
+	}
 	for slot, size := range d.allocated {
 		isUsed := slot == d.current.slot && d.current.size > 0 || slot != d.current.slot && d.sealed != nil
 		if isUsed || size <= keep {

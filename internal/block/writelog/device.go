@@ -94,7 +94,7 @@ type Device struct {
 	position Position
 	// lastDirect is the count of storeSync that a flush must reach.
 	lastDirect uint64
-	streams    [directKinds]streams
+	streams    streams
 	admission
 }
 
@@ -136,7 +136,7 @@ func (d *Device) startOf(slot int) int64 {
 
 // Status describes a log.
 type Status struct {
-	IsEnabled bool
+	IsEnabled, IsBypassed bool
 	// First is at most the oldest record that counts on the disk. It is 0 without a log.
 	First uint64
 	// Blocks is the number of blocks that the store may lack.
@@ -147,7 +147,7 @@ type Status struct {
 // Status returns the state of the log.
 func (d *Device) Status() Status {
 	defer d.lock()()
-	s := Status{IsEnabled: d.file != nil, First: d.super.First, Blocks: len(d.index), Position: d.position}
+	s := Status{IsEnabled: d.file != nil, IsBypassed: d.isBypassed(), First: d.super.First, Blocks: len(d.index), Position: d.position}
 	if d.needsResume { // The superblock may be only in the page cache.
 		s.First = 1
 	}

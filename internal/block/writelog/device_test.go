@@ -71,6 +71,25 @@ func TestStuckLogAllowsReadsOverwritesAndTrims(t *testing.T) {
 	}
 }
 
+func TestFullPoolTrimsLoggedBlock(t *testing.T) {
+	f := newFixture(t, Shape{}, testBlocks)
+	f.must(f.put(1, 0, 2))
+	f.log.isFull = true
+	_ = f.Checkpoint(t.Context(), func() error { return syscall.ENOSPC })
+	f.must(f.Zero(t.Context(), span(0, blockSize), true))
+	f.expect(0, 1)
+}
+
+func TestTrimsLeaveNoOtherDataInDoubt(t *testing.T) {
+	f := newFixture(t, smallShape(), testBlocks)
+	for i := range int64(4) {
+		f.must(f.Zero(t.Context(), span(2*i*blockSize, blockSize), true))
+	}
+	if doubts := f.restart().recovery.Doubts; doubts.Total() != 4*blockSize {
+		t.Errorf("the doubts are %v", doubts)
+	}
+}
+
 func TestFailedSyncRetiresNothing(t *testing.T) {
 	f := newFixture(t, smallShape(), testBlocks)
 	f.must(f.put(1, 0, 1))

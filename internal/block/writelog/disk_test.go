@@ -5,6 +5,7 @@ import (
 	"context"
 	"slices"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
 
@@ -20,6 +21,8 @@ type memoryDisk struct {
 	cache, disk []byte
 	dirty       block.Ranges
 	syncs       int
+	allocated   block.Ranges
+	isFull      bool
 	// A write that returns writeErr has had its effect. A sync that returns syncErr has lost its data.
 	writeErr, syncErr error
 	// changed is called with mu held after each write and sync. beforeRead is called once.
@@ -54,6 +57,11 @@ func (m *memoryDisk) ReadDisk(p []byte, offset int64) error {
 func (m *memoryDisk) Write(_ context.Context, p []byte, offset int64) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	allocated := block.Union(m.allocated, block.Ranges{span(offset, len(p))})
+	if m.isFull && allocated.Total() > m.allocated.Total() {
+		return syscall.ENOSPC
+	}
+	m.allocated = allocated
 	copy(m.cache[offset:][:len(p)], p)
 	m.dirty = block.Union(m.dirty, block.Ranges{span(offset, len(p))})
 	m.changed()

@@ -77,9 +77,12 @@ func (d *Device) announceAhead(ctx context.Context, changes [directKinds][]drive
 // holds d.appending.
 func (d *Device) addIntent(ctx context.Context, way route, r drivers.Range) error {
 	s := d.current
-	d.mu.Lock()
-	ahead := min(d.streams[way].follow(r, d.hotSize(way)), max(0, d.hotRoom(way, r)))
-	d.mu.Unlock()
+	var ahead int64
+	if way == directWrite { // Trims leave holes, but a recovery would have to read the data between them.
+		d.mu.Lock()
+		ahead = min(d.streams.follow(r, d.cfg.HotSize), max(0, d.hotRoom(way, r)))
+		d.mu.Unlock()
+	}
 	if s.isHot(way, r) {
 		return d.resume(ctx)
 	}
@@ -92,7 +95,7 @@ func (d *Device) addIntent(ctx context.Context, way route, r drivers.Range) erro
 	return nil
 }
 
-// streams detects sequential changes.
+// streams detects sequential writes.
 type streams struct {
 	recent []stream // the least recently used one first
 	bytes  int64    // of all changes

@@ -26,7 +26,7 @@ type Recovery struct {
 	Entries []Entry
 	// Sums has the sum of each logged block, by its offset, or checksum.None if a part of it was not written.
 	Sums map[int64]checksum.Sum
-	// Doubts are the blocks that may have changed at any time. Damaged are those whose record is corrupt.
+	// Doubts are the blocks that may have changed at any time. Damaged are those whose data is corrupt.
 	Doubts, Damaged block.Ranges
 }
 
@@ -89,7 +89,7 @@ func (d *Device) Reload(ctx context.Context) (hasLoss bool, err error) {
 		if err != nil {
 			return false, err
 		}
-		hasLoss = recovery.HasLoss
+		hasLoss = recovery.HasLoss || len(recovery.Damaged) > 0
 	}
 	d.appending.acquire()
 	defer d.appending.release()
@@ -197,7 +197,7 @@ func (d *Device) restore(records []foundRecord) *Recovery {
 	}
 	recovery.HasLoss = recovery.HasLoss || last < synced
 	recovery.IsComplete = d.super.IsComplete && !recovery.HasLoss
-	recovery.Doubts, recovery.Damaged = block.Union(recovery.Doubts, recovery.Damaged), block.Union(recovery.Damaged)
+	recovery.Doubts = block.Union(recovery.Doubts)
 	d.current.isIncomplete, d.position = !recovery.IsComplete, d.storedPosition
 	d.logSync.written, d.logSync.synced = max(last, synced), synced
 	return recovery
@@ -217,13 +217,16 @@ func (d *Device) restoreRecord(r *foundRecord) {
 
 func (rec *Recovery) add(r *foundRecord) {
 	blocks := checksum.WholeBlocks(r.Range)
+	if r.kind == kindWrite || r.kind == kindRevoke {
+		rec.Damaged = rec.Damaged.Without(block.Ranges{blocks})
+	}
 	switch {
 	case r.kind == kindIntent, r.kind == kindRevoke:
 		rec.Doubts = append(rec.Doubts, blocks)
 	case r.kind == kindNote && r.isIntact:
 		rec.Entries = append(rec.Entries, Entry{Note: r.payload})
 	case r.kind == kindWrite && !r.isIntact:
-		rec.Damaged = append(rec.Damaged, blocks)
+		rec.Doubts, rec.Damaged = append(rec.Doubts, blocks), block.Union(rec.Damaged, block.Ranges{blocks})
 	case r.kind == kindWrite:
 		rec.Entries = append(rec.Entries, Entry{Range: r.Range})
 		for i, sum := range r.sums {
