@@ -8,7 +8,7 @@ func declarations() []declaration {
 		all   = Size | Data | Snapshots | Volumes
 
 		stamps      = "The stamps grow with the logarithm of the size."
-		crash       = "The replicas compare all data in recently written regions, which have up to 256 MiB at 4 TiB."
+		crash       = "The replicas compare what the write log leaves in doubt."
 		holes       = "It reads holes too."
 		shareServer = "No fixture has a share server."
 	)
