@@ -79,7 +79,8 @@ func (s *subject) replayLog(ctx context.Context, have *observation) error {
 		s.cfg.Logger.Warn("mirror: the write log is damaged; the replica lacks some of its last writes", "replica", s.id)
 		_, err = mirrorstore.ReplayLog(ctx, pool, s.id, true)
 	}
-	if row.Want.Discard && !isPreserving { // A full pool must not keep the data from being deleted.
+	// A full pool must not keep the data from being deleted, or an empty log keep it from hosts.
+	if row.Want.Discard && !isPreserving || !s.want.isMirrored && errors.Is(err, mirrorstore.ErrLogRemains) {
 		have.ReplayErr, err = wrapError("replay the write log", err), nil
 	}
 	return err

@@ -109,6 +109,17 @@ func TestCrashLeavesLog(t *testing.T) {
 			mustSucceed(f, err)
 			f.awaitStandby("v2")
 		},
+		"retype on a pool that cannot delete": func(f staleVolume) {
+			pool := f.restartWithLogPool(node1)
+			pool.deleteErr = io.ErrNoProgress
+			f.mustApply(f, retype)
+			f.await("the fault", func() bool { return strings.Contains(f.View().Replica("v1").Have.Fault.Message, "write log") })
+			f.expectFile("v1", "newer")
+			f.write("third")
+			pool.deleteErr = nil
+			f.awaitStandby("v2")
+			f.expectFile("v1", "third")
+		},
 		"backup and restore during a retype": func(f staleVolume) {
 			f.mustApply(f, retype)
 			actor := f.nodes[node1].actor

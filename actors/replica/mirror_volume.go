@@ -143,6 +143,7 @@ func (a *Actor) openMirrorVolume(ctx context.Context, id cairn.ReplicaID, anyPoo
 	}
 	v.store, err = mirrorstore.Open(ctx, mirrorstore.Config{
 		Pool: pool, Replica: id, Specs: a.findSpecs(id), Writers: a.mirrorWriters, Changed: v.recordChange, Retry: v.metadata.Retry,
+		LostLog: v.wake,
 	})
 	if err != nil {
 		return errors.Join(err, v.metadata.Close(), v.closeReserve())

@@ -20,7 +20,7 @@ type observation struct {
 	Object *drivers.Object
 	// Damage is set if the object of a synchronous volume exists but is unusable.
 	Damage error
-	// ReplayErr is why a former mirror, which may still be deleted, cannot apply its write log.
+	// ReplayErr is why a formerly synchronous replica still has its write log. It blocks no other step.
 	ReplayErr error
 	// Exports lists the current exports of the replica and of its snapshots.
 	Exports []drivers.ExportSpec

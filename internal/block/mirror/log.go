@@ -50,10 +50,17 @@ func (r *Replica) StoredExtents(ctx context.Context, part drivers.Range) ([]driv
 	return r.log.Extents(ctx, part)
 }
 
-// loadLog uses the log that the header names. If the header was lost, any log counts, because it may
-// have flushed writes.
+// usesLog is also true if the header was lost, because any log may then have flushed writes.
+func (h *header) usesLog() bool { return h.Log != 0 || h.IsUntracked }
+
+// UsesLog reports whether the write log of a closed replica counts, if there is one.
+func UsesLog(metadata File) (bool, error) {
+	h, _, err := readHeader(metadata)
+	return h.usesLog(), err
+}
+
 func loadLog(ctx context.Context, log *writelog.Device, file writelog.File, h *header) (*writelog.Recovery, error) {
-	if h.Log == 0 && !h.IsUntracked {
+	if !h.usesLog() {
 		return new(writelog.Recovery), nil
 	}
 	if file != nil {

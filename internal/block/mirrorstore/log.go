@@ -24,10 +24,7 @@ func (s *Store) OpenLog(ctx context.Context) (*Log, error) { return openLog(ctx,
 
 func openLog(ctx context.Context, cfg Config) (*Log, error) {
 	cfg.Replica = logPrefix + cfg.Replica
-	object, err := cfg.Pool.Stat(ctx, cfg.Replica)
-	if errors.Is(err, cairn.ErrCorrupt) || err == nil && !object.Ready {
-		err = cairn.ErrNotFound
-	}
+	object, err := statIntact(ctx, cfg.Pool, cfg.Replica)
 	store := &Store{cfg: cfg}
 	if err == nil {
 		store.Device, err = openDevice(object.Root, false)
@@ -36,6 +33,15 @@ func openLog(ctx context.Context, cfg Config) (*Log, error) {
 		return nil, fmt.Errorf("write log: %w", err)
 	}
 	return &Log{store}, nil
+}
+
+// statIntact returns cairn.ErrNotFound also for an object that is incomplete or damaged.
+func statIntact(ctx context.Context, pool drivers.Pool, id cairn.ReplicaID) (drivers.Object, error) {
+	object, err := pool.Stat(ctx, id)
+	if errors.Is(err, cairn.ErrCorrupt) || err == nil && !object.Ready {
+		err = cairn.ErrNotFound
+	}
+	return object, err
 }
 
 // CreateLog replaces the log that OpenLog has not found by an empty object, and opens it.
@@ -50,6 +56,15 @@ func (s *Store) CreateLog(ctx context.Context) (*Log, error) {
 		return nil, fmt.Errorf("write log: %w", err)
 	}
 	return s.OpenLog(ctx)
+}
+
+// Flush implements block.Device. It succeeds for a deleted file, because an error would keep the owner from
+// applying the records that only this descriptor can still read.
+func (l *Log) Flush(ctx context.Context) error {
+	if l.cfg.LostLog != nil && l.IsLost() {
+		l.cfg.LostLog()
+	}
+	return l.Store.Flush(ctx)
 }
 
 // IsLost reports whether the open file is known to be truncated or deleted.
@@ -68,6 +83,9 @@ func deleteLog(ctx context.Context, pool drivers.Pool, owner cairn.ReplicaID) er
 	return nil
 }
 
+// ErrLogRemains means that the data is complete, but the pool has not deleted the empty log.
+var ErrLogRemains = errors.New("the data is complete")
+
 // ReplayLog makes the data of a closed replica complete by itself, and deletes its log. It returns the
 // number of bytes that it has written. Without force, it changes nothing if the log is damaged or
 // missing, and returns mirror.ErrLogDamaged.
@@ -75,9 +93,6 @@ func ReplayLog(ctx context.Context, pool Pool, owner cairn.ReplicaID, force bool
 	cfg := Config{Pool: pool, Replica: owner, Writers: make(chan struct{}, 1)}
 	log, err := openLog(ctx, cfg)
 	if errors.Is(err, cairn.ErrNotFound) {
-		if object, err := pool.Stat(ctx, metadataPrefix+owner); err != nil || !object.Ready {
-			return 0, ignore(err, cairn.ErrNotFound, cairn.ErrCorrupt)
-		}
 		return replay(ctx, cfg, nil, force)
 	} else if err != nil {
 		return 0, err
@@ -86,16 +101,30 @@ func ReplayLog(ctx context.Context, pool Pool, owner cairn.ReplicaID, force bool
 	if err := errors.Join(err, log.Close()); err != nil {
 		return 0, err
 	}
-	return written, deleteLog(ctx, pool, owner)
+	if err := deleteLog(ctx, pool, owner); err != nil {
+		return written, fmt.Errorf("%w; delete the %w", ErrLogRemains, err)
+	}
+	return written, nil
 }
 
 func replay(ctx context.Context, cfg Config, log writelog.File, force bool) (_ int64, err error) {
-	metadata, err := OpenMetadata(ctx, cfg.Pool, cfg.Replica)
+	// A pool that rejects all changes of its objects can still serve them.
+	metadata, err := openExistingMetadata(ctx, cfg.Pool, cfg.Replica)
+	if errors.Is(err, cairn.ErrNotFound) {
+		if log == nil {
+			return 0, nil
+		}
+		metadata, err = OpenMetadata(ctx, cfg.Pool, cfg.Replica)
+	}
 	if err != nil {
 		return 0, err
 	}
 	defer func() { err = errors.Join(err, metadata.Close()) }()
-	if log == nil { // An exporter may have the data open by now, and a device admits only one writer.
+	usesLog, err := mirror.UsesLog(metadata)
+	if err != nil {
+		return 0, err
+	}
+	if log == nil || !usesLog { // An exporter may have the data open by now, and a device admits only one writer.
 		return mirror.ReplayLog(ctx, metadata, nil, nil, force)
 	}
 	object, err := cfg.Pool.Stat(ctx, cfg.Replica)

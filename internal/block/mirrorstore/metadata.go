@@ -70,6 +70,15 @@ func OpenMetadata(ctx context.Context, pool drivers.Pool, owner cairn.ReplicaID)
 	return Metadata{File: file}, err
 }
 
+func openExistingMetadata(ctx context.Context, pool drivers.Pool, owner cairn.ReplicaID) (Metadata, error) {
+	object, err := statIntact(ctx, pool, metadataPrefix+owner)
+	if err != nil {
+		return Metadata{}, fmt.Errorf("metadata: %w", err)
+	}
+	file, err := blockfile.Open(object.Root, false)
+	return Metadata{File: file}, err
+}
+
 // CheckMetadata returns an error if the pool finds a replica's metadata damaged or foreign. It does
 // not open it, because a device admits only one writer.
 func CheckMetadata(ctx context.Context, pool drivers.Pool, owner cairn.ReplicaID) error {

@@ -37,6 +37,8 @@ type Config struct {
 	Writers chan struct{}
 	// Changed is called after the store may have created a snapshot, or grown if the ID is empty.
 	Changed func(cairn.SnapshotID)
+	// LostLog is called if a flush finds that the write log has been deleted. It may be nil.
+	LostLog func()
 	Retry   Retry
 }
 
