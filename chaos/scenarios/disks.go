@@ -2,7 +2,6 @@ package scenarios
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -208,18 +207,11 @@ func recordChecksums(share *traffic.Share, dir string) (map[string]string, error
 }
 
 // readVolumeSnapshot returns the contents of a volume's snapshot, or nil if path does not exist.
-// The server may be replicating or merging layers meanwhile, so it reads until two results agree.
-func readVolumeSnapshot(path string) (disk []byte, err error) {
+func readVolumeSnapshot(path string) ([]byte, error) {
 	if _, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
 	}
-	for range 10 {
-		previous := disk
-		if disk, err = dir.ReadVolumeSnapshot(path); err == nil && previous != nil && bytes.Equal(disk, previous) {
-			return disk, nil
-		}
-	}
-	return nil, fmt.Errorf("snapshot %s: %w", path, cmp.Or(err, errors.New("keeps changing")))
+	return dir.ReadVolumeSnapshot(path)
 }
 
 // snapshotChecksum returns one checksum for a snapshot, or "" if dir does not exist.

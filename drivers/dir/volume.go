@@ -1,6 +1,7 @@
 package dir
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"encoding/json"
@@ -274,8 +275,19 @@ func (r fullCopyReader) checkExists() error {
 
 // ReadVolumeSnapshot returns the contents of the volume snapshot in dir, which is
 // <pool>/<replica>/snapshots/<id>. It is for tools that inspect a pool without opening it, and
-// changes nothing. The result is reliable only while no server modifies the replica.
-func ReadVolumeSnapshot(dir string) ([]byte, error) {
+// changes nothing. A server may overwrite a block after a read has located it, so the call reads until
+// two results agree.
+func ReadVolumeSnapshot(dir string) (data []byte, err error) {
+	for range 10 {
+		previous := data
+		if data, err = readVolumeSnapshotOnce(dir); err == nil && previous != nil && bytes.Equal(data, previous) {
+			return data, nil
+		}
+	}
+	return nil, cmp.Or(err, fmt.Errorf("snapshot %s: keeps changing: %w", dir, cairn.ErrBusy))
+}
+
+func readVolumeSnapshotOnce(dir string) ([]byte, error) {
 	ref, err := readOptionalJSON[layerRef](filepath.Join(dir, layerRefFile))
 	if err != nil {
 		return nil, err

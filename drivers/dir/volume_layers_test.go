@@ -9,6 +9,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"sync"
 	"testing"
 
 	"github.com/cairn-storage/cairn"
@@ -329,4 +330,20 @@ func TestRecreatedVolumeForgetsLayersOfRemovedOne(t *testing.T) {
 	v.snapshot("new", true)
 	v.write(3, block, 0)
 	v.checkSnapshot("new", want)
+}
+
+// A write log is applied in the background, so a replica can change while no host writes.
+func TestReadVolumeSnapshotBesideWrite(t *testing.T) {
+	v := newTestVolume(t, testVolumeSize).create()
+	v.write(1, testVolumeSize, 0)
+	v.snapshot("s", true)
+	want := v.live()
+	for i := range int64(100) {
+		var writer sync.WaitGroup
+		writer.Go(func() { v.write(2, block, (500-5*i)*block) })
+		got, err := dir.ReadVolumeSnapshot(v.path("snapshots", "s"))
+		if writer.Wait(); err != nil || !bytes.Equal(got, want) {
+			t.Fatalf("read %d: the first byte of a later write is at %d: %v", i, bytes.IndexByte(got, 2), err)
+		}
+	}
 }
