@@ -13,6 +13,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -52,7 +53,7 @@ func Lock(path string) (*os.File, error) {
 	if err != nil {
 		return nil, err
 	}
-	switch err = unix.Flock(int(dir.Fd()), unix.LOCK_EX|unix.LOCK_NB); {
+	switch err = awaitLock(dir); {
 	case err == nil:
 		return dir, nil
 	case errors.Is(err, unix.EWOULDBLOCK):
@@ -61,6 +62,17 @@ func Lock(path string) (*os.File, error) {
 		err = fmt.Errorf("lock: %w", err)
 	}
 	return nil, errors.Join(err, dir.Close())
+}
+
+// awaitLock outlasts the children of a killed server, which hold its lock until they call exec.
+func awaitLock(dir *os.File) error {
+	const timeout, interval = 2 * time.Second, 20 * time.Millisecond
+	for start := time.Now(); ; time.Sleep(interval) {
+		err := unix.Flock(int(dir.Fd()), unix.LOCK_EX|unix.LOCK_NB)
+		if !errors.Is(err, unix.EWOULDBLOCK) || time.Since(start) >= timeout {
+			return err
+		}
+	}
 }
 
 // Unlock releases the lock and closes the directory. It unlocks explicitly, because a child process

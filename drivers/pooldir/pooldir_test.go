@@ -6,6 +6,8 @@ import (
 	"path/filepath"
 	"slices"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -115,4 +117,20 @@ func TestUnlockWithDuplicatedDescriptor(t *testing.T) {
 	if err := pooldir.Unlock(again); err != nil {
 		t.Error(err)
 	}
+}
+
+func TestLockOutlastsChildOfKilledServer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		path := t.TempDir()
+		child, err := pooldir.Lock(path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		time.AfterFunc(time.Second, func() { child.Close() })
+		dir, err := pooldir.Lock(path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		dir.Close()
+	})
 }
