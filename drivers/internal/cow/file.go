@@ -85,6 +85,20 @@ func readFull(from io.ReaderAt, p []byte, offset int64) error {
 
 func fdatasync(f *os.File) error { return blockfile.Control(f, "fdatasync", unix.Fdatasync) }
 
+// prefetch lets the disk read the small ranges of a batch at the same time. The reads report any error.
+func prefetch(volume drivers.VolumeReader, ranges []Range) {
+	live, isLive := volume.(borrowedFile)
+	if !isLive || len(ranges) < 2 {
+		return
+	}
+	_ = blockfile.Control(live.File.File, "fadvise", func(fd int) error {
+		for _, r := range ranges {
+			_ = unix.Fadvise(fd, r.Start, min(r.Len(), unitSize), unix.FADV_WILLNEED)
+		}
+		return nil
+	})
+}
+
 // evict drops a file's clean pages from the page cache.
 func evict(f *os.File) error {
 	return blockfile.Control(f, "fadvise", func(fd int) error { return unix.Fadvise(fd, 0, 0, unix.FADV_DONTNEED) })

@@ -185,6 +185,7 @@ func (v *Volume) storeBlocks(l *layer, from drivers.VolumeReader, ranges, lost [
 		if v.HasReflinks && len(l.bits.pinned) == 0 {
 			return cloneRanges(context.Background(), f, from, block.Ranges(ranges).Without(lost))
 		}
+		prefetch(from, ranges)
 		return copyRanges(context.Background(), f, from, block.Ranges(ranges).Without(lost))
 	})
 	if err != nil {
