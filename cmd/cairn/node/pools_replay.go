@@ -102,7 +102,7 @@ func replayPool(ctx context.Context, anyPool drivers.Pool, path string, force bo
 		if err == nil {
 			r.Written, err = mirrorstore.ReplayLog(ctx, pool, id, false)
 		}
-		isDamaged := errors.Is(err, mirror.ErrLogDamaged)
+		isDamaged := errors.Is(err, mirror.ErrLogDamaged) || errors.Is(err, unix.EIO)
 		if isDamaged && force {
 			r.Written, err = mirrorstore.ReplayLog(ctx, pool, id, true)
 		}

@@ -96,6 +96,7 @@ func randomSetup(seed uint64) setup {
 		stampsPerPage: count(), sumsPerPage: count(), unitsPerBookmark: count(), pagesInBarrier: count(),
 		saveInterval: time.Duration(count()), changeShape: changes.Shape{UnitSize: blockSize << (count() / 3), Fanout: int64(2 + rng.IntN(2))},
 	}
+	s.minSharedPayload = int(seed%4) * blockSize
 	s.hidesHoles = seed%11 < 4
 	if seed%3 == 0 {
 		s.syncInterval = 500 * time.Millisecond << rng.IntN(5)

@@ -21,6 +21,8 @@ const (
 	// up to maxLoadTimeouts. A healthy disk or link needs that time under load.
 	bytesPerTimeout = 8 << 20
 	maxLoadTimeouts = 7
+	// A write log aims at one Config.Timeout for a checkpoint, but learns of a slower disk only afterwards.
+	timeoutsPerCheckpoint = 4
 	// maxLead is how far hosts may write ahead of a mirror that catches up.
 	maxLead = 8 << 20
 	// A mirror that confirms or compares less than minProgress while hosts may wait for it is too
@@ -66,8 +68,11 @@ func (r *Replica) addUnsynced(bytes int64) {
 	r.cfg.Unsynced.Add(bytes)
 }
 
-// otherUnsynced returns the bytes of other volumes, behind which a sync of this one may wait.
-func (r *Replica) otherUnsynced() int64 { return r.cfg.Unsynced.Load() - r.unsynced.Load() }
+// otherUnsynced returns the bytes that the primary does not know of, behind which a sync may wait: those of
+// other volumes, and of the pool's write logs.
+func (r *Replica) otherUnsynced() int64 {
+	return r.cfg.Unsynced.Load() - r.unsynced.Load() + r.log.CheckpointsInPool()*timeoutsPerCheckpoint*bytesPerTimeout
+}
 
 // lag is what a mirror has yet to do. The primary's mutex guards it.
 type lag struct {

@@ -98,8 +98,7 @@ type link struct {
 	renewedAt time.Time
 
 	// The primary's mutex guards the remaining fields, and the stream's state.
-	out       *[]byte // messages that are not sent yet
-	lastStart int     // offset of the last message in out
+	out       *outbox // nil while it would be empty
 	isSending bool    // whether a goroutine has the right to write to the connection
 	replies   []chan []byte
 	answers   map[Era]chan []byte // by the numbers of their messages
@@ -140,17 +139,15 @@ func (l *link) enqueue(m *message) {
 		return
 	}
 	if l.out == nil {
-		if l.out, _ = l.p.buffers.Get().(*[]byte); l.out == nil {
-			l.out = new([]byte)
+		if l.out, _ = l.p.outboxes.Get().(*outbox); l.out == nil {
+			l.out = new(outbox)
 		}
 		if !l.isSending {
 			signal(l.hasOut)
 		}
-	} else {
-		(*l.out)[l.lastStart+flagsOffset] |= flagMore
 	}
-	m.watermark, l.lastStart = l.p.watermark, len(*l.out)
-	*l.out = m.appendTo(*l.out)
+	m.watermark = l.p.watermark
+	l.out.add(m)
 	switch {
 	case m.kind == kindGrow:
 		l.state.Size = max(l.state.Size, m.End)
@@ -159,7 +156,7 @@ func (l *link) enqueue(m *message) {
 	case m.kind == kindWrite && m.seq != 0 && l.probeSeq == 0:
 		l.probeSeq, l.probeStart = m.seq, time.Now()
 	}
-	if !l.isAwaited && len(*l.out) > maxBacklog {
+	if !l.isAwaited && l.out.size > maxBacklog {
 		l.failLocked(errors.New("hosts write faster than it catches up"))
 	}
 }
@@ -221,12 +218,12 @@ func (l *link) claimIfIdle() bool {
 func (l *link) sendQueued(isClaimedByRequest bool) {
 	l.p.mu.Lock()
 	defer l.p.mu.Unlock()
-	if out := l.out; !isClaimedByRequest || len(*out) <= maxDirectSize+2*messageHeaderSize {
+	if out := l.out; !isClaimedByRequest || out.size <= maxDirectSize+2*messageHeaderSize {
 		l.out = nil
 		l.p.mu.Unlock()
-		err := l.write(*out, isClaimedByRequest)
-		*out = (*out)[:0]
-		l.p.buffers.Put(out)
+		err := l.write(out, isClaimedByRequest)
+		out.reset()
+		l.p.outboxes.Put(out)
 		l.p.mu.Lock()
 		if err != nil {
 			l.failLocked(fmt.Errorf("connection lost: %w", err))
@@ -237,7 +234,7 @@ func (l *link) sendQueued(isClaimedByRequest bool) {
 	}
 }
 
-func (l *link) write(data []byte, needsDeadline bool) error {
+func (l *link) write(out *outbox, needsDeadline bool) error {
 	// The watchdog does not see a request that waits here, before its local part.
 	var deadline time.Time
 	if needsDeadline {
@@ -246,8 +243,7 @@ func (l *link) write(data []byte, needsDeadline bool) error {
 	if err := l.conn.SetWriteDeadline(deadline); err != nil {
 		return err
 	}
-	_, err := l.conn.Write(data)
-	return err
+	return out.writeTo(l.conn)
 }
 
 func (l *link) receiveLoop() error {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"syscall"
 
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/internal/block"
@@ -185,12 +186,15 @@ func replayClosed(ctx context.Context, metadata File, file writelog.File, cfg wr
 	if err != nil {
 		return 0, err
 	}
-	log := writelog.New(cfg)
+	log, salvaged := writelog.New(cfg), &salvagedLog{File: file}
+	if force && file != nil {
+		file = salvaged
+	}
 	recovery, err := loadLog(ctx, log, file, &h)
 	if err != nil {
 		return 0, err
 	}
-	isDamaged := h.HasLostLog || recovery.HasLoss || len(recovery.Damaged) > 0
+	isDamaged := h.HasLostLog || salvaged.hasGaps || recovery.HasLoss || len(recovery.Damaged) > 0
 	if isDamaged && !force {
 		return 0, ErrLogDamaged
 	}
@@ -211,6 +215,25 @@ func replayClosed(ctx context.Context, metadata File, file writelog.File, cfg wr
 	}
 	h.Log = 0
 	return size, writeHeader(metadata, h)
+}
+
+// salvagedLog returns zeros for bad sectors, so that the other records can be applied.
+type salvagedLog struct {
+	writelog.File
+	hasGaps bool
+}
+
+func (l *salvagedLog) Read(ctx context.Context, p []byte, offset int64) error {
+	for r := range (block.Ranges{{Start: offset, End: offset + int64(len(p))}}).Pieces(blockSize) {
+		part := p[r.Start-offset : r.End-offset]
+		if err := l.File.Read(ctx, part, r.Start); errors.Is(err, syscall.EIO) {
+			clear(part)
+			l.hasGaps = true
+		} else if err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // replacedFile is a header.File that makes a replica open like a copy.

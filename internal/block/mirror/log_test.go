@@ -1,8 +1,10 @@
 package mirror
 
 import (
+	"context"
 	"errors"
 	"slices"
+	"syscall"
 	"testing"
 	"time"
 
@@ -157,5 +159,59 @@ func TestMirrorThatWaitsForItsLogStaysMember(t *testing.T) {
 		if took := time.Since(start); took < 3*time.Second || w.counts["ejections"] != ejections {
 			t.Errorf("the writes took %s, with %d ejections", took, w.counts["ejections"]-ejections)
 		}
+	})
+}
+
+func TestFlushMayWaitBehindCheckpointOfMirror(t *testing.T) {
+	for name, c := range map[string]struct {
+		hasCheckpoint bool
+		ejections     int
+	}{"a checkpoint": {true, 0}, "a slow disk": {false, 1}} {
+		t.Run(name, func(t *testing.T) {
+			inLoggedWorld(t, func(t *testing.T, w *world, _, b, _ *node) {
+				before, mirror := w.counts["ejections"], b.running.replica
+				if b.syncTime = 2 * time.Second; c.hasCheckpoint {
+					w.tasks.Go(func() { _ = mirror.checkpoint(w.ctx) })
+				}
+				w.pass(time.Second / 10)
+				w.mustWrite(0, 1)
+				err := w.newBlockRequest(0, 1).flush(w.ctx)
+				if b.syncTime = 0; err != nil || w.counts["ejections"]-before != c.ejections {
+					t.Errorf("flush = %v, with %d ejections", err, w.counts["ejections"]-before)
+				}
+			})
+		})
+	}
+}
+
+// logWithBadSector fails each read of one offset.
+type logWithBadSector struct {
+	simLog
+	bad int64
+}
+
+func (l logWithBadSector) Read(ctx context.Context, p []byte, offset int64) error {
+	if offset <= l.bad && l.bad < offset+int64(len(p)) {
+		return syscall.EIO
+	}
+	return l.simLog.Read(ctx, p, offset)
+}
+
+func TestForcedReplaySkipsBadSector(t *testing.T) {
+	inLoggedWorld(t, func(t *testing.T, w *world, _, b, _ *node) {
+		const last = 16 * (loggedBlocks - 1)
+		want := b.durable().block(last)
+		w.hasDamage, w.restored = true, b
+		w.cutPower(b)
+		p := &process{world: w, node: b, ctx: w.ctx}
+		log := logWithBadSector{simLog{p}, b.writeLog.durable().sectors[16*sectorsPerBlock].offset}
+		for _, force := range []bool{false, true} {
+			w.mu.Unlock()
+			_, err := replayClosed(w.ctx, simFile{p}, log, writelog.Config{Store: simStore{p}, Shape: p.logShape}, force)
+			if w.mu.Lock(); (err == nil) != force || slices.Equal(sectors(b.data.disk).block(last), want) != force {
+				t.Errorf("with force %t, the replay returns %v, and the store has %v", force, err, b.data.disk)
+			}
+		}
+		w.start(b)
 	})
 }

@@ -57,7 +57,8 @@ type Primary struct {
 	ctx       context.Context // done when the primary stops, with the reason as its cause
 	stop      context.CancelCauseFunc
 	work      sync.WaitGroup // goroutines, and requests that access the disk
-	buffers   sync.Pool      // of *[]byte
+	outboxes  sync.Pool      // of *outbox
+	payloads  sync.Pool      // of *sharedPayload
 	hasChange chan struct{}  // signaled if the members may have to change
 	hasWrites chan struct{}  // signaled if an era must be ended
 
@@ -170,6 +171,7 @@ func (p *Primary) change(ctx context.Context, m *message) error {
 		return err
 	}
 	p.repairEdges(ctx, m.Range)
+	defer p.sharePayload(m)()
 	o := &op{kind: opWrite, Range: m.Range}
 	if err := p.begin(ctx, o, func() { p.startRequest(o, m) }); err != nil {
 		return err
@@ -198,6 +200,7 @@ func (p *Primary) WriteDurably(ctx context.Context, data []byte, offset int64) e
 	}
 	p.repairEdges(ctx, r)
 	write, m := &op{kind: opWrite, Range: r}, &message{kind: kindWrite, Range: r, payload: data[r.Start-offset:]}
+	defer p.sharePayload(m)()
 	flush, request := &op{kind: opFlush}, &message{kind: kindFlush}
 	if err := p.begin(ctx, write, func() {
 		p.startRequest(write, m)

@@ -15,6 +15,7 @@ type units struct {
 	shortCatchUp                                   int64
 	stampsPerPage, sumsPerPage                     int
 	unitsPerBookmark, pagesInBarrier               int
+	minSharedPayload                               int
 	saveInterval                                   time.Duration
 	changeShape                                    changes.Shape
 	logShape                                       writelog.Shape
@@ -30,5 +31,6 @@ func (u units) withDefaults() units {
 	u.unitsPerBookmark = cmp.Or(u.unitsPerBookmark, unitsPerBookmark)
 	u.pagesInBarrier = cmp.Or(u.pagesInBarrier, pagesInBarrier)
 	u.saveInterval = cmp.Or(u.saveInterval, saveInterval)
+	u.minSharedPayload = cmp.Or(u.minSharedPayload, minSharedPayload)
 	return u
 }

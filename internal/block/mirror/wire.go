@@ -63,6 +63,7 @@ type message struct {
 	era       Era
 	drivers.Range
 	payload []byte
+	shared  *sharedPayload // a copy of the payload, or nil
 }
 
 // hello opens a stream.
@@ -77,11 +78,15 @@ type hello struct {
 func (m *message) isChange() bool { return m.kind == kindWrite || m.kind == kindZero }
 
 func (m *message) appendTo(b []byte) []byte {
-	b = append(slices.Grow(b, messageHeaderSize+len(m.payload)), byte(m.kind), m.flags)
+	return append(m.appendHeader(slices.Grow(b, messageHeaderSize+len(m.payload))), m.payload...)
+}
+
+func (m *message) appendHeader(b []byte) []byte {
+	b = append(b, byte(m.kind), m.flags)
 	for _, field := range [...]uint64{m.seq, m.watermark, uint64(m.era), uint64(m.Start), uint64(m.End)} {
 		b = binary.BigEndian.AppendUint64(b, field)
 	}
-	return append(binary.BigEndian.AppendUint32(b, uint32(len(m.payload))), m.payload...)
+	return binary.BigEndian.AppendUint32(b, uint32(len(m.payload)))
 }
 
 // readMessage reads one message. It appends the payload to buf, and returns the extended buffer.

@@ -24,6 +24,8 @@ type Budget struct {
 	size     int64
 	segments atomic.Int64 // those that use space
 	blocks   atomic.Int64
+	// checkpoints counts those in progress that have much to write.
+	checkpoints atomic.Int64
 }
 
 // NewBudget returns the budget of a pool with a size, which is 0 if it is unknown.
@@ -36,6 +38,12 @@ func NewBudget(poolSize int64) *Budget {
 
 // Deferred returns the bytes of logged writes, for which the pool may still have to find space.
 func (b *Budget) Deferred() int64 { return b.blocks.Load() * blockSize }
+
+// CheckpointsInPool returns the number of large checkpoints that keep the log's disk busy.
+func (d *Device) CheckpointsInPool() int64 {
+	defer d.lock()()
+	return d.cfg.Budget.checkpoints.Load()
+}
 
 // share returns the space for one segment.
 func (b *Budget) share() int64 {
@@ -73,7 +81,7 @@ func (d *Device) bypass(reason error) {
 	d.isStuck = true
 	d.wakeChanges()
 	d.mu.Unlock()
-	if !wasStuck && d.cfg.Logger != nil {
+	if !wasStuck {
 		d.cfg.Logger.Warn("write log: bypassed until its next checkpoint; a recovery would take longer", "reason", reason)
 	}
 }

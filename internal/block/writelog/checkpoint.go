@@ -105,6 +105,10 @@ var errUndone = errors.New("a change of the same blocks has failed")
 
 func (d *Device) retire(ctx context.Context, s *segment, save func() error) error {
 	start := time.Now()
+	if s.size >= d.cfg.LargeWrite {
+		d.cfg.Budget.checkpoints.Add(1)
+		defer d.cfg.Budget.checkpoints.Add(-1)
+	}
 	s.changes.Wait()
 	// The owner's state is worth saving even if the store is full.
 	if err := cmp.Or(d.drain(ctx, s), save()); err != nil {

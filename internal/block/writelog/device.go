@@ -11,6 +11,8 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/time/rate"
+
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/internal/block"
 	"github.com/cairn-storage/cairn/internal/block/checksum"
@@ -71,8 +73,9 @@ func (s Shape) withDefaults() Shape {
 // change a block twice at the same time. Start, Load, Reload, Advance, Checkpoint and Close must not
 // overlap each other.
 type Device struct {
-	cfg     Config
-	buffers sync.Pool // of *[]byte
+	cfg             Config
+	buffers         sync.Pool // of *[]byte
+	positionWarning rate.Sometimes
 	// draining is held while logged blocks are written to the store, or overwritten there. appending is
 	// held while the file is written, and is taken second.
 	draining, appending semaphore
@@ -117,8 +120,10 @@ type segment struct {
 // New returns a device without a log.
 func New(cfg Config) *Device {
 	cfg.Shape, cfg.Budget = cfg.withDefaults(), cmp.Or(cfg.Budget, NewBudget(0))
+	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	d := &Device{cfg: cfg, draining: newSemaphore(), appending: newSemaphore(), index: make(map[int64]int64)}
 	d.logSync.running, d.storeSync.running = newSemaphore(), newSemaphore()
+	d.positionWarning.Interval = time.Minute
 	d.current = &segment{first: 1, isIncomplete: true}
 	d.admission = admission{capacity: initialCapacity, checkpointed: make(chan struct{})}
 	d.countDirectChange() // An earlier process may have left some.

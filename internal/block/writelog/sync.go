@@ -117,7 +117,9 @@ func (d *Device) Flush(ctx context.Context) error {
 	}
 	if isPositionNew {
 		// No data depends on the position, so a full pool must not turn this flush into a loss.
-		_ = d.storePosition(ctx)
+		if err := d.storePosition(ctx); err != nil {
+			d.positionWarning.Do(func() { d.cfg.Logger.Warn("write log: cannot store the position of a flush", "error", err) })
+		}
 	}
 	if isStoreSynced {
 		return d.syncLog()
