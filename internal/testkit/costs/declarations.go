@@ -42,8 +42,8 @@ func declarations() []declaration {
 		{"a mirror's node stops", large, limits{overhead: Volumes}, ""},
 		{"the primary's node crashes", large, limits{overhead: Volumes, waiting: Volumes}, ""},
 		{"a stopped mirror returns", large, limits{overhead: Size | Snapshots | Volumes, waiting: Volumes}, "The node opens all its replicas."},
-		{"a crashed node returns", large, limits{data: Data, overhead: Size | Snapshots | Volumes, waiting: Volumes}, crash},
-		{"all nodes lose power", large, limits{data: Data, overhead: all, waiting: all}, "Hosts wait for that comparison."},
+		{"a crashed node returns", large, limits{overhead: Size | Snapshots | Volumes, waiting: Volumes}, crash},
+		{"all nodes lose power", large, limits{overhead: Size | Snapshots | Volumes, waiting: Size | Snapshots | Volumes}, "Hosts wait for that comparison."},
 		{"a mirror has lost its stamps", SmallVolume, limits{data: Data, overhead: all}, ""},
 		{"a mirror has lost its checksums", SmallVolume, limits{data: Data, overhead: all}, ""},
 
