@@ -114,6 +114,10 @@ func TestCrashLeavesLog(t *testing.T) {
 			pool.deleteErr = io.ErrNoProgress
 			f.mustApply(f, retype)
 			f.await("the fault", func() bool { return strings.Contains(f.View().Replica("v1").Have.Fault.Message, "write log") })
+			f.await("the export", func() bool {
+				spec := f.nodes[node1].exporter.specs[drivers.ExportID{Replica: "v1"}]
+				return spec.Root != "" && spec.Primary == nil
+			})
 			f.expectFile("v1", "newer")
 			f.write("third")
 			pool.deleteErr = nil

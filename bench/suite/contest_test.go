@@ -220,7 +220,7 @@ func (c cairnSystem) with(b *testing.B) *processCluster {
 
 func (c cairnSystem) createVolume(b *testing.B, name string, sizeMiB int) blockVolume {
 	location := c.with(b).attachMirrored(name, sizeMiB)
-	c.awaitReplicas(b, name)
+	c.with(b).awaitReplicasInSync("volume/" + name)
 	ca, err := c.CA()
 	mustSucceed(b, err)
 	dir := c.Servers()[0].Dir
@@ -244,7 +244,11 @@ func (c cairnSystem) awaitReplicas(b *testing.B, volume string) bool {
 	response, err := c.with(b).leaderClient().Shares().GetShare(b.Context(), &cairnv1.GetShareRequest{Share: "volume/" + volume})
 	mustSucceed(b, err)
 	c.with(b).awaitReplicasInSync("volume/" + volume)
-	return slices.ContainsFunc(response.GetShare().GetReplicas(), func(r *cairnv1.Replica) bool { return r.GetState() == "out_of_sync" })
+	isMissing := slices.ContainsFunc(response.GetShare().GetReplicas(), func(r *cairnv1.Replica) bool { return r.GetState() == "out_of_sync" })
+	if isMissing {
+		b.Logf("%s", c.with(b).runCLI("events")) // They name the reason.
+	}
+	return isMissing
 }
 
 func uniqueName() string { return fmt.Sprint("at-", time.Now().UnixNano()) }
