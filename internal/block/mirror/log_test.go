@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strconv"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -84,18 +86,36 @@ func TestDamagedLogOfPrimaryLosesNoWrite(t *testing.T) {
 		"the whole file":  func(l *logContents) { *l = logContents{} },
 	} {
 		t.Run(name, func(t *testing.T) {
-			inLoggedWorld(t, func(t *testing.T, w *world, a, _, _ *node) {
-				want := a.durable()
-				w.hasDamage, w.restored = true, a
-				w.restartAll((*world).cutPower, func() { damage(&a.writeLog) })
-				w.pass(2 * time.Minute)
-				for _, n := range w.nodes {
-					if !slices.Equal(n.durable(), want) {
-						t.Errorf("%s has lost a flushed write", n.id)
-					}
-				}
+			inLoggedWorld(t, func(t *testing.T, w *world, a, _, _ *node) { w.expectNoLossFromLog(t, a, damage) })
+		})
+	}
+}
+
+// The sectors are those of the superblock, the records, and the space after them.
+func TestAnySectorOfOneLogMayBeDamaged(t *testing.T) {
+	for sector := range (loggedBlocks + 3) * blockSize / logSectorSize {
+		t.Run(strconv.Itoa(sector), func(t *testing.T) {
+			inLoggedWorld(t, func(t *testing.T, w *world, _, _, _ *node) {
+				w.expectNoLossFromLog(t, w.nodes[sector%mirroredNodes], func(l *logContents) {
+					half := len(l.disk) / 2
+					start := int(l.durable().sectors[0].offset/logSectorSize) / half * half
+					l.corrupt(start+sector, strings.Repeat("x", logSectorSize))
+				})
 			})
 		})
+	}
+}
+
+// expectNoLossFromLog damages a node's log while all nodes are without power.
+func (w *world) expectNoLossFromLog(t *testing.T, damaged *node, damage func(*logContents)) {
+	want := damaged.durable()
+	w.hasDamage, w.restored = true, damaged
+	w.restartAll((*world).cutPower, func() { damage(&damaged.writeLog) })
+	w.pass(2 * time.Minute)
+	for _, n := range w.nodes {
+		if !slices.Equal(n.durable(), want) {
+			t.Errorf("%s has lost a flushed write", n.id)
+		}
 	}
 }
 

@@ -74,12 +74,13 @@ func TestQueuedTrimSparesLaterWrites(t *testing.T) {
 	const start, size = segmentSize - 2*trimSize, 3 * trimSize
 	for name, test := range map[string]struct {
 		offset, failures, wantTrimmed int64
-		waits, lacksLease             bool
+		waits, lacksLease, isDurable  bool
 	}{
 		"running trim":        {offset: start, waits: true, wantTrimmed: size},
 		"repeated trim":       {offset: start, waits: true, failures: 1, wantTrimmed: size - blockSize},
 		"segment in progress": {offset: start + trimSize, wantTrimmed: size - blockSize},
 		"later segment":       {offset: segmentSize, wantTrimmed: size - blockSize},
+		"durable write":       {offset: segmentSize, isDurable: true, wantTrimmed: size - blockSize},
 		"no lease":            {offset: start, lacksLease: true},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -92,7 +93,11 @@ func TestQueuedTrimSparesLaterWrites(t *testing.T) {
 				check(t, device.Zero(ctx, drivers.Range{End: d.Size()}, true))
 				synctest.Wait()
 				data, written := bytes.Repeat([]byte{2}, blockSize), make(chan error, 1)
-				go func() { written <- device.Write(ctx, data, test.offset) }()
+				write := device.Write
+				if test.isDurable {
+					write = device.WriteDurably
+				}
+				go func() { written <- write(ctx, data, test.offset) }()
 				if synctest.Wait(); (len(written) == 0) != test.waits {
 					t.Errorf("the write waits: %t, want %t", !test.waits, test.waits)
 				}
