@@ -138,11 +138,18 @@ func (t *Traffic) newNFSEndpoint(share *Share, host string, timeout time.Duratio
 
 // Read reads all files of a share through an endpoint and returns their checksums by path.
 func Read(ctx context.Context, endpoint Endpoint) (map[string]string, error) {
+	sums := map[string]string{}
+	if volume, ok := endpoint.(*volumeEndpoint); ok { // Each Get would read the whole volume.
+		records, err := volume.readAllRecords(ctx)
+		for name, content := range records {
+			sums[name] = Sum(content)
+		}
+		return sums, err
+	}
 	names, err := endpoint.List(ctx)
 	if err != nil {
 		return nil, err
 	}
-	sums := map[string]string{}
 	for _, name := range names {
 		content, err := endpoint.Get(ctx, name)
 		if err != nil {
