@@ -69,7 +69,7 @@ func (s *subject) replayLog(ctx context.Context, have *observation) error {
 	}
 	row := s.want.Replica
 	isPreserving := row.Want.Keep != (cairn.Divergence{})
-	_, err := mirrorstore.ReplayLog(ctx, pool, s.id, false)
+	_, err := mirrorstore.ReplayLog(ctx, pool, s.id, mirror.ReplayOptions{})
 	switch isDamaged := errors.Is(err, mirror.ErrLogDamaged); {
 	case s.want.isMirrored && isReverting(row) && !isPreserving:
 		return nil // The revert deletes the log, and may free space.
@@ -77,7 +77,7 @@ func (s *subject) replayLog(ctx context.Context, have *observation) error {
 		return fmt.Errorf("%w; to accept that, an administrator stops the node and forces a replay of its pools", err)
 	case isDamaged:
 		s.cfg.Logger.Warn("mirror: the write log is damaged; the replica lacks some of its last writes", "replica", s.id)
-		_, err = mirrorstore.ReplayLog(ctx, pool, s.id, true)
+		_, err = mirrorstore.ReplayLog(ctx, pool, s.id, mirror.ReplayOptions{Force: true})
 	}
 	// A full pool must not keep the data from being deleted, or an empty log keep it from hosts.
 	if row.Want.Discard && !isPreserving || !s.want.isMirrored && errors.Is(err, mirrorstore.ErrLogRemains) {

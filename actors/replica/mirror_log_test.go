@@ -15,6 +15,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/zfs"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/block/mirror"
 	"github.com/cairn-storage/cairn/internal/block/mirrorstore"
 )
 
@@ -105,7 +106,7 @@ func TestCrashLeavesLog(t *testing.T) {
 			mustSucceed(f, mirrorstore.DeleteObject(f.Context(), pool, "mirror-log-v1"))
 			f.mustApply(f, retype)
 			f.await("the fault", func() bool { return strings.Contains(f.View().Replica("v1").Have.Fault.Message, "forces a replay") })
-			_, err := mirrorstore.ReplayLog(f.Context(), pool, "v1", true)
+			_, err := mirrorstore.ReplayLog(f.Context(), pool, "v1", mirror.ReplayOptions{Force: true})
 			mustSucceed(f, err)
 			f.awaitStandby("v2")
 		},
@@ -209,7 +210,7 @@ func TestCrashLeavesLog(t *testing.T) {
 			f.nodes[node2].isPartitioned = true
 			f.reconcileNode(f.nodes[node1])
 			f.stopNode(f.nodes[node1])
-			_, err := mirrorstore.ReplayLog(f.Context(), f.nodes[node1].pool.(mirrorstore.Pool), "v1", false)
+			_, err := mirrorstore.ReplayLog(f.Context(), f.nodes[node1].pool.(mirrorstore.Pool), "v1", mirror.ReplayOptions{})
 			mustSucceed(f, err)
 			f.expectFile("v1", "older")
 		},

@@ -22,8 +22,8 @@ func (a *App) newPoolReplayCmd() *cobra.Command {
 you read such a file after a crash. Stop the server first. The command needs no cluster and no data directory, and does
 not change snapshots. A server that starts does not need it.
 
-A replica that was out of sync lacks the later writes, so use the node with the highest TERM, and then the highest ERA.
-A replica that is not CONSISTENT was catching up, or is damaged.`,
+A replica that was out of sync lacks the later writes, so use the node with the highest TERM, then ERA, then FLUSH.
+A replica that is not CONSISTENT was catching up, or has lost a part of its log or file. The command verifies no data.`,
 	}, nil, func(ctx context.Context, cfg node.Config, _ string, _ []string) (err error) {
 		replicas, failures := node.ReplayLogs(ctx, cfg, node.Drivers(), force)
 		if len(replicas) > 0 {
@@ -48,7 +48,7 @@ A replica that is not CONSISTENT was catching up, or is damaged.`,
 }
 
 func formatReplayed(replicas []node.ReplayedReplica) []byte {
-	rows := [][]string{{"NAME", "REPLAYED", "TERM", "ERA", "CONSISTENT", "PATH"}}
+	rows := [][]string{{"NAME", "REPLAYED", "TERM", "ERA", "FLUSH", "CONSISTENT", "PATH"}}
 	for _, r := range replicas {
 		h, consistent := r.History, "yes"
 		if h.IsPartial {
@@ -56,7 +56,7 @@ func formatReplayed(replicas []node.ReplayedReplica) []byte {
 		} else if h.Term == 0 {
 			consistent = "unknown"
 		}
-		rows = append(rows, []string{r.Name, cairn.FormatSize(r.Written), fmt.Sprint(h.Term), fmt.Sprint(h.Changed), consistent, r.Path})
+		rows = append(rows, []string{r.Name, cairn.FormatSize(r.Written), fmt.Sprint(h.Term), fmt.Sprint(h.Changed), fmt.Sprint(r.Flush), consistent, r.Path})
 	}
 	var out bytes.Buffer
 	writeAligned(&out, rows, make([]int, len(rows[0])))

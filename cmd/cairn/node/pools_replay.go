@@ -23,7 +23,8 @@ import (
 type ReplayedReplica struct {
 	Name    string // PROJECT/NAME when the replica was created
 	Path    string
-	Written int64 // the bytes that the log had
+	Written int64  // the bytes that the log had
+	Flush   uint64 // orders the last flushes within the term of History
 	History cairn.ReplicaHistory
 }
 
@@ -99,16 +100,20 @@ func replayPool(ctx context.Context, anyPool drivers.Pool, path string, force bo
 		if err == nil {
 			err = checkNotOpen(object.Root)
 		}
+		var result mirror.Replayed
 		if err == nil {
-			r.Written, err = mirrorstore.ReplayLog(ctx, pool, id, false)
+			result, err = mirrorstore.ReplayLog(ctx, pool, id, mirror.ReplayOptions{KeepLog: true})
 		}
 		isDamaged := errors.Is(err, mirror.ErrLogDamaged) || errors.Is(err, unix.EIO)
 		if isDamaged && force {
-			r.Written, err = mirrorstore.ReplayLog(ctx, pool, id, true)
+			result, err = mirrorstore.ReplayLog(ctx, pool, id, mirror.ReplayOptions{KeepLog: true, Force: true})
 		}
 		if err == nil {
 			r.History, _, err = mirrorstore.ReadHistory(ctx, pool, object)
 			r.History.IsPartial = r.History.IsPartial || isDamaged
+		}
+		if r.Written = result.Written; result.FlushTerm == r.History.Term {
+			r.Flush = result.Flush
 		}
 		if err != nil {
 			failures = append(failures, fmt.Errorf("replica %s: %w", id, err))

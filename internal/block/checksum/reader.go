@@ -123,7 +123,7 @@ func (r *Reader) Read(ctx context.Context, p []byte, offset int64) error {
 		buf = make([]byte, whole.Len())
 		defer copy(p, buf[offset-whole.Start:])
 	}
-	if err := ReadPadded(ctx, r.data, buf, whole.Start); err != nil {
+	if err := r.readBlocks(ctx, buf, whole.Start); err != nil {
 		return err
 	}
 	blocks, err := r.Check(ctx, buf, whole.Start)
@@ -131,6 +131,21 @@ func (r *Reader) Read(ctx context.Context, p []byte, offset int64) error {
 		return fmt.Errorf("the block at byte %d: does not match its checksum: %w", whole.Start+int64(i)*BlockSize, cairn.ErrCorrupt)
 	}
 	return err
+}
+
+// readBlocks does not read a large hole whose sums are uncertain. A crash after a trim leaves GiB of those.
+func (r *Reader) readBlocks(ctx context.Context, p []byte, offset int64) error {
+	const minHole = 64 << 10
+	part := span(offset, len(p))
+	if len(p) >= minHole && r.HasSums() && part.End <= r.Size() {
+		if uncertain, _ := r.Uncertain(); uncertain.Contains(offset) {
+			if data, err := r.data.Extents(ctx, part); err == nil && len(data) == 0 {
+				clear(p)
+				return nil
+			}
+		}
+	}
+	return ReadPadded(ctx, r.data, p, offset)
 }
 
 // TryRead implements block.CachedReader.
@@ -170,7 +185,7 @@ func (r *Reader) Check(ctx context.Context, p []byte, offset int64) ([]Block, er
 
 // Inspect reads whole blocks, also damaged ones, and describes each. Beyond the end, it reads zeros.
 func (r *Reader) Inspect(ctx context.Context, p []byte, offset int64) ([]Block, error) {
-	if ReadPadded(ctx, r.data, p, offset) == nil {
+	if r.readBlocks(ctx, p, offset) == nil {
 		return r.Check(ctx, p, offset)
 	}
 	actual := slices.Repeat([]Sum{None}, len(p)/BlockSize)

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"syscall"
 
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/internal/block"
@@ -174,67 +173,3 @@ func positionOf(flush *message) writelog.Position {
 func (s *replicaState) durablePosition() writelog.Position {
 	return slices.MaxFunc([]writelog.Position{s.Position, {Era: uint64(s.Settled + 1)}}, writelog.Position.Compare)
 }
-
-// ReplayLog makes the store of a closed replica complete, so that the log may be deleted. It returns
-// the number of bytes that it has written. Without a log, file and store are nil.
-func ReplayLog(ctx context.Context, metadata File, file writelog.File, store writelog.Store, force bool) (int64, error) {
-	return replayClosed(ctx, metadata, file, writelog.Config{Store: store}, force)
-}
-
-func replayClosed(ctx context.Context, metadata File, file writelog.File, cfg writelog.Config, force bool) (int64, error) {
-	h, isValid, err := readHeader(metadata)
-	if err != nil {
-		return 0, err
-	}
-	log, salvaged := writelog.New(cfg), &salvagedLog{File: file}
-	if force && file != nil {
-		file = salvaged
-	}
-	recovery, err := loadLog(ctx, log, file, &h)
-	if err != nil {
-		return 0, err
-	}
-	isDamaged := h.HasLostLog || salvaged.hasGaps || recovery.HasLoss || len(recovery.Damaged) > 0
-	if isDamaged && !force {
-		return 0, ErrLogDamaged
-	}
-	size := int64(log.Status().Blocks) * blockSize
-	if !isValid || h.Log == 0 && !isDamaged {
-		return size, log.Replay(ctx)
-	}
-	interim := h
-	if interim.Boot = ""; isDamaged { // Nothing else would record a failed sync, or the loss.
-		interim.File, interim.HasLostLog = replacedFile, false
-		h = interim
-	}
-	if err := writeHeader(metadata, interim); err != nil {
-		return 0, err
-	}
-	if err := log.Replay(ctx); err != nil {
-		return 0, err
-	}
-	h.Log = 0
-	return size, writeHeader(metadata, h)
-}
-
-// salvagedLog returns zeros for bad sectors, so that the other records can be applied.
-type salvagedLog struct {
-	writelog.File
-	hasGaps bool
-}
-
-func (l *salvagedLog) Read(ctx context.Context, p []byte, offset int64) error {
-	for r := range (block.Ranges{{Start: offset, End: offset + int64(len(p))}}).Pieces(blockSize) {
-		part := p[r.Start-offset : r.End-offset]
-		if err := l.File.Read(ctx, part, r.Start); errors.Is(err, syscall.EIO) {
-			clear(part)
-			l.hasGaps = true
-		} else if err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// replacedFile is a header.File that makes a replica open like a copy.
-const replacedFile = "replaced"

@@ -227,11 +227,58 @@ func TestForcedReplaySkipsBadSector(t *testing.T) {
 		log := logWithBadSector{simLog{p}, b.writeLog.durable().sectors[16*sectorsPerBlock].offset}
 		for _, force := range []bool{false, true} {
 			w.mu.Unlock()
-			_, err := replayClosed(w.ctx, simFile{p}, log, writelog.Config{Store: simStore{p}, Shape: p.logShape}, force)
+			_, err := replayClosed(w.ctx, simFile{p}, log, writelog.Config{Store: simStore{p}, Shape: p.logShape}, ReplayOptions{Force: force})
 			if w.mu.Lock(); (err == nil) != force || slices.Equal(sectors(b.data.disk).block(last), want) != force {
 				t.Errorf("with force %t, the replay returns %v, and the store has %v", force, err, b.data.disk)
 			}
 		}
 		w.start(b)
+	})
+}
+
+func TestReplayedMirrorSuppliesLastFlush(t *testing.T) {
+	inLoggedWorld(t, func(t *testing.T, w *world, a, b, c *node) {
+		want := a.durable()
+		w.hasDamage, w.restored = true, a
+		for _, n := range w.nodes {
+			w.cutPower(n)
+		}
+		flipRecord(loggedBlocks-1, 1)(&a.writeLog)
+		if (&process{world: w, node: b, ctx: w.ctx}).replayOffline(false); !slices.Equal(b.data.disk, want) {
+			t.Error("the replayed store is incomplete")
+		}
+		c.isUp = false
+		w.start(a)
+		w.start(b)
+		if w.pass(2 * time.Minute); !slices.Equal(a.durable(), want) {
+			t.Error("a flushed write is lost")
+		}
+		c.isUp = true
+		w.start(c)
+		w.publish()
+	})
+}
+
+func TestForcedReplayOmitsDamagedRecord(t *testing.T) {
+	inLoggedWorld(t, func(t *testing.T, w *world, _, b, _ *node) {
+		w.expectNoLossFromLog(t, b, func(l *logContents) {
+			flipRecord(1, 1)(l)
+			(&process{world: w, node: b, ctx: w.ctx}).replayOffline(true)
+			if blocks := w.counts["replayed bytes"] / blockSize; blocks != loggedBlocks-1 || slices.Max(sectors(b.data.disk).block(16)) != 1 {
+				t.Errorf("the replay has written %d blocks, and the store has %v", blocks, sectors(b.data.disk).block(16))
+			}
+		})
+	})
+}
+
+func TestPowerFailureAfterTrimLeavesNothingToRead(t *testing.T) {
+	inLoggedWorld(t, func(t *testing.T, w *world, _, _, _ *node) {
+		if err := errors.Join(w.newBlockRequest(0, 16*loggedBlocks).write(w.ctx, true), w.newBlockRequest(0, 1).flush(w.ctx)); err != nil {
+			t.Fatal(err)
+		}
+		w.counts["bytes read"] = 0
+		if w.restartAll((*world).cutPower, func() {}); w.counts["bytes read"] > 0 {
+			t.Errorf("the replicas have read %d bytes of their stores", w.counts["bytes read"])
+		}
 	})
 }

@@ -213,9 +213,11 @@ func (p *process) createLog() simLog {
 func (p *process) replayOffline(force bool) {
 	p.logf("%s: replays its log", p.id)
 	p.mu.Unlock()
-	size, err := replayClosed(p.ctx, simFile{p}, simLog{p}, writelog.Config{Store: simStore{p}, Shape: p.logShape}, force)
+	opts := ReplayOptions{Force: force, KeepLog: p.index > 0}
+	result, err := replayClosed(p.ctx, simFile{p}, simLog{p}, writelog.Config{Store: simStore{p}, Shape: p.logShape}, opts)
 	if p.mu.Lock(); err == nil && !p.isDead {
-		p.counts["replayed bytes"] += int(size)
-		p.writeLog = logContents{}
+		if p.counts["replayed bytes"] += int(result.Written); !result.IsLogKept {
+			p.writeLog = logContents{}
+		}
 	}
 }

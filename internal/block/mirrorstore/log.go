@@ -86,62 +86,61 @@ func deleteLog(ctx context.Context, pool drivers.Pool, owner cairn.ReplicaID) er
 // ErrLogRemains means that the data is complete, but the pool has not deleted the empty log.
 var ErrLogRemains = errors.New("the data is complete")
 
-// ReplayLog makes the data of a closed replica complete by itself, and deletes its log. It returns the
-// number of bytes that it has written. Without force, it changes nothing if the log is damaged or
-// missing, and returns mirror.ErrLogDamaged.
-func ReplayLog(ctx context.Context, pool Pool, owner cairn.ReplicaID, force bool) (_ int64, err error) {
+// ReplayLog makes the data of a closed replica complete by itself, and deletes its log unless that is kept.
+// Without force, it changes nothing if the log is damaged or missing, and returns mirror.ErrLogDamaged.
+func ReplayLog(ctx context.Context, pool Pool, owner cairn.ReplicaID, opts mirror.ReplayOptions) (none mirror.Replayed, err error) {
 	cfg := Config{Pool: pool, Replica: owner, Writers: make(chan struct{}, 1)}
 	log, err := openLog(ctx, cfg)
 	if errors.Is(err, cairn.ErrNotFound) {
-		return replay(ctx, cfg, nil, force)
+		return replay(ctx, cfg, nil, opts)
 	} else if err != nil {
-		return 0, err
+		return none, err
 	}
-	written, err := replay(ctx, cfg, log, force)
-	if err := errors.Join(err, log.Close()); err != nil {
-		return 0, err
+	result, err := replay(ctx, cfg, log, opts)
+	if err := errors.Join(err, log.Close()); err != nil || result.IsLogKept {
+		return result, err
 	}
 	if err := deleteLog(ctx, pool, owner); err != nil {
-		return written, fmt.Errorf("%w; delete the %w", ErrLogRemains, err)
+		return result, fmt.Errorf("%w; delete the %w", ErrLogRemains, err)
 	}
-	return written, nil
+	return result, nil
 }
 
-func replay(ctx context.Context, cfg Config, log writelog.File, force bool) (_ int64, err error) {
+func replay(ctx context.Context, cfg Config, log writelog.File, opts mirror.ReplayOptions) (none mirror.Replayed, err error) {
 	// A pool that rejects all changes of its objects can still serve them.
 	metadata, err := openExistingMetadata(ctx, cfg.Pool, cfg.Replica)
 	if errors.Is(err, cairn.ErrNotFound) {
 		if log == nil {
-			return 0, nil
+			return none, nil
 		}
 		metadata, err = OpenMetadata(ctx, cfg.Pool, cfg.Replica)
 	}
 	if err != nil {
-		return 0, err
+		return none, err
 	}
 	defer func() { err = errors.Join(err, metadata.Close()) }()
 	usesLog, err := mirror.UsesLog(metadata)
 	if err != nil {
-		return 0, err
+		return none, err
 	}
 	if log == nil || !usesLog { // An exporter may have the data open by now, and a device admits only one writer.
-		return mirror.ReplayLog(ctx, metadata, nil, nil, force)
+		return mirror.ReplayLog(ctx, metadata, nil, nil, opts)
 	}
 	object, err := cfg.Pool.Stat(ctx, cfg.Replica)
 	if err != nil {
-		return 0, err
+		return none, err
 	}
 	// A former mirror is sealed even if its replay has failed.
 	if sealer, ok := cfg.Pool.(drivers.Sealer); ok && object.Sealed {
 		defer func() { err = errors.Join(err, sealer.Seal(ctx, object.ID, object.Epoch)) }()
 		if err := sealer.Unseal(ctx, object.ID, object.Epoch); err != nil {
-			return 0, err
+			return none, err
 		}
 	}
 	store, err := Open(ctx, cfg)
 	if err != nil {
-		return 0, err
+		return none, err
 	}
 	defer func() { err = errors.Join(err, store.Close()) }()
-	return mirror.ReplayLog(ctx, metadata, log, store, force)
+	return mirror.ReplayLog(ctx, metadata, log, store, opts)
 }

@@ -81,15 +81,10 @@ func (d *Device) Load(ctx context.Context, file File, first uint64) (*Recovery, 
 // Reload continues after a failed sync with what the disk has. The log is then incomplete. No change or
 // flush may be in progress.
 func (d *Device) Reload(ctx context.Context) (hasLoss bool, err error) {
-	if status := d.Status(); status.IsEnabled {
-		if err := d.file.DropCache(); err != nil {
-			return false, wrap(err)
-		}
-		recovery, err := d.Load(ctx, d.file, status.First)
-		if err != nil {
+	if d.Status().IsEnabled {
+		if hasLoss, err = d.loadFromDisk(ctx); err != nil {
 			return false, err
 		}
-		hasLoss = recovery.HasLoss || len(recovery.Damaged) > 0
 	}
 	d.appending.acquire()
 	defer d.appending.release()
@@ -100,6 +95,14 @@ func (d *Device) Reload(ctx context.Context) (hasLoss bool, err error) {
 		return hasLoss, d.fail(err)
 	}
 	return hasLoss, nil
+}
+
+func (d *Device) loadFromDisk(ctx context.Context) (hasLoss bool, err error) {
+	if err := d.file.DropCache(); err != nil {
+		return false, wrap(err)
+	}
+	recovery, err := d.Load(ctx, d.file, d.Status().First)
+	return err == nil && (recovery.HasLoss || len(recovery.Damaged) > 0), err
 }
 
 func (d *Device) readSuperblock(ctx context.Context, file File) (newest superblock, failure error) {
@@ -239,6 +242,14 @@ func (rec *Recovery) add(r *foundRecord) {
 	}
 }
 
+// Discard makes a following Replay omit some logged blocks.
+func (d *Device) Discard(blocks block.Ranges) {
+	defer d.lock()()
+	for _, r := range blocks {
+		d.forget(d.locate(r))
+	}
+}
+
 // Replay makes the store of a log that was just loaded complete by itself, and empties the log. The owner
 // saves nothing, so the log stays incomplete.
 func (d *Device) Replay(ctx context.Context) error {
@@ -246,4 +257,18 @@ func (d *Device) Replay(ctx context.Context) error {
 		return nil
 	}
 	return d.Checkpoint(ctx, func() error { return d.MarkIncomplete(ctx) })
+}
+
+// Apply is like Replay, but leaves the log as it is, like a crash during a checkpoint.
+func (d *Device) Apply(ctx context.Context) error {
+	// After a failed sync, the cache may have records that the disk lacks.
+	if hasLoss, err := d.loadFromDisk(ctx); hasLoss || err != nil {
+		return cmp.Or(err, ErrUnusable)
+	}
+	if d.sealed != nil {
+		if err := d.drain(ctx, d.sealed); err != nil {
+			return err
+		}
+	}
+	return d.drain(ctx, d.current)
 }
