@@ -54,6 +54,8 @@ type lockedReplica struct {
 	device   string             // Path of the block device, or "" if the replica is not one.
 	capture  *backgroundCapture // nil unless the pool is a drivers.Capturer
 	primary  *mirror.Primary    // nil unless the volume is synchronous
+	// takeSnapshot is set with primary.
+	takeSnapshot mirror.TakeSnapshot
 }
 
 // yieldToLockRequest grants a pending lock request for the replica. It blocks the calling Reconcile
@@ -168,10 +170,11 @@ func (v *ExclusiveSession) prepareReplicaForSnapshot(ctx context.Context, view *
 		if view.Share(row.Share).IsOnVolume {
 			c.info.AtomicSnapshots = true
 		}
-		if err := v.syncFiles(ctx, c.Replica); err != nil || isTempSnapshot(c.Snapshot) {
+		if err := v.syncFiles(ctx, c.Replica); err != nil {
 			return err
 		}
-		return c.primary.Flush(ctx) // Flush now, to shorten the time for which clients are paused.
+		c.takeSnapshot, err = c.primary.PrepareSnapshot(ctx, isTempSnapshot(c.Snapshot))
+		return err
 	}
 	if err := checkLogReplayed(ctx, view, c.pool, row); err != nil {
 		return err
@@ -287,11 +290,7 @@ func (v *ExclusiveSession) Cut(ctx context.Context) error {
 			if err := v.syncFiles(ctx, c.Replica); err != nil {
 				return err
 			}
-			create := c.primary.Snapshot
-			if isTempSnapshot(c.Snapshot) {
-				create = c.primary.SnapshotAlone
-			}
-			return v.createSnapshotsIfLocked([]lockedReplica{*c}, func() error { return create(ctx, c.Snapshot) })
+			return v.createSnapshotsIfLocked([]lockedReplica{*c}, func() error { return c.takeSnapshot(ctx, c.Snapshot) })
 		}
 		if c.capture != nil {
 			c.capture.cut()

@@ -17,11 +17,46 @@ const blocksPerPage = 8
 // Snapshot takes a local snapshot, and tells the mirrors to take theirs before any later write.
 // Mirrors learn of a snapshot only once it is durable here, so an ID never has two contents.
 func (p *Primary) Snapshot(ctx context.Context, id cairn.SnapshotID) error {
-	// Flush ahead, which shortens the time for which writes wait.
-	if err := p.Flush(ctx); err != nil {
+	take, err := p.PrepareSnapshot(ctx, false)
+	if err != nil {
 		return err
 	}
-	p.checkpointAhead(ctx, (*link).isEqual)
+	return take(ctx, id)
+}
+
+// SnapshotAlone takes a snapshot that the mirrors do not repeat. It needs no other member.
+func (p *Primary) SnapshotAlone(ctx context.Context, id cairn.SnapshotID) error {
+	take, err := p.PrepareSnapshot(ctx, true)
+	if err != nil {
+		return err
+	}
+	return take(ctx, id)
+}
+
+// TakeSnapshot is the part of a snapshot for which writes wait.
+type TakeSnapshot func(context.Context, cairn.SnapshotID) error
+
+// PrepareSnapshot does the other part of Snapshot or SnapshotAlone, for a caller that pauses hosts itself.
+// The write log stays short, which slows busy hosts, until the snapshot is taken or ctx is done.
+func (p *Primary) PrepareSnapshot(ctx context.Context, isAlone bool) (TakeSnapshot, error) {
+	flush, isIncluded, take := p.Flush, (*link).isEqual, p.takeWithMirrors
+	if isAlone {
+		flush, isIncluded, take = p.syncAlone, noLink, p.takeAlone
+	}
+	if err := flush(ctx); err != nil {
+		return nil, err
+	}
+	end := p.r.log.Shorten()
+	stop := context.AfterFunc(ctx, end)
+	p.checkpointAhead(ctx, isIncluded)
+	return func(ctx context.Context, id cairn.SnapshotID) error {
+		defer end()
+		stop()
+		return take(ctx, id)
+	}, nil
+}
+
+func (p *Primary) takeWithMirrors(ctx context.Context, id cairn.SnapshotID) error {
 	o := newBarrier()
 	if err := p.begin(ctx, o, nil); err != nil {
 		return err
@@ -46,18 +81,19 @@ func (p *Primary) Snapshot(ctx context.Context, id cairn.SnapshotID) error {
 	return nil
 }
 
-// SnapshotAlone takes a snapshot that the mirrors do not repeat. It needs no other member.
-func (p *Primary) SnapshotAlone(ctx context.Context, id cairn.SnapshotID) error {
-	o := newBarrier()
-	o.isInternal = true
-	// Sync ahead, which shortens the time for which writes wait.
+func (p *Primary) syncAlone(ctx context.Context) error {
 	ahead := &op{kind: opFlush, isInternal: true}
 	if err := p.begin(ctx, ahead, nil); err != nil {
 		return err
 	}
 	_ = p.r.sync() // The next sync returns the same error.
 	p.release(ahead)
-	p.checkpointAhead(ctx, noLink)
+	return nil
+}
+
+func (p *Primary) takeAlone(ctx context.Context, id cairn.SnapshotID) error {
+	o := newBarrier()
+	o.isInternal = true
 	if err := p.begin(ctx, o, nil); err != nil {
 		return err
 	}
@@ -70,8 +106,8 @@ func noLink(*link) bool { return false }
 // checkpointAhead stores the sums here and on some mirrors, so that a snapshot has few left to store
 // while writes wait. Each round leaves those of the writes during it. The snapshot reports failures.
 func (p *Primary) checkpointAhead(ctx context.Context, isIncluded func(*link) bool) {
-	const maxRounds = 3
-	ctx, cancel := context.WithTimeout(ctx, patientTimeouts*p.r.cfg.Timeout)
+	const maxRounds, maxTimeouts = 4, 5 // A group snapshot allows ten for all its preparations.
+	ctx, cancel := context.WithTimeout(ctx, maxTimeouts*p.r.cfg.Timeout)
 	defer cancel()
 	for round := 0; round < maxRounds && max(p.r.data.DirtyPages(), p.r.log.Status().Blocks/blocksPerPage) > p.r.cfg.pagesInBarrier; round++ {
 		o := &op{kind: opFlush, isInternal: true}

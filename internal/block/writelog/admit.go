@@ -2,6 +2,7 @@ package writelog
 
 import (
 	"fmt"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -14,7 +15,8 @@ const (
 	initialCapacity = 2 << 20
 	// patience is the multiple of Config.Timeout after which a change bypasses a full log. It is shorter
 	// than the time for which a primary tolerates a busy replica.
-	patience = 5
+	patience      = 5
+	shortFraction = 4 // see Shorten
 	// The logs of a pool get 1/poolFraction of it, up to maxBudget.
 	poolFraction, maxBudget = 256, 256 << 20
 )
@@ -64,6 +66,7 @@ type admission struct {
 	sealedAt     time.Time
 	admittedAt   time.Time
 	checkpointed chan struct{} // closed and replaced when waiting changes should try again
+	shorteners   int           // counts the calls of Shorten that have not ended
 	isStuck      bool          // whether changes bypass the log until a checkpoint succeeds
 }
 
@@ -86,8 +89,28 @@ func (d *Device) bypass(reason error) {
 	}
 }
 
-// limit returns the size at which a segment is full. The rest is for notes and positions. d.mu is held.
+// Shorten limits each new segment to a part of the previous one, until end is called. Repeated checkpoints
+// then leave little in the log, even if hosts write as fast as the store allows.
+func (d *Device) Shorten() (end func()) {
+	defer d.lock()()
+	d.shorteners++
+	return sync.OnceFunc(func() {
+		defer d.lock()()
+		d.shorteners--
+		d.wakeChanges()
+	})
+}
+
+// limit returns the size at which the current segment is full. d.mu is held.
 func (d *Device) limit() int64 {
+	if d.shorteners > 0 && d.current.shortLimit > 0 {
+		return min(d.fullLimit(), d.current.shortLimit)
+	}
+	return d.fullLimit()
+}
+
+// fullLimit leaves room for notes and positions. d.mu is held.
+func (d *Device) fullLimit() int64 {
 	return min(d.capacity, d.cfg.Budget.share(), d.unreservedSize()) / 64 * 63
 }
 
@@ -165,11 +188,14 @@ func (d *Device) admit(way route, r drivers.Range) error {
 func (d *Device) seal() {
 	d.sealed, d.sealedAt = d.current, time.Now()
 	d.current = &segment{slot: 1 - d.sealed.slot, first: d.logSync.written + 1}
+	if d.shorteners > 0 {
+		d.current.shortLimit = max(2*d.cfg.LargeWrite, d.sealed.size/shortFraction)
+	}
 }
 
 // adaptCapacity learns from the checkpoint of a segment. d.mu is held.
 func (d *Device) adaptCapacity(size int64, took time.Duration) {
-	if 2*size >= d.limit() { // The fixed costs dominate a smaller one.
+	if 2*size >= d.fullLimit() { // The fixed costs dominate a smaller one.
 		factor := min(2, float64(d.cfg.Timeout)/float64(max(took, 1)))
 		d.capacity, d.lastDuration = max(allocationStep, int64(factor*float64(size))), min(took, d.cfg.Timeout)
 	}

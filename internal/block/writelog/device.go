@@ -108,6 +108,7 @@ type segment struct {
 	slot       int
 	first      uint64 // the number of its first record
 	size       int64
+	shortLimit int64 // 0 unless it began during Shorten
 	hot        [directKinds]block.Ranges
 	lastIntent uint64
 	// isIncomplete is set if something has changed in its time that it does not name.

@@ -3,6 +3,8 @@ package writelog
 import (
 	"errors"
 	"slices"
+	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"testing/synctest"
@@ -212,5 +214,35 @@ func TestBudget(t *testing.T) {
 		if used() > 0 || budget.Deferred() != 0 {
 			t.Errorf("idle logs use %d bytes, and defer %d", used(), budget.Deferred())
 		}
+	})
+}
+
+func TestShortenedLogDrainsAlthoughHostIsFaster(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t, Shape{}, 4096)
+		var isDone atomic.Bool
+		var host sync.WaitGroup
+		for i := range 400 {
+			f.must(f.put(1, i, 1))
+		}
+		end := f.Shorten()
+		host.Go(func() {
+			for i := 0; !isDone.Load(); i++ {
+				time.Sleep(time.Millisecond)
+				f.must(f.put(2, i%4096, 1))
+			}
+		})
+		for range 3 {
+			f.must(f.Checkpoint(t.Context(), func() error {
+				time.Sleep(time.Duration(f.sealed.size/blockSize) * 2 * time.Millisecond)
+				return nil
+			}))
+		}
+		if blocks := f.Status().Blocks; blocks > 128 {
+			t.Errorf("the log still has %d blocks", blocks)
+		}
+		isDone.Store(true)
+		end()
+		host.Wait()
 	})
 }
