@@ -239,3 +239,21 @@ func TestForcedPromotionPreservesLog(t *testing.T) {
 		}
 	})
 }
+
+// A group snapshot pauses hosts after the lock, and fails if that takes half a second.
+func TestLockAppliesLog(t *testing.T) {
+	withCrashedVolume(t, "sync", func(f staleVolume) {
+		actor := f.nodes[node1].actor
+		f.await("the primary", func() bool { return actor.findPrimary("v1") != nil })
+		f.awaitStandby("v2")
+		for block := range int64(80) {
+			mustSucceed(f, actor.findPrimary("v1").Write(f.Context(), []byte("third"), (79-block)*4096))
+		}
+		ctx, unlock := context.WithCancel(f.Context())
+		defer unlock()
+		locker := Locker{Actor: actor, Wake: func(actors.Key) { go actor.yieldToLockRequest(ctx, "v1") }}
+		_, err := locker.Lock(ctx, []drivers.SnapshotRequest{{Replica: "v1", Epoch: f.View().Replica("v1").Epoch, Snapshot: tempSnapshotPrefix + "1"}})
+		mustSucceed(f, err)
+		f.expectFile("v1", "third")
+	})
+}
