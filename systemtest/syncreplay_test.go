@@ -79,8 +79,8 @@ func TestPoolReplayCompletesFiles(t *testing.T) {
 			t.Errorf("the snapshot on %s has %.8q, %v", r.GetNode(), data, err)
 		}
 	}
-	replay(damaged).expectFailure(t, 1, damaged.GetId(), "--force")
-	if o := replay(damaged, "--force"); o.code != 0 {
+	replay(damaged, "--force", replicas[0].GetId()).expectFailure(t, 1, damaged.GetId(), "--force")
+	if o := replay(damaged, "--force", damaged.GetId()); o.code != 0 {
 		t.Errorf("%s: exit %d: %s", o.command, o.code, o.stderr)
 	}
 	c.mustSucceed(os.Rename(dataDir+".lost", dataDir))

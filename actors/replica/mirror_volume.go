@@ -417,7 +417,7 @@ func (v *mirrorVolume) awaitPrimary(ctx context.Context) (*mirror.Primary, error
 			return p, nil
 		case errors.Is(err, mirror.ErrHandedOver) || errors.Is(err, errNotPrimary):
 			return nil, err
-		case ctx.Err() != nil && err != nil:
+		case ctx.Err() != nil && err != nil, errors.Is(err, mirror.ErrLogDamaged):
 			// Do not wrap the error, whose sentinel may describe another replica.
 			return nil, fmt.Errorf("cannot start as the primary: %s", err.Error())
 		case ctx.Err() != nil:

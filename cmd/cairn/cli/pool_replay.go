@@ -14,7 +14,7 @@ import (
 )
 
 func (a *App) newPoolReplayCmd() *cobra.Command {
-	var force bool
+	var forced []string
 	cmd := a.newLocalCommandWithPath(&cobra.Command{
 		Use: "replay", Short: "Complete the files of synchronous volumes after a crash",
 		Example: "  systemctl stop cairn\n  cairn pool replay --config /etc/cairn/cairn.toml",
@@ -25,7 +25,7 @@ not change snapshots. A server that starts does not need it.
 A replica that was out of sync lacks the later writes, so use the node with the highest TERM, then ERA, then FLUSH.
 A replica that is not CONSISTENT was catching up, or has lost a part of its log or file. The command verifies no data.`,
 	}, nil, func(ctx context.Context, cfg node.Config, _ string, _ []string) (err error) {
-		replicas, failures := node.ReplayLogs(ctx, cfg, node.Drivers(), force)
+		replicas, failures := node.ReplayLogs(ctx, cfg, node.Drivers(), forced)
 		if len(replicas) > 0 {
 			_, err = a.Stdout.Write(formatReplayed(replicas))
 		} else if len(failures) == 0 {
@@ -36,14 +36,14 @@ A replica that is not CONSISTENT was catching up, or has lost a part of its log 
 				_, _ = fmt.Fprintln(a.Stderr, formatError(err))
 			}
 			if err = failure; errors.Is(err, mirror.ErrLogDamaged) {
-				err = fmt.Errorf("%w; use another node's replica, or accept the loss with --force", err)
+				err = fmt.Errorf("%w; use another node's replica, or accept the loss with --force and that ID", err)
 			} else if errors.Is(err, cairn.ErrInUse) {
 				err = fmt.Errorf("%w; stop it first", err)
 			}
 		}
 		return err
 	})
-	cmd.Flags().BoolVar(&force, "force", false, "apply what is left of damaged logs, and lose the rest")
+	cmd.Flags().StringArrayVar(&forced, "force", nil, "apply the intact records of the replica with this `ID`, and lose the rest (repeatable)")
 	return cmd
 }
 

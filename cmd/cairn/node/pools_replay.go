@@ -29,8 +29,9 @@ type ReplayedReplica struct {
 }
 
 // ReplayLogs applies the write logs in the pools of a stopped node. It continues after a pool or
-// replica has failed, and returns those errors too.
-func ReplayLogs(ctx context.Context, config Config, open map[string]OpenPool, force bool) (done []ReplayedReplica, failures []error) {
+// replica has failed, and returns those errors too. forced has the IDs of the replicas that may lose
+// their damaged records.
+func ReplayLogs(ctx context.Context, config Config, open map[string]OpenPool, forced []string) (done []ReplayedReplica, failures []error) {
 	// ZFS and LVM pools have no lock. The address reveals a server, and keeps one from starting.
 	// Other errors are harmless, because the disks may be in another machine by now.
 	if listener, err := listen("listen", config.Listen); err == nil {
@@ -47,7 +48,7 @@ func ReplayLogs(ctx context.Context, config Config, open map[string]OpenPool, fo
 		errs := []error{err}
 		if err == nil {
 			var replayed []ReplayedReplica
-			replayed, errs = replayPool(ctx, pool, c.Path, force)
+			replayed, errs = replayPool(ctx, pool, c.Path, forced)
 			done = append(done, replayed...)
 			if closer, ok := pool.(io.Closer); ok {
 				errs = append(errs, closer.Close())
@@ -75,7 +76,7 @@ func openOffline(ctx context.Context, dataDir string, c PoolConfig, open OpenPoo
 	return pool, err
 }
 
-func replayPool(ctx context.Context, anyPool drivers.Pool, path string, force bool) (done []ReplayedReplica, failures []error) {
+func replayPool(ctx context.Context, anyPool drivers.Pool, path string, forced []string) (done []ReplayedReplica, failures []error) {
 	pool, canMirror := anyPool.(mirrorstore.Pool)
 	if !canMirror {
 		return nil, nil
@@ -105,7 +106,7 @@ func replayPool(ctx context.Context, anyPool drivers.Pool, path string, force bo
 			result, err = mirrorstore.ReplayLog(ctx, pool, id, mirror.ReplayOptions{KeepLog: true})
 		}
 		isDamaged := errors.Is(err, mirror.ErrLogDamaged) || errors.Is(err, unix.EIO)
-		if isDamaged && force {
+		if isDamaged && slices.Contains(forced, string(id)) {
 			result, err = mirrorstore.ReplayLog(ctx, pool, id, mirror.ReplayOptions{KeepLog: true, Force: true})
 		}
 		if err == nil {

@@ -54,11 +54,11 @@ func TestReplayLogsWithoutPoolLockOrDataDirectory(t *testing.T) {
 			must(log.Start(ctx, file, func(uint64) error { return nil }), log.Write(ctx, want, 0), log.Flush(ctx))
 
 			config := Config{DataDir: t.TempDir(), Listen: "127.0.0.1:0", Pools: []PoolConfig{{Name: "data", Driver: driver}}}
-			if _, failures := ReplayLogs(ctx, config, open, true); !errors.Is(errors.Join(failures...), cairn.ErrInUse) {
+			if _, failures := ReplayLogs(ctx, config, open, nil); !errors.Is(errors.Join(failures...), cairn.ErrInUse) {
 				t.Errorf("ReplayLogs() of an open replica = %v, want ErrInUse", failures)
 			}
 			must(file.Close(), store.Close())
-			done, failures := ReplayLogs(ctx, config, open, false)
+			done, failures := ReplayLogs(ctx, config, open, nil)
 			if must(failures...); len(done) != 1 || done[0].Written != 4096 {
 				t.Fatalf("ReplayLogs() = %+v, want one block of one replica", done)
 			}
