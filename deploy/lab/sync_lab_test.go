@@ -258,14 +258,19 @@ func (v *syncVolume) verify() {
 	runCommand(v.T, "dd", "if=/dev/urandom", "of="+v.device, "bs=1M", "count=1", fmt.Sprint("seek=", v.finalMiB-1), "oflag=direct", "conv=fsync")
 	v.unmountAndCheck()
 	v.awaitInSync()
-	first := v.readReplica(v.cluster.Servers()[0], size)
+	var first []byte
+	mustSucceed(v.T, local.Await(v.Context(), "all replicas to apply their write logs", func(ctx context.Context) (bool, error) {
+		first = v.readReplica(v.cluster.Servers()[0], size)
+		for _, server := range v.cluster.Servers()[1:] {
+			if !bytes.Equal(v.readReplica(server, size), first) {
+				local.Pause(ctx, 10*time.Second) // Leave the CPU to the replicas.
+				return false, fmt.Errorf("%s: the replica on %s differs from the one on n1", v.name, server.Name)
+			}
+		}
+		return true, nil
+	}))
 	if bytes.Contains(first, []byte(trimmedText+trimmedText)) {
 		v.Errorf("%s: has data that was trimmed", v.name)
-	}
-	for _, server := range v.cluster.Servers()[1:] {
-		if !bytes.Equal(v.readReplica(server, size), first) {
-			v.Errorf("%s: the replica on %s differs from the one on n1", v.name, server.Name)
-		}
 	}
 	v.logPhase(fmt.Sprintf("%s has all %d commits", v.name, v.commits))
 }
