@@ -160,7 +160,8 @@ func (c *cluster) runCLIAt(servers []*local.Server, args ...string) cliResult {
 // init, node join or server.
 func (c *cluster) runLocalCommand(stdin string, args ...string) cliResult {
 	c.t.Helper()
-	ctx, cancel := context.WithTimeout(c.t.Context(), 30*time.Second)
+	// A passphrase costs seconds of processor time, which all parallel clusters compete for.
+	ctx, cancel := context.WithTimeout(c.t.Context(), 2*time.Minute)
 	defer cancel()
 	startedAt := time.Now()
 	return c.newCLIResult(args, "", c.RunWithoutClientConfig(ctx, []byte(stdin), args...), time.Since(startedAt))
