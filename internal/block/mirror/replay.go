@@ -46,6 +46,7 @@ func replayClosed(ctx context.Context, metadata File, file writelog.File, cfg wr
 	if err != nil {
 		return Replayed{}, err
 	}
+	salvaged.isLoaded = true
 	isDamaged := h.HasLostLog || salvaged.hasGaps || recovery.HasLoss || len(recovery.Damaged) > 0
 	if isDamaged && !opts.Force {
 		return Replayed{}, ErrLogDamaged
@@ -84,12 +85,14 @@ func replayClosed(ctx context.Context, metadata File, file writelog.File, cfg wr
 type salvagedLog struct {
 	writelog.File
 	hasGaps bool
+	// isLoaded ends that, because only loading verifies records. Later zeros would reach the store.
+	isLoaded bool
 }
 
 func (l *salvagedLog) Read(ctx context.Context, p []byte, offset int64) error {
 	for r := range (block.Ranges{{Start: offset, End: offset + int64(len(p))}}).Pieces(blockSize) {
 		part := p[r.Start-offset : r.End-offset]
-		if err := l.File.Read(ctx, part, r.Start); errors.Is(err, syscall.EIO) {
+		if err := l.File.Read(ctx, part, r.Start); errors.Is(err, syscall.EIO) && !l.isLoaded {
 			clear(part)
 			l.hasGaps = true
 		} else if err != nil {

@@ -84,7 +84,7 @@ func deleteLog(ctx context.Context, pool drivers.Pool, owner cairn.ReplicaID) er
 }
 
 // ErrLogRemains means that the data is complete, but the pool has not deleted the empty log.
-var ErrLogRemains = errors.New("the data is complete")
+var ErrLogRemains = errors.New("the data is complete, but the pool cannot delete the empty log")
 
 // ReplayLog makes the data of a closed replica complete by itself, and deletes its log unless that is kept.
 // Without force, it changes nothing if the log is damaged or missing, and returns mirror.ErrLogDamaged.
@@ -101,7 +101,7 @@ func ReplayLog(ctx context.Context, pool Pool, owner cairn.ReplicaID, opts mirro
 		return result, err
 	}
 	if err := deleteLog(ctx, pool, owner); err != nil {
-		return result, fmt.Errorf("%w; delete the %w", ErrLogRemains, err)
+		return result, fmt.Errorf("%w: %w", ErrLogRemains, err)
 	}
 	return result, nil
 }
