@@ -210,7 +210,7 @@ func (s *mirroredShare) runFio(writer, reader string) {
 	s.logPhase("fio")
 }
 
-// stopAndCheck stops the clients and servers, and checks the file system of each replica.
+// stopAndCheck stops the clients, kills the servers, and checks the file system of each replica.
 func (s *mirroredShare) stopAndCheck(clients ...*shareClient) {
 	s.Helper()
 	for _, c := range clients {
@@ -225,9 +225,10 @@ func (s *mirroredShare) stopAndCheck(clients ...*shareClient) {
 	s.logPhase("the file systems are clean")
 }
 
-// checkFileSystem runs xfs_repair on a copy of a stopped server's volume. A mount replays its log.
+// checkFileSystem runs xfs_repair on a copy of a killed server's volume. A mount replays the log of XFS.
 func (s *mirroredShare) checkFileSystem(server *local.Server) {
 	s.Helper()
+	s.run("cairn", "pool", "replay", "--config", server.File)
 	var volumes []string
 	mustSucceed(s.T, filepath.Walk(server.PoolDir(), func(path string, info fs.FileInfo, err error) error {
 		if err == nil && info.Size() == mirroredShareMiB<<20 {
