@@ -8,6 +8,7 @@ import (
 	"io"
 	"net"
 	"net/url"
+	"sync"
 	"syscall"
 	"time"
 
@@ -56,7 +57,9 @@ type agedVolumeHost struct {
 	volume  string
 	address *url.URL
 	roots   *x509.CertPool
-	client  *nbd.Client
+
+	mu     sync.Mutex // The meter probes while an operation writes.
+	client *nbd.Client
 }
 
 func (h *agedVolumeHost) dialPrimary(ctx context.Context) (*nbd.Client, error) {
@@ -73,6 +76,8 @@ func (h *agedVolumeHost) dialPrimary(ctx context.Context) (*nbd.Client, error) {
 }
 
 func (h *agedVolumeHost) send(ctx context.Context, request func() error) (err error) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
 	if h.client == nil {
 		if h.client, err = h.dialPrimary(ctx); err != nil {
 			return err
