@@ -57,6 +57,7 @@ type Backup struct {
 	rootMetadata string // encoded metadata of a file share's root directory; see encodeRootMetadata
 	links        string // encoded non-UTF-8 link targets of a file share; see encodeSymlinkTargets
 	attributes   string // digest of a file share's extended attributes; see attributeDigest
+	hasPieces    bool   // see piecesTag
 }
 
 // cleanupTimeout limits the removal of an incomplete backup.
@@ -195,6 +196,7 @@ func (r *Repository) unlockAfterKill(ctx context.Context) error {
 // resticCmd describes one invocation of restic.
 type resticCmd struct {
 	dir    string // working directory; "" inherits the server's
+	mount  string // instead of dir: a detached file system that this process serves
 	args   []string
 	stdin  io.Reader
 	stdout io.Writer // if nil, runRestic returns the output
@@ -210,6 +212,11 @@ func (r *Repository) runRestic(ctx context.Context, cmd resticCmd) ([]byte, erro
 		args = append(args, "--password-file", r.PasswordFile)
 	}
 	restic := tool.Cmd{Name: "restic", Dir: cmd.dir, Args: append(args, cmd.args...), Env: r.Secrets.environment(), Stderr: cmd.stderr}
+	if cmd.mount != "" {
+		// A chdir before the exec could deadlock: this process cannot collect garbage during a fork.
+		// Restic needs PWD, because getcwd fails in a detached file system.
+		restic.Name, restic.Args = "env", append([]string{"--chdir", cmd.mount, "PWD=/proc/self/cwd", restic.Name}, restic.Args...)
+	}
 	result, err := tool.NewMachine().Stream(ctx, restic, cmd.stdin, cmd.stdout)
 	return result.Stdout, r.translateResticError(err)
 }

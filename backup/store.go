@@ -3,8 +3,10 @@ package backup
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"maps"
 	"slices"
 	"strings"
@@ -50,6 +52,10 @@ type Store struct {
 	Shared   func() map[string]Repository
 	Replicas Replicas
 	MapACL   ACLMapper // optional; rewrites Windows access lists on restore
+	// CanSavePieces reports whether all nodes can restore a volume that is saved in pieces. It may be
+	// nil. Otherwise Logger must be set.
+	CanSavePieces func() bool
+	Logger        *slog.Logger
 }
 
 // repositories returns all repositories by name.
@@ -101,7 +107,7 @@ func (s *Store) backUpShare(ctx context.Context, job saver.Job) (b Backup, err e
 		return err
 	}
 	backUpDisk := func(at time.Time, disk io.ReaderAt, size int64) error {
-		return backUp(at, size, func(b Backup) (Backup, error) { return r.saveDisk(ctx, b, disk) })
+		return backUp(at, size, func(b Backup) (Backup, error) { return s.saveVolume(ctx, r, b, disk) })
 	}
 	if job.Snapshot != "" {
 		snapshots, ok := s.Replicas.(snapshotReplicas)
@@ -123,6 +129,17 @@ func (s *Store) backUpShare(ctx context.Context, job saver.Job) (b Backup, err e
 		return backUp(at, size, func(b Backup) (Backup, error) { return save(ctx, b, root) })
 	})
 	return b, err
+}
+
+func (s *Store) saveVolume(ctx context.Context, r *Repository, b Backup, disk io.ReaderAt) (Backup, error) {
+	if volume, ok := disk.(drivers.VolumeReader); ok && s.CanSavePieces != nil && s.CanSavePieces() {
+		saved, err := r.savePieces(ctx, b, volume)
+		if !errors.Is(err, errNoMount) {
+			return saved, err
+		}
+		s.Logger.Warn("backup: reading the whole volume; to skip holes and unchanged data, run as root with /dev/fuse", "volume", b.Of.Name, "error", err)
+	}
+	return r.saveDisk(ctx, b, disk)
 }
 
 // Recover implements saver.Copier.

@@ -14,6 +14,9 @@ const ownerTag = "cairn"
 // scheduledTag marks the backups that a schedule created.
 const scheduledTag = "planned"
 
+// piecesTag marks the backups of volumes that have a file for each piece.
+const piecesTag = "pieces"
+
 func taskTag(id cairn.TaskID) string { return "task=" + string(id) }
 
 // encodeTags returns the backup's metadata as a comma-separated list of restic tags. The repository
@@ -25,6 +28,9 @@ func (b *Backup) encodeTags() string {
 	}
 	if b.Planned {
 		tags = append(tags, scheduledTag)
+	}
+	if b.hasPieces {
+		tags = append(tags, piecesTag)
 	}
 	if b.Task != "" {
 		tags = append(tags, taskTag(b.Task))
@@ -50,6 +56,8 @@ func (b *Backup) decodeTags(tags []string) (err error) {
 		switch key, value, _ := strings.Cut(tag, "="); key {
 		case scheduledTag:
 			b.Planned = true
+		case piecesTag:
+			b.hasPieces = true
 		case "share":
 			b.Of.Name = value
 		case "task":

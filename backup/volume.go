@@ -3,16 +3,21 @@ package backup
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"os"
+	"sync/atomic"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/backup/internal/pieces"
+	"github.com/cairn-storage/cairn/internal/block"
+	"github.com/cairn-storage/cairn/internal/block/blockfile"
 )
 
-// volumeFile is the only file in the backup of a volume.
+// volumeFile is the only file in a backup of a volume that has no pieces.
 const volumeFile = "volume.raw"
 
 // SaveVolume backs up the first b.Of.Size bytes of a device. It reads the device once, and restic
@@ -73,7 +78,7 @@ func (r *Repository) RestoreVolume(ctx context.Context, id, device string, size 
 }
 
 // copyToDisk is like RestoreVolume. The caller may set the overwrite and to fields of disk.
-func (r *Repository) copyToDisk(ctx context.Context, id, device string, size int64, disk *sparseWriter) error {
+func (r *Repository) copyToDisk(ctx context.Context, id, device string, size int64, disk *sparseWriter) (err error) {
 	b, err := r.findBackup(ctx, id)
 	if err != nil {
 		return err
@@ -81,58 +86,109 @@ func (r *Repository) copyToDisk(ctx context.Context, id, device string, size int
 	if size < b.Of.Size {
 		return fmt.Errorf("backup %s: has %s, which does not fit into %s: %w", id, cairn.FormatSize(b.Of.Size), cairn.FormatSize(size), cairn.ErrDataLoss)
 	}
-	r.progress.setTotal(b.Of.Size)
 	file, err := os.OpenFile(device, os.O_RDWR, 0)
 	if err != nil {
 		return fmt.Errorf("backup %s: %w", id, err)
 	}
-	disk.from, disk.progress, disk.old = file, r.progress, make([]byte, sparseBlock)
-	if disk.to == nil {
+	defer func() { err = errors.Join(err, file.Sync(), file.Close()) }()
+	if disk.progress = r.progress; disk.to == nil {
 		disk.to = file
 	}
-	if verified, ok := disk.to.(io.ReaderAt); ok {
-		disk.from = verified
+	if disk.old, _ = disk.to.(block.Reader); disk.old == nil && disk.overwrite {
+		old, err := blockfile.OpenDevice(device, true)
+		if err != nil {
+			return fmt.Errorf("backup %s: %w", id, err)
+		}
+		defer old.Close()
+		disk.old = old
 	}
+	if disk.ctx = ctx; b.hasPieces {
+		return r.restorePieces(ctx, b, disk)
+	}
+	return r.restoreStream(ctx, b, disk)
+}
+
+func (r *Repository) restoreStream(ctx context.Context, b Backup, disk *sparseWriter) error {
+	r.progress.setTotal(b.Of.Size)
 	// Only a write of a whole block replaces a damaged one.
-	aligned := bufio.NewWriterSize(disk, sparseBlock)
-	if _, err = r.runRestic(ctx, resticCmd{args: []string{"dump", "--no-lock", b.ID, "/" + volumeFile}, stdout: aligned}); err == nil {
-		err = aligned.Flush()
+	aligned := bufio.NewWriterSize(io.NewOffsetWriter(disk, 0), sparseBlock)
+	if err := r.dump(ctx, b, "/"+volumeFile, aligned); err != nil {
+		return err
 	}
-	if err == nil && disk.offset != b.Of.Size {
-		err = fmt.Errorf("backup %s: is incomplete: it has %d bytes of %d; use another one: %w", id, disk.offset, b.Of.Size, cairn.ErrCorrupt)
+	if err := aligned.Flush(); err != nil {
+		return err
 	}
-	return errors.Join(err, file.Sync(), file.Close())
+	if done := disk.done.Load(); done != b.Of.Size {
+		return fmt.Errorf("backup %s: is incomplete: it has %d bytes of %d; use another one: %w", b.ID, done, b.Of.Size, cairn.ErrCorrupt)
+	}
+	return nil
+}
+
+// dump writes a file of a backup, or a directory as a tar archive.
+func (r *Repository) dump(ctx context.Context, b Backup, path string, to io.Writer) error {
+	_, err := r.runRestic(ctx, resticCmd{args: []string{"dump", "--no-lock", b.ID, path}, stdout: to})
+	return err
 }
 
 const sparseBlock = 64 << 10
 
 // sparseWriter writes to a file, and skips the blocks that would not change. That preserves holes,
-// and the blocks that the file shares with its snapshots.
+// and the blocks that the file shares with its snapshots. It is safe for concurrent use.
 type sparseWriter struct {
-	overwrite bool   // false if the file contains only zeros
-	old       []byte // buffer for a block of the file
-	from      io.ReaderAt
-	to        io.WriterAt // changes the file
-	offset    int64
+	ctx       context.Context
+	overwrite bool         // false if the file contains only zeros
+	old       block.Reader // reads the file if overwrite is set
+	to        io.WriterAt  // changes the file
+	done      atomic.Int64
 	progress  *progress
 }
 
-// Write implements io.Writer.
-func (h *sparseWriter) Write(data []byte) (written int, err error) {
-	for len(data) > 0 {
-		part := data[:min(len(data), sparseBlock)]
-		old := h.old[:len(part)]
-		var readErr error
-		if h.overwrite {
-			_, readErr = h.from.ReadAt(old, h.offset)
+// WriteAt implements io.WriterAt.
+func (h *sparseWriter) WriteAt(data []byte, offset int64) (int, error) {
+	if err := h.update(data, offset); err != nil {
+		return 0, err
+	}
+	h.progress.reportBytesDone(h.done.Add(int64(len(data))))
+	return len(data), nil
+}
+
+// update joins adjacent blocks, because a synchronous volume would log small writes.
+func (h *sparseWriter) update(data []byte, offset int64) error {
+	var changed block.Ranges
+	buffer := make([]byte, sparseBlock)
+	for r := range (block.Ranges{{End: int64(len(data))}}).Pieces(sparseBlock) {
+		old := buffer[:r.Len()]
+		if h.overwrite && h.old.Read(h.ctx, old, offset+r.Start) != nil || !bytes.Equal(data[r.Start:r.End], old) {
+			changed = block.AppendRange(changed, r)
 		}
-		if readErr != nil || !bytes.Equal(part, old) {
-			if _, err := h.to.WriteAt(part, h.offset); err != nil {
-				return written, err
+	}
+	for r := range changed.Pieces(maxWrite) {
+		if _, err := h.to.WriteAt(data[r.Start:r.End], offset+r.Start); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// maxWrite limits the work that one write gives a mirror.
+const maxWrite = 1 << 20
+
+// zero erases what the file has in the holes of a backup.
+func (h *sparseWriter) zero(holes block.Ranges) error {
+	if !h.overwrite {
+		return nil
+	}
+	zeros := make([]byte, maxWrite)
+	for hole := range holes.Pieces(pieces.SearchStep) {
+		data, err := h.old.Extents(h.ctx, hole)
+		if err != nil {
+			return err
+		}
+		for r := range block.Union(data).Within(hole).Pieces(maxWrite) {
+			if err := cmp.Or(h.update(zeros[:r.Len()], r.Start), h.ctx.Err()); err != nil {
+				return err
 			}
 		}
-		h.offset, written, data = h.offset+int64(len(part)), written+len(part), data[len(part):]
 	}
-	h.progress.reportBytesDone(h.offset)
-	return written, nil
+	return nil
 }

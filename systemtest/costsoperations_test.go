@@ -132,11 +132,15 @@ func (f *agedFixture) measureLostFiles() {
 	}
 }
 
-// measureCopies has the operations that visit a whole volume. Some visit its holes too.
+// measureCopies has the operations that visit a whole volume.
 func (f *agedFixture) measureCopies() {
 	f.measureCommand("backup", "backup create volume/aged --to %s", local.Repository)
 	f.measureCommand("restore", "backup restore %s volume/aged --as restored", local.Repository)
 	f.measureCommand("delete-backup", "backup delete %s volume/aged@%s --yes", local.Repository, f.findBackup())
+	f.run("backup create volume/aged --to %s", local.Repository)
+	f.promote("n2")
+	f.measureCommand("the next backup, after a promotion", "backup create volume/aged --to %s", local.Repository)
+	f.promote("n1")
 	f.run("replica remove %s n3 --yes", f.id)
 	f.run("replica add %s --pool n3 --async", f.id)
 	f.change()

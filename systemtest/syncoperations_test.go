@@ -46,6 +46,8 @@ func TestSyncVolumeOperationsUnderWriter(t *testing.T) {
 		if resticErr != nil {
 			v.t.Skip("needs restic: apt-get install restic")
 		}
+		v.mustRun(nil, "backup", "create", "volume/db", "--to", local.Repository) // the parent of the next one
+		v.awaitWrites()
 		want := v.observeCopy(func() { v.mustRun(nil, "backup", "create", "volume/db", "--to", local.Repository) })
 		v.mustRun(nil, "backup", "restore", local.Repository, "volume/db", "--as", "restored", "--type", "volume")
 		v.expectCopy("restored", 1, want)

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
 	"strings"
 	"time"
 
@@ -15,6 +14,8 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/fsm"
 	"github.com/cairn-storage/cairn/internal/block"
+	"github.com/cairn-storage/cairn/internal/block/blockfile"
+	"github.com/cairn-storage/cairn/internal/block/mirror"
 )
 
 // tempSnapshotPrefix starts the ID of a temporary snapshot, which exists only while it is being
@@ -86,19 +87,19 @@ func (v *Locker) ReadSnapshot(ctx context.Context, id cairn.ReplicaID, read func
 
 // ReadVolumeSnapshot is ReadSnapshot for a volume, whose snapshot may have no path.
 func (v *Locker) ReadVolumeSnapshot(ctx context.Context, id cairn.ReplicaID, read func(at time.Time, disk io.ReaderAt, size int64) error) error {
-	return v.Read(ctx, id, func(f TempSnapshot) error { return f.readDisk(read) })
+	return v.Read(ctx, id, func(f TempSnapshot) error { return f.readDisk(ctx, read) })
 }
 
-func (f TempSnapshot) readDisk(read func(at time.Time, disk io.ReaderAt, size int64) error) error {
+func (f TempSnapshot) readDisk(ctx context.Context, read func(at time.Time, disk io.ReaderAt, size int64) error) error {
 	if f.Volume != nil {
 		return read(f.At, f.Volume, f.Size)
 	}
-	disk, err := os.Open(f.Root)
+	disk, err := blockfile.OpenDevice(f.Root, true)
 	if err != nil {
 		return err
 	}
 	defer disk.Close()
-	return read(f.At, disk, f.Size)
+	return read(f.At, volumeReader{ctx, disk}, f.Size)
 }
 
 // ReadExistingSnapshot is like ReadVolumeSnapshot, but reads a snapshot that a user has created.
@@ -121,7 +122,7 @@ func (v *Locker) ReadExistingSnapshot(ctx context.Context, id cairn.ReplicaID, s
 		return fmt.Errorf("snapshot %s: is not on the active replica: %w", snapshot, cairn.ErrNotFound)
 	}
 	return v.Actor.withVerifiedSnapshot(ctx, pool, object, snapshot, func(volume drivers.VolumeReader) error {
-		return TempSnapshot{time.Unix(0, row.CreatedAt), found.Root, row.Size, volume}.readDisk(read)
+		return TempSnapshot{time.Unix(0, row.CreatedAt), found.Root, row.Size, volume}.readDisk(ctx, read)
 	})
 }
 
@@ -139,7 +140,13 @@ func (a *Actor) withVerifiedSnapshot(ctx context.Context, pool drivers.Pool, obj
 	if err != nil {
 		return wrapPoolError("open snapshot", err)
 	}
-	return errors.Join(read(volumeReader{ctx, snapshot}), snapshot.Close())
+	return errors.Join(read(recordedVolume{volumeReader{ctx, snapshot}, snapshot.(mirror.ChangeRecord)}), snapshot.Close())
+}
+
+// recordedVolume lets a backup read only what has changed.
+type recordedVolume struct {
+	volumeReader
+	mirror.ChangeRecord
 }
 
 // volumeReader presents a snapshot as a drivers.VolumeReader.

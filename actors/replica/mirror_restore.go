@@ -51,19 +51,19 @@ func (a *Actor) waitForPrimary(ctx context.Context, id cairn.ReplicaID) (*mirror
 
 // deviceFile presents a device as an io.ReaderAt and io.WriterAt.
 type deviceFile struct {
-	ctx    context.Context
-	device block.Device
+	ctx context.Context
+	block.Device
 }
 
 func (f deviceFile) ReadAt(p []byte, offset int64) (int, error) {
-	if err := f.device.Read(f.ctx, p, offset); err != nil {
+	if err := f.Read(f.ctx, p, offset); err != nil {
 		return 0, err
 	}
 	return len(p), nil
 }
 
 func (f deviceFile) WriteAt(p []byte, offset int64) (int, error) {
-	if err := f.device.Write(f.ctx, p, offset); err != nil {
+	if err := f.Write(f.ctx, p, offset); err != nil {
 		return 0, err
 	}
 	return len(p), nil

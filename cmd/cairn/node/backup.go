@@ -53,6 +53,9 @@ func (c *BackupConfig) validate(name string) error {
 
 func (c *Config) resticCache() string { return filepath.Join(c.DataDir, "restic") }
 
+// piecesVersion is the first command version whose nodes restore volumes from pieces.
+const piecesVersion = 10
+
 // newBackupService creates the backup service, which handles requests from the API and from other
 // nodes. It also registers workers with the share actor, which write backups to the configured
 // repositories.
@@ -60,6 +63,7 @@ func newBackupService(n *Node, visitor *replica.Locker, shares *share.Actor) *ba
 	id := n.member.Identity()
 	store := &backup.Store{
 		Node: id.Name, Repositories: make(map[string]backup.Repository), Shared: n.clusterRepositories, Replicas: visitor,
+		CanSavePieces: func() bool { return n.member.View().CommandVersion() >= piecesVersion }, Logger: n.logger,
 		MapACL: func(acl []byte, owner uint32) []byte { return samba.AdoptACL(acl, owner, string(id.Cluster.ID)) },
 	}
 	for name, config := range n.config.Backups {

@@ -120,8 +120,7 @@ func (p *Primary) setBookmarkFor(isIncluded func(*link) bool) {
 
 // pointOf returns the state that a snapshot has, except in some ranges. A snapshot without a usable
 // bookmark gets a new name, with which at least the mirror can compare its own versions.
-func pointOf(ctx context.Context, snapshot *source) (_ changes.Point, except block.Ranges) {
-	record := snapshot.Changes()
+func pointOf(ctx context.Context, record *changes.Record) (_ changes.Point, except block.Ranges) {
 	if record == nil {
 		return newSeries(), nil
 	}

@@ -21,7 +21,7 @@ const defaultHistories = 60
 // the history. CAIRN_MIRROR_HISTORIES sets the number of histories. A history's seed repeats its
 // setup, and under `make histories` also its course.
 func TestRandomFaults(t *testing.T) {
-	runHistories(t, randomSetup, "writes", "reads", "flushes", "snapshots", "snapshot reads", "ejections", "failovers", "handovers", "losses", "reverts", "scrubs", "upgrades", "received sync points", "sectors recorded as equal", "logged blocks at power failures")
+	runHistories(t, randomSetup, "writes", "reads", "flushes", "snapshots", "snapshot reads", "ejections", "failovers", "handovers", "losses", "reverts", "scrubs", "upgrades", "received sync points", "sectors recorded as equal", "sectors that a backup skips", "logged blocks at power failures")
 }
 
 // TestRandomDamage adds silent damage to the faults. A read must return what was written, and may

@@ -51,7 +51,7 @@ func (c *catchUp) newPass(from *source, size int64, since Era) (*pass, error) {
 	}
 	s := &pass{catchUp: c, savedAt: time.Now()}
 	if from.id != "" {
-		s.bookmark.Point, s.except = pointOf(c.ctx, from)
+		s.bookmark.Point, s.except = pointOf(c.ctx, from.Changes())
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()

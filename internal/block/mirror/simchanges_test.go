@@ -30,6 +30,13 @@ func (w *world) checkRecord(v recordedVersion) {
 		for d := range changes.Diff(w.ctx, v.record, other.record, drivers.Range{End: size}) {
 			different = block.Union(different, d.Ranges)
 		}
+		var sinceMark block.Ranges // what a backup of v would read after one of other
+		if visitChangesSince(w.ctx, v.record, markOf(w.ctx, other.record), drivers.Range{End: size}, func(r drivers.Range) {
+			sinceMark = block.AppendRange(sinceMark, r)
+		}) == nil {
+			w.counts["sectors that a backup skips"] += int((size - sinceMark.Total()) / sectorSize)
+			different = different.Intersect(sinceMark)
+		}
 		for part := range (block.Ranges{{End: size}}).Without(different).Pieces(sectorSize) {
 			w.counts["sectors recorded as equal"]++
 			if sector := int(part.Start / sectorSize); !w.agree(sector, v.data.at(sector), other.data.at(sector)) {

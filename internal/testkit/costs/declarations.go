@@ -9,7 +9,7 @@ func declarations() []declaration {
 
 		stamps      = "The stamps grow with the logarithm of the size."
 		crash       = "The replicas compare what the write log leaves in doubt."
-		holes       = "It reads holes too."
+		pieces      = "Scattered data fills more pieces of 4 MiB in a larger volume."
 		shareServer = "No fixture has a share server."
 	)
 	var (
@@ -47,8 +47,9 @@ func declarations() []declaration {
 		{"a mirror has lost its stamps", SmallVolume, limits{data: Data, overhead: all}, ""},
 		{"a mirror has lost its checksums", SmallVolume, limits{data: Data, overhead: all}, ""},
 
-		{"backup", SmallVolume, limits{data: Size, overhead: Size}, holes},
-		{"restore", SmallVolume, nominal, holes},
+		{"backup", SmallVolume, nominal, pieces},
+		{"the next backup, after a promotion", SmallVolume, limits{overhead: Size | Data}, "It reads the changed pieces."},
+		{"restore", SmallVolume, nominal, pieces},
 		{"retype", SmallVolume, limits{data: Data | Snapshots, overhead: Data | Snapshots}, "New mirrors compare all data for each snapshot from before the volume was mirrored."},
 		{"export", SmallVolume, limits{data: Data}, ""},
 		{"import", SmallVolume, limits{data: Data}, ""},

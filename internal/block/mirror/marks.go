@@ -1,0 +1,69 @@
+package mirror
+
+import (
+	"context"
+
+	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/internal/block"
+	"github.com/cairn-storage/cairn/internal/block/changes"
+)
+
+// This file compares a snapshot with one that no longer exists, such as that of the last backup.
+
+// ChangeRecord is implemented by the result of Primary.OpenSnapshot.
+type ChangeRecord interface {
+	// Mark names the snapshot's contents on all replicas. It returns nil without a record of changes.
+	// Backups store marks, so the encoding must not change.
+	Mark(ctx context.Context) []byte
+	// VisitChangesSince visits the ranges that may differ from a marked snapshot. For an unknown mark,
+	// that is everything.
+	VisitChangesSince(ctx context.Context, mark []byte, visit func(drivers.Range)) error
+}
+
+var _ ChangeRecord = lastingReader{}
+
+func (s *source) Mark(ctx context.Context) []byte { return markOf(ctx, s.Changes()) }
+
+func markOf(ctx context.Context, record *changes.Record) []byte {
+	if record == nil {
+		return nil
+	}
+	point, except := pointOf(ctx, record)
+	return encodeBookmark(changes.Bookmark{Point: point, End: changes.Everywhere, Generation: 1}, except)
+}
+
+func (s *source) VisitChangesSince(ctx context.Context, mark []byte, visit func(drivers.Range)) error {
+	return visitChangesSince(ctx, s.Changes(), mark, drivers.Range{End: s.Size()}, visit)
+}
+
+func visitChangesSince(ctx context.Context, record *changes.Record, mark []byte, all drivers.Range, visit func(drivers.Range)) error {
+	if record == nil || len(mark) < changes.BookmarkSize {
+		visit(all)
+		return nil
+	}
+	bookmark, except := decodeBookmark(mark)
+	for difference, err := range changes.Diff(ctx, record, markedVersion{bookmark, except}, all) {
+		if err != nil {
+			return err
+		}
+		for _, r := range difference.Ranges {
+			visit(r)
+		}
+	}
+	return nil
+}
+
+// markedVersion is the changes.Version of a snapshot of which only the mark is left.
+type markedVersion struct {
+	bookmark changes.Bookmark
+	except   block.Ranges
+}
+
+func (v markedVersion) Bookmarks() []changes.Bookmark { return []changes.Bookmark{v.bookmark} }
+
+func (v markedVersion) Since(_ context.Context, after changes.Generation, within drivers.Range) (block.Ranges, int64, error) {
+	if after == 0 {
+		return block.Ranges{within}, within.End, nil
+	}
+	return v.except.Within(within), within.End, nil
+}
