@@ -5,6 +5,7 @@ import (
 	"crypto/x509"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -63,5 +64,26 @@ func mustSucceed(t *testing.T, err error) {
 	t.Helper()
 	if err != nil {
 		t.Fatal(err)
+	}
+}
+
+func TestCustomCertificateValidity(t *testing.T) {
+	start := time.Date(2027, 1, 1, 0, 0, 0, 0, time.UTC)
+	for name, c := range map[string]struct {
+		lifetime, age int // in days
+		want          string
+	}{
+		"not yet valid":    {365, -1, "not valid before 2027-01-01"},
+		"31 days left":     {365, 334, ""},
+		"29 days left":     {365, 336, "expires at 2028-01-01"},
+		"expired":          {365, 366, "expired at 2028-01-01"},
+		"a renewal is due": {90, 61, ""},
+		"a missed renewal": {90, 68, "expires at"},
+	} {
+		var selector certSelector
+		selector.custom.Store(&tls.Certificate{Leaf: &x509.Certificate{NotBefore: start, NotAfter: start.AddDate(0, 0, c.lifetime)}})
+		if err := selector.checkValidity(start.AddDate(0, 0, c.age)); (err == nil) != (c.want == "") || err != nil && !strings.Contains(err.Error(), c.want) {
+			t.Errorf("%s: checkValidity() = %v, want %q", name, err, c.want)
+		}
 	}
 }

@@ -65,6 +65,9 @@ func (n *Node) reportFailingBackgroundLoops(ctx context.Context) {
 	running.Go(func() {
 		n.pollLoop(ctx, cairn.LoopID{Loop: cairn.LoopAudit}, func(context.Context) error { return n.audit.Err() })
 	})
+	running.Go(func() {
+		n.pollLoop(ctx, cairn.LoopID{Loop: cairn.LoopCertificate, Instance: "https"}, func(context.Context) error { return n.credentials.checkValidity(time.Now()) })
+	})
 	watcher := &loops.ServiceWatcher{Node: id.Node, Tracker: &n.loops, Cluster: n.member, Services: n.serviceChecks, TimeoutScale: id.Patience}
 	if n.sandboxes != nil {
 		watcher.CheckNetwork = n.sandboxes.CheckLink
