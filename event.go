@@ -64,6 +64,7 @@ var eventTexts = map[string]string{
 	"backup.created":          "%s was backed up to %s as %s",
 	"backup.failed":           "the backup of %s failed: %s",
 	"backup.restoring":        "%s is being restored from backup %s in %s",
+	"repository.damaged":      "%s is damaged: %s",
 	"backup.overwrite_failed": "%s could not be restored, and may have partial data: %s",
 	"backup.restore_failed":   "%s could not be restored, and is being deleted: %s",
 	"backup.planned":          "%s is backed up to %s on schedule %q, keeping %s",

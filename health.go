@@ -75,6 +75,9 @@ const (
 	ReasonSnapshotDamaged  Reason = "snapshot_damaged"
 	ReasonOrphanedReplica  Reason = "orphaned_replica"
 	ReasonZoneAtRisk       Reason = "zone_at_risk"
+
+	ReasonRepositoryDamaged      Reason = "repository_damaged"
+	ReasonRepositoryUnmaintained Reason = "repository_unmaintained"
 )
 
 // Loop names a kind of work that a node does in the background.

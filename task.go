@@ -139,6 +139,8 @@ type Task struct {
 	Format Format `json:",omitempty" since:"9"`
 	// Notify has the IDs of the instances that are notified of the success, separated by spaces.
 	Notify string `json:",omitempty" since:"9"`
+	// Checkpoint tells the next attempt of a restore where it can continue.
+	Checkpoint string `json:",omitempty" since:"10"`
 }
 
 // Target returns the replica that the promotion was originally requested for, even during or after

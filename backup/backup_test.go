@@ -2,7 +2,6 @@ package backup
 
 import (
 	"bytes"
-	"context"
 	"crypto/rand"
 	"errors"
 	"io"
@@ -257,25 +256,11 @@ func TestDeleteFailsWhileBackupRuns(t *testing.T) {
 	r := newRepository(t)
 	b, err := r.SaveFiles(t.Context(), newTestBackupMetadata(21), t.TempDir())
 	must(t, err)
-	ctx, cancel := context.WithCancel(t.Context())
-	reader, writer := io.Pipe()
-	ended := make(chan error, 1)
-	go func() {
-		_, err := r.runRestic(ctx, resticCmd{args: []string{"backup", "--stdin"}, stdin: reader})
-		ended <- err
-	}()
-	for range 64 { // Restic reads stdin only after it has acquired its lock.
-		_, err := writer.Write(make([]byte, 1<<20))
-		must(t, err)
-	}
+	kill := holdLock(t, r)
 	if err := r.Delete(t.Context(), b.ID); !errors.Is(err, cairn.ErrBusy) {
 		t.Errorf("deletion during a backup: %v", err)
 	}
-	cancel()
-	if <-ended == nil {
-		t.Error("the killed restic process reported success")
-	}
-	must(t, writer.Close())
+	kill()
 	must(t, r.Delete(t.Context(), b.ID))
 }
 

@@ -9,8 +9,11 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
+	"time"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
 // Secrets give access to a repository. The access key is only for S3. If restic's ID of the
@@ -33,9 +36,30 @@ type missingError struct{ error }
 
 func (e missingError) Unwrap() error { return e.error }
 
+const (
+	openTimeout    = 5 * time.Minute
+	maxOpenRetries = 3
+)
+
 // Check returns the repository's ID if this node can open it.
 func (r *Repository) Check(ctx context.Context) (string, error) {
-	output, err := r.runRestic(ctx, resticCmd{args: []string{"cat", "config", "--no-lock"}})
+	ctx, cancel := context.WithTimeout(ctx, openTimeout)
+	defer cancel()
+	ctx, kill := context.WithCancelCause(ctx)
+	defer kill(nil)
+	// Restic 0.18 would retry a missing bucket, a wrong host or a bad certificate for 15 minutes.
+	retries := 0
+	output, err := r.runRestic(ctx, resticCmd{args: []string{"cat", "config", "--no-lock"}, stderr: &tool.Lines{Each: func(line string) {
+		if _, rest, ok := strings.Cut(line, "returned error, retrying after "); ok {
+			if retries++; retries == maxOpenRetries {
+				_, cause, _ := strings.Cut(rest, ": ")
+				kill(tool.NewExitError(tool.Cmd{Name: "restic"}, exitFatal, nil, []byte(cause)))
+			}
+		}
+	}}})
+	if exit, ok := errors.AsType[*tool.ExitError](context.Cause(ctx)); ok && err != nil {
+		err = r.translateResticError(exit)
+	}
 	if err != nil {
 		return "", err
 	}

@@ -31,6 +31,7 @@ var legacyErrorPatterns = []struct {
 	// Restic 0.14 prints "Is there a repository at the following location?" after any error, so
 	// also require the "not found" text of the local, SFTP or S3 backend.
 	{regexp.MustCompile(`(?m)(no such file or directory|file does not exist|The specified (key|bucket) does not exist\.?)\nIs there a repository at the following location\?$`), exitMissing},
+	{regexp.MustCompile(`^Stat: The specified bucket does not exist`), exitMissing}, // See Repository.Check.
 	{regexp.MustCompile(`(?m)^unable to create lock in backend: repository is already locked`), exitLocked},
 	{regexp.MustCompile(`(?m)^Fatal: wrong password or no key found$`), exitPassword},
 }
@@ -73,7 +74,24 @@ func (r *Repository) translateResticError(err error) error {
 	case code == exitIncomplete:
 		return r.unreadableFilesError(summary)
 	}
-	return fmt.Errorf("repository %s: restic on node %s: %s: %w", r.Name, r.Node, summary, cairn.ErrPrecondition)
+	return &resticError{fmt.Errorf("repository %s: restic on node %s: %s: %w", r.Name, r.Node, summary, cairn.ErrPrecondition), damagePattern.Match(exit.Stderr)}
+}
+
+// damagePattern matches what restic prints if a file of the repository is lost or corrupt.
+var damagePattern = regexp.MustCompile(`(Load|ReadFull|StreamPack)\b.*(no such file|does not exist|too short|unexpected EOF)|` +
+	`not found in (repository|index)|blob \S+ not found|Unknown blob|ciphertext verification failed|invalid data returned`)
+
+// resticError is a failure of restic whose cause is not in the configuration.
+type resticError struct {
+	error
+	isDamage bool
+}
+
+func (e *resticError) Unwrap() error { return e.error }
+
+func suggestsDamage(err error) bool {
+	failure, ok := errors.AsType[*resticError](err)
+	return ok && failure.isDamage
 }
 
 // hasLocalKeyFiles reports whether the location is a local directory that still has a repository's
@@ -124,7 +142,7 @@ func isSkippedFileError(line string) bool {
 // summarizeResticStderr returns the most informative line of restic's stderr: the fatal error, or
 // else the first error.
 func summarizeResticStderr(stderr []byte) string {
-	var first string
+	var first, ssh string
 	for line := range bytes.Lines(stderr) {
 		text := strings.TrimSpace(string(line))
 		var message struct {
@@ -140,7 +158,10 @@ func summarizeResticStderr(stderr []byte) string {
 		}
 		fatal, ok := strings.CutPrefix(text, "Fatal: ")
 		if isErrorCount := first != "" && strings.HasPrefix(fatal, "There were "); ok && !isErrorCount {
-			return strings.TrimSpace(fatal)
+			return strings.TrimSpace(fatal) + ssh
+		}
+		if cause, ok := strings.CutPrefix(text, "subprocess ssh: "); ok { // Restic itself sees only an EOF.
+			ssh = " (" + cause + ")"
 		}
 		if first == "" {
 			first = text

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/base64"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -23,7 +24,7 @@ const placeholderFile = ".cairn-empty"
 // SaveFiles backs up the contents of dir. b identifies the share and the time of the snapshot.
 // Files that are unchanged since the share's last backup are not read again.
 func (r *Repository) SaveFiles(ctx context.Context, b Backup, dir string) (Backup, error) {
-	all, err := r.List(ctx)
+	earlier, err := r.listRecent(ctx, b.Of.ID)
 	if err != nil {
 		return Backup{}, err
 	}
@@ -41,13 +42,15 @@ func (r *Repository) SaveFiles(ctx context.Context, b Backup, dir string) (Backu
 	}
 	// Run inside dir, so that the stored paths are relative to the share, wherever its snapshot is
 	// mounted.
-	cmd := resticCmd{dir: dir, args: []string{"."}}
-	for _, previous := range all {
-		if previous.Of.ID == b.Of.ID {
-			cmd.args = []string{"--parent", previous.ID, "."}
+	if len(earlier) > 0 {
+		parent := earlier[len(earlier)-1].ID
+		saved, err := r.runBackup(ctx, b, resticCmd{dir: dir, args: []string{"--parent", parent, "."}})
+		// The parent may have been deleted. If it lacks data, restic reports files as unreadable.
+		if err == nil || !errors.Is(err, cairn.ErrCorrupt) && !strings.Contains(err.Error(), parent) {
+			return saved, err
 		}
 	}
-	return r.runBackup(ctx, b, cmd)
+	return r.runBackup(ctx, b, resticCmd{dir: dir, args: []string{"--force", "."}})
 }
 
 // isEmptyDir reports whether dir is empty, ignoring lost+found.

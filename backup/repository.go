@@ -32,6 +32,7 @@ type Repository struct {
 	Secrets  Secrets
 	Cache    string // cache directory, used only by restic
 	progress *progress
+	shared   *sharedState
 }
 
 // Backup is a point-in-time copy of a share or volume.
@@ -58,14 +59,25 @@ type Backup struct {
 	links        string // encoded non-UTF-8 link targets of a file share; see encodeSymlinkTargets
 	attributes   string // digest of a file share's extended attributes; see attributeDigest
 	hasPieces    bool   // see piecesTag
+	startedAt    int64  // when restic started, in Unix nanoseconds, or 0; At is that of the snapshot
+}
+
+func (b Backup) isBefore(at int64) bool { return cmp.Or(b.startedAt, b.At.UnixNano()) < at }
+
+func compareAge(a, b Backup) int {
+	return cmp.Or(a.At.Compare(b.At), cmp.Compare(a.startedAt, b.startedAt), cmp.Compare(a.ID, b.ID))
+}
+
+// shareName returns the name by which commands refer to the share or volume.
+func (b Backup) shareName() string {
+	if b.Of.IsVolume() {
+		return b.Of.Ref().String()
+	}
+	return b.Of.Name
 }
 
 // cleanupTimeout limits the removal of an incomplete backup.
 const cleanupTimeout = 10 * time.Minute
-
-// unlockTimeout limits the removal of a lock after a cancellation, because that delays the server's
-// exit.
-const unlockTimeout = 30 * time.Second
 
 // shortIDLength is the length of the abbreviated IDs that restic prints.
 const shortIDLength = 8
@@ -107,7 +119,7 @@ func (r *Repository) listByTag(ctx context.Context, tag string) (all []Backup, w
 		}
 		all = append(all, b)
 	}
-	slices.SortFunc(all, func(a, b Backup) int { return cmp.Or(a.At.Compare(b.At), cmp.Compare(a.ID, b.ID)) })
+	slices.SortFunc(all, compareAge)
 	return all, warnings, nil
 }
 
@@ -128,69 +140,6 @@ func (r *Repository) findBackupInList(all []Backup, warnings []string, id string
 		return Backup{}, fmt.Errorf("backup %s: %s: %w", id, warnings[0], cairn.ErrCorrupt)
 	}
 	return Backup{}, fmt.Errorf("repository %s: backup %s: %w", r.Name, id, cairn.ErrNotFound)
-}
-
-// Delete removes backups, and prunes the data that no other backup needs.
-func (r *Repository) Delete(ctx context.Context, ids ...string) error {
-	all, warnings, err := r.ListWithWarnings(ctx)
-	if err != nil {
-		return err
-	}
-	// Check that each backup exists, because restic would silently ignore unknown IDs.
-	for _, id := range ids {
-		if _, err := r.findBackupInList(all, warnings, id); err != nil {
-			return err
-		}
-	}
-	return r.forgetAndPrune(ctx, ids...)
-}
-
-// forgetAndPrune deletes backups and frees their data. It needs the repository's exclusive lock. It
-// avoids "forget --prune": if restic 0.18 cannot remove a backup, it exits with 0 and prunes that
-// backup's data, although the backup stays listed.
-func (r *Repository) forgetAndPrune(ctx context.Context, ids ...string) error {
-	if err := r.removeStaleLocks(ctx); err != nil {
-		return err
-	}
-	var stderr bytes.Buffer
-	_, err := r.runRestic(ctx, resticCmd{args: append([]string{"forget"}, ids...), stderr: &stderr})
-	// Continue after ErrCorrupt: restic 0.19 reports a failed removal with the exit code of an
-	// incomplete backup. The listing below detects that failure.
-	if err != nil && !errors.Is(err, cairn.ErrCorrupt) {
-		return err
-	}
-	left, err := r.List(ctx)
-	if err != nil {
-		return err
-	}
-	if i := slices.IndexFunc(left, func(b Backup) bool { return slices.Contains(ids, b.ID) }); i >= 0 {
-		return fmt.Errorf("repository %s: backup %s was not deleted: %s; check that node %s may delete files there: %w",
-			r.Name, left[i].ID, summarizeResticStderr(stderr.Bytes()), r.Node, cairn.ErrPrecondition)
-	}
-	// Restic repacks files before it removes any, which fails in a full repository. So first remove
-	// the files that are completely unused.
-	if _, err := r.runRestic(ctx, resticCmd{args: []string{"prune", "--max-repack-size", "0"}}); err != nil {
-		return fmt.Errorf("the backup is deleted, but its space is freed only by the next deletion: %w", err)
-	}
-	if _, err := r.runRestic(ctx, resticCmd{args: []string{"prune"}}); err != nil {
-		return fmt.Errorf("the backup is deleted, but a part of its space is freed only by the next deletion: %w", err)
-	}
-	return nil
-}
-
-// removeStaleLocks removes the locks of killed restic processes. A lock is stale immediately if the
-// process ran on this machine, and otherwise after half an hour. Restic respects stale locks until
-// they are explicitly removed.
-func (r *Repository) removeStaleLocks(ctx context.Context) error {
-	_, err := r.runRestic(ctx, resticCmd{args: []string{"unlock"}})
-	return err
-}
-
-// unlockAfterKill removes the lock of a restic process that was killed because ctx ended.
-func (r *Repository) unlockAfterKill(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), unlockTimeout)
-	defer cancel()
-	return r.removeStaleLocks(ctx)
 }
 
 // resticCmd describes one invocation of restic.
@@ -246,13 +195,10 @@ func (r *Repository) runBackup(ctx context.Context, b Backup, cmd resticCmd) (Ba
 			kill(r.unreadableFilesError(summarizeResticStderr([]byte(line))))
 		}
 	}}
-	if err := r.removeStaleLocks(ctx); err != nil {
-		return Backup{}, err
-	}
-	b.At = b.At.UTC().Truncate(time.Second)
+	b.At, b.startedAt = b.At.UTC().Truncate(time.Second), time.Now().UnixNano()
 	run := "run=" + rand.Text()
 	cmd.args = append([]string{"backup", r.progress.quietFlag(), "--time", b.At.Format(time.DateTime), "--tag", b.encodeTags() + "," + run}, cmd.args...)
-	_, err := r.runRestic(running, cmd)
+	err := r.runShared(running, cmd)
 	if err == nil && summary.ID == "" {
 		err = fmt.Errorf("repository %s: restic did not report the ID of the backup: %w", r.Name, cairn.ErrUnknownOutcome)
 	}
@@ -282,7 +228,7 @@ func (r *Repository) deleteIncompleteBackup(ctx context.Context, run string) err
 		return err
 	}
 	if len(left) == 0 {
-		return r.removeStaleLocks(ctx)
+		return r.unlockAfterKill(ctx)
 	}
-	return r.forgetAndPrune(ctx, left[0].ID)
+	return r.forget(ctx, []string{left[0].ID})
 }

@@ -170,7 +170,7 @@ func (s *Service) List(ctx context.Context, name string) ([]*pb.Backup, error) {
 // ListChecked returns a repository's backups, and warnings about unreadable ones. It implements
 // server.BackupChecker.
 func (s *Service) ListChecked(ctx context.Context, name string) ([]*pb.Backup, []string, error) {
-	r, err := s.Store.openRepository(name, nil)
+	r, err := s.Store.openShared(ctx, name, nil)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -178,9 +178,11 @@ func (s *Service) ListChecked(ctx context.Context, name string) ([]*pb.Backup, [
 	if err != nil {
 		return nil, nil, err
 	}
-	list := make([]*pb.Backup, len(all))
+	list, row := make([]*pb.Backup, len(all)), r.shared.row()
 	for i, b := range all {
 		list[i] = backupToPB(name, b)
+		list[i].VerifiedAt, list[i].ReadAt = verifiedAt(row, row.CheckedAt, b), verifiedAt(row, row.ReadAt, b)
+		list[i].Damaged = slices.Contains(row.Damaged, b.ID)
 	}
 	return list, warnings, nil
 }
@@ -194,12 +196,8 @@ func (s *Service) Delete(ctx context.Context, name, backup string) error {
 }
 
 func backupToPB(repository string, b Backup) *pb.Backup {
-	name := b.Of.Name
-	if b.Of.IsVolume() {
-		name = b.Of.Ref().String()
-	}
 	return &pb.Backup{
-		Id: b.ID, Repository: repository, Share: name, Project: string(b.Of.Project), ShareId: string(b.Of.ID), Protocol: string(b.Of.Protocol), Type: b.Of.Type,
+		Id: b.ID, Repository: repository, Share: b.shareName(), Project: string(b.Of.Project), ShareId: string(b.Of.ID), Protocol: string(b.Of.Protocol), Type: b.Of.Type,
 		Size: b.Of.Size, CreatedAt: b.At.UTC().Format(time.RFC3339), Host: b.Host, Bytes: cmp.Or(b.Bytes, b.Space), Stored: b.Stored, Task: string(b.Task),
 		Scheduled: b.Planned,
 	}

@@ -49,13 +49,17 @@ type Store struct {
 	Node         string                // the node's name, for messages
 	Repositories map[string]Repository // keyed by repository name
 	// Shared returns further repositories, which can change at any time. It may be nil.
-	Shared   func() map[string]Repository
-	Replicas Replicas
-	MapACL   ACLMapper // optional; rewrites Windows access lists on restore
+	Shared func() map[string]Repository
+	// Maintenance may be nil. Each share then expires its backups, and nothing verifies them.
+	Maintenance *Maintenance
+	Replicas    Replicas
+	MapACL      ACLMapper // optional; rewrites Windows access lists on restore
 	// CanSavePieces reports whether all nodes can restore a volume that is saved in pieces. It may be
 	// nil. Otherwise Logger must be set.
 	CanSavePieces func() bool
 	Logger        *slog.Logger
+	// IsUnconfirmed reports whether the cluster was restored, and may only read. It may be nil.
+	IsUnconfirmed func() bool
 }
 
 // repositories returns all repositories by name.
@@ -91,13 +95,17 @@ func (s *Store) Save(ctx context.Context, job saver.Job) (cairn.BackupResult, er
 }
 
 func (s *Store) backUpShare(ctx context.Context, job saver.Job) (b Backup, err error) {
-	r, err := s.openRepository(job.Repository, job.Progress)
+	r, err := s.openShared(ctx, job.Repository, job.Progress)
 	if err == nil && r.Secrets.ID != "" {
 		_, err = r.Check(ctx) // A backup below a mount point would vanish with the next mount.
 	}
 	if err != nil {
 		return b, err
 	}
+	if err := r.shared.awaitRepair(ctx); err != nil {
+		return b, err
+	}
+	defer func() { s.reportBackup(ctx, r, b, err) }()
 	backUp := func(at time.Time, size int64, save func(Backup) (Backup, error)) (err error) {
 		b = Backup{At: at, Of: *job.Share, Planned: job.Planned, Task: job.Task}
 		b.Of.Size = size
@@ -144,26 +152,31 @@ func (s *Store) saveVolume(ctx context.Context, r *Repository, b Backup, disk io
 
 // Recover implements saver.Copier.
 func (s *Store) Recover(ctx context.Context, job saver.Job) (cairn.BackupResult, error) {
-	r, err := s.openRepository(job.Repository, nil)
+	r, err := s.openShared(ctx, job.Repository, nil)
 	if err != nil {
 		return cairn.BackupResult{}, err
 	}
-	if err := r.removeStaleLocks(ctx); err != nil {
+	if _, err := r.removeDeadLocks(ctx); err != nil {
 		return cairn.BackupResult{}, err
 	}
 	found, _, err := r.listByTag(ctx, taskTag(job.Task))
 	if err != nil || len(found) == 0 {
 		return cairn.BackupResult{}, err
 	}
+	s.reportBackup(ctx, r, found[0], nil)
 	return found[0].toBackupResult(), nil
 }
 
 // Restore implements saver.Copier.
 func (s *Store) Restore(ctx context.Context, job saver.Job) (warnings []string, err error) {
-	r, err := s.openRepository(job.Repository, job.Progress)
+	r, err := s.openShared(ctx, job.Repository, job.Progress)
 	if err != nil {
 		return nil, err
 	}
+	if err := r.shared.awaitNoRewriter(ctx); err != nil {
+		return nil, err
+	}
+	defer func() { s.reportRestore(ctx, r, job.Backup, err) }()
 	err = s.Replicas.RestoreInto(ctx, job.Share.Active, func(ctx context.Context, object drivers.Object) (err error) {
 		// failpoint: restoring
 		if job.Share.IsVolume() {
@@ -177,28 +190,29 @@ func (s *Store) Restore(ctx context.Context, job saver.Job) (warnings []string, 
 }
 
 func (s *Store) restoreVolume(ctx context.Context, r *Repository, job saver.Job, object drivers.Object) error {
+	disk := &sparseWriter{overwrite: job.Overwrite || job.Checkpoint != "", checkpoint: job.Checkpoint, saveCheckpoint: job.SaveCheckpoint}
 	if mirrors, ok := s.Replicas.(mirroredReplicas); ok {
 		isMirrored, err := mirrors.WriteMirrored(ctx, job.Share.Active, func(to io.WriterAt) error {
-			// An earlier attempt may have left data.
-			return r.copyToDisk(ctx, job.Backup, object.Root, object.Size, &sparseWriter{to: to, overwrite: true})
+			disk.to, disk.overwrite = to, true // An earlier attempt may have left data.
+			return r.copyToDisk(ctx, job.Backup, object.Root, object.Size, disk)
 		})
 		if isMirrored {
 			return err
 		}
 	}
-	return r.copyToDisk(ctx, job.Backup, object.Root, object.Size, &sparseWriter{overwrite: job.Overwrite})
+	return r.copyToDisk(ctx, job.Backup, object.Root, object.Size, disk)
 }
 
-// Made lists the share's scheduled backups. It implements saver.Copier.
+// Made lists the share's scheduled backups that are not damaged. It implements saver.Copier.
 func (s *Store) Made(ctx context.Context, name string, share cairn.ShareID) (made []saver.Backup, err error) {
-	r, err := s.openRepository(name, nil)
+	r, err := s.openShared(ctx, name, nil)
 	if err != nil {
 		return nil, err
 	}
-	all, err := r.List(ctx)
+	all, err := r.listRecent(ctx, share)
 	for _, b := range all {
-		if b.Of.ID == share && b.Planned {
-			made = append(made, saver.Backup{ID: b.ID, At: b.At.UnixNano(), Project: b.Of.Project})
+		if b.Planned {
+			made = append(made, b.toScheduled())
 		}
 	}
 	return made, err
@@ -206,7 +220,7 @@ func (s *Store) Made(ctx context.Context, name string, share cairn.ShareID) (mad
 
 // Remove implements saver.Copier.
 func (s *Store) Remove(ctx context.Context, name string, made []saver.Backup) error {
-	r, err := s.openRepository(name, nil)
+	r, err := s.openShared(ctx, name, nil)
 	if err != nil {
 		return err
 	}
@@ -215,6 +229,10 @@ func (s *Store) Remove(ctx context.Context, name string, made []saver.Backup) er
 		ids[i] = b.ID
 	}
 	return r.Delete(ctx, ids...)
+}
+
+func (b Backup) toScheduled() saver.Backup {
+	return saver.Backup{ID: b.ID, At: b.At.UnixNano(), Project: b.Of.Project}
 }
 
 func (b Backup) toBackupResult() cairn.BackupResult {

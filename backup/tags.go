@@ -29,6 +29,9 @@ func (b *Backup) encodeTags() string {
 	if b.Planned {
 		tags = append(tags, scheduledTag)
 	}
+	if b.startedAt != 0 {
+		tags = append(tags, "started="+strconv.FormatInt(b.startedAt, 10))
+	}
 	if b.hasPieces {
 		tags = append(tags, piecesTag)
 	}
@@ -78,6 +81,10 @@ func (b *Backup) decodeTags(tags []string) (err error) {
 			}
 		case "space":
 			if b.Space, err = strconv.ParseInt(value, 10, 64); err != nil {
+				return fmt.Errorf("tag %s: %w", tag, cairn.ErrCorrupt)
+			}
+		case "started":
+			if b.startedAt, err = strconv.ParseInt(value, 10, 64); err != nil {
 				return fmt.Errorf("tag %s: %w", tag, cairn.ErrCorrupt)
 			}
 		case "links":

@@ -77,7 +77,7 @@ func (r *Repository) RestoreVolume(ctx context.Context, id, device string, size 
 	return r.copyToDisk(ctx, id, device, size, &sparseWriter{})
 }
 
-// copyToDisk is like RestoreVolume. The caller may set the overwrite and to fields of disk.
+// copyToDisk is like RestoreVolume. The caller may set overwrite, to and the checkpoint of disk.
 func (r *Repository) copyToDisk(ctx context.Context, id, device string, size int64, disk *sparseWriter) (err error) {
 	b, err := r.findBackup(ctx, id)
 	if err != nil {
@@ -141,6 +141,26 @@ type sparseWriter struct {
 	to        io.WriterAt  // changes the file
 	done      atomic.Int64
 	progress  *progress
+
+	checkpoint     string             // of an earlier attempt, or ""
+	saveCheckpoint func(string) error // may be nil
+}
+
+// commit makes the data durable, and then saves a checkpoint.
+func (h *sparseWriter) commit(checkpoint string) (err error) {
+	if h.saveCheckpoint == nil {
+		return nil
+	}
+	switch to := h.to.(type) {
+	case *os.File:
+		err = to.Sync()
+	case block.Device:
+		err = to.Flush(h.ctx)
+	}
+	if err != nil {
+		return err
+	}
+	return h.saveCheckpoint(checkpoint)
 }
 
 // WriteAt implements io.WriterAt.

@@ -22,8 +22,8 @@ const (
 	fullReadInterval = 30 * 24 * time.Hour
 	// maxDumps limits the processes of a restore, each of which has the repository's index in memory.
 	maxDumps = 4
-	// minSplitBytes is the data from which a restore is worth several processes.
-	minSplitBytes = 4 << 30
+	// Each process restores about this much. Less is not worth its start, and more delays the checkpoints.
+	minSplitBytes, maxSplitBytes = 4 << 30, 16 << 30
 )
 
 var errNoMount = errors.New("cannot mount a FUSE file system")
@@ -49,12 +49,12 @@ func (r *Repository) savePieces(ctx context.Context, b Backup, disk drivers.Volu
 var errNoParent = errors.New("no earlier backup is usable")
 
 func (r *Repository) saveChangedPieces(ctx context.Context, b Backup, disk io.ReaderAt, full *pieces.Manifest, record pieces.ChangeRecord) (Backup, error) {
-	earlier, _, err := r.listByTag(ctx, piecesTag+",id="+string(b.Of.ID))
+	earlier, err := r.listRecent(ctx, b.Of.ID)
 	if err != nil {
 		return Backup{}, err
 	}
 	// The record of an old snapshot knows nothing about later backups.
-	if earlier = slices.DeleteFunc(earlier, func(e Backup) bool { return e.At.After(b.At) }); len(earlier) == 0 {
+	if earlier = slices.DeleteFunc(earlier, func(e Backup) bool { return !e.hasPieces || e.At.After(b.At) }); len(earlier) == 0 {
 		return Backup{}, errNoParent
 	}
 	last := earlier[len(earlier)-1]
@@ -112,12 +112,19 @@ func (r *Repository) restorePieces(ctx context.Context, b Backup, disk *sparseWr
 	if err != nil {
 		return err
 	}
-	data := m.Data()
+	return r.restoreDirectories(ctx, b, m, m.Split(min(max(m.Data().Total()/maxDumps, minSplitBytes), maxSplitBytes)), disk)
+}
+
+func (r *Repository) restoreDirectories(ctx context.Context, b Backup, m *pieces.Manifest, dirs []pieces.Entry, disk *sparseWriter) error {
+	data, start := m.Data(), verifyCheckpoint(ctx, disk.checkpoint, m, disk.old)
 	r.progress.setTotal(data.Total())
+	disk.done.Store(data.Within(drivers.Range{End: start.end}).Total())
+	dirs = slices.DeleteFunc(dirs, func(dir pieces.Entry) bool { return dir.End() <= start.end })
+	done := &checkpointer{last: start, pending: dirs, finished: make(map[pieces.Entry]uint64), save: disk.commit}
 	dumps, dumping := errgroup.WithContext(ctx)
 	dumps.SetLimit(maxDumps)
-	for _, dir := range m.Split(max(minSplitBytes, data.Total()/maxDumps)) {
-		dumps.Go(func() error { return r.restoreDirectory(dumping, b, m, dir, disk) })
+	for _, dir := range dirs {
+		dumps.Go(func() error { return r.restoreDirectory(dumping, b, m, dir, disk, done) })
 	}
 	if err := dumps.Wait(); err != nil {
 		return err
@@ -125,13 +132,15 @@ func (r *Repository) restorePieces(ctx context.Context, b Backup, disk *sparseWr
 	return disk.zero(block.Ranges{{End: m.Size}}.Without(data))
 }
 
-func (r *Repository) restoreDirectory(ctx context.Context, b Backup, m *pieces.Manifest, dir pieces.Entry, disk io.WriterAt) error {
+func (r *Repository) restoreDirectory(ctx context.Context, b Backup, m *pieces.Manifest, dir pieces.Entry, disk io.WriterAt, done *checkpointer) error {
 	running, kill := context.WithCancelCause(ctx)
 	defer kill(nil)
 	archive, output := io.Pipe()
 	var dumping errgroup.Group
 	dumping.Go(func() error { return output.CloseWithError(r.dump(running, b, dir.Path(), output)) })
+	var digest uint64
 	err := m.Extract(dir, archive, func(data []byte, offset int64) error {
+		digest += pieceDigest(data, offset)
 		_, err := disk.WriteAt(data, offset)
 		return err
 	})
@@ -142,5 +151,5 @@ func (r *Repository) restoreDirectory(ctx context.Context, b Backup, m *pieces.M
 	if err := errors.Join(err, archive.Close(), dumping.Wait()); err != nil {
 		return fmt.Errorf("backup %s: %w", b.ID, err)
 	}
-	return nil
+	return done.finish(dir, digest)
 }

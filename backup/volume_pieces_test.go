@@ -29,6 +29,7 @@ type recordedFile struct {
 	changes []drivers.Range
 	read    atomic.Int64
 	readErr error
+	missed  []byte // a mark that the record does not know
 }
 
 func newRecordedFile(t *testing.T, size int64) *recordedFile {
@@ -57,6 +58,10 @@ func (f *recordedFile) ReadAt(p []byte, offset int64) (int, error) {
 func (f *recordedFile) Mark(context.Context) []byte { return []byte(strconv.Itoa(len(f.changes))) }
 
 func (f *recordedFile) VisitChangesSince(_ context.Context, mark []byte, visit func(drivers.Range)) error {
+	if bytes.Equal(mark, f.missed) {
+		visit(drivers.Range{End: f.size})
+		return nil
+	}
 	first, err := strconv.Atoi(string(mark))
 	for _, r := range f.changes[first:] {
 		visit(r)
@@ -154,6 +159,12 @@ func TestVolumeBackupReadsChangedPieces(t *testing.T) {
 		{"a trim of a piece", 6, func() { volume.trim(drivers.Range{Start: 300 << 30, End: 301 << 30}) }, 0},
 		{"an extension", 7, func() { volume.resize(2 * size) }, piece},
 		{"the parent has lost a piece", 8, func() { removePackOf(t, r, last, strconv.Itoa(piece)) }, -1},
+		{"a write that a mirror misses", 9, func() { volume.write(0) }, piece},
+		{"that mirror takes over without it", 10, func() {
+			volume.missed, volume.changes = volume.Mark(t.Context()), volume.changes[:len(volume.changes)-1]
+			_, err := volume.WriteAt(make([]byte, 8<<10), 0)
+			must(t, err)
+		}, piece},
 		{"a month later", 38, func() {}, 3 * piece},
 	} {
 		t.Log(step.name)

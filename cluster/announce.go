@@ -255,6 +255,8 @@ func checkNodeMaySendCommand(sender cairn.NodeID, meta fsm.Meta, command fsm.Com
 		subject = c.Node
 	case *fsm.StartBackup:
 		subject = c.Node
+	case *fsm.UpdateRepository:
+		subject = c.Node
 	case *fsm.ClaimTask:
 		subject = c.Node
 	case *fsm.ReleaseTask:

@@ -189,6 +189,7 @@ const (
 	OpClaimTask           Op = 178
 	OpReleaseTask         Op = 179
 	OpStartBackupDeletion Op = 180
+	OpUpdateRepository    Op = 181
 
 	OpSetMaintenance   Op = 188
 	OpReportPoolSearch Op = 189
@@ -210,6 +211,7 @@ var ops = map[Op]func() Command{
 	OpDeleteJoinToken:  func() Command { return new(DeleteJoinToken) },
 	OpRegisterNode:     func() Command { return new(RegisterNode) },
 	OpSetNodeState:     func() Command { return new(SetNodeState) },
+	OpUpdateRepository: func() Command { return new(UpdateRepository) },
 	OpSetMaintenance:   func() Command { return new(SetMaintenance) },
 	OpReportStopping:   func() Command { return new(ReportStopping) },
 	OpHandOverShare:    func() Command { return new(HandOverShare) },
@@ -446,6 +448,8 @@ func Version(c Command) uint32 {
 		introduced = addressRangesVersion
 	case OpPutSetting, OpDeleteSetting:
 		introduced = settingsVersion
+	case OpUpdateRepository:
+		introduced = RepositoryOwnersVersion
 	case OpRemovePool:
 		introduced = AddedPoolsVersion
 	case OpReportDuplicate:

@@ -264,6 +264,9 @@ func (v *View) Conditions() iter.Seq[cairn.Condition] {
 				return
 			}
 		}
+		if !emit(v.repositoryConditions()) {
+			return
+		}
 		for _, id := range v.possiblyUnhealthyIDs() {
 			if s := v.Share(cairn.ShareID(id)); s != nil && !emit(v.ShareConditions(s)) {
 				return

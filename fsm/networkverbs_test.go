@@ -199,6 +199,10 @@ func renderNetworkTableRow(v *View, c Change) (row string, isNetworkTable bool) 
 		return renderRowIfNotNil(getRow(v.segmentRanges, c.Key), func(r *cairn.SegmentRange) string {
 			return fmt.Sprintf("range %s: %s %s %d-%d project=%q", r.Name, r.Physical, r.Kind, r.First, r.Last, r.Project)
 		}), true
+	case TableRepositories:
+		return renderRowIfNotNil(getRow(v.repositories, c.Key), func(r *cairn.RepositoryState) string {
+			return fmt.Sprintf("repository %s: version=%d damage=%q", r.Name, r.Version, r.Damage)
+		}), true
 	case TableSettings:
 		return renderRowIfNotNil(getRow(v.settings, c.Key), func(s *cairn.Setting) string { return fmt.Sprintf("setting %s: %v", s.Section, s.Values) }), true
 	case TableAddressRanges:

@@ -48,6 +48,7 @@ const (
 	TableHorizons       Table = "horizons"
 	TableDivergence     Table = "divergence"
 	TableSettings       Table = "settings"
+	TableRepositories   Table = "repositories"
 
 	TableSegmentRanges    Table = "segmentranges"
 	TableSegments         Table = "segments"
@@ -72,6 +73,8 @@ type clusterTables struct {
 	apiTokens   table[cairn.APIToken]
 	grants      table[cairn.Grant]
 	settings    table[cairn.Setting]
+
+	repositories table[cairn.RepositoryState]
 }
 
 // shareTables holds the tables of shares and their dependent rows.
@@ -182,6 +185,8 @@ func newView() *View {
 			apiTokens:   newAPITokenTable(),
 			grants:      newGrantTable(),
 			settings:    newTable(TableSettings, func(s *cairn.Setting) string { return s.Section }),
+
+			repositories: newTable(TableRepositories, repositoryKey),
 		},
 		shareTables:   newShareTables(),
 		historyTables: newHistoryTables(),
@@ -374,7 +379,7 @@ func (v *View) tables() []*rawTable {
 		v.groupTypes.raw,
 		v.projects.raw, v.revocations.raw, v.tombstones.raw,
 		v.segmentRanges.raw, v.segments.raw, v.networks.raw, v.securityServices.raw, v.servers.raw,
-		v.mirrorSets.raw, v.unplaced.raw, v.addressRanges.raw, v.settings.raw,
+		v.mirrorSets.raw, v.unplaced.raw, v.addressRanges.raw, v.settings.raw, v.repositories.raw,
 	}
 }
 
@@ -387,7 +392,7 @@ func (v *View) clone(mode cloneMode) *View {
 			cloneTable(v.clusters, mode), cloneTable(v.nodes, mode), cloneTable(v.pools, mode), cloneTable(v.provisioned, mode),
 			cloneTable(v.types, mode), cloneTable(v.quotas, mode), cloneTable(v.limits, mode),
 			cloneTable(v.usage, mode), cloneTable(v.users, mode), cloneTable(v.tokens, mode), cloneTable(v.apiTokens, mode), cloneTable(v.grants, mode),
-			cloneTable(v.settings, mode),
+			cloneTable(v.settings, mode), cloneTable(v.repositories, mode),
 		},
 		shareTables: shareTables{
 			cloneTable(v.shares, mode), cloneTable(v.replicas, mode), cloneTable(v.snapshots, mode), cloneTable(v.instances, mode),

@@ -51,11 +51,13 @@ type StartBackup struct {
 }
 
 // StartAttempt records that the node of the active replica starts to copy the data of a backup or
-// restore. Attempts are numbered from 1. Repeating the command has no effect.
+// restore. Attempts are numbered from 1. Repeating the command only stores its checkpoint.
 type StartAttempt struct {
 	Node    cairn.NodeID
 	Task    cairn.TaskID
 	Attempt int64
+	// Checkpoint is the progress of a volume's restore, in a repetition of the command.
+	Checkpoint string `since:"10"`
 }
 
 // EndAttempt reports the result of one attempt of a backup or restore.
@@ -143,11 +145,15 @@ func (tx *Tx) findBackupOrRestore(id cairn.TaskID, node cairn.NodeID) (*cairn.Ta
 }
 
 func (c *StartAttempt) apply(tx *Tx) (string, error) {
-	task, _, err := tx.findBackupOrRestore(c.Task, c.Node)
+	task, share, err := tx.findBackupOrRestore(c.Task, c.Node)
 	switch {
 	case err != nil:
 		return "", err
 	case c.Attempt == task.Attempts && task.Step == RestoreCopying && task.Node == c.Node:
+		if row := *task; c.Checkpoint != "" && share.IsVolume() {
+			row.Checkpoint = truncateMessage(c.Checkpoint)
+			tx.updateTask(&row)
+		}
 		return string(c.Task), nil
 	case c.Attempt != task.Attempts+1 || c.Attempt > MaxAttempts || task.Kind == cairn.TaskRestore && task.Step != RestoreReady:
 		return "", wrapf(cairn.ErrStale, "task %s: attempt %d cannot start after attempt %d, in step %s", task.ID, c.Attempt, task.Attempts, task.Step)

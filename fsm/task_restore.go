@@ -132,8 +132,8 @@ func (c *EndAttempt) endRestoreAttempt(tx *Tx, share *cairn.Share, task *cairn.T
 		}
 		row.Step, row.Fallback = RestoreCleaning, 0
 		change = func(w *cairn.ReplicaWant) { w.Presence, w.Size = cairn.Absent, grown.Size }
-	case c.Retry && task.Attempts < MaxAttempts && tx.MirrorSet(share.ID) != nil:
-		// The next attempt compares every block, because mirrors cannot follow a cleaning.
+	case c.Retry && task.Attempts < MaxAttempts && (tx.MirrorSet(share.ID) != nil || task.Checkpoint != ""):
+		// The next attempt compares every block. Mirrors cannot follow a cleaning.
 		row.Step, change = RestoreReady, nil
 	case c.Retry && task.Attempts < MaxAttempts:
 		row.Step = RestoreCleaning

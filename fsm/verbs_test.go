@@ -57,6 +57,13 @@ var verbs = map[string]func(*story, *args) Command{
 	"node-state": func(s *story, a *args) Command {
 		return &SetNodeState{cairn.NodeID(a.positionalArg(0)), cairn.NodeState(a.positionalArg(1)), a.hasFlag("lost")}
 	},
+	"repository-state": func(_ *story, a *args) Command {
+		row := cairn.RepositoryState{Name: a.positionalArg(1), ID: "ab12", Version: uint64(a.takeInt("version"))}
+		if a.hasFlag("damaged") {
+			row.Damage = "it has lost data"
+		}
+		return &UpdateRepository{cairn.NodeID(a.positionalArg(0)), row, a.hasFlag("deleted")}
+	},
 	"stopping": func(_ *story, a *args) Command {
 		return &ReportStopping{cairn.NodeID(a.positionalArg(0)), a.takeInt("registered") * second}
 	},
@@ -268,7 +275,7 @@ var verbs = map[string]func(*story, *args) Command{
 		return &StartRestore{CreateFencedShare{Create: *s.buildCreateShare(a).(*CreateShare)}, s.nextTaskID(a), "offsite", "b1", final, fallback}
 	},
 	"start-attempt": func(_ *story, a *args) Command {
-		return &StartAttempt{cairn.NodeID(a.takeValue("node", "n1")), cairn.TaskID(a.positionalArg(0)), a.parseSize(a.positionalArg(1))}
+		return &StartAttempt{cairn.NodeID(a.takeValue("node", "n1")), cairn.TaskID(a.positionalArg(0)), a.parseSize(a.positionalArg(1)), a.takeValue("checkpoint", "")}
 	},
 	"end-attempt": func(_ *story, a *args) Command {
 		return &EndAttempt{

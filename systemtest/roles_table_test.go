@@ -192,6 +192,7 @@ func commandCases() []commandCase {
 		{role: projectMember, line: "security-service delete users"},
 
 		{role: administrator, line: "backup create docs --to offsite"},
+		{role: administrator, line: "repository verify offsite --dry-run"},
 		{role: administrator, line: "backup list offsite docs"},
 		{role: administrator, line: "backup restore offsite docs --as again"},
 		{role: administrator, line: "backup delete offsite docs --yes"},

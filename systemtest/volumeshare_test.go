@@ -18,6 +18,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/chaos/local"
 	wires "github.com/cairn-storage/cairn/chaos/network"
+	"github.com/cairn-storage/cairn/internal/testkit/disktest"
 	"github.com/cairn-storage/cairn/internal/testkit/nfsclient"
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
@@ -288,6 +289,11 @@ func (s *volumeShare) testSnapshotAndClone(client *nfsclient.Client) {
 
 func (s *volumeShare) testBackup() {
 	s.mustRun(nil, "backup", "create", "team", "--to", local.Repository)
+	disktest.Device(s.t, s.t.TempDir(), 1<<20) // It takes the first free loop device.
+	var unchanged cairnv1.Backup
+	if s.mustRun(&unchanged, "backup", "create", "team", "--to", local.Repository); unchanged.GetStored() > 0 {
+		s.t.Errorf("the backup of an unchanged share has stored %d bytes", unchanged.GetStored())
+	}
 	restored := s.mount(s.create("restored", "backup", "restore", local.Repository, "team", "--as", "restored").location, "of the restored share")
 	s.expectContent(restored, "file", "new")
 	if names, err := restored.List(s.ctx, ""); err != nil || len(names) != 1 {

@@ -11,7 +11,6 @@ import (
 	"context"
 	"fmt"
 	"iter"
-	"slices"
 	"time"
 
 	"github.com/cairn-storage/cairn"
@@ -121,9 +120,7 @@ func (a *Actor) Reconcile(ctx context.Context, id string) (actors.Outcome, error
 	if err != nil {
 		return actors.Outcome{}, err
 	}
-	// After a transfer, the earlier backups belong to the previous project. The new project's plan
-	// must neither count on them nor expire them.
-	backups = slices.DeleteFunc(slices.Clone(backups), func(b Backup) bool { return b.Project != "" && b.Project != share.Project })
+	backups = ofProject(backups, share.Project)
 	due := when.NextDue(max(newestBackupTime(backups), a.cancelledAt), a.Now())
 	if !due.IsZero() && !due.After(a.Now()) {
 		actors.SetStep(ctx, "back up to "+plan.Repository)

@@ -25,6 +25,10 @@ type Job struct {
 	Snapshot   cairn.SnapshotID        // Snapshot of a volume to back up, or "" for the current contents.
 	Planned    bool                    // True for a scheduled backup.
 	Progress   func(done, total int64) // Receives progress in bytes. May be nil.
+	// SaveCheckpoint stores the Checkpoint for the next attempt of a volume's restore, which then gets
+	// the replica with its partial data. It may be nil.
+	SaveCheckpoint func(string) error
+	Checkpoint     string
 }
 
 // Copier moves data between this node's replicas and repositories.
@@ -35,7 +39,7 @@ type Copier interface {
 	// backup that the job's task created. The result has an empty ID if there is no such backup.
 	Recover(ctx context.Context, job Job) (cairn.BackupResult, error)
 	// Restore writes a backup into a replica, and returns when the data is durable. The replica is
-	// empty unless Job.Overwrite is set.
+	// empty unless Job.Overwrite or Job.Checkpoint is set.
 	Restore(ctx context.Context, job Job) (warnings []string, err error)
 	// Made lists a share's scheduled backups, and Remove deletes the given backups. Both behave as
 	// in Store.
@@ -165,8 +169,16 @@ func (w *Workers) runRestore(ctx context.Context, view *fsm.View, s *cairn.Share
 		if end.Attempt, err = w.recordTaskAttemptStart(ctx, task); err != nil {
 			return actors.Outcome{}, err
 		}
+		job := w.newJob(s, task)
+		job.Checkpoint, job.SaveCheckpoint = task.Checkpoint, func(checkpoint string) error {
+			c := &fsm.StartAttempt{Node: w.shares.Node, Task: task.ID, Attempt: end.Attempt, Checkpoint: checkpoint}
+			if view.CommandVersion() < fsm.Version(c) {
+				return nil
+			}
+			return w.proposeWithRetry(ctx, c)
+		}
 		var warnings []string
-		if warnings, err = w.copier.Restore(ctx, w.newJob(s, task)); err != nil && ctx.Err() != nil {
+		if warnings, err = w.copier.Restore(ctx, job); err != nil && ctx.Err() != nil {
 			return actors.Outcome{}, err
 		}
 		end.Warnings = strings.ToValidUTF8(strings.Join(warnings, "\n"), "?")

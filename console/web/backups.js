@@ -11,6 +11,12 @@ import { withKind } from './parts.js';
 
 const renderStarted = () => h('p', {}, 'The task has started. ', h('a', { href: '#/tasks' }, 'Tasks'), ' shows its progress.');
 
+/** @param {{ damaged?: boolean, verifiedAt?: string }} backup */
+function renderVerification({ damaged, verifiedAt }) {
+  if (damaged) return h('span', { class: 'fault' }, 'damaged');
+  return verifiedAt ? h('time', { datetime: verifiedAt }, formatTime(verifiedAt)) : 'not yet';
+}
+
 const backupArgs = on => [on.repository, `${shareArg(on)}@${on.backup}`];
 
 export const actions = defineActions('backup', {
@@ -60,6 +66,7 @@ export const list = createListPage({
     { name: 'ID', value: row => row.id },
     { name: 'Origin', value: row => (row.scheduled ? 'schedule' : 'manual') },
     { name: 'Size', value: row => Number(row.size ?? 0), cell: row => formatSize(row.size), number: true },
+    { name: 'Verified', value: row => (row.damaged ? 'damaged' : row.verifiedAt ?? ''), cell: renderVerification },
     actionsColumn(row => [actions.restore, actions.delete].map(action => actionButton(session, action, {
       name: withKind(row.share), backup: row.id, repository: row.repository, project: row.project, flags: projectFlag(session, row.project),
     }))),

@@ -17,7 +17,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers/nbd/client"
 )
 
-const loopPrefix = "/dev/loop"
+const loopPrefix, loopControl = "/dev/loop", "/dev/loop-control"
 
 // loopDriver presents a volume as a loop device on a FUSE file, for kernels without NBD.
 type loopDriver struct{ file *fuseFile }
@@ -71,24 +71,43 @@ func (d *loopDriver) createDevice(name string, server *client.Client, socket *os
 func ConfigureLoop(config *unix.LoopConfig) (*os.File, error) {
 	for attempt := 0; ; attempt++ {
 		var index int
-		if err := controlLoop("/dev/loop-control", func(fd int) (err error) {
+		if err := controlLoop(loopControl, func(fd int) (err error) {
 			index, err = unix.IoctlRetInt(fd, unix.LOOP_CTL_GET_FREE)
 			return err
 		}); err != nil {
 			return nil, err
 		}
-		device, err := os.OpenFile(loopPrefix+strconv.Itoa(index), os.O_RDWR, 0)
-		if err == nil {
-			if err = unix.IoctlLoopConfigure(int(device.Fd()), config); err == nil {
-				return device, nil
-			}
-			err = errors.Join(fmt.Errorf("%s: %w", device.Name(), err), device.Close())
-		}
-		// Another process has taken the device first, or is still releasing it.
-		if !errors.Is(err, unix.EBUSY) && !errors.Is(err, unix.ENXIO) || attempt == 1000 {
-			return nil, err
+		device, err := configureLoop(index, config)
+		// Another process has taken or removed the device first, or is still releasing it.
+		if !errors.Is(err, unix.EBUSY) && !errors.Is(err, unix.ENXIO) && !errors.Is(err, unix.ENOENT) || attempt == 1000 {
+			return device, err
 		}
 	}
+}
+
+func configureLoop(index int, config *unix.LoopConfig) (*os.File, error) {
+	device, err := os.OpenFile(loopPrefix+strconv.Itoa(index), os.O_RDWR, 0)
+	if err != nil {
+		return nil, err
+	}
+	if err := unix.IoctlLoopConfigure(int(device.Fd()), config); err != nil {
+		return nil, errors.Join(fmt.Errorf("%s: %w", device.Name(), err), device.Close())
+	}
+	return device, nil
+}
+
+// AddLoop is like ConfigureLoop for the device with that number, which it creates if necessary.
+func AddLoop(index int, config *unix.LoopConfig) (*os.File, error) {
+	err := controlLoop(loopControl, func(fd int) error { return unix.IoctlSetInt(fd, unix.LOOP_CTL_ADD, index) })
+	if err != nil && !errors.Is(err, unix.EEXIST) {
+		return nil, err
+	}
+	return configureLoop(index, config)
+}
+
+// RemoveLoop undoes AddLoop. It fails if the device is in use.
+func RemoveLoop(index int) error {
+	return controlLoop(loopControl, func(fd int) error { return unix.IoctlSetInt(fd, unix.LOOP_CTL_REMOVE, index) })
 }
 
 // Resize implements frontend.

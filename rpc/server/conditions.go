@@ -218,6 +218,10 @@ func remediationAdvice(c cairn.Condition) string {
 		return "check the free space and disks of both pools, and the network between them: cairn replica list " + target + " -o wide"
 	case cairn.LoopBackup.Reason():
 		return "repair the repository or the node's access to it; the node retries every minute; to list existing backups: cairn backup list --help"
+	case cairn.ReasonRepositoryDamaged:
+		return "check the repository's storage; return the lost files, or create new backups and delete the damaged ones: cairn backup list " + c.Resource.Name + " --project '*'"
+	case cairn.ReasonRepositoryUnmaintained:
+		return "fix the cause; the node keeps trying, and an operator can start it at once: cairn repository verify --help"
 	case cairn.LoopSchedule.Reason():
 		return "fix the cause, such as an exhausted quota or a full pool; the node retries within five minutes"
 	case cairn.LoopSweep.Reason(), cairn.LoopCapacity.Reason(), cairn.LoopUsage.Reason():

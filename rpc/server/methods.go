@@ -168,6 +168,7 @@ var methods = map[string]methodPolicy{
 	pb.BackupService_GetMemberRepository_FullMethodName: {cairn.UserReader, scopeProject, localRead},
 	pb.BackupService_CreateBackup_FullMethodName:        {cairn.UserMember, scopeProject, leaderChange},
 	pb.BackupService_ListBackups_FullMethodName:         {cairn.UserReader, scopeProject, localRead},
+	pb.BackupService_VerifyRepository_FullMethodName:    {cairn.UserOperator, scopeCluster, localChange},
 	pb.BackupService_DeleteBackup_FullMethodName:        {cairn.UserMember, scopeProject, localChange},
 	pb.BackupService_StartBackupDeletion_FullMethodName: {cairn.UserMember, scopeProject, leaderChange},
 	pb.BackupService_RestoreBackup_FullMethodName:       {cairn.UserMember, scopeProject, leaderChange},

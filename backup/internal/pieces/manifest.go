@@ -23,6 +23,8 @@ const (
 	SearchStep = 1 << 30
 
 	format = 1
+	// maxEarlierMarks is the number of backups that a replica can miss without causing a full one.
+	maxEarlierMarks = 7
 )
 
 // Manifest lists the pieces of a backup. The rest of the volume is zero.
@@ -34,6 +36,8 @@ type Manifest struct {
 	Version int64     `json:"version"`
 	// Mark names the snapshot in the volume's record of changes.
 	Mark []byte `json:"mark,omitempty"`
+	// EarlierMarks are those of the previous versions, newest first.
+	EarlierMarks [][]byte `json:"earlier_marks,omitempty"`
 	// Offsets is sorted. Versions has, for each piece, the Version that last changed it.
 	Offsets  []int64 `json:"offsets"`
 	Versions []int64 `json:"versions"`
@@ -74,18 +78,30 @@ func (m *Manifest) WithParent(ctx context.Context, parent *Manifest, record Chan
 	child := *m
 	child.FullAt, child.Version = parent.FullAt, parent.Version+1
 	child.Versions = slices.Repeat([]int64{child.Version}, len(m.Offsets))
-	for i, offset := range m.Offsets {
-		if j, ok := slices.BinarySearch(parent.Offsets, offset); ok && parent.pieceAt(offset) == m.pieceAt(offset) {
-			child.Versions[i] = parent.Versions[j]
+	marks := append([][]byte{parent.Mark}, parent.EarlierMarks...)
+	child.EarlierMarks = marks[:min(len(marks), maxEarlierMarks)]
+	// A replica knows no mark of the time when it was away. A piece is also unchanged if both the
+	// snapshot and the parent still have its data of an earlier mark.
+	for age, mark := range marks {
+		isChanged := make([]bool, len(m.Offsets))
+		err := record.VisitChangesSince(ctx, mark, func(r drivers.Range) {
+			for i, end := m.overlapping(r); i < end; i++ {
+				isChanged[i] = true
+			}
+		})
+		if err != nil {
+			return nil, err
 		}
-	}
-	err := record.VisitChangesSince(ctx, parent.Mark, func(r drivers.Range) {
-		for i, end := m.overlapping(r); i < end; i++ {
-			child.Versions[i] = child.Version
+		if !slices.Contains(isChanged, false) {
+			continue
 		}
-	})
-	if err != nil {
-		return nil, err
+		for i, offset := range m.Offsets {
+			j, ok := slices.BinarySearch(parent.Offsets, offset)
+			if ok && !isChanged[i] && parent.pieceAt(offset) == m.pieceAt(offset) && parent.Versions[j] <= parent.Version-int64(age) {
+				child.Versions[i] = parent.Versions[j]
+			}
+		}
+		break
 	}
 	return &child, nil
 }

@@ -32,6 +32,9 @@ func (e Entry) covers() drivers.Range {
 	return drivers.Range{Start: e.offset, End: e.offset + spanOf(e.level)}
 }
 
+// End returns the offset after the last piece that e can have.
+func (e Entry) End() int64 { return e.covers().End }
+
 // name has leading zeros, so that restic's order is that of the offsets.
 func (e Entry) name() string {
 	if e.level == topLevel {

@@ -23,6 +23,8 @@ var backupView = view[*pb.Backup]{
 		{Header: "PROTOCOL", Wide: true, Cell: func(_ formatter, b *pb.Backup) string { return b.GetProtocol() }},
 		{Header: "PROJECT", Wide: true, Cell: func(_ formatter, b *pb.Backup) string { return b.GetProject() }},
 		{Header: "MADE BY", Wide: true, Cell: func(_ formatter, b *pb.Backup) string { return b.GetHost() }},
+		{Header: "VERIFIED", Cell: func(f formatter, b *pb.Backup) string { return formatVerification(f, b, b.GetVerifiedAt()) }},
+		{Header: "DATA READ", Wide: true, Cell: func(f formatter, b *pb.Backup) string { return formatVerification(f, b, b.GetReadAt()) }},
 	},
 }
 
@@ -53,9 +55,9 @@ func (a *App) newBackupCreateCmd() *cobra.Command {
 	in, wait := &pb.CreateBackupRequest{}, true
 	cmd := a.newCommand(commandSpec{
 		use: "create", args: []arg{anyShareArg}, short: "Back up a share now",
-		long: `Back up the current data of a share or volume while clients use it. REPO is a restic repository from a section
-[backup.REPO] in the configuration of the share's node. Only new data is stored there. The command returns when the
-backup is complete. If it is interrupted, the backup continues; cairn task cancel stops it.`,
+		long: `Back up the current data of a share or volume while clients use it. REPO is a name from cairn repository list.
+Only new data is stored there. The command returns when the backup is complete. If it is interrupted, the backup
+continues; cairn task cancel stops it.`,
 		example:  "cairn backup create docs --to offsite",
 		features: withOutput | withProject | withDryRun | noDeadline,
 		run: func(ctx context.Context, r *runner, args []string) error {

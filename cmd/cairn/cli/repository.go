@@ -12,7 +12,7 @@ import (
 
 func (a *App) newRepositoryCmd() *cobra.Command {
 	cmd := a.newParentCommand("repository", "Places outside the cluster for backups",
-		a.newRepositoryAddCmd(), a.newRepositoryRemoveCmd(), a.newSettingListCmd(cairn.KindRepository, "repositories"))
+		a.newRepositoryAddCmd(), a.newRepositoryRemoveCmd(), a.newRepositoryVerifyCmd(), a.newSettingListCmd(cairn.KindRepository, "repositories"))
 	cmd.Aliases = []string{"repositories", "repo"}
 	return cmd
 }

@@ -66,6 +66,11 @@ func newBackupService(n *Node, visitor *replica.Locker, shares *share.Actor) *ba
 		CanSavePieces: func() bool { return n.member.View().CommandVersion() >= piecesVersion }, Logger: n.logger,
 		MapACL: func(acl []byte, owner uint32) []byte { return samba.AdoptACL(acl, owner, string(id.Cluster.ID)) },
 	}
+	store.Maintenance = &backup.Maintenance{Self: id.Node, Member: n.member, OnDamage: func() {
+		for key := range share.KeysToWake(n.member.View(), id.Node, nil) {
+			n.runtime.Wake(key)
+		}
+	}}
 	for name, config := range n.config.Backups {
 		store.Repositories[name] = backup.Repository{
 			Name: name, Node: id.Name, Location: config.Repository, PasswordFile: config.PasswordFile, Cache: n.config.resticCache(),
@@ -78,6 +83,8 @@ func newBackupService(n *Node, visitor *replica.Locker, shares *share.Actor) *ba
 }
 
 var (
-	_ server.BackupChecker  = (*backup.Service)(nil)
-	_ server.BackupProgress = (*backup.Service)(nil)
+	_ server.BackupChecker      = (*backup.Service)(nil)
+	_ server.RepositoryVerifier = (*backup.Service)(nil)
+	_ saver.Expirer             = (*backup.Store)(nil)
+	_ server.BackupProgress     = (*backup.Service)(nil)
 )

@@ -27,6 +27,7 @@ import (
 	"github.com/cairn-storage/cairn/actors/shareserver"
 	"github.com/cairn-storage/cairn/actors/wake"
 	"github.com/cairn-storage/cairn/audit"
+	"github.com/cairn-storage/cairn/backup"
 	"github.com/cairn-storage/cairn/cluster"
 	"github.com/cairn-storage/cairn/cluster/placement"
 	"github.com/cairn-storage/cairn/cluster/pools"
@@ -77,7 +78,7 @@ type Node struct {
 	replicator   *replicator
 	gateway      *gateway.Gateway
 	console      *console.Console
-	backups      server.Backups
+	backups      *backup.Service
 	openStack    *openstack.Handler // nil if it is disabled
 	webhooks     []*webhook.Sender
 	failover     *leader.Leader
@@ -366,6 +367,7 @@ func (n *Node) Serve(ctx context.Context) error {
 	group.Go(func() error { n.reportFailingBackgroundLoops(serving); return nil })
 	group.Go(func() error { n.runScrubs(serving); return nil })
 	group.Go(func() error { n.runClaimedTasks(serving); return nil })
+	group.Go(func() error { n.backups.Store.Maintain(serving); return nil })
 	group.Go(func() error { n.runOpenStack(serving); return nil })
 	for _, hook := range n.webhooks {
 		group.Go(func() error { n.runWebhook(serving, hook); return nil })

@@ -39,29 +39,31 @@ type Loop struct {
 	server       *server
 	relay        net.Conn
 	file         *os.File
+	index        int // as requested
 	disconnected chan struct{}
 }
 
-// Connect creates a loop device. Its requests wait while mayServe returns false.
-func (l *Loops) Connect(device block.Device, mayServe func() bool, logger *slog.Logger) (*Loop, error) {
+// Connect creates a loop device. Its requests wait while mayServe returns false. The device gets
+// the given number, unless that is 0 or unavailable.
+func (l *Loops) Connect(device block.Device, index int, mayServe func() bool, logger *slog.Logger) (*Loop, error) {
 	ours, theirs, err := disk.SocketPair()
 	if err != nil {
 		return nil, err
 	}
-	loop := &Loop{server: newServer(device, mayServe, logger), relay: ours, disconnected: make(chan struct{})}
+	loop := &Loop{server: newServer(device, mayServe, logger), relay: ours, index: index, disconnected: make(chan struct{})}
 	loop.server.isLive.Store(true)
 	go func() {
 		defer close(loop.disconnected)
 		loop.server.serve(ours)
 	}()
-	if loop.file, err = l.createDevice(theirs, device.Size()); err != nil {
+	if loop.file, err = l.createDevice(theirs, index, device.Size()); err != nil {
 		return nil, errors.Join(fmt.Errorf("loop device: %w", err), ours.Close())
 	}
 	return loop, nil
 }
 
 // createDevice closes the socket.
-func (l *Loops) createDevice(socket *os.File, size int64) (_ *os.File, err error) {
+func (l *Loops) createDevice(socket *os.File, index int, size int64) (_ *os.File, err error) {
 	defer socket.Close()
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -79,7 +81,15 @@ func (l *Loops) createDevice(socket *os.File, size int64) (_ *os.File, err error
 		return nil, err
 	}
 	defer unix.Close(backing)
-	return disk.ConfigureLoop(&unix.LoopConfig{Fd: uint32(backing), Size: LoopBlockSize, Info: loopInfo(size)})
+	config := &unix.LoopConfig{Fd: uint32(backing), Size: LoopBlockSize, Info: loopInfo(size)}
+	if index != 0 {
+		device, err := disk.AddLoop(index, config)
+		if err == nil {
+			return device, nil
+		}
+		l.Logger.Info("preferred loop device is unavailable; using another", "error", err)
+	}
+	return disk.ConfigureLoop(config)
 }
 
 func loopInfo(size int64) unix.LoopInfo64 {
@@ -186,5 +196,9 @@ func (l *Loop) Close() error {
 	for deadline := time.Now().Add(drainTimeout); l.server.IsBusy() && time.Now().Before(deadline); {
 		time.Sleep(time.Millisecond)
 	}
-	return errors.Join(l.file.Close(), l.relay.Close())
+	err := errors.Join(l.file.Close(), l.relay.Close())
+	if l.index != 0 {
+		_ = disk.RemoveLoop(l.index) // A device that remains is an ordinary free one.
+	}
+	return err
 }

@@ -74,6 +74,8 @@ type volume struct {
 	mayServe func() bool
 	logger   *slog.Logger
 	release  func() error // called after the last request; may be nil
+
+	loopIndex int // the preferred number of the loop device, or 0
 }
 
 // fileSystem is a mounted volume.
@@ -104,7 +106,7 @@ func (m *Mounter) mount(ctx context.Context, v volume, mode mode) (_ *fileSystem
 			device.Device = f.trimmer
 		}
 	}
-	if f.loop, err = m.loops.Connect(device, v.mayServe, v.logger); err != nil {
+	if f.loop, err = m.loops.Connect(device, v.loopIndex, v.mayServe, v.logger); err != nil {
 		return nil, fmt.Errorf("%w: %w", drivers.ErrNodeUnfit, err)
 	}
 	stop := context.AfterFunc(ctx, f.loop.Fail)

@@ -40,7 +40,7 @@ func (m *Mounter) formatIfBlank(ctx context.Context, v volume) error {
 		return nil
 	}
 	device := &deferredSuperblock{Device: v.device, first: first}
-	loop, err := m.loops.Connect(device, v.mayServe, v.logger)
+	loop, err := m.loops.Connect(device, 0, v.mayServe, v.logger)
 	if err != nil {
 		return fmt.Errorf("%w: %w", drivers.ErrNodeUnfit, err)
 	}

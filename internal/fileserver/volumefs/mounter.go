@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"io/fs"
 	"log/slog"
 	"maps"
@@ -78,6 +79,9 @@ func (m *Mounter) mountSpec(ctx context.Context, spec drivers.ExportSpec, mode m
 	v := volume{current: new(currentPrimary), logger: m.config.Logger.With("share", spec.Share)}
 	v.current.set(source)
 	if spec.ID.Snapshot != "" {
+		if isTemporary := uuid.Validate(string(spec.ID.Snapshot)) != nil; isTemporary && mode == bulk {
+			v.loopIndex = backupLoopIndex(spec.Share)
+		}
 		return m.mountSnapshot(ctx, v, source, spec.ID.Snapshot)
 	}
 	v.device, v.uuid, v.mayServe = v.current, shareUUID(spec), func() bool { return m.config.Guard.Check(spec.ID.Replica, spec.Epoch) == nil }
@@ -104,6 +108,13 @@ func (m *Mounter) mountSnapshot(ctx context.Context, v volume, source primary, i
 	// A snapshot never changes, so reading it needs no lease.
 	v.device, v.release, v.uuid, v.mayServe = writable, writable.Close, toUUID(string(id)), func() bool { return true }
 	return m.mount(ctx, v, readOnly)
+}
+
+// backupLoopIndex is the same on all nodes, because restic stores the metadata of all files again when
+// their device number changes. It is above the numbers in ordinary use, and fits with 63 partitions.
+func backupLoopIndex(share cairn.ShareID) int {
+	const first = 8192
+	return first + int(crc32.ChecksumIEEE([]byte(share))%first)
 }
 
 // shareUUID changes with each rollback, which invalidates all file handles and client records.

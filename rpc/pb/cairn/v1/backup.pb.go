@@ -52,7 +52,15 @@ type Backup struct {
 	// ID of the task that created the backup, or empty. It outlives the record of the task.
 	Task string `protobuf:"bytes,13,opt,name=task,proto3" json:"task,omitempty"`
 	// True if a schedule created the backup. Set only in a list.
-	Scheduled     bool `protobuf:"varint,14,opt,name=scheduled,proto3" json:"scheduled,omitempty"`
+	Scheduled bool `protobuf:"varint,14,opt,name=scheduled,proto3" json:"scheduled,omitempty"`
+	// When the repository was last found to have all files of the backup (RFC 3339), or empty. Set
+	// only in a list.
+	VerifiedAt string `protobuf:"bytes,15,opt,name=verified_at,json=verifiedAt,proto3" json:"verified_at,omitempty"`
+	// All data of the backup has matched its checksums since this time (RFC 3339), or empty. Set only
+	// in a list.
+	ReadAt string `protobuf:"bytes,16,opt,name=read_at,json=readAt,proto3" json:"read_at,omitempty"`
+	// True if the repository has lost data of the backup. Set only in a list.
+	Damaged       bool `protobuf:"varint,17,opt,name=damaged,proto3" json:"damaged,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -185,6 +193,137 @@ func (x *Backup) GetScheduled() bool {
 	return false
 }
 
+func (x *Backup) GetVerifiedAt() string {
+	if x != nil {
+		return x.VerifiedAt
+	}
+	return ""
+}
+
+func (x *Backup) GetReadAt() string {
+	if x != nil {
+		return x.ReadAt
+	}
+	return ""
+}
+
+func (x *Backup) GetDamaged() bool {
+	if x != nil {
+		return x.Damaged
+	}
+	return false
+}
+
+// VerifyRepositoryRequest names a repository.
+type VerifyRepositoryRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Only dry_run applies.
+	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
+	// Name of the repository.
+	Repository string `protobuf:"bytes,2,opt,name=repository,proto3" json:"repository,omitempty"`
+	// Also read all data, and compare it with its checksums.
+	ReadData      bool `protobuf:"varint,3,opt,name=read_data,json=readData,proto3" json:"read_data,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *VerifyRepositoryRequest) Reset() {
+	*x = VerifyRepositoryRequest{}
+	mi := &file_cairn_v1_backup_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *VerifyRepositoryRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*VerifyRepositoryRequest) ProtoMessage() {}
+
+func (x *VerifyRepositoryRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_backup_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use VerifyRepositoryRequest.ProtoReflect.Descriptor instead.
+func (*VerifyRepositoryRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *VerifyRepositoryRequest) GetMutation() *Mutation {
+	if x != nil {
+		return x.Mutation
+	}
+	return nil
+}
+
+func (x *VerifyRepositoryRequest) GetRepository() string {
+	if x != nil {
+		return x.Repository
+	}
+	return ""
+}
+
+func (x *VerifyRepositoryRequest) GetReadData() bool {
+	if x != nil {
+		return x.ReadData
+	}
+	return false
+}
+
+// VerifyRepositoryResponse holds the result.
+type VerifyRepositoryResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// What is damaged; empty if nothing is.
+	Damage        string `protobuf:"bytes,1,opt,name=damage,proto3" json:"damage,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *VerifyRepositoryResponse) Reset() {
+	*x = VerifyRepositoryResponse{}
+	mi := &file_cairn_v1_backup_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *VerifyRepositoryResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*VerifyRepositoryResponse) ProtoMessage() {}
+
+func (x *VerifyRepositoryResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_backup_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use VerifyRepositoryResponse.ProtoReflect.Descriptor instead.
+func (*VerifyRepositoryResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *VerifyRepositoryResponse) GetDamage() string {
+	if x != nil {
+		return x.Damage
+	}
+	return ""
+}
+
 // CreateBackupRequest names a share and a repository.
 type CreateBackupRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -206,7 +345,7 @@ type CreateBackupRequest struct {
 
 func (x *CreateBackupRequest) Reset() {
 	*x = CreateBackupRequest{}
-	mi := &file_cairn_v1_backup_proto_msgTypes[1]
+	mi := &file_cairn_v1_backup_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -218,7 +357,7 @@ func (x *CreateBackupRequest) String() string {
 func (*CreateBackupRequest) ProtoMessage() {}
 
 func (x *CreateBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_backup_proto_msgTypes[1]
+	mi := &file_cairn_v1_backup_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -231,7 +370,7 @@ func (x *CreateBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateBackupRequest.ProtoReflect.Descriptor instead.
 func (*CreateBackupRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{1}
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *CreateBackupRequest) GetShare() string {
@@ -289,7 +428,7 @@ type CreateBackupResponse struct {
 
 func (x *CreateBackupResponse) Reset() {
 	*x = CreateBackupResponse{}
-	mi := &file_cairn_v1_backup_proto_msgTypes[2]
+	mi := &file_cairn_v1_backup_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -301,7 +440,7 @@ func (x *CreateBackupResponse) String() string {
 func (*CreateBackupResponse) ProtoMessage() {}
 
 func (x *CreateBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_backup_proto_msgTypes[2]
+	mi := &file_cairn_v1_backup_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -314,7 +453,7 @@ func (x *CreateBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateBackupResponse.ProtoReflect.Descriptor instead.
 func (*CreateBackupResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{2}
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *CreateBackupResponse) GetBackup() *Backup {
@@ -345,7 +484,7 @@ type ListBackupsRequest struct {
 
 func (x *ListBackupsRequest) Reset() {
 	*x = ListBackupsRequest{}
-	mi := &file_cairn_v1_backup_proto_msgTypes[3]
+	mi := &file_cairn_v1_backup_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -357,7 +496,7 @@ func (x *ListBackupsRequest) String() string {
 func (*ListBackupsRequest) ProtoMessage() {}
 
 func (x *ListBackupsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_backup_proto_msgTypes[3]
+	mi := &file_cairn_v1_backup_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -370,7 +509,7 @@ func (x *ListBackupsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBackupsRequest.ProtoReflect.Descriptor instead.
 func (*ListBackupsRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{3}
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *ListBackupsRequest) GetRepository() string {
@@ -402,7 +541,7 @@ type ListBackupsResponse struct {
 
 func (x *ListBackupsResponse) Reset() {
 	*x = ListBackupsResponse{}
-	mi := &file_cairn_v1_backup_proto_msgTypes[4]
+	mi := &file_cairn_v1_backup_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -414,7 +553,7 @@ func (x *ListBackupsResponse) String() string {
 func (*ListBackupsResponse) ProtoMessage() {}
 
 func (x *ListBackupsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_backup_proto_msgTypes[4]
+	mi := &file_cairn_v1_backup_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -427,7 +566,7 @@ func (x *ListBackupsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBackupsResponse.ProtoReflect.Descriptor instead.
 func (*ListBackupsResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{4}
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ListBackupsResponse) GetBackups() []*Backup {
@@ -467,7 +606,7 @@ type DeleteBackupRequest struct {
 
 func (x *DeleteBackupRequest) Reset() {
 	*x = DeleteBackupRequest{}
-	mi := &file_cairn_v1_backup_proto_msgTypes[5]
+	mi := &file_cairn_v1_backup_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -479,7 +618,7 @@ func (x *DeleteBackupRequest) String() string {
 func (*DeleteBackupRequest) ProtoMessage() {}
 
 func (x *DeleteBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_backup_proto_msgTypes[5]
+	mi := &file_cairn_v1_backup_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -492,7 +631,7 @@ func (x *DeleteBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteBackupRequest.ProtoReflect.Descriptor instead.
 func (*DeleteBackupRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{5}
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *DeleteBackupRequest) GetRepository() string {
@@ -525,7 +664,7 @@ type DeleteBackupResponse struct {
 
 func (x *DeleteBackupResponse) Reset() {
 	*x = DeleteBackupResponse{}
-	mi := &file_cairn_v1_backup_proto_msgTypes[6]
+	mi := &file_cairn_v1_backup_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -537,7 +676,7 @@ func (x *DeleteBackupResponse) String() string {
 func (*DeleteBackupResponse) ProtoMessage() {}
 
 func (x *DeleteBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_backup_proto_msgTypes[6]
+	mi := &file_cairn_v1_backup_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -550,7 +689,7 @@ func (x *DeleteBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteBackupResponse.ProtoReflect.Descriptor instead.
 func (*DeleteBackupResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{6}
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{8}
 }
 
 // StartBackupDeletionRequest names a backup.
@@ -570,7 +709,7 @@ type StartBackupDeletionRequest struct {
 
 func (x *StartBackupDeletionRequest) Reset() {
 	*x = StartBackupDeletionRequest{}
-	mi := &file_cairn_v1_backup_proto_msgTypes[7]
+	mi := &file_cairn_v1_backup_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -582,7 +721,7 @@ func (x *StartBackupDeletionRequest) String() string {
 func (*StartBackupDeletionRequest) ProtoMessage() {}
 
 func (x *StartBackupDeletionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_backup_proto_msgTypes[7]
+	mi := &file_cairn_v1_backup_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -595,7 +734,7 @@ func (x *StartBackupDeletionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartBackupDeletionRequest.ProtoReflect.Descriptor instead.
 func (*StartBackupDeletionRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{7}
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *StartBackupDeletionRequest) GetMutation() *Mutation {
@@ -637,7 +776,7 @@ type StartBackupDeletionResponse struct {
 
 func (x *StartBackupDeletionResponse) Reset() {
 	*x = StartBackupDeletionResponse{}
-	mi := &file_cairn_v1_backup_proto_msgTypes[8]
+	mi := &file_cairn_v1_backup_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -649,7 +788,7 @@ func (x *StartBackupDeletionResponse) String() string {
 func (*StartBackupDeletionResponse) ProtoMessage() {}
 
 func (x *StartBackupDeletionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_backup_proto_msgTypes[8]
+	mi := &file_cairn_v1_backup_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -662,7 +801,7 @@ func (x *StartBackupDeletionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartBackupDeletionResponse.ProtoReflect.Descriptor instead.
 func (*StartBackupDeletionResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{8}
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *StartBackupDeletionResponse) GetTask() *Task {
@@ -714,7 +853,7 @@ type RestoreBackupRequest struct {
 
 func (x *RestoreBackupRequest) Reset() {
 	*x = RestoreBackupRequest{}
-	mi := &file_cairn_v1_backup_proto_msgTypes[9]
+	mi := &file_cairn_v1_backup_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -726,7 +865,7 @@ func (x *RestoreBackupRequest) String() string {
 func (*RestoreBackupRequest) ProtoMessage() {}
 
 func (x *RestoreBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_backup_proto_msgTypes[9]
+	mi := &file_cairn_v1_backup_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -739,7 +878,7 @@ func (x *RestoreBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreBackupRequest.ProtoReflect.Descriptor instead.
 func (*RestoreBackupRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{9}
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *RestoreBackupRequest) GetShare() string {
@@ -857,7 +996,7 @@ type RestoreBackupResponse struct {
 
 func (x *RestoreBackupResponse) Reset() {
 	*x = RestoreBackupResponse{}
-	mi := &file_cairn_v1_backup_proto_msgTypes[10]
+	mi := &file_cairn_v1_backup_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -869,7 +1008,7 @@ func (x *RestoreBackupResponse) String() string {
 func (*RestoreBackupResponse) ProtoMessage() {}
 
 func (x *RestoreBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_backup_proto_msgTypes[10]
+	mi := &file_cairn_v1_backup_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -882,7 +1021,7 @@ func (x *RestoreBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreBackupResponse.ProtoReflect.Descriptor instead.
 func (*RestoreBackupResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{10}
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *RestoreBackupResponse) GetWarnings() []string {
@@ -940,7 +1079,7 @@ type BackupPlan struct {
 
 func (x *BackupPlan) Reset() {
 	*x = BackupPlan{}
-	mi := &file_cairn_v1_backup_proto_msgTypes[11]
+	mi := &file_cairn_v1_backup_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -952,7 +1091,7 @@ func (x *BackupPlan) String() string {
 func (*BackupPlan) ProtoMessage() {}
 
 func (x *BackupPlan) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_backup_proto_msgTypes[11]
+	mi := &file_cairn_v1_backup_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -965,7 +1104,7 @@ func (x *BackupPlan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupPlan.ProtoReflect.Descriptor instead.
 func (*BackupPlan) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{11}
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *BackupPlan) GetShare() string {
@@ -1046,7 +1185,7 @@ type BackupRuns struct {
 
 func (x *BackupRuns) Reset() {
 	*x = BackupRuns{}
-	mi := &file_cairn_v1_backup_proto_msgTypes[12]
+	mi := &file_cairn_v1_backup_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1058,7 +1197,7 @@ func (x *BackupRuns) String() string {
 func (*BackupRuns) ProtoMessage() {}
 
 func (x *BackupRuns) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_backup_proto_msgTypes[12]
+	mi := &file_cairn_v1_backup_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1071,7 +1210,7 @@ func (x *BackupRuns) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupRuns.ProtoReflect.Descriptor instead.
 func (*BackupRuns) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{12}
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *BackupRuns) GetLastAt() string {
@@ -1117,7 +1256,7 @@ type PlanBackupsRequest struct {
 
 func (x *PlanBackupsRequest) Reset() {
 	*x = PlanBackupsRequest{}
-	mi := &file_cairn_v1_backup_proto_msgTypes[13]
+	mi := &file_cairn_v1_backup_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1129,7 +1268,7 @@ func (x *PlanBackupsRequest) String() string {
 func (*PlanBackupsRequest) ProtoMessage() {}
 
 func (x *PlanBackupsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_backup_proto_msgTypes[13]
+	mi := &file_cairn_v1_backup_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1142,7 +1281,7 @@ func (x *PlanBackupsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanBackupsRequest.ProtoReflect.Descriptor instead.
 func (*PlanBackupsRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{13}
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *PlanBackupsRequest) GetMutation() *Mutation {
@@ -1198,7 +1337,7 @@ type PlanBackupsResponse struct {
 
 func (x *PlanBackupsResponse) Reset() {
 	*x = PlanBackupsResponse{}
-	mi := &file_cairn_v1_backup_proto_msgTypes[14]
+	mi := &file_cairn_v1_backup_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1210,7 +1349,7 @@ func (x *PlanBackupsResponse) String() string {
 func (*PlanBackupsResponse) ProtoMessage() {}
 
 func (x *PlanBackupsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_backup_proto_msgTypes[14]
+	mi := &file_cairn_v1_backup_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1223,7 +1362,7 @@ func (x *PlanBackupsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanBackupsResponse.ProtoReflect.Descriptor instead.
 func (*PlanBackupsResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{14}
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *PlanBackupsResponse) GetPlan() *BackupPlan {
@@ -1248,7 +1387,7 @@ type ListBackupPlansRequest struct {
 
 func (x *ListBackupPlansRequest) Reset() {
 	*x = ListBackupPlansRequest{}
-	mi := &file_cairn_v1_backup_proto_msgTypes[15]
+	mi := &file_cairn_v1_backup_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1260,7 +1399,7 @@ func (x *ListBackupPlansRequest) String() string {
 func (*ListBackupPlansRequest) ProtoMessage() {}
 
 func (x *ListBackupPlansRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_backup_proto_msgTypes[15]
+	mi := &file_cairn_v1_backup_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1273,7 +1412,7 @@ func (x *ListBackupPlansRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBackupPlansRequest.ProtoReflect.Descriptor instead.
 func (*ListBackupPlansRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{15}
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ListBackupPlansRequest) GetProject() string {
@@ -1308,7 +1447,7 @@ type ListBackupPlansResponse struct {
 
 func (x *ListBackupPlansResponse) Reset() {
 	*x = ListBackupPlansResponse{}
-	mi := &file_cairn_v1_backup_proto_msgTypes[16]
+	mi := &file_cairn_v1_backup_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1320,7 +1459,7 @@ func (x *ListBackupPlansResponse) String() string {
 func (*ListBackupPlansResponse) ProtoMessage() {}
 
 func (x *ListBackupPlansResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_backup_proto_msgTypes[16]
+	mi := &file_cairn_v1_backup_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1333,7 +1472,7 @@ func (x *ListBackupPlansResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBackupPlansResponse.ProtoReflect.Descriptor instead.
 func (*ListBackupPlansResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{16}
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ListBackupPlansResponse) GetPlans() []*BackupPlan {
@@ -1352,7 +1491,7 @@ type GetMemberRepositoryRequest struct {
 
 func (x *GetMemberRepositoryRequest) Reset() {
 	*x = GetMemberRepositoryRequest{}
-	mi := &file_cairn_v1_backup_proto_msgTypes[17]
+	mi := &file_cairn_v1_backup_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1364,7 +1503,7 @@ func (x *GetMemberRepositoryRequest) String() string {
 func (*GetMemberRepositoryRequest) ProtoMessage() {}
 
 func (x *GetMemberRepositoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_backup_proto_msgTypes[17]
+	mi := &file_cairn_v1_backup_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1377,7 +1516,7 @@ func (x *GetMemberRepositoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMemberRepositoryRequest.ProtoReflect.Descriptor instead.
 func (*GetMemberRepositoryRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{17}
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{19}
 }
 
 // GetMemberRepositoryResponse names the repository.
@@ -1393,7 +1532,7 @@ type GetMemberRepositoryResponse struct {
 
 func (x *GetMemberRepositoryResponse) Reset() {
 	*x = GetMemberRepositoryResponse{}
-	mi := &file_cairn_v1_backup_proto_msgTypes[18]
+	mi := &file_cairn_v1_backup_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1405,7 +1544,7 @@ func (x *GetMemberRepositoryResponse) String() string {
 func (*GetMemberRepositoryResponse) ProtoMessage() {}
 
 func (x *GetMemberRepositoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_backup_proto_msgTypes[18]
+	mi := &file_cairn_v1_backup_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1418,7 +1557,7 @@ func (x *GetMemberRepositoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMemberRepositoryResponse.ProtoReflect.Descriptor instead.
 func (*GetMemberRepositoryResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{18}
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *GetMemberRepositoryResponse) GetRepository() string {
@@ -1439,7 +1578,7 @@ var File_cairn_v1_backup_proto protoreflect.FileDescriptor
 
 const file_cairn_v1_backup_proto_rawDesc = "" +
 	"\n" +
-	"\x15cairn/v1/backup.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\x1a\x14cairn/v1/share.proto\"\xda\x02\n" +
+	"\x15cairn/v1/backup.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\x1a\x14cairn/v1/share.proto\"\xae\x03\n" +
 	"\x06Backup\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1e\n" +
 	"\n" +
@@ -1458,7 +1597,19 @@ const file_cairn_v1_backup_proto_rawDesc = "" +
 	"\x05bytes\x18\v \x01(\x03R\x05bytes\x12\x16\n" +
 	"\x06stored\x18\f \x01(\x03R\x06stored\x12\x12\n" +
 	"\x04task\x18\r \x01(\tR\x04task\x12\x1c\n" +
-	"\tscheduled\x18\x0e \x01(\bR\tscheduled\"\xca\x01\n" +
+	"\tscheduled\x18\x0e \x01(\bR\tscheduled\x12\x1f\n" +
+	"\vverified_at\x18\x0f \x01(\tR\n" +
+	"verifiedAt\x12\x17\n" +
+	"\aread_at\x18\x10 \x01(\tR\x06readAt\x12\x18\n" +
+	"\adamaged\x18\x11 \x01(\bR\adamaged\"\x86\x01\n" +
+	"\x17VerifyRepositoryRequest\x12.\n" +
+	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x1e\n" +
+	"\n" +
+	"repository\x18\x02 \x01(\tR\n" +
+	"repository\x12\x1b\n" +
+	"\tread_data\x18\x03 \x01(\bR\breadData\"2\n" +
+	"\x18VerifyRepositoryResponse\x12\x16\n" +
+	"\x06damage\x18\x01 \x01(\tR\x06damage\"\xca\x01\n" +
 	"\x13CreateBackupRequest\x12\x14\n" +
 	"\x05share\x18\x01 \x01(\tR\x05share\x12\x18\n" +
 	"\aproject\x18\x02 \x01(\tR\aproject\x12\x1e\n" +
@@ -1561,13 +1712,14 @@ const file_cairn_v1_backup_proto_rawDesc = "" +
 	"\n" +
 	"repository\x18\x01 \x01(\tR\n" +
 	"repository\x12\x16\n" +
-	"\x06usable\x18\x02 \x03(\tR\x06usable2\xb7\x05\n" +
+	"\x06usable\x18\x02 \x03(\tR\x06usable2\x92\x06\n" +
 	"\rBackupService\x12M\n" +
 	"\fCreateBackup\x12\x1d.cairn.v1.CreateBackupRequest\x1a\x1e.cairn.v1.CreateBackupResponse\x12J\n" +
 	"\vListBackups\x12\x1c.cairn.v1.ListBackupsRequest\x1a\x1d.cairn.v1.ListBackupsResponse\x12M\n" +
 	"\fDeleteBackup\x12\x1d.cairn.v1.DeleteBackupRequest\x1a\x1e.cairn.v1.DeleteBackupResponse\x12b\n" +
 	"\x13StartBackupDeletion\x12$.cairn.v1.StartBackupDeletionRequest\x1a%.cairn.v1.StartBackupDeletionResponse\x12P\n" +
-	"\rRestoreBackup\x12\x1e.cairn.v1.RestoreBackupRequest\x1a\x1f.cairn.v1.RestoreBackupResponse\x12J\n" +
+	"\rRestoreBackup\x12\x1e.cairn.v1.RestoreBackupRequest\x1a\x1f.cairn.v1.RestoreBackupResponse\x12Y\n" +
+	"\x10VerifyRepository\x12!.cairn.v1.VerifyRepositoryRequest\x1a\".cairn.v1.VerifyRepositoryResponse\x12J\n" +
 	"\vPlanBackups\x12\x1c.cairn.v1.PlanBackupsRequest\x1a\x1d.cairn.v1.PlanBackupsResponse\x12V\n" +
 	"\x0fListBackupPlans\x12 .cairn.v1.ListBackupPlansRequest\x1a!.cairn.v1.ListBackupPlansResponse\x12b\n" +
 	"\x13GetMemberRepository\x12$.cairn.v1.GetMemberRepositoryRequest\x1a%.cairn.v1.GetMemberRepositoryResponseB8Z6github.com/cairn-storage/cairn/rpc/pb/cairn/v1;cairnv1b\x06proto3"
@@ -1584,72 +1736,77 @@ func file_cairn_v1_backup_proto_rawDescGZIP() []byte {
 	return file_cairn_v1_backup_proto_rawDescData
 }
 
-var file_cairn_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
+var file_cairn_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
 var file_cairn_v1_backup_proto_goTypes = []any{
 	(*Backup)(nil),                      // 0: cairn.v1.Backup
-	(*CreateBackupRequest)(nil),         // 1: cairn.v1.CreateBackupRequest
-	(*CreateBackupResponse)(nil),        // 2: cairn.v1.CreateBackupResponse
-	(*ListBackupsRequest)(nil),          // 3: cairn.v1.ListBackupsRequest
-	(*ListBackupsResponse)(nil),         // 4: cairn.v1.ListBackupsResponse
-	(*DeleteBackupRequest)(nil),         // 5: cairn.v1.DeleteBackupRequest
-	(*DeleteBackupResponse)(nil),        // 6: cairn.v1.DeleteBackupResponse
-	(*StartBackupDeletionRequest)(nil),  // 7: cairn.v1.StartBackupDeletionRequest
-	(*StartBackupDeletionResponse)(nil), // 8: cairn.v1.StartBackupDeletionResponse
-	(*RestoreBackupRequest)(nil),        // 9: cairn.v1.RestoreBackupRequest
-	(*RestoreBackupResponse)(nil),       // 10: cairn.v1.RestoreBackupResponse
-	(*BackupPlan)(nil),                  // 11: cairn.v1.BackupPlan
-	(*BackupRuns)(nil),                  // 12: cairn.v1.BackupRuns
-	(*PlanBackupsRequest)(nil),          // 13: cairn.v1.PlanBackupsRequest
-	(*PlanBackupsResponse)(nil),         // 14: cairn.v1.PlanBackupsResponse
-	(*ListBackupPlansRequest)(nil),      // 15: cairn.v1.ListBackupPlansRequest
-	(*ListBackupPlansResponse)(nil),     // 16: cairn.v1.ListBackupPlansResponse
-	(*GetMemberRepositoryRequest)(nil),  // 17: cairn.v1.GetMemberRepositoryRequest
-	(*GetMemberRepositoryResponse)(nil), // 18: cairn.v1.GetMemberRepositoryResponse
-	(*Mutation)(nil),                    // 19: cairn.v1.Mutation
-	(*Task)(nil),                        // 20: cairn.v1.Task
-	(*CreateShareRequest)(nil),          // 21: cairn.v1.CreateShareRequest
-	(*Share)(nil),                       // 22: cairn.v1.Share
-	(*Read)(nil),                        // 23: cairn.v1.Read
+	(*VerifyRepositoryRequest)(nil),     // 1: cairn.v1.VerifyRepositoryRequest
+	(*VerifyRepositoryResponse)(nil),    // 2: cairn.v1.VerifyRepositoryResponse
+	(*CreateBackupRequest)(nil),         // 3: cairn.v1.CreateBackupRequest
+	(*CreateBackupResponse)(nil),        // 4: cairn.v1.CreateBackupResponse
+	(*ListBackupsRequest)(nil),          // 5: cairn.v1.ListBackupsRequest
+	(*ListBackupsResponse)(nil),         // 6: cairn.v1.ListBackupsResponse
+	(*DeleteBackupRequest)(nil),         // 7: cairn.v1.DeleteBackupRequest
+	(*DeleteBackupResponse)(nil),        // 8: cairn.v1.DeleteBackupResponse
+	(*StartBackupDeletionRequest)(nil),  // 9: cairn.v1.StartBackupDeletionRequest
+	(*StartBackupDeletionResponse)(nil), // 10: cairn.v1.StartBackupDeletionResponse
+	(*RestoreBackupRequest)(nil),        // 11: cairn.v1.RestoreBackupRequest
+	(*RestoreBackupResponse)(nil),       // 12: cairn.v1.RestoreBackupResponse
+	(*BackupPlan)(nil),                  // 13: cairn.v1.BackupPlan
+	(*BackupRuns)(nil),                  // 14: cairn.v1.BackupRuns
+	(*PlanBackupsRequest)(nil),          // 15: cairn.v1.PlanBackupsRequest
+	(*PlanBackupsResponse)(nil),         // 16: cairn.v1.PlanBackupsResponse
+	(*ListBackupPlansRequest)(nil),      // 17: cairn.v1.ListBackupPlansRequest
+	(*ListBackupPlansResponse)(nil),     // 18: cairn.v1.ListBackupPlansResponse
+	(*GetMemberRepositoryRequest)(nil),  // 19: cairn.v1.GetMemberRepositoryRequest
+	(*GetMemberRepositoryResponse)(nil), // 20: cairn.v1.GetMemberRepositoryResponse
+	(*Mutation)(nil),                    // 21: cairn.v1.Mutation
+	(*Task)(nil),                        // 22: cairn.v1.Task
+	(*CreateShareRequest)(nil),          // 23: cairn.v1.CreateShareRequest
+	(*Share)(nil),                       // 24: cairn.v1.Share
+	(*Read)(nil),                        // 25: cairn.v1.Read
 }
 var file_cairn_v1_backup_proto_depIdxs = []int32{
-	19, // 0: cairn.v1.CreateBackupRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 1: cairn.v1.CreateBackupResponse.backup:type_name -> cairn.v1.Backup
-	20, // 2: cairn.v1.CreateBackupResponse.task:type_name -> cairn.v1.Task
-	0,  // 3: cairn.v1.ListBackupsResponse.backups:type_name -> cairn.v1.Backup
-	19, // 4: cairn.v1.DeleteBackupRequest.mutation:type_name -> cairn.v1.Mutation
-	19, // 5: cairn.v1.StartBackupDeletionRequest.mutation:type_name -> cairn.v1.Mutation
-	20, // 6: cairn.v1.StartBackupDeletionResponse.task:type_name -> cairn.v1.Task
-	19, // 7: cairn.v1.RestoreBackupRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 8: cairn.v1.RestoreBackupRequest.backup:type_name -> cairn.v1.Backup
-	21, // 9: cairn.v1.RestoreBackupRequest.attributes:type_name -> cairn.v1.CreateShareRequest
-	22, // 10: cairn.v1.RestoreBackupResponse.share:type_name -> cairn.v1.Share
-	20, // 11: cairn.v1.RestoreBackupResponse.task:type_name -> cairn.v1.Task
-	12, // 12: cairn.v1.BackupPlan.runs:type_name -> cairn.v1.BackupRuns
-	19, // 13: cairn.v1.PlanBackupsRequest.mutation:type_name -> cairn.v1.Mutation
-	11, // 14: cairn.v1.PlanBackupsResponse.plan:type_name -> cairn.v1.BackupPlan
-	23, // 15: cairn.v1.ListBackupPlansRequest.read:type_name -> cairn.v1.Read
-	11, // 16: cairn.v1.ListBackupPlansResponse.plans:type_name -> cairn.v1.BackupPlan
-	1,  // 17: cairn.v1.BackupService.CreateBackup:input_type -> cairn.v1.CreateBackupRequest
-	3,  // 18: cairn.v1.BackupService.ListBackups:input_type -> cairn.v1.ListBackupsRequest
-	5,  // 19: cairn.v1.BackupService.DeleteBackup:input_type -> cairn.v1.DeleteBackupRequest
-	7,  // 20: cairn.v1.BackupService.StartBackupDeletion:input_type -> cairn.v1.StartBackupDeletionRequest
-	9,  // 21: cairn.v1.BackupService.RestoreBackup:input_type -> cairn.v1.RestoreBackupRequest
-	13, // 22: cairn.v1.BackupService.PlanBackups:input_type -> cairn.v1.PlanBackupsRequest
-	15, // 23: cairn.v1.BackupService.ListBackupPlans:input_type -> cairn.v1.ListBackupPlansRequest
-	17, // 24: cairn.v1.BackupService.GetMemberRepository:input_type -> cairn.v1.GetMemberRepositoryRequest
-	2,  // 25: cairn.v1.BackupService.CreateBackup:output_type -> cairn.v1.CreateBackupResponse
-	4,  // 26: cairn.v1.BackupService.ListBackups:output_type -> cairn.v1.ListBackupsResponse
-	6,  // 27: cairn.v1.BackupService.DeleteBackup:output_type -> cairn.v1.DeleteBackupResponse
-	8,  // 28: cairn.v1.BackupService.StartBackupDeletion:output_type -> cairn.v1.StartBackupDeletionResponse
-	10, // 29: cairn.v1.BackupService.RestoreBackup:output_type -> cairn.v1.RestoreBackupResponse
-	14, // 30: cairn.v1.BackupService.PlanBackups:output_type -> cairn.v1.PlanBackupsResponse
-	16, // 31: cairn.v1.BackupService.ListBackupPlans:output_type -> cairn.v1.ListBackupPlansResponse
-	18, // 32: cairn.v1.BackupService.GetMemberRepository:output_type -> cairn.v1.GetMemberRepositoryResponse
-	25, // [25:33] is the sub-list for method output_type
-	17, // [17:25] is the sub-list for method input_type
-	17, // [17:17] is the sub-list for extension type_name
-	17, // [17:17] is the sub-list for extension extendee
-	0,  // [0:17] is the sub-list for field type_name
+	21, // 0: cairn.v1.VerifyRepositoryRequest.mutation:type_name -> cairn.v1.Mutation
+	21, // 1: cairn.v1.CreateBackupRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 2: cairn.v1.CreateBackupResponse.backup:type_name -> cairn.v1.Backup
+	22, // 3: cairn.v1.CreateBackupResponse.task:type_name -> cairn.v1.Task
+	0,  // 4: cairn.v1.ListBackupsResponse.backups:type_name -> cairn.v1.Backup
+	21, // 5: cairn.v1.DeleteBackupRequest.mutation:type_name -> cairn.v1.Mutation
+	21, // 6: cairn.v1.StartBackupDeletionRequest.mutation:type_name -> cairn.v1.Mutation
+	22, // 7: cairn.v1.StartBackupDeletionResponse.task:type_name -> cairn.v1.Task
+	21, // 8: cairn.v1.RestoreBackupRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 9: cairn.v1.RestoreBackupRequest.backup:type_name -> cairn.v1.Backup
+	23, // 10: cairn.v1.RestoreBackupRequest.attributes:type_name -> cairn.v1.CreateShareRequest
+	24, // 11: cairn.v1.RestoreBackupResponse.share:type_name -> cairn.v1.Share
+	22, // 12: cairn.v1.RestoreBackupResponse.task:type_name -> cairn.v1.Task
+	14, // 13: cairn.v1.BackupPlan.runs:type_name -> cairn.v1.BackupRuns
+	21, // 14: cairn.v1.PlanBackupsRequest.mutation:type_name -> cairn.v1.Mutation
+	13, // 15: cairn.v1.PlanBackupsResponse.plan:type_name -> cairn.v1.BackupPlan
+	25, // 16: cairn.v1.ListBackupPlansRequest.read:type_name -> cairn.v1.Read
+	13, // 17: cairn.v1.ListBackupPlansResponse.plans:type_name -> cairn.v1.BackupPlan
+	3,  // 18: cairn.v1.BackupService.CreateBackup:input_type -> cairn.v1.CreateBackupRequest
+	5,  // 19: cairn.v1.BackupService.ListBackups:input_type -> cairn.v1.ListBackupsRequest
+	7,  // 20: cairn.v1.BackupService.DeleteBackup:input_type -> cairn.v1.DeleteBackupRequest
+	9,  // 21: cairn.v1.BackupService.StartBackupDeletion:input_type -> cairn.v1.StartBackupDeletionRequest
+	11, // 22: cairn.v1.BackupService.RestoreBackup:input_type -> cairn.v1.RestoreBackupRequest
+	1,  // 23: cairn.v1.BackupService.VerifyRepository:input_type -> cairn.v1.VerifyRepositoryRequest
+	15, // 24: cairn.v1.BackupService.PlanBackups:input_type -> cairn.v1.PlanBackupsRequest
+	17, // 25: cairn.v1.BackupService.ListBackupPlans:input_type -> cairn.v1.ListBackupPlansRequest
+	19, // 26: cairn.v1.BackupService.GetMemberRepository:input_type -> cairn.v1.GetMemberRepositoryRequest
+	4,  // 27: cairn.v1.BackupService.CreateBackup:output_type -> cairn.v1.CreateBackupResponse
+	6,  // 28: cairn.v1.BackupService.ListBackups:output_type -> cairn.v1.ListBackupsResponse
+	8,  // 29: cairn.v1.BackupService.DeleteBackup:output_type -> cairn.v1.DeleteBackupResponse
+	10, // 30: cairn.v1.BackupService.StartBackupDeletion:output_type -> cairn.v1.StartBackupDeletionResponse
+	12, // 31: cairn.v1.BackupService.RestoreBackup:output_type -> cairn.v1.RestoreBackupResponse
+	2,  // 32: cairn.v1.BackupService.VerifyRepository:output_type -> cairn.v1.VerifyRepositoryResponse
+	16, // 33: cairn.v1.BackupService.PlanBackups:output_type -> cairn.v1.PlanBackupsResponse
+	18, // 34: cairn.v1.BackupService.ListBackupPlans:output_type -> cairn.v1.ListBackupPlansResponse
+	20, // 35: cairn.v1.BackupService.GetMemberRepository:output_type -> cairn.v1.GetMemberRepositoryResponse
+	27, // [27:36] is the sub-list for method output_type
+	18, // [18:27] is the sub-list for method input_type
+	18, // [18:18] is the sub-list for extension type_name
+	18, // [18:18] is the sub-list for extension extendee
+	0,  // [0:18] is the sub-list for field type_name
 }
 
 func init() { file_cairn_v1_backup_proto_init() }
@@ -1665,7 +1822,7 @@ func file_cairn_v1_backup_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cairn_v1_backup_proto_rawDesc), len(file_cairn_v1_backup_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   19,
+			NumMessages:   21,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -24,6 +24,7 @@ const (
 	BackupService_DeleteBackup_FullMethodName        = "/cairn.v1.BackupService/DeleteBackup"
 	BackupService_StartBackupDeletion_FullMethodName = "/cairn.v1.BackupService/StartBackupDeletion"
 	BackupService_RestoreBackup_FullMethodName       = "/cairn.v1.BackupService/RestoreBackup"
+	BackupService_VerifyRepository_FullMethodName    = "/cairn.v1.BackupService/VerifyRepository"
 	BackupService_PlanBackups_FullMethodName         = "/cairn.v1.BackupService/PlanBackups"
 	BackupService_ListBackupPlans_FullMethodName     = "/cairn.v1.BackupService/ListBackupPlans"
 	BackupService_GetMemberRepository_FullMethodName = "/cairn.v1.BackupService/GetMemberRepository"
@@ -52,6 +53,9 @@ type BackupServiceClient interface {
 	// RestoreBackup creates a share from a backup. It returns when the share is available, unless
 	// no_wait is set. If the restore fails, the share is deleted.
 	RestoreBackup(ctx context.Context, in *RestoreBackupRequest, opts ...grpc.CallOption) (*RestoreBackupResponse, error)
+	// VerifyRepository lets the owner of a repository check and repair it now, and waits for the
+	// result. The work continues if the caller disconnects.
+	VerifyRepository(ctx context.Context, in *VerifyRepositoryRequest, opts ...grpc.CallOption) (*VerifyRepositoryResponse, error)
 	// PlanBackups sets the backup schedule and retention of a share.
 	PlanBackups(ctx context.Context, in *PlanBackupsRequest, opts ...grpc.CallOption) (*PlanBackupsResponse, error)
 	// ListBackupPlans returns the plans of all shares of a project that have or inherit one.
@@ -119,6 +123,16 @@ func (c *backupServiceClient) RestoreBackup(ctx context.Context, in *RestoreBack
 	return out, nil
 }
 
+func (c *backupServiceClient) VerifyRepository(ctx context.Context, in *VerifyRepositoryRequest, opts ...grpc.CallOption) (*VerifyRepositoryResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(VerifyRepositoryResponse)
+	err := c.cc.Invoke(ctx, BackupService_VerifyRepository_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *backupServiceClient) PlanBackups(ctx context.Context, in *PlanBackupsRequest, opts ...grpc.CallOption) (*PlanBackupsResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(PlanBackupsResponse)
@@ -172,6 +186,9 @@ type BackupServiceServer interface {
 	// RestoreBackup creates a share from a backup. It returns when the share is available, unless
 	// no_wait is set. If the restore fails, the share is deleted.
 	RestoreBackup(context.Context, *RestoreBackupRequest) (*RestoreBackupResponse, error)
+	// VerifyRepository lets the owner of a repository check and repair it now, and waits for the
+	// result. The work continues if the caller disconnects.
+	VerifyRepository(context.Context, *VerifyRepositoryRequest) (*VerifyRepositoryResponse, error)
 	// PlanBackups sets the backup schedule and retention of a share.
 	PlanBackups(context.Context, *PlanBackupsRequest) (*PlanBackupsResponse, error)
 	// ListBackupPlans returns the plans of all shares of a project that have or inherit one.
@@ -203,6 +220,9 @@ func (UnimplementedBackupServiceServer) StartBackupDeletion(context.Context, *St
 }
 func (UnimplementedBackupServiceServer) RestoreBackup(context.Context, *RestoreBackupRequest) (*RestoreBackupResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method RestoreBackup not implemented")
+}
+func (UnimplementedBackupServiceServer) VerifyRepository(context.Context, *VerifyRepositoryRequest) (*VerifyRepositoryResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method VerifyRepository not implemented")
 }
 func (UnimplementedBackupServiceServer) PlanBackups(context.Context, *PlanBackupsRequest) (*PlanBackupsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method PlanBackups not implemented")
@@ -324,6 +344,24 @@ func _BackupService_RestoreBackup_Handler(srv interface{}, ctx context.Context, 
 	return interceptor(ctx, in, info, handler)
 }
 
+func _BackupService_VerifyRepository_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(VerifyRepositoryRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(BackupServiceServer).VerifyRepository(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: BackupService_VerifyRepository_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(BackupServiceServer).VerifyRepository(ctx, req.(*VerifyRepositoryRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _BackupService_PlanBackups_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(PlanBackupsRequest)
 	if err := dec(in); err != nil {
@@ -404,6 +442,10 @@ var BackupService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "RestoreBackup",
 			Handler:    _BackupService_RestoreBackup_Handler,
+		},
+		{
+			MethodName: "VerifyRepository",
+			Handler:    _BackupService_VerifyRepository_Handler,
 		},
 		{
 			MethodName: "PlanBackups",

@@ -1,0 +1,50 @@
+package saver
+
+import (
+	"context"
+	"slices"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/schedule"
+)
+
+// Expirer is an optional interface of a Copier whose repositories expire backups in batches.
+type Expirer interface {
+	// RequestExpiry returns false if the caller has to remove its expired backups itself.
+	RequestExpiry(ctx context.Context, repository string) (hasOwner bool, err error)
+}
+
+// Remove implements Store. It leaves the work to the repository's owner, if there is one.
+func (p *taskStore) Remove(ctx context.Context, repository string, expired []Backup) error {
+	if expirer, ok := p.Copier.(Expirer); ok {
+		if hasOwner, err := expirer.RequestExpiry(ctx, repository); hasOwner || err != nil {
+			return err
+		}
+	}
+	return p.Copier.Remove(ctx, repository, expired)
+}
+
+// Expired returns those of a share's scheduled backups in a repository that its plan no longer retains.
+// The backups with the damaged IDs expire as usual, but displace no intact one.
+func Expired(v *fsm.View, id cairn.ShareID, repository string, backups []Backup, damaged []string) []Backup {
+	share := v.Share(id)
+	if share == nil || share.Deleted() || share.Status != cairn.StatusAvailable {
+		return nil
+	}
+	plan := v.BackupPlanOf(share)
+	keep, err := schedule.ParseKeep(plan.Keep)
+	if plan.Repository != repository || err != nil { // The share's actor reports the error.
+		return nil
+	}
+	at, isDamaged := func(b Backup) int64 { return b.At }, func(b Backup) bool { return slices.Contains(damaged, b.ID) }
+	backups = ofProject(backups, share.Project)
+	expired := slices.DeleteFunc(schedule.Expired(keep, backups, at), func(b Backup) bool { return !isDamaged(b) })
+	return append(expired, schedule.Expired(keep, slices.DeleteFunc(backups, isDamaged), at)...)
+}
+
+// ofProject omits the backups from before a transfer. They belong to the previous project, so the new
+// project's plan must neither count on them nor expire them.
+func ofProject(backups []Backup, project cairn.ProjectID) []Backup {
+	return slices.DeleteFunc(slices.Clone(backups), func(b Backup) bool { return b.Project != "" && b.Project != project })
+}

@@ -1,0 +1,172 @@
+package backup
+
+// This file records the results of verifications and repairs in the replicated state.
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/namelist"
+)
+
+// dataParts is the number of days in which all data is read. It divides restic's 256 groups of packs.
+const dataParts = 32
+
+// verification is the result of one verification.
+type verification struct {
+	findings
+	at                                 int64 // All backups that started earlier are covered.
+	isRoutine, hasReadPart, hasReadAll bool
+	damaged, names                     []string
+}
+
+// verify checks the repository as thoroughly as its row requests, and records the result.
+func (r *Repository) verify(ctx context.Context) error {
+	view, err := r.shared.readView(ctx)
+	if err != nil {
+		return err
+	}
+	before := r.shared.rowIn(view)
+	v := verification{at: time.Now().UnixNano()}
+	for _, task := range r.shared.tasks(view, cairn.TaskBackup) {
+		if task.Step == fsm.RestoreCopying && isUp(view, task.Node) {
+			v.at = min(v.at, task.StartedAt)
+		}
+	}
+	if err = v.run(ctx, r, before); err != nil || v.example != "" {
+		after, readErr := r.shared.readView(ctx)
+		if readErr != nil {
+			return readErr
+		}
+		if isUp(view, before.Rewriter) || r.shared.rowIn(after).Rewrites != before.Rewrites {
+			return fmt.Errorf("repository %s: a deletion has disturbed its verification: %w", r.Name, cairn.ErrBusy)
+		}
+	}
+	if err != nil {
+		return err
+	}
+	return r.shared.update(ctx, func(row *cairn.RepositoryState) {
+		v.recordProgress(row, before)
+		v.recordDamage(row, before)
+	})
+}
+
+// hasNews reports whether there is damage besides that of the known damaged backups.
+func (f *findings) hasNews(row *cairn.RepositoryState) bool {
+	return f.isIndexWrong || f.hasCorruptTree || len(f.corruptPacks) > 0 || f.badSnapshot != "" || f.lacksBlobs && len(row.Damaged) == 0
+}
+
+func (v *verification) run(ctx context.Context, r *Repository, row *cairn.RepositoryState) (err error) {
+	var flags []string
+	switch {
+	case row.Depth == cairn.VerifyData:
+		flags, v.hasReadAll = []string{"--read-data"}, true
+	case hasElapsed(row.PartAt, partInterval):
+		flags, v.hasReadPart = []string{fmt.Sprintf("--read-data-subset=%d/%d", row.PartsRead+1, dataParts)}, true
+	case row.Depth == cairn.VerifyRoutine && row.Doubt == "":
+		flags, v.isRoutine = []string{"--with-cache"}, true
+	}
+	if v.findings, err = r.findDamage(ctx, flags...); err != nil {
+		return err
+	}
+	switch isUnexplained := row.Depth == cairn.VerifySuspect && !v.hasNews(row); {
+	case v.hasReadAll || len(v.corruptPacks) > 0 && !v.hasCorruptTree:
+	case isUnexplained || v.hasCorruptTree && len(row.CorruptPacks) == 0: // Only this names the pack.
+		v.hasReadAll, v.isRoutine = true, false
+		v.findings, err = r.findDamage(ctx, "--read-data")
+	case v.hasNews(row): // The cache, the network or another program's prune may have caused it.
+		v.hasReadPart, v.isRoutine = v.hasReadPart && !v.isPartial, false
+		v.findings, err = r.findDamage(ctx)
+	case v.lacksBlobs && v.isRoutine: // New backups may have replaced lost data.
+		v.damaged, v.names, err = r.findDamagedBackups(ctx)
+	}
+	return err
+}
+
+func (v *verification) recordProgress(row, before *cairn.RepositoryState) {
+	if row.CheckedAt, row.Completed = v.at, before.Requested; row.Urgent == before.Urgent {
+		row.Depth = cairn.VerifyRoutine
+	}
+	switch {
+	case v.isPartial && v.hasReadAll && !before.NeedsRepair && v.isIndexWrong:
+		row.Completed, row.Depth = before.Completed, cairn.VerifyData // Read again after the repair.
+	case v.isPartial:
+	case v.hasReadAll:
+		row.ReadAt, row.PartsRead = v.at, 0
+	case v.hasReadPart:
+		if row.PartsRead == 0 {
+			row.PassAt = v.at
+		}
+		if row.PartsRead = (row.PartsRead + 1) % dataParts; row.PartsRead == 0 {
+			row.ReadAt = row.PassAt
+		}
+	}
+	if v.hasReadAll || hasElapsed(before.PartAt, partInterval) && !v.isRoutine {
+		row.PartAt = time.Now().UnixNano()
+	}
+}
+
+func (v *verification) recordDamage(row, before *cairn.RepositoryState) {
+	known := findings{corruptPacks: slices.Clone(v.corruptPacks)}
+	if !v.hasReadAll || v.isPartial {
+		for _, id := range row.CorruptPacks {
+			known.addCorruptPack(id)
+		}
+	}
+	row.CorruptPacks, row.BadSnapshot = known.corruptPacks, v.badSnapshot
+	switch {
+	case v.hasNews(row):
+		row.NeedsRepair = true
+		if row.Doubt == "" {
+			row.Doubt = "some backups may be damaged: " + v.example
+		}
+	case row.Doubt != before.Doubt: // A restore has failed meanwhile.
+	case len(row.CorruptPacks) > 0, v.lacksBlobs && !v.isRoutine: // Someone may have moved files since.
+		row.NeedsRepair = true
+	default:
+		recordAssessment(row, v.damaged, v.names)
+	}
+}
+
+// repair makes the index true, and records which backups lack data.
+func (r *Repository) repair(ctx context.Context) error {
+	corrupt := r.shared.row().CorruptPacks
+	var damaged, names []string
+	err := r.shared.rewriteData(ctx, func(ctx context.Context) (err error) {
+		if corrupt, err = r.repairIndex(ctx, corrupt); err == nil {
+			damaged, names, err = r.findDamagedBackups(ctx)
+		}
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	return r.shared.update(ctx, func(row *cairn.RepositoryState) {
+		if len(row.CorruptPacks) > maxCorruptPacks && len(corrupt) == 0 { // The row did not have them all.
+			requestVerification(row, cairn.VerifyData)
+		}
+		row.CorruptPacks = corrupt
+		recordAssessment(row, damaged, names)
+	})
+}
+
+func recordAssessment(row *cairn.RepositoryState, damaged, names []string) {
+	row.NeedsRepair, row.Damaged, row.Damage, row.Doubt = false, damaged, "", ""
+	if len(damaged) > 0 {
+		row.Damage = "it has lost data of " + namelist.Join(names)
+	}
+	switch packs := row.CorruptPacks; {
+	case len(packs) > maxCorruptPacks:
+		row.Doubt = fmt.Sprintf("more than %d files are corrupt, so any backup may be damaged; check the storage and the node's memory, and use a new repository", maxCorruptPacks)
+	case len(packs) > 0:
+		row.Doubt = fmt.Sprintf("any backup may be damaged until you move the corrupt file data/%.2s/%[1]s out of the repository (1 of %d)", packs[0], len(packs))
+	case len(damaged) > maxDamaged:
+		row.Doubt = fmt.Sprintf("more than %d backups are damaged; return the lost files, or use a new repository", maxDamaged)
+	case row.BadSnapshot != "":
+		row.Doubt = fmt.Sprintf("backup %.8s is lost; move its corrupt file snapshots/%[1]s* out of the repository", row.BadSnapshot)
+	}
+}

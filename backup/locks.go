@@ -1,0 +1,186 @@
+package backup
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/cairn-storage/cairn"
+)
+
+const (
+	// staleAge is the age from which "restic unlock" removes any lock.
+	staleAge = 30 * time.Minute
+	// unlockTimeout limits the removal of locks. After a cancellation, that delays the server's exit.
+	unlockTimeout = 30 * time.Second
+	// silence is twice the time after which a running restic replaces its lock. One clock measures it.
+	silence      = 10 * time.Minute
+	maxLockPause = time.Minute
+)
+
+// lock is a lock of restic, with what this node knows about its holder.
+type lock struct {
+	Time        time.Time `json:"time"`
+	IsExclusive bool      `json:"exclusive"`
+	Host        string    `json:"hostname"`
+	PID         int       `json:"pid"`
+
+	isRunning    bool // The holder runs on this machine.
+	hasNoProcess bool // The lock has the name of this machine, which lacks the process.
+	mayBePeers   bool // Another node may hold such a lock, and may have this machine's name.
+	isCairns     bool // Its host is a node.
+	unchangedFor time.Duration
+}
+
+// isRemovable reports whether "restic unlock" would remove the lock.
+func (l lock) isRemovable(now time.Time) bool { return l.hasNoProcess || now.Sub(l.Time) > staleAge }
+
+func (l lock) isDead() bool {
+	return l.hasNoProcess && !l.mayBePeers || l.isCairns && !l.isRunning && l.unchangedFor >= silence
+}
+
+// canUnlock reports whether "restic unlock" would remove some locks, and only dead ones of Cairn.
+func canUnlock(locks []lock, now time.Time) bool {
+	return slices.ContainsFunc(locks, func(l lock) bool { return l.isRemovable(now) }) &&
+		!slices.ContainsFunc(locks, func(l lock) bool { return l.isRemovable(now.Add(unlockTimeout)) && !l.isDead() })
+}
+
+// listFiles returns the IDs of the repository's files of one type.
+func (r *Repository) listFiles(ctx context.Context, kind string) ([]string, error) {
+	output, err := r.runRestic(ctx, resticCmd{args: []string{"list", "--no-lock", kind}})
+	return strings.Fields(string(output)), err
+}
+
+func (r *Repository) readLocks(ctx context.Context) (locks []lock, err error) {
+	ids, err := r.listFiles(ctx, "locks")
+	if err != nil {
+		return nil, err
+	}
+	ages := r.shared.observeLocks(ids)
+	for _, id := range ids {
+		l := lock{unchangedFor: ages[id]}
+		text, err := r.runRestic(ctx, resticCmd{args: []string{"cat", "--no-lock", "lock", id}})
+		if err != nil || json.Unmarshal(text, &l) != nil {
+			continue // The lock is released or unreadable. "restic unlock" ignores it too.
+		}
+		if err := r.identifyHolder(ctx, &l); err != nil {
+			return nil, err
+		}
+		locks = append(locks, l)
+	}
+	return locks, ctx.Err()
+}
+
+func (r *Repository) identifyHolder(ctx context.Context, l *lock) error {
+	host, err := os.Hostname()
+	if err != nil {
+		return err
+	}
+	if l.Host == host {
+		name, err := os.ReadFile(fmt.Sprintf("/proc/%d/comm", l.PID))
+		l.isCairns, l.isRunning, l.hasNoProcess = true, strings.HasPrefix(string(name), "restic"), errors.Is(err, fs.ErrNotExist)
+		l.mayBePeers = r.shared.mayPeerHoldLock(l.IsExclusive)
+		return nil
+	}
+	if l.isCairns = r.shared.isNodeHost(l.Host); l.isCairns {
+		return nil
+	}
+	all, err := r.listRecent(ctx, "")
+	l.isCairns = slices.ContainsFunc(all, func(b Backup) bool { return b.Host == l.Host })
+	return err
+}
+
+// removeDeadLocks removes the locks of Cairn's killed restic processes, and returns the other locks.
+func (r *Repository) removeDeadLocks(ctx context.Context) ([]lock, error) {
+	locks, err := r.readLocks(ctx)
+	now := time.Now()
+	if err != nil || !canUnlock(locks, now) {
+		return locks, err
+	}
+	_, err = r.runRestic(ctx, resticCmd{args: []string{"unlock"}})
+	return slices.DeleteFunc(locks, func(l lock) bool { return l.isRemovable(now) }), err
+}
+
+// unlockAfterKill removes the lock of a restic process that was killed because ctx ended.
+func (r *Repository) unlockAfterKill(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), unlockTimeout)
+	defer cancel()
+	_, err := r.removeDeadLocks(ctx)
+	return err
+}
+
+// checkNotAbandoned returns an error if one of the locks will stay until a person removes it.
+func (r *Repository) checkNotAbandoned(locks []lock) error {
+	for _, l := range locks {
+		if !l.isCairns && l.isRemovable(time.Now()) {
+			return fmt.Errorf("repository %s: host %.64q, which is not a node, locked it at %s; if restic no longer runs there, run restic unlock: %w",
+				r.Name, l.Host, l.Time.UTC().Format(time.RFC3339), cairn.ErrPrecondition)
+		}
+	}
+	return nil
+}
+
+// awaitSharedAccess waits until the repository has no exclusive lock.
+func (r *Repository) awaitSharedAccess(ctx context.Context) error {
+	for delay := time.Second; ; delay = min(2*delay, maxLockPause) {
+		locks, err := r.removeDeadLocks(ctx)
+		if err != nil || !slices.ContainsFunc(locks, func(l lock) bool { return l.IsExclusive }) {
+			return err
+		}
+		if err := r.checkNotAbandoned(locks); err != nil {
+			return err
+		}
+		if err := pause(ctx, delay); err != nil {
+			return fmt.Errorf("repository %s: wait for its lock: %w", r.Name, err)
+		}
+	}
+}
+
+// runShared runs a command that needs a shared lock, and waits for that lock.
+func (r *Repository) runShared(ctx context.Context, cmd resticCmd) error {
+	// A failed attempt would consume input, so a command that has some runs only once.
+	for mustWait := cmd.stdin != nil; ; mustWait = true {
+		if mustWait {
+			if err := r.awaitSharedAccess(ctx); err != nil {
+				return err
+			}
+		}
+		if _, err := r.runRestic(ctx, cmd); !errors.Is(err, cairn.ErrBusy) || cmd.stdin != nil {
+			return err
+		}
+	}
+}
+
+// runExclusive runs a command that needs the exclusive lock. It fails with cairn.ErrBusy instead of
+// waiting.
+func (r *Repository) runExclusive(ctx context.Context, cmd resticCmd) error {
+	_, err := r.runRestic(ctx, cmd)
+	if errors.Is(err, cairn.ErrBusy) {
+		locks, lockErr := r.removeDeadLocks(ctx)
+		if lockErr = errors.Join(lockErr, r.checkNotAbandoned(locks)); lockErr != nil {
+			return lockErr
+		}
+		if len(locks) == 0 {
+			_, err = r.runRestic(ctx, cmd)
+		}
+	}
+	if err != nil && ctx.Err() != nil {
+		return errors.Join(err, r.unlockAfterKill(ctx))
+	}
+	return err
+}
+
+func pause(ctx context.Context, d time.Duration) error {
+	select {
+	case <-ctx.Done():
+		return ctx.Err()
+	case <-time.After(d):
+		return nil
+	}
+}

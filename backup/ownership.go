@@ -1,0 +1,24 @@
+package backup
+
+import (
+	"fmt"
+
+	"github.com/cairn-storage/cairn"
+)
+
+// checkOwned must precede each change of a repository, including its locks. A restored cluster may be
+// a rehearsal, and would then expire the backups of the cluster that still runs.
+func (s *Store) checkOwned(repository string) error {
+	if s.IsUnconfirmed == nil || !s.IsUnconfirmed() {
+		return nil
+	}
+	return fmt.Errorf("repository %s: is read-only, because the cluster was restored; an administrator must confirm the restore: %w", repository, cairn.ErrPrecondition)
+}
+
+// OpenOwned returns a repository that the cluster may change.
+func (s *Store) OpenOwned(name string) (*Repository, error) {
+	if err := s.checkOwned(name); err != nil {
+		return nil, err
+	}
+	return s.openRepository(name, nil)
+}

@@ -1,0 +1,199 @@
+package backup
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers/tool"
+	"github.com/cairn-storage/cairn/drivers/tool/version"
+)
+
+const (
+	// maxCorruptPacks limits automatic repairs. More suggest faulty memory or a failing disk.
+	maxCorruptPacks = 16
+	// maxDamaged limits the backups that the replicated state lists.
+	maxDamaged = 2000
+	// salvageVersion is the first version of restic whose "repair packs" is not experimental.
+	salvageVersion = "0.17"
+)
+
+// The messages of "restic check", in versions 0.14 to 0.18.
+var (
+	wrongIndexLine  = regexp.MustCompile(`^pack \w+: (does not exist|unexpected file size)|^error: error loading index`)
+	corruptPackLine = regexp.MustCompile(`^(?:Pack ID does not match, want (\w{64})|pack (\w{64}) contains \d+ errors)`)
+	missingBlobLine = regexp.MustCompile(`not found in (index|repository)$`)
+	corruptTreeLine = regexp.MustCompile(`^ +(decrypting blob|blob \S+ returned invalid hash|read blob|decompressing blob)`)
+	badSnapshotLine = regexp.MustCompile(`^error: .*<snapshot/(\w+)>.*(invalid data|ciphertext)`)
+	readErrorLine   = regexp.MustCompile(`^(pack .*)?(failed to download|download error)|^ +ReadFull\(`)
+)
+
+// findings is the result of "restic check".
+type findings struct {
+	example        string // the first line that reports damage; "" if there is none
+	isIndexWrong   bool
+	lacksBlobs     bool
+	hasCorruptTree bool
+	corruptPacks   []string // at most one more than maxCorruptPacks
+	badSnapshot    string
+	readError      string // may be a fault of the network
+	isPartial      bool   // restic has not read all the data that it should
+}
+
+func (f *findings) addLine(line string) {
+	switch pack, snapshot := corruptPackLine.FindStringSubmatch(line), badSnapshotLine.FindStringSubmatch(line); {
+	case readErrorLine.MatchString(line):
+		f.readError = line
+		return
+	case wrongIndexLine.MatchString(line):
+		f.isIndexWrong, f.isPartial = true, true
+	case pack != nil:
+		f.addCorruptPack(pack[1] + pack[2])
+	case snapshot != nil:
+		f.badSnapshot = snapshot[1]
+	case missingBlobLine.MatchString(line):
+		f.lacksBlobs, line = true, "the index lacks data" // The line has the name of a user's file.
+	case corruptTreeLine.MatchString(line):
+		f.hasCorruptTree = true
+	default:
+		return
+	}
+	f.example = cmp.Or(f.example, fmt.Sprintf("%.120s", strings.TrimSpace(line)))
+}
+
+func (f *findings) addCorruptPack(id string) {
+	if len(f.corruptPacks) <= maxCorruptPacks && !slices.Contains(f.corruptPacks, id) {
+		f.corruptPacks = append(f.corruptPacks, id)
+	}
+}
+
+// findDamage runs "restic check" without a lock. Concurrent backups cannot mislead it, because it reads
+// snapshots, index and packs in the reverse order of their writes. A prune can.
+func (r *Repository) findDamage(ctx context.Context, flags ...string) (f findings, err error) {
+	checked := *r
+	if !slices.Contains(flags, "--with-cache") {
+		// A killed restic leaves its temporary cache behind.
+		checked.Cache = filepath.Join(r.Cache, "check-"+r.Name)
+		if err := errors.Join(os.RemoveAll(checked.Cache), os.MkdirAll(checked.Cache, 0o700)); err != nil {
+			return f, err
+		}
+		defer os.RemoveAll(checked.Cache)
+	}
+	_, err = checked.runRestic(ctx, resticCmd{args: append([]string{"check", "--no-lock", "--json=false"}, flags...), stderr: &tool.Lines{Each: f.addLine}})
+	_, hasExited := errors.AsType[*resticError](err)
+	switch {
+	case err == nil:
+		return findings{}, nil
+	case f.readError != "" && !f.isIndexWrong:
+		return f, fmt.Errorf("repository %s: node %s cannot read it: %s: %w", r.Name, r.Node, strings.TrimSpace(f.readError), cairn.ErrPrecondition)
+	case f.example == "" || !hasExited && !errors.Is(err, tool.ErrOutput):
+		return f, err
+	}
+	f.isPartial = f.isPartial || !hasExited
+	return f, nil
+}
+
+// repairIndex removes lost and corrupt packs from the index, so that backups store their data again.
+// It returns the corrupt packs that are still in use.
+func (r *Repository) repairIndex(ctx context.Context, corrupt []string) (left []string, err error) {
+	rebuild := resticCmd{args: []string{"rebuild-index", "--no-cache"}}
+	if err := r.runExclusive(ctx, rebuild); err != nil || len(corrupt) == 0 {
+		return nil, err
+	}
+	packs, err := r.listFiles(ctx, "packs")
+	if err != nil {
+		return nil, err
+	}
+	left = slices.DeleteFunc(packs, func(id string) bool { return !slices.Contains(corrupt, id) })
+	switch found, err := r.resticVersion(ctx); {
+	case err != nil || len(left) == 0:
+		return nil, err
+	case len(corrupt) > maxCorruptPacks:
+		return corrupt, nil
+	case version.AtLeast(found, salvageVersion):
+		// Restic saves a copy of each pack in its working directory.
+		dir, err := os.MkdirTemp(r.Cache, "damaged-")
+		if err != nil {
+			return nil, err
+		}
+		defer os.Remove(dir) // It stays unless it is empty.
+		return nil, r.runExclusive(ctx, resticCmd{dir: dir, args: append([]string{"repair", "packs", "--no-cache"}, left...)})
+	case !filepath.IsAbs(r.Location):
+		return left, nil
+	}
+	if err := r.setPacksAside(left); err != nil {
+		return nil, fmt.Errorf("repository %s: %w", r.Name, err)
+	}
+	return nil, r.runExclusive(ctx, rebuild)
+}
+
+func (r *Repository) setPacksAside(packs []string) error {
+	aside := filepath.Join(r.Location, "damaged")
+	if err := os.Mkdir(aside, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
+		return err
+	}
+	for _, id := range packs {
+		if err := os.Rename(filepath.Join(r.Location, "data", id[:2], id), filepath.Join(aside, id)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// findDamagedBackups returns the IDs and names of the snapshots whose data the index lacks, including
+// those of other programs. It stops after one more than maxDamaged.
+func (r *Repository) findDamagedBackups(ctx context.Context) (ids, names []string, err error) {
+	all, err := r.listFiles(ctx, "snapshots")
+	if err != nil {
+		return nil, nil, err
+	}
+	backups, err := r.List(ctx)
+	if err != nil {
+		return nil, nil, err
+	}
+	nameOf := make(map[string]string)
+	for i, id := range all {
+		all[i] = id[:min(len(id), shortIDLength)]
+		nameOf[all[i]] = "restic snapshot " + all[i]
+	}
+	for _, b := range backups {
+		nameOf[b.ID] = fmt.Sprintf("%s@%s in project %s", b.shareName(), b.ID, b.Of.Project)
+	}
+	// The backups of a share have common data, so the search is shorter if they are adjacent.
+	slices.SortFunc(all, func(a, b string) int { return cmp.Compare(nameOf[a], nameOf[b]) })
+	for batch := range slices.Chunk(all, maxArguments) {
+		if ids, err = r.appendDamaged(ctx, ids, batch); err != nil {
+			return nil, nil, err
+		}
+	}
+	for _, id := range ids {
+		names = append(names, nameOf[id])
+	}
+	return ids, names, nil
+}
+
+// appendDamaged bisects, because restic names only the directories that lack data.
+func (r *Repository) appendDamaged(ctx context.Context, damaged, ids []string) ([]string, error) {
+	if len(damaged) > maxDamaged {
+		return damaged, nil
+	}
+	_, err := r.runRestic(ctx, resticCmd{args: append([]string{"stats", "--no-lock", "--mode", "raw-data"}, ids...)})
+	if !suggestsDamage(err) {
+		return damaged, err
+	}
+	if len(ids) == 1 {
+		return append(damaged, ids[0]), nil
+	}
+	if damaged, err = r.appendDamaged(ctx, damaged, ids[:len(ids)/2]); err != nil {
+		return nil, err
+	}
+	return r.appendDamaged(ctx, damaged, ids[len(ids)/2:])
+}

@@ -1,0 +1,81 @@
+package fsm
+
+import (
+	"cmp"
+	"iter"
+
+	"github.com/cairn-storage/cairn"
+)
+
+// RepositoryOwnersVersion is the command version from which each backup repository has an owner.
+const RepositoryOwnersVersion = 10
+
+// UpdateRepository replaces or deletes the state of a repository. State.Version must be the stored
+// version, or 0 if there is none.
+type UpdateRepository struct {
+	Node      cairn.NodeID
+	State     cairn.RepositoryState
+	IsDeleted bool
+}
+
+func (*UpdateRepository) opCode() Op                  { return OpUpdateRepository }
+func (c *UpdateRepository) idempotencyTarget() string { return "repository/" + c.State.Name }
+
+func repositoryKey(r *cairn.RepositoryState) string { return r.Name + "/" + r.ID }
+
+// RepositoryState returns the state of the repository with that name and restic ID, or nil.
+func (v *View) RepositoryState(name, id string) *cairn.RepositoryState {
+	return getRow(v.repositories, name+"/"+id)
+}
+
+// RepositoryStates yields the states of all repositories, ordered by name.
+func (v *View) RepositoryStates() iter.Seq[*cairn.RepositoryState] {
+	return scanRows(v.repositories, "")
+}
+
+func (c *UpdateRepository) apply(tx *Tx) (string, error) {
+	row := c.State
+	if err := cmp.Or(cairn.CheckName("repository", row.Name), checkID(cairn.KindRepository, row.ID)); err != nil {
+		return "", err
+	}
+	if tx.Node(c.Node) == nil {
+		return "", notFoundError(cairn.KindNode, c.Node)
+	}
+	old := cmp.Or(tx.RepositoryState(row.Name, row.ID), &cairn.RepositoryState{})
+	if old.Version != row.Version || c.IsDeleted && old.Version == 0 {
+		return "", wrapf(cairn.ErrStale, "repository %s: its state has changed", row.Name)
+	}
+	if c.IsDeleted {
+		removeRow(tx, tx.repositories, repositoryKey(&row))
+		return row.Name, nil
+	}
+	row.Version++
+	row.Doubt, row.Damage, row.Failure = truncateMessage(row.Doubt), truncateMessage(row.Damage), truncateMessage(row.Failure)
+	if row.DamagedAt = 0; row.Doubt != "" || row.Damage != "" {
+		row.DamagedAt = cmp.Or(old.DamagedAt, tx.meta.At)
+	}
+	if row.FailedAt = 0; row.Failure != "" {
+		row.FailedAt = cmp.Or(old.FailedAt, tx.meta.At)
+	}
+	// The next backup can replace the lost data and so end the condition, but the storage is suspect.
+	if old.DamagedAt == 0 && row.DamagedAt != 0 {
+		ref := cairn.Ref{Kind: cairn.KindRepository, Name: row.Name}
+		tx.emitEvent("repository.damaged", "", ref, ref, cmp.Or(row.Doubt, row.Damage))
+	}
+	putRow(tx, tx.repositories, &row)
+	return row.Name, nil
+}
+
+// repositoryConditions returns the conditions of all repositories.
+func (v *View) repositoryConditions() (all []cairn.Condition) {
+	for r := range v.RepositoryStates() {
+		ref := cairn.Ref{Kind: cairn.KindRepository, Name: r.Name}
+		if text := cmp.Or(r.Doubt, r.Damage); text != "" {
+			all = append(all, cairn.Condition{Resource: ref, Health: cairn.HealthAtRisk, Reason: cairn.ReasonRepositoryDamaged, Message: text, Since: r.DamagedAt})
+		}
+		if r.Failure != "" {
+			all = append(all, cairn.Condition{Resource: ref, Health: cairn.HealthDegraded, Reason: cairn.ReasonRepositoryUnmaintained, Message: r.Failure, Since: r.FailedAt})
+		}
+	}
+	return all
+}
