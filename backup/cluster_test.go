@@ -68,7 +68,7 @@ func (c *cluster) reportPresent(id cairn.ShareID) {
 }
 
 func (c *cluster) addNode(id cairn.NodeID) *owner {
-	if hash := strings.Repeat("0", 64); c.owner != nil {
+	if hash := make([]byte, 32); c.owner != nil {
 		c.mustApply(&fsm.CreateJoinToken{Token: cairn.JoinToken{ID: "k", Node: id, Name: string(id), SecretHash: hash, ExpiresAt: 1 << 62}})
 		c.mustApply(&fsm.ConsumeJoinToken{ID: "k", SecretHash: hash, KeyHash: hash})
 	}

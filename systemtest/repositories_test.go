@@ -50,14 +50,14 @@ func testRemoteRepository(t *testing.T, server string, start func(*networkCluste
 		_, _ = rand.Read(content) // rand.Read never fails.
 		n.putFile(n.createShare("docs", "1GiB"), "large", content)
 		n.expectOutput("backup schedule docs 1w --keep 2 --to far", 0, ``)
-		n.awaitOutput("events", `backed up`)
+		n.awaitOutput("events", `was backed up`)
 		first := strings.TrimSpace(n.runCLI("backup", "list", "far", "-o", "name").stdout)
 
 		_, err := runProgram(t.Context(), "env", "-u", "AWS_CA_BUNDLE", "rclone", "--config=", "delete", "--min-size", "100K", storage.rclone+"/data")
 		n.mustSucceed(err)
 		n.expectOutput("repository verify far", 1, `lost data of `+first)
 		n.expectOutput("status", 1, `repository/far: at risk[^\n]*`+first)
-		n.awaitOutput("events", `backed up.*is damaged.*backed up`)
+		n.awaitOutput("events", `was backed up.*is damaged.*was backed up`)
 		n.expectOutput("repository verify far --read-data", 0, `verified`)
 		n.expectOutput("backup delete far "+first, 0, `deleted`)
 		n.expectOutput("backup list far -o json", 0, `"read_?[aA]t": ?"2`)
