@@ -78,6 +78,8 @@ const (
 
 	ReasonRepositoryDamaged      Reason = "repository_damaged"
 	ReasonRepositoryUnmaintained Reason = "repository_unmaintained"
+	ReasonCertificateExpiring    Reason = "certificate_expiring"
+	ReasonCertificateExpired     Reason = "certificate_expired"
 )
 
 // Loop names a kind of work that a node does in the background.
@@ -105,6 +107,7 @@ const (
 	LoopState       Loop = "state"       // Checks the data directory and the state digest.
 	LoopAudit       Loop = "audit"       // Writes the audit log.
 	LoopWebhook     Loop = "webhook"     // Delivers events to a webhook.
+	LoopAlert       Loop = "alert"       // Sends changes of health, or heartbeats.
 	LoopHistory     Loop = "history"     // Records the last day's metrics for graphs.
 	LoopTraces      Loop = "traces"      // Exports traces.
 	LoopDomain      Loop = "domain"      // Keeps the node's own Samba in its Active Directory domain.

@@ -82,6 +82,7 @@ const (
 	KindDocument      Kind = "document"
 	KindProtocol      Kind = "protocol"
 	KindRepository    Kind = "repository"
+	KindAlert         Kind = "alert"
 
 	KindShareNetwork    Kind = "share-network"
 	KindSubnet          Kind = "subnet"

@@ -104,6 +104,7 @@ var layers = map[string][]string{
 	"internal/block/mirror":                       {"", "drivers", "internal/block"},
 	"internal/block/blockfile":                    {"", "drivers", "internal/block"},
 	"internal/testkit/smbtorture":                 {"drivers/tool"},
+	"internal/testkit/smtptest":                   {"", "drivers/tool"},
 	"internal/testkit/loggedimage":                {"", "drivers", "internal/block"},
 	"internal/testkit/disktest":                   {"drivers/tool"},
 	"internal/block/localdisk":                    {"", "drivers", "internal/block"},

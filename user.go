@@ -18,6 +18,7 @@ type User struct {
 	// rotation records it.
 	Authority string  `since:"4"`
 	Account   Account `since:"8"`
+	RenewedAt int64   `since:"10"` // When the newest certificate was issued; 0 means CreatedAt.
 }
 
 // Account holds a user's password and profile.

@@ -58,3 +58,13 @@ func (n *Node) fetchReadIndexFromLeader(ctx context.Context) (uint64, error) {
 	}
 	return answer.GetIndex(), nil
 }
+
+// LastKnownView returns the newest state that this node can derive without a leader. After a start,
+// View lacks all entries since the last snapshot until a leader confirms them. The result may
+// include entries that are never committed, so it is only for reporting health.
+func (n *Node) LastKnownView() (*fsm.View, error) {
+	if leader, _ := n.Leader(); leader != "" || n.Announced() {
+		return n.View(), nil
+	}
+	return n.engine.PreviewLog()
+}

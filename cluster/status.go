@@ -6,6 +6,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/fsm"
 )
 
 // Status is one node's view of the cluster. Fields that come from heartbeats are set only on the
@@ -43,7 +44,10 @@ type Member struct {
 }
 
 // Status returns this node's view of the cluster without contacting other nodes.
-func (n *Node) Status() Status {
+func (n *Node) Status() Status { return n.StatusIn(n.View()) }
+
+// StatusIn is like Status, for the nodes in v.
+func (n *Node) StatusIn(v *fsm.View) Status {
 	leader, _ := n.Leader()
 	status := Status{
 		Node: n.identity.Node, Leader: leader, Term: n.engine.Raft().CurrentTerm(), Applied: n.engine.Applied(),
@@ -53,7 +57,7 @@ func (n *Node) Status() Status {
 	for _, server := range n.engine.Servers() {
 		suffrage[server.ID] = server.Suffrage
 	}
-	for node := range n.View().Nodes() {
+	for node := range v.Nodes() {
 		m := Member{Node: node}
 		var vote raft.ServerSuffrage
 		vote, m.InRaft = suffrage[raftID(node.ID)]

@@ -38,6 +38,9 @@ var actionMethods = []string{
 	pb.AccountService_SetPassword_FullMethodName,
 	pb.AccountService_UnassignRole_FullMethodName,
 	pb.AccountService_UpdateAccount_FullMethodName,
+	pb.AlertService_AddAlert_FullMethodName,
+	pb.AlertService_RemoveAlert_FullMethodName,
+	pb.AlertService_TestAlert_FullMethodName,
 	pb.BackupService_CreateBackup_FullMethodName,
 	pb.BackupService_DeleteBackup_FullMethodName,
 	pb.BackupService_GetMemberRepository_FullMethodName,
@@ -133,7 +136,7 @@ func timeoutFor(method string) time.Duration {
 	switch method {
 	case pb.BackupService_DeleteBackup_FullMethodName, pb.BackupService_ListBackupPlans_FullMethodName,
 		pb.BackupService_ListBackups_FullMethodName, pb.BackupService_RestoreBackup_FullMethodName,
-		pb.PoolService_AddPool_FullMethodName, pb.SettingService_AddRepository_FullMethodName:
+		pb.AlertService_TestAlert_FullMethodName, pb.PoolService_AddPool_FullMethodName, pb.SettingService_AddRepository_FullMethodName:
 		return slowActionTimeout
 	}
 	return actionTimeout

@@ -33,6 +33,7 @@ const (
 var watchMethods = []string{
 	pb.AccessService_ListAccess_FullMethodName,
 	pb.AccountService_ListAccounts_FullMethodName,
+	pb.AlertService_ListAlerts_FullMethodName,
 	pb.BackupService_ListBackupPlans_FullMethodName,
 	pb.ClusterService_GetActivity_FullMethodName,
 	pb.ClusterService_GetClusterStatus_FullMethodName,

@@ -200,6 +200,10 @@ const (
 
 	OpPutSetting    Op = 198
 	OpDeleteSetting Op = 199
+
+	OpPutAlert    Op = 215
+	OpDeleteAlert Op = 216
+	OpRecordAlert Op = 217
 )
 
 // ops maps each op number to the constructor of its command.
@@ -370,6 +374,10 @@ var ops = map[Op]func() Command{
 	OpClaimMirrors:  func() Command { return new(ClaimMirrors) },
 	OpChangeMirrors: func() Command { return new(ChangeMirrors) },
 
+	OpPutAlert:    func() Command { return new(PutAlert) },
+	OpDeleteAlert: func() Command { return new(DeleteAlert) },
+	OpRecordAlert: func() Command { return new(RecordAlert) },
+
 	OpPutSetting:    func() Command { return new(PutSetting) },
 	OpDeleteSetting: func() Command { return new(DeleteSetting) },
 
@@ -444,6 +452,8 @@ func Version(c Command) uint32 {
 		introduced = VolumeSharesVersion
 	case OpSetNetworkFault:
 		introduced = NetworkFaultsVersion
+	case OpPutAlert, OpDeleteAlert, OpRecordAlert:
+		introduced = alertsVersion
 	case OpAddAddressRange, OpRemoveAddressRange, OpAssignServiceAddress:
 		introduced = addressRangesVersion
 	case OpPutSetting, OpDeleteSetting:

@@ -108,6 +108,9 @@ func (m *Machine) Draft() *Draft {
 	return &Draft{View: m.live.clone(forWriting)}
 }
 
+// Fork returns an independent machine with the same state, and without subscribers.
+func (m *Machine) Fork() *Machine { return &Machine{live: m.Draft().View} }
+
 // Try applies the command to the draft.
 func (d *Draft) Try(meta Meta, c Command) Result {
 	meta, c, err := Decode(Encode(meta, c)) // Round-trip the command, as the log would.

@@ -20,6 +20,15 @@ var networkVerbs = map[string]func(*story, *args) Command{
 			Project: cairn.ProjectID(a.takeValue("project", "")), IPv4: subnet.IPv4, IPv6: subnet.IPv6, MTU: subnet.MTU, Neutron: a.hasFlag("neutron"),
 		}}
 	},
+	"put-alert":    func(_ *story, a *args) Command { return &PutAlert{cairn.Alert{Name: a.positionalArg(0)}} },
+	"delete-alert": func(_ *story, a *args) Command { return &DeleteAlert{a.positionalArg(0)} },
+	"record-alert": func(s *story, a *args) Command {
+		c := &RecordAlert{Name: a.positionalArg(0), Reported: []cairn.Problem{{Owner: "n1"}}}
+		if row := s.m.View().Alert(c.Name); row != nil && !a.hasFlag("stale") {
+			c.UpdatedAt = row.UpdatedAt
+		}
+		return c
+	},
 	"add-addresses": func(_ *story, a *args) Command {
 		return newRangeCommand(a.positionalArg(0), a.positionalArg(1), a.positionalArg(2))
 	},
@@ -203,6 +212,8 @@ func renderNetworkTableRow(v *View, c Change) (row string, isNetworkTable bool) 
 		return renderRowIfNotNil(getRow(v.repositories, c.Key), func(r *cairn.RepositoryState) string {
 			return fmt.Sprintf("repository %s: version=%d damage=%q", r.Name, r.Version, r.Damage)
 		}), true
+	case TableAlerts:
+		return renderRowIfNotNil(v.Alert(c.Key), func(a *cairn.Alert) string { return fmt.Sprintf("alert %s: %d reported", a.Name, len(a.Reported)) }), true
 	case TableSettings:
 		return renderRowIfNotNil(getRow(v.settings, c.Key), func(s *cairn.Setting) string { return fmt.Sprintf("setting %s: %v", s.Section, s.Values) }), true
 	case TableAddressRanges:

@@ -49,6 +49,7 @@ const (
 	TableDivergence     Table = "divergence"
 	TableSettings       Table = "settings"
 	TableRepositories   Table = "repositories"
+	TableAlerts         Table = "alerts"
 
 	TableSegmentRanges    Table = "segmentranges"
 	TableSegments         Table = "segments"
@@ -75,6 +76,7 @@ type clusterTables struct {
 	settings    table[cairn.Setting]
 
 	repositories table[cairn.RepositoryState]
+	alerts       table[cairn.Alert]
 }
 
 // shareTables holds the tables of shares and their dependent rows.
@@ -187,6 +189,7 @@ func newView() *View {
 			settings:    newTable(TableSettings, func(s *cairn.Setting) string { return s.Section }),
 
 			repositories: newTable(TableRepositories, repositoryKey),
+			alerts:       newTable(TableAlerts, func(a *cairn.Alert) string { return a.Name }),
 		},
 		shareTables:   newShareTables(),
 		historyTables: newHistoryTables(),
@@ -380,6 +383,7 @@ func (v *View) tables() []*rawTable {
 		v.projects.raw, v.revocations.raw, v.tombstones.raw,
 		v.segmentRanges.raw, v.segments.raw, v.networks.raw, v.securityServices.raw, v.servers.raw,
 		v.mirrorSets.raw, v.unplaced.raw, v.addressRanges.raw, v.settings.raw, v.repositories.raw,
+		v.alerts.raw,
 	}
 }
 
@@ -393,6 +397,7 @@ func (v *View) clone(mode cloneMode) *View {
 			cloneTable(v.types, mode), cloneTable(v.quotas, mode), cloneTable(v.limits, mode),
 			cloneTable(v.usage, mode), cloneTable(v.users, mode), cloneTable(v.tokens, mode), cloneTable(v.apiTokens, mode), cloneTable(v.grants, mode),
 			cloneTable(v.settings, mode), cloneTable(v.repositories, mode),
+			cloneTable(v.alerts, mode),
 		},
 		shareTables: shareTables{
 			cloneTable(v.shares, mode), cloneTable(v.replicas, mode), cloneTable(v.snapshots, mode), cloneTable(v.instances, mode),

@@ -30,6 +30,9 @@ func (c *CreateUser) apply(tx *Tx) (string, error) {
 			return "", wrapf(cairn.ErrExists, "user %s: exists with role %s and project %q", row.Name, old.Role, old.Project)
 		}
 		row.CreatedAt, row.Account = old.CreatedAt, old.Account
+		if tx.hasVersion(alertsVersion) {
+			row.RenewedAt = tx.meta.At
+		}
 		putRow(tx, tx.users, &row)
 		tx.emitEvent("user.renewed", row.Project, ref, row.Name)
 		return row.Name, nil

@@ -47,6 +47,8 @@ const (
 
 	UnnamedTokenVersion = 9 // a join token may leave the node's name to the joining machine
 
+	alertsVersion = 10 // alerts are stored, and users record the renewal of their certificates
+
 	HealingVersion = 9 // shares store their desired number of replicas, and the cluster maintains it
 
 	FailedPoolVersion    = 9 // a share may fail over from a pool whose disk has failed

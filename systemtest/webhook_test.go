@@ -54,7 +54,7 @@ func TestWebhookGetsEventsDespiteFailures(t *testing.T) {
 	page, err := os.ReadFile("../docs/operations/monitoring.md")
 	c.mustSucceed(err)
 	section := regexp.MustCompile("(?ms)^```toml\n(.*?)^```$").FindSubmatch(page)
-	ours := strings.NewReplacer("https://hooks.example.com/cairn", receiver.URL, "/etc/cairn/webhook.secret", file, "share.failover", "share.created")
+	ours := strings.NewReplacer("https://hooks.example.com/cairn", receiver.URL, "/etc/cairn/webhook.secret", file, `"health.changed", `, "", "share.failover", "share.created")
 	config, err := os.ReadFile(server.File)
 	c.mustSucceed(err)
 	c.mustSucceed(os.WriteFile(server.File, append(config, ours.Replace(string(section[1]))...), 0o600))

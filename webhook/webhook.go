@@ -237,6 +237,15 @@ func Matches(pattern, kind string) bool {
 	return ok && err == nil
 }
 
+// Post makes one attempt to deliver a message that is not an event. Errors never contain the URL.
+func Post(ctx context.Context, url, secret, id, kind string, at time.Time, data json.RawMessage) error {
+	s, err := New(Config{URL: url, Secret: secret})
+	if err != nil {
+		return err
+	}
+	return s.postMessage(ctx, id, kind, at, data)
+}
+
 // postMessage makes one attempt to deliver a message. It returns nil if the receiver accepts it.
 func (s *Sender) postMessage(ctx context.Context, id, kind string, at time.Time, data json.RawMessage) error {
 	body, err := json.Marshal(struct {

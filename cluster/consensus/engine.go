@@ -30,6 +30,7 @@ type Engine struct {
 	commitTimer *time.Timer    // timer that delays the broadcast of a new commit index to the other nodes
 	transfer    *guard.Transfer
 	rewind      *guard.Rewind
+	preview     logPreview
 	positionDue chan struct{} // requests an early exchange of log positions
 	failed      chan error
 	restarts    chan string

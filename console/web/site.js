@@ -1,6 +1,7 @@
 // The pages of the console, their menu, and the actions that their buttons name.
 
 import { actions as shareActions } from './actions.js';
+import * as alerts from './alerts.js';
 import * as backups from './backups.js';
 import * as cluster from './cluster.js';
 import * as files from './files.js';
@@ -20,7 +21,7 @@ import * as users from './users.js';
 export const menu = {
   Storage: { cluster, shares: lists.shares, volumes: lists.volumes, unplaced: lists.unplaced, groups: groups.list },
   Protection: { snapshots: lists.snapshots, schedules: schedules.list, backups: backups.list, deleted: lists.deleted },
-  Setup: { pools: lists.pools, protocols: settings.protocols, repositories: settings.repositories, types: types.list, networks: networks.list, servers: networks.servers },
+  Setup: { pools: lists.pools, protocols: settings.protocols, repositories: settings.repositories, alerts: alerts.list, types: types.list, networks: networks.list, servers: networks.servers },
   Access: { projects: projects.list, users: users.users, tokens: users.tokens },
   Activity: { tasks: lists.tasks, events: lists.events },
 };
@@ -28,7 +29,7 @@ export const menu = {
 // details has the pages of single resources: #/share/ID.
 export const details = { share, volume: share, node, config: settings.config, files, group: groups.detail, network: networks.detail };
 
-const modules = [backups, groups, networks, pools, projects, schedules, settings, types, users];
+const modules = [alerts, backups, groups, networks, pools, projects, schedules, settings, types, users];
 
 export const actionsByName = new Map([shareActions, ...Object.values(schedules.inheritedBackups), ...modules.map(module => module.actions)]
   .flatMap(actions => Object.values(actions)).map(action => [action.name, action]));

@@ -7,6 +7,7 @@ import (
 	"context"
 	"crypto/tls"
 	"crypto/x509"
+	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -79,7 +80,7 @@ func dial(cfg Config, transport ...grpc.DialOption) (*Client, error) {
 	if err != nil {
 		return nil, fmt.Errorf("client: %v: %w", err, cairn.ErrInvalid)
 	}
-	return &Client{&clusterConn{interceptor{project: cfg.Project}, nodes, newDiscovery(cfg, nodes)}}, nil
+	return &Client{&clusterConn{interceptor{project: cfg.Project}, nodes, newDiscovery(cfg, nodes), cfg.Certificate}}, nil
 }
 
 // connectTimeout limits an attempt to connect to a node.
@@ -136,6 +137,9 @@ func verifyNodeCertificate(state tls.ConnectionState, roots *x509.CertPool) erro
 	}
 	leaf := state.PeerCertificates[0]
 	_, err := leaf.Verify(x509.VerifyOptions{Roots: roots, Intermediates: intermediates, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth}})
+	if invalid, ok := errors.AsType[x509.CertificateInvalidError](err); ok && invalid.Reason == x509.Expired {
+		return fmt.Errorf("server: its certificate or that of its CA has expired, or a clock is wrong; compare the clocks of both machines: %w", err)
+	}
 	if err != nil {
 		return fmt.Errorf("server: is not of this cluster, or its CA was replaced and an administrator has to give you a new client configuration: %w", err)
 	}
@@ -194,6 +198,9 @@ func (c *Client) Volumes() pb.VolumeServiceClient { return pb.NewVolumeServiceCl
 
 // Access returns an AccessService client.
 func (c *Client) Access() pb.AccessServiceClient { return pb.NewAccessServiceClient(c.conn) }
+
+// Alerts returns an AlertService client.
+func (c *Client) Alerts() pb.AlertServiceClient { return pb.NewAlertServiceClient(c.conn) }
 
 // Types returns a TypeService client.
 func (c *Client) Types() pb.TypeServiceClient { return pb.NewTypeServiceClient(c.conn) }

@@ -22,11 +22,12 @@ type clusterConn struct {
 	interceptor interceptor
 	nodes       *nodeSet
 	discovery   *discovery
+	certificate []byte // PEM
 }
 
 // Invoke implements grpc.ClientConnInterface.
 func (c *clusterConn) Invoke(ctx context.Context, method string, req, reply any, opts ...grpc.CallOption) error {
-	return c.interceptor.interceptUnary(ctx, method, req, reply, c.attempt, opts...)
+	return explainExpiry(c.interceptor.interceptUnary(ctx, method, req, reply, c.attempt, opts...), c.certificate)
 }
 
 // attempt sends a request to one node.

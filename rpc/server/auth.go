@@ -133,7 +133,7 @@ func (s *Server) authenticateAPICall(ctx context.Context) (context.Context, erro
 			return nil, fmt.Errorf("%s: a node may not call %s in its own name: %w", who, method, cairn.ErrDenied)
 		}
 	}
-	v, err := s.verifyCaller(ctx, c.claim)
+	v, err := s.verifyCallerOf(ctx, method, c.claim)
 	if err != nil {
 		return nil, err
 	}

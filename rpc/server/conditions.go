@@ -38,11 +38,15 @@ func (s *clusterService) GetHealth(ctx context.Context, req *pb.GetHealthRequest
 	if err != nil && !isQuorumError(err) {
 		return nil, err
 	}
-	hasQuorum := err == nil
+	hasQuorum, status := err == nil, s.cfg.Membership.Status()
 	if !hasQuorum {
-		v = s.cfg.State.View()
+		v, status = s.lastKnownState()
 	}
-	all := quorumConditions(v, s.cfg.Membership.Status(), s.cfg.Self, hasQuorum, project == "" && who.boundProject() == "")
+	isClusterWide := project == "" && who.boundProject() == ""
+	all := quorumConditions(v, status, s.cfg.Self, hasQuorum, isClusterWide)
+	if isClusterWide {
+		all = append(all, s.certificateConditions(v)...)
+	}
 	for c := range placement.Conditions(v) {
 		if (project == "" || c.Project == project) && who.canSee(c.Project) {
 			all = append(all, c)
@@ -238,6 +242,13 @@ func remediationAdvice(c cairn.Condition) string {
 		return "free the address, or allow it for all nodes in the cloud's port security; an administrator can also choose another: cairn " + string(c.Resource.Kind) + " set-address --help"
 	case cairn.LoopState.Reason():
 		return "check the disk of the node's data directory; if the node's state has diverged, remove the node and join it again"
+	case cairn.ReasonCertificateExpiring, cairn.ReasonCertificateExpired:
+		if c.Resource.Kind == cairn.KindCluster {
+			return "an administrator must rotate the CA: cairn cluster ca --help"
+		}
+		return "an administrator can issue a new certificate, or disable or delete the user: cairn user create --help"
+	case cairn.LoopAlert.Reason():
+		return "repair the target or the node's access to it, or add the alert again with other values: cairn alert list -o wide"
 	case cairn.LoopWebhook.Reason(), cairn.LoopTraces.Reason():
 		return "check the receiver and its URL in the node's configuration"
 	case cairn.LoopSetting.Reason():

@@ -26,7 +26,7 @@ func addRequestHash(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handl
 	values := proto.Clone(message).ProtoReflect()
 	// Exclude these fields from the hash, because they do not describe the change itself. The hash
 	// is fast and is stored, so it would also allow guessing a password.
-	for _, name := range []protoreflect.Name{"mutation", "no_wait", "password", "old_password"} {
+	for _, name := range []protoreflect.Name{"mutation", "no_wait", "password", "old_password", "webhook_url", "heartbeat_url"} {
 		if field := values.Descriptor().Fields().ByName(name); field != nil {
 			values.Clear(field)
 		}

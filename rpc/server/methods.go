@@ -128,6 +128,11 @@ var methods = map[string]methodPolicy{
 	pb.GroupTypeService_UpdateGroupType_FullMethodName: {cairn.UserAdmin, scopeCluster, leaderChange},
 	pb.GroupTypeService_DeleteGroupType_FullMethodName: {cairn.UserAdmin, scopeCluster, leaderChange},
 
+	pb.AlertService_AddAlert_FullMethodName:    {cairn.UserAdmin, scopeCluster, leaderChange},
+	pb.AlertService_ListAlerts_FullMethodName:  {cairn.UserOperator, scopeCluster, localRead},
+	pb.AlertService_TestAlert_FullMethodName:   {cairn.UserAdmin, scopeCluster, leaderChange},
+	pb.AlertService_RemoveAlert_FullMethodName: {cairn.UserAdmin, scopeCluster, leaderChange},
+
 	pb.SettingService_EnableProtocol_FullMethodName:   {cairn.UserAdmin, scopeCluster, leaderChange},
 	pb.SettingService_DisableProtocol_FullMethodName:  {cairn.UserAdmin, scopeCluster, leaderChange},
 	pb.SettingService_AddRepository_FullMethodName:    {cairn.UserAdmin, scopeCluster, leaderChange},

@@ -178,6 +178,10 @@ type Config struct {
 	Settings Settings
 	// Limiter limits calls through Invoke and InvokeStream. May be nil.
 	Limiter Limiter
+	// TestAlert sends a test message. May be nil.
+	TestAlert func(context.Context, *cairn.Alert) error
+	// LastKnown returns the newest state that the node can derive without a leader. May be nil.
+	LastKnown func() (*fsm.View, Status, error)
 	// Interceptors wrap every unary call, outside the server's own interceptors. May be nil.
 	Interceptors []grpc.UnaryServerInterceptor
 	// Audit receives an entry for every change and every denied call. It must not block. May be
@@ -302,6 +306,7 @@ func (s *Server) registerServices(g grpc.ServiceRegistrar) {
 	pb.RegisterShareServerServiceServer(g, &shareServerService{Server: s})
 	pb.RegisterBackupServiceServer(g, &backupService{Server: s, memberListings: make(chan struct{}, maxMemberListings)})
 	pb.RegisterAccessServiceServer(g, &accessService{Server: s})
+	pb.RegisterAlertServiceServer(g, &alertService{Server: s})
 	pb.RegisterAnnotationServiceServer(g, &annotationService{Server: s})
 	pb.RegisterTaskServiceServer(g, &taskService{Server: s})
 	pb.RegisterTypeServiceServer(g, &typeService{Server: s})

@@ -33,6 +33,7 @@ func TestManagementPages(t *testing.T) {
 	admin.testBackupSchedule(repository)
 	admin.testInheritedBackups()
 	admin.testRepositories()
+	admin.testAlerts()
 	admin.testUsers()
 
 	member := s.logIn("web", false)

@@ -1,6 +1,9 @@
 package monitor
 
 import (
+	"slices"
+	"time"
+
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/cairn-storage/cairn"
@@ -35,8 +38,8 @@ func (c *Conditions) Collect(out chan<- prometheus.Metric) {
 		reason   cairn.Reason
 		health   cairn.Health
 	}
-	sent := make(map[series]bool)
-	for condition := range placement.Conditions(c.node.State.View()) {
+	sent, v := make(map[series]bool), c.node.State.View()
+	for _, condition := range slices.AppendSeq(v.CertificateConditions(time.Now()), placement.Conditions(v)) {
 		s := series{condition.Project, condition.Resource.String(), condition.Reason, condition.Health}
 		if !sent[s] {
 			emitGauge(out, c.condition, 1, string(s.project), s.resource, string(s.reason), string(s.health))

@@ -91,9 +91,6 @@ func (c *certSelector) getCertificate(hello *tls.ClientHelloInfo) (*tls.Certific
 	return c.cluster.Credential(), nil
 }
 
-// expiryNotice is how long before its expiry the operator's certificate becomes a health condition.
-const expiryNotice = 30 * 24 * time.Hour
-
 // checkValidity returns an error if clients reject the operator's certificate, or soon will.
 func (c *certSelector) checkValidity(now time.Time) error {
 	custom := c.custom.Load()
@@ -106,8 +103,7 @@ func (c *certSelector) checkValidity(now time.Time) error {
 		return fmt.Errorf("https.certificate: is not valid before %s; check the node's clock", start.Format(time.RFC3339))
 	case now.After(end):
 		return fmt.Errorf("https.certificate: expired at %s, so clients reject it; renew it, and reload the server", end.Format(time.RFC3339))
-	// ACME clients renew a certificate when a third of its lifetime is left, which must raise no alarm.
-	case end.Sub(now) < min(expiryNotice, end.Sub(start)/4):
+	case cairn.IsNearExpiry(start, end, now):
 		return fmt.Errorf("https.certificate: expires at %s; renew it, and reload the server", end.Format(time.RFC3339))
 	}
 	return nil

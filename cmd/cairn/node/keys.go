@@ -247,7 +247,7 @@ func optionalSectionDocs() []section {
 			{name: "url", format: "a URL in quotes", example: `"https://hooks.example.com/cairn"`, required: true, description: "URL that receives the events."},
 			{name: "secret_file", format: "an absolute path in quotes", example: `"/etc/cairn/webhook.secret"`, required: true,
 				description: "File with the secret for signing events: `whsec_` and at least 24 bytes in base64."},
-			{name: "events", format: "a list of kinds", example: `["share.failover", "pool.*"]`, description: "Kinds of events to post, as `cairn events -o json` shows them. Default: all."},
+			{name: "events", format: "a list of kinds", example: `["share.failover", "pool.*"]`, description: "Kinds of events to post, as `cairn events -o json` shows them, and `health.changed`. Default: all."},
 		}},
 		{header: "[log]", description: "The log goes to stderr.", keys: []key{
 			{name: "level", format: `"debug", "info", "warn" or "error"`, defaultValue: `"info"`, description: "`debug`, `info`, `warn` or `error`."},

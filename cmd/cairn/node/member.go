@@ -142,8 +142,10 @@ func AdminConfig(config Config) ([]byte, error) {
 type membership struct{ *cluster.Node }
 
 // Status implements server.Membership.
-func (m membership) Status() server.Status {
-	status := m.Node.Status()
+func (m membership) Status() server.Status { return m.statusIn(m.View()) }
+
+func (m membership) statusIn(v *fsm.View) server.Status {
+	status := m.StatusIn(v)
 	out := server.Status{Leader: status.Leader, Term: status.Term, MissingVoters: status.MissingVoters()}
 	for _, one := range status.Members {
 		if one.InRaft {

@@ -32,6 +32,7 @@ import (
 	"github.com/cairn-storage/cairn/cluster/placement"
 	"github.com/cairn-storage/cairn/cluster/pools"
 	"github.com/cairn-storage/cairn/cmd/cairn/internal/admission"
+	"github.com/cairn-storage/cairn/cmd/cairn/internal/alerts"
 	"github.com/cairn-storage/cairn/cmd/cairn/internal/cleanstop"
 	"github.com/cairn-storage/cairn/cmd/cairn/internal/connections"
 	"github.com/cairn-storage/cairn/cmd/cairn/internal/loops"
@@ -81,6 +82,7 @@ type Node struct {
 	backups      *backup.Service
 	openStack    *openstack.Handler // nil if it is disabled
 	webhooks     []*webhook.Sender
+	alerts       *alerts.Service
 	failover     *leader.Leader
 	grpc         *grpc.Server
 	http         *http.Server
@@ -287,8 +289,12 @@ func (n *Node) createComponents(ctx context.Context) error {
 			},
 		},
 		Limiter: limits, Interceptors: []grpc.UnaryServerInterceptor{retryAfterPoolsPublished(n.member)},
+		TestAlert: n.testAlert, LastKnown: n.lastKnownState,
 		Audit: n.audit.Write, Trace: traces.Call, Logger: admission.NewRateLimitedLogger(n.logger, "api"), Registry: registry,
 	})
+	if n.alerts, err = n.newAlertService(api); err != nil {
+		return err
+	}
 	if n.console, err = newConsole(n, api); err != nil {
 		return err
 	}
@@ -362,6 +368,7 @@ func (n *Node) Serve(ctx context.Context) error {
 	})
 	group.Go(func() error { n.gateway.Run(serving); return nil })
 	group.Go(func() error { n.connections.Run(serving); return nil })
+	group.Go(func() error { n.alerts.Run(serving); return nil })
 	group.Go(func() error { n.free.Run(serving); return nil })
 	group.Go(func() error { n.recordUsageHistory(serving); return nil })
 	group.Go(func() error { n.reportFailingBackgroundLoops(serving); return nil })

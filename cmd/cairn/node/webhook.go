@@ -42,7 +42,7 @@ func (c *WebhookConfig) validate(name string) error {
 		return fmt.Errorf("webhook.%s: secret_file: want the absolute path of a file that has the secret: %w", name, cairn.ErrInvalid)
 	}
 	for _, pattern := range c.Events {
-		if !slices.ContainsFunc(cairn.EventKinds(), func(kind string) bool { return webhook.Matches(pattern, kind) }) {
+		if !matchesHealthChanges(pattern) && !slices.ContainsFunc(cairn.EventKinds(), func(kind string) bool { return webhook.Matches(pattern, kind) }) {
 			return fmt.Errorf("webhook.%s: events: there is no event %.40q; want kinds such as share.failover or pool.*: %w", name, pattern, cairn.ErrInvalid)
 		}
 	}

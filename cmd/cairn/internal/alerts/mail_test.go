@@ -1,0 +1,82 @@
+package alerts
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/internal/testkit/smtptest"
+)
+
+func newTestMailer(server *smtptest.Server, mode cairn.MailTLS) mailer {
+	r := mailer{route: cairn.MailRoute{To: []string{"ann@example.com"}, From: "cairn@example.com", Server: server.Address, TLS: mode}, roots: server.Roots}
+	if mode != cairn.MailNoTLS {
+		r.route.User, r.password = "cairn", smtptest.Password
+	}
+	return r
+}
+
+func TestMailNeedsTrustedTLSAndLogin(t *testing.T) {
+	for name, test := range map[string]struct {
+		mode cairn.MailTLS
+		edit func(*mailer)
+		err  string
+	}{
+		"STARTTLS":               {mode: cairn.MailStartTLS},
+		"implicit TLS":           {mode: cairn.MailImplicitTLS},
+		"wrong password":         {cairn.MailStartTLS, func(r *mailer) { r.password = "wrong" }, "535"},
+		"untrusted STARTTLS":     {cairn.MailStartTLS, func(r *mailer) { r.roots = nil }, "x509"},
+		"untrusted implicit TLS": {cairn.MailImplicitTLS, func(r *mailer) { r.roots = nil }, "x509"},
+		"no downgrade":           {cairn.MailNoTLS, func(r *mailer) { r.route.TLS = cairn.MailStartTLS }, "does not support STARTTLS"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			server := smtptest.Start(t, test.mode)
+			r := newTestMailer(server, test.mode)
+			if test.edit != nil {
+				test.edit(&r)
+			}
+			for _, m := range []*Message{nil, newTestService().newMessage(kindTest)} {
+				if err := r.send(t.Context(), m); (err == nil) != (test.err == "") || !strings.Contains(fmt.Sprint(err), test.err) {
+					t.Fatalf("got %v, want %q", err, test.err)
+				}
+			}
+			if test.err == "" && !strings.Contains(server.Next(t).Body, "This is a test") {
+				t.Error("the mail is not the test")
+			}
+		})
+	}
+}
+
+func TestUsersTextStaysText(t *testing.T) {
+	server := smtptest.Start(t, cairn.MailNoTLS)
+	c := shareCondition("docs", cairn.HealthAtRisk, cairn.ReasonDataLost)
+	c.Message = "<b>ü\r\nBcc: eve@example.com\r\n.\r\n=?utf-8?q?x?="
+	current, worst := groupConditions([]cairn.Condition{c}, nil)
+	m := newTestService().describeUpdate(update{started: current}, Health{Level: c.Health}, worst)
+	if err := newTestMailer(server, cairn.MailNoTLS).send(t.Context(), m); err != nil {
+		t.Fatal(err)
+	}
+	const line = "<b>ü  Bcc: eve@example.com  .  ="
+	got := server.Next(t)
+	if got.Headers["Bcc"] != "" || !strings.HasPrefix(got.Headers["Content-Type"], "text/plain") ||
+		strings.TrimSpace(got.Headers["Subject"]) != "[prod] at risk: share/docs: "+line+" ?utf-8?q?x?=" || !strings.Contains(got.Body, line+"?utf-8?q?x?=\n  next step: repair it\n") {
+		t.Errorf("got %q", got)
+	}
+}
+
+func TestRejectedRecipientBlocksNoOther(t *testing.T) {
+	server := smtptest.Start(t, cairn.MailNoTLS)
+	r := newTestMailer(server, cairn.MailNoTLS)
+	r.route.To = []string{"unknown@example.com", "ann@example.com"}
+	w := &worker{send: r.send}
+	for _, subject := range []string{"first", "second"} {
+		s := &stream{pending: newTestService().newMessage(kindTest)}
+		s.pending.Subject = subject
+		w.deliver(t.Context(), s)
+		w.deliver(t.Context(), s)
+		if got := server.Next(t).Headers["Subject"]; got != subject || s.pending != nil || !strings.Contains(fmt.Sprint(w.rejectErr), "550") {
+			t.Errorf("got %q, want %q; pending: %v; error: %v", got, subject, s.pending, w.rejectErr)
+		}
+	}
+}

@@ -1,0 +1,105 @@
+package alerts
+
+import (
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/cairn-storage/cairn"
+)
+
+// The types of the requests that a webhook receives.
+const (
+	KindChanged = "health.changed"
+	kindTest    = "health.test"
+)
+
+const maxSubject = 200 // bytes of a problem's text in a subject
+
+// Message reports changes of health. Its JSON form is the data of a webhook request.
+type Message struct {
+	ID      string       `json:"-"` // the same in all attempts
+	Kind    string       `json:"-"`
+	At      time.Time    `json:"-"`
+	Subject string       `json:"message"`
+	Cluster string       `json:"cluster"`
+	Node    string       `json:"node"`
+	Health  cairn.Health `json:"health,omitempty"`
+	Started []Item       `json:"started"`
+	Ended   []Item       `json:"ended"`
+	Ongoing []Item       `json:"ongoing"`
+
+	accepted map[string]bool // recipients that a retry skips
+}
+
+// Item is a problem in a message.
+type Item struct {
+	Resource string          `json:"resource"`
+	Project  cairn.ProjectID `json:"project"`
+	Health   cairn.Health    `json:"health"`
+	Reason   cairn.Reason    `json:"reason"`
+	Message  string          `json:"message"`
+	Count    int64           `json:"count"`
+	NextStep string          `json:"nextStep,omitempty"`
+}
+
+func (i Item) describeResource() string {
+	if i.Project == "" {
+		return i.Resource
+	}
+	return i.Resource + " in project " + string(i.Project)
+}
+
+func describeHealth(h cairn.Health) string { return strings.ReplaceAll(string(h), "_", " ") }
+
+// summarize returns the subject of a message that has a change.
+func (m *Message) summarize() string {
+	items, text := m.Started, describeHealth(m.Health)+": "
+	if len(items) == 0 {
+		if m.Health == cairn.HealthHealthy {
+			return "healthy again"
+		}
+		items, text = m.Ended, "still "+describeHealth(m.Health)+"; ended: "
+	}
+	first, more := items[0], int64(-1)
+	if first.Project != "" || strings.HasPrefix(first.Resource, string(cairn.KindPool)) { // The others name themselves.
+		text += first.Resource + ": "
+	}
+	for _, item := range items {
+		more += item.Count
+	}
+	if text += toLine(first.Message, maxSubject); more > 0 {
+		text += fmt.Sprintf(" (and %d more)", more)
+	}
+	return text
+}
+
+// text returns the body of a mail.
+func (m *Message) text() string {
+	var b strings.Builder
+	if m.Kind == kindTest {
+		fmt.Fprintf(&b, "This is a test. Cluster %s sends the changes of its health to this address.\n", m.Cluster)
+	} else {
+		fmt.Fprintf(&b, "Cluster %s is %s.\n", m.Cluster, describeHealth(m.Health))
+	}
+	writeItems(&b, "New", m.Started)
+	writeItems(&b, "Ended", m.Ended)
+	writeItems(&b, "Ongoing", m.Ongoing)
+	fmt.Fprintf(&b, "\nObserved by node %s at %s.\n", m.Node, m.At.UTC().Format(time.RFC3339))
+	return b.String()
+}
+
+func writeItems(b *strings.Builder, heading string, items []Item) {
+	if len(items) > 0 {
+		fmt.Fprintf(b, "\n%s:\n", heading)
+	}
+	for _, item := range items {
+		fmt.Fprintf(b, "- %s: %s: %s\n", item.describeResource(), describeHealth(item.Health), item.Message)
+		if item.Count > 1 {
+			fmt.Fprintf(b, "  and %d more of this kind\n", item.Count-1)
+		}
+		if item.NextStep != "" {
+			fmt.Fprintf(b, "  next step: %s\n", item.NextStep)
+		}
+	}
+}

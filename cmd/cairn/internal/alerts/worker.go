@@ -1,0 +1,162 @@
+package alerts
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"time"
+
+	"github.com/cairn-storage/cairn"
+)
+
+const (
+	// The pause after a failure doubles from minRetry to maxRetry, or to maxCheckRetry if no message waits.
+	minRetry      = 2 * time.Second
+	maxRetry      = 30 * time.Second
+	maxCheckRetry = 5 * time.Minute
+
+	heartbeatInterval = time.Minute
+	mailCheckInterval = time.Hour
+	// ownFailureTime is how long after a failure a target is not notified of failing targets. The
+	// message would arrive when it is obsolete.
+	ownFailureTime = 2 * maxCheckRetry
+)
+
+// stream reports the problems of one ledger.
+type stream struct {
+	ledger    ledger
+	reported  problems // nil until it is loaded
+	isUnsaved bool
+	saveErr   error
+	savedAt   time.Time // time of the last attempt
+	debouncer debouncer
+	pending   *Message // is retried, so that a problem that ends meanwhile is still reported
+	next      problems // replaces reported once pending is accepted
+}
+
+// worker serves one target. Only its own goroutine uses it, so a target that hangs delays no other.
+type worker struct {
+	service *Service
+	kind    cairn.AlertKind // empty for a webhook of the node's file
+	send    sendFunc
+	// shared is the leader's stream. own has the missing leader, or everything if kind is empty.
+	shared, own stream
+	term        uint64 // the term in which shared was loaded
+
+	err       error // of the last attempt
+	failedAt  time.Time
+	triedAt   time.Time
+	pause     time.Duration
+	rejectErr error // of the last message, if only some recipients got it
+}
+
+// step acts on an observation, and returns why the target fails.
+func (w *worker) step(ctx context.Context, o *Observation) error {
+	if w.kind != cairn.AlertHeartbeat {
+		w.runStreams(ctx, o)
+	}
+	switch {
+	case w.own.pending != nil || w.shared.pending != nil:
+	case w.kind == cairn.AlertHeartbeat && o.LeaderTerm != 0:
+		w.contact(ctx, heartbeatInterval)
+	case w.kind == cairn.AlertMail && o.IsVoter: // Any voter may have to send the next message.
+		w.contact(ctx, mailCheckInterval)
+	default:
+		w.err, w.pause = nil, 0
+	}
+	return cmp.Or(w.err, w.rejectErr, w.own.saveErr, w.shared.saveErr)
+}
+
+func (w *worker) contact(ctx context.Context, interval time.Duration) {
+	if w.err != nil {
+		interval = min(interval, w.pause)
+	}
+	if time.Since(w.triedAt) >= interval {
+		w.recordAttempt(w.send.attempt(ctx, nil))
+	}
+}
+
+func (w *worker) recordAttempt(err error) {
+	if w.err, w.triedAt = err, time.Now(); err == nil {
+		w.pause = 0
+		return
+	}
+	w.failedAt, w.pause = w.triedAt, min(max(2*w.pause, minRetry), maxCheckRetry)
+}
+
+func (w *worker) runStreams(ctx context.Context, o *Observation) {
+	if o.LeaderTerm != w.term {
+		w.shared, w.term, w.rejectErr = stream{ledger: w.shared.ledger}, o.LeaderTerm, nil
+	}
+	if w.kind == "" {
+		w.runStream(ctx, &w.own, o, o.Health().Conditions, true)
+		return
+	}
+	if !o.HasQuorum {
+		w.runStream(ctx, &w.own, o, o.Health().Conditions, o.IsSpeaker)
+		return
+	}
+	// A node that was merely disconnected has nothing to add to the messages of the leader.
+	if w.own.pending != nil && len(w.own.pending.Started) > 0 {
+		w.own.pending = nil
+	}
+	w.runStream(ctx, &w.own, o, nil, true)
+	if o.LeaderTerm != 0 {
+		w.runStream(ctx, &w.shared, o, o.Health().Conditions, true)
+	}
+}
+
+func (w *worker) runStream(ctx context.Context, s *stream, o *Observation, conditions []cairn.Condition, maySend bool) {
+	if s.reported == nil {
+		list, err := s.ledger.load()
+		if s.reported, s.isUnsaved = indexProblems(list), err != nil; err != nil {
+			w.service.Logger.Warn("alerts: the record of earlier messages cannot be read; current problems are reported again", "error", err)
+		}
+	}
+	if s.pending == nil {
+		w.prepare(s, o, conditions, maySend)
+	}
+	if s.pending != nil && time.Since(w.triedAt) >= min(w.pause, maxRetry) {
+		w.deliver(ctx, s)
+	}
+	if s.isUnsaved && (s.saveErr == nil || time.Since(s.savedAt) >= maxRetry) {
+		err := s.ledger.save(ctx, s.reported.sorted())
+		if s.isUnsaved, s.saveErr, s.savedAt = err != nil, nil, time.Now(); err != nil {
+			s.saveErr = fmt.Errorf("record of the sent messages: %w", err)
+		}
+	}
+}
+
+// prepare creates the stream's next message if one is due.
+func (w *worker) prepare(s *stream, o *Observation, conditions []cairn.Condition, maySend bool) {
+	current, worst := groupConditions(conditions, s.reported)
+	if !o.HasQuorum { // No problem is known to have ended.
+		maps.Copy(current, s.reported)
+	}
+	if time.Since(w.failedAt) < ownFailureTime {
+		maps.DeleteFunc(current, func(k key, p cairn.Problem) bool {
+			return p.Reason == cairn.LoopAlert.Reason() && s.reported[k].Count == 0
+		})
+	}
+	switch u := s.debouncer.plan(current, s.reported, time.Now()); {
+	case !maySend:
+	case u.hasNews():
+		s.pending, s.next = w.service.describeUpdate(u, o.Health(), worst), u.next
+	case !maps.Equal(u.next, s.reported):
+		s.reported, s.isUnsaved = u.next, true
+	}
+}
+
+func (w *worker) deliver(ctx context.Context, s *stream) {
+	isRetry := len(s.pending.accepted) > 0
+	err := w.send.attempt(ctx, s.pending)
+	// An address that the server rejects again must not keep the next messages from the others.
+	if w.rejectErr = nil; isRetry {
+		w.rejectErr, err = err, nil
+	}
+	if w.recordAttempt(err); err == nil {
+		s.reported, s.isUnsaved, s.pending = s.next, true, nil
+		s.debouncer.afterSending(time.Now())
+	}
+}

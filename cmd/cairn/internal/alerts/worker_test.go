@@ -1,0 +1,155 @@
+package alerts
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"path/filepath"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/cairn-storage/cairn"
+)
+
+func newTestService() *Service {
+	return &Service{ClusterName: "prod", NodeName: "n1", NextStep: func(cairn.Condition) string { return "repair it" }, Logger: slog.New(slog.DiscardHandler)}
+}
+
+func newCondition(kind cairn.Kind, name string, health cairn.Health, reason cairn.Reason) cairn.Condition {
+	return cairn.Condition{Resource: cairn.Ref{Kind: kind, ID: name, Name: name}, Health: health, Reason: reason, Message: string(reason)}
+}
+
+func shareCondition(name string, health cairn.Health, reason cairn.Reason) cairn.Condition {
+	c := newCondition(cairn.KindShare, name, health, reason)
+	c.Project = "web"
+	return c
+}
+
+// phase is a time in which nothing changes for a worker.
+type phase struct {
+	seconds                 int
+	conditions              []cairn.Condition
+	restarts, isTargetDown  bool
+	isFollower, lacksQuorum bool // a follower is not the speaker either
+}
+
+func during(seconds int, conditions ...cairn.Condition) phase {
+	return phase{seconds: seconds, conditions: conditions}
+}
+
+func (p phase) afterRestart() phase   { p.restarts = true; return p }
+func (p phase) withTargetDown() phase { p.isTargetDown = true; return p }
+func (p phase) asFollower() phase     { p.isFollower = true; return p }
+
+// runPhases returns the time and subject of each accepted message.
+func runPhases(t *testing.T, dir string, kind cairn.AlertKind, phases []phase) (sent []string) {
+	var w *worker
+	start := time.Now()
+	for i, p := range phases {
+		if w == nil || p.restarts {
+			w = &worker{service: newTestService(), kind: kind}
+			w.shared.ledger, w.own.ledger = fileLedger(filepath.Join(dir, "shared")), fileLedger(filepath.Join(dir, "own"))
+		}
+		w.send = func(_ context.Context, m *Message) error {
+			if p.isTargetDown {
+				return errors.New("connection refused")
+			}
+			text := "contact"
+			if m != nil {
+				text = m.Subject[len("[prod] "):]
+			}
+			sent = append(sent, fmt.Sprint(time.Since(start).Seconds(), " ", text))
+			return nil
+		}
+		o := &Observation{HasQuorum: !p.lacksQuorum, IsVoter: true, IsSpeaker: !p.isFollower, Health: func() Health { return Health{cairn.HealthOf(p.conditions), p.conditions} }}
+		if o.HasQuorum && !p.isFollower {
+			o.LeaderTerm = 1
+		}
+		var err error
+		for range time.Duration(p.seconds) * time.Second / pollInterval {
+			err = w.step(t.Context(), o)
+			time.Sleep(pollInterval)
+		}
+		if (err != nil) != p.isTargetDown {
+			t.Errorf("phase %d ends with the error %v", i, err)
+		}
+	}
+	return sent
+}
+
+func TestOneMessageForEachStartAndEnd(t *testing.T) {
+	down := newCondition(cairn.KindNode, "n3", cairn.HealthUnavailable, cairn.ReasonNodeDown)
+	filling := newCondition(cairn.KindPool, "n3/data", cairn.HealthDegraded, cairn.ReasonPoolFull)
+	full := newCondition(cairn.KindPool, "n3/data", cairn.HealthAtRisk, cairn.ReasonPoolFull)
+	unserved := shareCondition("a", cairn.HealthUnavailable, cairn.ReasonNodeDown)
+	standby := shareCondition("a", cairn.HealthAtRisk, cairn.ReasonStandbyDown)
+	syncing := shareCondition("a", cairn.HealthDegraded, cairn.ReasonStandbyOutOfSync)
+	lost := shareCondition("a", cairn.HealthAtRisk, cairn.ReasonDataLost)
+	noLeader := during(60, newCondition(cairn.KindCluster, "prod", cairn.HealthUnavailable, cairn.ReasonNoLeader))
+	noLeader.lacksQuorum = true
+	var many []cairn.Condition
+	for i := range 500 {
+		many = append(many, shareCondition(fmt.Sprint(i), cairn.HealthAtRisk, cairn.ReasonStandbyDown))
+	}
+	const hook, isDown = cairn.AlertWebhook, "10 unavailable: node_down"
+	for name, test := range map[string]struct {
+		kind   cairn.AlertKind
+		phases []phase
+		want   []string
+	}{
+		"brief fault": {hook, []phase{during(8, down), during(60)}, nil},
+		"brief pause": {hook, []phase{during(60, down), during(10), during(60, down)}, []string{isDown}},
+		"failover and return": {hook, []phase{during(8, down, unserved), during(52, down, standby), during(20, syncing), during(60)},
+			[]string{"14 unavailable: node_down (and 1 more)", "86 healthy again"}},
+		"restart":       {hook, []phase{during(60, down), during(60, down).afterRestart(), during(60).afterRestart()}, []string{isDown, "136 healthy again"}},
+		"follower":      {hook, []phase{during(60, down).asFollower(), noLeader.asFollower()}, nil},
+		"new replica":   {hook, []phase{during(600, syncing), during(60)}, nil},
+		"stuck replica": {hook, []phase{during(1000, syncing)}, []string{"900 degraded: share/a: standby_out_of_sync"}},
+		"second fault of a share": {hook, []phase{during(60, standby), during(60, standby, lost)},
+			[]string{"10 at risk: share/a: standby_down", "70 at risk: share/a: data_lost"}},
+		"relapse": {hook, []phase{during(60, full), during(400, filling), during(60, full)},
+			[]string{"10 at risk: pool/n3/data: pool_full", "470 at risk: pool/n3/data: pool_full"}},
+		"hidden by a dead node": {hook, []phase{during(60, filling), during(60, down), during(60, filling)},
+			[]string{"10 degraded: pool/n3/data: pool_full", "70 unavailable: node_down", "136 still degraded; ended: node_down"}},
+		"many shares": {hook, []phase{during(60, many...), during(60, many[10:]...), during(60, many[495:]...), during(60)},
+			[]string{"10 at risk: share/0: standby_down (and 499 more)", "180 healthy again"}},
+		"lost quorum":       {hook, []phase{noLeader, noLeader.afterRestart(), during(60).asFollower()}, []string{"20 unavailable: no_leader", "136 healthy again"}},
+		"disconnected node": {hook, []phase{noLeader.withTargetDown(), during(60).asFollower()}, nil},
+		"webhook of the file": {"", []phase{during(60, down).asFollower(), noLeader.asFollower(), during(60, down)},
+			[]string{isDown, "80 unavailable: no_leader", "136 still unavailable; ended: no_leader"}},
+		"fault during an outage of the target": {hook, []phase{during(30, down).withTargetDown(), during(30).withTargetDown(), during(60)},
+			[]string{"70 unavailable: node_down", "88 healthy again"}},
+		"heartbeat": {cairn.AlertHeartbeat, []phase{during(120, down), noLeader, during(60).asFollower(), during(60).withTargetDown()}, []string{"0 contact", "60 contact"}},
+		"idle mail": {cairn.AlertMail, []phase{during(60).asFollower(), during(3600).asFollower().withTargetDown()}, []string{"0 contact"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				if got := runPhases(t, t.TempDir(), test.kind, test.phases); !slices.Equal(got, test.want) {
+					t.Errorf("got %q, want %q", got, test.want)
+				}
+			})
+		})
+	}
+}
+
+func TestUnwritableLedgerRepeatsNoMessage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		sent := 0
+		w := &worker{service: newTestService(), send: func(context.Context, *Message) error { sent++; return nil }}
+		w.own.ledger = fileLedger("/dev/null/ledger")
+		o := &Observation{Health: func() Health {
+			return Health{Conditions: []cairn.Condition{newCondition(cairn.KindCluster, "prod", cairn.HealthUnavailable, cairn.ReasonNoLeader)}}
+		}}
+		var err error
+		for range 100 {
+			err = w.step(t.Context(), o)
+			time.Sleep(pollInterval)
+		}
+		if sent != 1 || err == nil {
+			t.Errorf("%d messages, and the error %v; want 1, and an error", sent, err)
+		}
+	})
+}
