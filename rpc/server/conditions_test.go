@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/fsm"
@@ -53,6 +54,7 @@ func TestHealthReportsVisibleConditions(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			s := newWhyFixture(t)
 			s.reportReplicaFault(cairn.Fault{})
+			s.at = time.Now() // An old certificate with one day left would be a condition.
 			api := s.newUserClient("ann", cairn.UserReader, test.bound)
 			test.arrange(s)
 			response, err := api.Cluster().GetHealth(t.Context(), &pb.GetHealthRequest{Project: test.project})

@@ -428,7 +428,7 @@ func (c *testCluster) reconcileReplicas() {
 func (c *testCluster) newUserClient(name string, role cairn.UserRole, project cairn.ProjectID, nodes ...string) *client.Client {
 	c.t.Helper()
 	if name != "admin" {
-		c.mustApply(&fsm.CreateUser{User: cairn.User{Name: name, Role: role, Project: project, Serial: serialOf(name), ExpiresAt: time.Now().Add(defaultUserTTL).UnixNano()}})
+		c.mustApply(&fsm.CreateUser{User: cairn.User{Name: name, Role: role, Project: project, Serial: serialOf(name), ExpiresAt: time.Now().Add(day).UnixNano()}})
 	}
 	return c.dial(c.ca.issueCertificate(c.t, "user", name, serialOf(name)), nodes...)
 }
