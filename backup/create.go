@@ -37,7 +37,7 @@ type missingError struct{ error }
 func (e missingError) Unwrap() error { return e.error }
 
 const (
-	openTimeout    = 5 * time.Minute
+	openTimeout    = 2 * time.Minute
 	maxOpenRetries = 3
 )
 
@@ -59,6 +59,8 @@ func (r *Repository) Check(ctx context.Context) (string, error) {
 	}}})
 	if exit, ok := errors.AsType[*tool.ExitError](context.Cause(ctx)); ok && err != nil {
 		err = r.translateResticError(exit)
+	} else if errors.Is(err, context.DeadlineExceeded) {
+		err = fmt.Errorf("repository %s: %s does not respond to node %s; check its address and the firewall: %w", r.Name, r.Location, r.Node, cairn.ErrTimeout)
 	}
 	if err != nil {
 		return "", err

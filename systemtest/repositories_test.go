@@ -56,7 +56,7 @@ func testRemoteRepository(t *testing.T, server string, start func(*networkCluste
 		_, err := runProgram(t.Context(), "env", "-u", "AWS_CA_BUNDLE", "rclone", "--config=", "delete", "--min-size", "100K", storage.rclone+"/data")
 		n.mustSucceed(err)
 		n.expectOutput("repository verify far", 1, `lost data of `+first)
-		n.expectOutput("status", 1, `repository/far: at risk[^\n]*`+first)
+		n.expectOutput("status", 2, `repository/far: at risk[^\n]*`+first)
 		n.awaitOutput("events", `was backed up.*is damaged.*was backed up`)
 		n.expectOutput("repository verify far --read-data", 0, `verified`)
 		n.expectOutput("backup delete far "+first, 0, `deleted`)
@@ -94,6 +94,13 @@ func (n *networkCluster) startS3() remoteStorage {
 	n.mustSucceed(os.WriteFile(config, []byte(`{"identities": [{"name": "cairn", "actions": ["Admin"], "credentials": [{"accessKey": "ID", "secretKey": "`+secret+`"}]}]}`), 0o600))
 	n.startStorageServer("8333", "weed", "-logdir="+dir, "server", "-dir="+dir, "-ip="+wires.Gate, "-s3", "-s3.config="+config,
 		"-master.telemetry=false", "-master.volumeSizeLimitMB=64", "-volume.max=32")
+	// The tests' servers have a broken proxy, and backups to S3 would use it.
+	server, err := n.Prepare()
+	n.mustSucceed(err)
+	restic, err := exec.LookPath("restic")
+	n.mustSucceed(err)
+	n.mustSucceed(os.MkdirAll(server.ToolDir(), 0o700))
+	n.mustSucceed(os.WriteFile(filepath.Join(server.ToolDir(), "restic"), fmt.Appendf(nil, "#!/bin/sh\nNO_PROXY=%s exec %q \"$@\"\n", wires.Gate, restic), 0o700))
 	flags := " --secret-key-file " + key + " --access-key-id "
 	return remoteStorage{
 		arguments: "s3:" + endpoint + "/bucket" + flags + "ID",

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"context"
+	"time"
 
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/proto"
@@ -16,6 +17,9 @@ func (a *App) newRepositoryCmd() *cobra.Command {
 	cmd.Aliases = []string{"repositories", "repo"}
 	return cmd
 }
+
+// addRepositoryTimeout allows for a distant server, and for the server's own timeout, which names the cause.
+const addRepositoryTimeout = 5 * time.Minute
 
 func (a *App) newRepositoryAddCmd() *cobra.Command {
 	in, members := &pb.AddRepositoryRequest{}, false
@@ -47,7 +51,9 @@ cairn repository add offsite s3:https://s3.example.com/cairn --access-key-id AKI
 					return err
 				}
 			}
-			resp, err := r.client.Settings().AddRepository(ctx, in)
+			creating, cancel := context.WithTimeout(ctx, addRepositoryTimeout)
+			defer cancel()
+			resp, err := r.client.Settings().AddRepository(creating, in)
 			if err != nil {
 				return err
 			}
