@@ -71,6 +71,8 @@ func (r *Repository) translateResticError(err error) error {
 		return fmt.Errorf("repository %s: its password differs from the one in %s on node %s; correct that file: %w", r.Name, r.PasswordFile, r.Node, cairn.ErrPrecondition)
 	case strings.Contains(summary, "no space left on device"):
 		return fmt.Errorf("repository %s: a disk is full: %s; delete old backups, or free some space: %w", r.Name, summary, cairn.ErrNoSpace)
+	case strings.Contains(summary, "unable to start the sftp session"):
+		return fmt.Errorf("repository %s: restic on node %s: %s; check that ssh works there without a prompt: %w", r.Name, r.Node, summary, cairn.ErrPrecondition)
 	case code == exitIncomplete:
 		return r.unreadableFilesError(summary)
 	}

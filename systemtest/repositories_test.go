@@ -57,7 +57,7 @@ func testRemoteRepository(t *testing.T, server string, start func(*networkCluste
 		n.mustSucceed(err)
 		n.expectOutput("repository verify far", 1, `lost data of `+first)
 		n.expectOutput("status", 2, `repository/far: at risk[^\n]*`+first)
-		n.awaitOutput("events", `was backed up.*is damaged.*was backed up`)
+		n.awaitOutput("events --project *", `was backed up.*is damaged.*was backed up`)
 		n.expectOutput("repository verify far --read-data", 0, `verified`)
 		n.expectOutput("backup delete far "+first, 0, `deleted`)
 		n.expectOutput("backup list far -o json", 0, `"read_?[aA]t": ?"2`)
@@ -121,7 +121,7 @@ func (n *networkCluster) startSFTP() remoteStorage {
 	n.startStorageServer("22", "sshd", "-D")
 	return remoteStorage{
 		arguments: "sftp:root@" + wires.Gate + ":" + repository,
-		mistakes:  map[string]string{"sftp:stranger@" + wires.Gate + ":" + repository: `Permission denied`},
+		mistakes:  map[string]string{"sftp:stranger@" + wires.Gate + ":" + repository: `ssh works there without a prompt`},
 		rclone:    repository,
 	}
 }
