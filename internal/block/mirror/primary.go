@@ -19,6 +19,8 @@ import (
 const (
 	// eraDuration is how long an era lasts after its first change.
 	eraDuration = 30 * time.Second
+	// quietTime is the pause in large writes after which a volume without mirrors stores their sums.
+	quietTime = 2 * time.Second
 	// maxChangeSize is the largest write of NBD. It also splits large trims, so that a slower pool
 	// does not fall far behind.
 	maxChangeSize = 32 << 20
@@ -361,14 +363,33 @@ func (p *Primary) endEras() {
 	}
 }
 
-// awaitEndOfEra reports whether the primary is still running.
+// awaitEndOfEra reports whether the primary is still running. The log has no sums of large writes, so
+// after a crash only a mirror can confirm them. A primary without one takes checkpoints in their pauses.
 func (p *Primary) awaitEndOfEra() bool {
-	select {
-	case <-time.After(eraDuration):
-	case <-p.r.isCrowded:
-	case <-p.ctx.Done():
+	end := time.After(eraDuration)
+	var poll <-chan time.Time
+	p.mu.Lock()
+	if p.members == 1 && p.set.MinCopies == 1 {
+		poll = time.Tick(quietTime)
 	}
-	return p.ctx.Err() == nil
+	p.mu.Unlock()
+	for previous := uint64(0); ; {
+		select {
+		case <-poll:
+			log := p.r.log.Status()
+			if log.LastDirect != 0 && log.LastDirect == previous && !log.IsBypassed {
+				if err := p.r.checkpoint(p.ctx); err != nil {
+					p.failDisk(err)
+				}
+			}
+			previous = log.LastDirect
+			continue
+		case <-end:
+		case <-p.r.isCrowded:
+		case <-p.ctx.Done():
+		}
+		return p.ctx.Err() == nil
+	}
 }
 
 // endEra starts a new era, and settles the old one once it is durable on all members.

@@ -148,12 +148,17 @@ type Status struct {
 	// Blocks is the number of blocks that the store may lack.
 	Blocks   int
 	Position Position
+	// LastDirect numbers the latest change that has only an intent, or is 0 if the current segment has none.
+	LastDirect uint64
 }
 
 // Status returns the state of the log.
 func (d *Device) Status() Status {
 	defer d.lock()()
 	s := Status{IsEnabled: d.file != nil, IsBypassed: d.isBypassed(), First: d.super.First, Blocks: len(d.index), Position: d.position}
+	if s.IsEnabled && len(d.current.hot[directWrite])+len(d.current.hot[directZero]) > 0 {
+		s.LastDirect = d.lastDirect
+	}
 	if d.needsResume { // The superblock may be only in the page cache.
 		s.First = 1
 	}
