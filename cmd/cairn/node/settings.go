@@ -150,7 +150,8 @@ func (n *Node) applyProtocol(serving, ctx context.Context, group *errgroup.Group
 	n.switching.Lock()
 	defer n.switching.Unlock()
 	section := string(protocol)
-	if old := n.settings.allInEffect()[section]; old == nil && row == nil || old != nil && row != nil && maps.Equal(old.Values, row.Values) {
+	if hasSameEffect(n.settings.allInEffect()[section], row) {
+		n.settings.setInEffect(section, row)
 		if err := n.settings.save(section, row); err != nil || row == nil {
 			return err
 		}

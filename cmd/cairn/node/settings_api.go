@@ -42,7 +42,7 @@ func changedClientKey(old, next *cairn.Setting) string {
 	if old == nil {
 		return ""
 	}
-	defaults := map[string]string{"nfs.server": NFSGanesha, "iscsi.server": ISCSITgt, "nfs.squash": documentedDefaults()["nfs.squash"]}
+	defaults := protocolDefaults()
 	before, _ := neutralConfig().withProtocol(old)
 	after, _ := neutralConfig().withProtocol(next) // The caller has checked the values.
 	protocol, server := cairn.Protocol(old.Section), defaults[old.Section+".server"]

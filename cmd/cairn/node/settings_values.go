@@ -62,7 +62,7 @@ func (c Config) withProtocol(row *cairn.Setting) (Config, error) {
 		c.SMB = &SMBConfig{}
 		section = c.SMB
 	case cairn.ProtocolNBD:
-		c.NBD = &NBDConfig{Listen: "0.0.0.0:10809"}
+		c.NBD = &NBDConfig{Listen: defaultNBDListen}
 		section = c.NBD
 	case cairn.ProtocolISCSI:
 		c.ISCSI = &ISCSIConfig{Server: ISCSITgt}
