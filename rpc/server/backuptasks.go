@@ -134,7 +134,11 @@ func (s *backupService) RestoreBackup(ctx context.Context, req *pb.RestoreBackup
 	case req.GetName() == "":
 		return s.restoreIntoShare(ctx, req)
 	}
-	out, err := start(ctx, req)
+	from, err := s.describeBackupToRestore(ctx, req)
+	if err != nil {
+		return nil, err
+	}
+	out, err := start(ctx, req, from)
 	if err != nil {
 		return nil, err
 	}
@@ -142,10 +146,10 @@ func (s *backupService) RestoreBackup(ctx context.Context, req *pb.RestoreBackup
 		share, err := lookUpSharePB(out.view, out.id)
 		return &pb.RestoreBackupResponse{Share: share}, err
 	}
-	if out.isDryRun {
-		out.cmd = &out.cmd.(*fsm.StartRestore).Create
+	if planned, ok := out.cmd.(*fsm.StartRestore); ok && out.isDryRun {
+		out.cmd = &planned.Create
 		share, err := s.createdSharePB(out)
-		return &pb.RestoreBackupResponse{Share: share, Notes: append(missingReplicaNotes(out, share), growthNotes(out, share, false)...)}, err
+		return &pb.RestoreBackupResponse{Share: share, Notes: slices.Concat(restoreSizeNotes(req, from, planned.Size), missingReplicaNotes(out, share), growthNotes(out, share, false))}, err
 	}
 	v, task, err := s.waitForBackupOrRestore(ctx, out, req.GetNoWait())
 	if err != nil {
@@ -157,16 +161,26 @@ func (s *backupService) RestoreBackup(ctx context.Context, req *pb.RestoreBackup
 	if v.Share(task.Share) != nil {
 		response.Share, err = lookUpSharePB(v, string(task.Share))
 		response.Notes = append(missingReplicaNotes(outcome{view: v}, response.GetShare()), growthNotes(outcome{view: v}, response.GetShare(), false)...)
+		response.Notes = append(restoreSizeNotes(req, from, task.Size), response.Notes...)
 	}
 	return response, err
 }
 
-// startOverwrite commits the task that restores a backup into an existing volume.
-func (s *backupService) startOverwrite(ctx context.Context, req *pb.RestoreBackupRequest) (outcome, error) {
-	from, err := s.findBackup(ctx, req.GetRepository(), req.GetId())
-	if err != nil {
-		return outcome{}, err
+// describeBackupToRestore does not trust the description of a member, because only the repository can
+// tell whose backup it is.
+func (s *backupService) describeBackupToRestore(ctx context.Context, req *pb.RestoreBackupRequest) (*pb.Backup, error) {
+	from := req.GetBackup()
+	if from == nil || req.GetOverwrite() != "" || !callerOf(ctx).canUseAllBackups() {
+		return s.findBackup(ctx, req.GetRepository(), req.GetId())
 	}
+	if from.GetId() != req.GetId() {
+		return nil, fmt.Errorf("backup %s: the request describes backup %s: %w", quoteTruncated(req.GetId()), quoteTruncated(from.GetId()), cairn.ErrInvalid)
+	}
+	return from, nil
+}
+
+// startOverwrite commits the task that restores a backup into an existing volume.
+func (s *backupService) startOverwrite(ctx context.Context, req *pb.RestoreBackupRequest, from *pb.Backup) (outcome, error) {
 	if !strings.HasPrefix(from.GetShare(), string(cairn.KindVolume)+"/") {
 		return outcome{}, fmt.Errorf("backup %s: is of a file share, and can only be restored as a new one: %w", from.GetId(), cairn.ErrInvalid)
 	}
@@ -182,17 +196,7 @@ func (s *backupService) startOverwrite(ctx context.Context, req *pb.RestoreBacku
 
 // startRestore commits a restore task and the new share to restore into. It tries the candidate
 // share sizes in order, until one fits the quota and pool capacity.
-func (s *backupService) startRestore(ctx context.Context, req *pb.RestoreBackupRequest) (out outcome, err error) {
-	from := req.GetBackup()
-	// Only the repository can tell whose backup it is, so the description of a member is not
-	// trusted.
-	if from == nil || !callerOf(ctx).canUseAllBackups() {
-		if from, err = s.findBackup(ctx, req.GetRepository(), req.GetId()); err != nil {
-			return out, err
-		}
-	} else if from.GetId() != req.GetId() {
-		return out, fmt.Errorf("backup %s: the request describes backup %s: %w", quoteTruncated(req.GetId()), quoteTruncated(from.GetId()), cairn.ErrInvalid)
-	}
+func (s *backupService) startRestore(ctx context.Context, req *pb.RestoreBackupRequest, from *pb.Backup) (out outcome, err error) {
 	size := cmp.Or(req.GetSize(), from.GetSize())
 	create := proto.CloneOf(cmp.Or(req.GetAttributes(), &pb.CreateShareRequest{}))
 	if create.GetServiceAddress() != "" {
@@ -241,10 +245,14 @@ func (s *backupService) startRestore(ctx context.Context, req *pb.RestoreBackupR
 					return nil, err
 				}
 				if inner, _ := unwrapCreateCommand(cmd); inner.Share.IsOnVolume || v.FindTypeForCreation(inner.Share.Type).PutsFilesOnVolume() {
-					start.Size, start.Fallback = c.Share.Size, 0 // Its size cannot change during the restore.
-					if i == 0 && sizes[0] < sizes[len(sizes)-1] && !fitsOnVolume(from.GetBytes(), sizes[0]) {
-						return nil, cairn.ErrNoSpace // The next size is tried.
+					start.Fallback = 0 // Its size cannot change during the restore.
+					if i == 0 && len(sizes) > 1 {
+						c.Share.Size, sizes[1] = restoreSizeOnVolume(v, from, create.GetType()), size
+						if cmd, err = s.planCreateShare(v, c); err != nil {
+							return nil, err
+						}
 					}
+					start.Size = c.Share.Size
 				}
 				return wrap(cmd), nil
 			},
@@ -271,10 +279,6 @@ func restoreSizeCandidates(size, needed int64) []int64 {
 	}
 	return []int64{size, larger}
 }
-
-// fitsOnVolume reports whether files safely fit into a share on a volume, whose file system needs a
-// log of 64 MiB, and reserves space for its metadata.
-func fitsOnVolume(needed, size int64) bool { return needed+64<<20 <= size-size/8 }
 
 // StartBackupDeletion starts a task that deletes a backup, and then the documents that describe it.
 func (s *backupService) StartBackupDeletion(ctx context.Context, req *pb.StartBackupDeletionRequest) (*pb.StartBackupDeletionResponse, error) {
