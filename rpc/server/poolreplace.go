@@ -3,6 +3,7 @@ package server
 import (
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/cairn-storage/cairn"
@@ -69,12 +70,15 @@ func planPoolReplacement(v *fsm.View, p *cairn.Pool) (costs *pb.ReplacePoolRespo
 		}
 		name := string(share.Project) + "/" + share.Name
 		switch {
-		case share.Active != r.ID:
+		case share.Active != r.ID && (isReadable(v, v.Replica(share.Active)) || findSurvivingStandby(v, share) != nil):
 			costs.Refetched++
 		case share.Status == cairn.StatusAvailable && findSurvivingStandby(v, share) != nil:
 			costs.TakenOver, takeovers = append(costs.TakenOver, name), append(takeovers, share)
 		default:
 			costs.LostShares = append(costs.LostShares, name)
+			if slices.ContainsFunc(slices.Collect(v.ReplicasOf(share.ID)), func(other *cairn.Replica) bool { return other.Pool != p.ID && mayHaveData(other) }) {
+				costs.RecoverableShares = append(costs.RecoverableShares, name)
+			}
 		}
 	}
 	return costs, takeovers
@@ -84,13 +88,19 @@ func planPoolReplacement(v *fsm.View, p *cairn.Pool) (costs *pb.ReplacePoolRespo
 // or nil if there is none.
 func findSurvivingStandby(v *fsm.View, share *cairn.Share) *cairn.Replica {
 	for r := range v.ReplicasOf(share.ID) {
-		node, pool := v.Node(r.Node), v.Pool(r.Pool)
-		if r.ID != share.Active && r.Want.Presence == cairn.Present && r.Have.Presence == cairn.Present && r.Have.Fault.Code != cairn.FaultMissing &&
-			node.State == cairn.NodeUp && pool.Fault.Healthy() {
+		if r.ID != share.Active && isReadable(v, r) {
 			return r
 		}
 	}
 	return nil
+}
+
+func mayHaveData(r *cairn.Replica) bool {
+	return r.Want.Presence == cairn.Present && r.Have.Presence == cairn.Present && r.Have.Fault.Code != cairn.FaultMissing
+}
+
+func isReadable(v *fsm.View, r *cairn.Replica) bool {
+	return r != nil && mayHaveData(r) && v.Node(r.Node).State == cairn.NodeUp && v.Pool(r.Pool).Fault.Healthy()
 }
 
 // waitForHealthyPool waits until the pool's fault clears or poolRecoveryTimeout passes, and returns

@@ -178,7 +178,7 @@ func (srv *fakeServer) ReplacePool(_ context.Context, in *pb.ReplacePoolRequest)
 	if err != nil {
 		return nil, err
 	}
-	return &pb.ReplacePoolResponse{Pool: pool, LostShares: []string{"default/scratch"}, TakenOver: []string{"default/docs", "default/media"}, Refetched: 3}, nil
+	return &pb.ReplacePoolResponse{Pool: pool, LostShares: []string{"default/scratch", "default/db"}, RecoverableShares: []string{"default/db"}, TakenOver: []string{"default/docs", "default/media"}, Refetched: 3}, nil
 }
 
 // ListPoolObjects returns two pages of objects for n1/data, and none for other pools.

@@ -3,6 +3,7 @@ package cli
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -177,11 +178,15 @@ missing, you do not need this: the pool is used again when the disk is back.`,
 // describeReplicasOnLostDisk describes what happens to the replicas that were on a lost disk.
 func describeReplicasOnLostDisk(c *pb.ReplacePoolResponse) string {
 	var parts []string
-	if shares := c.GetLostShares(); len(shares) > 0 {
+	isRecoverable := func(name string) bool { return slices.Contains(c.GetRecoverableShares(), name) }
+	if shares := slices.DeleteFunc(slices.Clone(c.GetLostShares()), isRecoverable); len(shares) > 0 {
 		parts = append(parts, "lost, because there is no other replica: "+summarizeNames(shares))
 	}
+	if shares := c.GetRecoverableShares(); len(shares) > 0 {
+		parts = append(parts, "unavailable until one of their other replicas is back, so check those nodes and disks: "+summarizeNames(shares))
+	}
 	if shares := c.GetTakenOver(); len(shares) > 0 {
-		parts = append(parts, "continue from another replica, without the newest writes: "+summarizeNames(shares))
+		parts = append(parts, "continue from another replica, without the newest writes unless it is a mirror: "+summarizeNames(shares))
 	}
 	if n := c.GetRefetched(); n > 0 {
 		parts = append(parts, fmt.Sprintf("standbys that are copied again: %d", n))

@@ -4549,15 +4549,18 @@ type ReplacePoolResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The pool.
 	Pool *Pool `protobuf:"bytes,1,opt,name=pool,proto3" json:"pool,omitempty"`
-	// Shares whose only replica was on the disk, as "project/name". They remain, with a fault.
+	// Shares that no other replica can serve now, as "project/name". They remain, with a fault.
 	LostShares []string `protobuf:"bytes,2,rep,name=lost_shares,json=lostShares,proto3" json:"lost_shares,omitempty"`
 	// Shares whose active replica was on the disk. They fail over to another replica, and lose the
 	// writes that it had not received.
 	TakenOver []string `protobuf:"bytes,3,rep,name=taken_over,json=takenOver,proto3" json:"taken_over,omitempty"`
 	// Number of other replicas that are copied again.
-	Refetched     int64 `protobuf:"varint,4,opt,name=refetched,proto3" json:"refetched,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Refetched int64 `protobuf:"varint,4,opt,name=refetched,proto3" json:"refetched,omitempty"`
+	// Those of lost_shares that have other replicas, such as on nodes that are down. They are lost
+	// only if none of these returns.
+	RecoverableShares []string `protobuf:"bytes,5,rep,name=recoverable_shares,json=recoverableShares,proto3" json:"recoverable_shares,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *ReplacePoolResponse) Reset() {
@@ -4616,6 +4619,13 @@ func (x *ReplacePoolResponse) GetRefetched() int64 {
 		return x.Refetched
 	}
 	return 0
+}
+
+func (x *ReplacePoolResponse) GetRecoverableShares() []string {
+	if x != nil {
+		return x.RecoverableShares
+	}
+	return nil
 }
 
 // ListPoolObjectsRequest names a pool.
@@ -5666,14 +5676,15 @@ const file_cairn_v1_cluster_proto_rawDesc = "" +
 	"\x04pool\x18\x01 \x01(\v2\x0e.cairn.v1.PoolR\x04pool\"X\n" +
 	"\x12ReplacePoolRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x12\n" +
-	"\x04pool\x18\x02 \x01(\tR\x04pool\"\x97\x01\n" +
+	"\x04pool\x18\x02 \x01(\tR\x04pool\"\xc6\x01\n" +
 	"\x13ReplacePoolResponse\x12\"\n" +
 	"\x04pool\x18\x01 \x01(\v2\x0e.cairn.v1.PoolR\x04pool\x12\x1f\n" +
 	"\vlost_shares\x18\x02 \x03(\tR\n" +
 	"lostShares\x12\x1d\n" +
 	"\n" +
 	"taken_over\x18\x03 \x03(\tR\ttakenOver\x12\x1c\n" +
-	"\trefetched\x18\x04 \x01(\x03R\trefetched\"h\n" +
+	"\trefetched\x18\x04 \x01(\x03R\trefetched\x12-\n" +
+	"\x12recoverable_shares\x18\x05 \x03(\tR\x11recoverableShares\"h\n" +
 	"\x16ListPoolObjectsRequest\x12\x12\n" +
 	"\x04pool\x18\x01 \x01(\tR\x04pool\x12\x1b\n" +
 	"\tpage_size\x18\x02 \x01(\x05R\bpageSize\x12\x1d\n" +
