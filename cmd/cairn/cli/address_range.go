@@ -3,12 +3,12 @@ package cli
 import (
 	"cmp"
 	"context"
-	"net/netip"
 	"strings"
 
 	"github.com/spf13/cobra"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/cmd/cairn/internal/manifest"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
@@ -16,10 +16,7 @@ var addressRangeView = view[*pb.AddressRange]{
 	ref: func(r *pb.AddressRange) string { return kindRef(cairn.KindAddressRange, r.GetName()) },
 	columns: []Column[*pb.AddressRange]{
 		{Header: "NAME", Cell: func(_ formatter, r *pb.AddressRange) string { return r.GetName() }},
-		{Header: "ADDRESSES", Cell: func(_ formatter, r *pb.AddressRange) string {
-			_, bits, _ := strings.Cut(r.GetCidr(), "/")
-			return r.GetFirst() + "-" + r.GetLast() + "/" + bits
-		}},
+		{Header: "ADDRESSES", Cell: func(_ formatter, r *pb.AddressRange) string { return manifest.FormatAddressRange(r) }},
 		{Header: "PROTOCOLS", Cell: func(_ formatter, r *pb.AddressRange) string { return cmp.Or(strings.Join(r.GetProtocols(), ","), "*") }},
 		{Header: "PROJECT", Cell: func(_ formatter, r *pb.AddressRange) string { return cmp.Or(r.GetProject(), "*") }},
 		{Header: "ASSIGNED", Cell: func(_ formatter, r *pb.AddressRange) string { return formatInt(r.GetAssigned()) }},
@@ -29,17 +26,6 @@ var addressRangeView = view[*pb.AddressRange]{
 
 func (a *App) newAddressRangeCmd() *cobra.Command {
 	return a.newParentCommand("address-range", "Service addresses that the cluster assigns", a.newAddressRangeAddCmd(), a.newAddressRangeListCmd(), a.newAddressRangeRemoveCmd())
-}
-
-// parseAddressRange reads FIRST-LAST/PREFIX. The server validates the addresses.
-func parseAddressRange(text string, in *pb.AddressRange) error {
-	first, rest, _ := strings.Cut(text, "-")
-	last, err := netip.ParsePrefix(rest)
-	if err != nil {
-		return usagef("addresses %.100q: want FIRST-LAST/PREFIX, such as 10.0.0.100-10.0.0.199/24", text)
-	}
-	in.Cidr, in.First, in.Last = last.Masked().String(), first, last.Addr().String()
-	return nil
 }
 
 func (a *App) newAddressRangeAddCmd() *cobra.Command {
@@ -57,8 +43,8 @@ cairn address-range add lan 10.0.0.100-10.0.0.199/24
 cairn address-range add san 10.8.0.10-10.8.3.250/22 --proto nbd,iscsi`,
 		run: func(ctx context.Context, r *runner, args []string) error {
 			in.Name = args[0]
-			if err := parseAddressRange(args[1], in); err != nil {
-				return err
+			if err := manifest.ParseAddressRange(args[1], in); err != nil {
+				return usagef("%v", err)
 			}
 			resp, err := r.client.Networks().AddAddressRange(ctx, &pb.AddAddressRangeRequest{Mutation: r.newMutationOptions(), Range: in})
 			if err != nil {

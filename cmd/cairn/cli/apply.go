@@ -152,6 +152,9 @@ func (r *runner) planChanges(ctx context.Context, want *manifest.Manifest, o man
 	if want.HasPools() {
 		err = r.addPoolsToListing(ctx, &listing)
 	}
+	if err == nil && want.HasAddressRanges() {
+		listing.AddressRanges, err = r.listAddressRanges(ctx)
+	}
 	if err == nil && want.HasSettings() {
 		err = r.addSettingsToListing(ctx, &listing)
 	}

@@ -124,6 +124,12 @@ func (r *runner) sendManifestChange(ctx context.Context, c manifest.Change, dryR
 		return r.client.Settings().EnableProtocol(ctx, in)
 	case *pb.AddRepositoryRequest:
 		return r.client.Settings().AddRepository(ctx, in)
+	case *pb.AddAddressRangeRequest:
+		resp, err := r.client.Networks().AddAddressRange(ctx, in)
+		if !dryRun {
+			r.printNotes(c.Ref, resp.GetNotes())
+		}
+		return resp, err
 	case *pb.CreateProjectRequest:
 		return r.client.Projects().CreateProject(ctx, in)
 	case *pb.UpdateProjectRequest:

@@ -20,7 +20,8 @@ func (a *App) newExportCmd() *cobra.Command {
 		use: "export", short: "Print types, shares, volumes, groups and quotas as a file for cairn apply", features: withProject | noDeadline,
 		long: `Print the types and segment ranges, and a project's quota, share networks, security services, shares, volumes, groups,
 access rules and schedules, as YAML for cairn apply. --project '*' exports all projects, and the cluster's added pools,
-protocols and backup repositories. The file contains neither data nor passwords; cairn volume export copies a volume's data.`,
+protocols, backup repositories and address ranges. The file contains neither data nor passwords;
+cairn volume export copies a volume's data.`,
 		example: "cairn export > web.yaml\ncairn export --project '*' > cluster.yaml",
 		run: func(ctx context.Context, r *runner, _ []string) error {
 			project, err := r.defaultProject(ctx)
@@ -39,6 +40,9 @@ protocols and backup repositories. The file contains neither data nor passwords;
 			data, err := manifest.FromListing(listing).Encode()
 			if err != nil {
 				return err
+			}
+			if slices.ContainsFunc(listing.Shares, (*pb.Share).GetServiceAddressAssigned) {
+				r.notef("the file omits the service addresses that were assigned from a range; in a new cluster, shares may get other ones")
 			}
 			if listing.HidesBackups {
 				r.notef("the file has no backup schedules of shares, because only an operator can read them")
@@ -91,16 +95,20 @@ func (r *runner) fetchResourcesOfProjects(ctx context.Context, projects ...strin
 	return l, err
 }
 
-// addClusterToListing adds the pools and settings, unless the caller may not read them or the server
-// is of an earlier release.
+// addClusterToListing adds the pools, settings and address ranges, unless the caller may not read them
+// or the server is of an earlier release.
 func (r *runner) addClusterToListing(ctx context.Context, l *manifest.Listing) error {
 	switch err := r.addSettingsToListing(ctx, l); {
 	case errors.Is(err, cairn.ErrDenied):
-		r.notef("the file has no pools, protocols or repositories, because only an operator can export them")
+		r.notef("the file has no pools, protocols, repositories or address ranges, because only an operator can export them")
 		return nil
 	case errors.Is(err, cairn.ErrNotSupported):
 		return nil
 	case err != nil:
+		return err
+	}
+	var err error
+	if l.AddressRanges, err = r.listAddressRanges(ctx); err != nil && !errors.Is(err, cairn.ErrNotSupported) {
 		return err
 	}
 	return r.addPoolsToListing(ctx, l)

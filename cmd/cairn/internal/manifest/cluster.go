@@ -109,6 +109,9 @@ func (m *Manifest) addClusterFromListing(l Listing) {
 			ReservedPercent: live.GetReservedPercent(), OverSubscriptionPercent: live.GetOverSubscriptionPercent(),
 		}})
 	}
+	for _, live := range l.AddressRanges {
+		m.addressRanges = append(m.addressRanges, &addressRange{spec: live})
+	}
 	for _, live := range l.Settings {
 		switch values := live.GetValues(); {
 		case live.GetUpdatedAt() == "":
@@ -126,6 +129,7 @@ func (m *Manifest) encodeCluster(into mapping) {
 	addList(into, "pools", slices.DeleteFunc(slices.Clone(m.pools), func(p *pool) bool { return !p.isAdded }), (*pool).toYAML)
 	addList(into, "protocols", m.protocols, (*protocol).toYAML)
 	addList(into, "repositories", m.repositories, (*repository).toYAML)
+	addList(into, "address_ranges", m.addressRanges, (*addressRange).toYAML)
 }
 
 func (p *pool) toYAML() *yaml.Node {
@@ -181,6 +185,7 @@ func (p *planner) planCluster(want, have *Manifest) {
 			}
 		}
 	}
+	p.planAddressRanges(want, have)
 	p.hasPendingCluster = len(p.Changes) > 0
 }
 

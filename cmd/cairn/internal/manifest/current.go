@@ -28,6 +28,7 @@ type Listing struct {
 	Schedules        []*pb.Schedule
 	Backups          []*pb.BackupPlan
 	Ranges           []*pb.SegmentRange
+	AddressRanges    []*pb.AddressRange
 	Networks         []*pb.ShareNetwork
 	SecurityServices []*pb.SecurityService
 	// HidesBackups is set if the caller may not list backup schedules.

@@ -21,9 +21,10 @@ type Manifest struct {
 	ranges   []*segmentRange
 	projects []*project
 
-	pools        []*pool
-	protocols    []*protocol
-	repositories []*repository
+	pools         []*pool
+	protocols     []*protocol
+	repositories  []*repository
+	addressRanges []*addressRange
 }
 
 // Position is a line of a file.

@@ -67,6 +67,7 @@ func testListing() Listing {
 			{Share: "volume/db", Project: "web", When: "1d", Keep: "7", Repository: "offsite"},
 			{Share: "docs", Project: "web", When: "1d", Keep: "14", Repository: "offsite", InheritedFrom: "project/web"},
 		},
+		AddressRanges: []*pb.AddressRange{{Name: "san", Cidr: "fd00::/64", First: "fd00::10", Last: "fd00::20", Project: "web", Protocols: []string{"iscsi", "nbd"}}},
 		Ranges: []*pb.SegmentRange{
 			{Name: "lan", PhysicalNetwork: "lan", Kind: "flat", Project: "web", Used: new(int64(1))},
 			{Name: "neutron", PhysicalNetwork: "overlay", Kind: "vxlan", FirstTag: 500, LastTag: 599, Neutron: true},

@@ -76,6 +76,7 @@ func (p *parser) parseDocument(root *yaml.Node) {
 		"pools":          func(n *yaml.Node) { p.decodeList(n, p.parsePool) },
 		"protocols":      func(n *yaml.Node) { p.decodeList(n, p.parseProtocol) },
 		"repositories":   func(n *yaml.Node) { p.decodeList(n, p.parseRepository) },
+		"address_ranges": func(n *yaml.Node) { p.decodeList(n, p.parseAddressRange) },
 		"segment_ranges": func(n *yaml.Node) { p.decodeList(n, p.parseSegmentRange) },
 		"security_services": func(n *yaml.Node) {
 			p.decodeList(n, func(n *yaml.Node) { part.services = append(part.services, p.parseSecurityService(n)) })
@@ -92,7 +93,7 @@ func (p *parser) parseDocument(root *yaml.Node) {
 			p.decodeList(n, func(n *yaml.Node) { part.groups = append(part.groups, p.parseGroup(n)) })
 		},
 	})
-	for _, key := range []string{"pools", "protocols", "repositories", "types", "segment_ranges"} {
+	for _, key := range []string{"pools", "protocols", "repositories", "address_ranges", "types", "segment_ranges"} {
 		delete(doc.keys, key)
 	}
 	if len(doc.keys) > 0 {

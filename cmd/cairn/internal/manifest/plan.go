@@ -22,7 +22,7 @@ type Stage int
 // These are the stages of a plan, in order. Deletions come late, so that a failed apply leaves
 // extra objects rather than missing ones.
 const (
-	stageCluster  Stage = iota - 1 // add pools, protocols and repositories
+	stageCluster  Stage = iota - 1 // add pools, protocols, repositories and address ranges
 	stagePrepare                   // create share types and networks, and raise quota limits
 	stageCreate                    // create shares, change their types, and remove members from groups
 	stageResize                    // resize shares; separate from type changes, because both lock the share
@@ -104,7 +104,7 @@ type planner struct {
 	// pendingTypes holds the names of the types that this plan creates.
 	pendingTypes      map[string]bool
 	hasPendingRanges  bool // the plan creates a segment range
-	hasPendingCluster bool // the plan changes a pool, protocol or repository
+	hasPendingCluster bool // the plan changes a pool, protocol, repository or address range
 	typesAt           Position
 	err               error
 }
