@@ -10,7 +10,7 @@ import (
 // because they could contain a secret, such as a transfer's key.
 var resourceFields = []string{
 	"project", "share", "volume", "group", "snapshot", "replica", "node", "pool", "type", "name", "id", "rule", "kind", "who", "level", "user", "role", "host", "size",
-	"network", "server", "service",
+	"network", "server", "service", "repository",
 }
 
 // pathField is the request field with a path in a snapshot, which has the type bytes.

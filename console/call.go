@@ -44,6 +44,7 @@ var actionMethods = []string{
 	pb.BackupService_CreateBackup_FullMethodName,
 	pb.BackupService_DeleteBackup_FullMethodName,
 	pb.BackupService_GetMemberRepository_FullMethodName,
+	pb.BackupService_ListBackupFiles_FullMethodName,
 	pb.BackupService_ListBackupPlans_FullMethodName,
 	pb.BackupService_ListBackups_FullMethodName,
 	pb.BackupService_PlanBackups_FullMethodName,
@@ -134,7 +135,7 @@ func (a callRequest) parse(allowed []string) (method string, request proto.Messa
 
 func timeoutFor(method string) time.Duration {
 	switch method {
-	case pb.BackupService_DeleteBackup_FullMethodName, pb.BackupService_ListBackupPlans_FullMethodName,
+	case pb.BackupService_DeleteBackup_FullMethodName, pb.BackupService_ListBackupFiles_FullMethodName, pb.BackupService_ListBackupPlans_FullMethodName,
 		pb.BackupService_ListBackups_FullMethodName, pb.BackupService_RestoreBackup_FullMethodName,
 		pb.AlertService_TestAlert_FullMethodName, pb.PoolService_AddPool_FullMethodName, pb.SettingService_AddRepository_FullMethodName:
 		return slowActionTimeout

@@ -7,11 +7,13 @@ import (
 	"io"
 	"mime"
 	"net/http"
+	"net/url"
 	"strconv"
 	"strings"
 	"time"
 
 	"github.com/grpc-ecosystem/grpc-gateway/v2/runtime"
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/status"
 
 	"github.com/cairn-storage/cairn"
@@ -21,8 +23,8 @@ import (
 // downloadWriteTimeout is the deadline for writing one part of a file to the browser.
 const downloadWriteTimeout = time.Minute
 
-// handleDownload streams a file from a snapshot as the logged-in user. Errors are plain text,
-// because the browser displays them in place of the page.
+// handleDownload streams a file from a snapshot or backup as the logged-in user. Errors are plain
+// text, because the browser displays them in place of the page.
 func (c *Console) handleDownload(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("Cache-Control", "no-store")
 	s, _, err := c.authenticate(w, r)
@@ -37,13 +39,10 @@ func (c *Console) handleDownload(w http.ResponseWriter, r *http.Request) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(c.closing, cancel)()
-	query := r.URL.Query()
-	stream, err := pb.NewSnapshotServiceClient(api).ReadSnapshotFile(ctx, &pb.ReadSnapshotFileRequest{
-		Share: query.Get("share"), Snapshot: query.Get("snapshot"), Path: []byte(query.Get("path")),
-	})
-	var part *pb.ReadSnapshotFileResponse
+	receive, err := openDownload(ctx, api, r.URL.Query())
+	var part filePart
 	if err == nil {
-		part, err = stream.Recv()
+		part, err = receive()
 	}
 	if err != nil {
 		st := status.Convert(err)
@@ -58,23 +57,43 @@ func (c *Console) handleDownload(w http.ResponseWriter, r *http.Request) {
 	for err == nil {
 		_ = control.SetWriteDeadline(time.Now().Add(downloadWriteTimeout)) // If it fails, so does Write.
 		if _, err = w.Write(part.GetData()); err == nil {
-			part, err = stream.Recv()
+			part, err = receive()
 		}
 	}
 	if !errors.Is(err, io.EOF) {
-		// The status is already sent. A connection that closes before Content-Length is reached
+		// The status is already sent. A connection that closes before the end of the body
 		// makes the browser discard the file. The API has logged the cause.
 		panic(http.ErrAbortHandler)
 	}
+}
+
+// filePart is one message of a download.
+type filePart interface {
+	GetFile() *pb.SnapshotFile
+	GetData() []byte
+}
+
+func openDownload(ctx context.Context, api grpc.ClientConnInterface, query url.Values) (receive func() (filePart, error), _ error) {
+	path := []byte(query.Get("path"))
+	if query.Has("backup") {
+		stream, err := pb.NewBackupServiceClient(api).ReadBackupFile(ctx, &pb.ReadBackupFileRequest{Repository: query.Get("repository"), Id: query.Get("backup"), Path: path})
+		return func() (filePart, error) { return stream.Recv() }, err
+	}
+	stream, err := pb.NewSnapshotServiceClient(api).ReadSnapshotFile(ctx, &pb.ReadSnapshotFileRequest{Share: query.Get("share"), Snapshot: query.Get("snapshot"), Path: path})
+	return func() (filePart, error) { return stream.Recv() }, err
 }
 
 // setDownloadHeaders makes the browser save the file and never render it, because it has the
 // console's origin.
 func setDownloadHeaders(header http.Header, file *pb.SnapshotFile) {
 	name := strings.ToValidUTF8(string(file.GetName()), "_")
+	if file.GetType() == "directory" {
+		name += ".tar.gz"
+	} else {
+		header.Set("Content-Length", strconv.FormatInt(file.GetSize(), 10))
+	}
 	header.Set("Content-Disposition", mime.FormatMediaType("attachment", map[string]string{"filename": name}))
 	header.Set("Content-Type", "application/octet-stream")
-	header.Set("Content-Length", strconv.FormatInt(file.GetSize(), 10))
 	header.Set("Content-Security-Policy", "sandbox; "+contentSecurityPolicy)
 	header.Del("Cross-Origin-Opener-Policy") // Browsers may reject a sandboxed response that has it.
 }

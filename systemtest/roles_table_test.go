@@ -198,6 +198,8 @@ func commandCases() []commandCase {
 		{role: administrator, line: "backup create docs --to offsite"},
 		{role: administrator, line: "repository verify offsite --dry-run"},
 		{role: administrator, line: "backup list offsite docs"},
+		{role: administrator, line: "backup files offsite docs"},
+		{role: administrator, line: "backup download offsite docs / -"},
 		{role: administrator, line: "backup restore offsite docs --as again"},
 		{role: administrator, line: "backup delete offsite docs --yes"},
 		{role: administrator, line: "backup schedule docs 1d --keep 7x1d,12x1mo --to offsite --dry-run"},

@@ -1,6 +1,7 @@
 // The backups in all repositories, and the actions that create, restore and delete them.
 
 import { actionButton, defineActions } from './act.js';
+import { backupLink } from './backupfiles.js';
 import { bareName, flag, kindName, projectFlag, shareArg } from './command.js';
 import { h } from './dom.js';
 import { nameField, networkField } from './fields.js';
@@ -63,7 +64,7 @@ export const list = createListPage({
     { name: 'Of', value: row => withKind(row.share) },
     projectColumn(session),
     { name: 'Repository', value: row => row.repository },
-    { name: 'ID', value: row => row.id },
+    { name: 'ID', value: row => row.id, cell: row => backupLink(session, row) },
     { name: 'Origin', value: row => (row.scheduled ? 'schedule' : 'manual') },
     { name: 'Size', value: row => Number(row.size ?? 0), cell: row => formatSize(row.size), number: true },
     { name: 'Verified', value: row => (row.damaged ? 'damaged' : row.verifiedAt ?? ''), cell: renderVerification },

@@ -20,16 +20,16 @@ const toHex = byte => byte.charCodeAt(0).toString(16).padStart(2, '0');
 const toText = bytes => new TextDecoder('utf-8', { ignoreBOM: true }).decode(Uint8Array.from(bytes, byte => byte.charCodeAt(0)));
 
 /** @param {string[]} path */
-const encodePath = path => path.map(name => name.replace(/[^\w.-]/g, byte => `%${toHex(byte)}`)).join('/');
+export const encodePath = path => path.map(name => name.replace(/[^\w.-]/g, byte => `%${toHex(byte)}`)).join('/');
 
 /** @param {string} text a part of a URL, which browsers keep in ASCII */
-const decodePath = text => text.replace(/%([\da-f]{2})/gi, (_, hex) => String.fromCharCode(parseInt(hex, 16))).split('/').filter(Boolean);
+export const decodePath = text => text.replace(/%([\da-f]{2})/gi, (_, hex) => String.fromCharCode(parseInt(hex, 16))).split('/').filter(Boolean);
 
 /**
  * quotePath quotes a path for a shell, and writes unprintable bytes as the CLI does.
  * @param {string[]} path
  */
-function quotePath(path) {
+export function quotePath(path) {
   const bytes = `/${path.join('/')}`, text = toText(bytes);
   return /[\p{C}\ufffd]/u.test(text) ? `$'${bytes.replace(/[^ -~]|['\\]/g, byte => `\\x${toHex(byte)}`)}'` : shellQuote(text);
 }
@@ -42,11 +42,24 @@ function parseDirectory() {
   return { share, snapshot, path: decodePath(path.join('/')) };
 }
 
-/** @param {Directory} directory */
-const directoryURL = ({ share, snapshot, path }) => `#/files/${share}/${snapshot}/${encodePath(path)}`;
+/**
+ * @typedef {object} FileSource a snapshot or a backup
+ * @property {string} call the method that lists a directory
+ * @property {object} request its request, without the path
+ * @property {(path: string[]) => string} directoryURL
+ * @property {(path: string[]) => string} downloadURL
+ */
 
-/** @param {Directory} file */
-const downloadURL = ({ share, snapshot, path }) => `download?${new URLSearchParams({ share, snapshot })}&path=${encodePath(path)}`;
+/**
+ * @param {{share: string, snapshot: string}} ids
+ * @returns {FileSource}
+ */
+const snapshotSource = ({ share, snapshot }) => ({
+  call: 'SnapshotService/ListSnapshotFiles',
+  request: { share, snapshot },
+  directoryURL: path => `#/files/${share}/${snapshot}/${encodePath(path)}`,
+  downloadURL: path => `download?${new URLSearchParams({ share, snapshot })}&path=${encodePath(path)}`,
+});
 
 // renderName isolates a name, so that its writing direction cannot reorder the text around it.
 const renderName = bytes => h('bdi', {}, toText(bytes));
@@ -54,14 +67,25 @@ const renderName = bytes => h('bdi', {}, toText(bytes));
 // snapshotLink returns the snapshot's name, with a link to its files if the user can read them.
 export function snapshotLink(session, share, snapshot) {
   if (isVolume(share) || snapshot.status !== 'available' || !hasRole(session, 'member', share.project)) return snapshot.name;
-  const href = directoryURL({ share: share.id, snapshot: snapshot.id, path: [] });
+  const href = snapshotSource({ share: share.id, snapshot: snapshot.id }).directoryURL([]);
   return [snapshot.name, ' ', h('a', { href, class: 'small', 'aria-label': `Browse the files of ${snapshot.name}` }, 'Browse')];
 }
 
-/** @param {Directory} directory */
-function createFileTable(directory) {
+/**
+ * @param {FileSource} source
+ * @param {string} root the label of the root directory
+ * @param {string[]} path
+ */
+export const renderCrumbs = (source, root, path) => [root, ...path.map(renderName)].map((label, depth) => [' / ',
+  h('a', { href: source.directoryURL(path.slice(0, depth)), 'aria-current': depth === path.length && 'page' }, label)]);
+
+/**
+ * @param {FileSource} source
+ * @param {string[]} path
+ */
+function createFileTable({ directoryURL, downloadURL }, path) {
   const renderEntry = ({ name, type, linkTarget }) => {
-    const entry = { ...directory, path: [...directory.path, name] };
+    const entry = [...path, name];
     if (type === 'directory') return h('a', { href: directoryURL(entry) }, renderName(name), '/');
     // The link has no download attribute, so that the browser displays the message of a failure.
     if (type === 'file') return h('a', { href: downloadURL(entry), 'aria-label': `Download ${toText(name)}` }, renderName(name));
@@ -80,12 +104,14 @@ function createFileTable(directory) {
 }
 
 /**
- * createListing returns an element that loads and shows a directory. A snapshot never changes, so
+ * createListing returns an element that loads and shows a directory. Its source never changes, so
  * the entries need no live updates.
- * @param {Directory} directory
+ * @param {FileSource} source
+ * @param {string[]} path
+ * @param {(page: any) => void} [onPage] receives each response
  */
-function createListing(directory) {
-  const table = createFileTable(directory), rows = [];
+export function createListing(source, path, onPage) {
+  const table = createFileTable(source, path), rows = [];
   const status = h('div', { role: 'status', class: 'problems' }), button = h('button', { type: 'button', hidden: true });
   const element = h('section', { class: 'problems' }, status, h('div', { class: 'actions' }, button), table.element);
   let pageToken = '';
@@ -96,10 +122,10 @@ function createListing(directory) {
     button.disabled = true;
     table.update({ rows, whole: false });
     do {
-      const request = { share: directory.share, snapshot: directory.snapshot, path: btoa(directory.path.join('/')), pageToken };
-      const response = await callAPI('SnapshotService/ListSnapshotFiles', request);
+      const response = await callAPI(source.call, { ...source.request, path: btoa(path.join('/')), pageToken });
       if (!element.isConnected) return; // the user has left the page
       if ((error = response.error)) break;
+      onPage?.(response.answer);
       rows.push(...(response.answer.files ?? []).map(file => ({ ...file, name: atob(file.name), text: toText(atob(file.name)) })));
       pageToken = response.answer.nextPageToken ?? '';
       table.update({ rows, whole: true });
@@ -127,7 +153,8 @@ export const subscription = (_, { id }) => ({
 });
 
 export function build(main) {
-  main.replaceChildren(h('div', { class: 'problems' }, h('h1', {}, title())), createListing(parseDirectory()));
+  const directory = parseDirectory();
+  main.replaceChildren(h('div', { class: 'problems' }, h('h1', {}, title())), createListing(snapshotSource(directory), directory.path));
 }
 
 export function draw(main, [found, snapshots], _, session) {
@@ -142,11 +169,9 @@ export function draw(main, [found, snapshots], _, session) {
     const text = `cairn snapshot ${verb} ${words.join(' ')} ${quotePath(path)}`;
     return renderCopyable(text, `the command ${text}`);
   };
-  const crumbs = [snapshot.name, ...directory.path.map(renderName)].map((label, depth) => [' / ',
-    h('a', { href: directoryURL({ ...directory, path: directory.path.slice(0, depth) }), 'aria-current': depth === directory.path.length && 'page' }, label)]);
   document.title = `${share.name}@${snapshot.name} · Cairn`;
   updateChildren(main.firstElementChild,
     h('div', { class: 'heading' }, h('h1', {}, `Files of ${share.name}`), renderFileCommand('files', directory.path)),
     h('p', { class: 'small' }, `Snapshot ${snapshot.name}, taken ${formatTime(snapshot.createdAt)}. Select a file to download it, or run `, renderFileCommand('download', [...directory.path, 'FILE'])),
-    h('nav', { class: 'path', 'aria-label': 'Path' }, shareLink(share), crumbs));
+    h('nav', { class: 'path', 'aria-label': 'Path' }, shareLink(share), renderCrumbs(snapshotSource(directory), snapshot.name, directory.path)));
 }

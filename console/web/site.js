@@ -2,6 +2,7 @@
 
 import { actions as shareActions } from './actions.js';
 import * as alerts from './alerts.js';
+import * as backup from './backupfiles.js';
 import * as backups from './backups.js';
 import * as cluster from './cluster.js';
 import * as files from './files.js';
@@ -27,7 +28,7 @@ export const menu = {
 };
 
 // details has the pages of single resources: #/share/ID.
-export const details = { share, volume: share, node, config: settings.config, files, group: groups.detail, network: networks.detail };
+export const details = { share, volume: share, node, config: settings.config, files, backup, group: groups.detail, network: networks.detail };
 
 const modules = [alerts, backups, groups, networks, pools, projects, schedules, settings, types, users];
 

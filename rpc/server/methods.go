@@ -177,6 +177,8 @@ var methods = map[string]methodPolicy{
 	pb.BackupService_DeleteBackup_FullMethodName:        {cairn.UserMember, scopeProject, localChange},
 	pb.BackupService_StartBackupDeletion_FullMethodName: {cairn.UserMember, scopeProject, leaderChange},
 	pb.BackupService_RestoreBackup_FullMethodName:       {cairn.UserMember, scopeProject, leaderChange},
+	pb.BackupService_ListBackupFiles_FullMethodName:     {cairn.UserMember, scopeProject, localRead},
+	pb.BackupService_ReadBackupFile_FullMethodName:      {cairn.UserMember, scopeProject, dataRead},
 	pb.BackupService_PlanBackups_FullMethodName:         {cairn.UserOperator, scopeCluster, leaderChange},
 	pb.BackupService_ListBackupPlans_FullMethodName:     {cairn.UserOperator, scopeCluster, localRead},
 

@@ -235,10 +235,10 @@ type Storage struct {
 
 // Server implements the API. Create one with New; the zero value is not usable.
 type Server struct {
-	cfg       Config
-	timeouts  timeouts
-	passwords *password.Checker
-	downloads downloadSlots
+	cfg                    Config
+	timeouts               timeouts
+	passwords              *password.Checker
+	downloads, backupReads downloadSlots
 	// addingRepository is a lock that a request can stop waiting for.
 	addingRepository chan struct{}
 	// stopping is closed by EndEventStreams.

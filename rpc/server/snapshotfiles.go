@@ -66,23 +66,19 @@ func (s *snapshotService) ListSnapshotFiles(ctx context.Context, req *pb.ListSna
 
 // ReadSnapshotFile streams a file from a snapshot.
 func (s *snapshotService) ReadSnapshotFile(req *pb.ReadSnapshotFileRequest, stream pb.SnapshotService_ReadSnapshotFileServer) error {
-	ctx, cancel := context.WithCancel(stream.Context())
-	defer cancel()
+	ctx := stream.Context()
 	caller := callerOf(ctx)
 	source, err := s.findFileSource(ctx, req)
 	if err != nil {
 		return err
 	}
-	release, err := s.downloads.acquire(caller.claim.person())
+	release, err := s.downloads.acquire("user "+caller.claim.person(), maxDownloadsPerUser)
 	if err != nil {
 		return err
 	}
-	stalled := time.NewTimer(s.timeouts.stall)
-	defer stalled.Stop()
-	// Only returning from the handler interrupts a blocked Send, so another goroutine sends.
-	done := make(chan error, 1)
-	go func() {
-		err := s.cfg.Files.Read(ctx, source.node, source.location, func(part *pb.ReadSnapshotFileResponse) error {
+	err = runDownload(ctx, s.timeouts.stall, func(ctx context.Context, noteProgress func()) error {
+		defer release()
+		return s.cfg.Files.Read(ctx, source.node, source.location, func(part *pb.ReadSnapshotFileResponse) error {
 			v := s.cfg.State.View()
 			if err := caller.recheckRights(v, s.nowNanos()); err != nil {
 				return err
@@ -90,27 +86,44 @@ func (s *snapshotService) ReadSnapshotFile(req *pb.ReadSnapshotFileRequest, stre
 			if now := v.Snapshot(source.snapshot.ID); now != nil && !caller.canSee(now.Project) {
 				return fmt.Errorf("was transferred to another project: %w", cairn.ErrDenied)
 			}
-			defer stalled.Reset(s.timeouts.stall)
+			defer noteProgress()
 			return stream.Send(part)
 		})
-		release()
-		done <- err
-	}()
-	select {
-	case err = <-done:
-	case <-stalled.C:
-		err = fmt.Errorf("the download made no progress for %s: %w", s.timeouts.stall, cairn.ErrTimeout)
-	}
+	})
 	if err != nil {
 		return fmt.Errorf("%s: %w", source.snapshot.Ref(), err)
 	}
 	return nil
 }
 
+// runDownload returns when download does, or when that has noted no progress for the timeout.
+func runDownload(ctx context.Context, timeout time.Duration, download func(ctx context.Context, noteProgress func()) error) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	stalled := time.NewTimer(timeout)
+	defer stalled.Stop()
+	// Only returning from the handler interrupts a blocked Send, so another goroutine sends.
+	done := make(chan error, 1)
+	go func() { done <- download(ctx, func() { stalled.Reset(timeout) }) }()
+	select {
+	case err := <-done:
+		return err
+	case <-stalled.C:
+		return fmt.Errorf("the download made no progress for %s: %w", timeout, cairn.ErrTimeout)
+	}
+}
+
+func checkFilePathLength(path []byte) error {
+	if len(path) > maxFilePathBytes {
+		return fmt.Errorf("path: has %d bytes, at most %d are allowed: %w", len(path), maxFilePathBytes, cairn.ErrInvalid)
+	}
+	return nil
+}
+
 // findFileSource checks that the caller may read the snapshot's files, and selects the replica.
 func (s *snapshotService) findFileSource(ctx context.Context, req fileRequest) (fileSource, error) {
-	if n := len(req.GetPath()); n > maxFilePathBytes {
-		return fileSource{}, fmt.Errorf("path: has %d bytes, at most %d are allowed: %w", n, maxFilePathBytes, cairn.ErrInvalid)
+	if err := checkFilePathLength(req.GetPath()); err != nil {
+		return fileSource{}, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.timeouts.request)
 	defer cancel()
@@ -154,17 +167,17 @@ func replicaWithSnapshot(v *fsm.View, share *cairn.Share, id cairn.SnapshotID) (
 	return found
 }
 
-// downloadSlots counts the downloads in progress by user.
+// downloadSlots counts the downloads in progress by user or role.
 type downloadSlots struct {
 	mu     sync.Mutex
 	byUser map[string]int
 }
 
-func (d *downloadSlots) acquire(user string) (release func(), err error) {
+func (d *downloadSlots) acquire(user string, limit int) (release func(), err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.byUser[user] == maxDownloadsPerUser {
-		return nil, fmt.Errorf("user %s: already has %d downloads on this node; wait for one to finish: %w", user, maxDownloadsPerUser, cairn.ErrUnavailable)
+	if d.byUser[user] == limit {
+		return nil, fmt.Errorf("%s: already has %d downloads on this node; wait for one to finish: %w", user, limit, cairn.ErrUnavailable)
 	}
 	if d.byUser == nil {
 		d.byUser = make(map[string]int)

@@ -29,11 +29,12 @@ type filesFixture struct {
 	downloads string // directory in which the browser saves files
 }
 
-// TestSnapshotFilesInBrowser browses a snapshot and downloads files as an administrator and as a
-// member. A reader can do neither.
+// TestSnapshotFilesInBrowser browses a snapshot and a backup, and downloads files as an administrator
+// and as a member. A reader can do neither.
 func TestSnapshotFilesInBrowser(t *testing.T) {
 	executable := findChromium(t)
-	s := filesFixture{consoleFixture: &consoleFixture{cluster: startCluster(t)}, report: make([]byte, 1<<20+1), downloads: t.TempDir()}
+	_, repository := newRepository(t)
+	s := filesFixture{consoleFixture: &consoleFixture{cluster: startCluster(t, repository)}, report: make([]byte, 1<<20+1), downloads: t.TempDir()}
 	s.page = openBrowser(t, executable)
 	s.createSnapshot()
 	_, err := chromedp.Call(s.ctx, browser.SetDownloadBehavior, browser.SetDownloadBehaviorParams{Behavior: "allow", DownloadPath: s.downloads})
@@ -60,6 +61,7 @@ func TestSnapshotFilesInBrowser(t *testing.T) {
 
 	s.logInAs("member")
 	s.testBrowseAndDownload("")
+	s.testBackupFiles()
 	s.goToPage(root + "nothing")
 	s.awaitText("main [role=alert]", "path nothing: not found")
 	s.awaitText("main", "Files of docs", "Try again")
@@ -155,4 +157,26 @@ func (s *filesFixture) testLargeDirectory() {
 	if text := s.innerText("main"); strings.Contains(text, "more") {
 		s.t.Errorf("the complete directory offers more entries: %.400s", text)
 	}
+}
+
+func (s *filesFixture) testBackupFiles() {
+	s.runCLI("backup", "create", "docs", "--to", "vault", "--project", "web")
+	s.goToPage("backups")
+	s.follow("Browse")
+	s.awaitText("main", "cairn backup files vault ", "6 items", "latest → report €.html")
+	s.checkAppearance("backup-files")
+	s.follow("report €.html")
+	s.expectDownload("report €.html", s.report)
+	s.follow("<img src=x>")
+	s.follow("odd")
+	s.expectDownload("odd_.txt", []byte("odd"))
+	s.follow("docs@")
+	s.testLargeDirectory()
+
+	file := filepath.Join(s.t.TempDir(), "archive")
+	s.runCLI("backup", "download", "vault", "docs", "many", file, "--project", "web")
+	want, err := os.ReadFile(file)
+	s.mustSucceed(err)
+	s.follow("Download this directory")
+	s.expectDownload("many.tar.gz", want)
 }

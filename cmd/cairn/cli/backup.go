@@ -39,7 +39,7 @@ BACKUP is SHARE@ID, as in cairn backup list, or SHARE@ and the start of its time
 
 func (a *App) newBackupCmd() *cobra.Command {
 	return a.newParentCommand("backup", "Backups of shares and volumes outside the cluster",
-		a.newBackupCreateCmd(), a.newBackupListCmd(), a.newBackupDeleteCmd(), a.newBackupRestoreCmd(), a.newBackupScheduleCmd())
+		a.newBackupCreateCmd(), a.newBackupListCmd(), a.newBackupDeleteCmd(), a.newBackupRestoreCmd(), a.newBackupFilesCmd(), a.newBackupDownloadCmd(), a.newBackupScheduleCmd())
 }
 
 // withCopyTimeout applies maxCopyDuration to a call that reads or writes a whole share, unless ctx
@@ -107,7 +107,7 @@ one, and exits with 1.`,
 			if err != nil {
 				return err
 			}
-			return r.print(backupView.newListResult(found, r.appendProjectName("no backups in "+args[0])))
+			return r.print(backupView.newListResult(found, r.describeNoBackups(ctx, found, "no backups in "+args[0], args[0], share)))
 		},
 	})
 }
@@ -123,7 +123,8 @@ func (r *runner) printAllBackups(ctx context.Context, selector string) error {
 	withRepository.columns = append([]Column[*pb.Backup]{
 		{Header: "REPO", Cell: func(_ formatter, b *pb.Backup) string { return b.GetRepository() }},
 	}, backupView.columns...)
-	err = r.print(withRepository.newListResult(selectBackups(resp.GetBackups(), selector), r.appendProjectName("no backups found")))
+	found := selectBackups(resp.GetBackups(), selector)
+	err = r.print(withRepository.newListResult(found, r.describeNoBackups(ctx, found, "no backups found", "", selector)))
 	if unreadable := resp.GetUnreadableRepositories(); err == nil && len(unreadable) > 0 {
 		return fmt.Errorf("backup list: is incomplete, because %s could not be read; see the warnings", strings.Join(unreadable, ", "))
 	}
@@ -162,30 +163,19 @@ func (r *runner) printWarnings(warnings []string) {
 	}
 }
 
-// findNewestBackup returns the newest backup that matches the selector, and the number of matches.
-func (r *runner) findNewestBackup(ctx context.Context, repository, selector string) (*pb.Backup, int, error) {
-	found, err := r.listBackups(ctx, repository, selector)
-	if err == nil && len(found) == 0 {
-		err = &messageError{"backup " + selector + ": no such backup in " + repository + "; see: " + r.suggestCommand("cairn backup list %s", repository), cairn.ErrNotFound}
-	}
-	if err != nil {
-		return nil, 0, err
-	}
-	return found[len(found)-1], len(found), nil
-}
-
 func (a *App) newBackupDeleteCmd() *cobra.Command {
 	return a.newCommand(commandSpec{
 		use: "delete", args: backupArgs, short: "Delete a backup", features: withOutput | withProject | withDryRun | noDeadline | withConfirm,
 		long:    "Delete a backup, and data that no other backup needs. The share itself does not change. On a terminal the command asks first.\n" + backupArgsHelp,
 		example: "cairn backup delete offsite docs@4bba301e",
 		run: func(ctx context.Context, r *runner, args []string) error {
-			found, matches, err := r.findNewestBackup(ctx, args[0], args[1])
-			switch {
-			case err != nil:
+			matches, err := r.findBackups(ctx, args[0], args[1])
+			if err != nil {
 				return err
-			case matches > 1:
-				return usagef("backup %s: matches %d backups; name one of them, such as %s", args[1], matches, backupName(found))
+			}
+			found := matches[len(matches)-1]
+			if len(matches) > 1 {
+				return usagef("backup %s: matches %d backups; name one of them, such as %s", args[1], len(matches), backupName(found))
 			}
 			what := "backup " + backupName(found)
 			if err := r.confirm(ctx, false, "%s of %s will be deleted", what, found.GetCreatedAt()); err != nil {

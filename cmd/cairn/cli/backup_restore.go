@@ -18,7 +18,8 @@ func (a *App) newBackupRestoreCmd() *cobra.Command {
 	var network string
 	cmd := a.newCommand(commandSpec{
 		use: "restore", args: backupArgs, short: "Create a share from a backup",
-		long: `Create a share or volume from a backup. Nothing is overwritten. If BACKUP matches several, the newest is used.
+		long: `Create a share or volume from a backup. Nothing is overwritten. If BACKUP matches several, the newest is used,
+unless they are of different shares that have had the same name.
 
 The server runs the restore, which continues if this command is interrupted. Meanwhile the share has the status
 restoring. If the restore fails, the share is deleted. A full share needs extra space while it is restored: unless
@@ -49,7 +50,7 @@ access allow.
 }
 
 func restoreBackup(ctx context.Context, r *runner, in *pb.RestoreBackupRequest, text string) (err error) {
-	if in.Backup, _, err = r.findNewestBackup(ctx, in.GetRepository(), text); err != nil {
+	if in.Backup, err = r.findBackupToRead(ctx, in.GetRepository(), text); err != nil {
 		return err
 	}
 	n := fileShares

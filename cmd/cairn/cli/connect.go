@@ -223,11 +223,14 @@ func (r *runner) printNotes(ref string, notes []string) {
 	}
 }
 
-// appendProjectName appends the current project to an empty-list message such as "no shares".
+// appendProjectName says which project an empty-list message such as "no shares" is about, because
+// other projects may have some.
 func (r *runner) appendProjectName(message string) string {
 	switch project := r.config.Project; project {
-	case "", "*":
+	case "*":
 		return message
+	case "":
+		return message + " in your default project; select another with --project"
 	default:
 		return message + " in project " + project
 	}

@@ -59,7 +59,7 @@ func (a *App) newSnapshotFilesCmd() *cobra.Command {
 			for {
 				page, err := r.ListSnapshotFiles(ctx, in)
 				if err != nil {
-					return explainMissingFileCalls(err)
+					return explainMissingFileCalls("snapshots", err)
 				}
 				files = append(files, page.GetFiles()...)
 				if in.PageToken = page.GetNextPageToken(); in.PageToken == "" {
@@ -80,7 +80,7 @@ output. FILE must not exist; it appears when it is complete, readable only by yo
 		run: func(ctx context.Context, r *runner, args []string) error {
 			in := &pb.ReadSnapshotFileRequest{Path: []byte(args[2])}
 			in.Share, in.Snapshot = parseSnapshotArgs(args[:2]...)
-			download := func(w io.Writer) error { return explainMissingFileCalls(r.downloadFile(ctx, in, w)) }
+			download := func(w io.Writer) error { return explainMissingFileCalls("snapshots", r.downloadFile(ctx, in, w)) }
 			file := path.Base(args[2])
 			if len(args) > 3 {
 				if file = args[3]; file == "-" {
@@ -98,9 +98,9 @@ output. FILE must not exist; it appears when it is complete, readable only by yo
 	})
 }
 
-func explainMissingFileCalls(err error) error {
+func explainMissingFileCalls(of string, err error) error {
 	if errors.Is(err, cairn.ErrNotSupported) && strings.Contains(err.Error(), "unknown method") {
-		return &messageError{"files of snapshots: the server's version cannot read them; upgrade it", cairn.ErrUpgrade}
+		return &messageError{"files of " + of + ": the server's version cannot read them; upgrade it", cairn.ErrUpgrade}
 	}
 	return err
 }
@@ -112,18 +112,7 @@ func (r *runner) downloadFile(ctx context.Context, in *pb.ReadSnapshotFileReques
 	if err != nil {
 		return err
 	}
-	for {
-		part, err := stream.Recv()
-		if errors.Is(err, io.EOF) {
-			return nil
-		}
-		if err != nil {
-			return err
-		}
-		if _, err := w.Write(part.GetData()); err != nil {
-			return err
-		}
-	}
+	return copyParts(w, stream.Recv)
 }
 
 // writeNewFile creates a file that appears under its name only when it is complete.

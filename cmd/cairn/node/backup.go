@@ -87,4 +87,5 @@ var (
 	_ server.RepositoryVerifier = (*backup.Service)(nil)
 	_ saver.Expirer             = (*backup.Store)(nil)
 	_ server.BackupProgress     = (*backup.Service)(nil)
+	_ server.BackupFiles        = (*backup.Service)(nil)
 )

@@ -1052,6 +1052,271 @@ func (x *RestoreBackupResponse) GetNotes() []string {
 	return nil
 }
 
+// ListBackupFilesRequest names a directory in a backup.
+type ListBackupFilesRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Name of the repository.
+	Repository string `protobuf:"bytes,1,opt,name=repository,proto3" json:"repository,omitempty"`
+	// ID of the backup.
+	Id string `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
+	// As in ListSnapshotFilesRequest.
+	Path []byte `protobuf:"bytes,3,opt,name=path,proto3" json:"path,omitempty"`
+	// Maximum number of results, up to 50,000; 0 means 5,000. Each page reads the repository again.
+	PageSize int32 `protobuf:"varint,4,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
+	// The next_page_token of the previous response.
+	PageToken     string `protobuf:"bytes,5,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListBackupFilesRequest) Reset() {
+	*x = ListBackupFilesRequest{}
+	mi := &file_cairn_v1_backup_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListBackupFilesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListBackupFilesRequest) ProtoMessage() {}
+
+func (x *ListBackupFilesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_backup_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListBackupFilesRequest.ProtoReflect.Descriptor instead.
+func (*ListBackupFilesRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *ListBackupFilesRequest) GetRepository() string {
+	if x != nil {
+		return x.Repository
+	}
+	return ""
+}
+
+func (x *ListBackupFilesRequest) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *ListBackupFilesRequest) GetPath() []byte {
+	if x != nil {
+		return x.Path
+	}
+	return nil
+}
+
+func (x *ListBackupFilesRequest) GetPageSize() int32 {
+	if x != nil {
+		return x.PageSize
+	}
+	return 0
+}
+
+func (x *ListBackupFilesRequest) GetPageToken() string {
+	if x != nil {
+		return x.PageToken
+	}
+	return ""
+}
+
+// ListBackupFilesResponse is one page.
+type ListBackupFilesResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The entries, in the byte order of their names.
+	Files []*SnapshotFile `protobuf:"bytes,1,rep,name=files,proto3" json:"files,omitempty"`
+	// Empty on the last page.
+	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
+	// The backup.
+	Backup        *Backup `protobuf:"bytes,3,opt,name=backup,proto3" json:"backup,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListBackupFilesResponse) Reset() {
+	*x = ListBackupFilesResponse{}
+	mi := &file_cairn_v1_backup_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListBackupFilesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListBackupFilesResponse) ProtoMessage() {}
+
+func (x *ListBackupFilesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_backup_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListBackupFilesResponse.ProtoReflect.Descriptor instead.
+func (*ListBackupFilesResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *ListBackupFilesResponse) GetFiles() []*SnapshotFile {
+	if x != nil {
+		return x.Files
+	}
+	return nil
+}
+
+func (x *ListBackupFilesResponse) GetNextPageToken() string {
+	if x != nil {
+		return x.NextPageToken
+	}
+	return ""
+}
+
+func (x *ListBackupFilesResponse) GetBackup() *Backup {
+	if x != nil {
+		return x.Backup
+	}
+	return nil
+}
+
+// ReadBackupFileRequest names a regular file or a directory in a backup.
+type ReadBackupFileRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Name of the repository.
+	Repository string `protobuf:"bytes,1,opt,name=repository,proto3" json:"repository,omitempty"`
+	// ID of the backup.
+	Id string `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
+	// As in ListSnapshotFilesRequest.
+	Path          []byte `protobuf:"bytes,3,opt,name=path,proto3" json:"path,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReadBackupFileRequest) Reset() {
+	*x = ReadBackupFileRequest{}
+	mi := &file_cairn_v1_backup_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReadBackupFileRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReadBackupFileRequest) ProtoMessage() {}
+
+func (x *ReadBackupFileRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_backup_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReadBackupFileRequest.ProtoReflect.Descriptor instead.
+func (*ReadBackupFileRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *ReadBackupFileRequest) GetRepository() string {
+	if x != nil {
+		return x.Repository
+	}
+	return ""
+}
+
+func (x *ReadBackupFileRequest) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *ReadBackupFileRequest) GetPath() []byte {
+	if x != nil {
+		return x.Path
+	}
+	return nil
+}
+
+// ReadBackupFileResponse is a part of the file or archive.
+type ReadBackupFileResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Describes the file or directory. Only the first message has it. The root has the share's name.
+	File *SnapshotFile `protobuf:"bytes,1,opt,name=file,proto3" json:"file,omitempty"`
+	// The next bytes, at most 256 KiB.
+	Data          []byte `protobuf:"bytes,2,opt,name=data,proto3" json:"data,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReadBackupFileResponse) Reset() {
+	*x = ReadBackupFileResponse{}
+	mi := &file_cairn_v1_backup_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReadBackupFileResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReadBackupFileResponse) ProtoMessage() {}
+
+func (x *ReadBackupFileResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_backup_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReadBackupFileResponse.ProtoReflect.Descriptor instead.
+func (*ReadBackupFileResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *ReadBackupFileResponse) GetFile() *SnapshotFile {
+	if x != nil {
+		return x.File
+	}
+	return nil
+}
+
+func (x *ReadBackupFileResponse) GetData() []byte {
+	if x != nil {
+		return x.Data
+	}
+	return nil
+}
+
 // BackupPlan is the backup schedule of a share.
 type BackupPlan struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1079,7 +1344,7 @@ type BackupPlan struct {
 
 func (x *BackupPlan) Reset() {
 	*x = BackupPlan{}
-	mi := &file_cairn_v1_backup_proto_msgTypes[13]
+	mi := &file_cairn_v1_backup_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1091,7 +1356,7 @@ func (x *BackupPlan) String() string {
 func (*BackupPlan) ProtoMessage() {}
 
 func (x *BackupPlan) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_backup_proto_msgTypes[13]
+	mi := &file_cairn_v1_backup_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1104,7 +1369,7 @@ func (x *BackupPlan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupPlan.ProtoReflect.Descriptor instead.
 func (*BackupPlan) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{13}
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *BackupPlan) GetShare() string {
@@ -1185,7 +1450,7 @@ type BackupRuns struct {
 
 func (x *BackupRuns) Reset() {
 	*x = BackupRuns{}
-	mi := &file_cairn_v1_backup_proto_msgTypes[14]
+	mi := &file_cairn_v1_backup_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1197,7 +1462,7 @@ func (x *BackupRuns) String() string {
 func (*BackupRuns) ProtoMessage() {}
 
 func (x *BackupRuns) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_backup_proto_msgTypes[14]
+	mi := &file_cairn_v1_backup_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1210,7 +1475,7 @@ func (x *BackupRuns) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupRuns.ProtoReflect.Descriptor instead.
 func (*BackupRuns) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{14}
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *BackupRuns) GetLastAt() string {
@@ -1256,7 +1521,7 @@ type PlanBackupsRequest struct {
 
 func (x *PlanBackupsRequest) Reset() {
 	*x = PlanBackupsRequest{}
-	mi := &file_cairn_v1_backup_proto_msgTypes[15]
+	mi := &file_cairn_v1_backup_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1268,7 +1533,7 @@ func (x *PlanBackupsRequest) String() string {
 func (*PlanBackupsRequest) ProtoMessage() {}
 
 func (x *PlanBackupsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_backup_proto_msgTypes[15]
+	mi := &file_cairn_v1_backup_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1281,7 +1546,7 @@ func (x *PlanBackupsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanBackupsRequest.ProtoReflect.Descriptor instead.
 func (*PlanBackupsRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{15}
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *PlanBackupsRequest) GetMutation() *Mutation {
@@ -1337,7 +1602,7 @@ type PlanBackupsResponse struct {
 
 func (x *PlanBackupsResponse) Reset() {
 	*x = PlanBackupsResponse{}
-	mi := &file_cairn_v1_backup_proto_msgTypes[16]
+	mi := &file_cairn_v1_backup_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1349,7 +1614,7 @@ func (x *PlanBackupsResponse) String() string {
 func (*PlanBackupsResponse) ProtoMessage() {}
 
 func (x *PlanBackupsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_backup_proto_msgTypes[16]
+	mi := &file_cairn_v1_backup_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1362,7 +1627,7 @@ func (x *PlanBackupsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanBackupsResponse.ProtoReflect.Descriptor instead.
 func (*PlanBackupsResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{16}
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *PlanBackupsResponse) GetPlan() *BackupPlan {
@@ -1387,7 +1652,7 @@ type ListBackupPlansRequest struct {
 
 func (x *ListBackupPlansRequest) Reset() {
 	*x = ListBackupPlansRequest{}
-	mi := &file_cairn_v1_backup_proto_msgTypes[17]
+	mi := &file_cairn_v1_backup_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1399,7 +1664,7 @@ func (x *ListBackupPlansRequest) String() string {
 func (*ListBackupPlansRequest) ProtoMessage() {}
 
 func (x *ListBackupPlansRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_backup_proto_msgTypes[17]
+	mi := &file_cairn_v1_backup_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1412,7 +1677,7 @@ func (x *ListBackupPlansRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBackupPlansRequest.ProtoReflect.Descriptor instead.
 func (*ListBackupPlansRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{17}
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ListBackupPlansRequest) GetProject() string {
@@ -1447,7 +1712,7 @@ type ListBackupPlansResponse struct {
 
 func (x *ListBackupPlansResponse) Reset() {
 	*x = ListBackupPlansResponse{}
-	mi := &file_cairn_v1_backup_proto_msgTypes[18]
+	mi := &file_cairn_v1_backup_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1459,7 +1724,7 @@ func (x *ListBackupPlansResponse) String() string {
 func (*ListBackupPlansResponse) ProtoMessage() {}
 
 func (x *ListBackupPlansResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_backup_proto_msgTypes[18]
+	mi := &file_cairn_v1_backup_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1472,7 +1737,7 @@ func (x *ListBackupPlansResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBackupPlansResponse.ProtoReflect.Descriptor instead.
 func (*ListBackupPlansResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{18}
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ListBackupPlansResponse) GetPlans() []*BackupPlan {
@@ -1491,7 +1756,7 @@ type GetMemberRepositoryRequest struct {
 
 func (x *GetMemberRepositoryRequest) Reset() {
 	*x = GetMemberRepositoryRequest{}
-	mi := &file_cairn_v1_backup_proto_msgTypes[19]
+	mi := &file_cairn_v1_backup_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1503,7 +1768,7 @@ func (x *GetMemberRepositoryRequest) String() string {
 func (*GetMemberRepositoryRequest) ProtoMessage() {}
 
 func (x *GetMemberRepositoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_backup_proto_msgTypes[19]
+	mi := &file_cairn_v1_backup_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1516,7 +1781,7 @@ func (x *GetMemberRepositoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMemberRepositoryRequest.ProtoReflect.Descriptor instead.
 func (*GetMemberRepositoryRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{19}
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{23}
 }
 
 // GetMemberRepositoryResponse names the repository.
@@ -1532,7 +1797,7 @@ type GetMemberRepositoryResponse struct {
 
 func (x *GetMemberRepositoryResponse) Reset() {
 	*x = GetMemberRepositoryResponse{}
-	mi := &file_cairn_v1_backup_proto_msgTypes[20]
+	mi := &file_cairn_v1_backup_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1544,7 +1809,7 @@ func (x *GetMemberRepositoryResponse) String() string {
 func (*GetMemberRepositoryResponse) ProtoMessage() {}
 
 func (x *GetMemberRepositoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_backup_proto_msgTypes[20]
+	mi := &file_cairn_v1_backup_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1557,7 +1822,7 @@ func (x *GetMemberRepositoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMemberRepositoryResponse.ProtoReflect.Descriptor instead.
 func (*GetMemberRepositoryResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{20}
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *GetMemberRepositoryResponse) GetRepository() string {
@@ -1578,7 +1843,7 @@ var File_cairn_v1_backup_proto protoreflect.FileDescriptor
 
 const file_cairn_v1_backup_proto_rawDesc = "" +
 	"\n" +
-	"\x15cairn/v1/backup.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\x1a\x14cairn/v1/share.proto\"\xae\x03\n" +
+	"\x15cairn/v1/backup.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\x1a\x14cairn/v1/share.proto\x1a\x17cairn/v1/snapshot.proto\"\xae\x03\n" +
 	"\x06Backup\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1e\n" +
 	"\n" +
@@ -1671,7 +1936,29 @@ const file_cairn_v1_backup_proto_rawDesc = "" +
 	"\bwarnings\x18\x01 \x03(\tR\bwarnings\x12%\n" +
 	"\x05share\x18\x02 \x01(\v2\x0f.cairn.v1.ShareR\x05share\x12\"\n" +
 	"\x04task\x18\x03 \x01(\v2\x0e.cairn.v1.TaskR\x04task\x12\x14\n" +
-	"\x05notes\x18\x04 \x03(\tR\x05notes\"\x8a\x02\n" +
+	"\x05notes\x18\x04 \x03(\tR\x05notes\"\x98\x01\n" +
+	"\x16ListBackupFilesRequest\x12\x1e\n" +
+	"\n" +
+	"repository\x18\x01 \x01(\tR\n" +
+	"repository\x12\x0e\n" +
+	"\x02id\x18\x02 \x01(\tR\x02id\x12\x12\n" +
+	"\x04path\x18\x03 \x01(\fR\x04path\x12\x1b\n" +
+	"\tpage_size\x18\x04 \x01(\x05R\bpageSize\x12\x1d\n" +
+	"\n" +
+	"page_token\x18\x05 \x01(\tR\tpageToken\"\x99\x01\n" +
+	"\x17ListBackupFilesResponse\x12,\n" +
+	"\x05files\x18\x01 \x03(\v2\x16.cairn.v1.SnapshotFileR\x05files\x12&\n" +
+	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\x12(\n" +
+	"\x06backup\x18\x03 \x01(\v2\x10.cairn.v1.BackupR\x06backup\"[\n" +
+	"\x15ReadBackupFileRequest\x12\x1e\n" +
+	"\n" +
+	"repository\x18\x01 \x01(\tR\n" +
+	"repository\x12\x0e\n" +
+	"\x02id\x18\x02 \x01(\tR\x02id\x12\x12\n" +
+	"\x04path\x18\x03 \x01(\fR\x04path\"X\n" +
+	"\x16ReadBackupFileResponse\x12*\n" +
+	"\x04file\x18\x01 \x01(\v2\x16.cairn.v1.SnapshotFileR\x04file\x12\x12\n" +
+	"\x04data\x18\x02 \x01(\fR\x04data\"\x8a\x02\n" +
 	"\n" +
 	"BackupPlan\x12\x14\n" +
 	"\x05share\x18\x01 \x01(\tR\x05share\x12\x18\n" +
@@ -1712,14 +1999,16 @@ const file_cairn_v1_backup_proto_rawDesc = "" +
 	"\n" +
 	"repository\x18\x01 \x01(\tR\n" +
 	"repository\x12\x16\n" +
-	"\x06usable\x18\x02 \x03(\tR\x06usable2\x92\x06\n" +
+	"\x06usable\x18\x02 \x03(\tR\x06usable2\xc1\a\n" +
 	"\rBackupService\x12M\n" +
 	"\fCreateBackup\x12\x1d.cairn.v1.CreateBackupRequest\x1a\x1e.cairn.v1.CreateBackupResponse\x12J\n" +
 	"\vListBackups\x12\x1c.cairn.v1.ListBackupsRequest\x1a\x1d.cairn.v1.ListBackupsResponse\x12M\n" +
 	"\fDeleteBackup\x12\x1d.cairn.v1.DeleteBackupRequest\x1a\x1e.cairn.v1.DeleteBackupResponse\x12b\n" +
 	"\x13StartBackupDeletion\x12$.cairn.v1.StartBackupDeletionRequest\x1a%.cairn.v1.StartBackupDeletionResponse\x12P\n" +
 	"\rRestoreBackup\x12\x1e.cairn.v1.RestoreBackupRequest\x1a\x1f.cairn.v1.RestoreBackupResponse\x12Y\n" +
-	"\x10VerifyRepository\x12!.cairn.v1.VerifyRepositoryRequest\x1a\".cairn.v1.VerifyRepositoryResponse\x12J\n" +
+	"\x10VerifyRepository\x12!.cairn.v1.VerifyRepositoryRequest\x1a\".cairn.v1.VerifyRepositoryResponse\x12V\n" +
+	"\x0fListBackupFiles\x12 .cairn.v1.ListBackupFilesRequest\x1a!.cairn.v1.ListBackupFilesResponse\x12U\n" +
+	"\x0eReadBackupFile\x12\x1f.cairn.v1.ReadBackupFileRequest\x1a .cairn.v1.ReadBackupFileResponse0\x01\x12J\n" +
 	"\vPlanBackups\x12\x1c.cairn.v1.PlanBackupsRequest\x1a\x1d.cairn.v1.PlanBackupsResponse\x12V\n" +
 	"\x0fListBackupPlans\x12 .cairn.v1.ListBackupPlansRequest\x1a!.cairn.v1.ListBackupPlansResponse\x12b\n" +
 	"\x13GetMemberRepository\x12$.cairn.v1.GetMemberRepositoryRequest\x1a%.cairn.v1.GetMemberRepositoryResponseB8Z6github.com/cairn-storage/cairn/rpc/pb/cairn/v1;cairnv1b\x06proto3"
@@ -1736,7 +2025,7 @@ func file_cairn_v1_backup_proto_rawDescGZIP() []byte {
 	return file_cairn_v1_backup_proto_rawDescData
 }
 
-var file_cairn_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
+var file_cairn_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 25)
 var file_cairn_v1_backup_proto_goTypes = []any{
 	(*Backup)(nil),                      // 0: cairn.v1.Backup
 	(*VerifyRepositoryRequest)(nil),     // 1: cairn.v1.VerifyRepositoryRequest
@@ -1751,62 +2040,74 @@ var file_cairn_v1_backup_proto_goTypes = []any{
 	(*StartBackupDeletionResponse)(nil), // 10: cairn.v1.StartBackupDeletionResponse
 	(*RestoreBackupRequest)(nil),        // 11: cairn.v1.RestoreBackupRequest
 	(*RestoreBackupResponse)(nil),       // 12: cairn.v1.RestoreBackupResponse
-	(*BackupPlan)(nil),                  // 13: cairn.v1.BackupPlan
-	(*BackupRuns)(nil),                  // 14: cairn.v1.BackupRuns
-	(*PlanBackupsRequest)(nil),          // 15: cairn.v1.PlanBackupsRequest
-	(*PlanBackupsResponse)(nil),         // 16: cairn.v1.PlanBackupsResponse
-	(*ListBackupPlansRequest)(nil),      // 17: cairn.v1.ListBackupPlansRequest
-	(*ListBackupPlansResponse)(nil),     // 18: cairn.v1.ListBackupPlansResponse
-	(*GetMemberRepositoryRequest)(nil),  // 19: cairn.v1.GetMemberRepositoryRequest
-	(*GetMemberRepositoryResponse)(nil), // 20: cairn.v1.GetMemberRepositoryResponse
-	(*Mutation)(nil),                    // 21: cairn.v1.Mutation
-	(*Task)(nil),                        // 22: cairn.v1.Task
-	(*CreateShareRequest)(nil),          // 23: cairn.v1.CreateShareRequest
-	(*Share)(nil),                       // 24: cairn.v1.Share
-	(*Read)(nil),                        // 25: cairn.v1.Read
+	(*ListBackupFilesRequest)(nil),      // 13: cairn.v1.ListBackupFilesRequest
+	(*ListBackupFilesResponse)(nil),     // 14: cairn.v1.ListBackupFilesResponse
+	(*ReadBackupFileRequest)(nil),       // 15: cairn.v1.ReadBackupFileRequest
+	(*ReadBackupFileResponse)(nil),      // 16: cairn.v1.ReadBackupFileResponse
+	(*BackupPlan)(nil),                  // 17: cairn.v1.BackupPlan
+	(*BackupRuns)(nil),                  // 18: cairn.v1.BackupRuns
+	(*PlanBackupsRequest)(nil),          // 19: cairn.v1.PlanBackupsRequest
+	(*PlanBackupsResponse)(nil),         // 20: cairn.v1.PlanBackupsResponse
+	(*ListBackupPlansRequest)(nil),      // 21: cairn.v1.ListBackupPlansRequest
+	(*ListBackupPlansResponse)(nil),     // 22: cairn.v1.ListBackupPlansResponse
+	(*GetMemberRepositoryRequest)(nil),  // 23: cairn.v1.GetMemberRepositoryRequest
+	(*GetMemberRepositoryResponse)(nil), // 24: cairn.v1.GetMemberRepositoryResponse
+	(*Mutation)(nil),                    // 25: cairn.v1.Mutation
+	(*Task)(nil),                        // 26: cairn.v1.Task
+	(*CreateShareRequest)(nil),          // 27: cairn.v1.CreateShareRequest
+	(*Share)(nil),                       // 28: cairn.v1.Share
+	(*SnapshotFile)(nil),                // 29: cairn.v1.SnapshotFile
+	(*Read)(nil),                        // 30: cairn.v1.Read
 }
 var file_cairn_v1_backup_proto_depIdxs = []int32{
-	21, // 0: cairn.v1.VerifyRepositoryRequest.mutation:type_name -> cairn.v1.Mutation
-	21, // 1: cairn.v1.CreateBackupRequest.mutation:type_name -> cairn.v1.Mutation
+	25, // 0: cairn.v1.VerifyRepositoryRequest.mutation:type_name -> cairn.v1.Mutation
+	25, // 1: cairn.v1.CreateBackupRequest.mutation:type_name -> cairn.v1.Mutation
 	0,  // 2: cairn.v1.CreateBackupResponse.backup:type_name -> cairn.v1.Backup
-	22, // 3: cairn.v1.CreateBackupResponse.task:type_name -> cairn.v1.Task
+	26, // 3: cairn.v1.CreateBackupResponse.task:type_name -> cairn.v1.Task
 	0,  // 4: cairn.v1.ListBackupsResponse.backups:type_name -> cairn.v1.Backup
-	21, // 5: cairn.v1.DeleteBackupRequest.mutation:type_name -> cairn.v1.Mutation
-	21, // 6: cairn.v1.StartBackupDeletionRequest.mutation:type_name -> cairn.v1.Mutation
-	22, // 7: cairn.v1.StartBackupDeletionResponse.task:type_name -> cairn.v1.Task
-	21, // 8: cairn.v1.RestoreBackupRequest.mutation:type_name -> cairn.v1.Mutation
+	25, // 5: cairn.v1.DeleteBackupRequest.mutation:type_name -> cairn.v1.Mutation
+	25, // 6: cairn.v1.StartBackupDeletionRequest.mutation:type_name -> cairn.v1.Mutation
+	26, // 7: cairn.v1.StartBackupDeletionResponse.task:type_name -> cairn.v1.Task
+	25, // 8: cairn.v1.RestoreBackupRequest.mutation:type_name -> cairn.v1.Mutation
 	0,  // 9: cairn.v1.RestoreBackupRequest.backup:type_name -> cairn.v1.Backup
-	23, // 10: cairn.v1.RestoreBackupRequest.attributes:type_name -> cairn.v1.CreateShareRequest
-	24, // 11: cairn.v1.RestoreBackupResponse.share:type_name -> cairn.v1.Share
-	22, // 12: cairn.v1.RestoreBackupResponse.task:type_name -> cairn.v1.Task
-	14, // 13: cairn.v1.BackupPlan.runs:type_name -> cairn.v1.BackupRuns
-	21, // 14: cairn.v1.PlanBackupsRequest.mutation:type_name -> cairn.v1.Mutation
-	13, // 15: cairn.v1.PlanBackupsResponse.plan:type_name -> cairn.v1.BackupPlan
-	25, // 16: cairn.v1.ListBackupPlansRequest.read:type_name -> cairn.v1.Read
-	13, // 17: cairn.v1.ListBackupPlansResponse.plans:type_name -> cairn.v1.BackupPlan
-	3,  // 18: cairn.v1.BackupService.CreateBackup:input_type -> cairn.v1.CreateBackupRequest
-	5,  // 19: cairn.v1.BackupService.ListBackups:input_type -> cairn.v1.ListBackupsRequest
-	7,  // 20: cairn.v1.BackupService.DeleteBackup:input_type -> cairn.v1.DeleteBackupRequest
-	9,  // 21: cairn.v1.BackupService.StartBackupDeletion:input_type -> cairn.v1.StartBackupDeletionRequest
-	11, // 22: cairn.v1.BackupService.RestoreBackup:input_type -> cairn.v1.RestoreBackupRequest
-	1,  // 23: cairn.v1.BackupService.VerifyRepository:input_type -> cairn.v1.VerifyRepositoryRequest
-	15, // 24: cairn.v1.BackupService.PlanBackups:input_type -> cairn.v1.PlanBackupsRequest
-	17, // 25: cairn.v1.BackupService.ListBackupPlans:input_type -> cairn.v1.ListBackupPlansRequest
-	19, // 26: cairn.v1.BackupService.GetMemberRepository:input_type -> cairn.v1.GetMemberRepositoryRequest
-	4,  // 27: cairn.v1.BackupService.CreateBackup:output_type -> cairn.v1.CreateBackupResponse
-	6,  // 28: cairn.v1.BackupService.ListBackups:output_type -> cairn.v1.ListBackupsResponse
-	8,  // 29: cairn.v1.BackupService.DeleteBackup:output_type -> cairn.v1.DeleteBackupResponse
-	10, // 30: cairn.v1.BackupService.StartBackupDeletion:output_type -> cairn.v1.StartBackupDeletionResponse
-	12, // 31: cairn.v1.BackupService.RestoreBackup:output_type -> cairn.v1.RestoreBackupResponse
-	2,  // 32: cairn.v1.BackupService.VerifyRepository:output_type -> cairn.v1.VerifyRepositoryResponse
-	16, // 33: cairn.v1.BackupService.PlanBackups:output_type -> cairn.v1.PlanBackupsResponse
-	18, // 34: cairn.v1.BackupService.ListBackupPlans:output_type -> cairn.v1.ListBackupPlansResponse
-	20, // 35: cairn.v1.BackupService.GetMemberRepository:output_type -> cairn.v1.GetMemberRepositoryResponse
-	27, // [27:36] is the sub-list for method output_type
-	18, // [18:27] is the sub-list for method input_type
-	18, // [18:18] is the sub-list for extension type_name
-	18, // [18:18] is the sub-list for extension extendee
-	0,  // [0:18] is the sub-list for field type_name
+	27, // 10: cairn.v1.RestoreBackupRequest.attributes:type_name -> cairn.v1.CreateShareRequest
+	28, // 11: cairn.v1.RestoreBackupResponse.share:type_name -> cairn.v1.Share
+	26, // 12: cairn.v1.RestoreBackupResponse.task:type_name -> cairn.v1.Task
+	29, // 13: cairn.v1.ListBackupFilesResponse.files:type_name -> cairn.v1.SnapshotFile
+	0,  // 14: cairn.v1.ListBackupFilesResponse.backup:type_name -> cairn.v1.Backup
+	29, // 15: cairn.v1.ReadBackupFileResponse.file:type_name -> cairn.v1.SnapshotFile
+	18, // 16: cairn.v1.BackupPlan.runs:type_name -> cairn.v1.BackupRuns
+	25, // 17: cairn.v1.PlanBackupsRequest.mutation:type_name -> cairn.v1.Mutation
+	17, // 18: cairn.v1.PlanBackupsResponse.plan:type_name -> cairn.v1.BackupPlan
+	30, // 19: cairn.v1.ListBackupPlansRequest.read:type_name -> cairn.v1.Read
+	17, // 20: cairn.v1.ListBackupPlansResponse.plans:type_name -> cairn.v1.BackupPlan
+	3,  // 21: cairn.v1.BackupService.CreateBackup:input_type -> cairn.v1.CreateBackupRequest
+	5,  // 22: cairn.v1.BackupService.ListBackups:input_type -> cairn.v1.ListBackupsRequest
+	7,  // 23: cairn.v1.BackupService.DeleteBackup:input_type -> cairn.v1.DeleteBackupRequest
+	9,  // 24: cairn.v1.BackupService.StartBackupDeletion:input_type -> cairn.v1.StartBackupDeletionRequest
+	11, // 25: cairn.v1.BackupService.RestoreBackup:input_type -> cairn.v1.RestoreBackupRequest
+	1,  // 26: cairn.v1.BackupService.VerifyRepository:input_type -> cairn.v1.VerifyRepositoryRequest
+	13, // 27: cairn.v1.BackupService.ListBackupFiles:input_type -> cairn.v1.ListBackupFilesRequest
+	15, // 28: cairn.v1.BackupService.ReadBackupFile:input_type -> cairn.v1.ReadBackupFileRequest
+	19, // 29: cairn.v1.BackupService.PlanBackups:input_type -> cairn.v1.PlanBackupsRequest
+	21, // 30: cairn.v1.BackupService.ListBackupPlans:input_type -> cairn.v1.ListBackupPlansRequest
+	23, // 31: cairn.v1.BackupService.GetMemberRepository:input_type -> cairn.v1.GetMemberRepositoryRequest
+	4,  // 32: cairn.v1.BackupService.CreateBackup:output_type -> cairn.v1.CreateBackupResponse
+	6,  // 33: cairn.v1.BackupService.ListBackups:output_type -> cairn.v1.ListBackupsResponse
+	8,  // 34: cairn.v1.BackupService.DeleteBackup:output_type -> cairn.v1.DeleteBackupResponse
+	10, // 35: cairn.v1.BackupService.StartBackupDeletion:output_type -> cairn.v1.StartBackupDeletionResponse
+	12, // 36: cairn.v1.BackupService.RestoreBackup:output_type -> cairn.v1.RestoreBackupResponse
+	2,  // 37: cairn.v1.BackupService.VerifyRepository:output_type -> cairn.v1.VerifyRepositoryResponse
+	14, // 38: cairn.v1.BackupService.ListBackupFiles:output_type -> cairn.v1.ListBackupFilesResponse
+	16, // 39: cairn.v1.BackupService.ReadBackupFile:output_type -> cairn.v1.ReadBackupFileResponse
+	20, // 40: cairn.v1.BackupService.PlanBackups:output_type -> cairn.v1.PlanBackupsResponse
+	22, // 41: cairn.v1.BackupService.ListBackupPlans:output_type -> cairn.v1.ListBackupPlansResponse
+	24, // 42: cairn.v1.BackupService.GetMemberRepository:output_type -> cairn.v1.GetMemberRepositoryResponse
+	32, // [32:43] is the sub-list for method output_type
+	21, // [21:32] is the sub-list for method input_type
+	21, // [21:21] is the sub-list for extension type_name
+	21, // [21:21] is the sub-list for extension extendee
+	0,  // [0:21] is the sub-list for field type_name
 }
 
 func init() { file_cairn_v1_backup_proto_init() }
@@ -1816,13 +2117,14 @@ func file_cairn_v1_backup_proto_init() {
 	}
 	file_cairn_v1_common_proto_init()
 	file_cairn_v1_share_proto_init()
+	file_cairn_v1_snapshot_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cairn_v1_backup_proto_rawDesc), len(file_cairn_v1_backup_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   21,
+			NumMessages:   25,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -25,6 +25,8 @@ const (
 	BackupService_StartBackupDeletion_FullMethodName = "/cairn.v1.BackupService/StartBackupDeletion"
 	BackupService_RestoreBackup_FullMethodName       = "/cairn.v1.BackupService/RestoreBackup"
 	BackupService_VerifyRepository_FullMethodName    = "/cairn.v1.BackupService/VerifyRepository"
+	BackupService_ListBackupFiles_FullMethodName     = "/cairn.v1.BackupService/ListBackupFiles"
+	BackupService_ReadBackupFile_FullMethodName      = "/cairn.v1.BackupService/ReadBackupFile"
 	BackupService_PlanBackups_FullMethodName         = "/cairn.v1.BackupService/PlanBackups"
 	BackupService_ListBackupPlans_FullMethodName     = "/cairn.v1.BackupService/ListBackupPlans"
 	BackupService_GetMemberRepository_FullMethodName = "/cairn.v1.BackupService/GetMemberRepository"
@@ -56,6 +58,11 @@ type BackupServiceClient interface {
 	// VerifyRepository lets the owner of a repository check and repair it now, and waits for the
 	// result. The work continues if the caller disconnects.
 	VerifyRepository(ctx context.Context, in *VerifyRepositoryRequest, opts ...grpc.CallOption) (*VerifyRepositoryResponse, error)
+	// ListBackupFiles returns the entries of one directory in a backup of a file share.
+	ListBackupFiles(ctx context.Context, in *ListBackupFilesRequest, opts ...grpc.CallOption) (*ListBackupFilesResponse, error)
+	// ReadBackupFile streams a regular file from a backup of a file share, or a directory as a tar
+	// archive compressed with gzip. The data is complete only if the stream ends without an error.
+	ReadBackupFile(ctx context.Context, in *ReadBackupFileRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ReadBackupFileResponse], error)
 	// PlanBackups sets the backup schedule and retention of a share.
 	PlanBackups(ctx context.Context, in *PlanBackupsRequest, opts ...grpc.CallOption) (*PlanBackupsResponse, error)
 	// ListBackupPlans returns the plans of all shares of a project that have or inherit one.
@@ -133,6 +140,35 @@ func (c *backupServiceClient) VerifyRepository(ctx context.Context, in *VerifyRe
 	return out, nil
 }
 
+func (c *backupServiceClient) ListBackupFiles(ctx context.Context, in *ListBackupFilesRequest, opts ...grpc.CallOption) (*ListBackupFilesResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListBackupFilesResponse)
+	err := c.cc.Invoke(ctx, BackupService_ListBackupFiles_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *backupServiceClient) ReadBackupFile(ctx context.Context, in *ReadBackupFileRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ReadBackupFileResponse], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &BackupService_ServiceDesc.Streams[0], BackupService_ReadBackupFile_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[ReadBackupFileRequest, ReadBackupFileResponse]{ClientStream: stream}
+	if err := x.ClientStream.SendMsg(in); err != nil {
+		return nil, err
+	}
+	if err := x.ClientStream.CloseSend(); err != nil {
+		return nil, err
+	}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type BackupService_ReadBackupFileClient = grpc.ServerStreamingClient[ReadBackupFileResponse]
+
 func (c *backupServiceClient) PlanBackups(ctx context.Context, in *PlanBackupsRequest, opts ...grpc.CallOption) (*PlanBackupsResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(PlanBackupsResponse)
@@ -189,6 +225,11 @@ type BackupServiceServer interface {
 	// VerifyRepository lets the owner of a repository check and repair it now, and waits for the
 	// result. The work continues if the caller disconnects.
 	VerifyRepository(context.Context, *VerifyRepositoryRequest) (*VerifyRepositoryResponse, error)
+	// ListBackupFiles returns the entries of one directory in a backup of a file share.
+	ListBackupFiles(context.Context, *ListBackupFilesRequest) (*ListBackupFilesResponse, error)
+	// ReadBackupFile streams a regular file from a backup of a file share, or a directory as a tar
+	// archive compressed with gzip. The data is complete only if the stream ends without an error.
+	ReadBackupFile(*ReadBackupFileRequest, grpc.ServerStreamingServer[ReadBackupFileResponse]) error
 	// PlanBackups sets the backup schedule and retention of a share.
 	PlanBackups(context.Context, *PlanBackupsRequest) (*PlanBackupsResponse, error)
 	// ListBackupPlans returns the plans of all shares of a project that have or inherit one.
@@ -223,6 +264,12 @@ func (UnimplementedBackupServiceServer) RestoreBackup(context.Context, *RestoreB
 }
 func (UnimplementedBackupServiceServer) VerifyRepository(context.Context, *VerifyRepositoryRequest) (*VerifyRepositoryResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method VerifyRepository not implemented")
+}
+func (UnimplementedBackupServiceServer) ListBackupFiles(context.Context, *ListBackupFilesRequest) (*ListBackupFilesResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListBackupFiles not implemented")
+}
+func (UnimplementedBackupServiceServer) ReadBackupFile(*ReadBackupFileRequest, grpc.ServerStreamingServer[ReadBackupFileResponse]) error {
+	return status.Error(codes.Unimplemented, "method ReadBackupFile not implemented")
 }
 func (UnimplementedBackupServiceServer) PlanBackups(context.Context, *PlanBackupsRequest) (*PlanBackupsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method PlanBackups not implemented")
@@ -362,6 +409,35 @@ func _BackupService_VerifyRepository_Handler(srv interface{}, ctx context.Contex
 	return interceptor(ctx, in, info, handler)
 }
 
+func _BackupService_ListBackupFiles_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListBackupFilesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(BackupServiceServer).ListBackupFiles(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: BackupService_ListBackupFiles_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(BackupServiceServer).ListBackupFiles(ctx, req.(*ListBackupFilesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _BackupService_ReadBackupFile_Handler(srv interface{}, stream grpc.ServerStream) error {
+	m := new(ReadBackupFileRequest)
+	if err := stream.RecvMsg(m); err != nil {
+		return err
+	}
+	return srv.(BackupServiceServer).ReadBackupFile(m, &grpc.GenericServerStream[ReadBackupFileRequest, ReadBackupFileResponse]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type BackupService_ReadBackupFileServer = grpc.ServerStreamingServer[ReadBackupFileResponse]
+
 func _BackupService_PlanBackups_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(PlanBackupsRequest)
 	if err := dec(in); err != nil {
@@ -448,6 +524,10 @@ var BackupService_ServiceDesc = grpc.ServiceDesc{
 			Handler:    _BackupService_VerifyRepository_Handler,
 		},
 		{
+			MethodName: "ListBackupFiles",
+			Handler:    _BackupService_ListBackupFiles_Handler,
+		},
+		{
 			MethodName: "PlanBackups",
 			Handler:    _BackupService_PlanBackups_Handler,
 		},
@@ -460,6 +540,12 @@ var BackupService_ServiceDesc = grpc.ServiceDesc{
 			Handler:    _BackupService_GetMemberRepository_Handler,
 		},
 	},
-	Streams:  []grpc.StreamDesc{},
+	Streams: []grpc.StreamDesc{
+		{
+			StreamName:    "ReadBackupFile",
+			Handler:       _BackupService_ReadBackupFile_Handler,
+			ServerStreams: true,
+		},
+	},
 	Metadata: "cairn/v1/backup.proto",
 }
