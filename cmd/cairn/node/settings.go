@@ -150,9 +150,14 @@ func (n *Node) applyProtocol(serving, ctx context.Context, group *errgroup.Group
 	n.switching.Lock()
 	defer n.switching.Unlock()
 	section := string(protocol)
-	if hasSameEffect(n.settings.allInEffect()[section], row) {
-		n.settings.setInEffect(section, row)
+	if old := n.settings.allInEffect()[section]; hasSameEffect(old, row) {
 		if err := n.settings.save(section, row); err != nil || row == nil {
+			return err
+		}
+		// Share servers may have accepted the values that this setting undoes.
+		if err := n.setShareServerProtocol(old); errors.Is(err, cairn.ErrInUse) {
+			return keepsOldValuesError(err)
+		} else if err != nil {
 			return err
 		}
 		return checkInstalled(ctx, protocol, n.served().config)
@@ -173,7 +178,7 @@ func (n *Node) applyProtocol(serving, ctx context.Context, group *errgroup.Group
 	case errors.Is(err, cairn.ErrInUse) && protocol == cairn.ProtocolNBD:
 		return waitingError{fmt.Errorf("the node keeps the old values, because %s; restart the nodes one at a time", describeFailure(err))}
 	case errors.Is(err, cairn.ErrInUse):
-		return waitingError{fmt.Errorf("the node keeps the old values, because %s; move its active replicas to other nodes, or restart it", describeFailure(err))}
+		return keepsOldValuesError(err)
 	case err != nil:
 	case row == nil:
 		err = n.settings.save(section, nil)
@@ -185,6 +190,10 @@ func (n *Node) applyProtocol(serving, ctx context.Context, group *errgroup.Group
 		n.requestNodeRepublish()
 	}
 	return err
+}
+
+func keepsOldValuesError(err error) error {
+	return waitingError{fmt.Errorf("the node keeps the old values, because %s; move its active replicas to other nodes, or restart it", describeFailure(err))}
 }
 
 // acceptProtocol checks a setting against this machine, and saves it for the next start.
