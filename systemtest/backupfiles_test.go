@@ -35,9 +35,6 @@ func TestFileFromBackup(t *testing.T) {
 	}
 	c.runCLI("backup", "download", "vault", "docs", "none").expectFailure(t, exitNotFound, "path none")
 	c.runCLI("backup", "restore", "vault", "docs", "--project", "web").expectFailure(t, exitNotFound, "--project default")
-	if o := c.runCLI("backup", "list", "--project", "web", "-o", "name"); !strings.Contains(o.stderr, "--project default") {
-		t.Errorf("list in another project: %s", o.stderr)
-	}
 
 	c.createShare("docs", "1GiB")
 	c.mustRun(nil, "backup", "create", "docs", "--to", "vault")

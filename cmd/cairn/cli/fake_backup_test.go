@@ -39,7 +39,7 @@ func (srv *fakeServer) ListBackups(_ context.Context, in *pb.ListBackupsRequest)
 			Backups: newTestBackups(), UnreadableRepositories: []string{"usb"}, Warnings: []string{"repository usb: was not listed: no such directory"},
 		}, nil
 	}
-	if in.GetRepository() == "new" {
+	if in.GetRepository() == "new" || in.GetProject() == "web" {
 		return &pb.ListBackupsResponse{}, nil
 	}
 	return &pb.ListBackupsResponse{Backups: newTestBackups()}, nil
