@@ -11,6 +11,18 @@ type Cluster struct {
 	// MinPasswordLength is the number of characters that a user's new password needs. It is 0 in a
 	// cluster that release 0.3.0 or an earlier one created.
 	MinPasswordLength int64 `json:",omitempty" since:"9"`
+	// StateBackups has no plan until an administrator sets one.
+	StateBackups StateBackups `json:",omitzero" since:"10"`
+	// UnconfirmedSince is when the cluster was restored, until an administrator confirms that it owns
+	// its repositories. The cluster that it was restored from may still be using them.
+	UnconfirmedSince int64 `json:",omitempty" since:"10"`
+}
+
+// StateBackups describes how the cluster saves its state in a repository.
+type StateBackups struct {
+	Plan        BackupPlan
+	RequestedAt int64 // when the plan was last set, or a restore was confirmed
+	SavedAt     int64 // time of the last backup, or 0 if there was none since RequestedAt
 }
 
 // DefaultMinPasswordLength is the MinPasswordLength of a new cluster.

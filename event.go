@@ -70,8 +70,11 @@ var eventTexts = map[string]string{
 	"backup.planned":          "%s is backed up to %s on schedule %q, keeping %s",
 	"backup.unplanned":        "%s is no longer backed up by a schedule",
 
+	"backup.restore_failed/waiting": "%s could not be restored, and waits for an operator: %s",
+
 	"cluster.ca":          "cluster %s has a new CA beside the old one",
 	"cluster.ca/finished": "cluster %s has replaced its CA; the old one is no longer valid",
+	"cluster.confirmed":   "the restored cluster %s owns its repositories, and continues its backups",
 	"cluster.created":     "cluster %s created",
 	"cluster.restored":    "node %s begins with a backup of the state that was %t old; the other nodes have to join again",
 

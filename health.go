@@ -70,6 +70,9 @@ const (
 	ReasonIncomplete       Reason = "incomplete_data"
 	ReasonHostFenced       Reason = "host_fenced"
 	ReasonConverting       Reason = "converting"
+	ReasonRestoring        Reason = "restoring"
+	ReasonNotRestored      Reason = "not_restored"
+	ReasonUnconfirmed      Reason = "restore_unconfirmed"
 	ReasonNoAddress        Reason = "no_service_address"
 	ReasonDataLost         Reason = "data_lost"
 	ReasonSnapshotDamaged  Reason = "snapshot_damaged"
@@ -114,6 +117,9 @@ const (
 	LoopSetting     Loop = "setting"     // Applies a protocol or repository that is set for the cluster.
 )
 
+// LoopStateBackup saves the cluster's state in a repository. Only the leader runs it.
+const LoopStateBackup Loop = "state_backup"
+
 // Reason returns the condition reason to report when the loop fails.
 func (l Loop) Reason() Reason { return Reason(l + "_failing") }
 
@@ -123,7 +129,7 @@ func (l Loop) ChecksService() bool { return l == LoopServe || l == LoopLink || l
 // Health returns the health level to report when the loop fails.
 func (l Loop) Health() Health {
 	switch l {
-	case LoopReplication, LoopBackup, LoopFailover, LoopFence, LoopCertificate, LoopState:
+	case LoopReplication, LoopBackup, LoopFailover, LoopFence, LoopCertificate, LoopStateBackup, LoopState:
 		return HealthAtRisk
 	}
 	return HealthDegraded

@@ -39,6 +39,8 @@ type Pool struct {
 	SlowAt int64 `json:",omitempty" since:"9"`
 	// Storage is where the pool is on its node. It is zero until the node has reported it.
 	Storage PoolStorage `json:",omitzero" since:"9"`
+	// IsLost is set from a rebuild of the cluster until the node has registered new, empty storage.
+	IsLost bool `json:",omitempty" since:"10"`
 }
 
 // PoolStorage describes the storage of a pool. A node that has lost its data directory opens the

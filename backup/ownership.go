@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"context"
 	"fmt"
 
 	"github.com/cairn-storage/cairn"
@@ -16,9 +17,9 @@ func (s *Store) checkOwned(repository string) error {
 }
 
 // OpenOwned returns a repository that the cluster may change.
-func (s *Store) OpenOwned(name string) (*Repository, error) {
+func (s *Store) OpenOwned(ctx context.Context, name string) (*Repository, error) {
 	if err := s.checkOwned(name); err != nil {
 		return nil, err
 	}
-	return s.openRepository(name, nil)
+	return s.openShared(ctx, name, nil)
 }

@@ -95,6 +95,9 @@ func (s *Store) Save(ctx context.Context, job saver.Job) (cairn.BackupResult, er
 }
 
 func (s *Store) backUpShare(ctx context.Context, job saver.Job) (b Backup, err error) {
+	if err := s.checkOwned(job.Repository); err != nil {
+		return b, err
+	}
 	r, err := s.openShared(ctx, job.Repository, job.Progress)
 	if err == nil && r.Secrets.ID != "" {
 		_, err = r.Check(ctx) // A backup below a mount point would vanish with the next mount.
@@ -152,7 +155,7 @@ func (s *Store) saveVolume(ctx context.Context, r *Repository, b Backup, disk io
 
 // Recover implements saver.Copier.
 func (s *Store) Recover(ctx context.Context, job saver.Job) (cairn.BackupResult, error) {
-	r, err := s.openShared(ctx, job.Repository, nil)
+	r, err := s.OpenOwned(ctx, job.Repository)
 	if err != nil {
 		return cairn.BackupResult{}, err
 	}
@@ -165,6 +168,15 @@ func (s *Store) Recover(ctx context.Context, job saver.Job) (cairn.BackupResult,
 	}
 	s.reportBackup(ctx, r, found[0], nil)
 	return found[0].toBackupResult(), nil
+}
+
+// CheckReadable returns an error if this node cannot open the repository now.
+func (s *Store) CheckReadable(ctx context.Context, name string) error {
+	r, err := s.openRepository(name, nil)
+	if err == nil {
+		_, err = r.Check(ctx)
+	}
+	return err
 }
 
 // Restore implements saver.Copier.
@@ -220,7 +232,7 @@ func (s *Store) Made(ctx context.Context, name string, share cairn.ShareID) (mad
 
 // Remove implements saver.Copier.
 func (s *Store) Remove(ctx context.Context, name string, made []saver.Backup) error {
-	r, err := s.openShared(ctx, name, nil)
+	r, err := s.OpenOwned(ctx, name)
 	if err != nil {
 		return err
 	}

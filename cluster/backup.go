@@ -44,8 +44,8 @@ const maxBackupHeader = 1 << 20
 // View returns the state stored in the backup.
 func (b *Backup) View() *fsm.View { return b.state.View() }
 
-// writeBackup writes a backup of this node's CA, keys and state to out.
-func (n *Node) writeBackup(out io.Writer) error {
+// WriteBackup writes a backup of this node's CA, keys and state to out.
+func (n *Node) WriteBackup(out io.Writer) error {
 	cluster := n.View().Cluster()
 	if cluster == nil {
 		return fmt.Errorf("node %s: has no state yet; try again when it has joined: %w", n.identity.Name, cairn.ErrUnavailable)
@@ -133,7 +133,7 @@ func (s *peerServer) Backup(_ *peerv1.BackupRequest, stream grpc.ServerStreaming
 		return errorToStatus(err)
 	}
 	out := bufio.NewWriterSize(backupStreamWriter{stream}, backupChunkSize)
-	if err := errors.Join(s.node.writeBackup(out), out.Flush()); err != nil {
+	if err := errors.Join(s.node.WriteBackup(out), out.Flush()); err != nil {
 		return errorToStatus(err)
 	}
 	return nil

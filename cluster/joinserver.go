@@ -157,11 +157,7 @@ func (n *Node) newJoinResponse(node cairn.NodeID, csr []byte) (*peerv1.JoinRespo
 	if err != nil {
 		return nil, err
 	}
-	formerPools := &fsm.RegisterPools{Node: node}
-	for pool := range view.PoolsOf(node) {
-		formerPools.Pools = append(formerPools.Pools, *pool)
-	}
-	pools := fsm.Encode(n.internalCommandMeta(), formerPools)
+	pools := fsm.Encode(n.internalCommandMeta(), &fsm.RegisterPools{Node: node, Pools: formerPools(view, node)})
 	certPEM, keyPEM, err := n.identity.EncodeAuthorities()
 	if err != nil {
 		return nil, err

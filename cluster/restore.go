@@ -29,6 +29,13 @@ type Restore struct {
 	Now       time.Time
 	Dial      Dial // connects to other nodes; nil uses the host's network
 	Logger    *slog.Logger
+	// IsRebuild is set if the pools are lost too. Refills then has the backups of the shares.
+	IsRebuild bool
+	Refills   []fsm.Refill
+	// Repository, if set, replaces the setting of a repository.
+	Repository *cairn.Setting
+	// HasOwnRepositories is set if the node's configuration file has repositories.
+	HasOwnRepositories bool
 }
 
 // Run restores the cluster, or only runs the checks if dry is set. It fails while another node is
@@ -49,16 +56,16 @@ func (r *Restore) Run(ctx context.Context, dry bool) error {
 	incarnation := max(r.Now.UnixNano(), node.Incarnation+1)
 	restored, err := identity.Restore(node, incarnation, identity.Grant{
 		Cluster: r.Backup.Cluster, AuthorityPEM: r.Backup.Authority, SignerPEM: r.Backup.Signer,
-		GossipKey: r.Backup.GossipKey, ClusterKey: r.Backup.ClusterKey, Patience: r.Backup.Patience, Pools: r.formerPools(node),
+		GossipKey: r.Backup.GossipKey, ClusterKey: r.Backup.ClusterKey, Patience: r.Backup.Patience, Pools: r.FormerPools(),
 	}, r.Hosts, r.Now)
 	if err != nil {
 		return err
 	}
-	if err := r.checkClusterDown(ctx, restored.Identity); err != nil || dry {
+	if err := r.checkClusterDown(ctx, restored.Identity); err != nil {
 		return err
 	}
 	commands, err := r.initialCommands(node, restored.Admin)
-	if err != nil {
+	if err != nil || dry {
 		return err
 	}
 	return restored.Commit(r.DataDir, func(dir string) error {
@@ -75,18 +82,59 @@ func (r *Restore) Nodes() (names []string) {
 	return names
 }
 
-// formerPools returns the node's pools from the backup. The node must know them, so that it does
-// not mistake an unmounted disk's empty directory for a new pool.
-func (r *Restore) formerPools(node *cairn.Node) (pools []cairn.Pool) {
-	for pool := range r.Backup.View().PoolsOf(node.ID) {
-		pools = append(pools, *pool)
+// FormerPools returns the pools that the node expects to find.
+func (r *Restore) FormerPools() []cairn.Pool {
+	node := r.Backup.View().NodeByName(r.Node)
+	if node == nil || r.IsRebuild {
+		return nil
+	}
+	return formerPools(r.Backup.View(), node.ID)
+}
+
+// formerPools returns the pools of a node that has lost its data directory. The node must know them, so
+// that it does not mistake an unmounted disk's empty directory for a new pool.
+func formerPools(view *fsm.View, node cairn.NodeID) (pools []cairn.Pool) {
+	for pool := range view.PoolsOf(node) {
+		if !pool.IsLost {
+			pools = append(pools, *pool)
+		}
 	}
 	return pools
 }
 
+// NeedsConfirmation reports whether the restored cluster may only read its repositories at first. The
+// nodes of an older state may not know that command.
+func (r *Restore) NeedsConfirmation() bool {
+	view, hasRepositories := r.Backup.View(), r.HasOwnRepositories
+	for row := range view.Settings() {
+		hasRepositories = hasRepositories || row.Ref().Kind == cairn.KindRepository
+	}
+	for s := range view.Shares("") {
+		hasRepositories = hasRepositories || view.BackupPlanOf(s).Repository != ""
+	}
+	return hasRepositories && view.CommandVersion() >= fsm.Version(&fsm.SetOwnership{})
+}
+
 // initialCommands returns the first commands to apply after the restored state.
 func (r *Restore) initialCommands(node *cairn.Node, admin cairn.User) (commands [][]byte, err error) {
-	for _, c := range []fsm.Command{&fsm.RestoreState{Node: node.ID, Taken: r.Backup.At}, &fsm.CreateUser{User: admin}} {
+	state := fsm.RestoreState{Node: node.ID, Taken: r.Backup.At}
+	all := []fsm.Command{&state, &fsm.CreateUser{User: admin}}
+	if r.IsRebuild {
+		all[0] = &fsm.RebuildCluster{State: state, Refills: r.Refills}
+		if r.Backup.View().CommandVersion() < fsm.Version(all[0]) {
+			return nil, fmt.Errorf("backup: is of a cluster with release 0.4.0 or older, which cannot be rebuilt; create a new cluster, and restore each share: %w", cairn.ErrNotSupported)
+		}
+		if err := r.Backup.state.DryRun(fsm.Meta{At: r.Now.UnixNano()}, all[0]).Err; err != nil {
+			return nil, err
+		}
+	}
+	if r.Repository != nil {
+		all = append(all, &fsm.PutSetting{Setting: *r.Repository})
+	}
+	if r.NeedsConfirmation() {
+		all = append(all, &fsm.SetOwnership{})
+	}
+	for _, c := range all {
 		command := fsm.Encode(fsm.Meta{At: r.Now.UnixNano(), Actor: "node/" + string(node.ID)}, c)
 		commands = append(commands, command)
 	}

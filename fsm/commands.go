@@ -124,6 +124,12 @@ const (
 	OpRestoreState  Op = 131
 	OpRecoverQuorum Op = 139
 
+	OpPlanStateBackups  Op = 103
+	OpRecordStateBackup Op = 104
+	OpSetOwnership      Op = 105
+	OpRebuildCluster    Op = 106
+	OpResumeRefill      Op = 107
+
 	OpReplaceAuthority Op = 132
 	OpFinishAuthority  Op = 133
 	OpRefreshUser      Op = 134
@@ -338,6 +344,12 @@ var ops = map[Op]func() Command{
 	OpRestoreState:  func() Command { return new(RestoreState) },
 	OpRecoverQuorum: func() Command { return new(RecoverQuorum) },
 
+	OpPlanStateBackups:  func() Command { return new(PlanStateBackups) },
+	OpRecordStateBackup: func() Command { return new(RecordStateBackup) },
+	OpSetOwnership:      func() Command { return new(SetOwnership) },
+	OpRebuildCluster:    func() Command { return new(RebuildCluster) },
+	OpResumeRefill:      func() Command { return new(ResumeRefill) },
+
 	OpOverwriteVolume: func() Command { return new(OverwriteVolume) },
 	OpStartReimage:    func() Command { return new(StartReimage) },
 
@@ -476,6 +488,8 @@ func Version(c Command) uint32 {
 		introduced = TasksVersion
 	case OpReplaceAuthority, OpFinishAuthority, OpRefreshUser, OpReportFill:
 		introduced = 4
+	case OpPlanStateBackups, OpRecordStateBackup, OpSetOwnership, OpRebuildCluster, OpResumeRefill:
+		introduced = stateBackupsVersion
 	case OpRecoverQuorum:
 		introduced = HistoryVersion
 	case OpRecordUnplacedShare:

@@ -31,6 +31,7 @@ func (v *View) ShareConditions(s *cairn.Share) []cairn.Condition {
 		}
 		all = append(all, v.serviceConditions(s)...)
 		all = append(all, v.conversionConditions(s)...)
+		all = append(all, v.refillConditions(s)...)
 		all = append(all, v.copiesConditions(s)...)
 		all = append(all, v.damageConditions(s)...)
 		all = append(all, v.orphanConditions(s)...)
@@ -249,6 +250,9 @@ func (v *View) Conditions() iter.Seq[cairn.Condition] {
 		emit := func(conditions []cairn.Condition) bool {
 			return !slices.ContainsFunc(conditions, func(c cairn.Condition) bool { return !yield(c) })
 		}
+		if !emit(v.ownershipConditions()) {
+			return
+		}
 		for n := range v.NodesByName() {
 			if !emit(v.NodeConditions(n)) || !emit(v.linkConditions(n)) {
 				return
@@ -282,6 +286,9 @@ func (v *View) Conditions() iter.Seq[cairn.Condition] {
 // condition.
 func (v *View) possiblyUnhealthyIDs() (ids []string) {
 	ids = v.sharesThatMayLackAddress()
+	for s := range v.SharesBeingCreated() {
+		ids = append(ids, string(s.ID))
+	}
 	for s := range scanIndex(v.shares, sharesFaulty, "") {
 		ids = append(ids, string(s.ID))
 	}

@@ -175,7 +175,7 @@ func (v *View) isFailedMirrorOfCreation(s *cairn.Share, r *cairn.Replica) bool {
 		return false // A rebuild during an import handles its own replicas.
 	}
 	return r.Share == s.ID && r.Role == cairn.RoleStandby && r.Want.Presence == cairn.Present && (!set.CanTakeOver(r.ID) || v.isStillEmpty(s, set)) &&
-		!v.canTakePartInCreation(r) && v.countNodes(s.ID, v.canTakePartInCreation) < set.MinCopies
+		!v.canTakePartInCreation(r) && !v.isPoolAwaited(r) && v.countNodes(s.ID, v.canTakePartInCreation) < set.MinCopies
 }
 
 // isStillEmpty reports whether nothing can have written to a volume that is being created. After a
@@ -229,7 +229,7 @@ func (v *View) CanRetryInAnotherPool(s *cairn.Share) bool {
 	}
 	active := v.Replica(s.Active)
 	return s.Status == cairn.StatusCreating && !s.Fault.Healthy() && !s.Pinned && (s.Source == "" || v.canRestartClone(s)) &&
-		active.Want.Adopt == "" && active.Have.Presence != cairn.Present && !v.Move(s.ID).Running()
+		active.Want.Adopt == "" && active.Have.Presence != cairn.Present && !v.Move(s.ID).Running() && !v.isPoolAwaited(active)
 }
 
 // SharesBeingCreated yields the shares that are being created.

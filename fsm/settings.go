@@ -109,6 +109,9 @@ func (tx *Tx) checkSettingUnused(row *cairn.Setting) error {
 	inSchedule := func(user cairn.Ref) error {
 		return wrapf(cairn.ErrInUse, "%s: the backup schedule of %s uses it; change or clear that first", row.Ref(), user)
 	}
+	if isRepository && tx.StateBackups().Plan.Repository == name {
+		return inSchedule(clusterRef(tx.Cluster()))
+	}
 	for p := range scanRows(tx.projects, "") {
 		if isRepository && p.Backups.Repository == name {
 			return inSchedule(projectRef(p.ID))

@@ -11,7 +11,7 @@ func restoreOperation() *Operation {
 	return &Operation{
 		Kind:         cairn.TaskRestore,
 		Runner:       RunByShare,
-		Steps:        []string{RestoreCreating, RestoreReady, RestoreCopying, RestoreCleaning, RestoreShrinking, RestoreExporting, restoreDeleting},
+		Steps:        []string{RestoreCreating, RestoreReady, RestoreCopying, RestoreCleaning, RestoreShrinking, RestoreExporting, restoreDeleting, restoreWaiting},
 		Activity:     "restoring",
 		requests:     []Command{&StartRestore{}, &OverwriteVolume{}},
 		succeeds:     "all data is copied",
@@ -20,6 +20,7 @@ func restoreOperation() *Operation {
 		lock:         &lock{allows: deletesShare | verifiesData},
 		isExclusive:  true,
 		needsMirrors: true,
+		describe:     (*View).describeRestore,
 		waitsFor:     (*View).waitsForRepository,
 		permanent:    permanentFaults{faultsThatNeedUser(), "fails"},
 		abort:        (*Tx).abortRestore,
@@ -89,6 +90,27 @@ func (c *StartRestore) apply(tx *Tx) (string, error) {
 	return string(share.ID), nil
 }
 
+// PaddedRestoreSize returns the size of a share into which that many bytes of files can be written.
+func PaddedRestoreSize(data int64) int64 {
+	const mib = 1 << 20
+	data = min(data, cairn.MaxSize)
+	return min((data+data/8+min(data, 1024*mib))/mib*mib+32*mib, cairn.MaxSize)
+}
+
+// RestoreSizeOnVolume returns size if the needed bytes of files fit into a share on a volume of that
+// size, and otherwise a larger one.
+func RestoreSizeOnVolume(size, needed int64, wasOnVolume bool) int64 {
+	const mib, logSize = 1 << 20, 64 << 20
+	needed, margin := min(needed, cairn.MaxSize), size/8
+	if wasOnVolume { // XFS has held these files before, so only its reserves count.
+		margin = size/50 + min(size/20, 32*mib)
+	}
+	if needed+logSize+margin <= size {
+		return size
+	}
+	return min((needed+needed/7)/mib*mib+2*logSize, cairn.MaxSize)
+}
+
 // RunningRestore returns the task that restores a backup into the share, or nil.
 func (v *View) RunningRestore(id cairn.ShareID) *cairn.Task {
 	return v.runningExclusiveTask(id, cairn.TaskRestore)
@@ -149,7 +171,7 @@ func (c *EndAttempt) endRestoreAttempt(tx *Tx, share *cairn.Share, task *cairn.T
 // current one.
 func (r *report) advanceRestore() {
 	task, have := r.Task(r.share.ID), r.replica.Have
-	if !task.Running() || task.Kind != cairn.TaskRestore || task.Step == restoreDeleting || r.share.Active != r.replica.ID {
+	if !task.Running() || task.Kind != cairn.TaskRestore || task.Step == restoreDeleting || task.Step == restoreWaiting || r.share.Active != r.replica.ID {
 		return
 	}
 	row := *task
@@ -183,6 +205,8 @@ func (tx *Tx) failRestoreOnFault(id cairn.ShareID) error {
 	}
 	switch task, fault := tx.Task(id), tx.Replica(tx.Share(id).Active).Have.Fault; {
 	case IsOverwrite(task): // The attempt reports the fault, after it has stopped writing.
+	case task.Step == restoreWaiting:
+	case IsRefill(task) && fault.Code == cairn.FaultUnsupport: // A new machine may still lack a package.
 	case task.Step == restoreDeleting && !fault.Healthy():
 		tx.endTask(task, cairn.TaskFailed, task.Fault)
 	case task.Step != restoreDeleting && OperationOf(task.Kind).IsPermanent(fault.Code):
@@ -194,6 +218,10 @@ func (tx *Tx) failRestoreOnFault(id cairn.ShareID) error {
 // failRestore starts to delete the share of a failed restore. The task fails only once the share is
 // removed, so that a retry can reuse the name: see endTaskOfRemovedShare.
 func (tx *Tx) failRestore(task *cairn.Task, fault cairn.Fault) error {
+	if IsRefill(task) {
+		tx.suspendRefill(task, fault)
+		return nil
+	}
 	share, row := tx.Share(task.Share), *task
 	row.Step, row.Fault = restoreDeleting, fault
 	tx.updateTask(&row)
@@ -212,6 +240,9 @@ func (tx *Tx) abortRestore(task *cairn.Task, state cairn.TaskState, fault cairn.
 }
 
 func (tx *Tx) cancelRestore(task *cairn.Task, c *StopTask) error {
+	if IsRefill(task) {
+		return wrapf(cairn.ErrPrecondition, "%s: has no data without task %s; to give it up, delete it", tx.Share(task.Share).Ref(), task.ID)
+	}
 	// A host could otherwise attach the volume before its node has stopped writing.
 	if IsOverwrite(task) && task.Attempts > 0 {
 		return tx.halfDoneError(task)

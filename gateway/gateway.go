@@ -175,6 +175,9 @@ func (g *Gateway) routeWithRetries(w http.ResponseWriter, r *http.Request) {
 		r.Body = body
 		end := outcomeUnchanged
 		switch {
+		case p.isRestoring: // A client that synchronizes would take 404 for a deletion.
+			g.writeUnavailable(w, p)
+			return
 		case p.node == nil:
 			// No node serves the path. Let the local file server respond, because it gives the most
 			// precise error.
@@ -248,6 +251,8 @@ type route struct {
 	isExported bool        // whether the node has reported an export
 	replicas   int         // number of replicas that could serve the path
 	kind       string
+	// isRestoring is set while the share of a rebuilt cluster lacks its data.
+	isRestoring bool
 }
 
 // cannotFailOver reports whether waiting is pointless, because the node with the only replica is
@@ -256,6 +261,8 @@ func (p route) cannotFailOver() bool { return p.node.State != cairn.NodeUp && p.
 
 func (p route) unavailableReason() string {
 	switch {
+	case p.isRestoring:
+		return "this share has yet to be restored from its backup"
 	case p.cannotFailOver():
 		return fmt.Sprintf("node %s with the only replica of this %s is %s", p.node.Name, p.kind, p.node.State)
 	case p.node.State != cairn.NodeUp:
@@ -294,6 +301,9 @@ func (g *Gateway) findRoute(path string) route {
 
 func routeToShare(v *fsm.View, id cairn.ShareID) route {
 	share := v.Share(id)
+	if share != nil && share.Status == cairn.StatusCreating && share.Protocol.Traits().Relayed && fsm.IsRefill(v.Task(id)) {
+		return route{isRestoring: true}
+	}
 	if share == nil || share.Deleted() || share.Status != cairn.StatusAvailable || !share.Protocol.Traits().Relayed {
 		return route{}
 	}

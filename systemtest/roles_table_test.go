@@ -35,7 +35,7 @@ type commandCase struct {
 // and the CSI plugins, which run until they are stopped.
 func localCommands() []string {
 	return []string{
-		"chaos run", "cluster admin", "cluster backup", "cluster init", "cluster recover", "cluster restore", "completion", "dev", "doctor", "help", "node join", "pool replay", "server", "version",
+		"chaos run", "cluster admin", "cluster backup", "cluster init", "cluster rebuild", "cluster recover", "cluster restore", "completion", "dev", "doctor", "help", "node join", "pool replay", "server", "version",
 		"csi controller", "csi node", "csi server",
 	}
 }
@@ -200,6 +200,9 @@ func commandCases() []commandCase {
 		{role: administrator, line: "backup list offsite docs"},
 		{role: administrator, line: "backup files offsite docs"},
 		{role: administrator, line: "backup download offsite docs / -"},
+		{role: administrator, line: "backup resume offsite docs", code: exitPrecondition},
+		{role: administrator, line: "cluster backup-schedule never"},
+		{role: administrator, line: "cluster confirm-restore --yes"},
 		{role: administrator, line: "backup restore offsite docs --as again"},
 		{role: administrator, line: "backup delete offsite docs --yes"},
 		{role: administrator, line: "backup schedule docs 1d --keep 7x1d,12x1mo --to offsite --dry-run"},

@@ -36,7 +36,7 @@ func (w *Workers) recordScheduledRun(share cairn.ShareID, task cairn.TaskID) {
 // runBackupSchedule starts a backup task if the share's backup plan has one due, and deletes
 // expired backups.
 func (w *Workers) runBackupSchedule(ctx context.Context, view *fsm.View, s *cairn.Share, _ share.Step) (actors.Outcome, error) {
-	if len(view.RunningBackupsOf(s.ID)) > 0 || view.CheckLocks(s.ID, cairn.TaskBackup) != nil {
+	if len(view.RunningBackupsOf(s.ID)) > 0 || view.CheckLocks(s.ID, cairn.TaskBackup) != nil || view.IsRestoreUnconfirmed() {
 		return actors.Outcome{Again: maxRetry}, nil
 	}
 	store := &taskStore{Workers: w, Copier: w.copier, view: view}

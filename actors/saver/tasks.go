@@ -47,6 +47,11 @@ type Copier interface {
 	Remove(ctx context.Context, repository string, made []Backup) error
 }
 
+// readChecker is a Copier that can tell whether this node reaches a repository.
+type readChecker interface {
+	CheckReadable(ctx context.Context, repository string) error
+}
+
 // MaxDuration is the timeout of one backup or restore attempt.
 const MaxDuration = 7 * 24 * time.Hour
 
@@ -62,6 +67,7 @@ type Workers struct {
 	// Semaphores for listing repositories and for running scheduled backups. They are separate so
 	// that queued backups do not delay listings.
 	listings, backups chan struct{}
+	refills           chan struct{} // limits the restores of a rebuilt cluster
 
 	scheduledRuns sync.Map // Maps cairn.ShareID to scheduledRun.
 	progress      sync.Map // Maps cairn.TaskID to [2]int64{done, total}, in bytes.
@@ -74,6 +80,7 @@ func RegisterWorkers(shares *share.Actor, copier Copier, observe func(cairn.Shar
 		observe = func(cairn.ShareID) func(error) { return func(error) {} }
 	}
 	w := &Workers{shares: shares, copier: copier, observe: observe, listings: make(chan struct{}, maxScheduledBackups), backups: make(chan struct{}, maxScheduledBackups)}
+	w.refills = make(chan struct{}, maxScheduledBackups)
 	if shares.Workers == nil {
 		shares.Workers = make(map[share.Action]share.Worker)
 	}
@@ -162,6 +169,20 @@ func (w *Workers) runRestore(ctx context.Context, view *fsm.View, s *cairn.Share
 	task := view.TaskByID(step.Task)
 	defer w.progress.Delete(task.ID)
 	end := &fsm.EndAttempt{Node: w.shares.Node, Task: task.ID, Attempt: task.Attempts}
+	if fsm.IsRefill(task) {
+		// All shares of a rebuilt cluster start together, on nodes that may not reach the repository yet.
+		select {
+		case w.refills <- struct{}{}:
+			defer func() { <-w.refills }()
+		case <-ctx.Done():
+			return actors.Outcome{}, ctx.Err()
+		}
+		if checker, ok := w.copier.(readChecker); ok {
+			if err := checker.CheckReadable(ctx, task.Repository); err != nil {
+				return actors.Outcome{}, err
+			}
+		}
+	}
 	// Fail the restore unless it is still at the step RestoreReady. A later step means that an
 	// earlier attempt was interrupted and left partial data.
 	err := errInterrupted

@@ -67,6 +67,9 @@ func (p *planner) planPlacement() {
 // planCreationInOtherPool plans to retry a failed share creation in another pool.
 func (p *planner) planCreationInOtherPool() {
 	age, failing := p.Now.Sub(time.Unix(0, p.share.CreatedAt)), p.Now.Sub(time.Unix(0, p.share.Fault.At))
+	if fsm.IsRefill(p.view.Task(p.share.ID)) { // The share is much older than this creation.
+		age = p.Now.Sub(time.Unix(0, p.view.Replica(p.share.Active).CreatedAt))
+	}
 	from := p.share.Active
 	if mirror := p.view.FailedMirrorOfCreation(p.share); mirror != nil {
 		from, failing = mirror.ID, p.Now.Sub(time.Unix(0, mirror.CreatedAt))

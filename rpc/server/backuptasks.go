@@ -271,9 +271,7 @@ func (s *backupService) startRestore(ctx context.Context, req *pb.RestoreBackupR
 // capacity. Padding is needed because file systems reserve space for writes in progress, and restic
 // 0.14 fills holes.
 func restoreSizeCandidates(size, needed int64) []int64 {
-	const mib = 1 << 20
-	data := min(max(size, needed), cairn.MaxSize)
-	larger := min((data+data/8+min(data, 1024*mib))/mib*mib+32*mib, cairn.MaxSize)
+	larger := fsm.PaddedRestoreSize(max(size, needed))
 	if needed > size-size/16 {
 		return []int64{larger, size}
 	}

@@ -66,6 +66,8 @@ func (s *clusterService) GetHealth(ctx context.Context, req *pb.GetHealthRequest
 		response.Scope = "project/" + string(project)
 	} else if who.boundProject() != "" {
 		response.Scope = "project/" + allProjects
+	} else {
+		response.StateBackups = stateBackupsPB(v.StateBackups())
 	}
 	return response, nil
 }
@@ -198,6 +200,14 @@ func remediationAdvice(c cairn.Condition) string {
 		return "the cluster adds the replica when a pool has room; start or add a node, or lower the number with set --replicas: cairn replica list " + target
 	case cairn.ReasonNoAddress:
 		return "assign one, and let the clients mount or attach it again: cairn " + string(c.Resource.Kind) + " set-address --help"
+	case cairn.ReasonRestoring:
+		return "let its nodes join, give them access to the repository, and wait; for the progress: cairn task list --project " + string(c.Project)
+	case cairn.ReasonNotRestored:
+		return "an operator can try again or choose another backup; if there is none, delete it: cairn backup resume --help"
+	case cairn.ReasonUnconfirmed:
+		return "revoke them again; unless this is a rehearsal, confirm the restore: cairn cluster confirm-restore --help"
+	case cairn.LoopStateBackup.Reason():
+		return "repair the repository or the node's access to it; the leader keeps trying: cairn repository list"
 	case cairn.ReasonConverting:
 		return "wait for the conversion, or cancel its task: cairn why " + target
 	case cairn.ReasonHostFenced:

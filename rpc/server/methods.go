@@ -176,6 +176,7 @@ var methods = map[string]methodPolicy{
 	pb.BackupService_VerifyRepository_FullMethodName:    {cairn.UserOperator, scopeCluster, localChange},
 	pb.BackupService_DeleteBackup_FullMethodName:        {cairn.UserMember, scopeProject, localChange},
 	pb.BackupService_StartBackupDeletion_FullMethodName: {cairn.UserMember, scopeProject, leaderChange},
+	pb.BackupService_ResumeRestore_FullMethodName:       {cairn.UserOperator, scopeCluster, leaderChange},
 	pb.BackupService_RestoreBackup_FullMethodName:       {cairn.UserMember, scopeProject, leaderChange},
 	pb.BackupService_ListBackupFiles_FullMethodName:     {cairn.UserMember, scopeProject, localRead},
 	pb.BackupService_ReadBackupFile_FullMethodName:      {cairn.UserMember, scopeProject, dataRead},
@@ -219,6 +220,8 @@ var methods = map[string]methodPolicy{
 
 	pb.ClusterService_GetClusterStatus_FullMethodName:   {cairn.UserReader, scopeCluster, localRead},
 	pb.ClusterService_GetHealth_FullMethodName:          {cairn.UserReader, scopeProject, localRead},
+	pb.ClusterService_PlanStateBackups_FullMethodName:   {cairn.UserAdmin, scopeCluster, leaderChange},
+	pb.ClusterService_ConfirmRestore_FullMethodName:     {cairn.UserAdmin, scopeCluster, leaderChange},
 	pb.ClusterService_TransferLeadership_FullMethodName: {cairn.UserOperator, scopeCluster, leaderChange},
 	pb.ClusterService_Why_FullMethodName:                {cairn.UserReader, scopeProject, localRead},
 	pb.ClusterService_GetHistory_FullMethodName:         {cairn.UserReader, scopeProject, localRead},

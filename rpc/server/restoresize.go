@@ -11,17 +11,8 @@ import (
 // restoreSizeOnVolume returns the size for the files of a backup on a volume, which can neither shrink
 // nor grow during the restore. That is their old size if they fit.
 func restoreSizeOnVolume(v *fsm.View, from *pb.Backup, newType string) int64 {
-	const mib, logSize = 1 << 20, 64 << 20
-	size, needed := from.GetSize(), min(from.GetBytes(), cairn.MaxSize)
-	margin := size / 8
-	if t := v.FindTypeForCreation(from.GetType()); newType == from.GetType() || t != nil && t.PutsFilesOnVolume() {
-		// XFS has probably held these files before, so only its reserves count.
-		margin = size/50 + min(size/20, 32*mib)
-	}
-	if needed+logSize+margin <= size {
-		return size
-	}
-	return min((needed+needed/7)/mib*mib+2*logSize, cairn.MaxSize)
+	t := v.FindTypeForCreation(from.GetType())
+	return fsm.RestoreSizeOnVolume(from.GetSize(), from.GetBytes(), newType == from.GetType() || t != nil && t.PutsFilesOnVolume())
 }
 
 // restoreSizeNotes warns if the server has chosen a larger final size than the backup's.

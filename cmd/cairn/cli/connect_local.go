@@ -25,6 +25,9 @@ func (a *App) findFirstAdminConfig() string {
 		return ""
 	}
 	path := defaultAdminConfigPath(config.DataDir)
+	if isMissing(path) {
+		path = restoredAdminConfigPath(config.DataDir)
+	}
 	if _, err := node.AdminConfig(config); err != nil || isMissing(path) {
 		return ""
 	}

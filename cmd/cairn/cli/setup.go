@@ -52,9 +52,13 @@ type setupOptions struct {
 }
 
 func (o *setupOptions) addFlags(cmd *cobra.Command) {
+	o.addMachineFlags(cmd)
+	cmd.Flags().StringVar(&o.nodeName, "node-name", "", "`NAME` of this node (default: the host name)")
+}
+
+func (o *setupOptions) addMachineFlags(cmd *cobra.Command) {
 	cmd.ValidArgsFunction = cobra.NoFileCompletions
 	cmd.Flags().StringVar(&o.config, "config", "", "the server's configuration `FILE` (default: "+packagedConfig+")")
-	cmd.Flags().StringVar(&o.nodeName, "node-name", "", "`NAME` of this node (default: the host name)")
 	cmd.Flags().StringVar(&o.address, "address", "", "`IP` address at which other nodes and clients reach this node")
 	cmd.Flags().StringVar(&o.poolPath, "pool-path", "", "`DIR` for the data of shares and volumes (default: /srv/cairn-pool)")
 	cmd.Flags().BoolVar(&o.start, "start", false, "enable and start the packaged service, and wait until it serves")

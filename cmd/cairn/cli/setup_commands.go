@@ -109,7 +109,12 @@ func (a *App) initCluster(ctx context.Context, o initOptions) error {
 	if err := a.becomeMember(s, func() error { return createCluster(s, o) }); err != nil {
 		return err
 	}
-	fmt.Fprintln(a.Stdout, o.out)
+	return a.startFirstNode(ctx, s, o.out)
+}
+
+// startFirstNode prints the path of the administrator's file, and starts the node or explains how to.
+func (a *App) startFirstNode(ctx context.Context, s *setup, adminFile string) error {
+	fmt.Fprintln(a.Stdout, adminFile)
 	if s.start {
 		if err := a.startService(ctx, s.config); err != nil {
 			return err
@@ -117,8 +122,8 @@ func (a *App) initCluster(ctx context.Context, o initOptions) error {
 	} else {
 		a.notef("start the node with: %s", a.startCommand(s.path))
 	}
-	if path, err := a.clientConfigPath(&flags{}); err != nil || path != o.out {
-		a.notef("use the cluster with: export CAIRN_CONFIG=%s", shellQuote(o.out))
+	if path, err := a.clientConfigPath(&flags{}); err != nil || path != adminFile {
+		a.notef("use the cluster with: export CAIRN_CONFIG=%s", shellQuote(adminFile))
 	}
 	return nil
 }

@@ -92,6 +92,7 @@ func newHealthResult(resp *pb.GetHealthResponse) result {
 		if n := resp.GetOmitted(); n > 0 {
 			fmt.Fprintf(out, "\nand %d more; --project narrows the list\n", n)
 		}
+		writeStateBackups(out, p.formatter, resp.GetStateBackups())
 	}
 	return res
 }

@@ -71,6 +71,7 @@ func newBackupService(n *Node, visitor *replica.Locker, shares *share.Actor) *ba
 			n.runtime.Wake(key)
 		}
 	}}
+	store.IsUnconfirmed = func() bool { return n.member.View().IsRestoreUnconfirmed() }
 	for name, config := range n.config.Backups {
 		store.Repositories[name] = backup.Repository{
 			Name: name, Node: id.Name, Location: config.Repository, PasswordFile: config.PasswordFile, Cache: n.config.resticCache(),

@@ -111,7 +111,7 @@ func FetchBackup(ctx context.Context, config Config) ([]byte, error) {
 // If name is empty, it uses the name in the configuration.
 func Restore(config Config, backup *cluster.Backup, name string, now time.Time) *cluster.Restore {
 	return &cluster.Restore{
-		Backup: backup, Node: cmp.Or(name, config.Name), DataDir: config.DataDir,
+		Backup: backup, Node: cmp.Or(name, config.Name), DataDir: config.DataDir, HasOwnRepositories: len(config.Backups) > 0,
 		Advertise: config.advertisedAddress(config.Listen), Hosts: config.Hosts(), Now: now, Logger: slog.New(slog.DiscardHandler),
 	}
 }

@@ -152,6 +152,9 @@ func Open(ctx context.Context, config Config, drivers map[string]OpenPool, logge
 	leaderTask := func(ctx context.Context) {
 		select {
 		case <-assembled:
+			var saving sync.WaitGroup
+			defer saving.Wait()
+			saving.Go(func() { n.saveStateOnSchedule(ctx) })
 			n.failover.Run(ctx)
 		case <-ctx.Done():
 		}

@@ -96,7 +96,7 @@ func (m poolManager) add(ctx, serving context.Context, want poolSettings, device
 		return err
 	}
 	// The pool has left the configuration file while it had replicas. Empty storage must not take its place.
-	mustExist := len(slices.Collect(view.ReplicasIn(id))) > 0
+	mustExist := len(slices.Collect(view.ReplicasIn(id))) > 0 && !view.Pool(id).IsLost
 	if mustExist && device != "" {
 		return fmt.Errorf("has replicas on other storage; add that storage, or choose another name: %w", cairn.ErrPrecondition)
 	}

@@ -811,6 +811,116 @@ func (x *StartBackupDeletionResponse) GetTask() *Task {
 	return nil
 }
 
+// ResumeRestoreRequest names a backup, and with it the share that it was created from.
+type ResumeRestoreRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Idempotency token and dry-run flag.
+	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
+	// Name of the repository.
+	Repository string `protobuf:"bytes,2,opt,name=repository,proto3" json:"repository,omitempty"`
+	// ID of the backup.
+	Id            string `protobuf:"bytes,3,opt,name=id,proto3" json:"id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ResumeRestoreRequest) Reset() {
+	*x = ResumeRestoreRequest{}
+	mi := &file_cairn_v1_backup_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ResumeRestoreRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ResumeRestoreRequest) ProtoMessage() {}
+
+func (x *ResumeRestoreRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_backup_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ResumeRestoreRequest.ProtoReflect.Descriptor instead.
+func (*ResumeRestoreRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *ResumeRestoreRequest) GetMutation() *Mutation {
+	if x != nil {
+		return x.Mutation
+	}
+	return nil
+}
+
+func (x *ResumeRestoreRequest) GetRepository() string {
+	if x != nil {
+		return x.Repository
+	}
+	return ""
+}
+
+func (x *ResumeRestoreRequest) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+// ResumeRestoreResponse holds the task.
+type ResumeRestoreResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The restore, which is running again.
+	Task          *Task `protobuf:"bytes,1,opt,name=task,proto3" json:"task,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ResumeRestoreResponse) Reset() {
+	*x = ResumeRestoreResponse{}
+	mi := &file_cairn_v1_backup_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ResumeRestoreResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ResumeRestoreResponse) ProtoMessage() {}
+
+func (x *ResumeRestoreResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_backup_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ResumeRestoreResponse.ProtoReflect.Descriptor instead.
+func (*ResumeRestoreResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *ResumeRestoreResponse) GetTask() *Task {
+	if x != nil {
+		return x.Task
+	}
+	return nil
+}
+
 // RestoreBackupRequest names a backup and describes the new share.
 type RestoreBackupRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -853,7 +963,7 @@ type RestoreBackupRequest struct {
 
 func (x *RestoreBackupRequest) Reset() {
 	*x = RestoreBackupRequest{}
-	mi := &file_cairn_v1_backup_proto_msgTypes[11]
+	mi := &file_cairn_v1_backup_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -865,7 +975,7 @@ func (x *RestoreBackupRequest) String() string {
 func (*RestoreBackupRequest) ProtoMessage() {}
 
 func (x *RestoreBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_backup_proto_msgTypes[11]
+	mi := &file_cairn_v1_backup_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -878,7 +988,7 @@ func (x *RestoreBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreBackupRequest.ProtoReflect.Descriptor instead.
 func (*RestoreBackupRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{11}
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *RestoreBackupRequest) GetShare() string {
@@ -996,7 +1106,7 @@ type RestoreBackupResponse struct {
 
 func (x *RestoreBackupResponse) Reset() {
 	*x = RestoreBackupResponse{}
-	mi := &file_cairn_v1_backup_proto_msgTypes[12]
+	mi := &file_cairn_v1_backup_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1008,7 +1118,7 @@ func (x *RestoreBackupResponse) String() string {
 func (*RestoreBackupResponse) ProtoMessage() {}
 
 func (x *RestoreBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_backup_proto_msgTypes[12]
+	mi := &file_cairn_v1_backup_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1021,7 +1131,7 @@ func (x *RestoreBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreBackupResponse.ProtoReflect.Descriptor instead.
 func (*RestoreBackupResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{12}
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *RestoreBackupResponse) GetWarnings() []string {
@@ -1071,7 +1181,7 @@ type ListBackupFilesRequest struct {
 
 func (x *ListBackupFilesRequest) Reset() {
 	*x = ListBackupFilesRequest{}
-	mi := &file_cairn_v1_backup_proto_msgTypes[13]
+	mi := &file_cairn_v1_backup_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1083,7 +1193,7 @@ func (x *ListBackupFilesRequest) String() string {
 func (*ListBackupFilesRequest) ProtoMessage() {}
 
 func (x *ListBackupFilesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_backup_proto_msgTypes[13]
+	mi := &file_cairn_v1_backup_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1096,7 +1206,7 @@ func (x *ListBackupFilesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBackupFilesRequest.ProtoReflect.Descriptor instead.
 func (*ListBackupFilesRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{13}
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ListBackupFilesRequest) GetRepository() string {
@@ -1149,7 +1259,7 @@ type ListBackupFilesResponse struct {
 
 func (x *ListBackupFilesResponse) Reset() {
 	*x = ListBackupFilesResponse{}
-	mi := &file_cairn_v1_backup_proto_msgTypes[14]
+	mi := &file_cairn_v1_backup_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1161,7 +1271,7 @@ func (x *ListBackupFilesResponse) String() string {
 func (*ListBackupFilesResponse) ProtoMessage() {}
 
 func (x *ListBackupFilesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_backup_proto_msgTypes[14]
+	mi := &file_cairn_v1_backup_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1174,7 +1284,7 @@ func (x *ListBackupFilesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBackupFilesResponse.ProtoReflect.Descriptor instead.
 func (*ListBackupFilesResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{14}
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ListBackupFilesResponse) GetFiles() []*SnapshotFile {
@@ -1213,7 +1323,7 @@ type ReadBackupFileRequest struct {
 
 func (x *ReadBackupFileRequest) Reset() {
 	*x = ReadBackupFileRequest{}
-	mi := &file_cairn_v1_backup_proto_msgTypes[15]
+	mi := &file_cairn_v1_backup_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1225,7 +1335,7 @@ func (x *ReadBackupFileRequest) String() string {
 func (*ReadBackupFileRequest) ProtoMessage() {}
 
 func (x *ReadBackupFileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_backup_proto_msgTypes[15]
+	mi := &file_cairn_v1_backup_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1238,7 +1348,7 @@ func (x *ReadBackupFileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadBackupFileRequest.ProtoReflect.Descriptor instead.
 func (*ReadBackupFileRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{15}
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ReadBackupFileRequest) GetRepository() string {
@@ -1275,7 +1385,7 @@ type ReadBackupFileResponse struct {
 
 func (x *ReadBackupFileResponse) Reset() {
 	*x = ReadBackupFileResponse{}
-	mi := &file_cairn_v1_backup_proto_msgTypes[16]
+	mi := &file_cairn_v1_backup_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1287,7 +1397,7 @@ func (x *ReadBackupFileResponse) String() string {
 func (*ReadBackupFileResponse) ProtoMessage() {}
 
 func (x *ReadBackupFileResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_backup_proto_msgTypes[16]
+	mi := &file_cairn_v1_backup_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1300,7 +1410,7 @@ func (x *ReadBackupFileResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadBackupFileResponse.ProtoReflect.Descriptor instead.
 func (*ReadBackupFileResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{16}
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ReadBackupFileResponse) GetFile() *SnapshotFile {
@@ -1344,7 +1454,7 @@ type BackupPlan struct {
 
 func (x *BackupPlan) Reset() {
 	*x = BackupPlan{}
-	mi := &file_cairn_v1_backup_proto_msgTypes[17]
+	mi := &file_cairn_v1_backup_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1356,7 +1466,7 @@ func (x *BackupPlan) String() string {
 func (*BackupPlan) ProtoMessage() {}
 
 func (x *BackupPlan) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_backup_proto_msgTypes[17]
+	mi := &file_cairn_v1_backup_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1369,7 +1479,7 @@ func (x *BackupPlan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupPlan.ProtoReflect.Descriptor instead.
 func (*BackupPlan) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{17}
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *BackupPlan) GetShare() string {
@@ -1450,7 +1560,7 @@ type BackupRuns struct {
 
 func (x *BackupRuns) Reset() {
 	*x = BackupRuns{}
-	mi := &file_cairn_v1_backup_proto_msgTypes[18]
+	mi := &file_cairn_v1_backup_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1462,7 +1572,7 @@ func (x *BackupRuns) String() string {
 func (*BackupRuns) ProtoMessage() {}
 
 func (x *BackupRuns) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_backup_proto_msgTypes[18]
+	mi := &file_cairn_v1_backup_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1475,7 +1585,7 @@ func (x *BackupRuns) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupRuns.ProtoReflect.Descriptor instead.
 func (*BackupRuns) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{18}
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *BackupRuns) GetLastAt() string {
@@ -1521,7 +1631,7 @@ type PlanBackupsRequest struct {
 
 func (x *PlanBackupsRequest) Reset() {
 	*x = PlanBackupsRequest{}
-	mi := &file_cairn_v1_backup_proto_msgTypes[19]
+	mi := &file_cairn_v1_backup_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1533,7 +1643,7 @@ func (x *PlanBackupsRequest) String() string {
 func (*PlanBackupsRequest) ProtoMessage() {}
 
 func (x *PlanBackupsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_backup_proto_msgTypes[19]
+	mi := &file_cairn_v1_backup_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1546,7 +1656,7 @@ func (x *PlanBackupsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanBackupsRequest.ProtoReflect.Descriptor instead.
 func (*PlanBackupsRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{19}
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *PlanBackupsRequest) GetMutation() *Mutation {
@@ -1602,7 +1712,7 @@ type PlanBackupsResponse struct {
 
 func (x *PlanBackupsResponse) Reset() {
 	*x = PlanBackupsResponse{}
-	mi := &file_cairn_v1_backup_proto_msgTypes[20]
+	mi := &file_cairn_v1_backup_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1614,7 +1724,7 @@ func (x *PlanBackupsResponse) String() string {
 func (*PlanBackupsResponse) ProtoMessage() {}
 
 func (x *PlanBackupsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_backup_proto_msgTypes[20]
+	mi := &file_cairn_v1_backup_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1627,7 +1737,7 @@ func (x *PlanBackupsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanBackupsResponse.ProtoReflect.Descriptor instead.
 func (*PlanBackupsResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{20}
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *PlanBackupsResponse) GetPlan() *BackupPlan {
@@ -1652,7 +1762,7 @@ type ListBackupPlansRequest struct {
 
 func (x *ListBackupPlansRequest) Reset() {
 	*x = ListBackupPlansRequest{}
-	mi := &file_cairn_v1_backup_proto_msgTypes[21]
+	mi := &file_cairn_v1_backup_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1664,7 +1774,7 @@ func (x *ListBackupPlansRequest) String() string {
 func (*ListBackupPlansRequest) ProtoMessage() {}
 
 func (x *ListBackupPlansRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_backup_proto_msgTypes[21]
+	mi := &file_cairn_v1_backup_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1677,7 +1787,7 @@ func (x *ListBackupPlansRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBackupPlansRequest.ProtoReflect.Descriptor instead.
 func (*ListBackupPlansRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{21}
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ListBackupPlansRequest) GetProject() string {
@@ -1712,7 +1822,7 @@ type ListBackupPlansResponse struct {
 
 func (x *ListBackupPlansResponse) Reset() {
 	*x = ListBackupPlansResponse{}
-	mi := &file_cairn_v1_backup_proto_msgTypes[22]
+	mi := &file_cairn_v1_backup_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1724,7 +1834,7 @@ func (x *ListBackupPlansResponse) String() string {
 func (*ListBackupPlansResponse) ProtoMessage() {}
 
 func (x *ListBackupPlansResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_backup_proto_msgTypes[22]
+	mi := &file_cairn_v1_backup_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1737,7 +1847,7 @@ func (x *ListBackupPlansResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBackupPlansResponse.ProtoReflect.Descriptor instead.
 func (*ListBackupPlansResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{22}
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ListBackupPlansResponse) GetPlans() []*BackupPlan {
@@ -1756,7 +1866,7 @@ type GetMemberRepositoryRequest struct {
 
 func (x *GetMemberRepositoryRequest) Reset() {
 	*x = GetMemberRepositoryRequest{}
-	mi := &file_cairn_v1_backup_proto_msgTypes[23]
+	mi := &file_cairn_v1_backup_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1768,7 +1878,7 @@ func (x *GetMemberRepositoryRequest) String() string {
 func (*GetMemberRepositoryRequest) ProtoMessage() {}
 
 func (x *GetMemberRepositoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_backup_proto_msgTypes[23]
+	mi := &file_cairn_v1_backup_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1781,7 +1891,7 @@ func (x *GetMemberRepositoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMemberRepositoryRequest.ProtoReflect.Descriptor instead.
 func (*GetMemberRepositoryRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{23}
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{25}
 }
 
 // GetMemberRepositoryResponse names the repository.
@@ -1797,7 +1907,7 @@ type GetMemberRepositoryResponse struct {
 
 func (x *GetMemberRepositoryResponse) Reset() {
 	*x = GetMemberRepositoryResponse{}
-	mi := &file_cairn_v1_backup_proto_msgTypes[24]
+	mi := &file_cairn_v1_backup_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1809,7 +1919,7 @@ func (x *GetMemberRepositoryResponse) String() string {
 func (*GetMemberRepositoryResponse) ProtoMessage() {}
 
 func (x *GetMemberRepositoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_backup_proto_msgTypes[24]
+	mi := &file_cairn_v1_backup_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1822,7 +1932,7 @@ func (x *GetMemberRepositoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMemberRepositoryResponse.ProtoReflect.Descriptor instead.
 func (*GetMemberRepositoryResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{24}
+	return file_cairn_v1_backup_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *GetMemberRepositoryResponse) GetRepository() string {
@@ -1911,6 +2021,14 @@ const file_cairn_v1_backup_proto_rawDesc = "" +
 	"\x02id\x18\x03 \x01(\tR\x02id\x12\x1c\n" +
 	"\tdocuments\x18\x04 \x03(\tR\tdocuments\"A\n" +
 	"\x1bStartBackupDeletionResponse\x12\"\n" +
+	"\x04task\x18\x01 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"v\n" +
+	"\x14ResumeRestoreRequest\x12.\n" +
+	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x1e\n" +
+	"\n" +
+	"repository\x18\x02 \x01(\tR\n" +
+	"repository\x12\x0e\n" +
+	"\x02id\x18\x03 \x01(\tR\x02id\";\n" +
+	"\x15ResumeRestoreResponse\x12\"\n" +
 	"\x04task\x18\x01 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\xb9\x03\n" +
 	"\x14RestoreBackupRequest\x12\x14\n" +
 	"\x05share\x18\x01 \x01(\tR\x05share\x12\x1e\n" +
@@ -1999,7 +2117,7 @@ const file_cairn_v1_backup_proto_rawDesc = "" +
 	"\n" +
 	"repository\x18\x01 \x01(\tR\n" +
 	"repository\x12\x16\n" +
-	"\x06usable\x18\x02 \x03(\tR\x06usable2\xc1\a\n" +
+	"\x06usable\x18\x02 \x03(\tR\x06usable2\x93\b\n" +
 	"\rBackupService\x12M\n" +
 	"\fCreateBackup\x12\x1d.cairn.v1.CreateBackupRequest\x1a\x1e.cairn.v1.CreateBackupResponse\x12J\n" +
 	"\vListBackups\x12\x1c.cairn.v1.ListBackupsRequest\x1a\x1d.cairn.v1.ListBackupsResponse\x12M\n" +
@@ -2008,7 +2126,8 @@ const file_cairn_v1_backup_proto_rawDesc = "" +
 	"\rRestoreBackup\x12\x1e.cairn.v1.RestoreBackupRequest\x1a\x1f.cairn.v1.RestoreBackupResponse\x12Y\n" +
 	"\x10VerifyRepository\x12!.cairn.v1.VerifyRepositoryRequest\x1a\".cairn.v1.VerifyRepositoryResponse\x12V\n" +
 	"\x0fListBackupFiles\x12 .cairn.v1.ListBackupFilesRequest\x1a!.cairn.v1.ListBackupFilesResponse\x12U\n" +
-	"\x0eReadBackupFile\x12\x1f.cairn.v1.ReadBackupFileRequest\x1a .cairn.v1.ReadBackupFileResponse0\x01\x12J\n" +
+	"\x0eReadBackupFile\x12\x1f.cairn.v1.ReadBackupFileRequest\x1a .cairn.v1.ReadBackupFileResponse0\x01\x12P\n" +
+	"\rResumeRestore\x12\x1e.cairn.v1.ResumeRestoreRequest\x1a\x1f.cairn.v1.ResumeRestoreResponse\x12J\n" +
 	"\vPlanBackups\x12\x1c.cairn.v1.PlanBackupsRequest\x1a\x1d.cairn.v1.PlanBackupsResponse\x12V\n" +
 	"\x0fListBackupPlans\x12 .cairn.v1.ListBackupPlansRequest\x1a!.cairn.v1.ListBackupPlansResponse\x12b\n" +
 	"\x13GetMemberRepository\x12$.cairn.v1.GetMemberRepositoryRequest\x1a%.cairn.v1.GetMemberRepositoryResponseB8Z6github.com/cairn-storage/cairn/rpc/pb/cairn/v1;cairnv1b\x06proto3"
@@ -2025,7 +2144,7 @@ func file_cairn_v1_backup_proto_rawDescGZIP() []byte {
 	return file_cairn_v1_backup_proto_rawDescData
 }
 
-var file_cairn_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 25)
+var file_cairn_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 27)
 var file_cairn_v1_backup_proto_goTypes = []any{
 	(*Backup)(nil),                      // 0: cairn.v1.Backup
 	(*VerifyRepositoryRequest)(nil),     // 1: cairn.v1.VerifyRepositoryRequest
@@ -2038,76 +2157,82 @@ var file_cairn_v1_backup_proto_goTypes = []any{
 	(*DeleteBackupResponse)(nil),        // 8: cairn.v1.DeleteBackupResponse
 	(*StartBackupDeletionRequest)(nil),  // 9: cairn.v1.StartBackupDeletionRequest
 	(*StartBackupDeletionResponse)(nil), // 10: cairn.v1.StartBackupDeletionResponse
-	(*RestoreBackupRequest)(nil),        // 11: cairn.v1.RestoreBackupRequest
-	(*RestoreBackupResponse)(nil),       // 12: cairn.v1.RestoreBackupResponse
-	(*ListBackupFilesRequest)(nil),      // 13: cairn.v1.ListBackupFilesRequest
-	(*ListBackupFilesResponse)(nil),     // 14: cairn.v1.ListBackupFilesResponse
-	(*ReadBackupFileRequest)(nil),       // 15: cairn.v1.ReadBackupFileRequest
-	(*ReadBackupFileResponse)(nil),      // 16: cairn.v1.ReadBackupFileResponse
-	(*BackupPlan)(nil),                  // 17: cairn.v1.BackupPlan
-	(*BackupRuns)(nil),                  // 18: cairn.v1.BackupRuns
-	(*PlanBackupsRequest)(nil),          // 19: cairn.v1.PlanBackupsRequest
-	(*PlanBackupsResponse)(nil),         // 20: cairn.v1.PlanBackupsResponse
-	(*ListBackupPlansRequest)(nil),      // 21: cairn.v1.ListBackupPlansRequest
-	(*ListBackupPlansResponse)(nil),     // 22: cairn.v1.ListBackupPlansResponse
-	(*GetMemberRepositoryRequest)(nil),  // 23: cairn.v1.GetMemberRepositoryRequest
-	(*GetMemberRepositoryResponse)(nil), // 24: cairn.v1.GetMemberRepositoryResponse
-	(*Mutation)(nil),                    // 25: cairn.v1.Mutation
-	(*Task)(nil),                        // 26: cairn.v1.Task
-	(*CreateShareRequest)(nil),          // 27: cairn.v1.CreateShareRequest
-	(*Share)(nil),                       // 28: cairn.v1.Share
-	(*SnapshotFile)(nil),                // 29: cairn.v1.SnapshotFile
-	(*Read)(nil),                        // 30: cairn.v1.Read
+	(*ResumeRestoreRequest)(nil),        // 11: cairn.v1.ResumeRestoreRequest
+	(*ResumeRestoreResponse)(nil),       // 12: cairn.v1.ResumeRestoreResponse
+	(*RestoreBackupRequest)(nil),        // 13: cairn.v1.RestoreBackupRequest
+	(*RestoreBackupResponse)(nil),       // 14: cairn.v1.RestoreBackupResponse
+	(*ListBackupFilesRequest)(nil),      // 15: cairn.v1.ListBackupFilesRequest
+	(*ListBackupFilesResponse)(nil),     // 16: cairn.v1.ListBackupFilesResponse
+	(*ReadBackupFileRequest)(nil),       // 17: cairn.v1.ReadBackupFileRequest
+	(*ReadBackupFileResponse)(nil),      // 18: cairn.v1.ReadBackupFileResponse
+	(*BackupPlan)(nil),                  // 19: cairn.v1.BackupPlan
+	(*BackupRuns)(nil),                  // 20: cairn.v1.BackupRuns
+	(*PlanBackupsRequest)(nil),          // 21: cairn.v1.PlanBackupsRequest
+	(*PlanBackupsResponse)(nil),         // 22: cairn.v1.PlanBackupsResponse
+	(*ListBackupPlansRequest)(nil),      // 23: cairn.v1.ListBackupPlansRequest
+	(*ListBackupPlansResponse)(nil),     // 24: cairn.v1.ListBackupPlansResponse
+	(*GetMemberRepositoryRequest)(nil),  // 25: cairn.v1.GetMemberRepositoryRequest
+	(*GetMemberRepositoryResponse)(nil), // 26: cairn.v1.GetMemberRepositoryResponse
+	(*Mutation)(nil),                    // 27: cairn.v1.Mutation
+	(*Task)(nil),                        // 28: cairn.v1.Task
+	(*CreateShareRequest)(nil),          // 29: cairn.v1.CreateShareRequest
+	(*Share)(nil),                       // 30: cairn.v1.Share
+	(*SnapshotFile)(nil),                // 31: cairn.v1.SnapshotFile
+	(*Read)(nil),                        // 32: cairn.v1.Read
 }
 var file_cairn_v1_backup_proto_depIdxs = []int32{
-	25, // 0: cairn.v1.VerifyRepositoryRequest.mutation:type_name -> cairn.v1.Mutation
-	25, // 1: cairn.v1.CreateBackupRequest.mutation:type_name -> cairn.v1.Mutation
+	27, // 0: cairn.v1.VerifyRepositoryRequest.mutation:type_name -> cairn.v1.Mutation
+	27, // 1: cairn.v1.CreateBackupRequest.mutation:type_name -> cairn.v1.Mutation
 	0,  // 2: cairn.v1.CreateBackupResponse.backup:type_name -> cairn.v1.Backup
-	26, // 3: cairn.v1.CreateBackupResponse.task:type_name -> cairn.v1.Task
+	28, // 3: cairn.v1.CreateBackupResponse.task:type_name -> cairn.v1.Task
 	0,  // 4: cairn.v1.ListBackupsResponse.backups:type_name -> cairn.v1.Backup
-	25, // 5: cairn.v1.DeleteBackupRequest.mutation:type_name -> cairn.v1.Mutation
-	25, // 6: cairn.v1.StartBackupDeletionRequest.mutation:type_name -> cairn.v1.Mutation
-	26, // 7: cairn.v1.StartBackupDeletionResponse.task:type_name -> cairn.v1.Task
-	25, // 8: cairn.v1.RestoreBackupRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 9: cairn.v1.RestoreBackupRequest.backup:type_name -> cairn.v1.Backup
-	27, // 10: cairn.v1.RestoreBackupRequest.attributes:type_name -> cairn.v1.CreateShareRequest
-	28, // 11: cairn.v1.RestoreBackupResponse.share:type_name -> cairn.v1.Share
-	26, // 12: cairn.v1.RestoreBackupResponse.task:type_name -> cairn.v1.Task
-	29, // 13: cairn.v1.ListBackupFilesResponse.files:type_name -> cairn.v1.SnapshotFile
-	0,  // 14: cairn.v1.ListBackupFilesResponse.backup:type_name -> cairn.v1.Backup
-	29, // 15: cairn.v1.ReadBackupFileResponse.file:type_name -> cairn.v1.SnapshotFile
-	18, // 16: cairn.v1.BackupPlan.runs:type_name -> cairn.v1.BackupRuns
-	25, // 17: cairn.v1.PlanBackupsRequest.mutation:type_name -> cairn.v1.Mutation
-	17, // 18: cairn.v1.PlanBackupsResponse.plan:type_name -> cairn.v1.BackupPlan
-	30, // 19: cairn.v1.ListBackupPlansRequest.read:type_name -> cairn.v1.Read
-	17, // 20: cairn.v1.ListBackupPlansResponse.plans:type_name -> cairn.v1.BackupPlan
-	3,  // 21: cairn.v1.BackupService.CreateBackup:input_type -> cairn.v1.CreateBackupRequest
-	5,  // 22: cairn.v1.BackupService.ListBackups:input_type -> cairn.v1.ListBackupsRequest
-	7,  // 23: cairn.v1.BackupService.DeleteBackup:input_type -> cairn.v1.DeleteBackupRequest
-	9,  // 24: cairn.v1.BackupService.StartBackupDeletion:input_type -> cairn.v1.StartBackupDeletionRequest
-	11, // 25: cairn.v1.BackupService.RestoreBackup:input_type -> cairn.v1.RestoreBackupRequest
-	1,  // 26: cairn.v1.BackupService.VerifyRepository:input_type -> cairn.v1.VerifyRepositoryRequest
-	13, // 27: cairn.v1.BackupService.ListBackupFiles:input_type -> cairn.v1.ListBackupFilesRequest
-	15, // 28: cairn.v1.BackupService.ReadBackupFile:input_type -> cairn.v1.ReadBackupFileRequest
-	19, // 29: cairn.v1.BackupService.PlanBackups:input_type -> cairn.v1.PlanBackupsRequest
-	21, // 30: cairn.v1.BackupService.ListBackupPlans:input_type -> cairn.v1.ListBackupPlansRequest
-	23, // 31: cairn.v1.BackupService.GetMemberRepository:input_type -> cairn.v1.GetMemberRepositoryRequest
-	4,  // 32: cairn.v1.BackupService.CreateBackup:output_type -> cairn.v1.CreateBackupResponse
-	6,  // 33: cairn.v1.BackupService.ListBackups:output_type -> cairn.v1.ListBackupsResponse
-	8,  // 34: cairn.v1.BackupService.DeleteBackup:output_type -> cairn.v1.DeleteBackupResponse
-	10, // 35: cairn.v1.BackupService.StartBackupDeletion:output_type -> cairn.v1.StartBackupDeletionResponse
-	12, // 36: cairn.v1.BackupService.RestoreBackup:output_type -> cairn.v1.RestoreBackupResponse
-	2,  // 37: cairn.v1.BackupService.VerifyRepository:output_type -> cairn.v1.VerifyRepositoryResponse
-	14, // 38: cairn.v1.BackupService.ListBackupFiles:output_type -> cairn.v1.ListBackupFilesResponse
-	16, // 39: cairn.v1.BackupService.ReadBackupFile:output_type -> cairn.v1.ReadBackupFileResponse
-	20, // 40: cairn.v1.BackupService.PlanBackups:output_type -> cairn.v1.PlanBackupsResponse
-	22, // 41: cairn.v1.BackupService.ListBackupPlans:output_type -> cairn.v1.ListBackupPlansResponse
-	24, // 42: cairn.v1.BackupService.GetMemberRepository:output_type -> cairn.v1.GetMemberRepositoryResponse
-	32, // [32:43] is the sub-list for method output_type
-	21, // [21:32] is the sub-list for method input_type
-	21, // [21:21] is the sub-list for extension type_name
-	21, // [21:21] is the sub-list for extension extendee
-	0,  // [0:21] is the sub-list for field type_name
+	27, // 5: cairn.v1.DeleteBackupRequest.mutation:type_name -> cairn.v1.Mutation
+	27, // 6: cairn.v1.StartBackupDeletionRequest.mutation:type_name -> cairn.v1.Mutation
+	28, // 7: cairn.v1.StartBackupDeletionResponse.task:type_name -> cairn.v1.Task
+	27, // 8: cairn.v1.ResumeRestoreRequest.mutation:type_name -> cairn.v1.Mutation
+	28, // 9: cairn.v1.ResumeRestoreResponse.task:type_name -> cairn.v1.Task
+	27, // 10: cairn.v1.RestoreBackupRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 11: cairn.v1.RestoreBackupRequest.backup:type_name -> cairn.v1.Backup
+	29, // 12: cairn.v1.RestoreBackupRequest.attributes:type_name -> cairn.v1.CreateShareRequest
+	30, // 13: cairn.v1.RestoreBackupResponse.share:type_name -> cairn.v1.Share
+	28, // 14: cairn.v1.RestoreBackupResponse.task:type_name -> cairn.v1.Task
+	31, // 15: cairn.v1.ListBackupFilesResponse.files:type_name -> cairn.v1.SnapshotFile
+	0,  // 16: cairn.v1.ListBackupFilesResponse.backup:type_name -> cairn.v1.Backup
+	31, // 17: cairn.v1.ReadBackupFileResponse.file:type_name -> cairn.v1.SnapshotFile
+	20, // 18: cairn.v1.BackupPlan.runs:type_name -> cairn.v1.BackupRuns
+	27, // 19: cairn.v1.PlanBackupsRequest.mutation:type_name -> cairn.v1.Mutation
+	19, // 20: cairn.v1.PlanBackupsResponse.plan:type_name -> cairn.v1.BackupPlan
+	32, // 21: cairn.v1.ListBackupPlansRequest.read:type_name -> cairn.v1.Read
+	19, // 22: cairn.v1.ListBackupPlansResponse.plans:type_name -> cairn.v1.BackupPlan
+	3,  // 23: cairn.v1.BackupService.CreateBackup:input_type -> cairn.v1.CreateBackupRequest
+	5,  // 24: cairn.v1.BackupService.ListBackups:input_type -> cairn.v1.ListBackupsRequest
+	7,  // 25: cairn.v1.BackupService.DeleteBackup:input_type -> cairn.v1.DeleteBackupRequest
+	9,  // 26: cairn.v1.BackupService.StartBackupDeletion:input_type -> cairn.v1.StartBackupDeletionRequest
+	13, // 27: cairn.v1.BackupService.RestoreBackup:input_type -> cairn.v1.RestoreBackupRequest
+	1,  // 28: cairn.v1.BackupService.VerifyRepository:input_type -> cairn.v1.VerifyRepositoryRequest
+	15, // 29: cairn.v1.BackupService.ListBackupFiles:input_type -> cairn.v1.ListBackupFilesRequest
+	17, // 30: cairn.v1.BackupService.ReadBackupFile:input_type -> cairn.v1.ReadBackupFileRequest
+	11, // 31: cairn.v1.BackupService.ResumeRestore:input_type -> cairn.v1.ResumeRestoreRequest
+	21, // 32: cairn.v1.BackupService.PlanBackups:input_type -> cairn.v1.PlanBackupsRequest
+	23, // 33: cairn.v1.BackupService.ListBackupPlans:input_type -> cairn.v1.ListBackupPlansRequest
+	25, // 34: cairn.v1.BackupService.GetMemberRepository:input_type -> cairn.v1.GetMemberRepositoryRequest
+	4,  // 35: cairn.v1.BackupService.CreateBackup:output_type -> cairn.v1.CreateBackupResponse
+	6,  // 36: cairn.v1.BackupService.ListBackups:output_type -> cairn.v1.ListBackupsResponse
+	8,  // 37: cairn.v1.BackupService.DeleteBackup:output_type -> cairn.v1.DeleteBackupResponse
+	10, // 38: cairn.v1.BackupService.StartBackupDeletion:output_type -> cairn.v1.StartBackupDeletionResponse
+	14, // 39: cairn.v1.BackupService.RestoreBackup:output_type -> cairn.v1.RestoreBackupResponse
+	2,  // 40: cairn.v1.BackupService.VerifyRepository:output_type -> cairn.v1.VerifyRepositoryResponse
+	16, // 41: cairn.v1.BackupService.ListBackupFiles:output_type -> cairn.v1.ListBackupFilesResponse
+	18, // 42: cairn.v1.BackupService.ReadBackupFile:output_type -> cairn.v1.ReadBackupFileResponse
+	12, // 43: cairn.v1.BackupService.ResumeRestore:output_type -> cairn.v1.ResumeRestoreResponse
+	22, // 44: cairn.v1.BackupService.PlanBackups:output_type -> cairn.v1.PlanBackupsResponse
+	24, // 45: cairn.v1.BackupService.ListBackupPlans:output_type -> cairn.v1.ListBackupPlansResponse
+	26, // 46: cairn.v1.BackupService.GetMemberRepository:output_type -> cairn.v1.GetMemberRepositoryResponse
+	35, // [35:47] is the sub-list for method output_type
+	23, // [23:35] is the sub-list for method input_type
+	23, // [23:23] is the sub-list for extension type_name
+	23, // [23:23] is the sub-list for extension extendee
+	0,  // [0:23] is the sub-list for field type_name
 }
 
 func init() { file_cairn_v1_backup_proto_init() }
@@ -2124,7 +2249,7 @@ func file_cairn_v1_backup_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cairn_v1_backup_proto_rawDesc), len(file_cairn_v1_backup_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   25,
+			NumMessages:   27,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

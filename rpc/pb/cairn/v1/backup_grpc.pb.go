@@ -27,6 +27,7 @@ const (
 	BackupService_VerifyRepository_FullMethodName    = "/cairn.v1.BackupService/VerifyRepository"
 	BackupService_ListBackupFiles_FullMethodName     = "/cairn.v1.BackupService/ListBackupFiles"
 	BackupService_ReadBackupFile_FullMethodName      = "/cairn.v1.BackupService/ReadBackupFile"
+	BackupService_ResumeRestore_FullMethodName       = "/cairn.v1.BackupService/ResumeRestore"
 	BackupService_PlanBackups_FullMethodName         = "/cairn.v1.BackupService/PlanBackups"
 	BackupService_ListBackupPlans_FullMethodName     = "/cairn.v1.BackupService/ListBackupPlans"
 	BackupService_GetMemberRepository_FullMethodName = "/cairn.v1.BackupService/GetMemberRepository"
@@ -63,6 +64,8 @@ type BackupServiceClient interface {
 	// ReadBackupFile streams a regular file from a backup of a file share, or a directory as a tar
 	// archive compressed with gzip. The data is complete only if the stream ends without an error.
 	ReadBackupFile(ctx context.Context, in *ReadBackupFileRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ReadBackupFileResponse], error)
+	// ResumeRestore gives a backup to a share of a rebuilt cluster that has the condition not_restored.
+	ResumeRestore(ctx context.Context, in *ResumeRestoreRequest, opts ...grpc.CallOption) (*ResumeRestoreResponse, error)
 	// PlanBackups sets the backup schedule and retention of a share.
 	PlanBackups(ctx context.Context, in *PlanBackupsRequest, opts ...grpc.CallOption) (*PlanBackupsResponse, error)
 	// ListBackupPlans returns the plans of all shares of a project that have or inherit one.
@@ -169,6 +172,16 @@ func (c *backupServiceClient) ReadBackupFile(ctx context.Context, in *ReadBackup
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type BackupService_ReadBackupFileClient = grpc.ServerStreamingClient[ReadBackupFileResponse]
 
+func (c *backupServiceClient) ResumeRestore(ctx context.Context, in *ResumeRestoreRequest, opts ...grpc.CallOption) (*ResumeRestoreResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ResumeRestoreResponse)
+	err := c.cc.Invoke(ctx, BackupService_ResumeRestore_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *backupServiceClient) PlanBackups(ctx context.Context, in *PlanBackupsRequest, opts ...grpc.CallOption) (*PlanBackupsResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(PlanBackupsResponse)
@@ -230,6 +243,8 @@ type BackupServiceServer interface {
 	// ReadBackupFile streams a regular file from a backup of a file share, or a directory as a tar
 	// archive compressed with gzip. The data is complete only if the stream ends without an error.
 	ReadBackupFile(*ReadBackupFileRequest, grpc.ServerStreamingServer[ReadBackupFileResponse]) error
+	// ResumeRestore gives a backup to a share of a rebuilt cluster that has the condition not_restored.
+	ResumeRestore(context.Context, *ResumeRestoreRequest) (*ResumeRestoreResponse, error)
 	// PlanBackups sets the backup schedule and retention of a share.
 	PlanBackups(context.Context, *PlanBackupsRequest) (*PlanBackupsResponse, error)
 	// ListBackupPlans returns the plans of all shares of a project that have or inherit one.
@@ -270,6 +285,9 @@ func (UnimplementedBackupServiceServer) ListBackupFiles(context.Context, *ListBa
 }
 func (UnimplementedBackupServiceServer) ReadBackupFile(*ReadBackupFileRequest, grpc.ServerStreamingServer[ReadBackupFileResponse]) error {
 	return status.Error(codes.Unimplemented, "method ReadBackupFile not implemented")
+}
+func (UnimplementedBackupServiceServer) ResumeRestore(context.Context, *ResumeRestoreRequest) (*ResumeRestoreResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ResumeRestore not implemented")
 }
 func (UnimplementedBackupServiceServer) PlanBackups(context.Context, *PlanBackupsRequest) (*PlanBackupsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method PlanBackups not implemented")
@@ -438,6 +456,24 @@ func _BackupService_ReadBackupFile_Handler(srv interface{}, stream grpc.ServerSt
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type BackupService_ReadBackupFileServer = grpc.ServerStreamingServer[ReadBackupFileResponse]
 
+func _BackupService_ResumeRestore_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ResumeRestoreRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(BackupServiceServer).ResumeRestore(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: BackupService_ResumeRestore_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(BackupServiceServer).ResumeRestore(ctx, req.(*ResumeRestoreRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _BackupService_PlanBackups_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(PlanBackupsRequest)
 	if err := dec(in); err != nil {
@@ -526,6 +562,10 @@ var BackupService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ListBackupFiles",
 			Handler:    _BackupService_ListBackupFiles_Handler,
+		},
+		{
+			MethodName: "ResumeRestore",
+			Handler:    _BackupService_ResumeRestore_Handler,
 		},
 		{
 			MethodName: "PlanBackups",

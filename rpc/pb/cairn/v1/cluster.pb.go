@@ -80,7 +80,9 @@ type GetHealthResponse struct {
 	// How many more conditions there are.
 	Omitted int64 `protobuf:"varint,3,opt,name=omitted,proto3" json:"omitted,omitempty"`
 	// The scope of the result: cluster/NAME or project/NAME.
-	Scope         string `protobuf:"bytes,4,opt,name=scope,proto3" json:"scope,omitempty"`
+	Scope string `protobuf:"bytes,4,opt,name=scope,proto3" json:"scope,omitempty"`
+	// The backups of the cluster's state. It is set only if the scope is the cluster.
+	StateBackups  *StateBackups `protobuf:"bytes,5,opt,name=state_backups,json=stateBackups,proto3" json:"state_backups,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -143,6 +145,288 @@ func (x *GetHealthResponse) GetScope() string {
 	return ""
 }
 
+func (x *GetHealthResponse) GetStateBackups() *StateBackups {
+	if x != nil {
+		return x.StateBackups
+	}
+	return nil
+}
+
+// StateBackups describes how the cluster saves its state. All fields are empty if it does not.
+type StateBackups struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Name of the repository.
+	Repository string `protobuf:"bytes,1,opt,name=repository,proto3" json:"repository,omitempty"`
+	// An interval such as 1h, or a crontab expression.
+	When string `protobuf:"bytes,2,opt,name=when,proto3" json:"when,omitempty"`
+	// The backups to retain, such as 24x1h,14x1d.
+	Keep string `protobuf:"bytes,3,opt,name=keep,proto3" json:"keep,omitempty"`
+	// Time of the last backup (RFC 3339). It is empty if there was none since the schedule was set.
+	SavedAt       string `protobuf:"bytes,4,opt,name=saved_at,json=savedAt,proto3" json:"saved_at,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StateBackups) Reset() {
+	*x = StateBackups{}
+	mi := &file_cairn_v1_cluster_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StateBackups) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StateBackups) ProtoMessage() {}
+
+func (x *StateBackups) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_cluster_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StateBackups.ProtoReflect.Descriptor instead.
+func (*StateBackups) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *StateBackups) GetRepository() string {
+	if x != nil {
+		return x.Repository
+	}
+	return ""
+}
+
+func (x *StateBackups) GetWhen() string {
+	if x != nil {
+		return x.When
+	}
+	return ""
+}
+
+func (x *StateBackups) GetKeep() string {
+	if x != nil {
+		return x.Keep
+	}
+	return ""
+}
+
+func (x *StateBackups) GetSavedAt() string {
+	if x != nil {
+		return x.SavedAt
+	}
+	return ""
+}
+
+// PlanStateBackupsRequest has the schedule.
+type PlanStateBackupsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Idempotency token and dry-run flag.
+	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
+	// Name of a repository that is set for the cluster.
+	Repository string `protobuf:"bytes,2,opt,name=repository,proto3" json:"repository,omitempty"`
+	// An interval such as 1h, a crontab expression, or "never".
+	When string `protobuf:"bytes,3,opt,name=when,proto3" json:"when,omitempty"`
+	// The backups to retain. The default is 24x1h,14x1d,8x1w.
+	Keep          string `protobuf:"bytes,4,opt,name=keep,proto3" json:"keep,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PlanStateBackupsRequest) Reset() {
+	*x = PlanStateBackupsRequest{}
+	mi := &file_cairn_v1_cluster_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PlanStateBackupsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PlanStateBackupsRequest) ProtoMessage() {}
+
+func (x *PlanStateBackupsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_cluster_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PlanStateBackupsRequest.ProtoReflect.Descriptor instead.
+func (*PlanStateBackupsRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *PlanStateBackupsRequest) GetMutation() *Mutation {
+	if x != nil {
+		return x.Mutation
+	}
+	return nil
+}
+
+func (x *PlanStateBackupsRequest) GetRepository() string {
+	if x != nil {
+		return x.Repository
+	}
+	return ""
+}
+
+func (x *PlanStateBackupsRequest) GetWhen() string {
+	if x != nil {
+		return x.When
+	}
+	return ""
+}
+
+func (x *PlanStateBackupsRequest) GetKeep() string {
+	if x != nil {
+		return x.Keep
+	}
+	return ""
+}
+
+// PlanStateBackupsResponse holds the secret of the backups.
+type PlanStateBackupsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Passphrase that encrypts the state. It never changes. It is empty for "never" and in a dry run.
+	Passphrase    string `protobuf:"bytes,1,opt,name=passphrase,proto3" json:"passphrase,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PlanStateBackupsResponse) Reset() {
+	*x = PlanStateBackupsResponse{}
+	mi := &file_cairn_v1_cluster_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PlanStateBackupsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PlanStateBackupsResponse) ProtoMessage() {}
+
+func (x *PlanStateBackupsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_cluster_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PlanStateBackupsResponse.ProtoReflect.Descriptor instead.
+func (*PlanStateBackupsResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *PlanStateBackupsResponse) GetPassphrase() string {
+	if x != nil {
+		return x.Passphrase
+	}
+	return ""
+}
+
+// ConfirmRestoreRequest confirms that no other cluster uses the repositories.
+type ConfirmRestoreRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Idempotency token and dry-run flag.
+	Mutation      *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ConfirmRestoreRequest) Reset() {
+	*x = ConfirmRestoreRequest{}
+	mi := &file_cairn_v1_cluster_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ConfirmRestoreRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ConfirmRestoreRequest) ProtoMessage() {}
+
+func (x *ConfirmRestoreRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_cluster_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ConfirmRestoreRequest.ProtoReflect.Descriptor instead.
+func (*ConfirmRestoreRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *ConfirmRestoreRequest) GetMutation() *Mutation {
+	if x != nil {
+		return x.Mutation
+	}
+	return nil
+}
+
+// ConfirmRestoreResponse is empty.
+type ConfirmRestoreResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ConfirmRestoreResponse) Reset() {
+	*x = ConfirmRestoreResponse{}
+	mi := &file_cairn_v1_cluster_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ConfirmRestoreResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ConfirmRestoreResponse) ProtoMessage() {}
+
+func (x *ConfirmRestoreResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_cluster_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ConfirmRestoreResponse.ProtoReflect.Descriptor instead.
+func (*ConfirmRestoreResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{6}
+}
+
 // GetClusterStatusRequest has no fields.
 type GetClusterStatusRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -152,7 +436,7 @@ type GetClusterStatusRequest struct {
 
 func (x *GetClusterStatusRequest) Reset() {
 	*x = GetClusterStatusRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[2]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -164,7 +448,7 @@ func (x *GetClusterStatusRequest) String() string {
 func (*GetClusterStatusRequest) ProtoMessage() {}
 
 func (x *GetClusterStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[2]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -177,7 +461,7 @@ func (x *GetClusterStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetClusterStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetClusterStatusRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{2}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{7}
 }
 
 // GetClusterStatusResponse is the cluster as one node sees it.
@@ -207,7 +491,7 @@ type GetClusterStatusResponse struct {
 
 func (x *GetClusterStatusResponse) Reset() {
 	*x = GetClusterStatusResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[3]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -219,7 +503,7 @@ func (x *GetClusterStatusResponse) String() string {
 func (*GetClusterStatusResponse) ProtoMessage() {}
 
 func (x *GetClusterStatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[3]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -232,7 +516,7 @@ func (x *GetClusterStatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetClusterStatusResponse.ProtoReflect.Descriptor instead.
 func (*GetClusterStatusResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{3}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *GetClusterStatusResponse) GetId() string {
@@ -319,7 +603,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[4]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -331,7 +615,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[4]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -344,7 +628,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{4}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Member) GetNode() string {
@@ -402,7 +686,7 @@ type TransferLeadershipRequest struct {
 
 func (x *TransferLeadershipRequest) Reset() {
 	*x = TransferLeadershipRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[5]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -414,7 +698,7 @@ func (x *TransferLeadershipRequest) String() string {
 func (*TransferLeadershipRequest) ProtoMessage() {}
 
 func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[5]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -427,7 +711,7 @@ func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{5}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *TransferLeadershipRequest) GetNode() string {
@@ -455,7 +739,7 @@ type TransferLeadershipResponse struct {
 
 func (x *TransferLeadershipResponse) Reset() {
 	*x = TransferLeadershipResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[6]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -467,7 +751,7 @@ func (x *TransferLeadershipResponse) String() string {
 func (*TransferLeadershipResponse) ProtoMessage() {}
 
 func (x *TransferLeadershipResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[6]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -480,7 +764,7 @@ func (x *TransferLeadershipResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipResponse.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{6}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *TransferLeadershipResponse) GetLeader() string {
@@ -503,7 +787,7 @@ type WhyRequest struct {
 
 func (x *WhyRequest) Reset() {
 	*x = WhyRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[7]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -515,7 +799,7 @@ func (x *WhyRequest) String() string {
 func (*WhyRequest) ProtoMessage() {}
 
 func (x *WhyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[7]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -528,7 +812,7 @@ func (x *WhyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhyRequest.ProtoReflect.Descriptor instead.
 func (*WhyRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{7}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *WhyRequest) GetResource() string {
@@ -558,7 +842,7 @@ type WhyResponse struct {
 
 func (x *WhyResponse) Reset() {
 	*x = WhyResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[8]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -570,7 +854,7 @@ func (x *WhyResponse) String() string {
 func (*WhyResponse) ProtoMessage() {}
 
 func (x *WhyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[8]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -583,7 +867,7 @@ func (x *WhyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhyResponse.ProtoReflect.Descriptor instead.
 func (*WhyResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{8}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *WhyResponse) GetSummary() string {
@@ -613,7 +897,7 @@ type WhyLine struct {
 
 func (x *WhyLine) Reset() {
 	*x = WhyLine{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[9]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -625,7 +909,7 @@ func (x *WhyLine) String() string {
 func (*WhyLine) ProtoMessage() {}
 
 func (x *WhyLine) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[9]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -638,7 +922,7 @@ func (x *WhyLine) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhyLine.ProtoReflect.Descriptor instead.
 func (*WhyLine) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{9}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *WhyLine) GetTopic() string {
@@ -668,7 +952,7 @@ type GetHistoryRequest struct {
 
 func (x *GetHistoryRequest) Reset() {
 	*x = GetHistoryRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[10]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -680,7 +964,7 @@ func (x *GetHistoryRequest) String() string {
 func (*GetHistoryRequest) ProtoMessage() {}
 
 func (x *GetHistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[10]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -693,7 +977,7 @@ func (x *GetHistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetHistoryRequest.ProtoReflect.Descriptor instead.
 func (*GetHistoryRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{10}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *GetHistoryRequest) GetResource() string {
@@ -721,7 +1005,7 @@ type GetHistoryResponse struct {
 
 func (x *GetHistoryResponse) Reset() {
 	*x = GetHistoryResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[11]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -733,7 +1017,7 @@ func (x *GetHistoryResponse) String() string {
 func (*GetHistoryResponse) ProtoMessage() {}
 
 func (x *GetHistoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[11]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -746,7 +1030,7 @@ func (x *GetHistoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetHistoryResponse.ProtoReflect.Descriptor instead.
 func (*GetHistoryResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{11}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *GetHistoryResponse) GetSeries() []*History {
@@ -778,7 +1062,7 @@ type History struct {
 
 func (x *History) Reset() {
 	*x = History{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[12]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -790,7 +1074,7 @@ func (x *History) String() string {
 func (*History) ProtoMessage() {}
 
 func (x *History) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[12]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -803,7 +1087,7 @@ func (x *History) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use History.ProtoReflect.Descriptor instead.
 func (*History) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{12}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *History) GetWhat() string {
@@ -863,7 +1147,7 @@ type GetActivityRequest struct {
 
 func (x *GetActivityRequest) Reset() {
 	*x = GetActivityRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[13]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -875,7 +1159,7 @@ func (x *GetActivityRequest) String() string {
 func (*GetActivityRequest) ProtoMessage() {}
 
 func (x *GetActivityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[13]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -888,7 +1172,7 @@ func (x *GetActivityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetActivityRequest.ProtoReflect.Descriptor instead.
 func (*GetActivityRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{13}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *GetActivityRequest) GetProject() string {
@@ -931,7 +1215,7 @@ type GetActivityResponse struct {
 
 func (x *GetActivityResponse) Reset() {
 	*x = GetActivityResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[14]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -943,7 +1227,7 @@ func (x *GetActivityResponse) String() string {
 func (*GetActivityResponse) ProtoMessage() {}
 
 func (x *GetActivityResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[14]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -956,7 +1240,7 @@ func (x *GetActivityResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetActivityResponse.ProtoReflect.Descriptor instead.
 func (*GetActivityResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{14}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *GetActivityResponse) GetTotal() *IORates {
@@ -1006,7 +1290,7 @@ type IORates struct {
 
 func (x *IORates) Reset() {
 	*x = IORates{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[15]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1018,7 +1302,7 @@ func (x *IORates) String() string {
 func (*IORates) ProtoMessage() {}
 
 func (x *IORates) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[15]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1031,7 +1315,7 @@ func (x *IORates) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IORates.ProtoReflect.Descriptor instead.
 func (*IORates) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{15}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *IORates) GetReadOps() float64 {
@@ -1092,7 +1376,7 @@ type ShareActivity struct {
 
 func (x *ShareActivity) Reset() {
 	*x = ShareActivity{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[16]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1104,7 +1388,7 @@ func (x *ShareActivity) String() string {
 func (*ShareActivity) ProtoMessage() {}
 
 func (x *ShareActivity) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[16]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1117,7 +1401,7 @@ func (x *ShareActivity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareActivity.ProtoReflect.Descriptor instead.
 func (*ShareActivity) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{16}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ShareActivity) GetId() string {
@@ -1194,7 +1478,7 @@ type ExplainPlacementRequest struct {
 
 func (x *ExplainPlacementRequest) Reset() {
 	*x = ExplainPlacementRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[17]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1206,7 +1490,7 @@ func (x *ExplainPlacementRequest) String() string {
 func (*ExplainPlacementRequest) ProtoMessage() {}
 
 func (x *ExplainPlacementRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[17]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1219,7 +1503,7 @@ func (x *ExplainPlacementRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainPlacementRequest.ProtoReflect.Descriptor instead.
 func (*ExplainPlacementRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{17}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ExplainPlacementRequest) GetSize() int64 {
@@ -1291,7 +1575,7 @@ type ExplainPlacementResponse struct {
 
 func (x *ExplainPlacementResponse) Reset() {
 	*x = ExplainPlacementResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[18]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1303,7 +1587,7 @@ func (x *ExplainPlacementResponse) String() string {
 func (*ExplainPlacementResponse) ProtoMessage() {}
 
 func (x *ExplainPlacementResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[18]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1316,7 +1600,7 @@ func (x *ExplainPlacementResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainPlacementResponse.ProtoReflect.Descriptor instead.
 func (*ExplainPlacementResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{18}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ExplainPlacementResponse) GetChosen() string {
@@ -1356,7 +1640,7 @@ type PlacementVerdict struct {
 
 func (x *PlacementVerdict) Reset() {
 	*x = PlacementVerdict{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[19]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1368,7 +1652,7 @@ func (x *PlacementVerdict) String() string {
 func (*PlacementVerdict) ProtoMessage() {}
 
 func (x *PlacementVerdict) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[19]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1381,7 +1665,7 @@ func (x *PlacementVerdict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementVerdict.ProtoReflect.Descriptor instead.
 func (*PlacementVerdict) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{19}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *PlacementVerdict) GetPool() string {
@@ -1448,7 +1732,7 @@ type PlacementTerm struct {
 
 func (x *PlacementTerm) Reset() {
 	*x = PlacementTerm{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[20]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1460,7 +1744,7 @@ func (x *PlacementTerm) String() string {
 func (*PlacementTerm) ProtoMessage() {}
 
 func (x *PlacementTerm) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[20]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1473,7 +1757,7 @@ func (x *PlacementTerm) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementTerm.ProtoReflect.Descriptor instead.
 func (*PlacementTerm) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{20}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *PlacementTerm) GetName() string {
@@ -1508,7 +1792,7 @@ type SimulateLossRequest struct {
 
 func (x *SimulateLossRequest) Reset() {
 	*x = SimulateLossRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[21]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1520,7 +1804,7 @@ func (x *SimulateLossRequest) String() string {
 func (*SimulateLossRequest) ProtoMessage() {}
 
 func (x *SimulateLossRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[21]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1533,7 +1817,7 @@ func (x *SimulateLossRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SimulateLossRequest.ProtoReflect.Descriptor instead.
 func (*SimulateLossRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{21}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *SimulateLossRequest) GetNodes() []string {
@@ -1554,7 +1838,7 @@ type SimulateLossResponse struct {
 
 func (x *SimulateLossResponse) Reset() {
 	*x = SimulateLossResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[22]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1566,7 +1850,7 @@ func (x *SimulateLossResponse) String() string {
 func (*SimulateLossResponse) ProtoMessage() {}
 
 func (x *SimulateLossResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[22]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1579,7 +1863,7 @@ func (x *SimulateLossResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SimulateLossResponse.ProtoReflect.Descriptor instead.
 func (*SimulateLossResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{22}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *SimulateLossResponse) GetReplicas() []*LostReplica {
@@ -1615,7 +1899,7 @@ type LostReplica struct {
 
 func (x *LostReplica) Reset() {
 	*x = LostReplica{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[23]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1627,7 +1911,7 @@ func (x *LostReplica) String() string {
 func (*LostReplica) ProtoMessage() {}
 
 func (x *LostReplica) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[23]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1640,7 +1924,7 @@ func (x *LostReplica) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LostReplica.ProtoReflect.Descriptor instead.
 func (*LostReplica) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{23}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *LostReplica) GetProject() string {
@@ -1711,7 +1995,7 @@ type PlanRebalanceRequest struct {
 
 func (x *PlanRebalanceRequest) Reset() {
 	*x = PlanRebalanceRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[24]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1723,7 +2007,7 @@ func (x *PlanRebalanceRequest) String() string {
 func (*PlanRebalanceRequest) ProtoMessage() {}
 
 func (x *PlanRebalanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[24]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1736,7 +2020,7 @@ func (x *PlanRebalanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanRebalanceRequest.ProtoReflect.Descriptor instead.
 func (*PlanRebalanceRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{24}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *PlanRebalanceRequest) GetRoles() bool {
@@ -1757,7 +2041,7 @@ type PlanRebalanceResponse struct {
 
 func (x *PlanRebalanceResponse) Reset() {
 	*x = PlanRebalanceResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[25]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1769,7 +2053,7 @@ func (x *PlanRebalanceResponse) String() string {
 func (*PlanRebalanceResponse) ProtoMessage() {}
 
 func (x *PlanRebalanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[25]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1782,7 +2066,7 @@ func (x *PlanRebalanceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanRebalanceResponse.ProtoReflect.Descriptor instead.
 func (*PlanRebalanceResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{25}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *PlanRebalanceResponse) GetShifts() []*Shift {
@@ -1805,7 +2089,7 @@ type StartRebalanceRequest struct {
 
 func (x *StartRebalanceRequest) Reset() {
 	*x = StartRebalanceRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[26]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1817,7 +2101,7 @@ func (x *StartRebalanceRequest) String() string {
 func (*StartRebalanceRequest) ProtoMessage() {}
 
 func (x *StartRebalanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[26]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1830,7 +2114,7 @@ func (x *StartRebalanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartRebalanceRequest.ProtoReflect.Descriptor instead.
 func (*StartRebalanceRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{26}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *StartRebalanceRequest) GetMutation() *Mutation {
@@ -1860,7 +2144,7 @@ type StartRebalanceResponse struct {
 
 func (x *StartRebalanceResponse) Reset() {
 	*x = StartRebalanceResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[27]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1872,7 +2156,7 @@ func (x *StartRebalanceResponse) String() string {
 func (*StartRebalanceResponse) ProtoMessage() {}
 
 func (x *StartRebalanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[27]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1885,7 +2169,7 @@ func (x *StartRebalanceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartRebalanceResponse.ProtoReflect.Descriptor instead.
 func (*StartRebalanceResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{27}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *StartRebalanceResponse) GetShifts() []*Shift {
@@ -1927,7 +2211,7 @@ type Shift struct {
 
 func (x *Shift) Reset() {
 	*x = Shift{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[28]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1939,7 +2223,7 @@ func (x *Shift) String() string {
 func (*Shift) ProtoMessage() {}
 
 func (x *Shift) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[28]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1952,7 +2236,7 @@ func (x *Shift) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shift.ProtoReflect.Descriptor instead.
 func (*Shift) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{28}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Shift) GetId() string {
@@ -2022,7 +2306,7 @@ type GetAuthorityRequest struct {
 
 func (x *GetAuthorityRequest) Reset() {
 	*x = GetAuthorityRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[29]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2034,7 +2318,7 @@ func (x *GetAuthorityRequest) String() string {
 func (*GetAuthorityRequest) ProtoMessage() {}
 
 func (x *GetAuthorityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[29]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2047,7 +2331,7 @@ func (x *GetAuthorityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAuthorityRequest.ProtoReflect.Descriptor instead.
 func (*GetAuthorityRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{29}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *GetAuthorityRequest) GetRead() *Read {
@@ -2070,7 +2354,7 @@ type GetAuthorityResponse struct {
 
 func (x *GetAuthorityResponse) Reset() {
 	*x = GetAuthorityResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[30]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2082,7 +2366,7 @@ func (x *GetAuthorityResponse) String() string {
 func (*GetAuthorityResponse) ProtoMessage() {}
 
 func (x *GetAuthorityResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[30]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2095,7 +2379,7 @@ func (x *GetAuthorityResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAuthorityResponse.ProtoReflect.Descriptor instead.
 func (*GetAuthorityResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{30}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *GetAuthorityResponse) GetAuthorities() []*Authority {
@@ -2129,7 +2413,7 @@ type Authority struct {
 
 func (x *Authority) Reset() {
 	*x = Authority{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[31]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2141,7 +2425,7 @@ func (x *Authority) String() string {
 func (*Authority) ProtoMessage() {}
 
 func (x *Authority) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[31]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2154,7 +2438,7 @@ func (x *Authority) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Authority.ProtoReflect.Descriptor instead.
 func (*Authority) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{31}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Authority) GetCertificate() string {
@@ -2196,7 +2480,7 @@ type ReplaceAuthorityRequest struct {
 
 func (x *ReplaceAuthorityRequest) Reset() {
 	*x = ReplaceAuthorityRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[32]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2208,7 +2492,7 @@ func (x *ReplaceAuthorityRequest) String() string {
 func (*ReplaceAuthorityRequest) ProtoMessage() {}
 
 func (x *ReplaceAuthorityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[32]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2221,7 +2505,7 @@ func (x *ReplaceAuthorityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplaceAuthorityRequest.ProtoReflect.Descriptor instead.
 func (*ReplaceAuthorityRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{32}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ReplaceAuthorityRequest) GetMutation() *Mutation {
@@ -2240,7 +2524,7 @@ type ReplaceAuthorityResponse struct {
 
 func (x *ReplaceAuthorityResponse) Reset() {
 	*x = ReplaceAuthorityResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[33]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2252,7 +2536,7 @@ func (x *ReplaceAuthorityResponse) String() string {
 func (*ReplaceAuthorityResponse) ProtoMessage() {}
 
 func (x *ReplaceAuthorityResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[33]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2265,7 +2549,7 @@ func (x *ReplaceAuthorityResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplaceAuthorityResponse.ProtoReflect.Descriptor instead.
 func (*ReplaceAuthorityResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{33}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{38}
 }
 
 // FinishAuthorityRequest specifies whether users may lose access.
@@ -2281,7 +2565,7 @@ type FinishAuthorityRequest struct {
 
 func (x *FinishAuthorityRequest) Reset() {
 	*x = FinishAuthorityRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[34]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2293,7 +2577,7 @@ func (x *FinishAuthorityRequest) String() string {
 func (*FinishAuthorityRequest) ProtoMessage() {}
 
 func (x *FinishAuthorityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[34]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2306,7 +2590,7 @@ func (x *FinishAuthorityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishAuthorityRequest.ProtoReflect.Descriptor instead.
 func (*FinishAuthorityRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{34}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *FinishAuthorityRequest) GetMutation() *Mutation {
@@ -2332,7 +2616,7 @@ type FinishAuthorityResponse struct {
 
 func (x *FinishAuthorityResponse) Reset() {
 	*x = FinishAuthorityResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[35]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2344,7 +2628,7 @@ func (x *FinishAuthorityResponse) String() string {
 func (*FinishAuthorityResponse) ProtoMessage() {}
 
 func (x *FinishAuthorityResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[35]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2357,7 +2641,7 @@ func (x *FinishAuthorityResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishAuthorityResponse.ProtoReflect.Descriptor instead.
 func (*FinishAuthorityResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{35}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{40}
 }
 
 // Node is a machine of the cluster.
@@ -2406,7 +2690,7 @@ type Node struct {
 
 func (x *Node) Reset() {
 	*x = Node{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[36]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2418,7 +2702,7 @@ func (x *Node) String() string {
 func (*Node) ProtoMessage() {}
 
 func (x *Node) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[36]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2431,7 +2715,7 @@ func (x *Node) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Node.ProtoReflect.Descriptor instead.
 func (*Node) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{36}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Node) GetId() string {
@@ -2573,7 +2857,7 @@ type PhysicalNetwork struct {
 
 func (x *PhysicalNetwork) Reset() {
 	*x = PhysicalNetwork{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[37]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2585,7 +2869,7 @@ func (x *PhysicalNetwork) String() string {
 func (*PhysicalNetwork) ProtoMessage() {}
 
 func (x *PhysicalNetwork) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[37]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2598,7 +2882,7 @@ func (x *PhysicalNetwork) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PhysicalNetwork.ProtoReflect.Descriptor instead.
 func (*PhysicalNetwork) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{37}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *PhysicalNetwork) GetName() string {
@@ -2634,7 +2918,7 @@ type CreateNodeTokenRequest struct {
 
 func (x *CreateNodeTokenRequest) Reset() {
 	*x = CreateNodeTokenRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[38]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2646,7 +2930,7 @@ func (x *CreateNodeTokenRequest) String() string {
 func (*CreateNodeTokenRequest) ProtoMessage() {}
 
 func (x *CreateNodeTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[38]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2659,7 +2943,7 @@ func (x *CreateNodeTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateNodeTokenRequest.ProtoReflect.Descriptor instead.
 func (*CreateNodeTokenRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{38}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *CreateNodeTokenRequest) GetMutation() *Mutation {
@@ -2705,7 +2989,7 @@ type CreateNodeTokenResponse struct {
 
 func (x *CreateNodeTokenResponse) Reset() {
 	*x = CreateNodeTokenResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[39]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2717,7 +3001,7 @@ func (x *CreateNodeTokenResponse) String() string {
 func (*CreateNodeTokenResponse) ProtoMessage() {}
 
 func (x *CreateNodeTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[39]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2730,7 +3014,7 @@ func (x *CreateNodeTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateNodeTokenResponse.ProtoReflect.Descriptor instead.
 func (*CreateNodeTokenResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{39}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *CreateNodeTokenResponse) GetToken() string {
@@ -2765,7 +3049,7 @@ type ListNodeTokensRequest struct {
 
 func (x *ListNodeTokensRequest) Reset() {
 	*x = ListNodeTokensRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[40]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2777,7 +3061,7 @@ func (x *ListNodeTokensRequest) String() string {
 func (*ListNodeTokensRequest) ProtoMessage() {}
 
 func (x *ListNodeTokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[40]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2790,7 +3074,7 @@ func (x *ListNodeTokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodeTokensRequest.ProtoReflect.Descriptor instead.
 func (*ListNodeTokensRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{40}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ListNodeTokensRequest) GetRead() *Read {
@@ -2811,7 +3095,7 @@ type ListNodeTokensResponse struct {
 
 func (x *ListNodeTokensResponse) Reset() {
 	*x = ListNodeTokensResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[41]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2823,7 +3107,7 @@ func (x *ListNodeTokensResponse) String() string {
 func (*ListNodeTokensResponse) ProtoMessage() {}
 
 func (x *ListNodeTokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[41]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2836,7 +3120,7 @@ func (x *ListNodeTokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodeTokensResponse.ProtoReflect.Descriptor instead.
 func (*ListNodeTokensResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{41}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ListNodeTokensResponse) GetTokens() []*NodeToken {
@@ -2861,7 +3145,7 @@ type NodeToken struct {
 
 func (x *NodeToken) Reset() {
 	*x = NodeToken{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[42]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2873,7 +3157,7 @@ func (x *NodeToken) String() string {
 func (*NodeToken) ProtoMessage() {}
 
 func (x *NodeToken) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[42]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2886,7 +3170,7 @@ func (x *NodeToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeToken.ProtoReflect.Descriptor instead.
 func (*NodeToken) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{42}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *NodeToken) GetId() string {
@@ -2923,7 +3207,7 @@ type DeleteNodeTokenRequest struct {
 
 func (x *DeleteNodeTokenRequest) Reset() {
 	*x = DeleteNodeTokenRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[43]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2935,7 +3219,7 @@ func (x *DeleteNodeTokenRequest) String() string {
 func (*DeleteNodeTokenRequest) ProtoMessage() {}
 
 func (x *DeleteNodeTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[43]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2948,7 +3232,7 @@ func (x *DeleteNodeTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteNodeTokenRequest.ProtoReflect.Descriptor instead.
 func (*DeleteNodeTokenRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{43}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *DeleteNodeTokenRequest) GetMutation() *Mutation {
@@ -2974,7 +3258,7 @@ type DeleteNodeTokenResponse struct {
 
 func (x *DeleteNodeTokenResponse) Reset() {
 	*x = DeleteNodeTokenResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[44]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2986,7 +3270,7 @@ func (x *DeleteNodeTokenResponse) String() string {
 func (*DeleteNodeTokenResponse) ProtoMessage() {}
 
 func (x *DeleteNodeTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[44]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2999,7 +3283,7 @@ func (x *DeleteNodeTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteNodeTokenResponse.ProtoReflect.Descriptor instead.
 func (*DeleteNodeTokenResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{44}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{49}
 }
 
 // ListNodesRequest has no filters.
@@ -3013,7 +3297,7 @@ type ListNodesRequest struct {
 
 func (x *ListNodesRequest) Reset() {
 	*x = ListNodesRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[45]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3025,7 +3309,7 @@ func (x *ListNodesRequest) String() string {
 func (*ListNodesRequest) ProtoMessage() {}
 
 func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[45]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3038,7 +3322,7 @@ func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesRequest.ProtoReflect.Descriptor instead.
 func (*ListNodesRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{45}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ListNodesRequest) GetRead() *Read {
@@ -3059,7 +3343,7 @@ type ListNodesResponse struct {
 
 func (x *ListNodesResponse) Reset() {
 	*x = ListNodesResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[46]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3071,7 +3355,7 @@ func (x *ListNodesResponse) String() string {
 func (*ListNodesResponse) ProtoMessage() {}
 
 func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[46]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3084,7 +3368,7 @@ func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesResponse.ProtoReflect.Descriptor instead.
 func (*ListNodesResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{46}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ListNodesResponse) GetNodes() []*Node {
@@ -3107,7 +3391,7 @@ type GetNodeRequest struct {
 
 func (x *GetNodeRequest) Reset() {
 	*x = GetNodeRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[47]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3119,7 +3403,7 @@ func (x *GetNodeRequest) String() string {
 func (*GetNodeRequest) ProtoMessage() {}
 
 func (x *GetNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[47]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3132,7 +3416,7 @@ func (x *GetNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNodeRequest.ProtoReflect.Descriptor instead.
 func (*GetNodeRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{47}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *GetNodeRequest) GetNode() string {
@@ -3162,7 +3446,7 @@ type GetNodeResponse struct {
 
 func (x *GetNodeResponse) Reset() {
 	*x = GetNodeResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[48]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3174,7 +3458,7 @@ func (x *GetNodeResponse) String() string {
 func (*GetNodeResponse) ProtoMessage() {}
 
 func (x *GetNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[48]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3187,7 +3471,7 @@ func (x *GetNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNodeResponse.ProtoReflect.Descriptor instead.
 func (*GetNodeResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{48}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *GetNodeResponse) GetNode() *Node {
@@ -3219,7 +3503,7 @@ type DrainNodeRequest struct {
 
 func (x *DrainNodeRequest) Reset() {
 	*x = DrainNodeRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[49]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3231,7 +3515,7 @@ func (x *DrainNodeRequest) String() string {
 func (*DrainNodeRequest) ProtoMessage() {}
 
 func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[49]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3244,7 +3528,7 @@ func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeRequest.ProtoReflect.Descriptor instead.
 func (*DrainNodeRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{49}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *DrainNodeRequest) GetMutation() *Mutation {
@@ -3287,7 +3571,7 @@ type DrainNodeResponse struct {
 
 func (x *DrainNodeResponse) Reset() {
 	*x = DrainNodeResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[50]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3299,7 +3583,7 @@ func (x *DrainNodeResponse) String() string {
 func (*DrainNodeResponse) ProtoMessage() {}
 
 func (x *DrainNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[50]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3312,7 +3596,7 @@ func (x *DrainNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeResponse.ProtoReflect.Descriptor instead.
 func (*DrainNodeResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{50}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *DrainNodeResponse) GetNode() *Node {
@@ -3358,7 +3642,7 @@ type SetNodeMaintenanceRequest struct {
 
 func (x *SetNodeMaintenanceRequest) Reset() {
 	*x = SetNodeMaintenanceRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[51]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3370,7 +3654,7 @@ func (x *SetNodeMaintenanceRequest) String() string {
 func (*SetNodeMaintenanceRequest) ProtoMessage() {}
 
 func (x *SetNodeMaintenanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[51]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3383,7 +3667,7 @@ func (x *SetNodeMaintenanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetNodeMaintenanceRequest.ProtoReflect.Descriptor instead.
 func (*SetNodeMaintenanceRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{51}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *SetNodeMaintenanceRequest) GetMutation() *Mutation {
@@ -3418,7 +3702,7 @@ type SetNodeMaintenanceResponse struct {
 
 func (x *SetNodeMaintenanceResponse) Reset() {
 	*x = SetNodeMaintenanceResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[52]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3430,7 +3714,7 @@ func (x *SetNodeMaintenanceResponse) String() string {
 func (*SetNodeMaintenanceResponse) ProtoMessage() {}
 
 func (x *SetNodeMaintenanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[52]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3443,7 +3727,7 @@ func (x *SetNodeMaintenanceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetNodeMaintenanceResponse.ProtoReflect.Descriptor instead.
 func (*SetNodeMaintenanceResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{52}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *SetNodeMaintenanceResponse) GetNode() *Node {
@@ -3469,7 +3753,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[53]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3481,7 +3765,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[53]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3494,7 +3778,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{53}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *RemoveNodeRequest) GetMutation() *Mutation {
@@ -3530,7 +3814,7 @@ type RemoveNodeResponse struct {
 
 func (x *RemoveNodeResponse) Reset() {
 	*x = RemoveNodeResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[54]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3542,7 +3826,7 @@ func (x *RemoveNodeResponse) String() string {
 func (*RemoveNodeResponse) ProtoMessage() {}
 
 func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[54]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3555,7 +3839,7 @@ func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeResponse.ProtoReflect.Descriptor instead.
 func (*RemoveNodeResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{54}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *RemoveNodeResponse) GetLostShares() []string {
@@ -3576,7 +3860,7 @@ type CheckNodeStopRequest struct {
 
 func (x *CheckNodeStopRequest) Reset() {
 	*x = CheckNodeStopRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[55]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3588,7 +3872,7 @@ func (x *CheckNodeStopRequest) String() string {
 func (*CheckNodeStopRequest) ProtoMessage() {}
 
 func (x *CheckNodeStopRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[55]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3601,7 +3885,7 @@ func (x *CheckNodeStopRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckNodeStopRequest.ProtoReflect.Descriptor instead.
 func (*CheckNodeStopRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{55}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *CheckNodeStopRequest) GetNode() string {
@@ -3624,7 +3908,7 @@ type CheckNodeStopResponse struct {
 
 func (x *CheckNodeStopResponse) Reset() {
 	*x = CheckNodeStopResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[56]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3636,7 +3920,7 @@ func (x *CheckNodeStopResponse) String() string {
 func (*CheckNodeStopResponse) ProtoMessage() {}
 
 func (x *CheckNodeStopResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[56]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3649,7 +3933,7 @@ func (x *CheckNodeStopResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckNodeStopResponse.ProtoReflect.Descriptor instead.
 func (*CheckNodeStopResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{56}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *CheckNodeStopResponse) GetOk() bool {
@@ -3719,7 +4003,7 @@ type Pool struct {
 
 func (x *Pool) Reset() {
 	*x = Pool{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[57]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3731,7 +4015,7 @@ func (x *Pool) String() string {
 func (*Pool) ProtoMessage() {}
 
 func (x *Pool) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[57]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3744,7 +4028,7 @@ func (x *Pool) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pool.ProtoReflect.Descriptor instead.
 func (*Pool) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{57}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *Pool) GetName() string {
@@ -3931,7 +4215,7 @@ type AddPoolRequest struct {
 
 func (x *AddPoolRequest) Reset() {
 	*x = AddPoolRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[58]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3943,7 +4227,7 @@ func (x *AddPoolRequest) String() string {
 func (*AddPoolRequest) ProtoMessage() {}
 
 func (x *AddPoolRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[58]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3956,7 +4240,7 @@ func (x *AddPoolRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddPoolRequest.ProtoReflect.Descriptor instead.
 func (*AddPoolRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{58}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *AddPoolRequest) GetMutation() *Mutation {
@@ -4042,7 +4326,7 @@ type AddPoolResponse struct {
 
 func (x *AddPoolResponse) Reset() {
 	*x = AddPoolResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[59]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4054,7 +4338,7 @@ func (x *AddPoolResponse) String() string {
 func (*AddPoolResponse) ProtoMessage() {}
 
 func (x *AddPoolResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[59]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4067,7 +4351,7 @@ func (x *AddPoolResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddPoolResponse.ProtoReflect.Descriptor instead.
 func (*AddPoolResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{59}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *AddPoolResponse) GetPool() *Pool {
@@ -4097,7 +4381,7 @@ type RemovePoolRequest struct {
 
 func (x *RemovePoolRequest) Reset() {
 	*x = RemovePoolRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[60]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4109,7 +4393,7 @@ func (x *RemovePoolRequest) String() string {
 func (*RemovePoolRequest) ProtoMessage() {}
 
 func (x *RemovePoolRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[60]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4122,7 +4406,7 @@ func (x *RemovePoolRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemovePoolRequest.ProtoReflect.Descriptor instead.
 func (*RemovePoolRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{60}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *RemovePoolRequest) GetMutation() *Mutation {
@@ -4150,7 +4434,7 @@ type RemovePoolResponse struct {
 
 func (x *RemovePoolResponse) Reset() {
 	*x = RemovePoolResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[61]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4162,7 +4446,7 @@ func (x *RemovePoolResponse) String() string {
 func (*RemovePoolResponse) ProtoMessage() {}
 
 func (x *RemovePoolResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[61]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4175,7 +4459,7 @@ func (x *RemovePoolResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemovePoolResponse.ProtoReflect.Descriptor instead.
 func (*RemovePoolResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{61}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *RemovePoolResponse) GetPool() *Pool {
@@ -4196,7 +4480,7 @@ type ListPoolsRequest struct {
 
 func (x *ListPoolsRequest) Reset() {
 	*x = ListPoolsRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[62]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4208,7 +4492,7 @@ func (x *ListPoolsRequest) String() string {
 func (*ListPoolsRequest) ProtoMessage() {}
 
 func (x *ListPoolsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[62]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4221,7 +4505,7 @@ func (x *ListPoolsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPoolsRequest.ProtoReflect.Descriptor instead.
 func (*ListPoolsRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{62}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *ListPoolsRequest) GetRead() *Read {
@@ -4242,7 +4526,7 @@ type ListPoolsResponse struct {
 
 func (x *ListPoolsResponse) Reset() {
 	*x = ListPoolsResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[63]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4254,7 +4538,7 @@ func (x *ListPoolsResponse) String() string {
 func (*ListPoolsResponse) ProtoMessage() {}
 
 func (x *ListPoolsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[63]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4267,7 +4551,7 @@ func (x *ListPoolsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPoolsResponse.ProtoReflect.Descriptor instead.
 func (*ListPoolsResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{63}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *ListPoolsResponse) GetPools() []*Pool {
@@ -4290,7 +4574,7 @@ type GetPoolRequest struct {
 
 func (x *GetPoolRequest) Reset() {
 	*x = GetPoolRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[64]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4302,7 +4586,7 @@ func (x *GetPoolRequest) String() string {
 func (*GetPoolRequest) ProtoMessage() {}
 
 func (x *GetPoolRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[64]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4315,7 +4599,7 @@ func (x *GetPoolRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPoolRequest.ProtoReflect.Descriptor instead.
 func (*GetPoolRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{64}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *GetPoolRequest) GetPool() string {
@@ -4343,7 +4627,7 @@ type GetPoolResponse struct {
 
 func (x *GetPoolResponse) Reset() {
 	*x = GetPoolResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[65]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4355,7 +4639,7 @@ func (x *GetPoolResponse) String() string {
 func (*GetPoolResponse) ProtoMessage() {}
 
 func (x *GetPoolResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[65]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4368,7 +4652,7 @@ func (x *GetPoolResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPoolResponse.ProtoReflect.Descriptor instead.
 func (*GetPoolResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{65}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *GetPoolResponse) GetPool() *Pool {
@@ -4393,7 +4677,7 @@ type FreezePoolRequest struct {
 
 func (x *FreezePoolRequest) Reset() {
 	*x = FreezePoolRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[66]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4405,7 +4689,7 @@ func (x *FreezePoolRequest) String() string {
 func (*FreezePoolRequest) ProtoMessage() {}
 
 func (x *FreezePoolRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[66]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4418,7 +4702,7 @@ func (x *FreezePoolRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FreezePoolRequest.ProtoReflect.Descriptor instead.
 func (*FreezePoolRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{66}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *FreezePoolRequest) GetMutation() *Mutation {
@@ -4453,7 +4737,7 @@ type FreezePoolResponse struct {
 
 func (x *FreezePoolResponse) Reset() {
 	*x = FreezePoolResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[67]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4465,7 +4749,7 @@ func (x *FreezePoolResponse) String() string {
 func (*FreezePoolResponse) ProtoMessage() {}
 
 func (x *FreezePoolResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[67]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4478,7 +4762,7 @@ func (x *FreezePoolResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FreezePoolResponse.ProtoReflect.Descriptor instead.
 func (*FreezePoolResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{67}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *FreezePoolResponse) GetPool() *Pool {
@@ -4502,7 +4786,7 @@ type ReplacePoolRequest struct {
 
 func (x *ReplacePoolRequest) Reset() {
 	*x = ReplacePoolRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[68]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4514,7 +4798,7 @@ func (x *ReplacePoolRequest) String() string {
 func (*ReplacePoolRequest) ProtoMessage() {}
 
 func (x *ReplacePoolRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[68]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4527,7 +4811,7 @@ func (x *ReplacePoolRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplacePoolRequest.ProtoReflect.Descriptor instead.
 func (*ReplacePoolRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{68}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *ReplacePoolRequest) GetMutation() *Mutation {
@@ -4565,7 +4849,7 @@ type ReplacePoolResponse struct {
 
 func (x *ReplacePoolResponse) Reset() {
 	*x = ReplacePoolResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[69]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4577,7 +4861,7 @@ func (x *ReplacePoolResponse) String() string {
 func (*ReplacePoolResponse) ProtoMessage() {}
 
 func (x *ReplacePoolResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[69]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4590,7 +4874,7 @@ func (x *ReplacePoolResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplacePoolResponse.ProtoReflect.Descriptor instead.
 func (*ReplacePoolResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{69}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *ReplacePoolResponse) GetPool() *Pool {
@@ -4643,7 +4927,7 @@ type ListPoolObjectsRequest struct {
 
 func (x *ListPoolObjectsRequest) Reset() {
 	*x = ListPoolObjectsRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[70]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4655,7 +4939,7 @@ func (x *ListPoolObjectsRequest) String() string {
 func (*ListPoolObjectsRequest) ProtoMessage() {}
 
 func (x *ListPoolObjectsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[70]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4668,7 +4952,7 @@ func (x *ListPoolObjectsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPoolObjectsRequest.ProtoReflect.Descriptor instead.
 func (*ListPoolObjectsRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{70}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *ListPoolObjectsRequest) GetPool() string {
@@ -4707,7 +4991,7 @@ type ListPoolObjectsResponse struct {
 
 func (x *ListPoolObjectsResponse) Reset() {
 	*x = ListPoolObjectsResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[71]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4719,7 +5003,7 @@ func (x *ListPoolObjectsResponse) String() string {
 func (*ListPoolObjectsResponse) ProtoMessage() {}
 
 func (x *ListPoolObjectsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[71]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4732,7 +5016,7 @@ func (x *ListPoolObjectsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPoolObjectsResponse.ProtoReflect.Descriptor instead.
 func (*ListPoolObjectsResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{71}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *ListPoolObjectsResponse) GetObjects() []*PoolObject {
@@ -4771,7 +5055,7 @@ type DeletePoolObjectRequest struct {
 
 func (x *DeletePoolObjectRequest) Reset() {
 	*x = DeletePoolObjectRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[72]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4783,7 +5067,7 @@ func (x *DeletePoolObjectRequest) String() string {
 func (*DeletePoolObjectRequest) ProtoMessage() {}
 
 func (x *DeletePoolObjectRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[72]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4796,7 +5080,7 @@ func (x *DeletePoolObjectRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletePoolObjectRequest.ProtoReflect.Descriptor instead.
 func (*DeletePoolObjectRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{72}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *DeletePoolObjectRequest) GetMutation() *Mutation {
@@ -4837,7 +5121,7 @@ type DeletePoolObjectResponse struct {
 
 func (x *DeletePoolObjectResponse) Reset() {
 	*x = DeletePoolObjectResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[73]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4849,7 +5133,7 @@ func (x *DeletePoolObjectResponse) String() string {
 func (*DeletePoolObjectResponse) ProtoMessage() {}
 
 func (x *DeletePoolObjectResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[73]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4862,7 +5146,7 @@ func (x *DeletePoolObjectResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletePoolObjectResponse.ProtoReflect.Descriptor instead.
 func (*DeletePoolObjectResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{73}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *DeletePoolObjectResponse) GetObject() *PoolObject {
@@ -4919,7 +5203,7 @@ type PoolObject struct {
 
 func (x *PoolObject) Reset() {
 	*x = PoolObject{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[74]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4931,7 +5215,7 @@ func (x *PoolObject) String() string {
 func (*PoolObject) ProtoMessage() {}
 
 func (x *PoolObject) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[74]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4944,7 +5228,7 @@ func (x *PoolObject) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PoolObject.ProtoReflect.Descriptor instead.
 func (*PoolObject) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{74}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *PoolObject) GetName() string {
@@ -5034,7 +5318,7 @@ type Orphan struct {
 
 func (x *Orphan) Reset() {
 	*x = Orphan{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[75]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5046,7 +5330,7 @@ func (x *Orphan) String() string {
 func (*Orphan) ProtoMessage() {}
 
 func (x *Orphan) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[75]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5059,7 +5343,7 @@ func (x *Orphan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Orphan.ProtoReflect.Descriptor instead.
 func (*Orphan) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{75}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *Orphan) GetCreatedAt() string {
@@ -5140,7 +5424,7 @@ type ReplicaHistory struct {
 
 func (x *ReplicaHistory) Reset() {
 	*x = ReplicaHistory{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[76]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5152,7 +5436,7 @@ func (x *ReplicaHistory) String() string {
 func (*ReplicaHistory) ProtoMessage() {}
 
 func (x *ReplicaHistory) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[76]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5165,7 +5449,7 @@ func (x *ReplicaHistory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaHistory.ProtoReflect.Descriptor instead.
 func (*ReplicaHistory) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{76}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *ReplicaHistory) GetTerm() uint64 {
@@ -5221,7 +5505,7 @@ type ListZonesRequest struct {
 
 func (x *ListZonesRequest) Reset() {
 	*x = ListZonesRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[77]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5233,7 +5517,7 @@ func (x *ListZonesRequest) String() string {
 func (*ListZonesRequest) ProtoMessage() {}
 
 func (x *ListZonesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[77]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5246,7 +5530,7 @@ func (x *ListZonesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListZonesRequest.ProtoReflect.Descriptor instead.
 func (*ListZonesRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{77}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *ListZonesRequest) GetRead() *Read {
@@ -5267,7 +5551,7 @@ type ListZonesResponse struct {
 
 func (x *ListZonesResponse) Reset() {
 	*x = ListZonesResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[78]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5279,7 +5563,7 @@ func (x *ListZonesResponse) String() string {
 func (*ListZonesResponse) ProtoMessage() {}
 
 func (x *ListZonesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[78]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5292,7 +5576,7 @@ func (x *ListZonesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListZonesResponse.ProtoReflect.Descriptor instead.
 func (*ListZonesResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{78}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *ListZonesResponse) GetZones() []*Zone {
@@ -5315,7 +5599,7 @@ type Zone struct {
 
 func (x *Zone) Reset() {
 	*x = Zone{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[79]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5327,7 +5611,7 @@ func (x *Zone) String() string {
 func (*Zone) ProtoMessage() {}
 
 func (x *Zone) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[79]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5340,7 +5624,7 @@ func (x *Zone) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Zone.ProtoReflect.Descriptor instead.
 func (*Zone) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{79}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *Zone) GetName() string {
@@ -5363,14 +5647,36 @@ const file_cairn_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"\x16cairn/v1/cluster.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\",\n" +
 	"\x10GetHealthRequest\x12\x18\n" +
-	"\aproject\x18\x01 \x01(\tR\aproject\"\x90\x01\n" +
+	"\aproject\x18\x01 \x01(\tR\aproject\"\xcd\x01\n" +
 	"\x11GetHealthResponse\x12\x16\n" +
 	"\x06health\x18\x01 \x01(\tR\x06health\x123\n" +
 	"\n" +
 	"conditions\x18\x02 \x03(\v2\x13.cairn.v1.ConditionR\n" +
 	"conditions\x12\x18\n" +
 	"\aomitted\x18\x03 \x01(\x03R\aomitted\x12\x14\n" +
-	"\x05scope\x18\x04 \x01(\tR\x05scope\"\x19\n" +
+	"\x05scope\x18\x04 \x01(\tR\x05scope\x12;\n" +
+	"\rstate_backups\x18\x05 \x01(\v2\x16.cairn.v1.StateBackupsR\fstateBackups\"q\n" +
+	"\fStateBackups\x12\x1e\n" +
+	"\n" +
+	"repository\x18\x01 \x01(\tR\n" +
+	"repository\x12\x12\n" +
+	"\x04when\x18\x02 \x01(\tR\x04when\x12\x12\n" +
+	"\x04keep\x18\x03 \x01(\tR\x04keep\x12\x19\n" +
+	"\bsaved_at\x18\x04 \x01(\tR\asavedAt\"\x91\x01\n" +
+	"\x17PlanStateBackupsRequest\x12.\n" +
+	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x1e\n" +
+	"\n" +
+	"repository\x18\x02 \x01(\tR\n" +
+	"repository\x12\x12\n" +
+	"\x04when\x18\x03 \x01(\tR\x04when\x12\x12\n" +
+	"\x04keep\x18\x04 \x01(\tR\x04keep\":\n" +
+	"\x18PlanStateBackupsResponse\x12\x1e\n" +
+	"\n" +
+	"passphrase\x18\x01 \x01(\tR\n" +
+	"passphrase\"G\n" +
+	"\x15ConfirmRestoreRequest\x12.\n" +
+	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\"\x18\n" +
+	"\x16ConfirmRestoreResponse\"\x19\n" +
 	"\x17GetClusterStatusRequest\"\x90\x02\n" +
 	"\x18GetClusterStatusResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
@@ -5736,10 +6042,13 @@ const file_cairn_v1_cluster_proto_rawDesc = "" +
 	"\x05zones\x18\x01 \x03(\v2\x0e.cairn.v1.ZoneR\x05zones\"8\n" +
 	"\x04Zone\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1c\n" +
-	"\tavailable\x18\x02 \x01(\bR\tavailable2\xf4\b\n" +
+	"\tavailable\x18\x02 \x01(\bR\tavailable2\xa4\n" +
+	"\n" +
 	"\x0eClusterService\x12Y\n" +
 	"\x10GetClusterStatus\x12!.cairn.v1.GetClusterStatusRequest\x1a\".cairn.v1.GetClusterStatusResponse\x12D\n" +
-	"\tGetHealth\x12\x1a.cairn.v1.GetHealthRequest\x1a\x1b.cairn.v1.GetHealthResponse\x12_\n" +
+	"\tGetHealth\x12\x1a.cairn.v1.GetHealthRequest\x1a\x1b.cairn.v1.GetHealthResponse\x12Y\n" +
+	"\x10PlanStateBackups\x12!.cairn.v1.PlanStateBackupsRequest\x1a\".cairn.v1.PlanStateBackupsResponse\x12S\n" +
+	"\x0eConfirmRestore\x12\x1f.cairn.v1.ConfirmRestoreRequest\x1a .cairn.v1.ConfirmRestoreResponse\x12_\n" +
 	"\x12TransferLeadership\x12#.cairn.v1.TransferLeadershipRequest\x1a$.cairn.v1.TransferLeadershipResponse\x122\n" +
 	"\x03Why\x12\x14.cairn.v1.WhyRequest\x1a\x15.cairn.v1.WhyResponse\x12G\n" +
 	"\n" +
@@ -5788,222 +6097,234 @@ func file_cairn_v1_cluster_proto_rawDescGZIP() []byte {
 	return file_cairn_v1_cluster_proto_rawDescData
 }
 
-var file_cairn_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 81)
+var file_cairn_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 86)
 var file_cairn_v1_cluster_proto_goTypes = []any{
 	(*GetHealthRequest)(nil),           // 0: cairn.v1.GetHealthRequest
 	(*GetHealthResponse)(nil),          // 1: cairn.v1.GetHealthResponse
-	(*GetClusterStatusRequest)(nil),    // 2: cairn.v1.GetClusterStatusRequest
-	(*GetClusterStatusResponse)(nil),   // 3: cairn.v1.GetClusterStatusResponse
-	(*Member)(nil),                     // 4: cairn.v1.Member
-	(*TransferLeadershipRequest)(nil),  // 5: cairn.v1.TransferLeadershipRequest
-	(*TransferLeadershipResponse)(nil), // 6: cairn.v1.TransferLeadershipResponse
-	(*WhyRequest)(nil),                 // 7: cairn.v1.WhyRequest
-	(*WhyResponse)(nil),                // 8: cairn.v1.WhyResponse
-	(*WhyLine)(nil),                    // 9: cairn.v1.WhyLine
-	(*GetHistoryRequest)(nil),          // 10: cairn.v1.GetHistoryRequest
-	(*GetHistoryResponse)(nil),         // 11: cairn.v1.GetHistoryResponse
-	(*History)(nil),                    // 12: cairn.v1.History
-	(*GetActivityRequest)(nil),         // 13: cairn.v1.GetActivityRequest
-	(*GetActivityResponse)(nil),        // 14: cairn.v1.GetActivityResponse
-	(*IORates)(nil),                    // 15: cairn.v1.IORates
-	(*ShareActivity)(nil),              // 16: cairn.v1.ShareActivity
-	(*ExplainPlacementRequest)(nil),    // 17: cairn.v1.ExplainPlacementRequest
-	(*ExplainPlacementResponse)(nil),   // 18: cairn.v1.ExplainPlacementResponse
-	(*PlacementVerdict)(nil),           // 19: cairn.v1.PlacementVerdict
-	(*PlacementTerm)(nil),              // 20: cairn.v1.PlacementTerm
-	(*SimulateLossRequest)(nil),        // 21: cairn.v1.SimulateLossRequest
-	(*SimulateLossResponse)(nil),       // 22: cairn.v1.SimulateLossResponse
-	(*LostReplica)(nil),                // 23: cairn.v1.LostReplica
-	(*PlanRebalanceRequest)(nil),       // 24: cairn.v1.PlanRebalanceRequest
-	(*PlanRebalanceResponse)(nil),      // 25: cairn.v1.PlanRebalanceResponse
-	(*StartRebalanceRequest)(nil),      // 26: cairn.v1.StartRebalanceRequest
-	(*StartRebalanceResponse)(nil),     // 27: cairn.v1.StartRebalanceResponse
-	(*Shift)(nil),                      // 28: cairn.v1.Shift
-	(*GetAuthorityRequest)(nil),        // 29: cairn.v1.GetAuthorityRequest
-	(*GetAuthorityResponse)(nil),       // 30: cairn.v1.GetAuthorityResponse
-	(*Authority)(nil),                  // 31: cairn.v1.Authority
-	(*ReplaceAuthorityRequest)(nil),    // 32: cairn.v1.ReplaceAuthorityRequest
-	(*ReplaceAuthorityResponse)(nil),   // 33: cairn.v1.ReplaceAuthorityResponse
-	(*FinishAuthorityRequest)(nil),     // 34: cairn.v1.FinishAuthorityRequest
-	(*FinishAuthorityResponse)(nil),    // 35: cairn.v1.FinishAuthorityResponse
-	(*Node)(nil),                       // 36: cairn.v1.Node
-	(*PhysicalNetwork)(nil),            // 37: cairn.v1.PhysicalNetwork
-	(*CreateNodeTokenRequest)(nil),     // 38: cairn.v1.CreateNodeTokenRequest
-	(*CreateNodeTokenResponse)(nil),    // 39: cairn.v1.CreateNodeTokenResponse
-	(*ListNodeTokensRequest)(nil),      // 40: cairn.v1.ListNodeTokensRequest
-	(*ListNodeTokensResponse)(nil),     // 41: cairn.v1.ListNodeTokensResponse
-	(*NodeToken)(nil),                  // 42: cairn.v1.NodeToken
-	(*DeleteNodeTokenRequest)(nil),     // 43: cairn.v1.DeleteNodeTokenRequest
-	(*DeleteNodeTokenResponse)(nil),    // 44: cairn.v1.DeleteNodeTokenResponse
-	(*ListNodesRequest)(nil),           // 45: cairn.v1.ListNodesRequest
-	(*ListNodesResponse)(nil),          // 46: cairn.v1.ListNodesResponse
-	(*GetNodeRequest)(nil),             // 47: cairn.v1.GetNodeRequest
-	(*GetNodeResponse)(nil),            // 48: cairn.v1.GetNodeResponse
-	(*DrainNodeRequest)(nil),           // 49: cairn.v1.DrainNodeRequest
-	(*DrainNodeResponse)(nil),          // 50: cairn.v1.DrainNodeResponse
-	(*SetNodeMaintenanceRequest)(nil),  // 51: cairn.v1.SetNodeMaintenanceRequest
-	(*SetNodeMaintenanceResponse)(nil), // 52: cairn.v1.SetNodeMaintenanceResponse
-	(*RemoveNodeRequest)(nil),          // 53: cairn.v1.RemoveNodeRequest
-	(*RemoveNodeResponse)(nil),         // 54: cairn.v1.RemoveNodeResponse
-	(*CheckNodeStopRequest)(nil),       // 55: cairn.v1.CheckNodeStopRequest
-	(*CheckNodeStopResponse)(nil),      // 56: cairn.v1.CheckNodeStopResponse
-	(*Pool)(nil),                       // 57: cairn.v1.Pool
-	(*AddPoolRequest)(nil),             // 58: cairn.v1.AddPoolRequest
-	(*AddPoolResponse)(nil),            // 59: cairn.v1.AddPoolResponse
-	(*RemovePoolRequest)(nil),          // 60: cairn.v1.RemovePoolRequest
-	(*RemovePoolResponse)(nil),         // 61: cairn.v1.RemovePoolResponse
-	(*ListPoolsRequest)(nil),           // 62: cairn.v1.ListPoolsRequest
-	(*ListPoolsResponse)(nil),          // 63: cairn.v1.ListPoolsResponse
-	(*GetPoolRequest)(nil),             // 64: cairn.v1.GetPoolRequest
-	(*GetPoolResponse)(nil),            // 65: cairn.v1.GetPoolResponse
-	(*FreezePoolRequest)(nil),          // 66: cairn.v1.FreezePoolRequest
-	(*FreezePoolResponse)(nil),         // 67: cairn.v1.FreezePoolResponse
-	(*ReplacePoolRequest)(nil),         // 68: cairn.v1.ReplacePoolRequest
-	(*ReplacePoolResponse)(nil),        // 69: cairn.v1.ReplacePoolResponse
-	(*ListPoolObjectsRequest)(nil),     // 70: cairn.v1.ListPoolObjectsRequest
-	(*ListPoolObjectsResponse)(nil),    // 71: cairn.v1.ListPoolObjectsResponse
-	(*DeletePoolObjectRequest)(nil),    // 72: cairn.v1.DeletePoolObjectRequest
-	(*DeletePoolObjectResponse)(nil),   // 73: cairn.v1.DeletePoolObjectResponse
-	(*PoolObject)(nil),                 // 74: cairn.v1.PoolObject
-	(*Orphan)(nil),                     // 75: cairn.v1.Orphan
-	(*ReplicaHistory)(nil),             // 76: cairn.v1.ReplicaHistory
-	(*ListZonesRequest)(nil),           // 77: cairn.v1.ListZonesRequest
-	(*ListZonesResponse)(nil),          // 78: cairn.v1.ListZonesResponse
-	(*Zone)(nil),                       // 79: cairn.v1.Zone
-	nil,                                // 80: cairn.v1.Node.LabelsEntry
-	(*Condition)(nil),                  // 81: cairn.v1.Condition
-	(*Mutation)(nil),                   // 82: cairn.v1.Mutation
-	(*Task)(nil),                       // 83: cairn.v1.Task
-	(*Read)(nil),                       // 84: cairn.v1.Read
-	(*Fault)(nil),                      // 85: cairn.v1.Fault
+	(*StateBackups)(nil),               // 2: cairn.v1.StateBackups
+	(*PlanStateBackupsRequest)(nil),    // 3: cairn.v1.PlanStateBackupsRequest
+	(*PlanStateBackupsResponse)(nil),   // 4: cairn.v1.PlanStateBackupsResponse
+	(*ConfirmRestoreRequest)(nil),      // 5: cairn.v1.ConfirmRestoreRequest
+	(*ConfirmRestoreResponse)(nil),     // 6: cairn.v1.ConfirmRestoreResponse
+	(*GetClusterStatusRequest)(nil),    // 7: cairn.v1.GetClusterStatusRequest
+	(*GetClusterStatusResponse)(nil),   // 8: cairn.v1.GetClusterStatusResponse
+	(*Member)(nil),                     // 9: cairn.v1.Member
+	(*TransferLeadershipRequest)(nil),  // 10: cairn.v1.TransferLeadershipRequest
+	(*TransferLeadershipResponse)(nil), // 11: cairn.v1.TransferLeadershipResponse
+	(*WhyRequest)(nil),                 // 12: cairn.v1.WhyRequest
+	(*WhyResponse)(nil),                // 13: cairn.v1.WhyResponse
+	(*WhyLine)(nil),                    // 14: cairn.v1.WhyLine
+	(*GetHistoryRequest)(nil),          // 15: cairn.v1.GetHistoryRequest
+	(*GetHistoryResponse)(nil),         // 16: cairn.v1.GetHistoryResponse
+	(*History)(nil),                    // 17: cairn.v1.History
+	(*GetActivityRequest)(nil),         // 18: cairn.v1.GetActivityRequest
+	(*GetActivityResponse)(nil),        // 19: cairn.v1.GetActivityResponse
+	(*IORates)(nil),                    // 20: cairn.v1.IORates
+	(*ShareActivity)(nil),              // 21: cairn.v1.ShareActivity
+	(*ExplainPlacementRequest)(nil),    // 22: cairn.v1.ExplainPlacementRequest
+	(*ExplainPlacementResponse)(nil),   // 23: cairn.v1.ExplainPlacementResponse
+	(*PlacementVerdict)(nil),           // 24: cairn.v1.PlacementVerdict
+	(*PlacementTerm)(nil),              // 25: cairn.v1.PlacementTerm
+	(*SimulateLossRequest)(nil),        // 26: cairn.v1.SimulateLossRequest
+	(*SimulateLossResponse)(nil),       // 27: cairn.v1.SimulateLossResponse
+	(*LostReplica)(nil),                // 28: cairn.v1.LostReplica
+	(*PlanRebalanceRequest)(nil),       // 29: cairn.v1.PlanRebalanceRequest
+	(*PlanRebalanceResponse)(nil),      // 30: cairn.v1.PlanRebalanceResponse
+	(*StartRebalanceRequest)(nil),      // 31: cairn.v1.StartRebalanceRequest
+	(*StartRebalanceResponse)(nil),     // 32: cairn.v1.StartRebalanceResponse
+	(*Shift)(nil),                      // 33: cairn.v1.Shift
+	(*GetAuthorityRequest)(nil),        // 34: cairn.v1.GetAuthorityRequest
+	(*GetAuthorityResponse)(nil),       // 35: cairn.v1.GetAuthorityResponse
+	(*Authority)(nil),                  // 36: cairn.v1.Authority
+	(*ReplaceAuthorityRequest)(nil),    // 37: cairn.v1.ReplaceAuthorityRequest
+	(*ReplaceAuthorityResponse)(nil),   // 38: cairn.v1.ReplaceAuthorityResponse
+	(*FinishAuthorityRequest)(nil),     // 39: cairn.v1.FinishAuthorityRequest
+	(*FinishAuthorityResponse)(nil),    // 40: cairn.v1.FinishAuthorityResponse
+	(*Node)(nil),                       // 41: cairn.v1.Node
+	(*PhysicalNetwork)(nil),            // 42: cairn.v1.PhysicalNetwork
+	(*CreateNodeTokenRequest)(nil),     // 43: cairn.v1.CreateNodeTokenRequest
+	(*CreateNodeTokenResponse)(nil),    // 44: cairn.v1.CreateNodeTokenResponse
+	(*ListNodeTokensRequest)(nil),      // 45: cairn.v1.ListNodeTokensRequest
+	(*ListNodeTokensResponse)(nil),     // 46: cairn.v1.ListNodeTokensResponse
+	(*NodeToken)(nil),                  // 47: cairn.v1.NodeToken
+	(*DeleteNodeTokenRequest)(nil),     // 48: cairn.v1.DeleteNodeTokenRequest
+	(*DeleteNodeTokenResponse)(nil),    // 49: cairn.v1.DeleteNodeTokenResponse
+	(*ListNodesRequest)(nil),           // 50: cairn.v1.ListNodesRequest
+	(*ListNodesResponse)(nil),          // 51: cairn.v1.ListNodesResponse
+	(*GetNodeRequest)(nil),             // 52: cairn.v1.GetNodeRequest
+	(*GetNodeResponse)(nil),            // 53: cairn.v1.GetNodeResponse
+	(*DrainNodeRequest)(nil),           // 54: cairn.v1.DrainNodeRequest
+	(*DrainNodeResponse)(nil),          // 55: cairn.v1.DrainNodeResponse
+	(*SetNodeMaintenanceRequest)(nil),  // 56: cairn.v1.SetNodeMaintenanceRequest
+	(*SetNodeMaintenanceResponse)(nil), // 57: cairn.v1.SetNodeMaintenanceResponse
+	(*RemoveNodeRequest)(nil),          // 58: cairn.v1.RemoveNodeRequest
+	(*RemoveNodeResponse)(nil),         // 59: cairn.v1.RemoveNodeResponse
+	(*CheckNodeStopRequest)(nil),       // 60: cairn.v1.CheckNodeStopRequest
+	(*CheckNodeStopResponse)(nil),      // 61: cairn.v1.CheckNodeStopResponse
+	(*Pool)(nil),                       // 62: cairn.v1.Pool
+	(*AddPoolRequest)(nil),             // 63: cairn.v1.AddPoolRequest
+	(*AddPoolResponse)(nil),            // 64: cairn.v1.AddPoolResponse
+	(*RemovePoolRequest)(nil),          // 65: cairn.v1.RemovePoolRequest
+	(*RemovePoolResponse)(nil),         // 66: cairn.v1.RemovePoolResponse
+	(*ListPoolsRequest)(nil),           // 67: cairn.v1.ListPoolsRequest
+	(*ListPoolsResponse)(nil),          // 68: cairn.v1.ListPoolsResponse
+	(*GetPoolRequest)(nil),             // 69: cairn.v1.GetPoolRequest
+	(*GetPoolResponse)(nil),            // 70: cairn.v1.GetPoolResponse
+	(*FreezePoolRequest)(nil),          // 71: cairn.v1.FreezePoolRequest
+	(*FreezePoolResponse)(nil),         // 72: cairn.v1.FreezePoolResponse
+	(*ReplacePoolRequest)(nil),         // 73: cairn.v1.ReplacePoolRequest
+	(*ReplacePoolResponse)(nil),        // 74: cairn.v1.ReplacePoolResponse
+	(*ListPoolObjectsRequest)(nil),     // 75: cairn.v1.ListPoolObjectsRequest
+	(*ListPoolObjectsResponse)(nil),    // 76: cairn.v1.ListPoolObjectsResponse
+	(*DeletePoolObjectRequest)(nil),    // 77: cairn.v1.DeletePoolObjectRequest
+	(*DeletePoolObjectResponse)(nil),   // 78: cairn.v1.DeletePoolObjectResponse
+	(*PoolObject)(nil),                 // 79: cairn.v1.PoolObject
+	(*Orphan)(nil),                     // 80: cairn.v1.Orphan
+	(*ReplicaHistory)(nil),             // 81: cairn.v1.ReplicaHistory
+	(*ListZonesRequest)(nil),           // 82: cairn.v1.ListZonesRequest
+	(*ListZonesResponse)(nil),          // 83: cairn.v1.ListZonesResponse
+	(*Zone)(nil),                       // 84: cairn.v1.Zone
+	nil,                                // 85: cairn.v1.Node.LabelsEntry
+	(*Condition)(nil),                  // 86: cairn.v1.Condition
+	(*Mutation)(nil),                   // 87: cairn.v1.Mutation
+	(*Task)(nil),                       // 88: cairn.v1.Task
+	(*Read)(nil),                       // 89: cairn.v1.Read
+	(*Fault)(nil),                      // 90: cairn.v1.Fault
 }
 var file_cairn_v1_cluster_proto_depIdxs = []int32{
-	81, // 0: cairn.v1.GetHealthResponse.conditions:type_name -> cairn.v1.Condition
-	4,  // 1: cairn.v1.GetClusterStatusResponse.members:type_name -> cairn.v1.Member
-	82, // 2: cairn.v1.TransferLeadershipRequest.mutation:type_name -> cairn.v1.Mutation
-	9,  // 3: cairn.v1.WhyResponse.lines:type_name -> cairn.v1.WhyLine
-	12, // 4: cairn.v1.GetHistoryResponse.series:type_name -> cairn.v1.History
-	15, // 5: cairn.v1.GetActivityResponse.total:type_name -> cairn.v1.IORates
-	16, // 6: cairn.v1.GetActivityResponse.busiest:type_name -> cairn.v1.ShareActivity
-	16, // 7: cairn.v1.GetActivityResponse.fullest:type_name -> cairn.v1.ShareActivity
-	15, // 8: cairn.v1.ShareActivity.rates:type_name -> cairn.v1.IORates
-	19, // 9: cairn.v1.ExplainPlacementResponse.verdicts:type_name -> cairn.v1.PlacementVerdict
-	20, // 10: cairn.v1.PlacementVerdict.terms:type_name -> cairn.v1.PlacementTerm
-	23, // 11: cairn.v1.SimulateLossResponse.replicas:type_name -> cairn.v1.LostReplica
-	28, // 12: cairn.v1.PlanRebalanceResponse.shifts:type_name -> cairn.v1.Shift
-	82, // 13: cairn.v1.StartRebalanceRequest.mutation:type_name -> cairn.v1.Mutation
-	28, // 14: cairn.v1.StartRebalanceResponse.shifts:type_name -> cairn.v1.Shift
-	83, // 15: cairn.v1.StartRebalanceResponse.task:type_name -> cairn.v1.Task
-	84, // 16: cairn.v1.GetAuthorityRequest.read:type_name -> cairn.v1.Read
-	31, // 17: cairn.v1.GetAuthorityResponse.authorities:type_name -> cairn.v1.Authority
-	82, // 18: cairn.v1.ReplaceAuthorityRequest.mutation:type_name -> cairn.v1.Mutation
-	82, // 19: cairn.v1.FinishAuthorityRequest.mutation:type_name -> cairn.v1.Mutation
-	80, // 20: cairn.v1.Node.labels:type_name -> cairn.v1.Node.LabelsEntry
-	81, // 21: cairn.v1.Node.conditions:type_name -> cairn.v1.Condition
-	37, // 22: cairn.v1.Node.physical_networks:type_name -> cairn.v1.PhysicalNetwork
-	82, // 23: cairn.v1.CreateNodeTokenRequest.mutation:type_name -> cairn.v1.Mutation
-	84, // 24: cairn.v1.ListNodeTokensRequest.read:type_name -> cairn.v1.Read
-	42, // 25: cairn.v1.ListNodeTokensResponse.tokens:type_name -> cairn.v1.NodeToken
-	82, // 26: cairn.v1.DeleteNodeTokenRequest.mutation:type_name -> cairn.v1.Mutation
-	84, // 27: cairn.v1.ListNodesRequest.read:type_name -> cairn.v1.Read
-	36, // 28: cairn.v1.ListNodesResponse.nodes:type_name -> cairn.v1.Node
-	84, // 29: cairn.v1.GetNodeRequest.read:type_name -> cairn.v1.Read
-	36, // 30: cairn.v1.GetNodeResponse.node:type_name -> cairn.v1.Node
-	57, // 31: cairn.v1.GetNodeResponse.pools:type_name -> cairn.v1.Pool
-	82, // 32: cairn.v1.DrainNodeRequest.mutation:type_name -> cairn.v1.Mutation
-	36, // 33: cairn.v1.DrainNodeResponse.node:type_name -> cairn.v1.Node
-	82, // 34: cairn.v1.SetNodeMaintenanceRequest.mutation:type_name -> cairn.v1.Mutation
-	36, // 35: cairn.v1.SetNodeMaintenanceResponse.node:type_name -> cairn.v1.Node
-	82, // 36: cairn.v1.RemoveNodeRequest.mutation:type_name -> cairn.v1.Mutation
-	85, // 37: cairn.v1.Pool.fault:type_name -> cairn.v1.Fault
-	81, // 38: cairn.v1.Pool.conditions:type_name -> cairn.v1.Condition
-	82, // 39: cairn.v1.AddPoolRequest.mutation:type_name -> cairn.v1.Mutation
-	57, // 40: cairn.v1.AddPoolResponse.pool:type_name -> cairn.v1.Pool
-	82, // 41: cairn.v1.RemovePoolRequest.mutation:type_name -> cairn.v1.Mutation
-	57, // 42: cairn.v1.RemovePoolResponse.pool:type_name -> cairn.v1.Pool
-	84, // 43: cairn.v1.ListPoolsRequest.read:type_name -> cairn.v1.Read
-	57, // 44: cairn.v1.ListPoolsResponse.pools:type_name -> cairn.v1.Pool
-	84, // 45: cairn.v1.GetPoolRequest.read:type_name -> cairn.v1.Read
-	57, // 46: cairn.v1.GetPoolResponse.pool:type_name -> cairn.v1.Pool
-	82, // 47: cairn.v1.FreezePoolRequest.mutation:type_name -> cairn.v1.Mutation
-	57, // 48: cairn.v1.FreezePoolResponse.pool:type_name -> cairn.v1.Pool
-	82, // 49: cairn.v1.ReplacePoolRequest.mutation:type_name -> cairn.v1.Mutation
-	57, // 50: cairn.v1.ReplacePoolResponse.pool:type_name -> cairn.v1.Pool
-	74, // 51: cairn.v1.ListPoolObjectsResponse.objects:type_name -> cairn.v1.PoolObject
-	82, // 52: cairn.v1.DeletePoolObjectRequest.mutation:type_name -> cairn.v1.Mutation
-	74, // 53: cairn.v1.DeletePoolObjectResponse.object:type_name -> cairn.v1.PoolObject
-	83, // 54: cairn.v1.DeletePoolObjectResponse.task:type_name -> cairn.v1.Task
-	75, // 55: cairn.v1.PoolObject.orphan:type_name -> cairn.v1.Orphan
-	76, // 56: cairn.v1.Orphan.history:type_name -> cairn.v1.ReplicaHistory
-	84, // 57: cairn.v1.ListZonesRequest.read:type_name -> cairn.v1.Read
-	79, // 58: cairn.v1.ListZonesResponse.zones:type_name -> cairn.v1.Zone
-	2,  // 59: cairn.v1.ClusterService.GetClusterStatus:input_type -> cairn.v1.GetClusterStatusRequest
-	0,  // 60: cairn.v1.ClusterService.GetHealth:input_type -> cairn.v1.GetHealthRequest
-	5,  // 61: cairn.v1.ClusterService.TransferLeadership:input_type -> cairn.v1.TransferLeadershipRequest
-	7,  // 62: cairn.v1.ClusterService.Why:input_type -> cairn.v1.WhyRequest
-	10, // 63: cairn.v1.ClusterService.GetHistory:input_type -> cairn.v1.GetHistoryRequest
-	13, // 64: cairn.v1.ClusterService.GetActivity:input_type -> cairn.v1.GetActivityRequest
-	17, // 65: cairn.v1.ClusterService.ExplainPlacement:input_type -> cairn.v1.ExplainPlacementRequest
-	21, // 66: cairn.v1.ClusterService.SimulateLoss:input_type -> cairn.v1.SimulateLossRequest
-	24, // 67: cairn.v1.ClusterService.PlanRebalance:input_type -> cairn.v1.PlanRebalanceRequest
-	26, // 68: cairn.v1.ClusterService.StartRebalance:input_type -> cairn.v1.StartRebalanceRequest
-	29, // 69: cairn.v1.ClusterService.GetAuthority:input_type -> cairn.v1.GetAuthorityRequest
-	32, // 70: cairn.v1.ClusterService.ReplaceAuthority:input_type -> cairn.v1.ReplaceAuthorityRequest
-	34, // 71: cairn.v1.ClusterService.FinishAuthority:input_type -> cairn.v1.FinishAuthorityRequest
-	77, // 72: cairn.v1.ClusterService.ListZones:input_type -> cairn.v1.ListZonesRequest
-	38, // 73: cairn.v1.NodeService.CreateNodeToken:input_type -> cairn.v1.CreateNodeTokenRequest
-	40, // 74: cairn.v1.NodeService.ListNodeTokens:input_type -> cairn.v1.ListNodeTokensRequest
-	43, // 75: cairn.v1.NodeService.DeleteNodeToken:input_type -> cairn.v1.DeleteNodeTokenRequest
-	45, // 76: cairn.v1.NodeService.ListNodes:input_type -> cairn.v1.ListNodesRequest
-	47, // 77: cairn.v1.NodeService.GetNode:input_type -> cairn.v1.GetNodeRequest
-	49, // 78: cairn.v1.NodeService.DrainNode:input_type -> cairn.v1.DrainNodeRequest
-	51, // 79: cairn.v1.NodeService.SetNodeMaintenance:input_type -> cairn.v1.SetNodeMaintenanceRequest
-	53, // 80: cairn.v1.NodeService.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
-	55, // 81: cairn.v1.NodeService.CheckNodeStop:input_type -> cairn.v1.CheckNodeStopRequest
-	62, // 82: cairn.v1.PoolService.ListPools:input_type -> cairn.v1.ListPoolsRequest
-	64, // 83: cairn.v1.PoolService.GetPool:input_type -> cairn.v1.GetPoolRequest
-	58, // 84: cairn.v1.PoolService.AddPool:input_type -> cairn.v1.AddPoolRequest
-	60, // 85: cairn.v1.PoolService.RemovePool:input_type -> cairn.v1.RemovePoolRequest
-	66, // 86: cairn.v1.PoolService.FreezePool:input_type -> cairn.v1.FreezePoolRequest
-	68, // 87: cairn.v1.PoolService.ReplacePool:input_type -> cairn.v1.ReplacePoolRequest
-	70, // 88: cairn.v1.PoolService.ListPoolObjects:input_type -> cairn.v1.ListPoolObjectsRequest
-	72, // 89: cairn.v1.PoolService.DeletePoolObject:input_type -> cairn.v1.DeletePoolObjectRequest
-	3,  // 90: cairn.v1.ClusterService.GetClusterStatus:output_type -> cairn.v1.GetClusterStatusResponse
-	1,  // 91: cairn.v1.ClusterService.GetHealth:output_type -> cairn.v1.GetHealthResponse
-	6,  // 92: cairn.v1.ClusterService.TransferLeadership:output_type -> cairn.v1.TransferLeadershipResponse
-	8,  // 93: cairn.v1.ClusterService.Why:output_type -> cairn.v1.WhyResponse
-	11, // 94: cairn.v1.ClusterService.GetHistory:output_type -> cairn.v1.GetHistoryResponse
-	14, // 95: cairn.v1.ClusterService.GetActivity:output_type -> cairn.v1.GetActivityResponse
-	18, // 96: cairn.v1.ClusterService.ExplainPlacement:output_type -> cairn.v1.ExplainPlacementResponse
-	22, // 97: cairn.v1.ClusterService.SimulateLoss:output_type -> cairn.v1.SimulateLossResponse
-	25, // 98: cairn.v1.ClusterService.PlanRebalance:output_type -> cairn.v1.PlanRebalanceResponse
-	27, // 99: cairn.v1.ClusterService.StartRebalance:output_type -> cairn.v1.StartRebalanceResponse
-	30, // 100: cairn.v1.ClusterService.GetAuthority:output_type -> cairn.v1.GetAuthorityResponse
-	33, // 101: cairn.v1.ClusterService.ReplaceAuthority:output_type -> cairn.v1.ReplaceAuthorityResponse
-	35, // 102: cairn.v1.ClusterService.FinishAuthority:output_type -> cairn.v1.FinishAuthorityResponse
-	78, // 103: cairn.v1.ClusterService.ListZones:output_type -> cairn.v1.ListZonesResponse
-	39, // 104: cairn.v1.NodeService.CreateNodeToken:output_type -> cairn.v1.CreateNodeTokenResponse
-	41, // 105: cairn.v1.NodeService.ListNodeTokens:output_type -> cairn.v1.ListNodeTokensResponse
-	44, // 106: cairn.v1.NodeService.DeleteNodeToken:output_type -> cairn.v1.DeleteNodeTokenResponse
-	46, // 107: cairn.v1.NodeService.ListNodes:output_type -> cairn.v1.ListNodesResponse
-	48, // 108: cairn.v1.NodeService.GetNode:output_type -> cairn.v1.GetNodeResponse
-	50, // 109: cairn.v1.NodeService.DrainNode:output_type -> cairn.v1.DrainNodeResponse
-	52, // 110: cairn.v1.NodeService.SetNodeMaintenance:output_type -> cairn.v1.SetNodeMaintenanceResponse
-	54, // 111: cairn.v1.NodeService.RemoveNode:output_type -> cairn.v1.RemoveNodeResponse
-	56, // 112: cairn.v1.NodeService.CheckNodeStop:output_type -> cairn.v1.CheckNodeStopResponse
-	63, // 113: cairn.v1.PoolService.ListPools:output_type -> cairn.v1.ListPoolsResponse
-	65, // 114: cairn.v1.PoolService.GetPool:output_type -> cairn.v1.GetPoolResponse
-	59, // 115: cairn.v1.PoolService.AddPool:output_type -> cairn.v1.AddPoolResponse
-	61, // 116: cairn.v1.PoolService.RemovePool:output_type -> cairn.v1.RemovePoolResponse
-	67, // 117: cairn.v1.PoolService.FreezePool:output_type -> cairn.v1.FreezePoolResponse
-	69, // 118: cairn.v1.PoolService.ReplacePool:output_type -> cairn.v1.ReplacePoolResponse
-	71, // 119: cairn.v1.PoolService.ListPoolObjects:output_type -> cairn.v1.ListPoolObjectsResponse
-	73, // 120: cairn.v1.PoolService.DeletePoolObject:output_type -> cairn.v1.DeletePoolObjectResponse
-	90, // [90:121] is the sub-list for method output_type
-	59, // [59:90] is the sub-list for method input_type
-	59, // [59:59] is the sub-list for extension type_name
-	59, // [59:59] is the sub-list for extension extendee
-	0,  // [0:59] is the sub-list for field type_name
+	86, // 0: cairn.v1.GetHealthResponse.conditions:type_name -> cairn.v1.Condition
+	2,  // 1: cairn.v1.GetHealthResponse.state_backups:type_name -> cairn.v1.StateBackups
+	87, // 2: cairn.v1.PlanStateBackupsRequest.mutation:type_name -> cairn.v1.Mutation
+	87, // 3: cairn.v1.ConfirmRestoreRequest.mutation:type_name -> cairn.v1.Mutation
+	9,  // 4: cairn.v1.GetClusterStatusResponse.members:type_name -> cairn.v1.Member
+	87, // 5: cairn.v1.TransferLeadershipRequest.mutation:type_name -> cairn.v1.Mutation
+	14, // 6: cairn.v1.WhyResponse.lines:type_name -> cairn.v1.WhyLine
+	17, // 7: cairn.v1.GetHistoryResponse.series:type_name -> cairn.v1.History
+	20, // 8: cairn.v1.GetActivityResponse.total:type_name -> cairn.v1.IORates
+	21, // 9: cairn.v1.GetActivityResponse.busiest:type_name -> cairn.v1.ShareActivity
+	21, // 10: cairn.v1.GetActivityResponse.fullest:type_name -> cairn.v1.ShareActivity
+	20, // 11: cairn.v1.ShareActivity.rates:type_name -> cairn.v1.IORates
+	24, // 12: cairn.v1.ExplainPlacementResponse.verdicts:type_name -> cairn.v1.PlacementVerdict
+	25, // 13: cairn.v1.PlacementVerdict.terms:type_name -> cairn.v1.PlacementTerm
+	28, // 14: cairn.v1.SimulateLossResponse.replicas:type_name -> cairn.v1.LostReplica
+	33, // 15: cairn.v1.PlanRebalanceResponse.shifts:type_name -> cairn.v1.Shift
+	87, // 16: cairn.v1.StartRebalanceRequest.mutation:type_name -> cairn.v1.Mutation
+	33, // 17: cairn.v1.StartRebalanceResponse.shifts:type_name -> cairn.v1.Shift
+	88, // 18: cairn.v1.StartRebalanceResponse.task:type_name -> cairn.v1.Task
+	89, // 19: cairn.v1.GetAuthorityRequest.read:type_name -> cairn.v1.Read
+	36, // 20: cairn.v1.GetAuthorityResponse.authorities:type_name -> cairn.v1.Authority
+	87, // 21: cairn.v1.ReplaceAuthorityRequest.mutation:type_name -> cairn.v1.Mutation
+	87, // 22: cairn.v1.FinishAuthorityRequest.mutation:type_name -> cairn.v1.Mutation
+	85, // 23: cairn.v1.Node.labels:type_name -> cairn.v1.Node.LabelsEntry
+	86, // 24: cairn.v1.Node.conditions:type_name -> cairn.v1.Condition
+	42, // 25: cairn.v1.Node.physical_networks:type_name -> cairn.v1.PhysicalNetwork
+	87, // 26: cairn.v1.CreateNodeTokenRequest.mutation:type_name -> cairn.v1.Mutation
+	89, // 27: cairn.v1.ListNodeTokensRequest.read:type_name -> cairn.v1.Read
+	47, // 28: cairn.v1.ListNodeTokensResponse.tokens:type_name -> cairn.v1.NodeToken
+	87, // 29: cairn.v1.DeleteNodeTokenRequest.mutation:type_name -> cairn.v1.Mutation
+	89, // 30: cairn.v1.ListNodesRequest.read:type_name -> cairn.v1.Read
+	41, // 31: cairn.v1.ListNodesResponse.nodes:type_name -> cairn.v1.Node
+	89, // 32: cairn.v1.GetNodeRequest.read:type_name -> cairn.v1.Read
+	41, // 33: cairn.v1.GetNodeResponse.node:type_name -> cairn.v1.Node
+	62, // 34: cairn.v1.GetNodeResponse.pools:type_name -> cairn.v1.Pool
+	87, // 35: cairn.v1.DrainNodeRequest.mutation:type_name -> cairn.v1.Mutation
+	41, // 36: cairn.v1.DrainNodeResponse.node:type_name -> cairn.v1.Node
+	87, // 37: cairn.v1.SetNodeMaintenanceRequest.mutation:type_name -> cairn.v1.Mutation
+	41, // 38: cairn.v1.SetNodeMaintenanceResponse.node:type_name -> cairn.v1.Node
+	87, // 39: cairn.v1.RemoveNodeRequest.mutation:type_name -> cairn.v1.Mutation
+	90, // 40: cairn.v1.Pool.fault:type_name -> cairn.v1.Fault
+	86, // 41: cairn.v1.Pool.conditions:type_name -> cairn.v1.Condition
+	87, // 42: cairn.v1.AddPoolRequest.mutation:type_name -> cairn.v1.Mutation
+	62, // 43: cairn.v1.AddPoolResponse.pool:type_name -> cairn.v1.Pool
+	87, // 44: cairn.v1.RemovePoolRequest.mutation:type_name -> cairn.v1.Mutation
+	62, // 45: cairn.v1.RemovePoolResponse.pool:type_name -> cairn.v1.Pool
+	89, // 46: cairn.v1.ListPoolsRequest.read:type_name -> cairn.v1.Read
+	62, // 47: cairn.v1.ListPoolsResponse.pools:type_name -> cairn.v1.Pool
+	89, // 48: cairn.v1.GetPoolRequest.read:type_name -> cairn.v1.Read
+	62, // 49: cairn.v1.GetPoolResponse.pool:type_name -> cairn.v1.Pool
+	87, // 50: cairn.v1.FreezePoolRequest.mutation:type_name -> cairn.v1.Mutation
+	62, // 51: cairn.v1.FreezePoolResponse.pool:type_name -> cairn.v1.Pool
+	87, // 52: cairn.v1.ReplacePoolRequest.mutation:type_name -> cairn.v1.Mutation
+	62, // 53: cairn.v1.ReplacePoolResponse.pool:type_name -> cairn.v1.Pool
+	79, // 54: cairn.v1.ListPoolObjectsResponse.objects:type_name -> cairn.v1.PoolObject
+	87, // 55: cairn.v1.DeletePoolObjectRequest.mutation:type_name -> cairn.v1.Mutation
+	79, // 56: cairn.v1.DeletePoolObjectResponse.object:type_name -> cairn.v1.PoolObject
+	88, // 57: cairn.v1.DeletePoolObjectResponse.task:type_name -> cairn.v1.Task
+	80, // 58: cairn.v1.PoolObject.orphan:type_name -> cairn.v1.Orphan
+	81, // 59: cairn.v1.Orphan.history:type_name -> cairn.v1.ReplicaHistory
+	89, // 60: cairn.v1.ListZonesRequest.read:type_name -> cairn.v1.Read
+	84, // 61: cairn.v1.ListZonesResponse.zones:type_name -> cairn.v1.Zone
+	7,  // 62: cairn.v1.ClusterService.GetClusterStatus:input_type -> cairn.v1.GetClusterStatusRequest
+	0,  // 63: cairn.v1.ClusterService.GetHealth:input_type -> cairn.v1.GetHealthRequest
+	3,  // 64: cairn.v1.ClusterService.PlanStateBackups:input_type -> cairn.v1.PlanStateBackupsRequest
+	5,  // 65: cairn.v1.ClusterService.ConfirmRestore:input_type -> cairn.v1.ConfirmRestoreRequest
+	10, // 66: cairn.v1.ClusterService.TransferLeadership:input_type -> cairn.v1.TransferLeadershipRequest
+	12, // 67: cairn.v1.ClusterService.Why:input_type -> cairn.v1.WhyRequest
+	15, // 68: cairn.v1.ClusterService.GetHistory:input_type -> cairn.v1.GetHistoryRequest
+	18, // 69: cairn.v1.ClusterService.GetActivity:input_type -> cairn.v1.GetActivityRequest
+	22, // 70: cairn.v1.ClusterService.ExplainPlacement:input_type -> cairn.v1.ExplainPlacementRequest
+	26, // 71: cairn.v1.ClusterService.SimulateLoss:input_type -> cairn.v1.SimulateLossRequest
+	29, // 72: cairn.v1.ClusterService.PlanRebalance:input_type -> cairn.v1.PlanRebalanceRequest
+	31, // 73: cairn.v1.ClusterService.StartRebalance:input_type -> cairn.v1.StartRebalanceRequest
+	34, // 74: cairn.v1.ClusterService.GetAuthority:input_type -> cairn.v1.GetAuthorityRequest
+	37, // 75: cairn.v1.ClusterService.ReplaceAuthority:input_type -> cairn.v1.ReplaceAuthorityRequest
+	39, // 76: cairn.v1.ClusterService.FinishAuthority:input_type -> cairn.v1.FinishAuthorityRequest
+	82, // 77: cairn.v1.ClusterService.ListZones:input_type -> cairn.v1.ListZonesRequest
+	43, // 78: cairn.v1.NodeService.CreateNodeToken:input_type -> cairn.v1.CreateNodeTokenRequest
+	45, // 79: cairn.v1.NodeService.ListNodeTokens:input_type -> cairn.v1.ListNodeTokensRequest
+	48, // 80: cairn.v1.NodeService.DeleteNodeToken:input_type -> cairn.v1.DeleteNodeTokenRequest
+	50, // 81: cairn.v1.NodeService.ListNodes:input_type -> cairn.v1.ListNodesRequest
+	52, // 82: cairn.v1.NodeService.GetNode:input_type -> cairn.v1.GetNodeRequest
+	54, // 83: cairn.v1.NodeService.DrainNode:input_type -> cairn.v1.DrainNodeRequest
+	56, // 84: cairn.v1.NodeService.SetNodeMaintenance:input_type -> cairn.v1.SetNodeMaintenanceRequest
+	58, // 85: cairn.v1.NodeService.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
+	60, // 86: cairn.v1.NodeService.CheckNodeStop:input_type -> cairn.v1.CheckNodeStopRequest
+	67, // 87: cairn.v1.PoolService.ListPools:input_type -> cairn.v1.ListPoolsRequest
+	69, // 88: cairn.v1.PoolService.GetPool:input_type -> cairn.v1.GetPoolRequest
+	63, // 89: cairn.v1.PoolService.AddPool:input_type -> cairn.v1.AddPoolRequest
+	65, // 90: cairn.v1.PoolService.RemovePool:input_type -> cairn.v1.RemovePoolRequest
+	71, // 91: cairn.v1.PoolService.FreezePool:input_type -> cairn.v1.FreezePoolRequest
+	73, // 92: cairn.v1.PoolService.ReplacePool:input_type -> cairn.v1.ReplacePoolRequest
+	75, // 93: cairn.v1.PoolService.ListPoolObjects:input_type -> cairn.v1.ListPoolObjectsRequest
+	77, // 94: cairn.v1.PoolService.DeletePoolObject:input_type -> cairn.v1.DeletePoolObjectRequest
+	8,  // 95: cairn.v1.ClusterService.GetClusterStatus:output_type -> cairn.v1.GetClusterStatusResponse
+	1,  // 96: cairn.v1.ClusterService.GetHealth:output_type -> cairn.v1.GetHealthResponse
+	4,  // 97: cairn.v1.ClusterService.PlanStateBackups:output_type -> cairn.v1.PlanStateBackupsResponse
+	6,  // 98: cairn.v1.ClusterService.ConfirmRestore:output_type -> cairn.v1.ConfirmRestoreResponse
+	11, // 99: cairn.v1.ClusterService.TransferLeadership:output_type -> cairn.v1.TransferLeadershipResponse
+	13, // 100: cairn.v1.ClusterService.Why:output_type -> cairn.v1.WhyResponse
+	16, // 101: cairn.v1.ClusterService.GetHistory:output_type -> cairn.v1.GetHistoryResponse
+	19, // 102: cairn.v1.ClusterService.GetActivity:output_type -> cairn.v1.GetActivityResponse
+	23, // 103: cairn.v1.ClusterService.ExplainPlacement:output_type -> cairn.v1.ExplainPlacementResponse
+	27, // 104: cairn.v1.ClusterService.SimulateLoss:output_type -> cairn.v1.SimulateLossResponse
+	30, // 105: cairn.v1.ClusterService.PlanRebalance:output_type -> cairn.v1.PlanRebalanceResponse
+	32, // 106: cairn.v1.ClusterService.StartRebalance:output_type -> cairn.v1.StartRebalanceResponse
+	35, // 107: cairn.v1.ClusterService.GetAuthority:output_type -> cairn.v1.GetAuthorityResponse
+	38, // 108: cairn.v1.ClusterService.ReplaceAuthority:output_type -> cairn.v1.ReplaceAuthorityResponse
+	40, // 109: cairn.v1.ClusterService.FinishAuthority:output_type -> cairn.v1.FinishAuthorityResponse
+	83, // 110: cairn.v1.ClusterService.ListZones:output_type -> cairn.v1.ListZonesResponse
+	44, // 111: cairn.v1.NodeService.CreateNodeToken:output_type -> cairn.v1.CreateNodeTokenResponse
+	46, // 112: cairn.v1.NodeService.ListNodeTokens:output_type -> cairn.v1.ListNodeTokensResponse
+	49, // 113: cairn.v1.NodeService.DeleteNodeToken:output_type -> cairn.v1.DeleteNodeTokenResponse
+	51, // 114: cairn.v1.NodeService.ListNodes:output_type -> cairn.v1.ListNodesResponse
+	53, // 115: cairn.v1.NodeService.GetNode:output_type -> cairn.v1.GetNodeResponse
+	55, // 116: cairn.v1.NodeService.DrainNode:output_type -> cairn.v1.DrainNodeResponse
+	57, // 117: cairn.v1.NodeService.SetNodeMaintenance:output_type -> cairn.v1.SetNodeMaintenanceResponse
+	59, // 118: cairn.v1.NodeService.RemoveNode:output_type -> cairn.v1.RemoveNodeResponse
+	61, // 119: cairn.v1.NodeService.CheckNodeStop:output_type -> cairn.v1.CheckNodeStopResponse
+	68, // 120: cairn.v1.PoolService.ListPools:output_type -> cairn.v1.ListPoolsResponse
+	70, // 121: cairn.v1.PoolService.GetPool:output_type -> cairn.v1.GetPoolResponse
+	64, // 122: cairn.v1.PoolService.AddPool:output_type -> cairn.v1.AddPoolResponse
+	66, // 123: cairn.v1.PoolService.RemovePool:output_type -> cairn.v1.RemovePoolResponse
+	72, // 124: cairn.v1.PoolService.FreezePool:output_type -> cairn.v1.FreezePoolResponse
+	74, // 125: cairn.v1.PoolService.ReplacePool:output_type -> cairn.v1.ReplacePoolResponse
+	76, // 126: cairn.v1.PoolService.ListPoolObjects:output_type -> cairn.v1.ListPoolObjectsResponse
+	78, // 127: cairn.v1.PoolService.DeletePoolObject:output_type -> cairn.v1.DeletePoolObjectResponse
+	95, // [95:128] is the sub-list for method output_type
+	62, // [62:95] is the sub-list for method input_type
+	62, // [62:62] is the sub-list for extension type_name
+	62, // [62:62] is the sub-list for extension extendee
+	0,  // [0:62] is the sub-list for field type_name
 }
 
 func init() { file_cairn_v1_cluster_proto_init() }
@@ -6018,7 +6339,7 @@ func file_cairn_v1_cluster_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cairn_v1_cluster_proto_rawDesc), len(file_cairn_v1_cluster_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   81,
+			NumMessages:   86,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

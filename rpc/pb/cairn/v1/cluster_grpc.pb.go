@@ -21,6 +21,8 @@ const _ = grpc.SupportPackageIsVersion9
 const (
 	ClusterService_GetClusterStatus_FullMethodName   = "/cairn.v1.ClusterService/GetClusterStatus"
 	ClusterService_GetHealth_FullMethodName          = "/cairn.v1.ClusterService/GetHealth"
+	ClusterService_PlanStateBackups_FullMethodName   = "/cairn.v1.ClusterService/PlanStateBackups"
+	ClusterService_ConfirmRestore_FullMethodName     = "/cairn.v1.ClusterService/ConfirmRestore"
 	ClusterService_TransferLeadership_FullMethodName = "/cairn.v1.ClusterService/TransferLeadership"
 	ClusterService_Why_FullMethodName                = "/cairn.v1.ClusterService/Why"
 	ClusterService_GetHistory_FullMethodName         = "/cairn.v1.ClusterService/GetHistory"
@@ -47,6 +49,11 @@ type ClusterServiceClient interface {
 	// GetHealth returns the overall health and the current problems of the cluster or of one project.
 	// It works without a quorum.
 	GetHealth(ctx context.Context, in *GetHealthRequest, opts ...grpc.CallOption) (*GetHealthResponse, error)
+	// PlanStateBackups sets the schedule by which the cluster saves its state, with its keys, in a
+	// repository. Each call makes a backup due immediately; GetHealth reports the result.
+	PlanStateBackups(ctx context.Context, in *PlanStateBackupsRequest, opts ...grpc.CallOption) (*PlanStateBackupsResponse, error)
+	// ConfirmRestore lets a restored cluster create and delete backups again.
+	ConfirmRestore(ctx context.Context, in *ConfirmRestoreRequest, opts ...grpc.CallOption) (*ConfirmRestoreResponse, error)
 	// TransferLeadership moves the Raft leadership to another voter.
 	TransferLeadership(ctx context.Context, in *TransferLeadershipRequest, opts ...grpc.CallOption) (*TransferLeadershipResponse, error)
 	// Why explains the state of a resource: its task, its lock holder, what it is waiting for, and
@@ -104,6 +111,26 @@ func (c *clusterServiceClient) GetHealth(ctx context.Context, in *GetHealthReque
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(GetHealthResponse)
 	err := c.cc.Invoke(ctx, ClusterService_GetHealth_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *clusterServiceClient) PlanStateBackups(ctx context.Context, in *PlanStateBackupsRequest, opts ...grpc.CallOption) (*PlanStateBackupsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(PlanStateBackupsResponse)
+	err := c.cc.Invoke(ctx, ClusterService_PlanStateBackups_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *clusterServiceClient) ConfirmRestore(ctx context.Context, in *ConfirmRestoreRequest, opts ...grpc.CallOption) (*ConfirmRestoreResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ConfirmRestoreResponse)
+	err := c.cc.Invoke(ctx, ClusterService_ConfirmRestore_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -242,6 +269,11 @@ type ClusterServiceServer interface {
 	// GetHealth returns the overall health and the current problems of the cluster or of one project.
 	// It works without a quorum.
 	GetHealth(context.Context, *GetHealthRequest) (*GetHealthResponse, error)
+	// PlanStateBackups sets the schedule by which the cluster saves its state, with its keys, in a
+	// repository. Each call makes a backup due immediately; GetHealth reports the result.
+	PlanStateBackups(context.Context, *PlanStateBackupsRequest) (*PlanStateBackupsResponse, error)
+	// ConfirmRestore lets a restored cluster create and delete backups again.
+	ConfirmRestore(context.Context, *ConfirmRestoreRequest) (*ConfirmRestoreResponse, error)
 	// TransferLeadership moves the Raft leadership to another voter.
 	TransferLeadership(context.Context, *TransferLeadershipRequest) (*TransferLeadershipResponse, error)
 	// Why explains the state of a resource: its task, its lock holder, what it is waiting for, and
@@ -290,6 +322,12 @@ func (UnimplementedClusterServiceServer) GetClusterStatus(context.Context, *GetC
 }
 func (UnimplementedClusterServiceServer) GetHealth(context.Context, *GetHealthRequest) (*GetHealthResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetHealth not implemented")
+}
+func (UnimplementedClusterServiceServer) PlanStateBackups(context.Context, *PlanStateBackupsRequest) (*PlanStateBackupsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method PlanStateBackups not implemented")
+}
+func (UnimplementedClusterServiceServer) ConfirmRestore(context.Context, *ConfirmRestoreRequest) (*ConfirmRestoreResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ConfirmRestore not implemented")
 }
 func (UnimplementedClusterServiceServer) TransferLeadership(context.Context, *TransferLeadershipRequest) (*TransferLeadershipResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method TransferLeadership not implemented")
@@ -380,6 +418,42 @@ func _ClusterService_GetHealth_Handler(srv interface{}, ctx context.Context, dec
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(ClusterServiceServer).GetHealth(ctx, req.(*GetHealthRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _ClusterService_PlanStateBackups_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(PlanStateBackupsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ClusterServiceServer).PlanStateBackups(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: ClusterService_PlanStateBackups_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ClusterServiceServer).PlanStateBackups(ctx, req.(*PlanStateBackupsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _ClusterService_ConfirmRestore_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ConfirmRestoreRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ClusterServiceServer).ConfirmRestore(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: ClusterService_ConfirmRestore_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ClusterServiceServer).ConfirmRestore(ctx, req.(*ConfirmRestoreRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -614,6 +688,14 @@ var ClusterService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "GetHealth",
 			Handler:    _ClusterService_GetHealth_Handler,
+		},
+		{
+			MethodName: "PlanStateBackups",
+			Handler:    _ClusterService_PlanStateBackups_Handler,
+		},
+		{
+			MethodName: "ConfirmRestore",
+			Handler:    _ClusterService_ConfirmRestore_Handler,
 		},
 		{
 			MethodName: "TransferLeadership",

@@ -1,0 +1,109 @@
+package backup
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/cairn-storage/cairn"
+)
+
+// The backups of a cluster's state lack ownerTag, so no request for the backups of shares finds them.
+const (
+	stateTag         = "cairn-state"
+	clusterTagPrefix = "cluster="
+	stateFile        = "state.cairn"
+)
+
+// State is a backup of a cluster's state.
+type State struct {
+	ID      string
+	At      time.Time
+	Cluster cairn.ClusterID
+}
+
+// SaveState stores the encrypted state of a cluster, and verifies that it can be read back.
+func (r *Repository) SaveState(ctx context.Context, cluster cairn.ClusterID, data []byte) error {
+	if _, err := r.Check(ctx); err != nil {
+		return err
+	}
+	if _, err := r.removeDeadLocks(ctx); err != nil {
+		return err
+	}
+	tags := stateTag + "," + clusterTagPrefix + string(cluster)
+	output, err := r.runRestic(ctx, resticCmd{args: []string{"backup", "--force", "--tag", tags, "--stdin", "--stdin-filename", stateFile}, stdin: bytes.NewReader(data)})
+	if err != nil {
+		return err
+	}
+	for line := range bytes.Lines(output) {
+		var summary struct {
+			ID string `json:"snapshot_id"`
+		}
+		if json.Unmarshal(line, &summary) != nil || summary.ID == "" {
+			continue
+		}
+		stored, err := r.ReadState(ctx, summary.ID)
+		if err == nil && !bytes.Equal(stored, data) {
+			err = fmt.Errorf("repository %s: state %.8s differs from what was saved: %w", r.Name, summary.ID, cairn.ErrCorrupt)
+		}
+		return err
+	}
+	return fmt.Errorf("repository %s: restic did not report the ID of the saved state: %w", r.Name, cairn.ErrUnknownOutcome)
+}
+
+// ReadState returns what SaveState has stored.
+func (r *Repository) ReadState(ctx context.Context, id string) ([]byte, error) {
+	var data bytes.Buffer
+	_, err := r.runRestic(ctx, resticCmd{args: []string{"dump", "--no-lock", id, "/" + stateFile}, stdout: &data})
+	return data.Bytes(), err
+}
+
+// ListStates returns the states of all clusters, newest first, and warnings about unreadable backups.
+func (r *Repository) ListStates(ctx context.Context) (states []State, warnings []string, err error) {
+	var stderr bytes.Buffer
+	output, err := r.runRestic(ctx, resticCmd{args: []string{"snapshots", "--no-lock", "--tag", stateTag}, stderr: &stderr})
+	if err != nil {
+		return nil, nil, err
+	}
+	var snapshots []struct {
+		ID   string    `json:"short_id"`
+		Time time.Time `json:"time"`
+		Tags []string  `json:"tags"`
+	}
+	if err := json.Unmarshal(output, &snapshots); err != nil {
+		return nil, nil, fmt.Errorf("repository %s: list of states: %w", r.Name, err)
+	}
+	for _, s := range snapshots {
+		for _, tag := range s.Tags {
+			if cluster, ok := strings.CutPrefix(tag, clusterTagPrefix); ok {
+				states = append(states, State{s.ID, s.Time, cairn.ClusterID(cluster)})
+			}
+		}
+	}
+	slices.SortFunc(states, func(a, b State) int { return b.At.Compare(a.At) })
+	warnings, err = r.checkListingStderr(stderr.Bytes())
+	return states, warnings, err
+}
+
+// ForgetStates deletes states. The next prune frees their space.
+func (r *Repository) ForgetStates(ctx context.Context, states []State) error {
+	var ids []string
+	for _, s := range states {
+		ids = append(ids, s.ID)
+	}
+	if len(ids) == 0 {
+		return nil
+	}
+	if err := r.forget(ctx, ids); err != nil {
+		return err
+	}
+	left, _, err := r.ListStates(ctx)
+	if slices.ContainsFunc(left, func(s State) bool { return slices.Contains(ids, s.ID) }) {
+		return fmt.Errorf("repository %s: old states were not deleted; check that node %s may delete files there: %w", r.Name, r.Node, cairn.ErrPrecondition)
+	}
+	return err
+}

@@ -1,0 +1,84 @@
+package statebackup
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/google/uuid"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/backup"
+	"github.com/cairn-storage/cairn/fsm"
+)
+
+// located is a backup and the name of its repository.
+type located struct {
+	backup.Backup
+	repository string
+}
+
+// PlanRefills chooses the newest backup for each share of a state that was saved at savedAt. backups
+// has those of each repository. The lines describe the result for the operator.
+func PlanRefills(view *fsm.View, savedAt time.Time, backups map[string][]backup.Backup) (refills []fsm.Refill, lines []string) {
+	newest := make(map[cairn.ShareID]located)
+	for _, repository := range slices.Sorted(maps.Keys(backups)) {
+		for _, b := range backups[repository] {
+			if isDamaged(view, repository, b.ID) {
+				lines = append(lines, fmt.Sprintf("warning: %s: %s is damaged, and is left out", b.Of.Ref(), located{b, repository}.describe()))
+				continue
+			}
+			// After a transfer, the rules of one project must not expose the data of the other.
+			if s := view.Share(b.Of.ID); (s == nil || s.Project == b.Of.Project) && !b.At.Before(newest[b.Of.ID].At) {
+				newest[b.Of.ID] = located{b, repository}
+			}
+		}
+	}
+	for _, s := range view.SharesToRefill() {
+		b := newest[s.ID]
+		delete(newest, s.ID)
+		refill := newRefill(view, s, b)
+		refills = append(refills, refill)
+		text := "gets " + b.describe()
+		if b.ID == "" {
+			text = "HAS NO BACKUP, and will not be served"
+		} else if refill.Size > s.Size {
+			text += ", and grows to " + cairn.FormatSize(refill.Size)
+		}
+		lines = append(lines, fmt.Sprintf("%s in project %s %s", s.Ref(), s.Project, text))
+	}
+	for _, id := range slices.Sorted(maps.Keys(newest)) {
+		if b := newest[id]; !b.At.Before(savedAt.Truncate(time.Second)) {
+			lines = append(lines, fmt.Sprintf("%s in project %s is not in the state; afterwards, you can restore its %s", b.Of.Ref(), b.Of.Project, b.describe()))
+		}
+	}
+	return refills, lines
+}
+
+func isDamaged(view *fsm.View, repository, id string) bool {
+	for row := range view.RepositoryStates() {
+		if row.Name == repository && slices.Contains(row.Damaged, id) {
+			return true
+		}
+	}
+	return false
+}
+
+func (b located) describe() string {
+	return fmt.Sprintf("backup %s of %s from %s", b.ID, b.At.UTC().Format(time.RFC3339), b.repository)
+}
+
+func newRefill(view *fsm.View, s *cairn.Share, b located) fsm.Refill {
+	newID := func() string { return uuid.Must(uuid.NewV7()).String() }
+	refill := fsm.Refill{Share: s.ID, Task: cairn.TaskID(newID()), Repository: b.repository, Backup: b.ID, Size: max(s.Size, b.Of.Size)}
+	for range view.ReplicasOf(s.ID) {
+		refill.Replicas = append(refill.Replicas, cairn.ReplicaID(newID()))
+	}
+	if s.IsOnVolume { // Its size cannot change during the restore.
+		refill.Size = fsm.RestoreSizeOnVolume(refill.Size, b.Space, true)
+	} else if !s.IsVolume() {
+		refill.Fallback = fsm.PaddedRestoreSize(max(refill.Size, b.Space))
+	}
+	return refill
+}

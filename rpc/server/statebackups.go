@@ -1,0 +1,72 @@
+package server
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/seal"
+	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
+	"github.com/cairn-storage/cairn/schedule"
+)
+
+// defaultStateKeep returns the rules of the default retention that the schedule runs often enough for.
+func defaultStateKeep(when string) string {
+	for _, keep := range []string{"24x1h,14x1d,8x1w", "14x1d,8x1w"} {
+		if schedule.Check(cairn.Schedule{When: when, Keep: keep}) == nil {
+			return keep
+		}
+	}
+	return "8"
+}
+
+// PlanStateBackups sets or ends the schedule by which the cluster saves its state.
+func (s *clusterService) PlanStateBackups(ctx context.Context, req *pb.PlanStateBackupsRequest) (_ *pb.PlanStateBackupsResponse, err error) {
+	var plan cairn.BackupPlan
+	switch isNever := req.GetWhen() == cairn.Never; {
+	case isNever && req.GetRepository() == "" && req.GetKeep() == "":
+	case isNever || req.GetWhen() == "" || req.GetRepository() == "":
+		return nil, fmt.Errorf("backups of the state: want a schedule and a repository, or only %q: %w", cairn.Never, cairn.ErrInvalid)
+	default:
+		in := &pb.BackupSchedule{When: req.GetWhen(), Keep: cmp.Or(req.GetKeep(), defaultStateKeep(req.GetWhen())), Repository: req.GetRepository()}
+		if plan, err = s.parseBackupSchedule(in); err != nil {
+			return nil, err
+		}
+	}
+	response := &pb.PlanStateBackupsResponse{}
+	out, err := s.commitMutation(ctx, fixedChange(req.GetMutation(), &fsm.PlanStateBackups{Plan: plan}))
+	if err == nil && !out.isDryRun && plan.When != "" {
+		response.Passphrase, err = seal.Key(s.cfg.AttachmentKey).StatePassphrase()
+	}
+	return response, err
+}
+
+// ConfirmRestore lets a restored cluster change its repositories.
+func (s *clusterService) ConfirmRestore(ctx context.Context, req *pb.ConfirmRestoreRequest) (*pb.ConfirmRestoreResponse, error) {
+	_, err := s.commitMutation(ctx, fixedChange(req.GetMutation(), &fsm.SetOwnership{IsConfirmed: true}))
+	return &pb.ConfirmRestoreResponse{}, err
+}
+
+// ResumeRestore gives a backup to the share of a rebuilt cluster that waits for one.
+func (s *backupService) ResumeRestore(ctx context.Context, req *pb.ResumeRestoreRequest) (*pb.ResumeRestoreResponse, error) {
+	if err := s.checkRepositoryAccess(callerOf(ctx), req.GetRepository()); err != nil {
+		return nil, err
+	}
+	from, err := s.findBackup(ctx, req.GetRepository(), req.GetId())
+	if err != nil {
+		return nil, err
+	}
+	out, err := s.commitMutation(ctx, fixedChange(req.GetMutation(), &fsm.ResumeRefill{
+		Share: cairn.ShareID(from.GetShareId()), Repository: req.GetRepository(), Backup: from.GetId(), Size: from.GetSize(),
+	}))
+	if err != nil {
+		return nil, err
+	}
+	return &pb.ResumeRestoreResponse{Task: out.taskPB()}, nil
+}
+
+func stateBackupsPB(b cairn.StateBackups) *pb.StateBackups {
+	return &pb.StateBackups{Repository: b.Plan.Repository, When: b.Plan.When, Keep: b.Plan.Keep, SavedAt: formatTimestamp(b.SavedAt)}
+}
