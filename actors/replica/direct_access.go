@@ -33,7 +33,7 @@ type TempSnapshot struct {
 	At   time.Time
 	Root string // Path of the snapshot's data, as in drivers.SnapshotObject.
 	Size int64
-	// Volume is set for a volume that is synchronous or on a drivers.LayeredPool. Root is then unusable.
+	// Volume is set for a volume that is synchronous, or whose pool has layers or maps holes. It replaces Root.
 	Volume drivers.VolumeReader
 }
 
@@ -130,7 +130,7 @@ func (v *Locker) ReadExistingSnapshot(ctx context.Context, id cairn.ReplicaID, s
 func (a *Actor) withVerifiedSnapshot(ctx context.Context, pool drivers.Pool, object drivers.Object, id cairn.SnapshotID, read func(drivers.VolumeReader) error) error {
 	view := a.cfg.Viewer.View()
 	if row := view.Replica(object.ID); row == nil || view.MirrorSet(row.Share) == nil {
-		return withOpenSnapshot(ctx, pool, object, id, read)
+		return withMappedSnapshot(ctx, pool, object, id, read)
 	}
 	primary := a.findPrimary(object.ID)
 	if primary == nil {
@@ -147,6 +147,51 @@ func (a *Actor) withVerifiedSnapshot(ctx context.Context, pool drivers.Pool, obj
 type recordedVolume struct {
 	volumeReader
 	mirror.ChangeRecord
+}
+
+func (v recordedVolume) DataRanges(r drivers.Range) ([]drivers.Range, error) {
+	data, err := v.volumeReader.DataRanges(r)
+	if err != nil || block.Ranges(data).Total() < r.Len() {
+		return data, err
+	}
+	return v.Written(v.ctx, r)
+}
+
+// snapshotMapper is implemented by pools that know the holes which their devices hide.
+type snapshotMapper interface {
+	MapSnapshot(ctx context.Context, id cairn.ReplicaID, snapshot cairn.SnapshotID) ([]drivers.Range, error)
+}
+
+// mappedVolume is a device whose holes are known.
+type mappedVolume struct {
+	volumeReader
+	data block.Ranges
+}
+
+func (v mappedVolume) DataRanges(r drivers.Range) ([]drivers.Range, error) {
+	return v.data.Within(r), nil
+}
+
+// withMappedSnapshot is like withOpenSnapshot, but also passes a reader if the pool knows the holes.
+func withMappedSnapshot(ctx context.Context, pool drivers.Pool, object drivers.Object, id cairn.SnapshotID, read func(drivers.VolumeReader) error) error {
+	mapper, ok := pool.(snapshotMapper)
+	if !ok || object.Format != cairn.FormatBlock {
+		return withOpenSnapshot(ctx, pool, object, id, read)
+	}
+	return withOpenSnapshot(ctx, pool, object, id, func(drivers.VolumeReader) error {
+		data, err := mapper.MapSnapshot(ctx, object.ID, id)
+		if errors.Is(err, cairn.ErrNotSupported) {
+			return read(nil)
+		} else if err != nil {
+			return wrapPoolError("map snapshot", err)
+		}
+		disk, err := blockfile.OpenDevice((&observation{Object: &object}).findSnapshot(id).Root, true)
+		if err != nil {
+			return err
+		}
+		defer disk.Close()
+		return read(mappedVolume{volumeReader{ctx, disk}, block.Union(data)})
+	})
 }
 
 // volumeReader presents a snapshot as a drivers.VolumeReader.

@@ -82,4 +82,7 @@ func TestStreamContainsOnlyChanges(t *testing.T) {
 			write(9*gib, changed)
 		}
 	}
+	if data, err := l.p.MapSnapshot(t.Context(), "v1", "s1"); len(data) != 1 || data[0] != (drivers.Range{Start: 3 * gib, End: 3*gib + written}) {
+		t.Errorf("MapSnapshot() = %v, %v; want only the first write", data, err)
+	}
 }

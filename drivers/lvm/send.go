@@ -134,6 +134,22 @@ func (p *Pool) SendSize(ctx context.Context, id cairn.ReplicaID, spec drivers.Se
 	})
 }
 
+// MapSnapshot returns the ranges of a snapshot that the thin pool has allocated. The rest is zero.
+func (p *Pool) MapSnapshot(ctx context.Context, id cairn.ReplicaID, snapshot cairn.SnapshotID) ([]drivers.Range, error) {
+	return runReadOnlyCall(ctx, p.store, id, "map snapshot "+string(snapshot), func(o *op) (data []drivers.Range, _ error) {
+		snap, release, err := o.pinSnapshot(snapshot)
+		if err != nil {
+			return nil, err
+		}
+		defer release()
+		spans, err := o.diffVolumes(snap, snap)
+		for _, part := range spans {
+			data = append(data, drivers.Range{Start: part.start, End: part.end})
+		}
+		return data, err
+	})
+}
+
 // Changed estimates the number of bytes changed since a snapshot. It compares the kernel's write
 // counter for the device with a baseline, recorded when the snapshot was created or when thin_delta
 // last ran. Without a baseline it runs thin_delta. An idle volume therefore costs one run of

@@ -18,6 +18,8 @@ type ChangeRecord interface {
 	// VisitChangesSince visits the ranges that may differ from a marked snapshot. For an unknown mark,
 	// that is everything.
 	VisitChangesSince(ctx context.Context, mark []byte, visit func(drivers.Range)) error
+	// Written returns the parts of a range that may have data, also if the pool hides the holes.
+	Written(ctx context.Context, r drivers.Range) (block.Ranges, error)
 }
 
 var _ ChangeRecord = lastingReader{}
@@ -34,6 +36,15 @@ func markOf(ctx context.Context, record *changes.Record) []byte {
 
 func (s *source) VisitChangesSince(ctx context.Context, mark []byte, visit func(drivers.Range)) error {
 	return visitChangesSince(ctx, s.Changes(), mark, drivers.Range{End: s.Size()}, visit)
+}
+
+// Written omits only what the record and the sums both call zeros.
+func (s lastingReader) Written(ctx context.Context, r drivers.Range) (block.Ranges, error) {
+	if s.Changes() == nil {
+		return block.Ranges{r}, nil
+	}
+	written, end, err := s.Changes().Since(ctx, 0, r)
+	return block.Union(block.AppendRange(written, drivers.Range{Start: end, End: r.End}), s.Nonzero(ctx, r), s.current().p.needsVotes(s.source, r)), err
 }
 
 func visitChangesSince(ctx context.Context, record *changes.Record, mark []byte, all drivers.Range, visit func(drivers.Range)) error {

@@ -195,6 +195,30 @@ func TestScrubSkipsHiddenHoles(t *testing.T) {
 	})
 }
 
+func TestSnapshotKnowsWhatWasWritten(t *testing.T) {
+	inWorldWith(t, setup{minCopies: 2, hasSums: true}, 4*blocksInUnit, func(t *testing.T, w *world, a, _, _ *node) {
+		const unit = 40
+		w.wantedSize = 4 * ScrubStepSize
+		w.publish()
+		w.pass(time.Second)
+		w.mustWrite(unit*blocksInUnit, 1)
+		id := w.requestSnapshot()
+		w.pass(time.Second)
+		primary := a.running.primary
+		w.mu.Unlock()
+		defer w.mu.Lock()
+		snapshot, err := primary.OpenSnapshot(w.ctx, id)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer snapshot.Close()
+		got, err := snapshot.(ChangeRecord).Written(w.ctx, drivers.Range{Start: 4 * changes.UnitSize, End: snapshot.Size()})
+		if len(got) != 1 || got[0] != (drivers.Range{Start: unit * changes.UnitSize, End: (unit + 1) * changes.UnitSize}) {
+			t.Errorf("Written() = %v, %v; want unit %d", got, err, unit)
+		}
+	})
+}
+
 func TestScrubbedSnapshotStaysOpenUntilReleased(t *testing.T) {
 	inSummedWorld(t, 2, func(t *testing.T, w *world, a, _, _ *node) {
 		r, spec := a.running.replica, SnapshotScrub{ID: w.requestSnapshot()}
