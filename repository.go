@@ -15,7 +15,7 @@ const (
 // Unix nanoseconds, or 0.
 type RepositoryState struct {
 	Name    string
-	ID      string // Restic's ID. The nodes' files can give one name to different repositories.
+	ID      string // The nodes' files can give one name to different repositories.
 	Version uint64 // Counts the changes of this row.
 
 	Owner    NodeID // Verifies the repository, and expires its backups.
@@ -43,7 +43,7 @@ type RepositoryState struct {
 	CorruptPacks []string // Packs that fail their checksum, and are still in use.
 	BadSnapshot  string   // The start of the ID of a snapshot file that is corrupt.
 	Damaged      []string // IDs of the backups that lack data.
-	Damage       string   // Names some of those backups.
+	Damage       []string // Names those backups, in one line for each share.
 	DamagedAt    int64
 
 	Failure  string // Why the owner cannot do its work.
@@ -52,3 +52,11 @@ type RepositoryState struct {
 
 // IsAssessed reports whether Damaged has all backups that the known damage affects.
 func (r *RepositoryState) IsAssessed() bool { return r.Doubt == "" && !r.NeedsRepair }
+
+// Findings returns one line for each problem with the repository's data.
+func (r *RepositoryState) Findings() []string {
+	if r.Doubt == "" {
+		return r.Damage
+	}
+	return append([]string{r.Doubt}, r.Damage...)
+}

@@ -10,7 +10,6 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/fsm"
-	"github.com/cairn-storage/cairn/internal/namelist"
 )
 
 // dataParts is the number of days in which all data is read. It divides restic's 256 groups of packs.
@@ -21,7 +20,7 @@ type verification struct {
 	findings
 	at                                 int64 // All backups that started earlier are covered.
 	isRoutine, hasReadPart, hasReadAll bool
-	damaged, names                     []string
+	damaged, lines                     []string
 }
 
 // verify checks the repository as thoroughly as its row requests, and records the result.
@@ -82,7 +81,9 @@ func (v *verification) run(ctx context.Context, r *Repository, row *cairn.Reposi
 		v.hasReadPart, v.isRoutine = v.hasReadPart && !v.isPartial, false
 		v.findings, err = r.findDamage(ctx)
 	case v.lacksBlobs && v.isRoutine: // New backups may have replaced lost data.
-		v.damaged, v.names, err = r.findDamagedBackups(ctx)
+		v.damaged, v.lines, err = r.findDamagedBackups(ctx)
+		// A repair may heal further ones.
+		v.isRoutine = !slices.ContainsFunc(v.damaged, func(id string) bool { return !slices.Contains(row.Damaged, id) })
 	}
 	return err
 }
@@ -92,7 +93,7 @@ func (v *verification) recordProgress(row, before *cairn.RepositoryState) {
 		row.Depth = cairn.VerifyRoutine
 	}
 	switch {
-	case v.isPartial && v.hasReadAll && !before.NeedsRepair && v.isIndexWrong:
+	case v.isPartial && v.hasReadAll && v.isIndexWrong && !before.NeedsRepair && len(before.CorruptPacks) == 0:
 		row.Completed, row.Depth = before.Completed, cairn.VerifyData // Read again after the repair.
 	case v.isPartial:
 	case v.hasReadAll:
@@ -128,17 +129,17 @@ func (v *verification) recordDamage(row, before *cairn.RepositoryState) {
 	case len(row.CorruptPacks) > 0, v.lacksBlobs && !v.isRoutine: // Someone may have moved files since.
 		row.NeedsRepair = true
 	default:
-		recordAssessment(row, v.damaged, v.names)
+		recordAssessment(row, v.damaged, v.lines)
 	}
 }
 
 // repair makes the index true, and records which backups lack data.
 func (r *Repository) repair(ctx context.Context) error {
 	corrupt := r.shared.row().CorruptPacks
-	var damaged, names []string
+	var damaged, lines []string
 	err := r.shared.rewriteData(ctx, func(ctx context.Context) (err error) {
-		if corrupt, err = r.repairIndex(ctx, corrupt); err == nil {
-			damaged, names, err = r.findDamagedBackups(ctx)
+		if corrupt, err = r.repairIndex(ctx, corrupt); err == nil && len(corrupt) == 0 {
+			damaged, lines, err = r.findDamagedBackups(ctx)
 		}
 		return err
 	})
@@ -150,20 +151,18 @@ func (r *Repository) repair(ctx context.Context) error {
 			requestVerification(row, cairn.VerifyData)
 		}
 		row.CorruptPacks = corrupt
-		recordAssessment(row, damaged, names)
+		recordAssessment(row, damaged, lines)
 	})
 }
 
-func recordAssessment(row *cairn.RepositoryState, damaged, names []string) {
-	row.NeedsRepair, row.Damaged, row.Damage, row.Doubt = false, damaged, "", ""
-	if len(damaged) > 0 {
-		row.Damage = "it has lost data of " + namelist.Join(names)
-	}
+func recordAssessment(row *cairn.RepositoryState, damaged, lines []string) {
+	row.NeedsRepair, row.Damaged, row.Damage, row.Doubt = false, damaged, lines, ""
 	switch packs := row.CorruptPacks; {
 	case len(packs) > maxCorruptPacks:
 		row.Doubt = fmt.Sprintf("more than %d files are corrupt, so any backup may be damaged; check the storage and the node's memory, and use a new repository", maxCorruptPacks)
 	case len(packs) > 0:
-		row.Doubt = fmt.Sprintf("any backup may be damaged until you move the corrupt file data/%.2s/%[1]s out of the repository (1 of %d)", packs[0], len(packs))
+		row.Doubt = fmt.Sprintf("any backup may be damaged, also a new one, because data/%.2s/%[1]s is corrupt (file 1 of %d); "+
+			"install restic %s or later to salvage it, or move it out of the repository to give its data up", packs[0], len(packs), salvageVersion)
 	case len(damaged) > maxDamaged:
 		row.Doubt = fmt.Sprintf("more than %d backups are damaged; return the lost files, or use a new repository", maxDamaged)
 	case row.BadSnapshot != "":

@@ -68,7 +68,7 @@ func (r *Repository) forget(ctx context.Context, ids []string) error {
 		return r.shared.update(ctx, func(row *cairn.RepositoryState) {
 			row.Damaged = slices.DeleteFunc(slices.Clone(row.Damaged), func(id string) bool { return slices.Contains(ids, id) })
 			if len(row.Damaged) == 0 {
-				row.Damage = ""
+				row.Damage = nil
 			} else {
 				requestVerification(row, cairn.VerifyRoutine) // That updates the names.
 			}

@@ -157,6 +157,7 @@ func summarizeResticStderr(stderr []byte) string {
 		}
 		if json.Unmarshal(line, &message) == nil {
 			text = strings.Trim(message.Message+message.Item+": "+message.Error.Message, ": ")
+			text, _, _ = strings.Cut(text, "\n") // A stack trace can follow.
 		}
 		fatal, ok := strings.CutPrefix(text, "Fatal: ")
 		if isErrorCount := first != "" && strings.HasPrefix(fatal, "There were "); ok && !isErrorCount {

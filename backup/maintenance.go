@@ -3,9 +3,11 @@ package backup
 import (
 	"cmp"
 	"context"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -48,8 +50,9 @@ func (s *Store) openShared(ctx context.Context, name string, report func(done, t
 	if r.shared = m.stateOf(r.key()); r.shared != nil {
 		return r, nil
 	}
-	id := r.Secrets.ID
-	if id == "" {
+	// A relocated copy needs its own verification. But the nodes' files may have several paths to one repository.
+	id := fmt.Sprintf("%x", sha256.Sum256([]byte(r.Secrets.ID+r.Location)))
+	if r.Secrets.ID == "" {
 		if id, err = r.Check(ctx); err != nil {
 			return nil, err
 		}
@@ -137,7 +140,7 @@ func (s *Store) reportBackup(ctx context.Context, r *Repository, b Backup, resul
 		case result == nil:
 			requestVerification(row, cairn.VerifyRoutine)
 		case errors.Is(result, cairn.ErrNoSpace):
-			row.PrunedAt = 0
+			row.NeedsPrune, row.PrunedAt = true, 0 // The failed backup has left data too.
 		case suggestsDamage(result) && row.IsAssessed() && row.Failure == "":
 			requestVerification(row, cairn.VerifyStructure)
 		}
@@ -185,7 +188,7 @@ func (s *Service) VerifyRepository(ctx context.Context, name string, depth cairn
 	}
 	var failure error
 	err = r.shared.await(ctx, func(_ *fsm.View, row *cairn.RepositoryState) bool {
-		switch damage = cmp.Or(row.Doubt, row.Damage); {
+		switch damage = strings.Join(row.Findings(), "; "); {
 		case row.Completed >= request && (!row.NeedsRepair || row.Failure != ""):
 			return true
 		case row.Requested < request:

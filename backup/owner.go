@@ -61,6 +61,7 @@ type owner struct {
 	urgent       uint64    // the last urgent request
 	expiredAt    int64     // CheckedAt at the last expiry
 	damaged      []string
+	hasUnlocked  bool // true once the locks of this node's previous process are removed
 }
 
 func (o *owner) run(ctx context.Context) {
@@ -83,6 +84,15 @@ func (o *owner) reconcile(ctx context.Context) error {
 	if !slices.Equal(row.Damaged, o.damaged) {
 		o.damaged = row.Damaged
 		m.OnDamage()
+	}
+	if !o.hasUnlocked && time.Since(o.openFailedAt) >= openInterval && o.store.checkOwned(o.key.name) == nil {
+		r, err := o.open(ctx)
+		if o.hasUnlocked = err == nil; o.hasUnlocked {
+			ctx, cancel := context.WithTimeout(ctx, openTimeout)
+			defer cancel()
+			_, err = r.removeDeadLocks(ctx)
+		}
+		return err
 	}
 	if row.Rewriter == m.Self && state.rewriting.TryLock() { // The rewrite was interrupted.
 		defer state.rewriting.Unlock()
@@ -110,7 +120,7 @@ func (o *owner) open(ctx context.Context) (*Repository, error) {
 	switch {
 	case err != nil:
 		o.openFailedAt = time.Now()
-	case r.shared == nil || r.key() != o.key || id != r.shared.id:
+	case r.shared == nil || r.key() != o.key || r.Secrets.ID == "" && id != r.shared.id:
 		o.store.Maintenance.states.Delete(o.key)
 		err = fmt.Errorf("repository %s: was replaced: %w", o.key.name, cairn.ErrStale)
 	}

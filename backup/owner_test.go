@@ -48,6 +48,7 @@ func TestDamageIsNamedAndNextBackupIsWhole(t *testing.T) {
 			c.expectBackups(other.id+"?", old.id+"?", hit.id+"?")
 			must(t, test.damage(hit))
 			if c.verify(test.depth); test.losesData {
+				c.giveUpCorruptPacks()
 				c.expectCondition("lost data of docs@" + hit.id)
 				c.expectBackups(other.id, old.id, hit.id+"!")
 				if made, err := c.owner.store.Made(t.Context(), c.r.Name, "docs"); len(made) != 1 || made[0].ID != old.id {
@@ -74,9 +75,79 @@ func TestFailedRestoreIsConditionAtOnce(t *testing.T) {
 	}
 	c.expectCondition(b.id + " cannot be restored")
 	c.settle()
+	c.giveUpCorruptPacks()
 	c.expectBackups(b.id + "!")
 	must(t, c.r.Delete(t.Context(), b.id))
 	c.expectCondition("")
+}
+
+// giveUpCorruptPacks follows the advice for a restic that cannot salvage them.
+func (c *cluster) giveUpCorruptPacks() {
+	for _, id := range c.r.shared.row().CorruptPacks {
+		file := filepath.Join("data", id[:2], id)
+		c.expectCondition(file + " is corrupt")
+		must(c.t, os.Remove(filepath.Join(c.r.Location, file)))
+		c.verify(cairn.VerifyStructure)
+	}
+}
+
+func TestRepairKeepsIntactData(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, "docs", "lost")
+	lost, b := c.backUp("lost"), c.backUp("docs")
+	must(t, os.Remove(lost.data))
+	c.settle()
+
+	c.change("docs")
+	next := c.backUp("docs")
+	must(t, os.Remove(next.index))
+	c.expectBackups(lost.id+"!", b.id, next.id+"?")
+	c.settle()
+	c.expectBackups(lost.id+"!", next.id)
+
+	must(t, errors.Join(os.Chmod(next.data, 0o600), os.Truncate(next.data, directorySize(t, next.data)-1)))
+	c.verify(cairn.VerifyStructure)
+	must(t, c.restore("docs", next.id))
+}
+
+func TestEachDamagedShareIsOneCondition(t *testing.T) {
+	docs := Backup{Of: cairn.Share{ID: "s", Name: "docs", Project: "p"}}
+	got := describeDamage([]string{"a", "b", "c"}, map[string]Backup{"b": docs, "c": docs})
+	if len(got) != 2 || got[0] != "it has lost data of restic snapshot a" || got[1] != "it has lost data of docs@b in project p, docs@c in project p" {
+		t.Errorf("describeDamage() = %q", got)
+	}
+}
+
+func TestOwnerCleansUpAfterFailedBackups(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, "docs")
+	b := c.backUp("docs")
+	must(t, os.Remove(b.snapshot))
+	holdLock(t, c.r)()
+	c.settle()
+	if locks, err := c.r.readLocks(t.Context()); len(locks) > 0 || err != nil {
+		t.Errorf("locks after a start: %+v, %v", locks, err)
+	}
+	c.owner.store.reportBackup(t.Context(), c.r, Backup{}, cairn.ErrNoSpace)
+	c.settle()
+	if _, err := os.Stat(b.data); !errors.Is(err, os.ErrNotExist) {
+		t.Errorf("unused data in a full repository: %v", err)
+	}
+}
+
+func TestRelocatedCopyIsNotVerified(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, "docs")
+	moved := *c.r
+	moved.Secrets.ID = c.r.shared.id
+	c.owner.store.Repositories[moved.Name], c.owner.key = moved, moved.key()
+	b := c.backUp("docs")
+	c.settle()
+	c.expectBackups(b.id)
+	moved.Location = t.TempDir()
+	must(t, os.CopyFS(moved.Location, os.DirFS(c.r.Location)))
+	c.owner.store.Repositories[moved.Name] = moved
+	c.expectBackups(b.id + "?")
 }
 
 func TestOperatorEndsDamage(t *testing.T) {
@@ -111,6 +182,7 @@ func TestEachDayReadsAnotherPart(t *testing.T) {
 		}
 		c.update(func(row *cairn.RepositoryState) { row.PartAt -= int64(partInterval) })
 		if c.settle(); day == group%dataParts {
+			c.giveUpCorruptPacks()
 			c.expectBackups(b.id + "!")
 			must(t, c.r.Delete(t.Context(), b.id))
 		}
@@ -149,8 +221,9 @@ func TestNightNeedsOnePrune(t *testing.T) {
 	}
 	t.Logf("%d shares: restic has opened the repository %d times", len(shares), calls("--repo"))
 	c.expectBackups(ids...)
-	if size := directorySize(t, c.r.Location+"/data"); size > int64(len(shares))*fileSize*3/2 {
-		t.Errorf("the repository still has %d bytes", size)
+	packs, err := filepath.Glob(c.r.Location + "/data/*/*")
+	if len(packs) > 2*len(shares) {
+		t.Errorf("the repository still has %d packs, %v", len(packs), err)
 	}
 	c.backUp("s0")
 	if c.settle(); calls(" forget ") != 2 || calls(" prune\n") != 1 {
@@ -236,7 +309,7 @@ func TestOwnership(t *testing.T) {
 	c.settle()
 	c.expectBackups(second.id)
 
-	c.update(func(row *cairn.RepositoryState) { row.Damage = "lost" })
+	c.update(func(row *cairn.RepositoryState) { row.Damage = []string{"lost"} })
 	must(t, c.owner.store.Maintenance.deleteObsoleteRows(t.Context(), c.owner.store.repositories()))
 	c.expectCondition("lost")
 	must(t, c.owner.store.Maintenance.deleteObsoleteRows(t.Context(), nil))

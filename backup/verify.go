@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -15,6 +14,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers/tool"
 	"github.com/cairn-storage/cairn/drivers/tool/version"
+	"github.com/cairn-storage/cairn/internal/namelist"
 )
 
 const (
@@ -28,8 +28,8 @@ const (
 
 // The messages of "restic check", in versions 0.14 to 0.18.
 var (
-	wrongIndexLine  = regexp.MustCompile(`^pack \w+: (does not exist|unexpected file size)|^error: error loading index`)
-	corruptPackLine = regexp.MustCompile(`^(?:Pack ID does not match, want (\w{64})|pack (\w{64}) contains \d+ errors)`)
+	wrongIndexLine  = regexp.MustCompile(`^pack \w+: (does not exist|unexpected file size: got 0,)|^error: error loading index`)
+	corruptPackLine = regexp.MustCompile(`^(?:Pack ID does not match, want (\w{64})|pack (\w{64})(?: contains \d+ errors|: unexpected file size))`)
 	missingBlobLine = regexp.MustCompile(`not found in (index|repository)$`)
 	corruptTreeLine = regexp.MustCompile(`^ +(decrypting blob|blob \S+ returned invalid hash|read blob|decompressing blob)`)
 	badSnapshotLine = regexp.MustCompile(`^error: .*<snapshot/(\w+)>.*(invalid data|ciphertext)`)
@@ -92,92 +92,101 @@ func (r *Repository) findDamage(ctx context.Context, flags ...string) (f finding
 	switch {
 	case err == nil:
 		return findings{}, nil
-	case f.readError != "" && !f.isIndexWrong:
+	case f.readError != "" && !f.isIndexWrong && len(f.corruptPacks) == 0:
 		return f, fmt.Errorf("repository %s: node %s cannot read it: %s: %w", r.Name, r.Node, strings.TrimSpace(f.readError), cairn.ErrPrecondition)
 	case f.example == "" || !hasExited && !errors.Is(err, tool.ErrOutput):
 		return f, err
 	}
-	f.isPartial = f.isPartial || !hasExited
+	f.isPartial = f.isPartial || !hasExited || f.readError != ""
 	return f, nil
 }
 
-// repairIndex removes lost and corrupt packs from the index, so that backups store their data again.
-// It returns the corrupt packs that are still in use.
+// repairIndex removes lost and corrupt data from the index, so that backups store it again. If it cannot
+// salvage the corrupt packs, it changes nothing and returns them: backups may need their intact parts.
 func (r *Repository) repairIndex(ctx context.Context, corrupt []string) (left []string, err error) {
-	rebuild := resticCmd{args: []string{"rebuild-index", "--no-cache"}}
-	if err := r.runExclusive(ctx, rebuild); err != nil || len(corrupt) == 0 {
-		return nil, err
-	}
-	packs, err := r.listFiles(ctx, "packs")
-	if err != nil {
-		return nil, err
-	}
-	left = slices.DeleteFunc(packs, func(id string) bool { return !slices.Contains(corrupt, id) })
-	switch found, err := r.resticVersion(ctx); {
-	case err != nil || len(left) == 0:
-		return nil, err
-	case len(corrupt) > maxCorruptPacks:
-		return corrupt, nil
-	case version.AtLeast(found, salvageVersion):
-		// Restic saves a copy of each pack in its working directory.
-		dir, err := os.MkdirTemp(r.Cache, "damaged-")
+	if len(corrupt) > 0 {
+		packs, err := r.listFiles(ctx, "packs")
 		if err != nil {
 			return nil, err
 		}
-		defer os.Remove(dir) // It stays unless it is empty.
-		return nil, r.runExclusive(ctx, resticCmd{dir: dir, args: append([]string{"repair", "packs", "--no-cache"}, left...)})
-	case !filepath.IsAbs(r.Location):
+		left = slices.DeleteFunc(packs, func(id string) bool { return !slices.Contains(corrupt, id) })
+	}
+	switch found, err := r.resticVersion(ctx); {
+	case err != nil:
+		return nil, err
+	case len(left) == 0:
+	case len(corrupt) > maxCorruptPacks:
+		return corrupt, nil
+	case !version.AtLeast(found, salvageVersion):
 		return left, nil
-	}
-	if err := r.setPacksAside(left); err != nil {
-		return nil, fmt.Errorf("repository %s: %w", r.Name, err)
-	}
-	return nil, r.runExclusive(ctx, rebuild)
-}
-
-func (r *Repository) setPacksAside(packs []string) error {
-	aside := filepath.Join(r.Location, "damaged")
-	if err := os.Mkdir(aside, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
-		return err
-	}
-	for _, id := range packs {
-		if err := os.Rename(filepath.Join(r.Location, "data", id[:2], id), filepath.Join(aside, id)); err != nil {
-			return err
+	default: // This comes first, because only the index knows the contents of a truncated pack.
+		if err := r.salvagePacks(ctx, left); err != nil {
+			return nil, err
 		}
 	}
-	return nil
+	return nil, r.runExclusive(ctx, resticCmd{args: []string{"rebuild-index", "--no-cache"}})
 }
 
-// findDamagedBackups returns the IDs and names of the snapshots whose data the index lacks, including
-// those of other programs. It stops after one more than maxDamaged.
-func (r *Repository) findDamagedBackups(ctx context.Context) (ids, names []string, err error) {
+func (r *Repository) salvagePacks(ctx context.Context, packs []string) error {
+	// Restic saves a copy of each pack in its working directory, and does not overwrite one.
+	dir := filepath.Join(r.Cache, "damaged-"+slices.Min(packs)[:shortIDLength])
+	err := os.MkdirAll(dir, 0o700)
+	for _, id := range packs {
+		err = errors.Join(err, os.RemoveAll(filepath.Join(dir, "pack-"+id)))
+	}
+	if err != nil {
+		return err
+	}
+	return r.runExclusive(ctx, resticCmd{dir: dir, args: append([]string{"repair", "packs", "--no-cache"}, packs...)})
+}
+
+// findDamagedBackups returns the IDs of the snapshots whose data the index lacks, including those of other
+// programs, and their description. It stops after one more than maxDamaged.
+func (r *Repository) findDamagedBackups(ctx context.Context) (ids, lines []string, err error) {
 	all, err := r.listFiles(ctx, "snapshots")
 	if err != nil {
 		return nil, nil, err
 	}
-	backups, err := r.List(ctx)
+	for i, id := range all {
+		all[i] = id[:min(len(id), shortIDLength)]
+	}
+	list, err := r.List(ctx)
 	if err != nil {
 		return nil, nil, err
 	}
-	nameOf := make(map[string]string)
-	for i, id := range all {
-		all[i] = id[:min(len(id), shortIDLength)]
-		nameOf[all[i]] = "restic snapshot " + all[i]
-	}
-	for _, b := range backups {
-		nameOf[b.ID] = fmt.Sprintf("%s@%s in project %s", b.shareName(), b.ID, b.Of.Project)
+	backups := make(map[string]Backup)
+	for _, b := range list {
+		backups[b.ID] = b
 	}
 	// The backups of a share have common data, so the search is shorter if they are adjacent.
-	slices.SortFunc(all, func(a, b string) int { return cmp.Compare(nameOf[a], nameOf[b]) })
+	slices.SortFunc(all, func(a, b string) int {
+		return cmp.Or(cmp.Compare(backups[a].Of.ID, backups[b].Of.ID), compareAge(backups[a], backups[b]))
+	})
 	for batch := range slices.Chunk(all, maxArguments) {
 		if ids, err = r.appendDamaged(ctx, ids, batch); err != nil {
 			return nil, nil, err
 		}
 	}
-	for _, id := range ids {
-		names = append(names, nameOf[id])
+	return ids, describeDamage(ids, backups), nil
+}
+
+// describeDamage returns one line for each share, so that each further share causes an alert. The last
+// line has the rest.
+func describeDamage(ids []string, backups map[string]Backup) (lines []string) {
+	const maxLines = 20
+	var names []string
+	for i, id := range ids {
+		b, isCairns := backups[id]
+		if isCairns {
+			names = append(names, fmt.Sprintf("%s@%s in project %s", b.shareName(), id, b.Of.Project))
+		} else {
+			names = append(names, "restic snapshot "+id)
+		}
+		if i == len(ids)-1 || backups[ids[i+1]].Of.ID != b.Of.ID && len(lines) < maxLines-1 {
+			lines, names = append(lines, fmt.Sprintf("it has lost data of %.500s", namelist.Join(names))), nil
+		}
 	}
-	return ids, names, nil
+	return lines
 }
 
 // appendDamaged bisects, because restic names only the directories that lack data.

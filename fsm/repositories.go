@@ -3,6 +3,7 @@ package fsm
 import (
 	"cmp"
 	"iter"
+	"strings"
 
 	"github.com/cairn-storage/cairn"
 )
@@ -23,7 +24,7 @@ func (c *UpdateRepository) idempotencyTarget() string { return "repository/" + c
 
 func repositoryKey(r *cairn.RepositoryState) string { return r.Name + "/" + r.ID }
 
-// RepositoryState returns the state of the repository with that name and restic ID, or nil.
+// RepositoryState returns the state of the repository with that name and ID, or nil.
 func (v *View) RepositoryState(name, id string) *cairn.RepositoryState {
 	return getRow(v.repositories, name+"/"+id)
 }
@@ -50,17 +51,17 @@ func (c *UpdateRepository) apply(tx *Tx) (string, error) {
 		return row.Name, nil
 	}
 	row.Version++
-	row.Doubt, row.Damage, row.Failure = truncateMessage(row.Doubt), truncateMessage(row.Damage), truncateMessage(row.Failure)
-	if row.DamagedAt = 0; row.Doubt != "" || row.Damage != "" {
+	row.Doubt, row.Failure = truncateMessage(row.Doubt), truncateMessage(row.Failure)
+	if row.DamagedAt = 0; len(row.Findings()) > 0 {
 		row.DamagedAt = cmp.Or(old.DamagedAt, tx.meta.At)
 	}
 	if row.FailedAt = 0; row.Failure != "" {
 		row.FailedAt = cmp.Or(old.FailedAt, tx.meta.At)
 	}
 	// The next backup can replace the lost data and so end the condition, but the storage is suspect.
-	if old.DamagedAt == 0 && row.DamagedAt != 0 {
+	if len(row.Findings()) > len(old.Findings()) {
 		ref := cairn.Ref{Kind: cairn.KindRepository, Name: row.Name}
-		tx.emitEvent("repository.damaged", "", ref, ref, cmp.Or(row.Doubt, row.Damage))
+		tx.emitEvent("repository.damaged", "", ref, ref, truncateMessage(strings.Join(row.Findings(), "; ")))
 	}
 	putRow(tx, tx.repositories, &row)
 	return row.Name, nil
@@ -70,7 +71,7 @@ func (c *UpdateRepository) apply(tx *Tx) (string, error) {
 func (v *View) repositoryConditions() (all []cairn.Condition) {
 	for r := range v.RepositoryStates() {
 		ref := cairn.Ref{Kind: cairn.KindRepository, Name: r.Name}
-		if text := cmp.Or(r.Doubt, r.Damage); text != "" {
+		for _, text := range r.Findings() {
 			all = append(all, cairn.Condition{Resource: ref, Health: cairn.HealthAtRisk, Reason: cairn.ReasonRepositoryDamaged, Message: text, Since: r.DamagedAt})
 		}
 		if r.Failure != "" {

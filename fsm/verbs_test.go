@@ -60,7 +60,7 @@ var verbs = map[string]func(*story, *args) Command{
 	"repository-state": func(_ *story, a *args) Command {
 		row := cairn.RepositoryState{Name: a.positionalArg(1), ID: "ab12", Version: uint64(a.takeInt("version"))}
 		if a.hasFlag("damaged") {
-			row.Damage = "it has lost data"
+			row.Damage = []string{"it has lost data"}
 		}
 		return &UpdateRepository{cairn.NodeID(a.positionalArg(0)), row, a.hasFlag("deleted")}
 	},

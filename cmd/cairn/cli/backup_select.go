@@ -46,6 +46,9 @@ func (r *runner) findBackupToRead(ctx context.Context, repository, selector stri
 	if len(found) > 1 {
 		r.notef("using backup %s", describeBackupChoice(newest))
 	}
+	if newest.GetDamaged() {
+		r.notef("warning: backup %s is damaged; for the others, see: %s", backupName(newest), r.suggestCommand("cairn backup list %s", repository))
+	}
 	return newest, nil
 }
 
