@@ -59,13 +59,14 @@ has_booted() {
   nsenter -a -t "$child" systemctl --quiet is-active multi-user.target
 }
 
-# machine NAME ROOT [OPTION...]: boots ROOT.tar, with the package in /root.
+# machine NAME ROOT [OPTION...]: boots ROOT.tar, with the package in /root. The machine new-NAME replaces
+# NAME, and has its host name.
 machine() {
   local name=$1 root=$work/$1 parent groups=()
   mkdir "$root"
   tar -C "$root" -xf "$store/$2.tar"
   : >"$root/etc/machine-id"
-  echo "$name" >"$root/etc/hostname"
+  echo "${name#new-}" >"$root/etc/hostname"
   cp "$deb" "$root/root"
   # In a shared cgroup, each systemd would treat the other machines' units as its own.
   # The name is the same in both hierarchies, or systemd-nspawn would create a third cgroup.
@@ -89,6 +90,13 @@ storage_machine() {
   ip -n "$1" link set eth0 up
   machine "$1" storage --network-namespace-path "/run/netns/$1" --bind /dev/fuse --bind /dev/loop-control "${@:4}"
   on "$1" <<<'for n in {0..255}; do mknod -m 600 "/dev/loop$n" b 7 "$n"; done' # a container has no devtmpfs
+}
+
+# power_off NAME cuts the power of a storage machine.
+power_off() {
+  ip link set "$1" down
+  kill -KILL "${init[$1]}"
+  unset "init[$1]"
 }
 
 # try NAME runs commands from stdin on a machine until one fails. It writes their output to $output.
