@@ -76,12 +76,20 @@ func (m *Meter) serve(listener int) error {
 		if n == nil || err != nil {
 			return err
 		}
-		if yield := m.record(classify(n)); yield != nil {
+		if yield := m.record(classify(n)); yield != nil && !mayLogProbe(n) {
 			suspended.Go(func() { <-yield; resume(listener, n) })
 		} else {
 			resume(listener, n)
 		}
 	}
+}
+
+// mayLogProbe reports whether a call can append the host's write to a write log, or extend the log for it.
+// Suspending each of those calls would double the work that passes the request.
+func mayLogProbe(n *notification) bool {
+	const maxRecord, minExtension = 3 * ProbeSize, 120 << 10
+	_, path, _ := locateFile(fmt.Sprintf("/proc/%d/fd/%d", n.thread, n.args[0]))
+	return n.call == unix.SYS_PWRITE64 && strings.Contains(path, "mirror-log-") && (n.args[2] <= maxRecord || n.args[2] >= minExtension)
 }
 
 // locateFile splits the name of an open file into a part that identifies its node, and its path in
