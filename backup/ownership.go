@@ -13,7 +13,7 @@ func (s *Store) checkOwned(repository string) error {
 	if s.IsUnconfirmed == nil || !s.IsUnconfirmed() {
 		return nil
 	}
-	return fmt.Errorf("repository %s: is read-only, because the cluster was restored; an administrator must confirm the restore: %w", repository, cairn.ErrPrecondition)
+	return fmt.Errorf("repository %s: is read-only, because the cluster was restored; an administrator must confirm the restore, unless it is a rehearsal: %w", repository, cairn.ErrPrecondition)
 }
 
 // OpenOwned returns a repository that the cluster may change.

@@ -23,7 +23,8 @@ import (
 )
 
 // TestRebuildAfterTotalLoss follows docs/operations/total-loss.md. The repository has moved, one share
-// has no backup, one has grown since the state was saved, and one loses its newest backup.
+// has a backup only in a later project, one has grown since the state was saved, and one loses
+// its newest backup.
 func TestRebuildAfterTotalLoss(t *testing.T) {
 	t.Parallel()
 	skipUnlessVolumeSharesRun(t)
@@ -56,6 +57,10 @@ func TestRebuildAfterTotalLoss(t *testing.T) {
 		for _, name := range []string{"volume/db", "docs", "late", "solo", "solo"} {
 			n.mustRun(nil, "backup", "create", name, "--to", "nas")
 		}
+		var offer cairnv1.OfferShareResponse
+		n.mustRun(&offer, "share", "transfer", "unsaved")
+		n.mustRun(nil, "share", "accept", offer.GetKey(), "--project", "other", "--close-access")
+		n.mustRun(nil, "backup", "create", "unsaved", "--project", "other", "--to", "nas")
 
 		for _, s := range n.Servers() {
 			n.mustSucceed(s.Kill())
@@ -90,6 +95,7 @@ func TestRebuildAfterTotalLoss(t *testing.T) {
 		if got := n.getFile(solo, "file"); string(got) != "solo" {
 			t.Errorf("share solo has %q", got)
 		}
+		n.expectOutput("backup resume nas unsaved --project other", exitPrecondition, "belongs to project other")
 		n.mustRun(nil, "share", "delete", "unsaved", "--yes")
 		n.expectOutput("backup create solo --to nas", exitPrecondition, "must confirm")
 		n.expectOutput("backup delete nas docs --yes", exitPrecondition, "must confirm")
@@ -124,7 +130,7 @@ func (n *networkCluster) rebuildFirstNode() string {
 	run("rebuild", "--password-file", "/mnt/passphrase").expectFailure(n.t, exitPrecondition, "another password")
 	run("rebuild", "--passphrase-file", "/mnt/password").expectFailure(n.t, 1, "wrong passphrase")
 	out, err := exec.CommandContext(n.t.Context(), binary, append([]string{"cluster", "rebuild"}, flags...)...).CombinedOutput()
-	found := regexp.MustCompile(`(?s)valid again.*solo in project default gets backup (\w+).*unsaved[^\n]*NO BACKUP.*late[^\n]*not in the state`).FindStringSubmatch(string(out))
+	found := regexp.MustCompile(`(?s)valid again.*solo in project default gets backup (\w+).*unsaved[^\n]*NO BACKUP[^\n]*project other can restore.*late[^\n]*not in the state`).FindStringSubmatch(string(out))
 	if err != nil || found == nil {
 		n.t.Fatalf("cluster rebuild: %v: %s", err, out)
 	}

@@ -25,6 +25,8 @@ import (
 // repositoryReadTimeout limits the reading of one repository. It allows for the index of a large one.
 const repositoryReadTimeout = 30 * time.Minute
 
+const maxStateClockSkew = 10 * time.Minute
+
 func (a *App) newClusterRebuildCmd() *cobra.Command {
 	return a.newRestoreCommand(&restoreOptions{isRebuild: true}, "LOCATION", &cobra.Command{
 		Use: "rebuild", Short: "Re-create a lost cluster and its data from a repository",
@@ -120,6 +122,9 @@ func (a *App) findState(ctx context.Context, r *backup.Repository, id, passphras
 		switch {
 		case errors.Is(err, cairn.ErrDenied):
 			isForeign[s.Cluster] = true
+		case id == "" && time.Until(s.At) > maxStateClockSkew:
+			return nil, preconditionf("state %s: is dated %s, so a clock is or was wrong, and it may not be the newest; choose one with --state ID from: restic snapshots --tag cairn-state",
+				s.ID, s.At.UTC().Format(time.RFC3339))
 		case err != nil && i+1 < len(states):
 			return nil, fmt.Errorf("state %s: %w; for the one before it, add: --state %s", s.ID, err, states[i+1].ID)
 		default:

@@ -62,7 +62,8 @@ func (m *Message) summarize() string {
 		items, text = m.Ended, "still "+describeHealth(m.Health)+"; ended: "
 	}
 	first, more := items[0], int64(-1)
-	if first.Project != "" || strings.HasPrefix(first.Resource, string(cairn.KindPool)) { // The others name themselves.
+	if first.Project != "" || strings.HasPrefix(first.Resource, string(cairn.KindPool)) ||
+		strings.HasPrefix(first.Resource, string(cairn.KindRepository)) || first.Reason == cairn.ReasonUnconfirmed { // The others name themselves.
 		text += first.Resource + ": "
 	}
 	for _, item := range items {

@@ -22,7 +22,7 @@ type located struct {
 // PlanRefills chooses the newest backup for each share of a state that was saved at savedAt. backups
 // has those of each repository. The lines describe the result for the operator.
 func PlanRefills(view *fsm.View, savedAt time.Time, backups map[string][]backup.Backup) (refills []fsm.Refill, lines []string) {
-	newest := make(map[cairn.ShareID]located)
+	newest, transferred := make(map[cairn.ShareID]located), make(map[cairn.ShareID]located)
 	for _, repository := range slices.Sorted(maps.Keys(backups)) {
 		for _, b := range backups[repository] {
 			if isDamaged(view, repository, b.ID) {
@@ -30,8 +30,12 @@ func PlanRefills(view *fsm.View, savedAt time.Time, backups map[string][]backup.
 				continue
 			}
 			// After a transfer, the rules of one project must not expose the data of the other.
-			if s := view.Share(b.Of.ID); (s == nil || s.Project == b.Of.Project) && !b.At.Before(newest[b.Of.ID].At) {
-				newest[b.Of.ID] = located{b, repository}
+			found := newest
+			if s := view.Share(b.Of.ID); s != nil && s.Project != b.Of.Project {
+				found = transferred
+			}
+			if !b.At.Before(found[b.Of.ID].At) {
+				found[b.Of.ID] = located{b, repository}
 			}
 		}
 	}
@@ -46,7 +50,15 @@ func PlanRefills(view *fsm.View, savedAt time.Time, backups map[string][]backup.
 		} else if refill.Size > s.Size {
 			text += ", and grows to " + cairn.FormatSize(refill.Size)
 		}
+		if other := transferred[s.ID]; other.ID != "" && !other.At.Before(b.At) {
+			text += fmt.Sprintf("; it was transferred, and afterwards project %s can restore its %s", other.Of.Project, other.describe())
+		}
 		lines = append(lines, fmt.Sprintf("%s in project %s %s", s.Ref(), s.Project, text))
+	}
+	for s := range view.Shares("") {
+		if s.Status != cairn.StatusAvailable && s.Status != cairn.StatusDeleting && !s.Deleted() && !s.IsCachedImage && !fsm.IsRefill(view.Task(s.ID)) {
+			lines = append(lines, fmt.Sprintf("%s in project %s had the status %s, and is not restored", s.Ref(), s.Project, s.Status))
+		}
 	}
 	for _, id := range slices.Sorted(maps.Keys(newest)) {
 		if b := newest[id]; !b.At.Before(savedAt.Truncate(time.Second)) {

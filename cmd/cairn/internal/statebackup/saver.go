@@ -28,6 +28,8 @@ const (
 	maxLockedTime = 24 * time.Hour
 	// expiryInterval is long, because a deletion locks out all other backups.
 	expiryInterval = 24 * time.Hour
+	// minStates leaves a choice if the newest state is damaged.
+	minStates = 2
 	// workFactor is low, because the passphrase has 160 random bits. The default needs 256 MiB.
 	workFactor = 10
 )
@@ -56,6 +58,7 @@ type Saver struct {
 	Report     func(error) // receives the result of each attempt
 
 	expiredAt time.Time
+	checkedAt int64 // the last verification of the repository after which the newest state was found
 }
 
 // Run saves the state whenever it is due, until ctx ends with the node's leadership.
@@ -92,18 +95,49 @@ func (s *Saver) saveIfDue(ctx context.Context, state cairn.StateBackups) bool {
 		return false
 	}
 	due := when.NextDue(state.SavedAt, time.Now())
+	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
+	defer cancel()
 	if due.IsZero() || due.After(time.Now()) {
-		return true
+		if s.isStillStored(ctx, state) {
+			return true
+		}
+		due, s.expiredAt = time.Now(), time.Time{}
 	}
 	if state.SavedAt == 0 {
 		due = time.Unix(0, state.RequestedAt)
 	}
-	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
-	defer cancel()
 	if err = s.save(ctx, state, keep); !errors.Is(err, cairn.ErrBusy) || time.Since(due) > maxLockedTime {
 		s.Report(err)
 	}
 	return err == nil
+}
+
+// isStillStored looks for the last saved state after each verification of its repository. After an error
+// it returns false, so that the attempt to save reports the cause.
+func (s *Saver) isStillStored(ctx context.Context, saved cairn.StateBackups) bool {
+	view, checkedAt := s.Cluster.View(), s.checkedAt
+	for row := range view.RepositoryStates() {
+		if row.Name == saved.Plan.Repository && row.IsAssessed() {
+			checkedAt = row.CheckedAt
+		}
+	}
+	if checkedAt == s.checkedAt {
+		return true
+	}
+	repository, err := s.Open(ctx, saved.Plan.Repository)
+	if err != nil {
+		return false
+	}
+	states, _, err := repository.ListStates(ctx)
+	i := slices.IndexFunc(states, func(state backup.State) bool {
+		return state.Cluster == view.Cluster().ID && state.At.Sub(time.Unix(0, saved.SavedAt)).Abs() <= attemptTimeout
+	})
+	if err != nil || i < 0 || isDamaged(view, saved.Plan.Repository, states[i].ID) {
+		return false
+	}
+	s.checkedAt = checkedAt
+	s.Report(nil)
+	return true
 }
 
 func (s *Saver) save(ctx context.Context, state cairn.StateBackups, keep schedule.Keep) error {
@@ -162,6 +196,7 @@ func (s *Saver) expire(ctx context.Context, repository Repository, view *fsm.Vie
 		}
 	}
 	expired := schedule.Expired(keep, intact, func(state backup.State) int64 { return state.At.UnixNano() })
+	expired = expired[:min(len(expired), max(0, len(intact)-minStates))]
 	switch err := repository.ForgetStates(ctx, slices.Concat(expired, damaged)); {
 	case err == nil:
 		s.expiredAt = time.Now()

@@ -51,16 +51,21 @@ func (f *fixture) ForgetStates(_ context.Context, states []backup.State) error {
 }
 
 func TestSaver(t *testing.T) {
-	hourly := &fsm.PlanStateBackups{Plan: cairn.BackupPlan{When: "1h", Keep: "2", Repository: "offsite"}}
+	hourly := &fsm.PlanStateBackups{Plan: cairn.BackupPlan{When: "1h", Keep: "1", Repository: "offsite"}}
 	for name, test := range map[string]struct {
 		commands         []fsm.Command
 		failure, wantErr error
 		before, duration time.Duration // time without a leader, and with one
 		wantStates       int
 	}{
-		"nothing is saved by default":   {duration: time.Hour},
-		"now and each hour":             {commands: []fsm.Command{hourly}, duration: 150 * time.Minute, wantStates: 3},
-		"own states expire once a day":  {commands: []fsm.Command{hourly}, before: 30 * time.Minute, duration: 25 * time.Hour, wantStates: 2},
+		"nothing is saved by default":  {duration: time.Hour},
+		"now and each hour":            {commands: []fsm.Command{hourly}, duration: 150 * time.Minute, wantStates: 3},
+		"own states expire once a day": {commands: []fsm.Command{hourly}, before: 30 * time.Minute, duration: 25 * time.Hour, wantStates: 2},
+		"a lost state is replaced": {commands: []fsm.Command{
+			hourly, &fsm.RecordStateBackup{RequestedAt: time.Date(2000, 1, 1, 0, 0, 0, 0, time.UTC).UnixNano()},
+			&fsm.RegisterNode{Node: cairn.Node{ID: "n1", Name: "n1", Address: "127.0.0.1:1", CommandVersion: fsm.CurrentVersion}},
+			&fsm.UpdateRepository{Node: "n1", State: cairn.RepositoryState{Name: "offsite", ID: "r", CheckedAt: 1}},
+		}, duration: time.Minute, wantStates: 1},
 		"an unconfirmed restore":        {commands: []fsm.Command{hourly, &fsm.SetOwnership{}}, duration: time.Hour},
 		"a failure is reported":         {commands: []fsm.Command{hourly}, failure: cairn.ErrNoSpace, duration: time.Minute, wantErr: cairn.ErrNoSpace},
 		"a lock is no failure":          {commands: []fsm.Command{hourly}, failure: cairn.ErrBusy, before: 23 * time.Hour, duration: time.Minute},
