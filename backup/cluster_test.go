@@ -75,7 +75,7 @@ func (c *cluster) addNode(id cairn.NodeID) *owner {
 	c.mustApply(&fsm.RegisterNode{Node: cairn.Node{ID: id, Name: string(id), Address: "127.0.0.1:" + string(id[1:]), CommandVersion: fsm.CurrentVersion}})
 	return &owner{key: c.r.key(), store: &Store{
 		Repositories: map[string]Repository{c.r.Name: *c.r}, Replicas: c, Logger: slog.New(slog.DiscardHandler),
-		Maintenance: &Maintenance{Self: id, Member: c, OnDamage: func() {}},
+		Maintenance: &Maintenance{Self: id, Member: c, WakeSchedules: func() {}},
 	}}
 }
 

@@ -69,7 +69,7 @@ func (r *Repository) translateResticError(err error) error {
 		return fmt.Errorf("repository %s: is in use, or was in use when a machine failed less than half an hour ago; try again later: %w", r.Name, cairn.ErrBusy)
 	case code == exitPassword:
 		return fmt.Errorf("repository %s: its password differs from the one in %s on node %s; correct that file: %w", r.Name, r.PasswordFile, r.Node, cairn.ErrPrecondition)
-	case strings.Contains(summary, "no space left on device"):
+	case noSpacePattern.MatchString(summary):
 		return fmt.Errorf("repository %s: a disk is full: %s; delete old backups, or free some space: %w", r.Name, summary, cairn.ErrNoSpace)
 	case strings.Contains(summary, "unable to start the sftp session"):
 		return fmt.Errorf("repository %s: restic on node %s: %s; check that ssh works there without a prompt: %w", r.Name, r.Node, summary, cairn.ErrPrecondition)
@@ -78,6 +78,8 @@ func (r *Repository) translateResticError(err error) error {
 	}
 	return &resticError{fmt.Errorf("repository %s: restic on node %s: %s: %w", r.Name, r.Node, summary, cairn.ErrPrecondition), damagePattern.Match(exit.Stderr)}
 }
+
+var noSpacePattern = regexp.MustCompile(`(?i)no space left on device|quota exceeded`)
 
 // damagePattern matches what restic prints if a file of the repository is lost or corrupt.
 var damagePattern = regexp.MustCompile(`(Load|ReadFull|StreamPack)\b.*(no such file|does not exist|too short|unexpected EOF)|` +

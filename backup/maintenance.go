@@ -19,8 +19,8 @@ import (
 type Maintenance struct {
 	Self   cairn.NodeID
 	Member Member
-	// OnDamage is called when the set of damaged backups changes, because backups may then be due.
-	OnDamage func()
+	// WakeSchedules is called when backups may have been lost, because new ones are then due.
+	WakeSchedules func()
 
 	states sync.Map // maps a repositoryKey to its *sharedState
 }

@@ -57,11 +57,11 @@ type owner struct {
 
 	steps        [stepCount]attempts
 	openFailedAt time.Time
-	busyAt       time.Time // when a task was last seen copying
-	urgent       uint64    // the last urgent request
-	expiredAt    int64     // CheckedAt at the last expiry
-	damaged      []string
-	hasUnlocked  bool // true once the locks of this node's previous process are removed
+	busyAt       time.Time             // when a task was last seen copying
+	urgent       uint64                // the last urgent request
+	expiredAt    int64                 // CheckedAt at the last expiry
+	noticed      cairn.RepositoryState // what the schedules of this node know
+	hasUnlocked  bool                  // true once the locks of this node's previous process are removed
 }
 
 func (o *owner) run(ctx context.Context) {
@@ -81,9 +81,12 @@ func (o *owner) reconcile(ctx context.Context) error {
 	}
 	state := m.stateOf(o.key)
 	row := state.row()
-	if !slices.Equal(row.Damaged, o.damaged) {
-		o.damaged = row.Damaged
-		m.OnDamage()
+	// Restic cannot tell that a whole backup is lost, so the schedules look after each thorough verification.
+	if old := o.noticed; state != nil && row.Version > 0 && row.Completed >= row.Urgent {
+		if o.noticed = *row; !slices.Equal(row.Damaged, old.Damaged) || old.Version > 0 && (row.Urgent != old.Urgent || row.PartAt != old.PartAt) {
+			state.listing.invalidate()
+			m.WakeSchedules()
+		}
 	}
 	if !o.hasUnlocked && time.Since(o.openFailedAt) >= openInterval && o.store.checkOwned(o.key.name) == nil {
 		r, err := o.open(ctx)
@@ -167,7 +170,7 @@ func (o *owner) nextStep(state *sharedState, row *cairn.RepositoryState) (step, 
 			continue
 		}
 		a.dueSince = cmp.Or(a.dueSince, now)
-		isUrgent := s == stepRepair || s == stepVerify && row.Depth > cairn.VerifyRoutine || now.Sub(a.dueSince) > maxRest
+		isUrgent := s == stepRepair || s == stepVerify && row.Depth > cairn.VerifyRoutine || s == stepPrune && row.PrunedAt == 0 || now.Sub(a.dueSince) > maxRest
 		if !now.Before(a.notBefore) && (isUrgent || now.Sub(o.busyAt) >= quietTime) {
 			return s, true
 		}

@@ -150,6 +150,18 @@ func TestRelocatedCopyIsNotVerified(t *testing.T) {
 	c.expectBackups(b.id + "?")
 }
 
+func TestScheduleNoticesVanishedBackup(t *testing.T) {
+	t.Parallel()
+	c, wakes := newCluster(t, "docs"), 0
+	c.owner.store.Maintenance.WakeSchedules = func() { wakes++ }
+	must(t, os.Remove(c.backUp("docs").snapshot))
+	c.settle()
+	c.verify(cairn.VerifyStructure)
+	if made, err := c.owner.store.Made(t.Context(), c.r.Name, "docs"); wakes != 1 || len(made) > 0 || err != nil {
+		t.Errorf("after %d wakes, the schedule counts %v, %v; want one wake and no backup", wakes, made, err)
+	}
+}
+
 func TestOperatorEndsDamage(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, "docs")

@@ -75,7 +75,7 @@ const maxClockSkew = time.Hour
 // missed runs causes a single snapshot. A zero result means that no snapshot is ever due.
 func (w When) NextDue(last int64, now time.Time) time.Time {
 	at := time.Unix(0, last)
-	if last == 0 || at.After(now.Add(maxClockSkew)) {
+	if last == 0 || IsFuture(last, now) {
 		return now
 	}
 	if next := w.Next(at); !next.IsZero() {
@@ -83,6 +83,9 @@ func (w When) NextDue(last int64, now time.Time) time.Time {
 	}
 	return time.Time{}
 }
+
+// IsFuture reports whether a time in Unix nanoseconds is further ahead than correct clocks differ.
+func IsFuture(at int64, now time.Time) bool { return time.Unix(0, at).After(now.Add(maxClockSkew)) }
 
 // maxSpread keeps a delayed snapshot within its scheduled minute, on which its name and retention depend.
 const maxSpread = 45 * time.Second

@@ -3,6 +3,7 @@ package saver
 import (
 	"context"
 	"slices"
+	"time"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/fsm"
@@ -38,13 +39,15 @@ func Expired(v *fsm.View, id cairn.ShareID, repository string, backups []Backup,
 		return nil
 	}
 	at, isDamaged := func(b Backup) int64 { return b.At }, func(b Backup) bool { return slices.Contains(damaged, b.ID) }
-	backups = ofProject(backups, share.Project)
+	backups = countedBackups(backups, share.Project, time.Now())
 	expired := slices.DeleteFunc(schedule.Expired(keep, backups, at), func(b Backup) bool { return !isDamaged(b) })
 	return append(expired, schedule.Expired(keep, slices.DeleteFunc(backups, isDamaged), at)...)
 }
 
-// ofProject omits the backups from before a transfer. They belong to the previous project, so the new
-// project's plan must neither count on them nor expire them.
-func ofProject(backups []Backup, project cairn.ProjectID) []Backup {
-	return slices.DeleteFunc(slices.Clone(backups), func(b Backup) bool { return b.Project != "" && b.Project != project })
+// countedBackups omits the backups that a plan must neither count on nor expire: those of the project
+// before a transfer, and those of a clock that was ahead.
+func countedBackups(backups []Backup, project cairn.ProjectID, now time.Time) []Backup {
+	return slices.DeleteFunc(slices.Clone(backups), func(b Backup) bool {
+		return b.Project != "" && b.Project != project || schedule.IsFuture(b.At, now)
+	})
 }

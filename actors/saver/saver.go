@@ -120,7 +120,7 @@ func (a *Actor) Reconcile(ctx context.Context, id string) (actors.Outcome, error
 	if err != nil {
 		return actors.Outcome{}, err
 	}
-	backups = ofProject(backups, share.Project)
+	backups = countedBackups(backups, share.Project, a.Now())
 	due := when.NextDue(max(newestBackupTime(backups), a.cancelledAt), a.Now())
 	if !due.IsZero() && !due.After(a.Now()) {
 		actors.SetStep(ctx, "back up to "+plan.Repository)

@@ -135,7 +135,7 @@ func TestBackupPlanCreatesAndExpiresBackups(t *testing.T) {
 
 func TestInheritedPlanIgnoresBackupsOfPreviousProject(t *testing.T) {
 	m, s := newMachine(t), &fakeStore{now: time.Date(2026, 12, 22, 1, 20, 0, 0, time.UTC)}
-	s.backups = []Backup{{ID: "before the transfer", At: s.now.Add(-time.Minute).UnixNano(), Project: "other"}}
+	s.backups = []Backup{{ID: "before the transfer", At: s.now.Add(-time.Minute).UnixNano(), Project: "other"}, {ID: "of a wrong clock", At: s.now.AddDate(1, 0, 0).UnixNano()}}
 	m.mustApply(&fsm.UpdateProject{ID: cairn.DefaultProject, Backups: &cairn.BackupPlan{When: "1d", Keep: "1", Repository: "offsite"}})
 	a := &Actor{Node: "n1", Viewer: m, Store: s, Now: func() time.Time { return s.now }, Turns: make(chan struct{}, 1)}
 	for range 2 {
@@ -143,7 +143,7 @@ func TestInheritedPlanIgnoresBackupsOfPreviousProject(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if len(s.backups) != 2 {
-		t.Errorf("got %v, want the old backup and a new one", s.backups)
+	if len(s.backups) != 3 {
+		t.Errorf("got %v, want the old backups and a new one", s.backups)
 	}
 }

@@ -207,7 +207,7 @@ func remediationAdvice(c cairn.Condition) string {
 	case cairn.ReasonUnconfirmed:
 		return "revoke them again; unless this is a rehearsal, confirm the restore: cairn cluster confirm-restore --help"
 	case cairn.LoopStateBackup.Reason():
-		return "repair the repository or the node's access to it; the leader keeps trying: cairn repository list"
+		return "an administrator must repair the repository or the node's access to it; the leader keeps trying: cairn repository list"
 	case cairn.ReasonConverting:
 		return "wait for the conversion, or cancel its task: cairn why " + target
 	case cairn.ReasonHostFenced:
@@ -258,7 +258,7 @@ func remediationAdvice(c cairn.Condition) string {
 		}
 		return "an administrator can issue a new certificate, or disable or delete the user: cairn user create --help"
 	case cairn.LoopAlert.Reason():
-		return "repair the target or the node's access to it, or add the alert again with other values: cairn alert list -o wide"
+		return "an administrator must repair the target or the node's access to it, or add the alert again with other values: cairn alert list -o wide"
 	case cairn.LoopWebhook.Reason(), cairn.LoopTraces.Reason():
 		return "check the receiver and its URL in the node's configuration"
 	case cairn.LoopSetting.Reason():

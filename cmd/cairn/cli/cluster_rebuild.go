@@ -20,12 +20,11 @@ import (
 	"github.com/cairn-storage/cairn/cluster"
 	"github.com/cairn-storage/cairn/cmd/cairn/internal/statebackup"
 	"github.com/cairn-storage/cairn/cmd/cairn/node"
+	"github.com/cairn-storage/cairn/schedule"
 )
 
 // repositoryReadTimeout limits the reading of one repository. It allows for the index of a large one.
 const repositoryReadTimeout = 30 * time.Minute
-
-const maxStateClockSkew = 10 * time.Minute
 
 func (a *App) newClusterRebuildCmd() *cobra.Command {
 	return a.newRestoreCommand(&restoreOptions{isRebuild: true}, "LOCATION", &cobra.Command{
@@ -122,7 +121,7 @@ func (a *App) findState(ctx context.Context, r *backup.Repository, id, passphras
 		switch {
 		case errors.Is(err, cairn.ErrDenied):
 			isForeign[s.Cluster] = true
-		case id == "" && time.Until(s.At) > maxStateClockSkew:
+		case id == "" && schedule.IsFuture(s.At.UnixNano(), time.Now()):
 			return nil, preconditionf("state %s: is dated %s, so a clock is or was wrong, and it may not be the newest; choose one with --state ID from: restic snapshots --tag cairn-state",
 				s.ID, s.At.UTC().Format(time.RFC3339))
 		case err != nil && i+1 < len(states):

@@ -66,7 +66,7 @@ func newBackupService(n *Node, visitor *replica.Locker, shares *share.Actor) *ba
 		CanSavePieces: func() bool { return n.member.View().CommandVersion() >= piecesVersion }, Logger: n.logger,
 		MapACL: func(acl []byte, owner uint32) []byte { return samba.AdoptACL(acl, owner, string(id.Cluster.ID)) },
 	}
-	store.Maintenance = &backup.Maintenance{Self: id.Node, Member: n.member, OnDamage: func() {
+	store.Maintenance = &backup.Maintenance{Self: id.Node, Member: n.member, WakeSchedules: func() {
 		for key := range share.KeysToWake(n.member.View(), id.Node, nil) {
 			n.runtime.Wake(key)
 		}

@@ -14,7 +14,7 @@ import (
 // specify a default that the other omits. Either may be nil.
 func hasSameEffect(a, b *cairn.Setting) bool {
 	if a == nil || b == nil {
-		return a == b
+		return a == nil && b == nil
 	}
 	defaults := protocolDefaults()
 	valueOf := func(s *cairn.Setting, key string) string {

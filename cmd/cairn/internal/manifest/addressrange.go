@@ -79,7 +79,7 @@ func (p *planner) planAddressRanges(want, have *Manifest) {
 		case FormatAddressRange(r.spec) != FormatAddressRange(old.spec),
 			r.spec.GetProject() != "" && r.spec.GetProject() != old.spec.GetProject(),
 			hasProtocols && !slices.Equal(r.spec.GetProtocols(), old.spec.GetProtocols()):
-			p.recordError(r.preconditionf("%s: exists with other settings, which apply does not change; see: cairn address-range list", s.ref))
+			p.recordError(r.preconditionf("%s: exists with other settings, which apply does not change; an administrator can see them: cairn address-range list", s.ref))
 		}
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/google/uuid"
@@ -11,6 +12,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/backup"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/schedule"
 )
 
 // located is a backup and the name of its repository.
@@ -25,7 +27,7 @@ func PlanRefills(view *fsm.View, savedAt time.Time, backups map[string][]backup.
 	newest, transferred := make(map[cairn.ShareID]located), make(map[cairn.ShareID]located)
 	for _, repository := range slices.Sorted(maps.Keys(backups)) {
 		for _, b := range backups[repository] {
-			if isDamaged(view, repository, b.ID) {
+			if !damagedSince(view, repository, b.ID).IsZero() {
 				lines = append(lines, fmt.Sprintf("warning: %s: %s is damaged, and is left out", b.Of.Ref(), located{b, repository}.describe()))
 				continue
 			}
@@ -50,6 +52,9 @@ func PlanRefills(view *fsm.View, savedAt time.Time, backups map[string][]backup.
 		} else if refill.Size > s.Size {
 			text += ", and grows to " + cairn.FormatSize(refill.Size)
 		}
+		if b.ID != "" && schedule.IsFuture(b.At.UnixNano(), time.Now()) {
+			text += "; WARNING: that date is in the future, so another backup may be newer"
+		}
 		if other := transferred[s.ID]; other.ID != "" && !other.At.Before(b.At) {
 			text += fmt.Sprintf("; it was transferred, and afterwards project %s can restore its %s", other.Of.Project, other.describe())
 		}
@@ -68,13 +73,14 @@ func PlanRefills(view *fsm.View, savedAt time.Time, backups map[string][]backup.
 	return refills, lines
 }
 
-func isDamaged(view *fsm.View, repository, id string) bool {
+// damagedSince returns when the repository of a damaged backup got its condition, or else the zero time.
+func damagedSince(view *fsm.View, repository, id string) time.Time {
 	for row := range view.RepositoryStates() {
-		if row.Name == repository && slices.Contains(row.Damaged, id) {
-			return true
+		if row.Name == repository && (slices.Contains(row.Damaged, id) || row.BadSnapshot != "" && strings.HasPrefix(row.BadSnapshot, id)) {
+			return time.Unix(0, row.DamagedAt)
 		}
 	}
-	return false
+	return time.Time{}
 }
 
 func (b located) describe() string {

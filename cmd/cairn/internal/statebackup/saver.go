@@ -28,6 +28,8 @@ const (
 	maxLockedTime = 24 * time.Hour
 	// expiryInterval is long, because a deletion locks out all other backups.
 	expiryInterval = 24 * time.Hour
+	// damagedLifetime leaves time to return lost files. Meanwhile a damaged state blocks each prune.
+	damagedLifetime = 7 * 24 * time.Hour
 	// minStates leaves a choice if the newest state is damaged.
 	minStates = 2
 	// workFactor is low, because the passphrase has 160 random bits. The default needs 256 MiB.
@@ -101,7 +103,7 @@ func (s *Saver) saveIfDue(ctx context.Context, state cairn.StateBackups) bool {
 		if s.isStillStored(ctx, state) {
 			return true
 		}
-		due, s.expiredAt = time.Now(), time.Time{}
+		due = time.Now()
 	}
 	if state.SavedAt == 0 {
 		due = time.Unix(0, state.RequestedAt)
@@ -117,7 +119,7 @@ func (s *Saver) saveIfDue(ctx context.Context, state cairn.StateBackups) bool {
 func (s *Saver) isStillStored(ctx context.Context, saved cairn.StateBackups) bool {
 	view, checkedAt := s.Cluster.View(), s.checkedAt
 	for row := range view.RepositoryStates() {
-		if row.Name == saved.Plan.Repository && row.IsAssessed() {
+		if row.Name == saved.Plan.Repository && !row.NeedsRepair {
 			checkedAt = row.CheckedAt
 		}
 	}
@@ -130,9 +132,10 @@ func (s *Saver) isStillStored(ctx context.Context, saved cairn.StateBackups) boo
 	}
 	states, _, err := repository.ListStates(ctx)
 	i := slices.IndexFunc(states, func(state backup.State) bool {
-		return state.Cluster == view.Cluster().ID && state.At.Sub(time.Unix(0, saved.SavedAt)).Abs() <= attemptTimeout
+		delay := state.At.Sub(time.Unix(0, saved.SavedAt))
+		return state.Cluster == view.Cluster().ID && delay >= 0 && delay <= attemptTimeout
 	})
-	if err != nil || i < 0 || isDamaged(view, saved.Plan.Repository, states[i].ID) {
+	if err != nil || i < 0 || !damagedSince(view, saved.Plan.Repository, states[i].ID).IsZero() {
 		return false
 	}
 	s.checkedAt = checkedAt
@@ -150,6 +153,8 @@ func (s *Saver) save(ctx context.Context, state cairn.StateBackups, keep schedul
 	if err != nil {
 		return err
 	}
+	// The recorded time precedes that of this state in the repository, and follows that of the previous one.
+	meta := fsm.Meta{At: time.Now().UnixNano(), Actor: "node/" + string(s.Node)}
 	data, err := s.encryptState()
 	if err != nil {
 		return fmt.Errorf("state: %w", err)
@@ -157,7 +162,6 @@ func (s *Saver) save(ctx context.Context, state cairn.StateBackups, keep schedul
 	if err := repository.SaveState(ctx, view.Cluster().ID, data); err != nil {
 		return err
 	}
-	meta := fsm.Meta{At: time.Now().UnixNano(), Actor: "node/" + string(s.Node)}
 	result, err := s.Cluster.Apply(ctx, meta, &fsm.RecordStateBackup{RequestedAt: state.RequestedAt})
 	if err := cmp.Or(err, result.Err); err != nil || time.Since(s.expiredAt) < expiryInterval {
 		return err
@@ -187,10 +191,12 @@ func (s *Saver) expire(ctx context.Context, repository Repository, view *fsm.Vie
 	}
 	var intact, damaged []backup.State
 	for _, state := range states {
-		switch {
+		switch since := damagedSince(view, view.StateBackups().Plan.Repository, state.ID); {
 		case state.Cluster != view.Cluster().ID:
-		case isDamaged(view, view.StateBackups().Plan.Repository, state.ID): // It would block each prune.
-			damaged = append(damaged, state)
+		case !since.IsZero():
+			if time.Since(since) > damagedLifetime {
+				damaged = append(damaged, state)
+			}
 		case !state.At.After(time.Now()): // A clock that was ahead must not displace the newest state.
 			intact = append(intact, state)
 		}

@@ -36,7 +36,7 @@ func (f *fixture) WriteBackup(out io.Writer) error {
 
 func (f *fixture) SaveState(_ context.Context, cluster cairn.ClusterID, _ []byte) error {
 	if f.failure == nil {
-		f.states = append(f.states, backup.State{At: time.Now(), Cluster: cluster})
+		f.states = append(f.states, backup.State{ID: time.Now().UTC().Format(time.DateTime), At: time.Now(), Cluster: cluster})
 	}
 	return f.failure
 }
@@ -52,6 +52,10 @@ func (f *fixture) ForgetStates(_ context.Context, states []backup.State) error {
 
 func TestSaver(t *testing.T) {
 	hourly := &fsm.PlanStateBackups{Plan: cairn.BackupPlan{When: "1h", Keep: "1", Repository: "offsite"}}
+	node := &fsm.RegisterNode{Node: cairn.Node{ID: "n1", Name: "n1", Address: "127.0.0.1:1", CommandVersion: fsm.CurrentVersion}}
+	damage := func(id string) []fsm.Command {
+		return []fsm.Command{hourly, node, &fsm.UpdateRepository{Node: "n1", State: cairn.RepositoryState{Name: "offsite", ID: "r", Damaged: []string{id}, Damage: []string{id}}}}
+	}
 	for name, test := range map[string]struct {
 		commands         []fsm.Command
 		failure, wantErr error
@@ -63,9 +67,10 @@ func TestSaver(t *testing.T) {
 		"own states expire once a day": {commands: []fsm.Command{hourly}, before: 30 * time.Minute, duration: 25 * time.Hour, wantStates: 2},
 		"a lost state is replaced": {commands: []fsm.Command{
 			hourly, &fsm.RecordStateBackup{RequestedAt: time.Date(2000, 1, 1, 0, 0, 0, 0, time.UTC).UnixNano()},
-			&fsm.RegisterNode{Node: cairn.Node{ID: "n1", Name: "n1", Address: "127.0.0.1:1", CommandVersion: fsm.CurrentVersion}},
-			&fsm.UpdateRepository{Node: "n1", State: cairn.RepositoryState{Name: "offsite", ID: "r", CheckedAt: 1}},
+			node, &fsm.UpdateRepository{Node: "n1", State: cairn.RepositoryState{Name: "offsite", ID: "r", CheckedAt: 1}},
 		}, duration: time.Minute, wantStates: 1},
+		"a damaged state stays":         {commands: damage("2000-01-01 00:00:01"), duration: time.Minute, wantStates: 1},
+		"but not for ever":              {commands: damage("2000-01-08 00:00:01"), before: damagedLifetime, duration: time.Minute},
 		"an unconfirmed restore":        {commands: []fsm.Command{hourly, &fsm.SetOwnership{}}, duration: time.Hour},
 		"a failure is reported":         {commands: []fsm.Command{hourly}, failure: cairn.ErrNoSpace, duration: time.Minute, wantErr: cairn.ErrNoSpace},
 		"a lock is no failure":          {commands: []fsm.Command{hourly}, failure: cairn.ErrBusy, before: 23 * time.Hour, duration: time.Minute},
