@@ -39,6 +39,7 @@ func (e missingError) Unwrap() error { return e.error }
 const (
 	openTimeout    = 2 * time.Minute
 	maxOpenRetries = 3
+	retryText      = "returned error, retrying after "
 )
 
 // Check returns the repository's ID if this node can open it.
@@ -50,7 +51,7 @@ func (r *Repository) Check(ctx context.Context) (string, error) {
 	// Restic 0.18 would retry a missing bucket, a wrong host or a bad certificate for 15 minutes.
 	retries := 0
 	output, err := r.runRestic(ctx, resticCmd{args: []string{"cat", "config", "--no-lock"}, stderr: &tool.Lines{Each: func(line string) {
-		if _, rest, ok := strings.Cut(line, "returned error, retrying after "); ok {
+		if _, rest, ok := strings.Cut(line, retryText); ok {
 			if retries++; retries == maxOpenRetries {
 				_, cause, _ := strings.Cut(rest, ": ")
 				kill(tool.NewExitError(tool.Cmd{Name: "restic"}, exitFatal, nil, []byte(cause)))

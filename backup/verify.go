@@ -87,14 +87,22 @@ func (r *Repository) findDamage(ctx context.Context, flags ...string) (f finding
 		}
 		defer os.RemoveAll(checked.Cache)
 	}
-	_, err = checked.runRestic(ctx, resticCmd{args: append([]string{"check", "--no-lock", "--json=false"}, flags...), stderr: &tool.Lines{Each: f.addLine}})
+	running, kill := context.WithCancel(ctx)
+	defer kill()
+	stderr := &tool.Lines{Each: func(line string) {
+		// Restic 0.14 would retry each directory of a lost pack for a minute. It has listed all packs by then.
+		if f.addLine(line); strings.Contains(line, retryText) && (f.isIndexWrong || len(f.corruptPacks) > 0) {
+			kill()
+		}
+	}}
+	_, err = checked.runRestic(running, resticCmd{args: append([]string{"check", "--no-lock", "--json=false"}, flags...), stderr: stderr})
 	_, hasExited := errors.AsType[*resticError](err)
 	switch {
 	case err == nil:
 		return findings{}, nil
 	case f.readError != "" && !f.isIndexWrong && len(f.corruptPacks) == 0:
 		return f, fmt.Errorf("repository %s: node %s cannot read it: %s: %w", r.Name, r.Node, strings.TrimSpace(f.readError), cairn.ErrPrecondition)
-	case f.example == "" || !hasExited && !errors.Is(err, tool.ErrOutput):
+	case f.example == "" || ctx.Err() != nil || !hasExited && running.Err() == nil && !errors.Is(err, tool.ErrOutput):
 		return f, err
 	}
 	f.isPartial = f.isPartial || !hasExited || f.readError != ""
