@@ -48,10 +48,6 @@ const transferChunks = 5
 // backupCopier implements saver.Copier for one process on top of the fake repository.
 type backupCopier struct{ *process }
 
-func (p *process) newReplicaLocker() *replica.Locker {
-	return &replica.Locker{Actor: p.actor, Wake: p.runtime.Wake}
-}
-
 // Made implements saver.Copier.
 func (b backupCopier) Made(_ context.Context, _ string, share cairn.ShareID) (made []saver.Backup, err error) {
 	if b.dead.Load() {
@@ -84,7 +80,7 @@ func (b backupCopier) Recover(_ context.Context, job saver.Job) (cairn.BackupRes
 func (b backupCopier) Save(ctx context.Context, job saver.Job) (result cairn.BackupResult, err error) {
 	w, began, share := b.world, time.Now(), job.Share.ID
 	id, backup, epoch := job.Share.Active, savedBackup{share: share, source: job.Share, task: job.Task, node: b.name, planned: job.Planned}, uint64(0)
-	err = b.newReplicaLocker().Read(ctx, id, func(frozen replica.TempSnapshot) error {
+	err = b.core.Locker.Read(ctx, id, func(frozen replica.TempSnapshot) error {
 		for n := range transferChunks {
 			time.Sleep(w.randomDuration(scale * time.Second))
 			c, err := b.pool.readSnapshot(id, frozen.Root)
@@ -238,7 +234,7 @@ func (b backupCopier) Restore(ctx context.Context, job saver.Job) ([]string, err
 		return nil, fmt.Errorf("backup %s: %w", job.Backup, cairn.ErrNotFound)
 	}
 	lines := all[at].lines
-	return nil, b.newReplicaLocker().RestoreInto(ctx, job.Share.Active, func(ctx context.Context, found drivers.Object) error {
+	return nil, b.core.Locker.RestoreInto(ctx, job.Share.Active, func(ctx context.Context, found drivers.Object) error {
 		if filepath.Ext(found.Root) == mountSuffix {
 			return b.restoreMounted(ctx, found.Root, lines)
 		} else if found.Root != noFile {
@@ -275,7 +271,7 @@ func (b backupCopier) restoreVolume(ctx context.Context, found drivers.Object, i
 		}
 		return nil
 	}
-	if isMirrored, err := b.newReplicaLocker().WriteMirrored(ctx, found.ID, write); isMirrored {
+	if isMirrored, err := b.core.Locker.WriteMirrored(ctx, found.ID, write); isMirrored {
 		return err
 	}
 	file, err := os.OpenFile(found.Root, os.O_WRONLY, 0)

@@ -1,5 +1,5 @@
 // Package virtual runs whole clusters in virtual time under testing/synctest, so that hours pass in
-// seconds. The nodes use the real Raft, TLS, gRPC, actors, replication and failover, with in-memory
+// seconds. The nodes run the server's own assembly (package internal/assembly), with in-memory
 // pools. An in-memory network delays, drops, reorders and partitions traffic. Processes crash,
 // pause and restart, disks hang or fill up, and wall clocks jump. Clusters also lose their data
 // directories, and continue from an outdated node or backup.

@@ -12,12 +12,8 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
 
-	"github.com/cairn-storage/cairn/actors/leader"
-	"github.com/cairn-storage/cairn/cluster"
-	"github.com/cairn-storage/cairn/replication"
 	"github.com/cairn-storage/cairn/rpc/openstack"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
-	"github.com/cairn-storage/cairn/rpc/peer"
 	"github.com/cairn-storage/cairn/rpc/server"
 )
 
@@ -27,26 +23,14 @@ type frontEnds struct {
 	openStack *openstack.Handler
 }
 
-func (p *process) newFrontEnds(client *replication.Client, decider *leader.Leader, logger *slog.Logger) frontEnds {
-	id := p.member.Identity()
-	api := server.New(server.Config{
-		Self: p.self, State: p.member, Leadership: p.member, Membership: membership{node: p.member}, Authority: p.member, Logger: logger,
-		Replication: &peer.Standbys{Client: client, Failover: decider}, MirrorStates: client.MirrorStates,
-		Storage: server.Storage{PoolFree: p.member.PoolFree, Backups: backupCatalog{repository: &p.world.repository}},
-		Proof:   server.Proof{PasswordKey: id.Secret, AttachmentKey: id.ClusterKey},
-	})
+func (p *process) newFrontEnds(logger *slog.Logger) frontEnds {
+	config := p.core.APIConfig()
+	config.Logger, config.Storage = logger, server.Storage{PoolFree: p.member.PoolFree, Backups: backupCatalog{repository: &p.world.repository}}
+	api := server.New(config)
 	handler, err := openstack.New(openstack.Config{API: api, Logger: logger})
 	p.must(err)
 	return frontEnds{api, handler}
 }
-
-// membership tells the API the leader. Health therefore has no condition for a quorum at risk.
-type membership struct {
-	server.Membership // nil, because no test removes a node through the API
-	node              *cluster.Node
-}
-
-func (m membership) Status() server.Status { return server.Status{Leader: m.node.Status().Leader} }
 
 // backupCatalog gives the API access to the fake repository.
 type backupCatalog struct {

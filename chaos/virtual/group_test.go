@@ -1,7 +1,6 @@
 package virtual
 
 import (
-	"context"
 	"fmt"
 	"slices"
 	"strconv"
@@ -10,7 +9,6 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/actors/replica"
-	"github.com/cairn-storage/cairn/barrier"
 	"github.com/cairn-storage/cairn/chaos/validate"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/fsm"
@@ -27,18 +25,6 @@ const (
 
 // hourlySchedule is the snapshot schedule of both groups and of the unreplicated share type.
 var hourlySchedule = cairn.Schedule{When: "1h", Keep: "3"}
-
-// barrierStorage gives package barrier, which pauses writes for a group snapshot, access to a
-// process's replicas.
-type barrierStorage struct{ *replica.Locker }
-
-func (v barrierStorage) Enter(ctx context.Context, cuts []drivers.SnapshotRequest) (barrier.Session, error) {
-	visit, err := v.Locker.Lock(ctx, cuts)
-	if err != nil {
-		return nil, err
-	}
-	return visit, nil
-}
 
 // createGroups creates the share groups. Half of the runs create no unreplicated shares, so that
 // those runs can restore machines from older images without losing a share.

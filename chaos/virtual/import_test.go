@@ -20,7 +20,7 @@ const (
 // receiveImport implements share.ReceiveFunc. The pool has no devices, so there is nothing to
 // flush.
 func (p *process) receiveImport(ctx context.Context, id cairn.ReplicaID, wait func(context.Context) error) ([]byte, error) {
-	return nil, p.newReplicaLocker().RestoreInto(ctx, id, func(ctx context.Context, _ drivers.Object) error { return wait(ctx) })
+	return nil, p.core.Locker.RestoreInto(ctx, id, func(ctx context.Context, _ drivers.Object) error { return wait(ctx) })
 }
 
 // importVolumes imports volumes and abandons every third import. It checks that each available

@@ -28,7 +28,7 @@ func (p *process) newShareServerActor() *shareserver.Actor {
 		Node: p.self, Cluster: p.member, Key: id.ClusterKey, Guard: p.guard, Ports: openstack.NewNeutron(nil, "", id.Cluster.ID),
 		Support: networktest.Support(), UnusedDelay: scale * time.Hour, Start: p.startSandbox,
 		RemoveState:    func(func(cairn.ShareServerID) bool) error { return nil },
-		Wake:           func(key actors.Key) { p.runtime.Wake(key) },
+		Wake:           func(key actors.Key) { p.core.Runtime.Wake(key) },
 		ExportsChanged: func() { p.actor.InvalidateExports(cairn.ProtocolSMB) },
 		Warn:           func(cairn.ShareServerID, error) {},
 	})

@@ -31,6 +31,7 @@ type world struct {
 	diskFaultPercent int  // probability that a change of a pool fails
 	network          *network
 	machines         []*machine
+	clientSides      sync.Map        // *clientSide by the name of its machine
 	shares           []cairn.ShareID // replicated shares
 	roundRobinShares []cairn.ShareID // unreplicated shares, written in rotation; empty in half of the runs
 	written          atomic.Int64    // number of acknowledged round-robin records
@@ -66,6 +67,7 @@ func (w *world) newMachine(number int, dir string) *machine {
 	name := fmt.Sprintf("n%d", number)
 	m := &machine{world: w, number: number, name: name, dir: filepath.Join(dir, name), address: fmt.Sprintf("10.0.0.%d:7450", number)}
 	m.store = &poolStore{objects: make(map[cairn.ReplicaID]*object), unmanaged: make(map[string]string)}
+	w.clientSides.Store(name, &m.clientSide)
 	return m
 }
 

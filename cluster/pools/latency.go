@@ -38,11 +38,11 @@ type latencySample struct {
 
 // timeCheck records the duration of a check that starts now and cancels ctx when it ends.
 func (m *latencyMeter) timeCheck(ctx context.Context) {
-	sample := latencySample{took: latencyStep}
-	if sleepOneStep(ctx) { // Most checks end sooner, and need no statistics.
+	sample := latencySample{took: m.step()}
+	if m.sleepOneStep(ctx) { // Most checks end sooner, and need no statistics.
 		before := m.readLoad()
-		for sample.took < maxLatency*m.timeoutScale && sleepOneStep(ctx) {
-			sample.took += latencyStep
+		for sample.took < maxLatency*m.timeoutScale && m.sleepOneStep(ctx) {
+			sample.took += m.step()
 		}
 		after, seconds := m.readLoad(), sample.took.Seconds()
 		sample.wasBusy = float64(after.requests-before.requests) >= busyRequests*seconds ||
@@ -53,9 +53,11 @@ func (m *latencyMeter) timeCheck(ctx context.Context) {
 	m.samples = append(m.samples[max(0, len(m.samples)+1-latencyWindow):], sample)
 }
 
-func sleepOneStep(ctx context.Context) bool {
+func (m *latencyMeter) step() time.Duration { return latencyStep * m.timeoutScale }
+
+func (m *latencyMeter) sleepOneStep(ctx context.Context) bool {
 	select {
-	case <-time.After(latencyStep):
+	case <-time.After(m.step()):
 	case <-ctx.Done():
 	}
 	return ctx.Err() == nil

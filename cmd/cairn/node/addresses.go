@@ -8,10 +8,10 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/cluster"
-	"github.com/cairn-storage/cairn/cmd/cairn/internal/portcheck"
 	"github.com/cairn-storage/cairn/drivers/fence"
 	"github.com/cairn-storage/cairn/drivers/tool"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/portcheck"
 	"github.com/cairn-storage/cairn/internal/rawnet"
 )
 
@@ -48,7 +48,7 @@ func (s *protocolSet) addresses(protocol cairn.Protocol) *fence.Addresses {
 
 func (n *Node) newAddressChecker() *portcheck.AddressChecker {
 	return &portcheck.AddressChecker{
-		Ports: n.newPortChecker(), List: n.listServiceAddresses, HasClient: hasRemoteClient,
+		Ports: n.core.Ports, List: n.listServiceAddresses, HasClient: hasRemoteClient,
 		Inspect: func(ctx context.Context, a portcheck.ServiceAddress) (netip.Addr, error) {
 			if addresses := n.served().addresses(a.Protocol); addresses != nil {
 				return addresses.Inspect(ctx, a.Prefix)

@@ -42,7 +42,7 @@ func (n *Node) lastKnownState() (*fsm.View, server.Status, error) {
 	if err != nil {
 		return nil, server.Status{}, err
 	}
-	return v, membership{n.member}.statusIn(v), nil
+	return v, n.core.StatusIn(v), nil
 }
 
 // observeHealth implements alerts.Service.Observe.

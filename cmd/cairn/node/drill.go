@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/cairn-storage/cairn"
-	"github.com/cairn-storage/cairn/actors"
 	"github.com/cairn-storage/cairn/actors/replica"
 	"github.com/cairn-storage/cairn/cluster"
 	"github.com/cairn-storage/cairn/drivers/nbd/client"
@@ -23,11 +22,11 @@ import (
 // standby.
 const drillTimeout = 2 * time.Second
 
-// newFailoverDrillRunner creates the runner of failover drills, which test this node's standbys
-// through real network clients. The WebDAV client has no certificate, so it must authenticate by
+// newDrillClients returns the real network clients with which failover drills test this node's
+// standbys. The WebDAV client has no certificate, so it must authenticate by
 // password, as the NBD client does. The NFS and SMB clients connect from the addresses at which
 // clients reach this server, and check that they can reach the share's directory.
-func newFailoverDrillRunner(config Config, member *cluster.Node, actor *replica.Actor, repl *replicator, wake func(actors.Key)) *replica.Driller {
+func newDrillClients(config Config, member *cluster.Node) map[cairn.Protocol]replica.DrillClient {
 	id := member.Identity()
 	secure := id.ClientConfig("http/1.1", id.Node)
 	secure.Certificates, secure.GetClientCertificate = nil, nil
@@ -56,7 +55,7 @@ func newFailoverDrillRunner(config Config, member *cluster.Node, actor *replica.
 	clients[cairn.ProtocolSMB] = replica.DrillClient{From: addressStrings(addresses), Reach: func(ctx context.Context, url, _, _ string) error {
 		return samba.CheckReadable(ctx, url)
 	}}
-	return &replica.Driller{Actor: actor, Source: repl.client.Content, Wake: wake, Clients: clients}
+	return clients
 }
 
 func addressStrings(addresses []netip.Addr) (out []string) {

@@ -14,9 +14,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/cluster"
 	"github.com/cairn-storage/cairn/cluster/identity"
-	"github.com/cairn-storage/cairn/fsm"
 	"github.com/cairn-storage/cairn/rpc/client"
-	"github.com/cairn-storage/cairn/rpc/server"
 )
 
 // maxTimeoutScale is the largest allowed multiplier for the cluster's timeouts. At this value a
@@ -136,30 +134,4 @@ func AdminConfig(config Config) ([]byte, error) {
 		Addresses: []string{config.advertisedAddress(config.Listen)},
 		CA:        admin.AuthorityPEM, Certificate: admin.CertificatePEM, Key: admin.KeyPEM,
 	}.TOML(), nil
-}
-
-// membership adapts the cluster member to server.Membership.
-type membership struct{ *cluster.Node }
-
-// Status implements server.Membership.
-func (m membership) Status() server.Status { return m.statusIn(m.View()) }
-
-func (m membership) statusIn(v *fsm.View) server.Status {
-	status := m.StatusIn(v)
-	out := server.Status{Leader: status.Leader, Term: status.Term, MissingVoters: status.MissingVoters()}
-	for _, one := range status.Members {
-		if one.InRaft {
-			out.Members = append(out.Members, server.Member{
-				Node: one.Node.ID, Address: one.Node.Address, Voter: one.Votes, Answers: one.Answers || one.Node.ID == status.Node,
-				ClockOffset: one.Skew, LastIndex: one.LastLog, Version: one.Version,
-			})
-		}
-	}
-	return out
-}
-
-// RemoveMember implements server.Membership.
-func (m membership) RemoveMember(ctx context.Context, meta fsm.Meta, node cairn.NodeID, force bool) error {
-	result, err := m.Node.RemoveMember(ctx, meta, node, force)
-	return cmp.Or(err, result.Err)
 }

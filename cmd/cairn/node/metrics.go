@@ -9,10 +9,10 @@ import (
 	"github.com/prometheus/client_golang/prometheus/collectors"
 
 	"github.com/cairn-storage/cairn"
-	"github.com/cairn-storage/cairn/cmd/cairn/internal/loops"
 	"github.com/cairn-storage/cairn/cmd/cairn/monitor"
 	"github.com/cairn-storage/cairn/drivers/calls"
 	"github.com/cairn-storage/cairn/drivers/webdav"
+	"github.com/cairn-storage/cairn/internal/loops"
 )
 
 // sample is a metric whose value is read at scrape time.

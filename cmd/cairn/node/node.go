@@ -19,32 +19,26 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/actors"
-	"github.com/cairn-storage/cairn/actors/group"
 	"github.com/cairn-storage/cairn/actors/leader"
 	"github.com/cairn-storage/cairn/actors/replica"
-	"github.com/cairn-storage/cairn/actors/saver"
-	"github.com/cairn-storage/cairn/actors/share"
 	"github.com/cairn-storage/cairn/actors/shareserver"
 	"github.com/cairn-storage/cairn/actors/wake"
 	"github.com/cairn-storage/cairn/audit"
 	"github.com/cairn-storage/cairn/backup"
 	"github.com/cairn-storage/cairn/cluster"
-	"github.com/cairn-storage/cairn/cluster/placement"
-	"github.com/cairn-storage/cairn/cluster/pools"
 	"github.com/cairn-storage/cairn/cmd/cairn/internal/admission"
 	"github.com/cairn-storage/cairn/cmd/cairn/internal/alerts"
 	"github.com/cairn-storage/cairn/cmd/cairn/internal/cleanstop"
 	"github.com/cairn-storage/cairn/cmd/cairn/internal/connections"
-	"github.com/cairn-storage/cairn/cmd/cairn/internal/loops"
 	"github.com/cairn-storage/cairn/console"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/webdav"
-	"github.com/cairn-storage/cairn/failover"
-	"github.com/cairn-storage/cairn/fsm"
 	"github.com/cairn-storage/cairn/gateway"
+	"github.com/cairn-storage/cairn/internal/assembly"
 	"github.com/cairn-storage/cairn/internal/fileserver/nodedomain"
 	"github.com/cairn-storage/cairn/internal/fileserver/sandbox"
 	"github.com/cairn-storage/cairn/internal/fileserver/volumefs"
+	"github.com/cairn-storage/cairn/internal/loops"
 	"github.com/cairn-storage/cairn/replication"
 	"github.com/cairn-storage/cairn/rpc/openstack"
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
@@ -62,6 +56,7 @@ const closeTimeout = 5 * time.Second
 type Node struct {
 	config       Config
 	logger       *slog.Logger
+	core         *assembly.Node // member, guard, runtime, actor, waker, failover and free are its parts
 	member       *cluster.Node
 	pools        livePools
 	guard        drivers.Guard
@@ -76,7 +71,6 @@ type Node struct {
 	mounter      *volumefs.Mounter
 	connections  *connections.Tracker
 	gauges
-	replicator   *replicator
 	gateway      *gateway.Gateway
 	console      *console.Console
 	backups      *backup.Service
@@ -86,8 +80,7 @@ type Node struct {
 	failover     *leader.Leader
 	grpc         *grpc.Server
 	http         *http.Server
-	httpListener net.Listener  // listener of the HTTP server
-	poolChanged  chan struct{} // signals that a pool has failed or returned
+	httpListener net.Listener // listener of the HTTP server
 	reloadState
 	settingsState
 
@@ -108,7 +101,6 @@ type reloadState struct {
 	live        atomic.Pointer[Config]
 	credentials certSelector   // server certificates of the HTTP port
 	level       *slog.LevelVar // log level; nil if it cannot be changed
-	reannounce  chan struct{}  // signals that the node must publish its addresses and pools again
 	audit       *audit.Log
 }
 
@@ -121,9 +113,8 @@ func Open(ctx context.Context, config Config, drivers map[string]OpenPool, logge
 	if config.Name != "" && config.Name != id.Name {
 		return nil, fmt.Errorf("data directory %s: belongs to node %s, but the configuration is for %s: %w", config.DataDir, id.Name, config.Name, cairn.ErrPrecondition)
 	}
-	n := &Node{config: config, logger: logger.With("node", id.Name), poolChanged: make(chan struct{}, 1)}
+	n := &Node{config: config, logger: logger.With("node", id.Name)}
 	n.audit = audit.Open(config.Log.Audit, n.logger)
-	n.reannounce = make(chan struct{}, 1)
 	n.live.Store(&config)
 	n.protocols.Store(&protocolSet{config: config})
 	if n.settings, err = loadSettings(config.DataDir); err != nil {
@@ -145,40 +136,31 @@ func Open(ctx context.Context, config Config, drivers map[string]OpenPool, logge
 	if n.httpListener, err = listen("http", config.HTTP); err != nil {
 		return nil, err
 	}
-	n.free = pools.NewFreeSpace(n.pools.current(), id.Patience, n.reannounce, &n.loops, n.logger)
-	n.free.Measure(ctx)
-	assembled := make(chan struct{})
-	// Wait for Open to create n.failover: Raft may elect this node before then.
-	leaderTask := func(ctx context.Context) {
-		select {
-		case <-assembled:
-			var saving sync.WaitGroup
-			defer saving.Wait()
-			saving.Go(func() { n.saveStateOnSchedule(ctx) })
-			n.failover.Run(ctx)
-		case <-ctx.Done():
-		}
-	}
-	if n.member, err = openClusterMember(ctx, config, &n.pools, n.free, leaderTask, newRejectedCertAuditor(n.audit.Write), n.newLoopResultRecorder(cairn.LoopCertificate), n.logger); err != nil {
+	if err := n.openClusterMember(ctx, id.Patience); err != nil {
 		return nil, err
 	}
 	if err := n.createComponents(ctx); err != nil {
 		return nil, err
 	}
-	close(assembled)
 	return n, nil
 }
 
-func openClusterMember(ctx context.Context, config Config, set *livePools, free *pools.FreeSpace, leaderTask func(context.Context), onRejected func(net.Addr, error), onRenewed func(error), logger *slog.Logger) (*cluster.Node, error) {
+func (n *Node) openClusterMember(ctx context.Context, patience int) error {
+	config := n.config
 	listener, err := listen("listen", config.Listen)
 	if err != nil {
-		return nil, err
+		return err
 	}
-	return cluster.Open(ctx, cluster.Config{
+	n.core, err = assembly.Open(ctx, assembly.Config{Pools: n.pools.current, Loops: &n.loops, Logger: n.logger, Patience: patience, Cluster: cluster.Config{
 		DataDir: config.DataDir, Listener: admission.LimitAPIListener(listener), Advertise: config.advertisedAddress(config.Listen), Seeds: config.Seeds, Hosts: config.Hosts(),
 		Gossip: cluster.GossipPort{Bind: config.Gossip, Advertise: config.advertisedAddress(config.Gossip)},
-		Free:   free.Bytes, Latency: set.latency, Duties: []func(context.Context){leaderTask}, Refused: onRejected, Renewed: onRenewed, Logger: admission.NewRateLimitedLogger(logger, "cluster"),
-	})
+		Duties: []func(context.Context){n.saveStateOnSchedule}, Refused: newRejectedCertAuditor(n.audit.Write), Logger: admission.NewRateLimitedLogger(n.logger, "cluster"),
+	}})
+	if err != nil {
+		return err
+	}
+	n.member, n.free = n.core.Member, n.core.Free
+	return nil
 }
 
 // createComponents creates the exporters and other components that need the node's Raft member,
@@ -187,7 +169,7 @@ func (n *Node) createComponents(ctx context.Context) error {
 	id := n.member.Identity()
 	self := id.Node
 	n.credentials.cluster = id
-	guard := &replica.Guard{Node: self, Viewer: n.member, LeaseValid: n.member.LeaseValid}
+	guard := n.core.Guard
 	files := webdav.New(webdav.Config{
 		BaseURL: cmp.Or(n.config.HTTPS.URL, n.config.httpURL(n.httpListener.Addr())), Guard: guard, Logger: admission.NewRateLimitedLogger(n.logger, "webdav"), Named: gateway.ShareResolver(n.member),
 	})
@@ -207,94 +189,45 @@ func (n *Node) createComponents(ctx context.Context) error {
 	if err != nil {
 		return prefixError("share_servers", err)
 	}
-	n.replicator = newReplicator(n.member)
 	boot, err := readBootID()
 	if err != nil {
 		return err
 	}
-	actor := replica.New(replica.Config{
-		Boot: boot, StateDir: n.config.DataDir, DialMirror: n.member.DialMirror, MeasurePool: n.replicator.client.MeasurePool, Wake: func(key actors.Key) { n.runtime.Wake(key) },
-		PaceScrub: n.config.Scrub.newPacer(), PaceCopies: func(ctx context.Context, bytes int) error { return n.replicator.server.Pace(ctx, bytes) },
-		Node: self, Viewer: n.member, Applier: replica.NewReportBatcher(n.member), Pools: n.pools.current().Drivers(),
-		Exporters: exporters, Mounter: n.mounter, Puller: n.replicator.client, Asker: n.replicator.client, Patience: n.member.Identity().Patience, Hint: n.replicator.hints.Publish, Logger: n.logger,
-		CanRaiseScrubRate: n.config.Scrub.Rate == "",
-		ObserveReplication: func(id cairn.ReplicaID, err error) {
-			n.loops.RecordResult(cairn.LoopID{Loop: cairn.LoopReplication, Instance: string(id)}, err)
-		},
-	})
-	n.actor = actor
-	traces, err := openTracer(ctx, n)
-	if err != nil {
+	if n.traces, err = openTracer(ctx, n); err != nil {
 		return prefixError("log", err)
 	}
-	n.runtime = actors.New(actors.Config{Logger: n.logger, PassTimeout: saver.MaxDuration})
-	n.runtime.Handle(cairn.KindReplica, traces.Actor(cairn.KindReplica, n.loops.WrapActor(cairn.LoopReconcile, loops.FixedTimeLimit(copyLimit), actor), n.shareOfReplica))
-	n.runtime.Handle(cairn.KindPool, n.loops.WrapActor(cairn.LoopSweep, loops.FixedTimeLimit(sweepLimit), &replica.Sweeper{Actor: actor, Wake: n.runtime.Wake}))
-	n.runtime.Handle(cairn.KindShareServer, servers)
-	actorService := &peer.Actors{Runtime: n.runtime, Replicas: actor}
-	shares := &share.Actor{
-		Node: self, Viewer: n.member, Applier: n.member, Now: time.Now, NewID: newID, Patience: id.Patience,
-		Workers: make(map[share.Action]share.Worker), ConfirmSurvivors: actorService.ConfirmFunc(n.member, self),
-	}
-	n.runtime.Handle(share.KindWork, shares.LongStepActor())
-	n.runtime.Handle(cairn.KindShare, traces.Actor(cairn.KindShare, n.loops.WrapActor(cairn.LoopSchedule, loops.FixedTimeLimit(decisionLimit), shares),
-		func(id string) cairn.ShareID { return cairn.ShareID(id) }))
-	visitor := &replica.Locker{Actor: actor, Wake: n.runtime.Wake}
-	shares.Workers[share.Import] = shares.Importer(visitor.ReceiveVolume)
-	coordinator, barrierServer := newSnapshotBarrier(n.member, visitor)
-	n.runtime.Handle(cairn.KindGroup, n.loops.WrapActor(cairn.LoopSchedule, loops.FixedTimeLimit(decisionLimit), &group.Actor{
-		Node: self, Viewer: n.member, Applier: n.member, Barrier: coordinator, Now: time.Now, NewID: newID,
-		Patience: n.member.Identity().Patience,
-	}))
-	backups := newBackupService(n, visitor, shares)
-	n.backups = backups
-	n.replicator.initServerAndWatcher(n.config, n.member, actor, n.runtime.Wake)
-	n.traces = traces
-	n.waker = &wake.Dispatcher{
-		Node: self, Machine: n.member.Machine(),
-		Sources:   []wake.Source{replica.KeysToWake, share.KeysToWake, group.KeysToWake, servers.KeysToWake},
-		Observers: []func(*fsm.View, []fsm.Change){traces.Follow, shares.Interrupt, servers.Interrupt},
-		Wake: func(key actors.Key) {
-			actor.Interrupt(n.member.View(), cairn.ReplicaID(key.ID))
-			n.runtime.Wake(key)
-		},
-	}
-	n.gateway = newGateway(n.config, n.member, auditWebDAV(n.member, n.audit.Write, files), admission.NewRateLimitedLogger(n.logger, "gateway"))
 	n.meter = newUsageMeter(n.member, &n.loops, n.logger)
 	n.meter.Used = n.mounter.Used
 	n.io = n.newIOMeter(files, n.logger)
+	disks := &peer.Storage{Manager: poolManager{n}, Viewer: n.member, Meter: n.meter, History: &n.history, Self: self, IO: n.io}
+	storage := disks.ClusterWideStorage(n.member, self)
+	rate, _ := n.config.Replication.rateLimit() // Validated when the configuration was read.
+	n.core.Assemble(assembly.Parts{
+		Exporters: exporters, Mounter: n.mounter, ShareServers: servers, Checks: n.newChecks(), Publish: n.publishNodeAndPools,
+		Boot: boot, Now: time.Now, NewID: newID, Tracer: n.traces, DrillClients: newDrillClients(n.config, n.member),
+		Rate: rate, Compression: replication.Compression(n.config.Replication.Compression), Scrub: n.newScrub(), Used: usageReader{storage}.readReplicas,
+	})
+	n.runtime, n.actor, n.waker, n.failover = n.core.Runtime, n.core.Replicas, n.core.Waker, n.core.Leader
+	backups := newBackupService(n, n.core.Locker, n.core.Shares)
+	n.backups = backups
+	n.gateway = newGateway(n.config, n.member, auditWebDAV(n.member, n.audit.Write, files), admission.NewRateLimitedLogger(n.logger, "gateway"))
 	if n.webhooks, err = openWebhooks(n); err != nil {
 		return err
 	}
 	registry := newRegistry(n, files)
-	disks := &peer.Storage{Manager: poolManager{n}, Viewer: n.member, Meter: n.meter, History: &n.history, Self: self, IO: n.io}
-	storage := disks.ClusterWideStorage(n.member, self)
-	n.failover = leader.New(failover.Config{
-		Viewer: n.member, Applier: n.member, Asker: n.replicator.client, Leases: n.member, Placer: &placement.Planner{Free: n.member.PoolFree}, Changes: n.member.Machine(), Logger: n.logger,
-		Patience: n.member.Identity().Patience, Free: n.member.PoolFree, Latency: n.member.PoolLatency, Used: usageReader{storage}.readReplicas,
-	}, func(job string) func(error) {
-		return n.loops.BeginRun(cairn.LoopID{Loop: cairn.LoopFailover, Instance: job}, decisionLimit)
-	})
 	storage.PoolFree, storage.Backups = n.member.PoolFree, backups
 	snapshotFiles := peer.NewFiles(nil, n.member, n.member, self)
 	snapshotFiles.FindPool = n.pools.find
-	storage.Files, snapshotFiles.UseFiles = snapshotFiles, actor.UseFiles
-	limits := &admission.FrontEnds{}
-	api := server.New(server.Config{
-		Self: self, State: n.member, Leadership: n.member, Membership: membership{n.member}, Authority: n.member,
-		Explain: actorService.StatusFunc(n.member, self), Replication: &peer.Standbys{Client: n.replicator.client, Failover: n.failover},
-		MirrorStates: n.replicator.client.MirrorStates, ConfirmSurvivors: shares.ConfirmSurvivors,
-		Storage: storage, Neutron: neutron, Settings: settingsAPI{n}, ListClients: n.listClients,
-		Proof: server.Proof{
-			PasswordKey: id.Secret, AttachmentKey: id.ClusterKey,
-			Login: func(user, serial string) (string, time.Time, error) {
-				return n.console.CreateLogin(console.Person{User: user, Serial: serial})
-			},
-		},
-		Limiter: limits, Interceptors: []grpc.UnaryServerInterceptor{retryAfterPoolsPublished(n.member)},
-		TestAlert: n.testAlert, LastKnown: n.lastKnownState,
-		Audit: n.audit.Write, Trace: traces.Call, Logger: admission.NewRateLimitedLogger(n.logger, "api"), Registry: registry,
-	})
+	storage.Files, snapshotFiles.UseFiles = snapshotFiles, n.actor.UseFiles
+	limits, config := &admission.FrontEnds{}, n.core.APIConfig()
+	config.Storage, config.Neutron, config.Settings, config.ListClients = storage, neutron, settingsAPI{n}, n.listClients
+	config.Proof.Login = func(user, serial string) (string, time.Time, error) {
+		return n.console.CreateLogin(console.Person{User: user, Serial: serial})
+	}
+	config.Limiter, config.Interceptors = limits, []grpc.UnaryServerInterceptor{retryAfterPoolsPublished(n.member)}
+	config.TestAlert, config.LastKnown = n.testAlert, n.lastKnownState
+	config.Audit, config.Trace, config.Logger, config.Registry = n.audit.Write, n.traces.Call, admission.NewRateLimitedLogger(n.logger, "api"), registry
+	api := server.New(config)
 	if n.alerts, err = n.newAlertService(api); err != nil {
 		return err
 	}
@@ -312,15 +245,11 @@ func (n *Node) createComponents(ctx context.Context) error {
 	n.grpc = grpc.NewServer(append(options, api.Options(admission.WrapAPICredentials(n.member.ServerCredentials()))...)...)
 	api.Register(n.grpc)
 	n.endEventStreams = api.EndEventStreams
-	n.member.RegisterPeer(n.grpc)
-	peerv1.RegisterActorServiceServer(n.grpc, actorService)
+	n.core.Register(n.grpc)
 	peerv1.RegisterStorageServiceServer(n.grpc, disks)
 	peerv1.RegisterFileServiceServer(n.grpc, snapshotFiles)
-	peerv1.RegisterReplicationServiceServer(n.grpc, n.replicator.server)
-	peerv1.RegisterBarrierServiceServer(n.grpc, barrierServer)
 	peerv1.RegisterBackupServiceServer(n.grpc, backups)
 	peerv1.RegisterConfigServiceServer(n.grpc, configService{node: n})
-	peerv1.RegisterPortServiceServer(n.grpc, n.newPortChecker())
 	n.connections = n.newConnectionTracker()
 	peerv1.RegisterConnectionServiceServer(n.grpc, connectionService{node: n})
 	peerv1.RegisterConsoleServiceServer(n.grpc, &console.Logins{Console: n.console})
@@ -348,34 +277,29 @@ func (n *Node) Serve(ctx context.Context) error {
 		return nil
 	})
 	// A graceful stop must not wait for streams, because the failover of the remaining shares waits for it.
-	context.AfterFunc(serving, n.replicator.server.Close)
 	context.AfterFunc(serving, n.console.Close)
 	context.AfterFunc(serving, n.endEventStreams)
-	go n.acceptMirrorStreams(serving)
-	group.Go(func() error { n.replicator.watcher.Run(serving); return nil })
+	go n.core.AcceptMirrors(serving)
 	group.Go(func() error { return serveGRPC(serving, n.grpc, n.member.APIListener()) })
 	group.Go(func() error { return serveHTTP(serving, n.http, admission.LimitHTTPListener(n.httpListener)) })
 	for _, server := range n.served().servers {
 		n.runProtocol(serving, group, server)
 	}
 	group.Go(func() error {
-		replica.WaitForLogCatchUp(serving, n.member, announceInterval)
-		for _, server := range n.served().servers {
-			n.startFileServerWithExports(serving, group, server)
-		}
-		if serving.Err() == nil { // Otherwise the state may be older than the saved settings.
-			group.Go(func() error { n.followSettings(serving, group); return nil })
-		}
-		n.waker.Run(serving)
-		return nil
+		return n.core.Run(serving, func() {
+			for _, server := range n.served().servers {
+				n.startFileServerWithExports(serving, group, server)
+			}
+			if serving.Err() == nil { // Otherwise the state may be older than the saved settings.
+				group.Go(func() error { n.followSettings(serving, group); return nil })
+			}
+		})
 	})
 	group.Go(func() error { n.gateway.Run(serving); return nil })
 	group.Go(func() error { n.connections.Run(serving); return nil })
 	group.Go(func() error { n.alerts.Run(serving); return nil })
-	group.Go(func() error { n.free.Run(serving); return nil })
 	group.Go(func() error { n.recordUsageHistory(serving); return nil })
-	group.Go(func() error { n.reportFailingBackgroundLoops(serving); return nil })
-	group.Go(func() error { n.runScrubs(serving); return nil })
+	group.Go(func() error { n.newAddressChecker().Run(serving); return nil })
 	group.Go(func() error { n.runClaimedTasks(serving); return nil })
 	group.Go(func() error { n.backups.Store.Maintain(serving); return nil })
 	group.Go(func() error { n.runOpenStack(serving); return nil })
@@ -386,16 +310,7 @@ func (n *Node) Serve(ctx context.Context) error {
 		group.Go(func() error { n.domain.Run(serving); return nil })
 		group.Go(func() error { n.wakeReplicasOnDomainChange(serving); return nil })
 	}
-	group.Go(func() error { return n.publishNodeOnEveryChange(serving) })
 	group.Go(func() error { n.runPools(serving); return nil })
-	group.Go(func() error {
-		select {
-		case <-serving.Done():
-			return nil
-		case err := <-n.member.Stopped():
-			return err
-		}
-	})
 	err := group.Wait()
 	defer n.audit.Close()
 	grace, stop := context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
@@ -404,8 +319,7 @@ func (n *Node) Serve(ctx context.Context) error {
 	// Unmounting may have used up the time in which the volumes are flushed.
 	grace, stop = context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
 	defer stop()
-	return errors.Join(err, n.actor.Close(grace), n.traces.Close(grace), n.replicator.connections.Close(),
-		n.closeOtherServers(), n.member.Close(), n.pools.current().Close())
+	return errors.Join(err, n.core.CloseReplicas(grace), n.traces.Close(grace), n.closeOtherServers(), n.member.Close(), n.pools.current().Close())
 }
 
 // closeAfterFailedOpen releases the resources that Open acquired before it failed.

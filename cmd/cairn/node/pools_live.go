@@ -43,9 +43,8 @@ func (l *livePools) current() pools.Set {
 	return nil
 }
 
-func (l *livePools) added() []poolSettings                     { return l.list.Load().added }
-func (l *livePools) find(id cairn.PoolID) *pools.Pool          { return l.current().Find(id) }
-func (l *livePools) latency(id cairn.PoolID) cairn.DiskLatency { return l.current().Latency(id) }
+func (l *livePools) added() []poolSettings            { return l.list.Load().added }
+func (l *livePools) find(id cairn.PoolID) *pools.Pool { return l.current().Find(id) }
 
 // openPools opens the configured and the added pools. The caller must close them after an error, too.
 func (n *Node) openPools(ctx context.Context, node cairn.NodeID, known map[string]OpenPool) error {
@@ -129,15 +128,8 @@ func (n *Node) runPools(ctx context.Context) {
 func (n *Node) startPool(ctx context.Context, p *pools.Pool) {
 	ctx, cancel := context.WithCancel(ctx)
 	var running sync.WaitGroup
-	running.Go(func() { pools.Set{p}.RunProbes(ctx, n.member.Identity().Patience, n.handlePoolChange, n.logger) })
+	running.Go(func() { n.core.WatchPool(ctx, p) })
 	running.Go(func() { n.meter.RunPool(ctx, p.ID, p.Driver) })
-	running.Go(func() {
-		pools.Set{p}.AwaitMissingDisks(ctx, func(*pools.Pool) {
-			n.logger.Info("pool is available again", "pool", p.Config.Name)
-			n.actor.SetPool(p.ID, p.Driver())
-			n.handlePoolChange()
-		})
-	})
 	n.pools.stops[p.ID] = func() { cancel(); running.Wait() }
 }
 

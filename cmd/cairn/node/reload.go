@@ -53,12 +53,7 @@ func (n *Node) Reload(next Config) {
 }
 
 // requestNodeRepublish makes the node publish its addresses and pools to the cluster again.
-func (n *Node) requestNodeRepublish() {
-	select {
-	case n.reannounce <- struct{}{}:
-	default: // A request is already pending and will cover this change.
-	}
-}
+func (n *Node) requestNodeRepublish() { n.core.Republish() }
 
 // findPool returns the pool with the given name, or nil.
 func (c *Config) findPool(name string) *PoolConfig {

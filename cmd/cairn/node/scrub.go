@@ -2,14 +2,13 @@ package node
 
 import (
 	"cmp"
-	"context"
 	"fmt"
 
 	"golang.org/x/time/rate"
 
 	"github.com/cairn-storage/cairn"
-	"github.com/cairn-storage/cairn/actors/replica"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/assembly"
 	"github.com/cairn-storage/cairn/internal/block/mirror"
 	"github.com/cairn-storage/cairn/schedule"
 	"github.com/cairn-storage/cairn/usage"
@@ -51,26 +50,15 @@ func (c *ScrubConfig) parseRate() (int64, error) {
 	return limit, nil
 }
 
-// newPacer returns the limiter that the scrubs of all primaries and mirrors of a node share.
-func (c *ScrubConfig) newPacer() mirror.Pacer {
-	limit, _ := c.parseRate() // Validated when the configuration was read.
-	return rate.NewLimiter(rate.Limit(limit), mirror.ScrubStepSize).WaitN
-}
-
-// runScrubs scrubs the volumes whose primary is on this node, until ctx is cancelled.
-func (n *Node) runScrubs(ctx context.Context) {
-	replica.WaitForLogCatchUp(ctx, n.member, announceInterval)
+// newScrub returns the settings of scrubs. All primaries and mirrors of a node share one limiter.
+func (n *Node) newScrub() assembly.Scrub {
 	when, _ := n.config.Scrub.parseSchedule() // Validated when the configuration was read.
-	scrubber := &replica.Scrubber{
-		Actor: n.actor, Schedule: when, NewID: newID, Subscribe: n.member.Machine().Subscribe, Stored: n.estimateStored,
-		Observe: func(id cairn.ShareID, err error) {
-			n.loops.RecordResult(cairn.LoopID{Loop: cairn.LoopScrub, Instance: string(id)}, err)
-		},
-	}
+	limit, _ := n.config.Scrub.parseRate()    // Validated too.
+	scrub := assembly.Scrub{Schedule: when, Pace: rate.NewLimiter(rate.Limit(limit), mirror.ScrubStepSize).WaitN, Stored: n.estimateStored}
 	if n.config.Scrub.Rate != "" {
-		scrubber.Limit, _ = n.config.Scrub.parseRate() // Validated too.
+		scrub.Limit = limit
 	}
-	scrubber.Run(ctx)
+	return scrub
 }
 
 // estimateStored returns a lower bound of the bytes of a replica and its snapshots.

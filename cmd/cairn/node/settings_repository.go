@@ -16,6 +16,7 @@ import (
 	"github.com/cairn-storage/cairn/backup"
 	"github.com/cairn-storage/cairn/drivers/ganesha"
 	"github.com/cairn-storage/cairn/drivers/mounts"
+	"github.com/cairn-storage/cairn/internal/assembly"
 	"github.com/cairn-storage/cairn/internal/seal"
 )
 
@@ -81,7 +82,7 @@ func waitForRepositoryCheck(ctx context.Context, location string) {
 			defer cancel()
 			first, _ := os.Stat(filepath.Join(location, "config")) // After an error, no file is the same.
 			for ctx.Err() == nil {
-				<-time.After(checkInterval)
+				<-time.After(assembly.CheckInterval)
 				if now, err := os.Stat(filepath.Join(location, "config")); err != nil || !os.SameFile(first, now) {
 					return
 				}

@@ -34,11 +34,3 @@ func openTracer(ctx context.Context, n *Node) (*tracing.Tracer, error) {
 	version, commit := program.Version()
 	return tracing.NewWithExportCallback(ctx, tracing.Config{URL: n.config.Log.Traces, Node: n.member.Identity().Name, Version: cmp.Or(version, commit), Logger: n.logger}, n.newLoopResultRecorder(cairn.LoopTraces))
 }
-
-// shareOfReplica returns the ID of a replica's share, or "" if the replica no longer exists.
-func (n *Node) shareOfReplica(id string) cairn.ShareID {
-	if row := n.member.View().Replica(cairn.ReplicaID(id)); row != nil {
-		return row.Share
-	}
-	return ""
-}

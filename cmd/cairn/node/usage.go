@@ -9,11 +9,11 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/cluster/pools"
-	"github.com/cairn-storage/cairn/cmd/cairn/internal/loops"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/fsm"
 	"github.com/cairn-storage/cairn/history"
 	"github.com/cairn-storage/cairn/internal/iostat"
+	"github.com/cairn-storage/cairn/internal/loops"
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
 	"github.com/cairn-storage/cairn/rpc/server"
 	"github.com/cairn-storage/cairn/usage"

@@ -47,6 +47,8 @@ type Reporter struct {
 	Logger  *slog.Logger
 	// TimeoutScale multiplies the grace periods, as it does the cluster's other timeouts.
 	TimeoutScale int
+	// Slowdown multiplies the remaining intervals. Only simulations set it.
+	Slowdown int
 
 	started time.Time
 	offline time.Time // when the node was last seen without a lease
@@ -56,7 +58,7 @@ type Reporter struct {
 // Run reports loop failures and recoveries to the cluster until ctx is cancelled.
 func (r *Reporter) Run(ctx context.Context) {
 	r.started, r.sent = time.Now(), make(map[cairn.LoopID]time.Time)
-	tick := time.NewTicker(reportInterval)
+	tick := time.NewTicker(r.slow(reportInterval))
 	defer tick.Stop()
 	for pruned, warned := r.started, false; ; {
 		select {
@@ -65,7 +67,7 @@ func (r *Reporter) Run(ctx context.Context) {
 			return
 		}
 		view, now := r.Cluster.View(), time.Now()
-		if now.Sub(pruned) >= pruneInterval {
+		if now.Sub(pruned) >= r.slow(pruneInterval) {
 			failing := r.Tracker.failingLoops(now)
 			r.Tracker.removeLoopsIf(func(id cairn.LoopID) bool {
 				_, isFailing := failing[id]
@@ -81,9 +83,9 @@ func (r *Reporter) Run(ctx context.Context) {
 		// log, its commands appear to fail although they are committed, so each retry adds an
 		// entry.
 		if warned = err != nil; warned {
-			tick.Reset(resendInterval / 2)
+			tick.Reset(r.slow(resendInterval / 2))
 		} else {
-			tick.Reset(reportInterval)
+			tick.Reset(r.slow(reportInterval))
 		}
 	}
 }
@@ -113,6 +115,8 @@ func (r *Reporter) scaleTimeout(d time.Duration) time.Duration {
 	return d * time.Duration(max(1, r.TimeoutScale))
 }
 
+func (r *Reporter) slow(d time.Duration) time.Duration { return d * time.Duration(max(1, r.Slowdown)) }
+
 // unreportedFailures returns the failures that are missing from the replicated state or have a
 // different message there.
 func (r *Reporter) unreportedFailures(view *fsm.View, now time.Time) (rows []cairn.LoopFailure) {
@@ -124,12 +128,12 @@ func (r *Reporter) unreportedFailures(view *fsm.View, now time.Time) (rows []cai
 	}
 	for id, s := range failing {
 		since, message := s.currentFailure(now)
-		if now.Sub(since) < r.gracePeriod(id.Loop) || now.Sub(r.sent[id]) < resendInterval || len(rows) == maxChanges {
+		if now.Sub(since) < r.gracePeriod(id.Loop) || now.Sub(r.sent[id]) < r.slow(resendInterval) || len(rows) == maxChanges {
 			continue
 		}
 		// Delay reporting a failure that began while the node had no leader, because nearly every
 		// loop fails then. Actors retry within a minute after an election.
-		if !id.Loop.ChecksService() && since.Before(r.offline.Add(r.scaleTimeout(callTimeout))) && now.Sub(r.offline) < time.Minute+r.scaleTimeout(grace) {
+		if !id.Loop.ChecksService() && since.Before(r.offline.Add(r.scaleTimeout(callTimeout))) && now.Sub(r.offline) < r.slow(time.Minute)+r.scaleTimeout(grace) {
 			continue
 		}
 		owner := r.resourceDependingOnLoop(view, id)

@@ -1,4 +1,4 @@
-package node
+package assembly
 
 import (
 	"context"
@@ -27,10 +27,9 @@ func (v barrierStorage) Enter(ctx context.Context, cuts []drivers.SnapshotReques
 
 // newSnapshotBarrier creates both sides of the protocol that snapshots several replicas at one
 // point in time: the coordinator, and the server that answers coordinators on other nodes.
-func newSnapshotBarrier(member *cluster.Node, visitor *replica.Locker) (*barrier.Coordinator, *barrier.Server) {
-	id := member.Identity()
-	coordinator := &barrier.Coordinator{Self: id.Node, Storage: barrierStorage{visitor}, Conn: member.ReadyConn, Patience: id.Patience}
-	return coordinator, &barrier.Server{Storage: barrierStorage{visitor}, Patience: id.Patience, Admit: func(ctx context.Context) error {
+func newSnapshotBarrier(member *cluster.Node, visitor *replica.Locker, patience int) (*barrier.Coordinator, *barrier.Server) {
+	coordinator := &barrier.Coordinator{Self: member.Identity().Node, Storage: barrierStorage{visitor}, Conn: member.ReadyConn, Patience: patience}
+	return coordinator, &barrier.Server{Storage: barrierStorage{visitor}, Patience: patience, Admit: func(ctx context.Context) error {
 		caller, err := cluster.Caller(ctx)
 		if err != nil {
 			return err
