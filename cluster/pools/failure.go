@@ -32,12 +32,16 @@ func (s Set) RunProbes(ctx context.Context, timeoutScale int, changed func(), lo
 			p.meter.Store(probe.meter)
 		}
 		running.Go(func() { probe.Run(ctx) })
+		running.Go(func() { p.watchLastUse(ctx, timeoutScale, changed, logger) })
 	}
 	running.Wait()
 }
 
 // Fault returns the fault of a pool whose disk has failed since it was opened, or the zero value.
 func (p *Pool) Fault() cairn.Fault {
+	if fault := p.outdated.Load(); fault != nil {
+		return *fault
+	}
 	if failure := p.failure.Load(); failure != nil {
 		return DescribeFailure(*failure)
 	}

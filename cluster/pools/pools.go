@@ -13,6 +13,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -39,10 +40,13 @@ type Pool struct {
 
 	dataDir    string
 	realPath   string // Config.Path without symbolic links; set before the driver is available
+	hasLastUse bool   // the directory records its last use; set like realPath
 	storage    *storage
 	wasMissing bool                         // the disk was missing when Set.Drivers was called
 	failure    atomic.Pointer[error]        // nil unless the pool's Probe has reported a failure
 	meter      atomic.Pointer[latencyMeter] // nil unless its checks are timed
+	outdated   atomic.Pointer[cairn.Fault]  // set if a copy has taken the place of the open disk
+	renewing   sync.Mutex                   // held while the time of the last use is written
 }
 
 // Driver returns the pool's driver. While the disk is missing, it returns a placeholder whose calls
@@ -93,7 +97,9 @@ func (p *Pool) openDriver(ctx context.Context, used bool) (drivers.Pool, error) 
 		p.realPath = path
 	}
 	// failpoint: pool-opened
-	err = recordPoolUsed(p.dataDir, p.Config)
+	if err = p.admitDisk(used); err == nil {
+		err = recordPoolUsed(p.dataDir, p.Config)
+	}
 	// failpoint: pool-remembered
 	if closer, ok := driver.(io.Closer); ok && err != nil {
 		err = errors.Join(err, closer.Close())
@@ -169,7 +175,7 @@ func (p *Pool) Remove() error {
 	case <-time.After(closeTimeout):
 		err = fmt.Errorf("close: its storage hangs: %w", cairn.ErrTimeout)
 	}
-	return errors.Join(err, os.RemoveAll(filepath.Join(p.dataDir, "pools", p.Config.Name)))
+	return errors.Join(err, os.RemoveAll(p.lastUseRecord()), os.RemoveAll(filepath.Join(p.dataDir, "pools", p.Config.Name)))
 }
 
 // isConfigError reports whether err needs a configuration change or means that another server has
@@ -186,6 +192,9 @@ func isConfigError(err error) bool {
 // Close closes the pools, so that other processes can open them.
 func (s Set) Close() (err error) {
 	for _, p := range s {
+		ctx, cancel := context.WithTimeout(context.Background(), lastUseTimeout)
+		_ = p.renewLastUseUntil(ctx) // A failure has the effect of a crash.
+		cancel()
 		err = errors.Join(err, p.storage.close())
 	}
 	return err

@@ -89,7 +89,7 @@ func TestMissingDiskIsUnavailableUntilItReturns(t *testing.T) {
 	})
 }
 
-// Replace must create the pool on an empty disk, but must not replace the original disk if that has
+// Replace must create the pool on an empty disk, but must not replace the current disk if that has
 // returned.
 func TestReplaceCreatesPoolOnEmptyDiskOnly(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -106,15 +106,15 @@ func TestReplaceCreatesPoolOnEmptyDiskOnly(t *testing.T) {
 		}
 		mustSucceed(t, pools.Close())
 
-		mustSucceed(t, errors.Join(os.RemoveAll(disk), os.Mkdir(disk, 0o755)))
+		mustSucceed(t, errors.Join(os.RemoveAll(away), os.Rename(disk, away), os.Mkdir(disk, 0o755)))
 		pools = openPools(t, config)
 		defer func() { mustSucceed(t, pools.Close()) }()
 		mustSucceed(t, errors.Join(os.Remove(disk), os.Rename(away, disk)))
 		if err := pools[1].Replace(t.Context(), false); !errors.Is(err, cairn.ErrPrecondition) {
-			t.Errorf("Replace() after the original disk returned = %v", err)
+			t.Errorf("Replace() after the current disk returned = %v", err)
 		}
-		if _, err := pools[1].Driver().Stat(t.Context(), replicaID); err != nil {
-			t.Errorf("replica on the original disk: %v", err)
+		if _, err := pools[1].Driver().List(t.Context()); err != nil {
+			t.Errorf("the disk that has returned: %v", err)
 		}
 	})
 }
