@@ -71,6 +71,7 @@ var layers = map[string][]string{
 	"internal/testkit/replay":                     {},
 	"internal/testkit/costs":                      {},
 	"internal/testkit/testshard":                  {},
+	"internal/testkit/stepfault":                  {"", "drivers/record"},
 	"drivers/nfs":                                 {"", "drivers", "drivers/tool"},
 	"drivers/nfs/nfstest":                         {"", "drivers/tool", "deploy/lab"},
 	"drivers/iscsi":                               {"", "drivers", "internal/rawnet"},

@@ -10,8 +10,8 @@ import (
 	"time"
 )
 
-// TestPoolIsAddedAndRemovedWhileNodeRuns follows an added pool through a restart, a missing disk and
-// its removal.
+// TestPoolIsAddedAndRemovedWhileNodeRuns follows an added pool through a restart, a missing disk,
+// a damaged list of pools and its removal.
 func TestPoolIsAddedAndRemovedWhileNodeRuns(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
@@ -23,7 +23,7 @@ func TestPoolIsAddedAndRemovedWhileNodeRuns(t *testing.T) {
 	}
 	waitFor := func(text string, args ...string) {
 		t.Helper()
-		c.waitUntil(20*time.Second, text, func(context.Context) (bool, error) {
+		c.waitUntil(time.Minute, text, func(context.Context) (bool, error) {
 			out := c.runCLI(args...)
 			return strings.Contains(out.stdout+out.stderr, text), nil
 		})
@@ -50,6 +50,11 @@ func TestPoolIsAddedAndRemovedWhileNodeRuns(t *testing.T) {
 	waitFor("cairn pool replace n1/second", "pool", "show", "n1/second")
 	c.mustSucceed(os.Rename(disk+"-away", disk))
 	c.mustSucceed(c.AwaitServed(t.Context(), "docs"))
+
+	list := filepath.Join(s.DataDir(), "added-pools.json")
+	restart(func() error { return os.WriteFile(list, []byte("[{"), 0o600) })
+	waitFor("then delete "+list+".damaged", "status")
+	c.mustSucceed(errors.Join(c.AwaitServed(t.Context(), "docs"), os.Remove(list+".damaged")))
 
 	// A replica that returns from a copy of the disk is an orphan.
 	replicas, err := filepath.Glob(filepath.Join(disk, "[0-9a-f]*"))

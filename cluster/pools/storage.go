@@ -16,6 +16,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/cluster"
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/drivers/pooldir"
 )
 
 const (
@@ -201,6 +202,18 @@ func WasOpenedBefore(dataDir, name string) (used, own bool, err error) {
 	return err == nil && FindFormerPool(id, name) != nil, false, err
 }
 
+// ListOpenedBefore returns the names of the pools that this data directory has marker files for.
+func ListOpenedBefore(dataDir string) (names []string, _ error) {
+	entries, err := os.ReadDir(filepath.Join(dataDir, "pools"))
+	if errors.Is(err, os.ErrNotExist) {
+		return nil, nil
+	}
+	for _, entry := range entries {
+		names = append(names, entry.Name())
+	}
+	return names, err
+}
+
 // FindFormerPool returns the named pool among those that the node had before it rejoined, or nil.
 func FindFormerPool(id *cluster.Identity, name string) *cairn.Pool {
 	for i := range id.Pools {
@@ -256,4 +269,15 @@ func isOnOwnFileSystem(path string) (bool, error) {
 		return false, fmt.Errorf("%s: %w", path, err)
 	}
 	return root.Dev != pool.Dev, nil
+}
+
+// Release removes Cairn's own files from the directory of a closed pool that has no replicas, so that
+// another node can use it. The ownership tag goes last, so that an interrupted call can be repeated.
+func Release(dir string) error {
+	for _, name := range []string{lastUseFile, pooldir.Work, pooldir.PoolFile} {
+		if err := os.RemoveAll(filepath.Join(dir, name)); err != nil {
+			return err
+		}
+	}
+	return pooldir.Sync(dir)
 }

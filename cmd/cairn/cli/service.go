@@ -46,6 +46,7 @@ func (a *App) startService(ctx context.Context, config node.Config) error {
 		return err
 	}
 	defer c.Close()
+	config, _ = config.WithAddedPools() // The server reports a damaged list.
 	for {
 		resp, err := c.Nodes().GetNode(ctx, &pb.GetNodeRequest{Node: name})
 		if err == nil && resp.GetNode().GetState() == "up" && len(resp.GetPools()) >= len(config.Pools) {

@@ -132,7 +132,7 @@ func (o setupOptions) checkAgreesWith(config node.Config, path string) error {
 		flag = "--node-name"
 	case o.address != "" && o.address != cmp.Or(config.Advertise, host):
 		flag = "--address"
-	case o.poolPath != "" && !slices.ContainsFunc(config.Pools, hasPath):
+	case o.poolPath != "" && !slices.ContainsFunc(append([]node.PoolConfig{{Path: config.FirstPool}}, config.Pools...), hasPath):
 		flag = "--pool-path"
 	default:
 		return nil
@@ -222,6 +222,6 @@ func (a *App) becomeMember(s *setup, enrol func() error) (err error) {
 	if err := file.commit(s.text); err != nil {
 		return err
 	}
-	a.notef("wrote %s: node %s at %s, with pool data in %s and volumes over NBD", s.path, s.name, s.config.Listen, s.config.Pools[0].Path)
+	a.notef("wrote %s: node %s at %s, with pool data in %s", s.path, s.name, s.config.Listen, s.config.FirstPool)
 	return nil
 }

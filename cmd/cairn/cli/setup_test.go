@@ -145,6 +145,27 @@ func TestJoinChoosesConfiguration(t *testing.T) {
 	newTestMachine(t).expect(exitOK, "node elm at", "node", "join", c.Token("elm"))
 }
 
+func TestJoinAfterMistakenInit(t *testing.T) {
+	token, m := clustertest.Start(t, 1).Token(""), newTestMachine(t)
+	m.addresses = []string{"127.0.0.1"}
+	m.expect(exitOK, "wrote", "cluster", "init")
+	m.expect(exitConflict, "repeat the join: cairn cluster undo-init\n", "node", "join", token)
+	m.expect(exitOK, "can now join", "cluster", "undo-init")
+	if keys, _ := filepath.Glob(filepath.Join(m.dataDir, "undone-*", "identity")); len(keys) != 1 || !isMissing(defaultAdminConfigPath(m.dataDir)) {
+		t.Errorf("the keys are in %v, or the administrator's file remains", keys)
+	}
+	m.expect(exitOK, "now a member", "node", "join", token)
+	m.expect(exitPrecondition, "has not created", "cluster", "undo-init")
+}
+
+func TestUndoInitRejectsClusterWithOtherNodes(t *testing.T) {
+	c, m := clustertest.Start(t, 2), newTestMachine(t)
+	c.Kill(0)
+	m.mustSucceed(os.WriteFile(m.configPath, node.FirstConfiguration("n1", netip.MustParseAddr("127.0.0.1"), c.Nodes[0].DataDir, m.poolPath), 0o644))
+	m.expect(exitPrecondition, "has node/n2, so nothing was undone", "cluster", "undo-init")
+	c.Restart(0)
+}
+
 // TestSetupRejectsPoolOfEarlierNode covers a removed node that joins again. Its server could not
 // open the old pool, so the join must fail before it uses the token.
 func TestSetupRejectsPoolOfEarlierNode(t *testing.T) {

@@ -31,7 +31,7 @@ func Server(config node.Config) []Check {
 	config, _ = config.WithClusterProtocols() // The server replaces a damaged copy.
 	config, err := config.WithAddedPools()
 	if errors.Is(err, cairn.ErrCorrupt) { // checkDataDir reports a directory that cannot be read.
-		checks = append(checks, Check{"added pools", func(context.Context) Finding { return problemFinding("%s", errorTextWithoutSentinel(err)) }})
+		checks = append(checks, Check{"added pools", func(context.Context) Finding { return adviceFinding("%s", errorTextWithoutSentinel(err)) }})
 	}
 	for _, one := range node.Tools(config) {
 		checks = append(checks, Check{"tool " + one.Name, func(ctx context.Context) Finding { return checkToolVersion(ctx, one) }})

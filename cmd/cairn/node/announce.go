@@ -29,8 +29,11 @@ func (n *Node) republishNodeWhenFenceUsable(ctx context.Context, gate *fence.Fen
 }
 
 func (n *Node) publishNodeAndPools(ctx context.Context) error {
-	n.publishing.Lock()
-	defer n.publishing.Unlock()
+	release, err := n.pools.Pin(ctx)
+	if err != nil {
+		return err
+	}
+	defer release()
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
 	id, live := n.member.Identity(), n.live.Load()
@@ -39,7 +42,7 @@ func (n *Node) publishNodeAndPools(ctx context.Context) error {
 		return err
 	}
 	for i := range rows {
-		row, settings := &rows[i], n.findPoolSettings(rows[i].Name)
+		row, settings := &rows[i], n.findPoolSpec(rows[i].Name)
 		row.ReservedPercent, row.OverSubscriptionPercent, row.Storage = settings.ReservedPercent, settings.OverSubscriptionPercent, settings.Storage
 	}
 	if !n.canPublishPoolStorage() {
@@ -53,9 +56,6 @@ func (n *Node) publishNodeAndPools(ctx context.Context) error {
 		Zone: live.Zone, Labels: live.Labels, State: cairn.NodeUp, CommandVersion: fsm.CurrentVersion,
 	}, rows)
 }
-
-// handlePoolChange requests that the node's pools be published, and their actors woken.
-func (n *Node) handlePoolChange() { n.core.RepublishAndWake() }
 
 // describePool returns the record of a working pool, with the capabilities that depend on the node.
 func (n *Node) describePool(ctx context.Context, p *pools.Pool) (cairn.Pool, error) {

@@ -62,7 +62,7 @@ const piecesVersion = 10
 func newBackupService(n *Node, visitor *replica.Locker, shares *share.Actor) *backup.Service {
 	id := n.member.Identity()
 	store := &backup.Store{
-		Node: id.Name, Repositories: make(map[string]backup.Repository), Shared: n.clusterRepositories, Replicas: visitor,
+		Node: id.Name, Repositories: make(map[string]backup.Repository), Shared: n.repositories.Accepted, Replicas: visitor,
 		CanSavePieces: func() bool { return n.member.View().CommandVersion() >= piecesVersion }, Logger: n.logger,
 		MapACL: func(acl []byte, owner uint32) []byte { return samba.AdoptACL(acl, owner, string(id.Cluster.ID)) },
 	}

@@ -39,6 +39,7 @@ type Config struct {
 	Scrub       ScrubConfig       `toml:"scrub"`
 	Pools       []PoolConfig      `toml:"pool"`
 	OutsideConfig
+	FirstConfig
 }
 
 // OutsideConfig lists the external destinations of backups and events by name. It is embedded in
@@ -175,7 +176,7 @@ func parseAndValidate(data []byte) (Config, []error) {
 // validate checks every section. The result has each section's first error, or nil for a valid
 // section.
 func (c *Config) validate() []error {
-	results := []error{c.checkDataDirAndName(), c.checkAddresses(), c.HTTPS.validate()}
+	results := []error{c.checkDataDirAndName(), c.checkAddresses(), c.HTTPS.validate(), c.FirstConfig.validate()}
 	results = append(results, c.checkPools()...)
 	if c.NFS != nil {
 		results = append(results, wrapWithConfigKey("nfs", c.NFS.validate()))

@@ -7,9 +7,11 @@ import (
 	"fmt"
 	"net/netip"
 	"path/filepath"
+	"slices"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/cluster"
+	"github.com/cairn-storage/cairn/cmd/cairn/internal/nodepools"
 	"github.com/cairn-storage/cairn/drivers/pooldir"
 )
 
@@ -25,8 +27,42 @@ func IsExample(data []byte) bool {
 	return string(data) == ExampleConfiguration()
 }
 
-// FirstConfiguration returns the file for a machine that has none. NBD listens on all addresses,
-// because it could not serve service addresses otherwise.
+// FirstConfig has what a new node starts with. Unlike a section, it leaves later changes to commands.
+// It is embedded in Config, so its keys are at the top level of the file.
+type FirstConfig struct {
+	FirstPool      string   `toml:"first_pool"`
+	FirstProtocols []string `toml:"first_protocols"`
+}
+
+func (c FirstConfig) validate() error {
+	if c.FirstPool != "" && !filepath.IsAbs(c.FirstPool) {
+		return wrapWithConfigKey("first_pool", fmt.Errorf("first_pool %q: must be an absolute path: %w", c.FirstPool, cairn.ErrInvalid))
+	}
+	for _, name := range c.FirstProtocols {
+		if !slices.Contains(cairn.SettingProtocols(), cairn.Protocol(name)) {
+			return wrapWithConfigKey("first_protocols", fmt.Errorf("first_protocols %q: want one of %v: %w", name, cairn.SettingProtocols(), cairn.ErrInvalid))
+		}
+	}
+	return nil
+}
+
+// firstPoolSpec returns the zero value if the file has no first pool.
+func (c FirstConfig) firstPoolSpec() nodepools.Spec {
+	if c.FirstPool == "" {
+		return nodepools.Spec{}
+	}
+	return nodepools.Spec{Name: "data", Driver: DriverDir, Storage: cairn.PoolStorage{Location: filepath.Clean(c.FirstPool), IsAdded: true}, OverSubscriptionPercent: 100}
+}
+
+// withFirstPool returns the configuration with the pools of a new node.
+func (c Config) withFirstPool() Config {
+	if first := c.firstPoolSpec(); first.Name != "" && c.findPool(first.Name) == nil {
+		return c.withPools([]nodepools.Spec{first})
+	}
+	return c
+}
+
+// FirstConfiguration returns the file for a machine that has none.
 func FirstConfiguration(name string, address netip.Addr, dataDir, poolPath string) []byte {
 	return fmt.Appendf(nil, `# Configuration of this Cairn server. You may edit it; cairn.toml(5) explains every key.
 name = %q
@@ -35,13 +71,9 @@ listen = %q
 gossip = %q
 http = %q
 
-[nbd]
-listen = "0.0.0.0:10809"
-
-[[pool]]
-name = "data"
-driver = "dir"
-path = %q
+# What the node starts with. To change it afterwards, use cairn pool and cairn protocol.
+first_pool = %q
+first_protocols = ["nbd"]
 `, name, dataDir, netip.AddrPortFrom(address, 7450), netip.AddrPortFrom(address, 7451), netip.AddrPortFrom(address, 7452), poolPath)
 }
 
@@ -56,10 +88,12 @@ func CheckFormerPools(config Config) error {
 }
 
 func checkFormerPools(config Config, former []cairn.Pool) error {
+	config = config.withFirstPool()
 	for _, old := range former {
 		have := config.findPool(old.Name)
 		switch {
-		case old.Storage.IsAdded, have != nil && have.Driver == old.Driver && filepath.Clean(have.Path) == old.Storage.Location:
+		case old.Storage.IsAdded && (have == nil || have.Driver != old.Driver):
+		case have != nil && have.Driver == old.Driver && filepath.Clean(have.Path) == old.Storage.Location:
 		case have != nil && have.Driver == old.Driver && old.Storage.Location != "":
 			return fmt.Errorf("pool %s: was in %s; repeat the command with that --pool-path: %w", old.Name, old.Storage.Location, cairn.ErrPrecondition)
 		default:
@@ -77,7 +111,7 @@ func checkPoolOwners(config Config, node cairn.NodeID) error {
 	if _, err := cluster.LoadIdentity(config.DataDir); !errors.Is(err, cairn.ErrNotFound) {
 		return nil // The caller reports the used data directory, which is the real mistake.
 	}
-	for _, pool := range config.Pools {
+	for _, pool := range config.withFirstPool().Pools {
 		if pool.Path != "" && errors.Is(pooldir.Check(pool.Path, cairn.MakePoolID(node, pool.Name)), cairn.ErrPrecondition) {
 			return fmt.Errorf("pool %q: %s belongs to an earlier node, so the server could not start; "+
 				"rejoin as that node if it is still a member, or else move the directory away or choose another path: %w", pool.Name, pool.Path, cairn.ErrPrecondition)

@@ -9,7 +9,7 @@ import (
 )
 
 func TestFirstConfigurationMustHaveFormerPools(t *testing.T) {
-	config := Config{Pools: []PoolConfig{{Name: "data", Driver: DriverDir, Path: "/srv/a/"}}}
+	config := Config{FirstConfig: FirstConfig{FirstPool: "/srv/a/"}}
 	for name, c := range map[string]struct {
 		pool    string
 		storage cairn.PoolStorage
@@ -18,6 +18,7 @@ func TestFirstConfigurationMustHaveFormerPools(t *testing.T) {
 		"same":         {"data", cairn.PoolStorage{Location: "/srv/a"}, "<nil>"},
 		"added":        {"fast", cairn.PoolStorage{Location: "/srv/b", IsAdded: true}, "<nil>"},
 		"other path":   {"data", cairn.PoolStorage{Location: "/srv/b"}, "was in /srv/b"},
+		"added there":  {"data", cairn.PoolStorage{Location: "/srv/b", IsAdded: true}, "was in /srv/b"},
 		"other pool":   {"fast", cairn.PoolStorage{Location: "/srv/b"}, "write that file again"},
 		"unknown path": {"data", cairn.PoolStorage{}, "write that file again"},
 	} {

@@ -70,6 +70,10 @@ func topLevelKeyDocs() section {
 			description: "`listen` addresses of other nodes to contact when no known node responds, for example after all of them got new addresses."},
 		{name: "zone", example: `"rack-1"`,
 			description: "Failure domain of the node, such as a rack or a room. `--zone` chooses one for a replica."},
+		{name: "first_pool", format: "an absolute path in quotes", example: `"/srv/cairn-pool"`,
+			description: "Directory of the pool `data`, which a new node adds as `cairn pool add` would. `cairn pool remove` removes it for good."},
+		{name: "first_protocols", example: `["nbd"]`,
+			description: "Protocols that the first node enables for a new cluster, as `cairn protocol enable` would. A node that joins serves them only if the cluster does."},
 		{name: "labels", example: `{ rack = "r1" }`,
 			description: "Labels of the node. Types can select pools by them."},
 	}}

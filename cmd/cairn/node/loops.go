@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/cmd/cairn/internal/settings"
 	"github.com/cairn-storage/cairn/internal/assembly"
 	"github.com/cairn-storage/cairn/internal/loops"
 	"github.com/cairn-storage/cairn/internal/portcheck"
@@ -43,15 +44,17 @@ func scheduleTimeLimit(text string, now time.Time) time.Duration {
 // newChecks returns the checks of what only a real server has.
 func (n *Node) newChecks() assembly.Checks {
 	checks := assembly.Checks{
-		Services: n.serviceChecks, Network: portcheck.Sockets{},
+		Services:        func() map[cairn.Protocol]loops.Service { return n.served().serviceChecks(n.settings.States()) },
+		Network:         portcheck.Sockets{},
 		ClientAddresses: func() map[string]string { return n.served().config.clientAddresses() },
 		WasFencedSince: func(protocol cairn.Protocol, since time.Time) bool {
 			gate := n.served().fences()[protocol]
 			return gate != nil && gate.MayHaveBlockedSince(since)
 		},
 		Periodic: map[cairn.LoopID]func(context.Context) error{
-			{Loop: cairn.LoopAudit}:                          func(context.Context) error { return n.audit.Err() },
-			{Loop: cairn.LoopCertificate, Instance: "https"}: func(context.Context) error { return n.credentials.checkValidity(time.Now()) },
+			{Loop: cairn.LoopSetting, Instance: "added pools"}: n.pools.CheckList,
+			{Loop: cairn.LoopAudit}:                            func(context.Context) error { return n.audit.Err() },
+			{Loop: cairn.LoopCertificate, Instance: "https"}:   func(context.Context) error { return n.credentials.checkValidity(time.Now()) },
 		},
 	}
 	if n.sandboxes != nil {
@@ -66,26 +69,26 @@ func (n *Node) pollLoop(ctx context.Context, id cairn.LoopID, check func(context
 }
 
 // serviceChecks returns the checks of the protocols that have their own server or service addresses.
-func (n *Node) serviceChecks() map[cairn.Protocol]loops.Service {
-	all, served := make(map[cairn.Protocol]loops.Service), n.served()
-	for protocol, gate := range served.fences() {
+func (s *protocolSet) serviceChecks(states map[string]settings.State) map[cairn.Protocol]loops.Service {
+	all := make(map[cairn.Protocol]loops.Service)
+	for protocol, gate := range s.fences() {
 		all[protocol] = loops.Service{CheckServer: gate.CheckServer, CheckLinks: gate.Addresses().CheckLinks}
 	}
-	if volumes := served.volumes(); volumes != nil && volumes.addresses.Unsupported == nil {
+	if volumes := s.volumes(); volumes != nil && volumes.addresses.Unsupported == nil {
 		all[cairn.ProtocolNBD] = loops.Service{CheckLinks: volumes.addresses.Addresses.CheckLinks}
 	}
 	// Unlike a protocol of the file, one of the cluster can be missing on a running node.
-	states := n.settings.allStates()
 	for _, protocol := range cairn.SettingProtocols() {
-		service, state := all[protocol], states[string(protocol)]
-		if state == nil || service.CheckServer != nil {
+		state, isSet := states[string(protocol)]
+		service := all[protocol]
+		if !isSet || service.CheckServer != nil {
 			continue
 		}
 		service.CheckServer = func() error {
-			if served.servers[protocol] != nil {
+			if s.servers[protocol] != nil {
 				return nil
 			}
-			return fmt.Errorf("is not served: %s", state.GetReason())
+			return fmt.Errorf("is not served: %s", state.Reason)
 		}
 		all[protocol] = service
 	}

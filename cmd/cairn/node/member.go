@@ -71,6 +71,9 @@ func Join(ctx context.Context, config Config, text string) error {
 	if err != nil {
 		return err
 	}
+	if id, err := cluster.LoadIdentity(config.DataDir); err == nil && id.Founder != nil && id.Cluster.ID != token.Cluster {
+		return fmt.Errorf("data directory %s: %w", config.DataDir, ErrOwnCluster)
+	}
 	if config.Name != "" && token.Name != "" && config.Name != token.Name {
 		return fmt.Errorf("token: is for node %s, but the configuration is for %s: %w", token.Name, config.Name, cairn.ErrPrecondition)
 	}

@@ -108,7 +108,7 @@ func (n *Node) storageMetricsSources() monitor.Node {
 			return lags
 		},
 		Calls: func(id cairn.PoolID) iter.Seq2[calls.Kind, calls.Total] {
-			if p := n.pools.find(id); p != nil {
+			if p := n.pools.Find(id); p != nil {
 				if driver, ok := p.Driver().(interface{ Calls() *calls.Calls }); ok {
 					return driver.Calls().Totals
 				}

@@ -8,13 +8,11 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
-	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/google/uuid"
 	"golang.org/x/sync/errgroup"
-	"golang.org/x/sync/singleflight"
 	"google.golang.org/grpc"
 
 	"github.com/cairn-storage/cairn"
@@ -30,6 +28,8 @@ import (
 	"github.com/cairn-storage/cairn/cmd/cairn/internal/alerts"
 	"github.com/cairn-storage/cairn/cmd/cairn/internal/cleanstop"
 	"github.com/cairn-storage/cairn/cmd/cairn/internal/connections"
+	"github.com/cairn-storage/cairn/cmd/cairn/internal/nodepools"
+	"github.com/cairn-storage/cairn/cmd/cairn/internal/settings"
 	"github.com/cairn-storage/cairn/console"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/webdav"
@@ -58,7 +58,7 @@ type Node struct {
 	logger       *slog.Logger
 	core         *assembly.Node // member, guard, runtime, actor, waker, failover and free are its parts
 	member       *cluster.Node
-	pools        livePools
+	pools        nodepools.Manager
 	guard        drivers.Guard
 	runtime      *actors.Runtime
 	actor        *replica.Actor
@@ -89,11 +89,9 @@ type Node struct {
 
 // settingsState holds what follows the cluster's settings.
 type settingsState struct {
-	settings   *settingStore
-	protocols  atomic.Pointer[protocolSet]
-	switching  sync.Mutex // held while a protocol is started or stopped
-	publishing sync.Mutex // keeps older records of the pools from overtaking newer ones
-	pathChecks singleflight.Group
+	settings     *settings.Store
+	repositories *settings.Repositories
+	protocols    atomic.Pointer[protocolSet]
 }
 
 // reloadState holds the settings that can change while the server runs.
@@ -117,9 +115,7 @@ func Open(ctx context.Context, config Config, drivers map[string]OpenPool, logge
 	n.audit = audit.Open(config.Log.Audit, n.logger)
 	n.live.Store(&config)
 	n.protocols.Store(&protocolSet{config: config})
-	if n.settings, err = loadSettings(config.DataDir); err != nil {
-		n.logger.Error("the copy of the cluster's settings cannot be read; the node applies them when it has reached the cluster", "error", err)
-	}
+	n.openSettings(id)
 	customCert, err := config.HTTPS.Load()
 	if err != nil {
 		return nil, err
@@ -130,7 +126,7 @@ func Open(ctx context.Context, config Config, drivers map[string]OpenPool, logge
 			err = errors.Join(err, n.closeAfterFailedOpen())
 		}
 	}()
-	if err := n.openPools(ctx, id.Node, drivers); err != nil {
+	if err := n.openPools(ctx, id.Node, id.Name, drivers); err != nil {
 		return nil, err
 	}
 	if n.httpListener, err = listen("http", config.HTTP); err != nil {
@@ -151,7 +147,7 @@ func (n *Node) openClusterMember(ctx context.Context, patience int) error {
 	if err != nil {
 		return err
 	}
-	n.core, err = assembly.Open(ctx, assembly.Config{Pools: n.pools.current, Loops: &n.loops, Logger: n.logger, Patience: patience, Cluster: cluster.Config{
+	n.core, err = assembly.Open(ctx, assembly.Config{Pools: n.pools.Current, Loops: &n.loops, Logger: n.logger, Patience: patience, Cluster: cluster.Config{
 		DataDir: config.DataDir, Listener: admission.LimitAPIListener(listener), Advertise: config.advertisedAddress(config.Listen), Seeds: config.Seeds, Hosts: config.Hosts(),
 		Gossip: cluster.GossipPort{Bind: config.Gossip, Advertise: config.advertisedAddress(config.Gossip)},
 		Duties: []func(context.Context){n.saveStateOnSchedule}, Refused: newRejectedCertAuditor(n.audit.Write), Logger: admission.NewRateLimitedLogger(n.logger, "cluster"),
@@ -168,7 +164,7 @@ func (n *Node) openClusterMember(ctx context.Context, patience int) error {
 func (n *Node) createComponents(ctx context.Context) error {
 	id := n.member.Identity()
 	self := id.Node
-	n.credentials.cluster = id
+	n.credentials.cluster, n.pools.Cluster = id, n.member
 	guard := n.core.Guard
 	files := webdav.New(webdav.Config{
 		BaseURL: cmp.Or(n.config.HTTPS.URL, n.config.httpURL(n.httpListener.Addr())), Guard: guard, Logger: admission.NewRateLimitedLogger(n.logger, "webdav"), Named: gateway.ShareResolver(n.member),
@@ -199,7 +195,7 @@ func (n *Node) createComponents(ctx context.Context) error {
 	n.meter = newUsageMeter(n.member, &n.loops, n.logger)
 	n.meter.Used = n.mounter.Used
 	n.io = n.newIOMeter(files, n.logger)
-	disks := &peer.Storage{Manager: poolManager{n}, Viewer: n.member, Meter: n.meter, History: &n.history, Self: self, IO: n.io}
+	disks := &peer.Storage{Manager: &n.pools, Viewer: n.member, Meter: n.meter, History: &n.history, Self: self, IO: n.io}
 	storage := disks.ClusterWideStorage(n.member, self)
 	rate, _ := n.config.Replication.rateLimit() // Validated when the configuration was read.
 	n.core.Assemble(assembly.Parts{
@@ -217,7 +213,7 @@ func (n *Node) createComponents(ctx context.Context) error {
 	registry := newRegistry(n, files)
 	storage.PoolFree, storage.Backups = n.member.PoolFree, backups
 	snapshotFiles := peer.NewFiles(nil, n.member, n.member, self)
-	snapshotFiles.FindPool = n.pools.find
+	snapshotFiles.FindPool = n.pools.Find
 	storage.Files, snapshotFiles.UseFiles = snapshotFiles, n.actor.UseFiles
 	limits, config := &admission.FrontEnds{}, n.core.APIConfig()
 	config.Storage, config.Neutron, config.Settings, config.ListClients = storage, neutron, settingsAPI{n}, n.listClients
@@ -287,6 +283,7 @@ func (n *Node) Serve(ctx context.Context) error {
 	}
 	group.Go(func() error {
 		return n.core.Run(serving, func() {
+			_ = n.pools.AwaitComplete(serving) // An actor without its pool would report a fault.
 			for _, server := range n.served().servers {
 				n.startFileServerWithExports(serving, group, server)
 			}
@@ -310,7 +307,7 @@ func (n *Node) Serve(ctx context.Context) error {
 		group.Go(func() error { n.domain.Run(serving); return nil })
 		group.Go(func() error { n.wakeReplicasOnDomainChange(serving); return nil })
 	}
-	group.Go(func() error { n.runPools(serving); return nil })
+	group.Go(func() error { n.pools.Run(serving); return nil })
 	err := group.Wait()
 	defer n.audit.Close()
 	grace, stop := context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
@@ -319,7 +316,7 @@ func (n *Node) Serve(ctx context.Context) error {
 	// Unmounting may have used up the time in which the volumes are flushed.
 	grace, stop = context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
 	defer stop()
-	return errors.Join(err, n.core.CloseReplicas(grace), n.traces.Close(grace), n.closeOtherServers(), n.member.Close(), n.pools.current().Close())
+	return errors.Join(err, n.core.CloseReplicas(grace), n.traces.Close(grace), n.closeOtherServers(), n.member.Close(), n.pools.Current().Close())
 }
 
 // closeAfterFailedOpen releases the resources that Open acquired before it failed.
@@ -335,7 +332,7 @@ func (n *Node) closeAfterFailedOpen() error {
 	if n.httpListener != nil {
 		err = errors.Join(err, n.httpListener.Close())
 	}
-	return errors.Join(err, n.closeFileServers(), n.closeOtherServers(), n.pools.current().Close())
+	return errors.Join(err, n.closeFileServers(), n.closeOtherServers(), n.pools.Current().Close())
 }
 
 // serveGRPC serves until ctx is cancelled, then gives calls in progress closeTimeout to finish.

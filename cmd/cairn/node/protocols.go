@@ -20,6 +20,7 @@ import (
 // protocolServer serves one protocol.
 type protocolServer struct {
 	protocol cairn.Protocol
+	setting  *cairn.Setting // nil if the node's file has the section
 	exporter drivers.Exporter
 	// gate blocks clients when the node's lease expires. Only servers that outlive this process have one.
 	gate    *fence.FencedExporter
@@ -83,7 +84,7 @@ func (n *Node) openProtocols(ctx context.Context) error {
 				return err
 			}
 			n.setServer(protocol, server, n.served().config)
-		} else if row := n.settings.saved(string(protocol)); row != nil {
+		} else if row := n.settings.Saved(string(protocol)); row != nil {
 			if _, err := n.openClusterProtocol(ctx, row); err != nil {
 				n.logger.Error("protocol is not served; the node keeps trying", "protocol", protocol, "error", err)
 			}
@@ -102,8 +103,8 @@ func (n *Node) openClusterProtocol(ctx context.Context, row *cairn.Setting) (*pr
 	if err != nil {
 		return nil, err
 	}
+	server.setting = row
 	n.setServer(protocol, server, config)
-	n.settings.setInEffect(row.Section, row)
 	return server, nil
 }
 
@@ -186,7 +187,6 @@ func (n *Node) stopProtocol(ctx context.Context, protocol cairn.Protocol) error 
 		return err
 	}
 	n.setServer(protocol, nil, n.served().config.withoutProtocol(protocol))
-	n.settings.setInEffect(string(protocol), nil)
 	server.stop()
 	err := closeExporter(server.exporter)
 	if server.gate != nil {

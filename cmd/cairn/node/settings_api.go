@@ -11,6 +11,8 @@ import (
 	"strings"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/cmd/cairn/internal/nodepools"
+	"github.com/cairn-storage/cairn/cmd/cairn/internal/settings"
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
@@ -20,7 +22,7 @@ type settingsAPI struct{ node *Node }
 
 func (s settingsAPI) CheckSetting(ctx context.Context, row *cairn.Setting) error {
 	if _, ok := row.Repository(); ok {
-		_, err := s.node.checkedRepository(ctx, row)
+		_, err := s.node.repositories.Check(ctx, row)
 		return err
 	}
 	if err := checkProtocolValues(row, s.node.config); err != nil {
@@ -81,7 +83,7 @@ func checkProtocolValues(row *cairn.Setting, own Config) error {
 }
 
 func (s settingsAPI) OpenRepository(ctx context.Context, row *cairn.Setting, isNew bool) (string, error) {
-	switch repository, err := s.node.clusterRepository(row); {
+	switch repository, err := s.node.repositories.Describe(row); {
 	case err != nil:
 		return "", err
 	case isNew:
@@ -96,7 +98,7 @@ func (s settingsAPI) MemberRepository() string {
 	if name, _ := s.node.config.memberRepository(); name != "" { // The configuration is valid.
 		return name
 	}
-	for _, row := range s.node.savedRepositories() {
+	for _, row := range s.node.repositories.Saved() {
 		// The state decides, because a node that cannot save a change must still close the repository.
 		if current := s.node.member.View().Setting(row.Section); current != nil && current.IsOpenToMembers() {
 			return row.Ref().Name
@@ -128,24 +130,30 @@ type configService struct {
 
 func (s configService) ReadConfig(context.Context, *peerv1.ReadConfigRequest) (*peerv1.ReadConfigResponse, error) {
 	n := s.node
-	added := n.pools.added()
+	added := n.pools.Added()
 	config, served := n.live.Load().withPools(added), n.served().config
 	config.NFS, config.SMB, config.NBD, config.ISCSI = served.NFS, served.SMB, served.NBD, served.ISCSI
-	lister := valueLister{settings: n.settings.allInEffect(), added: added, defaults: documentedDefaults()}
+	lister := valueLister{settings: make(map[string]*cairn.Setting), added: added, defaults: documentedDefaults()}
+	for protocol, server := range n.served().servers {
+		lister.settings[string(protocol)] = server.setting
+	}
 	config.Backups = make(map[string]BackupConfig)
 	maps.Copy(config.Backups, n.config.Backups)
-	for _, row := range n.savedRepositories() {
+	for _, row := range n.repositories.Saved() {
 		config.Backups[row.Ref().Name] = BackupConfig{Repository: row.Values[cairn.SettingLocation], Members: row.IsOpenToMembers()}
 		lister.settings[row.Section] = row
 	}
 	lister.list("", "", reflect.ValueOf(config))
 
-	sections, inFile := n.settings.allStates(), &peerv1.SectionState{State: string(cairn.SettingInFile)}
+	sections, inFile := make(map[string]*peerv1.SectionState), &peerv1.SectionState{State: string(cairn.SettingInFile)}
+	for section, s := range n.settings.States() {
+		sections[section] = &peerv1.SectionState{State: string(s.State), Reason: s.Reason, UpdatedAt: s.UpdatedAt}
+	}
 	for protocol, gate := range n.served().fences() {
 		if old := sections[string(protocol)]; old.GetState() != string(cairn.SettingApplied) {
 			continue
 		} else if err := gate.CheckServer(); err != nil {
-			sections[string(protocol)] = &peerv1.SectionState{State: string(cairn.SettingFailed), Reason: describeFailure(err), UpdatedAt: old.GetUpdatedAt()}
+			sections[string(protocol)] = &peerv1.SectionState{State: string(cairn.SettingFailed), Reason: settings.DescribeFailure(err), UpdatedAt: old.GetUpdatedAt()}
 		}
 	}
 	for name := range n.config.Backups {
@@ -173,7 +181,7 @@ func documentedDefaults() map[string]string {
 // valueLister lists the values of a configuration with their sources.
 type valueLister struct {
 	settings map[string]*cairn.Setting // the sections that come from the cluster
-	added    []poolSettings
+	added    []nodepools.Spec
 	defaults map[string]string
 	values   []*pb.ConfigValue
 }
@@ -228,7 +236,7 @@ func (l *valueLister) add(key, docKey string, v reflect.Value) {
 		value.Value, value.Source = initial, "default"
 	case setting != nil || value.GetValue() == initial:
 		value.Source = "default"
-	case slices.ContainsFunc(l.added, func(p poolSettings) bool { return key == "pool."+p.Name+strings.TrimPrefix(docKey, "pool") }):
+	case slices.ContainsFunc(l.added, func(p nodepools.Spec) bool { return key == "pool."+p.Name+strings.TrimPrefix(docKey, "pool") }):
 		value.Source = "command"
 	case docKey == "webhook.url" || docKey == "log.traces": // A URL may have a token in it.
 		value.Value = "(hidden)"

@@ -10,6 +10,8 @@ import (
 	"syscall"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/cmd/cairn/internal/newpool"
+	"github.com/cairn-storage/cairn/cmd/cairn/internal/settings"
 	"github.com/cairn-storage/cairn/drivers/ganesha"
 	"github.com/cairn-storage/cairn/drivers/nfs"
 	"github.com/cairn-storage/cairn/drivers/samba"
@@ -41,7 +43,7 @@ func checkInstalled(ctx context.Context, protocol cairn.Protocol, config Config)
 		return nil
 	}
 	if _, err := tool.Find(needs.program); err != nil {
-		return fmt.Errorf("%s; on Debian: apt-get install %s", describeFailure(err), needs.packages)
+		return fmt.Errorf("%s; on Debian: apt-get install %s", settings.DescribeFailure(err), needs.packages)
 	}
 	switch {
 	case protocol == cairn.ProtocolSMB:
@@ -63,8 +65,8 @@ func (c Config) kernelNFSRoot() string {
 // checkNFSRoot rejects a pool in which mounted shares would look like objects that nobody manages.
 func (n *Node) checkNFSRoot(protocol cairn.Protocol, config Config) error {
 	root := config.kernelNFSRoot()
-	for _, pool := range config.withPools(n.pools.added()).Pools {
-		if protocol == cairn.ProtocolNFS && overlaps(root, pool.Path) {
+	for _, pool := range config.withPools(n.pools.Added()).Pools {
+		if protocol == cairn.ProtocolNFS && newpool.Overlaps(root, pool.Path) {
 			return fmt.Errorf("the kernel's server mounts shares in %s, which overlaps pool %s; use Ganesha, or set nfs.root in the file of each node", root, pool.Name)
 		}
 	}
@@ -115,13 +117,4 @@ func checkPortFree(protocol cairn.Protocol, config, running Config) error {
 		return fmt.Errorf("another program has port %s; if it is the package's own service, and serves nothing that you need: systemctl disable --now %s", port, unit)
 	}
 	return fmt.Errorf("another program has port %s; stop it, or choose another port", port)
-}
-
-// describeFailure returns the text of an error without the name of its class at the end.
-func describeFailure(err error) string {
-	text := err.Error()
-	for _, class := range []error{cairn.ErrInUse, cairn.ErrInvalid, cairn.ErrNotFound, cairn.ErrNotSupported, cairn.ErrPrecondition} {
-		text = strings.TrimSuffix(text, ": "+class.Error())
-	}
-	return text
 }

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/cmd/cairn/internal/settings"
 )
 
 func TestCheckSetting(t *testing.T) {
@@ -40,7 +41,7 @@ func TestCheckSetting(t *testing.T) {
 		"password in URL":  {"backup.b", "repository", "s3:https://key:hunter2@host/bucket", "without a password"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			err := checkRepositoryLocation("b", c.value)
+			err := settings.CheckLocation("b", c.value)
 			if c.key != cairn.SettingLocation {
 				err = checkProtocolValues(&cairn.Setting{Section: c.section, Values: map[string]string{c.key: c.value}}, Config{Gossip: DefaultGossip})
 			}
@@ -57,15 +58,12 @@ func TestCheckSetting(t *testing.T) {
 func TestSavedProtocolsYieldToTheFile(t *testing.T) {
 	file := Config{DataDir: t.TempDir(), Listen: DefaultListen, Gossip: DefaultGossip, HTTP: DefaultHTTP}
 	file.SMB = &SMBConfig{Port: 4445}
-	store, err := loadSettings(file.DataDir)
-	for _, row := range []*cairn.Setting{
-		{Section: "smb", Values: map[string]string{"encrypt": "true"}, UpdatedAt: 1},
-		{Section: "nfs", Values: map[string]string{"grace": "3s"}, UpdatedAt: 2},
-		{Section: "nbd", UpdatedAt: 3},
-	} {
-		err = errors.Join(err, store.save(row.Section, row))
+	file.FirstProtocols = []string{"nbd"}
+	if got, err := file.WithClusterProtocols(); err != nil || got.NBD == nil {
+		t.Errorf("a new node has no NBD: %v", err)
 	}
-	if err = errors.Join(err, store.save("nbd", nil)); err != nil {
+	path := filepath.Join(file.DataDir, "settings.json")
+	if err := os.WriteFile(path, []byte(`{"smb":{"values":{"encrypt":"true"},"updated_at":2},"nfs":{"values":{"grace":"3s"},"updated_at":3}}`), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	want := file
@@ -74,21 +72,11 @@ func TestSavedProtocolsYieldToTheFile(t *testing.T) {
 		t.Errorf("got %+v, %v; want %+v", got, err, want)
 	}
 
-	if err := os.WriteFile(filepath.Join(file.DataDir, settingsFile), []byte("{"), 0o600); err != nil {
+	if err := os.WriteFile(path, []byte("{"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := file.WithClusterProtocols(); err == nil {
 		t.Error("a damaged file counts as empty")
-	}
-}
-
-func TestSettingIsNotAcceptedUnlessSaved(t *testing.T) {
-	store, err := loadSettings(filepath.Join(t.TempDir(), "missing"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := store.save("smb", &cairn.Setting{Section: "smb", UpdatedAt: 1}); err == nil || store.saved("smb") != nil {
-		t.Errorf("got %v and %v, want an error and no setting", err, store.saved("smb"))
 	}
 }
 
@@ -128,16 +116,15 @@ func TestTargetMustListenInTheFamilyOfItsPortal(t *testing.T) {
 }
 
 func TestMissingProtocolFailsItsServiceCheck(t *testing.T) {
-	n, row := &Node{}, &cairn.Setting{Section: "nbd", UpdatedAt: 1}
-	n.protocols.Store(&protocolSet{})
-	n.settings, _ = loadSettings(t.TempDir())
-	n.settings.setState("nbd", row, cairn.SettingFailed, "another program has port 10809")
-	if err := n.serviceChecks()[cairn.ProtocolNBD].CheckServer(); err == nil || !strings.Contains(err.Error(), "port 10809") {
+	set := &protocolSet{servers: make(map[cairn.Protocol]*protocolServer)}
+	check := func() error {
+		return set.serviceChecks(map[string]settings.State{"nbd": {Reason: "another program has port 10809"}})[cairn.ProtocolNBD].CheckServer()
+	}
+	if err := check(); err == nil || !strings.Contains(err.Error(), "port 10809") {
 		t.Errorf("without a server: %v", err)
 	}
-	n.setServer(cairn.ProtocolNBD, &protocolServer{}, Config{})
-	if err := n.serviceChecks()[cairn.ProtocolNBD].CheckServer(); err != nil {
-		t.Errorf("with a server: %v", err)
+	if set.servers[cairn.ProtocolNBD] = new(protocolServer); check() != nil {
+		t.Errorf("with a server: %v", check())
 	}
 }
 

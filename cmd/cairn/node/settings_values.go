@@ -4,9 +4,7 @@ import (
 	"fmt"
 	"maps"
 	"net"
-	"path/filepath"
 	"reflect"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -121,33 +119,4 @@ func parsePort(text string) uint64 {
 		return 0
 	}
 	return port
-}
-
-// repositoryRoots returns the directories below which a repository of the cluster may be.
-func repositoryRoots() []string { return []string{"/mnt", "/media", "/srv", "/var/backups"} }
-
-// checkRepositoryLocation is stricter than the check of a node's file, whose author is root there.
-// Restic passes the user and host of an SFTP location to ssh, where an option could name a program.
-// The errors do not quote the location, because it may contain a password.
-func checkRepositoryLocation(name, location string) error {
-	const host = `(\w[\w.-]*|\[[0-9a-fA-F:]+\])`
-	remote := regexp.MustCompile(`^(sftp:(\w[\w.-]*@)?` + host + `:[\w/][^@]*|sftp://(\w[\w.-]*@)?` + host + `(:\d+)?/[^@]+|s3:(https?://)?` + host + `(:\d+)?/[^@]+)$`)
-	switch {
-	case remote.MatchString(location):
-		return nil
-	case !filepath.IsAbs(location):
-		return fmt.Errorf("repository %s: location: want s3:https://HOST/BUCKET, sftp:USER@HOST:/PATH or an absolute path, without a password: %w", name, cairn.ErrInvalid)
-	case !slices.ContainsFunc(repositoryRoots(), func(root string) bool { return isBelow(location, root) }):
-		return fmt.Errorf("repository %s: location: a directory must be below one of %s: %w", name, strings.Join(repositoryRoots(), ", "), cairn.ErrInvalid)
-	}
-	return nil
-}
-
-func isBelow(path, dir string) bool {
-	return strings.HasPrefix(filepath.Clean(path), filepath.Clean(dir)+"/")
-}
-
-// overlaps reports whether one directory is or contains the other. "" overlaps nothing.
-func overlaps(a, b string) bool {
-	return a != "" && b != "" && (filepath.Clean(a) == filepath.Clean(b) || isBelow(a, b) || isBelow(b, a))
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/backup"
 	"github.com/cairn-storage/cairn/cluster"
+	"github.com/cairn-storage/cairn/cmd/cairn/internal/settings"
 	"github.com/cairn-storage/cairn/cmd/cairn/internal/statebackup"
 	"github.com/cairn-storage/cairn/internal/seal"
 )
@@ -39,7 +40,7 @@ func HasUsedPool(config Config) bool { return checkPoolOwners(config, "") != nil
 
 // CheckRepositoryLocation rejects a location that a repository of the cluster cannot have.
 func CheckRepositoryLocation(r *backup.Repository) error {
-	return checkRepositoryLocation(r.Name, r.Location)
+	return settings.CheckLocation(r.Name, r.Location)
 }
 
 // RelocatedRepository returns the setting of the repository that a state was saved to, with the location

@@ -43,7 +43,7 @@ func newUsageMeter(state interface{ View() *fsm.View }, tracker *loops.Tracker, 
 // usedBytes returns the most recently measured space usage of an exported share, or 0 before the
 // first measurement.
 func (n *Node) usedBytes(id drivers.ExportID) int64 {
-	for _, p := range n.pools.current() {
+	for _, p := range n.pools.Current() {
 		if reading, ok := n.meter.Read(p.ID, usage.Place{Replica: id.Replica, Snapshot: id.Snapshot}); ok {
 			return reading.Bytes
 		}

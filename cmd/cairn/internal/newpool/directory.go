@@ -112,7 +112,7 @@ func (c Checker) checkPath(ctx context.Context, path string) error {
 		}
 	}
 	for dir, owner := range taken {
-		if overlaps(filepath.Clean(dir), path) {
+		if Overlaps(dir, path) {
 			return reject(path, "overlaps %s at %s; choose another directory", owner, dir)
 		}
 	}

@@ -89,12 +89,15 @@ func contains(outer, inner string) bool {
 	return strings.HasPrefix(inner+"/", strings.TrimSuffix(outer, "/")+"/")
 }
 
-func overlaps(a, b string) bool { return contains(a, b) || contains(b, a) }
+// Overlaps reports whether one directory or dataset is or contains the other. "" overlaps nothing.
+func Overlaps(a, b string) bool {
+	return a != "" && b != "" && (contains(path.Clean(a), path.Clean(b)) || contains(path.Clean(b), path.Clean(a)))
+}
 
 // checkApart rejects a dataset or volume group that overlaps another pool of the same driver.
 func (c Checker) checkApart(driver, location string) error {
 	for _, other := range c.Others {
-		if other.Driver == driver && overlaps(other.Location, location) {
+		if other.Driver == driver && Overlaps(other.Location, location) {
 			return reject(location, "overlaps pool %s at %s; choose other storage", other.Name, other.Location)
 		}
 	}

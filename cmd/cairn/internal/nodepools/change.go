@@ -1,4 +1,4 @@
-package node
+package nodepools
 
 import (
 	"cmp"
@@ -25,57 +25,48 @@ const (
 	poolChangeTimeout = 4 * time.Minute
 )
 
-// poolManager implements peer.PoolManager.
-//
-// addedPoolsFile decides which pools the node has after a restart. A pool enters it after its
-// storage has Cairn's ownership tag and before the cluster knows it, and leaves it after the cluster
-// has forgotten it. The cluster therefore never places a replica in a pool that a restart would
-// lose, and repeating an interrupted command completes it.
-type poolManager struct{ *Node }
-
-func (m poolManager) Find(id cairn.PoolID) *pools.Pool { return m.pools.find(id) }
-
 // runChange runs a change after the earlier ones. A caller that gives up does not interrupt it.
-func (m poolManager) runChange(ctx context.Context, change func(ctx, serving context.Context) error) error {
-	if !m.member.Announced() {
-		return fmt.Errorf("node %s: is still starting; try again: %w", m.member.Identity().Name, cairn.ErrUnavailable)
+func (m *Manager) runChange(ctx context.Context, change func(ctx, serving context.Context) error) error {
+	if !m.Cluster.Announced() {
+		return fmt.Errorf("node %s: is still starting; try again: %w", m.NodeName, cairn.ErrUnavailable)
 	}
 	result := make(chan error, 1)
 	select {
-	case m.pools.changes <- func(serving context.Context) {
+	case m.changes <- func(serving context.Context) {
 		ctx, cancel := context.WithTimeout(serving, poolChangeTimeout)
 		defer cancel()
 		result <- change(ctx, serving)
 	}:
 	case <-ctx.Done():
-		return fmt.Errorf("node %s: is still changing another pool; try again: %w", m.member.Identity().Name, cairn.ErrTimeout)
+		return fmt.Errorf("node %s: is still changing another pool; try again: %w", m.NodeName, cairn.ErrTimeout)
 	}
 	select {
 	case err := <-result:
 		return err
 	case <-ctx.Done():
-		return fmt.Errorf("node %s: has not finished, and continues: %w", m.member.Identity().Name, cairn.ErrUnknownOutcome)
+		return fmt.Errorf("node %s: has not finished, and continues: %w", m.NodeName, cairn.ErrUnknownOutcome)
 	}
 }
 
-func (m poolManager) Add(ctx context.Context, request *peerv1.AddStorageRequest) (isUnchanged bool, err error) {
+// Add implements peer.PoolManager.
+func (m *Manager) Add(ctx context.Context, request *peerv1.AddStorageRequest) (isUnchanged bool, err error) {
 	_, name := cairn.PoolID(request.GetPool()).Split()
-	want := poolSettings{
+	want := Spec{
 		Name: name, Driver: request.GetDriver(), ReservedPercent: request.GetReservedPercent(), OverSubscriptionPercent: request.GetOverSubscriptionPercent(),
 		Storage: cairn.PoolStorage{Location: filepath.Clean(request.GetLocation()), IsAdded: true, MaxSize: request.GetMaxSize(), FileSystem: request.GetFilesystem()},
 	}
 	if err := newpool.CheckText(request.GetLocation(), request.GetDevice(), request.GetDriver(), request.GetFilesystem()); err != nil {
 		return false, err
 	}
-	if err := want.validate(); err != nil {
+	if err := m.File.Validate(want); err != nil {
 		return false, err
 	}
-	if request.GetDevice() != "" && want.Driver != DriverBtrfs {
+	if request.GetDevice() != "" && want.Driver != "btrfs" {
 		return false, fmt.Errorf("driver %s: Cairn formats a device only for btrfs; prepare the storage yourself: %w", want.Driver, cairn.ErrInvalid)
 	}
-	var have poolSettings
+	var have Spec
 	err = m.runChange(ctx, func(ctx, serving context.Context) error {
-		if have = m.findPoolSettings(name); have.Name == "" {
+		if have = m.FindSpec(name); have.Name == "" {
 			return m.add(ctx, serving, want, request.GetDevice(), request.GetDryRun())
 		}
 		if want.Storage.IsAdded, want.Storage.UUID = have.Storage.IsAdded, have.Storage.UUID; have != want {
@@ -86,12 +77,12 @@ func (m poolManager) Add(ctx context.Context, request *peerv1.AddStorageRequest)
 	return err == nil && have.Name != "", err
 }
 
-func (m poolManager) add(ctx, serving context.Context, want poolSettings, device string, isDryRun bool) (err error) {
-	id, old := cairn.MakePoolID(m.member.Identity().Node, want.Name), m.pools.list.Load()
-	if len(old.added) >= maxAddedPools {
+func (m *Manager) add(ctx, serving context.Context, want Spec, device string, isDryRun bool) (err error) {
+	id, old := cairn.MakePoolID(m.Node, want.Name), m.state.Load()
+	if len(m.Added()) >= maxAddedPools {
 		return fmt.Errorf("its node has %d added pools, which is the limit: %w", maxAddedPools, cairn.ErrPrecondition)
 	}
-	view, err := m.member.ReadView(ctx)
+	view, err := m.Cluster.ReadView(ctx)
 	if err != nil {
 		return err
 	}
@@ -100,10 +91,11 @@ func (m poolManager) add(ctx, serving context.Context, want poolSettings, device
 	if mustExist && device != "" {
 		return fmt.Errorf("has replicas on other storage; add that storage, or choose another name: %w", cairn.ErrPrecondition)
 	}
-	if root := m.served().config.kernelNFSRoot(); overlaps(root, want.config().Path) {
+	root, repositories := m.Host.ReservedPlaces()
+	if newpool.Overlaps(root, want.Path()) {
 		return fmt.Errorf("overlaps %s, where the kernel's NFS server mounts shares; choose another directory: %w", root, cairn.ErrPrecondition)
 	}
-	checker := m.newChecker(id)
+	checker := m.newChecker(id, repositories)
 	if err := checker.Check(ctx, want.Driver, want.Storage.Location, device); err != nil || isDryRun {
 		return err
 	}
@@ -116,75 +108,56 @@ func (m poolManager) add(ctx, serving context.Context, want poolSettings, device
 				err = fmt.Errorf("%s was formatted, but the pool was not added: %w", device, err)
 			}
 		}()
-	} else if want.config().Path != "" {
+	} else if want.Path() != "" {
 		if want.Storage.UUID, err = newpool.FormattedUUID(ctx, checker.Runner, want.Storage.Location); err != nil {
 			return err
 		}
 	}
-	config, err := m.newPoolOpener(want.config(), want.Storage)
+	p, err := pools.Add(ctx, id, m.File.DataDir, m.newPoolConfig(want), mustExist)
 	if err != nil {
 		return err
 	}
-	p, err := pools.Add(ctx, id, m.config.DataDir, config, mustExist)
-	if err != nil {
-		return err
-	}
-	next := &poolList{append(slices.Clone(old.open), p), append(slices.Clone(old.added), want)}
+	listed := append(slices.Clone(old.listed), want)
 	if _, err = p.Driver().Info(ctx); err == nil {
-		err = m.saveAdded(next.added)
+		err = m.writer.write(listed)
 	}
 	if err != nil {
 		return errors.Join(err, p.Remove())
 	}
-	m.actor.SetPool(id, p.Driver())
-	m.free.SetPools(next.open)
-	m.startPool(serving, p)
-	m.publishing.Lock()
-	m.pools.list.Store(next)
-	m.publishing.Unlock()
-	m.logger.Info("pool was added", "pool", want.Name, "driver", want.Driver, "location", want.Storage.Location)
+	m.startUsing(serving, pools.Set{p}, listed)
+	m.Logger.Info("pool was added", "pool", want.Name, "driver", want.Driver, "location", want.Storage.Location)
 	// Register the pool before the caller reads it back. The publishing loop retries after an error,
 	// and wakes the actors.
-	if err := m.publishNodeAndPools(ctx); err != nil {
-		m.logger.Warn("cannot register the added pool yet", "pool", want.Name, "error", err)
+	if err := m.Host.Register(ctx); err != nil {
+		m.Logger.Warn("cannot register the added pool yet", "pool", want.Name, "error", err)
 	}
-	m.handlePoolChange()
+	m.Host.RegisterLater()
 	return nil
 }
 
-func (m poolManager) saveAdded(added []poolSettings) error {
-	return writeAddedPools(m.config.DataDir, slices.Concat(added, m.pools.shadowed))
-}
-
-func (m poolManager) newChecker(id cairn.PoolID) newpool.Checker {
-	checker := newpool.Checker{Pool: id, DataDir: m.config.DataDir, Repositories: map[string]string{}, Runner: tool.NewMachine(), LocalDisks: lvm.LocalDisks}
-	for _, p := range m.pools.current() {
-		s := m.findPoolSettings(p.Config.Name)
+func (m *Manager) newChecker(id cairn.PoolID, repositories map[string]string) newpool.Checker {
+	checker := newpool.Checker{Pool: id, DataDir: m.File.DataDir, Repositories: repositories, Runner: tool.NewMachine(), LocalDisks: lvm.LocalDisks}
+	for _, p := range m.Current() {
+		s := m.FindSpec(p.Config.Name)
 		checker.Others = append(checker.Others, newpool.Other{Name: s.Name, Driver: s.Driver, Location: s.Storage.Location, IsMissing: p.MissingDiskError() != nil || !p.Fault().Healthy()})
-	}
-	for name, r := range m.clusterRepositories() {
-		checker.Repositories[name] = r.Location
-	}
-	for name, r := range m.config.Backups {
-		checker.Repositories[name] = r.Repository
 	}
 	return checker
 }
 
-func (m poolManager) Remove(ctx context.Context, id cairn.PoolID, isDryRun bool) error {
+// Remove implements peer.PoolManager.
+func (m *Manager) Remove(ctx context.Context, id cairn.PoolID, isDryRun bool) error {
 	return m.runChange(ctx, func(ctx, _ context.Context) error {
-		self := m.member.Identity()
-		meta, command := fsm.Meta{At: time.Now().UnixNano(), Actor: "node/" + string(self.Node)}, &fsm.RemovePool{Pool: id}
+		meta, command := fsm.Meta{At: time.Now().UnixNano(), Actor: "node/" + string(m.Node)}, &fsm.RemovePool{Pool: id}
 		_, name := id.Split()
-		p, label := m.pools.find(id), self.Name+"/"+name
-		if p != nil && !p.Config.IsAdded {
+		p, label := m.Find(id), m.NodeName+"/"+name
+		if findSpec(m.File.Pools, name).Name != "" {
 			return fmt.Errorf("pool %s: is in the configuration file of its node; remove it there, and restart the server: %w", label, cairn.ErrPrecondition)
 		}
-		view, err := m.member.ReadView(ctx)
+		view, err := m.Cluster.ReadView(ctx)
 		if err != nil {
 			return err
 		}
-		if err := m.member.Machine().DryRun(meta, command).Err; err != nil {
+		if err := m.Cluster.Machine().DryRun(meta, command).Err; err != nil {
 			return err
 		}
 		if err := m.checkNoOrphans(ctx, p, len(view.RecordedOrphans(id))); err != nil {
@@ -194,10 +167,10 @@ func (m poolManager) Remove(ctx context.Context, id cairn.PoolID, isDryRun bool)
 			return nil
 		}
 		if err := m.unregister(ctx, meta, command); err != nil {
-			m.handlePoolChange() // The pool remains, but the cluster may have forgotten it.
+			m.Host.RegisterLater() // The pool remains, but the cluster may have forgotten it.
 			return err
 		}
-		m.requestNodeRepublish() // A registration that has timed out may still arrive.
+		m.Host.RegisterLater() // A registration that has timed out may still arrive.
 		if p != nil {
 			m.closeRemoved(p)
 		}
@@ -207,9 +180,9 @@ func (m poolManager) Remove(ctx context.Context, id cairn.PoolID, isDryRun bool)
 
 // checkNoOrphans searches a working pool. For any other, only the cluster's records count, so that a
 // pool whose disk is dead can be removed.
-func (m poolManager) checkNoOrphans(ctx context.Context, p *pools.Pool, count int) error {
+func (m *Manager) checkNoOrphans(ctx context.Context, p *pools.Pool, count int) error {
 	if p != nil && p.MissingDiskError() == nil && p.Fault().Healthy() {
-		orphans, err := replica.FindOrphans(ctx, p.Driver(), m.member)
+		orphans, err := replica.FindOrphans(ctx, p.Driver(), m.Cluster)
 		if err != nil {
 			return fmt.Errorf("search for orphans: %w", err)
 		}
@@ -222,39 +195,38 @@ func (m poolManager) checkNoOrphans(ctx context.Context, p *pools.Pool, count in
 }
 
 // unregister removes a pool from the cluster, and then from the node's list.
-func (m poolManager) unregister(ctx context.Context, meta fsm.Meta, command *fsm.RemovePool) error {
-	m.publishing.Lock()
-	defer m.publishing.Unlock()
+func (m *Manager) unregister(ctx context.Context, meta fsm.Meta, command *fsm.RemovePool) error {
+	m.pinned.Lock()
+	defer m.pinned.Unlock()
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
 	// Detect a full disk first, because a pool that registers again has lost its settings in the cluster.
-	if err := m.saveAdded(m.pools.added()); err != nil {
+	if err := m.writer.write(m.state.Load().listed); err != nil {
 		return err
 	}
-	result, err := m.member.Apply(ctx, meta, command)
+	result, err := m.Cluster.Apply(ctx, meta, command)
 	if err := cmp.Or(err, result.Err); err != nil {
 		return err
 	}
 	_, name := command.Pool.Split()
-	old := m.pools.list.Load()
-	next := &poolList{
-		open:  slices.DeleteFunc(slices.Clone(old.open), func(p *pools.Pool) bool { return p.ID == command.Pool }),
-		added: slices.DeleteFunc(slices.Clone(old.added), func(s poolSettings) bool { return s.Name == name }),
+	old := m.state.Load()
+	next := &state{
+		open:   slices.DeleteFunc(slices.Clone(old.open), func(p *pools.Pool) bool { return p.ID == command.Pool }),
+		listed: slices.DeleteFunc(slices.Clone(old.listed), func(s Spec) bool { return s.Name == name }),
 	}
-	if err := m.saveAdded(next.added); err != nil {
+	if err := m.writer.write(next.listed); err != nil {
 		return err
 	}
-	m.pools.list.Store(next)
+	m.state.Store(next)
 	return nil
 }
 
-func (m poolManager) closeRemoved(p *pools.Pool) {
-	m.pools.stops[p.ID]()
-	delete(m.pools.stops, p.ID)
-	m.actor.SetPool(p.ID, nil)
-	m.free.SetPools(m.pools.current())
+func (m *Manager) closeRemoved(p *pools.Pool) {
+	m.stops[p.ID]()
+	delete(m.stops, p.ID)
+	m.Host.SetPool(p.ID, nil, m.Current())
 	if err := p.Remove(); err != nil {
-		m.logger.Warn("cannot release the storage of the removed pool", "pool", p.Config.Name, "error", err)
+		m.Logger.Warn("cannot release the storage of the removed pool", "pool", p.Config.Name, "error", err)
 	}
-	m.logger.Info("pool was removed", "pool", p.Config.Name)
+	m.Logger.Info("pool was removed", "pool", p.Config.Name)
 }
