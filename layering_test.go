@@ -19,7 +19,7 @@ const module = "github.com/cairn-storage/cairn"
 // because they wire packages together as cmd does.
 var layers = map[string][]string{
 	"":                            {},
-	"fsm":                         {""},
+	"fsm":                         {"", "internal/policy/fitness"},
 	"cluster":                     {"", "fsm", "internal/tlsbatch", "program", "rpc/pb"},
 	"cluster/placement":           {"", "fsm", "internal/policy"},
 	"cluster/pools":               {"", "fsm", "cluster", "drivers"},
@@ -126,7 +126,8 @@ var layers = map[string][]string{
 	"internal/loops":                              {"", "actors", "fsm"},
 	"internal/portcheck":                          {"", "fsm", "rpc/pb"},
 	"internal/claims":                             {"", "fsm"},
-	"internal/policy":                             {"", "fsm"},
+	"internal/policy/fitness":                     {""},
+	"internal/policy":                             {"", "fsm", "internal/policy/fitness"},
 	"internal/seal":                               {""},
 	"deploy/lab/labdisk":                          {},
 	"deploy/lab/oldcloud":                         {"rpc"},

@@ -41,6 +41,9 @@ type Pool struct {
 	Storage PoolStorage `json:",omitzero" since:"9"`
 	// IsLost is set from a rebuild of the cluster until the node has registered new, empty storage.
 	IsLost bool `json:",omitempty" since:"10"`
+	// HasLostFeatures is set if the last change of Protocols or Capabilities has left replicas that
+	// the pool cannot export.
+	HasLostFeatures bool `json:",omitempty" since:"10"`
 }
 
 // PoolStorage describes the storage of a pool. A node that has lost its data directory opens the

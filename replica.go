@@ -58,6 +58,24 @@ const (
 	RoleStandby Role = "standby"
 )
 
+// RoleFailure records that a fault has taken the active role from a replica, or has kept it from
+// taking that role.
+type RoleFailure struct {
+	Replica ReplicaID
+	Kind    RoleFailureKind
+	At      int64
+}
+
+// RoleFailureKind says how a replica has failed in the active role.
+type RoleFailureKind string
+
+// The kinds of role failures.
+const (
+	RoleFailedOver RoleFailureKind = "failover"  // Its node or pool was lost.
+	RoleHandedOver RoleFailureKind = "handover"  // It still ran, but had a fault.
+	RoleNotTaken   RoleFailureKind = "promotion" // Its promotion has failed or was cancelled.
+)
+
 // ReplicaState is the replication state of a replica, like Manila's replica_state.
 type ReplicaState string
 

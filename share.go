@@ -98,6 +98,8 @@ type Share struct {
 	FormattedSize int64 `json:",omitempty" since:"9"`
 	// FencedHosts has the fenced attachments of a volume, oldest first, and at most one for each host.
 	FencedHosts []FencedHost `json:",omitempty" since:"10"`
+	// RoleFailures has the last role failures, oldest first.
+	RoleFailures []RoleFailure `json:",omitempty" since:"10"`
 }
 
 // Incomplete describes a task that has failed to overwrite a volume.

@@ -152,6 +152,12 @@ func (t *Task) Target() ReplicaID {
 	return t.Previous
 }
 
+// IsFailedPromotion reports whether the task, which may be nil, is a promotion that has failed or was
+// cancelled. One that the loss of a node has ended does not count.
+func (t *Task) IsFailedPromotion() bool {
+	return t != nil && t.Kind == TaskPromote && !t.Running() && t.State != TaskSucceeded && t.Fault.Code != FaultNodeDown
+}
+
 // Running reports whether the task is in progress. It returns false for a nil task.
 func (t *Task) Running() bool { return t != nil && t.State == TaskRunning }
 

@@ -9,7 +9,11 @@ import (
 	"github.com/cairn-storage/cairn/actors/handover"
 	"github.com/cairn-storage/cairn/actors/replica"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/policy"
 )
+
+// reason explains why a share is not failing over.
+type reason = handover.Reason
 
 // strandedShare is a share that needs a failover. Its active replica is on a node that is down, or
 // in a missing or failed pool on a node that is up.
@@ -17,10 +21,8 @@ type strandedShare struct {
 	share     *cairn.Share
 	from      *cairn.Replica
 	node      *cairn.Node
-	shareType *cairn.ShareType
-	standbys  []standby
-	poolFault cairn.FaultCode  // empty if the node is down
-	mirrors   *cairn.MirrorSet // nil unless the share is a synchronous volume
+	standbys  []policy.Candidate
+	poolFault cairn.FaultCode // empty if the node is down
 }
 
 // sharesNeedingFailover returns the shares that need a failover. It considers only the committed
@@ -31,9 +33,9 @@ func sharesNeedingFailover(view *fsm.View) (out []strandedShare) {
 		if share.Active != from.ID {
 			return
 		}
-		standbys := slices.DeleteFunc(standbysOf(view, share), func(s standby) bool { return !view.HasDataToFailOver(share, s.Row.ID) })
+		standbys := slices.DeleteFunc(policy.Candidates(view, share), func(s policy.Candidate) bool { return !view.HasDataToFailOver(share, s.Row.ID) })
 		if len(standbys) > 0 {
-			out = append(out, strandedShare{share, from, node, view.Type(share.Type), standbys, poolFault, view.MirrorSet(share.ID)})
+			out = append(out, strandedShare{share, from, node, standbys, poolFault})
 		}
 	}
 	for node := range view.Nodes() {
@@ -82,41 +84,28 @@ type decision struct {
 // unavailable. It adds an entry to reasons for each share that cannot fail over.
 func (t *term) failOverShares(ctx context.Context, view *fsm.View, reasons map[cairn.ShareID]reason) {
 	shares := append(sharesNeedingFailover(view), t.sharesStuckInSlowPools(view)...)
-	querySyncStates(ctx, t.Config, standbysToQuery(shares))
-	var decided []decision
-	targets := t.serverTargets(view, shares)
-	for i := range shares {
-		s := &shares[i]
-		last, why := t.lastPossibleWriteTime(view, s)
-		if why != (reason{}) {
+	querySyncStates(ctx, t.Config, standbysToQuery(view, shares))
+	var due []strandedShare
+	var outages []policy.Outage
+	for _, s := range shares {
+		if last, why := t.lastPossibleWriteTime(view, &s); why != (reason{}) {
 			reasons[s.share.ID] = why
-			continue
-		}
-		var best *standby
-		var window time.Duration
-		if s.mirrors != nil {
-			best, why = s.chooseMirror(targets[s.share.Server])
 		} else {
-			best, window, why = s.chooseStandbyOn(targets[s.share.Server], last)
+			due, outages = append(due, s), append(outages, policy.Outage{Share: s.share, Standbys: s.standbys, LastWrite: last})
 		}
-		if best == nil {
-			reasons[s.share.ID] = why
+	}
+	var decided []decision
+	for i, choice := range t.roles(view).FailOver(outages) {
+		s, to := due[i], choice.To
+		if to == nil {
+			reasons[s.share.ID] = reason{Cause: choice.Cause, Text: choice.Text}
 			continue
 		}
-		if why = t.waitForBlamedNode(s, window, last); why != (reason{}) {
-			reasons[s.share.ID] = why
-			continue
-		}
-		next := decision{
-			fsm.Failover{
-				Share: s.share.ID, Replica: best.Row.ID, Epoch: s.from.Epoch, Snapshot: best.newest, Window: int64(window),
-				Missing: s.poolFault == cairn.FaultPool, IsFenced: s.poolFault == cairn.FaultDisk,
-				Back: cairn.Divergence{Base: view.GroupFailoverTarget(s.share)},
-			},
-			handover.Attempt{
-				Share: s.share, Task: view.Task(s.share.ID), Type: s.shareType, From: s.from, To: best.Row, FromNode: s.node, ToNode: best.Node, SyncPoint: best.newest,
-			},
-		}
+		next := decision{choice.Failover(s.from), handover.Attempt{
+			Share: s.share, Task: view.Task(s.share.ID), Type: view.Type(s.share.Type), From: s.from, To: to.Row, FromNode: s.node, ToNode: to.Node, SyncPoint: to.SyncPoint,
+		}}
+		next.failover.Missing, next.failover.IsFenced = s.poolFault == cairn.FaultPool, s.poolFault == cairn.FaultDisk
+		next.failover.Back.Base = view.GroupFailoverTarget(s.share)
 		if old := t.reasons.Get(s.share.ID); old.Rejected.Equal(next.attempt) {
 			reasons[s.share.ID] = old
 			continue
@@ -130,14 +119,16 @@ func (t *term) failOverShares(ctx context.Context, view *fsm.View, reasons map[c
 	t.proposeFailovers(ctx, decided, reasons)
 }
 
-// standbysToQuery returns the ready standbys of the shares that allow automatic failover.
-func standbysToQuery(shares []strandedShare) (out []*standby) {
+// standbysToQuery returns the standbys that could take over automatically. A synchronous volume needs
+// no query: the rows show which replicas have all flushed writes, and the new primary hands over if
+// another one has more.
+func standbysToQuery(view *fsm.View, shares []strandedShare) (out []*policy.Candidate) {
 	for _, s := range shares {
-		if s.shareType.Failover != cairn.FailoverAuto || s.mirrors != nil {
+		if view.Type(s.share.Type).Failover != cairn.FailoverAuto || view.MirrorSet(s.share.ID) != nil {
 			continue
 		}
 		for i := range s.standbys {
-			if s.standbys[i].IsReady() {
+			if policy.CanFailOverTo(view, s.standbys[i]) {
 				out = append(out, &s.standbys[i])
 			}
 		}

@@ -11,6 +11,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/actors/replica"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/policy"
 )
 
 // TestFreshestStandbyIsPromoted checks that shares fail over immediately to the standby with the
@@ -354,12 +355,12 @@ func TestMissingPoolCausesFailover(t *testing.T) {
 		c := f.newController()
 		defer f.startTerm(c)()
 		setPoolFault(cairn.FaultPool)
-		advanceTime(missingPoolTimeout / 2)
+		advanceTime(policy.MissingPoolTime / 2)
 		setPoolFault("")
-		advanceTime(missingPoolTimeout)
+		advanceTime(policy.MissingPoolTime)
 		f.wantProposedCommands()
 		setPoolFault(cairn.FaultPool)
-		advanceTime(missingPoolTimeout + roundInterval)
+		advanceTime(policy.MissingPoolTime + roundInterval)
 		f.wantProposedCommands("failover a-2 -16s")
 		f.wantShareActiveOnNode("a", 2)
 		f.wantShareActiveOnNode("m", 1)

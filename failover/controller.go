@@ -10,16 +10,14 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/actors/handover"
 	"github.com/cairn-storage/cairn/actors/replica"
-	"github.com/cairn-storage/cairn/actors/share"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/policy"
 )
 
 const (
-	roundInterval      = time.Second
-	queryTimeout       = 500 * time.Millisecond
-	callTimeout        = 5 * time.Second
-	promotionCooldown  = 5 * time.Minute
-	missingPoolTimeout = 10 * time.Second
+	roundInterval = time.Second
+	queryTimeout  = 500 * time.Millisecond
+	callTimeout   = 5 * time.Second
 	// maxFailoversPerCommand limits the shares in one command, which keeps the log entry at about
 	// 50 KiB.
 	maxFailoversPerCommand = 256
@@ -73,7 +71,7 @@ type Placer interface {
 }
 
 // Config holds the dependencies of the leader's jobs. Fields without a default are required. A
-// Controller does not use Placer, Free or Timing.Rest; the jobs in package actors/leader do.
+// Controller does not use Placer or Free; the jobs in package actors/leader do.
 type Config struct {
 	Viewer  Viewer
 	Applier Applier
@@ -98,6 +96,10 @@ type Config struct {
 	Timing  Timing // The default is DefaultTiming, scaled by Patience.
 }
 
+func (c Config) roles(view *fsm.View) policy.Roles {
+	return policy.Roles{View: view, Now: time.Now(), Scale: c.Patience, Window: c.Timing.Rest}
+}
+
 // Timing holds the intervals and timeouts of the leader's jobs.
 type Timing struct {
 	Interval time.Duration // Interval is the time between the leader's periodic checks, which retry pending decisions.
@@ -106,14 +108,14 @@ type Timing struct {
 	Ask       time.Duration
 	Call      time.Duration // Timeout of one linearizable read or proposal.
 	Promotion time.Duration // Time that a planned promotion may block writes before it is cancelled.
-	Rest      time.Duration // Cooldown before a drain retries a cancelled promotion.
+	Rest      time.Duration // Time for which a role failure counts against its share's budget.
 	// Missing is how long a pool may be missing on a node that is up before its shares fail over.
 	Missing time.Duration
 }
 
 // DefaultTiming returns timing values for nodes on a single local network.
 func DefaultTiming() Timing {
-	return Timing{Interval: roundInterval, Ask: queryTimeout, Call: callTimeout, Promotion: share.PromotionTimeout, Rest: promotionCooldown, Missing: missingPoolTimeout}
+	return Timing{Interval: roundInterval, Ask: queryTimeout, Call: callTimeout, Promotion: policy.PromotionTimeout, Rest: policy.BudgetWindow, Missing: policy.MissingPoolTime}
 }
 
 // scaledBy returns t with every duration that waits for other nodes multiplied by n.

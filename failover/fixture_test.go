@@ -159,7 +159,7 @@ func (f *fixture) setSyncPoint(share string, node int, epoch, seq uint64, age ti
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	id := replicaID(share, node)
-	point := replica.SyncPoint{Epoch: epoch, Seq: seq, At: time.Now().Add(-age)}
+	point := replica.SyncPoint{Epoch: epoch, Seq: seq, At: time.Unix(int64(seq), 0)}
 	f.states[id] = replica.SyncState{Replica: id, Newest: point.ID(), AsOf: time.Now().Add(-age)}
 }
 

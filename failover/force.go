@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"github.com/cairn-storage/cairn"
-	"github.com/cairn-storage/cairn/actors/handover"
 	"github.com/cairn-storage/cairn/actors/replica"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/policy"
 )
 
 // planForcedFailover queries the target standby and returns the forced failover to it, without
@@ -33,15 +33,15 @@ func (c *Controller) planForcedFailover(ctx context.Context, id cairn.ShareID, t
 	if err != nil {
 		return fsm.Failover{}, err
 	}
-	var best *standby
+	var best *policy.Candidate
 	// A replica that has never been a member has at most a sync point.
 	set := view.MirrorSet(id)
 	isFormerMirror := to != "" && fsm.IsFormerMirror(chosen[0].Row)
 	usesSyncPoint := set == nil && !isFormerMirror || to != "" && !set.CanTakeOver(to) && chosen[0].Row.OutOfSyncAt == 0
 	if !usesSyncPoint {
-		best, err = chooseForcedMirror(share, set, chosen, to)
+		best, err = c.chooseForcedMirror(view, share, chosen, to)
 	} else {
-		best, err = c.queryFreshestStandby(ctx, share, chosen, to)
+		best, err = c.queryFreshestStandby(ctx, view, share, chosen, to)
 	}
 	if set != nil && usesSyncPoint && errors.Is(err, cairn.ErrPrecondition) {
 		err = fmt.Errorf("%s: has never been complete: %w", chosen[0].Row.Ref(), cairn.ErrPrecondition)
@@ -50,17 +50,28 @@ func (c *Controller) planForcedFailover(ctx context.Context, id cairn.ShareID, t
 		return fsm.Failover{}, err
 	}
 	from := view.Replica(share.Active)
-	window := best.lossWindow(c.DownSince(from.Node))
+	window := best.LossAt(c.DownSince(from.Node))
 	if set.CanTakeOver(best.Row.ID) {
 		window = 0
 	} else if !usesSyncPoint {
 		window = max(0, c.DownSince(from.Node).Sub(time.Unix(0, max(best.Row.OutOfSyncAt, best.Row.CreatedAt))))
 	}
-	poolMissing := view.Pool(from.Pool).Fault.Code == cairn.FaultPool && view.CommandVersion() >= fsm.MissingPoolVersion
-	return fsm.Failover{
-		Share: id, Replica: best.Row.ID, Epoch: from.Epoch, Snapshot: best.newest, Window: int64(window),
-		Keep: replica.NewDivergedSnapshotID(), Forced: true, Missing: poolMissing,
-	}, nil
+	f := policy.Choice{To: best, Loss: window}.Failover(from)
+	f.Keep, f.Forced = replica.NewDivergedSnapshotID(), true
+	f.Missing = view.Pool(from.Pool).Fault.Code == cairn.FaultPool && view.CommandVersion() >= fsm.MissingPoolVersion
+	return f, nil
+}
+
+// chooseForcedMirror returns the standby for a forced failover. One that lacks flushed writes must
+// be named, because it may also be in the middle of catching up.
+func (c *Controller) chooseForcedMirror(view *fsm.View, share *cairn.Share, candidates []policy.Candidate, named cairn.ReplicaID) (*policy.Candidate, error) {
+	if named != "" {
+		return &candidates[0], nil
+	}
+	if best := c.config.roles(view).ForcedMirror(view.MirrorSet(share.ID), candidates); best != nil {
+		return best, nil
+	}
+	return nil, fmt.Errorf("%s: no replica on a node that is up has all writes; name one to continue with its older, possibly inconsistent data: %w", share.Ref(), cairn.ErrPrecondition)
 }
 
 // planEndOfRecovery lets a recovering share continue with a replica, which may be the active one. The
@@ -73,12 +84,14 @@ func planEndOfRecovery(share *cairn.Share, to *cairn.Replica) (fsm.Failover, err
 	if point, ok := replica.ParseSyncPoint(to.Have.Synced); ok {
 		since = point.At.UnixNano()
 	}
-	return fsm.Failover{Share: share.ID, Replica: to.ID, Epoch: to.Epoch, Window: max(0, share.Restored-since), Forced: true}, nil
+	f := policy.Choice{To: &policy.Candidate{Row: to}, Loss: time.Duration(max(0, share.Restored-since))}.Failover(to)
+	f.Forced = true
+	return f, nil
 }
 
 // queryFreshestStandby returns the candidate with the newest sync point. All must respond.
-func (c *Controller) queryFreshestStandby(ctx context.Context, share *cairn.Share, chosen []standby, to cairn.ReplicaID) (*standby, error) {
-	queried := make([]*standby, len(chosen))
+func (c *Controller) queryFreshestStandby(ctx context.Context, view *fsm.View, share *cairn.Share, chosen []policy.Candidate, to cairn.ReplicaID) (*policy.Candidate, error) {
+	queried := make([]*policy.Candidate, len(chosen))
 	for i := range chosen {
 		queried[i] = &chosen[i]
 	}
@@ -89,9 +102,9 @@ func (c *Controller) queryFreshestStandby(ctx context.Context, share *cairn.Shar
 				share.Ref(), s.Node.Name, s.QueryErr, nameReplicaErrorHint(to), cairn.ErrUnavailable)
 		}
 	}
-	best := freshestStandby(chosen)
+	best := c.config.roles(view).ForcedStandby(chosen)
 	if best == nil {
-		if slices.ContainsFunc(chosen, func(s standby) bool { return fsm.IsFormerMirror(s.Row) }) {
+		if slices.ContainsFunc(chosen, func(s policy.Candidate) bool { return fsm.IsFormerMirror(s.Row) }) {
 			return nil, fmt.Errorf("%s: no standby has been copied since the retype; name a former mirror to continue with its older data: %w", share.Ref(), cairn.ErrPrecondition)
 		}
 		return nil, fmt.Errorf("%s: no replica has a sync point to start from: %w", share.Ref(), cairn.ErrPrecondition)
@@ -186,8 +199,8 @@ func activeNode(v *fsm.View, id cairn.ShareID) (cairn.NodeID, error) {
 
 // eligibleStandbys returns the candidates for a forced failover: the named standby, or all usable
 // standbys if to is empty.
-func eligibleStandbys(view *fsm.View, share *cairn.Share, to cairn.ReplicaID) (out []standby, err error) {
-	all := standbysOf(view, share)
+func eligibleStandbys(view *fsm.View, share *cairn.Share, to cairn.ReplicaID) (out []policy.Candidate, err error) {
+	all := policy.Candidates(view, share)
 	for _, s := range all {
 		if s.IsComplete() && (to == "" && s.Row.Corrupt.Healthy() || s.Row.ID == to) {
 			out = append(out, s)
@@ -204,13 +217,13 @@ func eligibleStandbys(view *fsm.View, share *cairn.Share, to cairn.ReplicaID) (o
 		if view.MirrorSet(share.ID) != nil {
 			lacks = "has no complete mirror"
 		}
-		return nil, fmt.Errorf("%s: no replica can take over: %s: %w", share.Ref(), handover.DescribeStandbys(all, lacks), cairn.ErrPrecondition)
+		return nil, fmt.Errorf("%s: no replica can take over: %s: %w", share.Ref(), policy.Describe(all, lacks), cairn.ErrPrecondition)
 	case row == nil || row.Share != share.ID:
 		return nil, fmt.Errorf("%s: has no replica %q: %w", share.Ref(), to, cairn.ErrNotFound)
 	case to == share.Active:
 		return nil, fmt.Errorf("%s: is the active replica already: %w", row.Ref(), cairn.ErrInvalid)
 	}
-	s := handover.Standby{Row: row, Node: view.Node(row.Node)}
+	s := policy.Candidate{Row: row, Node: view.Node(row.Node)}
 	return nil, fmt.Errorf("%s: cannot take over: %s: %w", row.Ref(), s.DescribeState("is ready"), cairn.ErrPrecondition)
 }
 

@@ -1,7 +1,6 @@
 package failover
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,6 +10,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/actors/handover"
 	"github.com/cairn-storage/cairn/actors/replica"
+	"github.com/cairn-storage/cairn/internal/policy"
 )
 
 // maxStandbysPerQuery limits the number of standbys in one SyncStates call. The response has about
@@ -20,23 +20,20 @@ const maxStandbysPerQuery = 512
 // QueryObstacles asks the standbys' nodes whether anything prevents each standby from taking over.
 // It stores the answer, or the query error, in the standby.
 func (c *Controller) QueryObstacles(ctx context.Context, standbys []*handover.Standby) {
-	queried := make([]*standby, len(standbys))
+	queried := make([]*policy.Candidate, len(standbys))
 	for i, s := range standbys {
-		queried[i] = &standby{Standby: *s}
+		queried[i] = (*policy.Candidate)(s)
 	}
 	querySyncStates(ctx, c.config, queried)
-	for i, s := range standbys {
-		*s = queried[i].Standby
-	}
 }
 
 // querySyncStates concurrently queries the candidates' nodes for their sync state. If a node does
 // not respond in time, its standbys get a QueryErr and their state stays unknown. A timeout never
 // implies that the node is down.
-func querySyncStates(ctx context.Context, config Config, candidates []*standby) {
+func querySyncStates(ctx context.Context, config Config, candidates []*policy.Candidate) {
 	ctx, cancel := context.WithTimeout(ctx, config.Timing.Ask)
 	defer cancel()
-	byNode := make(map[cairn.NodeID][]*standby)
+	byNode := make(map[cairn.NodeID][]*policy.Candidate)
 	for _, s := range candidates {
 		byNode[s.Node.ID] = append(byNode[s.Node.ID], s)
 	}
@@ -49,9 +46,9 @@ func querySyncStates(ctx context.Context, config Config, candidates []*standby) 
 	calls.Wait()
 }
 
-func queryNodeSyncStates(ctx context.Context, config Config, node cairn.NodeID, standbys []*standby) {
+func queryNodeSyncStates(ctx context.Context, config Config, node cairn.NodeID, standbys []*policy.Candidate) {
 	ids := make([]cairn.ReplicaID, len(standbys))
-	byID := make(map[cairn.ReplicaID]*standby, len(standbys))
+	byID := make(map[cairn.ReplicaID]*policy.Candidate, len(standbys))
 	for i, s := range standbys {
 		ids[i], byID[s.Row.ID] = s.Row.ID, s
 	}
@@ -68,7 +65,7 @@ func queryNodeSyncStates(ctx context.Context, config Config, node cairn.NodeID, 
 	}
 	for _, state := range states {
 		if s := byID[state.Replica]; s != nil { // Ignore replicas that were not in the query.
-			s.setSyncState(state)
+			setSyncState(s, state)
 		}
 	}
 }
@@ -76,14 +73,14 @@ func queryNodeSyncStates(ctx context.Context, config Config, node cairn.NodeID, 
 // setSyncState stores the sync state that the standby's node reported. A node that restarted after
 // its last sync does not know the age of its data. setSyncState then uses the sync point's wall
 // clock time, which is accurate to within the clock skew that the cluster allows.
-func (s *standby) setSyncState(state replica.SyncState) {
+func setSyncState(s *policy.Candidate, state replica.SyncState) {
 	point, ok := replica.ParseSyncPoint(state.Newest)
 	if !ok {
 		return
 	}
-	s.newest, s.point, s.asOf = state.Newest, point, state.AsOf
-	s.Obstacle = cmp.Or(s.Obstacle, state.Obstacle)
-	if s.asOf.IsZero() {
-		s.asOf = point.At
+	s.SyncPoint, s.AsOf = state.Newest, state.AsOf
+	s.AddObstacle(state.Obstacle)
+	if s.AsOf.IsZero() {
+		s.AsOf = point.At
 	}
 }

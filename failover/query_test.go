@@ -12,8 +12,8 @@ import (
 	"google.golang.org/grpc/test/bufconn"
 
 	"github.com/cairn-storage/cairn"
-	"github.com/cairn-storage/cairn/actors/handover"
 	"github.com/cairn-storage/cairn/actors/replica"
+	"github.com/cairn-storage/cairn/internal/policy"
 	"github.com/cairn-storage/cairn/replication"
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
 )
@@ -51,14 +51,14 @@ func TestQueryIsSplitBelowGRPCMessageLimit(t *testing.T) {
 	defer conn.Close()
 	client := replication.NewClient(func(context.Context, cairn.NodeID) (*grpc.ClientConn, error) { return conn, nil }, time.Minute)
 
-	candidates := make([]*standby, 28_000)
+	candidates := make([]*policy.Candidate, 28_000)
 	for i := range candidates {
-		candidates[i] = &standby{Standby: handover.Standby{Node: f.View().Node("n2"), Row: &cairn.Replica{ID: cairn.ReplicaID(fmt.Sprintf("01900000-0000-7000-8000-%012x", i))}}}
+		candidates[i] = &policy.Candidate{Node: f.View().Node("n2"), Row: &cairn.Replica{ID: cairn.ReplicaID(fmt.Sprintf("01900000-0000-7000-8000-%012x", i))}}
 	}
 	querySyncStates(t.Context(), Config{Asker: client, Timing: Timing{Ask: time.Minute}}, candidates)
 	for _, s := range candidates {
-		if s.QueryErr != nil || s.newest == "" {
-			t.Fatalf("%s: newest %q, %v", s.Row.ID, s.newest, s.QueryErr)
+		if s.QueryErr != nil || s.SyncPoint == "" {
+			t.Fatalf("%s: newest %q, %v", s.Row.ID, s.SyncPoint, s.QueryErr)
 		}
 	}
 }

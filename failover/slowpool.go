@@ -8,13 +8,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/fsm"
-)
-
-// A slow disk has these fractions of Timing.Promotion to stop the writes of a handover. A synchronous
-// volume waits less, because its failover loses nothing.
-const (
-	shareSealDivisor  = 3
-	mirrorSealDivisor = 12
+	"github.com/cairn-storage/cairn/internal/policy"
 )
 
 // slowHandovers holds the promotions that this leader has started to leave slow pools.
@@ -54,20 +48,19 @@ func (t *term) sharesStuckInSlowPools(view *fsm.View) (out []strandedShare) {
 			continue
 		}
 		share := view.Share(promotion.Share)
-		from, mirrors := view.Replica(share.Active), view.MirrorSet(share.ID)
-		timeout := t.Timing.Promotion / shareSealDivisor
-		if mirrors != nil {
-			timeout = t.Timing.Promotion / mirrorSealDivisor
+		from, scale, timeout := view.Replica(share.Active), time.Duration(max(1, t.Patience)), policy.SlowShareTime
+		if view.MirrorSet(share.ID) != nil {
+			timeout = policy.SlowMirrorTime
 		}
 		node, pool, latency := view.Node(from.Node), view.Pool(from.Pool), t.Latency(from.Pool).Sustained
 		isSealed := from.Settled() && from.Have.Sealed != ""
-		isSlow := pool.IsSlow() && latency >= cairn.SlowDiskLatency*time.Duration(max(1, t.Patience))
-		if isSealed || !isSlow || time.Since(startedAt) < timeout || node.State != cairn.NodeUp || !pool.Fault.Healthy() {
+		isSlow := pool.IsSlow() && latency >= scale*cairn.SlowDiskLatency
+		if isSealed || !isSlow || time.Since(startedAt) < scale*timeout || node.State != cairn.NodeUp || !pool.Fault.Healthy() {
 			continue
 		}
-		faster := slices.DeleteFunc(standbysOf(view, share), func(s standby) bool { return !t.Latency(s.Row.Pool).IsFarBelow(latency) })
+		faster := slices.DeleteFunc(policy.Candidates(view, share), func(s policy.Candidate) bool { return !t.Latency(s.Row.Pool).IsFarBelow(latency) })
 		if len(faster) > 0 {
-			out = append(out, strandedShare{share, from, node, view.Type(share.Type), faster, cairn.FaultDisk, mirrors})
+			out = append(out, strandedShare{share, from, node, faster, cairn.FaultDisk})
 		}
 	}
 	return out

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/internal/policy/fitness"
 )
 
 // Health conditions are pure functions of a view, so the API, the console and the metrics agree. No
@@ -139,12 +140,13 @@ func (v *View) standbyConditions(s *cairn.Share) (all []cairn.Condition) {
 			c.Message, c.Since = standby+": "+pool.Fault.Message, pool.Fault.At
 		case !r.Have.Fault.Healthy():
 			c.Message, c.Since = standby+": "+r.Have.Fault.Message, r.Have.Fault.At
-		case r.State == cairn.ReplicaInSync && v.ServiceFailure(r) != nil:
-			f := v.ServiceFailure(r)
-			c.Message, c.Since = standby+" could not be served: "+f.Message, f.Since
 		case r.State == cairn.ReplicaInSync:
-			usable++
-			continue
+			cause, since := fitness.Explain(v, r, fitness.Rate(v, r)&reportedDefects(pool))
+			if cause == "" {
+				usable++
+				continue
+			}
+			c.Message, c.Since = standby+" could not be served: "+cause, since
 		case r.DisplayState() == cairn.ReplicaInSync:
 			continue
 		case move.Running() && move.To == r.ID && !move.Lost:
@@ -166,6 +168,15 @@ func (v *View) standbyConditions(s *cairn.Share) (all []cairn.Condition) {
 		}
 	}
 	return all
+}
+
+// reportedDefects returns the defects of a standby in the pool that are conditions of its share, and
+// that possiblyUnhealthyIDs finds. The node and the pool have conditions for the others.
+func reportedDefects(p *cairn.Pool) fitness.Defects {
+	if p.HasLostFeatures {
+		return fitness.CannotServe
+	}
+	return fitness.FailedChecks
 }
 
 // PoolConditions returns the health problems of a pool, worst first.
@@ -319,7 +330,7 @@ func (v *View) possiblyUnhealthyIDs() (ids []string) {
 	for p := range v.Pools() {
 		// Include all shares in a faulty pool: their standbys still count as in sync until the node
 		// reports otherwise.
-		if !p.Fault.Healthy() {
+		if !p.Fault.Healthy() || p.HasLostFeatures {
 			for r := range v.ReplicasIn(p.ID) {
 				ids = append(ids, string(r.Share))
 			}

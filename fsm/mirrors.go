@@ -171,6 +171,7 @@ func (c *ChangeMirrors) handOver(tx *Tx, share *cairn.Share, primary *cairn.Repl
 	}
 	tx.notifyTasksOfTakeover(to)
 	tx.switchActiveReplica(tx.Share(share.ID), tx.Replica(to.ID), cairn.Divergence{})
+	tx.recordRoleFailure(share.ID, primary.ID, cairn.RoleHandedOver)
 	tx.emitEvent("share.failover/handover", share.Project, share.Ref(), share.Name, tx.Node(to.Node).Name, tx.Node(primary.Node).Name, truncateMessage(c.Reason))
 	return nil
 }

@@ -71,7 +71,12 @@ func (c *FailoverShares) idempotencyTarget() string {
 
 func (c *FailoverShares) apply(tx *Tx) (string, error) {
 	for i := range c.Failovers {
-		tx.each = append(tx.each, tx.withSavepoint(func() error { return c.Failovers[i].apply(tx) }))
+		f, before := &c.Failovers[i], tx.Share(c.Failovers[i].Share)
+		err := tx.withSavepoint(func() error { return f.apply(tx) })
+		if err == nil && !f.Forced {
+			tx.recordRoleFailure(f.Share, before.Active, cairn.RoleFailedOver)
+		}
+		tx.each = append(tx.each, err)
 	}
 	return c.idempotencyTarget(), nil
 }

@@ -37,6 +37,8 @@ type PromoteShare struct {
 	Share   cairn.ShareID
 	Replica cairn.ReplicaID
 	Task    cairn.TaskID
+	// IsHandover is set if the cluster leaves the active replica because of a fault.
+	IsHandover bool `json:",omitempty" since:"10"`
 }
 
 func (*PromoteShare) opCode() Op                  { return OpPromoteShare }
@@ -45,6 +47,9 @@ func (c *PromoteShare) idempotencyTarget() string { return "share/" + string(c.S
 func (c *PromoteShare) apply(tx *Tx) (string, error) {
 	if err := c.start(tx); err != nil {
 		return "", err
+	}
+	if c.IsHandover {
+		tx.recordRoleFailure(c.Share, tx.Share(c.Share).Active, cairn.RoleHandedOver)
 	}
 	return string(c.Task), tx.promoteSiblings(c.Share)
 }
@@ -174,6 +179,7 @@ func (tx *Tx) finishPromotion(share *cairn.Share, task *cairn.Task, to *cairn.Re
 	}
 	tx.endTask(task, state, task.Rollback)
 	tx.resumeQueuedRules(share.ID)
+	tx.recordFailedPromotion(share.ID)
 	tx.emitEvent(event, share.Project, share.Ref(), share.Name, detail)
 }
 
@@ -213,6 +219,7 @@ func (tx *Tx) endPromotionAndAllowWrites(task *cairn.Task, state cairn.TaskState
 	tx.endTask(task, state, fault)
 	tx.dispatchQueuedRules(share)
 	tx.updateAllDesiredStates(task.Share, func(w *cairn.ReplicaWant) { w.Sealed, w.SyncTo = false, "" })
+	tx.recordFailedPromotion(share.ID)
 	if state == cairn.TaskFailed {
 		tx.emitEvent("share.promotion_failed", share.Project, share.Ref(), share.Name, fault.Message)
 	}
@@ -228,12 +235,16 @@ func (tx *Tx) endPromotionAndAllowWrites(task *cairn.Task, state cairn.TaskState
 // CheckPoolCanExport returns an error if the replica's pool is known to be unable to serve its
 // share.
 func (v *View) CheckPoolCanExport(r *cairn.Replica) error {
-	share, pool := v.Share(r.Share), v.Pool(r.Pool)
-	fit := v.FitOf(share)
-	if reason := cmp.Or(pool.Fault.Message, fit.protocolMismatch(nil, pool), fit.fenceMismatch(nil, pool), fit.networkMismatch(v.Node(pool.Node), pool)); reason != "" {
+	pool := v.Pool(r.Pool)
+	if reason := cmp.Or(pool.Fault.Message, v.exportMismatch(v.Share(r.Share), pool)); reason != "" {
 		return fmt.Errorf("pool %s/%s: %s", v.Node(pool.Node).Name, pool.Name, reason)
 	}
 	return nil
+}
+
+func (v *View) exportMismatch(share *cairn.Share, pool *cairn.Pool) string {
+	fit := v.FitOf(share)
+	return cmp.Or(fit.protocolMismatch(nil, pool), fit.fenceMismatch(nil, pool), fit.networkMismatch(v.Node(pool.Node), pool))
 }
 
 // checkPromotionCanSucceed rejects a promotion that would stop clients and then fail.

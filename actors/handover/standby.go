@@ -1,60 +1,29 @@
-// Package handover holds the logic that failovers, drains, promotions and their dry runs share:
-// which standbys can become active, and why a share is waiting. It makes no decisions itself.
+// Package handover holds what the leader's jobs share: the standbys that they query, and why a share
+// is waiting. Package internal/policy makes the decisions.
 package handover
 
 import (
-	"fmt"
 	"slices"
-	"strings"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/policy"
+	"github.com/cairn-storage/cairn/internal/policy/fitness"
 )
 
-// Standby is a standby replica that is a candidate for promotion.
-type Standby struct {
-	Row      *cairn.Replica
-	Node     *cairn.Node
-	QueryErr error  // Error from querying the standby's node, if the query failed.
-	Obstacle string // Obstacle explains why the standby cannot serve the share now. It is "" if no problem is known.
-
-	isLastResort bool // Some clients could use the standby despite its obstacle.
-}
+// Standby is a standby replica that is a candidate for promotion. Its field Obstacle explains why it
+// cannot serve the share now, and QueryErr why its node has not responded.
+type Standby policy.Candidate
 
 // NewStandby returns a standby with the obstacle that the replicated state shows, if any.
 func NewStandby(view *fsm.View, row *cairn.Replica) Standby {
-	s := Standby{Row: row, Node: view.Node(row.Node)}
-	if err := view.CheckPoolCanExport(row); err != nil {
-		s.Obstacle = "cannot be served: " + err.Error()
-	} else if f := view.ServiceFailure(row); f != nil {
-		share := view.Share(row.Share)
-		isLink := f.ID.Loop == cairn.LoopLink
-		// If the active replica's node lacks the link too, a change of roles costs nothing.
-		if !isLink || view.LoopFailure(view.Replica(share.Active).Node, f.ID) == nil {
-			// Hosts can reach an NBD volume through any node, and a firewall may block only nodes.
-			s.isLastResort = isLink && !share.Protocol.Traits().Gated || f.ID.Loop == cairn.LoopPort
-			s.Obstacle = "cannot be served: " + f.Message
-		}
-	}
-	switch active := view.Replica(view.Share(row.Share).Active); {
-	case s.Obstacle != "":
-	case s.Node.IsStopping && s.Node.State == cairn.NodeUp:
-		s.Obstacle, s.isLastResort = "cannot be served: the node is stopping", true
-	case s.Node.Network.IsBlamed:
-		s.Obstacle, s.isLastResort = "is not reached by several nodes", true
-	case active != nil && view.Node(active.Node).State == cairn.NodeUp && view.IsLinkBroken(active.Node, row.Node):
-		// A planned promotion would block writes while it waits for the standby.
-		s.Obstacle, s.isLastResort = "cannot reach node "+view.Node(active.Node).Name, true
-	}
-	return s
+	return Standby(policy.NewCandidate(view, row))
 }
 
 // Standbys returns the replicas of a share that are not active.
 func Standbys(view *fsm.View, share *cairn.Share) (out []Standby) {
-	for row := range view.ReplicasOf(share.ID) {
-		if row.ID != share.Active {
-			out = append(out, NewStandby(view, row))
-		}
+	for _, c := range policy.Candidates(view, share) {
+		out = append(out, Standby(c))
 	}
 	return out
 }
@@ -65,7 +34,7 @@ func FailoverStandbys(view *fsm.View, share *cairn.Share) []Standby {
 	all := Standbys(view, share)
 	if !slices.ContainsFunc(all, Standby.IsReady) {
 		for i := range all {
-			if all[i].isLastResort {
+			if policy.Candidate(all[i]).Grade() == fitness.LastResort {
 				all[i].Obstacle = ""
 			}
 		}
@@ -74,48 +43,18 @@ func FailoverStandbys(view *fsm.View, share *cairn.Share) []Standby {
 }
 
 // IsComplete reports whether the replica's data exists in a working pool on a node that is up.
-func (s Standby) IsComplete() bool {
-	have := s.Row.Have
-	return s.Node.State == cairn.NodeUp && s.Row.Want.Presence == cairn.Present && have.Presence == cairn.Present &&
-		have.Fault.Code != cairn.FaultMissing && have.Fault.Code != cairn.FaultPool
-}
+func (s Standby) IsComplete() bool { return policy.Candidate(s).IsComplete() }
 
 // IsReady reports whether the replica may become active without force.
-func (s Standby) IsReady() bool {
-	return s.IsComplete() && s.Row.State == cairn.ReplicaInSync && s.Obstacle == ""
-}
+func (s Standby) IsReady() bool { return policy.Candidate(s).IsReady() }
 
 // DescribeState explains why the standby cannot become active. If the standby is ready, it returns
 // "node <name> " followed by fallback.
 func (s Standby) DescribeState(fallback string) string {
-	switch {
-	case s.Node.State != cairn.NodeUp:
-		return fmt.Sprintf("node %s is %s", s.Node.Name, s.Node.State)
-	case s.Row.Want.Presence != cairn.Present:
-		return "the replica on node " + s.Node.Name + " is being removed"
-	case s.Row.Have.Presence != cairn.Present:
-		return "the replica on node " + s.Node.Name + " has never been complete"
-	case s.Row.Have.Fault.Code == cairn.FaultMissing:
-		return "the replica on node " + s.Node.Name + " " + s.Row.Have.Fault.Message
-	case s.Row.Have.Fault.Code == cairn.FaultPool:
-		return "the pool of the replica on node " + s.Node.Name + " is missing"
-	case !s.Row.Corrupt.Healthy():
-		return "the replica on node " + s.Node.Name + " is corrupt"
-	case s.Obstacle != "":
-		return "the replica on node " + s.Node.Name + " " + s.Obstacle
-	case s.Row.State != cairn.ReplicaInSync:
-		return fmt.Sprintf("the replica on node %s is %s", s.Node.Name, s.Row.State)
-	case s.QueryErr != nil:
-		return fmt.Sprintf("node %s does not respond: %v", s.Node.Name, s.QueryErr)
-	}
-	return "node " + s.Node.Name + " " + fallback
+	return policy.Candidate(s).DescribeState(fallback)
 }
 
 // DescribeStandbys joins the DescribeState texts of all standbys.
 func DescribeStandbys[S interface{ DescribeState(string) string }](standbys []S, fallback string) string {
-	var texts []string
-	for _, s := range standbys {
-		texts = append(texts, s.DescribeState(fallback))
-	}
-	return strings.Join(texts, "; ")
+	return policy.Describe(standbys, fallback)
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/actors/handover"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/policy"
 )
 
 // newServiceFixture returns three nodes with the NFS share "a", which is active on n1 and has a
@@ -92,7 +93,7 @@ func TestHandover(t *testing.T) {
 				l := f.newLeader()
 				defer f.startTerm(l)()
 				f.failCheck(test.loop, test.first...)
-				advanceTime(confirmTime - time.Millisecond)
+				advanceTime(policy.ConfirmTime - time.Millisecond)
 				f.failCheck(test.loop, test.later...)
 				advanceTime(3 * interval)
 				f.wantProposedCommands(test.want...)
@@ -102,26 +103,27 @@ func TestHandover(t *testing.T) {
 	}
 }
 
-func TestHandoversBackOff(t *testing.T) {
+func TestBudgetOutlivesElection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newServiceFixture(t, "auto")
 		l := f.newLeader()
-		defer f.startTerm(l)()
-		for _, move := range [][2]int{{1, 2}, {2, 1}} {
+		stop := f.startTerm(l)
+		f.failCheck(cairn.LoopServe, 3)
+		for _, move := range [][2]int{{1, 2}, {2, 1}, {1, 2}} {
 			f.failCheck(cairn.LoopLink, move[0])
-			advanceTime(confirmTime + interval)
+			advanceTime(policy.ConfirmTime + interval)
 			f.wantProposedCommands(fmt.Sprint("promote a-", move[1]))
 			f.runPromotionOfA()
 			f.passCheck(cairn.LoopLink, move[0])
-			advanceTime(time.Minute)
-			f.wantProposedCommands()
 		}
-		f.failCheck(cairn.LoopLink, 1)
-		advanceTime(time.Minute)
+		stop()
+		defer f.startTerm(l)()
+		f.failCheck(cairn.LoopLink, 2)
+		advanceTime(policy.RetryDelay / 2)
 		f.wantProposedCommands()
 		f.wantWaitReason(l, "a", "it has moved too often")
-		advanceTime(2 * time.Minute)
-		f.wantProposedCommands("promote a-2")
+		advanceTime(policy.RetryDelay/2 + interval)
+		f.wantProposedCommands("promote a-1")
 	})
 }
 
@@ -155,7 +157,7 @@ func TestBrokenLinkMovesNoShareToDrainingNode(t *testing.T) {
 		advanceTime(time.Minute)
 		f.wantProposedCommands()
 		f.mustApply(&fsm.DrainNode{Node: "n2"})
-		advanceTime(confirmTime + 2*interval)
+		advanceTime(policy.ConfirmTime + 2*interval)
 		f.wantProposedCommands("promote a-2")
 	})
 }

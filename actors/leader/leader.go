@@ -50,7 +50,7 @@ func New(config failover.Config, observe func(job string) (done func(error))) *L
 // Run runs the jobs until ctx is cancelled at the end of the leader's term. No state outlives the
 // term: the next leader resumes from the replicated state.
 func (l *Leader) Run(ctx context.Context) {
-	w := &taskWatcher{viewer: l.config.Viewer, cancelled: make(map[cairn.ShareID]share.ObservedTask)}
+	w := &taskWatcher{viewer: l.config.Viewer}
 	limiter := &limiter{job: l.newJob("limiter", w), failover: l.Controller}
 	deputy := &deputy{job: l.newJob("deputy", w)}
 	observe := func(changes []fsm.Change) {

@@ -13,6 +13,7 @@ import (
 	"github.com/cairn-storage/cairn/cluster/placement"
 	"github.com/cairn-storage/cairn/failover"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/policy"
 )
 
 const (
@@ -41,7 +42,6 @@ type limiter struct {
 	reasons   handover.Reasons
 	plan      rebalancePlan
 	handovers handovers
-	reunions  reunions
 	// isRetryRound is true in one round of each retryInterval, which started at retriedAt.
 	isRetryRound bool
 	retriedAt    time.Time
@@ -68,13 +68,11 @@ type limiter struct {
 func (l *limiter) runPlacementRound(ctx context.Context) {
 	l.endExpiredMaintenance(ctx, l.Viewer.View())
 	l.reportSlowPools(ctx, l.Viewer.View())
-	l.reunions.observe(l.Viewer.View(), l.Timing.Rest)
 	l.havePoolsChanged = l.watch.havePoolsChanged.Swap(false)
 	if view := l.Viewer.View(); len(l.sharesNeedingPlacement(view)) == 0 && view.Rebalance() == nil {
 		l.reasons.Replace(l.Logger, l.name, nil)
 	} else if view = l.readView(ctx); view != nil {
 		l.countMovesAndPromotions(view)
-		l.reunions.observe(view, l.Timing.Rest)
 		reasons := l.proposeStepsWithinLimits(ctx, view)
 		if ctx.Err() == nil {
 			l.reasons.Replace(l.Logger, l.name, reasons)
@@ -98,7 +96,7 @@ func (l *limiter) sharesNeedingPlacement(view *fsm.View) (shares []*cairn.Share)
 			seen[s.ID], shares = true, append(shares, s)
 		}
 	}
-	for _, s := range l.handovers.findShares(view, l.Timing.Rest) {
+	for _, s := range l.handovers.findShares(view) {
 		add(s, true)
 	}
 	for s := range view.SharesBeingCreated() {
@@ -156,13 +154,11 @@ func (l *limiter) proposeStepsWithinLimits(ctx context.Context, view *fsm.View) 
 	}
 	standbys := l.queryStandbys(ctx, view, shares)
 	in := l.newSharePlanInput(share.ByLimiter)
-	in.Telemetry.Load, in.Telemetry.Latency = l.load, l.poolLatencies(view)
+	in.Telemetry.Load, in.Telemetry.Latency, in.Telemetry.BudgetWindow = l.load, l.poolLatencies(view), l.Timing.Rest
 	l.addOutageTelemetry(view, &in.Telemetry)
 	for _, s := range shares {
 		in.Telemetry.Standbys = standbys[s.ID]
-		in.Telemetry.Fitness = l.handovers.fitness(s, l.Patience, l.Timing.Rest)
-		in.Telemetry.Server = l.reunions.history(s.Server)
-		in.Telemetry.LastTarget, in.Telemetry.Cooldown = l.watch.promotionCooldown(s.ID, l.Timing.Rest)
+		in.Telemetry.Fitness = l.handovers.fitness(s, l.Patience)
 		plan := share.Plan(view, s, in)
 		for _, step := range plan.Steps {
 			if step.Action == share.LeaveFullPool && l.placed[s.ID] {
@@ -199,7 +195,7 @@ func (l *limiter) queryStandbys(ctx context.Context, view *fsm.View, shares []*c
 				l.load[standby.Node.ID] = countServedShares(view, standby.Node.ID)
 			}
 			if err := view.CheckServerAvailable(s, standby.Node.ID); err != nil {
-				all[s.ID][i].Obstacle = "cannot be served: " + err.Error()
+				(*policy.Candidate)(&all[s.ID][i]).AddObstacle("cannot be served: " + err.Error())
 			} else if len(queried) < maxQueried && needsQuery(view, standby) {
 				queried = append(queried, &all[s.ID][i])
 			}
@@ -301,14 +297,8 @@ func (l *limiter) proposeStepIfUnderLimit(ctx context.Context, view *fsm.View, s
 		return attempt.RejectionReason(rejected), nil
 	}
 	*slots++
-	if step.Action == share.HandOver {
-		l.handovers.recordStart(s.ID)
-		if c, ok := step.Command.(*fsm.PromoteShare); ok && view.Pool(attempt.From.Pool).IsSlow() {
-			l.failover.WatchHandover(c)
-		}
-	}
-	if c, ok := step.Command.(*fsm.PromoteShare); ok && step.Action == share.Reunite {
-		l.reunions.recordPromotion(view, view.Replica(c.Replica))
+	if c, ok := step.Command.(*fsm.PromoteShare); ok && step.Action == share.HandOver && view.Pool(attempt.From.Pool).IsSlow() {
+		l.failover.WatchHandover(c)
 	}
 	if target != "" {
 		l.placed[s.ID] = true

@@ -7,6 +7,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/policy"
 	"github.com/cairn-storage/cairn/internal/testkit/networktest"
 )
 
@@ -77,11 +78,14 @@ func TestServerFollowsMirroredShare(t *testing.T) {
 			f.expectReunion("promote b-3")
 			f.handOver("a-1")
 			f.settleMirrors("a")
+			f.expectReunion()
+			advanceTime(policy.RetryDelay)
 			f.expectReunion("promote a-3")
 			f.handOver("a-1")
 			f.settleMirrors("a")
+			advanceTime(policy.RetryDelay)
 			f.expectReunion()
-			advanceTime(promotionCooldown)
+			advanceTime(policy.RetryDelay)
 			f.expectReunion("promote a-3")
 		}, "n3"},
 		"the sibling works, and cannot follow": {func(f *fixture) {

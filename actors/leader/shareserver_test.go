@@ -7,6 +7,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/policy"
 	"github.com/cairn-storage/cairn/internal/testkit/networktest"
 )
 
@@ -88,7 +89,7 @@ func TestShareServerIsHandedOverOnce(t *testing.T) {
 				f := newServerFixture(t, "auto", 1, 2)
 				defer f.startTerm(f.newLeader())()
 				f.failCheck(cairn.LoopLink, test.withoutLink...)
-				advanceTime(confirmTime + 3*interval)
+				advanceTime(policy.ConfirmTime + 3*interval)
 				f.wantProposedCommands(test.want...)
 				if got := f.View().RunningPromotion("b"); (got != nil) != (test.want != nil) {
 					t.Errorf("promotion of b = %v, want one only with that of a", got)

@@ -7,6 +7,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/policy"
 )
 
 // setLatencies sets the state of the disks of n1, n2 and so on.
@@ -56,7 +57,7 @@ func TestSlowPool(t *testing.T) {
 				f.addShare("a", test.kind, test.replicas...)
 				f.setLatencies(test.disks...)
 				defer f.startTerm(f.newLeader())()
-				advanceTime(confirmTime + 3*interval)
+				advanceTime(policy.ConfirmTime + 3*interval)
 				f.wantProposedCommands(test.want...)
 				f.setLatencies("unknown")
 				advanceTime(2 * interval)

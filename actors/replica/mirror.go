@@ -14,6 +14,7 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 	"github.com/cairn-storage/cairn/internal/block/mirror"
 	"github.com/cairn-storage/cairn/internal/block/mirrorstore"
+	"github.com/cairn-storage/cairn/internal/policy"
 )
 
 // The operations that only replicas of synchronous volumes need.
@@ -24,8 +25,7 @@ const (
 	opDeleteMetadata Op = "delete the replication metadata"
 )
 
-// takeoverWait is how long a pass waits for a primary to start before it reports a fault, and how
-// long a primary that cannot open keeps its role.
+// takeoverWait is how long a pass waits for a primary to start before it reports a fault.
 const takeoverWait = 5 * time.Second
 
 // shortRecheck is for events that wake no actor: the end of a promotion on the former primary, and
@@ -105,12 +105,12 @@ func (m *syncStrategy) planNextSteps(ctx context.Context) (decision, error) {
 		before = OpUnseal
 	case shouldBeOpen && volume == nil:
 		// Only a running primary hands over by itself.
-		if failure := m.results.failed[stepKey{opOpenMirror, ""}]; failure != nil && m.shouldHandOver() {
+		if failure := m.results.failed[stepKey{opOpenMirror, ""}]; failure != nil && m.shouldHandOver(policy.WorseData) {
 			return decision{}, m.handOverLostPrimary(ctx, failure)
 		}
 		return decision{steps: m.planOpening()}, nil
-	case errors.Is(m.results.failed[stepKey{OpExport, ""}], drivers.ErrNodeUnfit) && m.shouldHandOver():
-		return decision{}, m.handOverLostPrimary(ctx, m.results.failed[stepKey{OpExport, ""}])
+	case errors.Is(m.results.failed[stepKey{OpExport, ""}], drivers.ErrNodeUnfit) && m.shouldHandOver(policy.CannotExport):
+		return decision{}, m.handOverTo(ctx, m.findSuccessor(policy.CannotExport), m.results.failed[stepKey{OpExport, ""}])
 	case isReverting(row):
 		if err := m.handOverFailedRevert(ctx); err != nil {
 			return decision{}, err

@@ -12,6 +12,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/fsm"
 	"github.com/cairn-storage/cairn/internal/block/mirror"
+	"github.com/cairn-storage/cairn/internal/policy"
 )
 
 // mirrorCallTimeout bounds a proposal and the read after it. Hosts may be waiting, and a new leader
@@ -78,6 +79,22 @@ func (c mirrorCluster) proposeAndRead(ctx context.Context, command fsm.Command) 
 		view, err = c.cfg.Viewer.ReadView(ctx)
 	}
 	return view, result.Err, err
+}
+
+func (c mirrorCluster) ChooseSuccessor(replicas []cairn.ReplicaID, isCutOff bool) cairn.ReplicaID {
+	view, why := c.cfg.Viewer.View(), policy.WorseData
+	row := view.Replica(c.id)
+	if row == nil {
+		return ""
+	}
+	if isCutOff {
+		why = policy.CutOff
+	}
+	return c.roles(view).Successor(view.Share(row.Share), why, replicas)
+}
+
+func (a *Actor) roles(view *fsm.View) policy.Roles {
+	return policy.Roles{View: view, Now: a.cfg.Now(), Scale: a.cfg.Patience}
 }
 
 func (c mirrorCluster) Dial(ctx context.Context, peer mirror.Peer) (net.Conn, error) {

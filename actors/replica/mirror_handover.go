@@ -11,11 +11,12 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/fsm"
 	"github.com/cairn-storage/cairn/internal/block/mirror"
+	"github.com/cairn-storage/cairn/internal/policy"
 )
 
 // handOverLostPrimary returns cairn.ErrStale if another replica has become active.
 func (m *syncStrategy) handOverLostPrimary(ctx context.Context, lost error) error {
-	return m.handOverTo(ctx, m.findSuccessor(), lost)
+	return m.handOverTo(ctx, m.findSuccessor(policy.WorseData), lost)
 }
 
 // handOverFailedRevert lets an eligible replica repeat a user's revert, as it would if this node had
@@ -30,7 +31,7 @@ func (m *syncStrategy) handOverFailedRevert(ctx context.Context) error {
 	}
 	// A replica that has left the set after the revert blocked it has already failed to revert. Its
 	// fault ended with its role, so only this check keeps the role from going round forever.
-	return m.handOverTo(ctx, m.findSuccessorFunc(func(r *cairn.Replica) bool { return r.OutOfSyncAt <= m.set.BlockedAt }), failure)
+	return m.handOverTo(ctx, m.findSuccessorFunc(policy.WorseData, func(r *cairn.Replica) bool { return r.OutOfSyncAt <= m.set.BlockedAt }), failure)
 }
 
 // handOverTo does nothing if id is empty.
@@ -46,28 +47,27 @@ func (m *syncStrategy) handOverTo(ctx context.Context, id cairn.ReplicaID, cause
 }
 
 // findSuccessor returns another working replica that has all flushed writes, or "".
-func (s *subject) findSuccessor() cairn.ReplicaID {
-	return s.findSuccessorFunc(func(*cairn.Replica) bool { return true })
+func (s *subject) findSuccessor(why policy.Resignation) cairn.ReplicaID {
+	return s.findSuccessorFunc(why, func(*cairn.Replica) bool { return true })
 }
 
-func (s *subject) findSuccessorFunc(isSuitable func(*cairn.Replica) bool) cairn.ReplicaID {
+func (s *subject) findSuccessorFunc(why policy.Resignation, isSuitable func(*cairn.Replica) bool) cairn.ReplicaID {
 	set := s.view.MirrorSet(s.want.Share.ID)
-	for _, id := range slices.Concat(set.Members, set.Eligible) {
-		if r := s.view.Replica(id); id != s.id && isReadyToMirror(s.view, r) && s.view.Pool(r.Pool).Fault.Healthy() && isSuitable(r) {
-			return id
-		}
-	}
-	return ""
+	safe := slices.DeleteFunc(slices.Concat(set.Members, set.Eligible), func(id cairn.ReplicaID) bool {
+		r := s.view.Replica(id)
+		return id == s.id || !isReadyToMirror(s.view, r) || !s.view.Pool(r.Pool).Fault.Healthy() || !isSuitable(r)
+	})
+	return s.roles(s.view).Successor(s.want.Share, why, safe)
 }
 
 // shouldHandOver reports whether a primary has had its fault for too long, and has a successor. The
 // fault is on record, so the role cannot return until the replica works again.
-func (s *subject) shouldHandOver() bool {
+func (s *subject) shouldHandOver(why policy.Resignation) bool {
 	row := s.want.Replica
-	return s.view.MirrorSet(row.Share) != nil && s.view.CanLead(row) && s.hasLastingFault() && s.findSuccessor() != ""
+	return s.view.MirrorSet(row.Share) != nil && s.view.CanLead(row) && s.hasLastingFault() && s.findSuccessor(why) != ""
 }
 
 func (s *subject) hasLastingFault() bool {
 	fault := s.want.Replica.Have.Fault
-	return !fault.Healthy() && s.cfg.Now().Sub(time.Unix(0, fault.At)) >= takeoverWait*time.Duration(s.cfg.Patience)
+	return !fault.Healthy() && s.cfg.Now().Sub(time.Unix(0, fault.At)) >= policy.ResignTime*time.Duration(s.cfg.Patience)
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/internal/block/mirrorstore"
+	"github.com/cairn-storage/cairn/internal/policy"
 )
 
 // observation is the state of a replica as its pool and exporter reported it at one moment.
@@ -145,7 +146,7 @@ func (s *subject) observeStorage(ctx context.Context) (*observation, error) {
 // open handles the failures of its disk by itself, but does not notice the loss of its ownership mark.
 func (s *subject) isInaccessiblePrimary(err error) bool {
 	isClosed := s.findMirrorVolume(s.id) == nil && !errors.Is(err, cairn.ErrNotFound)
-	return (isClosed || errors.Is(err, drivers.ErrForeign)) && s.shouldHandOver()
+	return (isClosed || errors.Is(err, drivers.ErrForeign)) && s.shouldHandOver(policy.WorseData)
 }
 
 // bytesChangedSince estimates the bytes written since a snapshot. If the snapshot is missing or

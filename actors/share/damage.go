@@ -1,12 +1,6 @@
 package share
 
-import (
-	"slices"
-	"time"
-
-	"github.com/cairn-storage/cairn"
-	"github.com/cairn-storage/cairn/actors/handover"
-)
+import "time"
 
 // planDamageRebuild plans to replace a replica that cannot repair its snapshots. That one stays a member
 // until its replacement is in sync. Each scrub leads to one attempt, so an operator can cancel it.
@@ -35,14 +29,11 @@ func (p *planner) planDamageRebuild() {
 
 // planDamageHandover plans to make a damaged primary a mirror, so that a good replica is the source.
 func (p *planner) planDamageHandover(trigger string, scrubbedAt int64) {
-	ready := slices.DeleteFunc(handover.Standbys(p.view, p.share), func(s handover.Standby) bool {
-		return !avoidsBrokenLink(p.view, s) || p.view.ServiceFailure(s.Row) != nil || p.view.Pool(s.Row.Pool).IsSlow()
-	})
-	task := p.view.Task(p.share.ID)
-	wasTried := task != nil && task.Target() != "" && task.StartedAt > scrubbedAt
-	if wasTried || len(ready) == 0 || p.share.Server != "" || p.view.Type(p.share.Type).Failover != cairn.FailoverAuto || !CanClientsFollow(p.view, p.share) {
+	task, c := p.view.Task(p.share.ID), p.roles().LeaveDamagedPrimary(p.share)
+	if wasTried := task != nil && task.Target() != "" && task.StartedAt > scrubbedAt; wasTried || c.To == nil {
 		p.setWaitReason(trigger, "it is the primary", "it is the primary; an administrator must promote another replica first")
 		return
 	}
-	p.addPromotion(HandOver, ready, trigger)
+	c.Trigger = trigger
+	p.addPromotion(HandOver, c)
 }

@@ -20,3 +20,9 @@ func Scheduled(v *fsm.View, s *cairn.Share, node cairn.NodeID) bool {
 func Woken(v *fsm.View, node cairn.NodeID, changes []fsm.Change) iter.Seq[actors.Key] {
 	return KeysToWake(v, node, changes)
 }
+
+// Deprecated: The plan reads the role failures of a server's shares from the replicated state.
+type ServerHistory struct {
+	Abandoned map[cairn.ReplicaID]bool
+	Tried     map[cairn.ReplicaID]bool
+}

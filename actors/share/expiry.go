@@ -7,10 +7,11 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/policy"
 )
 
 // PromotionTimeout is how long a planned promotion may block writes before it is cancelled.
-const PromotionTimeout = 60 * time.Second
+const PromotionTimeout = policy.PromotionTimeout
 
 // isRecycled reports whether the share is in the recycle bin and can be restored.
 func isRecycled(s *cairn.Share) bool { return s.Bin.At != 0 && s.Status == cairn.StatusAvailable }

@@ -3,12 +3,12 @@ package share
 import (
 	"cmp"
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/actors/handover"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/policy"
 )
 
 // creationTimeout is the minimum time for which a new share must have a fault before it is created
@@ -16,7 +16,7 @@ import (
 // share's age.
 const creationTimeout = 10 * time.Second
 
-const triggerDraining = "its node is draining"
+const triggerDraining = policy.TriggerDraining
 
 // Telemetry holds the inputs to a share's plan that only the leader has.
 type Telemetry struct {
@@ -24,8 +24,8 @@ type Telemetry struct {
 	// only if IsActiveOnDrainingNode or NeedsHandover is true for the share.
 	Standbys []handover.Standby
 	Fitness  Fitness
-	// Server is the history of the share's server, if one of its shares is stranded.
-	Server ServerHistory
+	// BudgetWindow is how long a role failure counts against the share's budget. The default is 5 minutes.
+	BudgetWindow time.Duration
 	// Load is the number of shares that each standby's node serves, including running promotions to
 	// it.
 	Load map[cairn.NodeID]int
@@ -39,12 +39,15 @@ type Telemetry struct {
 	FullFor map[cairn.ShareID]time.Duration
 	// Nodes is the number of nodes in the cluster.
 	Nodes int
-	// LastTarget is the target of the last cancelled promotion. Cooldown is the time until the next
-	// promotion may start.
-	LastTarget cairn.ReplicaID
-	Cooldown   time.Duration
 	// NeedsSpace is true if the share is the oldest in the recycle bin of a nearly full pool.
 	NeedsSpace bool
+
+	// Deprecated: The plan reads the share's role failures from the replicated state.
+	Server ServerHistory
+	// Deprecated: The plan reads the share's role failures from the replicated state.
+	LastTarget cairn.ReplicaID
+	// Deprecated: The plan reads the share's role failures from the replicated state.
+	Cooldown time.Duration
 }
 
 // planPlacement plans at most one purge, relocation, reunion, drain or repair step, for the leader
@@ -116,34 +119,9 @@ func (p *planner) planDrain() {
 		p.planMoveOffNode(Evacuate, from, triggerDraining)
 		return
 	}
-	ready := slices.DeleteFunc(slices.Clone(t.Standbys), func(s handover.Standby) bool { return !s.IsReady() || s.Node.Draining })
-	switch {
-	case p.recordWaitReasonIfBusy(triggerDraining):
-	case p.recordWaitReasonIfCoolingDown(triggerDraining):
-	case len(ready) == 0:
-		p.setWaitReason(triggerDraining, "no replica can take over", "no replica can take over: "+handover.DescribeStandbys(t.Standbys, "is also draining"))
-	default:
-		if len(ready) > 1 {
-			ready = slices.DeleteFunc(ready, func(s handover.Standby) bool { return s.Row.ID == t.LastTarget })
-		}
-		p.addPromotion(Drain, ready, triggerDraining)
+	if !p.recordWaitReasonIfBusy(triggerDraining) {
+		p.addPromotion(Drain, p.roles().Drain(p.share, p.candidates()))
 	}
-}
-
-// addPromotion plans to promote the standby on the least loaded node, and avoids draining nodes and
-// slow pools. Its lag does not matter, because a planned promotion first brings it up to date.
-func (p *planner) addPromotion(action Action, ready []handover.Standby, trigger string) {
-	if staying := slices.DeleteFunc(slices.Clone(ready), func(s handover.Standby) bool { return s.Node.Draining }); len(staying) > 0 {
-		ready = staying
-	}
-	if fast := slices.DeleteFunc(slices.Clone(ready), func(s handover.Standby) bool { return p.view.Pool(s.Row.Pool).IsSlow() }); len(fast) > 0 {
-		ready = fast
-	}
-	to := slices.MinFunc(ready, func(a, b handover.Standby) int {
-		return cmp.Or(cmp.Compare(p.Telemetry.Load[a.Node.ID], p.Telemetry.Load[b.Node.ID]), cmp.Compare(a.Row.ID, b.Row.ID))
-	})
-	c := &fsm.PromoteShare{Share: p.share.ID, Replica: to.Row.ID, Task: cairn.TaskID(p.NewID())}
-	p.Steps = append(p.Steps, Step{Action: action, Command: c, Trigger: trigger})
 }
 
 // failedMoveCooldown keeps a drain or rebuild from constantly repeating a copy that cannot succeed.
@@ -184,16 +162,6 @@ func (p *planner) recordWaitReasonIfBusy(trigger string) bool {
 		return false
 	}
 	return true
-}
-
-// recordWaitReasonIfCoolingDown is like recordWaitReasonIfBusy, for the time after a promotion was
-// cancelled.
-func (p *planner) recordWaitReasonIfCoolingDown(trigger string) bool {
-	if p.Telemetry.Cooldown > 0 {
-		p.setWaitReason(trigger, "a promotion was cancelled",
-			fmt.Sprintf("its last promotion was cancelled; the next attempt is in %s", p.Telemetry.Cooldown.Round(time.Second)))
-	}
-	return p.Telemetry.Cooldown > 0
 }
 
 // setWaitReason records why the share has to wait, unless a reason is already recorded.

@@ -168,9 +168,12 @@ func TestPlanPlacement(t *testing.T) {
 		telemetry Telemetry
 		want      string // Expected action, or the reason why the share waits.
 	}{
-		"nothing to do":   {share: "s"},
-		"drain":           {share: "s", commands: []fsm.Command{drain}, want: "drain"},
-		"drain, cooldown": {share: "s", commands: []fsm.Command{drain}, telemetry: Telemetry{Cooldown: time.Minute}, want: "the next attempt is in 1m0s"},
+		"nothing to do": {share: "s"},
+		"drain":         {share: "s", commands: []fsm.Command{drain}, want: "drain"},
+		"drain, cooldown": {
+			share: "s", commands: []fsm.Command{drain, &fsm.PromoteShare{Share: "s", Replica: "r2", Task: "t"}, &fsm.StopTask{Share: "s", Task: "t"}},
+			want: "the next attempt is in 4m0s",
+		},
 		"drain, standby is down": {
 			share: "s", commands: []fsm.Command{drain, down("n2")}, want: "its node is draining, and no replica can take over: node n2 is down",
 		},

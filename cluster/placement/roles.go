@@ -6,6 +6,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/policy"
 )
 
 // RoleChange is a planned promotion that evens out the number of active replicas per node. To
@@ -88,7 +89,7 @@ func collectPossiblePromotions(v *fsm.View) (activeCounts map[cairn.NodeID]int, 
 			continue
 		}
 		for r := range v.ReplicasOf(share.ID) {
-			if r.ID == active.ID || r.State != cairn.ReplicaInSync || !canMoveReplica(v, share, r) || v.Node(r.Node).Draining || v.Pool(r.Pool).IsSlow() {
+			if r.ID == active.ID || !canMoveReplica(v, share, r) || !policy.NewCandidate(v, r).IsFit() {
 				continue
 			}
 			key := [2]cairn.NodeID{active.Node, r.Node}

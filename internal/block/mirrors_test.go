@@ -175,6 +175,8 @@ func (c *cluster) Change(_ context.Context, change mirror.Change) (mirror.Set, e
 	return c.set, nil
 }
 
+func (c *cluster) ChooseSuccessor([]cairn.ReplicaID, bool) cairn.ReplicaID { return "" }
+
 func (c *cluster) Dial(context.Context, mirror.Peer) (net.Conn, error) {
 	near, far := net.Pipe()
 	c.tasks.Go(func() { _ = mirror.Accept(c.t.Context(), far, c) }) // The primary gets the error too.

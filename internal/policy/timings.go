@@ -7,4 +7,27 @@ import "time"
 const (
 	// ConfirmTime is how long after one node another may report a fault that both have.
 	ConfirmTime = 3 * time.Second
+	// MissingPoolTime is how long a pool may be missing on a node that is up before its shares fail over.
+	MissingPoolTime = 10 * time.Second
+	// ResignTime is how long a primary that cannot open or export its replica keeps its role.
+	ResignTime = 5 * time.Second
+	// PromotionTimeout is how long a planned promotion may block writes before it is cancelled.
+	PromotionTimeout = 60 * time.Second
+	// A slow disk has these times to stop the writes of a handover, and then counts as failed. A
+	// synchronous volume waits less, because its failover loses nothing.
+	SlowShareTime, SlowMirrorTime = 20 * time.Second, 5 * time.Second
+
+	// A share may have Budget role failures within BudgetWindow. Beyond that, a replica that has failed
+	// gets the role again after RetryDelay, which doubles with each further failure.
+	Budget       = 3
+	BudgetWindow = 5 * time.Minute
+	RetryDelay   = 30 * time.Second
+
+	// maxAvoidableLoss is how many writes a share may lose in order to leave a node that still runs.
+	maxAvoidableLoss = time.Minute
+	// blamedNodeWait is longer than the leader keeps a blamed node down that has shares to serve.
+	blamedNodeWait = 15 * time.Second
+	// brokenShareTime is how long a share must have a fault before its server stops staying for it.
+	// It is not scaled.
+	brokenShareTime = 10 * time.Second
 )

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,6 +11,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/cluster/placement"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/policy"
 )
 
 // drainBlockers returns one reason for each share that the node serves and that cannot leave the
@@ -58,20 +60,20 @@ func (s *Server) checkDrainable(v *fsm.View, share *cairn.Share, states map[cair
 		if last := v.Move(share.ID); r.ID == active.ID || last != nil && last.State != cairn.TaskSucceeded && last.To == r.ID && r.Want.Presence != cairn.Present {
 			continue
 		}
-		node, why := v.Node(r.Node), promotionBlocker(v, r, states[r.ID])
+		node, why, to := v.Node(r.Node), promotionBlocker(v, r, states[r.ID]), queriedCandidate(v, r, states[r.ID])
 		switch {
 		case node.State != cairn.NodeUp:
 			blocked = append(blocked, "node "+node.Name+" is down")
 		case node.Draining:
 			blocked = append(blocked, "node "+node.Name+" is draining")
-		case why != "":
-			blocked = append(blocked, "the replica on node "+node.Name+" "+why)
+		case !r.Corrupt.Healthy() || !policy.CanDrainTo(v, to):
+			blocked = append(blocked, "the replica on node "+node.Name+" "+cmp.Or(why, "would serve it worse"))
 		case !r.Have.Fault.Healthy():
 			blocked = append(blocked, "the replica on node "+node.Name+": "+r.Have.Fault.Message)
 		case r.State != cairn.ReplicaInSync:
 			return nil
 		default:
-			err := s.tryDrainStep(share, &fsm.PromoteShare{Share: share.ID, Replica: r.ID, Task: cairn.TaskID(newID())})
+			err := s.tryDrainStep(share, policy.Choice{To: &to}.Promotion(cairn.TaskID(newID())))
 			if err == nil {
 				return nil
 			}

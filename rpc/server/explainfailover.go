@@ -6,6 +6,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/policy"
 )
 
 // unreachableActiveReplica returns a replicated share's active replica if its node is down or its
@@ -51,10 +52,8 @@ func (q *explainer) explainFailover(f *facts, s *cairn.Share) string {
 		f.addLine("failover", "%s", q.failoverWait)
 	}
 	forceTarget, ready := "", false
-	for r := range q.view.ReplicasOf(s.ID) {
-		if r.ID == active.ID {
-			continue
-		}
+	for _, c := range (policy.Roles{View: q.view, Now: q.now}).Rank(policy.Candidates(q.view, s)) {
+		r := c.Row
 		text, canForce := q.describeFailoverCandidate(r, active)
 		f.addLine("candidate", "%s", text)
 		isCompleteMirror := q.view.MirrorSet(s.ID).CanTakeOver(r.ID)

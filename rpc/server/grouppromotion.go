@@ -6,6 +6,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/policy"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
@@ -69,26 +70,10 @@ func (s *Server) planGroupPromotion(ctx context.Context, v *fsm.View, g *cairn.G
 	return c, nil
 }
 
-// findGroupPromotionNode returns the first node with an active or in-sync replica of every share in
-// the group. It skips a node that already serves them all. It returns "" if no node qualifies.
+// findGroupPromotionNode returns the name of the best node for all shares of the group, or "".
 func findGroupPromotionNode(v *fsm.View, g *cairn.Group) string {
-	for node := range v.Nodes() {
-		if node.State != cairn.NodeUp || node.Draining {
-			continue
-		}
-		hasAll, servesAll := true, true
-		for share := range v.Members(g.ID) {
-			hasReplica := false
-			for r := range v.ReplicasOf(share.ID) {
-				if r.Node == node.ID && (r.ID == share.Active || r.State == cairn.ReplicaInSync) {
-					hasReplica, servesAll = true, servesAll && r.ID == share.Active
-				}
-			}
-			hasAll = hasAll && hasReplica
-		}
-		if hasAll && !servesAll {
-			return node.Name
-		}
+	if node := policy.NodeForGroup(v, g); node != nil {
+		return node.Name
 	}
 	return ""
 }

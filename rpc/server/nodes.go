@@ -12,6 +12,7 @@ import (
 	"github.com/cairn-storage/cairn/actors/handover"
 	"github.com/cairn-storage/cairn/fsm"
 	"github.com/cairn-storage/cairn/internal/namelist"
+	"github.com/cairn-storage/cairn/internal/policy"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
@@ -302,13 +303,13 @@ func describeNodeStopImpact(v *fsm.View, n *cairn.Node, raft Status) (reasons []
 func describeLossOfActive(v *fsm.View, s *cairn.Share, node cairn.NodeID, keepsQuorum bool) string {
 	const advice = "; promote another replica first to avoid that"
 	t := v.Type(s.Type)
-	standbys := handover.FailoverStandbys(v, s)
+	standbys := policy.Candidates(v, s)
 	_, lacksCopies := handover.CopiesWithoutNode(v, s.ID, node)
 	switch {
 	case len(standbys) == 0:
 		return "would become unavailable, because it has no other replica"
-	case !slices.ContainsFunc(standbys, handover.Standby.IsReady):
-		return "would become unavailable, because no other replica can take over (" + handover.DescribeStandbys(standbys, "") + ")"
+	case !slices.ContainsFunc(standbys, func(c policy.Candidate) bool { return policy.CanFailOverTo(v, c) }):
+		return "would become unavailable, because no other replica can take over (" + policy.Describe(standbys, "") + ")"
 	case !keepsQuorum:
 		return "would become unavailable, because a failover needs a quorum"
 	case t.Failover != cairn.FailoverAuto:

@@ -11,7 +11,6 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/cairn-storage/cairn"
-	"github.com/cairn-storage/cairn/actors/handover"
 	"github.com/cairn-storage/cairn/cluster/placement"
 	"github.com/cairn-storage/cairn/fsm"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
@@ -287,6 +286,11 @@ func (s *replicaService) PromoteShare(ctx context.Context, req *pb.PromoteShareR
 			if err != nil {
 				return nil, err
 			}
+			if req.GetIsOptional() {
+				if err := checkOptionalPromotion(v, share, row); err != nil {
+					return nil, err
+				}
+			}
 			task.Replica, notes = row.ID, promotionNotes(v, share, row.ID)
 			return command(share.ID), nil
 		}, command)
@@ -298,61 +302,6 @@ func (s *replicaService) PromoteShare(ctx context.Context, req *pb.PromoteShareR
 		return nil, err
 	}
 	return &pb.PromoteShareResponse{Share: share, Event: out.view.LastEvent(), Task: out.taskPB(), Notes: notes}, nil
-}
-
-// chooseStandby returns the replica that the request names, or by default the first in-sync standby
-// on a node that is up and not draining.
-func chooseStandby(v *fsm.View, share *cairn.Share, text string) (*cairn.Replica, error) {
-	if text != "" {
-		return findShareReplica(v, share, text)
-	}
-	var states []string
-	for r := range v.ReplicasOf(share.ID) {
-		node := v.Node(r.Node)
-		if r.State == cairn.ReplicaInSync && node != nil && node.State == cairn.NodeUp && !node.Draining {
-			return r, nil
-		}
-		states = append(states, nodeName(v, r.Node)+" "+string(r.State))
-	}
-	return nil, fmt.Errorf("%s %s: no replica is in sync (%s): %w", share.Ref().Kind, share.Name, strings.Join(states, ", "), cairn.ErrPrecondition)
-}
-
-// choosePromotionTarget returns the standby for a planned promotion: the requested one, or by
-// default an in-sync one. A standby is not chosen if its node reports that it could not take over.
-// This avoids pausing clients for a promotion that would fail.
-func (s *Server) choosePromotionTarget(ctx context.Context, v *fsm.View, share *cairn.Share, text string) (*cairn.Replica, error) {
-	row, err := chooseStandby(v, share, text)
-	if err != nil || row.State != cairn.ReplicaInSync {
-		return row, err
-	}
-	rows := []*cairn.Replica{row}
-	if text == "" {
-		rows = slices.DeleteFunc(slices.Collect(v.ReplicasOf(share.ID)), func(r *cairn.Replica) bool {
-			return r.State != cairn.ReplicaInSync || v.Node(r.Node).Draining
-		})
-	}
-	states := s.fetchSyncStates(ctx, v, rows)
-	for _, r := range rows {
-		if promotionBlocker(v, r, states[r.ID]) == "" {
-			return r, nil
-		}
-	}
-	return nil, fmt.Errorf("%s: the replica on node %s %s; fix that, or promote another replica: %w",
-		share.Ref(), nodeName(v, row.Node), promotionBlocker(v, row, states[row.ID]), cairn.ErrPrecondition)
-}
-
-// promotionBlocker returns why a standby could not take over even if it were in sync, or "" if it
-// could.
-func promotionBlocker(v *fsm.View, r *cairn.Replica, state *SyncState) string {
-	switch obstacle := handover.NewStandby(v, r).Obstacle; {
-	case !r.Corrupt.Healthy():
-		return "is corrupt"
-	case obstacle != "":
-		return obstacle
-	case state != nil:
-		return state.Obstacle
-	}
-	return ""
 }
 
 // forcePromotion fails a share over without the cooperation of its active replica. A retry is safe
@@ -381,7 +330,9 @@ func (s *replicaService) forcePromotion(ctx context.Context, req *pb.PromoteShar
 		if err != nil {
 			return nil, err
 		}
-		target = row.ID
+		if req.GetReplica() != "" { // Otherwise Force chooses the freshest standby.
+			target = row.ID
+		}
 	}
 	meta.Task = cairn.TaskID(newID())
 	window, err := s.cfg.Replication.Force(ctx, meta, share.ID, target)

@@ -17,29 +17,25 @@ const (
 	// cutOffTimeouts is the multiple of Config.Timeout for which all probes must fail. It is longer
 	// than the cluster takes to notice that the mirrors' nodes are down.
 	cutOffTimeouts = 4
-	// cutOffBackoff is the least time between two such handovers of one replica. It keeps the role
-	// from circling if no replica reaches any other.
-	cutOffBackoff = 5 * time.Minute
 	// probeSize is larger than a jumbo frame.
 	probeSize = 12 << 10
 )
 
 var errCutOff = errors.New("the primary reaches none of its mirrors")
 
-// successor returns a replica that could serve the volume without the primary, or "". One broken
-// link blames neither of its ends, so that takes at least two other replicas.
-func (s *Set) successor() cairn.ReplicaID {
+// successors returns the replicas that could serve the volume without the primary. One broken link
+// blames neither of its ends, so that takes at least two other replicas.
+func (s *Set) successors() (ids []cairn.ReplicaID) {
 	ready := s.readyMirrors()
 	if len(ready) < max(2, s.MinCopies) {
-		return ""
+		return nil
 	}
-	if i := slices.IndexFunc(ready, func(p Peer) bool { return p.IsMember }); i >= 0 {
-		return ready[i].Replica
+	for _, p := range ready {
+		if p.IsMember || p.IsEligible {
+			ids = append(ids, p.Replica)
+		}
 	}
-	if i := slices.IndexFunc(ready, func(p Peer) bool { return p.IsEligible }); i >= 0 {
-		return ready[i].Replica
-	}
-	return ""
+	return ids
 }
 
 func (s *Set) readyMirrors() []Peer {
@@ -56,7 +52,7 @@ func (p *Primary) probeIfStalled() {
 
 // probeWhileHostsWait notices that the primary is cut off after its mirrors have been ejected.
 func (p *Primary) probeWhileHostsWait() {
-	hostsWait := func() bool { return p.members < p.set.MinCopies && p.set.successor() != "" }
+	hostsWait := func() bool { return p.members < p.set.MinCopies && len(p.set.successors()) > 0 }
 	for p.await(p.ctx, hostsWait) && sleep(p.ctx, 3*p.r.cfg.Timeout) {
 		p.stopIfCutOff(func(err error) bool { return err != nil })
 	}
@@ -69,7 +65,7 @@ func (p *Primary) stopIfCutOff(isUnreachable func(probeErr error) bool) {
 	isCutOff := func(timeout time.Duration) bool {
 		return p.allProbesFail(timeout, isUnreachable) && p.received.Load() == received
 	}
-	if !p.r.mayHandOver() || !isCutOff(timeout) || !p.refreshSet() {
+	if !isCutOff(timeout) || !p.refreshSet() {
 		return
 	}
 	for end := time.Now().Add(cutOffTimeouts * timeout); time.Now().Before(end); {
@@ -96,11 +92,13 @@ func (p *Primary) refreshSet() bool {
 // mirrorsToProbe returns nil if no mirror could take over, or if one has confirmed all requests.
 func (p *Primary) mirrorsToProbe() []Peer {
 	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.set.successor() == "" || slices.ContainsFunc(p.links, func(l *link) bool { return !l.isBroken && l.isEqual() && l.applied == p.seq }) {
+	set := p.set
+	isConfirmed := slices.ContainsFunc(p.links, func(l *link) bool { return !l.isBroken && l.isEqual() && l.applied == p.seq })
+	p.mu.Unlock()
+	if isConfirmed || p.cluster.ChooseSuccessor(set.successors(), true) == "" {
 		return nil
 	}
-	return p.set.readyMirrors()
+	return set.readyMirrors()
 }
 
 func (p *Primary) allProbesFail(timeout time.Duration, isUnreachable func(error) bool) bool {
@@ -131,12 +129,6 @@ func probe(ctx context.Context, cluster Cluster, peer Peer, timeout time.Duratio
 	return err
 }
 
-func (r *Replica) mayHandOver() bool {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return r.handedOverAt.IsZero() || time.Since(r.handedOverAt) > cutOffBackoff
-}
-
 func (r *Replica) recordCutOff() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -148,15 +140,18 @@ func (t *takeover) handOverIfCutOff(ctx context.Context) error {
 	t.mu.Lock()
 	isCutOff := !t.cutOffAt.IsZero() && time.Since(t.cutOffAt) < patientTimeouts*t.cfg.Timeout
 	t.mu.Unlock()
-	to := t.set.successor()
-	if !isCutOff || to == "" {
+	if !isCutOff {
+		return nil
+	}
+	to := t.cluster.ChooseSuccessor(t.set.successors(), true)
+	if to == "" {
 		return nil
 	}
 	err := t.handOver(ctx, to, errCutOff.Error())
 	// The node may see the new roles, and end this term, before the response arrives.
 	if errors.Is(err, ErrHandedOver) || ctx.Err() != nil {
 		t.mu.Lock()
-		t.cutOffAt, t.handedOverAt = time.Time{}, time.Now()
+		t.cutOffAt = time.Time{}
 		t.mu.Unlock()
 	}
 	return err

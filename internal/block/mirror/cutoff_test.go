@@ -76,20 +76,14 @@ func TestPrimaryThatIsCutOffHandsOver(t *testing.T) {
 	}
 }
 
-func TestRoleDoesNotCircleIfNoReplicaReachesAnother(t *testing.T) {
-	for name, cancels := range map[string]bool{"handovers are acknowledged": false, "terms end first": true} {
-		t.Run(name, func(t *testing.T) {
-			inWorld(t, 2, 8, func(t *testing.T, w *world, a, b, c *node) {
-				w.cancelsAtHandover = cancels
-				cut(a, b, c)
-				cut(b, c)
-				w.timeUntilServed(110 * time.Second)
-				if w.counts["handovers"] > len(w.nodes) {
-					t.Errorf("the events are %v", w.counts)
-				}
-			})
-		})
-	}
+func TestPrimaryThatIsCutOffStaysIfTheClusterNamesNoSuccessor(t *testing.T) {
+	inWorld(t, 1, 8, func(t *testing.T, w *world, a, b, c *node) {
+		w.retainsCutOffPrimary = true
+		cut(a, b, c)
+		if waited := w.timeUntilServed(time.Minute); waited > 12*time.Second || w.counts["handovers"] > 0 {
+			t.Errorf("a host has waited for %s, and the events are %v", waited, w.counts)
+		}
+	})
 }
 
 func TestPrimaryThatIsCutOffFromTheClusterTooKeepsItsTerm(t *testing.T) {

@@ -54,6 +54,9 @@ type Cluster interface {
 	// Change proposes a change. It then returns the current set, even if the change was rejected.
 	// After an error, the change may still be committed later.
 	Change(ctx context.Context, c Change) (Set, error)
+	// ChooseSuccessor returns the one of the replicas that should replace the primary. Their data is
+	// safe. Only if isCutOff is true may it return "", because the primary's data then is too.
+	ChooseSuccessor(replicas []cairn.ReplicaID, isCutOff bool) cairn.ReplicaID
 	// Dial opens a stream to a replica's node, which passes it to Accept.
 	Dial(ctx context.Context, peer Peer) (net.Conn, error)
 }

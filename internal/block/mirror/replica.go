@@ -138,10 +138,8 @@ type Replica struct {
 	endSession context.CancelCauseFunc
 	isClosed   bool
 	violation  error
-	isImage    bool // set from detectEarlierImage until the replica has caught up
-	// cutOffAt is when a term ended because no mirror responded, and handedOverAt when that last led
-	// to a handover.
-	cutOffAt, handedOverAt time.Time
+	isImage    bool      // set from detectEarlierImage until the replica has caught up
+	cutOffAt   time.Time // when a term ended because no mirror responded
 
 	checkpointErr  error
 	failedSnapshot *SnapshotFailure

@@ -217,13 +217,18 @@ func (p *process) Change(ctx context.Context, c Change) (Set, error) {
 		case p.nodeOf(c.Successor).isUp && p.nodeOf(c.Successor).canTakeOver():
 			p.counts["handovers"]++
 			p.switchActive(p.nodeOf(c.Successor))
-			if p.cancelsAtHandover {
-				p.stopLeading()
-				return context.Canceled
-			}
 		}
 		return nil
 	})
+}
+
+// ChooseSuccessor prefers a member, as the policy does.
+func (p *process) ChooseSuccessor(ids []cairn.ReplicaID, isCutOff bool) cairn.ReplicaID {
+	defer p.lock()()
+	if len(ids) == 0 || isCutOff && p.retainsCutOffPrimary {
+		return ""
+	}
+	return ids[max(0, slices.IndexFunc(ids, func(id cairn.ReplicaID) bool { return p.nodeOf(id).isMember }))]
 }
 
 func (w *world) changeMembers(c Change) {

@@ -70,8 +70,7 @@ type world struct {
 	log   []string
 	trace *xxhash.Digest // of the log, the calls and the messages
 
-	// cancelsAtHandover ends a term before its handover is acknowledged, as the replica actor can.
-	cancelsAtHandover bool
+	retainsCutOffPrimary bool // as the policy does beyond its budget, or with manual failover
 }
 
 // node is a machine with one replica.

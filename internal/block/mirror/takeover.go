@@ -80,8 +80,8 @@ func (t *takeover) run(ctx context.Context, stop context.CancelCauseFunc) (*Prim
 		if err := t.queryCandidates(ctx, own); err != nil {
 			return nil, err
 		}
-		if best := t.betterCandidate(own); best != nil {
-			return nil, t.handOver(ctx, best.peer.Replica, t.reason())
+		if best := t.betterCandidates(own); len(best) > 0 {
+			return nil, t.handOver(ctx, t.chooseAmong(best), t.reason())
 		}
 		if own.HasLostLog {
 			return nil, fmt.Errorf("%w; start another replica's node, or have an administrator accept that with a forced replay of this node's pools", ErrLogDamaged)
@@ -171,7 +171,7 @@ func (t *takeover) queryCandidates(ctx context.Context, own replicaState) error 
 	}
 	queries.Wait()
 	slices.SortFunc(t.streams, func(a, b *stream) int { return cmp.Compare(a.peer.Replica, b.peer.Replica) })
-	if best := t.betterCandidate(own); own.Condition != suspect || best != nil && best.rank() != suspect {
+	if best := t.betterCandidates(own); own.Condition != suspect || len(best) > 0 && best[0].rank() != suspect {
 		return nil
 	}
 	for id, err := range t.unreachable {
@@ -203,8 +203,8 @@ func (s *stream) rank() condition {
 	return s.state.Condition
 }
 
-// betterCandidate returns the best replica that is strictly better than this one, or nil.
-func (t *takeover) betterCandidate(own replicaState) (best *stream) {
+// betterCandidates returns the replicas with the best data, if that is strictly better than this one's.
+func (t *takeover) betterCandidates(own replicaState) (best []*stream) {
 	// An earlier image of a disk claims to be intact.
 	verify := func(claimed condition, h cairn.ReplicaHistory) condition {
 		isNewer := func(s *stream) bool { return isRolledBack(h, s.state.History) }
@@ -215,11 +215,27 @@ func (t *takeover) betterCandidate(own replicaState) (best *stream) {
 	}
 	rank, state := verify(own.Condition, own.History), own
 	for _, s := range t.streams {
-		if next := verify(s.rank(), s.state.History); rank != warm && cmp.Or(cmp.Compare(next, rank), compareDurableData(s.state, state)) > 0 {
-			best, rank, state = s, next, s.state
+		next := verify(s.rank(), s.state.History)
+		order := cmp.Compare(next, rank)
+		if order == 0 && rank != warm {
+			order = compareDurableData(s.state, state)
+		}
+		if order > 0 {
+			best, rank, state = []*stream{s}, next, s.state
+		} else if order == 0 && len(best) > 0 {
+			best = append(best, s)
 		}
 	}
 	return best
+}
+
+// chooseAmong lets the cluster choose among replicas whose data is equally good.
+func (t *takeover) chooseAmong(best []*stream) cairn.ReplicaID {
+	var ids []cairn.ReplicaID
+	for _, s := range best {
+		ids = append(ids, s.peer.Replica)
+	}
+	return cmp.Or(t.cluster.ChooseSuccessor(ids, false), ids[0]) // The cluster's view may be stale.
 }
 
 // compareDurableData orders candidates by how likely they are to have all flushed writes. A lower

@@ -11,8 +11,8 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/actors/handover"
-	"github.com/cairn-storage/cairn/actors/share"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/policy"
 )
 
 // maxPromotions limits concurrent promotions, which prolong each other's pauses.
@@ -79,7 +79,7 @@ func (s *stop) listShares(view *fsm.View) (served []*cairn.Share, promotions int
 }
 
 func wouldFailOver(view *fsm.View, s *cairn.Share) bool {
-	return view.Type(s.Type).Failover == cairn.FailoverAuto && len(handover.Standbys(view, s)) > 0
+	return view.Type(s.Type).Failover == cairn.FailoverAuto && len(policy.Candidates(view, s)) > 0
 }
 
 // startPromotions starts the promotions that are possible now, and reports whether the stop has to wait.
@@ -98,7 +98,7 @@ func (s *stop) startPromotions(ctx context.Context, elapsed time.Duration) (isWa
 			continue
 		}
 		for _, to := range s.findTargets(draft.View, row) {
-			c := &fsm.HandOverShare{Node: s.self, Promotion: fsm.PromoteShare{Share: row.ID, Replica: to.Row.ID, Task: cairn.TaskID(uuid.Must(uuid.NewV7()).String())}}
+			c := &fsm.HandOverShare{Node: s.self, Promotion: *policy.Choice{To: &to}.Promotion(cairn.TaskID(uuid.Must(uuid.NewV7()).String()))}
 			if err := draft.Try(s.newMeta(), c).Err; err != nil {
 				isWaiting = isWaiting || mayWait && (errors.Is(err, cairn.ErrBusy) || errors.Is(err, cairn.ErrStale))
 				continue
@@ -129,27 +129,16 @@ func isTakingSnapshot(view *fsm.View, s *cairn.Share) bool {
 
 // findTargets returns the standbys that could take over, the best first. A share whose clients cannot
 // follow has none, because they continue only if it is still here after a restart.
-func (s *stop) findTargets(view *fsm.View, row *cairn.Share) []handover.Standby {
-	if !wouldFailOver(view, row) || row.Server == "" && !share.CanClientsFollow(view, row) {
+func (s *stop) findTargets(view *fsm.View, row *cairn.Share) []policy.Candidate {
+	if !wouldFailOver(view, row) || row.Server == "" && !policy.CanClientsFollow(view, row) {
 		return nil
 	}
 	// Clients would wait at the target too, and NFS clients would spend their grace period on that.
 	if _, isNeeded := handover.CopiesWithoutNode(view, row.ID, s.self); isNeeded {
 		return nil
 	}
-	targets := slices.DeleteFunc(handover.Standbys(view, row), func(to handover.Standby) bool {
-		return !to.IsReady() || !to.Row.Have.Fault.Healthy() || s.tried[attemptOf(row, to.Node.ID)]
-	})
-	penalty := func(to handover.Standby) int {
-		if to.Node.Draining || view.Pool(to.Row.Pool).IsSlow() {
-			return 1
-		}
-		return 0
-	}
-	slices.SortStableFunc(targets, func(a, b handover.Standby) int {
-		return cmp.Or(penalty(a)-penalty(b), s.given[a.Node.ID]-s.given[b.Node.ID])
-	})
-	return targets
+	untried := slices.DeleteFunc(policy.Candidates(view, row), func(to policy.Candidate) bool { return !to.IsReady() || s.tried[attemptOf(row, to.Node.ID)] })
+	return policy.Roles{View: view, Now: time.Now(), Load: s.given}.Rank(untried)
 }
 
 func (s *stop) logRemainingShares() {

@@ -139,7 +139,7 @@ func (s *Service) attach(ctx context.Context, volume *pb.Share, node plugin.Node
 }
 
 // promoteLocalMirror makes the replica on the pod's node the primary of a synchronous volume, if
-// there is one. It recognizes the node by its name.
+// there is one and the cluster finds it fit. It recognizes the node by its name.
 func (s *Service) promoteLocalMirror(ctx context.Context, volume *pb.Share, node string) error {
 	if !slices.ContainsFunc(volume.GetReplicas(), func(r *pb.Replica) bool {
 		return r.GetNode() == node && r.GetMirror() != nil && r.GetState() == string(cairn.ReplicaInSync)
@@ -148,7 +148,7 @@ func (s *Service) promoteLocalMirror(ctx context.Context, volume *pb.Share, node
 	}
 	ctx, cancel := context.WithTimeout(ctx, promotionTimeout)
 	defer cancel()
-	promoted, err := s.Cluster.API().Replicas().PromoteShare(ctx, &pb.PromoteShareRequest{Share: volume.GetId(), Replica: node})
+	promoted, err := s.Cluster.API().Replicas().PromoteShare(ctx, &pb.PromoteShareRequest{Share: volume.GetId(), Replica: node, IsOptional: true})
 	if err != nil {
 		return err
 	}

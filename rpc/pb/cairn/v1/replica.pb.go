@@ -721,7 +721,10 @@ type PromoteShareRequest struct {
 	Replica string `protobuf:"bytes,4,opt,name=replica,proto3" json:"replica,omitempty"`
 	// Fail over without the active replica. Its writes since the last sync are not transferred, and
 	// are preserved on that replica.
-	Force         bool `protobuf:"varint,5,opt,name=force,proto3" json:"force,omitempty"`
+	Force bool `protobuf:"varint,5,opt,name=force,proto3" json:"force,omitempty"`
+	// Reject the promotion if the cluster would avoid the replica, for instance because its disk is slow
+	// or its node is draining, or if faults have just moved the share too often. Force ignores this.
+	IsOptional    bool `protobuf:"varint,6,opt,name=is_optional,json=isOptional,proto3" json:"is_optional,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -787,6 +790,13 @@ func (x *PromoteShareRequest) GetReplica() string {
 func (x *PromoteShareRequest) GetForce() bool {
 	if x != nil {
 		return x.Force
+	}
+	return false
+}
+
+func (x *PromoteShareRequest) GetIsOptional() bool {
+	if x != nil {
+		return x.IsOptional
 	}
 	return false
 }
@@ -1263,13 +1273,15 @@ const file_cairn_v1_replica_proto_rawDesc = "" +
 	"\n" +
 	"rebuilding\x18\x01 \x01(\bR\n" +
 	"rebuilding\x12\"\n" +
-	"\x04task\x18\x02 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\xa5\x01\n" +
+	"\x04task\x18\x02 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\xc6\x01\n" +
 	"\x13PromoteShareRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x14\n" +
 	"\x05share\x18\x02 \x01(\tR\x05share\x12\x18\n" +
 	"\aproject\x18\x03 \x01(\tR\aproject\x12\x18\n" +
 	"\areplica\x18\x04 \x01(\tR\areplica\x12\x14\n" +
-	"\x05force\x18\x05 \x01(\bR\x05force\"\xd4\x01\n" +
+	"\x05force\x18\x05 \x01(\bR\x05force\x12\x1f\n" +
+	"\vis_optional\x18\x06 \x01(\bR\n" +
+	"isOptional\"\xd4\x01\n" +
 	"\x14PromoteShareResponse\x12%\n" +
 	"\x05share\x18\x01 \x01(\v2\x0f.cairn.v1.ShareR\x05share\x12\x14\n" +
 	"\x05event\x18\x02 \x01(\x04R\x05event\x12$\n" +

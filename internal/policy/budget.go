@@ -1,0 +1,136 @@
+package policy
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/fsm"
+)
+
+// history has the role failures of a share, the oldest first.
+type history struct {
+	all    []cairn.RoleFailure
+	now    time.Time
+	window time.Duration
+}
+
+func (p Roles) historyOf(share *cairn.Share) history {
+	h := history{all: share.RoleFailures, now: p.Now, window: cmp.Or(p.Window, p.scaled(BudgetWindow))}
+	if p.View.CommandVersion() < fsm.RoleFailuresVersion {
+		h.all = inferRoleFailures(p.View, share)
+	}
+	return h
+}
+
+// inferRoleFailures serves a cluster with nodes of an earlier release, which records none. It cannot
+// tell a handover from an ejection, and knows only the last of each replica.
+func inferRoleFailures(v *fsm.View, share *cairn.Share) (all []cairn.RoleFailure) {
+	for r := range v.ReplicasOf(share.ID) {
+		if r.OutOfSyncAt != 0 {
+			all = append(all, cairn.RoleFailure{Replica: r.ID, Kind: cairn.RoleHandedOver, At: r.OutOfSyncAt})
+		}
+	}
+	if task := v.Task(share.ID); task.IsFailedPromotion() {
+		all = append(all, cairn.RoleFailure{Replica: task.Target(), Kind: cairn.RoleNotTaken, At: task.EndedAt})
+	}
+	slices.SortFunc(all, func(a, b cairn.RoleFailure) int { return cmp.Compare(a.At, b.At) })
+	return all
+}
+
+// age is absolute, so that a failure that a wrong clock has dated in the future expires too.
+func (h history) age(f cairn.RoleFailure) time.Duration { return h.now.Sub(time.Unix(0, f.At)).Abs() }
+
+// recent returns the failures that count against the budget.
+func (h history) recent() []cairn.RoleFailure {
+	return slices.DeleteFunc(slices.Clone(h.all), func(f cairn.RoleFailure) bool { return h.age(f) >= h.window })
+}
+
+// count returns how many recent failures of one kind the replica has.
+func (h history) count(id cairn.ReplicaID, kind cairn.RoleFailureKind) (n int) {
+	for _, f := range h.recent() {
+		if f.Replica == id && f.Kind == kind {
+			n++
+		}
+	}
+	return n
+}
+
+// lastFailure returns when the replica last failed, or 0. It looks beyond the window, so that the
+// attempt after a cooldown has another target.
+func (h history) lastFailure(id cairn.ReplicaID) (at int64) {
+	for _, f := range h.all {
+		if f.Replica == id && h.age(f) < 2*h.window {
+			at = f.At
+		}
+	}
+	return at
+}
+
+// cooldown returns how long a promotion waits whose clients are served, because the last one has
+// paused them in vain.
+func (h history) cooldown() (left time.Duration) {
+	for _, f := range h.recent() {
+		if f.Kind == cairn.RoleNotTaken {
+			left = h.window - h.age(f)
+		}
+	}
+	return left
+}
+
+// exhaustedFor returns the time until the budget allows a change that clients do not need.
+func (h history) exhaustedFor() time.Duration {
+	recent := h.recent()
+	if len(recent) < Budget {
+		return 0
+	}
+	return h.window - h.age(recent[len(recent)-Budget])
+}
+
+// retryDelay returns how long clients that are not served wait for a replica. Only a replica that has
+// itself just failed is delayed, and only beyond the budget: the fault may follow the share.
+func (h history) retryDelay(id cairn.ReplicaID) time.Duration {
+	recent := h.recent()
+	if len(recent) < Budget || !slices.ContainsFunc(recent, func(f cairn.RoleFailure) bool { return f.Replica == id }) {
+		return 0
+	}
+	delay := h.window / (BudgetWindow / RetryDelay) << (len(recent) - Budget)
+	return max(0, delay-h.age(recent[len(recent)-1]))
+}
+
+func (c Choice) waitsForCooldown(left time.Duration) Choice {
+	return c.waits("a promotion was cancelled", fmt.Sprintf("its last promotion was cancelled; the next attempt is in %s", left.Round(time.Second)))
+}
+
+func (c Choice) waitsForBudget(left time.Duration) Choice {
+	return c.waits("it has moved too often", fmt.Sprintf("it has moved too often; the next attempt is in %s", left.Round(time.Second)))
+}
+
+// need says how much clients depend on a change of roles.
+type need int
+
+const (
+	optional  need = iota // Clients are served, and the cluster wants a better node.
+	requested             // Clients are served, and an operator wants another node.
+	urgent                // Clients are not served.
+)
+
+// chooseWithinBudget completes a choice with the best of the candidates, of which there must be one.
+func (p Roles) chooseWithinBudget(c Choice, share *cairn.Share, candidates []Candidate, n need) Choice {
+	h := p.historyOf(share)
+	switch {
+	case n == urgent:
+		delay := h.retryDelay(candidates[0].Row.ID)
+		if candidates = filter(candidates, func(c Candidate) bool { return h.retryDelay(c.Row.ID) == 0 }); len(candidates) == 0 {
+			return c.waitsForBudget(delay)
+		}
+	case h.cooldown() > 0:
+		return c.waitsForCooldown(h.cooldown())
+	case n == optional && h.exhaustedFor() > 0:
+		return c.waitsForBudget(h.exhaustedFor())
+	}
+	c.To = p.best(candidates)
+	return c
+}
