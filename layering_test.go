@@ -23,7 +23,7 @@ var layers = map[string][]string{
 	"cluster":                     {"", "fsm", "internal/tlsbatch", "program", "rpc/pb"},
 	"cluster/placement":           {"", "fsm", "internal/policy"},
 	"cluster/pools":               {"", "fsm", "cluster", "drivers"},
-	"failover":                    {"", "fsm", "actors/handover", "actors/replica", "actors/share", "internal/policy"},
+	"failover":                    {"", "fsm", "actors/handover", "actors/replica", "internal/policy"},
 	"actors":                      {""},
 	"actors/group":                {"", "fsm", "actors", "schedule"},
 	"actors/handover":             {"", "fsm", "internal/policy"},

@@ -11,6 +11,7 @@ import (
 	"github.com/cairn-storage/cairn/cluster/placement"
 	"github.com/cairn-storage/cairn/fsm"
 	"github.com/cairn-storage/cairn/internal/namelist"
+	"github.com/cairn-storage/cairn/internal/policy/fitness"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
@@ -235,6 +236,11 @@ func (q *explainer) addReplicaDetailLines(f *facts, r *cairn.Replica) {
 	if n := q.view.Node(r.Node); n == nil || n.State != cairn.NodeUp {
 		f.addLine("node", "%s", q.describeReconcileProgress(r))
 		return
+	}
+	// The health has the defects that keep a standby from serving.
+	if defects := fitness.Rate(q.view, r) &^ fitness.CannotServe; r.Role == cairn.RoleStandby && defects != 0 {
+		cause, _ := fitness.Explain(q.view, r, defects)
+		f.addLine("avoided", "other replicas take over first: %s", cause)
 	}
 	if lag := q.describeLag(r); lag != "" {
 		f.addLine("replication", "%s", lag)

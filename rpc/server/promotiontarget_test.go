@@ -1,0 +1,37 @@
+package server
+
+import (
+	"errors"
+	"strings"
+	"testing"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/fsm"
+	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
+)
+
+func TestPromotionAvoidsSlowDisk(t *testing.T) {
+	for name, test := range map[string]struct {
+		to         string
+		isOptional bool
+		want       int // the target's node, or 0 for a rejection
+	}{
+		"the cluster chooses": {want: 3},
+		"an operator chooses": {to: "n2", want: 2},
+		"optional, and slow":  {to: "n2", isOptional: true},
+		"optional, and fit":   {to: "n3", isOptional: true, want: 3},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := newMirrorFixture(t)
+			f.keepMirrors("n2", "n3")
+			f.mustApply(&fsm.ReportSlowPool{Pool: f.machine.View().Replica(mirrorOn(2)).Pool, IsSlow: true})
+			_, err := f.api.Replicas().PromoteShare(t.Context(), &pb.PromoteShareRequest{Share: "volume/db", Replica: test.to, IsOptional: test.isOptional})
+			switch task := f.machine.View().RunningPromotion(mirroredVolume); {
+			case test.want == 0 && (task != nil || !errors.Is(err, cairn.ErrPrecondition) || !strings.Contains(err.Error(), "its disk is slow")):
+				t.Errorf("task %+v, error %v; want a rejection", task, err)
+			case test.want != 0 && (err != nil || task.Replica != mirrorOn(test.want)):
+				t.Errorf("task %+v, error %v; want a promotion on n%d", task, err, test.want)
+			}
+		})
+	}
+}
