@@ -11,6 +11,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"syscall"
 
@@ -240,7 +241,7 @@ func firstLine(text []byte) []byte {
 }
 
 // Objects lists the entries of the pool directory, such as replicas, including incomplete ones. It
-// omits the file that identifies the pool's owner.
+// omits the files that identify the pool's owner and record its last use.
 func (s *Server) Objects() ([]string, error) {
 	var objects []string
 	for _, dir := range []string{"", workDir} {
@@ -251,7 +252,7 @@ func (s *Server) Objects() ([]string, error) {
 			return nil, fmt.Errorf("pool of %s: %w", s.Name, err)
 		}
 		for _, entry := range entries {
-			if name := filepath.Join(dir, entry.Name()); name != workDir && name != poolTagFile {
+			if name := filepath.Join(dir, entry.Name()); name != workDir && name != poolTagFile && !strings.Contains(name, lastUseFile) {
 				objects = append(objects, name)
 			}
 		}
@@ -270,10 +271,11 @@ func (s *Server) SnapshotDir(replica, snapshot string) string {
 	return dir
 }
 
-// Names that drivers/dir and drivers/btrfs reserve in the root of a pool.
+// Names that are reserved in the root of a pool.
 const (
 	poolTagFile = ".cairn-pool"
 	workDir     = ".cairn-work"
+	lastUseFile = ".cairn-last-use" // also part of the name of its temporary file
 )
 
 // ListPoolContents returns the sorted paths of all objects in the pool and of their snapshots and
