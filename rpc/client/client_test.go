@@ -80,6 +80,7 @@ type ca struct {
 	cert *x509.Certificate
 	key  *ecdsa.PrivateKey
 	pem  []byte
+	age  time.Duration // of the certificates that it issues; they expire at one hour
 }
 
 func newCA(t *testing.T) *ca {
@@ -97,7 +98,7 @@ func (c *ca) issueCertificate(uri string) (*x509.Certificate, *ecdsa.PrivateKey,
 		c.t.Fatal(err)
 	}
 	template := &x509.Certificate{
-		SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: uri + "x"}, NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(time.Hour),
+		SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: uri + "x"}, NotBefore: time.Now().Add(-time.Hour - c.age), NotAfter: time.Now().Add(time.Hour - c.age),
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth, x509.ExtKeyUsageServerAuth},
 	}
 	parent, signer := c.cert, c.key
@@ -297,6 +298,23 @@ func TestOnlyNodesAreTrusted(t *testing.T) {
 	}
 	if len(s.names) != 1 {
 		t.Errorf("%d requests arrived, want 1", len(s.names))
+	}
+}
+
+func TestExpiredServerIsNamedAsCause(t *testing.T) {
+	for name, test := range map[string]struct{ ca, server time.Duration }{
+		"its certificate": {server: 2 * time.Hour},
+		"its CA":          {ca: 2 * time.Hour},
+	} {
+		c := &ca{t: t, age: test.ca}
+		c.cert, c.key, c.pem, _ = c.issueCertificate("")
+		c.age = test.server
+		address := c.startServer("cairn://node/1", &fakeServer{results: []error{nil}})
+		c.age = 0
+		_, err := c.dial("", address).Shares().GetShare(contextWithTimeout(t, 3*time.Second), &pb.GetShareRequest{})
+		if err == nil || !strings.Contains(err.Error(), "its certificate or that of its CA has expired") {
+			t.Errorf("%s: %v", name, err)
+		}
 	}
 }
 

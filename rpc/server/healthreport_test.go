@@ -49,3 +49,28 @@ func TestExpiredCertificateIsNamed(t *testing.T) {
 		t.Errorf("the client got %v", err)
 	}
 }
+
+func TestExpiringCAIsNamed(t *testing.T) {
+	for name, test := range map[string]struct {
+		left time.Duration
+		want cairn.Reason
+	}{
+		"31 days left": {31 * day, ""},
+		"29 days left": {29 * day, cairn.ReasonCertificateExpiring},
+	} {
+		t.Run(name, func(t *testing.T) {
+			c := newTestCluster(t, 1)
+			c.ca.cert.NotBefore, c.ca.cert.NotAfter = time.Now().AddDate(-10, 0, 0), time.Now().Add(test.left)
+			health, err := c.dial(c.ca.issueCertificate(t, "user", "admin", serialOf("admin"))).Cluster().GetHealth(t.Context(), &pb.GetHealthRequest{})
+			var got cairn.Reason
+			for _, condition := range health.GetConditions() {
+				if strings.Contains(condition.String(), "the cluster's CA expires at") && strings.Contains(condition.String(), "rotate the CA") {
+					got = cairn.Reason(condition.GetReason())
+				}
+			}
+			if err != nil || got != test.want {
+				t.Errorf("got %v, %v; want the reason %q", health, err, test.want)
+			}
+		})
+	}
+}
