@@ -34,7 +34,7 @@ var layers = map[string][]string{
 	"actors/wake":                 {"", "fsm", "actors"},
 	"actors/sim":                  {"", "actors"},
 	"audit":                       {},
-	"backup":                      {"", "fsm", "actors/saver", "backup/internal", "drivers", "internal/block", "internal/fusemount", "internal/namelist", "rpc/errs", "rpc/pb"},
+	"backup":                      {"", "fsm", "actors", "actors/saver", "backup/internal", "drivers", "internal/block", "internal/fusemount", "internal/namelist", "rpc/errs", "rpc/pb"},
 	"barrier":                     {"", "actors/group", "drivers", "rpc"},
 	"console":                     {"", "audit", "rpc/pb"},
 	"gateway":                     {"", "fsm"},

@@ -1,5 +1,11 @@
 package cairn
 
+import (
+	"fmt"
+	"slices"
+	"strings"
+)
+
 // VerifyDepth says how thoroughly a repository is verified.
 type VerifyDepth uint32
 
@@ -48,6 +54,28 @@ type RepositoryState struct {
 
 	Failure  string // Why the owner cannot do its work.
 	FailedAt int64
+
+	// Known has the newest backups that the repository must contain, oldest first. Restic itself cannot
+	// tell a lost backup from a deleted one.
+	Known []KnownBackup
+}
+
+// MaxKnownBackups limits RepositoryState.Known.
+const MaxKnownBackups = 10000
+
+// KnownBackup is a backup that the cluster has created, and has not deleted.
+type KnownBackup struct {
+	ID      string
+	At      int64
+	Share   string // The name of the share or volume, or "" for the cluster's state.
+	Project ProjectID
+	IsLost  bool // True if the last verification has not found it.
+}
+
+// CanPrune reports whether unused data may be removed. Restic refuses that while a backup lacks data,
+// and a lost backup needs its data if it returns.
+func (r *RepositoryState) CanPrune() bool {
+	return r.IsAssessed() && len(r.Damaged) == 0 && !slices.ContainsFunc(r.Known, func(b KnownBackup) bool { return b.IsLost })
 }
 
 // IsAssessed reports whether Damaged has all backups that the known damage affects.
@@ -55,8 +83,45 @@ func (r *RepositoryState) IsAssessed() bool { return r.Doubt == "" && !r.NeedsRe
 
 // Findings returns one line for each problem with the repository's data.
 func (r *RepositoryState) Findings() []string {
+	lines := slices.Concat(r.Damage, r.describeLoss())
 	if r.Doubt == "" {
-		return r.Damage
+		return lines
 	}
-	return append([]string{r.Doubt}, r.Damage...)
+	return slices.Insert(lines, 0, r.Doubt)
+}
+
+// describeLoss returns one line for each share that has lost backups, so that each further share causes
+// an alert. The last line has the rest.
+func (r *RepositoryState) describeLoss() (lines []string) {
+	const maxLines, maxNames = 20, 5
+	var groups [][]KnownBackup
+	for _, b := range slices.Backward(r.Known) {
+		if !b.IsLost {
+			continue
+		}
+		i := slices.IndexFunc(groups, func(g []KnownBackup) bool { return g[0].Share == b.Share && g[0].Project == b.Project })
+		if i < 0 {
+			if len(groups) < maxLines {
+				groups = append(groups, nil)
+			}
+			i = len(groups) - 1
+		}
+		groups[i] = append(groups[i], b)
+	}
+	for _, group := range groups {
+		var names []string
+		for _, b := range group[:min(len(group), maxNames)] {
+			if b.Share == "" {
+				names = append(names, "state "+b.ID)
+			} else {
+				names = append(names, fmt.Sprintf("%s@%s in project %s", b.Share, b.ID, b.Project))
+			}
+		}
+		text := strings.Join(names, ", ")
+		if len(group) > maxNames {
+			text += fmt.Sprintf(" and %d more", len(group)-maxNames)
+		}
+		lines = append(lines, "it has lost "+text+"; return the files to snapshots/, or accept the loss when you verify the repository")
+	}
+	return lines
 }

@@ -51,19 +51,8 @@ func (r *Repository) verifyAttributes(ctx context.Context, b Backup, dir string)
 	if walkTree(ctx, dir, digest.add) == nil && digest.String() == b.attributes {
 		return nil, nil
 	}
-	ctx, kill := context.WithCancel(ctx)
-	defer kill()
-	from, to := io.Pipe()
-	dumped := make(chan error, 1)
-	go func() {
-		_, err := r.runRestic(ctx, resticCmd{args: []string{"dump", "--no-lock", b.ID, "/"}, stdout: to})
-		to.CloseWithError(err)
-		dumped <- err
-	}()
-	err = repairAttributes(b.ID, dir, tar.NewReader(from))
-	kill()
-	from.CloseWithError(err)
-	if dumpErr := <-dumped; dumpErr == nil || !errors.Is(err, dumpErr) || !strings.Contains(err.Error(), "archive/tar:") {
+	err = r.readOutput(ctx, func(archive io.Reader) error { return repairAttributes(b.ID, dir, tar.NewReader(archive)) }, "dump", b.ID, "/")
+	if _, isRestics := errors.AsType[*resticError](err); !isRestics || !strings.Contains(err.Error(), "archive/tar:") {
 		return nil, err
 	}
 	// The tar format cannot express some attributes, such as a name with an equals sign.

@@ -290,3 +290,17 @@ func TestResticOutputMapsToErrors(t *testing.T) {
 		}
 	}
 }
+
+func TestWalkersVisitEachFileOnce(t *testing.T) {
+	dir := t.TempDir()
+	for count := range 2*walkers + 1 {
+		name := filepath.Join(dir, strings.Repeat("d", count+1))
+		must(t, errors.Join(os.Mkdir(name, 0o700), os.WriteFile(name+"/file", []byte(name), 0o600), os.Symlink("\xff", name+"/link")))
+		must(t, unix.Setxattr(name+"/file", "user.a", []byte("b"), 0))
+		want := treeSummary{space: fileBlock}
+		must(t, walkTree(t.Context(), dir, want.add))
+		if got, err := summarizeTree(t.Context(), dir, false); err != nil || !reflect.DeepEqual(got, want) {
+			t.Errorf("%d directories: got %+v, %v; want %+v", count+1, got, err, want)
+		}
+	}
+}

@@ -98,7 +98,7 @@ func (s *Store) openSavedTree(ctx context.Context, repository, id string) (*save
 		Time time.Time `json:"time"`
 		Tags []string  `json:"tags"`
 	}
-	if err := t.readOutput(ctx, func(out io.Reader) error { return json.NewDecoder(out).Decode(&snapshot) }, "cat", "snapshot", id); err != nil {
+	if err := t.repository.readOutput(ctx, func(out io.Reader) error { return json.NewDecoder(out).Decode(&snapshot) }, "cat", "snapshot", id); err != nil {
 		return nil, err
 	}
 	var b Backup
@@ -113,27 +113,6 @@ func (s *Store) openSavedTree(ctx context.Context, repository, id string) (*save
 	}
 	t.root = savedNode{Name: b.Of.Name, Type: "dir", Mode: 0o700, Modified: snapshot.Time, Subtree: snapshot.Tree}
 	return t, nil
-}
-
-// readOutput passes restic's output to read, and returns nil only if both have succeeded. It takes no
-// lock, because a client could then delay a prune for as long as it likes.
-func (t *savedTree) readOutput(ctx context.Context, read func(io.Reader) error, args ...string) error {
-	ctx, kill := context.WithCancel(ctx)
-	from, to := io.Pipe()
-	exited := make(chan struct{})
-	go func() {
-		defer close(exited)
-		_, err := t.repository.runRestic(ctx, resticCmd{args: append(args, "--no-lock"), stdout: to})
-		to.CloseWithError(err)
-	}()
-	err := read(from)
-	if err == nil {
-		_, err = io.Copy(io.Discard, from) // This returns restic's error.
-	}
-	kill()
-	from.Close()
-	<-exited
-	return err
 }
 
 // readDir visits the entries of a directory. Old versions of restic need a process for each level.
@@ -175,7 +154,7 @@ func (t *savedTree) findNode(ctx context.Context, name string) (found savedNode,
 
 // readNodes decodes one entry at a time, so that a large directory needs no more memory.
 func (t *savedTree) readNodes(ctx context.Context, dir string, visit func(savedNode), kind, id string) error {
-	return t.readOutput(ctx, func(out io.Reader) error {
+	return t.repository.readOutput(ctx, func(out io.Reader) error {
 		decoder := json.NewDecoder(out)
 		if err := expectTokens(decoder, json.Delim('{'), "nodes", json.Delim('[')); err != nil {
 			return err

@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -30,6 +31,8 @@ type cluster struct {
 	dir   string
 	r     *Repository
 	owner *owner
+	// failedReads is the number of linearizable reads that will fail for lack of a quorum.
+	failedReads atomic.Int32
 }
 
 func newCluster(t *testing.T, shares ...cairn.ShareID) *cluster {
@@ -79,7 +82,12 @@ func (c *cluster) addNode(id cairn.NodeID) *owner {
 	}}
 }
 
-func (c *cluster) ReadView(context.Context) (*fsm.View, error) { return c.View(), nil }
+func (c *cluster) ReadView(context.Context) (*fsm.View, error) {
+	if c.failedReads.Add(-1) >= 0 {
+		return nil, cairn.ErrUnavailable
+	}
+	return c.View(), nil
+}
 
 func (c *cluster) LeaseValid() bool { return true }
 
@@ -215,13 +223,19 @@ func (c *cluster) expectBackups(want ...string) {
 	}
 }
 
-// countCalls returns a function that counts the occurrences of a text in restic's command lines.
-func countCalls(t *testing.T) func(text string) int {
+// wrapRestic runs shell commands before each restic, which is $restic there. $bin is a directory for their files.
+func wrapRestic(t *testing.T, commands string) (bin string) {
 	program, err := tool.Find("restic")
 	must(t, err)
-	bin := t.TempDir()
-	must(t, os.WriteFile(bin+"/restic", fmt.Appendf(nil, "#!/bin/sh\necho \"$*\" >>%s/calls\nexec %s \"$@\"\n", bin, program), 0o700))
+	bin = t.TempDir()
+	must(t, os.WriteFile(bin+"/restic", fmt.Appendf(nil, "#!/bin/sh\nbin=%s restic=%s\n%s\nexec $restic \"$@\"\n", bin, program, commands), 0o700))
 	t.Setenv("PATH", bin+":"+os.Getenv("PATH"))
+	return bin
+}
+
+// countCalls returns a function that counts the occurrences of a text in restic's command lines.
+func countCalls(t *testing.T) func(text string) int {
+	bin := wrapRestic(t, `echo "$*" >>$bin/calls`)
 	return func(text string) int {
 		calls, err := os.ReadFile(bin + "/calls")
 		must(t, err)

@@ -5,6 +5,7 @@ package backup
 import (
 	"context"
 	"fmt"
+	"log/slog"
 	"slices"
 	"time"
 
@@ -48,9 +49,14 @@ func (r *Repository) verify(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return r.shared.update(ctx, func(row *cairn.RepositoryState) {
-		v.recordProgress(row, before)
-		v.recordDamage(row, before)
+	found, err := r.takeInventory(ctx)
+	if err != nil {
+		return err
+	}
+	return r.shared.submit(ctx, func(c *fsm.UpdateRepository) {
+		v.recordProgress(&c.State, before)
+		v.recordDamage(&c.State, before)
+		found.record(c)
 	})
 }
 
@@ -134,7 +140,7 @@ func (v *verification) recordDamage(row, before *cairn.RepositoryState) {
 }
 
 // repair makes the index true, and records which backups lack data.
-func (r *Repository) repair(ctx context.Context) error {
+func (r *Repository) repair(ctx context.Context, logger *slog.Logger) error {
 	corrupt := r.shared.row().CorruptPacks
 	var damaged, lines []string
 	err := r.shared.rewriteData(ctx, func(ctx context.Context) (err error) {
@@ -145,6 +151,12 @@ func (r *Repository) repair(ctx context.Context) error {
 	})
 	if err != nil {
 		return err
+	}
+	if len(corrupt) > 0 && len(corrupt) <= maxCorruptPacks {
+		// The doubt covers all backups in any case, so a failure only costs names.
+		if lines, err = r.describeUsersOfPacks(ctx, corrupt); err != nil {
+			logger.Warn("cannot name all backups that use a corrupt file", "repository", r.Name, "error", err)
+		}
 	}
 	return r.shared.update(ctx, func(row *cairn.RepositoryState) {
 		if len(row.CorruptPacks) > maxCorruptPacks && len(corrupt) == 0 { // The row did not have them all.

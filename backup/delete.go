@@ -9,13 +9,14 @@ import (
 	"time"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/fsm"
 )
 
 // maxArguments limits the IDs in one command line.
 const maxArguments = 5000
 
 // Delete removes backups, and prunes the data that no other backup needs. During a restore, or while
-// other backups are damaged, the repository's owner prunes later.
+// other backups are damaged or lost, the repository's owner prunes later.
 func (r *Repository) Delete(ctx context.Context, ids ...string) error {
 	all, warnings, err := r.ListWithWarnings(ctx)
 	if err != nil {
@@ -30,7 +31,7 @@ func (r *Repository) Delete(ctx context.Context, ids ...string) error {
 	if err := r.forget(ctx, ids); err != nil {
 		return err
 	}
-	if row := r.shared.row(); row.IsAssessed() && len(row.Damaged) == 0 {
+	if r.shared.row().CanPrune() {
 		if err = r.prune(ctx); err == nil {
 			return nil
 		}
@@ -48,7 +49,8 @@ func (r *Repository) forget(ctx context.Context, ids []string) error {
 		if err := r.checkNotRestoring(ids); err != nil {
 			return err
 		}
-		if err := r.shared.update(ctx, func(row *cairn.RepositoryState) { row.NeedsPrune = true }); err != nil {
+		// If the deletion fails, the next verification learns the backups again.
+		if err := r.shared.submit(ctx, func(c *fsm.UpdateRepository) { c.State.NeedsPrune, c.Forget = true, ids }); err != nil {
 			return err
 		}
 		var stderr bytes.Buffer

@@ -73,7 +73,7 @@ func (w *partWriter) Write(data []byte) (written int, _ error) {
 }
 
 func (t *savedTree) copyFile(ctx context.Context, to io.Writer, name string, size int64) error {
-	return t.readOutput(ctx, func(from io.Reader) error {
+	return t.repository.readOutput(ctx, func(from io.Reader) error {
 		copied, err := io.Copy(to, io.LimitReader(from, size))
 		if err != nil {
 			return err
@@ -110,7 +110,7 @@ func (t *savedTree) writeArchive(ctx context.Context, to io.Writer, dir string, 
 	if err := a.to.WriteHeader(header); err != nil {
 		return err
 	}
-	if err := t.readOutput(ctx, a.copyEntries, "dump", t.id, "/"+dir); err != nil {
+	if err := t.repository.readOutput(ctx, a.copyEntries, "dump", t.id, "/"+dir); err != nil {
 		return err
 	}
 	if a.copied != want {
@@ -134,7 +134,7 @@ func (t *savedTree) countEntries(ctx context.Context, dir string) (count int, er
 	} else if dir != "" {
 		count-- // The list includes the directory itself.
 	}
-	err = t.readOutput(ctx, func(out io.Reader) error {
+	err = t.repository.readOutput(ctx, func(out io.Reader) error {
 		for decoder, isEmpty := json.NewDecoder(out), true; ; isEmpty = false {
 			var line struct{ Type, Path string }
 			switch err := decoder.Decode(&line); {

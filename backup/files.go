@@ -11,9 +11,11 @@ import (
 	"strings"
 	"time"
 
+	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers/tool/version"
 	"github.com/cairn-storage/cairn/drivers/tree"
 )
 
@@ -23,11 +25,7 @@ const placeholderFile = ".cairn-empty"
 
 // SaveFiles backs up the contents of dir. b identifies the share and the time of the snapshot.
 // Files that are unchanged since the share's last backup are not read again.
-func (r *Repository) SaveFiles(ctx context.Context, b Backup, dir string) (Backup, error) {
-	earlier, err := r.listRecent(ctx, b.Of.ID)
-	if err != nil {
-		return Backup{}, err
-	}
+func (r *Repository) SaveFiles(ctx context.Context, b Backup, dir string) (_ Backup, err error) {
 	if b.rootMetadata, err = encodeRootMetadata(dir); err != nil {
 		return Backup{}, fmt.Errorf("backup of %s: %w", dir, err)
 	}
@@ -35,22 +33,39 @@ func (r *Repository) SaveFiles(ctx context.Context, b Backup, dir string) (Backu
 	case err != nil:
 		return Backup{}, fmt.Errorf("backup: %w", err)
 	case empty:
+		b.IsEmpty = true
 		return r.runBackup(ctx, b, resticCmd{args: []string{"--stdin", "--stdin-filename", placeholderFile}, stdin: strings.NewReader("\n")})
 	}
-	if err := r.recordSpaceAndSymlinks(ctx, &b, dir); err != nil {
+	found, err := r.resticVersion(ctx)
+	if err != nil {
 		return Backup{}, err
+	}
+	var earlier []Backup
+	share := b.Of.ID
+	steps, preparing := errgroup.WithContext(ctx)
+	steps.Go(func() (err error) {
+		earlier, err = r.listRecent(preparing, share)
+		return err
+	})
+	steps.Go(func() error { return r.recordSpaceAndSymlinks(preparing, &b, dir, found) })
+	if err := steps.Wait(); err != nil {
+		return Backup{}, err
+	}
+	args := []string{"."}
+	if version.AtLeast(found, noScanVersion) {
+		args = append(args, "--no-scan")
 	}
 	// Run inside dir, so that the stored paths are relative to the share, wherever its snapshot is
 	// mounted.
 	if len(earlier) > 0 {
 		parent := earlier[len(earlier)-1].ID
-		saved, err := r.runBackup(ctx, b, resticCmd{dir: dir, args: []string{"--parent", parent, "."}})
+		saved, err := r.runBackup(ctx, b, resticCmd{dir: dir, args: append(args, "--parent", parent)})
 		// The parent may have been deleted. If it lacks data, restic reports files as unreadable.
 		if err == nil || !errors.Is(err, cairn.ErrCorrupt) && !strings.Contains(err.Error(), parent) {
 			return saved, err
 		}
 	}
-	return r.runBackup(ctx, b, resticCmd{dir: dir, args: []string{"--force", "."}})
+	return r.runBackup(ctx, b, resticCmd{dir: dir, args: append(args, "--force")})
 }
 
 // isEmptyDir reports whether dir is empty, ignoring lost+found.

@@ -66,8 +66,14 @@ func (r *Repository) readLocks(ctx context.Context) (locks []lock, err error) {
 	for _, id := range ids {
 		l := lock{unchangedFor: ages[id]}
 		text, err := r.runRestic(ctx, resticCmd{args: []string{"cat", "--no-lock", "lock", id}})
-		if err != nil || json.Unmarshal(text, &l) != nil {
-			continue // The lock is released or unreadable. "restic unlock" ignores it too.
+		if err != nil {
+			if err := r.checkLockIsVoid(ctx, id, err); err != nil {
+				return nil, err
+			}
+			continue
+		}
+		if err := json.Unmarshal(text, &l); err != nil {
+			return nil, fmt.Errorf("repository %s: lock %.8s: %w", r.Name, id, err)
 		}
 		if err := r.identifyHolder(ctx, &l); err != nil {
 			return nil, err
@@ -75,6 +81,19 @@ func (r *Repository) readLocks(ctx context.Context) (locks []lock, err error) {
 		locks = append(locks, l)
 	}
 	return locks, ctx.Err()
+}
+
+// checkLockIsVoid returns nil if a lock could not be read because it is released or corrupt. "restic
+// unlock" ignores those too, but may succeed in reading any other, and remove it.
+func (r *Repository) checkLockIsVoid(ctx context.Context, id string, readErr error) error {
+	if strings.Contains(readErr.Error(), "invalid data returned") { // A power failure leaves an empty file.
+		return nil
+	}
+	ids, err := r.listFiles(ctx, "locks")
+	if err == nil && slices.Contains(ids, id) {
+		return fmt.Errorf("read lock %.8s: %w", id, readErr)
+	}
+	return err
 }
 
 func (r *Repository) identifyHolder(ctx context.Context, l *lock) error {
@@ -126,13 +145,24 @@ func (r *Repository) checkNotAbandoned(locks []lock) error {
 	return nil
 }
 
+func (r *Repository) describeLock(l lock) string {
+	text := fmt.Sprintf("the lock of host %.64q on repository %s", l.Host, r.Name)
+	if l.isCairns && !l.isRunning {
+		text += fmt.Sprintf(" (if that machine has failed, until about %s)", l.Time.Add(staleAge+silence).UTC().Format(time.RFC3339))
+	}
+	return text
+}
+
 // awaitSharedAccess waits until the repository has no exclusive lock.
 func (r *Repository) awaitSharedAccess(ctx context.Context) error {
+	defer r.setWait("")
 	for delay := time.Second; ; delay = min(2*delay, maxLockPause) {
 		locks, err := r.removeDeadLocks(ctx)
-		if err != nil || !slices.ContainsFunc(locks, func(l lock) bool { return l.IsExclusive }) {
+		i := slices.IndexFunc(locks, func(l lock) bool { return l.IsExclusive })
+		if err != nil || i < 0 {
 			return err
 		}
+		r.setWait(r.describeLock(locks[i]))
 		if err := r.checkNotAbandoned(locks); err != nil {
 			return err
 		}
@@ -144,8 +174,8 @@ func (r *Repository) awaitSharedAccess(ctx context.Context) error {
 
 // runShared runs a command that needs a shared lock, and waits for that lock.
 func (r *Repository) runShared(ctx context.Context, cmd resticCmd) error {
-	// A failed attempt would consume input, so a command that has some runs only once.
-	for mustWait := cmd.stdin != nil; ; mustWait = true {
+	mustWait := cmd.stdin != nil // A failed attempt would consume input, so such a command runs only once.
+	for delay := time.Second; ; delay, mustWait = min(2*delay, maxLockPause), true {
 		if mustWait {
 			if err := r.awaitSharedAccess(ctx); err != nil {
 				return err
@@ -153,6 +183,12 @@ func (r *Repository) runShared(ctx context.Context, cmd resticCmd) error {
 		}
 		if _, err := r.runRestic(ctx, cmd); !errors.Is(err, cairn.ErrBusy) || cmd.stdin != nil {
 			return err
+		}
+		if mustWait { // Restic has met a lock that the listing lacked.
+			r.setWait("a lock on repository " + r.Name)
+			if err := pause(ctx, delay); err != nil {
+				return fmt.Errorf("repository %s: wait for its lock: %w", r.Name, err)
+			}
 		}
 	}
 }

@@ -101,10 +101,11 @@ func (m *Maintenance) deleteObsoleteRows(ctx context.Context, all map[string]Rep
 	view := m.Member.View()
 	for row := range view.RepositoryStates() {
 		r, isKnown := all[row.Name]
-		if state := m.stateOf(r.key()); isKnown && (state == nil || state.id == row.ID) {
+		state := m.stateOf(r.key())
+		if isKnown && (state == nil || state.id == row.ID) {
 			continue
 		}
-		if row.Owner == m.Self || row.Rewriter == m.Self || view.Node(row.Owner) == nil {
+		if isKnown && row.ID == unopenedID || row.Owner == m.Self || row.Rewriter == m.Self || view.Node(row.Owner) == nil {
 			return propose(ctx, m.Member, &fsm.UpdateRepository{Node: m.Self, State: *row, IsDeleted: true})
 		}
 	}
@@ -135,9 +136,10 @@ func (s *Store) reportBackup(ctx context.Context, r *Repository, b Backup, resul
 	} else {
 		r.shared.listing.invalidate()
 	}
-	s.report(ctx, r, func(row *cairn.RepositoryState) {
-		switch {
+	s.report(ctx, r, func(c *fsm.UpdateRepository) {
+		switch row := &c.State; {
 		case result == nil:
+			c.Remember = []cairn.KnownBackup{b.toKnown()}
 			requestVerification(row, cairn.VerifyRoutine)
 		case errors.Is(result, cairn.ErrNoSpace):
 			row.NeedsPrune, row.PrunedAt = true, 0 // The failed backup has left data too.
@@ -152,16 +154,16 @@ func (s *Store) reportRestore(ctx context.Context, r *Repository, id string, res
 	if !suggestsDamage(result) && !errors.Is(result, cairn.ErrCorrupt) {
 		return
 	}
-	s.report(ctx, r, func(row *cairn.RepositoryState) {
-		if row.Doubt == "" && !slices.Contains(row.Damaged, id) {
+	s.report(ctx, r, func(c *fsm.UpdateRepository) {
+		if row := &c.State; row.Doubt == "" && !slices.Contains(row.Damaged, id) {
 			row.Doubt = "backup " + id + " cannot be restored, and others may be damaged too"
 			requestVerification(row, cairn.VerifySuspect)
 		}
 	})
 }
 
-func (s *Store) report(ctx context.Context, r *Repository, change func(*cairn.RepositoryState)) {
-	if err := r.shared.update(ctx, change); err != nil && ctx.Err() == nil {
+func (s *Store) report(ctx context.Context, r *Repository, change func(*fsm.UpdateRepository)) {
+	if err := r.shared.submit(ctx, change); err != nil && ctx.Err() == nil {
 		s.Logger.Warn("cannot request a verification; the daily one follows", "repository", r.Name, "error", err)
 	}
 }

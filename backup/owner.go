@@ -57,6 +57,7 @@ type owner struct {
 
 	steps        [stepCount]attempts
 	openFailedAt time.Time
+	wasUnowned   bool                  // true if no other node owned the repository at that failure
 	busyAt       time.Time             // when a task was last seen copying
 	urgent       uint64                // the last urgent request
 	expiredAt    int64                 // CheckedAt at the last expiry
@@ -81,9 +82,10 @@ func (o *owner) reconcile(ctx context.Context) error {
 	}
 	state := m.stateOf(o.key)
 	row := state.row()
-	// Restic cannot tell that a whole backup is lost, so the schedules look after each thorough verification.
-	if old := o.noticed; state != nil && row.Version > 0 && row.Completed >= row.Urgent {
-		if o.noticed = *row; !slices.Equal(row.Damaged, old.Damaged) || old.Version > 0 && (row.Urgent != old.Urgent || row.PartAt != old.PartAt) {
+	// The row does not know each backup, so the schedules also look after each thorough verification.
+	if old := o.noticed; state != nil && row.Version != old.Version && row.Completed >= row.Urgent {
+		isChanged := !slices.Equal(row.Damaged, old.Damaged) || !slices.Equal(row.Findings(), old.Findings())
+		if o.noticed = *row; isChanged || old.Version > 0 && (row.Urgent != old.Urgent || row.PartAt != old.PartAt) {
 			state.listing.invalidate()
 			m.WakeSchedules()
 		}
@@ -123,17 +125,62 @@ func (o *owner) open(ctx context.Context) (*Repository, error) {
 	switch {
 	case err != nil:
 		o.openFailedAt = time.Now()
+		return nil, errors.Join(err, o.reportOpenFailure(ctx, err))
 	case r.shared == nil || r.key() != o.key || r.Secrets.ID == "" && id != r.shared.id:
 		o.store.Maintenance.states.Delete(o.key)
 		err = fmt.Errorf("repository %s: was replaced: %w", o.key.name, cairn.ErrStale)
 	}
+	o.wasUnowned = false
 	return r, err
+}
+
+// unopenedID is the ID in the row of a repository that no node has ever opened.
+const unopenedID = "unopened"
+
+// reportOpenFailure lets another node take over. If none has done that since the previous failure, it
+// raises a condition. It finds the rows by name, because only the repository has its ID.
+func (o *owner) reportOpenFailure(ctx context.Context, cause error) (err error) {
+	m := o.store.Maintenance
+	var ids []string
+	for row := range m.Member.View().RepositoryStates() {
+		if row.Name == o.key.name {
+			ids = append(ids, row.ID)
+		}
+	}
+	// The nodes' settings report a repository that was added by command.
+	isLasting := o.wasUnowned && o.key.id == ""
+	if len(ids) == 0 && isLasting {
+		ids = []string{unopenedID}
+	}
+	isUnowned := len(ids) == 0
+	for _, id := range ids {
+		state := &sharedState{member: m.Member, self: m.Self, name: o.key.name, id: id}
+		err = errors.Join(err, state.update(ctx, func(row *cairn.RepositoryState) {
+			if row.Owner != m.Self && !m.isFree(row) {
+				return
+			}
+			if row.IsVacant, isUnowned = true, true; isLasting && !strings.HasPrefix(row.Failure, unopenedText) {
+				row.Failure = unopenedText + o.describeCause(cause)
+			}
+		}))
+	}
+	o.wasUnowned = isUnowned
+	return err
+}
+
+const unopenedText = "no node can open it: "
+
+func (o *owner) describeCause(err error) string {
+	return strings.ToValidUTF8(fmt.Sprintf("%.400s", strings.TrimPrefix(err.Error(), "repository "+o.key.name+": ")), "?")
+}
+
+func (m *Maintenance) isFree(row *cairn.RepositoryState) bool {
+	return row.IsVacant || !isUp(m.Member.View(), row.Owner)
 }
 
 func (o *owner) takeOver(ctx context.Context, row *cairn.RepositoryState) error {
 	m := o.store.Maintenance
-	isFree := func(row *cairn.RepositoryState) bool { return row.IsVacant || !isUp(m.Member.View(), row.Owner) }
-	if o.steps = [stepCount]attempts{}; !isFree(row) || time.Since(o.openFailedAt) < openInterval {
+	if o.steps = [stepCount]attempts{}; !m.isFree(row) || time.Since(o.openFailedAt) < openInterval {
 		return nil
 	}
 	r, err := o.open(ctx)
@@ -141,8 +188,11 @@ func (o *owner) takeOver(ctx context.Context, row *cairn.RepositoryState) error 
 		return err
 	}
 	return r.shared.update(ctx, func(row *cairn.RepositoryState) {
-		if isFree(row) {
-			row.Owner, row.IsVacant = m.Self, false
+		if !m.isFree(row) {
+			return
+		}
+		if row.Owner, row.IsVacant = m.Self, false; strings.HasPrefix(row.Failure, unopenedText) {
+			row.Failure = ""
 		}
 	})
 }
@@ -156,8 +206,7 @@ func (o *owner) nextStep(state *sharedState, row *cairn.RepositoryState) (step, 
 		stepVerify: row.Requested > row.Completed || hasElapsed(row.PartAt, partInterval),
 		stepRepair: row.NeedsRepair,
 		stepExpire: canChange && o.expiredAt != row.CheckedAt,
-		// Restic refuses to prune while a backup lacks data.
-		stepPrune: canChange && row.NeedsPrune && len(row.Damaged) == 0 && hasElapsed(row.PrunedAt, pruneInterval),
+		stepPrune:  canChange && row.NeedsPrune && hasElapsed(row.PrunedAt, pruneInterval) && row.CanPrune(),
 	}
 	now, view := time.Now(), state.member.View()
 	if isDue == [stepCount]bool{} || state.isCopying(view, cairn.TaskBackup) || state.isCopying(view, cairn.TaskRestore) {
@@ -180,8 +229,8 @@ func (o *owner) nextStep(state *sharedState, row *cairn.RepositoryState) (step, 
 
 func (o *owner) runStep(ctx context.Context, state *sharedState, s step) error {
 	r, err := o.open(ctx)
-	if err != nil { // The node's settings and the schedules report a repository that is unreachable.
-		return cmp.Or(state.update(ctx, func(row *cairn.RepositoryState) { row.IsVacant = row.IsVacant || row.Owner == state.self }), err)
+	if err != nil {
+		return err
 	}
 	running, cancel := context.WithTimeout(ctx, saver.MaxDuration)
 	defer cancel()
@@ -191,7 +240,7 @@ func (o *owner) runStep(ctx context.Context, state *sharedState, s step) error {
 		err = r.verify(running)
 	case stepRepair:
 		if err = o.store.checkOwned(r.Name); err == nil {
-			err = r.repair(running)
+			err = r.repair(running, o.store.Logger)
 		}
 	case stepExpire:
 		err = o.expire(running, r)
@@ -210,8 +259,7 @@ func (o *owner) runStep(ctx context.Context, state *sharedState, s step) error {
 		return nil
 	default:
 		if a.errorSince = cmp.Or(a.errorSince, start); isAwaited || now.Sub(a.errorSince) >= failureGrace {
-			cause := strings.TrimPrefix(err.Error(), "repository "+r.Name+": ")
-			a.failure = strings.ToValidUTF8(fmt.Sprintf("node %s cannot %s: %.400s", r.Node, s, cause), "?")
+			a.failure = fmt.Sprintf("node %s cannot %s: %s", r.Node, s, o.describeCause(err))
 		}
 	}
 	return cmp.Or(err, o.reportFailure(ctx, state))

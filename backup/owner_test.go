@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"strconv"
+	"strings"
 	"testing"
 	"time"
 
@@ -75,6 +76,7 @@ func TestFailedRestoreIsConditionAtOnce(t *testing.T) {
 	}
 	c.expectCondition(b.id + " cannot be restored")
 	c.settle()
+	c.expectCondition("data of docs@" + b.id)
 	c.giveUpCorruptPacks()
 	c.expectBackups(b.id + "!")
 	must(t, c.r.Delete(t.Context(), b.id))
@@ -112,7 +114,7 @@ func TestRepairKeepsIntactData(t *testing.T) {
 
 func TestEachDamagedShareIsOneCondition(t *testing.T) {
 	docs := Backup{Of: cairn.Share{ID: "s", Name: "docs", Project: "p"}}
-	got := describeDamage([]string{"a", "b", "c"}, map[string]Backup{"b": docs, "c": docs})
+	got := describeDamage("it has lost data of", []string{"a", "b", "c"}, map[string]Backup{"b": docs, "c": docs})
 	if len(got) != 2 || got[0] != "it has lost data of restic snapshot a" || got[1] != "it has lost data of docs@b in project p, docs@c in project p" {
 		t.Errorf("describeDamage() = %q", got)
 	}
@@ -123,6 +125,7 @@ func TestOwnerCleansUpAfterFailedBackups(t *testing.T) {
 	c := newCluster(t, "docs")
 	b := c.backUp("docs")
 	must(t, os.Remove(b.snapshot))
+	must(t, c.r.shared.submit(t.Context(), func(c *fsm.UpdateRepository) { c.Forget = []string{b.id} }))
 	holdLock(t, c.r)()
 	c.settle()
 	if locks, err := c.r.readLocks(t.Context()); len(locks) > 0 || err != nil {
@@ -156,7 +159,6 @@ func TestScheduleNoticesVanishedBackup(t *testing.T) {
 	c.owner.store.Maintenance.WakeSchedules = func() { wakes++ }
 	must(t, os.Remove(c.backUp("docs").snapshot))
 	c.settle()
-	c.verify(cairn.VerifyStructure)
 	if made, err := c.owner.store.Made(t.Context(), c.r.Name, "docs"); wakes != 1 || len(made) > 0 || err != nil {
 		t.Errorf("after %d wakes, the schedule counts %v, %v; want one wake and no backup", wakes, made, err)
 	}
@@ -289,7 +291,7 @@ func TestRestoreInterruptsPrune(t *testing.T) {
 		c.mustApply(&fsm.StartRestore{Create: fsm.CreateFencedShare{Create: *creationOf("back")}, Task: "t", Repository: c.r.Name, Backup: b.id, Size: 1 << 20})
 		c.reportPresent("back")
 		c.mustApply(&fsm.StartAttempt{Node: "n1", Task: "t", Attempt: 1})
-		return c.r.shared.awaitNoRewriter(pruning)
+		return c.r.awaitNoRewriter(pruning)
 	})
 	if !errors.Is(err, cairn.ErrBusy) {
 		t.Errorf("prune during a restore: %v", err)
@@ -349,4 +351,63 @@ func TestOnlyDeadLocksOfCairnAreRemoved(t *testing.T) {
 			t.Errorf("%s: canUnlock() = %t", name, got)
 		}
 	}
+}
+
+func TestBackupWarnsOfDamageThatItMayReuse(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, "docs")
+	for i, doubt := range []string{"", "a file is corrupt"} {
+		c.update(func(row *cairn.RepositoryState) { row.Doubt = doubt })
+		id := cairn.TaskID(fmt.Sprint("t", i))
+		c.mustApply(&fsm.StartBackup{Share: "docs", Task: id, Repository: c.r.Name})
+		c.mustApply(&fsm.StartAttempt{Node: "n1", Task: id, Attempt: 1})
+		c.mustApply(&fsm.EndAttempt{Node: "n1", Task: id, Attempt: 1, Saved: cairn.BackupResult{ID: "b"}})
+		if got := c.View().TaskByID(id).Warnings; (got == "") != (doubt == "") || !strings.HasSuffix(got, doubt) {
+			t.Errorf("with the doubt %q, the task warns %q", doubt, got)
+		}
+	}
+}
+
+func TestRepositoryThatNoNodeOpensIsCondition(t *testing.T) {
+	t.Parallel()
+	for name, prepare := range map[string]func(*cluster){
+		"never opened": func(c *cluster) { c.owner.store.Maintenance.states.Clear() },
+		"a step is due": func(c *cluster) {
+			c.settle()
+			c.backUp("docs")
+		},
+		"after a restart": func(c *cluster) {
+			c.backUp("docs")
+			c.settle()
+			c.owner.store.Maintenance.states.Clear()
+			c.owner.hasUnlocked = false
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			c := newCluster(t, "docs")
+			prepare(c)
+			must(t, os.Rename(c.r.Location, c.r.Location+".away"))
+			for _, want := range []string{"", "no node can open it: does not exist"} {
+				c.owner.openFailedAt, c.owner.busyAt = time.Time{}, time.Time{}
+				if c.owner.reconcile(t.Context()) == nil {
+					t.Fatal("a missing repository was opened")
+				}
+				c.expectCondition(want)
+			}
+			must(t, os.Rename(c.r.Location+".away", c.r.Location))
+			c.owner = c.addNode("n2")
+			c.settle()
+			must(t, c.owner.store.Maintenance.deleteObsoleteRows(t.Context(), c.owner.store.repositories()))
+			c.expectCondition("")
+		})
+	}
+}
+
+func TestRestoreWaitsForQuorum(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, "docs")
+	b := c.backUp("docs")
+	c.failedReads.Store(1)
+	must(t, c.restore("docs", b.id))
 }

@@ -41,3 +41,10 @@ func (p *progress) parseStatusLine(line string) {
 		p.report(status.Saved+status.Restored, cmp.Or(p.total, status.Total))
 	}
 }
+
+// setWait reports what the task waits for, or "".
+func (r *Repository) setWait(what string) {
+	if r.reportWait != nil {
+		r.reportWait(what)
+	}
+}

@@ -29,10 +29,11 @@ type Repository struct {
 	Location     string // in restic's syntax: a directory, sftp:… or s3:…
 	PasswordFile string
 	// Secrets are used if PasswordFile is empty.
-	Secrets  Secrets
-	Cache    string // cache directory, used only by restic
-	progress *progress
-	shared   *sharedState
+	Secrets    Secrets
+	Cache      string // cache directory, used only by restic
+	progress   *progress
+	shared     *sharedState
+	reportWait func(string) // may be nil; see setWait
 }
 
 // Backup is a point-in-time copy of a share or volume.
@@ -46,6 +47,8 @@ type Backup struct {
 	// Planned is true if a schedule created the backup. The schedule's retention policy also
 	// deletes it.
 	Planned bool
+	// IsEmpty is true if the share or volume is known to have had no data.
+	IsEmpty bool
 	// Task is the ID of the cluster task that created the backup, or "". After a crash, the task
 	// searches for this ID to find its backup.
 	Task cairn.TaskID
@@ -68,8 +71,8 @@ func compareAge(a, b Backup) int {
 	return cmp.Or(a.At.Compare(b.At), cmp.Compare(a.startedAt, b.startedAt), cmp.Compare(a.ID, b.ID))
 }
 
-// shareName returns the name by which commands refer to the share or volume.
-func (b Backup) shareName() string {
+// ShareName returns the name by which commands refer to the share or volume.
+func (b Backup) ShareName() string {
 	if b.Of.IsVolume() {
 		return b.Of.Ref().String()
 	}
@@ -94,26 +97,41 @@ func (r *Repository) ListWithWarnings(ctx context.Context) (all []Backup, warnin
 	return r.listByTag(ctx, ownerTag)
 }
 
-func (r *Repository) listByTag(ctx context.Context, tag string) (all []Backup, warnings []string, err error) {
+// snapshot is an entry in restic's list of backups.
+type snapshot struct {
+	ID       string    `json:"short_id"`
+	Time     time.Time `json:"time"`
+	Hostname string    `json:"hostname"`
+	Tags     []string  `json:"tags"`
+}
+
+// listSnapshots returns the snapshots that have one of the tags, and warnings about unreadable ones.
+func (r *Repository) listSnapshots(ctx context.Context, tags ...string) (all []snapshot, warnings []string, err error) {
 	var stderr bytes.Buffer
-	output, err := r.runRestic(ctx, resticCmd{args: []string{"snapshots", "--no-lock", "--tag", tag}, stderr: &stderr})
+	args := []string{"snapshots", "--no-lock"}
+	for _, tag := range tags {
+		args = append(args, "--tag", tag)
+	}
+	output, err := r.runRestic(ctx, resticCmd{args: args, stderr: &stderr})
 	if err != nil {
 		return nil, nil, err
 	}
 	if warnings, err = r.checkListingStderr(stderr.Bytes()); err != nil {
 		return nil, nil, err
 	}
-	var snapshots []struct {
-		ID       string    `json:"id"`
-		Time     time.Time `json:"time"`
-		Hostname string    `json:"hostname"`
-		Tags     []string  `json:"tags"`
-	}
-	if err := json.Unmarshal(output, &snapshots); err != nil {
+	if err := json.Unmarshal(output, &all); err != nil {
 		return nil, nil, fmt.Errorf("repository %s: list of backups: %w", r.Name, err)
 	}
+	return all, warnings, nil
+}
+
+func (r *Repository) listByTag(ctx context.Context, tag string) (all []Backup, warnings []string, err error) {
+	snapshots, warnings, err := r.listSnapshots(ctx, tag)
+	if err != nil {
+		return nil, nil, err
+	}
 	for _, s := range snapshots {
-		b := Backup{ID: s.ID[:min(len(s.ID), shortIDLength)], At: s.Time, Host: s.Hostname}
+		b := Backup{ID: s.ID, At: s.Time, Host: s.Hostname}
 		if err := b.decodeTags(s.Tags); err != nil {
 			return nil, nil, fmt.Errorf("repository %s: backup %s: %w", r.Name, b.ID, err)
 		}
@@ -150,10 +168,15 @@ type resticCmd struct {
 	stdin  io.Reader
 	stdout io.Writer // if nil, runRestic returns the output
 	stderr io.Writer // optional; receives a copy of stderr
+
+	hasNoCache bool
 }
 
 func (r *Repository) runRestic(ctx context.Context, cmd resticCmd) ([]byte, error) {
 	args := []string{"--repo", r.Location, "--cache-dir", r.Cache, "--json", "--quiet"}
+	if cmd.hasNoCache || !r.hasCacheSpace() {
+		args = append(args, "--no-cache")
+	}
 	if r.PasswordFile != "" {
 		if _, err := os.Stat(r.PasswordFile); err != nil {
 			return nil, fmt.Errorf("repository %s: its password on node %s: %w: %w", r.Name, r.Node, err, cairn.ErrPrecondition)
@@ -170,24 +193,55 @@ func (r *Repository) runRestic(ctx context.Context, cmd resticCmd) ([]byte, erro
 	return result.Stdout, r.translateResticError(err)
 }
 
+// readOutput passes restic's output to read, and returns nil only if both have succeeded. It takes no
+// lock, because a slow reader could then delay a prune for as long as it likes.
+func (r *Repository) readOutput(ctx context.Context, read func(io.Reader) error, args ...string) error {
+	ctx, kill := context.WithCancel(ctx)
+	from, to := io.Pipe()
+	exited := make(chan struct{})
+	go func() {
+		defer close(exited)
+		_, err := r.runRestic(ctx, resticCmd{args: append(args, "--no-lock"), stdout: to})
+		to.CloseWithError(err)
+	}()
+	err := read(from)
+	if err == nil {
+		_, err = io.Copy(io.Discard, from) // This returns restic's error.
+	}
+	kill()
+	from.Close()
+	<-exited
+	return err
+}
+
+// summary is the last message of "restic backup".
+type summary struct {
+	Kind   string `json:"message_type"`
+	ID     string `json:"snapshot_id"`
+	Files  int64  `json:"total_files_processed"`
+	Bytes  int64  `json:"total_bytes_processed"`
+	Stored int64  `json:"data_added"`
+}
+
+// readSummary passes "restic backup" to run, and fails unless restic reports the new backup.
+func (r *Repository) readSummary(cmd resticCmd, run func(resticCmd) error) (result summary, err error) {
+	cmd.stdout = &tool.Lines{Each: func(line string) {
+		if message := result; json.Unmarshal([]byte(line), &message) == nil && message.Kind == "summary" {
+			result = message
+		}
+		r.progress.parseStatusLine(line)
+	}}
+	if err = run(cmd); err == nil && result.ID == "" {
+		err = fmt.Errorf("repository %s: restic did not report the ID of the backup: %w", r.Name, cairn.ErrUnknownOutcome)
+	}
+	return result, err
+}
+
 // runBackup runs "restic backup" and returns the new backup. Restic skips unreadable files and
 // commits the rest at the end. runBackup therefore kills restic at the first unreadable file.
 // Deleting the incomplete backup afterwards would not be enough: if this node crashed in between,
 // the backup would remain and look complete.
 func (r *Repository) runBackup(ctx context.Context, b Backup, cmd resticCmd) (Backup, error) {
-	var summary struct {
-		Kind   string `json:"message_type"`
-		ID     string `json:"snapshot_id"`
-		Files  int64  `json:"total_files_processed"`
-		Bytes  int64  `json:"total_bytes_processed"`
-		Stored int64  `json:"data_added"`
-	}
-	cmd.stdout = &tool.Lines{Each: func(line string) {
-		if message := summary; json.Unmarshal([]byte(line), &message) == nil && message.Kind == "summary" {
-			summary = message
-		}
-		r.progress.parseStatusLine(line)
-	}}
 	running, kill := context.WithCancelCause(ctx)
 	defer kill(nil)
 	cmd.stderr = &tool.Lines{Each: func(line string) {
@@ -198,10 +252,7 @@ func (r *Repository) runBackup(ctx context.Context, b Backup, cmd resticCmd) (Ba
 	b.At, b.startedAt = b.At.UTC().Truncate(time.Second), time.Now().UnixNano()
 	run := "run=" + rand.Text()
 	cmd.args = append([]string{"backup", r.progress.quietFlag(), "--time", b.At.Format(time.DateTime), "--tag", b.encodeTags() + "," + run}, cmd.args...)
-	err := r.runShared(running, cmd)
-	if err == nil && summary.ID == "" {
-		err = fmt.Errorf("repository %s: restic did not report the ID of the backup: %w", r.Name, cairn.ErrUnknownOutcome)
-	}
+	summary, err := r.readSummary(cmd, func(cmd resticCmd) error { return r.runShared(running, cmd) })
 	if why := context.Cause(running); err != nil && why != nil && ctx.Err() == nil {
 		err = why
 	}

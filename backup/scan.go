@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"compress/gzip"
 	"context"
+	"crypto/subtle"
 	"encoding/base64"
 	"errors"
 	"fmt"
@@ -11,6 +12,7 @@ import (
 	"strings"
 	"unicode/utf8"
 
+	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
 
 	"github.com/cairn-storage/cairn"
@@ -31,50 +33,96 @@ const (
 	tooManyLinks = "*"
 )
 
-// recordSpaceAndSymlinks walks dir and records in b what a restore needs besides restic's data: the
-// required space, the non-UTF-8 symbolic link targets, and a digest of the extended attributes.
-func (r *Repository) recordSpaceAndSymlinks(ctx context.Context, b *Backup, dir string) error {
-	const block = 4096
-	found, err := r.resticVersion(ctx)
-	if err != nil {
+const (
+	// noScanVersion is the first version of restic that can omit its own walk for the total size.
+	noScanVersion = "0.15"
+	// walkers share the walk, because restic cannot start before its end, and a new snapshot has no
+	// cached inodes.
+	walkers   = 4
+	fileBlock = 4096
+)
+
+// treeSummary is what a restore needs to know about files, besides restic's data.
+type treeSummary struct {
+	keepsHoles   bool
+	space, bytes int64
+	links        []byte // NUL-terminated paths and targets, alternating
+	digest       attributeDigest
+}
+
+func (s *treeSummary) add(n *tree.Node) error {
+	if err := s.digest.add(n); err != nil {
 		return err
 	}
-	keepsHoles := version.AtLeast(found, sparseRestoreVersion)
-	var links []byte // NUL-terminated paths and targets, alternating
-	b.Space = block
-	var digest attributeDigest
-	err = walkTree(ctx, dir, func(n *tree.Node) error {
-		if err := digest.add(n); err != nil {
-			return err
-		}
-		space := (min(n.Stat.Size, cairn.MaxSize) + block - 1) / block * block
-		if keepsHoles {
-			space = min(space, n.Stat.Blocks*512)
-		}
-		if tree.IsFile(&n.Stat) {
-			space /= max(1, int64(n.Stat.Nlink))
-		}
-		b.Space = min(b.Space+space+block/4, cairn.MaxSize)
-		if !isSymlink(n) || len(links) > maxLinks {
-			return nil
-		}
-		target, err := tree.Readlink(n.Dir.FD(), n.Name)
-		if err == nil && !utf8.ValidString(target) {
-			links = fmt.Appendf(links, "%s\x00%s\x00", n.Path(), target)
-		}
-		return err
-	})
+	size := min(n.Stat.Size, cairn.MaxSize)
+	space := (size + fileBlock - 1) / fileBlock * fileBlock
+	if s.keepsHoles {
+		space = min(space, n.Stat.Blocks*512)
+	}
+	if tree.IsFile(&n.Stat) {
+		space /= max(1, int64(n.Stat.Nlink))
+		s.bytes = min(s.bytes+size, cairn.MaxSize)
+	}
+	s.space = min(s.space+space+fileBlock/4, cairn.MaxSize)
+	if !isSymlink(n) || len(s.links) > maxLinks {
+		return nil
+	}
+	target, err := tree.Readlink(n.Dir.FD(), n.Name)
+	if err == nil && !utf8.ValidString(target) {
+		s.links = fmt.Appendf(s.links, "%s\x00%s\x00", n.Path(), target)
+	}
+	return err
+}
+
+// partialWalk visits one of the equal parts of the top directory, with all that is below it.
+type partialWalk struct {
+	tree.Each
+	part int
+}
+
+// List implements tree.Lister.
+func (w partialWalk) List(name string, dir *tree.Dir) ([]string, error) {
+	names, err := dir.Names()
+	if name == "" {
+		names = names[len(names)*w.part/walkers : len(names)*(w.part+1)/walkers]
+	}
+	return names, err
+}
+
+// summarizeTree needs a directory that does not change.
+func summarizeTree(ctx context.Context, dir string, keepsHoles bool) (treeSummary, error) {
+	var parts [walkers]treeSummary
+	walks, ctx := errgroup.WithContext(ctx)
+	for i := range parts {
+		parts[i].keepsHoles = keepsHoles
+		walks.Go(func() error { return visitTree(ctx, dir, partialWalk{parts[i].add, i}) })
+	}
+	err := walks.Wait()
+	sum := treeSummary{space: fileBlock}
+	for _, part := range parts {
+		sum.space, sum.bytes = min(sum.space+part.space, cairn.MaxSize), min(sum.bytes+part.bytes, cairn.MaxSize)
+		sum.links = append(sum.links, part.links...)
+		subtle.XORBytes(sum.digest[:], sum.digest[:], part.digest[:])
+	}
+	return sum, err
+}
+
+// recordSpaceAndSymlinks walks dir and records in b the required space, the non-UTF-8 symbolic link
+// targets, and a digest of the extended attributes. found is the version of restic.
+func (r *Repository) recordSpaceAndSymlinks(ctx context.Context, b *Backup, dir, found string) error {
+	sum, err := summarizeTree(ctx, dir, version.AtLeast(found, sparseRestoreVersion))
 	switch {
 	case ctx.Err() != nil:
 		return fmt.Errorf("backup: %w", ctx.Err())
 	case err != nil:
 		return r.unreadableFilesError(strings.ToValidUTF8(err.Error(), "?"))
 	}
-	b.attributes = digest.String()
-	if b.links, err = encodeSymlinkTargets(links); err != nil || b.links != tooManyLinks || version.AtLeast(found, rawLinksVersion) {
+	r.progress.setTotal(sum.bytes)
+	b.Space, b.attributes = sum.space, sum.digest.String()
+	if b.links, err = encodeSymlinkTargets(sum.links); err != nil || b.links != tooManyLinks || version.AtLeast(found, rawLinksVersion) {
 		return err
 	}
-	first, _, _ := bytes.Cut(links, []byte{0})
+	first, _, _ := bytes.Cut(sum.links, []byte{0})
 	return fmt.Errorf("backup: too many symbolic links, such as %s, have a target that is not UTF-8, which restic %s corrupts; install restic %s or later on node %s: %w",
 		tree.Short(string(first)), found, rawLinksVersion, r.Node, cairn.ErrPrecondition)
 }
@@ -85,6 +133,10 @@ func (r *Repository) resticVersion(ctx context.Context) (string, error) {
 }
 
 func walkTree(ctx context.Context, dir string, visit tree.Each) error {
+	return visitTree(ctx, dir, visit)
+}
+
+func visitTree(ctx context.Context, dir string, visit tree.Visitor) error {
 	top, err := tree.Open(unix.AT_FDCWD, dir+"/.") // dir itself may be a symbolic link.
 	if err != nil {
 		return err

@@ -116,7 +116,7 @@ func (s *Service) LoadChecked(ctx context.Context, node cairn.NodeID, share cair
 func (s *Service) ReadCopyProgress(context.Context, *peerv1.ReadCopyProgressRequest) (*peerv1.ReadCopyProgressResponse, error) {
 	response := &peerv1.ReadCopyProgressResponse{}
 	s.Workers.Progress(func(task cairn.TaskID, done, total int64) {
-		response.Tasks = append(response.Tasks, &pb.Task{Id: string(task), Received: done, Total: total})
+		response.Tasks = append(response.Tasks, &pb.Task{Id: string(task), Received: done, Total: total, WaitsFor: s.Workers.WaitsFor(task)})
 	})
 	return response, nil
 }
@@ -197,7 +197,7 @@ func (s *Service) Delete(ctx context.Context, name, backup string) error {
 
 func backupToPB(repository string, b Backup) *pb.Backup {
 	return &pb.Backup{
-		Id: b.ID, Repository: repository, Share: b.shareName(), Project: string(b.Of.Project), ShareId: string(b.Of.ID), Protocol: string(b.Of.Protocol), Type: b.Of.Type,
+		Id: b.ID, Repository: repository, Share: b.ShareName(), Project: string(b.Of.Project), ShareId: string(b.Of.ID), Protocol: string(b.Of.Protocol), Type: b.Of.Type,
 		Size: b.Of.Size, CreatedAt: b.At.UTC().Format(time.RFC3339), Host: b.Host, Bytes: cmp.Or(b.Bytes, b.Space), Stored: b.Stored, Task: string(b.Task),
 		Scheduled: b.Planned,
 	}

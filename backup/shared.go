@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/actors"
 	"github.com/cairn-storage/cairn/fsm"
 )
 
@@ -71,6 +72,11 @@ func (s *sharedState) readView(ctx context.Context) (*fsm.View, error) {
 // update changes the repository's row atomically. It may call change several times, and change must
 // not modify the elements of slices.
 func (s *sharedState) update(ctx context.Context, change func(*cairn.RepositoryState)) error {
+	return s.submit(ctx, func(c *fsm.UpdateRepository) { change(&c.State) })
+}
+
+// submit is like update, but change can also remember and forget backups.
+func (s *sharedState) submit(ctx context.Context, change func(*fsm.UpdateRepository)) error {
 	if s == nil {
 		return nil
 	}
@@ -82,12 +88,12 @@ func (s *sharedState) update(ctx context.Context, change func(*cairn.RepositoryS
 			return err
 		}
 		old := s.rowIn(view)
-		row := *old
-		if change(&row); reflect.DeepEqual(&row, old) {
+		c := &fsm.UpdateRepository{Node: s.self, State: *old}
+		if change(c); len(c.Remember)+len(c.Forget) == 0 && reflect.DeepEqual(&c.State, old) {
 			return nil
 		}
-		row.Owner = cmp.Or(row.Owner, s.self)
-		switch err := propose(ctx, s.member, &fsm.UpdateRepository{Node: s.self, State: row}); {
+		c.State.Owner = cmp.Or(c.State.Owner, s.self)
+		switch err := propose(ctx, s.member, c); {
 		case err == nil:
 			_, err = s.member.ReadView(ctx) // The caller's next local read must see the change.
 			return err
@@ -98,6 +104,7 @@ func (s *sharedState) update(ctx context.Context, change func(*cairn.RepositoryS
 }
 
 func propose(ctx context.Context, member Member, c *fsm.UpdateRepository) error {
+	c.State.Known = nil
 	result, err := member.Apply(ctx, fsm.Meta{At: time.Now().UnixNano(), Actor: "node/" + string(c.Node)}, c)
 	return cmp.Or(err, result.Err)
 }
@@ -159,12 +166,12 @@ func (s *sharedState) observeLocks(ids []string) map[string]time.Duration {
 	return ages
 }
 
-// await waits until the repository's row satisfies isReady.
+// await waits for a quorum, and until the repository's row satisfies isReady.
 func (s *sharedState) await(ctx context.Context, isReady func(*fsm.View, *cairn.RepositoryState) bool) error {
 	if s == nil {
 		return nil
 	}
-	view, err := s.readView(ctx)
+	view, err := actors.AwaitQuorum(ctx, s.readView)
 	for ; err == nil && !isReady(view, s.rowIn(view)); view = s.member.View() {
 		err = pause(ctx, pollInterval)
 	}
@@ -172,16 +179,22 @@ func (s *sharedState) await(ctx context.Context, isReady func(*fsm.View, *cairn.
 }
 
 // awaitRepair keeps a backup from referring to data that is known to be lost.
-func (s *sharedState) awaitRepair(ctx context.Context) error {
+func (r *Repository) awaitRepair(ctx context.Context) error {
+	defer r.setWait("")
 	start := time.Now()
-	return s.await(ctx, func(_ *fsm.View, row *cairn.RepositoryState) bool {
+	return r.shared.await(ctx, func(_ *fsm.View, row *cairn.RepositoryState) bool {
+		r.setWait("the repair of repository " + r.Name)
 		return !row.NeedsRepair && (row.Doubt == "" || row.Depth == cairn.VerifyRoutine) || row.Failure != "" || time.Since(start) > repairWait
 	})
 }
 
 // awaitNoRewriter waits until no node removes files. The caller's task must already be copying.
-func (s *sharedState) awaitNoRewriter(ctx context.Context) error {
-	return s.await(ctx, func(v *fsm.View, row *cairn.RepositoryState) bool { return !isUp(v, row.Rewriter) })
+func (r *Repository) awaitNoRewriter(ctx context.Context) error {
+	defer r.setWait("")
+	return r.shared.await(ctx, func(v *fsm.View, row *cairn.RepositoryState) bool {
+		r.setWait("the end of a deletion in repository " + r.Name)
+		return !isUp(v, row.Rewriter)
+	})
 }
 
 // rewrite runs work, which removes files from the repository, while this node is the only rewriter.

@@ -3,7 +3,6 @@ package backup
 import (
 	"bytes"
 	"context"
-	"encoding/json"
 	"fmt"
 	"slices"
 	"strings"
@@ -35,24 +34,19 @@ func (r *Repository) SaveState(ctx context.Context, cluster cairn.ClusterID, dat
 		return err
 	}
 	tags := stateTag + "," + clusterTagPrefix + string(cluster)
-	output, err := r.runRestic(ctx, resticCmd{args: []string{"backup", "--force", "--tag", tags, "--stdin", "--stdin-filename", stateFile}, stdin: bytes.NewReader(data)})
+	cmd := resticCmd{args: []string{"backup", "--force", "--tag", tags, "--stdin", "--stdin-filename", stateFile}, stdin: bytes.NewReader(data)}
+	saved, err := r.readSummary(cmd, func(cmd resticCmd) error {
+		_, err := r.runRestic(ctx, cmd) // The caller retries if the repository is locked.
+		return err
+	})
 	if err != nil {
 		return err
 	}
-	for line := range bytes.Lines(output) {
-		var summary struct {
-			ID string `json:"snapshot_id"`
-		}
-		if json.Unmarshal(line, &summary) != nil || summary.ID == "" {
-			continue
-		}
-		stored, err := r.ReadState(ctx, summary.ID)
-		if err == nil && !bytes.Equal(stored, data) {
-			err = fmt.Errorf("repository %s: state %.8s differs from what was saved: %w", r.Name, summary.ID, cairn.ErrCorrupt)
-		}
-		return err
+	stored, err := r.ReadState(ctx, saved.ID)
+	if err == nil && !bytes.Equal(stored, data) {
+		err = fmt.Errorf("repository %s: state %.8s differs from what was saved: %w", r.Name, saved.ID, cairn.ErrCorrupt)
 	}
-	return fmt.Errorf("repository %s: restic did not report the ID of the saved state: %w", r.Name, cairn.ErrUnknownOutcome)
+	return err
 }
 
 // ReadState returns what SaveState has stored.
@@ -64,19 +58,7 @@ func (r *Repository) ReadState(ctx context.Context, id string) ([]byte, error) {
 
 // ListStates returns the states of all clusters, newest first, and warnings about unreadable backups.
 func (r *Repository) ListStates(ctx context.Context) (states []State, warnings []string, err error) {
-	var stderr bytes.Buffer
-	output, err := r.runRestic(ctx, resticCmd{args: []string{"snapshots", "--no-lock", "--tag", stateTag}, stderr: &stderr})
-	if err != nil {
-		return nil, nil, err
-	}
-	var snapshots []struct {
-		ID   string    `json:"short_id"`
-		Time time.Time `json:"time"`
-		Tags []string  `json:"tags"`
-	}
-	if err := json.Unmarshal(output, &snapshots); err != nil {
-		return nil, nil, fmt.Errorf("repository %s: list of states: %w", r.Name, err)
-	}
+	snapshots, warnings, err := r.listSnapshots(ctx, stateTag)
 	for _, s := range snapshots {
 		for _, tag := range s.Tags {
 			if cluster, ok := strings.CutPrefix(tag, clusterTagPrefix); ok {
@@ -85,7 +67,6 @@ func (r *Repository) ListStates(ctx context.Context) (states []State, warnings [
 		}
 	}
 	slices.SortFunc(states, func(a, b State) int { return b.At.Compare(a.At) })
-	warnings, err = r.checkListingStderr(stderr.Bytes())
 	return states, warnings, err
 }
 

@@ -105,7 +105,8 @@ func (s *Store) backUpShare(ctx context.Context, job saver.Job) (b Backup, err e
 	if err != nil {
 		return b, err
 	}
-	if err := r.shared.awaitRepair(ctx); err != nil {
+	r.reportWait = job.ReportWait
+	if err := r.awaitRepair(ctx); err != nil {
 		return b, err
 	}
 	defer func() { s.reportBackup(ctx, r, b, err) }()
@@ -185,7 +186,8 @@ func (s *Store) Restore(ctx context.Context, job saver.Job) (warnings []string, 
 	if err != nil {
 		return nil, err
 	}
-	if err := r.shared.awaitNoRewriter(ctx); err != nil {
+	r.reportWait = job.ReportWait
+	if err := r.awaitNoRewriter(ctx); err != nil {
 		return nil, err
 	}
 	defer func() { s.reportRestore(ctx, r, job.Backup, err) }()
@@ -244,7 +246,7 @@ func (s *Store) Remove(ctx context.Context, name string, made []saver.Backup) er
 }
 
 func (b Backup) toScheduled() saver.Backup {
-	return saver.Backup{ID: b.ID, At: b.At.UnixNano(), Project: b.Of.Project}
+	return saver.Backup{ID: b.ID, At: b.At.UnixNano(), Project: b.Of.Project, IsEmpty: b.IsEmpty}
 }
 
 func (b Backup) toBackupResult() cairn.BackupResult {

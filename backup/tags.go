@@ -17,6 +17,9 @@ const scheduledTag = "planned"
 // piecesTag marks the backups of volumes that have a file for each piece.
 const piecesTag = "pieces"
 
+// emptyTag marks the backups of shares and volumes that had no data.
+const emptyTag = "empty"
+
 func taskTag(id cairn.TaskID) string { return "task=" + string(id) }
 
 // encodeTags returns the backup's metadata as a comma-separated list of restic tags. The repository
@@ -34,6 +37,9 @@ func (b *Backup) encodeTags() string {
 	}
 	if b.hasPieces {
 		tags = append(tags, piecesTag)
+	}
+	if b.IsEmpty {
+		tags = append(tags, emptyTag)
 	}
 	if b.Task != "" {
 		tags = append(tags, taskTag(b.Task))
@@ -61,6 +67,8 @@ func (b *Backup) decodeTags(tags []string) (err error) {
 			b.Planned = true
 		case piecesTag:
 			b.hasPieces = true
+		case emptyTag:
+			b.IsEmpty = true
 		case "share":
 			b.Of.Name = value
 		case "task":

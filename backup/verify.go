@@ -10,6 +10,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers/tool"
@@ -24,6 +25,8 @@ const (
 	maxDamaged = 2000
 	// salvageVersion is the first version of restic whose "repair packs" is not experimental.
 	salvageVersion = "0.17"
+	// packSearchTimeout is less than repairWait, because backups wait for the search.
+	packSearchTimeout = 2 * time.Minute
 )
 
 // The messages of "restic check", in versions 0.14 to 0.18.
@@ -35,6 +38,9 @@ var (
 	badSnapshotLine = regexp.MustCompile(`^error: .*<snapshot/(\w+)>.*(invalid data|ciphertext)`)
 	readErrorLine   = regexp.MustCompile(`^(pack .*)?(failed to download|download error)|^ +ReadFull\(`)
 )
+
+// packUserLine is how "restic find" names a backup that has a blob, or whose tree it cannot read.
+var packUserLine = regexp.MustCompile(`^ \.\.\. (?:in|which belongs to) snapshot (\w{8})`)
 
 // findings is the result of "restic check".
 type findings struct {
@@ -77,29 +83,48 @@ func (f *findings) addCorruptPack(id string) {
 
 // findDamage runs "restic check" without a lock. Concurrent backups cannot mislead it, because it reads
 // snapshots, index and packs in the reverse order of their writes. A prune can.
-func (r *Repository) findDamage(ctx context.Context, flags ...string) (f findings, err error) {
+func (r *Repository) findDamage(ctx context.Context, flags ...string) (findings, error) {
+	if err := os.RemoveAll(r.checkCache()); err != nil { // A crash leaves it behind.
+		return findings{}, err
+	}
+	if r.hasCacheSpace() {
+		if f, err := r.runCheck(ctx, true, flags); !errors.Is(err, errNoCacheSpace) {
+			return f, err
+		}
+	}
+	return r.runCheck(ctx, false, flags)
+}
+
+// checkCache returns the temporary cache of a check that does not trust the permanent one.
+func (r *Repository) checkCache() string { return filepath.Join(r.Cache, "check-"+r.Name) }
+
+func (r *Repository) runCheck(ctx context.Context, hasCache bool, flags []string) (f findings, err error) {
 	checked := *r
-	if !slices.Contains(flags, "--with-cache") {
-		// A killed restic leaves its temporary cache behind.
-		checked.Cache = filepath.Join(r.Cache, "check-"+r.Name)
-		if err := errors.Join(os.RemoveAll(checked.Cache), os.MkdirAll(checked.Cache, 0o700)); err != nil {
+	if hasCache && !slices.Contains(flags, "--with-cache") {
+		checked.Cache = r.checkCache()
+		if err := os.MkdirAll(checked.Cache, 0o700); err != nil {
 			return f, err
 		}
 		defer os.RemoveAll(checked.Cache)
 	}
-	running, kill := context.WithCancel(ctx)
-	defer kill()
+	running, kill := context.WithCancelCause(ctx)
+	defer kill(nil)
+	if hasCache {
+		go r.watchCacheSpace(running, kill)
+	}
 	stderr := &tool.Lines{Each: func(line string) {
 		// Restic 0.14 would retry each directory of a lost pack for a minute. It has listed all packs by then.
 		if f.addLine(line); strings.Contains(line, retryText) && (f.isIndexWrong || len(f.corruptPacks) > 0) {
-			kill()
+			kill(nil)
 		}
 	}}
-	_, err = checked.runRestic(running, resticCmd{args: append([]string{"check", "--no-lock", "--json=false"}, flags...), stderr: stderr})
+	_, err = checked.runRestic(running, resticCmd{args: append([]string{"check", "--no-lock", "--json=false"}, flags...), stderr: stderr, hasNoCache: !hasCache})
 	_, hasExited := errors.AsType[*resticError](err)
 	switch {
 	case err == nil:
 		return findings{}, nil
+	case errors.Is(context.Cause(running), errNoCacheSpace):
+		return f, errNoCacheSpace
 	case f.readError != "" && !f.isIndexWrong && len(f.corruptPacks) == 0:
 		return f, fmt.Errorf("repository %s: node %s cannot read it: %s: %w", r.Name, r.Node, strings.TrimSpace(f.readError), cairn.ErrPrecondition)
 	case f.example == "" || ctx.Err() != nil || !hasExited && running.Err() == nil && !errors.Is(err, tool.ErrOutput):
@@ -136,6 +161,9 @@ func (r *Repository) repairIndex(ctx context.Context, corrupt []string) (left []
 }
 
 func (r *Repository) salvagePacks(ctx context.Context, packs []string) error {
+	if !r.hasCacheSpace() {
+		return fmt.Errorf("repository %s: the data directory needs %s of free space for copies of the corrupt files: %w", r.Name, cairn.FormatSize(cacheReserve), cairn.ErrNoSpace)
+	}
 	// Restic saves a copy of each pack in its working directory, and does not overwrite one.
 	dir := filepath.Join(r.Cache, "damaged-"+slices.Min(packs)[:shortIDLength])
 	err := os.MkdirAll(dir, 0o700)
@@ -175,23 +203,50 @@ func (r *Repository) findDamagedBackups(ctx context.Context) (ids, lines []strin
 			return nil, nil, err
 		}
 	}
-	return ids, describeDamage(ids, backups), nil
+	return ids, describeDamage("it has lost data of", ids, backups), nil
+}
+
+// describeUsersOfPacks names the backups that use corrupt packs. Restic walks each backup for that, so a
+// large repository gets an incomplete result. It also fails for a truncated pack, and returns that
+// error with the backups that it has found.
+func (r *Repository) describeUsersOfPacks(ctx context.Context, packs []string) ([]string, error) {
+	list, err := r.List(ctx)
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, packSearchTimeout)
+	defer cancel()
+	isUser := make(map[string]bool)
+	_, err = r.runRestic(ctx, resticCmd{args: append([]string{"find", "--no-lock", "--json=false", "--pack"}, packs...), stdout: &tool.Lines{Each: func(line string) {
+		if found := packUserLine.FindStringSubmatch(line); found != nil {
+			isUser[found[1]] = true
+		}
+	}}})
+	slices.SortStableFunc(list, func(a, b Backup) int { return cmp.Compare(a.Of.ID, b.Of.ID) })
+	var ids []string
+	backups := make(map[string]Backup)
+	for _, b := range list {
+		if isUser[b.ID] {
+			ids, backups[b.ID] = append(ids, b.ID), b
+		}
+	}
+	return describeDamage("a corrupt file has data of", ids, backups), err
 }
 
 // describeDamage returns one line for each share, so that each further share causes an alert. The last
 // line has the rest.
-func describeDamage(ids []string, backups map[string]Backup) (lines []string) {
+func describeDamage(prefix string, ids []string, backups map[string]Backup) (lines []string) {
 	const maxLines = 20
 	var names []string
 	for i, id := range ids {
 		b, isCairns := backups[id]
 		if isCairns {
-			names = append(names, fmt.Sprintf("%s@%s in project %s", b.shareName(), id, b.Of.Project))
+			names = append(names, fmt.Sprintf("%s@%s in project %s", b.ShareName(), id, b.Of.Project))
 		} else {
 			names = append(names, "restic snapshot "+id)
 		}
 		if i == len(ids)-1 || backups[ids[i+1]].Of.ID != b.Of.ID && len(lines) < maxLines-1 {
-			lines, names = append(lines, fmt.Sprintf("it has lost data of %.500s", namelist.Join(names))), nil
+			lines, names = append(lines, fmt.Sprintf("%s %.500s", prefix, namelist.Join(names))), nil
 		}
 	}
 	return lines

@@ -83,7 +83,7 @@ func (r *Repository) runPiecesBackup(ctx context.Context, b Backup, disk io.Read
 		return Backup{}, fmt.Errorf("%w: %w", errNoMount, err)
 	}
 	defer mount.Close()
-	b.hasPieces = true
+	b.hasPieces, b.IsEmpty = true, len(m.Offsets) == 0
 	b, err = r.runBackup(ctx, b, resticCmd{mount: mount.Dir, args: []string{parentFlag, "."}})
 	if why := context.Cause(ctx); errors.Is(why, errRead) {
 		return Backup{}, why
@@ -133,22 +133,13 @@ func (r *Repository) restoreDirectories(ctx context.Context, b Backup, m *pieces
 }
 
 func (r *Repository) restoreDirectory(ctx context.Context, b Backup, m *pieces.Manifest, dir pieces.Entry, disk io.WriterAt, done *checkpointer) error {
-	running, kill := context.WithCancelCause(ctx)
-	defer kill(nil)
-	archive, output := io.Pipe()
-	var dumping errgroup.Group
-	dumping.Go(func() error { return output.CloseWithError(r.dump(running, b, dir.Path(), output)) })
 	var digest uint64
-	err := m.Extract(dir, archive, func(data []byte, offset int64) error {
+	write := func(data []byte, offset int64) error {
 		digest += pieceDigest(data, offset)
 		_, err := disk.WriteAt(data, offset)
 		return err
-	})
-	if err == nil {
-		_, err = io.Copy(io.Discard, archive) // The pipe ends with restic's error.
 	}
-	kill(err)
-	if err := errors.Join(err, archive.Close(), dumping.Wait()); err != nil {
+	if err := r.readOutput(ctx, func(archive io.Reader) error { return m.Extract(dir, archive, write) }, "dump", b.ID, dir.Path()); err != nil {
 		return fmt.Errorf("backup %s: %w", b.ID, err)
 	}
 	return done.finish(dir, digest)

@@ -3,6 +3,7 @@ package fsm
 import (
 	"cmp"
 	"iter"
+	"slices"
 	"strings"
 
 	"github.com/cairn-storage/cairn"
@@ -17,6 +18,10 @@ type UpdateRepository struct {
 	Node      cairn.NodeID
 	State     cairn.RepositoryState
 	IsDeleted bool
+	// Remember adds or replaces known backups, and Forget removes them by their IDs. State.Known is
+	// ignored, because it would make each command large.
+	Remember []cairn.KnownBackup
+	Forget   []string
 }
 
 func (*UpdateRepository) opCode() Op                  { return OpUpdateRepository }
@@ -51,6 +56,7 @@ func (c *UpdateRepository) apply(tx *Tx) (string, error) {
 		return row.Name, nil
 	}
 	row.Version++
+	row.Known = rememberBackups(withoutBackups(old.Known, c.Forget), c.Remember)
 	row.Doubt, row.Failure = truncateMessage(row.Doubt), truncateMessage(row.Failure)
 	if row.DamagedAt = 0; len(row.Findings()) > 0 {
 		row.DamagedAt = cmp.Or(old.DamagedAt, tx.meta.At)
@@ -64,7 +70,73 @@ func (c *UpdateRepository) apply(tx *Tx) (string, error) {
 		tx.emitEvent("repository.damaged", "", ref, ref, truncateMessage(strings.Join(row.Findings(), "; ")))
 	}
 	putRow(tx, tx.repositories, &row)
+	if len(c.Forget) > 0 { // One repository can have several names.
+		tx.filterKnownBackups(func(known []cairn.KnownBackup) []cairn.KnownBackup { return withoutBackups(known, c.Forget) })
+	}
 	return row.Name, nil
+}
+
+func withoutBackups(known []cairn.KnownBackup, ids []string) []cairn.KnownBackup {
+	if len(ids) == 0 {
+		return known
+	}
+	ids = slices.Sorted(slices.Values(ids))
+	return slices.DeleteFunc(slices.Clone(known), func(b cairn.KnownBackup) bool {
+		_, isFound := slices.BinarySearch(ids, b.ID)
+		return isFound
+	})
+}
+
+// rememberBackups drops the oldest backups beyond the limit, but no lost one: that would end its condition.
+func rememberBackups(known, added []cairn.KnownBackup) []cairn.KnownBackup {
+	if len(added) == 0 {
+		return known
+	}
+	var ids []string
+	for _, b := range added {
+		ids = append(ids, b.ID)
+	}
+	known = append(withoutBackups(known, ids), added...)
+	slices.SortStableFunc(known, func(a, b cairn.KnownBackup) int { return cmp.Compare(a.At, b.At) })
+	excess := len(known) - cairn.MaxKnownBackups
+	return slices.DeleteFunc(known, func(b cairn.KnownBackup) bool {
+		if b.IsLost {
+			return false
+		}
+		excess--
+		return excess >= 0
+	})
+}
+
+// filterKnownBackups removes known backups from all repositories. filter must not modify its argument.
+func (tx *Tx) filterKnownBackups(filter func([]cairn.KnownBackup) []cairn.KnownBackup) {
+	for _, old := range slices.Collect(tx.RepositoryStates()) {
+		row := *old
+		if row.Known = filter(old.Known); len(row.Known) == len(old.Known) {
+			continue
+		}
+		if row.Version++; len(row.Findings()) == 0 {
+			row.DamagedAt = 0
+		}
+		putRow(tx, tx.repositories, &row)
+	}
+}
+
+// forgetKnownBackups is for a restored state, whose backups may have expired since it was saved.
+func (tx *Tx) forgetKnownBackups() {
+	tx.filterKnownBackups(func(known []cairn.KnownBackup) []cairn.KnownBackup {
+		return slices.DeleteFunc(slices.Clone(known), func(b cairn.KnownBackup) bool { return !b.IsLost })
+	})
+}
+
+// doubtAboutBackup returns a warning if a new backup may have reused damaged data of a repository.
+func (v *View) doubtAboutBackup(repository string) string {
+	for r := range scanRows(v.repositories, repository+"/") {
+		if r.Doubt != "" {
+			return truncateMessage("this backup may not be restorable, because repository " + repository + " is damaged: " + r.Doubt)
+		}
+	}
+	return ""
 }
 
 // repositoryConditions returns the conditions of all repositories.

@@ -46,6 +46,7 @@ func (c *RestoreState) apply(tx *Tx) (string, error) {
 		tx.startRecovery(share, why, func(*cairn.Replica) bool { return false })
 	}
 	tx.requestPoolSearches(func(cairn.NodeID) bool { return true })
+	tx.forgetKnownBackups()
 	tx.emitEvent("cluster.restored", "", clusterRef(tx.Cluster()), self.Name, tx.meta.At-c.Taken)
 	return string(c.Node), nil
 }

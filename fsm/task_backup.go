@@ -185,7 +185,7 @@ func (c *EndAttempt) apply(tx *Tx) (string, error) {
 		return "", wrapf(cairn.ErrInvalid, "task %s: the report has neither a backup nor a fault", task.ID)
 	}
 	row := *task
-	row.Result, row.Saved = c.Saved.ID, c.Saved
+	row.Result, row.Saved, row.Warnings = c.Saved.ID, c.Saved, tx.doubtAboutBackup(task.Repository)
 	tx.endTask(&row, cairn.TaskSucceeded, cairn.Fault{})
 	tx.emitEvent("backup.created", share.Project, share.Ref(), share.Ref(), task.Repository, c.Saved.ID)
 	return string(c.Task), nil

@@ -62,7 +62,7 @@ var verbs = map[string]func(*story, *args) Command{
 		if a.hasFlag("damaged") {
 			row.Damage = []string{"it has lost data"}
 		}
-		return &UpdateRepository{cairn.NodeID(a.positionalArg(0)), row, a.hasFlag("deleted")}
+		return &UpdateRepository{Node: cairn.NodeID(a.positionalArg(0)), State: row, IsDeleted: a.hasFlag("deleted")}
 	},
 	"stopping": func(_ *story, a *args) Command {
 		return &ReportStopping{cairn.NodeID(a.positionalArg(0)), a.takeInt("registered") * second}

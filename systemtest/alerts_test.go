@@ -81,6 +81,9 @@ func TestFailingAlertReachesOtherTargets(t *testing.T) {
 	added := &cairnv1.AddAlertResponse{}
 	c.mustRun(added, "alert", "add", "pager", "--webhook", receiver.URL+"/token0", "--no-test")
 	c.mustRun(nil, "alert", "add", "pager", "--webhook", receiver.URL+"/token1")
+	if o := c.runCLI("export", "--project", "*"); o.code != 0 || !strings.Contains(o.stderr, "omits the alerts (pager)") {
+		t.Errorf("export: exit %d: %s", o.code, o.stderr)
+	}
 	verifier, err := standardwebhooks.NewWebhook(added.GetSigningSecret())
 	c.mustSucceed(err)
 	if o := c.runCLI("alert", "add", "watchdog", "--heartbeat", receiver.URL+"/token2"); o.code == 0 || !strings.Contains(o.stderr, "404") {

@@ -107,4 +107,11 @@ func TestBackupAndRestore(t *testing.T) {
 	if o := c.runCLI("backup", "list", "offsite", "docs", "-o", "name"); strings.Contains(o.stdout, first.GetId()) || !strings.Contains(o.stdout, "docs@") {
 		t.Errorf("left: %s", o.stdout)
 	}
+
+	c.mustRun(&first, "backup", "create", "docs", "--to", "offsite")
+	files, err := filepath.Glob(filepath.Join(repository, "snapshots", first.GetId()+"*"))
+	c.mustSucceed(err)
+	c.mustSucceed(os.Remove(files[0]))
+	c.runCLI("repository", "verify", "offsite").expectFailure(t, 1, "it has lost docs@"+first.GetId()+" in project default; return")
+	c.mustRun(nil, "repository", "verify", "offsite", "--accept-loss")
 }

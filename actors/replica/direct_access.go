@@ -246,9 +246,10 @@ func (v *Locker) createTempSnapshot(ctx context.Context, pool drivers.Pool, requ
 // WriteDirectly calls write to modify a local active replica that has no clients yet, bypassing its
 // exporter. It then has the replica exported again, because exporters count only the bytes written
 // through them. It fails if the replica did not stay active on this node throughout.
+// It waits for a quorum, whose loss would otherwise discard hours of copying.
 func (v *Locker) WriteDirectly(ctx context.Context, id cairn.ReplicaID, write func(drivers.Object) error) error {
 	a := v.Actor
-	view, err := a.cfg.Viewer.ReadView(ctx)
+	view, err := actors.AwaitQuorum(ctx, a.cfg.Viewer.ReadView)
 	if err != nil {
 		return fmt.Errorf("replica %s: %w", id, err)
 	}
@@ -282,7 +283,7 @@ func (v *Locker) WriteDirectly(ctx context.Context, id cairn.ReplicaID, write fu
 			return fmt.Errorf("replica %s: unexport after writing: %w", id, err)
 		}
 	}
-	if view, err = a.cfg.Viewer.ReadView(ctx); err != nil {
+	if view, err = actors.AwaitQuorum(ctx, a.cfg.Viewer.ReadView); err != nil {
 		return fmt.Errorf("replica %s: %w", id, err)
 	}
 	return a.checkReplicaActiveHere(view, initial)

@@ -11,6 +11,7 @@ import (
 	"context"
 	"fmt"
 	"iter"
+	"slices"
 	"time"
 
 	"github.com/cairn-storage/cairn"
@@ -31,6 +32,7 @@ type Backup struct {
 	At int64 // Time of the backup, in Unix nanoseconds.
 	// Project owned the share at that time. It is empty if the Store does not know it.
 	Project cairn.ProjectID
+	IsEmpty bool // True if the share had no data.
 }
 
 // Store manages scheduled backups and ignores all other backups. Made lists a share's scheduled
@@ -122,6 +124,9 @@ func (a *Actor) Reconcile(ctx context.Context, id string) (actors.Outcome, error
 	}
 	backups = countedBackups(backups, share.Project, a.Now())
 	due := when.NextDue(max(newestBackupTime(backups), a.cancelledAt), a.Now())
+	if early := nextDueWhileEmpty(share, backups); a.cancelledAt == 0 && !early.IsZero() && early.Before(due) {
+		due = early
+	}
 	if !due.IsZero() && !due.After(a.Now()) {
 		actors.SetStep(ctx, "back up to "+plan.Repository)
 		if err := a.Store.Make(ctx, plan.Repository, share.ID); err != nil {
@@ -162,4 +167,15 @@ func newestBackupTime(backups []Backup) (at int64) {
 		at = max(at, b.At)
 	}
 	return at
+}
+
+// nextDueWhileEmpty returns an earlier time for the next backup if no backup has data, or else the zero
+// time. The first backup is usually of the new share, just before its users fill it. The pause grows
+// with the share's age, so that an unused share gets only a few more backups.
+func nextDueWhileEmpty(share *cairn.Share, backups []Backup) time.Time {
+	if len(backups) == 0 || slices.ContainsFunc(backups, func(b Backup) bool { return !b.IsEmpty }) {
+		return time.Time{}
+	}
+	last := newestBackupTime(backups)
+	return time.Unix(0, last).Add(max(time.Hour, time.Duration(last-share.CreatedAt)))
 }

@@ -147,3 +147,24 @@ func TestInheritedPlanIgnoresBackupsOfPreviousProject(t *testing.T) {
 		t.Errorf("got %v, want the old backups and a new one", s.backups)
 	}
 }
+
+func TestEmptyFirstBackupIsSoonRepeated(t *testing.T) {
+	empty := func(age time.Duration) Backup { return Backup{At: int64(age), IsEmpty: true} }
+	for name, test := range map[string]struct {
+		backups []Backup
+		age     time.Duration // of the share
+		isDue   bool
+	}{
+		"before an hour":        {[]Backup{empty(time.Minute)}, time.Hour, false},
+		"after an hour":         {[]Backup{empty(time.Minute)}, 2 * time.Hour, true},
+		"the pause grows":       {[]Backup{empty(4 * time.Hour)}, 7 * time.Hour, false},
+		"the share was emptied": {[]Backup{{At: int64(time.Second)}, empty(time.Minute)}, 7 * time.Hour, false},
+	} {
+		m, s := newMachine(t), &fakeStore{now: time.Unix(0, int64(test.age)), backups: test.backups}
+		m.mustApply(dailyPlanCommand())
+		a := &Actor{Node: "n1", Viewer: m, Store: s, Now: func() time.Time { return s.now }, Turns: make(chan struct{}, 1)}
+		if _, err := a.Reconcile(t.Context(), "s"); err != nil || (len(s.backups) > len(test.backups)) != test.isDue {
+			t.Errorf("%s: got %v, %v", name, s.backups, err)
+		}
+	}
+}

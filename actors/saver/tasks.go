@@ -25,6 +25,8 @@ type Job struct {
 	Snapshot   cairn.SnapshotID        // Snapshot of a volume to back up, or "" for the current contents.
 	Planned    bool                    // True for a scheduled backup.
 	Progress   func(done, total int64) // Receives progress in bytes. May be nil.
+	// ReportWait receives what the job waits for, and "" when it continues. It may be nil.
+	ReportWait func(what string)
 	// SaveCheckpoint stores the Checkpoint for the next attempt of a volume's restore, which then gets
 	// the replica with its partial data. It may be nil.
 	SaveCheckpoint func(string) error
@@ -71,6 +73,7 @@ type Workers struct {
 
 	scheduledRuns sync.Map // Maps cairn.ShareID to scheduledRun.
 	progress      sync.Map // Maps cairn.TaskID to [2]int64{done, total}, in bytes.
+	waits         sync.Map // Maps cairn.TaskID to the last argument of Job.ReportWait.
 }
 
 // RegisterWorkers adds the backup and restore workers to a share actor. observe, which may be nil,
@@ -99,17 +102,33 @@ func (w *Workers) Progress(report func(task cairn.TaskID, done, total int64)) {
 	}
 }
 
+// WaitsFor returns what a task of Progress waits for in its repository, or "".
+func (w *Workers) WaitsFor(task cairn.TaskID) string {
+	found, _ := w.waits.Load(task)
+	what, _ := found.(string)
+	return what
+}
+
+func (w *Workers) deleteProgress(task cairn.TaskID) {
+	w.progress.Delete(task)
+	w.waits.Delete(task)
+}
+
 func (w *Workers) newJob(s *cairn.Share, task *cairn.Task) Job {
 	return Job{
 		Task: task.ID, Share: s, Repository: task.Repository, Backup: task.Backup, Planned: task.Planned, Snapshot: task.Snapshot, Overwrite: fsm.IsOverwrite(task),
 		Progress: func(done, total int64) { w.progress.Store(task.ID, [2]int64{done, total}) },
+		ReportWait: func(what string) {
+			w.progress.LoadOrStore(task.ID, [2]int64{})
+			w.waits.Store(task.ID, what)
+		},
 	}
 }
 
 // runBackup runs one attempt of a backup task.
 func (w *Workers) runBackup(ctx context.Context, view *fsm.View, s *cairn.Share, step share.Step) (actors.Outcome, error) {
 	task := view.TaskByID(step.Task)
-	defer w.progress.Delete(task.ID)
+	defer w.deleteProgress(task.ID)
 	done := func(error) {}
 	if task.Planned {
 		w.recordScheduledRun(s.ID, task.ID)
@@ -135,7 +154,7 @@ func (w *Workers) runBackup(ctx context.Context, view *fsm.View, s *cairn.Share,
 		if end.Attempt, err = w.recordTaskAttemptStart(ctx, task); err != nil {
 			return actors.Outcome{}, err
 		}
-		end.Saved, err = w.copier.Save(ctx, job)
+		end.Saved, err = w.saveWithQuorum(ctx, job)
 	}
 	switch {
 	case err != nil && ctx.Err() != nil: // The task was cancelled, or the server is stopping.
@@ -150,6 +169,29 @@ func (w *Workers) runBackup(ctx context.Context, view *fsm.View, s *cairn.Share,
 		return actors.Outcome{}, errors.Join(err, w.removeDuplicateBackup(ctx, job, end.Saved))
 	}
 	return actors.Outcome{}, nil
+}
+
+// saveWithQuorum repeats a backup that has failed during a loss of the quorum, which uses up no attempt.
+func (w *Workers) saveWithQuorum(ctx context.Context, job Job) (cairn.BackupResult, error) {
+	for {
+		saved, err := w.copier.Save(ctx, job)
+		if !isTransient(err) {
+			return saved, err
+		}
+		reads := 0
+		_, readErr := actors.AwaitQuorum(ctx, func(ctx context.Context) (*fsm.View, error) {
+			ctx, cancel := context.WithTimeout(ctx, callTimeout*time.Duration(max(1, w.shares.Patience)))
+			defer cancel()
+			reads++
+			return w.shares.Viewer.ReadView(ctx)
+		})
+		if readErr != nil || reads == 1 {
+			return saved, err
+		}
+		if saved, err = w.copier.Recover(ctx, job); err != nil || saved.ID != "" {
+			return saved, err
+		}
+	}
 }
 
 // removeDuplicateBackup deletes a backup if its task has already succeeded with a different backup.
@@ -167,7 +209,7 @@ func (w *Workers) removeDuplicateBackup(ctx context.Context, job Job, saved cair
 // runRestore runs one attempt of a restore task.
 func (w *Workers) runRestore(ctx context.Context, view *fsm.View, s *cairn.Share, step share.Step) (actors.Outcome, error) {
 	task := view.TaskByID(step.Task)
-	defer w.progress.Delete(task.ID)
+	defer w.deleteProgress(task.ID)
 	end := &fsm.EndAttempt{Node: w.shares.Node, Task: task.ID, Attempt: task.Attempts}
 	if fsm.IsRefill(task) {
 		// All shares of a rebuilt cluster start together, on nodes that may not reach the repository yet.

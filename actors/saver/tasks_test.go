@@ -20,11 +20,12 @@ type node struct {
 	*machine
 	Copier // Always nil; embedded to supply the methods that the tests do not call.
 
-	mu     sync.Mutex
-	saved  []Backup
-	saves  int
-	fail   error // Error that Save returns.
-	health error // Result of the last scheduled run.
+	mu        sync.Mutex
+	saved     []Backup
+	saves     int
+	fail      error     // Error that Save returns.
+	outageEnd time.Time // The cluster has no quorum until then.
+	health    error     // Result of the last scheduled run.
 }
 
 // saveTime is how long a backup takes.
@@ -37,12 +38,24 @@ func (n *node) Apply(_ context.Context, meta fsm.Meta, c fsm.Command) (fsm.Resul
 	return n.Machine.Apply(n.index, fsm.Encode(meta, c)), nil
 }
 
+func (n *node) ReadView(context.Context) (view *fsm.View, err error) {
+	n.withLock(func() {
+		if view = n.View(); time.Now().Before(n.outageEnd) {
+			view, err = nil, cairn.ErrUnavailable
+		}
+	})
+	return view, err
+}
+
 func (n *node) Save(ctx context.Context, _ Job) (cairn.BackupResult, error) {
 	n.withLock(func() { n.saves++ })
 	select {
 	case <-ctx.Done():
 		return cairn.BackupResult{}, ctx.Err()
 	case <-time.After(saveTime):
+	}
+	if _, err := n.ReadView(ctx); err != nil {
+		return cairn.BackupResult{}, err
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -195,6 +208,18 @@ func TestInterruptedRestoreStartsOver(t *testing.T) {
 		<-time.After(time.Minute)
 		if step := n.View().TaskByID("t").Step; step != fsm.RestoreCleaning {
 			t.Errorf("the interrupted restore is at step %v, want %v", step, fsm.RestoreCleaning)
+		}
+	})
+}
+
+func TestLostQuorumUsesUpNoAttempt(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := startNode(t, nil, &fsm.StartBackup{Share: "s", Task: "t", Repository: "offsite"})
+		n.wantBackupsAfter(time.Second, 1, 0, true)
+		n.withLock(func() { n.outageEnd = time.Now().Add(time.Hour) })
+		n.wantBackupsAfter(2*time.Hour, 2, 1, true)
+		if task := n.View().TaskByID("t"); task.State != cairn.TaskSucceeded || task.Attempts != 1 {
+			t.Errorf("task %+v", task)
 		}
 	})
 }

@@ -19,8 +19,8 @@ import (
 // BackupProgress is an optional interface of Backups that reports the progress of backups and
 // restores.
 type BackupProgress interface {
-	// CopyProgress returns the backup and restore tasks that run on a node. Only Id, Received and
-	// Total are set.
+	// CopyProgress returns the backup and restore tasks that run on a node. Only Id, Received,
+	// Total and WaitsFor are set.
 	CopyProgress(ctx context.Context, node cairn.NodeID) ([]*pb.Task, error)
 }
 
@@ -350,6 +350,7 @@ func (s *Server) addCopyProgress(ctx context.Context, v *fsm.View, tasks []*pb.T
 		for _, found := range byNode[row.Node] {
 			if found.GetId() == task.GetId() {
 				task.Received, task.Total = found.GetReceived(), found.GetTotal()
+				task.WaitsFor = cmp.Or(found.GetWaitsFor(), task.GetWaitsFor())
 			}
 		}
 	}

@@ -12,6 +12,8 @@ import (
 type RepositoryVerifier interface {
 	// VerifyRepository waits for a verification, and describes the damage that remains after it.
 	VerifyRepository(ctx context.Context, repository string, depth cairn.VerifyDepth) (damage string, err error)
+	// AcceptLoss forgets the backups that are reported as lost.
+	AcceptLoss(ctx context.Context, repository string) error
 }
 
 // VerifyRepository lets the owner of a repository verify it now.
@@ -26,6 +28,11 @@ func (s *backupService) VerifyRepository(ctx context.Context, req *pb.VerifyRepo
 	if req.GetMutation().GetDryRun() {
 		_, err := s.cfg.Backups.List(ctx, req.GetRepository())
 		return &pb.VerifyRepositoryResponse{}, err
+	}
+	if req.GetAcceptLoss() {
+		if err := verifier.AcceptLoss(ctx, req.GetRepository()); err != nil {
+			return nil, wrapDeadlineAsTimeout(err)
+		}
 	}
 	depth := cairn.VerifyStructure
 	if req.GetReadData() {

@@ -78,6 +78,7 @@ continues; cairn task cancel stops it.`,
 			if backup == nil {
 				return r.print(newTaskTableView(map[string]string{resp.GetTask().GetShare(): in.GetShare()}).newRowResult(resp.GetTask()))
 			}
+			r.printWarnings(resp.GetTask().GetWarnings())
 			r.notef("%s of data, %s of it new, in %s", cairn.FormatSize(backup.GetBytes()), cairn.FormatSize(backup.GetStored()), backup.GetRepository())
 			return r.print(backupView.newRowResult(backup))
 		},

@@ -4,10 +4,12 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/internal/namelist"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
+	"github.com/cairn-storage/cairn/schedule"
 )
 
 // findBackups returns the backups that match the selector, oldest first. It fails if there is none.
@@ -43,6 +45,10 @@ func (r *runner) findBackupToRead(ctx context.Context, repository, selector stri
 			selector, len(choices), namelist.JoinUpTo(choices, 4))
 	}
 	newest := found[len(found)-1]
+	if current := slices.DeleteFunc(slices.Clone(found), isFutureBackup); len(current) > 0 && isFutureBackup(newest) {
+		r.notef("warning: backup %s is dated in the future, and is left out; to use it, name it", describeBackupChoice(newest))
+		newest = current[len(current)-1]
+	}
 	if len(found) > 1 {
 		r.notef("using backup %s", describeBackupChoice(newest))
 	}
@@ -50,6 +56,11 @@ func (r *runner) findBackupToRead(ctx context.Context, repository, selector stri
 		r.notef("warning: backup %s is damaged; for the others, see: %s", backupName(newest), r.suggestCommand("cairn backup list %s", repository))
 	}
 	return newest, nil
+}
+
+func isFutureBackup(b *pb.Backup) bool {
+	at, err := time.Parse(time.RFC3339, b.GetCreatedAt())
+	return err == nil && schedule.IsFuture(at.UnixNano(), time.Now())
 }
 
 func describeBackupChoice(b *pb.Backup) string {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/cmd/cairn/internal/manifest"
+	"github.com/cairn-storage/cairn/internal/namelist"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
@@ -20,7 +21,7 @@ func (a *App) newExportCmd() *cobra.Command {
 		use: "export", short: "Print types, shares, volumes, groups and quotas as a file for cairn apply", features: withProject | noDeadline,
 		long: `Print the types and segment ranges, and a project's quota, share networks, security services, shares, volumes, groups,
 access rules and schedules, as YAML for cairn apply. --project '*' exports all projects, and the cluster's added pools,
-protocols, backup repositories and address ranges. The file contains neither data nor passwords;
+protocols, backup repositories and address ranges. The file contains no data, passwords or alerts;
 cairn volume export copies a volume's data.`,
 		example: "cairn export > web.yaml\ncairn export --project '*' > cluster.yaml",
 		run: func(ctx context.Context, r *runner, _ []string) error {
@@ -34,6 +35,9 @@ cairn volume export copies a volume's data.`,
 			}
 			if project == manifest.AllProjects {
 				if err := r.addClusterToListing(ctx, &listing); err != nil {
+					return err
+				}
+				if err := r.noteOmittedAlerts(ctx); err != nil {
 					return err
 				}
 			}
@@ -112,6 +116,18 @@ func (r *runner) addClusterToListing(ctx context.Context, l *manifest.Listing) e
 		return err
 	}
 	return r.addPoolsToListing(ctx, l)
+}
+
+// noteOmittedAlerts names the alerts. A file cannot declare them, because their URLs are secret.
+func (r *runner) noteOmittedAlerts(ctx context.Context) error {
+	names, err := completeAlerts(ctx, r, nil)
+	if len(names) > 0 {
+		r.notef("the file omits the alerts (%s); in a new cluster, add them again: cairn alert add --help", namelist.Join(names))
+	}
+	if errors.Is(err, cairn.ErrDenied) || errors.Is(err, cairn.ErrNotSupported) {
+		return nil
+	}
+	return err
 }
 
 func (r *runner) addPoolsToListing(ctx context.Context, l *manifest.Listing) error {

@@ -15,7 +15,7 @@ func (a *App) newRepositoryVerifyCmd() *cobra.Command {
 	cmd := a.newCommand(commandSpec{
 		use: "verify", args: []arg{{"NAME", completeSettings(cairn.KindRepository)}}, short: "Check now that the backups in a repository are complete",
 		long: `Check now that a repository has all files that its backups need, and repair its index. The cluster also does that by
-itself. The command exits with 1 if backups are damaged. If it is interrupted, the check continues.`,
+itself. The command exits with 1 if backups are damaged or lost. If it is interrupted, the check continues.`,
 		example:  "cairn repository verify offsite --read-data",
 		features: withOutput | withDryRun | noDeadline,
 		run: func(ctx context.Context, r *runner, args []string) error {
@@ -34,6 +34,7 @@ itself. The command exits with 1 if backups are damaged. If it is interrupted, t
 		},
 	})
 	cmd.Flags().BoolVar(&in.ReadData, "read-data", false, "also read all data, and compare it with its checksums")
+	cmd.Flags().BoolVar(&in.AcceptLoss, "accept-loss", false, "give up the backups that are reported as lost, so that their condition ends")
 	return cmd
 }
 

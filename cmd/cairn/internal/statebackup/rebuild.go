@@ -24,7 +24,8 @@ type located struct {
 // PlanRefills chooses the newest backup for each share of a state that was saved at savedAt. backups
 // has those of each repository. The lines describe the result for the operator.
 func PlanRefills(view *fsm.View, savedAt time.Time, backups map[string][]backup.Backup) (refills []fsm.Refill, lines []string) {
-	newest, transferred := make(map[cairn.ShareID]located), make(map[cairn.ShareID]located)
+	newest, transferred, future := make(map[cairn.ShareID]located), make(map[cairn.ShareID]located), make(map[cairn.ShareID]located)
+	known := newestKnownBackups(view)
 	for _, repository := range slices.Sorted(maps.Keys(backups)) {
 		for _, b := range backups[repository] {
 			if !damagedSince(view, repository, b.ID).IsZero() {
@@ -36,7 +37,10 @@ func PlanRefills(view *fsm.View, savedAt time.Time, backups map[string][]backup.
 			if s := view.Share(b.Of.ID); s != nil && s.Project != b.Of.Project {
 				found = transferred
 			}
-			if !b.At.Before(found[b.Of.ID].At) {
+			if isFuture(b) && view.Share(b.Of.ID) != nil {
+				future[b.Of.ID] = located{b, repository}
+			}
+			if isPreferred(b, found[b.Of.ID].Backup) {
 				found[b.Of.ID] = located{b, repository}
 			}
 		}
@@ -52,8 +56,16 @@ func PlanRefills(view *fsm.View, savedAt time.Time, backups map[string][]backup.
 		} else if refill.Size > s.Size {
 			text += ", and grows to " + cairn.FormatSize(refill.Size)
 		}
-		if b.ID != "" && schedule.IsFuture(b.At.UnixNano(), time.Now()) {
+		if b.IsEmpty {
+			text += "; WARNING: THAT BACKUP IS EMPTY, and all that was written after it is lost"
+		}
+		if other := future[s.ID]; b.ID != "" && isFuture(b.Backup) {
 			text += "; WARNING: that date is in the future, so another backup may be newer"
+		} else if other.ID != "" {
+			text += fmt.Sprintf("; WARNING: its %s is dated in the future and left out, but may be newer", other.describe())
+		}
+		if other := known[shareKey{s.Project, backup.Backup{Of: *s}.ShareName()}]; other.At > b.At.UnixNano() && other.At > s.CreatedAt && b.ID != "" {
+			text += fmt.Sprintf("; WARNING: its newer backup %s of %s is deleted, lost or damaged", other.ID, time.Unix(0, other.At).UTC().Format(time.RFC3339))
 		}
 		if other := transferred[s.ID]; other.ID != "" && !other.At.Before(b.At) {
 			text += fmt.Sprintf("; it was transferred, and afterwards project %s can restore its %s", other.Of.Project, other.describe())
@@ -71,6 +83,34 @@ func PlanRefills(view *fsm.View, savedAt time.Time, backups map[string][]backup.
 		}
 	}
 	return refills, lines
+}
+
+func isFuture(b backup.Backup) bool { return schedule.IsFuture(b.At.UnixNano(), time.Now()) }
+
+// isPreferred ranks a backup of a clock that was ahead last, because it would displace all later ones.
+func isPreferred(b, other backup.Backup) bool {
+	if other.ID != "" && isFuture(b) != isFuture(other) {
+		return isFuture(other)
+	}
+	return !b.At.Before(other.At)
+}
+
+type shareKey struct {
+	project cairn.ProjectID
+	name    string
+}
+
+// newestKnownBackups returns the newest backup of each share that the state expects in a repository.
+func newestKnownBackups(view *fsm.View) map[shareKey]cairn.KnownBackup {
+	newest := make(map[shareKey]cairn.KnownBackup)
+	for row := range view.RepositoryStates() {
+		for _, b := range row.Known {
+			if key := (shareKey{b.Project, b.Share}); b.At > newest[key].At && !schedule.IsFuture(b.At, time.Now()) {
+				newest[key] = b
+			}
+		}
+	}
+	return newest
 }
 
 // damagedSince returns when the repository of a damaged backup got its condition, or else the zero time.

@@ -222,7 +222,9 @@ type VerifyRepositoryRequest struct {
 	// Name of the repository.
 	Repository string `protobuf:"bytes,2,opt,name=repository,proto3" json:"repository,omitempty"`
 	// Also read all data, and compare it with its checksums.
-	ReadData      bool `protobuf:"varint,3,opt,name=read_data,json=readData,proto3" json:"read_data,omitempty"`
+	ReadData bool `protobuf:"varint,3,opt,name=read_data,json=readData,proto3" json:"read_data,omitempty"`
+	// First forget the backups that are reported as lost. The next prune removes their data.
+	AcceptLoss    bool `protobuf:"varint,4,opt,name=accept_loss,json=acceptLoss,proto3" json:"accept_loss,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -274,6 +276,13 @@ func (x *VerifyRepositoryRequest) GetRepository() string {
 func (x *VerifyRepositoryRequest) GetReadData() bool {
 	if x != nil {
 		return x.ReadData
+	}
+	return false
+}
+
+func (x *VerifyRepositoryRequest) GetAcceptLoss() bool {
+	if x != nil {
+		return x.AcceptLoss
 	}
 	return false
 }
@@ -1976,13 +1985,15 @@ const file_cairn_v1_backup_proto_rawDesc = "" +
 	"\vverified_at\x18\x0f \x01(\tR\n" +
 	"verifiedAt\x12\x17\n" +
 	"\aread_at\x18\x10 \x01(\tR\x06readAt\x12\x18\n" +
-	"\adamaged\x18\x11 \x01(\bR\adamaged\"\x86\x01\n" +
+	"\adamaged\x18\x11 \x01(\bR\adamaged\"\xa7\x01\n" +
 	"\x17VerifyRepositoryRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x1e\n" +
 	"\n" +
 	"repository\x18\x02 \x01(\tR\n" +
 	"repository\x12\x1b\n" +
-	"\tread_data\x18\x03 \x01(\bR\breadData\"2\n" +
+	"\tread_data\x18\x03 \x01(\bR\breadData\x12\x1f\n" +
+	"\vaccept_loss\x18\x04 \x01(\bR\n" +
+	"acceptLoss\"2\n" +
 	"\x18VerifyRepositoryResponse\x12\x16\n" +
 	"\x06damage\x18\x01 \x01(\tR\x06damage\"\xca\x01\n" +
 	"\x13CreateBackupRequest\x12\x14\n" +
