@@ -105,6 +105,7 @@ const (
 	LoopLink        Loop = "link"        // Checks the interface for service addresses or share servers.
 	LoopPort        Loop = "port"        // Checks that other nodes still reach a protocol's port.
 	LoopAddress     Loop = "address"     // Checks that a service address is unique and reachable.
+	LoopObserve     Loop = "observe"     // Lists the links and sockets that the checks above need.
 	LoopConnections Loop = "connections" // Tracks the connections of clients.
 	LoopCertificate Loop = "certificate" // Renews the node's certificate.
 	LoopState       Loop = "state"       // Checks the data directory and the state digest.

@@ -40,7 +40,7 @@ func (p *process) newChecks() assembly.Checks {
 	return assembly.Checks{
 		Services: func() map[cairn.Protocol]loops.Service { return services }, Network: clientPorts{p},
 		ClientAddresses: func() map[string]string { return addresses },
-		WasFencedSince:  func(cairn.Protocol, time.Time) bool { return false },
+		WasFencedSince:  func(cairn.Protocol, time.Time) (bool, error) { return false, nil },
 	}
 }
 
@@ -75,4 +75,4 @@ func (c clientPorts) Probe(ctx context.Context, address string, timeout time.Dur
 }
 
 // HasClientSince is false, because the probes fail only if no client gets through, or the node is cut off.
-func (clientPorts) HasClientSince(string, time.Time) bool { return false }
+func (clientPorts) HasClientSince(string, time.Time) (bool, error) { return false, nil }

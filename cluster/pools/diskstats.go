@@ -1,11 +1,16 @@
 package pools
 
 import (
+	"errors"
 	"fmt"
+	"io/fs"
+	"log/slog"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
+	"sync"
 
 	"golang.org/x/sys/unix"
 
@@ -27,15 +32,51 @@ const (
 // diskLoad counts completed I/O.
 type diskLoad struct{ requests, bytes uint64 }
 
-// findDevice returns the sysfs directory of the block device under a directory, or "" if there is
-// none. It does not access the directory, which may hang.
-func findDevice(dir string) string {
+// diskStats reads the statistics of a pool's disk, and logs the first error.
+type diskStats struct {
+	dir        func() string
+	readWrites func(dir string) (uint64, error)
+	logger     *slog.Logger
+
+	warning    sync.Once
+	lastWrites uint64
+}
+
+// writes implements Probe.Writes. Its result keeps changing while the statistics are unreadable,
+// because a disk that may be only busy must not be taken for one that hangs.
+func (s *diskStats) writes() uint64 {
+	n, err := s.readWrites(s.dir())
+	if err != nil {
+		s.warn(err)
+		n = s.lastWrites + 1
+	}
+	s.lastWrites = n
+	return n
+}
+
+func (s *diskStats) load() (diskLoad, error) {
+	load, err := readLoad(s.dir())
+	if err != nil {
+		s.warn(err)
+	}
+	return load, err
+}
+
+func (s *diskStats) warn(err error) {
+	s.warning.Do(func() {
+		s.logger.Warn("pool: cannot read the statistics of its disk, so a slow disk is not detected, and a hung one later", "error", err)
+	})
+}
+
+// findDevice returns the sysfs directory of the block device under a directory, or "" if its file
+// system has none. It does not access the directory, which may hang.
+func findDevice(dir string) (string, error) {
 	table, err := mounts.Read("/proc/self/mountinfo")
 	if err == nil {
 		dir, err = filepath.Abs(dir)
 	}
 	if err != nil {
-		return ""
+		return "", err
 	}
 	mount, found := table[dir]
 	for !found && dir != filepath.Dir(dir) {
@@ -43,66 +84,92 @@ func findDevice(dir string) string {
 		mount, found = table[dir]
 	}
 	// btrfs has a device number of its own, which belongs to no block device.
-	var source unix.Stat_t
-	if mount.Type == "btrfs" && unix.Stat(mount.Source, &source) == nil {
+	if mount.Type == "btrfs" {
+		var source unix.Stat_t
+		if unix.Stat(mount.Source, &source) != nil { // A container may lack the device's node.
+			return filepath.EvalSymlinks(filepath.Join("/sys/class/block", filepath.Base(mount.Source)))
+		}
 		mount.Device = mounts.Device{Major: unix.Major(source.Rdev), Minor: unix.Minor(source.Rdev)}
 	}
-	device, err := filepath.EvalSymlinks(fmt.Sprintf("/sys/dev/block/%d:%d", mount.Device.Major, mount.Device.Minor))
-	if err != nil {
-		return ""
+	if mount.Device.Major == 0 {
+		return "", nil
 	}
-	return device
+	return filepath.EvalSymlinks(fmt.Sprintf("/sys/dev/block/%d:%d", mount.Device.Major, mount.Device.Minor))
 }
 
-// readCounters returns the first fields of a file. Those that are missing or not numbers are 0.
-func readCounters(path string) (counters [statDiscardSectors + 1]uint64) {
-	text, _ := os.ReadFile(path)
-	fields := strings.Fields(string(text))
-	for i := range min(len(fields), len(counters)) {
-		counters[i], _ = strconv.ParseUint(fields[i], 10, 64)
+// readCounters returns the numbers in a file, without their labels. The file must have the one at
+// index last. Later ones may be missing, like the discards before Linux 4.18, and are then 0.
+func readCounters(path string, last int) (counters [statDiscardSectors + 1]uint64, _ error) {
+	text, err := os.ReadFile(path)
+	if err != nil {
+		return counters, err
 	}
-	return counters
+	fields := slices.DeleteFunc(strings.Fields(string(text)), func(f string) bool { return strings.HasSuffix(f, ":") })
+	if len(fields) <= last {
+		return counters, fmt.Errorf("%s: has only %d counters", path, len(fields))
+	}
+	for i := range min(len(fields), len(counters)) {
+		if counters[i], err = strconv.ParseUint(fields[i], 10, 64); err != nil {
+			return counters, fmt.Errorf("%s: %w", path, err)
+		}
+	}
+	return counters, nil
 }
 
 // completedWrites returns how many writes the block device under a directory has completed, or 0 if
-// that is unknown.
-func completedWrites(dir string) uint64 {
-	if device := findDevice(dir); device != "" {
-		return readCounters(filepath.Join(device, "stat"))[statWrites]
+// there is no such device.
+func completedWrites(dir string) (uint64, error) {
+	device, err := findDevice(dir)
+	if device == "" {
+		return 0, err
 	}
-	return 0
+	stat, err := readCounters(filepath.Join(device, "stat"), statWrites)
+	return stat[statWrites], err
 }
 
 // readLoad returns the I/O of the disks under a directory. A file system without a block device is
 // charged with all bytes that this process reads and writes.
-func readLoad(dir string) diskLoad {
-	if device := findDevice(dir); device != "" {
+func readLoad(dir string) (diskLoad, error) {
+	switch device, err := findDevice(dir); {
+	case err != nil:
+		return diskLoad{}, err
+	case device != "":
 		return readDeviceLoad(device)
 	}
-	const rchar, wchar = 1, 3
-	process := readCounters("/proc/self/io")
-	return diskLoad{bytes: process[rchar] + process[wchar]}
+	const rchar, wchar = 0, 1
+	process, err := readCounters("/proc/self/io", wchar)
+	return diskLoad{bytes: process[rchar] + process[wchar]}, err
 }
 
 // readDeviceLoad returns the I/O of the whole disks under a device, because another partition, another
 // logical volume or a RAID check can keep them busy.
-func readDeviceLoad(device string) (load diskLoad) {
+func readDeviceLoad(device string) (load diskLoad, _ error) {
 	if _, err := os.Stat(filepath.Join(device, "partition")); err == nil {
 		device = filepath.Dir(device)
+	} else if !errors.Is(err, fs.ErrNotExist) {
+		return load, err
 	}
-	stat := readCounters(filepath.Join(device, "stat"))
-	lower, _ := os.ReadDir(filepath.Join(device, "slaves")) // A plain disk has none.
+	lower, err := os.ReadDir(filepath.Join(device, "slaves"))
+	if err != nil && !errors.Is(err, fs.ErrNotExist) { // A plain disk has none.
+		return load, err
+	}
 	for _, entry := range lower {
-		if path, err := filepath.EvalSymlinks(filepath.Join(device, "slaves", entry.Name())); err == nil {
-			part := readDeviceLoad(path)
-			load.requests, load.bytes = load.requests+part.requests, load.bytes+part.bytes
+		path, err := filepath.EvalSymlinks(filepath.Join(device, "slaves", entry.Name()))
+		if err != nil {
+			return load, err
 		}
+		part, err := readDeviceLoad(path)
+		if err != nil {
+			return load, err
+		}
+		load.requests, load.bytes = load.requests+part.requests, load.bytes+part.bytes
 	}
 	if load != (diskLoad{}) {
-		return load
+		return load, nil
 	}
+	stat, err := readCounters(filepath.Join(device, "stat"), statWriteSectors)
 	return diskLoad{
 		requests: stat[statReads] + stat[statWrites] + stat[statDiscards],
 		bytes:    sectorSize * (stat[statReadSectors] + stat[statWriteSectors] + stat[statDiscardSectors]),
-	}
+	}, err
 }

@@ -25,10 +25,9 @@ func (s Set) RunProbes(ctx context.Context, timeoutScale int, changed func(), lo
 			changed()
 		}}
 		if p.Config.Path != "" {
-			probe.Writes = func() uint64 { return completedWrites(p.realPath) }
-			probe.meter = &latencyMeter{
-				readLoad: func() diskLoad { return readLoad(p.realPath) }, timeoutScale: time.Duration(max(1, timeoutScale)),
-			}
+			stats := &diskStats{dir: func() string { return p.realPath }, logger: logger.With("pool", p.Config.Name), readWrites: completedWrites}
+			probe.Writes = stats.writes
+			probe.meter = &latencyMeter{readLoad: stats.load, timeoutScale: time.Duration(max(1, timeoutScale))}
 			p.meter.Store(probe.meter)
 		}
 		running.Go(func() { probe.Run(ctx) })

@@ -24,7 +24,7 @@ const (
 
 // latencyMeter times the checks of one pool.
 type latencyMeter struct {
-	readLoad     func() diskLoad
+	readLoad     func() (diskLoad, error)
 	timeoutScale time.Duration
 
 	mu      sync.Mutex
@@ -33,19 +33,20 @@ type latencyMeter struct {
 
 type latencySample struct {
 	took    time.Duration
-	wasBusy bool
+	wasBusy bool // also set if the load is unknown, so that only an idle disk is called slow
 }
 
 // timeCheck records the duration of a check that starts now and cancels ctx when it ends.
 func (m *latencyMeter) timeCheck(ctx context.Context) {
 	sample := latencySample{took: m.step()}
 	if m.sleepOneStep(ctx) { // Most checks end sooner, and need no statistics.
-		before := m.readLoad()
+		before, beforeErr := m.readLoad()
 		for sample.took < maxLatency*m.timeoutScale && m.sleepOneStep(ctx) {
 			sample.took += m.step()
 		}
-		after, seconds := m.readLoad(), sample.took.Seconds()
-		sample.wasBusy = float64(after.requests-before.requests) >= busyRequests*seconds ||
+		after, afterErr := m.readLoad()
+		seconds := sample.took.Seconds()
+		sample.wasBusy = beforeErr != nil || afterErr != nil || float64(after.requests-before.requests) >= busyRequests*seconds ||
 			float64(after.bytes-before.bytes) >= busyBytes*seconds
 	}
 	m.mu.Lock()

@@ -28,6 +28,7 @@ func TestProbeMeasuresLatency(t *testing.T) {
 	for name, test := range map[string]struct {
 		script    func(int) (int, error)
 		perSecond diskLoad
+		loadErr   error
 		want      cairn.DiskLatency
 	}{
 		"healthy":        {script: slowDuring(0, 0, 0), want: fast},
@@ -36,14 +37,15 @@ func TestProbeMeasuresLatency(t *testing.T) {
 		"recovered":      {script: slowDuring(1, 0, 70), want: fast},
 		"many requests":  {script: slowDuring(1, 0, end), perSecond: diskLoad{requests: 75}, want: explained},
 		"large requests": {script: slowDuring(1, 0, end), perSecond: diskLoad{10, 10 << 20}, want: explained},
+		"unknown load":   {script: slowDuring(1, 0, end), loadErr: os.ErrPermission, want: explained},
 		"hangs":          {script: slowDuring(end, 90, end), want: cairn.DiskLatency{Typical: maxLatency, Sustained: latencyStep}},
 		"too few checks": {script: slowDuring(15, 0, end), want: cairn.DiskLatency{Typical: maxLatency}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				disk := &scriptedDisk{start: time.Now(), script: test.script}
-				meter := &latencyMeter{timeoutScale: 1, readLoad: func() diskLoad {
-					return diskLoad{test.perSecond.requests * uint64(disk.second()), test.perSecond.bytes * uint64(disk.second())}
+				meter := &latencyMeter{timeoutScale: 1, readLoad: func() (diskLoad, error) {
+					return diskLoad{test.perSecond.requests * uint64(disk.second()), test.perSecond.bytes * uint64(disk.second())}, test.loadErr
 				}}
 				probe := &Probe{Driver: func() drivers.Pool { return disk }, meter: meter, Report: func(err error) { t.Errorf("the pool has failed: %v", err) }}
 				ctx, cancel := context.WithCancel(t.Context())
@@ -63,9 +65,9 @@ func TestPausedProcessDoesNotBlameDisk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		check, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		meter := &latencyMeter{timeoutScale: 1, readLoad: func() diskLoad {
+		meter := &latencyMeter{timeoutScale: 1, readLoad: func() (diskLoad, error) {
 			<-check.Done() // The meter does not run while the check lasts.
-			return diskLoad{}
+			return diskLoad{}, nil
 		}}
 		meter.timeCheck(check)
 		if got := meter.latency().Typical; got != latencyStep {
@@ -88,8 +90,30 @@ func TestLoadIncludesWholeDisks(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, device := range []string{"sda", "sda/sda1", "dm-0"} {
-		if got, want := readDeviceLoad(filepath.Join(sys, device)), (diskLoad{7, 70 * sectorSize}); got != want {
-			t.Errorf("load of %s = %v, want %v", device, got, want)
+		want := diskLoad{7, 70 * sectorSize}
+		if got, err := readDeviceLoad(filepath.Join(sys, device)); got != want || err != nil {
+			t.Errorf("load of %s = %v, %v; want %v", device, got, err, want)
 		}
+	}
+	for name, damage := range map[string]func(path string) error{
+		"missing":   os.Remove,
+		"truncated": func(path string) error { return os.WriteFile(path, []byte("1 0 10"), 0o600) },
+		"malformed": func(path string) error { return os.WriteFile(path, []byte("1 0 10 0 x 0 20"), 0o600) },
+	} {
+		if err := damage(sys + "/sda/stat"); err != nil {
+			t.Fatal(err)
+		}
+		if got, err := readDeviceLoad(sys + "/dm-0"); err == nil {
+			t.Errorf("load with %s statistics = %v, want an error", name, got)
+		}
+	}
+}
+
+func TestLoadOfThisMachineIsReadable(t *testing.T) {
+	if got, err := readLoad("/proc"); got.bytes == 0 || err != nil {
+		t.Errorf("load without a block device = %v, %v; want the bytes of this process", got, err)
+	}
+	if _, err := readLoad(t.TempDir()); err != nil {
+		t.Error(err)
 	}
 }

@@ -20,7 +20,7 @@ const (
 	// toolCheckTicks is the interval for LVM and ZFS, whose check runs tools and adds a line to the
 	// zpool's history. Failed I/O also fails the measurement of free space, which starts a check.
 	toolCheckTicks = 60
-	// A check may take hangTicks while the device completes no write, and busyTicks otherwise.
+	// A check may take hangTicks while the device is known to complete no write, and busyTicks otherwise.
 	hangTicks = 20
 	busyTicks = 300
 	// A failure ends after recoveryTicks without an error. Each relapse doubles that time, until the

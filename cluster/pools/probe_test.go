@@ -3,6 +3,8 @@ package pools
 import (
 	"context"
 	"fmt"
+	"log/slog"
+	"os"
 	"slices"
 	"strings"
 	"syscall"
@@ -54,6 +56,7 @@ func TestProbe(t *testing.T) {
 	for name, test := range map[string]struct {
 		script              func(int) (int, error)
 		isWriting, hasTools bool
+		hasNoStatistics     bool
 		failedCallAt        int
 		want                []string
 	}{
@@ -68,6 +71,7 @@ func TestProbe(t *testing.T) {
 		"busy":                {script: takes(100), isWriting: true},
 		"hangs":               {script: takes(end), want: []string{"23 its disk does not complete I/O"}},
 		"starved":             {script: takes(end), isWriting: true, want: []string{"303 its disk does not complete I/O"}},
+		"unknown writes":      {script: takes(end), hasNoStatistics: true, want: []string{"303 its disk does not complete I/O"}},
 		"relapse": {script: failDuring(syscall.EROFS, 10, 20, 50, 60), want: []string{
 			"14 its file system is read-only", "29 works", "52 its file system is read-only", "79 works",
 		}},
@@ -87,6 +91,10 @@ func TestProbe(t *testing.T) {
 				}}
 				if test.isWriting {
 					probe.Writes = func() uint64 { return uint64(disk.second()) }
+				}
+				if test.hasNoStatistics {
+					unreadable := func(string) (uint64, error) { return 0, syscall.EACCES }
+					probe.Writes = (&diskStats{dir: os.TempDir, readWrites: unreadable, logger: slog.New(slog.DiscardHandler)}).writes
 				}
 				ctx, cancel := context.WithTimeout(t.Context(), end*time.Second-time.Second/2)
 				defer cancel()

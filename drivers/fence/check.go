@@ -12,8 +12,8 @@ import (
 )
 
 // CheckServer returns why clients could not use the exporter's server now: another program has its
-// port, it has failed to start, or the gate stays closed because nft fails or an export cannot be
-// withdrawn. A server that was never needed passes.
+// port, it has failed to start, or the gate stays closed because nft fails, the port's owner is
+// unknown or an export cannot be withdrawn. A server that was never needed passes.
 func (k *FencedExporter) CheckServer() error {
 	if err := k.checkPortOwner(); errors.Is(err, cairn.ErrInUse) {
 		return err
@@ -23,7 +23,7 @@ func (k *FencedExporter) CheckServer() error {
 		failure = server.ServerError()
 	}
 	// Other errors of the gate are mostly late renewals, which load alone can cause.
-	if err := k.Err(); failure == nil && (errors.Is(err, cairn.ErrStale) || errors.As(err, new(nftError))) && !errors.Is(err, errGateLost) {
+	if err := k.Err(); failure == nil && (errors.Is(err, cairn.ErrStale) || errors.Is(err, errUnknownListener) || errors.As(err, new(nftError))) && !errors.Is(err, errGateLost) {
 		return err
 	}
 	return failure

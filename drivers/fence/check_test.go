@@ -60,14 +60,15 @@ func (s failedServer) ServerError() error { return s.err }
 func TestCheckServer(t *testing.T) {
 	exited := errors.New("exit 1")
 	for name, test := range map[string]struct{ port, server, gate, want error }{
-		"healthy":          {},
-		"port is taken":    {port: cairn.ErrInUse, server: exited, want: cairn.ErrInUse},
-		"unknown listener": {port: cairn.ErrDenied},
-		"server is down":   {server: exited, want: exited},
-		"late renewal":     {gate: errGateLost},
-		"nft hangs":        {gate: (&Gate{Runner: brokenRunner{}}).Shut(t.Context()), want: cairn.ErrTimeout},
-		"leader is slow":   {gate: cairn.ErrTimeout},
-		"gate is stuck":    {gate: cairn.ErrStale, want: cairn.ErrStale},
+		"healthy":           {},
+		"port is taken":     {port: cairn.ErrInUse, server: exited, want: cairn.ErrInUse},
+		"unknown listener":  {port: cairn.ErrDenied},
+		"it shuts the gate": {port: errUnknownListener, gate: errUnknownListener, want: errUnknownListener},
+		"server is down":    {server: exited, want: exited},
+		"late renewal":      {gate: errGateLost},
+		"nft hangs":         {gate: (&Gate{Runner: brokenRunner{}}).Shut(t.Context()), want: cairn.ErrTimeout},
+		"leader is slow":    {gate: cairn.ErrTimeout},
+		"gate is stuck":     {gate: cairn.ErrStale, want: cairn.ErrStale},
 	} {
 		k := &FencedExporter{config: Config{Exporter: failedServer{err: test.server}, Foreign: func() error { return test.port }}, lastErr: test.gate}
 		if err := k.CheckServer(); !errors.Is(err, test.want) {

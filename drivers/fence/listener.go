@@ -13,6 +13,8 @@ import (
 	"github.com/cairn-storage/cairn/internal/rawnet"
 )
 
+var errUnknownListener = errors.New("cannot identify the listening process")
+
 // CheckPortOwner returns cairn.ErrInUse if a process other than Cairn's server listens on the TCP
 // port. The own function returns that server's PID, or 0 if it is not running. Cairn does not
 // control what another process serves, and the packet filter would let clients reach it. Any other
@@ -27,7 +29,7 @@ func CheckPortOwner(port uint16, own func() int) error {
 	}
 	sockets, err := processSocketInodes(own())
 	if err != nil {
-		return fmt.Errorf("port %d: cannot identify the listening process: %w", port, err)
+		return fmt.Errorf("port %d: %w: %w", port, errUnknownListener, err)
 	}
 	for _, socket := range listening {
 		if !slices.Contains(sockets, socket) {
@@ -45,7 +47,7 @@ func Listens(port uint16, pid int) (bool, error) {
 	}
 	sockets, err := processSocketInodes(pid)
 	if err != nil {
-		return false, fmt.Errorf("port %d: cannot identify the listening process: %w", port, err)
+		return false, fmt.Errorf("port %d: %w: %w", port, errUnknownListener, err)
 	}
 	return slices.ContainsFunc(listening, func(socket string) bool { return slices.Contains(sockets, socket) }), nil
 }
@@ -71,7 +73,7 @@ func readListeners(port uint16) (listening []string, err error) {
 		if errors.Is(err, fs.ErrNotExist) {
 			continue
 		} else if err != nil {
-			return nil, fmt.Errorf("port %d: cannot identify the listening process: %w", port, err)
+			return nil, fmt.Errorf("port %d: %w: %w", port, errUnknownListener, err)
 		}
 		listening = append(listening, parseListeners(string(text), port)...)
 	}

@@ -103,8 +103,11 @@ func (w *ServiceWatcher) updateChecks(view *fsm.View) {
 		}
 	}
 	for id := range old {
-		if w.checks[id] == nil {
-			w.Tracker.RecordResult(id, nil)
+		if w.checks[id] != nil {
+			continue
+		}
+		if w.Tracker.RecordResult(id, nil); id.Loop == cairn.LoopLink {
+			w.Tracker.RecordResult(observationOf(id), nil)
 		}
 	}
 }
@@ -118,9 +121,8 @@ func (w *ServiceWatcher) checkNetworks() {
 		if c.physical == "" || w.CheckNetwork == nil {
 			continue
 		}
-		if problem, err := w.CheckNetwork(c.physical); err == nil {
-			w.record(id, problem, linkChecks)
-		}
+		problem, err := w.CheckNetwork(c.physical)
+		w.recordLink(id, problem, err)
 	}
 }
 
@@ -143,12 +145,28 @@ func (w *ServiceWatcher) checkService(ctx context.Context, protocol cairn.Protoc
 	if len(links) == 0 {
 		return
 	}
-	// An unknown state changes nothing.
-	if problems, err := service.CheckLinks(ctx, addresses); err == nil {
-		for i, id := range links {
-			w.record(id, problems[i], linkChecks)
-		}
+	problems, err := service.CheckLinks(ctx, addresses)
+	if err != nil {
+		problems = make([]error, len(links))
 	}
+	for i, id := range links {
+		w.recordLink(id, problems[i], err)
+	}
+}
+
+// recordLink records the state of a link, unless err says why that is unknown. The link then stays
+// failed or working, and the error has a loop of its own, which moves no share.
+func (w *ServiceWatcher) recordLink(id cairn.LoopID, problem, err error) {
+	if err == nil {
+		w.record(id, problem, linkChecks)
+	} else {
+		err = fmt.Errorf("link of %s: %s", id.Instance, cairn.FaultOf(err).Message)
+	}
+	w.Tracker.RecordResult(observationOf(id), err)
+}
+
+func observationOf(link cairn.LoopID) cairn.LoopID {
+	return cairn.LoopID{Loop: cairn.LoopObserve, Instance: link.Instance}
 }
 
 // record passes a result to the tracker once it is confirmed, so that a flapping link stays failed.

@@ -35,6 +35,7 @@ func (f *fixture) addStandbyOfNFSShare() {
 
 func TestServiceWatcher(t *testing.T) {
 	const link, server = "link fails on node n1: broken", "serve fails on node n1: nfs: broken"
+	const unknown = "observe fails on node n1: link of nfs 10.0.0.0/24: broken"
 	runWithFixture(t, func(f *fixture) {
 		f.addStandbyOfNFSShare()
 		var noLink, noServer, isUnknown atomic.Bool
@@ -69,8 +70,10 @@ func TestServiceWatcher(t *testing.T) {
 			{"it returns", func() { f.offline.Store(false); noLink.Store(false) }, 2, ""},
 			{"the link is lost", func() { noLink.Store(true) }, linkChecks + 1, link},
 			{"it flaps", func() { noLink.Store(false) }, recoveryChecks - 1, link},
-			{"its state is unknown", func() { isUnknown.Store(true) }, 20, link},
+			{"its state is unknown", func() { isUnknown.Store(true) }, 90, link + "; " + unknown},
 			{"it is repaired", func() { isUnknown.Store(false) }, 2, ""},
+			{"a working link is unknown", func() { isUnknown.Store(true) }, 20, unknown},
+			{"it is known again", func() { isUnknown.Store(false) }, 2, ""},
 			{"the server stays down", func() { noServer.Store(true) }, serverChecks + 1, server},
 			{"no share needs it", func() { f.mustApply(&fsm.DeleteShare{ID: "s2"}) }, 2, ""},
 		} {

@@ -40,7 +40,7 @@ type AddressChecker struct {
 	// Inspect is like fence.Addresses.Inspect.
 	Inspect func(context.Context, ServiceAddress) (own netip.Addr, err error)
 	// HasClient reports whether another machine is connected to an address.
-	HasClient func(netip.Addr) bool
+	HasClient func(netip.Addr) (bool, error)
 }
 
 // Run checks the addresses until ctx is cancelled.
@@ -74,9 +74,8 @@ func (c *AddressChecker) Run(ctx context.Context) {
 
 func (c *AddressChecker) checkAndRecord(ctx context.Context, a ServiceAddress, passedAt *time.Time) {
 	own, err := c.Inspect(ctx, a)
-	// A peer counts only if it reaches the node's own address in the same network.
-	if err == nil && own.IsValid() && !c.isReached(ctx, a, a.Prefix.Addr()) && c.isReached(ctx, a, own) && !c.HasClient(a.Prefix.Addr()) {
-		err = errors.New("other nodes reach this node, but not this address")
+	if err == nil && own.IsValid() {
+		err = c.checkNotFiltered(ctx, a, own)
 	}
 	if err != nil {
 		err = fmt.Errorf("service address %s: %s", a.Prefix.Addr(), cairn.FaultOf(err).Message)
@@ -86,14 +85,37 @@ func (c *AddressChecker) checkAndRecord(ctx context.Context, a ServiceAddress, p
 	c.Ports.Record(a.loopID(), err)
 }
 
-// isReached reports whether any peer reaches the port of a share at a host.
-func (c *AddressChecker) isReached(ctx context.Context, a ServiceAddress, host netip.Addr) bool {
+// checkNotFiltered returns an error if peers miss the address and no client is known to use it. That
+// counts only if a peer reaches the node's own address in the same network.
+func (c *AddressChecker) checkNotFiltered(ctx context.Context, a ServiceAddress, own netip.Addr) error {
+	if results := c.askPeers(ctx, a, a.Prefix.Addr()); len(results) == 0 || slices.Contains(results, true) {
+		return nil
+	}
+	if !slices.Contains(c.askPeers(ctx, a, own), true) {
+		return nil
+	}
+	switch hasClient, err := c.HasClient(a.Prefix.Addr()); {
+	case err != nil:
+		return fmt.Errorf("other nodes do not reach it, and it is unknown whether clients do: %w", err)
+	case hasClient:
+		return nil
+	}
+	return errors.New("other nodes reach this node, but not this address")
+}
+
+// askPeers returns whether the peers reach the port of a share at a host. It omits a peer that does
+// not respond or could not probe.
+func (c *AddressChecker) askPeers(ctx context.Context, a ServiceAddress, host netip.Addr) []bool {
 	ctx, cancel := context.WithTimeout(ctx, c.Ports.scale(interval))
 	defer cancel()
 	request := &peerv1.ProbePortsRequest{Addresses: map[string]string{string(a.Protocol): netip.AddrPortFrom(host, a.Port).String()}}
 	results := collect(c.Ports.choosePeers(), func(peer cairn.NodeID) (bool, error) {
 		response, err := c.Ports.CallPeer(ctx, peer, request)
-		return response.GetReached()[string(a.Protocol)], err
+		isReached, isKnown := response.GetReached()[string(a.Protocol)]
+		if err == nil && !isKnown {
+			err = cairn.ErrNotFound
+		}
+		return isReached, err
 	})
-	return slices.Contains(slices.Collect(maps.Values(results)), true)
+	return slices.Collect(maps.Values(results))
 }

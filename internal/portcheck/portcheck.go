@@ -30,8 +30,8 @@ type Network interface {
 	// Probe reports whether a port responds. An error means that this is unknown.
 	Probe(ctx context.Context, address string, timeout time.Duration) (bool, error)
 	// HasClientSince reports whether another machine is connected to the port of a local address,
-	// and has sent data since the time.
-	HasClientSince(address string, since time.Time) bool
+	// and has sent data since the time. An error means that this is unknown.
+	HasClientSince(address string, since time.Time) (bool, error)
 }
 
 // Checker checks the ports of its node, and probes those of other nodes at their request.
@@ -67,9 +67,15 @@ type port struct {
 	verdict   verdict
 	rounds    int // consecutive rounds with that verdict
 	isFailing bool
+	// listErr is why the last round, which needed the clients, could not list them.
+	listErr error
 }
 
 func (p *port) loopID() cairn.LoopID { return cairn.LoopID{Loop: cairn.LoopPort, Instance: p.protocol} }
+
+func (p *port) observationID() cairn.LoopID {
+	return cairn.LoopID{Loop: cairn.LoopObserve, Instance: "port " + p.protocol}
+}
 
 type responses map[cairn.NodeID]*peerv1.ProbePortsResponse
 
@@ -125,6 +131,7 @@ func (c *Checker) updatePorts(ports map[string]*port, addresses map[string]strin
 	for protocol, p := range ports {
 		if addresses[protocol] != p.address {
 			c.Record(p.loopID(), nil)
+			c.Record(p.observationID(), nil)
 			delete(ports, protocol)
 		}
 	}
@@ -153,6 +160,7 @@ func (c *Checker) choosePeers() (peers []cairn.NodeID) {
 func (c *Checker) judge(ctx context.Context, p *port, all responses, start time.Time) verdict {
 	var lostBy []cairn.NodeID
 	isReached := false
+	p.listErr = nil
 	for peer, response := range all {
 		if ok, isKnown := response.GetReached()[p.protocol]; ok {
 			p.reachedBy[peer], isReached = true, true
@@ -175,7 +183,12 @@ func (c *Checker) judge(ctx context.Context, p *port, all responses, start time.
 		return unknown
 	case !slices.Contains(slices.Collect(maps.Values(theirs)), true):
 		return restricted
-	case c.Network.HasClientSince(p.address, p.lostAt):
+	}
+	switch hasClient, err := c.Network.HasClientSince(p.address, p.lostAt); {
+	case err != nil:
+		p.listErr = fmt.Errorf("%s: other nodes no longer reach %s, and it is unknown whether clients do: %w", p.protocol, p.address, err)
+		return unknown
+	case hasClient:
 		return reached
 	}
 	return blocked
@@ -183,6 +196,7 @@ func (c *Checker) judge(ctx context.Context, p *port, all responses, start time.
 
 // record counts a verdict, and reports the state of the port.
 func (c *Checker) record(p *port, v verdict) {
+	c.Record(p.observationID(), p.listErr)
 	if v != p.verdict {
 		p.verdict, p.rounds = v, 0
 	}

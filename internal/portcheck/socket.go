@@ -3,6 +3,7 @@ package portcheck
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net"
 	"slices"
 	"strconv"
@@ -68,7 +69,7 @@ func startHandshake(ctx context.Context, address string) error {
 }
 
 // HasClientSince implements Network.
-func (Sockets) HasClientSince(address string, since time.Time) bool {
+func (Sockets) HasClientSince(address string, since time.Time) (bool, error) {
 	_, port, _ := net.SplitHostPort(address) // A peer has probed the address, so it is valid.
 	age := time.Since(since)
 	isClient := func(s *netlink.InetDiagTCPInfoResp) bool {
@@ -77,8 +78,14 @@ func (Sockets) HasClientSince(address string, since time.Time) bool {
 			!id.Destination.IsLoopback() && !id.Destination.Equal(id.Source) &&
 			s.TCPInfo != nil && time.Duration(s.TCPInfo.Last_data_recv)*time.Millisecond < age
 	}
-	return slices.ContainsFunc([]uint8{unix.AF_INET, unix.AF_INET6}, func(family uint8) bool {
-		sockets, _ := netlink.SocketDiagTCPInfo(family) // Without a listing, the probes decide.
-		return slices.ContainsFunc(sockets, isClient)
-	})
+	var failure error
+	for _, family := range []uint8{unix.AF_INET, unix.AF_INET6} {
+		sockets, err := netlink.SocketDiagTCPInfo(family)
+		if slices.ContainsFunc(sockets, isClient) { // An incomplete listing proves that too.
+			return true, nil
+		} else if err != nil {
+			failure = fmt.Errorf("list TCP sockets: %w", err)
+		}
+	}
+	return false, failure
 }

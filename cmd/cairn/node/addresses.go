@@ -77,10 +77,16 @@ func (n *Node) listServiceAddresses() (all []portcheck.ServiceAddress) {
 	return all
 }
 
-func hasRemoteClient(address netip.Addr) bool {
-	sockets, _ := rawnet.ListSockets() // Without the listings, the probes decide.
+func hasRemoteClient(address netip.Addr) (bool, error) {
+	sockets, err := rawnet.ListSockets()
+	if err != nil {
+		return false, err
+	}
 	own, err := rawnet.ListAddresses()
-	return err == nil && slices.ContainsFunc(sockets, func(s rawnet.Socket) bool {
+	if err != nil {
+		return false, err
+	}
+	return slices.ContainsFunc(sockets, func(s rawnet.Socket) bool {
 		return s.Local.Addr() == address && s.IsEstablished() && !own[s.Remote.Addr()]
-	})
+	}), nil
 }
