@@ -44,6 +44,8 @@ type MirrorSet struct {
 	StoredTerm uint64 `json:",omitempty" since:"9"`
 	// HarmlessLosses counts how often all replicas have lost caches that held no unflushed write.
 	HarmlessLosses uint64 `json:",omitempty" since:"10"`
+	// EndedAt is when the set ended. The former mirrors with this OutOfSyncAt had all writes then.
+	EndedAt int64 `json:",omitempty" since:"10"`
 }
 
 // CacheLosses returns the loss counter of the primary, which includes the harmless ones.

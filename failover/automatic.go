@@ -83,7 +83,7 @@ type decision struct {
 // failOverShares decides and proposes a failover for each share whose active replica is
 // unavailable. It adds an entry to reasons for each share that cannot fail over.
 func (t *term) failOverShares(ctx context.Context, view *fsm.View, reasons map[cairn.ShareID]reason) {
-	shares := append(sharesNeedingFailover(view), t.sharesStuckInSlowPools(view)...)
+	shares := slices.Concat(sharesNeedingFailover(view), t.sharesStuckInSlowPools(view), t.sharesStuckInReverts(view))
 	querySyncStates(ctx, t.Config, standbysToQuery(view, shares))
 	var due []strandedShare
 	var outages []policy.Outage

@@ -152,6 +152,7 @@ func (c *Controller) Timing() Timing { return c.config.Timing }
 // must not overlap. No state outlives the term: the next leader resumes from the replicated state.
 func (c *Controller) Run(ctx context.Context) {
 	t := &term{Config: c.config, outages: newOutageTracker(c.config.Viewer, c.config.Timing), failedOver: &c.failoverCount, fences: make(map[cairn.NodeID]*fence)}
+	t.reverts = make(failedReverts)
 	defer t.fencing.Wait()
 	cancel := c.config.Changes.Subscribe(t.outages.handleChanges)
 	defer cancel()
@@ -194,6 +195,7 @@ type term struct {
 	Config
 	outages    *outageTracker
 	handovers  slowHandovers
+	reverts    failedReverts
 	reasons    handover.Reasons
 	failedOver *atomic.Uint64 // Counts the shares that were failed over.
 	// lastErr is the error of the most recent read or proposal in this round whose outcome is
@@ -211,7 +213,7 @@ type term struct {
 // runPendingFailovers decides all pending failovers. It uses a linearizable view, which includes
 // every earlier failover, even one whose outcome this leader never learned.
 func (t *term) runPendingFailovers(ctx context.Context) {
-	if !t.outages.hasOutages() && len(t.handovers.recent(t.Timing.Promotion)) == 0 {
+	if !t.reverts.update(t.Viewer.View()) && !t.outages.hasOutages() && len(t.handovers.recent(t.Timing.Promotion)) == 0 {
 		t.reasons.Replace(t.Logger, "failover", nil)
 		return
 	}

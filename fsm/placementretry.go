@@ -6,6 +6,10 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
+// lateRetryVersion is the command version from which a restore starts again in another pool after it
+// has written data, and a new clone replaces a mirror that it had admitted.
+const lateRetryVersion = 10
+
 // PlaceElsewhere retries the creation of a share in another pool, after it failed in the pool of
 // the active replica. It is recorded as a move with no data to copy, and Move.Why keeps the
 // original fault. If a standby is in To.Pool, that one becomes active instead of a new replica.
@@ -51,6 +55,11 @@ func (c *PlaceElsewhere) apply(tx *Tx) (string, error) {
 		return "", err
 	}
 	why, epoch := share.Fault.Message, from.Epoch+1
+	if tx.canRestartRestore(share) {
+		task := *tx.Task(c.Share)
+		task.Step, task.Checkpoint, task.Warnings = RestoreCreating, "", ""
+		tx.updateTask(&task)
+	}
 	putRow(tx, tx.moves, &cairn.Move{
 		ID: c.Task, Share: c.Share, Project: share.Project, From: from.ID, To: c.To.ID, Source: from.Pool, Target: c.To.Pool,
 		State: cairn.TaskRunning, StartedAt: tx.meta.At, Why: why,
@@ -131,6 +140,15 @@ func (v *View) canRestartClone(s *cairn.Share) bool {
 	return len(v.WorkingSources(s)) > 0
 }
 
+// canRestartRestore reports whether a restore has lost its only replica, and can start again in
+// another pool. That loses nothing, because the share has never been served. In its last step it may
+// have been. A synchronous volume continues on a mirror instead.
+func (v *View) canRestartRestore(s *cairn.Share) bool {
+	task := v.RunningRestore(s.ID)
+	return task != nil && v.hasVersion(lateRetryVersion) && v.MirrorSet(s.ID) == nil && v.isUnreachable(v.Replica(s.Active)) && task.Attempts < MaxAttempts &&
+		slices.Contains([]string{RestoreCreating, RestoreReady, RestoreCopying, RestoreCleaning, RestoreShrinking}, task.Step)
+}
+
 // findDownNodeOfCreation returns a node that is down, and why a new share cannot do without it. It
 // returns "" if the creation may continue elsewhere.
 func (v *View) findDownNodeOfCreation(s *cairn.Share) (_ cairn.NodeID, why string) {
@@ -149,7 +167,7 @@ func (v *View) findDownNodeOfCreation(s *cairn.Share) (_ cairn.NodeID, why strin
 	case !isDown(active):
 	case s.Pinned, len(s.Zones) > 0 && !slices.ContainsFunc(slices.Collect(v.Nodes()), isAllowed):
 		return active.Node, "the request allows no other node"
-	case active.Have.Presence == cairn.Present, active.Want.Adopt != "", s.CopyOf != "", s.Source != "" && set != nil:
+	case active.Have.Presence == cairn.Present && !v.canRestartRestore(s), active.Want.Adopt != "", s.CopyOf != "", s.Source != "" && set != nil:
 		return active.Node, "no other node can continue the creation"
 	}
 	return "", ""
@@ -174,15 +192,17 @@ func (v *View) isFailedMirrorOfCreation(s *cairn.Share, r *cairn.Replica) bool {
 	if move := v.Move(s.ID); move.Running() && move.Lost && (r.ID == move.From || r.ID == move.To) {
 		return false // A rebuild during an import handles its own replicas.
 	}
-	return r.Share == s.ID && r.Role == cairn.RoleStandby && r.Want.Presence == cairn.Present && (!set.CanTakeOver(r.ID) || v.isStillEmpty(s, set)) &&
+	return r.Share == s.ID && r.Role == cairn.RoleStandby && r.Want.Presence == cairn.Present && (!set.CanTakeOver(r.ID) || v.isStillUnwritten(s, set)) &&
 		!v.canTakePartInCreation(r) && !v.isPoolAwaited(r) && v.countNodes(s.ID, v.canTakePartInCreation) < set.MinCopies
 }
 
-// isStillEmpty reports whether nothing can have written to a volume that is being created. After a
-// recovery of the cluster, the rows may be older than the data.
-func (v *View) isStillEmpty(s *cairn.Share, set *cairn.MirrorSet) bool {
-	task := v.Task(s.ID)
-	return s.Source == "" && s.Restored == 0 && set.Losses == 0 && !v.mayHaveClients(s, "") && (!task.Running() || task.Step == cairn.StepCreating)
+// isStillUnwritten reports whether nothing can have written to a volume that is being created, so that
+// no mirror has data that the primary lacks. The primary of a clone must have cloned the source itself.
+// After a recovery of the cluster, the rows may be older than the data.
+func (v *View) isStillUnwritten(s *cairn.Share, set *cairn.MirrorSet) bool {
+	task, primary := v.Task(s.ID), v.Replica(s.Active)
+	hasCloned := v.hasVersion(lateRetryVersion) && primary.Epoch == 1 && !set.NeedsRescan
+	return (s.Source == "" || hasCloned) && s.Restored == 0 && set.Losses == 0 && !v.mayHaveClients(s, "") && (!task.Running() || task.Step == cairn.StepCreating)
 }
 
 func (v *View) canTakePartInCreation(r *cairn.Replica) bool {
@@ -229,7 +249,7 @@ func (v *View) CanRetryInAnotherPool(s *cairn.Share) bool {
 	}
 	active := v.Replica(s.Active)
 	return s.Status == cairn.StatusCreating && !s.Fault.Healthy() && !s.Pinned && (s.Source == "" || v.canRestartClone(s)) &&
-		active.Want.Adopt == "" && active.Have.Presence != cairn.Present && !v.Move(s.ID).Running() && !v.isPoolAwaited(active)
+		active.Want.Adopt == "" && (active.Have.Presence != cairn.Present || v.canRestartRestore(s)) && !v.Move(s.ID).Running() && !v.isPoolAwaited(active)
 }
 
 // SharesBeingCreated yields the shares that are being created.

@@ -171,7 +171,10 @@ func (v *View) describeRepairDelay(s *cairn.Share, lost *cairn.Replica) string {
 		return ""
 	case task.Running() && !v.TaskNeedsMirror(s):
 	case lost != nil && v.MoveDelaysRebuilds(s), v.IsMovingAcrossDrivers(s):
-		task = convertMoveToTask(v.Move(s.ID))
+		move := v.Move(s.ID)
+		if task = convertMoveToTask(move); v.StepOf(move) == MoveHeld {
+			return fmt.Sprintf("; the repair waits until you cut over or cancel task %s (%s)", task.ID, task.Kind)
+		}
 	default:
 		return ""
 	}

@@ -57,7 +57,7 @@ type Failover struct {
 	Back cairn.Divergence `since:"3"`
 	// IsFenced is set if the active replica's disk has failed on a node that is up. The leader has
 	// let the node's lease expire, and grants the next one after the node has applied the failover.
-	// A disk that is too slow to complete a promotion counts as failed.
+	// A disk that is too slow to complete a promotion, or that fails to revert, counts as failed.
 	IsFenced bool `json:",omitempty" since:"9"`
 }
 
@@ -150,7 +150,8 @@ func (f *Failover) promoteTarget(tx *Tx, share *cairn.Share, to *cairn.Replica) 
 // checkFailoverSnapshotIDs validates the snapshots that a failover names. The sync point to start
 // from must be valid. A snapshot that will preserve newer data must have an unused ID.
 func (f *Failover) checkFailoverSnapshotIDs(tx *Tx, share *cairn.Share) error {
-	usesLiveData := f.Forced && f.Snapshot == "" && tx.hasVersion(formerMirrorVersion) && IsFormerMirror(tx.Replica(f.Replica))
+	to := tx.Replica(f.Replica)
+	usesLiveData := f.Snapshot == "" && (f.Forced && tx.hasVersion(formerMirrorVersion) && IsFormerMirror(to) || tx.WasMirrorUntilRetype(to))
 	if err := checkID(cairn.KindSnapshot, f.Snapshot); err != nil && !usesLiveData {
 		return err
 	}
@@ -198,13 +199,13 @@ func (f *Failover) checkFencingAndPolicy(tx *Tx, share *cairn.Share, from, to *c
 		return wrapf(cairn.ErrStale, "%s: pool %s with the active replica is available again", share.Ref(), tx.poolLabel(tx.Pool(from.Pool)))
 	case f.Forced:
 		return nil
-	case f.IsFenced && tx.Pool(from.Pool).Fault.Healthy() && !tx.isLeavingSlowPool(from):
+	case f.IsFenced && tx.Pool(from.Pool).Fault.Healthy() && !tx.isLeavingSlowPool(from) && !tx.FailsToRevert(share):
 		return wrapf(cairn.ErrStale, "%s: pool %s with the active replica works again", share.Ref(), tx.poolLabel(tx.Pool(from.Pool)))
 	case !f.Missing && !f.IsFenced && tx.Node(from.Node).State != cairn.NodeDown:
 		return wrapf(cairn.ErrStale, "%s: node %s with the active replica is %s", share.Ref(), tx.Node(from.Node).Name, tx.Node(from.Node).State)
 	case t.Failover != cairn.FailoverAuto:
 		return wrapf(cairn.ErrPrecondition, "%s: type %s leaves failover to an operator", share.Ref(), t.Name)
-	case to.State != cairn.ReplicaInSync && !tx.MirrorSet(share.ID).CanTakeOver(to.ID):
+	case to.State != cairn.ReplicaInSync && !tx.MirrorSet(share.ID).CanTakeOver(to.ID) && !f.allowsUnsynced(tx, to):
 		return wrapf(cairn.ErrPrecondition, "%s: is %s", to.Ref(), to.State)
 	case t.MaxRPO > 0 && f.Window > t.MaxRPO:
 		return wrapf(cairn.ErrPrecondition, "%s: %s of writes would be lost, and type %s allows %s", share.Ref(),

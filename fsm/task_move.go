@@ -414,6 +414,16 @@ func (v *View) describeMove(t *cairn.Task) {
 	if promotion := v.Task(t.Share); v.MoveCooldownEnd(move) != 0 && promotion.State == cairn.TaskFailed {
 		t.Fault, t.Blocked = promotion.Fault, true
 	}
+	// After a failover to the new replica, the old one may have writes that only an operator may give up.
+	share, from := v.Share(t.Share), v.Replica(move.From)
+	if t.Step != string(MoveRemoves) || from.Want.Presence != cairn.Present || v.endsWithoutRemoval(move, from) {
+		return
+	}
+	if err := v.checkNoUniqueData(share, from); err != nil && v.Node(from.Node).State == cairn.NodeDown {
+		v.blockOnNode(t, from.Node, "may have writes that no other replica has; start it, or remove its replica with force")
+	} else if v.hasOnlyCopyOfDivergedSnapshot(from) {
+		t.Blocked, t.Fault = true, cairn.Fault{Code: cairn.FaultInUse, At: from.OutOfSyncAt, Message: cairn.FaultOf(err).Message}
+	}
 }
 
 func (v *View) waitsForMove(t *cairn.Task) string {

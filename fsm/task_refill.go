@@ -239,6 +239,8 @@ func (c *ResumeRefill) apply(tx *Tx) (string, error) {
 func (v *View) describeRestore(t *cairn.Task) {
 	if t.Step == restoreWaiting {
 		t.Blocked, t.Fault = true, v.Task(t.Share).Fault
+	} else if node, why := v.findDownNodeOfCreation(v.Share(t.Share)); node != "" {
+		v.blockOnNode(t, node, why+"; start the node, or delete the "+string(v.Share(t.Share).Ref().Kind)+" and restore again")
 	}
 }
 

@@ -25,7 +25,7 @@ func restoreOperation() *Operation {
 		permanent:    permanentFaults{faultsThatNeedUser(), "fails"},
 		abort:        (*Tx).abortRestore,
 		cancel:       cancellation{"yes; a new share is deleted", (*Tx).cancelRestore},
-		failover:     failoverReaction{text: "continues on a mirror that is in sync, or waits for the node"},
+		failover:     failoverReaction{text: "continues on a mirror that is in sync; otherwise a new share starts again in another pool"},
 	}
 }
 
@@ -186,6 +186,7 @@ func (r *report) advanceRestore() {
 		row.Step, r.replica.Want.Presence, r.desiredChanged = RestoreCreating, cairn.Present, true
 	case task.Step == RestoreShrinking && r.isReplicaPresentAndHealthy() && have.Size == task.Size:
 		r.releaseReservedBytes(&r.share, r.share.Size-task.Size)
+		r.shrinkAbandonedReplicas(task.Size)
 		row.Step, r.share.Size, r.desiredChanged = RestoreExporting, task.Size, true
 	case task.Step == RestoreShrinking && !have.Fault.Healthy():
 		// The shrink failed, but the data is complete, so keep the share at its larger size.
@@ -195,6 +196,16 @@ func (r *report) advanceRestore() {
 	}
 	row.Fault = r.mergeFault(task.Fault, r.replica.Have.Fault)
 	r.updateTask(&row)
+}
+
+// shrinkAbandonedReplicas lowers the size of the replicas that a restore has left in other pools.
+// Their padding has just been released, and their removal must not release it again.
+func (r *report) shrinkAbandonedReplicas(size int64) {
+	for _, other := range slices.Collect(r.ReplicasOf(r.share.ID)) {
+		if other.ID != r.replica.ID && r.hasVersion(lateRetryVersion) {
+			r.updateDesiredState(other, func(w *cairn.ReplicaWant) { w.Size = size })
+		}
+	}
 }
 
 // failRestoreOnFault fails a restore whose replica has a permanent fault. If a fault prevents

@@ -25,22 +25,28 @@ func TestSmallRepairDoesNotWaitForLargeOnes(t *testing.T) {
 	})
 }
 
+// startMirroredClone creates the volume "image", and the primary of its clone "clone".
+func (f *fixture) startMirroredClone() {
+	f.Helper()
+	f.mustApply(createPairCommand("image", cairn.MirroredType))
+	f.syncPair("image")
+	f.mustApply(&fsm.CreateSnapshot{Snapshot: cairn.Snapshot{ID: "s", Share: "image", Name: "s"}})
+	for r := range f.View().ReplicasOf("image") {
+		f.mustApply(&fsm.ReportReplica{
+			Node: r.Node, Replica: r.ID, Generation: r.Generation, Epoch: r.Epoch, Have: r.Have,
+			Snapshots: []fsm.SnapshotHave{{Snapshot: "s", Have: cairn.Present}},
+		})
+	}
+	create := createPairCommand("clone", cairn.MirroredType)
+	create.Share.Source = "s"
+	f.mustApply(create)
+	f.reportReplica("clone", 1, func(*cairn.ReplicaHave) {})
+	f.mustApply(&fsm.ChangeMirrors{Node: "n1", Replica: "clone-1", Version: f.View().MirrorSet("clone").Version, IsRescanned: true})
+}
+
 func TestCloneIsRebuiltBesideItsSource(t *testing.T) {
 	zonedTest(t, "mmmm", func(f *fixture, _ *Leader) {
-		f.mustApply(createPairCommand("image", cairn.MirroredType))
-		f.syncPair("image")
-		f.mustApply(&fsm.CreateSnapshot{Snapshot: cairn.Snapshot{ID: "s", Share: "image", Name: "s"}})
-		for r := range f.View().ReplicasOf("image") {
-			f.mustApply(&fsm.ReportReplica{
-				Node: r.Node, Replica: r.ID, Generation: r.Generation, Epoch: r.Epoch, Have: r.Have,
-				Snapshots: []fsm.SnapshotHave{{Snapshot: "s", Have: cairn.Present}},
-			})
-		}
-		create := createPairCommand("clone", cairn.MirroredType)
-		create.Share.Source = "s"
-		f.mustApply(create)
-		f.reportReplica("clone", 1, func(*cairn.ReplicaHave) {})
-		f.mustApply(&fsm.ChangeMirrors{Node: "n1", Replica: "clone-1", Version: f.View().MirrorSet("clone").Version, IsRescanned: true})
+		f.startMirroredClone()
 		f.syncPair("clone")
 		f.loseMirrors("image", "clone")
 		advanceTime(rebuildAfter + time.Minute)

@@ -40,7 +40,7 @@ func (p *process) newChecks() assembly.Checks {
 	return assembly.Checks{
 		Services: func() map[cairn.Protocol]loops.Service { return services }, Network: clientPorts{p},
 		ClientAddresses: func() map[string]string { return addresses },
-		WasFencedSince:  func(cairn.Protocol, time.Time) (bool, error) { return false, nil },
+		WasFencedSince:  func(cairn.Protocol, time.Time) bool { return false },
 	}
 }
 

@@ -66,6 +66,7 @@ type request struct {
 	kind         cairn.TaskKind
 	preparations []string
 	call         string
+	mustSucceed  bool // whether the task must succeed while a disruption lasts
 }
 
 // matrix generates cases from the definitions of the operations. It runs a sample of them, or all
@@ -97,7 +98,7 @@ func newMatrix(t *testing.T) *matrix {
 		name, effect, _ := strings.Cut(head, " ")
 		kind, _, _ := strings.Cut(name, ".")
 		calls := strings.Split(rest, "; ")
-		r := request{name, effect, cairn.TaskKind(kind), calls[:len(calls)-1], calls[len(calls)-1]}
+		r := request{name, effect, cairn.TaskKind(kind), calls[:len(calls)-1], calls[len(calls)-1], false}
 		if effect == "untested" {
 			t.Log(line)
 			m.requests[r.kind] = nil

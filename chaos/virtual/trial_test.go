@@ -302,6 +302,9 @@ func (t *trial) runDisrupted() {
 		_ = poll(recoveryTime, t.checkDisruptedOrEnded) // TestOperations reports the steps that it misses.
 		_ = poll(stallTime, t.checkTasksEnded)          // The task may wait.
 	}
+	if t.requests[0].mustSucceed {
+		t.expect("task does not succeed", t.checkSucceeded)
+	}
 	if t.disruption == activeDies {
 		t.expect("no failover", t.checkFailedOver)
 	}

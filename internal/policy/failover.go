@@ -26,7 +26,7 @@ func CanFailOverTo(v *fsm.View, c Candidate) bool {
 	if set := v.MirrorSet(c.Row.Share); set != nil {
 		return c.Grade() < fitness.Unfit && c.hasAllWrites(set)
 	}
-	return c.Grade() < fitness.Unfit && c.IsInSync()
+	return c.Grade() < fitness.Unfit && (c.IsInSync() || c.IsComplete() && v.MayTakeOverUnsynced(c.Row))
 }
 
 // hasAllWrites is false for a faulty mirror, which could neither serve nor hand back to the old primary.
@@ -84,7 +84,7 @@ func (p Roles) safeStandbys(o Outage) ([]Candidate, Choice) {
 	case len(able) == 0:
 		return nil, lacks(causeNotInSync, "has no sync point")
 	}
-	if able = p.Rank(classifySyncPoints(able)); len(able) == 0 {
+	if able = p.Rank(p.withKnownData(o, able)); len(able) == 0 {
 		return nil, lacks("no candidate reported a sync point", "has no sync point")
 	}
 	limit := time.Duration(t.MaxRPO)

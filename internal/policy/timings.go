@@ -11,6 +11,8 @@ const (
 	MissingPoolTime = 10 * time.Second
 	// ResignTime is how long a primary that cannot open or export its replica keeps its role.
 	ResignTime = 5 * time.Second
+	// FailedRevertTime is how long an asynchronous active replica may fail to revert before it fails over.
+	FailedRevertTime = 15 * time.Second
 	// PromotionTimeout is how long a planned promotion may block writes before it is cancelled.
 	PromotionTimeout = 60 * time.Second
 	// A slow disk has these times to stop the writes of a handover, and then counts as failed. A
