@@ -13,12 +13,12 @@ import (
 func TestUnreadableLockPreventsUnlock(t *testing.T) {
 	r := newRepository(t)
 	holdLock(t, r)()
-	unreadable := r.Location + "/locks/" + strings.Repeat("a", 64)
-	must(t, os.Symlink("/", unreadable))
+	must(t, os.WriteFile(r.Location+"/locks/"+strings.Repeat("a", 64), nil, 0o600))
+	bin := wrapRestic(t, `case "$*" in *" lock aaaaaaaa"*) test -e $bin/readable || exit 1;; esac`)
 	if _, err := r.removeDeadLocks(t.Context()); err == nil {
 		t.Error("a lock that cannot be read counts as absent")
 	}
-	must(t, errors.Join(os.Remove(unreadable), os.WriteFile(unreadable, nil, 0o600)))
+	must(t, os.WriteFile(bin+"/readable", nil, 0o600))
 	if locks, err := r.removeDeadLocks(t.Context()); len(locks) > 0 || err != nil {
 		t.Errorf("beside an empty lock file: %+v, %v", locks, err)
 	}

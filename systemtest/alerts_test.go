@@ -81,7 +81,9 @@ func TestFailingAlertReachesOtherTargets(t *testing.T) {
 	added := &cairnv1.AddAlertResponse{}
 	c.mustRun(added, "alert", "add", "pager", "--webhook", receiver.URL+"/token0", "--no-test")
 	c.mustRun(nil, "alert", "add", "pager", "--webhook", receiver.URL+"/token1")
-	if o := c.runCLI("export", "--project", "*"); o.code != 0 || !strings.Contains(o.stderr, "omits the alerts (pager)") {
+	operator := t.TempDir() + "/olga.toml"
+	c.mustRun(nil, "user", "create", "olga", "--role", "operator", "--out", operator)
+	if o := runCLIAs(t.Context(), operator, "export", "--project", "*"); o.code != 0 || !strings.Contains(o.stderr, "omits the alerts (pager)") {
 		t.Errorf("export: exit %d: %s", o.code, o.stderr)
 	}
 	verifier, err := standardwebhooks.NewWebhook(added.GetSigningSecret())

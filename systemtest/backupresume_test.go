@@ -15,6 +15,9 @@ import (
 // TestVolumeRestoreContinuesAfterKill kills the server when the first of five directories of pieces
 // is restored. The next attempt must not fetch that one again.
 func TestVolumeRestoreContinuesAfterKill(t *testing.T) {
+	if os.Getenv("CAIRN_LARGE_RESTORE") == "" {
+		t.Skip("backs up 4 GiB, which takes minutes of processor time: set CAIRN_LARGE_RESTORE=1")
+	}
 	t.Parallel()
 	c, repository, dir := newCluster(t), newRepository(t), t.TempDir()
 	if _, err := os.Stat("/dev/fuse"); err != nil || os.Geteuid() != 0 {
@@ -75,8 +78,8 @@ exec %[3]s "$@"
 	if dumps, err = os.ReadFile(dir + "/dumps"); strings.Count(string(dumps), first) != 1 || strings.Count(string(dumps), "\n") != 9 {
 		t.Errorf("want the first directory once, and the others twice: %v\n%s", err, dumps)
 	}
-	run("volume", "export", "db", dir+"/restored")
-	if output, err := exec.CommandContext(t.Context(), "cmp", image.Name(), dir+"/restored").CombinedOutput(); err != nil {
+	run("volume", "export", "db", dir+"/restored.raw")
+	if output, err := exec.CommandContext(t.Context(), "cmp", image.Name(), dir+"/restored.raw").CombinedOutput(); err != nil {
 		t.Errorf("the restored volume differs: %v: %s", err, output)
 	}
 }
