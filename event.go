@@ -111,6 +111,9 @@ var eventTexts = map[string]string{
 	"node.undrained": "node %s takes new replicas again",
 	"node.up":        "node %s is up",
 
+	"node.draining/retiring": "node %s is being retired, so its replicas move to other nodes",
+	"pool.frozen/retiring":   "pool %s is being retired, so its replicas move to other pools",
+
 	"node.link_broken": "the network fails between node %s and %s",
 	"node.reachable":   "the network fault of node %s is no longer observed",
 	"node.unreachable": "node %s has lost its connections to nodes that still reach each other (%s)",

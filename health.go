@@ -78,6 +78,7 @@ const (
 	ReasonSnapshotDamaged  Reason = "snapshot_damaged"
 	ReasonOrphanedReplica  Reason = "orphaned_replica"
 	ReasonZoneAtRisk       Reason = "zone_at_risk"
+	ReasonNoSpareReplica   Reason = "no_spare_replica"
 
 	ReasonRepositoryDamaged      Reason = "repository_damaged"
 	ReasonRepositoryUnmaintained Reason = "repository_unmaintained"

@@ -36,6 +36,8 @@ type Node struct {
 	RegisteredAt int64 `json:",omitzero" since:"9"`
 	// IsStopping is true from the start of a clean stop until the node registers again.
 	IsStopping bool `json:",omitzero" since:"10"`
+	// IsRetiring is set with Draining if the node's standbys must leave too.
+	IsRetiring bool `json:",omitzero" since:"10"`
 }
 
 // NetworkFault lists the peers with which a running node cannot exchange messages.

@@ -44,6 +44,8 @@ type Pool struct {
 	// HasLostFeatures is set if the last change of Protocols or Capabilities has left replicas that
 	// the pool cannot export.
 	HasLostFeatures bool `json:",omitempty" since:"10"`
+	// IsRetiring is set with Frozen if the pool's replicas must leave it.
+	IsRetiring bool `json:",omitempty" since:"10"`
 }
 
 // PoolStorage describes the storage of a pool. A node that has lost its data directory opens the

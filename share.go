@@ -100,6 +100,9 @@ type Share struct {
 	FencedHosts []FencedHost `json:",omitempty" since:"10"`
 	// RoleFailures has the last role failures, oldest first.
 	RoleFailures []RoleFailure `json:",omitempty" since:"10"`
+	// ReducedAt is when the removal of a replica lowered DesiredReplicas. It is 0 again once a user
+	// has set or raised that number.
+	ReducedAt int64 `json:",omitempty" since:"10"`
 }
 
 // Incomplete describes a task that has failed to overwrite a volume.

@@ -201,6 +201,7 @@ const (
 
 	OpReportStopping Op = 195
 	OpHandOverShare  Op = 196
+	OpRetire         Op = 193
 
 	OpPutSetting    Op = 198
 	OpDeleteSetting Op = 199
@@ -224,6 +225,7 @@ var ops = map[Op]func() Command{
 	OpReportStopping:   func() Command { return new(ReportStopping) },
 	OpHandOverShare:    func() Command { return new(HandOverShare) },
 	OpDrainNode:        func() Command { return new(DrainNode) },
+	OpRetire:           func() Command { return new(Retire) },
 	OpRemoveNode:       func() Command { return new(RemoveNode) },
 	OpRegisterPools:    func() Command { return new(RegisterPools) },
 	OpReportPoolSearch: func() Command { return new(ReportPoolSearch) },

@@ -64,6 +64,8 @@ func Version(c Command) uint32 {
 		introduced = HealingVersion
 	case OpReportStopping, OpHandOverShare:
 		introduced = CleanStopVersion
+	case OpRetire:
+		introduced = RetirementVersion
 	case OpMarkCorrupt:
 		introduced = corruptVersion
 	case OpStartImport, OpStartReimage, OpStartExport, OpRenewLease, OpExpireLease, OpAdvanceImport:

@@ -83,7 +83,7 @@ func (tx *Tx) raiseDesiredReplicas(id cairn.ShareID, n int) error {
 	if err := tx.chargeReplicas(&row, int64(n)-row.DesiredReplicas, tx.reservedSize(&row)); err != nil {
 		return err
 	}
-	row.DesiredReplicas = int64(n)
+	row.DesiredReplicas, row.ReducedAt = int64(n), 0
 	tx.markForRecount(id)
 	putRow(tx, tx.shares, &row)
 	return nil
@@ -109,13 +109,26 @@ func (tx *Tx) giveUpReplica(r *cairn.Replica) {
 	desired := int(share.DesiredReplicas)
 	if r.Want.Presence == cairn.Present && !tx.isMoveSourceOrTarget(r) && tx.CountReplicas(share) <= desired {
 		tx.lowerDesiredReplicas(share.ID, desired-1)
+		tx.setReducedAt(share.ID, max(tx.meta.At, 1))
 	}
+}
+
+func (tx *Tx) setReducedAt(id cairn.ShareID, at int64) {
+	if row := *tx.Share(id); row.ReducedAt != at && tx.hasVersion(RetirementVersion) {
+		row.ReducedAt = at
+		putRow(tx, tx.shares, &row)
+	}
+}
+
+// ReducedShares returns the shares that have a ReducedAt.
+func (v *View) ReducedShares() []*cairn.Share {
+	return slices.DeleteFunc(slices.Collect(scanIndex(v.shares, sharesFaulty, "")), func(s *cairn.Share) bool { return s.ReducedAt == 0 })
 }
 
 // setDesiredReplicas validates and charges the number of a new share. It defaults to the number of
 // replicas that the command places.
 func (c *CreateShare) setDesiredReplicas(tx *Tx, s *cairn.Share) error {
-	s.LacksReplicasSince, s.MissingAsyncStandbys, s.MissingOffSiteZones = 0, 0, nil
+	s.LacksReplicasSince, s.MissingAsyncStandbys, s.MissingOffSiteZones, s.ReducedAt = 0, 0, nil, 0
 	if !tx.hasVersion(HealingVersion) {
 		s.DesiredReplicas = 0
 		return nil
@@ -154,6 +167,7 @@ func (tx *Tx) changeDesiredReplicas(s *cairn.Share, n int64) error {
 		return wrapf(cairn.ErrInvalid, "%s: type %s has %s=%d, so it needs at least that many replicas, not %d",
 			s.Ref(), s.Type, cairn.SpecMinCopies, max(set.MinCopies, set.TargetCopies), n)
 	}
+	tx.setReducedAt(s.ID, 0)
 	tx.lowerDesiredReplicas(s.ID, int(n))
 	return tx.raiseDesiredReplicas(s.ID, int(n))
 }

@@ -364,7 +364,7 @@ func shareIndexKeyIfFaulty(f cairn.Fault, share cairn.ShareID) string {
 }
 
 func shareIndexKeyIfUnhealthy(s *cairn.Share) string {
-	if s.IsIncomplete() || s.LacksReplicasSince != 0 || len(s.Orphans) > 0 || len(s.FencedHosts) > 0 {
+	if s.IsIncomplete() || s.LacksReplicasSince != 0 || s.ReducedAt != 0 || len(s.Orphans) > 0 || len(s.FencedHosts) > 0 {
 		return string(s.ID) + "\x00"
 	}
 	return shareIndexKeyIfFaulty(s.Fault, s.ID)

@@ -70,13 +70,13 @@ func (c *RegisterNode) apply(tx *Tx) (string, error) {
 	row.State, row.Lost, row.DownAt = cairn.NodeUp, false, 0
 	old := tx.Node(row.ID)
 	if old == nil {
-		row.Draining, row.JoinedAt = false, tx.meta.At
+		row.Draining, row.IsRetiring, row.JoinedAt = false, false, tx.meta.At
 		putRow(tx, tx.nodes, &row)
 		tx.emitEvent("node.joined", "", row.Ref(), row.Name, row.Address)
 		return string(row.ID), nil
 	}
 	row.Draining, row.JoinedAt, row.ShareServers = old.Draining, old.JoinedAt, old.ShareServers
-	row.MaintenanceUntil = old.MaintenanceUntil
+	row.MaintenanceUntil, row.IsRetiring = old.MaintenanceUntil, old.IsRetiring
 	if tx.hasVersion(HealingVersion) {
 		row.RegisteredAt = tx.meta.At
 	}
@@ -243,7 +243,7 @@ func (c *DrainNode) apply(tx *Tx) (string, error) {
 		return string(c.Node), nil
 	}
 	row := *old
-	row.Draining = c.Draining
+	row.Draining, row.IsRetiring = c.Draining, false
 	putRow(tx, tx.nodes, &row)
 	if c.Draining {
 		tx.emitEvent("node.draining", "", row.Ref(), row.Name)

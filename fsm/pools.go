@@ -115,7 +115,7 @@ func (tx *Tx) registerPool(node *cairn.Node, row *cairn.Pool) {
 	}
 	row.Frozen, row.Filled, row.FilledAt, row.Fault = old.Frozen, old.Filled, old.FilledAt, tx.mergeFault(old.Fault, row.Fault)
 	row.RepairedBytes, row.NeedsSearch = old.RepairedBytes, old.NeedsSearch
-	row.SlowAt = old.SlowAt
+	row.SlowAt, row.IsRetiring = old.SlowAt, old.IsRetiring
 	row.Storage = cmp.Or(row.Storage, old.Storage) // A node omits it until it knows the cluster's version.
 	row.HasLostFeatures = old.HasLostFeatures
 	if tx.hasVersion(RoleFailuresVersion) && (!slices.Equal(row.Protocols, old.Protocols) || !slices.Equal(row.Capabilities, old.Capabilities)) {
@@ -171,7 +171,7 @@ func (c *FreezePool) apply(tx *Tx) (string, error) {
 		return string(c.Pool), nil
 	}
 	row := *old
-	row.Frozen = c.Frozen
+	row.Frozen, row.IsRetiring = c.Frozen, false
 	putRow(tx, tx.pools, &row)
 	if c.Frozen {
 		tx.emitEvent("pool.frozen", "", row.Ref(), tx.poolLabel(&row))

@@ -258,6 +258,9 @@ func renderNode(n *cairn.Node) string {
 	if n.Draining {
 		text += " draining"
 	}
+	if n.IsRetiring {
+		text += " retiring"
+	}
 	if n.Lost {
 		text += " lost"
 	}
@@ -274,6 +277,9 @@ func renderPool(p *cairn.Pool) string {
 	text := fmt.Sprintf("pool %s %s of %s, can bear %s", p.ID, p.Driver, cairn.FormatSize(p.Total), cairn.FormatSize(p.Provisionable()))
 	if p.Frozen {
 		text += " frozen"
+	}
+	if p.IsRetiring {
+		text += " retiring"
 	}
 	if p.Filled != 0 {
 		text += fmt.Sprintf(" %d%% full", p.Filled)

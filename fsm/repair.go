@@ -227,6 +227,16 @@ func (v *View) SharesToRepair() (lacking []*cairn.Share, lost []*cairn.Replica) 
 	return lacking, lost
 }
 
+// SharesBeingRebuilt returns the shares whose rebuild still copies.
+func (v *View) SharesBeingRebuilt() (shares []*cairn.Share) {
+	for r := range scanIndex(v.replicas, replicasOutOfSync, "") {
+		if move := v.Move(r.Share); move.Running() && move.Lost && move.To == r.ID {
+			shares = append(shares, v.Share(r.Share))
+		}
+	}
+	return shares
+}
+
 // StandbysBeingFilled returns the standbys that running tasks other than moves bring in sync.
 func (v *View) StandbysBeingFilled() (standbys []*cairn.Replica) {
 	for task := range scanRows(v.running, "") {

@@ -73,8 +73,10 @@ var verbs = map[string]func(*story, *args) Command{
 	"maintenance": func(_ *story, a *args) Command {
 		return &SetMaintenance{cairn.NodeID(a.positionalArg(0)), a.takeInt("seconds") * second, a.takeInt("expired") * second}
 	},
-	"drain":   func(s *story, a *args) Command { return &DrainNode{cairn.NodeID(a.positionalArg(0)), true} },
-	"undrain": func(s *story, a *args) Command { return &DrainNode{cairn.NodeID(a.positionalArg(0)), false} },
+	"drain":       func(s *story, a *args) Command { return &DrainNode{cairn.NodeID(a.positionalArg(0)), true} },
+	"undrain":     func(s *story, a *args) Command { return &DrainNode{cairn.NodeID(a.positionalArg(0)), false} },
+	"retire-node": func(_ *story, a *args) Command { return &Retire{Node: cairn.NodeID(a.positionalArg(0))} },
+	"retire-pool": func(_ *story, a *args) Command { return &Retire{Pool: cairn.PoolID(a.positionalArg(0))} },
 	"remove-node": func(s *story, a *args) Command {
 		return &RemoveNode{cairn.NodeID(a.positionalArg(0)), a.hasFlag("force")}
 	},

@@ -5,15 +5,14 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/policy"
 )
 
 // FullPercent is the usage level from which a pool may keep a synchronous volume from writing.
-const FullPercent = 95
+const FullPercent = policy.FullPercent
 
 // IsPoolFull reports whether the replicas in a pool may be unable to grow.
-func IsPoolFull(pool *cairn.Pool) bool {
-	return pool.Filled >= FullPercent && !slices.Contains(pool.Capabilities, cairn.CapThick)
-}
+func IsPoolFull(pool *cairn.Pool) bool { return policy.IsPoolFull(pool) }
 
 // CopiesWithoutNode counts the other nodes that stay up and have a synchronous volume in sync, and
 // reports whether hosts need this node's copy too.

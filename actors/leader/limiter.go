@@ -57,10 +57,9 @@ type limiter struct {
 	placed map[cairn.ShareID]bool
 	// incoming is the size of the shares that are being copied to each pool.
 	incoming map[cairn.PoolID]int64
-	// lostSince is when this leader first saw each standby as lost.
-	lostSince map[cairn.ReplicaID]time.Time
-	// fullSince is when it first saw each share wait for a replica's full pool.
-	fullSince map[cairn.ShareID]time.Time
+	// observed is the last report of outages.
+	outages  outages
+	observed policy.Outages
 	// havePoolsChanged is true if a node or pool has changed since the last round.
 	havePoolsChanged bool
 }
@@ -155,13 +154,13 @@ func (l *limiter) proposeStepsWithinLimits(ctx context.Context, view *fsm.View) 
 	standbys := l.queryStandbys(ctx, view, shares)
 	in := l.newSharePlanInput(share.ByLimiter)
 	in.Telemetry.Load, in.Telemetry.Latency, in.Telemetry.BudgetWindow = l.load, l.poolLatencies(view), l.Timing.Rest
-	l.addOutageTelemetry(view, &in.Telemetry)
+	l.addOutageTelemetry(&in.Telemetry)
 	for _, s := range shares {
 		in.Telemetry.Standbys = standbys[s.ID]
 		in.Telemetry.Fitness = l.handovers.fitness(s, l.Patience)
 		plan := share.Plan(view, s, in)
 		for _, step := range plan.Steps {
-			if step.Action == share.LeaveFullPool && l.placed[s.ID] {
+			if (step.Action == share.LeaveFullPool || step.Action == share.Replace) && l.placed[s.ID] {
 				break
 			}
 			why, err := l.proposeStepIfUnderLimit(ctx, view, s, step)
@@ -244,7 +243,7 @@ func (l *limiter) proposeStepIfUnderLimit(ctx context.Context, view *fsm.View, s
 		switch step.Action {
 		case share.Reunite:
 			target, err = l.planner().PlaceOn(view, s, view.ShareServer(s.Server).Node)
-		case share.Rebuild, share.LeaveFullPool:
+		case share.Rebuild, share.LeaveFullPool, share.Replace:
 			if target, why = l.placeRepair(ctx, view, s, attempt.From, step); target == "" {
 				return why, nil
 			}

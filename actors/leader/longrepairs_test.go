@@ -12,7 +12,7 @@ func TestSmallRepairDoesNotWaitForLargeOnes(t *testing.T) {
 	zonedTest(t, "mmm", func(f *fixture, l *Leader) {
 		for _, name := range []string{"a", "b", "c", "small"} {
 			create := createPairCommand(name, cairn.MirroredType)
-			if name != "small" {
+			if create.Share.Size = largeShare / 2; name != "small" {
 				create.Share.Size = largeShare
 			}
 			f.mustApply(create)

@@ -76,7 +76,7 @@ func (l *limiter) nextRebalanceCommand(ctx context.Context, view *fsm.View, r *f
 	// The plan may be hours old, so check that the target pool still fits.
 	if s, from := view.Share(c.Share), view.Replica(c.Replica); from != nil {
 		target := slices.DeleteFunc(placement.Candidates(view, l.freeBytes), func(c placement.Candidate) bool { return c.Pool.ID != shift.To })
-		if _, err := placement.Place(placement.MoveRequest(view, s, from), target); err != nil {
+		if _, err := placement.Place(placement.MoveRequest(view, s, from).WithNodeOf(from), target); err != nil {
 			c.Skip = fmt.Sprintf("%s: %v", s.Ref(), err)
 		}
 	}

@@ -1,8 +1,8 @@
 package leader
 
 import (
-	"cmp"
 	"context"
+	"maps"
 	"slices"
 	"time"
 
@@ -10,89 +10,21 @@ import (
 	"github.com/cairn-storage/cairn/actors/handover"
 	"github.com/cairn-storage/cairn/actors/share"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/policy"
 )
 
 const causeNoRoom = "no pool fits the replica"
 
-// sharesToRepair returns the shares that lack a replica or have a lost, damaged or full one, the most
-// endangered first. A share can appear twice. It also records since when each standby is lost.
+// sharesToRepair observes the outages, and returns the shares that may need a repair.
 func (l *limiter) sharesToRepair(view *fsm.View) []*cairn.Share {
-	shares, lost := view.SharesToRepair()
-	shares = append(shares, l.findFullShares(view)...)
-	shares = append(shares, view.SharesWithDamagedReplica()...)
-	before := l.lostSince
-	l.lostSince = make(map[cairn.ReplicaID]time.Time, len(lost))
-	for _, r := range lost {
-		l.lostSince[r.ID] = cmp.Or(before[r.ID], time.Now())
-		since := l.lostSince[r.ID]
-		if view.Node(r.Node).State == cairn.NodeDown {
-			since = slices.MinFunc([]time.Time{since, l.failover.DownSince(r.Node)}, time.Time.Compare)
-		}
-		s := view.Share(r.Share)
-		if after := view.RebuildAfter(view.Type(s.Type)); after > 0 && time.Since(since) >= after {
-			shares = append(shares, s)
-		}
-	}
-	shares = slices.DeleteFunc(shares, func(s *cairn.Share) bool {
-		return s.Deleted() || s.Status != cairn.StatusAvailable && !view.TaskNeedsMirror(s)
-	})
-	type danger struct{ spare, copies, ancestors int }
-	dangers := make(map[cairn.ShareID]danger, len(shares))
-	for _, s := range shares {
-		dangers[s.ID] = danger{view.SpareCopies(s), view.CountWorkingCopies(s), countAncestors(view, s)}
-	}
-	slices.SortStableFunc(shares, func(a, b *cairn.Share) int {
-		x, y := dangers[a.ID], dangers[b.ID]
-		return cmp.Or(x.spare-y.spare, x.copies-y.copies, x.ancestors-y.ancestors)
-	})
-	return shares
+	l.observed = l.outages.observe(view, l.failover.DownSince)
+	return policy.SharesToRepair(view, l.observed)
 }
 
-// countAncestors orders a clone after its source, whose new replica it can then clone.
-func countAncestors(view *fsm.View, s *cairn.Share) (n int) {
-	for snap := view.Snapshot(s.Source); snap != nil; snap = view.Snapshot(view.Share(snap.Share).Source) {
-		n++
-	}
-	return n
-}
-
-// findFullShares returns the shares that have waited for space for their type's rebuild_after.
-func (l *limiter) findFullShares(view *fsm.View) (overdue []*cairn.Share) {
-	before := l.fullSince
-	l.fullSince = make(map[cairn.ShareID]time.Time)
-	for pool := range view.Pools() {
-		if !handover.IsPoolFull(pool) {
-			continue
-		}
-		for r := range view.ReplicasIn(pool.ID) {
-			s := view.Share(r.Share)
-			if s.Deleted() || share.FindFullReplica(view, s) == nil {
-				continue
-			}
-			l.fullSince[s.ID] = cmp.Or(before[s.ID], time.Now())
-			if after := view.RebuildAfter(view.Type(s.Type)); after > 0 && time.Since(l.fullSince[s.ID]) >= after {
-				overdue = append(overdue, s)
-			}
-		}
-	}
-	return overdue
-}
-
-// addOutageTelemetry adds how long nodes have been down, standbys lost, and shares full.
-func (l *limiter) addOutageTelemetry(view *fsm.View, t *share.Telemetry) {
-	t.DownFor, t.LostFor = make(map[cairn.NodeID]time.Duration), make(map[cairn.ReplicaID]time.Duration)
-	for node := range view.Nodes() {
-		if t.Nodes++; node.State == cairn.NodeDown {
-			t.DownFor[node.ID] = time.Since(l.failover.DownSince(node.ID))
-		}
-	}
-	for id, since := range l.lostSince {
-		t.LostFor[id] = time.Since(since)
-	}
-	t.FullFor = make(map[cairn.ShareID]time.Duration)
-	for id, since := range l.fullSince {
-		t.FullFor[id] = time.Since(since)
-	}
+// addOutageTelemetry adds what sharesToRepair has observed.
+func (l *limiter) addOutageTelemetry(t *share.Telemetry) {
+	o := l.observed
+	t.Nodes, t.DownFor, t.LostFor, t.FullFor, t.FailingFor = o.Nodes, o.DownFor, o.LostFor, o.FullFor, o.FailingFor
 }
 
 // countCopy takes a slot for the copy to a standby, unless a fault has stopped it. It would otherwise
@@ -108,7 +40,7 @@ func (l *limiter) countCopy(view *fsm.View, to *cairn.Replica) {
 // countIncoming records the size and urgency of a copy.
 func (l *limiter) countIncoming(view *fsm.View, s *cairn.Share, to cairn.PoolID) {
 	l.incoming[to] += s.Size
-	isUrgent := hasWaitingClients(view, s)
+	isUrgent := policy.HasWaitingClients(view, s)
 	if isUrgent {
 		l.urgentMoves++
 	}
@@ -125,11 +57,7 @@ func (l *limiter) hasCopySlot(view *fsm.View, s *cairn.Share) bool {
 	if s.Size < largeShare {
 		moves, urgentMoves = moves-l.largeMoves, urgentMoves-l.largeUrgentMoves
 	}
-	return moves < maxMoves || urgentMoves < maxUrgentMoves && hasWaitingClients(view, s)
-}
-
-func hasWaitingClients(view *fsm.View, s *cairn.Share) bool {
-	return view.SpareCopies(s) < 0 || share.FindFullReplica(view, s) != nil
+	return moves < maxMoves || urgentMoves < maxUrgentMoves && policy.HasWaitingClients(view, s)
 }
 
 // placeRepair chooses the pool for a new standby, which replaces lost unless that is nil. Otherwise
@@ -150,10 +78,11 @@ func (l *limiter) placeRepair(ctx context.Context, view *fsm.View, s *cairn.Shar
 		}
 	}
 	planner := l.planner()
+	planner.Failing = slices.Collect(maps.Keys(l.observed.FailingFor))
 	planner.Free = func(id cairn.PoolID) int64 {
 		if free := l.freeBytes(id); free >= 0 {
 			if step.Action == share.LeaveFullPool { // The replica would otherwise move back and forth.
-				free -= view.Pool(id).Total / 100 * (100 - handover.FullPercent)
+				free -= view.Pool(id).Total / 100 * (100 - policy.FullPercent)
 			}
 			return max(free-l.incoming[id], 0)
 		}

@@ -2,7 +2,6 @@ package share
 
 import (
 	"cmp"
-	"fmt"
 	"time"
 
 	"github.com/cairn-storage/cairn"
@@ -37,6 +36,8 @@ type Telemetry struct {
 	LostFor map[cairn.ReplicaID]time.Duration
 	// FullFor is how long the leader has seen FindFullReplica return a replica of each share.
 	FullFor map[cairn.ShareID]time.Duration
+	// FailingFor is how long each pool that keeps failing has done so.
+	FailingFor map[cairn.PoolID]time.Duration
 	// Nodes is the number of nodes in the cluster.
 	Nodes int
 	// NeedsSpace is true if the share is the oldest in the recycle bin of a nearly full pool.
@@ -59,7 +60,7 @@ func (p *planner) planPlacement() {
 		p.addStep(Purge, &fsm.DeleteShare{ID: p.share.ID, Binned: p.share.Bin.At, NeedsSpace: p.view.CommandVersion() >= fsm.EvictionVersion})
 	case p.share.Deleted():
 	default:
-		for _, plan := range []func(){p.planCreationInOtherPool, p.planReunion, p.planHandover, p.planDrain, p.planRepair, p.planDamageRebuild} {
+		for _, plan := range []func(){p.planCreationInOtherPool, p.planReunion, p.planHandover, p.planDrain, p.planRepair} {
 			if plan(); len(p.Steps) > 0 {
 				return
 			}
@@ -124,44 +125,18 @@ func (p *planner) planDrain() {
 	}
 }
 
-// failedMoveCooldown keeps a drain or rebuild from constantly repeating a copy that cannot succeed.
-const failedMoveCooldown = time.Hour
-
 // planMoveOffNode plans a move of a replica that must leave its node, or records why the move has
 // to wait.
 func (p *planner) planMoveOffNode(action Action, from *cairn.Replica, trigger string) {
-	switch move := p.view.Move(p.share.ID); {
-	case move.Running() && move.From == from.ID:
-		node, pool := move.Target.Split()
-		p.setWaitReason(trigger, "", fmt.Sprintf("it is moving to pool %s/%s: %s", p.view.Node(node).Name, pool, p.view.StepOf(move)))
-	case p.view.CommandVersion() < fsm.Version(&fsm.MoveShare{}):
-		p.setWaitReason(trigger, "no other replica", "it has no other replica: add one, or delete it")
-	case p.recordWaitReasonIfBusy(trigger):
-	case move.Running():
-		p.setWaitReason(trigger, "another replica is moving", "another of its replicas is moving")
-	case move != nil && move.From == from.ID && move.Fault.Code.IsPermanent() && p.Now.Sub(time.Unix(0, move.EndedAt)) < failedMoveCooldown:
-		p.setWaitReason(trigger, "its move has failed", "its move has failed, and is repeated later: "+move.Fault.Message)
-	default:
-		p.Steps = append(p.Steps, Step{Action: action, Trigger: trigger, Command: &fsm.MoveShare{
-			Share: p.share.ID, Task: cairn.TaskID(p.NewID()), From: from.ID, To: fsm.Placement{ID: cairn.ReplicaID(p.NewID())}, Lost: action == Rebuild,
-		}})
+	if !p.recordDelay(trigger, policy.MoveDelay(p.view, from, action != Evacuate, p.Now)) {
+		p.addMove(action, from, trigger)
 	}
 }
 
 // recordWaitReasonIfBusy reports whether the share cannot start a task now, and if so records the
 // reason.
 func (p *planner) recordWaitReasonIfBusy(trigger string) bool {
-	switch task := p.view.Task(p.share.ID); {
-	case p.view.TaskNeedsMirror(p.share) && trigger != triggerDraining: // A drain adds no copy.
-		return false
-	case p.share.Status != cairn.StatusAvailable:
-		p.setWaitReason(trigger, "not available yet", fmt.Sprintf("it is %s", p.share.Status))
-	case task.Running():
-		p.setWaitReason(trigger, "another task is running", fmt.Sprintf("task %s (%s) is running", task.ID, task.Kind))
-	default:
-		return false
-	}
-	return true
+	return p.recordDelay(trigger, policy.TaskDelay(p.view, p.share, trigger != triggerDraining))
 }
 
 // setWaitReason records why the share has to wait, unless a reason is already recorded.

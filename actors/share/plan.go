@@ -36,9 +36,11 @@ const (
 	// LeaveFullPool moves a replica whose pool keeps a synchronous volume from writing. The leader
 	// places it like a rebuild.
 	LeaveFullPool Action = "leave full pool"
+	// Replace moves a replica whose pool keeps failing or is being retired. It is placed like a rebuild.
+	Replace Action = "replace"
 	// Replenish adds a missing replica. It counts as a move, and the leader chooses the pool.
 	Replenish Action = "replenish"
-	// AbandonMove cancels a move whose new replica is lost, so that another rebuild can start.
+	// AbandonMove cancels a needless rebuild, or a move whose new replica is lost.
 	AbandonMove Action = "abandon move"
 	// Reunite promotes or moves a share to the node of its share server, or the reverse.
 	Reunite Action = "reunite"

@@ -26,8 +26,8 @@ type Shift struct {
 
 // Balance returns a sequence of replica moves. The first ones spread the shares that the loss of one
 // zone would stop. The others even out pool utilization: each tries the pools from fullest to
-// emptiest, and moves the largest replica that fits into a much emptier pool. They move at most one
-// replica per share, and never into a zone that has more of its replicas.
+// emptiest, and moves the largest replica that fits into a much emptier pool, also of its own
+// node. They move at most one replica per share, and never into a zone that has more of its replicas.
 func Balance(v *fsm.View, candidates []Candidate) (shifts []Shift) {
 	pools := slices.Clone(candidates)
 	done := make(map[cairn.ShareID]bool)
@@ -87,17 +87,15 @@ func findNextReplicaMove(v *fsm.View, pools []Candidate, done map[cairn.ShareID]
 			if done[share.ID] || !canMoveReplica(v, share, r) || utilization(full, 0)-utilization(pools[len(pools)-1], share.Size) < imbalanceThreshold {
 				continue
 			}
-			req := MoveRequest(v, share, r)
+			req := MoveRequest(v, share, r).WithNodeOf(r)
 			req.applyStoredConstraints(v, share)
 			if v.IsOffSite(r) {
 				req.Zones = []string{full.zone()}
 			}
-			to, err := Place(req, pools)
-			if err != nil || to.IsSlow() || req.countInZone(v.Node(to.Node).Zone) > req.countInZone(full.zone()) {
-				continue
-			}
-			at := slices.IndexFunc(pools, func(c Candidate) bool { return c.Pool.ID == to.ID })
-			if utilization(full, 0)-utilization(pools[at], share.Size) >= imbalanceThreshold {
+			emptier := slices.DeleteFunc(slices.Clone(pools), func(c Candidate) bool {
+				return utilization(full, 0)-utilization(c, share.Size) < imbalanceThreshold
+			})
+			if to, err := Place(req, emptier); err == nil && !to.IsSlow() && req.countInZone(v.Node(to.Node).Zone) <= req.countInZone(full.zone()) {
 				return &Shift{share, r, to.ID}
 			}
 		}

@@ -32,6 +32,7 @@ var filters = []func(*evaluator, Candidate) *fsm.Misfit{
 		return newPoolRejection("filter", false, j.exprs.rejectionReason(j.Request, c))
 	},
 	newFilter("maintenance", false, checkMaintenance),
+	newFilter("failures", false, checkFailures),
 	newFilter("link", false, checkLink),
 	newFilter("capacity", false, checkCapacity),
 	newFilter("free space", false, checkFreeSpace),
@@ -78,6 +79,9 @@ func checkAntiAffinity(req Request, c Candidate) string {
 	if slices.Contains(req.Apart, c.Pool.Node) {
 		return "the node already has a replica"
 	}
+	if c.Pool.ID == req.source {
+		return "has the replica now"
+	}
 	for _, other := range req.Far {
 		if slices.Contains(other.Nodes, c.Pool.Node) {
 			return "the node has " + other.Name
@@ -98,6 +102,13 @@ func checkAffinity(req Request, c Candidate) string {
 func checkMaintenance(req Request, c Candidate) string {
 	if req.avoidsMaintenance && c.Node != nil && c.Node.MaintenanceUntil != 0 {
 		return "the node is in maintenance"
+	}
+	return ""
+}
+
+func checkFailures(req Request, c Candidate) string {
+	if slices.Contains(req.failing, c.Pool.ID) {
+		return "it or its node keeps failing"
 	}
 	return ""
 }

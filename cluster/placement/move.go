@@ -32,6 +32,43 @@ func MoveRequest(v *fsm.View, share *cairn.Share, from *cairn.Replica) Request {
 	return req
 }
 
+// WithNodeOf returns a request for the move of a replica that also allows the other pools of its node.
+func (r Request) WithNodeOf(from *cairn.Replica) Request {
+	if i := slices.Index(r.Apart, from.Node); i >= 0 {
+		r.Apart, r.source = slices.Concat(r.Apart[:i], r.Apart[i+1:]), from.Pool
+	}
+	return r
+}
+
+// OpenMoveRequest is MoveRequest for a user who names no target. The replica leaves its node, unless
+// no other node has a good pool, or only its own pool is being emptied.
+func OpenMoveRequest(v *fsm.View, share *cairn.Share, from *cairn.Replica, candidates []Candidate) Request {
+	req := MoveRequest(v, share, from)
+	own := req.WithNodeOf(from)
+	switch beside := poolsBeside(from, candidates); {
+	case len(beside) == 0:
+		return req
+	case v.Pool(from.Pool).Frozen && hasGoodPool(own, beside):
+		own.Preferred = []cairn.NodeID{from.Node}
+	case hasGoodPool(req, candidates):
+		return req
+	}
+	return own
+}
+
+// poolsBeside returns the other pools of a replica's node.
+func poolsBeside(r *cairn.Replica, candidates []Candidate) []Candidate {
+	return slices.DeleteFunc(slices.Clone(candidates), func(c Candidate) bool { return c.Pool.Node != r.Node || c.Pool.ID == r.Pool })
+}
+
+// hasGoodPool reports whether a pool fits that is neither slow nor nearly full.
+func hasGoodPool(req Request, candidates []Candidate) bool {
+	return slices.ContainsFunc(acceptedCandidates(req, slices.Clone(candidates)), func(c Candidate) bool {
+		rank, _ := c.drawback()
+		return rank == 0
+	})
+}
+
 // IncompatibilityReason returns why a pool cannot host the requested share type, or "" if it can.
 // It ignores whether the pool currently accepts new replicas.
 func IncompatibilityReason(req Request, c Candidate) (string, error) {
@@ -48,6 +85,8 @@ func IncompatibilityReason(req Request, c Candidate) (string, error) {
 // Planner chooses the pools of new shares and of replicas that move.
 type Planner struct {
 	Free func(cairn.PoolID) int64 // free bytes of a pool, -1 if unknown
+	// Failing lists the pools that keep failing, which repairs avoid.
+	Failing []cairn.PoolID
 }
 
 // Mover is an alias of Planner, retained for compatibility.

@@ -41,6 +41,10 @@ type Request struct {
 	// OtherZones has the zone of each other replica. After Preferred, the zone with the fewest wins,
 	// whatever its pools' scores.
 	OtherZones []string
+	// source is the pool that the replica leaves, if Apart does not exclude it.
+	source cairn.PoolID
+	// failing lists the pools to reject because they keep failing.
+	failing []cairn.PoolID
 	// avoidsMaintenance rejects the nodes that are in maintenance.
 	avoidsMaintenance bool
 	// offSiteZones has the zones of the off-site standbys that the replica may replace. A type's

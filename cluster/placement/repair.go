@@ -8,6 +8,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/policy"
 )
 
 // recordConstraints stores in a new share the constraints that also apply to its later replicas.
@@ -32,8 +33,9 @@ func (c *Creation) recordConstraints(v *fsm.View, share *cairn.Share, zone strin
 
 // PlaceRepair chooses the pool for a standby that the cluster adds on its own, within the share's
 // constraints. lost is the replica that it replaces, or nil. Copying that many bytes must not fill
-// the pool into its reserve. If no other node has room, the lost replica's node will do. So will a
-// node in maintenance, if hosts wait.
+// the pool into its reserve. The old replica's node comes last, or first if its pool is frozen. A pool
+// that keeps failing replaces no working replica of such a pool. A node in maintenance will do if hosts
+// wait.
 func (p *Planner) PlaceRepair(v *fsm.View, share *cairn.Share, lost *cairn.Replica, bytes int64) (cairn.PoolID, error) {
 	req := ReplicaRequest(v, share)
 	if lost != nil {
@@ -56,19 +58,27 @@ func (p *Planner) PlaceRepair(v *fsm.View, share *cairn.Share, lost *cairn.Repli
 	if offSite != nil {
 		req.Zones, req.offSiteZones = offSite, offSite
 	}
-	req.avoidsMaintenance = true
+	req.avoidsMaintenance, req.failing = true, p.Failing
 	// Each attempt allows more than the one before.
 	attempts := []Request{req}
+	if lost != nil && v.Pool(lost.Pool).Frozen && hasGoodPool(req.WithNodeOf(lost), poolsBeside(lost, Candidates(v, p.Free))) {
+		attempts[0] = req.WithNodeOf(lost)
+		attempts[0].Preferred = []cairn.NodeID{lost.Node}
+	}
 	if offSite != nil && len(share.Zones) == 0 {
 		req.Zones = slices.Concat(offSite, unusedZones(v, share))
 		attempts = append(attempts, req)
 	}
 	if lost != nil && v.CommandVersion() >= fsm.HealingVersion {
-		i := slices.Index(req.Apart, lost.Node)
-		req.Apart = slices.Concat(req.Apart[:i], req.Apart[i+1:])
+		req = req.WithNodeOf(lost)
+		req.source = "" // A rebuild may use the same pool.
 		attempts = append(attempts, req)
 	}
-	if v.SpareCopies(share) < 0 {
+	if len(p.Failing) > 0 && (lost == nil || v.IsLost(lost) || !slices.Contains(p.Failing, lost.Pool)) {
+		req.failing = nil
+		attempts = append(attempts, req)
+	}
+	if policy.MarginOf(v, share).Now < 0 {
 		req.avoidsMaintenance = false
 		attempts = append(attempts, req)
 	}
@@ -155,4 +165,18 @@ func explainMissingReplica(v *fsm.View, c cairn.Condition) cairn.Condition {
 		c.Message += ", and " + strings.TrimSuffix(strings.TrimSuffix(err.Error(), ": "+cairn.ErrCapacity.Error()), ": "+cairn.ErrNotSupported.Error())
 	}
 	return c
+}
+
+// spareCondition returns a condition if the removal of a replica has left the share without a margin,
+// although a pool has room for another one.
+func spareCondition(v *fsm.View, share *cairn.Share) (cairn.Condition, bool) {
+	if !policy.HasLostItsSpare(v, share) {
+		return cairn.Condition{}, false
+	}
+	planner := Planner{Free: func(cairn.PoolID) int64 { return -1 }}
+	_, err := planner.PlaceRepair(v, share, nil, 0)
+	return cairn.Condition{
+		Resource: share.Ref(), Project: share.Project, Health: cairn.HealthAtRisk, Reason: cairn.ReasonNoSpareReplica, Since: share.ReducedAt,
+		Message: "a replica was removed, so the next failure or reboot of one of its nodes stops its " + share.ClientNoun() + "; another node has room",
+	}, err == nil
 }

@@ -167,6 +167,10 @@ func ShareConditions(v *fsm.View, share *cairn.Share) []cairn.Condition {
 	for i, c := range all {
 		all[i] = explainMissingReplica(v, c)
 	}
+	if c, ok := spareCondition(v, share); ok {
+		all = append(all, c)
+		slices.SortStableFunc(all, func(a, b cairn.Condition) int { return b.Health.Severity() - a.Health.Severity() })
+	}
 	if c, ok := zoneCondition(v, share, candidatesOnDemand(v)); ok {
 		return append(all, c) // No condition is milder, so the worst stays first.
 	}
@@ -178,6 +182,11 @@ func Conditions(v *fsm.View) iter.Seq[cairn.Condition] {
 	return func(yield func(cairn.Condition) bool) {
 		for c := range v.Conditions() {
 			if !yield(explainMissingReplica(v, c)) {
+				return
+			}
+		}
+		for _, share := range v.ReducedShares() {
+			if c, ok := spareCondition(v, share); ok && !yield(c) {
 				return
 			}
 		}

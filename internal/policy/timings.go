@@ -33,3 +33,16 @@ const (
 	// It is not scaled.
 	brokenShareTime = 10 * time.Second
 )
+
+// The timings of repairs. Like rebuild_after, they do not depend on the timeout scale.
+const (
+	// Clients that need a lost mirror wait for it for BriefOutage, in which a server restarts, plus
+	// CopyTimePerGiB of their volume, but at most for RebootTime, in which a machine does.
+	BriefOutage    = 30 * time.Second
+	CopyTimePerGiB = 10 * time.Second
+	RebootTime     = 5 * time.Minute
+	// StableTime is how long a pool must work until its earlier failures are forgotten.
+	StableTime = 30 * time.Minute
+	// FailedMoveCooldown keeps a drain or repair from constantly repeating a copy that cannot succeed.
+	FailedMoveCooldown = time.Hour
+)

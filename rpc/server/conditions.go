@@ -198,6 +198,8 @@ func remediationAdvice(c cairn.Condition) string {
 		return "start the nodes of the other replicas or repair their pools, or add a replica; hosts continue once a mirror has caught up: cairn why " + target
 	case cairn.ReasonReplicaMissing:
 		return "the cluster adds the replica when a pool has room; start or add a node, or lower the number with set --replicas: cairn replica list " + target
+	case cairn.ReasonNoSpareReplica:
+		return "add a replica, or accept the number that it has with set --replicas: cairn replica list " + target
 	case cairn.ReasonNoAddress:
 		return "assign one, and let the clients mount or attach it again: cairn " + string(c.Resource.Kind) + " set-address --help"
 	case cairn.ReasonRestoring:

@@ -263,7 +263,7 @@ func poolPB(v *fsm.View, p *cairn.Pool, free int64, raft Status) *pb.Pool {
 	out := &pb.Pool{
 		Name: poolName(v, p.ID), Node: nodeName(v, p.Node), Driver: p.Driver, Total: p.Total, Free: free, Provisioned: v.Provisioned(p.ID),
 		Provisionable: p.Provisionable(), ReservedPercent: p.ReservedPercent, OverSubscriptionPercent: p.OverSubscriptionPercent,
-		Frozen: p.Frozen, RepairedBytes: p.RepairedBytes, Fault: faultPB(fault), Capabilities: toStrings(p.Capabilities), Protocols: toStrings(p.Protocols),
+		Frozen: p.Frozen, Retiring: p.IsRetiring, RepairedBytes: p.RepairedBytes, Fault: faultPB(fault), Capabilities: toStrings(p.Capabilities), Protocols: toStrings(p.Protocols),
 		Notes: p.Notes, Location: p.Storage.Location, Added: p.Storage.IsAdded, MaxSize: p.Storage.MaxSize, Filesystem: p.Storage.FileSystem,
 	}
 	out.Health, out.Conditions = healthPB(v.PoolConditions(p))
@@ -274,7 +274,7 @@ func poolPB(v *fsm.View, p *cairn.Pool, free int64, raft Status) *pb.Pool {
 func nodePB(v *fsm.View, n *cairn.Node, raft Status) *pb.Node {
 	out := &pb.Node{
 		Id: string(n.ID), Name: n.Name, Address: n.Address, HttpAddress: n.HTTPAddress, Zone: n.Zone, Labels: n.Labels, State: string(raft.nodeState(n)),
-		Draining: n.Draining, RaftRole: raft.raftRole(n.ID), CommandVersion: n.CommandVersion, JoinedAt: formatTimestamp(n.JoinedAt), Lost: n.Lost,
+		Draining: n.Draining, Retiring: n.IsRetiring, RaftRole: raft.raftRole(n.ID), CommandVersion: n.CommandVersion, JoinedAt: formatTimestamp(n.JoinedAt), Lost: n.Lost,
 	}
 	out.Health, out.Conditions = healthPB(v.NodeConditions(raft.nodeWithCurrentLiveness(n)))
 	out.MaintenanceUntil = formatTimestamp(n.MaintenanceUntil)

@@ -83,7 +83,7 @@ func (s *Server) checkDrainable(v *fsm.View, share *cairn.Share, states map[cair
 	if len(blocked) > 0 {
 		return fmt.Errorf("%s: cannot move: no replica can take over: %s", share.Ref(), strings.Join(slices.Compact(blocked), ", "))
 	}
-	pool, _, err := s.chooseMoveTarget(v, share, active, "")
+	pool, _, err := s.chooseMoveTarget(v, share, active, placement.MoveRequest(v, share, active), "")
 	if err != nil {
 		return err
 	}

@@ -350,6 +350,9 @@ func (q *explainer) explainNode(n *cairn.Node) *pb.WhyResponse {
 	conditions := q.view.NodeConditions(q.raft.nodeWithCurrentLiveness(n))
 	q.addHealthConditionLines(&f, conditions)
 	f.addLine("raft", "%s", cmp.Or(q.raft.raftRole(n.ID), "not a member"))
+	if n.IsRetiring {
+		f.addLine("retiring", "its replicas move to other nodes; to see what is left, an administrator can run: cairn node retire %s --dry-run", n.Name)
+	}
 	if n.Draining {
 		f.addLine("draining", "accepts no new replicas; to allow them again, an operator can run: cairn node drain --undo %s", n.Name)
 	}
@@ -401,7 +404,9 @@ func (q *explainer) explainPool(p *cairn.Pool) *pb.WhyResponse {
 	case n.Draining:
 		blockers = append(blockers, "its node is draining")
 	}
-	if p.Frozen {
+	if p.IsRetiring {
+		blockers = append(blockers, "it is being retired")
+	} else if p.Frozen {
 		blockers = append(blockers, "it is frozen")
 	}
 	if !p.Fault.Healthy() {

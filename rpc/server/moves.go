@@ -26,7 +26,8 @@ func (s *shareService) MoveShare(ctx context.Context, req *pb.MoveShareRequest) 
 				return nil, err
 			}
 			c := &fsm.MoveShare{Share: share.ID, Task: task, From: from.ID, To: fsm.Placement{ID: replica}, Held: req.GetHold()}
-			c.To.Pool, why, err = s.chooseMoveTarget(v, share, from, req.GetPool())
+			want := placement.OpenMoveRequest(v, share, from, s.placementCandidates(v))
+			c.To.Pool, why, err = s.chooseMoveTarget(v, share, from, want, req.GetPool())
 			if err == nil && from.ID == share.Active {
 				notes = remountNotes(v, share, v.Pool(c.To.Pool))
 			}
@@ -58,15 +59,14 @@ func findMoveSource(v *fsm.View, share *cairn.Share, text string) (*cairn.Replic
 }
 
 // chooseMoveTarget returns the target pool of a replica move. If the request names no pool, it
-// chooses one on another node and explains the choice. It accepts a requested pool even if that is
+// chooses one and explains the choice. It accepts a requested pool even if that is
 // the source pool or has an incompatible driver. The state machine rejects those cases with more
 // helpful errors.
-func (s *Server) chooseMoveTarget(v *fsm.View, share *cairn.Share, from *cairn.Replica, text string) (pool cairn.PoolID, why string, err error) {
+func (s *Server) chooseMoveTarget(v *fsm.View, share *cairn.Share, from *cairn.Replica, want placement.Request, text string) (pool cairn.PoolID, why string, err error) {
 	// Placement would only list the pools that cannot receive such a share.
 	if err := v.CheckCanQuiesce(share); err != nil && v.CommandVersion() >= fsm.VolumeSharesVersion {
 		return "", "", err
 	}
-	want := placement.MoveRequest(v, share, from)
 	candidates := s.placementCandidates(v)
 	if text != "" {
 		named, err := findTargetPool(v, text)
@@ -77,10 +77,9 @@ func (s *Server) chooseMoveTarget(v *fsm.View, share *cairn.Share, from *cairn.R
 		if named.ID == from.Pool || v.Move(share.ID).Running() || !isCompatible {
 			return named.ID, "", nil
 		}
+		want = want.WithNodeOf(from)
 		want.Driver = named.Driver
 		candidates = slices.DeleteFunc(candidates, func(c placement.Candidate) bool { return c.Pool.ID != named.ID })
-		// The replica leaves its current node, so another pool of that node is a valid target.
-		want.Apart = slices.DeleteFunc(want.Apart, func(id cairn.NodeID) bool { return id == from.Node })
 	}
 	chosen, err := placement.Place(want, candidates)
 	if err != nil {

@@ -158,6 +158,9 @@ func (s *Server) commitNodeCommand(ctx context.Context, m *pb.Mutation, text str
 
 // DrainNode starts or stops draining a node.
 func (s *nodeService) DrainNode(ctx context.Context, req *pb.DrainNodeRequest) (*pb.DrainNodeResponse, error) {
+	if req.GetRetire() {
+		return s.retireNode(ctx, req)
+	}
 	out, found, err := s.commitNodeCommand(ctx, req.GetMutation(), req.GetNode(),
 		func(id cairn.NodeID) fsm.Command { return &fsm.DrainNode{Node: id, Draining: !req.GetUndo()} })
 	if err != nil {
@@ -169,7 +172,7 @@ func (s *nodeService) DrainNode(ctx context.Context, req *pb.DrainNodeRequest) (
 		return nil, objectDeletedError(cairn.KindNode, out.id)
 	case out.isDryRun && found != nil:
 		row := *n
-		row.Draining = !req.GetUndo()
+		row.Draining, row.IsRetiring = !req.GetUndo(), row.IsRetiring && !req.GetUndo()
 		n = &row
 	}
 	response := &pb.DrainNodeResponse{Node: nodePB(out.view, n, s.cfg.Membership.Status())}

@@ -80,11 +80,17 @@ func missingReplicaNotes(out outcome, share *pb.Share) []string {
 
 // replicaRemovalNotes returns the warnings about the replicas that remain besides the removed one.
 func replicaRemovalNotes(v *fsm.View, share *cairn.Share, removed cairn.ReplicaID) []string {
-	remaining := 0
+	remaining, mirrors := 0, int64(0)
 	for r := range v.ReplicasOf(share.ID) {
 		if r.ID != removed && r.Want.Presence == cairn.Present {
-			remaining++
+			if remaining++; !r.IsAsync {
+				mirrors++
+			}
 		}
+	}
+	set, old := v.MirrorSet(share.ID), v.Replica(removed)
+	if remaining > 1 && set != nil && mirrors <= set.MinCopies && (old == nil || !old.IsAsync) {
+		return []string{fmt.Sprintf("warning: with %s=%d and no replica to spare, its %s wait whenever one of its nodes is down; add a replica", cairn.SpecMinCopies, set.MinCopies, share.ClientNoun())}
 	}
 	return singleReplicaNotes(v.Type(share.Type), remaining)
 }

@@ -44,6 +44,9 @@ func (s *poolService) GetPool(ctx context.Context, req *pb.GetPoolRequest) (*pb.
 
 // FreezePool excludes a pool from placement, or includes it again.
 func (s *poolService) FreezePool(ctx context.Context, req *pb.FreezePoolRequest) (*pb.FreezePoolResponse, error) {
+	if req.GetRetire() {
+		return s.retirePool(ctx, req)
+	}
 	command := func(id cairn.PoolID) fsm.Command { return &fsm.FreezePool{Pool: id, Frozen: !req.GetThaw()} }
 	out, err := s.commitMutation(ctx, change{
 		mutation: req.GetMutation(),
@@ -65,7 +68,7 @@ func (s *poolService) FreezePool(ctx context.Context, req *pb.FreezePoolRequest)
 		return nil, objectDeletedError(cairn.KindPool, out.id)
 	case out.isDryRun:
 		row := *p
-		row.Frozen = !req.GetThaw()
+		row.Frozen, row.IsRetiring = !req.GetThaw(), row.IsRetiring && !req.GetThaw()
 		p = &row
 	}
 	return &pb.FreezePoolResponse{Pool: poolPB(out.view, p, s.cfg.PoolFree(p.ID), s.cfg.Membership.Status())}, nil

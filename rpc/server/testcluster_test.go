@@ -479,6 +479,8 @@ func (c *testCluster) createSnapshot(api *client.Client, share, name string) *pb
 // noSyncStates is a Replication stub whose nodes report no standby progress.
 type noSyncStates struct{ Replication }
 
+func (noSyncStates) Waits(cairn.ShareID) string { return "" }
+
 func (noSyncStates) SyncStates(context.Context, cairn.NodeID, []cairn.ReplicaID) ([]SyncState, error) {
 	return nil, nil
 }

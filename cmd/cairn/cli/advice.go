@@ -48,7 +48,7 @@ var causeAdvice = map[cairn.Cause]string{
 	cairn.CauseForcedDryRun:      "leave out --force or --dry-run, and check the replicas with `cairn replica list`",
 	cairn.CauseNoOrphan:          "an operator can see: `cairn pool objects {pool}`",
 	cairn.CauseOrphanKind:        "an operator can use `cairn {kind} manage`",
-	cairn.CauseNodeNotEmpty:      "see: `cairn node leave --help`",
+	cairn.CauseNodeNotEmpty:      "see: `cairn node retire --help`",
 	cairn.CauseNodeIsMember:      "add --rejoin",
 	cairn.CauseNoCurrentState:    "add --stale",
 	cairn.CauseRotationRunning:   "an administrator can run: `cairn cluster ca finish`",

@@ -13,7 +13,7 @@ import (
 
 // removingVerbs are the commands that accept --yes, whether or not they ask for confirmation.
 var removingVerbs = []string{
-	"cancel", "delete", "delete-object", "deny", "detach", "leave", "prune", "remove", "remove-subnet", "revert", "revoke", "shrink", "unmanage",
+	"cancel", "delete", "delete-object", "deny", "detach", "leave", "prune", "remove", "remove-subnet", "retire", "revert", "revoke", "shrink", "unmanage",
 }
 
 // valueFlags maps each argument that can also be given as a flag to that flag.

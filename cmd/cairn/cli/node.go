@@ -42,7 +42,9 @@ func formatNodeState(n *pb.Node) string {
 		return "lost"
 	}
 	state := n.GetState()
-	if n.GetDraining() {
+	if n.GetRetiring() {
+		state += ", retiring"
+	} else if n.GetDraining() {
 		state += ", draining"
 	}
 	if n.GetMaintenanceUntil() != "" {
@@ -55,7 +57,7 @@ var nodeArg = arg{"NODE", completeNodes}
 
 func (a *App) newNodeCmd() *cobra.Command {
 	return a.newParentCommand("node", "Nodes of the cluster",
-		a.newNodeTokenCmd(), a.newNodeJoinCmd(), a.newNodeListCmd(), a.newNodeShowCmd(), a.newNodeDrainCmd(), a.newNodeMaintenanceCmd(), a.newNodeLeaveCmd(), a.newNodeRemoveCmd(), a.newNodeOkToStopCmd())
+		a.newNodeTokenCmd(), a.newNodeJoinCmd(), a.newNodeListCmd(), a.newNodeShowCmd(), a.newNodeDrainCmd(), a.newNodeMaintenanceCmd(), a.newNodeRetireCmd(), a.newNodeLeaveCmd(), a.newNodeRemoveCmd(), a.newNodeOkToStopCmd())
 }
 
 func (a *App) newNodeListCmd() *cobra.Command {
@@ -103,7 +105,7 @@ another replica are moved as by cairn share move, two at a time. Standbys stay o
 The command returns immediately and lists what is still on the node and what cannot leave it. Such a share stays there
 and is served as before: cairn replica list shows what it is waiting for. The exit code is then 5, and the other shares
 still move. When cairn node ok-to-stop succeeds, you can power off the machine. --undo allows new replicas on the node
-again, but moves nothing back.`,
+again and ends cairn node retire, but moves nothing back.`,
 		features: withOutput | withDryRun,
 		run: func(ctx context.Context, r *runner, args []string) error {
 			resp, err := r.drainNode(ctx, trimKindPrefix(cairn.KindNode, args[0]), undo)
@@ -158,10 +160,7 @@ func (a *App) newNodeLeaveCmd() *cobra.Command {
 		long: `Drain a node and remove it from the cluster. The command refuses if the node still has replicas, and names their shares. You
 can run it on any machine. The server on the node stops by itself; to join again, the machine needs a new token.
 
-To empty a node without interrupting clients:
-
-  cairn node drain NODE             moves everything that the node serves
-  cairn replica remove SHARE NODE   for each replica that is still there`,
+To remove a node that has replicas, use cairn node retire. It first moves them to other nodes.`,
 		features: withOutput | withDryRun,
 		run: func(ctx context.Context, r *runner, args []string) error {
 			return leaveCluster(ctx, r, trimKindPrefix(cairn.KindNode, args[0]))
@@ -196,7 +195,7 @@ func leaveCluster(ctx context.Context, r *runner, name string) error {
 // nodeNotEmptyError returns the error for a node that cannot leave because it still has replicas.
 func nodeNotEmptyError(resp *pb.DrainNodeResponse) error {
 	name := resp.GetNode().GetName()
-	return fmt.Errorf("node/%s: holds %s: %w; how to empty a node: cairn node leave --help", name, formatShareCountAndNames(resp.GetShares()), cairn.ErrInUse)
+	return fmt.Errorf("node/%s: holds %s: %w; to move them and remove the node: cairn node retire %[1]s", name, formatShareCountAndNames(resp.GetShares()), cairn.ErrInUse)
 }
 
 func (a *App) newNodeRemoveCmd() *cobra.Command {

@@ -53,6 +53,8 @@ func formatPoolState(p *pb.Pool) string {
 		return "missing"
 	case p.GetFault().GetCode() == string(cairn.FaultDisk) && !p.GetFrozen():
 		return "failed"
+	case p.GetRetiring():
+		return formatStatus("retiring", p.GetFault())
 	case p.GetFrozen():
 		return formatStatus("frozen", p.GetFault())
 	case p.GetFault() != nil:
@@ -64,7 +66,7 @@ func formatPoolState(p *pb.Pool) string {
 var poolArg = arg{"NODE/POOL", completePools}
 
 func (a *App) newPoolCmd() *cobra.Command {
-	return a.newParentCommand("pool", "Storage for shares and volumes", a.newPoolListCmd(), a.newPoolShowCmd(), a.newPoolAddCmd(), a.newPoolRemoveCmd(), a.newPoolFreezeCmd(), a.newPoolThawCmd(), a.newPoolReplaceCmd(), a.newPoolReplayCmd(), a.newPoolObjectsCmd(), a.newPoolDeleteObjectCmd())
+	return a.newParentCommand("pool", "Storage for shares and volumes", a.newPoolListCmd(), a.newPoolShowCmd(), a.newPoolAddCmd(), a.newPoolRetireCmd(), a.newPoolRemoveCmd(), a.newPoolFreezeCmd(), a.newPoolThawCmd(), a.newPoolReplaceCmd(), a.newPoolReplayCmd(), a.newPoolObjectsCmd(), a.newPoolDeleteObjectCmd())
 }
 
 // splitPoolName splits "NODE/POOL" into its two parts.

@@ -61,19 +61,21 @@ func (a *App) newPoolRemoveCmd() *cobra.Command {
 	return a.newCommand(commandSpec{
 		use: "remove", args: []arg{poolArg}, short: "Remove an empty pool from a running node", features: withDryRun,
 		long: `Remove a pool that cairn pool add has added. It must have neither replicas nor orphans. The command deletes no data, and
-unmounts nothing.`,
+unmounts nothing. To remove a pool that has replicas, use cairn pool retire.`,
 		example: "cairn pool remove n1/second",
 		run: func(ctx context.Context, r *runner, args []string) error {
-			resp, err := r.RemovePool(ctx, &pb.RemovePoolRequest{Mutation: r.newMutationOptions(), Pool: trimKindPrefix(cairn.KindPool, args[0])})
-			if err != nil {
-				return err
-			}
-			if r.flags.change.dryRun {
-				r.printIfDryRun("remove %s", poolRef(resp.GetPool()))
-			} else {
-				r.notef("%s was removed; its storage is unchanged", poolRef(resp.GetPool()))
-			}
-			return nil
+			return removePool(ctx, r, trimKindPrefix(cairn.KindPool, args[0]))
 		},
 	})
+}
+
+func removePool(ctx context.Context, r *runner, name string) error {
+	resp, err := r.RemovePool(ctx, &pb.RemovePoolRequest{Mutation: r.newMutationOptions(), Pool: name})
+	if err != nil {
+		return err
+	}
+	if !r.printIfDryRun("remove %s", poolRef(resp.GetPool())) {
+		r.notef("%s was removed; its storage is unchanged", poolRef(resp.GetPool()))
+	}
+	return nil
 }

@@ -99,7 +99,9 @@ func (a *App) newReplicaRemoveCmd() *cobra.Command {
 	cmd := a.newCommand(commandSpec{
 		use: "remove", args: []arg{anyShareArg, replicaArg}, short: "Remove a standby of a share",
 		long: `Remove a standby of a share, named by its node or ID. The active replica cannot be removed. If the standby's node is down, if
-it has data that no other replica has (see cairn replica list), or if the active replica cannot confirm its data, you need --force.`,
+it has data that no other replica has (see cairn replica list), or if the active replica cannot confirm its data, you need --force.
+
+The share then has one replica fewer. To keep its redundancy, use cairn share move --from, cairn node retire or cairn pool retire.`,
 		example:  "cairn replica remove docs n3",
 		features: withOutput | withProject | withDryRun | withWait | withConfirm,
 		run: func(ctx context.Context, r *runner, args []string) error {

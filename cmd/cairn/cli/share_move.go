@@ -21,7 +21,7 @@ func (a *App) newShareMoveCmd(n shareKind) *cobra.Command {
 		use: "move", args: []arg{shareArg}, short: "Move a share to another pool while clients use it",
 		long: `Move a share with its snapshots to another pool, on the same node or another one, while clients use it. When the new replica is
 complete, it takes over: clients wait for about a second. Then the old replica is removed. Without --to the cluster chooses a
-pool, and says why.
+pool, and says why. It prefers other nodes, unless the old pool is frozen.
 
 If the share has several replicas, the active one moves, or the one that --from names. cairn task show shows the progress, and
 cairn task cancel cancels the move until the new replica takes over. The move continues if you interrupt this command.

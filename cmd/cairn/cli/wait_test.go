@@ -314,3 +314,14 @@ func TestCreateUserWritesConfig(t *testing.T) {
 		t.Errorf("directory contains %v, want only the configuration file", left)
 	}
 }
+
+// TestRetireChangesNothingInOlderCluster uses a server that ignores the field retire, as releases do.
+func TestRetireChangesNothingInOlderCluster(t *testing.T) {
+	for _, args := range [][]string{{"node", "retire", "n1"}, {"pool", "retire", "n1/data"}} {
+		srv := newFakeServer(t)
+		o := srv.runCommand(t.Context(), invocation{args: args})
+		if requests := srv.takeRequests(); !strings.Contains(o.stderr, "upgrade it first") || len(requests) != 1 || !strings.Contains(requests[0], "dryRun") {
+			t.Errorf("%q: exit code %d: %s; sent %q", args, o.code, o.stderr, requests)
+		}
+	}
+}

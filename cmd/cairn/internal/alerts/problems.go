@@ -49,7 +49,7 @@ func (all problems) sorted() []cairn.Problem {
 func classOf(c cairn.Condition) string {
 	switch c.Reason {
 	case cairn.ReasonQuorumAtRisk, cairn.ReasonTooFewVoters, cairn.ReasonStandbyDown, cairn.ReasonStandbyFault,
-		cairn.ReasonStandbyOutOfSync, cairn.ReasonReplicaMissing, cairn.ReasonZoneAtRisk, cairn.LoopReplication.Reason():
+		cairn.ReasonStandbyOutOfSync, cairn.ReasonReplicaMissing, cairn.ReasonNoSpareReplica, cairn.ReasonZoneAtRisk, cairn.LoopReplication.Reason():
 		return classRedundancy
 	}
 	return string(c.Reason)

@@ -110,7 +110,13 @@ func (s *Service) setReplicas(ctx context.Context, share *pb.Share, count int) e
 	// The replicas that are out of sync are removed first.
 	rank := map[string]int{string(cairn.ReplicaActive): -2, string(cairn.ReplicaInSync): -1}
 	slices.SortStableFunc(replicas, func(a, b *pb.Replica) int { return rank[a.GetState()] - rank[b.GetState()] })
-	return s.removeReplicas(ctx, share, replicas[min(count, len(replicas)):])
+	surplus := replicas[min(count, len(replicas)):]
+	if err := s.removeReplicas(ctx, share, surplus); err != nil || len(surplus) == 0 || share.GetDesiredReplicas() == 0 {
+		return err
+	}
+	// The class has chosen this number, so health must not report the removal.
+	_, err := s.Cluster.API().Shares().UpdateShare(ctx, &pb.UpdateShareRequest{Share: share.GetId(), DesiredReplicas: new(int32(len(retained) - len(surplus)))})
+	return err
 }
 
 func (s *Service) removeReplicas(ctx context.Context, share *pb.Share, replicas []*pb.Replica) error {

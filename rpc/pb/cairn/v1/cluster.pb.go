@@ -2684,8 +2684,10 @@ type Node struct {
 	PhysicalNetworks []*PhysicalNetwork `protobuf:"bytes,17,rep,name=physical_networks,json=physicalNetworks,proto3" json:"physical_networks,omitempty"`
 	// When the node's maintenance window expires (RFC 3339); empty if it has none.
 	MaintenanceUntil string `protobuf:"bytes,20,opt,name=maintenance_until,json=maintenanceUntil,proto3" json:"maintenance_until,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// True if the node is draining, and its standbys move to other nodes too.
+	Retiring      bool `protobuf:"varint,21,opt,name=retiring,proto3" json:"retiring,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Node) Reset() {
@@ -2842,6 +2844,13 @@ func (x *Node) GetMaintenanceUntil() string {
 		return x.MaintenanceUntil
 	}
 	return ""
+}
+
+func (x *Node) GetRetiring() bool {
+	if x != nil {
+		return x.Retiring
+	}
+	return false
 }
 
 // PhysicalNetwork is a network that a node is connected to.
@@ -3495,8 +3504,11 @@ type DrainNodeRequest struct {
 	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
 	// Name or ID of the node.
 	Node string `protobuf:"bytes,2,opt,name=node,proto3" json:"node,omitempty"`
-	// Allow new replicas again.
-	Undo          bool `protobuf:"varint,3,opt,name=undo,proto3" json:"undo,omitempty"`
+	// Allow new replicas again. This also ends a retirement.
+	Undo bool `protobuf:"varint,3,opt,name=undo,proto3" json:"undo,omitempty"`
+	// Move all replicas to other nodes, so that the node can be removed. The request is rejected if
+	// one of them cannot move. Releases up to 0.4.0 ignore the field, and do not set Node.retiring.
+	Retire        bool `protobuf:"varint,4,opt,name=retire,proto3" json:"retire,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3552,6 +3564,13 @@ func (x *DrainNodeRequest) GetUndo() bool {
 	return false
 }
 
+func (x *DrainNodeRequest) GetRetire() bool {
+	if x != nil {
+		return x.Retire
+	}
+	return false
+}
+
 // DrainNodeResponse lists the shares that remain on the node.
 type DrainNodeResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3561,7 +3580,7 @@ type DrainNodeResponse struct {
 	// is "and N more".
 	Shares []string `protobuf:"bytes,2,rep,name=shares,proto3" json:"shares,omitempty"`
 	// For shares whose only replica is on the node, why it cannot be copied to another node now. The
-	// cluster retries while the node drains.
+	// cluster retries while the node drains. With retire: what each of the shares waits for.
 	Staying []string `protobuf:"bytes,3,rep,name=staying,proto3" json:"staying,omitempty"`
 	// Warnings for the user, such as that clients must mount again.
 	Notes         []string `protobuf:"bytes,4,rep,name=notes,proto3" json:"notes,omitempty"`
@@ -3996,7 +4015,9 @@ type Pool struct {
 	// As in AddPoolRequest.
 	MaxSize int64 `protobuf:"varint,21,opt,name=max_size,json=maxSize,proto3" json:"max_size,omitempty"`
 	// As in AddPoolRequest.
-	Filesystem    string `protobuf:"bytes,22,opt,name=filesystem,proto3" json:"filesystem,omitempty"`
+	Filesystem string `protobuf:"bytes,22,opt,name=filesystem,proto3" json:"filesystem,omitempty"`
+	// True if the pool is frozen, and its replicas move to other pools.
+	Retiring      bool `protobuf:"varint,23,opt,name=retiring,proto3" json:"retiring,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4183,6 +4204,13 @@ func (x *Pool) GetFilesystem() string {
 		return x.Filesystem
 	}
 	return ""
+}
+
+func (x *Pool) GetRetiring() bool {
+	if x != nil {
+		return x.Retiring
+	}
+	return false
 }
 
 // AddPoolRequest describes a new pool.
@@ -4669,8 +4697,11 @@ type FreezePoolRequest struct {
 	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
 	// The pool, as "node/pool".
 	Pool string `protobuf:"bytes,2,opt,name=pool,proto3" json:"pool,omitempty"`
-	// Allow new replicas again.
-	Thaw          bool `protobuf:"varint,3,opt,name=thaw,proto3" json:"thaw,omitempty"`
+	// Allow new replicas again. This also ends a retirement.
+	Thaw bool `protobuf:"varint,3,opt,name=thaw,proto3" json:"thaw,omitempty"`
+	// Move all replicas to other pools, so that the pool can be removed. The request is rejected if
+	// one of them cannot move. Releases up to 0.4.0 ignore the field, and do not set Pool.retiring.
+	Retire        bool `protobuf:"varint,4,opt,name=retire,proto3" json:"retire,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4726,11 +4757,24 @@ func (x *FreezePoolRequest) GetThaw() bool {
 	return false
 }
 
+func (x *FreezePoolRequest) GetRetire() bool {
+	if x != nil {
+		return x.Retire
+	}
+	return false
+}
+
 // FreezePoolResponse holds the pool.
 type FreezePoolResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The pool.
-	Pool          *Pool `protobuf:"bytes,1,opt,name=pool,proto3" json:"pool,omitempty"`
+	Pool *Pool `protobuf:"bytes,1,opt,name=pool,proto3" json:"pool,omitempty"`
+	// With retire: as in DrainNodeResponse.
+	Shares []string `protobuf:"bytes,2,rep,name=shares,proto3" json:"shares,omitempty"`
+	// With retire: as in DrainNodeResponse.
+	Staying []string `protobuf:"bytes,3,rep,name=staying,proto3" json:"staying,omitempty"`
+	// With retire: as in DrainNodeResponse.
+	Notes         []string `protobuf:"bytes,4,rep,name=notes,proto3" json:"notes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4768,6 +4812,27 @@ func (*FreezePoolResponse) Descriptor() ([]byte, []int) {
 func (x *FreezePoolResponse) GetPool() *Pool {
 	if x != nil {
 		return x.Pool
+	}
+	return nil
+}
+
+func (x *FreezePoolResponse) GetShares() []string {
+	if x != nil {
+		return x.Shares
+	}
+	return nil
+}
+
+func (x *FreezePoolResponse) GetStaying() []string {
+	if x != nil {
+		return x.Staying
+	}
+	return nil
+}
+
+func (x *FreezePoolResponse) GetNotes() []string {
+	if x != nil {
+		return x.Notes
 	}
 	return nil
 }
@@ -5825,7 +5890,7 @@ const file_cairn_v1_cluster_proto_rawDesc = "" +
 	"\x16FinishAuthorityRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x14\n" +
 	"\x05force\x18\x02 \x01(\bR\x05force\"\x19\n" +
-	"\x17FinishAuthorityResponse\"\x8b\x05\n" +
+	"\x17FinishAuthorityResponse\"\xa7\x05\n" +
 	"\x04Node\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
@@ -5847,7 +5912,8 @@ const file_cairn_v1_cluster_proto_rawDesc = "" +
 	"conditions\x18\x10 \x03(\v2\x13.cairn.v1.ConditionR\n" +
 	"conditions\x12F\n" +
 	"\x11physical_networks\x18\x11 \x03(\v2\x19.cairn.v1.PhysicalNetworkR\x10physicalNetworks\x12+\n" +
-	"\x11maintenance_until\x18\x14 \x01(\tR\x10maintenanceUntil\x1a9\n" +
+	"\x11maintenance_until\x18\x14 \x01(\tR\x10maintenanceUntil\x12\x1a\n" +
+	"\bretiring\x18\x15 \x01(\bR\bretiring\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\";\n" +
@@ -5887,11 +5953,12 @@ const file_cairn_v1_cluster_proto_rawDesc = "" +
 	"\x04read\x18\x02 \x01(\v2\x0e.cairn.v1.ReadR\x04read\"[\n" +
 	"\x0fGetNodeResponse\x12\"\n" +
 	"\x04node\x18\x01 \x01(\v2\x0e.cairn.v1.NodeR\x04node\x12$\n" +
-	"\x05pools\x18\x02 \x03(\v2\x0e.cairn.v1.PoolR\x05pools\"j\n" +
+	"\x05pools\x18\x02 \x03(\v2\x0e.cairn.v1.PoolR\x05pools\"\x82\x01\n" +
 	"\x10DrainNodeRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x12\n" +
-	"\x04undo\x18\x03 \x01(\bR\x04undo\"\x7f\n" +
+	"\x04undo\x18\x03 \x01(\bR\x04undo\x12\x16\n" +
+	"\x06retire\x18\x04 \x01(\bR\x06retire\"\x7f\n" +
 	"\x11DrainNodeResponse\x12\"\n" +
 	"\x04node\x18\x01 \x01(\v2\x0e.cairn.v1.NodeR\x04node\x12\x16\n" +
 	"\x06shares\x18\x02 \x03(\tR\x06shares\x12\x18\n" +
@@ -5914,7 +5981,7 @@ const file_cairn_v1_cluster_proto_rawDesc = "" +
 	"\x04node\x18\x01 \x01(\tR\x04node\"A\n" +
 	"\x15CheckNodeStopResponse\x12\x0e\n" +
 	"\x02ok\x18\x01 \x01(\bR\x02ok\x12\x18\n" +
-	"\areasons\x18\x02 \x03(\tR\areasons\"\xb3\x05\n" +
+	"\areasons\x18\x02 \x03(\tR\areasons\"\xcf\x05\n" +
 	"\x04Pool\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x16\n" +
@@ -5942,7 +6009,8 @@ const file_cairn_v1_cluster_proto_rawDesc = "" +
 	"\bmax_size\x18\x15 \x01(\x03R\amaxSize\x12\x1e\n" +
 	"\n" +
 	"filesystem\x18\x16 \x01(\tR\n" +
-	"filesystem\"\xda\x02\n" +
+	"filesystem\x12\x1a\n" +
+	"\bretiring\x18\x17 \x01(\bR\bretiring\"\xda\x02\n" +
 	"\x0eAddPoolRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x12\n" +
 	"\x04pool\x18\x02 \x01(\tR\x04pool\x12\x16\n" +
@@ -5973,13 +6041,17 @@ const file_cairn_v1_cluster_proto_rawDesc = "" +
 	"\x04pool\x18\x01 \x01(\tR\x04pool\x12\"\n" +
 	"\x04read\x18\x02 \x01(\v2\x0e.cairn.v1.ReadR\x04read\"5\n" +
 	"\x0fGetPoolResponse\x12\"\n" +
-	"\x04pool\x18\x01 \x01(\v2\x0e.cairn.v1.PoolR\x04pool\"k\n" +
+	"\x04pool\x18\x01 \x01(\v2\x0e.cairn.v1.PoolR\x04pool\"\x83\x01\n" +
 	"\x11FreezePoolRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x12\n" +
 	"\x04pool\x18\x02 \x01(\tR\x04pool\x12\x12\n" +
-	"\x04thaw\x18\x03 \x01(\bR\x04thaw\"8\n" +
+	"\x04thaw\x18\x03 \x01(\bR\x04thaw\x12\x16\n" +
+	"\x06retire\x18\x04 \x01(\bR\x06retire\"\x80\x01\n" +
 	"\x12FreezePoolResponse\x12\"\n" +
-	"\x04pool\x18\x01 \x01(\v2\x0e.cairn.v1.PoolR\x04pool\"X\n" +
+	"\x04pool\x18\x01 \x01(\v2\x0e.cairn.v1.PoolR\x04pool\x12\x16\n" +
+	"\x06shares\x18\x02 \x03(\tR\x06shares\x12\x18\n" +
+	"\astaying\x18\x03 \x03(\tR\astaying\x12\x14\n" +
+	"\x05notes\x18\x04 \x03(\tR\x05notes\"X\n" +
 	"\x12ReplacePoolRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x12\n" +
 	"\x04pool\x18\x02 \x01(\tR\x04pool\"\xc6\x01\n" +

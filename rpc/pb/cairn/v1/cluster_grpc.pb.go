@@ -1212,7 +1212,7 @@ type PoolServiceClient interface {
 	// deletes no data.
 	RemovePool(ctx context.Context, in *RemovePoolRequest, opts ...grpc.CallOption) (*RemovePoolResponse, error)
 	// FreezePool stops the placement of new replicas in a pool, or allows it again with thaw.
-	// Existing replicas are not affected.
+	// Existing replicas move only with retire.
 	FreezePool(ctx context.Context, in *FreezePoolRequest, opts ...grpc.CallOption) (*FreezePoolResponse, error)
 	// ReplacePool creates an empty pool on a new disk, in place of a lost one. A dry run reports the
 	// effect on shares.
@@ -1330,7 +1330,7 @@ type PoolServiceServer interface {
 	// deletes no data.
 	RemovePool(context.Context, *RemovePoolRequest) (*RemovePoolResponse, error)
 	// FreezePool stops the placement of new replicas in a pool, or allows it again with thaw.
-	// Existing replicas are not affected.
+	// Existing replicas move only with retire.
 	FreezePool(context.Context, *FreezePoolRequest) (*FreezePoolResponse, error)
 	// ReplacePool creates an empty pool on a new disk, in place of a lost one. A dry run reports the
 	// effect on shares.

@@ -3216,7 +3216,7 @@ type MoveShareRequest struct {
 	Share string `protobuf:"bytes,2,opt,name=share,proto3" json:"share,omitempty"`
 	// Project in which names are resolved; empty means the caller's.
 	Project string `protobuf:"bytes,3,opt,name=project,proto3" json:"project,omitempty"`
-	// The pool, as "node/pool"; empty lets the cluster choose one on another node.
+	// The pool, as "node/pool"; empty lets the cluster choose one, preferably on another node.
 	Pool string `protobuf:"bytes,4,opt,name=pool,proto3" json:"pool,omitempty"`
 	// ID of the replica, or the name of its node; empty means the active replica.
 	Replica string `protobuf:"bytes,5,opt,name=replica,proto3" json:"replica,omitempty"`
