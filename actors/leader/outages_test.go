@@ -64,7 +64,7 @@ func TestCloneReplacesMirrorThatDiesRightAfterItsAdmission(t *testing.T) {
 		f.setMirrors("clone", "clone-2")
 		f.loseMirrors("image", "clone")
 		advanceTime(time.Minute)
-		f.wantProposedCommands("make clone in n3/p")
+		f.wantProposedCommands("make clone in n3/p", "move image-2 to n3/p")
 	})
 }
 

@@ -55,8 +55,10 @@ func (s *nodeService) retireNode(ctx context.Context, req *pb.DrainNodeRequest) 
 	replicas := slices.DeleteFunc(slices.Collect(out.view.ReplicasOn(n.ID)), func(r *cairn.Replica) bool {
 		return out.view.Share(r.Share).Bin.At != 0 && r.Role != cairn.RoleActive
 	})
-	response.Shares, response.Staying = s.describeRetirement(out.view, slices.Values(replicas))
-	response.Notes = truncateToMessageLimit(append(s.describeBoundClients(ctx, out.view, n), drainNotes(out.view, n.ID)...))
+	shares, waits := s.describeRetirement(out.view, slices.Values(replicas))
+	// The node forwards the clients that use its own address, and its removal would cut them off.
+	response.Shares, response.Staying = shares, truncateToMessageLimit(append(waits, s.describeBoundClients(ctx, out.view, n)...))
+	response.Notes = truncateToMessageLimit(drainNotes(out.view, n.ID))
 	return response, nil
 }
 

@@ -105,7 +105,7 @@ type retirementState interface {
 	GetNotes() []string
 }
 
-// retire starts a retirement, and waits until no replica is left.
+// retire starts a retirement, and waits until no replica or client is left.
 func (r *runner) retire(ctx context.Context, what retirement) error {
 	state, isRetiring, err := what.request(&pb.Mutation{DryRun: true})
 	switch {
@@ -127,13 +127,13 @@ func (r *runner) retire(ctx context.Context, what retirement) error {
 		return err
 	}
 	if err := r.waitUntilEmpty(ctx, what, state); err != nil {
-		return fmt.Errorf("%s: is not empty yet; repeat the command to finish: %w", what.ref, err)
+		return fmt.Errorf("%s: is still in use; repeat the command to finish: %w", what.ref, err)
 	}
 	return nil
 }
 
 func (r *runner) waitUntilEmpty(ctx context.Context, what retirement, state retirementState) error {
-	for start, last := time.Now(), ""; len(state.GetShares()) > 0; {
+	for start, last := time.Now(), ""; len(state.GetShares())+len(state.GetStaying()) > 0; {
 		line := describeRemainder(what.ref, state.GetShares())
 		if waits := state.GetStaying(); len(waits) > 0 {
 			line += "; " + waits[0]
