@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"strconv"
 	"strings"
 	"time"
 
@@ -36,11 +37,16 @@ func ParseSyncPoint(id cairn.SnapshotID) (p SyncPoint, ok bool) {
 	if !ok {
 		return p, false
 	}
-	var ms int64
-	if n, err := fmt.Sscanf(rest, "%08x-%08x-%012x", &p.Epoch, &p.Seq, &ms); n != 3 || err != nil {
-		return SyncPoint{}, false
+	var numbers [3]uint64
+	for i := range numbers { // fmt.Sscanf would be most of the cost of an idle standby.
+		var field string
+		var err error
+		field, rest, _ = strings.Cut(rest, "-")
+		if numbers[i], err = strconv.ParseUint(field, 16, 64); err != nil {
+			return SyncPoint{}, false
+		}
 	}
-	p.At = time.UnixMilli(ms)
+	p.Epoch, p.Seq, p.At = numbers[0], numbers[1], time.UnixMilli(int64(numbers[2]))
 	return p, p.ID() == id
 }
 
