@@ -40,7 +40,7 @@ build: GOFLAGS := $(RELEASE_FLAGS)
 # The compiler and the unit tests are faster if they collect garbage less often.
 build test race sweep bugs histories: export GOGC ?= 300
 
-.PHONY: all help build packages packages-test image kubernetes-tools test-kubernetes bench-kubernetes kubernetes-suite demo test test-all test-root race lint lint-go lint-api lint-scripts lint-console sweep system system-servers console-test upgrade chaos costs failpoints histories replay-virtual virtual operations lasting lasting-real bugs lab lab-test lab-sweep lab-bench lab-shell record bench bench-check bench-ceph bench-shares bench-snapshots scale fuzz smbtorture smbtorture-mirrored openstack tempest tempest-mirrored generate clean FORCE
+.PHONY: all help build packages packages-test image kubernetes-tools test-kubernetes bench-kubernetes kubernetes-suite demo test test-all test-root race lint lint-go lint-api lint-scripts lint-console sweep system system-servers console-test upgrade chaos costs failpoints histories replay-virtual virtual operations lasting lasting-pairs lasting-real bugs lab lab-test lab-sweep lab-bench lab-shell record bench bench-check bench-ceph bench-shares bench-snapshots scale fuzz smbtorture smbtorture-mirrored openstack tempest tempest-mirrored generate clean FORCE
 
 all: build
 
@@ -82,7 +82,7 @@ test: ## run the unit tests; UNIT selects packages
 
 test-all: ## run every check at full depth, with a new seed unless SEED is set (root, several hours)
 	@seed=$(or $(SEED),$$(($$(od -An -N3 -tu4 /dev/urandom) + 1))); echo "test-all: SEED=$$seed"; status=0; \
-	for check in lint test test-root 'race CHECKS=100 NATIVE=^$$$$' sweep histories virtual operations lasting lasting-real system demo $(RELEASES:%='upgrade FROM=%') chaos failpoints 'costs RUN=ext4' \
+	for check in lint test test-root 'race CHECKS=100 NATIVE=^$$$$' sweep histories virtual operations lasting lasting-pairs lasting-real system demo $(RELEASES:%='upgrade FROM=%') chaos failpoints 'costs RUN=ext4' \
 	    'bugs BUGS=all' smbtorture 'openstack TESTS=all' packages-test test-kubernetes bench-check lab-test lab-sweep; do \
 	  $(MAKE) $$check SEED=$$seed CAIRN_SEED=$$seed RAPID_SEED=$$seed || { status=1; failed="$$failed [$$check]"; }; \
 	done; \
@@ -185,6 +185,10 @@ operations: ## disrupt each step of each kind of task, and start every pair of k
 
 lasting: ## start each fault that never ends on the leader, the primary and a mirror, in virtual time
 	CAIRN_LASTING=all CAIRN_VIRTUAL_SEED=$(CAIRN_SEED) $(GOTEST) -v -count=1 -timeout 30m -run '^TestLasting$$' ./chaos/virtual
+
+PAIRS ?= .
+lasting-pairs: ## start every pair of faults that never end, in virtual time; PAIRS='/plain' or 'kill' for a part, LONG=1 to watch all for longer
+	CAIRN_LASTING=$(if $(LONG),long,all) CAIRN_VIRTUAL_SEED=$(CAIRN_SEED) $(GOTEST) -v -count=1 -timeout 180m -run '^TestLastingPairs$$/$(PAIRS)' ./chaos/virtual
 
 # Each case is FAULT:PROTOCOL:NODES. The defaults are nbd-sync and 4; 6 nodes get a second fault.
 WITH_PROGRAMS := :nfs-sync,programs:3

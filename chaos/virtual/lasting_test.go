@@ -15,7 +15,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/cairn-storage/cairn"
-	"github.com/cairn-storage/cairn/actors/replica"
 	"github.com/cairn-storage/cairn/chaos/internal/lasting"
 	"github.com/cairn-storage/cairn/drivers"
 	nbdclient "github.com/cairn-storage/cairn/drivers/nbd/client"
@@ -75,7 +74,7 @@ func (c *lastingCase) run(w *world, dir, fault, target string) {
 }
 
 func (c *lastingCase) setUp(w *world, dir string) bool {
-	w.diskFaultPercent, w.machines = 0, nil
+	w.diskFaultPercent, w.hasAddresses, w.machines = 0, true, nil
 	for i := range 6 {
 		w.machines = append(w.machines, w.newMachine(i+1, dir))
 		w.machines[i].zone = fmt.Sprint("zone-", i%3+1)
@@ -84,25 +83,10 @@ func (c *lastingCase) setUp(w *world, dir string) bool {
 		return false
 	}
 	w.issueAdministrator()
-	shareType := cairn.ShareType{
-		Name: "ha", Format: cairn.FormatFiles, Replication: cairn.ReplicationDR, Failover: cairn.FailoverAuto, Snapshots: true,
-		Specs: map[string]string{replica.IntervalSpec: (scale * 2 * time.Second).String()},
-	}
-	volumeType := cairn.NewMirroredType()
-	volumeType.Name = "sync"
-	for _, kind := range []cairn.ShareType{shareType, volumeType} {
-		kind.RebuildAfter = int64(scale * lasting.RebuildAfter)
-		w.mustApply(&fsm.CreateType{Type: kind})
-	}
-	share := w.newCreateShareCommand(w.machines[1:3]...)
-	volume := &fsm.CreateShare{Share: cairn.Share{
-		ID: volumeID, Project: cairn.DefaultProject, Name: string(volumeID), Format: cairn.FormatBlock, Protocol: cairn.ProtocolNBD, Type: volumeType.Name, Size: volumeSize,
-	}}
-	for _, m := range w.machines[1:4] {
-		volume.Replicas = append(volume.Replicas, fsm.Placement{ID: originalReplica(m), Pool: cairn.MakePoolID(m.process.self, "tank")})
-	}
-	w.mustApply(share)
-	w.mustApply(volume)
+	w.createLastingTypes(2 * time.Second)
+	w.shares = []cairn.ShareID{"s1"}
+	w.createWithAddress(w.shares[0], false, 0, w.machines[1:3])
+	w.createWithAddress(volumeID, true, 1, w.machines[1:4])
 	w.volume = &volumeHistory{}
 	if !w.waitFor("the volume serves its host", scale*time.Minute, func() bool {
 		w.leader().attachHost(w.t.Context())
@@ -110,13 +94,14 @@ func (c *lastingCase) setUp(w *world, dir string) bool {
 	}) {
 		return false
 	}
+	time.Sleep(scale * 3 * time.Second) // The check of a port counts only peers that have reached it once.
 	c.users = w.startWriters()
 	c.running.Go(c.monitorSingleWriter)
 	c.running.Go(func() { c.writeRegister("register") })
 	c.running.Go(func() { c.readRegisterRepeatedly("register") })
 	c.checks = lasting.Cluster{
 		API: c, Nodes: len(w.machines), Scale: scale, Deadline: time.Minute,
-		Replicas: map[string]int{string(share.Share.ID): len(share.Replicas), "volume/" + string(volumeID): len(volume.Replicas)},
+		Replicas: map[string]int{string(w.shares[0]): 2, "volume/" + string(volumeID): 3},
 		Clients:  map[string]func(context.Context) error{"volume": c.writeVolume, "share": c.writeShare},
 	}
 	return true
@@ -158,7 +143,7 @@ func (c *lastingCase) watch(prefix, fault, target string) bool {
 			c.users.mu.Lock()
 			c.faulty = append(c.faulty, m)
 			c.users.mu.Unlock()
-			lastingFaults[fault](c, m, described.Peers)
+			lastingFaults[fault].inject(c, m, described.Peers)
 		}
 		return nil
 	})
@@ -170,15 +155,14 @@ func (c *lastingCase) watch(prefix, fault, target string) bool {
 	for i, violation := range outcome.Violations() {
 		c.findings = append(c.findings, finding{text: prefix + violation})
 		if i == 0 {
-			c.findings[len(c.findings)-1].state = c.describeHistory(began)
+			c.findings[len(c.findings)-1].state = describeHistory(c.healthyProcess().member.View(), began)
 		}
 	}
 	return len(outcome.Violations()) == 0
 }
 
-func (c *lastingCase) describeHistory(since time.Time) string {
+func describeHistory(v *fsm.View, since time.Time) string {
 	var b strings.Builder
-	v := c.healthyProcess().member.View()
 	for e := range v.Events(0) {
 		if at := time.Unix(0, e.At).Sub(since) / scale; at >= 0 && e.Kind != "quota.set" && e.Kind != "token.deleted" {
 			fmt.Fprintf(&b, "%7.1fs %s: %s\n", at.Seconds(), e.Kind, e.Message())
@@ -194,7 +178,7 @@ func (c *lastingCase) describeHistory(since time.Time) string {
 func (c *lastingCase) checkSafety() {
 	c.logEvent("repair", "all faults end")
 	for _, m := range c.machines {
-		c.repairPool(m)
+		c.repairParts(m)
 	}
 	if !c.healAllFaults() {
 		return
@@ -218,9 +202,17 @@ func (c *lastingCase) reachableProcesses() (all []*process) {
 	return all
 }
 
+// servingProcesses returns the processes on which the I/O of a client could succeed. The files of a
+// volume have no faults, so this also excludes the failed disks.
+func (c *lastingCase) servingProcesses() []*process {
+	return slices.DeleteFunc(c.reachableProcesses(), func(p *process) bool {
+		return !p.acceptsClients() || p.store.hasFailed.Load() || p.store.hung.Load() != nil
+	})
+}
+
 func (c *lastingCase) writeShare(context.Context) error {
 	share, text := c.shares[0], c.newToken()
-	for _, p := range c.reachableProcesses() {
+	for _, p := range c.servingProcesses() {
 		if p.exporter.write(share, text, func(spec drivers.ExportSpec) {
 			c.history.recordAck(ackedLine{text: text, epoch: spec.Epoch, node: p.self, at: time.Now()}, share, nil)
 		}) == nil {
@@ -231,7 +223,7 @@ func (c *lastingCase) writeShare(context.Context) error {
 }
 
 func (c *lastingCase) writeVolume(context.Context) error {
-	for _, p := range c.reachableProcesses() {
+	for _, p := range c.servingProcesses() {
 		if conn := p.openVolume(volumeID); conn != nil {
 			defer conn.Close()
 			// A record is too small to notice a link that drops large frames.

@@ -338,7 +338,11 @@ func (f *flow) deliverDueSegments() {
 			f.startStallTimer()
 			break
 		}
-		f.ready = append(f.ready, f.pending[0].data...)
+		if len(f.ready) == 0 {
+			f.ready = f.pending[0].data // The flow owns this copy.
+		} else {
+			f.ready = append(f.ready, f.pending[0].data...)
+		}
 		f.ended = f.ended || f.pending[0].last
 		f.pending = f.pending[1:]
 	}

@@ -166,12 +166,16 @@ func (p *process) open(logger *slog.Logger) {
 		},
 	}}, logger)
 	p.must(err)
+	timing := scaledClusterTiming()
+	if p.world.isFrugal { // No decision about a share depends on either.
+		timing.Probe, timing.Raft.Commit = 10*timing.Probe, 10*timing.Raft.Commit
+	}
 	p.core, err = assembly.Open(p.ctx, assembly.Config{
 		Pools: func() pools.Set { return p.pools }, Loops: new(loops.Tracker), Logger: logger, Slowdown: scale,
 		Cluster: cluster.Config{
 			DataDir: p.dir, Listener: network.listen(p.name, p.address), Advertise: p.address, Gossip: cluster.GossipPort{Bind: p.ip() + ":7451"},
 			Network: &cluster.Network{Dial: p.dial, Gossip: network.newGossipTransport(p.name, p.ip(), 7451)},
-			Timing:  scaledClusterTiming(), Clock: func() time.Duration { return time.Since(began) }, Now: p.now, Logger: logger,
+			Timing:  timing, Clock: func() time.Duration { return time.Since(began) }, Now: p.now, Logger: logger,
 			Middleware: func(logs raft.LogStore) raft.LogStore { return &faultyLogStore{logs, p} },
 		},
 	})
@@ -195,6 +199,9 @@ func (p *process) newParts(logger *slog.Logger) assembly.Parts {
 	}
 	if p.world.hasMounters {
 		exporters = map[cairn.Protocol]drivers.Exporter{cairn.ProtocolNFS: mounter{p}.Wrap(cairn.ProtocolNFS, p.exporter)}
+	}
+	if p.world.hasAddresses {
+		exporters = map[cairn.Protocol]drivers.Exporter{cairn.ProtocolNFS: p.exporter, cairn.ProtocolNBD: p.nbd}
 	}
 	return assembly.Parts{
 		Exporters: exporters, Mounter: mounter{p}, ShareServers: servers, Checks: p.newChecks(), Publish: p.publish,
@@ -223,6 +230,10 @@ func (p *process) describePool() cairn.Pool {
 	if p.world.hasMounters {
 		pool.Protocols = []cairn.Protocol{cairn.ProtocolNFS}
 		pool.Capabilities = append(pool.Capabilities, cairn.CapFence, cairn.CapLiveSnapshot, cairn.ProtocolNFS.VolumeCapability())
+	}
+	if p.world.hasAddresses {
+		pool.Protocols = []cairn.Protocol{cairn.ProtocolNBD, cairn.ProtocolNFS}
+		pool.Capabilities = append(pool.Capabilities, cairn.CapFence, cairn.CapLiveSnapshot, cairn.CapNBDAddress)
 	}
 	slices.Sort(pool.Capabilities)
 	return pool

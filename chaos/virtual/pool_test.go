@@ -30,6 +30,7 @@ type poolStore struct {
 	// but not the I/O of volumes.
 	hasFailed atomic.Bool
 	hung      atomic.Pointer[chan struct{}]
+	isSlow    atomic.Bool // Every change and check takes slowDiskLatency.
 }
 
 // object is a stored replica with its data and snapshots.
@@ -55,6 +56,8 @@ type pool struct {
 	*poolStore
 	process *process
 }
+
+const slowDiskLatency = scale * 205 * time.Millisecond
 
 var errFault = errors.New("input/output error")
 
@@ -92,6 +95,9 @@ func (p *pool) CheckDisk(context.Context) error {
 		case <-*hung:
 		case <-p.process.ctx.Done():
 		}
+	}
+	if p.isSlow.Load() {
+		time.Sleep(slowDiskLatency)
 	}
 	if p.hasFailed.Load() {
 		return errFault

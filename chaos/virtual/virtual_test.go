@@ -140,7 +140,7 @@ func (w *world) shutDown() {
 			m.process.crash(false)
 		}
 	}
-	time.Sleep(10 * time.Minute) // Let all pending deadlines expire.
+	time.Sleep(time.Hour) // Let all pending deadlines expire.
 }
 
 // reportViolations fails the test for each violation recorded so far.

@@ -27,6 +27,8 @@ type world struct {
 	verbose          bool
 	hasShareServers  bool
 	hasMounters      bool // The nodes serve NFS, also from volumes.
+	hasAddresses     bool // The nodes serve NFS and NBD at service addresses.
+	isFrugal         bool // The nodes gossip less, and an idle leader repeats its commit index less often.
 	deletesBackups   bool // The runner polls too often for long simulations.
 	diskFaultPercent int  // probability that a change of a pool fails
 	network          *network
