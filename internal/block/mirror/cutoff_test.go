@@ -96,3 +96,13 @@ func TestPrimaryThatIsCutOffFromTheClusterTooKeepsItsTerm(t *testing.T) {
 		}
 	})
 }
+
+func TestMirrorsThatLagTogetherCanBothTakeOver(t *testing.T) {
+	inWorld(t, 2, 8, func(t *testing.T, w *world, a, b, c *node) {
+		w.retainsCutOffPrimary = true
+		cut(a, b, c)
+		if w.timeUntilServed(30 * time.Second); !b.canTakeOver() || !c.canTakeOver() {
+			t.Errorf("a mirror cannot take over, although no write was acknowledged without it; the events are %v", w.counts)
+		}
+	})
+}

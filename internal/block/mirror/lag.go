@@ -232,7 +232,9 @@ func (p *Primary) ejectLaggards(o *op, factor int) {
 		o.toleratedTimeouts = max(o.toleratedTimeouts, l.toleratedTimeouts())
 		others, timeouts := 1, max(factor, o.toleratedTimeouts)
 		for _, other := range p.links {
-			if other != l && other.isJoined && !other.isBroken {
+			// If the primary's own link has failed, all mirrors lag. Ejecting one would release no host,
+			// and would leave the volume to the other, which may be lost too.
+			if other != l && other.isJoined && !other.isBroken && (!other.isAwaited || other.hasConfirmed(o)) {
 				others++
 			}
 		}
