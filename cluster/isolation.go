@@ -41,6 +41,9 @@ func (i *isolation) update(view *fsm.View, leader cairn.NodeID, now, failoverTim
 			continue
 		}
 		since, wasTried := i.triedAt[node.ID]
+		if !wasTried && !slices.Contains(node.Network.Peers, leader) && isLastStandbyOfMissingPool(view, node.ID) {
+			continue
+		}
 		if !wasTried && hasShareToFailOver(view, node.ID) {
 			since, wasTried = now, true
 		}
@@ -63,6 +66,21 @@ func hasShareToFailOver(view *fsm.View, id cairn.NodeID) bool {
 			if node := view.Node(r.Node); r.State == cairn.ReplicaInSync && node.State == cairn.NodeUp && !node.Network.IsBlamed {
 				return true
 			}
+		}
+	}
+	return false
+}
+
+// isLastStandbyOfMissingPool reports whether a share will fail over to the node unless its missing pool
+// reappears. On a node that is marked down, the standby would fall out of sync, and never catch up.
+func isLastStandbyOfMissingPool(view *fsm.View, id cairn.NodeID) bool {
+	for standby := range view.ReplicasOn(id) {
+		share := view.Share(standby.Share)
+		if standby.State != cairn.ReplicaInSync || view.Type(share.Type).Failover != cairn.FailoverAuto || view.Pool(view.Replica(share.Active).Pool).Fault.Code != cairn.FaultPool {
+			continue
+		}
+		if !slices.ContainsFunc(slices.Collect(view.ReplicasOf(share.ID)), func(r *cairn.Replica) bool { return r.ID != standby.ID && r.State == cairn.ReplicaInSync }) {
+			return true
 		}
 	}
 	return false
