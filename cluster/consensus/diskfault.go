@@ -10,7 +10,7 @@ import (
 
 const (
 	// faultLifetime is how long the node keeps reporting a failed write if no other write follows.
-	// It exceeds the 11 s within which a leader resends rejected entries.
+	// It exceeds the 11 s within which a leader resends rejected entries, after its commit timeout.
 	faultLifetime = 30 * time.Second
 	// abstainFor is how long a node stays out of elections after a failed write, in heartbeat
 	// timeouts. This lets a node with a working disk win.
@@ -58,7 +58,7 @@ func (e *Engine) LogError() error {
 	if e.DiskWaiting() > hangsAfter*e.config.Timing.DiskLimit {
 		return errLogHangs
 	}
-	return e.stores.fault.recentError(faultLifetime)
+	return e.stores.fault.recentError(faultLifetime + 2*e.config.Timing.Commit)
 }
 
 // faultRecordingLog records the outcome of each append. On a full disk it releases reserved space.
