@@ -70,14 +70,23 @@ func (h history) lastFailure(id cairn.ReplicaID) (at int64) {
 }
 
 // cooldown returns how long a promotion waits whose clients are served, because the last one has
-// paused them in vain.
-func (h history) cooldown() (left time.Duration) {
-	for _, f := range h.recent() {
-		if f.Kind == cairn.RoleNotTaken {
-			left = h.window - h.age(f)
-		}
+// paused them in vain. A single failure that a fault of its target explains delays nothing.
+func (h history) cooldown(v *fsm.View) time.Duration {
+	failed := slices.DeleteFunc(h.recent(), func(f cairn.RoleFailure) bool { return f.Kind != cairn.RoleNotTaken })
+	if len(failed) == 0 || len(failed) == 1 && isKnownToBeFaulty(v, failed[0].Replica) {
+		return 0
 	}
-	return left
+	return h.window - h.age(failed[len(failed)-1])
+}
+
+// isKnownToBeFaulty is also true for a replica that has been replaced.
+func isKnownToBeFaulty(v *fsm.View, id cairn.ReplicaID) bool {
+	row := v.Replica(id)
+	if row == nil {
+		return true
+	}
+	c := NewCandidate(v, row)
+	return !c.IsComplete() || !c.canBePromoted()
 }
 
 // exhaustedFor returns the time until the budget allows a change that clients do not need.
@@ -126,8 +135,8 @@ func (p Roles) chooseWithinBudget(c Choice, share *cairn.Share, candidates []Can
 		if candidates = filter(candidates, func(c Candidate) bool { return h.retryDelay(c.Row.ID) == 0 }); len(candidates) == 0 {
 			return c.waitsForBudget(delay)
 		}
-	case h.cooldown() > 0:
-		return c.waitsForCooldown(h.cooldown())
+	case h.cooldown(p.View) > 0:
+		return c.waitsForCooldown(h.cooldown(p.View))
 	case n == optional && h.exhaustedFor() > 0:
 		return c.waitsForBudget(h.exhaustedFor())
 	}

@@ -64,6 +64,11 @@ func TestPlannedPromotion(t *testing.T) {
 		"fail-promotion n2, serve n1":          "n3",
 		"fail-promotion n2, serve n1, down n3": "n2",
 
+		// One failure that its target's fault explains delays nothing.
+		"fail-promotion n2, down n2, drain n1":                    "n3",
+		"fail-promotion n2, no-protocol n2, slow n1":              "n3",
+		"fail-promotion n3, fail-promotion n2, down n2, drain n1": "the next attempt is in 5m0s",
+
 		// An operator's promotions are free.
 		"promote n2, promote n3, promote n2, promote n1, slow n1": "n2",
 
