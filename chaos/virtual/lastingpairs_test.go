@@ -60,7 +60,7 @@ var pairPeers = map[string]map[string][]string{
 // the order of the faults, the time of the election, and which cases always outlast the budget. With
 // "long", all do.
 func TestLastingPairs(t *testing.T) {
-	sample := []string{"kill+nfs-port/election", "client-link+pool-slow/drain"}
+	sample := []string{"kill+nfs-port/election", "client-link+pool-slow/drain", "pool-missing+replica-links/plain"}
 	m, mode := newMatrix(t), os.Getenv("CAIRN_LASTING")
 	for _, c := range testshard.Select(t, listPairs(m.seed)) {
 		if mode == "" && !slices.Contains(sample, c.name) {
@@ -102,9 +102,9 @@ func listPairs(seed int) (all []*pairCase) {
 			for j, b := range names[i:] {
 				nodes := []string{firstVictim, secondVictim}
 				if situation == oneNode {
-					// A node that is down hides its other faults, and so does one fault of a part another.
+					// One fault of a part hides another. So does a node that is down, or has lost several links.
 					x, y := lastingFaults[a], lastingFaults[b]
-					if nodes[1] = firstVictim; x.part == wholeNode || y.part == wholeNode || x.part == y.part {
+					if nodes[1] = firstVictim; x.part == wholeNode || y.part == wholeNode || x.part == y.part || a == "replica-links" || b == "replica-links" {
 						continue
 					}
 				}
