@@ -223,7 +223,8 @@ func (c *cluster) expectBackups(want ...string) {
 	}
 }
 
-// wrapRestic runs shell commands before each restic, which is $restic there. $bin is a directory for their files.
+// wrapRestic runs shell commands before each restic, which is $restic there. $bin is a directory for
+// their files.
 func wrapRestic(t *testing.T, commands string) (bin string) {
 	program, err := tool.Find("restic")
 	must(t, err)
