@@ -89,8 +89,12 @@ func planEndOfRecovery(share *cairn.Share, to *cairn.Replica) (fsm.Failover, err
 	return f, nil
 }
 
-// queryFreshestStandby returns the candidate with the newest sync point. All must respond.
+// queryFreshestStandby returns the candidate with the newest sync point, and prefers those that are in
+// sync. All that it queries must respond.
 func (c *Controller) queryFreshestStandby(ctx context.Context, view *fsm.View, share *cairn.Share, chosen []policy.Candidate, to cairn.ReplicaID) (*policy.Candidate, error) {
+	if slices.ContainsFunc(chosen, policy.Candidate.IsInSync) {
+		chosen = slices.DeleteFunc(slices.Clone(chosen), func(s policy.Candidate) bool { return !s.IsInSync() })
+	}
 	queried := make([]*policy.Candidate, len(chosen))
 	for i := range chosen {
 		queried[i] = &chosen[i]

@@ -32,6 +32,10 @@ func TestForcedFailoverChoosesAndValidatesTarget(t *testing.T) {
 		{"named standby's node is down", "a-2", func(f *fixture) { f.markNodeDown(2) }, cairn.ErrPrecondition, "node n2 is down", 1, 0},
 		{"named standby does not respond", "a-2", func(f *fixture) { f.slow["n2"] = time.Hour }, cairn.ErrUnavailable, "node n2 does not report the lag", 1, 0},
 		{"one of two standbys does not respond", "", func(f *fixture) { f.slow["n2"] = time.Hour }, cairn.ErrUnavailable, "name a replica to continue without", 1, 0},
+		{"a standby that is out of sync does not respond", "", func(f *fixture) {
+			f.reportReplica("a", 2, func(*cairn.ReplicaHave) {})
+			f.slow["n2"] = time.Hour
+		}, nil, "", 3, time.Second},
 		{"named standby responds and the other does not", "a-3", func(f *fixture) { f.slow["n2"] = time.Hour }, nil, "", 3, time.Second},
 		{"no sync point", "a-2", func(f *fixture) { clear(f.states) }, cairn.ErrPrecondition, "no replica has a sync point", 1, 0},
 		{"active replica", "a-1", func(*fixture) {}, cairn.ErrInvalid, "is the active replica already", 1, 0},

@@ -58,12 +58,10 @@ func (p *Pool) checkCurrent() (latest time.Time, _ error) {
 	switch {
 	case recordErr != nil, diskErr != nil && !recorded.IsZero():
 		return latest, fmt.Errorf("it may be an outdated copy, because %v; if it is the current disk, delete %s", cmp.Or(recordErr, diskErr), p.lastUseRecord())
+	case onDisk.IsZero() && !recorded.IsZero(): // After a rollback, that release may have replaced the disk.
+		return latest, outdatedError{fmt.Errorf("%s has an outdated copy of the disk, from an earlier release; if it is the current disk, delete %s", p.Config.Path, p.lastUseRecord())}
 	case onDisk.Before(recorded):
-		from := "an earlier release"
-		if !onDisk.IsZero() {
-			from = onDisk.Format(time.RFC3339)
-		}
-		return latest, outdatedError{fmt.Errorf("%s has an outdated copy of the disk, from %s; the pool was in use until %s", p.Config.Path, from, recorded.Format(time.RFC3339))}
+		return latest, outdatedError{fmt.Errorf("%s has an outdated copy of the disk, from %s; the pool was in use until %s", p.Config.Path, onDisk.Format(time.RFC3339), recorded.Format(time.RFC3339))}
 	}
 	return latest, nil
 }

@@ -15,22 +15,30 @@ type history struct {
 	all    []cairn.RoleFailure
 	now    time.Time
 	window time.Duration
+	budget int
 }
 
 func (p Roles) historyOf(share *cairn.Share) history {
-	h := history{all: share.RoleFailures, now: p.Now, window: cmp.Or(p.Window, p.scaled(BudgetWindow))}
+	h := history{all: share.RoleFailures, now: p.Now, window: cmp.Or(p.Window, p.scaled(BudgetWindow)), budget: Budget}
 	if p.View.CommandVersion() < fsm.RoleFailuresVersion {
-		h.all = inferRoleFailures(p.View, share)
+		h.all, h.budget = inferRoleFailures(p.View, share), inferredBudget
 	}
 	return h
 }
 
-// inferRoleFailures serves a cluster with nodes of an earlier release, which records none. It cannot
-// tell a handover from an ejection, and knows only the last of each replica.
+// inferredBudget is what a share with two replicas can reach, because each has one inferred failure.
+const inferredBudget = 2
+
+// inferRoleFailures serves a cluster with nodes of an earlier release, which records none. It takes
+// the last time at which each replica fell out of sync for a failure.
 func inferRoleFailures(v *fsm.View, share *cairn.Share) (all []cairn.RoleFailure) {
 	for r := range v.ReplicasOf(share.ID) {
+		kind := cairn.RoleFailedOver
+		if server := v.ShareServer(share.Server); server != nil && server.Node == r.Node && r.ID != share.Active {
+			kind = cairn.RoleHandedOver // The share has left its server behind.
+		}
 		if r.OutOfSyncAt != 0 {
-			all = append(all, cairn.RoleFailure{Replica: r.ID, Kind: cairn.RoleHandedOver, At: r.OutOfSyncAt})
+			all = append(all, cairn.RoleFailure{Replica: r.ID, Kind: kind, At: r.OutOfSyncAt})
 		}
 	}
 	if task := v.Task(share.ID); task.IsFailedPromotion() {
@@ -92,20 +100,20 @@ func isKnownToBeFaulty(v *fsm.View, id cairn.ReplicaID) bool {
 // exhaustedFor returns the time until the budget allows a change that clients do not need.
 func (h history) exhaustedFor() time.Duration {
 	recent := h.recent()
-	if len(recent) < Budget {
+	if len(recent) < h.budget {
 		return 0
 	}
-	return h.window - h.age(recent[len(recent)-Budget])
+	return h.window - h.age(recent[len(recent)-h.budget])
 }
 
 // retryDelay returns how long clients that are not served wait for a replica. Only a replica that has
 // itself just failed is delayed, and only beyond the budget: the fault may follow the share.
 func (h history) retryDelay(id cairn.ReplicaID) time.Duration {
 	recent := h.recent()
-	if len(recent) < Budget || !slices.ContainsFunc(recent, func(f cairn.RoleFailure) bool { return f.Replica == id }) {
+	if len(recent) < h.budget || !slices.ContainsFunc(recent, func(f cairn.RoleFailure) bool { return f.Replica == id }) {
 		return 0
 	}
-	delay := h.window / (BudgetWindow / RetryDelay) << (len(recent) - Budget)
+	delay := h.window / (BudgetWindow / RetryDelay) << (len(recent) - h.budget)
 	return max(0, delay-h.age(recent[len(recent)-1]))
 }
 

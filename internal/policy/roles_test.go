@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/fsm"
 )
 
 func asyncType(failover cairn.FailoverPolicy) cairn.ShareType {
@@ -84,6 +85,22 @@ func TestPlannedPromotion(t *testing.T) {
 	} {
 		t.Run(events, func(t *testing.T) {
 			c := newRolesCluster(t, asyncType(cairn.FailoverAuto))
+			c.play(events)
+			wantChoice(t, c.plan(), want)
+		})
+	}
+}
+
+func TestBudgetDuringUpgrade(t *testing.T) {
+	for events, want := range map[string]string{
+		"promote n2, serve n2, serve n3":                      "n1",
+		"promote n2, promote n1, serve n1":                    "n3",
+		"promote n2, promote n1, serve n1, serve n3":          "the next attempt is in 30s",
+		"promote n2, promote n1, serve n1, serve n3, wait 1m": "n2",
+		"fail-promotion n2, drain n1":                         "the next attempt is in 5m0s",
+	} {
+		t.Run(events, func(t *testing.T) {
+			c := newRolesClusterAt(t, asyncType(cairn.FailoverAuto), fsm.RoleFailuresVersion-1)
 			c.play(events)
 			wantChoice(t, c.plan(), want)
 		})

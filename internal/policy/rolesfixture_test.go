@@ -23,6 +23,10 @@ type rolesCluster struct {
 
 // newRolesCluster creates an NFS share with a service address, or an NBD volume if the type is synchronous.
 func newRolesCluster(t *testing.T, kind cairn.ShareType) *rolesCluster {
+	return newRolesClusterAt(t, kind, fsm.CurrentVersion)
+}
+
+func newRolesClusterAt(t *testing.T, kind cairn.ShareType, version uint32) *rolesCluster {
 	c := &rolesCluster{T: t, Machine: fsm.New(), now: time.Unix(1e9, 0), latency: make(map[cairn.PoolID]cairn.DiskLatency)}
 	c.apply(&fsm.InitCluster{
 		Cluster: cairn.Cluster{ID: "c", Name: "test", CAFingerprint: strings.Repeat("0", 64)},
@@ -39,7 +43,7 @@ func newRolesCluster(t *testing.T, kind cairn.ShareType) *rolesCluster {
 			Capabilities: []cairn.Capability{cairn.CapFence, cairn.CapLiveSnapshot, cairn.CapReplicate, cairn.CapSnapshot},
 			Protocols:    []cairn.Protocol{cairn.ProtocolNBD, cairn.ProtocolNFS},
 		}
-		c.apply(&fsm.RegisterNode{Node: cairn.Node{ID: id, Name: string(id), Address: "a", CommandVersion: fsm.CurrentVersion}}, &fsm.RegisterPools{Node: id, Pools: []cairn.Pool{pool}})
+		c.apply(&fsm.RegisterNode{Node: cairn.Node{ID: id, Name: string(id), Address: "a", CommandVersion: version}}, &fsm.RegisterPools{Node: id, Pools: []cairn.Pool{pool}})
 		c.latency[pool.ID] = cairn.DiskLatency{Typical: time.Millisecond}
 		create.Replicas = append(create.Replicas, fsm.Placement{ID: cairn.ReplicaID(id), Pool: pool.ID})
 	}

@@ -330,7 +330,8 @@ func (s *replicaService) forcePromotion(ctx context.Context, req *pb.PromoteShar
 		if err != nil {
 			return nil, err
 		}
-		if req.GetReplica() != "" { // Otherwise Force chooses the freshest standby.
+		// Force chooses the freshest standby, unless the share recovers and must have a named one.
+		if req.GetReplica() != "" || share.Restored != 0 {
 			target = row.ID
 		}
 	}
