@@ -60,7 +60,7 @@ var pairPeers = map[string]map[string][]string{
 // the order of the faults, the time of the election, and which cases always outlast the budget. With
 // "long", all do.
 func TestLastingPairs(t *testing.T) {
-	sample := []string{"kill+nfs-port/election", "client-link+pool-slow/drain", "pool-missing+replica-links/plain"}
+	sample := []string{"kill+nfs-port/election", "client-link+pool-slow/drain", "pool-missing+replica-links/plain", "mtu+pool-error/plain"}
 	m, mode := newMatrix(t), os.Getenv("CAIRN_LASTING")
 	for _, c := range testshard.Select(t, listPairs(m.seed)) {
 		if mode == "" && !slices.Contains(sample, c.name) {

@@ -163,6 +163,8 @@ func (p *Primary) releaseLinks() {
 func (p *Primary) changeMembers() {
 	for pause := time.Duration(0); sleep(p.ctx, pause); {
 		p.probeIfStalled()
+		for p.isEjectionPremature() && sleep(p.ctx, p.r.cfg.Timeout/ticksPerTimeout) {
+		}
 		change, isNeeded := p.nextChange()
 		if !isNeeded {
 			pause = 0
@@ -187,6 +189,28 @@ func (p *Primary) changeMembers() {
 			pause = min(max(2*pause, firstRetry), p.r.cfg.Timeout/4)
 		}
 	}
+}
+
+// isEjectionPremature reports whether a link has broken while all others stall. An ejection would then
+// release no host, but its mirror could no longer take over. The watchdog ends the stall, and mirrors
+// that are ejected together stay eligible.
+func (p *Primary) isEjectionPremature() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	var broken, stalled int
+	for _, l := range p.links {
+		isOverdue := func(o *op) bool { return o.mirrorTicks > ticksPerTimeout && !l.hasConfirmed(o) }
+		switch {
+		case !l.isAwaited:
+		case l.isBroken:
+			broken++
+		case slices.ContainsFunc(p.ops, isOverdue):
+			stalled++
+		default:
+			return false
+		}
+	}
+	return broken > 0 && stalled > 0 && p.set.MinCopies > 1
 }
 
 // nextChange returns the change that ejects broken links, admits joined ones, and disqualifies a
