@@ -102,7 +102,7 @@ func collectProductTexts(t *testing.T) (all []productText) {
 func (p productText) reachesMembers(command string) bool {
 	return !slices.ContainsFunc([]string{
 		// logs, and commands that run on a node
-		`^actors/replica/orphan|^cluster/(disk|identity|restore)|^cmd/cairn/(node|doctor|dev|internal/kubeserver)/|^cmd/cairn/cli/(server|cluster_)`,
+		`^actors/replica/orphan|^cluster/(disk|identity|restore)|^cmd/cairn/(node|doctor|dev|internal/(kubeserver|nodepools|settings))/|^cmd/cairn/cli/(server|cluster_)`,
 		// the output of commands that members may not run
 		`^cmd/cairn/cli/(node|pool|share_move|share_server_wait|user_account|user_set)|^cmd/cairn/internal/takeover/`,
 		// messages about nodes and pools

@@ -15,9 +15,6 @@ import (
 // TestVolumeRestoreContinuesAfterKill kills the server when the first of five directories of pieces
 // is restored. The next attempt must not fetch that one again.
 func TestVolumeRestoreContinuesAfterKill(t *testing.T) {
-	if os.Getenv("CAIRN_LARGE_RESTORE") == "" {
-		t.Skip("backs up 4 GiB, which takes minutes of processor time: set CAIRN_LARGE_RESTORE=1")
-	}
 	t.Parallel()
 	c, repository, dir := newCluster(t), newRepository(t), t.TempDir()
 	if _, err := os.Stat("/dev/fuse"); err != nil || os.Geteuid() != 0 {
