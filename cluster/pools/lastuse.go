@@ -57,7 +57,7 @@ func (p *Pool) checkCurrent() (latest time.Time, _ error) {
 	}
 	switch {
 	case recordErr != nil, diskErr != nil && !recorded.IsZero():
-		return latest, fmt.Errorf("it may be an outdated copy, because %v; if it is the current disk, delete %s", cmp.Or(recordErr, diskErr), p.lastUseRecord())
+		return latest, fmt.Errorf("it may be an outdated copy, because %w; if it is the current disk, delete %s", cmp.Or(recordErr, diskErr), p.lastUseRecord())
 	case onDisk.IsZero() && !recorded.IsZero(): // After a rollback, that release may have replaced the disk.
 		return latest, outdatedError{fmt.Errorf("%s has an outdated copy of the disk, from an earlier release; if it is the current disk, delete %s", p.Config.Path, p.lastUseRecord())}
 	case onDisk.Before(recorded):

@@ -114,7 +114,7 @@ func (r *Reconciler) enableInCluster(ctx context.Context, section string) error 
 	meta := fsm.Meta{At: time.Now().UnixNano(), Actor: "node/" + string(r.Node)}
 	result, err := r.Cluster.Apply(ctx, meta, &fsm.PutSetting{Setting: cairn.Setting{Section: section}})
 	if err := cmp.Or(err, result.Err); err != nil {
-		return fmt.Errorf("it is not set for the cluster yet (%v); run: cairn protocol enable %s", err, section)
+		return fmt.Errorf("it is not set for the cluster yet (%w); run: cairn protocol enable %s", err, section)
 	}
 	return nil
 }
