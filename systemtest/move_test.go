@@ -103,6 +103,11 @@ func TestMoveBetweenPoolsOfOneNode(t *testing.T) {
 	to := map[string]string{"data": "more", "more": "data"}[db.GetReplicas()[0].GetPool()]
 	c.mustRun(nil, "volume", "move", "db", "--to", server.Name+"/"+to)
 	c.runCLI("share", "move", "docs", "--to", server.Name+"/"+first).expectFailure(t, 2, "is already in pool "+server.Name+"/"+first)
+	c.mustRun(nil, "share", "move", "docs")
+	if got := s.activePool(); got != second {
+		t.Errorf("without a target, the share has moved to pool %s, not to %s", got, second)
+	}
+	c.mustRun(nil, "pool", "freeze", server.Name+"/"+first)
 	c.runCLI("share", "move", "docs").expectFailure(t, 5, "cannot move")
 }
 

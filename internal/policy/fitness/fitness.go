@@ -23,9 +23,9 @@ const (
 	Blamed      // Several nodes do not reach its node.
 	Stopping    // Its node's server is about to exit.
 
+	UnusablePool  // Its pool has failed, or lacks the protocol, the fence or the share network.
 	NoLink        // The only network of its clients has no link.
 	FailingServer // Its node cannot run the protocol's server.
-	UnusablePool  // Its pool has failed, or lacks the protocol, the fence or the share network.
 )
 
 // FailedChecks are the defects that a node's service checks report.
@@ -48,7 +48,7 @@ const (
 // Grade returns the grade of the worst defect.
 func (d Defects) Grade() Grade {
 	switch {
-	case d >= NoLink:
+	case d >= UnusablePool:
 		return Unfit
 	case d >= NoAddress:
 		return LastResort
