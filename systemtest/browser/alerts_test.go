@@ -14,6 +14,7 @@ func (u dailyUser) testAlerts() {
 	closeAfter := func(text string) {
 		u.awaitText("dialog [role=status]", text)
 		u.runActions(chromedp.Click(chromedp.CSS("dialog .buttons button")))
+		u.awaitScript(`!document.querySelector('dialog')`) // The page removes it after the event "close".
 	}
 	u.goToPage("alerts")
 	u.submit("Add mail", "cairn alert add ops --mail ann@example.com --smtp "+smtp.Address+" --tls none", "name", "ops", "to", "ann@example.com", "server", smtp.Address, "tls", "none")
