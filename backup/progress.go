@@ -44,7 +44,7 @@ func (p *progress) parseStatusLine(line string) {
 
 // setWait reports what the task waits for, or "".
 func (r *Repository) setWait(what string) {
-	if r.reportWait != nil {
-		r.reportWait(what)
+	if r.reportWait != nil && *r.reportWait != nil {
+		(*r.reportWait)(what)
 	}
 }

@@ -33,7 +33,7 @@ type Repository struct {
 	Cache      string // cache directory, used only by restic
 	progress   *progress
 	shared     *sharedState
-	reportWait func(string) // may be nil; see setWait
+	reportWait *func(string) // may be nil; a pointer keeps the type comparable
 }
 
 // Backup is a point-in-time copy of a share or volume.

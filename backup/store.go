@@ -105,7 +105,7 @@ func (s *Store) backUpShare(ctx context.Context, job saver.Job) (b Backup, err e
 	if err != nil {
 		return b, err
 	}
-	r.reportWait = job.ReportWait
+	r.reportWait = new(job.ReportWait)
 	if err := r.awaitRepair(ctx); err != nil {
 		return b, err
 	}
@@ -186,7 +186,7 @@ func (s *Store) Restore(ctx context.Context, job saver.Job) (warnings []string, 
 	if err != nil {
 		return nil, err
 	}
-	r.reportWait = job.ReportWait
+	r.reportWait = new(job.ReportWait)
 	if err := r.awaitNoRewriter(ctx); err != nil {
 		return nil, err
 	}
