@@ -183,22 +183,32 @@ func TestMessagesAboutVolumesDoNotSayShare(t *testing.T) {
 }
 
 func TestNodeStopReportsFailoverOfPrimary(t *testing.T) {
-	c := newTestCluster(t, 3)
-	c.serveVolumes("dir", "dir", "dir")
-	api, request := c.adminClient(), mirroredRequest("db")
-	request.Pool = "n1" // The node has one pool.
-	if _, err := api.Shares().CreateShare(t.Context(), request); err != nil {
-		t.Fatal(err)
-	}
-	c.reconcileReplicas()
-	for want, mirrors := range map[string][]string{
-		"would fail over": {"n2", "n3"}, "its hosts would wait for another mirror": {"n2"}, "no other replica can take over (the replica on node n": nil,
+	for name, test := range map[string]struct {
+		mirrors [][]string // the mirrors in sync, after each change
+		want    string
+	}{
+		"two mirrors":              {[][]string{{"n2", "n3"}}, "would fail over"},
+		"one mirror":               {[][]string{{"n2", "n3"}, {"n2"}}, "its hosts would wait for another mirror"},
+		"the last mirror has left": {[][]string{{"n2"}, nil}, "would lose no data, but its hosts would wait"},
+		"no mirror was in sync":    {nil, "no other replica can take over (the replica on node n"},
 	} {
-		c.setMirrors("db", mirrors...)
-		response, err := api.Nodes().CheckNodeStop(t.Context(), &pb.CheckNodeStopRequest{Node: "n1"})
-		if err != nil || !strings.Contains(response.String(), want) {
-			t.Errorf("mirrors %q: %v, %v; want %q", mirrors, response, err, want)
-		}
+		t.Run(name, func(t *testing.T) {
+			c := newTestCluster(t, 3)
+			c.serveVolumes("dir", "dir", "dir")
+			api, request := c.adminClient(), mirroredRequest("db")
+			request.Pool = "n1" // The node has one pool.
+			if _, err := api.Shares().CreateShare(t.Context(), request); err != nil {
+				t.Fatal(err)
+			}
+			c.reconcileReplicas()
+			for _, mirrors := range test.mirrors {
+				c.setMirrors("db", mirrors...)
+			}
+			response, err := api.Nodes().CheckNodeStop(t.Context(), &pb.CheckNodeStopRequest{Node: "n1"})
+			if err != nil || !strings.Contains(response.String(), test.want) {
+				t.Errorf("%v, %v; want %q", response, err, test.want)
+			}
+		})
 	}
 }
 
