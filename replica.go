@@ -33,6 +33,9 @@ type Replica struct {
 	// IsReplaced marks a lost replica that a repair has retained beside its replacement. It is cleared
 	// once the share has no more replicas than it should.
 	IsReplaced bool `json:",omitempty" since:"9"`
+	// WasInSyncIn is the epoch in which an asynchronous standby was in sync until its node went down.
+	// It is 0 if the standby is out of sync for another reason too.
+	WasInSyncIn uint64 `json:",omitempty" since:"10"`
 }
 
 // DisplayState returns the state that users see. It differs from State only if IsAsync is set.

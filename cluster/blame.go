@@ -121,7 +121,10 @@ func (j *networkJudge) stepDownIfUnfit(ctx context.Context, graph reach.Graph, i
 		return
 	}
 	voters := n.voterIDs()
-	successors := graph.Successors(n.identity.Node, voters)
+	successors := graph.Successors(n.identity.Node, voters, nil)
+	if len(successors) == 0 {
+		successors = graph.Successors(n.identity.Node, voters, neededNodes(n.View()))
+	}
 	fitter := slices.DeleteFunc(voters, func(id cairn.NodeID) bool {
 		return !j.unfit.hasLasted(id, slices.Contains(successors, id), n.config.Clock(), ttl/2)
 	})

@@ -41,16 +41,15 @@ func (i *isolation) update(view *fsm.View, leader cairn.NodeID, now, failoverTim
 			continue
 		}
 		since, wasTried := i.triedAt[node.ID]
-		if !wasTried && !slices.Contains(node.Network.Peers, leader) && isLastStandbyOfMissingPool(view, node.ID) {
-			continue
-		}
-		if !wasTried && hasShareToFailOver(view, node.ID) {
+		isCutOff := slices.Contains(node.Network.Peers, leader)
+		isNeeded := !isCutOff && hasLastReplica(view, node.ID)
+		if !wasTried && !isNeeded && hasShareToFailOver(view, node.ID) {
 			since, wasTried = now, true
 		}
 		if wasTried {
 			triedAt[node.ID] = since
 		}
-		isolated[node.ID] = slices.Contains(node.Network.Peers, leader) || view.CountOn(node.ID, cairn.RoleActive) == 0 || wasTried && now-since < failoverTime
+		isolated[node.ID] = isCutOff || !isNeeded && view.CountOn(node.ID, cairn.RoleActive) == 0 || wasTried && now-since < failoverTime
 	}
 	i.isolated, i.triedAt = isolated, triedAt
 }
@@ -71,17 +70,30 @@ func hasShareToFailOver(view *fsm.View, id cairn.NodeID) bool {
 	return false
 }
 
-// isLastStandbyOfMissingPool reports whether a share will fail over to the node unless its missing pool
-// reappears. On a node that is marked down, the standby would fall out of sync, and never catch up.
-func isLastStandbyOfMissingPool(view *fsm.View, id cairn.NodeID) bool {
-	for standby := range view.ReplicasOn(id) {
-		share := view.Share(standby.Share)
-		if standby.State != cairn.ReplicaInSync || view.Type(share.Type).Failover != cairn.FailoverAuto || view.Pool(view.Replica(share.Active).Pool).Fault.Code != cairn.FaultPool {
+// hasLastReplica reports whether a share has lost its active replica, and no other node can take over.
+func hasLastReplica(view *fsm.View, id cairn.NodeID) bool {
+	for own := range view.ReplicasOn(id) {
+		share := view.Share(own.Share)
+		if own.Have.Presence != cairn.Present || view.Type(share.Type).Failover != cairn.FailoverAuto || !view.IsLost(view.Replica(share.Active)) {
 			continue
 		}
-		if !slices.ContainsFunc(slices.Collect(view.ReplicasOf(share.ID)), func(r *cairn.Replica) bool { return r.ID != standby.ID && r.State == cairn.ReplicaInSync }) {
+		canTakeOver := func(r *cairn.Replica) bool {
+			hasData := r.State == cairn.ReplicaInSync || view.MirrorSet(share.ID).CanTakeOver(r.ID)
+			return r.ID != own.ID && hasData && !view.IsLost(r) && view.ServiceFailure(r) == nil
+		}
+		if !slices.ContainsFunc(slices.Collect(view.ReplicasOf(share.ID)), canTakeOver) {
 			return true
 		}
 	}
 	return false
+}
+
+// neededNodes returns the blamed nodes that are down, although only they can serve a share.
+func neededNodes(view *fsm.View) (needed []cairn.NodeID) {
+	for node := range view.Nodes() {
+		if node.Network.IsBlamed && node.State == cairn.NodeDown && hasLastReplica(view, node.ID) {
+			needed = append(needed, node.ID)
+		}
+	}
+	return needed
 }

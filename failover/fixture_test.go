@@ -63,7 +63,7 @@ func newFixture(t *testing.T, nodes int) *fixture {
 		"manual": {Failover: cairn.FailoverManual},
 		"strict": {Failover: cairn.FailoverAuto, MaxRPO: int64(30 * time.Second)},
 	} {
-		kind.Name, kind.Format, kind.Replication = name, cairn.FormatFiles, cairn.ReplicationDR
+		kind.Name, kind.Format, kind.Replication, kind.Snapshots, kind.Revert = name, cairn.FormatFiles, cairn.ReplicationDR, true, true
 		f.mustApply(&fsm.CreateType{Type: kind})
 	}
 	return f
@@ -93,7 +93,7 @@ func (f *fixture) addNode(i int) {
 func newPool(id cairn.NodeID) cairn.Pool {
 	return cairn.Pool{
 		ID: cairn.MakePoolID(id, "p"), Node: id, Name: "p", Driver: "dir", Total: 1 << 50, OverSubscriptionPercent: 100,
-		Capabilities: []cairn.Capability{cairn.CapReplicate}, Protocols: []cairn.Protocol{cairn.ProtocolWebDAV},
+		Capabilities: []cairn.Capability{cairn.CapReplicate, cairn.CapRevert, cairn.CapSnapshot}, Protocols: []cairn.Protocol{cairn.ProtocolWebDAV},
 	}
 }
 

@@ -224,6 +224,7 @@ func (tx *Tx) handleStandbyDown(r *cairn.Replica) {
 	}
 	if r = tx.Replica(r.ID); r.State == cairn.ReplicaInSync {
 		tx.setStandbySyncState(tx.Share(r.Share), r, cairn.ReplicaOutOfSync)
+		tx.recordAbsence(tx.Replica(r.ID))
 	} else if r.IsAsync && r.Have.InSync {
 		row := *r
 		row.Have.InSync = false

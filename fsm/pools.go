@@ -159,6 +159,7 @@ func (tx *Tx) handlePoolFaultChange(node *cairn.Node, was cairn.Fault, pool *cai
 		tx.emitEvent("pool.faulty", "", pool.Ref(), node.Name, pool.Name, pool.Fault.Message)
 	}
 	tx.refreshShareFaults(tx.ReplicasIn(pool.ID))
+	tx.cancelPromotionsToFailedPool(pool)
 	tx.stopWaitingFor(slices.Collect(tx.ReplicasIn(pool.ID)))
 }
 

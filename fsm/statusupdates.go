@@ -108,7 +108,7 @@ func (tx *Tx) updateStandbySyncState(id cairn.ReplicaID, inSync bool) {
 // depend on it.
 func (tx *Tx) setStandbySyncState(share *cairn.Share, old *cairn.Replica, state cairn.ReplicaState) {
 	row := *old
-	row.State = state
+	row.State, row.WasInSyncIn = state, 0
 	if state == cairn.ReplicaOutOfSync && old.State != state {
 		row.OutOfSyncAt = tx.healthConditionStartTime()
 	}

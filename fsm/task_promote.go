@@ -3,6 +3,7 @@ package fsm
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/cairn-storage/cairn"
@@ -209,6 +210,19 @@ func (tx *Tx) cancelPromotion(task *cairn.Task, state cairn.TaskState, fault cai
 		tx.endPromotionAndAllowWrites(other, state, fault)
 		if share := tx.Share(other.Share); state == cairn.TaskCancelled {
 			tx.emitTaskCancelled(share, other.Kind)
+		}
+	}
+}
+
+// cancelPromotionsToFailedPool keeps clients from waiting until such a promotion is overdue.
+func (tx *Tx) cancelPromotionsToFailedPool(pool *cairn.Pool) {
+	if pool.Fault.Healthy() || !tx.hasVersion(RoleFailuresVersion) {
+		return
+	}
+	for _, r := range slices.Collect(tx.ReplicasIn(pool.ID)) {
+		if r.Role == cairn.RoleStandby && tx.isPromotionTarget(r) {
+			message := "pool " + tx.poolLabel(pool) + ", which it was to go to, has failed; nothing was changed"
+			tx.cancelPromotion(tx.Task(r.Share), cairn.TaskFailed, cairn.Fault{Code: pool.Fault.Code, At: tx.meta.At, Message: message})
 		}
 	}
 }

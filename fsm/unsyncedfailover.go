@@ -1,6 +1,10 @@
 package fsm
 
-import "github.com/cairn-storage/cairn"
+import (
+	"slices"
+
+	"github.com/cairn-storage/cairn"
+)
 
 // An asynchronous share usually fails over only from a node or pool that is lost, and to a standby
 // that is in sync. This file has the exceptions, which lose no more than the type permits.
@@ -60,8 +64,33 @@ func (v *View) WasMirrorUntilRetype(r *cairn.Replica) bool {
 	return ended != nil && ended.EndedAt != 0 && ended.EndedAt == r.OutOfSyncAt && ended.Epoch == r.Epoch && v.MustDelayDiscard(r)
 }
 
+// recordAbsence notes that a standby has fallen out of sync only because its node is down.
+func (tx *Tx) recordAbsence(r *cairn.Replica) {
+	if tx.hasVersion(unsyncedFailoverVersion) && tx.MirrorSet(r.Share) == nil && !tx.isRevertCommitted(tx.Share(r.Share)) {
+		row := *r
+		row.WasInSyncIn = r.Epoch
+		putRow(tx, tx.replicas, &row)
+	}
+}
+
+// forgetAbsences keeps a failover from undoing a revert that the absent standbys miss.
+func (tx *Tx) forgetAbsences(id cairn.ShareID) {
+	for _, r := range slices.Collect(tx.ReplicasOf(id)) {
+		if row := *r; row.WasInSyncIn != 0 {
+			row.WasInSyncIn = 0
+			putRow(tx, tx.replicas, &row)
+		}
+	}
+}
+
+// IsBackFromAbsence reports whether a standby whose node was down lacks only the writes since its sync
+// point, like one that is in sync. It has missed no snapshot, revert or change of roles.
+func (v *View) IsBackFromAbsence(r *cairn.Replica) bool {
+	return r.WasInSyncIn != 0 && r.WasInSyncIn == r.Epoch && v.MirrorSet(r.Share) == nil && v.canBeInSync(r)
+}
+
 // MayTakeOverUnsynced reports whether the rows allow an automatic failover to a standby that is out of
-// sync. Unless WasMirrorUntilRetype is true, CanRepeatRevert must be too.
+// sync. Unless WasMirrorUntilRetype or IsBackFromAbsence is true, CanRepeatRevert must be too.
 func (v *View) MayTakeOverUnsynced(r *cairn.Replica) bool {
 	if r.State != cairn.ReplicaOutOfSync || r.Want.IsConversionTarget || r.Want.Back != (cairn.Divergence{}) {
 		return false
@@ -71,7 +100,7 @@ func (v *View) MayTakeOverUnsynced(r *cairn.Replica) bool {
 		retained.Want.Discard = false
 		return v.canBeInSync(&retained)
 	}
-	return v.pendingRevert(v.Share(r.Share)) != "" && v.canBeInSync(r)
+	return v.IsBackFromAbsence(r) || v.pendingRevert(v.Share(r.Share)) != "" && v.canBeInSync(r)
 }
 
 // allowsUnsynced reports whether an automatic failover may go to a standby that is out of sync.
@@ -79,5 +108,5 @@ func (f *Failover) allowsUnsynced(tx *Tx, to *cairn.Replica) bool {
 	if tx.WasMirrorUntilRetype(to) {
 		return tx.MayTakeOverUnsynced(to) && f.Snapshot == ""
 	}
-	return tx.MayTakeOverUnsynced(to) && tx.CanRepeatRevert(to, f.Snapshot)
+	return tx.MayTakeOverUnsynced(to) && (tx.IsBackFromAbsence(to) || tx.CanRepeatRevert(to, f.Snapshot))
 }

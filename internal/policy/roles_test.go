@@ -70,6 +70,10 @@ func TestPlannedPromotion(t *testing.T) {
 		"fail-promotion n2, no-protocol n2, slow n1":              "n3",
 		"fail-promotion n3, fail-promotion n2, down n2, drain n1": "the next attempt is in 5m0s",
 
+		// A promotion ends when its target's pool fails.
+		"serve n1, start-promotion n2, fail-pool n2": "n3",
+		"serve n1, start-promotion n2, fail-pool n3": "",
+
 		// An operator's promotions are free.
 		"promote n2, promote n3, promote n2, promote n1, slow n1": "n2",
 

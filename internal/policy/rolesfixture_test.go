@@ -141,6 +141,12 @@ func (c *rolesCluster) playEvent(verb, subject, last string) {
 		row := *c.View().Pool(pool)
 		row.Protocols = nil
 		c.apply(&fsm.RegisterPools{Node: node, Pools: []cairn.Pool{row}})
+	case "fail-pool":
+		row := *c.View().Pool(pool)
+		row.Fault = cairn.Fault{Code: cairn.FaultDisk, Message: "I/O error"}
+		c.apply(&fsm.RegisterPools{Node: node, Pools: []cairn.Pool{row}})
+	case "start-promotion":
+		c.apply(&fsm.PromoteShare{Share: "s", Replica: replica, Task: task})
 	case "serve", "link", "port":
 		checks := c.View().ServiceChecks(c.share())
 		id := checks[slices.IndexFunc(checks, func(id cairn.LoopID) bool { return string(id.Loop) == verb })]

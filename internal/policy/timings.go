@@ -25,7 +25,8 @@ const (
 	BudgetWindow = 5 * time.Minute
 	RetryDelay   = 30 * time.Second
 
-	// maxAvoidableLoss is how many writes a share may lose in order to leave a node that still runs.
+	// maxAvoidableLoss is how many writes a share may lose in order to leave a node that still runs,
+	// or to a standby that is out of sync if its type has no max_rpo.
 	maxAvoidableLoss = time.Minute
 	// blamedNodeWait is longer than the leader keeps a blamed node down that has shares to serve.
 	blamedNodeWait = 15 * time.Second

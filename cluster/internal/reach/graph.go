@@ -99,18 +99,17 @@ func (g Graph) Blame() map[cairn.NodeID]cairn.NetworkFault {
 }
 
 // Successors returns the voters that are known to be fitter than the leader: they have lost no
-// sound node, reach those that the leader has lost, and reach a majority of voters.
-func (g Graph) Successors(leader cairn.NodeID, voters []cairn.NodeID) (fitter []cairn.NodeID) {
+// sound node, reach those that the leader has lost, and reach a majority of voters. A blamed node
+// counts as lost only if it is needed.
+func (g Graph) Successors(leader cairn.NodeID, voters, needed []cairn.NodeID) (fitter []cairn.NodeID) {
 	sound := g.soundNodes()
-	lost := g.lostPeers(leader, sound)
+	lost := g.lostPeers(leader, slices.Concat(sound, needed))
 	if len(lost) == 0 {
 		return nil
 	}
 	for _, id := range sound {
-		misses := func(other cairn.NodeID) bool {
-			return other != id && (!g.works(id, other) || !slices.Contains(sound, other))
-		}
-		reached := slices.DeleteFunc(slices.Clone(voters), misses)
+		misses := func(other cairn.NodeID) bool { return other != id && !g.works(id, other) }
+		reached := slices.DeleteFunc(slices.Clone(voters), func(other cairn.NodeID) bool { return misses(other) || !slices.Contains(sound, other) })
 		if id != leader && slices.Contains(voters, id) && len(g.lostPeers(id, sound)) == 0 && !slices.ContainsFunc(lost, misses) && len(reached) > len(voters)/2 {
 			fitter = append(fitter, id)
 		}

@@ -36,11 +36,13 @@ func graphOf(nodes, broken, unknown string) Graph {
 }
 
 func TestBlameAndSuccessors(t *testing.T) {
-	for _, c := range []struct{ name, nodes, voters, broken, unknown, faults, successors string }{
+	for _, c := range []struct{ name, nodes, voters, broken, unknown, needed, faults, successors string }{
 		{name: "no fault", nodes: "abc", voters: "abc"},
 		{name: "link between followers", nodes: "abc", voters: "abc", broken: "cb", faults: "b-[c]"},
 		{name: "link of the leader", nodes: "abc", voters: "abc", broken: "ac", faults: "a-[c]", successors: "b"},
 		{name: "faulty follower", nodes: "abc", voters: "abc", broken: "ac bc", faults: "c![a b]"},
+		{name: "others reach the faulty follower", nodes: "abcde", voters: "abcde", broken: "ac bc", faults: "c![a b]"},
+		{name: "and it is needed", nodes: "abcde", voters: "abcde", broken: "ac bc", needed: "c", faults: "c![a b]", successors: "de"},
 		{name: "faulty leader", nodes: "abc", voters: "abc", broken: "ab ca", faults: "a![b c]", successors: "bc"},
 		{name: "the others may not reach each other", nodes: "abc", voters: "abc", broken: "ab ac", unknown: "bc", faults: "a-[b c]"},
 		{name: "the third node may not reach the lost one", nodes: "abc", voters: "abc", broken: "ac", unknown: "bc", faults: "a-[c]"},
@@ -63,7 +65,7 @@ func TestBlameAndSuccessors(t *testing.T) {
 			if got := strings.Join(faults, " "); got != c.faults {
 				t.Errorf("faults %q, want %q", got, c.faults)
 			}
-			if got := g.Successors("a", ids(c.voters)); !slices.Equal(got, ids(c.successors)) {
+			if got := g.Successors("a", ids(c.voters), ids(c.needed)); !slices.Equal(got, ids(c.successors)) {
 				t.Errorf("successors of a: %v, want %q", got, c.successors)
 			}
 		})
