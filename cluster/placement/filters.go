@@ -110,6 +110,9 @@ func checkFailures(req Request, c Candidate) string {
 	if slices.Contains(req.failing, c.Pool.ID) {
 		return "it or its node keeps failing"
 	}
+	if slices.Contains(req.cannotServe, c.Pool.Node) {
+		return "the node could not serve the clients"
+	}
 	return ""
 }
 

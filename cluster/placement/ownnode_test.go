@@ -74,3 +74,41 @@ func TestRemovedSpareIsReportedIfThereIsRoom(t *testing.T) {
 		}
 	}
 }
+
+func TestRepairAvoidsNodesThatCannotServe(t *testing.T) {
+	for name, c := range map[string]struct {
+		failing []cairn.NodeID
+		isDown  bool // The standby's node n2 is down.
+		want    cairn.PoolID
+	}{
+		"a node can serve":     {[]cairn.NodeID{"n2", "n3"}, false, "n4/data"},
+		"the other can serve":  {[]cairn.NodeID{"n2", "n4"}, false, "n3/data"},
+		"no node is better":    {[]cairn.NodeID{"n2", "n3", "n4"}, false, ""},
+		"any copy beats none":  {[]cairn.NodeID{"n2", "n3", "n4"}, true, "n3/data"},
+		"a rebuild prefers it": {[]cairn.NodeID{"n3"}, true, "n4/data"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := newTestCluster(t, 4)
+			for old := range f.machine.View().Pools() {
+				pool := *old
+				pool.Protocols = []cairn.Protocol{cairn.ProtocolNBD}
+				f.mustApply(t, &fsm.RegisterPools{Node: pool.Node, Pools: []cairn.Pool{pool}})
+			}
+			f.mustApply(t, &fsm.CreateShare{
+				Share:    cairn.Share{ID: "a", Project: cairn.DefaultProject, Name: "a", Format: cairn.FormatBlock, Protocol: cairn.ProtocolNBD, Type: cairn.MirroredType, Size: gib},
+				Replicas: []fsm.Placement{{ID: "a-1", Pool: "n1/data"}, {ID: "a-2", Pool: "n2/data"}},
+			})
+			check := f.machine.View().ServiceChecks(f.machine.View().Share("a"))[0]
+			for _, node := range c.failing {
+				f.mustApply(t, &fsm.ReportLoops{Node: node, Failing: []cairn.LoopFailure{{Node: node, ID: check, Owner: string(node), Message: "broken"}}})
+			}
+			if c.isDown {
+				f.mustApply(t, &fsm.SetNodeState{Node: "n2", State: cairn.NodeDown})
+			}
+			v := f.machine.View()
+			if got, err := newPlanner().PlaceRepair(v, v.Share("a"), v.Replica("a-2"), 0); got != c.want {
+				t.Errorf("the standby goes to %q, want %q: %v", got, c.want, err)
+			}
+		})
+	}
+}

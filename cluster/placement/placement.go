@@ -45,6 +45,8 @@ type Request struct {
 	source cairn.PoolID
 	// failing lists the pools to reject because they keep failing.
 	failing []cairn.PoolID
+	// cannotServe lists the nodes to reject because they could not serve the share.
+	cannotServe []cairn.NodeID
 	// avoidsMaintenance rejects the nodes that are in maintenance.
 	avoidsMaintenance bool
 	// offSiteZones has the zones of the off-site standbys that the replica may replace. A type's

@@ -47,6 +47,9 @@ func (p *Planner) PlaceRepair(v *fsm.View, share *cairn.Share, lost *cairn.Repli
 		if v.IsLinkBroken(v.Replica(share.Active).Node, node.ID) {
 			req.Unreachable = append(req.Unreachable, node.ID)
 		}
+		if policy.CannotServeOn(v, share, node.ID) {
+			req.cannotServe = append(req.cannotServe, node.ID)
+		}
 	}
 	req.applyStoredConstraints(v, share)
 	var offSite []string
@@ -76,6 +79,11 @@ func (p *Planner) PlaceRepair(v *fsm.View, share *cairn.Share, lost *cairn.Repli
 	}
 	if len(p.Failing) > 0 && (lost == nil || v.IsLost(lost) || !slices.Contains(p.Failing, lost.Pool)) {
 		req.failing = nil
+		attempts = append(attempts, req)
+	}
+	// A replica that cannot serve still protects the data, but is no better than another such replica.
+	if len(req.cannotServe) > 0 && (lost == nil || v.IsLost(lost) || policy.MustRetire(v, lost) || !slices.Contains(req.cannotServe, lost.Node)) {
+		req.cannotServe = nil
 		attempts = append(attempts, req)
 	}
 	if policy.MarginOf(v, share).Now < 0 {

@@ -83,23 +83,35 @@ func (w *ServiceWatcher) Run(ctx context.Context) {
 	}
 }
 
-// updateChecks selects the checks that the node's replicas need, and ends the others.
+// updateChecks selects the checks that the node's replicas need, and ends the others. A failing check
+// outlasts the replicas while any share has it, so that no repair brings them back.
 func (w *ServiceWatcher) updateChecks(view *fsm.View) {
 	if view.Index() == w.index {
 		return
 	}
 	old := w.checks
 	w.index, w.checks = view.Index(), make(map[cairn.LoopID]*serviceCheck)
+	add := func(share *cairn.Share, id cairn.LoopID) {
+		if id.Loop == cairn.LoopPort || w.checks[id] != nil || share.Deleted() {
+			return
+		}
+		if w.checks[id] = old[id]; old[id] == nil {
+			w.checks[id] = &serviceCheck{protocol: share.Protocol, isFailing: view.LoopFailure(w.Node, id) != nil}
+		}
+		w.checks[id].address, w.checks[id].physical = view.ServiceAddress(share.ID), view.PhysicalNetworkOf(share)
+	}
 	for r := range view.ReplicasOn(w.Node) {
-		share := view.Share(r.Share)
-		for _, id := range view.ServiceChecks(share) {
-			if id.Loop == cairn.LoopPort || w.checks[id] != nil || share.Deleted() || share.Network == "" && !isReplicated(view, r) {
-				continue
+		if share := view.Share(r.Share); share.Network != "" || isReplicated(view, r) {
+			for _, id := range view.ServiceChecks(share) {
+				add(share, id)
 			}
-			if w.checks[id] = old[id]; old[id] == nil {
-				w.checks[id] = &serviceCheck{protocol: share.Protocol, isFailing: view.LoopFailure(w.Node, id) != nil}
+		}
+	}
+	for failure := range view.LoopFailuresOn(w.Node) {
+		if id := failure.ID; w.checks[id] == nil && (id.Loop == cairn.LoopServe || id.Loop == cairn.LoopLink) {
+			if share := w.findShareWithCheck(view, id); share != nil {
+				add(share, id)
 			}
-			w.checks[id].address, w.checks[id].physical = view.ServiceAddress(share.ID), view.PhysicalNetworkOf(share)
 		}
 	}
 	for id := range old {
@@ -110,6 +122,17 @@ func (w *ServiceWatcher) updateChecks(view *fsm.View) {
 			w.Tracker.RecordResult(observationOf(id), nil)
 		}
 	}
+}
+
+// findShareWithCheck returns a share that has the check and whose protocol the node offers, or nil.
+func (w *ServiceWatcher) findShareWithCheck(view *fsm.View, id cairn.LoopID) *cairn.Share {
+	services := w.Services()
+	for share := range view.Shares("") {
+		if _, isOffered := services[share.Protocol]; isOffered && !share.Deleted() && slices.Contains(view.ServiceChecks(share), id) {
+			return share
+		}
+	}
+	return nil
 }
 
 func isReplicated(view *fsm.View, r *cairn.Replica) bool {

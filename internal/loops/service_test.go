@@ -75,6 +75,11 @@ func TestServiceWatcher(t *testing.T) {
 			{"a working link is unknown", func() { isUnknown.Store(true) }, 20, unknown},
 			{"it is known again", func() { isUnknown.Store(false) }, 2, ""},
 			{"the server stays down", func() { noServer.Store(true) }, serverChecks + 1, server},
+			{"the replica leaves", func() {
+				f.mustApply(&fsm.RemoveReplica{Replica: "r3"})
+				r := f.View().Replica("r3")
+				f.mustApply(&fsm.ReportReplica{Node: "n1", Replica: "r3", Generation: r.Generation, Epoch: r.Epoch, Have: cairn.ReplicaHave{Presence: cairn.Absent}})
+			}, 20, server},
 			{"no share needs it", func() { f.mustApply(&fsm.DeleteShare{ID: "s2"}) }, 2, ""},
 		} {
 			step.do()

@@ -30,11 +30,7 @@ type Candidate struct {
 // NewCandidate rates a standby by the replicated state.
 func NewCandidate(v *fsm.View, row *cairn.Replica) Candidate {
 	c := Candidate{Row: row, Node: v.Node(row.Node), defects: fitness.Rate(v, row), isCutOff: v.IsCutOff(row)}
-	active, counted := v.Replica(v.Share(row.Share).Active), c.defects
-	// If the active replica's node lacks the link too, a change of roles costs nothing.
-	if link := c.defects & (fitness.NoLink | fitness.NoAddress); link != 0 && v.LoopFailure(active.Node, v.ServiceFailure(row).ID) != nil {
-		counted &^= link
-	}
+	active, counted := v.Replica(v.Share(row.Share).Active), withoutSharedLink(v, row, c.defects)
 	if c.grade = counted.Grade(); c.grade >= fitness.LastResort {
 		cause, _ := fitness.Explain(v, row, counted)
 		c.Obstacle = "cannot be served: " + cause
@@ -42,6 +38,22 @@ func NewCandidate(v *fsm.View, row *cairn.Replica) Candidate {
 		c.Obstacle, c.grade = "cannot reach node "+v.Node(active.Node).Name, fitness.LastResort
 	}
 	return c
+}
+
+// CannotServeOn reports whether a node's failed checks would make a new standby of the share unfit.
+func CannotServeOn(v *fsm.View, share *cairn.Share, node cairn.NodeID) bool {
+	row := &cairn.Replica{Share: share.ID, Node: node}
+	return withoutSharedLink(v, row, fitness.FailedCheck(v, row)).Grade() == fitness.Unfit
+}
+
+// withoutSharedLink omits a link that the active replica's node lacks too, because a change of roles
+// then costs nothing.
+func withoutSharedLink(v *fsm.View, row *cairn.Replica, d fitness.Defects) fitness.Defects {
+	link := d & (fitness.NoLink | fitness.NoAddress)
+	if link != 0 && v.LoopFailure(v.Replica(v.Share(row.Share).Active).Node, v.ServiceFailure(row).ID) != nil {
+		return d &^ link
+	}
+	return d
 }
 
 // Candidates returns the replicas of a share that are not active.

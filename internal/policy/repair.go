@@ -222,7 +222,7 @@ func (p *repairPlanner) rebuildRank(r *cairn.Replica) int {
 
 // isDueToMove reports whether a replica must leave its pool although it may work.
 func (p *repairPlanner) isDueToMove(r *cairn.Replica) bool {
-	return MustRetire(p.view, r) || p.keepsFailing(p.view, p.share, r)
+	return MustRetire(p.view, r) || p.keepsFailing(p.view, p.share, r) || isUnfitForLong(p.view, p.share, r, p.now)
 }
 
 // planMove plans an ordinary move, which removes the replica only if it is spare by then.
@@ -239,10 +239,13 @@ func (p *repairPlanner) planMove() {
 	from := due[max(0, slices.IndexFunc(due, func(r *cairn.Replica) bool { return MustRetire(p.view, r) }))]
 	if MustRetire(p.view, from) {
 		p.plan(Repair{Kind: MoveReplica, Replica: from, Trigger: describePool(p.view, from, "is being retired")}, p.moveDelay(from))
-	} else {
-		p.plan(Repair{Kind: MoveReplica, Replica: from, Trigger: describePool(p.view, from, "keeps failing")},
-			maintenanceDelay(p.view, from), p.largeOutageDelay(p.margin), p.moveDelay(from))
+		return
 	}
+	trigger := describePool(p.view, from, "keeps failing")
+	if isUnfitForLong(p.view, p.share, from, p.now) {
+		trigger = "node " + p.view.Node(from.Node).Name + ", which has a replica, could not serve it"
+	}
+	p.plan(Repair{Kind: MoveReplica, Replica: from, Trigger: trigger}, maintenanceDelay(p.view, from), p.largeOutageDelay(p.margin), p.moveDelay(from))
 }
 
 // planDamageRebuild plans to replace a replica that cannot repair its snapshots. That one stays a member

@@ -119,6 +119,14 @@ func failingFor(d time.Duration, pool cairn.PoolID) repairEvent {
 	return func(c *repairCluster) { c.outages.FailingFor[pool] = d }
 }
 
+func cannotServe(d time.Duration, node cairn.NodeID, loop cairn.Loop) repairEvent {
+	return func(c *repairCluster) {
+		failure := cairn.LoopFailure{Node: node, ID: cairn.LoopID{Loop: loop, Instance: string(cairn.ProtocolNBD)}, Owner: string(node), Message: "fails", Since: c.now.UnixNano()}
+		c.run(&fsm.ReportLoops{Node: node, Failing: []cairn.LoopFailure{failure}})
+		c.now = c.now.Add(d)
+	}
+}
+
 func applied(command fsm.Command) repairEvent { return func(c *repairCluster) { c.run(command) } }
 
 func inMaintenance(node cairn.NodeID) repairEvent {
@@ -189,6 +197,12 @@ func TestPlanRepair(t *testing.T) {
 		},
 		"it crashes in maintenance":        {events: events{failingFor(10*m, "n2/p"), inMaintenance("n2")}, want: "the node is in maintenance"},
 		"it crashes, and rebuilds are off": {kind: "off", events: events{failingFor(60*m, "n2/p")}},
+
+		"a mirror briefly cannot serve":    {events: events{cannotServe(9*m, "n2", cairn.LoopServe)}},
+		"a mirror cannot serve":            {events: events{cannotServe(10*m, "n2", cairn.LoopServe)}, want: "move n2"},
+		"only its port is blocked":         {events: events{cannotServe(10*m, "n2", cairn.LoopPort)}},
+		"it cannot serve in maintenance":   {events: events{inMaintenance("n2"), cannotServe(10*m, "n2", cairn.LoopServe)}, want: "the node is in maintenance"},
+		"it cannot serve without rebuilds": {kind: "off", events: events{cannotServe(60*m, "n2", cairn.LoopServe)}},
 
 		"a mirror's node drains":          {events: events{applied(&fsm.DrainNode{Node: "n2", Draining: true})}},
 		"a mirror's node retires":         {kind: "off", events: events{applied(&fsm.Retire{Node: "n2"})}, want: "move n2"},

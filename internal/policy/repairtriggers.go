@@ -7,6 +7,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/policy/fitness"
 )
 
 // Outages is what the leader has observed during its term.
@@ -101,6 +102,16 @@ func (o Outages) keepsFailing(view *fsm.View, s *cairn.Share, r *cairn.Replica) 
 	return after > 0 && failingFor >= after
 }
 
+// isUnfitForLong reports whether a failed check has made a standby unfit for rebuild_after.
+func isUnfitForLong(view *fsm.View, s *cairn.Share, r *cairn.Replica, now time.Time) bool {
+	failure, after := view.ServiceFailure(r), rebuildAfter(view, s)
+	return failure != nil && after > 0 && now.Sub(time.Unix(0, failure.Since)) >= after && isUnfitStandby(view, r)
+}
+
+func isUnfitStandby(view *fsm.View, r *cairn.Replica) bool {
+	return r.Role == cairn.RoleStandby && r.Want.Presence == cairn.Present && !r.IsAsync && NewCandidate(view, r).Grade() == fitness.Unfit
+}
+
 // overdueFullReplica is FindFullReplica for a volume that has waited for rebuild_after.
 func (o Outages) overdueFullReplica(view *fsm.View, s *cairn.Share) *cairn.Replica {
 	if after := rebuildAfter(view, s); after == 0 || o.FullFor[s.ID] < after {
@@ -117,6 +128,11 @@ func SharesToRepair(view *fsm.View, o Outages) []*cairn.Share {
 	for _, r := range lost {
 		if s := view.Share(r.Share); o.isOverdue(view, s, r) || view.MirrorSet(s.ID) != nil && MarginOf(view, s).Expected < 0 {
 			shares = append(shares, s)
+		}
+	}
+	for _, r := range view.ReplicasThatCannotServe() {
+		if isUnfitStandby(view, r) {
+			shares = append(shares, view.Share(r.Share))
 		}
 	}
 	for pool := range view.Pools() {

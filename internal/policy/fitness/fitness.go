@@ -71,7 +71,7 @@ type State interface {
 // Rate returns the defects of a replica. They do not depend on its role.
 func Rate(s State, r *cairn.Replica) Defects {
 	node := s.Node(r.Node)
-	return failedCheck(s, r) |
+	return FailedCheck(s, r) |
 		SlowDisk.when(s.Pool(r.Pool).IsSlow()) |
 		BrokenLink.when(!s.ReachesOtherReplicas(r)) |
 		Draining.when(node.Draining) |
@@ -87,7 +87,8 @@ func (d Defects) when(isPresent bool) Defects {
 	return 0
 }
 
-func failedCheck(s State, r *cairn.Replica) Defects {
+// FailedCheck returns the defect that the service checks of the replica's node have found, or 0.
+func FailedCheck(s State, r *cairn.Replica) Defects {
 	switch f := s.ServiceFailure(r); {
 	case f == nil:
 		return 0
