@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 
 	"github.com/cairn-storage/cairn"
@@ -87,6 +88,36 @@ func TestWriteDirectlyUpdatesExporterUsage(t *testing.T) {
 	}
 	if err := locker.WriteDirectly(t.Context(), "r-a", func(drivers.Object) error { return cairn.ErrNoSpace }); !errors.Is(err, cairn.ErrNoSpace) {
 		t.Errorf("WriteDirectly() = %v, want cairn.ErrNoSpace", err)
+	}
+}
+
+// electingViewer fails the next read if isElecting is set.
+type electingViewer struct {
+	Viewer
+	isElecting atomic.Bool
+}
+
+func (v *electingViewer) ReadView(ctx context.Context) (*fsm.View, error) {
+	if v.isElecting.Swap(false) {
+		return nil, cairn.ErrUnavailable
+	}
+	return v.Viewer.ReadView(ctx)
+}
+
+// A restore may have run for hours, so a lost quorum must not discard it.
+func TestWriteDirectlyWaitsForQuorum(t *testing.T) {
+	f := newFixture(t)
+	f.requestShare("a")
+	f.reconcileShareUntilStable("a")
+	viewer := &electingViewer{Viewer: f.actor.cfg.Viewer}
+	f.actor.cfg.Viewer = viewer
+	locker := &Locker{Actor: f.actor, Wake: func(actors.Key) {}}
+	err := locker.WriteDirectly(t.Context(), "r-a", func(drivers.Object) error {
+		viewer.isElecting.Store(true)
+		return nil
+	})
+	if err != nil || viewer.isElecting.Load() {
+		t.Errorf("WriteDirectly() = %v; it has read the state afterwards: %t", err, !viewer.isElecting.Load())
 	}
 }
 

@@ -35,3 +35,14 @@ func TestPromotionAvoidsSlowDisk(t *testing.T) {
 		})
 	}
 }
+
+func TestWhyNamesAvoidedStandby(t *testing.T) {
+	const line = "avoided: other replicas take over first: its disk is slow"
+	f := newMirrorFixture(t)
+	f.keepMirrors("n2", "n3")
+	f.mustApply(&fsm.ReportSlowPool{Pool: f.machine.View().Replica(mirrorOn(2)).Pool, IsSlow: true})
+	why, err := f.api.Cluster().Why(t.Context(), &pb.WhyRequest{Resource: "volume/db"})
+	if text := formatExplanation(why); err != nil || strings.Count(text, line) != 1 {
+		t.Errorf("%s%v; want once: %s", text, err, line)
+	}
+}

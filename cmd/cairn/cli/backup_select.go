@@ -25,13 +25,31 @@ func (r *runner) findBackups(ctx context.Context, repository, selector string) (
 	return nil, &messageError{"backup " + selector + ": no such backup in " + repository + advice, cairn.ErrNotFound}
 }
 
-// findBackupToRead returns the newest backup that matches the selector. It does not choose between
-// shares of the same name: the newest may be an empty one that has replaced the lost one.
+// findBackupToRead returns the newest backup that matches the selector.
 func (r *runner) findBackupToRead(ctx context.Context, repository, selector string) (*pb.Backup, error) {
 	found, err := r.findBackups(ctx, repository, selector)
 	if err != nil {
 		return nil, err
 	}
+	newest, err := chooseNewestBackup(found, selector)
+	if err != nil {
+		return nil, err
+	}
+	if last := found[len(found)-1]; last != newest {
+		r.notef("warning: backup %s is dated in the future, and is left out; to use it, name it", describeBackupChoice(last))
+	}
+	if len(found) > 1 {
+		r.notef("using backup %s", describeBackupChoice(newest))
+	}
+	if newest.GetDamaged() {
+		r.notef("warning: backup %s is damaged; for the others, see: %s", backupName(newest), r.suggestCommand("cairn backup list %s", repository))
+	}
+	return newest, nil
+}
+
+// chooseNewestBackup prefers a backup that is not dated in the future. It does not choose between
+// shares of the same name: the newest may be an empty one that has replaced the lost one.
+func chooseNewestBackup(found []*pb.Backup, selector string) (*pb.Backup, error) {
 	var choices []string
 	isSeen := make(map[string]bool)
 	for _, b := range slices.Backward(found) {
@@ -44,18 +62,10 @@ func (r *runner) findBackupToRead(ctx context.Context, repository, selector stri
 		return nil, usagef("backup %s: %d different shares or volumes have had that name; name the backup, such as the newest of each: %s",
 			selector, len(choices), namelist.JoinUpTo(choices, 4))
 	}
-	newest := found[len(found)-1]
-	if current := slices.DeleteFunc(slices.Clone(found), isFutureBackup); len(current) > 0 && isFutureBackup(newest) {
-		r.notef("warning: backup %s is dated in the future, and is left out; to use it, name it", describeBackupChoice(newest))
-		newest = current[len(current)-1]
+	if current := slices.DeleteFunc(slices.Clone(found), isFutureBackup); len(current) > 0 {
+		found = current
 	}
-	if len(found) > 1 {
-		r.notef("using backup %s", describeBackupChoice(newest))
-	}
-	if newest.GetDamaged() {
-		r.notef("warning: backup %s is damaged; for the others, see: %s", backupName(newest), r.suggestCommand("cairn backup list %s", repository))
-	}
-	return newest, nil
+	return found[len(found)-1], nil
 }
 
 func isFutureBackup(b *pb.Backup) bool {
