@@ -135,7 +135,10 @@ func (f *agedFixture) measureLostFiles() {
 // measureCopies has the operations that visit a whole volume.
 func (f *agedFixture) measureCopies() {
 	f.measureCommand("backup", "backup create volume/aged --to %s", local.Repository)
-	f.measureCommand("restore", "backup restore %s volume/aged --as restored", local.Repository)
+	f.measure("restore", func() {
+		f.run("backup restore %s volume/aged --as restored", local.Repository)
+		f.awaitEndOfEra() // The new volume then drains its write logs, which belongs to this cost.
+	})
 	f.measureCommand("delete-backup", "backup delete %s volume/aged@%s --yes", local.Repository, f.findBackup())
 	f.run("backup create volume/aged --to %s", local.Repository)
 	f.promote("n2")
