@@ -40,7 +40,7 @@ func (n *Node) runHeartbeats() {
 			err := n.streamHeartbeats(ctx, leader, &sequence)
 			cancel()
 			if errors.Is(err, cairn.ErrNotFound) && n.life.registered.Load() {
-				n.life.reportFatalError(n.removedError())
+				n.stopAsRemoved()
 				return
 			}
 		}

@@ -194,7 +194,7 @@ func (n *Node) watchMembers() {
 		case now[n.identity.Node] != nil:
 			n.life.registered.Store(true)
 		case known[n.identity.Node] != nil:
-			n.life.reportFatalError(n.removedError())
+			n.stopAsRemoved()
 		}
 		known = now
 		select {
@@ -207,6 +207,33 @@ func (n *Node) watchMembers() {
 
 func (n *Node) subject() identity.Subject {
 	return identity.Subject{Kind: identity.SubjectNode, Name: string(n.identity.Node), Incarnation: n.identity.Incarnation()}
+}
+
+// stopAsRemoved stops a node whose record is deleted, once the others no longer need its vote.
+func (n *Node) stopAsRemoved() {
+	ctx, cancel := context.WithTimeout(n.life.ctx, n.config.Timing.Call)
+	defer cancel()
+	n.awaitVoteUnneeded(ctx)
+	n.life.reportFatalError(n.removedError())
+}
+
+// awaitVoteUnneeded waits until this node has left Raft's configuration, or the other voters are a
+// majority of it. They could otherwise not elect the leader that changes the configuration.
+func (n *Node) awaitVoteUnneeded(ctx context.Context) {
+	for {
+		voters, view := n.voterIDs(), n.View()
+		others := slices.DeleteFunc(slices.Clone(voters), func(id cairn.NodeID) bool {
+			return id == n.identity.Node || view.Node(id) == nil || view.Node(id).State != cairn.NodeUp
+		})
+		if !slices.Contains(voters, n.identity.Node) || len(others) > len(voters)/2 {
+			return
+		}
+		select {
+		case <-time.After(n.config.Timing.Raft.Heartbeat / 10):
+		case <-ctx.Done():
+			return
+		}
+	}
 }
 
 func (n *Node) removedError() error {
@@ -232,9 +259,13 @@ func (n *Node) RemoveMember(ctx context.Context, meta fsm.Meta, id cairn.NodeID,
 		return result, err
 	}
 	t.wakeMembershipLoop()
+	if id == n.identity.Node { // Its successor updates the configuration.
+		n.awaitVoteUnneeded(ctx)
+		return result, nil
+	}
 	for {
-		if id == n.identity.Node || !n.isInRaftConfig(id) {
-			return result, nil // If the leader removed itself, its successor updates the configuration.
+		if !n.isInRaftConfig(id) {
+			return result, nil
 		}
 		select {
 		case <-time.After(n.config.Timing.Raft.Heartbeat / 10):

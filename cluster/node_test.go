@@ -358,18 +358,30 @@ func TestNodeRemovedWhileDownIsRejected(t *testing.T) {
 // configuration.
 func TestLeaderRemovesItself(t *testing.T) {
 	t.Parallel()
-	c := clustertest.Start(t, 3)
-	old := c.Leader()
-	result, err := old.RemoveMember(t.Context(), clustertest.Meta(), old.Identity().Node, false)
-	if err != nil || result.Err != nil {
-		t.Fatal(err, result.Err)
+	for name, nodes := range map[string]int{"the others are a majority": 3, "the other needs its vote": 2} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			c := clustertest.Start(t, nodes)
+			old := c.Leader()
+			removed := make(chan error, 1)
+			go func() {
+				result, err := old.RemoveMember(t.Context(), clustertest.Meta(), old.Identity().Node, false)
+				removed <- errors.Join(err, result.Err)
+			}()
+			expectNodeStopsAsRemoved(t, old)
+			if nodes == 2 && old.IsLeader() {
+				t.Error("the node stops before it has handed over")
+			}
+			if err := <-removed; err != nil {
+				t.Fatal(err)
+			}
+			c.Kill(c.Index(old))
+			c.WaitFor("the new leader removes the old one from Raft's configuration", func() bool {
+				leader := c.Leader()
+				return len(leader.Status().Members) == nodes-1 && clustertest.Write(t.Context(), leader, "after") == nil
+			})
+		})
 	}
-	expectNodeStopsAsRemoved(t, old)
-	c.Kill(c.Index(old))
-	c.WaitFor("the new leader removes the old one from Raft's configuration", func() bool {
-		leader := c.Leader()
-		return len(leader.Status().Members) == 2 && clustertest.Write(t.Context(), leader, "after") == nil
-	})
 }
 
 func TestNodeMayOnlySendCommandsAboutItself(t *testing.T) {

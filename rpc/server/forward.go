@@ -43,6 +43,10 @@ func (s *Server) sendToLeader(ctx context.Context, req any, info *grpc.UnaryServ
 	if err != nil {
 		return nil, fmt.Errorf("the cluster cannot accept changes now: %w", wrapDeadlineAsTimeout(err))
 	}
+	if v := s.cfg.State.View(); v.Cluster() != nil && checkNodeMembership(v, s.cfg.Self) != nil {
+		// The leader would reject it as unauthenticated, and the client would not try another node.
+		return nil, fmt.Errorf("node %s: is not a member of the cluster; try another node: %w", s.cfg.Self, cairn.ErrUnavailable)
+	}
 	if leader == s.cfg.Self {
 		return nil, fmt.Errorf("node %s: has just become the leader; try again: %w", s.cfg.Self, cairn.ErrUnavailable)
 	}

@@ -234,6 +234,9 @@ func (s *nodeService) RemoveNode(ctx context.Context, req *pb.RemoveNodeRequest)
 			return nil, cairn.CauseNodeNotEmpty.Wrap(fmt.Errorf("node %s: has the only replica of %s; move them to another node first: %w",
 				n.Name, namelist.Join(lost), cairn.ErrInUse), n.Name)
 		}
+		if err := checkRemovalKeepsQuorum(v, n, s.cfg.Membership.Status()); err != nil {
+			return nil, fmt.Errorf("node %s: cannot be removed: %w: %w", n.Name, err, cairn.ErrPrecondition)
+		}
 		return &fsm.RemoveNode{Node: n.ID, Force: req.GetForce()}, nil
 	}
 	c := change{
@@ -272,18 +275,33 @@ func (s *nodeService) CheckNodeStop(ctx context.Context, req *pb.CheckNodeStopRe
 	return &pb.CheckNodeStopResponse{Ok: len(reasons) == 0, Reasons: truncateToMessageLimit(reasons)}, nil
 }
 
-// describeNodeStopImpact returns one line for each consequence of stopping the node now.
-func describeNodeStopImpact(v *fsm.View, n *cairn.Node, raft Status) (reasons []string) {
-	voters, left := 0, 0
+// countVoters returns the number of voters, and of those that run on other nodes than n.
+func countVoters(v *fsm.View, n *cairn.Node, raft Status) (voters, others int) {
 	for _, m := range raft.Members {
 		if !m.Voter {
 			continue
 		}
 		voters++
 		if other := v.Node(m.Node); m.Node != n.ID && other != nil && other.State == cairn.NodeUp && !other.IsStopping {
-			left++
+			others++
 		}
 	}
+	return voters, others
+}
+
+// checkRemovalKeepsQuorum returns an error if too few of the remaining voters run.
+func checkRemovalKeepsQuorum(v *fsm.View, n *cairn.Node, raft Status) error {
+	voters, others := countVoters(v, n, raft)
+	isVoter := slices.ContainsFunc(raft.Members, func(m Member) bool { return m.Node == n.ID && m.Voter })
+	if remaining := voters - 1; isVoter && remaining > 0 && others <= remaining/2 {
+		return fmt.Errorf("only %d of the other %d voters are up, so the quorum would be lost; first start or remove the nodes that are down", others, remaining)
+	}
+	return nil
+}
+
+// describeNodeStopImpact returns one line for each consequence of stopping the node now.
+func describeNodeStopImpact(v *fsm.View, n *cairn.Node, raft Status) (reasons []string) {
+	voters, left := countVoters(v, n, raft)
 	if need := voters/2 + 1; raft.raftRole(n.ID) != "non-voter" && left < need {
 		reasons = append(reasons, fmt.Sprintf("quorum: %d of %d voters would be left, and %d are needed to change anything", left, voters, need))
 	}
