@@ -78,10 +78,11 @@ func (h history) lastFailure(id cairn.ReplicaID) (at int64) {
 }
 
 // cooldown returns how long a promotion waits whose clients are served, because the last one has
-// paused them in vain. A single failure that a fault of its target explains delays nothing.
+// paused them in vain. Within the budget, failures that faults of their targets explain delay nothing.
 func (h history) cooldown(v *fsm.View) time.Duration {
 	failed := slices.DeleteFunc(h.recent(), func(f cairn.RoleFailure) bool { return f.Kind != cairn.RoleNotTaken })
-	if len(failed) == 0 || len(failed) == 1 && isKnownToBeFaulty(v, failed[0].Replica) {
+	isUnexplained := func(f cairn.RoleFailure) bool { return !isKnownToBeFaulty(v, f.Replica) }
+	if len(failed) < h.budget && !slices.ContainsFunc(failed, isUnexplained) {
 		return 0
 	}
 	return h.window - h.age(failed[len(failed)-1])
@@ -115,6 +116,20 @@ func (h history) retryDelay(id cairn.ReplicaID) time.Duration {
 	}
 	delay := h.window / (BudgetWindow / RetryDelay) << (len(recent) - h.budget)
 	return max(0, delay-h.age(recent[len(recent)-1]))
+}
+
+// reboundDelay returns how long a drain waits after the role has failed back to the replica that it
+// had just left. The next standby may have a fault too, which its node has yet to find.
+func (h history) reboundDelay(active *cairn.Replica) time.Duration {
+	recent, delay := h.recent(), h.window/(BudgetWindow/RetryDelay)
+	if len(recent) == 0 {
+		return 0
+	}
+	last := recent[len(recent)-1]
+	if away := time.Duration(last.At - active.OutOfSyncAt); last.Kind == cairn.RoleNotTaken || last.Replica == active.ID || active.OutOfSyncAt == 0 || away < 0 || away >= delay {
+		return 0
+	}
+	return max(0, delay-h.age(last))
 }
 
 func (c Choice) waitsForCooldown(left time.Duration) Choice {

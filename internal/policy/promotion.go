@@ -2,6 +2,7 @@ package policy
 
 import (
 	"slices"
+	"time"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/fsm"
@@ -123,6 +124,9 @@ func (p Roles) Drain(share *cairn.Share, standbys []Candidate) Choice {
 	c, ready := Choice{Trigger: TriggerDraining}, improvements(p.View, share, standbys, fitness.Draining)
 	if len(ready) == 0 {
 		return c.waits(causeNoCandidate, causeNoCandidate+": "+Describe(standbys, "is also draining"))
+	}
+	if left := p.historyOf(share).reboundDelay(p.View.Replica(share.Active)); left > 0 {
+		return c.waits("", "it has just had to return to this node; the next attempt is in "+left.Round(time.Second).String())
 	}
 	return p.chooseWithinBudget(c, share, ready, requested)
 }

@@ -65,7 +65,13 @@ func TestPlannedPromotion(t *testing.T) {
 		"fail-promotion n2, serve n1":          "n3",
 		"fail-promotion n2, serve n1, down n3": "n2",
 
-		// One failure that its target's fault explains delays nothing.
+		// A drain gives the nodes time to find their faults after the role has come back.
+		"drain n1, promote n2, hand-over n1":           "the next attempt is in 30s",
+		"drain n1, promote n2, hand-over n1, wait 30s": "n3",
+		"promote n2, wait 1m, hand-over n1, drain n1":  "n3",
+
+		// Failures that faults of their targets explain delay nothing.
+		"fail-promotion n2, fail-promotion n2, down n2, drain n1": "n3",
 		"fail-promotion n2, down n2, drain n1":                    "n3",
 		"fail-promotion n2, no-protocol n2, slow n1":              "n3",
 		"fail-promotion n3, fail-promotion n2, down n2, drain n1": "the next attempt is in 5m0s",
