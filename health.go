@@ -63,6 +63,7 @@ const (
 	ReasonReplicasDiffer   Reason = "replicas_differ"
 	ReasonServerFault      Reason = "share_server_fault"
 	ReasonSnapshotFault    Reason = "snapshot_fault"
+	ReasonStandbysApart    Reason = "standbys_apart"
 	ReasonStandbyDown      Reason = "standby_down"
 	ReasonStandbyFault     Reason = "standby_fault"
 	ReasonStandbyOutOfSync Reason = "standby_out_of_sync"

@@ -117,8 +117,8 @@ func (v *View) expectsMirrors(s *cairn.Share) bool {
 
 // standbyConditions returns a condition for each standby that could not take over.
 func (v *View) standbyConditions(s *cairn.Share) (all []cairn.Condition) {
-	// The share survives another failure if it has the needed number of usable standbys.
-	noun, usable, needed := "standby", int64(0), int64(1)
+	// The share survives another failure if it has usable standbys on enough other nodes.
+	noun, usable, needed := "standby", make(map[cairn.NodeID]bool), int64(1)
 	if set := v.MirrorSet(s.ID); set != nil {
 		noun, needed = "mirror", set.MinCopies
 	}
@@ -143,7 +143,7 @@ func (v *View) standbyConditions(s *cairn.Share) (all []cairn.Condition) {
 		case r.State == cairn.ReplicaInSync:
 			cause, since := fitness.Explain(v, r, fitness.Rate(v, r)&reportedDefects(pool))
 			if cause == "" {
-				usable++
+				usable[r.Node] = true
 				continue
 			}
 			c.Message, c.Since = standby+" could not be served: "+cause, since
@@ -162,8 +162,11 @@ func (v *View) standbyConditions(s *cairn.Share) (all []cairn.Condition) {
 		c.Message += v.describeRepairDelay(s, r)
 		all = append(all, c)
 	}
+	if active := v.Replica(s.Active); active != nil {
+		delete(usable, active.Node)
+	}
 	for i := range all {
-		if usable >= needed {
+		if int64(len(usable)) >= needed {
 			all[i].Health = cairn.HealthDegraded
 		}
 	}

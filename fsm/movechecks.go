@@ -6,19 +6,20 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// fullPoolMovesVersion is the command version from which a volume that waits for space can move
-// before the replica of its cancelled move is deleted.
+// fullPoolMovesVersion is the command version from which a volume that waits for space, or a replica
+// that must leave its node or pool, can move before the replica of its cancelled move is deleted.
 const fullPoolMovesVersion = 10
 
 // checkCanMove rejects a move that could not complete.
 func (tx *Tx) checkCanMove(share *cairn.Share, from *cairn.Replica, c *MoveShare) error {
 	to := c.To.Pool
 	last, pool := tx.Move(share.ID), tx.Pool(to)
-	isRepair := c.Lost || tx.hasVersion(fullPoolMovesVersion) && tx.isPrimaryOutOfSpace(share)
+	mustLeave := tx.Node(from.Node).Draining || tx.Pool(from.Pool).IsRetiring
+	isRepair := c.Lost || tx.hasVersion(fullPoolMovesVersion) && (tx.isPrimaryOutOfSpace(share) || mustLeave)
 	switch {
 	// Only the quota of a share without a desired number depends on the last move's row.
 	case last != nil && last.State != cairn.TaskSucceeded && tx.Replica(last.To) != nil && (!isRepair || share.DesiredReplicas == 0):
-		if left := tx.Replica(last.To); (tx.Node(left.Node).State == cairn.NodeDown || hasFailedDeletion(left)) && tx.hasVersion(TaskFailuresVersion) {
+		if left := tx.Replica(last.To); (tx.Node(left.Node).State == cairn.NodeDown || HasFailedDeletion(left)) && tx.hasVersion(TaskFailuresVersion) {
 			return wrapf(cairn.ErrPrecondition, "%s: %s cannot delete the replica that the last move left there; repair the node, or remove that replica with force", share.Ref(), tx.nameNode(left.Node))
 		}
 		return wrapf(cairn.ErrBusy, "%s: the replica that its last move left in pool %s is still being removed; try again in a moment", share.Ref(), tx.poolLabelByID(last.Target))

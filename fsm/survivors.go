@@ -67,8 +67,14 @@ func (v *View) survivorsOf(id cairn.ShareID, discarded ...*cairn.Replica) (survi
 		return slices.ContainsFunc(discarded, func(r *cairn.Replica) bool { return r.ID == id })
 	}
 	surplus := v.SurplusStandby(share)
+	// An idle mirror stays in sync after its pool has failed, and would block the removal for ever.
+	set := v.MirrorSet(id)
+	works := func(r *cairn.Replica) bool {
+		return r.State != cairn.ReplicaOutOfSync && !v.IsLost(r) && !isDiscarded(r.ID)
+	}
+	hasEnough := set != nil && v.countNodes(id, works) >= max(set.MinCopies, set.TargetCopies)
 	for r := range v.ReplicasOf(id) {
-		isMember := v.MirrorSet(id) != nil && r.State == cairn.ReplicaInSync
+		isMember := set != nil && r.State == cairn.ReplicaInSync && (works(r) || !hasEnough)
 		// Any other replica may be the one that has replaced a surplus standby.
 		isReplacement := move.Running() && r.ID == move.To && isDiscarded(move.From) ||
 			surplus != nil && isDiscarded(surplus.ID) && !isDiscarded(r.ID) && r.Want.Presence == cairn.Present

@@ -3,6 +3,7 @@ package fsm
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"net/netip"
 	"regexp"
 	"slices"
@@ -388,9 +389,32 @@ func (v *View) ShareServerConditions(s *cairn.ShareServer) []cairn.Condition {
 		c = nodeDownCondition(node)
 		c.Health = cairn.HealthDegraded
 	case s.Fault.Healthy():
-		return v.appendLoopFailureConditions(s.Ref(), s.Project, nil)
+		return v.appendLoopFailureConditions(s.Ref(), s.Project, v.standbysApartConditions(s))
 	}
 	return v.appendLoopFailureConditions(s.Ref(), s.Project, []cairn.Condition{c})
+}
+
+// standbysApartConditions returns a condition if a failover could not take all replicated shares of the
+// server to one node.
+func (v *View) standbysApartConditions(s *cairn.ShareServer) []cairn.Condition {
+	if s.Failover != cairn.FailoverAuto {
+		return nil
+	}
+	shares, standbys := 0, make(map[cairn.NodeID]int)
+	for share := range v.LiveSharesOfServer(s) {
+		nodes := slices.DeleteFunc(v.replicaNodes(share), func(id cairn.NodeID) bool { return id == s.Node })
+		for _, id := range nodes {
+			standbys[id]++
+		}
+		shares += min(len(nodes), 1)
+	}
+	if shares == 0 || slices.Contains(slices.Collect(maps.Values(standbys)), shares) {
+		return nil
+	}
+	return []cairn.Condition{{
+		Health: cairn.HealthAtRisk, Reason: cairn.ReasonStandbysApart,
+		Message: "no other node has a standby of each of its shares, so some would not be served after a failover",
+	}}
 }
 
 // startServerTask records a task of a server, or joins the running one of that kind. An empty id is

@@ -226,7 +226,7 @@ func (c *RemoveReplica) apply(tx *Tx) (string, error) {
 		return "", wrapf(cairn.ErrPrecondition, "%s: is the active replica of %s; promote another one first, or delete the %s", row.Ref(), share.Ref(), share.Ref().Kind)
 	case tx.isPromotionTarget(row), row.Want.IsConversionTarget && row.Want.Presence == cairn.Present:
 		return "", tx.busyError(share, tx.Task(share.ID))
-	case c.Force && (isNodeDown || hasFailedDeletion(row) && tx.hasVersion(TaskFailuresVersion)):
+	case c.Force && (isNodeDown || HasFailedDeletion(row) && tx.hasVersion(TaskFailuresVersion)):
 		tx.giveUpReplica(row)
 		tx.finishStandbyRemoval(tx.Share(share.ID), row)
 		return string(c.Replica), nil
@@ -255,7 +255,8 @@ func (c *RemoveReplica) apply(tx *Tx) (string, error) {
 	return string(c.Replica), tx.removeStandby(tx.Share(share.ID), row)
 }
 
-func hasFailedDeletion(r *cairn.Replica) bool {
+// HasFailedDeletion reports whether the replica's node has tried in vain to delete it.
+func HasFailedDeletion(r *cairn.Replica) bool {
 	return r.Want.Presence == cairn.Absent && r.Have.Generation == r.Generation && !r.Have.Fault.Healthy()
 }
 

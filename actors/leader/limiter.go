@@ -262,7 +262,7 @@ func (l *limiter) proposeStepIfUnderLimit(ctx context.Context, view *fsm.View, s
 			return why, nil
 		}
 		slots, c.Replica.Pool = &l.moves, target
-	case *fsm.StopTask, *fsm.ReuniteShareServer:
+	case *fsm.StopTask, *fsm.ReuniteShareServer, *fsm.RemoveReplica:
 		slots = new(int)
 	case *fsm.MoveShareServer:
 		return l.moveServer(ctx, view, view.ShareServer(c.ID), step)

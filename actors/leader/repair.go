@@ -71,6 +71,9 @@ func (l *limiter) placeRepair(ctx context.Context, view *fsm.View, s *cairn.Shar
 	if slices.ContainsFunc(view.SharesApartFrom(s), func(other *cairn.Share) bool { return l.placed[other.ID] }) {
 		return "", handover.NewWaitReason(step.Trigger, "", "a share or volume that it must avoid is being placed")
 	}
+	if view.HasSiblings(s) && slices.ContainsFunc(slices.Collect(view.LiveSharesOfServer(view.ShareServer(s.Server))), func(other *cairn.Share) bool { return l.placed[other.ID] }) {
+		return "", handover.NewWaitReason(step.Trigger, "", "another share of its server is being placed")
+	}
 	// The view lacks the replicas of this round, and an ancestor's may have postponed the source.
 	for snap := view.Snapshot(s.Source); snap != nil; snap = view.Snapshot(view.Share(snap.Share).Source) {
 		if l.placed[snap.Share] {

@@ -2,6 +2,7 @@ package share
 
 import (
 	"cmp"
+	"slices"
 	"time"
 
 	"github.com/cairn-storage/cairn"
@@ -116,7 +117,8 @@ func (p *planner) planDrain() {
 		return
 	}
 	from, t := p.view.Replica(p.share.Active), p.Telemetry
-	if move := p.view.Move(p.share.ID); len(t.Standbys) == 0 || move.Running() && move.From == from.ID {
+	hasStandby := slices.ContainsFunc(t.Standbys, func(s handover.Standby) bool { return s.Row.Want.Presence == cairn.Present })
+	if move := p.view.Move(p.share.ID); !hasStandby || move.Running() && move.From == from.ID {
 		p.planMoveOffNode(Evacuate, from, triggerDraining)
 		return
 	}

@@ -42,6 +42,8 @@ const (
 	Replenish Action = "replenish"
 	// AbandonMove cancels a needless rebuild, or a move whose new replica is lost.
 	AbandonMove Action = "abandon move"
+	// Forget removes the record of a standby that a failed pool cannot delete.
+	Forget Action = "forget"
 	// Reunite promotes or moves a share to the node of its share server, or the reverse.
 	Reunite Action = "reunite"
 	// Relocate retries the share's creation in another pool, which the leader chooses.

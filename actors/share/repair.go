@@ -29,6 +29,8 @@ func (p *planner) planRepair() {
 			p.addMove(Replace, r.Replica, r.Trigger)
 		case policy.CancelMove:
 			p.Steps = append(p.Steps, Step{Action: AbandonMove, Trigger: r.Trigger, Command: &fsm.StopTask{Share: p.share.ID, Task: p.view.Move(p.share.ID).ID}})
+		case policy.ForgetReplica:
+			p.Steps = append(p.Steps, Step{Action: Forget, Trigger: r.Trigger, Command: &fsm.RemoveReplica{Replica: r.Replica.ID, Force: true}})
 		case policy.DemotePrimary:
 			p.planDamageHandover(r.Trigger, p.view.MirrorSet(p.share.ID).Scrub.Last.EndedAt)
 		}

@@ -60,9 +60,14 @@ func (f *testCluster) createShare(t testing.TB, name string, size int64, nodes .
 		c.Replicas = append(c.Replicas, fsm.Placement{ID: cairn.ReplicaID(fmt.Sprint(name, "-", n)), Pool: cairn.MakePoolID(cairn.NodeID(fmt.Sprint("n", n)), "data")})
 	}
 	f.mustApply(t, c)
-	for _, where := range c.Replicas {
-		row := f.machine.View().Replica(where.ID)
-		f.mustApply(t, &fsm.ReportReplica{Node: row.Node, Replica: row.ID, Generation: row.Generation, Epoch: row.Epoch, Have: cairn.ReplicaHave{Presence: cairn.Present, Size: size}})
+	f.reportCreated(t, c.Share.ID)
+}
+
+func (f *testCluster) reportCreated(t testing.TB, id cairn.ShareID) {
+	t.Helper()
+	for old := range f.machine.View().ReplicasOf(id) {
+		row := f.machine.View().Replica(old.ID)
+		f.mustApply(t, &fsm.ReportReplica{Node: row.Node, Replica: row.ID, Generation: row.Generation, Epoch: row.Epoch, Have: cairn.ReplicaHave{Presence: cairn.Present, Size: row.Want.Size}})
 	}
 }
 

@@ -42,7 +42,9 @@ func (p *Planner) PlaceRepair(v *fsm.View, share *cairn.Share, lost *cairn.Repli
 		req = MoveRequest(v, share, lost)
 	}
 	req.Apart, req.Driver = NodesOf(v, share), requiredDriver(req.Type, v.Pool(v.Replica(share.Active).Pool))
-	req.Incoming = bytes
+	if req.Incoming = bytes; lost != nil {
+		p.preferRoomForSiblings(v, &req, lost)
+	}
 	for node := range v.Nodes() {
 		if v.IsLinkBroken(v.Replica(share.Active).Node, node.ID) {
 			req.Unreachable = append(req.Unreachable, node.ID)

@@ -78,3 +78,43 @@ func TestMoveServerChoosesTarget(t *testing.T) {
 		t.Errorf("MoveServer(n5): %v", err)
 	}
 }
+
+// Three shares of one server leave n2. n3 is emptier than n4, but has room for only two of them.
+func TestStandbysOfServerStayTogether(t *testing.T) {
+	f, p := newNetworkCluster(t)
+	small := *f.machine.View().Pool("n3/data")
+	small.Total = 5 << 29
+	f.mustApply(t, &fsm.RegisterPools{Node: "n3", Pools: []cairn.Pool{small}})
+	f.mustApply(t, &fsm.CreateShare{
+		Share:    cairn.Share{ID: "large", Project: cairn.DefaultProject, Name: "large", Type: cairn.DefaultType, Size: 90 * gib, Format: cairn.FormatFiles, Protocol: cairn.ProtocolSMB},
+		Replicas: []fsm.Placement{{ID: "large-4", Pool: "n4/data"}},
+	})
+	names := []cairn.ShareID{"a", "b", "c"}
+	for _, id := range names {
+		f.mustApply(t, &fsm.CreateFencedShare{Create: fsm.CreateShare{
+			Share: cairn.Share{
+				ID: id, Project: cairn.DefaultProject, Name: string(id), Type: "auto", Size: 1 << 30, Format: cairn.FormatFiles, Protocol: cairn.ProtocolSMB, Network: networktest.Network,
+			},
+			Replicas: []fsm.Placement{{ID: cairn.ReplicaID(id + "-1"), Pool: "n1/data"}, {ID: cairn.ReplicaID(id + "-2"), Pool: "n2/data"}},
+		}})
+		f.reportCreated(t, id)
+	}
+	v := f.machine.View()
+	from := v.Replica("a-2")
+	if pool, err := p.PlaceRepair(v, v.Share("a"), from, 0); pool != "n4/data" {
+		t.Errorf("the first standby goes to %q: %v", pool, err)
+	}
+	if p.CanSiblingsFollow(v, from, "n3") || !p.CanSiblingsFollow(v, from, "n4") {
+		t.Error("want room on n4 only")
+	}
+	isApart := func() bool {
+		return slices.ContainsFunc(slices.Collect(f.machine.View().Conditions()), func(c cairn.Condition) bool { return c.Reason == cairn.ReasonStandbysApart })
+	}
+	for i, id := range names {
+		f.mustApply(t, &fsm.RemoveReplica{Replica: cairn.ReplicaID(id + "-2")})
+		f.mustApply(t, &fsm.AddReplica{Share: id, Replica: fsm.Placement{ID: cairn.ReplicaID(id + "-4"), Pool: "n4/data"}})
+		if want := i < len(names)-1; isApart() != want {
+			t.Errorf("after share %s has moved, standbys_apart is not %t", id, want)
+		}
+	}
+}

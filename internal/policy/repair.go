@@ -20,6 +20,7 @@ const (
 	LeaveFullPool  RepairKind = "leave"     // moves a replica whose pool holds writes back
 	MoveReplica    RepairKind = "move"      // moves a replica that works
 	CancelMove     RepairKind = "cancel"    // cancels the share's move
+	ForgetReplica  RepairKind = "forget"    // removes the record of a standby that its pool cannot delete
 	DemotePrimary  RepairKind = "hand over" // makes a damaged primary a mirror, which can be rebuilt
 )
 
@@ -49,6 +50,10 @@ func PlanRepair(view *fsm.View, s *cairn.Share, o Outages, now time.Time) Repair
 	if r := p.onlyMirrorToVerifyPrimary(); r != nil {
 		p.mustWait(describeLoss(view, r), Delay{"the primary may be outdated",
 			"the primary has restarted since, perhaps from an older image of its disk; bring that replica back, or add one to continue with the primary's data"})
+		return p.RepairPlan
+	}
+	if stuck := p.replicasThat(func(r *cairn.Replica) bool { return mustForget(view, r) }); len(stuck) > 0 {
+		p.plan(Repair{Kind: ForgetReplica, Replica: stuck[0], Trigger: describePool(view, stuck[0], "has failed, and is being retired")})
 		return p.RepairPlan
 	}
 	lost := p.replicasThat(func(r *cairn.Replica) bool { return o.isOverdue(view, s, r) })
@@ -132,7 +137,10 @@ func (p *repairPlanner) planCancellation(lost []*cairn.Replica) bool {
 	isInTheWay := p.move.Lost || len(lost) > 1 || FindFullReplica(p.view, p.share) != nil || p.isDueToMove(from) ||
 		p.share.LacksReplicasSince != 0 && p.view.IsMovingAcrossDrivers(p.share)
 	switch {
-	case p.share.DesiredReplicas == 0 || !p.view.CanAbandonMove(p.move):
+	case !p.view.CanAbandonMove(p.move):
+	case p.holdsUpEvacuation(p.view, p.share, to) && !p.isInMaintenance(to):
+		p.plan(Repair{Kind: CancelMove, Replica: to, Trigger: describeLoss(p.view, to)})
+	case p.share.DesiredReplicas == 0:
 	case containsReplica(lost, to.ID) && isInTheWay && !p.isInMaintenance(to):
 		p.plan(Repair{Kind: CancelMove, Replica: to, Trigger: describeLoss(p.view, to)})
 	case p.isRebuildNeedless(from):

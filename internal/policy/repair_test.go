@@ -127,6 +127,22 @@ func cannotServe(d time.Duration, node cairn.NodeID, loop cairn.Loop) repairEven
 	}
 }
 
+func (c *repairCluster) failPool(node cairn.NodeID) {
+	pool := *c.View().Pool(cairn.MakePoolID(node, "p"))
+	pool.Fault = cairn.Fault{Code: cairn.FaultDisk, Message: "I/O error"}
+	c.run(&fsm.RegisterPools{Node: node, Pools: []cairn.Pool{pool}})
+}
+
+// failsToDelete removes the mirror on n2, whose pool fails.
+func failsToDelete(c *repairCluster) {
+	c.run(&fsm.RemoveReplica{Replica: "v-n2"})
+	c.failPool("n2")
+	r := c.View().Replica("v-n2")
+	c.run(&fsm.ReportReplica{Node: r.Node, Replica: r.ID, Generation: r.Generation, Epoch: r.Epoch, Have: cairn.ReplicaHave{
+		Presence: cairn.Present, Fault: cairn.Fault{Code: cairn.FaultPool, Message: "I/O error"},
+	}})
+}
+
 func applied(command fsm.Command) repairEvent { return func(c *repairCluster) { c.run(command) } }
 
 func inMaintenance(node cairn.NodeID) repairEvent {
@@ -158,6 +174,8 @@ func TestPlanRepair(t *testing.T) {
 	const s, m = time.Second, time.Minute
 	type events = []repairEvent
 	rebuilding := applied(&fsm.MoveShare{Share: "v", Task: "t", From: "v-n2", To: fsm.Placement{ID: "v-n4", Pool: "n4/p"}, Lost: true})
+	retiring := applied(&fsm.Retire{Node: "n2"})
+	moving := applied(&fsm.MoveShare{Share: "v", Task: "t", From: "v-n2", To: fsm.Placement{ID: "v-n4", Pool: "n4/p"}})
 	for name, tc := range map[string]struct {
 		kind   string
 		size   int64
@@ -209,6 +227,11 @@ func TestPlanRepair(t *testing.T) {
 		"it is down and in maintenance":   {events: events{applied(&fsm.Retire{Node: "n2"}), inMaintenance("n2"), nodesDown(s, "n2")}, want: "rebuild n2"},
 		"the primary's node drains first": {events: events{applied(&fsm.Retire{Node: "n1"})}},
 		"the primary's pool retires":      {events: events{applied(&fsm.Retire{Pool: "n1/p"})}, want: "move n1"},
+		"its target reboots":              {kind: "off", events: events{retiring, moving, nodesDown(30*s, "n4")}, want: "it is moving to pool n4/p"},
+		"its target stays away":           {kind: "off", events: events{retiring, moving, nodesDown(40*s, "n4")}, want: "cancel n4"},
+		"an operator's target does":       {kind: "off", events: events{moving, nodesDown(60*m, "n4")}},
+		"a failed pool cannot delete":     {events: events{failsToDelete}},
+		"and it is being retired":         {events: events{failsToDelete, retiring}, want: "forget n2"},
 		"a rebuild precedes retirement":   {events: events{applied(&fsm.Retire{Node: "n2"}), nodesDown(10*m, "n3")}, want: "rebuild n3"},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -74,7 +74,29 @@ func rebuildDelay(view *fsm.View, s *cairn.Share, r *cairn.Replica) time.Duratio
 	if after == 0 || r.IsAsync || view.MirrorSet(s.ID) == nil || MarginOf(view, s).Expected >= 0 {
 		return after
 	}
-	return min(after, RebootTime, BriefOutage+time.Duration(s.Size>>30)*CopyTimePerGiB)
+	return min(after, copyPatience(s))
+}
+
+// copyPatience returns how long waiting for a replica is cheaper than another copy.
+func copyPatience(s *cairn.Share) time.Duration {
+	return min(RebootTime, BriefOutage+time.Duration(s.Size>>30)*CopyTimePerGiB)
+}
+
+// holdsUpEvacuation reports whether a replica is the lost target of a move that empties a node or pool.
+// That does not wait for rebuild_after, because an operator does.
+func (o Outages) holdsUpEvacuation(view *fsm.View, s *cairn.Share, r *cairn.Replica) bool {
+	move := view.Move(s.ID)
+	if !move.Running() || move.To != r.ID || o.lostFor(r) < copyPatience(s) {
+		return false
+	}
+	from := view.Replica(move.From)
+	return from != nil && (MustRetire(view, from) || from.ID == s.Active && view.Node(from.Node).Draining)
+}
+
+// mustForget reports whether a failed pool that is being retired cannot delete a replaced standby.
+func mustForget(view *fsm.View, r *cairn.Replica) bool {
+	pool := view.Pool(r.Pool)
+	return r.Role == cairn.RoleStandby && fsm.HasFailedDeletion(r) && !pool.Fault.Healthy() && (pool.IsRetiring || view.Node(r.Node).IsRetiring)
 }
 
 func (o Outages) lostFor(r *cairn.Replica) time.Duration {
@@ -126,7 +148,7 @@ func SharesToRepair(view *fsm.View, o Outages) []*cairn.Share {
 	shares, lost := view.SharesToRepair()
 	shares = slices.Concat(shares, view.SharesWithDamagedReplica(), view.SharesBeingRebuilt())
 	for _, r := range lost {
-		if s := view.Share(r.Share); o.isOverdue(view, s, r) || view.MirrorSet(s.ID) != nil && MarginOf(view, s).Expected < 0 {
+		if s := view.Share(r.Share); o.isOverdue(view, s, r) || o.holdsUpEvacuation(view, s, r) || view.MirrorSet(s.ID) != nil && MarginOf(view, s).Expected < 0 {
 			shares = append(shares, s)
 		}
 	}
@@ -140,7 +162,7 @@ func SharesToRepair(view *fsm.View, o Outages) []*cairn.Share {
 			continue
 		}
 		for r := range view.ReplicasIn(pool.ID) {
-			if s := view.Share(r.Share); !s.Deleted() && (MustRetire(view, r) || o.keepsFailing(view, s, r) || o.overdueFullReplica(view, s) != nil) {
+			if s := view.Share(r.Share); !s.Deleted() && (MustRetire(view, r) || mustForget(view, r) || o.keepsFailing(view, s, r) || o.overdueFullReplica(view, s) != nil) {
 				shares = append(shares, s)
 			}
 		}

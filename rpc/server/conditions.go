@@ -190,6 +190,8 @@ func remediationAdvice(c cairn.Condition) string {
 		return "extend the pool, or delete snapshots, shares or volumes: cairn share list --usage --project '*'; cairn volume list --usage --project '*'"
 	case cairn.ReasonServerFault:
 		return "fix the cause, such as a security service's password; the node keeps trying: cairn why " + target
+	case cairn.ReasonStandbysApart:
+		return "wait for the moves that are running, or bring a standby of each share to one node: cairn share move --help"
 	case cairn.ReasonStandbyDown:
 		return "start the node, or add another replica: cairn replica list " + target
 	case cairn.ReasonZoneAtRisk:

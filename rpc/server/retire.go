@@ -34,7 +34,7 @@ func (s *nodeService) retireNode(ctx context.Context, req *pb.DrainNodeRequest) 
 			case len(slices.Collect(v.Nodes())) == 1:
 				err = errors.New("it is the last node of the cluster")
 			default:
-				err = s.checkRetirement(ctx, c)
+				err = cmp.Or(checkRemovalKeepsQuorum(v, n, s.cfg.Membership.Status()), s.checkRetirement(ctx, c))
 			}
 			return c, retirementError("node "+n.Name, err)
 		},
@@ -56,10 +56,26 @@ func (s *nodeService) retireNode(ctx context.Context, req *pb.DrainNodeRequest) 
 		return out.view.Share(r.Share).Bin.At != 0 && r.Role != cairn.RoleActive
 	})
 	shares, waits := s.describeRetirement(out.view, slices.Values(replicas))
+	if err := checkRemovalKeepsQuorum(out.view, n, s.cfg.Membership.Status()); err != nil {
+		waits = append(waits, err.Error())
+	}
 	// The node forwards the clients that use its own address, and its removal would cut them off.
 	response.Shares, response.Staying = shares, truncateToMessageLimit(append(waits, s.describeBoundClients(ctx, out.view, n)...))
-	response.Notes = truncateToMessageLimit(drainNotes(out.view, n.ID))
+	response.Notes = truncateToMessageLimit(append(drainNotes(out.view, n.ID), removalNotes(out.view, n)...))
 	return response, nil
+}
+
+// removalNotes returns what the cluster loses with a node, although that has no replicas.
+func removalNotes(v *fsm.View, n *cairn.Node) (notes []string) {
+	if len(slices.Collect(v.Nodes())) == 3 {
+		notes = append(notes, "two nodes remain, so the failure of either will stop all changes and failovers")
+	}
+	for server := range v.ShareServers("") {
+		if server.Node == n.ID && len(v.ReplicaNodesOfServer(server)) == 0 {
+			notes = append(notes, fmt.Sprintf("%s in project %s has no shares, and is deleted with the node", server.Ref(), server.Project))
+		}
+	}
+	return notes
 }
 
 // retirePool is FreezePool with retire.
@@ -119,33 +135,58 @@ func (s *Server) checkRetirement(ctx context.Context, c *fsm.Retire) error {
 	if draft.CommandVersion() < fsm.RetirementVersion || draft.Try(meta, c).Err != nil {
 		return nil // The command itself is rejected.
 	}
-	replicas := slices.Collect(draft.ReplicasIn(c.Pool))
 	if c.Node != "" {
 		if blockers := s.drainBlockers(ctx, draft.View, c.Node); len(blockers) > 0 {
 			return errors.New(blockers[0])
 		}
-		replicas = slices.Collect(draft.ReplicasOn(c.Node))
 	}
-	planner := placement.Planner{Free: s.cfg.PoolFree}
-	for _, r := range replicas {
-		share := draft.Share(r.Share)
-		if pool := draft.Pool(r.Pool); !pool.Fault.Healthy() || draft.Node(r.Node).State != cairn.NodeUp {
-			return fmt.Errorf("pool %s cannot delete its replicas, because it has failed or its node is down; repair or replace it first", poolName(draft.View, r.Pool))
+	var own []*cairn.Replica
+	for _, pool := range slices.Collect(draft.Pools()) {
+		switch replicas := slices.Collect(draft.ReplicasIn(pool.ID)); {
+		case pool.ID == c.Pool || pool.Node == c.Node:
+			own = append(own, replicas...)
+		case pool.IsRetiring || draft.Node(pool.Node).IsRetiring:
+			for _, r := range replicas {
+				_ = s.tryRetiringReplica(draft, r) // An earlier retirement reports its own obstacles.
+			}
 		}
-		if move := draft.Move(share.ID); share.Deleted() || r.Want.Presence != cairn.Present || move.Running() && move.From == r.ID {
-			continue
-		}
-		pool, err := planner.PlaceRepair(draft.View, share, r, 0)
-		if err != nil {
-			return fmt.Errorf("%s in project %s would lose a replica; add a node or pool, or remove that replica: %w", share.Ref(), share.Project, err)
-		}
-		err = draft.Try(meta, &fsm.MoveShare{Share: share.ID, Task: cairn.TaskID(newID()), From: r.ID, To: fsm.Placement{ID: cairn.ReplicaID(newID()), Pool: pool}}).Err
-		// A busy share moves later. A drain, which was checked above, first takes the active role away.
-		if err != nil && !errors.Is(err, cairn.ErrBusy) && share.Status == cairn.StatusAvailable && (c.Node == "" || r.ID != share.Active) {
+	}
+	for _, r := range own {
+		if err := s.tryRetiringReplica(draft, r); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// tryRetiringReplica starts the move of a replica in the draft.
+func (s *Server) tryRetiringReplica(draft *fsm.Draft, r *cairn.Replica) error {
+	share, node, move := draft.Share(r.Share), draft.Node(r.Node), draft.Move(r.Share)
+	switch {
+	case node.State != cairn.NodeUp:
+		return fmt.Errorf("node %s is down; start it, or remove it by force if it is lost", node.Name)
+	case r.ID == share.Active && !draft.Pool(r.Pool).Fault.Healthy():
+		return fmt.Errorf("pool %s has failed, and has the active replica of %s in project %s; promote another replica, or repair or replace the pool",
+			poolName(draft.View, r.Pool), share.Ref(), share.Project)
+	case share.Deleted() || r.Want.Presence != cairn.Present || move.Running() && move.From == r.ID:
+		return nil
+	}
+	planner := placement.Planner{Free: s.cfg.PoolFree}
+	pool, err := planner.PlaceRepair(draft.View, share, r, 0)
+	if err != nil {
+		return fmt.Errorf("%s in project %s would lose a replica; add a node or pool, or remove that replica: %w", share.Ref(), share.Project, err)
+	}
+	if target, _ := pool.Split(); target != r.Node && !planner.CanSiblingsFollow(draft.View, r, target) {
+		return fmt.Errorf("the shares of %s fail over together, and no node has room for all; add a node or pool", draft.ShareServer(share.Server).Ref())
+	}
+	err = draft.Try(fsm.Meta{At: s.nowNanos()}, &fsm.MoveShare{
+		Share: share.ID, Task: cairn.TaskID(newID()), From: r.ID, To: fsm.Placement{ID: cairn.ReplicaID(newID()), Pool: pool}, Lost: draft.IsLost(r),
+	}).Err
+	// A busy share moves later. A drain, which has its own check, first takes the active role away.
+	if errors.Is(err, cairn.ErrBusy) || share.Status != cairn.StatusAvailable || node.IsRetiring && r.ID == share.Active {
+		return nil
+	}
+	return err
 }
 
 // describeRetirement returns the sorted names of the replicas' shares, and what these wait for.
@@ -154,6 +195,8 @@ func (s *Server) describeRetirement(v *fsm.View, replicas iter.Seq[*cairn.Replic
 		share := v.Share(r.Share)
 		name, wait := string(share.Project)+"/"+share.Name, s.cfg.Replication.Waits(share.ID)
 		switch {
+		case v.Node(r.Node).State == cairn.NodeDown && r.Want.Presence != cairn.Present:
+			wait = "its replica is replaced, but cannot be deleted while the node is down; start it, or if it is lost: cairn node remove " + v.Node(r.Node).Name + " --force"
 		case share.Bin.At != 0 && share.Status != cairn.StatusDeleting:
 			wait = "it is in the recycle bin until " + formatTimestamp(share.Bin.Until) + "; purge or restore it"
 		case !r.Have.Fault.Healthy():

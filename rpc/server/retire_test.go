@@ -65,3 +65,46 @@ func TestRetirementWaitsForRecycleBin(t *testing.T) {
 		t.Errorf("got %v, %v", got, err)
 	}
 }
+
+func TestRetirementsCompeteForRoom(t *testing.T) {
+	c := newTestCluster(t, 3)
+	api := c.adminClient()
+	first, second := c.createShare(api, "a", 60*gib).GetReplicas()[0].GetNode(), c.createShare(api, "b", 60*gib).GetReplicas()[0].GetNode()
+	if _, err := api.Nodes().DrainNode(t.Context(), &pb.DrainNodeRequest{Node: first, Retire: true}); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := api.Nodes().DrainNode(t.Context(), &pb.DrainNodeRequest{Node: second, Retire: true}); !errors.Is(err, cairn.ErrPrecondition) {
+		t.Errorf("the second retirement returns %v, although only one share fits the last node", err)
+	}
+}
+
+func TestRemovalKeepsQuorum(t *testing.T) {
+	for name, tc := range map[string]struct {
+		nodes  int
+		down   []string
+		remove string
+		want   error
+	}{
+		"all are up":             {3, nil, "n2", nil},
+		"one of two would be up": {3, []string{"n3"}, "n2", cairn.ErrPrecondition},
+		"it is down itself":      {3, []string{"n3"}, "n3", nil},
+		"three of four would":    {5, []string{"n5"}, "n2", nil},
+		"two of four would":      {5, []string{"n4", "n5"}, "n2", cairn.ErrPrecondition},
+	} {
+		t.Run(name, func(t *testing.T) {
+			c := newTestCluster(t, tc.nodes)
+			for _, node := range tc.down {
+				c.mustApply(&fsm.SetNodeState{Node: c.nodeByName(node).id, State: cairn.NodeDown})
+			}
+			nodes := c.adminClient().Nodes()
+			if !slices.Contains(tc.down, tc.remove) {
+				if _, err := nodes.DrainNode(t.Context(), &pb.DrainNodeRequest{Node: tc.remove, Retire: true}); !errors.Is(err, tc.want) {
+					t.Errorf("retirement: %v, want %v", err, tc.want)
+				}
+			}
+			if _, err := nodes.RemoveNode(t.Context(), &pb.RemoveNodeRequest{Node: tc.remove, Force: true}); !errors.Is(err, tc.want) {
+				t.Errorf("removal: %v, want %v", err, tc.want)
+			}
+		})
+	}
+}
