@@ -209,70 +209,9 @@ func (n *Node) subject() identity.Subject {
 	return identity.Subject{Kind: identity.SubjectNode, Name: string(n.identity.Node), Incarnation: n.identity.Incarnation()}
 }
 
-// stopAsRemoved stops a node whose record is deleted, once the others no longer need its vote.
-func (n *Node) stopAsRemoved() {
-	ctx, cancel := context.WithTimeout(n.life.ctx, n.config.Timing.Call)
-	defer cancel()
-	n.awaitVoteUnneeded(ctx)
-	n.life.reportFatalError(n.removedError())
-}
-
-// awaitVoteUnneeded waits until this node has left Raft's configuration, or the other voters are a
-// majority of it. They could otherwise not elect the leader that changes the configuration.
-func (n *Node) awaitVoteUnneeded(ctx context.Context) {
-	for {
-		voters, view := n.voterIDs(), n.View()
-		others := slices.DeleteFunc(slices.Clone(voters), func(id cairn.NodeID) bool {
-			return id == n.identity.Node || view.Node(id) == nil || view.Node(id).State != cairn.NodeUp
-		})
-		if !slices.Contains(voters, n.identity.Node) || len(others) > len(voters)/2 {
-			return
-		}
-		select {
-		case <-time.After(n.config.Timing.Raft.Heartbeat / 10):
-		case <-ctx.Done():
-			return
-		}
-	}
-}
-
 func (n *Node) removedError() error {
 	return fmt.Errorf("node %s: was removed from cluster %s, or another machine has replaced it; to join again it needs a new token and an empty data directory: %w",
 		n.identity.Name, n.identity.Cluster.Name, cairn.ErrDenied)
-}
-
-// RemoveMember permanently removes a node. It must run on the leader. The removal takes effect once
-// the node's record is deleted from the replicated state. Any leader then removes the node from
-// Raft's configuration. A rejection is returned in Result.Err.
-//
-// RemoveMember waits for the configuration change. If ctx expires first, it returns
-// cairn.ErrUnknownOutcome, although the record is already deleted.
-func (n *Node) RemoveMember(ctx context.Context, meta fsm.Meta, id cairn.NodeID, force bool) (fsm.Result, error) {
-	ctx, cancel := withDefaultTimeout(ctx, n.config.Timing.Call)
-	defer cancel()
-	t := n.term.Load()
-	if t == nil {
-		return fsm.Result{}, n.notLeaderError()
-	}
-	result, err := n.Apply(ctx, meta, &fsm.RemoveNode{Node: id, Force: force})
-	if err != nil || result.Err != nil {
-		return result, err
-	}
-	t.wakeMembershipLoop()
-	if id == n.identity.Node { // Its successor updates the configuration.
-		n.awaitVoteUnneeded(ctx)
-		return result, nil
-	}
-	for {
-		if !n.isInRaftConfig(id) {
-			return result, nil
-		}
-		select {
-		case <-time.After(n.config.Timing.Raft.Heartbeat / 10):
-		case <-ctx.Done():
-			return result, fmt.Errorf("node %s: was removed, but is still in Raft's configuration: %w", id, cairn.ErrUnknownOutcome)
-		}
-	}
 }
 
 func (n *Node) isInRaftConfig(id cairn.NodeID) bool {

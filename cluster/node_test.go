@@ -354,6 +354,22 @@ func TestNodeRemovedWhileDownIsRejected(t *testing.T) {
 	}
 }
 
+// The node that has just died is not yet marked down.
+func TestRemovalNeedsResponsiveQuorum(t *testing.T) {
+	t.Parallel()
+	c := clustertest.Start(t, 3)
+	leader := c.Leader()
+	first := c.Index(leader)
+	c.Kill((first + 1) % 3)
+	result, err := leader.RemoveMember(t.Context(), clustertest.Meta(), c.Nodes[(first+2)%3].Identity().Node, false)
+	if err != nil || !errors.Is(result.Err, cairn.ErrPrecondition) {
+		t.Errorf("RemoveMember() = %v, %v; want a rejection", result.Err, err)
+	}
+	if err := clustertest.Write(t.Context(), leader, "after"); err != nil {
+		t.Error(err)
+	}
+}
+
 // TestLeaderRemovesItself checks that the next leader removes the old one from Raft's
 // configuration.
 func TestLeaderRemovesItself(t *testing.T) {

@@ -33,6 +33,8 @@ type term struct {
 	// moving has the IDs of the nodes that wait for the lease of their former address to expire.
 	// They are not marked down, because that would start needless failovers.
 	moving sync.Map
+	// removal is held while a node is being removed.
+	removal sync.Mutex
 
 	startedAt time.Duration
 	isolation isolation

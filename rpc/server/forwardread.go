@@ -12,8 +12,8 @@ import (
 )
 
 // forwardedRead is the gRPC metadata key that marks a read forwarded to the leader. A node forwards
-// reads only while it cannot write its own Raft log. A leader of an earlier release rejects such a
-// read.
+// reads only while it cannot write its own Raft log, or to learn why a failover waits. A leader of an
+// earlier release rejects such a read.
 const forwardedRead = "cairn-forwarded-read"
 
 func isForwardedRead(ctx context.Context) bool {

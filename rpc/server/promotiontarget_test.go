@@ -46,3 +46,19 @@ func TestWhyNamesAvoidedStandby(t *testing.T) {
 		t.Errorf("%s%v; want once: %s", text, err, line)
 	}
 }
+
+// waitingFailover is the Replication of a leader that has a reason to wait.
+type waitingFailover struct{ Replication }
+
+func (waitingFailover) Waits(cairn.ShareID) string { return "the leader's reason" }
+
+func TestWhyOnFollowerHasReasonOfLeader(t *testing.T) {
+	f := newMirrorFixture(t)
+	f.keepMirrors("n2", "n3")
+	f.setNodeDown("n1") // The fixture's leader still responds.
+	f.nodeByName("n1").server.cfg.Replication = waitingFailover{}
+	why, err := f.adminClient("n2").Cluster().Why(t.Context(), &pb.WhyRequest{Resource: "volume/db"})
+	if text := formatExplanation(why); err != nil || !strings.Contains(text, "the leader's reason") {
+		t.Errorf("%s%v", text, err)
+	}
+}

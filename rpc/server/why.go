@@ -7,6 +7,8 @@ import (
 	"strings"
 	"time"
 
+	"google.golang.org/grpc"
+
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/fsm"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
@@ -30,9 +32,16 @@ func (s *clusterService) Why(ctx context.Context, req *pb.WhyRequest) (*pb.WhyRe
 	if err != nil {
 		return nil, err
 	}
+	awaitsFailover := about.share != nil && unreachableActiveReplica(v, about.share) != nil
+	if awaitsFailover && outdated == nil && !s.cfg.Leadership.IsLeader() {
+		// Only the leader knows why a failover waits. Without it, the rest is still useful.
+		if response, err := s.sendToLeader(ctx, req, &grpc.UnaryServerInfo{FullMethod: pb.ClusterService_Why_FullMethodName}, forwardedRead, "true"); err == nil {
+			return response.(*pb.WhyResponse), nil
+		}
+	}
 	q := &explainer{view: v, now: s.cfg.Now(), raft: s.cfg.Membership.Status(), actors: s.fetchReconcileStatuses(ctx, v, about)}
 	q.sync = s.fetchSyncStates(ctx, v, append(about.replicasToQuery(v), about.serverMoveTargets(v)...))
-	if about.share != nil && unreachableActiveReplica(v, about.share) != nil {
+	if awaitsFailover {
 		q.failoverWait = s.cfg.Replication.Waits(about.share.ID)
 	}
 	response := q.explainResource(about)
