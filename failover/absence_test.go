@@ -56,6 +56,40 @@ func TestFailoverToStandbyWhoseNodeWasDown(t *testing.T) {
 	}
 }
 
+func TestStandbyThatMissesReimageCannotTakeOver(t *testing.T) {
+	for name, isDownFirst := range map[string]bool{"it is down before": true, "it goes down meanwhile": false} {
+		t.Run(name, func(t *testing.T) {
+			f := newFixture(t, 2)
+			f.upgradeNodes()
+			for _, node := range []cairn.NodeID{"n1", "n2"} {
+				pool := newPool(node)
+				pool.Protocols = []cairn.Protocol{cairn.ProtocolNBD}
+				f.mustApply(&fsm.RegisterPools{Node: node, Pools: []cairn.Pool{pool}})
+			}
+			f.mustApply(&fsm.CreateType{Type: cairn.ShareType{Name: "disk", Format: cairn.FormatBlock, Replication: cairn.ReplicationDR, Failover: cairn.FailoverAuto}})
+			create := createShareCommand("a", "disk", 1, 2)
+			create.Share.Format, create.Share.Protocol = cairn.FormatBlock, cairn.ProtocolNBD
+			f.mustApply(create)
+			f.reportReplica("a", 1, func(*cairn.ReplicaHave) {})
+			f.reportReplica("a", 2, func(h *cairn.ReplicaHave) { h.InSync = true })
+			isBack := func() bool {
+				f.markNodeDown(2)
+				f.markNodeUp(2)
+				return f.View().IsBackFromAbsence(f.View().Replica("a-2"))
+			}
+			if isDownFirst && !isBack() {
+				t.Fatal("it could not take over before the reimage either")
+			}
+			f.mustApply(&fsm.StartReimage{
+				Update: fsm.UpdateShare{ID: "a"}, Lease: fsm.Lease{Task: "task", Rule: "rule", Secret: cairn.HashSecret([]byte{1}, "secret"), Duration: int64(time.Minute)},
+			})
+			if isBack() {
+				t.Error("a failover would undo the reimage")
+			}
+		})
+	}
+}
+
 // createSnapshot creates a snapshot of share "a", which the nodes then have.
 func (f *fixture) createSnapshot(id cairn.SnapshotID, nodes ...int) {
 	f.Helper()

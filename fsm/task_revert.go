@@ -182,7 +182,6 @@ func (tx *Tx) advanceRevert(id cairn.ShareID) {
 	for _, s := range all {
 		tx.updateDesiredState(tx.Replica(s.Active), func(w *cairn.ReplicaWant) { w.CheckOnly = false })
 		tx.recordRollback(s.ID)
-		tx.forgetAbsences(s.ID)
 		tx.requestRescan(tx.Share(s.ID))
 		tx.inheritDamage(s, s.ID, tx.Snapshot(tx.RunningRevert(s.ID).Snapshot))
 	}

@@ -133,6 +133,9 @@ func (tx *Tx) startTask(s *cairn.Share, t *cairn.Task) {
 	if s := tx.Share(t.Share); s != nil && tx.hasVersion(CloudTasksVersion) {
 		t.Format = cmp.Or(s.Format, cairn.FormatFiles)
 	}
+	if t.Share != "" && OperationOf(t.Kind).writesData() {
+		tx.forgetAbsences(t.Share)
+	}
 	t.State, t.StartedAt = cairn.TaskRunning, tx.meta.At
 	tx.updateTask(t)
 	if tx.task == "" && tx.hasVersion(TasksVersion) {

@@ -66,14 +66,15 @@ func (v *View) WasMirrorUntilRetype(r *cairn.Replica) bool {
 
 // recordAbsence notes that a standby has fallen out of sync only because its node is down.
 func (tx *Tx) recordAbsence(r *cairn.Replica) {
-	if tx.hasVersion(unsyncedFailoverVersion) && tx.MirrorSet(r.Share) == nil && !tx.isRevertCommitted(tx.Share(r.Share)) {
+	task := tx.Task(r.Share)
+	if tx.hasVersion(unsyncedFailoverVersion) && tx.MirrorSet(r.Share) == nil && (!task.Running() || !OperationOf(task.Kind).writesData()) {
 		row := *r
 		row.WasInSyncIn = r.Epoch
 		putRow(tx, tx.replicas, &row)
 	}
 }
 
-// forgetAbsences keeps a failover from undoing a revert that the absent standbys miss.
+// forgetAbsences keeps a failover from undoing a revert or reimage that the absent standbys miss.
 func (tx *Tx) forgetAbsences(id cairn.ShareID) {
 	for _, r := range slices.Collect(tx.ReplicasOf(id)) {
 		if row := *r; row.WasInSyncIn != 0 {
@@ -84,7 +85,7 @@ func (tx *Tx) forgetAbsences(id cairn.ShareID) {
 }
 
 // IsBackFromAbsence reports whether a standby whose node was down lacks only the writes since its sync
-// point, like one that is in sync. It has missed no snapshot, revert or change of roles.
+// point, like one that is in sync. It has missed no snapshot, revert, reimage or change of roles.
 func (v *View) IsBackFromAbsence(r *cairn.Replica) bool {
 	return r.WasInSyncIn != 0 && r.WasInSyncIn == r.Epoch && v.MirrorSet(r.Share) == nil && v.canBeInSync(r)
 }
