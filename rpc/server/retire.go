@@ -196,7 +196,7 @@ func (s *Server) describeRetirement(v *fsm.View, replicas iter.Seq[*cairn.Replic
 		name, wait := string(share.Project)+"/"+share.Name, s.cfg.Replication.Waits(share.ID)
 		switch {
 		case v.Node(r.Node).State == cairn.NodeDown && r.Want.Presence != cairn.Present:
-			wait = "its replica is replaced, but cannot be deleted while the node is down; start it, or if it is lost: cairn node remove " + v.Node(r.Node).Name + " --force"
+			wait = "its replica is replaced, but cannot be deleted while the node is down; start it, or remove the node by force if it is lost"
 		case share.Bin.At != 0 && share.Status != cairn.StatusDeleting:
 			wait = "it is in the recycle bin until " + formatTimestamp(share.Bin.Until) + "; purge or restore it"
 		case !r.Have.Fault.Healthy():
