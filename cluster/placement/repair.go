@@ -83,7 +83,7 @@ func (p *Planner) PlaceRepair(v *fsm.View, share *cairn.Share, lost *cairn.Repli
 		req.failing = nil
 		attempts = append(attempts, req)
 	}
-	// A replica that cannot serve still protects the data, but is no better than another such replica.
+	// An unfit replica still protects the data, so it may replace any replica except an unfit one.
 	if len(req.cannotServe) > 0 && (lost == nil || v.IsLost(lost) || policy.MustRetire(v, lost) || !slices.Contains(req.cannotServe, lost.Node)) {
 		req.cannotServe = nil
 		attempts = append(attempts, req)
