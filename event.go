@@ -179,6 +179,7 @@ var eventTexts = map[string]string{
 	"share.deleting/orphan":  "%s (%b) in pool %s belonged to no share, and is being deleted",
 	"share.back":             "share %s is being reverted to snapshot %s after a failover, as its group requires; newer data is kept as another snapshot",
 	"share.diverged":         "share %s: node %s holds writes that no other replica has; they are kept as snapshot %s",
+	"share.downtime":         "share %s could not be written for %t before its failover, so the new active replica lacks at most %t of writes",
 	"share.elsewhere":        "share %s cannot be created in pool %s, so it is created in pool %s: %s",
 	"share.extend_failed":    "share %s keeps %b: %s",
 	"share.extended":         "share %s has %b",

@@ -60,6 +60,9 @@ type Config struct {
 	// Renewed receives the result of each attempt to renew the node's certificate. It must not
 	// block. May be nil.
 	Renewed func(error)
+	// SavedDowntime receives the result of each attempt to store when the node has had a leader, under the
+	// same rules.
+	SavedDowntime func(error)
 }
 
 // GossipPort holds a node's gossip addresses, each as host:port.
@@ -163,6 +166,9 @@ func (c *Config) setDefaults(timeoutScale int) {
 	}
 	if c.Latency == nil {
 		c.Latency = func(cairn.PoolID) cairn.DiskLatency { return cairn.DiskLatency{} }
+	}
+	if c.SavedDowntime == nil {
+		c.SavedDowntime = func(error) {}
 	}
 	if c.Free == nil {
 		c.Free = func() map[cairn.PoolID]int64 { return nil }

@@ -175,7 +175,7 @@ func (n *Node) newHeartbeat(sequence uint64) *peerv1.HeartbeatRequest {
 	request := &peerv1.HeartbeatRequest{
 		Sequence: sequence, WallTime: n.config.Now().UnixNano(),
 		LastLogIndex: lastIndex, LastLogTerm: lastTerm, AppliedIndex: n.engine.Applied(), DivergedAt: diverged, Version: version,
-		Links: linksToPB(n.prober.Links()),
+		Links: linksToPB(n.prober.Links()), Absences: absencesToPB(n.downtime.Absences()),
 	}
 	if err := n.engine.LogError(); err != nil {
 		request.LogError = strings.ToValidUTF8(err.Error(), "?")

@@ -19,6 +19,7 @@ import (
 	"github.com/cairn-storage/cairn/cluster/consensus"
 	"github.com/cairn-storage/cairn/cluster/gossip"
 	"github.com/cairn-storage/cairn/cluster/identity"
+	"github.com/cairn-storage/cairn/cluster/internal/downtime"
 	"github.com/cairn-storage/cairn/cluster/internal/reach"
 	"github.com/cairn-storage/cairn/cluster/lease"
 	"github.com/cairn-storage/cairn/cluster/mux"
@@ -47,6 +48,7 @@ type Node struct {
 
 	prober    *reach.Prober
 	stepdowns stepdownBackoff
+	downtime  *downtime.Recorder
 }
 
 // lifecycle holds the state of one run of a node, from Open to Close.
@@ -86,7 +88,11 @@ func Open(_ context.Context, config Config) (_ *Node, err error) {
 		return nil, err
 	}
 	config.setDefaults(id.Patience)
-	n := &Node{config: config, identity: id, machine: fsm.New(), claim: newClaim()}
+	n := &Node{config: config, identity: id, machine: fsm.New(), claim: newClaim(), downtime: newDowntimeRecorder(config)}
+	hasDowntimeFile, err := n.downtime.Load(time.Now())
+	if err != nil {
+		config.Logger.Warn("node: cannot read its record of downtime, and starts a new one", "error", err)
+	}
 	n.life.stopped, n.life.hostsChanged = make(chan error, 1), make(chan struct{}, 1)
 	n.life.hosts.Store(&config.Hosts)
 	n.life.ctx, n.life.cancel = context.WithCancel(context.Background())
@@ -115,6 +121,7 @@ func Open(_ context.Context, config Config) (_ *Node, err error) {
 	if n.engine, err = consensus.Open(n.consensusConfig(), n.bootstrapConfiguration()); err != nil {
 		return nil, addRecoveryAdvice(err, config.DataDir, id.Name)
 	}
+	n.life.running.Go(func() { n.recordDowntime(hasDowntimeFile) })
 	if err := n.detectMove(); err != nil {
 		return nil, addRecoveryAdvice(err, config.DataDir, id.Name)
 	}

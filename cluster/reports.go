@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/cluster/internal/downtime"
 	"github.com/cairn-storage/cairn/cluster/internal/reach"
 	"github.com/cairn-storage/cairn/cluster/lease"
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
@@ -31,6 +32,7 @@ type heartbeatReport struct {
 	version  string // version of the node's binary
 	logError string // error that prevents the node from writing its log
 	links    []reach.Link
+	absences []downtime.Absence
 }
 
 func newHeartbeatReports(clock lease.Clock) *heartbeatReports {
@@ -46,7 +48,7 @@ func (r *heartbeatReports) recordHeartbeat(node cairn.NodeID, request *peerv1.He
 		at: r.clock(), skew: time.Duration(request.GetWallTime() - now.UnixNano()),
 		lastLog: request.GetLastLogIndex(), lastTerm: request.GetLastLogTerm(),
 		applied: request.GetAppliedIndex(), diverged: request.GetDivergedAt(), version: request.GetVersion(), logError: request.GetLogError(),
-		links: linksFromPB(request.GetLinks()),
+		links: linksFromPB(request.GetLinks()), absences: absencesFromPB(request.GetAbsences()),
 	}
 	owned := func(id cairn.PoolID) bool { owner, _ := id.Split(); return owner == node }
 	maps.DeleteFunc(r.pools, func(id cairn.PoolID, _ *peerv1.PoolTelemetry) bool { return owned(id) })
@@ -88,4 +90,14 @@ func (r *heartbeatReports) latestReport(node cairn.NodeID) (heartbeatReport, tim
 	defer r.mu.Unlock()
 	newest, ok := r.nodes[node]
 	return newest, r.clock() - newest.at, ok
+}
+
+// absences returns the absences that all nodes have reported.
+func (r *heartbeatReports) absences() (all []downtime.Absence) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, report := range r.nodes {
+		all = append(all, report.absences...)
+	}
+	return all
 }

@@ -90,6 +90,9 @@ type Config struct {
 	// Used returns the bytes that replicas of one node use with their snapshots. It omits those
 	// whose usage is unknown. May be nil.
 	Used func(context.Context, *fsm.View, []*cairn.Replica) (map[cairn.ReplicaID]int64, error)
+	// Downtime returns for how long between two times no client can have written to a pool's shares with
+	// automatic failover. May be nil.
+	Downtime func(pool cairn.PoolID, from, to time.Time) time.Duration
 	// Observe is called before each round of decisions; done receives the round's last error. May
 	// be nil.
 	Observe func() (done func(error))
@@ -97,7 +100,7 @@ type Config struct {
 }
 
 func (c Config) roles(view *fsm.View) policy.Roles {
-	return policy.Roles{View: view, Now: time.Now(), Scale: c.Patience, Window: c.Timing.Rest}
+	return policy.Roles{View: view, Now: time.Now(), Scale: c.Patience, Window: c.Timing.Rest, Downtime: c.Downtime}
 }
 
 // Timing holds the intervals and timeouts of the leader's jobs.

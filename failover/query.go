@@ -70,9 +70,9 @@ func queryNodeSyncStates(ctx context.Context, config Config, node cairn.NodeID, 
 	}
 }
 
-// setSyncState stores the sync state that the standby's node reported. A node that restarted after
-// its last sync does not know the age of its data. setSyncState then uses the sync point's wall
-// clock time, which is accurate to within the clock skew that the cluster allows.
+// setSyncState stores the sync state that the standby's node reported. If the node does not know the
+// age of its data, setSyncState uses the sync point's wall clock time, which is accurate to within the
+// clock skew that the cluster allows.
 func setSyncState(s *policy.Candidate, state replica.SyncState) {
 	point, ok := replica.ParseSyncPoint(state.Newest)
 	if !ok {

@@ -59,6 +59,17 @@ type Failover struct {
 	// let the node's lease expire, and grants the next one after the node has applied the failover.
 	// A disk that is too slow to complete a promotion, or that fails to revert, counts as failed.
 	IsFenced bool `json:",omitempty" since:"9"`
+	// Downtime is the part of Window in which no client could write. It does not count for MaxRPO.
+	Downtime int64 `json:",omitempty" since:"10"`
+}
+
+// DowntimeVersion is the command version from which a failover has a Downtime.
+const DowntimeVersion = 10
+
+// FailsOverAsync reports whether an automatic failover of the share can lose writes.
+func (v *View) FailsOverAsync(s *cairn.Share) bool {
+	t := v.Type(s.Type)
+	return t.Failover == cairn.FailoverAuto && t.Replication != cairn.ReplicationSync
 }
 
 func (*FailoverShares) opCode() Op { return OpFailoverShares }
@@ -100,6 +111,9 @@ func (f *Failover) apply(tx *Tx) error {
 		return err
 	}
 	tx.emitEvent("share.failover", share.Project, share.Ref(), share.Name, tx.Node(to.Node).Name, tx.Node(from.Node).Name, f.Window)
+	if f.Downtime > 0 {
+		tx.emitEvent("share.downtime", share.Project, share.Ref(), share.Name, f.Downtime, f.Window-f.Downtime)
+	}
 	return nil
 }
 
@@ -160,7 +174,7 @@ func (f *Failover) checkFailoverSnapshotIDs(tx *Tx, share *cairn.Share) error {
 		return wrapf(cairn.ErrInvalid, "%s: an unused snapshot ID is required to preserve the data that is newer than snapshot %s", share.Ref(), f.Back.Base)
 	case f.Back != (cairn.Divergence{}) && !tx.replicaHasUsableSnapshot(f.Replica, f.Back.Base):
 		return wrapf(cairn.ErrStale, "%s: replica %s does not have snapshot %s", share.Ref(), f.Replica, f.Back.Base)
-	case f.Window < 0:
+	case f.Downtime < 0 || f.Window < f.Downtime:
 		return wrapf(cairn.ErrInvalid, "%s: the sync point is in the future", share.Ref())
 	case f.Keep != "" && tx.Snapshot(f.Keep) != nil:
 		return wrapf(cairn.ErrExists, "snapshot %s: that identifier is taken", f.Keep)
@@ -207,9 +221,9 @@ func (f *Failover) checkFencingAndPolicy(tx *Tx, share *cairn.Share, from, to *c
 		return wrapf(cairn.ErrPrecondition, "%s: type %s leaves failover to an operator", share.Ref(), t.Name)
 	case to.State != cairn.ReplicaInSync && !tx.MirrorSet(share.ID).CanTakeOver(to.ID) && !f.allowsUnsynced(tx, to):
 		return wrapf(cairn.ErrPrecondition, "%s: is %s", to.Ref(), to.State)
-	case t.MaxRPO > 0 && f.Window > t.MaxRPO:
+	case t.MaxRPO > 0 && f.Window-f.Downtime > t.MaxRPO:
 		return wrapf(cairn.ErrPrecondition, "%s: %s of writes would be lost, and type %s allows %s", share.Ref(),
-			time.Duration(f.Window).Round(time.Millisecond), t.Name, time.Duration(t.MaxRPO))
+			time.Duration(f.Window-f.Downtime).Round(time.Millisecond), t.Name, time.Duration(t.MaxRPO))
 	}
 	return nil
 }

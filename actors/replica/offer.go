@@ -357,7 +357,7 @@ func (a *Actor) syncPointsToRetain(v *fsm.View, row *cairn.Replica, source []cai
 // returns that of all standbys that this process has observed.
 func (a *Actor) SyncStates(ctx context.Context, ids []cairn.ReplicaID) []SyncState {
 	a.mu.Lock()
-	known := maps.Clone(a.syncStates)
+	known, stored := maps.Clone(a.syncStates), a.syncTimes
 	a.mu.Unlock()
 	if ids == nil {
 		ids = slices.Collect(maps.Keys(known))
@@ -367,6 +367,9 @@ func (a *Actor) SyncStates(ctx context.Context, ids []cairn.ReplicaID) []SyncSta
 		state, ok := known[id]
 		if !ok {
 			state, ok = a.loadSyncState(ctx, id)
+		}
+		if state.AsOf.IsZero() && state.Newest == stored[id].SyncPoint {
+			state.AsOf = stored[id].AsOf
 		}
 		if ok {
 			state.NewestEra = a.newestEra(id)

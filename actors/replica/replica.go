@@ -89,7 +89,8 @@ type Config struct {
 	Wake func(actors.Key)
 	// Boot changes whenever the machine may have lost its page cache.
 	Boot string
-	// StateDir is a directory outside the pools, for failures that a pool cannot record. It may be empty.
+	// StateDir is a directory outside the pools, for failures that a pool cannot record, and for
+	// SaveSyncTimes. It may be empty.
 	StateDir string
 	Logger   *slog.Logger
 	// Now returns the current time. The default is time.Now.
@@ -129,6 +130,7 @@ type Actor struct {
 	// received from local active replicas.
 	transfers  map[cairn.ReplicaID]*transfer
 	syncStates map[cairn.ReplicaID]SyncState
+	syncTimes  map[cairn.ReplicaID]syncTime // As stored. The map is replaced, and never changed.
 	// Sync states read from the pool, for standbys that are not yet in syncStates.
 	syncStateCache map[cairn.ReplicaID]cachedSyncState
 	sources        map[cairn.ReplicaID]*sourceState
@@ -187,6 +189,7 @@ func New(cfg Config) *Actor {
 		findings:       newFindings(),
 		spaces:         poolSpaces{reserves: make(map[cairn.PoolID]*space.Reserve), gauges: make(map[cairn.PoolID]*space.Gauge), logs: make(map[cairn.PoolID]*writelog.Budget)},
 	}
+	a.syncTimes = a.loadSyncTimes()
 	a.storage.Store(&cfg.Pools)
 	a.tables.Store(&map[cairn.Protocol]*exportTable{})
 	for protocol, exporter := range cfg.Exporters {

@@ -89,6 +89,7 @@ func (n *Node) Assemble(parts Parts) {
 	n.Leader = leader.New(failover.Config{
 		Viewer: n.Member, Applier: n.Member, Asker: n.client, Leases: n.Member, Placer: &placement.Planner{Free: n.Member.PoolFree}, Changes: n.Member.Machine(),
 		Logger: n.config.Logger, Patience: n.config.Patience, Free: n.Member.PoolFree, Latency: n.Member.PoolLatency, Used: parts.Used, Timing: parts.FailoverTiming,
+		Downtime: n.Member.Downtime,
 	}, func(job string) func(error) {
 		return n.config.Loops.BeginRun(cairn.LoopID{Loop: cairn.LoopFailover, Instance: job}, n.slow(DecisionLimit))
 	})

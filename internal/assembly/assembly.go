@@ -89,6 +89,9 @@ func Open(ctx context.Context, config Config) (_ *Node, err error) {
 	member.Free = n.Free.Bytes
 	member.Latency = func(id cairn.PoolID) cairn.DiskLatency { return config.Pools().Latency(id) }
 	member.Renewed = func(err error) { config.Loops.RecordResult(cairn.LoopID{Loop: cairn.LoopCertificate}, err) }
+	member.SavedDowntime = func(err error) {
+		config.Loops.RecordResult(cairn.LoopID{Loop: cairn.LoopState, Instance: "downtime"}, err)
+	}
 	member.Duties = []func(context.Context){n.delayUntilStarted(func(ctx context.Context) { n.Leader.Run(ctx) })}
 	for _, duty := range config.Cluster.Duties {
 		member.Duties = append(member.Duties, n.delayUntilStarted(duty))

@@ -54,6 +54,9 @@ func (n *Node) runChecks(ctx context.Context) {
 	running.Go(func() {
 		tracker.RunPeriodicCheck(ctx, cairn.LoopID{Loop: cairn.LoopState}, interval, n.checkReplicatedStateHealth)
 	})
+	running.Go(func() {
+		tracker.RunPeriodicCheck(ctx, cairn.LoopID{Loop: cairn.LoopState, Instance: "sync times"}, interval, n.Replicas.SaveSyncTimes)
+	})
 	for id, check := range checks.Periodic {
 		running.Go(func() { tracker.RunPeriodicCheck(ctx, id, interval, check) })
 	}

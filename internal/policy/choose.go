@@ -21,6 +21,8 @@ type Roles struct {
 	Load map[cairn.NodeID]int
 	// Latency has the known latencies of the working pools.
 	Latency map[cairn.PoolID]cairn.DiskLatency
+	// Downtime returns for how long between two times no client can have written to a pool.
+	Downtime func(pool cairn.PoolID, from, to time.Time) time.Duration
 }
 
 func (p Roles) scaled(d time.Duration) time.Duration { return d * time.Duration(max(1, p.Scale)) }
@@ -32,8 +34,8 @@ type Choice struct {
 	Trigger string
 	// Cause groups the waiting shares in the log, and is "" for a normal wait. Text has the details.
 	Cause, Text string
-	// Loss is the time span of writes that a failover leaves behind.
-	Loss time.Duration
+	// Loss is the time span of writes that a failover leaves behind. It excludes Downtime.
+	Loss, Downtime time.Duration
 
 	isHandover bool // A fault of the active replica is the trigger.
 }

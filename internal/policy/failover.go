@@ -88,11 +88,11 @@ func (p Roles) safeStandbys(o Outage) ([]Candidate, Choice) {
 		return nil, lacks("no candidate reported a sync point", "has no sync point")
 	}
 	limit := time.Duration(t.MaxRPO)
-	if safe := filter(able, func(c Candidate) bool { return limit == 0 || c.LossAt(o.LastWrite) <= limit }); len(safe) > 0 {
+	if safe := filter(able, func(c Candidate) bool { return limit == 0 || p.loss(o, c) <= limit }); len(safe) > 0 {
 		return safe, Choice{}
 	}
 	return nil, Choice{Cause: "more would be lost than the type allows", Text: fmt.Sprintf(
-		"node %s would take over without the last %s of writes, but type %s allows %s", able[0].Node.Name, roundDuration(able[0].LossAt(o.LastWrite)), t.Name, limit)}
+		"node %s would take over without the last %s of writes, but type %s allows %s", able[0].Node.Name, roundDuration(p.loss(o, able[0])), t.Name, limit)}
 }
 
 // FailOver returns a choice for each outage. No budget delays a failover.
@@ -109,17 +109,25 @@ func (p Roles) FailOver(outages []Outage) []Choice {
 		}
 		// A share that cannot go with its server still fails over, and is reunited with it later.
 		to := &safe[i][max(0, slices.IndexFunc(safe[i], func(c Candidate) bool { return c.Node.ID == nodes[o.Share.Server] }))]
-		choices[i] = p.waitForBlamedNode(o, Choice{To: to, Loss: p.loss(o, *to)})
+		choices[i] = p.waitForBlamedNode(o, p.estimateLoss(o, to))
 	}
 	return choices
 }
 
-func (p Roles) loss(o Outage, c Candidate) time.Duration {
+// estimateLoss returns the choice of a standby, with what a failover to it may lose.
+func (p Roles) estimateLoss(o Outage, to *Candidate) Choice {
+	c := Choice{To: to}
 	if p.View.MirrorSet(o.Share.ID) != nil {
-		return 0
+		return c
 	}
-	return c.LossAt(o.LastWrite)
+	if p.Downtime != nil {
+		c.Downtime = p.Downtime(p.View.Replica(o.Share.Active).Pool, to.AsOf, o.LastWrite)
+	}
+	c.Loss = to.LossAt(o.LastWrite) - c.Downtime
+	return c
 }
+
+func (p Roles) loss(o Outage, c Candidate) time.Duration { return p.estimateLoss(o, &c).Loss }
 
 // chooseServerNodes returns the node to which the shares of each share server go. That is the server's
 // node if the server has already left with other shares. Otherwise it is the node that can take over
@@ -168,7 +176,7 @@ func (p Roles) waitForBlamedNode(o Outage, c Choice) Choice {
 
 // Failover returns the automatic or forced failover to To. The caller adds how the active replica is fenced.
 func (c Choice) Failover(from *cairn.Replica) fsm.Failover {
-	return fsm.Failover{Share: from.Share, Replica: c.To.Row.ID, Epoch: from.Epoch, Snapshot: c.To.SyncPoint, Window: int64(c.Loss)}
+	return fsm.Failover{Share: from.Share, Replica: c.To.Row.ID, Epoch: from.Epoch, Snapshot: c.To.SyncPoint, Window: int64(c.Loss + c.Downtime), Downtime: int64(c.Downtime)}
 }
 
 // ForcedMirror returns the best mirror with all flushed writes, or nil. Force accepts any grade.

@@ -15,7 +15,7 @@ func (p Roles) withKnownData(o Outage, standbys []Candidate) []Candidate {
 	}
 	// Without max_rpo, a standby that was away for a month would otherwise take over.
 	wasBrieflyAway := func(c Candidate) bool {
-		return p.View.IsBackFromAbsence(c.Row) && (p.View.Type(o.Share.Type).MaxRPO > 0 || c.LossAt(o.LastWrite) <= p.scaled(maxAvoidableLoss))
+		return p.View.IsBackFromAbsence(c.Row) && (p.View.Type(o.Share.Type).MaxRPO > 0 || p.loss(o, c) <= p.scaled(maxAvoidableLoss))
 	}
 	// A standby that is out of sync may be about to roll back, and delete its newest sync point.
 	needsUnsynced := !slices.ContainsFunc(standbys, func(c Candidate) bool { return c.IsInSync() && lacksNothing(c) })

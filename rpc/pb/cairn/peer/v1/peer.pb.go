@@ -381,6 +381,7 @@ type HeartbeatRequest struct {
 	LogError string `protobuf:"bytes,9,opt,name=log_error,json=logError,proto3" json:"log_error,omitempty"`
 	// The results of the node's probes. Releases up to 0.3.0 do not probe.
 	Links         []*PeerLink `protobuf:"bytes,10,rep,name=links,proto3" json:"links,omitempty"`
+	Absences      []*Absence  `protobuf:"bytes,11,rep,name=absences,proto3" json:"absences,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -485,6 +486,83 @@ func (x *HeartbeatRequest) GetLinks() []*PeerLink {
 	return nil
 }
 
+func (x *HeartbeatRequest) GetAbsences() []*Absence {
+	if x != nil {
+		return x.Absences
+	}
+	return nil
+}
+
+// Absence is a past period in which no lease rested on this voter's acknowledgement.
+type Absence struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	StartAgeNanos int64                  `protobuf:"varint,1,opt,name=start_age_nanos,json=startAgeNanos,proto3" json:"start_age_nanos,omitempty"`
+	EndAgeNanos   int64                  `protobuf:"varint,2,opt,name=end_age_nanos,json=endAgeNanos,proto3" json:"end_age_nanos,omitempty"`
+	// The hash of the voters' IDs, and their number, at the start.
+	VotersHash    uint64 `protobuf:"fixed64,3,opt,name=voters_hash,json=votersHash,proto3" json:"voters_hash,omitempty"`
+	Voters        int32  `protobuf:"varint,4,opt,name=voters,proto3" json:"voters,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Absence) Reset() {
+	*x = Absence{}
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Absence) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Absence) ProtoMessage() {}
+
+func (x *Absence) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Absence.ProtoReflect.Descriptor instead.
+func (*Absence) Descriptor() ([]byte, []int) {
+	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *Absence) GetStartAgeNanos() int64 {
+	if x != nil {
+		return x.StartAgeNanos
+	}
+	return 0
+}
+
+func (x *Absence) GetEndAgeNanos() int64 {
+	if x != nil {
+		return x.EndAgeNanos
+	}
+	return 0
+}
+
+func (x *Absence) GetVotersHash() uint64 {
+	if x != nil {
+		return x.VotersHash
+	}
+	return 0
+}
+
+func (x *Absence) GetVoters() int32 {
+	if x != nil {
+		return x.Voters
+	}
+	return 0
+}
+
 // PeerLink is what a node has observed of its connection to a peer.
 type PeerLink struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -501,7 +579,7 @@ type PeerLink struct {
 
 func (x *PeerLink) Reset() {
 	*x = PeerLink{}
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[7]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -513,7 +591,7 @@ func (x *PeerLink) String() string {
 func (*PeerLink) ProtoMessage() {}
 
 func (x *PeerLink) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[7]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -526,7 +604,7 @@ func (x *PeerLink) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerLink.ProtoReflect.Descriptor instead.
 func (*PeerLink) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{7}
+	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *PeerLink) GetNodeId() string {
@@ -572,7 +650,7 @@ type PoolTelemetry struct {
 
 func (x *PoolTelemetry) Reset() {
 	*x = PoolTelemetry{}
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[8]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -584,7 +662,7 @@ func (x *PoolTelemetry) String() string {
 func (*PoolTelemetry) ProtoMessage() {}
 
 func (x *PoolTelemetry) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[8]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -597,7 +675,7 @@ func (x *PoolTelemetry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PoolTelemetry.ProtoReflect.Descriptor instead.
 func (*PoolTelemetry) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{8}
+	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *PoolTelemetry) GetPoolId() string {
@@ -644,7 +722,7 @@ type HeartbeatResponse struct {
 
 func (x *HeartbeatResponse) Reset() {
 	*x = HeartbeatResponse{}
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[9]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -656,7 +734,7 @@ func (x *HeartbeatResponse) String() string {
 func (*HeartbeatResponse) ProtoMessage() {}
 
 func (x *HeartbeatResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[9]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -669,7 +747,7 @@ func (x *HeartbeatResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeartbeatResponse.ProtoReflect.Descriptor instead.
 func (*HeartbeatResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{9}
+	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *HeartbeatResponse) GetSequence() uint64 {
@@ -715,7 +793,7 @@ type Process struct {
 
 func (x *Process) Reset() {
 	*x = Process{}
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[10]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -727,7 +805,7 @@ func (x *Process) String() string {
 func (*Process) ProtoMessage() {}
 
 func (x *Process) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[10]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -740,7 +818,7 @@ func (x *Process) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Process.ProtoReflect.Descriptor instead.
 func (*Process) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{10}
+	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Process) GetId() string {
@@ -778,7 +856,7 @@ type HelloRequest struct {
 
 func (x *HelloRequest) Reset() {
 	*x = HelloRequest{}
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[11]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -790,7 +868,7 @@ func (x *HelloRequest) String() string {
 func (*HelloRequest) ProtoMessage() {}
 
 func (x *HelloRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[11]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -803,7 +881,7 @@ func (x *HelloRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloRequest.ProtoReflect.Descriptor instead.
 func (*HelloRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{11}
+	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *HelloRequest) GetProcess() *Process {
@@ -847,7 +925,7 @@ type HelloResponse struct {
 
 func (x *HelloResponse) Reset() {
 	*x = HelloResponse{}
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[12]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -859,7 +937,7 @@ func (x *HelloResponse) String() string {
 func (*HelloResponse) ProtoMessage() {}
 
 func (x *HelloResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[12]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -872,7 +950,7 @@ func (x *HelloResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloResponse.ProtoReflect.Descriptor instead.
 func (*HelloResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{12}
+	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *HelloResponse) GetNodeId() string {
@@ -938,7 +1016,7 @@ type AnnounceRequest struct {
 
 func (x *AnnounceRequest) Reset() {
 	*x = AnnounceRequest{}
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[13]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -950,7 +1028,7 @@ func (x *AnnounceRequest) String() string {
 func (*AnnounceRequest) ProtoMessage() {}
 
 func (x *AnnounceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[13]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -963,7 +1041,7 @@ func (x *AnnounceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AnnounceRequest.ProtoReflect.Descriptor instead.
 func (*AnnounceRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{13}
+	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *AnnounceRequest) GetRegisterNode() []byte {
@@ -1005,7 +1083,7 @@ type AnnounceResponse struct {
 
 func (x *AnnounceResponse) Reset() {
 	*x = AnnounceResponse{}
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[14]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1017,7 +1095,7 @@ func (x *AnnounceResponse) String() string {
 func (*AnnounceResponse) ProtoMessage() {}
 
 func (x *AnnounceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[14]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1030,7 +1108,7 @@ func (x *AnnounceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AnnounceResponse.ProtoReflect.Descriptor instead.
 func (*AnnounceResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{14}
+	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *AnnounceResponse) GetIndex() uint64 {
@@ -1060,7 +1138,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[15]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1072,7 +1150,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[15]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1085,7 +1163,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{15}
+	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *JoinRequest) GetTokenId() string {
@@ -1156,7 +1234,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[16]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1168,7 +1246,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[16]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1181,7 +1259,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{16}
+	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *JoinResponse) GetCertificate() []byte {
@@ -1274,7 +1352,7 @@ type ClusterInfo struct {
 
 func (x *ClusterInfo) Reset() {
 	*x = ClusterInfo{}
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[17]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1286,7 +1364,7 @@ func (x *ClusterInfo) String() string {
 func (*ClusterInfo) ProtoMessage() {}
 
 func (x *ClusterInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[17]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1299,7 +1377,7 @@ func (x *ClusterInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterInfo.ProtoReflect.Descriptor instead.
 func (*ClusterInfo) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{17}
+	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ClusterInfo) GetId() string {
@@ -1340,7 +1418,7 @@ type AdmitRequest struct {
 
 func (x *AdmitRequest) Reset() {
 	*x = AdmitRequest{}
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[18]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1352,7 +1430,7 @@ func (x *AdmitRequest) String() string {
 func (*AdmitRequest) ProtoMessage() {}
 
 func (x *AdmitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[18]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1365,7 +1443,7 @@ func (x *AdmitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdmitRequest.ProtoReflect.Descriptor instead.
 func (*AdmitRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{18}
+	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *AdmitRequest) GetRequest() *JoinRequest {
@@ -1385,7 +1463,7 @@ type AdmitResponse struct {
 
 func (x *AdmitResponse) Reset() {
 	*x = AdmitResponse{}
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[19]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1397,7 +1475,7 @@ func (x *AdmitResponse) String() string {
 func (*AdmitResponse) ProtoMessage() {}
 
 func (x *AdmitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[19]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1410,7 +1488,7 @@ func (x *AdmitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdmitResponse.ProtoReflect.Descriptor instead.
 func (*AdmitResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{19}
+	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *AdmitResponse) GetResponse() *JoinResponse {
@@ -1431,7 +1509,7 @@ type RenewCertificateRequest struct {
 
 func (x *RenewCertificateRequest) Reset() {
 	*x = RenewCertificateRequest{}
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[20]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1443,7 +1521,7 @@ func (x *RenewCertificateRequest) String() string {
 func (*RenewCertificateRequest) ProtoMessage() {}
 
 func (x *RenewCertificateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[20]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1456,7 +1534,7 @@ func (x *RenewCertificateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewCertificateRequest.ProtoReflect.Descriptor instead.
 func (*RenewCertificateRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{20}
+	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *RenewCertificateRequest) GetCertificateRequest() []byte {
@@ -1477,7 +1555,7 @@ type RenewCertificateResponse struct {
 
 func (x *RenewCertificateResponse) Reset() {
 	*x = RenewCertificateResponse{}
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[21]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1489,7 +1567,7 @@ func (x *RenewCertificateResponse) String() string {
 func (*RenewCertificateResponse) ProtoMessage() {}
 
 func (x *RenewCertificateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[21]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1502,7 +1580,7 @@ func (x *RenewCertificateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewCertificateResponse.ProtoReflect.Descriptor instead.
 func (*RenewCertificateResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{21}
+	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *RenewCertificateResponse) GetCertificate() []byte {
@@ -1525,7 +1603,7 @@ type TakeAuthorityRequest struct {
 
 func (x *TakeAuthorityRequest) Reset() {
 	*x = TakeAuthorityRequest{}
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[22]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1537,7 +1615,7 @@ func (x *TakeAuthorityRequest) String() string {
 func (*TakeAuthorityRequest) ProtoMessage() {}
 
 func (x *TakeAuthorityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[22]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1550,7 +1628,7 @@ func (x *TakeAuthorityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeAuthorityRequest.ProtoReflect.Descriptor instead.
 func (*TakeAuthorityRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{22}
+	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *TakeAuthorityRequest) GetCertificatePem() []byte {
@@ -1583,7 +1661,7 @@ type TakeAuthorityResponse struct {
 
 func (x *TakeAuthorityResponse) Reset() {
 	*x = TakeAuthorityResponse{}
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[23]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1595,7 +1673,7 @@ func (x *TakeAuthorityResponse) String() string {
 func (*TakeAuthorityResponse) ProtoMessage() {}
 
 func (x *TakeAuthorityResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[23]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1608,7 +1686,7 @@ func (x *TakeAuthorityResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeAuthorityResponse.ProtoReflect.Descriptor instead.
 func (*TakeAuthorityResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{23}
+	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{24}
 }
 
 // BackupRequest asks for a backup.
@@ -1620,7 +1698,7 @@ type BackupRequest struct {
 
 func (x *BackupRequest) Reset() {
 	*x = BackupRequest{}
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[24]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1632,7 +1710,7 @@ func (x *BackupRequest) String() string {
 func (*BackupRequest) ProtoMessage() {}
 
 func (x *BackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[24]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1645,7 +1723,7 @@ func (x *BackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupRequest.ProtoReflect.Descriptor instead.
 func (*BackupRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{24}
+	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{25}
 }
 
 // BackupResponse is the next part of a backup.
@@ -1658,7 +1736,7 @@ type BackupResponse struct {
 
 func (x *BackupResponse) Reset() {
 	*x = BackupResponse{}
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[25]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1670,7 +1748,7 @@ func (x *BackupResponse) String() string {
 func (*BackupResponse) ProtoMessage() {}
 
 func (x *BackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[25]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1683,7 +1761,7 @@ func (x *BackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupResponse.ProtoReflect.Descriptor instead.
 func (*BackupResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{25}
+	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *BackupResponse) GetData() []byte {
@@ -1720,7 +1798,7 @@ const file_cairn_peer_v1_peer_proto_rawDesc = "" +
 	"\arefused\x18\x01 \x01(\v2\x16.cairn.peer.v1.FailureR\arefused\"\x12\n" +
 	"\x10ReadIndexRequest\")\n" +
 	"\x11ReadIndexResponse\x12\x14\n" +
-	"\x05index\x18\x01 \x01(\x04R\x05index\"\xf5\x02\n" +
+	"\x05index\x18\x01 \x01(\x04R\x05index\"\xa9\x03\n" +
 	"\x10HeartbeatRequest\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x12\x1b\n" +
 	"\twall_time\x18\x02 \x01(\x03R\bwallTime\x122\n" +
@@ -1733,7 +1811,14 @@ const file_cairn_peer_v1_peer_proto_rawDesc = "" +
 	"\aversion\x18\b \x01(\tR\aversion\x12\x1b\n" +
 	"\tlog_error\x18\t \x01(\tR\blogError\x12-\n" +
 	"\x05links\x18\n" +
-	" \x03(\v2\x17.cairn.peer.v1.PeerLinkR\x05links\"\x87\x01\n" +
+	" \x03(\v2\x17.cairn.peer.v1.PeerLinkR\x05links\x122\n" +
+	"\babsences\x18\v \x03(\v2\x16.cairn.peer.v1.AbsenceR\babsences\"\x8e\x01\n" +
+	"\aAbsence\x12&\n" +
+	"\x0fstart_age_nanos\x18\x01 \x01(\x03R\rstartAgeNanos\x12\"\n" +
+	"\rend_age_nanos\x18\x02 \x01(\x03R\vendAgeNanos\x12\x1f\n" +
+	"\vvoters_hash\x18\x03 \x01(\x06R\n" +
+	"votersHash\x12\x16\n" +
+	"\x06voters\x18\x04 \x01(\x05R\x06voters\"\x87\x01\n" +
 	"\bPeerLink\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x1b\n" +
 	"\tis_broken\x18\x02 \x01(\bR\bisBroken\x12\x19\n" +
@@ -1845,7 +1930,7 @@ func file_cairn_peer_v1_peer_proto_rawDescGZIP() []byte {
 	return file_cairn_peer_v1_peer_proto_rawDescData
 }
 
-var file_cairn_peer_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 27)
+var file_cairn_peer_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 28)
 var file_cairn_peer_v1_peer_proto_goTypes = []any{
 	(*Failure)(nil),                  // 0: cairn.peer.v1.Failure
 	(*ApplyRequest)(nil),             // 1: cairn.peer.v1.ApplyRequest
@@ -1854,66 +1939,68 @@ var file_cairn_peer_v1_peer_proto_goTypes = []any{
 	(*ReadIndexRequest)(nil),         // 4: cairn.peer.v1.ReadIndexRequest
 	(*ReadIndexResponse)(nil),        // 5: cairn.peer.v1.ReadIndexResponse
 	(*HeartbeatRequest)(nil),         // 6: cairn.peer.v1.HeartbeatRequest
-	(*PeerLink)(nil),                 // 7: cairn.peer.v1.PeerLink
-	(*PoolTelemetry)(nil),            // 8: cairn.peer.v1.PoolTelemetry
-	(*HeartbeatResponse)(nil),        // 9: cairn.peer.v1.HeartbeatResponse
-	(*Process)(nil),                  // 10: cairn.peer.v1.Process
-	(*HelloRequest)(nil),             // 11: cairn.peer.v1.HelloRequest
-	(*HelloResponse)(nil),            // 12: cairn.peer.v1.HelloResponse
-	(*AnnounceRequest)(nil),          // 13: cairn.peer.v1.AnnounceRequest
-	(*AnnounceResponse)(nil),         // 14: cairn.peer.v1.AnnounceResponse
-	(*JoinRequest)(nil),              // 15: cairn.peer.v1.JoinRequest
-	(*JoinResponse)(nil),             // 16: cairn.peer.v1.JoinResponse
-	(*ClusterInfo)(nil),              // 17: cairn.peer.v1.ClusterInfo
-	(*AdmitRequest)(nil),             // 18: cairn.peer.v1.AdmitRequest
-	(*AdmitResponse)(nil),            // 19: cairn.peer.v1.AdmitResponse
-	(*RenewCertificateRequest)(nil),  // 20: cairn.peer.v1.RenewCertificateRequest
-	(*RenewCertificateResponse)(nil), // 21: cairn.peer.v1.RenewCertificateResponse
-	(*TakeAuthorityRequest)(nil),     // 22: cairn.peer.v1.TakeAuthorityRequest
-	(*TakeAuthorityResponse)(nil),    // 23: cairn.peer.v1.TakeAuthorityResponse
-	(*BackupRequest)(nil),            // 24: cairn.peer.v1.BackupRequest
-	(*BackupResponse)(nil),           // 25: cairn.peer.v1.BackupResponse
-	nil,                              // 26: cairn.peer.v1.Failure.ArgumentsEntry
+	(*Absence)(nil),                  // 7: cairn.peer.v1.Absence
+	(*PeerLink)(nil),                 // 8: cairn.peer.v1.PeerLink
+	(*PoolTelemetry)(nil),            // 9: cairn.peer.v1.PoolTelemetry
+	(*HeartbeatResponse)(nil),        // 10: cairn.peer.v1.HeartbeatResponse
+	(*Process)(nil),                  // 11: cairn.peer.v1.Process
+	(*HelloRequest)(nil),             // 12: cairn.peer.v1.HelloRequest
+	(*HelloResponse)(nil),            // 13: cairn.peer.v1.HelloResponse
+	(*AnnounceRequest)(nil),          // 14: cairn.peer.v1.AnnounceRequest
+	(*AnnounceResponse)(nil),         // 15: cairn.peer.v1.AnnounceResponse
+	(*JoinRequest)(nil),              // 16: cairn.peer.v1.JoinRequest
+	(*JoinResponse)(nil),             // 17: cairn.peer.v1.JoinResponse
+	(*ClusterInfo)(nil),              // 18: cairn.peer.v1.ClusterInfo
+	(*AdmitRequest)(nil),             // 19: cairn.peer.v1.AdmitRequest
+	(*AdmitResponse)(nil),            // 20: cairn.peer.v1.AdmitResponse
+	(*RenewCertificateRequest)(nil),  // 21: cairn.peer.v1.RenewCertificateRequest
+	(*RenewCertificateResponse)(nil), // 22: cairn.peer.v1.RenewCertificateResponse
+	(*TakeAuthorityRequest)(nil),     // 23: cairn.peer.v1.TakeAuthorityRequest
+	(*TakeAuthorityResponse)(nil),    // 24: cairn.peer.v1.TakeAuthorityResponse
+	(*BackupRequest)(nil),            // 25: cairn.peer.v1.BackupRequest
+	(*BackupResponse)(nil),           // 26: cairn.peer.v1.BackupResponse
+	nil,                              // 27: cairn.peer.v1.Failure.ArgumentsEntry
 }
 var file_cairn_peer_v1_peer_proto_depIdxs = []int32{
-	26, // 0: cairn.peer.v1.Failure.arguments:type_name -> cairn.peer.v1.Failure.ArgumentsEntry
+	27, // 0: cairn.peer.v1.Failure.arguments:type_name -> cairn.peer.v1.Failure.ArgumentsEntry
 	0,  // 1: cairn.peer.v1.ApplyResponse.refused:type_name -> cairn.peer.v1.Failure
 	0,  // 2: cairn.peer.v1.ApplyResponse.undecided:type_name -> cairn.peer.v1.Failure
 	3,  // 3: cairn.peer.v1.ApplyResponse.each:type_name -> cairn.peer.v1.PartResult
 	0,  // 4: cairn.peer.v1.PartResult.refused:type_name -> cairn.peer.v1.Failure
-	8,  // 5: cairn.peer.v1.HeartbeatRequest.pools:type_name -> cairn.peer.v1.PoolTelemetry
-	7,  // 6: cairn.peer.v1.HeartbeatRequest.links:type_name -> cairn.peer.v1.PeerLink
-	10, // 7: cairn.peer.v1.HelloRequest.process:type_name -> cairn.peer.v1.Process
-	10, // 8: cairn.peer.v1.AnnounceRequest.process:type_name -> cairn.peer.v1.Process
-	17, // 9: cairn.peer.v1.JoinResponse.cluster:type_name -> cairn.peer.v1.ClusterInfo
-	0,  // 10: cairn.peer.v1.JoinResponse.refused:type_name -> cairn.peer.v1.Failure
-	15, // 11: cairn.peer.v1.AdmitRequest.request:type_name -> cairn.peer.v1.JoinRequest
-	16, // 12: cairn.peer.v1.AdmitResponse.response:type_name -> cairn.peer.v1.JoinResponse
-	1,  // 13: cairn.peer.v1.PeerService.Apply:input_type -> cairn.peer.v1.ApplyRequest
-	4,  // 14: cairn.peer.v1.PeerService.ReadIndex:input_type -> cairn.peer.v1.ReadIndexRequest
-	6,  // 15: cairn.peer.v1.PeerService.Heartbeat:input_type -> cairn.peer.v1.HeartbeatRequest
-	11, // 16: cairn.peer.v1.PeerService.Hello:input_type -> cairn.peer.v1.HelloRequest
-	13, // 17: cairn.peer.v1.PeerService.Announce:input_type -> cairn.peer.v1.AnnounceRequest
-	18, // 18: cairn.peer.v1.PeerService.Admit:input_type -> cairn.peer.v1.AdmitRequest
-	20, // 19: cairn.peer.v1.PeerService.RenewCertificate:input_type -> cairn.peer.v1.RenewCertificateRequest
-	22, // 20: cairn.peer.v1.PeerService.TakeAuthority:input_type -> cairn.peer.v1.TakeAuthorityRequest
-	24, // 21: cairn.peer.v1.PeerService.Backup:input_type -> cairn.peer.v1.BackupRequest
-	15, // 22: cairn.peer.v1.JoinService.Join:input_type -> cairn.peer.v1.JoinRequest
-	2,  // 23: cairn.peer.v1.PeerService.Apply:output_type -> cairn.peer.v1.ApplyResponse
-	5,  // 24: cairn.peer.v1.PeerService.ReadIndex:output_type -> cairn.peer.v1.ReadIndexResponse
-	9,  // 25: cairn.peer.v1.PeerService.Heartbeat:output_type -> cairn.peer.v1.HeartbeatResponse
-	12, // 26: cairn.peer.v1.PeerService.Hello:output_type -> cairn.peer.v1.HelloResponse
-	14, // 27: cairn.peer.v1.PeerService.Announce:output_type -> cairn.peer.v1.AnnounceResponse
-	19, // 28: cairn.peer.v1.PeerService.Admit:output_type -> cairn.peer.v1.AdmitResponse
-	21, // 29: cairn.peer.v1.PeerService.RenewCertificate:output_type -> cairn.peer.v1.RenewCertificateResponse
-	23, // 30: cairn.peer.v1.PeerService.TakeAuthority:output_type -> cairn.peer.v1.TakeAuthorityResponse
-	25, // 31: cairn.peer.v1.PeerService.Backup:output_type -> cairn.peer.v1.BackupResponse
-	16, // 32: cairn.peer.v1.JoinService.Join:output_type -> cairn.peer.v1.JoinResponse
-	23, // [23:33] is the sub-list for method output_type
-	13, // [13:23] is the sub-list for method input_type
-	13, // [13:13] is the sub-list for extension type_name
-	13, // [13:13] is the sub-list for extension extendee
-	0,  // [0:13] is the sub-list for field type_name
+	9,  // 5: cairn.peer.v1.HeartbeatRequest.pools:type_name -> cairn.peer.v1.PoolTelemetry
+	8,  // 6: cairn.peer.v1.HeartbeatRequest.links:type_name -> cairn.peer.v1.PeerLink
+	7,  // 7: cairn.peer.v1.HeartbeatRequest.absences:type_name -> cairn.peer.v1.Absence
+	11, // 8: cairn.peer.v1.HelloRequest.process:type_name -> cairn.peer.v1.Process
+	11, // 9: cairn.peer.v1.AnnounceRequest.process:type_name -> cairn.peer.v1.Process
+	18, // 10: cairn.peer.v1.JoinResponse.cluster:type_name -> cairn.peer.v1.ClusterInfo
+	0,  // 11: cairn.peer.v1.JoinResponse.refused:type_name -> cairn.peer.v1.Failure
+	16, // 12: cairn.peer.v1.AdmitRequest.request:type_name -> cairn.peer.v1.JoinRequest
+	17, // 13: cairn.peer.v1.AdmitResponse.response:type_name -> cairn.peer.v1.JoinResponse
+	1,  // 14: cairn.peer.v1.PeerService.Apply:input_type -> cairn.peer.v1.ApplyRequest
+	4,  // 15: cairn.peer.v1.PeerService.ReadIndex:input_type -> cairn.peer.v1.ReadIndexRequest
+	6,  // 16: cairn.peer.v1.PeerService.Heartbeat:input_type -> cairn.peer.v1.HeartbeatRequest
+	12, // 17: cairn.peer.v1.PeerService.Hello:input_type -> cairn.peer.v1.HelloRequest
+	14, // 18: cairn.peer.v1.PeerService.Announce:input_type -> cairn.peer.v1.AnnounceRequest
+	19, // 19: cairn.peer.v1.PeerService.Admit:input_type -> cairn.peer.v1.AdmitRequest
+	21, // 20: cairn.peer.v1.PeerService.RenewCertificate:input_type -> cairn.peer.v1.RenewCertificateRequest
+	23, // 21: cairn.peer.v1.PeerService.TakeAuthority:input_type -> cairn.peer.v1.TakeAuthorityRequest
+	25, // 22: cairn.peer.v1.PeerService.Backup:input_type -> cairn.peer.v1.BackupRequest
+	16, // 23: cairn.peer.v1.JoinService.Join:input_type -> cairn.peer.v1.JoinRequest
+	2,  // 24: cairn.peer.v1.PeerService.Apply:output_type -> cairn.peer.v1.ApplyResponse
+	5,  // 25: cairn.peer.v1.PeerService.ReadIndex:output_type -> cairn.peer.v1.ReadIndexResponse
+	10, // 26: cairn.peer.v1.PeerService.Heartbeat:output_type -> cairn.peer.v1.HeartbeatResponse
+	13, // 27: cairn.peer.v1.PeerService.Hello:output_type -> cairn.peer.v1.HelloResponse
+	15, // 28: cairn.peer.v1.PeerService.Announce:output_type -> cairn.peer.v1.AnnounceResponse
+	20, // 29: cairn.peer.v1.PeerService.Admit:output_type -> cairn.peer.v1.AdmitResponse
+	22, // 30: cairn.peer.v1.PeerService.RenewCertificate:output_type -> cairn.peer.v1.RenewCertificateResponse
+	24, // 31: cairn.peer.v1.PeerService.TakeAuthority:output_type -> cairn.peer.v1.TakeAuthorityResponse
+	26, // 32: cairn.peer.v1.PeerService.Backup:output_type -> cairn.peer.v1.BackupResponse
+	17, // 33: cairn.peer.v1.JoinService.Join:output_type -> cairn.peer.v1.JoinResponse
+	24, // [24:34] is the sub-list for method output_type
+	14, // [14:24] is the sub-list for method input_type
+	14, // [14:14] is the sub-list for extension type_name
+	14, // [14:14] is the sub-list for extension extendee
+	0,  // [0:14] is the sub-list for field type_name
 }
 
 func init() { file_cairn_peer_v1_peer_proto_init() }
@@ -1927,7 +2014,7 @@ func file_cairn_peer_v1_peer_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cairn_peer_v1_peer_proto_rawDesc), len(file_cairn_peer_v1_peer_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   27,
+			NumMessages:   28,
 			NumExtensions: 0,
 			NumServices:   2,
 		},
