@@ -3,7 +3,9 @@
 package replay
 
 import (
+	"context"
 	"math/rand/v2"
+	"reflect"
 	"runtime"
 	"slices"
 	"sync"
@@ -22,6 +24,9 @@ func TestSeedChoosesOrder(t *testing.T) {
 			group.Wait()
 		}
 	}
+	// These give the two runs of a seed different addresses.
+	var timerRuns int
+	var retained []func() bool
 	for name, run := range map[string]func(emit func(int)){
 		"goroutines":  concurrently(func() {}),
 		"timers":      concurrently(func() { <-time.After(time.Second) }),
@@ -37,6 +42,25 @@ func TestSeedChoosesOrder(t *testing.T) {
 				case <-ready:
 					emit(1)
 				}
+			}
+		},
+		"timers of one select": func(emit func(int)) {
+			timerRuns++
+			for range count {
+				first, second := startTimers(timerRuns == 1)
+				select {
+				case <-first:
+					emit(0)
+				case <-second:
+					emit(1)
+				}
+			}
+		},
+		"children of a context": func(emit func(int)) {
+			ctx, cancel := context.WithCancel(context.Background())
+			defer cancel()
+			for i := range count {
+				retained = append(retained, context.AfterFunc(ctx, func() { emit(i) }))
 			}
 		},
 		"map": func(emit func(int)) {
@@ -58,5 +82,16 @@ func TestSeedChoosesOrder(t *testing.T) {
 				t.Errorf("seed 1 gives %v and then %v, and seed 2 gives %v", first, again, other)
 			}
 		})
+	}
+}
+
+// startTimers returns two timers that fire together, and whose addresses have the requested order.
+func startTimers(isAscending bool) (first, second <-chan time.Time) {
+	second = time.After(time.Second)
+	for {
+		first, second = second, time.After(time.Second)
+		if (reflect.ValueOf(first).Pointer() < reflect.ValueOf(second).Pointer()) == isAscending {
+			return first, second
+		}
 	}
 }

@@ -20,6 +20,9 @@ const supportedGo = "go1.26"
 //go:embed runtime.go.txt
 var scheduler string
 
+//go:embed context.go.txt
+var contextOrder string
+
 // An edit replaces a text that must occur exactly once. In the new text, @ stands for the old one.
 type edit struct{ file, old, new string }
 
@@ -31,6 +34,16 @@ func listEdits() []edit {
 		{"runtime/coro.go", "setGNoWB(&mp.curg, gnext)", "@; if replay.current.ptr() == gp { replay.current.set(gnext) }"},
 		{"runtime/select.go", "cheaprandn(uint32(norder + 1))", "replayChoose() % uint32(norder+1)"},
 		{"runtime/time.go", "t.rand = cheaprand()", "t.rand = replayChoose()"},
+		// A select starts its timers in the order in which it locks their channels. In Go, that is
+		// the order of their addresses, which depend on the timing of garbage collections.
+		{"runtime/chan.go", "bubble   *synctestBubble", "@; serial uintptr"},
+		{"runtime/chan.go", "c.dataqsiz = uint(size)", "@; c.serial = replayChannels.Add(1)"},
+		{"runtime/select.go", "return uintptr(unsafe.Pointer(c))", "return c.serial"},
+		// A context cancels its children in the order of a map that has their addresses as keys.
+		{"context/context.go", "children map[canceler]struct{}", "lastChild int; children map[canceler]int"},
+		{"context/context.go", "make(map[canceler]struct{})", "make(map[canceler]int)"},
+		{"context/context.go", "p.children[child] = struct{}{}", "p.lastChild++; p.children[child] = p.lastChild"},
+		{"context/context.go", "for child := range c.children {", "for _, child := range replayChildren(c.children) {"},
 		{"runtime/rand.go", "func rand() uint64 {", "@ if isReplayed(getg()) { return replayNext(&replay.values) }"},
 		// Maps consume no random number, because a cache creates them only on its first use.
 		{"runtime/rand.go", "func maps_rand() uint64 {", "@ if isReplayed(getg()) { return replayMix(^replay.schedule) }"},
@@ -66,7 +79,10 @@ func editRuntime(goroot string) (map[string]string, error) {
 	if found, _, _ := strings.Cut(string(text), "\n"); version.Lang(found) != supportedGo {
 		return nil, fmt.Errorf("%s: has an unknown scheduler; %s", found, advice)
 	}
-	files := map[string]string{filepath.Join(goroot, "src/runtime/replay.go"): scheduler}
+	files := map[string]string{
+		filepath.Join(goroot, "src/runtime/replay.go"):   scheduler,
+		filepath.Join(goroot, "src/context/children.go"): contextOrder,
+	}
 	for _, e := range listEdits() {
 		path := filepath.Join(goroot, "src", e.file)
 		if files[path] == "" {
