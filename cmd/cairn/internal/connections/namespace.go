@@ -23,9 +23,9 @@ type Namespace struct {
 
 // Observe implements Network. It also aborts the sockets of addresses that have moved. They would pass
 // for live connections if the address returned, and a client on this machine would wait on its own.
-func (n Namespace) Observe() (addresses map[netip.Addr]bool, all []Connection, err error) {
+func (n Namespace) Observe(cache *rawnet.SocketCache) (addresses map[netip.Addr]bool, all []Connection, err error) {
 	err = n.Enter(func() error {
-		sockets, failure := rawnet.ListSockets()
+		sockets, failure := cache.List()
 		if failure != nil {
 			return failure
 		}

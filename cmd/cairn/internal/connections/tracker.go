@@ -42,7 +42,7 @@ type Connection struct {
 // Network is a network namespace in which this node serves clients.
 type Network interface {
 	// Observe returns the namespace's addresses, and the connections of its clients.
-	Observe() (map[netip.Addr]bool, []Connection, error)
+	Observe(*rawnet.SocketCache) (map[netip.Addr]bool, []Connection, error)
 	// Tickle is like rawnet.Tickle.
 	Tickle(Connection) error
 }
@@ -66,7 +66,8 @@ type Config struct {
 type Tracker struct {
 	config   Config
 	run      uint64
-	progress map[Connection]progress // used only by poll
+	progress map[Connection]progress                     // used only by poll
+	caches   map[cairn.ShareServerID]*rawnet.SocketCache // the same
 
 	mu sync.Mutex
 	// own has the time at which each connection was last seen. A lost one stays until it is tickled.
@@ -124,8 +125,10 @@ func (t *Tracker) Run(ctx context.Context) {
 
 func (t *Tracker) poll(networks map[cairn.ShareServerID]Network) (failure error) {
 	addresses, live := make(map[cairn.ShareServerID]map[netip.Addr]bool), make(map[Connection]bool)
+	caches := make(map[cairn.ShareServerID]*rawnet.SocketCache)
 	for id, network := range networks {
-		found, connections, err := network.Observe()
+		caches[id] = cmp.Or(t.caches[id], new(rawnet.SocketCache))
+		found, connections, err := network.Observe(caches[id])
 		addresses[id], failure = found, cmp.Or(failure, err)
 		for _, c := range connections {
 			live[c] = true
@@ -150,7 +153,7 @@ func (t *Tracker) poll(networks map[cairn.ShareServerID]Network) (failure error)
 		}
 		next[c] = p
 	}
-	t.progress = next
+	t.progress, t.caches = next, caches
 	return failure
 }
 

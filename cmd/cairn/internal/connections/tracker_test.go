@@ -29,7 +29,7 @@ type machine struct {
 	tickles                         int
 }
 
-func (m *machine) Observe() (_ map[netip.Addr]bool, live []Connection, _ error) {
+func (m *machine) Observe(*rawnet.SocketCache) (_ map[netip.Addr]bool, live []Connection, _ error) {
 	m.Lock()
 	defer m.Unlock()
 	c := Connection{"server", netip.MustParseAddrPort("[fd00::9]:445"), netip.MustParseAddrPort("[fd00::2]:999")}
