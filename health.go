@@ -71,6 +71,7 @@ const (
 	ReasonIncomplete       Reason = "incomplete_data"
 	ReasonHostFenced       Reason = "host_fenced"
 	ReasonConverting       Reason = "converting"
+	ReasonResuming         Reason = "resuming"
 	ReasonRestoring        Reason = "restoring"
 	ReasonNotRestored      Reason = "not_restored"
 	ReasonUnconfirmed      Reason = "restore_unconfirmed"

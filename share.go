@@ -103,6 +103,9 @@ type Share struct {
 	// ReducedAt is when the removal of a replica lowered DesiredReplicas. It is 0 again once a user
 	// has set or raised that number.
 	ReducedAt int64 `json:",omitempty" since:"10"`
+	// ResumingSince is when the node of the active replica restarted or came up again. It is 0 once the
+	// active replica has reported since.
+	ResumingSince int64 `json:",omitempty" since:"10"`
 }
 
 // Incomplete describes a task that has failed to overwrite a volume.

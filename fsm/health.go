@@ -39,6 +39,7 @@ func (v *View) ShareConditions(s *cairn.Share) []cairn.Condition {
 		all = append(all, fencedHostConditions(s)...)
 		all = append(all, v.scrubConditions(s)...)
 		all = append(all, v.addressConditions(s)...)
+		all = append(all, v.resumptionConditions(s)...)
 		all = append(all, v.standbyConditions(s)...)
 		all = append(all, v.missingReplicaConditions(s)...)
 		if server := v.serverOf(s); server != nil && !server.Fault.Healthy() && s.Fault.Healthy() {
@@ -367,7 +368,7 @@ func shareIndexKeyIfFaulty(f cairn.Fault, share cairn.ShareID) string {
 }
 
 func shareIndexKeyIfUnhealthy(s *cairn.Share) string {
-	if s.IsIncomplete() || s.LacksReplicasSince != 0 || s.ReducedAt != 0 || len(s.Orphans) > 0 || len(s.FencedHosts) > 0 {
+	if s.IsIncomplete() || s.LacksReplicasSince != 0 || s.ReducedAt != 0 || s.ResumingSince != 0 || len(s.Orphans) > 0 || len(s.FencedHosts) > 0 {
 		return string(s.ID) + "\x00"
 	}
 	return shareIndexKeyIfFaulty(s.Fault, s.ID)

@@ -88,6 +88,7 @@ func (c *RegisterNode) apply(tx *Tx) (string, error) {
 		tx.emitEvent("node.up", "", row.Ref(), row.Name)
 		tx.handleNodeStateChange(&row)
 	}
+	tx.markSharesResuming(row.ID)
 	if c.Forgot > 0 {
 		tx.emitEvent("node.rewound", "", row.Ref(), row.Name, c.Forgot)
 	}
@@ -179,6 +180,9 @@ func (c *SetNodeState) apply(tx *Tx) (string, error) {
 	// Emit a single event for the node. One event per share would evict all other events.
 	tx.emitEvent("node."+string(c.State), "", row.Ref(), row.Name)
 	tx.handleNodeStateChange(&row)
+	if c.State == cairn.NodeUp {
+		tx.markSharesResuming(row.ID)
+	}
 	return string(c.Node), nil
 }
 

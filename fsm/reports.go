@@ -90,6 +90,7 @@ func (c *ReportReplica) apply(tx *Tx) (string, error) {
 	if err := c.validate(); err != nil {
 		return "", err
 	}
+	tx.endResumption(replica)
 	r := &report{Tx: tx, c: c, share: *tx.Share(replica.Share), replica: *replica}
 	r.replica.Have = c.Have
 	r.replica.Have.Generation = c.Generation

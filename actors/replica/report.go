@@ -35,7 +35,8 @@ func (r reporter) proposeStatusReport(ctx context.Context) error {
 	}
 	r.replication.addToReport(&c.Have, failure)
 	inSync := row.Role != cairn.RoleStandby || c.Have.InSync == (row.DisplayState() == cairn.ReplicaInSync)
-	if row.Have.Generation == row.Generation && isSameReplicaState(row.Have, c.Have) && inSync && len(c.Snapshots) == 0 && c.CopyFault.Healthy() && !r.publisher.hasUnreportedRuleResults(failure) {
+	isCurrent := row.Have.Generation == row.Generation && (r.want.Share.Active != r.id || r.want.Share.ResumingSince == 0)
+	if isCurrent && isSameReplicaState(row.Have, c.Have) && inSync && len(c.Snapshots) == 0 && c.CopyFault.Healthy() && !r.publisher.hasUnreportedRuleResults(failure) {
 		return nil
 	}
 	// failpoint: reporting

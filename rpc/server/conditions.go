@@ -204,6 +204,8 @@ func remediationAdvice(c cairn.Condition) string {
 		return "add a replica, or accept the number that it has with set --replicas: cairn replica list " + target
 	case cairn.ReasonNoAddress:
 		return "assign one, and let the clients mount or attach it again: cairn " + string(c.Resource.Kind) + " set-address --help"
+	case cairn.ReasonResuming:
+		return "wait a few seconds; for what the node is doing: cairn why " + target
 	case cairn.ReasonRestoring:
 		return "let its nodes join, give them access to the repository, and wait; for the progress: cairn task list --project " + string(c.Project)
 	case cairn.ReasonNotRestored:
