@@ -10,10 +10,12 @@ import (
 	"github.com/cairn-storage/cairn/usage"
 )
 
+const historyFile = "history"
+
 // recordUsageHistory records the usage of pools and replicas, their I/O and the lag of standbys
 // until ctx is cancelled.
 func (n *Node) recordUsageHistory(ctx context.Context) {
-	path := filepath.Join(n.config.DataDir, "history")
+	path := filepath.Join(n.config.DataDir, historyFile)
 	if err := n.history.Load(path); err != nil {
 		n.logger.Warn("cannot load the usage history", "error", err)
 	}

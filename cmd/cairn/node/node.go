@@ -156,6 +156,7 @@ func (n *Node) openClusterMember(ctx context.Context, patience int) error {
 		return err
 	}
 	n.member, n.free = n.core.Member, n.core.Free
+	n.recordRun()
 	return nil
 }
 

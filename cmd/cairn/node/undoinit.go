@@ -40,6 +40,7 @@ func UndoInit(config Config, configPath string, confirmed func(admin []byte) err
 	if err != nil {
 		return "", err
 	}
+	hasState := false
 	if _, err := os.Lstat(filepath.Join(config.DataDir, "raft")); !errors.Is(err, fs.ErrNotExist) {
 		state, err := OpenRecovery(config) // Its lock keeps the server from starting.
 		if err != nil {
@@ -49,6 +50,11 @@ func UndoInit(config Config, configPath string, confirmed func(admin []byte) err
 		if err := checkClusterUnused(state, id); err != nil {
 			return "", err
 		}
+		hasState = state.View().Cluster() != nil
+	}
+	if !hasState && mayHaveRun(config.DataDir) {
+		return "", fmt.Errorf("cluster %s: its server has run, but its state in %s is missing, so it may have other nodes and nothing was undone; if it has none, move the data directory away and empty the pools: %w",
+			id.Cluster.Name, filepath.Join(config.DataDir, "raft"), cairn.ErrPrecondition)
 	}
 	if admin, err := AdminConfig(config); err == nil { // The operator may have deleted it.
 		if err := confirmed(admin); err != nil {
@@ -69,6 +75,25 @@ func UndoInit(config Config, configPath string, confirmed func(admin []byte) err
 }
 
 const undonePrefix = "undone-"
+
+// hasRunFile shows that a server has opened the Raft directory. It sorts before "raft", so an
+// interrupted UndoInit does not leave it without that directory.
+const hasRunFile = "has-run"
+
+// mayHaveRun also checks for the usage history, because release 0.4.0 has no hasRunFile.
+func mayHaveRun(dataDir string) bool {
+	return slices.ContainsFunc([]string{hasRunFile, historyFile}, func(name string) bool {
+		_, err := os.Lstat(filepath.Join(dataDir, name))
+		return !errors.Is(err, fs.ErrNotExist)
+	})
+}
+
+// recordRun only warns of a failure, because the node must start on a full disk.
+func (n *Node) recordRun() {
+	if err := os.WriteFile(filepath.Join(n.config.DataDir, hasRunFile), nil, 0o600); err != nil {
+		n.logger.Warn("cannot record that the server has run", "error", err)
+	}
+}
 
 // findUnusedPools returns the directories that have the node's ownership tag, or an error if one of its
 // pools may have data.
