@@ -148,6 +148,8 @@ var eventTexts = map[string]string{
 	"replica.out_of_sync/ejected": "mirror of volume %s in pool %s is out_of_sync: %s",
 	"share.failover/sync":         "volume %s: node %s takes over from node %s, with a complete replica",
 	"share.failover/handover":     "volume %s: node %s takes over from node %s: %s",
+	"share.failover/pool":         "share %s: node %s takes over from node %s; up to %t of writes stay behind in a failed pool, and are lost if that is replaced",
+	"share.failover/behind_pool":  "volume %s: node %s takes over from node %s without the last writes; those that only its failed pool has are lost if that is replaced",
 	"share.failover/behind":       "volume %s: node %s takes over from node %s without the last writes, which the other replicas preserve as snapshots",
 	"volume.writes_intact":        "volume %s: no replica kept its cache, but all writes were flushed, so hosts stay attached; node %s continues",
 	"volume.writes_lost":          "volume %s: no replica kept its cache, so writes that were not flushed may be lost; node %s continues",

@@ -202,7 +202,11 @@ func (f *Failover) failOverMirrored(tx *Tx, share *cairn.Share, from, to *cairn.
 	tx.restartMirrorsFrom(tx.Share(share.ID), func(r *cairn.Replica) bool {
 		return set.CanTakeOver(r.ID) || r.IsAsync && r.Have.Presence == cairn.Present || r.OutOfSyncAt != 0 && r.OutOfSyncAt >= to.OutOfSyncAt
 	})
-	tx.emitEvent("share.failover/behind", share.Project, share.Ref(), share.Name, tx.Node(to.Node).Name, tx.Node(from.Node).Name)
+	event := "share.failover/behind"
+	if tx.leavesWritesInFailedPool(from) {
+		event = "share.failover/behind_pool"
+	}
+	tx.emitEvent(event, share.Project, share.Ref(), share.Name, tx.Node(to.Node).Name, tx.Node(from.Node).Name)
 	return nil
 }
 

@@ -110,11 +110,22 @@ func (f *Failover) apply(tx *Tx) error {
 	if err := f.promoteTarget(tx, share, to); err != nil {
 		return err
 	}
-	tx.emitEvent("share.failover", share.Project, share.Ref(), share.Name, tx.Node(to.Node).Name, tx.Node(from.Node).Name, f.Window)
+	event := "share.failover"
+	if tx.leavesWritesInFailedPool(from) {
+		event = "share.failover/pool"
+	}
+	tx.emitEvent(event, share.Project, share.Ref(), share.Name, tx.Node(to.Node).Name, tx.Node(from.Node).Name, f.Window)
 	if f.Downtime > 0 {
 		tx.emitEvent("share.downtime", share.Project, share.Ref(), share.Name, f.Downtime, f.Window-f.Downtime)
 	}
 	return nil
+}
+
+// failedPoolEventsVersion is the command version from which events say what stays in a failed pool.
+const failedPoolEventsVersion = 10
+
+func (v *View) leavesWritesInFailedPool(from *cairn.Replica) bool {
+	return !v.Pool(from.Pool).Fault.Healthy() && v.hasVersion(failedPoolEventsVersion)
 }
 
 // HasDataToFailOver reports whether the share's status allows a failover to the standby. While a
