@@ -154,6 +154,7 @@ var eventTexts = map[string]string{
 	"volume.writes_intact":        "volume %s: no replica kept its cache, but all writes were flushed, so hosts stay attached; node %s continues",
 	"volume.writes_lost":          "volume %s: no replica kept its cache, so writes that were not flushed may be lost; node %s continues",
 	"replica.removed":             "share %s has no replica in pool %s any more",
+	"replica.removed/undeleted":   "share %s has no replica in pool %s any more, but its data could not be deleted there; erase the disk before you dispose of it",
 	"replica.removing":            "share %s loses its replica in pool %s",
 
 	"replica.repaired":       "replica of volume %s in pool %s had damaged data, which a scrub has repaired; check the pool's disks",

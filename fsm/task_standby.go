@@ -358,7 +358,11 @@ func (tx *Tx) requestStandbyDeletion(share *cairn.Share, old *cairn.Replica) {
 // finishStandbyRemoval removes a standby's rows and resumes the operations that waited for it.
 func (tx *Tx) finishStandbyRemoval(share *cairn.Share, row *cairn.Replica) {
 	tx.dropReplica(share, row)
-	tx.emitEventForShare(share.ID, "replica.removed", share.Project, row.Ref(), share.Name, tx.poolLabel(tx.Pool(row.Pool)))
+	event := "replica.removed"
+	if HasFailedDeletion(row) && tx.hasVersion(failedPoolEventsVersion) {
+		event = "replica.removed/undeleted"
+	}
+	tx.emitEventForShare(share.ID, event, share.Project, row.Ref(), share.Name, tx.poolLabel(tx.Pool(row.Pool)))
 	tx.resumeAfterReplicaRemoval(share)
 }
 

@@ -96,7 +96,14 @@ func (o Outages) holdsUpEvacuation(view *fsm.View, s *cairn.Share, r *cairn.Repl
 // mustForget reports whether a failed pool that is being retired cannot delete a replaced standby.
 func mustForget(view *fsm.View, r *cairn.Replica) bool {
 	pool := view.Pool(r.Pool)
-	return r.Role == cairn.RoleStandby && fsm.HasFailedDeletion(r) && !pool.Fault.Healthy() && (pool.IsRetiring || view.Node(r.Node).IsRetiring)
+	return r.Role == cairn.RoleStandby && fsm.HasFailedDeletion(r) && !pool.Fault.Healthy() && (pool.IsRetiring || view.Node(r.Node).IsRetiring) &&
+		!MustBeOverwritten(view, r)
+}
+
+// MustBeOverwritten reports whether a replica's type promises that no data outlives it. Only an
+// operator may give that up.
+func MustBeOverwritten(view *fsm.View, r *cairn.Replica) bool {
+	return view.TypeOf(view.Share(r.Share), r).Specs[cairn.SpecClear] == cairn.ClearZero
 }
 
 func (o Outages) lostFor(r *cairn.Replica) time.Duration {

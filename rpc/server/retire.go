@@ -11,6 +11,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/cluster/placement"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/policy"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
@@ -75,7 +76,17 @@ func removalNotes(v *fsm.View, n *cairn.Node) (notes []string) {
 			notes = append(notes, fmt.Sprintf("%s in project %s has no shares, and is deleted with the node", server.Ref(), server.Project))
 		}
 	}
+	for p := range v.PoolsOf(n.ID) {
+		notes = append(notes, failedPoolNotes(v, p)...)
+	}
 	return notes
+}
+
+func failedPoolNotes(v *fsm.View, p *cairn.Pool) []string {
+	if p.Fault.Healthy() {
+		return nil
+	}
+	return []string{"pool " + poolName(v, p.ID) + " has failed or is missing, so the data on its disk is not deleted; erase the disk before you dispose of it"}
 }
 
 // retirePool is FreezePool with retire.
@@ -111,6 +122,7 @@ func (s *poolService) retirePool(ctx context.Context, req *pb.FreezePoolRequest)
 		response.Pool.Frozen, response.Pool.Retiring = true, true
 	}
 	response.Shares, response.Staying = s.describeRetirement(v, v.ReplicasIn(p.ID))
+	response.Notes = failedPoolNotes(v, p)
 	for r := range v.ReplicasIn(p.ID) {
 		if share := v.Share(r.Share); share.Active == r.ID && !share.Deleted() {
 			response.Notes = append(response.Notes, withShareName(share, remountNotes(v, share, nil))...)
@@ -199,6 +211,8 @@ func (s *Server) describeRetirement(v *fsm.View, replicas iter.Seq[*cairn.Replic
 			wait = "its replica is replaced, but cannot be deleted while the node is down; start it, or remove the node by force if it is lost"
 		case share.Bin.At != 0 && share.Status != cairn.StatusDeleting:
 			wait = "it is in the recycle bin until " + formatTimestamp(share.Bin.Until) + "; purge or restore it"
+		case r.Role == cairn.RoleStandby && fsm.HasFailedDeletion(r) && policy.MustBeOverwritten(v, r):
+			wait = "its type overwrites deleted data, but pool " + poolName(v, r.Pool) + " cannot; repair the pool, or erase its disk and remove that replica with force"
 		case !r.Have.Fault.Healthy():
 			wait = cmp.Or(wait, r.Have.Fault.Message)
 		case r.IsReplaced && r.Want.Presence == cairn.Present:
