@@ -106,6 +106,11 @@ func (v *View) hasOtherWorkingCopy(instance *cairn.SnapshotInstance) bool {
 // up for another one that was lost meanwhile. Two replicas on one node would protect like one.
 func (v *View) isNeededAgain(m *cairn.Move) bool {
 	from := v.Replica(m.From)
+	// After a failover to a retiring standby, the share cannot leave alone, and its move would keep
+	// the share server from moving.
+	if from.Role == cairn.RoleActive && v.isRetiringWithSiblings(m) {
+		return true
+	}
 	if !m.Lost || !v.hasVersion(HealingVersion) || from.Node == v.Replica(m.To).Node {
 		return false
 	}

@@ -56,3 +56,37 @@ func (c *Retire) retirePool(tx *Tx) error {
 	}
 	return nil
 }
+
+func (v *View) isRetiring(r *cairn.Replica) bool {
+	return v.Node(r.Node).IsRetiring || v.Pool(r.Pool).IsRetiring
+}
+
+// isRetiringWithSiblings reports whether a move takes a retiring replica to another node, while its
+// share fails over only with the others of its server.
+func (v *View) isRetiringWithSiblings(m *cairn.Move) bool {
+	share, from, to := v.Share(m.Share), v.Replica(m.From), v.Replica(m.To)
+	return v.isRetiring(from) && from.Node != to.Node && m.Type == "" && v.takesServerAlong(share, to.Node) && !v.isPartOfServerMove(share, m.ID)
+}
+
+// AwaitedSibling returns a share whose standby has yet to leave the same node as that of a running
+// move, or nil. The move retains its old standby until then, so that one node can always take over all
+// shares of their server. No share waits for one whose copy is complete, so there is no cycle.
+func (v *View) AwaitedSibling(m *cairn.Move) *cairn.Share {
+	isUsable := func(r *cairn.Replica) bool {
+		return r != nil && r.State == cairn.ReplicaInSync && r.Want.Presence == cairn.Present && !v.IsLost(r)
+	}
+	from := v.Replica(m.From)
+	if m.Lost || !isUsable(from) || !v.isRetiringWithSiblings(m) || v.StepOf(m) != MoveRemoves {
+		return nil
+	}
+	for other := range v.LiveSharesOfServer(v.serverOf(v.Share(m.Share))) {
+		r, move := v.ReplicaOn(other, from.Node), v.Move(other.ID)
+		if !isUsable(r) || !v.isRetiring(r) || r.IsReplaced || isUsable(v.ReplicaOn(other, v.Replica(m.To).Node)) {
+			continue
+		}
+		if !move.Running() || v.StepOf(move) == MoveCopies {
+			return other
+		}
+	}
+	return nil
+}

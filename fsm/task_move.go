@@ -140,6 +140,9 @@ func (v *View) CheckMoveCanAdvance(m *cairn.Move) error {
 	if v.endsWithoutRemoval(m, from) {
 		return nil
 	}
+	if other := v.AwaitedSibling(m); other != nil {
+		return wrapf(cairn.ErrBusy, "%s: fails over with %s, whose new standby is not in sync yet", share.Ref(), other.Ref())
+	}
 	return cmp.Or(v.checkNoUniqueData(share, from), v.checkMirrorIsSpare(share, from))
 }
 
@@ -437,6 +440,8 @@ func (v *View) waitsForMove(t *cairn.Task) string {
 		return "a free address or slot for a share server on " + v.nameNodesOf(v.Replica(t.Replica))
 	case step == MovePromotes && v.checkHostsCanFollow(v.Share(t.Share), v.Replica(t.Replica).Node) != nil:
 		return "host " + v.PinningHosts(v.Share(t.Share))[0] + " to be detached"
+	case v.AwaitedSibling(v.Move(t.Share)) != nil:
+		return "the new standbys of the other shares of its share server"
 	case step == MoveRemoves:
 		return v.nameNodesOf(v.Replica(v.Move(t.Share).From))
 	}

@@ -11,6 +11,9 @@ import (
 // share's rows, such as the wait for another share that is being created from its snapshot.
 const movePollInterval = time.Minute
 
+// siblingPollInterval is shorter, because every retirement of a share server's standbys has that wait.
+const siblingPollInterval = 5 * time.Second
+
 // HasRunningMove reports whether the share has a running move and the given node is responsible for
 // advancing it.
 func HasRunningMove(v *fsm.View, s *cairn.Share, node cairn.NodeID) bool {
@@ -25,6 +28,8 @@ func (p *planner) planMove() {
 	move := p.view.Move(p.share.ID)
 	cooldown := time.Unix(0, p.view.MoveCooldownEnd(move)).Sub(p.Now)
 	switch {
+	case p.view.AwaitedSibling(move) != nil:
+		p.replanAfter(siblingPollInterval)
 	case p.view.CheckMoveCanAdvance(move) != nil:
 		p.replanAfter(movePollInterval)
 	case cooldown > 0 && p.view.StepOf(move) == fsm.MovePromotes:
