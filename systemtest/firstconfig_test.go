@@ -73,6 +73,12 @@ func TestFirstConfigurationLeavesChangesToCommands(t *testing.T) {
 			t.Fatalf("after a restart, NBD is served: %t, and the pools are: %s", servesNBD(), pools)
 		}
 		stop()
+		raft := filepath.Join(root, "state", "raft")
+		c.mustSucceed(os.Rename(raft, raft+".lost"))
+		expect(undo, "may have other nodes")
+		c.mustSucceed(os.Mkdir(raft, 0o700))
+		expect(undo, "may have other nodes")
+		c.mustSucceed(errors.Join(os.RemoveAll(raft), os.Rename(raft+".lost", raft)))
 
 		c = startCluster(t, 1) // Only now, because it takes the port of NBD.
 		var token cairnv1.CreateNodeTokenResponse

@@ -98,3 +98,57 @@ func TestShareServerIsHandedOverOnce(t *testing.T) {
 		})
 	}
 }
+
+// retireStandbysOfServer retires n2, which has the standbys of three shares, until the first two are
+// in sync on n3.
+func retireStandbysOfServer(t *testing.T) (f *fixture, stop func()) {
+	f = newServerFixture(t, "auto", 1, 2)
+	f.mustApply(networktest.InNetwork(createShareCommand("c", "auto", 1, 2)))
+	f.reportReplica("c", 1, func(*cairn.ReplicaHave) {})
+	f.reportReplica("c", 2, func(h *cairn.ReplicaHave) { h.InSync = true })
+	stop = f.startTerm(f.newLeader())
+	f.mustApply(&fsm.Retire{Node: "n2"})
+	advanceTime(3 * interval)
+	f.wantProposedCommands("move a-2 to n3/p", "move b-2 to n3/p")
+	for _, id := range []cairn.ShareID{"a", "b"} {
+		f.reportReplicaRow(f.View().Replica(f.View().Move(id).To), func(h *cairn.ReplicaHave) { h.InSync = true })
+	}
+	return f, stop
+}
+
+func TestRetirementRetainsStandbysOfServer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f, stop := retireStandbysOfServer(t)
+		defer stop()
+		for _, state := range []string{"has not started", "copies"} {
+			if v := f.View(); v.CheckMoveCanAdvance(v.Move("a")) == nil {
+				t.Errorf("share a leaves n2 while the move of c %s", state)
+			}
+			advanceTime(interval)
+		}
+		f.wantProposedCommands("move c-2 to n3/p")
+		for _, id := range []cairn.ShareID{"c", "a", "b"} {
+			f.finishMove(id)
+		}
+	})
+}
+
+func TestServerLeavesRetiringNodeAfterFailover(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f, stop := retireStandbysOfServer(t)
+		stop()
+		f.markNodeDown(1)
+		for _, name := range []string{"a", "b", "c"} {
+			f.mustApply(&fsm.FailoverShares{Failovers: []fsm.Failover{{
+				Share: cairn.ShareID(name), Replica: replicaID(name, 2), Epoch: 1, Snapshot: "point", Keep: cairn.SnapshotID("kept-" + name),
+			}}})
+			f.reportReplica(name, 2, func(*cairn.ReplicaHave) {})
+			f.reportReplica(name, 2, func(*cairn.ReplicaHave) {})
+		}
+		f.finishMove("a")
+		f.finishMove("b")
+		defer f.startTerm(f.newLeader())()
+		advanceTime(3 * interval)
+		f.wantProposedCommands("move server to n3 with 1 copies")
+	})
+}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/fsm"
 )
 
 func TestRestartWaitsForExportsThatHaveClients(t *testing.T) {
@@ -42,4 +43,20 @@ func TestRestartWaitsForExportsThatHaveClients(t *testing.T) {
 	expectMissing(restoreTimeout, b)
 	f.reconcileShareUntilStable("b")
 	expectMissing(0)
+}
+
+func TestRestartedActiveReplicaReportsAlthoughNothingChanged(t *testing.T) {
+	f := newFleet(t, 2, cairn.FailoverManual)
+	m := f.writableNode()
+	f.restartNode(m)
+	for node := range f.View().Nodes() {
+		f.mustApply(t, &fsm.RegisterNode{Node: *node})
+	}
+	if got := slices.Collect(f.View().Conditions()); len(got) != 1 || got[0].Reason != cairn.ReasonResuming {
+		t.Errorf("conditions before the export: %+v", got)
+	}
+	f.reconcileAllUntilStable()
+	if got := slices.Collect(f.View().Conditions()); len(got) != 0 || f.writableNode() != m {
+		t.Errorf("conditions after the export: %+v", got)
+	}
 }

@@ -43,7 +43,9 @@ func newRepairCluster(t *testing.T) *repairCluster {
 	}
 	off := cairn.NewMirroredType()
 	off.Name, off.RebuildAfter = "off", -1
-	c.run(&fsm.CreateType{Type: off})
+	zero := cairn.NewMirroredType()
+	zero.Name, zero.Specs[cairn.SpecClear] = "zero", cairn.ClearZero
+	c.run(&fsm.CreateType{Type: off}, &fsm.CreateType{Type: zero})
 	return c
 }
 
@@ -232,6 +234,7 @@ func TestPlanRepair(t *testing.T) {
 		"an operator's target does":       {kind: "off", events: events{moving, nodesDown(60*m, "n4")}},
 		"a failed pool cannot delete":     {events: events{failsToDelete}},
 		"and it is being retired":         {events: events{failsToDelete, retiring}, want: "forget n2"},
+		"but it must be overwritten":      {kind: "zero", events: events{failsToDelete, retiring}},
 		"a rebuild precedes retirement":   {events: events{applied(&fsm.Retire{Node: "n2"}), nodesDown(10*m, "n3")}, want: "rebuild n3"},
 	} {
 		t.Run(name, func(t *testing.T) {

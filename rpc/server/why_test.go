@@ -100,6 +100,9 @@ func (s *whyFixture) createShareWithActiveDown(kind cairn.ShareType, state SyncS
 func (s *whyFixture) createReplicatedShare(state SyncState) string {
 	resource := s.createShareWithActiveDown(cairn.ShareType{Failover: cairn.FailoverManual}, state)
 	s.mustApply(&fsm.SetNodeState{Node: s.nodeByName("n1").id, State: cairn.NodeUp})
+	for r := range s.machine.View().ReplicasOn(s.nodeByName("n1").id) {
+		s.mustApply(&fsm.ReportReplica{Node: r.Node, Replica: r.ID, Generation: r.Generation, Epoch: r.Epoch, Have: r.Have})
+	}
 	return resource
 }
 
