@@ -31,11 +31,8 @@ func (n *Node) runHeartbeats() {
 		default:
 			ctx, cancel := context.WithCancel(n.life.ctx)
 			go func() {
-				select {
-				case <-changed:
-					cancel()
-				case <-ctx.Done():
-				}
+				defer cancel()
+				n.awaitLeader(ctx, func(id cairn.NodeID) bool { return id != leader })
 			}()
 			err := n.streamHeartbeats(ctx, leader, &sequence)
 			cancel()
@@ -48,6 +45,22 @@ func (n *Node) runHeartbeats() {
 		case <-changed:
 		case <-time.After(n.config.Timing.Heartbeat):
 		case <-n.life.ctx.Done():
+		}
+	}
+}
+
+// awaitLeader waits until this node knows a leader that matches, or until ctx is done.
+func (n *Node) awaitLeader(ctx context.Context, matches func(cairn.NodeID) bool) {
+	for {
+		changed := n.engine.LeaderChanged()
+		if id, _ := n.Leader(); id != "" && matches(id) {
+			return
+		}
+		select {
+		case <-changed:
+		case <-time.After(n.config.Timing.Heartbeat):
+		case <-ctx.Done():
+			return
 		}
 	}
 }
@@ -94,6 +107,11 @@ func (n *Node) streamHeartbeats(ctx context.Context, leader cairn.NodeID, sequen
 	ticker := time.NewTicker(n.config.Timing.Heartbeat)
 	defer ticker.Stop()
 	for {
+		// On a slow link, Raft forgets the leader between two of its messages. The stream only pauses
+		// then. If it ended, no response would arrive, and the node would be up but never have a lease.
+		if n.awaitLeader(ctx, func(id cairn.NodeID) bool { return id == leader }); ctx.Err() != nil {
+			return ctx.Err()
+		}
 		*sequence++
 		now := n.config.Clock()
 		if silent := now - pending.recordSend(*sequence, now); silent > n.config.Timing.Lease.TTL {

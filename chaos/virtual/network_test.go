@@ -159,6 +159,9 @@ func (n *network) dial(ctx context.Context, from, address string) (net.Conn, err
 	for waited := time.Duration(0); ; waited += dialTimeout / 4 {
 		n.mu.Lock()
 		p, delay := n.listeners[address], n.randomDelay()
+		if p != nil {
+			delay += (n.extraDelay[from] + n.extraDelay[p.host]) / 2
+		}
 		reached := p != nil && n.isLinkUp(from, p.host) && n.isLinkUp(p.host, from) && (!n.firewalled[address] || from == p.host)
 		n.mu.Unlock()
 		wait := dialTimeout / 4

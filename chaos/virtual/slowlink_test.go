@@ -1,0 +1,39 @@
+package virtual
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// A node that counts as up must also have its lease, or its shares are neither served nor failed over.
+// These round trips exceed Raft's heartbeat timeout.
+func TestSlowLinkLeavesShareServed(t *testing.T) {
+	for _, roundTrip := range []time.Duration{600 * time.Millisecond, 900 * time.Millisecond, 1500 * time.Millisecond, 2200 * time.Millisecond} {
+		t.Run(roundTrip.String(), func(t *testing.T) {
+			dir := newScratchDir(t)
+			synctest.Test(t, func(t *testing.T) {
+				w := &lastingCase{}
+				w.users = &users{world: newSimulatedCluster(t, 1, dir)}
+				w.ctx = t.Context()
+				defer w.shutDown()
+				if !w.createStrictShare(dir, 3) {
+					return
+				}
+				w.playStory(">n3 .")
+				w.network.changeConnectivity(func() { w.network.extraDelay["n1"] = scale * roundTrip })
+				w.playStory("wait")
+				served := 0
+				for range 100 {
+					if _, ok := w.findServingProcess("docs"); ok {
+						served++
+					}
+					w.sleep(scale * 170 * time.Millisecond)
+				}
+				if served < 95 {
+					t.Errorf("the share is served for %d %% of the time", served)
+				}
+			})
+		})
+	}
+}
