@@ -17,8 +17,8 @@ import (
 // would slow down every commit.
 const maxVoters = 5
 
-// zoneKey is the key of a node's zone in the metadata of an autopilot server.
-const zoneKey = "zone"
+// These are the keys in the metadata of an autopilot server.
+const zoneKey, stateKey = "zone", "state"
 
 // voterCandidate holds the properties of a server that planVoterChanges considers.
 type voterCandidate struct {
@@ -26,6 +26,7 @@ type voterCandidate struct {
 	zone     string
 	isVoter  bool
 	isLeader bool
+	isDown   bool // committed as down, although a new leader may still count it as healthy
 	healthy  bool // the server is healthy, or has not been unhealthy long enough to be replaced
 	stable   bool // the server has been healthy long enough to be promoted
 }
@@ -58,6 +59,9 @@ func planVoterChanges(servers []voterCandidate) (promote, demote []raft.ServerID
 	byZone := func(a, b voterCandidate) int { return inZone[a.zone] - inZone[b.zone] }
 	nextVoter := func() voterCandidate { return slices.MinFunc(waiting, byZone) }
 	spareVoter := func() voterCandidate {
+		if i := slices.IndexFunc(healthy, func(s voterCandidate) bool { return s.isDown && !s.isLeader }); i >= 0 {
+			return healthy[i]
+		}
 		return slices.MaxFunc(slices.DeleteFunc(slices.Clone(healthy), func(s voterCandidate) bool { return s.isLeader }), byZone)
 	}
 	addVoter := func(s voterCandidate) {
@@ -155,7 +159,7 @@ func (v autopilotDelegate) KnownServers() map[raft.ServerID]*autopilot.Server {
 		servers[raftID(node.ID)] = &autopilot.Server{
 			ID: raftID(node.ID), Name: node.Name, Address: raftAddress(node.ID, node.Address), NodeStatus: status,
 			RaftVersion: raft.ProtocolVersionMax, IsLeader: node.ID == v.term.node.identity.Node,
-			Meta: map[string]string{zoneKey: node.Zone},
+			Meta: map[string]string{zoneKey: node.Zone, stateKey: string(node.State)},
 		}
 	}
 	return servers
@@ -179,6 +183,7 @@ func (promoter) CalculatePromotionsAndDemotions(config *autopilot.Config, state 
 		servers = append(servers, voterCandidate{
 			id: id, zone: s.Server.Meta[zoneKey], isVoter: s.HasVotingRights(), isLeader: s.State == autopilot.RaftLeader,
 			healthy: s.Health.Healthy || now.Sub(s.Health.StableSince) < failAfter, stable: s.Health.IsStable(now, stabilization),
+			isDown: s.Server.Meta[stateKey] == string(cairn.NodeDown),
 		})
 	}
 	changes.Promotions, changes.Demotions = planVoterChanges(servers)

@@ -27,6 +27,8 @@ func parseVoterCandidates(text string) []voterCandidate {
 			s.isVoter, s.isLeader, s.healthy = true, true, true
 		case 'v':
 			s.isVoter, s.healthy = true, true
+		case 'd': // a voter that is down, but has not yet failed under this leader
+			s.isVoter, s.healthy, s.isDown = true, true, true
 		case 'V':
 			s.isVoter = true
 		case 's':
@@ -59,6 +61,7 @@ func TestPlanVoterChanges(t *testing.T) {
 		{"failed voters stay even if they are a majority", "1L 2V 3V", "", ""},
 		{"four voters are one too many", "1L 2v 3v 4v", "", "2"},
 		{"the failed one of four voters is demoted", "1L 2v 3v 4V", "", "4"},
+		{"a new leader demotes the voter that is down", "1L 2v 3v 4d", "", "4"},
 		{"six manually configured voters", "1L 2v 3v 4v 5v 6v", "", "2"},
 		{"new voters are in the zones with the fewest", "1La 2sa 3sa 4sb 5sb 6sc 7sc", "4 6 2 5", ""},
 		{"a voter moves to a zone without one", "1La 2va 3vb 4sc", "4", "2"},
