@@ -20,7 +20,7 @@ func TestFailoverToStandbyWhoseNodeWasDown(t *testing.T) {
 		reason    string
 	}{
 		"it was briefly away":  {"auto", 50 * time.Second, nil, 2, ""},
-		"it was away for long": {"auto", 70 * time.Second, nil, 1, "is out_of_sync"},
+		"it was away for long": {"auto", 70 * time.Second, nil, 1, "1m10s of writes, but it is out_of_sync, and may lose only 1m0s"},
 		"within max_rpo":       {"strict", time.Second, nil, 2, ""},
 		"beyond max_rpo":       {"strict", 50 * time.Second, nil, 1, "but type strict allows"},
 		"failover is manual":   {"manual", time.Second, nil, 1, "leaves failover to an operator"},

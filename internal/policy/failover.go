@@ -84,15 +84,22 @@ func (p Roles) safeStandbys(o Outage) ([]Candidate, Choice) {
 	case len(able) == 0:
 		return nil, lacks(causeNotInSync, "has no sync point")
 	}
-	if able = p.Rank(p.withKnownData(o, able)); len(able) == 0 {
+	returned := p.best(classifySyncPoints(filter(able, func(c Candidate) bool { return p.View.IsBackFromAbsence(c.Row) })))
+	if able = p.Rank(p.withKnownData(o, able)); len(able) == 0 && returned != nil {
+		return nil, p.losesTooMuch(o, *returned, fmt.Sprintf("it is out_of_sync, and may lose only %s unless type %s has a max_rpo", p.scaled(maxAvoidableLoss), t.Name))
+	} else if len(able) == 0 {
 		return nil, lacks("no candidate reported a sync point", "has no sync point")
 	}
 	limit := time.Duration(t.MaxRPO)
 	if safe := filter(able, func(c Candidate) bool { return limit == 0 || p.loss(o, c) <= limit }); len(safe) > 0 {
 		return safe, Choice{}
 	}
-	return nil, Choice{Cause: "more would be lost than the type allows", Text: fmt.Sprintf(
-		"node %s would take over without the last %s of writes, but type %s allows %s", able[0].Node.Name, roundDuration(p.loss(o, able[0])), t.Name, limit)}
+	return nil, p.losesTooMuch(o, able[0], fmt.Sprintf("type %s allows %s", t.Name, limit))
+}
+
+func (p Roles) losesTooMuch(o Outage, best Candidate, limit string) Choice {
+	return Choice{Cause: "more would be lost than the type allows", Text: fmt.Sprintf(
+		"node %s would take over without the last %s of writes, but %s", best.Node.Name, roundDuration(p.loss(o, best)), limit)}
 }
 
 // FailOver returns a choice for each outage. No budget delays a failover.

@@ -65,8 +65,8 @@ func (q *explainer) explainFailover(f *facts, s *cairn.Share) string {
 	if forceTarget == "" {
 		f.addLine("operator", "no replica can take over, even with --force; bring back %s, or the node of another replica", describeOutage(q.view, active))
 	} else {
-		f.addLine("operator", "to force a failover: `cairn %s promote %s --project %s --to %s --force`; node %s keeps the writes that the new replica lacks: `cairn replica list %s --project %s --diverged`",
-			s.Ref().Kind, s.Name, s.Project, forceTarget, nodeName(q.view, active.Node), qualifiedShareName(s), s.Project)
+		f.addLine("operator", "to force a failover: `cairn %s promote %s --project %s --to %s --force`; %s keeps the writes that the new replica lacks: `cairn replica list %s --project %s --diverged`",
+			s.Ref().Kind, s.Name, s.Project, forceTarget, describeOutage(q.view, active), qualifiedShareName(s), s.Project)
 	}
 	switch {
 	case reason != "":
@@ -114,9 +114,10 @@ func (q *explainer) describeFailoverCandidate(r, active *cairn.Replica) (text st
 	return fmt.Sprintf("the replica on node %s is %s and lacks %s", name, r.DisplayState(), lacks), true
 }
 
-// nodeDowntime returns the minimum time for which a node has been down, or 0 if that is unknown.
+// nodeDowntime returns the minimum time for which a node has been down, or 0 if it is up or that is
+// unknown.
 func (q *explainer) nodeDowntime(id cairn.NodeID) time.Duration {
-	if at := q.lastDownAt(id); at != 0 {
+	if at := q.lastDownAt(id); at != 0 && q.view.Node(id).State == cairn.NodeDown {
 		return max(0, q.now.Sub(time.Unix(0, at)))
 	}
 	return 0

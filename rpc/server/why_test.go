@@ -297,6 +297,15 @@ var whyScenarios = map[string]func(s *whyFixture) string{
 		s.failoverWait = "node n2 would take over without the last 1m30s of writes, but type copied allows 30s"
 		return s.createShareWithActiveDown(cairn.ShareType{Failover: cairn.FailoverAuto, MaxRPO: int64(30 * time.Second)}, SyncState{Lag: 150 * time.Second})
 	},
+	"failover, the disk fails after an earlier outage": func(s *whyFixture) string {
+		resource := s.createShareWithActiveDown(cairn.ShareType{Failover: cairn.FailoverManual}, SyncState{Lag: 30 * time.Second})
+		node := s.nodeByName("n1").id
+		s.mustApply(&fsm.SetNodeState{Node: node, State: cairn.NodeUp})
+		pool := *s.machine.View().Pool(cairn.MakePoolID(node, "data"))
+		pool.Fault = cairn.Fault{Code: cairn.FaultPool, Message: "is missing"}
+		s.mustApply(&fsm.RegisterPools{Node: node, Pools: []cairn.Pool{pool}})
+		return resource
+	},
 	"failover, asked on another node": func(s *whyFixture) string {
 		return s.createShareWithActiveDown(cairn.ShareType{Failover: cairn.FailoverAuto}, SyncState{Lag: -1, Error: "out of sync"})
 	},
