@@ -88,7 +88,7 @@ func suites(t *tree) []suite {
 		{check: check{name: "virtual", args: []string{"virtual"}}, shards: 3, own: virtual},
 		{check: check{name: "operations", args: []string{"operations"}}, shards: 4, own: virtual},
 		{check: check{name: "lasting", args: []string{"lasting"}}, shards: 4, own: virtual},
-		{check: check{name: "lasting-pairs", args: []string{"lasting-pairs", "PAIRS=/plain"}}, shards: 2, own: []string{"chaos/virtual", "internal/policy"}},
+		{check: check{name: "lasting-pairs", args: []string{"lasting-pairs"}}, shards: 10, own: []string{"chaos/virtual", "internal/policy"}},
 		{check: check{name: "lasting-real", args: []string{"lasting-real"}, retry: retryAll, isScript: true}, shards: 7, own: []string{"chaos/fault", "chaos/internal/lasting"}, uses: binary},
 		{check: check{name: "bugs", args: []string{"bugs", "BUGS=all"}}, shards: 6, own: []string{"chaos/bugs"}, uses: []string{"."}},
 		{check: check{name: "failpoints", args: []string{"failpoints"}, retry: retryAll}, shards: 8, uses: system, own: []string{
