@@ -1,7 +1,7 @@
 package cluster
 
 import (
-	"fmt"
+	"context"
 	"path/filepath"
 	"slices"
 	"time"
@@ -19,30 +19,40 @@ import (
 // automatic failover: the cluster had no quorum, the node was down, or the pool was missing. The result
 // is a lower bound, and 0 unless this node is the leader.
 func (n *Node) Downtime(pool cairn.PoolID, from, to time.Time) time.Duration {
-	t, view := n.term.Load(), n.View()
-	row := view.Pool(pool)
-	if t == nil || row == nil || !from.Before(to) || view.CommandVersion() < fsm.DowntimeVersion {
+	t := n.term.Load()
+	if t == nil || n.View().CommandVersion() < fsm.DowntimeVersion {
 		return 0
 	}
-	lostAt := to
-	for _, outage := range listOutages(view, row) {
-		if seen, ok := n.downtime.FirstSeen(outage); ok && seen.Before(lostAt) {
-			lostAt = seen
-		}
-	}
-	return min(to.Sub(from), to.Sub(lostAt)+downtime.Between(t.reports.absences(), from, lostAt))
+	node, _ := pool.Split()
+	return downtime.Between(append(t.reports.absences(), n.downtime.Outages(string(node), string(pool))...), from, to)
 }
 
-// listOutages returns the identities of the outages that keep a pool from being written. The times in
-// the rows are from other nodes' clocks, so they only distinguish one outage from the next.
-func listOutages(view *fsm.View, pool *cairn.Pool) (outages []string) {
-	if node := view.Node(pool.Node); node.State == cairn.NodeDown && node.DownAt != 0 {
-		outages = append(outages, fmt.Sprintf("%s@%d", node.ID, node.DownAt))
+func listOutages(view *fsm.View) (outages []downtime.OutageID) {
+	for node := range view.Nodes() {
+		if node.State == cairn.NodeDown && node.DownAt != 0 {
+			outages = append(outages, downtime.OutageID{Subject: string(node.ID), Since: node.DownAt})
+		}
 	}
-	if pool.Fault.Code == cairn.FaultPool {
-		outages = append(outages, fmt.Sprintf("%s@%d", pool.ID, pool.Fault.At))
+	for pool := range view.Pools() {
+		if pool.Fault.Code == cairn.FaultPool {
+			outages = append(outages, downtime.OutageID{Subject: string(pool.ID), Since: pool.Fault.At})
+		}
 	}
 	return outages
+}
+
+// recordOutages confirms the outages with the leader, because in an outdated state one would outlast
+// its end. Without a leader there is nothing to record.
+func (n *Node) recordOutages() {
+	if len(listOutages(n.View())) == 0 {
+		return
+	}
+	ctx, cancel := context.WithTimeout(n.life.ctx, n.downtime.Lease)
+	defer cancel()
+	start := time.Now()
+	if view, err := n.ReadView(ctx); err == nil {
+		n.downtime.RecordOutages(start, time.Now(), listOutages(view))
+	}
 }
 
 func newDowntimeRecorder(config Config) *downtime.Recorder {
@@ -57,17 +67,26 @@ func (n *Node) recordDowntime(isStored bool) {
 	defer close(due)
 	n.life.running.Go(func() {
 		for range due {
-			isStored = n.saveDowntime(isStored)
+			if isStored = n.saveDowntime(isStored); isStored {
+				n.recordOutages()
+			}
 		}
 	})
 	var last time.Time
+	wasRolledBack := false
 	runEvery(n.life.ctx, n.config.Timing.Heartbeat, func() {
 		// LastContact reveals a leader that has come and gone since the last call.
 		contact := n.engine.Raft().LastContact()
 		if leader, _ := n.engine.Leader(); leader == "" && contact.Equal(last) {
 			return
 		}
-		if last = contact; n.downtime.RecordContact(time.Now(), n.ownVoters()) {
+		last = contact
+		isSaveDue := n.downtime.RecordContact(time.Now(), n.ownVoters())
+		if !wasRolledBack && n.engine.WasRolledBack() {
+			wasRolledBack, isSaveDue = true, true
+			n.downtime.ForgetAbsences()
+		}
+		if isSaveDue {
 			select {
 			case due <- struct{}{}:
 			default:
@@ -94,11 +113,6 @@ func (n *Node) ownVoters() downtime.Voters {
 func (n *Node) saveDowntime(wasNeeded bool) (isNeeded bool) {
 	if isNeeded = wasNeeded; n.LeaseValid() {
 		view := n.View()
-		var outages []string
-		for pool := range view.Pools() {
-			outages = append(outages, listOutages(view, pool)...)
-		}
-		n.downtime.RecordOutages(time.Now(), outages)
 		// An earlier release would leave the file behind after a rollback, and so outdate it.
 		isNeeded = view.CommandVersion() >= fsm.DowntimeVersion && n.ownVoters().Count > 0 && mayFailOverAsync(view)
 	}

@@ -1,6 +1,7 @@
 package virtual
 
 import (
+	"os"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -12,8 +13,7 @@ import (
 )
 
 // TestFailoverCountsOnlyWritableTime has an idle share with a max_rpo of 45 s. It is active on n1, which
-// never returns, and has a standby on n2. In a story, -N cuts a node's power, +N starts it, >N makes it
-// the leader, "." waits 10 s, and "wait" 90 s.
+// never serves again, and has a standby on n2. playStory defines the steps.
 func TestFailoverCountsOnlyWritableTime(t *testing.T) {
 	for _, c := range []struct {
 		name      string
@@ -26,6 +26,8 @@ func TestFailoverCountsOnlyWritableTime(t *testing.T) {
 		{"all nodes lose power", 3, "wait -n1 -n2 -n3 wait +n2 +n3", true},
 		{"all nodes lose power twice", 5, "-n1 -n2 -n3 -n4 -n5 wait +n3 +n4 +n5 . -n3 -n4 -n5 wait +n2 +n3 +n4", true},
 		{"the leader changes before the standby returns", 5, ">n3 . -n2 . -n1 wait >n4 +n2", true},
+		{"the node returns without its pool", 5, "-n1 -n2 wait !n1 +n2", true},
+		{"a voter is restored from an image", 3, "=n3 -n2 wait -n1 -n3 <n3 !n1 +n2 +n3", false},
 		{"the share was served without the standby", 3, "-n2 wait -n1 -n3 . +n2 +n3", false},
 		{"the voters were absent in turn", 5, "-n2 -n3 wait +n3 . -n4 wait -n1 +n2 +n4", false},
 	} {
@@ -78,6 +80,18 @@ func (c *lastingCase) playStory(story string) {
 			c.killProcess(c.machineNamed(step[1:]), true)
 		case '+':
 			c.startMachine(c.machineNamed(step[1:]))
+		case '!': // starts a node without its pool
+			m := c.machineNamed(step[1:])
+			m.isPoolMissing = true
+			c.startMachine(m)
+		case '=': // saves an image of the data directory
+			m := c.machineNamed(step[1:])
+			synctest.Wait()
+			m.must(os.CopyFS(m.dir+".image", os.DirFS(m.dir)))
+		case '<': // restores that image
+			m := c.machineNamed(step[1:])
+			m.must(os.RemoveAll(m.dir))
+			m.must(os.Rename(m.dir+".image", m.dir))
 		case '>':
 			to := c.machineNamed(step[1:])
 			to.must(c.findLeader().member.TransferLeadership(c.ctx, to.process.self))

@@ -65,3 +65,10 @@ func (e *Engine) Position() (own guard.Position, ok bool) {
 	}
 	return guard.Position{Term: i.CurrentTerm(), Last: log}, true
 }
+
+// WasRolledBack reports whether LostEntries is already known to be above 0. It does not wait.
+func (e *Engine) WasRolledBack() bool {
+	ctx, cancel := context.WithCancel(context.Background())
+	cancel()
+	return e.LostEntries(ctx) > 0
+}

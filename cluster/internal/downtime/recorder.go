@@ -13,8 +13,8 @@ import (
 	"github.com/cairn-storage/cairn/drivers/record"
 )
 
-// maxAbsences bounds the file and the heartbeats. A forgotten absence only raises an estimate.
-const maxAbsences = 8
+// These limits bound the file and the heartbeats. A forgotten period only raises an estimate.
+const maxAbsences, maxEndedOutages = 8, 64
 
 // Recorder records the absences of one node, also across restarts. One goroutine may call Load, Save
 // and Remove, and any may call the other methods, which never wait for the disk.
@@ -36,8 +36,20 @@ type state struct {
 	Contact  time.Time
 	Voters   Voters // at Contact; the zero value if the node was not among them
 	Absences []Absence
-	// FirstSeen has the time at which the node first saw each current outage.
-	FirstSeen map[string]time.Time
+	Outages  []outage // the latest first
+}
+
+// OutageID identifies a period in which a node is down, or a pool is missing.
+type OutageID struct {
+	Subject string
+	// Since is from another node's clock, so it only distinguishes one outage from the next.
+	Since int64
+}
+
+// outage is the part of such a period that this node has seen.
+type outage struct {
+	ID       OutageID
+	From, To time.Time
 }
 
 // Load reads the file, and reports whether it exists. After an error, the record starts empty.
@@ -86,25 +98,40 @@ func (r *Recorder) Absences() []Absence {
 	return slices.Clone(r.state.Absences)
 }
 
-// RecordOutages notes the current outages, and forgets all others.
-func (r *Recorder) RecordOutages(now time.Time, outages []string) {
+// ForgetAbsences is for a node whose disk was rolled back. It was not absent since the time of that image.
+func (r *Recorder) ForgetAbsences() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	seen := make(map[string]time.Time, len(outages))
-	for _, outage := range outages {
-		if seen[outage] = r.state.FirstSeen[outage]; seen[outage].IsZero() {
-			seen[outage] = now
-		}
-	}
-	r.state.FirstSeen = seen
+	r.state.Absences = nil
 }
 
-// FirstSeen returns when a current outage was first recorded.
-func (r *Recorder) FirstSeen(outage string) (at time.Time, ok bool) {
+// RecordOutages notes the outages in a linearizable read that ran from start to end.
+func (r *Recorder) RecordOutages(start, end time.Time, current []OutageID) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	at, ok = r.state.FirstSeen[outage]
-	return at, ok
+	all := r.state.Outages
+	for _, id := range current {
+		if i := slices.IndexFunc(all, func(o outage) bool { return o.ID == id }); i >= 0 {
+			all[i].To = start
+		} else {
+			all = append(all, outage{ID: id, From: end, To: end})
+		}
+	}
+	slices.SortStableFunc(all, func(a, b outage) int { return b.To.Compare(a.To) })
+	r.state.Outages = all[:min(len(all), len(current)+maxEndedOutages)]
+}
+
+// Outages returns the recorded outages of some nodes and pools. Each needs no second witness, so it is
+// the absence of a sole voter.
+func (r *Recorder) Outages(subjects ...string) (all []Absence) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, o := range r.state.Outages {
+		if slices.Contains(subjects, o.ID.Subject) {
+			all = append(all, Absence{From: o.From, To: o.To, Voters: Voters{Count: 1}})
+		}
+	}
+	return all
 }
 
 // Save stores the record. If that fails, it removes the file, because after a restart an outdated one
@@ -126,12 +153,12 @@ func (r *Recorder) stateToStore(now time.Time) state {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	convert := func(t time.Time) time.Time { return now.Add(t.Sub(now)) }
-	stored := state{Contact: now.Add(2 * r.Interval), Voters: r.state.Voters, FirstSeen: make(map[string]time.Time)}
+	stored := state{Contact: now.Add(2 * r.Interval), Voters: r.state.Voters}
 	for _, a := range r.state.Absences {
 		stored.Absences = append(stored.Absences, Absence{convert(a.From), convert(a.To), a.Voters})
 	}
-	for outage, at := range r.state.FirstSeen {
-		stored.FirstSeen[outage] = convert(at)
+	for _, o := range r.state.Outages {
+		stored.Outages = append(stored.Outages, outage{o.ID, convert(o.From), convert(o.To)})
 	}
 	return stored
 }
