@@ -2,6 +2,9 @@ package cairn
 
 import "time"
 
+// AuthorityLifetime is the time from the creation of a cluster's CA to its expiry.
+const AuthorityLifetime = 20 * 365 * 24 * time.Hour
+
 // ExpiryNotice is the longest time before its expiry at which a certificate becomes a condition.
 const ExpiryNotice = 30 * 24 * time.Hour
 

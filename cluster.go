@@ -16,6 +16,8 @@ type Cluster struct {
 	// UnconfirmedSince is when the cluster was restored, until an administrator confirms that it owns
 	// its repositories. The cluster that it was restored from may still be using them.
 	UnconfirmedSince int64 `json:",omitempty" since:"10"`
+	// Clock reveals jumps of the wall clock.
+	Clock ClockRecord `json:",omitzero" since:"10"`
 }
 
 // StateBackups describes how the cluster saves its state in a repository.

@@ -74,6 +74,8 @@ var eventTexts = map[string]string{
 
 	"cluster.ca":          "cluster %s has a new CA beside the old one",
 	"cluster.ca/finished": "cluster %s has replaced its CA; the old one is no longer valid",
+	"cluster.clock/ahead": "the cluster was off for %t, or its clock has jumped ahead; the recycle bin does not count that time",
+	"cluster.clock/back":  "the cluster's clock has gone back by %t",
 	"cluster.confirmed":   "the restored cluster %s owns its repositories, and continues its backups",
 	"cluster.created":     "cluster %s created",
 	"cluster.restored":    "node %s begins with a backup of the state that was %t old; the other nodes have to join again",

@@ -1,5 +1,7 @@
 package cairn
 
+import "cmp"
+
 // Group is a consistency group: a set of shares and volumes in one project that can be snapshotted
 // at a single point in time. Members refer to their group through Share.Group.
 type Group struct {
@@ -79,6 +81,14 @@ type GroupSnapshot struct {
 	// Creator is the user who requested the group snapshot. It is empty if the cluster or an
 	// earlier version created it.
 	Creator string `json:",omitempty" since:"8"`
+	// Order numbers a group's snapshots in request order. It is 0 if an earlier version created the
+	// group snapshot.
+	Order uint64 `json:",omitempty" since:"10"`
+}
+
+// Compare orders the snapshots of one group from oldest to newest.
+func (s *GroupSnapshot) Compare(other *GroupSnapshot) int {
+	return cmp.Or(cmp.Compare(s.Order, other.Order), cmp.Compare(s.CreatedAt, other.CreatedAt))
 }
 
 // GroupSnapshotState is the progress of a group snapshot.

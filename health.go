@@ -111,6 +111,7 @@ const (
 	LoopObserve     Loop = "observe"     // Lists the links and sockets that the checks above need.
 	LoopConnections Loop = "connections" // Tracks the connections of clients.
 	LoopCertificate Loop = "certificate" // Renews the node's certificate.
+	LoopClock       Loop = "clock"       // Records the leader's clock, and compares it with the others.
 	LoopState       Loop = "state"       // Checks the data directory and the state digest.
 	LoopAudit       Loop = "audit"       // Writes the audit log.
 	LoopWebhook     Loop = "webhook"     // Delivers events to a webhook.

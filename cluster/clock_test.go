@@ -57,3 +57,19 @@ func TestWallClockJumpsDoNotAffectLeases(t *testing.T) {
 		})
 	}
 }
+
+func TestCertificateFollowsTheClockWithoutARestart(t *testing.T) {
+	t.Parallel()
+	var offset atomic.Int64
+	now := func() time.Time { return time.Now().Add(time.Duration(offset.Load())) }
+	c := clustertest.New(t)
+	c.Configure = func(_ int, config *cluster.Config) { config.Now = now }
+	c.Grow(1)
+	for _, ahead := range []time.Duration{400 * 24 * time.Hour, 0} {
+		offset.Store(int64(ahead))
+		c.WaitFor("a valid certificate", func() bool {
+			leaf := c.Nodes[0].Identity().Credential().Leaf
+			return now().After(leaf.NotBefore) && now().Before(leaf.NotAfter)
+		})
+	}
+}

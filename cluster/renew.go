@@ -16,21 +16,31 @@ import (
 const (
 	renewInterval = 24 * time.Hour
 	renewRetry    = 10 * time.Second
+	// validityInterval is how long an invalid certificate outlasts a correction of the clock.
+	validityInterval = 5 * time.Second
 )
 
 // runCertRenewal renews this node's certificate after a third of its lifetime, or when the node's
-// hosts change. It checks at startup, daily and after SetHosts.
+// hosts change. It checks at startup, daily and after SetHosts. It polls for a certificate that is
+// out of date, because the wall clock can jump at any time.
 func (n *Node) runCertRenewal() {
-	next := time.Duration(0)
+	next, poll := time.NewTimer(0), time.NewTicker(validityInterval)
+	defer next.Stop()
+	defer poll.Stop()
 	for {
 		select {
-		case <-time.After(next):
+		case <-next.C:
+		case <-poll.C:
+			if !n.isCertificateOutOfDate(n.config.Now()) {
+				continue
+			}
 		case <-n.life.hostsChanged:
 		case <-n.life.ctx.Done():
 			return
 		}
-		next = renewInterval
-		if n.config.Now().Before(n.identity.RenewAt()) && sameHosts(identity.Hosts(n.identity.Credential().Leaf), n.certificateHosts()) {
+		next.Reset(renewInterval)
+		if now := n.config.Now(); now.Before(n.identity.RenewAt()) && !n.isCertificateOutOfDate(now) &&
+			sameHosts(identity.Hosts(n.identity.Credential().Leaf), n.certificateHosts()) {
 			continue
 		}
 		err := n.renewCertificate(n.life.ctx)
@@ -39,9 +49,16 @@ func (n *Node) runCertRenewal() {
 		}
 		if err != nil {
 			n.config.Logger.Warn("certificate: renewal failed", "until", n.identity.Credential().Leaf.NotAfter, "error", err)
-			next = renewRetry
+			next.Reset(renewRetry)
 		}
 	}
+}
+
+// isCertificateOutOfDate reports whether the certificate has expired, or was issued by a clock that
+// was ahead. Before the CA is valid, no other certificate would be accepted either.
+func (n *Node) isCertificateOutOfDate(now time.Time) bool {
+	leaf := n.identity.Credential().Leaf
+	return now.After(leaf.NotAfter) || now.Before(leaf.NotBefore) && now.After(n.identity.Issuer().Certificate.NotBefore)
 }
 
 // SetHosts sets the DNS names and IP addresses of this machine. The node then renews its
@@ -80,8 +97,8 @@ func sameHosts(a, b []string) bool {
 	return slices.Equal(set(a), set(b))
 }
 
-// renewCertificate asks the leader to sign a new key for the node's hosts. If the certificate has
-// already expired, no leader would accept the connection, so the node signs the new one itself.
+// renewCertificate asks the leader to sign a new key for the node's hosts. If the certificate is
+// out of date, no leader would accept the connection, so the node signs the new one itself.
 // Otherwise a cluster that was powered off that long could never elect a leader again.
 func (n *Node) renewCertificate(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, n.config.Timing.Call)
@@ -90,7 +107,7 @@ func (n *Node) renewCertificate(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if now := n.config.Now(); now.After(n.identity.Credential().Leaf.NotAfter) {
+	if now := n.config.Now(); n.isCertificateOutOfDate(now) {
 		der, err := n.identity.Issuer().SignNode(csr, n.identity.Node, n.identity.Incarnation(), now)
 		if err != nil {
 			return err

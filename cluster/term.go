@@ -150,6 +150,7 @@ func (n *Node) initCluster(ctx context.Context) error {
 	if cluster == nil && n.identity.Founder != nil {
 		row := n.identity.Cluster
 		row.MinPasswordLength = cairn.DefaultMinPasswordLength
+		row.Clock.At = n.config.Now().UnixNano()
 		// failpoint: founding
 		_, err := n.applyLocally(ctx, &fsm.InitCluster{Cluster: row, Admin: *n.identity.Founder})
 		// failpoint: founded

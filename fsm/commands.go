@@ -209,12 +209,15 @@ const (
 	OpPutAlert    Op = 215
 	OpDeleteAlert Op = 216
 	OpRecordAlert Op = 217
+
+	OpRecordClock Op = 246
 )
 
 // ops maps each op number to the constructor of its command.
 var ops = map[Op]func() Command{
 	OpInitCluster:      func() Command { return new(InitCluster) },
 	OpCheckpoint:       func() Command { return new(Checkpoint) },
+	OpRecordClock:      func() Command { return new(RecordClock) },
 	OpCreateJoinToken:  func() Command { return new(CreateJoinToken) },
 	OpConsumeJoinToken: func() Command { return new(ConsumeJoinToken) },
 	OpDeleteJoinToken:  func() Command { return new(DeleteJoinToken) },

@@ -68,12 +68,12 @@ func (v *View) GroupFailoverTarget(share *cairn.Share) (target cairn.SnapshotID)
 	if g := v.Group(share.Group); g == nil || g.Failover != cairn.GroupFailoverSnapshot {
 		return ""
 	}
-	newest := int64(0)
+	newest := new(cairn.GroupSnapshot)
 	for gs := range v.GroupSnapshots(share.Group) {
-		if gs.State != cairn.GroupSnapshotAvailable || gs.CreatedAt <= newest {
+		if gs.State != cairn.GroupSnapshotAvailable || gs.Compare(newest) <= 0 {
 			continue
 		}
-		newest, target = gs.CreatedAt, ""
+		newest, target = gs, ""
 		for _, id := range gs.Snapshots {
 			if snap := v.Snapshot(id); snap != nil && snap.Share == share.ID && snap.GroupSnapshot == gs.ID && !snap.Diverged {
 				target = id

@@ -42,7 +42,7 @@ func (tx *Tx) moveToRecycleBin(old *cairn.Share, retainFor time.Duration) {
 	}
 	tx.refundRecycledShare(old)
 	row := *old
-	row.Offer, row.Bin = cairn.Offer{}, cairn.Bin{At: tx.meta.At, Until: tx.meta.At + int64(retainFor)}
+	row.Offer, row.Bin = cairn.Offer{}, cairn.Bin{At: tx.meta.At, Until: tx.recycleDeadline(old, retainFor)}
 	putRow(tx, tx.shares, &row)
 	tx.deleting = append(tx.deleting, row.ID)
 	// Release the service address, so that another share can use it.

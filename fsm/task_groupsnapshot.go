@@ -59,7 +59,7 @@ func (v *View) waitsForMemberSnapshots(t *cairn.Task) string {
 // are then deleted.
 
 // CreateGroupSnapshot starts a snapshot of all members of a group. It sets Project, State,
-// Snapshots and CreatedAt of Snapshot. It replaces a failed group snapshot of the same name.
+// Snapshots, Order and CreatedAt of Snapshot. It replaces a failed group snapshot of the same name.
 type CreateGroupSnapshot struct {
 	Snapshot cairn.GroupSnapshot
 	Members  []MemberSnapshot
@@ -140,6 +140,7 @@ func (c *CreateGroupSnapshot) apply(tx *Tx) (string, error) {
 	}
 	row.Project, row.State, row.Snapshots, row.CreatedAt = group.Project, cairn.GroupSnapshotCreating, nil, tx.meta.At
 	row.Cutter, row.Held, row.Fault, row.Creator = "", 0, cairn.Fault{}, tx.meta.Creator
+	row.Order = tx.nextGroupSnapshotOrder(group.ID)
 	for _, m := range c.Members {
 		row.Snapshots = append(row.Snapshots, m.Snapshot)
 	}
@@ -282,6 +283,17 @@ func (c *CommitGroupSnapshot) apply(tx *Tx) (string, error) {
 		return "", wrapf(cairn.ErrInvalid, "%s: has the snapshots %v, but %v were taken", tx.GroupSnapshotRef(old), row.Snapshots, cut)
 	}
 	return string(c.ID), tx.updateGroupSnapshotStatus(c.ID)
+}
+
+func (tx *Tx) nextGroupSnapshotOrder(group cairn.GroupID) uint64 {
+	if !tx.hasVersion(clockVersion) {
+		return 0
+	}
+	var last uint64
+	for gs := range tx.GroupSnapshots(group) {
+		last = max(last, gs.Order)
+	}
+	return last + 1
 }
 
 // recordMemberSnapshot records a member's snapshot as present on the active replica. The replica

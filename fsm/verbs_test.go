@@ -18,6 +18,7 @@ var verbs = map[string]func(*story, *args) Command{
 			Admin:   cairn.User{Name: a.takeValue("admin", "alice"), Role: cairn.UserRole(a.takeValue("role", "admin")), Serial: "01"},
 		}
 	},
+	"record-clock": func(*story, *args) Command { return &RecordClock{} },
 	"checkpoint": func(s *story, a *args) Command {
 		c := &Checkpoint{PrevIndex: uint64(a.takeInt("prev")), PrevDigest: uint64(a.takeInt("digest"))}
 		if a.hasFlag("honest") {

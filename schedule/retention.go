@@ -48,24 +48,30 @@ func ParseKeep(text string) (Keep, error) {
 // order, and at must return a snapshot's time in Unix nanoseconds. Snapshots never expire by age
 // alone: if no new snapshots are taken, the old ones are retained.
 func Expired[S comparable](k Keep, snapshots []S, at func(S) int64) []S {
+	byTime := slices.SortedStableFunc(slices.Values(snapshots), func(a, b S) int { return cmp.Compare(at(a), at(b)) })
+	return ExpiredInOrder(k, byTime, at)
+}
+
+// ExpiredInOrder is like Expired, but the last snapshot counts as the newest whatever its time. The
+// times only assign snapshots to periods, so those of a wrong clock displace no later snapshot.
+func ExpiredInOrder[S comparable](k Keep, snapshots []S, at func(S) int64) []S {
 	newestFirst := slices.Clone(snapshots)
 	slices.Reverse(newestFirst)
-	slices.SortStableFunc(newestFirst, func(a, b S) int { return cmp.Compare(at(b), at(a)) })
 	kept := make(map[S]bool)
 	for _, r := range k {
-		count, last := 0, int64(-1)
+		periods := make(map[int64]bool)
 		for i, s := range newestFirst {
 			period := int64(i)
 			if r.period.count > 0 {
 				period = r.period.periodIndex(time.Unix(0, at(s)))
 			}
-			if period == last && i > 0 {
+			if periods[period] {
 				continue
 			}
-			if count++; count > r.count {
+			if len(periods) == r.count {
 				break
 			}
-			last, kept[s] = period, true
+			periods[period], kept[s] = true, true
 		}
 	}
 	expired := slices.DeleteFunc(newestFirst, func(s S) bool { return kept[s] })

@@ -1,7 +1,6 @@
 package group
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -40,7 +39,7 @@ func (a *Actor) planSchedule(view *fsm.View, id cairn.GroupID) schedulePlan {
 	}
 	p := schedulePlan{group: g, due: when.Spread(string(g.ID)).NextDue(g.Scheduled, a.Now())}
 	var taken, failed []*cairn.GroupSnapshot
-	for gs := range view.GroupSnapshots(id) {
+	for _, gs := range slices.SortedStableFunc(view.GroupSnapshots(id), (*cairn.GroupSnapshot).Compare) {
 		switch {
 		case !gs.Scheduled:
 		case gs.State == cairn.GroupSnapshotError:
@@ -49,10 +48,9 @@ func (a *Actor) planSchedule(view *fsm.View, id cairn.GroupID) schedulePlan {
 			taken = append(taken, gs)
 		}
 	}
-	p.expired = schedule.Expired(keep, taken, func(gs *cairn.GroupSnapshot) int64 { return gs.CreatedAt })
-	slices.SortStableFunc(failed, func(a, b *cairn.GroupSnapshot) int { return cmp.Compare(a.CreatedAt, b.CreatedAt) })
+	p.expired = schedule.ExpiredInOrder(keep, taken, func(gs *cairn.GroupSnapshot) int64 { return gs.CreatedAt })
 	// If the most recent scheduled snapshot failed, retain it to show the fault, and retry early.
-	if n := len(failed); n > 0 && failed[n-1].CreatedAt >= g.Scheduled {
+	if n := len(failed); n > 0 && failed[n-1].CreatedAt >= g.Scheduled && !schedule.IsFuture(failed[n-1].CreatedAt, a.Now()) {
 		if retry := time.Unix(0, failed[n-1].Fault.At).Add(schedule.Retry); retry.Before(p.due) {
 			p.due = retry
 		}

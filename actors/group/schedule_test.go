@@ -117,3 +117,20 @@ func TestRecordLimitStopsScheduleOfExternalUser(t *testing.T) {
 		t.Errorf("blocked by %v, %v; want ErrQuota", outcome.Blocked, err)
 	}
 }
+
+func TestSnapshotsOfAWrongClockAreNotTheNewest(t *testing.T) {
+	f := newFixture(t)
+	f.mustApply(&fsm.SetSchedule{Group: "g", Schedule: cairn.Schedule{When: "1h", Keep: "2"}},
+		&fsm.UpdateGroup{ID: "g", Failover: new(cairn.GroupFailoverSnapshot)})
+	for _, day := range []int{30, 31, 1} {
+		f.now = time.Date(2026, 12, day, 1, 20, 0, 0, time.UTC)
+		f.reconcileUntilStable()
+	}
+	f.wantSnapshots("after the correction", "group-20261201-0120=available group-20261231-0120=available")
+	v := f.View()
+	for s := range v.Members("g") {
+		if target := v.Snapshot(v.GroupFailoverTarget(s)); target.CreatedAt != f.now.UnixNano() {
+			t.Errorf("%s would fail over to %s", s.Name, target.Name)
+		}
+	}
+}

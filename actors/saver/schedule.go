@@ -10,6 +10,7 @@ import (
 	"github.com/cairn-storage/cairn/actors"
 	"github.com/cairn-storage/cairn/actors/share"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/schedule"
 )
 
 // The bounds of the retry delay after a failed scheduled backup. The delay grows with the time
@@ -47,6 +48,7 @@ func (w *Workers) runBackupSchedule(ctx context.Context, view *fsm.View, s *cair
 	switch last := view.TaskByID(run.task); {
 	case last == nil || last.State == cairn.TaskSucceeded || last.Repository != view.BackupPlanOf(s).Repository:
 		w.scheduledRuns.Delete(s.ID)
+	case schedule.IsFuture(last.EndedAt, w.shares.Now()): // The clock has gone back, so do not wait.
 	case last.State == cairn.TaskCancelled:
 		actor.cancelledAt = last.StartedAt
 	default:

@@ -223,3 +223,15 @@ func TestLostQuorumUsesUpNoAttempt(t *testing.T) {
 		}
 	})
 }
+
+func TestFailureDatedInTheFutureDelaysNoBackup(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := startNode(t, nil, dailyPlanCommand())
+		n.wantBackupsAfter(time.Second, 1, 0, true)
+		fail := &fsm.EndAttempt{Node: "n1", Task: n.View().RunningBackupsOf("s")[0].ID, Attempt: 1, Fault: cairn.FaultOf(cairn.ErrNoSpace)}
+		if result, _ := n.Apply(t.Context(), fsm.Meta{At: time.Now().AddDate(0, 1, 0).UnixNano()}, fail); result.Err != nil {
+			t.Fatal(result.Err)
+		}
+		n.wantBackupsAfter(time.Hour, 2, 1, true)
+	})
+}

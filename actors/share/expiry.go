@@ -42,6 +42,9 @@ func (p *planner) planRecycleBinPurge() {
 	switch due := time.Unix(0, p.share.Bin.Until).Add(p.gracePeriod(p.Timeout)); {
 	case due.After(p.Now):
 		p.replanAt(due)
+	case p.view.Clock().IsJump(p.Now.UnixNano()):
+		// Either this node's clock is wrong, or the leader is about to move the deadline.
+		p.replanAfter(p.Timeout)
 	case p.view.IsPinnedImage(p.share): // The leader's scan purges it after its last clone.
 	case p.Runner == ByDeputy:
 		p.addStep(Purge, &fsm.DeleteShare{ID: p.share.ID, Binned: p.share.Bin.At})

@@ -176,7 +176,7 @@ func (p *planner) planSnapshots() {
 			}})
 		}
 	}
-	for _, s := range schedule.Expired(keep, taken, func(s *cairn.Snapshot) int64 { return s.CreatedAt }) {
+	for _, s := range schedule.ExpiredInOrder(keep, taken, func(s *cairn.Snapshot) int64 { return s.CreatedAt }) {
 		p.addStep(ExpireSnapshot, &fsm.ExpireSnapshot{Node: p.Node, ID: s.ID})
 	}
 }

@@ -20,11 +20,13 @@ import (
 )
 
 const (
-	authorityTTL = 20 * 365 * 24 * time.Hour
 	// NodeTTL is the lifetime of a node certificate. The node renews it after a third of that time.
 	NodeTTL = 365 * 24 * time.Hour
 	// backdate is subtracted from NotBefore. It exceeds the clock skew that joining tolerates.
 	backdate = 5 * time.Minute
+	// authorityStart is 1980 in Unix seconds. The certificates of the CA and of users are valid from
+	// then, because nothing replaces one that was issued while the clock was ahead.
+	authorityStart = 315532800
 
 	pemCertificate = "CERTIFICATE"
 	pemKey         = "PRIVATE KEY"
@@ -53,8 +55,8 @@ func NewAuthority(cluster string, now time.Time) (*Authority, error) {
 	template := &x509.Certificate{
 		SerialNumber:          serial,
 		Subject:               pkix.Name{CommonName: "Cairn cluster " + cluster},
-		NotBefore:             now.Add(-backdate),
-		NotAfter:              now.Add(authorityTTL),
+		NotBefore:             time.Unix(min(authorityStart, now.Add(-backdate).Unix()), 0),
+		NotAfter:              now.Add(cairn.AuthorityLifetime),
 		IsCA:                  true,
 		BasicConstraintsValid: true,
 		MaxPathLenZero:        true,
@@ -159,6 +161,9 @@ func (a *Authority) SignUser(csrDER []byte, user string, serial []byte, ttl time
 		return nil, err
 	}
 	template := newLeafTemplate(Subject{Kind: SubjectUser, Name: user}, now, ttl)
+	if start := a.Certificate.NotBefore; start.Before(template.NotBefore) {
+		template.NotBefore = start
+	}
 	template.SerialNumber = new(big.Int).SetBytes(serial[:16])
 	template.SerialNumber.SetBit(template.SerialNumber, 127, 0) // Keep the serial number positive in DER and nonzero.
 	template.SerialNumber.SetBit(template.SerialNumber, 126, 1)

@@ -398,3 +398,22 @@ func TestTokenRoundTrip(t *testing.T) {
 		}
 	}
 }
+
+func TestAdminIssuedByAClockThatWasAheadIsValid(t *testing.T) {
+	dir := t.TempDir()
+	id, err := identity.Bootstrap(dir, "n1", "demo", []string{"127.0.0.1"}, 1, time.Now().AddDate(1, 0, 0))
+	if err != nil {
+		t.Fatal(err)
+	}
+	admin, err := identity.LoadAdmin(dir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	pair, err := tls.X509KeyPair(admin.CertificatePEM, admin.KeyPEM)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := pair.Leaf.Verify(x509.VerifyOptions{Roots: id.Roots(), KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}}); err != nil {
+		t.Error(err)
+	}
+}

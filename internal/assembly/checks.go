@@ -65,6 +65,7 @@ func (n *Node) runChecks(ctx context.Context) {
 	}
 	running.Go(func() { services.Run(ctx) })
 	running.Go(func() { n.Ports.Run(ctx) })
+	running.Go(func() { n.watchClock(ctx) })
 	reporter := &loops.Reporter{
 		Node: n.self, Tracker: tracker, Cluster: n.Member, Logger: n.config.Logger, TimeoutScale: n.config.Patience, Slowdown: n.config.Slowdown,
 	}

@@ -32,9 +32,10 @@ func (s *clusterService) GetAuthority(ctx context.Context, req *pb.GetAuthorityR
 	response := &pb.GetAuthorityResponse{}
 	for _, certificate := range s.cfg.Authority.Authorities() {
 		sum := sha256.Sum256(certificate.Raw)
+		createdAt := certificate.NotAfter.Add(-cairn.AuthorityLifetime).UnixNano() // NotBefore is backdated.
 		response.Authorities = append(response.Authorities, &pb.Authority{
 			Certificate: string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: certificate.Raw})), Fingerprint: hex.EncodeToString(sum[:]),
-			CreatedAt: formatTimestamp(certificate.NotBefore.UnixNano()), ExpiresAt: formatTimestamp(certificate.NotAfter.UnixNano()),
+			CreatedAt: formatTimestamp(createdAt), ExpiresAt: formatTimestamp(certificate.NotAfter.UnixNano()),
 		})
 	}
 	if callerOf(ctx).user.Role == cairn.UserAdmin {

@@ -167,7 +167,7 @@ schedule set. --dry-run lists the snapshots. Group snapshots stay, and so do sna
 			if err != nil {
 				return err
 			}
-			expired, err := selectExpiredSnapshots(rules, all)
+			expired, err := selectExpiredSnapshots(rules, all, r.Now())
 			if err != nil {
 				return err
 			}
@@ -217,7 +217,7 @@ func (r *runner) checkRetentionRules(ctx context.Context, share string, keep sch
 // selectExpiredSnapshots returns the snapshots that no retention rule keeps. It never selects group
 // snapshots, snapshots that are not yet available, or diverged snapshots (the only copy of writes
 // lost in a failover).
-func selectExpiredSnapshots(keep schedule.Keep, all []*pb.Snapshot) ([]*pb.Snapshot, error) {
+func selectExpiredSnapshots(keep schedule.Keep, all []*pb.Snapshot, now time.Time) ([]*pb.Snapshot, error) {
 	createdAt := make(map[*pb.Snapshot]int64)
 	var rows []*pb.Snapshot
 	for _, s := range all {
@@ -228,7 +228,9 @@ func selectExpiredSnapshots(keep schedule.Keep, all []*pb.Snapshot) ([]*pb.Snaps
 		if err != nil {
 			return nil, err
 		}
-		createdAt[s], rows = at.UnixNano(), append(rows, s)
+		if !schedule.IsFuture(at.UnixNano(), now) { // It would displace newer snapshots.
+			createdAt[s], rows = at.UnixNano(), append(rows, s)
+		}
 	}
 	return schedule.Expired(keep, rows, func(s *pb.Snapshot) int64 { return createdAt[s] }), nil
 }
