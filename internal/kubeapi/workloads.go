@@ -109,9 +109,9 @@ func (c *Client) PodsOn(ctx context.Context, node string) ([]Pod, error) {
 	return list[Pod](ctx, c, "/api/v1/pods", url.Values{"fieldSelector": {"spec.nodeName=" + node}})
 }
 
-// Attachments returns the VolumeAttachments that have a label, or all if it is "".
-func (c *Client) Attachments(ctx context.Context, label string) ([]VolumeAttachment, error) {
-	return list[VolumeAttachment](ctx, c, attachmentsPath, url.Values{"labelSelector": {label}})
+// Attachments returns all VolumeAttachments.
+func (c *Client) Attachments(ctx context.Context) ([]VolumeAttachment, error) {
+	return list[VolumeAttachment](ctx, c, attachmentsPath, url.Values{})
 }
 
 // Attachment returns a VolumeAttachment.

@@ -103,6 +103,13 @@ func (s *Server) SetNodes(ready string, names ...string) {
 	}
 }
 
+// DeleteNode deletes a node, and leaves its pods and attachments.
+func (s *Server) DeleteNode(name string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.objects, "nodes/"+name)
+}
+
 // Attach creates or replaces a claim's PersistentVolume and its VolumeAttachment.
 func (s *Server) Attach(driver, claim, handle, node string) {
 	s.put("persistentvolumes", "pv-"+claim, `{"spec": {"claimRef": {"namespace": "shop", "name": %q}, "csi": {"volumeHandle": %q}}}`, claim, handle)
@@ -198,12 +205,11 @@ func (s *Server) respond(r *http.Request, resource string) (int, Object) {
 }
 
 func (s *Server) list(r *http.Request, prefix string) Object {
-	label, node := r.FormValue("labelSelector"), strings.TrimPrefix(r.FormValue("fieldSelector"), "spec.nodeName=")
+	node := strings.TrimPrefix(r.FormValue("fieldSelector"), "spec.nodeName=")
 	var items []Object
 	for _, key := range slices.Sorted(maps.Keys(s.objects)) {
 		o := s.objects[key]
-		if !strings.HasPrefix(key, prefix) || key <= r.FormValue("continue") ||
-			label != "" && field(field(o, "metadata"), "labels")[label] == nil || node != "" && field(o, "spec")["nodeName"] != node {
+		if !strings.HasPrefix(key, prefix) || key <= r.FormValue("continue") || node != "" && field(o, "spec")["nodeName"] != node {
 			continue
 		}
 		if items = append(items, o); len(items) == pageSize {

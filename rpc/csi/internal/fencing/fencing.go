@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"log/slog"
 	"maps"
 	"slices"
@@ -63,16 +64,10 @@ func isLabeled(a kubeapi.VolumeAttachment) bool { return a.Metadata.Labels[Label
 // Run observes the nodes once, and does what is due. Its error names the pods that must stay. It
 // must not be called concurrently.
 func (f *Fencer) Run(ctx context.Context) error {
-	dead, observeErr := f.observeNodes(ctx)
-	if len(dead) == 0 {
-		labeled, err := f.Kubernetes.Attachments(ctx, Label)
-		if err != nil || len(labeled) == 0 {
-			return errors.Join(observeErr, err)
-		}
-	}
-	attachments, err := f.Kubernetes.Attachments(ctx, "")
+	attachments, err := f.Kubernetes.Attachments(ctx)
 	if err != nil {
-		return errors.Join(observeErr, err)
+		f.unreachableSince = nil
+		return err
 	}
 	byNode := make(map[string][]kubeapi.VolumeAttachment)
 	for _, a := range attachments {
@@ -80,6 +75,7 @@ func (f *Fencer) Run(ctx context.Context) error {
 			byNode[a.Spec.NodeName] = append(byNode[a.Spec.NodeName], a)
 		}
 	}
+	dead, observeErr := f.observeNodes(ctx, maps.Keys(byNode))
 	return errors.Join(observeErr, forEach(slices.Sorted(maps.Keys(byNode)), func(node string) error {
 		if !dead[node] && !slices.ContainsFunc(byNode[node], isLabeled) {
 			return nil
@@ -92,31 +88,40 @@ func (f *Fencer) Run(ctx context.Context) error {
 }
 
 // observeNodes returns the nodes that have been unreachable for long enough. A node that reports
-// that it is not ready does not count, because its kubelet can still stop pods.
-func (f *Fencer) observeNodes(ctx context.Context) (dead map[string]bool, _ error) {
+// that it is not ready does not count, because its kubelet can still stop pods. A deleted node with
+// attachments does: a cloud's controller deletes a node as soon as its machine is gone.
+func (f *Fencer) observeNodes(ctx context.Context, attached iter.Seq[string]) (dead map[string]bool, _ error) {
 	before, now := f.unreachableSince, f.Now()
 	f.unreachableSince = make(map[string]time.Time)
 	nodes, err := f.Kubernetes.Nodes(ctx)
 	if err != nil {
 		return nil, err
 	}
-	notReady := slices.DeleteFunc(slices.Clone(nodes), func(n kubeapi.Node) bool { return n.Readiness() == "True" })
-	if 2*len(notReady) > len(nodes) {
-		return nil, fmt.Errorf("%d of %d nodes are not ready, which suggests a fault of the control plane; no further node is fenced", len(notReady), len(nodes))
+	readiness, notReady := make(map[string]string), 0
+	for name := range attached {
+		readiness[name] = "Unknown"
+	}
+	for _, n := range nodes {
+		readiness[n.Metadata.Name] = n.Readiness()
+	}
+	for _, status := range readiness {
+		if status != "True" {
+			notReady++
+		}
+	}
+	if 2*notReady > len(readiness) {
+		return nil, fmt.Errorf("%d of %d nodes are not ready, which suggests a fault of the control plane; no further node is fenced", notReady, len(readiness))
 	}
 	dead = make(map[string]bool)
-	for _, n := range notReady {
-		if n.Readiness() != "Unknown" {
+	for name, status := range readiness {
+		if status != "Unknown" {
 			continue
 		}
-		since, ok := before[n.Metadata.Name]
+		since, ok := before[name]
 		if !ok {
 			since = now
 		}
-		f.unreachableSince[n.Metadata.Name] = since
-		if now.Sub(since) >= f.After {
-			dead[n.Metadata.Name] = true
-		}
+		f.unreachableSince[name], dead[name] = since, now.Sub(since) >= f.After
 	}
 	return dead, nil
 }

@@ -130,6 +130,7 @@ func TestOnlyCompletelyFencedPodsAreDeleted(t *testing.T) {
 			pods: pods{pod("p", "a", "b")}, prepare: func(w *world) { w.fenceErrs["b"] = errors.New("down") }, state: "p a@n1* b@n1*", fenced: "a@n1", err: "fence claim shop/b",
 		},
 		"the kubelet reports":  {pods: pods{pod("p", "a")}, prepare: func(w *world) { w.SetNodes("False", "n1") }, state: "p " + both},
+		"the node is deleted":  {pods: pods{pod("p", "a")}, prepare: func(w *world) { w.DeleteNode("n1") }, fenced: both},
 		"half of the nodes":    {pods: pods{pod("p", "a")}, prepare: func(w *world) { w.SetNodes("Unknown", "n2") }, fenced: both},
 		"most nodes not ready": {pods: pods{pod("p", "a")}, prepare: func(w *world) { w.SetNodes("False", "n2", "n3") }, state: "p " + both, err: "3 of 4 nodes"},
 	} {
