@@ -37,14 +37,14 @@ type fsType struct {
 // fsTypes returns the supported file systems by name.
 //
 // Clones and snapshots have the UUID of their origin, which xfs does not mount twice without
-// nouuid. nrext64 is off because an older node of the cluster may not support it. A new thin volume
-// is all zeros, so there is nothing to discard, and ext4 need not initialize its tables. Sectors
-// and blocks have 4096 bytes, so that a replica also mounts on disks with such sectors.
+// nouuid. A new thin volume is all zeros, so there is nothing to discard, and ext4 need not
+// initialize its tables. Sectors and blocks have 4096 bytes, so that a replica also mounts on disks
+// with such sectors.
 func fsTypes() map[string]fsType {
 	return map[string]fsType{
 		"xfs": {
 			name: "xfs", pkg: "xfsprogs", tools: []string{"mkfs.xfs", "xfs_growfs"}, minSize: 300 << 20,
-			mkfsArgs: []string{"mkfs.xfs", "-q", "-K", "-s", "size=4096", "-i", "nrext64=0"},
+			mkfsArgs: []string{"mkfs.xfs", "-q", "-K", "-s", "size=4096"},
 			grow:     func(_, root string) tool.Cmd { return tool.Cmd{Name: "xfs_growfs", Args: []string{"-d", root}} },
 			writable: "nouuid", readOnly: "nouuid,norecovery", repair: "xfs_repair",
 		},

@@ -8,12 +8,17 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool/version"
 )
 
-// CompatibleOptions returns the options of mkfs.xfs that disable parent pointers and exchange-range.
-// Both need Linux 6.10. xfsprogs enables them since 6.18, and rejects the options before 6.10.
+// CompatibleOptions returns the options of mkfs.xfs that disable large extent counts, which need Linux
+// 5.19, and parent pointers and exchange-range, which need 6.10. Earlier versions of xfsprogs reject
+// these options, and later ones enable the features by default.
 func CompatibleOptions(ctx context.Context, run tool.Runner) ([]string, error) {
 	found, err := version.Tool{Name: "xfsprogs", Ask: tool.Cmd{Name: "mkfs.xfs", Args: []string{"-V"}}}.Read(ctx, run)
-	if err != nil || !version.AtLeast(found, "6.10") {
+	if err != nil || !version.AtLeast(found, "5.19") {
 		return nil, err
 	}
-	return []string{"-i", "exchange=0", "-n", "parent=0"}, nil
+	options := []string{"-i", "nrext64=0"}
+	if version.AtLeast(found, "6.10") {
+		options = append(options, "-i", "exchange=0", "-n", "parent=0")
+	}
+	return options, nil
 }

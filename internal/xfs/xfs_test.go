@@ -20,8 +20,8 @@ func (r release) Run(context.Context, tool.Cmd) (tool.Result, error) {
 }
 
 func TestCompatibleOptions(t *testing.T) {
-	const disabled = "-i exchange=0 -n parent=0"
-	for version, want := range map[string]string{"6.1.0": "", "6.9.0": "", "6.10.0": disabled, "6.18.0": disabled, "7.0.0": disabled} {
+	const some, all = "-i nrext64=0", "-i nrext64=0 -i exchange=0 -n parent=0"
+	for version, want := range map[string]string{"5.13.0": "", "6.1.0": some, "6.9.0": some, "6.10.0": all, "6.18.0": all, "7.0.0": all} {
 		if got, err := xfs.CompatibleOptions(t.Context(), release{version: version}); err != nil || strings.Join(got, " ") != want {
 			t.Errorf("%s: got %q, %v; want %q", version, got, err, want)
 		}

@@ -71,7 +71,7 @@ func mkfs(ctx context.Context, fileSystem, device string) error {
 			return err
 		}
 		return run(ctx, tool.Cmd{Name: "mkfs.xfs", Args: append(options,
-			"-f", "-q", "-K", "-m", "crc=1,finobt=1,reflink=1,bigtime=1,inobtcount=1,rmapbt=0", "-i", "sparse=1,nrext64=0", device,
+			"-f", "-q", "-K", "-m", "crc=1,finobt=1,reflink=1,bigtime=1,inobtcount=1,rmapbt=0", "-i", "sparse=1", device,
 		)})
 	}
 	return run(ctx, tool.Cmd{Name: "mkfs.ext4", Args: []string{
