@@ -19,6 +19,9 @@ import (
 // restore.
 const sparseRestoreVersion = "0.15"
 
+// excludeXattrVersion is the first version of restic that can leave an extended attribute alone.
+const excludeXattrVersion = "0.18"
+
 // aclAttribute is the extended attribute in which Samba stores a file's Windows access list.
 const aclAttribute = "security.NTACL"
 
@@ -54,7 +57,7 @@ func (r *Repository) RestoreTree(ctx context.Context, id, dir string, mapACL ACL
 	if err != nil {
 		return nil, err
 	}
-	if err := r.runRestore(ctx, id, dir, version.AtLeast(found, sparseRestoreVersion)); err != nil {
+	if err := r.runRestore(ctx, id, dir, found); err != nil {
 		return nil, err
 	}
 	if warnings, err = r.verifyAttributes(ctx, b, dir); err != nil {
@@ -79,10 +82,14 @@ func (r *Repository) RestoreTree(ctx context.Context, id, dir string, mapACL ACL
 
 // runRestore runs "restic restore". It kills restic at the first file that does not fit, because
 // restic would otherwise download all remaining files and report each of them.
-func (r *Repository) runRestore(ctx context.Context, id, dir string, sparse bool) error {
+func (r *Repository) runRestore(ctx context.Context, id, dir, resticVersion string) error {
 	args := []string{"restore", id, r.progress.quietFlag(), "--no-lock", "--exclude", "/" + placeholderFile, "--target", dir}
-	if sparse {
+	if version.AtLeast(resticVersion, sparseRestoreVersion) {
 		args = append(args, "--sparse")
+	}
+	// Restic would remove a label that the backup lacks, and fail because SELinux forbids that.
+	if version.AtLeast(resticVersion, excludeXattrVersion) {
+		args = append(args, "--exclude-xattr", "security.selinux")
 	}
 	ctx, kill := context.WithCancelCause(ctx)
 	defer kill(nil)
