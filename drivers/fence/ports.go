@@ -27,7 +27,8 @@ func (g *Gate) CheckPorts() error {
 	for line := range strings.Lines(string(text)) {
 		transport, port, _ := strings.Cut(strings.TrimSpace(line), " ")
 		if transport != "tcp" && transport != "udp" || port != want {
-			return fmt.Errorf("the NFS server listens on %s port %q too, but the gate covers only TCP and UDP port %s: %w", transport, port, want, cairn.ErrNotSupported)
+			return fmt.Errorf("the NFS server listens on %s port %q too, but the gate covers only TCP and UDP port %s; "+
+				"set that port and rdma=n in the section [nfsd] of /etc/nfs.conf, and restart that server: %w", transport, port, want, cairn.ErrNotSupported)
 		}
 	}
 	return nil

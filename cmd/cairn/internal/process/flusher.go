@@ -13,7 +13,11 @@ import (
 // new threads and children inherit it.
 func SetIOFlusher() error {
 	if _, _, errno := syscall.AllThreadsSyscall6(unix.SYS_PRCTL, unix.PR_SET_IO_FLUSHER, 1, 0, 0, 0, 0); errno != 0 {
-		return fmt.Errorf("I/O flusher flag: %w; grant CAP_SYS_RESOURCE, or volumes that this machine uses can hang when its memory is short", errno)
+		remedy := "grant CAP_SYS_RESOURCE"
+		if errno == syscall.ENOTSUP { // With cgo, Go does not know all threads.
+			remedy = "build Cairn with CGO_ENABLED=0"
+		}
+		return fmt.Errorf("I/O flusher flag: %w; %s, or volumes that this machine uses can hang when its memory is short", errno, remedy)
 	}
 	return nil
 }
