@@ -24,6 +24,7 @@ suggests: [
 contents:
   - {src: bin/packages/root/usr, dst: /usr, type: tree}
   - {src: deploy/packages/cairn.toml, dst: /etc/cairn/cairn.toml, type: config|noreplace}
+  - {src: deploy/packages/needrestart.conf, dst: /etc/needrestart/conf.d/cairn.conf, type: config|noreplace}
 scripts:
   postinstall: deploy/packages/scripts/installed
   preremove: deploy/packages/scripts/remove

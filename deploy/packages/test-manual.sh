@@ -111,7 +111,7 @@ up 3
 step "purge"
 page purge | sed 's/purge/& -y/' | on n2
 grep -q '/var/lib/cairn stays' "$output" || die "purge does not report the data that it keeps"
-[[ -d $work/n2/var/lib/cairn/identity && -d $work/n2/srv/cairn ]] || die "purge has deleted data"
+[[ -d $work/n2/var/lib/cairn/identity && -d $work/n2/srv/cairn-pool ]] || die "purge has deleted data"
 left=$(find "$work/n2"/{etc,usr} -xdev -iname '*cairn*' ! -name Pitcairn)
 [[ -z $left ]] || die "purge leaves $left"
 step "the archive"

@@ -141,6 +141,18 @@ at warning | grep "level=WARN.*need a restart"
 at err | grep "level=ERROR.*was not reloaded"
 at err | grep "^cairn: .*lisen"'
 
+step "an update of a library does not restart the server"
+on nas <<'END'
+. lib.sh
+pid=$(unit MainPID)
+library=$(readlink -f /usr/lib/*/libtalloc.so.2) # of Samba
+cp -p "$library" "$library.new"
+mv "$library.new" "$library"
+needrestart -l -r a </dev/null >restarts 2>&1
+grep -A 5 deferred restarts | grep cairn.service
+[[ $(unit MainPID) == "$pid" ]]
+END
+
 step "restart after a crash"
 on nas <<<'. lib.sh; kill -SEGV "$(unit MainPID)"'
 eventually nas '. lib.sh; [[ $(unit NRestarts) == 1 && $(unit ActiveState) == active ]]'

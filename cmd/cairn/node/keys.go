@@ -86,7 +86,7 @@ func poolKeyDocs() section {
 			{name: "name", example: `"data"`, required: true, description: "Name of the pool, unique on its node. It cannot be changed later."},
 			{name: "driver", format: "a driver in quotes", example: `"dir"`, required: true,
 				description: "`dir` (a directory on any file system), `btrfs`, `zfs` or `lvm`."},
-			{name: "path", format: "an absolute path in quotes", example: `"/srv/cairn"`, required: true,
+			{name: "path", format: "an absolute path in quotes", example: `"/srv/cairn-pool"`, required: true,
 				description: "`dir`: the directory, which is created if only its last element is missing. `btrfs`: where the file system is mounted. Not for `zfs` and `lvm`."},
 			{name: "max_size", format: "a size in quotes", example: `"500GiB"`,
 				description: "Maximum capacity of a `dir` or `btrfs` pool. Default: the whole file system."},
