@@ -17,6 +17,14 @@ import (
 // the result to the leader, for placement.
 const measureInterval = 2 * time.Second
 
+// The capacity of a ZFS dataset changes with each write to its neighbors, and each registration is
+// an entry in the log. So a change must reach a hundredth or largeResize, and the next one waits
+// for resizeCooldown measurements.
+const (
+	largeResize    = 1 << 30
+	resizeCooldown = 15
+)
+
 // Tracker records the results of background loops.
 type Tracker interface {
 	BeginRun(id cairn.LoopID, limit time.Duration) (done func(error))
@@ -25,15 +33,16 @@ type Tracker interface {
 
 // FreeSpace periodically measures the free space of the node's pools. It omits a pool that does not
 // respond, and placement treats that pool's free space as unknown. When a driver's status messages
-// (Info.Notes) change, FreeSpace requests that the node register with the cluster again.
+// (Info.Notes) or capacity change, FreeSpace requests that the node register with the cluster again.
 type FreeSpace struct {
 	interval   time.Duration
 	logger     *slog.Logger
 	reannounce chan<- struct{}
 	loops      Tracker
 
-	measuring sync.Mutex // guards pools and notes
+	measuring sync.Mutex // guards pools, cooldown and notes
 	pools     Set
+	cooldown  int // measurements until a changed capacity is reported
 	// notes holds each driver's status messages from the last measurement.
 	notes map[cairn.PoolID][]string
 
@@ -42,7 +51,7 @@ type FreeSpace struct {
 }
 
 // NewFreeSpace creates a monitor of the pools' free space. The monitor signals on the reannounce
-// channel when the status messages of a pool's driver change.
+// channel when the status messages or the capacity of a pool change.
 func NewFreeSpace(pools Set, timeoutScale int, reannounce chan<- struct{}, tracker Tracker, logger *slog.Logger) *FreeSpace {
 	return &FreeSpace{
 		pools: pools, interval: measureInterval * time.Duration(max(1, timeoutScale)), logger: logger, reannounce: reannounce, loops: tracker,
@@ -73,6 +82,7 @@ func (f *FreeSpace) SetPools(pools Set) {
 func (f *FreeSpace) Measure(ctx context.Context) {
 	f.measuring.Lock()
 	defer f.measuring.Unlock()
+	f.cooldown = max(0, f.cooldown-1)
 	for _, p := range f.pools {
 		// Each call to a disk that hangs would occupy a thread.
 		if !p.Fault().Healthy() {
@@ -95,6 +105,7 @@ func (f *FreeSpace) Measure(ctx context.Context) {
 		f.mu.Unlock()
 		if err == nil {
 			f.reportChangedPoolStatus(p, info.Notes)
+			f.reportChangedCapacity(p, info.Total)
 			f.loops.RecordResult(cairn.LoopID{Loop: cairn.LoopPoolCheck, Instance: string(p.ID)}, warningsToError(info.Notes))
 		}
 	}
@@ -113,6 +124,18 @@ func (f *FreeSpace) reportChangedPoolStatus(p *Pool, notes []string) {
 			f.logger.Warn("pool has changed", "pool", p.Config.Name, "note", note)
 		}
 	}
+	f.requestRegistration()
+}
+
+func (f *FreeSpace) reportChangedCapacity(p *Pool, total int64) {
+	registered := p.total.Load()
+	if f.cooldown == 0 && registered != nil && max(total-*registered, *registered-total) >= min(*registered/100+1, largeResize) {
+		f.cooldown = resizeCooldown
+		f.requestRegistration()
+	}
+}
+
+func (f *FreeSpace) requestRegistration() {
 	select {
 	case f.reannounce <- struct{}{}:
 	default:

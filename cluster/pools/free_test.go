@@ -11,14 +11,15 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// poolWithNotes is a fake pool whose Info method returns the given status messages.
+// poolWithNotes is a fake pool whose Info method returns the given status messages and capacity.
 type poolWithNotes struct {
 	drivers.Pool
 	notes []string
+	total int64
 }
 
 func (n *poolWithNotes) Info(context.Context) (drivers.Info, error) {
-	return drivers.Info{Notes: n.notes}, nil
+	return drivers.Info{Notes: n.notes, Total: n.total}, nil
 }
 
 type nopTracker struct{}
@@ -55,6 +56,46 @@ func TestPoolStatusChangeTriggersReregistration(t *testing.T) {
 	}
 	if err := s.close(); err != nil {
 		t.Error(err)
+	}
+}
+
+func TestChangedCapacityTriggersReregistration(t *testing.T) {
+	const gib = 1 << 30
+	for name, tt := range map[string]struct {
+		start, jump, drift int64
+		want               int
+	}{
+		"grown":                {gib, gib / 10, 0, 1},
+		"had no space":         {0, gib, 0, 1},
+		"shrunk":               {gib, -gib / 10, 0, 1},
+		"large, grown a bit":   {4096 * gib, gib, 0, 1},
+		"noise":                {gib, 1 << 20, 0, 0},
+		"small steps add up":   {gib, 0, 1 << 19, 1},
+		"changes all the time": {gib, 0, gib, 2},
+	} {
+		driver := &poolWithNotes{total: tt.start}
+		p := &Pool{ID: "n1/fast", storage: openStorageAsync(t.Context(), false, func(context.Context, bool) (drivers.Pool, error) { return driver, nil })}
+		<-p.storage.done
+		register := func() {
+			if row, err := p.Describe(t.Context(), nil, nil); err != nil || row.Total != driver.total {
+				t.Fatalf("%s: %+v, %v", name, row, err)
+			}
+		}
+		register()
+		driver.total += tt.jump
+		requests, got := make(chan struct{}, 1), 0
+		f := NewFreeSpace(Set{p}, 1, requests, nopTracker{}, slog.New(slog.DiscardHandler))
+		for range 2 * resizeCooldown {
+			driver.total += tt.drift
+			if f.Measure(t.Context()); len(requests) > 0 {
+				<-requests
+				got++
+				register()
+			}
+		}
+		if got != tt.want {
+			t.Errorf("%s: %d registrations, want %d", name, got, tt.want)
+		}
 	}
 }
 

@@ -46,6 +46,7 @@ type Pool struct {
 	failure    atomic.Pointer[error]        // nil unless the pool's Probe has reported a failure
 	meter      atomic.Pointer[latencyMeter] // nil unless its checks are timed
 	outdated   atomic.Pointer[cairn.Fault]  // set if a copy has taken the place of the open disk
+	total      atomic.Pointer[int64]        // the capacity that Describe last returned, or nil
 	renewing   sync.Mutex                   // held while the time of the last use is written
 }
 

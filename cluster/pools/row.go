@@ -2,6 +2,7 @@ package pools
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -39,9 +40,18 @@ func supportedProtocols(exporters map[cairn.Protocol]drivers.Exporter, info driv
 // DescribeMissing returns the record to store in the replicated state for a pool whose disk is
 // missing. It copies the previous record, old, which may be nil, and adds a fault with the reason.
 func (p *Pool) DescribeMissing(nodeName string, old *cairn.Pool, why error) cairn.Pool {
-	return p.DescribeFaulty(old, cairn.Fault{Code: cairn.FaultPool, Message: fmt.Sprintf(
-		"%s; the pool is used again when its disk is back; if the disk is lost, an administrator can run: cairn pool replace %s/%s",
-		strings.TrimSuffix(why.Error(), ": "+cairn.ErrUnavailable.Error()), nodeName, p.Config.Name)})
+	advice := fmt.Sprintf("the pool is used again when its disk is back; if the disk is lost, an administrator can run: cairn pool replace %s/%s", nodeName, p.Config.Name)
+	if cause, ok := errors.AsType[repairableError](p.storage.lastError()); ok {
+		advice = cause.Advice()
+	}
+	message := strings.TrimSuffix(why.Error(), ": "+cairn.ErrUnavailable.Error()) + "; " + advice
+	return p.DescribeFaulty(old, cairn.Fault{Code: cairn.FaultPool, Message: message})
+}
+
+// repairableError is a driver's error for storage that still has data, and must not be replaced.
+type repairableError interface {
+	error
+	Advice() string
 }
 
 // DescribeFaulty returns the previous record, which may be nil, with the fault. It does not query
@@ -63,6 +73,7 @@ func (p *Pool) Describe(ctx context.Context, exporters map[cairn.Protocol]driver
 	if err != nil {
 		return cairn.Pool{}, fmt.Errorf("pool %q: %w", p.Config.Name, err)
 	}
+	p.total.Store(&info.Total)
 	node, name := p.ID.Split()
 	protocols, notes := supportedProtocols(exporters, info)
 	info.Notes = append(info.Notes, notes...)

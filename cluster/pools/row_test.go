@@ -56,3 +56,19 @@ func TestPoolAdvertisesOnlyServableProtocols(t *testing.T) {
 		}
 	}
 }
+
+type partialStorageError struct{ error }
+
+func (partialStorageError) Advice() string { return "reconnect the disk" }
+
+func TestAdviceOfDriverReplacesPoolReplace(t *testing.T) {
+	for cause, want := range map[error]string{
+		cairn.ErrUnavailable:                      "cairn pool replace oak/fast",
+		partialStorageError{cairn.ErrUnavailable}: "); reconnect the disk",
+	} {
+		p := &Pool{ID: "n1/fast", Config: Config{Name: "fast"}, storage: &storage{lastErr: cause}}
+		if got := p.DescribeMissing("oak", nil, p.MissingDiskError()).Fault.Message; !strings.HasSuffix(got, want) {
+			t.Errorf("got %q; want it to end in %q", got, want)
+		}
+	}
+}
