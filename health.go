@@ -98,6 +98,7 @@ const (
 	LoopSchedule    Loop = "schedule"    // Runs scheduled snapshots and moves of a share or group.
 	LoopBackup      Loop = "backup"      // Runs scheduled backups.
 	LoopScrub       Loop = "scrub"       // Scrubs a synchronous volume by the schedule.
+	LoopFlush       Loop = "flush"       // Checks that a volume without mirrors accepts flushes.
 	LoopSweep       Loop = "sweep"       // Scans a pool for orphaned objects.
 	LoopCapacity    Loop = "capacity"    // Measures a pool's free space.
 	LoopPoolCheck   Loop = "check"       // Collects warnings from a pool's driver.
@@ -136,6 +137,8 @@ func (l Loop) Health() Health {
 	switch l {
 	case LoopReplication, LoopBackup, LoopFailover, LoopFence, LoopCertificate, LoopStateBackup, LoopState:
 		return HealthAtRisk
+	case LoopFlush:
+		return HealthUnavailable
 	}
 	return HealthDegraded
 }

@@ -112,14 +112,14 @@ func refreshSize(d *blockfile.Device, path string) error {
 // plainVolume is a volume without mirrors.
 type plainVolume struct {
 	blockfile.Snapshotted
-	// syncFailed is set after a failed sync. The kernel reports lost writes once and then treats
+	// syncFailure is the first failed sync. The kernel reports lost writes once and then treats
 	// the pages as clean, so every later flush must fail until the device is reopened. qemu-nbd
 	// does the same.
-	syncFailed atomic.Bool
+	syncFailure atomic.Pointer[error]
 }
 
 func (v *plainVolume) Flush(ctx context.Context) error {
-	if v.syncFailed.Load() {
+	if v.syncFailure.Load() != nil {
 		return fmt.Errorf("an earlier flush failed, so earlier writes may be lost: %w", unix.EIO)
 	}
 	return v.recordSync(v.Device.Flush(ctx))
@@ -127,7 +127,8 @@ func (v *plainVolume) Flush(ctx context.Context) error {
 
 func (v *plainVolume) recordSync(err error) error {
 	if err != nil {
-		v.syncFailed.Store(true)
+		cause := err // Only a failure allocates.
+		v.syncFailure.CompareAndSwap(nil, &cause)
 	}
 	return err
 }

@@ -117,7 +117,11 @@ func (e *Exporter) export(ctx context.Context, spec drivers.ExportSpec) error {
 	if current != nil && current.isSuspended() && current.canKeepClients(spec) {
 		return e.resume(ctx, current, spec)
 	}
-	if current != nil && current.canUpdateInPlace(spec) {
+	if current != nil && current.canForgetFlushFailure(spec) {
+		if err := current.discardLostWrites(ctx); err != nil {
+			return err
+		}
+	} else if current != nil && current.canUpdateInPlace(spec) {
 		if err := current.applySpec(ctx, spec); !errors.Is(err, errReplaced) {
 			return err
 		}

@@ -189,7 +189,7 @@ func (r *Reporter) recoveredLoops(view *fsm.View, now time.Time) (ids []cairn.Lo
 // no longer needs to run the loop.
 func (r *Reporter) resourceDependingOnLoop(view *fsm.View, id cairn.LoopID) string {
 	switch id.Loop {
-	case cairn.LoopReconcile, cairn.LoopReplication:
+	case cairn.LoopReconcile, cairn.LoopReplication, cairn.LoopFlush:
 		if replica := view.Replica(cairn.ReplicaID(id.Instance)); replica != nil {
 			return string(replica.Share)
 		}

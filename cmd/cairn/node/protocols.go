@@ -157,6 +157,7 @@ func (n *Node) runProtocol(ctx context.Context, group *errgroup.Group, server *p
 	if volumes := server.volumes; volumes != nil {
 		own.Go(func() error { return volumes.Serve(ctx, volumes.listener) })
 		run(volumes.addresses.Run)
+		run(func(ctx context.Context) { n.loops.WatchFlushes(ctx, volumes.FlushFailures) })
 		poll(cairn.LoopFence, name, func(context.Context) error { return volumes.addresses.Err() })
 	}
 	stopped := make(chan struct{})
