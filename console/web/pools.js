@@ -27,15 +27,16 @@ export const actions = defineActions('pool', {
   format: {
     minRole: 'admin', label: 'Format a disk', call: 'PoolService/AddPool',
     title: () => 'Format a disk as a new pool',
-    about: 'The node creates a btrfs file system on a blank disk. It rejects a disk that has a signature or partitions, or that is in use.',
+    about: 'The node creates a file system on a blank disk. It rejects a disk that has a signature or partitions, or that is in use.',
     fields: async () => [
       ...await poolFields(),
       { name: 'device', label: 'Disk', required: true, hint: 'such as /dev/nvme1n1' },
       { name: 'location', label: 'Mount point', required: true, hint: 'such as /srv/fast' },
+      { name: 'filesystem', label: 'File system', options: [['', 'btrfs'], ...asOptions(['xfs', 'ext4'])] },
     ],
     risk: () => 'The disk will be formatted',
-    request: (_, { node, name, device, location }) => ({ pool: `${node}/${name}`, device, location, format: true }),
-    cliArgs: (_, values) => [...poolArgs(values), '--device', values.device || 'DEVICE', '--format'],
+    request: (_, { node, name, device, location, filesystem }) => ({ pool: `${node}/${name}`, device, location, filesystem, format: true }),
+    cliArgs: (_, values) => [...poolArgs(values), '--device', values.device || 'DEVICE', '--format', ...flag('--filesystem', values.filesystem)],
   },
   remove: {
     minRole: 'admin', label: 'Remove', call: 'PoolService/RemovePool',

@@ -42,7 +42,7 @@ func (s *poolService) AddPool(ctx context.Context, req *pb.AddPoolRequest) (*pb.
 		return nil, fmt.Errorf("pool %s: device and format need each other; to use existing storage, set neither: %w", label, cairn.ErrInvalid)
 	case node.State != cairn.NodeUp:
 		return nil, nodeOfPoolDownError(label)
-	case req.GetFormat():
+	case req.GetFormat() && cmp.Or(req.GetFilesystem(), "btrfs") == "btrfs":
 		driver = "btrfs"
 	}
 	request := &peerv1.AddStorageRequest{

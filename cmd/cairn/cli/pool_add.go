@@ -17,8 +17,8 @@ func (a *App) newPoolAddCmd() *cobra.Command {
 		long: `Add a pool to a running node. LOCATION is empty storage on that node: a directory for the drivers dir and btrfs, a dataset
 for zfs, and GROUP or GROUP/THIN-POOL for lvm. A directory or dataset is created if only its last element is missing.
 
-With --device and --format, the node creates a btrfs file system on a blank disk, and mounts it at LOCATION whenever it
-starts. It rejects a device that has a signature or partitions, or that is in use.`,
+With --device and --format, the node creates a file system on a blank disk, and mounts it at LOCATION whenever it
+starts. It rejects a device that has a signature or partitions, or that is in use. A pool on xfs or ext4 has the driver dir.`,
 		example: `cairn pool add n1/second /srv/second
 cairn pool add n1/tank tank/cairn --driver zfs
 cairn pool add n1/fast /srv/fast --device /dev/nvme1n1 --format`,
@@ -47,11 +47,11 @@ cairn pool add n1/fast /srv/fast --device /dev/nvme1n1 --format`,
 		},
 	})
 	f := cmd.Flags()
-	f.StringVar(&in.Driver, "driver", "", "`DRIVER`: dir, btrfs, zfs or lvm (default: dir, or btrfs with --format)")
+	f.StringVar(&in.Driver, "driver", "", "`DRIVER`: dir, btrfs, zfs or lvm (default: dir, or btrfs if --format creates btrfs)")
 	f.StringVar(&in.Device, "device", "", "blank block `DEVICE` of the node to format")
 	f.BoolVar(&in.Format, "format", false, "confirm that --device is to be formatted")
 	f.StringVar(&maxSize, "max-size", "", "`SIZE` that a dir or btrfs pool offers (default: the whole file system)")
-	f.StringVar(&in.Filesystem, "filesystem", "", "`TYPE`, xfs or ext4, for an LVM thin pool that holds shares instead of volumes")
+	f.StringVar(&in.Filesystem, "filesystem", "", "`TYPE` for --format: btrfs (default), xfs or ext4; xfs or ext4 for an LVM thin pool of shares")
 	f.Int64Var(&in.ReservedPercent, "reserved-percent", 0, "`PERCENT` of the pool that is never promised, 0 to 99")
 	f.Int64Var(&in.OverSubscriptionPercent, "over-subscription-percent", 0, "`PERCENT` of the rest that may be promised, 100 to 10000 (default 100)")
 	return cmd

@@ -171,7 +171,7 @@ func (a *App) chooseConfig(ctx context.Context, s *setup, o setupOptions, peers 
 	if !filepath.IsAbs(poolPath) {
 		return usagef("--pool-path %q: must be an absolute path", poolPath)
 	}
-	if err := newpool.CheckFirst(poolPath); err != nil {
+	if err := newpool.CheckFirst(poolPath, a.machine.dataDir); err != nil {
 		return fmt.Errorf("--pool-path %w", err)
 	}
 	if err := cairn.CheckName("node", s.name); err != nil {

@@ -1,6 +1,7 @@
 package newpool
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -25,6 +26,21 @@ func isSystemDirectory(path string) bool {
 	trees := []string{"/bin", "/boot", "/dev", "/efi", "/etc", "/lib", "/lib32", "/lib64", "/libx32", "/proc", "/root", "/run", "/sbin", "/sys", "/usr", "/var"}
 	return slices.Contains([]string{"/", "/home", "/media", "/opt", "/tmp"}, path) ||
 		slices.ContainsFunc(trees, func(tree string) bool { return contains(tree, path) })
+}
+
+// checkPermanent rejects a directory whose files the system deletes. A node whose data directory is
+// in such a place is disposable anyway.
+func checkPermanent(path, dataDir string) error {
+	isTemporary := func(dir string) bool {
+		if target, err := resolve(dir); err == nil {
+			dir = target
+		}
+		return slices.ContainsFunc([]string{"/tmp", "/var/tmp", "/dev/shm"}, func(tree string) bool { return contains(tree, filepath.Clean(dir)) })
+	}
+	if isTemporary(path) && !isTemporary(dataDir) {
+		return reject(path, "is a temporary directory, whose files the system deletes; choose one below /srv or /mnt")
+	}
+	return nil
 }
 
 // resolve returns a path without symbolic links. Its last element need not exist.
@@ -59,19 +75,19 @@ func (c Checker) checkDirectory(ctx context.Context, driver, path string) error 
 	case !errors.Is(err, pooldir.ErrNoMark):
 		return fmt.Errorf("%s: %w", path, err)
 	}
-	return checkEmpty(path, "lost+found", pooldir.PoolFile+".tmp")
+	return cmp.Or(checkPermanent(path, c.DataDir), checkEmpty(path, "lost+found", pooldir.PoolFile+".tmp"))
 }
 
 // CheckFirst checks the directory of a new node's first pool, which root names on the machine. A
 // pool that is there already is accepted, because its node may be joining again.
-func CheckFirst(path string) error {
+func CheckFirst(path, dataDir string) error {
 	if target, err := resolve(path); isSystemDirectory(filepath.Clean(path)) || err == nil && isSystemDirectory(target) {
 		return reject(path, "is a system directory; choose one below /srv or /mnt")
 	}
 	if _, err := os.Lstat(filepath.Join(path, pooldir.PoolFile)); !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	return checkEmpty(path, "lost+found", pooldir.PoolFile+".tmp")
+	return cmp.Or(checkPermanent(path, dataDir), checkEmpty(path, "lost+found", pooldir.PoolFile+".tmp"))
 }
 
 // checkPath checks where a directory is, and who can replace it.

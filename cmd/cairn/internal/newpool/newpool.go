@@ -53,8 +53,8 @@ type Checker struct {
 }
 
 // Check returns an error unless the location is empty or has this pool's ownership tag, and is apart
-// from the system and the other pools. If device is set, it must be blank.
-func (c Checker) Check(ctx context.Context, driver, location, device string) error {
+// from the system and the other pools. If disk is set, it must be blank.
+func (c Checker) Check(ctx context.Context, driver, location string, disk Disk) error {
 	// A disk that hangs must block only this goroutine.
 	_, err := calls.Do(ctx, new(calls.Calls), "", func() (struct{}, error) {
 		switch {
@@ -62,8 +62,8 @@ func (c Checker) Check(ctx context.Context, driver, location, device string) err
 			return struct{}{}, c.checkDataset(ctx, location)
 		case driver == "lvm":
 			return struct{}{}, c.checkVolumeGroup(ctx, location)
-		case device != "":
-			return struct{}{}, c.checkFormat(ctx, location, device)
+		case disk.Device != "":
+			return struct{}{}, c.checkFormat(ctx, location, disk)
 		}
 		return struct{}{}, c.checkDirectory(ctx, driver, location)
 	})
@@ -94,10 +94,11 @@ func Overlaps(a, b string) bool {
 	return a != "" && b != "" && (contains(path.Clean(a), path.Clean(b)) || contains(path.Clean(b), path.Clean(a)))
 }
 
-// checkApart rejects a dataset or volume group that overlaps another pool of the same driver.
+// checkApart rejects a dataset or volume group that overlaps another pool of the same driver. Thick
+// volumes and thin pools can share a group.
 func (c Checker) checkApart(driver, location string) error {
 	for _, other := range c.Others {
-		if other.Driver == driver && Overlaps(other.Location, location) {
+		if other.Driver == driver && Overlaps(other.Location, location) && (driver != "lvm" || other.Location == location) {
 			return reject(location, "overlaps pool %s at %s; choose other storage", other.Name, other.Location)
 		}
 	}
@@ -162,9 +163,11 @@ func (c Checker) checkVolumeGroup(ctx context.Context, location string) error {
 	}
 	isTagged := func(tags string) bool { return slices.Contains(strings.Split(tags, ","), "cairn.pool="+string(c.Pool)) }
 	exists, foreign := !isThin, ""
+	isCairnPool := make(map[string]bool)
+	var volumes [][2]string // the name and the thin pool of each
 	for line := range strings.Lines(out) {
 		fields := strings.Split(strings.TrimSpace(line), "|")
-		if len(fields) != 4 {
+		if len(fields) != 5 {
 			return fmt.Errorf("lvs: unexpected line %q: %w", line, cairn.ErrNotSupported)
 		}
 		switch name, pool, tags, groupTags := fields[0], fields[1], fields[2], fields[3]; {
@@ -172,8 +175,15 @@ func (c Checker) checkVolumeGroup(ctx context.Context, location string) error {
 			return nil
 		case name == thin:
 			exists = true
+		case fields[4] == "thin,pool":
+			isCairnPool[name] = strings.Contains(","+tags, ",cairn.pool=")
 		case !isThin || pool == thin:
-			foreign = name
+			volumes = append(volumes, [2]string{name, pool})
+		}
+	}
+	for _, v := range volumes {
+		if !isCairnPool[v[1]] {
+			foreign = v[0]
 		}
 	}
 	switch {
@@ -197,7 +207,7 @@ func (c Checker) listLogicalVolumes(ctx context.Context, group string) (string, 
 		return "", notFound
 	}
 	out, err := c.Runner.Run(ctx, tool.Cmd{Name: "lvm", Args: []string{
-		"lvs", "--devices", strings.Join(disks, ","), "--readonly", "--noheadings", "--separator", "|", "-o", "lv_name,pool_lv,lv_tags,vg_tags", group,
+		"lvs", "--devices", strings.Join(disks, ","), "--readonly", "--noheadings", "--separator", "|", "-o", "lv_name,pool_lv,lv_tags,vg_tags,lv_layout", group,
 	}})
 	if exit, ok := errors.AsType[*tool.ExitError](err); ok && strings.Contains(string(exit.Stderr), `" not found`) {
 		return "", notFound

@@ -67,7 +67,7 @@ func TestCheckDirectory(t *testing.T) {
 		"in another node's pool":    {"foreign/new", "is inside the pool"},
 		"replaceable":               {"open/new", "other users"},
 	} {
-		t.Run(name, func(t *testing.T) { expect(t, c.Check(t.Context(), "dir", at(tt.path), ""), tt.want) })
+		t.Run(name, func(t *testing.T) { expect(t, c.Check(t.Context(), "dir", at(tt.path), Disk{}), tt.want) })
 	}
 }
 
@@ -80,6 +80,14 @@ func TestIsSystemDirectory(t *testing.T) {
 			t.Errorf("%s: got %t", path, got)
 		}
 	}
+}
+
+func TestOnlyDisposableNodesHaveTemporaryPools(t *testing.T) {
+	for _, path := range []string{"/tmp/no-such-pool", "/var/tmp/no-such-pool"} {
+		expect(t, CheckFirst(path, "/var/lib/cairn"), "temporary directory")
+		expect(t, CheckFirst(path, "/tmp/cairn"), "")
+	}
+	expect(t, Checker{DataDir: "/usr"}.Check(t.Context(), "dir", "/tmp/no-such-pool", Disk{}), "temporary directory")
 }
 
 func localDisks() ([]string, error) {
@@ -101,16 +109,20 @@ func (tr transcript) Run(_ context.Context, c tool.Cmd) (tool.Result, error) {
 func TestCheckDatasetAndVolumeGroup(t *testing.T) {
 	root := createTree(t, map[string]string{"data/": "", "tank/home/file": "", "tank/old/": ""})
 	c := Checker{Pool: "n1/new", DataDir: root + "/data", Others: []Other{
-		{Name: "old", Driver: "zfs", Location: "tank/old"}, {Name: "thin", Driver: "lvm", Location: "vg/taken"},
+		{Name: "old", Driver: "zfs", Location: "tank/old"}, {Name: "thin", Driver: "lvm", Location: "both/taken"},
+		{Name: "thick", Driver: "lvm", Location: "thick"},
 	}, LocalDisks: localDisks, Runner: transcript{
 		"mountpoint tank": root + "/tank\tdefault\n", "cairn:pool tank": "-\t-\n", "volume tank": "tank\ntank/old\n",
 		"mountpoint tank/old":  root + "/tank/old\tdefault\n",
 		"mountpoint tank/home": root + "/tank/home\tdefault\n", "cairn:pool tank/home": "-\t-\n", "volume tank/home": "tank/home\n",
 		"mountpoint tank/own": root + "/tank/home\tlocal\n", "cairn:pool tank/own": "n1/new\tlocal\n",
 		"mountpoint rpool": "none\tlocal\n", "cairn:pool rpool": "-\t-\n", "volume rpool": "rpool\nrpool/ROOT\n",
-		"--devices /dev/sda,/dev/sdb,/dev/sdc,/dev/sdd --readonly --noheadings --separator | -o lv_name,pool_lv,lv_tags,vg_tags blank": "",
-		"vg_tags system": "  root|||\n", "vg_tags own": "  r1|||cairn.pool=n1/new\n",
-		"vg_tags vg": "  root|||\n  empty|||\n  used|||\n  vm|used||\n  own||cairn.pool=n1/new|\n  r1|own||\n",
+		"--devices /dev/sda,/dev/sdb,/dev/sdc,/dev/sdd --readonly --noheadings --separator | -o lv_name,pool_lv,lv_tags,vg_tags,lv_layout blank": "",
+		"lv_layout system": "  root||||linear\n", "lv_layout own": "  r1|||cairn.pool=n1/new|linear\n",
+		"lv_layout vg": "  root||||linear\n  empty||||thin,pool\n  used||||thin,pool\n  vm|used|||thin,sparse\n" +
+			"  own||cairn.pool=n1/new||thin,pool\n  r1|own|||thin,sparse\n",
+		"lv_layout both":  "  empty||||thin,pool\n  r1|taken|||thin,sparse\n  taken||cairn.pool=n1/thin||thin,pool\n",
+		"lv_layout thick": "  empty|||cairn.pool=n1/thick|thin,pool\n  r1|||cairn.pool=n1/thick|linear\n",
 	}}
 	for name, tt := range map[string]struct{ driver, location, want string }{
 		"new dataset":       {"zfs", "tank/cairn", ""},
@@ -127,10 +139,14 @@ func TestCheckDatasetAndVolumeGroup(t *testing.T) {
 		"system's group":    {"lvm", "system", "logical volume root"},
 		"used thin pool":    {"lvm", "vg/used", "logical volume vm"},
 		"no thin pool":      {"lvm", "vg/none", "does not exist"},
-		"group of a pool":   {"lvm", "vg", "overlaps pool thin"},
+		"thick beside thin": {"lvm", "both", ""},
+		"thin beside thick": {"lvm", "thick/empty", ""},
+		"foreign thin data": {"lvm", "vg", "logical volume vm"},
+		"same thin pool":    {"lvm", "both/taken", "overlaps pool thin"},
+		"same group":        {"lvm", "thick", "overlaps pool thick"},
 		"option":            {"lvm", "--all", "want a volume group"},
 	} {
-		t.Run(name, func(t *testing.T) { expect(t, c.Check(t.Context(), tt.driver, tt.location, ""), tt.want) })
+		t.Run(name, func(t *testing.T) { expect(t, c.Check(t.Context(), tt.driver, tt.location, Disk{}), tt.want) })
 	}
 }
 

@@ -58,16 +58,20 @@ func (m *Manager) Add(ctx context.Context, request *peerv1.AddStorageRequest) (i
 	if err := newpool.CheckText(request.GetLocation(), request.GetDevice(), request.GetDriver(), request.GetFilesystem()); err != nil {
 		return false, err
 	}
+	var disk newpool.Disk
+	if request.GetDevice() != "" {
+		if disk, err = newpool.NewDisk(request.GetDevice(), want.Driver, request.GetFilesystem()); err != nil {
+			return false, err
+		}
+		want.Storage.FileSystem = "" // It is that of the disk, and not that of each share.
+	}
 	if err := m.File.Validate(want); err != nil {
 		return false, err
-	}
-	if request.GetDevice() != "" && want.Driver != "btrfs" {
-		return false, fmt.Errorf("driver %s: Cairn formats a device only for btrfs; prepare the storage yourself: %w", want.Driver, cairn.ErrInvalid)
 	}
 	var have Spec
 	err = m.runChange(ctx, func(ctx, serving context.Context) error {
 		if have = m.FindSpec(name); have.Name == "" {
-			return m.add(ctx, serving, want, request.GetDevice(), request.GetDryRun())
+			return m.add(ctx, serving, want, disk, request.GetDryRun())
 		}
 		if want.Storage.IsAdded, want.Storage.UUID = have.Storage.IsAdded, have.Storage.UUID; have != want {
 			return fmt.Errorf("has driver %s at %s, and other settings than requested; choose another name, or remove it first: %w", have.Driver, have.Storage.Location, cairn.ErrExists)
@@ -77,7 +81,7 @@ func (m *Manager) Add(ctx context.Context, request *peerv1.AddStorageRequest) (i
 	return err == nil && have.Name != "", err
 }
 
-func (m *Manager) add(ctx, serving context.Context, want Spec, device string, isDryRun bool) (err error) {
+func (m *Manager) add(ctx, serving context.Context, want Spec, disk newpool.Disk, isDryRun bool) (err error) {
 	id, old := cairn.MakePoolID(m.Node, want.Name), m.state.Load()
 	if len(m.Added()) >= maxAddedPools {
 		return fmt.Errorf("its node has %d added pools, which is the limit: %w", maxAddedPools, cairn.ErrPrecondition)
@@ -88,7 +92,7 @@ func (m *Manager) add(ctx, serving context.Context, want Spec, device string, is
 	}
 	// The pool has left the configuration file while it had replicas. Empty storage must not take its place.
 	mustExist := len(slices.Collect(view.ReplicasIn(id))) > 0 && !view.Pool(id).IsLost
-	if mustExist && device != "" {
+	if mustExist && disk.Device != "" {
 		return fmt.Errorf("has replicas on other storage; add that storage, or choose another name: %w", cairn.ErrPrecondition)
 	}
 	root, repositories := m.Host.ReservedPlaces()
@@ -96,16 +100,16 @@ func (m *Manager) add(ctx, serving context.Context, want Spec, device string, is
 		return fmt.Errorf("overlaps %s, where the kernel's NFS server mounts shares; choose another directory: %w", root, cairn.ErrPrecondition)
 	}
 	checker := m.newChecker(id, repositories)
-	if err := checker.Check(ctx, want.Driver, want.Storage.Location, device); err != nil || isDryRun {
+	if err := checker.Check(ctx, want.Driver, want.Storage.Location, disk); err != nil || isDryRun {
 		return err
 	}
-	if device != "" {
-		if want.Storage.UUID, err = newpool.Format(ctx, checker.Runner, device); err != nil {
+	if disk.Device != "" {
+		if want.Storage.UUID, err = newpool.Format(ctx, checker.Runner, disk); err != nil {
 			return err
 		}
 		defer func() {
 			if err != nil {
-				err = fmt.Errorf("%s was formatted, but the pool was not added: %w", device, err)
+				err = fmt.Errorf("%s was formatted, but the pool was not added: %w", disk.Device, err)
 			}
 		}()
 	} else if want.Path() != "" {

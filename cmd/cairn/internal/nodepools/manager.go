@@ -16,6 +16,7 @@ import (
 	"github.com/cairn-storage/cairn/cluster/pools"
 	"github.com/cairn-storage/cairn/cmd/cairn/internal/newpool"
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/drivers/lvm"
 	"github.com/cairn-storage/cairn/drivers/record"
 	"github.com/cairn-storage/cairn/drivers/tool"
 	"github.com/cairn-storage/cairn/fsm"
@@ -119,7 +120,7 @@ func (m *Manager) newPoolConfig(spec Spec) pools.Config {
 		Name: spec.Name, Driver: spec.Driver, Path: spec.Path(), IsAdded: spec.Storage.IsAdded,
 		Open: func(ctx context.Context, id cairn.PoolID, wasUsed bool) (drivers.Pool, error) {
 			if spec.Storage.UUID != "" {
-				if err := newpool.Mount(ctx, tool.NewMachine(), spec.Storage.UUID, spec.Path()); err != nil {
+				if err := newpool.Mount(ctx, tool.NewMachine(), lvm.LocalDisks, spec.Storage.UUID, spec.Path()); err != nil {
 					return nil, err
 				}
 			}

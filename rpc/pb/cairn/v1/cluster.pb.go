@@ -4220,7 +4220,7 @@ type AddPoolRequest struct {
 	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
 	// The pool, as "node/pool".
 	Pool string `protobuf:"bytes,2,opt,name=pool,proto3" json:"pool,omitempty"`
-	// One of: dir, btrfs, zfs, lvm. Empty means dir, or btrfs if device is set.
+	// One of: dir, btrfs, zfs, lvm. Empty means dir, or btrfs if device is formatted with btrfs.
 	Driver string `protobuf:"bytes,3,opt,name=driver,proto3" json:"driver,omitempty"`
 	// Empty storage on the node: an absolute path for dir and btrfs, a dataset for zfs, and "group"
 	// or "group/thin-pool" for lvm. At most 255 bytes.
@@ -4231,9 +4231,10 @@ type AddPoolRequest struct {
 	ReservedPercent int64 `protobuf:"varint,6,opt,name=reserved_percent,json=reservedPercent,proto3" json:"reserved_percent,omitempty"`
 	// Over-subscription ratio in percent, 100 to 10000; 0 means 100.
 	OverSubscriptionPercent int64 `protobuf:"varint,7,opt,name=over_subscription_percent,json=overSubscriptionPercent,proto3" json:"over_subscription_percent,omitempty"`
-	// For an LVM thin pool that holds file shares instead of volumes: xfs or ext4.
+	// For an LVM thin pool that holds file shares instead of volumes: xfs or ext4. For device: btrfs
+	// (the default), xfs or ext4.
 	Filesystem string `protobuf:"bytes,8,opt,name=filesystem,proto3" json:"filesystem,omitempty"`
-	// A blank block device that the node formats with btrfs, and mounts at location. It needs format.
+	// A blank block device that the node formats, and mounts at location. It needs format.
 	Device string `protobuf:"bytes,9,opt,name=device,proto3" json:"device,omitempty"`
 	// Confirms that device is to be formatted.
 	Format        bool `protobuf:"varint,10,opt,name=format,proto3" json:"format,omitempty"`
