@@ -95,8 +95,8 @@ type Info struct {
 	LinkedClones bool
 	// CopiesClones is set if a clone shares no space with its source. Thick implies it.
 	CopiesClones bool
-	// ReadOnly is set while the pool's storage rejects all writes. The pool then gets no new
-	// shares.
+	// ReadOnly is set while the pool's storage rejects all writes, or all changes to its objects.
+	// The pool then gets no new shares.
 	ReadOnly bool
 	// Lacks lists capabilities that the driver implements but this machine currently cannot
 	// provide. An entry in Notes gives the reason.

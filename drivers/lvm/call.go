@@ -58,6 +58,9 @@ func (o *op) runLVM(name string, args ...string) error {
 // leave devices suspended and their users hanging. The next LVM command waits for it, because LVM
 // locks its metadata.
 func (o *op) runLVMWithoutRepair(name string, args ...string) error {
+	if err := o.checkChangeIsSafe(name, args); err != nil {
+		return err
+	}
 	deviceArgs, err := o.disks.devicesArgsForVolumeGroup(o)
 	if err != nil {
 		return err

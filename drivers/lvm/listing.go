@@ -205,24 +205,27 @@ func (o *op) queryThinPool() (thinPool, error) {
 var asJSON = []string{"--config", "log/report_command_log=0", "--reportformat", "json"}
 
 // queryLVMReport runs lvs or vgs and returns the rows. If a disk is missing, it rediscovers the
-// disks and retries once, because their names may have changed.
+// disks and retries once, because their names may have changed. It fails if the pool needs the disk.
 func queryLVMReport[T any](o *op, lister, columns, target string, missing func(T) int64) ([]T, error) {
 	rows, missingDisks, err := queryLVMReportOnce(o, lister, columns, target, missing)
 	if (missingDisks > 0 || errors.Is(err, errNoGroup)) && o.disks.dropDiscoveredDisks() {
 		rows, missingDisks, err = queryLVMReportOnce(o, lister, columns, target, missing)
 	}
-	if err == nil && missingDisks > 0 {
-		err = fmt.Errorf("volume group %s: %d of its disks are missing: %w", o.group, missingDisks, cairn.ErrUnavailable)
+	if err != nil {
+		return nil, err
+	}
+	if o.lacksDisks.Store(missingDisks > 0); missingDisks > 0 {
+		err = o.checkUsableWithout(missingDisks)
 	}
 	return rows, err
 }
 
-func queryLVMReportOnce[T any](o *op, lister, columns, target string, missing func(T) int64) (rows []T, missingDisks int64, err error) {
+func queryLVMReportOnce[T any](o *op, lister, columns, target string, missing func(T) int64, options ...string) (rows []T, missingDisks int64, err error) {
 	deviceArgs, err := o.disks.devicesArgsForVolumeGroup(o)
 	if err != nil {
 		return nil, 0, err
 	}
-	out, err := o.runTool(tool.Cmd{Name: lister, Args: slices.Concat(deviceArgs, asJSON, []string{"--units", "b", "--nosuffix", "-o", columns, target})})
+	out, err := o.runTool(tool.Cmd{Name: lister, Args: slices.Concat(deviceArgs, asJSON, options, []string{"--units", "b", "--nosuffix", "-o", columns, target})})
 	if err != nil {
 		return nil, 0, err
 	}

@@ -79,6 +79,7 @@ type store struct {
 	writeTracker writeTracker
 	// files holds the mount state of a pool of file shares. It is nil in a pool of block volumes.
 	files        *shareMounts
+	lacksDisks   atomic.Bool // whether the last report found a disk of the group missing
 	hasThinDelta atomic.Bool // whether the version of thin_delta has passed checkThinDelta
 }
 

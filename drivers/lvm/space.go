@@ -41,7 +41,7 @@ func (p *Pool) Info(ctx context.Context) (drivers.Info, error) {
 		info := drivers.Info{
 			Total: total, Free: total - int64(float64(total)/100*float64(pool.usedPercent())),
 			Enforcement: drivers.EnforcedByFileSystem, Layout: drivers.LayoutDevice, Volumes: true, AtomicSnapshots: true,
-			Notes: o.poolWarningsAndHints(pool),
+			ReadOnly: pool.Missing > 0, Notes: o.poolWarningsAndHints(pool),
 		}
 		return o.dropUnavailableCapabilities(info), nil
 	})
@@ -82,7 +82,10 @@ func (o *op) poolWarningsAndHints(pool thinPool) []string {
 		notes = append(notes, formatWarning("LVM has used more than 90%% of the device IDs of thin pool %s, and creates no volume or snapshot after the last one; "+
 			"move its volumes to a new thin pool", path))
 	}
-	if pool.Health != "" {
+	if pool.Missing > 0 {
+		notes = append(notes, formatWarning("volume group %s lacks a disk; thin pool %s has all its data, but allows no snapshots or other changes; "+
+			"reconnect the disk, or replace it with vgextend, lvconvert --repair of each RAID volume, and vgreduce --removemissing", o.group, path))
+	} else if pool.Health != "" {
 		notes = append(notes, formatWarning("thin pool %s is not healthy: %s", path, pool.Health))
 	}
 	if pool.WhenFull == "queue" {

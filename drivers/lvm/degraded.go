@@ -1,0 +1,100 @@
+package lvm
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/cairn-storage/cairn"
+)
+
+// missingDisksError means that the pool is unusable, although some disks of its group remain.
+type missingDisksError struct {
+	group  string
+	count  int64
+	advice string
+}
+
+func (e *missingDisksError) Error() string {
+	return fmt.Sprintf("volume group %s: %d of its disks are missing: %v", e.group, e.count, e.Unwrap())
+}
+
+func (*missingDisksError) Unwrap() error { return cairn.ErrUnavailable }
+
+// Advice replaces the usual advice to give the pool up, because the other disks still have data.
+func (e *missingDisksError) Advice() string { return e.advice }
+
+// checkUsableWithout returns an error unless the thin pool is active, and has all its data without
+// the missing disks.
+func (o *op) checkUsableWithout(count int64) error {
+	failure := &missingDisksError{o.group, count, "reconnect them, or repair the volume group; if pool.lvm.disks is set, it must list all disks"}
+	if o.isThick() {
+		return failure
+	}
+	rows, _, err := queryLVMReportOnce(o, "lvs", "lv_name,lv_layout,lv_attr", o.group, func(component) int64 { return 0 }, "-a")
+	if err != nil {
+		return fmt.Errorf("%v; %w", err, failure)
+	}
+	all := make(components)
+	for _, row := range rows {
+		all[strings.Trim(row.Name, "[]")] = row
+	}
+	data := o.thin + "_tdata"
+	switch {
+	case !all.hasAllData(data) || !all.hasAllData(o.thin+"_tmeta"):
+	case all[data].isActive():
+		return nil
+	default:
+		// The remaining disk may be one that dropped out earlier and has old data, so the operator
+		// decides.
+		failure.advice = fmt.Sprintf("reconnect them; if they are dead, the other disks suffice: lvchange -ay --activationmode partial -S pool_lv=%s %s", o.thin, o.group)
+	}
+	return failure
+}
+
+// checkChangeIsSafe rejects all commands but activation and deactivation while a disk is missing.
+// LVM would change tags and remove volumes, and then reject the disk when it returns.
+func (s *store) checkChangeIsSafe(name string, args []string) error {
+	if !s.lacksDisks.Load() || name == "lvchange" && args[0] == "-a" {
+		return nil
+	}
+	return fmt.Errorf("volume group %s: cannot be changed while a disk is missing; reconnect or replace the disk: %w", s.group, cairn.ErrUnavailable)
+}
+
+// component is a row of "lvs -a", which includes the hidden parts of thin pools and RAID volumes.
+type component struct {
+	Name       string `json:"lv_name"`
+	Layout     string `json:"lv_layout"`
+	Attributes string `json:"lv_attr"` // see NOTES in lvs(8)
+}
+
+func (c component) hasAttribute(index int, letter byte) bool {
+	return index < len(c.Attributes) && c.Attributes[index] == letter
+}
+
+func (c component) isActive() bool    { return c.hasAttribute(4, 'a') }
+func (c component) isOutOfSync() bool { return c.isActive() && c.hasAttribute(0, 'I') }
+func (c component) hasAllDisks() bool { return c.Name != "" && !c.hasAttribute(8, 'p') }
+
+// components holds the rows by name, without the brackets of hidden volumes.
+type components map[string]component
+
+// hasAllData reports whether a volume is certain to be complete. LVM itself calls every volume on a
+// missing disk partial, whatever its redundancy.
+func (all components) hasAllData(name string) bool {
+	if all[name].hasAllDisks() {
+		return true
+	}
+	images, lost := 0, 0
+	for ; ; images++ {
+		image, exists := all[fmt.Sprintf("%s_rimage_%d", name, images)]
+		if !exists {
+			break
+		}
+		if !image.hasAllDisks() || image.isOutOfSync() || !all[fmt.Sprintf("%s_rmeta_%d", name, images)].hasAllDisks() {
+			lost++
+		}
+	}
+	tolerated := map[string]int{"raid1": images - 1, "raid4": 1, "raid5": 1, "raid6": 2, "raid10": 1}
+	return lost > 0 && slices.ContainsFunc(strings.Split(all[name].Layout, ","), func(level string) bool { return lost <= tolerated[level] })
+}
