@@ -133,7 +133,7 @@ func (r *Reporter) unreportedFailures(view *fsm.View, now time.Time) (rows []cai
 		}
 		// Delay reporting a failure that began while the node had no leader, because nearly every
 		// loop fails then. Actors retry within a minute after an election.
-		if !id.Loop.ChecksService() && since.Before(r.offline.Add(r.scaleTimeout(callTimeout))) && now.Sub(r.offline) < r.slow(time.Minute)+r.scaleTimeout(grace) {
+		if !isConclusive(id.Loop) && since.Before(r.offline.Add(r.scaleTimeout(callTimeout))) && now.Sub(r.offline) < r.slow(time.Minute)+r.scaleTimeout(grace) {
 			continue
 		}
 		owner := r.resourceDependingOnLoop(view, id)
@@ -155,8 +155,11 @@ func (r *Reporter) unreportedFailures(view *fsm.View, now time.Time) (rows []cai
 	return rows
 }
 
+// isConclusive reports whether a loop records only failures that it has confirmed.
+func isConclusive(loop cairn.Loop) bool { return loop.ChecksService() || loop == cairn.LoopFlush }
+
 func (r *Reporter) gracePeriod(loop cairn.Loop) time.Duration {
-	if loop.ChecksService() { // The check has already confirmed the failure.
+	if isConclusive(loop) {
 		return 0
 	}
 	if loop == cairn.LoopBackup {
