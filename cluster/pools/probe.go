@@ -34,6 +34,12 @@ const (
 
 var errHangs = errors.New("its disk does not complete I/O")
 
+// ioCounter is a driver that knows the activity of its disks. It replaces Probe.Writes.
+type ioCounter interface {
+	// CountCompletedIO returns cairn.ErrUnavailable if the disks certainly complete nothing.
+	CountCompletedIO(ctx context.Context) (uint64, error)
+}
+
 // Probe decides whether the disk of one pool has failed: it returns errors, is read-only, or hangs.
 // A full, busy or slow disk has not failed.
 type Probe struct {
@@ -58,7 +64,7 @@ type Probe struct {
 
 // Run checks the disk until ctx is done. Checks never overlap.
 func (p *Probe) Run(ctx context.Context) {
-	ticker := time.NewTicker(time.Second * time.Duration(max(1, p.TimeoutScale)))
+	ticker := time.NewTicker(p.tickDuration())
 	defer ticker.Stop()
 	p.ticks = ticker.C
 	interval := checkTicks
@@ -98,7 +104,7 @@ func (p *Probe) check(ctx context.Context, disk drivers.DiskChecker) error {
 	}
 	result := make(chan error, 1)
 	go func() { result <- disk.CheckDisk(ctx) }()
-	var writes uint64
+	var progress uint64
 	for waited, stalled := 1, 0; waited <= busyTicks; waited++ {
 		select {
 		case err := <-result:
@@ -107,16 +113,36 @@ func (p *Probe) check(ctx context.Context, disk drivers.DiskChecker) error {
 		case <-ctx.Done():
 			return ctx.Err()
 		}
-		if stalled++; p.Writes != nil {
-			if now := p.Writes(); now != writes {
-				writes, stalled = now, 1
-			}
+		stalled++
+		if now := p.readProgress(ctx, disk, progress); now != progress {
+			progress, stalled = now, 1
 		}
 		if stalled >= hangTicks {
 			p.record(errHangs)
 		}
 	}
 	return errHangs
+}
+
+func (p *Probe) tickDuration() time.Duration {
+	return time.Second * time.Duration(max(1, p.TimeoutScale))
+}
+
+// readProgress returns a number that differs from last if the disk may have completed other I/O.
+func (p *Probe) readProgress(ctx context.Context, disk drivers.DiskChecker, last uint64) uint64 {
+	if counter, ok := disk.(ioCounter); ok {
+		ctx, cancel := context.WithTimeout(ctx, p.tickDuration())
+		defer cancel()
+		switch n, err := counter.CountCompletedIO(ctx); {
+		case err == nil:
+			return n
+		case !errors.Is(err, cairn.ErrUnavailable):
+			return last + 1 // A disk that may be only busy must not be taken for one that hangs.
+		}
+	} else if p.Writes != nil {
+		return p.Writes()
+	}
+	return last
 }
 
 func (p *Probe) record(err error) {

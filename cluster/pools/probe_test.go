@@ -38,6 +38,18 @@ func (d *scriptedDisk) CheckDisk(ctx context.Context) error {
 	}
 }
 
+// countingDisk is a scriptedDisk whose driver counts completed I/O.
+type countingDisk struct {
+	*scriptedDisk
+	count countFunc
+}
+
+type countFunc func(ctx context.Context, second int) (uint64, error)
+
+func (d countingDisk) CountCompletedIO(ctx context.Context) (uint64, error) {
+	return d.count(ctx, d.second())
+}
+
 // failDuring returns a script that fails in the given half-open ranges of seconds.
 func failDuring(err error, bounds ...int) func(int) (int, error) {
 	return func(second int) (int, error) {
@@ -53,11 +65,17 @@ func failDuring(err error, bounds ...int) func(int) (int, error) {
 func TestProbe(t *testing.T) {
 	const end = 400
 	takes := func(seconds int) func(int) (int, error) { return func(int) (int, error) { return seconds, nil } }
+	busyUntil := func(last int) countFunc {
+		return func(_ context.Context, second int) (uint64, error) { return uint64(min(second, last)), nil }
+	}
+	suspended := func(context.Context, int) (uint64, error) { return 0, cairn.ErrUnavailable }
+	hangs := func(ctx context.Context, _ int) (uint64, error) { <-ctx.Done(); return 0, ctx.Err() }
 	for name, test := range map[string]struct {
 		script              func(int) (int, error)
 		isWriting, hasTools bool
 		hasNoStatistics     bool
 		failedCallAt        int
+		count               countFunc
 		want                []string
 	}{
 		"healthy":             {script: takes(0)},
@@ -75,6 +93,10 @@ func TestProbe(t *testing.T) {
 		"relapse": {script: failDuring(syscall.EROFS, 10, 20, 50, 60), want: []string{
 			"14 its file system is read-only", "29 works", "52 its file system is read-only", "79 works",
 		}},
+		"busy zpool":           {script: takes(100), count: busyUntil(end)},
+		"zpool hangs":          {script: takes(end), count: busyUntil(50), want: []string{"69 its disk does not complete I/O"}},
+		"suspended zpool":      {script: takes(end), count: suspended, want: []string{"23 its disk does not complete I/O"}},
+		"counter hangs":        {script: takes(100), count: hangs},
 		"idle pool with tools": {script: failDuring(syscall.EROFS, 10, end), hasTools: true, want: []string{"62 its file system is read-only"}},
 		"failed call":          {script: failDuring(syscall.EROFS, 10, end), hasTools: true, failedCallAt: 10, want: []string{"13 its file system is read-only"}},
 	} {
@@ -89,6 +111,9 @@ func TestProbe(t *testing.T) {
 					}
 					got = append(got, fmt.Sprint(disk.second(), " ", text))
 				}}
+				if test.count != nil {
+					probe.Driver = func() drivers.Pool { return countingDisk{disk, test.count} }
+				}
 				if test.isWriting {
 					probe.Writes = func() uint64 { return uint64(disk.second()) }
 				}

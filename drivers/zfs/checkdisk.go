@@ -3,24 +3,70 @@ package zfs
 import (
 	"context"
 	"errors"
+	"fmt"
+	"strconv"
+	"strings"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers/calls"
 )
 
 // CheckDisk implements drivers.DiskChecker. An idle zpool stays ONLINE without its disks, so it
-// rewrites the ownership tag, for which ZFS commits a transaction group.
+// rewrites the ownership tag, for which ZFS commits a transaction group. That waits for all dirty
+// data of the zpool, so the check has its own lock and does not delay Info.
 func (p *Pool) CheckDisk(ctx context.Context) error {
-	_, err := runReadOnlyCall(ctx, p, "", "check the disk", func(o *op) (string, error) {
-		if _, err := o.readHealth(); err != nil {
-			return "", err
-		}
-		if _, err := o.readPoolDataset(); err != nil {
-			return "", err
-		}
-		if err := o.runZFS("set", "cairn:pool="+string(o.poolID), o.dataset); err != nil && !errors.Is(err, cairn.ErrNoSpace) {
-			return "", err
-		}
-		return o.readHealth()
+	const action = "check the disk"
+	_, err := calls.RunUnlocked(ctx, &p.calls, "", action, func() (struct{}, error) {
+		return struct{}{}, p.calls.WithLock(ctx, action, (&op{Pool: p, ctx: ctx}).rewritePoolTag)
 	})
 	return err
+}
+
+func (o *op) rewritePoolTag() error {
+	if err := o.checkHealth(); err != nil {
+		return err
+	}
+	if _, err := o.readPoolDataset(); err != nil {
+		return err
+	}
+	if err := o.runZFS("set", "cairn:pool="+string(o.poolID), o.dataset); err != nil && !errors.Is(err, cairn.ErrNoSpace) {
+		return err
+	}
+	return o.checkHealth()
+}
+
+// CountCompletedIO returns how many requests the zpool's disks have completed without an error.
+// Reads count too, because a commit can spend a long time reading, as with deduplication. It returns
+// cairn.ErrUnavailable if the zpool is suspended or missing.
+func (p *Pool) CountCompletedIO(ctx context.Context) (uint64, error) {
+	return calls.Do(ctx, &p.calls, "zpool iostat", func() (uint64, error) {
+		o := &op{Pool: p, ctx: ctx}
+		if err := o.checkHealth(); err != nil {
+			return 0, err
+		}
+		// Only the histograms have totals. The other formats print averages since the import.
+		out, err := o.runTool("zpool", "iostat", "-Hpr", o.zpool)
+		if err != nil {
+			return 0, err
+		}
+		return sumHistogram(out)
+	})
+}
+
+// sumHistogram adds all columns but the first, which has the request size. Their number depends on
+// the version of OpenZFS.
+func sumHistogram(out string) (sum uint64, _ error) {
+	for line := range strings.Lines(out) {
+		for _, field := range strings.Split(strings.TrimSpace(line), "\t")[1:] {
+			n, err := strconv.ParseUint(field, 10, 64)
+			if err != nil {
+				return 0, fmt.Errorf("zpool iostat: %w", err)
+			}
+			sum += n
+		}
+	}
+	if sum == 0 { // The import has read the disks.
+		return 0, fmt.Errorf("zpool iostat: no requests in %.200q", out)
+	}
+	return sum, nil
 }

@@ -70,6 +70,28 @@ func TestLabSuspendedPoolIsUnavailable(t *testing.T) {
 		run("dmsetup", "load", "cairnbad", "--table", table)
 		run("dmsetup", "resume", "cairnbad")
 	}
+	t.Run("hung disk completes no I/O", func(t *testing.T) {
+		f := newFixture(t, m, nil)
+		count := func() uint64 {
+			n, err := f.p.CountCompletedIO(t.Context())
+			if err != nil {
+				t.Error(err)
+			}
+			return n
+		}
+		run("dmsetup", "suspend", "--nolockfs", "cairnbad")
+		checked := make(chan error, 1)
+		go func() { checked <- f.p.CheckDisk(t.Context()) }()
+		for !strings.Contains(run("cat", "/proc/spl/kstat/zfs/bad/txgs"), " S ") && len(checked) == 0 {
+			count() // Wait until a transaction group is stuck in its commit.
+		}
+		first, second := count(), count()
+		run("dmsetup", "resume", "cairnbad")
+		must(t, <-checked)
+		if last := count(); second != first || last <= second {
+			t.Errorf("completed I/O: %d and %d while the disk hangs, %d afterwards", first, second, last)
+		}
+	})
 	// With failmode=continue the kernel reports the health of the disks, so only the error from zfs
 	// reveals the suspension.
 	for failmode, text := range map[string]string{"wait": "is SUSPENDED", "continue": "is currently suspended"} {
