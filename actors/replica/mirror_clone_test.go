@@ -247,10 +247,10 @@ func TestLinkedMirrorReleasesItsSource(t *testing.T) {
 		f.awaitClone()
 		f.awaitStandby("c2")
 		f.mustApply(f, &fsm.RemoveReplica{Replica: "v2"})
-		f.await("the fault", func() bool { return !f.View().Replica("v2").Have.Fault.Healthy() })
+		f.await("the removal of the source", func() bool { return f.View().Replica("v2") == nil })
 		f.checkMirror("c2", 0)
 		f.mustApply(f, &fsm.RemoveReplica{Replica: "c2"})
-		f.await("the removals", func() bool { return f.View().Replica("v2") == nil && f.View().Replica("c2") == nil })
+		f.await("the removal of the clone", func() bool { return f.View().Replica("c2") == nil })
 		if objects, err := f.nodes[node2].pool.List(f.Context()); err != nil || len(objects) > 0 {
 			f.Errorf("the pool still has %v (%v)", objects, err)
 		}

@@ -82,5 +82,10 @@ func (c *poolCase) testAdoptAndReleaseSnapshot() {
 			c.Errorf("after ReleaseSnapshot:\n%s\nwant %s in r1@theirs", seen, shortHash(want))
 		}
 	}
-	c.expectErrorIs("Delete with unmanaged snapshots", c.p.Delete(c.ctx, "r1", 1), cairn.ErrInUse)
+	// A driver either rejects the deletion, or completes it without the unmanaged snapshots.
+	if err := c.p.Delete(c.ctx, "r1", 1); err != nil {
+		c.expectErrorIs("Delete with unmanaged snapshots", err, cairn.ErrInUse)
+	} else if seen := c.observePool(); seen.Prints["foreign/r1@theirs"] != want || seen.Prints["r1"] != "" || len(seen.Debris) > 0 {
+		c.Errorf("after Delete:\n%s\nwant only the unmanaged snapshots, with %s in r1@theirs", seen, shortHash(want))
+	}
 }

@@ -131,6 +131,9 @@ func (z *ZFS) checkSpaceForNewDataset(d, parent *dataset) error {
 			return newToolError(msgNoSpace)
 		}
 	}
+	if refquota > 0 && d.origin != nil && refquota < z.snapshotSpace(d.origin, "referenced") {
+		return newToolError(msgNoSpace)
+	}
 	if refquota > 0 && refreservation > refquota || max(z.quotaOrReservation(d, "reservation"), refreservation) > free || free == 0 {
 		return newToolError(msgNoSpace)
 	}

@@ -61,6 +61,9 @@ func (z *ZFS) runReceive(c *call) error {
 	if r.fault != intact {
 		return r.failIncompleteStream(z, c)
 	}
+	if p := z.partialReceiveOf(r.to); p != nil && p.after != r.to.latestSnapshot() && !c.hasFlag('F') {
+		return newToolError("%s: kernel modules must be upgraded to receive this stream.", r.what)
+	}
 	return r.commitSnapshot(z, c)
 }
 
@@ -129,7 +132,8 @@ func (r *receiveOp) checkKernelPreconditions(z *ZFS, c *call) (done bool, err er
 	if c.hasFlag('F') {
 		return false, nil
 	}
-	if !r.to.last.equal(z.currentFileMeta(r.to)) || r.to.snapshots[at].createtxg < r.to.lastChangeTxg() {
+	isRawAfterOthers := r.Raw != nil && !r.isResume() && at < len(r.to.snapshots)-1
+	if isRawAfterOthers || !r.to.last.equal(z.currentFileMeta(r.to)) || r.to.snapshots[at].createtxg < r.to.lastChangeTxg() {
 		return false, newToolError("%s: destination %s has been modified\nsince most recent snapshot", r.what, r.name)
 	}
 	return false, nil
@@ -206,7 +210,7 @@ func (r *receiveOp) failIncompleteStream(z *ZFS, c *call) error {
 		r.to.incomplete = true
 	}
 	if r.to.partial == nil {
-		r.to.partial = &partialReceive{header: *r.header}
+		r.to.partial = &partialReceive{header: *r.header, after: r.to.latestSnapshot()}
 	}
 	r.to.partial.body = append(r.to.partial.body, r.body...)
 	return newToolError("%s: checksum mismatch or incomplete stream.\nPartially received snapshot is saved.\nA resuming stream can be generated on the sending system by running:\n    zfs send -t %s",

@@ -20,7 +20,7 @@ import (
 const recordTimeout = time.Minute
 
 func TestLabRecordZFS(t *testing.T) {
-	recordZFS(t, "zfs-aside", "zfs-clones", "zfs-create", "zfs-encrypted", "zfs-snapshot", "zfs-send", "zfs-key", "zfs-space", "zfs-tuning", "zfs-volume", "zpool")
+	recordZFS(t, "zfs-aside", "zfs-clones", "zfs-create", "zfs-encrypted", "zfs-remnant", "zfs-snapshot", "zfs-send", "zfs-key", "zfs-space", "zfs-tuning", "zfs-volume", "zpool")
 }
 
 func TestLabRecordZFSFaults(t *testing.T) { recordZFS(t, "zfs-fault") }

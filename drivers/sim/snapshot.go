@@ -150,6 +150,9 @@ func (z *ZFS) runRollback(c *call) error {
 	if err := z.checkInjectedFaults("cannot rollback '"+s.dataset.name+"'", s.dataset.name); err != nil {
 		return err
 	}
+	if limit := z.quotaOrReservation(s.dataset, "refquota"); limit > 0 && z.snapshotSpace(s, "referenced") > limit {
+		return newToolError("cannot rollback '%s': %s", s.dataset.name, msgNoSpace)
+	}
 	for _, one := range newer {
 		if err := z.removeSnapshot(one); err != nil {
 			return err

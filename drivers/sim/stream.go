@@ -130,7 +130,8 @@ func decodeStreamBody(body []byte) (nodes []node, err error) {
 // partialReceive is the state that an interrupted receive retains.
 type partialReceive struct {
 	header
-	body []byte
+	after *snapshot // newest snapshot when the stream started
+	body  []byte
 }
 
 // resumeToken returns a token in the same format as those of zfs, or "-" if there is nothing to

@@ -270,11 +270,13 @@ func (o *op) unmanagedObjects(rows []row) (all []drivers.Foreign, err error) {
 	}
 	for _, r := range rows {
 		dataset := r["name"]
-		if r["type"] == "snapshot" || path.Dir(dataset) != o.dataset || r["cairn:id"] != "" {
+		if r["type"] == "snapshot" || path.Dir(dataset) != o.dataset || r["cairn:id"] != "" && !o.isDiscarded(r) {
 			continue
 		}
 		object := drivers.Foreign{Name: path.Base(dataset), Format: cairn.FormatFiles, Size: r.intValue("referenced")}
 		switch {
+		case o.isDiscarded(r):
+			object.Unfit = "is deleted, and only retains snapshots for clones or other programs"
 		case r["type"] == "volume":
 			object.Format, object.Unfit = cairn.FormatBlock, "is a zvol, and this driver supports only file systems"
 		case parents[dataset]:

@@ -64,7 +64,7 @@ var columns = []string{
 	"keystatus", "encryptionroot", "createtxg", "userrefs", "clones", "defer_destroy", "sharenfs", "sharesmb", "sync", "checksum",
 	"cairn:pool", "cairn:id", "cairn:epoch", "cairn:state", "cairn:size", "cairn:thick", "cairn:reserve", "cairn:key",
 	"cairn:source", "cairn:adopted", "cairn:released", "cairn:reverted", "cairn:receiving", "cairn:snapshot", "cairn:was", "cairn:tuning", "cairn:format", "cairn:active",
-	"cairn:label", "cairn:unshared", "mountpoint",
+	"cairn:label", "cairn:unshared", "cairn:raised", "mountpoint",
 }
 
 // row is one line of "zfs list" output, keyed by column. Unset or inapplicable properties are "".

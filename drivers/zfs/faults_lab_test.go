@@ -22,6 +22,10 @@ func TestLabAdoptAndRelease(t *testing.T) { testAdoptAndRelease(newFixture(t, ne
 
 func TestLabRevertPastNewerSnapshots(t *testing.T) { runRevertTests(t, newLabMachine(t)) }
 
+func TestLabDeletionsFinish(t *testing.T) { runRemnantTests(t, newLabMachine(t)) }
+
+func TestLabFullShare(t *testing.T) { testFullShare(newFixture(t, newLabMachine(t), nil)) }
+
 func TestLabTuning(t *testing.T) { runTuningTests(t, newLabMachine(t)) }
 
 func TestLabReplicationBetweenEncryptedPools(t *testing.T) {

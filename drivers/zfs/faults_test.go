@@ -63,7 +63,7 @@ func runFaultTests(t *testing.T, m machine) {
 	for name, run := range map[string]func(*fixture){
 		"exported": testExportedZpoolIsUnavailable, "missing at start": testOpenFailsOnMissingPool, "another pool's": testOpenRejectsOtherPoolID, "unmounted": testUnmountedReplicaIsRemounted,
 		"busy": testBusyDatasetReturnsErrInUse, "others' snapshots": testUnmanagedSnapshotIsPreserved, "full while receiving": testReceiveResumesAfterFullPool,
-		"specs": testExtraSpecsAreValidatedAndApplied, "encrypted": testEncryptedReplicaNeedsKeyFile, "not encrypted": testEncryptedSpecRejectsPlainSource, "dependents": testCloneBlocksDeletionOfOrigin, "holds left": testStaleHoldsAreReleased,
+		"specs": testExtraSpecsAreValidatedAndApplied, "encrypted": testEncryptedReplicaNeedsKeyFile, "not encrypted": testEncryptedSpecRejectsPlainSource, "holds left": testStaleHoldsAreReleased,
 		"one transaction group": testGroupSnapshotIsAtomic,
 	} {
 		t.Run(name, func(t *testing.T) { run(newFixture(t, m, nil)) })
@@ -189,8 +189,7 @@ func testBusyDatasetReturnsErrInUse(f *fixture) {
 	must(f.T, f.p.Delete(f.Context(), "r2", 1))
 }
 
-// testUnmanagedSnapshotIsPreserved checks that an untagged snapshot is not listed, deleted or
-// rolled back past, and that it prevents the deletion of its dataset.
+// testUnmanagedSnapshotIsPreserved checks that an untagged snapshot is not listed or deleted.
 func testUnmanagedSnapshotIsPreserved(f *fixture) {
 	f.mustCreate("r1", nil)
 	f.mustSnapshot("r1", "s1")
@@ -203,9 +202,6 @@ func testUnmanagedSnapshotIsPreserved(f *fixture) {
 	_, err := f.p.CreateSnapshot(f.Context(), "r1", 1, "daily")
 	f.expectError("CreateSnapshot", err, cairn.ErrExists, "foreign")
 	f.expectError("DeleteSnapshot", f.p.DeleteSnapshot(f.Context(), "r1", 1, "daily"), cairn.ErrExists, "foreign")
-	f.expectError("Revert", f.p.Revert(f.Context(), "r1", 1, "s1"), cairn.ErrPrecondition, "daily")
-	must(f.T, f.p.DeleteSnapshot(f.Context(), "r1", 1, "s1"))
-	f.expectError("Delete", f.p.Delete(f.Context(), "r1", 1), cairn.ErrInUse, "daily")
 	if f.runZFS("list", "-H", "-o", "name", unmanaged) != unmanaged {
 		f.Error("the unmanaged snapshot was deleted")
 	}
@@ -323,20 +319,6 @@ func testEncryptedSpecRejectsPlainSource(f *fixture) {
 	}
 }
 
-func testCloneBlocksDeletionOfOrigin(f *fixture) {
-	f.mustCreate("r1", nil)
-	f.writeFile("r1", "one")
-	f.mustSnapshot("r1", "s1")
-	_, err := f.p.Clone(f.Context(), drivers.CreateSpec{ID: "r2", Epoch: 1, Size: gib / 8}, "r1", "s1")
-	must(f.T, err)
-	f.expectError("DeleteSnapshot of a clone's origin", f.p.DeleteSnapshot(f.Context(), "r1", 1, "s1"), cairn.ErrInUse, f.s.dataset+"/r2")
-	f.expectError("Delete of a clone's origin", f.p.Delete(f.Context(), "r1", 1), cairn.ErrInUse)
-	f.expectContent(f.mustStat("r2").Root, "one")
-	must(f.T, f.p.Delete(f.Context(), "r2", 1))
-	must(f.T, f.p.DeleteSnapshot(f.Context(), "r1", 1, "s1"))
-	must(f.T, f.p.Delete(f.Context(), "r1", 1))
-}
-
 // testStaleHoldsAreReleased checks that the driver releases holds left by a crashed send, but not
 // holds with other tags.
 func testStaleHoldsAreReleased(f *fixture) {
@@ -351,9 +333,11 @@ func testStaleHoldsAreReleased(f *fixture) {
 		f.Errorf("holds after Open: %s", got)
 	}
 	f.runZFS("hold", "backup", f.s.dataset+"/r1@s2")
-	f.expectError("DeleteSnapshot with a user's hold", f.p.DeleteSnapshot(f.Context(), "r1", 1, "s2"), cairn.ErrInUse)
-	f.runZFS("release", "backup", f.s.dataset+"/r1@s2")
 	must(f.T, f.p.DeleteSnapshot(f.Context(), "r1", 1, "s2"))
+	if got := f.getProperty("userrefs", "r1@s2"); got != "1" || len(f.mustStat("r1").Snapshots) != 0 {
+		f.Errorf("a deleted snapshot with a user's hold has %s holds, or is still listed", got)
+	}
+	f.runZFS("release", "backup", f.s.dataset+"/r1@s2")
 }
 
 // testGroupSnapshotIsAtomic checks that the snapshots of a group share one transaction group.

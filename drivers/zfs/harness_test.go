@@ -150,6 +150,9 @@ func (s storage) Survey(objects []drivers.Object) (map[string]string, []string, 
 		state := column[2]
 		switch {
 		case name == "":
+		case state == "deleted" && isSnapshot && column[6] == "-":
+			foreign[id+"@"+snap] = filepath.Join(s.mountpoint(at), ".zfs", "snapshot", snap)
+		case state == "deleted" && (hasSnapshots[name] || column[5] == "on"):
 		case known[name] && refs != "0" && refs != "-":
 			debris = append(debris, name+" is held")
 		case known[name], known[id] && !ready[id] && (name == id+"-in" || name == id+"-in/data"):

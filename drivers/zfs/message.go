@@ -22,6 +22,8 @@ var (
 	errTooSmall = fmt.Errorf("size is below the space in use: %w", cairn.ErrDataLoss)
 	// errNotRemounted means that a property was set but could not be applied to the existing mount.
 	errNotRemounted = fmt.Errorf("property is set, but the existing mount was not updated: %w", cairn.ErrInUse)
+	// errStreamRejected is EINVAL from a resumable receive, for which zfs blames the kernel's version.
+	errStreamRejected = errors.New("ZFS has rejected the stream")
 	// errRenamed means that one of a replica's datasets was renamed while the replica was being
 	// read.
 	errRenamed = errors.New("changed while it was being read")
@@ -51,6 +53,7 @@ var messages = tool.Messages{
 	{regexp.MustCompile(`destination '[^']*' exists\s+must specify -F`), cairn.ErrExists},
 	{regexp.MustCompile(`destination '[^']*' does not exist`), cairn.ErrPrecondition},
 	{regexp.MustCompile(`invalid (backup )?stream|stream is not a valid`), cairn.ErrInvalid},
+	{regexp.MustCompile(`kernel modules must be upgraded to receive this stream`), errStreamRejected},
 	// Errors about mounts that are in use.
 	{regexp.MustCompile(`property may be set but unable to remount filesystem`), errNotRemounted},
 	// Dependencies between datasets and snapshots.

@@ -24,6 +24,7 @@ const (
 	stateReceiving state = "receiving" // a full stream is incomplete; the data is disposable
 	stateCreating  state = "making"    // a volume is being created; the data is disposable
 	stateAside     state = "aside"     // the dataset only retains newer snapshots after a revert; see revert.go
+	stateDeleted   state = "deleted"   // the dataset belongs to no replica any more; see remnant.go
 )
 
 // observation is the state of a replica as read from the pool.
@@ -123,7 +124,7 @@ func (o *op) observeReplicaByTag() (observation, error) {
 func (o *op) taggedDatasets(rows []row) []string {
 	var names []string
 	for _, r := range rows {
-		if r["cairn:id"] == string(o.id) {
+		if r["cairn:id"] == string(o.id) && !o.isDiscarded(r) {
 			names = append(names, r["name"])
 		}
 	}
@@ -215,10 +216,10 @@ func (o *op) parseObservation(rows []row) (observation, error) {
 func (f observation) isReady() bool { return f.state == stateReady }
 
 // size returns the replica's size in bytes, which is normally its refquota. For volumes, thick
-// replicas and replicas with a snapshot reserve, it is the cairn:size property, as written by the
-// last complete resize.
+// replicas and replicas with a snapshot reserve or a raised limit, it is the cairn:size property,
+// as written by the last complete resize.
 func (f observation) size() int64 {
-	if f.row["cairn:thick"] == "" && f.row["cairn:reserve"] == "" && !f.isVolume() {
+	if f.row["cairn:thick"] == "" && f.row["cairn:reserve"] == "" && !f.isVolume() && !f.hasRaisedLimit() {
 		return f.row.intValue("refquota")
 	}
 	return f.row.intValue("cairn:size")
@@ -258,12 +259,13 @@ func (f observation) checkManagedSnapshotExists(snap cairn.SnapshotID) error {
 	return nil
 }
 
-// checkNoSnapshots returns cairn.ErrInUse if the replica has any snapshot, tagged or not.
+// checkNoSnapshots returns cairn.ErrInUse if the replica has a snapshot that is not foreign.
 func (f observation) checkNoSnapshots() error {
-	if len(f.snapshots) == 0 {
+	own := slices.DeleteFunc(slices.Clone(f.snapshots), f.isForeignSnapshot)
+	if len(own) == 0 {
 		return nil
 	}
-	return fmt.Errorf("has %d snapshots, the first is %s: %w", len(f.snapshots), f.snapshots[0]["name"], cairn.ErrInUse)
+	return fmt.Errorf("has %d snapshots, the first is %s: %w", len(own), own[0]["name"], cairn.ErrInUse)
 }
 
 func (f observation) checkReady() error {

@@ -117,12 +117,30 @@ func (o *op) receiveZFSStream(f observation, spec drivers.ReceiveSpec, w createO
 	}
 	_, err := o.runner.Stream(o.ctx, tool.Cmd{Name: "zfs", Args: []string{"receive", "-s", "-u", into + "@" + string(spec.Snapshot)}}, r, nil)
 	if err != nil {
-		return observation{}, messages.Diagnose(err)
+		return observation{}, o.abortOvertakenReceive(f, messages.Diagnose(err))
 	}
 	if f.state != stateReady {
 		return o.observeStagingDataset()
 	}
 	return o.observeDataset(f.name)
+}
+
+// abortOvertakenReceive discards an incremental stream that failed because another program took a
+// snapshot while it arrived. ZFS retains such a stream, but rejects each resumption at its end.
+func (o *op) abortOvertakenReceive(f observation, failure error) error {
+	if !errors.Is(failure, errStreamRejected) || !f.isReady() {
+		return failure
+	}
+	f, err := o.observeDataset(f.name)
+	snapshots := snapshotsOf(f.name, f.snapshots)
+	if err != nil || f.row["receive_resume_token"] == "" || len(snapshots) == 0 || !f.isForeignSnapshot(newestSnapshot(snapshots)) {
+		return errors.Join(failure, err)
+	}
+	if err := o.abortReceive(f); err != nil {
+		return err
+	}
+	return fmt.Errorf("%w, which starts again; exclude %s from the program that took snapshot %s",
+		errStreamRejected, o.dataset, newestSnapshot(snapshots).snapshotName())
 }
 
 // restoreDiskSizeAfterFailure restores a volume's disk to its previous size after a receive failed
@@ -215,7 +233,7 @@ func (o *op) moveDatasetOutOfStaging(f observation, spec drivers.ReceiveSpec, w 
 	if err := o.setProperties(dataset, tags...); err != nil {
 		return err
 	}
-	limits := optionArgsToProperties(w.limits)
+	limits := optionArgsToProperties(raiseLimits(w.limits, spec.Size, max(f.row.intValue("referenced"), f.row.intValue("used"))))
 	if w.keyFile != "" {
 		limits = append(limits, "cairn:key="+w.keyFile)
 	}
@@ -235,10 +253,14 @@ func (o *op) moveDatasetOutOfStaging(f observation, spec drivers.ReceiveSpec, w 
 
 // destroyStagingDataset destroys the empty staging dataset of a full stream, if it exists.
 func (o *op) destroyStagingDataset() error {
-	if err := o.runZFS("destroy", o.replicaDataset(o.id)+incomingSuffix); err != nil && !errors.Is(err, errNoDataset) {
+	f, err := o.observeDataset(o.replicaDataset(o.id) + incomingSuffix)
+	if errors.Is(err, errNoDataset) {
+		return nil
+	}
+	if err != nil {
 		return err
 	}
-	return nil
+	return o.discardDataset(f, f.row)
 }
 
 // Partial returns the resume token and the snapshot of an interrupted receive, if there is one.
@@ -303,15 +325,7 @@ func (o *op) discardIncompleteReplica(f observation) error {
 			return err
 		}
 	default:
-		for _, r := range f.snapshots {
-			if r.snapshotName() != string(f.receiving) {
-				return f.checkNoSnapshots()
-			}
-			if err := o.runZFS("destroy", r["name"]); err != nil {
-				return err
-			}
-		}
-		if err := o.runZFS("destroy", dataset); err != nil {
+		if err := o.discardData(f); err != nil {
 			return err
 		}
 	}

@@ -60,7 +60,6 @@ func runReplicaLifecycle(f *fixture, comment func(string)) {
 		_, err := f.p.Clone(ctx, clone, "r1", "g1")
 		return err
 	})
-	try("delete the origin of a clone", cairn.ErrInUse, func() error { return f.p.DeleteSnapshot(ctx, "r1", 2, "g1") })
 	try("grow", nil, func() error { return f.p.Resize(ctx, "r2", 2, gib/7) })
 	try("shrink", nil, func() error { return f.p.Resize(ctx, "r2", 2, gib/9) })
 	try("usage", nil, func() error { _, err := f.p.Usage(ctx, "r1"); return err })
@@ -91,8 +90,8 @@ func runReplicaLifecycle(f *fixture, comment func(string)) {
 	try("release a snapshot", nil, func() error { return f.p.ReleaseSnapshot(ctx, "r1", 3, "s9", "other") })
 	f.runZFS("destroy", f.s.dataset+"/r1@daily_00:00")
 	try("delete with snapshots", cairn.ErrInUse, func() error { return f.p.Delete(ctx, "r1", 3) })
+	try("delete a snapshot that was sent and cloned", nil, func() error { return f.p.DeleteSnapshot(ctx, "r1", 3, "g1") })
 	try("delete a clone", nil, func() error { return f.p.Delete(ctx, "r3", 2) })
-	try("delete a snapshot that was sent", nil, func() error { return f.p.DeleteSnapshot(ctx, "r1", 3, "g1") })
 	try("delete another", nil, func() error { return f.p.DeleteSnapshot(ctx, "r1", 3, "s1") })
 	try("release", nil, func() error { return f.p.Release(ctx, "r1", 3, "theirs") })
 	try("adopt", nil, func() error { _, err := f.p.Adopt(ctx, spec("r5"), "theirs"); return err })

@@ -41,6 +41,9 @@ func (p *Pool) List(ctx context.Context) ([]drivers.Object, error) {
 		if err := o.checkPoolDataset(rows[0]); err != nil {
 			return nil, err
 		}
+		if slices.ContainsFunc(rows, o.isRemnant) {
+			o.collectRemnants()
+		}
 		var objects []drivers.Object
 		for id, rows := range o.groupByReplica(rows[1:]) {
 			replicaOp := &op{Pool: p, ctx: ctx, id: id}
@@ -70,7 +73,7 @@ func (o *op) groupByReplica(rows []row) map[cairn.ReplicaID][]row {
 		switch {
 		case isSnapshot:
 			snapshots[at] = append(snapshots[at], r)
-		case path.Dir(at) == o.dataset && cairn.CheckName("replica", string(id)) == nil:
+		case path.Dir(at) == o.dataset && cairn.CheckName("replica", string(id)) == nil && !o.isDiscarded(r):
 			datasets[id] = append(datasets[id], r)
 		}
 	}
@@ -194,7 +197,7 @@ func (o *op) statCreatedReplica() (drivers.Object, error) {
 	return o.mountAndStat(f)
 }
 
-// Delete removes a replica that has no snapshots.
+// Delete removes a replica that has no snapshots of Cairn's. Others stay in a remnant.
 func (p *Pool) Delete(ctx context.Context, id cairn.ReplicaID, epoch uint64) error {
 	return runWithReplicaLockNoResult(ctx, p, id, "delete", func(o *op) error {
 		f, err := o.observeReplica()
@@ -222,10 +225,27 @@ func (o *op) removeReplica(f observation) error {
 	case stateReceiving:
 		return o.discardIncompleteReplica(f)
 	}
+	return o.discardData(f)
+}
+
+// discardData removes the dataset with the replica's data. It first destroys the snapshot of a
+// receive that has not been completed, which no caller knows of.
+func (o *op) discardData(f observation) error {
+	if r := f.findAnySnapshot(f.receiving); r != nil && (r["cairn:snapshot"] == "" || f.state == stateReceiving) {
+		if err := o.runZFS("destroy", r["name"]); err != nil {
+			return err
+		}
+		f.snapshots = slices.DeleteFunc(slices.Clone(f.snapshots), func(s row) bool { return s["name"] == r["name"] })
+	}
 	if err := f.checkNoSnapshots(); err != nil {
 		return err
 	}
-	return o.runZFS("destroy", f.name)
+	if f.isStaging() && len(f.snapshots) > 0 { // A remnant would lose the tags that it inherits.
+		if err := o.runZFS("set", "cairn:id="+string(o.id), "cairn:state="+string(stateReceiving), noNFS, noSMB, f.row["name"]); err != nil {
+			return err
+		}
+	}
+	return o.discardDataset(f, f.row)
 }
 
 // Seal makes the dataset read-only and stores the epoch, in one command. Writes to files that

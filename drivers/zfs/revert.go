@@ -35,7 +35,7 @@ func (o *op) findSiblingDatasets(rows []row, seen map[string]bool) ([]string, er
 	var names []string
 	for _, r := range rows {
 		origin, _, _ := strings.Cut(r["origin"], "@")
-		clones, err := o.listClones(r, "-d", "1", "-t", "filesystem,volume", o.dataset)
+		clones, err := o.listClones(r)
 		if err != nil {
 			return nil, err
 		}
@@ -55,15 +55,15 @@ func (o *op) findSiblingDatasets(rows []row, seen map[string]bool) ([]string, er
 const clonesColumnLimit = 4095
 
 // listClones returns the datasets that were cloned from snapshot r. If the "clones" column may be
-// truncated, it searches by origin instead, with scope as the arguments of "zfs list".
-func (o *op) listClones(r row, scope ...string) ([]string, error) {
+// truncated, it searches the pool's datasets by origin instead.
+func (o *op) listClones(r row) ([]string, error) {
 	switch list := r["clones"]; {
 	case list == "":
 		return nil, nil
 	case len(list) < clonesColumnLimit:
 		return strings.Split(list, ","), nil
 	}
-	out, err := o.runTool("zfs", append([]string{"list", "-Hp", "-o", "name,origin"}, scope...)...)
+	out, err := o.runTool("zfs", "list", "-Hp", "-o", "name,origin", "-d", "1", "-t", "filesystem,volume", o.dataset)
 	if err != nil {
 		return nil, err
 	}
@@ -170,8 +170,8 @@ func (f observation) nextRetainedDatasetName() string {
 // createRevertClone clones snapshot r and promotes the clone until it owns all snapshots up to r.
 func (o *op) createRevertClone(f observation, r row) error {
 	for _, one := range f.snapshotsNewerThan(r) {
-		if one["cairn:snapshot"] == "" && one["defer_destroy"] != "on" {
-			return fmt.Errorf("snapshot %s is newer than %s and has no Cairn tag; it would have to be deleted first: %w", one["name"], r["name"], cairn.ErrPrecondition)
+		if one["cairn:snapshot"] == "" && one["defer_destroy"] != "on" && !f.isForeignSnapshot(one) {
+			return fmt.Errorf("snapshot %s is newer than %s and is partly received, adopted or released: %w", one["name"], r["name"], cairn.ErrPrecondition)
 		}
 	}
 	if len(f.children) > 0 {
@@ -235,7 +235,8 @@ func (o *op) revertCloneOptions(f observation, r row) ([]string, error) {
 			set = append(set, name+"="+value)
 		}
 	}
-	return append(sizeLimitOptions(f.format(), f.size(), f.row["cairn:thick"] != "", reserve), propertiesToOptionArgs(set...)...), nil
+	limits := sizeLimitOptions(f.format(), f.size(), f.row["cairn:thick"] != "", reserve)
+	return append(raiseLimits(limits, f.size(), r.intValue("referenced")), propertiesToOptionArgs(set...)...), nil
 }
 
 // undoRevert rolls back a revert that failed with err, and returns err. The rollback is best
@@ -269,7 +270,7 @@ func (o *op) recoverRevert(f *observation) error {
 			if err := o.runZFS("promote", next["name"]); err != nil {
 				return err
 			}
-		} else if err := o.runZFS("destroy", revertClone["name"]); err != nil {
+		} else if err := o.discardDataset(*f, revertClone); err != nil {
 			return err
 		}
 		return o.rereadAndRecoverRevert(f, target)
@@ -283,14 +284,16 @@ func (o *op) recoverRevert(f *observation) error {
 	return o.cleanUpSiblingDatasets(f)
 }
 
-// cleanUpSiblingDatasets destroys sibling datasets that have no snapshots, and removes the
-// reservations of the others.
+// cleanUpSiblingDatasets discards sibling datasets that have no snapshots of Cairn's, and removes
+// the reservations of the others.
 func (o *op) cleanUpSiblingDatasets(f *observation) error {
 	for _, r := range f.siblings {
-		hasSnapshots := slices.ContainsFunc(slices.Concat(f.snapshots, f.deferred), func(s row) bool { return f.datasetOf(s)["name"] == r["name"] })
+		hasSnapshots := len(slices.DeleteFunc(snapshotsOf(r["name"], f.snapshots), f.isForeignSnapshot)) > 0
+		// The driver finds a sibling only through its origin.
+		isOrigin := slices.ContainsFunc(f.siblings, func(other row) bool { return f.originDatasetOf(other)["name"] == r["name"] })
 		switch {
-		case !hasSnapshots:
-			if err := o.runZFS("destroy", r["name"]); err != nil {
+		case !hasSnapshots && !isOrigin:
+			if err := o.discardDataset(*f, r); err != nil {
 				return err
 			}
 			return o.rereadAndRecoverRevert(f, f.name)

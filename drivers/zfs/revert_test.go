@@ -116,18 +116,14 @@ func testRevertReloadsEncryptionKey(f *fixture) {
 	f.expectContent(f.mustStat("r1").Root, "two")
 }
 
-// testRevertLeavesUnmanagedObjects checks that a revert never moves datasets or snapshots that
-// Cairn does not own.
+// testRevertLeavesUnmanagedObjects checks that a revert never moves datasets that Cairn does not own.
 func testRevertLeavesUnmanagedObjects(f *fixture) {
 	f.createReplicaWithSnapshots("r1", nil)
 	f.runZFS("create", f.s.dataset+"/r1/nested")
 	f.expectError("Revert with an unmanaged child dataset", f.p.Revert(f.Context(), "r1", 1, "s1"), cairn.ErrInUse, "nested")
 	f.runZFS("destroy", f.s.dataset+"/r1/nested")
-	f.runZFS("snapshot", f.s.dataset+"/r1@daily")
-	f.expectError("Revert past an unmanaged snapshot", f.p.Revert(f.Context(), "r1", 1, "s1"), cairn.ErrPrecondition, "daily")
 	f.expectNoSiblingDatasets("r1")
 	f.expectContent(f.mustStat("r1").Root, "three")
-	f.runZFS("destroy", f.s.dataset+"/r1@daily")
 	f.mustCreate("r1-foo", nil) // The name looks like a sibling of r1, but it is a separate replica.
 	must(f.T, f.p.Revert(f.Context(), "r1", 1, "s1"))
 	must(f.T, f.p.Delete(f.Context(), "r1-foo", 1))

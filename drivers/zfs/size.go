@@ -98,6 +98,9 @@ func (o *op) setSizeLimits(f observation, size int64) error {
 			return o.addUsageToError(f, size, err)
 		}
 	}
+	if f.row["cairn:raised"] != "" {
+		return o.runZFS("inherit", "cairn:raised", f.name)
+	}
 	return nil
 }
 

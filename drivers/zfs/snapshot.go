@@ -27,6 +27,9 @@ func (p *Pool) CreateSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uin
 		}
 		err = f.checkManagedSnapshotExists(snap)
 		if errors.Is(err, cairn.ErrNotFound) {
+			if err := o.freeSnapshotName(f, snap); err != nil {
+				return drivers.SnapshotObject{}, err
+			}
 			if err = o.runZFS("snapshot", "-o", snapshotTag, f.name+"@"+string(snap)); err == nil {
 				f, err = o.observeDataset(f.name)
 			}
@@ -41,6 +44,17 @@ func (p *Pool) CreateSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uin
 		}
 		return object.Snapshots[i], nil
 	})
+}
+
+// freeSnapshotName renames a deleted snapshot that still has the name, because ZFS has deferred its
+// destruction. A mirror that is rebuilt takes its snapshots again under their old names.
+func (o *op) freeSnapshotName(f observation, snap cairn.SnapshotID) error {
+	for _, r := range snapshotsOf(f.name, f.deferred) {
+		if r.snapshotName() == string(snap) && r["cairn:snapshot"] != "" {
+			return o.runZFS("rename", r["name"], r["name"]+remnantInfix+r["createtxg"])
+		}
+	}
+	return nil
 }
 
 // CreateGroupSnapshot takes all snapshots with one command, which the kernel runs in one
@@ -89,8 +103,8 @@ func (p *Pool) lockAndSnapshot(ctx context.Context, requests []drivers.SnapshotR
 	return fmt.Errorf("group snapshot: %d of %d snapshots exist, but %s does not: %w", len(requests)-len(missing), len(requests), missing[0], cairn.ErrExists)
 }
 
-// DeleteSnapshot removes one snapshot by its exact name. It returns cairn.ErrInUse if a clone or a
-// running send depends on the snapshot.
+// DeleteSnapshot removes one snapshot by its exact name. It returns cairn.ErrInUse if a running
+// send needs the snapshot.
 func (p *Pool) DeleteSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uint64, snap cairn.SnapshotID) error {
 	return runWithReplicaLockNoResult(ctx, p, id, "delete snapshot", func(o *op) error {
 		if err := cairn.CheckName("snapshot", string(snap)); err != nil {
@@ -119,23 +133,13 @@ func (p *Pool) DeleteSnapshot(ctx context.Context, id cairn.ReplicaID, epoch uin
 	})
 }
 
-// removeSnapshot destroys a snapshot. After a revert, some of the replica's own datasets may be
-// clones of the snapshot. ZFS then defers the destruction until those datasets are destroyed. Any
-// other clone causes cairn.ErrInUse.
+// removeSnapshot destroys a snapshot. If it has clones or another program's hold, ZFS defers the
+// destruction until those are gone, and the snapshot is absent for all callers meanwhile.
 func (o *op) removeSnapshot(f observation, snap cairn.SnapshotID) error {
 	r := f.findSnapshot(snap)
 	destroy := []string{"destroy", r["name"]}
-	clones, err := o.listClones(r, "-r", "-t", "filesystem,volume", o.zpool)
-	if err != nil {
-		return err
-	}
-	if len(clones) > 0 {
+	if r["clones"] != "" || r.intValue("userrefs") > 0 {
 		destroy = []string{"destroy", "-d", r["name"]}
-		for _, clone := range clones {
-			if f.findSiblingDataset(clone) == nil && clone != f.name {
-				return fmt.Errorf("snapshot %s: the clone %s depends on it: %w", snap, clone, cairn.ErrInUse)
-			}
-		}
 	}
 	if r.intValue("userrefs") > 0 {
 		if err := o.releaseStaleHold(r["name"]); err != nil {
@@ -209,6 +213,9 @@ func (p *Pool) Revert(ctx context.Context, id cairn.ReplicaID, epoch uint64, sna
 // rollBackToNewestSnapshot rolls the dataset back to its newest snapshot, after destroying any
 // newer bookmarks.
 func (o *op) rollBackToNewestSnapshot(f observation, newest row) error {
+	if err := o.raiseRefquota(f, newest); err != nil {
+		return err
+	}
 	for name, txg := range f.bookmarks {
 		if txg > newest.intValue("createtxg") {
 			if err := o.runZFS("destroy", f.name+"#"+name); err != nil {
@@ -220,7 +227,7 @@ func (o *op) rollBackToNewestSnapshot(f observation, newest row) error {
 }
 
 // Clone creates a replica that shares its blocks with a snapshot, with one command. The snapshot
-// cannot be deleted while the clone exists.
+// keeps its space while the clone exists.
 func (p *Pool) Clone(ctx context.Context, spec drivers.CreateSpec, source cairn.ReplicaID, snap cairn.SnapshotID) (drivers.Object, error) {
 	return runWithReplicaLock(ctx, p, spec.ID, "clone", func(o *op) (drivers.Object, error) {
 		w, err := o.parseCreateSpec(spec)
@@ -236,6 +243,7 @@ func (p *Pool) Clone(ctx context.Context, spec drivers.CreateSpec, source cairn.
 			if err := o.checkEncryptionMatches(w, from.row); err != nil {
 				return err
 			}
+			w.limits = raiseLimits(w.limits, spec.Size, from.findSnapshot(snap).intValue("referenced"))
 			args := append([]string{"clone", "-o", "cairn:source=" + string(snap)}, w.cloneOptions(from)...)
 			return o.createDataset(createOptions{tuning: w.tuning}, append(args, replicaTagOptions(spec, initialReplicaState(spec.Format))...), from.findSnapshot(snap)["name"], o.replicaDataset(spec.ID))
 		})

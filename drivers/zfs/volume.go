@@ -5,8 +5,6 @@ import (
 	"fmt"
 	"io/fs"
 	"path"
-	"slices"
-	"strings"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers/image"
@@ -194,11 +192,11 @@ func (o *op) wouldShrinkDisk(f observation, snapshot row) (bool, error) {
 // shrinkDiskToSnapshot rolls a read-only volume back to its newest snapshot if the disk file has
 // grown since that snapshot. ZFS receives an incremental stream only into an unmodified dataset.
 func (o *op) shrinkDiskToSnapshot(f observation) error {
-	own := slices.DeleteFunc(slices.Clone(f.snapshots), func(r row) bool { return !strings.HasPrefix(r["name"], f.name+"@") })
+	own := snapshotsOf(f.name, f.snapshots)
 	if !f.isVolume() || len(own) == 0 || f.row["receive_resume_token"] != "" {
 		return nil
 	}
-	newest := slices.MaxFunc(own, func(a, b row) int { return int(a.intValue("createtxg") - b.intValue("createtxg")) })
+	newest := newestSnapshot(own)
 	before, _, err := image.Size(snapshotDir(f.row, newest))
 	if err != nil {
 		return err
@@ -220,6 +218,8 @@ func (o *op) checkCloneable(f observation, snapshot row, format cairn.Format, si
 	switch {
 	case f.isVolume() != isVolume(format):
 		return fmt.Errorf("snapshot %s: has another format: %w", snapshot["name"], cairn.ErrPrecondition)
+	case !f.isVolume() && isOvershoot(size, snapshot.intValue("referenced")):
+		return nil
 	case !f.isVolume():
 		return checkDataFits(snapshot, size)
 	}

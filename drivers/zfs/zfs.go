@@ -2,7 +2,7 @@
 // zpool. It runs the zfs and zpool tools, and reads only their parsable output and the kernel's
 // report of the zpool's health.
 //
-// The package knows nothing about shares, exporters, clients or nodes. It never touches a dataset,
+// The package knows nothing about shares, exporters, clients or nodes. It never destroys a dataset,
 // snapshot, bookmark or hold that lacks Cairn's ownership tag. DESIGN.md describes the layout, and
 // the state that each operation leaves after a power failure.
 //
@@ -22,6 +22,7 @@ import (
 	"path"
 	"slices"
 	"strings"
+	"sync/atomic"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
@@ -72,6 +73,7 @@ type Pool struct {
 	claims                 calls.Claims
 	syncs                  syncCounter
 	thinMountpoint         string
+	pinnedRemnants         atomic.Pointer[[]string] // remnants that last had foreign snapshots
 }
 
 var (
@@ -199,6 +201,9 @@ func (o *op) openPool(mustExist bool) error {
 	}
 	o.releaseStaleHolds(rows)
 	o.cleanUpAllSiblingDatasets(rows[1:])
+	if slices.ContainsFunc(rows, o.isRemnant) {
+		o.collectRemnants()
+	}
 	return nil
 }
 
@@ -285,7 +290,11 @@ func (p *Pool) Info(ctx context.Context) (drivers.Info, error) {
 		if parent["keystatus"] == "unavailable" {
 			info.Notes = append(info.Notes, cairn.WarningPrefix+fmt.Sprintf("dataset %s: %v", o.dataset, missingKeyError(parent)))
 		}
-		info.Notes = slices.Concat(info.Notes, enclosingExportWarnings(lineage), p.unsafePropertyNotes(parent))
+		remnants, err := o.remnantWarnings()
+		if err != nil {
+			return drivers.Info{}, err
+		}
+		info.Notes = slices.Concat(info.Notes, enclosingExportWarnings(lineage), p.unsafePropertyNotes(parent), remnants)
 		return info, nil
 	})
 }
