@@ -29,6 +29,9 @@ type Fencer struct {
 	// exports. The default is 100 ms. The lease's safety margin must exceed this interval plus the
 	// time to fence an export.
 	Every time.Duration
+	// AwaitPoolsUntil is the time until which the unreachable exports of missing pools stay. It is for
+	// a server that makes their clients wait, but gives them errors once the export is removed.
+	AwaitPoolsUntil time.Time
 
 	fenced map[cairn.ReplicaID]uint64 // Epoch of each fenced replica.
 }
@@ -63,7 +66,7 @@ func (f *Fencer) fenceForbiddenExports(ctx context.Context) {
 	for _, protocol := range f.Protocols {
 		table := f.Actor.exportTables()[protocol]
 		for _, spec := range table.writableExports(ctx) {
-			if err := f.Guard.Check(spec.ID.Replica, spec.Epoch); err != nil && !canAwaitLease(protocol, spec, err) {
+			if err := f.Guard.Check(spec.ID.Replica, spec.Epoch); err != nil && !canAwaitLease(protocol, spec, err) && !f.canAwaitPool(spec, err) {
 				f.fenceExport(ctx, table, spec, err)
 			}
 		}
@@ -83,6 +86,13 @@ func (f *Fencer) fenceForbiddenExports(ctx context.Context) {
 func canAwaitLease(protocol cairn.Protocol, spec drivers.ExportSpec, reason error) bool {
 	isOnVolume := spec.Primary != nil && protocol.VolumeCapability() != ""
 	return errors.Is(reason, errNoLease) && isOnVolume && spec.Fenced && (protocol != cairn.ProtocolNFS || !spec.Address.IsValid())
+}
+
+// canAwaitPool reports whether an export may stay while its pool is missing. An export that is
+// listed without rules serves no client until it is exported again, which the guard must permit.
+// One with automatic failover is removed anyway, because it would keep the gate closed.
+func (f *Fencer) canAwaitPool(spec drivers.ExportSpec, reason error) bool {
+	return errors.Is(reason, errPoolMissing) && len(spec.Rules) == 0 && !spec.Fenced && !spec.Address.IsValid() && time.Now().Before(f.AwaitPoolsUntil)
 }
 
 // fenceExport makes one replica read-only and unexports it. If the unexport fails, the next

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"net/netip"
 	"testing"
+	"time"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/actors"
@@ -50,16 +51,47 @@ func TestFencerUnexportsDespiteBrokenPool(t *testing.T) {
 	f.advanceOneSyncInterval()
 	m := f.nodes["node-1"]
 	m.disk.broken = true
-	fencer := &Fencer{Actor: m.actor, Protocols: []cairn.Protocol{cairn.ProtocolWebDAV}, Wake: func(actors.Key) {}, Guard: rejectingGuard{}}
+	fencer := &Fencer{Actor: m.actor, Protocols: []cairn.Protocol{cairn.ProtocolWebDAV}, Wake: func(actors.Key) {}, Guard: rejectingGuard{errors.New("no")}}
 	fencer.fenceForbiddenExports(t.Context())
 	if len(m.exporter.specs) != 0 {
 		t.Error("still served")
 	}
 }
 
-type rejectingGuard struct{}
+type rejectingGuard struct{ reason error }
 
-func (rejectingGuard) Check(cairn.ReplicaID, uint64) error { return errors.New("no") }
+func (g rejectingGuard) Check(cairn.ReplicaID, uint64) error { return g.reason }
+
+func TestUnreachableExportAwaitsLatePool(t *testing.T) {
+	for name, test := range map[string]struct {
+		reason          error
+		wait            time.Duration
+		rules           int
+		isFenced, stays bool
+	}{
+		"late pool":          {reason: errPoolMissing, wait: time.Hour, stays: true},
+		"too late":           {reason: errPoolMissing},
+		"reachable":          {reason: errPoolMissing, wait: time.Hour, rules: 1},
+		"automatic failover": {reason: errPoolMissing, wait: time.Hour, isFenced: true},
+		"promoted elsewhere": {reason: cairn.ErrStale, wait: time.Hour},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := newFleet(t, 2, cairn.FailoverAuto)
+			f.advanceOneSyncInterval()
+			m := f.nodes["node-1"]
+			for id, spec := range m.exporter.specs {
+				spec.Rules, spec.Fenced = make([]cairn.AccessRule, test.rules), test.isFenced
+				m.exporter.specs[id] = spec
+			}
+			m.actor.InvalidateExports(cairn.ProtocolWebDAV)
+			fencer := &Fencer{Actor: m.actor, Protocols: []cairn.Protocol{cairn.ProtocolWebDAV}, Guard: rejectingGuard{test.reason}, AwaitPoolsUntil: time.Now().Add(test.wait)}
+			fencer.fenceForbiddenExports(t.Context())
+			if stays := len(m.exporter.specs) > 0; stays != test.stays {
+				t.Errorf("the export stays: %t, want %t", stays, test.stays)
+			}
+		})
+	}
+}
 
 func TestOnlyGatedSharesOnVolumesAwaitTheLease(t *testing.T) {
 	onVolume, address := drivers.ExportSpec{Primary: &mirror.Primary{}, Fenced: true}, netip.MustParsePrefix("10.0.0.9/24")

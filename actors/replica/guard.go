@@ -10,7 +10,10 @@ import (
 	"github.com/cairn-storage/cairn/fsm"
 )
 
-var errNoLease = fmt.Errorf("this node holds no lease: %w", cairn.ErrUnavailable)
+var (
+	errNoLease     = fmt.Errorf("this node holds no lease: %w", cairn.ErrUnavailable)
+	errPoolMissing = fmt.Errorf("its pool counts as missing: %w", cairn.ErrUnavailable)
+)
 
 // Guard decides whether this node may let clients access a replica. Exporters consult it on every
 // request. It implements drivers.Guard.
@@ -85,7 +88,7 @@ func (g *Guard) findPermit(v *fsm.View, id cairn.ReplicaID, epoch uint64) (permi
 	// Refuse while the cluster considers the pool missing, even if the disk is back: the share may
 	// fail over at any moment.
 	if pool := v.Pool(row.Pool); pool != nil && pool.Fault.Code == cairn.FaultPool {
-		return permit{}, fmt.Errorf("replica %s: its pool counts as missing: %w", id, cairn.ErrUnavailable)
+		return permit{}, fmt.Errorf("replica %s: %w", id, errPoolMissing)
 	}
 	replicas := 0
 	for range v.ReplicasOf(row.Share) {

@@ -183,16 +183,23 @@ func prefixError(prefix string, err error) error {
 // before it withdraws stale exports. It is multiplied by the cluster's timeout scale.
 const fencerCatchUpTimeout = 10 * time.Second
 
+// latePoolTimeout is how long clients of the kernel's NFS server wait for a pool that is missing at
+// the start. It is limited, because a waiting NFSv4 client cannot use the node's other shares either.
+const latePoolTimeout = 10 * time.Minute
+
 // withdrawStaleExportsLoop withdraws exports that this node is no longer allowed to serve. It first
 // waits for the replicated state to catch up. Before that, a restarted process knows none of its
 // shares and would withdraw valid exports that the kernel is still serving.
 //
 // The wait is safe: while the node has no lease, the packet filter blocks all exports that require
 // a lease.
-func (n *Node) withdrawStaleExportsLoop(ctx context.Context, protocol cairn.Protocol) {
+func (n *Node) withdrawStaleExportsLoop(ctx context.Context, server *protocolServer) {
 	catchUpCtx, cancel := context.WithTimeout(ctx, fencerCatchUpTimeout*time.Duration(max(1, n.member.Identity().Patience)))
 	replica.WaitForLogCatchUp(catchUpCtx, n.member, announceInterval)
 	cancel()
-	fencer := &replica.Fencer{Actor: n.actor, Guard: n.guard, Wake: n.runtime.Wake, Protocols: []cairn.Protocol{protocol}}
+	fencer := &replica.Fencer{Actor: n.actor, Guard: n.guard, Wake: n.runtime.Wake, Protocols: []cairn.Protocol{server.protocol}}
+	if isKernelNFS := server.protocol == cairn.ProtocolNFS && server.start == nil; isKernelNFS {
+		fencer.AwaitPoolsUntil = time.Now().Add(latePoolTimeout)
+	}
 	fencer.Run(ctx)
 }

@@ -149,7 +149,7 @@ func (n *Node) runProtocol(ctx context.Context, group *errgroup.Group, server *p
 	if gate := server.gate; gate != nil {
 		run(gate.Run)
 		run(func(ctx context.Context) { n.republishNodeWhenFenceUsable(ctx, gate) })
-		run(func(ctx context.Context) { n.withdrawStaleExportsLoop(ctx, server.protocol) })
+		run(func(ctx context.Context) { n.withdrawStaleExportsLoop(ctx, server) })
 		poll(cairn.LoopFence, name, func(context.Context) error { return gate.Err() })
 		// This instance causes no handover, because a restart keeps the clients' file handles valid.
 		poll(cairn.LoopServe, name+" replies", gate.CheckReplies)
