@@ -101,10 +101,7 @@ func suites(t *tree) []suite {
 		{check: check{name: "openstack", args: []string{"openstack"}, retry: retryAll}, own: []string{"rpc/openstack", "docs/openstack.md"}, uses: system},
 		{check: check{name: "tempest", args: []string{"tempest"}, retry: retryAll}, shards: 6, own: []string{"rpc/openstack"}, uses: system},
 		{check: check{name: "bench", args: []string{"bench-check"}, retry: retryAll}, own: []string{"bench", "docs/performance.md"}, uses: binary},
-		{check: check{name: "packages", args: []string{"packages-test"}, retry: retryAll, isScript: true}, own: []string{"deploy/packages", "docs/operations/install.md"}, uses: []string{
-			server, "LICENSE", "cmd/cairn-demo", "deploy/monitoring",
-			"docs/tutorial.md", "docs/operations/nodes.md", "docs/operations/disaster.md", "docs/operations/ca.md", "docs/operations/monitoring.md",
-		}},
+		debSuite("bookworm"), debSuite("trixie"),
 		{check: check{name: "kubernetes", args: []string{"test-kubernetes"}, prepare: "kubernetes-tools", retry: retryAll}, uses: []string{server, "LICENSE"}, own: []string{
 			"deploy/kubernetes", "rpc/csi", "docs/kubernetes.md",
 		}},
@@ -116,6 +113,18 @@ func suites(t *tree) []suite {
 		all = append(all, packageSuites(dir, t.packages[dir])...)
 	}
 	return all
+}
+
+// debSuite returns the test of the deb on a release of Debian.
+func debSuite(release string) suite {
+	return suite{
+		check: check{name: "packages/" + release, args: []string{"packages-test", "DEBIAN=" + release}, retry: retryAll, isScript: true},
+		own:   []string{"deploy/packages", "docs/operations/install.md"},
+		uses: []string{
+			server, "LICENSE", "cmd/cairn-demo", "deploy/monitoring",
+			"docs/tutorial.md", "docs/operations/nodes.md", "docs/operations/disaster.md", "docs/operations/ca.md", "docs/operations/monitoring.md",
+		},
+	}
 }
 
 // nativePackages returns the packages of `make test-root`.
