@@ -3,6 +3,7 @@ package replica
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"maps"
 	"slices"
 	"time"
@@ -98,24 +99,39 @@ func (f *Fencer) canAwaitPool(spec drivers.ExportSpec, reason error) bool {
 // fenceExport makes one replica read-only and unexports it. If the unexport fails, the next
 // periodic check retries.
 func (f *Fencer) fenceExport(ctx context.Context, table *exportTable, spec drivers.ExportSpec, reason error) {
-	ctx, cancel := context.WithTimeout(ctx, f.Actor.cfg.StepTimeout)
-	defer cancel()
 	id := spec.ID.Replica
 	log := f.Actor.cfg.Logger.With("replica", id, "share", spec.Share, "reason", reason)
-	// A synchronous volume stays writable, because it may already follow the next primary.
-	// On a failed disk, sealing could hang until no time is left to unexport.
-	view := f.Actor.cfg.Viewer.View()
-	if row := view.Replica(id); row != nil && spec.Primary == nil && view.Pool(row.Pool).Fault.Code != cairn.FaultDisk {
-		if sealer, ok := f.Actor.pools()[row.Pool].(drivers.Sealer); ok {
-			if err := sealer.Seal(ctx, id, spec.Epoch); err != nil {
-				log.Error("fence: cannot seal the replica; the pool still accepts writes", "error", err)
-			}
-		}
+	// The gate opens as soon as the lease returns, and clients would then get errors from a read-only
+	// replica. They wait instead once the unexport has removed their service address.
+	mayReopen := errors.Is(reason, errNoLease) && spec.Fenced && spec.Address.IsValid()
+	if !mayReopen {
+		f.sealReplica(ctx, spec, log)
 	}
-	if err := table.unexport(ctx, spec.ID); err != nil {
+	unexportCtx, cancel := context.WithTimeout(ctx, f.Actor.cfg.StepTimeout)
+	defer cancel()
+	err := table.unexport(unexportCtx, spec.ID)
+	if mayReopen && f.Guard.Check(id, spec.Epoch) != nil {
+		f.sealReplica(ctx, spec, log)
+	}
+	if err != nil {
 		log.Error("fence: cannot unexport the share; it is still served", "error", err)
 		return
 	}
 	f.fenced[id] = spec.Epoch
 	log.Warn("share is fenced and stays unexported until this node may serve it again")
+}
+
+// sealReplica leaves a synchronous volume writable, because it may already follow the next primary.
+// It also skips a failed disk, on which sealing could hang.
+func (f *Fencer) sealReplica(ctx context.Context, spec drivers.ExportSpec, log *slog.Logger) {
+	ctx, cancel := context.WithTimeout(ctx, f.Actor.cfg.StepTimeout)
+	defer cancel()
+	view := f.Actor.cfg.Viewer.View()
+	if row := view.Replica(spec.ID.Replica); row != nil && spec.Primary == nil && view.Pool(row.Pool).Fault.Code != cairn.FaultDisk {
+		if sealer, ok := f.Actor.pools()[row.Pool].(drivers.Sealer); ok {
+			if err := sealer.Seal(ctx, row.ID, spec.Epoch); err != nil {
+				log.Error("fence: cannot seal the replica; the pool still accepts writes", "error", err)
+			}
+		}
+	}
 }

@@ -45,6 +45,29 @@ func TestFencerUnexportsWithoutLease(t *testing.T) {
 	}
 }
 
+func TestFencerSealsOnlyAfterTheServiceAddressIsGone(t *testing.T) {
+	for name, returns := range map[string]bool{"the lease returns meanwhile": true, "the lease stays lost": false} {
+		t.Run(name, func(t *testing.T) {
+			f := newFleet(t, 2, cairn.FailoverAuto)
+			f.advanceOneSyncInterval()
+			m := f.nodes["node-1"]
+			for id, spec := range m.exporter.specs {
+				spec.Fenced, spec.Address = true, netip.MustParsePrefix("10.0.0.9/24")
+				m.exporter.specs[id] = spec
+			}
+			m.actor.InvalidateExports(cairn.ProtocolWebDAV)
+			fencer := &Fencer{
+				Actor: m.actor, Protocols: []cairn.Protocol{cairn.ProtocolWebDAV}, Wake: func(actors.Key) {},
+				Guard: &Guard{Node: m.id, Viewer: f.testState, LeaseValid: func() bool { return returns && len(m.exporter.specs) == 0 }},
+			}
+			fencer.fenceForbiddenExports(t.Context())
+			if isSealed := m.disk.objects["r1"].Sealed; len(m.exporter.specs) != 0 || isSealed == returns {
+				t.Errorf("%d exports, sealed: %t", len(m.exporter.specs), isSealed)
+			}
+		})
+	}
+}
+
 // The Fencer unexports the share even if the pool does not respond.
 func TestFencerUnexportsDespiteBrokenPool(t *testing.T) {
 	f := newFleet(t, 2, cairn.FailoverAuto)
