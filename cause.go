@@ -34,6 +34,8 @@ const (
 	CauseDetachStuck Cause = "DETACH_STUCK"
 	// A host uses the volume. Reason: IN_USE.
 	CauseAttached Cause = "ATTACHED"
+	// A host uses a snapshot of the volume. Reason: IN_USE.
+	CauseSnapshotAttached Cause = "SNAPSHOT_ATTACHED"
 	// The volume is [reserved](volumes.md#restrictions) for a machine. Reason: IN_USE.
 	CauseReserved Cause = "RESERVED"
 	// The volume can be attached only for reading. Reason: PRECONDITION.
@@ -122,6 +124,7 @@ func Causes() map[Cause][]string {
 		CauseProtected:         {"kind", "name", "project"},
 		CauseDetachStuck:       nil,
 		CauseAttached:          {"volume", "host", "project"},
+		CauseSnapshotAttached:  {"volume", "snapshot", "host", "project"},
 		CauseReserved:          {"volume", "project"},
 		CauseReadOnly:          {"volume", "project"},
 		CauseIncomplete:        {"volume", "project"},

@@ -103,6 +103,7 @@ func (tx *Tx) markSnapshotDiverged(snap *cairn.Snapshot) {
 	row := *snap
 	row.Diverged = true
 	putRow(tx, tx.snapshots, &row)
+	tx.detachSnapshotHosts(&row)
 	all := slices.Collect(tx.InstancesOf(snap.ID))
 	exists := slices.ContainsFunc(all, func(i *cairn.SnapshotInstance) bool { return i.Have == cairn.Present })
 	for _, i := range all {

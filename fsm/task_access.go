@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 
@@ -75,6 +76,11 @@ func (v *View) allowProgress(t *cairn.Task, s *cairn.Share) derivedTaskState {
 	}
 	if o := deriveRuleTaskState(s, rule); o.state != cairn.TaskSucceeded || !s.IsVolume() {
 		return o
+	}
+	if rule.Snapshot != "" {
+		if o := v.snapshotExportProgress(s, rule.Snapshot); o.state != cairn.TaskSucceeded {
+			return o
+		}
 	}
 	// Also wait for any change of the volume's active replica, during which an existing attachment has
 	// no address.
@@ -211,6 +217,7 @@ func (tx *Tx) findRuleTarget(share cairn.ShareID, snapshot cairn.SnapshotID) (to
 		return to, fmt.Errorf("%s: %w", to.share.Ref(), notFoundError(cairn.KindSnapshot, snapshot))
 	case to.snapshot.Status == cairn.StatusDeleting:
 		return to, wrapf(cairn.ErrPrecondition, "%s: is being deleted", to.snapshot.Ref())
+	case to.share.IsVolume() && tx.hasVersion(SnapshotAttachmentsVersion):
 	case !tx.Type(to.share.Type).MountSnapshots:
 		return to, wrapf(cairn.ErrNotSupported, "%s: type %s does not offer mounted snapshots", to.snapshot.Ref(), to.share.Type)
 	}
@@ -218,6 +225,9 @@ func (tx *Tx) findRuleTarget(share cairn.ShareID, snapshot cairn.SnapshotID) (to
 }
 
 func (c *AllowAccess) apply(tx *Tx) (string, error) {
+	if c.Rule.Snapshot != "" {
+		return c.grant(tx)
+	}
 	if err := tx.checkVolumeAdmits(&c.Rule); err != nil {
 		return "", err
 	}
@@ -284,6 +294,8 @@ func (tx *Tx) checkRule(to ruleTarget, r *cairn.AccessRule) error {
 		return wrapf(cairn.ErrInvalid, "%s: a snapshot can only be read; use level ro", to.ref())
 	case to.share.IsVolume() && r.Kind != cairn.AccessHost:
 		return wrapf(cairn.ErrNotSupported, "%s: is a volume, which hosts attach; access rules are for file shares", to.ref())
+	case to.share.IsVolume() && to.snapshot != nil:
+		return cmp.Or(tx.checkCanAttachSnapshot(to), checkAttachmentHost(to, r))
 	case to.share.IsVolume():
 		return checkAttachmentHost(to, r)
 	}

@@ -267,7 +267,7 @@ func (tx *Tx) checkTypeFeatures(s *cairn.Share, t *cairn.ShareType) error {
 		lacks = "snapshots, and it is in group " + tx.Group(s.Group).Name
 	case s.Schedule.When != "" && s.Schedule.When != cairn.Never && !t.Snapshots:
 		lacks = "snapshots, and it has a schedule for them"
-	case mounted && !t.MountSnapshots:
+	case mounted && !t.MountSnapshots && !s.IsVolume():
 		lacks = "mounted snapshots, and it has some"
 	case tx.hasStandbysAfterRetype(s, t) && !tx.OffersReplicas(t):
 		lacks = "replicas, and it has several"

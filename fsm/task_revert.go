@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"cmp"
 	"fmt"
 	"time"
 
@@ -76,7 +77,7 @@ func (c *RevertShare) startTask(tx *Tx) error {
 	if err := tx.checkCapability(share, cairn.CapRevert); err != nil {
 		return err
 	}
-	if err := tx.checkUnused(share); err != nil {
+	if err := cmp.Or(tx.checkUnused(share), tx.checkSnapshotsDetached(share)); err != nil {
 		return err
 	}
 	if err := c.checkTarget(tx, share, snap); err != nil {

@@ -251,7 +251,7 @@ func (tx *Tx) checkNotInGroupSnapshot(old *cairn.Snapshot) error {
 		old.Ref(), groupSnap.Name, tx.Group(groupSnap.Group).Name), tx.Group(groupSnap.Group).Name, groupSnap.Name, groupSnap.Project)
 }
 
-// checkSnapshotUnused returns an error if a running clone, backup or revert needs the snapshot.
+// checkSnapshotUnused returns an error if a host, or a running clone, backup or revert, needs the snapshot.
 func (tx *Tx) checkSnapshotUnused(old *cairn.Snapshot) error {
 	for clone := range tx.SharesFrom(old.ID) {
 		if clone.Status == cairn.StatusCreating {
@@ -268,7 +268,7 @@ func (tx *Tx) checkSnapshotUnused(old *cairn.Snapshot) error {
 	if task.Running() && task.Snapshot == old.ID || want.Back.Base == old.ID || want.Revert == old.ID {
 		return wrapf(cairn.ErrInUse, "%s: %s is being reverted to it", old.Ref(), share.Ref())
 	}
-	return nil
+	return tx.checkSnapshotDetached(old)
 }
 
 // startSnapshotRemoval marks a snapshot as deleting and sets the desired state of all its instances

@@ -54,7 +54,7 @@ func (tx *Tx) checkDetached(s *cairn.Share) error {
 // checkVolumeAdmits checks a new or changed attachment against the volume's flags and reservations.
 func (tx *Tx) checkVolumeAdmits(rule *cairn.AccessRule) error {
 	s := tx.Share(rule.Share)
-	if s == nil || !s.IsVolume() || rule.Snapshot != "" {
+	if s == nil || !s.IsVolume() {
 		return nil
 	}
 	switch old := tx.findRule(ruleTarget{share: s}, rule); {
@@ -116,6 +116,9 @@ func (tx *Tx) checkHostMayAttach(to ruleTarget, old, rule *cairn.AccessRule) err
 	}
 	if old != nil && old.State.Denied() {
 		return wrapf(cairn.ErrBusy, "%s: is being detached from host %s; try again when it is", to.ref(), old.Who)
+	}
+	if to.snapshot != nil {
+		return nil // Its hosts only read.
 	}
 	for other := range tx.RulesOf(to.share.ID, "") {
 		isSameConsumer := rule.Consumer != "" && rule.Consumer == other.Consumer

@@ -57,8 +57,16 @@ func (a *Actor) planSchedule(view *fsm.View, id cairn.GroupID) schedulePlan {
 		p.blocked = errors.New("scheduled snapshot: " + failed[n-1].Fault.Message)
 		failed = failed[:n-1]
 	}
-	p.expired = append(p.expired, failed...)
+	p.expired = slices.DeleteFunc(append(p.expired, failed...), func(gs *cairn.GroupSnapshot) bool { return isAttached(view, gs) })
 	return p
+}
+
+// isAttached reports whether a host reads the snapshot of a member.
+func isAttached(v *fsm.View, gs *cairn.GroupSnapshot) bool {
+	return slices.ContainsFunc(gs.Snapshots, func(id cairn.SnapshotID) bool {
+		s := v.Snapshot(id)
+		return s != nil && len(v.SnapshotHosts(s)) > 0
+	})
 }
 
 // isGroupSnapshotComplete reports whether all member snapshots are available and healthy, so that

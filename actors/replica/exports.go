@@ -71,19 +71,23 @@ func wantedExports(w *Want, h *observation) wantedExportList {
 		if snap == nil || !snap.Ready || w.Share.Protocol == "" {
 			continue
 		}
-		list = append(list, wantedExport{
-			isPublished: len(s.Locations) > 0 || !s.isMounted(),
-			spec: drivers.ExportSpec{
-				ID:       drivers.ExportID{Replica: row.ID, Snapshot: s.Snapshot},
-				Share:    w.Share.ID,
-				Root:     snap.Root,
-				Epoch:    row.Epoch,
-				ReadOnly: true,
-				Version:  version,
-				Rules:    s.Rules,
-				Squash:   w.Squash,
-			},
-		})
+		spec := drivers.ExportSpec{
+			ID:       drivers.ExportID{Replica: row.ID, Snapshot: s.Snapshot},
+			Share:    w.Share.ID,
+			Root:     snap.Root,
+			Epoch:    row.Epoch,
+			ReadOnly: true,
+			Version:  version,
+			Rules:    s.Rules,
+			Squash:   w.Squash,
+		}
+		if w.Share.IsVolume() {
+			if !w.shouldExport() || s.Diverged {
+				continue // Only the replica that serves the volume serves its snapshots.
+			}
+			spec.Size, spec.SectorSize, spec.Rate, spec.Primary = s.size, w.Share.SectorSize, w.Rate, w.primary
+		}
+		list = append(list, wantedExport{spec: spec, isPublished: len(s.Locations) > 0 || !s.isMounted()})
 	}
 	for i := range list {
 		list[i].spec.Server, list[i].spec.HarmlessLosses = w.server, w.harmlessLosses

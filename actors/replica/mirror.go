@@ -117,7 +117,7 @@ func (m *syncStrategy) planNextSteps(ctx context.Context) (decision, error) {
 		}
 	}
 	if before != "" {
-		return decision{steps: append(m.planUnexportMirrored(), Step{Op: before})}, nil
+		return decision{steps: append(planUnexportAll(m.have), Step{Op: before})}, nil
 	}
 	var blocked error
 	if volume != nil {
@@ -232,7 +232,7 @@ func (m *syncStrategy) planDamagedReplica(ctx context.Context, damage error) (de
 			return decision{}, err
 		}
 	}
-	return decision{steps: m.planUnexportMirrored(), blocked: damage}, nil
+	return decision{steps: planUnexportAll(m.have), blocked: damage}, nil
 }
 
 // planAbandonedSnapshots deletes the snapshots that arrived from the primary after their deletion.

@@ -23,8 +23,12 @@ type suspender interface {
 	Suspend(ctx context.Context, id drivers.ExportID) error
 }
 
-// planSuspended plans an operation, but first suspends the replica's export.
+// planSuspended plans an operation, but first suspends the replica's export. The hosts of attached
+// snapshots must reconnect.
 func (s *subject) planSuspended(op Op) []Step {
+	if steps := slices.DeleteFunc(planUnexportAll(s.have), func(step Step) bool { return step.Snapshot == "" }); len(steps) > 0 && s.want.Share.IsVolume() {
+		return steps
+	}
 	if spec, isServed := s.have.findExport(""); isServed && spec.Root != "" {
 		return []Step{{Op: opSuspend}}
 	}

@@ -116,14 +116,3 @@ func (m *syncStrategy) keepMounts() {
 		m.want.primary = spec.Primary
 	}
 }
-
-// planUnexportMirrored removes the exports that read through the replica's mirror.
-func (m *syncStrategy) planUnexportMirrored() []Step {
-	if m.want.Share.IsOnVolume {
-		return planUnexportAll(m.have)
-	}
-	if _, isServed := m.have.findExport(""); isServed {
-		return []Step{{Op: OpUnexport}}
-	}
-	return nil
-}

@@ -77,6 +77,8 @@ type WantSnapshot struct {
 	// Together is true if the snapshot belongs to a group snapshot, which the barrier creates at
 	// one point in time for all members.
 	Together bool
+
+	size int64 // in bytes; set if the snapshot has rules
 }
 
 // buildDesiredState reads the desired state of the replica from the view. It has no side effects.
@@ -155,6 +157,9 @@ func (w *Want) readSnapshot(v *fsm.View, instance *cairn.SnapshotInstance, hasVe
 	s := WantSnapshot{
 		SnapshotInstance: instance, Rules: w.collectRules(v, instance.Snapshot), Diverged: snap != nil && snap.Diverged,
 		Object: v.SnapshotOrigin(instance.Snapshot), Together: v.IsInGroupSnapshot(instance.Snapshot),
+	}
+	if snap != nil {
+		s.size = snap.Size
 	}
 	if hasVersions && snap != nil && !snap.Diverged && snap.Status == cairn.StatusAvailable {
 		s.Version = snap.CreatedAt

@@ -177,6 +177,8 @@ func (p *planner) planSnapshots() {
 		}
 	}
 	for _, s := range schedule.ExpiredInOrder(keep, taken, func(s *cairn.Snapshot) int64 { return s.CreatedAt }) {
-		p.addStep(ExpireSnapshot, &fsm.ExpireSnapshot{Node: p.Node, ID: s.ID})
+		if len(p.view.SnapshotHosts(s)) == 0 {
+			p.addStep(ExpireSnapshot, &fsm.ExpireSnapshot{Node: p.Node, ID: s.ID})
+		}
 	}
 }

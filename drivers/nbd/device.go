@@ -22,7 +22,12 @@ import (
 // others' writes immediately, and a flush covers the writes acknowledged on all of them.
 type device struct {
 	hostio.Executor
-	bottom block.Snapshot // the open file, or a snapshot that only its pool can read
+	bottom block.Snapshot // the open file, or a snapshot that only its pool or primary can read
+}
+
+// snapshotOpener is a primary that verifies the reads of its snapshots.
+type snapshotOpener interface {
+	OpenSnapshot(ctx context.Context, id cairn.SnapshotID) (block.Snapshot, error)
 }
 
 // ServesPrimary implements drivers.PrimaryServer.
@@ -39,11 +44,21 @@ func (e *Exporter) stackLayers(ctx context.Context, spec drivers.ExportSpec) (d 
 		Threads:  []*semaphore.Weighted{semaphore.NewWeighted(volumeThreads), e.threads},
 	}}
 	var plain plainVolume
-	switch {
-	case spec.Primary != nil:
+	if spec.Primary != nil {
 		// Requests wait while a primary has too few replicas, so they must not hold the node's
 		// threads. All primaries share another limit, which one volume's reads must not use up.
 		d.Threads, d.Readers = nil, semaphore.NewWeighted(volumeThreads)
+	}
+	switch {
+	case spec.Primary != nil && spec.ID.Snapshot != "":
+		primary, ok := spec.Primary.(snapshotOpener)
+		if !ok {
+			return nil, fmt.Errorf("the primary cannot read snapshots: %w", cairn.ErrNotSupported)
+		}
+		d.bottom, err = primary.OpenSnapshot(ctx, spec.ID.Snapshot)
+		d.Device = readOnly{d.bottom}
+		return d, err
+	case spec.Primary != nil:
 		d.bottom, err = blockfile.OpenDevice(spec.Root, true)
 		d.Device = hostio.FromPrimary(spec.Primary, d.bottom)
 		return d, err

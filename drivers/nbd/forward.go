@@ -26,7 +26,8 @@ const (
 
 // Forwarding configures how an exporter reaches volumes that other nodes serve.
 type Forwarding struct {
-	// Route looks up a volume in this node's state, which may be stale. It must not block.
+	// Route looks up a volume in this node's state, which may be stale. It must not block. For an
+	// attached snapshot, it gets the snapshot's ID.
 	Route func(volume cairn.ShareID) Route
 	// TLS verifies that the peer is the given node. It must offer no client certificate.
 	TLS func(cairn.NodeID) *tls.Config

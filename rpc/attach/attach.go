@@ -2,10 +2,12 @@
 // root.
 //
 // The caller creates the attachment with VolumeService.AttachVolume, and removes it after
-// Disconnect. The package prints nothing and is independent of the CLI.
+// Disconnect. For an attached snapshot, the functions take its ID in place of the volume's.
+// The package prints nothing and is independent of the CLI.
 package attach
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -50,7 +52,7 @@ func ConnectWith(ctx context.Context, attachment *pb.Attachment, program string,
 			User: at.GetAuthUsername(), Password: at.GetAuthPassword(), TargetUser: at.GetTargetAuthUsername(), TargetPassword: at.GetTargetAuthPassword(),
 		}}.Connect(ctx)
 	}
-	volume := attachment.GetVolume()
+	volume := cmp.Or(attachment.GetSnapshot(), attachment.GetVolume())
 	relay, err := readRecord(volume)
 	if err != nil {
 		return "", err

@@ -34,6 +34,8 @@ const (
 // another node.
 type Relay struct {
 	Volume, Attachment string // IDs of the volume and its attachment
+	// IsSnapshot is set if Volume is the ID of an attached snapshot.
+	IsSnapshot bool
 	// Config returns the client configuration. It is called again when the volume is unreachable,
 	// because the CA may have been rotated.
 	Config func() (client.Config, error)
@@ -75,7 +77,11 @@ func (r *Relay) Serve(ctx context.Context) error {
 			}
 			return server, err
 		},
-		Attached: func(relay *disk.Relay) { go r.reconnectWhenVolumeGrows(ctx, relay, refresh) },
+		Attached: func(relay *disk.Relay) {
+			if !r.IsSnapshot {
+				go r.reconnectWhenVolumeGrows(ctx, relay, refresh)
+			}
+		},
 	})
 	if errors.Is(err, cairn.ErrNotFound) {
 		return errors.Join(err, r.revoke(ctx, record))
@@ -137,12 +143,11 @@ func (r *Relay) dialURL(ctx context.Context, url string) (*nbd.Client, error) {
 
 // queryURL implements locator.query.
 func (r *Relay) queryURL(ctx context.Context) (string, error) {
-	response, err := r.cluster.Load().Volumes().ListAttachments(ctx, &pb.ListAttachmentsRequest{Volume: r.Volume})
+	all, err := r.listAttachments(ctx)
 	if err != nil {
 		r.reloadAfterFailure(ctx)
 		return "", err
 	}
-	all := response.GetAttachments()
 	at := slices.IndexFunc(all, func(a *pb.Attachment) bool { return a.GetId() == r.Attachment })
 	if at < 0 || cairn.RuleState(all[at].GetState()).Denied() {
 		return "", fmt.Errorf("volume %s: is no longer attached to this machine: %w", r.Volume, cairn.ErrNotFound)
@@ -151,6 +156,16 @@ func (r *Relay) queryURL(ctx context.Context) (string, error) {
 		return urls[len(urls)-1], nil // A service address comes first, and would hide a move.
 	}
 	return "", nil
+}
+
+func (r *Relay) listAttachments(ctx context.Context) ([]*pb.Attachment, error) {
+	volumes := r.cluster.Load().Volumes()
+	if r.IsSnapshot {
+		response, err := volumes.ListSnapshotAttachments(ctx, &pb.ListSnapshotAttachmentsRequest{Snapshot: r.Volume})
+		return response.GetAttachments(), err
+	}
+	response, err := volumes.ListAttachments(ctx, &pb.ListAttachmentsRequest{Volume: r.Volume})
+	return response.GetAttachments(), err
 }
 
 // reconnectWhenVolumeGrows polls the volume's size and reconnects when it has grown. An NBD server

@@ -32,9 +32,14 @@ func newConnection(rule *cairn.AccessRule, secret string, active *cairn.Replica)
 	}
 	c := &connection{rule: rule, secret: secret}
 	for _, location := range locations {
-		if at, err := url.Parse(location.URL); err == nil {
-			c.targets = append(c.targets, at)
+		at, err := url.Parse(location.URL)
+		if err != nil {
+			continue
 		}
+		if rule.Snapshot != "" { // The volume's addresses serve its snapshots, and follow a failover.
+			at.Path = "/" + string(rule.Snapshot)
+		}
+		c.targets = append(c.targets, at)
 	}
 	if len(c.targets) == 0 {
 		return nil

@@ -87,6 +87,10 @@ var methods = map[string]methodPolicy{
 	pb.VolumeService_ScrubVolume_FullMethodName:     {cairn.UserMember, scopeProject, leaderChange},
 	pb.VolumeService_ListAttachments_FullMethodName: {cairn.UserReader, scopeProject, localRead},
 
+	pb.VolumeService_AttachSnapshot_FullMethodName:          {cairn.UserMember, scopeProject, leaderChange},
+	pb.VolumeService_DetachSnapshot_FullMethodName:          {cairn.UserMember, scopeProject, leaderChange},
+	pb.VolumeService_ListSnapshotAttachments_FullMethodName: {cairn.UserReader, scopeProject, localRead},
+
 	pb.ReplicaService_AddReplica_FullMethodName:    {cairn.UserMember, scopeProject, leaderChange},
 	pb.ReplicaService_RemoveReplica_FullMethodName: {cairn.UserMember, scopeProject, leaderChange},
 	pb.ReplicaService_GetReplica_FullMethodName:    {cairn.UserReader, scopeProject, localRead},

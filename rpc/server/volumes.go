@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"iter"
 	"slices"
 	"strings"
 
@@ -80,13 +81,9 @@ func (s *volumeService) AttachVolume(ctx context.Context, req *pb.AttachVolumeRe
 	if err != nil {
 		return nil, err
 	}
-	row := out.view.Rule(cairn.RuleID(out.id))
-	switch {
-	case row == nil && out.isDryRun:
-		rule.CreatedAt = s.nowNanos()
-		row = &rule
-	case row == nil:
-		return nil, objectDeletedError(cairn.KindRule, out.id)
+	row, err := s.committedAttachment(out, &rule)
+	if err != nil {
+		return nil, err
 	}
 	response := &pb.AttachVolumeResponse{Attachment: s.attachmentPB(out.view, row, !out.isDryRun), Event: out.view.LastEvent(), Task: out.taskPB()}
 	v, err := s.viewWithChange(ctx, out)
@@ -98,6 +95,18 @@ func (s *volumeService) AttachVolume(ctx context.Context, req *pb.AttachVolumeRe
 	}
 	response.Notes = s.attachmentAddressNotes(v, row)
 	return response, nil
+}
+
+// committedAttachment returns the row that a request has written, or in a dry run the requested one.
+func (s *Server) committedAttachment(out outcome, requested *cairn.AccessRule) (*cairn.AccessRule, error) {
+	switch row := out.view.Rule(cairn.RuleID(out.id)); {
+	case row != nil:
+		return row, nil
+	case !out.isDryRun:
+		return nil, objectDeletedError(cairn.KindRule, out.id)
+	}
+	requested.CreatedAt = s.nowNanos()
+	return requested, nil
 }
 
 // DetachVolume revokes a host's access to a volume.
@@ -114,7 +123,7 @@ func (s *volumeService) DetachVolume(ctx context.Context, req *pb.DetachVolumeRe
 				found = &fenced
 				return &fsm.DenyAccess{Rule: found.ID, FencedFrom: volume.ID}, nil
 			}
-			if found, err = findAttachment(v, volume, req.GetHost()); err != nil {
+			if found, err = findAttachment(volume.Ref(), v.RulesOf(volume.ID, ""), req.GetHost()); err != nil {
 				return nil, err
 			}
 			return &fsm.DenyAccess{Rule: found.ID}, nil
@@ -131,10 +140,10 @@ func (s *volumeService) DetachVolume(ctx context.Context, req *pb.DetachVolumeRe
 	return response, nil
 }
 
-// findAttachment finds the volume's attachment to a host. An empty host selects the only
-// attachment.
-func findAttachment(v *fsm.View, volume *cairn.Share, host string) (*cairn.AccessRule, error) {
-	all := slices.Collect(v.RulesOf(volume.ID, ""))
+// findAttachment finds a host among the attachments of a volume or snapshot. An empty host selects
+// the only attachment.
+func findAttachment(owner cairn.Ref, rules iter.Seq[*cairn.AccessRule], host string) (*cairn.AccessRule, error) {
+	all := slices.Collect(rules)
 	var hosts []string
 	for _, rule := range all {
 		if rule.Who == host || host == "" && len(all) == 1 {
@@ -144,11 +153,11 @@ func findAttachment(v *fsm.View, volume *cairn.Share, host string) (*cairn.Acces
 	}
 	switch {
 	case len(all) == 0:
-		return nil, fmt.Errorf("%s: is not attached to any host: %w", volume.Ref(), cairn.ErrNotFound)
+		return nil, fmt.Errorf("%s: is not attached to any host: %w", owner, cairn.ErrNotFound)
 	case host == "":
-		return nil, fmt.Errorf("%s: is attached to %d hosts; name one of them: %s: %w", volume.Ref(), len(all), namelist.Join(hosts), cairn.ErrInvalid)
+		return nil, fmt.Errorf("%s: is attached to %d hosts; name one of them: %s: %w", owner, len(all), namelist.Join(hosts), cairn.ErrInvalid)
 	}
-	return nil, fmt.Errorf("%s: is not attached to host %s; it is attached to %s: %w", volume.Ref(), quoteTruncated(host), namelist.Join(hosts), cairn.ErrNotFound)
+	return nil, fmt.Errorf("%s: is not attached to host %s; it is attached to %s: %w", owner, quoteTruncated(host), namelist.Join(hosts), cairn.ErrNotFound)
 }
 
 // ListAttachments returns a volume's attachments. Readers do not receive the connection secrets.
@@ -162,20 +171,24 @@ func (s *volumeService) ListAttachments(ctx context.Context, req *pb.ListAttachm
 	if err != nil {
 		return nil, err
 	}
-	response := &pb.ListAttachmentsResponse{Fenced: fencedHostsPB(volume)}
-	for rule := range v.RulesOf(volume.ID, "") {
-		response.Attachments = append(response.Attachments, s.attachmentPB(v, rule, roleRank[caller.rights.roleIn(volume.Project)] >= roleRank[cairn.UserMember]))
+	return &pb.ListAttachmentsResponse{Attachments: s.attachmentsPB(v, caller, volume, ""), Fenced: fencedHostsPB(volume)}, nil
+}
+
+// attachmentsPB lists the attachments of a volume, or of its snapshot if that is not "".
+func (s *Server) attachmentsPB(v *fsm.View, caller *caller, volume *cairn.Share, snapshot cairn.SnapshotID) (all []*pb.Attachment) {
+	for rule := range v.RulesOf(volume.ID, snapshot) {
+		all = append(all, s.attachmentPB(v, rule, roleRank[caller.rights.roleIn(volume.Project)] >= roleRank[cairn.UserMember]))
 	}
-	slices.SortFunc(response.Attachments, func(a, b *pb.Attachment) int { return cmp.Compare(a.GetHost(), b.GetHost()) })
-	return response, nil
+	slices.SortFunc(all, func(a, b *pb.Attachment) int { return cmp.Compare(a.GetHost(), b.GetHost()) })
+	return all
 }
 
 func (s *Server) attachmentPB(v *fsm.View, rule *cairn.AccessRule, withSecret bool) *pb.Attachment {
 	response := &pb.Attachment{
 		Id: string(rule.ID), Volume: string(rule.Share), Host: rule.Who, Level: string(rule.Level), State: string(rule.State), CreatedAt: formatTimestamp(rule.CreatedAt),
-		Initiator: rule.Initiator, Consumer: rule.Consumer,
+		Initiator: rule.Initiator, Consumer: rule.Consumer, Snapshot: string(rule.Snapshot),
 	}
-	if withSecret {
+	if withSecret && (rule.Snapshot == "" || isSnapshotExported(v, rule)) {
 		key, _ := s.attachmentSecret(rule.ID)
 		if c := newConnection(rule, key, v.Replica(v.Share(rule.Share).Active)); c != nil && !c.awaitsAssignedAddress(v) {
 			response.Urls, response.Connection = c.targetURLs(), c.toPB()
@@ -184,6 +197,11 @@ func (s *Server) attachmentPB(v *fsm.View, rule *cairn.AccessRule, withSecret bo
 		}
 	}
 	return response
+}
+
+func isSnapshotExported(v *fsm.View, rule *cairn.AccessRule) bool {
+	instance := v.Instance(rule.Snapshot, v.Share(rule.Share).Active)
+	return instance != nil && len(instance.Locations) > 0
 }
 
 // explainAttachments adds to an explanation which hosts a volume is attached to, and why other
@@ -195,6 +213,11 @@ func (q *explainer) explainAttachments(f *facts, s *cairn.Share) {
 	rules := slices.Collect(q.view.RulesOf(s.ID, ""))
 	for _, rule := range rules {
 		f.addLine("attachment", "host %s, %s, %s, created %s ago", rule.Who, rule.Level, rule.State, q.formatAge(rule.CreatedAt))
+	}
+	for rule := range q.view.AllRulesOf(s.ID) {
+		if snap := q.view.Snapshot(rule.Snapshot); snap != nil {
+			f.addLine("snapshot", "%s is attached to host %s, %s, created %s ago", snap.Name, rule.Who, rule.State, q.formatAge(rule.CreatedAt))
+		}
 	}
 	q.explainFencedHosts(f, s)
 	q.explainRestrictions(f, s)

@@ -25,6 +25,7 @@ var causeAdvice = map[cairn.Cause]string{
 	cairn.CauseProtected:         "run: `cairn {kind} set {name} --protected=false --project {project}`",
 	cairn.CauseDetachStuck:       "--now deletes it permanently",
 	cairn.CauseAttached:          "run: `cairn volume detach {volume} --host {host} --project {project}`",
+	cairn.CauseSnapshotAttached:  "run: `cairn snapshot detach volume/{volume} {snapshot} --host {host} --project {project}`",
 	cairn.CauseReserved:          "see: `cairn why volume/{volume} --project {project}`",
 	cairn.CauseReadOnly:          "add --read-only, or run: `cairn volume set {volume} --read-only=false --project {project}`",
 	cairn.CauseIncomplete:        "see: `cairn why volume/{volume} --project {project}`",

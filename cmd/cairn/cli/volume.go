@@ -7,6 +7,7 @@ import (
 	"fmt"
 
 	"github.com/spf13/cobra"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/rpc/attach"
@@ -110,8 +111,9 @@ func (a *App) resolveInitiator(volume *pb.Share, host, explicit string) (string,
 }
 
 func (a *App) newVolumeAttachCmd() *cobra.Command {
-	var host, initiator string
-	var readOnly, here bool
+	var target attachTarget
+	var initiator string
+	var readOnly bool
 	var format attachFormat
 	cmd := a.newCommand(commandSpec{
 		use: "attach", args: []arg{volumeArg}, short: "Attach a volume to a host and print its URL",
@@ -139,13 +141,10 @@ cairn volume attach db --format libvirt > db.xml
 cairn volume attach db --host web1 --initiator iqn.1993-08.org.debian:01:f3a2`,
 		features: withOutput | withProject | withDryRun | withWait,
 		run: func(ctx context.Context, r *runner, args []string) error {
-			if err := format.check(r, here); err != nil {
+			if err := format.check(r, target.isHere); err != nil {
 				return err
 			}
-			name, err := a.resolveHost(host)
-			if err == nil && here {
-				err = checkLocalAttach(host)
-			}
+			name, err := target.resolve(a)
 			if err != nil {
 				return err
 			}
@@ -162,16 +161,13 @@ cairn volume attach db --host web1 --initiator iqn.1993-08.org.debian:01:f3a2`,
 				return err
 			}
 			in := &pb.AttachVolumeRequest{Volume: trimKindPrefix(cairn.KindVolume, args[0]), Host: name, Level: string(level), Initiator: initiatorName}
-			return attachVolume(ctx, r, found.GetShare(), in, here, format)
+			return attachVolume(ctx, r, found.GetShare(), in, target.isHere, format)
 		},
 	})
-	cmd.Flags().StringVar(&host, "host", "", "`NAME` of the host (default: this machine's)")
+	target.addFlags(cmd, "connect it as a block device on this machine and print the device path")
 	cmd.Flags().BoolVar(&readOnly, "read-only", false, "attach the volume read-only")
 	cmd.Flags().StringVar(&initiator, "initiator", "", "iSCSI `NAME` of the host, for volumes over iSCSI (default: this machine's)")
-	cmd.Flags().BoolVar(&here, "here", false, "connect it as a block device on this machine and print the device path")
-	cmd.Flags().StringVar(&format.name, "format", attachAsURL, "`FORMAT` of the output: url, qemu or libvirt")
-	cmd.Flags().StringVar(&format.tlsDir, "tls-dir", qemuTLSDir, "`DIR` on the host with the cluster's ca-cert.pem, for --format qemu")
-	cmd.Flags().StringVar(&format.target, "target", defaultDiskTarget, "`NAME` of the disk in the guest, for --format libvirt")
+	format.addFlags(cmd)
 	return cmd
 }
 
@@ -217,6 +213,12 @@ func attachVolume(ctx context.Context, r *runner, volume *pb.Share, in *pb.Attac
 	if !here {
 		r.warnAboutUnservedAddress(ref, resp)
 	}
+	return r.printAttachment(ctx, ref, attachment, here, format, r.suggestCommand("cairn volume attachments %s -o wide", in.GetVolume()))
+}
+
+// printAttachment prints what a host connects to, or with here the device that it has connected.
+// listing is the command that shows the URL later.
+func (r *runner) printAttachment(ctx context.Context, ref string, attachment *pb.Attachment, here bool, format attachFormat, listing string) (err error) {
 	res, url := attachmentView.newRowResult(attachment), attachmentURL(attachment)
 	if here {
 		if url, err = r.connectLocalDevice(ctx, attachment); err != nil {
@@ -230,7 +232,7 @@ func attachVolume(ctx context.Context, r *runner, volume *pb.Share, in *pb.Attac
 	}
 	res.text = func(out *bytes.Buffer, _ printer) { fmt.Fprintln(out, url) }
 	if url == "" { // There is no URL yet, because the command did not wait for the volume to be exported.
-		r.notef("%s is not served yet; see: %s", ref, r.suggestCommand("cairn volume attachments %s -o wide", in.GetVolume()))
+		r.notef("%s is not served yet; see: %s", ref, listing)
 		res.text = func(*bytes.Buffer, printer) {}
 	}
 	return r.print(res)
@@ -258,8 +260,7 @@ func (r *runner) attachAndWait(ctx context.Context, in *pb.AttachVolumeRequest) 
 }
 
 func (a *App) newVolumeDetachCmd() *cobra.Command {
-	var host string
-	var here bool
+	var target attachTarget
 	cmd := a.newCommand(commandSpec{
 		use: "detach", args: []arg{volumeArg}, short: "Detach a volume from a host",
 		long: `Detach a volume from a host. First unmount its file systems and disconnect the device there: data that the host has not written
@@ -271,18 +272,14 @@ cairn volume detach db --here
 cairn volume detach db --host web1`,
 		features: withOutput | withProject | withDryRun | withWait,
 		run: func(ctx context.Context, r *runner, args []string) error {
-			name, err := a.resolveHost(host)
-			if err == nil && here {
-				err = checkLocalAttach(host)
-			}
+			name, err := target.resolve(a)
 			if err != nil {
 				return err
 			}
-			return detachVolume(ctx, r, trimKindPrefix(cairn.KindVolume, args[0]), name, here)
+			return detachVolume(ctx, r, trimKindPrefix(cairn.KindVolume, args[0]), name, target.isHere)
 		},
 	})
-	cmd.Flags().BoolVar(&here, "here", false, "disconnect its device on this machine first")
-	cmd.Flags().StringVar(&host, "host", "", "`NAME` of the host (default: this machine's)")
+	target.addFlags(cmd, "disconnect its device on this machine first")
 	return cmd
 }
 
@@ -301,6 +298,10 @@ func detachVolume(ctx context.Context, r *runner, volume, host string, here bool
 	if err != nil {
 		return err
 	}
+	return r.printDetached(ref, host, resp)
+}
+
+func (r *runner) printDetached(ref, host string, resp proto.Message) error {
 	r.printIfDryRun("detach %s from host %s", ref, host)
 	return r.print(newMessageResult(ref, ref+" "+r.taskOutcomeText("detached from host "+host, "is being detached from host "+host), resp))
 }

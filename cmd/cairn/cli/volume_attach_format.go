@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"encoding/xml"
 	"fmt"
 	"net"
@@ -8,6 +9,8 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
+
+	"github.com/spf13/cobra"
 
 	"github.com/cairn-storage/cairn"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
@@ -29,6 +32,12 @@ const (
 // attachFormat holds the flags that choose how volume attach prints an attachment.
 type attachFormat struct {
 	name, tlsDir, target string
+}
+
+func (f *attachFormat) addFlags(cmd *cobra.Command) {
+	cmd.Flags().StringVar(&f.name, "format", attachAsURL, "`FORMAT` of the output: url, qemu or libvirt")
+	cmd.Flags().StringVar(&f.tlsDir, "tls-dir", qemuTLSDir, "`DIR` on the host with the cluster's ca-cert.pem, for --format qemu")
+	cmd.Flags().StringVar(&f.target, "target", defaultDiskTarget, "`NAME` of the disk in the guest, for --format libvirt")
 }
 
 // check rejects flags that cannot work, before the volume is attached.
@@ -120,7 +129,8 @@ func (f attachFormat) render(r *runner, a *pb.Attachment) (string, error) {
 // qemuOptions returns the options for QEMU's command line, one on each line.
 func (d vmDisk) qemuOptions(tlsDir string) string {
 	// A node name has at most 31 characters. The end of a UUID is its random part.
-	id := "cairn-" + d.GetVolumeId()[strings.LastIndex(d.GetVolumeId(), "-")+1:]
+	disk := cmp.Or(d.attachment.GetSnapshot(), d.GetVolumeId())
+	id := "cairn-" + disk[strings.LastIndex(disk, "-")+1:]
 	var object, blockdev string
 	if d.isISCSI() {
 		object = fmt.Sprintf("-object secret,id=%s-chap,data=%s\n", id, d.GetAuthPassword())

@@ -24,16 +24,26 @@ import (
 // to the cluster.
 const diskCommand = "disk"
 
-// checkLocalAttach checks that a volume can be attached to this machine with --here. The user must
-// be root and must not also pass --host.
-func checkLocalAttach(hostFlag string) error {
+// attachTarget holds the flags that choose the host of an attachment.
+type attachTarget struct {
+	host   string
+	isHere bool
+}
+
+func (t *attachTarget) addFlags(cmd *cobra.Command, hereUsage string) {
+	cmd.Flags().StringVar(&t.host, "host", "", "`NAME` of the host (default: this machine's)")
+	cmd.Flags().BoolVar(&t.isHere, "here", false, hereUsage)
+}
+
+// resolve returns the name of the host.
+func (t *attachTarget) resolve(a *App) (string, error) {
 	switch {
-	case hostFlag != "":
-		return usagef("--here attaches to this machine, and --host to another one; use only one of them")
-	case os.Geteuid() != 0:
-		return preconditionf("--here: only root can connect disks of this machine; run the command with sudo")
+	case t.isHere && t.host != "":
+		return "", usagef("--here attaches to this machine, and --host to another one; use only one of them")
+	case t.isHere && os.Geteuid() != 0:
+		return "", preconditionf("--here: only root can connect disks of this machine; run the command with sudo")
 	}
-	return nil
+	return a.resolveHost(t.host)
 }
 
 // connectLocalDevice connects an attachment as a block device on this machine and returns the
@@ -51,20 +61,25 @@ func (r *runner) connectLocalDevice(ctx context.Context, attachment *pb.Attachme
 	if err != nil {
 		return "", err
 	}
-	device, err = attach.Connect(ctx, attachment, []string{string(cairn.KindVolume), diskCommand, attachment.GetVolume(), attachment.GetId(), "--config", path})
+	kind := cairn.KindVolume
+	args := []string{string(kind), diskCommand, cmp.Or(attachment.GetSnapshot(), attachment.GetVolume()), attachment.GetId(), "--config", path}
+	if attachment.GetSnapshot() != "" {
+		kind, args = cairn.KindSnapshot, append(args, "--snapshot")
+	}
+	device, err = attach.Connect(ctx, attachment, args)
 	switch {
 	case err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded):
-		return "", &messageError{fmt.Sprintf("volume is attached, but this machine cannot reach it at %s within %s; check the firewalls in between",
-			attachment.GetConnection().GetData().GetTargetPortal(), r.flags.timeout), cairn.ErrTimeout}
+		return "", &messageError{fmt.Sprintf("%s is attached, but this machine cannot reach it at %s within %s; check the firewalls in between",
+			kind, attachment.GetConnection().GetData().GetTargetPortal(), r.flags.timeout), cairn.ErrTimeout}
 	case errors.Is(err, attach.ErrRelay):
 		cause := strings.TrimPrefix(err.Error(), attach.ErrRelay.Error()+": ")
-		return "", preconditionf("volume is attached, but not available as a disk of this machine: %s", strings.TrimPrefix(cause, "cairn: "))
+		return "", preconditionf("%s is attached, but not available as a disk of this machine: %s", kind, strings.TrimPrefix(cause, "cairn: "))
 	}
 	return device, err
 }
 
 func (a *App) newVolumeDiskCmd() *cobra.Command {
-	var leaveCgroups bool
+	var leaveCgroups, isSnapshot bool
 	var cacheDir string
 	cmd := a.newCommand(commandSpec{
 		use: diskCommand, args: []arg{{name: "VOLUME"}, {name: "ATTACHMENT"}}, short: "Relay the kernel's NBD requests for a volume", features: noDeadline,
@@ -79,7 +94,7 @@ func (a *App) newVolumeDiskCmd() *cobra.Command {
 			}
 			flusherErr := process.SetIOFlusher()
 			relay := &attach.Relay{
-				Volume: args[0], Attachment: args[1],
+				Volume: args[0], Attachment: args[1], IsSnapshot: isSnapshot,
 				Config: func() (client.Config, error) {
 					cfg, err := r.loadClientConfig(r.flags)
 					// The relay outlives the shell whose CAIRN_ADDR it inherits.
@@ -99,6 +114,7 @@ func (a *App) newVolumeDiskCmd() *cobra.Command {
 	})
 	cmd.Flags().BoolVar(&leaveCgroups, "leave-cgroups", false, "leave the control groups of the container that started this process")
 	cmd.Flags().StringVar(&cacheDir, "cache-dir", "", "`DIRECTORY` that stores the addresses of the cluster's nodes")
+	cmd.Flags().BoolVar(&isSnapshot, "snapshot", false, "VOLUME is the ID of a snapshot")
 	cmd.Hidden = true
 	return cmd
 }

@@ -19,7 +19,6 @@ import (
 	"github.com/cairn-storage/cairn/drivers/nbd"
 	"github.com/cairn-storage/cairn/drivers/tool"
 	"github.com/cairn-storage/cairn/fsm"
-	"github.com/cairn-storage/cairn/gateway"
 )
 
 // NBDConfig configures NBD exports of volumes. NBD is disabled if the section is absent.
@@ -151,13 +150,21 @@ func newNBDForwardingConfig(config Config, member *cluster.Node) *nbd.Forwarding
 	}
 }
 
-// findRouteToVolume returns the route to the node of a volume's active replica.
+// findRouteToVolume returns the route to the node of a volume's active replica. That node also serves
+// the volume's snapshots, whose IDs are accepted in place of the volume's.
 func findRouteToVolume(v *fsm.View, self cairn.NodeID, volume cairn.ShareID) nbd.Route {
+	var snapshot cairn.SnapshotID
+	if row := v.Snapshot(cairn.SnapshotID(volume)); row != nil {
+		volume, snapshot = row.Share, row.ID
+	}
 	share := v.Share(volume)
 	if share == nil || share.Deleted() || share.Protocol != cairn.ProtocolNBD {
 		return nbd.Route{}
 	}
-	route := nbd.Route{Rules: gateway.ShareAccessRules(v, volume)}
+	var route nbd.Route
+	for rule := range v.RulesOf(volume, snapshot) {
+		route.Rules = append(route.Rules, *rule)
+	}
 	active := v.Replica(share.Active)
 	if active == nil || active.Node == self {
 		return route

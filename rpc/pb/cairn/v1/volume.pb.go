@@ -21,7 +21,7 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// Attachment gives one host access to a volume.
+// Attachment gives one host access to a volume, or to one of its snapshots.
 type Attachment struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Unique ID (UUIDv7).
@@ -48,7 +48,9 @@ type Attachment struct {
 	// As in AttachVolumeRequest.
 	Consumer string `protobuf:"bytes,10,opt,name=consumer,proto3" json:"consumer,omitempty"`
 	// The volume's logical sector size in bytes, or 0 if it has no fixed one. Set with connection.
-	SectorSize    int64 `protobuf:"varint,11,opt,name=sector_size,json=sectorSize,proto3" json:"sector_size,omitempty"`
+	SectorSize int64 `protobuf:"varint,11,opt,name=sector_size,json=sectorSize,proto3" json:"sector_size,omitempty"`
+	// The ID of the attached snapshot; empty if the volume itself is attached.
+	Snapshot      string `protobuf:"bytes,12,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -158,6 +160,13 @@ func (x *Attachment) GetSectorSize() int64 {
 		return x.SectorSize
 	}
 	return 0
+}
+
+func (x *Attachment) GetSnapshot() string {
+	if x != nil {
+		return x.Snapshot
+	}
+	return ""
 }
 
 // Connection has the structure and field names of OpenStack Cinder's connection info, so that
@@ -1615,11 +1624,422 @@ func (x *ListAttachmentsResponse) GetFenced() []*Attachment {
 	return nil
 }
 
+// AttachSnapshotRequest names a snapshot and a host.
+type AttachSnapshotRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Idempotency token and dry-run flag.
+	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
+	// ID of the snapshot, or its name together with volume.
+	Snapshot string `protobuf:"bytes,2,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
+	// ID or name of the volume. Required if snapshot is a name.
+	Volume string `protobuf:"bytes,3,opt,name=volume,proto3" json:"volume,omitempty"`
+	// Project in which names are resolved; empty means the caller's.
+	Project string `protobuf:"bytes,4,opt,name=project,proto3" json:"project,omitempty"`
+	// Name of the host: 1 to 255 of letters, digits, '-', '_' and '.'.
+	Host          string `protobuf:"bytes,5,opt,name=host,proto3" json:"host,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AttachSnapshotRequest) Reset() {
+	*x = AttachSnapshotRequest{}
+	mi := &file_cairn_v1_volume_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AttachSnapshotRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AttachSnapshotRequest) ProtoMessage() {}
+
+func (x *AttachSnapshotRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_volume_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AttachSnapshotRequest.ProtoReflect.Descriptor instead.
+func (*AttachSnapshotRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_volume_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *AttachSnapshotRequest) GetMutation() *Mutation {
+	if x != nil {
+		return x.Mutation
+	}
+	return nil
+}
+
+func (x *AttachSnapshotRequest) GetSnapshot() string {
+	if x != nil {
+		return x.Snapshot
+	}
+	return ""
+}
+
+func (x *AttachSnapshotRequest) GetVolume() string {
+	if x != nil {
+		return x.Volume
+	}
+	return ""
+}
+
+func (x *AttachSnapshotRequest) GetProject() string {
+	if x != nil {
+		return x.Project
+	}
+	return ""
+}
+
+func (x *AttachSnapshotRequest) GetHost() string {
+	if x != nil {
+		return x.Host
+	}
+	return ""
+}
+
+// AttachSnapshotResponse holds the attachment as it is now, most likely still "applying".
+type AttachSnapshotResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The attachment.
+	Attachment *Attachment `protobuf:"bytes,1,opt,name=attachment,proto3" json:"attachment,omitempty"`
+	// Sequence number of the newest event. Pass it to FollowEvents to wait for later changes.
+	Event uint64 `protobuf:"varint,2,opt,name=event,proto3" json:"event,omitempty"`
+	// The task to pass to WaitTask. Absent in a dry run.
+	Task          *Task `protobuf:"bytes,3,opt,name=task,proto3" json:"task,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AttachSnapshotResponse) Reset() {
+	*x = AttachSnapshotResponse{}
+	mi := &file_cairn_v1_volume_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AttachSnapshotResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AttachSnapshotResponse) ProtoMessage() {}
+
+func (x *AttachSnapshotResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_volume_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AttachSnapshotResponse.ProtoReflect.Descriptor instead.
+func (*AttachSnapshotResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_volume_proto_rawDescGZIP(), []int{20}
+}
+
+func (x *AttachSnapshotResponse) GetAttachment() *Attachment {
+	if x != nil {
+		return x.Attachment
+	}
+	return nil
+}
+
+func (x *AttachSnapshotResponse) GetEvent() uint64 {
+	if x != nil {
+		return x.Event
+	}
+	return 0
+}
+
+func (x *AttachSnapshotResponse) GetTask() *Task {
+	if x != nil {
+		return x.Task
+	}
+	return nil
+}
+
+// DetachSnapshotRequest names an attachment of a snapshot by its host.
+type DetachSnapshotRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Idempotency token and dry-run flag.
+	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
+	// ID of the snapshot, or its name together with volume.
+	Snapshot string `protobuf:"bytes,2,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
+	// ID or name of the volume. Required if snapshot is a name.
+	Volume string `protobuf:"bytes,3,opt,name=volume,proto3" json:"volume,omitempty"`
+	// Project in which names are resolved; empty means the caller's.
+	Project string `protobuf:"bytes,4,opt,name=project,proto3" json:"project,omitempty"`
+	// Name of the host; may be empty if the snapshot has one attachment.
+	Host          string `protobuf:"bytes,5,opt,name=host,proto3" json:"host,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DetachSnapshotRequest) Reset() {
+	*x = DetachSnapshotRequest{}
+	mi := &file_cairn_v1_volume_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DetachSnapshotRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DetachSnapshotRequest) ProtoMessage() {}
+
+func (x *DetachSnapshotRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_volume_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DetachSnapshotRequest.ProtoReflect.Descriptor instead.
+func (*DetachSnapshotRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_volume_proto_rawDescGZIP(), []int{21}
+}
+
+func (x *DetachSnapshotRequest) GetMutation() *Mutation {
+	if x != nil {
+		return x.Mutation
+	}
+	return nil
+}
+
+func (x *DetachSnapshotRequest) GetSnapshot() string {
+	if x != nil {
+		return x.Snapshot
+	}
+	return ""
+}
+
+func (x *DetachSnapshotRequest) GetVolume() string {
+	if x != nil {
+		return x.Volume
+	}
+	return ""
+}
+
+func (x *DetachSnapshotRequest) GetProject() string {
+	if x != nil {
+		return x.Project
+	}
+	return ""
+}
+
+func (x *DetachSnapshotRequest) GetHost() string {
+	if x != nil {
+		return x.Host
+	}
+	return ""
+}
+
+// DetachSnapshotResponse identifies the attachment that is being removed.
+type DetachSnapshotResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The attachment's ID.
+	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// Sequence number of the newest event. Pass it to FollowEvents to wait for later changes.
+	Event uint64 `protobuf:"varint,2,opt,name=event,proto3" json:"event,omitempty"`
+	// The task to pass to WaitTask. Absent in a dry run.
+	Task          *Task `protobuf:"bytes,3,opt,name=task,proto3" json:"task,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DetachSnapshotResponse) Reset() {
+	*x = DetachSnapshotResponse{}
+	mi := &file_cairn_v1_volume_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DetachSnapshotResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DetachSnapshotResponse) ProtoMessage() {}
+
+func (x *DetachSnapshotResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_volume_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DetachSnapshotResponse.ProtoReflect.Descriptor instead.
+func (*DetachSnapshotResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_volume_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *DetachSnapshotResponse) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *DetachSnapshotResponse) GetEvent() uint64 {
+	if x != nil {
+		return x.Event
+	}
+	return 0
+}
+
+func (x *DetachSnapshotResponse) GetTask() *Task {
+	if x != nil {
+		return x.Task
+	}
+	return nil
+}
+
+// ListSnapshotAttachmentsRequest names a snapshot.
+type ListSnapshotAttachmentsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// ID of the snapshot, or its name together with volume.
+	Snapshot string `protobuf:"bytes,1,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
+	// ID or name of the volume. Required if snapshot is a name.
+	Volume string `protobuf:"bytes,2,opt,name=volume,proto3" json:"volume,omitempty"`
+	// Project in which names are resolved; empty means the caller's.
+	Project string `protobuf:"bytes,3,opt,name=project,proto3" json:"project,omitempty"`
+	// Consistency options of the read.
+	Read          *Read `protobuf:"bytes,4,opt,name=read,proto3" json:"read,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListSnapshotAttachmentsRequest) Reset() {
+	*x = ListSnapshotAttachmentsRequest{}
+	mi := &file_cairn_v1_volume_proto_msgTypes[23]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListSnapshotAttachmentsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListSnapshotAttachmentsRequest) ProtoMessage() {}
+
+func (x *ListSnapshotAttachmentsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_volume_proto_msgTypes[23]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListSnapshotAttachmentsRequest.ProtoReflect.Descriptor instead.
+func (*ListSnapshotAttachmentsRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_volume_proto_rawDescGZIP(), []int{23}
+}
+
+func (x *ListSnapshotAttachmentsRequest) GetSnapshot() string {
+	if x != nil {
+		return x.Snapshot
+	}
+	return ""
+}
+
+func (x *ListSnapshotAttachmentsRequest) GetVolume() string {
+	if x != nil {
+		return x.Volume
+	}
+	return ""
+}
+
+func (x *ListSnapshotAttachmentsRequest) GetProject() string {
+	if x != nil {
+		return x.Project
+	}
+	return ""
+}
+
+func (x *ListSnapshotAttachmentsRequest) GetRead() *Read {
+	if x != nil {
+		return x.Read
+	}
+	return nil
+}
+
+// ListSnapshotAttachmentsResponse holds the attachments.
+type ListSnapshotAttachmentsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// In order of host.
+	Attachments   []*Attachment `protobuf:"bytes,1,rep,name=attachments,proto3" json:"attachments,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListSnapshotAttachmentsResponse) Reset() {
+	*x = ListSnapshotAttachmentsResponse{}
+	mi := &file_cairn_v1_volume_proto_msgTypes[24]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListSnapshotAttachmentsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListSnapshotAttachmentsResponse) ProtoMessage() {}
+
+func (x *ListSnapshotAttachmentsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_volume_proto_msgTypes[24]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListSnapshotAttachmentsResponse.ProtoReflect.Descriptor instead.
+func (*ListSnapshotAttachmentsResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_volume_proto_rawDescGZIP(), []int{24}
+}
+
+func (x *ListSnapshotAttachmentsResponse) GetAttachments() []*Attachment {
+	if x != nil {
+		return x.Attachments
+	}
+	return nil
+}
+
 var File_cairn_v1_volume_proto protoreflect.FileDescriptor
 
 const file_cairn_v1_volume_proto_rawDesc = "" +
 	"\n" +
-	"\x15cairn/v1/volume.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\x1a\x14cairn/v1/share.proto\"\xb8\x02\n" +
+	"\x15cairn/v1/volume.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\x1a\x14cairn/v1/share.proto\"\xd4\x02\n" +
 	"\n" +
 	"Attachment\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
@@ -1637,7 +2057,8 @@ const file_cairn_v1_volume_proto_rawDesc = "" +
 	"\bconsumer\x18\n" +
 	" \x01(\tR\bconsumer\x12\x1f\n" +
 	"\vsector_size\x18\v \x01(\x03R\n" +
-	"sectorSize\"j\n" +
+	"sectorSize\x12\x1a\n" +
+	"\bsnapshot\x18\f \x01(\tR\bsnapshot\"j\n" +
 	"\n" +
 	"Connection\x12.\n" +
 	"\x12driver_volume_type\x18\x01 \x01(\tR\x12driver_volume_type\x12,\n" +
@@ -1770,11 +2191,43 @@ const file_cairn_v1_volume_proto_rawDesc = "" +
 	"\x04read\x18\x03 \x01(\v2\x0e.cairn.v1.ReadR\x04read\"\x7f\n" +
 	"\x17ListAttachmentsResponse\x126\n" +
 	"\vattachments\x18\x01 \x03(\v2\x14.cairn.v1.AttachmentR\vattachments\x12,\n" +
-	"\x06fenced\x18\x02 \x03(\v2\x14.cairn.v1.AttachmentR\x06fenced2\x8a\x05\n" +
+	"\x06fenced\x18\x02 \x03(\v2\x14.cairn.v1.AttachmentR\x06fenced\"\xa9\x01\n" +
+	"\x15AttachSnapshotRequest\x12.\n" +
+	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x1a\n" +
+	"\bsnapshot\x18\x02 \x01(\tR\bsnapshot\x12\x16\n" +
+	"\x06volume\x18\x03 \x01(\tR\x06volume\x12\x18\n" +
+	"\aproject\x18\x04 \x01(\tR\aproject\x12\x12\n" +
+	"\x04host\x18\x05 \x01(\tR\x04host\"\x88\x01\n" +
+	"\x16AttachSnapshotResponse\x124\n" +
+	"\n" +
+	"attachment\x18\x01 \x01(\v2\x14.cairn.v1.AttachmentR\n" +
+	"attachment\x12\x14\n" +
+	"\x05event\x18\x02 \x01(\x04R\x05event\x12\"\n" +
+	"\x04task\x18\x03 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\xa9\x01\n" +
+	"\x15DetachSnapshotRequest\x12.\n" +
+	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x1a\n" +
+	"\bsnapshot\x18\x02 \x01(\tR\bsnapshot\x12\x16\n" +
+	"\x06volume\x18\x03 \x01(\tR\x06volume\x12\x18\n" +
+	"\aproject\x18\x04 \x01(\tR\aproject\x12\x12\n" +
+	"\x04host\x18\x05 \x01(\tR\x04host\"b\n" +
+	"\x16DetachSnapshotResponse\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
+	"\x05event\x18\x02 \x01(\x04R\x05event\x12\"\n" +
+	"\x04task\x18\x03 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\x92\x01\n" +
+	"\x1eListSnapshotAttachmentsRequest\x12\x1a\n" +
+	"\bsnapshot\x18\x01 \x01(\tR\bsnapshot\x12\x16\n" +
+	"\x06volume\x18\x02 \x01(\tR\x06volume\x12\x18\n" +
+	"\aproject\x18\x03 \x01(\tR\aproject\x12\"\n" +
+	"\x04read\x18\x04 \x01(\v2\x0e.cairn.v1.ReadR\x04read\"Y\n" +
+	"\x1fListSnapshotAttachmentsResponse\x126\n" +
+	"\vattachments\x18\x01 \x03(\v2\x14.cairn.v1.AttachmentR\vattachments2\xa4\a\n" +
 	"\rVolumeService\x12M\n" +
 	"\fAttachVolume\x12\x1d.cairn.v1.AttachVolumeRequest\x1a\x1e.cairn.v1.AttachVolumeResponse\x12M\n" +
 	"\fDetachVolume\x12\x1d.cairn.v1.DetachVolumeRequest\x1a\x1e.cairn.v1.DetachVolumeResponse\x12V\n" +
-	"\x0fListAttachments\x12 .cairn.v1.ListAttachmentsRequest\x1a!.cairn.v1.ListAttachmentsResponse\x12M\n" +
+	"\x0fListAttachments\x12 .cairn.v1.ListAttachmentsRequest\x1a!.cairn.v1.ListAttachmentsResponse\x12S\n" +
+	"\x0eAttachSnapshot\x12\x1f.cairn.v1.AttachSnapshotRequest\x1a .cairn.v1.AttachSnapshotResponse\x12S\n" +
+	"\x0eDetachSnapshot\x12\x1f.cairn.v1.DetachSnapshotRequest\x1a .cairn.v1.DetachSnapshotResponse\x12n\n" +
+	"\x17ListSnapshotAttachments\x12(.cairn.v1.ListSnapshotAttachmentsRequest\x1a).cairn.v1.ListSnapshotAttachmentsResponse\x12M\n" +
 	"\fImportVolume\x12\x1d.cairn.v1.ImportVolumeRequest\x1a\x1e.cairn.v1.ImportVolumeResponse\x12P\n" +
 	"\rReimageVolume\x12\x1e.cairn.v1.ReimageVolumeRequest\x1a\x1f.cairn.v1.ReimageVolumeResponse\x12M\n" +
 	"\fExportVolume\x12\x1d.cairn.v1.ExportVolumeRequest\x1a\x1e.cairn.v1.ExportVolumeResponse\x12G\n" +
@@ -1794,82 +2247,101 @@ func file_cairn_v1_volume_proto_rawDescGZIP() []byte {
 	return file_cairn_v1_volume_proto_rawDescData
 }
 
-var file_cairn_v1_volume_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
+var file_cairn_v1_volume_proto_msgTypes = make([]protoimpl.MessageInfo, 28)
 var file_cairn_v1_volume_proto_goTypes = []any{
-	(*Attachment)(nil),              // 0: cairn.v1.Attachment
-	(*Connection)(nil),              // 1: cairn.v1.Connection
-	(*ConnectionData)(nil),          // 2: cairn.v1.ConnectionData
-	(*AttachVolumeRequest)(nil),     // 3: cairn.v1.AttachVolumeRequest
-	(*AttachVolumeResponse)(nil),    // 4: cairn.v1.AttachVolumeResponse
-	(*DetachVolumeRequest)(nil),     // 5: cairn.v1.DetachVolumeRequest
-	(*DetachVolumeResponse)(nil),    // 6: cairn.v1.DetachVolumeResponse
-	(*ImportVolumeRequest)(nil),     // 7: cairn.v1.ImportVolumeRequest
-	(*ImportVolumeResponse)(nil),    // 8: cairn.v1.ImportVolumeResponse
-	(*ReimageVolumeRequest)(nil),    // 9: cairn.v1.ReimageVolumeRequest
-	(*ReimageVolumeResponse)(nil),   // 10: cairn.v1.ReimageVolumeResponse
-	(*ExportVolumeRequest)(nil),     // 11: cairn.v1.ExportVolumeRequest
-	(*ExportVolumeResponse)(nil),    // 12: cairn.v1.ExportVolumeResponse
-	(*RenewLeaseRequest)(nil),       // 13: cairn.v1.RenewLeaseRequest
-	(*RenewLeaseResponse)(nil),      // 14: cairn.v1.RenewLeaseResponse
-	(*ScrubVolumeRequest)(nil),      // 15: cairn.v1.ScrubVolumeRequest
-	(*ScrubVolumeResponse)(nil),     // 16: cairn.v1.ScrubVolumeResponse
-	(*ListAttachmentsRequest)(nil),  // 17: cairn.v1.ListAttachmentsRequest
-	(*ListAttachmentsResponse)(nil), // 18: cairn.v1.ListAttachmentsResponse
-	nil,                             // 19: cairn.v1.ConnectionData.QosSpecsEntry
-	nil,                             // 20: cairn.v1.ImportVolumeRequest.MetadataEntry
-	nil,                             // 21: cairn.v1.ReimageVolumeRequest.SetAnnotationsEntry
-	(*Mutation)(nil),                // 22: cairn.v1.Mutation
-	(*Task)(nil),                    // 23: cairn.v1.Task
-	(*Share)(nil),                   // 24: cairn.v1.Share
-	(*Read)(nil),                    // 25: cairn.v1.Read
+	(*Attachment)(nil),                      // 0: cairn.v1.Attachment
+	(*Connection)(nil),                      // 1: cairn.v1.Connection
+	(*ConnectionData)(nil),                  // 2: cairn.v1.ConnectionData
+	(*AttachVolumeRequest)(nil),             // 3: cairn.v1.AttachVolumeRequest
+	(*AttachVolumeResponse)(nil),            // 4: cairn.v1.AttachVolumeResponse
+	(*DetachVolumeRequest)(nil),             // 5: cairn.v1.DetachVolumeRequest
+	(*DetachVolumeResponse)(nil),            // 6: cairn.v1.DetachVolumeResponse
+	(*ImportVolumeRequest)(nil),             // 7: cairn.v1.ImportVolumeRequest
+	(*ImportVolumeResponse)(nil),            // 8: cairn.v1.ImportVolumeResponse
+	(*ReimageVolumeRequest)(nil),            // 9: cairn.v1.ReimageVolumeRequest
+	(*ReimageVolumeResponse)(nil),           // 10: cairn.v1.ReimageVolumeResponse
+	(*ExportVolumeRequest)(nil),             // 11: cairn.v1.ExportVolumeRequest
+	(*ExportVolumeResponse)(nil),            // 12: cairn.v1.ExportVolumeResponse
+	(*RenewLeaseRequest)(nil),               // 13: cairn.v1.RenewLeaseRequest
+	(*RenewLeaseResponse)(nil),              // 14: cairn.v1.RenewLeaseResponse
+	(*ScrubVolumeRequest)(nil),              // 15: cairn.v1.ScrubVolumeRequest
+	(*ScrubVolumeResponse)(nil),             // 16: cairn.v1.ScrubVolumeResponse
+	(*ListAttachmentsRequest)(nil),          // 17: cairn.v1.ListAttachmentsRequest
+	(*ListAttachmentsResponse)(nil),         // 18: cairn.v1.ListAttachmentsResponse
+	(*AttachSnapshotRequest)(nil),           // 19: cairn.v1.AttachSnapshotRequest
+	(*AttachSnapshotResponse)(nil),          // 20: cairn.v1.AttachSnapshotResponse
+	(*DetachSnapshotRequest)(nil),           // 21: cairn.v1.DetachSnapshotRequest
+	(*DetachSnapshotResponse)(nil),          // 22: cairn.v1.DetachSnapshotResponse
+	(*ListSnapshotAttachmentsRequest)(nil),  // 23: cairn.v1.ListSnapshotAttachmentsRequest
+	(*ListSnapshotAttachmentsResponse)(nil), // 24: cairn.v1.ListSnapshotAttachmentsResponse
+	nil,                                     // 25: cairn.v1.ConnectionData.QosSpecsEntry
+	nil,                                     // 26: cairn.v1.ImportVolumeRequest.MetadataEntry
+	nil,                                     // 27: cairn.v1.ReimageVolumeRequest.SetAnnotationsEntry
+	(*Mutation)(nil),                        // 28: cairn.v1.Mutation
+	(*Task)(nil),                            // 29: cairn.v1.Task
+	(*Share)(nil),                           // 30: cairn.v1.Share
+	(*Read)(nil),                            // 31: cairn.v1.Read
 }
 var file_cairn_v1_volume_proto_depIdxs = []int32{
 	1,  // 0: cairn.v1.Attachment.connection:type_name -> cairn.v1.Connection
 	2,  // 1: cairn.v1.Connection.data:type_name -> cairn.v1.ConnectionData
-	19, // 2: cairn.v1.ConnectionData.qos_specs:type_name -> cairn.v1.ConnectionData.QosSpecsEntry
-	22, // 3: cairn.v1.AttachVolumeRequest.mutation:type_name -> cairn.v1.Mutation
+	25, // 2: cairn.v1.ConnectionData.qos_specs:type_name -> cairn.v1.ConnectionData.QosSpecsEntry
+	28, // 3: cairn.v1.AttachVolumeRequest.mutation:type_name -> cairn.v1.Mutation
 	0,  // 4: cairn.v1.AttachVolumeResponse.attachment:type_name -> cairn.v1.Attachment
-	23, // 5: cairn.v1.AttachVolumeResponse.task:type_name -> cairn.v1.Task
-	22, // 6: cairn.v1.DetachVolumeRequest.mutation:type_name -> cairn.v1.Mutation
-	23, // 7: cairn.v1.DetachVolumeResponse.task:type_name -> cairn.v1.Task
-	22, // 8: cairn.v1.ImportVolumeRequest.mutation:type_name -> cairn.v1.Mutation
-	20, // 9: cairn.v1.ImportVolumeRequest.metadata:type_name -> cairn.v1.ImportVolumeRequest.MetadataEntry
-	24, // 10: cairn.v1.ImportVolumeResponse.volume:type_name -> cairn.v1.Share
-	23, // 11: cairn.v1.ImportVolumeResponse.task:type_name -> cairn.v1.Task
-	22, // 12: cairn.v1.ReimageVolumeRequest.mutation:type_name -> cairn.v1.Mutation
-	21, // 13: cairn.v1.ReimageVolumeRequest.set_annotations:type_name -> cairn.v1.ReimageVolumeRequest.SetAnnotationsEntry
-	24, // 14: cairn.v1.ReimageVolumeResponse.volume:type_name -> cairn.v1.Share
-	23, // 15: cairn.v1.ReimageVolumeResponse.task:type_name -> cairn.v1.Task
-	22, // 16: cairn.v1.ExportVolumeRequest.mutation:type_name -> cairn.v1.Mutation
-	23, // 17: cairn.v1.ExportVolumeResponse.task:type_name -> cairn.v1.Task
-	22, // 18: cairn.v1.RenewLeaseRequest.mutation:type_name -> cairn.v1.Mutation
-	23, // 19: cairn.v1.RenewLeaseResponse.task:type_name -> cairn.v1.Task
-	22, // 20: cairn.v1.ScrubVolumeRequest.mutation:type_name -> cairn.v1.Mutation
-	23, // 21: cairn.v1.ScrubVolumeResponse.task:type_name -> cairn.v1.Task
-	25, // 22: cairn.v1.ListAttachmentsRequest.read:type_name -> cairn.v1.Read
+	29, // 5: cairn.v1.AttachVolumeResponse.task:type_name -> cairn.v1.Task
+	28, // 6: cairn.v1.DetachVolumeRequest.mutation:type_name -> cairn.v1.Mutation
+	29, // 7: cairn.v1.DetachVolumeResponse.task:type_name -> cairn.v1.Task
+	28, // 8: cairn.v1.ImportVolumeRequest.mutation:type_name -> cairn.v1.Mutation
+	26, // 9: cairn.v1.ImportVolumeRequest.metadata:type_name -> cairn.v1.ImportVolumeRequest.MetadataEntry
+	30, // 10: cairn.v1.ImportVolumeResponse.volume:type_name -> cairn.v1.Share
+	29, // 11: cairn.v1.ImportVolumeResponse.task:type_name -> cairn.v1.Task
+	28, // 12: cairn.v1.ReimageVolumeRequest.mutation:type_name -> cairn.v1.Mutation
+	27, // 13: cairn.v1.ReimageVolumeRequest.set_annotations:type_name -> cairn.v1.ReimageVolumeRequest.SetAnnotationsEntry
+	30, // 14: cairn.v1.ReimageVolumeResponse.volume:type_name -> cairn.v1.Share
+	29, // 15: cairn.v1.ReimageVolumeResponse.task:type_name -> cairn.v1.Task
+	28, // 16: cairn.v1.ExportVolumeRequest.mutation:type_name -> cairn.v1.Mutation
+	29, // 17: cairn.v1.ExportVolumeResponse.task:type_name -> cairn.v1.Task
+	28, // 18: cairn.v1.RenewLeaseRequest.mutation:type_name -> cairn.v1.Mutation
+	29, // 19: cairn.v1.RenewLeaseResponse.task:type_name -> cairn.v1.Task
+	28, // 20: cairn.v1.ScrubVolumeRequest.mutation:type_name -> cairn.v1.Mutation
+	29, // 21: cairn.v1.ScrubVolumeResponse.task:type_name -> cairn.v1.Task
+	31, // 22: cairn.v1.ListAttachmentsRequest.read:type_name -> cairn.v1.Read
 	0,  // 23: cairn.v1.ListAttachmentsResponse.attachments:type_name -> cairn.v1.Attachment
 	0,  // 24: cairn.v1.ListAttachmentsResponse.fenced:type_name -> cairn.v1.Attachment
-	3,  // 25: cairn.v1.VolumeService.AttachVolume:input_type -> cairn.v1.AttachVolumeRequest
-	5,  // 26: cairn.v1.VolumeService.DetachVolume:input_type -> cairn.v1.DetachVolumeRequest
-	17, // 27: cairn.v1.VolumeService.ListAttachments:input_type -> cairn.v1.ListAttachmentsRequest
-	7,  // 28: cairn.v1.VolumeService.ImportVolume:input_type -> cairn.v1.ImportVolumeRequest
-	9,  // 29: cairn.v1.VolumeService.ReimageVolume:input_type -> cairn.v1.ReimageVolumeRequest
-	11, // 30: cairn.v1.VolumeService.ExportVolume:input_type -> cairn.v1.ExportVolumeRequest
-	13, // 31: cairn.v1.VolumeService.RenewLease:input_type -> cairn.v1.RenewLeaseRequest
-	15, // 32: cairn.v1.VolumeService.ScrubVolume:input_type -> cairn.v1.ScrubVolumeRequest
-	4,  // 33: cairn.v1.VolumeService.AttachVolume:output_type -> cairn.v1.AttachVolumeResponse
-	6,  // 34: cairn.v1.VolumeService.DetachVolume:output_type -> cairn.v1.DetachVolumeResponse
-	18, // 35: cairn.v1.VolumeService.ListAttachments:output_type -> cairn.v1.ListAttachmentsResponse
-	8,  // 36: cairn.v1.VolumeService.ImportVolume:output_type -> cairn.v1.ImportVolumeResponse
-	10, // 37: cairn.v1.VolumeService.ReimageVolume:output_type -> cairn.v1.ReimageVolumeResponse
-	12, // 38: cairn.v1.VolumeService.ExportVolume:output_type -> cairn.v1.ExportVolumeResponse
-	14, // 39: cairn.v1.VolumeService.RenewLease:output_type -> cairn.v1.RenewLeaseResponse
-	16, // 40: cairn.v1.VolumeService.ScrubVolume:output_type -> cairn.v1.ScrubVolumeResponse
-	33, // [33:41] is the sub-list for method output_type
-	25, // [25:33] is the sub-list for method input_type
-	25, // [25:25] is the sub-list for extension type_name
-	25, // [25:25] is the sub-list for extension extendee
-	0,  // [0:25] is the sub-list for field type_name
+	28, // 25: cairn.v1.AttachSnapshotRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 26: cairn.v1.AttachSnapshotResponse.attachment:type_name -> cairn.v1.Attachment
+	29, // 27: cairn.v1.AttachSnapshotResponse.task:type_name -> cairn.v1.Task
+	28, // 28: cairn.v1.DetachSnapshotRequest.mutation:type_name -> cairn.v1.Mutation
+	29, // 29: cairn.v1.DetachSnapshotResponse.task:type_name -> cairn.v1.Task
+	31, // 30: cairn.v1.ListSnapshotAttachmentsRequest.read:type_name -> cairn.v1.Read
+	0,  // 31: cairn.v1.ListSnapshotAttachmentsResponse.attachments:type_name -> cairn.v1.Attachment
+	3,  // 32: cairn.v1.VolumeService.AttachVolume:input_type -> cairn.v1.AttachVolumeRequest
+	5,  // 33: cairn.v1.VolumeService.DetachVolume:input_type -> cairn.v1.DetachVolumeRequest
+	17, // 34: cairn.v1.VolumeService.ListAttachments:input_type -> cairn.v1.ListAttachmentsRequest
+	19, // 35: cairn.v1.VolumeService.AttachSnapshot:input_type -> cairn.v1.AttachSnapshotRequest
+	21, // 36: cairn.v1.VolumeService.DetachSnapshot:input_type -> cairn.v1.DetachSnapshotRequest
+	23, // 37: cairn.v1.VolumeService.ListSnapshotAttachments:input_type -> cairn.v1.ListSnapshotAttachmentsRequest
+	7,  // 38: cairn.v1.VolumeService.ImportVolume:input_type -> cairn.v1.ImportVolumeRequest
+	9,  // 39: cairn.v1.VolumeService.ReimageVolume:input_type -> cairn.v1.ReimageVolumeRequest
+	11, // 40: cairn.v1.VolumeService.ExportVolume:input_type -> cairn.v1.ExportVolumeRequest
+	13, // 41: cairn.v1.VolumeService.RenewLease:input_type -> cairn.v1.RenewLeaseRequest
+	15, // 42: cairn.v1.VolumeService.ScrubVolume:input_type -> cairn.v1.ScrubVolumeRequest
+	4,  // 43: cairn.v1.VolumeService.AttachVolume:output_type -> cairn.v1.AttachVolumeResponse
+	6,  // 44: cairn.v1.VolumeService.DetachVolume:output_type -> cairn.v1.DetachVolumeResponse
+	18, // 45: cairn.v1.VolumeService.ListAttachments:output_type -> cairn.v1.ListAttachmentsResponse
+	20, // 46: cairn.v1.VolumeService.AttachSnapshot:output_type -> cairn.v1.AttachSnapshotResponse
+	22, // 47: cairn.v1.VolumeService.DetachSnapshot:output_type -> cairn.v1.DetachSnapshotResponse
+	24, // 48: cairn.v1.VolumeService.ListSnapshotAttachments:output_type -> cairn.v1.ListSnapshotAttachmentsResponse
+	8,  // 49: cairn.v1.VolumeService.ImportVolume:output_type -> cairn.v1.ImportVolumeResponse
+	10, // 50: cairn.v1.VolumeService.ReimageVolume:output_type -> cairn.v1.ReimageVolumeResponse
+	12, // 51: cairn.v1.VolumeService.ExportVolume:output_type -> cairn.v1.ExportVolumeResponse
+	14, // 52: cairn.v1.VolumeService.RenewLease:output_type -> cairn.v1.RenewLeaseResponse
+	16, // 53: cairn.v1.VolumeService.ScrubVolume:output_type -> cairn.v1.ScrubVolumeResponse
+	43, // [43:54] is the sub-list for method output_type
+	32, // [32:43] is the sub-list for method input_type
+	32, // [32:32] is the sub-list for extension type_name
+	32, // [32:32] is the sub-list for extension extendee
+	0,  // [0:32] is the sub-list for field type_name
 }
 
 func init() { file_cairn_v1_volume_proto_init() }
@@ -1887,7 +2359,7 @@ func file_cairn_v1_volume_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cairn_v1_volume_proto_rawDesc), len(file_cairn_v1_volume_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   22,
+			NumMessages:   28,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -19,14 +19,17 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	VolumeService_AttachVolume_FullMethodName    = "/cairn.v1.VolumeService/AttachVolume"
-	VolumeService_DetachVolume_FullMethodName    = "/cairn.v1.VolumeService/DetachVolume"
-	VolumeService_ListAttachments_FullMethodName = "/cairn.v1.VolumeService/ListAttachments"
-	VolumeService_ImportVolume_FullMethodName    = "/cairn.v1.VolumeService/ImportVolume"
-	VolumeService_ReimageVolume_FullMethodName   = "/cairn.v1.VolumeService/ReimageVolume"
-	VolumeService_ExportVolume_FullMethodName    = "/cairn.v1.VolumeService/ExportVolume"
-	VolumeService_RenewLease_FullMethodName      = "/cairn.v1.VolumeService/RenewLease"
-	VolumeService_ScrubVolume_FullMethodName     = "/cairn.v1.VolumeService/ScrubVolume"
+	VolumeService_AttachVolume_FullMethodName            = "/cairn.v1.VolumeService/AttachVolume"
+	VolumeService_DetachVolume_FullMethodName            = "/cairn.v1.VolumeService/DetachVolume"
+	VolumeService_ListAttachments_FullMethodName         = "/cairn.v1.VolumeService/ListAttachments"
+	VolumeService_AttachSnapshot_FullMethodName          = "/cairn.v1.VolumeService/AttachSnapshot"
+	VolumeService_DetachSnapshot_FullMethodName          = "/cairn.v1.VolumeService/DetachSnapshot"
+	VolumeService_ListSnapshotAttachments_FullMethodName = "/cairn.v1.VolumeService/ListSnapshotAttachments"
+	VolumeService_ImportVolume_FullMethodName            = "/cairn.v1.VolumeService/ImportVolume"
+	VolumeService_ReimageVolume_FullMethodName           = "/cairn.v1.VolumeService/ReimageVolume"
+	VolumeService_ExportVolume_FullMethodName            = "/cairn.v1.VolumeService/ExportVolume"
+	VolumeService_RenewLease_FullMethodName              = "/cairn.v1.VolumeService/RenewLease"
+	VolumeService_ScrubVolume_FullMethodName             = "/cairn.v1.VolumeService/ScrubVolume"
 )
 
 // VolumeServiceClient is the client API for VolumeService service.
@@ -46,6 +49,14 @@ type VolumeServiceClient interface {
 	DetachVolume(ctx context.Context, in *DetachVolumeRequest, opts ...grpc.CallOption) (*DetachVolumeResponse, error)
 	// ListAttachments returns the attachments of a volume in order of host.
 	ListAttachments(ctx context.Context, in *ListAttachmentsRequest, opts ...grpc.CallOption) (*ListAttachmentsResponse, error)
+	// AttachSnapshot attaches a snapshot of an NBD volume to a host, read-only. Repeating it for the
+	// same host returns the same attachment. While a host is attached, the snapshot cannot be deleted,
+	// and the volume cannot be reverted or transferred.
+	AttachSnapshot(ctx context.Context, in *AttachSnapshotRequest, opts ...grpc.CallOption) (*AttachSnapshotResponse, error)
+	// DetachSnapshot removes an attachment of a snapshot.
+	DetachSnapshot(ctx context.Context, in *DetachSnapshotRequest, opts ...grpc.CallOption) (*DetachSnapshotResponse, error)
+	// ListSnapshotAttachments returns the attachments of a snapshot in order of host.
+	ListSnapshotAttachments(ctx context.Context, in *ListSnapshotAttachmentsRequest, opts ...grpc.CallOption) (*ListSnapshotAttachmentsResponse, error)
 	// ImportVolume creates a volume that reads as zeros, with the status "importing" and a task of
 	// the kind "import". When the task's step is "transferring", write the data through the
 	// attachment whose ID is the task's subject (see ListAttachments), and then call RenewLease with
@@ -99,6 +110,36 @@ func (c *volumeServiceClient) ListAttachments(ctx context.Context, in *ListAttac
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ListAttachmentsResponse)
 	err := c.cc.Invoke(ctx, VolumeService_ListAttachments_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *volumeServiceClient) AttachSnapshot(ctx context.Context, in *AttachSnapshotRequest, opts ...grpc.CallOption) (*AttachSnapshotResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(AttachSnapshotResponse)
+	err := c.cc.Invoke(ctx, VolumeService_AttachSnapshot_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *volumeServiceClient) DetachSnapshot(ctx context.Context, in *DetachSnapshotRequest, opts ...grpc.CallOption) (*DetachSnapshotResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DetachSnapshotResponse)
+	err := c.cc.Invoke(ctx, VolumeService_DetachSnapshot_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *volumeServiceClient) ListSnapshotAttachments(ctx context.Context, in *ListSnapshotAttachmentsRequest, opts ...grpc.CallOption) (*ListSnapshotAttachmentsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListSnapshotAttachmentsResponse)
+	err := c.cc.Invoke(ctx, VolumeService_ListSnapshotAttachments_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -172,6 +213,14 @@ type VolumeServiceServer interface {
 	DetachVolume(context.Context, *DetachVolumeRequest) (*DetachVolumeResponse, error)
 	// ListAttachments returns the attachments of a volume in order of host.
 	ListAttachments(context.Context, *ListAttachmentsRequest) (*ListAttachmentsResponse, error)
+	// AttachSnapshot attaches a snapshot of an NBD volume to a host, read-only. Repeating it for the
+	// same host returns the same attachment. While a host is attached, the snapshot cannot be deleted,
+	// and the volume cannot be reverted or transferred.
+	AttachSnapshot(context.Context, *AttachSnapshotRequest) (*AttachSnapshotResponse, error)
+	// DetachSnapshot removes an attachment of a snapshot.
+	DetachSnapshot(context.Context, *DetachSnapshotRequest) (*DetachSnapshotResponse, error)
+	// ListSnapshotAttachments returns the attachments of a snapshot in order of host.
+	ListSnapshotAttachments(context.Context, *ListSnapshotAttachmentsRequest) (*ListSnapshotAttachmentsResponse, error)
 	// ImportVolume creates a volume that reads as zeros, with the status "importing" and a task of
 	// the kind "import". When the task's step is "transferring", write the data through the
 	// attachment whose ID is the task's subject (see ListAttachments), and then call RenewLease with
@@ -209,6 +258,15 @@ func (UnimplementedVolumeServiceServer) DetachVolume(context.Context, *DetachVol
 }
 func (UnimplementedVolumeServiceServer) ListAttachments(context.Context, *ListAttachmentsRequest) (*ListAttachmentsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListAttachments not implemented")
+}
+func (UnimplementedVolumeServiceServer) AttachSnapshot(context.Context, *AttachSnapshotRequest) (*AttachSnapshotResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method AttachSnapshot not implemented")
+}
+func (UnimplementedVolumeServiceServer) DetachSnapshot(context.Context, *DetachSnapshotRequest) (*DetachSnapshotResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method DetachSnapshot not implemented")
+}
+func (UnimplementedVolumeServiceServer) ListSnapshotAttachments(context.Context, *ListSnapshotAttachmentsRequest) (*ListSnapshotAttachmentsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListSnapshotAttachments not implemented")
 }
 func (UnimplementedVolumeServiceServer) ImportVolume(context.Context, *ImportVolumeRequest) (*ImportVolumeResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ImportVolume not implemented")
@@ -296,6 +354,60 @@ func _VolumeService_ListAttachments_Handler(srv interface{}, ctx context.Context
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(VolumeServiceServer).ListAttachments(ctx, req.(*ListAttachmentsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _VolumeService_AttachSnapshot_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(AttachSnapshotRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(VolumeServiceServer).AttachSnapshot(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: VolumeService_AttachSnapshot_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(VolumeServiceServer).AttachSnapshot(ctx, req.(*AttachSnapshotRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _VolumeService_DetachSnapshot_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DetachSnapshotRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(VolumeServiceServer).DetachSnapshot(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: VolumeService_DetachSnapshot_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(VolumeServiceServer).DetachSnapshot(ctx, req.(*DetachSnapshotRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _VolumeService_ListSnapshotAttachments_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListSnapshotAttachmentsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(VolumeServiceServer).ListSnapshotAttachments(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: VolumeService_ListSnapshotAttachments_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(VolumeServiceServer).ListSnapshotAttachments(ctx, req.(*ListSnapshotAttachmentsRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -408,6 +520,18 @@ var VolumeService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ListAttachments",
 			Handler:    _VolumeService_ListAttachments_Handler,
+		},
+		{
+			MethodName: "AttachSnapshot",
+			Handler:    _VolumeService_AttachSnapshot_Handler,
+		},
+		{
+			MethodName: "DetachSnapshot",
+			Handler:    _VolumeService_DetachSnapshot_Handler,
+		},
+		{
+			MethodName: "ListSnapshotAttachments",
+			Handler:    _VolumeService_ListSnapshotAttachments_Handler,
 		},
 		{
 			MethodName: "ImportVolume",
