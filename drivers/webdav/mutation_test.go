@@ -245,6 +245,8 @@ func TestConditionalRequests(t *testing.T) {
 	f.expectStatus(412, "DELETE", "/file", "", "If-Match: "+first)
 	f.expectStatus(412, "PUT", "/no", "x", "If-Match: *")
 	f.expectStatus(304, "GET", "/file", "", "If-None-Match: "+second)
+	f.expectStatus(304, "GET", "/file", "", "If-Modified-Since: "+f.expectStatus(200, "GET", "/file", "").header.Get("Last-Modified"))
+	f.expectStatus(200, "GET", "/file", "", "If-Modified-Since: Fri, 01 Jan 2100 00:00:00 GMT") // as after a revert
 	if listed := f.expectStatus(207, "PROPFIND", "/file", "").body; !strings.Contains(listed, strings.Trim(second, `"`)) {
 		t.Errorf("PROPFIND does not show the ETag %s: %s", second, listed)
 	}

@@ -221,6 +221,10 @@ func (q *request) serveGet() error {
 		// file.
 		q.Header.Del("Range")
 	}
+	if cached, err := http.ParseTime(q.Header.Get("If-Modified-Since")); err == nil && cached.Unix() > info.ModTime().Unix() {
+		// A revert or a failover can replace a file with an older one.
+		q.Header.Del("If-Modified-Since")
+	}
 	q.out.download = &q.x.io.Reads
 	http.ServeContent(q.out, q.Request, q.path, info.ModTime(), file)
 	return nil
