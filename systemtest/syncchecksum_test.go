@@ -52,13 +52,24 @@ func TestDamagedBlockNeverLeavesDisk(t *testing.T) {
 		v.expectFirstBlock("good")
 	}
 
-	t.Log("a revert to a snapshot that is damaged on the primary")
+	t.Log("an attached snapshot that is damaged on the primary")
 	v.writeFirstBlock("good")
 	v.damageFirstBlock(1)
 	v.mustRun(nil, "snapshot", "create", "volume/db", "damaged")
 	v.writeFirstBlock("newer")
+	url := strings.TrimSpace(v.runCLI("snapshot", "attach", "volume/db", "damaged", "--host", "web1").stdout)
+	if got := bytes.TrimRight(newVolumeHost(c).readVolume(url), "\x00"); string(got) != "good" {
+		t.Errorf("the attached snapshot has %.20q", got)
+	}
+	v.mustRun(nil, "snapshot", "detach", "volume/db", "damaged", "--host", "web1")
+
+	t.Log("a revert to a snapshot that is damaged on the primary")
+	v.writeFirstBlock("good")
+	v.damageFirstBlock(1)
+	v.mustRun(nil, "snapshot", "create", "volume/db", "reverted")
+	v.writeFirstBlock("newer")
 	v.mustRun(nil, "volume", "detach", "db", "--host", "web1")
-	v.runUntilAccepted("volume", "revert", "db", "damaged", "--yes")
+	v.runUntilAccepted("volume", "revert", "db", "reverted", "--yes")
 	v.awaitInSync()
 	v.expectFirstBlock("good")
 

@@ -75,7 +75,7 @@ func newFixture(t *testing.T) *fixture {
 		f.mustApply(&fsm.RegisterNode{Node: cairn.Node{ID: id, Name: string(id), Address: "127.0.0.1:1", CommandVersion: fsm.CurrentVersion}},
 			&fsm.RegisterPools{Node: id, Pools: []cairn.Pool{{
 				ID: cairn.MakePoolID(id, "data"), Node: id, Name: "data", Driver: "dir", Total: 1 << 40, OverSubscriptionPercent: 100,
-				Capabilities: []cairn.Capability{cairn.CapClone, cairn.CapReplicate, cairn.CapRevert, cairn.CapSnapshot}, Protocols: []cairn.Protocol{cairn.ProtocolWebDAV},
+				Capabilities: []cairn.Capability{cairn.CapClone, cairn.CapReplicate, cairn.CapRevert, cairn.CapSnapshot}, Protocols: []cairn.Protocol{cairn.ProtocolNBD, cairn.ProtocolWebDAV},
 			}}})
 	}
 	f.mustApply(&fsm.CreateShare{
