@@ -103,7 +103,10 @@ func TestAttachSnapshotHere(t *testing.T) {
 		csitest.ExpectFile(t, old+"/file", "old")
 		c.runCLI("snapshot", "detach", "volume/db/before", "--here").expectFailure(t, exitConflict, "in use")
 		csitest.Must(t, syscall.Unmount(old, 0))
-		c.mustRun(nil, "snapshot", "detach", "volume/db/before", "--here")
+		c.mustRun(nil, "snapshot", "detach", "volume/db/before") // as from another machine
+		if execCommand("dd", "if="+device, "of=/dev/null", "iflag=direct", "bs=4k", "count=1") == nil {
+			t.Error("the device of a detached snapshot returns data")
+		}
 		csitest.Must(t, execCommand("sync", live+"/file")) // The volume's own device stays.
 	})
 }

@@ -126,8 +126,12 @@ func (f *fuseFile) Open(context.Context, uint32) (fs.FileHandle, uint32, syscall
 	return struct{}{}, fuse.FOPEN_DIRECT_IO | fuse.FOPEN_NOFLUSH, 0 // Without a handle, Release is not called.
 }
 
+// Read returns no result with an error. go-fuse would drop the error, and send the buffer's old bytes.
 func (f *fuseFile) Read(_ context.Context, _ fs.FileHandle, into []byte, offset int64) (fuse.ReadResult, syscall.Errno) {
-	return fuse.ReadResultData(into), f.relay.roundTrip(client.Request{Command: client.Read, Offset: uint64(offset), Length: uint32(len(into))}, into)
+	if errno := f.relay.roundTrip(client.Request{Command: client.Read, Offset: uint64(offset), Length: uint32(len(into))}, into); errno != 0 {
+		return nil, errno
+	}
+	return fuse.ReadResultData(into), 0
 }
 
 // Write uses FUA if it expects a flush for this write alone, which saves that flush's round trip.
