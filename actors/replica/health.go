@@ -44,9 +44,8 @@ func (a *asyncStrategy) checkStandbyHealth(ctx context.Context) error {
 	a.mu.Lock()
 	state := a.syncStates[a.id]
 	a.mu.Unlock()
-	limit := max(stallIntervals*a.want.Interval, minStall) * time.Duration(a.cfg.Patience)
-	if !state.AsOf.IsZero() && a.cfg.Now().Sub(state.AsOf) > limit {
-		return fmt.Errorf("the standby is more than %s behind the active replica", limit)
+	if limit, err := a.lagLimit(); !state.AsOf.IsZero() && a.cfg.Now().Sub(state.AsOf) > limit {
+		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, a.cfg.StepTimeout)
 	defer cancel()
@@ -55,4 +54,29 @@ func (a *asyncStrategy) checkStandbyHealth(ctx context.Context) error {
 		return errors.New("the standby could not take over: it " + states[0].Obstacle)
 	}
 	return nil
+}
+
+// lagLimit returns the lag beyond which a standby is reported, and the error to report.
+func (s *subject) lagLimit() (time.Duration, error) {
+	limit := max(stallIntervals*s.want.Interval, minStall) * time.Duration(s.cfg.Patience)
+	if rpo := s.want.maxRPO; rpo > 0 && rpo < limit {
+		return rpo, fmt.Errorf("the standby is more than its max_rpo of %s behind the active replica, so it cannot take over", rpo)
+	}
+	return limit, fmt.Errorf("the standby is more than %s behind the active replica", limit)
+}
+
+// watchLag reports a standby that falls behind during a transfer, because its pass may last for hours.
+// One that is out of sync has a condition already.
+func (s *subject) watchLag() (stop func()) {
+	if s.cfg.ObserveReplication == nil || s.want.Replica.State != cairn.ReplicaInSync {
+		return func() {}
+	}
+	left, err := s.lagLimit()
+	s.mu.Lock()
+	if asOf := s.syncStates[s.id].AsOf; !asOf.IsZero() {
+		left -= s.cfg.Now().Sub(asOf)
+	}
+	s.mu.Unlock()
+	timer := time.AfterFunc(left, func() { s.cfg.ObserveReplication(s.id, err) })
+	return func() { timer.Stop() }
 }

@@ -25,6 +25,7 @@ type follower struct {
 // by clients and its record changed during the transfer. This prevents an export with outdated
 // access rules.
 func (f *follower) pullFromActive(ctx context.Context) error {
+	defer f.watchLag()()
 	err := f.pullUntilCaughtUp(ctx)
 	if row := f.cfg.Viewer.View().Replica(f.id); f.want.isReadableStandby() && (row == nil || row.Generation != f.want.Replica.Generation) {
 		return errors.Join(errReplicaChanged, cairn.ErrStale)

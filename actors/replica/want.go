@@ -43,6 +43,8 @@ type Want struct {
 	// isMirrored is true for a synchronous volume, which is exported only through its primary.
 	isMirrored bool
 	primary    drivers.Primary
+	// maxRPO is the most that an automatic failover may lose, or 0 for no limit.
+	maxRPO time.Duration
 	// harmlessLosses is MirrorSet.HarmlessLosses in the term of the primary.
 	harmlessLosses uint64
 	isIncomplete   bool // isIncomplete is true while a restore from a backup has not finished writing the data.
@@ -99,6 +101,9 @@ func buildDesiredState(v *fsm.View, row *cairn.Replica) *Want {
 	if t := v.TypeOf(w.Share, row); t != nil {
 		versions = t.MountSnapshots && w.Share.Protocol.Traits().Versions
 		w.Specs, w.Fenced, w.Readable = t.Specs, t.Failover == cairn.FailoverAuto, t.Replication == cairn.ReplicationReadable
+		if w.Fenced {
+			w.maxRPO = time.Duration(t.MaxRPO)
+		}
 	}
 	if w.Share.IsVolume() {
 		w.Rate = cairn.RateOf(w.Specs, cairn.ConsumerBackEnd)
