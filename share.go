@@ -106,6 +106,9 @@ type Share struct {
 	// ResumingSince is when the node of the active replica restarted or came up again. It is 0 once the
 	// active replica has reported since.
 	ResumingSince int64 `json:",omitempty" since:"10"`
+	// AutoFailoverSince is when a retype gave the share automatic failover, or 0. Until then, clients
+	// could write without a quorum.
+	AutoFailoverSince int64 `json:",omitempty" since:"10"`
 }
 
 // Incomplete describes a task that has failed to overwrite a volume.

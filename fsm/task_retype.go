@@ -155,6 +155,9 @@ func (tx *Tx) setTypeAndReplicas(share *cairn.Share, t *cairn.ShareType, n int64
 // settings from the type's row.
 func (tx *Tx) setShareType(share *cairn.Share, t *cairn.ShareType) {
 	row := *tx.Share(share.ID)
+	if tx.hasVersion(DowntimeVersion) && t.Failover == cairn.FailoverAuto && tx.Type(row.Type).Failover != cairn.FailoverAuto {
+		row.AutoFailoverSince = tx.meta.At
+	}
 	row.Type = t.Name
 	putRow(tx, tx.shares, &row)
 	if !tx.OffersReplicas(t) {

@@ -29,6 +29,7 @@ func TestFailoverCountsOnlyWritableTime(t *testing.T) {
 		{"the node returns without its pool", 5, "-n1 -n2 wait !n1 +n2", true},
 		{"a voter is restored from an image", 3, "=n3 -n2 wait -n1 -n3 <n3 !n1 +n2 +n3", false},
 		{"the share was served without the standby", 3, "-n2 wait -n1 -n3 . +n2 +n3", false},
+		{"the share needed no quorum then", 3, "manual . -n2 -n3 wait +n3 . auto -n1 +n2", false},
 		{"the voters were absent in turn", 5, "-n2 -n3 wait +n3 . -n4 wait -n1 +n2 +n4", false},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -95,6 +96,12 @@ func (c *lastingCase) playStory(story string) {
 		case '>':
 			to := c.machineNamed(step[1:])
 			to.must(c.findLeader().member.TransferLeadership(c.ctx, to.process.self))
+		case 'm':
+			c.mustApply(&fsm.CreateType{Type: cairn.ShareType{Name: "manual", Format: cairn.FormatFiles, Replication: cairn.ReplicationDR, Snapshots: true}})
+			c.mustApply(&fsm.SetServiceAddress{Share: "docs"})
+			c.mustApply(&fsm.RetypeShare{Share: "docs", Type: "manual"})
+		case 'a':
+			c.mustApply(&fsm.RetypeShare{Share: "docs", Type: "ha"})
 		case '.':
 			c.sleep(scale * 10 * time.Second)
 		default:

@@ -128,7 +128,11 @@ func (p Roles) estimateLoss(o Outage, to *Candidate) Choice {
 		return c
 	}
 	if p.Downtime != nil {
-		c.Downtime = p.Downtime(p.View.Replica(o.Share.Active).Pool, to.AsOf, o.LastWrite)
+		from := to.AsOf
+		if since := time.Unix(0, o.Share.AutoFailoverSince); since.After(from) {
+			from = since
+		}
+		c.Downtime = p.Downtime(p.View.Replica(o.Share.Active).Pool, from, o.LastWrite)
 	}
 	c.Loss = to.LossAt(o.LastWrite) - c.Downtime
 	return c
