@@ -424,7 +424,7 @@ func (v *View) describeMove(t *cairn.Task) {
 	}
 	if err := v.checkNoUniqueData(share, from); err != nil && v.Node(from.Node).State == cairn.NodeDown {
 		v.blockOnNode(t, from.Node, "may have writes that no other replica has; start it, or remove its replica with force")
-	} else if v.hasOnlyCopyOfDivergedSnapshot(from) {
+	} else if v.HasOnlyCopyOfDivergedSnapshot(from) {
 		t.Blocked, t.Fault = true, cairn.Fault{Code: cairn.FaultInUse, At: from.OutOfSyncAt, Message: cairn.FaultOf(err).Message}
 	}
 }

@@ -237,7 +237,7 @@ func (c *RemoveReplica) apply(tx *Tx) (string, error) {
 			share.Ref(), share.Project)
 	case tx.isServerMovingTo(share, row.Node):
 		return "", tx.checkServerNotMoving(share)
-	case !c.Force && row.Want.Keep != (cairn.Divergence{}) && !tx.hasOnlyCopyOfDivergedSnapshot(row):
+	case !c.Force && row.Want.Keep != (cairn.Divergence{}) && !tx.HasOnlyCopyOfDivergedSnapshot(row):
 		node, state := tx.Node(row.Node).Name, "has not reported yet"
 		if isNodeDown {
 			state = "is down"
@@ -307,10 +307,11 @@ func (v *View) cloneInProgressFrom(r *cairn.Replica) *cairn.Share {
 // has.
 func (v *View) hasDivergedData(r *cairn.Replica) bool {
 	isPreservingSyncPoint := r.Role == cairn.RoleStandby && r.Want.Back != (cairn.Divergence{})
-	return r.Want.Keep != (cairn.Divergence{}) || isPreservingSyncPoint || v.hasOnlyCopyOfDivergedSnapshot(r)
+	return r.Want.Keep != (cairn.Divergence{}) || isPreservingSyncPoint || v.HasOnlyCopyOfDivergedSnapshot(r)
 }
 
-func (v *View) hasOnlyCopyOfDivergedSnapshot(r *cairn.Replica) bool {
+// HasOnlyCopyOfDivergedSnapshot reports whether removing the replica would destroy a diverged snapshot.
+func (v *View) HasOnlyCopyOfDivergedSnapshot(r *cairn.Replica) bool {
 	for i := range v.InstancesOn(r.ID) {
 		if snap := v.Snapshot(i.Snapshot); snap != nil && snap.Diverged && v.isOnlyCopyOfSnapshot(i) {
 			return true

@@ -213,6 +213,8 @@ func (s *Server) describeRetirement(v *fsm.View, replicas iter.Seq[*cairn.Replic
 			wait = "it is in the recycle bin until " + formatTimestamp(share.Bin.Until) + "; purge or restore it"
 		case r.Role == cairn.RoleStandby && fsm.HasFailedDeletion(r) && policy.MustBeOverwritten(v, r):
 			wait = "its type overwrites deleted data, but pool " + poolName(v, r.Pool) + " cannot; repair the pool, or erase its disk and remove that replica with force"
+		case r.Role == cairn.RoleStandby && v.HasOnlyCopyOfDivergedSnapshot(r):
+			wait = "only this replica has a diverged snapshot, with writes that a failover left behind; copy what you need from it, and delete it"
 		case !r.Have.Fault.Healthy():
 			wait = cmp.Or(wait, r.Have.Fault.Message)
 		case r.IsReplaced && r.Want.Presence == cairn.Present:
