@@ -124,7 +124,8 @@ type ExportSpec struct {
 	Size    int64 // size in bytes; the exporter rejects writes beyond it if EnforceSize is set
 	// SectorSize is a volume's logical sector size in bytes, or 0 for the exporter's default.
 	SectorSize int64 `json:",omitempty"`
-	// EnforceSize is set if the pool's Info.Enforcement is EnforcedByExporter.
+	// EnforceSize is set if the pool's Info.Enforcement is EnforcedByExporter. For a volume's
+	// snapshot, it means that a shorter one was truncated.
 	EnforceSize bool
 	Rules       []cairn.AccessRule // complete set of access rules; empty denies all clients
 	// Fenced is set if the cluster may fail over to another node without contacting this one. The

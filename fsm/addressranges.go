@@ -293,7 +293,11 @@ func (v *View) canReleaseAddress(s *cairn.Share) bool {
 // address. Cairn's own NBD client, which also replays writes, queries the cluster instead. Imports
 // and exports are not counted, because they end soon.
 func (v *View) ClientsNeedingAddress(s *cairn.Share) (clients []string) {
-	for rule := range v.RulesOf(s.ID, "") {
+	rules := v.RulesOf(s.ID, "")
+	if s.IsVolume() { // The hosts of its snapshots use the same address.
+		rules = v.AllRulesOf(s.ID)
+	}
+	for rule := range rules {
 		if task := v.Task(s.ID); !rule.ReplaysWrites && !rule.State.Denied() && (!task.Running() || task.Subject != string(rule.ID)) {
 			clients = append(clients, rule.Who)
 		}

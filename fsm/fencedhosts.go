@@ -28,7 +28,7 @@ func (tx *Tx) recordCacheLoss(s *cairn.Share, set *cairn.MirrorSet, isFlushed bo
 	hosts := tx.ClientsNeedingAddress(s)
 	tx.detachHostsAfterLoss(s)
 	for _, rule := range slices.Collect(tx.RulesOf(s.ID, "")) {
-		if tx.hasVersion(FencedHostsVersion) && s.IsVolume() && rule.State.Denied() && slices.Contains(hosts, rule.Who) {
+		if tx.hasVersion(FencedHostsVersion) && s.IsVolume() && rule.State.Denied() && !rule.ReplaysWrites && slices.Contains(hosts, rule.Who) {
 			tx.recordFencedHost(rule)
 		}
 	}
@@ -61,7 +61,7 @@ func (tx *Tx) forgetFencedHost(id cairn.ShareID, matches func(cairn.FencedHost) 
 // secret stays revoked.
 func (c *AllowAccess) replaceFencedHost(tx *Tx) error {
 	wasFenced := tx.forgetFencedHost(c.Rule.Share, func(f cairn.FencedHost) bool {
-		return f.Host == c.Rule.Who && (!c.IsReattach || f.Rule == c.Rule.ID)
+		return f.Host == c.Rule.Who && c.Rule.Snapshot == "" && (!c.IsReattach || f.Rule == c.Rule.ID)
 	})
 	if c.IsReattach && !wasFenced {
 		return wrapf(cairn.ErrNotFound, "host %s: is no longer fenced", c.Rule.Who)

@@ -225,9 +225,6 @@ func (tx *Tx) findRuleTarget(share cairn.ShareID, snapshot cairn.SnapshotID) (to
 }
 
 func (c *AllowAccess) apply(tx *Tx) (string, error) {
-	if c.Rule.Snapshot != "" {
-		return c.grant(tx)
-	}
 	if err := tx.checkVolumeAdmits(&c.Rule); err != nil {
 		return "", err
 	}
@@ -293,7 +290,7 @@ func (tx *Tx) checkRule(to ruleTarget, r *cairn.AccessRule) error {
 	case to.snapshot != nil && r.Level != cairn.AccessRO:
 		return wrapf(cairn.ErrInvalid, "%s: a snapshot can only be read; use level ro", to.ref())
 	case to.share.IsVolume() && r.Kind != cairn.AccessHost:
-		return wrapf(cairn.ErrNotSupported, "%s: is a volume, which hosts attach; access rules are for file shares", to.ref())
+		return wrapf(cairn.ErrNotSupported, "%s: is a volume, which hosts attach; access rules are for file shares", to.share.Ref())
 	case to.share.IsVolume() && to.snapshot != nil:
 		return cmp.Or(tx.checkCanAttachSnapshot(to), checkAttachmentHost(to, r))
 	case to.share.IsVolume():

@@ -54,7 +54,7 @@ func (tx *Tx) checkDetached(s *cairn.Share) error {
 // checkVolumeAdmits checks a new or changed attachment against the volume's flags and reservations.
 func (tx *Tx) checkVolumeAdmits(rule *cairn.AccessRule) error {
 	s := tx.Share(rule.Share)
-	if s == nil || !s.IsVolume() {
+	if s == nil || !s.IsVolume() || rule.Snapshot != "" {
 		return nil
 	}
 	switch old := tx.findRule(ruleTarget{share: s}, rule); {

@@ -258,7 +258,11 @@ func (r fullCopyReader) DataRanges(within drivers.Range) ([]drivers.Range, error
 	if err := r.checkExists(); err != nil {
 		return nil, err
 	}
-	return r.File.DataRanges(within)
+	found, err := r.File.DataRanges(within)
+	if info, statErr := r.Stat(); statErr != nil || info.Size() < r.Size() {
+		return []drivers.Range{within}, statErr // The end of a truncated file is no hole, and reads of it fail.
+	}
+	return found, err
 }
 
 func (r fullCopyReader) checkExists() error {

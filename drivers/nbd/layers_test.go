@@ -146,3 +146,25 @@ func TestLayeredSnapshotReportsItsOwnHoles(t *testing.T) {
 		t.Errorf("extents: %v, %v; want %v", got, err, want)
 	}
 }
+
+func TestTruncatedSnapshotIsNotServedAsZeros(t *testing.T) {
+	f := newLayeredFixture(t)
+	spec := f.spec
+	spec.ID.Snapshot, spec.EnforceSize = "0198c000-0000-7000-8000-0000000000c1", true
+	fullCopy, err := f.pool.CaptureSnapshot(f.ctx, drivers.CaptureSpec{
+		SnapshotRequest: drivers.SnapshotRequest{Replica: spec.ID.Replica, Epoch: spec.Epoch, Snapshot: spec.ID.Snapshot},
+		Pause:           func() (func() error, error) { return func() error { return nil }, nil },
+	})
+	f.must(err)
+	_, err = f.e.Export(f.ctx, spec)
+	f.must(errors.Join(err, os.Truncate(fullCopy.Root, 1<<20)))
+	v, _ := f.e.lookupExport(spec.ID)
+	got, err := v.device.listExtents(f.ctx, 0, layeredSize, maxStatusExtents)
+	if want := []extent{{layeredSize, false}}; err != nil || !slices.Equal(got, want) {
+		t.Errorf("extents: %v, %v; want %v", got, err, want)
+	}
+	f.must(f.e.Unexport(f.ctx, spec.ID))
+	if _, err := f.e.Export(f.ctx, spec); err == nil {
+		t.Error("the truncated snapshot is exported as a smaller disk")
+	}
+}

@@ -20,7 +20,7 @@ func (c *caller) findVolumeSnapshot(v *fsm.View, text, volume, project string) (
 
 // AttachSnapshot lets a host read a snapshot of a volume.
 func (s *volumeService) AttachSnapshot(ctx context.Context, req *pb.AttachSnapshotRequest) (*pb.AttachSnapshotResponse, error) {
-	rule := cairn.AccessRule{ID: cairn.RuleID(newID()), Kind: cairn.AccessHost, Who: req.GetHost(), Level: cairn.AccessRO}
+	rule := cairn.AccessRule{ID: cairn.RuleID(newID()), Kind: cairn.AccessHost, Who: req.GetHost(), Level: cairn.AccessRO, ReplaysWrites: req.GetIsRelay()}
 	if err := cairn.CheckName("host", rule.Who); err != nil {
 		return nil, err
 	}
@@ -47,7 +47,13 @@ func (s *volumeService) AttachSnapshot(ctx context.Context, req *pb.AttachSnapsh
 	if err != nil {
 		return nil, err
 	}
-	return &pb.AttachSnapshotResponse{Attachment: s.attachmentPB(out.view, row, !out.isDryRun), Event: out.view.LastEvent(), Task: out.taskPB()}, nil
+	v, err := s.viewWithChange(ctx, out)
+	if err != nil {
+		return nil, err
+	}
+	return &pb.AttachSnapshotResponse{
+		Attachment: s.attachmentPB(out.view, row, !out.isDryRun), Event: out.view.LastEvent(), Task: out.taskPB(), Notes: s.attachmentAddressNotes(v, row),
+	}, nil
 }
 
 // DetachSnapshot revokes a host's access to a snapshot.

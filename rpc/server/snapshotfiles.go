@@ -139,7 +139,7 @@ func (s *snapshotService) findFileSource(ctx context.Context, req fileRequest) (
 	share := v.Share(snap.Share)
 	switch {
 	case share.IsVolume() || share.Protocol == "":
-		return fileSource{}, fmt.Errorf("%s: belongs to a volume, which has no files; create a volume from the snapshot and copy that with volume export: %w", snap.Ref(), cairn.ErrNotSupported)
+		return fileSource{}, fmt.Errorf("%s: belongs to a volume, which has no files; attach the snapshot, or create a volume from it: %w", snap.Ref(), cairn.ErrNotSupported)
 	case share.Deleted():
 		return fileSource{}, fmt.Errorf("%s: its share is deleted: %w", snap.Ref(), cairn.ErrPrecondition)
 	case snap.Status != cairn.StatusAvailable:

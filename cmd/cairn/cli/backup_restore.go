@@ -39,7 +39,7 @@ access allow.
 			return restoreBackup(ctx, r, in, args[1])
 		},
 	})
-	cmd.Flags().StringVar(&in.Name, "as", "", "`NAME` of the new share (default: its name in the backup)")
+	cmd.Flags().StringVar(&in.Name, "as", "", "`NAME` of the new share or volume (default: its name in the backup)")
 	cmd.Flags().Var(&bytes, "size", "size, such as 10GiB (default: as in the backup)")
 	cmd.Flags().StringVar(&in.Type, "type", "", "share type (default: as in the backup)")
 	cmd.Flags().StringVar(&in.Protocol, "proto", "", "access protocol (default: as in the backup)")

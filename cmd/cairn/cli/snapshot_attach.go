@@ -18,7 +18,7 @@ func (a *App) newSnapshotAttachCmd() *cobra.Command {
 in use. Any number of hosts can attach a snapshot. Until they are detached, it cannot be deleted, and the volume cannot be reverted.
 
 --here and --format work as for cairn volume attach. To mount a snapshot that was taken while its file system was mounted, use
--o ro,noload for ext4, or -o ro,norecovery,nouuid for XFS.
+-o ro,noload for ext4, or -o ro,norecovery,nouuid for XFS. It can look damaged, unless it was frozen for the snapshot.
 
 ` + snapshotArgsHelp,
 		example:  "cairn snapshot attach volume/db before --here\ncairn snapshot attach volume/db before --host backup1",
@@ -35,7 +35,7 @@ in use. Any number of hosts can attach a snapshot. Until they are detached, it c
 			if err != nil {
 				return err
 			}
-			attachment, err := r.attachSnapshotAndWait(ctx, snapshot, host)
+			attachment, err := r.attachSnapshotAndWait(ctx, snapshot, host, to.isHere)
 			if err != nil {
 				return err
 			}
@@ -51,12 +51,13 @@ in use. Any number of hosts can attach a snapshot. Until they are detached, it c
 	return cmd
 }
 
-func (r *runner) attachSnapshotAndWait(ctx context.Context, snapshot *pb.Snapshot, host string) (*pb.Attachment, error) {
-	in := &pb.AttachSnapshotRequest{Mutation: r.newMutationOptions(), Snapshot: snapshot.GetId(), Host: host}
+func (r *runner) attachSnapshotAndWait(ctx context.Context, snapshot *pb.Snapshot, host string, isHere bool) (*pb.Attachment, error) {
+	in := &pb.AttachSnapshotRequest{Mutation: r.newMutationOptions(), Snapshot: snapshot.GetId(), Host: host, IsRelay: isHere}
 	resp, err := r.AttachSnapshot(ctx, in)
 	if err != nil {
 		return nil, err
 	}
+	r.printNotes(snapshotRef(snapshot), resp.GetNotes())
 	if err := r.waitForOperation(ctx, snapshotRef(snapshot), in, resp); err != nil || !r.shouldWait() {
 		return resp.GetAttachment(), err
 	}

@@ -1636,7 +1636,9 @@ type AttachSnapshotRequest struct {
 	// Project in which names are resolved; empty means the caller's.
 	Project string `protobuf:"bytes,4,opt,name=project,proto3" json:"project,omitempty"`
 	// Name of the host: 1 to 255 of letters, digits, '-', '_' and '.'.
-	Host          string `protobuf:"bytes,5,opt,name=host,proto3" json:"host,omitempty"`
+	Host string `protobuf:"bytes,5,opt,name=host,proto3" json:"host,omitempty"`
+	// Set only by the relay of Cairn's own NBD client, which needs no service address.
+	IsRelay       bool `protobuf:"varint,6,opt,name=is_relay,json=isRelay,proto3" json:"is_relay,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1706,6 +1708,13 @@ func (x *AttachSnapshotRequest) GetHost() string {
 	return ""
 }
 
+func (x *AttachSnapshotRequest) GetIsRelay() bool {
+	if x != nil {
+		return x.IsRelay
+	}
+	return false
+}
+
 // AttachSnapshotResponse holds the attachment as it is now, most likely still "applying".
 type AttachSnapshotResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1714,7 +1723,9 @@ type AttachSnapshotResponse struct {
 	// Sequence number of the newest event. Pass it to FollowEvents to wait for later changes.
 	Event uint64 `protobuf:"varint,2,opt,name=event,proto3" json:"event,omitempty"`
 	// The task to pass to WaitTask. Absent in a dry run.
-	Task          *Task `protobuf:"bytes,3,opt,name=task,proto3" json:"task,omitempty"`
+	Task *Task `protobuf:"bytes,3,opt,name=task,proto3" json:"task,omitempty"`
+	// Warnings, such as that no service address was free.
+	Notes         []string `protobuf:"bytes,4,rep,name=notes,proto3" json:"notes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1766,6 +1777,13 @@ func (x *AttachSnapshotResponse) GetEvent() uint64 {
 func (x *AttachSnapshotResponse) GetTask() *Task {
 	if x != nil {
 		return x.Task
+	}
+	return nil
+}
+
+func (x *AttachSnapshotResponse) GetNotes() []string {
+	if x != nil {
+		return x.Notes
 	}
 	return nil
 }
@@ -2191,19 +2209,21 @@ const file_cairn_v1_volume_proto_rawDesc = "" +
 	"\x04read\x18\x03 \x01(\v2\x0e.cairn.v1.ReadR\x04read\"\x7f\n" +
 	"\x17ListAttachmentsResponse\x126\n" +
 	"\vattachments\x18\x01 \x03(\v2\x14.cairn.v1.AttachmentR\vattachments\x12,\n" +
-	"\x06fenced\x18\x02 \x03(\v2\x14.cairn.v1.AttachmentR\x06fenced\"\xa9\x01\n" +
+	"\x06fenced\x18\x02 \x03(\v2\x14.cairn.v1.AttachmentR\x06fenced\"\xc4\x01\n" +
 	"\x15AttachSnapshotRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x1a\n" +
 	"\bsnapshot\x18\x02 \x01(\tR\bsnapshot\x12\x16\n" +
 	"\x06volume\x18\x03 \x01(\tR\x06volume\x12\x18\n" +
 	"\aproject\x18\x04 \x01(\tR\aproject\x12\x12\n" +
-	"\x04host\x18\x05 \x01(\tR\x04host\"\x88\x01\n" +
+	"\x04host\x18\x05 \x01(\tR\x04host\x12\x19\n" +
+	"\bis_relay\x18\x06 \x01(\bR\aisRelay\"\x9e\x01\n" +
 	"\x16AttachSnapshotResponse\x124\n" +
 	"\n" +
 	"attachment\x18\x01 \x01(\v2\x14.cairn.v1.AttachmentR\n" +
 	"attachment\x12\x14\n" +
 	"\x05event\x18\x02 \x01(\x04R\x05event\x12\"\n" +
-	"\x04task\x18\x03 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\xa9\x01\n" +
+	"\x04task\x18\x03 \x01(\v2\x0e.cairn.v1.TaskR\x04task\x12\x14\n" +
+	"\x05notes\x18\x04 \x03(\tR\x05notes\"\xa9\x01\n" +
 	"\x15DetachSnapshotRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x1a\n" +
 	"\bsnapshot\x18\x02 \x01(\tR\bsnapshot\x12\x16\n" +
