@@ -40,7 +40,7 @@ build: GOFLAGS := $(RELEASE_FLAGS)
 # The compiler and the unit tests are faster if they collect garbage less often.
 build test race sweep bugs histories: export GOGC ?= 300
 
-.PHONY: all help build packages packages-test image kubernetes-tools test-kubernetes bench-kubernetes kubernetes-suite demo test test-all test-root race lint lint-go lint-api lint-scripts lint-console sweep system system-servers console-test upgrade chaos costs failpoints histories replay-virtual virtual operations lasting lasting-pairs lasting-real bugs lab lab-test lab-sweep lab-bench lab-shell record bench bench-check bench-ceph bench-shares bench-snapshots scale fuzz smbtorture smbtorture-mirrored openstack tempest tempest-mirrored generate clean FORCE
+.PHONY: all help build packages packages-test image kubernetes-tools test-kubernetes bench-kubernetes kubernetes-suite demo test test-all test-root race lint lint-go lint-api lint-scripts lint-console sweep system system-servers console-test upgrade chaos costs month failpoints histories replay-virtual virtual operations lasting lasting-pairs lasting-real bugs lab lab-test lab-sweep lab-bench lab-shell record bench bench-check bench-ceph bench-shares bench-snapshots scale fuzz smbtorture smbtorture-mirrored openstack tempest tempest-mirrored generate clean FORCE
 
 all: build
 
@@ -82,7 +82,7 @@ test: ## run the unit tests; UNIT selects packages
 
 test-all: ## run every check at full depth, with a new seed unless SEED is set (root, several hours)
 	@seed=$(or $(SEED),$$(($$(od -An -N3 -tu4 /dev/urandom) + 1))); echo "test-all: SEED=$$seed"; status=0; \
-	for check in lint test test-root 'race CHECKS=100 NATIVE=^$$$$' sweep histories virtual operations lasting lasting-pairs lasting-real system demo $(RELEASES:%='upgrade FROM=%') chaos failpoints 'costs RUN=ext4' \
+	for check in lint test test-root 'race CHECKS=100 NATIVE=^$$$$' sweep histories virtual operations lasting lasting-pairs lasting-real system demo $(RELEASES:%='upgrade FROM=%') chaos failpoints 'costs RUN=ext4' month \
 	    'bugs BUGS=all' smbtorture 'openstack TESTS=all' packages-test 'packages-test DEBIAN=trixie' test-kubernetes bench-check lab-test lab-sweep; do \
 	  $(MAKE) $$check SEED=$$seed CAIRN_SEED=$$seed RAPID_SEED=$$seed || { status=1; failed="$$failed [$$check]"; }; \
 	done; \
@@ -155,6 +155,10 @@ chaos: build ## inject faults into real servers, in three runs from SEED; REPORT
 costs: ## check what the cost of each operation depends on (root); RUN='ext4|XFS|btrfs|small|share' selects fixtures
 	counts=$$(mktemp -d) && trap 'rm -r "$$counts"' EXIT && \
 	CAIRN_COSTS=$$counts $(GOTEST) -v -count=1 -parallel 5 -timeout 80m -run '^TestCosts$$/^($(or $(RUN),.*))$$' ./systemtest
+
+SNAPSHOTS ?= 700
+month: ## run a month of snapshots, backups and faults (root, 20 minutes); SNAPSHOTS=80 for fewer, PATIENCE=5 on a busy machine
+	CAIRN_MONTH=$(SNAPSHOTS) CAIRN_MONTH_PATIENCE=$(PATIENCE) $(GOTEST) -v -count=1 -timeout $$((2400 + 5 * $(SNAPSHOTS)))s -run '^TestMonth$$' ./systemtest
 
 failpoints: bin/cairn-failpoints ## kill -9 at every failpoint (almost an hour); KILLS=15 runs a sample
 	CAIRN_FAILPOINT_KILLS=$(KILLS) $(GOTEST) -v -count=1 -timeout 120m -run '^TestFailpoints' ./systemtest

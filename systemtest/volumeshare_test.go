@@ -345,12 +345,19 @@ func (s *volumeShare) testSize(client *nfsclient.Client) {
 }
 
 // allocatedBytes returns how much the pool of the active replica uses.
-func (s *volumeShare) allocatedBytes() (total int64) {
-	s.mustSucceed(fs.WalkDir(os.DirFS(s.state.activeServer().PoolDir()), ".", func(_ string, entry fs.DirEntry, err error) error {
+func (s *volumeShare) allocatedBytes() int64 {
+	total, _ := s.measureTree(s.state.activeServer().PoolDir())
+	return total
+}
+
+// measureTree returns the allocated bytes and the number of entries of a directory that is in use.
+func (c *cluster) measureTree(dir string) (total, entries int64) {
+	c.mustSucceed(fs.WalkDir(os.DirFS(dir), ".", func(_ string, entry fs.DirEntry, err error) error {
 		if err == nil {
 			var info fs.FileInfo
 			if info, err = entry.Info(); err == nil {
 				total += info.Sys().(*syscall.Stat_t).Blocks * 512
+				entries++
 			}
 		}
 		if errors.Is(err, fs.ErrNotExist) { // The server has removed a temporary file.
@@ -358,5 +365,5 @@ func (s *volumeShare) allocatedBytes() (total int64) {
 		}
 		return err
 	}))
-	return total
+	return total, entries
 }
