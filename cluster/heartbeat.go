@@ -21,6 +21,7 @@ func (n *Node) runHeartbeats() {
 		return
 	}
 	var sequence uint64
+	link := new(slowLink)
 	for n.life.ctx.Err() == nil {
 		changed := n.engine.LeaderChanged()
 		leader, _ := n.Leader()
@@ -34,7 +35,10 @@ func (n *Node) runHeartbeats() {
 				defer cancel()
 				n.awaitLeader(ctx, func(id cairn.NodeID) bool { return id != leader })
 			}()
-			err := n.streamHeartbeats(ctx, leader, &sequence)
+			if link.leader != leader {
+				link = &slowLink{leader: leader, ttl: n.config.Timing.Lease.TTL}
+			}
+			err := n.streamHeartbeats(ctx, leader, &sequence, link)
 			cancel()
 			if errors.Is(err, cairn.ErrNotFound) && n.life.registered.Load() {
 				n.stopAsRemoved()
@@ -79,7 +83,7 @@ func (n *Node) renewLeaderLease(sequence *uint64) {
 }
 
 // streamHeartbeats sends heartbeats to leader until the stream ends or the leader stops responding.
-func (n *Node) streamHeartbeats(ctx context.Context, leader cairn.NodeID, sequence *uint64) error {
+func (n *Node) streamHeartbeats(ctx context.Context, leader cairn.NodeID, sequence *uint64, link *slowLink) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	conn, err := n.peers.readyConn(ctx, leader)
@@ -100,6 +104,7 @@ func (n *Node) streamHeartbeats(ctx context.Context, leader cairn.NodeID, sequen
 				return
 			}
 			if sent, ok := pending.recordResponse(response.GetSequence(), n.config.Clock()); ok {
+				link.record(n.config.Clock(), n.config.Clock()-sent, n.LeaseValid())
 				n.updateLease(sent, response)
 			}
 		}
@@ -112,9 +117,14 @@ func (n *Node) streamHeartbeats(ctx context.Context, leader cairn.NodeID, sequen
 		if n.awaitLeader(ctx, func(id cairn.NodeID) bool { return id == leader }); ctx.Err() != nil {
 			return ctx.Err()
 		}
+		if link.takeVerdict() {
+			n.pauseHeartbeats(ctx)
+			return nil
+		}
 		*sequence++
 		now := n.config.Clock()
 		if silent := now - pending.recordSend(*sequence, now); silent > n.config.Timing.Lease.TTL {
+			link.record(now, silent, n.LeaseValid())
 			return fmt.Errorf("leader %s: has not answered for %s: %w", leader, silent, cairn.ErrUnavailable)
 		}
 		if err := stream.Send(n.newHeartbeat(*sequence)); err != nil {

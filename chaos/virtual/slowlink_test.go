@@ -4,12 +4,15 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/cairn-storage/cairn/fsm"
 )
 
 // A node that counts as up must also have its lease, or its shares are neither served nor failed over.
 // These round trips exceed Raft's heartbeat timeout.
 func TestSlowLinkLeavesShareServed(t *testing.T) {
-	for _, roundTrip := range []time.Duration{600 * time.Millisecond, 900 * time.Millisecond, 1500 * time.Millisecond, 2200 * time.Millisecond} {
+	for _, roundTrip := range []time.Duration{600, 900, 1200, 1500, 1700, 2200, 2400} {
+		roundTrip *= time.Millisecond
 		t.Run(roundTrip.String(), func(t *testing.T) {
 			dir := newScratchDir(t)
 			synctest.Test(t, func(t *testing.T) {
@@ -20,6 +23,11 @@ func TestSlowLinkLeavesShareServed(t *testing.T) {
 				if !w.createStrictShare(dir, 3) {
 					return
 				}
+				// A slow link also delays the standby, which max_rpo would then keep from taking over.
+				unlimited := *w.findLeader().member.View().Type("ha")
+				unlimited.Name, unlimited.StoredID, unlimited.MaxRPO = "unlimited", "", 0
+				w.mustApply(&fsm.CreateType{Type: unlimited})
+				w.mustApply(&fsm.RetypeShare{Share: "docs", Type: unlimited.Name})
 				w.playStory(">n3 .")
 				w.network.changeConnectivity(func() { w.network.extraDelay["n1"] = scale * roundTrip })
 				w.playStory("wait")
@@ -31,7 +39,7 @@ func TestSlowLinkLeavesShareServed(t *testing.T) {
 					w.sleep(scale * 170 * time.Millisecond)
 				}
 				if served < 95 {
-					t.Errorf("the share is served for %d %% of the time", served)
+					w.failWithTrace("the share is served for %d %% of the time", served)
 				}
 			})
 		})
