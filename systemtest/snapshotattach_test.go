@@ -103,6 +103,9 @@ func TestAttachSnapshotHere(t *testing.T) {
 		csitest.ExpectFile(t, old+"/file", "old")
 		c.runCLI("snapshot", "detach", "volume/db/before", "--here").expectFailure(t, exitConflict, "in use")
 		csitest.Must(t, syscall.Unmount(old, 0))
+		held, err := os.Open(device) // A device that has been removed would read as empty.
+		csitest.Must(t, err)
+		defer held.Close()
 		c.mustRun(nil, "snapshot", "detach", "volume/db/before") // as from another machine
 		if execCommand("dd", "if="+device, "of=/dev/null", "iflag=direct", "bs=4k", "count=1") == nil {
 			t.Error("the device of a detached snapshot returns data")
