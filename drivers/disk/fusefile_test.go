@@ -52,3 +52,15 @@ func TestLoneWritesNeedNoFlush(t *testing.T) {
 		})
 	}
 }
+
+// go-fuse reports success for a read that has a result, whatever its error.
+func TestFailedReadHasNoResult(t *testing.T) {
+	ours, theirs := net.Pipe()
+	if err := ours.Close(); err != nil {
+		t.Fatal(err)
+	}
+	f := &fuseFile{relay: newRequester(theirs)}
+	if result, errno := f.Read(t.Context(), nil, make([]byte, 4096), 0); result != nil || errno != syscall.EIO {
+		t.Errorf("Read() = %T, %v; want no result and EIO", result, errno)
+	}
+}
