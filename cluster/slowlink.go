@@ -8,7 +8,7 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// maxLeaseLapses is how often a slow link may cost a node its lease before the node gives way.
+// maxLeaseLapses is how often the lease may lapse on a slow link before the heartbeats pause.
 const maxLeaseLapses = 3
 
 // slowLink detects that a leader's responses arrive too late for a continuous lease. The leader still
