@@ -11,6 +11,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -21,8 +22,12 @@ import (
 const (
 	statReads          = 0
 	statReadSectors    = 2
+	statReadTicks      = 3
 	statWrites         = 4
 	statWriteSectors   = 6
+	statWriteTicks     = 7
+	statInFlight       = 8
+	statIOTicks        = 9
 	statDiscards       = 11
 	statDiscardSectors = 13
 
@@ -31,6 +36,16 @@ const (
 
 // diskLoad counts completed I/O.
 type diskLoad struct{ requests, bytes uint64 }
+
+// diskActivity is what a block device has done so far. Discards count only as load, because they
+// are slow on many good disks.
+type diskActivity struct {
+	requests   uint64        // completed reads and writes
+	waited     time.Duration // the sum of their latencies
+	worked     time.Duration // the time in which the device had a request
+	hasPending bool
+	load       diskLoad // of the whole disks under the device
+}
 
 // diskStats reads the statistics of a pool's disk, and logs the first error.
 type diskStats struct {
@@ -94,7 +109,11 @@ func findDevice(dir string) (string, error) {
 	if mount.Device.Major == 0 {
 		return "", nil
 	}
-	return filepath.EvalSymlinks(fmt.Sprintf("/sys/dev/block/%d:%d", mount.Device.Major, mount.Device.Minor))
+	return sysfsDirectory(mount.Device)
+}
+
+func sysfsDirectory(device mounts.Device) (string, error) {
+	return filepath.EvalSymlinks(fmt.Sprintf("/sys/dev/block/%d:%d", device.Major, device.Minor))
 }
 
 // readCounters returns the numbers in a file, without their labels. The file must have the one at
@@ -139,6 +158,37 @@ func readLoad(dir string) (diskLoad, error) {
 	const rchar, wchar = 0, 1
 	process, err := readCounters("/proc/self/io", wchar)
 	return diskLoad{bytes: process[rchar] + process[wchar]}, err
+}
+
+// readActivity returns the statistics of a block device. For any other file, such as one that a zpool
+// uses, it returns fs.ErrNotExist.
+func readActivity(path string) (diskActivity, error) {
+	if !strings.HasPrefix(path, "/dev/") { // Its file system may hang.
+		return diskActivity{}, fs.ErrNotExist
+	}
+	var file unix.Stat_t
+	if err := unix.Stat(path, &file); err != nil {
+		return diskActivity{}, fmt.Errorf("%s: %w", path, err)
+	}
+	if file.Mode&unix.S_IFMT != unix.S_IFBLK {
+		return diskActivity{}, fs.ErrNotExist
+	}
+	device, err := sysfsDirectory(mounts.Device{Major: unix.Major(file.Rdev), Minor: unix.Minor(file.Rdev)})
+	if err != nil {
+		return diskActivity{}, err
+	}
+	stat, err := readCounters(filepath.Join(device, "stat"), statIOTicks)
+	if err != nil {
+		return diskActivity{}, err
+	}
+	load, err := readDeviceLoad(device)
+	return diskActivity{
+		requests:   stat[statReads] + stat[statWrites],
+		waited:     time.Duration(stat[statReadTicks]+stat[statWriteTicks]) * time.Millisecond,
+		worked:     time.Duration(stat[statIOTicks]) * time.Millisecond,
+		hasPending: stat[statInFlight] > 0,
+		load:       load,
+	}, err
 }
 
 // readDeviceLoad returns the I/O of the whole disks under a device, because another partition, another

@@ -24,12 +24,18 @@ func (s Set) RunProbes(ctx context.Context, timeoutScale int, changed func(), lo
 			}
 			changed()
 		}}
-		if p.Config.Path != "" {
-			stats := &diskStats{dir: func() string { return p.realPath }, logger: logger.With("pool", p.Config.Name), readWrites: completedWrites}
-			probe.Writes = stats.writes
-			probe.meter = &latencyMeter{readLoad: stats.load, timeoutScale: time.Duration(max(1, timeoutScale))}
-			p.meter.Store(probe.meter)
+		scale, poolLogger := time.Duration(max(1, timeoutScale)), logger.With("pool", p.Config.Name)
+		var latency func() cairn.DiskLatency
+		if probe.UsesTools {
+			watcher := &diskWatcher{driver: p.Driver, readActivity: readActivity, timeoutScale: scale, logger: poolLogger}
+			probe.Writes, latency = watcher.progress.Load, watcher.latency
+			running.Go(func() { watcher.run(ctx) })
+		} else {
+			stats := &diskStats{dir: func() string { return p.realPath }, logger: poolLogger, readWrites: completedWrites}
+			probe.meter = &latencyMeter{readLoad: stats.load, timeoutScale: scale}
+			probe.Writes, latency = stats.writes, probe.meter.latency
 		}
+		p.latency.Store(&latency)
 		running.Go(func() { probe.Run(ctx) })
 		running.Go(func() { p.watchLastUse(ctx, timeoutScale, changed, logger) })
 	}

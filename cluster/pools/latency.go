@@ -27,6 +27,11 @@ type latencyMeter struct {
 	readLoad     func() (diskLoad, error)
 	timeoutScale time.Duration
 
+	latencyHistory
+}
+
+// latencyHistory holds the latest samples of one disk.
+type latencyHistory struct {
 	mu      sync.Mutex
 	samples []latencySample // oldest first
 }
@@ -45,13 +50,15 @@ func (m *latencyMeter) timeCheck(ctx context.Context) {
 			sample.took += m.step()
 		}
 		after, afterErr := m.readLoad()
-		seconds := sample.took.Seconds()
-		sample.wasBusy = beforeErr != nil || afterErr != nil || float64(after.requests-before.requests) >= busyRequests*seconds ||
-			float64(after.bytes-before.bytes) >= busyBytes*seconds
+		sample.wasBusy = beforeErr != nil || afterErr != nil || isBusy(before, after, sample.took)
 	}
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.samples = append(m.samples[max(0, len(m.samples)+1-latencyWindow):], sample)
+	m.add(sample)
+}
+
+// isBusy reports whether a disk has completed enough in that time to explain a high latency.
+func isBusy(before, after diskLoad, elapsed time.Duration) bool {
+	return float64(after.requests-before.requests) >= busyRequests*elapsed.Seconds() ||
+		float64(after.bytes-before.bytes) >= busyBytes*elapsed.Seconds()
 }
 
 func (m *latencyMeter) step() time.Duration { return latencyStep * m.timeoutScale }
@@ -78,15 +85,27 @@ func (m *latencyMeter) wasLastCheckSlow() bool {
 	return !last.wasBusy && last.took >= cairn.SlowDiskLatency*m.timeoutScale
 }
 
-func (m *latencyMeter) latency() (l cairn.DiskLatency) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if len(m.samples) == 0 {
+func (h *latencyHistory) add(sample latencySample) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.samples = append(h.samples[max(0, len(h.samples)+1-latencyWindow):], sample)
+}
+
+func (h *latencyHistory) clear() {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.samples = nil
+}
+
+func (h *latencyHistory) latency() (l cairn.DiskLatency) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if len(h.samples) == 0 {
 		return l
 	}
 	var times []time.Duration
 	wasBusy := false
-	for _, s := range m.samples {
+	for _, s := range h.samples {
 		times, wasBusy = append(times, s.took), wasBusy || s.wasBusy
 	}
 	last := times[len(times)-1]
@@ -98,11 +117,10 @@ func (m *latencyMeter) latency() (l cairn.DiskLatency) {
 	return l
 }
 
-// Latency returns how long the recent checks of a pool took. It does not block. ZFS and LVM pools
-// are not timed, because their checks run tools, which also wait for locks.
+// Latency returns the recent latency of a pool's slowest disk. It does not block.
 func (s Set) Latency(id cairn.PoolID) cairn.DiskLatency {
-	if p := s.Find(id); p != nil && p.meter.Load() != nil {
-		return p.meter.Load().latency()
+	if p := s.Find(id); p != nil && p.latency.Load() != nil {
+		return (*p.latency.Load())()
 	}
 	return cairn.DiskLatency{}
 }

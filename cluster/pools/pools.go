@@ -42,12 +42,12 @@ type Pool struct {
 	realPath   string // Config.Path without symbolic links; set before the driver is available
 	hasLastUse bool   // the directory records its last use; set like realPath
 	storage    *storage
-	wasMissing bool                         // the disk was missing when Set.Drivers was called
-	failure    atomic.Pointer[error]        // nil unless the pool's Probe has reported a failure
-	meter      atomic.Pointer[latencyMeter] // nil unless its checks are timed
-	outdated   atomic.Pointer[cairn.Fault]  // set if a copy has taken the place of the open disk
-	total      atomic.Pointer[int64]        // the capacity that Describe last returned, or nil
-	renewing   sync.Mutex                   // held while the time of the last use is written
+	wasMissing bool                                     // the disk was missing when Set.Drivers was called
+	failure    atomic.Pointer[error]                    // nil unless the pool's Probe has reported a failure
+	latency    atomic.Pointer[func() cairn.DiskLatency] // nil until its Probe runs
+	outdated   atomic.Pointer[cairn.Fault]              // set if a copy has taken the place of the open disk
+	total      atomic.Pointer[int64]                    // the capacity that Describe last returned, or nil
+	renewing   sync.Mutex                               // held while the time of the last use is written
 }
 
 // Driver returns the pool's driver. While the disk is missing, it returns a placeholder whose calls

@@ -1,6 +1,7 @@
 package lvm
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -11,6 +12,7 @@ import (
 	"sync"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers/calls"
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
@@ -37,8 +39,22 @@ func (d *disks) dropDiscoveredDisks() bool {
 // devicesArgsForVolumeGroup returns the --devices arguments for the volume group, discovering its
 // disks if necessary.
 func (d *disks) devicesArgsForVolumeGroup(o *op) ([]string, error) {
+	paths, err := d.listPaths(o)
+	return disksToDevicesArgs(paths), err
+}
+
+// ListDisks returns the paths of the volume group's disks. Each of them can slow the pool down,
+// because LVM writes its metadata to all.
+func (p *store) ListDisks(ctx context.Context) ([]string, error) {
+	return calls.Do(ctx, &p.calls, "list the disks", func() ([]string, error) {
+		paths, err := p.disks.listPaths(&op{store: p, ctx: ctx})
+		return slices.Clone(paths), err
+	})
+}
+
+func (d *disks) listPaths(o *op) ([]string, error) {
 	if len(d.configured) > 0 {
-		return disksToDevicesArgs(d.configured), nil
+		return d.configured, nil
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -49,7 +65,7 @@ func (d *disks) devicesArgsForVolumeGroup(o *op) ([]string, error) {
 		}
 		d.discovered = found
 	}
-	return disksToDevicesArgs(d.discovered), nil
+	return d.discovered, nil
 }
 
 func disksToDevicesArgs(disks []string) []string {

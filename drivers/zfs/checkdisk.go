@@ -70,3 +70,20 @@ func sumHistogram(out string) (sum uint64, _ error) {
 	}
 	return sum, nil
 }
+
+// ListDisks returns the paths of the zpool's disks, with its logs, caches and spares.
+func (p *Pool) ListDisks(ctx context.Context) ([]string, error) {
+	return calls.Do(ctx, &p.calls, "zpool list", func() (paths []string, _ error) {
+		o := &op{Pool: p, ctx: ctx}
+		if err := o.checkHealth(); err != nil {
+			return nil, err
+		}
+		out, err := o.runTool("zpool", "list", "-HLPv", o.zpool)
+		for line := range strings.Lines(out) {
+			if path, _, _ := strings.Cut(strings.TrimSpace(line), "\t"); strings.HasPrefix(path, "/") {
+				paths = append(paths, path)
+			}
+		}
+		return paths, err
+	})
+}
