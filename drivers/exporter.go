@@ -124,8 +124,9 @@ type ExportSpec struct {
 	Size    int64 // size in bytes; the exporter rejects writes beyond it if EnforceSize is set
 	// SectorSize is a volume's logical sector size in bytes, or 0 for the exporter's default.
 	SectorSize int64 `json:",omitempty"`
-	// EnforceSize is set if the pool's Info.Enforcement is EnforcedByExporter. For a volume's
-	// snapshot, it means that a shorter one was truncated.
+	// HasExactSize is set for a volume's snapshot that can be shorter than Size only by truncation.
+	HasExactSize bool `json:",omitempty"`
+	// EnforceSize is set if the pool's Info.Enforcement is EnforcedByExporter.
 	EnforceSize bool
 	Rules       []cairn.AccessRule // complete set of access rules; empty denies all clients
 	// Fenced is set if the cluster may fail over to another node without contacting this one. The

@@ -206,6 +206,9 @@ func (a *Actor) offerCopy(ctx context.Context, view *fsm.View, row *cairn.Replic
 	if !ok {
 		return Offer{}, nil, fmt.Errorf("pool %s: cannot send: %w", origin.Pool, cairn.ErrNotSupported)
 	}
+	if err := checkSnapshotNotTruncated(ctx, view, a.pools()[origin.Pool], origin.ID, row.Want.Source); err != nil {
+		return Offer{}, nil, err
+	}
 	spec := drivers.SendSpec{Snapshot: row.Want.Source, Version: request.Version}
 	if request.Resuming == spec.Snapshot {
 		spec.Resume = request.Resume

@@ -86,7 +86,7 @@ func wantedExports(w *Want, h *observation) wantedExportList {
 				continue // Only the replica that serves the volume serves its snapshots.
 			}
 			spec.Size, spec.SectorSize, spec.Rate, spec.Primary = s.size, w.Share.SectorSize, w.Rate, w.primary
-			spec.EnforceSize = s.Object == "" // The size of an adopted snapshot is not known.
+			spec.HasExactSize = s.hasExactSize
 		}
 		list = append(list, wantedExport{spec: spec, isPublished: len(s.Locations) > 0 || !s.isMounted()})
 	}

@@ -187,6 +187,9 @@ func (m mutator) checkRevertIsPossible(ctx context.Context, pool drivers.Pool, t
 	if snap := m.have.findSnapshot(to); snap == nil || !snap.Ready {
 		return fmt.Errorf("snapshot is gone from the pool: %w", cairn.ErrNotFound)
 	}
+	if err := checkSnapshotNotTruncated(ctx, m.view, pool, m.id, to); err != nil {
+		return err
+	}
 	sizer, copies := pool.(drivers.RevertSizer)
 	if !copies || m.have.MatchesRevertTarget {
 		return nil
@@ -234,6 +237,9 @@ func (s *subject) clone(ctx context.Context, spec drivers.CreateSpec, source cai
 	cloner, ok := pool.(drivers.Cloner)
 	if !ok {
 		return object, fmt.Errorf("the pool does not support this operation: %w", cairn.ErrNotSupported)
+	}
+	if err := checkSnapshotNotTruncated(ctx, s.view, pool, source, snapshot); err != nil {
+		return object, err
 	}
 	if spec.Required, err = readRequiredProperties(ctx, pool, source); err != nil {
 		return object, err

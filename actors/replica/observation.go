@@ -283,15 +283,3 @@ func (h *observation) newestSyncPoint() (newest cairn.SnapshotID) {
 func (h *observation) isReady() bool {
 	return h.Object != nil && h.Object.Ready && !h.HasSourceSnapshot
 }
-
-// checkNotTruncated returns cairn.ErrCorrupt if a volume has become shorter without going back to a
-// snapshot. The planner would otherwise extend it again, with zeros.
-func (w *Want) checkNotTruncated(object drivers.Object) error {
-	row := w.Replica
-	hasLiveData := row.Role == cairn.RoleActive || w.isMirrored && row.State == cairn.ReplicaInSync
-	isChanging := row.Want.Presence != cairn.Present || row.Want.Revert != "" || w.Share.Restored != 0
-	if !w.Share.HasBlockReplicas() || !object.Ready || !hasLiveData || isChanging || object.Size >= row.Have.Size {
-		return nil
-	}
-	return fmt.Errorf("the volume's file was truncated from %d to %d bytes: %w", row.Have.Size, object.Size, cairn.ErrCorrupt)
-}

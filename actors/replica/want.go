@@ -80,7 +80,8 @@ type WantSnapshot struct {
 	// one point in time for all members.
 	Together bool
 
-	size int64 // in bytes; set if the snapshot has rules
+	size         int64 // in bytes
+	hasExactSize bool
 }
 
 // buildDesiredState reads the desired state of the replica from the view. It has no side effects.
@@ -164,7 +165,7 @@ func (w *Want) readSnapshot(v *fsm.View, instance *cairn.SnapshotInstance, hasVe
 		Object: v.SnapshotOrigin(instance.Snapshot), Together: v.IsInGroupSnapshot(instance.Snapshot),
 	}
 	if snap != nil {
-		s.size = snap.Size
+		s.size, s.hasExactSize = snap.Size, hasExactSize(v, snap)
 	}
 	if hasVersions && snap != nil && !snap.Diverged && snap.Status == cairn.StatusAvailable {
 		s.Version = snap.CreatedAt

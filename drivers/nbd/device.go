@@ -94,7 +94,7 @@ func (d *device) exportedSize(spec drivers.ExportSpec, previous int64) (int64, e
 	}
 	size := d.bottom.Size()
 	switch {
-	case size < spec.Size && (!isReadOnly(spec) || spec.ID.Snapshot != "" && spec.EnforceSize):
+	case size < spec.Size && (!isReadOnly(spec) || spec.HasExactSize):
 		return 0, fmt.Errorf("%s has %d bytes, but the volume needs %d: %w", spec.Root, size, spec.Size, cairn.ErrPrecondition)
 	case spec.Size > 0:
 		size = min(size, spec.Size) // A snapshot may predate a resize of the volume.

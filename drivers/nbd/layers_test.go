@@ -150,7 +150,7 @@ func TestLayeredSnapshotReportsItsOwnHoles(t *testing.T) {
 func TestTruncatedSnapshotIsNotServedAsZeros(t *testing.T) {
 	f := newLayeredFixture(t)
 	spec := f.spec
-	spec.ID.Snapshot, spec.EnforceSize = "0198c000-0000-7000-8000-0000000000c1", true
+	spec.ID.Snapshot, spec.HasExactSize = "0198c000-0000-7000-8000-0000000000c1", true
 	fullCopy, err := f.pool.CaptureSnapshot(f.ctx, drivers.CaptureSpec{
 		SnapshotRequest: drivers.SnapshotRequest{Replica: spec.ID.Replica, Epoch: spec.Epoch, Snapshot: spec.ID.Snapshot},
 		Pause:           func() (func() error, error) { return func() error { return nil }, nil },
