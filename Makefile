@@ -68,7 +68,7 @@ bench-kubernetes: build ## measure the binding of claims and the start of a pod 
 kubernetes-suite: build ## run Kubernetes' own storage suite against the CSI driver (root)
 	CAIRN_KUBERNETES_SUITE=1 $(GO) test -v -count=1 -timeout 3h -tags kubernetes -run '^TestExternalSuite$$' ./deploy/kubernetes/test
 
-packages-test: build ## test the deb and its installation page under a real systemd (root); DEBIAN=trixie for Debian 13
+packages-test: build ## test the deb and its installation page under a real systemd (root); DEBIAN=trixie for Debian 13, or mixed
 	deploy/packages/build "$$(dpkg --print-architecture)"
 	deploy/packages/test
 
@@ -83,7 +83,7 @@ test: ## run the unit tests; UNIT selects packages
 test-all: ## run every check at full depth, with a new seed unless SEED is set (root, several hours)
 	@seed=$(or $(SEED),$$(($$(od -An -N3 -tu4 /dev/urandom) + 1))); echo "test-all: SEED=$$seed"; status=0; \
 	for check in lint test test-root 'race CHECKS=100 NATIVE=^$$$$' sweep histories virtual operations lasting lasting-pairs lasting-real system demo $(RELEASES:%='upgrade FROM=%') chaos failpoints 'costs RUN=ext4' month \
-	    'bugs BUGS=all' smbtorture 'openstack TESTS=all' packages-test 'packages-test DEBIAN=trixie' test-kubernetes bench-check lab-test lab-sweep; do \
+	    'bugs BUGS=all' smbtorture 'openstack TESTS=all' packages-test 'packages-test DEBIAN=trixie' 'packages-test DEBIAN=mixed' test-kubernetes bench-check lab-test lab-sweep; do \
 	  $(MAKE) $$check SEED=$$seed CAIRN_SEED=$$seed RAPID_SEED=$$seed || { status=1; failed="$$failed [$$check]"; }; \
 	done; \
 	[ $$status = 0 ] || echo "test-all: failed with SEED=$$seed:$$failed"; exit $$status

@@ -62,9 +62,10 @@ has_booted() {
 # machine NAME ROOT [OPTION...]: boots ROOT.tar, with the package in /root. The machine new-NAME replaces
 # NAME, and has its host name.
 machine() {
-  local name=$1 root=$work/$1 parent groups=()
+  local name=$1 root=$work/$1 release=${releases[-1]} parent groups=()
+  [[ $name != *1 ]] || release=${releases[0]}
   mkdir "$root"
-  tar -C "$root" -xf "$store/$2.tar"
+  tar -C "$root" -xf "$(store "$release")/$2.tar"
   : >"$root/etc/machine-id"
   echo "${name#new-}" >"$root/etc/hostname"
   cp "$deb" "$root/root"

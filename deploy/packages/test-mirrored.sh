@@ -64,6 +64,14 @@ holder() {
   for n in 1 2 3; do ! grep -qF "/$(<"$output")-" "/proc/${init[m$n]}/mounts" || echo "m$n"; done
 }
 
+step "each machine serves the shares"
+for name in m1 m2 m3 m1; do
+  for share in team docs; do
+    [[ $(holder "$share") == "$name" ]] || on m1 <<<"cairn share promote $share --project web --to $name --yes"
+    [[ $(holder "$share") == "$name" ]] || die "$name does not serve $share"
+  done
+done
+
 step "the unit stops while it has a share mounted"
 for share in team docs; do
   name=$(holder "$share")

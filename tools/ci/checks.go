@@ -101,7 +101,7 @@ func suites(t *tree) []suite {
 		{check: check{name: "openstack", args: []string{"openstack"}, retry: retryAll}, own: []string{"rpc/openstack", "docs/openstack.md"}, uses: system},
 		{check: check{name: "tempest", args: []string{"tempest"}, retry: retryAll}, shards: 6, own: []string{"rpc/openstack"}, uses: system},
 		{check: check{name: "bench", args: []string{"bench-check"}, retry: retryAll}, own: []string{"bench", "docs/performance.md"}, uses: binary},
-		debSuite("bookworm"), debSuite("trixie"),
+		debSuite("bookworm"), debSuite("trixie"), debSuite("mixed"),
 		{check: check{name: "kubernetes", args: []string{"test-kubernetes"}, prepare: "kubernetes-tools", retry: retryAll}, uses: []string{server, "LICENSE"}, own: []string{
 			"deploy/kubernetes", "rpc/csi", "docs/kubernetes.md",
 		}},
@@ -115,7 +115,7 @@ func suites(t *tree) []suite {
 	return all
 }
 
-// debSuite returns the test of the deb on a release of Debian.
+// debSuite returns the test of the deb on a release of Debian, or on a mixed cluster.
 func debSuite(release string) suite {
 	return suite{
 		check: check{name: "packages/" + release, args: []string{"packages-test", "DEBIAN=" + release}, retry: retryAll, isScript: true},
