@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"math"
 	"slices"
 
 	"github.com/cairn-storage/cairn"
@@ -64,8 +65,14 @@ func (v *View) chargedReplicas(s *cairn.Share) (n, bytes int64) {
 	return n, bytes
 }
 
+// quotaOfAllReplicasVersion is the command version from which a quota error counts all new replicas.
+const quotaOfAllReplicasVersion = 10
+
 // chargeReplicas charges bytes for each of n replicas.
 func (tx *Tx) chargeReplicas(s *cairn.Share, n, bytes int64) error {
+	if tx.hasVersion(quotaOfAllReplicasVersion) && n > 1 && bytes <= math.MaxInt64/n {
+		n, bytes = 1, n*bytes
+	}
 	for range n {
 		if err := tx.chargeQuota(s, cairn.Limits{Bytes: bytes}); err != nil {
 			return err
