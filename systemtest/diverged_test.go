@@ -2,7 +2,10 @@ package systemtest
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"os"
+	"strings"
 	"testing"
 	"time"
 
@@ -11,7 +14,7 @@ import (
 
 // TestDivergedDataIsPreserved kills an active replica that has unreplicated data. `cairn why`
 // reports that the share waits for a manual failover. After the failover, the data is listed as a
-// diverged snapshot, which can be copied to a new share and deleted.
+// diverged snapshot, which can be copied to a new share, and deleted even after its disk is lost.
 func TestDivergedDataIsPreserved(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
@@ -48,6 +51,11 @@ func TestDivergedDataIsPreserved(t *testing.T) {
 		t.Errorf("the copy reads %q (%v)", got, err)
 	}
 	s.mustRun(nil, "share", "delete", "rescued", "--yes")
+	s.mustSucceed(errors.Join(old.Kill(), os.Rename(old.PoolDir(), old.PoolDir()+".lost"), os.Mkdir(old.PoolDir(), 0o700), old.Start()))
+	s.waitUntil(60*time.Second, "a replacement of the disk to name the snapshot", func(context.Context) (bool, error) {
+		return strings.Contains(s.runCLI("pool", "replace", old.Name+"/data").stderr, "lost, so delete them afterwards: default/docs/"+name), nil
+	})
+	s.mustRun(nil, "pool", "replace", old.Name+"/data", "--yes")
 	s.mustRun(nil, "snapshot", "delete", "docs", name)
 	if diverged, err := s.listDivergedSnapshots(t.Context()); err != nil || len(diverged) != 0 {
 		t.Errorf("diverged snapshots after the deletion = %v (%v), want none", diverged, err)

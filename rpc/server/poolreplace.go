@@ -79,6 +79,12 @@ func planPoolReplacement(v *fsm.View, p *cairn.Pool) (costs *pb.ReplacePoolRespo
 			if slices.ContainsFunc(slices.Collect(v.ReplicasOf(share.ID)), func(other *cairn.Replica) bool { return other.Pool != p.ID && mayHaveData(other) }) {
 				costs.RecoverableShares = append(costs.RecoverableShares, name)
 			}
+			continue
+		}
+		for instance := range v.InstancesOn(r.ID) {
+			if snap := v.Snapshot(instance.Snapshot); snap != nil && snap.Diverged {
+				costs.LostSnapshots = append(costs.LostSnapshots, name+"/"+snap.Name)
+			}
 		}
 	}
 	return costs, takeovers

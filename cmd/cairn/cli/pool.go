@@ -190,6 +190,9 @@ func describeReplicasOnLostDisk(c *pb.ReplacePoolResponse) string {
 	if shares := c.GetTakenOver(); len(shares) > 0 {
 		parts = append(parts, "continue from another replica, without the newest writes unless it is a mirror: "+summarizeNames(shares))
 	}
+	if snapshots := c.GetLostSnapshots(); len(snapshots) > 0 {
+		parts = append(parts, "diverged snapshots that are lost, so delete them afterwards: "+summarizeNames(snapshots))
+	}
 	if n := c.GetRefetched(); n > 0 {
 		parts = append(parts, fmt.Sprintf("standbys that are copied again: %d", n))
 	}

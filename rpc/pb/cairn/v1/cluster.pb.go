@@ -4909,8 +4909,11 @@ type ReplacePoolResponse struct {
 	// Those of lost_shares that have other replicas, such as on nodes that are down. They are lost
 	// only if none of these returns.
 	RecoverableShares []string `protobuf:"bytes,5,rep,name=recoverable_shares,json=recoverableShares,proto3" json:"recoverable_shares,omitempty"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	// Diverged snapshots of other shares than lost_shares, as "project/share/name". Only the disk had
+	// them. They remain, with a fault.
+	LostSnapshots []string `protobuf:"bytes,6,rep,name=lost_snapshots,json=lostSnapshots,proto3" json:"lost_snapshots,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ReplacePoolResponse) Reset() {
@@ -4974,6 +4977,13 @@ func (x *ReplacePoolResponse) GetRefetched() int64 {
 func (x *ReplacePoolResponse) GetRecoverableShares() []string {
 	if x != nil {
 		return x.RecoverableShares
+	}
+	return nil
+}
+
+func (x *ReplacePoolResponse) GetLostSnapshots() []string {
+	if x != nil {
+		return x.LostSnapshots
 	}
 	return nil
 }
@@ -6055,7 +6065,7 @@ const file_cairn_v1_cluster_proto_rawDesc = "" +
 	"\x05notes\x18\x04 \x03(\tR\x05notes\"X\n" +
 	"\x12ReplacePoolRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x12\n" +
-	"\x04pool\x18\x02 \x01(\tR\x04pool\"\xc6\x01\n" +
+	"\x04pool\x18\x02 \x01(\tR\x04pool\"\xed\x01\n" +
 	"\x13ReplacePoolResponse\x12\"\n" +
 	"\x04pool\x18\x01 \x01(\v2\x0e.cairn.v1.PoolR\x04pool\x12\x1f\n" +
 	"\vlost_shares\x18\x02 \x03(\tR\n" +
@@ -6063,7 +6073,8 @@ const file_cairn_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"taken_over\x18\x03 \x03(\tR\ttakenOver\x12\x1c\n" +
 	"\trefetched\x18\x04 \x01(\x03R\trefetched\x12-\n" +
-	"\x12recoverable_shares\x18\x05 \x03(\tR\x11recoverableShares\"h\n" +
+	"\x12recoverable_shares\x18\x05 \x03(\tR\x11recoverableShares\x12%\n" +
+	"\x0elost_snapshots\x18\x06 \x03(\tR\rlostSnapshots\"h\n" +
 	"\x16ListPoolObjectsRequest\x12\x12\n" +
 	"\x04pool\x18\x01 \x01(\tR\x04pool\x12\x1b\n" +
 	"\tpage_size\x18\x02 \x01(\x05R\bpageSize\x12\x1d\n" +
