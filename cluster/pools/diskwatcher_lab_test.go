@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -31,8 +32,9 @@ func TestLabSlowDiskOfZpoolMirror(t *testing.T) {
 
 func TestLabSlowDiskOfVolumeGroup(t *testing.T) {
 	disks := newDelayedDisks(t)
-	disktest.Run(t, "vgcreate", "data", disks[0], disks[1])
-	disktest.Run(t, "lvcreate", "-L", "4M", "-n", "written", "data", disks[0])
+	only := "--devices=" + strings.Join(disks, ",")
+	disktest.Run(t, "vgcreate", only, "data", disks[0], disks[1])
+	disktest.Run(t, "lvcreate", only, "-L", "4M", "-n", "written", "data", disks[0])
 	checkSlowDisk(t, "/dev/data/written", func(ctx context.Context, id cairn.PoolID, _ bool) (drivers.Pool, error) {
 		return lvm.OpenThick(ctx, lvm.Config{Group: "data", Disks: disks, PoolID: id})
 	})
