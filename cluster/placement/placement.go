@@ -280,7 +280,7 @@ func (r *Request) hasOtherConstraints() bool {
 
 // kind returns what messages call the thing that is being placed.
 func (r *Request) kind() cairn.Kind {
-	if r.Protocol.Traits().Format == cairn.FormatBlock {
+	if r.Protocol.Traits().Format == cairn.FormatBlock || r.Type != nil && r.Type.Format == cairn.FormatBlock {
 		return cairn.KindVolume
 	}
 	return cairn.KindShare

@@ -104,9 +104,14 @@ func TestLabISCSIRetype(t *testing.T) {
 	}
 }
 
-func createSyncZpool(t *testing.T, name string) {
-	// ZFS's threads have the lowest priority by default, and would starve on the busy CPU.
+// raiseZFSPriority keeps the threads of new zpools from starving on the busy CPU. They have the lowest
+// priority by default.
+func raiseZFSPriority(t *testing.T) {
 	writeFile(t, "/sys/module/spl/parameters/spl_taskq_thread_priority", "0")
+}
+
+func createSyncZpool(t *testing.T, name string) {
+	raiseZFSPriority(t)
 	zfsDisk := strings.TrimSpace(runCommand(t, "losetup", "-f", "--show", labdisk.New(t, 512<<20)))
 	runCommand(t, "zpool", "create", "-m", "/"+name, name, zfsDisk)
 	t.Cleanup(func() { runCommand(t, "sh", "-c", "zpool destroy -f "+name+"; losetup -d "+zfsDisk) })

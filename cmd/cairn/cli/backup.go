@@ -54,12 +54,12 @@ func withCopyTimeout(ctx context.Context) (context.Context, context.CancelFunc) 
 func (a *App) newBackupCreateCmd() *cobra.Command {
 	in, wait := &pb.CreateBackupRequest{}, true
 	cmd := a.newCommand(commandSpec{
-		use: "create", args: []arg{anyShareArg}, short: "Back up a share now",
+		use: "create", args: []arg{anyShareArg}, short: "Back up a share or volume now",
 		long: `Back up the current data of a share or volume while clients use it. REPO is a name from cairn repository list.
 Only new data is stored there. The command returns when the backup is complete. If it is interrupted, the backup
 continues; cairn task cancel stops it.`,
 		example:  "cairn backup create docs --to offsite",
-		features: withOutput | withProject | withDryRun | noDeadline,
+		features: withOutput | withProject | withDryRun | noDeadline | withVolumes,
 		run: func(ctx context.Context, r *runner, args []string) error {
 			if in.Repository == "" {
 				return usagef("backup create: --to is missing; name a repository, such as --to offsite")
@@ -90,7 +90,7 @@ continues; cairn task cancel stops it.`,
 
 func (a *App) newBackupListCmd() *cobra.Command {
 	return a.newCommand(commandSpec{
-		use: "list", args: []arg{{name: "[REPO]"}, {"[SHARE]", completeAnyShare}}, short: "List the backups in one repository, or in all", features: withOutput | withProject | noDeadline,
+		use: "list", args: []arg{{name: "[REPO]"}, {"[SHARE]", completeAnyShare}}, short: "List the backups in one repository, or in all", features: withOutput | withProject | noDeadline | withVolumes,
 		long: `List the backups in a repository, or those of one share or volume, oldest first. Backups remain after their share is deleted.
 
 Without REPO, or with '*', it lists all repositories that you may use. If one cannot be read, it lists the others, names that

@@ -38,7 +38,7 @@ the existing ones. A schedule deletes only backups that it created. Without WHEN
 A share without its own schedule follows that of its project, or else that of its type: see --backup-schedule in
 cairn project set and cairn type set. "never" overrides these too, and "inherit" returns to them.`,
 		example:  "cairn backup schedule docs 1d --keep 14x1d,8x1w --to offsite\ncairn backup schedule docs never",
-		features: withOutput | withProject | withDryRun,
+		features: withOutput | withProject | withDryRun | withVolumes,
 		run: func(ctx context.Context, r *runner, args []string) error {
 			if len(args) < 2 {
 				return r.printBackupSchedules(ctx, args)

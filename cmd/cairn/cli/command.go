@@ -49,6 +49,9 @@ func (a *App) newCommand(s commandSpec) *cobra.Command {
 	if cmd.Long == "" {
 		cmd.Long = s.short + "."
 	}
+	if s.features&withVolumes != 0 {
+		cmd.Long += "\n\nWhat this says of shares also applies to volumes. For a volume, SHARE is volume/NAME."
+	}
 	f.register(a, cmd, s.features)
 	return cmd
 }

@@ -49,7 +49,7 @@ func (f formatter) formatPreciseMillis(ms int64) string {
 func (a *App) newFailoverDrillCmd() *cobra.Command {
 	var on string
 	cmd := a.newCommand(commandSpec{
-		use: "drill", args: []arg{anyShareArg}, short: "Test a failover of a share without causing one",
+		use: "drill", args: []arg{anyShareArg}, short: "Test a failover of a share or volume without causing one",
 		long: `Test a failover of a share without causing one. The standby's node clones its newest sync point and exports the clone
 read-only. A test client reads it, and its whole contents are compared with the same snapshot on the active replica. Then the
 clone is removed. No data changes. For a volume over iSCSI only the contents are compared.
@@ -58,7 +58,7 @@ RTO is the time from the start until the clone responds; a real failover takes 2
 down. RPO and BEHIND show what a failover at that moment would have lost. The command fails if the contents differ. The
 standby is then marked corrupt and can be promoted only with --force, until cairn replica resync has copied it again.`,
 		example:  "cairn drill docs -o json",
-		features: withOutput | withProject | noDeadline,
+		features: withOutput | withProject | noDeadline | withVolumes,
 		run: func(ctx context.Context, r *runner, args []string) error {
 			ctx, cancel := withCopyTimeout(ctx)
 			defer cancel()

@@ -49,7 +49,7 @@ cairn volume export copies a volume's data.`,
 				r.notef("the file omits the service addresses that were assigned from a range; in a new cluster, shares may get other ones")
 			}
 			if listing.HidesBackups {
-				r.notef("the file has no backup schedules of shares, because only an operator can read them")
+				r.notef("the file has no backup schedules of shares and volumes, because only an operator can read them")
 			}
 			if len(data) > manifest.MaxFileSize {
 				r.notef("warning: the limit of cairn apply is %s for each file; split this one between its documents", cairn.FormatSize(manifest.MaxFileSize))

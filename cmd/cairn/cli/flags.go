@@ -30,6 +30,8 @@ const (
 	withConfirm
 	// noDeadline makes the command run without a deadline unless --timeout is set.
 	noDeadline
+	// withVolumes explains in the help that the argument SHARE can name a volume.
+	withVolumes
 )
 
 // flags holds the values of the flags that are common to all commands.

@@ -28,6 +28,15 @@ type Column[T any] struct {
 	listOnly bool
 }
 
+// headerFor returns the column's header. A column of shares that has only volumes is called VOLUME.
+func (c Column[T]) headerFor(f formatter, items ...T) string {
+	isNoVolume := func(item T) bool { return !strings.HasPrefix(c.Cell(f, item), volumes.withKindPrefix("")) }
+	if c.Header != "SHARE" || len(items) == 0 || slices.ContainsFunc(items, isNoVolume) {
+		return c.Header
+	}
+	return "VOLUME"
+}
+
 // view defines how the CLI displays one API message type: its table columns and its resource
 // reference.
 type view[T proto.Message] struct {
@@ -140,7 +149,7 @@ func (v view[T]) writeTable(out *bytes.Buffer, p printer, items []T) {
 	if p.headers && (len(items) > 0 || p.terminal) {
 		header := make([]string, len(columns))
 		for i, column := range columns {
-			header[i] = column.Header
+			header[i] = column.headerFor(p.formatter, items...)
 		}
 		rows = append(rows, header)
 	}
@@ -162,7 +171,7 @@ func (v view[T]) writeTable(out *bytes.Buffer, p printer, items []T) {
 func (v view[T]) writeDetail(out *bytes.Buffer, p printer, item T) {
 	var rows [][]string
 	for _, column := range v.columns {
-		name := column.Header
+		name := column.headerFor(p.formatter, item)
 		for _, line := range splitTableCellIntoLines(column.Cell(p.formatter, item)) {
 			if p.headers {
 				rows = append(rows, []string{name, line})

@@ -53,13 +53,13 @@ var replicaArg = arg{"REPLICA", completeNodes}
 func (a *App) newReplicaAddCmd() *cobra.Command {
 	in := &pb.AddReplicaRequest{}
 	cmd := a.newCommand(commandSpec{
-		use: "add", args: []arg{anyShareArg}, short: "Add a replica of a share",
+		use: "add", args: []arg{anyShareArg}, short: "Add a replica of a share or volume",
 		long: `Add a replica of a share on another node. It receives its data from the active replica, and is out_of_sync until it has
 everything, including snapshots. Types that were created without replication_type do not allow it.
 
 A synchronous volume or share gets a mirror. With --async a volume gets a standby that hosts never wait for, such as in a distant zone.`,
 		example:  "cairn replica add docs --zone ber2",
-		features: withOutput | withProject | withDryRun | withWait,
+		features: withOutput | withProject | withDryRun | withWait | withVolumes,
 		run: func(ctx context.Context, r *runner, args []string) error {
 			in.Mutation, in.Share = r.newMutationOptions(), trimKindPrefix(cairn.KindShare, args[0])
 			resp, err := r.AddReplica(ctx, in)
@@ -97,13 +97,13 @@ A synchronous volume or share gets a mirror. With --async a volume gets a standb
 func (a *App) newReplicaRemoveCmd() *cobra.Command {
 	var force bool
 	cmd := a.newCommand(commandSpec{
-		use: "remove", args: []arg{anyShareArg, replicaArg}, short: "Remove a standby of a share",
+		use: "remove", args: []arg{anyShareArg, replicaArg}, short: "Remove a standby of a share or volume",
 		long: `Remove a standby of a share, named by its node or ID. The active replica cannot be removed. If the standby's node is down, if
 it has data that no other replica has (see cairn replica list), or if the active replica cannot confirm its data, you need --force.
 
 The share then has one replica fewer. To keep its redundancy, use cairn share move --from, cairn node retire or cairn pool retire.`,
 		example:  "cairn replica remove docs n3",
-		features: withOutput | withProject | withDryRun | withWait | withConfirm,
+		features: withOutput | withProject | withDryRun | withWait | withConfirm | withVolumes,
 		run: func(ctx context.Context, r *runner, args []string) error {
 			share := trimKindPrefix(cairn.KindShare, args[0])
 			if err := r.confirm(ctx, false, "the replica of %s on %s will be deleted", shareNameToRef(share), args[1]); err != nil {
@@ -131,7 +131,7 @@ The share then has one replica fewer. To keep its redundancy, use cairn share mo
 func (a *App) newReplicaListCmd() *cobra.Command {
 	var diverged bool
 	cmd := a.newCommand(commandSpec{
-		use: "list", args: []arg{anyShareArg}, short: "List the replicas of a share, and how far behind they are",
+		use: "list", args: []arg{anyShareArg}, short: "List the replicas of a share or volume, and how far behind they are",
 		long: `List the replicas of a share, the active one first. LAG is the time since a replica last matched the active one, and BEHIND
 estimates how much data it lacks. If the share's type is readable, -o wide shows where clients can read each standby; they see
 the share as it was LAG ago.
@@ -141,7 +141,7 @@ is catching up.
 
 --diverged lists data that only a formerly active replica has, as snapshots. You can mount them (cairn snapshot allow), copy
 them (cairn share create --from-snapshot) and delete them (cairn snapshot delete).`,
-		features: withOutput | withProject | withStale,
+		features: withOutput | withProject | withStale | withVolumes,
 		run: func(ctx context.Context, r *runner, args []string) error {
 			share := trimKindPrefix(cairn.KindShare, args[0])
 			resp, err := r.ListReplicas(ctx, &pb.ListReplicasRequest{Share: share, Read: r.readOptions()})
@@ -179,7 +179,7 @@ func (a *App) newReplicaResyncCmd() *cobra.Command {
 
 A standby that cairn drill found corrupt is deleted and copied again in full. A drill cannot tell which side is damaged, so
 check the data of the active replica first.`,
-		features: withOutput | withProject | withDryRun,
+		features: withOutput | withProject | withDryRun | withVolumes,
 		run: func(ctx context.Context, r *runner, args []string) error {
 			share, replica := trimKindPrefix(cairn.KindShare, args[0]), trimKindPrefix(cairn.KindReplica, args[1])
 			resp, err := r.ResyncReplica(ctx, &pb.ResyncReplicaRequest{Mutation: r.newMutationOptions(), Share: share, Replica: replica})

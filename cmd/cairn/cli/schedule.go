@@ -69,7 +69,7 @@ cairn schedule set docs 1h --keep 24x1h,14x1d,8x1w
 cairn schedule set volume/db "CRON_TZ=Europe/Berlin 30 2 * * *" --keep 14
 cairn schedule set group/shop 1h --keep 24x1h,14x1d
 cairn schedule set type/default 1d --keep 7`,
-		features: withOutput | withProject | withDryRun,
+		features: withOutput | withProject | withDryRun | withVolumes,
 		run: func(ctx context.Context, r *runner, args []string) error {
 			if in.Keep == "" && args[1] != cairn.Never {
 				return usagef("schedule set: --keep is missing, and snapshots would fill the pool; give a rule, such as --keep 24x1h,14x1d,8x1w")
@@ -92,8 +92,8 @@ cairn schedule set type/default 1d --keep 7`,
 
 func (a *App) newScheduleListCmd() *cobra.Command {
 	return a.newCommand(commandSpec{
-		use: "list", args: []arg{{"[SHARE|group/GROUP]", completeAnyShare}}, short: "List schedules, or the one of a share or group", features: withOutput | withProject | withStale,
-		long: "List the schedules of types and of the project's shares and groups, or the one that applies to a share or group. Name a volume as volume/NAME.",
+		use: "list", args: []arg{{"[SHARE|group/GROUP]", completeAnyShare}}, short: "List schedules, or the one of a share, volume or group", features: withOutput | withProject | withStale | withVolumes,
+		long: "List the schedules of types and of the project's shares and groups, or the one that applies to a share or group.",
 		run: func(ctx context.Context, r *runner, args []string) error {
 			in, none := &pb.ListSchedulesRequest{Read: r.readOptions()}, r.appendProjectName("no schedules")
 			if len(args) > 0 {
@@ -128,7 +128,7 @@ func (r *runner) listSchedules(ctx context.Context, in *pb.ListSchedulesRequest)
 
 func (a *App) newScheduleDeleteCmd() *cobra.Command {
 	return a.newCommand(commandSpec{
-		use: "delete", args: []arg{scheduleTargetArg}, short: "Delete a schedule", features: withOutput | withProject | withDryRun,
+		use: "delete", args: []arg{scheduleTargetArg}, short: "Delete a schedule", features: withOutput | withProject | withDryRun | withVolumes,
 		long: "Delete the schedule of a share, group or type. A share then follows the schedule of its type. Snapshots stay.",
 		run: func(ctx context.Context, r *runner, args []string) error {
 			target := trimKindPrefix(cairn.KindShare, args[0])
@@ -150,7 +150,7 @@ func (a *App) newSnapshotPruneCmd() *cobra.Command {
 schedule set. --dry-run lists the snapshots. Group snapshots stay, and so do snapshots with data that no other replica has
 (cairn replica list --diverged).`,
 		example:  "cairn snapshot prune docs --keep 14x1d,8x1w --dry-run",
-		features: withOutput | withProject | withDryRun | withConfirm,
+		features: withOutput | withProject | withDryRun | withConfirm | withVolumes,
 		run: func(ctx context.Context, r *runner, args []string) error {
 			if keep == "" {
 				return usagef("snapshot prune: --keep is missing; give a rule, such as --keep 14x1d,8x1w")

@@ -75,10 +75,10 @@ func (a *App) newSnapshotCreateCmd() *cobra.Command {
 	in := &pb.CreateSnapshotRequest{}
 	var metadata keyValues
 	cmd := a.newCommand(commandSpec{
-		use: "create", args: []arg{anyShareArg, {name: "NAME"}}, short: "Create a snapshot of a share",
-		long:     "Create a point-in-time snapshot of a share while clients write. Name a volume as volume/NAME.",
+		use: "create", args: []arg{anyShareArg, {name: "NAME"}}, short: "Create a snapshot of a share or volume",
+		long:     "Create a point-in-time snapshot of a share while clients write.",
 		example:  "cairn snapshot create docs before\ncairn snapshot create volume/db before",
-		features: withOutput | withProject | withDryRun | withWait,
+		features: withOutput | withProject | withDryRun | withWait | withVolumes,
 		run: func(ctx context.Context, r *runner, args []string) error {
 			if err := cairn.CheckName("snapshot", args[1]); err != nil {
 				return err
@@ -113,8 +113,8 @@ func (r *runner) waitForSnapshot(ctx context.Context, snap *pb.Snapshot, request
 
 func (a *App) newSnapshotListCmd() *cobra.Command {
 	return a.newCommand(commandSpec{
-		use: "list", args: []arg{{"[SHARE]", completeAnyShare}}, short: "List the snapshots of a share, or of all shares", features: withOutput | withProject | withStale,
-		long: "List the snapshots of a share, oldest first, or of all shares of the project. Name a volume as volume/NAME.",
+		use: "list", args: []arg{{"[SHARE]", completeAnyShare}}, short: "List the snapshots of one share or volume, or of all", features: withOutput | withProject | withStale | withVolumes,
+		long: "List the snapshots of a share, oldest first, or of all shares of the project.",
 		run: func(ctx context.Context, r *runner, args []string) error {
 			in := &pb.ListSnapshotsRequest{Read: r.readOptions()}
 			none := r.appendProjectName("no snapshots")

@@ -101,7 +101,7 @@ func (a *App) newTaskCmd() *cobra.Command {
 func (a *App) newTaskListCmd() *cobra.Command {
 	in := &pb.ListTasksRequest{}
 	cmd := a.newCommand(commandSpec{
-		use: "list", args: []arg{{"[SHARE]", completeAnyShare}}, short: "List tasks, running ones first", features: withOutput | withProject | withStale,
+		use: "list", args: []arg{{"[SHARE]", completeAnyShare}}, short: "List tasks, running ones first", features: withOutput | withProject | withStale | withVolumes,
 		long: `List the running tasks, and the latest resize, revert, promotion, move, restore or import of each share. --all adds every task
 that has ended in the last 24 hours.`,
 		run: func(ctx context.Context, r *runner, args []string) error {
@@ -118,9 +118,13 @@ that has ended in the last 24 hours.`,
 			}
 			names := map[string]string{}
 			for _, share := range shares {
-				names[share.GetId()] = share.GetName()
+				names[share.GetId()] = trimKindPrefix(cairn.KindShare, shareRef(share))
 			}
-			return r.print(newTaskTableView(names).newListResult(tasks, r.appendProjectName("no tasks")))
+			emptyNote := r.appendProjectName("no tasks")
+			if in.GetShare() != "" {
+				emptyNote = "no tasks of " + shareNameToRef(in.GetShare())
+			}
+			return r.print(newTaskTableView(names).newListResult(tasks, emptyNote))
 		},
 	})
 	cmd.Flags().BoolVar(&in.Running, "running", false, "only running tasks")
@@ -165,7 +169,7 @@ func (r *runner) resolveTaskArg(ctx context.Context, text string) (id, share str
 
 func (a *App) newTaskShowCmd() *cobra.Command {
 	return a.newCommand(commandSpec{
-		use: "show", args: []arg{taskArg}, short: "Show a task, or the latest task of a share", features: withOutput | withProject | withStale,
+		use: "show", args: []arg{taskArg}, short: "Show a task, or the latest task of a share or volume", features: withOutput | withProject | withStale | withVolumes,
 		run: func(ctx context.Context, r *runner, args []string) error {
 			id, share, err := r.resolveTaskArg(ctx, args[0])
 			if err != nil {
@@ -186,7 +190,7 @@ func (a *App) newTaskWaitCmd() *cobra.Command {
 		long: `Wait until a task has ended, or needs you to act. The exit code is the same as for the command that started the task.
 With a share, wait for all of its running tasks; if none is running, report the result of the latest one.`,
 		example:  "cairn share move docs --wait=false\ncairn task wait docs",
-		features: withOutput | withProject | withWait,
+		features: withOutput | withProject | withWait | withVolumes,
 		run: func(ctx context.Context, r *runner, args []string) error {
 			id, share, err := r.resolveTaskArg(ctx, args[0])
 			if err != nil {
@@ -246,7 +250,7 @@ func (a *App) newTaskCancelCmd() *cobra.Command {
 scrub and rebalance can be cancelled, a revert only while it waits for its nodes.
 
 To cancel the creation of a share, snapshot or replica, which deletes it, name the task's ID: cairn task list -o wide.`,
-		features: withOutput | withProject | withDryRun,
+		features: withOutput | withProject | withDryRun | withVolumes,
 		run: func(ctx context.Context, r *runner, args []string) error {
 			id, share, err := r.resolveTaskArg(ctx, args[0])
 			if err != nil {

@@ -100,7 +100,7 @@ that a figure is unknown: the I/O of NFS, SMB and iSCSI is not measured on every
 On a terminal, the table refreshes every two seconds until you press q or Ctrl-C. Otherwise, and with -o json, yaml or
 name, it is printed once. SHARE selects one share or volume.`,
 		example:  "cairn top --project '*'\ncairn top --sort used\ncairn top volume/db -o json",
-		features: withOutput | withProject | noDeadline,
+		features: withOutput | withProject | noDeadline | withVolumes,
 		run: func(ctx context.Context, r *runner, args []string) error {
 			request := &pb.GetActivityRequest{Limit: o.limit}
 			if len(args) > 0 {

@@ -38,7 +38,7 @@ func typeRef(t *pb.ShareType) string { return string(cairn.KindType) + "/" + t.G
 var typeArg = arg{"TYPE", completeTypes}
 
 func (a *App) newTypeCmd() *cobra.Command {
-	return a.newParentCommand("type", "Share types: what shares can do, and where they are placed",
+	return a.newParentCommand("type", "Types: what shares and volumes can do, and where they are placed",
 		a.newTypeCreateCmd(), a.newTypeListCmd(), a.newTypeShowCmd(), a.newTypeSetCmd(), a.newTypeDeleteCmd())
 }
 
