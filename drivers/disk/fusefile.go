@@ -31,6 +31,8 @@ type fuseFile struct {
 	fs.Inode
 	relay *requester
 	size  atomic.Int64
+	// maxBufferBytes limits the buffers for incoming requests, unless it is 0.
+	maxBufferBytes int
 	// changes counts the completed changes that need a flush, and flushed those that had one.
 	changes, flushed atomic.Uint64
 
@@ -39,6 +41,8 @@ type fuseFile struct {
 	writes     atomic.Uint64 // started since the last Fsync
 	loneWrites atomic.Uint64 // consecutive writes that each had their own Fsync
 }
+
+const maxRequestBytes = 1 << 20
 
 // minLoneWrites is the number of lone writes after which the next is expected to be one too.
 // Concurrent writers rarely reach it. With FUA, they would share fewer syncs.
@@ -76,7 +80,17 @@ func (f *fuseFile) open(name string, mode int) (fd int, err error) {
 // requests to conn, whose server must support FUA. ServeFile returns once the file can be opened.
 // It owns fuseFD and conn.
 func ServeFile(fuseFD int, name string, conn net.Conn) error {
-	f := &fuseFile{relay: newRequester(conn), canUseFUA: true}
+	return (&fuseFile{relay: newRequester(conn), canUseFUA: true}).serveMounted(fuseFD, name)
+}
+
+// ServeReadOnlyFile is like ServeFile for a file that is only read, and needs fewer resources.
+func ServeReadOnlyFile(fuseFD int, name string, conn net.Conn) error {
+	// go-fuse leaves up to 17 threads waiting for requests, each with a buffer. A read returns its
+	// buffer before it runs, so one suffices for any number of concurrent reads.
+	return (&fuseFile{relay: newRequester(conn), maxBufferBytes: 3 * maxRequestBytes / 2}).serveMounted(fuseFD, name)
+}
+
+func (f *fuseFile) serveMounted(fuseFD int, name string) error {
 	f.size.Store(1 << 62)
 	return f.serve("/dev/fd/"+strconv.Itoa(fuseFD), name, false)
 }
@@ -94,7 +108,8 @@ func (f *fuseFile) serve(point, name string, shouldMount bool) error {
 			root.AddChild(name, root.NewPersistentInode(ctx, f, fs.StableAttr{}), false)
 		},
 		MountOptions: fuse.MountOptions{
-			Name: "cairn", DirectMountStrict: shouldMount, DisableXAttrs: true, MaxWrite: 1 << 20, MaxBackground: maxRequests,
+			Name: "cairn", DirectMountStrict: shouldMount, DisableXAttrs: true, MaxWrite: maxRequestBytes, MaxBackground: maxRequests,
+			MaxInflightRequestBytes: f.maxBufferBytes,
 			// The data is in memory anyway, and splicing needs /dev/null, which a relay may lack.
 			DisableSplice: true,
 			// Without this capability the loop driver sends one request at a time.

@@ -45,7 +45,7 @@ type Loop struct {
 
 // Connect creates a loop device. Its requests wait while mayServe returns false. The device gets
 // the given number, unless that is 0 or unavailable.
-func (l *Loops) Connect(device block.Device, index int, mayServe func() bool, logger *slog.Logger) (*Loop, error) {
+func (l *Loops) Connect(device block.Device, access Access, index int, mayServe func() bool, logger *slog.Logger) (*Loop, error) {
 	ours, theirs, err := disk.SocketPair()
 	if err != nil {
 		return nil, err
@@ -56,14 +56,14 @@ func (l *Loops) Connect(device block.Device, index int, mayServe func() bool, lo
 		defer close(loop.disconnected)
 		loop.server.serve(ours)
 	}()
-	if loop.file, err = l.createDevice(theirs, index, device.Size()); err != nil {
+	if loop.file, err = l.createDevice(theirs, access, index, device.Size()); err != nil {
 		return nil, errors.Join(fmt.Errorf("loop device: %w", err), ours.Close())
 	}
 	return loop, nil
 }
 
 // createDevice closes the socket.
-func (l *Loops) createDevice(socket *os.File, index int, size int64) (_ *os.File, err error) {
+func (l *Loops) createDevice(socket *os.File, access Access, index int, size int64) (_ *os.File, err error) {
 	defer socket.Close()
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -76,7 +76,7 @@ func (l *Loops) createDevice(socket *os.File, index int, size int64) (_ *os.File
 			return nil, err
 		}
 	}
-	backing, err := l.relay.openFile(socket)
+	backing, err := l.relay.openFile(socket, access)
 	if err != nil {
 		return nil, err
 	}

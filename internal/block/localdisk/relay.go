@@ -6,8 +6,10 @@ import (
 	"io"
 	"log"
 	"log/slog"
+	"math"
 	"net"
 	"os"
+	"runtime/debug"
 	"strconv"
 	"time"
 
@@ -51,7 +53,17 @@ func init() {
 	os.Exit(0)
 }
 
-// runRelay serves one file for each message, which carries a descriptor of /dev/fuse and a socket.
+// Access is what the user of a Loop does with it.
+type Access byte
+
+// A device that is only read needs less memory, and fewer threads.
+const (
+	ReadWrite Access = iota
+	ReadOnly
+)
+
+// runRelay serves one file for each message, which is an Access with a descriptor of /dev/fuse and a
+// socket.
 func runRelay() error {
 	log.SetOutput(io.Discard) // go-fuse logs the normal end of a file system as an error.
 	if err := unix.Prctl(unix.PR_SET_PDEATHSIG, 0, 0, 0, 0); err != nil {
@@ -64,11 +76,12 @@ func runRelay() error {
 	if err := unix.Unmount("/", unix.MNT_DETACH); err != nil && !errors.Is(err, unix.EINVAL) {
 		return fmt.Errorf("detach the node's mounts: %w", err)
 	}
+	debug.SetMaxThreads(math.MaxInt32) // Each device has some, and Go would crash at 10,000.
 	go exitWithParent()
 	go sendHeartbeats()
-	rights := make([]byte, unix.CmsgSpace(2*4))
+	access, rights := make([]byte, 1), make([]byte, unix.CmsgSpace(2*4))
 	for {
-		n, rightsLen, _, _, err := unix.Recvmsg(controlFD, make([]byte, 1), rights, 0)
+		n, rightsLen, _, _, err := unix.Recvmsg(controlFD, access, rights, 0)
 		if errors.Is(err, unix.EINTR) {
 			continue
 		} else if err != nil || n == 0 {
@@ -88,7 +101,11 @@ func runRelay() error {
 		if err = errors.Join(err, socket.Close()); err != nil {
 			return err
 		}
-		if err := disk.ServeFile(fds[0], fileName, lingeringConn{conn}); err != nil {
+		serve := disk.ServeFile
+		if Access(access[0]) == ReadOnly {
+			serve = disk.ServeReadOnlyFile
+		}
+		if err := serve(fds[0], fileName, lingeringConn{conn}); err != nil {
 			// The parent sees the failure when it opens the file.
 			fmt.Fprintln(os.Stderr, errors.Join(err, conn.Close()))
 		}
@@ -195,7 +212,7 @@ func (r *relay) hasExited() bool {
 
 // openFile returns the descriptor of a file whose requests the relay sends to the socket. Its file
 // system is in no mount namespace, and lives for as long as the file is open.
-func (r *relay) openFile(socket *os.File) (int, error) {
+func (r *relay) openFile(socket *os.File, access Access) (int, error) {
 	hung := time.AfterFunc(relayTimeout, func() { _ = r.Kill() }) // The open then fails.
 	defer hung.Stop()
 	device, err := unix.Open("/dev/fuse", unix.O_RDWR|unix.O_CLOEXEC, 0)
@@ -205,7 +222,7 @@ func (r *relay) openFile(socket *os.File) (int, error) {
 	mount, err := mountFUSE(device)
 	if err == nil {
 		defer unix.Close(mount)
-		err = unix.Sendmsg(int(r.control.Fd()), []byte{0}, unix.UnixRights(device, int(socket.Fd())), nil, unix.MSG_NOSIGNAL)
+		err = unix.Sendmsg(int(r.control.Fd()), []byte{byte(access)}, unix.UnixRights(device, int(socket.Fd())), nil, unix.MSG_NOSIGNAL)
 	}
 	// Only the relay may keep the descriptor, whose last close fails the requests.
 	if err = errors.Join(err, unix.Close(device)); err != nil {

@@ -106,7 +106,11 @@ func (m *Mounter) mount(ctx context.Context, v volume, mode mode) (_ *fileSystem
 			device.Device = f.trimmer
 		}
 	}
-	if f.loop, err = m.loops.Connect(device, v.loopIndex, v.mayServe, v.logger); err != nil {
+	access := localdisk.ReadWrite
+	if mode == readOnly {
+		access = localdisk.ReadOnly
+	}
+	if f.loop, err = m.loops.Connect(device, access, v.loopIndex, v.mayServe, v.logger); err != nil {
 		return nil, fmt.Errorf("%w: %w", drivers.ErrNodeUnfit, err)
 	}
 	stop := context.AfterFunc(ctx, f.loop.Fail)

@@ -13,6 +13,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/tool"
 	"github.com/cairn-storage/cairn/internal/block"
+	"github.com/cairn-storage/cairn/internal/block/localdisk"
 	"github.com/cairn-storage/cairn/internal/xfs"
 )
 
@@ -40,7 +41,7 @@ func (m *Mounter) formatIfBlank(ctx context.Context, v volume) error {
 		return nil
 	}
 	device := &deferredSuperblock{Device: v.device, first: first}
-	loop, err := m.loops.Connect(device, 0, v.mayServe, v.logger)
+	loop, err := m.loops.Connect(device, localdisk.ReadWrite, 0, v.mayServe, v.logger)
 	if err != nil {
 		return fmt.Errorf("%w: %w", drivers.ErrNodeUnfit, err)
 	}
