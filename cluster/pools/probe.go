@@ -199,5 +199,9 @@ func DescribeFailure(failure error) cairn.Fault {
 	case errors.As(failure, &errno):
 		cause = fmt.Sprintf("its disk returns errors (%v)", errno)
 	}
-	return cairn.Fault{Code: cairn.FaultDisk, Message: cause + "; see the kernel's log, and repair or replace the disk"}
+	advice := "see the kernel's log, and repair or replace the disk"
+	if repairable, ok := errors.AsType[repairableError](failure); ok {
+		advice = repairable.Advice()
+	}
+	return cairn.Fault{Code: cairn.FaultDisk, Message: cause + "; " + advice}
 }

@@ -107,6 +107,7 @@ var (
 	// extend a mounted ext4.
 	errResizeDenied = fmt.Errorf("the server needs the capability CAP_SYS_RESOURCE for this: %w", cairn.ErrDenied)
 	errMetadataFull = fmt.Errorf("the metadata area of the volume group is full; delete snapshots, or move volumes to another group: %w", cairn.ErrNoSpace)
+	errWriteFailed  = fmt.Errorf("a disk has failed a write: %w", cairn.ErrUnavailable)
 	errNoTarget     = fmt.Errorf("a kernel module is not loaded; run: modprobe -a dm-snapshot dm-thin-pool: %w", cairn.ErrUnavailable)
 	// errThinIDsExhausted means that LVM has assigned maxThinID.
 	errThinIDsExhausted = fmt.Errorf("LVM has no device IDs left in this thin pool; move its volumes to a new one: %w", cairn.ErrNoSpace)
@@ -126,6 +127,7 @@ var messages = tool.Messages{
 	{regexp.MustCompile(`already exists in volume group`), cairn.ErrExists},
 	{regexp.MustCompile(`Names (starting|including) "[^"]*" are reserved|invalid characters|name "[^"]*" is too long|is invalid`), cairn.ErrInvalid},
 	{regexp.MustCompile(`(?i)free space in (thin )?pool \S+ reached threshold|insufficient (suitable )?(free|allocatable) (space|extents)|No space left on device`), cairn.ErrNoSpace},
+	{regexp.MustCompile(`Error writing device \S+ at \d+`), errWriteFailed},
 	{regexp.MustCompile(`Cannot find free device_id`), errThinIDsExhausted},
 	{regexp.MustCompile(`Failed to find logical volume|Logical volume \S+ not found in volume group|Existing logical volume "[^"]*" not found|Snapshot origin LV \S+ not found`), errVolumeNotFound},
 }

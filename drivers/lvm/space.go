@@ -129,23 +129,6 @@ func (p *Pool) Usage(ctx context.Context, id cairn.ReplicaID) (int64, error) {
 	})
 }
 
-// CheckDisk implements drivers.DiskChecker. Every run of lvs reads the disks with direct I/O.
-func (p *store) CheckDisk(ctx context.Context) error {
-	_, err := runReadOnlyCall(ctx, p, "", "check the disk", func(o *op) (struct{}, error) {
-		if o.isThick() {
-			_, err := o.listVolumes()
-			return struct{}{}, err
-		}
-		// A full pool is "out_of_data" or "metadata_read_only", and can still be read.
-		pool, err := o.queryThinPool()
-		if err == nil && pool.Health == "failed" {
-			err = fmt.Errorf("thin pool %s has failed: %w", o.lvPath(o.thin), cairn.ErrUnavailable)
-		}
-		return struct{}{}, err
-	})
-	return err
-}
-
 // UnmapsDiscardedChunks reports whether the volumes are thin. A discarded chunk that reads as zeros
 // then stays zero, and after a flush also through a power failure.
 func (p *Pool) UnmapsDiscardedChunks() bool { return !p.isThick() }

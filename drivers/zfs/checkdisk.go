@@ -87,3 +87,17 @@ func (p *Pool) ListDisks(ctx context.Context) ([]string, error) {
 		return paths, err
 	})
 }
+
+// suspendedError means that ZFS blocks all I/O of a zpool, because it has lost too many disks.
+type suspendedError struct{ zpool string }
+
+func (e suspendedError) Error() string {
+	return fmt.Sprintf("zpool %s is SUSPENDED: %v", e.zpool, e.Unwrap())
+}
+
+func (suspendedError) Unwrap() error { return cairn.ErrUnavailable }
+
+// Advice replaces the usual advice to give the pool up, because the disks may be only disconnected.
+func (e suspendedError) Advice() string {
+	return "do not restart the server; reboot if the disks are lost, or else reconnect them and run: zpool clear " + e.zpool
+}

@@ -241,6 +241,9 @@ func (o *op) readHealth() (string, error) {
 		return "", err
 	}
 	health := strings.TrimSpace(out)
+	if health == "SUSPENDED" {
+		return "", suspendedError{o.zpool}
+	}
 	if health != "ONLINE" && health != "DEGRADED" {
 		return "", fmt.Errorf("zpool %s is %s: %w", o.zpool, health, cairn.ErrUnavailable)
 	}

@@ -81,7 +81,7 @@ server itself lacks the capability to load modules.`,
 		defer signal.Stop(hangups)
 		err = node.Run(ctx, cfg, node.Drivers(), a.Stderr, hangups, func() (node.Config, error) { return node.LoadConfig(path) }, node.SupervisorFromEnv(a.Getenv))
 		if errors.Is(err, cairn.ErrInUse) && !strings.Contains(err.Error(), "; ") {
-			return fmt.Errorf("%w; stop the server that uses it, or change the configuration", err)
+			return fmt.Errorf("%w; stop the server that uses it, or change the configuration; if a killed server still waits for a hung disk, repair that or reboot", err)
 		}
 		return err
 	})

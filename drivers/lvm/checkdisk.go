@@ -1,0 +1,51 @@
+package lvm
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers/calls"
+)
+
+// CheckDisk implements drivers.DiskChecker. LVM reads its metadata from every disk with direct I/O,
+// and writes it to each for any change of a tag. The check has its own lock, because the write waits
+// for other commands, and must not delay Info.
+func (p *store) CheckDisk(ctx context.Context) error {
+	const action = "check the disk"
+	_, err := calls.RunUnlocked(ctx, &p.calls, "", action, func() (struct{}, error) {
+		return struct{}{}, p.calls.WithLock(ctx, action, (&op{store: p, ctx: ctx}).checkDisks)
+	})
+	return err
+}
+
+func (o *op) checkDisks() error {
+	if o.isThick() {
+		if _, err := o.listVolumes(); err != nil {
+			return err
+		}
+		return o.rewritePoolTag("vgchange", o.group)
+	}
+	switch pool, err := o.queryThinPool(); {
+	case err != nil:
+		return err
+	// A full pool is "out_of_data" or "metadata_read_only", and can still be read.
+	case pool.Health == "failed", pool.Health == "metadata_read_only" && pool.Metadata < fullPercent:
+		return fmt.Errorf("thin pool %s has failed: %w", o.lvPath(o.thin), cairn.ErrUnavailable)
+	case pool.Missing > 0 || pool.tags["pool"] != string(o.poolID):
+		return nil // Info reports either, and nothing may be written.
+	}
+	return o.rewritePoolTag("lvchange", o.lvPath(o.thin))
+}
+
+// rewritePoolTag returns an error only if a disk has failed the write. LVM rejects changes for many
+// other reasons, which must cause no failover.
+func (o *op) rewritePoolTag(command, owner string) error {
+	err := o.runLVMWithoutRepair(command, "--addtag", tagPrefix+"pool="+string(o.poolID), owner)
+	if err == nil || errors.Is(err, errWriteFailed) || o.ctx.Err() != nil {
+		return err
+	}
+	o.log.Warn("lvm: cannot check that the disks accept writes", "pool", o.poolID, "error", err)
+	return nil
+}

@@ -1,0 +1,54 @@
+//go:build lab
+
+package lvm_test
+
+import (
+	"os/exec"
+	"strings"
+	"testing"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/deploy/lab/labdisk"
+	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/drivers/lvm"
+	"github.com/cairn-storage/cairn/drivers/tool"
+	"github.com/cairn-storage/cairn/internal/testkit/disktest"
+)
+
+func TestLabCheckFindsDiskThatFailsWrites(t *testing.T) {
+	loop := disktest.Run(t, "losetup", "-f", "--show", labdisk.New(t, 64<<20))
+	working, failing := "0 131072 linear "+loop+" 0", "0 131072 flakey "+loop+" 0 0 600 1 error_writes"
+	disktest.Run(t, "dmsetup", "create", "disk", "--table", working)
+	setTable := func(table string) {
+		disktest.Run(t, "dmsetup", "reload", "disk", "--table", table)
+		disktest.Run(t, "dmsetup", "resume", "--nolockfs", "disk")
+	}
+	m := machine{Runner: tool.NewMachine(), group: "data", disk: "/dev/mapper/disk"}
+	for _, line := range []string{"vgcreate data /dev/mapper/disk", "lvcreate -T -L 16M -n pool data"} {
+		words := strings.Fields(line)
+		_, err := m.runLVM(words[0], words[1:]...)
+		must(t, err)
+	}
+	ctx, config, f := t.Context(), storage{m}.poolConfig(nil), fixture{T: t}
+	thin, err := lvm.Open(ctx, config)
+	must(t, err)
+	config.ThinPool, config.PoolID = "", "thick"
+	thick, err := lvm.OpenThick(ctx, config)
+	must(t, err)
+	object, err := thin.Create(ctx, drivers.CreateSpec{ID: "r1", Epoch: 1, Size: 4 << 20, Format: cairn.FormatBlock})
+	must(t, err)
+	for _, pool := range []drivers.DiskChecker{thin, thick} {
+		setTable(failing)
+		f.checkError("CheckDisk", pool.CheckDisk(ctx), cairn.ErrUnavailable, "a disk has failed a write")
+		setTable(working)
+		must(t, pool.CheckDisk(ctx))
+	}
+
+	// The kernel makes a thin pool read-only for good once it has failed to commit its metadata.
+	setTable(failing)
+	if exec.CommandContext(ctx, "dd", "if=/dev/urandom", "of="+object.Root, "count=1", "conv=fsync").Run() == nil {
+		t.Error("a write to the volume has succeeded")
+	}
+	setTable(working)
+	f.checkError("CheckDisk", thin.CheckDisk(ctx), cairn.ErrUnavailable, "thin pool data/pool has failed")
+}
