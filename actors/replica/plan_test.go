@@ -135,6 +135,14 @@ func TestPlanSteps(t *testing.T) {
 		}, "tune, pull"},
 
 		{"grow", func(s *planInput) { s.Replica.Want.Size = 200 }, "resize"},
+		{"grow a thick volume with a snapshot, detached", func(s *planInput) {
+			s.addSnapshot(cairn.Present, cairn.Present, completeSnapshot())
+			s.Info.Thick, s.Replica.Want.Size, s.Rules = true, 200, nil
+		}, "unexport, resize"},
+		{"grow a thick volume with a snapshot, attached", func(s *planInput) {
+			s.addSnapshot(cairn.Present, cairn.Present, completeSnapshot())
+			s.Info.Thick, s.Replica.Want.Size = true, 200
+		}, "resize"},
 		{"grown, exporter has the old limit", func(s *planInput) { s.Replica.Want.Size, s.Object.Size = 200, 200 }, "export"},
 		{"shrink lowers the exporter's limit first", func(s *planInput) { s.Replica.Want.Size = 50 }, "export"},
 		{"shrink with the limit lowered", func(s *planInput) { s.Replica.Want.Size, s.Exports[0].Size = 50, 50 }, "resize"},
