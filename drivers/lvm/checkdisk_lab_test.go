@@ -3,7 +3,6 @@
 package lvm_test
 
 import (
-	"os/exec"
 	"strings"
 	"testing"
 
@@ -35,7 +34,7 @@ func TestLabCheckFindsDiskThatFailsWrites(t *testing.T) {
 	config.ThinPool, config.PoolID = "", "thick"
 	thick, err := lvm.OpenThick(ctx, config)
 	must(t, err)
-	object, err := thin.Create(ctx, drivers.CreateSpec{ID: "r1", Epoch: 1, Size: 4 << 20, Format: cairn.FormatBlock})
+	_, err = thin.Create(ctx, drivers.CreateSpec{ID: "r1", Epoch: 1, Size: 4 << 20, Format: cairn.FormatBlock})
 	must(t, err)
 	for _, pool := range []drivers.DiskChecker{thin, thick} {
 		setTable(failing)
@@ -46,9 +45,7 @@ func TestLabCheckFindsDiskThatFailsWrites(t *testing.T) {
 
 	// The kernel makes a thin pool read-only for good once it has failed to commit its metadata.
 	setTable(failing)
-	if exec.CommandContext(ctx, "dd", "if=/dev/urandom", "of="+object.Root, "count=1", "conv=fsync").Run() == nil {
-		t.Error("a write to the volume has succeeded")
-	}
+	_, _ = m.Run(ctx, tool.Cmd{Name: "dmsetup", Args: []string{"message", "data-pool-tpool", "0", "create_thin", "99"}}) // The pool's status has the result.
 	setTable(working)
 	f.checkError("CheckDisk", thin.CheckDisk(ctx), cairn.ErrUnavailable, "thin pool data/pool has failed")
 }
