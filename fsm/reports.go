@@ -27,6 +27,8 @@ type ReportReplica struct {
 	// CopyFault is the reason why data cannot be copied from or to the replica, although the replica
 	// itself works.
 	CopyFault cairn.Fault `since:"9"`
+	// HasOnlyResizeFailed means that the replica's exports are as desired, although it has a fault.
+	HasOnlyResizeFailed bool `since:"10"`
 }
 
 // SnapshotHave is the observed state of one snapshot on a replica. Absent means that the snapshot

@@ -8,16 +8,23 @@ import (
 
 // A change of an access rule is queued, dispatched to the node, and ended by the node's report.
 
+// RulesDuringResizeVersion is the command version from which changes of rules do not wait for a
+// resize, which may fail for as long as its pool is full.
+const RulesDuringResizeVersion = 10
+
 // canDispatchRules reports whether rule changes can be sent to the node now. Otherwise they are
 // queued.
 func (tx *Tx) canDispatchRules(to ruleTarget) bool {
-	return to.share.Status == cairn.StatusAvailable && !queuesRules(tx.Task(to.share.ID)) &&
+	return to.share.Status == cairn.StatusAvailable && !tx.queuesRules(tx.Task(to.share.ID)) &&
 		(to.snapshot == nil || to.snapshot.Status == cairn.StatusAvailable)
 }
 
 // queuesRules reports whether changes of rules wait for an exclusive task, which may be nil.
-func queuesRules(t *cairn.Task) bool {
-	return t.Running() && !IsReplicating(t) && !isCopyingWhileServed(t)
+func (v *View) queuesRules(t *cairn.Task) bool {
+	if !t.Running() || IsReplicating(t) || isCopyingWhileServed(t) {
+		return false
+	}
+	return v.runningResize(t.Share) == nil || !v.hasVersion(RulesDuringResizeVersion)
 }
 
 // dispatchedState maps each queued rule state to the state that follows when the change is sent to
@@ -62,10 +69,10 @@ func (tx *Tx) resumeQueuedRules(id cairn.ShareID) {
 
 // updateRuleStates marks pending access rule changes as enforced or failed, based on the replica's
 // report. The report is for the current generation, so it covers all pending changes. The rules
-// stay pending if the replica is absent or faulty, or if applying the report has changed the
-// desired state.
+// stay pending if the replica is absent or may not have applied them, or if applying the report has
+// changed the desired state.
 func (r *report) updateRuleStates() {
-	if !r.isReplicaPresentAndHealthy() || r.desiredChanged {
+	if !r.isReplicaPresentAndHealthy() && !r.c.HasOnlyResizeFailed || r.desiredChanged {
 		return
 	}
 	for _, rule := range slices.Collect(r.allRulesOf(r.share.ID)) {

@@ -108,7 +108,7 @@ func (v *View) setAccessProgress(t *cairn.Task, s *cairn.Share) derivedTaskState
 }
 
 func (v *View) waitsForRules(t *cairn.Task) string {
-	if other := v.Task(t.Share); queuesRules(other) {
+	if other := v.Task(t.Share); v.queuesRules(other) {
 		return v.nameOtherTask(other)
 	}
 	return v.waitsForActiveReplica(t)

@@ -103,6 +103,7 @@ func (a *attempt) observeReplica(ctx context.Context) (*observation, error) {
 	if err != nil {
 		return nil, err
 	}
+	have.HasResizeFailed = a.results.hasFailed(OpResize)
 	if err := a.replication.observeReplication(ctx, have); err != nil {
 		return nil, err
 	}

@@ -35,7 +35,7 @@ func wantedExports(w *Want, h *observation) wantedExportList {
 	list := wantedStandbyExports(w, h)
 	row, object := w.Replica, h.Object
 	// An export keeps the volume open, and LVM extends a thick one with snapshots only while it is not.
-	isExtendedOffline := h.Info.Thick && len(object.Snapshots) > 0 && row.Want.Size > object.Size && len(w.Rules) == 0
+	isExtendedOffline := h.Info.Thick && len(object.Snapshots) > 0 && row.Want.Size > object.Size && len(w.Rules) == 0 && !h.HasResizeFailed
 	if w.shouldExport() && !isExtendedOffline {
 		list = append(list, wantedExport{
 			isPublished: w.hasPublishedLocations(),

@@ -10,6 +10,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -227,6 +228,37 @@ func TestRejectedRuleKeepsOtherRulesActive(t *testing.T) {
 	f.reconcileShareUntilStable("a")
 	if bad := f.View().Rule("bad"); bad.State != cairn.RuleActive {
 		t.Fatalf("rule is %s after the exporter started to support it, want active", bad.State)
+	}
+}
+
+func TestRulesChangeWhileResizeFails(t *testing.T) {
+	f := newFixture(t)
+	f.requestShare("a")
+	f.reconcileShareUntilStable("a")
+	f.mustApply(t, &fsm.SetSize{ID: "s-a", Kind: cairn.TaskExtend, Size: 2 * f.shareRow("a").Size, Task: "extend"})
+	reconcileWithFailing := func(calls ...string) *cairn.AccessRule {
+		f.faults.before = func(_ context.Context, call string) error {
+			if slices.Contains(calls, call) {
+				return cairn.ErrNoSpace
+			}
+			return nil
+		}
+		if err := f.reconcileOnce("a"); !errors.Is(err, cairn.ErrNoSpace) {
+			t.Fatalf("Reconcile() = %v, want the error of the resize", err)
+		}
+		return f.View().Rule("rule-a")
+	}
+
+	f.mustApply(t, newAllowCommand("a", "", cairn.AccessRW))
+	if rule := reconcileWithFailing("resize"); rule.State != cairn.RuleActive {
+		t.Errorf("the new rule is %s, want active", rule.State)
+	}
+	f.mustApply(t, &fsm.DenyAccess{Rule: "rule-a"})
+	if rule := reconcileWithFailing("resize", "export"); rule == nil {
+		t.Error("the rule is removed, although the exporter still has it")
+	}
+	if rule := reconcileWithFailing("resize"); rule != nil {
+		t.Errorf("the denied rule is %s, want it removed", rule.State)
 	}
 }
 

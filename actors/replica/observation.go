@@ -48,6 +48,8 @@ type observation struct {
 	// source's snapshot. The replica is not ready until it has reverted to that snapshot and
 	// deleted it.
 	HasSourceSnapshot bool
+	// HasResizeFailed is true if a resize has failed in this attempt.
+	HasResizeFailed bool
 	// NeedsTuning is true if the object lacks the pool properties that its share type specifies.
 	NeedsTuning bool
 	// MatchesRevertTarget is true only if the data certainly equals the target of the requested

@@ -139,6 +139,10 @@ func TestPlanSteps(t *testing.T) {
 			s.addSnapshot(cairn.Present, cairn.Present, completeSnapshot())
 			s.Info.Thick, s.Replica.Want.Size, s.Rules = true, 200, nil
 		}, "unexport, resize"},
+		{"a thick volume that has failed to grow is exported again", func(s *planInput) {
+			s.addSnapshot(cairn.Present, cairn.Present, completeSnapshot())
+			s.Info.Thick, s.Replica.Want.Size, s.Rules, s.Exports, s.HasResizeFailed = true, 200, nil, nil, true
+		}, "export, resize"},
 		{"grow a thick volume with a snapshot, attached", func(s *planInput) {
 			s.addSnapshot(cairn.Present, cairn.Present, completeSnapshot())
 			s.Info.Thick, s.Replica.Want.Size = true, 200

@@ -104,10 +104,8 @@ func (p *publisher) replicaLocations(before []cairn.ExportLocation) (at []cairn.
 
 // hasUnreportedRuleResults reports whether the exporter has applied or rejected access rule changes
 // that the state machine does not know about yet.
-func (p *publisher) hasUnreportedRuleResults(failure error) bool {
+func (p *publisher) hasUnreportedRuleResults() bool {
 	switch w := p.want; {
-	case failure != nil: // A replica with a fault cannot confirm that rules are enforced.
-		return false
 	case p.ruleErr != nil && len(p.rejectedRules) == 0:
 		return w.InFlight
 	case p.ruleErr != nil:

@@ -30,13 +30,15 @@ func (r reporter) proposeStatusReport(ctx context.Context) error {
 		RuleFault: r.faultFromError(cairn.Fault{}, r.publisher.ruleErr), Refused: r.publisher.rejectedRules,
 		CopyFault: r.copyFault(),
 	}
+	c.HasOnlyResizeFailed = r.observeErr == nil && r.results.hasOnlyResizeFailed(r.want) && r.view.CommandVersion() >= fsm.RulesDuringResizeVersion
+	hasRuleResults := (failure == nil || c.HasOnlyResizeFailed) && r.publisher.hasUnreportedRuleResults()
 	if r.observeErr == nil && (r.have.isReady() || r.results.awaitsOrigin || row.Want.Presence != cairn.Present) {
 		c.Snapshots = append(r.changedSnapshots(), r.unrecordedSnapshots()...)
 	}
 	r.replication.addToReport(&c.Have, failure)
 	inSync := row.Role != cairn.RoleStandby || c.Have.InSync == (row.DisplayState() == cairn.ReplicaInSync)
 	isCurrent := row.Have.Generation == row.Generation && (r.want.Share.Active != r.id || r.want.Share.ResumingSince == 0)
-	if isCurrent && isSameReplicaState(row.Have, c.Have) && inSync && len(c.Snapshots) == 0 && c.CopyFault.Healthy() && !r.publisher.hasUnreportedRuleResults(failure) {
+	if isCurrent && isSameReplicaState(row.Have, c.Have) && inSync && len(c.Snapshots) == 0 && c.CopyFault.Healthy() && !hasRuleResults {
 		return nil
 	}
 	// failpoint: reporting

@@ -3,6 +3,7 @@ package replica
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 
 	"github.com/cairn-storage/cairn"
@@ -41,7 +42,7 @@ func (r *stepResults) nextStep(steps []Step) (Step, bool) {
 
 func (r *stepResults) hasSucceeded(op Op) bool {
 	_, isDone := r.done[stepKey{op, ""}]
-	return isDone && r.failed[stepKey{op, ""}] == nil
+	return isDone && !r.hasFailed(op)
 }
 
 // markNoEffectStepsFailed marks a step as failed if the driver reported success but the step is
@@ -87,6 +88,15 @@ func (r *stepResults) replicaFailure(w *Want) error {
 		return fmt.Errorf("%w: %w", errExport, err)
 	}
 	return nil
+}
+
+func (r *stepResults) hasFailed(op Op) bool { return r.failed[stepKey{op, ""}] != nil }
+
+// hasOnlyResizeFailed reports whether the replica is in its desired state, except for its size.
+func (r *stepResults) hasOnlyResizeFailed(w *Want) bool {
+	others := stepResults{failed: maps.Clone(r.failed), blocked: r.blocked}
+	delete(others.failed, stepKey{OpResize, ""})
+	return r.hasFailed(OpResize) && others.replicaFailure(w) == nil
 }
 
 // failedSteps returns the keys of the failed steps in a deterministic order.

@@ -286,7 +286,7 @@ func (o *op) reactivateSnapshotOrigins(all listing) {
 	}
 }
 
-const mustBeIdleMessage = "LVM extends a thick volume with snapshots only while it is not in use; detach it, or delete its snapshots"
+const mustBeIdleMessage = "LVM extends a thick volume with snapshots only while it is not in use; detach it and its snapshots, or delete them"
 
 // addZeroedExtents extends a thick volume to the given size. LVM extends a volume with snapshots
 // only while it is inactive.

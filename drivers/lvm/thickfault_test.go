@@ -59,7 +59,7 @@ func TestBusyThickVolumeWithSnapshotsCannotGrow(t *testing.T) {
 	l, p := newThickFixture(t, nil)
 	leave, err := l.sim.Occupy("r1", lvmsim.Mounted)
 	must(t, err)
-	l.checkError("Resize of a volume that has a snapshot and is in use", p.Resize(t.Context(), "r1", 1, 2*gib), cairn.ErrInUse, "detach it, or delete its snapshots")
+	l.checkError("Resize of a volume that has a snapshot and is in use", p.Resize(t.Context(), "r1", 1, 2*gib), cairn.ErrInUse, "detach it and its snapshots")
 	must(t, p.DeleteSnapshot(t.Context(), "r1", 1, "s1"))
 	must(t, p.Resize(t.Context(), "r1", 1, 2*gib))
 	leave()
