@@ -11,8 +11,8 @@ import (
 
 // New creates a zero-filled file of the given size for a zpool or a loop device, and returns its
 // path. The file and its private directory are removed when the test ends, so a zpool on it must be
-// destroyed first. Lab tests never simulate a power failure, so a disk in memory does not weaken
-// their durability checks.
+// destroyed first. The file retains every write, so a test cannot detect a missing flush of the
+// disk's cache.
 func New(t testing.TB, size int64) string {
 	t.Helper()
 	dir, err := os.MkdirTemp("/dev/shm", "disk")
