@@ -104,7 +104,8 @@ type device struct {
 
 // connect creates the device, and hides its contents from this machine, which might otherwise
 // activate a host's volume groups or RAID arrays. The kernel looks for partitions on the first open,
-// and udev skips a locked device. Until then the device reads as zeros.
+// and udev does not read a locked device: it retries the event for three minutes, and drops it. The
+// device reads as zeros until it is open and locked.
 func (d *device) connect(sectorSize uint32) error {
 	ours, theirs, err := disk.SocketPair()
 	if err != nil {
