@@ -7,6 +7,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"syscall"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers/calls"
@@ -18,6 +19,8 @@ type op struct {
 	*store
 	ctx context.Context
 	id  cairn.ReplicaID
+	// isNonblocking makes commands fail with errLocked instead of waiting for LVM's locks.
+	isNonblocking bool
 }
 
 // runWithReplicaLock runs f, which may modify the replica, under the replica's lock.
@@ -65,18 +68,24 @@ func (o *op) runLVMWithoutRepair(name string, args ...string) error {
 	if err != nil {
 		return err
 	}
-	c := tool.Cmd{Name: name, Args: slices.Concat(deviceArgs, disableMetadataArchiving(args)), Steady: true}
+	// LVM would copy the volume group's metadata to /etc/lvm/archive for every sync point.
+	args = addSetting(args, "backup/archive=0")
+	c := tool.Cmd{Name: name, Args: slices.Concat(deviceArgs, o.addLockSetting(args)), Steady: true}
 	return o.runModifyingStep(c.String(), func() error {
 		_, err := o.runTool(c)
 		return err
 	})
 }
 
-// disableMetadataArchiving adds a setting that keeps LVM from copying the volume group's metadata
-// to /etc/lvm/archive for every replication snapshot. It extends an existing --config option,
-// because LVM accepts only one.
-func disableMetadataArchiving(args []string) []string {
-	const setting = "backup/archive=0"
+func (o *op) addLockSetting(args []string) []string {
+	if !o.isNonblocking {
+		return args
+	}
+	return addSetting(args, "global/wait_for_locks=0")
+}
+
+// addSetting extends an existing --config option, because LVM accepts only one.
+func addSetting(args []string, setting string) []string {
 	at := slices.Index(args, "--config")
 	if at < 0 {
 		return slices.Concat([]string{"--config", setting}, args)
@@ -108,6 +117,7 @@ var (
 	errResizeDenied = fmt.Errorf("the server needs the capability CAP_SYS_RESOURCE for this: %w", cairn.ErrDenied)
 	errMetadataFull = fmt.Errorf("the metadata area of the volume group is full; delete snapshots, or move volumes to another group: %w", cairn.ErrNoSpace)
 	errWriteFailed  = fmt.Errorf("a disk has failed a write: %w", cairn.ErrUnavailable)
+	errLocked       = fmt.Errorf("another LVM command holds the lock: %w", syscall.EAGAIN)
 	errNoTarget     = fmt.Errorf("a kernel module is not loaded; run: modprobe -a dm-snapshot dm-thin-pool: %w", cairn.ErrUnavailable)
 	// errThinIDsExhausted means that LVM has assigned maxThinID.
 	errThinIDsExhausted = fmt.Errorf("LVM has no device IDs left in this thin pool; move its volumes to a new one: %w", cairn.ErrNoSpace)
@@ -116,6 +126,7 @@ var (
 // messages maps known messages of LVM 2.03 in the C locale to errors, the most specific first. Any
 // other message remains a plain error and never counts as "not found" or as success.
 var messages = tool.Messages{
+	{regexp.MustCompile(`flock failed: Resource temporarily unavailable`), errLocked},
 	{regexp.MustCompile(`Volume group "[^"]*" not found`), errNoGroup},
 	{regexp.MustCompile(`(?i)while PVs are missing|is missing PVs|Couldn't find device with uuid`), cairn.ErrUnavailable},
 	{regexp.MustCompile(`^device-mapper: message ioctl on \S+ +failed: Device or resource busy`), cairn.ErrInUse},

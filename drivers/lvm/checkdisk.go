@@ -10,19 +10,21 @@ import (
 )
 
 // CheckDisk implements drivers.DiskChecker. LVM reads its metadata from every disk with direct I/O,
-// and writes it to each for any change of a tag. The check has its own lock, because the write waits
-// for other commands, and must not delay Info.
+// and writes it to each for any change of a tag. The check has its own lock, so that a slow write
+// does not delay Info. It does not wait for LVM's lock, which a command can hold at a prompt for any
+// time. LVM reads the disks before it takes the lock, so the check still hangs if they do.
 func (p *store) CheckDisk(ctx context.Context) error {
 	const action = "check the disk"
 	_, err := calls.RunUnlocked(ctx, &p.calls, "", action, func() (struct{}, error) {
-		return struct{}{}, p.calls.WithLock(ctx, action, (&op{store: p, ctx: ctx}).checkDisks)
+		return struct{}{}, p.calls.WithLock(ctx, action, (&op{store: p, ctx: ctx, isNonblocking: true}).checkDisks)
 	})
 	return err
 }
 
 func (o *op) checkDisks() error {
 	if o.isThick() {
-		if _, err := o.listVolumes(); err != nil {
+		// A listing would wait for those of other calls.
+		if err := o.checkVolumeGroupOwnerTag(&listing{}); err != nil {
 			return err
 		}
 		return o.rewritePoolTag("vgchange", o.group)
@@ -39,11 +41,11 @@ func (o *op) checkDisks() error {
 	return o.rewritePoolTag("lvchange", o.lvPath(o.thin))
 }
 
-// rewritePoolTag returns an error only if a disk has failed the write. LVM rejects changes for many
-// other reasons, which must cause no failover.
+// rewritePoolTag returns an error only if a disk has failed the write, or the group is locked. LVM
+// rejects changes for many other reasons, which must cause no failover.
 func (o *op) rewritePoolTag(command, owner string) error {
 	err := o.runLVMWithoutRepair(command, "--addtag", tagPrefix+"pool="+string(o.poolID), owner)
-	if err == nil || errors.Is(err, errWriteFailed) || o.ctx.Err() != nil {
+	if err == nil || errors.Is(err, errWriteFailed) || errors.Is(err, errLocked) || o.ctx.Err() != nil {
 		return err
 	}
 	o.log.Warn("lvm: cannot check that the disks accept writes", "pool", o.poolID, "error", err)

@@ -3,7 +3,9 @@
 package lvm_test
 
 import (
+	"os"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/cairn-storage/cairn"
@@ -41,6 +43,15 @@ func TestLabCheckFindsDiskThatFailsWrites(t *testing.T) {
 		f.checkError("CheckDisk", pool.CheckDisk(ctx), cairn.ErrUnavailable, "a disk has failed a write")
 		setTable(working)
 		must(t, pool.CheckDisk(ctx))
+
+		// The probe takes EAGAIN for a shortage, which says nothing about the disk.
+		for _, mode := range []int{syscall.LOCK_EX, syscall.LOCK_SH} {
+			lock, err := os.Create("/run/lock/lvm/V_data")
+			must(t, err)
+			must(t, syscall.Flock(int(lock.Fd()), mode))
+			f.checkError("CheckDisk of a locked group", pool.CheckDisk(ctx), syscall.EAGAIN, "holds the lock")
+			must(t, lock.Close())
+		}
 	}
 
 	// The kernel makes a thin pool read-only for good once it has failed to commit its metadata.

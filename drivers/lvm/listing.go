@@ -225,7 +225,7 @@ func queryLVMReportOnce[T any](o *op, lister, columns, target string, missing fu
 	if err != nil {
 		return nil, 0, err
 	}
-	out, err := o.runTool(tool.Cmd{Name: lister, Args: slices.Concat(deviceArgs, asJSON, options, []string{"--units", "b", "--nosuffix", "-o", columns, target})})
+	out, err := o.runTool(tool.Cmd{Name: lister, Args: slices.Concat(deviceArgs, o.addLockSetting(asJSON), options, []string{"--units", "b", "--nosuffix", "-o", columns, target})})
 	if err != nil {
 		return nil, 0, err
 	}
