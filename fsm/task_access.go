@@ -85,7 +85,13 @@ func (v *View) allowProgress(t *cairn.Task, s *cairn.Share) derivedTaskState {
 	// Also wait for any change of the volume's active replica, during which an existing attachment has
 	// no address.
 	active := v.Replica(s.Active)
-	return v.shareProgress(s).succeedIf(active.Settled() && active.Want.Revert == "" && !active.Want.Sealed)
+	isServed := active.Settled() || v.isServedDuringResize(active)
+	return v.shareProgress(s).succeedIf(isServed && active.Want.Revert == "" && !active.Want.Sealed)
+}
+
+// isServedDuringResize reports whether a replica is exported, whatever fault its resize has.
+func (v *View) isServedDuringResize(r *cairn.Replica) bool {
+	return v.hasVersion(RulesDuringResizeVersion) && v.runningResize(r.Share) != nil && r.Have.Generation == r.Generation && len(r.Have.Locations) > 0
 }
 
 func (v *View) denyProgress(t *cairn.Task, s *cairn.Share) derivedTaskState {

@@ -67,6 +67,33 @@ func TestRequestTasksEndInExpectedState(t *testing.T) {
 	}
 }
 
+func TestVolumeIsAttachedWhileResizeFails(t *testing.T) {
+	for _, c := range []struct {
+		name      string
+		locations []cairn.ExportLocation
+		want      cairn.TaskState
+	}{
+		{"exported", []cairn.ExportLocation{{URL: "nbd://a/v1"}}, cairn.TaskSucceeded},
+		{"not exported", nil, cairn.TaskRunning},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			m := newThreeNodeMachine(t)
+			mustApply(t, m, &SetSize{ID: "v1", Kind: cairn.TaskExtend, Size: 2 * m.View().Share("v1").Size, Task: "t"})
+			id := applyRequest(t, m, &AllowAccess{Rule: cairn.AccessRule{
+				ID: "a", Share: "v1", Kind: cairn.AccessHost, Who: "web9", Level: cairn.AccessRW, Secret: cairn.Secret{Salt: []byte{1}, Hash: hashOf("s")},
+			}})
+			r := m.View().Replica(m.View().Share("v1").Active)
+			mustApply(t, m, &ReportReplica{
+				Node: r.Node, Replica: r.ID, Generation: r.Generation, Epoch: r.Epoch, HasOnlyResizeFailed: true,
+				Have: cairn.ReplicaHave{Presence: cairn.Present, Size: r.Have.Size, Locations: c.locations, Fault: cairn.Fault{Code: cairn.FaultNoSpace, Message: "full"}},
+			})
+			if task := m.View().TaskByID(id); task.State != c.want {
+				t.Errorf("the attachment's task is %s, want %s", task.State, c.want)
+			}
+		})
+	}
+}
+
 func TestRepeatedRequestsAddNoTasks(t *testing.T) {
 	m := newThreeNodeMachine(t)
 	first := tryApply(t, m, Meta{Token: "k", Task: "first"}, newCreateShareCommand("x", 1<<30))
