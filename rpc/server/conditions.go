@@ -261,7 +261,7 @@ func remediationAdvice(c cairn.Condition) string {
 	case cairn.LoopObserve.Reason():
 		return "repair the tool or permission that the error names; until then, no share leaves the node because of that check"
 	case cairn.LoopClock.Reason():
-		return "check the date on each node, and synchronize the clocks; if they are right, this ends within an hour; to compare them: cairn cluster status"
+		return "check the date on each node, and synchronize the clocks; if they are right, this ends within an hour; an administrator can compare them: cairn cluster status"
 	case cairn.LoopState.Reason():
 		return "check the disk of the node's data directory; if the node's state has diverged, remove the node and join it again"
 	case cairn.ReasonCertificateExpiring, cairn.ReasonCertificateExpired:
