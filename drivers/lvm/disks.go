@@ -91,7 +91,8 @@ func (d *disks) discoverGroupDisks(o *op) ([]string, error) {
 		} `json:"report"`
 	}
 	if len(local) > 0 {
-		out, err := o.runTool(tool.Cmd{Name: "pvs", Args: slices.Concat(disksToDevicesArgs(local), asJSON, []string{"-o", "pv_name,vg_name"})})
+		// pvs would wait for the lock of every volume group of the machine.
+		out, err := o.runTool(tool.Cmd{Name: "pvs", Args: slices.Concat(disksToDevicesArgs(local), asJSON, []string{"--nolocking", "-o", "pv_name,vg_name"})})
 		if err != nil {
 			return nil, fmt.Errorf("disks: %w", err)
 		}

@@ -102,6 +102,9 @@ type fakePVS struct {
 }
 
 func (p *fakePVS) Run(_ context.Context, c tool.Cmd) (tool.Result, error) {
+	if !slices.Contains(c.Args, "--nolocking") {
+		return tool.Result{}, context.DeadlineExceeded // A command at a prompt holds the lock of the group "root".
+	}
 	p.deviceArgs, p.calls = c.Args[:slices.Index(c.Args, "--config")], p.calls+1
 	return tool.Result{Stdout: []byte(`{"report": [{"pv": [
 		{"pv_name":"/dev/md0", "vg_name":"data"}, {"pv_name":"/dev/sda1", "vg_name":"data"}, {"pv_name":"[unknown]", "vg_name":"data"}, {"pv_name":"/dev/vda", "vg_name":"root"}, {"pv_name":"/dev/dm-1", "vg_name":""}

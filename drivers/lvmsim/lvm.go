@@ -195,7 +195,7 @@ var commands = map[string]struct {
 	"lvremove":   {"--devices: -f --config:", (*LVM).lvremove},
 	"lvrename":   {"--devices: --config:", (*LVM).lvrename},
 	"lvs":        {"--devices: --config: --reportformat: --units: --nosuffix -o:", (*LVM).lvs},
-	"pvs":        {"--devices: --config: --reportformat: -o:", (*LVM).pvs},
+	"pvs":        {"--devices: --config: --reportformat: --nolocking -o:", (*LVM).pvs},
 	"thin_delta": {"-V -m --thin1: --thin2:", (*LVM).thinDelta},
 	"vgchange":   {"--devices: --config: --addtag: --deltag:", (*LVM).vgchange},
 	"vgrename":   {"--devices:", (*LVM).vgrename},
