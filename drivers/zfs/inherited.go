@@ -95,12 +95,13 @@ func enclosingExportWarnings(lineage []row) []string {
 	return nil
 }
 
-// unsafePropertyNotes reports the properties with which replicas can lose data. One that the pool's
-// create options request is deliberate, and so is no warning.
+// unsafePropertyNotes reports the properties with which replicas can lose data or reject writes. One
+// that the pool's create options request is deliberate, and so is no warning.
 func (p *Pool) unsafePropertyNotes(parent row) (notes []string) {
 	for _, u := range []struct{ name, unsafe, safe, effect string }{
 		{"sync", "disabled", "standard", "a power failure loses acknowledged writes"},
 		{"checksum", "off", "on", "ZFS does not detect damaged data"},
+		{"readonly", "on", "off", "writes fail and new replicas cannot be created"},
 	} {
 		switch u.unsafe {
 		case p.options[u.name]:

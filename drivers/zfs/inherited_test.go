@@ -91,6 +91,7 @@ func TestUnsafePropertiesAreReported(t *testing.T) {
 	}{
 		"no sync":     {"sync=disabled", nil, cairn.WarningPrefix + "replicas inherit sync=disabled, so a power failure loses acknowledged writes; run on the node: zfs set sync=standard 'tank/t1'"},
 		"no checksum": {"checksum=off", nil, cairn.WarningPrefix + "replicas inherit checksum=off"},
+		"read-only":   {"readonly=on", nil, cairn.WarningPrefix + "replicas inherit readonly=on"},
 		"deliberate":  {"sync=disabled", map[string]string{"sync": "disabled"}, "replicas are created with sync=disabled"},
 		"stricter":    {"sync=always", nil, ""},
 	} {
