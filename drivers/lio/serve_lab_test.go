@@ -118,9 +118,11 @@ func setSessionOption(t *testing.T, node, name, value string) {
 // TestLabKernelInitiator checks that the kernel's initiator can use a volume as a disk through LIO.
 func TestLabKernelInitiator(t *testing.T) {
 	disk := newBackingFile(t)
-	objects := recordConfigfsObjects(t, disk)
-	if known, err := os.ReadFile("testdata/objects.txt"); err != nil || string(known) != objects {
-		t.Errorf("the simulator's configfs objects differ from this kernel's (%v):\n%s", err, objects)
+	if mustRunShell(t, "cut -d. -f1 /etc/debian_version") == "12" { // Other kernels have other attributes.
+		objects := recordConfigfsObjects(t, disk)
+		if known, err := os.ReadFile("testdata/objects.txt"); err != nil || string(known) != objects {
+			t.Errorf("the simulator's configfs objects differ from this kernel's (%v):\n%s", err, objects)
+		}
 	}
 	at := netip.MustParseAddrPort("127.0.0.1:3260")
 	server, err := New(t.Context(), Config{Listen: []netip.AddrPort{at}, Logger: slog.New(slog.NewTextHandler(t.Output(), nil))})
