@@ -27,6 +27,11 @@ func (v *View) queuesRules(t *cairn.Task) bool {
 	return v.runningResize(t.Share) == nil || !v.hasVersion(RulesDuringResizeVersion)
 }
 
+// isServedDuringResize reports whether a replica is exported, whatever fault its resize has.
+func (v *View) isServedDuringResize(r *cairn.Replica) bool {
+	return v.hasVersion(RulesDuringResizeVersion) && v.runningResize(r.Share) != nil && r.Have.Generation == r.Generation && len(r.Have.Locations) > 0
+}
+
 // dispatchedState maps each queued rule state to the state that follows when the change is sent to
 // the node.
 var dispatchedState = map[cairn.RuleState]cairn.RuleState{

@@ -89,11 +89,6 @@ func (v *View) allowProgress(t *cairn.Task, s *cairn.Share) derivedTaskState {
 	return v.shareProgress(s).succeedIf(isServed && active.Want.Revert == "" && !active.Want.Sealed)
 }
 
-// isServedDuringResize reports whether a replica is exported, whatever fault its resize has.
-func (v *View) isServedDuringResize(r *cairn.Replica) bool {
-	return v.hasVersion(RulesDuringResizeVersion) && v.runningResize(r.Share) != nil && r.Have.Generation == r.Generation && len(r.Have.Locations) > 0
-}
-
 func (v *View) denyProgress(t *cairn.Task, s *cairn.Share) derivedTaskState {
 	if rule := v.Rule(cairn.RuleID(t.Subject)); rule != nil && !rule.State.Denied() {
 		return derivedTaskState{state: cairn.TaskCancelled}
