@@ -84,13 +84,12 @@ func detectFS(device string) (k fsType, hasErrors bool, err error) {
 	return fsType{}, false, fmt.Errorf("%s: %w: %w", device, errUnknownFS, cairn.ErrPrecondition)
 }
 
-// checkMinSize returns an error if a share is too small for its file system. The error is
-// permanent, so that a restore or a move fails instead of retrying.
+// checkMinSize returns an error if a share is too small for its file system.
 func (o *op) checkMinSize(size int64) error {
 	if o.files == nil || size >= o.files.fsType.minSize {
 		return nil
 	}
-	return fmt.Errorf("%s: a share with %s needs at least %s: %w", cairn.FormatSize(size), o.files.fsType.name, cairn.FormatSize(o.files.fsType.minSize), cairn.ErrNotSupported)
+	return fmt.Errorf("%s: a share with %s needs at least %s: %w", cairn.FormatSize(size), o.files.fsType.name, cairn.FormatSize(o.files.fsType.minSize), cairn.ErrInvalid)
 }
 
 // mkfs creates the file system on a volume that the current call has created.
