@@ -59,6 +59,17 @@ type PoolStorage struct {
 	UUID string
 }
 
+// MinShareSize returns the smallest size on which FileSystem can be created, or 0 if there is none.
+func (s PoolStorage) MinShareSize() int64 {
+	switch s.FileSystem {
+	case "xfs":
+		return MinVolumeShareSize
+	case "ext4":
+		return 16 << 20
+	}
+	return 0
+}
+
 // IsSlow reports whether the pool's disk works, but much more slowly than those of other nodes.
 func (p *Pool) IsSlow() bool { return p.SlowAt != 0 }
 

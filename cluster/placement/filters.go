@@ -28,6 +28,7 @@ var filters = []func(*evaluator, Candidate) *fsm.Misfit{
 	newFilter("affinity", true, checkAffinity),
 	func(j *evaluator, c Candidate) *fsm.Misfit { return j.Check(c.Node, c.Pool) },
 	newFilter("clear", true, checkZeroOnDelete),
+	newFilter("size", true, checkMinSize),
 	func(j *evaluator, c Candidate) *fsm.Misfit {
 		return newPoolRejection("filter", false, j.exprs.rejectionReason(j.Request, c))
 	},
@@ -130,6 +131,17 @@ func checkZeroOnDelete(req Request, c Candidate) string {
 		return ""
 	}
 	return fmt.Sprintf("does not overwrite deleted data, which %s=%s requires; pools of thick volumes on LVM do", cairn.SpecClear, cairn.ClearZero)
+}
+
+// checkMinSize rejects pools that would have to create a file system that is too small. A replica
+// that is adopted, cloned or received from the same driver already has its file system.
+func checkMinSize(req Request, c Candidate) string {
+	hasFileSystem := req.Driver != "" || slices.Contains(req.Needs, cairn.CapAdopt) || slices.Contains(req.Needs, cairn.CapClone)
+	minSize := c.Pool.Storage.MinShareSize()
+	if hasFileSystem || req.Size == 0 || req.Size >= minSize {
+		return ""
+	}
+	return fmt.Sprintf("a share with %s needs at least %s", c.Pool.Storage.FileSystem, cairn.FormatSize(minSize))
 }
 
 // checkCapacity applies Manila's rule for thin pools: provisioned space may exceed the disk's size

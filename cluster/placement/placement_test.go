@@ -64,6 +64,7 @@ func TestFiltersRejectUnsuitablePools(t *testing.T) {
 			c.Pool.Protocols, c.Pool.Capabilities = []cairn.Protocol{cairn.ProtocolNFS, cairn.ProtocolWebDAV}, capabilities
 		}
 	}
+	xfs := newCandidate("n1", "data", func(c *Candidate) { c.Pool.Driver, c.Pool.Storage.FileSystem = "lvm", "xfs" })
 	for _, tc := range []struct {
 		name   string
 		req    Request
@@ -87,6 +88,10 @@ func TestFiltersRejectUnsuitablePools(t *testing.T) {
 		{"thick: adopted, and larger than what is free", newRequest(func(r *Request) { r.Needs = []cairn.Capability{cairn.CapAdopt} }), newCandidate("n1", "data", func(c *Candidate) {
 			c.Free, c.Pool.Capabilities = 0, append(slices.Clone(c.Pool.Capabilities), cairn.CapThick, cairn.CapAdopt)
 		}), "", ""},
+		{"smallest XFS", newRequest(func(r *Request) { r.Size = 300 << 20 }), xfs, "", ""},
+		{"too small for XFS", newRequest(func(r *Request) { r.Size = 299 << 20 }), xfs, "size", "a share with xfs needs at least 300MiB"},
+		{"standby that receives a small file system", newRequest(func(r *Request) { r.Size, r.Driver = 16<<20, "lvm" }), xfs, "", ""},
+		{"clone of a small file system", newRequest(func(r *Request) { r.Size, r.Needs = 16<<20, []cairn.Capability{cairn.CapClone} }), xfs, "", ""},
 		{"pool cannot zero data", newRequest(func(r *Request) {
 			r.Type = &cairn.ShareType{Specs: map[string]string{cairn.SpecClear: cairn.ClearZero}}
 		}), newCandidate("n1", "data"),

@@ -23,7 +23,6 @@ type fsType struct {
 	name     string
 	pkg      string // Debian package that provides the tools
 	tools    []string
-	minSize  int64 // smallest size that mkfs accepts
 	mkfsArgs []string
 	// grow returns the command that extends the file system to fill its device, given the device
 	// and the mount point.
@@ -43,13 +42,13 @@ type fsType struct {
 func fsTypes() map[string]fsType {
 	return map[string]fsType{
 		"xfs": {
-			name: "xfs", pkg: "xfsprogs", tools: []string{"mkfs.xfs", "xfs_growfs"}, minSize: 300 << 20,
+			name: "xfs", pkg: "xfsprogs", tools: []string{"mkfs.xfs", "xfs_growfs"},
 			mkfsArgs: []string{"mkfs.xfs", "-q", "-K", "-s", "size=4096"},
 			grow:     func(_, root string) tool.Cmd { return tool.Cmd{Name: "xfs_growfs", Args: []string{"-d", root}} },
 			writable: "nouuid", readOnly: "nouuid,norecovery", repair: "xfs_repair",
 		},
 		"ext4": {
-			name: "ext4", pkg: "e2fsprogs", tools: []string{"mkfs.ext4"}, minSize: 16 << 20,
+			name: "ext4", pkg: "e2fsprogs", tools: []string{"mkfs.ext4"},
 			mkfsArgs: []string{"mkfs.ext4", "-q", "-b", "4096", "-m", "0", "-E", "nodiscard,assume_storage_prezeroed=1"},
 			grow:     func(device, _ string) tool.Cmd { return tool.Cmd{Name: "resize2fs", Args: []string{device}} },
 			writable: "errors=remount-ro", readOnly: "noload", repair: "fsck.ext4 -f",
@@ -86,10 +85,14 @@ func detectFS(device string) (k fsType, hasErrors bool, err error) {
 
 // checkMinSize returns an error if a share is too small for its file system.
 func (o *op) checkMinSize(size int64) error {
-	if o.files == nil || size >= o.files.fsType.minSize {
+	if o.files == nil {
 		return nil
 	}
-	return fmt.Errorf("%s: a share with %s needs at least %s: %w", cairn.FormatSize(size), o.files.fsType.name, cairn.FormatSize(o.files.fsType.minSize), cairn.ErrInvalid)
+	name := o.files.fsType.name
+	if minSize := (cairn.PoolStorage{FileSystem: name}).MinShareSize(); size < minSize {
+		return fmt.Errorf("%s: a share with %s needs at least %s: %w", cairn.FormatSize(size), name, cairn.FormatSize(minSize), cairn.ErrInvalid)
+	}
+	return nil
 }
 
 // mkfs creates the file system on a volume that the current call has created.
