@@ -29,6 +29,8 @@ type ReportReplica struct {
 	CopyFault cairn.Fault `since:"9"`
 	// HasOnlyResizeFailed means that the replica's exports are as desired, although it has a fault.
 	HasOnlyResizeFailed bool `since:"10"`
+	// IsGone means that the replica is not in its pool, and that nothing of it is exported.
+	IsGone bool `since:"10"`
 }
 
 // SnapshotHave is the observed state of one snapshot on a replica. Absent means that the snapshot

@@ -12,6 +12,10 @@ import (
 // resize, which may fail for as long as its pool is full.
 const RulesDuringResizeVersion = 10
 
+// DenyWhileGoneVersion is the command version from which a replica that has lost its data confirms
+// revocations.
+const DenyWhileGoneVersion = 10
+
 // canDispatchRules reports whether rule changes can be sent to the node now. Otherwise they are
 // queued.
 func (tx *Tx) canDispatchRules(to ruleTarget) bool {
@@ -74,15 +78,17 @@ func (tx *Tx) resumeQueuedRules(id cairn.ShareID) {
 
 // updateRuleStates marks pending access rule changes as enforced or failed, based on the replica's
 // report. The report is for the current generation, so it covers all pending changes. The rules
-// stay pending if the replica is absent or may not have applied them, or if applying the report has
-// changed the desired state.
+// stay pending if the replica may not have applied them, or if applying the report has changed the
+// desired state. A replica that is gone serves no client, so it enforces only revocations.
 func (r *report) updateRuleStates() {
-	if !r.isReplicaPresentAndHealthy() && !r.c.HasOnlyResizeFailed || r.desiredChanged {
+	isExported := r.isReplicaPresentAndHealthy() || r.c.HasOnlyResizeFailed
+	if !isExported && !r.c.IsGone || r.desiredChanged {
 		return
 	}
 	for _, rule := range slices.Collect(r.allRulesOf(r.share.ID)) {
 		switch to := (ruleTarget{&r.share, r.Snapshot(rule.Snapshot)}); {
 		case r.replicaEnforcingRules(to) != r.replica.ID:
+		case !isExported && rule.State != cairn.RuleDenying:
 		case r.c.RuleFault.Healthy() || len(r.c.Refused) > 0 && !slices.Contains(r.c.Refused, rule.ID):
 			r.markRuleEnforced(to, rule)
 		default:

@@ -119,6 +119,29 @@ func TestMissingDatasetIsNeverRecreated(t *testing.T) {
 	}
 }
 
+func TestMissingDatasetConfirmsOnlyRevocations(t *testing.T) {
+	f := newFixture(t)
+	f.requestShare("a")
+	f.mustApply(t, newAllowCommand("a", "", cairn.AccessRW))
+	f.reconcileShareUntilStable("a")
+	if err := os.RemoveAll(filepath.Join(f.path, "r-a")); err != nil {
+		t.Fatal(err)
+	}
+	other := newAllowCommand("a", "", cairn.AccessRW)
+	other.Rule.ID, other.Rule.Who = "other", "127.0.0.2"
+	f.mustApply(t, other)
+	f.mustApply(t, &fsm.DenyAccess{Rule: "rule-a"})
+	if err := f.reconcileOnce("a"); !errors.Is(err, cairn.ErrNotFound) {
+		t.Fatalf("Reconcile() = %v, want not found", err)
+	}
+	if rule := f.View().Rule("rule-a"); rule != nil {
+		t.Errorf("the denied rule is %s, want it removed", rule.State)
+	}
+	if rule := f.View().Rule("other"); rule.State != cairn.RuleApplying {
+		t.Errorf("the new rule is %s, want applying", rule.State)
+	}
+}
+
 func TestMissingSnapshotIsNeverRecreated(t *testing.T) {
 	f := newOfflineFixture(t)
 	f.requestShare("a")

@@ -31,7 +31,8 @@ func (r reporter) proposeStatusReport(ctx context.Context) error {
 		CopyFault: r.copyFault(),
 	}
 	c.HasOnlyResizeFailed = r.observeErr == nil && r.results.hasOnlyResizeFailed(r.want) && r.view.CommandVersion() >= fsm.RulesDuringResizeVersion
-	hasRuleResults := (failure == nil || c.HasOnlyResizeFailed) && r.publisher.hasUnreportedRuleResults()
+	c.IsGone = r.observeErr == nil && r.have.Object == nil && len(r.have.Exports) == 0 && r.view.CommandVersion() >= fsm.DenyWhileGoneVersion
+	hasRuleResults := (failure == nil || c.HasOnlyResizeFailed) && r.publisher.hasUnreportedRuleResults() || c.IsGone && r.want.Denying
 	if r.observeErr == nil && (r.have.isReady() || r.results.awaitsOrigin || row.Want.Presence != cairn.Present) {
 		c.Snapshots = append(r.changedSnapshots(), r.unrecordedSnapshots()...)
 	}
