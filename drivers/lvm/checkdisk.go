@@ -37,8 +37,20 @@ func (o *op) checkDisks() error {
 		return fmt.Errorf("thin pool %s has failed: %w", o.lvPath(o.thin), cairn.ErrUnavailable)
 	case pool.Missing > 0 || pool.tags["pool"] != string(o.poolID):
 		return nil // Info reports either, and nothing may be written.
+	case pool.Metadata == 0 && pool.Health == "": // An active pool always uses some of its metadata.
+		return o.activateThinPool()
 	}
 	return o.rewritePoolTag("lvchange", o.lvPath(o.thin))
+}
+
+// activateThinPool lets LVM report the pool's usage and health. An inactive pool looks empty, even
+// if it is full or damaged.
+func (o *op) activateThinPool() error {
+	path := o.lvPath(o.thin)
+	if err := o.runLVM("lvchange", "-a", "y", path); err != nil {
+		return fmt.Errorf("thin pool %s cannot be activated, and may need lvconvert --repair: %w", path, err)
+	}
+	return nil
 }
 
 // rewritePoolTag returns an error only if a disk has failed the write, or the group is locked. LVM

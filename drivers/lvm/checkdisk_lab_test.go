@@ -60,3 +60,33 @@ func TestLabCheckFindsDiskThatFailsWrites(t *testing.T) {
 	setTable(working)
 	f.checkError("CheckDisk", thin.CheckDisk(ctx), cairn.ErrUnavailable, "thin pool data/pool has failed")
 }
+
+func TestLabCheckActivatesThinPool(t *testing.T) {
+	m := newLabMachineWithSize(t, 64<<20, "16m")
+	ctx, config := t.Context(), storage{m}.poolConfig(nil)
+	pool, err := lvm.Open(ctx, config)
+	must(t, err)
+	thin := config.Group + "/" + config.ThinPool
+	run := func(name string, args ...string) {
+		_, err := m.runLVM(name, args...)
+		must(t, err)
+	}
+	run("lvchange", "-a", "n", thin)
+	must(t, pool.CheckDisk(ctx))
+	info, err := pool.Info(ctx)
+	if err != nil || info.Free == info.Total {
+		t.Errorf("Info() = %+v, %v, want the usage of the metadata", info, err)
+	}
+
+	metadata := "/dev/" + thin + "_tmeta"
+	run("lvchange", "-a", "n", thin)
+	run("lvchange", "-a", "y", "--yes", thin+"_tmeta")
+	table := disktest.Run(t, "dmsetup", "table", metadata)
+	run("lvchange", "-a", "n", thin+"_tmeta")
+	disktest.Run(t, "dmsetup", "create", "damage", "--table", table)
+	disktest.Run(t, "dd", "if=/dev/urandom", "of=/dev/mapper/damage", "bs=512", "count=1", "conv=fsync")
+	disktest.Run(t, "dmsetup", "remove", "damage")
+	if err := pool.CheckDisk(ctx); err == nil || !strings.Contains(err.Error(), "cannot be activated") {
+		t.Errorf("CheckDisk() of damaged metadata = %v, want that the pool cannot be activated", err)
+	}
+}
