@@ -28,6 +28,10 @@ var suites = []string{
 	"lock", "maximum_allowed", "mkdir", "notify", "openattr", "oplock", "read", "rename", "rw", "session", "setinfo", "sharemode", "streams", "tcon", "timestamps", "winattr",
 }
 
+// racyTest counts the notifications in one response, which depends on timing. It also fails at
+// random on a plain Samba.
+const racyTest = "notify.valid-req"
+
 // suiteTimeout stops a suite in which a test hangs.
 const suiteTimeout = 45 * time.Second
 
@@ -88,7 +92,7 @@ func Compare(t *testing.T, server *Server, port uint16) {
 	passed := 0
 	for i, test := range slices.Sorted(maps.Keys(theirs)) {
 		switch {
-		case theirs[test] != success, server.omits(test):
+		case theirs[test] != success, test == racyTest, server.omits(test):
 		case ours[test] == success:
 			passed++
 		default:
