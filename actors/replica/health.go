@@ -50,7 +50,7 @@ func (a *asyncStrategy) checkStandbyHealth(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, a.cfg.StepTimeout)
 	defer cancel()
 	states := []SyncState{state}
-	if a.flagStandbysShortOfSpace(ctx, states); states[0].Obstacle != "" {
+	if a.flagTakeoverObstacles(ctx, states); states[0].Obstacle != "" {
 		return errors.New("the standby could not take over: it " + states[0].Obstacle)
 	}
 	return nil

@@ -376,7 +376,7 @@ func (a *Actor) SyncStates(ctx context.Context, ids []cairn.ReplicaID) []SyncSta
 			states = append(states, state)
 		}
 	}
-	a.flagStandbysShortOfSpace(ctx, states)
+	a.flagTakeoverObstacles(ctx, states)
 	slices.SortFunc(states, func(x, y SyncState) int {
 		return compareSnapshotIDs(cairn.SnapshotID(x.Replica), cairn.SnapshotID(y.Replica))
 	})

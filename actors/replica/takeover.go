@@ -10,8 +10,8 @@ import (
 )
 
 // On some pools a standby's live data lags behind its sync points. To take over, the standby must
-// then copy a whole sync point. The functions below check in advance whether the pool has space for
-// that copy.
+// then revert to a sync point. The functions below check in advance whether the pool has space for
+// the copy, and whether anything else uses the live data.
 
 // takeoverCost is the free space that a standby needs to take over from a sync point.
 type takeoverCost struct {
@@ -62,11 +62,33 @@ func (a *asyncStrategy) measureSpaceForTakeover(ctx context.Context) error {
 	return nil
 }
 
-// flagStandbysShortOfSpace sets Obstacle in each state whose takeover needs more space than is
-// free.
-func (a *Actor) flagStandbysShortOfSpace(ctx context.Context, states []SyncState) {
+// claimChecker is implemented by pools whose volumes are devices that other programs can claim.
+type claimChecker interface {
+	IsClaimed(drivers.Object) (bool, error)
+}
+
+// checkClaimOnStandby records whether a claim on a standby's device prevents its takeover.
+func (a *asyncStrategy) checkClaimOnStandby(ctx context.Context) error {
+	checker, hasDevices := a.pool().(claimChecker)
+	if !hasDevices || a.want.Replica.Role != cairn.RoleStandby || a.observeErr != nil || !a.have.isReady() {
+		return nil
+	}
+	isBlocked, err := checker.IsClaimed(*a.have.Object)
+	if isBlocked {
+		ctx, cancel := context.WithTimeout(ctx, a.cfg.StepTimeout)
+		defer cancel()
+		isBlocked, err = a.syncPoints.mayDifferFromSnapshot(ctx, a.have.newestSyncPoint())
+	}
+	a.updateSyncState(a.id, func(s *SyncState) { s.isClaimed = isBlocked })
+	return err
+}
+
+// flagTakeoverObstacles sets Obstacle in each state whose takeover is known to fail.
+func (a *Actor) flagTakeoverObstacles(ctx context.Context, states []SyncState) {
 	for i, state := range states {
-		if sizer, ok := a.pools()[state.cost.pool].(drivers.RevertSizer); ok && state.cost.point == state.Newest {
+		if state.isClaimed {
+			states[i].Obstacle = "has a device that something else on its node uses; lsblk shows a guest's RAID array or volume group that is active on it"
+		} else if sizer, ok := a.pools()[state.cost.pool].(drivers.RevertSizer); ok && state.cost.point == state.Newest {
 			states[i].Obstacle = describeSpaceShortage(ctx, sizer, state.cost.bytes)
 		}
 	}

@@ -20,8 +20,11 @@ import (
 // copyingPool is a pool whose reverts are full copies of 1 MiB.
 type copyingPool struct {
 	unsealablePool
-	free *int64
+	free      *int64
+	isClaimed *bool
 }
+
+func (p copyingPool) IsClaimed(drivers.Object) (bool, error) { return *p.isClaimed, nil }
 
 func (p copyingPool) CheckCopy(_ context.Context, bytes int64) error {
 	if bytes > *p.free {
@@ -38,8 +41,9 @@ func (p copyingPool) RevertSize(context.Context, cairn.ReplicaID, cairn.Snapshot
 // on node-2.
 type lowSpaceFleet struct {
 	*fleet
-	free   map[cairn.NodeID]*int64
-	broken map[string]error // Error to inject, by step name.
+	free      map[cairn.NodeID]*int64
+	broken    map[string]error // Error to inject, by step name.
+	isClaimed bool             // whether another program uses the replicas' devices
 }
 
 func newLowSpaceFleet(t *testing.T) *lowSpaceFleet {
@@ -57,7 +61,7 @@ func newLowSpaceFleet(t *testing.T) *lowSpaceFleet {
 	}
 	f.fleet = newFleetWithPools(t, 2, cairn.FailoverManual, drivers.CapabilitiesOf(&memoryPool{}), func(m *fleetNode) drivers.Pool {
 		m.disk.keepsLiveData, m.exporter.do = true, step(m)
-		return copyingPool{unsealablePool{&memoryPool{memoryDisk: m.disk, cannotSeal: true, do: step(m)}}, f.free[m.id]}
+		return copyingPool{unsealablePool{&memoryPool{memoryDisk: m.disk, cannotSeal: true, do: step(m)}}, f.free[m.id], &f.isClaimed}
 	})
 	return f
 }
@@ -98,6 +102,25 @@ func TestPromotionWithoutSpaceIsCancelled(t *testing.T) {
 	}
 	f.promoteReplica("r2")
 	f.expectReplica("r2", cairn.ReplicaActive, "data")
+}
+
+func TestStandbyReportsClaimedDevice(t *testing.T) {
+	f := newLowSpaceFleet(t)
+	f.isClaimed = true
+	f.advanceOneSyncInterval()
+	if obstacle := f.querySyncState("r2").Obstacle; obstacle != "" {
+		t.Errorf("a standby that needs no revert reports %q", obstacle)
+	}
+	f.writeData("data")
+	f.advanceOneSyncInterval()
+	if obstacle := f.querySyncState("r2").Obstacle; !strings.Contains(obstacle, "something else on its node uses") {
+		t.Errorf("obstacle %q, want the device", obstacle)
+	}
+	f.isClaimed = false
+	f.advanceOneSyncInterval()
+	if obstacle := f.querySyncState("r2").Obstacle; obstacle != "" {
+		t.Errorf("with a free device the standby reports %q", obstacle)
+	}
 }
 
 func TestPromotionRollsBackIfTargetFails(t *testing.T) {
