@@ -154,7 +154,8 @@ func (o *op) listVolumes() (listing, error) {
 		if err != nil {
 			return listing{}, err
 		}
-		// lvs prints one row for each segment of a volume.
+		// lvs prints one row for each segment of a volume, in the order that lvm.conf specifies.
+		slices.SortStableFunc(volumes, func(a, b volume) int { return cmp.Compare(a.Name, b.Name) })
 		volumes = slices.CompactFunc(volumes, func(a, b volume) bool { return a.Name == b.Name })
 		highest := number(0)
 		for i := range volumes {
@@ -201,8 +202,11 @@ func (o *op) queryThinPool() (thinPool, error) {
 }
 
 // asJSON requests a JSON report with errors on stderr. By default, the LVM of Debian 13 puts errors
-// into the report.
-var asJSON = []string{"--config", "log/report_command_log=0", "--reportformat", "json"}
+// into the report. The other settings override those of lvm.conf that change the JSON.
+var asJSON = []string{
+	"--config", `log/report_command_log=0 log/prefix="" report/prefixes=0 report/list_item_separator="," report/binary_values_as_numeric=0`,
+	"--reportformat", "json",
+}
 
 // queryLVMReport runs lvs or vgs and returns the rows. If a disk is missing, it rediscovers the
 // disks and retries once, because their names may have changed. It fails if the pool needs the disk.

@@ -3,12 +3,14 @@
 package lvm_test
 
 import (
+	"os"
 	"path/filepath"
 	"testing"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/lvm"
+	"github.com/cairn-storage/cairn/internal/testkit/disktest"
 )
 
 // TestLabRequirements checks that a machine with all required tools and modules gets no warning,
@@ -36,4 +38,31 @@ func TestLabRequirements(t *testing.T) {
 	if after := archives(); before == 0 || after != before {
 		t.Errorf("%d archives from the setup, and %d after the driver's changes", before, after)
 	}
+}
+
+func TestLabOtherUsersOfLVM(t *testing.T) {
+	m := newLabMachineWithSize(t, 64<<20, "16m")
+	const local = "/etc/lvm/lvmlocal.conf"
+	must(t, os.WriteFile(local, []byte(`
+log { prefix = "## " }
+report { prefixes = 1 list_item_separator = ";" binary_values_as_numeric = 1 compact_output = 1 }
+`), 0o600))
+	t.Cleanup(func() { must(t, os.Remove(local)) })
+	pool, err := lvm.Open(t.Context(), storage{m}.poolConfig(nil))
+	must(t, err)
+	object, err := pool.Create(t.Context(), drivers.CreateSpec{ID: "r1", Epoch: 3, Size: 4 << 20, Format: cairn.FormatBlock})
+	if err != nil || object.Epoch != 3 {
+		t.Fatalf("Create() with other report settings = %+v, %v, want epoch 3", object, err)
+	}
+
+	checkClaimed := func(want bool) {
+		t.Helper()
+		if got, err := pool.IsClaimed(object); got != want || err != nil {
+			t.Errorf("IsClaimed() = %t, %v, want %t", got, err, want)
+		}
+	}
+	disktest.Run(t, "dmsetup", "create", "guest", "--table", "0 2048 linear "+object.Root+" 0")
+	checkClaimed(true)
+	disktest.Run(t, "dmsetup", "remove", "--retry", "guest")
+	checkClaimed(false)
 }
