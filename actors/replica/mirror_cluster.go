@@ -15,8 +15,8 @@ import (
 	"github.com/cairn-storage/cairn/internal/policy"
 )
 
-// mirrorCallTimeout bounds a proposal and the read after it. Hosts may be waiting, and a new leader
-// answers a retry sooner than a dead one.
+// mirrorCallTimeout bounds a proposal. Hosts may be waiting, and a new leader answers a retry sooner
+// than a dead one.
 const mirrorCallTimeout = 2 * time.Second
 
 var errNotPrimary = fmt.Errorf("is no longer the primary: %w", cairn.ErrStale)
@@ -69,12 +69,14 @@ func (c mirrorCluster) Change(ctx context.Context, change mirror.Change) (mirror
 
 // proposeAndRead proposes a command, and returns a view that includes it.
 func (c mirrorCluster) proposeAndRead(ctx context.Context, command fsm.Command) (view *fsm.View, rejection, err error) {
-	ctx, cancel := context.WithTimeout(ctx, mirrorCallTimeout*time.Duration(c.cfg.Patience))
+	proposal, cancel := context.WithTimeout(ctx, mirrorCallTimeout*time.Duration(c.cfg.Patience))
 	defer cancel()
-	result, err := c.cfg.Applier.Apply(ctx, c.commandMeta(), command)
+	result, err := c.cfg.Applier.Apply(proposal, c.commandMeta(), command)
 	if err != nil {
 		return nil, nil, err
 	}
+	// The read takes several round trips on a slow link. It has its own deadline, and follows a change
+	// of the leader.
 	if view = c.cfg.Viewer.View(); view.Index() < result.Index || result.Index == 0 {
 		view, err = c.cfg.Viewer.ReadView(ctx)
 	}

@@ -5,6 +5,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/fsm"
 )
 
@@ -41,6 +42,35 @@ func TestSlowLinkLeavesShareServed(t *testing.T) {
 				if served < 95 {
 					w.failWithTrace("the share is served for %d %% of the time", served)
 				}
+			})
+		})
+	}
+}
+
+// A primary starts with a proposal and a read, which take several round trips.
+func TestPrimaryStartsOverSlowLink(t *testing.T) {
+	for _, roundTrip := range []time.Duration{600, 1000, 1400} {
+		roundTrip *= time.Millisecond
+		t.Run(roundTrip.String(), func(t *testing.T) {
+			dir := newScratchDir(t)
+			synctest.Test(t, func(t *testing.T) {
+				w := &lastingCase{}
+				w.users = &users{world: newSimulatedCluster(t, 1, dir)}
+				w.ctx = t.Context()
+				defer w.shutDown()
+				if !w.createStrictShare(dir, 3) {
+					return
+				}
+				volumeType := cairn.NewMirroredType()
+				volumeType.Name = "sync"
+				w.mustApply(&fsm.CreateType{Type: volumeType})
+				w.playStory(">n3 .")
+				w.network.changeConnectivity(func() { w.network.extraDelay["n1"] = scale * roundTrip })
+				w.createWithAddress(volumeID, true, 1, w.machines)
+				w.waitFor("the volume is served", scale*2*time.Minute, func() bool {
+					_, isServed := w.findServingProcess(volumeID)
+					return isServed && w.machines[2].process.member.View().Share(volumeID).Status == cairn.StatusAvailable
+				})
 			})
 		})
 	}
