@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"net"
+	"slices"
 	"sync"
 	"time"
 
@@ -27,6 +29,8 @@ const (
 	acceptBackoff = 100 * time.Millisecond
 	// drainTimeout is how long in-flight requests may take when the server stops.
 	drainTimeout = 10 * time.Second
+	// epochCheckInterval is how often the server looks for volumes that another node serves now.
+	epochCheckInterval = time.Second
 )
 
 // Serve accepts and serves clients until ctx is done. It then closes the listener and all
@@ -36,6 +40,7 @@ func (e *Exporter) Serve(ctx context.Context, listener net.Listener) error {
 	defer context.AfterFunc(ctx, func() { _ = listener.Close() })()
 	serving, cancel := context.WithCancel(ctx)
 	var clients sync.WaitGroup
+	clients.Go(func() { e.disconnectStaleVolumes(serving) })
 	limited := connlimit.Listen(listener, connlimit.Limits{Idle: maxHandshakes, Active: maxClients, PerClient: maxClientsPerAddress})
 	err := e.acceptLoop(ctx, limited, func(conn net.Conn) { clients.Go(func() { e.ServeConn(serving, conn) }) })
 	cancel()
@@ -46,6 +51,30 @@ func (e *Exporter) Serve(ctx context.Context, listener net.Listener) error {
 		return err
 	case <-time.After(drainTimeout):
 		return errors.Join(err, fmt.Errorf("nbd: a disk did not complete the in-flight requests: %w", cairn.ErrTimeout))
+	}
+}
+
+// disconnectStaleVolumes closes the connections of volumes whose epoch is over, until ctx is done. A
+// request that hangs in a disk never reaches the next check of the epoch, and the replica's actor
+// cannot unexport a volume that it cannot inspect. The client would not follow the failover.
+func (e *Exporter) disconnectStaleVolumes(ctx context.Context) {
+	ticker := time.NewTicker(epochCheckInterval)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-ticker.C:
+		}
+		e.mu.RLock()
+		volumes := slices.Collect(maps.Values(e.volumes))
+		e.mu.RUnlock()
+		for _, v := range volumes {
+			// A lease can return, so its loss does not disturb idle clients.
+			if errors.Is(v.checkLeaseAndEpoch(), cairn.ErrStale) {
+				v.abortConnections(func(*connection) bool { return true })
+			}
+		}
 	}
 }
 

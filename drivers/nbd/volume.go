@@ -190,18 +190,22 @@ func (v *volume) shutdown(ctx context.Context) error {
 	return v.disconnectClients(ctx, func(*connection) bool { return true })
 }
 
-// disconnectClients closes the connections that match, and waits for their in-flight requests.
-func (v *volume) disconnectClients(ctx context.Context, match func(*connection) bool) error {
+// abortConnections closes the connections that match, and returns them.
+func (v *volume) abortConnections(match func(*connection) bool) (aborted []*connection) {
 	v.mu.Lock()
-	var aborted []*connection
+	defer v.mu.Unlock()
 	for c := range v.connections {
 		if match(c) {
 			c.abort()
 			aborted = append(aborted, c)
 		}
 	}
-	v.mu.Unlock()
-	for _, c := range aborted {
+	return aborted
+}
+
+// disconnectClients closes the connections that match, and waits for their in-flight requests.
+func (v *volume) disconnectClients(ctx context.Context, match func(*connection) bool) error {
+	for _, c := range v.abortConnections(match) {
 		select {
 		case <-c.done:
 		case <-ctx.Done():
