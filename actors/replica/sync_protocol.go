@@ -124,6 +124,6 @@ type SyncState struct {
 	// NewestEra is the newest era that an open mirror has stamped or settled, and otherwise 0.
 	NewestEra uint64
 
-	cost      takeoverCost
-	isClaimed bool // see checkClaimOnStandby
+	cost           takeoverCost
+	deviceObstacle string // see checkStandbyDevice
 }

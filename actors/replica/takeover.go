@@ -11,7 +11,7 @@ import (
 
 // On some pools a standby's live data lags behind its sync points. To take over, the standby must
 // then revert to a sync point. The functions below check in advance whether the pool has space for
-// the copy, and whether anything else uses the live data.
+// the copy, and whether the standby's device is usable.
 
 // takeoverCost is the free space that a standby needs to take over from a sync point.
 type takeoverCost struct {
@@ -62,32 +62,46 @@ func (a *asyncStrategy) measureSpaceForTakeover(ctx context.Context) error {
 	return nil
 }
 
-// claimChecker is implemented by pools whose volumes are devices that other programs can claim.
-type claimChecker interface {
-	IsClaimed(drivers.Object) (bool, error)
+// deviceInspector is implemented by pools whose volumes are block devices.
+type deviceInspector interface {
+	// InspectDevice returns the size of a replica's device, and whether the kernel or a program has
+	// claimed it. It returns zero values for a file share.
+	InspectDevice(drivers.Object) (size int64, isClaimed bool, err error)
 }
 
-// checkClaimOnStandby records whether a claim on a standby's device prevents its takeover.
-func (a *asyncStrategy) checkClaimOnStandby(ctx context.Context) error {
-	checker, hasDevices := a.pool().(claimChecker)
+// checkStandbyDevice records whether a standby's device prevents its takeover.
+func (a *asyncStrategy) checkStandbyDevice(ctx context.Context) error {
+	inspector, hasDevices := a.pool().(deviceInspector)
 	if !hasDevices || a.want.Replica.Role != cairn.RoleStandby || a.observeErr != nil || !a.have.isReady() {
 		return nil
 	}
-	isBlocked, err := checker.IsClaimed(*a.have.Object)
+	size, isBlocked, err := inspector.InspectDevice(*a.have.Object)
 	if isBlocked {
 		ctx, cancel := context.WithTimeout(ctx, a.cfg.StepTimeout)
 		defer cancel()
 		isBlocked, err = a.syncPoints.mayDifferFromSnapshot(ctx, a.have.newestSyncPoint())
 	}
-	a.updateSyncState(a.id, func(s *SyncState) { s.isClaimed = isBlocked })
+	obstacle := describeRoundedDevice(a.want.Share.Protocol, a.want.Replica.Want.Size, size)
+	if isBlocked {
+		obstacle = "has a device that something else on its node uses; lsblk shows a guest's RAID array or volume group that is active on it"
+	}
+	a.updateSyncState(a.id, func(s *SyncState) { s.deviceObstacle = obstacle })
 	return err
+}
+
+// describeRoundedDevice returns a message if a device is too large to be exported, and otherwise "".
+func describeRoundedDevice(protocol cairn.Protocol, size, deviceSize int64) string {
+	if protocol != cairn.ProtocolISCSI || deviceSize <= size {
+		return ""
+	}
+	return "has a device that its pool has rounded up, which iSCSI cannot serve; extend the volume to " + cairn.FormatSize(deviceSize)
 }
 
 // flagTakeoverObstacles sets Obstacle in each state whose takeover is known to fail.
 func (a *Actor) flagTakeoverObstacles(ctx context.Context, states []SyncState) {
 	for i, state := range states {
-		if state.isClaimed {
-			states[i].Obstacle = "has a device that something else on its node uses; lsblk shows a guest's RAID array or volume group that is active on it"
+		if state.deviceObstacle != "" {
+			states[i].Obstacle = state.deviceObstacle
 		} else if sizer, ok := a.pools()[state.cost.pool].(drivers.RevertSizer); ok && state.cost.point == state.Newest {
 			states[i].Obstacle = describeSpaceShortage(ctx, sizer, state.cost.bytes)
 		}

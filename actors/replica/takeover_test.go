@@ -24,7 +24,9 @@ type copyingPool struct {
 	isClaimed *bool
 }
 
-func (p copyingPool) IsClaimed(drivers.Object) (bool, error) { return *p.isClaimed, nil }
+func (p copyingPool) InspectDevice(object drivers.Object) (size int64, isClaimed bool, err error) {
+	return object.Size, *p.isClaimed, nil
+}
 
 func (p copyingPool) CheckCopy(_ context.Context, bytes int64) error {
 	if bytes > *p.free {
@@ -120,6 +122,23 @@ func TestStandbyReportsClaimedDevice(t *testing.T) {
 	f.advanceOneSyncInterval()
 	if obstacle := f.querySyncState("r2").Obstacle; obstacle != "" {
 		t.Errorf("with a free device the standby reports %q", obstacle)
+	}
+}
+
+func TestRoundedDeviceIsObstacleOnlyForISCSI(t *testing.T) {
+	for name, c := range map[string]struct {
+		protocol   cairn.Protocol
+		device     int64
+		isObstacle bool
+	}{
+		"rounded up":       {cairn.ProtocolISCSI, 32 * mib, true},
+		"exact":            {cairn.ProtocolISCSI, 20 * mib, false},
+		"not yet extended": {cairn.ProtocolISCSI, 16 * mib, false},
+		"NBD":              {cairn.ProtocolNBD, 32 * mib, false},
+	} {
+		if got := describeRoundedDevice(c.protocol, 20*mib, c.device); strings.HasSuffix(got, "extend the volume to 32MiB") != c.isObstacle {
+			t.Errorf("%s: obstacle %q", name, got)
+		}
 	}
 }
 

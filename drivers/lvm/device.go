@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"path/filepath"
 	"strings"
@@ -150,4 +151,23 @@ func discardAndZero(f *os.File, start, end int64) error {
 		}
 	}
 	return nil
+}
+
+// InspectDevice returns the size of a volume's device, which is whole extents, and whether the kernel
+// or a program has claimed it. udev causes that if it assembles a RAID array that a guest has written.
+func (p *store) InspectDevice(object drivers.Object) (size int64, isClaimed bool, err error) {
+	if p.files != nil { // The driver's own mount claims the device of a share.
+		return 0, false, nil
+	}
+	// Closing a device that was open for writing would cause an event of udev.
+	device, err := os.OpenFile(object.Root, os.O_RDONLY|unix.O_EXCL, 0)
+	if isClaimed = errors.Is(err, unix.EBUSY); isClaimed {
+		device, err = os.Open(object.Root)
+	}
+	if err != nil {
+		return 0, false, calls.Classify(err)
+	}
+	defer device.Close()
+	size, err = device.Seek(0, io.SeekEnd)
+	return size, isClaimed, err
 }

@@ -50,15 +50,15 @@ report { prefixes = 1 list_item_separator = ";" binary_values_as_numeric = 1 com
 	t.Cleanup(func() { must(t, os.Remove(local)) })
 	pool, err := lvm.Open(t.Context(), storage{m}.poolConfig(nil))
 	must(t, err)
-	object, err := pool.Create(t.Context(), drivers.CreateSpec{ID: "r1", Epoch: 3, Size: 4 << 20, Format: cairn.FormatBlock})
+	object, err := pool.Create(t.Context(), drivers.CreateSpec{ID: "r1", Epoch: 3, Size: 3 << 20, Format: cairn.FormatBlock})
 	if err != nil || object.Epoch != 3 {
 		t.Fatalf("Create() with other report settings = %+v, %v, want epoch 3", object, err)
 	}
 
 	checkClaimed := func(want bool) {
 		t.Helper()
-		if got, err := pool.IsClaimed(object); got != want || err != nil {
-			t.Errorf("IsClaimed() = %t, %v, want %t", got, err, want)
+		if size, got, err := pool.InspectDevice(object); size != 4<<20 || got != want || err != nil {
+			t.Errorf("InspectDevice() = %d, %t, %v, want one extent and %t", size, got, err, want)
 		}
 	}
 	disktest.Run(t, "dmsetup", "create", "guest", "--table", "0 2048 linear "+object.Root+" 0")

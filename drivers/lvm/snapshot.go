@@ -173,31 +173,14 @@ func (p *store) Revert(ctx context.Context, id cairn.ReplicaID, epoch uint64, sn
 	})
 }
 
-// IsClaimed reports whether the kernel or a program has claimed a volume's device, which prevents a
-// revert. udev does that if it assembles a RAID array that a guest has written.
-func (p *store) IsClaimed(object drivers.Object) (bool, error) {
-	if p.files != nil { // The driver's own mount claims the device of a share.
-		return false, nil
-	}
-	// A device that was open for writing would cause an event of udev.
-	err := checkDeviceNotInUse(object.Root, os.O_RDONLY)
-	if errors.Is(err, cairn.ErrInUse) {
-		return true, nil
-	}
-	return false, err
-}
-
 // checkVolumeNotInUse returns cairn.ErrInUse if the local machine or an exporter may be writing to
 // the volume.
 func checkVolumeNotInUse(v volume) error {
+	mode := os.O_RDWR
 	if v.Permissions == "read-only" {
-		return checkDeviceNotInUse(v.Path, os.O_RDONLY)
+		mode = os.O_RDONLY
 	}
-	return checkDeviceNotInUse(v.Path, os.O_RDWR)
-}
-
-func checkDeviceNotInUse(path string, mode int) error {
-	f, err := os.OpenFile(path, mode|unix.O_EXCL, 0)
+	f, err := os.OpenFile(v.Path, mode|unix.O_EXCL, 0)
 	switch {
 	case errors.Is(err, os.ErrNotExist): // The volume is inactive.
 		return nil
