@@ -47,6 +47,9 @@ func (m mutator) applyPoolStep(ctx context.Context, s Step) error {
 		}
 	case OpResize:
 		if d, ok := pool.(drivers.Resizer); ok {
+			if err := m.checkSizeIsExportable(ctx); err != nil {
+				return err
+			}
 			return d.Resize(ctx, row.ID, epoch, row.Want.Size)
 		}
 	case OpTune:
@@ -267,4 +270,24 @@ func (m mutator) checkSpaceForNewShare(ctx context.Context) error {
 		return fmt.Errorf("pool %s: is full: %w", pool.Name, cairn.ErrNoSpace)
 	}
 	return err
+}
+
+// sizeRounder is implemented by pools whose devices are larger than some volumes.
+type sizeRounder interface {
+	RoundSize(ctx context.Context, id cairn.ReplicaID, size int64) (int64, error)
+}
+
+// checkSizeIsExportable rejects an extension after which iSCSI could not serve the volume. It runs
+// first, because a device cannot shrink again.
+func (m mutator) checkSizeIsExportable(ctx context.Context) error {
+	row := m.want.Replica
+	rounder, rounds := m.pool().(sizeRounder)
+	if !rounds || m.want.Share.Protocol != cairn.ProtocolISCSI || row.Role != cairn.RoleActive || m.view.MirrorSet(row.Share) != nil {
+		return nil
+	}
+	rounded, err := rounder.RoundSize(ctx, row.ID, row.Want.Size)
+	if err != nil || rounded == row.Want.Size {
+		return err
+	}
+	return fmt.Errorf("the pool would round the size up, and hosts would use the rest over iSCSI; extend the volume to %s: %w", cairn.FormatSize(rounded), cairn.ErrNotSupported)
 }

@@ -307,6 +307,17 @@ func (p *store) Resize(ctx context.Context, id cairn.ReplicaID, epoch uint64, si
 	})
 }
 
+// RoundSize returns the size that a replica's device would have after Resize.
+func (p *store) RoundSize(ctx context.Context, id cairn.ReplicaID, size int64) (int64, error) {
+	return runReadOnlyCall(ctx, p, id, "round the size", func(o *op) (int64, error) {
+		f, err := o.findReplica()
+		if err != nil {
+			return 0, err
+		}
+		return max(f.head.roundToExtents(size), int64(f.head.Size)), nil
+	})
+}
+
 // growVolume extends a logical volume to at least size, and records the size in its tag.
 func (o *op) growVolume(v *volume, size int64) error {
 	if o.isThick() {
