@@ -105,6 +105,7 @@ func testRollingUpgrade(t *testing.T, earlier string) {
 			c.mustRun(nil, "node", "drain", s.Name, "--undo")
 			docs.awaitReplicasInSync(3)
 			c.checkCommandsWaitForTasks(name)
+			c.runCommandsOfFirstRelease(name)
 			writer.awaitWrites(20)
 		}
 	}
@@ -135,6 +136,32 @@ func (c *cluster) checkCommandsWaitForTasks(name string) {
 	c.mustRun(nil, "task", "wait", name)
 	c.mustRun(nil, "share", "delete", name, "--now", "--yes")
 	c.runCLI("share", "show", name).expectFailure(c.t, exitNotFound, name)
+}
+
+// runCommandsOfFirstRelease checks that a new leader adds nothing to these requests that an old node
+// cannot decode.
+func (c *cluster) runCommandsOfFirstRelease(name string) {
+	c.t.Helper()
+	defer c.UseExecutable(c.UseExecutable(binary))
+	for line := range strings.Lines(`type create X --spec snapshot_support=true --spec create_share_from_snapshot_support=true --spec revert_to_snapshot_support=true
+		quota set X --shares 5
+		user create X --role member --project X --out ` + filepath.Join(c.t.TempDir(), "user.toml") + `
+		share create X --size 32MiB --type X
+		share set X --description text
+		share shrink X 16MiB
+		access allow X ip 192.0.2.1 rw
+		snapshot create X s
+		share revert X s --yes
+		share create X-clone --from-snapshot X/s
+		share delete X-clone --now --yes
+		snapshot delete X s --yes
+		access deny X ip 192.0.2.1
+		share rename X X-new
+		share delete X-new --now --yes
+		user delete X --yes
+		type delete X --yes`) {
+		c.mustRun(nil, strings.Fields(strings.ReplaceAll(line, " X", " "+name))...)
+	}
 }
 
 // testUpgradeWithTask checks that the CLI can wait for a task of the earlier release before and

@@ -163,7 +163,7 @@ func (c *creation) validateAndAssignID(project string) (err error) {
 		return err
 	}
 	id, err := parseOrGenerateID(cairn.KindShare, string(c.Share.ID))
-	c.Share.ID, c.AnyType = cairn.ShareID(id), c.caller.mayUseAnyType()
+	c.Share.ID = cairn.ShareID(id)
 	return cmp.Or(err, c.caller.checkMayPublish(c.Share.Public),
 		checkDetails(*cmp.Or(c.Share.DisplayName, new("")), c.Share.Description, c.Share.Metadata, c.Share.Annotations))
 }
@@ -208,6 +208,7 @@ func (s *Server) planCreateShare(v *fsm.View, c *creation) (fsm.Command, error) 
 	if err := c.resolveNetworkAndServer(v); err != nil {
 		return nil, err
 	}
+	c.AnyType = c.caller.mayUseAnyType(v)
 	planner := placement.Planner{Free: s.cfg.PoolFree}
 	cmd, err := planner.Create(v, &c.Creation, c)
 	if err == nil && c.caller.cachedImage != "" {

@@ -24,7 +24,7 @@ func (s *shareService) RetypeShare(ctx context.Context, req *pb.RetypeShareReque
 	out, found, err := s.commitShareCommand(ctx, req.GetMutation(), req.GetShare(), req.GetProject(),
 		func(v *fsm.View, share *cairn.Share) (fsm.Command, error) {
 			shareType := v.FindTypeForCreation(req.GetType())
-			anyType := callerOf(ctx).mayUseAnyType()
+			anyType := callerOf(ctx).mayUseAnyType(v)
 			if shareType == nil || shareType.Name != share.Type && !anyType && !shareType.IsOfferedTo(share.Project) {
 				return nil, typeNotFoundError(req.GetType())
 			}
@@ -125,9 +125,10 @@ func (s *Server) placeMirrorsForRetype(v *fsm.View, share *cairn.Share, t *cairn
 }
 
 // mayUseAnyType reports whether the caller may give a share a type that is private to other
-// projects. An administrator can, who could also offer the type to the project.
-func (c *caller) mayUseAnyType() bool {
-	return c.rights.cluster == cairn.UserAdmin
+// projects. An administrator can, who could also offer the type to the project. Nodes that know no
+// private types could not decode that permission.
+func (c *caller) mayUseAnyType(v *fsm.View) bool {
+	return c.rights.cluster == cairn.UserAdmin && v.CommandVersion() >= fsm.Version(&fsm.CreateShare{AnyType: true})
 }
 
 // retypeMoveReason returns why a share must move to get the given type, or "" if it can stay in its

@@ -31,7 +31,7 @@ func (s *shareService) RecordUnplacedShare(ctx context.Context, req *pb.RecordUn
 	c := fixedChange(req.GetMutation(), cmd)
 	c.build = func(v *fsm.View) (fsm.Command, error) {
 		t := v.FindTypeForCreation(in.GetType())
-		if t == nil || !who.mayUseAnyType() && !t.IsOfferedTo(project) {
+		if t == nil || !who.mayUseAnyType(v) && !t.IsOfferedTo(project) {
 			return nil, typeNotFoundError(in.GetType())
 		}
 		cmd.Share.Type, cmd.Share.TypeID, cmd.Share.Format = t.Name, string(t.ID()), t.Format
