@@ -14,7 +14,15 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/dir"
+	"github.com/cairn-storage/cairn/drivers/lvm"
 	"github.com/cairn-storage/cairn/fsm"
+)
+
+// The actor finds these methods by type assertions, which would fail silently.
+var (
+	_ deviceInspector = (*lvm.Pool)(nil)
+	_ sizeRounder     = (*lvm.Pool)(nil)
+	_ sizeRounder     = (*lvm.Thick)(nil)
 )
 
 // copyingPool is a pool whose reverts are full copies of 1 MiB.
