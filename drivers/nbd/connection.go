@@ -62,6 +62,15 @@ func (c *connection) abort() {
 	_ = c.raw.Close()
 }
 
+// isBusy reports whether a request is in flight, or Suspend has paused the connection.
+func (c *connection) isBusy() bool {
+	if !c.budget.TryAcquire(maxPayload) {
+		return true
+	}
+	c.budget.Release(maxPayload)
+	return false
+}
+
 // serve handles requests until either side closes the connection, and returns when the last request
 // has finished. It returns an error only for a protocol violation.
 func (c *connection) serve() error {

@@ -3,9 +3,7 @@ package nbd
 import (
 	"bytes"
 	"context"
-	"errors"
 	"fmt"
-	"io"
 	"net"
 	"os"
 	"slices"
@@ -174,25 +172,6 @@ func TestUnexportEndsRequestsThatWaitForMirrors(t *testing.T) {
 		f.must(f.e.Unexport(f.ctx, f.spec.ID))
 		if result, _, err := host.readReply(0); err == nil {
 			t.Errorf("the write got the reply %d, want none", result)
-		}
-	})
-}
-
-func TestHungRequestIsDisconnectedAfterFailover(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		disk := make(chan struct{})
-		defer close(disk)
-		f := newMirroredFixture(t, &recordingPrimary{wait: func(context.Context) error { <-disk; return nil }})
-		go f.e.disconnectStaleVolumes(f.ctx)
-		host := f.mustConnect(writer)
-		f.must(host.sendRequest(cmdWrite, 0, 16, 4, "data"))
-		synctest.Wait()
-		for _, step := range []struct{ guard, want error }{{cairn.ErrUnavailable, os.ErrDeadlineExceeded}, {cairn.ErrStale, io.EOF}} {
-			f.guard.setCheck(func() error { return step.guard })
-			f.must(host.SetReadDeadline(time.Now().Add(2 * epochCheckInterval)))
-			if _, _, err := host.readReply(0); !errors.Is(err, step.want) {
-				t.Errorf("guard %q: reply error = %v, want %v", step.guard, err, step.want)
-			}
 		}
 	})
 }

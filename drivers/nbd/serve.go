@@ -31,6 +31,8 @@ const (
 	drainTimeout = 10 * time.Second
 	// epochCheckInterval is how often the server looks for volumes that another node serves now.
 	epochCheckInterval = time.Second
+	// leaseGrace is how long requests may stay in flight without a lease. It outlasts an election.
+	leaseGrace = 15 * time.Second
 )
 
 // Serve accepts and serves clients until ctx is done. It then closes the listener and all
@@ -54,9 +56,9 @@ func (e *Exporter) Serve(ctx context.Context, listener net.Listener) error {
 	}
 }
 
-// disconnectStaleVolumes closes the connections of volumes whose epoch is over, until ctx is done. A
-// request that hangs in a disk never reaches the next check of the epoch, and the replica's actor
-// cannot unexport a volume that it cannot inspect. The client would not follow the failover.
+// disconnectStaleVolumes closes the connections of volumes that another node may serve, until ctx is
+// done. A request that hangs in a disk never reaches the next check of the epoch, and the replica's
+// actor cannot unexport a volume that it cannot inspect. The client would not follow the failover.
 func (e *Exporter) disconnectStaleVolumes(ctx context.Context) {
 	ticker := time.NewTicker(epochCheckInterval)
 	defer ticker.Stop()
@@ -70,9 +72,18 @@ func (e *Exporter) disconnectStaleVolumes(ctx context.Context) {
 		volumes := slices.Collect(maps.Values(e.volumes))
 		e.mu.RUnlock()
 		for _, v := range volumes {
-			// A lease can return, so its loss does not disturb idle clients.
-			if errors.Is(v.checkLeaseAndEpoch(), cairn.ErrStale) {
+			switch err := v.checkLeaseAndEpoch(); {
+			case errors.Is(err, cairn.ErrStale):
 				v.abortConnections(func(*connection) bool { return true })
+			case err == nil || !v.settings.Load().spec.Fenced:
+				// Without automatic failover, a client does best to wait for the disk.
+				v.rejectedFor = 0
+			case v.rejectedFor < leaseGrace:
+				v.rejectedFor += epochCheckInterval
+			default:
+				// A partitioned node never learns of a failover. Idle clients stay, because the lease
+				// can return.
+				v.abortConnections((*connection).isBusy)
 			}
 		}
 	}

@@ -57,6 +57,9 @@ type volume struct {
 	// connection's reading goroutine.
 	slowUntil atomic.Int64
 
+	// rejectedFor is how long the guard has rejected the volume. Only disconnectStaleVolumes uses it.
+	rejectedFor time.Duration
+
 	mu          sync.Mutex
 	connections map[*connection]struct{}
 	closed      bool // whether new connections are rejected
