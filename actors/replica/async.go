@@ -160,9 +160,6 @@ func (a *asyncStrategy) addProgressToReport(have *cairn.ReplicaHave, failure err
 // finishAttempt returns the delay until the next reconciliation: the rest of the sync interval for
 // an active replica, and a full interval for a standby.
 func (a *asyncStrategy) finishAttempt(ctx context.Context) (time.Duration, error) {
-	if err := a.checkStandbyDevice(ctx); err != nil {
-		return 0, fmt.Errorf("check the standby's device: %w", err)
-	}
 	switch err := a.measureSpaceForTakeover(ctx); {
 	case err != nil:
 		return 0, fmt.Errorf("measure the space for a takeover: %w", err)

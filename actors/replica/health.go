@@ -19,10 +19,12 @@ const (
 // Reconcile's error would miss two kinds of failure. After a failed sync point, Reconcile succeeds
 // until the retry in the next interval. On a standby, Reconcile succeeds even if the sender fails.
 func (a *asyncStrategy) reportReplicationHealth(ctx context.Context) {
-	if a.cfg.ObserveReplication == nil {
-		return
-	}
+	// A failed attempt checks the device too, or an outdated obstacle would prevent a takeover.
+	deviceErr := a.checkStandbyDevice(ctx)
 	switch {
+	case a.cfg.ObserveReplication == nil:
+	case deviceErr != nil:
+		a.cfg.ObserveReplication(a.id, fmt.Errorf("standby's device: %w", deviceErr))
 	case a.want.Replica.Role == cairn.RoleStandby:
 		a.cfg.ObserveReplication(a.id, a.checkStandbyHealth(ctx))
 	case len(a.want.Standbys) == 0:

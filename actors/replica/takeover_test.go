@@ -126,7 +126,9 @@ func TestStandbyReportsClaimedDevice(t *testing.T) {
 	if obstacle := f.querySyncState("r2").Obstacle; !strings.Contains(obstacle, "something else on its node uses") {
 		t.Errorf("obstacle %q, want the device", obstacle)
 	}
-	f.isClaimed = false
+	// The obstacle must also clear while the standby's attempts fail.
+	f.isClaimed, f.broken["resize"] = false, cairn.ErrNoSpace
+	f.mustApply(t, &fsm.ResizeShare{ID: fleetShare, Size: 2 * f.View().Share(fleetShare).Size, Task: "t"})
 	f.advanceOneSyncInterval()
 	if obstacle := f.querySyncState("r2").Obstacle; obstacle != "" {
 		t.Errorf("with a free device the standby reports %q", obstacle)
