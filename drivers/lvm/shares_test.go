@@ -49,3 +49,14 @@ func TestPoolHoldsEitherVolumesOrShares(t *testing.T) {
 		})
 	}
 }
+
+func TestShareBelowMinimumSizeIsRejected(t *testing.T) {
+	m, _, remove := newSimMachine(t, 60*gib)
+	defer remove()
+	cfg := storage{m}.poolConfig(nil)
+	cfg.FileSystem, cfg.Mounts = "xfs", t.TempDir()
+	p, err := lvm.OpenShares(t.Context(), cfg)
+	must(t, err)
+	_, err = p.Create(t.Context(), drivers.CreateSpec{ID: "r1", Epoch: 1, Size: 32 << 20, Format: cairn.FormatFiles})
+	fixture{T: t}.checkError("Create", err, cairn.ErrInvalid, "needs at least 300MiB")
+}

@@ -93,3 +93,24 @@ func fillDevice(root string, size int64) error {
 	_, err = f.Write([]byte(strings.Repeat("x", int(size))))
 	return errors.Join(err, f.Close())
 }
+
+func TestRoundSizeCountsWholeExtents(t *testing.T) {
+	const mib = 1 << 20
+	for name, c := range map[string]struct{ size, want int64 }{
+		"whole extents":     {16 * mib, 16 * mib},
+		"part of an extent": {17 * mib, 20 * mib},
+		"below the device":  {mib, 8 * mib},
+	} {
+		t.Run(name, func(t *testing.T) {
+			m, _, remove := newSimMachine(t, 60*gib)
+			defer remove()
+			p, err := lvm.Open(t.Context(), storage{m}.poolConfig(nil))
+			must(t, err)
+			_, err = p.Create(t.Context(), drivers.CreateSpec{ID: "r1", Epoch: 1, Size: 8 * mib, Format: cairn.FormatBlock})
+			must(t, err)
+			if got, err := p.RoundSize(t.Context(), "r1", c.size); got != c.want || err != nil {
+				t.Errorf("RoundSize(%d) = %d, %v, want %d", c.size, got, err, c.want)
+			}
+		})
+	}
+}
