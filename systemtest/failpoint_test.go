@@ -250,7 +250,7 @@ type bootstrapScenario struct {
 	c        *cluster
 }
 
-func (b *bootstrapScenario) runWorkload(context.Context) error {
+func (b *bootstrapScenario) runWorkload(untilKill context.Context) error {
 	if b.c != nil {
 		if err := b.c.Close(); err != nil {
 			return err
@@ -288,7 +288,7 @@ func (b *bootstrapScenario) runWorkload(context.Context) error {
 	}); err != nil {
 		return err
 	}
-	if err := b.retryAfterKill(func() error { return b.ensureStarted(first) }); err != nil {
+	if err := b.awaitThroughKill(untilKill, func(ctx context.Context) error { return b.ensureStarted(ctx, first) }); err != nil {
 		return err
 	}
 	second, err := b.c.Prepare()
@@ -305,19 +305,30 @@ func (b *bootstrapScenario) runWorkload(context.Context) error {
 	if err := b.retryAfterKill(func() error { return b.c.Enrol(ctx, second, token) }); err != nil {
 		return err
 	}
-	if err := b.retryAfterKill(func() error { return b.ensureStarted(second) }); err != nil {
+	if err := b.awaitThroughKill(untilKill, func(ctx context.Context) error { return b.ensureStarted(ctx, second) }); err != nil {
 		return err
 	}
-	return b.retryAfterKill(func() error { return b.c.AwaitVoters(ctx, 2) })
+	return b.awaitThroughKill(untilKill, func(ctx context.Context) error { return b.c.AwaitVoters(ctx, 2) })
 }
 
-func (b *bootstrapScenario) ensureStarted(s *local.Server) error {
+func (b *bootstrapScenario) ensureStarted(ctx context.Context, s *local.Server) error {
 	if !s.Running() {
 		if err := s.Start(); err != nil {
 			return err
 		}
 	}
-	return b.c.AwaitUp(b.t.Context(), s)
+	return b.c.AwaitUp(ctx, s)
+}
+
+// awaitThroughKill is retryAfterKill for a wait. The kill ends the first attempt, which would
+// otherwise wait for the dead server until it times out.
+func (b *bootstrapScenario) awaitThroughKill(untilKill context.Context, wait func(context.Context) error) error {
+	return b.retryAfterKill(func() error {
+		if b.points.killedPID() == 0 {
+			return wait(untilKill)
+		}
+		return wait(b.t.Context())
+	})
 }
 
 // retryAfterKill calls the do function, and calls it once more if a failpoint killed a process
