@@ -69,7 +69,8 @@ type deviceInspector interface {
 	InspectDevice(drivers.Object) (size int64, isClaimed bool, err error)
 }
 
-// checkStandbyDevice records whether a standby's device prevents its takeover.
+// checkStandbyDevice records whether a standby's device prevents its takeover. After an error, the
+// previous result stays.
 func (a *asyncStrategy) checkStandbyDevice(ctx context.Context) error {
 	inspector, hasDevices := a.pool().(deviceInspector)
 	if !hasDevices || a.want.Replica.Role != cairn.RoleStandby || a.observeErr != nil || !a.have.isReady() {
@@ -81,12 +82,15 @@ func (a *asyncStrategy) checkStandbyDevice(ctx context.Context) error {
 		defer cancel()
 		isBlocked, err = a.syncPoints.mayDifferFromSnapshot(ctx, a.have.newestSyncPoint())
 	}
+	if err != nil {
+		return err
+	}
 	obstacle := describeRoundedDevice(a.want.Share.Protocol, a.want.Replica.Want.Size, size)
 	if isBlocked {
 		obstacle = "has a device that something else on its node uses; lsblk shows a guest's RAID array or volume group that is active on it"
 	}
 	a.updateSyncState(a.id, func(s *SyncState) { s.deviceObstacle = obstacle })
-	return err
+	return nil
 }
 
 // describeRoundedDevice returns a message if a device is too large to be exported, and otherwise "".

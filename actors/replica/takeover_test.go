@@ -30,9 +30,13 @@ type copyingPool struct {
 	unsealablePool
 	free      *int64
 	isClaimed *bool
+	broken    map[string]error
 }
 
 func (p copyingPool) InspectDevice(object drivers.Object) (size int64, isClaimed bool, err error) {
+	if err := p.broken["inspect device"]; err != nil {
+		return 0, false, err
+	}
 	return object.Size, *p.isClaimed, nil
 }
 
@@ -71,7 +75,7 @@ func newLowSpaceFleet(t *testing.T) *lowSpaceFleet {
 	}
 	f.fleet = newFleetWithPools(t, 2, cairn.FailoverManual, drivers.CapabilitiesOf(&memoryPool{}), func(m *fleetNode) drivers.Pool {
 		m.disk.keepsLiveData, m.exporter.do = true, step(m)
-		return copyingPool{unsealablePool{&memoryPool{memoryDisk: m.disk, cannotSeal: true, do: step(m)}}, f.free[m.id], &f.isClaimed}
+		return copyingPool{unsealablePool{&memoryPool{memoryDisk: m.disk, cannotSeal: true, do: step(m)}}, f.free[m.id], &f.isClaimed, f.broken}
 	})
 	return f
 }
@@ -126,6 +130,12 @@ func TestStandbyReportsClaimedDevice(t *testing.T) {
 	if obstacle := f.querySyncState("r2").Obstacle; !strings.Contains(obstacle, "something else on its node uses") {
 		t.Errorf("obstacle %q, want the device", obstacle)
 	}
+	f.broken["inspect device"] = cairn.ErrTimeout
+	f.advanceOneSyncInterval()
+	if f.querySyncState("r2").Obstacle == "" {
+		t.Error("a failed inspection has cleared the obstacle")
+	}
+	delete(f.broken, "inspect device")
 	// The obstacle must also clear while the standby's attempts fail.
 	f.isClaimed, f.broken["resize"] = false, cairn.ErrNoSpace
 	f.mustApply(t, &fsm.ResizeShare{ID: fleetShare, Size: 2 * f.View().Share(fleetShare).Size, Task: "t"})
