@@ -1,7 +1,7 @@
 package fsm
 
 // CurrentVersion is the newest command version that this program understands.
-const CurrentVersion uint32 = 10
+const CurrentVersion uint32 = 11
 
 // The command version that introduced each behaviour. A behaviour applies once every node supports
 // its version. New commands are listed in Version; new fields have a `since` tag.
