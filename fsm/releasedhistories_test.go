@@ -34,6 +34,11 @@ func TestVersion9LogsReplayToSameState(t *testing.T) {
 	replayHistories(t, "histories-v9.gz", 157)
 }
 
+// TestVersion10LogsReplayToSameState does the same for release 0.5.0.
+func TestVersion10LogsReplayToSameState(t *testing.T) {
+	replayHistories(t, "histories-v10.gz", 156)
+}
+
 func replayHistories(t *testing.T, name string, minHistories int) {
 	t.Helper()
 	file, err := os.Open(filepath.Join("testdata", name))

@@ -17,7 +17,7 @@ import (
 //
 // A golden file changes only if a Go name does. The file of a version includes all earlier ones.
 func TestReleasedLayoutsAreFrozen(t *testing.T) {
-	for release, version := range map[string]uint32{"0.3.0": 8, "0.4.0": 9} {
+	for release, version := range map[string]uint32{"0.3.0": 8, "0.4.0": 9, "0.5.0": 10} {
 		data, err := os.ReadFile(fmt.Sprintf("testdata/layout-v%d.txt", version))
 		if err != nil {
 			t.Fatal(err)

@@ -21,7 +21,8 @@ func IsExample(data []byte) bool {
 	switch fmt.Sprintf("%x", sha256.Sum256(data)) {
 	case "ea87d87fd275dd0ed8be2b091aa507d455f83841ad164f6887cdcd9951d1365a", // 0.2.0
 		"1a0799b97c583b23f857b15a618522d27799099f027436e80afd46079169fb62", // 0.3.0
-		"f8e9628a62440362a199b44eac219fad05aeef1369c5dd10e87566207945f5df": // 0.4.0
+		"f8e9628a62440362a199b44eac219fad05aeef1369c5dd10e87566207945f5df", // 0.4.0
+		"e9c7fb271678ac90c6648f2db36167ea38368106dd1ab9fdc5401029ce913ad5": // 0.5.0
 		return true
 	}
 	return string(data) == ExampleConfiguration()
