@@ -1,5 +1,7 @@
 package cairn
 
+import "strings"
+
 // Format distinguishes file shares from block volumes.
 type Format string
 
@@ -22,8 +24,9 @@ const (
 )
 
 // Traits describes how a protocol behaves. Test a trait instead of comparing protocol names. Only
-// code that selects the exporter or client for a protocol should use the name.
+// the tables that select the server or client for a protocol should use the name.
 type Traits struct {
+	Title  string // Usual spelling of the protocol's name, for messages.
 	Format Format // Format of the shares that the protocol serves.
 	// Gated is true if the protocol needs fencing by a packet filter, because its server keeps
 	// running when the Cairn process stops. The filter must block clients once another node may
@@ -49,21 +52,42 @@ type Traits struct {
 	Versions bool
 	// Initiators is true if hosts are also identified by their iSCSI initiator name.
 	Initiators bool
+	// Forwarded is true if hosts reach any volume through the server of any node.
+	Forwarded bool
+	// Pins is true if a host reconnects only to the address at which it has logged in. Without a
+	// service address, it then pins the volume to a node.
+	Pins bool
+	// ReportsLosses is true if the server tells a host that unflushed writes may be lost, so that
+	// the host can replay them.
+	ReportsLosses bool
+	// ExportsSnapshots is true if hosts can attach the snapshots of a volume.
+	ExportsSnapshots bool
+	// ExportsWholeDevice is true if hosts see all of a pool's device, even if the volume is smaller.
+	ExportsWholeDevice bool
+	// AddressCapability marks the pools whose node can serve the protocol at a service address. It
+	// is "" for a Gated protocol, and for one without service addresses.
+	AddressCapability Capability
 }
+
+// HasServiceAddresses reports whether a share can be served at an address that follows a failover.
+func (t Traits) HasServiceAddresses() bool { return t.Gated || t.AddressCapability != "" }
 
 // Traits returns the protocol's traits, or the zero value for an unknown protocol.
 func (p Protocol) Traits() Traits {
 	switch p {
 	case ProtocolWebDAV:
-		return Traits{Format: FormatFiles, Holds: true, Relayed: true}
+		return Traits{Title: "WebDAV", Format: FormatFiles, Holds: true, Relayed: true}
 	case ProtocolNFS:
-		return Traits{Format: FormatFiles, Gated: true, Squashes: true}
+		return Traits{Title: "NFS", Format: FormatFiles, Gated: true, Squashes: true}
 	case ProtocolSMB:
-		return Traits{Format: FormatFiles, Gated: true, Logins: true, Versions: true}
+		return Traits{Title: "SMB", Format: FormatFiles, Gated: true, Logins: true, Versions: true}
 	case ProtocolNBD:
-		return Traits{Format: FormatBlock, Holds: true, Paced: true}
+		return Traits{
+			Title: "NBD", Format: FormatBlock, Holds: true, Paced: true, Forwarded: true, ReportsLosses: true, ExportsSnapshots: true,
+			AddressCapability: CapNBDAddress,
+		}
 	case ProtocolISCSI:
-		return Traits{Format: FormatBlock, Gated: true, Disconnects: true, Initiators: true}
+		return Traits{Title: "iSCSI", Format: FormatBlock, Gated: true, Disconnects: true, Initiators: true, Pins: true, ExportsWholeDevice: true}
 	}
 	return Traits{}
 }
@@ -75,4 +99,20 @@ func Protocols(format Format) []Protocol {
 		return []Protocol{ProtocolNBD, ProtocolISCSI}
 	}
 	return []Protocol{ProtocolWebDAV, ProtocolNFS, ProtocolSMB}
+}
+
+// JoinProtocols lists protocols as the alternatives of a message, such as "nfs, smb or nbd".
+func JoinProtocols(protocols []Protocol) string {
+	var text strings.Builder
+	for i, p := range protocols {
+		switch {
+		case i == 0:
+		case i == len(protocols)-1:
+			text.WriteString(" or ")
+		default:
+			text.WriteString(", ")
+		}
+		text.WriteString(string(p))
+	}
+	return text.String()
 }

@@ -1,6 +1,9 @@
 package cairn
 
-import "strings"
+import (
+	"slices"
+	"strings"
+)
 
 // Setting is a section of the nodes' configuration that is stored once for the cluster. A node
 // whose own file has the section ignores it.
@@ -26,7 +29,9 @@ func RepositorySection(name string) string { return repositoryPrefix + name }
 
 // SettingProtocols returns the protocols that a Setting can enable.
 func SettingProtocols() []Protocol {
-	return []Protocol{ProtocolISCSI, ProtocolNBD, ProtocolNFS, ProtocolSMB}
+	all := append(Protocols(FormatBlock), ProtocolNFS, ProtocolSMB)
+	slices.Sort(all)
+	return all
 }
 
 // Repository returns the name of the backup repository, and false if the setting is for a protocol.

@@ -73,9 +73,11 @@ func checkAddressRange(r *cairn.AddressRange) error {
 			return err
 		}
 	}
+	legal := slices.DeleteFunc(slices.Concat(cairn.Protocols(cairn.FormatFiles), cairn.Protocols(cairn.FormatBlock)),
+		func(p cairn.Protocol) bool { return !p.Traits().HasServiceAddresses() })
 	for _, p := range r.Protocols {
-		if !p.Traits().Gated && p != cairn.ProtocolNBD {
-			return wrapf(cairn.ErrInvalid, "%s: protocol %.40q: want nfs, smb, nbd or iscsi", r.Ref(), p)
+		if !slices.Contains(legal, p) {
+			return wrapf(cairn.ErrInvalid, "%s: protocol %.40q: want %s", r.Ref(), p, cairn.JoinProtocols(legal))
 		}
 	}
 	if r.CIDR == "" {
@@ -220,16 +222,17 @@ func (tx *Tx) assignAddress(s *cairn.Share) error {
 	return wrapf(cairn.ErrPrecondition, "%s: cannot get a service address: %s has no free address; an administrator can add another range", s.Ref(), ranges[0].Ref())
 }
 
-// checkNodesServeAddress returns an error if the NBD server of a volume's primary or of one of its
+// checkNodesServeAddress returns an error if the server of a volume's primary or of one of its
 // mirrors would not respond at a service address.
 func (v *View) checkNodesServeAddress(s *cairn.Share) error {
-	if s.Protocol != cairn.ProtocolNBD {
+	capability := s.Protocol.Traits().AddressCapability
+	if capability == "" {
 		return nil
 	}
 	for r := range v.ReplicasOf(s.ID) {
-		if r.Want.Presence == cairn.Present && !r.IsAsync && !slices.Contains(v.Pool(r.Pool).Capabilities, cairn.CapNBDAddress) {
-			return wrapf(cairn.ErrPrecondition, "%s: cannot get a service address: node %s could not serve it; its nbd.listen must name all addresses, and its server needs CAP_NET_ADMIN",
-				s.Ref(), v.Node(r.Node).Name)
+		if r.Want.Presence == cairn.Present && !r.IsAsync && !slices.Contains(v.Pool(r.Pool).Capabilities, capability) {
+			return wrapf(cairn.ErrPrecondition, "%s: cannot get a service address: node %s could not serve it; its %s.listen must name all addresses, and its server needs CAP_NET_ADMIN",
+				s.Ref(), v.Node(r.Node).Name, s.Protocol)
 		}
 	}
 	return nil

@@ -10,12 +10,12 @@ import (
 // own address, the host pins the volume to the node. A failover ignores that.
 
 func (v *View) usesNodeAddress(s *cairn.Share) bool {
-	return s.Protocol == cairn.ProtocolISCSI && !v.ServiceAddress(s.ID).IsValid()
+	return s.Protocol.Traits().Pins && !v.ServiceAddress(s.ID).IsValid()
 }
 
 // PinningHosts returns the attached hosts that cannot follow a volume to another node.
 func (v *View) PinningHosts(s *cairn.Share) (hosts []string) {
-	if s.Protocol != cairn.ProtocolISCSI {
+	if !s.Protocol.Traits().Pins {
 		return nil
 	}
 	for rule := range v.RulesOf(s.ID, "") {

@@ -18,7 +18,7 @@ func (v *View) ServiceChecks(s *cairn.Share) (ids []cairn.LoopID) {
 		}
 		return ids
 	}
-	if s.Protocol.Traits().Gated || s.Protocol == cairn.ProtocolNBD {
+	if s.Protocol.Traits().HasServiceAddresses() {
 		ids = append(ids, cairn.LoopID{Loop: cairn.LoopServe, Instance: string(s.Protocol)})
 	}
 	if address := v.ServiceAddress(s.ID); address.IsValid() {

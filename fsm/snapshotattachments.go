@@ -15,7 +15,7 @@ const SnapshotAttachmentsVersion = 10
 // checkCanAttachSnapshot returns an error unless a volume's snapshot can get a new host.
 func (tx *Tx) checkCanAttachSnapshot(to ruleTarget) error {
 	switch snap := to.snapshot; {
-	case to.share.Protocol != cairn.ProtocolNBD:
+	case !to.share.Protocol.Traits().ExportsSnapshots:
 		return wrapf(cairn.ErrNotSupported, "%s: its volume is served over %s, which cannot export a snapshot; create a volume from it instead", snap.Ref(), to.share.Protocol)
 	case snap.Diverged:
 		return wrapf(cairn.ErrPrecondition, "%s: is diverged, so the active replica lacks it; create a volume from it instead", snap.Ref())

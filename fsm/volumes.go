@@ -77,8 +77,7 @@ func checkAttachmentHost(to ruleTarget, r *cairn.AccessRule) error {
 			return err
 		}
 	}
-	// Only NBD tells a host that writes may be lost.
-	r.ReplaysWrites = r.ReplaysWrites && to.share.Protocol == cairn.ProtocolNBD
+	r.ReplaysWrites = r.ReplaysWrites && to.share.Protocol.Traits().ReportsLosses
 	switch {
 	case !to.share.Protocol.Traits().Initiators:
 		r.Initiator = ""

@@ -277,17 +277,17 @@ type sizeRounder interface {
 	RoundSize(ctx context.Context, id cairn.ReplicaID, size int64) (int64, error)
 }
 
-// checkSizeIsExportable rejects an extension after which iSCSI could not serve the volume. It runs
+// checkSizeIsExportable rejects an extension after which the volume could not be served. It runs
 // first, because a device cannot shrink again.
 func (m mutator) checkSizeIsExportable(ctx context.Context) error {
-	row := m.want.Replica
+	row, traits := m.want.Replica, m.want.Share.Protocol.Traits()
 	rounder, rounds := m.pool().(sizeRounder)
-	if !rounds || m.want.Share.Protocol != cairn.ProtocolISCSI || row.Role != cairn.RoleActive || m.view.MirrorSet(row.Share) != nil {
+	if !rounds || !traits.ExportsWholeDevice || row.Role != cairn.RoleActive || m.view.MirrorSet(row.Share) != nil {
 		return nil
 	}
 	rounded, err := rounder.RoundSize(ctx, row.ID, row.Want.Size)
 	if err != nil || rounded == row.Want.Size {
 		return err
 	}
-	return fmt.Errorf("the pool would round the size up, and hosts would use the rest over iSCSI; extend the volume to %s: %w", cairn.FormatSize(rounded), cairn.ErrNotSupported)
+	return fmt.Errorf("the pool would round the size up, and hosts would use the rest over %s; extend the volume to %s: %w", traits.Title, cairn.FormatSize(rounded), cairn.ErrNotSupported)
 }

@@ -95,10 +95,11 @@ func (a *asyncStrategy) checkStandbyDevice(ctx context.Context) error {
 
 // describeRoundedDevice returns a message if a device is too large to be exported, and otherwise "".
 func describeRoundedDevice(protocol cairn.Protocol, size, deviceSize int64) string {
-	if protocol != cairn.ProtocolISCSI || deviceSize <= size {
+	traits := protocol.Traits()
+	if !traits.ExportsWholeDevice || deviceSize <= size {
 		return ""
 	}
-	return "has a device that its pool has rounded up, which iSCSI cannot serve; extend the volume to " + cairn.FormatSize(deviceSize)
+	return "has a device that its pool has rounded up, which " + traits.Title + " cannot serve; extend the volume to " + cairn.FormatSize(deviceSize)
 }
 
 // flagTakeoverObstacles sets Obstacle in each state whose takeover is known to fail.

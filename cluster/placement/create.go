@@ -275,9 +275,10 @@ func (c *Creation) resolveShareType(v *fsm.View, share *cairn.Share) (*cairn.Sha
 	case kind == nil && builtIn != nil && (v.CommandVersion() < fsm.BuiltInTypesVersion || builtIn.PutsFilesOnVolume() && v.CommandVersion() < fsm.VolumeSharesVersion):
 		return nil, fmt.Errorf("type %s: can be used when every node is upgraded: %w", name, cairn.ErrNotSupported)
 	case kind == nil && (name == cairn.VolumeType || builtIn != nil && builtIn.Format == cairn.FormatBlock && v.FindType(cairn.VolumeType) == nil):
-		protocol := cairn.ProtocolNBD
-		if cairn.Protocol(c.Protocol) == cairn.ProtocolISCSI {
-			protocol = cairn.ProtocolISCSI
+		all := cairn.Protocols(cairn.FormatBlock)
+		protocol := cmp.Or(cairn.Protocol(c.Protocol), all[0])
+		if !slices.Contains(all, protocol) {
+			return nil, fmt.Errorf("protocol %.40q: want %s: %w", protocol, cairn.JoinProtocols(all), cairn.ErrInvalid)
 		}
 		return nil, notServedError(v, protocol, false, "volume "+share.Name+": no node serves volumes yet", cairn.ErrNotSupported)
 	case kind == nil || !c.AnyType && !kind.IsOfferedTo(share.Project):

@@ -123,12 +123,16 @@ func (s replicaSet) placeCloneOfMirrors(req Request, snap *cairn.Snapshot) []cai
 }
 
 // DefaultSynchronousProtocol returns the first protocol that a pool serves for the type, or "". It
-// ignores a preference for iSCSI, whose hosts follow a failover only with a service address.
+// ignores a preference for a protocol whose hosts follow a failover only with a service address.
 func DefaultSynchronousProtocol(v *fsm.View, t *cairn.ShareType) cairn.Protocol {
 	switch {
 	case t.Replication != cairn.ReplicationSync:
-	case t.Format == cairn.FormatBlock && len(nodesServing(v, t, cairn.ProtocolNBD)) > 0:
-		return cairn.ProtocolNBD
+	case t.Format == cairn.FormatBlock:
+		for _, protocol := range cairn.Protocols(t.Format) {
+			if !protocol.Traits().Pins && len(nodesServing(v, t, protocol)) > 0 {
+				return protocol
+			}
+		}
 	case t.Format == cairn.FormatFiles && len(nodesServing(v, t, cairn.ProtocolNFS)) == 0 && len(nodesServing(v, t, cairn.ProtocolSMB)) > 0:
 		return cairn.ProtocolSMB
 	case t.Format == cairn.FormatFiles:

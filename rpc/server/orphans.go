@@ -182,11 +182,9 @@ func (s *poolService) DeletePoolObject(ctx context.Context, req *pb.DeletePoolOb
 func newShareForOrphanDeletion(v *fsm.View, found *peerv1.ForeignObject) (cairn.Share, error) {
 	share := cairn.Share{
 		ID: cairn.ShareID(newID()), Project: cairn.DefaultProject, Name: "orphan-" + found.GetName(), Format: cairn.Format(found.GetFormat()),
-		Protocol: cairn.ProtocolWebDAV, Size: found.GetSize(),
+		Size: found.GetSize(),
 	}
-	if share.Format == cairn.FormatBlock {
-		share.Protocol = cairn.ProtocolNBD
-	}
+	share.Protocol = cairn.Protocols(share.Format)[0]
 	for t := range v.Types() {
 		if t.Format == share.Format {
 			share.Type = t.Name

@@ -75,7 +75,7 @@ func parseClass(parameters, mutable map[string]string) (class, error) {
 	base, baseErr := parseAttributes(parameters, append([]string{"protocol", "zone", kubernetesPrefix + "fstype"}, plugin.OwnerKeys()...)...)
 	override, overrideErr := parseAttributes(mutable)
 	_, ownerErr := plugin.ParseOwner(parameters)
-	c := class{protocol: cmp.Or(cairn.Protocol(parameters["protocol"]), cairn.ProtocolNBD), zone: parameters["zone"], context: map[string]string{}}
+	c := class{protocol: cmp.Or(cairn.Protocol(parameters["protocol"]), cairn.Protocols(cairn.FormatBlock)[0]), zone: parameters["zone"], context: map[string]string{}}
 	if err := cmp.Or(baseErr, overrideErr, ownerErr, plugin.Access{}.Check(c.protocol)); err != nil {
 		return class{}, err
 	}

@@ -109,8 +109,8 @@ func (s *Service) attach(ctx context.Context, volume *pb.Share, node plugin.Node
 			return err
 		}
 	}
-	isISCSI := volume.GetProtocol() == string(cairn.ProtocolISCSI)
-	if isISCSI && node.Initiator == "" {
+	traits := cairn.Protocol(volume.GetProtocol()).Traits()
+	if traits.Initiators && node.Initiator == "" {
 		return fmt.Errorf("node %s: has no iSCSI initiator name; install open-iscsi there: %w", node.ID, cairn.ErrPrecondition)
 	}
 	if len(volume.GetAttachments()) == 0 {
@@ -121,7 +121,7 @@ func (s *Service) attach(ctx context.Context, volume *pb.Share, node plugin.Node
 	} else if other := volume.GetAttachments()[0].GetWho(); other != node.ID && !access.IsMultiNode {
 		return fmt.Errorf("volume %s: is %w on %s", volume.GetName(), cairn.ErrInUse, other)
 	}
-	request := &pb.AttachVolumeRequest{Volume: volume.GetId(), Host: node.ID, Level: levelOf(access), Initiator: node.Initiator, ReplaysWrites: !isISCSI}
+	request := &pb.AttachVolumeRequest{Volume: volume.GetId(), Host: node.ID, Level: levelOf(access), Initiator: node.Initiator, ReplaysWrites: traits.ReportsLosses}
 	if access.IsReadOnly {
 		request.Consumer = plugin.Readers
 	}

@@ -62,14 +62,16 @@ func (a Access) IsReader() bool { return a.IsReadOnly && !a.IsBlock }
 
 // Check returns an error if a share or volume with that protocol cannot be used in this way.
 func (a Access) Check(protocol cairn.Protocol) error {
-	fileSystems := map[cairn.Protocol][]string{
-		cairn.ProtocolNBD: {Ext4, XFS}, cairn.ProtocolISCSI: {Ext4, XFS}, cairn.ProtocolNFS: {"nfs", "nfs4"}, cairn.ProtocolSMB: {"cifs", "smb"},
-	}[protocol]
-	switch isVolume := protocol.Traits().Format == cairn.FormatBlock; {
+	isVolume, forVolumes := protocol.Traits().Format == cairn.FormatBlock, cairn.JoinProtocols(cairn.Protocols(cairn.FormatBlock))
+	fileSystems := map[cairn.Protocol][]string{cairn.ProtocolNFS: {"nfs", "nfs4"}, cairn.ProtocolSMB: {"cifs", "smb"}}[protocol]
+	if isVolume {
+		fileSystems = []string{Ext4, XFS}
+	}
+	switch {
 	case fileSystems == nil:
-		return fmt.Errorf("protocol %.40q: cannot be used by pods; use nbd or iscsi for a volume, and nfs or smb for a share: %w", protocol, cairn.ErrInvalid)
+		return fmt.Errorf("protocol %.40q: cannot be used by pods; use %s for a volume, and nfs or smb for a share: %w", protocol, forVolumes, cairn.ErrInvalid)
 	case a.IsBlock && !isVolume:
-		return fmt.Errorf("volume mode Block: is not possible over %s; use a class with protocol nbd or iscsi: %w", protocol, cairn.ErrInvalid)
+		return fmt.Errorf("volume mode Block: is not possible over %s; use a class with protocol %s: %w", protocol, forVolumes, cairn.ErrInvalid)
 	case isVolume && !a.IsBlock && a.IsMultiNode && !a.IsReadOnly:
 		return fmt.Errorf("access mode ReadWriteMany: would corrupt the file system of a volume; use a class with protocol nfs or smb: %w", cairn.ErrInvalid)
 	case a.FileSystem != "" && !slices.Contains(fileSystems, a.FileSystem):
