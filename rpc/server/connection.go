@@ -1,6 +1,7 @@
 package server
 
 import (
+	"fmt"
 	"net/url"
 	"slices"
 	"strconv"
@@ -59,44 +60,56 @@ func qosSpecs(t *cairn.ShareType) map[string]string {
 	return specs
 }
 
-// isISCSI reports whether the volume is exported over iSCSI rather than NBD.
-func (c *connection) isISCSI() bool { return c.targets[0].Scheme == string(cairn.ProtocolISCSI) }
-
-func (c *connection) chapCredentials() cairn.CHAP { return cairn.AttachmentCHAP(c.rule.ID, c.secret) }
-
-// targetURLs returns the target URLs including the secret, in the form that libnbd or libiscsi
-// accepts.
-func (c *connection) targetURLs() (urls []string) {
-	for _, at := range c.targets {
-		if c.isISCSI() {
-			chap := c.chapCredentials()
-			urls = append(urls, at.Scheme+"://"+chap.User+"%"+chap.Password+"@"+at.Host+at.Path)
-		} else {
-			urls = append(urls, at.String()+"/"+c.secret)
-		}
-	}
-	return urls
+// connectionFormat renders the connections of one block protocol.
+type connectionFormat struct {
+	// url returns a target's URL with the secret, in the form that the protocol's library accepts.
+	url func(c *connection, target *url.URL) string
+	// addData sets the fields that only this protocol has.
+	addData func(c *connection, data *pb.ConnectionData)
 }
 
-func (c *connection) toPB() *pb.Connection {
+func connectionFormats() map[cairn.Protocol]connectionFormat {
+	return map[cairn.Protocol]connectionFormat{
+		cairn.ProtocolNBD:   {(*connection).nbdURL, (*connection).addNBDData},
+		cairn.ProtocolISCSI: {(*connection).iscsiURL, (*connection).addISCSIData},
+	}
+}
+
+// render returns the URLs and the parameters with which a host connects over the protocol.
+func (c *connection) render(protocol cairn.Protocol) (urls []string, _ *pb.Connection, _ error) {
+	format, ok := connectionFormats()[protocol]
+	if !ok {
+		return nil, nil, fmt.Errorf("attachment %s: protocol %.40q: is unknown to this node; upgrade it: %w", c.rule.ID, protocol, cairn.ErrNotSupported)
+	}
 	data := &pb.ConnectionData{VolumeId: string(c.rule.Share), AccessMode: string(c.rule.Level), Discard: true, TargetPortal: c.targets[0].Host}
 	for _, at := range c.targets {
-		data.TargetPortals = append(data.TargetPortals, at.Host)
+		urls, data.TargetPortals = append(urls, format.url(c, at)), append(data.TargetPortals, at.Host)
 	}
-	if !c.isISCSI() {
-		data.ExportName = proto.String(strings.TrimPrefix(c.targets[0].Path, "/") + "/" + c.secret)
-		data.Tls = proto.Bool(c.targets[0].Scheme == "nbds")
-		return &pb.Connection{DriverVolumeType: string(cairn.ProtocolNBD), Data: data}
-	}
+	format.addData(c, data)
+	return urls, &pb.Connection{DriverVolumeType: string(protocol), Data: data}, nil
+}
+
+func (c *connection) nbdURL(at *url.URL) string { return at.String() + "/" + c.secret }
+
+func (c *connection) addNBDData(data *pb.ConnectionData) {
+	data.ExportName = proto.String(strings.TrimPrefix(c.targets[0].Path, "/") + "/" + c.secret)
+	data.Tls = proto.Bool(c.targets[0].Scheme == "nbds")
+}
+
+func (c *connection) iscsiURL(at *url.URL) string {
+	chap := cairn.AttachmentCHAP(c.rule.ID, c.secret)
+	return at.Scheme + "://" + chap.User + "%" + chap.Password + "@" + at.Host + at.Path
+}
+
+func (c *connection) addISCSIData(data *pb.ConnectionData) {
 	for _, at := range c.targets {
 		target, text, _ := strings.Cut(strings.TrimPrefix(at.Path, "/"), "/")
 		// Parsing cannot fail, because the node that exports the volume generated this URL.
 		lun, _ := strconv.ParseInt(text, 10, 32)
 		data.TargetIqns, data.TargetLuns = append(data.TargetIqns, target), append(data.TargetLuns, int32(lun))
 	}
-	chap := c.chapCredentials()
+	chap := cairn.AttachmentCHAP(c.rule.ID, c.secret)
 	data.TargetDiscovered, data.TargetIqn, data.TargetLun = proto.Bool(false), &data.TargetIqns[0], &data.TargetLuns[0]
 	data.AuthMethod, data.AuthUsername, data.AuthPassword = proto.String("CHAP"), &chap.User, &chap.Password
 	data.TargetAuthUsername, data.TargetAuthPassword = &chap.TargetUser, &chap.TargetPassword
-	return &pb.Connection{DriverVolumeType: string(cairn.ProtocolISCSI), Data: data}
 }

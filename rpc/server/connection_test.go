@@ -2,12 +2,15 @@ package server
 
 import (
 	"encoding/json"
+	"errors"
 	"reflect"
+	"strings"
 	"testing"
 
 	"google.golang.org/protobuf/encoding/protojson"
 
 	"github.com/cairn-storage/cairn"
+	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
 // TestConnectionInfoUsesCinderNames checks that connection details have the field names of Cinder,
@@ -45,10 +48,15 @@ func TestConnectionInfoUsesCinderNames(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			active := &cairn.Replica{Have: cairn.ReplicaHave{Locations: c.at}}
 			to := newConnection(&cairn.AccessRule{ID: "a1", Share: "v1", Level: c.level}, secret, active)
-			if urls := to.targetURLs(); urls[0] != c.url {
+			protocol, _, _ := strings.Cut(c.name, ",")
+			urls, connection, err := to.render(cairn.Protocol(protocol))
+			if err != nil {
+				t.Fatal(err)
+			}
+			if urls[0] != c.url {
 				t.Errorf("URL %s, want %s", urls[0], c.url)
 			}
-			text, err := protojson.Marshal(to.toPB())
+			text, err := protojson.Marshal(connection)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -66,5 +74,30 @@ func TestConnectionInfoUsesCinderNames(t *testing.T) {
 	}
 	if newConnection(&cairn.AccessRule{}, secret, &cairn.Replica{}) != nil {
 		t.Error("got a connection for a volume that is not exported")
+	}
+}
+
+func TestOnlyBlockProtocolsHaveConnections(t *testing.T) {
+	active := &cairn.Replica{Have: cairn.ReplicaHave{Locations: []cairn.ExportLocation{{URL: "any://10.0.0.1:1/v1"}}}}
+	to := newConnection(&cairn.AccessRule{ID: "a1", Share: "v1"}, "secret", active)
+	for _, protocol := range cairn.Protocols(cairn.FormatBlock) {
+		if _, got, err := to.render(protocol); err != nil || got.GetDriverVolumeType() != string(protocol) {
+			t.Errorf("render(%q) = %v, %v", protocol, got, err)
+		}
+	}
+	for _, protocol := range []cairn.Protocol{"", "aoe", cairn.ProtocolNFS} {
+		if _, got, err := to.render(protocol); !errors.Is(err, cairn.ErrNotSupported) {
+			t.Errorf("render(%q) = %v, %v; want an error", protocol, got, err)
+		}
+	}
+}
+
+func TestUnservedVolumeErrorNamesRequestedProtocol(t *testing.T) {
+	c := newTestCluster(t, 1)
+	for protocol, want := range map[string]string{"": "nbd", "iscsi": "iscsi", "aoe": `protocol "aoe": want nbd`} {
+		_, err := c.adminClient().Shares().CreateShare(t.Context(), &pb.CreateShareRequest{Name: "db", Size: gib, Format: "block", Protocol: protocol})
+		if err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("protocol %q: got %v, want %q", protocol, err, want)
+		}
 	}
 }

@@ -51,8 +51,12 @@ func (s *volumeService) AttachSnapshot(ctx context.Context, req *pb.AttachSnapsh
 	if err != nil {
 		return nil, err
 	}
+	attachment, err := s.attachmentPB(out.view, row, !out.isDryRun)
+	if err != nil {
+		return nil, err
+	}
 	return &pb.AttachSnapshotResponse{
-		Attachment: s.attachmentPB(out.view, row, !out.isDryRun), Event: out.view.LastEvent(), Task: out.taskPB(), Notes: s.attachmentAddressNotes(v, row),
+		Attachment: attachment, Event: out.view.LastEvent(), Task: out.taskPB(), Notes: s.attachmentAddressNotes(v, row),
 	}, nil
 }
 
@@ -89,5 +93,9 @@ func (s *volumeService) ListSnapshotAttachments(ctx context.Context, req *pb.Lis
 	if err != nil {
 		return nil, err
 	}
-	return &pb.ListSnapshotAttachmentsResponse{Attachments: s.attachmentsPB(v, callerOf(ctx), v.Share(snap.Share), snap.ID)}, nil
+	all, err := s.attachmentsPB(v, callerOf(ctx), v.Share(snap.Share), snap.ID)
+	if err != nil {
+		return nil, err
+	}
+	return &pb.ListSnapshotAttachmentsResponse{Attachments: all}, nil
 }

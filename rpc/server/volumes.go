@@ -85,7 +85,11 @@ func (s *volumeService) AttachVolume(ctx context.Context, req *pb.AttachVolumeRe
 	if err != nil {
 		return nil, err
 	}
-	response := &pb.AttachVolumeResponse{Attachment: s.attachmentPB(out.view, row, !out.isDryRun), Event: out.view.LastEvent(), Task: out.taskPB()}
+	attachment, err := s.attachmentPB(out.view, row, !out.isDryRun)
+	if err != nil {
+		return nil, err
+	}
+	response := &pb.AttachVolumeResponse{Attachment: attachment, Event: out.view.LastEvent(), Task: out.taskPB()}
 	v, err := s.viewWithChange(ctx, out)
 	if err != nil {
 		return nil, err
@@ -171,19 +175,27 @@ func (s *volumeService) ListAttachments(ctx context.Context, req *pb.ListAttachm
 	if err != nil {
 		return nil, err
 	}
-	return &pb.ListAttachmentsResponse{Attachments: s.attachmentsPB(v, caller, volume, ""), Fenced: fencedHostsPB(volume)}, nil
+	all, err := s.attachmentsPB(v, caller, volume, "")
+	if err != nil {
+		return nil, err
+	}
+	return &pb.ListAttachmentsResponse{Attachments: all, Fenced: fencedHostsPB(volume)}, nil
 }
 
 // attachmentsPB lists the attachments of a volume, or of its snapshot if that is not "".
-func (s *Server) attachmentsPB(v *fsm.View, caller *caller, volume *cairn.Share, snapshot cairn.SnapshotID) (all []*pb.Attachment) {
+func (s *Server) attachmentsPB(v *fsm.View, caller *caller, volume *cairn.Share, snapshot cairn.SnapshotID) (all []*pb.Attachment, _ error) {
 	for rule := range v.RulesOf(volume.ID, snapshot) {
-		all = append(all, s.attachmentPB(v, rule, roleRank[caller.rights.roleIn(volume.Project)] >= roleRank[cairn.UserMember]))
+		attachment, err := s.attachmentPB(v, rule, roleRank[caller.rights.roleIn(volume.Project)] >= roleRank[cairn.UserMember])
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, attachment)
 	}
 	slices.SortFunc(all, func(a, b *pb.Attachment) int { return cmp.Compare(a.GetHost(), b.GetHost()) })
-	return all
+	return all, nil
 }
 
-func (s *Server) attachmentPB(v *fsm.View, rule *cairn.AccessRule, withSecret bool) *pb.Attachment {
+func (s *Server) attachmentPB(v *fsm.View, rule *cairn.AccessRule, withSecret bool) (_ *pb.Attachment, err error) {
 	response := &pb.Attachment{
 		Id: string(rule.ID), Volume: string(rule.Share), Host: rule.Who, Level: string(rule.Level), State: string(rule.State), CreatedAt: formatTimestamp(rule.CreatedAt),
 		Initiator: rule.Initiator, Consumer: rule.Consumer, Snapshot: string(rule.Snapshot),
@@ -191,12 +203,14 @@ func (s *Server) attachmentPB(v *fsm.View, rule *cairn.AccessRule, withSecret bo
 	if withSecret && (rule.Snapshot == "" || isSnapshotExported(v, rule)) {
 		key, _ := s.attachmentSecret(rule.ID)
 		if c := newConnection(rule, key, v.Replica(v.Share(rule.Share).Active)); c != nil && !c.awaitsAssignedAddress(v) {
-			response.Urls, response.Connection = c.targetURLs(), c.toPB()
+			if response.Urls, response.Connection, err = c.render(v.Share(rule.Share).Protocol); err != nil {
+				return nil, err
+			}
 			response.SectorSize = v.Share(rule.Share).SectorSize
 			response.Connection.Data.QosSpecs = qosSpecs(v.Type(v.Share(rule.Share).Type))
 		}
 	}
-	return response
+	return response, nil
 }
 
 func isSnapshotExported(v *fsm.View, rule *cairn.AccessRule) bool {
@@ -252,7 +266,7 @@ func (q *explainer) explainRestrictions(f *facts, s *cairn.Share) {
 	if hosts := q.view.PinningHosts(s); len(hosts) > 0 {
 		f.addLine("pinned", "to its node until these hosts, which were attached without a service address, are detached: %s", namelist.Join(hosts))
 	}
-	if hosts := q.view.ClientsNeedingAddress(s); len(hosts) > 0 && s.Protocol == cairn.ProtocolNBD && q.view.CanGetAddress(s) {
+	if hosts := q.view.ClientsNeedingAddress(s); len(hosts) > 0 && s.Protocol.Traits().AddressCapability != "" && q.view.CanGetAddress(s) {
 		f.addLine("address", "none, so host %s loses the disk if its node fails; see: cairn volume set-address --help", namelist.Join(hosts))
 	}
 	if s.ReadOnly {
