@@ -18,8 +18,8 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers/disk"
-	"github.com/cairn-storage/cairn/drivers/iscsi"
 	"github.com/cairn-storage/cairn/drivers/tool"
+	"github.com/cairn-storage/cairn/internal/connector"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
@@ -46,11 +46,16 @@ func Connect(ctx context.Context, attachment *pb.Attachment, relayArgs []string)
 
 // ConnectWith is like Connect, but starts the relay with another program.
 func ConnectWith(ctx context.Context, attachment *pb.Attachment, program string, args []string) (device string, err error) {
-	connection := attachment.GetConnection()
-	if at := connection.GetData(); connection.GetDriverVolumeType() == string(cairn.ProtocolISCSI) {
-		return disk.Login{Portal: at.GetTargetPortal(), Target: at.GetTargetIqn(), LUN: int(at.GetTargetLun()), CHAP: cairn.CHAP{
-			User: at.GetAuthUsername(), Password: at.GetAuthPassword(), TargetUser: at.GetTargetAuthUsername(), TargetPassword: at.GetTargetAuthPassword(),
-		}}.Connect(ctx)
+	// An Orphan has no connection, and neither has an attachment that is not served yet. The relay
+	// queries the connection, and checks its protocol.
+	if attachment.GetConnection() != nil {
+		c, err := connector.For(attachment)
+		if err != nil {
+			return "", err
+		}
+		if !c.IsRelayed {
+			return c.Initiator.Connect(ctx, attachment.GetConnection().GetData())
+		}
 	}
 	volume := cmp.Or(attachment.GetSnapshot(), attachment.GetVolume())
 	relay, err := readRecord(volume)
@@ -95,9 +100,9 @@ func startRelay(ctx context.Context, volume, program string, args []string) (dev
 // Find returns the local block device of a volume, or "" if this machine has none.
 func Find(volume string) (device string, err error) {
 	device, err = disk.Find(volume)
-	for _, target := range iscsi.TargetsOf(cairn.ShareID(volume)) {
-		if err == nil && device == "" {
-			device, err = disk.Session(target, iscsi.LUN)
+	for _, c := range connector.All() {
+		if err == nil && device == "" && !c.IsRelayed {
+			device, err = c.Initiator.Find(cairn.ShareID(volume))
 		}
 	}
 	return device, err
@@ -135,8 +140,11 @@ func Disconnect(ctx context.Context, volume string) error {
 	if err := removeDevice(ctx, volume, device, false); err != nil {
 		return err
 	}
-	for _, target := range iscsi.TargetsOf(cairn.ShareID(volume)) {
-		if err := disconnectISCSI(ctx, target); err != nil {
+	for _, c := range connector.All() {
+		if c.IsRelayed {
+			continue
+		}
+		if err := c.Initiator.Disconnect(ctx, cairn.ShareID(volume)); err != nil {
 			return err
 		}
 	}
@@ -178,15 +186,4 @@ func removeDevice(ctx context.Context, volume, device string, awaitClose bool) e
 		_ = os.Remove(logPath(volume)) // An empty file that remains does no harm.
 	}
 	return errors.Join(disk.Forget(volume), removeRecord(volume))
-}
-
-func disconnectISCSI(ctx context.Context, target string) error {
-	device, err := disk.Session(target, iscsi.LUN)
-	if err != nil || device == "" {
-		return err
-	}
-	if err := disk.Settle(device); err != nil {
-		return err
-	}
-	return disk.Logout(ctx, target)
 }

@@ -26,7 +26,7 @@ func retryInterval(elapsed time.Duration) time.Duration {
 // callbacks concurrently.
 type locator struct {
 	// query returns the URL at which the cluster serves the volume, or "" if it does not. All
-	// errors except cairn.ErrNotFound are retryable.
+	// errors except cairn.ErrNotFound and errNotRelayed are retryable.
 	query func(context.Context) (string, error)
 	dial  func(ctx context.Context, url string) (*nbd.Client, error)
 	close func(*nbd.Client) error
@@ -38,7 +38,7 @@ type locator struct {
 // report is the outcome of a query.
 type report struct {
 	url       string
-	err       error // nil or cairn.ErrNotFound
+	err       error // nil, or an error that is not retryable
 	startedAt time.Time
 }
 
@@ -76,7 +76,7 @@ func (l *locator) queryOnce(ctx context.Context, timeout time.Duration, results 
 	attempt, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	result := report{startedAt: time.Now()}
-	if result.url, result.err = l.query(attempt); result.err != nil && !errors.Is(result.err, cairn.ErrNotFound) {
+	if result.url, result.err = l.query(attempt); result.err != nil && !errors.Is(result.err, cairn.ErrNotFound) && !errors.Is(result.err, errNotRelayed) {
 		return
 	}
 	select {

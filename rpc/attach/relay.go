@@ -17,6 +17,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers/disk"
 	nbd "github.com/cairn-storage/cairn/drivers/nbd/client"
+	"github.com/cairn-storage/cairn/internal/connector"
 	"github.com/cairn-storage/cairn/rpc/client"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
@@ -29,6 +30,9 @@ const (
 	// refreshSignal makes the relay's process query the size immediately.
 	refreshSignal = syscall.SIGUSR1
 )
+
+// errNotRelayed ends a relay that was started before the protocol of its attachment was known.
+var errNotRelayed = errors.New("has no relay; attach the volume again, and wait until it is served")
 
 // Relay serves the kernel's requests for an NBD volume, and reconnects when the volume moves to
 // another node.
@@ -148,14 +152,22 @@ func (r *Relay) queryURL(ctx context.Context) (string, error) {
 		r.reloadAfterFailure(ctx)
 		return "", err
 	}
+	return r.selectURL(all)
+}
+
+func (r *Relay) selectURL(all []*pb.Attachment) (string, error) {
 	at := slices.IndexFunc(all, func(a *pb.Attachment) bool { return a.GetId() == r.Attachment })
 	if at < 0 || cairn.RuleState(all[at].GetState()).Denied() {
 		return "", fmt.Errorf("volume %s: is no longer attached to this machine: %w", r.Volume, cairn.ErrNotFound)
 	}
-	if urls := all[at].GetUrls(); len(urls) > 0 {
-		return urls[len(urls)-1], nil // A service address comes first, and would hide a move.
+	urls := all[at].GetUrls()
+	if len(urls) == 0 {
+		return "", nil
 	}
-	return "", nil
+	if c, err := connector.For(all[at]); err != nil || !c.IsRelayed {
+		return "", fmt.Errorf("volume %s: protocol %.40q: %w", r.Volume, all[at].GetConnection().GetDriverVolumeType(), errNotRelayed)
+	}
+	return urls[len(urls)-1], nil // A service address comes first, and would hide a move.
 }
 
 func (r *Relay) listAttachments(ctx context.Context) ([]*pb.Attachment, error) {

@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/internal/connector"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
@@ -91,23 +92,18 @@ func (a *App) warnAboutUnservedAddress(ref string, resp *pb.AttachVolumeResponse
 }
 
 // vmDisk is an attachment as a disk of a virtual machine.
-type vmDisk struct {
-	*pb.ConnectionData
-	attachment *pb.Attachment
-	host, port string
-}
-
-func (d vmDisk) isISCSI() bool {
-	return d.attachment.GetConnection().GetDriverVolumeType() == string(cairn.ProtocolISCSI)
-}
+type vmDisk struct{ connector.Disk }
 
 func (d vmDisk) isReadOnly() bool { return d.GetAccessMode() == string(cairn.AccessRO) }
 
 // render returns the attachment for QEMU or libvirt, and notes what else its host needs.
 func (f attachFormat) render(r *runner, a *pb.Attachment) (string, error) {
-	d := vmDisk{ConnectionData: a.GetConnection().GetData(), attachment: a}
-	var err error
-	if d.host, d.port, err = net.SplitHostPort(d.GetTargetPortal()); err != nil {
+	c, err := connector.For(a)
+	if err != nil {
+		return "", err
+	}
+	d := vmDisk{connector.Disk{ConnectionData: a.GetConnection().GetData(), Attachment: a}}
+	if d.Host, d.Port, err = net.SplitHostPort(d.GetTargetPortal()); err != nil {
 		return "", fmt.Errorf("attachment %s: address of the server: %w", a.GetId(), err)
 	}
 	dir := f.tlsDir
@@ -118,37 +114,30 @@ func (f attachFormat) render(r *runner, a *pb.Attachment) (string, error) {
 		r.notef("host %s needs the cluster's CA: cairn cluster ca show --pem > %s/ca-cert.pem", a.GetHost(), dir)
 	}
 	if f.name == attachAsQEMU {
-		return d.qemuOptions(dir), nil
+		return d.qemuOptions(c, dir), nil
 	}
-	if d.isISCSI() {
-		r.notef("host %s needs a libvirt secret for iSCSI with the target cairn-%s; its value is auth_password in -o json", a.GetHost(), a.GetId())
+	source := c.Libvirt(d.Disk)
+	if source.Needs != "" {
+		r.notef("host %s needs %s", a.GetHost(), source.Needs)
 	}
-	return d.libvirtXML(f.target), nil
+	return d.libvirtXML(source, f.target), nil
 }
 
 // qemuOptions returns the options for QEMU's command line, one on each line.
-func (d vmDisk) qemuOptions(tlsDir string) string {
+func (d vmDisk) qemuOptions(c connector.Connector, tlsDir string) string {
 	// A node name has at most 31 characters. The end of a UUID is its random part.
-	disk := cmp.Or(d.attachment.GetSnapshot(), d.GetVolumeId())
+	disk := cmp.Or(d.Attachment.GetSnapshot(), d.GetVolumeId())
 	id := "cairn-" + disk[strings.LastIndex(disk, "-")+1:]
-	var object, blockdev string
-	if d.isISCSI() {
-		object = fmt.Sprintf("-object secret,id=%s-chap,data=%s\n", id, d.GetAuthPassword())
-		blockdev = fmt.Sprintf("driver=iscsi,transport=tcp,portal=%s,target=%s,lun=%d,initiator-name=%s,user=%s,password-secret=%s-chap",
-			d.GetTargetPortal(), d.GetTargetIqn(), d.GetTargetLun(), strings.ReplaceAll(d.attachment.GetInitiator(), ",", ",,"), d.GetAuthUsername(), id)
-	} else {
-		// Without keep-alive, QEMU waits forever for the response of a node that has lost power.
-		blockdev = fmt.Sprintf("driver=nbd,server.type=inet,server.host=%s,server.port=%s,server.keep-alive=on,export=%s,reconnect-delay=60", d.host, d.port, d.GetExportName())
-	}
-	if d.GetTls() {
-		object = fmt.Sprintf("-object tls-creds-x509,id=%s-tls,endpoint=client,dir=%s\n", id, tlsDir)
-		blockdev += ",tls-creds=" + id + "-tls"
+	options := c.QEMU(d.Disk, id, tlsDir)
+	object, blockdev := "", options.Blockdev
+	if options.Object != "" {
+		object = "-object " + options.Object + "\n"
 	}
 	if d.isReadOnly() {
 		blockdev += ",read-only=on"
 	}
 	device := "virtio-blk-pci,drive=" + id
-	if size := d.attachment.GetSectorSize(); size != 0 {
+	if size := d.Attachment.GetSectorSize(); size != 0 {
 		device += fmt.Sprintf(",logical_block_size=%[1]d,physical_block_size=%[1]d", size)
 	}
 	return fmt.Sprintf("%s-blockdev %s,discard=unmap,node-name=%s\n-device %s", object, blockdev, id, device)
@@ -156,7 +145,7 @@ func (d vmDisk) qemuOptions(tlsDir string) string {
 
 // libvirtXML returns the disk element of a domain. The guest pauses on an I/O error, because
 // libvirt before 9.2 cannot make QEMU wait for an NBD server.
-func (d vmDisk) libvirtXML(target string) string {
+func (d vmDisk) libvirtXML(source connector.LibvirtSource, target string) string {
 	var out strings.Builder
 	line := func(format string, values ...string) {
 		escaped := make([]any, len(values))
@@ -169,19 +158,14 @@ func (d vmDisk) libvirtXML(target string) string {
 	}
 	line("<disk type='network' device='disk'>")
 	line("  <driver name='qemu' type='raw' cache='none' discard='unmap' error_policy='stop' rerror_policy='stop'/>")
-	if d.isISCSI() {
-		line("  <source protocol='iscsi' name='%s/%s'>", d.GetTargetIqn(), fmt.Sprint(d.GetTargetLun()))
-		line("    <initiator><iqn name='%s'/></initiator>", d.attachment.GetInitiator())
-		line("    <auth username='%s'><secret type='iscsi' usage='cairn-%s'/></auth>", d.GetAuthUsername(), d.attachment.GetId())
-	} else if d.GetTls() {
-		line("  <source protocol='nbd' name='%s' tls='yes'>", d.GetExportName())
-	} else {
-		line("  <source protocol='nbd' name='%s' tls='no'>", d.GetExportName())
+	fmt.Fprintf(&out, "  <source %s>\n", source.Attributes)
+	for _, child := range source.Children {
+		fmt.Fprintf(&out, "    %s\n", child)
 	}
-	line("    <host name='%s' port='%s'/>", d.host, d.port)
+	line("    <host name='%s' port='%s'/>", d.Host, d.Port)
 	line("  </source>")
 	line("  <target dev='%s' bus='virtio'/>", target)
-	if size := d.attachment.GetSectorSize(); size != 0 {
+	if size := d.Attachment.GetSectorSize(); size != 0 {
 		line("  <blockio logical_block_size='%[1]s' physical_block_size='%[1]s'/>", fmt.Sprint(size))
 	}
 	if d.isReadOnly() {

@@ -1,9 +1,11 @@
 package cli
 
 import (
+	"errors"
 	"strings"
 	"testing"
 
+	"github.com/cairn-storage/cairn"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
@@ -23,6 +25,15 @@ func TestWarningAboutUnservedAddress(t *testing.T) {
 		}})
 		if (out.Len() > 0) != c.isWarned {
 			t.Errorf("%s: printed %q", name, &out)
+		}
+	}
+}
+
+func TestAttachFormatsRejectUnknownProtocol(t *testing.T) {
+	attachment := &pb.Attachment{Connection: &pb.Connection{DriverVolumeType: "aoe", Data: &pb.ConnectionData{TargetPortal: "127.0.0.1:1"}}}
+	for _, name := range []string{attachAsQEMU, attachAsLibvirt} {
+		if text, err := (attachFormat{name: name}).render(&runner{}, attachment); !errors.Is(err, cairn.ErrNotSupported) {
+			t.Errorf("--format %s: got %q, %v; want an error about the protocol", name, text, err)
 		}
 	}
 }

@@ -1,0 +1,17 @@
+package connector
+
+import (
+	"testing"
+
+	"github.com/cairn-storage/cairn"
+	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
+)
+
+func TestEveryBlockProtocolHasCompleteConnector(t *testing.T) {
+	for _, protocol := range cairn.Protocols(cairn.FormatBlock) {
+		c, err := For(&pb.Attachment{Connection: &pb.Connection{DriverVolumeType: string(protocol)}})
+		if err != nil || c.IsRelayed == (c.Initiator != nil) || c.QEMU == nil || c.Libvirt == nil || c.WithTarget == nil {
+			t.Errorf("connector of %s: %+v, %v", protocol, c, err)
+		}
+	}
+}
