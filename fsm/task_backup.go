@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"slices"
+	"strings"
 
 	"github.com/cairn-storage/cairn"
 )
@@ -23,7 +24,31 @@ func backupOperation() *Operation {
 		permanent:         permanentFaults{text: "fails"},
 		abort:             (*Tx).endTask,
 		cancel:            cancellation{"yes", (*Tx).cancelByAborting},
-		failover:          failoverReaction{text: "starts again on the new active replica"},
+		failover:          failoverReaction{text: "starts again on the new active replica", takeover: (*Tx).warnBackupOfLostWrites},
+	}
+}
+
+// backupStartVersion is the command version from which a backup has the data of its start, or warns.
+const backupStartVersion = 11
+
+// checkNoRequestedBackup rejects a revert while a user backs up the data that it would discard. The
+// backup would start again, and save the reverted data instead. A scheduled backup does that with a
+// warning, because it must not delay a revert for hours.
+func (tx *Tx) checkNoRequestedBackup(s *cairn.Share) error {
+	for _, task := range tx.RunningBackupsOf(s.ID) {
+		if !task.Planned && task.Snapshot == "" && tx.hasVersion(backupStartVersion) {
+			return wrapf(cairn.ErrBusy, "%s: task %s is backing up the data that a revert would discard; wait for that task, or cancel it", s.Ref(), task.ID)
+		}
+	}
+	return nil
+}
+
+// warnBackupOfLostWrites also covers a backup that has not taken its snapshot yet.
+func (tx *Tx) warnBackupOfLostWrites(task *cairn.Task, to *cairn.Replica) {
+	if tx.hasVersion(backupStartVersion) && task.Snapshot == "" && !tx.MirrorSet(task.Share).CanTakeOver(to.ID) {
+		row := *task
+		row.Warnings = "a failover has interrupted this backup, so it can lack writes from before its start"
+		tx.updateTask(&row)
 	}
 }
 
@@ -69,7 +94,7 @@ type EndAttempt struct {
 	// Retry is true if a restore may succeed in another attempt despite Fault. Backups do not use
 	// it.
 	Retry    bool
-	Warnings string             // warnings of a restore, one per line; unused for backups
+	Warnings string             // one per line
 	Saved    cairn.BackupResult // backup that the attempt created; unused for restores
 }
 
@@ -186,6 +211,10 @@ func (c *EndAttempt) apply(tx *Tx) (string, error) {
 	}
 	row := *task
 	row.Result, row.Saved, row.Warnings = c.Saved.ID, c.Saved, tx.doubtAboutBackup(task.Repository)
+	if tx.hasVersion(backupStartVersion) {
+		lines := []string{task.Warnings, truncateMessage(c.Warnings), row.Warnings}
+		row.Warnings = strings.Join(slices.DeleteFunc(lines, func(line string) bool { return line == "" }), "\n")
+	}
 	tx.endTask(&row, cairn.TaskSucceeded, cairn.Fault{})
 	tx.emitEvent("backup.created", share.Project, share.Ref(), share.Ref(), task.Repository, c.Saved.ID)
 	return string(c.Task), nil

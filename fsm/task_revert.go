@@ -77,7 +77,7 @@ func (c *RevertShare) startTask(tx *Tx) error {
 	if err := tx.checkCapability(share, cairn.CapRevert); err != nil {
 		return err
 	}
-	if err := cmp.Or(tx.checkUnused(share), tx.checkSnapshotsDetached(share)); err != nil {
+	if err := cmp.Or(tx.checkUnused(share), tx.checkSnapshotsDetached(share), tx.checkNoRequestedBackup(share)); err != nil {
 		return err
 	}
 	if err := c.checkTarget(tx, share, snap); err != nil {
