@@ -22,7 +22,8 @@ type Refill struct {
 	// Replicas has a new ID for each of the share's replicas. With the old IDs, a pool that has
 	// survived after all would lose its newer data.
 	Replicas []cairn.ReplicaID
-	// Repository and Backup are empty if no backup was found.
+	// Repository and Backup are empty if no backup was found. Only Backup is empty if an operator
+	// must choose one.
 	Repository, Backup string
 	Size               int64 // the share grows to it, if it is smaller
 	Fallback           int64 // as in StartRestore
@@ -45,6 +46,7 @@ const (
 	refillParams = "refill"
 	// restoreWaiting is the step of a refill that has no backup, or has failed.
 	restoreWaiting = "waiting"
+	noBackupText   = "no backup was found"
 )
 
 // IsRefill reports whether a task, which may be nil, is a running restore of RebuildCluster.
@@ -148,7 +150,7 @@ func (tx *Tx) startRefill(c *Refill) {
 		task.Fallback = c.Fallback
 	}
 	if c.Backup == "" {
-		task.Step, task.Fault = restoreWaiting, cairn.Fault{Code: cairn.FaultMissing, At: tx.meta.At, Message: "no backup was found"}
+		task.Step, task.Fault = restoreWaiting, cairn.Fault{Code: cairn.FaultMissing, At: tx.meta.At, Message: noBackupText}
 	}
 	tx.startTask(&row, task)
 }
@@ -236,9 +238,18 @@ func (c *ResumeRefill) apply(tx *Tx) (string, error) {
 	return string(share.ID), nil
 }
 
+// refillFault returns why a refill waits.
+func refillFault(t *cairn.Task) cairn.Fault {
+	fault := t.Fault
+	if fault.Message == noBackupText && t.Repository != "" {
+		fault.Message = "its newest backup in repository " + t.Repository + " is empty, missing or wrongly dated; choose a backup"
+	}
+	return fault
+}
+
 func (v *View) describeRestore(t *cairn.Task) {
 	if t.Step == restoreWaiting {
-		t.Blocked, t.Fault = true, v.Task(t.Share).Fault
+		t.Blocked, t.Fault = true, refillFault(v.Task(t.Share))
 	} else if node, why := v.findDownNodeOfCreation(v.Share(t.Share)); node != "" {
 		v.blockOnNode(t, node, why+"; start the node, or delete the "+string(v.Share(t.Share).Ref().Kind)+" and restore again")
 	}
@@ -255,7 +266,7 @@ func (v *View) refillConditions(s *cairn.Share) []cairn.Condition {
 		Message: "it is not served until backup " + task.Backup + " from repository " + task.Repository + " is restored",
 	}
 	if task.Step == restoreWaiting {
-		c.Reason, c.Message = cairn.ReasonNotRestored, "it is not served, because its data could not be restored: "+task.Fault.Message
+		c.Reason, c.Message = cairn.ReasonNotRestored, "it is not served, because its data could not be restored: "+refillFault(task).Message
 	}
 	return []cairn.Condition{c}
 }
