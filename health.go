@@ -126,6 +126,9 @@ const (
 // LoopStateBackup saves the cluster's state in a repository. Only the leader runs it.
 const LoopStateBackup Loop = "state_backup"
 
+// LoopBackupCheck checks that a share with a schedule has a backup that would survive its disk.
+const LoopBackupCheck Loop = "backup_check"
+
 // Reason returns the condition reason to report when the loop fails.
 func (l Loop) Reason() Reason { return Reason(l + "_failing") }
 

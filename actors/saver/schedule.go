@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"time"
 
 	"github.com/cairn-storage/cairn"
@@ -18,6 +19,13 @@ import (
 const (
 	minRetry = 2 * time.Second
 	maxRetry = time.Minute
+)
+
+const (
+	// firstBackupTime is how long a new share may lack a backup while its first one is created.
+	firstBackupTime = time.Hour
+	// recheckInterval is the pause after Workers.CheckBackups has failed.
+	recheckInterval = 5 * time.Minute
 )
 
 // scheduledRun is a share's most recent scheduled backup that is not known to have succeeded.
@@ -65,6 +73,16 @@ func (w *Workers) runBackupSchedule(ctx context.Context, view *fsm.View, s *cair
 	if !store.hasStarted {
 		done(cmp.Or(err, outcome.Blocked))
 	}
+	if store.hasListed && w.CheckBackups != nil {
+		isFirstPending := store.hasStarted && w.shares.Now().Sub(time.Unix(0, s.CreatedAt)) < firstBackupTime
+		var lack error
+		if len(countedBackups(store.listed, s.Project, w.shares.Now())) == 0 && !isFirstPending {
+			lack = fmt.Errorf("repository %s has no restorable backup by its schedule", view.BackupPlanOf(s).Repository)
+		}
+		if w.CheckBackups(ctx, view, s, lack) != nil {
+			outcome.Again = share.MinDelay(outcome.Again, recheckInterval)
+		}
+	}
 	return outcome, err
 }
 
@@ -75,6 +93,15 @@ type taskStore struct {
 	Copier
 	view       *fsm.View
 	hasStarted bool
+	listed     []Backup
+	hasListed  bool
+}
+
+// Made implements Store.
+func (p *taskStore) Made(ctx context.Context, repository string, id cairn.ShareID) (_ []Backup, err error) {
+	p.listed, err = p.Copier.Made(ctx, repository, id)
+	p.hasListed = err == nil
+	return p.listed, err
 }
 
 // Make implements Store by starting a backup task. If any node is too old to support backup tasks,
@@ -83,6 +110,7 @@ func (p *taskStore) Make(ctx context.Context, repository string, id cairn.ShareI
 	start := &fsm.StartBackup{Node: p.shares.Node, Share: id, Task: cairn.TaskID(p.shares.NewID()), Repository: repository}
 	if p.view.CommandVersion() < fsm.Version(start) {
 		_, err := p.Save(ctx, Job{Share: p.view.Share(id), Repository: repository, Planned: true})
+		p.hasListed = p.hasListed && err != nil // The list lacks the new backup.
 		return err
 	}
 	p.recordScheduledRun(id, start.Task)

@@ -63,6 +63,10 @@ const maxScheduledBackups = 2
 
 // Workers runs the backups and restores of a share actor.
 type Workers struct {
+	// CheckBackups may be nil. It learns after each run of a share's schedule whether the share lacks
+	// a backup, and returns an error if the check should be repeated soon.
+	CheckBackups func(ctx context.Context, view *fsm.View, share *cairn.Share, lack error) error
+
 	shares  *share.Actor
 	copier  Copier
 	observe func(cairn.ShareID) (done func(error))
@@ -142,6 +146,7 @@ func (w *Workers) runBackup(ctx context.Context, view *fsm.View, s *cairn.Share,
 	}
 	job, end := w.newJob(s, task), &fsm.EndAttempt{Node: w.shares.Node, Task: task.ID, Attempt: task.Attempts}
 	var err error
+	isRepeated := false
 	// The previous attempt may have created the backup but failed to report it.
 	if task.Attempts > 0 {
 		end.Saved, err = w.copier.Recover(ctx, job)
@@ -154,7 +159,7 @@ func (w *Workers) runBackup(ctx context.Context, view *fsm.View, s *cairn.Share,
 		if end.Attempt, err = w.recordTaskAttemptStart(ctx, task); err != nil {
 			return actors.Outcome{}, err
 		}
-		end.Saved, err = w.saveWithQuorum(ctx, job)
+		end.Saved, isRepeated, err = w.saveWithQuorum(ctx, job)
 	}
 	switch {
 	case err != nil && ctx.Err() != nil: // The task was cancelled, or the server is stopping.
@@ -164,19 +169,41 @@ func (w *Workers) runBackup(ctx context.Context, view *fsm.View, s *cairn.Share,
 		return actors.Outcome{}, err
 	}
 	done(err)
-	end.Fault = cairn.FaultOf(err)
+	if end.Fault = cairn.FaultOf(err); err == nil {
+		end.Warnings = describeLateSnapshot(task, end.Saved, isRepeated || end.Attempt > 1)
+	}
 	if err := w.proposeWithRetry(ctx, end); err != nil {
 		return actors.Outcome{}, errors.Join(err, w.removeDuplicateBackup(ctx, job, end.Saved))
 	}
 	return actors.Outcome{}, nil
 }
 
+// maxSnapshotDelay is how long after its request a backup may take its snapshot without a warning.
+const maxSnapshotDelay = time.Minute
+
+// describeLateSnapshot returns a warning if a backup does not have the data of its task's start. An
+// interruption discards the temporary snapshot, so each attempt saves the data of its own time.
+func describeLateSnapshot(task *cairn.Task, saved cairn.BackupResult, isRepeated bool) string {
+	cause := "was interrupted and started again"
+	switch {
+	case task.Snapshot != "":
+		return ""
+	case isRepeated:
+	case !task.Planned && time.Duration(saved.At-task.StartedAt) > maxSnapshotDelay:
+		cause = "had to wait"
+	default:
+		return ""
+	}
+	format := func(at int64) string { return time.Unix(0, at).UTC().Format(time.RFC3339) }
+	return fmt.Sprintf("this backup %s, so it has the data of %s, not that of its start at %s", cause, format(saved.At), format(task.StartedAt))
+}
+
 // saveWithQuorum repeats a backup that has failed during a loss of the quorum, which uses up no attempt.
-func (w *Workers) saveWithQuorum(ctx context.Context, job Job) (cairn.BackupResult, error) {
-	for {
+func (w *Workers) saveWithQuorum(ctx context.Context, job Job) (_ cairn.BackupResult, isRepeated bool, _ error) {
+	for ; ; isRepeated = true {
 		saved, err := w.copier.Save(ctx, job)
 		if !isTransient(err) {
-			return saved, err
+			return saved, isRepeated, err
 		}
 		reads := 0
 		_, readErr := actors.AwaitQuorum(ctx, func(ctx context.Context) (*fsm.View, error) {
@@ -186,10 +213,10 @@ func (w *Workers) saveWithQuorum(ctx context.Context, job Job) (cairn.BackupResu
 			return w.shares.Viewer.ReadView(ctx)
 		})
 		if readErr != nil || reads == 1 {
-			return saved, err
+			return saved, isRepeated, err
 		}
 		if saved, err = w.copier.Recover(ctx, job); err != nil || saved.ID != "" {
-			return saved, err
+			return saved, isRepeated, err
 		}
 	}
 }

@@ -3,6 +3,7 @@ package saver
 import (
 	"context"
 	"fmt"
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -26,6 +27,7 @@ type node struct {
 	fail      error     // Error that Save returns.
 	outageEnd time.Time // The cluster has no quorum until then.
 	health    error     // Result of the last scheduled run.
+	lack      error     // Last argument of Workers.CheckBackups.
 }
 
 // saveTime is how long a backup takes.
@@ -88,7 +90,10 @@ func startNode(t *testing.T, fail error, commands ...fsm.Command) *node {
 	shares := &share.Actor{Node: "n1", Viewer: n, Applier: n, Now: time.Now, NewID: func() string { return fmt.Sprint("t", n.View().Index()) }}
 	RegisterWorkers(shares, n, func(cairn.ShareID) func(error) {
 		return func(err error) { n.withLock(func() { n.health = err }) }
-	})
+	}).CheckBackups = func(_ context.Context, _ *fsm.View, _ *cairn.Share, lack error) error {
+		n.withLock(func() { n.lack = lack })
+		return lack
+	}
 	runtime := actors.New(actors.Config{})
 	runtime.Handle(share.KindWork, shares.LongStepActor())
 	go (&wake.Dispatcher{
@@ -218,7 +223,7 @@ func TestLostQuorumUsesUpNoAttempt(t *testing.T) {
 		n.wantBackupsAfter(time.Second, 1, 0, true)
 		n.withLock(func() { n.outageEnd = time.Now().Add(time.Hour) })
 		n.wantBackupsAfter(2*time.Hour, 2, 1, true)
-		if task := n.View().TaskByID("t"); task.State != cairn.TaskSucceeded || task.Attempts != 1 {
+		if task := n.View().TaskByID("t"); task.State != cairn.TaskSucceeded || task.Attempts != 1 || !strings.Contains(task.Warnings, "was interrupted") {
 			t.Errorf("task %+v", task)
 		}
 	})
@@ -233,5 +238,57 @@ func TestFailureDatedInTheFutureDelaysNoBackup(t *testing.T) {
 			t.Fatal(result.Err)
 		}
 		n.wantBackupsAfter(time.Hour, 2, 1, true)
+	})
+}
+
+func TestBackupWarnsUnlessItHasTheDataOfItsStart(t *testing.T) {
+	for name, test := range map[string]struct {
+		attempts int64
+		delay    time.Duration
+		want     string
+	}{
+		"at once":           {},
+		"after a restart":   {attempts: 1, want: "was interrupted and started again, so it has the data of 2000-01-01T00:00:10Z"},
+		"after a long wait": {delay: time.Hour, want: "had to wait"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				n := startNode(t, nil)
+				commands := []fsm.Command{&fsm.StartBackup{Share: "s", Task: "t", Repository: "offsite"}, &fsm.StartAttempt{Node: "n1", Task: "t", Attempt: 1}}
+				n.withLock(func() { // The node must not run the task between the commands.
+					for _, c := range commands[:1+test.attempts] {
+						n.index++
+						n.Machine.Apply(n.index, fsm.Encode(fsm.Meta{At: time.Now().Add(-test.delay).UnixNano()}, c))
+					}
+				})
+				n.wantBackupsAfter(time.Hour, 1, 1, true)
+				if got := n.View().TaskByID("t").Warnings; !strings.Contains(got, test.want) || test.want == "" && got != "" {
+					t.Errorf("warnings %q, want %q", got, test.want)
+				}
+			})
+		})
+	}
+}
+
+func TestScheduleReportsThatNoBackupExists(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := startNode(t, nil, dailyPlanCommand())
+		wantLack := func(want bool) {
+			t.Helper()
+			n.withLock(func() {
+				if (n.lack != nil) != want {
+					t.Errorf("the check got %v, want a lack: %t", n.lack, want)
+				}
+			})
+		}
+		n.wantBackupsAfter(time.Second, 1, 0, true)
+		result, _ := n.Apply(t.Context(), fsm.Meta{At: time.Now().UnixNano()}, &fsm.StopTask{Share: "s", Task: n.View().RunningBackupsOf("s")[0].ID})
+		if result.Err != nil {
+			t.Fatal(result.Err)
+		}
+		n.wantBackupsAfter(23*time.Hour, 1, 0, true)
+		wantLack(true)
+		n.wantBackupsAfter(2*time.Hour, 2, 1, true)
+		wantLack(false)
 	})
 }

@@ -199,7 +199,7 @@ func (r *Reporter) resourceDependingOnLoop(view *fsm.View, id cairn.LoopID) stri
 		if isCleanup(view, id) && !r.hasPoolFault(view) { // A faulty pool fails every cleanup.
 			return string(r.Node)
 		}
-	case cairn.LoopBackup:
+	case cairn.LoopBackup, cairn.LoopBackupCheck:
 		s := view.Share(cairn.ShareID(id.Instance))
 		if s != nil && !s.Deleted() && view.BackupPlanOf(s) != (cairn.BackupPlan{}) && view.Replica(s.Active).Node == r.Node {
 			return id.Instance

@@ -240,6 +240,8 @@ func remediationAdvice(c cairn.Condition) string {
 		return "check the free space and disks of both pools, and the network between them: cairn replica list " + target + " -o wide"
 	case cairn.LoopBackup.Reason():
 		return "repair the repository or the node's access to it; the node retries every minute; to list existing backups: cairn backup list --help"
+	case cairn.LoopBackupCheck.Reason():
+		return "wait for its next backup, or relocate a repository that shares its disk; to list existing backups: cairn backup list --help"
 	case cairn.ReasonRepositoryDamaged:
 		return "check the repository's storage; return the lost files, or create new backups and delete the damaged ones: cairn backup list " + c.Resource.Name + " --project '*'"
 	case cairn.ReasonRepositoryUnmaintained:
