@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/cairn-storage/cairn"
@@ -51,6 +52,8 @@ func (n *Node) Announce(ctx context.Context, node cairn.Node, pools []cairn.Pool
 			// A denial means that the node was removed: its join token is consumed and its node
 			// record is deleted.
 			return n.removedError()
+		case isClockRejection(err):
+			err = fmt.Errorf("%s: %w", strings.TrimSuffix(err.Error(), ": "+cairn.ErrPrecondition.Error()), cairn.ErrUnavailable)
 		case isPermanentError(err):
 			n.discardConfirmation()
 			return err
@@ -117,18 +120,15 @@ func (n *Node) findLeader(ctx context.Context) (cairn.NodeID, error) {
 	return "", n.noLeaderError()
 }
 
-// handleNodeRegistration registers a node on the leader. It compares clocks first, because tokens
-// and certificates expire by wall-clock time.
+// handleNodeRegistration registers a node on the leader. It does not compare clocks: leases do not
+// depend on them, the wrong one may be the leader's, and a pool's fault must always be recorded.
 func (n *Node) handleNodeRegistration(ctx context.Context, from identity.Subject, request *peerv1.AnnounceRequest) (uint64, error) {
 	t, sender := n.term.Load(), cairn.NodeID(from.Name)
 	if t == nil {
 		return 0, n.notLeaderError()
 	}
-	if err := n.checkClockSkew(request.GetWallTime()); err != nil {
-		return 0, err
-	}
 	for _, data := range [][]byte{request.GetRegisterNode(), request.GetRegisterPools()} {
-		if err := n.authorizeCommand(sender, data); err != nil {
+		if _, _, err := n.authorizeCommand(sender, data); err != nil {
 			return 0, err
 		}
 	}
@@ -170,36 +170,21 @@ func (n *Node) commitCommand(ctx context.Context, data []byte) (fsm.Result, erro
 	return result, err
 }
 
-// checkClockSkew returns an error if the given wall-clock time differs from this node's by more
-// than maxSkew.
-func (n *Node) checkClockSkew(remoteTime int64) error {
-	skew := time.Duration(remoteTime - n.config.Now().UnixNano())
-	if skew.Abs() <= maxSkew {
-		return nil
-	}
-	direction := "ahead of"
-	if skew < 0 {
-		direction = "behind"
-	}
-	return fmt.Errorf("clock: is %s %s that of the leader %s; correct it, keep it synchronised with chrony or systemd-timesyncd, and try again: %w",
-		skew.Abs().Round(time.Second), direction, n.identity.Name, cairn.ErrPrecondition)
-}
-
-// authorizeCommand rejects an encoded command that concerns a node other than its sender, or that
-// nodes are not allowed to send.
-func (n *Node) authorizeCommand(sender cairn.NodeID, data []byte) error {
+// authorizeCommand decodes a command. It rejects one that concerns a node other than its sender, or
+// that nodes are not allowed to send.
+func (n *Node) authorizeCommand(sender cairn.NodeID, data []byte) (fsm.Meta, fsm.Command, error) {
 	meta, command, err := fsm.Decode(data)
 	if err != nil {
-		return fmt.Errorf("command: %w: %w", err, cairn.ErrInvalid)
+		return meta, nil, fmt.Errorf("command: %w: %w", err, cairn.ErrInvalid)
 	}
 	// Check the sender's clock, so that a single node with a wrong clock cannot purge shares from
 	// the recycle bin.
 	if _, purges := command.(*fsm.ExpireShare); purges {
 		if err := n.checkClockSkew(meta.At); err != nil {
-			return err
+			return meta, nil, err
 		}
 	}
-	return checkNodeMaySendCommand(sender, meta, command)
+	return meta, command, checkNodeMaySendCommand(sender, meta, command)
 }
 
 // checkNodeMaySendCommand authorizes a command from a node. The command must be of a type that

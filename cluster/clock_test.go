@@ -1,12 +1,23 @@
 package cluster_test
 
 import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/cluster"
 	"github.com/cairn-storage/cairn/cluster/clustertest"
+	"github.com/cairn-storage/cairn/fsm"
+	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
 )
 
 // TestWallClockJumpsDoNotAffectLeases shifts the wall clocks while one node's heartbeats stall. The
@@ -70,6 +81,68 @@ func TestCertificateFollowsTheClockWithoutARestart(t *testing.T) {
 		c.WaitFor("a valid certificate", func() bool {
 			leaf := c.Nodes[0].Identity().Credential().Leaf
 			return now().After(leaf.NotBefore) && now().Before(leaf.NotAfter)
+		})
+	}
+}
+
+// TestAnnounceOutlastsOlderLeaderThatRejectsTheClock uses the response of release 0.5.0.
+func TestAnnounceOutlastsOlderLeaderThatRejectsTheClock(t *testing.T) {
+	t.Parallel()
+	const rejection = "clock: is 2m0s behind that of the leader n1; correct it, keep it synchronised with chrony or systemd-timesyncd, and try again: "
+	var rejections atomic.Int64
+	c := clustertest.New(t)
+	c.ServerOptions = []grpc.ServerOption{grpc.UnaryInterceptor(func(ctx context.Context, request any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
+		if info.FullMethod == peerv1.PeerService_Announce_FullMethodName && rejections.Add(-1) >= 0 {
+			return nil, status.Error(codes.FailedPrecondition, rejection+cairn.ErrPrecondition.Error())
+		}
+		return handler(ctx, request)
+	})}
+	c.Grow(2)
+	follower := slices.IndexFunc(c.Nodes, func(s *clustertest.Server) bool { return !s.IsLeader() })
+	rejections.Store(3)
+	c.Announce(follower)
+	if left := rejections.Load(); left >= 0 {
+		t.Errorf("%d rejections were not used", left)
+	}
+}
+
+func TestScheduledWorkNeedsASecondClockThatAgrees(t *testing.T) {
+	t.Parallel()
+	var offsets [3]atomic.Int64
+	now := func(index int) time.Time { return time.Now().Add(time.Duration(offsets[index].Load())) }
+	c := clustertest.New(t)
+	c.Configure = func(index int, config *cluster.Config) { config.Now = func() time.Time { return now(index) } }
+	c.Grow(3)
+	const month = 30 * 24 * time.Hour
+	for _, test := range []struct {
+		name           string
+		sender, leader time.Duration
+		isRejected     bool
+	}{
+		{name: "sender is minutes off", sender: 10 * time.Minute},
+		{name: "sender is a month ahead", sender: month, isRejected: true},
+		{name: "sender is a month behind", sender: -month, isRejected: true},
+		{name: "leader is a month ahead", leader: month},
+	} {
+		c.WaitFor(test.name, func() bool {
+			leader := slices.IndexFunc(c.Nodes, func(s *clustertest.Server) bool { return s.IsLeader() })
+			if leader < 0 {
+				return false
+			}
+			sender := (leader + 1) % 3
+			offsets[leader].Store(int64(test.leader))
+			offsets[sender].Store(int64(test.sender))
+			offsets[(leader+2)%3].Store(0)
+			id := c.Nodes[sender].Identity().Node
+			for _, command := range []fsm.Command{&fsm.CutScheduled{Node: id}, &fsm.CutScheduledGroup{Node: id}, &fsm.StartBackup{Node: id}} {
+				result, err := c.Nodes[sender].Apply(t.Context(), fsm.Meta{At: now(sender).UnixNano(), Actor: "node/" + string(id)}, command)
+				isRejected := errors.Is(result.Err, cairn.ErrPrecondition) && strings.Contains(result.Err.Error(), "clock: is ")
+				if err != nil || isRejected != test.isRejected {
+					t.Logf("%s: %T: %v, %v", test.name, command, err, result.Err)
+					return false
+				}
+			}
+			return true
 		})
 	}
 }

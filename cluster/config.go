@@ -137,8 +137,8 @@ func (t Timing) scaleBy(n int) Timing {
 	return t
 }
 
-// maxSkew is the largest clock difference accepted when a node joins or restarts. Token and
-// certificate expiry and event timestamps use the wall clock; fencing does not.
+// maxSkew is the largest clock difference accepted when a node joins. Token and certificate expiry
+// and event timestamps use the wall clock; fencing does not.
 const maxSkew = 60 * time.Second
 
 func (c *Config) setDefaults(timeoutScale int) {

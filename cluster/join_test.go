@@ -262,23 +262,3 @@ func TestCreateTokenIsIdempotent(t *testing.T) {
 		t.Errorf("retry after the token was deleted: %v", err)
 	}
 }
-
-// TestAnnounceRejectsClockSkew checks that a node cannot register again if its clock drifted while
-// it was down.
-func TestAnnounceRejectsClockSkew(t *testing.T) {
-	t.Parallel()
-	c := clustertest.Start(t, 3)
-	away := 0
-	if c.Nodes[away].IsLeader() {
-		away = 1
-	}
-	c.Kill(away)
-	c.Configure = func(_ int, config *cluster.Config) {
-		config.Now = func() time.Time { return time.Now().Add(-2 * time.Minute) }
-	}
-	c.Open(away)
-	err := c.Nodes[away].Node.Announce(t.Context(), cairn.Node{}, nil)
-	if !errors.Is(err, cairn.ErrPrecondition) || !strings.Contains(err.Error(), "clock: is 2m0s behind") {
-		t.Errorf("got %v", err)
-	}
-}

@@ -71,8 +71,13 @@ func (s *peerServer) Apply(ctx context.Context, request *peerv1.ApplyRequest) (*
 	if err != nil {
 		return nil, errorToStatus(err)
 	}
-	if err := s.node.authorizeCommand(id, request.GetCommand()); err != nil {
+	meta, command, err := s.node.authorizeCommand(id, request.GetCommand())
+	if err != nil {
 		return nil, errorToStatus(err)
+	}
+	// Respond as the state machine would, so that the sender continues with its other steps.
+	if err := s.node.checkScheduledTime(id, meta, command); err != nil {
+		return &peerv1.ApplyResponse{Refused: errorToPB(err)}, nil
 	}
 	result, err := s.node.engine.Apply(ctx, request.GetCommand())
 	if errors.Is(err, consensus.ErrNotLeader) {

@@ -160,7 +160,7 @@ func (t *nemesis) endAllFaults() {
 
 // healAllFaults ends all faults, and reports whether the cluster becomes healthy.
 func (t *nemesis) healAllFaults() bool {
-	t.resetClocks() // A server exits at its start if its clock is a minute off.
+	t.resetClocks()
 	t.endAllFaults()
 	return t.waitFor("everything is well again", scale*time.Minute, func() bool {
 		t.restartFailedProcesses()

@@ -34,6 +34,8 @@ type Cluster struct {
 	// configuration.
 	Timing    cluster.Timing
 	Configure func(index int, config *cluster.Config)
+	// ServerOptions are added to the gRPC server of every node that starts.
+	ServerOptions []grpc.ServerOption
 
 	t   *testing.T
 	dir string
@@ -199,7 +201,7 @@ func (c *Cluster) Open(index int) {
 	if s.Node, err = cluster.Open(c.t.Context(), config); err != nil {
 		c.t.Fatal(err)
 	}
-	s.grpc, s.served = grpc.NewServer(grpc.Creds(s.ServerCredentials())), make(chan struct{})
+	s.grpc, s.served = grpc.NewServer(append([]grpc.ServerOption{grpc.Creds(s.ServerCredentials())}, c.ServerOptions...)...), make(chan struct{})
 	s.RegisterPeer(s.grpc)
 	go func() {
 		defer close(s.served)

@@ -13,9 +13,8 @@ import (
 const (
 	clockPollInterval   = time.Second
 	clockRecordInterval = cairn.MaxClockGap / 4
-	// maxClockOffset is twice what a node may have when it starts, so that a change of the leader
-	// raises no alarm.
-	maxClockOffset = 2 * time.Minute
+	// maxClockOffset is the difference from which the leader rejects joins and purges.
+	maxClockOffset = time.Minute
 	// maxQuietGap lets a cluster be off for a weekend without an alarm.
 	maxQuietGap = 3 * 24 * time.Hour
 	// jumpNotice limits the alarm after a jump, which may have been a correction or real downtime.
@@ -56,7 +55,7 @@ func (n *Node) recordClockIfDue(ctx context.Context) error {
 func (n *Node) checkClockOffsets() error {
 	for _, m := range n.Member.Status().Members {
 		if m.LeaseGood && m.Skew.Abs() > n.slow(maxClockOffset) {
-			return fmt.Errorf("its clock and that of node %s differ by %s", m.Node.Name, m.Skew.Abs().Round(time.Minute))
+			return fmt.Errorf("its clock and that of node %s differ by %s", m.Node.Name, m.Skew.Abs().Round(10*time.Second))
 		}
 	}
 	return nil
