@@ -65,7 +65,7 @@ func (n *Node) describePool(ctx context.Context, p *pools.Pool) (cairn.Pool, err
 		return row, err
 	}
 	n.config.ShareServers.addTenantCapability(&row)
-	served.volumes().addAddressCapability(&row)
+	served.addAddressCapabilities(&row)
 	if err := served.addVolumeShareCapabilities(ctx, &row, p.Driver()); err != nil {
 		return row, fmt.Errorf("pool %q: %w", p.Config.Name, err)
 	}

@@ -187,11 +187,8 @@ func (c *Config) validate() []error {
 	if c.ShareServers != nil {
 		results = append(results, wrapWithConfigKey("share_servers", c.ShareServers.validate()))
 	}
-	if c.NBD != nil {
-		results = append(results, wrapWithConfigKey("nbd", c.NBD.validate()))
-	}
-	if c.ISCSI != nil {
-		results = append(results, wrapWithConfigKey("iscsi", c.ISCSI.validate()))
+	for protocol, section := range c.blockSections() {
+		results = append(results, wrapWithConfigKey(string(protocol), section.validate()))
 	}
 	if c.OpenStack != nil {
 		results = append(results, wrapWithConfigKey("openstack", c.OpenStack.validate()))
@@ -393,8 +390,10 @@ func (c *Config) Hosts() []string {
 	var hosts []string
 	seen := map[string]bool{}
 	addresses := []string{c.Listen, c.HTTP}
-	if c.NBD != nil {
-		addresses = append(addresses, c.NBD.Listen)
+	for _, section := range c.blockSections() {
+		if listen := section.footprint(*c).tlsListen; listen != "" {
+			addresses = append(addresses, listen)
+		}
 	}
 	for _, address := range addresses {
 		host, _, _ := net.SplitHostPort(c.advertisedAddress(address))

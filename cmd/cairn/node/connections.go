@@ -27,15 +27,9 @@ func (c *Config) clientPorts() clientPorts {
 	if c.SMB != nil {
 		ports[cairn.ProtocolSMB] = c.SMB.port()
 	}
-	// The servers have validated their addresses.
-	if c.NBD != nil {
-		_, text, _ := net.SplitHostPort(c.NBD.Listen)
-		port, _ := net.LookupPort("tcp", text)
-		ports[cairn.ProtocolNBD] = uint16(port)
-	}
-	if c.ISCSI != nil {
-		if listen, err := c.ISCSI.listenAddresses(); err == nil {
-			ports[cairn.ProtocolISCSI] = listen[0].Port()
+	for protocol, section := range c.blockSections() {
+		if port := section.footprint(*c).port; port != 0 {
+			ports[protocol] = port
 		}
 	}
 	return ports
@@ -122,15 +116,16 @@ func (n *Node) listClients(ctx context.Context, node cairn.NodeID) ([]*peerv1.Cl
 }
 
 func (s *protocolSet) listClients() (all []*peerv1.Client, _ error) {
-	if volumes := s.volumes(); volumes != nil {
+	ports := s.config.clientPorts()
+	for protocol, volumes := range s.volumeServers() {
+		delete(ports, protocol)
 		for _, host := range volumes.Hosts() {
 			local, _, _ := net.SplitHostPort(host.Local.String()) // The listener has only TCP connections.
 			remote, _, _ := net.SplitHostPort(host.Remote.String())
-			all = append(all, &peerv1.Client{Protocol: string(cairn.ProtocolNBD), Volume: string(host.Volume), Local: local, Remote: remote})
+			all = append(all, &peerv1.Client{Protocol: string(protocol), Volume: string(host.Volume), Local: local, Remote: remote})
 		}
 	}
-	ports := s.config.clientPorts()
-	if delete(ports, cairn.ProtocolNBD); len(ports) == 0 {
+	if len(ports) == 0 {
 		return all, nil
 	}
 	sockets, err := rawnet.ListSockets()

@@ -3,7 +3,6 @@ package node
 import (
 	"cmp"
 	"context"
-	"errors"
 	"net"
 	"net/http"
 	"net/netip"
@@ -12,7 +11,6 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/actors/replica"
 	"github.com/cairn-storage/cairn/cluster"
-	"github.com/cairn-storage/cairn/drivers/nbd/client"
 	"github.com/cairn-storage/cairn/drivers/nfs/compound"
 	"github.com/cairn-storage/cairn/drivers/samba"
 	"github.com/cairn-storage/cairn/drivers/webdav"
@@ -38,13 +36,11 @@ func newDrillClients(config Config, member *cluster.Node) map[cairn.Protocol]rep
 			return webdav.Probe(ctx, files, url, user, password)
 		},
 	}}
-	clients[cairn.ProtocolNBD] = replica.DrillClient{Reach: func(ctx context.Context, url, _, password string) error {
-		volume, err := client.Dial(ctx, url+"/"+password, id.Roots(), drillTimeout)
-		if err != nil {
-			return err
+	for protocol, server := range blockServers() {
+		if server.drillClient != nil {
+			clients[protocol] = server.drillClient(member)
 		}
-		return errors.Join(volume.Read(make([]byte, 512), 0), volume.Close())
-	}}
+	}
 	// The cluster may enable a protocol later. Its addresses are then the defaults. If they cannot be
 	// parsed, the protocol is not served, so the errors do not matter.
 	addresses, _ := parseServiceAddresses("nfs", cmp.Or(config.NFS, &NFSConfig{}).Addresses, config.advertisedAddress(config.Listen))

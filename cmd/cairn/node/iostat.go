@@ -4,6 +4,7 @@ import (
 	"context"
 	"log/slog"
 	"maps"
+	"slices"
 	"sync"
 
 	"github.com/cairn-storage/cairn"
@@ -17,13 +18,14 @@ import (
 // other protocols are served outside this process, so their figures come from the kernel.
 func (n *Node) newIOMeter(files *webdav.Exporter, logger *slog.Logger) *iostat.Meter {
 	kernel, isFailing := iostat.Kernel{Proc: "/proc", Sys: "/sys"}, false
+	external := slices.DeleteFunc(cairn.SettingProtocols(), func(p cairn.Protocol) bool { return !p.Traits().Gated })
 	return &iostat.Meter{History: &n.history, Collect: func(add func(cairn.ReplicaID, iostat.Reading)) (exported int) {
 		count := func(id cairn.ReplicaID, reading iostat.Reading) { exported++; add(id, reading) }
 		files.CollectIO(count)
-		if volumes := n.served().volumes(); volumes != nil {
+		for _, volumes := range n.served().volumeServers() {
 			volumes.CollectIO(count)
 		}
-		roots := n.actor.ExportedRoots(cairn.ProtocolNFS, cairn.ProtocolSMB, cairn.ProtocolISCSI)
+		roots := n.actor.ExportedRoots(external...)
 		for id, path := range n.localDevices.paths.Range {
 			roots[id.(cairn.ReplicaID)] = path.(string)
 		}

@@ -33,6 +33,9 @@ const (
 	ISCSITgt = "tgt"
 )
 
+// ModuleNBD is the kernel module that only synchronous volumes over iSCSI need.
+const ModuleNBD = "nbd"
+
 // clearTimeout limits the removal of kernel targets that an earlier process left behind.
 const clearTimeout = 30 * time.Second
 
@@ -42,6 +45,53 @@ func (c *ISCSIConfig) validate() error {
 	}
 	_, err := c.listenAddresses()
 	return wrapWithConfigKey("iscsi.listen", err)
+}
+
+func (c *ISCSIConfig) validateForStartup(config Config) error {
+	portals, err := c.portals(config)
+	if err != nil || c.Server != ISCSITgt {
+		return err
+	}
+	return tgtConfig(config.DataDir, portals, nil).Validate()
+}
+
+// checkForCluster rejects a wildcard of another address family than the node's. The target would not
+// listen on service addresses in the node's family, and release 0.4.0 not even on the node's own.
+func (c *ISCSIConfig) checkForCluster(config Config) error {
+	listen, _ := c.listenAddresses() // withProtocol has checked both.
+	portals, _ := c.portals(config)
+	if listen[0].Addr().Is4() != portals[0].Addr().Is4() {
+		return fmt.Errorf("listen %s does not include the node's address %s; set 0.0.0.0:PORT for IPv4, or [::]:PORT for IPv6", listen[0], portals[0].Addr())
+	}
+	return nil
+}
+
+func (*ISCSIConfig) droppedValue(*cairn.Setting) string { return "" }
+
+func (c *ISCSIConfig) footprint(config Config) footprint {
+	f := footprint{modules: []string{ModuleNBD}}
+	listen, err := c.listenAddresses()
+	if err == nil {
+		f.port = listen[0].Port()
+	}
+	if portals, err := c.portals(config); err == nil {
+		f.address = portals[0].String()
+	}
+	switch c.Server {
+	case ISCSILIO:
+		f.modules = append(f.modules, "target_core_mod", "target_core_file", "target_core_iblock", "iscsi_target_mod")
+	case ISCSITgt:
+		f.program = requirement{"tgtd", "tgt", "tgt"}
+		for _, address := range listen {
+			f.childPorts = append(f.childPorts, Port{"iscsi.listen", address.String()})
+		}
+	}
+	return f
+}
+
+func (*ISCSIConfig) open(ctx context.Context, n *Node, config Config) (*protocolServer, error) {
+	server, err := n.openISCSI(ctx, config)
+	return server, prefixError("iscsi", err)
 }
 
 func (c *ISCSIConfig) listenAddresses() ([]netip.AddrPort, error) {

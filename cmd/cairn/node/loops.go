@@ -74,8 +74,10 @@ func (s *protocolSet) serviceChecks(states map[string]settings.State) map[cairn.
 	for protocol, gate := range s.fences() {
 		all[protocol] = loops.Service{CheckServer: gate.CheckServer, CheckLinks: gate.Addresses().CheckLinks}
 	}
-	if volumes := s.volumes(); volumes != nil && volumes.addresses.Unsupported == nil {
-		all[cairn.ProtocolNBD] = loops.Service{CheckLinks: volumes.addresses.Addresses.CheckLinks}
+	for protocol, volumes := range s.volumeServers() {
+		if volumes.addresses.Unsupported == nil {
+			all[protocol] = loops.Service{CheckLinks: volumes.addresses.Addresses.CheckLinks}
+		}
 	}
 	// Unlike a protocol of the file, one of the cluster can be missing on a running node.
 	for _, protocol := range cairn.SettingProtocols() {

@@ -11,9 +11,6 @@ import (
 
 const modprobeTimeout = time.Minute
 
-// ModuleNBD is the kernel module that only synchronous volumes over iSCSI need.
-const ModuleNBD = "nbd"
-
 // CanServeVolumeShares reports whether the configuration has a file server for synchronous shares.
 func (c Config) CanServeVolumeShares() bool {
 	return c.SMB != nil || c.NFS != nil && c.NFS.Server != NFSKernel
@@ -41,18 +38,17 @@ func requiredModules(config Config) (names []string) {
 			names = append(names, pool.LVM.FileSystem)
 		}
 	}
-	if config.NFS != nil || config.SMB != nil || config.ISCSI != nil {
-		// NFS, SMB and iSCSI need nftables to block clients when the node's lease expires.
+	if config.NFS != nil || config.SMB != nil {
+		// Gated protocols need nftables to block clients when the node's lease expires.
 		names = append(names, "nf_tables")
 	}
 	if config.NFS != nil && config.NFS.Server == NFSKernel || ShareServerNFS(config) == NFSKernel {
 		names = append(names, "nfsd")
 	}
-	if config.ISCSI != nil {
-		names = append(names, ModuleNBD)
-	}
-	if config.ISCSI != nil && config.ISCSI.Server == ISCSILIO {
-		names = append(names, "target_core_mod", "target_core_file", "target_core_iblock", "iscsi_target_mod")
+	for protocol, section := range config.blockSections() {
+		if names = append(names, section.footprint(config).modules...); protocol.Traits().Gated {
+			names = append(names, "nf_tables")
+		}
 	}
 	if config.ShareServers != nil {
 		names = append(names, "nf_tables", "macvlan")

@@ -8,15 +8,17 @@ import (
 	"log/slog"
 	"net"
 	"net/url"
-	"slices"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/actors/replica"
 	"github.com/cairn-storage/cairn/cluster"
+	"github.com/cairn-storage/cairn/cmd/cairn/internal/admission"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/fence"
 	"github.com/cairn-storage/cairn/drivers/nbd"
+	"github.com/cairn-storage/cairn/drivers/nbd/client"
 	"github.com/cairn-storage/cairn/drivers/tool"
 	"github.com/cairn-storage/cairn/fsm"
 )
@@ -33,6 +35,39 @@ func (c *NBDConfig) validate() error {
 		return fmt.Errorf("nbd.listen: is missing; set it to an address such as 0.0.0.0:10809: %w", cairn.ErrInvalid)
 	}
 	return wrapWithConfigKey("nbd.listen", checkHostPort("nbd.listen", c.Listen))
+}
+
+func (*NBDConfig) validateForStartup(Config) error { return nil }
+
+func (*NBDConfig) checkForCluster(Config) error { return nil }
+
+func (c *NBDConfig) droppedValue(row *cairn.Setting) string {
+	if c.Plain && row.Values["plain"] != "true" {
+		return "plain = false"
+	}
+	return ""
+}
+
+func (c *NBDConfig) footprint(config Config) footprint {
+	_, text, _ := net.SplitHostPort(c.Listen) // openNBD reports an invalid address.
+	port, _ := net.LookupPort("tcp", text)
+	return footprint{address: config.advertisedAddress(c.Listen), port: uint16(port), tlsListen: c.Listen}
+}
+
+func (*NBDConfig) open(_ context.Context, n *Node, config Config) (*protocolServer, error) {
+	volumes, err := openNBD(config, n.member, &n.credentials, n.guard, admission.NewRateLimitedLogger(n.logger, "nbd"))
+	return &protocolServer{protocol: cairn.ProtocolNBD, exporter: volumes, volumes: volumes}, err
+}
+
+func newNBDDrillClient(member *cluster.Node) replica.DrillClient {
+	id := member.Identity()
+	return replica.DrillClient{Reach: func(ctx context.Context, url, _, password string) error {
+		volume, err := client.Dial(ctx, url+"/"+password, id.Roots(), drillTimeout)
+		if err != nil {
+			return err
+		}
+		return errors.Join(volume.Read(make([]byte, 512), 0), volume.Close())
+	}}
 }
 
 // volumeServer is the NBD exporter with its listener and its service addresses.
@@ -56,14 +91,6 @@ func (s *volumeServer) Export(ctx context.Context, spec drivers.ExportSpec) ([]c
 // Unexport implements drivers.Exporter.
 func (s *volumeServer) Unexport(ctx context.Context, id drivers.ExportID) error {
 	return s.addresses.Unexport(ctx, id)
-}
-
-// addAddressCapability marks a pool whose volumes may get a service address. s may be nil.
-func (s *volumeServer) addAddressCapability(pool *cairn.Pool) {
-	if s != nil && s.addresses.Unsupported == nil {
-		pool.Capabilities = append(pool.Capabilities, cairn.CapNBDAddress)
-		slices.Sort(pool.Capabilities)
-	}
 }
 
 // Close closes the listener, even if the server was never started.

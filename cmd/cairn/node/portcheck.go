@@ -21,12 +21,9 @@ func (c *Config) clientAddresses() map[string]string {
 	if c.SMB != nil {
 		add(cairn.ProtocolSMB, c.SMB.Addresses, c.SMB.port())
 	}
-	if c.NBD != nil {
-		all[string(cairn.ProtocolNBD)] = c.advertisedAddress(c.NBD.Listen)
-	}
-	if c.ISCSI != nil {
-		if portals, err := c.ISCSI.portals(*c); err == nil {
-			all[string(cairn.ProtocolISCSI)] = portals[0].String()
+	for protocol, section := range c.blockSections() {
+		if address := section.footprint(*c).address; address != "" {
+			all[string(protocol)] = address
 		}
 	}
 	return all

@@ -12,7 +12,6 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/actors/replica"
-	"github.com/cairn-storage/cairn/cmd/cairn/internal/admission"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/fence"
 )
@@ -24,7 +23,7 @@ type protocolServer struct {
 	exporter drivers.Exporter
 	// gate blocks clients when the node's lease expires. Only servers that outlive this process have one.
 	gate    *fence.FencedExporter
-	volumes *volumeServer         // only for NBD
+	volumes *volumeServer         // only for block servers in this process
 	start   func(context.Context) // lets Ganesha or Samba start; nil for other servers
 	stop    func()                // ends the server's goroutines; set by runProtocol
 }
@@ -53,12 +52,25 @@ func (s *protocolSet) fences() map[cairn.Protocol]*fence.FencedExporter {
 	return all
 }
 
-// volumes returns the NBD server, or nil if NBD is disabled.
-func (s *protocolSet) volumes() *volumeServer {
-	if server := s.servers[cairn.ProtocolNBD]; server != nil {
-		return server.volumes
+// volumeServers returns the block servers that run in this process.
+func (s *protocolSet) volumeServers() map[cairn.Protocol]*volumeServer {
+	all := make(map[cairn.Protocol]*volumeServer)
+	for protocol, server := range s.servers {
+		if server.volumes != nil {
+			all[protocol] = server.volumes
+		}
 	}
-	return nil
+	return all
+}
+
+// addAddressCapabilities marks a pool whose volumes may get a service address.
+func (s *protocolSet) addAddressCapabilities(pool *cairn.Pool) {
+	for protocol, volumes := range s.volumeServers() {
+		if capability := protocol.Traits().AddressCapability; capability != "" && volumes.addresses.Unsupported == nil {
+			pool.Capabilities = append(pool.Capabilities, capability)
+			slices.Sort(pool.Capabilities)
+		}
+	}
 }
 
 // served returns the protocols that the node serves.
@@ -124,13 +136,11 @@ func (n *Node) openProtocol(ctx context.Context, protocol cairn.Protocol, config
 	case cairn.ProtocolSMB:
 		server, err := n.openSMB(ctx, config)
 		return server, prefixError("smb", err)
-	case cairn.ProtocolISCSI:
-		server, err := n.openISCSI(ctx, config)
-		return server, prefixError("iscsi", err)
-	default:
-		volumes, err := openNBD(config, n.member, &n.credentials, n.guard, admission.NewRateLimitedLogger(n.logger, "nbd"))
-		return &protocolServer{protocol: protocol, exporter: volumes, volumes: volumes}, err
 	}
+	if section := config.blockSection(protocol); section != nil {
+		return section.open(ctx, n, config)
+	}
+	return nil, fmt.Errorf("protocol %.40q: is unknown to this version: %w", protocol, cairn.ErrUpgrade)
 }
 
 // runProtocol starts the goroutines of a server in group. They run until ctx ends or server.stop is
@@ -179,8 +189,7 @@ func (n *Node) stopProtocol(ctx context.Context, protocol cairn.Protocol) error 
 	}
 	v, self := n.member.View(), n.member.Identity().Node
 	for share := range v.Shares("") {
-		// Hosts reach any NBD volume through any node.
-		if active := v.Replica(share.Active); share.Protocol == protocol && active != nil && (active.Node == self || protocol == cairn.ProtocolNBD) {
+		if active := v.Replica(share.Active); share.Protocol == protocol && active != nil && (active.Node == self || protocol.Traits().Forwarded) {
 			return fmt.Errorf("it serves %s: %w", share.Ref(), cairn.ErrInUse)
 		}
 	}

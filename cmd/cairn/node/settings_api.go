@@ -132,7 +132,9 @@ func (s configService) ReadConfig(context.Context, *peerv1.ReadConfigRequest) (*
 	n := s.node
 	added := n.pools.Added()
 	config, served := n.live.Load().withPools(added), n.served().config
-	config.NFS, config.SMB, config.NBD, config.ISCSI = served.NFS, served.SMB, served.NBD, served.ISCSI
+	for _, protocol := range cairn.SettingProtocols() {
+		fieldByKey(&config.ClientsConfig, string(protocol)).Set(fieldByKey(&served.ClientsConfig, string(protocol)))
+	}
 	lister := valueLister{settings: make(map[string]*cairn.Setting), added: added, defaults: documentedDefaults()}
 	for protocol, server := range n.served().servers {
 		lister.settings[string(protocol)] = server.setting

@@ -28,12 +28,14 @@ func hasSameEffect(a, b *cairn.Setting) bool {
 	return !slices.ContainsFunc(slices.AppendSeq(slices.Collect(maps.Keys(a.Values)), maps.Keys(b.Values)), differs)
 }
 
-// defaultNBDListen is the default of nbd.listen in a setting of the cluster. A file has none.
-const defaultNBDListen = "0.0.0.0:10809"
-
 // protocolDefaults is like documentedDefaults, for the settings of the cluster.
 func protocolDefaults() map[string]string {
 	defaults := documentedDefaults()
-	defaults["nfs.server"], defaults["iscsi.server"], defaults["nbd.listen"] = NFSGanesha, ISCSITgt, defaultNBDListen
+	defaults["nfs.server"] = NFSGanesha
+	for protocol, server := range blockServers() {
+		for key, value := range server.clusterDefaults {
+			defaults[string(protocol)+"."+key] = value
+		}
+	}
 	return defaults
 }

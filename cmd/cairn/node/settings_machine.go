@@ -30,8 +30,9 @@ func requirementOf(protocol cairn.Protocol, config Config) requirement {
 		return requirement{program: "exportfs", packages: "nfs-kernel-server"}
 	case protocol == cairn.ProtocolNFS:
 		return requirement{ganesha.DefaultConfig().Binary, "nfs-ganesha nfs-ganesha-vfs", "nfs-ganesha"}
-	case protocol == cairn.ProtocolISCSI && config.ISCSI.Server == ISCSITgt:
-		return requirement{"tgtd", "tgt", "tgt"}
+	}
+	if section := config.blockSection(protocol); section != nil {
+		return section.footprint(config).program
 	}
 	return requirement{}
 }
@@ -73,16 +74,10 @@ func (n *Node) checkNFSRoot(protocol cairn.Protocol, config Config) error {
 	return nil
 }
 
-// checkPortal rejects a wildcard of another address family than the node's. The target would not listen
-// on service addresses in the node's family, and release 0.4.0 not even on the node's own.
+// checkPortal rejects the setting of a block protocol at which this node could not serve its hosts.
 func checkPortal(protocol cairn.Protocol, config Config) error {
-	if protocol != cairn.ProtocolISCSI {
-		return nil
-	}
-	listen, _ := config.ISCSI.listenAddresses() // withProtocol has checked both.
-	portals, _ := config.ISCSI.portals(config)
-	if listen[0].Addr().Is4() != portals[0].Addr().Is4() {
-		return fmt.Errorf("listen %s does not include the node's address %s; set 0.0.0.0:PORT for IPv4, or [::]:PORT for IPv6", listen[0], portals[0].Addr())
+	if section := config.blockSection(protocol); section != nil {
+		return section.checkForCluster(config)
 	}
 	return nil
 }

@@ -22,11 +22,12 @@ func (c Config) checkOverride(row *cairn.Setting) error {
 		dropped = "encrypt = true"
 	case protocol == cairn.ProtocolNFS && slices.Index(squashes, nfs.Squash(c.NFS.Squash)) < slices.Index(squashes, nfs.Squash(squash)):
 		dropped = fmt.Sprintf("squash = %q", squash)
-	case protocol == cairn.ProtocolNBD && row.Values["plain"] != "true" && c.NBD.Plain:
-		dropped = "plain = false"
+	case c.blockSection(protocol) != nil:
+		dropped = c.blockSection(protocol).droppedValue(row)
 	case row.Ref().Kind == cairn.KindRepository && !row.IsOpenToMembers() && c.Backups[row.Ref().Name].Members:
 		dropped = "members = false"
-	default:
+	}
+	if dropped == "" {
 		return nil
 	}
 	return fmt.Errorf("%s: the section [%s] of the node's file drops the cluster's %s; set that in the section, and restart the node", row.Ref(), row.Section, dropped)

@@ -15,11 +15,12 @@ import (
 // ClusterKeys returns the keys of a protocol that can be set for all nodes. The others name a path or
 // belong to one machine, so only a node's own file can have them.
 func ClusterKeys(protocol cairn.Protocol) []string {
+	if server, ok := blockServers()[protocol]; ok {
+		return server.clusterKeys
+	}
 	return map[cairn.Protocol][]string{
-		cairn.ProtocolNFS:   {"server", "squash", "port", "grace", "ignore_size", "subvolumes"},
-		cairn.ProtocolSMB:   {"port", "encrypt", "ignore_size"},
-		cairn.ProtocolNBD:   {"listen", "plain"},
-		cairn.ProtocolISCSI: {"server", "listen"},
+		cairn.ProtocolNFS: {"server", "squash", "port", "grace", "ignore_size", "subvolumes"},
+		cairn.ProtocolSMB: {"port", "encrypt", "ignore_size"},
 	}[protocol]
 }
 
@@ -59,14 +60,17 @@ func (c Config) withProtocol(row *cairn.Setting) (Config, error) {
 	case cairn.ProtocolSMB:
 		c.SMB = &SMBConfig{}
 		section = c.SMB
-	case cairn.ProtocolNBD:
-		c.NBD = &NBDConfig{Listen: defaultNBDListen}
-		section = c.NBD
-	case cairn.ProtocolISCSI:
-		c.ISCSI = &ISCSIConfig{Server: ISCSITgt}
-		section = c.ISCSI
 	default:
-		return c, fmt.Errorf("%s: is unknown to this version: %w", row.Ref(), cairn.ErrUpgrade)
+		server, ok := blockServers()[cairn.Protocol(row.Section)]
+		if !ok {
+			return c, fmt.Errorf("%s: is unknown to this version: %w", row.Ref(), cairn.ErrUpgrade)
+		}
+		field := fieldByKey(&c.ClientsConfig, row.Section)
+		field.Set(reflect.New(field.Type().Elem()))
+		section, _ = server.section(&c)
+		for key, value := range server.clusterDefaults {
+			setValue(fieldByKey(section, key), key, value)
+		}
 	}
 	allowed := ClusterKeys(cairn.Protocol(row.Section))
 	for _, key := range slices.Sorted(maps.Keys(row.Values)) {

@@ -34,8 +34,8 @@ func (c *Config) validateForStartup() []error {
 		_, err := c.SMB.serviceAddresses(*c)
 		results = append(results, wrapWithConfigKey("smb", err))
 	}
-	if c.ISCSI != nil {
-		results = append(results, wrapWithConfigKey("iscsi", prefixError("iscsi", c.ISCSI.validateForStartup(*c))))
+	for protocol, section := range c.blockSections() {
+		results = append(results, wrapWithConfigKey(string(protocol), prefixError(string(protocol), section.validateForStartup(*c))))
 	}
 	return results
 }
@@ -47,14 +47,6 @@ func (c *NFSConfig) validateForStartup(config Config) (err error) {
 		_, err = c.ganeshaConfig(config)
 	}
 	return err
-}
-
-func (c *ISCSIConfig) validateForStartup(config Config) error {
-	portals, err := c.portals(config)
-	if err != nil || c.Server != ISCSITgt {
-		return err
-	}
-	return tgtConfig(config.DataDir, portals, nil).Validate()
 }
 
 // Port is a TCP address and the configuration key that sets it.
@@ -69,11 +61,8 @@ func ProtocolPorts(config Config) (ports []Port) {
 	if c := config.NFS; c != nil && c.Server == NFSGanesha {
 		ports = append(ports, Port{"nfs.port", fmt.Sprintf(":%d", cmp.Or(c.Port, ganesha.DefaultConfig().Port))})
 	}
-	if c := config.ISCSI; c != nil && c.Server == ISCSITgt {
-		listen, _ := c.listenAddresses() // Validated when the configuration was read.
-		for _, address := range listen {
-			ports = append(ports, Port{"iscsi.listen", address.String()})
-		}
+	for _, section := range config.blockSections() {
+		ports = append(ports, section.footprint(config).childPorts...)
 	}
 	return ports
 }

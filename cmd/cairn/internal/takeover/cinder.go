@@ -12,6 +12,9 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
+// cinderProtocol is the protocol over which Cinder has served the volumes, and Nova attaches them.
+const cinderProtocol = cairn.ProtocolISCSI
+
 type cinderVolume struct {
 	Labels
 	Project       string            `json:"os-vol-tenant-attr:tenant_id"`
@@ -70,7 +73,7 @@ func ReadCinder(ctx context.Context, cloud Cloud) (*Source, error) {
 func (v cinderVolume) resource(snapshots []Snapshot) *Resource {
 	r := &Resource{
 		Labels: v.Labels, Project: v.Project, Host: v.Host, Type: v.Type, Group: cmp.Or(v.Group, v.OldGroup), ObjectID: cmp.Or(v.NameID, v.ID),
-		Size: v.Size * gib, Protocol: cairn.ProtocolISCSI, IsBootable: v.Bootable == "true", IsMultiattach: v.IsMultiattach,
+		Size: v.Size * gib, Protocol: cinderProtocol, IsBootable: v.Bootable == "true", IsMultiattach: v.IsMultiattach,
 		Snapshots: snapshots, SnapshotAnnotations: map[string]string{},
 		IsAttached: len(v.Attachments) > 0 || slices.Contains([]string{"reserved", "attaching", "detaching"}, v.Status),
 	}

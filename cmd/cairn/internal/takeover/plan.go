@@ -90,14 +90,14 @@ func (p *planner) planAdoption(r *Resource) (*pb.ManageShareRequest, error) {
 		Public: r.IsPublic, Annotations: map[string]string{stageKey: stageAccess, oldNameKey: object.GetName()},
 	}
 	maps.Copy(request.GetAnnotations(), r.Annotations)
-	if r.Protocol == cairn.ProtocolISCSI && !pool.servesISCSI() {
-		request.Protocol = string(cairn.ProtocolNBD)
+	if r.Protocol == cinderProtocol && !pool.servesISCSI() {
+		request.Protocol = string(cairn.Protocols(cairn.FormatBlock)[0])
 	}
 	return request, nil
 }
 
 func (p *pool) servesISCSI() bool {
-	return slices.Contains(p.GetProtocols(), string(cairn.ProtocolISCSI))
+	return slices.Contains(p.GetProtocols(), string(cinderProtocol))
 }
 
 func (p *planner) checkOldState(r *Resource) error {

@@ -112,8 +112,8 @@ func inspectManagedObject(r *rest.Request, host string, request *pb.ManageShareR
 	if err != nil {
 		return err
 	}
-	if slices.Contains(response.GetPool().GetProtocols(), string(cairn.ProtocolISCSI)) {
-		request.Protocol = string(cairn.ProtocolISCSI)
+	if slices.Contains(response.GetPool().GetProtocols(), string(resource.PreferredVolumeProtocol)) {
+		request.Protocol = string(resource.PreferredVolumeProtocol)
 	}
 	objects, err := listPoolObjects(r, name)
 	if err != nil {

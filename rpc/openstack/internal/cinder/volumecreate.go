@@ -120,8 +120,7 @@ func (body volumeRequest) toCreateRequest(r *rest.Request) (t *pb.ShareType, req
 		RandomId: true, // gophercloud, and so Terraform, rejects a UUIDv7 in a scheduler hint.
 		Project:  r.Caller.Project, Name: resource.NewName(cairn.KindVolume, *body.initialName()), DisplayName: body.initialName(),
 		Description: body.initialDescription(), Metadata: body.Metadata, Format: string(cairn.FormatBlock), Group: cmp.Or(body.GroupID, body.ConsistencyGroupID),
-		// Nova's connectors support iSCSI, but not NBD.
-		PreferredProtocol: string(cairn.ProtocolISCSI),
+		PreferredProtocol: string(resource.PreferredVolumeProtocol),
 	}
 	if request.GetGroup() != "" {
 		if _, err := groups.Get(r, request.GetGroup()); err != nil {

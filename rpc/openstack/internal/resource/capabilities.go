@@ -138,10 +138,13 @@ func sizeCapability(variable string, bytes func(*pb.Pool) int64) capability {
 	return capability{value, func(q requirement) string { return q.numberCondition(variable + " / GiB") }}
 }
 
+// PreferredVolumeProtocol is iSCSI, because Nova's connectors do not support NBD.
+const PreferredVolumeProtocol = cairn.ProtocolISCSI
+
 // protocolNames returns the protocols of a format, the preferred one first, with OpenStack's names.
 func protocolNames(format cairn.Format) (protocols []cairn.Protocol, names []string) {
 	if format == cairn.FormatBlock {
-		return []cairn.Protocol{cairn.ProtocolISCSI, cairn.ProtocolNBD}, []string{"iSCSI", "nbd"}
+		return []cairn.Protocol{PreferredVolumeProtocol, cairn.ProtocolNBD}, []string{"iSCSI", "nbd"}
 	}
 	return []cairn.Protocol{cairn.ProtocolNFS, cairn.ProtocolSMB, cairn.ProtocolWebDAV}, []string{"NFS", "CIFS", "WEBDAV"}
 }
