@@ -360,12 +360,17 @@ func (p *process) run() {
 	}
 }
 
-func (p *process) open() {
-	cfg := Config{
+// newConfig describes the node's storage, without its sums and its log.
+func (p *process) newConfig() Config {
+	return Config{
 		Store: simStore{p}, Metadata: simFile{p}, Boot: fmt.Sprint("boot-", p.boots), units: p.units,
 		Cache: 1 + p.mounts, File: fmt.Sprint("file-", p.copies), Loss: simLossFlag{p}, Logger: slog.New(slog.NewTextHandler(p, nil)),
 		SumCache: checksum.NewCache(p.sumCacheSize), Report: p.checkFinding, IsRewritten: p.needsRescan && p.active == p.node,
 	}
+}
+
+func (p *process) open() {
+	cfg := p.newConfig()
 	if p.scrubPause > 0 {
 		cfg.PaceScrub = func(ctx context.Context, _ int) error { sleep(ctx, p.scrubPause); return ctx.Err() }
 	}

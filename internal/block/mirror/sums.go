@@ -13,7 +13,6 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/internal/block"
 	"github.com/cairn-storage/cairn/internal/block/checksum"
-	"github.com/cairn-storage/cairn/internal/block/writelog"
 )
 
 // This file keeps a replica's checksums in step with its data, through crashes and snapshots.
@@ -29,30 +28,6 @@ type SumStore interface {
 	OpenSnapshot(ctx context.Context, id cairn.SnapshotID) (block.Snapshot, error)
 	// DeleteSnapshot succeeds if the snapshot does not exist.
 	DeleteSnapshot(ctx context.Context, id cairn.SnapshotID) error
-}
-
-// recoverSums loads the sums and the record of changes, and adds what has happened since their checkpoint.
-func (r *Replica) recoverSums(ctx context.Context, recovery *writelog.Recovery, isReplaced bool) error {
-	h := &r.header
-	if err := r.loadSums(ctx); err != nil {
-		return err
-	}
-	// The data may be as old as the header.
-	isReplaced = isReplaced || r.data.HasSums() && h.predates(r.data.LastCheckpoint())
-	canReplay := recovery.IsComplete && !isReplaced && r.data.Changes() != nil
-	if !canReplay && !h.IsSummed {
-		r.distrustRecentSums()
-	}
-	// After a truncation, copies get stamps below the summed era.
-	h.IsSummed, h.Summed = false, min(h.Summed, h.Settled)
-	if canReplay {
-		r.replayLog(ctx, recovery)
-		return nil
-	}
-	if isReplaced {
-		r.data.Changes().AddAll()
-	}
-	return r.log.MarkIncomplete(ctx)
 }
 
 // loadSums uses the stored sums if the header vouches for them. Otherwise it removes them from the
