@@ -22,23 +22,23 @@ const (
 // Point names one state of a volume. The series is random, so that no other history has the name.
 type Point struct{ Series, Number uint64 }
 
-// Bookmark states that a replica equals a Point below End, except in units of a later Generation.
+// Bookmark states that a replica equals a Point below End, except in units of a later Revision.
 type Bookmark struct {
 	Point
 	End int64
 	// IsTemporary is set if the next bookmarks make this one useless.
 	IsTemporary bool
-	// The record sets these. The bookmark also stands for the Earlier numbers, each a generation earlier.
-	Generation Generation
-	Earlier    uint64
+	// The record sets these. The bookmark also stands for the Earlier numbers, each a revision earlier.
+	Revision Revision
+	Earlier  uint64
 }
 
 func (b Bookmark) hasKindOf(other Bookmark) bool {
 	return b.IsTemporary == other.IsTemporary && (b.End == Everywhere) == (other.End == Everywhere)
 }
 
-func (b Bookmark) generationOf(number uint64) Generation {
-	return b.Generation - Generation(b.Number-number)
+func (b Bookmark) revisionOf(number uint64) Revision {
+	return b.Revision - Revision(b.Number-number)
 }
 
 // AppendBookmarks appends their fields as big-endian numbers.
@@ -58,33 +58,33 @@ func ParseBookmarks(p []byte) []Bookmark {
 }
 
 // SetBookmark records that the replica now equals a point, except in some ranges of the volume. Those
-// must include the changes in progress. It returns the bookmark's generation.
-func (r *Record) SetBookmark(b Bookmark, except []drivers.Range) Generation {
+// must include the changes in progress. It returns the bookmark's revision.
+func (r *Record) SetBookmark(b Bookmark, except []drivers.Range) Revision {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.setBookmarkLocked(b, except)
 	return r.Now - 1
 }
 
-// RepeatBookmark restores a bookmark with its generation, and the changes since the previous one. It does
+// RepeatBookmark restores a bookmark with its revision, and the changes since the previous one. It does
 // nothing if the record was stored after them. The caller must then add all later changes.
 func (r *Record) RepeatBookmark(changed []drivers.Range, b Bookmark, except []drivers.Range) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if b.Generation >= r.Now {
-		r.Now = b.Generation
+	if b.Revision >= r.Now {
+		r.Now = b.Revision
 		r.addLocked(changed, false)
 		r.setBookmarkLocked(b, except)
 	}
 }
 
 func (r *Record) setBookmarkLocked(b Bookmark, except []drivers.Range) {
-	b.Generation, b.Earlier = r.Now, 0
+	b.Revision, b.Earlier = r.Now, 0
 	r.Now++
 	r.addLocked(except, false)
 	if n := len(r.bookmarks); n > 0 {
 		last := r.bookmarks[n-1]
-		if last.Series == b.Series && last.Number+1 == b.Number && last.Generation+1 == b.Generation && last.End == b.End && last.hasKindOf(b) {
+		if last.Series == b.Series && last.Number+1 == b.Number && last.Revision+1 == b.Revision && last.End == b.End && last.hasKindOf(b) {
 			b.Earlier = last.Earlier + 1
 			r.bookmarks[n-1] = b
 			return
@@ -125,13 +125,13 @@ func (r *Record) Bookmarks() []Bookmark {
 // Version is the record of a live replica or of a snapshot, on any node.
 type Version interface {
 	Bookmarks() []Bookmark
-	Since(ctx context.Context, after Generation, within drivers.Range) (changed block.Ranges, end int64, err error)
+	Since(ctx context.Context, after Revision, within drivers.Range) (changed block.Ranges, end int64, err error)
 }
 
-// A base is a state that two versions have had below an offset, with its generation in each.
+// A base is a state that two versions have had below an offset, with its revision in each.
 type base struct {
 	end  int64
-	a, b Generation
+	a, b Revision
 }
 
 // commonBases returns the newest bases first. The last one is the empty volume.
@@ -139,7 +139,7 @@ func commonBases(as, bs []Bookmark) (bases []base) {
 	for _, a := range as {
 		for _, b := range bs {
 			if n := min(a.Number, b.Number); a.Series == b.Series && a.Number-n <= a.Earlier && b.Number-n <= b.Earlier {
-				bases = append(bases, base{min(a.End, b.End), a.generationOf(n), b.generationOf(n)})
+				bases = append(bases, base{min(a.End, b.End), a.revisionOf(n), b.revisionOf(n)})
 			}
 		}
 	}
@@ -175,7 +175,7 @@ func Diff(ctx context.Context, a, b Version, within drivers.Range) iter.Seq2[Dif
 	}
 }
 
-func (d *Difference) refill(ctx context.Context, v Version, after Generation, rest drivers.Range) (err error) {
+func (d *Difference) refill(ctx context.Context, v Version, after Revision, rest drivers.Range) (err error) {
 	if d.End <= rest.Start {
 		d.Ranges, d.End, err = v.Since(ctx, after, rest)
 	}

@@ -20,7 +20,7 @@ func Estimate(ctx context.Context, a, b *Record, size int64) int64 {
 	return min(size, max(a.estimateSince(ctx, common.a, within), b.estimateSince(ctx, common.b, within)))
 }
 
-func (r *Record) estimateSince(ctx context.Context, after Generation, within drivers.Range) int64 {
+func (r *Record) estimateSince(ctx context.Context, after Revision, within drivers.Range) int64 {
 	root, recent := r.unstoredSince(after, within)
 	total, weight := float64(block.Union(recent).Within(within).Total()), 1.0
 	for nodes := []node{{ref: root, level: depth}}; len(nodes) > 0; {

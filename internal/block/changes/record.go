@@ -17,15 +17,15 @@ import (
 )
 
 const (
-	// UnitSize is the number of bytes that share a generation.
+	// UnitSize is the number of bytes that share a revision.
 	UnitSize = 64 << 10
 	// With crowded changes in memory, a record asks for a checkpoint. With twice as many, it gives up
 	// precision instead of memory.
 	crowded = 1 << 17
 )
 
-// Generation is a time on the clock of one record. A unit of generation 0 has always been zeros.
-type Generation uint64
+// Revision is a time on the clock of one record. A unit of revision 0 has always been zeros.
+type Revision uint64
 
 // Pages stores the pages of a record. They need not be initialized.
 type Pages interface {
@@ -40,7 +40,7 @@ type Config struct {
 	Shape  Shape
 }
 
-// Record has the generation of the last change to each unit of one version of a replica. It is safe
+// Record has the revision of the last change to each unit of one version of a replica. It is safe
 // for concurrent use. Only Since and Store wait for the disk.
 type Record struct {
 	tree tree
@@ -49,12 +49,12 @@ type Record struct {
 	head
 	bookmarks []Bookmark // oldest first
 	// These have the changes that the tree lacks. A running Store has taken the second ones.
-	recent, storing map[change]Generation
+	recent, storing map[change]Revision
 }
 
 // head precedes the bookmarks in their encoding.
 type head struct {
-	Now  Generation // above that of all bookmarks
+	Now  Revision // above that of all bookmarks
 	Root ref
 }
 
@@ -69,7 +69,7 @@ type change struct {
 
 // New returns the record of a volume that has only zeros.
 func New(cfg Config) *Record {
-	return &Record{tree: newTree(cfg), head: head{Now: 1}, recent: make(map[change]Generation)}
+	return &Record{tree: newTree(cfg), head: head{Now: 1}, recent: make(map[change]Revision)}
 }
 
 // Open returns the record whose head Store has returned.
@@ -128,9 +128,9 @@ func (r *Record) NeedsStore() bool {
 	return len(r.recent) >= crowded
 }
 
-// Since returns the parts of a range that may have changed after a generation. It reads a limited
+// Since returns the parts of a range that may have changed after a revision. It reads a limited
 // number of pages, so the result covers the range only up to end. It fails only if ctx is done.
-func (r *Record) Since(ctx context.Context, after Generation, within drivers.Range) (changed block.Ranges, end int64, err error) {
+func (r *Record) Since(ctx context.Context, after Revision, within drivers.Range) (changed block.Ranges, end int64, err error) {
 	root, recent := r.unstoredSince(after, within)
 	s := &search{tree: &r.tree, after: after, within: within}
 	s.visit(ctx, node{ref: root, level: depth})
@@ -138,13 +138,13 @@ func (r *Record) Since(ctx context.Context, after Generation, within drivers.Ran
 }
 
 // unstoredSince returns the root of the tree, and the changes that the tree lacks.
-func (r *Record) unstoredSince(after Generation, within drivers.Range) (root ref, recent []drivers.Range) {
+func (r *Record) unstoredSince(after Revision, within drivers.Range) (root ref, recent []drivers.Range) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for _, unstored := range []map[change]Generation{r.recent, r.storing} {
-		for c, generation := range unstored {
-			// What a trim changes has been written after generation 0 anyway.
-			if generation > after && overlap(c.Range, within) && (after > 0 || !c.isTrim) {
+	for _, unstored := range []map[change]Revision{r.recent, r.storing} {
+		for c, revision := range unstored {
+			// What a trim changes has been written after revision 0 anyway.
+			if revision > after && overlap(c.Range, within) && (after > 0 || !c.isTrim) {
 				recent = append(recent, c.Range)
 			}
 		}
@@ -157,7 +157,7 @@ func (r *Record) unstoredSince(after Generation, within drivers.Range) (root ref
 func (r *Record) Store(ctx context.Context, makeDurable func() error) (encoded []byte, err error) {
 	r.mu.Lock()
 	next, bookmarks, storing := r.head, slices.Clone(r.bookmarks), r.recent
-	r.recent, r.storing = make(map[change]Generation), storing
+	r.recent, r.storing = make(map[change]Revision), storing
 	r.mu.Unlock()
 	if next.Root, err = r.tree.update(ctx, next.Root, storing); err == nil {
 		err = makeDurable()

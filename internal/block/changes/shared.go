@@ -7,10 +7,10 @@ import (
 	"github.com/cairn-storage/cairn/internal/block"
 )
 
-// LastShared returns the newest generation that two versions of one replica have both passed, or 0.
+// LastShared returns the newest revision that two versions of one replica have both passed, or 0.
 // Nothing has rewritten a unit that is not newer in either, so a pool can store it once. Diff also
 // omits what was rewritten with equal data.
-func LastShared(a, b *Record) Generation {
+func LastShared(a, b *Record) Revision {
 	if a == nil || b == nil {
 		return 0
 	}
@@ -23,13 +23,13 @@ func LastShared(a, b *Record) Generation {
 }
 
 // Among is like Since for a set of ranges, and reads only their pages. It covers all of them.
-func (r *Record) Among(ctx context.Context, after Generation, ranges block.Ranges) block.Ranges {
+func (r *Record) Among(ctx context.Context, after Revision, ranges block.Ranges) block.Ranges {
 	var found []drivers.Range
 	r.mu.Lock()
 	root := r.Root
-	for _, unstored := range []map[change]Generation{r.recent, r.storing} {
-		for c, generation := range unstored {
-			if generation > after {
+	for _, unstored := range []map[change]Revision{r.recent, r.storing} {
+		for c, revision := range unstored {
+			if revision > after {
 				found = append(found, c.Range)
 			}
 		}

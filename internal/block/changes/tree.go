@@ -36,9 +36,9 @@ const (
 
 // A ref describes a subtree.
 type ref struct {
-	Newest Generation
+	Newest Revision
 	// Hash is that of the page, with the page's slot as its lowest bit. It is 0 if all units have the
-	// same generation, and then no page is stored.
+	// same revision, and then no page is stored.
 	Hash uint64
 }
 
@@ -101,7 +101,7 @@ func (t *tree) pageIndex(n node) int64 {
 	return 2*earlier + int64(n.Hash&1)
 }
 
-// read returns the children of a node. Without a valid page, all have its newest generation.
+// read returns the children of a node. Without a valid page, all have its newest revision.
 func (t *tree) read(ctx context.Context, n node) []ref {
 	children := slices.Repeat([]ref{{Newest: n.Newest}}, int(t.spans[n.level]/t.spans[n.level-1]))
 	if n.Hash == 0 {
@@ -122,17 +122,17 @@ func (t *tree) read(ctx context.Context, n node) []ref {
 	}
 	for i := range children {
 		entry := page[i*entrySize(n.level):]
-		if children[i].Newest = Generation(binary.BigEndian.Uint64(entry)); n.level > 1 {
+		if children[i].Newest = Revision(binary.BigEndian.Uint64(entry)); n.level > 1 {
 			children[i].Hash = binary.BigEndian.Uint64(entry[8:])
 		}
 	}
 	return children
 }
 
-// search finds the units above a generation. It shortens its range when it has read enough.
+// search finds the units above a revision. It shortens its range when it has read enough.
 type search struct {
 	*tree
-	after  Generation
+	after  Revision
 	within drivers.Range
 	reads  int64
 	found  block.Ranges
@@ -155,17 +155,17 @@ func (s *search) visit(ctx context.Context, n node) {
 
 type datedChange struct {
 	change
-	generation Generation
+	revision Revision
 }
 
 // update returns the root of a tree that includes some changes. It overwrites no page of the old one.
-func (t *tree) update(ctx context.Context, root ref, changes map[change]Generation) (ref, error) {
+func (t *tree) update(ctx context.Context, root ref, changes map[change]Revision) (ref, error) {
 	// Trims come last, because their effect depends on whether a unit was ever written.
 	dated := make([]datedChange, 0, len(changes))
 	for _, isTrim := range []bool{false, true} {
-		for c, generation := range changes {
+		for c, revision := range changes {
 			if c.isTrim == isTrim {
-				dated = append(dated, datedChange{c, generation})
+				dated = append(dated, datedChange{c, revision})
 			}
 		}
 	}
@@ -189,16 +189,16 @@ func (u *updater) apply(ctx context.Context, n node, changes []datedChange) ref 
 	isPartial := func(c datedChange) bool { return c.Start > r.Start || c.End < r.End }
 	newest := n.Newest
 	for _, c := range changes {
-		newest = max(newest, c.generation)
+		newest = max(newest, c.revision)
 	}
 	// A crash can cover terabytes, whose old pages need not be read.
-	if slices.ContainsFunc(changes, func(c datedChange) bool { return c.generation == newest && !c.isTrim && !isPartial(c) }) {
+	if slices.ContainsFunc(changes, func(c datedChange) bool { return c.revision == newest && !c.isTrim && !isPartial(c) }) {
 		return ref{Newest: newest}
 	}
 	if len(changes) == 0 || n.Hash == 0 && !slices.ContainsFunc(changes, isPartial) {
 		for _, c := range changes {
 			if !c.isTrim || n.Newest != 0 {
-				n.Newest = max(n.Newest, c.generation)
+				n.Newest = max(n.Newest, c.revision)
 			}
 		}
 		return n.ref

@@ -82,7 +82,7 @@ func (t *table) recordLayout(ctx context.Context) error {
 	if !isUnsynced {
 		return nil
 	}
-	if err := t.updateRecord(ctx, func(r *record) { r.layout = t.layout }); err != nil {
+	if err := t.updateSuperblock(ctx, func(r *superblock) { r.layout = t.layout }); err != nil {
 		return err
 	}
 	t.mu.Lock()

@@ -60,9 +60,9 @@ func (t *table) writePages(ctx context.Context, indexes []int64) error {
 		}
 		t.mu.Unlock()
 	}
-	// After a crash, only the journal tells which sums may be newer than their blocks.
-	if j, ok := t.data.(journal); ok && len(written) > 0 {
-		if err := j.SyncRecords(); err != nil {
+	// After a crash, only the write log tells which sums may be newer than their blocks.
+	if log, ok := t.data.(writeLog); ok && len(written) > 0 {
+		if err := log.SyncRecords(); err != nil {
 			return err
 		}
 	}
@@ -163,7 +163,7 @@ func (d *Device) Checkpoint(ctx context.Context, syncData func() error) (uint64,
 	t.mu.Lock()
 	t.checkpoint++
 	t.guessed = nil
-	next, dirty, failedSyncs := t.record, slices.Sorted(maps.Keys(t.dirty)), t.failedSyncs
+	next, dirty, failedSyncs := t.superblock, slices.Sorted(maps.Keys(t.dirty)), t.failedSyncs
 	isClosed := t.isClosed
 	t.mu.Unlock()
 	if isClosed {
@@ -179,7 +179,7 @@ func (d *Device) Checkpoint(ctx context.Context, syncData func() error) (uint64,
 	}); err != nil {
 		return 0, err
 	}
-	if err := t.updateRecord(ctx, func(r *record) { *r = next }); err != nil {
+	if err := t.updateSuperblock(ctx, func(r *superblock) { *r = next }); err != nil {
 		return 0, err
 	}
 	return next.checkpoint, nil
@@ -213,7 +213,7 @@ func (t *table) recordGuesses(ctx context.Context) error {
 	if len(unrecorded) == 0 {
 		return nil
 	}
-	if err := t.updateRecord(ctx, func(r *record) { r.uncertain = block.Union(r.uncertain, unrecorded) }); err != nil {
+	if err := t.updateSuperblock(ctx, func(r *superblock) { r.uncertain = block.Union(r.uncertain, unrecorded) }); err != nil {
 		return err
 	}
 	t.mu.Lock()
@@ -222,7 +222,7 @@ func (t *table) recordGuesses(ctx context.Context) error {
 	return nil
 }
 
-func (t *table) updateRecord(ctx context.Context, update func(*record)) error {
+func (t *table) updateSuperblock(ctx context.Context, update func(*superblock)) error {
 	defer acquire(t.recording)()
 	t.mu.Lock()
 	update(&t.stored)
@@ -232,7 +232,7 @@ func (t *table) updateRecord(ctx context.Context, update func(*record)) error {
 	// One copy is durable while the other is written. Both are synced, because the owner rejects an
 	// older one, and one damaged block must not discard all sums.
 	for i := range int64(copies) {
-		if err := t.writer.Write(ctx, encoded, i*recordSize); err != nil {
+		if err := t.writer.Write(ctx, encoded, i*superblockSize); err != nil {
 			return fmt.Errorf("write checksums: %w", err)
 		}
 		if err := t.sync(ctx); err != nil {

@@ -49,7 +49,7 @@ func TestUnreadableSumsStayUncertainAfterCrash(t *testing.T) {
 			f.must(errors.Join(f.checkpoint(), f.reopen()))
 			events(f)
 			for at, sector := range f.file.cached {
-				if at >= pagesOffset { // The pages reach the disk, but a record only if it was synced.
+				if at >= pagesOffset { // The pages reach the disk, but a superblock only if it was synced.
 					f.file.durable[at] = sector
 				}
 			}

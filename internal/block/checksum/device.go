@@ -16,16 +16,16 @@ import (
 // checkpoint began, except for what it passes to Restore.
 type Device struct {
 	Reader
-	device journal
+	device writeLog
 }
 
 var _ block.Device = (*Device)(nil)
 
 // New returns a device without sums.
 func New(cfg Config, data block.Device) *Device {
-	device, ok := data.(journal)
+	device, ok := data.(writeLog)
 	if !ok {
-		device = withoutJournal{data}
+		device = withoutLog{data}
 	}
 	return &Device{Reader: Reader{cfg: cfg, data: data}, device: device}
 }
@@ -56,7 +56,7 @@ func (d *Device) Create(ctx context.Context, file block.Device, written func() [
 	if err := errors.Join(file.Zero(ctx, drivers.Range{End: file.Size()}, true), file.Flush(ctx)); err != nil {
 		return fmt.Errorf("erase checksums: %w", err)
 	}
-	t := newTable(d.cfg, d.data, file, file, record{})
+	t := newTable(d.cfg, d.data, file, file, superblock{})
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	d.table.Store(t) // From here on, no change can start that neither written nor the table learns of.

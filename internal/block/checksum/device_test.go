@@ -155,20 +155,20 @@ func TestStateAfterFault(t *testing.T) {
 		fault func(*fixture)
 		want  State
 	}{
-		"none":                  {func(*fixture) {}, Verified},
-		"other data":            {func(f *fixture) { f.put(f.disk, 9, 0) }, Damaged},
-		"a hole":                {func(f *fixture) { clear(f.disk.cached) }, Damaged},
-		"a bad sector":          {func(f *fixture) { f.disk.unreadable = block.Ranges{first} }, Unreadable},
-		"first sums zeroed":     {func(f *fixture) { f.put(f.file, 0, withoutChanges.pageOffset(0, 0)) }, Verified},
-		"second sums replaced":  {func(f *fixture) { f.put(f.file, 0xee, withoutChanges.pageOffset(0, 1)) }, Verified},
-		"second sums all ones":  {func(f *fixture) { f.put(f.file, 0xff, withoutChanges.pageOffset(0, 1)) }, Unknown},
-		"first sums unreadable": {func(f *fixture) { f.file.unreadable = block.Ranges{span(withoutChanges.pageOffset(0, 0), 1)} }, Verified},
-		"all sums unreadable":   {func(f *fixture) { f.file.unreadable = block.Ranges{span(pagesOffset, copies*stripeSize)} }, Unknown},
-		"other sums and data":   {func(f *fixture) { f.put(f.file, 7, withoutChanges.pageOffset(0, 0)); f.put(f.disk, 9, 0) }, Damaged},
-		"first record replaced": {func(f *fixture) { f.put(f.file, 7, 0); f.must(f.reopen()) }, Verified},
-		"a crash":               {func(f *fixture) { f.Distrust(first) }, Plausible},
-		"a write after a crash": {func(f *fixture) { f.Distrust(first); f.put(f, 2, 0) }, Verified},
-		"a torn write":          {func(f *fixture) { f.disk.writeErr = syscall.EIO; _ = f.Write(f.Context(), filled(2), 0) }, Unknown},
+		"none":                      {func(*fixture) {}, Verified},
+		"other data":                {func(f *fixture) { f.put(f.disk, 9, 0) }, Damaged},
+		"a hole":                    {func(f *fixture) { clear(f.disk.cached) }, Damaged},
+		"a bad sector":              {func(f *fixture) { f.disk.unreadable = block.Ranges{first} }, Unreadable},
+		"first sums zeroed":         {func(f *fixture) { f.put(f.file, 0, withoutChanges.pageOffset(0, 0)) }, Verified},
+		"second sums replaced":      {func(f *fixture) { f.put(f.file, 0xee, withoutChanges.pageOffset(0, 1)) }, Verified},
+		"second sums all ones":      {func(f *fixture) { f.put(f.file, 0xff, withoutChanges.pageOffset(0, 1)) }, Unknown},
+		"first sums unreadable":     {func(f *fixture) { f.file.unreadable = block.Ranges{span(withoutChanges.pageOffset(0, 0), 1)} }, Verified},
+		"all sums unreadable":       {func(f *fixture) { f.file.unreadable = block.Ranges{span(pagesOffset, copies*stripeSize)} }, Unknown},
+		"other sums and data":       {func(f *fixture) { f.put(f.file, 7, withoutChanges.pageOffset(0, 0)); f.put(f.disk, 9, 0) }, Damaged},
+		"first superblock replaced": {func(f *fixture) { f.put(f.file, 7, 0); f.must(f.reopen()) }, Verified},
+		"a crash":                   {func(f *fixture) { f.Distrust(first) }, Plausible},
+		"a write after a crash":     {func(f *fixture) { f.Distrust(first); f.put(f, 2, 0) }, Verified},
+		"a torn write":              {func(f *fixture) { f.disk.writeErr = syscall.EIO; _ = f.Write(f.Context(), filled(2), 0) }, Unknown},
 		"other sums, loaded during a read error": {func(f *fixture) {
 			f.put(f.file, 0x7f, withoutChanges.pageOffset(0, 0))
 			f.disk.unreadable = block.Ranges{first}
@@ -319,13 +319,13 @@ func TestMemoryDoesNotGrowWithVolume(t *testing.T) {
 	}
 }
 
-func TestRecordWidensTooManyRanges(t *testing.T) {
+func TestSuperblockWidensTooManyRanges(t *testing.T) {
 	var uncertain block.Ranges
 	for i := range int64(3 * maxRanges) {
 		uncertain = append(uncertain, span(3*i*pageSpan, BlockSize))
 	}
-	encoded := record{checkpoint: 1, uncertain: uncertain}.encode()
-	if dropped := uncertain.Without(decodeRecord(encoded[:recordSize]).uncertain); len(dropped) > 0 {
+	encoded := superblock{checkpoint: 1, uncertain: uncertain}.encode()
+	if dropped := uncertain.Without(decodeSuperblock(encoded[:superblockSize]).uncertain); len(dropped) > 0 {
 		t.Errorf("%d ranges are no longer uncertain", len(dropped))
 	}
 }
@@ -347,10 +347,10 @@ func TestFormat(t *testing.T) {
 	f.Distrust(span(BlockSize, BlockSize))
 	f.must(f.checkpoint())
 	const (
-		wantRecord = "ed35ff26b0eb257b00000000000000020000000000000001000000000000100000000000000020"
-		wantSums   = "0000000042a38cc6"
+		wantSuperblock = "ed35ff26b0eb257b00000000000000020000000000000001000000000000100000000000000020"
+		wantSums       = "0000000042a38cc6"
 	)
-	for offset, want := range map[int64]string{0: wantRecord, 64 << 10: wantRecord, 644 << 10: wantSums, 900 << 10: wantSums} {
+	for offset, want := range map[int64]string{0: wantSuperblock, 64 << 10: wantSuperblock, 644 << 10: wantSums, 900 << 10: wantSums} {
 		sector := f.file.cached[offset]
 		if got := hex.EncodeToString(bytes.TrimRight(sector[:], "\x00")); got != want {
 			t.Errorf("offset %d has %s, want %s", offset, got, want)
@@ -358,12 +358,12 @@ func TestFormat(t *testing.T) {
 	}
 }
 
-func TestRecordSurvivesPowerLossAndDamage(t *testing.T) {
+func TestSuperblockSurvivesPowerLossAndDamage(t *testing.T) {
 	for i := range int64(copies) {
 		f := newFixture(t, pageSpan, 4)
 		number, err := f.Checkpoint(t.Context(), func() error { return nil })
 		f.file.losePower(func() bool { return false })
-		delete(f.file.cached, i*recordSize)
+		delete(f.file.cached, i*superblockSize)
 		if err := errors.Join(err, New(f.cfg, f.disk).Load(t.Context(), f.file, number)); err != nil {
 			t.Errorf("without copy %d: %v", i, err)
 		}

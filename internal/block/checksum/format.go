@@ -15,17 +15,17 @@ import (
 	"github.com/cairn-storage/cairn/internal/block/changes"
 )
 
-// The file has two copies of the record, and then two copies of each stripe of pages.
+// The file has two copies of the superblock, and then two copies of each stripe of pages.
 const (
-	copies      = 2
-	recordSize  = 64 << 10
-	pagesOffset = copies * recordSize
-	pageSize    = 4096
-	sumsPerPage = pageSize / SumSize
-	pageSpan    = sumsPerPage * BlockSize // the bytes of the volume that one page covers
-	stripePages = 64
-	stripeSize  = stripePages * pageSize
-	stripeSpan  = stripePages * pageSpan
+	copies         = 2
+	superblockSize = 64 << 10
+	pagesOffset    = copies * superblockSize
+	pageSize       = 4096
+	sumsPerPage    = pageSize / SumSize
+	pageSpan       = sumsPerPage * BlockSize // the bytes of the volume that one page covers
+	stripePages    = 64
+	stripeSize     = stripePages * pageSize
+	stripeSpan     = stripePages * pageSpan
 )
 
 // A layout is the number of stripes that a file had when its record of changes began. The record's
@@ -75,8 +75,8 @@ func (l layout) pageAt(fileOffset int64) (index int64, ok bool) {
 	return stripe*stripePages + at%stripeSize/pageSize, at >= 0 && at < copies*stripeSize
 }
 
-// record describes the sums as of a checkpoint.
-type record struct {
+// superblock describes the sums as of a checkpoint.
+type superblock struct {
 	checkpoint uint64
 	// isBuilding is set from the creation of the file until all sums are certain for the first time.
 	isBuilding bool
@@ -84,7 +84,7 @@ type record struct {
 	// label identifies the snapshot that follows the checkpoint, or is 0.
 	label  uint32
 	layout layout
-	// size is that of the volume. Only a record with a layout stores it.
+	// size is that of the volume. Only a superblock with a layout stores it.
 	size int64
 	// changesHead is empty until a checkpoint has stored the record of changes.
 	changesHead []byte
@@ -99,18 +99,18 @@ func labelOf(id cairn.SnapshotID) uint32 {
 	return uint32(1 + xxhash.Sum64String(string(id))%(1<<(32-labelShift)-1))
 }
 
-// An encoded record has a hash of the rest, the checkpoint, flags, the number of ranges, and these.
+// An encoded superblock has a hash of the rest, the checkpoint, flags, the number of ranges, and these.
 // With flagChanges, the layout, the sizes of the changes' head and of the volume, and that head follow.
 const (
-	recordHeadSize  = 24
-	flagBuilding    = 1
-	flagChanges     = 2
-	changesHeadSize = 16
-	labelShift      = 4 // The label shares a number with the flags.
-	maxRanges       = (recordSize - recordHeadSize - changesHeadSize - changes.MaxHeadSize) / block.RangeSize
+	superblockHeadSize = 24
+	flagBuilding       = 1
+	flagChanges        = 2
+	changesHeadSize    = 16
+	labelShift         = 4 // The label shares a number with the flags.
+	maxRanges          = (superblockSize - superblockHeadSize - changesHeadSize - changes.MaxHeadSize) / block.RangeSize
 )
 
-func (r record) encode() []byte {
+func (r superblock) encode() []byte {
 	// Too many ranges are widened, which only makes more sums uncertain.
 	for unit := int64(pageSpan); len(r.uncertain) > maxRanges; unit *= 2 {
 		var wider block.Ranges
@@ -119,7 +119,7 @@ func (r record) encode() []byte {
 		}
 		r.uncertain = wider
 	}
-	b := block.EncodeRanges(make([]byte, recordHeadSize, recordSize), r.uncertain)
+	b := block.EncodeRanges(make([]byte, superblockHeadSize, superblockSize), r.uncertain)
 	binary.BigEndian.PutUint64(b[8:], r.checkpoint)
 	flags := r.label << labelShift
 	if r.isBuilding {
@@ -137,20 +137,20 @@ func (r record) encode() []byte {
 	return b[:(len(b)+pageSize-1)/pageSize*pageSize]
 }
 
-// decodeRecord returns the zero record if b is damaged.
-func decodeRecord(b []byte) record {
+// decodeSuperblock returns the zero superblock if b is damaged.
+func decodeSuperblock(b []byte) superblock {
 	flags := binary.BigEndian.Uint32(b[16:])
-	rangesEnd := recordHeadSize + int64(binary.BigEndian.Uint32(b[20:]))*block.RangeSize
+	rangesEnd := superblockHeadSize + int64(binary.BigEndian.Uint32(b[20:]))*block.RangeSize
 	end := rangesEnd
-	if flags&flagChanges != 0 && end+changesHeadSize <= recordSize {
+	if flags&flagChanges != 0 && end+changesHeadSize <= superblockSize {
 		end += changesHeadSize + int64(binary.BigEndian.Uint32(b[end+4:]))
 	}
-	if end > recordSize || binary.BigEndian.Uint64(b) != xxhash.Sum64(b[8:end]) {
-		return record{}
+	if end > superblockSize || binary.BigEndian.Uint64(b) != xxhash.Sum64(b[8:end]) {
+		return superblock{}
 	}
-	r := record{
+	r := superblock{
 		checkpoint: binary.BigEndian.Uint64(b[8:]), isBuilding: flags&flagBuilding != 0, label: flags >> labelShift,
-		uncertain: block.DecodeRanges(b[recordHeadSize:rangesEnd]),
+		uncertain: block.DecodeRanges(b[superblockHeadSize:rangesEnd]),
 	}
 	if end > rangesEnd {
 		r.layout, r.changesHead = layout(binary.BigEndian.Uint32(b[rangesEnd:])), slices.Clone(b[rangesEnd+changesHeadSize:end])
@@ -162,14 +162,14 @@ func decodeRecord(b []byte) record {
 // ErrUnusable means that a file has no sums that describe the volume.
 var ErrUnusable = fmt.Errorf("the checksums are missing, damaged or outdated: %w", cairn.ErrCorrupt)
 
-// readRecord returns the newest copy of the record, which must not predate a checkpoint.
-func readRecord(ctx context.Context, file block.Reader, minCheckpoint uint64) (newest record, failure error) {
-	b := make([]byte, recordSize)
-	var found [copies]record
+// readSuperblock returns the newest copy of the superblock, which must not predate a checkpoint.
+func readSuperblock(ctx context.Context, file block.Reader, minCheckpoint uint64) (newest superblock, failure error) {
+	b := make([]byte, superblockSize)
+	var found [copies]superblock
 	for i := range found {
-		if err := file.Read(ctx, b, int64(i)*recordSize); err != nil {
+		if err := file.Read(ctx, b, int64(i)*superblockSize); err != nil {
 			failure = errors.Join(failure, err)
-		} else if found[i] = decodeRecord(b); found[i].checkpoint > newest.checkpoint {
+		} else if found[i] = decodeSuperblock(b); found[i].checkpoint > newest.checkpoint {
 			newest = found[i]
 		}
 	}
@@ -178,7 +178,7 @@ func readRecord(ctx context.Context, file block.Reader, minCheckpoint uint64) (n
 	case newest.checkpoint >= minCheckpoint:
 		return newest, nil
 	case failure != nil:
-		return record{}, fmt.Errorf("read checksums: %w", failure)
+		return superblock{}, fmt.Errorf("read checksums: %w", failure)
 	}
-	return record{}, ErrUnusable
+	return superblock{}, ErrUnusable
 }

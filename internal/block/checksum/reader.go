@@ -47,7 +47,7 @@ func (r *Reader) load(ctx context.Context, file block.Reader, writer block.Devic
 	if file.Size() < FileSize(r.Size()) {
 		return ErrUnusable
 	}
-	found, err := readRecord(ctx, file, minCheckpoint)
+	found, err := readSuperblock(ctx, file, minCheckpoint)
 	if err != nil {
 		return err
 	}
@@ -84,7 +84,7 @@ func (r *Reader) IsMislabeled(id cairn.SnapshotID) bool {
 
 // IsMislabeled is like that of Reader, for a snapshot of the sums that no reader has loaded.
 func IsMislabeled(ctx context.Context, file block.Reader, id cairn.SnapshotID) (bool, error) {
-	found, err := readRecord(ctx, file, 1)
+	found, err := readSuperblock(ctx, file, 1)
 	return err == nil && found.label != labelOf(id), err
 }
 

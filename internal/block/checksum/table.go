@@ -25,12 +25,12 @@ type table struct {
 	logger     *slog.Logger
 	pageSpan   int64
 	changes    atomic.Pointer[changes.Record] // nil while there is none
-	// These semaphores are held while pages are written, while the file is synced, and while the record
+	// These semaphores are held while pages are written, while the file is synced, and while the superblock
 	// is replaced.
 	writing, syncing, recording chan struct{}
 
 	mu sync.Mutex // never held during I/O
-	record
+	superblock
 	clean, dirty map[int64]*page
 	loading      map[int64]chan struct{}
 	unsynced     block.Ranges // of the volume; their pages were written since the last sync
@@ -41,8 +41,8 @@ type table struct {
 	losses       int // counts the failed syncs and the unreadable pages
 	isClosed     bool
 
-	stored record // the last one that was written
-	// These have the guesses since the last checkpoint began, and those that no durable record has.
+	stored superblock // the last one that was written
+	// These have the guesses since the last checkpoint began, and those that no durable superblock has.
 	guessed, unrecorded block.Ranges
 }
 
@@ -55,10 +55,10 @@ type page struct {
 	wasUnsynced bool
 }
 
-func newTable(cfg Config, data, file block.Reader, writer block.Device, r record) *table {
+func newTable(cfg Config, data, file block.Reader, writer block.Device, r superblock) *table {
 	r.uncertain = r.uncertain.Within(WholeBlocks(drivers.Range{End: data.Size()}))
 	t := &table{
-		data: data, file: file, writer: writer, cache: cfg.Cache, logger: cfg.Logger, record: r, stored: r,
+		data: data, file: file, writer: writer, cache: cfg.Cache, logger: cfg.Logger, superblock: r, stored: r,
 		pageSpan: cmp.Or(int64(cfg.SumsPerPage)*BlockSize, pageSpan),
 		writing:  make(chan struct{}, 1), syncing: make(chan struct{}, 1), recording: make(chan struct{}, 1),
 		clean: make(map[int64]*page), dirty: make(map[int64]*page), loading: make(map[int64]chan struct{}),
@@ -121,7 +121,7 @@ func (t *table) distrust(ranges ...drivers.Range) {
 }
 
 // distrustGuesses is distrust for sums that could not be read. Their blocks have not changed, so
-// after a crash only the record can tell that they are uncertain. t.mu is held.
+// after a crash only the superblock can tell that they are uncertain. t.mu is held.
 func (t *table) distrustGuesses(ranges ...drivers.Range) {
 	t.distrust(ranges...)
 	t.guessed, t.unrecorded = block.Union(t.guessed, ranges), block.Union(t.unrecorded, ranges)

@@ -18,7 +18,7 @@ import (
 const (
 	kindBookmark   kind = 41 // no answer: a bookmark, and the ranges that it excepts
 	kindBookmarks  kind = 42 // query: returns 1 and the bookmarks, or nothing without a record
-	kindChanges    kind = 43 // query: returns the range that it has searched, and the changes after a generation
+	kindChanges    kind = 43 // query: returns the range that it has searched, and the changes after a revision
 	kindCheckpoint kind = 44 // query: the empty answer follows a checkpoint
 	kindRevert     kind = 45 // see revertRequest; the reply is empty if the mirror lacks the data
 )
@@ -67,7 +67,7 @@ func (r *Replica) setBookmark(b changes.Bookmark, except []drivers.Range) {
 		return
 	}
 	except = normalize(except, r.cfg.Store.Size())
-	b.Generation = record.SetBookmark(b, except)
+	b.Revision = record.SetBookmark(b, except)
 	if r.log.Note(encodeBookmark(b, except)); record.NeedsStore() && r.Checksums().Err == nil {
 		signal(r.isCrowded)
 	}
@@ -126,7 +126,7 @@ func pointOf(ctx context.Context, record *changes.Record) (_ changes.Point, exce
 	}
 	if all := record.Bookmarks(); len(all) > 0 && all[len(all)-1].End == changes.Everywhere {
 		last := all[len(all)-1]
-		if except, end, err := record.Since(ctx, last.Generation, drivers.Range{End: changes.Everywhere}); err == nil && end == changes.Everywhere {
+		if except, end, err := record.Since(ctx, last.Revision, drivers.Range{End: changes.Everywhere}); err == nil && end == changes.Everywhere {
 			return last.Point, except
 		}
 	}
@@ -158,7 +158,7 @@ func (l *link) openRecord() (*remoteRecord, error) {
 
 func (r *remoteRecord) Bookmarks() []changes.Bookmark { return r.bookmarks }
 
-func (r *remoteRecord) Since(_ context.Context, after changes.Generation, within drivers.Range) (block.Ranges, int64, error) {
+func (r *remoteRecord) Since(_ context.Context, after changes.Revision, within drivers.Range) (block.Ranges, int64, error) {
 	reply, err := r.link.query(message{kind: kindChanges, Range: within, payload: binary.BigEndian.AppendUint64(nil, uint64(after))})
 	if err != nil {
 		return nil, 0, err
@@ -187,9 +187,9 @@ func (r *Replica) answerFromRecord(ctx context.Context, m *message) ([]byte, err
 	case m.kind == kindBookmarks:
 		return changes.AppendBookmarks([]byte{1}, record.Bookmarks()...), nil
 	case len(m.payload) != 8:
-		return nil, protocolError("a generation has %d bytes", len(m.payload))
+		return nil, protocolError("a revision has %d bytes", len(m.payload))
 	}
-	changed, end, err := record.Since(ctx, changes.Generation(binary.BigEndian.Uint64(m.payload)), m.Range)
+	changed, end, err := record.Since(ctx, changes.Revision(binary.BigEndian.Uint64(m.payload)), m.Range)
 	if err != nil {
 		return nil, err
 	}

@@ -31,7 +31,7 @@ func markOf(ctx context.Context, record *changes.Record) []byte {
 		return nil
 	}
 	point, except := pointOf(ctx, record)
-	return encodeBookmark(changes.Bookmark{Point: point, End: changes.Everywhere, Generation: 1}, except)
+	return encodeBookmark(changes.Bookmark{Point: point, End: changes.Everywhere, Revision: 1}, except)
 }
 
 func (s *source) VisitChangesSince(ctx context.Context, mark []byte, visit func(drivers.Range)) error {
@@ -72,7 +72,7 @@ type markedVersion struct {
 
 func (v markedVersion) Bookmarks() []changes.Bookmark { return []changes.Bookmark{v.bookmark} }
 
-func (v markedVersion) Since(_ context.Context, after changes.Generation, within drivers.Range) (block.Ranges, int64, error) {
+func (v markedVersion) Since(_ context.Context, after changes.Revision, within drivers.Range) (block.Ranges, int64, error) {
 	if after == 0 {
 		return block.Ranges{within}, within.End, nil
 	}

@@ -18,8 +18,8 @@ type snapshotPlan struct {
 	spec       SnapshotScrub
 	from, base *source // base may be nil
 	step       int64
-	// shared is the last generation that both have passed, or 0 if their records do not tell.
-	shared changes.Generation
+	// shared is the last revision that both have passed, or 0 if their records do not tell.
+	shared changes.Revision
 
 	// These describe the covered part of the snapshot. Changed has what either has changed since shared.
 	covered         drivers.Range
@@ -42,7 +42,7 @@ func (p *snapshotPlan) wholePieces(ranges block.Ranges) (pieces block.Ranges) {
 }
 
 // since returns a snapshot's changes in a range, and shortens that to the whole pieces that it covers.
-func (p *snapshotPlan) since(ctx context.Context, of *source, after changes.Generation, r *drivers.Range) (block.Ranges, error) {
+func (p *snapshotPlan) since(ctx context.Context, of *source, after changes.Revision, r *drivers.Range) (block.Ranges, error) {
 	found, end, err := of.Changes().Since(ctx, after, *r)
 	var total int64
 	for _, part := range found {

@@ -26,8 +26,8 @@ const (
 	flippedBit = 1 << 24
 )
 
-// The indexes of the pages in a file of sums that have each copy of the record and of the first sums.
-const recordPages, firstSumPage, sumStripePages = 16, 32, 64
+// The indexes of the pages in a file of sums that have each copy of the superblock and of the first sums.
+const superblockPages, firstSumPage, sumStripePages = 16, 32, 64
 
 func isDamaged(value uint32) bool { return value&damageMark != 0 }
 
@@ -114,7 +114,7 @@ func (w *world) damageFaults() []func(*node) {
 	}
 	inSums := func(damage func(page string) string) func(*node) {
 		return func(n *node) {
-			if i := []int{sumPage(n), sumPage(n), n.index % 2 * recordPages}[w.rng.IntN(3)]; i < len(n.sums.disk) {
+			if i := []int{sumPage(n), sumPage(n), n.index % 2 * superblockPages}[w.rng.IntN(3)]; i < len(n.sums.disk) {
 				w.logf("%s: page %d of the sums is damaged", n.id, i)
 				n.sums.isDirty[i] = false
 				n.sums.corrupt(i, damage(n.sums.disk[i]))

@@ -103,7 +103,7 @@ func (s simSums) Zero(_ context.Context, r drivers.Range, _ bool) error {
 
 func (s simSums) Flush(context.Context) error {
 	err := s.access(func() error {
-		if s.sums.isDirty[0] && s.rng.IntN(2) == 0 { // The disk may store the record first.
+		if s.sums.isDirty[0] && s.rng.IntN(2) == 0 { // The disk may store the superblock first.
 			s.sums.disk[0] = s.sums.cache[0]
 			s.checkDurableSums(s.node)
 		}

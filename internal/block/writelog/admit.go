@@ -13,10 +13,10 @@ import (
 
 const (
 	initialCapacity = 2 << 20
-	// patience is the multiple of Config.Timeout after which a change bypasses a full log. It is shorter
-	// than the time for which a primary tolerates a busy replica.
-	patience      = 5
-	shortFraction = 4 // see Shorten
+	// bypassTimeouts is the multiple of Config.Timeout after which a change bypasses a full log.
+	// It is shorter than the time for which a primary tolerates a busy replica.
+	bypassTimeouts = 5
+	shortFraction  = 4 // see Shorten
 	// The logs of a pool get 1/poolFraction of it, up to maxBudget.
 	poolFraction, maxBudget = 256, 256 << 20
 )
@@ -132,7 +132,7 @@ func (d *Device) delayOf(way route, r drivers.Range) time.Duration {
 	case d.sealed == nil || d.isBypassed():
 		return 0
 	case !d.hasRoom(way, r):
-		return patience * d.cfg.Timeout
+		return bypassTimeouts * d.cfg.Timeout
 	case 2*d.current.size <= d.limit():
 		return 0
 	}
@@ -172,13 +172,13 @@ func (d *Device) admit(way route, r drivers.Range) error {
 			return nil
 		}
 		d.appending.release()
-		remaining := patience*d.cfg.Timeout - time.Since(start)
+		remaining := bypassTimeouts*d.cfg.Timeout - time.Since(start)
 		select {
 		case <-checkpointed:
 			start = time.Now()
 		case <-time.After(min(delay, remaining)):
 			if delay >= remaining {
-				d.bypass(fmt.Errorf("a checkpoint takes more than %s", patience*d.cfg.Timeout))
+				d.bypass(fmt.Errorf("a checkpoint takes more than %s", bypassTimeouts*d.cfg.Timeout))
 			}
 		}
 	}

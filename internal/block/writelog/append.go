@@ -116,7 +116,7 @@ func (d *Device) numberWithNotes(r record) []record {
 	d.notes = nil
 	for i := range records {
 		r := &records[i]
-		r.generation, r.seq, r.synced = d.super.Generation, d.logSync.written+1+uint64(i), d.logSync.synced
+		r.incarnation, r.seq, r.synced = d.super.Incarnation, d.logSync.written+1+uint64(i), d.logSync.synced
 	}
 	return records
 }
@@ -177,7 +177,7 @@ func (d *Device) updateSuperblock(ctx context.Context, change func(*superblock))
 	}
 	d.mu.Lock()
 	if d.super.Version++; d.needsResume {
-		d.super.Generation, d.super.Resumed = d.super.Generation+1, d.logSync.written+1
+		d.super.Incarnation, d.super.Resumed = d.super.Incarnation+1, d.logSync.written+1
 	}
 	next := d.super
 	next.Synced, next.Position = d.logSync.synced, position

@@ -156,7 +156,7 @@ func TestSlowCheckpoints(t *testing.T) {
 		isComplete            bool
 	}{
 		"hosts slow down":      {4 * time.Millisecond, 500 * time.Millisecond, true},
-		"hosts bypass the log": {time.Hour, patience * time.Second, false},
+		"hosts bypass the log": {time.Hour, bypassTimeouts * time.Second, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

@@ -34,10 +34,10 @@ type superblock struct {
 	Version uint64 // counts the writes of the superblock
 	First   uint64 // the oldest record that is not retired
 	Synced  uint64 // the last record that is known to be durable
-	// Records from Resumed on must have this Generation. Others were cut off by a crash or an error.
-	Resumed    uint64
-	Generation uint32
-	Position   Position
+	// Records from Resumed on must have this Incarnation. Others were cut off by a crash or an error.
+	Resumed     uint64
+	Incarnation uint32
+	Position    Position
 	// IsComplete is set if the records name all changes since the owner's last checkpoint.
 	IsComplete bool
 }
@@ -69,7 +69,7 @@ const (
 
 type record struct {
 	kind        kind
-	generation  uint32
+	incarnation uint32
 	seq, synced uint64
 	drivers.Range
 	payload []byte
@@ -94,7 +94,7 @@ func roundUp(n, unit int64) int64 { return (n + unit - 1) / unit * unit }
 func (r *record) appendTo(b []byte, id uint64, offset int64) []byte {
 	start := len(b)
 	for _, field := range [...]uint64{
-		id, uint64(r.kind)<<32 | uint64(r.generation), r.seq, r.synced, uint64(r.Start), uint64(r.End), xxhash.Sum64(r.payload),
+		id, uint64(r.kind)<<32 | uint64(r.incarnation), r.seq, r.synced, uint64(r.Start), uint64(r.End), xxhash.Sum64(r.payload),
 	} {
 		b = binary.BigEndian.AppendUint64(b, field)
 	}
@@ -112,7 +112,7 @@ func decodeHeader(b []byte, id uint64, offset int64) (r record, payloadHash uint
 	if field(0) != id || field(7) != hashHeader(b, offset) {
 		return r, 0, false
 	}
-	r = record{kind: kind(field(1) >> 32), generation: uint32(field(1)), seq: field(2), synced: field(3)}
+	r = record{kind: kind(field(1) >> 32), incarnation: uint32(field(1)), seq: field(2), synced: field(3)}
 	r.Start, r.End = int64(field(4)), int64(field(5))
 	return r, field(6), true
 }

@@ -65,9 +65,9 @@ func (d *Device) Load(ctx context.Context, file File, first uint64) (*Recovery, 
 		}
 		records = append(records, found...)
 	}
-	// Of two records with one number, the later generation has replaced the other.
+	// Of two records with one number, the later incarnation has replaced the other.
 	slices.SortFunc(records, func(a, b foundRecord) int {
-		return cmp.Or(cmp.Compare(a.seq, b.seq), cmp.Compare(b.generation, a.generation))
+		return cmp.Or(cmp.Compare(a.seq, b.seq), cmp.Compare(b.incarnation, a.incarnation))
 	})
 	records = slices.CompactFunc(records, func(a, b foundRecord) bool { return a.seq == b.seq })
 	defer d.lock()()
@@ -133,7 +133,7 @@ func (d *Device) scan(ctx context.Context, file File, super superblock, slot int
 			return nil, err
 		}
 		r, hash, ok := decodeHeader(b, super.ID, at)
-		if !ok || r.seq < super.First || r.seq >= super.Resumed && r.generation < super.Generation {
+		if !ok || r.seq < super.First || r.seq >= super.Resumed && r.incarnation < super.Incarnation {
 			at += headerSize
 			continue
 		}
@@ -214,7 +214,7 @@ func (d *Device) restoreRecord(r *foundRecord) {
 	for slot := range d.allocated {
 		d.setAllocated(slot, d.cfg.SegmentSize) // The earlier process may have used all of it.
 	}
-	d.super.Generation = max(d.super.Generation, r.generation)
+	d.super.Incarnation = max(d.super.Incarnation, r.incarnation)
 	d.applyRecord(&r.record, r.offset)
 }
 

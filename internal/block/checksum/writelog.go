@@ -14,26 +14,26 @@ import (
 // maxLoads limits the pages that one call reads at the same time.
 const maxLoads = 16
 
-// journal is a layer below that tells after a crash what has changed. It retains a change until a
+// writeLog is a layer below that tells after a crash what has changed. It retains a change until a
 // checkpoint that starts after its end, and so has its sums. writelog.Device documents the methods.
-type journal interface {
+type writeLog interface {
 	block.Device
 	BeginWrite(ctx context.Context, p []byte, offset int64) (end func(), err error)
 	BeginZero(ctx context.Context, r drivers.Range, mayPunch, isRedundant bool) (end func(), err error)
 	SyncRecords() error
 }
 
-type withoutJournal struct{ block.Device }
+type withoutLog struct{ block.Device }
 
-func (w withoutJournal) BeginWrite(ctx context.Context, p []byte, offset int64) (func(), error) {
+func (w withoutLog) BeginWrite(ctx context.Context, p []byte, offset int64) (func(), error) {
 	return func() {}, w.Write(ctx, p, offset)
 }
 
-func (w withoutJournal) BeginZero(ctx context.Context, r drivers.Range, mayPunch, _ bool) (func(), error) {
+func (w withoutLog) BeginZero(ctx context.Context, r drivers.Range, mayPunch, _ bool) (func(), error) {
 	return func() {}, w.Zero(ctx, r, mayPunch)
 }
 
-func (withoutJournal) SyncRecords() error { return nil }
+func (withoutLog) SyncRecords() error { return nil }
 
 // splitChange returns an end that is valid whether or not apply is called.
 func splitChange(begin func() (func(), error)) (apply func() error, end func()) {
@@ -56,7 +56,7 @@ func (d *Device) hasOnlyZeros(ctx context.Context, r drivers.Range) bool {
 	return len(uncertain.Within(r)) == 0
 }
 
-// Restore sets the sums that a journal has for blocks, by their offsets. Those that are None or in doubt
+// Restore sets the sums that a write log has for blocks, by their offsets. Those that are None or in doubt
 // become uncertain, and all do after an error. The device must have sums, and no change may have run.
 func (d *Device) Restore(ctx context.Context, sums map[int64]Sum, doubts block.Ranges) error {
 	var all, known block.Ranges
