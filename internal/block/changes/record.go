@@ -37,7 +37,9 @@ type Pages interface {
 type Config struct {
 	Pages  Pages
 	Logger *slog.Logger
-	Shape  Shape
+	// Violated receives the broken invariants. It may be nil.
+	Violated block.ViolationHandler
+	Shape    Shape
 }
 
 // Record has the revision of the last change to each unit of one version of a replica. It is safe
@@ -160,6 +162,9 @@ func (r *Record) Store(ctx context.Context, makeDurable func() error) (encoded [
 	r.recent, r.storing = make(map[change]Revision), storing
 	r.mu.Unlock()
 	if next.Root, err = r.tree.update(ctx, next.Root, storing); err == nil {
+		err = r.tree.assertHead(next, bookmarks, storing)
+	}
+	if err == nil {
 		err = makeDurable()
 	}
 	r.mu.Lock()

@@ -38,7 +38,7 @@ func newFixture(t *testing.T, shape Shape) *fixture {
 }
 
 func (f *fixture) config() Config {
-	return Config{Pages: f, Logger: slog.New(slog.DiscardHandler), Shape: f.shape}
+	return Config{Pages: f, Logger: slog.New(slog.DiscardHandler), Violated: failAtEnd(f.t), Shape: f.shape}
 }
 
 func (f *fixture) ReadPage(_ context.Context, p []byte, index int64) error {

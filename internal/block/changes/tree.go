@@ -61,6 +61,7 @@ type node struct {
 type tree struct {
 	pages     Pages
 	logger    *slog.Logger
+	violated  block.ViolationHandler
 	damageLog *rate.Sometimes
 	spans     [depth + 1]int64 // the bytes that a node covers, by level
 	maxReads  int64
@@ -74,7 +75,10 @@ type Shape struct {
 }
 
 func newTree(cfg Config) tree {
-	t := tree{pages: cfg.Pages, logger: cfg.Logger, damageLog: &rate.Sometimes{Interval: time.Minute}, maxReads: cmp.Or(cfg.Shape.Fanout, maxReads)}
+	t := tree{
+		pages: cfg.Pages, logger: cfg.Logger, violated: cfg.Violated,
+		damageLog: &rate.Sometimes{Interval: time.Minute}, maxReads: cmp.Or(cfg.Shape.Fanout, maxReads),
+	}
 	t.spans[0] = cmp.Or(cfg.Shape.UnitSize, UnitSize)
 	for level := 1; level <= depth; level++ {
 		t.spans[level] = t.spans[level-1] * cmp.Or(cfg.Shape.Fanout, int64(PageSize/entrySize(level)))
@@ -221,7 +225,7 @@ func (u *updater) write(ctx context.Context, n node, children []ref) ref {
 	if !slices.ContainsFunc(children, func(r ref) bool { return r != ref{Newest: children[0].Newest} }) {
 		return children[0]
 	}
-	page := make([]byte, 0, PageSize)
+	old, page := n, make([]byte, 0, PageSize)
 	for _, child := range children {
 		if page = binary.BigEndian.AppendUint64(page, uint64(child.Newest)); n.level > 1 {
 			page = binary.BigEndian.AppendUint64(page, child.Hash)
@@ -230,6 +234,11 @@ func (u *updater) write(ctx context.Context, n node, children []ref) ref {
 	}
 	page = page[:PageSize]
 	n.Hash = hashPage(page, ^n.Hash&1)
-	u.writes.Go(func() error { return u.pages.WritePage(ctx, page, u.pageIndex(n)) })
+	u.writes.Go(func() error {
+		if err := u.assertPage(old, n, children); err != nil {
+			return err
+		}
+		return u.pages.WritePage(ctx, page, u.pageIndex(n))
+	})
 	return n.ref
 }

@@ -59,7 +59,7 @@ func (t *table) currentLayout() layout {
 }
 
 func (t *table) changesConfig(cfg Config) changes.Config {
-	return changes.Config{Pages: changePages{t}, Logger: cfg.Logger, Shape: cfg.ChangeShape}
+	return changes.Config{Pages: changePages{t}, Logger: cfg.Logger, Violated: cfg.Violated, Shape: cfg.ChangeShape}
 }
 
 // storeChanges calls makeDurable after it has written the record's pages, and returns its head.
@@ -69,6 +69,9 @@ func (t *table) storeChanges(ctx context.Context, makeDurable func() error) (hea
 		return nil, makeDurable()
 	}
 	if err := t.recordLayout(ctx); err != nil {
+		return nil, err
+	}
+	if err := t.assertLayoutIsStored(); err != nil {
 		return nil, err
 	}
 	return record.Store(ctx, makeDurable)

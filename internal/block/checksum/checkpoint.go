@@ -76,7 +76,11 @@ func (t *table) writePages(ctx context.Context, indexes []int64) error {
 	}
 	t.unsaved = t.unsaved.Without(written)
 	for index, version := range versions {
-		if p := t.dirty[index]; p != nil && p.version == version {
+		p := t.dirty[index]
+		if p == nil {
+			continue
+		}
+		if p.writtenIn = t.checkpoint; p.version == version {
 			delete(t.dirty, index)
 			t.clean[index] = p
 		}
@@ -113,11 +117,14 @@ func (t *table) writeCopies(ctx context.Context, ranges block.Ranges, encoded []
 func (t *table) sync(ctx context.Context) error {
 	defer acquire(t.syncing)()
 	t.mu.Lock()
-	unsynced := t.unsynced
+	unsynced, checkpoint := t.unsynced, t.checkpoint
 	t.unsynced = nil
 	t.mu.Unlock()
 	err := t.writer.Flush(ctx)
 	if err == nil {
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		t.syncedIn = checkpoint
 		return nil
 	}
 	defer acquire(t.writing)()
@@ -179,6 +186,9 @@ func (d *Device) Checkpoint(ctx context.Context, syncData func() error) (uint64,
 	}); err != nil {
 		return 0, err
 	}
+	if err := t.assertSumsAreDurable(next.checkpoint, dirty); err != nil {
+		return 0, err
+	}
 	if err := t.updateSuperblock(ctx, func(r *superblock) { *r = next }); err != nil {
 		return 0, err
 	}
@@ -225,10 +235,17 @@ func (t *table) recordGuesses(ctx context.Context) error {
 func (t *table) updateSuperblock(ctx context.Context, update func(*superblock)) error {
 	defer acquire(t.recording)()
 	t.mu.Lock()
-	update(&t.stored)
-	t.stored.uncertain = block.Union(t.stored.uncertain, t.guessed)
-	encoded := t.stored.encode()
+	old, next := t.stored, t.stored
+	update(&next)
+	next.uncertain = block.Union(next.uncertain, t.guessed)
 	t.mu.Unlock()
+	if err := t.assertSuperblock(old, next); err != nil {
+		return err
+	}
+	t.mu.Lock()
+	t.stored = next
+	t.mu.Unlock()
+	encoded := next.encode()
 	// One copy is durable while the other is written. Both are synced, because the owner rejects an
 	// older one, and one damaged block must not discard all sums.
 	for i := range int64(copies) {

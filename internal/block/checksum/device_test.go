@@ -109,7 +109,7 @@ type fixture struct {
 func newFixture(t *testing.T, size, cachedPages int64) *fixture {
 	t.Helper()
 	f := &fixture{T: t, disk: newSparseDisk(size), file: newSparseDisk(FileSize(size))}
-	f.Device = New(Config{Cache: NewCache(cachedPages * pageSize), Logger: slog.New(slog.DiscardHandler)}, f.disk)
+	f.Device = New(Config{Cache: NewCache(cachedPages * pageSize), Logger: slog.New(slog.DiscardHandler), Violated: failAtEnd(t)}, f.disk)
 	f.must(f.Create(t.Context(), f.file, func() []drivers.Range { return nil }))
 	f.must(f.checkpoint())
 	return f

@@ -21,6 +21,8 @@ type Config struct {
 	// SyncData, if set, replaces the Flush of the data. The kernel reports a lost page to only one
 	// sync, so an owner that syncs must see all of them.
 	SyncData func() error
+	// Violated receives the broken invariants, also of the record of changes. It may be nil.
+	Violated block.ViolationHandler
 	// SumsPerPage, if not 0, leaves the rest of each page unused. It is for simulations of small
 	// volumes, whose pages must fit one stripe.
 	SumsPerPage int

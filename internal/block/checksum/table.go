@@ -23,6 +23,7 @@ type table struct {
 	writer     block.Device // the file, or nil for a snapshot
 	cache      *Cache
 	logger     *slog.Logger
+	violated   block.ViolationHandler
 	pageSpan   int64
 	changes    atomic.Pointer[changes.Record] // nil while there is none
 	// These semaphores are held while pages are written, while the file is synced, and while the superblock
@@ -38,7 +39,8 @@ type table struct {
 	stale        block.Ranges // their sync has failed, and the uncertain sums may predate any number of writes
 	hiding       block.Ranges // their pages may have marks on the disk that they lack in memory
 	failedSyncs  int
-	losses       int // counts the failed syncs and the unreadable pages
+	losses       int    // counts the failed syncs and the unreadable pages
+	syncedIn     uint64 // the checkpoint at the start of the last successful sync, for assertions
 	isClosed     bool
 
 	stored superblock // the last one that was written
@@ -51,6 +53,8 @@ type page struct {
 	// isFresh has a bit for each sum that was set since it became uncertain.
 	isFresh [sumsPerPage / 64]uint64
 	version uint64 // counts the changes
+	// writtenIn is the checkpoint at the last read or write of the page, for assertions.
+	writtenIn uint64
 	// wasUnsynced is set if the page was read when the kernel might have lost its last write.
 	wasUnsynced bool
 }
@@ -58,7 +62,7 @@ type page struct {
 func newTable(cfg Config, data, file block.Reader, writer block.Device, r superblock) *table {
 	r.uncertain = r.uncertain.Within(WholeBlocks(drivers.Range{End: data.Size()}))
 	t := &table{
-		data: data, file: file, writer: writer, cache: cfg.Cache, logger: cfg.Logger, superblock: r, stored: r,
+		data: data, file: file, writer: writer, cache: cfg.Cache, logger: cfg.Logger, violated: cfg.Violated, superblock: r, stored: r,
 		pageSpan: cmp.Or(int64(cfg.SumsPerPage)*BlockSize, pageSpan),
 		writing:  make(chan struct{}, 1), syncing: make(chan struct{}, 1), recording: make(chan struct{}, 1),
 		clean: make(map[int64]*page), dirty: make(map[int64]*page), loading: make(map[int64]chan struct{}),
@@ -176,7 +180,7 @@ func (t *table) load(ctx context.Context, index int64) (*page, error) {
 	case err != nil:
 		return nil, err
 	}
-	p := &page{sums: sums, wasUnsynced: wasUnsynced}
+	p := &page{sums: sums, writtenIn: t.checkpoint, wasUnsynced: wasUnsynced}
 	t.clean[index] = p
 	t.cache.pages.Add(1)
 	if needsRewrite && t.writer != nil {

@@ -1,8 +1,9 @@
 package mirror
 
 import (
-	"fmt"
 	"slices"
+
+	"github.com/cairn-storage/cairn/internal/block"
 )
 
 // A cell is what a row of a decision table requires of one input.
@@ -29,7 +30,7 @@ func (r row[Decision]) matches(inputs []bool) bool {
 func findRow[Decision any](table []row[Decision], inputs ...bool) (row[Decision], error) {
 	i := slices.IndexFunc(table, func(r row[Decision]) bool { return r.matches(inputs) })
 	if i < 0 {
-		return row[Decision]{}, fmt.Errorf("%w: no case of recovery matches %v; report this bug", errViolation, inputs)
+		return row[Decision]{}, block.NewViolation("no case of recovery matches %v", inputs)
 	}
 	return table[i], nil
 }

@@ -1,14 +1,10 @@
 package mirror
 
-import (
-	"errors"
-	"fmt"
-)
+import "github.com/cairn-storage/cairn/internal/block"
 
 // This file asserts the invariants of DESIGN.md, apart from the code that maintains them. Each check
-// precedes the step that would do harm, so a violation leaves the disk as a crash would.
-
-var errViolation = errors.New("an internal check has stopped the replica")
+// precedes the step that would do harm, so a violation leaves the disk as a crash would. The
+// layers below have a file like this one, and stop the replica in the same way.
 
 // Violation returns the broken invariant that has stopped the replica, or nil. Such a replica neither
 // leads nor follows until it is opened again.
@@ -18,11 +14,15 @@ func (r *Replica) Violation() error {
 	return r.violation
 }
 
-// stopOnViolation stops the replica, and returns its first violation.
 func (r *Replica) stopOnViolation(format string, args ...any) error {
+	return r.handleViolation(block.NewViolation(format, args...))
+}
+
+// handleViolation stops the replica, and returns its first violation.
+func (r *Replica) handleViolation(violation error) error {
 	r.mu.Lock()
 	if r.violation == nil {
-		r.violation = fmt.Errorf("%w: %s; report this bug, and restart the node", errViolation, fmt.Sprintf(format, args...))
+		r.violation = violation
 	}
 	err := r.violation
 	r.endSession(err)

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/internal/block"
 )
 
 // TestViolationStopsReplica lets a primary do what only a bug could.
@@ -47,7 +48,7 @@ func TestViolationStopsReplica(t *testing.T) {
 				w.mu.Unlock()
 				err := bug(p)
 				w.mu.Lock()
-				if found := p.r.Violation(); err == nil || !errors.Is(found, errViolation) || !strings.Contains(found.Error(), want) {
+				if found := p.r.Violation(); err == nil || !errors.Is(found, block.ErrViolation) || !strings.Contains(found.Error(), want) {
 					t.Fatalf("the call returns %v, and the violation is %v", err, found)
 				}
 				if w.pass(time.Second); a.running.primary != nil || w.term != term {

@@ -20,7 +20,7 @@ var ErrLogDamaged = errors.New("the write log is damaged or missing, so the repl
 func (r *Replica) newLog() *writelog.Device {
 	return writelog.New(writelog.Config{
 		Store: r.cfg.Store, Budget: r.cfg.LogBudget, Logger: r.cfg.Logger, Timeout: r.cfg.Timeout, Shape: r.cfg.logShape,
-		Filled: r.advanceLog,
+		Filled: r.advanceLog, Violated: r.handleViolation,
 		Failed: func() { _ = r.syncOrEndSession() }, // The caller of the log gets the same error.
 	})
 }

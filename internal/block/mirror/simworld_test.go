@@ -376,6 +376,10 @@ func (p *process) open() {
 	}
 	var replica *Replica
 	cfg.Failed = func() {
+		if replica == nil {
+			p.failf("%s: an invariant is broken while the replica opens", p.id)
+			return
+		}
 		if err := replica.Violation(); err != nil && !p.expectsViolation {
 			p.failf("%s: %v", p.id, err)
 		}

@@ -389,7 +389,10 @@ func (r *Replica) syncOrEndSession() error {
 }
 
 func (r *Replica) checksumConfig() checksum.Config {
-	return checksum.Config{Cache: r.cfg.SumCache, Logger: r.cfg.Logger, SyncData: r.syncOrEndSession, SumsPerPage: r.cfg.sumsPerPage, ChangeShape: r.cfg.changeShape}
+	return checksum.Config{
+		Cache: r.cfg.SumCache, Logger: r.cfg.Logger, SyncData: r.syncOrEndSession, Violated: r.handleViolation,
+		SumsPerPage: r.cfg.sumsPerPage, ChangeShape: r.cfg.changeShape,
+	}
 }
 
 // Rewrite calls replace to change the data of a closed replica, as in a revert or clone. replace

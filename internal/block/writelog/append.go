@@ -75,6 +75,9 @@ func (d *Device) append(ctx context.Context, r record) error {
 	}
 	// The kernel would have to read a page that the write covers only in part.
 	size := s.size + int64(len(b))
+	if err := d.assertFits(size); err != nil {
+		return err
+	}
 	padded := roundUp(size, blockSize)
 	if r.kind == kindWrite {
 		withRevocations := roundUp(size+int64(len(d.index)+1)*headerSize, allocationStep)
@@ -183,6 +186,9 @@ func (d *Device) updateSuperblock(ctx context.Context, change func(*superblock))
 	next.Synced, next.Position = d.logSync.synced, position
 	d.mu.Unlock()
 	change(&next)
+	if err := d.assertSuperblock(next); err != nil {
+		return err
+	}
 	err := d.writeSuperblock(ctx, d.file, next)
 	if err == nil {
 		err = d.syncUpTo(&d.logSync, d.file, always)

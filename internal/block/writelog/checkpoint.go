@@ -121,6 +121,9 @@ func (d *Device) retire(ctx context.Context, s *segment, save func() error) erro
 	if !s.isDrained {
 		return wrap(errUndone)
 	}
+	if err := d.assertCanRetire(s); err != nil {
+		return err
+	}
 	next := d.current
 	if err := d.updateSuperblock(ctx, func(super *superblock) { super.First, super.IsComplete = next.first, !next.isIncomplete }); err != nil {
 		return err
@@ -146,9 +149,12 @@ func (d *Device) drain(ctx context.Context, s *segment) error {
 	if err := d.syncLog(); err != nil {
 		return err
 	}
+	if err := d.assertRecordsAreDurable(s); err != nil {
+		return err
+	}
 	d.mu.Lock()
 	blocks, direct := d.blocksOf(s), d.lastDirect
-	s.isDrained = true
+	s.isDrained, s.lastInStore = true, direct
 	d.mu.Unlock()
 	if len(blocks) == 0 {
 		return d.syncStore(direct)
@@ -159,7 +165,7 @@ func (d *Device) drain(ctx context.Context, s *segment) error {
 			err = d.drainUnchanged(ctx, batch)
 		}
 	}
-	if err != nil {
+	if s.lastInStore = d.countDrain(); err != nil {
 		if errors.Is(err, cairn.ErrCorrupt) { // A sync tells the owner if the store was truncated.
 			err = cmp.Or(d.syncStore(always), err)
 		}

@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/time/rate"
@@ -42,6 +43,8 @@ type Config struct {
 	Filled func()
 	// Failed is called after a call other than Flush has met a failed sync. It may call Flush.
 	Failed func()
+	// Violated receives the broken invariants. It may be nil.
+	Violated block.ViolationHandler
 	// Timeout is how long a checkpoint should take. A change waits up to five times as long for room.
 	Timeout time.Duration
 	Shape
@@ -116,6 +119,10 @@ type segment struct {
 	// isDrained is cleared if a failed change may have undone a part of the drain.
 	isDrained bool
 	changes   sync.WaitGroup // those that have not ended
+
+	// Only assertions read these: the number of those changes, and the count of storeSync for the drain.
+	openChanges atomic.Int32
+	lastInStore uint64
 }
 
 // New returns a device without a log.

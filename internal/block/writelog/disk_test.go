@@ -127,7 +127,10 @@ func newFixture(t *testing.T, shape Shape, blocks int) *fixture {
 }
 
 func (f *fixture) create(shape Shape) {
-	f.Device = New(Config{Store: f.store, Shape: shape, Timeout: time.Second, Filled: doNothing, Failed: func() { f.failures++ }})
+	f.Device = New(Config{
+		Store: f.store, Shape: shape, Timeout: time.Second, Filled: doNothing, Failed: func() { f.failures++ },
+		Violated: failAtEnd(f.t),
+	})
 }
 
 // restart loads the log in a new process.

@@ -42,15 +42,18 @@ func (d *Device) announce(ctx context.Context, way route, r drivers.Range) (end 
 	if err = d.admit(way, r); err == nil {
 		err = d.addIntent(ctx, way, r)
 	}
-	if errors.Is(err, errBypassed) {
-		defer d.appending.release()
-		return d.current.beginChange(), d.markIncomplete(ctx)
+	s, isBypassed := d.current, errors.Is(err, errBypassed)
+	end, intent := s.beginChange(), s.lastIntent
+	if isBypassed {
+		err = d.markIncomplete(ctx)
 	}
-	end, intent := d.current.beginChange(), d.current.lastIntent
-	if d.appending.release(); err != nil {
+	if d.appending.release(); err == nil && !isBypassed {
+		err = d.syncUpTo(&d.logSync, d.file, intent)
+	}
+	if err != nil {
 		return end, err
 	}
-	return end, d.syncUpTo(&d.logSync, d.file, intent)
+	return end, d.assertAnnounced(s, way, r, intent)
 }
 
 // announceAhead adds the intents that fit the current segment. The first change syncs them all.

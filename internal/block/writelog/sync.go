@@ -89,10 +89,19 @@ func (d *Device) syncLog() error {
 	return d.syncUpTo(&d.logSync, file, written)
 }
 
-func (d *Device) countDirectChange() {
+// countDirectChange returns the count of storeSync that makes the change durable.
+func (d *Device) countDirectChange() uint64 {
 	defer d.lock()()
 	d.storeSync.written++
 	d.lastDirect = d.storeSync.written
+	return d.lastDirect
+}
+
+// countDrain is like countDirectChange, but no flush waits for what the log has too.
+func (d *Device) countDrain() uint64 {
+	defer d.lock()()
+	d.storeSync.written++
+	return d.storeSync.written
 }
 
 // SyncRecords makes it durable where all completed changes were, but not all their data.

@@ -116,7 +116,13 @@ func (d *Device) writeToLog(ctx context.Context, p []byte, r drivers.Range) (end
 
 func (s *segment) beginChange() (end func()) {
 	s.changes.Add(1)
-	return s.changes.Done
+	s.openChanges.Add(1)
+	return s.endChange
+}
+
+func (s *segment) endChange() {
+	s.openChanges.Add(-1)
+	s.changes.Done()
 }
 
 // edgesOf returns the blocks in which a change leaves some of the old data.
@@ -174,10 +180,14 @@ func (d *Device) replaceLogged(ctx context.Context, r drivers.Range, change func
 		}
 	}
 	err = change()
-	if d.countDirectChange(); err != nil {
+	count := d.countDirectChange()
+	if err != nil {
 		return err
 	}
 	if err := d.syncStore(always); err != nil {
+		return err
+	}
+	if err := d.assertStoreIsDurable(count); err != nil {
 		return err
 	}
 	d.appending.acquire()
