@@ -1238,10 +1238,10 @@ const file_cairn_v1_access_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
 	"\x10AnnotationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\";\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"@\n" +
 	"\vNewPassword\x12\x10\n" +
-	"\x03who\x18\x01 \x01(\tR\x03who\x12\x1a\n" +
-	"\bpassword\x18\x02 \x01(\tR\bpassword\"\x80\x04\n" +
+	"\x03who\x18\x01 \x01(\tR\x03who\x12\x1f\n" +
+	"\bpassword\x18\x02 \x01(\tB\x03\x80\x01\x01R\bpassword\"\x85\x04\n" +
 	"\x12AllowAccessRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12.\n" +
 	"\x06target\x18\x02 \x01(\v2\x16.cairn.v1.AccessTargetR\x06target\x12\x12\n" +
@@ -1250,8 +1250,8 @@ const file_cairn_v1_access_proto_rawDesc = "" +
 	"\x05level\x18\x05 \x01(\tR\x05level\x12F\n" +
 	"\bmetadata\x18\x06 \x03(\v2*.cairn.v1.AllowAccessRequest.MetadataEntryR\bmetadata\x12O\n" +
 	"\vannotations\x18\a \x03(\v2-.cairn.v1.AllowAccessRequest.AnnotationsEntryR\vannotations\x12\x1c\n" +
-	"\texclusive\x18\b \x01(\bR\texclusive\x12\x1a\n" +
-	"\bpassword\x18\t \x01(\tR\bpassword\x1a;\n" +
+	"\texclusive\x18\b \x01(\bR\texclusive\x12\x1f\n" +
+	"\bpassword\x18\t \x01(\tB\x03\x80\x01\x01R\bpassword\x1a;\n" +
 	"\rMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
@@ -1281,12 +1281,12 @@ const file_cairn_v1_access_proto_rawDesc = "" +
 	"\x05rules\x18\x01 \x03(\v2\x14.cairn.v1.AccessRuleR\x05rules\x123\n" +
 	"\tpasswords\x18\x02 \x03(\v2\x15.cairn.v1.NewPasswordR\tpasswords\x12\x14\n" +
 	"\x05event\x18\x03 \x01(\x04R\x05event\x12\"\n" +
-	"\x04task\x18\x04 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\xa6\x01\n" +
+	"\x04task\x18\x04 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\xab\x01\n" +
 	"\x14ResetPasswordRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12.\n" +
 	"\x06target\x18\x02 \x01(\v2\x16.cairn.v1.AccessTargetR\x06target\x12\x12\n" +
-	"\x04user\x18\x03 \x01(\tR\x04user\x12\x1a\n" +
-	"\bpassword\x18\x04 \x01(\tR\bpassword\"\xb6\x01\n" +
+	"\x04user\x18\x03 \x01(\tR\x04user\x12\x1f\n" +
+	"\bpassword\x18\x04 \x01(\tB\x03\x80\x01\x01R\bpassword\"\xb6\x01\n" +
 	"\x15ResetPasswordResponse\x121\n" +
 	"\bpassword\x18\x01 \x01(\v2\x15.cairn.v1.NewPasswordR\bpassword\x120\n" +
 	"\atargets\x18\x02 \x03(\v2\x16.cairn.v1.AccessTargetR\atargets\x12\x14\n" +

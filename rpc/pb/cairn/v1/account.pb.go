@@ -1659,11 +1659,11 @@ const file_cairn_v1_account_proto_rawDesc = "" +
 	"\x0fdefault_project\x18\x05 \x01(\tR\x0edefaultProject\x12\x1a\n" +
 	"\bdisabled\x18\x06 \x01(\bR\bdisabled\x12!\n" +
 	"\fhas_password\x18\a \x01(\bR\vhasPassword\x12%\n" +
-	"\x05roles\x18\b \x03(\v2\x0f.cairn.v1.GrantR\x05roles\"\x89\x01\n" +
+	"\x05roles\x18\b \x03(\v2\x0f.cairn.v1.GrantR\x05roles\"\x8e\x01\n" +
 	"\x14CreateAccountRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12%\n" +
-	"\x04user\x18\x02 \x01(\v2\x11.cairn.v1.AccountR\x04user\x12\x1a\n" +
-	"\bpassword\x18\x03 \x01(\tR\bpassword\">\n" +
+	"\x04user\x18\x02 \x01(\v2\x11.cairn.v1.AccountR\x04user\x12\x1f\n" +
+	"\bpassword\x18\x03 \x01(\tB\x03\x80\x01\x01R\bpassword\">\n" +
 	"\x15CreateAccountResponse\x12%\n" +
 	"\x04user\x18\x01 \x01(\v2\x11.cairn.v1.AccountR\x04user\"K\n" +
 	"\x11GetAccountRequest\x12\x12\n" +
@@ -1678,7 +1678,7 @@ const file_cairn_v1_account_proto_rawDesc = "" +
 	"page_token\x18\x03 \x01(\tR\tpageToken\"g\n" +
 	"\x14ListAccountsResponse\x12'\n" +
 	"\x05users\x18\x01 \x03(\v2\x11.cairn.v1.AccountR\x05users\x12&\n" +
-	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"\x8d\x03\n" +
+	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"\x92\x03\n" +
 	"\x14UpdateAccountRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x12\n" +
 	"\x04user\x18\x02 \x01(\tR\x04user\x12&\n" +
@@ -1686,8 +1686,8 @@ const file_cairn_v1_account_proto_rawDesc = "" +
 	"\vdescription\x18\x04 \x01(\tH\x01R\vdescription\x88\x01\x01\x12\x19\n" +
 	"\x05email\x18\x05 \x01(\tH\x02R\x05email\x88\x01\x01\x12,\n" +
 	"\x0fdefault_project\x18\x06 \x01(\tH\x03R\x0edefaultProject\x88\x01\x01\x12\x1f\n" +
-	"\bdisabled\x18\a \x01(\bH\x04R\bdisabled\x88\x01\x01\x12\x1f\n" +
-	"\bpassword\x18\b \x01(\tH\x05R\bpassword\x88\x01\x01B\x0f\n" +
+	"\bdisabled\x18\a \x01(\bH\x04R\bdisabled\x88\x01\x01\x12$\n" +
+	"\bpassword\x18\b \x01(\tB\x03\x80\x01\x01H\x05R\bpassword\x88\x01\x01B\x0f\n" +
 	"\r_display_nameB\x0e\n" +
 	"\f_descriptionB\b\n" +
 	"\x06_emailB\x12\n" +
@@ -1695,12 +1695,12 @@ const file_cairn_v1_account_proto_rawDesc = "" +
 	"\t_disabledB\v\n" +
 	"\t_password\">\n" +
 	"\x15UpdateAccountResponse\x12%\n" +
-	"\x04user\x18\x01 \x01(\v2\x11.cairn.v1.AccountR\x04user\"\x97\x01\n" +
+	"\x04user\x18\x01 \x01(\v2\x11.cairn.v1.AccountR\x04user\"\xa1\x01\n" +
 	"\x12SetPasswordRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x12\n" +
-	"\x04user\x18\x02 \x01(\tR\x04user\x12\x1a\n" +
-	"\bpassword\x18\x03 \x01(\tR\bpassword\x12!\n" +
-	"\fold_password\x18\x04 \x01(\tR\voldPassword\"\x15\n" +
+	"\x04user\x18\x02 \x01(\tR\x04user\x12\x1f\n" +
+	"\bpassword\x18\x03 \x01(\tB\x03\x80\x01\x01R\bpassword\x12&\n" +
+	"\fold_password\x18\x04 \x01(\tB\x03\x80\x01\x01R\voldPassword\"\x15\n" +
 	"\x13SetPasswordResponse\"j\n" +
 	"\x11AssignRoleRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12%\n" +
@@ -1709,10 +1709,10 @@ const file_cairn_v1_account_proto_rawDesc = "" +
 	"\x13UnassignRoleRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12%\n" +
 	"\x05grant\x18\x02 \x01(\v2\x0f.cairn.v1.GrantR\x05grant\"\x16\n" +
-	"\x14UnassignRoleResponse\"^\n" +
+	"\x14UnassignRoleResponse\"c\n" +
 	"\x14RevokeSessionRequest\x12.\n" +
-	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x16\n" +
-	"\x06secret\x18\x02 \x01(\tR\x06secret\"\x17\n" +
+	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x1b\n" +
+	"\x06secret\x18\x02 \x01(\tB\x03\x80\x01\x01R\x06secret\"\x17\n" +
 	"\x15RevokeSessionResponse\"\xd1\x01\n" +
 	"\aProject\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12!\n" +

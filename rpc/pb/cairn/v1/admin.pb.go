@@ -3804,9 +3804,9 @@ const file_cairn_v1_admin_proto_rawDesc = "" +
 	"\x13RefreshUserResponse\x12 \n" +
 	"\vcertificate\x18\x01 \x01(\tR\vcertificate\x12\x0e\n" +
 	"\x02ca\x18\x02 \x01(\tR\x02ca\"\x14\n" +
-	"\x12CreateLoginRequest\"F\n" +
-	"\x13CreateLoginResponse\x12\x10\n" +
-	"\x03url\x18\x01 \x01(\tR\x03url\x12\x1d\n" +
+	"\x12CreateLoginRequest\"K\n" +
+	"\x13CreateLoginResponse\x12\x15\n" +
+	"\x03url\x18\x01 \x01(\tB\x03\x80\x01\x01R\x03url\x12\x1d\n" +
 	"\n" +
 	"expires_at\x18\x02 \x01(\tR\texpiresAt\"\xf3\x01\n" +
 	"\x05Event\x12\x10\n" +

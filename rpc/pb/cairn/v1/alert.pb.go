@@ -634,18 +634,18 @@ const file_cairn_v1_alert_proto_rawDesc = "" +
 	"\x06server\x18\x02 \x01(\tR\x06server\x12\x12\n" +
 	"\x04from\x18\x03 \x01(\tR\x04from\x12\x10\n" +
 	"\x03tls\x18\x04 \x01(\tR\x03tls\x12\x12\n" +
-	"\x04user\x18\x05 \x01(\tR\x04user\"\xe0\x01\n" +
+	"\x04user\x18\x05 \x01(\tR\x04user\"\xef\x01\n" +
 	"\x0fAddAlertRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12'\n" +
-	"\x04mail\x18\x03 \x01(\v2\x13.cairn.v1.AlertMailR\x04mail\x12\x1a\n" +
-	"\bpassword\x18\x04 \x01(\tR\bpassword\x12\x1f\n" +
-	"\vwebhook_url\x18\x05 \x01(\tR\n" +
-	"webhookUrl\x12#\n" +
-	"\rheartbeat_url\x18\x06 \x01(\tR\fheartbeatUrl\"`\n" +
+	"\x04mail\x18\x03 \x01(\v2\x13.cairn.v1.AlertMailR\x04mail\x12\x1f\n" +
+	"\bpassword\x18\x04 \x01(\tB\x03\x80\x01\x01R\bpassword\x12$\n" +
+	"\vwebhook_url\x18\x05 \x01(\tB\x03\x80\x01\x01R\n" +
+	"webhookUrl\x12(\n" +
+	"\rheartbeat_url\x18\x06 \x01(\tB\x03\x80\x01\x01R\fheartbeatUrl\"e\n" +
 	"\x10AddAlertResponse\x12%\n" +
-	"\x05alert\x18\x01 \x01(\v2\x0f.cairn.v1.AlertR\x05alert\x12%\n" +
-	"\x0esigning_secret\x18\x02 \x01(\tR\rsigningSecret\"7\n" +
+	"\x05alert\x18\x01 \x01(\v2\x0f.cairn.v1.AlertR\x05alert\x12*\n" +
+	"\x0esigning_secret\x18\x02 \x01(\tB\x03\x80\x01\x01R\rsigningSecret\"7\n" +
 	"\x11ListAlertsRequest\x12\"\n" +
 	"\x04read\x18\x01 \x01(\v2\x0e.cairn.v1.ReadR\x04read\"=\n" +
 	"\x12ListAlertsResponse\x12'\n" +

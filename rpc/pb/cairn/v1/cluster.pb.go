@@ -5745,10 +5745,10 @@ const file_cairn_v1_cluster_proto_rawDesc = "" +
 	"repository\x18\x02 \x01(\tR\n" +
 	"repository\x12\x12\n" +
 	"\x04when\x18\x03 \x01(\tR\x04when\x12\x12\n" +
-	"\x04keep\x18\x04 \x01(\tR\x04keep\":\n" +
-	"\x18PlanStateBackupsResponse\x12\x1e\n" +
+	"\x04keep\x18\x04 \x01(\tR\x04keep\"?\n" +
+	"\x18PlanStateBackupsResponse\x12#\n" +
 	"\n" +
-	"passphrase\x18\x01 \x01(\tR\n" +
+	"passphrase\x18\x01 \x01(\tB\x03\x80\x01\x01R\n" +
 	"passphrase\"G\n" +
 	"\x15ConfirmRestoreRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\"\x18\n" +
@@ -5936,9 +5936,9 @@ const file_cairn_v1_cluster_proto_rawDesc = "" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1f\n" +
 	"\vttl_seconds\x18\x03 \x01(\x03R\n" +
 	"ttlSeconds\x12\x16\n" +
-	"\x06rejoin\x18\x04 \x01(\bR\x06rejoin\"^\n" +
-	"\x17CreateNodeTokenResponse\x12\x14\n" +
-	"\x05token\x18\x01 \x01(\tR\x05token\x12\x0e\n" +
+	"\x06rejoin\x18\x04 \x01(\bR\x06rejoin\"c\n" +
+	"\x17CreateNodeTokenResponse\x12\x19\n" +
+	"\x05token\x18\x01 \x01(\tB\x03\x80\x01\x01R\x05token\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x1d\n" +
 	"\n" +
 	"expires_at\x18\x03 \x01(\tR\texpiresAt\";\n" +

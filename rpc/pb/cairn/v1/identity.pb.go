@@ -918,10 +918,10 @@ const file_cairn_v1_identity_proto_rawDesc = "" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12(\n" +
 	"\x05token\x18\x02 \x01(\v2\x12.cairn.v1.ApiTokenR\x05token\x12\x1f\n" +
 	"\vttl_seconds\x18\x03 \x01(\x03R\n" +
-	"ttlSeconds\"W\n" +
+	"ttlSeconds\"\\\n" +
 	"\x13CreateTokenResponse\x12(\n" +
-	"\x05token\x18\x01 \x01(\v2\x12.cairn.v1.ApiTokenR\x05token\x12\x16\n" +
-	"\x06secret\x18\x02 \x01(\tR\x06secret\"\x87\x01\n" +
+	"\x05token\x18\x01 \x01(\v2\x12.cairn.v1.ApiTokenR\x05token\x12\x1b\n" +
+	"\x06secret\x18\x02 \x01(\tB\x03\x80\x01\x01R\x06secret\"\x87\x01\n" +
 	"\x11ListTokensRequest\x12\x12\n" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x12\"\n" +
 	"\x04read\x18\x02 \x01(\v2\x0e.cairn.v1.ReadR\x04read\x12\x1b\n" +

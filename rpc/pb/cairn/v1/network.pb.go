@@ -4870,7 +4870,7 @@ const file_cairn_v1_network_proto_rawDesc = "" +
 	"\x10AnnotationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x0f\n" +
-	"\r_display_name\"\x80\x04\n" +
+	"\r_display_name\"\x85\x04\n" +
 	"\x1cCreateSecurityServiceRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x18\n" +
 	"\aproject\x18\x02 \x01(\tR\aproject\x12\x12\n" +
@@ -4879,8 +4879,8 @@ const file_cairn_v1_network_proto_rawDesc = "" +
 	"\vdescription\x18\x05 \x01(\tR\vdescription\x12Y\n" +
 	"\vannotations\x18\x06 \x03(\v27.cairn.v1.CreateSecurityServiceRequest.AnnotationsEntryR\vannotations\x12\x12\n" +
 	"\x04kind\x18\a \x01(\tR\x04kind\x121\n" +
-	"\tdirectory\x18\b \x01(\v2\x13.cairn.v1.DirectoryR\tdirectory\x12\x1a\n" +
-	"\bpassword\x18\t \x01(\tR\bpassword\x12)\n" +
+	"\tdirectory\x18\b \x01(\v2\x13.cairn.v1.DirectoryR\tdirectory\x12\x1f\n" +
+	"\bpassword\x18\t \x01(\tB\x03\x80\x01\x01R\bpassword\x12)\n" +
 	"\x10allow_incomplete\x18\n" +
 	" \x01(\bR\x0fallowIncomplete\x1a>\n" +
 	"\x10AnnotationsEntry\x12\x10\n" +
@@ -4903,7 +4903,7 @@ const file_cairn_v1_network_proto_rawDesc = "" +
 	"page_token\x18\x04 \x01(\tR\tpageToken\"}\n" +
 	"\x1cListSecurityServicesResponse\x125\n" +
 	"\bservices\x18\x01 \x03(\v2\x19.cairn.v1.SecurityServiceR\bservices\x12&\n" +
-	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"\xed\x03\n" +
+	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"\xf2\x03\n" +
 	"\x1cUpdateSecurityServiceRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x18\n" +
 	"\aservice\x18\x02 \x01(\tR\aservice\x12\x18\n" +
@@ -4913,9 +4913,9 @@ const file_cairn_v1_network_proto_rawDesc = "" +
 	"\vdescription\x18\x06 \x01(\tH\x02R\vdescription\x88\x01\x01\x12\x17\n" +
 	"\x04kind\x18\a \x01(\tH\x03R\x04kind\x88\x01\x01\x121\n" +
 	"\tdirectory\x18\b \x01(\v2\x13.cairn.v1.DirectoryR\tdirectory\x12)\n" +
-	"\x10directory_fields\x18\t \x03(\tR\x0fdirectoryFields\x12\x1f\n" +
+	"\x10directory_fields\x18\t \x03(\tR\x0fdirectoryFields\x12$\n" +
 	"\bpassword\x18\n" +
-	" \x01(\tH\x04R\bpassword\x88\x01\x01\x12)\n" +
+	" \x01(\tB\x03\x80\x01\x01H\x04R\bpassword\x88\x01\x01\x12)\n" +
 	"\x10allow_incomplete\x18\v \x01(\bR\x0fallowIncompleteB\a\n" +
 	"\x05_nameB\x0f\n" +
 	"\r_display_nameB\x0e\n" +

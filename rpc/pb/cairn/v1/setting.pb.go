@@ -939,21 +939,21 @@ const file_cairn_v1_setting_proto_rawDesc = "" +
 	"\x16DisableProtocolRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\"\x19\n" +
-	"\x17DisableProtocolResponse\"\xa9\x02\n" +
+	"\x17DisableProtocolResponse\"\xb8\x02\n" +
 	"\x14AddRepositoryRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1a\n" +
-	"\blocation\x18\x03 \x01(\tR\blocation\x12\x1a\n" +
-	"\bpassword\x18\x04 \x01(\tR\bpassword\x12\"\n" +
-	"\raccess_key_id\x18\x05 \x01(\tR\vaccessKeyId\x12*\n" +
-	"\x11secret_access_key\x18\x06 \x01(\tR\x0fsecretAccessKey\x12\x1d\n" +
+	"\blocation\x18\x03 \x01(\tR\blocation\x12\x1f\n" +
+	"\bpassword\x18\x04 \x01(\tB\x03\x80\x01\x01R\bpassword\x12'\n" +
+	"\raccess_key_id\x18\x05 \x01(\tB\x03\x80\x01\x01R\vaccessKeyId\x12/\n" +
+	"\x11secret_access_key\x18\x06 \x01(\tB\x03\x80\x01\x01R\x0fsecretAccessKey\x12\x1d\n" +
 	"\amembers\x18\a \x01(\bH\x00R\amembers\x88\x01\x01\x12\x1a\n" +
 	"\brelocate\x18\b \x01(\bR\brelocateB\n" +
 	"\n" +
-	"\b_members\"`\n" +
+	"\b_members\"e\n" +
 	"\x15AddRepositoryResponse\x12+\n" +
-	"\asetting\x18\x01 \x01(\v2\x11.cairn.v1.SettingR\asetting\x12\x1a\n" +
-	"\bpassword\x18\x02 \x01(\tR\bpassword\"]\n" +
+	"\asetting\x18\x01 \x01(\v2\x11.cairn.v1.SettingR\asetting\x12\x1f\n" +
+	"\bpassword\x18\x02 \x01(\tB\x03\x80\x01\x01R\bpassword\"]\n" +
 	"\x17RemoveRepositoryRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\"\x1a\n" +

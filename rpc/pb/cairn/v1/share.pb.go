@@ -4619,14 +4619,14 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\aproject\x18\x03 \x01(\tR\aproject\x12\x1f\n" +
 	"\vttl_seconds\x18\x04 \x01(\x03R\n" +
 	"ttlSeconds\x12\x1a\n" +
-	"\bwithdraw\x18\x05 \x01(\bR\bwithdraw\"E\n" +
-	"\x12OfferShareResponse\x12\x10\n" +
-	"\x03key\x18\x01 \x01(\tR\x03key\x12\x1d\n" +
+	"\bwithdraw\x18\x05 \x01(\bR\bwithdraw\"J\n" +
+	"\x12OfferShareResponse\x12\x15\n" +
+	"\x03key\x18\x01 \x01(\tB\x03\x80\x01\x01R\x03key\x12\x1d\n" +
 	"\n" +
-	"expires_at\x18\x02 \x01(\tR\texpiresAt\"\xa7\x01\n" +
+	"expires_at\x18\x02 \x01(\tR\texpiresAt\"\xac\x01\n" +
 	"\x12AcceptShareRequest\x12.\n" +
-	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x10\n" +
-	"\x03key\x18\x02 \x01(\tR\x03key\x12\x18\n" +
+	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x15\n" +
+	"\x03key\x18\x02 \x01(\tB\x03\x80\x01\x01R\x03key\x12\x18\n" +
 	"\aproject\x18\x03 \x01(\tR\aproject\x12\x12\n" +
 	"\x04name\x18\x04 \x01(\tR\x04name\x12!\n" +
 	"\fclose_access\x18\x05 \x01(\bR\vcloseAccess\"\xc1\x01\n" +

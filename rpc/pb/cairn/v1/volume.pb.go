@@ -2057,7 +2057,7 @@ var File_cairn_v1_volume_proto protoreflect.FileDescriptor
 
 const file_cairn_v1_volume_proto_rawDesc = "" +
 	"\n" +
-	"\x15cairn/v1/volume.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\x1a\x14cairn/v1/share.proto\"\xd4\x02\n" +
+	"\x15cairn/v1/volume.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\x1a\x14cairn/v1/share.proto\"\xd9\x02\n" +
 	"\n" +
 	"Attachment\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
@@ -2066,8 +2066,8 @@ const file_cairn_v1_volume_proto_rawDesc = "" +
 	"\x05level\x18\x04 \x01(\tR\x05level\x12\x14\n" +
 	"\x05state\x18\x05 \x01(\tR\x05state\x12\x1d\n" +
 	"\n" +
-	"created_at\x18\x06 \x01(\tR\tcreatedAt\x12\x12\n" +
-	"\x04urls\x18\a \x03(\tR\x04urls\x12\x1c\n" +
+	"created_at\x18\x06 \x01(\tR\tcreatedAt\x12\x17\n" +
+	"\x04urls\x18\a \x03(\tB\x03\x80\x01\x01R\x04urls\x12\x1c\n" +
 	"\tinitiator\x18\b \x01(\tR\tinitiator\x124\n" +
 	"\n" +
 	"connection\x18\t \x01(\v2\x14.cairn.v1.ConnectionR\n" +
@@ -2080,7 +2080,7 @@ const file_cairn_v1_volume_proto_rawDesc = "" +
 	"\n" +
 	"Connection\x12.\n" +
 	"\x12driver_volume_type\x18\x01 \x01(\tR\x12driver_volume_type\x12,\n" +
-	"\x04data\x18\x02 \x01(\v2\x18.cairn.v1.ConnectionDataR\x04data\"\xf9\a\n" +
+	"\x04data\x18\x02 \x01(\v2\x18.cairn.v1.ConnectionDataR\x04data\"\x88\b\n" +
 	"\x0eConnectionData\x12\x1c\n" +
 	"\tvolume_id\x18\x01 \x01(\tR\tvolume_id\x12 \n" +
 	"\vaccess_mode\x18\x02 \x01(\tR\vaccess_mode\x12\x18\n" +
@@ -2099,11 +2099,11 @@ const file_cairn_v1_volume_proto_rawDesc = "" +
 	" \x03(\tR\vtarget_iqns\x12 \n" +
 	"\vtarget_luns\x18\v \x03(\x05R\vtarget_luns\x12%\n" +
 	"\vauth_method\x18\f \x01(\tH\x03R\vauth_method\x88\x01\x01\x12)\n" +
-	"\rauth_username\x18\r \x01(\tH\x04R\rauth_username\x88\x01\x01\x12)\n" +
-	"\rauth_password\x18\x0e \x01(\tH\x05R\rauth_password\x88\x01\x01\x127\n" +
-	"\x14target_auth_username\x18\x0f \x01(\tH\x06R\x14target_auth_username\x88\x01\x01\x127\n" +
-	"\x14target_auth_password\x18\x10 \x01(\tH\aR\x14target_auth_password\x88\x01\x01\x12%\n" +
-	"\vexport_name\x18\x11 \x01(\tH\bR\vexport_name\x88\x01\x01\x12\x15\n" +
+	"\rauth_username\x18\r \x01(\tH\x04R\rauth_username\x88\x01\x01\x12.\n" +
+	"\rauth_password\x18\x0e \x01(\tB\x03\x80\x01\x01H\x05R\rauth_password\x88\x01\x01\x127\n" +
+	"\x14target_auth_username\x18\x0f \x01(\tH\x06R\x14target_auth_username\x88\x01\x01\x12<\n" +
+	"\x14target_auth_password\x18\x10 \x01(\tB\x03\x80\x01\x01H\aR\x14target_auth_password\x88\x01\x01\x12*\n" +
+	"\vexport_name\x18\x11 \x01(\tB\x03\x80\x01\x01H\bR\vexport_name\x88\x01\x01\x12\x15\n" +
 	"\x03tls\x18\x12 \x01(\bH\tR\x03tls\x88\x01\x01\x12D\n" +
 	"\tqos_specs\x18\x13 \x03(\v2&.cairn.v1.ConnectionData.QosSpecsEntryR\tqos_specs\x1a;\n" +
 	"\rQosSpecsEntry\x12\x10\n" +

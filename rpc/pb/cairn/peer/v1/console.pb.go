@@ -126,9 +126,9 @@ var File_cairn_peer_v1_console_proto protoreflect.FileDescriptor
 
 const file_cairn_peer_v1_console_proto_rawDesc = "" +
 	"\n" +
-	"\x1bcairn/peer/v1/console.proto\x12\rcairn.peer.v1\",\n" +
-	"\x12RedeemLoginRequest\x12\x16\n" +
-	"\x06secret\x18\x01 \x01(\tR\x06secret\"A\n" +
+	"\x1bcairn/peer/v1/console.proto\x12\rcairn.peer.v1\"1\n" +
+	"\x12RedeemLoginRequest\x12\x1b\n" +
+	"\x06secret\x18\x01 \x01(\tB\x03\x80\x01\x01R\x06secret\"A\n" +
 	"\x13RedeemLoginResponse\x12\x12\n" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x12\x16\n" +
 	"\x06serial\x18\x02 \x01(\tR\x06serial2f\n" +

@@ -1860,21 +1860,21 @@ const file_cairn_peer_v1_peer_proto_rawDesc = "" +
 	"\twall_time\x18\x03 \x01(\x03R\bwallTime\x120\n" +
 	"\aprocess\x18\x04 \x01(\v2\x16.cairn.peer.v1.ProcessR\aprocess\"(\n" +
 	"\x10AnnounceResponse\x12\x14\n" +
-	"\x05index\x18\x01 \x01(\x04R\x05index\"\xcb\x01\n" +
+	"\x05index\x18\x01 \x01(\x04R\x05index\"\xd0\x01\n" +
 	"\vJoinRequest\x12\x19\n" +
-	"\btoken_id\x18\x01 \x01(\tR\atokenId\x12\x16\n" +
-	"\x06secret\x18\x02 \x01(\fR\x06secret\x12/\n" +
+	"\btoken_id\x18\x01 \x01(\tR\atokenId\x12\x1b\n" +
+	"\x06secret\x18\x02 \x01(\fB\x03\x80\x01\x01R\x06secret\x12/\n" +
 	"\x13certificate_request\x18\x03 \x01(\fR\x12certificateRequest\x12\x1b\n" +
 	"\twall_time\x18\x04 \x01(\x03R\bwallTime\x12'\n" +
 	"\x0fcommand_version\x18\x05 \x01(\rR\x0ecommandVersion\x12\x12\n" +
-	"\x04name\x18\x06 \x01(\tR\x04name\"\xc7\x03\n" +
+	"\x04name\x18\x06 \x01(\tR\x04name\"\xd6\x03\n" +
 	"\fJoinResponse\x12 \n" +
 	"\vcertificate\x18\x01 \x01(\fR\vcertificate\x12:\n" +
-	"\x19authority_certificate_pem\x18\x02 \x01(\fR\x17authorityCertificatePem\x12*\n" +
-	"\x11authority_key_pem\x18\x03 \x01(\fR\x0fauthorityKeyPem\x12\x1d\n" +
+	"\x19authority_certificate_pem\x18\x02 \x01(\fR\x17authorityCertificatePem\x12/\n" +
+	"\x11authority_key_pem\x18\x03 \x01(\fB\x03\x80\x01\x01R\x0fauthorityKeyPem\x12\"\n" +
 	"\n" +
-	"gossip_key\x18\x04 \x01(\fR\tgossipKey\x12\x1f\n" +
-	"\vcluster_key\x18\x05 \x01(\fR\n" +
+	"gossip_key\x18\x04 \x01(\fB\x03\x80\x01\x01R\tgossipKey\x12$\n" +
+	"\vcluster_key\x18\x05 \x01(\fB\x03\x80\x01\x01R\n" +
 	"clusterKey\x124\n" +
 	"\acluster\x18\x06 \x01(\v2\x1a.cairn.peer.v1.ClusterInfoR\acluster\x12%\n" +
 	"\x0epeer_addresses\x18\a \x03(\tR\rpeerAddresses\x12\x1b\n" +
@@ -1896,10 +1896,10 @@ const file_cairn_peer_v1_peer_proto_rawDesc = "" +
 	"\x17RenewCertificateRequest\x12/\n" +
 	"\x13certificate_request\x18\x01 \x01(\fR\x12certificateRequest\"<\n" +
 	"\x18RenewCertificateResponse\x12 \n" +
-	"\vcertificate\x18\x01 \x01(\fR\vcertificate\"n\n" +
+	"\vcertificate\x18\x01 \x01(\fR\vcertificate\"s\n" +
 	"\x14TakeAuthorityRequest\x12'\n" +
-	"\x0fcertificate_pem\x18\x01 \x01(\fR\x0ecertificatePem\x12\x17\n" +
-	"\akey_pem\x18\x02 \x01(\fR\x06keyPem\x12\x14\n" +
+	"\x0fcertificate_pem\x18\x01 \x01(\fR\x0ecertificatePem\x12\x1c\n" +
+	"\akey_pem\x18\x02 \x01(\fB\x03\x80\x01\x01R\x06keyPem\x12\x14\n" +
 	"\x05adopt\x18\x03 \x01(\bR\x05adopt\"\x17\n" +
 	"\x15TakeAuthorityResponse\"\x0f\n" +
 	"\rBackupRequest\"$\n" +
