@@ -123,6 +123,9 @@ const (
 	LoopSetting     Loop = "setting"     // Applies a protocol or repository that is set for the cluster.
 )
 
+// LoopPermissions converts the permissions and access lists of an SMB share's existing files.
+const LoopPermissions Loop = "permissions"
+
 // LoopStateBackup saves the cluster's state in a repository. Only the leader runs it.
 const LoopStateBackup Loop = "state_backup"
 

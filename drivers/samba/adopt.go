@@ -26,12 +26,7 @@ const (
 // the file. Other domains are unchanged. The hashes in the value remain valid, because they cover
 // the file system's own permissions, not the ACL.
 func AdoptACL(acl []byte, owner uint32, cluster string) []byte {
-	var own []byte
-	sum := domainHash(cluster)
-	for i := 0; i < domainSize; i += 4 {
-		own = binary.LittleEndian.AppendUint32(own, binary.BigEndian.Uint32(sum[i:]))
-	}
-	adopted := acl
+	own, adopted := clusterDomain(cluster), acl
 	for rest := acl; ; {
 		_, rest, _ = bytes.Cut(rest, []byte(sidPrefix))
 		if len(rest) < domainSize+4 {
@@ -57,6 +52,15 @@ func replaceUsers(acl []byte, successors map[uint32]uint32) []byte {
 			binary.LittleEndian.PutUint32(rest[domainSize:], 2*uid+ridBase)
 		}
 	}
+}
+
+// clusterDomain returns the stored form of the domain in the SIDs of a cluster's users.
+func clusterDomain(cluster string) (domain []byte) {
+	sum := domainHash(cluster)
+	for i := 0; i < domainSize; i += 4 {
+		domain = binary.LittleEndian.AppendUint32(domain, binary.BigEndian.Uint32(sum[i:]))
+	}
+	return domain
 }
 
 func domainHash(cluster string) [sha256.Size]byte { return sha256.Sum256([]byte("smb\x00" + cluster)) }

@@ -41,7 +41,10 @@ type Config struct {
 	// export fails with cairn.ErrNotSupported.
 	IgnoreSize bool
 	// Used returns how many bytes an export occupies, without blocking. Nil counts as 0 bytes.
-	Used   func(drivers.ExportID) int64
+	Used func(drivers.ExportID) int64
+	// Warn, if set, receives why the permissions of a replica's files need attention, and nil when
+	// they no longer do. It must not block.
+	Warn   func(cairn.ReplicaID, error)
 	Guard  drivers.Guard
 	Logger *slog.Logger
 }

@@ -2,6 +2,7 @@ package samba
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"sync"
 	"time"
@@ -16,6 +17,8 @@ const (
 	// A failed conversion is repeated after a pause that doubles between these limits.
 	minConversionPause = time.Minute
 	maxConversionPause = 24 * time.Hour
+	// While files are exposed, each pause is this many times as long as the walk before it.
+	exposedPauseFactor = 100
 )
 
 // conversions runs one goroutine for each export whose permissions are being converted.
@@ -81,30 +84,64 @@ func (e *Exporter) updateConversion(ctx context.Context, name string, spec drive
 	current, wanted := e.desiredSettings(name)
 	if !wanted || current.readOnly {
 		e.mu.Unlock()
-		return e.conversions.stop(ctx, spec.ID)
+		return e.stopConversion(ctx, spec.ID)
 	}
 	wait, endWait := context.WithTimeout(ctx, conversionWait)
 	defer endWait()
-	e.conversions.start(spec.ID, func(ctx context.Context) { e.convertUntilDone(ctx, spec.Share, current, endWait) })
+	e.conversions.start(spec.ID, func(ctx context.Context) { e.convertUntilDone(ctx, spec, current, endWait) })
 	e.mu.Unlock()
 	<-wait.Done()
 	return nil
 }
 
-func (e *Exporter) convertUntilDone(ctx context.Context, share cairn.ShareID, s settings, afterAttempt func()) {
-	for pause := minConversionPause; ; pause = min(2*pause, maxConversionPause) {
-		result, err := convertPermissions(ctx, s.root, e.config.Cluster, share, s.access)
-		afterAttempt()
-		if err == nil && result.changes > 0 {
-			e.config.Logger.Info("samba: converted the permissions of existing files", "share", share, "changes", result.changes)
-		}
-		if result.private > 0 {
-			e.config.Logger.Warn("samba: files that not every user could read stay private", "share", share, "files", result.private)
-		}
-		if err == nil || ctx.Err() != nil {
+// stopConversion ends an export's conversion, and its warning.
+func (e *Exporter) stopConversion(ctx context.Context, id drivers.ExportID) error {
+	defer e.warn(id, nil)
+	return e.conversions.stop(ctx, id)
+}
+
+func (e *Exporter) warn(id drivers.ExportID, warning error) {
+	if e.config.Warn != nil && id.Snapshot == "" {
+		e.config.Warn(id.Replica, warning)
+	}
+}
+
+// convertUntilDone repeats a conversion while it fails or finds exposed files. It calls endWait once
+// Export has no reason to wait any longer.
+func (e *Exporter) convertUntilDone(ctx context.Context, spec drivers.ExportSpec, s settings, endWait func()) {
+	for attempt, backoff := 1, minConversionPause; ; attempt++ {
+		started := time.Now()
+		result, err := convertPermissions(ctx, s.root, e.config.Cluster, spec.Share, s.access, func(isUsable bool) {
+			if attempt == 1 {
+				e.warn(spec.ID, errors.New("the access lists of existing files are still being converted; until then, closing a folder can leave its files open"))
+			}
+			if isUsable { // A repair delays neither a failover nor the start after an upgrade.
+				endWait()
+			}
+		})
+		if ctx.Err() != nil {
+			endWait()
 			return
 		}
-		e.config.Logger.Warn("samba: cannot convert the permissions of existing files, so users may be denied access", "share", share, "error", err, "retry", pause)
+		if err == nil && result.changes > 0 {
+			e.config.Logger.Info("samba: converted the permissions of existing files", "share", spec.Share, "changes", result.changes)
+		}
+		if result.private > 0 && attempt == 1 {
+			e.config.Logger.Warn("samba: files that not every user could read stay private", "share", spec.Share, "files", result.private)
+		}
+		pause := min(max(minConversionPause, exposedPauseFactor*time.Since(started)), maxConversionPause)
+		switch {
+		case err != nil:
+			pause, backoff = backoff, min(2*backoff, maxConversionPause)
+			e.config.Logger.Warn("samba: cannot convert the permissions of existing files", "share", spec.Share, "error", err, "retry", pause)
+			err = fmt.Errorf("existing files cannot be converted, so users may be denied access, and closing a folder can leave its files open: %w", err)
+		case result.exposed > 0:
+			err = fmt.Errorf("files or folders give Everyone full control, even if their folder is closed: %d, such as %s", result.exposed, result.firstExposed)
+		}
+		e.warn(spec.ID, err)
+		if endWait(); err == nil {
+			return
+		}
 		select {
 		case <-time.After(pause):
 		case <-ctx.Done():

@@ -18,11 +18,13 @@ import (
 )
 
 const (
-	// The two tags are extended attributes of a share's root, so every copy of the files has them.
+	// The tags are extended attributes of a share's root, so every copy of the files has them.
 	// projectsTag lists the projects whose users the ACLs may name. convertedTag identifies the last
-	// complete conversion.
+	// complete conversion. inheritedTag has the same value once the files also inherit their lists,
+	// and none is exposed. Release 0.5.0 writes only the first two.
 	projectsTag  = "trusted.cairn.smb.projects"
 	convertedTag = "trusted.cairn.smb.converted"
+	inheritedTag = "trusted.cairn.smb.inherited"
 	// maxProjects bounds projectsTag, because ext4 has 4 KiB for all attributes of the root.
 	maxProjects = 16
 
@@ -39,22 +41,30 @@ type converter struct {
 	successors map[uint32]uint32
 	conversionResult
 	firstErr error
+	folders  []folder // from the root to the directory that the walk is in
+	// recurring counts the changes that clients can make necessary again and again.
+	recurring int
+	hasFiles  bool
 }
 
 type conversionResult struct {
 	changes int
 	private int // files and directories that stay closed to the share's users
+	// exposed counts the files and directories that would stay open if a user closed their folder.
+	exposed      int
+	firstExposed string
 }
 
 // convertPermissions lets the clients use the files below root, unless the root's tag shows that
-// they can. It can be interrupted and repeated at any point.
-func convertPermissions(ctx context.Context, root, cluster string, share cairn.ShareID, access accessList) (conversionResult, error) {
+// they can. It can be interrupted and repeated at any point. Before a walk it calls onWalk, with
+// whether the clients can already use the files.
+func convertPermissions(ctx context.Context, root, cluster string, share cairn.ShareID, access accessList, onWalk func(isUsable bool)) (conversionResult, error) {
 	top, err := tree.Open(unix.AT_FDCWD, root+"/.") // The root may be a symbolic link.
 	if err != nil {
 		return conversionResult{}, err
 	}
 	defer top.Release()
-	tags, err := tree.SomeAttributes(top.FD(), func(name string) bool { return name == projectsTag || name == convertedTag })
+	tags, err := tree.SomeAttributes(top.FD(), func(name string) bool { return name == projectsTag || name == convertedTag || name == inheritedTag })
 	if err != nil {
 		return conversionResult{}, err
 	}
@@ -62,13 +72,22 @@ func convertPermissions(ctx context.Context, root, cluster string, share cairn.S
 	projects, err := recordProjects(top.FD(), string(tags[projectsTag]), accounts)
 	c := &converter{cluster: cluster, hasGuests: len(access.hosts) > 0, successors: findSuccessors(projects, accounts), firstErr: err}
 	goal := sha256.Sum256(fmt.Appendln(nil, cluster, share, c.hasGuests, c.successors))
-	if bytes.Equal(tags[convertedTag], goal[:]) {
+	isUsable := bytes.Equal(tags[convertedTag], goal[:])
+	if isUsable && bytes.Equal(tags[inheritedTag], goal[:]) {
 		return conversionResult{}, err
 	}
-	if err := c.convertTree(ctx, top); err != nil {
-		return c.conversionResult, err
+	onWalk(isUsable)
+	err = c.convertTree(ctx, top)
+	if tags[inheritedTag] != nil { // Since that walk, only users can have exposed a file.
+		c.exposed = 0
 	}
-	return c.conversionResult, setAttribute(top.FD(), convertedTag, goal[:])
+	if err == nil && c.exposed == 0 {
+		err = setAttribute(top.FD(), inheritedTag, goal[:])
+	}
+	if err == nil && !isUsable {
+		err = setAttribute(top.FD(), convertedTag, goal[:])
+	}
+	return c.conversionResult, err
 }
 
 // splitLogin is the inverse of cairn.Login. It ignores a number that makes the login unique.
@@ -117,13 +136,19 @@ func findSuccessors(projects []string, accounts []Account) map[uint32]uint32 {
 func (c *converter) convertTree(ctx context.Context, top *tree.Dir) error {
 	const maxWalks = 5
 	for range maxWalks {
-		before := c.changes
-		c.private = 0
+		before := c.changes - c.recurring
+		c.private, c.exposed = 0, 0
 		err := tree.Walk(ctx, top, c)
+		if err == nil {
+			err = c.leaveFolder(top, ".", nil)
+		}
 		if err := cmp.Or(err, c.firstErr); err != nil || c.changes == 0 {
 			return err
 		}
-		if c.changes == before {
+		if c.changes-c.recurring == before {
+			if !c.hasFiles { // The tags are stored with the root's changes, so a new share waits for no sync.
+				return nil
+			}
 			return unix.Syncfs(top.FD()) // The tag must not reach the disk before the changes.
 		}
 	}
@@ -141,16 +166,22 @@ func (c *converter) Visit(n *tree.Node) (into bool, _ error) {
 	if errors.Is(err, unix.ENOENT) || errors.Is(err, unix.EXDEV) { // Other mounts are not part of the share.
 		return false, nil
 	}
-	if err == nil {
+	if c.hasFiles = true; err != nil {
+		c.blockParent()
+	} else {
 		if into = tree.IsDir(&n.Stat); !into {
-			err = c.convertFile(fd, false)
+			err = cmp.Or(c.convertFile(fd, false), c.inherit(fd, n.Path))
 		}
 		err = errors.Join(err, unix.Close(fd))
 	}
+	c.recordError(n, err)
+	return into, nil
+}
+
+func (c *converter) recordError(n *tree.Node, err error) {
 	if err != nil && c.firstErr == nil {
 		c.firstErr = fmt.Errorf("%s: %w", tree.Short(n.Path()), err)
 	}
-	return into, nil
 }
 
 // Enter implements tree.Visitor. It converts the directory, whose permissions depend on its files.
@@ -159,14 +190,17 @@ func (c *converter) Enter(name string, dir *tree.Dir, names []string) error {
 	if err == nil {
 		err = c.convertFile(dir.FD(), hasPrivateFile)
 	}
-	if err != nil && c.firstErr == nil {
+	if err := cmp.Or(err, c.enterFolder(dir)); err != nil && c.firstErr == nil {
 		c.firstErr = fmt.Errorf("directory %s/: %w", name, err)
 	}
 	return nil
 }
 
 // Leave implements tree.Visitor.
-func (*converter) Leave(*tree.Node) error { return nil }
+func (c *converter) Leave(n *tree.Node) error {
+	c.recordError(n, c.leaveFolder(n.Dir, n.Name, n.Path))
+	return nil
+}
 
 func (c *converter) convertFile(fd int, hasPrivateFile bool) error {
 	var st unix.Stat_t

@@ -2,11 +2,9 @@ package samba
 
 import (
 	"bytes"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"io/fs"
-	"slices"
 
 	"golang.org/x/sys/unix"
 
@@ -43,7 +41,7 @@ func containsPrivateFile(dir *tree.Dir, names []string) (bool, error) {
 // protect closes the ways around the mode of a file, whose Windows ACL is acl. Without an ACL,
 // Samba lets every writer delete the file or become its owner, and does both as root.
 func (c *converter) protect(fd int, st *unix.Stat_t, acl []byte) error {
-	isReplaceable := acl == nil || isProtectiveACL(acl)
+	isReplaceable := isOpenACL(acl) || isProtectiveACL(acl)
 	if c.hasGuests && st.Uid == guestUID {
 		c.changes++
 		if err := unix.Fchown(fd, 0, -1); err != nil {
@@ -51,7 +49,8 @@ func (c *converter) protect(fd int, st *unix.Stat_t, acl []byte) error {
 		}
 		st.Uid = 0
 	}
-	if next := protectiveACL(st); isReplaceable && !bytes.Equal(next, acl) {
+	current, _ := parseDescriptor(acl)
+	if next := protectiveACL(st, tree.IsDir(st) && current.passesOnOpenEntry()); isReplaceable && !bytes.Equal(next, acl) {
 		c.changes++
 		return setAttribute(fd, windowsACL, next)
 	}
@@ -77,36 +76,17 @@ const protectiveHeader = "\x01\x00\x01\x00" + "Crn1"
 func isProtectiveACL(acl []byte) bool { return bytes.HasPrefix(acl, []byte(protectiveHeader)) }
 
 // protectiveACL returns an ACL that leaves reads and writes to the kernel's checks. Only the owner
-// has further rights, except that a group that may write a private file may also delete it. The
-// format is that of [MS-DTYP] 2.4.6, with offsets that include the header.
-func protectiveACL(st *unix.Stat_t) []byte {
-	const (
-		readWrite, deletion, fullControl = 0x1201bf, 0x10040, 0x1f01ff
-
-		descriptor = 0x9004_0001 // self-relative, with a DACL that inherits nothing
-		ownerAt    = uint32(len(protectiveHeader)) + 20
-		sidSize    = 16
-		unixSID    = "\x01\x02\x00\x00\x00\x00\x00\x16"                 // S-1-22
-		everyone   = "\x01\x01\x00\x00\x00\x00\x00\x01\x00\x00\x00\x00" // S-1-1-0
-	)
-	allow := func(sid []byte, rights uint32) []byte {
-		return append(appendWords("", uint32(8+len(sid))<<16, rights), sid...)
-	}
-	owner, group := appendWords(unixSID, 1, st.Uid), appendWords(unixSID, 2, st.Gid)
-	entries := [][]byte{allow(owner, fullControl), allow([]byte(everyone), readWrite)}
+// has further rights, except that a group that may write a private file may also delete it. If
+// passesOn is set, a directory's new files inherit the access that they would have without a list.
+func protectiveACL(st *unix.Stat_t, passesOn bool) []byte {
+	const readWrite, deletion = 0x1201bf, 0x10040
+	owner, group, control := unixUserSID(st.Uid), unixGroupSID(st.Gid), uint16(controlProtected)
+	entries := []entry{newEntry(owner, 0, fullControl), newEntry([]byte(everyoneSID), 0, readWrite)}
 	if isPrivate(st) && st.Mode&unix.S_IWGRP != 0 {
-		entries = append(entries, allow(group, deletion))
+		entries = append(entries, newEntry(group, 0, deletion))
 	}
-	list := slices.Concat(entries...)
-	return slices.Concat(
-		appendWords(protectiveHeader, descriptor, ownerAt, ownerAt+sidSize, 0, ownerAt+2*sidSize), owner, group,
-		appendWords("", uint32(8+len(list))<<16|2, uint32(len(entries))), list)
-}
-
-func appendWords(prefix string, words ...uint32) []byte {
-	out := []byte(prefix)
-	for _, word := range words {
-		out = binary.LittleEndian.AppendUint32(out, word)
+	if passesOn {
+		entries, control = append(entries, newEntry([]byte(everyoneSID), flagsPassOn|flagInheritOnly, fullControl)), control|controlAutoInherited
 	}
-	return out
+	return newDescriptor(protectiveHeader, control, owner, group, entries...)
 }

@@ -313,7 +313,7 @@ func (e *Exporter) Unexport(ctx context.Context, id drivers.ExportID) error {
 		return nil
 	}
 	err := e.updateExports(ctx, entry.Spec, func() error { e.record.Withdraw(id); return nil })
-	if err := cmp.Or(err, e.conversions.stop(ctx, id)); err != nil {
+	if err := cmp.Or(err, e.stopConversion(ctx, id)); err != nil {
 		return fmt.Errorf("unexport %s: %w", id, err)
 	}
 	e.mu.Lock()

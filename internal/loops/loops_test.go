@@ -154,6 +154,11 @@ func TestLoopFailuresBecomeHealthConditions(t *testing.T) {
 				f.Error("the failure remains")
 			}
 		},
+		"a warning about permissions is a condition of the replica's share": func(f *fixture) {
+			f.tracker.RecordResult(cairn.LoopID{Loop: cairn.LoopPermissions, Instance: "r1"}, broken)
+			f.tracker.RecordResult(cairn.LoopID{Loop: cairn.LoopPermissions, Instance: "deleted"}, broken)
+			f.expectConditionsAfter(grace+reportInterval, "share/docs degraded: permissions fails on node n1: broken")
+		},
 		"an error that a retry fixes writes nothing": func(f *fixture) {
 			before := f.View().Index()
 			f.tracker.RecordResult(webhook, broken)

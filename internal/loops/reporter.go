@@ -204,6 +204,10 @@ func (r *Reporter) resourceDependingOnLoop(view *fsm.View, id cairn.LoopID) stri
 		if s != nil && !s.Deleted() && view.BackupPlanOf(s) != (cairn.BackupPlan{}) && view.Replica(s.Active).Node == r.Node {
 			return id.Instance
 		}
+	case cairn.LoopPermissions:
+		if replica := view.Replica(cairn.ReplicaID(id.Instance)); replica != nil && replica.Role == cairn.RoleActive {
+			return string(replica.Share)
+		}
 	case cairn.LoopAddress:
 		if s := view.Share(cairn.ShareID(id.Instance)); s != nil && view.ServiceAddress(s.ID).IsValid() && !s.Deleted() && view.Replica(s.Active).Node == r.Node {
 			return id.Instance

@@ -96,6 +96,8 @@ type closingExporter interface {
 
 // child is the state of the process inside the sandbox.
 type child struct {
+	warnings sync.Map // of Samba: a string for each cairn.ReplicaID
+
 	settings settings
 	logger   *slog.Logger
 
@@ -123,6 +125,7 @@ func (c *child) methods() map[string]handler {
 		"exports":   handle(c.exports),
 		"fence":     handle(c.fence),
 		"usage":     handle(c.setUsage),
+		"warnings":  handle(c.listWarnings),
 		"member":    handle(c.startMember),
 		"configure": handle(c.configure),
 		"leave":     handle(c.leave),
@@ -163,6 +166,7 @@ func (c *child) start(_ context.Context, s settings) (any, error) {
 		m := samba.DefaultConfig()
 		m.StateDir, m.ServiceAddresses, m.Guard, m.Logger = "/run/cairn", addresses, acceptAll{}, c.logger
 		m.Cluster, m.Encrypt, m.IgnoreSize, m.Account, m.Used = s.Cluster, s.SMB.Encrypt, s.SMB.IgnoreSize, c.account, c.used
+		m.Warn = c.warn
 		c.smb = m
 		err = errors.Join(err, c.openExporter(cairn.ProtocolSMB))
 	}

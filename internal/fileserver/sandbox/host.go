@@ -38,10 +38,11 @@ type Config struct {
 	Management []netip.Addr
 	NFS        *NFS // nil disables NFS
 	SMB        *SMB // nil disables SMB
-	// Cluster, Account and Used have the same meaning as in samba.Config.
+	// Cluster, Account, Used and Warn have the same meaning as in samba.Config.
 	Cluster string
 	Account func(cairn.AccessRule) (samba.Account, error)
 	Used    func(drivers.ExportID) int64
+	Warn    func(cairn.ReplicaID, error)
 	Lease   fence.Lease
 	Logger  *slog.Logger
 }

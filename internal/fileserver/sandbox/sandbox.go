@@ -97,6 +97,9 @@ func (s *Sandbox) run(ctx context.Context, started chan<- error) {
 	var wg sync.WaitGroup
 	wg.Go(func() { s.gate.maintain(s.life) })
 	wg.Go(func() { s.sendUsageLoop(s.life) })
+	if s.host.config.Warn != nil {
+		wg.Go(func() { s.forwardWarnings(s.life) })
+	}
 	select {
 	case <-s.life.Done():
 	case <-s.process.Done():
