@@ -22,7 +22,8 @@ type located struct {
 }
 
 // PlanRefills chooses the newest backup for each share of a state that was saved at savedAt. backups
-// has those of each repository. The lines describe the result for the operator.
+// has those of each repository. The lines describe the result for the operator. A share whose
+// choice is doubtful gets no backup, and waits for the operator.
 func PlanRefills(view *fsm.View, savedAt time.Time, backups map[string][]backup.Backup) (refills []fsm.Refill, lines []string) {
 	newest, transferred, future := make(map[cairn.ShareID]located), make(map[cairn.ShareID]located), make(map[cairn.ShareID]located)
 	known := newestKnownBackups(view)
@@ -49,24 +50,18 @@ func PlanRefills(view *fsm.View, savedAt time.Time, backups map[string][]backup.
 		b := newest[s.ID]
 		delete(newest, s.ID)
 		refill := newRefill(view, s, b)
-		refills = append(refills, refill)
 		text := "gets " + b.describe()
-		if b.ID == "" {
+		switch doubts := listDoubts(s, b, future[s.ID], known[shareKey{s.Project, backup.Backup{Of: *s}.ShareName()}]); {
+		case b.ID == "":
 			text = "HAS NO BACKUP, and will not be served"
-		} else if refill.Size > s.Size {
-			text += ", and grows to " + cairn.FormatSize(refill.Size)
+		case len(doubts) > 0: // Clients would take the result for the current data, and may copy it over theirs.
+			refill.Backup = ""
+			text = fmt.Sprintf("WILL NOT BE SERVED until you choose a backup, such as %s; WARNING: %s", b.describe(), strings.Join(doubts, "; "))
 		}
-		if b.IsEmpty {
-			text += "; WARNING: THAT BACKUP IS EMPTY, and all that was written after it is lost"
+		if refill.Size > s.Size {
+			text += "; it grows to " + cairn.FormatSize(refill.Size)
 		}
-		if other := future[s.ID]; b.ID != "" && isFuture(b.Backup) {
-			text += "; WARNING: that date is in the future, so another backup may be newer"
-		} else if other.ID != "" {
-			text += fmt.Sprintf("; WARNING: its %s is dated in the future and left out, but may be newer", other.describe())
-		}
-		if other := known[shareKey{s.Project, backup.Backup{Of: *s}.ShareName()}]; other.At > b.At.UnixNano() && other.At > s.CreatedAt && b.ID != "" {
-			text += fmt.Sprintf("; WARNING: its newer backup %s of %s is deleted, lost or damaged", other.ID, time.Unix(0, other.At).UTC().Format(time.RFC3339))
-		}
+		refills = append(refills, refill)
 		if other := transferred[s.ID]; other.ID != "" && !other.At.Before(b.At) {
 			text += fmt.Sprintf("; it was transferred, and afterwards project %s can restore its %s", other.Of.Project, other.describe())
 		}
@@ -83,6 +78,23 @@ func PlanRefills(view *fsm.View, savedAt time.Time, backups map[string][]backup.
 		}
 	}
 	return refills, lines
+}
+
+// listDoubts returns the reasons why b may not have the newest saved data of a share. future is its
+// backup with a date in the future, and known the newest one that the state expects.
+func listDoubts(s *cairn.Share, b, future located, known cairn.KnownBackup) (doubts []string) {
+	if b.IsEmpty {
+		doubts = append(doubts, "THAT BACKUP IS EMPTY, and all that was written after it is lost")
+	}
+	if isFuture(b.Backup) {
+		doubts = append(doubts, "that date is in the future, so another backup may be newer")
+	} else if future.ID != "" {
+		doubts = append(doubts, fmt.Sprintf("its %s is dated in the future, but may be newer", future.describe()))
+	}
+	if known.At > b.At.UnixNano() && known.At > s.CreatedAt {
+		doubts = append(doubts, fmt.Sprintf("its newer backup %s of %s is deleted, lost or damaged", known.ID, time.Unix(0, known.At).UTC().Format(time.RFC3339)))
+	}
+	return doubts
 }
 
 func isFuture(b backup.Backup) bool { return schedule.IsFuture(b.At.UnixNano(), time.Now()) }

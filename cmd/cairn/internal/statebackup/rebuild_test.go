@@ -46,7 +46,10 @@ func TestRebuildHidesNoDoubtfulChoice(t *testing.T) {
 	} {
 		refills, lines := PlanRefills(f.View(), now, map[string][]backup.Backup{"offsite": test.backups})
 		_, warning, _ := strings.Cut(strings.Join(lines, "\n"), "WARNING: ")
-		if len(refills) != 1 || refills[0].Backup != test.want || !strings.HasPrefix(warning, test.warning) || test.warning == "" && warning != "" {
+		if isWithheld := test.warning != ""; len(refills) != 1 || (refills[0].Backup == "") != isWithheld || !isWithheld && refills[0].Backup != test.want {
+			t.Errorf("%s: got %+v", name, refills)
+		}
+		if !strings.Contains(lines[0], "backup "+test.want+" of") || !strings.HasPrefix(warning, test.warning) || test.warning == "" && warning != "" {
 			t.Errorf("%s: got %+v, %q", name, refills, lines)
 		}
 	}
