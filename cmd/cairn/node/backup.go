@@ -1,6 +1,8 @@
 package node
 
 import (
+	"cmp"
+	"context"
 	"fmt"
 	"path/filepath"
 	"regexp"
@@ -12,6 +14,7 @@ import (
 	"github.com/cairn-storage/cairn/actors/share"
 	"github.com/cairn-storage/cairn/backup"
 	"github.com/cairn-storage/cairn/drivers/samba"
+	"github.com/cairn-storage/cairn/fsm"
 	"github.com/cairn-storage/cairn/rpc/server"
 )
 
@@ -80,6 +83,11 @@ func newBackupService(n *Node, visitor *replica.Locker, shares *share.Actor) *ba
 	workers := saver.RegisterWorkers(shares, store, func(id cairn.ShareID) func(error) {
 		return n.loops.BeginRun(cairn.LoopID{Loop: cairn.LoopBackup, Instance: string(id)}, n.backupTimeLimit(string(id)))
 	})
+	workers.CheckBackups = func(ctx context.Context, view *fsm.View, s *cairn.Share, lack error) error {
+		err := cmp.Or(lack, n.repositories.CheckSeparateDisk(ctx, view.BackupPlanOf(s).Repository, view.Pool(view.Replica(s.Active).Pool)))
+		n.loops.RecordResult(cairn.LoopID{Loop: cairn.LoopBackupCheck, Instance: string(s.ID)}, err)
+		return err
+	}
 	return &backup.Service{Self: id.Node, Cluster: n.member, Store: store, Workers: workers, TimeoutScale: id.Patience}
 }
 
