@@ -143,8 +143,9 @@ func (v *verification) recordDamage(row, before *cairn.RepositoryState) {
 func (r *Repository) repair(ctx context.Context, logger *slog.Logger) error {
 	corrupt := r.shared.row().CorruptPacks
 	var damaged, lines []string
+	var obstacle string
 	err := r.shared.rewriteData(ctx, func(ctx context.Context) (err error) {
-		if corrupt, err = r.repairIndex(ctx, corrupt); err == nil && len(corrupt) == 0 {
+		if corrupt, obstacle, err = r.repairIndex(ctx, corrupt); err == nil && len(corrupt) == 0 {
 			damaged, lines, err = r.findDamagedBackups(ctx)
 		}
 		return err
@@ -163,18 +164,15 @@ func (r *Repository) repair(ctx context.Context, logger *slog.Logger) error {
 			requestVerification(row, cairn.VerifyData)
 		}
 		row.CorruptPacks = corrupt
-		recordAssessment(row, damaged, lines)
+		if recordAssessment(row, damaged, lines); len(corrupt) > 0 {
+			row.Doubt = "new backups fail, and any earlier one may be damaged, because " + obstacle
+		}
 	})
 }
 
 func recordAssessment(row *cairn.RepositoryState, damaged, lines []string) {
 	row.NeedsRepair, row.Damaged, row.Damage, row.Doubt = false, damaged, lines, ""
-	switch packs := row.CorruptPacks; {
-	case len(packs) > maxCorruptPacks:
-		row.Doubt = fmt.Sprintf("more than %d files are corrupt, so any backup may be damaged; check the storage and the node's memory, and use a new repository", maxCorruptPacks)
-	case len(packs) > 0:
-		row.Doubt = fmt.Sprintf("any backup may be damaged, also a new one, because data/%.2s/%[1]s is corrupt (file 1 of %d); "+
-			"install restic %s or later to salvage it, or move it out of the repository to give its data up", packs[0], len(packs), salvageVersion)
+	switch {
 	case len(damaged) > maxDamaged:
 		row.Doubt = fmt.Sprintf("more than %d backups are damaged; return the lost files, or use a new repository", maxDamaged)
 	case row.BadSnapshot != "":

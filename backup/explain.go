@@ -76,7 +76,10 @@ func (r *Repository) translateResticError(err error) error {
 	case code == exitIncomplete:
 		return r.unreadableFilesError(summary)
 	}
-	return &resticError{fmt.Errorf("repository %s: restic on node %s: %s: %w", r.Name, r.Node, summary, cairn.ErrPrecondition), damagePattern.Match(exit.Stderr)}
+	return &resticError{
+		error:    fmt.Errorf("repository %s: restic on node %s: %s: %w", r.Name, r.Node, summary, cairn.ErrPrecondition),
+		isDamage: damagePattern.Match(exit.Stderr), hasIOError: ioErrorPattern.Match(exit.Stderr),
+	}
 }
 
 var noSpacePattern = regexp.MustCompile(`(?i)no space left on device|quota exceeded`)
@@ -85,10 +88,13 @@ var noSpacePattern = regexp.MustCompile(`(?i)no space left on device|quota excee
 var damagePattern = regexp.MustCompile(`(Load|ReadFull|StreamPack)\b.*(no such file|does not exist|too short|unexpected EOF)|` +
 	`not found in (repository|index)|blob \S+ not found|Unknown blob|ciphertext verification failed|invalid data returned`)
 
+// ioErrorPattern matches a read that the storage has failed, in a directory or over SFTP.
+var ioErrorPattern = regexp.MustCompile(`Load\(<.*(input/output error|SSH_FX_FAILURE)`)
+
 // resticError is a failure of restic whose cause is not in the configuration.
 type resticError struct {
 	error
-	isDamage bool
+	isDamage, hasIOError bool
 }
 
 func (e *resticError) Unwrap() error { return e.error }
@@ -96,6 +102,12 @@ func (e *resticError) Unwrap() error { return e.error }
 func suggestsDamage(err error) bool {
 	failure, ok := errors.AsType[*resticError](err)
 	return ok && failure.isDamage
+}
+
+// warrantsVerification also accepts an I/O error, which proves no damage: an outage can cause it too.
+func warrantsVerification(err error) bool {
+	failure, ok := errors.AsType[*resticError](err)
+	return ok && (failure.isDamage || failure.hasIOError)
 }
 
 // hasLocalKeyFiles reports whether the location is a local directory that still has a repository's

@@ -50,8 +50,11 @@ func (r *Repository) takeInventory(ctx context.Context) (*inventory, error) {
 			isUnknown[id] = true
 		}
 	}
+	// An outdated copy still has backups that have expired in the original.
+	newest := newestKnown(row).ID
+	isOutdated := newest != "" && !found.isPresent[newest]
 	// A rewriter may be deleting the unknown backups, and so may the original of a restored cluster.
-	if len(isUnknown) == 0 || isUp(view, row.Rewriter) || view.IsRestoreUnconfirmed() {
+	if len(isUnknown) == 0 || isOutdated || isUp(view, row.Rewriter) || view.IsRestoreUnconfirmed() {
 		return found, nil
 	}
 	snapshots, _, err := r.listSnapshots(ctx, ownerTag, stateTag)

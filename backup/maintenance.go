@@ -85,6 +85,7 @@ func (s *Store) Maintain(ctx context.Context) {
 				ctx, stop := context.WithCancel(ctx)
 				stops[r.key()] = stop
 				running.Go(func() { (&owner{store: s, key: r.key()}).run(ctx) })
+				s.Maintenance.WakeSchedules() // A relocated repository may lack their backups.
 			}
 		}
 		if err := s.Maintenance.deleteObsoleteRows(ctx, all); err != nil && ctx.Err() == nil {
@@ -143,7 +144,7 @@ func (s *Store) reportBackup(ctx context.Context, r *Repository, b Backup, resul
 			requestVerification(row, cairn.VerifyRoutine)
 		case errors.Is(result, cairn.ErrNoSpace):
 			row.NeedsPrune, row.PrunedAt = true, 0 // The failed backup has left data too.
-		case suggestsDamage(result) && row.IsAssessed() && row.Failure == "":
+		case warrantsVerification(result) && row.IsAssessed() && row.Failure == "":
 			requestVerification(row, cairn.VerifyStructure)
 		}
 	})
@@ -151,7 +152,7 @@ func (s *Store) reportBackup(ctx context.Context, r *Repository, b Backup, resul
 
 // reportRestore raises a doubt about the repository if a restore has met damage that was unknown.
 func (s *Store) reportRestore(ctx context.Context, r *Repository, id string, result error) {
-	if !suggestsDamage(result) && !errors.Is(result, cairn.ErrCorrupt) {
+	if !warrantsVerification(result) && !errors.Is(result, cairn.ErrCorrupt) {
 		return
 	}
 	s.report(ctx, r, func(c *fsm.UpdateRepository) {

@@ -21,7 +21,8 @@ const (
 	updateTimeout = 30 * time.Second
 	// rewriteWait limits the wait for another deletion, prune or repair.
 	rewriteWait = time.Minute
-	// repairWait limits how long a backup waits for a repair. A doubtful backup is better than none.
+	// repairWait limits how long a backup waits for a repair. It then ends with a warning, or fails
+	// if a pack is corrupt.
 	repairWait = 5 * time.Minute
 	maxHosts   = 16
 )

@@ -30,6 +30,9 @@ func (r *Repository) SaveState(ctx context.Context, cluster cairn.ClusterID, dat
 	if _, err := r.Check(ctx); err != nil {
 		return err
 	}
+	if err := r.checkNotOutdated(ctx); err != nil {
+		return err
+	}
 	if _, err := r.removeDeadLocks(ctx); err != nil {
 		return err
 	}

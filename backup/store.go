@@ -109,6 +109,9 @@ func (s *Store) backUpShare(ctx context.Context, job saver.Job) (b Backup, err e
 	if err := r.awaitRepair(ctx); err != nil {
 		return b, err
 	}
+	if err := cmp.Or(r.checkNotOutdated(ctx), r.checkNoCorruptPacks()); err != nil {
+		return b, err
+	}
 	defer func() { s.reportBackup(ctx, r, b, err) }()
 	backUp := func(at time.Time, size int64, save func(Backup) (Backup, error)) (err error) {
 		b = Backup{At: at, Of: *job.Share, Planned: job.Planned, Task: job.Task}

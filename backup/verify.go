@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -75,6 +76,19 @@ func (f *findings) addLine(line string) {
 	f.example = cmp.Or(f.example, fmt.Sprintf("%.120s", strings.TrimSpace(line)))
 }
 
+// addUnreadable counts a file as corrupt. It is for a check that was stopped at that file.
+func (f *findings) addUnreadable(e *unreadableError) {
+	switch e.file.kind {
+	case kindPack:
+		f.addCorruptPack(e.file.id)
+	case kindIndex:
+		f.isIndexWrong = true
+	case kindSnapshot:
+		f.badSnapshot = e.file.id[:shortIDLength]
+	}
+	f.example, f.isPartial = cmp.Or(f.example, e.Error()), true
+}
+
 func (f *findings) addCorruptPack(id string) {
 	if len(f.corruptPacks) <= maxCorruptPacks && !slices.Contains(f.corruptPacks, id) {
 		f.corruptPacks = append(f.corruptPacks, id)
@@ -112,19 +126,28 @@ func (r *Repository) runCheck(ctx context.Context, hasCache bool, flags []string
 	if hasCache {
 		go r.watchCacheSpace(running, kill)
 	}
+	probe, waitForProbes := r.probeSuspects(running, func() { kill(nil) })
 	stderr := &tool.Lines{Each: func(line string) {
+		probe(line)
 		// Restic 0.14 would retry each directory of a lost pack for a minute. It has listed all packs by then.
 		if f.addLine(line); strings.Contains(line, retryText) && (f.isIndexWrong || len(f.corruptPacks) > 0) {
 			kill(nil)
 		}
 	}}
 	_, err = checked.runRestic(running, resticCmd{args: append([]string{"check", "--no-lock", "--json=false"}, flags...), stderr: stderr, hasNoCache: !hasCache})
+	if err == nil {
+		kill(nil) // The retries have succeeded.
+	}
+	unreadable := waitForProbes()
 	_, hasExited := errors.AsType[*resticError](err)
 	switch {
 	case err == nil:
 		return findings{}, nil
 	case errors.Is(context.Cause(running), errNoCacheSpace):
 		return f, errNoCacheSpace
+	case unreadable != nil:
+		f.addUnreadable(unreadable)
+		return f, nil
 	case f.readError != "" && !f.isIndexWrong && len(f.corruptPacks) == 0:
 		return f, fmt.Errorf("repository %s: node %s cannot read it: %s: %w", r.Name, r.Node, strings.TrimSpace(f.readError), cairn.ErrPrecondition)
 	case f.example == "" || ctx.Err() != nil || !hasExited && running.Err() == nil && !errors.Is(err, tool.ErrOutput):
@@ -135,29 +158,70 @@ func (r *Repository) runCheck(ctx context.Context, hasCache bool, flags []string
 }
 
 // repairIndex removes lost and corrupt data from the index, so that backups store it again. If it cannot
-// salvage the corrupt packs, it changes nothing and returns them: backups may need their intact parts.
-func (r *Repository) repairIndex(ctx context.Context, corrupt []string) (left []string, err error) {
+// salvage the corrupt packs, it changes nothing and returns them with the reason: backups may need their
+// intact parts.
+func (r *Repository) repairIndex(ctx context.Context, corrupt []string) (left []string, obstacle string, err error) {
 	if len(corrupt) > 0 {
 		packs, err := r.listFiles(ctx, "packs")
 		if err != nil {
-			return nil, err
+			return nil, "", err
 		}
 		left = slices.DeleteFunc(packs, func(id string) bool { return !slices.Contains(corrupt, id) })
 	}
+	if len(left) > 0 && len(corrupt) > maxCorruptPacks {
+		return corrupt, fmt.Sprintf("more than %d files are corrupt; check the storage and the node's memory, and use a new repository", maxCorruptPacks), nil
+	}
+	left, unreadable, err := r.rereadPacks(ctx, left)
+	if err != nil {
+		return nil, "", err
+	}
+	const lastResort = "or move the file out of the repository to give its data up; then verify the repository"
 	switch found, err := r.resticVersion(ctx); {
 	case err != nil:
-		return nil, err
+		return nil, "", err
 	case len(left) == 0:
-	case len(corrupt) > maxCorruptPacks:
-		return corrupt, nil
+	case unreadable != nil: // No restic salvages it, and it is intact if the cause was an outage after all.
+		return left, fmt.Sprintf("%s cannot be read (file 1 of %d): %.100s; repair the storage, %s", packPath(unreadable.file.id), len(left), unreadable.cause, lastResort), nil
 	case !version.AtLeast(found, salvageVersion):
-		return left, nil
+		return left, fmt.Sprintf("%s is corrupt (file 1 of %d), and restic %s on node %s cannot salvage it; install restic %s or later, %s",
+			packPath(left[0]), len(left), found, r.Node, salvageVersion, lastResort), nil
 	default: // This comes first, because only the index knows the contents of a truncated pack.
 		if err := r.salvagePacks(ctx, left); err != nil {
-			return nil, err
+			return nil, "", err
 		}
 	}
-	return nil, r.runExclusive(ctx, resticCmd{args: []string{"rebuild-index", "--no-cache"}})
+	return nil, "", r.runExclusive(ctx, resticCmd{args: []string{"rebuild-index", "--no-cache"}})
+}
+
+// rereadPacks returns the packs that are still corrupt or unreadable, and the error of an unreadable
+// one. The storage may have recovered the others, or an operator may have replaced them.
+func (r *Repository) rereadPacks(ctx context.Context, packs []string) (left []string, unreadable *unreadableError, _ error) {
+	for _, id := range packs {
+		digest, err := r.readFile(ctx, storedFile{kindPack, id}, maxLoadFailures)
+		if err != nil && !errors.As(err, &unreadable) {
+			return nil, nil, err
+		}
+		if digest == id { // Faulty memory can have corrupted its contents before restic named it.
+			f, err := r.checkGroupOf(ctx, id)
+			if err != nil {
+				return nil, nil, err
+			}
+			if !slices.Contains(f.corruptPacks, id) {
+				continue
+			}
+		}
+		left = append(left, id)
+	}
+	return left, unreadable, nil
+}
+
+// checkGroupOf reads the packs whose IDs start with the same byte. Restic cannot check a single one.
+func (r *Repository) checkGroupOf(ctx context.Context, pack string) (findings, error) {
+	group, err := strconv.ParseUint(pack[:2], 16, 8)
+	if err != nil {
+		return findings{}, fmt.Errorf("pack %s: %w", pack, err)
+	}
+	return r.findDamage(ctx, fmt.Sprintf("--read-data-subset=%d/256", group+1))
 }
 
 func (r *Repository) salvagePacks(ctx context.Context, packs []string) error {
