@@ -8,13 +8,12 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
 	"sync/atomic"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/backup/internal/pieces"
 	"github.com/cairn-storage/cairn/internal/block"
-	"github.com/cairn-storage/cairn/internal/block/blockfile"
+	"github.com/cairn-storage/cairn/internal/block/volume"
 )
 
 // volumeFile is the only file in a backup of a volume that has no pieces.
@@ -23,12 +22,12 @@ const volumeFile = "volume.raw"
 // SaveVolume backs up the first b.Of.Size bytes of a device. It reads the device once, and restic
 // stores only the new parts.
 func (r *Repository) SaveVolume(ctx context.Context, b Backup, device string) (Backup, error) {
-	file, err := os.Open(device)
+	disk, err := volume.ReadPlain(device)
 	if err != nil {
 		return Backup{}, fmt.Errorf("backup: %w", err)
 	}
-	defer file.Close()
-	return r.saveDisk(ctx, b, file)
+	defer disk.Close()
+	return r.saveDisk(ctx, b, volume.NewReader(ctx, disk))
 }
 
 func (r *Repository) saveDisk(ctx context.Context, b Backup, file io.ReaderAt) (_ Backup, err error) {
@@ -86,21 +85,19 @@ func (r *Repository) copyToDisk(ctx context.Context, id, device string, size int
 	if size < b.Of.Size {
 		return fmt.Errorf("backup %s: has %s, which does not fit into %s: %w", id, cairn.FormatSize(b.Of.Size), cairn.FormatSize(size), cairn.ErrDataLoss)
 	}
-	file, err := os.OpenFile(device, os.O_RDWR, 0)
-	if err != nil {
-		return fmt.Errorf("backup %s: %w", id, err)
-	}
-	defer func() { err = errors.Join(err, file.Sync(), file.Close()) }()
-	if disk.progress = r.progress; disk.to == nil {
-		disk.to = file
-	}
-	if disk.old, _ = disk.to.(block.Reader); disk.old == nil && disk.overwrite {
-		old, err := blockfile.OpenDevice(device, true)
-		if err != nil {
-			return fmt.Errorf("backup %s: %w", id, err)
+	disk.progress = r.progress
+	if _, isDevice := disk.to.(block.Device); !isDevice {
+		plain, openErr := volume.WritePlain(device)
+		if openErr != nil {
+			return fmt.Errorf("backup %s: %w", id, openErr)
 		}
-		defer old.Close()
-		disk.old = old
+		defer func() { err = errors.Join(err, plain.Flush(ctx), plain.Close()) }()
+		if disk.old = plain; disk.to == nil {
+			disk.to = block.File{Context: ctx, Device: plain}
+		}
+	}
+	if own, ok := disk.to.(block.Reader); ok {
+		disk.old = own
 	}
 	if disk.ctx = ctx; b.hasPieces {
 		return r.restorePieces(ctx, b, disk)
@@ -147,18 +144,14 @@ type sparseWriter struct {
 }
 
 // commit makes the data durable, and then saves a checkpoint.
-func (h *sparseWriter) commit(checkpoint string) (err error) {
+func (h *sparseWriter) commit(checkpoint string) error {
 	if h.saveCheckpoint == nil {
 		return nil
 	}
-	switch to := h.to.(type) {
-	case *os.File:
-		err = to.Sync()
-	case block.Device:
-		err = to.Flush(h.ctx)
-	}
-	if err != nil {
-		return err
+	if to, ok := h.to.(block.Device); ok {
+		if err := to.Flush(h.ctx); err != nil {
+			return err
+		}
 	}
 	return h.saveCheckpoint(checkpoint)
 }

@@ -13,7 +13,6 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/fsm"
-	"github.com/cairn-storage/cairn/internal/block/mirrorstore"
 )
 
 // Pools clone and send a snapshot without verifying it. A clone of a synchronous volume that gets
@@ -48,29 +47,11 @@ func (s *subject) verifyClone(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	open, primary := source.OpenSnapshot, s.findPrimary(want.SourceReplica)
-	if primary != nil {
-		open = primary.OpenSnapshot
-	}
-	verified, err := open(ctx, want.Source)
-	if err != nil {
-		return err
-	}
-	defer verified.Close()
-	raw, err := source.store.OpenSnapshot(ctx, want.Source)
-	if err != nil {
-		return err
-	}
-	defer raw.Close()
-	// The source is open in the same pool.
-	clone, err := mirrorstore.Open(ctx, mirrorstore.Config{Pool: s.pool().(mirrorstore.Pool), Replica: s.id, Writers: s.mirrorWriters})
-	if err != nil {
-		return err
-	}
-	if err = mirrorstore.RepairClone(ctx, clone, raw, verified); errors.Is(err, cairn.ErrCorrupt) && primary == nil {
+	primary := s.findPrimary(want.SourceReplica)
+	if err = source.RepairClone(ctx, s.id, want.Source, primary); errors.Is(err, cairn.ErrCorrupt) && primary == nil {
 		err = fmt.Errorf("promote the source's replica %s, so that its other replicas supply the data: %w", want.SourceReplica, err)
 	}
-	return errors.Join(err, clone.Close())
+	return err
 }
 
 func (a *Actor) findOpenSource(id cairn.ReplicaID) (*mirrorVolume, error) {
@@ -86,11 +67,7 @@ func (a *Actor) verifySnapshot(ctx context.Context, id cairn.ReplicaID, snapshot
 	if err != nil {
 		return err
 	}
-	verified, err := source.OpenSnapshot(ctx, snapshot)
-	if err != nil {
-		return err
-	}
-	return errors.Join(mirrorstore.Verify(ctx, verified), verified.Close())
+	return source.VerifySnapshot(ctx, snapshot)
 }
 
 // trickleInterval is well below the time after which a receiver aborts a silent stream.

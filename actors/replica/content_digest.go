@@ -12,7 +12,7 @@ import (
 	"os"
 
 	"github.com/cairn-storage/cairn/drivers"
-	"github.com/cairn-storage/cairn/internal/block/blockfile"
+	"github.com/cairn-storage/cairn/internal/block/volume"
 )
 
 // Content is a digest of a directory tree or a volume. Two nodes exchange digests to compare their
@@ -115,12 +115,12 @@ func hashInt(sum hash.Hash, n int64) {
 // digestVolume returns the digest of a volume. It skips zero blocks, because two copies may differ
 // in size and in where they have holes.
 func digestVolume(ctx context.Context, path string) (Content, error) {
-	disk, err := blockfile.OpenDevice(path, true)
+	disk, err := volume.ReadPlain(path)
 	if err != nil {
 		return Content{}, fmt.Errorf("content: %w", err)
 	}
 	defer disk.Close()
-	return digestVolumeReader(ctx, volumeReader{ctx, disk})
+	return digestVolumeReader(ctx, volume.NewReader(ctx, disk))
 }
 
 // digestVolumeReader is digestVolume for a snapshot that has no path.

@@ -11,6 +11,7 @@ import (
 	"github.com/cairn-storage/cairn/actors"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/block/volume"
 )
 
 // A replica that is created from a snapshot in another pool first receives that snapshot, as a
@@ -162,10 +163,8 @@ func (c copier) receiveCopy(ctx context.Context, receiver drivers.Receiver, offe
 func (c copier) detachFromSource(ctx context.Context, pool drivers.Pool) error {
 	row := c.want.Replica
 	source := row.Want.Source
-	snapshotter, canSnapshot := pool.(drivers.Snapshotter)
-	reverter, canRevert := pool.(drivers.Reverter)
 	sender, canSend := pool.(drivers.Sender)
-	if !canSnapshot || !canRevert || !canSend {
+	if !canSend {
 		return fmt.Errorf("pool %s: cannot delete a snapshot: %w", row.Pool, cairn.ErrNotSupported)
 	}
 	// Revert only if the source snapshot is intact. If it is partly deleted, an earlier attempt has
@@ -176,12 +175,12 @@ func (c copier) detachFromSource(ctx context.Context, pool drivers.Pool) error {
 			return err
 		}
 		if changed != 0 {
-			if err := reverter.Revert(ctx, c.id, row.Epoch, source); err != nil {
+			if err := volume.Revert(ctx, c.ref(row.Epoch), source, false); err != nil {
 				return err
 			}
 		}
 	}
-	return snapshotter.DeleteSnapshot(ctx, c.id, row.Epoch, source)
+	return volume.DeleteSnapshot(ctx, c.ref(row.Epoch), source)
 }
 
 // nodeName returns the node's name for messages, or its ID if the node is unknown.

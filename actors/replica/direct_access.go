@@ -13,9 +13,7 @@ import (
 	"github.com/cairn-storage/cairn/actors"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/fsm"
-	"github.com/cairn-storage/cairn/internal/block"
-	"github.com/cairn-storage/cairn/internal/block/blockfile"
-	"github.com/cairn-storage/cairn/internal/block/mirror"
+	"github.com/cairn-storage/cairn/internal/block/volume"
 )
 
 // tempSnapshotPrefix starts the ID of a temporary snapshot, which exists only while it is being
@@ -33,7 +31,7 @@ type TempSnapshot struct {
 	At   time.Time
 	Root string // Path of the snapshot's data, as in drivers.SnapshotObject.
 	Size int64
-	// Volume is set for a volume that is synchronous, or whose pool has layers or maps holes. It replaces Root.
+	// Volume is set for a volume. It replaces Root, which may not exist.
 	Volume drivers.VolumeReader
 }
 
@@ -71,8 +69,8 @@ func (v *Locker) Read(ctx context.Context, id cairn.ReplicaID, read func(TempSna
 		if s.ID == request.Snapshot && s.Ready && isOnVolume(view, id) {
 			return a.UseFiles(ctx, drivers.ExportID{Replica: id, Snapshot: s.ID}, func(root string) error { return read(TempSnapshot{at, root, size, nil}) })
 		} else if s.ID == request.Snapshot && s.Ready {
-			return a.withVerifiedSnapshot(ctx, pool, object, s.ID, func(volume drivers.VolumeReader) error {
-				return read(TempSnapshot{at, s.Root, size, volume})
+			return a.withVerifiedSnapshot(ctx, pool, object, s.ID, func(disk drivers.VolumeReader) error {
+				return read(TempSnapshot{at, s.Root, size, disk})
 			})
 		}
 	}
@@ -87,19 +85,14 @@ func (v *Locker) ReadSnapshot(ctx context.Context, id cairn.ReplicaID, read func
 
 // ReadVolumeSnapshot is ReadSnapshot for a volume, whose snapshot may have no path.
 func (v *Locker) ReadVolumeSnapshot(ctx context.Context, id cairn.ReplicaID, read func(at time.Time, disk io.ReaderAt, size int64) error) error {
-	return v.Read(ctx, id, func(f TempSnapshot) error { return f.readDisk(ctx, read) })
+	return v.Read(ctx, id, func(f TempSnapshot) error { return f.readDisk(read) })
 }
 
-func (f TempSnapshot) readDisk(ctx context.Context, read func(at time.Time, disk io.ReaderAt, size int64) error) error {
-	if f.Volume != nil {
-		return read(f.At, f.Volume, f.Size)
+func (f TempSnapshot) readDisk(read func(at time.Time, disk io.ReaderAt, size int64) error) error {
+	if f.Volume == nil {
+		return fmt.Errorf("snapshot: is not of a volume: %w", cairn.ErrInvalid)
 	}
-	disk, err := blockfile.OpenDevice(f.Root, true)
-	if err != nil {
-		return err
-	}
-	defer disk.Close()
-	return read(f.At, volumeReader{ctx, disk}, f.Size)
+	return read(f.At, f.Volume, f.Size)
 }
 
 // ReadExistingSnapshot is like ReadVolumeSnapshot, but reads a snapshot that a user has created.
@@ -121,8 +114,8 @@ func (v *Locker) ReadExistingSnapshot(ctx context.Context, id cairn.ReplicaID, s
 	if row == nil || found == nil || !found.Ready {
 		return fmt.Errorf("snapshot %s: is not on the active replica: %w", snapshot, cairn.ErrNotFound)
 	}
-	return v.Actor.withVerifiedSnapshot(ctx, pool, object, snapshot, func(volume drivers.VolumeReader) error {
-		return TempSnapshot{time.Unix(0, row.CreatedAt), found.Root, row.Size, volume}.readDisk(ctx, read)
+	return v.Actor.withVerifiedSnapshot(ctx, pool, object, snapshot, func(disk drivers.VolumeReader) error {
+		return TempSnapshot{time.Unix(0, row.CreatedAt), found.Root, row.Size, disk}.readDisk(read)
 	})
 }
 
@@ -130,92 +123,32 @@ func (v *Locker) ReadExistingSnapshot(ctx context.Context, id cairn.ReplicaID, s
 func (a *Actor) withVerifiedSnapshot(ctx context.Context, pool drivers.Pool, object drivers.Object, id cairn.SnapshotID, read func(drivers.VolumeReader) error) error {
 	view := a.cfg.Viewer.View()
 	if row := view.Replica(object.ID); row == nil || view.MirrorSet(row.Share) == nil {
-		return withMappedSnapshot(ctx, pool, object, id, read)
+		return withOpenSnapshot(ctx, pool, object, id, nil, read)
 	}
 	primary := a.findPrimary(object.ID)
 	if primary == nil {
 		return fmt.Errorf("replica %s: has not started as the primary: %w", object.ID, cairn.ErrBusy)
 	}
-	snapshot, err := primary.OpenSnapshot(ctx, id)
-	if err != nil {
-		return wrapPoolError("open snapshot", err)
-	}
-	return errors.Join(read(recordedVolume{volumeReader{ctx, snapshot}, snapshot.(mirror.ChangeRecord)}), snapshot.Close())
+	return withOpenSnapshot(ctx, pool, object, id, primary, read)
 }
 
-// recordedVolume lets a backup read only what has changed.
-type recordedVolume struct {
-	volumeReader
-	mirror.ChangeRecord
-}
-
-func (v recordedVolume) DataRanges(r drivers.Range) ([]drivers.Range, error) {
-	data, err := v.volumeReader.DataRanges(r)
-	if err != nil || block.Ranges(data).Total() < r.Len() {
-		return data, err
-	}
-	return v.Written(v.ctx, r)
-}
-
-// snapshotMapper is implemented by pools that know the holes which their devices hide.
-type snapshotMapper interface {
-	MapSnapshot(ctx context.Context, id cairn.ReplicaID, snapshot cairn.SnapshotID) ([]drivers.Range, error)
-}
-
-// mappedVolume is a device whose holes are known.
-type mappedVolume struct {
-	volumeReader
-	data block.Ranges
-}
-
-func (v mappedVolume) DataRanges(r drivers.Range) ([]drivers.Range, error) {
-	return v.data.Within(r), nil
-}
-
-// withMappedSnapshot is like withOpenSnapshot, but also passes a reader if the pool knows the holes.
-func withMappedSnapshot(ctx context.Context, pool drivers.Pool, object drivers.Object, id cairn.SnapshotID, read func(drivers.VolumeReader) error) error {
-	mapper, ok := pool.(snapshotMapper)
-	if !ok || object.Format != cairn.FormatBlock {
-		return withOpenSnapshot(ctx, pool, object, id, read)
-	}
-	return withOpenSnapshot(ctx, pool, object, id, func(drivers.VolumeReader) error {
-		data, err := mapper.MapSnapshot(ctx, object.ID, id)
-		if errors.Is(err, cairn.ErrNotSupported) {
-			return read(nil)
-		} else if err != nil {
-			return wrapPoolError("map snapshot", err)
-		}
-		disk, err := blockfile.OpenDevice((&observation{Object: &object}).findSnapshot(id).Root, true)
+// withOpenSnapshot calls read while a snapshot is open. For a volume, read gets the reader of
+// volume.OpenSnapshot. For a directory tree it gets nil, and uses the snapshot's Root.
+func withOpenSnapshot(ctx context.Context, pool drivers.Pool, object drivers.Object, id cairn.SnapshotID, primary *volume.Primary, read func(drivers.VolumeReader) error) (err error) {
+	if object.Format == cairn.FormatBlock {
+		disk, err := volume.OpenSnapshot(ctx, pool, object, id, primary)
 		if err != nil {
-			return err
+			return wrapPoolError("open snapshot", err)
 		}
-		defer disk.Close()
-		return read(mappedVolume{volumeReader{ctx, disk}, block.Union(data)})
-	})
-}
-
-// volumeReader presents a snapshot as a drivers.VolumeReader.
-type volumeReader struct {
-	ctx context.Context
-	block.Snapshot
-}
-
-func (v volumeReader) ReadAt(p []byte, offset int64) (int, error) {
-	n := int(min(int64(len(p)), v.Size()-offset))
-	if n <= 0 {
-		return 0, io.EOF
+		return errors.Join(read(disk), disk.Close())
 	}
-	switch err := v.Read(v.ctx, p[:n], offset); {
-	case err != nil:
-		return 0, err
-	case n < len(p):
-		return n, io.EOF
+	if opener, opens := pool.(drivers.SnapshotOpener); opens {
+		if err := opener.OpenSnapshot(ctx, object.ID, id); err != nil {
+			return wrapPoolError("open snapshot", err)
+		}
+		defer func() { err = errors.Join(err, opener.CloseSnapshot(context.WithoutCancel(ctx), object.ID, id)) }()
 	}
-	return n, nil
-}
-
-func (v volumeReader) DataRanges(r drivers.Range) ([]drivers.Range, error) {
-	return v.Extents(v.ctx, r)
+	return read(nil)
 }
 
 // createTempSnapshot locks the replica and creates the snapshot, quiescing clients if the pool
@@ -271,7 +204,7 @@ func (v *Locker) WriteDirectly(ctx context.Context, id cairn.ReplicaID, write fu
 	}
 	if isOnVolume(view, id) {
 		err = a.writeFiles(ctx, object, write)
-	} else if err = prepareDirectWrites(ctx, pool, object); err == nil {
+	} else if err = volume.PrepareWrites(ctx, pool, object); err == nil {
 		err = write(object)
 	}
 	if err != nil {
@@ -287,20 +220,6 @@ func (v *Locker) WriteDirectly(ctx context.Context, id cairn.ReplicaID, write fu
 		return fmt.Errorf("replica %s: %w", id, err)
 	}
 	return a.checkReplicaActiveHere(view, initial)
-}
-
-// prepareDirectWrites separates a volume from the snapshots that share its blocks, because a direct
-// writer does not use the pool's write hook. A new volume has no data, so this copies nothing.
-func prepareDirectWrites(ctx context.Context, pool drivers.Pool, object drivers.Object) error {
-	layers, ok := pool.(drivers.LayeredPool)
-	if !ok || object.Format != cairn.FormatBlock {
-		return nil
-	}
-	hook, err := layers.OpenWriteHook(ctx, object.ID)
-	if err != nil {
-		return wrapPoolError("open volume", err)
-	}
-	return hook.Prepare(0, object.Size)
 }
 
 // activeRestore is a RestoreInto call in progress.

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
-	"errors"
 	"fmt"
 	"strings"
 	"time"
@@ -15,6 +14,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/actors"
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/internal/block/volume"
 )
 
 // Driller runs failover drills for the standbys on this node. A drill tests a clone of the standby,
@@ -158,7 +158,7 @@ type drillRun struct {
 	standby  *cairn.Replica
 	active   *cairn.Replica
 	protocol cairn.Protocol
-	pool     drivers.Cloner
+	pool     drivers.Pool
 	object   drivers.Object // The standby's object on the pool.
 	specs    map[string]string
 	readErr  error // Error from cloning or reading the standby's data.
@@ -208,8 +208,8 @@ func (d *Driller) prepareFailoverDrill(ctx context.Context, id cairn.ReplicaID) 
 	want := buildDesiredState(view, row)
 	run := &drillRun{Driller: d, id: newDrillCloneID(id), standby: row, active: view.Replica(want.Share.Active), protocol: want.Share.Protocol, specs: want.Specs}
 	pool := a.pools()[row.Pool]
-	cloner, clones := pool.(drivers.Cloner)
-	run.pool = cloner
+	_, clones := pool.(drivers.Cloner)
+	run.pool = pool
 	switch {
 	case row.State != cairn.ReplicaInSync:
 		return nil, fmt.Errorf("replica %s: is %s; a drill needs a standby that is in sync: %w", id, row.State, cairn.ErrPrecondition)
@@ -286,7 +286,7 @@ const notMeasured = -time.Millisecond
 // client, and returns its root path.
 func (d *drillRun) cloneStandbyAndProbeExport(ctx context.Context, startedAt time.Time, result *Drill) (root string, err error) {
 	spec := drivers.CreateSpec{ID: d.id, Epoch: d.standby.Epoch, Size: d.object.Size, Format: d.protocol.Traits().Format, Specs: d.specs}
-	clone, err := d.pool.Clone(ctx, spec, d.standby.ID, result.Snapshot)
+	clone, err := volume.Clone(ctx, d.pool, volume.Plain, spec, d.standby.ID, result.Snapshot)
 	if err != nil {
 		d.readErr = err
 		return "", err
@@ -338,7 +338,7 @@ func (d *drillRun) deleteClone(ctx context.Context) error {
 	defer d.Actor.releaseFailoverDrillLock()
 	err := d.Actor.exportTables()[d.protocol].unexport(ctx, drivers.ExportID{Replica: d.id})
 	if pool := d.Actor.pools()[d.standby.Pool]; err == nil && pool != nil {
-		err = pool.Delete(ctx, d.id, d.standby.Epoch)
+		err = volume.Delete(ctx, volume.Ref{Pool: pool, ID: d.id, Epoch: d.standby.Epoch})
 	}
 	if err != nil {
 		d.Actor.cfg.Logger.Warn("cannot delete the clone of a drill yet", "replica", d.standby.ID, "clone", d.id, "error", err)
@@ -372,7 +372,7 @@ func (a *Actor) Content(ctx context.Context, id cairn.ReplicaID, snap cairn.Snap
 
 // digestSnapshot returns the digest of a snapshot's content.
 func digestSnapshot(ctx context.Context, pool drivers.Pool, object drivers.Object, s drivers.SnapshotObject) (c Content, err error) {
-	err = withOpenSnapshot(ctx, pool, object, s.ID, func(volume drivers.VolumeReader) error {
+	err = withOpenSnapshot(ctx, pool, object, s.ID, nil, func(volume drivers.VolumeReader) error {
 		if volume != nil {
 			c, err = digestVolumeReader(ctx, volume)
 		} else {
@@ -381,24 +381,4 @@ func digestSnapshot(ctx context.Context, pool drivers.Pool, object drivers.Objec
 		return err
 	})
 	return c, err
-}
-
-// withOpenSnapshot calls read while the snapshot is open. Some pools must open a snapshot before it
-// can be read. If read gets a reader, it must use that instead of the snapshot's Root.
-func withOpenSnapshot(ctx context.Context, pool drivers.Pool, object drivers.Object, snap cairn.SnapshotID, read func(drivers.VolumeReader) error) (err error) {
-	if layers, ok := pool.(drivers.LayeredPool); ok && object.Format == cairn.FormatBlock {
-		volume, err := layers.OpenVolumeSnapshot(ctx, object.ID, snap)
-		if err != nil {
-			return wrapPoolError("open snapshot", err)
-		}
-		defer volume.Close()
-		return read(volume)
-	}
-	if opener, opens := pool.(drivers.SnapshotOpener); opens {
-		if err := opener.OpenSnapshot(ctx, object.ID, snap); err != nil {
-			return wrapPoolError("open snapshot", err)
-		}
-		defer func() { err = errors.Join(err, opener.CloseSnapshot(context.WithoutCancel(ctx), object.ID, snap)) }()
-	}
-	return read(nil)
 }

@@ -18,7 +18,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tree"
 	"github.com/cairn-storage/cairn/fsm"
 	"github.com/cairn-storage/cairn/internal/block"
-	"github.com/cairn-storage/cairn/internal/block/mirrorstore"
+	"github.com/cairn-storage/cairn/internal/block/volume"
 )
 
 const (
@@ -148,7 +148,7 @@ func (c *fileConversion) proposeUntilAccepted(ctx context.Context, command *fsm.
 // fillVolume returns nil once a new volume durably has all files.
 func (c *fileConversion) fillVolume(ctx context.Context, stop context.CancelCauseFunc) error {
 	mounter, canFill := c.cfg.Mounter.(filler)
-	pool, canMirror := c.pool().(mirrorstore.Pool)
+	pool, canMirror := c.pool().(volume.Pool)
 	if !canFill || !canMirror {
 		return fmt.Errorf("this node cannot create a file system in the pool: %w", cairn.ErrNotSupported)
 	}
@@ -158,12 +158,10 @@ func (c *fileConversion) fillVolume(ctx context.Context, stop context.CancelCaus
 		return fmt.Errorf("open the old replica: %w", err)
 	}
 	defer from.Release()
-	if err := c.createVolume(ctx, pool); err != nil {
-		return fmt.Errorf("create the volume: %w", err)
-	}
-	store, err := mirrorstore.Open(ctx, mirrorstore.Config{Pool: pool, Replica: c.id, Specs: c.want.Specs, Writers: c.mirrorWriters, Changed: func(cairn.SnapshotID) {}})
+	// The metadata is created now, so that a full pool fails the conversion while the old replica exists.
+	store, err := volume.Recreate(ctx, volume.Config{Pool: pool, Replica: c.id, Specs: c.want.Specs, Writers: c.mirrorWriters}, c.buildCreateSpec())
 	if err != nil {
-		return fmt.Errorf("open the volume: %w", err)
+		return fmt.Errorf("create the volume: %w", err)
 	}
 	device := &strictDevice{Device: store, progress: &c.progress, fail: stop}
 	err = mounter.Fill(ctx, c.want.Share.ID, device, func(root string, sync func() error) error { return c.copyFiles(ctx, from, root, sync) })
@@ -171,20 +169,6 @@ func (c *fileConversion) fillVolume(ctx context.Context, stop context.CancelCaus
 		err = wrapError("flush the volume", store.Flush(ctx))
 	}
 	return errors.Join(err, store.Close())
-}
-
-// createVolume discards what an earlier attempt has left. It also creates the metadata, so that a
-// full pool fails the conversion while the old replica still exists.
-func (c *fileConversion) createVolume(ctx context.Context, pool mirrorstore.Pool) error {
-	spec := c.buildCreateSpec()
-	if err := pool.Delete(ctx, c.id, spec.Epoch); err != nil {
-		return err
-	}
-	if err := mirrorstore.ResetMetadata(ctx, pool, c.id); err != nil {
-		return err
-	}
-	_, err := pool.Create(ctx, spec)
-	return err
 }
 
 func (c *fileConversion) copyFiles(ctx context.Context, from *tree.Dir, root string, sync func() error) error {

@@ -9,6 +9,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/dir"
+	"github.com/cairn-storage/cairn/internal/block/volume"
 )
 
 // A restore writes to Root without the pool's write hook.
@@ -40,7 +41,7 @@ func TestDirectWritesKeepDigestOfLayeredSnapshot(t *testing.T) {
 		Pause: func() (func() error, error) { return func() error { return nil }, nil },
 	})
 	check(err)
-	check(prepareDirectWrites(ctx, pool, object))
+	check(volume.PrepareWrites(ctx, pool, object))
 	write(3, 100_000)
 	if got, err := digestSnapshot(ctx, pool, object, snapshot); err != nil || got != want {
 		t.Errorf("digest of the snapshot: %v, %v; want %v", got, err, want)

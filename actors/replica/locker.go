@@ -2,7 +2,6 @@ package replica
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"os"
 	"time"
@@ -14,6 +13,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/fsm"
 	"github.com/cairn-storage/cairn/internal/block/mirror"
+	"github.com/cairn-storage/cairn/internal/block/volume"
 )
 
 // Locker gives a caller exclusive access to local replicas, for example to snapshot several of them
@@ -53,7 +53,7 @@ type lockedReplica struct {
 	protocol cairn.Protocol
 	device   string             // Path of the block device, or "" if the replica is not one.
 	capture  *backgroundCapture // nil unless the pool is a drivers.Capturer
-	primary  *mirror.Primary    // nil unless the volume is synchronous
+	primary  *volume.Primary    // nil unless the volume is synchronous
 	// takeSnapshot is set with primary.
 	takeSnapshot mirror.TakeSnapshot
 }
@@ -195,11 +195,7 @@ func (c *lockedReplica) flush() error {
 	if c.device == "" {
 		return nil
 	}
-	device, err := os.Open(c.device)
-	if err != nil {
-		return err
-	}
-	return errors.Join(device.Sync(), device.Close())
+	return volume.Sync(c.device)
 }
 
 // atomicGroupPool returns the pool if it can create all snapshots of the session atomically, and

@@ -12,8 +12,7 @@ import (
 	"github.com/cairn-storage/cairn/actors"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/fsm"
-	"github.com/cairn-storage/cairn/internal/block/mirror"
-	"github.com/cairn-storage/cairn/internal/block/mirrorstore"
+	"github.com/cairn-storage/cairn/internal/block/volume"
 	"github.com/cairn-storage/cairn/internal/policy"
 )
 
@@ -43,7 +42,7 @@ type syncStrategy struct {
 	*subject
 	results     *stepResults
 	set         *cairn.MirrorSet
-	primary     *mirror.Primary // nil unless the replica runs as the primary
+	primary     *volume.Primary // nil unless the replica runs as the primary
 	hasWaited   bool            // whether this attempt has waited for the takeover
 	isSyncDue   bool            // whether the asynchronous standbys' interval has elapsed
 	awaitsClone bool            // whether the deletion of a temporary snapshot is postponed
@@ -73,7 +72,7 @@ func (m *syncStrategy) observeReplication(ctx context.Context, have *observation
 func (m *syncStrategy) observeFailedChanges(volume *mirrorVolume, have *observation) {
 	if m.want.Replica.Role == cairn.RoleActive {
 		// An extension that failed after the file had grown must be repeated.
-		have.Object.Size = min(have.Object.Size, volume.store.Size())
+		have.Object.Size = min(have.Object.Size, volume.StoredSize())
 	} else if failed := volume.FailedSnapshot(); failed != nil && isMirroredSnapshot(m.view.Snapshot(failed.ID)) {
 		if snap := have.findSnapshot(failed.ID); snap == nil || !snap.Ready {
 			m.results.failed[stepKey{OpSnapshot, failed.ID}], m.results.copyErr = failed.Err, failed.Err
@@ -89,7 +88,7 @@ func (m *syncStrategy) planNextSteps(ctx context.Context) (decision, error) {
 	switch {
 	case !shouldBeOpen && volume != nil:
 		before = opCloseMirror
-	case volume != nil && volume.hasLostFile():
+	case volume != nil && volume.HasLostFile():
 		before = opCloseMirror // Opening it again replaces what is lost.
 	case m.have.Damage != nil:
 		return m.planDamagedReplica(ctx, m.have.Damage)
@@ -167,7 +166,7 @@ func (m *syncStrategy) applyRole(ctx context.Context, volume *mirrorVolume) (err
 		// The rules of this view still admit the hosts that the loss has detached.
 		return fmt.Errorf("the takeover has announced a loss: %w", cairn.ErrStale)
 	}
-	m.want.primary, m.want.harmlessLosses = volume.limit(m.primary), m.set.HarmlessLosses
+	m.want.primary, m.want.harmlessLosses = m.primary.Limiter, m.set.HarmlessLosses
 	// Hosts get the excess of a larger replica only once the mirrors have grown too.
 	m.have.Object.Size = min(m.have.Object.Size, m.primary.Size())
 	m.primary.SetSnapshots(slices.DeleteFunc(mirroredSnapshots(m.view, row.Share), func(id cairn.SnapshotID) bool {
@@ -281,7 +280,7 @@ func (m *syncStrategy) performStep(ctx context.Context, s Step) (handled bool, e
 		}
 		return true, m.openMirrorVolume(ctx, m.id, m.pool())
 	case s.Op == opResetMetadata:
-		return true, mirrorstore.ResetMetadata(ctx, m.pool(), m.id)
+		return true, volume.ResetMetadata(ctx, m.pool(), m.id)
 	case s.Op == opSuspend || s.Op == opCloseMirror || s.Op == opDeleteMetadata:
 		return true, m.performConversionStep(ctx, s)
 	case s.Op == OpSync:
@@ -307,7 +306,7 @@ func (m *syncStrategy) performStep(ctx context.Context, s Step) (handled bool, e
 		return false, nil
 	case s.Op == OpResize:
 		// Check first, because the mirrors grow before the primary, and cannot shrink again.
-		if err := m.findMirrorVolume(m.id).store.CheckMaxSize(m.want.Replica.Want.Size); err != nil {
+		if err := m.findMirrorVolume(m.id).CheckMaxSize(m.want.Replica.Want.Size); err != nil {
 			return true, err
 		}
 		return true, m.primary.Grow(ctx, m.want.Replica.Want.Size)
@@ -318,7 +317,7 @@ func (m *syncStrategy) performStep(ctx context.Context, s Step) (handled bool, e
 
 // checkRevert includes the metadata, which the revert opens when it can no longer be aborted.
 func (m *syncStrategy) checkRevert(ctx context.Context, id cairn.SnapshotID) error {
-	if err := mirrorstore.CheckMetadata(ctx, m.pool(), m.id); err != nil {
+	if err := volume.CheckMetadata(ctx, m.pool(), m.id); err != nil {
 		return fmt.Errorf("promote another replica, and revert again: %w", err)
 	}
 	if err := m.primary.CheckRevert(ctx, id); err != nil {

@@ -10,7 +10,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/fsm"
-	"github.com/cairn-storage/cairn/internal/block/mirrorstore"
+	"github.com/cairn-storage/cairn/internal/block/volume"
 )
 
 // Each replica of a synchronous clone clones the copy of the snapshot in its own pool: first the
@@ -46,11 +46,7 @@ func (m *syncStrategy) cloneMirror(ctx context.Context) {
 
 // cloneWithSums creates a replica whose metadata has just been reset.
 func (m *syncStrategy) cloneWithSums(ctx context.Context, spec drivers.CreateSpec, source cairn.ReplicaID) error {
-	snapshot := m.want.Share.Source
-	if err := mirrorstore.Clone(ctx, m.pool(), spec, source, snapshot); err != nil {
-		return err
-	}
-	object, err := m.clone(ctx, spec, source, snapshot)
+	object, err := m.clone(ctx, spec, source, m.want.Share.Source)
 	if err != nil {
 		return err
 	}
@@ -73,14 +69,14 @@ func (m *syncStrategy) continueClone(ctx context.Context, volume *mirrorVolume) 
 // discardFailedClone removes the data and the checksums that an attempt to clone a mirror has left.
 func (m *syncStrategy) discardFailedClone(ctx context.Context) error {
 	if m.want.Share.Source != "" && m.have.Object != nil && m.want.Replica.Have.Presence != cairn.Present {
-		if err := m.pool().Delete(ctx, m.id, m.driverEpoch()); err != nil {
+		if err := volume.DeleteData(ctx, m.ref(m.driverEpoch())); err != nil {
 			return err
 		}
 	}
 	if !m.results.hasSucceeded(opCloneMirror) {
 		return nil
 	}
-	return mirrorstore.ResetMetadata(ctx, m.pool(), m.id)
+	return volume.ResetMetadata(ctx, m.pool(), m.id)
 }
 
 // isSnapshotForCopy reports whether a step takes the temporary snapshot of a direct copy.

@@ -121,7 +121,7 @@ func (f *cloneFleet) checkEqualsC1(id cairn.ReplicaID) {
 // damage changes the first block of a replica behind its checksums.
 func (f *cloneFleet) damage(id cairn.ReplicaID) {
 	time.Sleep(time.Minute) // A checkpoint moves the block from the log to the file.
-	mustSucceed(f, f.nodes[f.View().Replica(id).Node].actor.findMirrorVolume(id).store.Write(f.Context(), []byte("rotten"), 0))
+	mustSucceed(f, f.nodes[f.View().Replica(id).Node].actor.findMirrorVolume(id).RawFiles().Data.Write(f.Context(), []byte("rotten"), 0))
 }
 
 func TestMirrorsCloneTheirOwnSnapshots(t *testing.T) {

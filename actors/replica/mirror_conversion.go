@@ -9,7 +9,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/fsm"
-	"github.com/cairn-storage/cairn/internal/block/mirrorstore"
+	"github.com/cairn-storage/cairn/internal/block/volume"
 )
 
 // A replica is never open for mirroring while an exporter writes to it directly. A retype therefore
@@ -81,7 +81,7 @@ func (s *subject) performConversionStep(ctx context.Context, step Step) error {
 	case opCloseMirror:
 		return s.closeMirrorVolume(ctx, s.id)
 	case opDeleteMetadata:
-		if err := mirrorstore.DeleteMetadata(ctx, s.pool(), s.id); err != nil {
+		if err := volume.DeleteMetadata(ctx, s.pool(), s.id); err != nil {
 			return err
 		}
 		return s.removeLossFlag(s.id)

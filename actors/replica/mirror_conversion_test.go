@@ -183,7 +183,7 @@ func TestForcedFailoverRevertsAsyncStandby(t *testing.T) {
 	f.await("the next sync point", func() bool { return f.querySyncState("far").Newest > newest && len(f.stat("far").Snapshots) == 1 })
 
 	standby := f.nodes["node-2"]
-	_, err := standby.actor.findMirrorVolume("far").store.File.WriteAt([]byte("half"), 0)
+	_, err := standby.actor.findMirrorVolume("far").RawFiles().Data.File.WriteAt([]byte("half"), 0)
 	mustSucceed(t, err)
 	f.mustApply(t, &fsm.FailoverShares{Failovers: []fsm.Failover{{Share: convertedVolume, Replica: "far", Epoch: 1, Snapshot: newest, Forced: true}}})
 	f.awaitStandby("v1")

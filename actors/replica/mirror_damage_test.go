@@ -91,7 +91,7 @@ func TestRevertDoesNotSpreadOutvotedSnapshot(t *testing.T) {
 	withCloneFleet(t, "without checksums", false, func(f *cloneFleet) {
 		f.damage("v1")
 		f.createSnapshot("s")
-		mustSucceed(f, f.nodes[node1].actor.findMirrorVolume("v1").sums.DeleteSnapshot(f.Context(), "s"))
+		mustSucceed(f, f.nodes[node1].actor.findMirrorVolume("v1").RawFiles().Sums.DeleteSnapshot(f.Context(), "s"))
 		f.mustApply(f, &fsm.RevertShare{ID: convertedVolume, Snapshot: "s", Task: "revert"})
 		f.await("the revert", func() bool { return !f.View().Task(convertedVolume).Running() })
 		if fault := f.View().TaskByID("revert").Fault; !strings.Contains(fault.Message, "promote another replica") {
@@ -152,7 +152,7 @@ func TestEncryptedVolumeHasNoPlainCopies(t *testing.T) {
 		f.awaitClone()
 		step, err := actor.findPrimary("e1").ScrubSnapshot(f.Context(), mirror.SnapshotScrub{ID: "s"}, 0)
 		mustSucceed(f, err)
-		metadata, err := os.ReadFile(actor.findMirrorVolume("e1").metadata.Name())
+		metadata, err := os.ReadFile(actor.findMirrorVolume("e1").RawFiles().Metadata.Name())
 		if mustSucceed(f, err); bytes.Contains(metadata, secret) || len(step.Damaged) != 1 {
 			f.Errorf("the metadata has the data, or the damage is not reported: %+v", step)
 		}
@@ -166,7 +166,7 @@ func TestDeletedChecksumsEndReadOfSnapshot(t *testing.T) {
 		snapshot, err := volume.OpenSnapshot(f.Context(), "s")
 		mustSucceed(f, err)
 		defer snapshot.Close()
-		mustSucceed(f, volume.sums.DeleteSnapshot(f.Context(), "s"))
+		mustSucceed(f, volume.RawFiles().Sums.DeleteSnapshot(f.Context(), "s"))
 		// With reflinks, the open file stays readable.
 		if err := snapshot.Read(f.Context(), make([]byte, 4096), 0); err != nil && !errors.Is(err, cairn.ErrNotFound) {
 			f.Errorf("the read returns %v", err)

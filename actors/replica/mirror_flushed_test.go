@@ -14,7 +14,7 @@ import (
 
 // imageMetadata copies the metadata of a running replica. The result puts that copy back.
 func (f *cloneFleet) imageMetadata(id cairn.ReplicaID) (restore func()) {
-	path := f.nodes[f.View().Replica(id).Node].actor.findMirrorVolume(id).metadata.Name()
+	path := f.nodes[f.View().Replica(id).Node].actor.findMirrorVolume(id).RawFiles().Metadata.Name()
 	content, err := os.ReadFile(path)
 	mustSucceed(f, err)
 	return func() { mustSucceed(f, os.WriteFile(path, content, 0o600)) }

@@ -163,7 +163,7 @@ func TestLostMetadataIsReplaced(t *testing.T) {
 	for id, node := range map[cairn.ReplicaID]cairn.NodeID{"v1": node1, "v2": node2} {
 		for name, lose := range map[string]func(string) error{"deleted": os.Remove, "truncated": func(path string) error { return os.Truncate(path, 0) }} {
 			withCloneFleet(t, string(id)+" "+name, false, func(f *cloneFleet) {
-				path := f.nodes[node].actor.findMirrorVolume(id).metadata.Name()
+				path := f.nodes[node].actor.findMirrorVolume(id).RawFiles().Metadata.Name()
 				mustSucceed(f, lose(path))
 				f.await("new metadata", func() bool { info, err := os.Stat(path); return err == nil && info.Size() > 0 })
 				f.await("the mirror", func() bool {

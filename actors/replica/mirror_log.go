@@ -9,7 +9,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/fsm"
 	"github.com/cairn-storage/cairn/internal/block/mirror"
-	"github.com/cairn-storage/cairn/internal/block/mirrorstore"
+	"github.com/cairn-storage/cairn/internal/block/volume"
 	"github.com/cairn-storage/cairn/internal/block/writelog"
 )
 
@@ -25,26 +25,6 @@ func (a *Actor) logBudget(id cairn.PoolID) *writelog.Budget {
 		a.spaces.logs[id] = writelog.NewBudget(size)
 	}
 	return a.spaces.logs[id]
-}
-
-// startLog gives a replica that records its changes a write log.
-func (v *mirrorVolume) startLog(ctx context.Context) (err error) {
-	if v.log == nil {
-		if v.log, err = v.store.CreateLog(ctx); err != nil {
-			return err
-		}
-	}
-	return v.StartLog(ctx, v.log)
-}
-
-// loggedStore is a store whose extents include the logged blocks.
-type loggedStore struct {
-	*mirrorstore.Store
-	replica *mirror.Replica
-}
-
-func (s loggedStore) Extents(ctx context.Context, r drivers.Range) ([]drivers.Range, error) {
-	return s.replica.StoredExtents(ctx, r)
 }
 
 // usesDataWithoutLog reports whether the replica may have a write log, and something other than package
@@ -63,13 +43,13 @@ func (s *subject) usesDataWithoutLog() bool {
 
 // replayLog applies what a crash or a full pool has left in the log, if that is needed.
 func (s *subject) replayLog(ctx context.Context, have *observation) error {
-	pool, canMirror := s.pool().(mirrorstore.Pool)
+	pool, canMirror := s.pool().(volume.Pool)
 	if !canMirror || !s.usesDataWithoutLog() {
 		return nil
 	}
 	row := s.want.Replica
 	isPreserving := row.Want.Keep != (cairn.Divergence{})
-	_, err := mirrorstore.ReplayLog(ctx, pool, s.id, mirror.ReplayOptions{})
+	_, err := volume.ReplayLog(ctx, pool, s.id, mirror.ReplayOptions{})
 	switch isDamaged := errors.Is(err, mirror.ErrLogDamaged); {
 	case s.want.isMirrored && isReverting(row) && !isPreserving:
 		return nil // The revert deletes the log, and may free space.
@@ -77,10 +57,10 @@ func (s *subject) replayLog(ctx context.Context, have *observation) error {
 		return fmt.Errorf("%w; to accept that, an administrator stops the node and forces a replay of its pools", err)
 	case isDamaged:
 		s.cfg.Logger.Warn("mirror: the write log is damaged; the replica lacks some of its last writes", "replica", s.id)
-		_, err = mirrorstore.ReplayLog(ctx, pool, s.id, mirror.ReplayOptions{Force: true})
+		_, err = volume.ReplayLog(ctx, pool, s.id, mirror.ReplayOptions{Force: true})
 	}
 	// A full pool must not keep the data from being deleted, or an empty log keep it from hosts.
-	if row.Want.Discard && !isPreserving || !s.want.isMirrored && errors.Is(err, mirrorstore.ErrLogRemains) {
+	if row.Want.Discard && !isPreserving || !s.want.isMirrored && errors.Is(err, volume.ErrLogRemains) {
 		have.ReplayErr, err = wrapError("replay the write log", err), nil
 	}
 	return err
@@ -93,7 +73,7 @@ func checkLogReplayed(ctx context.Context, view *fsm.View, pool drivers.Pool, ro
 	if view.MirrorSet(row.Share) != nil || !mayHaveLeftoverLog(view, row) {
 		return nil
 	}
-	if hasLog, err := mirrorstore.HasLog(ctx, pool, row.ID); !hasLog {
+	if hasLog, err := volume.HasLog(ctx, pool, row.ID); !hasLog {
 		return wrapError("write log", err)
 	}
 	return fmt.Errorf("its write log is not yet applied; try again: %w", cairn.ErrBusy)

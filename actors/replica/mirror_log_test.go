@@ -16,7 +16,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers/zfs"
 	"github.com/cairn-storage/cairn/fsm"
 	"github.com/cairn-storage/cairn/internal/block/mirror"
-	"github.com/cairn-storage/cairn/internal/block/mirrorstore"
+	"github.com/cairn-storage/cairn/internal/block/volume"
 )
 
 // withCrashedVolume runs a test after both nodes have crashed. The snapshot s and the replicas'
@@ -45,7 +45,7 @@ func withCrashedVolume(t *testing.T, first string, test func(staleVolume)) {
 func (f volumeFleet) crash(r *cairn.Replica) {
 	m := f.nodes[r.Node]
 	synctest.Wait()
-	mustSucceed(f, m.actor.findMirrorVolume(r.ID).closeFiles())
+	mustSucceed(f, m.actor.findMirrorVolume(r.ID).CloseFiles())
 	_ = m.actor.Close(f.Context()) // It cannot write anything.
 	f.stopNode(m)
 	m.isPartitioned = false
@@ -102,11 +102,11 @@ func TestCrashLeavesLog(t *testing.T) {
 			f.expectFile("v2", "third")
 		},
 		"retype with a damaged log": func(f staleVolume) {
-			pool := f.nodes[node1].pool.(mirrorstore.Pool)
-			mustSucceed(f, mirrorstore.DeleteObject(f.Context(), pool, "mirror-log-v1"))
+			pool := f.nodes[node1].pool.(volume.Pool)
+			mustSucceed(f, volume.DeleteObject(f.Context(), pool, "mirror-log-v1"))
 			f.mustApply(f, retype)
 			f.await("the fault", func() bool { return strings.Contains(f.View().Replica("v1").Have.Fault.Message, "forces a replay") })
-			_, err := mirrorstore.ReplayLog(f.Context(), pool, "v1", mirror.ReplayOptions{Force: true})
+			_, err := volume.ReplayLog(f.Context(), pool, "v1", mirror.ReplayOptions{Force: true})
 			mustSucceed(f, err)
 			f.awaitStandby("v2")
 		},
@@ -210,7 +210,7 @@ func TestCrashLeavesLog(t *testing.T) {
 			f.nodes[node2].isPartitioned = true
 			f.reconcileNode(f.nodes[node1])
 			f.stopNode(f.nodes[node1])
-			_, err := mirrorstore.ReplayLog(f.Context(), f.nodes[node1].pool.(mirrorstore.Pool), "v1", mirror.ReplayOptions{})
+			_, err := volume.ReplayLog(f.Context(), f.nodes[node1].pool.(volume.Pool), "v1", mirror.ReplayOptions{})
 			mustSucceed(f, err)
 			f.expectFile("v1", "older")
 		},

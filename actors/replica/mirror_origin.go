@@ -9,7 +9,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/fsm"
-	"github.com/cairn-storage/cairn/internal/block/mirrorstore"
+	"github.com/cairn-storage/cairn/internal/block/volume"
 )
 
 // A clone's mirror that is rebuilt starts as a clone too, or it would need the space of all its data.
@@ -73,7 +73,7 @@ func (m *syncStrategy) hasSourceSnapshot(ctx context.Context, origin cairn.Repli
 	}
 	ctx, cancel := context.WithTimeout(ctx, m.cfg.StepTimeout)
 	defer cancel()
-	ids, err := volume.store.Snapshots(ctx)
+	ids, err := volume.StoredSnapshots(ctx)
 	// After an error, the attempt to clone finds out, and reports it.
 	return err != nil || slices.Contains(ids, m.want.Share.Source)
 }
@@ -120,9 +120,9 @@ func (m *syncStrategy) endOriginWait() {
 func (m *syncStrategy) markClone(ctx context.Context, clone drivers.Object) error {
 	switch {
 	case m.origin != nil:
-		return mirrorstore.MarkSeeded(ctx, m.pool(), clone)
+		return volume.MarkSeeded(ctx, m.pool(), clone)
 	case m.view.CloneSource(m.want.Replica) != nil:
-		return mirrorstore.MarkCloned(ctx, m.pool(), clone)
+		return volume.MarkCloned(ctx, m.pool(), clone)
 	}
 	return nil
 }

@@ -9,7 +9,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/fsm"
-	"github.com/cairn-storage/cairn/internal/block/mirrorstore"
+	"github.com/cairn-storage/cairn/internal/block/volume"
 )
 
 // Info makes the tests independent of the file system that they run on.
@@ -44,8 +44,8 @@ func (f *cloneFleet) loseData() {
 	node := f.nodes[node2]
 	for _, id := range []cairn.ReplicaID{"c2", "v2"} {
 		mustSucceed(f, node.actor.closeMirrorVolume(f.Context(), id))
-		mustSucceed(f, mirrorstore.DeleteMetadata(f.Context(), node.pool, id))
-		mustSucceed(f, mirrorstore.DeleteObject(f.Context(), node.pool, id))
+		mustSucceed(f, volume.DeleteMetadata(f.Context(), node.pool, id))
+		mustSucceed(f, volume.DeleteObject(f.Context(), node.pool, id))
 	}
 	f.runMirrorOfClone(10 * time.Second)
 	if r := f.View().Replica("c2"); !r.Settled() || r.Have.Presence != cairn.Absent || f.View().Instance("own", "c2").Have != cairn.Absent {

@@ -235,7 +235,7 @@ func (f volumeFleet) retype(to string) {
 // preservedData returns the first bytes of each snapshot, all of which must be on the fresh replica.
 func (f staleVolume) preservedData() (all []string) {
 	for snap := range f.View().SnapshotsOf(convertedVolume) {
-		reader, err := f.nodes[f.fresh.Node].actor.findMirrorVolume(f.fresh.ID).store.OpenSnapshot(f.Context(), snap.ID)
+		reader, err := f.nodes[f.fresh.Node].actor.findMirrorVolume(f.fresh.ID).RawFiles().Data.OpenSnapshot(f.Context(), snap.ID)
 		mustSucceed(f, err)
 		data := make([]byte, len("newer"))
 		err = reader.Read(context.Background(), data, 0)

@@ -9,7 +9,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/internal/block"
-	"github.com/cairn-storage/cairn/internal/block/mirror"
+	"github.com/cairn-storage/cairn/internal/block/volume"
 )
 
 // primaryPollInterval is how often a restore checks whether the actor has started the primary.
@@ -23,11 +23,11 @@ func (v *Locker) WriteMirrored(ctx context.Context, id cairn.ReplicaID, write fu
 	if primary == nil {
 		return err != nil, err
 	}
-	return true, errors.Join(write(deviceFile{ctx, primary}), primary.Flush(ctx))
+	return true, errors.Join(write(block.File{Context: ctx, Device: primary}), primary.Flush(ctx))
 }
 
 // waitForPrimary returns the primary of a local active replica, or nil if it is not synchronous.
-func (a *Actor) waitForPrimary(ctx context.Context, id cairn.ReplicaID) (*mirror.Primary, error) {
+func (a *Actor) waitForPrimary(ctx context.Context, id cairn.ReplicaID) (*volume.Primary, error) {
 	poll := time.NewTicker(primaryPollInterval)
 	defer poll.Stop()
 	for {
@@ -47,24 +47,4 @@ func (a *Actor) waitForPrimary(ctx context.Context, id cairn.ReplicaID) (*mirror
 			return nil, ctx.Err()
 		}
 	}
-}
-
-// deviceFile presents a device as an io.ReaderAt and io.WriterAt.
-type deviceFile struct {
-	ctx context.Context
-	block.Device
-}
-
-func (f deviceFile) ReadAt(p []byte, offset int64) (int, error) {
-	if err := f.Read(f.ctx, p, offset); err != nil {
-		return 0, err
-	}
-	return len(p), nil
-}
-
-func (f deviceFile) WriteAt(p []byte, offset int64) (int, error) {
-	if err := f.Write(f.ctx, p, offset); err != nil {
-		return 0, err
-	}
-	return len(p), nil
 }

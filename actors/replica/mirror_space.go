@@ -9,8 +9,6 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/fsm"
-	"github.com/cairn-storage/cairn/internal/block/mirror"
-	"github.com/cairn-storage/cairn/internal/block/mirrorstore"
 	"github.com/cairn-storage/cairn/internal/block/space"
 	"github.com/cairn-storage/cairn/internal/block/writelog"
 )
@@ -155,28 +153,6 @@ func (a *Actor) mayUseBallast(id cairn.ReplicaID) bool {
 	return len(others) < pools.MinCopies || slices.Contains(set.Members, id) && pools.Free().IsFull()
 }
 
-// openReserve sets the volume's reserve, if its pool has one. It returns the function that runs the
-// replica's changes.
-func (a *Actor) openReserve(ctx context.Context, id cairn.ReplicaID, v *mirrorVolume) (mirrorstore.Retry, error) {
-	if row := a.cfg.Viewer.View().Replica(id); row != nil {
-		v.reserve = a.findReserve(row.Pool)
-	}
-	if v.reserve == nil {
-		return nil, nil
-	}
-	ctx, cancel := context.WithTimeout(ctx, a.cfg.StepTimeout)
-	defer cancel()
-	mayRelease := func() bool { return a.mayUseBallast(id) }
-	return func(change func() error) error { return v.reserve.RetryIfFull(change, mayRelease) }, v.reserve.Open(ctx)
-}
-
-func (v *mirrorVolume) closeReserve() error {
-	if v.reserve == nil {
-		return nil
-	}
-	return v.reserve.Close()
-}
-
 // refillBallast covers pools that no host's write causes to be measured.
 func (m *syncStrategy) refillBallast() {
 	for _, gauge := range m.findGauges(m.view, m.id) {
@@ -209,16 +185,6 @@ func (m *syncStrategy) prepareDeletion(ctx context.Context) {
 			m.cfg.Logger.Warn("pool: cannot release space for the deletion of a snapshot", "pool", m.want.Replica.Pool, "error", err)
 		}
 	}
-}
-
-// limit returns the layer through which hosts use a primary. It is the same for the whole term.
-func (v *mirrorVolume) limit(p *mirror.Primary) *space.Limiter {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	if v.limiter == nil || v.limiter.Primary != p {
-		v.limiter = space.NewLimiter(p, loggedStore{v.store, v.Replica}, v.recordFull)
-	}
-	return v.limiter
 }
 
 // recordFull wakes the actor when the volume becomes full, and when that has ended.

@@ -20,8 +20,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/fsm"
 	"github.com/cairn-storage/cairn/internal/block/mirror"
-	"github.com/cairn-storage/cairn/internal/block/mirrorstore"
-	"github.com/cairn-storage/cairn/internal/block/space"
+	"github.com/cairn-storage/cairn/internal/block/volume"
 )
 
 const (
@@ -38,14 +37,9 @@ const (
 // mirrorVolume is an open replica of a synchronous volume. It outlives passes, and follows a
 // primary or serves hosts without the actor.
 type mirrorVolume struct {
-	*mirror.Replica
-	store    *mirrorstore.Store
-	metadata mirrorstore.Metadata
-	sums     *mirrorstore.Sums // nil while the replica has none; only the actor uses it
-	log      *mirrorstore.Log  // the same
-	reserve  *space.Reserve    // nil if the pool has none
-	logger   *slog.Logger
-	wake     func() // wakes the replica's actor
+	*volume.Replica
+	logger *slog.Logger
+	wake   func() // wakes the replica's actor
 
 	sumsErr        error       // why the checksums could not be created; only the actor uses it
 	recordErr      error       // the same for the record of changes and the log
@@ -55,12 +49,11 @@ type mirrorVolume struct {
 	// leadEpoch is the epoch in which the replica runs as the primary, or 0.
 	leadEpoch   uint64
 	stopLeading context.CancelFunc
-	primary     *mirror.Primary // nil until the takeover is complete
+	primary     *volume.Primary // nil until the takeover is complete
 	leadErr     error           // why the last term has ended
 	changed     chan struct{}   // closed and replaced when primary or leadErr changes
 	fullUntil   time.Time       // see recordFull
 	fullTimer   *time.Timer
-	limiter     *space.Limiter // of the last primary that was exported
 	// created has the snapshots that replication has created, until the actor finds their rows.
 	created map[cairn.SnapshotID]bool
 }
@@ -74,13 +67,13 @@ func (a *Actor) findMirrorVolume(id cairn.ReplicaID) *mirrorVolume {
 // FindMirror returns the open replica of a synchronous volume, or nil.
 func (a *Actor) FindMirror(id cairn.ReplicaID) *mirror.Replica {
 	if v := a.findMirrorVolume(id); v != nil {
-		return v.Replica
+		return v.Replica.Replica
 	}
 	return nil
 }
 
 // findPrimary returns the running primary of a local replica, or nil.
-func (a *Actor) findPrimary(id cairn.ReplicaID) *mirror.Primary {
+func (a *Actor) findPrimary(id cairn.ReplicaID) *volume.Primary {
 	v := a.findMirrorVolume(id)
 	if v == nil {
 		return nil
@@ -118,16 +111,14 @@ func (a *Actor) updatePrimary(id cairn.ReplicaID) {
 		return
 	}
 	v.primary.Update(set)
-	if v.limiter != nil {
-		v.limiter.SetVolume(a.describeSpace(view, id))
-	}
+	v.primary.Limiter.SetVolume(a.describeSpace(view, id))
 	if stored := view.MirrorSet(view.Replica(id).Share); stored != nil && !stored.HasEnoughCopies() {
 		v.primary.ForgetSnapshots(func(id cairn.SnapshotID) bool { return !isMirroredSnapshot(view.Snapshot(id)) })
 	}
 }
 
 func (a *Actor) openMirrorVolume(ctx context.Context, id cairn.ReplicaID, anyPool drivers.Pool) (err error) {
-	pool, canMirror := anyPool.(mirrorstore.Pool)
+	pool, canMirror := anyPool.(volume.Pool)
 	if !canMirror || a.cfg.DialMirror == nil {
 		return fmt.Errorf("synchronous replication: %w", cairn.ErrNotSupported)
 	}
@@ -135,27 +126,16 @@ func (a *Actor) openMirrorVolume(ctx context.Context, id cairn.ReplicaID, anyPoo
 		logger: a.cfg.Logger.With("replica", id), changed: make(chan struct{}), created: make(map[cairn.SnapshotID]bool),
 		wake: func() { a.cfg.Wake(actors.Key{Kind: cairn.KindReplica, ID: string(id)}) },
 	}
-	if v.metadata, err = mirrorstore.OpenMetadata(ctx, pool, id); err != nil {
+	cfg := volume.ReplicaConfig{
+		Store:  volume.Config{Pool: pool, Replica: id, Specs: a.findSpecs(id), Writers: a.mirrorWriters, Changed: v.recordChange, LostLog: v.wake},
+		Mirror: a.buildMirrorConfig(id, v), OnFull: v.recordFull,
+		ReserveTimeout: a.cfg.StepTimeout, MayUseBallast: func() bool { return a.mayUseBallast(id) },
+	}
+	if row := a.cfg.Viewer.View().Replica(id); row != nil {
+		cfg.Reserve = a.findReserve(row.Pool)
+	}
+	if v.Replica, err = volume.OpenReplica(ctx, cfg); err != nil {
 		return err
-	}
-	if v.metadata.Retry, err = a.openReserve(ctx, id, v); err != nil {
-		return errors.Join(err, v.metadata.Close())
-	}
-	v.store, err = mirrorstore.Open(ctx, mirrorstore.Config{
-		Pool: pool, Replica: id, Specs: a.findSpecs(id), Writers: a.mirrorWriters, Changed: v.recordChange, Retry: v.metadata.Retry,
-		LostLog: v.wake,
-	})
-	if err != nil {
-		return errors.Join(err, v.metadata.Close(), v.closeReserve())
-	}
-	if v.sums, err = v.store.OpenSums(ctx); err == nil || errors.Is(err, cairn.ErrNotFound) {
-		v.log, err = v.store.OpenLog(ctx)
-	}
-	if err == nil || errors.Is(err, cairn.ErrNotFound) {
-		v.Replica, err = a.openMirrorReplica(id, v)
-	}
-	if err != nil {
-		return errors.Join(err, v.closeFiles())
 	}
 	a.enableChecksums(ctx, v)
 	a.mu.Lock()
@@ -173,17 +153,16 @@ func (a *Actor) unsyncedIn(pool cairn.PoolID) *atomic.Int64 {
 	return a.unsynced[pool]
 }
 
-func (a *Actor) openMirrorReplica(id cairn.ReplicaID, v *mirrorVolume) (_ *mirror.Replica, err error) {
+func (a *Actor) buildMirrorConfig(id cairn.ReplicaID, v *mirrorVolume) mirror.Config {
 	cfg := mirror.Config{
-		Store: v.store, Metadata: v.metadata, Boot: a.cfg.Boot, Timeout: time.Duration(a.cfg.Patience) * time.Second, Logger: v.logger,
+		SumCache: a.sumCache, Boot: a.cfg.Boot, Timeout: time.Duration(a.cfg.Patience) * time.Second, Logger: v.logger,
 		PaceScrub: a.cfg.PaceScrub, PaceCopies: a.cfg.PaceCopies, IsRewritten: isRewritten(a.cfg.Viewer.View(), id),
-		Queue:       &a.catchUps,
-		Failed:      v.wake,
-		IsEncrypted: mirrorstore.EncryptionSpecs(a.findSpecs(id)) != nil,
-		IsDeleted:   func(snapshot cairn.SnapshotID) bool { return a.isDeletedSnapshot(id, snapshot) },
-		Spared:      func() { a.addReport(&fsm.ReportChecksums{Replica: id, HasNewSpares: true}) },
-		Report:      func(f mirror.Finding) { a.recordFinding(id, f) },
-		Current:     func(asOf time.Time) { a.updateSyncState(id, func(s *SyncState) { s.AsOf = asOf }) },
+		Queue:     &a.catchUps,
+		Failed:    v.wake,
+		IsDeleted: func(snapshot cairn.SnapshotID) bool { return a.isDeletedSnapshot(id, snapshot) },
+		Spared:    func() { a.addReport(&fsm.ReportChecksums{Replica: id, HasNewSpares: true}) },
+		Report:    func(f mirror.Finding) { a.recordFinding(id, f) },
+		Current:   func(asOf time.Time) { a.updateSyncState(id, func(s *SyncState) { s.AsOf = asOf }) },
 	}
 	if row := a.cfg.Viewer.View().Replica(id); row != nil {
 		cfg.Volume, cfg.Unsynced, cfg.LogBudget = row.Share, a.unsyncedIn(row.Pool), a.logBudget(row.Pool)
@@ -195,22 +174,10 @@ func (a *Actor) openMirrorReplica(id cairn.ReplicaID, v *mirrorVolume) (_ *mirro
 		return 0
 	}
 	cfg.CanRaiseScrubRate = a.cfg.CanRaiseScrubRate
-	if cfg.SumCache = a.sumCache; v.sums != nil {
-		cfg.Sums = v.sums
-	}
-	if v.log != nil {
-		cfg.Log = v.log
-	}
 	if a.cfg.StateDir != "" {
 		cfg.Loss = a.lossFlag(id)
 	}
-	if cfg.Cache, err = v.store.File.CacheID(); err != nil {
-		return nil, err
-	}
-	if cfg.File, err = v.store.File.FileID(); err != nil {
-		return nil, err
-	}
-	return mirror.Open(cfg)
+	return cfg
 }
 
 // findSpecs returns the extra specs of a replica's type.
@@ -222,8 +189,8 @@ func (a *Actor) findSpecs(id cairn.ReplicaID) map[string]string {
 	return nil
 }
 
-func (a *Actor) lossFlag(id cairn.ReplicaID) mirrorstore.LossFlag {
-	return mirrorstore.LossFlag(filepath.Join(a.cfg.StateDir, "failed-sync-"+string(id)))
+func (a *Actor) lossFlag(id cairn.ReplicaID) volume.LossFlag {
+	return volume.LossFlag(filepath.Join(a.cfg.StateDir, "failed-sync-"+string(id)))
 }
 
 // removeLossFlag removes the flag of a replica whose data or mirror metadata has been deleted.
@@ -261,21 +228,7 @@ func (a *Actor) closeMirrorVolume(ctx context.Context, id cairn.ReplicaID) error
 	a.mu.Lock()
 	delete(a.mirrors, id)
 	a.mu.Unlock()
-	return v.closeFiles()
-}
-
-func (v *mirrorVolume) hasLostFile() bool {
-	return v.metadata.IsLost() || v.sums != nil && v.sums.IsLost() || v.log != nil && v.log.IsLost()
-}
-
-func (v *mirrorVolume) closeFiles() (err error) {
-	if v.sums != nil {
-		err = v.sums.Close()
-	}
-	if v.log != nil {
-		err = errors.Join(err, v.log.Close())
-	}
-	return errors.Join(err, v.store.Close(), v.metadata.Close(), v.closeReserve())
+	return v.CloseFiles()
 }
 
 // enableChecksums gives a replica checksums, a record of changes and a log, each once no node can return
@@ -289,17 +242,9 @@ func (a *Actor) enableChecksums(ctx context.Context, v *mirrorVolume) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, a.cfg.StepTimeout)
 	defer cancel()
-	var err error
-	if v.sums == nil {
-		v.sums, err = v.store.CreateSums(ctx)
-	}
-	if err == nil {
-		err = v.EnableChecksums(ctx, v.sums)
-	}
+	err := v.CreateChecksums(ctx)
 	if err == nil && needsRecord {
-		if v.recordErr = wrapError("create the record of changes", v.RecordChanges(ctx)); v.recordErr == nil {
-			v.recordErr = wrapError("start the write log", v.startLog(ctx))
-		}
+		v.recordErr = v.CreateLog(ctx)
 	}
 	if err != nil && v.sumsErr == nil {
 		v.logger.Warn("mirror: cannot create the replica's checksums; retrying", "error", err)
@@ -374,7 +319,7 @@ func (v *mirrorVolume) lead(epoch uint64, cluster mirror.Cluster) {
 func (v *mirrorVolume) runTerms(ctx context.Context, cluster mirror.Cluster) {
 	for pause := time.Duration(0); ; {
 		start := time.Now()
-		err := v.Lead(ctx, cluster, func(p *mirror.Primary) { v.publish(ctx, p, nil) })
+		err := v.Lead(ctx, cluster, func(p *volume.Primary) { v.publish(ctx, p, nil) })
 		v.publish(ctx, nil, err)
 		if time.Since(start) > 2*maxLeadPause {
 			pause = 0
@@ -391,7 +336,7 @@ func (v *mirrorVolume) runTerms(ctx context.Context, cluster mirror.Cluster) {
 	}
 }
 
-func (v *mirrorVolume) publish(ctx context.Context, p *mirror.Primary, err error) {
+func (v *mirrorVolume) publish(ctx context.Context, p *volume.Primary, err error) {
 	if ctx.Err() == nil && mirror.IsNoSpace(err) {
 		v.recordFull()
 	}
@@ -407,7 +352,7 @@ func (v *mirrorVolume) publish(ctx context.Context, p *mirror.Primary, err error
 
 // awaitPrimary returns the primary once the takeover is complete. It returns an error when ctx is
 // done, or when the replica has lost the active role.
-func (v *mirrorVolume) awaitPrimary(ctx context.Context) (*mirror.Primary, error) {
+func (v *mirrorVolume) awaitPrimary(ctx context.Context) (*volume.Primary, error) {
 	for {
 		v.mu.Lock()
 		p, err, changed := v.primary, v.leadErr, v.changed

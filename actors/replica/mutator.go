@@ -8,7 +8,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/fsm"
-	"github.com/cairn-storage/cairn/internal/block/mirrorstore"
+	"github.com/cairn-storage/cairn/internal/block/volume"
 )
 
 // mutator performs the steps that modify the replica's object on its pool.
@@ -29,7 +29,7 @@ func (m mutator) applyPoolStep(ctx context.Context, s Step) error {
 		if err := m.cancelRestore(ctx, row.ID); err != nil {
 			return err
 		}
-		return pool.Delete(ctx, row.ID, epoch)
+		return volume.Delete(ctx, m.ref(epoch))
 	case OpClone:
 		_, err := m.clone(ctx, m.buildCreateSpec(), row.Want.SourceReplica, row.Want.Source)
 		return m.explainCloneError(err)
@@ -67,9 +67,7 @@ func (m mutator) applyPoolStep(ctx context.Context, s Step) error {
 	case OpCheckRevert:
 		return m.explainRevertError(m.checkRevertIsPossible(ctx, pool, s.Snapshot))
 	case OpRevert:
-		if d, ok := pool.(drivers.Reverter); ok {
-			return m.revertData(ctx, pool, d, s.Snapshot)
-		}
+		return m.revertData(ctx, pool, s.Snapshot)
 	case OpSnapshot:
 		if d, ok := pool.(drivers.Snapshotter); ok {
 			_, err := d.CreateSnapshot(ctx, row.ID, epoch, s.Snapshot)
@@ -86,45 +84,21 @@ func (m mutator) applyPoolStep(ctx context.Context, s Step) error {
 			return d.ReleaseSnapshot(ctx, row.ID, epoch, s.Snapshot, s.Object)
 		}
 	case OpDeleteSnapshot:
-		if d, ok := pool.(drivers.Snapshotter); ok {
-			if volume := m.FindMirror(row.ID); volume != nil {
-				if err := volume.ReleaseSnapshot(ctx, s.Snapshot); err != nil {
-					return err
-				}
+		if open := m.FindMirror(row.ID); open != nil {
+			if err := open.ReleaseSnapshot(ctx, s.Snapshot); err != nil {
+				return err
 			}
-			if m.mayHaveChecksums() {
-				if err := mirrorstore.DeleteSnapshotSums(ctx, d, row.ID, s.Snapshot); err != nil {
-					return err
-				}
-			}
-			return d.DeleteSnapshot(ctx, row.ID, epoch, s.Snapshot)
 		}
+		return volume.DeleteSnapshot(ctx, m.ref(epoch), s.Snapshot)
 	}
 	return fmt.Errorf("the pool does not support this operation: %w", cairn.ErrNotSupported)
-}
-
-func (m mutator) mayHaveChecksums() bool {
-	return m.view.MirrorSet(m.want.Share.ID) != nil || m.view.EndedMirrorSet(m.want.Share.ID) != nil
 }
 
 // revertData reverts the data, either for a takeover or at a user's request. After a takeover,
 // clients keep their locks. After a user's revert the locks are released: the documents that
 // clients have open no longer match the share, and saving them must not undo the revert.
-func (m mutator) revertData(ctx context.Context, pool drivers.Pool, reverter drivers.Reverter, to cairn.SnapshotID) error {
-	target := m.have.revertTarget(to)
-	revert := func() error {
-		if m.have.MatchesRevertTarget { // Skip the revert only if the data is certainly equal.
-			return nil
-		}
-		return reverter.Revert(ctx, m.id, m.driverEpoch(), target)
-	}
-	var err error
-	if m.view.MirrorSet(m.want.Share.ID) != nil {
-		err = mirrorstore.Revert(ctx, pool, m.id, target, revert)
-	} else {
-		err = revert()
-	}
-	if err != nil {
+func (m mutator) revertData(ctx context.Context, pool drivers.Pool, to cairn.SnapshotID) error {
+	if err := volume.Revert(ctx, m.ref(m.driverEpoch()), m.have.revertTarget(to), m.have.MatchesRevertTarget); err != nil {
 		return m.classifyRevertError(ctx, pool, to, err)
 	}
 	if err := m.storeEpochOnStorageObject(ctx); err != nil {
@@ -237,26 +211,13 @@ func (m mutator) classifyRevertError(ctx context.Context, pool drivers.Pool, to 
 
 func (s *subject) clone(ctx context.Context, spec drivers.CreateSpec, source cairn.ReplicaID, snapshot cairn.SnapshotID) (object drivers.Object, err error) {
 	pool := s.pool()
-	cloner, ok := pool.(drivers.Cloner)
-	if !ok {
-		return object, fmt.Errorf("the pool does not support this operation: %w", cairn.ErrNotSupported)
-	}
 	if err := checkSnapshotNotTruncated(ctx, s.view, pool, source, snapshot); err != nil {
 		return object, err
 	}
 	if spec.Required, err = readRequiredProperties(ctx, pool, source); err != nil {
 		return object, err
 	}
-	if object, err = cloner.Clone(ctx, spec, source, snapshot); !errors.Is(err, cairn.ErrDataLoss) || !s.want.Share.HasBlockReplicas() {
-		return object, err
-	}
-	// A failed extension has left the source larger than its volume. The export hides the excess.
-	origin, err := pool.Stat(ctx, source)
-	if err != nil {
-		return object, err
-	}
-	spec.Size = max(spec.Size, origin.Size)
-	return cloner.Clone(ctx, spec, source, snapshot)
+	return volume.Clone(ctx, pool, s.ref(spec.Epoch).Layout, spec, source, snapshot)
 }
 
 // checkSpaceForNewShare rejects a new share in a pool that has filled up since the leader's last

@@ -10,7 +10,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
-	"github.com/cairn-storage/cairn/internal/block/mirrorstore"
+	"github.com/cairn-storage/cairn/internal/block/volume"
 	"github.com/cairn-storage/cairn/internal/policy"
 )
 
@@ -109,7 +109,7 @@ func (s *subject) observeStorage(ctx context.Context) (*observation, error) {
 		return nil, err
 	}
 	if s.isFrozenForRecovery() && s.want.Share.HasBlockReplicas() && have.isReady() && s.findMirrorVolume(s.id) == nil {
-		if have.MirrorHistory, _, err = mirrorstore.ReadHistory(ctx, pool, object); err != nil {
+		if have.MirrorHistory, _, err = volume.ReadHistory(ctx, pool, object); err != nil {
 			return nil, wrapPoolError("history", err)
 		}
 	}

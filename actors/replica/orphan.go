@@ -15,7 +15,7 @@ import (
 	"github.com/cairn-storage/cairn/actors"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/fsm"
-	"github.com/cairn-storage/cairn/internal/block/mirrorstore"
+	"github.com/cairn-storage/cairn/internal/block/volume"
 )
 
 // Orphan is a complete storage object that has Cairn's ownership tag but belongs to no replica.
@@ -35,7 +35,7 @@ type Orphan struct {
 func Orphans(v *fsm.View, objects []drivers.Object) []cairn.ReplicaID {
 	var ids []cairn.ReplicaID
 	for _, object := range objects {
-		if owner, _ := mirrorstore.OwnerOf(object.ID); v.Replica(owner) == nil {
+		if owner, _ := volume.OwnerOf(object.ID); v.Replica(owner) == nil {
 			ids = append(ids, object.ID)
 		}
 	}
@@ -82,7 +82,7 @@ func FindOrphan(ctx context.Context, pool drivers.Pool, viewer Viewer, id cairn.
 
 // OrphanHistory returns the age of an orphan's data, and the ID of its share if the pool records it.
 func OrphanHistory(ctx context.Context, pool drivers.Pool, orphan drivers.Object) (cairn.ReplicaHistory, cairn.ShareID, error) {
-	history, share, err := mirrorstore.ReadHistory(ctx, pool, orphan)
+	history, share, err := volume.ReadHistory(ctx, pool, orphan)
 	if err == nil && !history.IsKnown() && newestSyncPoint(readySnapshotIDs(orphan.Snapshots)) != "" {
 		if history = syncPointHistory(pool, orphan); history.IsSource || !orphan.Sealed && seemsToHaveLed(orphan) {
 			history.Changed++ // This breaks the tie if an older release has recorded no role.
@@ -95,7 +95,7 @@ func OrphanHistory(ctx context.Context, pool drivers.Pool, orphan drivers.Object
 // incomplete, a clone of a failover drill, or replication metadata.
 func isDisposable(object drivers.Object) bool {
 	_, isDrillClone := parseDrillCloneID(object.ID)
-	_, isMetadata := mirrorstore.OwnerOf(object.ID)
+	_, isMetadata := volume.OwnerOf(object.ID)
 	return !object.Ready || isDrillClone || isMetadata
 }
 
@@ -192,17 +192,17 @@ func (l strayReplica) deleteOrRecordAsOrphan(ctx context.Context, id cairn.PoolI
 		return nil
 	}
 	// Metadata stays with its orphan, because it has the orphan's history.
-	if owner, isMetadata := mirrorstore.OwnerOf(l.id); isMetadata {
+	if owner, isMetadata := volume.OwnerOf(l.id); isMetadata {
 		if _, err := statOrphan(ctx, pool, owner); !errors.Is(err, cairn.ErrNotFound) {
 			return wrapError("replica "+string(owner), err)
 		}
 		if err := l.removeLossFlag(owner); err != nil {
 			return err
 		}
-		return wrapError("delete replication metadata", mirrorstore.DeleteObject(ctx, pool, l.id))
+		return wrapError("delete replication metadata", volume.DeleteObject(ctx, pool, l.id))
 	}
 	actors.SetStep(ctx, "delete an incomplete object")
-	if err := pool.Delete(ctx, l.id, object.Epoch); err != nil {
+	if err := volume.Delete(ctx, volume.Ref{Pool: pool, ID: l.id, Epoch: object.Epoch}); err != nil {
 		return fmt.Errorf("delete incomplete object without a row: %w", err)
 	}
 	l.cfg.Logger.Info("removed leftovers of a replica that no longer exists, or of a drill", "replica", l.id, "pool", id)

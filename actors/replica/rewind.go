@@ -12,7 +12,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/actors"
 	"github.com/cairn-storage/cairn/drivers"
-	"github.com/cairn-storage/cairn/internal/block/mirrorstore"
+	"github.com/cairn-storage/cairn/internal/block/volume"
 )
 
 // A standby may hold the only good copy of the data, however healthy the active replica appears. A
@@ -146,10 +146,7 @@ func (r rewinder) verifyCanRefetchSnapshots(ctx context.Context, have []cairn.Sn
 //   - verifyCanRefetchSnapshots has proved that the user snapshots can be fetched again.
 func (r rewinder) rollBackToSnapshot(ctx context.Context, object drivers.Object, base cairn.SnapshotID, cause error) error {
 	epoch := r.want.Replica.Epoch
-	pool := r.pool()
-	snapshotter, canSnapshot := pool.(drivers.Snapshotter)
-	reverter, canRevert := pool.(drivers.Reverter)
-	if !canSnapshot || !canRevert {
+	if _, canRevert := r.pool().(drivers.Reverter); !canRevert {
 		return errors.Join(cause, cairn.ErrNotSupported)
 	}
 	for _, id := range sortSnapshotsForDeletion(snapshotsAfter(object, base)) {
@@ -162,11 +159,11 @@ func (r rewinder) rollBackToSnapshot(ctx context.Context, object drivers.Object,
 		// Reset the reported progress first, so that a concurrent query does not return snapshots
 		// that are being deleted.
 		r.resetSyncState(base)
-		if err := r.unexportAndDeleteSnapshot(ctx, snapshotter, id); err != nil {
+		if err := r.unexportAndDeleteSnapshot(ctx, id); err != nil {
 			return fmt.Errorf("delete snapshot %s: %w", id, err)
 		}
 	}
-	if err := reverter.Revert(ctx, r.id, epoch, base); err != nil {
+	if err := volume.Revert(ctx, r.ref(epoch), base, false); err != nil {
 		return fmt.Errorf("roll back to %s: %w", base, err)
 	}
 	r.resetSyncState(base)
@@ -224,9 +221,7 @@ func (r rewinder) deleteStandbyForReseed(ctx context.Context, object drivers.Obj
 				s.Snapshot, cairn.ErrInUse)
 		}
 	}
-	pool, epoch := r.pool(), r.want.Replica.Epoch
-	snapshotter, ok := pool.(drivers.Snapshotter)
-	if !ok {
+	if _, ok := r.pool().(drivers.Snapshotter); !ok {
 		return fmt.Errorf("pool %s: cannot delete snapshots: %w", r.want.Replica.Pool, cairn.ErrNotSupported)
 	}
 	r.resetSyncState("")
@@ -237,16 +232,11 @@ func (r rewinder) deleteStandbyForReseed(ctx context.Context, object drivers.Obj
 		}
 	}
 	for _, id := range sortSnapshotsForDeletion(all) {
-		if err := r.unexportAndDeleteSnapshot(ctx, snapshotter, id); err != nil {
+		if err := r.unexportAndDeleteSnapshot(ctx, id); err != nil {
 			return fmt.Errorf("delete snapshot %s: %w", id, err)
 		}
 	}
-	if mayHaveMetadata(r.view, r.want.Replica) { // A log must not be applied to the new copy.
-		if err := mirrorstore.DeleteMetadata(ctx, pool, r.id); err != nil {
-			return err
-		}
-	}
-	if err := pool.Delete(ctx, r.id, epoch); err != nil {
+	if err := volume.Delete(ctx, r.ref(r.want.Replica.Epoch)); err != nil {
 		return fmt.Errorf("delete: %w", err)
 	}
 	r.cfg.Logger.Warn("standby is corrupt, was a mirror, or has nothing in common with the active replica, and is copied again", "replica", r.id, "share", r.want.Share.ID)

@@ -16,6 +16,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/fsm"
 	"github.com/cairn-storage/cairn/internal/block/mirror"
+	"github.com/cairn-storage/cairn/internal/block/volume"
 	"github.com/cairn-storage/cairn/schedule"
 )
 
@@ -284,7 +285,7 @@ func (s *Scrubber) mustYield(job *scrubJob) bool {
 }
 
 // advance performs one step on the live volume or a snapshot. IsLast refers to the whole scrub.
-func (s *Scrubber) advance(ctx context.Context, primary *mirror.Primary, job *scrubJob, run *scrubRun) (step mirror.ScrubStep, err error) {
+func (s *Scrubber) advance(ctx context.Context, primary *volume.Primary, job *scrubJob, run *scrubRun) (step mirror.ScrubStep, err error) {
 	p := &run.progress
 	if p.Snapshot == "" {
 		step, err = primary.Scrub(ctx, p.Offset)

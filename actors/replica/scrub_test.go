@@ -17,7 +17,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/dir"
 	"github.com/cairn-storage/cairn/fsm"
-	"github.com/cairn-storage/cairn/internal/block/mirrorstore"
+	"github.com/cairn-storage/cairn/internal/block/volume"
 	"github.com/cairn-storage/cairn/schedule"
 )
 
@@ -66,7 +66,7 @@ func newScrubFixture(t *testing.T) *scrubFixture {
 		f.files[r.Share] = object.Root
 		f.check(os.WriteFile(object.Root, make([]byte, size), 0))
 		f.mustApply(t, &fsm.ReportReplica{Node: node1, Replica: id, Generation: r.Generation, Epoch: r.Epoch, Have: cairn.ReplicaHave{Presence: cairn.Present, Size: size}})
-		f.check(mirrorstore.ResetMetadata(t.Context(), pool, id))
+		f.check(volume.ResetMetadata(t.Context(), pool, id))
 		f.check(f.actor.openMirrorVolume(t.Context(), id, pool))
 		f.actor.findMirrorVolume(id).lead(r.Epoch, mirrorCluster{f.actor, id, r.Epoch})
 		synctest.Wait()

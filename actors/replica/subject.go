@@ -9,6 +9,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/block/volume"
 )
 
 // subject is the replica being reconciled, with its desired and last observed state. All components
@@ -27,6 +28,17 @@ func (a *Actor) newReconcileSubject(view *fsm.View, row *cairn.Replica) *subject
 }
 
 func (s *subject) pool() drivers.Pool { return s.pools()[s.want.Replica.Pool] }
+
+// ref names the replica for a change of its storage object in an epoch.
+func (s *subject) ref(epoch uint64) volume.Ref {
+	ref := volume.Ref{Pool: s.pool(), ID: s.id, Epoch: epoch}
+	if s.want.isMirrored {
+		ref.Layout = volume.Mirrored
+	} else if mayHaveMetadata(s.view, s.want.Replica) {
+		ref.Layout = volume.Leftover
+	}
+	return ref
+}
 
 // stepTimeout returns how long the operation may take. The outcome of a call that times out is
 // unknown until the next observation.

@@ -11,7 +11,7 @@ import (
 	"github.com/cairn-storage/cairn/actors"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/fsm"
-	"github.com/cairn-storage/cairn/internal/block/mirrorstore"
+	"github.com/cairn-storage/cairn/internal/block/volume"
 )
 
 // Sweeper is the actor of a pool. It looks for storage objects that the cluster state does not
@@ -71,7 +71,7 @@ func (s *Sweeper) searchPool(ctx context.Context, pool drivers.Pool, report *fsm
 		return err
 	}
 	for _, orphan := range orphans {
-		history, volume, err := mirrorstore.ReadHistory(ctx, pool, orphan)
+		history, volume, err := volume.ReadHistory(ctx, pool, orphan)
 		if err != nil {
 			return fmt.Errorf("replica %s: %w", orphan.ID, err)
 		}

@@ -11,6 +11,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/block/volume"
 )
 
 // errStandbyDiverged aborts a stream that would overwrite data that the active replica lacks.
@@ -22,8 +23,7 @@ type syncPointManager struct{ *subject }
 
 // pruneSyncPoints deletes the sync points that are not in keep, not exported and not pinned.
 func (p syncPointManager) pruneSyncPoints(ctx context.Context, object drivers.Object, keep []cairn.SnapshotID) error {
-	snapshotter, ok := p.pool().(drivers.Snapshotter)
-	if !ok {
+	if _, ok := p.pool().(drivers.Snapshotter); !ok {
 		return nil
 	}
 	served, err := p.listExports(ctx)
@@ -35,7 +35,7 @@ func (p syncPointManager) pruneSyncPoints(ctx context.Context, object drivers.Ob
 		if _, ok := ParseSyncPoint(s.ID); !ok || isExported || slices.Contains(keep, s.ID) || p.isPinned(p.id, s.ID) {
 			continue
 		}
-		if err := snapshotter.DeleteSnapshot(ctx, p.id, p.want.Replica.Epoch, s.ID); err != nil && !errors.Is(err, cairn.ErrInUse) {
+		if err := volume.DeleteSnapshot(ctx, p.ref(p.want.Replica.Epoch), s.ID); err != nil && !errors.Is(err, cairn.ErrInUse) {
 			return fmt.Errorf("delete sync point %s: %w", s.ID, err)
 		}
 	}
@@ -72,7 +72,7 @@ func (p syncPointManager) revertToReceivedSnapshot(ctx context.Context, snap cai
 	row := p.want.Replica
 	pool := p.pool()
 	receiver, receives := pool.(drivers.Receiver)
-	reverter, reverts := pool.(drivers.Reverter)
+	_, reverts := pool.(drivers.Reverter)
 	if !receives || !reverts {
 		return fmt.Errorf("pool %s: cannot revert: %w", row.Pool, cairn.ErrNotSupported)
 	}
@@ -82,7 +82,7 @@ func (p syncPointManager) revertToReceivedSnapshot(ctx context.Context, snap cai
 	if differs, err := p.mayDifferFromSnapshot(ctx, snap); err != nil || !differs {
 		return err
 	}
-	return reverter.Revert(ctx, p.id, row.Epoch, snap)
+	return volume.Revert(ctx, p.ref(row.Epoch), snap, false)
 }
 
 // requestDivergedSnapshot asks the state machine to order a snapshot of data that only this replica

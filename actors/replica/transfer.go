@@ -11,6 +11,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/block/volume"
 )
 
 // transfer is an incoming stream, which may occupy a pass for hours. Meanwhile it keeps the exports
@@ -116,7 +117,7 @@ func reconcileExports(ctx context.Context, s *subject) (err error) {
 }
 
 // unexportAndDeleteSnapshot deletes a standby's snapshot, even while clients are reading it.
-func (t *transfer) unexportAndDeleteSnapshot(ctx context.Context, pool drivers.Snapshotter, snap cairn.SnapshotID) error {
+func (t *transfer) unexportAndDeleteSnapshot(ctx context.Context, snap cairn.SnapshotID) error {
 	t.exportMu.Lock()
 	defer t.exportMu.Unlock()
 	served, err := t.listExports(ctx)
@@ -128,7 +129,7 @@ func (t *transfer) unexportAndDeleteSnapshot(ctx context.Context, pool drivers.S
 			return fmt.Errorf("unexport: %w", err)
 		}
 	}
-	return pool.DeleteSnapshot(ctx, t.id, t.want.Replica.Epoch, snap)
+	return volume.DeleteSnapshot(ctx, t.ref(t.want.Replica.Epoch), snap)
 }
 
 // fetchSnapshot requests one snapshot and passes its stream to receive. localErr is the error from

@@ -2,31 +2,35 @@ package replica
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"io"
-	"os"
 	"time"
-
-	"golang.org/x/sys/unix"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/internal/block/volume"
 )
 
 // ReceiveVolume opens the active replica of a local volume, calls wait while clients write to it
 // through its exporter, and flushes it. It returns the first sector.
 func (v *Locker) ReceiveVolume(ctx context.Context, id cairn.ReplicaID, wait func(context.Context) error) (sector []byte, err error) {
 	err = v.RestoreInto(ctx, id, func(ctx context.Context, object drivers.Object) (err error) {
-		sector, err = flushAfterWrite(object.Root, func() error { return v.Actor.flushMirrorsAfter(ctx, id, wait) })
+		if err := volume.SyncAfter(object.Root, func() error { return v.Actor.flushMirrorsAfter(ctx, id, wait) }); err != nil {
+			return err
+		}
+		sector = make([]byte, cairn.DefaultSectorSize)
+		primary, err := v.Actor.waitForPrimary(ctx, id)
+		if err != nil {
+			return err
+		} else if primary != nil {
+			return primary.Read(ctx, sector, 0)
+		}
+		disk, err := volume.ReadPlain(object.Root)
 		if err != nil {
 			return err
 		}
-		primary, err := v.Actor.waitForPrimary(ctx, id)
-		if primary == nil {
-			return err
-		}
-		return primary.Read(ctx, sector, 0) // The sector may be only in the write log.
+		defer disk.Close()
+		sector = sector[:min(int64(len(sector)), disk.Size())]
+		return disk.Read(ctx, sector, 0)
 	})
 	return sector, err
 }
@@ -54,39 +58,3 @@ func (a *Actor) flushMirrorsAfter(ctx context.Context, id cairn.ReplicaID, write
 
 // maxImportFlush bounds the wait for the mirrors at the end of an import.
 const maxImportFlush = 10 * time.Minute
-
-// flushAfterWrite calls write, flushes the device at path, and returns its first sector. It opens
-// the device first: Linux reports a writeback error once to each descriptor that was open when the
-// error occurred, so a descriptor opened later can miss it.
-func flushAfterWrite(path string, write func() error) (sector []byte, err error) {
-	device, err := os.Open(path)
-	if err != nil {
-		return nil, err
-	}
-	// Ignore the error from Close, because the descriptor is read-only.
-	defer func() { _ = device.Close() }()
-	if err := write(); err != nil {
-		return nil, err
-	}
-	if err := device.Sync(); errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) {
-		return nil, fmt.Errorf("flush: %w", cairn.ErrNoSpace)
-	} else if err != nil {
-		return nil, fmt.Errorf("flush: %w", errors.Unwrap(err))
-	}
-	opened, err := device.Stat()
-	if err != nil {
-		return nil, err
-	}
-	if now, err := os.Stat(path); err != nil || !os.SameFile(opened, now) {
-		return nil, errors.Join(errors.New("the volume was removed from its pool meanwhile"), err)
-	}
-	// The kernel's iSCSI target bypasses the page cache, which may still hold an old sector that
-	// udev read.
-	_ = unix.Fadvise(int(device.Fd()), 0, 0, unix.FADV_DONTNEED)
-	sector = make([]byte, cairn.DefaultSectorSize)
-	n, err := device.ReadAt(sector, 0)
-	if errors.Is(err, io.EOF) {
-		err = nil
-	}
-	return sector[:n], err
-}

@@ -16,6 +16,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/calls"
+	blockvolume "github.com/cairn-storage/cairn/internal/block/volume"
 )
 
 // TargetConfig describes an iSCSI target and the disk that it exports.
@@ -197,7 +198,7 @@ func (e *Exporter) applySpec(ctx context.Context, spec drivers.ExportSpec, targe
 		wanted := make([]TargetConfig, len(targets))
 		for i, target := range targets {
 			wanted[i] = TargetConfig{
-				Target: target, Disk: DiskOf(spec), Root: spec.Root, FileID: disk.fileID, Epoch: spec.Epoch,
+				Target: target, Disk: DiskOf(spec), Root: blockvolume.TargetPath(spec), FileID: disk.fileID, Epoch: spec.Epoch,
 				Size: disk.size, SectorSize: spec.SectorSize, DeviceSectorSize: disk.deviceSectorSize,
 			}
 		}

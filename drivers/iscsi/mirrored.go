@@ -4,13 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"time"
 
 	"golang.org/x/sync/errgroup"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
+	blockvolume "github.com/cairn-storage/cairn/internal/block/volume"
 )
 
 // Device is a local block device that passes its requests to the primary of a synchronous volume.
@@ -70,11 +70,7 @@ func (x *export) switchSource(ctx context.Context, server Server, spec drivers.E
 	// Only one of the two ways to the disk may use the page cache, and a host's next flush must
 	// cover what it wrote through the other.
 	if old.root == next.root && (old.primary == nil) != (next.primary == nil) {
-		file, err := os.Open(next.root)
-		if err != nil {
-			return err
-		}
-		if err := errors.Join(file.Sync(), file.Close()); err != nil {
+		if err := blockvolume.Sync(next.root); err != nil {
 			return err
 		}
 	}

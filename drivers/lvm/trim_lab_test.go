@@ -10,7 +10,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/lvm"
-	"github.com/cairn-storage/cairn/internal/block/mirrorstore"
+	"github.com/cairn-storage/cairn/internal/block/volume"
 )
 
 // TestLabMirrorTrimReturnsWholeChunks trims a range that starts and ends within chunks, and has data
@@ -23,7 +23,7 @@ func TestLabMirrorTrimReturnsWholeChunks(t *testing.T) {
 	defer func() { must(t, pool.Close()) }()
 	object, err := pool.Create(ctx, drivers.CreateSpec{ID: "r1", Epoch: 1, Size: 4 * size, Format: cairn.FormatBlock})
 	must(t, err)
-	store, err := mirrorstore.Open(ctx, mirrorstore.Config{Pool: pool, Replica: "r1", Writers: make(chan struct{}, 1), Changed: func(cairn.SnapshotID) {}})
+	store, err := volume.OpenStore(ctx, volume.Config{Pool: pool, Replica: "r1", Writers: make(chan struct{}, 1), Changed: func(cairn.SnapshotID) {}})
 	must(t, err)
 	defer store.Close()
 	old, want := bytes.Repeat([]byte{1}, size), bytes.Repeat([]byte{1}, size)

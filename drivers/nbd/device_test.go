@@ -38,7 +38,7 @@ func TestExtentsCoverUnalignedRanges(t *testing.T) {
 	const size = 256 << 10
 	f := newFixture(t, nil)
 	f.spec.Root = f.createFile("device", size)
-	d, err := f.e.openDevice(f.ctx, f.spec)
+	d, err := f.e.openDevice(f.ctx, new(volume), f.spec)
 	f.must(err)
 	defer d.close()
 	random, content := rand.New(rand.NewPCG(testseed.Get(t), 0)), make([]byte, size)

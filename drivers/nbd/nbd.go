@@ -32,6 +32,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
+	blockvolume "github.com/cairn-storage/cairn/internal/block/volume"
 )
 
 // Config configures an Exporter.
@@ -48,6 +49,8 @@ type Config struct {
 	Logger *slog.Logger
 	// Forwarding lets clients reach other nodes' volumes through this node; nil disables it.
 	Forwarding *Forwarding
+	// StateDir is a directory outside the pools. Without it, a restart forgets a failed flush.
+	StateDir string
 }
 
 // Exporter implements drivers.Exporter and drivers.Quiescer. Clients are handled only by Serve and
@@ -122,7 +125,7 @@ func (e *Exporter) export(ctx context.Context, spec drivers.ExportSpec) error {
 			return err
 		}
 	} else if current != nil && current.canUpdateInPlace(spec) {
-		if err := current.applySpec(ctx, spec); !errors.Is(err, errReplaced) {
+		if err := current.applySpec(ctx, spec); !errors.Is(err, blockvolume.ErrReplaced) {
 			return err
 		}
 	}

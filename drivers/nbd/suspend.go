@@ -67,7 +67,7 @@ func (v *volume) pauseClients(ctx context.Context) error {
 
 // resume continues a suspended volume on the device of spec. After an error it stays suspended.
 func (e *Exporter) resume(ctx context.Context, v *volume, spec drivers.ExportSpec) error {
-	opened, err := e.openDevice(ctx, spec)
+	opened, err := e.openDevice(ctx, v, spec)
 	if err != nil {
 		return err
 	}

@@ -48,6 +48,10 @@ type volume struct {
 	// later flush fail.
 	verifier string
 
+	failureFile   failureFile
+	failureMu     sync.Mutex
+	storedFailure string // what failureFile is known to contain
+
 	deviceErrors, protocolErrors throttle
 
 	openedAt time.Time
@@ -69,18 +73,19 @@ type volume struct {
 
 // openVolume opens a volume's device and applies spec.
 func (e *Exporter) openVolume(ctx context.Context, spec drivers.ExportSpec) (*volume, error) {
-	opened, err := e.openDevice(ctx, spec)
-	if err != nil {
-		return nil, err
-	}
 	v := &volume{
-		device: opened, guard: e.config.Guard, logger: e.config.Logger.With("volume", exportName(spec)),
+		failureFile: e.failureFile(spec), guard: e.config.Guard, logger: e.config.Logger.With("volume", exportName(spec)),
 		writers: semaphore.NewWeighted(allWriters),
 		memory:  memoryBudget{limit: volumeMemory, parent: &e.memory}, verifier: newVerifier(spec),
 		connections: make(map[*connection]struct{}), openedAt: time.Now(),
 	}
+	v.settings.Store(&settings{spec: spec})
+	var err error
+	if v.device, err = e.openDevice(ctx, v, spec); err != nil {
+		return nil, err
+	}
 	if err := v.applySpec(ctx, spec); err != nil {
-		opened.close()
+		v.device.close()
 		return nil, err
 	}
 	return v, nil
@@ -97,16 +102,16 @@ func newVerifier(spec drivers.ExportSpec) string {
 // applySpec updates the volume's settings. It disconnects clients that lose access before it
 // accesses the disk, which may hang.
 func (v *volume) applySpec(ctx context.Context, spec drivers.ExportSpec) error {
-	next := &settings{spec: spec}
-	if current := v.settings.Load(); current != nil {
-		next.size = current.size
-		v.settings.Store(next)
-		if err := v.disconnectClients(ctx, next.mustDisconnect); err != nil {
-			return err
-		}
+	next := &settings{spec: spec, size: v.settings.Load().size}
+	v.settings.Store(next)
+	if err := v.disconnectClients(ctx, next.mustDisconnect); err != nil {
+		return err
 	}
 	opened := v.device // The call may outlast a change of the device.
-	size, err := runCancelable(ctx, func() (int64, error) { return opened.exportedSize(spec, next.size) }, nil)
+	size, err := runCancelable(ctx, func() (int64, error) {
+		v.storeFlushFailure(opened.layers)
+		return opened.exportedSize(spec, next.size)
+	}, nil)
 	if err != nil {
 		return err
 	}

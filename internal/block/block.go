@@ -54,3 +54,25 @@ func WriteDurably(ctx context.Context, d Device, p []byte, offset int64) error {
 	}
 	return d.Flush(ctx)
 }
+
+// File presents a device as an io.ReaderAt and io.WriterAt.
+type File struct {
+	Context context.Context
+	Device
+}
+
+// ReadAt implements io.ReaderAt.
+func (f File) ReadAt(p []byte, offset int64) (int, error) {
+	if err := f.Read(f.Context, p, offset); err != nil {
+		return 0, err
+	}
+	return len(p), nil
+}
+
+// WriteAt implements io.WriterAt.
+func (f File) WriteAt(p []byte, offset int64) (int, error) {
+	if err := f.Write(f.Context, p, offset); err != nil {
+		return 0, err
+	}
+	return len(p), nil
+}

@@ -17,12 +17,12 @@ import (
 	"github.com/cairn-storage/cairn/internal/block/blockfile"
 	"github.com/cairn-storage/cairn/internal/block/checksum"
 	"github.com/cairn-storage/cairn/internal/block/mirror"
-	"github.com/cairn-storage/cairn/internal/block/mirrorstore"
 	"github.com/cairn-storage/cairn/internal/block/space"
+	"github.com/cairn-storage/cairn/internal/block/volume"
 )
 
 // mirroredStack is a synchronous volume with a replica in each pool. It needs virtual time.
-func mirroredStack(t *testing.T, pools ...mirrorstore.Pool) *stack {
+func mirroredStack(t *testing.T, pools ...volume.Pool) *stack {
 	s := &stack{}
 	c := &cluster{t: t, replicas: map[cairn.ReplicaID]*mirror.Replica{}, active: "0", set: mirror.Set{MinCopies: 2}}
 	for i, pool := range pools {
@@ -55,9 +55,9 @@ func limitedStack(t *testing.T) *stack {
 	return s
 }
 
-func createReplica(t *testing.T, pool mirrorstore.Pool) (*mirror.Replica, *faultyDisk) {
-	must(t, mirrorstore.ResetMetadata(t.Context(), pool, testReplica))
-	metadata, err := mirrorstore.OpenMetadata(t.Context(), pool, testReplica)
+func createReplica(t *testing.T, pool volume.Pool) (*mirror.Replica, *faultyDisk) {
+	must(t, volume.ResetMetadata(t.Context(), pool, testReplica))
+	metadata, err := volume.OpenMetadata(t.Context(), pool, testReplica)
 	must(t, err)
 	closeLater(t, metadata)
 	store := createStore(t, pool)
@@ -77,7 +77,7 @@ func createReplica(t *testing.T, pool mirrorstore.Pool) (*mirror.Replica, *fault
 }
 
 type faultyStore struct {
-	*mirrorstore.Store
+	*volume.Store
 	disk *faultyDisk
 }
 

@@ -19,7 +19,7 @@ import (
 	"github.com/cairn-storage/cairn/internal/block"
 	"github.com/cairn-storage/cairn/internal/block/blockfile"
 	"github.com/cairn-storage/cairn/internal/block/checksum"
-	"github.com/cairn-storage/cairn/internal/block/mirrorstore"
+	"github.com/cairn-storage/cairn/internal/block/volume"
 	"github.com/cairn-storage/cairn/internal/block/writelog"
 	"github.com/cairn-storage/cairn/internal/testkit/disktest"
 )
@@ -88,7 +88,7 @@ func openDir(t *testing.T) *dir.Pool {
 	return pool
 }
 
-func openZFS(t *testing.T) mirrorstore.Pool {
+func openZFS(t *testing.T) volume.Pool {
 	tools, err := sim.NewZFS(t.TempDir(), sim.Pool{Name: "tank", Size: 1 << 30})
 	must(t, err)
 	pool, err := zfs.Open(t.Context(), zfs.Config{Dataset: "tank/cairn", PoolID: testPool, Logger: slog.New(slog.DiscardHandler), Runner: tools})
@@ -96,7 +96,7 @@ func openZFS(t *testing.T) mirrorstore.Pool {
 	return pool
 }
 
-func openLVM(t *testing.T) mirrorstore.Pool {
+func openLVM(t *testing.T) volume.Pool {
 	disks := []string{"/dev/sdb"}
 	tools, err := lvmsim.New(t.TempDir(), lvmsim.Group{Name: "data", Disks: disks, Size: 2 << 30, Pool: "pool", PoolSize: 1 << 30})
 	must(t, err)
@@ -105,10 +105,10 @@ func openLVM(t *testing.T) mirrorstore.Pool {
 	return pool
 }
 
-func createStore(t *testing.T, pool mirrorstore.Pool) *mirrorstore.Store {
+func createStore(t *testing.T, pool volume.Pool) *volume.Store {
 	_, err := pool.Create(t.Context(), drivers.CreateSpec{ID: testReplica, Epoch: 1, Size: volumeSize, Format: cairn.FormatBlock, Exclusive: true})
 	must(t, err)
-	store, err := mirrorstore.Open(t.Context(), mirrorstore.Config{Pool: pool, Replica: testReplica, Writers: make(chan struct{}, 4), Changed: func(cairn.SnapshotID) {}})
+	store, err := volume.OpenStore(t.Context(), volume.Config{Pool: pool, Replica: testReplica, Writers: make(chan struct{}, 4), Changed: func(cairn.SnapshotID) {}})
 	must(t, err)
 	closeLater(t, store)
 	return store
@@ -123,7 +123,7 @@ func fileStack(t *testing.T, path string) *stack {
 	return s
 }
 
-func storeStack(t *testing.T, pool mirrorstore.Pool) *stack {
+func storeStack(t *testing.T, pool volume.Pool) *stack {
 	store := createStore(t, pool)
 	s := newStack(&faultyDisk{Device: store, t: t, file: store.Device})
 	s.snapshot = func(id cairn.SnapshotID) []block.Snapshot {
@@ -139,14 +139,14 @@ func storeStack(t *testing.T, pool mirrorstore.Pool) *stack {
 func snapshottedStack(t *testing.T) *stack {
 	s := storeStack(t, openDir(t))
 	disk := s.disks[0]
-	s.plain = &disk.Device.(*mirrorstore.Store).Snapshotted
+	s.plain = &disk.Device.(*volume.Store).Snapshotted
 	disk.Device, disk.file.MinHoleSearch = s.plain, 0
 	return s
 }
 
 func loggedStack(t *testing.T) *stack {
 	s := storeStack(t, openDir(t))
-	store, snapshot := s.disks[0].Device.(*mirrorstore.Store), s.snapshot
+	store, snapshot := s.disks[0].Device.(*volume.Store), s.snapshot
 	file, err := store.CreateLog(t.Context())
 	must(t, err)
 	closeLater(t, file)

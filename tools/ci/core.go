@@ -11,7 +11,7 @@ import (
 // neither gRPC nor the server, which take minutes to compile for it.
 func corePackages() []string {
 	return []string{
-		"internal/block/mirror", "internal/block/checksum", "internal/block/mirrorstore",
+		"internal/block/mirror", "internal/block/checksum", "internal/block/volume",
 		"actors", "cluster/consensus", "cluster/lease", "cluster/raftlog",
 	}
 }

@@ -127,7 +127,7 @@ func openNBD(config Config, member *cluster.Node, certs *certSelector, guard dri
 	})
 	exporter, err := nbd.New(nbd.Config{
 		Host: host, Port: port, TLS: secure, Plain: config.NBD.Plain, Guard: guard, Logger: logger,
-		Forwarding: newNBDForwardingConfig(config, member),
+		Forwarding: newNBDForwardingConfig(config, member), StateDir: config.DataDir,
 	})
 	if err != nil {
 		return nil, err

@@ -16,7 +16,7 @@ import (
 	"github.com/cairn-storage/cairn/cluster"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/internal/block/mirror"
-	"github.com/cairn-storage/cairn/internal/block/mirrorstore"
+	"github.com/cairn-storage/cairn/internal/block/volume"
 )
 
 // ReplayedReplica is a synchronous replica whose file or device needs no write log.
@@ -77,7 +77,7 @@ func openOffline(ctx context.Context, dataDir string, c PoolConfig, open OpenPoo
 }
 
 func replayPool(ctx context.Context, anyPool drivers.Pool, path string, forced []string) (done []ReplayedReplica, failures []error) {
-	pool, canMirror := anyPool.(mirrorstore.Pool)
+	pool, canMirror := anyPool.(volume.Pool)
 	if !canMirror {
 		return nil, nil
 	}
@@ -87,7 +87,7 @@ func replayPool(ctx context.Context, anyPool drivers.Pool, path string, forced [
 	}
 	var owners []cairn.ReplicaID
 	for _, object := range objects {
-		if owner, ok := mirrorstore.OwnerOf(object.ID); ok && cairn.CheckName("replica", string(owner)) == nil {
+		if owner, ok := volume.OwnerOf(object.ID); ok && cairn.CheckName("replica", string(owner)) == nil {
 			owners = append(owners, owner)
 		}
 	}
@@ -103,14 +103,14 @@ func replayPool(ctx context.Context, anyPool drivers.Pool, path string, forced [
 		}
 		var result mirror.Replayed
 		if err == nil {
-			result, err = mirrorstore.ReplayLog(ctx, pool, id, mirror.ReplayOptions{KeepLog: true})
+			result, err = volume.ReplayLog(ctx, pool, id, mirror.ReplayOptions{KeepLog: true})
 		}
 		isDamaged := errors.Is(err, mirror.ErrLogDamaged) || errors.Is(err, unix.EIO)
 		if isDamaged && slices.Contains(forced, string(id)) {
-			result, err = mirrorstore.ReplayLog(ctx, pool, id, mirror.ReplayOptions{KeepLog: true, Force: true})
+			result, err = volume.ReplayLog(ctx, pool, id, mirror.ReplayOptions{KeepLog: true, Force: true})
 		}
 		if err == nil {
-			r.History, _, err = mirrorstore.ReadHistory(ctx, pool, object)
+			r.History, _, err = volume.ReadHistory(ctx, pool, object)
 			r.History.IsPartial = r.History.IsPartial || isDamaged
 		}
 		if r.Written = result.Written; result.FlushTerm == r.History.Term {

@@ -14,7 +14,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers/lvmsim"
 	"github.com/cairn-storage/cairn/drivers/sim"
 	"github.com/cairn-storage/cairn/drivers/zfs"
-	"github.com/cairn-storage/cairn/internal/block/mirrorstore"
+	"github.com/cairn-storage/cairn/internal/block/volume"
 	"github.com/cairn-storage/cairn/internal/block/writelog"
 )
 
@@ -46,7 +46,7 @@ func TestReplayLogsWithoutPoolLockOrDataDirectory(t *testing.T) {
 			must(err)
 			_, err = pool.Create(ctx, drivers.CreateSpec{ID: "r1", Epoch: 1, Size: 4 << 20, Format: cairn.FormatBlock})
 			must(err)
-			store, err := mirrorstore.Open(ctx, mirrorstore.Config{Pool: pool.(mirrorstore.Pool), Replica: "r1", Writers: make(chan struct{}, 1)})
+			store, err := volume.OpenStore(ctx, volume.Config{Pool: pool.(volume.Pool), Replica: "r1", Writers: make(chan struct{}, 1)})
 			must(err)
 			file, err := store.CreateLog(ctx)
 			must(err)

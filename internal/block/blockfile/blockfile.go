@@ -27,7 +27,9 @@ type File struct {
 
 // Open opens a volume's file or block device. It returns cairn.ErrNotFound if path definitely does
 // not exist, and cairn.ErrInUse if this host uses the block device.
-func Open(path string, readOnly bool) (File, error) {
+func Open(path string, readOnly bool) (File, error) { return open(path, readOnly, !readOnly) }
+
+func open(path string, readOnly, isExclusive bool) (File, error) {
 	info, err := os.Stat(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return File{}, fmt.Errorf("%w: %w", cairn.ErrNotFound, err)
@@ -41,7 +43,8 @@ func Open(path string, readOnly bool) (File, error) {
 	flags := os.O_RDWR
 	if readOnly {
 		flags = os.O_RDONLY
-	} else if block {
+	}
+	if block && isExclusive {
 		flags |= unix.O_EXCL // With O_EXCL, open fails if the device is mounted or part of another device.
 	}
 	file, err := os.OpenFile(path, flags, 0)

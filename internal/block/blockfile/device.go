@@ -26,7 +26,14 @@ type Device struct {
 
 // OpenDevice is like Open. The device has the size of the file.
 func OpenDevice(path string, readOnly bool) (*Device, error) {
-	file, err := Open(path, readOnly)
+	return openDevice(path, readOnly, !readOnly)
+}
+
+// OpenSharedDevice opens a device for writing, even if it has another writer.
+func OpenSharedDevice(path string) (*Device, error) { return openDevice(path, false, false) }
+
+func openDevice(path string, readOnly, isExclusive bool) (*Device, error) {
+	file, err := open(path, readOnly, isExclusive)
 	if err != nil {
 		return nil, err
 	}

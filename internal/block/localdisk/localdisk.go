@@ -24,9 +24,8 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/disk"
 	"github.com/cairn-storage/cairn/drivers/iscsi"
-	"github.com/cairn-storage/cairn/internal/block"
 	"github.com/cairn-storage/cairn/internal/block/blockfile"
-	"github.com/cairn-storage/cairn/internal/block/hostio"
+	"github.com/cairn-storage/cairn/internal/block/volume"
 )
 
 const (
@@ -72,11 +71,11 @@ func (d Devices) Connect(ctx context.Context, spec drivers.ExportSpec) (iscsi.De
 	} else if err != nil {
 		return nil, err
 	}
-	file, err := blockfile.OpenDevice(spec.Root, true)
+	layers, err := volume.Open(ctx, spec)
 	if err != nil {
 		return nil, errors.Join(err, driver.Close())
 	}
-	dev := &device{server: d.newServer(spec, file), file: file, driver: driver, label: d.labelPrefix() + string(spec.ID.Replica), size: spec.Size}
+	dev := &device{server: d.newServer(spec, layers), layers: layers, driver: driver, label: d.labelPrefix() + string(spec.ID.Replica), size: spec.Size}
 	if err = dev.connect(uint32(cmp.Or(spec.SectorSize, 512))); errors.Is(err, cairn.ErrDenied) {
 		err = fmt.Errorf("a synchronous volume needs an NBD device to be served over iSCSI; run this node's server with CAP_SYS_ADMIN: %w", cairn.ErrDenied)
 	}
@@ -86,15 +85,15 @@ func (d Devices) Connect(ctx context.Context, spec drivers.ExportSpec) (iscsi.De
 	return dev, nil
 }
 
-func (d Devices) newServer(spec drivers.ExportSpec, replica block.Reader) *server {
+func (d Devices) newServer(spec drivers.ExportSpec, layers *volume.Volume) *server {
 	mayServe := func() bool { return d.Guard.Check(spec.ID.Replica, spec.Epoch) == nil }
-	return newServer(hostio.FromPrimary(spec.Primary, replica), mayServe, d.Logger.With("volume", spec.Share))
+	return newServer(layers.Device, mayServe, d.Logger.With("volume", spec.Share))
 }
 
 // device implements iscsi.Device.
 type device struct {
 	*server
-	file        block.Snapshot // the local replica, opened read-only
+	layers      *volume.Volume
 	driver      *disk.Driver
 	label, path string
 	size        int64
@@ -157,5 +156,5 @@ func (d *device) Close() (err error) {
 	if d.kernel != nil {
 		err = errors.Join(err, d.kernel.Close())
 	}
-	return errors.Join(err, d.file.Close(), d.driver.Close())
+	return errors.Join(err, d.layers.Close(), d.driver.Close())
 }

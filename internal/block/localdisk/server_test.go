@@ -13,7 +13,7 @@ import (
 
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/nbd/client"
-	"github.com/cairn-storage/cairn/internal/block/blockfile"
+	"github.com/cairn-storage/cairn/internal/block/volume"
 )
 
 // kernel plays the kernel's side of a live device, whose replica has the 8 bytes "replica.".
@@ -32,12 +32,13 @@ func newKernel(t *testing.T) *kernel {
 	k := &kernel{T: t, conn: theirs}
 	path := filepath.Join(t.TempDir(), "disk")
 	writeErr := os.WriteFile(path, []byte("replica."), 0o600)
-	file, err := blockfile.OpenDevice(path, true)
+	spec := drivers.ExportSpec{Root: path, Primary: &k.primary}
+	layers, err := volume.Open(t.Context(), spec)
 	if err := errors.Join(writeErr, err); err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { _ = file.Close() })
-	k.server = Devices{Guard: &k.guard, Logger: slog.New(slog.DiscardHandler)}.newServer(drivers.ExportSpec{Primary: &k.primary}, file)
+	t.Cleanup(func() { _ = layers.Close() })
+	k.server = Devices{Guard: &k.guard, Logger: slog.New(slog.DiscardHandler)}.newServer(spec, layers)
 	k.isLive.Store(true)
 	go k.serve(ours)
 	t.Cleanup(func() { k.Interrupt(); theirs.Close() })

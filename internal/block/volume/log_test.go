@@ -1,4 +1,4 @@
-package mirrorstore
+package volume
 
 import (
 	"os"
@@ -8,7 +8,7 @@ import (
 func TestFlushReportsDeletedLog(t *testing.T) {
 	pool, _, _ := createLayeredSums(t)
 	reports := 0
-	store, err := Open(t.Context(), Config{Pool: pool, Replica: testReplica, Writers: make(chan struct{}, 1), LostLog: func() { reports++ }})
+	store, err := OpenStore(t.Context(), Config{Pool: pool, Replica: testReplica, Writers: make(chan struct{}, 1), LostLog: func() { reports++ }})
 	must(t, err)
 	defer store.Close()
 	log, err := store.CreateLog(t.Context())

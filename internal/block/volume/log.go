@@ -1,4 +1,4 @@
-package mirrorstore
+package volume
 
 import (
 	"context"
@@ -27,7 +27,7 @@ func openLog(ctx context.Context, cfg Config) (*Log, error) {
 	object, err := statIntact(ctx, cfg.Pool, cfg.Replica)
 	store := &Store{cfg: cfg}
 	if err == nil {
-		store.Device, err = openDevice(object.Root, false)
+		store.Device, err = openDevice(object.Root)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("write log: %w", err)
@@ -51,7 +51,7 @@ func (s *Store) CreateLog(ctx context.Context) (*Log, error) {
 	}
 	if _, err := s.cfg.Pool.Create(ctx, drivers.CreateSpec{
 		ID: logPrefix + s.cfg.Replica, Epoch: metadataEpoch, Size: writelog.FileSize, Format: cairn.FormatBlock,
-		Label: "write-log", Specs: EncryptionSpecs(s.cfg.Specs),
+		Label: "write-log", Specs: encryptionSpecs(s.cfg.Specs),
 	}); err != nil {
 		return nil, fmt.Errorf("write log: %w", err)
 	}
@@ -137,7 +137,7 @@ func replay(ctx context.Context, cfg Config, log writelog.File, opts mirror.Repl
 			return none, err
 		}
 	}
-	store, err := Open(ctx, cfg)
+	store, err := OpenStore(ctx, cfg)
 	if err != nil {
 		return none, err
 	}

@@ -1,4 +1,4 @@
-package mirrorstore
+package volume
 
 import (
 	"context"
@@ -30,8 +30,8 @@ const (
 
 func roundSums(size int64) int64 { return (size + sumsUnit - 1) / sumsUnit * sumsUnit }
 
-// EncryptionSpecs returns the extra specs that encrypt a replica, or nil.
-func EncryptionSpecs(specs map[string]string) map[string]string {
+// encryptionSpecs returns the extra specs that encrypt a replica, or nil.
+func encryptionSpecs(specs map[string]string) map[string]string {
 	const cipher, key = "zfs:encryption", "zfs:key_file"
 	if specs[cipher] == "" || specs[cipher] == "off" {
 		return nil
@@ -43,7 +43,7 @@ func EncryptionSpecs(specs map[string]string) map[string]string {
 func sumsSpec(owner cairn.ReplicaID, volumeSize int64, specs map[string]string) drivers.CreateSpec {
 	return drivers.CreateSpec{
 		ID: sumsPrefix + owner, Epoch: metadataEpoch, Size: roundSums(checksum.FileSizeWithChanges(volumeSize)), Format: cairn.FormatBlock,
-		Label: "checksums", Exclusive: true, Specs: EncryptionSpecs(specs),
+		Label: "checksums", Exclusive: true, Specs: encryptionSpecs(specs),
 	}
 }
 
@@ -66,13 +66,13 @@ func (s *Store) OpenSums(ctx context.Context) (*Sums, error) {
 	ids, err := s.Snapshots(ctx)
 	for _, snapshot := range object.Snapshots {
 		if err == nil && !slices.Contains(ids, snapshot.ID) {
-			err = ignore(DeleteSnapshotSums(ctx, cfg.Pool, s.cfg.Replica, snapshot.ID), cairn.ErrInUse, cairn.ErrNoSpace)
+			err = ignore(deleteSnapshotSums(ctx, cfg.Pool, s.cfg.Replica, snapshot.ID), cairn.ErrInUse, cairn.ErrNoSpace)
 		}
 	}
 	if err != nil {
 		return nil, err
 	}
-	store, err := Open(ctx, cfg)
+	store, err := OpenStore(ctx, cfg)
 	if errors.Is(err, cairn.ErrCorrupt) {
 		err = cairn.ErrNotFound
 	}
@@ -111,11 +111,11 @@ func (s *Sums) Grow(ctx context.Context, size int64) error { return s.Store.Grow
 // DeleteSnapshot implements mirror.SumStore.
 func (s *Sums) DeleteSnapshot(ctx context.Context, id cairn.SnapshotID) error {
 	owner, _ := OwnerOf(s.cfg.Replica)
-	return DeleteSnapshotSums(ctx, s.cfg.Pool, owner, id)
+	return deleteSnapshotSums(ctx, s.cfg.Pool, owner, id)
 }
 
-// DeleteSnapshotSums deletes the checksums of a replica's snapshot, if it has any.
-func DeleteSnapshotSums(ctx context.Context, pool drivers.Snapshotter, owner cairn.ReplicaID, id cairn.SnapshotID) error {
+// deleteSnapshotSums deletes the checksums of a replica's snapshot, if it has any.
+func deleteSnapshotSums(ctx context.Context, pool drivers.Snapshotter, owner cairn.ReplicaID, id cairn.SnapshotID) error {
 	if err := ignore(pool.DeleteSnapshot(ctx, sumsPrefix+owner, metadataEpoch, id), cairn.ErrNotFound, cairn.ErrCorrupt); err != nil {
 		return fmt.Errorf("checksums: %w", err)
 	}
@@ -167,8 +167,8 @@ func rewrite(ctx context.Context, pool drivers.Pool, owner cairn.ReplicaID, repl
 	return errors.Join(mirror.Rewrite(file, replace), file.Close())
 }
 
-// Revert calls revertData for a replica that is closed, and then reverts its checksums.
-func Revert(ctx context.Context, pool drivers.Pool, owner cairn.ReplicaID, id cairn.SnapshotID, revertData func() error) error {
+// revertWithSums calls revertData for a replica that is closed, and then reverts its checksums.
+func revertWithSums(ctx context.Context, pool drivers.Pool, owner cairn.ReplicaID, id cairn.SnapshotID, revertData func() error) error {
 	return rewrite(ctx, pool, owner, func() (bool, error) {
 		if err := revertData(); err != nil {
 			return false, err
@@ -189,9 +189,8 @@ func Revert(ctx context.Context, pool drivers.Pool, owner cairn.ReplicaID, id ca
 	})
 }
 
-// Clone gives a new replica the checksums of a snapshot, if that has any. The caller has just
-// reset the replica's metadata, and clones the data next, so that no clone exists without its sums.
-func Clone(ctx context.Context, pool drivers.Pool, owner drivers.CreateSpec, source cairn.ReplicaID, id cairn.SnapshotID) error {
+// cloneSums gives a new replica the checksums of a snapshot, if that has any.
+func cloneSums(ctx context.Context, pool drivers.Pool, owner drivers.CreateSpec, source cairn.ReplicaID, id cairn.SnapshotID) error {
 	cloner, canClone := pool.(drivers.Cloner)
 	sourceSize, err := statSnapshotSums(ctx, pool, source, id)
 	if sourceSize == 0 || err != nil || !canClone {

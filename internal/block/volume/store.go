@@ -1,8 +1,4 @@
-// Package mirrorstore gives package mirror access to a replica on any pool.
-//
-// A replica's metadata is a small volume of its own in the same pool. It is therefore outside the
-// replica's snapshots, shares the fate of its disk, and needs no support from the driver.
-package mirrorstore
+package volume
 
 import (
 	"context"
@@ -59,8 +55,8 @@ type Store struct {
 	cfg Config
 }
 
-// Open opens a replica that is ready and writable.
-func Open(ctx context.Context, cfg Config) (*Store, error) {
+// OpenStore opens the data of a replica that is ready and writable, without its log and checksums.
+func OpenStore(ctx context.Context, cfg Config) (*Store, error) {
 	object, err := cfg.Pool.Stat(ctx, cfg.Replica)
 	if err != nil {
 		return nil, err
@@ -71,15 +67,15 @@ func Open(ctx context.Context, cfg Config) (*Store, error) {
 			return nil, err
 		}
 	}
-	if s.Device, err = openDevice(object.Root, false); err != nil {
+	if s.Device, err = openDevice(object.Root); err != nil {
 		return nil, err
 	}
 	s.SetSize(object.Size)
 	return s, nil
 }
 
-func openDevice(path string, readOnly bool) (*blockfile.Device, error) {
-	d, err := blockfile.OpenDevice(path, readOnly)
+func openDevice(path string) (*blockfile.Device, error) {
+	d, err := blockfile.OpenDevice(path, false)
 	if err == nil {
 		d.MinHoleSearch = blockfile.MinHoleSearch
 	}
@@ -245,35 +241,18 @@ func (s *Store) createSnapshot(ctx context.Context, id cairn.SnapshotID) error {
 // OpenSnapshot implements mirror.Store.
 func (s *Store) OpenSnapshot(ctx context.Context, id cairn.SnapshotID) (block.Snapshot, error) {
 	if layers, ok := s.cfg.Pool.(drivers.LayeredPool); ok {
-		volume, err := layers.OpenVolumeSnapshot(ctx, s.cfg.Replica, id)
-		return blockfile.PoolSnapshot{VolumeReader: volume}, err
+		return openLayeredSnapshot(ctx, layers, s.cfg.Replica, id)
 	}
 	object, err := s.cfg.Pool.Stat(ctx, s.cfg.Replica)
 	if err != nil {
 		return nil, err
 	}
-	i := slices.IndexFunc(object.Snapshots, func(o drivers.SnapshotObject) bool { return o.ID == id && o.Ready })
-	if i < 0 {
-		return nil, cairn.ErrNotFound
+	snapshot, err := openSnapshotDevice(ctx, s.cfg.Pool, object, id)
+	if err != nil {
+		return nil, err
 	}
-	reader := &snapshotReader{release: func() error { return nil }}
-	if opener, ok := s.cfg.Pool.(drivers.SnapshotOpener); ok {
-		if err := opener.OpenSnapshot(ctx, s.cfg.Replica, id); err != nil {
-			return nil, err
-		}
-		reader.release = func() error { return opener.CloseSnapshot(context.WithoutCancel(ctx), s.cfg.Replica, id) }
-	}
-	if reader.Device, err = openDevice(object.Snapshots[i].Root, true); err != nil {
-		return nil, errors.Join(err, reader.release())
-	}
+	snapshot.MinHoleSearch = blockfile.MinHoleSearch
 	// A device may be rounded up to the pool's unit of allocation.
-	reader.SetSize(min(reader.Size(), object.Size))
-	return reader, nil
+	snapshot.SetSize(min(snapshot.Size(), object.Size))
+	return snapshot, nil
 }
-
-type snapshotReader struct {
-	*blockfile.Device
-	release func() error
-}
-
-func (s *snapshotReader) Close() error { return errors.Join(s.File.Close(), s.release()) }

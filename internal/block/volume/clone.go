@@ -1,10 +1,11 @@
-package mirrorstore
+package volume
 
 import (
 	"bytes"
 	"context"
 	"errors"
 
+	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/internal/block"
 	"github.com/cairn-storage/cairn/internal/block/checksum"
@@ -35,14 +36,42 @@ func markClone(ctx context.Context, pool drivers.Pool, clone drivers.Object, mar
 	return errors.Join(mark(file, clone.Size), file.Close())
 }
 
-// Verify reads all data of a snapshot that verifies its reads.
-func Verify(ctx context.Context, snapshot block.Reader) error {
-	return readData(ctx, snapshot, snapshot.Size(), func([]byte, int64) error { return nil })
+// VerifySnapshot reads all data of the replica's own copy of a snapshot, and checks its sums.
+func (r *Replica) VerifySnapshot(ctx context.Context, id cairn.SnapshotID) error {
+	snapshot, err := r.OpenSnapshot(ctx, id)
+	if err != nil {
+		return err
+	}
+	return errors.Join(readData(ctx, snapshot, snapshot.Size(), func([]byte, int64) error { return nil }), snapshot.Close())
 }
 
-// RepairClone replaces the damaged blocks that a clone has inherited from raw, the pool's copy of a
+// RepairClone replaces the damaged blocks that a closed clone in the same pool has inherited from a
+// snapshot. If primary is not nil, it is the replica's, and fetches such blocks from the mirrors.
+func (r *Replica) RepairClone(ctx context.Context, clone cairn.ReplicaID, id cairn.SnapshotID, primary *Primary) error {
+	open := r.OpenSnapshot
+	if primary != nil {
+		open = primary.control.OpenSnapshot // The clone stores what the replicas store.
+	}
+	verified, err := open(ctx, id)
+	if err != nil {
+		return err
+	}
+	defer verified.Close()
+	raw, err := r.store.OpenSnapshot(ctx, id)
+	if err != nil {
+		return err
+	}
+	defer raw.Close()
+	store, err := OpenStore(ctx, Config{Pool: r.store.cfg.Pool, Replica: clone, Writers: r.store.cfg.Writers})
+	if err != nil {
+		return err
+	}
+	return errors.Join(repairClone(ctx, store, raw, verified), store.Close())
+}
+
+// repairClone replaces the damaged blocks that a clone has inherited from raw, the pool's copy of a
 // snapshot, by those of verified. It changes no other block.
-func RepairClone(ctx context.Context, clone block.Device, raw, verified block.Reader) error {
+func repairClone(ctx context.Context, clone block.Device, raw, verified block.Reader) error {
 	cloned, inherited := make([]byte, verifySize), make([]byte, checksum.BlockSize)
 	if err := readData(ctx, verified, min(verified.Size(), clone.Size()), func(good []byte, offset int64) error {
 		isReadable := clone.Read(ctx, cloned[:len(good)], offset) == nil

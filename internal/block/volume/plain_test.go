@@ -1,4 +1,4 @@
-package replica
+package volume
 
 import (
 	"bytes"
@@ -37,7 +37,7 @@ func TestImportToFullDiskFails(t *testing.T) {
 	defer func() { check(exec.Command("losetup", "--detach", device).Run()) }()
 
 	receive := func(length int) ([]byte, error) {
-		return flushAfterWrite(device, func() error {
+		err := SyncAfter(device, func() error {
 			exporter, err := os.OpenFile(device, os.O_WRONLY, 0)
 			check(err)
 			_, err = exporter.Write(bytes.Repeat([]byte{1}, length))
@@ -45,6 +45,14 @@ func TestImportToFullDiskFails(t *testing.T) {
 			_ = exporter.Sync()
 			return errors.Join(err, exporter.Close())
 		})
+		if err != nil {
+			return nil, err
+		}
+		disk, err := ReadPlain(device)
+		check(err)
+		defer disk.Close()
+		sector := make([]byte, 512)
+		return sector, disk.Read(t.Context(), sector, 0)
 	}
 	if sector, err := receive(size / 8); err != nil || !bytes.Equal(sector, bytes.Repeat([]byte{1}, 512)) {
 		t.Errorf("an image that fits: first sector %x, %v", sector, err)
@@ -60,7 +68,7 @@ func TestImportFailsIfVolumeIsReplaced(t *testing.T) {
 	if err := create(); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := flushAfterWrite(path, create); err == nil {
+	if err := SyncAfter(path, create); err == nil {
 		t.Error("a volume that was created again during the import was accepted")
 	}
 }

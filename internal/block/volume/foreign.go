@@ -1,4 +1,4 @@
-package hostio
+package volume
 
 import (
 	"context"
@@ -8,9 +8,9 @@ import (
 	"github.com/cairn-storage/cairn/internal/block"
 )
 
-// FromPrimary returns a primary as a device. Cairn's own is one already. That of another program has
+// fromPrimary returns a primary as a device. Cairn's own is one already. That of another program has
 // only the methods of drivers.Primary, and is read through its local replica.
-func FromPrimary(primary drivers.Primary, replica block.Reader) block.Device {
+func fromPrimary(primary drivers.Primary, replica block.Reader) block.Device {
 	if device, ok := primary.(block.Device); ok {
 		return device
 	}

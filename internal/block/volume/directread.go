@@ -1,4 +1,4 @@
-package mirrorstore
+package volume
 
 import (
 	"cmp"

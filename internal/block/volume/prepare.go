@@ -1,4 +1,4 @@
-package mirrorstore
+package volume
 
 import "github.com/cairn-storage/cairn/drivers"
 

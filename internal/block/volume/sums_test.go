@@ -1,4 +1,4 @@
-package mirrorstore
+package volume
 
 import (
 	"errors"
@@ -24,7 +24,7 @@ func createLayeredSums(t *testing.T) (*dir.Pool, drivers.CreateSpec, string) {
 	spec := drivers.CreateSpec{ID: testReplica, Epoch: 1, Size: mib, Format: cairn.FormatBlock, Exclusive: true}
 	_, err = pool.Create(ctx, spec)
 	must(t, err)
-	store, err := Open(ctx, Config{Pool: pool, Replica: testReplica, Writers: make(chan struct{}, 1)})
+	store, err := OpenStore(ctx, Config{Pool: pool, Replica: testReplica, Writers: make(chan struct{}, 1)})
 	must(t, err)
 	sums, err := store.CreateSums(ctx)
 	must(t, err)
@@ -47,15 +47,15 @@ func createLayeredSums(t *testing.T) (*dir.Pool, drivers.CreateSpec, string) {
 
 func TestCloneRejectsSnapshotThatReadsAsLaterVersion(t *testing.T) {
 	pool, spec, home := createLayeredSums(t)
-	must(t, Clone(t.Context(), pool, spec, testReplica, testSnapshot))
+	must(t, cloneSums(t.Context(), pool, spec, testReplica, testSnapshot))
 	must(t, os.WriteFile(filepath.Join(home, "layers/1.map"), nil, 0o600))
 	spec.ID = "second-clone"
 	must(t, pool.Close())
 	pool, err := dir.Open(t.Context(), dir.Config{Path: filepath.Dir(home), PoolID: testPool, Logger: slog.New(slog.DiscardHandler)})
 	must(t, err)
 	defer pool.Close()
-	if err := Clone(t.Context(), pool, spec, testReplica, testSnapshot); !errors.Is(err, cairn.ErrPrecondition) {
-		t.Errorf("Clone() = %v, want %v", err, cairn.ErrPrecondition)
+	if err := cloneSums(t.Context(), pool, spec, testReplica, testSnapshot); !errors.Is(err, cairn.ErrPrecondition) {
+		t.Errorf("cloneSums() = %v, want %v", err, cairn.ErrPrecondition)
 	}
 }
 
@@ -75,11 +75,11 @@ func TestDamagedSnapshotOfSumsBlocksNoCloneOrRevert(t *testing.T) {
 			pool, spec, home := createLayeredSums(t)
 			must(t, c.damage(filepath.Join(home, c.file)))
 
-			must(t, Clone(ctx, pool, spec, testReplica, testSnapshot))
+			must(t, cloneSums(ctx, pool, spec, testReplica, testSnapshot))
 			if _, err := pool.Stat(ctx, sumsPrefix+spec.ID); !errors.Is(err, cairn.ErrNotFound) {
 				t.Errorf("the clone's checksums: %v, want none", err)
 			}
-			must(t, Revert(ctx, pool, testReplica, testSnapshot, func() error { return nil }))
+			must(t, revertWithSums(ctx, pool, testReplica, testSnapshot, func() error { return nil }))
 		})
 	}
 }
@@ -91,7 +91,7 @@ func TestExtentsOfSumsOmitHolesAfterData(t *testing.T) {
 	defer pool.Close()
 	_, err = pool.Create(ctx, drivers.CreateSpec{ID: testReplica, Epoch: 1, Size: mib, Format: cairn.FormatBlock, Exclusive: true})
 	must(t, err)
-	store, err := Open(ctx, Config{Pool: pool, Replica: testReplica, Writers: make(chan struct{}, 1)})
+	store, err := OpenStore(ctx, Config{Pool: pool, Replica: testReplica, Writers: make(chan struct{}, 1)})
 	must(t, err)
 	defer store.Close()
 	sums, err := store.CreateSums(ctx)

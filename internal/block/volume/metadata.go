@@ -1,4 +1,4 @@
-package mirrorstore
+package volume
 
 import (
 	"context"
@@ -11,6 +11,9 @@ import (
 	"github.com/cairn-storage/cairn/internal/block/blockfile"
 	"github.com/cairn-storage/cairn/internal/block/mirror"
 )
+
+// A replica's metadata is a small volume of its own in the same pool. It is therefore outside the
+// replica's snapshots, shares the fate of its disk, and needs no support from the driver.
 
 const (
 	metadataPrefix = "mirror-"

@@ -1,4 +1,4 @@
-package mirrorstore
+package volume
 
 import (
 	"bytes"
@@ -66,7 +66,7 @@ func testExtension(t *testing.T, pool Pool) {
 	_, err := pool.Create(ctx, drivers.CreateSpec{ID: testReplica, Epoch: 3, Size: 4 * mib, Format: cairn.FormatBlock, Exclusive: true})
 	must(t, err)
 	var changed []cairn.SnapshotID
-	store, err := Open(ctx, Config{Pool: pool, Replica: testReplica, Writers: make(chan struct{}, 1), Changed: func(id cairn.SnapshotID) { changed = append(changed, id) }})
+	store, err := OpenStore(ctx, Config{Pool: pool, Replica: testReplica, Writers: make(chan struct{}, 1), Changed: func(id cairn.SnapshotID) { changed = append(changed, id) }})
 	must(t, err)
 	defer func() { must(t, store.Close()) }()
 	want := make([]byte, 4*mib)
