@@ -295,7 +295,8 @@ func (s *Server) ListPoolContents() ([]string, error) {
 			if err != nil {
 				return nil, err
 			}
-			all = append(all, inside...)
+			// The staging directory of a volume has the copies of its block maps.
+			all = append(all, slices.DeleteFunc(inside, func(path string) bool { return dir == "staging" && filepath.Ext(path) == ".copy" })...)
 		}
 	}
 	slices.Sort(all)

@@ -12,7 +12,7 @@
 //	<pool>/.cairn-work/<replica>/      partly created or partly removed; always safe to delete
 //	<pool>/<replica>/.cairn-replica    the replica's marker file: ID, epoch, size, state
 //	<pool>/<replica>/data/             Root
-//	<pool>/<replica>/staging/          Staging
+//	<pool>/<replica>/staging/          Staging; for a volume, the copies of its layers' maps
 //	<pool>/<replica>/snapshots/<id>/   ready snapshots
 //	<pool>/<replica>/work/<id>/        partly created or partly removed snapshots
 //	<pool>/<replica>/spare-<n>/        links to a snapshot's files, for use by a later snapshot
@@ -32,6 +32,7 @@ import (
 	"path/filepath"
 	"slices"
 	"sync"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -87,6 +88,8 @@ type Pool struct {
 	volumes  openVolumes
 	mapCache func() *cow.Cache
 	cleanups *cleanups
+
+	inspections inspections
 	// unsyncedIntents has the replicas whose intent may differ from what is durable. unsyncedRefs maps a
 	// replica to the snapshot whose layerRef may be removed, but not durably.
 	unsyncedIntents, unsyncedRefs sync.Map
@@ -128,7 +131,7 @@ func Open(ctx context.Context, cfg Config) (*Pool, error) {
 	if p.step == nil {
 		p.step = func(_ string, do func() error) error { return do() }
 	}
-	p.cleanups = newCleanups(p.log)
+	p.cleanups, p.inspections.due = newCleanups(p.log), time.Now().Add(inspectionInterval)
 	o := &op{Pool: p, ctx: ctx}
 	if err := o.initPool(cfg.MustExist); err != nil {
 		if p.dir != nil {
@@ -147,9 +150,10 @@ func (p *Pool) Calls() *calls.Calls { return &p.calls }
 // Close waits for running calls to finish and unlocks the pool for other processes.
 func (p *Pool) Close() error {
 	p.calls.Wait()
+	p.inspections.close()
 	p.cleanups.close()
 	p.size.Close()
-	p.volumes.closeAll()
+	p.volumes.closeAll(p.log)
 	return errors.Join(p.journals.watcher.Close(), p.reserve.close(), pooldir.Unlock(p.dir))
 }
 
@@ -198,7 +202,8 @@ func (o *op) initPool(mustExist bool) error {
 
 // clearStagingDirs removes the unfinished uploads of the previous process. None of them was
 // acknowledged. An exporter also does this when it starts to serve a replica, but no exporter
-// serves a standby. Files that cannot be removed are left to the exporter.
+// serves a standby. Files that cannot be removed are left to the exporter. A volume has no uploads;
+// see openVolumeIn.
 func (o *op) clearStagingDirs() error {
 	ids, err := pooldir.Candidates(o.path, o.poolID)
 	if err != nil {
@@ -210,7 +215,7 @@ func (o *op) clearStagingDirs() error {
 		}
 		replica := &op{Pool: o.Pool, ctx: o.ctx, id: id}
 		object, err := replica.statReplica()
-		if err == nil && object.Staging != "" {
+		if err == nil && object.Staging != "" && object.Format != cairn.FormatBlock {
 			err = replica.removeContents(object.Staging)
 		}
 		if err != nil && !errors.Is(err, cairn.ErrNotFound) && !errors.Is(err, drivers.ErrForeign) {
@@ -242,7 +247,8 @@ func (p *Pool) Info(ctx context.Context) (drivers.Info, error) {
 			info.Enforcement = drivers.EnforcedByExporter
 			info.Notes = append(info.Notes, "sizes are enforced by the exporter and not by quotas: "+o.quota.disabledReason)
 		}
-		info.Notes = slices.Concat(info.Notes, o.describeSnapshots(), o.warnings.list(), o.cleanups.listWarnings())
+		info.Notes = slices.Concat(info.Notes, o.describeSnapshots(), o.warnings.list(), o.cleanups.listWarnings(), o.listInspectionWarnings())
+		p.inspections.startIfDue(p.inspectVolumes)
 		pooldir.CheckWritable(p.path, &info)
 		return info, nil
 	})

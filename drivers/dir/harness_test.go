@@ -76,6 +76,12 @@ func (s storage) Survey(objects []drivers.Object) (map[string]string, []string, 
 		for _, snap := range object.Snapshots {
 			known = append(known, map[bool]string{true: "snapshots/", false: "work/"}[snap.Ready]+string(snap.ID))
 		}
+		if object.Format == cairn.FormatBlock {
+			maps, _ := filepath.Glob(filepath.Join(s.Path, string(object.ID), "layers", "*"))
+			for _, path := range maps {
+				known = append(known, "staging/"+filepath.Base(path)+".copy")
+			}
+		}
 		return known, []string{"", "snapshots", "work", "staging"}
 	})
 }

@@ -34,6 +34,9 @@ type marker struct {
 	// Order lists the snapshots from the oldest to the newest. It may include snapshots that do not
 	// exist.
 	Order []cairn.SnapshotID `json:"order,omitempty"`
+	// SnapshotSizes has the sizes of a volume's full copies. Releases up to 0.5.0 drop it when they write
+	// the marker, so it is never outdated.
+	SnapshotSizes map[cairn.SnapshotID]int64 `json:"snapshot_sizes,omitempty"`
 	// Project is the replica's quota project. It is 0 for a volume, and if the replica has never
 	// been on a file system with project quotas.
 	Project project `json:"project,omitempty"`

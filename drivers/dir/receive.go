@@ -69,7 +69,10 @@ func (o *op) receiveFull(spec drivers.ReceiveSpec, r io.Reader) error {
 		if _, err := o.unpackStream(&want, spec, snapshot, r); err != nil {
 			return err
 		}
-		if want.Linked || want.LeftOut+want.Unmade != "" {
+		if err := o.recordSnapshotSize(&want, spec.Snapshot, snapshot); err != nil {
+			return err
+		}
+		if want.Linked || want.Volume || want.LeftOut+want.Unmade != "" {
 			if err := o.writeMarker(home, want); err != nil {
 				return err
 			}
@@ -109,6 +112,9 @@ func (o *op) receiveIncremental(f *replicaState, spec drivers.ReceiveSpec, r io.
 	case err != nil:
 		return fmt.Errorf("base: %w", err)
 	}
+	if err := o.checkNotTruncated(f.marker, spec.Base); err != nil {
+		return fmt.Errorf("base: %v: %w", err, cairn.ErrPrecondition)
+	}
 	// Remove the full copy that an interrupted revert left. A standby has one if its promotion
 	// failed during the revert and another replica became active.
 	if _, err := os.Lstat(o.revertDir()); !errors.Is(err, fs.ErrNotExist) {
@@ -118,8 +124,10 @@ func (o *op) receiveIncremental(f *replicaState, spec drivers.ReceiveSpec, r io.
 	}
 	// Remove unfinished uploads, which a disk failure may have left while the replica was active.
 	// No exporter serves a standby, so nothing else would remove them.
-	if err := o.removeContents(filepath.Join(o.replicaDir(o.id), "staging")); err != nil {
-		return err
+	if !f.Volume {
+		if err := o.removeContents(filepath.Join(o.replicaDir(o.id), "staging")); err != nil {
+			return err
+		}
 	}
 	work := o.snapshotWorkDir(o.id, spec.Snapshot)
 	receive := o.receiveSnapshot

@@ -34,6 +34,10 @@ func (o *op) pinSendSnapshots(spec drivers.SendSpec) (f replicaState, release fu
 			return f, nil, err
 		}
 	}
+	if err := o.checkNotTruncated(f.marker, spec.Snapshot); err != nil {
+		release()
+		return f, nil, err
+	}
 	return f, release, nil
 }
 
@@ -49,7 +53,7 @@ func (p *Pool) Send(ctx context.Context, id cairn.ReplicaID, spec drivers.SendSp
 		if isByBlocks, err := o.isComparedByBlocks(f.marker); err != nil {
 			return err
 		} else if isByBlocks {
-			return o.sendVolume(spec, w)
+			return o.sendVolume(f.marker, spec, w)
 		}
 		label := archive.Label{Tree: string(spec.Snapshot), Base: string(spec.Base)}
 		return o.withSnapshotDiff(f.marker, spec, func(d archive.Diff) error {
@@ -69,7 +73,7 @@ func (p *Pool) SendSize(ctx context.Context, id cairn.ReplicaID, spec drivers.Se
 		if isByBlocks, err := o.isComparedByBlocks(f.marker); err != nil {
 			return 0, err
 		} else if isByBlocks {
-			return o.volumeSendSize(spec)
+			return o.volumeSendSize(f.marker, spec)
 		}
 		err = o.withSnapshotDiff(f.marker, spec, func(d archive.Diff) (err error) {
 			size, err = d.Size(ctx)
@@ -85,6 +89,12 @@ func (o *op) withSnapshotDiff(m marker, spec drivers.SendSpec, use func(archive.
 		return o.withTreeDiff(o.snapshotDir(o.id, spec.Snapshot), "", archive.Diff{}, use)
 	}
 	versions := versionLookups{o.indexes.getIndex(o.id, spec.Snapshot).lookUpFileVersion, o.indexes.getIndex(o.id, spec.Base).lookUpFileVersion}
-	d := archive.Diff{Unchanged: versions.isUnchanged, Scope: o.journals.of(o.id).between(spec.Base, spec.Snapshot), DistrustBase: m.distrusts(spec.Base)}
+	d := archive.Diff{Unchanged: versions.isUnchanged, Scope: o.journals.of(o.id).between(spec.Base, spec.Snapshot), DistrustBase: o.distrustsBase(m, spec.Base)}
 	return o.withTreeDiff(o.snapshotDir(o.id, spec.Snapshot), o.snapshotDir(o.id, spec.Base), d, use)
+}
+
+// distrustsBase reports whether the receiver's copy of a base may differ from this one, so that the stream
+// must contain all data.
+func (o *op) distrustsBase(m marker, base cairn.SnapshotID) bool {
+	return m.distrusts(base) || o.checkNotTruncated(m, base) != nil
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -80,6 +81,10 @@ func (o *op) recordNewestSnapshot(f *replicaState, snap cairn.SnapshotID) error 
 	}
 	f.Order = append(slices.DeleteFunc(f.Order, isGone), snap)
 	f.Distrusted = slices.DeleteFunc(f.Distrusted, func(id cairn.SnapshotID) bool { return id != snap && isGone(id) })
+	maps.DeleteFunc(f.SnapshotSizes, func(id cairn.SnapshotID, _ int64) bool { return isGone(id) })
+	if err := o.recordSnapshotSize(&f.marker, snap, o.snapshotWorkDir(o.id, snap)); err != nil {
+		return err
+	}
 	return o.writeMarker(o.replicaDir(o.id), f.marker)
 }
 
@@ -214,6 +219,9 @@ func (p *Pool) Revert(ctx context.Context, id cairn.ReplicaID, epoch uint64, sna
 		if err := o.checkSnapshotExists(id, snap); err != nil {
 			return err
 		}
+		if err := o.checkNotTruncated(f.marker, snap); err != nil {
+			return err
+		}
 		if f.Volume {
 			defer o.indexes.removeIndexes(id)
 		}
@@ -330,6 +338,9 @@ func (o *op) checkCloneSource(snap cairn.SnapshotID, into marker) (isLayered boo
 		return false, fmt.Errorf("source replica %s: a share cannot be created from a volume, nor a volume from a share: %w", o.id, cairn.ErrPrecondition)
 	}
 	if err := o.checkSnapshotExists(o.id, snap); err != nil {
+		return false, fmt.Errorf("source replica %s: %w", o.id, err)
+	}
+	if err := o.checkNotTruncated(f.marker, snap); err != nil {
 		return false, fmt.Errorf("source replica %s: %w", o.id, err)
 	}
 	if isLayered, err = o.isLayered(f.marker, snap); err != nil || isLayered {

@@ -129,8 +129,14 @@ func (vs *openVolumes) forget(id cairn.ReplicaID, path string) {
 	}
 }
 
-func (vs *openVolumes) closeAll() {
-	for id := range vs.byID.Range {
+// closeAll first seals the volumes, which close cannot do, because their paths may have changed by then.
+func (vs *openVolumes) closeAll(log *slog.Logger) {
+	for id, found := range vs.byID.Range {
+		if v := found.(*openVolume).volume; v != nil {
+			if err := v.Seal(); err != nil {
+				log.Warn("dir: cannot store the checksums of a volume's block maps", "replica", id, "err", err)
+			}
+		}
 		vs.close(id.(cairn.ReplicaID))
 	}
 }
@@ -149,8 +155,11 @@ func (o *op) volume() (*cow.Volume, error) {
 }
 
 // openVolumeIn opens the volume in a replica's directory.
+//
+// The copies of the maps are in the staging directory, because each release that does not maintain them
+// empties it when it opens the pool. After a rollback they are thus absent, and never outdated.
 func openVolumeIn(home string, step cow.Step, maps *cow.Cache, log *slog.Logger) (*cow.Volume, error) {
-	return cow.Open(image.Path(filepath.Join(home, "data")), filepath.Join(home, "layers"), step, maps, log)
+	return cow.Open(image.Path(filepath.Join(home, "data")), filepath.Join(home, "layers"), filepath.Join(home, "staging"), step, maps, log)
 }
 
 // hasLayers reports whether the replica is a volume with layers. Its disk image must then be

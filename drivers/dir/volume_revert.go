@@ -74,7 +74,9 @@ func (o *op) finishIntent(m marker) error {
 		return err
 	}
 	if isPending {
-		err = o.withRevertPlan(in.Snapshot, func(plan *cow.Revert) error { return plan.Apply(o.ctx, in.Size) })
+		if err = o.checkNotTruncated(m, in.Snapshot); err == nil {
+			err = o.withRevertPlan(in.Snapshot, func(plan *cow.Revert) error { return plan.Apply(o.ctx, in.Size) })
+		}
 	}
 	if err != nil {
 		return fmt.Errorf("finish an interrupted change, by restoring snapshot %s: %w", in.Snapshot, err)

@@ -85,13 +85,13 @@ func (o *op) compareLive(base drivers.VolumeReader) (live drivers.VolumeReader, 
 
 // withVolumeDiff calls use with a stream's snapshot and base, and the ranges outside of which they
 // are equal. The base is nil if the stream must contain the whole volume.
-func (o *op) withVolumeDiff(spec drivers.SendSpec, use func(snapshot, base drivers.VolumeReader, candidates []drivers.Range) error) error {
+func (o *op) withVolumeDiff(m marker, spec drivers.SendSpec, use func(snapshot, base drivers.VolumeReader, candidates []drivers.Range) error) error {
 	snapshot, err := o.openSnapshot(spec.Snapshot)
 	if err != nil {
 		return err
 	}
 	defer snapshot.Close()
-	if spec.Base != "" && spec.Version >= archive.Version {
+	if spec.Base != "" && spec.Version >= archive.Version && !o.distrustsBase(m, spec.Base) {
 		base, err := o.openSnapshot(spec.Base)
 		if err != nil {
 			return err
@@ -113,8 +113,8 @@ func (o *op) withVolumeDiff(spec drivers.SendSpec, use func(snapshot, base drive
 }
 
 // sendVolume is Send for a volume with layers.
-func (o *op) sendVolume(spec drivers.SendSpec, w io.Writer) error {
-	return o.withVolumeDiff(spec, func(snapshot, base drivers.VolumeReader, candidates []drivers.Range) error {
+func (o *op) sendVolume(m marker, spec drivers.SendSpec, w io.Writer) error {
+	return o.withVolumeDiff(m, spec, func(snapshot, base drivers.VolumeReader, candidates []drivers.Range) error {
 		disk := archive.Disk{Name: image.Path(""), Data: snapshot, Size: snapshot.Size(), Version: min(max(spec.Version, 1), archive.Version)}
 		if base == nil {
 			for _, r := range candidates {
@@ -135,8 +135,8 @@ func (o *op) sendVolume(spec drivers.SendSpec, w io.Writer) error {
 }
 
 // volumeSendSize is SendSize for a volume with layers. It reads no data.
-func (o *op) volumeSendSize(spec drivers.SendSpec) (size int64, err error) {
-	err = o.withVolumeDiff(spec, func(snapshot, _ drivers.VolumeReader, candidates []drivers.Range) error {
+func (o *op) volumeSendSize(m marker, spec drivers.SendSpec) (size int64, err error) {
+	err = o.withVolumeDiff(m, spec, func(snapshot, _ drivers.VolumeReader, candidates []drivers.Range) error {
 		for _, r := range candidates {
 			data, err := snapshot.DataRanges(r)
 			if err != nil {

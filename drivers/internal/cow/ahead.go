@@ -57,10 +57,10 @@ func (v *Volume) planAhead(head *layer, needed block.Ranges, size int64) (ahead 
 func (v *Volume) storeAhead(head *layer, live drivers.VolumeReader, needed, ahead []Range) error {
 	all := block.Union(needed, ahead)
 	if err := v.storeBlocks(head, live, all, nil); err != nil {
-		if len(head.bits.pinned) > 0 {
+		if head.bits.hasUnsyncedBits() {
 			return err
 		}
 		return errors.Join(err, v.dropBlocks(head, ahead))
 	}
-	return v.addToMap(head.bits, all)
+	return v.addToMap(head, all)
 }

@@ -28,6 +28,16 @@ func (p *page) add(r Range) {
 	}
 }
 
+// contains reports whether p has all bits of another page.
+func (p *page) contains(other *page) bool {
+	for i := 0; i < pageSize; i += 8 {
+		if binary.LittleEndian.Uint64(other[i:])&^binary.LittleEndian.Uint64(p[i:]) != 0 {
+			return false
+		}
+	}
+	return true
+}
+
 // runEnd returns the offset in r up to which all bits have the given value.
 func (p *page) runEnd(r Range, isSet bool) int64 {
 	n := r.Start / blockSize

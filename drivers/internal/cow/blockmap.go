@@ -2,7 +2,10 @@ package cow
 
 import (
 	"errors"
+	"fmt"
+	"math"
 	"os"
+	"path/filepath"
 	"sync"
 	"sync/atomic"
 
@@ -10,33 +13,53 @@ import (
 	"github.com/cairn-storage/cairn/internal/block/blockfile"
 )
 
-// blockMap is a set of blocks in a file. It reports only bits that are durable.
+// maxScan is the span of the pages that one read of a map returns at most.
+const maxScan = 128 * pageSpan
+
+// blockMap is a set of blocks in a file. It reports only bits that are durable, and that its copy does
+// not contradict.
 type blockMap struct {
-	path  string
-	cache *Cache
-	id    uint64
+	v              *Volume
+	layer          *layer
+	path, copyPath string
+	cache          *Cache
+	id             uint64
 
 	settling  sync.Mutex
 	isSettled atomic.Bool
 	summary   summary       // complete once the map is settled
 	version   atomic.Uint64 // counts the changes
 
-	// added collects the new ranges during the layer's merge, and is otherwise nil. Volume.copying guards it.
-	added *[]Range
+	// writing is held while the files change, and guards the next fields once the map is settled.
+	writing sync.Mutex
+	// added collects the new ranges during the layer's merge, and is otherwise nil.
+	added    *[]Range
+	seal     sealState
+	isBusy   bool // The map has changed since the last storeChecksum.
+	isFrozen bool // The paths may belong to another layer by now.
 
-	// mu is held shared from reading a page until it is cached, and never during a sync.
+	// mu is held shared from reading a page until it is cached, and never during a sync. A change of the
+	// next fields needs both locks.
 	mu sync.RWMutex
 	// pinned has the durable contents of the pages whose last write is not synced.
 	pinned map[int64]*page
+	// checksum covers the pages below summedEnd. The copy has all bits of these.
+	checksum  uint64
+	summedEnd int64
 }
 
-func newBlockMap(path string, cache *Cache) *blockMap {
-	return &blockMap{path: path, cache: cache, id: cache.maps.Add(1)}
+func (v *Volume) newBlockMap(l *layer, suffix string) *blockMap {
+	path := l.path + suffix
+	return &blockMap{v: v, layer: l, path: path, copyPath: v.copyPath(path), cache: v.cache, id: v.cache.maps.Add(1)}
 }
 
-// open opens the file for reading.
-func (m *blockMap) open() (File, error) {
-	f, err := OpenFile(m.path)
+func (v *Volume) copyPath(mapPath string) string {
+	return filepath.Join(v.copyDir, filepath.Base(mapPath)+CopySuffix)
+}
+
+// open opens the files for reading.
+func (m *blockMap) open() (mapFiles, error) {
+	f, err := m.openFiles()
 	if err != nil || m.isSettled.Load() {
 		return f, err
 	}
@@ -45,42 +68,86 @@ func (m *blockMap) open() (File, error) {
 	if m.isSettled.Load() {
 		return f, nil
 	}
-	// An earlier process may have set bits and then died, or failed to sync them. A writer that
-	// trusted such a bit would overwrite a block whose copy a power failure can still make
-	// unreachable. So read only what the disk has.
-	if err := errors.Join(fdatasync(f.File), evict(f.File)); err != nil {
-		return File{}, errors.Join(err, f.Close())
+	if err = m.settle(f.bits, 0); err == nil {
+		if err = m.settle(f.copy, headerSize); err == nil {
+			err = m.loadSeal(f.copy)
+		}
+		err = copyError(err)
 	}
-	data, err := blockfile.DataRanges(f.File, Range{End: f.Size()}, 0)
 	if err != nil {
-		return File{}, errors.Join(err, f.Close())
+		f.close()
+		return mapFiles{}, err
 	}
-	for _, r := range data {
-		m.summary.add(Range{Start: r.Start * 8 * blockSize, End: r.End * 8 * blockSize})
+	if m.seal == unsealed && len(m.summary.ranges(Range{End: math.MaxInt64}, 1)) == 0 {
+		m.setChecksum(0, allPages)
 	}
 	m.isSettled.Store(true)
 	return f, nil
 }
 
-// readPages fills buffer with the durable pages from an index on. m.mu is held.
-func (m *blockMap) readPages(f File, buffer []byte, first int64) error {
-	// The file may have grown since it was opened.
-	f, err := newFile(f.File)
+// settle adds a file, whose pages begin at an offset, to the summary.
+//
+// An earlier process may have set bits and then died, or failed to sync them. A writer that trusted
+// such a bit would overwrite a block whose copy a power failure can still make unreachable. So read only
+// what the disk has.
+func (m *blockMap) settle(f *os.File, offset int64) error {
+	if f == nil {
+		return nil
+	}
+	if err := errors.Join(fdatasync(f), evict(f)); err != nil {
+		return err
+	}
+	file, err := newFile(f)
 	if err != nil {
 		return err
 	}
-	if err := readPadded(f, buffer, first*pageSize); err != nil {
-		return err
+	data, err := blockfile.DataRanges(f, Range{Start: offset, End: file.Size()}, 0)
+	for _, r := range data {
+		m.summary.add(Range{Start: (r.Start - offset) * 8 * blockSize, End: (r.End - offset) * 8 * blockSize})
+	}
+	return err
+}
+
+// readBoth fills buffer with the durable pages from an index on, and returns those of the copy. The
+// caller holds m.mu or m.writing.
+func (m *blockMap) readBoth(f mapFiles, buffer []byte, first int64) (copies []byte, err error) {
+	// The copy comes first, so that it is also the older one for a tool that reads beside a server.
+	copies = make([]byte, len(buffer))
+	if err := readSparse(f.copy, copies, headerSize+first*pageSize); err != nil {
+		return nil, copyError(err)
+	}
+	if err := readSparse(f.bits, buffer, first*pageSize); err != nil {
+		return nil, err
 	}
 	for i := range int64(len(buffer) / pageSize) {
 		if p := m.pinned[first+i]; p != nil {
 			copy(buffer[i*pageSize:], p[:])
+			copy(copies[i*pageSize:], p[:])
+		}
+	}
+	return copies, nil
+}
+
+// agree reports whether a page and its copy show no damage. The caller holds m.mu or m.writing.
+func (m *blockMap) agree(p, other *page) bool {
+	return *p == *other || m.summedEnd != allPages && p.contains(other)
+}
+
+// readPages is readBoth that returns errMismatch instead of a damaged page.
+func (m *blockMap) readPages(f mapFiles, buffer []byte, first int64) error {
+	copies, err := m.readBoth(f, buffer, first)
+	if err != nil {
+		return err
+	}
+	for at := 0; at < len(buffer); at += pageSize {
+		if f.bits == nil || !m.agree((*page)(buffer[at:]), (*page)(copies[at:])) {
+			return fmt.Errorf("%s: %w", m.path, errMismatch)
 		}
 	}
 	return nil
 }
 
-// loadPage returns a page, which the caller must not modify.
+// loadPage returns a page, which the caller must not modify. It repairs nothing.
 func (m *blockMap) loadPage(index int64) (*page, error) {
 	if p := m.cache.get(m.id, index); p != nil {
 		return p, nil
@@ -89,7 +156,7 @@ func (m *blockMap) loadPage(index int64) (*page, error) {
 	if err != nil {
 		return nil, err
 	}
-	defer f.Close()
+	defer f.close()
 	m.mu.RLock()
 	defer m.mu.RUnlock()
 	p := new(page)
@@ -123,7 +190,11 @@ func (m *blockMap) split(ranges block.Ranges) (has, lacks []Range, err error) {
 			continue
 		}
 		for part := range (block.Ranges{r}).Pieces(pageSpan) {
-			p, err := m.loadPage(part.Start / pageSpan)
+			var p *page
+			err := m.withRepair(func() (err error) {
+				p, err = m.loadPage(part.Start / pageSpan)
+				return err
+			})
 			if err != nil {
 				return nil, nil, err
 			}
@@ -136,22 +207,29 @@ func (m *blockMap) split(ranges block.Ranges) (has, lacks []Range, err error) {
 	return has, ranges.Without(has), nil
 }
 
-// scan appends the parts of a large range that the map has. It skips the holes of the file, and
+// scan appends the parts of a large range that the map has. It skips the empty parts of the file, and
 // does not displace cached pages.
 func (m *blockMap) scan(has []Range, r Range) ([]Range, error) {
+	var found []Range
+	if err := m.withRepair(func() (err error) { found, err = m.scanOnce(r); return err }); err != nil {
+		return nil, err
+	}
+	for _, part := range found {
+		has = block.AppendRange(has, part)
+	}
+	return has, nil
+}
+
+func (m *blockMap) scanOnce(r Range) (has []Range, _ error) {
 	f, err := m.open()
 	if err != nil {
 		return nil, err
 	}
-	defer f.Close()
-	data, err := f.DataRanges(Range{Start: r.Start / pageSpan * pageSize, End: (r.End/pageSpan + 1) * pageSize})
-	if err != nil {
-		return nil, err
-	}
-	const maxRead = 128 * pageSize
-	buffer := make([]byte, min(maxRead, block.Ranges(data).Total()+2*pageSize))
-	for piece := range block.Ranges(data).Pieces(maxRead) {
-		first, end := piece.Start/pageSize, (piece.End+pageSize-1)/pageSize
+	defer f.close()
+	used := block.Ranges(m.summary.ranges(r, math.MaxInt64))
+	buffer := make([]byte, (min(maxScan, used.Total())/pageSpan+2)*pageSize)
+	for piece := range used.Pieces(maxScan) {
+		first, end := piece.Start/pageSpan, (piece.End+pageSpan-1)/pageSpan
 		m.mu.RLock()
 		err := m.readPages(f, buffer[:(end-first)*pageSize], first)
 		m.mu.RUnlock()
@@ -166,11 +244,24 @@ func (m *blockMap) scan(has []Range, r Range) ([]Range, error) {
 	return has, nil
 }
 
-// addToMap durably adds ranges to a map. Only one call may run on a map at a time.
-func (v *Volume) addToMap(m *blockMap, ranges block.Ranges) error {
+// hasUnsyncedBits reports whether the disk may have bits that the map does not report.
+func (m *blockMap) hasUnsyncedBits() bool {
+	m.mu.RLock()
+	defer m.mu.RUnlock()
+	return len(m.pinned) > 0
+}
+
+// add durably adds ranges to the map.
+func (m *blockMap) add(ranges block.Ranges) error {
+	return m.withRepair(func() error { return m.addOnce(ranges) })
+}
+
+func (m *blockMap) addOnce(ranges block.Ranges) error {
+	m.writing.Lock()
+	defer m.writing.Unlock()
 	// Undo a failed attempt first, so that pinned pages do not accumulate on a failing disk.
 	if len(m.pinned) > 0 {
-		if err := v.writeMap(m, m.pinned); err != nil {
+		if err := m.replacePages(m.pinned); err != nil {
 			return err
 		}
 	}
@@ -191,39 +282,62 @@ func (v *Volume) addToMap(m *blockMap, ranges block.Ranges) error {
 		}
 		changed[index].add(part)
 	}
+	if err := m.unseal(); err != nil {
+		return err
+	}
 	m.mu.Lock()
 	m.pinned = old
 	m.mu.Unlock()
-	return v.writeMap(m, changed)
+	return m.replacePages(changed)
 }
 
-// writeMap durably replaces the pinned pages of a map, and then publishes them.
-func (v *Volume) writeMap(m *blockMap, pages map[int64]*page) error {
+// replacePages durably replaces the pinned pages, and then publishes them.
+func (m *blockMap) replacePages(pages map[int64]*page) error {
+	if err := m.assertMapChange(pages); err != nil {
+		return err
+	}
+	if err := m.writeDurably(pages); err != nil {
+		return err
+	}
+	m.copyPages(pages)
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for index, old := range m.pinned {
+		if index < m.summedEnd {
+			m.checksum += pages[index].checksum(index) - old.checksum(index)
+		}
+	}
+	m.pinned = nil
+	m.publish(pages)
+	return nil
+}
+
+// publish gives readers changed pages. The caller holds both locks.
+func (m *blockMap) publish(pages map[int64]*page) {
+	for index, p := range pages {
+		m.cache.put(m.id, index, p)
+	}
+	m.isBusy = true
+	m.version.Add(1)
+}
+
+func (m *blockMap) writeDurably(pages map[int64]*page) error {
 	f, err := os.OpenFile(m.path, os.O_WRONLY, 0)
 	if err != nil {
 		return err
 	}
 	defer f.Close()
-	err = v.step("write map", func() error {
-		for index, p := range pages {
-			if _, err := f.WriteAt(p[:], index*pageSize); err != nil {
-				return err
-			}
-		}
-		return nil
-	})
-	if err != nil {
+	if err := m.v.step("write map", func() error { return writePages(f, 0, pages) }); err != nil {
 		return err
 	}
-	if err := v.sync("sync map", f); err != nil {
-		return err
-	}
-	m.mu.Lock()
-	defer m.mu.Unlock()
+	return m.v.sync("sync map", f)
+}
+
+func writePages(f *os.File, offset int64, pages map[int64]*page) error {
 	for index, p := range pages {
-		m.cache.put(m.id, index, p)
+		if _, err := f.WriteAt(p[:], offset+index*pageSize); err != nil {
+			return err
+		}
 	}
-	m.pinned = nil
-	m.version.Add(1)
 	return nil
 }

@@ -34,6 +34,7 @@ type Volume struct {
 	HasReflinks bool
 
 	dir     string // the directory of the layers
+	copyDir string // the directory of the copies of their maps
 	live    *os.File
 	step    Step
 	cache   *Cache
@@ -41,10 +42,11 @@ type Volume struct {
 	lastSeq uint64 // the highest sequence number that was ever seen or used
 	hasDir  bool   // whether dir is known to be durable
 
-	// Tests replace these to simulate a disk's cache, free space and bad sectors.
+	// Tests replace these to simulate a disk's cache, free space, bad sectors and inodes.
 	syncData func(*os.File) error
 	statFS   func(string, *unix.Statfs_t) error
 	readLive func() (drivers.VolumeReader, error)
+	identify func(path string) ([]byte, error)
 
 	// copying is held while blocks are copied to the head, and while the head is replaced.
 	copying sync.Mutex
@@ -52,35 +54,61 @@ type Volume struct {
 	// reads that may still use what it is about to free.
 	reading sync.RWMutex
 
-	mu       sync.RWMutex // guards the fields below; never held during I/O
-	layers   []*layer     // oldest first; replaced, never modified; the last one is the head
-	waiting  *batch       // the writers that wait for the next copy
-	isClosed bool
+	mu        sync.RWMutex // guards the fields below; never held during I/O
+	layers    []*layer     // oldest first; replaced, never modified; the last one is the head
+	waiting   *batch       // the writers that wait for the next copy
+	isClosed  bool
+	violation error // the broken invariant that has stopped the volume
 	// retiredSeq is lastSeq as of the last Retire. Later files may belong to a Cut in progress.
 	retiredSeq uint64
 	redirected map[string]*layer // by the path of the full copy
 }
 
 // Open opens the live file and the layers in dir, which need not exist before the first Cut. It
-// changes nothing.
-func Open(live, dir string, step Step, cache *Cache, log *slog.Logger) (*Volume, error) {
-	v := &Volume{dir: dir, step: step, cache: cache, log: log, syncData: fdatasync, statFS: unix.Statfs}
+// changes nothing. With a nil step, reads repair nothing either.
+//
+// copyDir gets the copies of the maps. It must exist, and any program that changes the layers without
+// maintaining the copies must empty it first.
+func Open(live, dir, copyDir string, step Step, cache *Cache, log *slog.Logger) (*Volume, error) {
+	v := &Volume{dir: dir, copyDir: copyDir, step: step, cache: cache, log: log, syncData: fdatasync, statFS: unix.Statfs, identify: identifyFile}
 	v.readLive, v.redirected = v.Live, map[string]*layer{}
-	files, err := listLayerFiles(dir)
+	err := v.findLayers()
 	if err != nil {
 		return nil, err
-	}
-	for _, file := range files {
-		if v.lastSeq = file.seq; file.suffix == mapSuffix {
-			v.layers = append(v.layers, v.newLayer(file.seq))
-		} else if at, ok := findLayer(v.layers, file.seq); ok && file.suffix == lostSuffix {
-			v.layers[at].hasLost.Store(true)
-		}
 	}
 	if v.live, err = os.OpenFile(live, os.O_RDWR|unix.O_NOFOLLOW, 0); err != nil {
 		return nil, err
 	}
 	return v, nil
+}
+
+// findLayers builds the chain from the files.
+func (v *Volume) findLayers() error {
+	files, err := listLayerFiles(v.dir)
+	if err != nil {
+		return err
+	}
+	copies, err := listLayerFilesWithSuffix(v.copyDir, CopySuffix)
+	if err != nil {
+		return err
+	}
+	isStored, isCopied := map[layerFile]bool{}, map[layerFile]bool{}
+	for _, file := range copies {
+		v.lastSeq, isCopied[file] = file.seq, true
+	}
+	for _, file := range files {
+		v.lastSeq, isStored[file] = max(v.lastSeq, file.seq), true
+	}
+	for _, file := range files {
+		// Without a layer whose map is missing, older snapshots would read later data.
+		bits, lost := layerFile{file.seq, mapSuffix}, layerFile{file.seq, lostSuffix}
+		if file == bits || file.suffix == blocksSuffix && !isStored[bits] && isCopied[bits] {
+			l := v.newLayer(file.seq)
+			l.hasLost.Store(isStored[lost] || isCopied[lost])
+			v.layers = append(v.layers, l)
+		}
+	}
+	return nil
 }
 
 // Close waits for a copy in progress. Afterwards no range is prepared, and Prepare and reads fail.
@@ -89,7 +117,11 @@ func (v *Volume) Close() error {
 	defer v.copying.Unlock()
 	v.mu.Lock()
 	v.isClosed = true
+	layers := v.layers
 	v.mu.Unlock()
+	for _, l := range layers {
+		l.freeze()
+	}
 	return v.live.Close()
 }
 
@@ -99,6 +131,9 @@ func (v *Volume) chain() ([]*layer, error) {
 	defer v.mu.RUnlock()
 	if v.isClosed {
 		return nil, fmt.Errorf("volume %s: %w", v.live.Name(), fs.ErrClosed)
+	}
+	if v.violation != nil {
+		return nil, v.violation
 	}
 	return v.layers, nil
 }
@@ -125,6 +160,9 @@ func (v *Volume) Len() int {
 func (v *Volume) Cut(pause func() (resume func() error, err error)) (seq uint64, err error) {
 	v.lastSeq++
 	l := v.newLayer(v.lastSeq)
+	if err := v.assertNewHead(l); err != nil {
+		return 0, err
+	}
 	if err := v.createLayer(l); err != nil {
 		return 0, err
 	}

@@ -32,6 +32,7 @@ func TestRandomOperationsKeepSnapshots(t *testing.T) {
 		must(t, err)
 		must(t, checkContents(live, m.want))
 		must(t, checkSnapshots(m.Volume, m.snapshots))
+		m.checkInvariants()
 		if len(m.snapshots) > 0 && i%4 == 0 {
 			other := m.pick()
 			m.checkDifferences(m.pick(), m.open(other), m.snapshots[other])

@@ -20,7 +20,8 @@ import (
 	"github.com/cairn-storage/cairn/internal/block"
 )
 
-// A layer is two or three sparse files, named after its sequence number. It exists if its map does.
+// A layer is two or three sparse files, named after its sequence number. It exists if its map does,
+// or if damage has left only its blocks and the copy of its map.
 const (
 	blocksSuffix = ".blocks" // the preserved blocks, at their offsets in the volume
 	mapSuffix    = ".map"    // the bitmap of the preserved blocks
@@ -44,8 +45,18 @@ type layer struct {
 }
 
 func (v *Volume) newLayer(seq uint64) *layer {
-	path := v.layerPath(seq)
-	return &layer{seq: seq, path: path, bits: newBlockMap(path+mapSuffix, v.cache), lost: newBlockMap(path+lostSuffix, v.cache)}
+	l := &layer{seq: seq, path: v.layerPath(seq)}
+	l.bits, l.lost = v.newBlockMap(l, mapSuffix), v.newBlockMap(l, lostSuffix)
+	return l
+}
+
+// freeze ends all repairs and checks of the layer's maps.
+func (l *layer) freeze() {
+	for _, m := range []*blockMap{l.bits, l.lost} {
+		m.writing.Lock()
+		m.isFrozen = true
+		m.writing.Unlock()
+	}
 }
 
 func (v *Volume) layerPath(seq uint64) string {
@@ -63,14 +74,21 @@ type layerFile struct {
 }
 
 // listLayerFiles returns the files of all layers, oldest first, and each map before its blocks.
-func listLayerFiles(dir string) (files []layerFile, err error) {
+func listLayerFiles(dir string) ([]layerFile, error) { return listLayerFilesWithSuffix(dir, "") }
+
+// listLayerFilesWithSuffix is listLayerFiles for the names that end with an additional suffix.
+func listLayerFilesWithSuffix(dir, additional string) (files []layerFile, err error) {
 	entries, err := os.ReadDir(dir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
 	for _, entry := range entries {
-		suffix := filepath.Ext(entry.Name())
-		seq, err := strconv.ParseUint(strings.TrimSuffix(entry.Name(), suffix), 10, 64)
+		name, ok := strings.CutSuffix(entry.Name(), additional)
+		if !ok {
+			continue
+		}
+		suffix := filepath.Ext(name)
+		seq, err := strconv.ParseUint(strings.TrimSuffix(name, suffix), 10, 64)
 		if err != nil || suffix != blocksSuffix && suffix != mapSuffix && suffix != lostSuffix {
 			return nil, fmt.Errorf("%s: is not part of a layer: %w", filepath.Join(dir, entry.Name()), cairn.ErrCorrupt)
 		}
@@ -82,13 +100,21 @@ func listLayerFiles(dir string) (files []layerFile, err error) {
 
 // createLayer durably creates the files of an empty layer, the map last.
 func (v *Volume) createLayer(l *layer) error {
-	l.bits.isSettled.Store(true)
+	for _, m := range []*blockMap{l.bits, l.lost} {
+		m.summedEnd = allPages
+		m.isSettled.Store(true)
+	}
 	return v.step("make layer", func() error {
 		if !v.hasDir {
 			if err := os.Mkdir(v.dir, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
 				return err
 			}
 			if err := pooldir.Sync(filepath.Dir(v.dir)); err != nil {
+				return err
+			}
+			// The copies of an earlier layer with this number must not return. Check reports a missing
+			// directory.
+			if err := pooldir.Sync(v.copyDir); err != nil && !errors.Is(err, fs.ErrNotExist) {
 				return err
 			}
 			v.hasDir = true
@@ -117,7 +143,7 @@ func (l *layer) openBlocks(ranges []Range) (File, error) {
 	if errors.Is(err, fs.ErrNotExist) {
 		return File{}, fmt.Errorf("%w: %w", err, cairn.ErrCorrupt)
 	}
-	if err == nil && f.Size() < ranges[len(ranges)-1].End {
+	if err == nil && len(ranges) > 0 && f.Size() < ranges[len(ranges)-1].End {
 		return File{}, errors.Join(fmt.Errorf("%s: is truncated: %w", f.Name(), cairn.ErrCorrupt), f.Close())
 	}
 	return f, err
@@ -149,7 +175,15 @@ func (v *Volume) store(l *layer, from drivers.VolumeReader, ranges, lost []Range
 	if err := v.recordLost(l, lost); err != nil {
 		return err
 	}
-	return v.addToMap(l.bits, ranges)
+	return v.addToMap(l, ranges)
+}
+
+// addToMap durably sets the bits of sorted ranges that storeBlocks has stored.
+func (v *Volume) addToMap(l *layer, ranges []Range) error {
+	if err := v.assertBlocksAreDurable(l, ranges); err != nil {
+		return err
+	}
+	return l.bits.add(ranges)
 }
 
 // storeBlocks durably copies blocks to a layer, without setting their bits.
@@ -182,7 +216,7 @@ func (v *Volume) storeBlocks(l *layer, from drivers.VolumeReader, ranges, lost [
 			}
 		}
 		// After a failed sync of the map, the disk may have bits for some of these blocks.
-		if v.HasReflinks && len(l.bits.pinned) == 0 {
+		if v.HasReflinks && !l.bits.hasUnsyncedBits() {
 			return cloneRanges(context.Background(), f, from, block.Ranges(ranges).Without(lost))
 		}
 		prefetch(from, ranges)

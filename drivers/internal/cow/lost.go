@@ -46,7 +46,7 @@ func (v *Volume) recordLost(l *layer, lost []Range) error {
 		return err
 	}
 	l.hasLost.Store(true)
-	return v.addToMap(l.lost, lost)
+	return l.lost.add(lost)
 }
 
 // recordTruncation marks the blocks as lost that the layer has beyond the size of its file. They
@@ -57,7 +57,11 @@ func (v *Volume) recordTruncation(l *layer, size int64) error {
 	}
 	l.syncedSize = 0
 	lost, err := l.bits.scan(nil, Range{Start: size / blockSize * blockSize, End: math.MaxInt64})
-	if len(lost) == 0 {
+	if err != nil {
+		return err
+	}
+	known, err := l.findLost(lost)
+	if lost = block.Ranges(lost).Without(known); err != nil || len(lost) == 0 {
 		return err
 	}
 	v.log.Error("snapshots have lost blocks because a file was truncated", "file", l.path+blocksSuffix, "offset", lost[0].Start, "bytes", block.Ranges(lost).Total())

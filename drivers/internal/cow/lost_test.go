@@ -8,6 +8,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/drivertest/testseed"
 )
@@ -40,6 +41,22 @@ func TestTruncatedLayerNeverReadsAsZeros(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+func TestTruncatedLayerIsReportedAndCanBeMerged(t *testing.T) {
+	m, older := newFilledModel(t, 3*blockSize)
+	newer, err := m.cut()
+	must(t, err)
+	m.fill(2)
+	must(t, errors.Join(m.open(newer).CheckLayer(), os.Truncate(m.layers[1].path+blocksSuffix, blockSize+1)))
+	if err := m.open(newer).CheckLayer(); !errors.Is(err, cairn.ErrCorrupt) {
+		t.Errorf("CheckLayer() = %v, want ErrCorrupt", err)
+	}
+	delete(m.snapshots, newer)
+	must(t, m.prune())
+	if lost := m.countLostBlocks(older); lost != 2 {
+		t.Errorf("%d blocks are lost, want 2", lost)
 	}
 }
 

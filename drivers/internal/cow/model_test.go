@@ -51,6 +51,7 @@ func newModel(t *testing.T, seed uint64, size int) *model {
 	m := &model{t: t, r: rand.New(rand.NewPCG(seed, 0)), root: inMemoryDir(t), want: make([]byte, size), snapshots: map[uint64][]byte{}}
 	must(t, os.WriteFile(filepath.Join(m.root, "disk"), nil, 0o600))
 	must(t, os.Truncate(filepath.Join(m.root, "disk"), int64(size)))
+	must(t, os.Mkdir(filepath.Join(m.root, "copies"), 0o700))
 	m.Volume = openVolume(t, m.root)
 	t.Cleanup(func() { must(t, m.Close()) })
 	return m
@@ -58,10 +59,12 @@ func newModel(t *testing.T, seed uint64, size int) *model {
 
 // openVolume opens a volume whose syncs do nothing, because only a simulated disk can observe them.
 func openVolume(t *testing.T, root string) *Volume {
-	v, err := Open(filepath.Join(root, "disk"), filepath.Join(root, "layers"), runStep, NewCache(2*pageSize), slog.New(slog.DiscardHandler))
+	v, err := Open(filepath.Join(root, "disk"), filepath.Join(root, "layers"), filepath.Join(root, "copies"), runStep, NewCache(2*pageSize), slog.New(slog.DiscardHandler))
 	must(t, err)
 	v.syncData = func(*os.File) error { return nil }
 	v.statFS = freePercent(50)
+	// Seals stay valid on the copies with which tests simulate a power failure.
+	v.identify = func(path string) ([]byte, error) { return []byte(filepath.Base(path)), nil }
 	return v
 }
 
@@ -152,7 +155,9 @@ func (m *model) changeRandomly() error {
 		}
 		m.expect(Range{End: int64(len(m.want))}, m.snapshots[seq])
 		return plan.Apply(ctx, int64(len(m.want)))
-	case n < 10:
+	case n == 8:
+		return errors.Join(m.Check(ctx), m.Seal())
+	case n < 11:
 		w := m.NewWriter()
 		r, data := m.randomChange()
 		m.expect(r, data)

@@ -68,7 +68,7 @@ func (d *simulatedDisk) checkPowerFailure(m *model, scratch string) error {
 	}))
 	v := openVolume(m.t, scratch)
 	defer v.Close()
-	return checkSnapshots(v, m.snapshots)
+	return errors.Join(checkSnapshots(v, m.snapshots), v.Check(m.t.Context()))
 }
 
 func TestPreservedHolesSurvivePowerFailure(t *testing.T) {
@@ -118,6 +118,7 @@ func TestSnapshotsSurvivePowerFailure(t *testing.T) {
 					must(t, err)
 				}
 				check("an operation")
+				m.checkInvariants()
 				// A failed operation may have changed only a part of the live volume.
 				must(t, readFull(m.live, m.want, 0))
 			}

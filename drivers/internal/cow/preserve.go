@@ -112,7 +112,9 @@ func (v *Volume) runBatch(b *batch) {
 	v.mu.Lock()
 	v.waiting = nil
 	v.mu.Unlock()
-	b.err = v.copyToHead(b.purpose, block.Union(b.ranges))
+	if b.err = v.copyToHead(b.purpose, block.Union(b.ranges)); b.err == nil {
+		b.err = v.assertHeadHas(b.ranges)
+	}
 	close(b.done)
 }
 

@@ -91,6 +91,7 @@ func (v *Volume) prune(ctx context.Context, isBrief bool) error {
 		v.waitForReads()
 		if at == 0 {
 			v.copying.Lock()
+			layers[0].freeze()
 			v.unlinkLayer(layers[0])
 			v.copying.Unlock()
 		} else if err := v.mergeLayer(ctx, layers[at], layers[at-1], isBrief); err != nil {
@@ -110,8 +111,8 @@ func (v *Volume) unlinkLayer(l *layer) {
 // unlinks it. If l is the head, each round takes what writers have added during the previous one.
 func (v *Volume) mergeLayer(ctx context.Context, l, previous *layer, isBrief bool) error {
 	track := func(added *[]Range) {
-		v.copying.Lock()
-		defer v.copying.Unlock()
+		l.bits.writing.Lock()
+		defer l.bits.writing.Unlock()
 		l.bits.added = added
 	}
 	track(new([]Range))
@@ -142,18 +143,33 @@ func (v *Volume) mergeLayer(ctx context.Context, l, previous *layer, isBrief boo
 func (v *Volume) finishMerge(l, previous *layer) (rest []Range, err error) {
 	v.copying.Lock()
 	defer v.copying.Unlock()
-	added := *l.bits.added
-	if *l.bits.added = nil; len(added) > maxLastRanges || block.Ranges(added).Total() > mergeBatch {
-		return added, nil
+	for {
+		added := l.bits.takeAddedOrFreeze()
+		if len(added) == 0 {
+			l.freeze()
+			v.unlinkLayer(l)
+			return nil, nil
+		} else if len(added) > maxLastRanges || block.Ranges(added).Total() > mergeBatch {
+			return added, nil
+		}
+		lacks, err := findUnmerged(l, previous, added)
+		if err == nil {
+			err = v.moveBlocks(l, previous, lacks)
+		}
+		if err != nil {
+			return nil, err
+		}
 	}
-	lacks, err := findUnmerged(l, previous, added)
-	if err == nil {
-		err = v.moveBlocks(l, previous, lacks)
-	}
-	if err == nil {
-		v.unlinkLayer(l)
-	}
-	return nil, err
+}
+
+// takeAddedOrFreeze returns the ranges that were added since the last call. If there are none, it ends
+// repairs in the same step, because a repair can add ranges although writers wait.
+func (m *blockMap) takeAddedOrFreeze() (added []Range) {
+	m.writing.Lock()
+	defer m.writing.Unlock()
+	added, *m.added = *m.added, nil
+	m.isFrozen = m.isFrozen || len(added) == 0
+	return added
 }
 
 // findUnmerged returns the blocks among the ranges that l has, and the previous layer lacks. The ranges
@@ -199,7 +215,7 @@ func (v *Volume) merge(ctx context.Context, l, previous *layer, ranges []Range, 
 			return err
 		}
 		startedAt := time.Now()
-		if err := v.freeBlocks(l, moved); err != nil {
+		if err := v.freeBlocks(l, previous, moved); err != nil {
 			return err
 		}
 		if err := v.moveBlocks(l, previous, group); err != nil {
@@ -224,7 +240,7 @@ func (v *Volume) countRetired() (n int) {
 func (v *Volume) mergeOnFullDisk(ctx context.Context, l, previous *layer, ranges []Range) error {
 	unneeded, _, err := splitByLayer(l, previous)
 	if err == nil {
-		err = v.freeBlocks(l, unneeded)
+		err = v.freeBlocks(l, previous, unneeded)
 	}
 	if err != nil {
 		return err
@@ -236,22 +252,27 @@ func (v *Volume) moveBlocks(from, to *layer, ranges []Range) error {
 	if len(ranges) == 0 {
 		return nil
 	}
-	blocks, err := from.openBlocks(ranges)
-	if err != nil {
-		return err
-	}
-	defer blocks.Close()
 	lost, err := from.findLost(ranges)
 	if err != nil {
 		return err
 	}
+	blocks, err := from.openBlocks(nil)
+	if err != nil {
+		return err
+	}
+	defer blocks.Close()
+	// The end of a truncated file must not keep the layer from ever being pruned.
+	lost = block.Union(lost, block.Ranges(ranges).Without(block.AppendRange(nil, Range{End: blocks.Size() / blockSize * blockSize})))
 	return v.store(to, blocks, ranges, lost)
 }
 
 // freeBlocks deallocates blocks of a retired layer that the previous layer durably has.
-func (v *Volume) freeBlocks(l *layer, ranges []Range) error {
+func (v *Volume) freeBlocks(l, previous *layer, ranges []Range) error {
 	if len(ranges) == 0 {
 		return nil
+	}
+	if err := errors.Join(v.assertRetired(l), v.assertHas(previous, ranges, "freed")); err != nil {
+		return err
 	}
 	v.waitForReads()
 	return v.dropBlocks(l, ranges)
@@ -303,6 +324,12 @@ func (v *Volume) removeUnlinkedFiles() error {
 		}
 		v.waitForReads()
 		err := v.step("remove layer file", func() error {
+			// A copy without its map would count as damage.
+			for _, suffix := range []string{mapSuffix, lostSuffix} {
+				if err := removeIfExists(v.copyPath(v.layerPath(file.seq) + suffix)); err != nil {
+					return err
+				}
+			}
 			if err := os.Remove(v.layerPath(file.seq) + file.suffix); err != nil {
 				return err
 			}

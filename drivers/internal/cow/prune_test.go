@@ -51,6 +51,7 @@ func TestChangesDuringPruneSurvivePowerFailure(t *testing.T) {
 		isPruning = true
 		must(t, m.Prune(t.Context()))
 		isPruning = false
+		m.checkInvariants()
 	}
 }
 

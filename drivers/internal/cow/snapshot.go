@@ -142,15 +142,15 @@ func (s *Snapshot) visitLayers(ranges []Range, visit func(*os.File, Range) error
 }
 
 func (l *layer) visitBlocks(ranges block.Ranges, visit func(*os.File, Range) error) error {
-	f, err := l.openBlocks(ranges)
-	if err != nil {
-		return err
-	}
-	defer f.Close()
 	lost, err := l.findLost(ranges)
 	if err != nil {
 		return err
 	}
+	f, err := l.openBlocks(ranges.Without(lost))
+	if err != nil {
+		return err
+	}
+	defer f.Close()
 	for _, r := range lost {
 		if err := visit(nil, r); err != nil {
 			return err

@@ -3,6 +3,8 @@ package cow
 import (
 	"math/bits"
 	"sync"
+
+	"github.com/cairn-storage/cairn/internal/block"
 )
 
 // summarySpan is the number of a volume's bytes that 4 KiB of a map cover.
@@ -35,4 +37,17 @@ func (s *summary) overlaps(r Range) bool {
 		}
 	}
 	return false
+}
+
+// ranges returns the parts of r in which the map may have blocks, until they have limit bytes.
+func (s *summary) ranges(r Range, limit int64) (found []Range) {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	for n := r.Start / summarySpan; n/64 < int64(len(s.words)) && n*summarySpan < r.End && limit > 0; n++ {
+		if s.words[n/64]>>(n%64)&1 != 0 {
+			found = block.AppendRange(found, Range{Start: max(r.Start, n*summarySpan), End: min(r.End, (n+1)*summarySpan)})
+			limit -= summarySpan
+		}
+	}
+	return found
 }

@@ -122,6 +122,9 @@ func (r *Revert) Apply(ctx context.Context, size int64) error {
 		}
 	}
 	for _, group := range batches(ranges, maxBatch) {
+		if err := r.v.assertPreserved(group); err != nil {
+			return err
+		}
 		if err := r.v.step("restore blocks", func() error { return restore(ctx, r.v.live, r.target, group) }); err != nil {
 			return err
 		}
@@ -209,6 +212,9 @@ func (w *Writer) Flush(ctx context.Context) error {
 		ranges[i] = d.Range
 	}
 	if err := w.v.prepareRanges(ctx, forReceive, ranges); err != nil {
+		return err
+	}
+	if err := w.v.assertPreserved(ranges); err != nil {
 		return err
 	}
 	return w.v.step("write blocks", func() (err error) {

@@ -135,6 +135,8 @@ func classify(n *notification) (work Counts, node string) {
 	switch {
 	case !isInPool, path == ".cairn-pool/", isMap && n.call == unix.SYS_PREAD64:
 		return work, "" // Nodes check their disks and measure their snapshots periodically.
+	case strings.Contains(path, "/staging/") && strings.HasSuffix(path, ".copy/"):
+		return work, "" // The copy of a map gets the map's writes, and its syncs depend on time.
 	case isMap, strings.Contains(path, "mirror-"):
 		read, written = Metadata, Metadata
 	case n.args[2] == ProbeSize && n.args[3] == ProbeOffset:
