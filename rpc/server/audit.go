@@ -12,6 +12,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/audit"
+	"github.com/cairn-storage/cairn/internal/redact"
 	"github.com/cairn-storage/cairn/rpc/errs"
 )
 
@@ -85,7 +86,8 @@ func (s *Server) auditCall(who *caller, method string, req any, err error) {
 		e.Refused = false
 	}
 	if message, ok := req.(proto.Message); ok {
-		e.Resource = audit.ResourceOf(message.ProtoReflect())
+		redacted, _ := redact.Message(message)
+		e.Resource = audit.ResourceOf(redacted.ProtoReflect())
 	}
 	for field, value := range e.Resource {
 		// Keep API token secrets out of the audit log. A user may have pasted one in place of a

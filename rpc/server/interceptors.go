@@ -2,6 +2,7 @@ package server
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"runtime/debug"
@@ -18,7 +19,9 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 
+	"github.com/cairn-storage/cairn/internal/redact"
 	"github.com/cairn-storage/cairn/rpc/errs"
 )
 
@@ -53,7 +56,7 @@ func (s *Server) buildInterceptorChains() {
 		s.traceMutation,
 		s.addDefaultDeadline,
 		s.forwardToLeader,
-		addRequestHash,
+		s.addRequestHash,
 		s.retryWithCurrentRoles,
 		recovery.UnaryServerInterceptor(onPanic),
 	)
@@ -94,8 +97,24 @@ func (s *Server) traceMutation(ctx context.Context, req any, info *grpc.UnarySer
 	}
 	ctx, end := s.cfg.Trace(ctx, mutation.GetToken(), strings.TrimPrefix(info.FullMethod, "/cairn.v1."), callerOf(ctx).forwarded)
 	response, err := handler(ctx, req)
-	end(err)
+	end(redactError(err, req))
 	return response, err
+}
+
+// redactError returns an error whose text does not quote the secrets of the request.
+func redactError(err error, req any) error {
+	message, ok := req.(proto.Message)
+	if err == nil || !ok {
+		return err
+	}
+	_, secrets := redact.Message(message)
+	// One secret may contain another, so replace the longer one first.
+	slices.SortFunc(secrets, func(a, b string) int { return len(b) - len(a) })
+	text := err.Error()
+	for _, secret := range secrets {
+		text = strings.ReplaceAll(text, secret, "(secret)")
+	}
+	return errors.New(text)
 }
 
 // addDefaultDeadline is the interceptor that sets a deadline on requests without one, so that no
