@@ -142,6 +142,10 @@ func (r *runner) explainUnhealthyResources(ctx context.Context) ([]byte, error) 
 				failures[i] = fmt.Errorf("%s: %w", one.name, err)
 				return nil // Still explain the other resources.
 			}
+			resp.Summary = support.RedactText(resp.GetSummary())
+			for _, line := range resp.GetLines() {
+				line.Text = support.RedactText(line.GetText())
+			}
 			fmt.Fprintf(&texts[i], "== %s\n", one.name)
 			newWhyCommandOutput(one.resource, resp).text(&texts[i], printer{headers: true})
 			return nil

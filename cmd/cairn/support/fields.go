@@ -4,12 +4,15 @@ import (
 	"bytes"
 	"encoding/json"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/cairn-storage/cairn/internal/redact"
 )
 
 // allowedFields lists the fields of each API message that a bundle may contain. It excludes
@@ -31,11 +34,20 @@ var allowedFields = map[protoreflect.FullName]string{
 	"cairn.v1.Event":   "seq index at kind project resource id message",
 }
 
+// repositoryError matches the cause in a message about a backup repository.
+var repositoryError = regexp.MustCompile(`(?s)\b(repository[ /][\w.-]+(?: is damaged)?: ).*`)
+
+// RedactText removes the cause from a message about a backup repository. The cause may have the
+// location or the password file, and restic and ssh quote a location in too many forms to search for.
+func RedactText(message string) string {
+	return repositoryError.ReplaceAllString(message, "${1}(not shown here; see: cairn events)")
+}
+
 // RedactedJSONLines encodes messages as JSON lines, with only the allowed fields that are set.
 func RedactedJSONLines[M proto.Message](messages []M) ([]byte, error) {
 	var out bytes.Buffer
 	for _, message := range messages {
-		listed := proto.Clone(message)
+		listed, _ := redact.Message(message)
 		clearDisallowedFields(listed.ProtoReflect())
 		encoded, err := protojson.Marshal(listed)
 		if err == nil {
@@ -51,12 +63,17 @@ func RedactedJSONLines[M proto.Message](messages []M) ([]byte, error) {
 
 func clearDisallowedFields(m protoreflect.Message) {
 	listed := strings.Fields(allowedFields[m.Descriptor().FullName()])
-	m.SetUnknown(nil)
 	m.Range(func(field protoreflect.FieldDescriptor, value protoreflect.Value) bool {
 		switch {
 		case field.IsMap() || !slices.Contains(listed, string(field.Name())):
 			// Drop all map fields too, because they contain user-entered text.
 			m.Clear(field)
+		case field.Kind() == protoreflect.StringKind && field.IsList():
+			for i := range value.List().Len() {
+				value.List().Set(i, protoreflect.ValueOfString(RedactText(value.List().Get(i).String())))
+			}
+		case field.Kind() == protoreflect.StringKind:
+			m.Set(field, protoreflect.ValueOfString(RedactText(value.String())))
 		case field.Message() == nil:
 		case field.IsList():
 			for i := range value.List().Len() {

@@ -81,7 +81,7 @@ func redactRecord(line string) (string, bool) {
 	redacted := fmt.Sprintf("%s %s %q", values["time"], values["level"], values["msg"])
 	for _, key := range listed {
 		if value, has := values[key]; has {
-			redacted += fmt.Sprintf(" %s=%q", key, value)
+			redacted += fmt.Sprintf(" %s=%q", key, RedactText(value))
 		}
 	}
 	return redacted, true

@@ -6,6 +6,7 @@ import (
 	"compress/gzip"
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"io/fs"
 	"log/slog"
@@ -16,6 +17,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
 
@@ -97,6 +99,23 @@ func TestRedactedJSONOmitsDisallowedFields(t *testing.T) {
 			if found.(protoreflect.MessageDescriptor).Fields().ByName(protoreflect.Name(field)) == nil {
 				t.Errorf("%s has no field %s", name, field)
 			}
+		}
+	}
+}
+
+func TestBundleOmitsWhereBackupsGo(t *testing.T) {
+	for _, cause := range []string{
+		"repository offsite: does not exist at /media/hunter2 on node n1",
+		"repository off-site.2: restic on node n1: Head \"https://hunter2.example/bucket\":\nhunter2",
+		"repository/offsite is damaged: open /media/hunter2/data",
+	} {
+		message := "share/docs: " + cause
+		lines, err := RedactedJSONLines([]proto.Message{
+			&pb.Event{Message: message}, &pb.Share{Task: &pb.Task{Fault: &pb.Fault{Message: message}}}, &pb.Pool{Notes: []string{message}},
+		})
+		logged, _ := redactRecord(fmt.Sprintf(`time=now level=WARN msg="actor failed" error=%q`, message))
+		if got := string(lines) + logged; err != nil || strings.Contains(got, "hunter2") || strings.Count(got, "share/docs: repository") != 4 {
+			t.Errorf("%s: got %s, %v", cause, got, err)
 		}
 	}
 }
