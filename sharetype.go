@@ -178,3 +178,26 @@ func FailoverType(name string) *ShareType {
 	all := FailoverTypes()
 	return &all[slices.IndexFunc(all, func(t ShareType) bool { return t.Name == name })]
 }
+
+// LocalType is the name of the built-in type for volumes with one replica and checksums.
+const LocalType = "local"
+
+// YieldingTypes returns the built-in types whose names programs may have chosen for their own types
+// before Cairn did. Such a type gives up its name to an operator's type, even after its first use.
+// The state machine uses these values, so a change needs a new command version.
+func YieldingTypes() []ShareType {
+	return []ShareType{{
+		Name: LocalType, Description: "volumes with one replica that verify what they read", Format: FormatBlock,
+		Replication: ReplicationSync, Snapshots: true, Clone: true, Revert: true,
+		Specs: map[string]string{SpecDefaultReplicas: "1", SpecMinCopies: "1"},
+	}}
+}
+
+// YieldingType returns the type of YieldingTypes with that name, or nil.
+func YieldingType(name string) *ShareType {
+	if name != LocalType {
+		return nil // Most shares name another type, and should not pay for the list.
+	}
+	all := YieldingTypes()
+	return &all[slices.IndexFunc(all, func(t ShareType) bool { return t.Name == name })]
+}

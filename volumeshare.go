@@ -1,5 +1,10 @@
 package cairn
 
+import (
+	"cmp"
+	"slices"
+)
+
 // The built-in types whose shares are file systems on synchronous volumes.
 const (
 	// MirroredShareType has three replicas and automatic failover.
@@ -29,8 +34,10 @@ func VolumeShareTypes() []ShareType {
 	}}
 }
 
-// BuiltInTypes returns FailoverTypes and VolumeShareTypes.
-func BuiltInTypes() []ShareType { return append(FailoverTypes(), VolumeShareTypes()...) }
+// BuiltInTypes returns FailoverTypes, VolumeShareTypes and YieldingTypes.
+func BuiltInTypes() []ShareType {
+	return slices.Concat(FailoverTypes(), VolumeShareTypes(), YieldingTypes())
+}
 
 // BuiltInType returns the type of BuiltInTypes with that name, or nil.
 func BuiltInType(name string) *ShareType {
@@ -40,7 +47,7 @@ func BuiltInType(name string) *ShareType {
 	case LocalShareType:
 		return &VolumeShareTypes()[1]
 	}
-	return FailoverType(name)
+	return cmp.Or(FailoverType(name), YieldingType(name))
 }
 
 // PutsFilesOnVolume reports whether the type's shares have Share.IsOnVolume set.

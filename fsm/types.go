@@ -71,8 +71,12 @@ func (v *View) FindTypeForCreation(text string) *cairn.ShareType {
 // stored it yet, and otherwise nil.
 func (v *View) UnstoredType(name string) *cairn.ShareType {
 	t := cairn.BuiltInType(name)
-	if t == nil || !v.hasVersion(BuiltInTypesVersion) || v.OfferedType(name) != nil || v.TypeByLabel(t.Format, name) != nil ||
-		t.Format == cairn.FormatBlock && !v.hasVolumePool() || t.PutsFilesOnVolume() && !v.hasVersion(VolumeSharesVersion) {
+	if t == nil || !v.hasVersion(VersionOfBuiltInType(t)) || v.OfferedType(name) != nil || v.TypeByLabel(t.Format, name) != nil ||
+		t.Format == cairn.FormatBlock && !v.hasVolumePool() {
+		return nil
+	}
+	// Shares in the recycle bin still have an operator's deleted type of that name.
+	if old := v.Type(name); old != nil && cairn.YieldingType(name) != nil && !v.isYieldingType(old) {
 		return nil
 	}
 	return t
@@ -107,6 +111,9 @@ func (c *CreateType) apply(tx *Tx) (string, error) {
 		return "", err
 	}
 	row.CreatedAt = tx.meta.At
+	if !tx.isYieldingType(&row) {
+		tx.freeNamesFor(&row)
+	}
 	if old := tx.OfferedType(row.Name); old != nil {
 		if field := cmp.Or(firstDifferingField(old, &row), firstDifferingAttribute(old, &row)); field != "" {
 			return "", wrapf(cairn.ErrExists, "type %s: exists with another %s", row.Name, field)

@@ -31,6 +31,7 @@ func (c *UpdateType) apply(tx *Tx) (string, error) {
 	if err := checkType(tx, &row); err != nil {
 		return "", err
 	}
+	tx.freeNamesFor(&row)
 	if row.Name != old.Name && tx.Type(row.Name) != nil {
 		return "", wrapf(cairn.ErrExists, "type %s: cannot be renamed: type %s exists, or shares in the recycle bin still have it", old.Name, row.Name)
 	}
@@ -133,6 +134,9 @@ func (tx *Tx) sharesOfType(name string) (shares []*cairn.Share) {
 // renameType removes the row of a type, and changes the rows that refer to it by name.
 func (tx *Tx) renameType(from, to string) {
 	removeRow(tx, tx.types, from)
+	if tx.hasVersion(yieldingTypesVersion) {
+		tx.renameTypeOfConversions(from, to)
+	}
 	for _, old := range tx.sharesOfType(from) {
 		row := *old
 		row.Type = to

@@ -176,6 +176,7 @@ func TestCSIPlacesAndModifiesVolumes(t *testing.T) {
 		"one-zone":     {"volume", "zone-n1", zones[:1], "zone-n1", 1},
 		"no-pool-here": {"volume", "elsewhere", zones[1:], "", 2},
 		"mirrored":     {"mirrored", "zone-n2", zones, "", 0},
+		"local":        {"local", "zone-n2", zones, "zone-n2", 0},
 	} {
 		request := newClaim(name, "", 4).Request()
 		request.Parameters = map[string]string{"type": test.typeName, "csi.storage.k8s.io/pvc/name": name, "csi.storage.k8s.io/pvc/namespace": "shop"}

@@ -272,7 +272,7 @@ func (c *Creation) resolveShareType(v *fsm.View, share *cairn.Share) (*cairn.Sha
 	}
 	kind, builtIn := v.FindTypeForCreation(name), cairn.BuiltInType(name)
 	switch {
-	case kind == nil && builtIn != nil && (v.CommandVersion() < fsm.BuiltInTypesVersion || builtIn.PutsFilesOnVolume() && v.CommandVersion() < fsm.VolumeSharesVersion):
+	case kind == nil && builtIn != nil && v.CommandVersion() < fsm.VersionOfBuiltInType(builtIn):
 		return nil, fmt.Errorf("type %s: can be used when every node is upgraded: %w", name, cairn.ErrNotSupported)
 	case kind == nil && (name == cairn.VolumeType || builtIn != nil && builtIn.Format == cairn.FormatBlock && v.FindType(cairn.VolumeType) == nil):
 		all := cairn.Protocols(cairn.FormatBlock)

@@ -28,7 +28,7 @@ func PlanMirrorsForRetype(v *fsm.View, share *cairn.Share, t *cairn.ShareType, r
 	wanted := minCopies
 	if requested > 0 {
 		wanted = requested
-	} else if v.MirrorSet(share.ID) == nil || share.IsOnVolume && copies == 1 {
+	} else if v.MirrorSet(share.ID) == nil || copies == 1 && (share.IsOnVolume || v.Type(share.Type).DefaultReplicas() == 1) {
 		nodes := make(map[cairn.NodeID]bool)
 		for _, c := range candidates {
 			if fsm.CanServe(c.Pool, t, share.Protocol) {

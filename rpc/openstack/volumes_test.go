@@ -40,6 +40,15 @@ func TestVolumeOfCairnIsRoundedUp(t *testing.T) {
 	c.admin.expect(400, "POST "+path+"/action", `{"os-extend": {"new_size": 2}}`)
 }
 
+func TestVolumeCanNameUnusedBuiltInType(t *testing.T) {
+	t.Parallel()
+	web := startCloud(t).member("web")
+	v := web.newTestVolume(t, `"volume_type": "local", `)
+	if got := web.expect(200, "GET /volume/v3/volumes/"+v.id, ""); got.get("volume.volume_type") != "local" {
+		t.Errorf("got %s, want the type local", got.body)
+	}
+}
+
 func TestVolumeTransfer(t *testing.T) {
 	t.Parallel()
 	c := startCloud(t)

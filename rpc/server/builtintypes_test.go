@@ -8,6 +8,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/rpc/client"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
@@ -156,4 +157,46 @@ func TestMemberLearnsServedProtocols(t *testing.T) {
 	if want := []string{"webdav", "smb", "nbd"}; err != nil || !slices.Equal(list.GetServedProtocols(), want) {
 		t.Errorf("served protocols = %v, %v, want %v", list.GetServedProtocols(), err, want)
 	}
+}
+
+func newLocalVolumeRequest(name string) *pb.CreateShareRequest {
+	return &pb.CreateShareRequest{Name: name, Size: gib, Format: "block", Type: cairn.LocalType}
+}
+
+func TestLocalTypeHasOneReplicaWithChecksums(t *testing.T) {
+	for name, create := range map[string]func(*client.Client) error{
+		"create": func(api *client.Client) error {
+			_, err := api.Shares().CreateShare(t.Context(), newLocalVolumeRequest("db"))
+			return err
+		},
+		"import": func(api *client.Client) error {
+			_, err := api.Volumes().ImportVolume(t.Context(), &pb.ImportVolumeRequest{Name: "db", Size: gib, Type: cairn.LocalType})
+			return err
+		},
+		"restore": func(api *client.Client) error {
+			_, err := api.Backups().RestoreBackup(t.Context(), &pb.RestoreBackupRequest{
+				Name: "db", Repository: "offsite", Id: "b1", NoWait: true, Backup: &pb.Backup{Id: "b1", Share: "volume/db", Size: gib, Protocol: "nbd", Type: cairn.LocalType},
+			})
+			return err
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			c := newTestCluster(t, 3)
+			c.serveVolumes("dir", "dir", "dir")
+			if err := create(c.adminClient()); err != nil {
+				t.Fatal(err)
+			}
+			v := c.machine.View()
+			if db := v.ShareByName("default", cairn.FormatBlock, "db"); db.Type != cairn.LocalType || v.MirrorSet(db.ID) == nil || v.CountReplicas(db) != 1 {
+				t.Errorf("type %s, %d replicas, set %v", db.Type, v.CountReplicas(db), v.MirrorSet(db.ID))
+			}
+		})
+	}
+}
+
+func TestLocalTypeWaitsForUpgrade(t *testing.T) {
+	c := newTestClusterAtVersion(t, 1, 10)
+	c.serveVolumes("dir")
+	_, err := c.adminClient().Shares().CreateShare(t.Context(), newLocalVolumeRequest("db"))
+	c.expectError(err, cairn.ErrNotSupported, "when every node is upgraded")
 }

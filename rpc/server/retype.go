@@ -82,6 +82,7 @@ func (s *shareService) RetypeShare(ctx context.Context, req *pb.RetypeShareReque
 	if task := response.GetTask(); task != nil {
 		task.Warnings = append(task.Warnings, formerMirrorNotes(out.view, c.Share)...)
 		task.Warnings = append(task.Warnings, pendingReplicaNotes(out.view, c)...)
+		task.Warnings = append(task.Warnings, retainedMirrorNotes(out.view, c.Share)...)
 		task.Warnings = append(task.Warnings, backupNotes...)
 		if c.IsConversion && found != nil {
 			task.Warnings = append(task.Warnings, fmt.Sprintf("%s: after the conversion, %s", found.Ref(), describeGrowth(found.Size)))

@@ -173,8 +173,12 @@ func (p *planner) planTypes(want, have *Manifest) {
 	name := func(t *shareType) string { return t.name }
 	p.types = indexBy(have.types, name)
 	for _, t := range want.types {
-		if p.types[t.name] != nil || !t.isOnlyScheduleOfBuiltInType() {
-			p.planType(t, p.types[t.name])
+		live := p.types[t.name]
+		if live.yieldsTo(t) {
+			live = nil // The server renames it when the declared type is created.
+		}
+		if live != nil || !t.isOnlyScheduleOfBuiltInType() {
+			p.planType(t, live)
 		}
 	}
 	if !p.Types || want.typesAt.Line == 0 {
@@ -192,10 +196,26 @@ func (p *planner) planTypes(want, have *Manifest) {
 
 // isBuiltIn reports whether manifests can use the type without declaring it.
 func (t *shareType) isBuiltIn() bool {
+	if yielding := cairn.YieldingType(t.name); yielding != nil {
+		return *t.description == yielding.Description
+	}
 	builtIn := cairn.BuiltInType(t.name)
 	hasFailover := builtIn != nil && t.specs["replication_type"] == string(builtIn.Replication) &&
 		t.specs[cairn.SpecDefaultReplicas] == builtIn.Specs[cairn.SpecDefaultReplicas]
 	return hasFailover || t.name == cairn.DefaultType || t.name == cairn.VolumeType
+}
+
+// yieldsTo reports whether t, which may be nil, is a built-in type that gives up its name to the
+// declared one. A declaration that repeats its description, as an export does, or that only sets
+// schedules or project access, refers to the built-in type itself.
+func (t *shareType) yieldsTo(declared *shareType) bool {
+	if t == nil || cairn.YieldingType(t.name) == nil || !t.isBuiltIn() {
+		return false
+	}
+	if declared.description != nil {
+		return *declared.description != *t.description
+	}
+	return declared.format != "" || declared.specs != nil || len(declared.keys) <= 1
 }
 
 func shareTypesInUse(m *Manifest) map[string]bool {

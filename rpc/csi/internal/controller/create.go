@@ -206,7 +206,8 @@ func (s *Service) preferredZone(ctx context.Context, req *csi.CreateVolumeReques
 	}
 	specs, err := s.typeSpecs(ctx, c.typeName)
 	hasStandbys := c.replicas == 0 && cmp.Or(specs[cairn.SpecDefaultReplicas], "1") != "1"
-	if err != nil || isSynchronous(specs) || hasStandbys {
+	isLocalVolume := c.isVolume() && specs[cairn.SpecDefaultReplicas] == "1" && specs[cairn.SpecMinCopies] == "1"
+	if err != nil || isSynchronous(specs) && !isLocalVolume || hasStandbys {
 		return "", err
 	}
 	return preferred[0].GetSegments()[plugin.ZoneKey], nil
