@@ -155,6 +155,7 @@ func (p *Primary) OpenSnapshot(ctx context.Context, id cairn.SnapshotID) (block.
 	if err != nil {
 		return nil, err
 	}
+	from.isForCaller = true
 	return lastingReader{snapshotReader{from, p}}, nil
 }
 

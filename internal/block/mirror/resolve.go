@@ -112,13 +112,20 @@ type resolution struct {
 	// hasWitnesses is set if the voters may differ in unacknowledged writes. They are eligible replicas
 	// or, if isTakeover is set, members.
 	hasWitnesses, isTakeover bool
+	hasLiveVoters            bool // whether members vote on a snapshot with their live volumes
 	verdicts                 []verdict
 	missing                  []checksum.Sum // for each block, the sum that data should have but lacks, or None
 }
 
 type voter struct {
 	*link
-	blocks []checksum.Block
+	blocks   []checksum.Block
+	abstains block.Ranges // see dropChangedVotes
+}
+
+// hasVoter reports whether another replica has voted on a block.
+func (s *resolution) hasVoter(i int) bool {
+	return slices.ContainsFunc(s.voters, func(v *voter) bool { return !v.abstains.Contains(s.offsetOf(i)) })
 }
 
 var errOutdatedVote = fmt.Errorf("a mirror may have changed during a vote: %w", errNoResponse)
@@ -170,9 +177,9 @@ func (s *resolution) attempt() (err error) {
 		return errOutdatedVote
 	}
 	// Report a guess before storing it, because a repair that fails halfway may have spread it.
-	needsEvidence := !s.hasNewSums || len(s.voters) > 0 || s.p.wasVerifiable(s.from)
+	needsEvidence := !s.hasNewSums || s.p.wasVerifiable(s.from)
 	s.reportRuns(Unverified, "", func(i int) bool {
-		return s.verdicts[i].isDisputed || s.verdicts[i].isGuess && (needsEvidence || s.isReplaced(i))
+		return s.verdicts[i].isDisputed || s.verdicts[i].isGuess && (needsEvidence || s.hasVoter(i) || s.isReplaced(i))
 	})
 	if s.from.id != "" {
 		s.repairSnapshot()
@@ -236,14 +243,17 @@ func (s *resolution) collectVotes() (failure error) {
 		return err
 	}
 	s.queried = links
-	for i, reply := range s.p.queryAll(links, message{kind: kindCheck, Range: s.Range, payload: []byte(s.from.id)}) {
+	for i, reply := range s.p.queryAll(links, message{kind: kindCheck, Range: s.Range, payload: []byte(s.votedVersion())}) {
 		if blocks := parseBlocks(reply.payload); len(blocks) == len(s.own) {
-			s.voters = append(s.voters, &voter{links[i], blocks})
+			s.voters = append(s.voters, &voter{link: links[i], blocks: blocks})
 		}
 		failure = cmp.Or(failure, reply.err)
 	}
 	if s.hasWitnesses && !s.isTakeover {
 		s.weighWitnesses()
+	}
+	if s.hasLiveVoters && failure == nil {
+		return s.dropChangedVotes()
 	}
 	return failure
 }
@@ -252,13 +262,18 @@ func (s *resolution) collectVotes() (failure error) {
 func (s *resolution) chooseVoters() ([]*link, error) {
 	p := s.p
 	p.awaitFirstLinks()
+	canUseLiveVoters := s.from.canUseLiveVoters()
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.isEjecting() {
 		return nil, errNoResponse
 	}
 	if s.from.id != "" {
-		return p.linksWhere(s.hasVersion), nil
+		holders := p.linksWhere(s.hasVersion)
+		if s.hasLiveVoters = len(holders) == 0 && canUseLiveVoters; s.hasLiveVoters {
+			return p.linksWhere((*link).isEqual), nil
+		}
+		return holders, nil
 	}
 	// A query follows all copies in the stream of an awaited link, except during the takeover.
 	if members := p.linksWhere(s.hasVersion); len(members) > 0 {
@@ -298,6 +313,9 @@ func (s *resolution) decide() {
 		if s.isOpen(own) && s.offsetOf(i) < s.from.Size() {
 			copies := []checksum.Block{own}
 			for _, voter := range s.voters {
+				if voter.abstains.Contains(s.offsetOf(i)) {
+					continue
+				}
 				if b := voter.blocks[i]; !s.hasWitnesses || s.isEvidence(own, b) {
 					copies = append(copies, b)
 				}

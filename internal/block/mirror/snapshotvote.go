@@ -52,7 +52,8 @@ func (p *Primary) addExtentsOfVoters(ctx context.Context, from *source, data, un
 	if len(holes) == 0 {
 		return data, nil
 	}
-	voters, err := (&resolution{p: p, from: from}).chooseVoters()
+	s := &resolution{p: p, from: from}
+	voters, err := s.chooseVoters()
 	if err != nil {
 		return block.Union(data, holes), nil
 	}
@@ -63,7 +64,7 @@ func (p *Primary) addExtentsOfVoters(ctx context.Context, from *source, data, un
 			continue
 		}
 		areAllMislabeled := from.IsMislabeled(from.id)
-		for _, a := range p.queryAll(voters, message{kind: kindExtents, Range: part, payload: []byte(from.id)}) {
+		for _, a := range p.queryAll(voters, message{kind: kindExtents, Range: part, payload: []byte(s.votedVersion())}) {
 			if len(a.payload) == 0 {
 				found = append(found, part)
 			} else if a.payload[0] != hasWrongLabel {

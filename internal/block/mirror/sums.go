@@ -258,6 +258,8 @@ type source struct {
 	replica     *Replica
 	isScrubbed  bool
 	hasLostSums bool
+	// isForCaller is set if the data leaves this package, so that no later pass can correct it.
+	isForCaller bool
 	// isSalvaged is set if the data cannot be opened. Spares must not hide that from scrubs.
 	isSalvaged bool
 }
