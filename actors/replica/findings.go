@@ -26,7 +26,8 @@ const (
 
 // findings collects what reads find on the local replicas. A batch has a bounded size.
 type findings struct {
-	added chan struct{}
+	added   chan struct{}
+	changed chan struct{} // signaled when the result of encodeUnreported may have changed
 
 	mu      sync.Mutex
 	batches map[cairn.ReplicaID]*findingBatch
@@ -34,13 +35,14 @@ type findings struct {
 
 type findingBatch struct {
 	report  *fsm.ReportChecksums // nil if there is nothing new
+	sending *fsm.ReportChecksums // from takeDue until finish
 	pause   time.Duration
 	dueAt   time.Time
 	hasLost bool // whether this or an earlier report has lost blocks
 }
 
 func newFindings() *findings {
-	return &findings{added: make(chan struct{}, 1), batches: make(map[cairn.ReplicaID]*findingBatch)}
+	return &findings{added: make(chan struct{}, 1), changed: make(chan struct{}, 1), batches: make(map[cairn.ReplicaID]*findingBatch)}
 }
 
 func newDamage(snapshot cairn.SnapshotID, replica cairn.ReplicaID, now time.Time, ranges ...drivers.Range) cairn.Damage {
@@ -82,9 +84,11 @@ func (a *Actor) addReport(report *fsm.ReportChecksums) {
 	}
 }
 
-func (f *findings) wake() {
+func (f *findings) wake() { signalOnce(f.added) }
+
+func signalOnce(wake chan<- struct{}) {
 	select {
-	case f.added <- struct{}{}:
+	case wake <- struct{}{}:
 	default: // A signal is pending already.
 	}
 }
@@ -93,6 +97,11 @@ func (f *findings) wake() {
 func (f *findings) add(report *fsm.ReportChecksums) (isDue bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+	return f.addLocked(report)
+}
+
+func (f *findings) addLocked(report *fsm.ReportChecksums) (isDue bool) {
+	defer signalOnce(f.changed)
 	b := f.batches[report.Replica]
 	if b == nil {
 		b = new(findingBatch)
@@ -123,7 +132,7 @@ func (f *findings) takeDue(now time.Time) (due []*fsm.ReportChecksums) {
 		switch b := f.batches[id]; {
 		case b.report != nil && !b.dueAt.After(now):
 			b.pause = min(max(2*b.pause, minFindingPause), maxFindingPause)
-			due, b.report, b.dueAt = append(due, b.report), nil, now.Add(b.pause)
+			due, b.sending, b.report, b.dueAt = append(due, b.report), b.report, nil, now.Add(b.pause)
 		case now.Sub(b.dueAt) > maxFindingPause:
 			delete(f.batches, id)
 		}
@@ -131,22 +140,34 @@ func (f *findings) takeDue(now time.Time) (due []*fsm.ReportChecksums) {
 	return due
 }
 
+// finish ends the sending of a report from takeDue. One that has failed is sent again later.
+func (f *findings) finish(report *fsm.ReportChecksums, hasFailed bool) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.batches[report.Replica].sending = nil; hasFailed {
+		f.addLocked(report)
+	}
+	signalOnce(f.changed)
+}
+
 // reportFindings proposes the findings and the states of the checksums until ctx is done.
 func (a *Actor) reportFindings(ctx context.Context) {
+	defer a.retainFindings()()
 	limiter := rate.NewLimiter(1, findingBurst)
 	for ctx.Err() == nil {
 		a.pollChecksums()
-		for _, report := range a.findings.takeDue(time.Now()) {
+		for _, due := range a.findings.takeDue(time.Now()) {
+			report := *due // encodeUnreported may read the original.
 			report.Node, report.IsComputing = a.cfg.Node, a.findMirrorVolume(report.Replica).isComputingSums()
 			err := limiter.Wait(ctx)
 			if err == nil {
 				// A rejection means that the replica is gone.
-				_, _, err = mirrorCluster{Actor: a}.proposeAndRead(ctx, report)
+				_, _, err = mirrorCluster{Actor: a}.proposeAndRead(ctx, &report)
 			}
 			if err != nil {
 				a.cfg.Logger.Info("mirror: cannot report on the checksums now; retrying", "replica", report.Replica, "error", err)
-				a.findings.add(report)
 			}
+			a.findings.finish(due, err != nil)
 		}
 		select {
 		case <-a.findings.added:
