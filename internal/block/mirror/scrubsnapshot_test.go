@@ -102,6 +102,25 @@ func TestScrubReportsDamagedSnapshotWithoutSums(t *testing.T) {
 	})
 }
 
+// No rebuild can help a replica that has no peer, so only a spare outlasts the live volume's copy.
+func TestSpareRetainsLastCopyOfSoleReplica(t *testing.T) {
+	inSummedWorld(t, 1, func(t *testing.T, w *world, a, b, c *node) {
+		w.shutDown(b)
+		w.shutDown(c)
+		id := w.requestSnapshot()
+		w.pass(time.Second)
+		good := a.snapshots[id]
+		w.corruptSnapshot(a, id, badSector, flippedBit)
+		if err := w.newBlockRequest(badBlock, 1).readSnapshot(w.ctx, id); err != nil {
+			t.Fatal(err)
+		}
+		w.writeBadBlock()
+		w.expectServedAlone(a, id, good)
+		w.start(b)
+		w.start(c)
+	})
+}
+
 func TestSparesAreBoundedAndReused(t *testing.T) {
 	inWorldWith(t, setup{minCopies: 2, hasSums: true, hasDamage: true}, maxSpares, func(t *testing.T, w *world, _, b, _ *node) {
 		retained, retainedData := w.takeDamagedSnapshot(1, b)
