@@ -80,8 +80,8 @@ func TestPoolReplayCompletesFiles(t *testing.T) {
 		}
 	}
 	replay(damaged, "--force", replicas[0].GetId()).expectFailure(t, 1, damaged.GetId(), "--force")
-	if o := replay(damaged, "--force", damaged.GetId()); o.code != 0 {
-		t.Errorf("%s: exit %d: %s", o.command, o.code, o.stderr)
+	if o := replay(damaged, "--force", damaged.GetId()); o.code != 0 || !strings.Contains(o.stdout, "any block may lack") {
+		t.Errorf("%s: exit %d: %s%s", o.command, o.code, o.stdout, o.stderr)
 	}
 	c.mustSucceed(os.Rename(dataDir+".lost", dataDir))
 	restart()

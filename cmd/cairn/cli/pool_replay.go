@@ -60,5 +60,21 @@ func formatReplayed(replicas []node.ReplayedReplica) []byte {
 	}
 	var out bytes.Buffer
 	writeAligned(&out, rows, make([]int, len(rows[0])))
+	if lost := listLostWrites(replicas); len(lost) > 0 {
+		out.WriteString("\nThese bytes lack writes. Save this list, because the command cannot print it again.\n")
+		writeAligned(&out, append([][]string{{"NAME", "PATH", "BYTES"}}, lost...), make([]int, 3))
+	}
 	return out.Bytes()
+}
+
+func listLostWrites(replicas []node.ReplayedReplica) (rows [][]string) {
+	for _, r := range replicas {
+		for _, lost := range r.Loss.Blocks {
+			rows = append(rows, []string{r.Name, r.Path, fmt.Sprintf("%d-%d", lost.Start, lost.End-1)})
+		}
+		if r.Loss.HasUnknown {
+			rows = append(rows, []string{r.Name, r.Path, "unknown: a part of the log is gone, so any block may lack a flushed write"})
+		}
+	}
+	return rows
 }

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/internal/block"
 	"github.com/cairn-storage/cairn/internal/block/changes"
 	"github.com/cairn-storage/cairn/internal/block/writelog"
 )
@@ -269,6 +271,44 @@ func TestForcedReplayOmitsDamagedRecord(t *testing.T) {
 			}
 		})
 	})
+}
+
+func TestForcedReplayListsWhatItLoses(t *testing.T) {
+	const last = loggedBlocks - 1
+	for name, c := range map[string]struct {
+		damage     []func(*logContents)
+		records    []int64
+		hasUnknown bool
+	}{
+		"no damage":            {},
+		"data":                 {[]func(*logContents){flipRecord(4, 1), flipRecord(1, 1)}, []int64{1, 4}, false},
+		"data, and last flush": {[]func(*logContents){flipRecord(1, 1), flipRecord(last, 1)}, []int64{1, last}, false},
+		"data and a header":    {[]func(*logContents){flipRecord(4, 1), flipRecord(1, -1)}, []int64{4}, true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inLoggedWorld(t, func(t *testing.T, w *world, _, b, _ *node) {
+				flushed := b.durable()
+				w.expectNoLossFromLog(t, b, func(l *logContents) {
+					for _, damage := range c.damage {
+						damage(l)
+					}
+					var want block.Ranges
+					for _, record := range c.records {
+						want = append(want, drivers.Range{Start: 16 * record * blockSize, End: (16*record + 1) * blockSize})
+					}
+					loss := (&process{world: w, node: b, ctx: w.ctx}).replayOffline(true)
+					if !slices.Equal(loss.Blocks, want) || loss.HasUnknown != c.hasUnknown {
+						t.Errorf("the loss is %+v, want %v and %t", loss, want, c.hasUnknown)
+					}
+					for i, value := range b.data.disk {
+						if isListed := want.Contains(int64(i) * sectorSize); !c.hasUnknown && (value != flushed[i]) != isListed {
+							t.Errorf("sector %d has %d, after a flush of %d", i, value, flushed[i])
+						}
+					}
+				})
+			})
+		})
+	}
 }
 
 func TestPowerFailureAfterTrimLeavesNothingToRead(t *testing.T) {

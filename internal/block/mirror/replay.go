@@ -26,6 +26,17 @@ type Replayed struct {
 	FlushTerm, Flush uint64
 	// IsLogKept is false if the caller may delete the log.
 	IsLogKept bool
+	// Loss is empty unless the replay was forced.
+	Loss ReplayLoss
+}
+
+// ReplayLoss describes the writes that a forced replay has given up. It cannot include those of the
+// last flush whose headers are damaged, because those look as if they had never been written.
+type ReplayLoss struct {
+	// Blocks lack the writes that the log had for them.
+	Blocks block.Ranges
+	// HasUnknown is set if records are missing or unreadable, so that any block may lack a write.
+	HasUnknown bool
 }
 
 // ReplayLog makes the store of a closed replica complete. Without a log, file and store are nil.
@@ -47,7 +58,8 @@ func replayClosed(ctx context.Context, metadata File, file writelog.File, cfg wr
 		return Replayed{}, err
 	}
 	salvaged.isLoaded = true
-	isDamaged := h.HasLostLog || salvaged.hasGaps || recovery.HasLoss || len(recovery.Damaged) > 0
+	hasUnknownLoss := h.HasLostLog || salvaged.hasGaps || recovery.HasLoss
+	isDamaged := hasUnknownLoss || len(recovery.Damaged) > 0
 	if isDamaged && !opts.Force {
 		return Replayed{}, ErrLogDamaged
 	}
@@ -56,6 +68,9 @@ func replayClosed(ctx context.Context, metadata File, file writelog.File, cfg wr
 	result := Replayed{
 		Written: int64(status.Blocks) * blockSize, FlushTerm: Era(status.Position.Era).term(), Flush: status.Position.Seq,
 		IsLogKept: opts.KeepLog && status.IsEnabled && !isDamaged,
+	}
+	if isDamaged {
+		result.Loss = ReplayLoss{block.Union(recovery.Damaged, recovery.Torn), hasUnknownLoss}
 	}
 	apply := log.Replay
 	if result.IsLogKept {

@@ -210,7 +210,7 @@ func (p *process) createLog() simLog {
 }
 
 // replayOffline empties the log of a closed replica, as an operator can. Faults may interrupt it.
-func (p *process) replayOffline(force bool) {
+func (p *process) replayOffline(force bool) ReplayLoss {
 	p.logf("%s: replays its log", p.id)
 	p.mu.Unlock()
 	opts := ReplayOptions{Force: force, KeepLog: p.index > 0}
@@ -220,4 +220,5 @@ func (p *process) replayOffline(force bool) {
 			p.writeLog = logContents{}
 		}
 	}
+	return result.Loss
 }

@@ -28,6 +28,9 @@ type Recovery struct {
 	Sums map[int64]checksum.Sum
 	// Doubts are the blocks that may have changed at any time. Damaged are those whose data is corrupt.
 	Doubts, Damaged block.Ranges
+	// Torn has the Doubts whose writes follow the end of the log. They were not flushed, unless the disk
+	// has damaged the last flush.
+	Torn block.Ranges
 }
 
 // Entry is a note, or else the range of a logged write.
@@ -192,6 +195,9 @@ func (d *Device) restore(records []foundRecord) *Recovery {
 			if r.kind == kindWrite || r.kind == kindIntent {
 				recovery.Doubts = append(recovery.Doubts, checksum.WholeBlocks(r.Range))
 			}
+			if r.kind == kindWrite {
+				recovery.Torn = append(recovery.Torn, checksum.WholeBlocks(r.Range))
+			}
 			continue
 		}
 		recovery.HasLoss, last = recovery.HasLoss || r.seq != last+1, r.seq
@@ -200,7 +206,7 @@ func (d *Device) restore(records []foundRecord) *Recovery {
 	}
 	recovery.HasLoss = recovery.HasLoss || last < synced
 	recovery.IsComplete = d.super.IsComplete && !recovery.HasLoss
-	recovery.Doubts = block.Union(recovery.Doubts)
+	recovery.Doubts, recovery.Torn = block.Union(recovery.Doubts), block.Union(recovery.Torn)
 	d.current.isIncomplete, d.position = !recovery.IsComplete, d.storedPosition
 	d.logSync.written, d.logSync.synced = max(last, synced), synced
 	return recovery
