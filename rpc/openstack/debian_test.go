@@ -87,6 +87,7 @@ type existingCloud struct {
 	nova          *nova
 
 	corruptsUploads *atomic.Bool
+	glanceDies      *atomic.Bool // the proxy passes only what creates an image
 	tokenForGlance  *atomic.Pointer[string]
 	keystoneDir     string
 }
@@ -98,7 +99,7 @@ func (e *existingCloud) login(user, project string) string {
 func startExistingCloud(t *testing.T) *existingCloud {
 	t.Helper()
 	remote := func(url string) *cloud { return &cloud{t: t, url: url, http: &http.Client{Timeout: 2 * time.Minute}} }
-	e := &existingCloud{keystoneDir: t.TempDir(), glanceDir: t.TempDir(), nova: startNova(t), corruptsUploads: new(atomic.Bool), tokenForGlance: new(atomic.Pointer[string])}
+	e := &existingCloud{keystoneDir: t.TempDir(), glanceDir: t.TempDir(), nova: startNova(t), corruptsUploads: new(atomic.Bool), glanceDies: new(atomic.Bool), tokenForGlance: new(atomic.Pointer[string])}
 	e.keystone = &session{cloud: remote(startDebianKeystone(t, e.keystoneDir))}
 	admin, identityURL := e.keystone, e.keystone.url+"/v3"
 	glanceURL := servePython(t, "LANG=C.UTF-8", "testdata/serve_glance.py", e.glanceDir, identityURL, "admin", password)
@@ -173,6 +174,7 @@ func TestOpenStackExistingCloud(t *testing.T) {
 		{"unsuitable images", testUnsuitableImages},
 		{"damaged images", testDamagedImages},
 		{"corrupted upload", testCorruptedUpload},
+		{"interrupted upload", testInterruptedUpload},
 		{"reimage", testReimage},
 		{"extension of an attached volume", testExtensionEvent},
 		{"Neutron", testNeutron},

@@ -17,6 +17,8 @@ import (
 	"testing"
 
 	"github.com/google/uuid"
+
+	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
 // nova records external events, and reports disks. The real Nova needs a hypervisor for both.
@@ -137,12 +139,42 @@ func testCorruptedUpload(_ *testing.T, e *existingCloud) {
 	e.await("the image's deletion", func() bool { return e.glance.do("GET /v2/images/"+id, "").status == http.StatusNotFound })
 }
 
-// proxyGlance returns the URL of a proxy that changes the first byte of uploads on demand, or
-// replaces the user's token.
+func testInterruptedUpload(t *testing.T, e *existingCloud) {
+	volume := e.ann.createVolume("data")
+	path := "/volume/v3/volumes/" + volume
+	finished := e.expectData(path, make([]byte, 1<<20)).get("id")
+	e.glanceDies.Store(true)
+	defer e.glanceDies.Store(false)
+	unfinished := e.ann.expect(202, "POST "+path+"/action", `{"os-volume_upload_image": {"image_name": "copy", "disk_format": "qcow2", "protected": true}}`,
+		"OpenStack-API-Version: volume 3.1").get("os-volume_upload_image.image_id")
+	e.ann.awaitField(path, "volume.status", "available")
+	e.restart() // The node forgets the upload.
+	e.glanceDies.Store(false)
+	e.glance.expect(200, "GET /v2/images/"+unfinished, "")
+
+	// A node can die before it removes the record of a complete image, and a member can forge one.
+	admin := &session{e.glance.cloud, e.keystone.token}
+	foreign := admin.expect(201, "POST /v2/images", `{"visibility": "public"}`).get("id")
+	_, err := e.api.Annotations().Annotate(t.Context(), &pb.AnnotateRequest{Id: volume, Set: map[string]string{"openstack/upload/" + finished: volume, "openstack/upload/" + foreign: volume}})
+	e.must(err)
+	(&session{e.cloud, e.keystone.token}).expect(200, "GET "+path, "")
+	e.await("the removal of all records", func() bool {
+		e.ann.expect(200, "GET "+path, "")
+		got, err := e.api.Shares().GetShare(t.Context(), &pb.GetShareRequest{Share: volume})
+		e.must(err)
+		return !strings.Contains(fmt.Sprint(got.GetShare().GetAnnotations()), "openstack/upload/")
+	})
+	admin.expect(404, "GET /v2/images/"+unfinished, "")
+	admin.expect(200, "GET /v2/images/"+finished, "")
+	admin.expect(200, "GET /v2/images/"+foreign, "")
+}
+
+// proxyGlance returns the URL of a proxy that on demand changes the first byte of uploads, replaces
+// the user's token, or fails.
 func (e *existingCloud) proxyGlance(t *testing.T, address string) string {
 	target, err := url.Parse(address)
 	e.keystone.must(err)
-	proxy := httptest.NewServer(&httputil.ReverseProxy{Rewrite: func(r *httputil.ProxyRequest) {
+	forward := &httputil.ReverseProxy{Rewrite: func(r *httputil.ProxyRequest) {
 		if token := e.tokenForGlance.Load(); token != nil {
 			r.Out.Header.Set("X-Auth-Token", *token)
 		}
@@ -150,7 +182,13 @@ func (e *existingCloud) proxyGlance(t *testing.T, address string) string {
 			_, _ = r.In.Body.Read(make([]byte, 1)) // After an error, the upload fails as too short.
 			r.Out.Body = io.NopCloser(io.MultiReader(strings.NewReader("?"), r.In.Body))
 		}
-	}})
+	}}
+	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if e.glanceDies.Load() && r.Method != http.MethodPost {
+			panic(http.ErrAbortHandler)
+		}
+		forward.ServeHTTP(w, r)
+	}))
 	t.Cleanup(proxy.Close)
 	return proxy.URL
 }

@@ -17,9 +17,6 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// cleanupTimeout limits the deletion of an image whose upload has failed.
-const cleanupTimeout = 10 * time.Second
-
 type uploadRequest struct {
 	Name            string    `json:"image_name"`
 	DiskFormat      string    `json:"disk_format"`
@@ -99,11 +96,17 @@ func (c *Cloud) uploadVolume(r *rest.Request, v volumeState) (rest.Response, err
 	}
 	response, err := r.Volumes.ExportVolume(r.Context(), &pb.ExportVolumeRequest{Volume: v.GetId()})
 	if err != nil {
-		c.deleteImage(r, images, image.ID)
+		c.finishUpload(r, v, images, image, true)
 		return rest.Response{}, err
 	}
+	c.recordUpload(r, v, image.ID)
 	c.Transfers.Go(r.Context(), r.Volumes, response.GetTask().GetId(), func(ctx context.Context) {
-		c.upload(rest.NewBackgroundRequest(ctx, r.Caller, c.Logger), response.GetTask(), images, image.ID, body.DiskFormat)
+		r := rest.NewBackgroundRequest(ctx, r.Caller, c.Logger)
+		err := c.upload(r, response.GetTask(), images, image.ID, body.DiskFormat)
+		if err != nil {
+			c.Logger.Warn("openstack volume was not uploaded", "volume", v.GetId(), "image", image.ID, "error", err)
+		}
+		c.finishUpload(r, v, images, image, err != nil)
 	})
 	return rest.Reply(http.StatusAccepted, r.Action, uploadView{
 		ID: v.GetId(), Status: "uploading", Size: resource.GiB(v.GetSize()), Description: rest.Nullable(v.GetDescription()), UpdatedAt: rest.NewTime(time.Now()),
@@ -114,23 +117,11 @@ func (c *Cloud) uploadVolume(r *rest.Request, v volumeState) (rest.Response, err
 
 // upload sends the data while the export runs, so the image is active before the volume is
 // available, and a failure is that of the task.
-func (c *Cloud) upload(r *rest.Request, task *pb.Task, images glance.Client, id, format string) {
+func (c *Cloud) upload(r *rest.Request, task *pb.Task, images glance.Client, id, format string) error {
 	if format == "vhd" {
 		format = "vpc"
 	}
-	err := client.New(r.Conn).Transfer(r.Context(), task, func(ctx context.Context, from *pb.Attachment) error {
+	return client.New(r.Conn).Transfer(r.Context(), task, func(ctx context.Context, from *pb.Attachment) error {
 		return c.Copier.Export(ctx, from, task.GetSize(), format, func(data *io.SectionReader) error { return images.Upload(ctx, id, data) })
 	})
-	if err != nil {
-		c.Logger.Warn("openstack volume was not uploaded", "volume", task.GetShare(), "image", id, "error", err)
-		c.deleteImage(r, images, id)
-	}
-}
-
-func (c *Cloud) deleteImage(r *rest.Request, images glance.Client, id string) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), cleanupTimeout)
-	defer cancel()
-	if err := images.Delete(ctx, id); err != nil {
-		c.Logger.Warn("openstack image of a failed upload was not deleted", "image", id, "error", err)
-	}
 }

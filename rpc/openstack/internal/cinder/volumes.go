@@ -18,9 +18,9 @@ func volumeRoutes(cloud *Cloud) []rest.Route {
 		{Pattern: "GET /volumes", Handle: listVolumes("id", "name", "links")},
 		{Pattern: "GET /volumes/detail", Handle: listVolumes()},
 		{Pattern: "GET /volumes/summary", Since: 12, Handle: summarizeVolumes},
-		{Pattern: "GET /volumes/{volume}", Handle: onVolume(showVolume)},
+		{Pattern: "GET /volumes/{volume}", Handle: cloud.afterCleanup(showVolume)},
 		{Pattern: "PUT /volumes/{volume}", Handle: onVolume(updateVolume)},
-		{Pattern: "DELETE /volumes/{volume}", Handle: onVolume(deleteVolume)},
+		{Pattern: "DELETE /volumes/{volume}", Handle: cloud.afterCleanup(deleteVolume)},
 	}...)
 }
 

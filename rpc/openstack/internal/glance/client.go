@@ -90,9 +90,15 @@ func (c Client) Create(ctx context.Context, fields map[string]any) (image Image,
 	return image, err
 }
 
-// Delete deletes an image.
-func (c Client) Delete(ctx context.Context, id string) error {
-	return c.call(ctx, http.MethodDelete, "/"+url.PathEscape(id), nil, nil)
+// Delete deletes an image, even if it is protected.
+func (c Client) Delete(ctx context.Context, image Image) error {
+	path := "/" + url.PathEscape(image.ID)
+	if image.Protected {
+		if err := c.call(ctx, http.MethodPatch, path, []map[string]any{{"op": "replace", "path": "/protected", "value": false}}, nil); err != nil {
+			return err
+		}
+	}
+	return c.call(ctx, http.MethodDelete, path, nil, nil)
 }
 
 // Upload stores the data of an image that has none yet, and compares it with what Glance received.
@@ -144,7 +150,11 @@ func (c Client) call(ctx context.Context, method, path string, request, reply an
 		}
 		body = io.NewSectionReader(bytes.NewReader(text), 0, int64(len(text)))
 	}
-	response, err := c.send(ctx, method, path, "application/json", body)
+	contentType := "application/json"
+	if method == http.MethodPatch {
+		contentType = "application/openstack-images-v2.1-json-patch"
+	}
+	response, err := c.send(ctx, method, path, contentType, body)
 	if err != nil {
 		return err
 	}
