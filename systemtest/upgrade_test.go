@@ -44,6 +44,7 @@ func TestUpgrade(t *testing.T) {
 		{"OpenStack", "0.3.0", testUpgradeOpenStack},
 		{"Checksums", "0.4.0", testUpgradeChecksums},
 		{"MirroredShare", "0.4.0", testUpgradeMirroredShare},
+		{"AfterCrash", "0.5.0", testUpgradeAfterCrash},
 	} {
 		if slices.Contains(included, c.since) {
 			t.Run(c.name, func(t *testing.T) {
