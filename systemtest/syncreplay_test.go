@@ -80,8 +80,9 @@ func TestPoolReplayCompletesFiles(t *testing.T) {
 		}
 	}
 	replay(damaged, "--force", replicas[0].GetId()).expectFailure(t, 1, damaged.GetId(), "--force")
-	if o := replay(damaged, "--force", damaged.GetId()); o.code != 0 || !strings.Contains(o.stdout, "any block may lack") {
-		t.Errorf("%s: exit %d: %s%s", o.command, o.code, o.stdout, o.stderr)
+	forced := exec.CommandContext(t.Context(), binary, "pool", "replay", "--config", c.Server(damaged.GetNode()).File, "--force", damaged.GetId())
+	if out, err := forced.CombinedOutput(); err != nil || !strings.Contains(string(out), "any block may lack") {
+		t.Errorf("the forced replay returns %v, and prints %s", err, out)
 	}
 	c.mustSucceed(os.Rename(dataDir+".lost", dataDir))
 	restart()
