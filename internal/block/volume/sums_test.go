@@ -51,6 +51,7 @@ func TestCloneRejectsSnapshotThatReadsAsLaterVersion(t *testing.T) {
 	must(t, os.WriteFile(filepath.Join(home, "layers/1.map"), nil, 0o600))
 	spec.ID = "second-clone"
 	must(t, pool.Close())
+	must(t, os.Remove(filepath.Join(home, "staging/1.map.copy"))) // The pool would repair the map.
 	pool, err := dir.Open(t.Context(), dir.Config{Path: filepath.Dir(home), PoolID: testPool, Logger: slog.New(slog.DiscardHandler)})
 	must(t, err)
 	defer pool.Close()
