@@ -41,6 +41,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers/calls"
 	"github.com/cairn-storage/cairn/drivers/internal/cow"
 	"github.com/cairn-storage/cairn/drivers/pooldir"
+	"github.com/cairn-storage/cairn/drivers/tree"
 )
 
 // Config holds the settings for opening a pool.
@@ -78,6 +79,7 @@ type Pool struct {
 	dir      *os.File // the pool directory, locked against other processes
 	device   uint64   // device number of the file system, used to detect nested mounts
 	reflink  bool
+	zfsNotes []string // about a version of ZFS that loses data
 	size     *pooldir.Size
 	budget   *pooldir.Budget
 	reserve  reserve
@@ -191,6 +193,9 @@ func (o *op) initPool(mustExist bool) error {
 	if err := o.detectFileSystemFeatures(); err != nil {
 		return err
 	}
+	if tree.HasFalseHoles(o.dir) { // Those versions of ZFS also clone blocks wrongly.
+		o.reflink, o.zfsNotes = false, tree.DescribeZFSVersion()
+	}
 	if err := o.reconcileQuotas(); err != nil {
 		return err
 	}
@@ -247,7 +252,7 @@ func (p *Pool) Info(ctx context.Context) (drivers.Info, error) {
 			info.Enforcement = drivers.EnforcedByExporter
 			info.Notes = append(info.Notes, "sizes are enforced by the exporter and not by quotas: "+o.quota.disabledReason)
 		}
-		info.Notes = slices.Concat(info.Notes, o.describeSnapshots(), o.warnings.list(), o.cleanups.listWarnings(), o.listInspectionWarnings())
+		info.Notes = slices.Concat(info.Notes, o.zfsNotes, o.describeSnapshots(), o.warnings.list(), o.cleanups.listWarnings(), o.listInspectionWarnings())
 		p.inspections.startIfDue(p.inspectVolumes)
 		pooldir.CheckWritable(p.path, &info)
 		return info, nil

@@ -16,6 +16,15 @@ const chunk = 16 << 20
 // CopyData copies the first size bytes of in to the empty file out. It uses a reflink if requested
 // and possible, and otherwise copies the data and preserves holes.
 func CopyData(ctx context.Context, out, in *os.File, size int64, reflink bool) error {
+	if HasFalseHoles(in) { // The kernel's copy would clone blocks, which those versions got wrong too.
+		if err := readExtents(ctx, in, size, func(offset int64, data []byte) error {
+			_, err := out.WriteAt(data, offset)
+			return err
+		}); err != nil {
+			return err
+		}
+		return out.Truncate(size)
+	}
 	if reflink && unix.IoctlFileClone(int(out.Fd()), int(in.Fd())) == nil {
 		return nil
 	}
@@ -42,6 +51,9 @@ func Extents(file *os.File, size int64, data func(start, end int64) error, spars
 	}
 	if err := sparse(); err != nil {
 		return err
+	}
+	if HasFalseHoles(file) {
+		return findExtentsByReading(file, size, data)
 	}
 	for end := int64(0); end < size; {
 		start, err := unix.Seek(fd, end, unix.SEEK_DATA)

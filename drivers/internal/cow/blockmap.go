@@ -10,7 +10,6 @@ import (
 	"sync/atomic"
 
 	"github.com/cairn-storage/cairn/internal/block"
-	"github.com/cairn-storage/cairn/internal/block/blockfile"
 )
 
 // maxScan is the span of the pages that one read of a map returns at most.
@@ -101,7 +100,7 @@ func (m *blockMap) settle(f *os.File, offset int64) error {
 	if err != nil {
 		return err
 	}
-	data, err := blockfile.DataRanges(f, Range{Start: offset, End: file.Size()}, 0)
+	data, err := searchData(f, Range{Start: offset, End: file.Size()}, 0)
 	for _, r := range data {
 		m.summary.add(Range{Start: (r.Start - offset) * 8 * blockSize, End: (r.End - offset) * 8 * blockSize})
 	}

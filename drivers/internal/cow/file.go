@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/drivers/tree"
 	"github.com/cairn-storage/cairn/internal/block"
 	"github.com/cairn-storage/cairn/internal/block/blockfile"
 )
@@ -51,7 +52,18 @@ func (f File) DataRanges(r Range) ([]Range, error) {
 }
 
 func dataRanges(f *os.File, r Range) ([]Range, error) {
-	return blockfile.DataRanges(f, r, blockfile.MinHoleSearch)
+	return searchData(f, r, blockfile.MinHoleSearch)
+}
+
+// searchData is blockfile.DataRanges, but reports no hole that may have data.
+func searchData(f *os.File, r Range, minHoleSearch int64) ([]Range, error) {
+	found, err := blockfile.DataRanges(f, r, minHoleSearch)
+	if err == nil && block.Ranges(found).Total() < r.Len() && tree.HasFalseHoles(f) {
+		// Like a search, report nothing beyond the end of the file.
+		file, err := newFile(f)
+		return block.AppendRange(nil, Range{Start: r.Start, End: min(r.End, file.size)}), err
+	}
+	return found, err
 }
 
 // zero makes a range of a file read as zeros, and frees its blocks if the file system can.
