@@ -231,7 +231,7 @@ type Tuner interface {
 	// they request none. A replica with these properties reports the same string in Object.Tuning.
 	Tuning(specs map[string]string) string
 	// Tune applies the properties in spec to an existing replica. It moves no data and does not
-	// interrupt clients.
+	// interrupt clients. It leaves a required property that was deliberately set otherwise.
 	Tune(ctx context.Context, spec CreateSpec) error
 }
 

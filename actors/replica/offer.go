@@ -66,6 +66,11 @@ func (a *Actor) Offer(ctx context.Context, request PullRequest) (Offer, SendFunc
 			return Offer{}, nil, fmt.Errorf("active replica %s: %w", row.ID, err)
 		}
 	}
+	if a.arePropertiesDue(row, request.Standby) || found && offer.Base == "" {
+		if offer.Required, err = readRequiredProperties(ctx, pool, row.ID); err != nil {
+			return Offer{}, nil, err
+		}
+	}
 	if !found {
 		offer.Snapshot, offer.Base = "", ""
 		return offer, nil, nil
@@ -74,12 +79,22 @@ func (a *Actor) Offer(ctx context.Context, request PullRequest) (Offer, SendFunc
 	if offer.Size, err = sender.SendSize(ctx, row.ID, spec); err != nil {
 		return Offer{}, nil, fmt.Errorf("active replica %s: %w", row.ID, err)
 	}
-	if offer.Base == "" {
-		if offer.Required, err = readRequiredProperties(ctx, pool, row.ID); err != nil {
-			return Offer{}, nil, err
-		}
-	}
 	return offer, func(ctx context.Context, w io.Writer) error { return sender.Send(ctx, row.ID, spec, w) }, nil
+}
+
+// propertiesInterval is how often an existing standby gets Offer.Required. Reading it runs tools.
+const propertiesInterval = time.Hour
+
+// arePropertiesDue is true for the first offer to a standby, and then once in each propertiesInterval.
+func (a *Actor) arePropertiesDue(active *cairn.Replica, standby cairn.ReplicaID) bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	sentAt, now := a.sourceStateLocked(active).propertiesSentAt, a.cfg.Now()
+	if now.Sub(sentAt[standby]).Abs() < propertiesInterval {
+		return false
+	}
+	sentAt[standby] = now
+	return true
 }
 
 // findActiveReplica returns the share's active replica. It fails unless that replica is on this
@@ -258,17 +273,20 @@ func wasReceivedOutOfOrder(have []cairn.SnapshotID, id, base cairn.SnapshotID) b
 // sourceState records what an active replica knows about its standbys. It is valid for one epoch,
 // because a standby's state from an earlier epoch proves nothing.
 type sourceState struct {
-	epoch          uint64
-	bases          map[cairn.ReplicaID]standbyBase
-	createDuration time.Duration // Time taken to create the newest sync point; 0 if unknown.
-	lock           chan struct{} // See lockSyncPoints.
+	epoch            uint64
+	bases            map[cairn.ReplicaID]standbyBase
+	propertiesSentAt map[cairn.ReplicaID]time.Time // See arePropertiesDue.
+	createDuration   time.Duration                 // Time taken to create the newest sync point; 0 if unknown.
+	lock             chan struct{}                 // See lockSyncPoints.
 }
 
 // sourceStateLocked returns the sourceState of an active replica for its current epoch. The caller
 // must hold a.mu.
 func (a *Actor) sourceStateLocked(active *cairn.Replica) *sourceState {
 	if f := a.sources[active.ID]; f == nil || f.epoch != active.Epoch {
-		a.sources[active.ID] = &sourceState{epoch: active.Epoch, bases: make(map[cairn.ReplicaID]standbyBase), lock: make(chan struct{}, 1)}
+		a.sources[active.ID] = &sourceState{
+			epoch: active.Epoch, bases: make(map[cairn.ReplicaID]standbyBase), propertiesSentAt: make(map[cairn.ReplicaID]time.Time), lock: make(chan struct{}, 1),
+		}
 	}
 	return a.sources[active.ID]
 }

@@ -103,6 +103,12 @@ func (f *follower) pullNextSnapshot(ctx context.Context, rewind rewinder) (again
 	offer, localErr, err := fetchSnapshot(ctx, f.cfg.Puller, f.want.ActiveNode, request, func(offer Offer, r io.Reader) error {
 		return f.receiveSnapshot(ctx, receiver, rewind, lineage{f.want, object, offer}, r)
 	})
+	// Release 0.3.0 created standbys without these properties. A later offer has them again.
+	if tuner, ok := pool.(drivers.Tuner); ok && object.Ready && len(offer.Required) > 0 {
+		if err := tuner.Tune(ctx, drivers.CreateSpec{ID: f.id, Epoch: row.Epoch, Required: offer.Required}); err != nil {
+			f.cfg.Logger.Warn("cannot give a standby the properties of its active replica", "replica", f.id, "err", err)
+		}
+	}
 	switch l := (lineage{f.want, object, offer}); {
 	case errors.Is(localErr, errStandbyDiverged), err == nil && l.mustPreserveData():
 		return true, rewind.preserveDivergedData(ctx, l)

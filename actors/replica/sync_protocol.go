@@ -87,7 +87,7 @@ type Offer struct {
 	// Keep lists the sync points that the standby must retain, so that it has a common base with
 	// every other replica.
 	Keep []cairn.SnapshotID
-	// Required is the drivers.CreateSpec.Required of a full stream.
+	// Required is the drivers.CreateSpec.Required of a full stream. Other offers have it once an hour.
 	Required []string
 }
 

@@ -117,4 +117,13 @@ func TestZFSCopiesKeepACLsAndAttributes(t *testing.T) {
 			t.Errorf("acltype and xattr of %s = %q, want %q", id, got, want)
 		}
 	}
+
+	// Release 0.3.0 left standbys like this. The share is idle, so no stream is sent.
+	run("node-2", "inherit", "acltype", "tank/cairn/r2")
+	run("node-2", "inherit", "xattr", "tank/cairn/r2")
+	clear(f.nodes[node1].actor.sources["r1"].propertiesSentAt)
+	f.advanceOneSyncInterval()
+	if got := run("node-2", "get", "-Hp", "-o", "value", "acltype,xattr", "tank/cairn/r2"); got != "posix on" {
+		t.Errorf("acltype and xattr of an old standby = %q, want them on", got)
+	}
 }

@@ -94,22 +94,3 @@ func enclosingExportWarnings(lineage []row) []string {
 	}
 	return nil
 }
-
-// unsafePropertyNotes reports the properties with which replicas can lose data or reject writes. One
-// that the pool's create options request is deliberate, and so is no warning.
-func (p *Pool) unsafePropertyNotes(parent row) (notes []string) {
-	for _, u := range []struct{ name, unsafe, safe, effect string }{
-		{"sync", "disabled", "standard", "a power failure loses acknowledged writes"},
-		{"checksum", "off", "on", "ZFS does not detect damaged data"},
-		{"readonly", "on", "off", "writes fail and new replicas cannot be created"},
-	} {
-		switch u.unsafe {
-		case p.options[u.name]:
-			notes = append(notes, fmt.Sprintf("replicas are created with %s=%s, so %s", u.name, u.unsafe, u.effect))
-		case parent[u.name]:
-			notes = append(notes, cairn.WarningPrefix+fmt.Sprintf("replicas inherit %s=%s, so %s; run on the node: zfs set %[1]s=%[4]s '%[5]s'",
-				u.name, u.unsafe, u.effect, u.safe, p.dataset))
-		}
-	}
-	return notes
-}

@@ -103,3 +103,30 @@ func TestUnsafePropertiesAreReported(t *testing.T) {
 		})
 	}
 }
+
+func TestUnsafePropertiesOfOneReplicaAreReported(t *testing.T) {
+	for unsafe, safe := range map[string]string{"sync=disabled": "sync=standard", "checksum=off": "checksum=on"} {
+		t.Run(unsafe, func(t *testing.T) {
+			m, _ := newSimMachine(t)
+			f := newFixture(t, m, nil)
+			warning := cairn.WarningPrefix + unsafe + " is set on 1 of the replicas"
+			f.mustCreate("r1", nil)
+			f.mustCreate("r2", nil)
+			f.runZFS("set", unsafe, f.s.dataset+"/r2")
+			f.mustStat("r2")
+			f.expectNote(warning)
+			f.runZFS("set", safe, f.s.dataset+"/r2")
+			f.mustStat("r2")
+			f.expectNote("")
+
+			f.runZFS("set", unsafe, f.s.dataset+"/r1")
+			_, err := f.p.List(f.Context()) // No actor observes an orphan.
+			must(t, err)
+			f.expectNote(warning)
+			must(t, f.p.Delete(f.Context(), "r1", 1))
+			_, err = f.p.Stat(f.Context(), "r1")
+			f.expectError("Stat", err, cairn.ErrNotFound)
+			f.expectNote("")
+		})
+	}
+}

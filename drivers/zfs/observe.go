@@ -55,10 +55,13 @@ func (o *op) observeReplica() (observation, error) {
 		return observation{}, err
 	}
 	f, err := o.observeDataset(o.replicaDataset(o.id))
-	if !errors.Is(err, errNoDataset) {
-		return f, err
+	if errors.Is(err, errNoDataset) {
+		f, err = o.observeReplicaByTag()
 	}
-	return o.observeReplicaByTag()
+	if errors.Is(err, cairn.ErrNotFound) {
+		o.unsafeReplicas.update(o.id, nil)
+	}
+	return f, err
 }
 
 // observeDataset reads a dataset with its snapshots, bookmarks and sibling datasets.
@@ -332,6 +335,7 @@ func (o *op) mountAndStat(f observation) (drivers.Object, error) {
 // be read.
 func (o *op) toDriverObject(f observation, isAccessible func(row) bool) drivers.Object {
 	object := drivers.Object{ID: o.id, Epoch: f.epoch, Size: f.size(), Sealed: f.isSealed(), Reverted: f.reverted, Source: f.source, Tuning: f.row["cairn:tuning"], Format: drivers.FormatOf(f.isVolume())}
+	o.unsafeReplicas.update(o.id, f.row)
 	object.Label = f.row["cairn:label"]
 	object.WasActive = f.row["cairn:active"] == strconv.FormatUint(f.epoch, 10)
 	if isAccessible(f.row) {

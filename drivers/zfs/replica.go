@@ -45,7 +45,9 @@ func (p *Pool) List(ctx context.Context) ([]drivers.Object, error) {
 			o.collectRemnants()
 		}
 		var objects []drivers.Object
-		for id, rows := range o.groupByReplica(rows[1:]) {
+		replicas := o.groupByReplica(rows[1:])
+		p.unsafeReplicas.retain(replicas)
+		for id, rows := range replicas {
 			replicaOp := &op{Pool: p, ctx: ctx, id: id}
 			f, err := replicaOp.parseObservation(rows)
 			if err == nil {

@@ -223,7 +223,7 @@ func (o *op) revertCloneOptions(f observation, r row) ([]string, error) {
 			set = append(set, column+"="+f.row[column])
 		}
 	}
-	out, err := o.runTool("zfs", "get", "-Hp", "-s", "local,received", "-o", "property,value", "all", f.name)
+	out, err := o.listOwnProperties(f.name)
 	if err != nil {
 		return nil, err
 	}

@@ -95,29 +95,26 @@ func (p *Pool) RequiredProperties(ctx context.Context, id cairn.ReplicaID) ([]st
 		if err != nil || f.isVolume() {
 			return nil, err
 		}
-		values, err := o.readAttributeProperties(f.name)
-		if err != nil {
-			return nil, err
-		}
-		return slices.DeleteFunc(slices.Clone(enablingProperties), func(property string) bool {
-			name, value, _ := strings.Cut(property, "=")
-			return values[name] != value
-		}), nil
+		return o.readEnabledProperties(f.name)
 	})
+}
+
+// readEnabledProperties returns the enablingProperties that a dataset has.
+func (o *op) readEnabledProperties(dataset string) ([]string, error) {
+	values, err := o.readAttributeProperties(dataset)
+	if err != nil {
+		return nil, err
+	}
+	return slices.DeleteFunc(slices.Clone(enablingProperties), func(property string) bool {
+		name, value, _ := strings.Cut(property, "=")
+		return values[name] != value
+	}), nil
 }
 
 // readAttributeProperties returns the effective acltype and xattr of a dataset.
 func (o *op) readAttributeProperties(dataset string) (map[string]string, error) {
 	out, err := o.runTool("zfs", "get", "-Hp", "-o", "property,value", "acltype,xattr", dataset)
-	if err != nil {
-		return nil, err
-	}
-	values := make(map[string]string)
-	for line := range strings.Lines(out) {
-		name, value, _ := strings.Cut(strings.TrimSuffix(line, "\n"), "\t")
-		values[name] = value
-	}
-	return values, nil
+	return parseProperties(out), err
 }
 
 // addRequiredProperties turns on what is on in the source of a copy and would be off in this pool.
@@ -147,14 +144,17 @@ func (p *Pool) Tuning(specs map[string]string) string {
 
 // Tune sets the ZFS properties that the share type requests. They apply only to later writes. It
 // records the request in cairn:tuning, so that Tune is not repeated and an operator's later changes
-// are preserved.
+// are preserved. It also turns on the required properties.
 func (p *Pool) Tune(ctx context.Context, spec drivers.CreateSpec) error {
 	return runWithReplicaLockNoResult(ctx, p, spec.ID, "tune", func(o *op) error {
 		f, err := o.observeReadyReplica(spec.Epoch)
 		if err != nil {
 			return err
 		}
-		return o.applyTuningProperties(f.name, tuning{requested: requestedProperties(spec.Specs)})
+		if err := o.applyTuningProperties(f.name, tuning{requested: requestedProperties(spec.Specs)}); err != nil {
+			return err
+		}
+		return o.enableProperties(f.name, spec.Required)
 	})
 }
 

@@ -20,6 +20,7 @@ func TestDatasetPropertyTuning(t *testing.T) {
 func runTuningTests(t *testing.T, m machine) {
 	for name, run := range map[string]func(*fixture){
 		"every creation path": testEveryCreationPathSetsProperties, "existing replica": testTuneExistingReplica, "unsupported value": testUnsupportedValueIsRejected,
+		"copies of release 0.3.0": testOldCopiesGetAttributeProperties,
 	} {
 		t.Run(name, func(t *testing.T) {
 			run(newFixture(t, m, func(cfg *zfs.Config) { cfg.CreateOptions = map[string]string{"checksum": "sha256", "atime": "on"} }))

@@ -28,6 +28,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/calls"
 	"github.com/cairn-storage/cairn/drivers/tool"
+	"github.com/cairn-storage/cairn/drivers/tree"
 )
 
 // Runner runs the zfs and zpool tools, and cat to read a zpool's health from the kernel.
@@ -72,7 +73,9 @@ type Pool struct {
 	calls                  calls.Calls
 	claims                 calls.Claims
 	syncs                  syncCounter
+	versionNotes           []string // about a version of ZFS that loses data
 	thinMountpoint         string
+	unsafeReplicas         unsafeReplicas
 	pinnedRemnants         atomic.Pointer[[]string] // remnants that last had foreign snapshots
 }
 
@@ -108,7 +111,7 @@ func Open(ctx context.Context, cfg Config) (*Pool, error) {
 	p.zpool, _, _ = strings.Cut(cfg.Dataset, "/")
 	p.log = cmp.Or(p.log, slog.Default())
 	if p.runner == nil {
-		p.runner = tool.NewMachine()
+		p.runner, p.versionNotes = tool.NewMachine(), tree.DescribeZFSVersion()
 	}
 	if err := cfg.Validate(); err != nil {
 		return nil, fmt.Errorf("zfs dataset %s: %w", cfg.Dataset, err)
@@ -198,6 +201,9 @@ func (o *op) openPool(mustExist bool) error {
 	}
 	if parent["mounted"] == "yes" && !o.thick {
 		o.thinMountpoint = parent["mountpoint"]
+	}
+	if err := o.repairOldClones(rows); err != nil {
+		o.log.Warn("clones of release 0.3.0 may lack the acltype and xattr of their origins; the next start tries again", "err", err)
 	}
 	o.releaseStaleHolds(rows)
 	o.cleanUpAllSiblingDatasets(rows[1:])
@@ -297,7 +303,7 @@ func (p *Pool) Info(ctx context.Context) (drivers.Info, error) {
 		if err != nil {
 			return drivers.Info{}, err
 		}
-		info.Notes = slices.Concat(info.Notes, enclosingExportWarnings(lineage), p.unsafePropertyNotes(parent), remnants)
+		info.Notes = slices.Concat(info.Notes, p.versionNotes, enclosingExportWarnings(lineage), p.unsafePropertyNotes(parent), remnants)
 		return info, nil
 	})
 }
