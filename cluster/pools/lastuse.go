@@ -12,13 +12,14 @@ import (
 	"time"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/pooldir"
 	"github.com/cairn-storage/cairn/drivers/record"
 )
 
 // A copy of a pool's disk has the pool's ownership tag, and so has a disk that was replaced. Serving
 // it would silently undo acknowledged writes. So the node writes the time of the last use to the
-// pool's directory, and then to its data directory, like the event counter of a RAID member. After
+// pool's disk, and then to its data directory, like the event counter of a RAID member. After
 // any crash, the disk's time is at least the recorded one. A disk with an earlier time is outdated.
 //
 // The time only has to increase, so a wrong clock does no harm.
@@ -26,99 +27,158 @@ const (
 	lastUseFile = ".cairn-last-use" // in the pool's directory
 	lastUseDir  = "pools-last-use"  // in the data directory; has a file for each pool
 
+	// lastUseLayout is RFC 3339 with a fixed width, so that times also sort as text.
+	lastUseLayout = "2006-01-02T15:04:05.000000000Z"
+
 	lastUseInterval = 30 * time.Second // at a timeout scale of 1
 	lastUseTimeout  = time.Second      // for the write at shutdown
+	// LVM and ZFS run tools, and ZFS waits for a commit and adds a line to the zpool's history.
+	toolLastUseInterval = time.Minute
+	toolLastUseTimeout  = 5 * time.Second
+	// admitTimeout limits the check of a disk that has just been opened.
+	admitTimeout = time.Minute
 )
+
+// lastUseStore keeps the time on a pool's disk. Both methods fail unless the disk has the pool's
+// ownership tag. Drivers without a directory implement it.
+type lastUseStore interface {
+	// ReadLastUse returns "" if the disk certainly has no time.
+	ReadLastUse(ctx context.Context) (string, error)
+	// WriteLastUse returns once the time is durable.
+	WriteLastUse(ctx context.Context, at string) error
+}
+
+// lastUseInDir is the lastUseStore of a pool in a directory.
+type lastUseInDir struct {
+	path string
+	pool cairn.PoolID
+}
+
+func (d lastUseInDir) ReadLastUse(context.Context) (string, error) {
+	if err := pooldir.Check(d.path, d.pool); err != nil {
+		return "", err
+	}
+	return readLastUseFile(filepath.Join(d.path, lastUseFile))
+}
+
+func (d lastUseInDir) WriteLastUse(_ context.Context, at string) error {
+	if err := pooldir.Check(d.path, d.pool); err != nil {
+		return err
+	}
+	return record.WriteFile(filepath.Join(d.path, lastUseFile), []byte(at+"\n"), 0o600)
+}
+
+// findLastUseStore returns nil for a driver that has no disk.
+func (p *Pool) findLastUseStore(driver drivers.Pool) lastUseStore {
+	if store, ok := driver.(lastUseStore); ok {
+		return store
+	}
+	if p.Config.Path == "" || errors.Is(pooldir.Check(p.Config.Path, p.ID), pooldir.ErrNoMark) {
+		return nil
+	}
+	return lastUseInDir{p.Config.Path, p.ID}
+}
 
 // outdatedError says that a disk lacks writes which the node has made to its pool.
 type outdatedError struct{ error }
 
 func (p *Pool) lastUseRecord() string { return filepath.Join(p.dataDir, lastUseDir, p.Config.Name) }
 
-// readTime returns the zero time if the file does not exist.
-func readTime(path string) (time.Time, error) {
+// readLastUseFile returns "" only if the file does not exist.
+func readLastUseFile(path string) (string, error) {
 	data, err := record.ReadFile(path)
 	if err != nil || data == nil {
+		return "", err
+	}
+	text := strings.TrimSpace(string(data))
+	if _, err := time.Parse(time.RFC3339Nano, text); err != nil {
+		return "", fmt.Errorf("%s is damaged", path)
+	}
+	return text, nil
+}
+
+// parseLastUse converts the result of a read. It returns the zero time for "".
+func parseLastUse(text string, err error) (time.Time, error) {
+	if err != nil || text == "" {
 		return time.Time{}, err
 	}
-	at, err := time.Parse(time.RFC3339Nano, strings.TrimSpace(string(data)))
+	at, err := time.Parse(time.RFC3339Nano, text)
 	if err != nil {
-		return at, fmt.Errorf("%s is damaged", path)
+		return at, fmt.Errorf("its time of last use, %q, is damaged", text)
 	}
 	return at, nil
 }
 
 // checkCurrent returns the later of the two times, and an error unless the disk is known to be current.
-func (p *Pool) checkCurrent() (latest time.Time, _ error) {
-	recorded, recordErr := readTime(p.lastUseRecord())
-	onDisk, diskErr := readTime(filepath.Join(p.Config.Path, lastUseFile))
+func (p *Pool) checkCurrent(ctx context.Context) (latest time.Time, _ error) {
+	recorded, recordErr := parseLastUse(readLastUseFile(p.lastUseRecord()))
+	onDisk, diskErr := parseLastUse(p.lastUse.ReadLastUse(ctx))
 	if latest = recorded; onDisk.After(recorded) {
 		latest = onDisk
 	}
+	place := cmp.Or(p.Config.Path, "the pool")
 	switch {
 	case recordErr != nil, diskErr != nil && !recorded.IsZero():
 		return latest, fmt.Errorf("it may be an outdated copy, because %w; if it is the current disk, delete %s", cmp.Or(recordErr, diskErr), p.lastUseRecord())
 	case onDisk.IsZero() && !recorded.IsZero(): // After a rollback, that release may have replaced the disk.
-		return latest, outdatedError{fmt.Errorf("%s has an outdated copy of the disk, from an earlier release; if it is the current disk, delete %s", p.Config.Path, p.lastUseRecord())}
+		return latest, outdatedError{fmt.Errorf("%s has an outdated copy of the disk, from an earlier release; if it is the current disk, delete %s", place, p.lastUseRecord())}
 	case onDisk.Before(recorded):
-		return latest, outdatedError{fmt.Errorf("%s has an outdated copy of the disk, from %s; the pool was in use until %s", p.Config.Path, onDisk.Format(time.RFC3339), recorded.Format(time.RFC3339))}
+		return latest, outdatedError{fmt.Errorf("%s has an outdated copy of the disk, from %s; the pool was in use until %s", place, onDisk.Format(time.RFC3339), recorded.Format(time.RFC3339))}
 	}
 	return latest, nil
 }
 
 // writeLastUse makes all other copies of the disk outdated, including those that were used until latest.
-func (p *Pool) writeLastUse(latest time.Time) error {
+func (p *Pool) writeLastUse(ctx context.Context, latest time.Time) error {
 	at := time.Now().Round(0)
 	if !at.After(latest) {
 		at = latest.Add(time.Nanosecond)
 	}
-	text := []byte(at.UTC().Format(time.RFC3339Nano) + "\n")
-	if err := record.WriteFile(filepath.Join(p.Config.Path, lastUseFile), text, 0o600); err != nil {
+	text := at.UTC().Format(lastUseLayout)
+	if err := p.lastUse.WriteLastUse(ctx, text); err != nil {
 		return err
 	}
 	if err := os.MkdirAll(filepath.Dir(p.lastUseRecord()), 0o700); err != nil {
 		return err
 	}
-	return record.WriteFile(p.lastUseRecord(), text, 0o600)
+	return record.WriteFile(p.lastUseRecord(), []byte(text+"\n"), 0o600)
 }
 
 // admitDisk rejects an outdated disk of a used pool. Any disk can become that of a new or replaced one.
-func (p *Pool) admitDisk(wasUsed bool) error {
-	if p.Config.Path == "" || errors.Is(pooldir.Check(p.Config.Path, p.ID), pooldir.ErrNoMark) {
-		return nil // The driver does not keep its pool in a directory.
+func (p *Pool) admitDisk(ctx context.Context, driver drivers.Pool, wasUsed bool) error {
+	if p.lastUse = p.findLastUseStore(driver); p.lastUse == nil {
+		return nil
 	}
-	p.hasLastUse = true
-	latest, checkErr := p.checkCurrent()
+	ctx, cancel := context.WithTimeout(ctx, admitTimeout)
+	defer cancel()
+	latest, checkErr := p.checkCurrent(ctx)
 	if checkErr != nil && wasUsed {
 		return fmt.Errorf("%v: %w", checkErr, cairn.ErrUnavailable)
 	}
 	// A current disk must open although it is full or read-only. watchLastUse logs the error.
-	if err := p.writeLastUse(latest); err != nil && checkErr != nil {
+	if err := p.writeLastUse(ctx, latest); err != nil && checkErr != nil {
 		return fmt.Errorf("record the pool's new disk: %w", err)
 	}
 	return nil
 }
 
 // renewLastUse never writes to an empty mount point, or to a copy that has taken the disk's place.
-func (p *Pool) renewLastUse() error {
-	if p.MissingDiskError() != nil || !p.hasLastUse || !p.Fault().Healthy() || !p.renewing.TryLock() {
+func (p *Pool) renewLastUse(ctx context.Context) error {
+	if p.MissingDiskError() != nil || p.lastUse == nil || !p.Fault().Healthy() || !p.renewing.TryLock() {
 		return nil
 	}
 	defer p.renewing.Unlock()
-	if err := pooldir.Check(p.Config.Path, p.ID); err != nil {
-		return err
-	}
-	latest, err := p.checkCurrent()
+	latest, err := p.checkCurrent(ctx)
 	if err != nil {
 		return err
 	}
-	return p.writeLastUse(latest)
+	return p.writeLastUse(ctx, latest)
 }
 
 // renewLastUseUntil does not wait for a disk that hangs after ctx is done.
 func (p *Pool) renewLastUseUntil(ctx context.Context) error {
 	result := make(chan error, 1)
-	go func() { result <- p.renewLastUse() }()
+	go func() { result <- p.renewLastUse(ctx) }()
 	select {
 	case err := <-result:
 		return err
@@ -127,10 +187,19 @@ func (p *Pool) renewLastUseUntil(ctx context.Context) error {
 	}
 }
 
+// lastUseTimes returns the interval between renewals, and the timeout of the one at shutdown.
+func (p *Pool) lastUseTimes() (interval, timeout time.Duration) {
+	if p.Config.Path == "" {
+		return toolLastUseInterval, toolLastUseTimeout
+	}
+	return lastUseInterval, lastUseTimeout
+}
+
 // watchLastUse renews the time of the last use until ctx is done. It calls changed if an outdated copy
 // has been mounted in the disk's place, which is a fault until the next start.
 func (p *Pool) watchLastUse(ctx context.Context, timeoutScale int, changed func(), logger *slog.Logger) {
-	ticker := time.NewTicker(lastUseInterval * time.Duration(max(1, timeoutScale)))
+	interval, _ := p.lastUseTimes()
+	ticker := time.NewTicker(interval * time.Duration(max(1, timeoutScale)))
 	defer ticker.Stop()
 	for hasFailed := false; ; {
 		select {
@@ -141,7 +210,7 @@ func (p *Pool) watchLastUse(ctx context.Context, timeoutScale int, changed func(
 		err := p.renewLastUseUntil(ctx)
 		if _, ok := errors.AsType[outdatedError](err); ok {
 			logger.Error("pool has failed", "pool", p.Config.Name, "error", err)
-			p.outdated.Store(&cairn.Fault{Code: cairn.FaultDisk, Message: err.Error() + "; stop the server, and mount the current disk"})
+			p.outdated.Store(&cairn.Fault{Code: cairn.FaultDisk, Message: err.Error() + "; stop the server, and attach the current disk"})
 			changed()
 			return
 		}

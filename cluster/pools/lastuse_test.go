@@ -1,6 +1,7 @@
 package pools
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -20,6 +21,7 @@ import (
 type diskBench struct {
 	t             *testing.T
 	dataDir, path string
+	config        *Config // nil for a dir pool in path
 	pool          *Pool
 	stopWatching  func()
 }
@@ -33,7 +35,7 @@ func (b *diskBench) must(err error) {
 
 func (b *diskBench) start() {
 	logger := slog.New(slog.DiscardHandler)
-	set, err := Open(b.t.Context(), "n1", b.dataDir, []Config{dirPoolConfig(b.path)}, logger)
+	set, err := Open(b.t.Context(), "n1", b.dataDir, []Config{*cmp.Or(b.config, new(dirPoolConfig(b.path)))}, logger)
 	b.must(err)
 	ctx, cancel := context.WithCancel(b.t.Context())
 	var watching sync.WaitGroup
@@ -61,7 +63,7 @@ func (b *diskBench) do(step string) {
 		"strip-record":  func() { b.must(os.Remove(recorded)) },
 		"damage-disk":   func() { b.must(os.WriteFile(onDisk, []byte("20"), 0o600)) },
 		"damage-record": func() { b.must(os.WriteFile(recorded, nil, 0o600)) },
-		"clock-ahead":   func() { b.must(b.pool.writeLastUse(time.Now().Add(24 * time.Hour))) },
+		"clock-ahead":   func() { b.must(b.pool.writeLastUse(b.t.Context(), time.Now().Add(24*time.Hour))) },
 		// A directory in the place of the temporary file makes each write fail.
 		"fill-disk":   func() { b.must(os.MkdirAll(filepath.Join(b.path, "."+lastUseFile+".tmp", "x"), 0o700)) },
 		"fill-system": func() { b.must(os.MkdirAll(filepath.Join(filepath.Dir(recorded), ".disk.tmp", "x"), 0o700)) },

@@ -39,8 +39,8 @@ type Pool struct {
 	Config Config
 
 	dataDir    string
-	realPath   string // Config.Path without symbolic links; set before the driver is available
-	hasLastUse bool   // the directory records its last use; set like realPath
+	realPath   string       // Config.Path without symbolic links; set before the driver is available
+	lastUse    lastUseStore // nil if the pool has no disk; set like realPath
 	storage    *storage
 	wasMissing bool                                     // the disk was missing when Set.Drivers was called
 	failure    atomic.Pointer[error]                    // nil unless the pool's Probe has reported a failure
@@ -98,7 +98,7 @@ func (p *Pool) openDriver(ctx context.Context, used bool) (drivers.Pool, error) 
 		p.realPath = path
 	}
 	// failpoint: pool-opened
-	if err = p.admitDisk(used); err == nil {
+	if err = p.admitDisk(ctx, driver, used); err == nil {
 		err = recordPoolUsed(p.dataDir, p.Config)
 	}
 	// failpoint: pool-remembered
@@ -193,7 +193,8 @@ func isConfigError(err error) bool {
 // Close closes the pools, so that other processes can open them.
 func (s Set) Close() (err error) {
 	for _, p := range s {
-		ctx, cancel := context.WithTimeout(context.Background(), lastUseTimeout)
+		_, timeout := p.lastUseTimes()
+		ctx, cancel := context.WithTimeout(context.Background(), timeout)
 		_ = p.renewLastUseUntil(ctx) // A failure has the effect of a crash.
 		cancel()
 		err = errors.Join(err, p.storage.close())

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -11,6 +12,9 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/cluster/pools"
+	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/lvm"
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
@@ -113,5 +117,38 @@ func TestNativeFileSystemMountsOn4KSectors(t *testing.T) {
 			runAsRootOrSkip(t, "mount", "-t", fileSystem, attachLoopDevice(t, file, "4096"), root)
 			runAsRootOrSkip(t, "umount", root)
 		})
+	}
+}
+
+// TestNativeOutdatedCopyOfDiskIsNotUsed copies the disk of a volume group, with the real LVM.
+func TestNativeOutdatedCopyOfDiskIsNotUsed(t *testing.T) {
+	if _, err := exec.LookPath("vgcreate"); err != nil {
+		t.Skip(err)
+	}
+	dir, dataDir, current := t.TempDir(), t.TempDir(), createSparseFile(t, 16<<20)
+	must(t, os.WriteFile(filepath.Join(dir, "lvm.conf"), []byte("global { activation=0 }\n"), 0o600))
+	m := machine{Runner: privateLVM{tool.NewMachine(), dir}, group: fmt.Sprint("cairn-copy-", os.Getpid()), disk: attachLoopDevice(t, current, "512")}
+	_, err := m.runLVM("vgcreate", "--setautoactivation", "n", m.group, m.disk)
+	must(t, err)
+	startAndStop := func(m machine) (missing error) {
+		open := func(ctx context.Context, _ cairn.PoolID, _ bool) (drivers.Pool, error) {
+			return lvm.OpenThick(ctx, storage{m}.poolConfig(nil))
+		}
+		set, err := pools.Open(t.Context(), "n1", dataDir, []pools.Config{{Name: "data", Open: open}}, slog.New(slog.DiscardHandler))
+		must(t, err)
+		defer func() { must(t, set.Close()) }()
+		return set[0].MissingDiskError()
+	}
+	must(t, startAndStop(m))
+	data, err := os.ReadFile(current)
+	must(t, errors.Join(err, os.WriteFile(current+".copy", data, 0o600), startAndStop(m)))
+	outdated := m
+	outdated.disk = attachLoopDevice(t, current+".copy", "512")
+	if err := startAndStop(outdated); err == nil || !strings.Contains(err.Error(), "has an outdated copy of the disk, from 2") {
+		t.Errorf("the copy: %v; want it to be missing", err)
+	}
+	must(t, startAndStop(m))
+	if tags, err := m.runLVM("vgs", "--noheadings", "-o", "vg_tags", m.group); err != nil || strings.Count(tags, "cairn.used=") != 1 {
+		t.Errorf("tags: %q, %v; want one time", tags, err)
 	}
 }

@@ -63,3 +63,16 @@ func TestLabEnclosingExportIsReported(t *testing.T) {
 		f.expectNote(step.want)
 	}
 }
+
+func TestLabLastUse(t *testing.T) {
+	f := newFixture(t, newLabMachine(t), nil)
+	for _, at := range []string{"", "2026-01-02T03:04:05.000000006Z", "2026-01-02T03:05:05.000000000Z"} {
+		if at != "" {
+			must(t, f.p.WriteLastUse(t.Context(), at))
+		}
+		f.openPool(nil)
+		if got, err := f.p.ReadLastUse(t.Context()); err != nil || got != at {
+			t.Errorf("ReadLastUse() = %q, %v; want %q", got, err, at)
+		}
+	}
+}
