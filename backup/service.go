@@ -198,7 +198,7 @@ func (s *Service) Delete(ctx context.Context, name, backup string) error {
 func backupToPB(repository string, b Backup) *pb.Backup {
 	return &pb.Backup{
 		Id: b.ID, Repository: repository, Share: b.ShareName(), Project: string(b.Of.Project), ShareId: string(b.Of.ID), Protocol: string(b.Of.Protocol), Type: b.Of.Type,
-		Size: b.Of.Size, CreatedAt: b.At.UTC().Format(time.RFC3339), Host: b.Host, Bytes: cmp.Or(b.Bytes, b.Space), Stored: b.Stored, Task: string(b.Task),
+		Size: b.Of.Size, SectorSize: b.Of.SectorSize, CreatedAt: b.At.UTC().Format(time.RFC3339), Host: b.Host, Bytes: cmp.Or(b.Bytes, b.Space), Stored: b.Stored, Task: string(b.Task),
 		Scheduled: b.Planned,
 	}
 }

@@ -29,6 +29,9 @@ func (b *Backup) encodeTags() string {
 		ownerTag, "share=" + b.Of.Name, "id=" + string(b.Of.ID), "project=" + string(b.Of.Project), "format=" + string(b.Of.Format),
 		"protocol=" + string(b.Of.Protocol), "type=" + b.Of.Type, "size=" + strconv.FormatInt(b.Of.Size, 10),
 	}
+	if b.Of.SectorSize != 0 {
+		tags = append(tags, "sector="+strconv.FormatInt(b.Of.SectorSize, 10))
+	}
 	if b.Planned {
 		tags = append(tags, scheduledTag)
 	}
@@ -85,6 +88,10 @@ func (b *Backup) decodeTags(tags []string) (err error) {
 			b.Of.Type = value
 		case "size":
 			if b.Of.Size, err = strconv.ParseInt(value, 10, 64); err != nil {
+				return fmt.Errorf("tag %s: %w", tag, cairn.ErrCorrupt)
+			}
+		case "sector":
+			if b.Of.SectorSize, err = strconv.ParseInt(value, 10, 64); err != nil {
 				return fmt.Errorf("tag %s: %w", tag, cairn.ErrCorrupt)
 			}
 		case "space":

@@ -8,7 +8,7 @@ import (
 
 // setSectorSize sets the sector size of a new volume. Partition tables and file systems depend on
 // it, so a clone inherits its origin's sector size, and an adopted disk gets one only if its type
-// specifies it.
+// specifies it. The command has a sector size if it is known for the data of a restore or import.
 func (c *CreateShare) setSectorSize(tx *Tx, row *cairn.Share) error {
 	if !tx.hasVersion(SectorSizeVersion) || !row.IsVolume() {
 		return nil
@@ -19,6 +19,10 @@ func (c *CreateShare) setSectorSize(tx *Tx, row *cairn.Share) error {
 		row.SectorSize = tx.Share(row.CopyOf).SectorSize
 	case row.Source != "":
 		row.SectorSize = tx.Share(tx.Snapshot(row.Source).Share).SectorSize
+	case row.SectorSize != 0 && tx.hasVersion(DataSectorSizeVersion):
+		if row.SectorSize != cairn.DefaultSectorSize && row.SectorSize != cairn.LargeSectorSize {
+			return wrapf(cairn.ErrInvalid, "%s: sector size %d: want %d or %d", row.Ref(), row.SectorSize, cairn.DefaultSectorSize, cairn.LargeSectorSize)
+		}
 	case c.Adopt != "":
 		row.SectorSize = t.SectorSize()
 	default:

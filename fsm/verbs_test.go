@@ -438,7 +438,7 @@ func (s *story) buildCreateShare(a *args) Command {
 			Format: cairn.Format(a.takeValue("format", "files")), Protocol: cairn.Protocol(a.takeValue("protocol", "webdav")),
 			Type: a.takeValue("type", "default"), Size: a.parseSize(a.takeValue("size", "10GiB")),
 			Source: cairn.SnapshotID(a.takeValue("source", "")), CopyOf: cairn.ShareID(a.takeValue("copy-of", "")), Metadata: a.takePrefixed("meta"), Description: a.takeValue("description", ""),
-			Network: cairn.ShareNetworkID(a.takeValue("network", "")), Pinned: a.hasFlag("pinned"),
+			Network: cairn.ShareNetworkID(a.takeValue("network", "")), Pinned: a.hasFlag("pinned"), SectorSize: a.takeInt("sector"),
 		},
 		Replicas: []Placement{{cairn.ReplicaID(a.takeValue("replica", "r-"+name)), cairn.PoolID(a.takeValue("pool", "n1/fast"))}},
 		Adopt:    a.takeValue("adopt", ""),

@@ -102,4 +102,6 @@ const (
 	ChecksumsVersion       = 9 // synchronous volumes have checksums
 	VolumeSharesVersion    = 9 // file shares may be replicated synchronously
 	replicationWaitVersion = 9 // a revert or reimage waits for the standbys, or warns
+
+	DataSectorSizeVersion = 11 // a restore or an import can choose the sector size of its volume
 )

@@ -133,6 +133,15 @@ func (s *backupService) restoreIntoShare(ctx context.Context, req *pb.RestoreBac
 	if !strings.HasSuffix(share.Name, cairn.RestoreSuffix) {
 		return nil, fmt.Errorf("%s: was not created by a restore, because its name does not end with %s: %w", share.Ref(), cairn.RestoreSuffix, cairn.ErrPrecondition)
 	}
+	if share.IsVolume() {
+		from, err := s.findBackup(ctx, req.GetRepository(), req.GetId())
+		if err == nil {
+			err = checkSectorSizeOfBackup(v, from, share)
+		}
+		if err != nil {
+			return nil, err
+		}
+	}
 	node, err := activeReplicaNode(v, share)
 	if err != nil {
 		return nil, err

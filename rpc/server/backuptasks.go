@@ -189,6 +189,9 @@ func (s *backupService) startOverwrite(ctx context.Context, req *pb.RestoreBacku
 		return &fsm.OverwriteVolume{Share: id, Task: task, Repository: req.GetRepository(), Backup: from.GetId(), Size: from.GetSize()}
 	}
 	out, _, err := s.commitShareCommand(ctx, req.GetMutation(), req.GetOverwrite(), req.GetProject(), func(v *fsm.View, share *cairn.Share) (fsm.Command, error) {
+		if err := checkSectorSizeOfBackup(v, from, share); err != nil {
+			return nil, err
+		}
 		return command(share.ID), s.checkRepositoryConfigured(ctx, v, share, req.GetRepository())
 	}, command)
 	return out, err
@@ -253,6 +256,9 @@ func (s *backupService) startRestore(ctx context.Context, req *pb.RestoreBackupR
 						}
 					}
 					start.Size = c.Share.Size
+				}
+				if err := requestSectorSize(v, cmd, sectorSizeOfBackup(v, from)); err != nil {
+					return nil, err
 				}
 				return wrap(cmd), nil
 			},

@@ -67,6 +67,9 @@ func (s *volumeService) ImportVolume(ctx context.Context, req *pb.ImportVolumeRe
 			if err != nil {
 				return nil, err
 			}
+			if err := requestSectorSize(v, creation, req.GetSectorSize()); err != nil {
+				return nil, err
+			}
 			return command(creation), nil
 		},
 		replay: func(string) fsm.Command { return command(c.ReplayCommand()) },

@@ -28,7 +28,8 @@ needs other files, and asks for --format if the format is ambiguous.
 Files packed with xz, gzip, zstd or bzip2, OVA and tar archives with one disk, and standard input are first unpacked to $TMPDIR,
 or to /var/tmp.
 
-A volume whose image begins with a boot sector is marked as bootable.
+A volume whose image begins with a boot sector is marked as bootable. It gets the sector size that the image's partition
+table or file system needs, and otherwise that of its type.
 
 Until the import is complete, the volume has the status importing and cannot be used. The cluster deletes it if the import fails,
 or 20 seconds after this command was killed.`,
@@ -43,6 +44,7 @@ or 20 seconds after this command was killed.`,
 	})
 	cmd.Flags().Var(&bytes, "size", "size, such as 10GiB (default: the image's)")
 	cmd.Flags().StringVar(&in.Type, "type", "", "volume type (default: "+volumes.defaultType+")")
+	cmd.Flags().Int64Var(&in.SectorSize, "sector-size", 0, "`BYTES` in a sector of the image: 512 or 4096 (default: detect it)")
 	cmd.Flags().Var(&enumFlag{&options.Format, diskimage.Formats()}, "format", "`FORMAT` of the unpacked image (default: detect it)")
 	cmd.Flags().Var(&enumFlag{&options.Unpack, diskimage.UnpackModes()}, "unpack", "`WHEN` to unpack a file that looks packed: "+strings.Join(diskimage.UnpackModes(), ", "))
 	mustRegisterCompletion(cmd, "type", a.completeFlag(completeTypes))
@@ -58,7 +60,7 @@ func importVolume(ctx context.Context, r *runner, in *pb.ImportVolumeRequest, fi
 	}
 	// Unpacking can be slow and consumes stdin, so first run the checks that need no image.
 	const anySize = 1 << 20
-	probe := &pb.ImportVolumeRequest{Mutation: &pb.Mutation{DryRun: true}, Name: in.GetName(), Type: in.GetType(), Size: cmp.Or(in.GetSize(), anySize)}
+	probe := &pb.ImportVolumeRequest{Mutation: &pb.Mutation{DryRun: true}, Name: in.GetName(), Type: in.GetType(), Size: cmp.Or(in.GetSize(), anySize), SectorSize: in.GetSectorSize()}
 	if _, err := r.ImportVolume(ctx, probe); err != nil && !errors.Is(err, cairn.ErrCapacity) && !errors.Is(err, cairn.ErrQuota) {
 		return explainOldServerError(err)
 	}
@@ -73,12 +75,20 @@ func importVolume(ctx context.Context, r *runner, in *pb.ImportVolumeRequest, fi
 	case in.GetSize() < image.Size:
 		return usagef("image %s: has %s, which does not fit into %s", file, cairn.FormatSize(image.Size), cairn.FormatSize(in.GetSize()))
 	}
+	if in.GetSectorSize() == 0 {
+		if in.SectorSize, err = image.DetectSectorSize(ctx); err != nil {
+			return err
+		}
+	}
 	started, err := r.ImportVolume(ctx, in)
 	if err != nil {
 		return err
 	}
 	r.printNotes(shareRef(started.GetVolume()), started.GetNotes())
 	err = r.runVolumeImportOrExport(ctx, volumes.withKindPrefix(in.GetName()), started.GetTask(), func(ctx context.Context, disk imagecopy.Disk) error {
+		if size := in.GetSectorSize(); size != 0 && size != cmp.Or(disk.SectorSize, cairn.DefaultSectorSize) { // An old leader has ignored it.
+			return fmt.Errorf("its data needs %d-byte sectors; use a type with %s=%[1]d, or upgrade every node first: %[3]w", size, cairn.SpecSectorSize, cairn.ErrUpgrade)
+		}
 		return disk.Write(ctx, image, in.GetSize())
 	})
 	if err != nil {
@@ -87,6 +97,9 @@ func importVolume(ctx context.Context, r *runner, in *pb.ImportVolumeRequest, fi
 	found, err := r.GetShare(ctx, &pb.GetShareRequest{Share: started.GetVolume().GetId()})
 	if err != nil {
 		return err
+	}
+	if in.GetSectorSize() == cairn.LargeSectorSize {
+		r.notef("%s: has %d-byte sectors, like its image", shareRef(found.GetShare()), in.GetSectorSize())
 	}
 	r.printWarnings(found.GetShare().GetTask().GetWarnings())
 	return r.print(shareView.newRowResult(found.GetShare()))

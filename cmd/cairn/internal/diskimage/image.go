@@ -188,14 +188,17 @@ func (i *Image) checkGuessedFormat(ctx context.Context, file *layout) error {
 }
 
 // qemuOptions returns the --image-opts value that describes the image to qemu-img.
-func (i *Image) qemuOptions() string {
+func (i *Image) qemuOptions() string { return i.nestedQEMUOptions("") }
+
+// nestedQEMUOptions is like qemuOptions, with a prefix before each key.
+func (i *Image) nestedQEMUOptions(prefix string) string {
 	protocol := "file"
 	if info, err := i.file.Stat(); err == nil && info.Mode()&fs.ModeDevice != 0 {
 		protocol = "host_device"
 	}
-	options := fmt.Sprintf("driver=%s,file.driver=%s,file.filename=%s", i.Format, protocol, EscapeQEMUOption(i.path))
+	options := fmt.Sprintf("%[1]sdriver=%[2]s,%[1]sfile.driver=%[3]s,%[1]sfile.filename=%[4]s", prefix, i.Format, protocol, EscapeQEMUOption(i.path))
 	if i.Format == VPC { // Override QEMU's default, which truncates some VHD disks to their CHS geometry.
-		options += ",force_size_calc=current_size"
+		options += "," + prefix + "force_size_calc=current_size"
 	}
 	return options
 }

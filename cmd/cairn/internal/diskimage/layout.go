@@ -100,21 +100,18 @@ func littleEndian64At(b []byte, at int) uint64 { return binary.LittleEndian.Uint
 // checkPartitionsFitDisk rejects a raw disk that ends before its partitions do. A raw disk has no
 // other record of its length.
 func checkPartitionsFitDisk(l *layout) error {
-	const gptProtective, gptMagic = 0xee, "EFI PART"
 	if l.size < SectorSize {
 		return nil
 	}
 	start := l.read(0, uint64(min(l.size, 8<<10)))
-	if l.err != nil || start[510] != 0x55 || start[511] != 0xaa {
+	partitions, ok := parseMBR(start)
+	if l.err != nil || !ok {
 		return l.err
 	}
 	var end uint64
-	for entry := 446; entry < 510; entry += 16 {
-		if start[entry]&0x7f != 0 {
-			return nil // These bytes are boot code, not a partition table.
-		}
-		if kind := start[entry+4]; kind != 0 && kind != gptProtective {
-			end = max(end, (littleEndian32At(start, entry+8)+littleEndian32At(start, entry+12))*SectorSize)
+	for _, p := range partitions {
+		if !p.isProtective {
+			end = max(end, uint64(p.end)*SectorSize)
 		}
 	}
 	for _, sector := range []int{512, 4096} {

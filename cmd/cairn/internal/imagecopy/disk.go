@@ -15,8 +15,9 @@ import (
 // Disk is an attached volume.
 type Disk struct {
 	diskimage.Disk
-	protocol  cairn.Protocol
-	writeTail func(ctx context.Context, tail []byte, offset int64) error // see connector.Target
+	SectorSize int64 // 0 if the volume has no fixed one
+	protocol   cairn.Protocol
+	writeTail  func(ctx context.Context, tail []byte, offset int64) error // see connector.Target
 }
 
 // WithDisk calls use with the volume of an attachment. ca verifies the volume's server.
@@ -26,7 +27,10 @@ func WithDisk(ctx context.Context, attachment *pb.Attachment, ca *x509.CertPool,
 		return err
 	}
 	return c.WithTarget(ctx, attachment, ca, func(t connector.Target) error {
-		return use(Disk{Disk: diskimage.Disk{Options: t.Options, Object: t.Object, Secret: t.Secret}, protocol: c.Protocol, writeTail: t.WriteTail})
+		return use(Disk{
+			Disk:       diskimage.Disk{Options: t.Options, Object: t.Object, Secret: t.Secret},
+			SectorSize: attachment.GetSectorSize(), protocol: c.Protocol, writeTail: t.WriteTail,
+		})
 	})
 }
 

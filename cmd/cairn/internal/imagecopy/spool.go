@@ -60,6 +60,9 @@ func (s *Spool) Import(ctx context.Context, to *pb.Attachment, size int64, hasDa
 			return err
 		}
 		defer image.Close()
+		if err := checkSectorSize(ctx, image, to); err != nil {
+			return err
+		}
 		if hasData { // Leave nothing of the old disk, such as its secrets or its backup GPT.
 			if err := image.Pad(size); err != nil {
 				return err
@@ -70,6 +73,16 @@ func (s *Spool) Import(ctx context.Context, to *pb.Attachment, size int64, hasDa
 			return disk.Write(ctx, image, size)
 		})
 	})
+}
+
+// checkSectorSize rejects an image whose sectors are larger than the volume's. It accepts smaller
+// ones, because Nova's guests see 512 bytes on any volume.
+func checkSectorSize(ctx context.Context, image *diskimage.Image, to *pb.Attachment) error {
+	size, err := image.DetectSectorSize(ctx)
+	if err == nil && size > max(to.GetSectorSize(), cairn.DefaultSectorSize) {
+		return fmt.Errorf("image: is partitioned for %d-byte sectors, which the volume does not have; create a volume whose type has %s=%[1]d: %[3]w", size, cairn.SpecSectorSize, cairn.ErrInvalid)
+	}
+	return err
 }
 
 // Export converts a volume of the given size to a format of qemu-img, and passes the image to send.

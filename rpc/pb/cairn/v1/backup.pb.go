@@ -60,7 +60,10 @@ type Backup struct {
 	// in a list.
 	ReadAt string `protobuf:"bytes,16,opt,name=read_at,json=readAt,proto3" json:"read_at,omitempty"`
 	// True if the repository has lost data of the backup. Set only in a list.
-	Damaged       bool `protobuf:"varint,17,opt,name=damaged,proto3" json:"damaged,omitempty"`
+	Damaged bool `protobuf:"varint,17,opt,name=damaged,proto3" json:"damaged,omitempty"`
+	// Logical sector size of the volume in bytes, or 0 if it was not recorded. A restore uses it. Set
+	// only in a list.
+	SectorSize    int64 `protobuf:"varint,18,opt,name=sector_size,json=sectorSize,proto3" json:"sector_size,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -212,6 +215,13 @@ func (x *Backup) GetDamaged() bool {
 		return x.Damaged
 	}
 	return false
+}
+
+func (x *Backup) GetSectorSize() int64 {
+	if x != nil {
+		return x.SectorSize
+	}
+	return 0
 }
 
 // VerifyRepositoryRequest names a repository.
@@ -1962,7 +1972,7 @@ var File_cairn_v1_backup_proto protoreflect.FileDescriptor
 
 const file_cairn_v1_backup_proto_rawDesc = "" +
 	"\n" +
-	"\x15cairn/v1/backup.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\x1a\x14cairn/v1/share.proto\x1a\x17cairn/v1/snapshot.proto\"\xae\x03\n" +
+	"\x15cairn/v1/backup.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\x1a\x14cairn/v1/share.proto\x1a\x17cairn/v1/snapshot.proto\"\xcf\x03\n" +
 	"\x06Backup\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1e\n" +
 	"\n" +
@@ -1985,7 +1995,9 @@ const file_cairn_v1_backup_proto_rawDesc = "" +
 	"\vverified_at\x18\x0f \x01(\tR\n" +
 	"verifiedAt\x12\x17\n" +
 	"\aread_at\x18\x10 \x01(\tR\x06readAt\x12\x18\n" +
-	"\adamaged\x18\x11 \x01(\bR\adamaged\"\xa7\x01\n" +
+	"\adamaged\x18\x11 \x01(\bR\adamaged\x12\x1f\n" +
+	"\vsector_size\x18\x12 \x01(\x03R\n" +
+	"sectorSize\"\xa7\x01\n" +
 	"\x17VerifyRepositoryRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x1e\n" +
 	"\n" +

@@ -810,7 +810,11 @@ type ImportVolumeRequest struct {
 	// User-defined key-value pairs.
 	Metadata map[string]string `protobuf:"bytes,9,rep,name=metadata,proto3" json:"metadata,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// iSCSI name of the client. Empty means a generated one, which the attachment shows.
-	Initiator     string `protobuf:"bytes,10,opt,name=initiator,proto3" json:"initiator,omitempty"`
+	Initiator string `protobuf:"bytes,10,opt,name=initiator,proto3" json:"initiator,omitempty"`
+	// Logical sector size with which the image was written: 512 or 4096. 0 means that of the type. A
+	// type that specifies another size is rejected. Release 0.5.0 ignores this field, so compare it
+	// with sector_size of the attachment.
+	SectorSize    int64 `protobuf:"varint,11,opt,name=sector_size,json=sectorSize,proto3" json:"sector_size,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -913,6 +917,13 @@ func (x *ImportVolumeRequest) GetInitiator() string {
 		return x.Initiator
 	}
 	return ""
+}
+
+func (x *ImportVolumeRequest) GetSectorSize() int64 {
+	if x != nil {
+		return x.SectorSize
+	}
+	return 0
 }
 
 // ImportVolumeResponse holds the new volume and its import.
@@ -2146,7 +2157,7 @@ const file_cairn_v1_volume_proto_rawDesc = "" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04host\x18\x02 \x01(\tR\x04host\x12\x14\n" +
 	"\x05event\x18\x03 \x01(\x04R\x05event\x12\"\n" +
-	"\x04task\x18\x04 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\x91\x03\n" +
+	"\x04task\x18\x04 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\xb2\x03\n" +
 	"\x13ImportVolumeRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
@@ -2158,7 +2169,9 @@ const file_cairn_v1_volume_proto_rawDesc = "" +
 	"\vdescription\x18\b \x01(\tR\vdescription\x12G\n" +
 	"\bmetadata\x18\t \x03(\v2+.cairn.v1.ImportVolumeRequest.MetadataEntryR\bmetadata\x12\x1c\n" +
 	"\tinitiator\x18\n" +
-	" \x01(\tR\tinitiator\x1a;\n" +
+	" \x01(\tR\tinitiator\x12\x1f\n" +
+	"\vsector_size\x18\v \x01(\x03R\n" +
+	"sectorSize\x1a;\n" +
 	"\rMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"y\n" +
