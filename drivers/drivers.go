@@ -168,6 +168,10 @@ type Object struct {
 	Busy bool
 }
 
+// RecoverySuffix ends the name of an entry in Object.Staging with which the next export finishes a change
+// that a crash has interrupted. A pool that removes unfinished uploads should leave it.
+const RecoverySuffix = ".recovery"
+
 // FormatOf returns cairn.FormatBlock for a volume and cairn.FormatFiles for a file share.
 func FormatOf(volume bool) cairn.Format {
 	if volume {

@@ -31,6 +31,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -215,13 +216,19 @@ func (o *op) clearStagingDirs() error {
 		return err
 	}
 	for _, id := range ids {
-		if left, err := os.ReadDir(filepath.Join(o.replicaDir(id), "staging")); err == nil && len(left) == 0 {
+		left, listErr := os.ReadDir(filepath.Join(o.replicaDir(id), "staging"))
+		if listErr == nil && len(left) == 0 {
 			continue
 		}
 		replica := &op{Pool: o.Pool, ctx: o.ctx, id: id}
 		object, err := replica.statReplica()
 		if err == nil && object.Staging != "" && object.Format != cairn.FormatBlock {
-			err = replica.removeContents(object.Staging)
+			err = listErr
+			for _, entry := range left {
+				if !strings.HasSuffix(entry.Name(), drivers.RecoverySuffix) {
+					err = errors.Join(err, replica.removeTree(filepath.Join(object.Staging, entry.Name())))
+				}
+			}
 		}
 		if err != nil && !errors.Is(err, cairn.ErrNotFound) && !errors.Is(err, drivers.ErrForeign) {
 			o.log.Warn("dir: cannot remove unfinished uploads", "replica", id, "err", err)

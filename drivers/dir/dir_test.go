@@ -127,6 +127,7 @@ func TestOpenClearsStagingDirs(t *testing.T) {
 	must(t, os.WriteFile(filepath.Join(object.Root, "kept"), nil, 0o644))
 	must(t, os.MkdirAll(filepath.Join(object.Staging, "tree", "below"), 0o500))
 	must(t, os.WriteFile(filepath.Join(object.Staging, "upload"), []byte("half"), 0o644))
+	must(t, os.WriteFile(filepath.Join(object.Staging, "change"+drivers.RecoverySuffix), nil, 0o644))
 	foreign := filepath.Join(path, "foreign", "staging", "file")
 	must(t, os.MkdirAll(filepath.Dir(foreign), 0o755))
 	must(t, os.WriteFile(foreign, nil, 0o644))
@@ -135,8 +136,8 @@ func TestOpenClearsStagingDirs(t *testing.T) {
 	must(t, err)
 	defer p.Close()
 	left, err := os.ReadDir(object.Staging)
-	if err != nil || len(left) > 0 {
-		t.Errorf("remaining uploads = %v, %v; want none", left, err)
+	if err != nil || len(left) != 1 || left[0].Name() != "change"+drivers.RecoverySuffix {
+		t.Errorf("remaining entries = %v, %v; want only the record for the exporter", left, err)
 	}
 	for _, name := range []string{filepath.Join(object.Root, "kept"), foreign} {
 		if _, err := os.Stat(name); err != nil {

@@ -114,21 +114,27 @@ func (x *export) newStagingName() string {
 }
 
 // clearStagingDir removes the staging entries left by a crash. They are unacknowledged uploads or
-// deleted files.
+// deleted files, or records of a change that it first finishes.
 func (x *export) clearStagingDir(ctx context.Context, prefix string) error {
 	// failpoint: opening
 	entries, err := fs.ReadDir(x.staging.FS(), ".")
 	if err != nil {
 		return fmt.Errorf("staging: %w", err)
 	}
-	for _, entry := range entries {
-		if !strings.HasPrefix(entry.Name(), prefix) {
+	for _, found := range entries {
+		if !strings.HasPrefix(found.Name(), prefix) {
 			continue
+		}
+		if strings.HasSuffix(found.Name(), drivers.RecoverySuffix) {
+			// The names have equal contents either way, so a full disk must not prevent the export.
+			if err := x.finishRelink(ctx, entry{dir: x.stagingDir, name: found.Name()}); err != nil && ctx.Err() == nil {
+				x.owner.config.Logger.Warn("webdav: a crash may have split the hard links of a file", "export", x.path, "err", err)
+			}
 		}
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		if err := tree.Remove(ctx, int(x.stagingDir.Fd()), entry.Name(), tree.DoAlways); err != nil {
+		if err := tree.Remove(ctx, int(x.stagingDir.Fd()), found.Name(), tree.DoAlways); err != nil {
 			return fmt.Errorf("staging: %w", err)
 		}
 	}

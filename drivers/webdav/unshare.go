@@ -51,6 +51,13 @@ func (s fileState) equal(other fileState) bool {
 type privateCopy struct {
 	entry
 	original fileState
+	record   *entry // nil if the original had one name in the share; see relink.go
+}
+
+func (x *export) discardCopy(staged *privateCopy) {
+	if x.discardStaged(staged.entry); staged.record != nil {
+		x.discardStaged(*staged.record)
+	}
 }
 
 // commitUnsharing is commitChange for a change that calls changeAttributes on en. If the change
@@ -60,7 +67,7 @@ func (q *request) commitUnsharing(en entry, change func(*privateCopy) error) err
 	for copies := 0; ; copies++ {
 		err := q.commitChange(func() error { return change(staged) })
 		if staged != nil {
-			q.x.discardStaged(staged.entry)
+			q.x.discardCopy(staged)
 		}
 		if !errors.Is(err, errShared) {
 			return err
@@ -124,11 +131,15 @@ func (q *request) copyIfShared(en entry) (*privateCopy, error) {
 	if err = errors.Join(err, out.Close()); err == nil {
 		err = q.x.refreshLinks(q.Context()) // The copy may have taken long.
 	}
+	copied := &privateCopy{entry: staged, original: original}
+	if err == nil {
+		err = q.x.recordRelink(copied)
+	}
 	if err != nil {
-		q.x.discardStaged(staged)
+		q.x.discardCopy(copied)
 		return nil, fmt.Errorf("copy %s: %w", en.name, err)
 	}
-	return &privateCopy{staged, original}, nil
+	return copied, nil
 }
 
 // openWithState opens the regular file or directory at en for reading.
@@ -208,7 +219,7 @@ func (q *request) unshareAndChange(en entry, staged *privateCopy, change func(*o
 	if err := errors.Join(err, file.Close()); err != nil {
 		return nil, err
 	}
-	if staged == nil || !staged.original.equal(state) {
+	if staged == nil || !staged.original.equal(state) || len(paths) > 1 && staged.record == nil {
 		return nil, errShared
 	}
 	if file, err = staged.open(); err != nil {
@@ -237,8 +248,8 @@ func (q *request) replaceWithCopy(paths []string, staged *privateCopy) (dirs []*
 	}()
 	for range paths[1:] {
 		link := q.x.newStagingEntry()
-		if err := unix.Linkat(int(staged.dir.Fd()), staged.name, int(link.dir.Fd()), link.name, 0); err != nil {
-			return nil, fmt.Errorf("link copy: %w", err)
+		if err := staged.link(link); err != nil {
+			return nil, err
 		}
 		from = append(from, link)
 	}
