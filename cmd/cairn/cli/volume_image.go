@@ -69,6 +69,7 @@ func importVolume(ctx context.Context, r *runner, in *pb.ImportVolumeRequest, fi
 		return err
 	}
 	defer image.Close()
+	r.printWarnings(image.Warnings)
 	switch {
 	case in.GetSize() == 0:
 		in.Size = image.Size

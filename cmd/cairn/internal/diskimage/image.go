@@ -31,10 +31,12 @@ type Options struct {
 	TempDir string // directory for the unpacked copy
 }
 
-// Image is a complete, self-contained disk image.
+// Image is a self-contained disk image, which is complete unless it has warnings.
 type Image struct {
 	Format string
 	Size   int64 // virtual size of the disk in bytes
+	// Warnings has the defects that Options.Format has overridden.
+	Warnings []string
 
 	label string // name of the input in messages
 	file  *os.File
@@ -126,10 +128,15 @@ func (i *Image) detectFormatAndSize(ctx context.Context, name, declared string) 
 	}
 	if i.Format == Raw {
 		i.Size = size
-		if declared == Raw {
-			return nil
+		truncation, err := findRawTruncation(file)
+		switch {
+		case truncation == "":
+			return err
+		case declared != Raw:
+			return invalidf("is incomplete: %s; download or copy it again, or pass --format raw to import it as it is", truncation)
 		}
-		return checkPartitionsFitDisk(file)
+		i.Warnings = append(i.Warnings, fmt.Sprintf("image %s: is incomplete: %s; it is imported as it is", i.label, truncation))
+		return nil
 	}
 	isGuess := declared == "" && formatFromName(name) != i.Format
 	if err := file.checkImage(i.Format); err != nil {

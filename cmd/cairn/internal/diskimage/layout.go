@@ -1,10 +1,8 @@
 package diskimage
 
 import (
-	"bytes"
 	"encoding/binary"
 	"io"
-	"math"
 )
 
 // maxTable limits the size of an image table that is read into memory. QEMU's own limits for valid
@@ -96,32 +94,3 @@ func bigEndian64At(b []byte, at int) uint64    { return binary.BigEndian.Uint64(
 func littleEndian16At(b []byte, at int) uint64 { return uint64(binary.LittleEndian.Uint16(b[at:])) }
 func littleEndian32At(b []byte, at int) uint64 { return uint64(binary.LittleEndian.Uint32(b[at:])) }
 func littleEndian64At(b []byte, at int) uint64 { return binary.LittleEndian.Uint64(b[at:]) }
-
-// checkPartitionsFitDisk rejects a raw disk that ends before its partitions do. A raw disk has no
-// other record of its length.
-func checkPartitionsFitDisk(l *layout) error {
-	if l.size < SectorSize {
-		return nil
-	}
-	start := l.read(0, uint64(min(l.size, 8<<10)))
-	partitions, ok := parseMBR(start)
-	if l.err != nil || !ok {
-		return l.err
-	}
-	var end uint64
-	for _, p := range partitions {
-		if !p.isProtective {
-			end = max(end, uint64(p.end)*SectorSize)
-		}
-	}
-	for _, sector := range []int{512, 4096} {
-		if len(start) >= sector+40 && bytes.HasPrefix(start[sector:], []byte(gptMagic)) {
-			backup := min(littleEndian64At(start, sector+32), math.MaxInt64/4096)
-			end = max(end, (backup+1)*uint64(sector))
-		}
-	}
-	if end > uint64(l.size) {
-		return invalidf("is incomplete: its partition table describes %d bytes, but it has %d; download or copy it again, or pass --format raw to import it as it is", end, l.size)
-	}
-	return nil
-}
