@@ -28,6 +28,8 @@ const (
 type Traits struct {
 	Title  string // Usual spelling of the protocol's name, for messages.
 	Format Format // Format of the shares that the protocol serves.
+	// Since is the command version from which the cluster accepts the protocol, or 0 for any.
+	Since uint32
 	// Gated is true if the protocol needs fencing by a packet filter, because its server keeps
 	// running when the Cairn process stops. The filter must block clients once another node may
 	// accept writes. Such a share can also have a service address (a floating IP), which moves
@@ -80,7 +82,7 @@ func (p Protocol) Traits() Traits {
 	case ProtocolNFS:
 		return Traits{Title: "NFS", Format: FormatFiles, Gated: true, Squashes: true}
 	case ProtocolSMB:
-		return Traits{Title: "SMB", Format: FormatFiles, Gated: true, Logins: true, Versions: true}
+		return Traits{Title: "SMB", Format: FormatFiles, Since: 5, Gated: true, Logins: true, Versions: true}
 	case ProtocolNBD:
 		return Traits{
 			Title: "NBD", Format: FormatBlock, Holds: true, Paced: true, Forwarded: true, ReportsLosses: true, ExportsSnapshots: true,

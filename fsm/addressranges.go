@@ -45,6 +45,11 @@ func (c *AddAddressRange) apply(tx *Tx) (string, error) {
 	if err := checkAddressRange(&row); err != nil {
 		return "", err
 	}
+	for _, p := range row.Protocols {
+		if err := tx.checkProtocolAccepted(c, row.Ref(), p); err != nil {
+			return "", err
+		}
+	}
 	if old := tx.AddressRange(row.Name); old != nil {
 		if old.CIDR != row.CIDR || old.First != row.First || old.Last != row.Last || old.Project != row.Project || !slices.Equal(old.Protocols, row.Protocols) {
 			return "", wrapf(cairn.ErrExists, "%s: exists with other settings; choose another name", old.Ref())

@@ -41,6 +41,9 @@ func (c *PutSetting) apply(tx *Tx) (string, error) {
 	if err := checkSetting(&row); err != nil {
 		return "", err
 	}
+	if err := tx.checkProtocolAccepted(c, row.Ref(), cairn.Protocol(row.Section)); err != nil {
+		return "", err
+	}
 	var old cairn.Setting
 	others := 0
 	for other := range tx.Settings() {

@@ -197,7 +197,7 @@ func (c *CreateShare) validate(tx *Tx) error {
 		return wrapf(cairn.ErrInvalid, "%s %s: protocol %q: is not for format %s", s.Ref().Kind, s.Name, s.Protocol, s.Format)
 	case !tx.hasVersion(volumesVersion) && (s.Format == cairn.FormatFiles) != (s.Protocol != ""):
 		return wrapf(cairn.ErrInvalid, "%s %s: protocol %q: a file share has one and a block share has none", s.Ref().Kind, s.Name, s.Protocol)
-	case s.Protocol.Traits().Logins && !tx.hasVersion(loginsVersion):
+	case !tx.acceptsProtocol(s.Protocol):
 		return wrapf(cairn.ErrNotSupported, "%s %s: protocol %s can be used when every node is upgraded", s.Ref().Kind, s.Name, s.Protocol)
 	case len(c.Replicas) < 1 || len(c.Replicas) > MaxReplicas:
 		return wrapf(cairn.ErrInvalid, "%s %s: %d replicas: want 1 to %d", s.Ref().Kind, s.Name, len(c.Replicas), MaxReplicas)

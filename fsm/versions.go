@@ -26,7 +26,7 @@ const (
 
 	FilesPathVersion = 4 // nodes serve the HTTP path /files/
 
-	loginsVersion = 5 // shares may use protocols with logins
+	// Version 5 added SMB. A protocol has its version in cairn.Traits.
 
 	journalVersion = 6 // nodes can read a Raft log that is stored with a journal
 

@@ -15,7 +15,7 @@ const reattach = "reattach"
 // hasVolumePool reports whether any pool of the cluster can serve volumes.
 func (v *View) hasVolumePool() bool {
 	for pool := range v.Pools() {
-		if slices.ContainsFunc(pool.Protocols, func(p cairn.Protocol) bool { return p.Traits().Format == cairn.FormatBlock }) {
+		if slices.ContainsFunc(pool.Protocols, func(p cairn.Protocol) bool { return p.Traits().Format == cairn.FormatBlock && v.acceptsProtocol(p) }) {
 			return true
 		}
 	}
