@@ -79,20 +79,22 @@ func FullDiskSweep(t *testing.T, h Harness) {
 }
 
 // fillDiskAtEachStep reruns the scenario with the disk filling up at each sampled step. It first
-// recounts the steps, to exclude those of opening the pool.
+// recounts the steps, to exclude those of opening and closing the pool.
 func (s *sweeper) fillDiskAtEachStep(_ int, want Observation) {
 	disk := &FullDisk{}
+	var steps int
 	err := s.withFreshScenario(func(tr *trial) error {
 		return tr.withPool(disk.Step, func(p drivers.Pool) error {
 			disk.FillAt(0)
-			return tr.runAction(p, tr.sc.action)
+			err := tr.runAction(p, tr.sc.action)
+			steps, _ = disk.Steps()
+			return err
 		})
 	})
 	if err != nil {
 		s.failf("with space: %v", err)
 		return
 	}
-	steps, _ := disk.Steps()
 	for _, step := range s.sampleCrashPoints(steps) {
 		s.report.Points++
 		disk.FillAt(0)
