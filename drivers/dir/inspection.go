@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"maps"
 	"path/filepath"
 	"slices"
@@ -11,6 +12,7 @@ import (
 	"time"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers/internal/cow"
 	"github.com/cairn-storage/cairn/drivers/pooldir"
 )
 
@@ -18,6 +20,8 @@ import (
 // It also adds the sizes and checksums that a crash or an older release has left out.
 const (
 	inspectionInterval = time.Minute
+	// inspectionRetry applies after an error that may pass, so that its warning ends soon after it.
+	inspectionRetry = 10 * time.Second
 	// inspectionWait limits the wait for a replica's lock, so that a long call delays no other volume.
 	inspectionWait = 5 * time.Second
 )
@@ -27,6 +31,11 @@ type finding struct {
 	snapshot cairn.SnapshotID // "" for the volume
 	label    string
 	err      error
+}
+
+// mayPass reports whether the error does not prove damage, as when the disk is briefly unreachable.
+func (f finding) mayPass() bool {
+	return !errors.Is(f.err, cairn.ErrCorrupt) && !errors.Is(f.err, cow.ErrLost) && !errors.Is(f.err, fs.ErrNotExist)
 }
 
 // inspections runs one inspection at a time, and has the findings of the last one.
@@ -55,6 +64,11 @@ func (in *inspections) startIfDue(inspect func(context.Context)) {
 		in.mu.Lock()
 		defer in.mu.Unlock()
 		in.cancel, in.due = nil, time.Now().Add(inspectionInterval)
+		for _, found := range in.findings {
+			if slices.ContainsFunc(found, finding.mayPass) {
+				in.due = time.Now().Add(inspectionRetry)
+			}
+		}
 	})
 }
 
@@ -190,7 +204,7 @@ func (o *op) listInspectionWarnings() (warnings []string) {
 		}
 		f := found[0]
 		text := fmt.Sprintf("snapshot %s is damaged (%v); delete it, or replace the replica if another one has the snapshot", f.snapshot, f.err)
-		if f.snapshot == "" {
+		if f.snapshot == "" || f.mayPass() {
 			text = fmt.Sprintf("cannot check its snapshots (%v); check the disk", f.err)
 		}
 		warnings = append(warnings, fmt.Sprintf("%sreplica %s (%s): %s", cairn.WarningPrefix, id, f.label, text))

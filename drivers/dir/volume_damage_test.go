@@ -186,3 +186,21 @@ func TestTruncatedBaseGivesStandbyNoWrongData(t *testing.T) {
 		checkErrorIs(t, "Receive", to.receive(spec, false, from.send(spec)), cairn.ErrPrecondition)
 	}
 }
+
+func TestPassingErrorOfInspectionIsNoDamage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		v := newTestVolume(t, testVolumeSize).create()
+		v.snapshot("s", true)
+		ref := v.path("snapshots/s/layer")
+		must(t, errors.Join(os.Rename(ref, ref+".saved"), os.Mkdir(ref, 0o700)))
+		if warnings := v.inspect(); !strings.Contains(warnings, "cannot check its snapshots") {
+			t.Errorf("warnings: %q", warnings)
+		}
+		must(t, errors.Join(os.Remove(ref), os.Rename(ref+".saved", ref)))
+		<-time.After(10 * time.Second)
+		v.warnings()
+		if synctest.Wait(); v.warnings() != "" {
+			t.Errorf("warnings after the error has passed: %q", v.warnings())
+		}
+	})
+}

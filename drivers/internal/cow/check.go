@@ -46,7 +46,6 @@ func (s *Snapshot) CheckLayer() error {
 	if l.isRetired.Load() {
 		return nil
 	}
-	// Writers grow the file before they set a bit, so only a second look can prove a truncation.
 	blocks, err := l.openBlocks(nil)
 	if err != nil {
 		return err
@@ -54,7 +53,7 @@ func (s *Snapshot) CheckLayer() error {
 	defer blocks.Close()
 	if blocks.Size() < s.size {
 		beyond, err := l.bits.scan(nil, Range{Start: blocks.Size() / blockSize * blockSize, End: math.MaxInt64})
-		if err == nil && len(beyond) > 0 {
+		if err == nil && len(beyond) > 0 { // A writer may have grown the file since, so open it again.
 			err = l.visitBlocks(beyond, func(*os.File, Range) error { return nil })
 		}
 		if err != nil {
