@@ -142,6 +142,7 @@ var eventTexts = map[string]string{
 
 	"replica.adding":      "share %s gets a replica in pool %s",
 	"replica.corrupt":     "replica of share %s in pool %s: %s",
+	"replica.differs":     "share %s: %s",
 	"replica.discarding":  "replica of share %s in pool %s is corrupt, so it is deleted and copied again",
 	"replica.in_sync":     "replica of share %s in pool %s is in_sync",
 	"replica.lost":        "replica of share %s lost with node %s",

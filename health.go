@@ -81,6 +81,7 @@ const (
 	ReasonOrphanedReplica  Reason = "orphaned_replica"
 	ReasonZoneAtRisk       Reason = "zone_at_risk"
 	ReasonNoSpareReplica   Reason = "no_spare_replica"
+	ReasonScheduleMissed   Reason = "schedule_missed"
 
 	ReasonRepositoryDamaged      Reason = "repository_damaged"
 	ReasonRepositoryUnmaintained Reason = "repository_unmaintained"

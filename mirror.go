@@ -46,6 +46,10 @@ type MirrorSet struct {
 	HarmlessLosses uint64 `json:",omitempty" since:"10"`
 	// EndedAt is when the set ended. The former mirrors with this OutOfSyncAt had all writes then.
 	EndedAt int64 `json:",omitempty" since:"10"`
+	// NextType is the type of a retype that ends the set after a scrub, or "". NextReplicas is the
+	// minimum number of replicas that the volume gets with it.
+	NextType     TypeID `json:",omitempty" since:"11"`
+	NextReplicas int64  `json:",omitempty" since:"11"`
 }
 
 // CacheLosses returns the loss counter of the primary, which includes the harmless ones.

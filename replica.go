@@ -36,6 +36,30 @@ type Replica struct {
 	// WasInSyncIn is the epoch in which an asynchronous standby was in sync until its node went down.
 	// It is 0 if the standby is out of sync for another reason too.
 	WasInSyncIn uint64 `json:",omitempty" since:"10"`
+	// Verification is the check of the remaining data that precedes this replica's removal.
+	Verification Verification `json:",omitzero" since:"11"`
+}
+
+// StepVerifying is the step of a removal or retype until its verification has ended.
+const StepVerifying = "verifying"
+
+// Verification proves that a standby is not the only good copy of its share. For a synchronous
+// volume, a scrub does that, and only StartedAt is set. Any other standby compares its snapshots and
+// its newest sync point with those of the active replica.
+type Verification struct {
+	// StartedAt is in Unix nanoseconds, or 0 if no removal waits.
+	StartedAt int64
+	// NextOrder is the Order of the first snapshot after the start. Comparing those too might never end.
+	NextOrder uint64
+	// Against is the active replica to which the following fields refer.
+	Against ReplicaID
+	// Snapshot is the last one that was equal. Snapshots are compared in the order of their IDs.
+	Snapshot   SnapshotID
+	IsComplete bool
+	// Obstacle is why the comparison cannot continue now, or "".
+	Obstacle string
+	// Difference describes what differs. Only a complete comparison without one clears it.
+	Difference string
 }
 
 // DisplayState returns the state that users see. It differs from State only if IsAsync is set.

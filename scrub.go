@@ -31,6 +31,9 @@ type ScrubState struct {
 	Computing []ReplicaID `json:",omitempty" since:"9"`
 	// IsComputingKnown is false from an upgrade or conversion until the first report of a replica.
 	IsComputingKnown bool `json:",omitempty" since:"9"`
+	// Requests counts the removals and retypes that have needed a scrub. Unlike times, the counter
+	// shows on any clock whether a scrub has started after all of them.
+	Requests uint64 `json:",omitempty" since:"11"`
 }
 
 // HasUnscrubbedDamage reports whether a read has found damage since the newest scrub started.
@@ -44,6 +47,8 @@ type Scrub struct {
 	// StartedAt and EndedAt are Unix nanoseconds.
 	StartedAt, EndedAt int64
 	Progress           ScrubProgress
+	// Requests is ScrubState.Requests at the start.
+	Requests uint64 `json:",omitempty" since:"11"`
 }
 
 // ScrubProgress is what a scrub has done since its start.

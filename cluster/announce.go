@@ -234,6 +234,10 @@ func checkNodeMaySendCommand(sender cairn.NodeID, meta fsm.Meta, command fsm.Com
 		subject = c.Node
 	case *fsm.ReportChecksums:
 		subject = c.Node
+	case *fsm.ReportComparison:
+		subject = c.Node
+	case *fsm.FinishVerification:
+		subject = c.Node
 	case *fsm.MarkCorrupt:
 		subject = c.Node
 	case *fsm.PutAside:

@@ -211,6 +211,9 @@ const (
 	OpRecordAlert Op = 217
 
 	OpRecordClock Op = 246
+
+	OpReportComparison   Op = 218
+	OpFinishVerification Op = 219
 )
 
 // ops maps each op number to the constructor of its command.
@@ -388,6 +391,9 @@ var ops = map[Op]func() Command{
 
 	OpClaimMirrors:  func() Command { return new(ClaimMirrors) },
 	OpChangeMirrors: func() Command { return new(ChangeMirrors) },
+
+	OpReportComparison:   func() Command { return new(ReportComparison) },
+	OpFinishVerification: func() Command { return new(FinishVerification) },
 
 	OpPutAlert:    func() Command { return new(PutAlert) },
 	OpDeleteAlert: func() Command { return new(DeleteAlert) },

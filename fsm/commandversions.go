@@ -74,6 +74,8 @@ func Version(c Command) uint32 {
 		introduced = 4
 	case OpPlanStateBackups, OpRecordStateBackup, OpSetOwnership, OpRebuildCluster, OpResumeRefill:
 		introduced = stateBackupsVersion
+	case OpReportComparison, OpFinishVerification:
+		introduced = VerificationVersion
 	case OpRecordClock:
 		introduced = clockVersion
 	case OpRecoverQuorum:

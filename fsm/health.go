@@ -38,6 +38,8 @@ func (v *View) ShareConditions(s *cairn.Share) []cairn.Condition {
 		all = append(all, v.orphanConditions(s)...)
 		all = append(all, fencedHostConditions(s)...)
 		all = append(all, v.scrubConditions(s)...)
+		all = append(all, v.verificationConditions(s)...)
+		all = append(all, v.missedScheduleConditions(s)...)
 		all = append(all, v.addressConditions(s)...)
 		all = append(all, v.resumptionConditions(s)...)
 		all = append(all, v.standbyConditions(s)...)
@@ -300,7 +302,7 @@ func (v *View) Conditions() iter.Seq[cairn.Condition] {
 // possiblyUnhealthyIDs returns the sorted IDs of all shares and groups that may have a health
 // condition.
 func (v *View) possiblyUnhealthyIDs() (ids []string) {
-	ids = v.sharesThatMayLackAddress()
+	ids = append(v.sharesThatMayLackAddress(), v.sharesThatMayMissSchedules()...)
 	for s := range v.SharesBeingCreated() {
 		ids = append(ids, string(s.ID))
 	}
@@ -375,7 +377,7 @@ func shareIndexKeyIfUnhealthy(s *cairn.Share) string {
 }
 
 func shareIndexKeyIfOutOfSync(r *cairn.Replica) string {
-	if r.State != cairn.ReplicaOutOfSync {
+	if r.State != cairn.ReplicaOutOfSync && r.Verification.Difference == "" && r.Verification.Obstacle == "" {
 		return ""
 	}
 	return string(r.Share) + "\x00"

@@ -54,6 +54,9 @@ type Operation struct {
 	waitsFor func(*View, *cairn.Task) string
 	// receiver returns the replica to which the task copies data. It is optional.
 	receiver func(*cairn.Task) cairn.ReplicaID
+	// postponed returns the command that follows the task's verification, or nil while that runs or
+	// if there is none. It is optional.
+	postponed func(*View, *cairn.Task) Command
 
 	permanent permanentFaults
 	// deadline is for tasks that pause the clients. It is optional.

@@ -34,7 +34,7 @@ func TestRequestsThatCannotWorkAreRejected(t *testing.T) {
 	}{
 		"move without a free address":             {[]Command{a, b, x, y}, move, cairn.ErrCapacity},
 		"promotion without a free address":        {[]Command{a, b, x, y}, promote, cairn.ErrCapacity},
-		"cutover after the last address is taken": {[]Command{a, b, x, move, y}, &AdvanceMove{"n1", "a", "move", "cutover"}, cairn.ErrCapacity},
+		"cutover after the last address is taken": {[]Command{a, b, x, move, y}, &AdvanceMove{Node: "n1", Share: "a", Move: "move", Promotion: "cutover"}, cairn.ErrCapacity},
 		"move with a free address":                {[]Command{a, b, x}, move, nil},
 		"move to an existing server":              {[]Command{a, b, x, server("z", "n3")}, move, nil},
 		"move that the server follows":            {[]Command{a, x, y}, move, nil},

@@ -64,7 +64,7 @@ func (v *View) MustRetain(s *cairn.Share, r *cairn.Replica) bool {
 			return true
 		}
 	}
-	if !r.Corrupt.Healthy() { // It only differs from the active replica.
+	if !r.Corrupt.Healthy() || v.hasDifference(r) { // It only differs from the active replica.
 		return true
 	}
 	set := v.MirrorSet(s.ID)
@@ -212,7 +212,9 @@ func (v *View) SharesToRepair() (lacking []*cairn.Share, lost []*cairn.Replica) 
 		}
 	}
 	for r := range scanIndex(v.replicas, replicasOutOfSync, "") {
-		add(r)
+		if r.State == cairn.ReplicaOutOfSync { // The index also has those whose comparison fails.
+			add(r)
+		}
 	}
 	for p := range v.Pools() {
 		if p.Fault.Healthy() {

@@ -11,6 +11,17 @@ var scrubVerbs = map[string]func(*story, *args) Command{
 	"scrub": func(_ *story, a *args) Command {
 		return &StartScrub{Share: cairn.ShareID("s-" + a.positionalArg(0)), Task: cairn.TaskID(a.positionalArg(1)), Node: cairn.NodeID(a.takeValue("node", ""))}
 	},
+	"compared": func(s *story, a *args) Command {
+		r := s.m.View().Replica(cairn.ReplicaID(a.positionalArg(0)))
+		return &ReportComparison{
+			Node: r.Node, Replica: r.ID, StartedAt: r.Verification.StartedAt, Against: s.m.View().Share(r.Share).Active,
+			Snapshot: cairn.SnapshotID(a.takeValue("snapshot", "")), Obstacle: a.takeValue("obstacle", ""), Difference: a.takeValue("difference", ""),
+		}
+	},
+	"verified": func(s *story, a *args) Command {
+		task := s.m.View().TaskByID(cairn.TaskID(a.positionalArg(0)))
+		return &FinishVerification{Node: s.m.View().Replica(s.m.View().Share(task.Share).Active).Node, Share: task.Share, Task: task.ID}
+	},
 	"checksums": func(_ *story, a *args) Command {
 		c := &ReportChecksums{
 			Replica: cairn.ReplicaID(a.positionalArg(0)), Node: cairn.NodeID(a.takeValue("node", "n1")),

@@ -58,6 +58,7 @@ func (tx *Tx) setReplaced(id cairn.ReplicaID, isReplaced bool) {
 		row := *r
 		row.IsReplaced = isReplaced
 		putRow(tx, tx.replicas, &row)
+		tx.resetVerification(id, 0)
 	}
 }
 

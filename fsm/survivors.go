@@ -24,6 +24,8 @@ func (v *View) Survivors(c Command) (survivors []Survivor) {
 		if r := v.Replica(c.Replica); r != nil && !c.Force {
 			return v.survivorsOf(r.Share, r)
 		}
+	case *FinishVerification:
+		return v.Survivors(v.commandAfterVerification(v.TaskByID(c.Task)))
 	case *RetypeShare:
 		if t := v.FindTypeForCreation(c.Type); t != nil && t.Replication != cairn.ReplicationSync && v.MirrorSet(c.Share) != nil && !v.Share(c.Share).IsOnVolume {
 			return v.survivorsOf(c.Share, slices.Collect(v.ReplicasOf(c.Share))...)

@@ -57,6 +57,8 @@ type AdvanceMove struct {
 	Share     cairn.ShareID
 	Move      cairn.TaskID
 	Promotion cairn.TaskID
+	// VerifiesFirst starts a verification instead of a removal that needs one.
+	VerifiesFirst bool `since:"11"`
 }
 
 func (*MoveShare) opCode() Op                  { return OpMoveShare }
@@ -75,7 +77,7 @@ func (c *AdvanceMove) idempotencyTarget() string { return "share/" + string(c.Sh
 //	new replica is out of sync          its node pulls the data, like any standby
 //	in sync, and the move is paused     an operator cuts over or cancels
 //	in sync, old replica is active      a planned promotion, which may be cancelled and retried
-//	in sync, old replica is a standby   the old replica is removed
+//	in sync, old replica is a standby   the data is verified, and the old replica is removed
 //	old replica's row is removed        the move has succeeded
 //	new replica's row is removed        the move has failed
 
@@ -143,7 +145,13 @@ func (v *View) CheckMoveCanAdvance(m *cairn.Move) error {
 	if other := v.AwaitedSibling(m); other != nil {
 		return wrapf(cairn.ErrBusy, "%s: fails over with %s, whose new standby is not in sync yet", share.Ref(), other.Ref())
 	}
-	return cmp.Or(v.checkNoUniqueData(share, from), v.checkMirrorIsSpare(share, from))
+	return cmp.Or(v.checkNoUniqueData(share, from), v.checkMirrorIsSpare(share, from), v.CheckVerified(share, from))
+}
+
+// isVerifiedByMove reports whether r is the old replica of a move that has started its verification.
+func (v *View) isVerifiedByMove(r *cairn.Replica) bool {
+	move := v.Move(r.Share)
+	return move.Running() && move.From == r.ID && r.Verification.StartedAt != 0 && v.StepOf(move) == MoveRemoves
 }
 
 // endsWithoutRemoval reports whether a move does not wait for the old replica's removal, because
@@ -217,6 +225,7 @@ func (c *MoveShare) start(tx *Tx) error {
 	if err := tx.addStandby(share, c.To, from); err != nil {
 		return err
 	}
+	tx.resetVerification(from.ID, 0)
 	tx.emitEvent("share.moving", share.Project, share.Ref(), share.Name, tx.poolLabel(tx.Pool(from.Pool)), tx.poolLabel(tx.Pool(c.To.Pool)))
 	return nil
 }
@@ -237,6 +246,7 @@ func (c *CutOver) apply(tx *Tx) (string, error) {
 	row := *move
 	row.Held = false
 	putRow(tx, tx.moves, &row)
+	tx.resetVerification(move.From, 0) // A move that has found a difference compares again.
 	tx.emitEvent("share.cut_over", share.Project, share.Ref(), share.Name, tx.poolLabelByID(move.Target))
 	return string(c.Share), nil
 }
@@ -248,7 +258,7 @@ func (c *AdvanceMove) apply(tx *Tx) (string, error) {
 	}
 	move := tx.Move(c.Share)
 	if surplus := tx.SurplusStandby(share); surplus != nil && move.ID == c.Move {
-		return string(move.ID), tx.removeStandby(share, surplus)
+		return string(move.ID), c.discard(tx, share, surplus)
 	}
 	if !move.Running() || move.ID != c.Move {
 		return "", wrapf(cairn.ErrStale, "%s: move %s has ended", share.Ref(), c.Move)
@@ -262,9 +272,21 @@ func (c *AdvanceMove) apply(tx *Tx) (string, error) {
 	case tx.endsWithoutRemoval(move, from):
 		err = tx.finishLostReplicaRebuild(share, move, from)
 	default:
-		err = tx.removeStandby(share, from)
+		err = c.discard(tx, share, from)
 	}
 	return string(move.ID), err
+}
+
+// discard removes a replica that has been replaced, or starts the verification that precedes that.
+func (c *AdvanceMove) discard(tx *Tx, share *cairn.Share, r *cairn.Replica) error {
+	if c.VerifiesFirst && tx.mustStartVerification(share, r) {
+		tx.startVerification(r)
+		return nil
+	}
+	if err := tx.CheckVerified(share, r); err != nil {
+		return err
+	}
+	return tx.removeStandby(share, r)
 }
 
 // maxCutovers limits the attempts of a move to promote its new replica, because each one pauses the
@@ -333,6 +355,7 @@ func (tx *Tx) endMove(share *cairn.Share, state cairn.TaskState, fault cairn.Fau
 	row := *tx.Move(share.ID)
 	row.State, row.Fault, row.EndedAt = state, fault, tx.meta.At
 	putRow(tx, tx.moves, &row)
+	tx.resetVerification(row.From, 0)
 	tx.markForRecount(share.ID)
 	tx.recordEndedTask(convertMoveToTask(&row))
 	if to := tx.Replica(row.To); state == cairn.TaskSucceeded && to != nil && share.DesiredReplicas == 0 {
@@ -426,6 +449,10 @@ func (v *View) describeMove(t *cairn.Task) {
 		v.blockOnNode(t, from.Node, "may have writes that no other replica has; start it, or remove its replica with force")
 	} else if v.HasOnlyCopyOfDivergedSnapshot(from) {
 		t.Blocked, t.Fault = true, cairn.Fault{Code: cairn.FaultInUse, At: from.OutOfSyncAt, Message: cairn.FaultOf(err).Message}
+	} else if v.isVerifying(share, from) {
+		t.Fault = obstacleOf(from)
+	} else if err := v.CheckVerified(share, from); err != nil {
+		t.Blocked, t.Fault = true, cairn.Fault{Code: cairn.FaultCorrupt, At: from.Verification.StartedAt, Message: cairn.FaultOf(err).Message}
 	}
 }
 
@@ -442,6 +469,8 @@ func (v *View) waitsForMove(t *cairn.Task) string {
 		return "host " + v.PinningHosts(v.Share(t.Share))[0] + " to be detached"
 	case v.AwaitedSibling(v.Move(t.Share)) != nil:
 		return "the new standbys of the other shares of its share server"
+	case step == MoveRemoves && v.isVerifying(v.Share(t.Share), v.Replica(v.Move(t.Share).From)):
+		return v.nameVerification(v.Share(t.Share))
 	case step == MoveRemoves:
 		return v.nameNodesOf(v.Replica(v.Move(t.Share).From))
 	}

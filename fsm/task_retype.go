@@ -15,19 +15,20 @@ func retypeOperation() *Operation {
 	return &Operation{
 		Kind:      cairn.TaskRetype,
 		Runner:    RunByReplicas,
-		Steps:     []string{"converting", string(MoveCopies), string(MoveHeld), string(MovePromotes), string(MoveRemoves)},
+		Steps:     []string{cairn.StepVerifying, "converting", string(MoveCopies), string(MoveHeld), string(MovePromotes), string(MoveRemoves)},
 		Activity:  "changing its type",
 		requests:  []Command{&RetypeShare{}, &CutOver{}},
 		succeeds:  "the share has the type, and a converted volume has its mirrors",
-		noReturn:  "the request, or that of its move",
+		noReturn:  "the request, the end of its scrub, or that of its move",
 		effect:    relocates,
 		lock:      noLock(),
 		progress:  (*View).deriveRetypeTaskState,
 		receiver:  targetReplica,
 		waitsFor:  (*View).waitsForConversion,
-		permanent: permanentFaults{text: "retries, but fails with its move"},
-		abort:     (*Tx).endTask,
-		cancel:    cancellation{text: "only its move"},
+		permanent: permanentFaults{text: "retries, but fails with its move, or if its scrub leaves damage"},
+		postponed: (*View).postponedRetype,
+		abort:     (*Tx).abortRetype,
+		cancel:    cancellation{"yes, while it is verifying or moving", (*Tx).stopRetype},
 		failover:  continuesAfterFailover(),
 	}
 }
@@ -35,6 +36,9 @@ func retypeOperation() *Operation {
 func (v *View) waitsForConversion(t *cairn.Task) string {
 	if !v.Share(t.Share).Fault.Healthy() {
 		return v.waitsForActiveReplica(t)
+	}
+	if v.hasPostponedRetype(t.Share) {
+		return v.nameVerification(v.Share(t.Share))
 	}
 	return v.waitsForReplicas(t, func(r *cairn.Replica) bool { return v.MirrorSet(t.Share) != nil && r.State == cairn.ReplicaOutOfSync })
 }
@@ -57,12 +61,22 @@ type RetypeShare struct {
 	DesiredReplicas int64 `since:"9"`
 	// IsConversion makes Task a conversion into the replica To, instead of a move.
 	IsConversion bool `since:"9"`
+	// VerifiesFirst postpones the end of synchronous replication until a scrub has ended.
+	VerifiesFirst bool `since:"11"`
 }
 
 func (*RetypeShare) opCode() Op                  { return OpRetypeShare }
 func (c *RetypeShare) idempotencyTarget() string { return "share/" + string(c.Share) + "/type" }
 
 func (c *RetypeShare) apply(tx *Tx) (string, error) {
+	if s := tx.Share(c.Share); s != nil && c.VerifiesFirst && tx.dropsChecksums(s, tx.FindTypeForCreation(c.Type)) {
+		return string(c.Share), c.postponeUntilScrubbed(tx, s)
+	}
+	tx.cancelPostponedRetype(c.Share)
+	return c.applyNow(tx)
+}
+
+func (c *RetypeShare) applyNow(tx *Tx) (string, error) {
 	kind := cairn.TaskRetype
 	if s := tx.Share(c.Share); s != nil && s.Type == c.Type && tx.Move(c.Share).Running() {
 		// The share already has the requested type, so a running move need not block the request.
@@ -310,6 +324,9 @@ func hasUnenforceableRateLimit(protocol cairn.Protocol, t *cairn.ShareType) bool
 
 // deriveRetypeTaskState derives the state of a retype in place. Only a conversion takes time.
 func (v *View) deriveRetypeTaskState(_ *cairn.Task, s *cairn.Share) derivedTaskState {
+	if v.hasPostponedRetype(s.ID) {
+		return runningTaskState(cairn.StepVerifying, s.Fault)
+	}
 	if set := v.MirrorSet(s.ID); set != nil {
 		wanted := set.TargetCopies
 		// With min_copies=1, the volume still needs its first mirror to survive a failure.

@@ -38,7 +38,7 @@ func (v *View) scrubProgress(t *cairn.Task, s *cairn.Share) derivedTaskState {
 // A scrub is a task that holds no lock. Its progress is in the volume's MirrorSet, so that any later
 // primary continues it.
 
-// StartScrub starts a scrub of a synchronous volume. Node is set only for a scheduled one. A user's
+// StartScrub starts a scrub of a synchronous volume. Node is set unless a user requests it. A user's
 // request replaces a running scrub, which may have passed the damage that the user suspects.
 type StartScrub struct {
 	Node  cairn.NodeID
@@ -86,11 +86,11 @@ func (c *StartScrub) apply(tx *Tx) (string, error) {
 	if err := cmp.Or(checkID(cairn.KindTask, c.Task), tx.CheckCanScrub(share)); err != nil {
 		return "", err
 	}
-	isPlanned := c.Node != ""
+	isPlanned := c.Node != "" && !tx.NeedsScrub(share) // A user waits for a verification.
 	switch running := tx.RunningScrub(share.ID); {
 	case tx.TaskByID(c.Task) != nil:
 		return "", wrapf(cairn.ErrExists, "task %s: that identifier is taken", c.Task)
-	case isPlanned && tx.Replica(share.Active).Node != c.Node:
+	case c.Node != "" && tx.Replica(share.Active).Node != c.Node:
 		return "", wrapf(cairn.ErrStale, "%s: its primary is not on node %s", share.Ref(), c.Node)
 	case running != nil && (isPlanned || !running.Planned):
 		return "", tx.busyError(share, running)
@@ -99,7 +99,7 @@ func (c *StartScrub) apply(tx *Tx) (string, error) {
 	}
 	tx.startTask(share, &cairn.Task{ID: c.Task, Kind: cairn.TaskScrub, Step: cairn.StepQueued, Planned: isPlanned})
 	set := *tx.MirrorSet(share.ID)
-	set.Scrub.Current = cairn.Scrub{Task: c.Task, StartedAt: tx.meta.At}
+	set.Scrub.Current = cairn.Scrub{Task: c.Task, StartedAt: tx.meta.At, Requests: set.Scrub.Requests}
 	putRow(tx, tx.mirrorSets, &set)
 	return string(share.ID), nil
 }

@@ -53,21 +53,22 @@ func removeReplicaOperation() *Operation {
 	return &Operation{
 		Kind:      cairn.TaskRemoveReplica,
 		Runner:    RunByReplicas,
-		Steps:     []string{"deleting"},
+		Steps:     []string{cairn.StepVerifying, "deleting"},
 		Activity:  "removing a replica",
 		Outcome:   "gone",
 		requests:  []Command{&RemoveReplica{}},
 		succeeds:  "the replica is gone or unreachable",
-		noReturn:  "the request",
+		noReturn:  "the end of its verification",
 		effect:    ignoresLocks,
 		lock:      noLock(),
 		isRemoval: true,
 		progress:  (*View).replicaRemovalProgress,
 		describe:  (*View).describeDeletion,
 		waitsFor:  (*View).waitsForSubjectReplica,
-		permanent: permanentFaults{text: "retries; a second request with force ends it, and the node is degraded until the data is deleted"},
-		abort:     (*Tx).endTask,
-		cancel:    cancellation{text: "no"},
+		permanent: permanentFaults{text: "fails if the replica may be the only good copy; otherwise retries, and a second request with force ends it, and the node is degraded until the data is deleted"},
+		postponed: (*View).postponedRemoval,
+		abort:     (*Tx).abortRemoval,
+		cancel:    cancellation{"yes, while it is verifying", (*Tx).stopRemoval},
 		failover:  continuesAfterFailover(),
 	}
 }
@@ -86,15 +87,42 @@ func (tx *Tx) abortAddReplica(task *cairn.Task, state cairn.TaskState, fault cai
 	})
 }
 
+func (v *View) postponedRemoval(t *cairn.Task) Command {
+	r := v.Replica(subjectReplica(t))
+	if !v.isRetained(subjectReplica(t)) || v.isVerifying(v.Share(t.Share), r) {
+		return nil
+	}
+	// A move that was started and cancelled meanwhile has ended the verification.
+	return &RemoveReplica{Replica: r.ID, VerifiesFirst: r.Verification.StartedAt == 0}
+}
+
+func (tx *Tx) abortRemoval(task *cairn.Task, state cairn.TaskState, fault cairn.Fault) {
+	tx.resetVerification(subjectReplica(task), 0)
+	tx.endTask(task, state, fault)
+}
+
+func (tx *Tx) stopRemoval(task *cairn.Task, c *StopTask) error {
+	if !tx.isRetained(subjectReplica(task)) {
+		return notCancellableError(task)
+	}
+	return tx.cancelByAborting(task, c)
+}
+
 func subjectReplica(t *cairn.Task) cairn.ReplicaID { return cairn.ReplicaID(t.Subject) }
 
 func (*View) undoAddReplica(t *cairn.Task) Command { return &RemoveReplica{Replica: subjectReplica(t)} }
 
 func (v *View) waitsForSubjectReplica(t *cairn.Task) string {
+	if t.Step == cairn.StepVerifying {
+		return v.nameVerification(v.Share(t.Share))
+	}
 	return v.nameNodesOf(v.Replica(subjectReplica(t)))
 }
 
 func (v *View) replicaRemovalProgress(t *cairn.Task, s *cairn.Share) derivedTaskState {
+	if v.isRetained(subjectReplica(t)) && v.hasVersion(VerificationVersion) {
+		return runningTaskState(cairn.StepVerifying, obstacleOf(v.Replica(subjectReplica(t))))
+	}
 	if r := v.Replica(subjectReplica(t)); r != nil && !v.canDeleteLater(s, r, "") {
 		return runningTaskState(cairn.StatusDeleting, r.Have.Fault)
 	}
@@ -134,6 +162,8 @@ const retainParams = `{"retain":true}`
 type RemoveReplica struct {
 	Replica cairn.ReplicaID
 	Force   bool
+	// VerifiesFirst postpones the removal until the remaining data is verified, unless Force is set.
+	VerifiesFirst bool `since:"11"`
 }
 
 // ResyncReplica makes a standby synchronize now instead of at the end of its interval. A corrupt
@@ -232,6 +262,7 @@ func (c *RemoveReplica) apply(tx *Tx) (string, error) {
 		return string(c.Replica), nil
 	case row.Want.Presence != cairn.Present:
 		return string(c.Replica), nil
+	case c.Force && tx.isVerifiedByMove(row): // The move ends with the removal.
 	case tx.isMoveSourceOrTarget(row):
 		return "", cairn.CauseMoving.Wrap(wrapf(cairn.ErrBusy, "%s: %s is moving to or from it; wait for the move, or cancel it", row.Ref(), share.Ref()),
 			share.Ref(), share.Project)
@@ -248,6 +279,15 @@ func (c *RemoveReplica) apply(tx *Tx) (string, error) {
 			row.Ref(), node, state, share.Ref()), node)
 	case !c.Force:
 		if err := cmp.Or(tx.checkNoUniqueData(share, row), tx.checkCanRemoveMirror(share, row)); err != nil {
+			return "", err
+		}
+		if c.VerifiesFirst && tx.needsVerification(share, row) && tx.cloneInProgressFrom(row) == nil {
+			if !tx.isVerifying(share, row) {
+				tx.startVerification(row)
+			}
+			return string(c.Replica), nil
+		}
+		if err := tx.checkNotOnlyGoodCopy(share, row); err != nil {
 			return "", err
 		}
 	}

@@ -324,7 +324,7 @@ var verbs = map[string]func(*story, *args) Command{
 		return &AddReplica{Share: cairn.ShareID(a.positionalArg(0)), Replica: Placement{cairn.ReplicaID(a.positionalArg(1)), cairn.PoolID(a.positionalArg(2))}, IsAsync: a.hasFlag("async"), RetainOnFailure: a.hasFlag("retain")}
 	},
 	"remove-replica": func(s *story, a *args) Command {
-		return &RemoveReplica{cairn.ReplicaID(a.positionalArg(0)), a.hasFlag("force")}
+		return &RemoveReplica{cairn.ReplicaID(a.positionalArg(0)), a.hasFlag("force"), a.hasFlag("verify")}
 	},
 	"resync": func(s *story, a *args) Command { return &ResyncReplica{cairn.ReplicaID(a.positionalArg(0))} },
 	"mark-corrupt": func(s *story, a *args) Command {
@@ -347,6 +347,7 @@ var verbs = map[string]func(*story, *args) Command{
 	},
 	"advance-move": func(s *story, a *args) Command {
 		c := &AdvanceMove{Node: cairn.NodeID(a.positionalArg(0)), Share: cairn.ShareID(a.positionalArg(1)), Move: cairn.TaskID(a.positionalArg(2)), Promotion: s.nextTaskID(a)}
+		c.VerifiesFirst = a.hasFlag("verify")
 		if c.Move == "current" {
 			c.Move = s.m.View().Move(c.Share).ID
 		}

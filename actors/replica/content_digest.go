@@ -5,13 +5,18 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"hash"
 	"io"
 	"io/fs"
 	"os"
+	"slices"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/fsm"
 	"github.com/cairn-storage/cairn/internal/block/volume"
 )
 
@@ -29,78 +34,141 @@ type Content struct {
 // data.
 const zfsControlDir = ".zfs"
 
-// digestContent reads a whole volume or directory tree and returns its digest.
-func digestContent(ctx context.Context, path string) (Content, error) {
-	read := digestDirectoryTree
-	info, err := os.Stat(path)
-	if err == nil && !info.IsDir() {
-		read = digestVolume
+// digestFormat selects how a tree is hashed. Nodes can compare only digests of the same format.
+type digestFormat int
+
+const (
+	// releasedDigest is the format of release 0.5.0 and earlier.
+	releasedDigest digestFormat = iota
+	// portableDigest omits sockets and devices, which not every stream copies, and skips the holes of
+	// large files.
+	portableDigest
+)
+
+// minSparseDigestSize is the size from which portableDigest skips a file's holes.
+const minSparseDigestSize = 1 << 20
+
+// digestFormatOf returns the newest format that all nodes know.
+func digestFormatOf(view *fsm.View) digestFormat {
+	if view.CommandVersion() >= fsm.VerificationVersion {
+		return portableDigest
 	}
+	return releasedDigest
+}
+
+// digestContent reads a whole volume or directory tree and returns its digest.
+func digestContent(ctx context.Context, path string, format digestFormat) (Content, error) {
+	info, err := os.Stat(path)
 	if err != nil {
 		return Content{}, fmt.Errorf("content: %w", err)
 	}
-	return read(ctx, path)
-}
-
-func digestDirectoryTree(ctx context.Context, path string) (c Content, err error) {
+	if !info.IsDir() {
+		return digestVolume(ctx, path)
+	}
 	root, err := os.OpenRoot(path)
 	if err != nil {
 		return Content{}, fmt.Errorf("content: %w", err)
 	}
 	defer root.Close()
-	sum := sha256.New()
-	err = fs.WalkDir(root.FS(), ".", func(name string, entry fs.DirEntry, err error) error {
-		switch {
-		case err != nil:
-			return err
-		case ctx.Err() != nil:
+	tree := treeDigest{format: format, sum: sha256.New()}
+	if err := tree.addDirectory(ctx, root, ""); err != nil {
+		return Content{}, fmt.Errorf("content: %w", err)
+	}
+	tree.SHA256 = [sha256.Size]byte(tree.sum.Sum(nil))
+	return tree.Content, nil
+}
+
+// treeDigest hashes a tree in lexical order. fs.WalkDir would reject names that are not UTF-8.
+type treeDigest struct {
+	Content
+	format digestFormat
+	sum    hash.Hash
+}
+
+// addDirectory adds the entries of dir, whose paths start with prefix.
+func (d *treeDigest) addDirectory(ctx context.Context, dir *os.Root, prefix string) error {
+	file, err := dir.Open(".")
+	if err != nil {
+		return err
+	}
+	names, err := file.Readdirnames(0)
+	if err := errors.Join(err, file.Close()); err != nil {
+		return err
+	}
+	slices.Sort(names)
+	for _, name := range names {
+		if ctx.Err() != nil {
 			return context.Cause(ctx)
-		case name == ".":
-			return nil
-		case name == zfsControlDir && entry.IsDir():
-			return fs.SkipDir
 		}
-		info, err := root.Lstat(name)
+		if err := d.addEntry(ctx, dir, name, prefix+name); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (d *treeDigest) addEntry(ctx context.Context, dir *os.Root, name, path string) error {
+	info, err := dir.Lstat(name)
+	if err != nil {
+		return err
+	}
+	if path == zfsControlDir && info.IsDir() || d.format == portableDigest && info.Mode()&(fs.ModeSocket|fs.ModeDevice) != 0 {
+		return nil
+	}
+	hashString(d.sum, path)
+	hashInt(d.sum, int64(info.Mode()))
+	switch info.Mode().Type() {
+	case 0:
+		d.Files, d.Bytes = d.Files+1, d.Bytes+info.Size()
+		return d.addFile(ctx, dir, name, info.Size())
+	case fs.ModeSymlink:
+		target, err := dir.Readlink(name)
+		hashString(d.sum, target)
+		return err
+	case fs.ModeDir:
+		below, err := dir.OpenRoot(name)
 		if err != nil {
 			return err
 		}
-		hashString(sum, name)
-		hashInt(sum, int64(info.Mode()))
-		switch {
-		case info.Mode().IsRegular():
-			n, err := hashFile(ctx, root, name, sum)
-			c.Files, c.Bytes = c.Files+1, c.Bytes+n
-			return err
-		case info.Mode().Type() == fs.ModeSymlink:
-			target, err := root.Readlink(name)
-			hashString(sum, target)
-			return err
-		}
-		return nil
-	})
-	if err != nil {
-		return Content{}, fmt.Errorf("content: %w", err)
+		defer below.Close()
+		return d.addDirectory(ctx, below, path+"/")
 	}
-	c.SHA256 = [sha256.Size]byte(sum.Sum(nil))
-	return c, nil
+	return nil
 }
 
-// hashFile adds a file's content to sum, followed by its length, so that different trees cannot
-// produce the same hash input.
-func hashFile(ctx context.Context, root *os.Root, name string, sum hash.Hash) (int64, error) {
-	file, err := root.Open(name)
+// addFile adds a file's content, followed by its length, so that different trees cannot produce the
+// same hash input.
+func (d *treeDigest) addFile(ctx context.Context, dir *os.Root, name string, size int64) error {
+	file, err := dir.Open(name)
 	if err != nil {
-		return 0, err
+		return err
 	}
 	defer file.Close()
+	if d.format == portableDigest && size >= minSparseDigestSize {
+		blocks, err := digestBlocks(ctx, file, size, func(at int64) int64 { return findNextData(file, at, size) })
+		hashString(d.sum, string(blocks.SHA256[:]))
+		hashInt(d.sum, size)
+		return err
+	}
 	stop := context.AfterFunc(ctx, func() { _ = file.Close() })
 	defer stop()
-	n, err := io.Copy(sum, file)
+	n, err := io.Copy(d.sum, file)
 	if ctx.Err() != nil {
 		err = context.Cause(ctx)
 	}
-	hashInt(sum, n)
-	return n, err
+	hashInt(d.sum, n)
+	return err
+}
+
+// findNextData returns the first chunk from an offset on that may have data.
+func findNextData(file *os.File, at, size int64) int64 {
+	switch next, err := file.Seek(at, unix.SEEK_DATA); {
+	case errors.Is(err, unix.ENXIO):
+		return size
+	case err == nil:
+		return max(at, next/volumeReadSize*volumeReadSize)
+	}
+	return at // Reading the chunk is always correct, and repeats a real error.
 }
 
 func hashString(sum hash.Hash, text string) {

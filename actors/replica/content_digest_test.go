@@ -2,6 +2,7 @@ package replica
 
 import (
 	"bytes"
+	"errors"
 	"os"
 	"path/filepath"
 	"testing"
@@ -27,7 +28,7 @@ func TestVolumeDigestIgnoresZeros(t *testing.T) {
 		if err := f.Truncate(size); err != nil {
 			t.Fatal(err)
 		}
-		c, err := digestContent(t.Context(), path)
+		c, err := digestContent(t.Context(), path, portableDigest)
 		if err != nil || c.Bytes != size || c.Files != 1 {
 			t.Fatalf("%+v, %v", c, err)
 		}
@@ -52,5 +53,28 @@ func TestVolumeDigestIgnoresZeros(t *testing.T) {
 		if other.SHA256 == want.SHA256 {
 			t.Errorf("a disk %s has the same digest", name)
 		}
+	}
+}
+
+func TestPortableDigestOfFiles(t *testing.T) {
+	digest := func(size, dataAt int64, zeros int) Content {
+		dir := filepath.Join(t.TempDir(), "caf\xe9")
+		mustSucceed(t, os.Mkdir(dir, 0o700))
+		file, err := os.Create(filepath.Join(dir, "sparse"))
+		mustSucceed(t, err)
+		defer file.Close()
+		_, err = file.WriteAt(append(make([]byte, zeros), 1), dataAt-int64(zeros))
+		mustSucceed(t, errors.Join(err, file.Truncate(size)))
+		c, err := digestContent(t.Context(), filepath.Dir(dir), portableDigest)
+		mustSucceed(t, err)
+		return c
+	}
+	const size = 1 << 40 // The test would time out if it read the holes.
+	want := digest(size, 1<<30, 0)
+	if digest(size, 1<<30, 1<<20) != want {
+		t.Error("zeros differ from a hole")
+	}
+	if digest(size, 1<<30+1, 0).SHA256 == want.SHA256 || digest(size+1, 1<<30, 0).SHA256 == want.SHA256 {
+		t.Error("different files have the same digest")
 	}
 }

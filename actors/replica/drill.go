@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
+	"errors"
 	"fmt"
 	"strings"
 	"time"
@@ -252,6 +253,7 @@ func (d *drillRun) cloneStandbyAndCompareData(ctx context.Context, startedAt tim
 		return result, fmt.Errorf("replica %s: has no sync point: %w", d.standby.ID, cairn.ErrPrecondition)
 	}
 	defer d.Actor.pinSnapshot(d.standby.ID, result.Snapshot)()
+	format := digestFormatOf(d.Actor.cfg.Viewer.View())
 	reading, ctx := errgroup.WithContext(ctx)
 	// Start reading the active replica first: it may prune the sync point as soon as the standby
 	// has a newer one.
@@ -262,7 +264,7 @@ func (d *drillRun) cloneStandbyAndCompareData(ctx context.Context, startedAt tim
 	reading.Go(func() error {
 		root, err := d.cloneStandbyAndProbeExport(ctx, startedAt, &result)
 		if err == nil {
-			result.Content, err = digestContent(ctx, root)
+			result.Content, err = digestContent(ctx, root, format)
 			d.readErr = err
 		}
 		return wrapError("clone", err)
@@ -346,8 +348,8 @@ func (d *drillRun) deleteClone(ctx context.Context) error {
 	return wrapError("delete the clone (will be retried)", err)
 }
 
-// Content returns the digest of a snapshot of a local active replica. A standby's node requests it
-// during a drill.
+// Content returns the digest of a snapshot of a local replica. A standby's node requests it during a
+// drill or a comparison.
 func (a *Actor) Content(ctx context.Context, id cairn.ReplicaID, snap cairn.SnapshotID) (Content, error) {
 	defer a.pinSnapshot(id, snap)()
 	row := a.cfg.Viewer.View().Replica(id)
@@ -364,19 +366,23 @@ func (a *Actor) Content(ctx context.Context, id cairn.ReplicaID, snap cairn.Snap
 	}
 	for _, s := range object.Snapshots {
 		if s.ID == snap && s.Ready {
-			return digestSnapshot(ctx, pool, object, s)
+			content, err := digestSnapshot(ctx, pool, object, s, digestFormatOf(a.cfg.Viewer.View()))
+			if isCorruptionError(err) && !errors.Is(err, cairn.ErrCorrupt) { // An errno does not reach another node.
+				err = fmt.Errorf("%w: %w", err, cairn.ErrCorrupt)
+			}
+			return content, err
 		}
 	}
 	return Content{}, fmt.Errorf("snapshot %s: was replaced by a newer one meanwhile; try again: %w", snap, cairn.ErrUnavailable)
 }
 
 // digestSnapshot returns the digest of a snapshot's content.
-func digestSnapshot(ctx context.Context, pool drivers.Pool, object drivers.Object, s drivers.SnapshotObject) (c Content, err error) {
+func digestSnapshot(ctx context.Context, pool drivers.Pool, object drivers.Object, s drivers.SnapshotObject, format digestFormat) (c Content, err error) {
 	err = withOpenSnapshot(ctx, pool, object, s.ID, nil, func(volume drivers.VolumeReader) error {
 		if volume != nil {
 			c, err = digestVolumeReader(ctx, volume)
 		} else {
-			c, err = digestContent(ctx, s.Root)
+			c, err = digestContent(ctx, s.Root, format)
 		}
 		return err
 	})

@@ -34,7 +34,7 @@ func TestDirectWritesKeepDigestOfLayeredSnapshot(t *testing.T) {
 	}
 	write(1, 1000)
 	write(2, 5<<20+5000)
-	want, err := digestContent(ctx, object.Root)
+	want, err := digestContent(ctx, object.Root, portableDigest)
 	check(err)
 	snapshot, err := pool.CaptureSnapshot(ctx, drivers.CaptureSpec{
 		SnapshotRequest: drivers.SnapshotRequest{Replica: "v", Epoch: 1, Snapshot: "s"}, Exclusive: true,
@@ -43,7 +43,7 @@ func TestDirectWritesKeepDigestOfLayeredSnapshot(t *testing.T) {
 	check(err)
 	check(volume.PrepareWrites(ctx, pool, object))
 	write(3, 100_000)
-	if got, err := digestSnapshot(ctx, pool, object, snapshot); err != nil || got != want {
+	if got, err := digestSnapshot(ctx, pool, object, snapshot, portableDigest); err != nil || got != want {
 		t.Errorf("digest of the snapshot: %v, %v; want %v", got, err, want)
 	}
 }

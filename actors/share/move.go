@@ -35,6 +35,6 @@ func (p *planner) planMove() {
 	case cooldown > 0 && p.view.StepOf(move) == fsm.MovePromotes:
 		p.replanAfter(cooldown)
 	default:
-		p.addStep(AdvanceMove, &fsm.AdvanceMove{Node: p.Node, Share: move.Share, Move: move.ID, Promotion: cairn.TaskID(p.NewID())})
+		p.addStep(AdvanceMove, &fsm.AdvanceMove{Node: p.Node, Share: move.Share, Move: move.ID, Promotion: cairn.TaskID(p.NewID()), VerifiesFirst: p.verifiesFirst()})
 	}
 }

@@ -23,6 +23,9 @@ const (
 	AdvanceMove    Action = "advance move"
 	Purge          Action = "purge"
 	ExpireTask     Action = "cancel overdue task"
+	// Scrub and FinishVerification belong to a removal or retype that verifies the data first.
+	Scrub              Action = "scrub"
+	FinishVerification Action = "finish verification"
 	// Drain promotes a standby to take the share off a draining node. It is subject to a
 	// cluster-wide concurrency limit.
 	Drain Action = "drain"
@@ -87,6 +90,7 @@ type Input struct {
 	// Timeout is the timeout of a planned promotion. The default is PromotionTimeout.
 	Timeout   time.Duration
 	Telemetry Telemetry // Telemetry holds data that only the leader has. It is used only if Runner is ByLimiter.
+	CanVerify bool      // See Actor.CanVerify.
 }
 
 // Decision is the result of Plan.
@@ -117,6 +121,7 @@ func Plan(view *fsm.View, share *cairn.Share, in Input) Decision {
 		p.planRecycleBinPurge()
 		p.planSnapshots()
 		p.planLeaseExpiry()
+		p.planVerification()
 		p.planSurplusRemoval()
 		p.planMove() // Plan the move last, because its promotion locks the share.
 		p.Long = longRunningSteps(view, share)

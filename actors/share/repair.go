@@ -63,7 +63,7 @@ func (p *planner) recordDelay(trigger string, d policy.Delay) bool {
 // planSurplusRemoval plans to remove a replica that a rebuild had to retain, once it is known to
 // have no unique data.
 func (p *planner) planSurplusRemoval() {
-	if p.view.SurplusStandby(p.share) != nil {
-		p.addStep(AdvanceMove, &fsm.AdvanceMove{Node: p.Node, Share: p.share.ID, Move: p.view.Move(p.share.ID).ID})
+	if r := p.view.SurplusStandby(p.share); r != nil && p.view.CheckVerified(p.share, r) == nil {
+		p.addStep(AdvanceMove, &fsm.AdvanceMove{Node: p.Node, Share: p.share.ID, Move: p.view.Move(p.share.ID).ID, VerifiesFirst: p.verifiesFirst()})
 	}
 }

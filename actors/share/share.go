@@ -47,6 +47,9 @@ type Actor struct {
 	// ConfirmSurvivors fails unless the nodes of the replicas confirm their data. It may be nil if no
 	// share has several replicas.
 	ConfirmSurvivors func(context.Context, *fsm.View, []fsm.Survivor) error
+	// CanVerify is set if the nodes run a replica.Comparer and a replica.Scrubber. A move then verifies
+	// the data before it discards a replica.
+	CanVerify bool
 
 	taskAges Stopwatch
 	running  sync.Map // Maps cairn.ShareID to *runningStep.
@@ -91,7 +94,7 @@ func (a *Actor) Reconcile(ctx context.Context, id string) (actors.Outcome, error
 }
 
 func (a *Actor) planShare(view *fsm.View, id string) Decision {
-	share, in := view.Share(cairn.ShareID(id)), Input{Node: a.Node, Now: a.Now(), NewID: a.NewID}
+	share, in := view.Share(cairn.ShareID(id)), Input{Node: a.Node, Now: a.Now(), NewID: a.NewID, CanVerify: a.CanVerify}
 	var task *cairn.Task
 	if isActiveOn(view, share, a.Node) {
 		task = view.Task(share.ID)

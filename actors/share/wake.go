@@ -37,6 +37,7 @@ func mayPlanCommands(v *fsm.View, s *cairn.Share, node cairn.NodeID) bool {
 		fsm.IsReplicating(v.Task(s.ID)) ||
 		len(v.ImportsAndExportsOf(s)) > 0 ||
 		v.SurplusStandby(s) != nil ||
+		v.HasVerification(s.ID) || len(v.VerifiedTasks(s)) > 0 ||
 		HasRunningMove(v, s, node)
 }
 
@@ -78,11 +79,11 @@ func affectedShares(v *fsm.View, node cairn.NodeID, changes []fsm.Change) (share
 		case fsm.TableMoves, fsm.TableTasks:
 			shares = append(shares, cairn.ShareID(change.Key))
 		case fsm.TableRunningTasks:
-			if task := v.TaskByID(cairn.TaskID(change.Key)); task != nil && fsm.OperationOf(task.Kind).Runner == fsm.RunByShare {
+			if task := v.TaskByID(cairn.TaskID(change.Key)); task != nil && (fsm.OperationOf(task.Kind).Runner == fsm.RunByShare || v.HasVerification(task.Share)) {
 				shares = append(shares, task.Share)
 			}
 		case fsm.TableReplicas: // The next step of a move or backup depends on the replicas.
-			if r := v.Replica(cairn.ReplicaID(change.Key)); r != nil && (dependsOnReplicas(v.Move(r.Share)) || len(v.RunningBackupsOf(r.Share)) > 0) {
+			if r := v.Replica(cairn.ReplicaID(change.Key)); r != nil && (dependsOnReplicas(v.Move(r.Share)) || v.HasVerification(r.Share) || len(v.RunningBackupsOf(r.Share)) > 0) {
 				shares = append(shares, r.Share)
 			}
 		}

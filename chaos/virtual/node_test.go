@@ -205,7 +205,7 @@ func (p *process) newParts(logger *slog.Logger) assembly.Parts {
 	}
 	return assembly.Parts{
 		Exporters: exporters, Mounter: mounter{p}, ShareServers: servers, Checks: p.newChecks(), Publish: p.publish,
-		Boot: fmt.Sprint("boot-", p.boots), Now: p.now, NewID: p.world.newToken, FailoverTiming: scaledFailoverTiming(),
+		Boot: fmt.Sprint("boot-", p.boots), Now: p.now, NewID: p.world.newToken, FailoverTiming: scaledFailoverTiming(), Digest: p.world.digest,
 	}
 }
 

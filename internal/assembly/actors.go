@@ -57,6 +57,8 @@ type Parts struct {
 	// Used is failover.Config.Used.
 	Used           func(context.Context, *fsm.View, []*cairn.Replica) (map[cairn.ReplicaID]int64, error)
 	FailoverTiming failover.Timing
+	// Digest replaces replica.Comparer.Digest for pools whose snapshots have no files.
+	Digest func(context.Context, cairn.NodeID, cairn.ReplicaID, cairn.SnapshotID) (replica.Content, error)
 }
 
 // Scrub has the settings of replica.Scrubber. With the zero value, scrubs run only on request.
@@ -79,7 +81,7 @@ func (n *Node) Assemble(parts Parts) {
 	n.Ports = n.newPortChecker()
 	n.Waker = &wake.Dispatcher{
 		Node: n.self, Machine: n.Member.Machine(),
-		Sources:   []wake.Source{replica.KeysToWake, share.KeysToWake, group.KeysToWake, parts.ShareServers.KeysToWake},
+		Sources:   []wake.Source{replica.KeysToWake, replica.ComparisonKeysToWake, share.KeysToWake, group.KeysToWake, parts.ShareServers.KeysToWake},
 		Observers: []func(*fsm.View, []fsm.Change){parts.Tracer.Follow, n.Shares.Interrupt, parts.ShareServers.Interrupt},
 		Wake: func(key actors.Key) {
 			n.Replicas.Interrupt(n.Member.View(), cairn.ReplicaID(key.ID))
@@ -120,14 +122,26 @@ func (n *Node) assembleReplicas() {
 	n.Locker = &replica.Locker{Actor: n.Replicas, Wake: n.Runtime.Wake}
 	n.status = &peer.Actors{Runtime: n.Runtime, Replicas: n.Replicas}
 	n.Runtime.Handle(cairn.KindReplica, parts.Tracer.Actor(cairn.KindReplica, n.track(cairn.LoopReconcile, CopyLimit, n.Replicas), n.shareOfReplica))
+	n.Runtime.Handle(replica.KindComparison, &replica.Comparer{Actor: n.Replicas, Digest: n.digest})
 	n.Runtime.Handle(cairn.KindPool, n.track(cairn.LoopSweep, sweepLimit, &replica.Sweeper{Actor: n.Replicas, Wake: n.Runtime.Wake}))
+}
+
+// digest implements replica.Comparer.Digest.
+func (n *Node) digest(ctx context.Context, node cairn.NodeID, id cairn.ReplicaID, snap cairn.SnapshotID) (replica.Content, error) {
+	switch {
+	case n.parts.Digest != nil:
+		return n.parts.Digest(ctx, node, id, snap)
+	case node == n.self:
+		return n.Replicas.Content(ctx, id, snap)
+	}
+	return n.client.Content(ctx, node, id, snap)
 }
 
 // assembleShares creates the actors of shares, groups and share servers.
 func (n *Node) assembleShares() {
 	n.Shares = &share.Actor{
 		Node: n.self, Viewer: n.Member, Applier: n.Member, Now: n.parts.Now, NewID: n.parts.NewID, Patience: n.config.Patience,
-		ConfirmSurvivors: n.status.ConfirmFunc(n.Member, n.self),
+		ConfirmSurvivors: n.status.ConfirmFunc(n.Member, n.self), CanVerify: true,
 	}
 	n.Shares.Workers = map[share.Action]share.Worker{share.Import: n.Shares.Importer(n.Locker.ReceiveVolume)}
 	n.Runtime.Handle(share.KindWork, n.Shares.LongStepActor())

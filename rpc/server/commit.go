@@ -133,6 +133,11 @@ func (s *Server) confirmSurvivors(ctx context.Context, v *fsm.View, meta fsm.Met
 	return s.cfg.ConfirmSurvivors(ctx, v, survivors)
 }
 
+// verifiesFirst reports whether a removal or retype must verify the data that remains.
+func (s *Server) verifiesFirst(v *fsm.View) bool {
+	return s.cfg.CanVerify && v.CommandVersion() >= fsm.VerificationVersion
+}
+
 // viewWithChange returns a state that includes the change, even if it was a dry run. The response
 // can then show what the state machine would choose, such as a segment.
 func (s *Server) viewWithChange(ctx context.Context, out outcome) (*fsm.View, error) {

@@ -226,6 +226,8 @@ func remediationAdvice(c cairn.Condition) string {
 		return "check the pool's disks and free space; replace its replica or delete the snapshot, and scrub the volume: cairn replica list " + target
 	case cairn.ReasonOrphanedReplica:
 		return "an administrator can manage the orphan to read its data, or delete it with cairn pool delete-object; for the manage command: cairn pool list --unmanaged"
+	case cairn.ReasonScheduleMissed:
+		return "change its type, or give it a schedule of its own: cairn share set --help"
 	case cairn.ReasonReplicasDiffer:
 		return "check the disks of its pools, and decide which replica to retain: cairn why " + target
 	case cairn.LoopScrub.Reason():

@@ -98,6 +98,9 @@ func replicaRemovalNotes(v *fsm.View, share *cairn.Share, removed cairn.ReplicaI
 // formerMirrorNotes warns of the time after a retype in which a volume's mirrors are copied again.
 func formerMirrorNotes(v *fsm.View, id cairn.ShareID) []string {
 	replicas := slices.Collect(v.ReplicasOf(id))
+	if next := v.NextType(id); next != nil && next.Replication != cairn.ReplicationNone && len(replicas) > 1 {
+		return []string{fmt.Sprintf("%s: after a scrub, its mirrors are deleted and copied again; until the first is in sync, new writes have no second copy", v.Share(id).Ref())}
+	}
 	if !slices.ContainsFunc(replicas, func(r *cairn.Replica) bool {
 		return r.Want.Discard && r.Want.Presence == cairn.Present && r.Corrupt.Healthy()
 	}) {
@@ -113,7 +116,7 @@ func formerMirrorNotes(v *fsm.View, id cairn.ShareID) []string {
 // retainedMirrorNotes warns that a retype to a synchronous type with one replica removes no mirror.
 func retainedMirrorNotes(v *fsm.View, id cairn.ShareID) []string {
 	share := v.Share(id)
-	if share == nil || v.MirrorSet(id) == nil || v.CountReplicas(share) < 2 {
+	if share == nil || v.MirrorSet(id) == nil || v.NextType(id) != nil || v.CountReplicas(share) < 2 {
 		return nil
 	}
 	if t := v.Type(share.Type); t.Replication != cairn.ReplicationSync || t.DefaultReplicas() > 1 {

@@ -118,6 +118,9 @@ func (s *Server) commitReplicaCommand(ctx context.Context, m *pb.Mutation, share
 			if _, isResync := cmd.(*fsm.ResyncReplica); isResync && isMirror(v, row) && row.Corrupt.Healthy() {
 				return nil, fmt.Errorf("%s: is replicated synchronously, and its mirrors catch up by themselves; to copy one in full, replace it: %w", found.Ref(), cairn.ErrNotSupported)
 			}
+			if removal, ok := cmd.(*fsm.RemoveReplica); ok {
+				removal.VerifiesFirst = s.verifiesFirst(v)
+			}
 			return cmd, nil
 		},
 		replay: func(id string) fsm.Command { return command(cairn.ReplicaID(id)) },

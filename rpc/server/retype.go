@@ -34,7 +34,7 @@ func (s *shareService) RetypeShare(ctx context.Context, req *pb.RetypeShareReque
 			retyped := *share
 			retyped.Type = shareType.Name
 			backupNotes = endedBackupNotes(v, share, &retyped, share.Ref().String())
-			c := &fsm.RetypeShare{Share: share.ID, Type: shareType.Name, AnyType: anyType}
+			c := &fsm.RetypeShare{Share: share.ID, Type: shareType.Name, AnyType: anyType, VerifiesFirst: s.verifiesFirst(v)}
 			if fsm.NeedsConversion(share, shareType) {
 				c.Task, c.To.ID, response.Why, response.Outage = task, replica, conversionReason, describeConversion(v, share, shareType)
 				return c, s.planConversion(v, share, shareType, req, c)

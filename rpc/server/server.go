@@ -166,6 +166,8 @@ type Config struct {
 	// ConfirmSurvivors fails unless the nodes of the replicas confirm their data. It may be nil if no
 	// share has several replicas.
 	ConfirmSurvivors func(context.Context, *fsm.View, []fsm.Survivor) error
+	// CanVerify is set if the nodes compare and scrub replicas. Removals and retypes then wait for that.
+	CanVerify bool
 	// ListClients queries a node for its connected clients. May be nil.
 	ListClients func(context.Context, cairn.NodeID) ([]*peerv1.Client, error)
 	// MirrorStates queries a node for the mirrors of its primaries. May be nil.

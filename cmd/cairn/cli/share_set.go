@@ -123,6 +123,9 @@ func (r *runner) retypeShare(ctx context.Context, name string, in *pb.RetypeShar
 	if err != nil {
 		return err
 	}
+	if err := r.waitForScrubOfRetype(ctx, resp); err != nil {
+		return err
+	}
 	share := resp.GetShare()
 	switch isDryRun := r.printIfDryRun("change %s to type %s", shareRef(share), in.GetType()); {
 	case resp.GetPool() == "" && resp.GetTask().GetState() == string(cairn.TaskRunning):
@@ -146,6 +149,28 @@ func (r *runner) retypeShare(ctx context.Context, name string, in *pb.RetypeShar
 		r.warnIfTypeFailsOver(ctx, share, in.GetType(), in.GetMutation().GetDryRun())
 	}
 	return r.print(shareView.newRowResult(share))
+}
+
+// waitForScrubOfRetype updates resp if the scrub before a retype ends within half of the timeout.
+// Scripts expect a volume to have its new type when the command returns.
+func (r *runner) waitForScrubOfRetype(ctx context.Context, resp *pb.RetypeShareResponse) error {
+	if resp.GetTask().GetStep() != cairn.StepVerifying {
+		return nil
+	}
+	bounded, cancel := context.WithTimeout(ctx, cmp.Or(r.flags.timeout, responseTimeout)/2)
+	defer cancel()
+	task, err := r.waitWithProgress(bounded, shareRef(resp.GetShare()), func(ctx context.Context, progress func(*pb.Task)) (*pb.Task, error) {
+		return r.client.WaitTask(ctx, resp.GetTask(), progress)
+	})
+	if err != nil && bounded.Err() != nil && ctx.Err() == nil {
+		return nil // The caller reports that the task continues.
+	}
+	if err != nil {
+		return err
+	}
+	current, err := r.GetShare(ctx, &pb.GetShareRequest{Share: resp.GetShare().GetId()})
+	resp.Share, resp.Task.State = current.GetShare(), task.GetState()
+	return err
 }
 
 // convertShare performs a retype that interrupts the clients, after it has announced that.

@@ -129,6 +129,8 @@ func (r *runner) describeTaskFailure(ref string, t *pb.Task) string {
 		return why + "; the deletion ends when the node is back or removed"
 	case name == "":
 		return why + "; Cairn keeps trying, see: " + r.suggestCommand("cairn task list --running")
+	case t.GetStep() == string(fsm.MoveRemoves) && t.GetFault().GetCode() == string(cairn.FaultCorrupt):
+		return why + "; see: " + r.suggestCommand("cairn replica list %s", share)
 	case t.GetStep() == stepAwaitingCutOver:
 		return "promote: " + why + "; the move is held; to try again, an operator can run: " + r.suggestCommand("cairn %s move %s --cut-over", noun, name)
 	case kind == cairn.TaskMove || kind == cairn.TaskRetype:

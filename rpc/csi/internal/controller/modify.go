@@ -121,7 +121,11 @@ func (s *Service) setReplicas(ctx context.Context, share *pb.Share, count int) e
 
 func (s *Service) removeReplicas(ctx context.Context, share *pb.Share, replicas []*pb.Replica) error {
 	for _, surplus := range slices.Backward(replicas) {
-		if _, err := s.Cluster.API().Replicas().RemoveReplica(ctx, &pb.RemoveReplicaRequest{Share: share.GetId(), Replica: surplus.GetId()}); err != nil {
+		removed, err := s.Cluster.API().Replicas().RemoveReplica(ctx, &pb.RemoveReplicaRequest{Share: share.GetId(), Replica: surplus.GetId()})
+		if err == nil && removed.GetTask().GetStep() == cairn.StepVerifying { // The removal can still fail.
+			err = s.waitFor(ctx, removed.GetTask())
+		}
+		if err != nil {
 			return err
 		}
 	}
