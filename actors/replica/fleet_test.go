@@ -25,6 +25,8 @@ type fleet struct {
 	testing.TB
 	*testState
 	nodes map[cairn.NodeID]*fleetNode
+	// canVerify makes moves wait for a Comparer, which the test must run.
+	canVerify bool
 	// elapsed is the fake time since the start. It is atomic because a drill reads the clock
 	// concurrently.
 	elapsed atomic.Int64

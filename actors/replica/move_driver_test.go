@@ -31,6 +31,38 @@ func TestCrashSweepOfMoveToBtrfs(t *testing.T) {
 	runInMountNamespace(t, func(t *testing.T) { sweepMoveCrashPoints(t, newDirDisks, newBtrfsDisks, 12) })
 }
 
+// TestMoveFindsNoDifferenceBetweenDrivers checks that no driver adds or omits what a digest covers.
+func TestMoveFindsNoDifferenceBetweenDrivers(t *testing.T) {
+	t.Parallel()
+	for name, disks := range map[string][2]func(*testing.T) *testDisks{
+		"dir to zfs": {newDirDisks, newSimulatedZFSDisks},
+		"zfs to dir": {newSimulatedZFSDisks, newDirDisks},
+	} {
+		t.Run(name, func(t *testing.T) {
+			c := newCopyFleet(t, newMixedDisks(t, disks[0], disks[1]))
+			c.canVerify = true
+			c.mustApply(t, &fsm.MoveShare{Share: fleetShare, Task: "m1", From: "r1", To: fsm.Placement{ID: "r2", Pool: "node-2/data"}})
+			comparer := &Comparer{Actor: c.nodes["node-1"].actor, Digest: func(ctx context.Context, node cairn.NodeID, id cairn.ReplicaID, snap cairn.SnapshotID) (Content, error) {
+				return c.nodes[node].actor.Content(ctx, id, snap)
+			}}
+			for range 5 {
+				c.advanceOneSyncInterval()
+			}
+			if old := c.View().Replica("r1"); old == nil || !c.View().IsComparing(old) {
+				t.Fatalf("the old replica is not being compared: %+v", old)
+			}
+			for range 4 {
+				_, err := comparer.Reconcile(t.Context(), "r1")
+				mustSucceed(t, err)
+				c.advanceOneSyncInterval()
+			}
+			if move := c.View().Move(fleetShare); move.State != cairn.TaskSucceeded {
+				t.Errorf("the move is %s: %+v", move.State, c.View().Replica("r1"))
+			}
+		})
+	}
+}
+
 // newMixedDisks returns disks that use from on the first node and to on the second.
 func newMixedDisks(t *testing.T, from, to func(*testing.T) *testDisks) *testDisks {
 	first, second := from(t), to(t)

@@ -17,7 +17,7 @@ import (
 
 // newShareActor returns the share actor of a node, which advances moves.
 func (f *fleet) newShareActor(m *fleetNode) *share.Actor {
-	return &share.Actor{Node: m.id, Viewer: m.viewer, Applier: moveCheckingApplier{f}, ConfirmSurvivors: f.confirmSurvivors, Now: f.now, NewID: func() string { return fmt.Sprint("minted-", f.index) }}
+	return &share.Actor{Node: m.id, Viewer: m.viewer, Applier: moveCheckingApplier{f}, ConfirmSurvivors: f.confirmSurvivors, CanVerify: f.canVerify, Now: f.now, NewID: func() string { return fmt.Sprint("minted-", f.index) }}
 }
 
 // moveCheckingApplier checks the disks when a move starts to delete its source. The target must
