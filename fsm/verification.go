@@ -206,6 +206,12 @@ func (v *View) HasVerification(id cairn.ShareID) bool {
 	return false
 }
 
+// HasPostponedRemoval reports whether a user's removal of the replica waits for its verification.
+func (v *View) HasPostponedRemoval(r *cairn.Replica) bool {
+	removal := cairn.Task{Kind: cairn.TaskRemoveReplica, Share: r.Share, Subject: string(r.ID)}
+	return r.Verification.StartedAt != 0 && firstRow(scanIndex(v.running, runningByOwner, runningTaskKey(&removal))) != nil
+}
+
 // NeedsScrub reports whether a verification waits for a scrub that can start now. It may replace a
 // scheduled scrub, which started too early, but not one that a user waits for.
 func (v *View) NeedsScrub(s *cairn.Share) bool {

@@ -168,7 +168,7 @@ func replicaPB(v *fsm.View, r *cairn.Replica) *pb.Replica {
 	_, pool := r.Pool.Split()
 	out := &pb.Replica{
 		Id: string(r.ID), Node: nodeName(v, r.Node), Pool: pool, State: string(r.DisplayState()), Async: r.IsAsync, Epoch: r.Epoch, Settled: r.Settled(), Fault: faultPB(r.Have.Fault),
-		Locations: exportLocationsPB(standbyExportLocations(r)), Annotations: r.Annotations, CreatedAt: formatTimestamp(r.CreatedAt), Status: string(replicaStatus(r)),
+		Locations: exportLocationsPB(standbyExportLocations(r)), Annotations: r.Annotations, CreatedAt: formatTimestamp(r.CreatedAt), Status: string(replicaStatus(v, r)),
 	}
 	if node := v.Node(r.Node); node != nil {
 		out.Zone = node.Zone
@@ -179,10 +179,11 @@ func replicaPB(v *fsm.View, r *cairn.Replica) *pb.Replica {
 	return out
 }
 
-// replicaStatus reports a replica as creating until its pool has it.
-func replicaStatus(r *cairn.Replica) cairn.Status {
+// replicaStatus reports a replica as creating until its pool has it, and as deleting from the request
+// for its removal on.
+func replicaStatus(v *fsm.View, r *cairn.Replica) cairn.Status {
 	switch {
-	case r.Want.Presence == cairn.Absent || r.Want.Presence == cairn.Released:
+	case r.Want.Presence == cairn.Absent || r.Want.Presence == cairn.Released || v.HasPostponedRemoval(r):
 		return cairn.StatusDeleting
 	case r.Have.Presence != cairn.Present:
 		return cairn.StatusCreating
