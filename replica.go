@@ -44,8 +44,8 @@ type Replica struct {
 const StepVerifying = "verifying"
 
 // Verification proves that a standby is not the only good copy of its share. For a synchronous
-// volume, a scrub does that, and only StartedAt is set. Any other standby compares its snapshots and
-// its newest sync point with those of the active replica.
+// volume, a scrub does that, and only StartedAt is set. Any other standby compares its newest
+// snapshots and sync point with those of the active replica.
 type Verification struct {
 	// StartedAt is in Unix nanoseconds, or 0 if no removal waits.
 	StartedAt int64

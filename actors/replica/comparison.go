@@ -27,6 +27,9 @@ const (
 	maxComparisons = 2
 	// comparisonPollInterval is how soon a comparison notices a free slot, or that it is obsolete.
 	comparisonPollInterval = time.Second
+	// maxComparedSnapshotBytes limits the total size of the snapshots that are compared. Each is read
+	// completely, so a move of 4 TiB with 31 snapshots would otherwise take days.
+	maxComparedSnapshotBytes = 1 << 40
 	// A failure is reported from this many in a row, because a sync point can expire at any time.
 	comparisonFailuresToReport = 3
 )
@@ -165,13 +168,25 @@ func findNextSnapshotToCompare(v *fsm.View, standby, active *cairn.Replica) *cai
 	if standby.Verification.Against == active.ID {
 		last = standby.Verification.Snapshot
 	}
-	pending := slices.DeleteFunc(slices.Collect(v.SnapshotsOf(standby.Share)), func(s *cairn.Snapshot) bool {
-		return s.ID <= last || s.Order >= standby.Verification.NextOrder || !isOnBoth(v, s.ID, standby, active)
+	shared := slices.DeleteFunc(slices.Collect(v.SnapshotsOf(standby.Share)), func(s *cairn.Snapshot) bool {
+		return s.Order >= standby.Verification.NextOrder || !isOnBoth(v, s.ID, standby, active)
 	})
+	pending := slices.DeleteFunc(newestWithin(shared, maxComparedSnapshotBytes), func(s *cairn.Snapshot) bool { return s.ID <= last })
 	if len(pending) == 0 {
 		return nil
 	}
 	return slices.MinFunc(pending, func(a, b *cairn.Snapshot) int { return cmp.Compare(a.ID, b.ID) })
+}
+
+// newestWithin returns the newest snapshots whose sizes add up to at most limit.
+func newestWithin(snapshots []*cairn.Snapshot, limit int64) []*cairn.Snapshot {
+	slices.SortFunc(snapshots, func(a, b *cairn.Snapshot) int { return cmp.Compare(b.Order, a.Order) })
+	for i, s := range snapshots {
+		if limit -= s.Size; limit < 0 {
+			return snapshots[:i]
+		}
+	}
+	return snapshots
 }
 
 func isOnBoth(v *fsm.View, snap cairn.SnapshotID, a, b *cairn.Replica) bool {

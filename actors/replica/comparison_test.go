@@ -80,3 +80,25 @@ func TestComparisonBeforeRemoval(t *testing.T) {
 		})
 	}
 }
+
+func TestOnlyNewestSnapshotsAreCompared(t *testing.T) {
+	for name, test := range map[string]struct {
+		size int64
+		want string
+	}{
+		"small":     {1 << 30, "cba"},
+		"two fit":   {maxComparedSnapshotBytes / 2, "cb"},
+		"none fits": {4 << 40, ""},
+	} {
+		t.Run(name, func(t *testing.T) {
+			all := []*cairn.Snapshot{{ID: "b", Order: 2, Size: test.size}, {ID: "c", Order: 3, Size: test.size}, {ID: "a", Order: 1, Size: test.size}}
+			var got strings.Builder
+			for _, s := range newestWithin(all, maxComparedSnapshotBytes) {
+				got.WriteString(string(s.ID))
+			}
+			if got.String() != test.want {
+				t.Errorf("got %q, want %q", &got, test.want)
+			}
+		})
+	}
+}

@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/drivers/tree"
 	"github.com/cairn-storage/cairn/fsm"
 	"github.com/cairn-storage/cairn/internal/block/volume"
 )
@@ -70,12 +71,12 @@ func digestContent(ctx context.Context, path string, format digestFormat) (Conte
 		return Content{}, fmt.Errorf("content: %w", err)
 	}
 	defer root.Close()
-	tree := treeDigest{format: format, sum: sha256.New()}
-	if err := tree.addDirectory(ctx, root, ""); err != nil {
+	digest := treeDigest{format: format, sum: sha256.New()}
+	if err := digest.addDirectory(ctx, root, ""); err != nil {
 		return Content{}, fmt.Errorf("content: %w", err)
 	}
-	tree.SHA256 = [sha256.Size]byte(tree.sum.Sum(nil))
-	return tree.Content, nil
+	digest.SHA256 = [sha256.Size]byte(digest.sum.Sum(nil))
+	return digest.Content, nil
 }
 
 // treeDigest hashes a tree in lexical order. fs.WalkDir would reject names that are not UTF-8.
@@ -145,7 +146,11 @@ func (d *treeDigest) addFile(ctx context.Context, dir *os.Root, name string, siz
 	}
 	defer file.Close()
 	if d.format == portableDigest && size >= minSparseDigestSize {
-		blocks, err := digestBlocks(ctx, file, size, func(at int64) int64 { return findNextData(file, at, size) })
+		nextData := func(at int64) int64 { return findNextData(file, at, size) }
+		if tree.HasFalseHoles(file) {
+			nextData = func(at int64) int64 { return at }
+		}
+		blocks, err := digestBlocks(ctx, file, size, nextData)
 		hashString(d.sum, string(blocks.SHA256[:]))
 		hashInt(d.sum, size)
 		return err
