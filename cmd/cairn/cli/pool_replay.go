@@ -69,6 +69,9 @@ func formatReplayed(replicas []node.ReplayedReplica) []byte {
 
 func listLostWrites(replicas []node.ReplayedReplica) (rows [][]string) {
 	for _, r := range replicas {
+		if r.Loss == nil {
+			continue
+		}
 		for _, lost := range r.Loss.Blocks {
 			rows = append(rows, []string{r.Name, r.Path, fmt.Sprintf("%d-%d", lost.Start, lost.End-1)})
 		}

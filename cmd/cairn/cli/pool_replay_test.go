@@ -12,7 +12,7 @@ import (
 func TestReplayListsLostWrites(t *testing.T) {
 	replicas := []node.ReplayedReplica{
 		{Name: "p/intact", Path: "/a"},
-		{Name: "p/db", Path: "/b", Loss: mirror.ReplayLoss{Blocks: block.Ranges{{Start: 4096, End: 12288}}, HasUnknown: true}},
+		{Name: "p/db", Path: "/b", Loss: &mirror.ReplayLoss{Blocks: block.Ranges{{Start: 4096, End: 12288}}, HasUnknown: true}},
 	}
 	const want = `These bytes lack writes. Save this list, because the command cannot print it again.
 NAME  PATH  BYTES

@@ -26,7 +26,7 @@ type ReplayedReplica struct {
 	Written int64  // the bytes that the log had
 	Flush   uint64 // orders the last flushes within the term of History
 	History cairn.ReplicaHistory
-	Loss    mirror.ReplayLoss // of a forced replay
+	Loss    *mirror.ReplayLoss // nil unless a forced replay has lost writes
 }
 
 // ReplayLogs applies the write logs in the pools of a stopped node. It continues after a pool or
@@ -114,13 +114,16 @@ func replayPool(ctx context.Context, anyPool drivers.Pool, path string, forced [
 			r.History, _, err = volume.ReadHistory(ctx, pool, object)
 			r.History.IsPartial = r.History.IsPartial || isDamaged
 		}
-		if r.Written, r.Loss = result.Written, result.Loss; result.FlushTerm == r.History.Term {
+		if r.Written = result.Written; result.FlushTerm == r.History.Term {
 			r.Flush = result.Flush
+		}
+		if result.Loss.HasUnknown || len(result.Loss.Blocks) > 0 {
+			r.Loss = &result.Loss
 		}
 		if err != nil {
 			failures = append(failures, fmt.Errorf("replica %s: %w", id, err))
 		}
-		if err == nil || r.Loss.HasUnknown || len(r.Loss.Blocks) > 0 { // No later replay could list the loss.
+		if err == nil || r.Loss != nil { // No later replay could list the loss.
 			done = append(done, r)
 		}
 	}
