@@ -49,7 +49,8 @@ type inspections struct {
 	findings map[cairn.ReplicaID][]finding
 }
 
-// startIfDue calls inspect in the background. Info drives it, so a pool that only a tool has opened stays idle.
+// startIfDue calls inspect in the background. Info drives it, so a pool that only a tool has
+// opened stays idle.
 func (in *inspections) startIfDue(inspect func(context.Context)) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
