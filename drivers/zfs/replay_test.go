@@ -51,6 +51,7 @@ func runReplicaLifecycle(f *fixture, comment func(string)) {
 	try("snapshot that is there", nil, snapshot("r1", "s1"))
 	try("group snapshot", nil, func() error { return f.p.CreateGroupSnapshot(ctx, group) })
 	try("record the active role", nil, func() error { return f.p.RecordActive(ctx, "r1", 2) })
+	try("record the last use", nil, func() error { return f.p.WriteLastUse(ctx, "2026-01-02T03:04:05.000000006Z") })
 	try("revert past a newer snapshot", nil, func() error { return f.p.Revert(ctx, "r1", 2, "s1") })
 	try("revert to what lies aside", nil, func() error { return f.p.Revert(ctx, "r1", 2, "g1") })
 	try("revert", nil, func() error { return f.p.Revert(ctx, "r1", 2, "g1") })
