@@ -37,6 +37,40 @@ func (l *layer) findLost(ranges []Range) ([]Range, error) {
 	return lost, err
 }
 
+// Lost returns the parts of some ranges that are marked as lost, or lie beyond the end of their
+// layer's file. It reads no data.
+func (s *Snapshot) Lost(ranges block.Ranges) (lost block.Ranges, err error) {
+	s.v.reading.RLock()
+	defer s.v.reading.RUnlock()
+	if s.layer.isRetired.Load() {
+		return nil, nil
+	}
+	layers, err := s.layers()
+	if err != nil {
+		return nil, err
+	}
+	for i := 0; i < len(layers) && len(ranges) > 0; i++ {
+		var has block.Ranges
+		if has, ranges, err = layers[i].bits.split(ranges); err != nil {
+			return nil, err
+		} else if len(has) == 0 {
+			continue
+		}
+		marked, err := layers[i].findLost(has)
+		if err != nil {
+			return nil, err
+		}
+		var size int64 // A writer grows the file before it sets the bits.
+		if info, err := os.Stat(layers[i].path + blocksSuffix); err == nil {
+			size = info.Size()
+		} else if !errors.Is(err, os.ErrNotExist) {
+			return nil, err
+		}
+		lost = block.Union(lost, marked, has.Without(block.AppendRange(nil, Range{End: size / blockSize * blockSize})))
+	}
+	return lost, nil
+}
+
 // recordLost durably marks blocks that the layer has, or is about to get, as lost.
 func (v *Volume) recordLost(l *layer, lost []Range) error {
 	if len(lost) == 0 {

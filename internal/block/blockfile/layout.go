@@ -20,3 +20,15 @@ func (s PoolSnapshot) Unshared(other block.Snapshot, ranges block.Ranges) (block
 	theirs, _ := other.(PoolSnapshot)
 	return layered.Unshared(theirs.VolumeReader, ranges)
 }
+
+// Lost returns the parts of some ranges that the pool is known to lack. It cannot clone the snapshot
+// or revert to it then.
+func (s PoolSnapshot) Lost(ranges block.Ranges) (block.Ranges, error) {
+	layered, ok := s.VolumeReader.(interface {
+		Lost(block.Ranges) (block.Ranges, error)
+	})
+	if !ok {
+		return nil, nil
+	}
+	return layered.Lost(ranges)
+}

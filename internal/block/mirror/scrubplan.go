@@ -126,6 +126,17 @@ func (p *snapshotPlan) findUnshared(other block.Snapshot, ranges block.Ranges) b
 	return unshared
 }
 
+// findLost returns the ranges that the pool lacks, as far as it tells.
+func (p *snapshotPlan) findLost(ranges block.Ranges) (block.Ranges, error) {
+	pool, ok := p.from.files[0].(interface {
+		Lost(block.Ranges) (block.Ranges, error)
+	})
+	if !ok {
+		return nil, nil
+	}
+	return pool.Lost(ranges)
+}
+
 // findPiece returns the start of the first piece of a range that may need a check. If there is none, the
 // result is at or beyond the range's end.
 func (p *snapshotPlan) findPiece(ctx context.Context, at, end int64) (int64, error) {

@@ -56,6 +56,8 @@ type snapshotReply struct {
 	Repaired    int64
 	// Unrecorded has the blocks that differ from the base without a recorded change.
 	Unrecorded block.Ranges `json:",omitempty"`
+	// Lost has the blocks that the pool lacks. Spares serve reads of them, but no revert or clone.
+	Lost block.Ranges `json:",omitempty"`
 }
 
 // UnreadableSnapshotError means that a replica cannot open or check its copy of a snapshot.
@@ -171,6 +173,11 @@ func (s *snapshotStep) scrubWindow(start int64) error {
 		}
 		if err := s.repairPiece(piece, suspects); err != nil {
 			return err
+		}
+	}
+	for i, reply := range replies {
+		if id, lost := voterID(s.voters[i]), reply.Lost.Without(s.result.Unrepaired); len(lost) > 0 {
+			s.result.Damaged[id] = block.Union(s.result.Damaged[id], lost)
 		}
 	}
 	s.result.Next = max(next, start+snapshotWindow)
@@ -302,6 +309,10 @@ func (reply *snapshotReply) checkPiece(ctx context.Context, request *scrubReques
 			reply.Unrecorded = block.Union(reply.Unrecorded, unrecorded)
 		}
 		parts = block.Union(plan.blocksOf(ctx, piece), unrecorded)
+	}
+	// The reads below fail too if the pool cannot tell, and must go on to repair what they can.
+	if lost, err := plan.findLost(parts); err == nil {
+		reply.Lost = block.Union(reply.Lost, lost)
 	}
 	for _, part := range parts {
 		blocks, err := plan.from.inspectPaced(ctx, request, part.Len(), part.Start)
