@@ -149,7 +149,7 @@ func (s *backupService) RestoreBackup(ctx context.Context, req *pb.RestoreBackup
 	if planned, ok := out.cmd.(*fsm.StartRestore); ok && out.isDryRun {
 		out.cmd = &planned.Create
 		share, err := s.createdSharePB(out)
-		return &pb.RestoreBackupResponse{Share: share, Notes: slices.Concat(restoreSizeNotes(req, from, planned.Size), missingReplicaNotes(out, share), growthNotes(out, share, false))}, err
+		return &pb.RestoreBackupResponse{Share: share, Notes: slices.Concat(restoreSizeNotes(req, from, planned.Size), restoreTypeNotes(out.view, req, from), missingReplicaNotes(out, share), growthNotes(out, share, false))}, err
 	}
 	v, task, err := s.waitForBackupOrRestore(ctx, out, req.GetNoWait())
 	if err != nil {
@@ -161,7 +161,7 @@ func (s *backupService) RestoreBackup(ctx context.Context, req *pb.RestoreBackup
 	if v.Share(task.Share) != nil {
 		response.Share, err = lookUpSharePB(v, string(task.Share))
 		response.Notes = append(missingReplicaNotes(outcome{view: v}, response.GetShare()), growthNotes(outcome{view: v}, response.GetShare(), false)...)
-		response.Notes = append(restoreSizeNotes(req, from, task.Size), response.Notes...)
+		response.Notes = slices.Concat(restoreSizeNotes(req, from, task.Size), restoreTypeNotes(v, req, from), response.Notes)
 	}
 	return response, err
 }
@@ -242,6 +242,9 @@ func (s *backupService) startRestore(ctx context.Context, req *pb.RestoreBackupR
 			build: func(v *fsm.View) (fsm.Command, error) {
 				if old := v.OutdatedNodeNames(fsm.Version(start)); len(old) > 0 {
 					return nil, fmt.Errorf("restore: %s must be upgraded first; until then, restore with the client of release 0.2.0: %w", strings.Join(old, ", "), cairn.ErrUpgrade)
+				}
+				if req.GetType() == "" && mayBeOfLocalType(from) {
+					c.Share.Type = typeOfBackup(v, from)
 				}
 				cmd, err := s.planCreateShare(v, c)
 				if err != nil {
