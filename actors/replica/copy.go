@@ -96,21 +96,25 @@ func (c copier) copySnapshot(ctx context.Context) error {
 		return fmt.Errorf("no replica has the snapshot any more; delete the %s: %w", c.want.Share.Ref().Kind, cairn.ErrNotFound)
 	}
 	err := c.copyFrom(ctx, receiver, origin)
-	if !isVerifiable(c.view, origin, row.Want.Source) {
-		return err
-	}
+	isHopeless := errors.Is(err, errDamagedSource)
 	// The copy of that replica may be damaged.
 	for other := range c.view.ReplicasOf(origin.Share) {
-		if !errors.Is(err, cairn.ErrUnavailable) {
+		if !errors.Is(err, cairn.ErrUnavailable) || !isVerifiable(c.view, origin, row.Want.Source) {
 			break
 		}
 		canSend := FindCopySource(c.view, row, other.Node) != nil && c.view.Node(other.Node).State == cairn.NodeUp && !c.view.IsCrossDriver(other, row)
 		if other.Node != origin.Node && canSend {
 			err = c.copyFrom(ctx, receiver, other)
+			isHopeless = isHopeless && errors.Is(err, errDamagedSource)
 		}
+	}
+	if isHopeless {
+		return c.blockClone(err)
 	}
 	return err
 }
+
+var errDamagedSource = errors.New("the snapshot is damaged there (use another snapshot or a backup, or promote another replica of the source and clone again)")
 
 func (c copier) copyFrom(ctx context.Context, receiver drivers.Receiver, origin *cairn.Replica) error {
 	row := c.want.Replica
@@ -141,6 +145,9 @@ func (c copier) copyFrom(ctx context.Context, receiver drivers.Receiver, origin 
 	}
 	// The error concerns the source, not this replica. Do not wrap it, or its sentinel would be
 	// reported as this replica's fault.
+	if errors.Is(err, cairn.ErrCorrupt) {
+		return fmt.Errorf("node %s: %w: %v: %w", c.nodeName(origin.Node), errDamagedSource, err, cairn.ErrUnavailable)
+	}
 	return fmt.Errorf("node %s: %v: %w", c.nodeName(origin.Node), err, cairn.ErrUnavailable)
 }
 

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"slices"
 	"syscall"
 
 	"github.com/cairn-storage/cairn"
@@ -37,11 +38,30 @@ func (s *subject) explainRevertError(err error) error {
 // explainCloneError adds the remedy if the only replica that clones has found its source damaged.
 func (s *subject) explainCloneError(err error) error {
 	want := s.want.Replica.Want
-	if !isDamagedSnapshot(err) || !isVerifiable(s.view, s.view.Replica(want.SourceReplica), want.Source) {
+	isProven := errors.Is(err, cairn.ErrCorrupt)
+	if !isProven && (!isDamagedSnapshot(err) || !isVerifiable(s.view, s.view.Replica(want.SourceReplica), want.Source)) {
 		return err
 	}
-	const remedy = "delete the clone, promote another replica of the source, and clone again"
-	return fmt.Errorf("the snapshot is damaged on node %s (%s): %w", s.view.Node(s.cfg.Node).Name, remedy, err)
+	remedy := "use another snapshot or a backup"
+	for i := range s.view.InstancesOf(want.Source) {
+		if i.Replica != want.SourceReplica && i.Have == cairn.Present {
+			remedy = "delete the clone, promote another replica of the source, and clone again"
+		}
+	}
+	err = fmt.Errorf("the snapshot is damaged on node %s (%s): %w", s.view.Node(s.cfg.Node).Name, remedy, err)
+	if !isProven {
+		return err
+	}
+	return s.blockClone(err)
+}
+
+// blockClone gives the error of a damaged source a permanent code, which ends the wait for the clone,
+// unless a mirror has a source of its own and can continue it.
+func (s *subject) blockClone(err error) error {
+	if slices.ContainsFunc(s.want.Standbys, func(r *cairn.Replica) bool { return s.view.CloneSource(r) != nil }) {
+		return err
+	}
+	return faultError{cairn.Fault{Code: cairn.FaultDataLoss, Message: err.Error()}}
 }
 
 // describeCorruption describes the corruption that a drill found on the standby, or returns "".

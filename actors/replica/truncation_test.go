@@ -76,6 +76,9 @@ func TestTruncatedSnapshotIsNotCopied(t *testing.T) {
 				f.await("the fault", func() bool {
 					return strings.Contains(fmt.Sprint(f.View().Share(share).Fault, f.View().Task(share)), "truncated from 1048576 to 524288 bytes")
 				})
+				if fault := f.View().Share(share).Fault; share != convertedVolume && !fault.Code.IsPermanent() {
+					t.Errorf("the clone waits with the fault %+v", fault)
+				}
 			})
 		})
 	}

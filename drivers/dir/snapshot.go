@@ -13,6 +13,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/image"
+	"github.com/cairn-storage/cairn/drivers/internal/cow"
 	"github.com/cairn-storage/cairn/drivers/pooldir"
 )
 
@@ -313,7 +314,9 @@ func (p *Pool) Clone(ctx context.Context, spec drivers.CreateSpec, source cairn.
 			if !isLayered {
 				return o.copyDurably(p.snapshotDir(source, snap), data, want.Project)
 			}
-			if err := origin.copyLayeredSnapshot(snap, data, want.Size); err != nil {
+			if err := origin.copyLayeredSnapshot(snap, data, want.Size); errors.Is(err, cow.ErrLost) {
+				return fmt.Errorf("%w: %w", err, cairn.ErrCorrupt) // EIO alone may be a passing fault of the disk.
+			} else if err != nil {
 				return err
 			}
 			return o.syncFileSystem()
