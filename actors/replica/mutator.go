@@ -176,9 +176,19 @@ func (m mutator) checkRevertIsPossible(ctx context.Context, pool drivers.Pool, t
 		return err
 	}
 	if why := describeSpaceShortage(ctx, sizer, needed); why != "" {
-		return fmt.Errorf("%s: %w", why, cairn.ErrNoSpace)
+		return fmt.Errorf("%s (%s): %w", why, m.adviseOnSpace(), cairn.ErrNoSpace)
 	}
 	return nil
+}
+
+// adviseOnSpace names no deleted share, because it may belong to another project.
+func (s *subject) adviseOnSpace() string {
+	for r := range s.view.ReplicasIn(s.want.Replica.Pool) {
+		if share := s.view.Share(r.Share); share != nil && share.Bin.At != 0 {
+			return "deleted volumes or shares in the recycle bin hold space there; delete them permanently, or free other space"
+		}
+	}
+	return "delete other snapshots, or free other space there"
 }
 
 // errNotReverted tells the state machine to abort a user's revert, so that the share is exported

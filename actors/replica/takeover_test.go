@@ -271,4 +271,17 @@ func TestRevertWithoutSpaceIsAborted(t *testing.T) {
 	f.mustApply(t, &fsm.RevertShare{ID: fleetShare, Snapshot: "p1", Task: "t"})
 	f.reconcileAllUntilStable()
 	f.expectTaskFailed("needs 1MiB of free space", "newer")
+
+	old := *f.View().Share(fleetShare)
+	f.mustApply(t, &fsm.CreateShare{
+		Share:    cairn.Share{ID: "old", Project: old.Project, Name: "old", Format: old.Format, Protocol: old.Protocol, Type: old.Type, Size: mib},
+		Replicas: []fsm.Placement{{ID: "old1", Pool: f.View().Replica(old.Active).Pool}},
+	})
+	f.reconcileAllUntilStable()
+	f.mustApply(t, &fsm.DeleteShare{ID: "old", Recycle: true})
+	f.mustApply(t, &fsm.RevertShare{ID: fleetShare, Snapshot: "p1", Task: "again"})
+	f.reconcileAllUntilStable()
+	if fault := f.View().TaskByID("again").Fault; !strings.Contains(fault.Message, "recycle bin") {
+		t.Errorf("with a deleted share in the pool, the revert ends with %+v", fault)
+	}
 }
