@@ -182,6 +182,13 @@ func FailoverType(name string) *ShareType {
 // LocalType is the name of the built-in type for volumes with one replica and checksums.
 const LocalType = "local"
 
+// The names of the built-in types for two storage nodes. They have two synchronous replicas and
+// automatic failover, and continue with one copy.
+const (
+	PairType      = "pair"
+	PairShareType = "pair-share"
+)
+
 // YieldingTypes returns the built-in types whose names programs may have chosen for their own types
 // before Cairn did. Such a type gives up its name to an operator's type, even after its first use.
 // The state machine uses these values, so a change needs a new command version.
@@ -190,12 +197,20 @@ func YieldingTypes() []ShareType {
 		Name: LocalType, Description: "volumes with one replica that verify what they read", Format: FormatBlock,
 		Replication: ReplicationSync, Snapshots: true, Clone: true, Revert: true,
 		Specs: map[string]string{SpecDefaultReplicas: "1", SpecMinCopies: "1"},
+	}, {
+		Name: PairType, Description: "volumes on two nodes that continue when either fails", Format: FormatBlock,
+		Replication: ReplicationSync, Failover: FailoverAuto, Snapshots: true, Clone: true, Revert: true,
+		Specs: map[string]string{SpecDefaultReplicas: "2", SpecMinCopies: "1", SpecMemberPromotion: "true"},
+	}, {
+		Name: PairShareType, Description: "NFS and SMB shares on two nodes that continue when either fails", Format: FormatFiles,
+		Replication: ReplicationSync, Failover: FailoverAuto, Snapshots: true, Clone: true, Revert: true, MountSnapshots: true,
+		Specs: map[string]string{SpecDefaultReplicas: "2", SpecMinCopies: "1"},
 	}}
 }
 
 // YieldingType returns the type of YieldingTypes with that name, or nil.
 func YieldingType(name string) *ShareType {
-	if name != LocalType {
+	if name != LocalType && name != PairType && name != PairShareType {
 		return nil // Most shares name another type, and should not pay for the list.
 	}
 	all := YieldingTypes()
