@@ -38,6 +38,9 @@ type Node struct {
 	IsStopping bool `json:",omitzero" since:"10"`
 	// IsRetiring is set with Draining if the node's standbys must leave too.
 	IsRetiring bool `json:",omitzero" since:"10"`
+	// IsWitness is true if the node only votes. It has no pool and no keys, and serves no client. It
+	// never changes, and a cluster has at most one witness.
+	IsWitness bool `json:",omitzero" since:"11"`
 }
 
 // NetworkFault lists the peers with which a running node cannot exchange messages.
