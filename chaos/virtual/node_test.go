@@ -1,6 +1,7 @@
 package virtual
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -201,7 +202,7 @@ func (p *process) newParts(logger *slog.Logger) assembly.Parts {
 		exporters = map[cairn.Protocol]drivers.Exporter{cairn.ProtocolNFS: mounter{p}.Wrap(cairn.ProtocolNFS, p.exporter)}
 	}
 	if p.world.hasAddresses {
-		exporters = map[cairn.Protocol]drivers.Exporter{cairn.ProtocolNFS: p.exporter, cairn.ProtocolNBD: p.nbd}
+		exporters = map[cairn.Protocol]drivers.Exporter{cairn.ProtocolNFS: cmp.Or[drivers.Exporter](exporters[cairn.ProtocolNFS], p.exporter), cairn.ProtocolNBD: p.nbd}
 	}
 	return assembly.Parts{
 		Exporters: exporters, Mounter: mounter{p}, ShareServers: servers, Checks: p.newChecks(), Publish: p.publish,
@@ -236,6 +237,7 @@ func (p *process) describePool() cairn.Pool {
 		pool.Capabilities = append(pool.Capabilities, cairn.CapFence, cairn.CapLiveSnapshot, cairn.CapNBDAddress)
 	}
 	slices.Sort(pool.Capabilities)
+	pool.Capabilities = slices.Compact(pool.Capabilities)
 	return pool
 }
 
