@@ -230,7 +230,9 @@ func (x *CreateTypeRequest) GetType() *ShareType {
 type CreateTypeResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The type.
-	Type          *ShareType `protobuf:"bytes,1,opt,name=type,proto3" json:"type,omitempty"`
+	Type *ShareType `protobuf:"bytes,1,opt,name=type,proto3" json:"type,omitempty"`
+	// Warnings, such as that new shares get no replica to spare.
+	Notes         []string `protobuf:"bytes,2,rep,name=notes,proto3" json:"notes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -268,6 +270,13 @@ func (*CreateTypeResponse) Descriptor() ([]byte, []int) {
 func (x *CreateTypeResponse) GetType() *ShareType {
 	if x != nil {
 		return x.Type
+	}
+	return nil
+}
+
+func (x *CreateTypeResponse) GetNotes() []string {
+	if x != nil {
+		return x.Notes
 	}
 	return nil
 }
@@ -679,7 +688,9 @@ func (x *UpdateTypeRequest) GetBackupSchedule() *BackupSchedule {
 type UpdateTypeResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The type.
-	Type          *ShareType `protobuf:"bytes,1,opt,name=type,proto3" json:"type,omitempty"`
+	Type *ShareType `protobuf:"bytes,1,opt,name=type,proto3" json:"type,omitempty"`
+	// Warnings, such as that new shares get no replica to spare.
+	Notes         []string `protobuf:"bytes,2,rep,name=notes,proto3" json:"notes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -717,6 +728,13 @@ func (*UpdateTypeResponse) Descriptor() ([]byte, []int) {
 func (x *UpdateTypeResponse) GetType() *ShareType {
 	if x != nil {
 		return x.Type
+	}
+	return nil
+}
+
+func (x *UpdateTypeResponse) GetNotes() []string {
+	if x != nil {
+		return x.Notes
 	}
 	return nil
 }
@@ -3592,9 +3610,10 @@ const file_cairn_v1_admin_proto_rawDesc = "" +
 	"\r_display_name\"l\n" +
 	"\x11CreateTypeRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12'\n" +
-	"\x04type\x18\x02 \x01(\v2\x13.cairn.v1.ShareTypeR\x04type\"=\n" +
+	"\x04type\x18\x02 \x01(\v2\x13.cairn.v1.ShareTypeR\x04type\"S\n" +
 	"\x12CreateTypeResponse\x12'\n" +
-	"\x04type\x18\x01 \x01(\v2\x13.cairn.v1.ShareTypeR\x04type\"`\n" +
+	"\x04type\x18\x01 \x01(\v2\x13.cairn.v1.ShareTypeR\x04type\x12\x14\n" +
+	"\x05notes\x18\x02 \x03(\tR\x05notes\"`\n" +
 	"\x10ListTypesRequest\x12\"\n" +
 	"\x04read\x18\x01 \x01(\v2\x0e.cairn.v1.ReadR\x04read\x12(\n" +
 	"\x10include_built_in\x18\x02 \x01(\bR\x0eincludeBuiltIn\"i\n" +
@@ -3635,9 +3654,10 @@ const file_cairn_v1_admin_proto_rawDesc = "" +
 	"\r_display_nameB\x0e\n" +
 	"\f_descriptionB\n" +
 	"\n" +
-	"\b_private\"=\n" +
+	"\b_private\"S\n" +
 	"\x12UpdateTypeResponse\x12'\n" +
-	"\x04type\x18\x01 \x01(\v2\x13.cairn.v1.ShareTypeR\x04type\"W\n" +
+	"\x04type\x18\x01 \x01(\v2\x13.cairn.v1.ShareTypeR\x04type\x12\x14\n" +
+	"\x05notes\x18\x02 \x03(\tR\x05notes\"W\n" +
 	"\x11DeleteTypeRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\"\x14\n" +

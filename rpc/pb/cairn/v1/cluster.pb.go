@@ -26,7 +26,12 @@ type GetHealthRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Only the shares, volumes and groups of this project. Empty or "*" is everything that the caller
 	// may see.
-	Project       string `protobuf:"bytes,1,opt,name=project,proto3" json:"project,omitempty"`
+	Project string `protobuf:"bytes,1,opt,name=project,proto3" json:"project,omitempty"`
+	// If above 0, conditions is one page of all conditions, in order of project and resource, and
+	// causes is empty. At most 1000. Releases up to 0.5.0 ignore the field.
+	PageSize int32 `protobuf:"varint,2,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
+	// The next_page_token of the previous response. It needs page_size.
+	PageToken     string `protobuf:"bytes,3,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -68,6 +73,20 @@ func (x *GetHealthRequest) GetProject() string {
 	return ""
 }
 
+func (x *GetHealthRequest) GetPageSize() int32 {
+	if x != nil {
+		return x.PageSize
+	}
+	return 0
+}
+
+func (x *GetHealthRequest) GetPageToken() string {
+	if x != nil {
+		return x.PageToken
+	}
+	return ""
+}
+
 // GetHealthResponse is the verdict and its reasons.
 type GetHealthResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -82,7 +101,15 @@ type GetHealthResponse struct {
 	// The scope of the result: cluster/NAME or project/NAME.
 	Scope string `protobuf:"bytes,4,opt,name=scope,proto3" json:"scope,omitempty"`
 	// The backups of the cluster's state. It is set only if the scope is the cluster.
-	StateBackups  *StateBackups `protobuf:"bytes,5,opt,name=state_backups,json=stateBackups,proto3" json:"state_backups,omitempty"`
+	StateBackups *StateBackups `protobuf:"bytes,5,opt,name=state_backups,json=stateBackups,proto3" json:"state_backups,omitempty"`
+	// All conditions, grouped by cause, in the order of conditions. At most 200.
+	Causes []*HealthCause `protobuf:"bytes,6,rep,name=causes,proto3" json:"causes,omitempty"`
+	// How many conditions belong to further causes.
+	OmittedFromCauses int64 `protobuf:"varint,7,opt,name=omitted_from_causes,json=omittedFromCauses,proto3" json:"omitted_from_causes,omitempty"`
+	// What a failure would do, if no share or volume depends on it. Notes do not affect the verdict.
+	Notes []string `protobuf:"bytes,8,rep,name=notes,proto3" json:"notes,omitempty"`
+	// With page_size: empty on the last page.
+	NextPageToken string `protobuf:"bytes,9,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -152,6 +179,107 @@ func (x *GetHealthResponse) GetStateBackups() *StateBackups {
 	return nil
 }
 
+func (x *GetHealthResponse) GetCauses() []*HealthCause {
+	if x != nil {
+		return x.Causes
+	}
+	return nil
+}
+
+func (x *GetHealthResponse) GetOmittedFromCauses() int64 {
+	if x != nil {
+		return x.OmittedFromCauses
+	}
+	return 0
+}
+
+func (x *GetHealthResponse) GetNotes() []string {
+	if x != nil {
+		return x.Notes
+	}
+	return nil
+}
+
+func (x *GetHealthResponse) GetNextPageToken() string {
+	if x != nil {
+		return x.NextPageToken
+	}
+	return ""
+}
+
+// HealthCause is one condition, or more than three that differ only in their share, volume or group.
+type HealthCause struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The first condition.
+	First *Condition `protobuf:"bytes,1,opt,name=first,proto3" json:"first,omitempty"`
+	// The number of conditions.
+	Count int64 `protobuf:"varint,2,opt,name=count,proto3" json:"count,omitempty"`
+	// Names of the first five resources. Those of another project than the first are "project/name".
+	Examples []string `protobuf:"bytes,3,rep,name=examples,proto3" json:"examples,omitempty"`
+	// True if the messages differ too. That happens if one reason has more than five messages.
+	Varied        bool `protobuf:"varint,4,opt,name=varied,proto3" json:"varied,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HealthCause) Reset() {
+	*x = HealthCause{}
+	mi := &file_cairn_v1_cluster_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HealthCause) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HealthCause) ProtoMessage() {}
+
+func (x *HealthCause) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_cluster_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HealthCause.ProtoReflect.Descriptor instead.
+func (*HealthCause) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *HealthCause) GetFirst() *Condition {
+	if x != nil {
+		return x.First
+	}
+	return nil
+}
+
+func (x *HealthCause) GetCount() int64 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
+func (x *HealthCause) GetExamples() []string {
+	if x != nil {
+		return x.Examples
+	}
+	return nil
+}
+
+func (x *HealthCause) GetVaried() bool {
+	if x != nil {
+		return x.Varied
+	}
+	return false
+}
+
 // StateBackups describes how the cluster saves its state. All fields are empty if it does not.
 type StateBackups struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -169,7 +297,7 @@ type StateBackups struct {
 
 func (x *StateBackups) Reset() {
 	*x = StateBackups{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[2]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -181,7 +309,7 @@ func (x *StateBackups) String() string {
 func (*StateBackups) ProtoMessage() {}
 
 func (x *StateBackups) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[2]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -194,7 +322,7 @@ func (x *StateBackups) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StateBackups.ProtoReflect.Descriptor instead.
 func (*StateBackups) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{2}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *StateBackups) GetRepository() string {
@@ -242,7 +370,7 @@ type PlanStateBackupsRequest struct {
 
 func (x *PlanStateBackupsRequest) Reset() {
 	*x = PlanStateBackupsRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[3]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -254,7 +382,7 @@ func (x *PlanStateBackupsRequest) String() string {
 func (*PlanStateBackupsRequest) ProtoMessage() {}
 
 func (x *PlanStateBackupsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[3]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -267,7 +395,7 @@ func (x *PlanStateBackupsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanStateBackupsRequest.ProtoReflect.Descriptor instead.
 func (*PlanStateBackupsRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{3}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *PlanStateBackupsRequest) GetMutation() *Mutation {
@@ -309,7 +437,7 @@ type PlanStateBackupsResponse struct {
 
 func (x *PlanStateBackupsResponse) Reset() {
 	*x = PlanStateBackupsResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[4]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -321,7 +449,7 @@ func (x *PlanStateBackupsResponse) String() string {
 func (*PlanStateBackupsResponse) ProtoMessage() {}
 
 func (x *PlanStateBackupsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[4]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -334,7 +462,7 @@ func (x *PlanStateBackupsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanStateBackupsResponse.ProtoReflect.Descriptor instead.
 func (*PlanStateBackupsResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{4}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *PlanStateBackupsResponse) GetPassphrase() string {
@@ -355,7 +483,7 @@ type ConfirmRestoreRequest struct {
 
 func (x *ConfirmRestoreRequest) Reset() {
 	*x = ConfirmRestoreRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[5]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -367,7 +495,7 @@ func (x *ConfirmRestoreRequest) String() string {
 func (*ConfirmRestoreRequest) ProtoMessage() {}
 
 func (x *ConfirmRestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[5]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -380,7 +508,7 @@ func (x *ConfirmRestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmRestoreRequest.ProtoReflect.Descriptor instead.
 func (*ConfirmRestoreRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{5}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ConfirmRestoreRequest) GetMutation() *Mutation {
@@ -399,7 +527,7 @@ type ConfirmRestoreResponse struct {
 
 func (x *ConfirmRestoreResponse) Reset() {
 	*x = ConfirmRestoreResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[6]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -411,7 +539,7 @@ func (x *ConfirmRestoreResponse) String() string {
 func (*ConfirmRestoreResponse) ProtoMessage() {}
 
 func (x *ConfirmRestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[6]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -424,7 +552,7 @@ func (x *ConfirmRestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmRestoreResponse.ProtoReflect.Descriptor instead.
 func (*ConfirmRestoreResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{6}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{7}
 }
 
 // GetClusterStatusRequest has no fields.
@@ -436,7 +564,7 @@ type GetClusterStatusRequest struct {
 
 func (x *GetClusterStatusRequest) Reset() {
 	*x = GetClusterStatusRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[7]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -448,7 +576,7 @@ func (x *GetClusterStatusRequest) String() string {
 func (*GetClusterStatusRequest) ProtoMessage() {}
 
 func (x *GetClusterStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[7]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -461,7 +589,7 @@ func (x *GetClusterStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetClusterStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetClusterStatusRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{7}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{8}
 }
 
 // GetClusterStatusResponse is the cluster as one node sees it.
@@ -491,7 +619,7 @@ type GetClusterStatusResponse struct {
 
 func (x *GetClusterStatusResponse) Reset() {
 	*x = GetClusterStatusResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[8]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -503,7 +631,7 @@ func (x *GetClusterStatusResponse) String() string {
 func (*GetClusterStatusResponse) ProtoMessage() {}
 
 func (x *GetClusterStatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[8]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -516,7 +644,7 @@ func (x *GetClusterStatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetClusterStatusResponse.ProtoReflect.Descriptor instead.
 func (*GetClusterStatusResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{8}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *GetClusterStatusResponse) GetId() string {
@@ -603,7 +731,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[9]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -615,7 +743,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[9]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -628,7 +756,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{9}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Member) GetNode() string {
@@ -686,7 +814,7 @@ type TransferLeadershipRequest struct {
 
 func (x *TransferLeadershipRequest) Reset() {
 	*x = TransferLeadershipRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[10]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -698,7 +826,7 @@ func (x *TransferLeadershipRequest) String() string {
 func (*TransferLeadershipRequest) ProtoMessage() {}
 
 func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[10]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -711,7 +839,7 @@ func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{10}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *TransferLeadershipRequest) GetNode() string {
@@ -739,7 +867,7 @@ type TransferLeadershipResponse struct {
 
 func (x *TransferLeadershipResponse) Reset() {
 	*x = TransferLeadershipResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[11]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -751,7 +879,7 @@ func (x *TransferLeadershipResponse) String() string {
 func (*TransferLeadershipResponse) ProtoMessage() {}
 
 func (x *TransferLeadershipResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[11]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -764,7 +892,7 @@ func (x *TransferLeadershipResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipResponse.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{11}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *TransferLeadershipResponse) GetLeader() string {
@@ -787,7 +915,7 @@ type WhyRequest struct {
 
 func (x *WhyRequest) Reset() {
 	*x = WhyRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[12]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -799,7 +927,7 @@ func (x *WhyRequest) String() string {
 func (*WhyRequest) ProtoMessage() {}
 
 func (x *WhyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[12]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -812,7 +940,7 @@ func (x *WhyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhyRequest.ProtoReflect.Descriptor instead.
 func (*WhyRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{12}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *WhyRequest) GetResource() string {
@@ -842,7 +970,7 @@ type WhyResponse struct {
 
 func (x *WhyResponse) Reset() {
 	*x = WhyResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[13]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -854,7 +982,7 @@ func (x *WhyResponse) String() string {
 func (*WhyResponse) ProtoMessage() {}
 
 func (x *WhyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[13]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -867,7 +995,7 @@ func (x *WhyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhyResponse.ProtoReflect.Descriptor instead.
 func (*WhyResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{13}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *WhyResponse) GetSummary() string {
@@ -897,7 +1025,7 @@ type WhyLine struct {
 
 func (x *WhyLine) Reset() {
 	*x = WhyLine{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[14]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -909,7 +1037,7 @@ func (x *WhyLine) String() string {
 func (*WhyLine) ProtoMessage() {}
 
 func (x *WhyLine) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[14]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -922,7 +1050,7 @@ func (x *WhyLine) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhyLine.ProtoReflect.Descriptor instead.
 func (*WhyLine) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{14}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *WhyLine) GetTopic() string {
@@ -952,7 +1080,7 @@ type GetHistoryRequest struct {
 
 func (x *GetHistoryRequest) Reset() {
 	*x = GetHistoryRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[15]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -964,7 +1092,7 @@ func (x *GetHistoryRequest) String() string {
 func (*GetHistoryRequest) ProtoMessage() {}
 
 func (x *GetHistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[15]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -977,7 +1105,7 @@ func (x *GetHistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetHistoryRequest.ProtoReflect.Descriptor instead.
 func (*GetHistoryRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{15}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *GetHistoryRequest) GetResource() string {
@@ -1005,7 +1133,7 @@ type GetHistoryResponse struct {
 
 func (x *GetHistoryResponse) Reset() {
 	*x = GetHistoryResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[16]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1017,7 +1145,7 @@ func (x *GetHistoryResponse) String() string {
 func (*GetHistoryResponse) ProtoMessage() {}
 
 func (x *GetHistoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[16]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1030,7 +1158,7 @@ func (x *GetHistoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetHistoryResponse.ProtoReflect.Descriptor instead.
 func (*GetHistoryResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{16}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *GetHistoryResponse) GetSeries() []*History {
@@ -1062,7 +1190,7 @@ type History struct {
 
 func (x *History) Reset() {
 	*x = History{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[17]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1074,7 +1202,7 @@ func (x *History) String() string {
 func (*History) ProtoMessage() {}
 
 func (x *History) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[17]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1087,7 +1215,7 @@ func (x *History) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use History.ProtoReflect.Descriptor instead.
 func (*History) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{17}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *History) GetWhat() string {
@@ -1147,7 +1275,7 @@ type GetActivityRequest struct {
 
 func (x *GetActivityRequest) Reset() {
 	*x = GetActivityRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[18]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1159,7 +1287,7 @@ func (x *GetActivityRequest) String() string {
 func (*GetActivityRequest) ProtoMessage() {}
 
 func (x *GetActivityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[18]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1172,7 +1300,7 @@ func (x *GetActivityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetActivityRequest.ProtoReflect.Descriptor instead.
 func (*GetActivityRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{18}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *GetActivityRequest) GetProject() string {
@@ -1215,7 +1343,7 @@ type GetActivityResponse struct {
 
 func (x *GetActivityResponse) Reset() {
 	*x = GetActivityResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[19]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1227,7 +1355,7 @@ func (x *GetActivityResponse) String() string {
 func (*GetActivityResponse) ProtoMessage() {}
 
 func (x *GetActivityResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[19]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1240,7 +1368,7 @@ func (x *GetActivityResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetActivityResponse.ProtoReflect.Descriptor instead.
 func (*GetActivityResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{19}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *GetActivityResponse) GetTotal() *IORates {
@@ -1290,7 +1418,7 @@ type IORates struct {
 
 func (x *IORates) Reset() {
 	*x = IORates{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[20]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1302,7 +1430,7 @@ func (x *IORates) String() string {
 func (*IORates) ProtoMessage() {}
 
 func (x *IORates) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[20]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1315,7 +1443,7 @@ func (x *IORates) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IORates.ProtoReflect.Descriptor instead.
 func (*IORates) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{20}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *IORates) GetReadOps() float64 {
@@ -1376,7 +1504,7 @@ type ShareActivity struct {
 
 func (x *ShareActivity) Reset() {
 	*x = ShareActivity{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[21]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1388,7 +1516,7 @@ func (x *ShareActivity) String() string {
 func (*ShareActivity) ProtoMessage() {}
 
 func (x *ShareActivity) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[21]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1401,7 +1529,7 @@ func (x *ShareActivity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareActivity.ProtoReflect.Descriptor instead.
 func (*ShareActivity) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{21}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ShareActivity) GetId() string {
@@ -1478,7 +1606,7 @@ type ExplainPlacementRequest struct {
 
 func (x *ExplainPlacementRequest) Reset() {
 	*x = ExplainPlacementRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[22]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1490,7 +1618,7 @@ func (x *ExplainPlacementRequest) String() string {
 func (*ExplainPlacementRequest) ProtoMessage() {}
 
 func (x *ExplainPlacementRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[22]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1503,7 +1631,7 @@ func (x *ExplainPlacementRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainPlacementRequest.ProtoReflect.Descriptor instead.
 func (*ExplainPlacementRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{22}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ExplainPlacementRequest) GetSize() int64 {
@@ -1575,7 +1703,7 @@ type ExplainPlacementResponse struct {
 
 func (x *ExplainPlacementResponse) Reset() {
 	*x = ExplainPlacementResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[23]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1587,7 +1715,7 @@ func (x *ExplainPlacementResponse) String() string {
 func (*ExplainPlacementResponse) ProtoMessage() {}
 
 func (x *ExplainPlacementResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[23]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1600,7 +1728,7 @@ func (x *ExplainPlacementResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainPlacementResponse.ProtoReflect.Descriptor instead.
 func (*ExplainPlacementResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{23}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ExplainPlacementResponse) GetChosen() string {
@@ -1640,7 +1768,7 @@ type PlacementVerdict struct {
 
 func (x *PlacementVerdict) Reset() {
 	*x = PlacementVerdict{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[24]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1652,7 +1780,7 @@ func (x *PlacementVerdict) String() string {
 func (*PlacementVerdict) ProtoMessage() {}
 
 func (x *PlacementVerdict) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[24]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1665,7 +1793,7 @@ func (x *PlacementVerdict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementVerdict.ProtoReflect.Descriptor instead.
 func (*PlacementVerdict) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{24}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *PlacementVerdict) GetPool() string {
@@ -1732,7 +1860,7 @@ type PlacementTerm struct {
 
 func (x *PlacementTerm) Reset() {
 	*x = PlacementTerm{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[25]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1744,7 +1872,7 @@ func (x *PlacementTerm) String() string {
 func (*PlacementTerm) ProtoMessage() {}
 
 func (x *PlacementTerm) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[25]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1757,7 +1885,7 @@ func (x *PlacementTerm) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementTerm.ProtoReflect.Descriptor instead.
 func (*PlacementTerm) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{25}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *PlacementTerm) GetName() string {
@@ -1792,7 +1920,7 @@ type SimulateLossRequest struct {
 
 func (x *SimulateLossRequest) Reset() {
 	*x = SimulateLossRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[26]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1804,7 +1932,7 @@ func (x *SimulateLossRequest) String() string {
 func (*SimulateLossRequest) ProtoMessage() {}
 
 func (x *SimulateLossRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[26]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1817,7 +1945,7 @@ func (x *SimulateLossRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SimulateLossRequest.ProtoReflect.Descriptor instead.
 func (*SimulateLossRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{26}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *SimulateLossRequest) GetNodes() []string {
@@ -1838,7 +1966,7 @@ type SimulateLossResponse struct {
 
 func (x *SimulateLossResponse) Reset() {
 	*x = SimulateLossResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[27]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1850,7 +1978,7 @@ func (x *SimulateLossResponse) String() string {
 func (*SimulateLossResponse) ProtoMessage() {}
 
 func (x *SimulateLossResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[27]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1863,7 +1991,7 @@ func (x *SimulateLossResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SimulateLossResponse.ProtoReflect.Descriptor instead.
 func (*SimulateLossResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{27}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *SimulateLossResponse) GetReplicas() []*LostReplica {
@@ -1899,7 +2027,7 @@ type LostReplica struct {
 
 func (x *LostReplica) Reset() {
 	*x = LostReplica{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[28]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1911,7 +2039,7 @@ func (x *LostReplica) String() string {
 func (*LostReplica) ProtoMessage() {}
 
 func (x *LostReplica) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[28]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1924,7 +2052,7 @@ func (x *LostReplica) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LostReplica.ProtoReflect.Descriptor instead.
 func (*LostReplica) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{28}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *LostReplica) GetProject() string {
@@ -1995,7 +2123,7 @@ type PlanRebalanceRequest struct {
 
 func (x *PlanRebalanceRequest) Reset() {
 	*x = PlanRebalanceRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[29]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2007,7 +2135,7 @@ func (x *PlanRebalanceRequest) String() string {
 func (*PlanRebalanceRequest) ProtoMessage() {}
 
 func (x *PlanRebalanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[29]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2020,7 +2148,7 @@ func (x *PlanRebalanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanRebalanceRequest.ProtoReflect.Descriptor instead.
 func (*PlanRebalanceRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{29}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *PlanRebalanceRequest) GetRoles() bool {
@@ -2041,7 +2169,7 @@ type PlanRebalanceResponse struct {
 
 func (x *PlanRebalanceResponse) Reset() {
 	*x = PlanRebalanceResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[30]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2053,7 +2181,7 @@ func (x *PlanRebalanceResponse) String() string {
 func (*PlanRebalanceResponse) ProtoMessage() {}
 
 func (x *PlanRebalanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[30]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2066,7 +2194,7 @@ func (x *PlanRebalanceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanRebalanceResponse.ProtoReflect.Descriptor instead.
 func (*PlanRebalanceResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{30}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *PlanRebalanceResponse) GetShifts() []*Shift {
@@ -2089,7 +2217,7 @@ type StartRebalanceRequest struct {
 
 func (x *StartRebalanceRequest) Reset() {
 	*x = StartRebalanceRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[31]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2101,7 +2229,7 @@ func (x *StartRebalanceRequest) String() string {
 func (*StartRebalanceRequest) ProtoMessage() {}
 
 func (x *StartRebalanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[31]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2114,7 +2242,7 @@ func (x *StartRebalanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartRebalanceRequest.ProtoReflect.Descriptor instead.
 func (*StartRebalanceRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{31}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *StartRebalanceRequest) GetMutation() *Mutation {
@@ -2144,7 +2272,7 @@ type StartRebalanceResponse struct {
 
 func (x *StartRebalanceResponse) Reset() {
 	*x = StartRebalanceResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[32]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2156,7 +2284,7 @@ func (x *StartRebalanceResponse) String() string {
 func (*StartRebalanceResponse) ProtoMessage() {}
 
 func (x *StartRebalanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[32]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2169,7 +2297,7 @@ func (x *StartRebalanceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartRebalanceResponse.ProtoReflect.Descriptor instead.
 func (*StartRebalanceResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{32}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *StartRebalanceResponse) GetShifts() []*Shift {
@@ -2211,7 +2339,7 @@ type Shift struct {
 
 func (x *Shift) Reset() {
 	*x = Shift{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[33]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2223,7 +2351,7 @@ func (x *Shift) String() string {
 func (*Shift) ProtoMessage() {}
 
 func (x *Shift) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[33]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2236,7 +2364,7 @@ func (x *Shift) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shift.ProtoReflect.Descriptor instead.
 func (*Shift) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{33}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Shift) GetId() string {
@@ -2306,7 +2434,7 @@ type GetAuthorityRequest struct {
 
 func (x *GetAuthorityRequest) Reset() {
 	*x = GetAuthorityRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[34]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2318,7 +2446,7 @@ func (x *GetAuthorityRequest) String() string {
 func (*GetAuthorityRequest) ProtoMessage() {}
 
 func (x *GetAuthorityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[34]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2331,7 +2459,7 @@ func (x *GetAuthorityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAuthorityRequest.ProtoReflect.Descriptor instead.
 func (*GetAuthorityRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{34}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *GetAuthorityRequest) GetRead() *Read {
@@ -2354,7 +2482,7 @@ type GetAuthorityResponse struct {
 
 func (x *GetAuthorityResponse) Reset() {
 	*x = GetAuthorityResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[35]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2366,7 +2494,7 @@ func (x *GetAuthorityResponse) String() string {
 func (*GetAuthorityResponse) ProtoMessage() {}
 
 func (x *GetAuthorityResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[35]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2379,7 +2507,7 @@ func (x *GetAuthorityResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAuthorityResponse.ProtoReflect.Descriptor instead.
 func (*GetAuthorityResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{35}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *GetAuthorityResponse) GetAuthorities() []*Authority {
@@ -2413,7 +2541,7 @@ type Authority struct {
 
 func (x *Authority) Reset() {
 	*x = Authority{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[36]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2425,7 +2553,7 @@ func (x *Authority) String() string {
 func (*Authority) ProtoMessage() {}
 
 func (x *Authority) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[36]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2438,7 +2566,7 @@ func (x *Authority) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Authority.ProtoReflect.Descriptor instead.
 func (*Authority) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{36}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Authority) GetCertificate() string {
@@ -2480,7 +2608,7 @@ type ReplaceAuthorityRequest struct {
 
 func (x *ReplaceAuthorityRequest) Reset() {
 	*x = ReplaceAuthorityRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[37]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2492,7 +2620,7 @@ func (x *ReplaceAuthorityRequest) String() string {
 func (*ReplaceAuthorityRequest) ProtoMessage() {}
 
 func (x *ReplaceAuthorityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[37]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2505,7 +2633,7 @@ func (x *ReplaceAuthorityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplaceAuthorityRequest.ProtoReflect.Descriptor instead.
 func (*ReplaceAuthorityRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{37}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ReplaceAuthorityRequest) GetMutation() *Mutation {
@@ -2524,7 +2652,7 @@ type ReplaceAuthorityResponse struct {
 
 func (x *ReplaceAuthorityResponse) Reset() {
 	*x = ReplaceAuthorityResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[38]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2536,7 +2664,7 @@ func (x *ReplaceAuthorityResponse) String() string {
 func (*ReplaceAuthorityResponse) ProtoMessage() {}
 
 func (x *ReplaceAuthorityResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[38]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2549,7 +2677,7 @@ func (x *ReplaceAuthorityResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplaceAuthorityResponse.ProtoReflect.Descriptor instead.
 func (*ReplaceAuthorityResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{38}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{39}
 }
 
 // FinishAuthorityRequest specifies whether users may lose access.
@@ -2565,7 +2693,7 @@ type FinishAuthorityRequest struct {
 
 func (x *FinishAuthorityRequest) Reset() {
 	*x = FinishAuthorityRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[39]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2577,7 +2705,7 @@ func (x *FinishAuthorityRequest) String() string {
 func (*FinishAuthorityRequest) ProtoMessage() {}
 
 func (x *FinishAuthorityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[39]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2590,7 +2718,7 @@ func (x *FinishAuthorityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishAuthorityRequest.ProtoReflect.Descriptor instead.
 func (*FinishAuthorityRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{39}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *FinishAuthorityRequest) GetMutation() *Mutation {
@@ -2616,7 +2744,7 @@ type FinishAuthorityResponse struct {
 
 func (x *FinishAuthorityResponse) Reset() {
 	*x = FinishAuthorityResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[40]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2628,7 +2756,7 @@ func (x *FinishAuthorityResponse) String() string {
 func (*FinishAuthorityResponse) ProtoMessage() {}
 
 func (x *FinishAuthorityResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[40]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2641,7 +2769,7 @@ func (x *FinishAuthorityResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishAuthorityResponse.ProtoReflect.Descriptor instead.
 func (*FinishAuthorityResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{40}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{41}
 }
 
 // Node is a machine of the cluster.
@@ -2692,7 +2820,7 @@ type Node struct {
 
 func (x *Node) Reset() {
 	*x = Node{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[41]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2704,7 +2832,7 @@ func (x *Node) String() string {
 func (*Node) ProtoMessage() {}
 
 func (x *Node) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[41]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2717,7 +2845,7 @@ func (x *Node) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Node.ProtoReflect.Descriptor instead.
 func (*Node) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{41}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Node) GetId() string {
@@ -2866,7 +2994,7 @@ type PhysicalNetwork struct {
 
 func (x *PhysicalNetwork) Reset() {
 	*x = PhysicalNetwork{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[42]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2878,7 +3006,7 @@ func (x *PhysicalNetwork) String() string {
 func (*PhysicalNetwork) ProtoMessage() {}
 
 func (x *PhysicalNetwork) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[42]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2891,7 +3019,7 @@ func (x *PhysicalNetwork) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PhysicalNetwork.ProtoReflect.Descriptor instead.
 func (*PhysicalNetwork) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{42}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *PhysicalNetwork) GetName() string {
@@ -2927,7 +3055,7 @@ type CreateNodeTokenRequest struct {
 
 func (x *CreateNodeTokenRequest) Reset() {
 	*x = CreateNodeTokenRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[43]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2939,7 +3067,7 @@ func (x *CreateNodeTokenRequest) String() string {
 func (*CreateNodeTokenRequest) ProtoMessage() {}
 
 func (x *CreateNodeTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[43]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2952,7 +3080,7 @@ func (x *CreateNodeTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateNodeTokenRequest.ProtoReflect.Descriptor instead.
 func (*CreateNodeTokenRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{43}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *CreateNodeTokenRequest) GetMutation() *Mutation {
@@ -2998,7 +3126,7 @@ type CreateNodeTokenResponse struct {
 
 func (x *CreateNodeTokenResponse) Reset() {
 	*x = CreateNodeTokenResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[44]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3010,7 +3138,7 @@ func (x *CreateNodeTokenResponse) String() string {
 func (*CreateNodeTokenResponse) ProtoMessage() {}
 
 func (x *CreateNodeTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[44]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3023,7 +3151,7 @@ func (x *CreateNodeTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateNodeTokenResponse.ProtoReflect.Descriptor instead.
 func (*CreateNodeTokenResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{44}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *CreateNodeTokenResponse) GetToken() string {
@@ -3058,7 +3186,7 @@ type ListNodeTokensRequest struct {
 
 func (x *ListNodeTokensRequest) Reset() {
 	*x = ListNodeTokensRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[45]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3070,7 +3198,7 @@ func (x *ListNodeTokensRequest) String() string {
 func (*ListNodeTokensRequest) ProtoMessage() {}
 
 func (x *ListNodeTokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[45]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3083,7 +3211,7 @@ func (x *ListNodeTokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodeTokensRequest.ProtoReflect.Descriptor instead.
 func (*ListNodeTokensRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{45}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ListNodeTokensRequest) GetRead() *Read {
@@ -3104,7 +3232,7 @@ type ListNodeTokensResponse struct {
 
 func (x *ListNodeTokensResponse) Reset() {
 	*x = ListNodeTokensResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[46]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3116,7 +3244,7 @@ func (x *ListNodeTokensResponse) String() string {
 func (*ListNodeTokensResponse) ProtoMessage() {}
 
 func (x *ListNodeTokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[46]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3129,7 +3257,7 @@ func (x *ListNodeTokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodeTokensResponse.ProtoReflect.Descriptor instead.
 func (*ListNodeTokensResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{46}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ListNodeTokensResponse) GetTokens() []*NodeToken {
@@ -3154,7 +3282,7 @@ type NodeToken struct {
 
 func (x *NodeToken) Reset() {
 	*x = NodeToken{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[47]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3166,7 +3294,7 @@ func (x *NodeToken) String() string {
 func (*NodeToken) ProtoMessage() {}
 
 func (x *NodeToken) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[47]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3179,7 +3307,7 @@ func (x *NodeToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeToken.ProtoReflect.Descriptor instead.
 func (*NodeToken) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{47}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *NodeToken) GetId() string {
@@ -3216,7 +3344,7 @@ type DeleteNodeTokenRequest struct {
 
 func (x *DeleteNodeTokenRequest) Reset() {
 	*x = DeleteNodeTokenRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[48]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3228,7 +3356,7 @@ func (x *DeleteNodeTokenRequest) String() string {
 func (*DeleteNodeTokenRequest) ProtoMessage() {}
 
 func (x *DeleteNodeTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[48]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3241,7 +3369,7 @@ func (x *DeleteNodeTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteNodeTokenRequest.ProtoReflect.Descriptor instead.
 func (*DeleteNodeTokenRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{48}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *DeleteNodeTokenRequest) GetMutation() *Mutation {
@@ -3267,7 +3395,7 @@ type DeleteNodeTokenResponse struct {
 
 func (x *DeleteNodeTokenResponse) Reset() {
 	*x = DeleteNodeTokenResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[49]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3279,7 +3407,7 @@ func (x *DeleteNodeTokenResponse) String() string {
 func (*DeleteNodeTokenResponse) ProtoMessage() {}
 
 func (x *DeleteNodeTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[49]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3292,7 +3420,7 @@ func (x *DeleteNodeTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteNodeTokenResponse.ProtoReflect.Descriptor instead.
 func (*DeleteNodeTokenResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{49}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{50}
 }
 
 // ListNodesRequest has no filters.
@@ -3306,7 +3434,7 @@ type ListNodesRequest struct {
 
 func (x *ListNodesRequest) Reset() {
 	*x = ListNodesRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[50]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3318,7 +3446,7 @@ func (x *ListNodesRequest) String() string {
 func (*ListNodesRequest) ProtoMessage() {}
 
 func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[50]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3331,7 +3459,7 @@ func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesRequest.ProtoReflect.Descriptor instead.
 func (*ListNodesRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{50}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ListNodesRequest) GetRead() *Read {
@@ -3352,7 +3480,7 @@ type ListNodesResponse struct {
 
 func (x *ListNodesResponse) Reset() {
 	*x = ListNodesResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[51]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3364,7 +3492,7 @@ func (x *ListNodesResponse) String() string {
 func (*ListNodesResponse) ProtoMessage() {}
 
 func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[51]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3377,7 +3505,7 @@ func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesResponse.ProtoReflect.Descriptor instead.
 func (*ListNodesResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{51}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ListNodesResponse) GetNodes() []*Node {
@@ -3400,7 +3528,7 @@ type GetNodeRequest struct {
 
 func (x *GetNodeRequest) Reset() {
 	*x = GetNodeRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[52]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3412,7 +3540,7 @@ func (x *GetNodeRequest) String() string {
 func (*GetNodeRequest) ProtoMessage() {}
 
 func (x *GetNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[52]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3425,7 +3553,7 @@ func (x *GetNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNodeRequest.ProtoReflect.Descriptor instead.
 func (*GetNodeRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{52}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *GetNodeRequest) GetNode() string {
@@ -3455,7 +3583,7 @@ type GetNodeResponse struct {
 
 func (x *GetNodeResponse) Reset() {
 	*x = GetNodeResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[53]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3467,7 +3595,7 @@ func (x *GetNodeResponse) String() string {
 func (*GetNodeResponse) ProtoMessage() {}
 
 func (x *GetNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[53]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3480,7 +3608,7 @@ func (x *GetNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNodeResponse.ProtoReflect.Descriptor instead.
 func (*GetNodeResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{53}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *GetNodeResponse) GetNode() *Node {
@@ -3515,7 +3643,7 @@ type DrainNodeRequest struct {
 
 func (x *DrainNodeRequest) Reset() {
 	*x = DrainNodeRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[54]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3527,7 +3655,7 @@ func (x *DrainNodeRequest) String() string {
 func (*DrainNodeRequest) ProtoMessage() {}
 
 func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[54]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3540,7 +3668,7 @@ func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeRequest.ProtoReflect.Descriptor instead.
 func (*DrainNodeRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{54}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *DrainNodeRequest) GetMutation() *Mutation {
@@ -3590,7 +3718,7 @@ type DrainNodeResponse struct {
 
 func (x *DrainNodeResponse) Reset() {
 	*x = DrainNodeResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[55]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3602,7 +3730,7 @@ func (x *DrainNodeResponse) String() string {
 func (*DrainNodeResponse) ProtoMessage() {}
 
 func (x *DrainNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[55]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3615,7 +3743,7 @@ func (x *DrainNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeResponse.ProtoReflect.Descriptor instead.
 func (*DrainNodeResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{55}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *DrainNodeResponse) GetNode() *Node {
@@ -3661,7 +3789,7 @@ type SetNodeMaintenanceRequest struct {
 
 func (x *SetNodeMaintenanceRequest) Reset() {
 	*x = SetNodeMaintenanceRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[56]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3673,7 +3801,7 @@ func (x *SetNodeMaintenanceRequest) String() string {
 func (*SetNodeMaintenanceRequest) ProtoMessage() {}
 
 func (x *SetNodeMaintenanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[56]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3686,7 +3814,7 @@ func (x *SetNodeMaintenanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetNodeMaintenanceRequest.ProtoReflect.Descriptor instead.
 func (*SetNodeMaintenanceRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{56}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *SetNodeMaintenanceRequest) GetMutation() *Mutation {
@@ -3714,14 +3842,16 @@ func (x *SetNodeMaintenanceRequest) GetSeconds() int64 {
 type SetNodeMaintenanceResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The node.
-	Node          *Node `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
+	Node *Node `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
+	// Warnings about what a failure would do while the node is down.
+	Notes         []string `protobuf:"bytes,2,rep,name=notes,proto3" json:"notes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SetNodeMaintenanceResponse) Reset() {
 	*x = SetNodeMaintenanceResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[57]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3733,7 +3863,7 @@ func (x *SetNodeMaintenanceResponse) String() string {
 func (*SetNodeMaintenanceResponse) ProtoMessage() {}
 
 func (x *SetNodeMaintenanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[57]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3746,12 +3876,19 @@ func (x *SetNodeMaintenanceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetNodeMaintenanceResponse.ProtoReflect.Descriptor instead.
 func (*SetNodeMaintenanceResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{57}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *SetNodeMaintenanceResponse) GetNode() *Node {
 	if x != nil {
 		return x.Node
+	}
+	return nil
+}
+
+func (x *SetNodeMaintenanceResponse) GetNotes() []string {
+	if x != nil {
+		return x.Notes
 	}
 	return nil
 }
@@ -3772,7 +3909,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[58]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3784,7 +3921,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[58]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3797,7 +3934,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{58}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *RemoveNodeRequest) GetMutation() *Mutation {
@@ -3826,14 +3963,16 @@ type RemoveNodeResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Shares whose only replica was on the node. If the list is truncated, its last entry is "and N
 	// more".
-	LostShares    []string `protobuf:"bytes,1,rep,name=lost_shares,json=lostShares,proto3" json:"lost_shares,omitempty"`
+	LostShares []string `protobuf:"bytes,1,rep,name=lost_shares,json=lostShares,proto3" json:"lost_shares,omitempty"`
+	// Warnings about what a failure would do without the node.
+	Notes         []string `protobuf:"bytes,2,rep,name=notes,proto3" json:"notes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RemoveNodeResponse) Reset() {
 	*x = RemoveNodeResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[59]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3845,7 +3984,7 @@ func (x *RemoveNodeResponse) String() string {
 func (*RemoveNodeResponse) ProtoMessage() {}
 
 func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[59]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3858,12 +3997,19 @@ func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeResponse.ProtoReflect.Descriptor instead.
 func (*RemoveNodeResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{59}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *RemoveNodeResponse) GetLostShares() []string {
 	if x != nil {
 		return x.LostShares
+	}
+	return nil
+}
+
+func (x *RemoveNodeResponse) GetNotes() []string {
+	if x != nil {
+		return x.Notes
 	}
 	return nil
 }
@@ -3879,7 +4025,7 @@ type CheckNodeStopRequest struct {
 
 func (x *CheckNodeStopRequest) Reset() {
 	*x = CheckNodeStopRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[60]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3891,7 +4037,7 @@ func (x *CheckNodeStopRequest) String() string {
 func (*CheckNodeStopRequest) ProtoMessage() {}
 
 func (x *CheckNodeStopRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[60]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3904,7 +4050,7 @@ func (x *CheckNodeStopRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckNodeStopRequest.ProtoReflect.Descriptor instead.
 func (*CheckNodeStopRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{60}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *CheckNodeStopRequest) GetNode() string {
@@ -3927,7 +4073,7 @@ type CheckNodeStopResponse struct {
 
 func (x *CheckNodeStopResponse) Reset() {
 	*x = CheckNodeStopResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[61]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3939,7 +4085,7 @@ func (x *CheckNodeStopResponse) String() string {
 func (*CheckNodeStopResponse) ProtoMessage() {}
 
 func (x *CheckNodeStopResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[61]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3952,7 +4098,7 @@ func (x *CheckNodeStopResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckNodeStopResponse.ProtoReflect.Descriptor instead.
 func (*CheckNodeStopResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{61}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *CheckNodeStopResponse) GetOk() bool {
@@ -4024,7 +4170,7 @@ type Pool struct {
 
 func (x *Pool) Reset() {
 	*x = Pool{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[62]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4036,7 +4182,7 @@ func (x *Pool) String() string {
 func (*Pool) ProtoMessage() {}
 
 func (x *Pool) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[62]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4049,7 +4195,7 @@ func (x *Pool) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pool.ProtoReflect.Descriptor instead.
 func (*Pool) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{62}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *Pool) GetName() string {
@@ -4244,7 +4390,7 @@ type AddPoolRequest struct {
 
 func (x *AddPoolRequest) Reset() {
 	*x = AddPoolRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[63]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4256,7 +4402,7 @@ func (x *AddPoolRequest) String() string {
 func (*AddPoolRequest) ProtoMessage() {}
 
 func (x *AddPoolRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[63]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4269,7 +4415,7 @@ func (x *AddPoolRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddPoolRequest.ProtoReflect.Descriptor instead.
 func (*AddPoolRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{63}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *AddPoolRequest) GetMutation() *Mutation {
@@ -4355,7 +4501,7 @@ type AddPoolResponse struct {
 
 func (x *AddPoolResponse) Reset() {
 	*x = AddPoolResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[64]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4367,7 +4513,7 @@ func (x *AddPoolResponse) String() string {
 func (*AddPoolResponse) ProtoMessage() {}
 
 func (x *AddPoolResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[64]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4380,7 +4526,7 @@ func (x *AddPoolResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddPoolResponse.ProtoReflect.Descriptor instead.
 func (*AddPoolResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{64}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *AddPoolResponse) GetPool() *Pool {
@@ -4410,7 +4556,7 @@ type RemovePoolRequest struct {
 
 func (x *RemovePoolRequest) Reset() {
 	*x = RemovePoolRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[65]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4422,7 +4568,7 @@ func (x *RemovePoolRequest) String() string {
 func (*RemovePoolRequest) ProtoMessage() {}
 
 func (x *RemovePoolRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[65]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4435,7 +4581,7 @@ func (x *RemovePoolRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemovePoolRequest.ProtoReflect.Descriptor instead.
 func (*RemovePoolRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{65}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *RemovePoolRequest) GetMutation() *Mutation {
@@ -4463,7 +4609,7 @@ type RemovePoolResponse struct {
 
 func (x *RemovePoolResponse) Reset() {
 	*x = RemovePoolResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[66]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4475,7 +4621,7 @@ func (x *RemovePoolResponse) String() string {
 func (*RemovePoolResponse) ProtoMessage() {}
 
 func (x *RemovePoolResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[66]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4488,7 +4634,7 @@ func (x *RemovePoolResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemovePoolResponse.ProtoReflect.Descriptor instead.
 func (*RemovePoolResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{66}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *RemovePoolResponse) GetPool() *Pool {
@@ -4509,7 +4655,7 @@ type ListPoolsRequest struct {
 
 func (x *ListPoolsRequest) Reset() {
 	*x = ListPoolsRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[67]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4521,7 +4667,7 @@ func (x *ListPoolsRequest) String() string {
 func (*ListPoolsRequest) ProtoMessage() {}
 
 func (x *ListPoolsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[67]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4534,7 +4680,7 @@ func (x *ListPoolsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPoolsRequest.ProtoReflect.Descriptor instead.
 func (*ListPoolsRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{67}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *ListPoolsRequest) GetRead() *Read {
@@ -4555,7 +4701,7 @@ type ListPoolsResponse struct {
 
 func (x *ListPoolsResponse) Reset() {
 	*x = ListPoolsResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[68]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4567,7 +4713,7 @@ func (x *ListPoolsResponse) String() string {
 func (*ListPoolsResponse) ProtoMessage() {}
 
 func (x *ListPoolsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[68]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4580,7 +4726,7 @@ func (x *ListPoolsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPoolsResponse.ProtoReflect.Descriptor instead.
 func (*ListPoolsResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{68}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *ListPoolsResponse) GetPools() []*Pool {
@@ -4603,7 +4749,7 @@ type GetPoolRequest struct {
 
 func (x *GetPoolRequest) Reset() {
 	*x = GetPoolRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[69]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4615,7 +4761,7 @@ func (x *GetPoolRequest) String() string {
 func (*GetPoolRequest) ProtoMessage() {}
 
 func (x *GetPoolRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[69]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4628,7 +4774,7 @@ func (x *GetPoolRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPoolRequest.ProtoReflect.Descriptor instead.
 func (*GetPoolRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{69}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *GetPoolRequest) GetPool() string {
@@ -4656,7 +4802,7 @@ type GetPoolResponse struct {
 
 func (x *GetPoolResponse) Reset() {
 	*x = GetPoolResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[70]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4668,7 +4814,7 @@ func (x *GetPoolResponse) String() string {
 func (*GetPoolResponse) ProtoMessage() {}
 
 func (x *GetPoolResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[70]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4681,7 +4827,7 @@ func (x *GetPoolResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPoolResponse.ProtoReflect.Descriptor instead.
 func (*GetPoolResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{70}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *GetPoolResponse) GetPool() *Pool {
@@ -4709,7 +4855,7 @@ type FreezePoolRequest struct {
 
 func (x *FreezePoolRequest) Reset() {
 	*x = FreezePoolRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[71]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4721,7 +4867,7 @@ func (x *FreezePoolRequest) String() string {
 func (*FreezePoolRequest) ProtoMessage() {}
 
 func (x *FreezePoolRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[71]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4734,7 +4880,7 @@ func (x *FreezePoolRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FreezePoolRequest.ProtoReflect.Descriptor instead.
 func (*FreezePoolRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{71}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *FreezePoolRequest) GetMutation() *Mutation {
@@ -4782,7 +4928,7 @@ type FreezePoolResponse struct {
 
 func (x *FreezePoolResponse) Reset() {
 	*x = FreezePoolResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[72]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4794,7 +4940,7 @@ func (x *FreezePoolResponse) String() string {
 func (*FreezePoolResponse) ProtoMessage() {}
 
 func (x *FreezePoolResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[72]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4807,7 +4953,7 @@ func (x *FreezePoolResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FreezePoolResponse.ProtoReflect.Descriptor instead.
 func (*FreezePoolResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{72}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *FreezePoolResponse) GetPool() *Pool {
@@ -4852,7 +4998,7 @@ type ReplacePoolRequest struct {
 
 func (x *ReplacePoolRequest) Reset() {
 	*x = ReplacePoolRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[73]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4864,7 +5010,7 @@ func (x *ReplacePoolRequest) String() string {
 func (*ReplacePoolRequest) ProtoMessage() {}
 
 func (x *ReplacePoolRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[73]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4877,7 +5023,7 @@ func (x *ReplacePoolRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplacePoolRequest.ProtoReflect.Descriptor instead.
 func (*ReplacePoolRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{73}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *ReplacePoolRequest) GetMutation() *Mutation {
@@ -4918,7 +5064,7 @@ type ReplacePoolResponse struct {
 
 func (x *ReplacePoolResponse) Reset() {
 	*x = ReplacePoolResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[74]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4930,7 +5076,7 @@ func (x *ReplacePoolResponse) String() string {
 func (*ReplacePoolResponse) ProtoMessage() {}
 
 func (x *ReplacePoolResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[74]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4943,7 +5089,7 @@ func (x *ReplacePoolResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplacePoolResponse.ProtoReflect.Descriptor instead.
 func (*ReplacePoolResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{74}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *ReplacePoolResponse) GetPool() *Pool {
@@ -5003,7 +5149,7 @@ type ListPoolObjectsRequest struct {
 
 func (x *ListPoolObjectsRequest) Reset() {
 	*x = ListPoolObjectsRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[75]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5015,7 +5161,7 @@ func (x *ListPoolObjectsRequest) String() string {
 func (*ListPoolObjectsRequest) ProtoMessage() {}
 
 func (x *ListPoolObjectsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[75]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5028,7 +5174,7 @@ func (x *ListPoolObjectsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPoolObjectsRequest.ProtoReflect.Descriptor instead.
 func (*ListPoolObjectsRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{75}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *ListPoolObjectsRequest) GetPool() string {
@@ -5067,7 +5213,7 @@ type ListPoolObjectsResponse struct {
 
 func (x *ListPoolObjectsResponse) Reset() {
 	*x = ListPoolObjectsResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[76]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5079,7 +5225,7 @@ func (x *ListPoolObjectsResponse) String() string {
 func (*ListPoolObjectsResponse) ProtoMessage() {}
 
 func (x *ListPoolObjectsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[76]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5092,7 +5238,7 @@ func (x *ListPoolObjectsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPoolObjectsResponse.ProtoReflect.Descriptor instead.
 func (*ListPoolObjectsResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{76}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *ListPoolObjectsResponse) GetObjects() []*PoolObject {
@@ -5131,7 +5277,7 @@ type DeletePoolObjectRequest struct {
 
 func (x *DeletePoolObjectRequest) Reset() {
 	*x = DeletePoolObjectRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[77]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5143,7 +5289,7 @@ func (x *DeletePoolObjectRequest) String() string {
 func (*DeletePoolObjectRequest) ProtoMessage() {}
 
 func (x *DeletePoolObjectRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[77]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5156,7 +5302,7 @@ func (x *DeletePoolObjectRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletePoolObjectRequest.ProtoReflect.Descriptor instead.
 func (*DeletePoolObjectRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{77}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *DeletePoolObjectRequest) GetMutation() *Mutation {
@@ -5197,7 +5343,7 @@ type DeletePoolObjectResponse struct {
 
 func (x *DeletePoolObjectResponse) Reset() {
 	*x = DeletePoolObjectResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[78]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5209,7 +5355,7 @@ func (x *DeletePoolObjectResponse) String() string {
 func (*DeletePoolObjectResponse) ProtoMessage() {}
 
 func (x *DeletePoolObjectResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[78]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5222,7 +5368,7 @@ func (x *DeletePoolObjectResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletePoolObjectResponse.ProtoReflect.Descriptor instead.
 func (*DeletePoolObjectResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{78}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *DeletePoolObjectResponse) GetObject() *PoolObject {
@@ -5279,7 +5425,7 @@ type PoolObject struct {
 
 func (x *PoolObject) Reset() {
 	*x = PoolObject{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[79]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5291,7 +5437,7 @@ func (x *PoolObject) String() string {
 func (*PoolObject) ProtoMessage() {}
 
 func (x *PoolObject) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[79]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5304,7 +5450,7 @@ func (x *PoolObject) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PoolObject.ProtoReflect.Descriptor instead.
 func (*PoolObject) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{79}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *PoolObject) GetName() string {
@@ -5394,7 +5540,7 @@ type Orphan struct {
 
 func (x *Orphan) Reset() {
 	*x = Orphan{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[80]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5406,7 +5552,7 @@ func (x *Orphan) String() string {
 func (*Orphan) ProtoMessage() {}
 
 func (x *Orphan) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[80]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5419,7 +5565,7 @@ func (x *Orphan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Orphan.ProtoReflect.Descriptor instead.
 func (*Orphan) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{80}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *Orphan) GetCreatedAt() string {
@@ -5500,7 +5646,7 @@ type ReplicaHistory struct {
 
 func (x *ReplicaHistory) Reset() {
 	*x = ReplicaHistory{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[81]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5512,7 +5658,7 @@ func (x *ReplicaHistory) String() string {
 func (*ReplicaHistory) ProtoMessage() {}
 
 func (x *ReplicaHistory) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[81]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5525,7 +5671,7 @@ func (x *ReplicaHistory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaHistory.ProtoReflect.Descriptor instead.
 func (*ReplicaHistory) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{81}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *ReplicaHistory) GetTerm() uint64 {
@@ -5581,7 +5727,7 @@ type ListZonesRequest struct {
 
 func (x *ListZonesRequest) Reset() {
 	*x = ListZonesRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[82]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5593,7 +5739,7 @@ func (x *ListZonesRequest) String() string {
 func (*ListZonesRequest) ProtoMessage() {}
 
 func (x *ListZonesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[82]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5606,7 +5752,7 @@ func (x *ListZonesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListZonesRequest.ProtoReflect.Descriptor instead.
 func (*ListZonesRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{82}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *ListZonesRequest) GetRead() *Read {
@@ -5627,7 +5773,7 @@ type ListZonesResponse struct {
 
 func (x *ListZonesResponse) Reset() {
 	*x = ListZonesResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[83]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5639,7 +5785,7 @@ func (x *ListZonesResponse) String() string {
 func (*ListZonesResponse) ProtoMessage() {}
 
 func (x *ListZonesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[83]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5652,7 +5798,7 @@ func (x *ListZonesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListZonesResponse.ProtoReflect.Descriptor instead.
 func (*ListZonesResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{83}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *ListZonesResponse) GetZones() []*Zone {
@@ -5675,7 +5821,7 @@ type Zone struct {
 
 func (x *Zone) Reset() {
 	*x = Zone{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[84]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5687,7 +5833,7 @@ func (x *Zone) String() string {
 func (*Zone) ProtoMessage() {}
 
 func (x *Zone) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[84]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5700,7 +5846,7 @@ func (x *Zone) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Zone.ProtoReflect.Descriptor instead.
 func (*Zone) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{84}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *Zone) GetName() string {
@@ -5721,9 +5867,12 @@ var File_cairn_v1_cluster_proto protoreflect.FileDescriptor
 
 const file_cairn_v1_cluster_proto_rawDesc = "" +
 	"\n" +
-	"\x16cairn/v1/cluster.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\",\n" +
+	"\x16cairn/v1/cluster.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\"h\n" +
 	"\x10GetHealthRequest\x12\x18\n" +
-	"\aproject\x18\x01 \x01(\tR\aproject\"\xcd\x01\n" +
+	"\aproject\x18\x01 \x01(\tR\aproject\x12\x1b\n" +
+	"\tpage_size\x18\x02 \x01(\x05R\bpageSize\x12\x1d\n" +
+	"\n" +
+	"page_token\x18\x03 \x01(\tR\tpageToken\"\xea\x02\n" +
 	"\x11GetHealthResponse\x12\x16\n" +
 	"\x06health\x18\x01 \x01(\tR\x06health\x123\n" +
 	"\n" +
@@ -5731,7 +5880,16 @@ const file_cairn_v1_cluster_proto_rawDesc = "" +
 	"conditions\x12\x18\n" +
 	"\aomitted\x18\x03 \x01(\x03R\aomitted\x12\x14\n" +
 	"\x05scope\x18\x04 \x01(\tR\x05scope\x12;\n" +
-	"\rstate_backups\x18\x05 \x01(\v2\x16.cairn.v1.StateBackupsR\fstateBackups\"q\n" +
+	"\rstate_backups\x18\x05 \x01(\v2\x16.cairn.v1.StateBackupsR\fstateBackups\x12-\n" +
+	"\x06causes\x18\x06 \x03(\v2\x15.cairn.v1.HealthCauseR\x06causes\x12.\n" +
+	"\x13omitted_from_causes\x18\a \x01(\x03R\x11omittedFromCauses\x12\x14\n" +
+	"\x05notes\x18\b \x03(\tR\x05notes\x12&\n" +
+	"\x0fnext_page_token\x18\t \x01(\tR\rnextPageToken\"\x82\x01\n" +
+	"\vHealthCause\x12)\n" +
+	"\x05first\x18\x01 \x01(\v2\x13.cairn.v1.ConditionR\x05first\x12\x14\n" +
+	"\x05count\x18\x02 \x01(\x03R\x05count\x12\x1a\n" +
+	"\bexamples\x18\x03 \x03(\tR\bexamples\x12\x16\n" +
+	"\x06varied\x18\x04 \x01(\bR\x06varied\"q\n" +
 	"\fStateBackups\x12\x1e\n" +
 	"\n" +
 	"repository\x18\x01 \x01(\tR\n" +
@@ -5978,16 +6136,18 @@ const file_cairn_v1_cluster_proto_rawDesc = "" +
 	"\x19SetNodeMaintenanceRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x18\n" +
-	"\aseconds\x18\x03 \x01(\x03R\aseconds\"@\n" +
+	"\aseconds\x18\x03 \x01(\x03R\aseconds\"V\n" +
 	"\x1aSetNodeMaintenanceResponse\x12\"\n" +
-	"\x04node\x18\x01 \x01(\v2\x0e.cairn.v1.NodeR\x04node\"m\n" +
+	"\x04node\x18\x01 \x01(\v2\x0e.cairn.v1.NodeR\x04node\x12\x14\n" +
+	"\x05notes\x18\x02 \x03(\tR\x05notes\"m\n" +
 	"\x11RemoveNodeRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x14\n" +
-	"\x05force\x18\x03 \x01(\bR\x05force\"5\n" +
+	"\x05force\x18\x03 \x01(\bR\x05force\"K\n" +
 	"\x12RemoveNodeResponse\x12\x1f\n" +
 	"\vlost_shares\x18\x01 \x03(\tR\n" +
-	"lostShares\"*\n" +
+	"lostShares\x12\x14\n" +
+	"\x05notes\x18\x02 \x03(\tR\x05notes\"*\n" +
 	"\x14CheckNodeStopRequest\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\"A\n" +
 	"\x15CheckNodeStopResponse\x12\x0e\n" +
@@ -6181,234 +6341,237 @@ func file_cairn_v1_cluster_proto_rawDescGZIP() []byte {
 	return file_cairn_v1_cluster_proto_rawDescData
 }
 
-var file_cairn_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 86)
+var file_cairn_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 87)
 var file_cairn_v1_cluster_proto_goTypes = []any{
 	(*GetHealthRequest)(nil),           // 0: cairn.v1.GetHealthRequest
 	(*GetHealthResponse)(nil),          // 1: cairn.v1.GetHealthResponse
-	(*StateBackups)(nil),               // 2: cairn.v1.StateBackups
-	(*PlanStateBackupsRequest)(nil),    // 3: cairn.v1.PlanStateBackupsRequest
-	(*PlanStateBackupsResponse)(nil),   // 4: cairn.v1.PlanStateBackupsResponse
-	(*ConfirmRestoreRequest)(nil),      // 5: cairn.v1.ConfirmRestoreRequest
-	(*ConfirmRestoreResponse)(nil),     // 6: cairn.v1.ConfirmRestoreResponse
-	(*GetClusterStatusRequest)(nil),    // 7: cairn.v1.GetClusterStatusRequest
-	(*GetClusterStatusResponse)(nil),   // 8: cairn.v1.GetClusterStatusResponse
-	(*Member)(nil),                     // 9: cairn.v1.Member
-	(*TransferLeadershipRequest)(nil),  // 10: cairn.v1.TransferLeadershipRequest
-	(*TransferLeadershipResponse)(nil), // 11: cairn.v1.TransferLeadershipResponse
-	(*WhyRequest)(nil),                 // 12: cairn.v1.WhyRequest
-	(*WhyResponse)(nil),                // 13: cairn.v1.WhyResponse
-	(*WhyLine)(nil),                    // 14: cairn.v1.WhyLine
-	(*GetHistoryRequest)(nil),          // 15: cairn.v1.GetHistoryRequest
-	(*GetHistoryResponse)(nil),         // 16: cairn.v1.GetHistoryResponse
-	(*History)(nil),                    // 17: cairn.v1.History
-	(*GetActivityRequest)(nil),         // 18: cairn.v1.GetActivityRequest
-	(*GetActivityResponse)(nil),        // 19: cairn.v1.GetActivityResponse
-	(*IORates)(nil),                    // 20: cairn.v1.IORates
-	(*ShareActivity)(nil),              // 21: cairn.v1.ShareActivity
-	(*ExplainPlacementRequest)(nil),    // 22: cairn.v1.ExplainPlacementRequest
-	(*ExplainPlacementResponse)(nil),   // 23: cairn.v1.ExplainPlacementResponse
-	(*PlacementVerdict)(nil),           // 24: cairn.v1.PlacementVerdict
-	(*PlacementTerm)(nil),              // 25: cairn.v1.PlacementTerm
-	(*SimulateLossRequest)(nil),        // 26: cairn.v1.SimulateLossRequest
-	(*SimulateLossResponse)(nil),       // 27: cairn.v1.SimulateLossResponse
-	(*LostReplica)(nil),                // 28: cairn.v1.LostReplica
-	(*PlanRebalanceRequest)(nil),       // 29: cairn.v1.PlanRebalanceRequest
-	(*PlanRebalanceResponse)(nil),      // 30: cairn.v1.PlanRebalanceResponse
-	(*StartRebalanceRequest)(nil),      // 31: cairn.v1.StartRebalanceRequest
-	(*StartRebalanceResponse)(nil),     // 32: cairn.v1.StartRebalanceResponse
-	(*Shift)(nil),                      // 33: cairn.v1.Shift
-	(*GetAuthorityRequest)(nil),        // 34: cairn.v1.GetAuthorityRequest
-	(*GetAuthorityResponse)(nil),       // 35: cairn.v1.GetAuthorityResponse
-	(*Authority)(nil),                  // 36: cairn.v1.Authority
-	(*ReplaceAuthorityRequest)(nil),    // 37: cairn.v1.ReplaceAuthorityRequest
-	(*ReplaceAuthorityResponse)(nil),   // 38: cairn.v1.ReplaceAuthorityResponse
-	(*FinishAuthorityRequest)(nil),     // 39: cairn.v1.FinishAuthorityRequest
-	(*FinishAuthorityResponse)(nil),    // 40: cairn.v1.FinishAuthorityResponse
-	(*Node)(nil),                       // 41: cairn.v1.Node
-	(*PhysicalNetwork)(nil),            // 42: cairn.v1.PhysicalNetwork
-	(*CreateNodeTokenRequest)(nil),     // 43: cairn.v1.CreateNodeTokenRequest
-	(*CreateNodeTokenResponse)(nil),    // 44: cairn.v1.CreateNodeTokenResponse
-	(*ListNodeTokensRequest)(nil),      // 45: cairn.v1.ListNodeTokensRequest
-	(*ListNodeTokensResponse)(nil),     // 46: cairn.v1.ListNodeTokensResponse
-	(*NodeToken)(nil),                  // 47: cairn.v1.NodeToken
-	(*DeleteNodeTokenRequest)(nil),     // 48: cairn.v1.DeleteNodeTokenRequest
-	(*DeleteNodeTokenResponse)(nil),    // 49: cairn.v1.DeleteNodeTokenResponse
-	(*ListNodesRequest)(nil),           // 50: cairn.v1.ListNodesRequest
-	(*ListNodesResponse)(nil),          // 51: cairn.v1.ListNodesResponse
-	(*GetNodeRequest)(nil),             // 52: cairn.v1.GetNodeRequest
-	(*GetNodeResponse)(nil),            // 53: cairn.v1.GetNodeResponse
-	(*DrainNodeRequest)(nil),           // 54: cairn.v1.DrainNodeRequest
-	(*DrainNodeResponse)(nil),          // 55: cairn.v1.DrainNodeResponse
-	(*SetNodeMaintenanceRequest)(nil),  // 56: cairn.v1.SetNodeMaintenanceRequest
-	(*SetNodeMaintenanceResponse)(nil), // 57: cairn.v1.SetNodeMaintenanceResponse
-	(*RemoveNodeRequest)(nil),          // 58: cairn.v1.RemoveNodeRequest
-	(*RemoveNodeResponse)(nil),         // 59: cairn.v1.RemoveNodeResponse
-	(*CheckNodeStopRequest)(nil),       // 60: cairn.v1.CheckNodeStopRequest
-	(*CheckNodeStopResponse)(nil),      // 61: cairn.v1.CheckNodeStopResponse
-	(*Pool)(nil),                       // 62: cairn.v1.Pool
-	(*AddPoolRequest)(nil),             // 63: cairn.v1.AddPoolRequest
-	(*AddPoolResponse)(nil),            // 64: cairn.v1.AddPoolResponse
-	(*RemovePoolRequest)(nil),          // 65: cairn.v1.RemovePoolRequest
-	(*RemovePoolResponse)(nil),         // 66: cairn.v1.RemovePoolResponse
-	(*ListPoolsRequest)(nil),           // 67: cairn.v1.ListPoolsRequest
-	(*ListPoolsResponse)(nil),          // 68: cairn.v1.ListPoolsResponse
-	(*GetPoolRequest)(nil),             // 69: cairn.v1.GetPoolRequest
-	(*GetPoolResponse)(nil),            // 70: cairn.v1.GetPoolResponse
-	(*FreezePoolRequest)(nil),          // 71: cairn.v1.FreezePoolRequest
-	(*FreezePoolResponse)(nil),         // 72: cairn.v1.FreezePoolResponse
-	(*ReplacePoolRequest)(nil),         // 73: cairn.v1.ReplacePoolRequest
-	(*ReplacePoolResponse)(nil),        // 74: cairn.v1.ReplacePoolResponse
-	(*ListPoolObjectsRequest)(nil),     // 75: cairn.v1.ListPoolObjectsRequest
-	(*ListPoolObjectsResponse)(nil),    // 76: cairn.v1.ListPoolObjectsResponse
-	(*DeletePoolObjectRequest)(nil),    // 77: cairn.v1.DeletePoolObjectRequest
-	(*DeletePoolObjectResponse)(nil),   // 78: cairn.v1.DeletePoolObjectResponse
-	(*PoolObject)(nil),                 // 79: cairn.v1.PoolObject
-	(*Orphan)(nil),                     // 80: cairn.v1.Orphan
-	(*ReplicaHistory)(nil),             // 81: cairn.v1.ReplicaHistory
-	(*ListZonesRequest)(nil),           // 82: cairn.v1.ListZonesRequest
-	(*ListZonesResponse)(nil),          // 83: cairn.v1.ListZonesResponse
-	(*Zone)(nil),                       // 84: cairn.v1.Zone
-	nil,                                // 85: cairn.v1.Node.LabelsEntry
-	(*Condition)(nil),                  // 86: cairn.v1.Condition
-	(*Mutation)(nil),                   // 87: cairn.v1.Mutation
-	(*Task)(nil),                       // 88: cairn.v1.Task
-	(*Read)(nil),                       // 89: cairn.v1.Read
-	(*Fault)(nil),                      // 90: cairn.v1.Fault
+	(*HealthCause)(nil),                // 2: cairn.v1.HealthCause
+	(*StateBackups)(nil),               // 3: cairn.v1.StateBackups
+	(*PlanStateBackupsRequest)(nil),    // 4: cairn.v1.PlanStateBackupsRequest
+	(*PlanStateBackupsResponse)(nil),   // 5: cairn.v1.PlanStateBackupsResponse
+	(*ConfirmRestoreRequest)(nil),      // 6: cairn.v1.ConfirmRestoreRequest
+	(*ConfirmRestoreResponse)(nil),     // 7: cairn.v1.ConfirmRestoreResponse
+	(*GetClusterStatusRequest)(nil),    // 8: cairn.v1.GetClusterStatusRequest
+	(*GetClusterStatusResponse)(nil),   // 9: cairn.v1.GetClusterStatusResponse
+	(*Member)(nil),                     // 10: cairn.v1.Member
+	(*TransferLeadershipRequest)(nil),  // 11: cairn.v1.TransferLeadershipRequest
+	(*TransferLeadershipResponse)(nil), // 12: cairn.v1.TransferLeadershipResponse
+	(*WhyRequest)(nil),                 // 13: cairn.v1.WhyRequest
+	(*WhyResponse)(nil),                // 14: cairn.v1.WhyResponse
+	(*WhyLine)(nil),                    // 15: cairn.v1.WhyLine
+	(*GetHistoryRequest)(nil),          // 16: cairn.v1.GetHistoryRequest
+	(*GetHistoryResponse)(nil),         // 17: cairn.v1.GetHistoryResponse
+	(*History)(nil),                    // 18: cairn.v1.History
+	(*GetActivityRequest)(nil),         // 19: cairn.v1.GetActivityRequest
+	(*GetActivityResponse)(nil),        // 20: cairn.v1.GetActivityResponse
+	(*IORates)(nil),                    // 21: cairn.v1.IORates
+	(*ShareActivity)(nil),              // 22: cairn.v1.ShareActivity
+	(*ExplainPlacementRequest)(nil),    // 23: cairn.v1.ExplainPlacementRequest
+	(*ExplainPlacementResponse)(nil),   // 24: cairn.v1.ExplainPlacementResponse
+	(*PlacementVerdict)(nil),           // 25: cairn.v1.PlacementVerdict
+	(*PlacementTerm)(nil),              // 26: cairn.v1.PlacementTerm
+	(*SimulateLossRequest)(nil),        // 27: cairn.v1.SimulateLossRequest
+	(*SimulateLossResponse)(nil),       // 28: cairn.v1.SimulateLossResponse
+	(*LostReplica)(nil),                // 29: cairn.v1.LostReplica
+	(*PlanRebalanceRequest)(nil),       // 30: cairn.v1.PlanRebalanceRequest
+	(*PlanRebalanceResponse)(nil),      // 31: cairn.v1.PlanRebalanceResponse
+	(*StartRebalanceRequest)(nil),      // 32: cairn.v1.StartRebalanceRequest
+	(*StartRebalanceResponse)(nil),     // 33: cairn.v1.StartRebalanceResponse
+	(*Shift)(nil),                      // 34: cairn.v1.Shift
+	(*GetAuthorityRequest)(nil),        // 35: cairn.v1.GetAuthorityRequest
+	(*GetAuthorityResponse)(nil),       // 36: cairn.v1.GetAuthorityResponse
+	(*Authority)(nil),                  // 37: cairn.v1.Authority
+	(*ReplaceAuthorityRequest)(nil),    // 38: cairn.v1.ReplaceAuthorityRequest
+	(*ReplaceAuthorityResponse)(nil),   // 39: cairn.v1.ReplaceAuthorityResponse
+	(*FinishAuthorityRequest)(nil),     // 40: cairn.v1.FinishAuthorityRequest
+	(*FinishAuthorityResponse)(nil),    // 41: cairn.v1.FinishAuthorityResponse
+	(*Node)(nil),                       // 42: cairn.v1.Node
+	(*PhysicalNetwork)(nil),            // 43: cairn.v1.PhysicalNetwork
+	(*CreateNodeTokenRequest)(nil),     // 44: cairn.v1.CreateNodeTokenRequest
+	(*CreateNodeTokenResponse)(nil),    // 45: cairn.v1.CreateNodeTokenResponse
+	(*ListNodeTokensRequest)(nil),      // 46: cairn.v1.ListNodeTokensRequest
+	(*ListNodeTokensResponse)(nil),     // 47: cairn.v1.ListNodeTokensResponse
+	(*NodeToken)(nil),                  // 48: cairn.v1.NodeToken
+	(*DeleteNodeTokenRequest)(nil),     // 49: cairn.v1.DeleteNodeTokenRequest
+	(*DeleteNodeTokenResponse)(nil),    // 50: cairn.v1.DeleteNodeTokenResponse
+	(*ListNodesRequest)(nil),           // 51: cairn.v1.ListNodesRequest
+	(*ListNodesResponse)(nil),          // 52: cairn.v1.ListNodesResponse
+	(*GetNodeRequest)(nil),             // 53: cairn.v1.GetNodeRequest
+	(*GetNodeResponse)(nil),            // 54: cairn.v1.GetNodeResponse
+	(*DrainNodeRequest)(nil),           // 55: cairn.v1.DrainNodeRequest
+	(*DrainNodeResponse)(nil),          // 56: cairn.v1.DrainNodeResponse
+	(*SetNodeMaintenanceRequest)(nil),  // 57: cairn.v1.SetNodeMaintenanceRequest
+	(*SetNodeMaintenanceResponse)(nil), // 58: cairn.v1.SetNodeMaintenanceResponse
+	(*RemoveNodeRequest)(nil),          // 59: cairn.v1.RemoveNodeRequest
+	(*RemoveNodeResponse)(nil),         // 60: cairn.v1.RemoveNodeResponse
+	(*CheckNodeStopRequest)(nil),       // 61: cairn.v1.CheckNodeStopRequest
+	(*CheckNodeStopResponse)(nil),      // 62: cairn.v1.CheckNodeStopResponse
+	(*Pool)(nil),                       // 63: cairn.v1.Pool
+	(*AddPoolRequest)(nil),             // 64: cairn.v1.AddPoolRequest
+	(*AddPoolResponse)(nil),            // 65: cairn.v1.AddPoolResponse
+	(*RemovePoolRequest)(nil),          // 66: cairn.v1.RemovePoolRequest
+	(*RemovePoolResponse)(nil),         // 67: cairn.v1.RemovePoolResponse
+	(*ListPoolsRequest)(nil),           // 68: cairn.v1.ListPoolsRequest
+	(*ListPoolsResponse)(nil),          // 69: cairn.v1.ListPoolsResponse
+	(*GetPoolRequest)(nil),             // 70: cairn.v1.GetPoolRequest
+	(*GetPoolResponse)(nil),            // 71: cairn.v1.GetPoolResponse
+	(*FreezePoolRequest)(nil),          // 72: cairn.v1.FreezePoolRequest
+	(*FreezePoolResponse)(nil),         // 73: cairn.v1.FreezePoolResponse
+	(*ReplacePoolRequest)(nil),         // 74: cairn.v1.ReplacePoolRequest
+	(*ReplacePoolResponse)(nil),        // 75: cairn.v1.ReplacePoolResponse
+	(*ListPoolObjectsRequest)(nil),     // 76: cairn.v1.ListPoolObjectsRequest
+	(*ListPoolObjectsResponse)(nil),    // 77: cairn.v1.ListPoolObjectsResponse
+	(*DeletePoolObjectRequest)(nil),    // 78: cairn.v1.DeletePoolObjectRequest
+	(*DeletePoolObjectResponse)(nil),   // 79: cairn.v1.DeletePoolObjectResponse
+	(*PoolObject)(nil),                 // 80: cairn.v1.PoolObject
+	(*Orphan)(nil),                     // 81: cairn.v1.Orphan
+	(*ReplicaHistory)(nil),             // 82: cairn.v1.ReplicaHistory
+	(*ListZonesRequest)(nil),           // 83: cairn.v1.ListZonesRequest
+	(*ListZonesResponse)(nil),          // 84: cairn.v1.ListZonesResponse
+	(*Zone)(nil),                       // 85: cairn.v1.Zone
+	nil,                                // 86: cairn.v1.Node.LabelsEntry
+	(*Condition)(nil),                  // 87: cairn.v1.Condition
+	(*Mutation)(nil),                   // 88: cairn.v1.Mutation
+	(*Task)(nil),                       // 89: cairn.v1.Task
+	(*Read)(nil),                       // 90: cairn.v1.Read
+	(*Fault)(nil),                      // 91: cairn.v1.Fault
 }
 var file_cairn_v1_cluster_proto_depIdxs = []int32{
-	86, // 0: cairn.v1.GetHealthResponse.conditions:type_name -> cairn.v1.Condition
-	2,  // 1: cairn.v1.GetHealthResponse.state_backups:type_name -> cairn.v1.StateBackups
-	87, // 2: cairn.v1.PlanStateBackupsRequest.mutation:type_name -> cairn.v1.Mutation
-	87, // 3: cairn.v1.ConfirmRestoreRequest.mutation:type_name -> cairn.v1.Mutation
-	9,  // 4: cairn.v1.GetClusterStatusResponse.members:type_name -> cairn.v1.Member
-	87, // 5: cairn.v1.TransferLeadershipRequest.mutation:type_name -> cairn.v1.Mutation
-	14, // 6: cairn.v1.WhyResponse.lines:type_name -> cairn.v1.WhyLine
-	17, // 7: cairn.v1.GetHistoryResponse.series:type_name -> cairn.v1.History
-	20, // 8: cairn.v1.GetActivityResponse.total:type_name -> cairn.v1.IORates
-	21, // 9: cairn.v1.GetActivityResponse.busiest:type_name -> cairn.v1.ShareActivity
-	21, // 10: cairn.v1.GetActivityResponse.fullest:type_name -> cairn.v1.ShareActivity
-	20, // 11: cairn.v1.ShareActivity.rates:type_name -> cairn.v1.IORates
-	24, // 12: cairn.v1.ExplainPlacementResponse.verdicts:type_name -> cairn.v1.PlacementVerdict
-	25, // 13: cairn.v1.PlacementVerdict.terms:type_name -> cairn.v1.PlacementTerm
-	28, // 14: cairn.v1.SimulateLossResponse.replicas:type_name -> cairn.v1.LostReplica
-	33, // 15: cairn.v1.PlanRebalanceResponse.shifts:type_name -> cairn.v1.Shift
-	87, // 16: cairn.v1.StartRebalanceRequest.mutation:type_name -> cairn.v1.Mutation
-	33, // 17: cairn.v1.StartRebalanceResponse.shifts:type_name -> cairn.v1.Shift
-	88, // 18: cairn.v1.StartRebalanceResponse.task:type_name -> cairn.v1.Task
-	89, // 19: cairn.v1.GetAuthorityRequest.read:type_name -> cairn.v1.Read
-	36, // 20: cairn.v1.GetAuthorityResponse.authorities:type_name -> cairn.v1.Authority
-	87, // 21: cairn.v1.ReplaceAuthorityRequest.mutation:type_name -> cairn.v1.Mutation
-	87, // 22: cairn.v1.FinishAuthorityRequest.mutation:type_name -> cairn.v1.Mutation
-	85, // 23: cairn.v1.Node.labels:type_name -> cairn.v1.Node.LabelsEntry
-	86, // 24: cairn.v1.Node.conditions:type_name -> cairn.v1.Condition
-	42, // 25: cairn.v1.Node.physical_networks:type_name -> cairn.v1.PhysicalNetwork
-	87, // 26: cairn.v1.CreateNodeTokenRequest.mutation:type_name -> cairn.v1.Mutation
-	89, // 27: cairn.v1.ListNodeTokensRequest.read:type_name -> cairn.v1.Read
-	47, // 28: cairn.v1.ListNodeTokensResponse.tokens:type_name -> cairn.v1.NodeToken
-	87, // 29: cairn.v1.DeleteNodeTokenRequest.mutation:type_name -> cairn.v1.Mutation
-	89, // 30: cairn.v1.ListNodesRequest.read:type_name -> cairn.v1.Read
-	41, // 31: cairn.v1.ListNodesResponse.nodes:type_name -> cairn.v1.Node
-	89, // 32: cairn.v1.GetNodeRequest.read:type_name -> cairn.v1.Read
-	41, // 33: cairn.v1.GetNodeResponse.node:type_name -> cairn.v1.Node
-	62, // 34: cairn.v1.GetNodeResponse.pools:type_name -> cairn.v1.Pool
-	87, // 35: cairn.v1.DrainNodeRequest.mutation:type_name -> cairn.v1.Mutation
-	41, // 36: cairn.v1.DrainNodeResponse.node:type_name -> cairn.v1.Node
-	87, // 37: cairn.v1.SetNodeMaintenanceRequest.mutation:type_name -> cairn.v1.Mutation
-	41, // 38: cairn.v1.SetNodeMaintenanceResponse.node:type_name -> cairn.v1.Node
-	87, // 39: cairn.v1.RemoveNodeRequest.mutation:type_name -> cairn.v1.Mutation
-	90, // 40: cairn.v1.Pool.fault:type_name -> cairn.v1.Fault
-	86, // 41: cairn.v1.Pool.conditions:type_name -> cairn.v1.Condition
-	87, // 42: cairn.v1.AddPoolRequest.mutation:type_name -> cairn.v1.Mutation
-	62, // 43: cairn.v1.AddPoolResponse.pool:type_name -> cairn.v1.Pool
-	87, // 44: cairn.v1.RemovePoolRequest.mutation:type_name -> cairn.v1.Mutation
-	62, // 45: cairn.v1.RemovePoolResponse.pool:type_name -> cairn.v1.Pool
-	89, // 46: cairn.v1.ListPoolsRequest.read:type_name -> cairn.v1.Read
-	62, // 47: cairn.v1.ListPoolsResponse.pools:type_name -> cairn.v1.Pool
-	89, // 48: cairn.v1.GetPoolRequest.read:type_name -> cairn.v1.Read
-	62, // 49: cairn.v1.GetPoolResponse.pool:type_name -> cairn.v1.Pool
-	87, // 50: cairn.v1.FreezePoolRequest.mutation:type_name -> cairn.v1.Mutation
-	62, // 51: cairn.v1.FreezePoolResponse.pool:type_name -> cairn.v1.Pool
-	87, // 52: cairn.v1.ReplacePoolRequest.mutation:type_name -> cairn.v1.Mutation
-	62, // 53: cairn.v1.ReplacePoolResponse.pool:type_name -> cairn.v1.Pool
-	79, // 54: cairn.v1.ListPoolObjectsResponse.objects:type_name -> cairn.v1.PoolObject
-	87, // 55: cairn.v1.DeletePoolObjectRequest.mutation:type_name -> cairn.v1.Mutation
-	79, // 56: cairn.v1.DeletePoolObjectResponse.object:type_name -> cairn.v1.PoolObject
-	88, // 57: cairn.v1.DeletePoolObjectResponse.task:type_name -> cairn.v1.Task
-	80, // 58: cairn.v1.PoolObject.orphan:type_name -> cairn.v1.Orphan
-	81, // 59: cairn.v1.Orphan.history:type_name -> cairn.v1.ReplicaHistory
-	89, // 60: cairn.v1.ListZonesRequest.read:type_name -> cairn.v1.Read
-	84, // 61: cairn.v1.ListZonesResponse.zones:type_name -> cairn.v1.Zone
-	7,  // 62: cairn.v1.ClusterService.GetClusterStatus:input_type -> cairn.v1.GetClusterStatusRequest
-	0,  // 63: cairn.v1.ClusterService.GetHealth:input_type -> cairn.v1.GetHealthRequest
-	3,  // 64: cairn.v1.ClusterService.PlanStateBackups:input_type -> cairn.v1.PlanStateBackupsRequest
-	5,  // 65: cairn.v1.ClusterService.ConfirmRestore:input_type -> cairn.v1.ConfirmRestoreRequest
-	10, // 66: cairn.v1.ClusterService.TransferLeadership:input_type -> cairn.v1.TransferLeadershipRequest
-	12, // 67: cairn.v1.ClusterService.Why:input_type -> cairn.v1.WhyRequest
-	15, // 68: cairn.v1.ClusterService.GetHistory:input_type -> cairn.v1.GetHistoryRequest
-	18, // 69: cairn.v1.ClusterService.GetActivity:input_type -> cairn.v1.GetActivityRequest
-	22, // 70: cairn.v1.ClusterService.ExplainPlacement:input_type -> cairn.v1.ExplainPlacementRequest
-	26, // 71: cairn.v1.ClusterService.SimulateLoss:input_type -> cairn.v1.SimulateLossRequest
-	29, // 72: cairn.v1.ClusterService.PlanRebalance:input_type -> cairn.v1.PlanRebalanceRequest
-	31, // 73: cairn.v1.ClusterService.StartRebalance:input_type -> cairn.v1.StartRebalanceRequest
-	34, // 74: cairn.v1.ClusterService.GetAuthority:input_type -> cairn.v1.GetAuthorityRequest
-	37, // 75: cairn.v1.ClusterService.ReplaceAuthority:input_type -> cairn.v1.ReplaceAuthorityRequest
-	39, // 76: cairn.v1.ClusterService.FinishAuthority:input_type -> cairn.v1.FinishAuthorityRequest
-	82, // 77: cairn.v1.ClusterService.ListZones:input_type -> cairn.v1.ListZonesRequest
-	43, // 78: cairn.v1.NodeService.CreateNodeToken:input_type -> cairn.v1.CreateNodeTokenRequest
-	45, // 79: cairn.v1.NodeService.ListNodeTokens:input_type -> cairn.v1.ListNodeTokensRequest
-	48, // 80: cairn.v1.NodeService.DeleteNodeToken:input_type -> cairn.v1.DeleteNodeTokenRequest
-	50, // 81: cairn.v1.NodeService.ListNodes:input_type -> cairn.v1.ListNodesRequest
-	52, // 82: cairn.v1.NodeService.GetNode:input_type -> cairn.v1.GetNodeRequest
-	54, // 83: cairn.v1.NodeService.DrainNode:input_type -> cairn.v1.DrainNodeRequest
-	56, // 84: cairn.v1.NodeService.SetNodeMaintenance:input_type -> cairn.v1.SetNodeMaintenanceRequest
-	58, // 85: cairn.v1.NodeService.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
-	60, // 86: cairn.v1.NodeService.CheckNodeStop:input_type -> cairn.v1.CheckNodeStopRequest
-	67, // 87: cairn.v1.PoolService.ListPools:input_type -> cairn.v1.ListPoolsRequest
-	69, // 88: cairn.v1.PoolService.GetPool:input_type -> cairn.v1.GetPoolRequest
-	63, // 89: cairn.v1.PoolService.AddPool:input_type -> cairn.v1.AddPoolRequest
-	65, // 90: cairn.v1.PoolService.RemovePool:input_type -> cairn.v1.RemovePoolRequest
-	71, // 91: cairn.v1.PoolService.FreezePool:input_type -> cairn.v1.FreezePoolRequest
-	73, // 92: cairn.v1.PoolService.ReplacePool:input_type -> cairn.v1.ReplacePoolRequest
-	75, // 93: cairn.v1.PoolService.ListPoolObjects:input_type -> cairn.v1.ListPoolObjectsRequest
-	77, // 94: cairn.v1.PoolService.DeletePoolObject:input_type -> cairn.v1.DeletePoolObjectRequest
-	8,  // 95: cairn.v1.ClusterService.GetClusterStatus:output_type -> cairn.v1.GetClusterStatusResponse
-	1,  // 96: cairn.v1.ClusterService.GetHealth:output_type -> cairn.v1.GetHealthResponse
-	4,  // 97: cairn.v1.ClusterService.PlanStateBackups:output_type -> cairn.v1.PlanStateBackupsResponse
-	6,  // 98: cairn.v1.ClusterService.ConfirmRestore:output_type -> cairn.v1.ConfirmRestoreResponse
-	11, // 99: cairn.v1.ClusterService.TransferLeadership:output_type -> cairn.v1.TransferLeadershipResponse
-	13, // 100: cairn.v1.ClusterService.Why:output_type -> cairn.v1.WhyResponse
-	16, // 101: cairn.v1.ClusterService.GetHistory:output_type -> cairn.v1.GetHistoryResponse
-	19, // 102: cairn.v1.ClusterService.GetActivity:output_type -> cairn.v1.GetActivityResponse
-	23, // 103: cairn.v1.ClusterService.ExplainPlacement:output_type -> cairn.v1.ExplainPlacementResponse
-	27, // 104: cairn.v1.ClusterService.SimulateLoss:output_type -> cairn.v1.SimulateLossResponse
-	30, // 105: cairn.v1.ClusterService.PlanRebalance:output_type -> cairn.v1.PlanRebalanceResponse
-	32, // 106: cairn.v1.ClusterService.StartRebalance:output_type -> cairn.v1.StartRebalanceResponse
-	35, // 107: cairn.v1.ClusterService.GetAuthority:output_type -> cairn.v1.GetAuthorityResponse
-	38, // 108: cairn.v1.ClusterService.ReplaceAuthority:output_type -> cairn.v1.ReplaceAuthorityResponse
-	40, // 109: cairn.v1.ClusterService.FinishAuthority:output_type -> cairn.v1.FinishAuthorityResponse
-	83, // 110: cairn.v1.ClusterService.ListZones:output_type -> cairn.v1.ListZonesResponse
-	44, // 111: cairn.v1.NodeService.CreateNodeToken:output_type -> cairn.v1.CreateNodeTokenResponse
-	46, // 112: cairn.v1.NodeService.ListNodeTokens:output_type -> cairn.v1.ListNodeTokensResponse
-	49, // 113: cairn.v1.NodeService.DeleteNodeToken:output_type -> cairn.v1.DeleteNodeTokenResponse
-	51, // 114: cairn.v1.NodeService.ListNodes:output_type -> cairn.v1.ListNodesResponse
-	53, // 115: cairn.v1.NodeService.GetNode:output_type -> cairn.v1.GetNodeResponse
-	55, // 116: cairn.v1.NodeService.DrainNode:output_type -> cairn.v1.DrainNodeResponse
-	57, // 117: cairn.v1.NodeService.SetNodeMaintenance:output_type -> cairn.v1.SetNodeMaintenanceResponse
-	59, // 118: cairn.v1.NodeService.RemoveNode:output_type -> cairn.v1.RemoveNodeResponse
-	61, // 119: cairn.v1.NodeService.CheckNodeStop:output_type -> cairn.v1.CheckNodeStopResponse
-	68, // 120: cairn.v1.PoolService.ListPools:output_type -> cairn.v1.ListPoolsResponse
-	70, // 121: cairn.v1.PoolService.GetPool:output_type -> cairn.v1.GetPoolResponse
-	64, // 122: cairn.v1.PoolService.AddPool:output_type -> cairn.v1.AddPoolResponse
-	66, // 123: cairn.v1.PoolService.RemovePool:output_type -> cairn.v1.RemovePoolResponse
-	72, // 124: cairn.v1.PoolService.FreezePool:output_type -> cairn.v1.FreezePoolResponse
-	74, // 125: cairn.v1.PoolService.ReplacePool:output_type -> cairn.v1.ReplacePoolResponse
-	76, // 126: cairn.v1.PoolService.ListPoolObjects:output_type -> cairn.v1.ListPoolObjectsResponse
-	78, // 127: cairn.v1.PoolService.DeletePoolObject:output_type -> cairn.v1.DeletePoolObjectResponse
-	95, // [95:128] is the sub-list for method output_type
-	62, // [62:95] is the sub-list for method input_type
-	62, // [62:62] is the sub-list for extension type_name
-	62, // [62:62] is the sub-list for extension extendee
-	0,  // [0:62] is the sub-list for field type_name
+	87, // 0: cairn.v1.GetHealthResponse.conditions:type_name -> cairn.v1.Condition
+	3,  // 1: cairn.v1.GetHealthResponse.state_backups:type_name -> cairn.v1.StateBackups
+	2,  // 2: cairn.v1.GetHealthResponse.causes:type_name -> cairn.v1.HealthCause
+	87, // 3: cairn.v1.HealthCause.first:type_name -> cairn.v1.Condition
+	88, // 4: cairn.v1.PlanStateBackupsRequest.mutation:type_name -> cairn.v1.Mutation
+	88, // 5: cairn.v1.ConfirmRestoreRequest.mutation:type_name -> cairn.v1.Mutation
+	10, // 6: cairn.v1.GetClusterStatusResponse.members:type_name -> cairn.v1.Member
+	88, // 7: cairn.v1.TransferLeadershipRequest.mutation:type_name -> cairn.v1.Mutation
+	15, // 8: cairn.v1.WhyResponse.lines:type_name -> cairn.v1.WhyLine
+	18, // 9: cairn.v1.GetHistoryResponse.series:type_name -> cairn.v1.History
+	21, // 10: cairn.v1.GetActivityResponse.total:type_name -> cairn.v1.IORates
+	22, // 11: cairn.v1.GetActivityResponse.busiest:type_name -> cairn.v1.ShareActivity
+	22, // 12: cairn.v1.GetActivityResponse.fullest:type_name -> cairn.v1.ShareActivity
+	21, // 13: cairn.v1.ShareActivity.rates:type_name -> cairn.v1.IORates
+	25, // 14: cairn.v1.ExplainPlacementResponse.verdicts:type_name -> cairn.v1.PlacementVerdict
+	26, // 15: cairn.v1.PlacementVerdict.terms:type_name -> cairn.v1.PlacementTerm
+	29, // 16: cairn.v1.SimulateLossResponse.replicas:type_name -> cairn.v1.LostReplica
+	34, // 17: cairn.v1.PlanRebalanceResponse.shifts:type_name -> cairn.v1.Shift
+	88, // 18: cairn.v1.StartRebalanceRequest.mutation:type_name -> cairn.v1.Mutation
+	34, // 19: cairn.v1.StartRebalanceResponse.shifts:type_name -> cairn.v1.Shift
+	89, // 20: cairn.v1.StartRebalanceResponse.task:type_name -> cairn.v1.Task
+	90, // 21: cairn.v1.GetAuthorityRequest.read:type_name -> cairn.v1.Read
+	37, // 22: cairn.v1.GetAuthorityResponse.authorities:type_name -> cairn.v1.Authority
+	88, // 23: cairn.v1.ReplaceAuthorityRequest.mutation:type_name -> cairn.v1.Mutation
+	88, // 24: cairn.v1.FinishAuthorityRequest.mutation:type_name -> cairn.v1.Mutation
+	86, // 25: cairn.v1.Node.labels:type_name -> cairn.v1.Node.LabelsEntry
+	87, // 26: cairn.v1.Node.conditions:type_name -> cairn.v1.Condition
+	43, // 27: cairn.v1.Node.physical_networks:type_name -> cairn.v1.PhysicalNetwork
+	88, // 28: cairn.v1.CreateNodeTokenRequest.mutation:type_name -> cairn.v1.Mutation
+	90, // 29: cairn.v1.ListNodeTokensRequest.read:type_name -> cairn.v1.Read
+	48, // 30: cairn.v1.ListNodeTokensResponse.tokens:type_name -> cairn.v1.NodeToken
+	88, // 31: cairn.v1.DeleteNodeTokenRequest.mutation:type_name -> cairn.v1.Mutation
+	90, // 32: cairn.v1.ListNodesRequest.read:type_name -> cairn.v1.Read
+	42, // 33: cairn.v1.ListNodesResponse.nodes:type_name -> cairn.v1.Node
+	90, // 34: cairn.v1.GetNodeRequest.read:type_name -> cairn.v1.Read
+	42, // 35: cairn.v1.GetNodeResponse.node:type_name -> cairn.v1.Node
+	63, // 36: cairn.v1.GetNodeResponse.pools:type_name -> cairn.v1.Pool
+	88, // 37: cairn.v1.DrainNodeRequest.mutation:type_name -> cairn.v1.Mutation
+	42, // 38: cairn.v1.DrainNodeResponse.node:type_name -> cairn.v1.Node
+	88, // 39: cairn.v1.SetNodeMaintenanceRequest.mutation:type_name -> cairn.v1.Mutation
+	42, // 40: cairn.v1.SetNodeMaintenanceResponse.node:type_name -> cairn.v1.Node
+	88, // 41: cairn.v1.RemoveNodeRequest.mutation:type_name -> cairn.v1.Mutation
+	91, // 42: cairn.v1.Pool.fault:type_name -> cairn.v1.Fault
+	87, // 43: cairn.v1.Pool.conditions:type_name -> cairn.v1.Condition
+	88, // 44: cairn.v1.AddPoolRequest.mutation:type_name -> cairn.v1.Mutation
+	63, // 45: cairn.v1.AddPoolResponse.pool:type_name -> cairn.v1.Pool
+	88, // 46: cairn.v1.RemovePoolRequest.mutation:type_name -> cairn.v1.Mutation
+	63, // 47: cairn.v1.RemovePoolResponse.pool:type_name -> cairn.v1.Pool
+	90, // 48: cairn.v1.ListPoolsRequest.read:type_name -> cairn.v1.Read
+	63, // 49: cairn.v1.ListPoolsResponse.pools:type_name -> cairn.v1.Pool
+	90, // 50: cairn.v1.GetPoolRequest.read:type_name -> cairn.v1.Read
+	63, // 51: cairn.v1.GetPoolResponse.pool:type_name -> cairn.v1.Pool
+	88, // 52: cairn.v1.FreezePoolRequest.mutation:type_name -> cairn.v1.Mutation
+	63, // 53: cairn.v1.FreezePoolResponse.pool:type_name -> cairn.v1.Pool
+	88, // 54: cairn.v1.ReplacePoolRequest.mutation:type_name -> cairn.v1.Mutation
+	63, // 55: cairn.v1.ReplacePoolResponse.pool:type_name -> cairn.v1.Pool
+	80, // 56: cairn.v1.ListPoolObjectsResponse.objects:type_name -> cairn.v1.PoolObject
+	88, // 57: cairn.v1.DeletePoolObjectRequest.mutation:type_name -> cairn.v1.Mutation
+	80, // 58: cairn.v1.DeletePoolObjectResponse.object:type_name -> cairn.v1.PoolObject
+	89, // 59: cairn.v1.DeletePoolObjectResponse.task:type_name -> cairn.v1.Task
+	81, // 60: cairn.v1.PoolObject.orphan:type_name -> cairn.v1.Orphan
+	82, // 61: cairn.v1.Orphan.history:type_name -> cairn.v1.ReplicaHistory
+	90, // 62: cairn.v1.ListZonesRequest.read:type_name -> cairn.v1.Read
+	85, // 63: cairn.v1.ListZonesResponse.zones:type_name -> cairn.v1.Zone
+	8,  // 64: cairn.v1.ClusterService.GetClusterStatus:input_type -> cairn.v1.GetClusterStatusRequest
+	0,  // 65: cairn.v1.ClusterService.GetHealth:input_type -> cairn.v1.GetHealthRequest
+	4,  // 66: cairn.v1.ClusterService.PlanStateBackups:input_type -> cairn.v1.PlanStateBackupsRequest
+	6,  // 67: cairn.v1.ClusterService.ConfirmRestore:input_type -> cairn.v1.ConfirmRestoreRequest
+	11, // 68: cairn.v1.ClusterService.TransferLeadership:input_type -> cairn.v1.TransferLeadershipRequest
+	13, // 69: cairn.v1.ClusterService.Why:input_type -> cairn.v1.WhyRequest
+	16, // 70: cairn.v1.ClusterService.GetHistory:input_type -> cairn.v1.GetHistoryRequest
+	19, // 71: cairn.v1.ClusterService.GetActivity:input_type -> cairn.v1.GetActivityRequest
+	23, // 72: cairn.v1.ClusterService.ExplainPlacement:input_type -> cairn.v1.ExplainPlacementRequest
+	27, // 73: cairn.v1.ClusterService.SimulateLoss:input_type -> cairn.v1.SimulateLossRequest
+	30, // 74: cairn.v1.ClusterService.PlanRebalance:input_type -> cairn.v1.PlanRebalanceRequest
+	32, // 75: cairn.v1.ClusterService.StartRebalance:input_type -> cairn.v1.StartRebalanceRequest
+	35, // 76: cairn.v1.ClusterService.GetAuthority:input_type -> cairn.v1.GetAuthorityRequest
+	38, // 77: cairn.v1.ClusterService.ReplaceAuthority:input_type -> cairn.v1.ReplaceAuthorityRequest
+	40, // 78: cairn.v1.ClusterService.FinishAuthority:input_type -> cairn.v1.FinishAuthorityRequest
+	83, // 79: cairn.v1.ClusterService.ListZones:input_type -> cairn.v1.ListZonesRequest
+	44, // 80: cairn.v1.NodeService.CreateNodeToken:input_type -> cairn.v1.CreateNodeTokenRequest
+	46, // 81: cairn.v1.NodeService.ListNodeTokens:input_type -> cairn.v1.ListNodeTokensRequest
+	49, // 82: cairn.v1.NodeService.DeleteNodeToken:input_type -> cairn.v1.DeleteNodeTokenRequest
+	51, // 83: cairn.v1.NodeService.ListNodes:input_type -> cairn.v1.ListNodesRequest
+	53, // 84: cairn.v1.NodeService.GetNode:input_type -> cairn.v1.GetNodeRequest
+	55, // 85: cairn.v1.NodeService.DrainNode:input_type -> cairn.v1.DrainNodeRequest
+	57, // 86: cairn.v1.NodeService.SetNodeMaintenance:input_type -> cairn.v1.SetNodeMaintenanceRequest
+	59, // 87: cairn.v1.NodeService.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
+	61, // 88: cairn.v1.NodeService.CheckNodeStop:input_type -> cairn.v1.CheckNodeStopRequest
+	68, // 89: cairn.v1.PoolService.ListPools:input_type -> cairn.v1.ListPoolsRequest
+	70, // 90: cairn.v1.PoolService.GetPool:input_type -> cairn.v1.GetPoolRequest
+	64, // 91: cairn.v1.PoolService.AddPool:input_type -> cairn.v1.AddPoolRequest
+	66, // 92: cairn.v1.PoolService.RemovePool:input_type -> cairn.v1.RemovePoolRequest
+	72, // 93: cairn.v1.PoolService.FreezePool:input_type -> cairn.v1.FreezePoolRequest
+	74, // 94: cairn.v1.PoolService.ReplacePool:input_type -> cairn.v1.ReplacePoolRequest
+	76, // 95: cairn.v1.PoolService.ListPoolObjects:input_type -> cairn.v1.ListPoolObjectsRequest
+	78, // 96: cairn.v1.PoolService.DeletePoolObject:input_type -> cairn.v1.DeletePoolObjectRequest
+	9,  // 97: cairn.v1.ClusterService.GetClusterStatus:output_type -> cairn.v1.GetClusterStatusResponse
+	1,  // 98: cairn.v1.ClusterService.GetHealth:output_type -> cairn.v1.GetHealthResponse
+	5,  // 99: cairn.v1.ClusterService.PlanStateBackups:output_type -> cairn.v1.PlanStateBackupsResponse
+	7,  // 100: cairn.v1.ClusterService.ConfirmRestore:output_type -> cairn.v1.ConfirmRestoreResponse
+	12, // 101: cairn.v1.ClusterService.TransferLeadership:output_type -> cairn.v1.TransferLeadershipResponse
+	14, // 102: cairn.v1.ClusterService.Why:output_type -> cairn.v1.WhyResponse
+	17, // 103: cairn.v1.ClusterService.GetHistory:output_type -> cairn.v1.GetHistoryResponse
+	20, // 104: cairn.v1.ClusterService.GetActivity:output_type -> cairn.v1.GetActivityResponse
+	24, // 105: cairn.v1.ClusterService.ExplainPlacement:output_type -> cairn.v1.ExplainPlacementResponse
+	28, // 106: cairn.v1.ClusterService.SimulateLoss:output_type -> cairn.v1.SimulateLossResponse
+	31, // 107: cairn.v1.ClusterService.PlanRebalance:output_type -> cairn.v1.PlanRebalanceResponse
+	33, // 108: cairn.v1.ClusterService.StartRebalance:output_type -> cairn.v1.StartRebalanceResponse
+	36, // 109: cairn.v1.ClusterService.GetAuthority:output_type -> cairn.v1.GetAuthorityResponse
+	39, // 110: cairn.v1.ClusterService.ReplaceAuthority:output_type -> cairn.v1.ReplaceAuthorityResponse
+	41, // 111: cairn.v1.ClusterService.FinishAuthority:output_type -> cairn.v1.FinishAuthorityResponse
+	84, // 112: cairn.v1.ClusterService.ListZones:output_type -> cairn.v1.ListZonesResponse
+	45, // 113: cairn.v1.NodeService.CreateNodeToken:output_type -> cairn.v1.CreateNodeTokenResponse
+	47, // 114: cairn.v1.NodeService.ListNodeTokens:output_type -> cairn.v1.ListNodeTokensResponse
+	50, // 115: cairn.v1.NodeService.DeleteNodeToken:output_type -> cairn.v1.DeleteNodeTokenResponse
+	52, // 116: cairn.v1.NodeService.ListNodes:output_type -> cairn.v1.ListNodesResponse
+	54, // 117: cairn.v1.NodeService.GetNode:output_type -> cairn.v1.GetNodeResponse
+	56, // 118: cairn.v1.NodeService.DrainNode:output_type -> cairn.v1.DrainNodeResponse
+	58, // 119: cairn.v1.NodeService.SetNodeMaintenance:output_type -> cairn.v1.SetNodeMaintenanceResponse
+	60, // 120: cairn.v1.NodeService.RemoveNode:output_type -> cairn.v1.RemoveNodeResponse
+	62, // 121: cairn.v1.NodeService.CheckNodeStop:output_type -> cairn.v1.CheckNodeStopResponse
+	69, // 122: cairn.v1.PoolService.ListPools:output_type -> cairn.v1.ListPoolsResponse
+	71, // 123: cairn.v1.PoolService.GetPool:output_type -> cairn.v1.GetPoolResponse
+	65, // 124: cairn.v1.PoolService.AddPool:output_type -> cairn.v1.AddPoolResponse
+	67, // 125: cairn.v1.PoolService.RemovePool:output_type -> cairn.v1.RemovePoolResponse
+	73, // 126: cairn.v1.PoolService.FreezePool:output_type -> cairn.v1.FreezePoolResponse
+	75, // 127: cairn.v1.PoolService.ReplacePool:output_type -> cairn.v1.ReplacePoolResponse
+	77, // 128: cairn.v1.PoolService.ListPoolObjects:output_type -> cairn.v1.ListPoolObjectsResponse
+	79, // 129: cairn.v1.PoolService.DeletePoolObject:output_type -> cairn.v1.DeletePoolObjectResponse
+	97, // [97:130] is the sub-list for method output_type
+	64, // [64:97] is the sub-list for method input_type
+	64, // [64:64] is the sub-list for extension type_name
+	64, // [64:64] is the sub-list for extension extendee
+	0,  // [0:64] is the sub-list for field type_name
 }
 
 func init() { file_cairn_v1_cluster_proto_init() }
@@ -6423,7 +6586,7 @@ func file_cairn_v1_cluster_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cairn_v1_cluster_proto_rawDesc), len(file_cairn_v1_cluster_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   86,
+			NumMessages:   87,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

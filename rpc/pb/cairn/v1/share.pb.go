@@ -3526,7 +3526,9 @@ type RetypeShareResponse struct {
 	// The task to pass to WaitTask. Absent in a dry run, and until all nodes are upgraded.
 	Task *Task `protobuf:"bytes,5,opt,name=task,proto3" json:"task,omitempty"`
 	// What the share's clients must expect, if the change needs allow_offline.
-	Outage        string `protobuf:"bytes,6,opt,name=outage,proto3" json:"outage,omitempty"`
+	Outage string `protobuf:"bytes,6,opt,name=outage,proto3" json:"outage,omitempty"`
+	// Warnings about what a failure would do with the new type.
+	Notes         []string `protobuf:"bytes,7,rep,name=notes,proto3" json:"notes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3601,6 +3603,13 @@ func (x *RetypeShareResponse) GetOutage() string {
 		return x.Outage
 	}
 	return ""
+}
+
+func (x *RetypeShareResponse) GetNotes() []string {
+	if x != nil {
+		return x.Notes
+	}
+	return nil
 }
 
 // OfferShareRequest names the share to transfer.
@@ -4605,14 +4614,15 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\x04pool\x18\x06 \x01(\tR\x04pool\x12\x12\n" +
 	"\x04hold\x18\a \x01(\bR\x04hold\x12\x1a\n" +
 	"\breplicas\x18\b \x01(\x05R\breplicas\x12#\n" +
-	"\rallow_offline\x18\t \x01(\bR\fallowOffline\"\xb4\x01\n" +
+	"\rallow_offline\x18\t \x01(\bR\fallowOffline\"\xca\x01\n" +
 	"\x13RetypeShareResponse\x12%\n" +
 	"\x05share\x18\x01 \x01(\v2\x0f.cairn.v1.ShareR\x05share\x12\x14\n" +
 	"\x05event\x18\x02 \x01(\x04R\x05event\x12\x12\n" +
 	"\x04pool\x18\x03 \x01(\tR\x04pool\x12\x10\n" +
 	"\x03why\x18\x04 \x01(\tR\x03why\x12\"\n" +
 	"\x04task\x18\x05 \x01(\v2\x0e.cairn.v1.TaskR\x04task\x12\x16\n" +
-	"\x06outage\x18\x06 \x01(\tR\x06outage\"\xb0\x01\n" +
+	"\x06outage\x18\x06 \x01(\tR\x06outage\x12\x14\n" +
+	"\x05notes\x18\a \x03(\tR\x05notes\"\xb0\x01\n" +
 	"\x11OfferShareRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x14\n" +
 	"\x05share\x18\x02 \x01(\tR\x05share\x12\x18\n" +
